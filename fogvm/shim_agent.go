@@ -1,12 +1,14 @@
 package fogvm
 
 import (
+	"cmp"
 	"context"
 	"crypto/rand"
 	"errors"
 	"fmt"
 	"io"
 	"net"
+	"os"
 	"sync"
 	"time"
 
@@ -14,30 +16,51 @@ import (
 	"github.com/formthefog/formation/p2p/panics"
 )
 
-// talk connects to the guest's agent, configures it and follows its reports.
-func (s *shim) talk(ctx context.Context, channel net.Conn) {
+// successorTime is how long a guest with systemd may take to replace an agent that died.
+const successorTime = time.Minute
+
+// talk follows the guest's agent, and its successors, until ctx ends.
+func (s *shim) talk(ctx context.Context, port net.Conn) {
 	defer panics.Contain(panics.Guest, nil) // the machine runs on, as one that is silent
-	conn, err := guest.Connect(ctx, channel)
-	if err != nil {
-		if ctx.Err() == nil {
-			s.log.Warn("agent", "error", err)
+	defer context.AfterFunc(ctx, func() { port.Close() })()
+	silence := time.AfterFunc(3*guest.StatusInterval, s.agentSilent)
+	defer silence.Stop()
+	channel := guest.NewChannel(port)
+	pace := time.NewTicker(time.Second) // of sessions, which cost the guest nothing
+	defer pace.Stop()
+	for {
+		if err := s.runSession(ctx, channel, silence); err != nil && ctx.Err() == nil {
+			s.log.Warn("agent channel ended", "error", err)
 		}
-		return
+		if err := channel.AwaitAgent(successorTime); err != nil {
+			if errors.Is(err, os.ErrDeadlineExceeded) {
+				s.log.Warn("the guest has started no other agent", "within", successorTime)
+			}
+			break
+		}
+		<-pace.C
+	}
+	port.Close()
+	<-ctx.Done() // a guest that broke its channel may run on, and is silent
+}
+
+// runSession connects to one agent, configures it and follows its reports.
+func (s *shim) runSession(ctx context.Context, channel *guest.Channel, silence *time.Timer) error {
+	conn, err := channel.Connect(ctx)
+	if err != nil {
+		return err
 	}
 	s.mu.Lock()
 	s.agent = conn
 	cfg := s.spec.VM.Guest
 	cfg.SSHKeys = s.keys
 	s.mu.Unlock()
-	silence := time.AfterFunc(3*guest.StatusInterval, s.agentSilent)
-	defer silence.Stop()
-	if err := s.follow(ctx, conn, cfg, silence); err != nil {
-		s.log.Warn("agent channel ended", "error", err)
-	}
-	s.mu.Lock()
-	s.agent = nil
-	s.mu.Unlock()
-	<-ctx.Done() // a guest that broke its channel may run on, and is silent
+	defer func() {
+		s.mu.Lock()
+		defer s.mu.Unlock()
+		s.agent = nil
+	}()
+	return s.follow(ctx, conn, cfg, silence)
 }
 
 // wake tells a machine that goes on from a template what is different now.
@@ -73,7 +96,10 @@ func (s *shim) follow(ctx context.Context, conn *guest.Conn, cfg guest.Config, s
 	defer conn.Close()
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
-	s.update(func(st *Status) { st.AgentAt = time.Now() })
+	before := s.snapshot()
+	if before.AgentAt.IsZero() {
+		s.update(func(st *Status) { st.AgentAt = time.Now() })
+	}
 	s.log.Info("agent up", "kernel", conn.Info().Kernel, "guest_uptime_ms", conn.Info().UptimeMillis)
 	if !s.awaitSecrets(ctx) {
 		return nil
@@ -93,6 +119,8 @@ func (s *shim) follow(ctx context.Context, conn *guest.Conn, cfg guest.Config, s
 		if refused != nil {
 			s.log.Warn("the guest's report is not believed", "error", refused)
 		}
+		// A successor has the same keys, and reports before it has read them.
+		g.SSHHostKey, g.MeshKey = cmp.Or(g.SSHHostKey, before.SSHHostKey), cmp.Or(g.MeshKey, before.MeshKey)
 		s.onGuest(g)
 	})
 }

@@ -18,6 +18,10 @@ func main() {
 	if os.Args[0] == guest.Beside {
 		guest.RunBeside(newMesh)
 	}
+	if len(os.Args) == 2 && os.Args[1] == guest.Successor {
+		fmt.Fprintln(os.Stderr, "form-guest:", guest.BecomeSuccessor())
+		os.Exit(1)
+	}
 	if os.Getpid() != 1 {
 		fmt.Fprintln(os.Stderr, "form-guest: runs as process 1 of a guest (see ARCHITECTURE.md); nothing to do here")
 		os.Exit(2)

@@ -38,6 +38,8 @@ type agent struct {
 	memory   *memoryWatch // nil: the kernel's log cannot be read
 	sshd     atomic.Pointer[entrypoint]
 	beside   *systemd // nil: the agent itself is process 1
+	// successor: an earlier agent has set the machine up, and has died.
+	successor bool
 
 	appCtx  context.Context
 	stopApp context.CancelFunc
@@ -77,10 +79,19 @@ func (a *agent) run(ctx context.Context) (Power, error) {
 		return Power{}, err
 	}
 	info := Info{Version: Version, Kernel: kernelRelease(), CPUs: runtime.NumCPU(), UptimeMillis: uptimeMillis()}
+	if a.successor {
+		if err := rejoinHost(port); err != nil {
+			return Power{}, err
+		}
+	}
+	if a.beside != nil {
+		info.Mark = a.beside.mark
+	} else {
+		go a.signals(ctx)
+	}
 	a.watchMemory(ctx)
 	go a.procs.run(ctx)
 	go a.beat(ctx)
-	go a.signals(ctx)
 	go watchPowerButton(ctx, func() { a.requestPower(Power{}) })
 	lost := make(chan error, 1)
 	go func() { lost <- serve(ctx, port, info, a.statuses, a) }()
@@ -97,6 +108,9 @@ func (a *agent) run(ctx context.Context) (Power, error) {
 		}
 		return p, <-lost // the host hears of the guest until the machine has ended
 	case err := <-lost:
+		if a.successor && !errors.Is(err, io.EOF) {
+			return Power{}, err // the next successor calls the host anew
+		}
 		// One host process owns the channel for the guest's life: without it
 		// nobody can ever reach this guest again.
 		a.stop(Power{})
@@ -208,18 +222,13 @@ func (a *agent) apply(cfg Config) error {
 			a.log.Warn("disk", "error", err)
 		}
 	}()
-	for _, step := range []func() error{
-		func() error { return applyHostname(cfg) },
-		applyMachineID,
-		func() error { return a.volumes.mount(cfg.Volumes) },
-		func() error { return applyUsers(cfg) },
-		a.makeWanted,
-		func() error { return applyEnvironment(cfg, env) },
-		func() error { return a.keys.configure(cfg) },
-	} {
-		if err := step(); err != nil {
+	if !a.successor {
+		if err := a.setUpMachine(cfg, env); err != nil {
 			return err
 		}
+	}
+	if err := a.keys.configure(cfg); err != nil {
+		return err
 	}
 	a.mu.Lock()
 	a.environment = env
@@ -231,12 +240,29 @@ func (a *agent) apply(cfg Config) error {
 	if err := a.startSSH(cfg, env); err != nil {
 		a.log.Warn("no ssh", "reason", err)
 	}
-	if a.beside != nil {
+	if a.beside != nil && !a.successor {
 		if err := a.beside.handOver(cfg, env); err != nil {
 			return err
 		}
 	}
 	return a.startApp(cfg, env)
+}
+
+// setUpMachine takes the steps that are due once in a boot.
+func (a *agent) setUpMachine(cfg Config, env environment) error {
+	for _, step := range []func() error{
+		func() error { return applyHostname(cfg) },
+		applyMachineID,
+		func() error { return a.volumes.mount(cfg.Volumes) },
+		func() error { return applyUsers(cfg) },
+		a.makeWanted,
+		func() error { return applyEnvironment(cfg, env) },
+	} {
+		if err := step(); err != nil {
+			return err
+		}
+	}
+	return nil
 }
 
 // joinMesh makes the guest a peer. Without the mesh it runs all the same, and says
@@ -333,6 +359,10 @@ func (a *agent) startApp(cfg Config, env environment) error {
 	}
 	if seat != nil {
 		app.out = io.MultiWriter(seat.out, a.out)
+		app.report = func(e appEvent) {
+			seat.save(int(app.pid.Load()), e)
+			a.onApp(e)
+		}
 	} else {
 		log, err := openLog("app.log")
 		if err != nil {
@@ -341,7 +371,11 @@ func (a *agent) startApp(cfg Config, env environment) error {
 		app.out = io.MultiWriter(log, a.out)
 	}
 	a.tasks.Go(func() {
-		if err := a.beside.up(a.appCtx, entrypointUnit); err != nil && a.appCtx.Err() == nil {
+		units := []string{entrypointUnit}
+		if seat.saved() != (savedRun{}) {
+			units = nil // the unit runs, or its user has stopped it
+		}
+		if err := a.beside.up(a.appCtx, units...); err != nil && a.appCtx.Err() == nil {
 			a.log.Error("services", "error", err)
 		}
 		app.run(a.appCtx, func() time.Duration {

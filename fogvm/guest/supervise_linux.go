@@ -28,6 +28,9 @@ type entrypoint struct {
 	seat *unitSeat
 }
 
+// unknownCode stands for an exit code that only systemd has seen.
+const unknownCode = -1
+
 // ending is a run of the application that has ended, or did not begin.
 type ending struct {
 	cmd    command
@@ -41,16 +44,26 @@ type ending struct {
 // run supervises until ctx ends; then it stops the application within grace
 // and returns.
 func (e *entrypoint) run(ctx context.Context, grace func() time.Duration) {
-	failures, restarts := 0, 0
+	before := e.seat.saved()
+	if before.Done || before.Failed {
+		e.report(appEvent{restarts: before.Restarts, done: before.Done, failed: before.Failed, reason: before.Reason})
+		return
+	}
+	failures, restarts := 0, before.Restarts
 	var failed time.Time // when the latest run ended that was a short one
 	for {
 		if e.seat != nil && !e.seat.take(ctx, func(reason string) { e.report(appEvent{restarts: restarts, reason: reason}) }) {
 			return
 		}
 		started := time.Now()
-		end := e.once(ctx, grace, func() {
-			e.report(appEvent{running: true, since: started, restarts: restarts, failedAt: failed})
-		})
+		running := func() { e.report(appEvent{running: true, since: started, restarts: restarts, failedAt: failed}) }
+		var end ending
+		if before.Running {
+			started, before.Running = before.Since, false
+			end = e.resume(ctx, before, grace, running)
+		} else {
+			end = e.once(ctx, grace, running)
+		}
 		if ctx.Err() != nil {
 			return
 		}
@@ -92,6 +105,8 @@ func (e *entrypoint) reason(end ending) string {
 	switch {
 	case end.err != nil:
 		return clipEnd("entrypoint could not start: "+end.err.Error(), MaxReason)
+	case end.code == unknownCode:
+		why = "entrypoint ended (its exit code is unknown, as the agent was restarted)"
 	case end.forked:
 		why = fmt.Sprintf("%s (there it ended with code %d)", forked(end.cmd.argv), end.code)
 	case end.code > 128:
@@ -113,7 +128,7 @@ func (e *entrypoint) once(ctx context.Context, grace func() time.Duration, start
 	if e.env != nil {
 		end.cmd.env = e.env()
 	}
-	r, w, err := os.Pipe()
+	r, w, err := e.seat.newOutput()
 	if err != nil {
 		end.err = err
 		return end
@@ -125,13 +140,7 @@ func (e *entrypoint) once(ctx context.Context, grace func() time.Duration, start
 		end.err = err
 		return end
 	}
-	copied := make(chan struct{})
-	go func() {
-		defer close(copied)
-		// The pipe ends when the last holder of it does. Nothing it is copied
-		// into may fail, or the application would block on it.
-		_, _ = io.Copy(io.MultiWriter(e.out, e.tail), r)
-	}()
+	finishCopy := e.copyOutput(r)
 	started()
 	var limit time.Time
 	select {
@@ -150,17 +159,31 @@ func (e *entrypoint) once(ctx context.Context, grace func() time.Duration, start
 	}
 	// What it has left may be a database: it is asked to end before it is made to.
 	e.cmd.group.end(time.Until(limit))
-	// Children that outlive the application may hold the pipe open: wait for
-	// its last words only briefly.
-	select {
-	case <-copied:
-	case <-time.After(200 * time.Millisecond):
-	}
+	end.output = finishCopy()
 	killGroup(pid, syscall.SIGKILL)
-	r.Close()
-	<-copied
-	end.output = e.tail.last()
 	return end
+}
+
+// copyOutput passes the output of a run on. finish closes r and returns the output's end.
+func (e *entrypoint) copyOutput(r *os.File) (finish func() string) {
+	copied := make(chan struct{})
+	go func() {
+		defer close(copied)
+		// The pipe ends when the last holder of it does. Nothing it is copied
+		// into may fail, or the application would block on it.
+		_, _ = io.Copy(io.MultiWriter(e.out, e.tail), r)
+	}()
+	return func() string {
+		// Children that outlive the application may hold the pipe open: wait for
+		// its last words only briefly.
+		select {
+		case <-copied:
+		case <-time.After(200 * time.Millisecond):
+		}
+		r.Close()
+		<-copied
+		return e.tail.last()
+	}
 }
 
 // begin starts a command whose output goes to w.

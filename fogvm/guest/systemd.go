@@ -15,6 +15,9 @@ const InitVariable = "FORMATION_INIT"
 // it alone until the machine is down, so that the host hears of the guest to the end.
 const Beside = "@form-guest"
 
+// Successor is the argument with which systemd starts an agent in the place of one that died.
+const Successor = "successor"
+
 // unmasked are systemd's own generators that packages and /etc/fstab need. The others
 // look for hardware that no guest has, and what they find may wait for udev.
 var unmasked = []string{"systemd-sysv-generator", "systemd-fstab-generator"}
@@ -38,11 +41,14 @@ const (
 	// process only keeps the place, and the way into the journal: the agent starts the
 	// application into its control group, by the restart rules of every guest.
 	entrypointUnit = "entrypoint.service"
-	// watchUnit starts the machine again when the agent has ended, for nobody could
-	// reach the guest any more.
+	// watchUnit waits for the first agent's death, and then runs its successors.
 	watchUnit = "formation-agent.service"
-	// alivePipe is a pipe that the agent holds open as long as it lives.
-	alivePipe = "/run/formation/alive"
+	// agentFile has the channel's mark. The first agent keeps it locked as long as it lives.
+	agentFile = "/run/formation/agent"
+	// lastProgram is what systemd makes process 1 when it has stopped everything. It
+	// is a copy of this program, which the agent runs from too: nothing of it is on
+	// the disk that has to be unmounted.
+	lastProgram = "/run/initramfs/shutdown"
 )
 
 // systemdFiles are the files that systemd finds below /run/systemd when it starts, by
@@ -55,9 +61,14 @@ func systemdFiles(cfg Config, env environment, generators []string) map[string]s
 		"system/run-formation-disk.mount.d/10-formation.conf": "[Unit]\nDefaultDependencies=no\n",
 		"system/" + entrypointUnit: "[Unit]\nDescription=ENTRYPOINT of the Formfile\n" +
 			"[Service]\nType=exec\nExecStart=/bin/sleep infinity\nDelegate=yes\nSyslogIdentifier=entrypoint\n",
-		"system/" + watchUnit: "[Unit]\nDescription=Starts the machine again when its agent has ended\n" +
-			"DefaultDependencies=no\nConflicts=shutdown.target\nBefore=shutdown.target\n" +
-			"[Service]\nExecStart=/bin/sh -c 'cat " + alivePipe + "; exec systemctl reboot'\n",
+		// A commit freezes system.slice, and needs the agent meanwhile. Nobody can reach a
+		// machine whose agent keeps dying, so that machine starts again.
+		"system/" + watchUnit: "[Unit]\nDescription=Starts the agent again when it has died\n" +
+			"DefaultDependencies=no\nIgnoreOnIsolate=yes\nRefuseManualStop=yes\n" +
+			"StartLimitIntervalSec=10min\nStartLimitBurst=5\nStartLimitAction=reboot\n" +
+			"[Service]\nExecStart=flock --no-fork " + agentFile + " " + lastProgram + " " + Successor + "\n" +
+			"Restart=always\nSlice=-.slice\nKillMode=process\nOOMPolicy=continue\nIgnoreSIGPIPE=no\n" +
+			"TasksMax=infinity\nStandardOutput=file:/dev/console\n",
 		"system/basic.target.d/10-formation.conf": "[Unit]\nWants=" + watchUnit + "\n",
 		// Nobody is kept from logging in before the services are up, so nobody has to be let
 		// in then. The end of the machine still keeps people out.

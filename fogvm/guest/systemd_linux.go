@@ -2,6 +2,8 @@ package guest
 
 import (
 	"context"
+	"crypto/rand"
+	"encoding/hex"
 	"errors"
 	"fmt"
 	"io"
@@ -23,10 +25,6 @@ import (
 const (
 	systemdPath = "/lib/systemd/systemd"
 	systemdRun  = "/run/systemd"
-	// lastProgram is what systemd makes process 1 when it has stopped everything. It
-	// is a copy of this program, which the agent runs from too: nothing of it is on
-	// the disk that has to be unmounted.
-	lastProgram = "/run/initramfs/shutdown"
 	unitGroups  = "/sys/fs/cgroup/system.slice"
 	leftRoot    = "/oldroot" // where systemd puts the root before it starts lastProgram
 )
@@ -93,7 +91,15 @@ func copyProgram(to string) error {
 func RunBeside(mesh func(dir string, log *slog.Logger) Mesh) {
 	log := consoleLogger()
 	a := newAgent(log, mesh(meshHome, log))
-	a.beside = &systemd{one: os.NewFile(3, "process 1"), procs: a.procs, log: log}
+	a.beside = &systemd{procs: a.procs, log: log}
+	if a.successor = slices.Contains(os.Args, Successor); a.successor {
+		a.beside.handed.Store(true)
+		fmt.Fprintln(a.out, "[the machine's agent had died and was started again; programs ran on]")
+	} else {
+		var mark [markSize]byte
+		rand.Read(mark[:]) // never fails
+		a.beside.one, a.beside.mark = os.NewFile(3, "process 1"), hex.EncodeToString(mark[:])
+	}
 	// What the application leaves behind becomes the agent's child, as it does where the
 	// agent is process 1.
 	if err := unix.Prctl(unix.PR_SET_CHILD_SUBREAPER, 1, 0, 0, 0); err != nil {
@@ -103,14 +109,15 @@ func RunBeside(mesh func(dir string, log *slog.Logger) Mesh) {
 	if _, err := a.run(context.Background()); err != nil {
 		log.Error("agent", "error", err)
 	}
-	os.Exit(1) // the machine starts again
+	os.Exit(1) // systemd starts a successor
 }
 
 // systemd is the agent's way to the process 1 beside it.
 type systemd struct {
 	one    *os.File // process 1 waits at its other end
 	handed atomic.Bool
-	alive  *os.File // its other end hears of the agent's end
+	mark   string   // see Info.Mark
+	alive  *os.File // agentFile, locked
 	procs  *processes
 	log    *slog.Logger
 	failed atomic.Pointer[string] // the services that failed, for people
@@ -154,10 +161,7 @@ func (s *systemd) handOver(cfg Config, env environment) error {
 	if err := openForLogins(); err != nil {
 		return err
 	}
-	if err := unix.Mkfifo(alivePipe, 0o600); err != nil {
-		return fmt.Errorf("make %s: %w", alivePipe, err)
-	}
-	if s.alive, err = os.OpenFile(alivePipe, os.O_RDWR, 0); err != nil {
+	if s.alive, err = lockAgentFile(s.mark); err != nil {
 		return err
 	}
 	return s.tell(wordSystemd)
@@ -289,13 +293,14 @@ func (s *systemd) sshPID() int {
 
 // unitSeat is the application's place in its unit. systemctl stops and starts it there.
 type unitSeat struct {
+	dir   string // for the state that a successor needs
 	group *group // the application's, below the unit's own
 	out   *journal
 	log   *slog.Logger
 }
 
 func newUnitSeat(log *slog.Logger) *unitSeat {
-	return &unitSeat{group: &group{filepath.Join(unitGroups, entrypointUnit, "app")}, out: &journal{}, log: log}
+	return &unitSeat{dir: filepath.Dir(agentFile), group: &group{filepath.Join(unitGroups, entrypointUnit, "app")}, out: &journal{}, log: log}
 }
 
 func (u *unitSeat) keeper() int {

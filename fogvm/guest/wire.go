@@ -17,6 +17,9 @@ type Info struct {
 	CPUs    int    `json:"cpus"`
 	// UptimeMillis is the guest's uptime when the agent was up.
 	UptimeMillis int64 `json:"uptime_ms"`
+	// Mark, in hexadecimal, is what the next agent of this boot begins with: see Channel.
+	// Empty: there will be none.
+	Mark string `json:"mark,omitempty"`
 }
 
 // streamKind is what the host opens a stream for; the first message on it.

@@ -1,0 +1,171 @@
+package guest
+
+import (
+	"bytes"
+	"context"
+	"encoding/hex"
+	"errors"
+	"fmt"
+	"io"
+	"net"
+	"sync"
+	"sync/atomic"
+	"time"
+)
+
+// Beside systemd an agent that dies is started again, on the same channel. The channel then
+// has the remains of the dead agent's session in both directions. A random mark, which the
+// first agent names in its hello, separates the sessions: the new agent sends the mark, the
+// host sends it back, and each side drops all bytes before it.
+
+// markSize is the length of that mark in bytes.
+const markSize = 32
+
+// errNewAgent ends a session whose agent has been replaced.
+var errNewAgent = errors.New("the guest has started another agent")
+
+// markFinder finds a mark in a stream that arrives in pieces.
+type markFinder struct {
+	mark []byte
+	seen []byte // the end of the stream so far, shorter than mark
+}
+
+// find says whether the mark ends in p, and how many bytes of p come before the mark.
+func (f *markFinder) find(p []byte) (before int, found bool) {
+	kept := len(f.seen)
+	f.seen = append(f.seen, p...)
+	if at := bytes.Index(f.seen, f.mark); at >= 0 {
+		f.seen = f.seen[:0]
+		return max(at-kept, 0), true
+	}
+	f.seen = append(f.seen[:0], f.seen[max(len(f.seen)-len(f.mark)+1, 0):]...)
+	return len(p), false
+}
+
+// skip reads r to the end of the mark. The other side must send nothing after the mark
+// until it has an answer.
+func (f *markFinder) skip(r io.Reader) error {
+	buf := make([]byte, 4<<10)
+	for {
+		n, err := r.Read(buf)
+		if _, found := f.find(buf[:n]); found {
+			return nil
+		}
+		if err != nil {
+			return err
+		}
+	}
+}
+
+// rejoin is a new agent's half of the exchange of marks.
+func rejoin(rw io.ReadWriter, mark []byte) error {
+	if _, err := rw.Write(mark); err != nil {
+		return fmt.Errorf("call the host: %w", err)
+	}
+	if err := (&markFinder{mark: mark}).skip(rw); err != nil {
+		return fmt.Errorf("wait for the host: %w", err)
+	}
+	return nil
+}
+
+// Channel is the host's end of the control channel for all agents of one boot. One
+// goroutine uses it. The caller closes the underlying connection.
+type Channel struct {
+	conn    net.Conn
+	session *session // the latest
+
+	reading, writing sync.Mutex // held while a session uses conn
+	finder           atomic.Pointer[markFinder]
+	marked           bool // the mark has been read and not answered yet; under reading
+}
+
+// NewChannel takes a connection that no agent has spoken on yet.
+func NewChannel(conn net.Conn) *Channel { return &Channel{conn: conn} }
+
+// Connect begins a session with the present agent, as the function Connect does. Closing
+// the Conn leaves the channel open.
+func (c *Channel) Connect(ctx context.Context) (*Conn, error) {
+	c.session = &session{Channel: c}
+	conn, err := Connect(ctx, c.session)
+	if err != nil {
+		return nil, err
+	}
+	if mark, err := hex.DecodeString(conn.info.Mark); err == nil && len(mark) == markSize {
+		c.finder.CompareAndSwap(nil, &markFinder{mark: mark})
+	}
+	return conn, nil
+}
+
+// ErrOneAgent is the error of AwaitAgent where the guest does not start its agent again.
+var ErrOneAgent = errors.New("the guest starts no second agent")
+
+// AwaitAgent ends the session, and waits at most limit for the guest's next agent.
+func (c *Channel) AwaitAgent(limit time.Duration) error {
+	finder := c.finder.Load()
+	if finder == nil {
+		return ErrOneAgent
+	}
+	if err := c.session.Close(); err != nil {
+		return err
+	}
+	c.reading.Lock()
+	defer c.reading.Unlock()
+	c.writing.Lock()
+	defer c.writing.Unlock()
+	if err := c.conn.SetDeadline(time.Now().Add(limit)); err != nil {
+		return err
+	}
+	if !c.marked {
+		if err := finder.skip(c.conn); err != nil {
+			return fmt.Errorf("wait for another agent: %w", err)
+		}
+	}
+	c.marked = false
+	if _, err := c.conn.Write(finder.mark); err != nil {
+		return fmt.Errorf("answer the new agent: %w", err)
+	}
+	return c.conn.SetDeadline(time.Time{})
+}
+
+// session is the part of a Channel's stream that belongs to one agent.
+type session struct {
+	*Channel
+	closing sync.Once
+	closed  atomic.Bool
+}
+
+func (s *session) Read(p []byte) (int, error) {
+	s.reading.Lock()
+	defer s.reading.Unlock()
+	if s.closed.Load() {
+		return 0, net.ErrClosed
+	}
+	if s.marked {
+		return 0, errNewAgent
+	}
+	n, err := s.conn.Read(p)
+	if finder := s.finder.Load(); finder != nil {
+		if n, s.marked = finder.find(p[:n]); s.marked {
+			err = errNewAgent
+		}
+	}
+	return n, err
+}
+
+func (s *session) Write(p []byte) (int, error) {
+	s.writing.Lock()
+	defer s.writing.Unlock()
+	if s.closed.Load() {
+		return 0, net.ErrClosed
+	}
+	return s.conn.Write(p)
+}
+
+// Close interrupts reads and writes that are under way.
+func (s *session) Close() (err error) {
+	s.closing.Do(func() {
+		s.closed.Store(true)
+		err = s.conn.SetDeadline(time.Unix(1, 0))
+	})
+	return err
+}

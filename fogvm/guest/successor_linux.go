@@ -1,0 +1,182 @@
+package guest
+
+import (
+	"cmp"
+	"context"
+	"encoding/hex"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"io"
+	"io/fs"
+	"math"
+	"os"
+	"path/filepath"
+	"slices"
+	"syscall"
+	"time"
+
+	"golang.org/x/sys/unix"
+)
+
+// When the agent beside systemd dies, systemd starts a successor. Services and the
+// entrypoint run on. This file has the state that an agent leaves for its successor.
+
+// rejoinTime is how long a successor waits for the host.
+const rejoinTime = time.Minute
+
+// BecomeSuccessor turns the process that systemd has started into the agent. It returns
+// only an error.
+func BecomeSuccessor() error {
+	// Programs of the guest must not inherit the lock that this process has waited for.
+	if err := unix.CloseRange(3, math.MaxUint32, unix.CLOSE_RANGE_CLOEXEC); err != nil {
+		return fmt.Errorf("close inherited files: %w", err)
+	}
+	return syscall.Exec(lastProgram, []string{Beside, Successor}, []string{"PATH=" + defaultPath})
+}
+
+// lockAgentFile writes the channel's mark to agentFile, and locks the file until the result
+// is closed or this process ends.
+func lockAgentFile(mark string) (*os.File, error) {
+	f, err := os.OpenFile(agentFile, os.O_CREATE|os.O_EXCL|os.O_WRONLY, 0o600)
+	if err != nil {
+		return nil, err
+	}
+	if _, err = f.WriteString(mark); err == nil {
+		err = unix.Flock(int(f.Fd()), unix.LOCK_EX)
+	}
+	if err != nil {
+		return nil, errors.Join(fmt.Errorf("%s: %w", agentFile, err), f.Close())
+	}
+	return f, nil
+}
+
+// rejoinHost ends the dead agent's session on port.
+func rejoinHost(port io.ReadWriteCloser) error {
+	text, err := os.ReadFile(agentFile)
+	if err != nil {
+		return err
+	}
+	mark, err := hex.DecodeString(string(text))
+	if err != nil {
+		return fmt.Errorf("%s: %w", agentFile, err)
+	}
+	defer time.AfterFunc(rejoinTime, func() { port.Close() }).Stop()
+	return rejoin(port, mark)
+}
+
+// Files in unitSeat.dir.
+const (
+	runFile    = "entrypoint.json" // savedRun
+	outputFile = "entrypoint.out"  // a named pipe
+)
+
+// savedRun is the latest event of the entrypoint, for a successor.
+type savedRun struct {
+	PID                   int
+	Since                 time.Time
+	Restarts              int
+	Running, Done, Failed bool
+	Reason                string
+}
+
+// save keeps an event of the run whose first process is pid.
+func (u *unitSeat) save(pid int, e appEvent) {
+	path := filepath.Join(u.dir, runFile)
+	text, err := json.Marshal(savedRun{pid, e.since, e.restarts, e.running, e.done, e.failed, e.reason})
+	if err == nil {
+		err = os.WriteFile(path+".new", text, 0o600)
+	}
+	if err == nil {
+		err = os.Rename(path+".new", path)
+	}
+	if err != nil {
+		u.log.Warn("the entrypoint's state is not saved", "error", err)
+	}
+}
+
+// saved is the state in which an earlier agent left the entrypoint; zero when none did.
+func (u *unitSeat) saved() (run savedRun) {
+	if u == nil {
+		return run
+	}
+	text, err := os.ReadFile(filepath.Join(u.dir, runFile))
+	if err == nil {
+		err = json.Unmarshal(text, &run)
+	}
+	if err != nil && !errors.Is(err, fs.ErrNotExist) {
+		u.log.Warn("the entrypoint's saved state", "error", err)
+	}
+	if !run.Running && len(u.group.pids()) > 0 { // the agent died right after a start
+		return savedRun{Since: time.Now(), Restarts: run.Restarts, Running: true}
+	}
+	return run
+}
+
+// newOutput makes the pipe for the output of one run. Beside systemd the pipe has a name,
+// and the entrypoint's end is open for reading too: while no agent reads, output waits in
+// the pipe, and the entrypoint gets no SIGPIPE.
+func (u *unitSeat) newOutput() (r, w *os.File, err error) {
+	if u == nil {
+		return os.Pipe()
+	}
+	path := filepath.Join(u.dir, outputFile)
+	if err := os.RemoveAll(path); err != nil {
+		return nil, nil, err
+	}
+	if err := unix.Mkfifo(path, 0o600); err != nil {
+		return nil, nil, fmt.Errorf("make %s: %w", path, err)
+	}
+	if w, err = os.OpenFile(path, os.O_RDWR, 0); err != nil {
+		return nil, nil, err
+	}
+	if r, err = u.openOutput(); err != nil {
+		return nil, nil, errors.Join(err, w.Close())
+	}
+	return r, w, nil
+}
+
+func (u *unitSeat) openOutput() (*os.File, error) {
+	return os.OpenFile(filepath.Join(u.dir, outputFile), os.O_RDONLY|unix.O_NONBLOCK, 0)
+}
+
+// resume supervises a run that an earlier agent started, as once does. The process is
+// systemd's child now, so its exit code is not known, and its end counts as a failure.
+func (e *entrypoint) resume(ctx context.Context, run savedRun, grace func() time.Duration, started func()) ending {
+	end := ending{cmd: e.cmd, began: run.Since, code: unknownCode}
+	r, err := e.seat.openOutput()
+	if err != nil {
+		e.cmd.group.end(grace())
+		end.err = err
+		return end
+	}
+	finishCopy := e.copyOutput(r)
+	e.pid.Store(int64(run.PID))
+	foreground := slices.Contains(e.cmd.group.pids(), run.PID)
+	runs := func() bool {
+		pids := e.cmd.group.pids()
+		return slices.Contains(pids, run.PID) || !foreground && len(pids) > 0
+	}
+	awaitEnd := func(ctx context.Context) {
+		for ctx.Err() == nil && runs() {
+			select {
+			case <-ctx.Done():
+			case <-time.After(250 * time.Millisecond):
+			}
+		}
+	}
+	if runs() {
+		started()
+	}
+	awaitEnd(ctx)
+	limit := time.Now().Add(grace())
+	if foreground && runs() {
+		killGroup(run.PID, cmp.Or(e.stop, syscall.SIGTERM))
+		stopping, cancel := context.WithDeadline(context.Background(), limit)
+		defer cancel()
+		awaitEnd(stopping)
+	}
+	e.cmd.group.end(time.Until(limit))
+	end.output = finishCopy()
+	return end
+}
