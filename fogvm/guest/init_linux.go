@@ -42,7 +42,7 @@ func Init(mesh func(dir string, log *slog.Logger) Mesh) {
 	var power Power
 	var err error
 	if failed == nil && os.Getenv(InitVariable) == InitSystemd && isProgram(systemdPath) {
-		power, err = becomeSystemd()
+		power, err = becomeSystemd(log)
 	} else {
 		a := newAgent(log, mesh(meshHome, log))
 		if failed != nil {

@@ -38,7 +38,7 @@ const (
 
 // becomeSystemd starts the agent as a process of its own, and makes process 1 systemd
 // once the agent has its configuration. It returns only what ends the machine.
-func becomeSystemd() (Power, error) {
+func becomeSystemd(log *slog.Logger) (Power, error) {
 	if err := copyProgram(lastProgram); err != nil {
 		return Power{}, err
 	}
@@ -65,6 +65,9 @@ func becomeSystemd() (Power, error) {
 	}
 	if word[0] != wordSystemd {
 		return Power{Reboot: word[0] == wordReboot}, nil
+	}
+	if err := diskReserve.close(); err != nil { // this process opened it, not the agent
+		log.Warn("disk", "error", err)
 	}
 	err = syscall.Exec(systemdPath, []string{"/sbin/init"}, []string{"PATH=" + defaultPath, "TERM=linux"})
 	return Power{Reboot: true}, fmt.Errorf("start systemd: %w", err)
