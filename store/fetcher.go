@@ -11,7 +11,9 @@ import (
 
 // Fetcher is what the store needs of the network. p2p/exchange implements it.
 // Nothing it returns is trusted. One that also has Broke(peer.ID, error) is told
-// of peers that gave other bytes than they were asked for.
+// of peers that gave other bytes than they were asked for. One that has ID() peer.ID shares
+// a fetch with other nodes that fetch the same pack, and one that has Peers() []peer.ID
+// asks those peers when no holder is known.
 type Fetcher interface {
 	// Providers lists peers that may hold c, best first. It may take seconds;
 	// an empty list is no error.

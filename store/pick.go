@@ -291,7 +291,7 @@ func (w *work) ours(fellows []*source, now time.Time) (int, bool) {
 		if !w.todo(i) || w.heldBy(fellows, i) {
 			continue
 		}
-		if w.owner(fellows, i) == w.self {
+		if w.self == "" || w.owner(fellows, i) == w.self { // without an ID no share is known
 			return i, true
 		}
 		foreign, found = i, true

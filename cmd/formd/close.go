@@ -6,8 +6,6 @@ import (
 	"net"
 	"net/http"
 
-	"github.com/ipfs/boxo/exchange"
-	"github.com/ipfs/go-cid"
 	"github.com/libp2p/go-libp2p/core/peer"
 
 	"github.com/formthefog/formation/p2p"
@@ -55,25 +53,16 @@ func (d *formd) close() error {
 	return errors.Join(errs...)
 }
 
-// fetcher gives the node's exchange the type the store declares.
-type fetcher struct{ node *p2p.Node }
+// fetcher is the node as the store's network. It embeds the node, because the store also
+// looks for methods that store.Fetcher does not name.
+type fetcher struct{ *p2p.Node }
 
-func (f fetcher) Providers(ctx context.Context, c cid.Cid) ([]peer.ID, error) {
-	return f.node.Providers(ctx, c)
-}
-
-func (f fetcher) Provide(ctx context.Context, c cid.Cid) error { return f.node.Provide(ctx, c) }
-
-func (f fetcher) Session(ctx context.Context, from []peer.ID) (exchange.Fetcher, error) {
-	return f.node.Session(ctx, from)
-}
-
-func (f fetcher) Bulk(ctx context.Context, from peer.ID) (store.Bulk, error) {
-	return f.node.Bulk(ctx, from)
-}
-
-// Peers are the connected members.
-func (f fetcher) Peers() []peer.ID { return f.node.Peers() }
+// Without its ID a node cannot tell its own share of a fetch from that of other nodes.
+var _ interface {
+	store.Fetcher
+	ID() peer.ID
+	Peers() []peer.ID
+} = fetcher{}
 
 // Broke tells of a peer that gave other blocks than it was asked for.
-func (f fetcher) Broke(p peer.ID, err error) { f.node.Broke(p, p2p.Blocks, err) }
+func (f fetcher) Broke(p peer.ID, err error) { f.Node.Broke(p, p2p.Blocks, err) }
