@@ -12,18 +12,22 @@ import (
 
 	"golang.org/x/sys/unix"
 
-	"github.com/digitalocean/go-qemu/qmp"
-
 	"github.com/formthefog/formation/p2p/panics"
 )
 
-// qmpClient speaks QMP over an inherited socket. go-qemu's message types are
-// used; its SocketMonitor is not: it can only dial a path (a socket on disk
+// qmpEvent is a message that QEMU sends unasked.
+type qmpEvent struct {
+	Event string         `json:"event"`
+	Data  map[string]any `json:"data"`
+}
+
+// qmpClient speaks QMP over an inherited socket. go-qemu's SocketMonitor is not
+// used: it can only dial a path (a socket on disk
 // that others could drive, under the path length limit), it waits for replies
 // without a context, and it stops reading replies while an event is unread.
 type qmpClient struct {
 	conn   net.Conn
-	events func(qmp.Event) // called from the reading goroutine; must not block
+	events func(qmpEvent) // called from the reading goroutine; must not block
 
 	mu      sync.Mutex
 	lastID  int
@@ -60,7 +64,7 @@ func (q *qmpClient) run() (err error) {
 		switch {
 		case m.QMP != nil: // the greeting
 		case m.Event != "":
-			var e qmp.Event
+			var e qmpEvent
 			if err := json.Unmarshal(scanner.Bytes(), &e); err != nil {
 				return fmt.Errorf("qmp: %w", err)
 			}
@@ -72,7 +76,7 @@ func (q *qmpClient) run() (err error) {
 	return scanner.Err()
 }
 
-func newQMP(conn net.Conn, events func(qmp.Event)) *qmpClient {
+func newQMP(conn net.Conn, events func(qmpEvent)) *qmpClient {
 	return &qmpClient{conn: conn, events: events, waiting: map[int]chan qmpReply{}}
 }
 

@@ -10,8 +10,6 @@ import (
 	"strings"
 	"testing"
 	"time"
-
-	"github.com/digitalocean/go-qemu/qmp"
 )
 
 // TestQMP: events between replies, an error, a late reply to a command that was
@@ -19,7 +17,7 @@ import (
 func TestQMP(t *testing.T) {
 	ours, theirs := net.Pipe()
 	heard := make(chan string, 4)
-	q := newQMP(ours, func(e qmp.Event) { heard <- fmt.Sprint(e.Event, " ", e.Data["reason"]) })
+	q := newQMP(ours, func(e qmpEvent) { heard <- fmt.Sprint(e.Event, " ", e.Data["reason"]) })
 	ran := make(chan error, 1)
 	go func() { ran <- q.run() }()
 	commands := make(chan string)
@@ -94,7 +92,7 @@ func FuzzQMP(f *testing.F) {
 	f.Add([]byte("[[[["))
 	f.Fuzz(func(t *testing.T, b []byte) {
 		heard := 0
-		q := newQMP(said{r: bytes.NewReader(b)}, func(qmp.Event) { heard++ })
+		q := newQMP(said{r: bytes.NewReader(b)}, func(qmpEvent) { heard++ })
 		waits := make(chan qmpReply, 1)
 		q.waiting[1] = waits
 		_ = q.run() // any error is fine

@@ -4,8 +4,6 @@ import (
 	"context"
 	"fmt"
 	"time"
-
-	"github.com/digitalocean/go-qemu/qmp"
 )
 
 // QEMU pauses a VM whose write the host's disk has no room for, and the guest
@@ -14,7 +12,7 @@ import (
 // resumeInterval is how often a paused machine is tried again.
 const resumeInterval = 5 * time.Second
 
-func (m *machine) onEvent(e qmp.Event) {
+func (m *machine) onEvent(e qmpEvent) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	switch e.Event {
