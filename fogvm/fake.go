@@ -303,6 +303,9 @@ func (v *fakeVM) tell(_ context.Context, req shimRequest) error {
 	if err := v.f.faultOf(req.Op, v.vm.ID); err != nil {
 		return err
 	}
+	if req.Op == opGrow {
+		return v.growDisks(req.Grow)
+	}
 	if req.Op == opHold {
 		v.hold(req.Until)
 		return nil
@@ -316,6 +319,17 @@ func (v *fakeVM) tell(_ context.Context, req shimRequest) error {
 		v.secrets = req.Secrets
 	}
 	return nil
+}
+
+func (v *fakeVM) growDisks(to growth) error {
+	err := fakeDisk(filepath.Join(v.dir, diskFile), to.DiskBytes)
+	if err == nil && to.VolumeBytes > 0 {
+		err = fakeDisk(filepath.Join(volumeDir(v.dir), diskFile), to.VolumeBytes)
+	}
+	if err == nil {
+		v.set(func(s *Status) { s.Restart = to.Restart })
+	}
+	return err
 }
 
 func (v *fakeVM) open(_ context.Context, req shimRequest) (net.Conn, error) {

@@ -33,6 +33,9 @@ type VM struct {
 	// Restart: when it changes the VM is stopped and started as it is wanted by then,
 	// with its disk: other layers, more memory, a larger disk.
 	Restart uint64 `json:"restart"`
+	// Settings is as Restart, but stays the same for another pack and for other sizes of
+	// disks. While it does, a ready VM gets larger disks without being stopped. 0: not known.
+	Settings uint64 `json:"settings,omitempty"`
 
 	// Kernel is a bzImage, Initrd the base's cpio of kernel modules with its
 	// load list (guest.ModuleList). Both are paths on this host, only read.
@@ -45,7 +48,7 @@ type VM struct {
 	// VCPU is 1 to 128. MemoryBytes is 128 MiB to 256000 MiB and a multiple of
 	// 1 MiB. DiskBytes is the size of the guest's writable disk, a multiple of
 	// 4 KiB, at least 64 MiB; the file on the host is sparse. A disk that is there
-	// grows to it at the next start; one that is larger stays as it is.
+	// grows to it with the next Restart; one that is larger stays as it is.
 	VCPU        int    `json:"vcpu"`
 	MemoryBytes uint64 `json:"memory_bytes"`
 	DiskBytes   uint64 `json:"disk_bytes"`
@@ -127,6 +130,8 @@ type Status struct {
 	HasData bool `json:"has_data,omitempty"`
 	// Pack is the VM.Pack that its disk was last started with.
 	Pack string `json:"pack,omitempty"`
+	// Settings is the VM.Settings that it was last started with.
+	Settings uint64 `json:"settings,omitempty"`
 	// Disk is how full the guest says that its disk is, and Volumes that of its volumes.
 	// Zero: not known.
 	Disk    guest.DiskUse `json:"disk,omitzero"`

@@ -88,6 +88,8 @@ func (s *shim) answer(ctx context.Context, c *lineConn) {
 			}
 			_ = c.writeLine(reply) // who asked may be gone
 		}
+	case opGrow:
+		s.reply(c, s.growDisks(ctx, req.Grow))
 	case opHold:
 		s.reply(c, s.hold(req.Until))
 	default:

@@ -90,6 +90,7 @@ type shimRequest struct {
 	Mark  string `json:"mark,omitempty"`
 	// Room is how many bytes a copy may take.
 	Room uint64 `json:"room,omitempty"`
+	Grow growth `json:"grow,omitzero"`
 }
 
 const (
@@ -106,6 +107,7 @@ const (
 	opSecrets   = "secrets"   // replaces the guest's secrets
 	opHold      = "hold"      // lets a fenced VM run until Until, or no longer when that is endLease
 	opCopy      = "copy"      // has QEMU copy the volumes into a new file Name beside them; a second reply tells the end
+	opGrow      = "grow"      // enlarges the disks of the running guest to Grow
 	opMesh      = "mesh"      // frames of the guest's mesh, as a MeshPort has them
 	opMeshNews  = "mesh-news" // a stream of guest.News
 )
@@ -166,6 +168,8 @@ var shimTimeout = 5 * time.Second
 // timeout bounds the wait for the reply; what follows it takes its time.
 func (r shimRequest) timeout() time.Duration {
 	switch r.Op {
+	case opGrow:
+		return growTime
 	case opDial, opDialUDP, opExec, opReboot, opAuthorize, opSecrets, opMeshNews:
 		return shimTimeout + 25*time.Second // the guest's part
 	}

@@ -32,14 +32,15 @@ type worker struct {
 	failures int             // ends in a row that nobody asked for
 	notUntil time.Time       // back-off
 
-	mu     sync.Mutex
-	inst   instance // nil: not running
-	status Status   // but for Size, HasData, HasVolumes and Pack
-	size   Size     // of have
-	pack   string   // of have
-	data   bool     // the disk holds data
-	kept   bool     // the volumes do
-	cause  string   // why it failed last; "" once it has run since
+	mu       sync.Mutex
+	inst     instance // nil: not running
+	status   Status   // but for Size, HasData, HasVolumes, Pack and Settings
+	size     Size     // of have
+	pack     string   // of have
+	settings uint64   // of have
+	data     bool     // the disk holds data
+	kept     bool     // the volumes do
+	cause    string   // why it failed last; "" once it has run since
 }
 
 // A run this long counts as a success for the back-off.
@@ -131,7 +132,7 @@ func (w *worker) snapshot() Status {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	s := w.status
-	s.Size, s.HasData, s.HasVolumes, s.Pack = w.size, w.data, w.kept, w.pack
+	s.Size, s.HasData, s.HasVolumes, s.Pack, s.Settings = w.size, w.data, w.kept, w.pack, w.settings
 	if s.Phase == Launching && s.Reason == "" && w.cause != "" {
 		s.Reason = guest.ClipReason("it starts again after a failure: " + w.cause)
 	}
@@ -146,15 +147,16 @@ func sizeOf(vm VM) Size {
 func (w *worker) prepared(spec *shimSpec) {
 	w.have = spec
 	var size Size
-	pack := ""
+	pack, settings := "", uint64(0)
 	if spec != nil {
+		settings = spec.VM.Settings
 		size, pack, w.owner = sizeOf(spec.VM), spec.VM.Pack, orElse(spec.VM.OwnerKey, w.owner)
 	}
 	data := spec != nil && holdsData(w.dir)
 	kept := holdsVolumes(volumeDir(w.dir))
 	w.mu.Lock()
 	differs := w.size != size || w.data != data || w.kept != kept || w.pack != pack
-	w.size, w.data, w.kept, w.pack = size, data, kept, pack
+	w.size, w.data, w.kept, w.pack, w.settings = size, data, kept, pack, settings
 	w.mu.Unlock()
 	if differs {
 		w.m.notify()
@@ -283,14 +285,19 @@ func (w *worker) notePack(pack string) error {
 	if pack == "" || w.have.VM.Pack != "" {
 		return nil
 	}
+	return w.redefine(func(vm *VM) { vm.Pack = pack })
+}
+
+// redefine changes the saved definition of a VM that runs on.
+func (w *worker) redefine(change func(*VM)) error {
 	file, spec := filepath.Join(w.dir, specFile), new(shimSpec)
 	err := readJSONFile(file, spec)
 	if err == nil {
-		spec.VM.Pack = pack
+		change(&spec.VM)
 		err = saveJSONFile(file, spec)
 	}
 	if err != nil {
-		return fmt.Errorf("note its pack: %w", err)
+		return fmt.Errorf("save its definition: %w", err)
 	}
 	w.prepared(spec)
 	return nil
@@ -412,6 +419,9 @@ func (w *worker) step(ctx context.Context) (gone bool, retry time.Duration, err 
 		w.forgive()
 	}
 	if w.running() != nil && w.have != nil {
+		if !w.growOnline(ctx, want) {
+			return false, w.m.cfg.Backoff, nil
+		}
 		if w.have.VM.Restart == want.Restart {
 			if err := errors.Join(w.notePack(want.Pack), w.authorize(ctx, want.Guest.SSHKeys), w.giveSecrets(ctx, want.Secrets)); err != nil {
 				return false, w.m.cfg.Backoff, err

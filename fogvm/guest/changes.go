@@ -4,6 +4,7 @@ import (
 	_ "embed"
 	"path"
 	"slices"
+	"strconv"
 	"strings"
 )
 
@@ -38,6 +39,15 @@ func ReadChanges(still bool) []string {
 // SyncVolumes is the command that brings what programs have written to the volumes' disk.
 // The agent does it by itself: no program is started.
 func SyncVolumes() []string { return []string{"/bin/sync", "-f", "/run/formation/volumes"} }
+
+// fillCommand is the name of FillDisk's command, which the agent carries out itself.
+const fillCommand = "@fill-disk"
+
+// FillDisk is the command that enlarges the file system on the disk with that serial, once
+// the guest sees that the disk has size bytes.
+func FillDisk(serial string, size uint64) []string {
+	return []string{fillCommand, serial, strconv.FormatUint(size, 10)}
+}
 
 // WriteVolumes is the command that takes a tar stream with a folder for each volume, by
 // run.Volume.Folder. It counts for nothing before AcceptVolumes.

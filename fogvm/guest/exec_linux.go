@@ -31,6 +31,15 @@ func (a *agent) exec(ctx context.Context, req ExecRequest, stream net.Conn) {
 		_ = out.write(FrameExit, encodeExit(code))
 		return
 	}
+	if len(req.Argv) == 3 && req.Argv[0] == fillCommand {
+		kind, answer := FrameExit, encodeExit(0)
+		if err := fillGrownDisk(ctx, req.Argv[1], req.Argv[2]); err != nil {
+			kind, answer = FrameError, []byte(clip(err.Error(), maxExecError))
+		}
+		a.survey()
+		_ = out.write(kind, answer) // the host may have stopped waiting
+		return
+	}
 	s, err := a.startExec(req)
 	if err != nil {
 		// The stream may be gone already; then nobody waits for the reason.

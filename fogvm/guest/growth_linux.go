@@ -1,12 +1,14 @@
 package guest
 
 import (
+	"context"
 	"errors"
 	"fmt"
 	"os"
 	"path/filepath"
 	"strconv"
 	"strings"
+	"time"
 	"unsafe"
 
 	"golang.org/x/sys/unix"
@@ -41,6 +43,32 @@ func fillDisk(sys, device, dir string) error {
 		return fmt.Errorf("enlarge the file system to %d blocks: %w", blocks, errno)
 	}
 	return nil
+}
+
+// fillGrownDisk carries out FillDisk. The kernel learns of a new size a moment after QEMU.
+func fillGrownDisk(ctx context.Context, serial, size string) error {
+	want, err := strconv.ParseUint(size, 10, 64)
+	if err != nil {
+		return err
+	}
+	found, err := disks("/sys")
+	if err != nil {
+		return err
+	}
+	dir := map[string]string{DiskSerial: diskHome, VolumesSerial: volumesHome}[serial]
+	if dir == "" || found[serial] == "" {
+		return fmt.Errorf("there is no writable disk %q", serial)
+	}
+	ctx, cancel := context.WithTimeout(ctx, time.Minute)
+	defer cancel()
+	for deviceSize(dir, 0) < want {
+		select {
+		case <-ctx.Done():
+			return fmt.Errorf("disk %s has not grown to %d bytes: %w", serial, want, ctx.Err())
+		case <-time.After(10 * time.Millisecond):
+		}
+	}
+	return fillDisk("/sys", found[serial], dir)
 }
 
 // usedDisk measures the file system of dir; zero when it cannot.

@@ -61,3 +61,33 @@ func TestGrowthWaitsForRoom(t *testing.T) {
 		return nil
 	})
 }
+
+func TestReplicaServesWhileItsDiskGrows(t *testing.T) {
+	h, l := newHub(), newLibrary()
+	m := newMachine(t, h, l, 1)
+	web := ship(t, m, l.add("one", store.RunConfig{}), 1)
+	web.set(m, func(s *crdt.Spec) { s.NameDisk("named") })
+	current := func() bool {
+		spec, _ := m.state.View().Instance(web.id)
+		claims := m.state.View().Claims(web.id)
+		return len(claims) == 1 && claims[0].Ready && claims[0].SpecGeneration == spec.Generation
+	}
+	within(t, 20*time.Second, "the replica is ready", func() error {
+		if !current() {
+			return fmt.Errorf("%+v", m.vms.List())
+		}
+		return nil
+	})
+	before := m.vms.List()[0]
+	web.set(m, func(s *crdt.Spec) { s.DiskBytes *= 2 })
+	within(t, 20*time.Second, "the disk has grown", func() error {
+		claim, vm := m.state.View().Claims(web.id)[0], m.vms.List()[0]
+		if !claim.Ready || vm.Launches != before.Launches {
+			t.Fatalf("it stopped serving: %+v, %+v", claim, vm)
+		}
+		if !current() || vm.Size.DiskBytes != 2*before.Size.DiskBytes {
+			return fmt.Errorf("%+v, %+v", claim, vm)
+		}
+		return nil
+	})
+}

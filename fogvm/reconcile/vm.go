@@ -33,7 +33,7 @@ func (r *Reconciler) vmStatus() map[string]plan.VMStatus {
 	out := map[string]plan.VMStatus{}
 	for _, s := range r.cfg.VMs.List() {
 		out[s.ID] = plan.VMStatus{
-			Incarnation: s.Incarnation, Restart: s.Restart, Phase: plan.VMPhase(s.Phase), Ready: s.Ready,
+			Incarnation: s.Incarnation, Restart: s.Restart, Settings: s.Settings, Phase: plan.VMPhase(s.Phase), Ready: s.Ready,
 			Booted: !s.AgentAt.IsZero(),
 			Reason: s.Reason, Accel: s.Accel, StartedAt: unixOf(s.StartedAt), ReadyAt: unixOf(s.ReadyAt),
 			SSHHostKey: s.SSHHostKey, MeshKey: s.MeshKey, Fenced: s.Fenced,
@@ -187,7 +187,7 @@ func define(ctx context.Context, content Content, s *crdt.Spec, v plan.VM) (fogv
 	vm := fogvm.VM{
 		ID: v.ID, Incarnation: v.Incarnation, Pack: v.Pack, Run: v.Run, Restart: v.Restart, Fenced: v.Fenced,
 		VCPU: size.CPUs, MemoryBytes: size.Memory, DiskBytes: size.Disk - volumes, VolumeBytes: volumes,
-		Guest: guestConfig(s, root, v.Slot.Slot),
+		Settings: plan.SettingsToken(s), Guest: guestConfig(s, root, v.Slot.Slot),
 	}
 	if s.Partition == "" || s.Partition == crdt.PartitionKeep {
 		vm.StopTimeout = patience

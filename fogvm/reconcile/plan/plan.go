@@ -126,6 +126,7 @@ const (
 type VMStatus struct {
 	Incarnation string
 	Restart     uint64
+	Settings    uint64 // its SettingsToken; 0: not known
 	Phase       VMPhase
 	Booted      bool // its agent has answered since StartedAt
 	Ready       bool

@@ -54,6 +54,14 @@ func RestartToken(s *crdt.Spec) uint64 {
 	return binary.BigEndian.Uint64(h.Sum(nil))
 }
 
+// SettingsToken is RestartToken without the pack and the size of the disk. Those may change
+// without a boot, if the new pack differs only in larger disks.
+func SettingsToken(s *crdt.Spec) uint64 {
+	rest := *s
+	rest.Pack, rest.DiskBytes = "", 0
+	return RestartToken(&rest)
+}
+
 // run wants the VM of a claim this node keeps, and says how it does. It reports
 // false when there is no VM, nor room for one: the slot is given up.
 func (p *planner) run(s *crdt.Spec, claims []crdt.Claim, c crdt.Claim) bool {
@@ -98,6 +106,7 @@ func (p *planner) run(s *crdt.Spec, claims []crdt.Claim, c crdt.Claim) bool {
 		p.awaitSecrets(s, c, id, vm, there)
 		return true
 	}
+	before := c
 	c.Pack, c.SpecGeneration = s.Pack, s.Generation
 	if s.Partition == crdt.PartitionFence && p.awaitLease(s, c, id, vm, there) {
 		return true
@@ -106,13 +115,17 @@ func (p *planner) run(s *crdt.Spec, claims []crdt.Claim, c crdt.Claim) bool {
 		ID: id, Slot: Slot{c.Instance, c.Slot}, Pack: s.Pack, Run: true, Incarnation: incarnation, Restart: restart,
 		Fenced: s.Partition == crdt.PartitionFence,
 	})
-	if current {
+	switch {
+	case current:
 		p.observeVM(&c, vm)
 		if l := p.Leases[s.ID]; !vm.Ready && vm.Reason != "" && l.Reason != "" { // it is paused
 			c.Reason += ": " + l.Reason
 		}
 		c.Reason = orElse(orElse(c.Reason, p.Secrets[s.ID]), kept)
-	} else {
+	case vm.Ready && vm.Incarnation == incarnation && vm.Settings == SettingsToken(s):
+		c = before // it serves while its disks grow, or until it is being stopped
+		p.observeVM(&c, vm)
+	default:
 		c.Phase, c.Reason = crdt.ClaimLaunching, ""
 		awaitMachine(&c, vm)
 	}

@@ -1,0 +1,136 @@
+package fogvm
+
+import (
+	"bytes"
+	"context"
+	"encoding/json"
+	"fmt"
+	"io"
+	"os"
+	"path/filepath"
+	"slices"
+	"time"
+
+	"github.com/formthefog/formation/fogvm/guest"
+)
+
+// Disks and volumes grow while the guest runs. Each step may be repeated, and if one fails,
+// the VM is started again, which enlarges them too.
+
+// growTime is how long a guest may take to enlarge its file systems.
+const growTime = 2 * time.Minute
+
+// growth is the argument of opGrow: fields of the VM as it is wanted.
+type growth struct {
+	DiskBytes   uint64 `json:"disk_bytes"`
+	VolumeBytes uint64 `json:"volume_bytes"`
+	Restart     uint64 `json:"restart"`
+}
+
+// onlyGrows says whether want is have with larger disks.
+func onlyGrows(have, want VM) bool {
+	if want.Settings == 0 || want.DiskBytes <= have.DiskBytes && want.VolumeBytes <= have.VolumeBytes {
+		return false
+	}
+	rest := func(vm VM) ([]byte, error) { // as JSON, which have may have been read from
+		vm.Pack, vm.Restart, vm.DiskBytes, vm.VolumeBytes, vm.AwaitSecrets = "", 0, 0, 0, false
+		vm.Guest.Volumes = slices.Clone(vm.Guest.Volumes)
+		for i := range vm.Guest.Volumes {
+			vm.Guest.Volumes[i].Bytes = 0
+		}
+		return json.Marshal(vm)
+	}
+	a, errA := rest(have)
+	b, errB := rest(want)
+	return errA == nil && errB == nil && bytes.Equal(a, b)
+}
+
+// growOnline enlarges the disks of a ready VM if nothing else is to change. It returns false
+// when it has to wait for a copy of volumes, during which their size must not change.
+func (w *worker) growOnline(ctx context.Context, want VM) bool {
+	if w.have.VM.Restart == want.Restart || !w.snapshot().Ready || !onlyGrows(w.have.VM, want) {
+		return true
+	}
+	if !w.m.copying.TryLock() {
+		return false
+	}
+	defer w.m.copying.Unlock()
+	if err := w.growDisks(ctx, want); err != nil {
+		w.m.log.Warn("disks cannot grow while the VM runs; it starts again", "instance", w.id, "error", err)
+	}
+	return ctx.Err() == nil
+}
+
+func (w *worker) growDisks(ctx context.Context, want VM) error {
+	want.DiskBytes, want.VolumeBytes = max(want.DiskBytes, w.have.VM.DiskBytes), max(want.VolumeBytes, w.have.VM.VolumeBytes)
+	if err := w.running().tell(ctx, shimRequest{Op: opGrow, Grow: growth{want.DiskBytes, want.VolumeBytes, want.Restart}}); err != nil {
+		return err
+	}
+	if want.VolumeBytes > 0 {
+		if err := w.m.noteVolumesPack(want); err != nil {
+			return err
+		}
+	}
+	if err := w.redefine(func(vm *VM) { *vm = want }); err != nil {
+		return err
+	}
+	w.m.log.Info("disks grew while the VM ran", "instance", w.id, "disk", want.DiskBytes, "volumes", want.VolumeBytes)
+	return nil
+}
+
+// noteVolumesPack records the pack that the volumes of a running VM belong to now.
+func (m *Manager) noteVolumesPack(vm VM) error {
+	m.asideMu.Lock()
+	defer m.asideMu.Unlock()
+	note, err := readVolumesNote(m.volumesOf(vm.ID))
+	if err != nil {
+		return err
+	}
+	note.Pack = vm.Pack
+	return saveVolumesNote(m.volumesOf(vm.ID), note)
+}
+
+// growDisks has QEMU enlarge the disks, and the guest its file systems on them.
+func (s *shim) growDisks(ctx context.Context, to growth) error {
+	ctx, cancel := context.WithTimeout(ctx, growTime)
+	defer cancel()
+	err := s.growDisk(ctx, s.dir, guest.DiskSerial, to.DiskBytes)
+	if err == nil && to.VolumeBytes > 0 {
+		err = s.growDisk(ctx, volumeDir(s.dir), guest.VolumesSerial, to.VolumeBytes)
+	}
+	if err == nil {
+		s.update(func(st *Status) { st.Restart = to.Restart })
+	}
+	return err
+}
+
+func (s *shim) growDisk(ctx context.Context, dir, serial string, size uint64) error {
+	s.mu.Lock()
+	m := s.machine
+	s.mu.Unlock()
+	if m == nil {
+		return ErrNotRunning
+	}
+	// QEMU would cut a disk that an interrupted growth has left larger.
+	info, err := os.Stat(filepath.Join(dir, diskFile))
+	if err != nil {
+		return err
+	}
+	size = max(size, uint64(info.Size()))
+	// The new size is durable before a file system counts on it.
+	if err := growDisk(filepath.Join(dir, diskFile), size); err != nil {
+		return err
+	}
+	if err := m.qmp.with(ctx, "block_resize", map[string]any{"node-name": serial, "size": size}, nil); err != nil {
+		return err
+	}
+	conn, err := s.exec(&guest.ExecRequest{Argv: guest.FillDisk(serial, size)})
+	if err != nil {
+		return err
+	}
+	code, err := guest.RunExec(ctx, conn, guest.ExecIO{Stdout: io.Discard, Stderr: io.Discard})
+	if err == nil && code != 0 {
+		err = fmt.Errorf("enlarge the file system of %s: exit code %d", serial, code)
+	}
+	return err
+}
