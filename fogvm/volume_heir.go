@@ -6,6 +6,7 @@ import (
 	"io/fs"
 	"os"
 	"path/filepath"
+	"time"
 )
 
 // ErrNoVolumes: there are no such volumes that another VM could have.
@@ -99,11 +100,26 @@ func (m *Manager) keepBefore(from, to string, c Checkpoint) error {
 		return nil
 	}
 	c.Made = m.now().UTC()
-	c.Name = before + c.Made.Format("20060102-150405")
-	kept := filepath.Join(to, checkpointsDir, c.Name) // counts once the disk is in it
+	var kept string // counts once the disk is in it
+	// An earlier restore of the same second must keep its checkpoint.
+	for at := c.Made; ; at = at.Add(time.Second) {
+		c.Name = before + at.Format("20060102-150405")
+		kept = filepath.Join(to, checkpointsDir, c.Name)
+		if _, err := os.Lstat(kept); errors.Is(err, fs.ErrNotExist) {
+			break
+		} else if err != nil {
+			return err
+		}
+	}
 	err := errors.Join(os.MkdirAll(kept, 0o700), saveJSONFile(filepath.Join(kept, checkpointFile), c))
+	if err == nil {
+		err = syncFolder(filepath.Dir(kept))
+	}
 	if err == nil {
 		err = os.Rename(present, filepath.Join(kept, diskFile))
 	}
-	return err
+	if err != nil {
+		return errors.Join(err, os.RemoveAll(kept))
+	}
+	return syncFolder(kept)
 }
