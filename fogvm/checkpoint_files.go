@@ -235,7 +235,11 @@ func mergeChanges(dir string) error {
 		return err
 	}
 	for _, lower := range files[1:] {
-		if err := blocks.Merge(files[0], lower); err != nil {
+		err := blocks.Merge(files[0], lower)
+		if errors.Is(err, blocks.ErrPinned) {
+			break // several files have the same content; the next settleCheckpoints merges them
+		}
+		if err != nil {
 			return err
 		}
 		moment("files merged")

@@ -24,7 +24,7 @@ func (m *Manager) SendCheckpoint(ctx context.Context, id, name string, w io.Writ
 }
 
 // openCheckpoint opens the disk that a checkpoint has. It stays whole, whatever becomes of
-// the checkpoint: files that are deleted or merged are open.
+// the checkpoint: deleted files are open, and no merge changes a pinned one.
 func (m *Manager) openCheckpoint(ctx context.Context, id, name string) (blocks.Source, error) {
 	if err := m.awaitCopying(ctx); err != nil {
 		return nil, err
@@ -38,6 +38,9 @@ func (m *Manager) openCheckpoint(ctx context.Context, id, name string) (blocks.S
 		stack, err := blocks.OpenStack(filesBelow(all, &c))
 		if err != nil {
 			return nil, err
+		}
+		if err := stack.Pin(); err != nil {
+			return nil, errors.Join(err, stack.Close())
 		}
 		return stack, nil
 	}

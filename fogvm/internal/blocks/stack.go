@@ -2,7 +2,10 @@ package blocks
 
 import (
 	"errors"
+	"fmt"
 	"os"
+
+	"golang.org/x/sys/unix"
 )
 
 // Stack is the files of a disk, the newest first. A block that none of them has is zeros.
@@ -28,6 +31,30 @@ func (s Stack) Close() error {
 		errs = append(errs, b.Close())
 	}
 	return errors.Join(errs...)
+}
+
+// ErrPinned: Merge would change a file that somebody reads. Nothing was changed.
+var ErrPinned = errors.New("the file is being read")
+
+// Pin keeps Merge from changing what s reads, until Close. No Merge may run during the call.
+func (s Stack) Pin() error {
+	for _, b := range s {
+		if err := b.flock(unix.LOCK_SH); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+func (b *File) flock(how int) error {
+	err := unix.Flock(int(b.f.Fd()), how|unix.LOCK_NB)
+	if errors.Is(err, unix.EWOULDBLOCK) {
+		return ErrPinned
+	}
+	if err != nil {
+		return fmt.Errorf("lock %s: %w", b.f.Name(), err)
+	}
+	return nil
 }
 
 // with is the file that has the newest content of a block, or nil.
@@ -87,6 +114,8 @@ func Merge(upper, lower string) error {
 	up := s[0].Blocks() < s[1].Blocks() && s[0].size <= s[1].size
 	if up {
 		into, from, hidden = s[1], s[0], nil
+		// Only this direction replaces blocks that the file has.
+		err = errors.Join(into.flock(unix.LOCK_EX), into.flock(unix.LOCK_UN))
 	}
 	for i := range count(from.size) {
 		if err == nil && from.Has(i) && i < count(into.size) && (hidden == nil || !hidden.Has(i)) {
