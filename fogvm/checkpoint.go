@@ -30,6 +30,13 @@ const (
 	before         = "before-"
 )
 
+// Names of work in progress.
+const (
+	newCheckpoint = ".new"             // in checkpointsDir
+	copiedDisk    = ".copy"            // beside the disk: what QEMU copies of it
+	nextDisk      = diskFile + ".next" // beside the disk: what replaces it
+)
+
 var checkpointName = regexp.MustCompile(`^[a-z0-9][a-z0-9.-]{0,39}$`)
 
 // Checkpoint is one of a VM's volumes.
@@ -119,15 +126,14 @@ func (m *Manager) takeCheckpoint(ctx context.Context, c Checkpoint, op string) (
 	if err != nil {
 		return false, err
 	}
-	const copied = ".copy"
-	part, image := filepath.Join(dir, checkpointsDir, ".new"), filepath.Join(dir, copied)
+	part, image := filepath.Join(dir, checkpointsDir, newCheckpoint), filepath.Join(dir, copiedDisk)
 	if err := errors.Join(os.RemoveAll(part), os.RemoveAll(image), os.MkdirAll(part, 0o700)); err != nil {
 		return false, err
 	}
 	defer func() { err = errors.Join(err, os.RemoveAll(part)) }() // what is whole has its name
 	next := checkpointNote{Checkpoint: c, Seq: 1, Mark: rand.Text()}
 	next.Made, next.Pack = m.now().UTC(), w.snapshot().Pack
-	ask := shimRequest{Op: op, Name: copied, Mark: next.Mark, Room: free - free/asideReserve}
+	ask := shimRequest{Op: op, Name: copiedDisk, Mark: next.Mark, Room: free - free/asideReserve}
 	if i := slices.IndexFunc(have, savedCheckpoint.chained); i >= 0 {
 		next.Seq, ask.Since = have[i].Seq+1, have[i].Mark
 	}

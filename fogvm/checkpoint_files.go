@@ -205,7 +205,28 @@ func (m *Manager) settleCheckpoints(volumes string) error {
 			return err
 		}
 	}
-	return nil
+	return removeEmptyCheckpoints(volumes)
+}
+
+// removeEmptyCheckpoints frees the names of folders that an interruption left without data.
+func removeEmptyCheckpoints(volumes string) error {
+	entries, err := os.ReadDir(filepath.Join(volumes, checkpointsDir))
+	if errors.Is(err, fs.ErrNotExist) {
+		return nil
+	}
+	errs := []error{err}
+	for _, e := range entries {
+		if !checkpointName.MatchString(e.Name()) {
+			continue
+		}
+		dir := filepath.Join(volumes, checkpointsDir, e.Name())
+		files, err := changesIn(dir)
+		if _, diskErr := os.Lstat(filepath.Join(dir, diskFile)); err == nil && len(files) == 0 && errors.Is(diskErr, fs.ErrNotExist) {
+			err = os.RemoveAll(dir)
+		}
+		errs = append(errs, err)
+	}
+	return errors.Join(errs...)
 }
 
 // inherit moves the files of an older checkpoint below those of the next one.

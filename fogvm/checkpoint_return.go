@@ -93,13 +93,13 @@ func (m *Manager) forgetReturns() error {
 func (m *Manager) returnTo(dir string, note volumesNote) error {
 	m.copying.Lock()
 	defer m.copying.Unlock()
-	present, next := filepath.Join(dir, diskFile), filepath.Join(dir, diskFile+".next")
+	present, next := filepath.Join(dir, diskFile), filepath.Join(dir, nextDisk)
 	if err := writeCheckpoint(next, dir, note.ReturnTo); err != nil {
 		return fmt.Errorf("return to checkpoint %s: %w", note.ReturnTo, errors.Join(err, os.RemoveAll(next)))
 	}
 	moment("checkpoint written to a disk")
 	if err := m.keepBefore(dir, dir, Checkpoint{VM: note.VM, Why: "what there was before the return to " + note.ReturnTo}); err != nil {
-		return err
+		return errors.Join(err, os.Remove(next))
 	}
 	moment("present volumes kept")
 	if err := os.Rename(next, present); err != nil {

@@ -115,7 +115,7 @@ func (m *Manager) ReceiveCheckpoint(ctx context.Context, id, name, why string, r
 // takenPrefix begins the name of a folder in which a checkpoint arrives.
 const takenPrefix = ".taken-"
 
-// dropTaken deletes what an earlier Manager has not received to its end.
+// dropTaken deletes what an earlier Manager has not received or copied to its end.
 func (m *Manager) dropTaken() error {
 	root := filepath.Join(m.cfg.Dir, volumesDir)
 	entries, err := os.ReadDir(root)
@@ -124,6 +124,9 @@ func (m *Manager) dropTaken() error {
 	}
 	errs := []error{err}
 	for _, e := range entries {
+		for _, name := range []string{copiedDisk, nextDisk} {
+			errs = append(errs, os.RemoveAll(filepath.Join(root, e.Name(), name)))
+		}
 		dir := filepath.Join(root, e.Name(), checkpointsDir)
 		parts, err := os.ReadDir(dir)
 		if errors.Is(err, fs.ErrNotExist) {
@@ -131,7 +134,7 @@ func (m *Manager) dropTaken() error {
 		}
 		errs = append(errs, err)
 		for _, p := range parts {
-			if strings.HasPrefix(p.Name(), takenPrefix) {
+			if strings.HasPrefix(p.Name(), takenPrefix) || p.Name() == newCheckpoint {
 				errs = append(errs, os.RemoveAll(filepath.Join(dir, p.Name())))
 			}
 		}
