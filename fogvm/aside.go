@@ -2,6 +2,7 @@ package fogvm
 
 import (
 	"context"
+	"crypto/rand"
 	"crypto/sha256"
 	"encoding/hex"
 	"errors"
@@ -162,15 +163,10 @@ func (m *Manager) unname(dir string) (gone string, err error) {
 	if _, err := os.Lstat(dir); errors.Is(err, fs.ErrNotExist) {
 		return "", nil
 	}
-	aside := filepath.Join(m.cfg.Dir, asideDir)
-	if err := os.MkdirAll(aside, 0o700); err != nil {
+	// No folder is made for it: a full disk would refuse that.
+	gone = filepath.Join(m.cfg.Dir, goneMark+rand.Text())
+	if err := os.Rename(dir, gone); err != nil {
 		return "", err
-	}
-	if gone, err = os.MkdirTemp(aside, goneMark+"*"); err != nil {
-		return "", err
-	}
-	if err := os.Rename(dir, filepath.Join(gone, "vm")); err != nil {
-		return "", errors.Join(err, os.Remove(gone))
 	}
 	moment("about to be deleted")
 	return gone, nil
@@ -263,13 +259,15 @@ func (m *Manager) tidyAside(ctx context.Context) {
 func (m *Manager) tidyOnce() error {
 	m.asideMu.Lock()
 	defer m.asideMu.Unlock()
-	left, err := filepath.Glob(filepath.Join(m.cfg.Dir, asideDir, goneMark+"*"))
-	if err != nil {
-		return err
-	}
 	var errs []error
-	for _, dir := range left {
-		errs = append(errs, os.RemoveAll(dir))
+	for _, in := range []string{".", asideDir} { // older versions used the latter
+		left, err := filepath.Glob(filepath.Join(m.cfg.Dir, in, goneMark+"*"))
+		if err != nil {
+			return err
+		}
+		for _, dir := range left {
+			errs = append(errs, os.RemoveAll(dir))
+		}
 	}
 	errs = append(errs, m.tidyVolumes(), m.forgetReturns())
 	disks := dispensable(m.listAside())
@@ -319,6 +317,9 @@ func dispensable(disks []AsideDisk) []AsideDisk {
 	}
 	return append(first, last...)
 }
+
+// diskFull says whether an error is for lack of room on the host's disk.
+func diskFull(err error) bool { return errors.Is(err, unix.ENOSPC) || errors.Is(err, unix.EDQUOT) }
 
 // freeBytes is what the file system of dir has left.
 func freeBytes(dir string) (uint64, error) {

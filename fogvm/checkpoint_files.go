@@ -18,7 +18,11 @@ import (
 // their Seq. When one is deleted, the next takes its files over as changesFile.1, .2 and so
 // on, the newest first, and then makes one file of them.
 
-const changesFile = "changes"
+const (
+	changesFile = "changes"
+	// droppedFile is checkpointFile, renamed where the disk was too full to write Dropped.
+	droppedFile = "dropped.json"
+)
 
 // checkpointNote is what is written in a checkpoint's folder.
 type checkpointNote struct {
@@ -57,7 +61,7 @@ func openCheckpoints(volumes string) ([]savedCheckpoint, error) {
 		if c.files, err = changesIn(c.dir); err != nil {
 			return nil, fmt.Errorf("checkpoint %s: %w", e.Name(), err)
 		}
-		if err := readJSONFile(filepath.Join(c.dir, checkpointFile), &c.checkpointNote); err != nil && c.chained() {
+		if c.checkpointNote, err = readCheckpointNote(c.dir); err != nil && c.chained() {
 			return nil, fmt.Errorf("checkpoint %s: %w", e.Name(), err) // others need it in its place
 		}
 		c.Name = e.Name()
@@ -87,6 +91,15 @@ func openCheckpoints(volumes string) ([]savedCheckpoint, error) {
 	}
 	slices.SortStableFunc(out, func(a, b savedCheckpoint) int { return b.Seq - a.Seq })
 	return out, nil
+}
+
+func readCheckpointNote(dir string) (note checkpointNote, err error) {
+	err = readJSONFile(filepath.Join(dir, checkpointFile), &note)
+	if errors.Is(err, fs.ErrNotExist) && readJSONFile(filepath.Join(dir, droppedFile), &note) == nil {
+		note.Dropped = true
+		return note, nil
+	}
+	return note, err
 }
 
 // changesIn lists the files with changes in a checkpoint's folder, the newest first.
@@ -169,7 +182,11 @@ func (m *Manager) dropCheckpoint(volumes, name string) error {
 		return m.remove(c.dir)
 	}
 	c.Dropped = true
-	if err := saveJSONFile(filepath.Join(c.dir, checkpointFile), c.checkpointNote); err != nil {
+	note := filepath.Join(c.dir, checkpointFile)
+	if err = saveJSONFile(note, c.checkpointNote); diskFull(err) {
+		err = errors.Join(os.Rename(note, filepath.Join(c.dir, droppedFile)), syncFolder(c.dir))
+	}
+	if err != nil {
 		return err
 	}
 	moment("checkpoint given up")
@@ -257,7 +274,7 @@ func mergeChanges(dir string) error {
 	}
 	for _, lower := range files[1:] {
 		err := blocks.Merge(files[0], lower)
-		if errors.Is(err, blocks.ErrPinned) {
+		if errors.Is(err, blocks.ErrPinned) || diskFull(err) {
 			break // several files have the same content; the next settleCheckpoints merges them
 		}
 		if err != nil {

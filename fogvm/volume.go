@@ -232,7 +232,7 @@ func (m *Manager) tidyVolumes() error {
 				note.Deleted = m.now()
 				err = saveVolumesNote(v.dir, note)
 			}
-			if err != nil {
+			if err != nil && !diskFull(err) { // a full disk needs their room most
 				errs = append(errs, err)
 				continue
 			}
