@@ -199,7 +199,7 @@ func (m *Manager) unusedVolumes() ([]UnusedVolumes, error) {
 			continue
 		}
 		v.Owner, v.Since, v.Name, v.Pack = note.Owner, note.Left, note.Name, note.Pack
-		if note.For != "" {
+		if note.For != "" && !m.discarded(note.For, note.Owner) {
 			continue // another VM is about to have them
 		}
 		if !note.Deleted.IsZero() {
