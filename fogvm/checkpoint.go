@@ -139,7 +139,7 @@ func (m *Manager) takeCheckpoint(ctx context.Context, c Checkpoint, op string) (
 	}
 	reply := shimReply{Whole: true}
 	if inst, before := w.running(), w.snapshot().Launches; inst == nil {
-		err = keepDisk(ctx, filepath.Join(part, changesFile), filepath.Join(dir, diskFile), have)
+		err = keepDisk(ctx, filepath.Join(part, changesFile), filepath.Join(dir, diskFile), have, ask.Room)
 		if w.snapshot().Launches != before {
 			err = errors.Join(err, errors.New("the machine has started meanwhile: try again"))
 		}
@@ -196,7 +196,12 @@ func keepCopy(ctx context.Context, path, image string, size int64, copied shimRe
 }
 
 // keepDisk makes a checkpoint's file of a disk that nobody uses.
-func keepDisk(ctx context.Context, path, disk string, have []savedCheckpoint) error {
+func keepDisk(ctx context.Context, path, disk string, have []savedCheckpoint, room uint64) error {
+	if !slices.ContainsFunc(have, savedCheckpoint.chained) { // the first has all of the disk
+		if err := fits(disk, room); err != nil {
+			return err
+		}
+	}
 	from, err := os.Open(disk)
 	if err != nil {
 		return err

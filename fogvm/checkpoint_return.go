@@ -7,6 +7,8 @@ import (
 	"path/filepath"
 	"strconv"
 	"time"
+
+	"github.com/formthefog/formation/fogvm/internal/blocks"
 )
 
 // A restore has two steps: a checkpoint is named, and then the owner signs a restart. The
@@ -31,7 +33,7 @@ func wishOf(vm VM) string { return vm.Incarnation + "/" + strconv.FormatUint(vm.
 func (m *Manager) ReturnTo(id, name string) error {
 	dir := m.volumesOf(id)
 	if name != "" {
-		if _, _, err := findCheckpoint(dir, name); err != nil {
+		if err := m.checkRoomToReturn(dir, name); err != nil {
 			return err
 		}
 	}
@@ -56,6 +58,31 @@ func (m *Manager) ReturnTo(id, name string) error {
 		note.Unlike = m.wishNow(id)
 	}
 	return saveVolumesNote(dir, note)
+}
+
+// checkRoomToReturn refuses a checkpoint whose disk cannot be written beside the present one.
+// The VM would be stopped for it, and could not start again.
+func (m *Manager) checkRoomToReturn(volumes, name string) error {
+	c, all, err := findCheckpoint(volumes, name)
+	if err != nil {
+		return err
+	}
+	need := c.Used
+	if c.chained() {
+		stack, err := blocks.OpenStack(filesBelow(all, &c))
+		if err != nil {
+			return err
+		}
+		need, err = stack.Room()
+		if err := errors.Join(err, stack.Close()); err != nil {
+			return err
+		}
+	}
+	free, err := m.free()
+	if spare := free - free/asideReserve; err == nil && need > spare {
+		err = fmt.Errorf("restoring checkpoint %s needs %d MiB, and the disk of its node has %d MiB to spare", name, need>>20, spare>>20)
+	}
+	return err
 }
 
 // wishNow is the start that the owner of a VM wants at present; empty: it is not known.

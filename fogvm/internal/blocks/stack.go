@@ -77,6 +77,24 @@ func (s Stack) read(i int64, p []byte) error {
 	return readBlock(b.f, i*Size, p)
 }
 
+// Room is how many bytes Write takes of the host's disk at most.
+func (s Stack) Room() (sum uint64, err error) {
+	visible := map[*File]int64{}
+	for i := range count(s.length()) {
+		if b := s.with(i); b != nil {
+			visible[b] += Size
+		}
+	}
+	for b, n := range visible {
+		var st unix.Stat_t
+		if err := unix.Fstat(int(b.f.Fd()), &st); err != nil {
+			return 0, fmt.Errorf("size of %s: %w", b.f.Name(), err)
+		}
+		sum += uint64(min(n, st.Blocks*512)) // blocks of zeros are holes
+	}
+	return sum, nil
+}
+
 // Write makes a disk of what the files have. to is empty. The newest file knows the size.
 func (s Stack) Write(to *os.File) error {
 	if len(s) == 0 {
