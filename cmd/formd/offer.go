@@ -69,7 +69,7 @@ func kept(free uint64) uint64 { return free - max(free/10, min(diskReserve, free
 
 // diskRoom is how much the disks of VMs may take in all on the file system that they are
 // on, in bytes. Their own files are part of it, or each restart would offer less
-// than runs already. Checkpoints and volumes that are kept for owners are not.
+// than runs already. Checkpoints, disks set aside and volumes kept for owners are not.
 func diskRoom(data string) (uint64, error) {
 	at := filepath.Join(data, vmFolder)
 	var st unix.Statfs_t
@@ -85,12 +85,19 @@ func diskRoom(data string) (uint64, error) {
 	if err != nil {
 		return 0, fmt.Errorf("disks of VMs: %w", err)
 	}
-	retained, err := fogvm.Retained(filepath.Join(data, vmFolder))
+	usage, err := fogvm.MeasureDisk(filepath.Join(data, vmFolder))
 	if err != nil {
 		return 0, fmt.Errorf("checkpoints and volumes: %w", err)
 	}
-	room := st.Bavail*uint64(st.Bsize) + own - min(own, retained)
-	return kept(room), nil
+	return roomBeside(st.Bavail*uint64(st.Bsize)+own, usage), nil
+}
+
+// roomBeside is what checkpoints and unused disks leave of all the room. Those that the node
+// may delete keep new replicas away, but not the present ones: the disk that a release sets
+// aside must not push its own replica off the node.
+func roomBeside(all uint64, u fogvm.DiskUsage) uint64 {
+	all -= min(all, u.Retained)
+	return max(kept(all-min(all, u.Reclaimable)), min(kept(all), u.Promised))
 }
 
 // occupied is how much disk the files below a folder take, in bytes. What goes

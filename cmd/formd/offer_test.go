@@ -39,6 +39,22 @@ func TestOfferedDiskIsReal(t *testing.T) {
 	}
 }
 
+func TestOfferCountsCheckpointsAndDisksSetAside(t *testing.T) {
+	const gib = 1 << 30
+	for usage, want := range map[fogvm.DiskUsage]uint64{
+		{}:                   90,
+		{Retained: 20 * gib}: 72,
+		{Retained: 20 * gib, Reclaimable: 30 * gib}: 45,
+		{Reclaimable: 50 * gib, Promised: 60 * gib}: 60,
+		{Retained: 50 * gib, Promised: 60 * gib}:    45,
+		{Retained: 200 * gib, Reclaimable: gib}:     0,
+	} {
+		if got := roomBeside(100*gib, usage); got != want*gib {
+			t.Errorf("%+v: %d GiB, want %d", usage, got/gib, want)
+		}
+	}
+}
+
 // The host keeps a tenth for itself, or more of a disk that has little.
 func TestHostKeepsSomeDisk(t *testing.T) {
 	const mib = 1 << 20
