@@ -1,0 +1,206 @@
+package fogvm
+
+import (
+	"bytes"
+	"errors"
+	"fmt"
+	"io/fs"
+	"os"
+	"path/filepath"
+	"strconv"
+	"strings"
+	"syscall"
+	"testing"
+	"time"
+)
+
+// tableHost is a Manager whose VM keeps a table in its volumes. The Manager does not Run: the
+// test takes its steps, so they have the same order each time.
+type tableHost struct {
+	*Manager
+	t       *testing.T
+	vm      VM
+	clock   time.Time
+	deleted map[string]bool // VMs whose instance is deleted
+	backup  bytes.Buffer
+}
+
+// newTableHost has 9 rows in its volumes, and checkpoints that are named for their rows.
+func newTableHost(t *testing.T, dir string) *tableHost {
+	r, _ := volumeRig(t)
+	r.vm.Pack = "first"
+	h := &tableHost{t: t, vm: r.vm, clock: time.Date(2026, 1, 1, 12, 0, 0, 0, time.UTC), deleted: map[string]bool{}}
+	h.boot(dir)
+	h.must(h.converge())
+	h.must(writeRows(filepath.Join(dir, h.vm.ID, diskFile), 2))
+	for _, n := range []int{3, 4, 8} { // a small change upon a large one, and the reverse
+		h.insert(n)
+		h.must(h.TakeCheckpoint(t.Context(), h.vm.ID, "rows-"+strconv.Itoa(n), ""))
+	}
+	h.insert(9)
+	return h
+}
+
+func (h *tableHost) must(err error) {
+	h.t.Helper()
+	if err != nil {
+		h.t.Fatal(err)
+	}
+}
+
+// boot replaces the Manager by a new one that finds no VM running.
+func (h *tableHost) boot(dir string) {
+	m, err := New(Config{Dir: dir, Driver: DriverFake, Fake: &Fake{}, CheckpointEvery: time.Hour, Logger: testLogger(h.t)})
+	h.must(err)
+	m.now = func() time.Time { return h.clock }
+	m.Discard(func(id, _ string) bool { return h.deleted[id] })
+	h.Manager = m
+}
+
+// converge has h.vm run, and no other VM.
+func (h *tableHost) converge() error {
+	h.must(h.Sync(h.t.Context(), []VM{h.vm}))
+	for _, s := range h.List() {
+		w := h.workers[s.ID]
+		eventually(h.t, time.Minute, "the fake forgets a VM that has ended", func() bool {
+			_, err := h.hyp.adopt(h.t.Context(), w.dir)
+			return w.running() != nil || errors.Is(err, ErrNotRunning)
+		})
+		w.forgive()
+		gone, _, err := w.step(h.t.Context())
+		switch {
+		case err != nil:
+			return err
+		case gone:
+			h.retire(s.ID, w)
+		case h.vm.Run:
+			w.keepData()
+		}
+	}
+	return nil
+}
+
+// replace deletes the instance and runs another one.
+func (h *tableHost) replace(id string) {
+	h.deleted[h.vm.ID], h.vm.ID = true, id
+	h.must(h.converge())
+}
+
+func (h *tableHost) volumes() string { return filepath.Join(h.volumesOf(h.vm.ID), diskFile) }
+
+func (h *tableHost) insert(upTo int) { h.must(writeRows(h.volumes(), upTo)) }
+
+// writeRows writes a table: its first block has the number of rows, and each row has a block.
+func writeRows(disk string, n int) error {
+	f, err := os.OpenFile(disk, os.O_WRONLY, 0)
+	if err != nil {
+		return err
+	}
+	_, err = f.WriteAt([]byte{byte(n)}, 0)
+	for i := 1; i <= n && err == nil; i++ {
+		_, err = f.WriteAt([]byte{byte(i)}, place(i))
+	}
+	return errors.Join(err, f.Close())
+}
+
+// rows counts those of a disk. It fails for a table that mixes two moments.
+func (h *tableHost) rows(disk string) (n int) {
+	h.t.Helper()
+	f, err := os.Open(disk)
+	h.must(err)
+	defer f.Close()
+	var table [32]byte
+	for i := range table {
+		_, err := f.ReadAt(table[i:i+1], place(i))
+		h.must(err)
+		if i > 0 && int(table[i]) == i {
+			n++
+		}
+	}
+	if n != int(table[0]) {
+		h.t.Fatalf("the table says %d rows and has %d: %v", table[0], n, table[1:])
+	}
+	return n
+}
+
+// checkpointRows counts the rows of each checkpoint. One named rows-N must have N.
+func (h *tableHost) checkpointRows() map[string]int {
+	h.t.Helper()
+	out, disk := map[string]int{}, filepath.Join(h.t.TempDir(), "disk")
+	for _, name := range names(h.t, h.Manager, h.vm.ID) {
+		h.must(writeCheckpoint(disk, h.volumesOf(h.vm.ID), name))
+		out[name] = h.rows(disk)
+		if n, ok := strings.CutPrefix(name, "rows-"); ok && n != strconv.Itoa(out[name]) {
+			h.t.Errorf("checkpoint %s has %d rows", name, out[name])
+		}
+	}
+	return out
+}
+
+// noLeftovers fails for a partial copy of a disk.
+func (h *tableHost) noLeftovers() {
+	h.t.Helper()
+	h.must(filepath.WalkDir(filepath.Join(h.cfg.Dir, volumesDir), func(path string, _ fs.DirEntry, err error) error {
+		for _, prefix := range []string{".copy", ".new", diskFile + ".next", takenPrefix} {
+			if strings.HasPrefix(filepath.Base(path), prefix) {
+				h.t.Errorf("%s is left", path)
+			}
+		}
+		return err
+	}))
+}
+
+// smallDisk mounts a file system. fill takes all its blocks and inodes, so that no folder can be
+// made either, as on a full ext4. empty gives them back.
+func smallDisk(t *testing.T) (dir string, fill, empty func() error) {
+	root := t.TempDir()
+	if err := syscall.Mount("tmpfs", root, "tmpfs", 0, "size=8m,nr_inodes=128,mode=0700"); err != nil {
+		t.Skipf("a small file system needs root: %v", err)
+	}
+	t.Cleanup(func() {
+		if err := syscall.Unmount(root, syscall.MNT_DETACH); err != nil {
+			t.Error(err)
+		}
+	})
+	ballast := filepath.Join(root, "ballast")
+	fill = func() error {
+		err := errors.Join(os.Mkdir(ballast, 0o700), os.WriteFile(filepath.Join(ballast, "blocks"), make([]byte, 8<<20), 0o600))
+		if !errors.Is(err, syscall.ENOSPC) {
+			return fmt.Errorf("the disk is not full: %v", err)
+		}
+		for n := 0; ; n++ {
+			if err := os.Mkdir(filepath.Join(ballast, strconv.Itoa(n)), 0o700); errors.Is(err, syscall.ENOSPC) {
+				return nil
+			} else if err != nil {
+				return err
+			}
+		}
+	}
+	return filepath.Join(root, "vms"), fill, func() error { return os.RemoveAll(ballast) }
+}
+
+// eachStep calls at before flow, and at each moment and each sync of it.
+func eachStep(flow func() error, at func(n int, what string)) error {
+	n, inside, sync := 0, false, syncFile
+	moment = func(what string) {
+		if !inside {
+			inside = true
+			at(n, what)
+			n, inside = n+1, false
+		}
+	}
+	syncFile = func(f *os.File) error {
+		moment("sync of " + strings.TrimRight(filepath.Base(f.Name()), "-0123456789"))
+		return sync(f)
+	}
+	defer func() { moment, syncFile = func(string) {}, sync }()
+	moment("the beginning")
+	return flow()
+}
+
+// tempInMemory has the folders of subtests made where thousands of syncs cost nothing.
+func tempInMemory(t *testing.T) {
+	if free, err := freeBytes("/dev/shm"); err == nil && free > 32<<20 {
+		t.Setenv("TMPDIR", "/dev/shm")
+	}
+}

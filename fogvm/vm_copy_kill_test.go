@@ -1,0 +1,78 @@
+package fogvm
+
+import (
+	"os"
+	"path/filepath"
+	"slices"
+	"strconv"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/formthefog/formation/fogvm/guest"
+	"github.com/formthefog/formation/store/run"
+)
+
+// QEMU, and then the shim, is killed while QEMU copies the volumes. The machine boots again with
+// each confirmed row, and a later checkpoint has them all.
+func TestKillDuringACopyLosesNoRow(t *testing.T) {
+	r := qemuRig(t)
+	r.vm.VolumeBytes, r.vm.Guest.Volumes = 256<<20, []run.Volume{{Path: "/data", Bytes: 256 << 20}}
+	m := r.manage(t)
+	t.Cleanup(func() {
+		m.sync(t)
+		eventually(t, r.patience, "the VM has ended", func() bool { return len(m.List()) == 0 })
+	})
+	m.sync(t, r.vm)
+	s := m.await(t, r, "web-0", "ready", ready)
+	sh := func(script string) string {
+		t.Helper()
+		out, code := m.exec(t, "web-0", guest.ExecRequest{Argv: []string{"sh", "-ec", script}})
+		if code != 0 {
+			t.Fatalf("%s: exit %d: %s", script, code, out)
+		}
+		return strings.TrimSpace(out)
+	}
+	insert := func() { sh("seq 100 >>/data/rows; sync -f /data") }
+	restartedWith := func(rows int) {
+		t.Helper()
+		s = m.await(t, r, "web-0", "ready again", func(now Status) bool { return ready(now) && now.PID != s.PID })
+		if got := sh("wc -l </data/rows"); got != strconv.Itoa(rows) {
+			t.Fatalf("%s rows, want %d", got, rows)
+		}
+	}
+	if err := m.TakeCheckpoint(t.Context(), "web-0", "empty", ""); err != nil {
+		t.Fatal(err)
+	}
+	sh("yes | head -c 32M >/data/ballast") // the copy takes a while
+	for n, victim := range []string{"qemu", "shim"} {
+		insert()
+		taken := make(chan error, 1)
+		go func() { taken <- m.TakeCheckpoint(t.Context(), "web-0", victim, "") }()
+		image := filepath.Join(m.volumesOf("web-0"), copiedDisk)
+		for deadline := time.Now().Add(r.patience); len(taken) == 0 && time.Now().Before(deadline); time.Sleep(time.Millisecond) {
+			if info, err := os.Stat(image); err == nil && info.Size() > 1<<20 {
+				break
+			}
+		}
+		kill(t, []int{s.PID, s.ShimPID}[n])
+		eventually(t, r.patience, "an answer to the request for a checkpoint", func() bool { return len(taken) > 0 })
+		err := <-taken // on a busy host the copy may have been quicker than the kill
+		t.Logf("%s is killed: %v", victim, err)
+		if listed := slices.Contains(names(t, m.Manager, "web-0"), victim); listed != (err == nil) {
+			t.Errorf("the checkpoint is listed: %v, after %v", listed, err)
+		}
+		(&tableHost{Manager: m.Manager, t: t}).noLeftovers()
+		restartedWith(100 * (n + 1))
+	}
+	if err := m.TakeCheckpoint(t.Context(), "web-0", "last", ""); err != nil {
+		t.Fatal(err)
+	}
+	insert()
+	if err := m.ReturnTo("web-0", "last"); err != nil {
+		t.Fatal(err)
+	}
+	r.vm.Restart++
+	m.sync(t, r.vm)
+	restartedWith(200)
+}
