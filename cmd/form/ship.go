@@ -61,7 +61,7 @@ func (o *shipOptions) addFlags(f *pflag.FlagSet) {
 		f.StringArrayVar(&o.to, "to", nil, "peer to ship to: a multiaddr or a ticket (repeatable; as --peer)")
 		o.secrets.addFlags(f)
 	}
-	f.IntVar(&o.replicas, "replicas", 0, "how many replicas to run (default: the Formfile's, else 2)")
+	f.IntVar(&o.replicas, "replicas", 0, "how many replicas to run (default: the Formfile's, else 2, or 1 with a VOLUME)")
 	f.BoolVar(&o.keepDisk, "keep-disk", false, "keep the disks of the replicas, though the pack has other files; not for databases that the pack begins")
 	f.BoolVar(&o.newDisk, "new-disk", false, "begin with empty disks; the present ones can come back for a week, with their pack")
 	f.StringVar(&o.wait, "wait", "", "stay until it is ready; --wait=all: until every replica is")

@@ -277,6 +277,9 @@ func (w wishes) apply(s *crdt.Spec, id cid.Cid, root *store.Root, update bool) {
 		s.Replicas = root.Run.Replicas
 	case !update || s.Replicas == 0:
 		s.Replicas = defaultReplicas
+		if len(root.Run.Volumes) > 0 {
+			s.Replicas = 1 // two would be two databases
+		}
 	}
 	w.change(s)
 	s.SSHKeys = w.sshKeys
