@@ -1,7 +1,12 @@
 package main
 
 import (
+	"cmp"
+
 	"github.com/spf13/cobra"
+
+	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/fogvm/reconcile/plan"
 )
 
 type commitOptions struct {
@@ -28,7 +33,10 @@ changes are read the replica's programs wait, for a minute at most. With --no-pa
 they go on; end a database by hand first then.
 
 The replicas begin with new disks. What they wrote after the commit is on the former
-ones, which are kept for a week: form manage disk ls INSTANCE.`,
+ones, which are kept for a week: form manage disk ls INSTANCE.
+
+Of two commits at once the instance runs one. The other fails and keeps its pack:
+form manage history lists both, and form manage update INSTANCE CID picks one.`,
 		Example: `  form ssh web/0                    # apt-get install …, edit files
   form commit web/0 --dry-run
   form commit web/0 -m "nginx with brotli"`,
@@ -39,4 +47,30 @@ ones, which are kept for a week: form manage disk ls INSTANCE.`,
 	c.Flags().BoolVar(&o.dry, "dry-run", false, "only show what would be in the pack")
 	c.Flags().BoolVar(&o.noPause, "no-pause", false, "let its programs go on while the changes are read")
 	return c
+}
+
+// packSwap replaces one certain pack of an instance, and its disk. All else stays as the owner
+// has set it.
+type packSwap struct {
+	from       string // the pack that the instance must still have
+	disk       string // to run with; empty: a new one
+	formerDisk string // set by sign
+}
+
+// sign fails with errOvertaken if the instance has another pack by now.
+func (p *packSwap) sign(au *crdt.Author, instance string, to diskChoice) ([][]byte, error) {
+	overtaken := false
+	raws, err := au.Set(instance, func(s *crdt.Spec) {
+		if s.Pack != p.from {
+			overtaken = true
+			return
+		}
+		p.formerDisk = plan.Incarnation(s, s.Pack)
+		s.Pack = to.pack.String()
+		s.NameDisk(cmp.Or(p.disk, to.name))
+	})
+	if overtaken {
+		return nil, errOvertaken
+	}
+	return raws, err
 }

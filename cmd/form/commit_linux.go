@@ -1,6 +1,7 @@
 package main
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -39,6 +40,7 @@ func (a *app) runCommit(ctx context.Context, arg string, o commitOptions) error 
 	}
 	var i api.Instance
 	var id cid.Cid
+	var parent string
 	err = a.withStore(ctx, func(s *store.Store) (err error) {
 		c, err := a.connect(ctx, s)
 		if err != nil {
@@ -51,35 +53,88 @@ func (a *app) runCommit(ctx context.Context, arg string, o commitOptions) error 
 		if err := errors.Join(a.mine(i), oneReplica(i, h, "commit")); err != nil {
 			return err
 		}
-		id, err = a.commit(ctx, c, s, i, h, o)
-		return err
+		if parent, err = a.replicaPack(ctx, c, i, h); err != nil {
+			return err
+		}
+		if id, err = a.commit(ctx, c, s, i, h, parent, o); ctx.Err() != nil {
+			return cmp.Or(err, ctx.Err())
+		}
+		return errors.Join(a.checkNotReplaced(ctx, c, i, h, parent, err == nil), err)
 	})
 	if err != nil {
 		return err
 	}
-	return errors.Join(a.rollOut(ctx, i, id), a.answerCID(id))
+	return errors.Join(a.rollOut(ctx, i, parent, id), a.answerCID(id))
 }
 
-// rollOut has an instance run its new pack, and its former one again when that fails.
-func (a *app) rollOut(ctx context.Context, i api.Instance, id cid.Cid) error {
-	o := shipOptions{update: true, id: i.ID, name: i.Name, newDisk: true, commit: true, hold: defaultHold, wait: waitAll, given: func(string) bool { return false }}
+// rollOut has an instance run a pack in the place of its parent, and the parent again when
+// that fails.
+func (a *app) rollOut(ctx context.Context, i api.Instance, parent string, id cid.Cid) error {
+	swap := &packSwap{from: parent}
+	o := shipOptions{update: true, id: i.ID, name: i.Name, newDisk: true, swap: swap, hold: defaultHold, wait: waitAll, given: func(string) bool { return false }}
 	inst, err := a.shipAndFollow(ctx, id.String(), o)
-	if err == nil || inst == "" || ctx.Err() != nil || errors.Is(err, errOvertaken) {
-		return err // what its owner wants by now stays
+	switch {
+	case err == nil:
+		return nil
+	case errors.Is(err, errOvertaken):
+		return cli.Errorf(api.ExitFailed, "another commit or release has changed %s meanwhile; this commit is kept, but does not run", i.Name).
+			Hint("see both: form manage history %s", i.Name).
+			Hint("run this one instead, without the changes of the other: form manage update %s %s", i.Name, id)
+	case !errors.As(err, new(releaseFailure)): // a lost connection says nothing about the pack
+		if inst != "" {
+			a.p.Note("the commit goes on without form, and is not undone if it fails: form status %s", i.Name)
+		} else {
+			a.p.Note("the commit is kept; to run it: form manage update %s %s", i.Name, id)
+		}
+		return err
 	}
 	a.p.Warn("the new pack does not run, so %s goes back: %v", i.Name, err)
-	back := a.runDiskRestore(ctx, i.Name, diskRestoreOptions{wait: waitReady})
+	o.swap, o.wait = &packSwap{from: id.String(), disk: swap.formerDisk}, waitReady
+	_, back := a.shipAndFollow(ctx, parent, o)
 	return errors.Join(cli.Errorf(api.ExitFailed, "%s was not changed: the pack of the commit does not run there", i.Name).
 		Hint("the pack is kept: form pack inspect %s", id), back)
 }
 
+// replicaPack is the pack below the changes of a replica. During a release it is not yet the
+// instance's.
+func (a *app) replicaPack(ctx context.Context, c *swarm.Conn, i api.Instance, h host) (pack string, err error) {
+	err = a.onReplica(i, h, func(r api.Replica) error {
+		pack = cmp.Or(r.Pack, i.Pack) // older nodes tell no more
+		disks, err := disksOn(ctx, c, r.Node, i.ID)
+		if err != nil && !strings.Contains(err.Error(), "no such endpoint") {
+			return err
+		}
+		for _, d := range disks {
+			if d.State == api.DiskInUse && d.Slot == r.Slot {
+				pack = cmp.Or(d.Pack, pack)
+			}
+		}
+		return nil
+	})
+	return pack, err
+}
+
+// checkNotReplaced fails if a release has replaced the replica whose changes were read, or
+// may have broken the reading off.
+func (a *app) checkNotReplaced(ctx context.Context, c *swarm.Conn, i api.Instance, h host, parent string, read bool) error {
+	now, err := c.API().Instance(ctx, i.ID)
+	if err == nil && read {
+		now.Pack, err = a.replicaPack(ctx, c, i, h)
+	}
+	if err != nil || now.Pack == parent {
+		return err
+	}
+	return cli.Errorf(api.ExitFailed, "another commit or release replaces %s; its changes stay on its former disk for a week", h.text).
+		Hint("once that is done, go back to the disk and commit again: form manage disk restore %s", i.Name)
+}
+
 // commit makes the pack.
-func (a *app) commit(ctx context.Context, c *swarm.Conn, s *store.Store, i api.Instance, h host, opts commitOptions) (id cid.Cid, err error) {
+func (a *app) commit(ctx context.Context, c *swarm.Conn, s *store.Store, i api.Instance, h host, onto string, opts commitOptions) (id cid.Cid, err error) {
 	key, err := a.key()
 	if err != nil {
 		return cid.Undef, err
 	}
-	parent, err := cid.Decode(i.Pack)
+	parent, err := cid.Decode(onto)
 	if err != nil {
 		return cid.Undef, fmt.Errorf("pack of %s: %w", i.Name, err)
 	}
@@ -106,7 +161,8 @@ func (a *app) commit(ctx context.Context, c *swarm.Conn, s *store.Store, i api.I
 	task.Done()
 	switch {
 	case errors.Is(err, build.ErrNoChanges):
-		return cid.Undef, cli.Errorf(api.ExitFailed, "nothing was changed in %s since its pack was made", i.Name)
+		return cid.Undef, cli.Errorf(api.ExitFailed, "nothing was changed in %s since its pack was made", i.Name).
+			Hint("changes from before another commit or release are on a former disk: form manage disk ls %s", i.Name)
 	case errors.Is(err, build.ErrUnsupported):
 		return cid.Undef, cli.Errorf(api.ExitFailed, "%w", err)
 	case err != nil:

@@ -46,7 +46,7 @@ type shipOptions struct {
 	secrets  secretFlags
 	keepDisk bool
 	newDisk  bool
-	commit   bool       // it has said what becomes of the disk
+	swap *packSwap // of form commit; nil: an ordinary ship
 	nodes    []stmt.Key // that alone may run it; none: any
 
 	update bool              // manage update: the instance exists and keeps its name
@@ -264,7 +264,7 @@ func (a *app) signShip(ctx context.Context, c *swarm.Conn, id cid.Cid, root *sto
 	}
 	var raws [][]byte
 	fresh := old == ""
-	if disk.says != "" && !o.commit {
+	if disk.says != "" && o.swap == nil {
 		a.p.Note("%s", disk.says)
 	}
 	if disk.mix {
@@ -278,6 +278,11 @@ func (a *app) signShip(ctx context.Context, c *swarm.Conn, id cid.Cid, root *sto
 		disk.apply(&spec)
 		replicas = spec.Replicas
 		old, raws, err = au.Create(spec)
+	} else if o.swap != nil {
+		if raws, err = o.swap.sign(au, old, disk); errors.Is(err, errOvertaken) {
+			return "", err
+		}
+		a.p.Note("updating %s (%s)", name, old)
 	} else {
 		have := au.Secrets(old)
 		if len(o.secrets.envFiles) > 0 {
@@ -305,7 +310,7 @@ func (a *app) signShip(ctx context.Context, c *swarm.Conn, id cid.Cid, root *sto
 	if err != nil {
 		return "", cannotSign("sign the secrets of "+name, name, err)
 	}
-	a.noteReplicas(o.commit || want.replicas > 0 || root.Run.Replicas > 0, replicas)
+	a.noteReplicas(o.swap != nil || want.replicas > 0 || root.Run.Replicas > 0, replicas)
 	// Together, so that no node knows the change without its secrets for long; and
 	// secrets of an instance that runs first, as it may start again for them.
 	if fresh {

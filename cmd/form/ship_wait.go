@@ -26,6 +26,11 @@ func (a *app) follow(ctx context.Context, t shipped, o shipOptions) error {
 // errOvertaken: its owner has shipped something else meanwhile.
 var errOvertaken = errors.New("another release has taken the place of this one")
 
+// releaseFailure is the status of a release that the nodes have tried, and that does not run.
+type releaseFailure string
+
+func (f releaseFailure) Error() string { return string(f) }
+
 // warnShortage says why an instance does not get all that was asked for.
 func (a *app) warnShortage(ctx context.Context, c *swarm.Conn, inst string) error {
 	i, err := c.API().Instance(ctx, inst)
@@ -154,7 +159,7 @@ func (a *app) waitFor(ctx context.Context, c *swarm.Conn, inst, pack string, all
 		return err
 	}
 	if i.Status == api.StatusFailure {
-		return cli.Errorf(api.ExitFailed, "%s", statusText(i)).
+		return cli.Errorf(api.ExitFailed, "%w", releaseFailure(statusText(i))).
 			Hint("what it printed: form logs %s", i.Name).Hint("why: form manage explain %s", i.Name)
 	}
 	if i.Reason != "" {
