@@ -10,7 +10,6 @@ import (
 	"strings"
 	"time"
 
-	"github.com/ipfs/go-cid"
 	"github.com/spf13/cobra"
 	"golang.org/x/sync/errgroup"
 
@@ -19,7 +18,6 @@ import (
 	"github.com/formthefog/formation/cmd/internal/api"
 	"github.com/formthefog/formation/cmd/internal/history"
 	"github.com/formthefog/formation/crdt/stmt"
-	"github.com/formthefog/formation/store"
 )
 
 type logsOptions struct {
@@ -237,64 +235,4 @@ func (a *app) runEvents(ctx context.Context, c *swarm.Conn, instance string) (er
 		}
 		return a.p.Event(e, line)
 	}))
-}
-
-// step is one pack of an instance's history.
-type step struct {
-	Pack    string   `json:"pack"`
-	Running bool     `json:"running"`
-	Name    string   `json:"name"`
-	Message string   `json:"message"`
-	Author  stmt.Key `json:"author"`
-}
-
-func newHistory(a *app) *cobra.Command {
-	return &cobra.Command{
-		Use: "history INSTANCE", Short: "the packs an instance came from, the newest first",
-		Long: `Follows the parents of the pack that an instance runs, as far as they are in the
-local store. A pack has a parent once "form commit" has made it from another.`,
-		Args: argsBetween(1, 1, "one INSTANCE"),
-		RunE: func(cmd *cobra.Command, args []string) error {
-			return a.withWhole(cmd.Context(), args[0], func(_ *swarm.Conn, i api.Instance) error {
-				return a.runHistory(cmd.Context(), i)
-			})
-		},
-	}
-}
-
-func (a *app) runHistory(ctx context.Context, i api.Instance) (err error) {
-	s, err := a.openStore(ctx)
-	if err != nil {
-		return err
-	}
-	defer closing(s, &err)
-	next, err := cid.Decode(i.Pack)
-	if err != nil {
-		return fmt.Errorf("pack of %s: %w", i.Name, err)
-	}
-	steps := []step{}
-	for at := &next; at != nil && len(steps) < 1000; {
-		st := step{Pack: at.String(), Running: len(steps) == 0}
-		root, err := s.Pack(ctx, *at)
-		if err != nil && !errors.Is(err, store.ErrNotFound) {
-			return fmt.Errorf("pack %s: %w", at, err)
-		}
-		at = nil
-		if err == nil {
-			st.Name, st.Message, at = root.Name, root.Message, root.Parent
-			copy(st.Author[:], root.Author)
-		}
-		steps = append(steps, st)
-	}
-	return a.p.Answer(steps, func(w io.Writer) {
-		var rows [][]string
-		for _, st := range steps {
-			state := ""
-			if st.Running {
-				state = "running"
-			}
-			rows = append(rows, []string{st.Pack, state, st.Name, st.Message})
-		}
-		cli.Table(w, []string{"PACK", "STATE", "NAME", "MESSAGE"}, rows)
-	})
 }

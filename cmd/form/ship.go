@@ -46,7 +46,7 @@ type shipOptions struct {
 	secrets  secretFlags
 	keepDisk bool
 	newDisk  bool
-	swap *packSwap // of form commit; nil: an ordinary ship
+	swap     *packSwap  // of form commit; nil: an ordinary ship
 	nodes    []stmt.Key // that alone may run it; none: any
 
 	update bool              // manage update: the instance exists and keeps its name
