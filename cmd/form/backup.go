@@ -24,6 +24,7 @@ import (
 
 type backupOptions struct {
 	out    string
+	to     io.Writer // if set, it takes the backup, and out is its name in messages
 	noBase bool
 }
 
@@ -148,9 +149,12 @@ func (a *app) backup(ctx context.Context, c *swarm.Conn, s *store.Store, i api.I
 		size = reply.Size
 		return backup.Write(w, owner, m, func(w io.Writer) error { return s.Export(ctx, id, w, opts...) }, size, disk)
 	}
-	if o.out == "-" {
+	switch {
+	case o.to != nil:
+		err = write(o.to)
+	case o.out == "-":
 		err = write(a.stdout)
-	} else {
+	default:
 		_, err = writeWhole(o.out, write)
 	}
 	task.Done()

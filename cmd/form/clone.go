@@ -3,6 +3,7 @@ package main
 import (
 	"context"
 	"errors"
+	"io"
 	"os"
 	"path/filepath"
 
@@ -67,13 +68,17 @@ func (a *app) runClone(ctx context.Context, from, to string, env []string, o bac
 	if err != nil {
 		return err
 	}
-	defer func() { err = errors.Join(err, os.Remove(f.Name())) }()
-	if err := f.Close(); err != nil {
+	defer closing(f, &err)
+	// Without a name the file goes away with this process, however that ends.
+	if err := os.Remove(f.Name()); err != nil {
 		return err
 	}
-	o.out, o.noBase = f.Name(), true
+	o.out, o.to, o.noBase = "the copy for "+to, f, true
 	if err := a.runBackup(ctx, from, o); err != nil {
 		return err
 	}
-	return a.runRestore(ctx, f.Name(), restoreOptions{name: to, env: env, yes: true, command: command})
+	if _, err := f.Seek(0, io.SeekStart); err != nil {
+		return err
+	}
+	return a.restoreFrom(ctx, f, o.out, restoreOptions{name: to, env: env, yes: true, command: command})
 }

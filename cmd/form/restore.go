@@ -79,6 +79,11 @@ func (a *app) runRestore(ctx context.Context, file string, o restoreOptions) err
 		defer f.Close()
 		in = f
 	}
+	return a.restoreFrom(ctx, in, file, o)
+}
+
+// restoreFrom restores the backup that in has; file is its name.
+func (a *app) restoreFrom(ctx context.Context, in io.Reader, file string, o restoreOptions) error {
 	key, err := a.key()
 	if err != nil {
 		return err
