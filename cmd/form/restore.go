@@ -3,6 +3,7 @@ package main
 import (
 	"bufio"
 	"context"
+	"crypto/rand"
 	"errors"
 	"fmt"
 	"io"
@@ -312,7 +313,7 @@ func (a *app) sendDisk(ctx context.Context, c *swarm.Conn, i api.Instance, r api
 	if err := a.dropRestored(ctx, c, i, r); err != nil {
 		return "", err
 	}
-	name = restoredPrefix + time.Now().UTC().Format("20060102-150405")
+	name = restoredPrefix + time.Now().UTC().Format("20060102-150405") + "-" + strings.ToLower(rand.Text()[:4])
 	to, err := c.Volumes(ctx, r.Node, api.VolumesRequest{Instance: i.ID, Slot: r.Slot, Checkpoint: name, Receive: true, Why: "form restore"})
 	if err != nil {
 		return "", err
