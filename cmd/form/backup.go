@@ -158,6 +158,10 @@ func (a *app) backup(ctx context.Context, c *swarm.Conn, s *store.Store, i api.I
 		_, err = writeWhole(o.out, write)
 	}
 	task.Done()
+	if ctx.Err() == nil && (errors.Is(err, io.EOF) || errors.Is(err, io.ErrUnexpectedEOF)) {
+		return cli.Errorf(api.ExitFailed, "the connection to %s ended before the volumes of %s were read", a.node(r.Node), i.Name).
+			Hint("run the same command again")
+	}
 	if err != nil {
 		return errors.Join(err, ctx.Err())
 	}
