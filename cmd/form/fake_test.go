@@ -53,6 +53,7 @@ type daemon struct {
 	explained    api.Explain
 	disks        []api.Disk
 	packs        []api.Pack
+	onCheckpoint func(instance string, r api.CheckpointRequest) error
 	onDrain      func(ctx context.Context, on bool) error
 	dead         stmt.Key // a node that does not answer
 	refuses      error    // packs
@@ -101,7 +102,10 @@ func (d *daemon) Peers() []api.Peer                        { return []api.Peer{}
 func (d *daemon) Doctor(context.Context) []api.Check       { return []api.Check{} }
 func (d *daemon) Capacity() api.Capacity                   { return api.Capacity{} }
 func (d *daemon) Count() int                               { return 0 }
-func (d *daemon) Checkpoint(_ context.Context, _ stmt.Key, _ string, r api.CheckpointRequest) error {
+func (d *daemon) Checkpoint(_ context.Context, _ stmt.Key, instance string, r api.CheckpointRequest) error {
+	if d.onCheckpoint != nil {
+		return d.onCheckpoint(instance, r)
+	}
 	d.checkpoints = append(d.checkpoints, r)
 	if d.refusal != nil {
 		return d.refusal(r)

@@ -17,6 +17,7 @@ import (
 )
 
 func TestMain(m *testing.M) {
+	sandboxMain() // form commit starts this binary to write a layer
 	if os.Getenv("FORM_TEST_MAIN") != "" {
 		main() // a test, or what it has started, runs form as a program
 	}

@@ -1,0 +1,133 @@
+package main
+
+import (
+	"encoding/json"
+	"os"
+	"os/exec"
+	"strings"
+	"testing"
+
+	"github.com/ipfs/go-cid"
+
+	"github.com/formthefog/formation/cmd/internal/api"
+	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/store"
+)
+
+// canCommit skips a test where no layer can be written.
+func canCommit(t *testing.T) {
+	if _, err := exec.LookPath("mksquashfs"); err != nil || os.Getuid() != 0 {
+		t.Skip("needs root and squashfs-tools")
+	}
+}
+
+func (h *dataHome) history() (steps []step) {
+	h.must(json.Unmarshal([]byte(h.succeeds("manage", "history", "web", "--json")), &steps))
+	return steps
+}
+
+// otherCommit is a pack that another device has made of the first one.
+func (h *dataHome) otherCommit() string {
+	w, parent := h.shelf(), cid.MustParse(h.pack)
+	defer w.close()
+	return w.pack("two", "b", func(r *store.Root) { r.Parent = &parent })
+}
+
+func TestTwoCommitsAtOnceAreBothKept(t *testing.T) {
+	canCommit(t)
+	for _, when := range []string{"before this one begins", "while this one reads", "after this one is signed"} {
+		t.Run("the other is signed "+when, func(t *testing.T) {
+			h := newDataHome(t, "--replicas", "2")
+			h.daemon.disks = []api.Disk{{Slot: 1, Name: "first", State: api.DiskInUse, Pack: h.pack, HasData: true}}
+			other := h.otherCommit()
+			sign := func() { h.change(h.named("web").ID, func(s *crdt.Spec) { s.Pack = other }) }
+			switch when {
+			case "before this one begins":
+				sign()
+			case "while this one reads":
+				h.whenRead = sign
+			default:
+				asked := 0
+				h.daemon.status = func(_ *crdt.View, s crdt.Spec) (string, string) {
+					if s.Pack != h.pack {
+						if asked++; asked == 2 { // form has begun to wait for the replicas
+							sign()
+						}
+					}
+					return api.StatusPending, ""
+				}
+			}
+			code, out, talk := h.form("commit", "web/1", "--timeout", "1m")
+			mine := strings.TrimSpace(out)
+			pick := "manage update web " + mine
+			if code != api.ExitFailed || !strings.Contains(talk, "another commit") || !strings.Contains(talk, pick) {
+				t.Fatalf("exit %d: %s%s", code, out, talk)
+			}
+			shows := func(running, kept string) {
+				t.Helper()
+				if s := h.history(); len(s) != 2 || s[0].Pack != running || len(s[1].Others) != 1 || s[1].Others[0].Pack != kept {
+					t.Errorf("want %s running and %s kept: %+v", running, kept, s)
+				}
+			}
+			shows(other, mine)
+			h.succeeds(strings.Fields(pick)...)
+			shows(mine, other)
+		})
+	}
+}
+
+func TestCommitOfAReplacedReplicaNamesItsDisk(t *testing.T) {
+	canCommit(t)
+	h := newDataHome(t)
+	other := h.otherCommit()
+	h.whenRead = func() {
+		h.change(h.named("web").ID, func(s *crdt.Spec) { s.Pack = other })
+		h.cut(1)
+	}
+	if code, _, talk := h.form("commit", "web"); code == api.ExitOK || !strings.Contains(talk, "form manage disk restore web") || h.named("web").Pack != other {
+		t.Errorf("exit %d: %s", code, talk)
+	}
+}
+
+// No replica has set its disk aside yet, and an older disk is there.
+func TestFailedCommitReturnsToWhatItReplaced(t *testing.T) {
+	canCommit(t)
+	h := newDataHome(t, "--replicas", "2")
+	h.daemon.disks = []api.Disk{{Name: "older", State: api.DiskAside, Pack: h.pack}}
+	h.daemon.status = func(_ *crdt.View, s crdt.Spec) (string, string) {
+		if s.Pack != h.pack {
+			return api.StatusFailure, "it does not boot"
+		}
+		return api.StatusSuccess, ""
+	}
+	before := h.named("web")
+	code, _, talk := h.form("commit", "web/0")
+	if s := h.named("web"); code != api.ExitFailed || !strings.Contains(talk, "does not run there") || s.Pack != h.pack || s.Disk != before.Disk || s.Replicas != 2 {
+		t.Errorf("exit %d: %s\n%+v", code, talk, s)
+	}
+}
+
+// A cut leaves no pack with some of the changes, and the instance on a whole one.
+func TestCommitSurvivesACutAtEachStep(t *testing.T) {
+	canCommit(t)
+	layers := map[string]bool{}
+	atEachCut(t, "commit web", func(*dataHome) {}, func(h *dataHome) {
+		if h.named("web").Pack == h.pack {
+			h.succeeds("commit", "web", "-m", "again")
+		}
+		h.hasRows("web", 5)
+		steps := h.history()
+		if len(steps) != 2 {
+			h.t.Fatalf("history: %+v", steps)
+		}
+		w := h.shelf()
+		defer w.close()
+		for _, s := range append(steps[1].Others, steps[0]) {
+			root, err := w.s.Pack(h.t.Context(), cid.MustParse(s.Pack))
+			h.must(err)
+			if layers[string(root.Layers[0].Files)] = true; len(layers) != 1 {
+				h.t.Errorf("pack %s has other files than the other commits", s.Pack)
+			}
+		}
+	})
+}

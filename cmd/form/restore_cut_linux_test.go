@@ -1,0 +1,95 @@
+package main
+
+import (
+	"fmt"
+	"os"
+	"strings"
+	"testing"
+
+	"github.com/formthefog/formation/cmd/internal/api"
+	"github.com/formthefog/formation/fogvm/guest"
+	"github.com/formthefog/formation/fogvm/reconcile/plan"
+)
+
+// atEachCut runs a command with the network cut from its first step on, then from its second,
+// until it has no more. No clean-up reaches the node, which so sees what a kill -9 of form
+// leaves too.
+func atEachCut(t *testing.T, command string, prepare, check func(*dataHome)) {
+	if os.Getenv("FORMATION_SLOW") == "" {
+		t.Skip("set FORMATION_SLOW=1")
+	}
+	for n, reached := 1, true; reached; n++ {
+		reached = false
+		t.Run(fmt.Sprint(command, "/", n), func(t *testing.T) {
+			h := newDataHome(t)
+			t.Chdir(h.dir)
+			h.insert(5)
+			prepare(h)
+			h.cut(n)
+			code, _, talk := h.form(strings.Fields(command)...)
+			t.Log(talk)
+			if reached = h.cut(0) >= n; reached == (code == api.ExitOK) || !reached && n < 3 {
+				t.Fatalf("the network was cut: %v; exit %d", reached, code)
+			}
+			if strings.Contains(talk, "error: EOF") {
+				t.Error("the message does not say what has ended")
+			}
+			check(h)
+		})
+	}
+}
+
+// again repeats a command, once the node has forgotten a restore that no restart followed.
+func (h *dataHome) again(command string) {
+	for _, vm := range h.vms.List() {
+		h.must(h.vms.ReturnTo(vm.ID, ""))
+	}
+	h.succeeds(strings.Fields(command)...)
+}
+
+// creates checks a command that makes an instance, whose program never runs without its rows.
+func creates(command, name string) func(*dataHome) {
+	return func(h *dataHome) {
+		unfinished := func() bool { return h.named(name).ID == "" || h.named(name).Env[guest.VolumesVariable] != "" }
+		if unfinished() {
+			h.again(command)
+		}
+		if h.hasRows(name, 5); unfinished() {
+			h.t.Errorf("%s still waits for its volumes", name)
+		}
+	}
+}
+
+func TestCommandsSurviveACutAtEachStep(t *testing.T) {
+	saved := func(h *dataHome) {
+		h.succeeds("backup", "web", "-o", "file")
+		h.succeeds("checkpoint", "create", "web", "five")
+		h.insert(7)
+	}
+	atEachCut(t, "backup web -o file", saved, func(h *dataHome) {
+		h.hasRows("web", 7)
+		h.succeeds("restore", "file", "--name", "copy")
+		h.hasRows("copy", 5, 7) // the former file or the new one
+	})
+	for _, command := range []string{"restore file -y", "checkpoint restore web five -y"} {
+		atEachCut(t, command, saved, func(h *dataHome) {
+			h.hasRows("web", 5, 7)
+			h.again(command)
+			h.hasRows("web", 5)
+			list, err := h.vms.Checkpoints(plan.VMID(h.named("web").ID, 0))
+			h.must(err)
+			for _, c := range list {
+				if strings.HasPrefix(c.Name, "before-") {
+					h.succeeds("checkpoint", "restore", "web", c.Name, "-y")
+					break
+				}
+			}
+			h.hasRows("web", 7)
+		})
+	}
+	atEachCut(t, "clone web copy", func(*dataHome) {}, creates("clone web copy", "copy"))
+	atEachCut(t, "restore --deleted web", func(h *dataHome) {
+		h.daemon.left = []api.LeftVolumes{{ID: plan.VMID(h.named("web").ID, 0), Name: "web", Pack: h.pack}}
+		h.succeeds("rm", "web", "-y")
+	}, creates("restore --deleted web", "web"))
+}

@@ -1,0 +1,266 @@
+package main
+
+import (
+	"archive/tar"
+	"bytes"
+	"context"
+	"errors"
+	"io"
+	"log/slog"
+	"net"
+	"os"
+	"path/filepath"
+	"slices"
+	"strings"
+	"sync"
+	"testing"
+	"time"
+
+	"github.com/libp2p/go-libp2p/core/peer"
+
+	"github.com/formthefog/formation/cmd/internal/api"
+	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/stmt"
+	"github.com/formthefog/formation/fogvm"
+	"github.com/formthefog/formation/fogvm/guest"
+	"github.com/formthefog/formation/fogvm/reconcile/plan"
+	"github.com/formthefog/formation/p2p"
+	"github.com/formthefog/formation/store"
+	settings "github.com/formthefog/formation/store/run"
+)
+
+// dataHome is a home whose daemon keeps real volumes and checkpoints, of fake machines. It
+// runs the instance web.
+type dataHome struct {
+	*home
+	vms  *fogvm.Manager
+	pack string
+
+	mu       sync.Mutex
+	steps    int    // so far
+	cutAt    int    // the first step that fails; 0: none
+	whenRead func() // called once, while a guest's changes are read
+}
+
+func (h *dataHome) must(err error) {
+	h.t.Helper()
+	if err != nil {
+		h.t.Fatal(err)
+	}
+}
+
+func (h *dataHome) succeeds(args ...string) string {
+	h.t.Helper()
+	code, out, talk := h.form(args...)
+	if code != api.ExitOK {
+		h.t.Fatalf("form %v: exit %d: %s", args, code, talk)
+	}
+	return out
+}
+
+func newDataHome(t *testing.T, shipFlags ...string) *dataHome {
+	h := &dataHome{home: newHome(t)}
+	var err error
+	h.vms, err = fogvm.New(fogvm.Config{Dir: filepath.Join(h.dir, "vms"), Driver: fogvm.DriverFake, Logger: slog.New(slog.DiscardHandler)})
+	h.must(err)
+	ended := make(chan error, 1)
+	go func() { ended <- h.vms.Run(t.Context()) }()
+	t.Cleanup(func() { h.must(<-ended) })
+	d := h.daemon
+	d.word = api.StatusSuccess
+	d.onSubmit = func(raws ...[]byte) (ids []stmt.ID, err error) {
+		err = h.request(func() error {
+			ids, err = d.Replica.Submit(t.Context(), raws...)
+			return errors.Join(err, h.reconcile())
+		})
+		return ids, err
+	}
+	d.onCheckpoint = func(instance string, r api.CheckpointRequest) error {
+		return h.request(func() error { return h.checkpoint(plan.VMID(instance, r.Slot), r) })
+	}
+	d.listen(t, func(n *p2p.Node) {
+		n.Handle(api.ProtoVolumes, h.serveVolumes)
+		n.Handle(api.ProtoExec, h.serveChanges)
+	})
+	h.must(d.SetNode(t.Context(), crdt.Node{Addrs: d.addrs}))
+	w := h.shelf()
+	h.pack = w.pack("one", "a", func(r *store.Root) { r.Run.Volumes = []settings.Volume{{Path: "/data", Bytes: 1 << 30}} })
+	w.close()
+	h.succeeds(append([]string{"ship", h.pack}, shipFlags...)...)
+	return h
+}
+
+// cut has the network fail from the nth step on, counted from now; 0 mends it. It returns how
+// many steps there were since the last call.
+func (h *dataHome) cut(n int) (steps int) {
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	steps, h.steps, h.cutAt = h.steps, 0, n
+	return steps
+}
+
+func (h *dataHome) step() error {
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	if h.steps++; h.cutAt > 0 && h.steps >= h.cutAt {
+		return api.Problemf(api.ExitUnreachable, "the network is cut")
+	}
+	return nil
+}
+
+// request has two steps: it may be lost, and so may its answer.
+func (h *dataHome) request(do func() error) error {
+	if err := h.step(); err != nil {
+		return err
+	}
+	if err := do(); err != nil {
+		return api.Problemf(api.ExitFailed, "%v", err)
+	}
+	return h.step()
+}
+
+func (h *dataHome) instances() []crdt.Spec { return h.daemon.View().InstancesOf(stmt.KeyOf(h.owner)) }
+
+func (h *dataHome) named(name string) (spec crdt.Spec) {
+	for _, s := range h.instances() {
+		if s.Name == name {
+			spec = s
+		}
+	}
+	return spec
+}
+
+// reconcile returns once each replica runs as its spec says.
+func (h *dataHome) reconcile() error {
+	var want []fogvm.VM
+	var claims []crdt.Claim
+	for _, s := range h.instances() {
+		for slot := range s.Replicas {
+			vm := fogvm.VM{ID: plan.VMID(s.ID, slot), Incarnation: plan.Incarnation(&s, s.Pack), Restart: plan.RestartToken(&s), Pack: s.Pack,
+				OwnerKey: s.Owner.String(), Run: true, Kernel: "k", Initrd: "i", Lowers: []string{"l"},
+				VCPU: 1, MemoryBytes: s.MemoryBytes, DiskBytes: fogvm.MinDisk, VolumeBytes: fogvm.MinDisk}
+			vm.Guest.Volumes = []settings.Volume{{Path: "/data", Bytes: fogvm.MinDisk}}
+			want = append(want, vm)
+			claims = append(claims, crdt.Claim{Instance: s.ID, Slot: slot, Owner: s.Owner, Phase: crdt.ClaimRunning, Ready: true, Pack: s.Pack, Generation: 1})
+		}
+	}
+	ctx, cancel := context.WithTimeout(h.t.Context(), time.Minute)
+	defer cancel()
+	if err := h.vms.Sync(ctx, want); err != nil {
+		return err
+	}
+	slices.SortFunc(want, func(a, b fogvm.VM) int { return strings.Compare(a.ID, b.ID) })
+	for !slices.EqualFunc(h.vms.List(), want, func(s fogvm.Status, vm fogvm.VM) bool { return s.Ready && s.Restart == vm.Restart }) {
+		select {
+		case <-h.vms.Changed():
+		case <-ctx.Done():
+			return ctx.Err()
+		}
+	}
+	return h.daemon.SetClaims(ctx, claims)
+}
+
+func (h *dataHome) checkpoint(vm string, r api.CheckpointRequest) error {
+	switch r.Verb {
+	case api.CheckpointTake:
+		return h.vms.TakeCheckpoint(h.t.Context(), vm, r.Name, r.Why)
+	case api.CheckpointReturn:
+		return h.vms.ReturnTo(vm, r.Name)
+	case api.CheckpointInherit:
+		return h.vms.Bequeath(r.Name, vm, stmt.KeyOf(h.owner).String())
+	}
+	return h.vms.DropCheckpoint(vm, r.Name)
+}
+
+// stepWriter makes a step of each write.
+type stepWriter struct {
+	h  *dataHome
+	to io.Writer
+}
+
+func (w stepWriter) Write(p []byte) (int, error) {
+	if err := w.h.step(); err != nil {
+		return 0, err
+	}
+	return w.to.Write(p)
+}
+
+func acceptStream(c net.Conn, request any) bool {
+	return api.ReadHeader(c, request) == nil && api.WriteHeader(c, api.StreamReply{OK: true}) == nil
+}
+
+// serveVolumes hangs up at any error; form must notice.
+func (h *dataHome) serveVolumes(ctx context.Context, _ peer.ID, c net.Conn) {
+	defer c.Close()
+	var r api.VolumesRequest
+	if !acceptStream(c, &r) {
+		return
+	}
+	vm, reply := plan.VMID(r.Instance, r.Slot), func(size int64) error { return api.WriteHeader(c, api.VolumesReply{Size: size}) }
+	var err error
+	if !r.Receive {
+		err = h.vms.SendCheckpoint(ctx, vm, r.Checkpoint, stepWriter{h, c}, reply)
+	} else if err = h.request(func() error { return h.vms.ReceiveCheckpoint(ctx, vm, r.Checkpoint, r.Why, c) }); err == nil {
+		err = reply(0)
+	}
+	if err != nil {
+		h.t.Log("volumes:", err)
+	}
+}
+
+// serveChanges is a guest in which two files were changed. A cut after the first leaves a
+// valid tar stream.
+func (h *dataHome) serveChanges(_ context.Context, _ peer.ID, c net.Conn) {
+	defer c.Close()
+	var r api.ExecRequest
+	if !acceptStream(c, &r) {
+		return
+	}
+	h.mu.Lock()
+	meanwhile := h.whenRead
+	h.whenRead = nil
+	h.mu.Unlock()
+	if meanwhile != nil {
+		meanwhile()
+	}
+	var b bytes.Buffer
+	files := tar.NewWriter(&b)
+	for _, write := range []func() error{
+		func() error { return files.WriteHeader(&tar.Header{Name: "./one", Mode: 0o644}) },
+		func() error { return files.WriteHeader(&tar.Header{Name: "./two", Mode: 0o644}) },
+		files.Close,
+	} {
+		if errors.Join(write(), guest.WriteFrame(c, guest.FrameStdout, b.Next(b.Len())), h.step()) != nil {
+			return
+		}
+	}
+	if guest.WriteFrame(c, guest.FrameExit, make([]byte, 4)) == nil {
+		_, _ = io.Copy(io.Discard, c) // until form hangs up
+	}
+}
+
+// table opens the volumes of an instance. Each row is a byte, four to a block.
+func (h *dataHome) table(name string) *os.File {
+	f, err := os.OpenFile(filepath.Join(h.dir, "vms", ".volumes", plan.VMID(h.named(name).ID, 0), "disk.raw"), os.O_RDWR, 0)
+	h.must(err)
+	return f
+}
+
+func (h *dataHome) insert(upTo int64) {
+	f := h.table("web")
+	for i := range upTo {
+		_, err := f.WriteAt([]byte{'r'}, i<<14)
+		h.must(err)
+	}
+	h.must(f.Close())
+}
+
+func (h *dataHome) hasRows(name string, want ...int) {
+	h.t.Helper()
+	f := h.table(name)
+	data, err := io.ReadAll(io.LimitReader(f, 1<<20))
+	h.must(errors.Join(err, f.Close()))
+	if n := bytes.Count(data, []byte{'r'}); !slices.Contains(want, n) {
+		h.t.Errorf("%s has %d rows, want %v", name, n, want)
+	}
+}
