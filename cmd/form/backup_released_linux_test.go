@@ -1,0 +1,113 @@
+package main
+
+import (
+	"archive/tar"
+	"bytes"
+	"errors"
+	"io"
+	"log/slog"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"testing"
+	"time"
+
+	"github.com/formthefog/formation/cmd/form/internal/backup"
+	"github.com/formthefog/formation/crdt/stmt"
+	"github.com/formthefog/formation/fogvm"
+	settings "github.com/formthefog/formation/store/run"
+)
+
+// writtenBy unpacks what the code of a commit wrote: see testdata/released-volumes/make.sh.
+func writtenBy(t *testing.T, commit string) string {
+	dir := t.TempDir()
+	if out, err := exec.Command("tar", "-C", dir, "-xzf", "testdata/released-volumes/"+commit+".tar.gz").CombinedOutput(); err != nil {
+		t.Fatalf("%v: %s", err, out)
+	}
+	return dir
+}
+
+func TestReleasedVersionsVolumes(t *testing.T) {
+	for _, commit := range []string{"39f1e26", "60d1d64"} {
+		t.Run(commit, func(t *testing.T) {
+			must := func(err error) {
+				t.Helper()
+				if err != nil {
+					t.Fatal(err)
+				}
+			}
+			dir := filepath.Join(writtenBy(t, commit), "vms")
+			m, err := fogvm.New(fogvm.Config{Dir: dir, Driver: fogvm.DriverFake, Logger: slog.New(slog.DiscardHandler)})
+			must(err)
+			vm := fogvm.VM{ID: "web-0", Incarnation: "second", Restart: 2, OwnerKey: stmt.KeyOf(testKey(1)).String(), Run: true, Kernel: "k", Initrd: "i",
+				Lowers: []string{"l"}, VCPU: 1, MemoryBytes: 256 << 20, DiskBytes: fogvm.MinDisk, VolumeBytes: fogvm.MinDisk}
+			vm.Guest.Volumes = []settings.Volume{{Path: "/data", Bytes: fogvm.MinDisk}}
+			// Before Run, which deletes it once the fixture is a week old.
+			if aside := m.Aside(); len(aside) != 1 || aside[0].Incarnation != "first" || aside[0].Owner != vm.OwnerKey || aside[0].Used == 0 {
+				t.Errorf("set aside: %+v", aside)
+			}
+			ended := make(chan error, 1)
+			go func() { ended <- m.Run(t.Context()) }()
+			t.Cleanup(func() { must(<-ended) })
+			startsWith := func(checkpoint string, rows int) {
+				t.Helper()
+				if checkpoint != "" {
+					must(m.ReturnTo(vm.ID, checkpoint))
+				}
+				vm.Restart++
+				must(m.Sync(t.Context(), []fogvm.VM{vm}))
+				deadline := time.After(time.Minute)
+				for s := m.List()[0]; !s.Ready || s.Restart != vm.Restart; s = m.List()[0] {
+					select {
+					case <-m.Changed():
+					case <-deadline:
+						t.Fatalf("it does not start: %+v", s)
+					}
+				}
+				f, err := os.Open(filepath.Join(dir, ".volumes", vm.ID, "disk.raw"))
+				must(err)
+				data, err := io.ReadAll(io.LimitReader(f, 1<<20))
+				must(errors.Join(err, f.Close()))
+				if n := bytes.Count(data, []byte{'r'}); n != rows {
+					t.Errorf("checkpoint %q: %d rows, want %d", checkpoint, n, rows)
+				}
+			}
+			old, err := m.Checkpoints(vm.ID)
+			if err != nil || len(old) != 3 {
+				t.Fatalf("checkpoints: %+v, %v", old, err)
+			}
+			startsWith("", 11)
+			must(m.TakeCheckpoint(t.Context(), vm.ID, "today", ""))
+			for i, rows := range []int{5, 9, 14} {
+				startsWith(old[i].Name, rows)
+				must(m.DropCheckpoint(vm.ID, old[i].Name))
+			}
+			startsWith("today", 11)
+		})
+	}
+}
+
+func TestReleasedVersionsBackups(t *testing.T) {
+	h := newDataHome(t)
+	h.succeeds("restore", filepath.Join(writtenBy(t, "60d1d64"), "backup"), "--name", "copy")
+	h.hasRows("copy", 9)
+
+	// A guest unpacks the first format, so this ends at the stream that the guest is sent.
+	file := filepath.Join(writtenBy(t, "39f1e26"), "backup")
+	h.succeeds("restore", "--check", file)
+	data, err := os.ReadFile(file)
+	h.must(err)
+	b, err := backup.Open(bytes.NewReader(data), h.owner)
+	h.must(err)
+	a, _, _ := h.app()
+	var stream bytes.Buffer
+	h.must(errors.Join(a.takePackOf(t.Context(), b), b.Volumes(&stream)))
+	files, folder := tar.NewReader(&stream), settings.Volume{Path: "/data"}.Folder()
+	for _, want := range [][2]string{{folder + "/", ""}, {folder + "/rows", "rrrrrrrrr"}} {
+		header, err := files.Next()
+		h.must(err)
+		if rows, err := io.ReadAll(files); err != nil || [2]string{header.Name, string(rows)} != want {
+			t.Errorf("%s has %q, want %q: %v", header.Name, rows, want, err)
+		}
+	}
+}
