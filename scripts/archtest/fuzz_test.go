@@ -87,6 +87,7 @@ var decoders = []struct{ dir, fn, fuzz, reason string }{
 	{"fogvm", "lineConn.readLine", "", "formd and its own shim, over a socket of the node's folder"},
 	{"fogvm", "readJSONFile", "", "files that formd and the shim wrote; what a VM may be is checked when it starts"},
 	{"fogvm", "readVolumesNote", "", "a file that formd wrote, read by readJSONFile"},
+	{"fogvm", "readCheckpointNote", "", "a file that formd wrote, read by readJSONFile"},
 	{"fogvm", "readKept", "", "bounds a log, and interprets nothing"},
 	{"fogvm/build", "parseIgnore", "FuzzIgnore", ""},
 	{"fogvm/build", "parseDockerIgnore", "FuzzIgnore", ""},
