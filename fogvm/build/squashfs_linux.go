@@ -1,6 +1,7 @@
 package build
 
 import (
+	"bytes"
 	"cmp"
 	"errors"
 	"fmt"
@@ -51,10 +52,17 @@ func squash(image string, latest int64, write func(io.Writer) error) error {
 	if err := cmd.Start(); err != nil {
 		return fmt.Errorf("%w: mksquashfs (package squashfs-tools, 4.5 or later): %w", errMachine, err)
 	}
-	r.Close()
+	ended := make(chan error, 1)
+	go func() {
+		err := cmd.Wait()
+		if err == nil { // it ends at the first of the two blocks of zeros that end a tar stream
+			_, err = io.Copy(onlyZeros{}, r)
+		}
+		ended <- errors.Join(err, r.Close())
+	}()
 	writeErr := write(w)
 	w.Close()
-	toolErr := cmd.Wait()
+	toolErr := <-ended
 	// A stream that broke off upsets the tool; a tool that died breaks the stream.
 	if writeErr != nil && !errors.Is(writeErr, unix.EPIPE) {
 		return writeErr
@@ -63,4 +71,14 @@ func squash(image string, latest int64, write func(io.Writer) error) error {
 		return fmt.Errorf("mksquashfs: %w: %s", toolErr, lastLine([]byte(out.String())))
 	}
 	return writeErr
+}
+
+// onlyZeros discards the padding of a tar stream, and refuses anything else.
+type onlyZeros struct{}
+
+func (onlyZeros) Write(p []byte) (int, error) {
+	if bytes.Count(p, []byte{0}) != len(p) {
+		return 0, errors.New("it ended before the last file")
+	}
+	return len(p), nil
 }
