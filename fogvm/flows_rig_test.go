@@ -154,7 +154,7 @@ func (h *tableHost) noLeftovers() {
 // made either, as on a full ext4. empty gives them back.
 func smallDisk(t *testing.T) (dir string, fill, empty func() error) {
 	root := t.TempDir()
-	if err := syscall.Mount("tmpfs", root, "tmpfs", 0, "size=8m,nr_inodes=128,mode=0700"); err != nil {
+	if err := syscall.Mount("tmpfs", root, "tmpfs", 0, "size=2m,nr_inodes=80,mode=0700"); err != nil {
 		t.Skipf("a small file system needs root: %v", err)
 	}
 	t.Cleanup(func() {
@@ -164,7 +164,7 @@ func smallDisk(t *testing.T) (dir string, fill, empty func() error) {
 	})
 	ballast := filepath.Join(root, "ballast")
 	fill = func() error {
-		err := errors.Join(os.Mkdir(ballast, 0o700), os.WriteFile(filepath.Join(ballast, "blocks"), make([]byte, 8<<20), 0o600))
+		err := errors.Join(os.Mkdir(ballast, 0o700), os.WriteFile(filepath.Join(ballast, "blocks"), make([]byte, 2<<20), 0o600))
 		if !errors.Is(err, syscall.ENOSPC) {
 			return fmt.Errorf("the disk is not full: %v", err)
 		}

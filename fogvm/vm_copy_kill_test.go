@@ -2,6 +2,7 @@ package fogvm
 
 import (
 	"os"
+	"os/exec"
 	"path/filepath"
 	"slices"
 	"strconv"
@@ -69,10 +70,15 @@ func TestKillDuringACopyLosesNoRow(t *testing.T) {
 		t.Fatal(err)
 	}
 	insert()
-	if err := m.ReturnTo("web-0", "last"); err != nil {
+	disk := filepath.Join(t.TempDir(), "disk")
+	if err := writeCheckpoint(disk, m.volumesOf("web-0"), "last"); err != nil {
 		t.Fatal(err)
 	}
-	r.vm.Restart++
-	m.sync(t, r.vm)
-	restartedWith(200)
+	if out, err := exec.Command("e2fsck", "-p", "-E", "journal_only", disk).CombinedOutput(); err != nil {
+		t.Fatalf("%v: %s", err, out)
+	}
+	out, err := exec.Command("debugfs", "-R", "cat /"+r.vm.Guest.Volumes[0].Folder()+"/rows", disk).Output()
+	if n := strings.Count(string(out), "\n"); err != nil || n != 200 {
+		t.Errorf("the checkpoint has %d rows, want 200: %v", n, err)
+	}
 }

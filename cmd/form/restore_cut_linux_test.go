@@ -6,6 +6,8 @@ import (
 	"strings"
 	"testing"
 
+	"golang.org/x/sys/unix"
+
 	"github.com/formthefog/formation/cmd/internal/api"
 	"github.com/formthefog/formation/fogvm/guest"
 	"github.com/formthefog/formation/fogvm/reconcile/plan"
@@ -17,6 +19,10 @@ import (
 func atEachCut(t *testing.T, command string, prepare, check func(*dataHome)) {
 	if os.Getenv("FORMATION_SLOW") == "" {
 		t.Skip("set FORMATION_SLOW=1")
+	}
+	var shm unix.Statfs_t
+	if unix.Statfs("/dev/shm", &shm) == nil && shm.Bavail*uint64(shm.Bsize) > 32<<20 {
+		t.Setenv("TMPDIR", "/dev/shm") // thousands of syncs cost nothing there
 	}
 	for n, reached := 1, true; reached; n++ {
 		reached = false
