@@ -63,12 +63,12 @@ func benchCommit(ctx context.Context, e *env) (map[string]float64, error) {
 		if _, err := syncVM(ctx, m, vm, func(s fogvm.Status) bool { return s.Ready }); err != nil {
 			return err
 		}
-		if err := inGuest(ctx, m, vm.ID, nil, nil, io.Discard, "sh", "-c", "echo changed >>/etc/issue"); err != nil {
+		if err := inGuest(ctx, m, vm.ID, io.Discard, "sh", "-c", "echo changed >>/etc/issue"); err != nil {
 			return err
 		}
 		start := time.Now()
 		r, w := io.Pipe()
-		go func() { w.CloseWithError(inGuest(ctx, m, vm.ID, nil, nil, w, guest.ReadChanges(true)...)) }()
+		go func() { w.CloseWithError(inGuest(ctx, m, vm.ID, w, guest.ReadChanges(true)...)) }()
 		id, files, err := build.Commit(ctx, o, r)
 		if err != nil {
 			return err

@@ -82,7 +82,7 @@ func register(m measurement) { measurements = append(measurements, m) }
 
 func main() {
 	build.SandboxMain()
-	if peerMain() || stateMain() || meshMain() || commitMain() { // a child process of a measurement
+	if peerMain() || stateMain() || meshMain() { // a child process of a measurement
 		return
 	}
 	ctx, stop := signal.NotifyContext(context.Background(), os.Interrupt, syscall.SIGTERM)

@@ -40,26 +40,25 @@ func (h *heard) Handle(ctx context.Context, r slog.Record) error {
 func (h *heard) Enabled(context.Context, slog.Level) bool { return true }
 
 // benchTemplate compares machines that boot with later ones that start from a template, to
-// the agent's hello and until the program of the pack runs.
+// the agent's hello and to the example's first answer.
 func benchTemplate(ctx context.Context, e *env) (map[string]float64, error) {
 	ctx, cancel := context.WithTimeout(ctx, 10*time.Minute)
 	defer cancel()
-	vm, err := benchVM(ctx, e)
+	vm, err := exampleVM(ctx, e)
 	if err != nil {
 		return nil, err
 	}
-	vm.Guest.Entrypoint = []string{"sleep", "infinity"}
 	log := &heard{slog.NewTextHandler(e.Log, &slog.HandlerOptions{Level: slog.LevelWarn}), make(chan struct{})}
 	var agent, ready [2][]float64 // seconds: booted, from the template
 	err = withLoggedManager(ctx, e, filepath.Join(e.Dir, "vms"), slog.New(log), func(ctx context.Context, m *fogvm.Manager) error {
 		start := func(kind int) error {
 			vm.Restart++
 			begin := time.Now()
-			s, err := syncVM(ctx, m, vm, func(s fogvm.Status) bool { return s.Ready })
+			s, answer, err := timeFirstAnswer(ctx, m, vm)
 			if err == nil && s.Accel != "tcg" {
 				err = errors.New("there are templates for emulated machines alone")
 			}
-			agent[kind], ready[kind] = append(agent[kind], s.AgentAt.Sub(begin).Seconds()), append(ready[kind], s.ReadyAt.Sub(begin).Seconds())
+			agent[kind], ready[kind] = append(agent[kind], s.AgentAt.Sub(begin).Seconds()), append(ready[kind], answer.Seconds())
 			return err
 		}
 		for range 3 {
@@ -82,7 +81,7 @@ func benchTemplate(ctx context.Context, e *env) (map[string]float64, error) {
 	if err != nil {
 		return nil, err
 	}
-	e.logf("vm-template: agent after %.1f s, from a template %.1f; ready after %.1f and %.1f", agent[0], agent[1], ready[0], ready[1])
+	e.logf("vm-template: agent after %.1f s, from a template %.1f; first answer after %.1f and %.1f", agent[0], agent[1], ready[0], ready[1])
 	return map[string]float64{
 		"vm-template-agent-ratio": median(agent[1]) / median(agent[0]),
 		"vm-template-ready-ratio": median(ready[1]) / median(ready[0]),

@@ -28,36 +28,18 @@ func init() {
 		},
 		Run: benchCheckpoint,
 	})
-	register(measurement{
-		Figures: []figure{{Name: "vm-systemd-ratio", Unit: "x", Target: 1.7, AtMost: true}},
-		Rounds:  3,
-		Run:     benchSystemd,
-	})
 }
 
-// commitEnv has this program commit into the file that it names.
-const commitEnv = "FORMATION_BENCH_COMMITS"
-
-// commitMain appends to a file and syncs it, as a database does for each commit, and prints
-// how many microseconds each took.
-func commitMain() bool {
-	path := os.Getenv(commitEnv)
-	if path == "" {
-		return false
-	}
-	f, err := os.Create(path)
-	row := make([]byte, 4096)
-	for err == nil {
-		start := time.Now()
-		if _, err = f.Write(row); err == nil {
-			err = f.Sync()
-		}
-		fmt.Println(time.Since(start).Microseconds())
-	}
-	fmt.Fprintln(os.Stderr, "bench:", err)
-	os.Exit(1)
-	return true
-}
+// commitScript commits rows to SQLite, and prints how many microseconds each commit took.
+const commitScript = `
+import os, sqlite3, time
+db = sqlite3.connect("/data/db", isolation_level=None)
+db.executescript("pragma journal_mode=wal; pragma synchronous=full; create table rows (body)")
+while True:
+    start = time.monotonic_ns()
+    db.execute("insert into rows values (?)", (os.urandom(200),))
+    print((time.monotonic_ns() - start) // 1000, flush=True)
+`
 
 // commits is what a guest that commits all the time says.
 type commits struct {
@@ -95,12 +77,12 @@ func (c *commits) within(from, to time.Time) (out []time.Duration) {
 }
 
 // inGuest runs a command in the VM.
-func inGuest(ctx context.Context, m *fogvm.Manager, id string, env []string, in io.Reader, out io.Writer, argv ...string) error {
-	conn, err := m.OpenExec(ctx, id, guest.ExecRequest{Argv: argv, Env: env})
+func inGuest(ctx context.Context, m *fogvm.Manager, id string, out io.Writer, argv ...string) error {
+	conn, err := m.OpenExec(ctx, id, guest.ExecRequest{Argv: argv})
 	if err != nil {
 		return err
 	}
-	code, err := guest.RunExec(ctx, conn, guest.ExecIO{Stdin: in, Stdout: out, Stderr: os.Stderr})
+	code, err := guest.RunExec(ctx, conn, guest.ExecIO{Stdout: out, Stderr: os.Stderr})
 	if err == nil && code != 0 {
 		err = fmt.Errorf("%v: exit code %d", argv, code)
 	}
@@ -109,16 +91,16 @@ func inGuest(ctx context.Context, m *fogvm.Manager, id string, env []string, in 
 
 const (
 	checkpoints = 10 // that are timed
-	beforeFirst = 8 * time.Second
+	beforeFirst = 15 * time.Second
 	between     = 2 * time.Second
 )
 
-// benchCheckpoint takes checkpoints of volumes with 100 MiB in them, while a program commits
+// benchCheckpoint takes checkpoints of volumes with 100 MiB in them, while SQLite commits
 // all the time, and returns to one.
 func benchCheckpoint(ctx context.Context, e *env) (map[string]float64, error) {
 	ctx, cancel := context.WithTimeout(ctx, 10*time.Minute)
 	defer cancel()
-	vm, err := benchVM(ctx, e)
+	vm, err := exampleVM(ctx, e)
 	if err != nil {
 		return nil, err
 	}
@@ -129,15 +111,8 @@ func benchCheckpoint(ctx context.Context, e *env) (map[string]float64, error) {
 		if _, err := syncVM(ctx, m, vm, up); err != nil {
 			return err
 		}
-		self, err := os.Open("/proc/self/exe")
-		if err != nil {
-			return err
-		}
-		defer self.Close()
-		sh := func(command string, in io.Reader) error {
-			return inGuest(ctx, m, vm.ID, nil, in, io.Discard, "sh", "-c", command)
-		}
-		if err := errors.Join(sh("cat >/run/commits && chmod +x /run/commits", self), sh("head -c 100M /dev/urandom >/data/rows && sync", nil)); err != nil {
+		sh := func(command string) error { return inGuest(ctx, m, vm.ID, io.Discard, "sh", "-c", command) }
+		if err := sh("head -c 100M /dev/urandom >/data/rows && sync"); err != nil {
 			return err
 		}
 		take := func(name string) (time.Duration, error) {
@@ -154,7 +129,7 @@ func benchCheckpoint(ctx context.Context, e *env) (map[string]float64, error) {
 		if _, err := take("after-the-load"); err != nil { // its last commits are no part of the mebibyte
 			return err
 		}
-		if err := sh("head -c 1M /dev/urandom | dd of=/data/rows bs=1M seek=50 conv=notrunc,fsync status=none", nil); err != nil {
+		if err := sh("head -c 1M /dev/urandom | dd of=/data/rows bs=1M seek=50 conv=notrunc,fsync status=none"); err != nil {
 			return err
 		}
 		if _, err := take("mebibyte"); err != nil {
@@ -165,25 +140,34 @@ func benchCheckpoint(ctx context.Context, e *env) (map[string]float64, error) {
 			return err
 		}
 		out["checkpoint-size"] = float64(list[len(list)-1].Used) / (1 << 20)
-		restart := func() (time.Duration, error) {
-			vm.Restart++
-			start := time.Now()
-			s, err := syncVM(ctx, m, vm, up)
-			return s.ReadyAt.Sub(start), err
-		}
-		plain, err := restart()
-		if err == nil {
-			err = m.ReturnTo(vm.ID, "whole")
-		}
-		if err != nil {
-			return err
-		}
-		restored, err := restart()
-		e.logf("checkpoint: a restart takes %s, with the return to a checkpoint %s", plain.Round(time.Millisecond), restored.Round(time.Millisecond))
-		out["checkpoint-restore"] = max(0, (restored - plain).Seconds())
+		out["checkpoint-restore"], err = restoreCost(ctx, e, m, vm, "whole")
 		return err
 	})
 	return out, err
+}
+
+// restoreCost is the median of the seconds that the return to a checkpoint adds to a restart,
+// up to the first answer. Both kinds of restart take turns.
+func restoreCost(ctx context.Context, e *env, m *fogvm.Manager, vm fogvm.VM, checkpoint string) (float64, error) {
+	var added []float64
+	for range 5 {
+		vm.Restart++
+		_, plain, err := timeFirstAnswer(ctx, m, vm)
+		if err == nil {
+			err = m.ReturnTo(vm.ID, checkpoint)
+		}
+		if err != nil {
+			return 0, err
+		}
+		vm.Restart++
+		_, restored, err := timeFirstAnswer(ctx, m, vm)
+		if err != nil {
+			return 0, err
+		}
+		added = append(added, (restored - plain).Seconds())
+	}
+	e.logf("checkpoint: the return to one adds %.1f s to a restart", added)
+	return max(0, median(added)), nil
 }
 
 // checkpointsUnderLoad compares commits during checkpoints with the others.
@@ -195,7 +179,7 @@ func checkpointsUnderLoad(ctx context.Context, e *env, m *fogvm.Manager, id stri
 	go all.read(r)
 	ended := make(chan error, 1)
 	go func() {
-		err := inGuest(loadCtx, m, id, []string{commitEnv + "=/data/log"}, nil, w, "/run/commits")
+		err := inGuest(loadCtx, m, id, w, "python3", "-c", commitScript)
 		ended <- errors.Join(err, w.Close())
 	}()
 	pause := func(d time.Duration) error {
@@ -241,31 +225,4 @@ func checkpointsUnderLoad(ctx context.Context, e *env, m *fogvm.Manager, id stri
 	out["checkpoint-time"] = times[len(times)/2].Seconds()
 	out["checkpoint-commit-ratio"] = slowest[len(slowest)/2].Seconds() / hundredth.Seconds()
 	return nil
-}
-
-// benchSystemd compares the first sign of an entrypoint with systemd as process 1 with that
-// with the agent.
-func benchSystemd(ctx context.Context, e *env) (map[string]float64, error) {
-	ctx, cancel := context.WithTimeout(ctx, 5*time.Minute)
-	defer cancel()
-	vm, err := benchVM(ctx, e)
-	if err != nil {
-		return nil, err
-	}
-	vm.Guest.Entrypoint = []string{"sleep", "infinity"}
-	took := map[string]time.Duration{}
-	for _, init := range []string{guest.InitAgent, guest.InitSystemd} {
-		vm.Guest.Init = init
-		err := withManager(ctx, e, filepath.Join(e.Dir, init), func(ctx context.Context, m *fogvm.Manager) error {
-			start := time.Now()
-			s, err := syncVM(ctx, m, vm, func(s fogvm.Status) bool { return s.Ready })
-			took[init] = s.ReadyAt.Sub(start)
-			return err
-		})
-		if err != nil {
-			return nil, fmt.Errorf("%s: %w", init, err)
-		}
-	}
-	e.logf("vm-systemd: ready after %s with the agent, %s with systemd", took[guest.InitAgent], took[guest.InitSystemd])
-	return map[string]float64{"vm-systemd-ratio": took[guest.InitSystemd].Seconds() / took[guest.InitAgent].Seconds()}, nil
 }

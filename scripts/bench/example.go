@@ -1,0 +1,69 @@
+package main
+
+import (
+	"context"
+	"fmt"
+	"io"
+	"os/exec"
+	"path/filepath"
+	"strings"
+	"time"
+
+	"github.com/formthefog/formation/fogvm"
+	"github.com/formthefog/formation/fogvm/guest"
+)
+
+const examplePort = 8080
+
+// exampleVM is benchVM with the README's example, a web server in Python. It builds the
+// example, so the working folder must be the checkout.
+func exampleVM(ctx context.Context, e *env) (fogvm.VM, error) {
+	vm, err := benchVM(ctx, e)
+	if err != nil {
+		return vm, err
+	}
+	dir := filepath.Join(e.Dir, "example")
+	if out, err := exec.CommandContext(ctx, "scripts/fixtures.sh", dir).CombinedOutput(); err != nil {
+		return vm, fmt.Errorf("build the example: %w: %s", err, out)
+	}
+	layers, err := filepath.Glob(filepath.Join(dir, "vm", "layer-*.sqfs"))
+	vm.Lowers = append(layers, vm.Lowers...)
+	vm.Guest.Entrypoint = []string{"python3", "/app/hello.py"}
+	vm.Guest.Expose = []guest.Port{{Port: examplePort, Proto: "tcp"}}
+	return vm, err
+}
+
+// timeFirstAnswer starts an exampleVM, and returns the time until its first page arrives.
+func timeFirstAnswer(ctx context.Context, m *fogvm.Manager, vm fogvm.VM) (fogvm.Status, time.Duration, error) {
+	start := time.Now()
+	s, err := syncVM(ctx, m, vm, func(s fogvm.Status) bool { return !s.AgentAt.IsZero() })
+	if err != nil {
+		return s, 0, err
+	}
+	for {
+		refused := getPage(ctx, m, vm.ID)
+		if refused == nil {
+			return s, time.Since(start), nil
+		}
+		if err := pause(ctx, 100*time.Millisecond); err != nil {
+			return s, 0, fmt.Errorf("%w; the last request: %w", err, refused)
+		}
+	}
+}
+
+func getPage(ctx context.Context, m *fogvm.Manager, id string) error {
+	c, err := m.Dial(ctx, id, examplePort)
+	if err != nil {
+		return err
+	}
+	defer c.Close()
+	defer context.AfterFunc(ctx, func() { c.Close() })()
+	if _, err := io.WriteString(c, "GET / HTTP/1.0\r\n\r\n"); err != nil {
+		return err
+	}
+	page, err := io.ReadAll(c)
+	if err == nil && !strings.Contains(string(page), "hello from") {
+		err = fmt.Errorf("the answer is %q", page)
+	}
+	return err
+}

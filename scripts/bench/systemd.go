@@ -1,0 +1,45 @@
+package main
+
+import (
+	"context"
+	"fmt"
+	"path/filepath"
+	"time"
+
+	"github.com/formthefog/formation/fogvm"
+	"github.com/formthefog/formation/fogvm/guest"
+)
+
+func init() {
+	register(measurement{
+		Figures: []figure{{Name: "vm-systemd-ratio", Unit: "x", Target: 1.7, AtMost: true}},
+		Run:     benchSystemd,
+	})
+}
+
+// benchSystemd boots the example with systemd and with the agent as process 1, in turns, and
+// compares the times to the first answer.
+func benchSystemd(ctx context.Context, e *env) (map[string]float64, error) {
+	ctx, cancel := context.WithTimeout(ctx, 10*time.Minute)
+	defer cancel()
+	vm, err := exampleVM(ctx, e)
+	if err != nil {
+		return nil, err
+	}
+	seconds := map[string][]float64{}
+	for round := range 5 {
+		for _, init := range []string{guest.InitAgent, guest.InitSystemd} {
+			vm.Guest.Init = init
+			err := withManager(ctx, e, filepath.Join(e.Dir, fmt.Sprint(init, round)), func(ctx context.Context, m *fogvm.Manager) error {
+				_, took, err := timeFirstAnswer(ctx, m, vm)
+				seconds[init] = append(seconds[init], took.Seconds())
+				return err
+			})
+			if err != nil {
+				return nil, fmt.Errorf("%s: %w", init, err)
+			}
+		}
+	}
+	e.logf("vm-systemd: first answer after %.1f s with the agent, %.1f s with systemd", seconds[guest.InitAgent], seconds[guest.InitSystemd])
+	return map[string]float64{"vm-systemd-ratio": median(seconds[guest.InitSystemd]) / median(seconds[guest.InitAgent])}, nil
+}
