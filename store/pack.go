@@ -147,9 +147,13 @@ func (b *Base) Entries() []Entry {
 }
 
 // SameFiles says whether packs on either base boot from the same system. The kernel
-// may be packed otherwise: its version and the packages tell which it is.
+// may be packed otherwise: its version and the packages tell which it is. So do
+// packages and provenance for the root of an older base, which has no digest of its files.
 func (b *Base) SameFiles(o *Base) bool {
 	same := b.Rootfs.SameFiles(o.Rootfs)
+	if !same && (len(b.Rootfs.Files) == 0 || len(o.Rootfs.Files) == 0) {
+		same = len(b.Packages) > 0 && slices.Equal(b.Packages, o.Packages) && b.Provenance != "" && b.Provenance == o.Provenance
+	}
 	return same && (b.Modules.SameFiles(o.Modules) || b.KernelVersion == o.KernelVersion && slices.Equal(b.Packages, o.Packages))
 }
 

@@ -83,6 +83,7 @@ type Artefacts struct {
 	KernelVersion string   // "6.1.0-56-cloud-amd64"
 	Packages      []string // "name version architecture", sorted
 	Provenance    string
+	RootfsFiles   store.Digest // as store.Entry.Files
 }
 
 // Build assembles a base and puts it into o.Store. The caller names it.
@@ -139,6 +140,7 @@ func put(ctx context.Context, o Options, a *Artefacts) (cid.Cid, *store.Base, er
 		}
 		*part.entry = entry
 	}
+	b.Rootfs.Files = a.RootfsFiles
 	c, err := o.Store.PutBase(ctx, b, o.Key)
 	if err != nil {
 		return cid.Undef, nil, fmt.Errorf("base: store the root node: %w", err)
@@ -230,7 +232,7 @@ func assemble(ctx context.Context, o Options, dir string) (*Artefacts, error) {
 // describe fills in what the customize step wrote down.
 func (a *Artefacts) describe(o Options, side *sideTree) error {
 	read := func(name string) string { return strings.TrimSpace(side.notes[name]) }
-	a.KernelVersion = read("release")
+	a.KernelVersion, a.RootfsFiles = read("release"), side.files
 	if a.KernelVersion == "" || filepath.Base(a.KernelVersion) != a.KernelVersion {
 		return fmt.Errorf("base: the bootstrap named no kernel release (%q)", a.KernelVersion)
 	}

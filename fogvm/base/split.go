@@ -3,6 +3,7 @@ package base
 import (
 	"archive/tar"
 	"context"
+	"crypto/sha256"
 	"errors"
 	"fmt"
 	"io"
@@ -14,6 +15,8 @@ import (
 	"strconv"
 	"strings"
 	"time"
+
+	"github.com/formthefog/formation/store"
 )
 
 // errBadTree marks what the splitter itself refuses, as opposed to a stream that
@@ -30,6 +33,7 @@ const maxNote = 1 << 20
 type sideTree struct {
 	dir   string            // holds tree/boot and tree/lib/modules
 	notes map[string]string // small files of sideDir: release, packages, …
+	files store.Digest      // of the root file system as a tar stream
 }
 
 // squashRootfs reads the bootstrap's tar and writes the root file system to
@@ -50,7 +54,9 @@ func squashRootfs(ctx context.Context, epoch time.Time, tree io.Reader, dir, ima
 	if err := cmd.Start(); err != nil {
 		return nil, fmt.Errorf("sqfstar: %w (install squashfs-tools 4.5 or newer)", err)
 	}
-	splitErr := split(tree, epoch, in, side)
+	files := sha256.New()
+	splitErr := split(tree, epoch, io.MultiWriter(files, in), side)
+	side.files = files.Sum(nil)
 	closeErr := in.Close()
 	if err := cmd.Wait(); err != nil {
 		return nil, errors.Join(splitErr, fmt.Errorf("sqfstar: %w; it said:\n%s", err, log))
