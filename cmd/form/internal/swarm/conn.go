@@ -192,7 +192,7 @@ func (c *Conn) connect(ctx context.Context) error {
 	c.start.Lock()
 	defer c.start.Unlock()
 	c.mu.Lock()
-	up := c.node != nil
+	up := c.entry != ""
 	c.mu.Unlock()
 	if up {
 		return nil
