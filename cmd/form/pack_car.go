@@ -7,6 +7,7 @@ import (
 	"io"
 	"os"
 	"path/filepath"
+	"syscall"
 
 	"github.com/ipfs/go-cid"
 	"github.com/spf13/cobra"
@@ -14,6 +15,7 @@ import (
 	"github.com/formthefog/formation/cmd/form/internal/cli"
 	"github.com/formthefog/formation/cmd/internal/api"
 	"github.com/formthefog/formation/store"
+	"github.com/formthefog/formation/store/whole"
 )
 
 type exportOptions struct {
@@ -79,8 +81,9 @@ func writeWhole(path string, f func(io.Writer) error) (size int64, err error) {
 	if err != nil {
 		return 0, err
 	}
+	named := false
 	defer func() {
-		if err != nil {
+		if !named {
 			err = errors.Join(err, os.Remove(t.Name()))
 		}
 	}()
@@ -95,7 +98,15 @@ func writeWhole(path string, f func(io.Writer) error) (size int64, err error) {
 	if err = errors.Join(err, serr, t.Close()); err != nil {
 		return 0, err
 	}
-	return info.Size(), os.Rename(t.Name(), path)
+	if err := os.Rename(t.Name(), path); err != nil {
+		return 0, err
+	}
+	named = true
+	// Some shared file systems sync no folder, and a drop box cannot be opened.
+	if err := whole.SyncDir(filepath.Dir(path)); err != nil && !errors.Is(err, syscall.EINVAL) && !errors.Is(err, os.ErrPermission) {
+		return 0, err
+	}
+	return info.Size(), nil
 }
 
 func writeInto(path string, f func(io.Writer) error) (size int64, err error) {
