@@ -43,7 +43,7 @@ func squashRootfs(ctx context.Context, epoch time.Time, tree io.Reader, dir, ima
 	if err := os.Mkdir(side.dir, 0o700); err != nil {
 		return nil, err
 	}
-	cmd := exec.CommandContext(ctx, "sqfstar", append(squashArgs(epoch), "-exports", image)...)
+	cmd := exec.CommandContext(ctx, "mksquashfs", append([]string{"-", image, "-tar", "-noappend", "-exports"}, squashArgs(epoch)...)...)
 	gently(cmd)
 	log := &tail{}
 	cmd.Stdout, cmd.Stderr = log, log
@@ -52,23 +52,23 @@ func squashRootfs(ctx context.Context, epoch time.Time, tree io.Reader, dir, ima
 		return nil, err
 	}
 	if err := cmd.Start(); err != nil {
-		return nil, fmt.Errorf("sqfstar: %w (install squashfs-tools 4.5 or newer)", err)
+		return nil, fmt.Errorf("mksquashfs: %w (install squashfs-tools 4.5 or newer)", err)
 	}
 	files := sha256.New()
 	splitErr := split(tree, epoch, io.MultiWriter(files, in), side)
 	side.files = files.Sum(nil)
 	closeErr := in.Close()
 	if err := cmd.Wait(); err != nil {
-		return nil, errors.Join(splitErr, fmt.Errorf("sqfstar: %w; it said:\n%s", err, log))
+		return nil, errors.Join(splitErr, fmt.Errorf("mksquashfs: %w; it said:\n%s", err, log))
 	}
 	return side, errors.Join(splitErr, closeErr)
 }
 
-// squashArgs are the options of every image here: zstd, no fragments so that a
-// changed file changes only its own blocks, one time for all.
+// squashArgs are the options of every image here: zstd at the level of layers,
+// no fragments so that a changed file changes only its own blocks, one time for all.
 func squashArgs(epoch time.Time) []string {
 	at := strconv.FormatInt(epoch.Unix(), 10)
-	return []string{"-comp", "zstd", "-no-fragments", "-all-time", at, "-mkfs-time", at, "-no-progress", "-quiet"}
+	return []string{"-comp", "zstd", "-Xcompression-level", "9", "-no-fragments", "-all-time", at, "-mkfs-time", at, "-no-progress", "-quiet"}
 }
 
 // split copies the root file system's entries from r to w, without what would
