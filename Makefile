@@ -9,19 +9,29 @@ VERSION ?= $(shell git describe --tags --always --dirty 2>/dev/null || echo unkn
 # an eighth less, and linking half as long; collecting the compiler's garbage less often
 # saves some more. DEBUG=1 keeps DWARF.
 GOBUILD := GOGC=400 go build -trimpath -buildvcs=false -gcflags=all=$(if $(DEBUG),,-dwarf=false) -ldflags "$(if $(DEBUG),,-w )-X main.version=$(VERSION)"
+ifdef QUICK
+# For a first look: only the runtime and cryptography are optimised, and each compiler has one
+# thread. Without C in net and os/user, form-guest shares its packages with the other programs.
+GOBUILD := GOMAXPROCS=1 $(GOBUILD) -p $(shell nproc) -tags netgo,osusergo '-gcflags=all=-dwarf=false -N -l' \
+	$(foreach p,runtime/... internal/... crypto/internal/... encoding/binary math/bits golang.org/x/crypto/scrypt,-gcflags=$(p)=-dwarf=false)
+endif
 
-.PHONY: help build guest deb setup up down demo fresh test check e2e fuzz sim sim-vm soak bench clean
+.PHONY: help build guest assemble deb setup up down demo fresh test check e2e fuzz sim sim-vm soak bench clean
 
 help: ## list the targets
 	@sed -n 's/^\([a-z0-9-]*\):.*## \(.*\)/  make \1	\2/p' $(MAKEFILE_LIST)
 
-build: guest ## form, formd and form-guest into bin/; DEBUG=1 for a debugger
+build: guest ## form, formd and form-guest into bin/; DEBUG=1 for a debugger, QUICK=1 unoptimised
 	$(GOBUILD) -o bin/ ./cmd/form ./cmd/formd
 
 # Static, so it needs no C compiler either.
 guest:
 	@mkdir -p bin
 	CGO_ENABLED=0 $(GOBUILD) -ldflags '-s -w' -o bin/ ./cmd/form-guest
+
+# For scripts/prepare.sh, which names the file.
+assemble:
+	CGO_ENABLED=0 $(GOBUILD) -o "$(OUT)" ./scripts/assemble
 
 deb: ## a Debian package in dist/
 	@scripts/package/build.sh

@@ -34,6 +34,11 @@ trap finish EXIT
 trap 'exit 130' INT TERM
 
 next "set-up"
+# Optimising takes a third of a first build, and the demo does not need it.
+if [[ ! -x bin/form || $(go version -m bin/form) == *netgo* ]]; then
+	say "demo: the programs are compiled without optimisation; make build optimises them"
+	export QUICK=1
+fi
 scripts/prepare.sh
 
 next "start three nodes"

@@ -18,14 +18,17 @@ trap 'jobs=$(jobs -p); [ -z "$jobs" ] || kill $jobs 2>/dev/null || true' EXIT
 scripts/setup.sh <&0 & # with the terminal, as sudo may ask for a password
 installing=$!
 if command -v go >/dev/null; then
-	CGO_ENABLED=1 go list -deps ./cmd/form ./cmd/formd ./cmd/form-guest >/dev/null 2>"$CACHE/modules.log" || {
+	nice make -s guest 2> >(grep -v '^go: downloading' >&2) &
+	compiling=$!
+	# Go fetches as many modules at once as it has threads.
+	GOMAXPROCS=8 CGO_ENABLED=1 go list -deps ./cmd/form ./cmd/formd ./cmd/form-guest >/dev/null 2>"$CACHE/modules.log" || {
 		tail -n 20 "$CACHE/modules.log" >&2
 		die "fetching Go modules failed" "the whole log is $CACHE/modules.log"
 	}
-	make -s guest
+	wait "$compiling" || die "compiling form-guest failed"
 fi
 wait "$installing" || die "set-up failed"
-GOGC=400 go build -o "$CACHE/bin/assemble" ./scripts/assemble
+make -s assemble OUT="$CACHE/bin/assemble"
 
 parts=$CACHE/assembled
 rm -rf "$parts"
@@ -33,7 +36,7 @@ mkdir -m 700 "$parts"
 say "base: making debian:12 from the Debian archive, while the programs are compiled"
 "$CACHE/bin/assemble" "$parts" >"$CACHE/assemble.log" 2>&1 &
 assembling=$!
-make -s build
+nice make -s build # the base is one long chain of steps, so it goes first
 wait "$assembling" || {
 	tail -n 20 "$CACHE/assemble.log" >&2
 	die "making the base failed" "the whole log is $CACHE/assemble.log"
