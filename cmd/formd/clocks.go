@@ -3,6 +3,8 @@ package main
 import (
 	"context"
 	"log/slog"
+	"slices"
+	"sync/atomic"
 	"time"
 
 	"github.com/libp2p/go-libp2p/core/peer"
@@ -33,11 +35,17 @@ type clockWatch struct {
 	// told is told of peers whose clocks began to differ, or agree again. It may be nil.
 	told   func(p peer.ID, here, there string, differs bool)
 	differ map[peer.ID]bool
+
+	offset atomic.Int64 // see lastOffset
 }
 
 // clockTurn is when a peer is asked, by this process's own time. One that has connected
 // anew since may have been restarted, with another clock: it is asked at once.
-type clockTurn struct{ at, connected time.Time }
+type clockTurn struct {
+	at, connected time.Time
+	skew          time.Duration // the peer's clock minus this machine's
+	answered      bool          // skew is known
+}
 
 func (c *clockWatch) run(ctx context.Context) {
 	tick := time.NewTicker(clockLook)
@@ -68,7 +76,7 @@ func (c *clockWatch) look(ctx context.Context, now time.Time) {
 			continue
 		}
 		asked++
-		next[p.ID] = clockTurn{now.Add(clockAgain), p.Since}
+		next[p.ID] = clockTurn{at: now.Add(clockAgain), connected: p.Since}
 		actx, cancel := context.WithTimeout(ctx, askTimeout)
 		skew, err := c.ask(actx, p.ID)
 		cancel()
@@ -76,6 +84,7 @@ func (c *clockWatch) look(ctx context.Context, now time.Time) {
 			c.log.Debug("a peer does not tell its time", "peer", p.ID, "err", err)
 			continue
 		}
+		turn := clockTurn{at: now.Add(clockAgain), connected: p.Since, skew: skew, answered: true}
 		here, there := clockTexts(c.now(), skew)
 		differs := skew.Abs() > skewMost
 		if c.told != nil && differs != c.differ[p.ID] {
@@ -87,11 +96,33 @@ func (c *clockWatch) look(ctx context.Context, now time.Time) {
 				c.differ = map[peer.ID]bool{}
 			}
 			c.differ[p.ID] = true
-			next[p.ID] = clockTurn{now.Add(clockWrong), p.Since}
+			turn.at = now.Add(clockWrong)
 			c.log.Warn("the clocks of two machines differ: this machine's says "+here+", the peer's "+there, "peer", p.ID)
 		}
+		next[p.ID] = turn
 	}
 	c.next = next
+	c.offset.Store(int64(majorityOffset(next)))
+}
+
+// lastOffset is the majorityOffset of the last look. Any goroutine may call it.
+func (c *clockWatch) lastOffset() time.Duration { return time.Duration(c.offset.Load()) }
+
+// majorityOffset is how far this machine's clock is ahead of more than half of the peers
+// that answered; negative: behind. Wrong clocks on half of them, or fewer, do not move it.
+func majorityOffset(turns map[peer.ID]clockTurn) time.Duration {
+	var offsets []time.Duration
+	for _, t := range turns {
+		if t.answered {
+			offsets = append(offsets, -t.skew)
+		}
+	}
+	if len(offsets) == 0 {
+		return 0
+	}
+	slices.Sort(offsets)
+	low, high := offsets[(len(offsets)-1)/2], offsets[len(offsets)/2]
+	return min(max(low, 0), high) // between the two medians, the value nearest to zero
 }
 
 // clockTexts are the times of this machine and of one whose clock differs by skew.

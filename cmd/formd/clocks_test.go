@@ -6,6 +6,7 @@ import (
 	"errors"
 	"fmt"
 	"log/slog"
+	"math"
 	"strings"
 	"testing"
 	"time"
@@ -89,7 +90,39 @@ func TestNodeWithWrongClock(t *testing.T) {
 			return fmt.Errorf("%v", checks)
 		})
 	}
+	within(t, 30*time.Second, "the metric shows the day", func() error {
+		if got := wrong.metrics()["formd_clock_offset_seconds"]; math.Abs(got-86400) > skewMost.Seconds() {
+			return fmt.Errorf("an offset of %v s", got)
+		}
+		return nil
+	})
 	if nodes, err := wrong.local.Nodes(t.Context()); err != nil || len(nodes) != 2 {
 		t.Errorf("it knows %v, %v", nodes, err)
+	}
+}
+
+// Only a node that differs from most of its peers has an offset.
+func TestMajorityOffset(t *testing.T) {
+	const h = time.Hour
+	for _, tt := range []struct {
+		name  string
+		skews []time.Duration
+		want  time.Duration
+	}{
+		{"no peer answers", nil, 0},
+		{"the only peer differs", []time.Duration{h}, -h},
+		{"one of two is ahead", []time.Duration{0, h}, 0},
+		{"one of two is behind", []time.Duration{0, -h}, 0},
+		{"one is ahead and one behind", []time.Duration{h, -h}, 0},
+		{"this machine is ahead", []time.Duration{-h, -2 * h}, h},
+		{"this machine and a peer are behind", []time.Duration{h, 0, h}, -h},
+	} {
+		turns := map[peer.ID]clockTurn{"silent": {}}
+		for i, skew := range tt.skews {
+			turns[peer.ID(fmt.Sprint(i))] = clockTurn{skew: skew, answered: true}
+		}
+		if got := majorityOffset(turns); got != tt.want {
+			t.Errorf("%s: %s, want %s", tt.name, got, tt.want)
+		}
 	}
 }

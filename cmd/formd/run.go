@@ -421,7 +421,7 @@ func (d *formd) openAPI() error {
 	d.figures = newFigures(newCollector(d.node, d.mesh, d.state, place, vms, d.leases.Stats, d.admission.refusals, refused.counts))
 	d.figures.MustRegister(keyFigure(d.state), nodeFigures{
 		self: d.id.self(), version: versionText(), data: d.cfg.Data, state: d.state, writes: d.writes, deciding: d.rec.Deciding,
-		capacity: host.Capacity, world: place.of, chronicle: d.chronicle,
+		capacity: host.Capacity, world: place.of, chronicle: d.chronicle, clockOffset: d.clocks.lastOffset,
 	}.withDescs())
 	metrics := metricsHandler(d.figures)
 	op := &operator{d.id, d.ticketAddrs, d.state, d.store, d.rec, d.now}

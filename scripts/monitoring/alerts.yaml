@@ -54,6 +54,15 @@ groups:
           summary: "{{ $labels.instance }} decides nothing: it has not compared its state with a peer"
           action: "on its machine: form doctor"
 
+      - alert: FormationClockWrong
+        # In a network of two nodes it fires for both.
+        expr: abs(formd_clock_offset_seconds) > 30
+        for: 5m
+        labels: {severity: warn}
+        annotations:
+          summary: "the clock of {{ $labels.instance }} differs from those of most peers by {{ $value | humanizeDuration }}"
+          action: "on its machine: timedatectl set-ntp true; form doctor shows both times"
+
       - alert: FormationDrainsForLong
         expr: formd_draining == 1
         for: 6h

@@ -54,6 +54,16 @@ tests:
       - expr: 'ALERTS{alertname="FormationNodeUnreachable",alertstate="firing"}'
         eval_time: 20m
         exp_samples: [{labels: 'ALERTS{alertname="FormationNodeUnreachable",alertstate="firing",job="formation",severity="warn"}', value: 1}]
+  # The clock of one machine is a day behind.
+  - interval: 1m
+    input_series:
+      - {series: 'formd_clock_offset_seconds{instance="n1",job="formation"}', values: '0.4x30'}
+      - {series: 'formd_clock_offset_seconds{instance="n2",job="formation"}', values: '0x9 -86400x20'}
+    promql_expr_test:
+      - expr: 'ALERTS{alertname="FormationClockWrong",alertstate="firing"}'
+        eval_time: 20m
+        exp_samples:
+          - {labels: 'ALERTS{alertname="FormationClockWrong",alertstate="firing",instance="n2",job="formation",severity="warn"}', value: 1}
   # A cable is pulled.
   - interval: 1m
     input_series:
