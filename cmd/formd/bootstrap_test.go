@@ -72,6 +72,9 @@ func TestTicketOutlivesItsNode(t *testing.T) {
 		}
 		return nil
 	})
+	if got := alone.metrics()["formd_synchronised"]; got != 0 {
+		t.Errorf("formd_synchronised is %v on a node that reached nobody", got)
+	}
 	if said := alone.stderr.String(); strings.Contains(said, "synchronised=true") {
 		t.Errorf("it says that it has synchronised:\n%s", said)
 	}
@@ -81,7 +84,7 @@ func TestTicketOutlivesItsNode(t *testing.T) {
 			return err
 		}
 		for _, c := range checks {
-			if c.Name == "peers" && c.State == "warn" && strings.Contains(c.Detail, procs[0].addrs[0]) {
+			if c.Name == "peers" && c.State == "fail" && strings.Contains(c.Detail, procs[0].addrs[0]) {
 				return nil
 			}
 		}

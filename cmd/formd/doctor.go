@@ -49,7 +49,7 @@ func (h *hostInfo) Doctor(ctx context.Context) []api.Check {
 	}
 	show, at := h.state.View().ShowNode, h.reached()
 	if at.trouble == "" { // else it is why nothing is decided
-		out = append(out, stateCheck(h.state.Recovered(), h.state.Lost(), h.rec.Undecided()))
+		out = append(out, stateCheck(h.state.Recovered(), h.state.Lost(), h.rec.Undecided(), at.peers))
 	}
 	out = append(out, peersCheck(at))
 	dead := h.prober.Dead()

@@ -22,6 +22,7 @@ type reached struct {
 	others    int      // nodes in the state
 	hosts     []string // where the ticket and --bootstrap name others
 	forgotten bool     // peers say that it was taken out of the network, and prove nothing
+	joining   bool     // it has a ticket, and no peer has ever admitted it
 	trouble   string   // why it is no member
 	fix       string   // of trouble
 	up        time.Duration
@@ -35,7 +36,7 @@ func (h *hostInfo) forgotten() bool {
 func (h *hostInfo) reached() reached {
 	trouble, fix := h.standing.trouble()
 	return reached{
-		trouble: trouble, fix: fix,
+		trouble: trouble, fix: fix, joining: h.standing.awaits.Load(),
 		peers: len(h.node.Peers()), others: otherNodes(h.state.View(), h.id.self()), hosts: h.id.hosts(),
 		forgotten: h.forgotten(), up: time.Since(h.started),
 	}
@@ -57,7 +58,10 @@ func peersCheck(r reached) api.Check {
 		c.State, c.Detail = "warn", fmt.Sprintf("no other node has answered yet, since %s", r.up.Round(time.Second))
 		c.Fix = "wait for some seconds, and run form doctor again"
 	case r.others <= 0:
-		c.State = "warn"
+		c.State = "warn" // it may be the last node of its network
+		if r.joining {
+			c.State = "fail"
+		}
 		c.Detail = "no other node answers at the addresses that the ticket or --bootstrap names: " + strings.Join(r.hosts[:min(len(r.hosts), 4)], ", ")
 		c.Fix = "check that formd runs there and that its port is reachable from here; if they are gone, restart with a new ticket: formd run --join TICKET"
 	default:
@@ -70,9 +74,11 @@ func peersCheck(r reached) api.Check {
 // stateCheck says whether the node may decide yet, and what its start lost. waiting is
 // for how long it has not decided; 0: it does. lost: what it had is not whole, so only
 // a peer can end that.
-func stateCheck(how crdt.Recovery, lost bool, waiting time.Duration) api.Check {
+func stateCheck(how crdt.Recovery, lost bool, waiting time.Duration, peers int) api.Check {
 	c := api.Check{Name: "state", State: "ok", Detail: "synchronised"}
 	switch {
+	case waiting == 0 && peers == 0:
+		c.Detail = "no peer is connected: this node decides by its own state"
 	case waiting == 0:
 	case waiting < startTime:
 		c.State, c.Detail = "warn", fmt.Sprintf("synchronising, since %s", waiting.Round(time.Second))

@@ -14,17 +14,17 @@ import (
 
 // nodeFigures are of what an operator is to be told when it goes wrong.
 type nodeFigures struct {
-	self        stmt.Key
-	version     string
-	data        string // the data directory
-	state       *crdt.Replica
-	writes      func() bool // whether the disk takes state and votes
-	deciding    func() bool
-	clockOffset func() time.Duration
-	capacity    func() api.Capacity
-	world       func(*crdt.View) plan.World
-	chronicle   *chronicle
-	descs       map[string]*prometheus.Desc
+	self         stmt.Key
+	version      string
+	data         string // the data directory
+	state        *crdt.Replica
+	writes       func() bool // whether the disk takes state and votes
+	synchronised func() bool
+	clockOffset  func() time.Duration
+	capacity     func() api.Capacity
+	world        func(*crdt.View) plan.World
+	chronicle    *chronicle
+	descs        map[string]*prometheus.Desc
 }
 
 // withDescs fills in what is measured.
@@ -35,7 +35,7 @@ func (n nodeFigures) withDescs() *nodeFigures {
 		labels []string
 	}{
 		"build_info":            {"Always 1; the version of formd that runs.", []string{"version"}},
-		"synchronised":          {"1 once the node has compared its state with its peers, and decides; 0: it decides nothing, and machines run on.", nil},
+		"synchronised":          {"1 once the node has compared its state with its peers, and decides; 0: it decides nothing while machines run on, or it has never reached the network of its ticket.", nil},
 		"clock_offset_seconds":  {"How far this machine's clock is ahead of those of most peers, to about a second; negative: behind; 0 without peers. Peers are asked when they connect, and then every ten minutes.", nil},
 		"draining":              {"1 while this node hands its replicas over to others.", nil},
 		"state_log_writable":    {"0 while the disk does not take the node's state or its votes on leases: it acknowledges nothing, or grants no lease.", nil},
@@ -81,7 +81,7 @@ func (n *nodeFigures) Collect(ch chan<- prometheus.Metric) {
 	v := n.state.View()
 	own, _ := v.Node(n.self)
 	gauge("build_info", 1, n.version)
-	yes("synchronised", n.deciding())
+	yes("synchronised", n.synchronised())
 	gauge("clock_offset_seconds", n.clockOffset().Seconds())
 	yes("draining", own.Draining)
 	yes("state_log_writable", n.writes())

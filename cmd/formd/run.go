@@ -420,7 +420,7 @@ func (d *formd) openAPI() error {
 	refused := newRefusals(d.log.With("part", "api"), d.now)
 	d.figures = newFigures(newCollector(d.node, d.mesh, d.state, place, vms, d.leases.Stats, d.admission.refusals, refused.counts))
 	d.figures.MustRegister(keyFigure(d.state), nodeFigures{
-		self: d.id.self(), version: versionText(), data: d.cfg.Data, state: d.state, writes: d.writes, deciding: d.rec.Deciding,
+		self: d.id.self(), version: versionText(), data: d.cfg.Data, state: d.state, writes: d.writes, synchronised: d.synchronised,
 		capacity: host.Capacity, world: place.of, chronicle: d.chronicle, clockOffset: d.clocks.lastOffset,
 	}.withDescs())
 	metrics := metricsHandler(d.figures)

@@ -51,7 +51,7 @@ groups:
         for: 5m
         labels: {severity: page}
         annotations:
-          summary: "{{ $labels.instance }} decides nothing: it has not compared its state with a peer"
+          summary: "{{ $labels.instance }} has not compared its state with a peer, and takes no replica of the network"
           action: "on its machine: form doctor"
 
       - alert: FormationClockWrong
