@@ -15,7 +15,10 @@ groups:
 
       - alert: FormationNodeUnreachable
         # By the median: a node that is cut off counts all others as dead.
-        expr: ceil(quantile by (job) (0.5, formd_nodes{live="dead"} unless on (instance) formd_synchronised == 0)) > 0
+        # Nodes that are down or have no peer are subtracted: other alerts name them.
+        expr: >-
+          ceil(quantile by (job) (0.5, formd_nodes{live="dead"} unless on (instance) formd_synchronised == 0))
+          - (count by (job) (up == 0 or formd_peers == 0) or 0 * count by (job) (formd_nodes)) > 0
         for: 5m
         labels: {severity: warn}
         annotations:
@@ -39,7 +42,7 @@ groups:
           action: "free some space below --data, or repair the disk; formd goes on by itself"
 
       - alert: FormationDiskAlmostFull
-        expr: formd_data_free_bytes < 5e9
+        expr: formd_data_free_bytes < 5e9 unless on (instance) formd_state_log_writable == 0
         for: 5m
         labels: {severity: warn}
         annotations:

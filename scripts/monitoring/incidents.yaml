@@ -64,6 +64,49 @@ tests:
         eval_time: 20m
         exp_samples:
           - {labels: 'ALERTS{alertname="FormationClockWrong",alertstate="firing",instance="n2",job="formation",severity="warn"}', value: 1}
+  # A power cut raises one alert, though the monitor and the peers both see it.
+  - interval: 1m
+    input_series:
+      - {series: 'up{instance="n2",job="formation"}', values: '1x9 0x20'}
+      - {series: 'formd_nodes{instance="n1",job="formation",live="dead"}', values: '0x9 1x20'}
+    promql_expr_test:
+      - expr: 'ALERTS{}'
+        eval_time: 20m
+        exp_samples:
+          - {labels: 'ALERTS{alertname="FormationNodeDown",alertstate="firing",instance="n2",job="formation",severity="page"}', value: 1}
+  # That alert does not hide a second node, which only its peers miss.
+  - interval: 1m
+    input_series:
+      - {series: 'up{instance="n2",job="formation"}', values: '1x9 0x20'}
+      - {series: 'formd_nodes{instance="n1",job="formation",live="dead"}', values: '0x9 2x20'}
+    promql_expr_test:
+      - expr: 'ALERTS{}'
+        eval_time: 20m
+        exp_samples:
+          - {labels: 'ALERTS{alertname="FormationNodeDown",alertstate="firing",instance="n2",job="formation",severity="page"}', value: 1}
+          - {labels: 'ALERTS{alertname="FormationNodeUnreachable",alertstate="firing",job="formation",severity="warn"}', value: 1}
+  # A node without peers raises one alert.
+  - interval: 1m
+    input_series:
+      - {series: 'formd_peers{instance="n3",job="formation"}', values: '2x9 0x20'}
+      - {series: 'formd_nodes{instance="n1",job="formation",live="dead"}', values: '0x9 1x20'}
+      - {series: 'formd_nodes{instance="n2",job="formation",live="dead"}', values: '0x9 1x20'}
+      - {series: 'formd_nodes{instance="n3",job="formation",live="dead"}', values: '0x9 2x20'}
+    promql_expr_test:
+      - expr: 'ALERTS{}'
+        eval_time: 20m
+        exp_samples:
+          - {labels: 'ALERTS{alertname="FormationNodeAlone",alertstate="firing",instance="n3",job="formation",severity="page"}', value: 1}
+  # A full disk raises one alert.
+  - interval: 1m
+    input_series:
+      - {series: 'formd_data_free_bytes{instance="n1",job="formation"}', values: '9e9x9 0x20'}
+      - {series: 'formd_state_log_writable{instance="n1",job="formation"}', values: '1x9 0x20'}
+    promql_expr_test:
+      - expr: 'ALERTS{}'
+        eval_time: 20m
+        exp_samples:
+          - {labels: 'ALERTS{alertname="FormationStateNotWritable",alertstate="firing",instance="n1",job="formation",severity="page"}', value: 1}
   # A cable is pulled.
   - interval: 1m
     input_series:
