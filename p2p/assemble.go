@@ -40,6 +40,7 @@ type hostParts struct {
 	gater     connmgr.ConnectionGater // nil: everybody may connect
 	bytes     metrics.Reporter        // nil: nobody counts
 	cfg       *Config                 // for QUIC's sockets
+	rank      network.DialRanker      // nil: rankDials
 	options   basichost.HostOpts
 
 	reachable      bool               // finds out whether others can reach it
@@ -79,7 +80,11 @@ func (p *hostParts) assemble() (_ host.Host, err error) {
 		}
 	}()
 	bus := eventbus.NewBus()
-	network, up, err := p.connect(&parts, p.cfg, p.key, bus, swarm.WithDialRanker(rankDials))
+	rank := p.rank
+	if rank == nil {
+		rank = rankDials
+	}
+	network, up, err := p.connect(&parts, p.cfg, p.key, bus, swarm.WithDialRanker(rank))
 	if err != nil {
 		return nil, err
 	}

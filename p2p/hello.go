@@ -161,6 +161,7 @@ func (n *Node) watch(c network.Conn) {
 	if pr == nil {
 		return
 	}
+	began := time.Now()
 	ctx, cancel := context.WithTimeout(n.ctx, n.tune.hello)
 	defer cancel()
 	if err := n.present(ctx, c, pr); err != nil && ctx.Err() == nil {
@@ -172,6 +173,7 @@ func (n *Node) watch(c network.Conn) {
 		n.gate.fail(c, &RefusedError{Peer: c.RemotePeer(), Reason: "it did not prove itself in time"})
 	}
 	if !n.gate.mayOpen(c) {
+		n.noteStall(c, time.Since(began))
 		n.gateClose(c)
 	}
 }

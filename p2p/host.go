@@ -43,6 +43,7 @@ const (
 
 // hostOptions is what newHost needs beyond the configuration.
 type hostOptions struct {
+	rank    network.DialRanker
 	gate    *gate
 	gater   *connGater
 	bytes   metrics.Reporter
@@ -82,6 +83,7 @@ func partsOf(cfg *Config, p parsed, o hostOptions) (*hostParts, error) {
 		resources: resources,
 		gater:     o.gater,
 		bytes:     o.bytes,
+		rank:      o.rank,
 		cfg:       cfg,
 		reachable: true,
 		relayed:   true, // to reach, and be reached, through members

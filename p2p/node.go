@@ -40,6 +40,7 @@ type Node struct {
 	gate           *gate
 	penalties      *penalties
 	near           *near
+	stalls         stalls
 	streamsRefused atomic.Uint64
 	refusals       refusals
 	tellMu         sync.Mutex
@@ -97,6 +98,7 @@ func New(cfg Config) (*Node, error) {
 	n.ctx, n.cancel = context.WithCancel(context.Background())
 	n.inner, err = newHost(&cfg, parsed, hostOptions{
 		gate:    n.gate,
+		rank:    n.stalls.rank,
 		gater:   &connGater{open: n.isOpen, refused: n.penalties.left, allowed: cfg.allowed, avoid: cfg.Avoid, inner: cfg.Inner},
 		bytes:   n.bytes,
 		relays:  n.relayCandidates,
