@@ -406,6 +406,7 @@ func (c *chronicle) compare(last, now sight, at time.Duration, ready bool) {
 	if now.gaveWay || now.takenOut {
 		now.dead = nil // that nobody answers this node is as it should be
 	}
+	c.summariseFlaps()
 	for k := range now.dead {
 		if since, was := last.dead[k]; was {
 			now.dead[k] = min(since, now.dead[k]) // probes may have begun anew

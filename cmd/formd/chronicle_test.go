@@ -10,6 +10,7 @@ import (
 
 	"github.com/formthefog/formation/cmd/internal/config"
 	"github.com/formthefog/formation/cmd/internal/history"
+	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/fogvm"
 	"github.com/formthefog/formation/fogvm/reconcile"
@@ -261,5 +262,43 @@ func TestSleepBringsNobodyBack(t *testing.T) {
 	}
 	if got, want := told(), "OTHER does not answer\nOTHER answers again, after 10 min"; got != want {
 		t.Errorf("got\n%s\nwant\n%s", got, want)
+	}
+}
+
+// oneClaim is a view in which one replica is claimed.
+type oneClaim struct {
+	claimView
+	claim crdt.Claim
+}
+
+func (v oneClaim) Claims(string) []crdt.Claim     { return []crdt.Claim{v.claim} }
+func (v oneClaim) ClaimsBy(stmt.Key) []crdt.Claim { return []crdt.Claim{v.claim} }
+
+// An outage soon after another reaches the history: at once if a replica moves, else later.
+func TestSecondOutageIsKept(t *testing.T) {
+	self, other := stmt.Key{1}, stmt.Key{2}
+	const first = "OTHER does not answer\nOTHER answers again, after 30 s\n"
+	held := crdt.Claim{Instance: "web", Node: other, Generation: 1}
+	for want, after := range map[string]crdt.Claim{
+		"OTHER does not answer, for 10 s\nOTHER answers again, after 30 s":                  {Instance: "web", Node: self, Generation: 2},
+		"OTHER answers steadily again, after 1 more short outage; the last began 6 min ago": held,
+	} {
+		c, told := newChronicle(t, t.TempDir())
+		here := sight{nodes: []stmt.Key{other}, view: oneClaim{claim: held}}
+		away := func(cl crdt.Claim) sight {
+			return sight{nodes: here.nodes, view: oneClaim{claim: cl}, dead: map[stmt.Key]time.Duration{other: 0}}
+		}
+		for _, cl := range []crdt.Claim{held, after} {
+			c.compare(here, away(held), 0, true)
+			c.compare(away(held), away(cl), 10*time.Second, true)
+			c.compare(away(cl), here, 30*time.Second, true)
+		}
+		later := c.now().Add(6 * time.Minute)
+		c.now = func() time.Time { return later }
+		c.compare(here, here, 6*time.Minute, true)
+		c.compare(here, here, 6*time.Minute, true)
+		if got := told(); got != first+want {
+			t.Errorf("got\n%s\nwant\n%s", got, first+want)
+		}
 	}
 }

@@ -63,6 +63,7 @@ func (c *chronicle) adopted(now sight, at time.Duration) {
 				continue
 			}
 			delete(c.orphans, s)
+			c.revealSilence(o.node, at-since)
 			if cl.Node == c.self {
 				break // it has told why
 			}

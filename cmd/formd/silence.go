@@ -68,9 +68,32 @@ func (c *chronicle) fellSilent(k stmt.Key) {
 
 // staysSilent tells of a silence that was not told once it lasts.
 func (c *chronicle) staysSilent(k stmt.Key, silent time.Duration) {
-	if f := c.flaps[k]; f != nil && f.hushed && silent > flapLong {
+	if silent > flapLong {
+		c.revealSilence(k, silent)
+	}
+}
+
+// revealSilence records the present silence of a node, if fellSilent left it out.
+func (c *chronicle) revealSilence(k stmt.Key, silent time.Duration) {
+	if f := c.flaps[k]; f != nil && f.hushed {
 		f.hushed, f.told, f.untold = false, c.now(), 0
 		c.keep(history.PastEvent{Kind: kindNodeDead, Node: k, Text: "does not answer, for " + plan.Lasting(silent)})
+	}
+}
+
+// summariseFlaps records the silences that were left out, once their node has stopped coming
+// and going.
+func (c *chronicle) summariseFlaps() {
+	for k, f := range c.flaps {
+		quiet := c.now().Sub(f.last)
+		if f.hushed || quiet <= flapEvery {
+			continue
+		}
+		if f.untold > 0 {
+			text := fmt.Sprintf("answers steadily again, after %s; the last began %s ago", counted(f.untold, "more short outage"), plan.Lasting(quiet))
+			c.keep(history.PastEvent{Kind: kindNodeAlive, Node: k, Text: text})
+		}
+		delete(c.flaps, k)
 	}
 }
 
