@@ -273,6 +273,12 @@ func (c *chronicle) started(version string, cfg config.Config, settings string) 
 	}
 }
 
+// failedToStart records why formd ends before it has served. The error may quote the
+// configuration, so only the operator sees it.
+func (c *chronicle) failedToStart(err error) {
+	c.keep(history.PastEvent{Kind: kindStop, Text: "could not start formd: " + strings.ReplaceAll(err.Error(), "\n", "; "), Operator: true})
+}
+
 // stopped tells why formd ends: a signal, or an error.
 func (c *chronicle) stopped(cause, err error) {
 	var s *signalError

@@ -1,7 +1,9 @@
 package main
 
 import (
+	"errors"
 	"log/slog"
+	"net"
 	"path/filepath"
 	"strings"
 	"syscall"
@@ -300,5 +302,27 @@ func TestSecondOutageIsKept(t *testing.T) {
 		if got := told(); got != first+want {
 			t.Errorf("got\n%s\nwant\n%s", got, first+want)
 		}
+	}
+}
+
+// A start that fails is kept with its cause, and the next start does not call it a crash.
+func TestFailedStartIsKept(t *testing.T) {
+	taken, err := net.Listen("tcp", "127.0.0.1:0")
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer taken.Close()
+	p := newProc(t, "--metrics", taken.Addr().String())
+	p.launch()
+	within(t, time.Minute, "formd ends", func() error {
+		if !done(p.exited) {
+			return errors.New("it runs")
+		}
+		return nil
+	})
+	c, told := newChronicle(t, filepath.Join(p.dir, "data"))
+	c.started("v1", config.Config{}, filepath.Join(p.dir, "settings"))
+	if got := told(); !strings.Contains(got, "could not start formd: ") || !strings.Contains(got, taken.Addr().String()) || strings.Contains(got, "crashed") {
+		t.Error(got)
 	}
 }

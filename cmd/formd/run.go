@@ -64,6 +64,9 @@ func run(ctx context.Context, c config.Config, file string, stdout, stderr io.Wr
 		d.warn(w)
 	}
 	if err := d.open(); err != nil {
+		if d.chronicle != nil {
+			d.chronicle.failedToStart(err)
+		}
 		return errors.Join(err, d.close())
 	}
 	err := d.serve(ctx)
