@@ -150,10 +150,11 @@ func (d *formd) tellOut(ctx context.Context) {
 	d.chronicle.keep(history.PastEvent{Kind: kindTakenOut, Text: about + "; " + fix})
 }
 
-// admitted waits while peers refuse this node and none has ever admitted it. It says
-// whether the node is ready then; it is not when ctx ends before.
+// admitted waits while this node is out of its network, or peers refuse it and none has ever
+// admitted it. It says whether the node is ready then; it is not when ctx ends before.
 func (d *formd) admitted(ctx context.Context) bool {
-	if !d.standing.barred() {
+	excluded := func() bool { return d.standing.barred() || done(d.standing.out) }
+	if !excluded() {
 		return true
 	}
 	detail, fix := d.standing.trouble()
@@ -165,7 +166,7 @@ func (d *formd) admitted(ctx context.Context) bool {
 	d.notify("STATUS=not ready: " + detail + "\n" + daemon.SdNotifyReady)
 	tick := time.NewTicker(standingTick)
 	defer tick.Stop()
-	for d.standing.barred() {
+	for excluded() {
 		select {
 		case <-ctx.Done():
 			return false

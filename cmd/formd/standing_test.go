@@ -52,7 +52,16 @@ func TestForgottenHostReturns(t *testing.T) {
 		t.Fatal(err)
 	}
 	for range 2 {
-		host.start()
+		host.launch()
+		within(t, time.Minute, "it says that it is not ready", func() error {
+			if said := host.stderr.String(); !strings.Contains(said, "not ready: this node was taken out") {
+				return errors.New(said)
+			}
+			return nil
+		})
+		if len(host.lines) > 0 {
+			t.Errorf("it says %q", <-host.lines)
+		}
 		host.fails("taken out of its network", "decides nothing", "disks stay", "empty --data")
 		if said := host.stderr.String(); !strings.Contains(said, "taken out of its network") {
 			t.Errorf("the log does not say so:\n%s", said)
@@ -102,7 +111,7 @@ func TestForgottenHostServesNobody(t *testing.T) {
 			return nil
 		})
 		host.kill()
-		host.start()
+		host.launch()
 	}
 }
 
