@@ -75,7 +75,7 @@ func (r *Replica) Age(dead []stmt.Key, elapsed time.Duration) error {
 			}
 			delete(now, k)
 			if r.state.Forget(k) {
-				r.cfg.Logger.Info("forgot a node that was dead for long; form node forget takes it out of the network", "node", k, "dead", AgeAfter)
+				r.cfg.Logger.Info("forgot a node that was dead for long; form node forget takes it out of the network", "peer", k, "dead", AgeAfter)
 				r.wake()
 			}
 		}
@@ -184,9 +184,9 @@ func decodeAgeing(b []byte) ([]agedNode, error) {
 // remember takes up a forgotten node that turns out to live. Under mu.
 func (r *Replica) remember(node stmt.Key) {
 	if r.state.Remember(node) {
-		r.cfg.Logger.Info("a forgotten node is back", "node", node)
+		r.cfg.Logger.Info("a forgotten node is back", "peer", node)
 		if err := r.saveAgeing(); err != nil {
-			r.cfg.Logger.Warn("a node that is back may be forgotten again at the next start", "node", node, "err", err)
+			r.cfg.Logger.Warn("a node that is back may be forgotten again at the next start", "peer", node, "err", err)
 		}
 	}
 }

@@ -157,7 +157,7 @@ func (c *chronicle) decided(d plan.Decision, r reconcile.Replica) {
 	}
 	e := of(r)
 	e.Kind, e.Text = string(d.Change), d.Text(nameOf(r), boottime.Now(), c.show)
-	c.log.Info("this node "+e.Text, "instance", r.Instance, "name", r.Name, "slot", r.Slot, "change", e.Kind)
+	c.log.Info("this node "+e.Text, "instance", r.Instance, "instance_name", r.Name, "slot", r.Slot, "change", e.Kind)
 	c.keep(e)
 }
 
@@ -223,9 +223,9 @@ func (c *chronicle) machine(v fogvm.Event) {
 	switch v.What {
 	case fogvm.Began:
 	case fogvm.OnBridge, fogvm.Rebooted, fogvm.NewSecrets, fogvm.DiskBack:
-		c.log.Info("this node "+e.Text, "instance", r.Instance, "name", r.Name, "slot", r.Slot)
+		c.log.Info("this node "+e.Text, "instance", r.Instance, "instance_name", r.Name, "slot", r.Slot)
 	default:
-		c.log.Warn("this node "+e.Text, "instance", r.Instance, "name", r.Name, "slot", r.Slot, "cause", v.Cause)
+		c.log.Warn("this node "+e.Text, "instance", r.Instance, "instance_name", r.Name, "slot", r.Slot, "cause", v.Cause)
 	}
 	c.keep(e)
 }
@@ -478,7 +478,7 @@ func (c *chronicle) leased(last map[string]bool, now sight, at time.Duration) {
 		r := c.replica(plan.VMID(id, 0))
 		e := of(r)
 		e.Kind, e.Text = kind, fmt.Sprintf(format, append([]any{nameOf(r)}, args...)...)
-		c.log.Warn("this node "+e.Text, "instance", r.Instance, "name", r.Name)
+		c.log.Warn("this node "+e.Text, "instance", r.Instance, "instance_name", r.Name)
 		c.keep(e)
 	}
 	for id := range c.leaseless {

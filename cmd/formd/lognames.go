@@ -3,6 +3,7 @@ package main
 import (
 	"context"
 	"log/slog"
+	"strings"
 	"sync/atomic"
 
 	"github.com/libp2p/go-libp2p/core/peer"
@@ -18,11 +19,12 @@ type nodeNamer struct {
 	show *atomic.Pointer[func(stmt.Key) string] // nil until the state is open
 }
 
-// nameNodes has the log name nodes as v does. The state logs while it is locked, so the
-// log cannot ask it.
-func (d *formd) nameNodes(v *crdt.View) {
+// updateLogNames has the log name nodes and instances as v does. The state logs while it is
+// locked, so the log cannot ask it.
+func (d *formd) updateLogNames(v *crdt.View) {
 	show := v.ShowNode
 	d.names.Store(&show)
+	d.logView.Store(v)
 }
 
 // Handle adds names to a record.
@@ -63,4 +65,56 @@ func loggedNode(v any) (stmt.Key, bool) {
 		return k, err == nil
 	}
 	return stmt.Key{}, false
+}
+
+// instanceNamer adds instance_name=web to lines that have instance=ID, where ID is that of an
+// instance or of one of its virtual machines.
+type instanceNamer struct {
+	slog.Handler
+	lookup   func(id string) (crdt.Spec, bool)
+	instance string // from WithAttrs
+}
+
+// loggedInstance finds an instance in the view that updateLogNames saw last.
+func (d *formd) loggedInstance(id string) (crdt.Spec, bool) {
+	if v := d.logView.Load(); v != nil {
+		return v.Instance(id)
+	}
+	return crdt.Spec{}, false
+}
+
+// Handle adds the name to a record that has none.
+func (h instanceNamer) Handle(ctx context.Context, r slog.Record) error {
+	id, named := h.instance, false
+	r.Attrs(func(a slog.Attr) bool {
+		if a.Key == "instance" {
+			id = a.Value.String()
+		}
+		named = a.Key == "instance_name"
+		return !named
+	})
+	if id, _, _ = strings.Cut(id, "-"); id != "" && !named {
+		if spec, ok := h.lookup(id); ok {
+			r = r.Clone()
+			r.AddAttrs(slog.String("instance_name", spec.Name))
+		}
+	}
+	return h.Handler.Handle(ctx, r)
+}
+
+// WithAttrs is [slog.Handler]'s.
+func (h instanceNamer) WithAttrs(attrs []slog.Attr) slog.Handler {
+	for _, a := range attrs {
+		if a.Key == "instance" {
+			h.instance = a.Value.String()
+		}
+	}
+	h.Handler = h.Handler.WithAttrs(attrs)
+	return h
+}
+
+// WithGroup is [slog.Handler]'s.
+func (h instanceNamer) WithGroup(name string) slog.Handler {
+	h.Handler = h.Handler.WithGroup(name)
+	return h
 }

@@ -9,6 +9,7 @@ import (
 
 	"github.com/libp2p/go-libp2p/core/peer"
 
+	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/stmt"
 )
 
@@ -32,6 +33,27 @@ func TestLogNamesNodes(t *testing.T) {
 		"msg=early part=p2p peer=" + web.String() + "\n",
 		"msg=known part=p2p peer=" + web.String() + " peer_name=web1 n=1\n",
 		"msg=unknown part=p2p peer=" + other.String() + "\n",
+	} {
+		if !strings.Contains(out.String(), want) {
+			t.Errorf("no line %q in\n%s", want, out.String())
+		}
+	}
+}
+
+// A line about an instance, or about one of its machines, has the instance's name once.
+func TestLogNamesInstances(t *testing.T) {
+	var out bytes.Buffer
+	lookup := func(id string) (crdt.Spec, bool) { return crdt.Spec{Name: "web"}, id == "abc" }
+	log := slog.New(instanceNamer{Handler: slog.NewTextHandler(&out, nil), lookup: lookup})
+	log.Info("lease", "instance", "abc")
+	log.With("instance", "abc-1").Info("machine")
+	log.Info("named", "instance", "abc", "instance_name", "web", "slot", 1)
+	log.Info("unknown", "instance", "xyz")
+	for _, want := range []string{
+		"msg=lease instance=abc instance_name=web\n",
+		"msg=machine instance=abc-1 instance_name=web\n",
+		"msg=named instance=abc instance_name=web slot=1\n",
+		"msg=unknown instance=xyz\n",
 	} {
 		if !strings.Contains(out.String(), want) {
 			t.Errorf("no line %q in\n%s", want, out.String())

@@ -57,6 +57,7 @@ func run(ctx context.Context, c config.Config, file string, stdout, stderr io.Wr
 	}
 	panics.LogTo(log)
 	d := &formd{cfg: c, file: file, mesh: &mesh{}, log: log, names: names, stdout: stdout, stderr: stderr, now: wallClock, started: time.Now()}
+	d.log = slog.New(instanceNamer{Handler: log.Handler(), lookup: d.loggedInstance})
 	ctx, stop := context.WithCancelCause(ctx)
 	defer stop(nil)
 	defer watchSignals(log, func(s *signalError) { stop(s) })()
@@ -90,6 +91,7 @@ type formd struct {
 	file           string // that cfg is from; empty: none
 	log            *slog.Logger
 	names          *atomic.Pointer[func(stmt.Key) string] // of nodes, for log
+	logView        atomic.Pointer[crdt.View]              // names instances, for log
 	stdout, stderr io.Writer
 	now            func() time.Time
 	started        time.Time
@@ -218,7 +220,7 @@ func (d *formd) openState() (err error) {
 	if err != nil {
 		return err
 	}
-	d.nameNodes(d.state.View())
+	d.updateLogNames(d.state.View())
 	if d.id.Member != nil {
 		// What the state holds may have ended it.
 		if _, err := d.state.Submit(context.Background(), d.id.Member); err != nil && !errors.Is(err, crdt.ErrStale) {
@@ -503,7 +505,7 @@ func (d *formd) serve(ctx context.Context) error {
 	below.Go(func() error { return named("state", d.state.Run(baseCtx)) })
 	below.Go(func() error {
 		for v := range d.state.Watch(baseCtx) {
-			d.nameNodes(v)
+			d.updateLogNames(v)
 		}
 		return nil
 	})
