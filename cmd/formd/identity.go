@@ -100,7 +100,7 @@ func loadIdentity(c config.Config, now time.Time) (*identity, error) {
 		return nil, fmt.Errorf("network: %w", err)
 	default:
 		if err = json.Unmarshal(b, &id.membership); err != nil {
-			return nil, fmt.Errorf("network: %s: %w", path, err)
+			return nil, damagedFile(path, err.Error())
 		}
 		err = id.resume(c, now)
 	}
@@ -347,17 +347,31 @@ func loadKey(path string, create bool) (key ed25519.PrivateKey, fresh bool, err 
 	}
 	block, _ := pem.Decode(b)
 	if block == nil {
-		return nil, false, fmt.Errorf("key: %s is no PEM file", path)
+		return nil, false, damagedFile(path, "it is no PEM file")
 	}
 	any, err := x509.ParsePKCS8PrivateKey(block.Bytes)
 	if err != nil {
-		return nil, false, fmt.Errorf("key: %s: %w", path, err)
+		return nil, false, damagedFile(path, err.Error())
 	}
 	key, ok := any.(ed25519.PrivateKey)
 	if !ok {
-		return nil, false, fmt.Errorf("key: %s holds no Ed25519 key", path)
+		return nil, false, damagedFile(path, "it holds no Ed25519 key")
 	}
 	return key, false, nil
+}
+
+// damagedFile is the Problem of a file of the identity that cannot be parsed.
+func damagedFile(path, why string) error {
+	hint := "restore it from a backup"
+	switch filepath.Base(path) {
+	case "node.key":
+		hint += "; or keep this folder for its disks, and join as a new node with an empty --data and a ticket"
+	case "root.key":
+		hint += "; or move it away, and the node runs without the root's power"
+	case "network.json":
+		hint += "; or move it away, and start with a ticket of the same network: formd run --join TICKET"
+	}
+	return api.Problemf(api.ExitFailed, "%s is damaged: %s", path, why).WithHint(hint)
 }
 
 // newSeed is fresh randomness for an invite key.

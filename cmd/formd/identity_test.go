@@ -92,3 +92,22 @@ func TestAnUnchangedNetworkIsNotWritten(t *testing.T) {
 		t.Error("a change is not written")
 	}
 }
+
+// A damaged file or ticket stops the start with a hint that fits it.
+func TestDamagedIdentityHasAHint(t *testing.T) {
+	for file, want := range map[string]string{"node.key": "as a new node", "root.key": "without the root's power", "network.json": "--join"} {
+		c := config.Config{Data: t.TempDir()}
+		if _, err := loadIdentity(c, time.Now()); err != nil {
+			t.Fatal(err)
+		}
+		if err := os.Truncate(filepath.Join(c.Data, file), 0); err != nil {
+			t.Fatal(err)
+		}
+		if _, err := loadIdentity(c, time.Now()); err == nil || !strings.Contains(hint(err), want) {
+			t.Errorf("empty %s: %v; hint: %s", file, err, hint(err))
+		}
+	}
+	if got := hint(usage(config.Config{Join: "form1cut"}.Validate())); !strings.Contains(got, "copy the whole ticket") {
+		t.Errorf("a ticket that is cut short: %s", got)
+	}
+}

@@ -86,6 +86,8 @@ func usage(err error) error {
 		return nil
 	case errors.Is(err, fs.ErrNotExist):
 		return api.Problemf(api.ExitNotFound, "%v", err).WithHint("check the path, or write one with: form kit operator config")
+	case errors.Is(err, stmt.ErrTicket):
+		return api.Problemf(api.ExitUsage, "%v", err).WithHint(hint(err))
 	}
 	return api.Problemf(api.ExitUsage, "%v", err)
 }

@@ -253,9 +253,13 @@ func Encode(c Config) ([]byte, error) {
 }
 
 // A valueError is a value that cannot be.
-type valueError struct{ key, msg string }
+type valueError struct {
+	key string
+	err error
+}
 
-func (e *valueError) Error() string { return e.key + ": " + e.msg }
+func (e *valueError) Error() string { return e.key + ": " + e.err.Error() }
+func (e *valueError) Unwrap() error { return e.err }
 
 // Locate gives each error of Validate its place in the file that the value is from,
 // if it is from there: a flag of the same name, one of given, wins over the file.
@@ -284,7 +288,7 @@ func Locate(path string, err error, given ...string) error {
 func (c Config) Validate() error {
 	var errs []error
 	bad := func(key, format string, args ...any) {
-		errs = append(errs, &valueError{key, fmt.Sprintf(format, args...)})
+		errs = append(errs, &valueError{key, fmt.Errorf(format, args...)})
 	}
 	oneOf := func(key, v string, words ...string) {
 		for _, w := range words {
@@ -382,7 +386,7 @@ func (c Config) Validate() error {
 	}
 	if c.Join != "" {
 		if _, err := stmt.ParseTicket(c.Join); err != nil {
-			bad("join", "%v", err)
+			bad("join", "%w", err)
 		}
 	}
 	if c.Join != "" && c.Network != "" {
