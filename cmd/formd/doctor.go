@@ -292,6 +292,12 @@ func diskChecks(data string) (out []api.Check) {
 	} {
 		var fs unix.Statfs_t
 		err := unix.Statfs(d.path, &fs)
+		if errors.Is(err, unix.ENOENT) && d.path == data {
+			return []api.Check{{
+				Name: d.name, State: "fail", Detail: data + " is gone, with this node's key and disks",
+				Fix: "mount it again and restart formd; if it was deleted, restart with a ticket, or formd makes a new network: formd run --join TICKET",
+			}}
+		}
 		if errors.Is(err, unix.ENOENT) || err == nil && slices.Contains(seen, fs.Fsid) {
 			continue // made when it is needed, or told already
 		}

@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"path/filepath"
 	"slices"
 	"strings"
 	"testing"
@@ -208,4 +209,11 @@ func TestDoctorAsksPeers(t *testing.T) {
 		}
 		return nil
 	})
+}
+
+func TestDoctorMissesTheDataDirectory(t *testing.T) {
+	got := diskChecks(filepath.Join(t.TempDir(), "deleted"))
+	if len(got) != 1 || got[0].State != "fail" || !strings.Contains(got[0].Detail, "is gone") {
+		t.Errorf("%+v", got)
+	}
 }
