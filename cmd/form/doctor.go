@@ -9,12 +9,14 @@ import (
 	"os"
 	"os/exec"
 	"slices"
+	"strings"
 	"time"
 
 	"github.com/spf13/cobra"
 
 	"github.com/formthefog/formation/cmd/form/internal/cli"
 	"github.com/formthefog/formation/cmd/form/internal/kit"
+	"github.com/formthefog/formation/cmd/form/internal/swarm"
 	"github.com/formthefog/formation/cmd/internal/api"
 	"github.com/formthefog/formation/cmd/internal/keystore"
 	"github.com/formthefog/formation/cmd/internal/tools"
@@ -207,6 +209,26 @@ func (a *app) checkNode(ctx context.Context) (checks []api.Check, local bool, er
 		way = "by " + self.API
 	}
 	checks = append(checks, api.Check{Name: "swarm", State: checkOK, Detail: fmt.Sprintf("node %s of network %s answers %s", a.node(self.Node.Key), self.Network.Name, way)})
+	checks = append(checks, a.checkMembership(ctx, c)...)
 	node, err := c.API().Doctor(ctx)
 	return append(checks, node...), c.Local(), err
+}
+
+// checkMembership fails for an owner whom the network has removed: the socket of a node still
+// answers such an owner. It never asks for a password.
+func (a *app) checkMembership(ctx context.Context, c *swarm.Conn) []api.Check {
+	if a.opened == nil {
+		if k, err := a.kit(); err != nil || k.Owner == "" || a.getenv("FORM_KEY_FILE") != "" {
+			return nil // only the locked key knows the owner
+		}
+	}
+	owner, err := a.owner()
+	if err != nil {
+		return []api.Check{{Name: "member", State: checkWarn, Detail: "not checked: " + err.Error()}}
+	}
+	detail, fix, _ := strings.Cut(a.takenOut(ctx, c, owner), "; ")
+	if detail == "" {
+		return nil
+	}
+	return []api.Check{{Name: "member", State: checkFail, Detail: detail, Fix: fix}}
 }
