@@ -72,6 +72,7 @@ func findNode(nodes []api.Node, word string) (api.Node, error) {
 		if stmt.IsLabel(n.Name) {
 			b.WriteString("  " + n.Name)
 		}
+		b.WriteString("  " + liveness(n))
 	}
 	return api.Node{}, cli.Errorf(api.ExitUsage, "%q may be any of %d nodes:%s", word, len(found), b.String()).Hint("use the whole peer ID")
 }

@@ -183,3 +183,12 @@ func TestNodeLabels(t *testing.T) {
 		}
 	}
 }
+
+// After a machine was reinstalled, two nodes have its name. The error shows which is the old one.
+func TestAmbiguousNodeShowsStates(t *testing.T) {
+	old, fresh := stmt.KeyOf(testKey(1)), stmt.KeyOf(testKey(2))
+	_, err := findNode([]api.Node{{Key: old, Name: "web1", Live: "dead"}, {Key: fresh, Name: "web1", Live: "alive"}}, "web1")
+	if err == nil || !strings.Contains(err.Error(), old.String()+"  web1  dead") {
+		t.Errorf("got %v", err)
+	}
+}
