@@ -155,12 +155,25 @@ func relayResources() relay.Resources {
 }
 
 // relayACL relays between admitted members only.
-type relayACL struct{ gate *gate }
+type relayACL struct {
+	gate  *gate
+	meter *relayMeter
+}
 
-func (a relayACL) AllowReserve(p peer.ID, _ ma.Multiaddr) bool { return a.gate.knows(p) }
+func (a relayACL) AllowReserve(p peer.ID, _ ma.Multiaddr) bool { return a.allowRequester(p) }
 
 func (a relayACL) AllowConnect(src peer.ID, _ ma.Multiaddr, dest peer.ID) bool {
-	return a.gate.knows(src) && a.gate.knows(dest)
+	return a.allowRequester(src) && a.gate.knows(dest)
+}
+
+// allowRequester counts requests of strangers. The relay's own status cannot tell them from
+// those of members that look for a node which is down.
+func (a relayACL) allowRequester(p peer.ID) bool {
+	known := a.gate.knows(p)
+	if !known {
+		a.meter.countRefusal("authority")
+	}
+	return known
 }
 
 // rankDials tries TCP first: measured, its bulk rate is about twice that of

@@ -125,8 +125,6 @@ func (m *relayMeter) snapshot() RelayStats {
 func (m *relayMeter) refusedWith(s pb.Status) {
 	var reason string
 	switch s {
-	case pb.Status_PERMISSION_DENIED:
-		reason = "authority"
 	case pb.Status_RESERVATION_REFUSED:
 		reason = "reservations"
 	case pb.Status_RESOURCE_LIMIT_EXCEEDED:
@@ -134,8 +132,12 @@ func (m *relayMeter) refusedWith(s pb.Status) {
 	case pb.Status_MALFORMED_MESSAGE, pb.Status_UNEXPECTED_MESSAGE:
 		reason = "shape"
 	default:
-		return // granted, or in vain
+		return // granted, in vain, or counted by relayACL
 	}
+	m.countRefusal(reason)
+}
+
+func (m *relayMeter) countRefusal(reason string) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	m.requests[reason]++

@@ -234,3 +234,22 @@ func pubKey(t *testing.T, key ed25519.PrivateKey) crypto.PubKey {
 	}
 	return k
 }
+
+// A member that asks for a circuit to an absent node is not counted as a stranger.
+func TestRelayCountsStrangersOnly(t *testing.T) {
+	relay, ends := relayedEnds(t, 1, nil)
+	absent, err := peer.IDFromPublicKey(pubKey(t, newKey(t)))
+	if err != nil {
+		t.Fatal(err)
+	}
+	member := ends[0]
+	if err := member.inner.Connect(ctxT(t), peer.AddrInfo{ID: absent, Addrs: through(member.inner, member.gate, absent)}); err == nil {
+		t.Fatal("an absent node was reached")
+	}
+	if (relayACL{relay.gate, relay.relayed}).AllowConnect(absent, nil, member.ID()) {
+		t.Error("a stranger gets a circuit")
+	}
+	if got := relay.Stats().Relay.Refused["authority"]; got != 1 {
+		t.Errorf("%d refusals, want the stranger's only", got)
+	}
+}
