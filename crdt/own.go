@@ -11,6 +11,7 @@ import (
 	"strings"
 	"time"
 
+	"github.com/libp2p/go-libp2p/core/peer"
 	"golang.org/x/sync/errgroup"
 
 	"github.com/formthefog/formation/crdt/stmt"
@@ -258,19 +259,47 @@ func (r *Replica) AnswerTwin(ctx context.Context) error {
 	}
 	var sessions errgroup.Group // gossip may go to the other machine
 	for _, p := range r.cfg.Streams.Peers() {
-		ctx, cancel := context.WithCancel(ctx)
-		d := r.asking.begin(p, maxFresh, cancel)
-		if d == nil {
-			cancel()
-			continue
-		}
-		sessions.Go(panics.Contained(panics.Stream, func() error {
-			defer r.asking.end(d)
-			r.ask(ctx, p, d)
-			return nil
-		}))
+		sessions.Go(panics.Contained(panics.Stream, func() error { return r.deliverAnswer(ctx, p) }))
 	}
 	return sessions.Wait()
+}
+
+// How deliverAnswer retries.
+const (
+	answerRetry    = 100 * time.Millisecond
+	answerAttempts = 3
+)
+
+// deliverAnswer holds a new session with p. It waits for one that is under way, because that
+// session carries only what this node held when it began.
+func (r *Replica) deliverAnswer(ctx context.Context, p peer.ID) error {
+	for failures := 0; ; {
+		began, err := r.trySession(ctx, p)
+		if err != nil {
+			r.failed(p, err)
+			failures++
+		}
+		if began && err == nil || failures == answerAttempts {
+			return err
+		}
+		select {
+		case <-ctx.Done():
+			return ctx.Err()
+		case <-time.After(answerRetry):
+		}
+	}
+}
+
+// trySession synchronises with p, unless there is no room for a session now.
+func (r *Replica) trySession(ctx context.Context, p peer.ID) (began bool, err error) {
+	ctx, cancel := context.WithCancel(ctx)
+	defer cancel()
+	d := r.asking.begin(p, maxFresh, cancel)
+	if d == nil {
+		return false, nil
+	}
+	defer r.asking.end(d)
+	return true, r.syncWith(ctx, p, d)
 }
 
 // setOwn commits the statements that changes makes under mu, unless this node gave way.

@@ -3,7 +3,10 @@ package crdt
 import (
 	"context"
 	"testing"
+	"testing/synctest"
 	"time"
+
+	"github.com/libp2p/go-libp2p/core/peer"
 
 	"github.com/formthefog/formation/crdt/stmt"
 )
@@ -263,5 +266,46 @@ func TestNewsAfterATwinGoBySessions(t *testing.T) {
 		if got := r.hurries(); got != c.hurries {
 			t.Errorf("%+v: it hurries: %v", c, got)
 		}
+	}
+}
+
+// A copy learns of the original in a session, which may still be under way on either side
+// when the copy answers. The answer reaches the peer all the same.
+func TestAnswerToATwinWaitsForASession(t *testing.T) {
+	for _, busy := range []string{"copy", "peer"} {
+		synctest.Test(t, func(t *testing.T) {
+			ctx, w, n := t.Context(), newWorld(t), newFakeNet()
+			w.admit("copy", stmt.RoleNode)
+			w.admit("peer", stmt.RoleNode)
+			other, _ := start(t, w, n, "peer", t.TempDir())
+			r, err := Open(ReplicaConfig{Dir: t.TempDir(), Key: keyOf("copy"), Network: w.net, Root: w.root, Engine: NewModel(), Streams: n.end(pub("copy"))})
+			if err != nil {
+				t.Fatal(err)
+			}
+			defer r.Close()
+			for _, each := range []*Replica{r, other} {
+				if _, err := each.Submit(ctx, w.raws...); err != nil {
+					t.Fatal(err)
+				}
+			}
+			r.own.node, r.own.run.gaveWay, r.own.run.answers = &Node{Version: "answer"}, true, true
+			sessions, with := &r.asking, other.key
+			if busy == "peer" {
+				sessions, with = &other.serving, r.key
+			}
+			earlier := sessions.begin(peer.ID(with.PeerID()), 1, func() {})
+			synctest.Wait() // the peer serves
+			answered := make(chan error, 1)
+			go func() { answered <- r.AnswerTwin(ctx) }()
+			synctest.Wait()
+			sessions.end(earlier)
+			if err := <-answered; err != nil {
+				t.Fatal(err)
+			}
+			eventually(t, "the peer has the answer, though the "+busy+" was busy", func() bool {
+				got, _ := other.View().Node(r.key)
+				return got.Version == "answer"
+			})
+		})
 	}
 }
