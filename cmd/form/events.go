@@ -17,6 +17,7 @@ import (
 	"github.com/formthefog/formation/cmd/internal/api"
 	"github.com/formthefog/formation/cmd/internal/history"
 	"github.com/formthefog/formation/crdt/stmt"
+	"github.com/formthefog/formation/fogvm/reconcile/plan"
 )
 
 type pastOptions struct {
@@ -115,12 +116,16 @@ type past struct {
 const sameNews = 10 * time.Second
 
 // repeats says whether another node has told already what this event is about: each hears
-// of what the owner of an instance changes, and one line of it is enough.
+// of what the owner of an instance changes and of takeovers, and one line of it is enough.
 func (p *past) repeats(e history.PastEvent) bool {
-	if e.Instance == "" || e.Slot >= 0 {
+	takeover := e.Kind == string(plan.TookOver)
+	if e.Instance == "" || e.Slot >= 0 && !takeover {
 		return false
 	}
 	_, news, _ := strings.Cut(e.Text, " ") // after the name of the node
+	if takeover {                          // each node has its own words for it
+		news = fmt.Sprintf("%s %s/%d", e.Node, e.Instance, e.Slot)
+	}
 	at, known := p.heard[news]
 	if known && e.Time.Sub(at).Abs() < sameNews {
 		return true

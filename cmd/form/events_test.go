@@ -123,3 +123,18 @@ func TestEventsAreFollowedOverARestart(t *testing.T) {
 		t.Errorf("heard %q, %v", heard, err)
 	}
 }
+
+// The node that takes a replica over records it, and so do the others: one line is printed.
+func TestTakeoverIsToldOnce(t *testing.T) {
+	var p past
+	for i, tt := range []struct {
+		node  byte
+		slot  int
+		again bool
+	}{{1, 0, false}, {1, 0, true}, {1, 1, false}, {2, 0, false}} {
+		e := history.PastEvent{Kind: "took-over", Node: stmt.Key{tt.node}, Instance: "a", Slot: tt.slot, Text: fmt.Sprint("after ", i)}
+		if got := p.repeats(e); got != tt.again {
+			t.Errorf("%+v: repeated %v", tt, got)
+		}
+	}
+}
