@@ -7,6 +7,7 @@ import (
 	"log/slog"
 	"maps"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"github.com/libp2p/go-libp2p/core/peer"
@@ -35,6 +36,8 @@ type admission struct {
 	vouched map[stmt.Key]bool // whose membership may rest on an invite that is over
 	gaveWay <-chan struct{}   // closed: another machine goes on with this node's key, and nobody is admitted here
 	out     <-chan struct{}   // closed: this node was taken out of the network, and admits nobody who is new
+
+	answeredTwin atomic.Bool // after gaveWay: the last answer needs no connection any more
 
 	state    memberState
 	mu       sync.Mutex
@@ -245,6 +248,9 @@ func (a *admission) enforce(ctx context.Context, views <-chan *crdt.View, c conn
 			}
 			why := "its membership, or its owner's word for it, was revoked"
 			if done(a.gaveWay) {
+				if !a.answeredTwin.Load() {
+					continue // leaveToTwin sends the answer first, and then drops the peer
+				}
 				why = leftToTwin
 			}
 			if err := c.Drop(p.ID, why); err != nil {

@@ -58,6 +58,7 @@ func (d *formd) leaveToTwin(ctx context.Context) {
 		d.log.Warn("the other machine with this node's key may not know of this one", "err", err)
 	}
 	cancel()
+	d.admission.answeredTwin.Store(true)
 	for _, p := range d.node.PeerInfo() {
 		if err := d.node.Drop(p.ID, leftToTwin); err != nil {
 			d.log.Warn("a peer is not cut off yet", "peer", p.ID, "err", err)

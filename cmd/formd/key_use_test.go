@@ -3,6 +3,7 @@ package main
 import (
 	"errors"
 	"fmt"
+	"log/slog"
 	"os/exec"
 	"path/filepath"
 	"slices"
@@ -10,10 +11,13 @@ import (
 	"testing"
 	"time"
 
+	"github.com/libp2p/go-libp2p/core/peer"
+
 	"github.com/formthefog/formation/cmd/internal/api"
 	"github.com/formthefog/formation/cmd/internal/history"
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/stmt"
+	"github.com/formthefog/formation/p2p"
 )
 
 // A copy of a host's --data starts beside the host. The host goes on, the copy leaves the
@@ -156,6 +160,34 @@ func TestCopyThatGotItsOwnKey(t *testing.T) {
 		alive := func(k stmt.Key) bool { _, dead := c.dead[k]; return !dead }
 		if got := hasOwnKey(c.nodes, original, c.at, alive); got != c.want {
 			t.Errorf("%s: %v", name, got)
+		}
+	}
+}
+
+// oneConnection is a node with one peer, and an empty view.
+type oneConnection struct {
+	memberState
+	dropped bool
+}
+
+func (*oneConnection) View() *crdt.View             { return &crdt.View{} }
+func (*oneConnection) PeerInfo() []p2p.PeerInfo     { return []p2p.PeerInfo{{ID: "peer"}} }
+func (c *oneConnection) Drop(peer.ID, string) error { c.dropped = true; return nil }
+
+// A copy that gave way keeps its connections until it has sent its last answer over them.
+func TestCopyAnswersBeforeItDropsPeers(t *testing.T) {
+	gaveWay := make(chan struct{})
+	close(gaveWay)
+	for _, answered := range []bool{false, true} {
+		node := &oneConnection{}
+		a := &admission{gaveWay: gaveWay, state: node}
+		a.answeredTwin.Store(answered)
+		views := make(chan *crdt.View, 1)
+		views <- node.View()
+		close(views)
+		a.enforce(t.Context(), views, node, slog.New(slog.DiscardHandler))
+		if node.dropped != answered {
+			t.Errorf("answered %v: dropped %v", answered, node.dropped)
 		}
 	}
 }
