@@ -203,12 +203,13 @@ func (g guests) Count() int { return len(g.vms.List()) }
 
 // operator is api.Operator.
 type operator struct {
-	id    *identity
-	addrs func() []string
-	state *crdt.Replica
-	store *store.Store
-	rec   *reconcile.Reconciler
-	now   func() time.Time
+	chronicle *chronicle
+	id        *identity
+	addrs     func() []string
+	state     *crdt.Replica
+	store     *store.Store
+	rec       *reconcile.Reconciler
+	now       func() time.Time
 }
 
 // How long invites last: that of a new network's first ticket, one that is asked
@@ -365,7 +366,14 @@ func (o *operator) NameOperator(ctx context.Context, node, owner stmt.Key) error
 }
 
 // Drain starts or ends the draining of this node.
-func (o *operator) Drain(_ context.Context, draining bool) error { return o.rec.SetDraining(draining) }
+func (o *operator) Drain(_ context.Context, draining bool) error {
+	before := o.rec.Draining()
+	err := o.rec.SetDraining(draining)
+	if err == nil && draining != before {
+		o.chronicle.recordDrain(draining)
+	}
+	return err
+}
 
 // invite makes a ticket that admits to roles until expires, by the root key.
 func (i *identity) invite(addrs []string, body stmt.InviteBody) (api.Invite, error) {

@@ -273,6 +273,16 @@ func (c *chronicle) started(version string, cfg config.Config, settings string) 
 	}
 }
 
+// recordDrain records that the operator has begun or ended a drain.
+func (c *chronicle) recordDrain(draining bool) {
+	e := history.PastEvent{Kind: kindDrained, Text: drained}
+	if draining {
+		e = history.PastEvent{Kind: kindDrains, Text: drains}
+	}
+	c.log.Info("this node " + e.Text)
+	c.keep(e)
+}
+
 // failedToStart records why formd ends before it has served. The error may quote the
 // configuration, so only the operator sees it.
 func (c *chronicle) failedToStart(err error) {
@@ -323,23 +333,23 @@ func changedSettings(cfg config.Config, path string) ([]string, error) {
 
 // sight is what a chronicle compares from one look to the next.
 type sight struct {
-	deciding, behind, draining, gaveWay bool
-	takenOut                            bool                       // standing tells of it
-	unkept                              string                     // why votes on leases are not written; empty: they are
-	slept                               time.Duration              // before this look: the machine, or formd
-	peers                               int                        // that this node is connected to
-	dead                                map[stmt.Key]time.Duration // since when, since boot
-	sees                                func(stmt.Key) bool        // whether a node was heard of; nil: nobody was
-	nodes                               []stmt.Key                 // sorted
-	held                                map[string]bool            // leases, by instance
-	refusals                            map[string]string          // why one of them is not held
-	twins                               map[stmt.Key]string        // where a second machine runs with the key of a node
-	owners                              map[stmt.Key]string        // with their quotas
-	tickets                             map[stmt.Key]bool          // that were revoked
-	over                                map[stmt.Key]plan.Overrun  // owners that want more than their quotas allow
-	wishes                              wishView                   // nil: what owners want is not followed
-	view                                claimView                  // nil: replicas on other nodes are not followed
-	show                                func(stmt.Key) string      // names of nodes; nil: those of the chronicle
+	deciding, behind, gaveWay bool
+	takenOut                  bool                       // standing tells of it
+	unkept                    string                     // why votes on leases are not written; empty: they are
+	slept                     time.Duration              // before this look: the machine, or formd
+	peers                     int                        // that this node is connected to
+	dead                      map[stmt.Key]time.Duration // since when, since boot
+	sees                      func(stmt.Key) bool        // whether a node was heard of; nil: nobody was
+	nodes                     []stmt.Key                 // sorted
+	held                      map[string]bool            // leases, by instance
+	refusals                  map[string]string          // why one of them is not held
+	twins                     map[stmt.Key]string        // where a second machine runs with the key of a node
+	owners                    map[stmt.Key]string        // with their quotas
+	tickets                   map[stmt.Key]bool          // that were revoked
+	over                      map[stmt.Key]plan.Overrun  // owners that want more than their quotas allow
+	wishes                    wishView                   // nil: what owners want is not followed
+	view                      claimView                  // nil: replicas on other nodes are not followed
+	show                      func(stmt.Key) string      // names of nodes; nil: those of the chronicle
 }
 
 // sightEvery is how often the chronicle looks.
@@ -402,12 +412,6 @@ func (c *chronicle) compare(last, now sight, at time.Duration, ready bool) {
 		c.keep(history.PastEvent{Kind: kindDiskFull, Text: "cannot write its votes on leases, and grants none: " + now.unkept})
 	case now.unkept == "" && last.unkept != "":
 		c.keep(history.PastEvent{Kind: kindDiskFree, Text: "can write its votes on leases again"})
-	}
-	switch {
-	case now.draining && !last.draining:
-		c.keep(history.PastEvent{Kind: kindDrains, Text: drains})
-	case !now.draining && last.draining:
-		c.keep(history.PastEvent{Kind: kindDrained, Text: drained})
 	}
 	if now.gaveWay || now.takenOut {
 		now.dead = nil // that nobody answers this node is as it should be
@@ -534,7 +538,6 @@ func (d *formd) sight() sight {
 			s.twins[n.Key] = n.Twin
 		}
 		s.nodes = append(s.nodes, n.Key) // by key
-		s.draining = s.draining || n.Key == d.id.self() && n.Draining
 	}
 	for id, l := range d.leases.Status() {
 		s.held[id], s.refusals[id] = l.Held, l.Reason

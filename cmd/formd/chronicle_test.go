@@ -132,8 +132,6 @@ func TestChangesOfANodeAreKept(t *testing.T) {
 		{"the copy of this node", sight{}, sight{twins: map[stmt.Key]string{self: "/ip4/10.0.0.9/tcp/4001/p2p/x"}}, false, "SELF goes on, and another machine runs with its key, at /ip4/10.0.0.9/tcp/4001"},
 		{"the copy of another", sight{}, sight{twins: map[stmt.Key]string{other: "?"}}, false, "OTHER goes on, and another machine runs with its key, at an address that is not known"},
 		{"a copy that is known", sight{twins: map[stmt.Key]string{other: "?"}}, sight{twins: map[stmt.Key]string{other: "?"}}, false, ""},
-		{"drained", sight{}, sight{draining: true}, false, "SELF drains: others take its replicas"},
-		{"undrained", sight{draining: true}, sight{}, false, "SELF takes replicas again"},
 		{"slept", sight{deciding: true}, sight{slept: 45 * time.Second}, false, "SELF stood still for 45 s, as a machine that sleeps does: it decides nothing until it has synchronised"},
 		{"out of step", sight{deciding: true}, sight{}, false, "SELF has lost synchronisation, and decides nothing until it has it again"},
 		{"disk full", sight{}, sight{behind: true}, false, "SELF cannot write its state, and acknowledges nothing: the disk is full or broken"},

@@ -19,6 +19,7 @@ import (
 
 	"github.com/formthefog/formation/cmd/internal/api"
 	"github.com/formthefog/formation/cmd/internal/config"
+	"github.com/formthefog/formation/cmd/internal/history"
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/fogvm/boottime"
@@ -289,6 +290,28 @@ func TestInviteAndDrain(t *testing.T) {
 			t.Errorf("%+v: %v", bad, err)
 		}
 	}
+}
+
+func TestShortDrainIsInTheHistoryOnce(t *testing.T) {
+	p := newProc(t, "--name", "ash").start()
+	for _, draining := range []bool{true, true, false} {
+		if err := p.local.Drain(t.Context(), draining); err != nil {
+			t.Fatal(err)
+		}
+	}
+	within(t, 20*time.Second, "both events", func() error {
+		got := ""
+		err := p.local.History(t.Context(), api.HistoryOptions{}, func(e history.PastEvent) error {
+			if e.Kind == kindDrains || e.Kind == kindDrained {
+				got += e.Text + "\n"
+			}
+			return nil
+		})
+		if err == nil && got != "ash drains: others take its replicas\nash takes replicas again\n" {
+			err = errors.New(got)
+		}
+		return err
+	})
 }
 
 // The web address answers reads of public state, under a local name only.

@@ -429,7 +429,7 @@ func (d *formd) openAPI() error {
 		capacity: host.Capacity, world: place.of, chronicle: d.chronicle, clockOffset: d.clocks.lastOffset,
 	}.withDescs())
 	metrics := metricsHandler(d.figures)
-	op := &operator{d.id, d.ticketAddrs, d.state, d.store, d.rec, d.now}
+	op := &operator{d.chronicle, d.id, d.ticketAddrs, d.state, d.store, d.rec, d.now}
 	h := api.NewHandler(api.Config{
 		State:     &submitter{Replica: d.state, id: d.id, accept: d.accept, now: d.now, log: d.log},
 		Signed:    d.state,

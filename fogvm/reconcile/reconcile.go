@@ -132,6 +132,13 @@ func (r *Reconciler) SetDraining(draining bool) error {
 	return nil
 }
 
+// Draining says whether this node hands its replicas over to others.
+func (r *Reconciler) Draining() bool {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	return r.draining
+}
+
 // World is what the last decision was made on.
 func (r *Reconciler) World() plan.World {
 	r.mu.Lock()
