@@ -65,9 +65,12 @@ func otherNodes(v *crdt.View, self stmt.Key) int {
 // cutOff says whether there are other nodes and none is connected.
 func (d *formd) cutOff() bool { return len(d.node.Peers()) == 0 && d.seeks() }
 
-// synchronised says whether this node decides with the state of its network. A node that has
-// never reached the network of its ticket decides too, but knows only itself.
-func (d *formd) synchronised() bool { return d.rec.Deciding() && !d.standing.awaits.Load() }
+// synchronised says whether this node decides with the state of its network. A node that
+// reaches no other node of it decides too, but by its own state alone.
+func (d *formd) synchronised() bool {
+	alone := len(d.node.Peers()) == 0 && otherNodes(d.state.View(), d.id.self()) > 0
+	return d.rec.Deciding() && !d.standing.awaits.Load() && !alone
+}
 
 // tellSilent has the log name the addresses that did not answer.
 func (d *formd) tellSilent() {

@@ -91,3 +91,19 @@ func TestTicketOutlivesItsNode(t *testing.T) {
 		return fmt.Errorf("%v", checks)
 	})
 }
+
+func TestMemberWithoutPeersIsNotSynchronised(t *testing.T) {
+	procs := swarm(t, 2)
+	await := func(want float64) {
+		t.Helper()
+		within(t, time.Minute, "formd_synchronised", func() error {
+			if got := procs[1].metrics()["formd_synchronised"]; got != want {
+				return fmt.Errorf("it is %v, want %v", got, want)
+			}
+			return nil
+		})
+	}
+	await(1)
+	procs[0].terminate()
+	await(0)
+}

@@ -35,7 +35,7 @@ func (n nodeFigures) withDescs() *nodeFigures {
 		labels []string
 	}{
 		"build_info":            {"Always 1; the version of formd that runs.", []string{"version"}},
-		"synchronised":          {"1 once the node has compared its state with its peers, and decides; 0: it decides nothing while machines run on, or it has never reached the network of its ticket.", nil},
+		"synchronised":          {"1 once the node has compared its state with its peers, and decides; 0: it decides nothing while machines run on, or it reaches no other node of its network.", nil},
 		"clock_offset_seconds":  {"How far this machine's clock is ahead of those of most peers, to about a second; negative: behind; 0 without peers. Peers are asked when they connect, and then every ten minutes.", nil},
 		"draining":              {"1 while this node hands its replicas over to others.", nil},
 		"state_log_writable":    {"0 while the disk does not take the node's state or its votes on leases: it acknowledges nothing, or grants no lease.", nil},

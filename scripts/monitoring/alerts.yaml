@@ -26,8 +26,9 @@ groups:
           action: "form node ls shows which; one that is gone for good: form node forget NODE"
 
       - alert: FormationNodeAlone
+        # It stands for FormationNotSynchronised and FormationMachinesPaused on such a node.
         expr: formd_peers == 0 and on (instance) sum by (instance) (formd_nodes) > 1
-        for: 5m
+        for: 2m
         labels: {severity: page}
         annotations:
           summary: "{{ $labels.instance }} is connected to no other node"
@@ -50,7 +51,7 @@ groups:
           action: "free some space there, or form node drain on that node, or a larger disk"
 
       - alert: FormationNotSynchronised
-        expr: formd_synchronised == 0
+        expr: formd_synchronised == 0 unless on (instance) (formd_peers == 0 and on (instance) sum by (instance) (formd_nodes) > 1)
         for: 5m
         labels: {severity: page}
         annotations:
@@ -105,7 +106,7 @@ groups:
           action: "form events --since 1h says from where, and why"
 
       - alert: FormationMachinesPaused
-        expr: formd_vms_paused > 0
+        expr: formd_vms_paused > 0 unless on (instance) (formd_peers == 0 and on (instance) sum by (instance) (formd_nodes) > 1)
         for: 2m
         labels: {severity: page}
         annotations:

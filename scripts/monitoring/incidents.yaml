@@ -89,6 +89,8 @@ tests:
   - interval: 1m
     input_series:
       - {series: 'formd_peers{instance="n3",job="formation"}', values: '2x9 0x20'}
+      - {series: 'formd_synchronised{instance="n3",job="formation"}', values: '1x9 0x20'}
+      - {series: 'formd_vms_paused{instance="n3",job="formation"}', values: '0x9 1x20'}
       - {series: 'formd_nodes{instance="n1",job="formation",live="dead"}', values: '0x9 1x20'}
       - {series: 'formd_nodes{instance="n2",job="formation",live="dead"}', values: '0x9 1x20'}
       - {series: 'formd_nodes{instance="n3",job="formation",live="dead"}', values: '0x9 2x20'}
