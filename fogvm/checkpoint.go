@@ -170,7 +170,7 @@ func (m *Manager) takeCheckpoint(ctx context.Context, c Checkpoint, op string) (
 		err = syncFolder(filepath.Join(dir, checkpointsDir))
 	}
 	if err == nil {
-		m.log.Info("checkpoint", "instance", c.VM, "name", c.Name, "why", c.Why, "whole", reply.Whole)
+		m.log.Info("checkpoint", "instance", c.VM, "checkpoint", c.Name, "why", c.Why, "whole", reply.Whole)
 	}
 	return err == nil, err
 }

@@ -179,7 +179,7 @@ func (m *Manager) thinCheckpoints() error {
 }
 
 func (m *Manager) dropAuto(c Checkpoint, why string) error {
-	m.log.Info("a checkpoint is deleted", "instance", c.VM, "name", c.Name, "made", c.Made, "why", why)
+	m.log.Info("a checkpoint is deleted", "instance", c.VM, "checkpoint", c.Name, "made", c.Made, "why", why)
 	return m.DropCheckpoint(c.VM, c.Name)
 }
 

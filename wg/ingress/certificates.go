@@ -149,10 +149,10 @@ func NewCertificates(c CertConfig) (*Certificates, error) {
 			switch event {
 			case "cert_obtained":
 				out.obtained.Add(1)
-				c.Logger.Info("got a certificate", "name", data["identifier"])
+				c.Logger.Info("got a certificate", "domain", data["identifier"])
 			case "cert_failed":
 				out.failed.Add(1)
-				c.Logger.Warn("no certificate", "name", data["identifier"], "err", data["error"])
+				c.Logger.Warn("no certificate", "domain", data["identifier"], "err", data["error"])
 				err, _ := data["error"].(error)
 				failed(ctx, cmp.Or(err, errNoCertificate))
 			}
