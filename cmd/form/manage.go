@@ -127,6 +127,9 @@ func (a *app) runLs(ctx context.Context, o lsOptions) (err error) {
 			a.p.Note("%s", why)
 		}
 	}
+	if !a.p.JSON {
+		defer a.noteShortages(list)
+	}
 	return a.p.Answer(list, func(w io.Writer) {
 		header := []string{"NAME", "ID", "STATUS", "READY", "PACK", "NODES"}
 		if o.all {
@@ -249,6 +252,16 @@ func (a *app) writeInstance(w io.Writer, i api.Instance) {
 		rows = append(rows, []string{strconv.Itoa(r.Slot), r.Phase, ready, a.node(r.Node), text(r.Accel), since(r.StartedAt), text(r.Address), r.Reason})
 	}
 	cli.Table(w, []string{"REPLICA", "PHASE", "READY", "NODE", "ACCEL", "STARTED", "ADDRESS", "REASON"}, rows)
+}
+
+// noteShortages explains the rows that say SUCCESS with fewer replicas than are wanted.
+func (a *app) noteShortages(list []api.Instance) {
+	for _, i := range list {
+		if i.Status == api.StatusSuccess && i.Reason != "" && i.Desired.Phase != string(crdt.PhaseStopped) &&
+			i.Spec.Partition != crdt.PartitionFence && readySlots(i, i.Pack) < i.Desired.Replicas {
+			a.p.Note("%s: %s", i.Name, i.Reason)
+		}
+	}
 }
 
 func reasonUnlessFailure(i api.Instance) string {

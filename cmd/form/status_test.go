@@ -144,3 +144,15 @@ func TestOvertakenReleaseEnds(t *testing.T) {
 }
 
 const overtaking = "bafyreigh2akiscaildcqabsyg3dfr6chu3fgpregiymsck7e7aqa4s52zy"
+
+func TestListExplainsASuccessWithTooFewReplicas(t *testing.T) {
+	h := newHome(t)
+	h.ships(crdt.Spec{Name: "web", Replicas: 5})
+	h.daemon.word, h.daemon.reason = api.StatusSuccess, "2 of 5 replicas ready: no other node is eligible"
+	if code, _, talk := h.form("ls"); code != api.ExitOK || talk != "web: "+h.daemon.reason+"\n" {
+		t.Errorf("exit %d, stderr %q", code, talk)
+	}
+	if _, _, talk := h.form("ls", "--json"); talk != "" {
+		t.Errorf("with --json: stderr %q", talk)
+	}
+}
