@@ -2,6 +2,8 @@ package fogvm
 
 import (
 	"errors"
+	"fmt"
+	"io"
 	"os"
 	"path/filepath"
 	"strings"
@@ -72,5 +74,43 @@ func TestGuestDisk(t *testing.T) {
 	restart("with other layers")
 	if got := sh(look); got != "precious\n/tmp:  /var/tmp: kept 1777" {
 		t.Errorf("with other layers: %q", got)
+	}
+}
+
+// A commit over a slow line must not keep the guest's programs waiting.
+func TestProgramsRunWhileChangesAreTransferred(t *testing.T) {
+	r := qemuRig(t)
+	m := r.manage(t)
+	m.sync(t, r.vm)
+	m.await(t, r, "web-0", "ready", ready)
+	const size = 8 << 20 // more than the buffers on the way hold
+	m.shell(t, "fallocate -l 8M /root/large")
+	for _, c := range []struct{ disk, prepare, frozen string }{
+		{"empty", "true", "0"},
+		{"more than half full", "fallocate -l 600M /tmp/fill", "1"},
+	} {
+		m.shell(t, c.prepare)
+		conn, err := m.OpenExec(t.Context(), "web-0", guest.ExecRequest{Argv: guest.ReadChanges(true)})
+		if err != nil {
+			t.Fatal(err)
+		}
+		changes, w := io.Pipe()
+		go func() {
+			code, err := guest.RunExec(t.Context(), conn, guest.ExecIO{Stdout: w, Stderr: os.Stderr})
+			if err == nil && code != 0 {
+				err = fmt.Errorf("exit code %d", code)
+			}
+			w.CloseWithError(err)
+		}()
+		if _, err := io.CopyN(io.Discard, changes, 1); err != nil {
+			t.Fatal(err)
+		}
+		const look = "cat /sys/fs/cgroup/formation-app/cgroup.freeze; ls /run/formation/disk | grep changes || true"
+		if got := m.shell(t, look); got != c.frozen {
+			t.Errorf("disk %s, during the transfer: %q", c.disk, got)
+		}
+		if n, err := io.Copy(io.Discard, changes); err != nil || n < size || m.shell(t, look) != "0" {
+			t.Errorf("disk %s: %d bytes, %v; afterwards: %q", c.disk, n, err, m.shell(t, look))
+		}
 	}
 }

@@ -29,8 +29,9 @@ former disk: as you left it, so mend it there and commit again.
 Everybody in the swarm can read a pack. Left out are volumes, passwords, logs, caches,
 /tmp, /var/tmp, /run, access control lists (setfacl), and what a machine writes at each
 start, such as /etc/hosts and /etc/hostname; --dry-run lists what is in. While the
-changes are read the replica's programs wait, for a minute at most. With --no-pause
-they go on; end a database by hand first then.
+changes are copied on its disk the replica's programs wait, for a minute at most; if
+the disk is more than half full, they wait for the transfer too. With --no-pause they
+go on; end a database by hand first then.
 
 The replicas begin with new disks. What they wrote after the commit is on the former
 ones, which are kept for a week: form manage disk ls INSTANCE.

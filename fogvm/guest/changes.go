@@ -25,7 +25,7 @@ var acceptScript string
 const ChangesBusy = 75
 
 // ReadChanges is the command that prints, as a tar stream, what a machine has changed of
-// its root file system, in the marks of an overlay. While it reads, the programs of the
+// its root file system, in the marks of an overlay. While it copies them, the programs of the
 // machine wait, for a minute at most, so that a database is as a power cut would leave
 // it; with still false they go on.
 func ReadChanges(still bool) []string {

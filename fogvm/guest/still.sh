@@ -21,9 +21,10 @@ for g in $groups; do
 		sleep 0.1
 	done
 done
-# finish CODE ends with 75 where the programs did not wait to the end.
-finish() {
+# thaw lets the programs go on. It exits with 75 where they have not waited until now.
+thaw() {
 	[ -z "$groups" ] || kill -0 $guard 2>/dev/null || exit 75
-	kill $guard 2>/dev/null
-	exit "$1"
+	freeze 0
+	groups=
+	kill $guard 2>/dev/null || true
 }
