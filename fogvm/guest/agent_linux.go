@@ -194,7 +194,7 @@ func (a *agent) configure(cfg Config) {
 		a.log.Error("second configuration ignored")
 		return
 	}
-	a.cond.configured = true
+	a.cond.configured, a.cond.applying = true, true
 	a.cond.hasApp = len(cfg.Entrypoint) > 0 || a.beside != nil
 	a.mu.Unlock()
 	if err := panics.Contained(panics.Guest, func() error { return a.apply(cfg) })(); err != nil {
@@ -202,7 +202,7 @@ func (a *agent) configure(cfg Config) {
 		a.update(func(c *condition) { c.configErr = fmt.Errorf("guest could not be configured: %w", err) })
 		return
 	}
-	a.publish()
+	a.update(func(c *condition) { c.applying = false })
 }
 
 func (a *agent) apply(cfg Config) error {

@@ -368,3 +368,9 @@ func TestRing(t *testing.T) {
 		}
 	})
 }
+
+func TestGuestWithoutAnEntrypointIsNotReadyWhileItIsSetUp(t *testing.T) {
+	if s, _ := (condition{configured: true, applying: true}).verdict(time.Now()); s.Phase != PhaseStarting {
+		t.Errorf("it is %s", s.Phase)
+	}
+}

@@ -24,6 +24,7 @@ type appEvent struct {
 type condition struct {
 	configErr  error // the configuration could not be applied
 	configured bool
+	applying   bool // the configuration has arrived, and is not applied yet
 	stopping   bool
 	hasApp     bool
 	app        appEvent
@@ -64,7 +65,7 @@ func (c condition) verdict(now time.Time) (s Status, recheck time.Duration) {
 		s.Phase = PhaseStopping
 	case c.configErr != nil:
 		s.Phase, s.Reason = PhaseFailed, c.configErr.Error()
-	case !c.configured:
+	case !c.configured, c.applying:
 		s.Phase = PhaseStarting
 	case c.hasApp && c.app.failed:
 		s.Phase, s.Reason = PhaseFailed, c.app.reason
