@@ -150,7 +150,7 @@ func ancestors(ctx context.Context, s *store.Store, pack string) (out []string) 
 // formerDisks are the disks that were set aside, one for each former release, the latest
 // first. One that the present pack ran with is of no other release.
 func formerDisks(all []nodeDisk, present string) []nodeDisk {
-	aside := slices.DeleteFunc(slices.Clone(all), func(d nodeDisk) bool { return d.State == api.DiskInUse || d.Pack == "" || d.Pack == present })
+	aside := slices.DeleteFunc(slices.Clone(all), func(d nodeDisk) bool { return d.State != api.DiskAside || d.Pack == "" || d.Pack == present })
 	slices.SortStableFunc(aside, func(x, y nodeDisk) int { return -compareTimes(x.Since, y.Since) })
 	var out []nodeDisk
 	for _, d := range aside {

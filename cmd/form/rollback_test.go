@@ -37,6 +37,7 @@ func TestFormerDisks(t *testing.T) {
 	all := []nodeDisk{
 		disk("now", "v3", api.DiskInUse, 9),
 		disk("one", "v1", api.DiskAside, 3), disk("two", "v2", api.DiskAside, 8), disk("two", "v2", api.DiskAside, 7),
+		disk("hourly", "v2", api.DiskCheckpoint, 9), disk("small", "smaller", api.DiskCheckpoint, 9),
 		disk("again", "v3", api.DiskAside, 8), disk("unknown", "", api.DiskAside, 8),
 	}
 	var got []string
