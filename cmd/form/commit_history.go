@@ -57,7 +57,11 @@ func (a *app) runHistory(ctx context.Context, c *swarm.Conn, s *store.Store, i a
 		st.Running = len(steps) == 0
 		steps, at = append(steps, st), st.parent
 	}
-	if err := a.addOtherCommits(ctx, c, s, i, steps); err != nil {
+	disks, err := a.surveyDisks(ctx, c, i, false, glanceTime)
+	if err != nil {
+		return err
+	}
+	if err := a.addOtherCommits(ctx, c, s, i, disks, steps); err != nil {
 		return err
 	}
 	var rows [][]string
@@ -71,7 +75,10 @@ func (a *app) runHistory(ctx context.Context, c *swarm.Conn, s *store.Store, i a
 		}
 		rows = append(rows, []string{st.Pack, state, st.Name, st.Message})
 	}
-	err := a.p.Answer(steps, func(w io.Writer) { cli.Table(w, []string{"PACK", "STATE", "NAME", "MESSAGE"}, rows) })
+	err = a.p.Answer(steps, func(w io.Writer) { cli.Table(w, []string{"PACK", "STATE", "NAME", "MESSAGE"}, rows) })
+	for n, d := range formerReleases(ctx, s, disks.disks, i.Pack) {
+		a.p.Note("to go back to %s, which ran until %s: form manage rollback %s %d", shortCID(d.Pack), since(d.Since), i.Name, n+1)
+	}
 	if n := slices.IndexFunc(steps, func(st step) bool { return len(st.Others) > 0 }); n >= 0 {
 		a.p.Note("to run a kept commit instead: form manage update %s %s", i.Name, steps[n].Others[0].Pack)
 	}
@@ -106,12 +113,8 @@ func (a *app) readStep(ctx context.Context, c *swarm.Conn, s *store.Store, pack 
 }
 
 // addOtherCommits fills in step.Others, from the local store and from the replicas' disks.
-func (a *app) addOtherCommits(ctx context.Context, c *swarm.Conn, s *store.Store, i api.Instance, steps []step) error {
+func (a *app) addOtherCommits(ctx context.Context, c *swarm.Conn, s *store.Store, i api.Instance, disks survey, steps []step) error {
 	local, err := s.List(ctx)
-	if err != nil {
-		return err
-	}
-	disks, err := a.surveyDisks(ctx, c, i, false, glanceTime)
 	if err != nil {
 		return err
 	}

@@ -71,9 +71,7 @@ func (a *app) runRollback(ctx context.Context, arg string, back int, wait string
 	var parents []string
 	err = a.withStore(ctx, func(s *store.Store) error {
 		parents = ancestors(ctx, s, i.Pack)
-		former = slices.DeleteFunc(formerDisks(disks.disks, i.Pack), func(d nodeDisk) bool {
-			return slices.Contains(ancestors(ctx, s, d.Pack), i.Pack) // it was made from the present one
-		})
+		former = formerReleases(ctx, s, disks.disks, i.Pack)
 		return ctx.Err()
 	})
 	if err != nil {
@@ -145,6 +143,14 @@ func ancestors(ctx context.Context, s *store.Store, pack string) (out []string) 
 		out = append(out, id.String())
 	}
 	return out
+}
+
+// formerReleases are the formerDisks that rollback counts: not those of commits that were made
+// from the present pack.
+func formerReleases(ctx context.Context, s *store.Store, all []nodeDisk, present string) []nodeDisk {
+	return slices.DeleteFunc(formerDisks(all, present), func(d nodeDisk) bool {
+		return slices.Contains(ancestors(ctx, s, d.Pack), present)
+	})
 }
 
 // formerDisks are the disks that were set aside, one for each former release, the latest
