@@ -136,6 +136,9 @@ func (a *app) checkpoint(ctx context.Context, c *swarm.Conn, i api.Instance, r a
 	switch {
 	case err == nil:
 		return nil
+	case strings.Contains(err.Error(), "QEMU is gone"), strings.Contains(err.Error(), "it ended meanwhile"):
+		return cli.Errorf(api.ExitFailed, "the machine of %s/%d ended while its volumes were copied", i.Name, r.Slot).
+			Hint("run the command again; why it ended: form events %s", i.Name)
 	case strings.Contains(err.Error(), "no such endpoint"):
 		return cli.Errorf(api.ExitFailed, "node %s runs an older version of formd, which makes no checkpoints", a.node(r.Node)).Hint("upgrade formd there")
 	}

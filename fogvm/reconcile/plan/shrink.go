@@ -15,6 +15,9 @@ func keptSize(s *crdt.Spec, vm VMStatus) string {
 	if name, _ := s.DiskName(); name == "" || vm.Size.Disk <= want {
 		return ""
 	}
+	if hasVolumes(s) {
+		return fmt.Sprintf("its disk and volumes stay at %s together: they cannot become smaller (%s)", gibibytes(vm.Size.Disk), gibibytes(want))
+	}
 	use := ""
 	if vm.DiskUsed > 0 {
 		use = ", " + gibibytes(vm.DiskUsed) + " of it in use"
