@@ -2,6 +2,7 @@ package main
 
 import (
 	"cmp"
+	"time"
 
 	"github.com/spf13/cobra"
 
@@ -10,9 +11,10 @@ import (
 )
 
 type commitOptions struct {
-	message string
-	dry     bool
-	noPause bool // programs go on while the changes are read
+	message     string
+	dry         bool
+	noPause     bool          // programs go on while the changes are read
+	readyWithin time.Duration // see newReadyDeadline
 }
 
 func newCommit(a *app) *cobra.Command {
@@ -47,6 +49,7 @@ form manage history lists both, and form manage update INSTANCE CID picks one.`,
 	c.Flags().StringVarP(&o.message, "message", "m", "", "what has changed, for form manage history")
 	c.Flags().BoolVar(&o.dry, "dry-run", false, "only show what would be in the pack")
 	c.Flags().BoolVar(&o.noPause, "no-pause", false, "let its programs go on while the changes are read")
+	c.Flags().DurationVar(&o.readyWithin, "ready-within", 0, "undo the commit if a replica is not ready so long after its start (default: three times its last start, 2m at least)")
 	return c
 }
 

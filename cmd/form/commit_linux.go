@@ -9,6 +9,7 @@ import (
 	"path/filepath"
 	"strconv"
 	"strings"
+	"time"
 	"unicode"
 
 	"github.com/ipfs/go-cid"
@@ -25,6 +26,9 @@ func (a *app) runCommit(ctx context.Context, arg string, o commitOptions) error 
 	h, err := parseHost(arg)
 	if err != nil {
 		return err
+	}
+	if o.readyWithin < 0 {
+		return cli.Errorf(api.ExitUsage, "--ready-within %s is negative", o.readyWithin).Hint("for example: --ready-within 5m")
 	}
 	if o.dry {
 		return a.withInstance(ctx, arg, func(c *swarm.Conn, i api.Instance, h host) error {
@@ -64,14 +68,15 @@ func (a *app) runCommit(ctx context.Context, arg string, o commitOptions) error 
 	if err != nil {
 		return err
 	}
-	return errors.Join(a.rollOut(ctx, i, parent, id), a.answerCID(id))
+	return errors.Join(a.rollOut(ctx, i, parent, id, o.readyWithin), a.answerCID(id))
 }
 
 // rollOut has an instance run a pack in the place of its parent, and the parent again when
 // that fails.
-func (a *app) rollOut(ctx context.Context, i api.Instance, parent string, id cid.Cid) error {
+func (a *app) rollOut(ctx context.Context, i api.Instance, parent string, id cid.Cid, readyWithin time.Duration) error {
 	swap := &packSwap{from: parent}
 	o := shipOptions{update: true, id: i.ID, name: i.Name, newDisk: true, swap: swap, hold: defaultHold, wait: waitAll, given: func(string) bool { return false }}
+	o.deadline = newReadyDeadline(i, readyWithin)
 	inst, err := a.shipAndFollow(ctx, id.String(), o)
 	switch {
 	case err == nil:
@@ -89,9 +94,13 @@ func (a *app) rollOut(ctx context.Context, i api.Instance, parent string, id cid
 		return err
 	}
 	a.p.Warn("the new pack does not run, so %s goes back: %v", i.Name, err)
-	o.swap, o.wait = &packSwap{from: id.String(), disk: swap.formerDisk}, waitReady
+	// The edited replica gets its edited disk back, so it may never become ready: only the
+	// signature is waited for.
+	o.swap, o.wait = &packSwap{from: id.String(), disk: swap.formerDisk}, ""
 	_, back := a.shipAndFollow(ctx, parent, o)
 	return errors.Join(cli.Errorf(api.ExitFailed, "%s was not changed: the pack of the commit does not run there", i.Name).
+		Hint("the edited replica starts with its edits again; mend them there, and commit again").
+		Hint("or drop the edits; volumes stay, and the disks are kept for a week: form manage update %s %s --new-disk", i.Name, parent).
 		Hint("the pack is kept: form pack inspect %s", id), back)
 }
 

@@ -46,8 +46,9 @@ type shipOptions struct {
 	secrets  secretFlags
 	keepDisk bool
 	newDisk  bool
-	swap     *packSwap  // of form commit; nil: an ordinary ship
-	nodes    []stmt.Key // that alone may run it; none: any
+	swap     *packSwap      // of form commit; nil: an ordinary ship
+	deadline *readyDeadline // of form commit too
+	nodes    []stmt.Key     // that alone may run it; none: any
 
 	update bool              // manage update: the instance exists and keeps its name
 	id     string            // of the instance to update, or ""

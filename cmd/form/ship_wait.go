@@ -18,7 +18,7 @@ import (
 // follow stays for the replicas if it is asked to, else says what is missing.
 func (a *app) follow(ctx context.Context, t shipped, o shipOptions) error {
 	if o.wait != "" {
-		return a.waitFor(ctx, t.conn, t.inst, t.pack.String(), o.wait == waitAll)
+		return a.waitWithin(ctx, t.conn, t.inst, t.pack.String(), o.wait == waitAll, o.deadline)
 	}
 	return a.warnShortage(ctx, t.conn, t.inst)
 }
@@ -114,6 +114,11 @@ func claimedSlots(i api.Instance) int {
 
 // waitFor follows an instance until it is ready with a pack.
 func (a *app) waitFor(ctx context.Context, c *swarm.Conn, inst, pack string, all bool) error {
+	return a.waitWithin(ctx, c, inst, pack, all, nil)
+}
+
+// waitWithin is waitFor with a deadline for each replica; nil: there is none.
+func (a *app) waitWithin(ctx context.Context, c *swarm.Conn, inst, pack string, all bool, deadline *readyDeadline) error {
 	task := a.p.Start("waiting")
 	defer task.Done()
 	var i api.Instance
@@ -136,6 +141,9 @@ func (a *app) waitFor(ctx context.Context, c *swarm.Conn, inst, pack string, all
 			return false, nil
 		}
 		seen = true
+		if err := deadline.check(i, time.Now()); err != nil {
+			return false, err
+		}
 		if i.Status == api.StatusPending {
 			if _, err := a.healSecrets(ctx, c, i, i.Reason); err != nil {
 				return false, err
