@@ -90,7 +90,7 @@ func TestProgramsRunWhileChangesAreTransferred(t *testing.T) {
 		{"more than half full", "fallocate -l 600M /tmp/fill", "1"},
 	} {
 		m.shell(t, c.prepare)
-		conn, err := m.OpenExec(t.Context(), "web-0", guest.ExecRequest{Argv: guest.ReadChanges(true)})
+		conn, err := m.OpenExec(t.Context(), "web-0", guest.ExecRequest{Argv: guest.ReadChanges(true), Env: []string{guest.Withdraw}})
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -105,6 +105,7 @@ func TestProgramsRunWhileChangesAreTransferred(t *testing.T) {
 		if _, err := io.CopyN(io.Discard, changes, 1); err != nil {
 			t.Fatal(err)
 		}
+		m.await(t, r, "web-0", "withdrawn", func(s Status) bool { return !s.Ready && strings.Contains(s.Reason, "form commit") })
 		const look = "cat /sys/fs/cgroup/formation-app/cgroup.freeze; ls /run/formation/disk | grep changes || true"
 		if got := m.shell(t, look); got != c.frozen {
 			t.Errorf("disk %s, during the transfer: %q", c.disk, got)
@@ -112,5 +113,6 @@ func TestProgramsRunWhileChangesAreTransferred(t *testing.T) {
 		if n, err := io.Copy(io.Discard, changes); err != nil || n < size || m.shell(t, look) != "0" {
 			t.Errorf("disk %s: %d bytes, %v; afterwards: %q", c.disk, n, err, m.shell(t, look))
 		}
+		m.await(t, r, "web-0", "ready again", ready)
 	}
 }

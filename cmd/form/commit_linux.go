@@ -223,7 +223,11 @@ func (a *app) noteChanges(f build.ChangedFiles) {
 
 // readChanges gives use the tar stream of a replica's changes.
 func (a *app) readChanges(ctx context.Context, c *swarm.Conn, i api.Instance, h host, still bool, use func(io.Reader) error) error {
-	err := a.readGuest(ctx, c, i, h, guest.ReadChanges(still), use)
+	req := guest.ExecRequest{Argv: guest.ReadChanges(still)}
+	if still && readySlots(i, i.Pack) > 1 { // clients of the only replica had better wait
+		req.Env = []string{guest.Withdraw}
+	}
+	err := a.readGuest(ctx, c, i, h, req, use)
 	if errors.Is(err, errBusy) {
 		return cli.Errorf(api.ExitFailed, "what has changed in %s: %w", i.Name, err).
 			Hint("what is in it: form commit %s --dry-run", h.text).

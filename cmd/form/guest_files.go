@@ -47,8 +47,8 @@ func (a *app) localPack(ctx context.Context, c *swarm.Conn, s *store.Store, id c
 var errBusy = errors.New("it takes longer to read than the minute for which the programs may wait")
 
 // runInGuest runs a command of package guest in a replica.
-func (a *app) runInGuest(ctx context.Context, c *swarm.Conn, i api.Instance, h host, argv []string, stdin io.Reader, stdout io.Writer) error {
-	body, err := json.Marshal(guest.ExecRequest{Argv: argv})
+func (a *app) runInGuest(ctx context.Context, c *swarm.Conn, i api.Instance, h host, req guest.ExecRequest, stdin io.Reader, stdout io.Writer) error {
+	body, err := json.Marshal(req)
 	if err != nil {
 		return err
 	}
@@ -72,11 +72,11 @@ func (a *app) runInGuest(ctx context.Context, c *swarm.Conn, i api.Instance, h h
 }
 
 // readGuest gives use what such a command prints. An error means that it was not all.
-func (a *app) readGuest(ctx context.Context, c *swarm.Conn, i api.Instance, h host, argv []string, use func(io.Reader) error) error {
+func (a *app) readGuest(ctx context.Context, c *swarm.Conn, i api.Instance, h host, req guest.ExecRequest, use func(io.Reader) error) error {
 	r, w := io.Pipe()
 	ended := make(chan error, 1)
 	go func() {
-		err := a.runInGuest(ctx, c, i, h, argv, nil, w)
+		err := a.runInGuest(ctx, c, i, h, req, nil, w)
 		w.CloseWithError(err) // nil: the end of the stream
 		ended <- err
 	}()

@@ -365,7 +365,7 @@ func (a *app) sendFiles(ctx context.Context, c *swarm.Conn, i api.Instance, h ho
 		out.CloseWithError(err)
 		sent <- err
 	}()
-	err := a.runInGuest(ctx, c, i, h, guest.WriteVolumes(), in, io.Discard)
+	err := a.runInGuest(ctx, c, i, h, guest.ExecRequest{Argv: guest.WriteVolumes()}, in, io.Discard)
 	in.CloseWithError(errors.New("the machine reads no more"))
 	if e := <-sent; err == nil {
 		err = e // the backup is not whole
@@ -377,5 +377,5 @@ func (a *app) sendFiles(ctx context.Context, c *swarm.Conn, i api.Instance, h ho
 	if err := a.checkpoint(ctx, c, i, r, api.CheckpointRequest{Verb: api.CheckpointTake, Name: kept, Why: "what there was before a backup was restored"}); err != nil {
 		return err
 	}
-	return a.runInGuest(ctx, c, i, h, guest.AcceptVolumes(), nil, io.Discard)
+	return a.runInGuest(ctx, c, i, h, guest.ExecRequest{Argv: guest.AcceptVolumes()}, nil, io.Discard)
 }

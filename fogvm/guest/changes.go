@@ -36,6 +36,10 @@ func ReadChanges(still bool) []string {
 	return argv
 }
 
+// Withdraw in ExecRequest.Env has the guest report that it is not ready while the command
+// runs, so that clients go to other replicas. Older agents ignore it.
+const Withdraw = "FORMATION_WITHDRAW=1"
+
 // SyncVolumes is the command that brings what programs have written to the volumes' disk.
 // The agent does it by itself: no program is started.
 func SyncVolumes() []string { return []string{"/bin/sync", "-f", "/run/formation/volumes"} }

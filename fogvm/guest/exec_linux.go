@@ -19,6 +19,9 @@ import (
 	"github.com/formthefog/formation/p2p/panics"
 )
 
+// withdrawTime lets the swarm hear that this guest is not ready, before its programs stop.
+const withdrawTime = 2 * time.Second
+
 // exec implements handler: it runs a command over a stream of frames.
 func (a *agent) exec(ctx context.Context, req ExecRequest, stream net.Conn) {
 	out := &frameWriter{w: stream}
@@ -39,6 +42,15 @@ func (a *agent) exec(ctx context.Context, req ExecRequest, stream net.Conn) {
 		a.survey()
 		_ = out.write(kind, answer) // the host may have stopped waiting
 		return
+	}
+	if slices.Contains(req.Env, Withdraw) {
+		a.update(func(c *condition) { c.withdrawn++ })
+		defer a.update(func(c *condition) { c.withdrawn-- })
+		select {
+		case <-time.After(withdrawTime):
+		case <-ctx.Done():
+			return
+		}
 	}
 	s, err := a.startExec(req)
 	if err != nil {

@@ -25,6 +25,7 @@ type condition struct {
 	configErr  error // the configuration could not be applied
 	configured bool
 	applying   bool // the configuration has arrived, and is not applied yet
+	withdrawn  int  // commands with Withdraw that run
 	stopping   bool
 	hasApp     bool
 	app        appEvent
@@ -67,6 +68,8 @@ func (c condition) verdict(now time.Time) (s Status, recheck time.Duration) {
 		s.Phase, s.Reason = PhaseFailed, c.configErr.Error()
 	case !c.configured, c.applying:
 		s.Phase = PhaseStarting
+	case c.withdrawn > 0:
+		s.Phase, s.Reason = PhaseStarting, "form commit reads its changes"
 	case c.hasApp && c.app.failed:
 		s.Phase, s.Reason = PhaseFailed, c.app.reason
 	case c.hasApp && c.app.done:
