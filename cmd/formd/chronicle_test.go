@@ -267,7 +267,6 @@ func TestSleepBringsNobodyBack(t *testing.T) {
 
 // oneClaim is a view in which one replica is claimed.
 type oneClaim struct {
-	claimView
 	claim crdt.Claim
 }
 
