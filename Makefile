@@ -13,7 +13,8 @@ ifdef QUICK
 # For a first look: only the runtime and cryptography are optimised, and each compiler has one
 # thread. Without C in net and os/user, form-guest shares its packages with the other programs.
 GOBUILD := GOMAXPROCS=1 $(GOBUILD) -p $(shell nproc) -tags netgo,osusergo '-gcflags=all=-dwarf=false -N -l' \
-	$(foreach p,runtime/... internal/... crypto/internal/... encoding/binary math/bits golang.org/x/crypto/scrypt,-gcflags=$(p)=-dwarf=false)
+	$(foreach p,runtime/... internal/... crypto/internal/... encoding/binary math/bits golang.org/x/crypto/scrypt,-gcflags=$(p)=-dwarf=false) \
+	-ldflags "-s -w -X main.version=$(VERSION)"
 endif
 
 .PHONY: help build guest assemble deb setup up down demo fresh test check e2e fuzz sim sim-vm soak bench clean

@@ -74,12 +74,16 @@ answer() {
 	printf 'GET / HTTP/1.0\r\n\r\n' | timeout 60 "$form" proxy "hello-server/$1" 8080 | tr -d '\r' | tail -n 1
 }
 show_answers() {
-	local slot node phase ready text
+	local slot node phase ready text pid asking=()
 	while read -r slot node phase ready; do
-		text=$(answer "$slot")
-		case $text in hello\ from\ *) ;; *) die "replica $slot on $node answered: $text" ;; esac
-		say "demo: replica $slot on $node: $text"
+		(
+			text=$(answer "$slot")
+			case $text in hello\ from\ *) ;; *) die "replica $slot on $node answered: $text" ;; esac
+			say "demo: replica $slot on $node: $text"
+		) &
+		asking+=($!)
 	done < <(replicas)
+	for pid in "${asking[@]}"; do wait "$pid"; done
 }
 
 next "ask each replica"

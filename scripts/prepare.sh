@@ -2,8 +2,8 @@
 # Installs what is missing, builds the programs and makes the base image. On a new
 # machine that takes minutes, so what does not depend on each other runs side by side:
 #
-#   modules are fetched, form-guest is compiled | QEMU, a C compiler and the rest are installed
-#   form and formd are compiled                 | assemble makes the base's files
+#   modules are fetched, assemble is compiled | QEMU, a C compiler and the rest are installed
+#   the three programs are compiled           | assemble makes the base's files
 #
 # When nothing is missing it takes a blink.
 . "$(dirname "$0")/env.sh"
@@ -17,18 +17,17 @@ trap 'jobs=$(jobs -p); [ -z "$jobs" ] || kill $jobs 2>/dev/null || true' EXIT
 
 scripts/setup.sh <&0 & # with the terminal, as sudo may ask for a password
 installing=$!
-if command -v go >/dev/null; then
-	nice make -s guest 2> >(grep -v '^go: downloading' >&2) &
-	compiling=$!
-	# Go fetches as many modules at once as it has threads.
-	GOMAXPROCS=8 CGO_ENABLED=1 go list -deps ./cmd/form ./cmd/formd ./cmd/form-guest >/dev/null 2>"$CACHE/modules.log" || {
-		tail -n 20 "$CACHE/modules.log" >&2
-		die "fetching Go modules failed" "the whole log is $CACHE/modules.log"
-	}
-	wait "$compiling" || die "compiling form-guest failed"
+if ! command -v go >/dev/null; then
+	wait "$installing" || die "set-up failed"
+	installing=
 fi
-wait "$installing" || die "set-up failed"
-make -s assemble OUT="$CACHE/bin/assemble"
+# Go fetches as many modules at once as it has threads.
+GOMAXPROCS=8 CGO_ENABLED=1 go list -deps ./cmd/form ./cmd/formd ./cmd/form-guest >/dev/null 2>"$CACHE/modules.log" &
+fetching=$!
+# apt and the base are long chains of steps, so the compiler gives way to them.
+compile() { nice make -s "$@" 2> >(grep -v '^go: downloading' >&2); }
+compile assemble OUT="$CACHE/bin/assemble"
+[ -z "$installing" ] || wait "$installing" || die "set-up failed"
 
 parts=$CACHE/assembled
 rm -rf "$parts"
@@ -36,7 +35,11 @@ mkdir -m 700 "$parts"
 say "base: making debian:12 from the Debian archive, while the programs are compiled"
 "$CACHE/bin/assemble" "$parts" >"$CACHE/assemble.log" 2>&1 &
 assembling=$!
-nice make -s build # the base is one long chain of steps, so it goes first
+wait "$fetching" || {
+	tail -n 20 "$CACHE/modules.log" >&2
+	die "fetching Go modules failed" "the whole log is $CACHE/modules.log"
+}
+compile build
 wait "$assembling" || {
 	tail -n 20 "$CACHE/assemble.log" >&2
 	die "making the base failed" "the whole log is $CACHE/assemble.log"

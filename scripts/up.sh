@@ -25,7 +25,8 @@ fi
 up=0
 trap '[ "$up" = 1 ] || { mkdir -p "$CACHE/failed"; cp "$DEMO"/*.log "$CACHE/failed/" 2>/dev/null; say "up: failed; logs are in $CACHE/failed"; scripts/down.sh; }' EXIT
 
-# start N ARGS...: formd N in the background, and wait for its ready line.
+# start N ARGS...: formd N in the background.
+pids=()
 start() {
 	local n=$1
 	shift
@@ -36,8 +37,13 @@ start() {
 		--listen /ip4/127.0.0.1/tcp/0 --listen /ip4/127.0.0.1/udp/0/quic-v1 \
 		--web off --metrics off --no-mdns --no-portmap --mesh off "$@" \
 		</dev/null >"$ready" 2>"$log" &
-	local pid=$!
-	echo "$pid" >>"$DEMO/pids"
+	pids[n]=$!
+	echo $! >>"$DEMO/pids"
+}
+# await N: waits for the ready line of formd N.
+await() {
+	local n=$1
+	local dir=$DEMO/node$n ready=$DEMO/node$n.ready log=$DEMO/node$n.log pid=${pids[n]}
 	if ! poll 60 ready_or_dead "$pid" "$ready" || ! grep -q '^ready ' "$ready"; then
 		tail -n 20 "$log" >&2
 		die "node $n did not become ready"
@@ -59,11 +65,16 @@ ready_or_dead() { grep -q '^ready ' "$2" || [ ! -d "/proc/$1" ]; }
 # A ticket on a command line or in a log is everybody's.
 for file in env.part kit.env ticket; do private "$DEMO/$file"; done
 start 1 --accept any --invite-file "$DEMO/ticket"
+await 1
 export FORM_API=unix://$sockets/1.sock
 ticket=$(bin/form net invite | tail -n 1)
 [ -n "$ticket" ] || die "form net invite printed no ticket"
 echo "$ticket" >"$DEMO/ticket"
 printf 'export FORM_API=%q\nexport FORM_TICKET=%q\n' "$FORM_API" "$ticket" >>"$DEMO/env.part"
+for ((n = 2; n <= nodes; n++)); do
+	start "$n" --join-file "$DEMO/ticket" --accept any
+	((n % 4)) || poll 60 ready_or_dead "${pids[n]}" "$DEMO/node$n.ready" || true # a few at a time; await tells of failures
+done
 # A developer's kit for this swarm alone: the user's own is not touched.
 # GOCACHE, because a shell that has read this may well build again.
 cat >"$DEMO/kit.env" <<KIT
@@ -80,7 +91,7 @@ KIT
 imported=$(. "$DEMO/kit.env" && bin/form base import --publish "$BASE_CAR" | tail -n 1)
 [ "$imported" = "$base" ] || die "node 1 imported base $imported, not $base"
 for ((n = 2; n <= nodes; n++)); do
-	start "$n" --join-file "$DEMO/ticket" --accept any
+	await "$n"
 done
 mv "$DEMO/env.part" "$DEMO/env"
 up=1
