@@ -371,11 +371,7 @@ func (a *agent) startApp(cfg Config, env environment) error {
 		app.out = io.MultiWriter(log, a.out)
 	}
 	a.tasks.Go(func() {
-		units := []string{entrypointUnit}
-		if seat.saved() != (savedRun{}) {
-			units = nil // the unit runs, or its user has stopped it
-		}
-		if err := a.beside.up(a.appCtx, units...); err != nil && a.appCtx.Err() == nil {
+		if err := a.beside.up(a.appCtx); err != nil && a.appCtx.Err() == nil {
 			a.log.Error("services", "error", err)
 		}
 		app.run(a.appCtx, func() time.Duration {

@@ -75,6 +75,9 @@ func systemdFiles(cfg Config, env environment, generators []string) map[string]s
 		"system/systemd-user-sessions.service": "[Unit]\nDescription=Permit User Sessions\nAfter=remote-fs.target nss-user-lookup.target network.target home.mount\n" +
 			"[Service]\nType=oneshot\nRemainAfterExit=yes\nExecStop=/lib/systemd/systemd-user-sessions stop\n",
 	}
+	if len(cfg.Entrypoint) > 0 {
+		files["system/multi-user.target.d/10-formation.conf"] = "[Unit]\nWants=" + entrypointUnit + "\n"
+	}
 	for _, unit := range credulous {
 		files["system/"+unit+".d/10-formation.conf"] = "[Service]\nLoadCredential=\n"
 	}

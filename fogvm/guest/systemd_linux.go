@@ -202,9 +202,9 @@ func (s *systemd) end(p Power) error {
 	return syscall.Kill(1, signal)
 }
 
-// up waits until systemd has started what the machine enables, and begins the agent's
-// units. A service that failed is told and does not hold up the rest.
-func (s *systemd) up(ctx context.Context, units ...string) error {
+// up waits until systemd has started what the machine enables. A service that failed
+// is told and does not hold up the rest.
+func (s *systemd) up(ctx context.Context) error {
 	if s == nil {
 		return nil
 	}
@@ -229,23 +229,12 @@ func (s *systemd) up(ctx context.Context, units ...string) error {
 	} else {
 		s.survey(ctx)
 	}
-	if len(units) == 0 {
-		return nil
-	}
-	return s.systemctl(ctx, append([]string{"start"}, units...)...)
+	return nil
 }
 
 // ask runs systemctl, whose exit code may be an answer.
 func (s *systemd) ask(ctx context.Context, args ...string) (said string, code int, err error) {
 	return s.procs.output(ctx, command{argv: append([]string{"systemctl"}, args...), env: []string{"PATH=" + defaultPath, "LANG=C.UTF-8"}, dir: "/"})
-}
-
-func (s *systemd) systemctl(ctx context.Context, args ...string) error {
-	said, code, err := s.ask(ctx, args...)
-	if err == nil && code != 0 {
-		err = fmt.Errorf("systemctl %s: exit code %d: %s", strings.Join(args, " "), code, strings.TrimSpace(said))
-	}
-	return err
 }
 
 // unitsEvery is how often failed services are looked for.
