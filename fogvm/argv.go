@@ -61,7 +61,8 @@ const sandbox = "on,obsolete=deny,elevateprivileges=deny,spawn=deny,resourcecont
 func qemuArgv(qemu, accel string, vm VM, fd descriptors) []string {
 	cpu, acceleration := "host", "kvm"
 	if accel == "tcg" {
-		cpu, acceleration = "max", "tcg,thread=multi,tb-size="+strconv.Itoa(translationBuffer>>20)
+		// With erms a guest copies memory byte by byte, and la57 adds a level to each page walk.
+		cpu, acceleration = "max,erms=off,la57=off", "tcg,thread=multi,tb-size="+strconv.Itoa(translationBuffer>>20)
 	}
 	machine, kernelLine := "q35,usb=off,vmport=off,smbus=off,sata=off,graphics=off,dump-guest-core=off", commandLine(vm.Guest.Init)
 	if fd.ram != 0 {
