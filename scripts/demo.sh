@@ -42,7 +42,8 @@ fi
 scripts/prepare.sh
 
 next "start three nodes"
-NODES=3 PREPARED=1 scripts/up.sh
+say "demo: these nodes wait 3 s before they replace a dead one; the default is 10 s"
+NODES=3 PREPARED=1 TAKEOVER_DELAY=3s scripts/up.sh
 . "$DEMO/env"
 . "$DEMO/kit.env"
 form=$ROOT/bin/form
