@@ -145,7 +145,7 @@ func runAppStep(u user, name, dir string, s appStep) error {
 		}
 		return s.judge(talk)
 	case "commit":
-		out, talk, code := u.run("commit", name+"/0", "-m", "by hand")
+		out, talk, code := u.run("commit", name+"/0", "-m", "by hand", "--ready-within", "8m")
 		if fails := s.args == "fails"; fails != (code != 0) {
 			return fmt.Errorf("exit %d: %s%s", code, out, talk)
 		}
