@@ -61,8 +61,12 @@ func (a *app) join(ctx context.Context, l launch, o joinOptions, ready func(join
 		defer cancel() // somebody said leave
 		return agent.Serve(ctx, m, socket, 0)
 	})
-	g.Go(func() error { return m.Device().Serve(ctx) })
 	g.Go(func() error {
+		serve, err := m.Device().ListenControl() // before ready: the next command may be wg show
+		if err != nil {
+			return err
+		}
+		g.Go(func() error { return serve(ctx) })
 		if err := n.up(ctx, l, !o.noDNS, g); err != nil {
 			return err
 		}

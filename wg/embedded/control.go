@@ -21,10 +21,24 @@ const maxControls = 16
 // Serve answers wg and wgctrl on the socket of the device's name until ctx or
 // the device ends. It needs root.
 func (d *Device) Serve(ctx context.Context) error {
+	serve, err := d.ListenControl()
+	if err != nil {
+		return err
+	}
+	return serve(ctx)
+}
+
+// ListenControl is Serve in two steps: the socket exists when it returns. The caller must
+// call serve, which closes the socket.
+func (d *Device) ListenControl() (serve func(context.Context) error, err error) {
 	l, err := listenControl(d.name)
 	if err != nil {
-		return fmt.Errorf("wg: control socket of %s: %w", d.name, err)
+		return nil, fmt.Errorf("wg: control socket of %s: %w", d.name, err)
 	}
+	return func(ctx context.Context) error { return d.serveControl(ctx, l) }, nil
+}
+
+func (d *Device) serveControl(ctx context.Context, l net.Listener) error {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
 	go func() {
