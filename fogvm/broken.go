@@ -50,7 +50,7 @@ func (c *markedConn) Read(p []byte) (int, error) {
 		return 0, io.EOF // readers compare it
 	}
 	if m == 0 {
-		return n, err
+		return max(n, 0), err // unlike Read, ReadMsgUnix may give -1 with an error
 	}
 	c.broken = true
 	messages, err := unix.ParseSocketControlMessage(with[:m])

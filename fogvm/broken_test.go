@@ -7,6 +7,7 @@ import (
 	"os"
 	"syscall"
 	"testing"
+	"time"
 )
 
 // A client hears all that a guest has said, and then whether the guest ended its connection or
@@ -79,5 +80,26 @@ func TestBrokenConnectionsAreNoEnds(t *testing.T) {
 				t.Errorf("then it hears %q, %v", rest, err)
 			}
 		})
+	}
+}
+
+// bufio panics at a negative count.
+func TestInterruptedReadCountsNoBytes(t *testing.T) {
+	ours, theirs, err := socketPair()
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer ours.Close()
+	defer theirs.Close()
+	c, err := net.FileConn(ours)
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer c.Close()
+	if err := c.SetReadDeadline(time.Now().Add(50 * time.Millisecond)); err != nil {
+		t.Fatal(err)
+	}
+	if n, err := (&markedConn{UnixConn: c.(*net.UnixConn)}).Read(make([]byte, 8)); n != 0 || !errors.Is(err, os.ErrDeadlineExceeded) {
+		t.Errorf("%d bytes, %v", n, err)
 	}
 }

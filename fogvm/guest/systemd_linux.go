@@ -375,7 +375,7 @@ func (j *journal) Write(p []byte) (int, error) {
 	for rest := p; err == nil && len(rest) > 0; {
 		n := 0
 		n, _, err = w.conn.WriteMsgUnix(rest, w.sender, nil)
-		rest = rest[n:]
+		rest = rest[max(n, 0):] // -1 with an error
 	}
 	if err != nil && j.way.CompareAndSwap(w, nil) {
 		w.conn.Close() // the next start of the unit opens it again
