@@ -2,6 +2,7 @@ package embedded
 
 import (
 	"context"
+	"crypto/rand"
 	"errors"
 	"fmt"
 	"net"
@@ -84,15 +85,25 @@ func listenControl(name string) (net.Listener, error) {
 		c.Close()
 		return nil, fmt.Errorf("%s is in use by another device of that name", path)
 	}
-	if err := os.Remove(path); err != nil && !errors.Is(err, os.ErrNotExist) {
-		return nil, err
-	}
-	l, err := net.Listen("unix", path)
+	// wg deletes a socket that refuses it, so the socket gets its name once it listens.
+	hidden := filepath.Join(ControlDir, "."+rand.Text())
+	l, err := net.Listen("unix", hidden)
 	if err != nil {
 		return nil, err
 	}
-	if err := os.Chmod(path, 0o600); err != nil {
+	if err = os.Chmod(hidden, 0o600); err == nil {
+		err = os.Rename(hidden, path)
+	}
+	if err != nil {
 		return nil, errors.Join(err, l.Close())
 	}
-	return l, nil
+	return renamedListener{l, path}, nil
 }
+
+// renamedListener removes its socket under the name that the socket has now.
+type renamedListener struct {
+	net.Listener
+	path string
+}
+
+func (l renamedListener) Close() error { return errors.Join(os.Remove(l.path), l.Listener.Close()) }
