@@ -34,7 +34,8 @@ trap finish EXIT
 trap 'exit 130' INT TERM
 
 next "set-up"
-# Optimising takes a third of a first build, and the demo does not need it.
+# The demo needs no optimised programs, but uses those that make build has left. The tag
+# netgo marks programs of an earlier demo (QUICK in the Makefile).
 if [[ ! -x bin/form || $(go version -m bin/form) == *netgo* ]]; then
 	say "demo: the programs are compiled without optimisation; make build optimises them"
 	export QUICK=1
