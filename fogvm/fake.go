@@ -279,7 +279,8 @@ func (v *fakeVM) watch(ctx context.Context) <-chan Status {
 			case <-ctx.Done():
 				return
 			}
-			if v.f.faultOf("watch", v.vm.ID) != nil {
+			// A watch that has ended must not use up the fault that is meant for the next.
+			if ctx.Err() != nil || v.f.faultOf("watch", v.vm.ID) != nil {
 				return // the connection breaks
 			}
 		}
