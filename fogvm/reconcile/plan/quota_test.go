@@ -6,6 +6,7 @@ import (
 	"slices"
 	"strings"
 	"testing"
+	"time"
 
 	"pgregory.net/rapid"
 
@@ -147,6 +148,25 @@ func TestStatusNamesTheQuota(t *testing.T) {
 		}
 		if got := w.WantedHolders("p1"); (got == 0) != (tc.name == "all over" || tc.name == "a change" && got == 0) {
 			t.Errorf("%s: %d nodes are to hold the pack", tc.name, got)
+		}
+	}
+}
+
+func TestTheQuotaHidesNoOtherCause(t *testing.T) {
+	for cause, trouble := range map[string]func(*World){
+		"replica 1 has no node, and no other node is eligible: ": func(w *World) {
+			w.Dead = map[stmt.Key]time.Duration{w.Nodes[1].Key: 1}
+			w.Nodes[2].Total.Disk = 1
+		},
+		"replica 1 is unhealthy": func(w *World) { w.Claims["web"][1] = claimOf(2, 1, crdt.ClaimUnhealthy, false) },
+	} {
+		w, s := world3()
+		s.Replicas = 3
+		w.Claims["web"] = []crdt.Claim{claimOf(1, 0, crdt.ClaimRunning, true), claimOf(2, 1, crdt.ClaimRunning, true)}
+		w.Quota = func(stmt.Key) (stmt.Quota, bool) { return stmt.Quota{Replicas: 2}, true }
+		trouble(&w)
+		if _, reason := Status(w, s); !strings.Contains(reason, cause) || !strings.Contains(reason, "replica 2 is over its owner's quota") {
+			t.Errorf("the status is %q, want the quota and %q", reason, cause)
 		}
 	}
 }

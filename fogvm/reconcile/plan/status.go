@@ -48,9 +48,9 @@ func Status(w World, s *crdt.Spec) (word, reason string) {
 	case t.rolling != "":
 		return Pending, t.count(s) + t.rolling
 	case t.ready > 0:
-		return Success, t.count(s) + orElse(t.broken, w.shortage(s, "no other node")) + after("; ", t.note)
+		return Success, t.count(s) + t.causes(w, s, "no other node") + after("; ", t.note)
 	}
-	return Failure, orElse(t.broken, w.shortage(s, "no node"))
+	return Failure, t.causes(w, s, "no node")
 }
 
 // after is text behind a separator; nothing for no text.
@@ -80,13 +80,32 @@ func stoppedStatus(w World, s *crdt.Spec) (string, string) {
 // tally counts an instance's slots. The texts are empty when there is nothing
 // of their kind, else they speak of the first one.
 type tally struct {
-	ready   int    // slots with a replica that serves
-	current int    // of them, as the spec is now
-	busy    string // a slot on its way
-	vacant  string // a slot that nobody holds and some node may still take
-	broken  string // a slot that failed or does badly
-	rolling string // a slot that serves an older spec
-	note    string // a slot that serves, though something is wrong with it
+	ready    int    // slots with a replica that serves
+	current  int    // of them, as the spec is now
+	busy     string // a slot on its way
+	vacant   string // a slot that nobody holds and some node may still take
+	broken   string // a slot that failed or does badly
+	rolling  string // a slot that serves an older spec
+	note     string // a slot that serves, though something is wrong with it
+	quota    string // a slot that is over its owner's quota; it counts as broken too
+	homeless string // a slot that nobody holds, and no node can take
+}
+
+// causes says why replicas are missing. One cause does not hide another that needs a
+// different remedy. nobody is as for shortage.
+func (t tally) causes(w World, s *crdt.Spec, nobody string) string {
+	if t.broken == "" {
+		return w.shortage(s, nobody)
+	}
+	text := t.broken
+	if t.quota != t.broken {
+		text += after("; ", t.quota)
+	}
+	// Where nothing runs, the failure is why the nodes take no other slot.
+	if t.homeless != "" && (t.ready > 0 || t.quota == t.broken) {
+		text += "; " + t.homeless + ", and " + w.shortage(s, nobody)
+	}
+	return text
 }
 
 func (t tally) count(s *crdt.Spec) string {
@@ -145,6 +164,7 @@ func (w World) tally(s *crdt.Spec) tally {
 				}
 			}
 			first(&t.broken, "replica %d is %s", slot, over.why)
+			first(&t.quota, "replica %d is %s", slot, over.why)
 		case ok && best.Ready:
 			t.ready++
 			if best.SpecGeneration >= s.Generation {
@@ -162,7 +182,8 @@ func (w World) tally(s *crdt.Spec) tally {
 			first(&t.broken, "replica %d waits for %s, which has its volumes and does not answer", slot, w.show(node))
 		case takers[slot]:
 			first(&t.vacant, "replica %d waits for a node", slot)
-		case !ok || void(s, best): // nobody, and nobody could: shortage
+		case !ok || void(s, best):
+			first(&t.homeless, "replica %d has no node", slot)
 		case best.SpecGeneration < s.Generation:
 			// How the release before did says nothing of this one.
 			if why, refused := strings.CutPrefix(best.Reason, refusedChange); refused {
