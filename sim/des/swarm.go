@@ -210,9 +210,7 @@ func active(spec crdt.Spec) int {
 // spare puts the pack where it is to be held beside the nodes that run it.
 func spare(spec crdt.Spec, field *place.Field, there []*node) {
 	left := min(spec.Replicas, len(there)-spec.Replicas)
-	byPack := spec
-	byPack.ID = spec.Pack
-	for at := range field.Order(byPack, anyNode) {
+	for at := range field.Order(spec, anyNode) {
 		if left <= 0 {
 			return
 		}

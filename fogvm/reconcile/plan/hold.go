@@ -16,6 +16,7 @@ func (p *planner) hold(s *crdt.Spec, claims []crdt.Claim, runs bool) {
 	for _, k := range p.World.spares(s, claims) {
 		if k == p.Self {
 			p.spare(s.Pack)
+			p.out.Spare = append(p.out.Spare, s.ID)
 			if active(s).Replicas == 1 {
 				p.out.Standby = append(p.out.Standby, s.ID)
 			}
@@ -48,17 +49,16 @@ func (w World) Standbys(s *crdt.Spec) []stmt.Key {
 	return w.spares(s, w.Claims[s.ID])
 }
 
-// spares are the nodes that hold a pack without running it: by DESIGN §6
-// min(replicas, eligible − replicas) of them, by rendezvous on the CID, so a
-// dead builder or shipper loses nothing. Under fence they are the standbys.
+// spares are the nodes that hold a pack without running it: min(replicas, eligible −
+// replicas) of them, so a dead builder or shipper loses nothing. They are those next in
+// rank, so the node that takes over has nothing to fetch. Under fence they are the standbys.
 func (w World) spares(s *crdt.Spec, claims []crdt.Claim) []stmt.Key {
 	// Nodes that are away count: else a spare would let go of the pack at the
 	// moment it is needed.
 	everybody := w.order(s, func(*crdt.Node) bool { return true })
-	run, spare, by := s.Replicas, s.Replicas, s.Pack
+	run, spare := s.Replicas, s.Replicas
 	if s.Partition == crdt.PartitionFence {
-		// Those who are next in rank hold it: they stand by.
-		run, spare, by = 1, max(s.Replicas-1, 1), s.ID
+		run, spare = 1, max(s.Replicas-1, 1)
 	}
 	n := len(firstOf(everybody, run+spare)) - run
 	if n <= 0 {
@@ -70,7 +70,7 @@ func (w World) spares(s *crdt.Spec, claims []crdt.Claim) []stmt.Key {
 			runs = append(runs, c.Node)
 		}
 	}
-	for i := range w.orderBy(by, s, w.present) {
+	for i := range w.order(s, w.present) {
 		if k := w.Nodes[i].Key; !slices.Contains(runs, k) {
 			out = append(out, k)
 		}

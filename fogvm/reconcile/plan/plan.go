@@ -74,6 +74,9 @@ type Output struct {
 	// Standby are the instances whose secrets this node keeps for a node that goes on
 	// with them, sorted; see World.Standbys.
 	Standby []string
+	// Spare are the instances for which this node is next in line, sorted: it holds their
+	// packs, and gets a replica when a node dies or their owner wants more.
+	Spare []string
 	// Decisions are what this changes about the replicas here, by slot. They come
 	// again until the claims that follow from them are in Input.World.
 	Decisions []Decision
@@ -396,6 +399,7 @@ func (p *planner) finish() {
 	}
 	o.Keep = slices.Sorted(maps.Keys(p.keep))
 	slices.Sort(o.Standby)
+	slices.Sort(o.Spare)
 	slices.SortFunc(o.Claims, func(a, b crdt.Claim) int {
 		return cmp.Or(cmp.Compare(a.Instance, b.Instance), cmp.Compare(a.Slot, b.Slot))
 	})

@@ -39,14 +39,7 @@ func (r *Ranks) Field(nodes []crdt.Node) *place.Field {
 // order yields those nodes that may run s and that able admits as package place
 // ranks them, best first, each by its position in w.Nodes.
 func (w World) order(s *crdt.Spec, able func(n *crdt.Node) bool) iter.Seq[int] {
-	return w.orderBy(s.ID, s, able)
-}
-
-// orderBy is order with another name than the instance's to draw by.
-func (w World) orderBy(id string, s *crdt.Spec, able func(n *crdt.Node) bool) iter.Seq[int] {
-	spec := *s
-	spec.ID = id
-	return w.field().Order(spec, w.willing(s, able))
+	return w.field().Order(*s, w.willing(s, able))
 }
 
 // rank is place.Rank of the nodes that may run s and that able admits.
