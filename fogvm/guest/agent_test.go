@@ -286,6 +286,26 @@ func TestWatchHealth(t *testing.T) {
 	})
 }
 
+func TestAnOpenPortIsNoticedSoon(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		opens := time.Now().Add(2500 * time.Millisecond)
+		ctx, cancel := context.WithCancel(t.Context())
+		defer cancel()
+		c, err := newCheck(Config{Expose: []Port{{Port: 80, Proto: "tcp"}}}, nil, func(context.Context, int) error {
+			if time.Now().After(opens) {
+				cancel()
+			}
+			return errors.New("closed")
+		})
+		if err != nil {
+			t.Fatal(err)
+		}
+		if watchHealth(ctx, c, func(error) {}); time.Since(opens) > lightProbe {
+			t.Errorf("it was asked %s after it opened", time.Since(opens))
+		}
+	})
+}
+
 func TestSameButTimes(t *testing.T) {
 	for _, tc := range []struct {
 		a, b error

@@ -16,8 +16,11 @@ import (
 
 // Rhythm of checks: quick until the first success, then at the interval.
 const (
-	startProbe      = 100 * time.Millisecond
-	maxStartProbe   = time.Second
+	startProbe    = 100 * time.Millisecond
+	maxStartProbe = time.Second
+	// A check that starts no process is made every lightProbe for the first lightTime.
+	lightProbe      = 200 * time.Millisecond
+	lightTime       = 10 * time.Second
 	defaultInterval = 10 * time.Second
 	defaultTimeout  = 5 * time.Second
 	defaultRetries  = 3
@@ -30,13 +33,14 @@ type check struct {
 	interval time.Duration
 	timeout  time.Duration
 	retries  int
+	light    bool // it starts no process
 }
 
 // newCheck picks the rule: HEALTHCHECK, else the exposed TCP ports, else nil
 // (the application has run for settleTime). run executes a command check, and serves
 // says whether others reach the application on a port.
 func newCheck(cfg Config, run func(ctx context.Context, argv []string) error, serves func(ctx context.Context, port int) error) (*check, error) {
-	c := &check{interval: defaultInterval, timeout: defaultTimeout, retries: defaultRetries}
+	c := &check{interval: defaultInterval, timeout: defaultTimeout, retries: defaultRetries, light: cfg.Health == nil || cfg.Health.Kind != HealthCommand}
 	if h := cfg.Health; h != nil {
 		if h.IntervalSeconds > 0 {
 			c.interval = time.Duration(h.IntervalSeconds) * time.Second
@@ -224,7 +228,7 @@ func sameButTimes(a, b error) bool {
 // every failure before the first success, then changes after retries failures
 // in a row.
 func watchHealth(ctx context.Context, c *check, report func(err error)) {
-	wait := startProbe
+	wait, begin := startProbe, time.Now()
 	healthy, failures := false, 0
 	for {
 		probeCtx, cancel := context.WithTimeout(ctx, c.timeout)
@@ -241,6 +245,9 @@ func watchHealth(ctx context.Context, c *check, report func(err error)) {
 		case !healthy:
 			report(err)
 			wait = min(wait*2, maxStartProbe, c.interval)
+			if c.light && time.Since(begin) < lightTime {
+				wait = min(wait, lightProbe)
+			}
 		default:
 			failures++
 			wait = min(c.interval, maxStartProbe*time.Duration(failures))
