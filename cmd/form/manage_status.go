@@ -15,9 +15,13 @@ import (
 	"github.com/formthefog/formation/cmd/internal/api"
 )
 
-// pollEvery is how often state is asked for while waiting. The state arrives at
-// the asked node by gossip, so asking faster shows nothing sooner.
-const pollEvery = 500 * time.Millisecond
+// While form waits it asks for the state every pollEvery, and every pollFirst in the first
+// pollQuickly: a start from a template ends within that time.
+const (
+	pollEvery   = 500 * time.Millisecond
+	pollFirst   = 100 * time.Millisecond
+	pollQuickly = 5 * time.Second
+)
 
 type statusOptions struct{ watch bool }
 
@@ -183,8 +187,9 @@ func (a *app) watchStatus(ctx context.Context, c *swarm.Conn, arg string, list [
 
 // poll calls f until it says done, fails, or ctx ends.
 func poll(ctx context.Context, f func() (done bool, err error)) error {
-	tick := time.NewTicker(pollEvery)
+	tick := time.NewTicker(pollFirst)
 	defer tick.Stop()
+	defer time.AfterFunc(pollQuickly, func() { tick.Reset(pollEvery) }).Stop()
 	for {
 		done, err := f()
 		if done || err != nil {
