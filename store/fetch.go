@@ -283,7 +283,8 @@ func (s *Store) announce(root cid.Cid) {
 	go func() {
 		defer s.work.Done()
 		if err := s.Announce(s.ctx, root); err != nil && s.ctx.Err() == nil {
-			s.log.Warn("cannot announce a pack", "pack", root, "err", err)
+			// A node that is alone has nobody to tell, and repeats it later.
+			s.log.Info("a pack is not announced yet", "pack", root, "err", err)
 		}
 	}()
 }
