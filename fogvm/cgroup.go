@@ -218,6 +218,19 @@ func (c *cgroup) add(folder string, files map[string]string) error {
 	return errors.Join(errs...)
 }
 
+// giveWay leaves the cgroup a tenth of the usual share of busy processors.
+func (c *cgroup) giveWay() error {
+	var errs []error
+	for _, f := range c.folders {
+		for name, value := range map[string]string{"cpu.weight": "10", "cpu.shares": "102"} { // v2, v1
+			if path := filepath.Join(f, name); isFile(path) {
+				errs = append(errs, os.WriteFile(path, []byte(value), 0o644))
+			}
+		}
+	}
+	return errors.Join(errs...)
+}
+
 // enter puts a process in.
 func (c *cgroup) enter(pid int) error {
 	var errs []error

@@ -168,6 +168,11 @@ func (s *shim) copyVolumes(ctx context.Context, r shimRequest) (whole bool, err 
 	if m == nil {
 		return false, ErrNotRunning
 	}
+	select {
+	case <-m.greeted: // while QEMU reads a template, its disks are not its own yet
+	case <-ctx.Done():
+		return false, ctx.Err()
+	}
 	if err := m.frozenHere(); err != nil {
 		return false, err
 	}

@@ -94,6 +94,8 @@ type Status struct {
 	Reason string `json:"reason,omitempty"`
 	// Accel is "kvm", "tcg" or "fake"; empty before the first launch.
 	Accel string `json:"accel,omitempty"`
+	// Template is what this run started from; empty: it booted.
+	Template Template `json:"template,omitempty"`
 	// PID is QEMU's and ShimPID the shim's process; 0 when not running.
 	PID     int `json:"pid,omitempty"`
 	ShimPID int `json:"shim_pid,omitempty"`
@@ -172,6 +174,9 @@ type Config struct {
 	Dir string
 	// Accel is "auto" (also when empty), "kvm" or "tcg".
 	Accel string
+	// Templates says whether VMs start from templates: "on", "off", or "auto" (also when
+	// empty) for emulated VMs alone.
+	Templates string
 	// Driver is DriverQEMU (also when empty) or DriverFake.
 	Driver string
 	// ShimCommand is the argv prefix that starts a shim; the run directory is

@@ -123,7 +123,7 @@ func qemuRig(t testing.TB) rig {
 	return rig{
 		// A deep folder: longer than a unix socket's path may be.
 		cfg: Config{Dir: filepath.Join(t.TempDir(), "a-data-directory-with-a-long-name", "and-another-one-below-it-so-that-sun-path-is-exceeded", "vms"),
-			Driver: DriverQEMU, ShimCommand: []string{os.Args[0], shimVerb}, GuestBinary: binary,
+			Driver: DriverQEMU, ShimCommand: []string{os.Args[0], shimVerb}, GuestBinary: binary, Templates: "off",
 			Backoff: 100 * time.Millisecond, Logger: testLogger(t)},
 		vm: VM{ID: "web-0", Incarnation: "1", Run: true, Kernel: filepath.Join(base, "vmlinuz"),
 			Initrd: filepath.Join(base, "modules.cpio"), Lowers: lowers,

@@ -31,6 +31,7 @@ type Manager struct {
 	mu       sync.Mutex
 	desired  map[string]VM     // nil until the next Sync: VMs are left alone
 	invalid  map[string]Status // wishes that cannot be carried out
+	expected []VM              // see Expect
 	draining bool              // Shutdown: stop everything, keep disks
 	workers  map[string]*worker
 	gone     func(id, owner string) bool // see Discard; nil: nothing was said yet
@@ -121,6 +122,7 @@ func (m *Manager) Run(ctx context.Context) error {
 	group, ctx := errgroup.WithContext(ctx)
 	running := map[*worker]bool{}
 	group.Go(func() error { m.tidyAside(ctx); return nil })
+	group.Go(func() error { m.keepTemplates(ctx); return nil })
 	group.Go(func() error { m.keepCheckpoints(ctx); return nil })
 	for {
 		m.mu.Lock()

@@ -31,6 +31,7 @@ type machine struct {
 	greeted chan struct{} // closed when the monitor takes commands, or will not
 	may     func() error  // nil while the machine may run
 	from    *template     // that it goes on from; nil: it boots
+	began   chan struct{} // closed when one from a template first runs; nil: it boots
 	moved   chan string   // buffered: how QEMU's last migration went
 
 	mu       sync.Mutex
@@ -94,7 +95,7 @@ func startMachine(dir string, spec shimSpec, bridge *openCard, from *template, s
 		open(&fd.kernel, spec.VM.Kernel, os.O_RDONLY, true),
 		open(&fd.initrd, spec.Initramfs, os.O_RDONLY, true),
 	)
-	if fd.template = spec.VM.DiskBytes == 0; !fd.template {
+	if fd.template = spec.makesTemplate(); !fd.template {
 		err = errors.Join(err, open(&fd.disk, filepath.Join(dir, diskFile), os.O_RDWR, false))
 	}
 	if from != nil && err == nil {
@@ -116,8 +117,8 @@ func startMachine(dir string, spec shimSpec, bridge *openCard, from *template, s
 		stderr: &tailWriter{to: stderr}, pauses: make(chan struct{}, 1), greeted: make(chan struct{}),
 		may: func() error { return nil }, held: spec.VM.Fenced, jobs: map[string]chan error{}, moved: make(chan string, 1),
 	}
-	if !fd.template {
-		m.from = from
+	if from != nil && !fd.template {
+		m.from, m.began = from, make(chan struct{})
 	}
 	conns := make([]net.Conn, len(ours))
 	for i, f := range ours {
@@ -175,6 +176,9 @@ func (m *machine) start(argv []string, files []*os.File, spec shimSpec) error {
 		// thread must live exactly as long as QEMU.
 		runtime.LockOSThread()
 		err := shieldQEMU()
+		if err == nil && spec.makesTemplate() {
+			err = lowerPriority()
+		}
 		if err == nil {
 			err = cmd.Start()
 		}
@@ -190,6 +194,15 @@ func (m *machine) start(argv []string, files []*os.File, spec shimSpec) error {
 	}
 	m.pid, m.exited = cmd.Process.Pid, exited
 	return nil
+}
+
+// lowerPriority adds templateNice to the nice value of this thread, which QEMU inherits.
+func lowerPriority() error {
+	priority, err := unix.Getpriority(unix.PRIO_PROCESS, 0) // Linux answers 20 - nice
+	if err != nil {
+		return err
+	}
+	return unix.Setpriority(unix.PRIO_PROCESS, 0, 20-priority+templateNice)
 }
 
 func (m *machine) signal(sig syscall.Signal) error {

@@ -174,7 +174,7 @@ func openShimFiles(dir string) (*shim, func(), error) {
 	}
 	s.log = slog.New(slog.NewTextHandler(logFile, nil))
 	if s.spec.Template {
-		s.from = inheritedTemplate(shimMemoryFD, shimDevicesFD)
+		s.from = inheritedTemplate(s.spec.TemplateOf, shimMemoryFD, shimDevicesFD)
 	}
 	s.keys = s.spec.VM.Guest.SSHKeys
 	s.fence.on, s.fence.news = s.spec.VM.Fenced, make(chan struct{}, 1)
@@ -197,6 +197,9 @@ func (s *shim) run(ctx context.Context) (reason string) {
 		s.update(func(st *Status) {
 			*st = Status{ID: st.ID, Incarnation: st.Incarnation, Restart: st.Restart, Accel: st.Accel, ShimPID: st.ShimPID,
 				Phase: Launching, StartedAt: time.Now()}
+			if s.from != nil {
+				st.Template = s.from.of
+			}
 			s.showFence(st)
 		})
 		again, reason := s.boot(ctx)
@@ -277,8 +280,11 @@ func (s *shim) boot(ctx context.Context) (again bool, reason string) {
 	switch {
 	case asked:
 		return false, ""
-	case m.from != nil && !agentSeen:
+	case m.from != nil && !agentSeen && (!hung || s.fence.check() == nil): // else it only lacked a lease
 		s.log.Warn("the machine did not start from its template; it boots", "reason", exitReason(m, exit, consoleTail.String()))
+		if err := s.from.close(); err != nil {
+			s.log.Warn("close the template", "error", err)
+		}
 		s.from, s.waited = nil, 0
 		return true, ""
 	case hung && !agentSeen && s.waited < s.patience:
@@ -318,7 +324,7 @@ func (s *shim) await(ctx context.Context, m *machine) (asked, hung bool, exit er
 	}
 	boot := time.NewTimer(turn)
 	defer boot.Stop()
-	force := false
+	force, began := false, m.began
 	for waiting := true; waiting; {
 		select {
 		case exit = <-m.exited:
@@ -327,6 +333,9 @@ func (s *shim) await(ctx context.Context, m *machine) (asked, hung bool, exit er
 			waiting = false
 		case <-ctx.Done():
 			waiting = false
+		case <-began:
+			began, turn = nil, min(left, wakeTurn)
+			boot.Reset(turn)
 		case <-boot.C:
 			switch up := !s.snapshot().AgentAt.IsZero(); {
 			case !up || turn == left && !s.hasSecrets():
@@ -394,7 +403,11 @@ func (s *shim) snapshot() Status {
 }
 
 func (s *shim) makeCgroup() *cgroup {
-	group, err := newCgroup(cgroupRoot, cgroupName(s.dir), s.spec.VM)
+	vm := s.spec.VM
+	if s.from != nil {
+		vm.MemoryBytes *= 2 // it is also charged for the holes that it fills: see template
+	}
+	group, err := newCgroup(cgroupRoot, cgroupName(s.dir), vm)
 	if err != nil {
 		s.log.Warn("VM is not confined as it should be", "error", err)
 	}

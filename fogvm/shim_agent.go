@@ -69,7 +69,7 @@ func (s *shim) wake(ctx context.Context, m *machine) error {
 		return nil
 	}
 	select {
-	case <-m.greeted:
+	case <-m.began: // a fenced one may wait long, and is told the time of then
 	case <-ctx.Done():
 		return nil
 	}

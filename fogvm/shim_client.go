@@ -12,6 +12,7 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
+	"slices"
 	"strconv"
 	"strings"
 	"syscall"
@@ -23,16 +24,19 @@ import (
 
 // qemuHypervisor runs each VM under a shim process.
 type qemuHypervisor struct {
-	cfg     Config
-	log     *slog.Logger
-	accels  string
-	warning string
-	moulds  *templates
+	cfg       Config
+	log       *slog.Logger
+	accels    string
+	warning   string
+	templates *templatePool
 }
 
 func newQEMU(cfg Config) (hypervisor, error) {
 	if len(cfg.ShimCommand) == 0 || cfg.GuestBinary == "" {
 		return nil, errors.New("fogvm: the QEMU driver needs ShimCommand and GuestBinary")
+	}
+	if !slices.Contains([]string{"", "auto", "on", "off"}, cfg.Templates) {
+		return nil, fmt.Errorf("fogvm: templates %q: want auto, on or off", cfg.Templates)
 	}
 	if cfg.QEMU == "" {
 		cfg.QEMU = "qemu-system-x86_64"
@@ -44,7 +48,7 @@ func newQEMU(cfg Config) (hypervisor, error) {
 		cfg.Logger.Warn("cgroups are left behind", "error", err)
 	}
 	q := &qemuHypervisor{cfg: cfg, log: cfg.Logger}
-	q.moulds = &templates{log: cfg.Logger, make: q.makeTemplate, kinds: map[string]*kind{}}
+	q.templates = newTemplatePool(cfg.Logger, q)
 	if cfg.Bridge != nil {
 		if err := cfg.Bridge.Check(); err != nil {
 			return nil, err
@@ -102,8 +106,15 @@ func (q *qemuHypervisor) start(ctx context.Context, dir string, vm VM) (instance
 	accel, _ := q.accel()
 	spec := shimSpec{VM: vm, QEMU: binary, Accel: accel, MayEmulate: q.mayEmulate(), Initramfs: image, UID: uid, GID: gid,
 		StopTimeout: cmp.Or(vm.StopTimeout, q.cfg.StopTimeout), Egress: q.cfg.Egress, Bridge: q.cfg.Bridge.card(vm.ID, vm.OwnerKey)}
-	from := q.moulds.take(ctx, spec)
-	spec.Template = from != nil
+	from, err := q.takeTemplate(vm, accel)
+	if err != nil {
+		q.log.Warn("the VM boots: its template cannot be looked for", "instance", vm.ID, "error", err)
+	}
+	if from != nil {
+		defer from.close()
+		spec.Template, spec.TemplateID, spec.TemplateOf = true, from.id, from.of
+		q.log.Info("VM starts from a template", "instance", vm.ID, "of", from.of)
+	}
 	if err := saveJSONFile(filepath.Join(dir, specFile), spec); err != nil {
 		return nil, err
 	}
@@ -377,6 +388,7 @@ type shimInstance struct {
 	q         *qemuHypervisor
 	dir       string
 	stopLimit time.Duration
+	template  string // the ID of the one that its shim was given; "": none
 }
 
 // stopSlack is what a stop may take beyond the guest's time: the shim's other
@@ -384,7 +396,7 @@ type shimInstance struct {
 const stopSlack = 15 * time.Second
 
 func (q *qemuHypervisor) instance(dir string, spec shimSpec) *shimInstance {
-	return &shimInstance{q: q, dir: dir, stopLimit: max(q.cfg.StopTimeout, spec.StopTimeout) + stopSlack}
+	return &shimInstance{q: q, dir: dir, template: spec.TemplateID, stopLimit: max(q.cfg.StopTimeout, spec.StopTimeout) + stopSlack}
 }
 
 func (i *shimInstance) watch(ctx context.Context) <-chan Status {
@@ -433,6 +445,9 @@ func (i *shimInstance) follow(ctx context.Context, c *lineConn, out chan<- Statu
 		}
 		if s.ShimPID == 0 {
 			return // the end; read from disk by the caller
+		}
+		if i.template != "" && s.Template == "" && !s.AgentAt.IsZero() {
+			i.q.templates.distrust(i.template)
 		}
 		select {
 		case out <- s:

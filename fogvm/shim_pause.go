@@ -50,6 +50,19 @@ func (m *machine) onEvent(e qmpEvent) {
 		}
 	case "RESUME":
 		m.paused, m.ioError, m.held = "", "", false
+		if m.began != nil && !m.hasBegun() {
+			close(m.began)
+		}
+	}
+}
+
+// hasBegun says whether a machine from a template has been set going.
+func (m *machine) hasBegun() bool {
+	select {
+	case <-m.began:
+		return true
+	default:
+		return false
 	}
 }
 

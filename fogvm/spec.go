@@ -37,8 +37,13 @@ type shimSpec struct {
 	// Bridge is the guest's second network card; nil: it has none.
 	Bridge *bridgeCard `json:"bridge,omitempty"`
 	// Template says that the shim was given one, see shimMemoryFD.
-	Template bool `json:"template,omitempty"`
+	Template   bool     `json:"template,omitempty"`
+	TemplateID string   `json:"template_id,omitempty"`
+	TemplateOf Template `json:"template_of,omitempty"`
 }
+
+// makesTemplate says whether the machine runs only to be saved.
+func (s shimSpec) makesTemplate() bool { return s.VM.DiskBytes == 0 }
 
 // writeJSONFile replaces a file atomically for who reads it. It is not durable:
 // what a shim says of processes means nothing after a crash of the machine.

@@ -9,11 +9,31 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// A template is a machine that has booted as far as needs no disk: its memory, and the state
-// of its devices. Both are files in memory that nobody can change any more, so a guest that
-// breaks out of QEMU changes nothing of what later machines start from. Machines share the
-// pages of the memory that they do not write to.
-type template struct{ memory, devices *os.File }
+// A template is a machine that has booted as far as needs no writable disk: its memory, and
+// the state of its devices. Both are files in memory that nobody can change any more, so a
+// guest that breaks out of QEMU changes nothing of what later machines start from. Machines
+// share the pages of the memory that they do not write to.
+//
+// The memory's file has holes. Linux fills one with zeros when a machine first touches it,
+// and charges that machine's cgroup. So a template grows up to its machine's whole memory.
+type template struct {
+	id              string
+	of              Template
+	memory, devices *os.File
+}
+
+// open gives a hold on the template that lasts when t is closed.
+func (t *template) open() (*template, error) {
+	memory, err := t.ram()
+	if err != nil {
+		return nil, err
+	}
+	devices, err := again(t.devices, os.O_RDONLY)
+	if err != nil {
+		return nil, errors.Join(err, memory.Close())
+	}
+	return &template{id: t.id, of: t.of, memory: memory, devices: devices}, nil
+}
 
 // ram opens the memory anew, as each QEMU needs it.
 func (t *template) ram() (*os.File, error) { return again(t.memory, os.O_RDWR) }
@@ -26,10 +46,10 @@ func again(f *os.File, flag int) (*os.File, error) {
 func (t *template) close() error { return errors.Join(t.memory.Close(), t.devices.Close()) }
 
 // inheritedTemplate is what a shim was given on these descriptors.
-func inheritedTemplate(memory, devices int) *template {
+func inheritedTemplate(of Template, memory, devices int) *template {
 	unix.CloseOnExec(memory)
 	unix.CloseOnExec(devices)
-	return &template{os.NewFile(uintptr(memory), "memory"), os.NewFile(uintptr(devices), "devices")}
+	return &template{of: of, memory: os.NewFile(uintptr(memory), "memory"), devices: os.NewFile(uintptr(devices), "devices")}
 }
 
 // migrate moves the state of the devices by QEMU's command name. The memory stays where it

@@ -1,113 +1,184 @@
 package fogvm
 
 import (
-	"context"
-	"errors"
+	"fmt"
 	"os"
-	"os/exec"
 	"path/filepath"
+	"slices"
+	"strconv"
 	"strings"
 	"testing"
-	"testing/synctest"
 	"time"
 
+	"github.com/formthefog/formation/crdt/stmt"
+	"github.com/formthefog/formation/fogvm/boottime"
 	"github.com/formthefog/formation/fogvm/guest"
 )
 
-// Machines that go on from a template share nothing that must differ: not the first random
-// bytes, nor what is made of them.
+// makeTemplateNow gives the Manager a template for a VM without the wait of its pool.
+func (x *managed) makeTemplateNow(t *testing.T, vm VM, of Template) *pooled {
+	t.Helper()
+	q := x.hyp.(*qemuHypervisor)
+	accel, _ := q.accel()
+	recipes, err := q.recipes(vm, accel)
+	if err != nil {
+		t.Fatal(err)
+	}
+	k := &pooled{recipe: recipes[slices.IndexFunc(recipes, func(r recipe) bool { return r.of == of })]}
+	if k.made, err = q.makeTemplate(t.Context(), k.recipe); err != nil {
+		t.Fatal(err)
+	}
+	q.templates.mu.Lock()
+	defer q.templates.mu.Unlock()
+	k.wanted, q.templates.kinds[k.kind] = time.Now(), k
+	return k
+}
+
 func TestMachinesFromATemplate(t *testing.T) {
 	r := qemuRig(t)
-	r.cfg.Accel = "tcg"
+	r.cfg.Templates, r.vm.VCPU = "on", 1
+	r.vm.Lowers = slices.Insert(r.vm.Lowers, len(r.vm.Lowers)-1, filepath.Join(filepath.Dir(r.vm.Kernel), "modules.sqfs"))
+	r.vm.Guest.Instance = strings.Repeat("a", 32)
+	r.vm.Guest.Mesh = &guest.MeshConfig{Network: "test", Owner: stmt.Key{1}, Node: stmt.Key{2}}
 	m := r.manage(t)
-	q := m.hyp.(*qemuHypervisor)
-	spec := shimSpec{VM: r.vm, Accel: "tcg"}
-	var err error
-	if spec.QEMU, err = exec.LookPath(q.cfg.QEMU); err != nil {
-		t.Fatal(err)
-	}
-	if spec.Initramfs, err = initramfs(filepath.Join(r.cfg.Dir, cacheDir), r.cfg.GuestBinary, r.vm.Initrd); err != nil {
-		t.Fatal(err)
-	}
-	ctx, cancel := context.WithTimeout(t.Context(), r.patience)
-	defer cancel()
-	begin := time.Now()
-	made, err := q.makeTemplate(ctx, spec)
-	if err != nil {
-		t.Fatal(err)
-	}
-	t.Logf("made in %s", time.Since(begin).Round(time.Millisecond))
-	name, err := kindOf(spec)
-	if err != nil {
-		t.Fatal(err)
-	}
-	q.moulds.kinds[name] = &kind{wanted: 2, made: made}
-	seen := map[string]string{}
-	for _, id := range []string{"a-0", "b-0", "c-0"} {
+	m.makeTemplateNow(t, r.vm, BaseTemplate)
+	m.makeTemplateNow(t, r.vm, PackTemplate)
+	m.Expect([]VM{r.vm})
+	named := func(id string) VM {
 		vm := r.vm
 		vm.ID = id
-		begin := time.Now()
-		m.sync(t, vm)
-		s := m.await(t, r, id, "ready", ready)
-		t.Logf("%s: agent after %s, ready after %s", id, s.AgentAt.Sub(begin).Round(time.Millisecond), s.ReadyAt.Sub(begin).Round(time.Millisecond))
-		log, err := os.ReadFile(m.cfg.Dir + "/" + id + "/" + shimLog)
-		if err != nil || strings.Contains(string(log), "did not start from its template") {
-			t.Errorf("%s: %s %v", id, log, err)
+		return vm
+	}
+	seen := map[string]string{}
+	// up waits for a machine, and checks that it has the time and nothing of another's.
+	up := func(t *testing.T, id string, from Template) Status {
+		t.Helper()
+		s := m.await(t, r, id, "ready on the mesh", func(s Status) bool { return ready(s) && s.MeshKey != "" })
+		if s.Template != from {
+			t.Errorf("%s started from %q, want %q", id, s.Template, from)
 		}
-		for _, what := range []string{"cat /proc/sys/kernel/random/boot_id", "cat /etc/machine-id", "head -c 16 /dev/urandom | od -An -tx1", "cat /run/formation/disk/ssh/*.pub 2>/dev/null || true"} {
-			out, code := m.exec(t, id, guest.ExecRequest{Argv: []string{"sh", "-c", what}})
-			if code != 0 || seen[out] != "" && strings.TrimSpace(out) != "" {
-				t.Errorf("%s and %s have the same of %s: %q", id, seen[out], what, out)
+		before := time.Now().Unix()
+		said := strings.Split(m.shellIn(t, id, "date +%s; cat /proc/sys/kernel/random/boot_id /etc/machine-id; od -N16 -An -tx1 /dev/urandom"), "\n")
+		if now, err := strconv.ParseInt(said[0], 10, 64); err != nil || now < before-5 || now > time.Now().Unix()+5 {
+			t.Errorf("%s: its clock says %s at %d", id, said[0], before)
+		}
+		for _, value := range append(said[1:], s.SSHHostKey, s.MeshKey) {
+			if other := seen[value]; other != "" {
+				t.Errorf("%s and %s both have %q", id, other, value)
 			}
-			seen[out] = id
+			seen[value] = id
 		}
-		out, _ := m.exec(t, id, guest.ExecRequest{Argv: []string{"date", "+%s"}})
-		if now, err := time.ParseDuration(strings.TrimSpace(out) + "s"); err != nil || time.Since(time.Unix(int64(now.Seconds()), 0)).Abs() > 10*time.Second {
-			t.Errorf("%s: its clock says %s", id, out)
+		return s
+	}
+
+	t.Run("clones differ, and a reboot keeps the disk", func(t *testing.T) {
+		m.sync(t, named("a-0"), named("b-0"))
+		first := up(t, "a-0", PackTemplate)
+		up(t, "b-0", PackTemplate)
+		// The template has read the pack's version of that file.
+		m.shellIn(t, "a-0", "echo mine >/etc/debian_version")
+		if got := m.shellIn(t, "b-0", "cat /etc/debian_version"); got == "mine" {
+			t.Error("one clone reads what another wrote")
 		}
+		inst, err := m.live("a-0")
+		if err == nil {
+			err = inst.tell(t.Context(), shimRequest{Op: opReboot})
+		}
+		if err != nil {
+			t.Fatal(err)
+		}
+		s := m.await(t, r, "a-0", "back", func(s Status) bool { return ready(s) && s.StartedAt.After(first.StartedAt) })
+		if got := m.shellIn(t, "a-0", "cat /etc/debian_version"); got != "mine" || s.Template != PackTemplate || s.SSHHostKey != first.SSHHostKey {
+			t.Errorf("after a reboot the file has %q; %+v", got, s)
+		}
+		if id := m.shellIn(t, "a-0", "cat /proc/sys/kernel/random/boot_id"); seen[id] != "" {
+			t.Errorf("it has a boot ID that %s had", seen[id])
+		}
+		if used, err := m.hyp.(*qemuHypervisor).templatesInUse(); err != nil || len(used) != 1 {
+			t.Errorf("in use: %v, %v", used, err)
+		}
+	})
+	t.Run("a fenced one waits for its lease", func(t *testing.T) {
+		vm := named("fenced-0")
+		vm.Fenced = true
+		m.sync(t, vm)
+		if s := m.await(t, r, vm.ID, "paused", func(s Status) bool { return s.Reason == pausedReason }); !s.AgentAt.IsZero() {
+			t.Errorf("it ran without a lease: %+v", s)
+		}
+		if err := m.RunUntil(t.Context(), vm.ID, boottime.Now()+time.Hour); err != nil {
+			t.Fatal(err)
+		}
+		up(t, vm.ID, PackTemplate)
+	})
+	t.Run("one with systemd starts from the base's", func(t *testing.T) {
+		vm := named("systemd-0")
+		vm.Guest.Init = guest.InitSystemd
+		m.sync(t, vm)
+		up(t, vm.ID, BaseTemplate)
+		if got := m.shellIn(t, vm.ID, "cat /proc/1/comm"); got != "systemd" {
+			t.Errorf("process 1 is %s", got)
+		}
+	})
+}
+
+// A guest is charged twice for the memory that it is the first to touch: see template.
+func TestAGuestFromATemplateUsesAllItsMemory(t *testing.T) {
+	r := qemuRig(t)
+	r.cfg.Templates, r.vm.VCPU, r.vm.MemoryBytes, r.vm.Guest.Entrypoint, r.vm.Guest.Expose = "on", 1, 1<<30, nil, nil
+	m := r.manage(t)
+	k := m.makeTemplateNow(t, r.vm, BaseTemplate)
+	if _, err := k.made.memory.WriteAt([]byte{1}, 0); err == nil {
+		t.Error("a template can be written to")
+	}
+	m.sync(t, r.vm)
+	if s := m.await(t, r, "web-0", "ready", ready); s.Template != BaseTemplate {
+		t.Fatalf("%+v", s)
+	}
+	m.shellIn(t, "web-0", "dd if=/dev/zero of=/dev/null bs=850M count=1")
+}
+
+func TestAMachineBootsWhenItsTemplateFails(t *testing.T) {
+	r := qemuRig(t)
+	r.cfg.Templates, r.vm.VCPU, r.vm.Guest.Entrypoint, r.vm.Guest.Expose = "on", 1, nil, nil
+	m := r.manage(t)
+	k := m.makeTemplateNow(t, r.vm, BaseTemplate)
+	nonsense, err := os.Open(r.vm.Initrd)
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer k.made.devices.Close()
+	k.made.devices = nonsense
+	m.sync(t, r.vm)
+	s := m.await(t, r, "web-0", "ready", func(s Status) bool { return ready(s) || s.Phase == Failed })
+	if !ready(s) || s.Template != "" || s.Launches != 1 {
+		t.Errorf("%+v", s)
+	}
+	if from, err := m.TemplateFor(r.vm); from == BaseTemplate || err != nil {
+		t.Errorf("the next machine would start from %q, %v", from, err)
 	}
 }
 
-// A template is made for the second machine of a kind, and the least used one goes first.
-func TestWhichTemplatesAreKept(t *testing.T) {
-	self, err := os.Executable()
-	if err != nil {
-		t.Fatal(err)
-	}
-	spec := func(mebibytes uint64) shimSpec {
-		return shimSpec{QEMU: self, Accel: "tcg", VM: VM{VCPU: 1, MemoryBytes: mebibytes << 20}}
-	}
-	synctest.Test(t, func(t *testing.T) {
-		ctx, cancel := context.WithCancel(t.Context())
-		defer cancel()
-		moulds := &templates{log: testLogger(t), kinds: map[string]*kind{}, make: func(context.Context, shimSpec) (*template, error) {
-			a, err1 := os.Open(os.DevNull)
-			b, err2 := os.Open(os.DevNull)
-			return &template{a, b}, errors.Join(err1, err2)
-		}}
-		kvm, bridged := spec(128), spec(128)
-		kvm.Accel, bridged.Bridge = "kvm", &bridgeCard{}
-		for range 3 {
-			for _, s := range []shimSpec{kvm, bridged} {
-				if moulds.take(ctx, s) != nil {
-					t.Errorf("%s, bridge %v: from a template", s.Accel, s.Bridge != nil)
-				}
+func TestAFailedTemplateLeavesNoMemoryBehind(t *testing.T) {
+	q := &qemuHypervisor{cfg: Config{QEMU: "no-such-qemu"}}
+	open := func() (count int) {
+		for fd := range 4096 {
+			if name, err := os.Readlink(fmt.Sprint("/proc/self/fd/", fd)); err == nil && strings.Contains(name, "memfd:template") {
+				count++
 			}
 		}
-		for i, size := range []uint64{128, 256, 512} {
-			for want, s := range []string{"the first", "the second", "the third"} {
-				got := moulds.take(ctx, spec(size))
-				if (got != nil) != (want == 2) {
-					t.Errorf("kind %d, %s machine: from a template: %v", i, s, got != nil)
-				}
-				time.Sleep(2 * templateDelay)
-			}
-		}
-		if moulds.take(ctx, spec(128)) != nil {
-			t.Error("the template that was unused for longest is still there")
-		}
-		if moulds.take(ctx, spec(512)) == nil {
-			t.Error("the newest is gone")
-		}
-	})
+		return count
+	}
+	before := open()
+	if _, err := q.makeTemplate(t.Context(), recipe{}); err == nil || open() > before {
+		t.Errorf("%v; %d files of templates are open, and %d were", err, open(), before)
+	}
+}
+
+func (x *managed) shellIn(t *testing.T, id, script string) string {
+	t.Helper()
+	out, code := x.exec(t, id, guest.ExecRequest{Argv: []string{"sh", "-c", script}})
+	if code != 0 {
+		t.Fatalf("%s: code %d: %s", script, code, out)
+	}
+	return strings.TrimSpace(out)
 }

@@ -16,7 +16,13 @@ import (
 
 // TestVMOnABridge has a real guest on the network of an operator.
 func TestVMOnABridge(t *testing.T) {
+	t.Run("booted", func(t *testing.T) { vmOnABridge(t, "") })
+	t.Run("from a template", func(t *testing.T) { vmOnABridge(t, BaseTemplate) })
+}
+
+func vmOnABridge(t *testing.T, from Template) {
 	r := qemuRig(t)
+	r.cfg.Templates = "on"
 	x := newOperatorLAN(t, time.Hour)
 	x.serve(x.lan, lanMachine, 9000)
 	x.serve(x.lan, allowedByLAN, 9000)
@@ -33,9 +39,12 @@ signal.pause()`}
 		return err
 	})
 	m := runManager(t, manager)
+	if from != "" {
+		m.makeTemplateNow(t, r.vm, from)
+	}
 	m.sync(t, r.vm)
 	m.await(t, r, "web-0", "on the bridge and ready", func(s Status) bool {
-		return ready(s) && s.BridgeAddress == leasedToVM+"/24"
+		return ready(s) && s.Template == from && s.BridgeAddress == leasedToVM+"/24"
 	})
 
 	open := func(port int, within time.Duration) bool {

@@ -307,8 +307,8 @@ func (d *formd) openVMs() error {
 	}
 	c := fogvm.Config{
 		Dir: d.path(vmFolder), Accel: d.cfg.Accel, Driver: d.cfg.VMDriver, ShimCommand: []string{self, "vm"},
-		CheckpointEvery: time.Duration(d.cfg.CheckpointEvery),
-		Told:            d.chronicle.machine, Logger: d.log.With("part", "fogvm"),
+		Templates: d.cfg.VMTemplates, CheckpointEvery: time.Duration(d.cfg.CheckpointEvery),
+		Told: d.chronicle.machine, Logger: d.log.With("part", "fogvm"),
 	}
 	if c.Egress, err = config.ParseNetworks(d.cfg.AllowEgress); err != nil {
 		return usage(err)

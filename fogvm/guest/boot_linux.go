@@ -151,19 +151,22 @@ func layerSerials(found map[string]string) []string {
 	return out
 }
 
-// mountRoot stacks the layers under the writable disk at newRoot. What an earlier boot
-// left on the disk is put in order before, while nothing uses it; the guest boots also
-// where that fails.
-func mountRoot(found map[string]string, log *slog.Logger) error {
-	serials := layerSerials(found)
-	var lowers []string
-	for i, s := range serials {
+// mountLayers returns where it has mounted the layers, the topmost first.
+func mountLayers(found map[string]string) (lowers []string, err error) {
+	for i, s := range layerSerials(found) {
 		at := filepath.Join(layerMount, fmt.Sprintf("%02d", i))
 		if err := mountAt(found[s], at, "squashfs", unix.MS_RDONLY, ""); err != nil {
-			return err
+			return nil, err
 		}
 		lowers = append(lowers, at)
 	}
+	return lowers, nil
+}
+
+// mountRoot stacks the layers under the writable disk at newRoot. What an earlier boot
+// left on the disk is put in order before, while nothing uses it; the guest boots also
+// where that fails.
+func mountRoot(found map[string]string, lowers []string, log *slog.Logger) error {
 	if err := mountAt(found[DiskSerial], diskMount, "ext4", unix.MS_NOATIME, ""); err != nil {
 		return err
 	}
@@ -182,7 +185,7 @@ func mountRoot(found map[string]string, log *slog.Logger) error {
 	if err := emptyTemporary(upper); err != nil {
 		log.Warn("/tmp is not empty", "error", err)
 	}
-	if err := newLayers(diskMount, lowers, strings.Join(serials, "\n")); err != nil {
+	if err := newLayers(diskMount, lowers, strings.Join(layerSerials(found), "\n")); err != nil {
 		log.Warn("compiled files of other layers may be left", "error", err)
 	}
 	// Plain diffs only (no redirects, no metadata-only copies): the upper folder must

@@ -80,10 +80,11 @@ func boot(log *slog.Logger) error {
 		log.Warn("raise file limit", "error", err)
 	}
 	modules := loadModules()
-	wake := Wake{}
+	var wake Wake
+	var lowers []string
 	if os.Getenv(TemplateVariable) != "" {
 		var err error
-		if wake, err = waitInTemplate(); err != nil {
+		if wake, lowers, err = waitInTemplate(); err != nil {
 			return err
 		}
 	}
@@ -94,7 +95,12 @@ func boot(log *slog.Logger) error {
 	if modules != nil {
 		log.Warn("modules", "error", modules)
 	}
-	if err := mountRoot(found, log); err != nil {
+	if lowers == nil {
+		if lowers, err = mountLayers(found); err != nil {
+			return err
+		}
+	}
+	if err := mountRoot(found, lowers, log); err != nil {
 		return err
 	}
 	if err := switchRoot(); err != nil {

@@ -1,9 +1,14 @@
 package guest
 
-import "encoding/json"
+import (
+	"encoding/json"
+	"fmt"
+	"io"
+)
 
-// A template is a machine that has booted as far as needs no disk, and was saved there. New
-// machines go on from it: its agent reads one line, a Wake, and mounts what it finds then.
+// A template is a machine that has booted as far as needs no writable disk, and was saved
+// there. New machines go on from it: its agent reads one line, a Wake, and mounts what it
+// finds then.
 
 // TemplateVariable on the kernel's command line has the agent wait there.
 const TemplateVariable = "FORMATION_TEMPLATE"
@@ -21,9 +26,34 @@ type Wake struct {
 	Init  string `json:"init"`  // as InitVariable
 }
 
+// toTemplate is a line that a waiting agent reads. After a Preload it waits again.
+type toTemplate struct {
+	Wake
+	Preload *Preload `json:"preload,omitempty"`
+}
+
+// AwaitTemplate returns when the machine on that control channel can be saved. load is nil
+// for a template of the base.
+func AwaitTemplate(port io.ReadWriter, load *Preload) error {
+	said := make([]byte, len(TemplateWord)+1)
+	if _, err := io.ReadFull(port, said); err != nil {
+		return fmt.Errorf("wait for the agent: %w", err)
+	}
+	if string(said) != TemplateWord+"\n" {
+		return fmt.Errorf("the agent says %q", said)
+	}
+	if load == nil {
+		return nil
+	}
+	if err := json.NewEncoder(port).Encode(toTemplate{Preload: load}); err != nil {
+		return fmt.Errorf("ask the agent to read the pack: %w", err)
+	}
+	return AwaitTemplate(port, nil)
+}
+
 const (
 	seedSize = 32
-	maxWake  = 4 << 10
+	maxWake  = 32 << 10
 )
 
 // Line is how a Wake is told.

@@ -2,11 +2,13 @@ package guest
 
 import (
 	"bufio"
+	"crypto/ed25519"
 	"encoding/json"
 	"errors"
 	"fmt"
 	"io"
 	"os"
+	"runtime"
 	"syscall"
 	"time"
 	"unsafe"
@@ -15,29 +17,52 @@ import (
 )
 
 // waitInTemplate says that the machine can be saved, and returns in one that goes on from
-// there. Everything that must differ between machines is new then.
-func waitInTemplate() (w Wake, err error) {
-	port, err := openPort(10 * time.Second)
+// there. Everything that must differ between machines is new then. lowers are the mounted
+// layers of a pack's template.
+func waitInTemplate() (w Wake, lowers []string, err error) {
+	port, err := openPort(time.Minute)
 	if err != nil {
-		return w, err
+		return w, nil, err
 	}
 	defer func() { err = errors.Join(err, port.Close()) }() // the handshake opens it anew
-	if _, err := io.WriteString(port, TemplateWord+"\n"); err != nil {
-		return w, err
+	if err := warmAgent(); err != nil {
+		return w, nil, err
 	}
-	line, err := bufio.NewReader(io.LimitReader(port, maxWake)).ReadBytes('\n') // the machine is saved here
+	told, err := waitForHost(port)
+	if err == nil && told.Preload != nil {
+		if lowers, err = preload(*told.Preload); err == nil {
+			told, err = waitForHost(port)
+		}
+	}
 	if err != nil {
-		return w, fmt.Errorf("wait in a template: %w", err)
+		return w, nil, fmt.Errorf("wait in a template: %w", err)
 	}
-	if err := json.Unmarshal(line, &w); err != nil {
-		return w, fmt.Errorf("wait in a template: %w", err)
-	}
-	if len(w.Seed) < seedSize {
-		return w, fmt.Errorf("wait in a template: a seed of %d bytes", len(w.Seed))
+	if w = told.Wake; len(w.Seed) < seedSize {
+		return w, nil, fmt.Errorf("wait in a template: a seed of %d bytes", len(w.Seed))
 	}
 	now := syscall.NsecToTimeval(w.Time)
-	return w, errors.Join(syscall.Settimeofday(&now), reseed(w.Seed), os.Setenv(InitVariable, w.Init),
+	return w, lowers, errors.Join(syscall.Settimeofday(&now), reseed(w.Seed), os.Setenv(InitVariable, w.Init),
 		os.WriteFile("/sys/bus/pci/rescan", []byte("1"), 0o200))
+}
+
+func waitForHost(port io.ReadWriter) (told toTemplate, err error) {
+	runtime.GC() // once here, and not in each machine that goes on from here
+	if _, err := io.WriteString(port, TemplateWord+"\n"); err != nil {
+		return told, err
+	}
+	line, err := bufio.NewReader(io.LimitReader(port, maxWake)).ReadBytes('\n') // the machine is saved here
+	if err == nil {
+		err = json.Unmarshal(line, &told)
+	}
+	return told, err
+}
+
+// warmAgent has the libraries build the tables that they build at their first use. It
+// draws no random numbers.
+func warmAgent() error {
+	ed25519.NewKeyFromSeed(make([]byte, ed25519.SeedSize))
+	_, err := json.Marshal([]any{toTemplate{}, openStream{}, toGuest{}, toHost{}})
+	return err
 }
 
 // reseed has the kernel's random numbers depend on seed from here on.

@@ -229,6 +229,7 @@ type counters struct {
 	VMs
 	Liveness
 	steps, syncs atomic.Int64
+	expected     atomic.Pointer[[]fogvm.VM]
 }
 
 func (c *counters) SetInterest(nodes []stmt.Key) {

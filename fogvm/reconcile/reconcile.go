@@ -61,13 +61,14 @@ type Reconciler struct {
 	claimed  bool        // what this node claims is of this run
 
 	// Owned by the loop.
-	ranks   plan.Ranks
-	briefed plan.World // of the last look, for this loop alone
-	timers  plan.Timers
-	served  []string        // instances that the last decision has a claim on, or stands by for
-	woke    time.Duration   // as of the vigil, when what is decided on was held
-	node    string          // the register as last published, rendered
-	decided []plan.Decision // of the last look whose claims were published
+	ranks    plan.Ranks
+	briefed  plan.World // of the last look, for this loop alone
+	timers   plan.Timers
+	served   []string             // instances that the last decision has a claim on, or stands by for
+	expected map[release]fogvm.VM // as the hypervisor was last told
+	woke     time.Duration        // as of the vigil, when what is decided on was held
+	node     string               // the register as last published, rendered
+	decided  []plan.Decision      // of the last look whose claims were published
 }
 
 // New loads what an earlier run left in cfg.Dir.
@@ -423,6 +424,7 @@ func (r *Reconciler) step(ctx context.Context, view *crdt.View) (time.Duration, 
 		r.tell(out.Decisions)
 	}
 	r.cfg.Leases.Want(out.Leases) // voters must know the claims
+	r.expect(ctx, w, out.Spare)
 	return out.Wake, errors.Join(nodeErr, claimErr, r.sync(ctx, w, out.VMs))
 }
 

@@ -45,16 +45,17 @@ type Config struct {
 	Join      string   `toml:"join" settings:"secret"` // ticket
 	// JoinFile holds the ticket in place of Join; InviteFile is where the first
 	// ticket of a new network goes, else to standard error.
-	JoinFile   string `toml:"join-file"`
-	InviteFile string `toml:"invite-file"`
-	Network    string `toml:"network"`   // name of an open network; empty: a private one
-	API        string `toml:"api"`       // unix:///path
-	Web        string `toml:"web"`       // host:port of the read-only HTTP API, or off; empty: DefaultWeb or the next free port
-	Metrics    string `toml:"metrics"`   // host:port of Prometheus metrics, or off
-	Accel      string `toml:"accel"`     // auto, kvm or tcg
-	VMDriver   string `toml:"vm-driver"` // qemu or fake
-	VMNet      string `toml:"vm-net"`    // user or bridge
-	Bridge     string `toml:"bridge"`    // bridge of vm-net=bridge
+	JoinFile    string `toml:"join-file"`
+	InviteFile  string `toml:"invite-file"`
+	Network     string `toml:"network"`      // name of an open network; empty: a private one
+	API         string `toml:"api"`          // unix:///path
+	Web         string `toml:"web"`          // host:port of the read-only HTTP API, or off; empty: DefaultWeb or the next free port
+	Metrics     string `toml:"metrics"`      // host:port of Prometheus metrics, or off
+	Accel       string `toml:"accel"`        // auto, kvm or tcg
+	VMDriver    string `toml:"vm-driver"`    // qemu or fake
+	VMTemplates string `toml:"vm-templates"` // auto, on or off
+	VMNet       string `toml:"vm-net"`       // user or bridge
+	Bridge      string `toml:"bridge"`       // bridge of vm-net=bridge
 	// AllowEgress are networks that guests reach beside the public internet.
 	AllowEgress []string `toml:"allow-egress"`
 	warnings    []string // see Warnings
@@ -127,6 +128,7 @@ func Default(env Env) Config {
 		Metrics:         Off,
 		Accel:           "auto",
 		VMDriver:        "qemu",
+		VMTemplates:     "auto",
 		VMNet:           "user",
 		Bridge:          "br0",
 		Mesh:            "auto",
@@ -321,6 +323,7 @@ func (c Config) Validate() error {
 	c.validateIngress(bad)
 	oneOf("accel", c.Accel, "auto", "kvm", "tcg")
 	oneOf("vm-driver", c.VMDriver, "qemu", "fake")
+	oneOf("vm-templates", c.VMTemplates, "auto", "on", "off")
 	oneOf("vm-net", c.VMNet, "user", "bridge")
 	if c.VMNet == "bridge" && !isInterface(c.Bridge) {
 		bad("bridge", "%q is not the name of a network interface", c.Bridge)

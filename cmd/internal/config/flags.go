@@ -24,6 +24,7 @@ func Bind(fs *pflag.FlagSet, c *Config) {
 	fs.StringVar(&c.Metrics, "metrics", c.Metrics, "address of the Prometheus metrics, or off")
 	fs.StringVar(&c.Accel, "accel", c.Accel, "acceleration of VMs: auto, kvm or tcg")
 	fs.StringVar(&c.VMDriver, "vm-driver", c.VMDriver, "qemu, or fake (no VM is started: for tests)")
+	fs.StringVar(&c.VMTemplates, "vm-templates", c.VMTemplates, "whether VMs start from a saved machine in place of a boot: on, off, or auto (on without KVM)")
 	fs.StringVar(&c.VMNet, "vm-net", c.VMNet, "network of VMs: user, or bridge (guests of this node's operators also have an address in the LAN)")
 	fs.StringVar(&c.Bridge, "bridge", c.Bridge, "bridge that --vm-net bridge uses")
 	fs.StringArrayVar(&c.AllowEgress, "allow-egress", c.AllowEgress, "network that guests may reach beside the public internet, as 10.1.0.0/16 (repeatable)")

@@ -1,0 +1,59 @@
+package guest
+
+import (
+	"path"
+	"slices"
+	"strings"
+)
+
+// Preload is what a template of a pack does before it is saved: it mounts the layers, and
+// reads the files that a start is likely to need. It runs none of the pack's programs.
+type Preload struct {
+	Layers int `json:"layers"` // how many disks it has
+	// Programs are read first, with their libraries: absolute paths, or names on the usual PATH.
+	Programs []string `json:"programs"`
+	// Folders are read next, and then the layers above the base, the topmost first.
+	Folders []string `json:"folders"`
+	Modules []string `json:"modules,omitempty"` // are loaded into the kernel
+	Bytes   int64    `json:"bytes"`             // that it reads at most
+}
+
+// maxPreload bounds the time that a template of a large pack takes to make.
+const maxPreload = 256 << 20
+
+// PreloadFor is the Preload of a guest with that configuration, so many layers and that much
+// memory. It takes from the configuration only what the pack says.
+func PreloadFor(cfg Config, layers int, memory uint64) Preload {
+	p := Preload{Layers: layers, Bytes: int64(min(memory/4, maxPreload)), Programs: []string{"sh", "sshd"},
+		Folders: []string{"/etc", "/usr/lib/tmpfiles.d", "/lib/systemd/system"}}
+	const enough, longest = 8, 255
+	// In a shell's command line the program is one of the first words.
+	words := strings.Fields(strings.Join(cfg.Entrypoint, " "))
+	for _, word := range words[:min(len(words), enough)] {
+		if strings.Contains(word, "/") && !path.IsAbs(word) {
+			word = path.Join("/", cfg.Workdir, word)
+		}
+		if len(word) <= longest && !strings.HasPrefix(word, "-") && !slices.Contains(p.Programs, word) {
+			p.Programs = append(p.Programs, word)
+		}
+	}
+	if cfg.Init == InitSystemd {
+		p.Programs = append(p.Programs, "/lib/systemd/systemd", "/lib/systemd/systemd-journald", "systemctl", "systemd-tmpfiles")
+	}
+	if cfg.Mesh != nil {
+		p.Modules = []string{"wireguard"}
+	}
+	return p
+}
+
+// moduleFiles lists the files that a module needs by a modules.dep, in the order of loading.
+func moduleFiles(dependencies, module string) []string {
+	for line := range strings.Lines(dependencies) {
+		if file, needs, _ := strings.Cut(line, ":"); path.Base(file) == module+".ko" {
+			files := strings.Fields(needs)
+			slices.Reverse(files)
+			return append(files, file)
+		}
+	}
+	return nil
+}

@@ -1,0 +1,211 @@
+package guest
+
+import (
+	"debug/elf"
+	"errors"
+	"fmt"
+	"io"
+	"io/fs"
+	"os"
+	"path"
+	"path/filepath"
+	"slices"
+	"strings"
+	"time"
+
+	"golang.org/x/sys/unix"
+)
+
+// preload carries p out, and returns the layers as it has mounted them.
+func preload(p Preload) ([]string, error) {
+	found, err := waitLayers("/sys", p.Layers, time.Minute)
+	if err != nil {
+		return nil, err
+	}
+	lowers, err := mountLayers(found)
+	if err != nil {
+		return nil, err
+	}
+	// What is read through this overlay stays in the layers' own cache after it is gone. An
+	// overlay without a writable part needs two folders, so the last is an empty one.
+	const merged, empty = "/preload", "/empty"
+	if err := os.Mkdir(empty, 0o755); err != nil {
+		return nil, err
+	}
+	if err := mountAt("overlay", merged, "overlay", unix.MS_RDONLY|unix.MS_NODEV, "lowerdir="+strings.Join(lowers, ":")+":"+empty); err != nil {
+		return nil, err
+	}
+	root, err := os.Open(merged)
+	if err != nil {
+		return nil, err
+	}
+	r := newPreloader(root, p.Bytes)
+	r.readAll(p, lowers[:len(lowers)-1])
+	for _, module := range p.Modules {
+		r.module(module)
+	}
+	return lowers, errors.Join(root.Close(), unix.Unmount(merged, 0))
+}
+
+// preloader reads files of a root into the kernel's cache. What it cannot read or load it
+// leaves out: the guest meets the same error if it needs that file, and reports it then.
+type preloader struct {
+	root *os.File
+	left int64           // bytes that may still be read
+	seen map[string]bool // by path in the root: whether the file was read
+}
+
+func newPreloader(root *os.File, bytes int64) *preloader {
+	return &preloader{root: root, left: bytes, seen: map[string]bool{}}
+}
+
+var (
+	libraryPath = []string{"/lib/x86_64-linux-gnu", "/usr/lib/x86_64-linux-gnu", "/usr/lib/x86_64-linux-gnu/systemd", "/usr/local/lib", "/usr/lib", "/lib"}
+	// idleFolders have nothing that a start needs.
+	idleFolders = []string{"/usr/share/doc", "/usr/share/man", "/usr/share/info", "/usr/share/locale", "/usr/include",
+		"/usr/lib/modules", "/lib/modules", "/var/lib/dpkg", "/var/lib/apt", "/var/cache", "/var/log"}
+)
+
+// entryCost is what a file or folder takes of the memory beside its content, about.
+const entryCost = 4 << 10
+
+// readAll reads what p names, and then the files of these layers.
+func (r *preloader) readAll(p Preload, layers []string) {
+	for _, name := range p.Programs {
+		r.program(name, filepath.SplitList(defaultPath))
+	}
+	for _, folder := range p.Folders {
+		r.folder(r.root.Name(), folder)
+	}
+	for _, layer := range layers {
+		r.folder(layer, "/")
+	}
+}
+
+// open follows links as the guest will, and gives only regular files.
+func (r *preloader) open(name string) (f *os.File, size int64, ok bool) {
+	fd, err := unix.Openat2(int(r.root.Fd()), name, &unix.OpenHow{Flags: unix.O_RDONLY | unix.O_NONBLOCK | unix.O_CLOEXEC, Resolve: unix.RESOLVE_IN_ROOT})
+	if err != nil {
+		return nil, 0, false
+	}
+	f = os.NewFile(uintptr(fd), name)
+	info, err := f.Stat()
+	if err != nil || !info.Mode().IsRegular() {
+		f.Close()
+		return nil, 0, false
+	}
+	return f, info.Size(), true
+}
+
+// file reads a file once, if it fits, and says whether this call did.
+func (r *preloader) file(name string) bool {
+	if _, tried := r.seen[name]; tried {
+		return false
+	}
+	r.seen[name] = false
+	f, size, ok := r.open(name)
+	if !ok {
+		return false
+	}
+	defer f.Close()
+	if size > r.left {
+		return false
+	}
+	r.left -= size
+	_, err := io.CopyN(io.Discard, f, size)
+	r.seen[name] = err == nil
+	return err == nil
+}
+
+// program reads a program or a library from the first of these folders that has it, and
+// the libraries that it needs.
+func (r *preloader) program(name string, folders []string) {
+	if path.IsAbs(name) {
+		folders = []string{"/"}
+	}
+	for _, folder := range folders {
+		at := path.Join(folder, name)
+		if r.file(at) {
+			for _, library := range r.libraries(at) {
+				r.program(library, libraryPath)
+			}
+		}
+		if r.seen[at] {
+			return
+		}
+	}
+}
+
+func (r *preloader) libraries(name string) []string {
+	f, _, ok := r.open(name)
+	if !ok {
+		return nil
+	}
+	defer f.Close()
+	program, err := elf.NewFile(f)
+	if err != nil {
+		return nil // a script
+	}
+	libraries, err := program.ImportedLibraries()
+	if err != nil {
+		return nil
+	}
+	return libraries
+}
+
+// folder reads those files of the root that a tree has below that folder.
+func (r *preloader) folder(tree, folder string) {
+	entries, err := os.ReadDir(filepath.Join(tree, folder))
+	if err != nil {
+		return
+	}
+	for _, e := range entries {
+		if r.left -= entryCost; r.left < 0 {
+			return
+		}
+		switch name := path.Join(folder, e.Name()); {
+		case e.IsDir() && !slices.Contains(idleFolders, name):
+			r.folder(tree, name)
+		case e.Type().IsRegular():
+			r.file(name)
+		}
+	}
+}
+
+// module loads a module of the root's, and those that it needs.
+func (r *preloader) module(name string) {
+	folder := path.Join("/lib/modules", kernelRelease())
+	list, _, ok := r.open(path.Join(folder, "modules.dep"))
+	if !ok {
+		return
+	}
+	defer list.Close()
+	dependencies, err := io.ReadAll(io.LimitReader(list, 4<<20))
+	if err != nil {
+		return
+	}
+	for _, file := range moduleFiles(string(dependencies), name) {
+		f, _, ok := r.open(path.Join(folder, file))
+		if !ok {
+			return
+		}
+		err := unix.FinitModule(int(f.Fd()), "", 0)
+		f.Close()
+		if err != nil && !errors.Is(err, fs.ErrExist) {
+			return
+		}
+	}
+}
+
+// waitLayers waits until so many layers are there.
+func waitLayers(sys string, count int, limit time.Duration) (map[string]string, error) {
+	for deadline := time.Now().Add(limit); ; time.Sleep(5 * time.Millisecond) {
+		found, err := disks(sys)
+		if err != nil || len(layerSerials(found)) >= max(count, 1) {
+			return found, err
+		}
+		if time.Now().After(deadline) {
+			return nil, fmt.Errorf("layers missing after %s: have %v of %d", limit, found, count)
+		}
+	}
+}

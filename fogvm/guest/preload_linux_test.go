@@ -1,0 +1,61 @@
+package guest
+
+import (
+	"errors"
+	"maps"
+	"os"
+	"path/filepath"
+	"slices"
+	"strings"
+	"testing"
+
+	"golang.org/x/sys/unix"
+)
+
+func TestWhatATemplateReads(t *testing.T) {
+	shell, err := os.ReadFile("/bin/sh")
+	if err != nil {
+		t.Fatal(err)
+	}
+	dir := t.TempDir()
+	for name, content := range map[string]string{
+		"opt/server": string(shell), "usr/lib/libc.so.6": "a library", "app/main.py": "pass",
+		"app/huge": strings.Repeat("x", 4<<20), "usr/share/doc/README": "words",
+	} {
+		if err := replaceFile(filepath.Join(dir, name), content, 0o755); err != nil {
+			t.Fatal(err)
+		}
+	}
+	err = errors.Join(os.Mkdir(dir+"/bin", 0o755), os.Symlink("/opt/server", dir+"/bin/server"), os.Symlink("loop", dir+"/bin/loop"),
+		os.Symlink("/etc/passwd", dir+"/bin/outside"), unix.Mkfifo(dir+"/bin/pipe", 0o755))
+	root, openErr := os.Open(dir)
+	if err := errors.Join(err, openErr); err != nil {
+		t.Fatal(err)
+	}
+	defer root.Close()
+	for bytes, want := range map[int]string{
+		len(shell) + 100: "/bin/server /usr/lib/libc.so.6",
+		4 << 20:          "/app/main.py /bin/server /opt/server /usr/lib/libc.so.6",
+	} {
+		r := newPreloader(root, int64(bytes))
+		r.readAll(Preload{Programs: []string{"pipe", "loop", "outside", "missing", "server"}}, []string{dir})
+		maps.DeleteFunc(r.seen, func(_ string, read bool) bool { return !read })
+		if got := strings.Join(slices.Sorted(maps.Keys(r.seen)), " "); got != want {
+			t.Errorf("with %d bytes it read %s, want %s", bytes, got, want)
+		}
+	}
+}
+
+func TestPreloadFindsTheProgramOfAShellCommand(t *testing.T) {
+	p := PreloadFor(Config{Workdir: "/app", Entrypoint: []string{"/bin/sh", "-c", "exec ./server --port 80"}}, 3, 512<<20)
+	if !slices.Contains(p.Programs, "/app/server") || p.Bytes != 128<<20 {
+		t.Errorf("%+v", p)
+	}
+}
+
+func TestModulesComeAfterWhatTheyNeed(t *testing.T) {
+	got := moduleFiles("net/notwireguard.ko:\nnet/wireguard.ko: lib/chacha.ko lib/core.ko\n", "wireguard")
+	if want := []string{"lib/core.ko", "lib/chacha.ko", "net/wireguard.ko"}; !slices.Equal(got, want) {
+		t.Errorf("got %v, want %v", got, want)
+	}
+}

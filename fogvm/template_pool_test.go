@@ -1,0 +1,191 @@
+package fogvm
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"os"
+	"path/filepath"
+	"strings"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/formthefog/formation/fogvm/guest"
+)
+
+// poolRig is a pool on a host with room for three templates of 1 GiB.
+type poolRig struct {
+	*templatePool
+	t         *testing.T
+	available uint64
+	used      map[string]uint64
+	failure   error
+	tries     int
+}
+
+func (r *poolRig) makeTemplate(_ context.Context, of recipe) (*template, error) {
+	if r.tries++; r.failure != nil {
+		return nil, r.failure
+	}
+	memory, err1 := sealableFile()
+	devices, err2 := sealableFile()
+	return &template{id: of.kind, of: of.of, memory: memory, devices: devices}, errors.Join(err1, err2)
+}
+
+func (r *poolRig) hostMemory() (total, available uint64, err error) {
+	return 3 * templateShare << 30, r.available, nil
+}
+
+func (r *poolRig) templatesInUse() (map[string]uint64, error) { return r.used, nil }
+
+// recipesNamed makes a recipe of each word. "base" is a base's, all others are of packs.
+func recipesNamed(kinds string) (out []recipe) {
+	for _, kind := range strings.Fields(kinds) {
+		r := recipe{kind: kind, of: PackTemplate, vm: VM{MemoryBytes: 1 << 30}}
+		if kind == "base" {
+			r.of = BaseTemplate
+		}
+		out = append(out, r)
+	}
+	return out
+}
+
+// after wants those kinds for that long, and checks which templates are there then.
+func (r *poolRig) after(d time.Duration, wanted, want string) {
+	r.t.Helper()
+	for end := time.Now().Add(d); time.Now().Before(end); time.Sleep(templateLook) {
+		if err := r.tend(r.t.Context(), recipesNamed(wanted)); err != nil {
+			r.t.Fatal(err)
+		}
+	}
+	var there []string
+	for _, kind := range strings.Fields("base a b c d") {
+		if k := r.kinds[kind]; k != nil && k.made != nil {
+			there = append(there, kind)
+		}
+	}
+	if got := strings.Join(there, " "); got != want {
+		r.t.Errorf("%q wanted for %s: there are %q, want %q", wanted, d, got, want)
+	}
+}
+
+func TestTemplatePool(t *testing.T) {
+	for name, test := range map[string]func(*testing.T, *poolRig){
+		"a machine that is soon gone costs nothing": func(_ *testing.T, r *poolRig) {
+			r.after(templateDelay/2, "base a", "")
+			r.after(time.Minute, "", "")
+		},
+		"a pack's goes soon after its machines, a base's later": func(_ *testing.T, r *poolRig) {
+			r.after(time.Minute, "base a", "base a")
+			r.after(time.Minute, "", "base a")
+			r.after(2*time.Minute, "", "base")
+			r.after(time.Hour, "", "")
+		},
+		"wanted ones do not push each other out": func(t *testing.T, r *poolRig) {
+			r.after(time.Minute, "base a b c", "base a b")
+			r.after(time.Hour, "d c b a base", "base a b")
+			if r.tries != 3 {
+				t.Errorf("%d were made", r.tries)
+			}
+		},
+		"one that lingers makes room": func(_ *testing.T, r *poolRig) {
+			r.after(time.Minute, "base a b", "base a b")
+			r.after(time.Minute, "a b c", "a b c")
+		},
+		"those that only machines hold count too": func(_ *testing.T, r *poolRig) {
+			r.used = map[string]uint64{"of an earlier formd": 1 << 30}
+			r.after(time.Minute, "base a b", "base a")
+			r.used = map[string]uint64{"a": 1 << 30}
+			r.after(time.Minute, "base a b", "base a b")
+		},
+		"unused ones go while the host is short of memory": func(_ *testing.T, r *poolRig) {
+			r.after(time.Minute, "base a", "base a")
+			r.used, r.available = map[string]uint64{"a": 1 << 30}, 100<<20
+			r.after(time.Minute, "base a", "a")
+			r.available = 8 << 30
+			r.after(time.Minute, "base a", "base a")
+		},
+		"what fails is tried ever more rarely": func(t *testing.T, r *poolRig) {
+			r.failure = errors.New("no QEMU")
+			r.after(time.Hour, "a", "")
+			if r.tries != 6 {
+				t.Errorf("%d tries in an hour", r.tries)
+			}
+			r.failure = nil
+			r.after(time.Hour, "a", "a")
+		},
+		"a distrusted one is made anew, and who took it keeps it": func(t *testing.T, r *poolRig) {
+			r.after(time.Minute, "base a", "base a")
+			taken, err := r.take(recipesNamed("b a base"))
+			if err != nil || taken.id != "a" {
+				t.Fatalf("took %+v, %v", taken, err)
+			}
+			r.distrust("a")
+			r.after(templateRetry/2, "base a", "base")
+			r.after(templateRetry, "base a", "base a")
+			if err := taken.close(); err != nil {
+				t.Error(err)
+			}
+		},
+	} {
+		t.Run(name, func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) {
+				r := &poolRig{t: t, available: 8 << 30}
+				r.templatePool = newTemplatePool(testLogger(t), r)
+				defer r.close()
+				test(t, r)
+			})
+		})
+	}
+}
+
+func TestWhichMachinesShareATemplate(t *testing.T) {
+	dir := t.TempDir()
+	file := func(name, text string) string {
+		path := filepath.Join(dir, name)
+		if err := os.WriteFile(path, []byte(text), 0o700); err != nil {
+			t.Fatal(err)
+		}
+		return path
+	}
+	q := &qemuHypervisor{cfg: Config{QEMU: file("qemu", ""), GuestBinary: file("agent", "")}}
+	first := VM{ID: "a-0", OwnerKey: "ann", VCPU: 1, MemoryBytes: 512 << 20, Kernel: file("kernel", ""), Initrd: file("initrd", ""), Lowers: []string{file("root", "")}}
+	for _, c := range []struct {
+		other  string
+		change func(*VM)
+		shared string
+	}{
+		{"replica", func(vm *VM) { vm.ID, vm.Guest.Slot, vm.Fenced = "a-1", 1, true }, "[pack base]"},
+		{"disk", func(vm *VM) { vm.DiskBytes, vm.VolumeBytes = 1<<30, 1<<30 }, "[pack base]"},
+		{"environment", func(vm *VM) { vm.Guest.Env = []guest.EnvVar{{Key: "A", Value: "b"}} }, "[pack base]"},
+		{"layer", func(vm *VM) { vm.Lowers = []string{file("app", ""), vm.Lowers[0]} }, "[base]"},
+		{"content of a layer", func(*VM) { file("root", "repaired") }, "[base]"},
+		{"owner", func(vm *VM) { vm.OwnerKey = "bo" }, "[]"},
+		{"memory", func(vm *VM) { vm.MemoryBytes *= 2 }, "[]"},
+		{"number of processors", func(vm *VM) { vm.VCPU++ }, "[]"},
+		{"kernel", func(vm *VM) { vm.Kernel = file("kernel2", "") }, "[]"},
+		{"QEMU", func(*VM) { file("qemu", "upgraded") }, "[]"},
+		{"agent", func(*VM) { file("agent", "upgraded") }, "[]"},
+	} {
+		second := first
+		before, err1 := q.recipes(first, "tcg")
+		c.change(&second)
+		after, err2 := q.recipes(second, "tcg")
+		var shared []Template
+		for i := range after {
+			if before[i].kind == after[i].kind {
+				shared = append(shared, after[i].of)
+			}
+		}
+		if err := errors.Join(err1, err2); err != nil || fmt.Sprint(shared) != c.shared {
+			t.Errorf("with another %s they share %v, want %s; %v", c.other, shared, c.shared, err)
+		}
+	}
+	for setting, want := range map[[2]string]int{{"auto", "tcg"}: 2, {"auto", "kvm"}: 0, {"on", "kvm"}: 2, {"off", "tcg"}: 0} {
+		q.cfg.Templates = setting[0]
+		if got, err := q.recipes(first, setting[1]); err != nil || len(got) != want {
+			t.Errorf("%v: %d templates, want %d; %v", setting, len(got), want, err)
+		}
+	}
+}
