@@ -102,7 +102,7 @@ func startFormd(ctx context.Context, e *env, dir string, args ...string) (*formd
 	}, args...)...)
 	d.cmd.Cancel = func() error { return d.cmd.Process.Signal(syscall.SIGTERM) }
 	d.cmd.WaitDelay = 10 * time.Second
-	d.cmd.Stderr = log
+	d.cmd.Stderr, d.cmd.Env = log, append(os.Environ(), e.Environ...)
 	out, err := d.cmd.StdoutPipe()
 	if err != nil {
 		return nil, errors.Join(err, log.Close())

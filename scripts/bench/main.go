@@ -64,9 +64,10 @@ type measurement struct {
 
 // env is what a measurement may use.
 type env struct {
-	Dir     string // scratch, removed afterwards; every round gets its own
-	Bin     string // folder with form, formd and form-guest
-	BaseCAR string // the debian:12 base; may be absent
+	Dir     string   // scratch, removed afterwards; every round gets its own
+	Bin     string   // folder with form, formd and form-guest
+	BaseCAR string   // the debian:12 base; may be absent
+	Environ []string // what a formd has beside this program's environment
 	Log     io.Writer
 }
 

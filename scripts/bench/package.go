@@ -9,7 +9,6 @@ import (
 	"net"
 	"net/http"
 	"os"
-	"os/exec"
 	"path/filepath"
 	"strconv"
 	"strings"
@@ -28,9 +27,6 @@ func init() {
 func benchPackage(ctx context.Context, e *env) (map[string]float64, error) {
 	ctx, cancel := context.WithTimeout(ctx, 10*time.Minute)
 	defer cancel()
-	if e.BaseCAR == "" {
-		return nil, errors.New("no base: set FORMATION_BASE to its CAR (make base)")
-	}
 	metrics, err := freePort()
 	if err != nil {
 		return nil, err
@@ -47,18 +43,13 @@ func benchPackage(ctx context.Context, e *env) (map[string]float64, error) {
 }
 
 func packageRatio(ctx context.Context, e *env, d *formd, metrics string) (float64, error) {
-	home, app := filepath.Join(e.Dir, "home"), filepath.Join(e.Dir, "app")
-	if err := errors.Join(os.MkdirAll(home, 0o700), os.MkdirAll(app, 0o700)); err != nil {
+	o, err := newOwner(ctx, e, d)
+	if err != nil {
 		return 0, err
 	}
-	form := func(args ...string) ([]byte, error) {
-		cmd := exec.CommandContext(ctx, filepath.Join(e.Bin, "form"), args...)
-		cmd.Env = append(os.Environ(), "HOME="+home, "XDG_CACHE_HOME="+home, "XDG_DATA_HOME="+home, "XDG_CONFIG_HOME="+home, "FORM_CONFIG="+filepath.Join(home, "kit"), "FORM_API=unix://"+d.socket)
-		out, err := cmd.Output()
-		if exit := new(exec.ExitError); errors.As(err, &exit) {
-			err = fmt.Errorf("form %s: %w: %s", strings.Join(args, " "), err, exit.Stderr)
-		}
-		return out, err
+	app := filepath.Join(e.Dir, "app")
+	if err := os.MkdirAll(app, 0o700); err != nil {
+		return 0, err
 	}
 	ship := func(packages ...string) (pack string, err error) {
 		text := "NAME bench\nFROM debian:12\n"
@@ -68,7 +59,7 @@ func packageRatio(ctx context.Context, e *env, d *formd, metrics string) (float6
 		if err := os.WriteFile(filepath.Join(app, "Formfile"), []byte(text+"ENTRYPOINT sleep infinity\n"), 0o600); err != nil {
 			return "", err
 		}
-		out, err := form("--json", "ship", app, "--wait")
+		out, err := o.form(ctx, "--json", "ship", app, "--wait")
 		if err != nil {
 			return "", err
 		}
@@ -76,11 +67,6 @@ func packageRatio(ctx context.Context, e *env, d *formd, metrics string) (float6
 			Pack string `json:"pack"`
 		}
 		return answer.Pack, json.Unmarshal(out, &answer)
-	}
-	for _, args := range [][]string{{"kit", "init", "--yes", "--no-password"}, {"base", "import", e.BaseCAR}} {
-		if _, err := form(args...); err != nil {
-			return 0, err
-		}
 	}
 	if _, err := ship("tree"); err != nil {
 		return 0, err
@@ -97,7 +83,7 @@ func packageRatio(ctx context.Context, e *env, d *formd, metrics string) (float6
 	if err != nil {
 		return 0, err
 	}
-	out, err := form("--json", "pack", "inspect", id)
+	out, err := o.form(ctx, "--json", "pack", "inspect", id)
 	if err != nil {
 		return 0, err
 	}

@@ -3,9 +3,11 @@ package main
 import (
 	"context"
 	"errors"
-	"log/slog"
+	"fmt"
+	"os"
+	"os/exec"
 	"path/filepath"
-	"strings"
+	"slices"
 	"time"
 
 	"github.com/formthefog/formation/fogvm"
@@ -16,64 +18,38 @@ func init() {
 		Figures: []figure{
 			{Name: "vm-template-agent-ratio", Unit: "x", Target: 0.3, AtMost: true},
 			{Name: "vm-template-ready-ratio", Unit: "x", Target: 0.7, AtMost: true},
+			{Name: "vm-template-pack-ratio", Unit: "x", Target: 0.45, AtMost: true},
 		},
 		Run: benchTemplate,
 	})
 }
 
-// heard is closed by the log line that says a template is there.
-type heard struct {
-	slog.Handler
-	made chan struct{}
-}
-
-func (h *heard) Handle(ctx context.Context, r slog.Record) error {
-	if strings.Contains(r.Message, "start from a template") {
-		close(h.made)
-	}
-	if r.Level < slog.LevelWarn {
-		return nil
-	}
-	return h.Handler.Handle(ctx, r)
-}
-
-func (h *heard) Enabled(context.Context, slog.Level) bool { return true }
-
-// benchTemplate compares machines that boot with later ones that start from a template, to
-// the agent's hello and to the example's first answer.
+// benchTemplate starts the example in four ways, in turns, each time with a new disk. It times
+// each from the wish for it to the agent's hello and to the first answer.
 func benchTemplate(ctx context.Context, e *env) (map[string]float64, error) {
-	ctx, cancel := context.WithTimeout(ctx, 10*time.Minute)
+	ctx, cancel := context.WithTimeout(ctx, 20*time.Minute)
 	defer cancel()
 	vm, err := exampleVM(ctx, e)
 	if err != nil {
 		return nil, err
 	}
-	log := &heard{slog.NewTextHandler(e.Log, &slog.HandlerOptions{Level: slog.LevelWarn}), make(chan struct{})}
-	var agent, ready [2][]float64 // seconds: booted, from the template
-	err = withLoggedManager(ctx, e, filepath.Join(e.Dir, "vms"), slog.New(log), func(ctx context.Context, m *fogvm.Manager) error {
-		start := func(kind int) error {
-			vm.Restart++
-			begin := time.Now()
-			s, answer, err := timeFirstAnswer(ctx, m, vm)
-			if err == nil && s.Accel != "tcg" {
-				err = errors.New("there are templates for emulated machines alone")
-			}
-			agent[kind], ready[kind] = append(agent[kind], s.AgentAt.Sub(begin).Seconds()), append(ready[kind], answer.Seconds())
-			return err
-		}
-		for range 3 {
-			if err := start(0); err != nil {
-				return err
-			}
-		}
-		select {
-		case <-log.made:
-		case <-ctx.Done():
-			return ctx.Err()
-		}
-		for range 3 {
-			if err := start(1); err != nil {
-				return err
+	untuned, err := untunedQEMU(e)
+	if err != nil {
+		return nil, err
+	}
+	other := vm // another pack on the same base
+	other.Lowers = vm.Lowers[len(vm.Lowers)-1:]
+	before := &startWay{name: "untuned boot", cfg: fogvm.Config{Templates: "off", QEMU: untuned}}
+	base := &startWay{name: "base template", cfg: fogvm.Config{Templates: "on"}, known: other, from: fogvm.BaseTemplate}
+	pack := &startWay{name: "pack template", cfg: fogvm.Config{Templates: "on"}, known: vm, from: fogvm.PackTemplate}
+	ways := []*startWay{before, {name: "boot", cfg: fogvm.Config{Templates: "off"}}, base, pack}
+	err = withWays(ctx, e, ways, func() error {
+		for round := range 5 {
+			vm.ID = fmt.Sprint("bench-", round)
+			for _, w := range ways {
+				if err := w.start(ctx, vm); err != nil {
+					return fmt.Errorf("%s: %w", w.name, err)
+				}
 			}
 		}
 		return nil
@@ -81,9 +57,115 @@ func benchTemplate(ctx context.Context, e *env) (map[string]float64, error) {
 	if err != nil {
 		return nil, err
 	}
-	e.logf("vm-template: agent after %.1f s, from a template %.1f; first answer after %.1f and %.1f", agent[0], agent[1], ready[0], ready[1])
+	for _, w := range ways {
+		e.logf("vm-template: %s: agent after %.2f s, first answer after %.2f s", w.name, w.agent, w.answer)
+	}
 	return map[string]float64{
-		"vm-template-agent-ratio": median(agent[1]) / median(agent[0]),
-		"vm-template-ready-ratio": median(ready[1]) / median(ready[0]),
+		"vm-template-agent-ratio": median(base.agent) / median(before.agent),
+		"vm-template-ready-ratio": median(base.answer) / median(before.answer),
+		"vm-template-pack-ratio":  median(pack.answer) / median(before.answer),
 	}, nil
+}
+
+// startWay is a manager that starts machines in one way, and the seconds that they took.
+type startWay struct {
+	name  string
+	cfg   fogvm.Config
+	known fogvm.VM // what it has made templates for
+	from  fogvm.Template
+
+	manager       *fogvm.Manager
+	agent, answer []float64
+}
+
+// withWays calls f while the managers of all ways run and have their templates.
+func withWays(ctx context.Context, e *env, ways []*startWay, f func() error) error {
+	if len(ways) == 0 {
+		return f()
+	}
+	w := ways[0]
+	w.cfg.Dir = filepath.Join(e.Dir, w.name)
+	return withManagerOf(ctx, e, w.cfg, func(ctx context.Context, m *fogvm.Manager) error {
+		if w.manager = m; w.from != "" {
+			if err := awaitTemplates(ctx, m, w.known); err != nil {
+				return err
+			}
+		}
+		return withWays(ctx, e, ways[1:], f)
+	})
+}
+
+func (w *startWay) start(ctx context.Context, vm fogvm.VM) error {
+	begin := time.Now()
+	s, answer, err := timeFirstAnswer(ctx, w.manager, vm)
+	if err != nil {
+		return err
+	}
+	w.agent, w.answer = append(w.agent, s.AgentAt.Sub(begin).Seconds()), append(w.answer, answer.Seconds())
+	return errors.Join(startedFrom(s, w.from), endVMs(ctx, w.manager))
+}
+
+func startedFrom(s fogvm.Status, want fogvm.Template) error {
+	if s.Template != want {
+		return fmt.Errorf("%s started from the template %q, not from %q", s.ID, s.Template, want)
+	}
+	return nil
+}
+
+// awaitTemplates has a manager without VMs make the templates of one.
+func awaitTemplates(ctx context.Context, m *fogvm.Manager, vm fogvm.VM) error {
+	m.Expect([]fogvm.VM{vm})
+	if err := m.Sync(ctx, nil); err != nil {
+		return err
+	}
+	return poll(ctx, "the template of the pack", func() (bool, error) {
+		from, err := m.TemplateFor(vm)
+		return from == fogvm.PackTemplate, err
+	})
+}
+
+// poll asks until done says yes or fails.
+func poll(ctx context.Context, what string, done func() (bool, error)) error {
+	for {
+		if ok, err := done(); ok || err != nil {
+			return err
+		}
+		if err := pause(ctx, 100*time.Millisecond); err != nil {
+			return fmt.Errorf("wait for %s: %w", what, err)
+		}
+	}
+}
+
+// syncAll wants these VMs alone, and waits until cond holds for each.
+func syncAll(ctx context.Context, m *fogvm.Manager, vms []fogvm.VM, cond func(fogvm.Status) bool) ([]fogvm.Status, error) {
+	if err := m.Sync(ctx, vms); err != nil {
+		return nil, err
+	}
+	for {
+		list := slices.DeleteFunc(m.List(), func(s fogvm.Status) bool {
+			return !cond(s) || !slices.ContainsFunc(vms, func(vm fogvm.VM) bool { return vm.ID == s.ID })
+		})
+		if len(list) == len(vms) {
+			return list, nil
+		}
+		select {
+		case <-ctx.Done():
+			return nil, fmt.Errorf("%w: %+v", ctx.Err(), m.List())
+		case <-m.Changed():
+		}
+	}
+}
+
+// untunedQEMU writes a program that starts QEMU with the kernel arguments and the processor of
+// release ca4f58d, which the targets of starts are stated against.
+func untunedQEMU(e *env) (string, error) {
+	qemu, err := exec.LookPath("qemu-system-x86_64")
+	if err != nil {
+		return "", err
+	}
+	dir := filepath.Join(e.Dir, "untuned")
+	path := filepath.Join(dir, filepath.Base(qemu))
+	script := fmt.Sprintf("#!/bin/bash\nset -- \"${@/ cryptomgr.notests/}\"\nexec %q \"${@/#max,*/max}\"\n", qemu)
+	// QEMU's user is not this program's.
+	return path, errors.Join(os.Mkdir(dir, 0o755), os.WriteFile(path, []byte(script), 0o755), os.Chmod(e.Dir, 0o711))
 }

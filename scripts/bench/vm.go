@@ -113,14 +113,15 @@ func bootManaged(ctx context.Context, e *env, dir string, vm fogvm.VM) (took tim
 	return took, accel, nil
 }
 
-// withManager calls f while a manager of VMs runs, and ends them.
-func withManager(ctx context.Context, e *env, dir string, f func(context.Context, *fogvm.Manager) error) (err error) {
-	return withLoggedManager(ctx, e, dir, slog.New(slog.NewTextHandler(e.Log, &slog.HandlerOptions{Level: slog.LevelWarn})), f)
+// withManager calls f while a manager runs whose VMs boot, and ends them.
+func withManager(ctx context.Context, e *env, dir string, f func(context.Context, *fogvm.Manager) error) error {
+	return withManagerOf(ctx, e, fogvm.Config{Dir: dir, Templates: "off"}, f)
 }
 
-func withLoggedManager(ctx context.Context, e *env, dir string, log *slog.Logger, f func(context.Context, *fogvm.Manager) error) (err error) {
-	m, err := fogvm.New(fogvm.Config{Dir: dir, ShimCommand: []string{filepath.Join(e.Bin, "formd"), "vm"},
-		GuestBinary: filepath.Join(e.Bin, "form-guest"), Logger: log})
+func withManagerOf(ctx context.Context, e *env, cfg fogvm.Config, f func(context.Context, *fogvm.Manager) error) (err error) {
+	cfg.ShimCommand, cfg.GuestBinary = []string{filepath.Join(e.Bin, "formd"), "vm"}, filepath.Join(e.Bin, "form-guest")
+	cfg.Logger = slog.New(slog.NewTextHandler(e.Log, &slog.HandlerOptions{Level: slog.LevelWarn}))
+	m, err := fogvm.New(cfg)
 	if err != nil {
 		return err
 	}
@@ -131,12 +132,14 @@ func withLoggedManager(ctx context.Context, e *env, dir string, log *slog.Logger
 		cancel()
 		err = errors.Join(err, <-done)
 	}()
-	if err = f(ctx, m); err == nil {
-		err = m.Sync(ctx, nil)
+	return errors.Join(f(ctx, m), endVMs(ctx, m))
+}
+
+func endVMs(ctx context.Context, m *fogvm.Manager) error {
+	if err := m.Sync(ctx, nil); err != nil {
+		return err
 	}
-	if err == nil {
-		_, err = awaitVM(ctx, m, func(s *fogvm.Status) bool { return s == nil })
-	}
+	_, err := awaitVM(ctx, m, func(s *fogvm.Status) bool { return s == nil })
 	return err
 }
 

@@ -1,0 +1,52 @@
+package main
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"strings"
+)
+
+// owner runs form against one node, with a kit and the base.
+type owner struct {
+	e    *env
+	node *formd
+	home string
+}
+
+func newOwner(ctx context.Context, e *env, node *formd) (*owner, error) {
+	if e.BaseCAR == "" {
+		return nil, errors.New("no base: set FORMATION_BASE to its CAR (make base)")
+	}
+	o := &owner{e: e, node: node, home: filepath.Join(e.Dir, "home")}
+	if err := os.MkdirAll(o.home, 0o700); err != nil {
+		return nil, err
+	}
+	for _, args := range [][]string{{"kit", "init", "--yes", "--no-password"}, {"base", "import", e.BaseCAR}} {
+		if _, err := o.form(ctx, args...); err != nil {
+			return nil, err
+		}
+	}
+	return o, nil
+}
+
+func (o *owner) form(ctx context.Context, args ...string) ([]byte, error) {
+	cmd := exec.CommandContext(ctx, filepath.Join(o.e.Bin, "form"), args...)
+	cmd.Env = append(os.Environ(), "HOME="+o.home, "XDG_CACHE_HOME="+o.home, "XDG_DATA_HOME="+o.home, "XDG_CONFIG_HOME="+o.home,
+		"FORM_CONFIG="+filepath.Join(o.home, "kit"), "FORM_API=unix://"+o.node.socket)
+	out, err := cmd.Output()
+	if exit := new(exec.ExitError); errors.As(err, &exit) {
+		err = fmt.Errorf("form %s: %w: %s", strings.Join(args, " "), err, exit.Stderr)
+	}
+	return out, err
+}
+
+// word is the last line that a command prints: an ID, a CID or a ticket.
+func (o *owner) word(ctx context.Context, args ...string) (string, error) {
+	out, err := o.form(ctx, append([]string{"--quiet"}, args...)...)
+	text := strings.TrimSpace(string(out))
+	return text[strings.LastIndexByte(text, '\n')+1:], err
+}

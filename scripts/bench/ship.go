@@ -1,0 +1,190 @@
+package main
+
+import (
+	"context"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"io/fs"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"strings"
+	"syscall"
+	"time"
+
+	"github.com/formthefog/formation/fogvm"
+)
+
+func init() {
+	register(measurement{
+		Figures: []figure{{Name: "ship-ratio", Unit: "x", Target: 1.15, AtMost: true}},
+		Run:     benchShip,
+	})
+	register(measurement{
+		Figures: []figure{{Name: "takeover-ratio", Unit: "x", Target: 0.5, AtMost: true}},
+		Rounds:  3,
+		Run:     benchTakeover,
+	})
+}
+
+const exampleFolder = "docs/examples/hello-server"
+
+// benchShip ships a pack that the node runs already under other names. It compares the whole
+// command with the time from the machine's start until it is ready.
+func benchShip(ctx context.Context, e *env) (_ map[string]float64, err error) {
+	ctx, cancel := context.WithTimeout(ctx, 10*time.Minute)
+	defer cancel()
+	node, err := startHost(ctx, e, "node", "--vm-templates", "on")
+	if err != nil {
+		return nil, err
+	}
+	defer func() { err = errors.Join(err, node.end()) }()
+	o, err := newOwner(ctx, e, node.formd)
+	if err != nil {
+		return nil, err
+	}
+	pack, err := o.word(ctx, "pack", "build", exampleFolder)
+	if err != nil {
+		return nil, err
+	}
+	if _, err := o.form(ctx, "ship", pack, "--replicas", "1", "--wait"); err != nil {
+		return nil, err
+	}
+	if _, err := node.logged(ctx, "template made", "of=pack"); err != nil {
+		return nil, err
+	}
+	var ratios []float64
+	for i := range 5 {
+		begin := time.Now()
+		id, err := o.word(ctx, "ship", pack, "--name", fmt.Sprint("again", i), "--replicas", "1", "--wait")
+		if err != nil {
+			return nil, err
+		}
+		end := time.Now()
+		s, err := node.ready(ctx, id, fogvm.PackTemplate)
+		if err != nil {
+			return nil, err
+		}
+		own := s.ReadyAt.Sub(s.StartedAt).Seconds()
+		e.logf("ship: %.2f s before the machine's start, %.2f s until it is ready, %.2f s after", s.StartedAt.Sub(begin).Seconds(), own, end.Sub(s.ReadyAt).Seconds())
+		ratios = append(ratios, end.Sub(begin).Seconds()/own)
+	}
+	return map[string]float64{"ship-ratio": median(ratios)}, nil
+}
+
+// benchTakeover boots the example on one node with untunedQEMU, and kills that node. It counts
+// from the end of the other node's delay until the replica is ready there, against that boot.
+func benchTakeover(ctx context.Context, e *env) (_ map[string]float64, err error) {
+	ctx, cancel := context.WithTimeout(ctx, 10*time.Minute)
+	defer cancel()
+	untuned, err := untunedQEMU(e)
+	if err != nil {
+		return nil, err
+	}
+	old := *e
+	old.Environ = []string{"PATH=" + filepath.Dir(untuned) + ":" + os.Getenv("PATH")}
+	first, err := startHost(ctx, &old, "first", "--vm-templates", "off")
+	if err != nil {
+		return nil, err
+	}
+	defer func() { err = errors.Join(err, first.end()) }()
+	o, err := newOwner(ctx, e, first.formd)
+	if err != nil {
+		return nil, err
+	}
+	id, err := o.word(ctx, "ship", exampleFolder, "--replicas", "1", "--wait")
+	if err != nil {
+		return nil, err
+	}
+	booted, err := first.ready(ctx, id, "")
+	if err != nil {
+		return nil, err
+	}
+	ticket, err := o.word(ctx, "net", "invite")
+	if err != nil {
+		return nil, err
+	}
+	const delay = 3 * time.Second
+	second, err := startHost(ctx, e, "second", "--vm-templates", "on", "--join", ticket, "--takeover-delay", delay.String())
+	if err != nil {
+		return nil, err
+	}
+	defer func() { err = errors.Join(err, second.end()) }()
+	if _, err := second.logged(ctx, "template made", "of=pack"); err != nil {
+		return nil, err
+	}
+	killed := time.Now()
+	if err := errors.Join(first.cmd.Process.Kill(), syscall.Kill(booted.ShimPID, syscall.SIGKILL)); err != nil {
+		return nil, err
+	}
+	found, err := second.logged(ctx, "does not answer")
+	if err != nil {
+		return nil, err
+	}
+	s, err := second.ready(ctx, id, fogvm.PackTemplate)
+	if err != nil {
+		return nil, err
+	}
+	rest, boot := (s.ReadyAt.Sub(found) - delay).Seconds(), booted.ReadyAt.Sub(booted.StartedAt).Seconds()
+	e.logf("takeover: detection %.1f s, delay %s, then %.2f s until ready; the boot took %.2f s", found.Sub(killed).Seconds(), delay, rest, boot)
+	return map[string]float64{"takeover-ratio": rest / boot}, nil
+}
+
+// vmHost is a formd with real machines.
+type vmHost struct {
+	*formd
+	dir string
+}
+
+func startHost(ctx context.Context, e *env, name string, args ...string) (*vmHost, error) {
+	dir := filepath.Join(e.Dir, name)
+	d, err := startFormd(ctx, e, dir, append(args, "--accept", "any", "--cpus", "8", "--disk", "40G")...)
+	return &vmHost{d, dir}, err
+}
+
+// end stops formd and its machines.
+func (h *vmHost) end() error {
+	err := h.stop()
+	if out, failed := exec.Command(h.cmd.Path, "guests", "stop", "--data", h.dir).CombinedOutput(); failed != nil {
+		err = errors.Join(err, fmt.Errorf("formd guests stop: %w: %s", failed, out))
+	}
+	return err
+}
+
+// logged waits for a line of the log that has all these words, and returns its time.
+func (h *vmHost) logged(ctx context.Context, words ...string) (at time.Time, err error) {
+	err = poll(ctx, fmt.Sprintf("%q in the log", words), func() (bool, error) {
+		text, err := os.ReadFile(h.log.Name())
+	lines:
+		for line := range strings.Lines(string(text)) {
+			for _, word := range words {
+				if !strings.Contains(line, word) {
+					continue lines
+				}
+			}
+			at, err = time.Parse("time="+time.RFC3339, strings.Fields(line)[0])
+			return true, err
+		}
+		return false, err
+	})
+	return at, err
+}
+
+// ready waits until the first replica of an instance is ready here, as its shim says.
+func (h *vmHost) ready(ctx context.Context, instance string, from fogvm.Template) (s fogvm.Status, err error) {
+	err = poll(ctx, "a replica of "+instance, func() (bool, error) {
+		text, err := os.ReadFile(filepath.Join(h.dir, "vms", instance+"-0", "state.json"))
+		if errors.Is(err, fs.ErrNotExist) {
+			return false, nil
+		}
+		if err == nil {
+			err = json.Unmarshal(text, &s)
+		}
+		return s.Ready, err
+	})
+	if err != nil {
+		return s, err
+	}
+	return s, startedFrom(s, from)
+}

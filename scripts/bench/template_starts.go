@@ -1,0 +1,114 @@
+package main
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"runtime"
+	"strings"
+	"time"
+
+	"github.com/formthefog/formation/fogvm"
+	"github.com/formthefog/formation/fogvm/guest"
+)
+
+func init() {
+	register(measurement{
+		Figures: []figure{
+			{Name: "thousand-starts-hung", Unit: "machines", AtMost: true},
+			{Name: "thousand-starts-equal", Unit: "values", AtMost: true},
+		},
+		Run: benchStarts,
+	})
+}
+
+// benchStarts starts a thousand machines with new disks, from one template of a pack and, one
+// in ten, from one of the base. A machine that had to boot after all counts as hung.
+func benchStarts(ctx context.Context, e *env) (map[string]float64, error) {
+	vm, err := benchVM(ctx, e)
+	if err != nil {
+		return nil, err
+	}
+	vm.DiskBytes = fogvm.MinDisk
+	w := &startWay{name: "starts", cfg: fogvm.Config{Templates: "on"}, known: vm, from: fogvm.PackTemplate}
+	tally := startTally{seen: map[string]bool{}}
+	err = withWays(ctx, e, []*startWay{w}, func() error {
+		w.manager.Discard(func(string, string) bool { return true })
+		const starts = 1000
+		var batch []fogvm.VM
+		for i := 1; i <= starts; i++ {
+			next := vm
+			if next.ID = fmt.Sprint("bench-", i); i%10 == 0 {
+				next.Lowers = vm.Lowers[len(vm.Lowers)-1:] // another pack
+			}
+			if batch = append(batch, next); len(batch) < min(runtime.NumCPU(), 4) && i%100 != 0 {
+				continue
+			}
+			if err := tally.start(ctx, w.manager, batch); err != nil {
+				return err
+			}
+			if batch = nil; i%100 == 0 {
+				e.logf("thousand-starts: %d so far, %d from the base's template; the slowest agent after %.1f s", i, tally.ofBase, tally.slowest.Seconds())
+			}
+		}
+		return nil
+	})
+	if err != nil {
+		return nil, err
+	}
+	return map[string]float64{"thousand-starts-hung": float64(tally.hung), "thousand-starts-equal": float64(tally.equal)}, nil
+}
+
+type startTally struct {
+	seen                map[string]bool
+	hung, equal, ofBase int
+	slowest             time.Duration
+}
+
+// start replaces the machines that run by these, and counts them.
+func (t *startTally) start(ctx context.Context, m *fogvm.Manager, vms []fogvm.VM) error {
+	ctx, cancel := context.WithTimeout(ctx, 3*time.Minute)
+	defer cancel()
+	list, err := syncAll(ctx, m, vms, func(s fogvm.Status) bool { return s.SSHHostKey != "" })
+	if err != nil {
+		return err
+	}
+	for _, s := range list {
+		if s.Template == "" || s.Launches != 1 {
+			t.hung++
+		} else if s.Template == fogvm.BaseTemplate {
+			t.ofBase++
+		}
+		t.slowest = max(t.slowest, s.AgentAt.Sub(s.StartedAt))
+		values, err := identityOf(ctx, m, s.ID)
+		if err != nil {
+			return fmt.Errorf("%s: %w", s.ID, err)
+		}
+		for _, v := range append(values, s.SSHHostKey) {
+			if t.seen[v] {
+				t.equal++
+			}
+			t.seen[v] = true
+		}
+	}
+	return nil
+}
+
+// identityOf reads a guest's machine ID, which is the first random bytes that its agent draws,
+// its boot ID, and the first random bytes of a program.
+func identityOf(ctx context.Context, m *fogvm.Manager, id string) ([]string, error) {
+	const each = 32
+	conn, err := m.OpenExec(ctx, id, guest.ExecRequest{Argv: []string{"head", "-q", "-c", fmt.Sprint(each), "/etc/machine-id", "/proc/sys/kernel/random/boot_id", "/dev/urandom"}})
+	if err != nil {
+		return nil, err
+	}
+	defer conn.Close()
+	var out strings.Builder
+	code, err := guest.RunExec(ctx, conn, guest.ExecIO{Stdout: &out, Stderr: io.Discard})
+	all := out.String()
+	if err != nil || code != 0 || len(all) != 3*each {
+		return nil, errors.Join(fmt.Errorf("head ended with code %d and %q", code, all), err)
+	}
+	return []string{all[:each], all[each : 2*each], all[2*each:]}, nil
+}
