@@ -7,8 +7,8 @@ export PATH NODES KEEP SEED
 VERSION ?= $(shell git describe --tags --always --dirty 2>/dev/null || echo unknown)
 # A first build compiles 900 packages. Without DWARF, which debuggers alone read, each takes
 # an eighth less, and linking half as long; collecting the compiler's garbage less often
-# saves some more. DEBUG=1 keeps DWARF.
-GOBUILD := GOGC=400 go build -trimpath -buildvcs=false -gcflags=all=$(if $(DEBUG),,-dwarf=false) -ldflags "$(if $(DEBUG),,-w )-X main.version=$(VERSION)"
+# saves some more. DEBUG=1 keeps DWARF and the table of symbols.
+GOBUILD := GOGC=400 go build -trimpath -buildvcs=false -gcflags=all=$(if $(DEBUG),,-dwarf=false) -ldflags "$(if $(DEBUG),,-s -w )-X main.version=$(VERSION)"
 ifdef QUICK
 # For a first look: only the runtime and cryptography are optimised, and each compiler has one
 # thread. Without C in net and os/user, form-guest shares its packages with the other programs.
