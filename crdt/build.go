@@ -89,11 +89,7 @@ func (s *State) buildInst(id DocID) {
 		}
 		d.ahead = nil
 	}
-	for _, c := range s.byDoc.get(id) {
-		if !c.gone && (iv.spec == nil || iv.spec.Owner == c.key.owner) {
-			iv.claims = append(iv.claims, iv.sharing(c.claim()))
-		}
-	}
+	iv.setClaims(s.byDoc.get(id))
 	if iv.spec != nil {
 		iv.secrets = s.secretsOf(id)
 	}
@@ -107,8 +103,26 @@ func (s *State) buildInst(id DocID) {
 		s.insts.delete(text)
 		return
 	}
-	slices.SortFunc(iv.claims, compareClaims)
 	s.insts.set(text, iv)
+}
+
+// setClaims decodes the claims that count for the instance. The list has no spare
+// capacity, because a Claim is large and a View keeps all of them.
+func (iv *instView) setClaims(held claimList) {
+	live := make(claimList, 0, MaxReplicas) // on the stack
+	for _, c := range held {
+		if !c.gone && (iv.spec == nil || iv.spec.Owner == c.key.owner) {
+			live = append(live, c)
+		}
+	}
+	if len(live) == 0 {
+		return
+	}
+	iv.claims = make([]Claim, 0, len(live))
+	for _, c := range live {
+		iv.claims = append(iv.claims, iv.sharing(c.claim()))
+	}
+	slices.SortFunc(iv.claims, compareClaims)
 }
 
 // sharing gives a claim the texts that others have too: there are many claims.

@@ -94,12 +94,17 @@ func (v *View) Version() uint64 { return v.version }
 
 func (v *View) sort() {
 	v.sorted.Do(func() {
+		var order []*Spec // a Spec is large: sort pointers, and copy each Spec once
 		for _, iv := range v.insts.all() {
 			if iv.spec != nil {
-				v.specs = append(v.specs, *iv.spec)
+				order = append(order, iv.spec)
 			}
 		}
-		slices.SortFunc(v.specs, func(a, b Spec) int { return strings.Compare(a.ID, b.ID) })
+		slices.SortFunc(order, func(a, b *Spec) int { return strings.Compare(a.ID, b.ID) })
+		v.specs = slices.Grow(v.specs, len(order))
+		for _, spec := range order {
+			v.specs = append(v.specs, *spec)
+		}
 	})
 }
 
