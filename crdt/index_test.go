@@ -25,6 +25,9 @@ func TestIndexFromAnOlderOne(t *testing.T) {
 			if got.all() != want.all() {
 				t.Fatal("the digests differ")
 			}
+			if size, want := got.logSize(), framedSize(got.statements()); size != want {
+				t.Fatalf("log size %d, want %d", size, want)
+			}
 			if old == nil {
 				return
 			}

@@ -261,6 +261,17 @@ func framedSize(raws [][]byte) int64 {
 	return n
 }
 
+// logSize is the framedSize of all statements of the index, without listing them.
+func (x *index) logSize() int64 {
+	n := int64(len(logMagic))
+	for _, it := range x.items {
+		for _, raw := range it.raws {
+			n += frameHeader + int64(len(raw))
+		}
+	}
+	return n
+}
+
 // compact replaces the log by one that holds just these statements. Positions
 // from before count as synced afterwards. An error that wraps errNotReplaced
 // leaves the log as it was, and in use.
@@ -416,7 +427,7 @@ func (r *Replica) compact(now time.Time) error {
 	defer r.mu.Unlock()
 	b := &r.backlog
 	if r.liveSize == 0 && size >= compactAbove { // at the first tick: Open need not wait for it
-		r.liveSize = framedSize(r.state.index().statements())
+		r.liveSize = r.state.index().logSize()
 	}
 	if most := r.mostLog(now); (!b.rewrite && size < max(compactAbove, most)) || now.Before(b.retry) {
 		return nil
