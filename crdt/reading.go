@@ -2,7 +2,7 @@ package crdt
 
 import "github.com/formthefog/formation/crdt/stmt"
 
-// reading is what an owner or spec statement says, as far as that needs no State:
+// reading is what an owner, spec or claim statement says, as far as that needs no State:
 // while a log is loaded it is read on all cores, beside the signatures.
 type reading struct {
 	err error // the statement is against the rules of its kind
@@ -13,6 +13,8 @@ type reading struct {
 	spec   *specBody
 	change Change
 	root   *Spec // what a View has of a document that is this root and nothing more
+
+	claim *claimBody
 }
 
 // readAhead reads st. The reading of a statement of another kind is empty.
@@ -21,6 +23,8 @@ func readAhead(st *stmt.Statement) *reading {
 	switch st.Kind {
 	case stmt.KindOwner:
 		r.owner, r.opaque, r.err = decodeOwner(st)
+	case stmt.KindClaim:
+		r.claim, r.err = decodeClaim(st)
 	case stmt.KindSpec:
 		if r.spec, r.change, r.err = decodeSpec(st); r.err == nil && r.spec.isRoot() {
 			r.root = &Spec{}

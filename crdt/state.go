@@ -237,10 +237,13 @@ func (s *State) precheck(st *stmt.Statement, read *reading) error {
 		if n := s.nodes.get(st.Author); n != nil && r.before(n.floor) {
 			return fmt.Errorf("%w: claim of %s below its floor", ErrStale, st.Author)
 		}
-		b, err := decodeClaim(st)
-		if err != nil {
-			return err
+		if read == nil {
+			read = readAhead(st)
 		}
+		if read.err != nil {
+			return read.err
+		}
+		b := read.claim
 		if old := s.claim(claimKey{st.Author, b.Instance, b.Owner, b.Slot}); old != nil {
 			return s.stale(st.Kind, r, old.rec, false)
 		}
@@ -311,7 +314,7 @@ func (s *State) applyOne(st *stmt.Statement, read *reading, now time.Time) (chan
 	case stmt.KindNode:
 		changed, err = s.applyNode(st)
 	case stmt.KindClaim:
-		changed, err = s.applyClaim(st)
+		changed, err = s.applyClaim(st, read)
 	default:
 		return false, fmt.Errorf("%w: %q is not a kind of state", ErrInvalid, st.Kind)
 	}
@@ -377,14 +380,14 @@ func (s *State) applyNode(st *stmt.Statement) (bool, error) {
 	return true, nil
 }
 
-func (s *State) applyClaim(st *stmt.Statement) (bool, error) {
+func (s *State) applyClaim(st *stmt.Statement, read *reading) (bool, error) {
 	if err := s.authorise(st.Author, st.Kind); err != nil {
 		return false, err
 	}
-	b, err := decodeClaim(st)
-	if err != nil {
-		return false, err
+	if read.err != nil {
+		return false, read.err
 	}
+	b := read.claim
 	if o := s.owners[b.Owner]; o != nil && o.dead[b.Instance] {
 		return false, fmt.Errorf("%w: claim on deleted instance %s", ErrStale, b.Instance)
 	}
