@@ -22,7 +22,7 @@ func (v *View) Deleted(owner stmt.Key, id string) bool {
 // held, has as dead.
 func (s *State) tellDeleted(owner stmt.Key, o *ownerState) {
 	var pages [][]DocID
-	if o != nil && !o.closed {
+	if o != nil && !o.closed && len(o.dead) > 0 {
 		for _, st := range o.stmts { // any order: a set
 			if len(st.body.Dead) > 0 {
 				pages = append(pages, st.body.Dead)

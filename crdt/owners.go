@@ -128,7 +128,9 @@ func (s *State) extendOwner(owner stmt.Key, o *ownerState, b ownerBody) {
 		s.dirtyInst[d] = struct{}{}
 		s.pending.wake(waitDoc(d))
 	}
-	s.refreshDevices(owner)
+	if len(b.Devices) > 0 || len(b.Gone) > 0 {
+		s.refreshDevices(owner)
+	}
 	s.bury(owner, died)
 }
 
