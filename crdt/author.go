@@ -196,7 +196,8 @@ func sortedKeys(keys []stmt.Key) []stmt.Key {
 // replaced returns vals with what ops set and without what they remove, and
 // without the generation.
 func replaced(vals, ops []Op) []Op {
-	out := slices.DeleteFunc(slices.Clone(vals), func(v Op) bool {
+	out := append(make([]Op, 0, len(vals)+len(ops)+1), vals...) // newRoot adds one
+	out = slices.DeleteFunc(out, func(v Op) bool {
 		return v.Key == keyGeneration || slices.ContainsFunc(ops, func(op Op) bool { return op.Key == v.Key })
 	})
 	for _, op := range ops {
@@ -264,9 +265,10 @@ func (a *Author) isBurst(d *document) bool {
 	return len(d.order) > burstChanges || d.root.actor == a.actor && a.bursts[d.id] == d.epoch
 }
 
-// newRoot is a root with the values of a spec, to be signed, and its body.
+// newRoot is a root with the values of a spec, to be signed, and its body. It takes
+// ownership of vals.
 func (a *Author) newRoot(vals []Op, delegates []stmt.Key, device stmt.Key, counter, epoch, generation uint64, heads []stmt.ID) (st stmt.Statement, b specBody, err error) {
-	ops := append(slices.Clip(vals), Op{Key: keyGeneration, Value: stmt.AppendUint(nil, generation)})
+	ops := append(vals, Op{Key: keyGeneration, Value: stmt.AppendUint(nil, generation)})
 	sortOps(ops)
 	if len(ops) > MaxOps {
 		return st, b, fmt.Errorf("%w: %d keys, at most %d (environment and labels count one each)", ErrInvalid, len(ops), MaxOps)

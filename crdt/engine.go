@@ -41,9 +41,14 @@ type Change struct {
 	Ops   []Op
 }
 
-// rootValues are the keys of a document that is this root and nothing more.
+// rootValues are the keys of a document that is this root and nothing more. The
+// result may be c.Ops itself: do not modify it.
 func (c *Change) rootValues() []Op {
-	return slices.DeleteFunc(slices.Clone(c.Ops), func(op Op) bool { return isNull(op.Value) })
+	removes := func(op Op) bool { return isNull(op.Value) }
+	if !slices.ContainsFunc(c.Ops, removes) {
+		return c.Ops
+	}
+	return slices.DeleteFunc(slices.Clone(c.Ops), removes)
 }
 
 // SpecEngine merges the changes of documents. [NewModel] is the specification

@@ -197,6 +197,9 @@ func (l *stateLog) append(raws ...[]byte) (int64, error) {
 	if l.failed != nil {
 		return 0, l.failed
 	}
+	if len(b) == 0 {
+		return l.size, nil
+	}
 	if n, err := l.f.Write(b); err != nil || n < len(b) {
 		if err == nil {
 			err = io.ErrShortWrite

@@ -91,6 +91,9 @@ func (p *pending) remove(e *list.Element) {
 
 // wake makes what waits for key ready, in the order of its arrival.
 func (p *pending) wake(key waitKey) {
+	if len(p.byKey[key]) == 0 {
+		return
+	}
 	elems := slices.SortedFunc(maps.Values(p.byKey[key]), func(a, b *list.Element) int {
 		return cmp.Compare(a.Value.(*waiting).n, b.Value.(*waiting).n)
 	})
