@@ -104,9 +104,10 @@ func openEnvelope(raw []byte) (payload, sig []byte, err error) {
 	return payload, sig, nil
 }
 
-// signedBytes is what the signature covers and the ID hashes.
+// signedBytes is what the signature covers and the ID hashes. The function is
+// inlined, so a statement of the usual size stays on the caller's stack.
 func signedBytes(k Kind, payload []byte) []byte {
-	b := make([]byte, 0, len(domain)+len(k)+1+len(payload))
+	b := make([]byte, 0, 1<<10)
 	b = append(b, domain...)
 	b = append(b, k...)
 	b = append(b, 0)
