@@ -2,47 +2,90 @@ package crdt
 
 import (
 	"hash/maphash"
-	"maps"
+	"slices"
 )
 
-const shardCount = 256
+// shardFanout is the number of groups, and of parts in a group.
+const shardFanout = 32
 
 // shards is a map that is copied on write piece by piece, so that a View of
-// many entries costs little more than what changed since the last one.
+// many entries costs little more than what changed since the last one. A change
+// copies one part and its group; at 10,000 entries a part has about ten.
 type shards[K comparable, V any] struct {
-	parts [shardCount]map[K]V
-	owned [shardCount]bool // parts that this value, and no View, refers to
-	last  *shards[K, V]    // what freeze returned, while that is this value
+	groups [shardFanout]*shardGroup[K, V]
+	// owned has a bit for each part that this value, and no View, refers to. A
+	// group is owned if any of its parts is.
+	owned [shardFanout]uint32
+	last  *shards[K, V] // what freeze returned, while that is this value
+}
+
+type shardGroup[K comparable, V any] [shardFanout][]shardEntry[K, V]
+
+type shardEntry[K comparable, V any] struct {
+	hash  uint64
+	key   K
+	value V
 }
 
 // shardSeed only spreads keys; no result depends on which shard holds a key.
 var shardSeed = maphash.MakeSeed()
 
-func shardOf[K comparable](k K) int {
-	return int(maphash.Comparable(shardSeed, k) % shardCount)
+func shardOf(hash uint64) (group, part uint64) {
+	return hash % shardFanout, hash / shardFanout % shardFanout
 }
 
-func (s *shards[K, V]) get(k K) (V, bool) {
-	v, ok := s.parts[shardOf(k)][k]
-	return v, ok
-}
-
-func (s *shards[K, V]) own(i int) map[K]V {
-	if !s.owned[i] {
-		s.parts[i] = maps.Clone(s.parts[i])
-		if s.parts[i] == nil {
-			s.parts[i] = map[K]V{}
-		}
-		s.owned[i], s.last = true, nil
+// find returns the hash of k, its part, and its index there or -1.
+func (s *shards[K, V]) find(k K) (hash uint64, part []shardEntry[K, V], at int) {
+	hash = maphash.Comparable(shardSeed, k)
+	if g, p := shardOf(hash); s.groups[g] != nil {
+		part = s.groups[g][p]
 	}
-	return s.parts[i]
+	for i := range part {
+		if part[i].hash == hash && part[i].key == k {
+			return hash, part, i
+		}
+	}
+	return hash, part, -1
 }
 
-func (s *shards[K, V]) set(k K, v V) { s.own(shardOf(k))[k] = v }
+func (s *shards[K, V]) get(k K) (v V, ok bool) {
+	if _, part, at := s.find(k); at >= 0 {
+		return part[at].value, true
+	}
+	return v, false
+}
+
+// own returns the part of a hash, to be changed in place.
+func (s *shards[K, V]) own(hash uint64) *[]shardEntry[K, V] {
+	g, p := shardOf(hash)
+	if s.owned[g] == 0 {
+		var group shardGroup[K, V]
+		if s.groups[g] != nil {
+			group = *s.groups[g]
+		}
+		s.groups[g], s.last = &group, nil
+	}
+	part := &s.groups[g][p]
+	if s.owned[g]&(1<<p) == 0 {
+		*part = slices.Clone(*part)
+		s.owned[g] |= 1 << p
+	}
+	return part
+}
+
+func (s *shards[K, V]) set(k K, v V) {
+	hash, _, at := s.find(k)
+	if part := s.own(hash); at >= 0 {
+		(*part)[at].value = v
+	} else {
+		*part = append(*part, shardEntry[K, V]{hash, k, v})
+	}
+}
 
 func (s *shards[K, V]) delete(k K) {
-	if i := shardOf(k); len(s.parts[i]) > 0 {
-		delete(s.own(i), k)
+	if hash, _, at := s.find(k); at >= 0 {
+		part := s.own(hash)
+		*part = slices.Delete(*part, at, at+1)
 	}
 }
 
@@ -50,23 +93,28 @@ func (s *shards[K, V]) delete(k K) {
 // both share all parts.
 func (s *shards[K, V]) freeze() *shards[K, V] {
 	if s.last == nil {
-		s.last, s.owned = &shards[K, V]{parts: s.parts}, [shardCount]bool{}
+		s.last, s.owned = &shards[K, V]{groups: s.groups}, [shardFanout]uint32{}
 	}
 	return s.last
 }
 
 // fork returns an equal value; afterwards both share all parts.
 func (s *shards[K, V]) fork() shards[K, V] {
-	return shards[K, V]{parts: s.parts, last: s.freeze()}
+	return shards[K, V]{groups: s.groups, last: s.freeze()}
 }
 
 // all ranges in no particular order.
 func (s *shards[K, V]) all() func(func(K, V) bool) {
 	return func(yield func(K, V) bool) {
-		for i := range s.parts {
-			for k, v := range s.parts[i] { // any order: as promised; callers sort
-				if !yield(k, v) {
-					return
+		for _, group := range &s.groups {
+			if group == nil {
+				continue
+			}
+			for _, part := range group {
+				for _, e := range part {
+					if !yield(e.key, e.value) {
+						return
+					}
 				}
 			}
 		}
