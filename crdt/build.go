@@ -125,16 +125,13 @@ func (iv *instView) setClaims(held claimList) {
 	slices.SortFunc(iv.claims, compareClaims)
 }
 
-// sharing gives a claim the texts that others have too: there are many claims.
+// sharing gives a claim the text of the instance ID that others have too: there are many claims.
 func (iv *instView) sharing(c Claim) Claim {
 	if len(iv.claims) > 0 {
 		c.Instance = iv.claims[0].Instance
 	}
 	if iv.spec != nil {
 		c.Instance = iv.spec.ID
-		if c.Pack == iv.spec.Pack {
-			c.Pack = iv.spec.Pack
-		}
 	}
 	return c
 }

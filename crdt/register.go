@@ -155,16 +155,16 @@ type claimBody struct {
 	Owner          stmt.Key   `cbor:"owner"`
 	Gone           bool       `cbor:"gone,omitempty"`
 	Generation     uint64     `cbor:"gen,omitempty"`
-	Phase          ClaimPhase `cbor:"phase,omitempty"`
+	Phase          sharedText `cbor:"phase,omitempty"`
 	Ready          bool       `cbor:"ready,omitempty"`
-	Reason         string     `cbor:"reason,omitempty"`
-	Pack           string     `cbor:"pack,omitempty"`
-	Address        string     `cbor:"addr,omitempty"`
-	Address6       string     `cbor:"addr6,omitempty"`
-	MeshKey        string     `cbor:"mesh,omitempty"`
-	SSHHostKey     string     `cbor:"ssh,omitempty"`
-	Endpoint       string     `cbor:"endpoint,omitempty"`
-	Accel          string     `cbor:"accel,omitempty"`
+	Reason         sharedText `cbor:"reason,omitempty"`
+	Pack           sharedText `cbor:"pack,omitempty"`
+	Address        sharedText `cbor:"addr,omitempty"`
+	Address6       sharedText `cbor:"addr6,omitempty"`
+	MeshKey        sharedText `cbor:"mesh,omitempty"`
+	SSHHostKey     sharedText `cbor:"ssh,omitempty"`
+	Endpoint       sharedText `cbor:"endpoint,omitempty"`
+	Accel          sharedText `cbor:"accel,omitempty"`
 	SpecGeneration uint64     `cbor:"specgen,omitempty"`
 	StartedAt      int64      `cbor:"started,omitempty"`
 	ReadyAt        int64      `cbor:"readyat,omitempty"`
@@ -195,8 +195,8 @@ func encodeClaim(c Claim, gone bool) ([]byte, error) {
 	b := claimBody{Instance: doc, Slot: c.Slot, Owner: c.Owner, Gone: gone}
 	if !gone {
 		b = claimBody{
-			Instance: doc, Slot: c.Slot, Owner: c.Owner, Generation: c.Generation, Phase: c.Phase,
-			Ready: c.Ready, Reason: cutText(c.Reason, maxReason), Pack: fitText(c.Pack), Address: fitText(c.Address),
+			Instance: doc, Slot: c.Slot, Owner: c.Owner, Generation: c.Generation, Phase: sharedText(c.Phase),
+			Ready: c.Ready, Reason: sharedText(cutText(c.Reason, maxReason)), Pack: fitText(c.Pack), Address: fitText(c.Address),
 			Address6: fitText(c.Address6), MeshKey: fitText(c.MeshKey), SSHHostKey: fitText(c.SSHHostKey),
 			Endpoint: fitText(c.Endpoint), Accel: fitText(c.Accel),
 			SpecGeneration: c.SpecGeneration, StartedAt: c.StartedAt, ReadyAt: c.ReadyAt,
@@ -204,7 +204,7 @@ func encodeClaim(c Claim, gone bool) ([]byte, error) {
 	}
 	out, err := stmt.Marshal(b)
 	if over := len(out) - MaxClaim; err == nil && over > 0 && b.Reason != "" {
-		b.Reason = cutText(b.Reason, max(len(b.Reason)-over, 0))
+		b.Reason = sharedText(cutText(string(b.Reason), max(len(b.Reason)-over, 0)))
 		out, err = stmt.Marshal(b)
 	}
 	if err != nil {
@@ -218,11 +218,11 @@ func encodeClaim(c Claim, gone bool) ([]byte, error) {
 
 // fitText is s, or nothing when it could not be published: a part of a key or an
 // address is worse than none.
-func fitText(s string) string {
+func fitText(s string) sharedText {
 	if len(s) > maxClaimText || !utf8.ValidString(s) {
 		return ""
 	}
-	return s
+	return sharedText(s)
 }
 
 func decodeClaim(st *stmt.Statement) (*claimBody, error) {
@@ -242,9 +242,9 @@ func decodeClaim(st *stmt.Statement) (*claimBody, error) {
 func (b *claimBody) claim(r rec) Claim {
 	return Claim{
 		Node: r.author, Instance: b.Instance.String(), Owner: b.Owner, Slot: b.Slot, Generation: b.Generation,
-		Phase: b.Phase, Ready: b.Ready, Reason: b.Reason, Pack: b.Pack, Address: b.Address,
-		Address6: b.Address6, MeshKey: b.MeshKey, SSHHostKey: b.SSHHostKey, Endpoint: b.Endpoint,
-		Accel: b.Accel, SpecGeneration: b.SpecGeneration, StartedAt: b.StartedAt, ReadyAt: b.ReadyAt,
+		Phase: ClaimPhase(b.Phase), Ready: b.Ready, Reason: string(b.Reason), Pack: string(b.Pack), Address: string(b.Address),
+		Address6: string(b.Address6), MeshKey: string(b.MeshKey), SSHHostKey: string(b.SSHHostKey), Endpoint: string(b.Endpoint),
+		Accel: string(b.Accel), SpecGeneration: b.SpecGeneration, StartedAt: b.StartedAt, ReadyAt: b.ReadyAt,
 		Epoch: r.epoch, Seq: r.seq,
 	}
 }

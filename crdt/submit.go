@@ -14,7 +14,8 @@ import (
 // them; it returns their IDs in the order given. Statements that are held
 // already are no error. All are verified before the first is merged; an error
 // names the statement, and then those before it may have been merged. When
-// Submit returns nil, all are on disk.
+// Submit returns nil, all are on disk. The Replica keeps raws: they must not change
+// afterwards.
 //
 // The admission of this node itself is merged also when its invite is over: a
 // member that lost its disk is still one, and whether others let it in is for
