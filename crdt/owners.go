@@ -32,7 +32,8 @@ type ownerState struct {
 type ownerStmt struct {
 	rec
 	body   ownerBody
-	opaque bool // holds fields this version does not know: never subsumed
+	pages  uint64 // see ownerBody.pages
+	opaque bool   // holds fields this version does not know: never subsumed
 	// spare: all that this version knows of it another held one says too. It is held
 	// as long as there is room. What made it so is only ever dropped for one that
 	// does as well.
@@ -48,7 +49,7 @@ func (s *State) applyOwner(st *stmt.Statement, read *reading) (bool, error) {
 	}
 	body := read.owner
 	o := s.ownOwner(st.Author)
-	add := &ownerStmt{rec: recOf(st), body: body, opaque: read.opaque}
+	add := &ownerStmt{rec: recOf(st), body: body, pages: body.pages(), opaque: read.opaque}
 	var drop, spare []*ownerStmt
 	for _, have := range o.stmts { // any order: any that covers refuses, all that are covered go
 		switch {
@@ -137,7 +138,20 @@ func (s *State) extendOwner(owner stmt.Key, o *ownerState, b ownerBody) {
 // says says whether every fact of o is also one of s; of two with equal facts the
 // first by compareOwnerStmts says what the other does.
 func (s *ownerStmt) says(o *ownerStmt) bool {
+	if o.pages&^s.pages != 0 { // the usual case: o names an instance of another page
+		return false
+	}
 	return s.body.subsumes(o.body) && (!o.body.subsumes(s.body) || compareOwnerStmts(s, o) < 0)
+}
+
+// pages has a bit for each page on which b names an instance, live or dead.
+func (b ownerBody) pages() (set uint64) {
+	for _, list := range [][]DocID{b.Live, b.Dead} {
+		for _, d := range list {
+			set |= 1 << pageOf(d)
+		}
+	}
+	return set
 }
 
 // lastSpare is the last by compareOwnerStmts of the spare statements that are held

@@ -38,7 +38,7 @@ func TestOwnerStatementsAreOrdered(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		a, b, c := drawOwnerBody(t), drawOwnerBody(t), drawOwnerBody(t)
 		of := func(n byte, b ownerBody) *ownerStmt {
-			return &ownerStmt{rec: rec{id: stmt.ID{n}}, body: b, opaque: rapid.IntRange(0, 4).Draw(t, "opaque") == 0}
+			return &ownerStmt{rec: rec{id: stmt.ID{n}}, body: b, pages: b.pages(), opaque: rapid.IntRange(0, 4).Draw(t, "opaque") == 0}
 		}
 		if a.subsumes(b) && b.subsumes(c) && !a.subsumes(c) {
 			t.Fatalf("not transitive: %+v, %+v, %+v", a, b, c)
@@ -226,4 +226,23 @@ func TestOwnerAddsUp(t *testing.T) {
 			}
 		}
 	})
+}
+
+// The comparison of pages never hides that one statement subsumes another.
+func TestSubsumingStatementCoversAllPages(t *testing.T) {
+	bodies := []ownerBody{{}}
+	for _, d := range []DocID{{0}, {1}, {4}, {255}} { // each is absent, live or dead
+		for _, b := range bodies {
+			live, dead := b, b
+			live.Live, dead.Dead = append(slices.Clip(b.Live), d), append(slices.Clip(b.Dead), d)
+			bodies = append(bodies, live, dead)
+		}
+	}
+	for _, a := range bodies {
+		for _, b := range bodies {
+			if a.subsumes(b) && b.pages()&^a.pages() != 0 {
+				t.Fatalf("%v subsumes %v, but has pages %b of %b", a, b, a.pages(), b.pages())
+			}
+		}
+	}
 }
