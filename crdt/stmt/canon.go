@@ -171,10 +171,7 @@ func walkMap(b []byte, at, next int, pairs uint64, depth int, each func(key, val
 	}
 	var prev []byte
 	for i := range pairs {
-		if next >= len(b) || b[next]>>5 != majorText {
-			return 0, fmt.Errorf("%w: map key is no text at byte %d", ErrEncoding, next)
-		}
-		end, err := checkValue(b, next, depth+1)
+		text, end, err := checkKey(b, next)
 		if err != nil {
 			return 0, err
 		}
@@ -191,15 +188,36 @@ func walkMap(b []byte, at, next int, pairs uint64, depth int, each func(key, val
 		if each == nil {
 			continue
 		}
-		text, err := stringOf(key, majorText)
-		if err == nil {
-			err = each(text, b[end:next:next])
-		}
-		if err != nil {
+		if err := each(text, b[end:next:next]); err != nil {
 			return 0, err
 		}
 	}
 	return next, nil
+}
+
+// checkKey checks the map key at b[at:], and returns its text and where it ends.
+func checkKey(b []byte, at int) (text []byte, end int, err error) {
+	if at >= len(b) || b[at]>>5 != majorText {
+		return nil, 0, fmt.Errorf("%w: map key is no text at byte %d", ErrEncoding, at)
+	}
+	// Nearly every key is a short ASCII word, whose head is one byte.
+	n := int(b[at] & 31)
+	if end = at + 1 + n; n < 24 && end <= len(b) && isASCII(b[at+1:end]) {
+		return b[at+1 : end : end], end, nil
+	}
+	if end, err = checkValue(b, at, 0); err != nil {
+		return nil, 0, err
+	}
+	text, err = stringOf(b[at:end], majorText)
+	return text, end, err
+}
+
+func isASCII(b []byte) bool {
+	var all byte
+	for _, c := range b {
+		all |= c
+	}
+	return all < utf8.RuneSelf
 }
 
 // checkHead reads one head and insists on its shortest form.
