@@ -110,6 +110,8 @@ func (w *swarm) open(ctx context.Context, p *source) (Bulk, error) {
 	if err != nil {
 		w.mu.Lock()
 		w.noBulk = true
+		p.unreachable()
+		w.changed()
 		w.mu.Unlock()
 		return nil, err
 	}

@@ -58,6 +58,10 @@ type source struct {
 	refused int // leaves it said it has and then had not
 }
 
+// unreachable notes that no stream to p could be opened. No share of the segments is
+// left to p until it reports progress.
+func (p *source) unreachable() { p.moved = time.Time{} }
+
 // work is the shared state of a fetch. Callers serialise access.
 type work struct {
 	self     peer.ID

@@ -30,3 +30,25 @@ func TestEverySegmentFallsToSomeFetcher(t *testing.T) {
 		}
 	}
 }
+
+// An origin also names fetchers that have left since. Waiting for one costs fellowTime.
+func TestNoShareIsLeftToAnUnreachableFetcher(t *testing.T) {
+	now := time.Now()
+	w := &swarm{
+		j: &job{fetcher: fakeFetcher{newFakeNet(), "node"}}, wake: make(chan struct{}),
+		work: newWork("node", nil, now, rand.New(rand.NewPCG(1, 2))),
+	}
+	w.work.segments = []segment{{count: 2, missing: 2}}
+	away := &source{id: "away", moved: now}
+	w.work.sources[away.id] = away
+	if _, err := w.open(t.Context(), away); err == nil {
+		t.Fatal("opened a stream to a peer that is away")
+	}
+	if len(w.work.fellows(now)) != 0 {
+		t.Error("an unreachable fetcher still has a share")
+	}
+	w.work.update(away, []bits{{1}}, now)
+	if len(w.work.fellows(now)) != 1 {
+		t.Error("the fetcher has no share after it reported progress")
+	}
+}
