@@ -22,8 +22,8 @@ import (
 func init() {
 	register(measurement{
 		Figures: []figure{
-			{Name: "fetch-ratio", Unit: "x-of-raw-stream", Target: 0.6},
-			{Name: "fetch-durable-ratio", Unit: "x-of-raw-stream-and-fsync", Target: 0.6},
+			{Name: "fetch-ratio", Unit: "x-of-raw-stream", Target: 0.75},
+			{Name: "fetch-durable-ratio", Unit: "x-of-raw-stream-and-fsync", Target: 1},
 			{Name: "fetch-cpu-ratio", Unit: "x-of-raw-stream", Target: 2.5, AtMost: true},
 			{Name: "fetch-bitswap-ratio", Unit: "x-of-raw-stream", Target: 0.45},
 			{Name: "fetch-bitswap-durable-ratio", Unit: "x-of-raw-stream-and-fsync", Target: 0.45},

@@ -10,15 +10,15 @@ import (
 func init() {
 	register(measurement{
 		Figures: []figure{
-			{Name: "state-load-ratio", Unit: "x", Target: 1.5, AtMost: true},
+			{Name: "state-load-ratio", Unit: "x", Target: 1.3, AtMost: true},
 			{Name: "state-load-rss", Unit: "MiB", Target: 120, AtMost: true},
-			{Name: "state-update-ratio", Unit: "x", Target: 5, AtMost: true},
+			{Name: "state-update-ratio", Unit: "x", Target: 4.5, AtMost: true},
 			{Name: "state-claim-ratio", Unit: "x", Target: 5, AtMost: true},
 		},
 		Run: measureStateLoad,
 	})
 	register(measurement{
-		Figures: []figure{{Name: "state-claims-rss", Unit: "MiB", Target: 250, AtMost: true}},
+		Figures: []figure{{Name: "state-claims-rss", Unit: "MiB", Target: 200, AtMost: true}},
 		Run:     measureStateClaims,
 	})
 }
