@@ -7,8 +7,6 @@ import (
 	"io/fs"
 	"os"
 	"path/filepath"
-	"slices"
-	"strings"
 	"sync"
 	"time"
 
@@ -218,67 +216,6 @@ func (w *worker) run(ctx context.Context) (deleted bool) {
 	}
 }
 
-// watched is the event stream of one instance.
-type watched struct {
-	inst   instance
-	events <-chan Status
-	cancel context.CancelFunc
-}
-
-// follow switches to inst, which may be nil.
-func (x *watched) follow(ctx context.Context, inst instance) {
-	if x.inst == inst {
-		return
-	}
-	x.end()
-	if inst != nil {
-		watchCtx, cancel := context.WithCancel(ctx)
-		*x = watched{inst: inst, events: inst.watch(watchCtx), cancel: cancel}
-	}
-}
-
-func (x *watched) end() {
-	if x.cancel != nil {
-		x.cancel()
-	}
-	*x = watched{}
-}
-
-// follow takes the instance's report over.
-func (w *worker) follow(s Status) {
-	if s.Ready || !s.AgentAt.IsZero() && s.Phase != Failed && time.Since(s.AgentAt) >= steadyRun {
-		w.keepData()
-	}
-	w.tellBridge(s)
-	before := w.snapshot()
-	if s.ShimPID != 0 && s.ShimPID == before.ShimPID && !before.AgentAt.IsZero() && s.StartedAt.After(before.StartedAt) {
-		w.m.tell(Event{ID: w.id, What: Rebooted})
-	}
-	w.set(func(st *Status) {
-		s.ID, s.Launches = w.id, st.Launches
-		if s.Incarnation == "" {
-			s.Incarnation, s.Restart = st.Incarnation, st.Restart
-		}
-		*st = s
-		if s.Phase == Running {
-			w.cause = ""
-		}
-	})
-}
-
-// tellBridge tells what is new about the guest's address on the operator's bridge.
-func (w *worker) tellBridge(s Status) {
-	w.mu.Lock()
-	before := w.status
-	w.mu.Unlock()
-	if s.BridgeAddress != "" && s.BridgeAddress != before.BridgeAddress {
-		w.m.tell(Event{ID: w.id, What: OnBridge, Reason: s.BridgeAddress})
-	}
-	if s.BridgeProblem != "" && s.BridgeProblem != before.BridgeProblem {
-		w.m.tell(Event{ID: w.id, What: NotOnBridge, Reason: s.BridgeProblem})
-	}
-}
-
 // notePack has the definition of a VM that runs as it is wanted name its pack, where an
 // older version wrote it.
 func (w *worker) notePack(pack string) error {
@@ -301,78 +238,6 @@ func (w *worker) redefine(change func(*VM)) error {
 	}
 	w.prepared(spec)
 	return nil
-}
-
-// keepData notes that the disk holds data from here on.
-func (w *worker) keepData() {
-	w.mu.Lock()
-	volumes := w.size.VolumeBytes > 0
-	known := w.data && (w.kept || !volumes)
-	w.data, w.kept = true, w.kept || volumes
-	w.mu.Unlock()
-	if known {
-		return
-	}
-	err := markData(w.dir)
-	if volumes {
-		err = errors.Join(err, markData(volumeDir(w.dir)))
-	}
-	if err != nil {
-		w.m.log.Error("disk", "instance", w.id, "error", err)
-	}
-	w.m.notify()
-}
-
-// ended: the VM's events have ended, though nobody asked here for its end.
-func (w *worker) ended(ctx context.Context) {
-	if ctx.Err() != nil {
-		return // events end with the Manager too
-	}
-	w.setInstance(nil)
-	w.unsure = true
-	if err := w.adopt(ctx); err != nil {
-		w.m.log.Error("VM lost sight of", "instance", w.id, "error", err)
-		return
-	}
-	if w.running() != nil {
-		return // only the connection was lost
-	}
-	w.mu.Lock()
-	s := w.status // without the cause of an earlier failure
-	w.mu.Unlock()
-	if !s.StartedAt.IsZero() && time.Since(s.StartedAt) > steadyRun {
-		w.failures = 0
-	}
-	w.m.tell(Event{ID: w.id, What: Ended, Reason: s.Reason, Cause: causeOf(s.Reason), Retry: w.failed(s.Reason)})
-}
-
-// backOff counts a failure and returns how long to wait after it.
-func (w *worker) backOff() time.Duration {
-	w.failures++
-	delay := w.m.cfg.Backoff << min(w.failures-1, 6)
-	w.notUntil = time.Now().Add(delay)
-	return delay
-}
-
-// forgive forgets the failures of what its owner has changed or stopped.
-func (w *worker) forgive() {
-	w.failures, w.notUntil = 0, time.Time{}
-	w.mu.Lock()
-	defer w.mu.Unlock()
-	w.cause = ""
-}
-
-// failed shows a failure and sets the back-off.
-func (w *worker) failed(reason string) time.Duration {
-	delay := w.backOff()
-	if reason == "" {
-		reason = "the VM ended"
-	}
-	w.set(func(st *Status) {
-		st.Phase, st.Ready, st.PID, st.ShimPID, st.HeldUntil = Failed, false, 0, 0, 0
-		st.Reason, w.cause = reason, reason
-	})
-	return delay
 }
 
 // step does one thing towards what is wanted. retry > 0 asks to be called again
@@ -560,48 +425,4 @@ func orElse(s, t string) string {
 		return s
 	}
 	return t
-}
-
-// authorize brings the owner's keys into the running guest, unless it is known to
-// have them: what an earlier Manager gave it is not written down.
-func (w *worker) authorize(ctx context.Context, keys []string) error {
-	if w.keys != nil && slices.Equal(*w.keys, keys) {
-		return nil
-	}
-	if err := w.running().tell(ctx, shimRequest{Op: opAuthorize, Keys: keys}); err != nil {
-		return fmt.Errorf("authorize keys: %w", err)
-	}
-	w.keys = &keys
-	return nil
-}
-
-// changedSecrets names those that differ; their values are nobody's business.
-func changedSecrets(before, after []guest.Secret) string {
-	var names []string
-	for _, list := range [][2][]guest.Secret{{after, before}, {before, after}} {
-		for _, s := range list[0] {
-			same := func(o guest.Secret) bool { return guest.EqualSecrets([]guest.Secret{o}, []guest.Secret{s}) }
-			if !slices.ContainsFunc(list[1], same) && !slices.Contains(names, s.Name) {
-				names = append(names, s.Name)
-			}
-		}
-	}
-	slices.Sort(names)
-	return strings.Join(names, ", ")
-}
-
-// giveSecrets brings the secrets into the running guest, unless it is known to
-// have them, or they are not known.
-func (w *worker) giveSecrets(ctx context.Context, secrets []guest.Secret) error {
-	if secrets == nil || w.secrets != nil && guest.EqualSecrets(*w.secrets, secrets) {
-		return nil
-	}
-	if err := w.running().tell(ctx, shimRequest{Op: opSecrets, Secrets: secrets}); err != nil {
-		return fmt.Errorf("give secrets: %w", err)
-	}
-	if w.secrets != nil {
-		w.m.tell(Event{ID: w.id, What: NewSecrets, Reason: changedSecrets(*w.secrets, secrets)})
-	}
-	w.secrets = &secrets
-	return nil
 }
