@@ -57,8 +57,8 @@ func commandLine(init string) string {
 const sandbox = "on,obsolete=deny,elevateprivileges=deny,spawn=deny,resourcecontrol=deny"
 
 // qemuArgv is the emulator's command line: a pure function of its arguments.
-// accel is "kvm" or "tcg".
-func qemuArgv(qemu, accel string, vm VM, fd descriptors) []string {
+func qemuArgv(spec shimSpec, fd descriptors) []string {
+	qemu, accel, vm := spec.QEMU, spec.Accel, spec.VM
 	cpu, acceleration := "host", "kvm"
 	if accel == "tcg" {
 		// With erms a guest copies memory byte by byte, and la57 adds a level to each page walk.
@@ -68,6 +68,9 @@ func qemuArgv(qemu, accel string, vm VM, fd descriptors) []string {
 	if fd.ram != 0 {
 		machine += ",mem-merge=off,memory-backend=ram" // nobody tells by timing what another guest has
 		kernelLine = kernelArgs + " " + guest.TemplateVariable + "=1"
+	}
+	if accel == "tcg" && spec.CounterKHz != 0 {
+		kernelLine += fmt.Sprintf(" tsc_early_khz=%d", spec.CounterKHz)
 	}
 	q := command.NewQemuBuilder(qemu, []string{
 		"-name", "guest=" + vm.ID,
@@ -111,7 +114,7 @@ func qemuArgv(qemu, accel string, vm VM, fd descriptors) []string {
 	add("-device", "virtio-net-pci", "netdev=nic", "mac="+macAddress, "romfile=")
 	if fd.bridge != 0 { // after the first card, which the guest finds by that
 		add("-netdev", "tap", "id=bridge", fmt.Sprintf("fd=%d", fd.bridge))
-		add("-device", "virtio-net-pci", "netdev=bridge", "mac="+fd.bridgeMAC, "romfile=")
+		add("-device", "virtio-net-pci", "netdev=bridge", "mac="+fd.bridgeMAC, "romfile=", "addr=0xf") // the disks keep their slots
 	}
 	for i, f := range fd.lowers {
 		args = append(args, drive(guest.SerialOf(i, filepath.Base(vm.Lowers[i])), f, i+1, true, layerAddress(i))...)
@@ -122,7 +125,18 @@ func qemuArgv(qemu, accel string, vm VM, fd descriptors) []string {
 	if fd.volumes != 0 {
 		args = append(args, drive(guest.VolumesSerial, fd.volumes, len(fd.lowers)+2, false, "")...)
 	}
+	if fd.template && len(fd.lowers) > 0 {
+		args = append(args, placeholder(guest.DiskSerial)...)
+		if vm.VolumeBytes > 0 {
+			args = append(args, placeholder(guest.VolumesSerial)...)
+		}
+	}
 	return args
+}
+
+// placeholder is an empty disk of a pack's template, in the slot of a writable one.
+func placeholder(serial string) []string {
+	return []string{"-blockdev", "driver=null-co,read-zeroes=on,node-name=" + serial, "-device", "virtio-blk-pci,drive=" + serial + ",serial=" + serial}
 }
 
 // layerAddress packs eight layers into a PCI slot: the bus has 32 slots, and a

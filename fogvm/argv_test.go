@@ -17,7 +17,7 @@ func TestArgvGolden(t *testing.T) {
 	vm := VM{ID: "web-0", VCPU: 4, MemoryBytes: 640 << 20, DiskBytes: 5 << 30, Lowers: []string{"/s/layer", "/s/modules", "/s/rootfs"}}
 	fd := descriptors{qmp: 3, console: 4, agent: 5, nic: 6, kernel: 7, initrd: 8, disk: 9, lowers: []int{10, 11, 12}}
 	for _, accel := range []string{"kvm", "tcg"} {
-		got := strings.Join(qemuArgv("/usr/bin/qemu-system-x86_64", accel, vm, fd), "\n") + "\n"
+		got := strings.Join(qemuArgv(shimSpec{QEMU: "/usr/bin/qemu-system-x86_64", Accel: accel, VM: vm}, fd), "\n") + "\n"
 		golden := filepath.Join("testdata", "argv-"+accel+".txt")
 		if *update {
 			if err := os.WriteFile(golden, []byte(got), 0o644); err != nil {
@@ -37,7 +37,7 @@ func TestArgvGolden(t *testing.T) {
 // TestArgvOfBridge: the card on an operator's bridge comes after the first one, by which
 // the guest finds the mesh.
 func TestArgvOfBridge(t *testing.T) {
-	all := strings.Join(qemuArgv("qemu", "tcg", VM{ID: "web-0"}, descriptors{nic: 6, bridge: 13, bridgeMAC: "02:00:00:00:00:01"}), " ")
+	all := strings.Join(qemuArgv(shimSpec{QEMU: "qemu", Accel: "tcg", VM: VM{ID: "web-0"}}, descriptors{nic: 6, bridge: 13, bridgeMAC: "02:00:00:00:00:01"}), " ")
 	first := strings.Index(all, "mac="+macAddress)
 	second := strings.Index(all, "-netdev tap,id=bridge,fd=13 -device virtio-net-pci,netdev=bridge,mac=02:00:00:00:00:01,romfile=")
 	if first < 0 || second < first {
@@ -49,7 +49,7 @@ func TestArgvOfBridge(t *testing.T) {
 // folder of the host.
 func TestArgvHasNoPaths(t *testing.T) {
 	vm := VM{ID: "web-0", VCPU: 1, MemoryBytes: 128 << 20, Kernel: "/secret/k", Initrd: "/secret/i", Lowers: []string{"/secret/l"}}
-	for _, arg := range qemuArgv("qemu", "tcg", vm, descriptors{lowers: []int{9}}) {
+	for _, arg := range qemuArgv(shimSpec{QEMU: "qemu", Accel: "tcg", VM: vm}, descriptors{lowers: []int{9}}) {
 		if strings.Contains(arg, "/secret") {
 			t.Errorf("path in %q", arg)
 		}
@@ -60,8 +60,18 @@ func TestArgvHasNoPaths(t *testing.T) {
 func TestArgvNamesTheInit(t *testing.T) {
 	for init, want := range map[string]bool{"": false, guest.InitAgent: false, guest.InitSystemd: true} {
 		vm := VM{Guest: guest.Config{Init: init}}
-		if got := strings.Contains(strings.Join(qemuArgv("qemu", "tcg", vm, descriptors{}), " "), " FORMATION_INIT=systemd"); got != want {
+		if got := strings.Contains(strings.Join(qemuArgv(shimSpec{QEMU: "qemu", Accel: "tcg", VM: vm}, descriptors{}), " "), " FORMATION_INIT=systemd"); got != want {
 			t.Errorf("INIT %q: %v", init, got)
+		}
+	}
+}
+
+// With KVM the guest learns it from kvmclock.
+func TestAnEmulatedGuestIsToldTheRateOfItsClock(t *testing.T) {
+	for accel, want := range map[string]bool{"tcg": true, "kvm": false} {
+		argv := strings.Join(qemuArgv(shimSpec{Accel: accel, CounterKHz: 2400000}, descriptors{}), " ")
+		if strings.Contains(argv, " tsc_early_khz=2400000 ") != want {
+			t.Errorf("%s: %s", accel, argv)
 		}
 	}
 }

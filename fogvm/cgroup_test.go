@@ -112,7 +112,7 @@ func TestCgroupParentsBesideV1(t *testing.T) {
 }
 
 func TestTranslationBufferFitsTheOverhead(t *testing.T) {
-	argv := strings.Join(qemuArgv("qemu", "tcg", VM{}, descriptors{}), " ")
+	argv := strings.Join(qemuArgv(shimSpec{QEMU: "qemu", Accel: "tcg", VM: VM{}}, descriptors{}), " ")
 	if !strings.Contains(argv, "tb-size=256") || translationBuffer > overhead/2 {
 		t.Errorf("buffer %d, overhead %d: %s", translationBuffer, overhead, argv)
 	}

@@ -104,7 +104,7 @@ func startMachine(dir string, spec shimSpec, bridge *openCard, from *template, s
 			fd.ram = inherit(ram)
 		}
 	}
-	if spec.VM.VolumeBytes > 0 {
+	if spec.VM.VolumeBytes > 0 && !fd.template {
 		err = errors.Join(err, open(&fd.volumes, filepath.Join(volumeDir(dir), diskFile), os.O_RDWR, false))
 	}
 	for i, path := range spec.VM.Lowers {
@@ -128,7 +128,7 @@ func startMachine(dir string, spec shimSpec, bridge *openCard, from *template, s
 	}
 	m.qmp = newQMP(conns[0], m.onEvent)
 	m.console, m.agent, m.nic = conns[1], conns[2], conns[3]
-	argv := qemuArgv(spec.QEMU, spec.Accel, spec.VM, fd)
+	argv := qemuArgv(spec, fd)
 	if err := m.start(argv, inherited, spec); err != nil {
 		m.close()
 		return nil, err
@@ -176,9 +176,6 @@ func (m *machine) start(argv []string, files []*os.File, spec shimSpec) error {
 		// thread must live exactly as long as QEMU.
 		runtime.LockOSThread()
 		err := shieldQEMU()
-		if err == nil && spec.makesTemplate() {
-			err = lowerPriority()
-		}
 		if err == nil {
 			err = cmd.Start()
 		}
@@ -194,15 +191,6 @@ func (m *machine) start(argv []string, files []*os.File, spec shimSpec) error {
 	}
 	m.pid, m.exited = cmd.Process.Pid, exited
 	return nil
-}
-
-// lowerPriority adds templateNice to the nice value of this thread, which QEMU inherits.
-func lowerPriority() error {
-	priority, err := unix.Getpriority(unix.PRIO_PROCESS, 0) // Linux answers 20 - nice
-	if err != nil {
-		return err
-	}
-	return unix.Setpriority(unix.PRIO_PROCESS, 0, 20-priority+templateNice)
 }
 
 func (m *machine) signal(sig syscall.Signal) error {

@@ -20,15 +20,18 @@ import (
 
 	"golang.org/x/sync/errgroup"
 	"golang.org/x/sys/unix"
+
+	"github.com/formthefog/formation/fogvm/internal/tsc"
 )
 
 // qemuHypervisor runs each VM under a shim process.
 type qemuHypervisor struct {
-	cfg       Config
-	log       *slog.Logger
-	accels    string
-	warning   string
-	templates *templatePool
+	cfg        Config
+	log        *slog.Logger
+	accels     string
+	warning    string
+	templates  *templatePool
+	counterKHz uint64 // of this host
 }
 
 func newQEMU(cfg Config) (hypervisor, error) {
@@ -47,7 +50,7 @@ func newQEMU(cfg Config) (hypervisor, error) {
 	if err := sweepCgroups(cgroupRoot, time.Now()); err != nil {
 		cfg.Logger.Warn("cgroups are left behind", "error", err)
 	}
-	q := &qemuHypervisor{cfg: cfg, log: cfg.Logger}
+	q := &qemuHypervisor{cfg: cfg, log: cfg.Logger, counterKHz: tsc.KHz()}
 	q.templates = newTemplatePool(cfg.Logger, q)
 	if cfg.Bridge != nil {
 		if err := cfg.Bridge.Check(); err != nil {
@@ -104,7 +107,7 @@ func (q *qemuHypervisor) start(ctx context.Context, dir string, vm VM) (instance
 		return nil, err
 	}
 	accel, _ := q.accel()
-	spec := shimSpec{VM: vm, QEMU: binary, Accel: accel, MayEmulate: q.mayEmulate(), Initramfs: image, UID: uid, GID: gid,
+	spec := shimSpec{VM: vm, QEMU: binary, Accel: accel, MayEmulate: q.mayEmulate(), CounterKHz: q.counterKHz, Initramfs: image, UID: uid, GID: gid,
 		StopTimeout: cmp.Or(vm.StopTimeout, q.cfg.StopTimeout), Egress: q.cfg.Egress, Bridge: q.cfg.Bridge.card(vm.ID, vm.OwnerKey)}
 	from, err := q.takeTemplate(vm, accel)
 	if err != nil {

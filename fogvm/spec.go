@@ -32,6 +32,8 @@ type shimSpec struct {
 	UID         uint32        `json:"uid,omitempty"` // QEMU's; 0: as the shim
 	GID         uint32        `json:"gid,omitempty"`
 	StopTimeout time.Duration `json:"stop_timeout"`
+	// CounterKHz is what an emulated guest is told of its clock, see package tsc; 0: nothing.
+	CounterKHz uint64 `json:"counter_khz,omitempty"`
 	// Egress are Config.Egress.
 	Egress []netip.Prefix `json:"egress,omitempty"`
 	// Bridge is the guest's second network card; nil: it has none.

@@ -46,9 +46,10 @@ func (q *qemuHypervisor) recipes(vm VM, accel string) ([]recipe, error) {
 		return nil, err
 	}
 	pack := base
-	load := guest.PreloadFor(vm.Guest, len(vm.Lowers), vm.MemoryBytes)
+	load := guest.PreloadFor(vm.Guest, vm.MemoryBytes)
 	pack.of, pack.vm.Lowers, pack.vm.Pack, pack.load = PackTemplate, vm.Lowers, vm.Pack, &load
-	if pack.kind, err = kindOf(vm.Lowers, base.kind, load); err != nil {
+	pack.vm.VolumeBytes = min(vm.VolumeBytes, MinDisk) // it has a placeholder for them, or none
+	if pack.kind, err = kindOf(vm.Lowers, base.kind, load, pack.vm.VolumeBytes); err != nil {
 		return nil, err
 	}
 	return []recipe{pack, base}, nil

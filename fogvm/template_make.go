@@ -20,7 +20,7 @@ import (
 const (
 	// templateTime is how long a machine may take until it can be saved.
 	templateTime = 10 * time.Minute
-	// templateNice gives that machine a tenth of the processor time that a guest gets.
+	// templateNice gives that machine a tenth of a guest's processor time while it reads a pack.
 	templateNice = 10
 )
 
@@ -67,7 +67,7 @@ func seal(f *os.File) error {
 // fillTemplate runs the machine whose memory t is. It mounts an owner's layers, so it is
 // confined like a guest: it has a user and a cgroup of its own. Its network leads nowhere.
 func (q *qemuHypervisor) fillTemplate(ctx context.Context, r recipe, t *template) (err error) {
-	spec, cache := shimSpec{VM: r.vm, Accel: r.accel}, filepath.Join(q.cfg.Dir, cacheDir)
+	spec, cache := shimSpec{VM: r.vm, Accel: r.accel, CounterKHz: q.counterKHz}, filepath.Join(q.cfg.Dir, cacheDir)
 	if spec.QEMU, err = exec.LookPath(q.cfg.QEMU); err != nil {
 		return err
 	}
@@ -85,14 +85,17 @@ func (q *qemuHypervisor) fillTemplate(ctx context.Context, r recipe, t *template
 		return err
 	}
 	defer m.close()
-	if err := errors.Join(unconfined, group.giveWay(), group.enter(m.pid)); err != nil {
+	if err := errors.Join(unconfined, group.enter(m.pid)); err != nil {
 		q.log.Debug("a template is made outside its cgroup", "error", err) // each shim warns of the same
 	}
 	console := &tailWriter{to: io.Discard}
 	var reading sync.WaitGroup
 	reading.Go(func() { _, _ = io.Copy(console, m.console) }) // ends with QEMU
 	stop := context.AfterFunc(ctx, m.close)
-	err = m.saveWhenWaiting(ctx, r.load, t)
+	err = q.prepareTemplate(m, group, r.load)
+	if err == nil {
+		err = m.save(ctx, t)
+	}
 	stop()
 	m.kill("it is saved")
 	<-m.exited
@@ -104,10 +107,27 @@ func (q *qemuHypervisor) fillTemplate(ctx context.Context, r recipe, t *template
 	return nil
 }
 
-func (m *machine) saveWhenWaiting(ctx context.Context, load *guest.Preload, t *template) error {
-	if err := guest.AwaitTemplate(m.agent, load); err != nil {
+// prepareTemplate returns when the machine can be saved. It boots at the usual priority, since
+// a starved kernel measures its timers wrongly.
+func (q *qemuHypervisor) prepareTemplate(m *machine, group *cgroup, load *guest.Preload) error {
+	hung := time.AfterFunc(bootTurn, m.close)
+	agent, err := guest.AwaitTemplate(m.agent)
+	if !hung.Stop() {
+		return fmt.Errorf("%s within %v", endedNoBoot, bootTurn)
+	}
+	if err == nil {
+		err = agent.CheckClock()
+	}
+	if err != nil || load == nil {
 		return err
 	}
+	if err := errors.Join(group.giveWay(), unix.Setpriority(unix.PRIO_PGRP, m.pid, templateNice)); err != nil {
+		q.log.Debug("a template is made at the usual priority", "error", err)
+	}
+	return agent.Preload(*load)
+}
+
+func (m *machine) save(ctx context.Context, t *template) error {
 	<-m.greeted
 	if err := m.qmp.execute(ctx, "stop"); err != nil {
 		return err

@@ -157,7 +157,8 @@ func TestWhichMachinesShareATemplate(t *testing.T) {
 		shared string
 	}{
 		{"replica", func(vm *VM) { vm.ID, vm.Guest.Slot, vm.Fenced = "a-1", 1, true }, "[pack base]"},
-		{"disk", func(vm *VM) { vm.DiskBytes, vm.VolumeBytes = 1<<30, 1<<30 }, "[pack base]"},
+		{"disk", func(vm *VM) { vm.DiskBytes = 1 << 30 }, "[pack base]"},
+		{"number of disks", func(vm *VM) { vm.VolumeBytes = 1 << 30 }, "[base]"},
 		{"environment", func(vm *VM) { vm.Guest.Env = []guest.EnvVar{{Key: "A", Value: "b"}} }, "[pack base]"},
 		{"layer", func(vm *VM) { vm.Lowers = []string{file("app", ""), vm.Lowers[0]} }, "[base]"},
 		{"content of a layer", func(*VM) { file("root", "repaired") }, "[base]"},

@@ -13,6 +13,7 @@ import (
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/fogvm/boottime"
 	"github.com/formthefog/formation/fogvm/guest"
+	"github.com/formthefog/formation/store/run"
 )
 
 // makeTemplateNow gives the Manager a template for a VM without the wait of its pool.
@@ -40,6 +41,7 @@ func TestMachinesFromATemplate(t *testing.T) {
 	r.vm.Lowers = slices.Insert(r.vm.Lowers, len(r.vm.Lowers)-1, filepath.Join(filepath.Dir(r.vm.Kernel), "modules.sqfs"))
 	r.vm.Guest.Instance = strings.Repeat("a", 32)
 	r.vm.Guest.Mesh = &guest.MeshConfig{Network: "test", Owner: stmt.Key{1}, Node: stmt.Key{2}}
+	r.vm.VolumeBytes, r.vm.Guest.Volumes = MinDisk, []run.Volume{{Path: "/data", Bytes: MinDisk}}
 	m := r.manage(t)
 	m.makeTemplateNow(t, r.vm, BaseTemplate)
 	m.makeTemplateNow(t, r.vm, PackTemplate)
@@ -56,6 +58,10 @@ func TestMachinesFromATemplate(t *testing.T) {
 		s := m.await(t, r, id, "ready on the mesh", func(s Status) bool { return ready(s) && s.MeshKey != "" })
 		if s.Template != from {
 			t.Errorf("%s started from %q, want %q", id, s.Template, from)
+		}
+		disks := m.shellIn(t, id, "cd /sys/block; cat vda/serial vda/size vdb/serial vdb/size vd[ab]/queue/write_cache")
+		if want := fmt.Sprintf("%s%d\n%s%d\nwrite back\nwrite back", guest.DiskSerial, r.vm.DiskBytes/512, guest.VolumesSerial, MinDisk/512); disks != want {
+			t.Errorf("%s: its first disks are %q, want %q", id, disks, want)
 		}
 		before := time.Now().Unix()
 		said := strings.Split(m.shellIn(t, id, "date +%s; cat /proc/sys/kernel/random/boot_id /etc/machine-id; od -N16 -An -tx1 /dev/urandom"), "\n")

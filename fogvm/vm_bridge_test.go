@@ -17,7 +17,7 @@ import (
 // TestVMOnABridge has a real guest on the network of an operator.
 func TestVMOnABridge(t *testing.T) {
 	t.Run("booted", func(t *testing.T) { vmOnABridge(t, "") })
-	t.Run("from a template", func(t *testing.T) { vmOnABridge(t, BaseTemplate) })
+	t.Run("from a template", func(t *testing.T) { vmOnABridge(t, PackTemplate) })
 }
 
 func vmOnABridge(t *testing.T, from Template) {

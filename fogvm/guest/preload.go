@@ -9,7 +9,6 @@ import (
 // Preload is what a template of a pack does before it is saved: it mounts the layers, and
 // reads the files that a start is likely to need. It runs none of the pack's programs.
 type Preload struct {
-	Layers int `json:"layers"` // how many disks it has
 	// Programs are read first, with their libraries: absolute paths, or names on the usual PATH.
 	Programs []string `json:"programs"`
 	// Folders are read next, and then the layers above the base, the topmost first.
@@ -21,10 +20,9 @@ type Preload struct {
 // maxPreload bounds the time that a template of a large pack takes to make.
 const maxPreload = 256 << 20
 
-// PreloadFor is the Preload of a guest with that configuration, so many layers and that much
-// memory. It takes from the configuration only what the pack says.
-func PreloadFor(cfg Config, layers int, memory uint64) Preload {
-	p := Preload{Layers: layers, Bytes: int64(min(memory/4, maxPreload)), Programs: []string{"sh", "sshd"},
+// PreloadFor is the Preload of a guest with that configuration and that much memory.
+func PreloadFor(cfg Config, memory uint64) Preload {
+	p := Preload{Bytes: int64(min(memory/4, maxPreload)), Programs: []string{"sh", "sshd"},
 		Folders: []string{"/etc", "/usr/lib/tmpfiles.d", "/lib/systemd/system"}}
 	const enough, longest = 8, 255
 	// In a shell's command line the program is one of the first words.

@@ -18,7 +18,10 @@ import (
 
 // preload carries p out, and returns the layers as it has mounted them.
 func preload(p Preload) ([]string, error) {
-	found, err := waitLayers("/sys", p.Layers, time.Minute)
+	found, err := waitDisks("/sys", 0, time.Minute)
+	if err == nil {
+		err = removePlaceholders(found)
+	}
 	if err != nil {
 		return nil, err
 	}
@@ -197,15 +200,15 @@ func (r *preloader) module(name string) {
 	}
 }
 
-// waitLayers waits until so many layers are there.
-func waitLayers(sys string, count int, limit time.Duration) (map[string]string, error) {
-	for deadline := time.Now().Add(limit); ; time.Sleep(5 * time.Millisecond) {
-		found, err := disks(sys)
-		if err != nil || len(layerSerials(found)) >= max(count, 1) {
-			return found, err
-		}
-		if time.Now().After(deadline) {
-			return nil, fmt.Errorf("layers missing after %s: have %v of %d", limit, found, count)
+// removePlaceholders takes the empty disks off the bus that stand for the writable ones. They
+// have kept the first names free, so /dev/vda is the same disk as after a boot.
+func removePlaceholders(found map[string]string) error {
+	for _, serial := range []string{DiskSerial, VolumesSerial} {
+		if device := found[serial]; device != "" {
+			if err := os.WriteFile("/sys/block/"+path.Base(device)+"/device/../remove", []byte("1"), 0o200); err != nil {
+				return fmt.Errorf("remove the placeholder %s: %w", device, err)
+			}
 		}
 	}
+	return nil
 }

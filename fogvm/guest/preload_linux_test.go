@@ -47,7 +47,7 @@ func TestWhatATemplateReads(t *testing.T) {
 }
 
 func TestPreloadFindsTheProgramOfAShellCommand(t *testing.T) {
-	p := PreloadFor(Config{Workdir: "/app", Entrypoint: []string{"/bin/sh", "-c", "exec ./server --port 80"}}, 3, 512<<20)
+	p := PreloadFor(Config{Workdir: "/app", Entrypoint: []string{"/bin/sh", "-c", "exec ./server --port 80"}}, 512<<20)
 	if !slices.Contains(p.Programs, "/app/server") || p.Bytes != 128<<20 {
 		t.Errorf("%+v", p)
 	}

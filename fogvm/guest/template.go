@@ -1,10 +1,6 @@
 package guest
 
-import (
-	"encoding/json"
-	"fmt"
-	"io"
-)
+import "encoding/json"
 
 // A template is a machine that has booted as far as needs no writable disk, and was saved
 // there. New machines go on from it: its agent reads one line, a Wake, and mounts what it
@@ -26,29 +22,11 @@ type Wake struct {
 	Init  string `json:"init"`  // as InitVariable
 }
 
-// toTemplate is a line that a waiting agent reads. After a Preload it waits again.
+// toTemplate is a line that a waiting agent reads. After all but a Wake it waits again.
 type toTemplate struct {
 	Wake
 	Preload *Preload `json:"preload,omitempty"`
-}
-
-// AwaitTemplate returns when the machine on that control channel can be saved. load is nil
-// for a template of the base.
-func AwaitTemplate(port io.ReadWriter, load *Preload) error {
-	said := make([]byte, len(TemplateWord)+1)
-	if _, err := io.ReadFull(port, said); err != nil {
-		return fmt.Errorf("wait for the agent: %w", err)
-	}
-	if string(said) != TemplateWord+"\n" {
-		return fmt.Errorf("the agent says %q", said)
-	}
-	if load == nil {
-		return nil
-	}
-	if err := json.NewEncoder(port).Encode(toTemplate{Preload: load}); err != nil {
-		return fmt.Errorf("ask the agent to read the pack: %w", err)
-	}
-	return AwaitTemplate(port, nil)
+	Clock   bool     `json:"clock,omitempty"` // is answered by 8 bytes, big-endian: nanoseconds since some moment
 }
 
 const (

@@ -3,6 +3,7 @@ package guest
 import (
 	"bufio"
 	"crypto/ed25519"
+	"encoding/binary"
 	"encoding/json"
 	"errors"
 	"fmt"
@@ -29,8 +30,13 @@ func waitInTemplate() (w Wake, lowers []string, err error) {
 		return w, nil, err
 	}
 	told, err := waitForHost(port)
-	if err == nil && told.Preload != nil {
-		if lowers, err = preload(*told.Preload); err == nil {
+	for begin := time.Now(); err == nil && (told.Clock || told.Preload != nil); {
+		if told.Clock {
+			err = binary.Write(port, binary.BigEndian, int64(time.Since(begin)))
+		} else {
+			lowers, err = preload(*told.Preload)
+		}
+		if err == nil {
 			told, err = waitForHost(port)
 		}
 	}

@@ -165,7 +165,7 @@ func untunedQEMU(e *env) (string, error) {
 	}
 	dir := filepath.Join(e.Dir, "untuned")
 	path := filepath.Join(dir, filepath.Base(qemu))
-	script := fmt.Sprintf("#!/bin/bash\nset -- \"${@/ cryptomgr.notests/}\"\nexec %q \"${@/#max,*/max}\"\n", qemu)
+	script := fmt.Sprintf("#!/bin/bash\nset -- \"${@/ cryptomgr.notests/}\"\nset -- \"${@/ tsc_early_khz=*/}\"\nexec %q \"${@/#max,*/max}\"\n", qemu)
 	// QEMU's user is not this program's.
 	return path, errors.Join(os.Mkdir(dir, 0o755), os.WriteFile(path, []byte(script), 0o755), os.Chmod(e.Dir, 0o711))
 }

@@ -1,0 +1,82 @@
+package guest
+
+import (
+	"encoding/binary"
+	"encoding/json"
+	"fmt"
+	"io"
+	"time"
+)
+
+// Template is the host's end of the control channel of a machine that becomes a template.
+// The machine can be saved whenever no method runs.
+type Template struct{ port io.ReadWriter }
+
+// AwaitTemplate returns when the machine on that channel has booted.
+func AwaitTemplate(port io.ReadWriter) (Template, error) {
+	t := Template{port}
+	return t, t.await()
+}
+
+func (t Template) await() error {
+	said := make([]byte, len(TemplateWord)+1)
+	if _, err := io.ReadFull(t.port, said); err != nil {
+		return fmt.Errorf("wait for the agent: %w", err)
+	}
+	if string(said) != TemplateWord+"\n" {
+		return fmt.Errorf("the agent says %q", said)
+	}
+	return nil
+}
+
+// Preload makes it the template of a pack.
+func (t Template) Preload(load Preload) error {
+	if err := json.NewEncoder(t.port).Encode(toTemplate{Preload: &load}); err != nil {
+		return fmt.Errorf("ask the agent to read the pack: %w", err)
+	}
+	return t.await()
+}
+
+// CheckClock fails if the machine's clock runs too fast or too slow. A kernel measures its
+// clock's rate once, and every machine from the template would inherit a wrong one. Slow
+// answers make the check less exact, and never fail it.
+func (t Template) CheckClock() error {
+	const count, apart, tolerance = 6, 200 * time.Millisecond, 0.01
+	var readings []clockReading
+	tick := time.NewTicker(apart)
+	defer tick.Stop()
+	for range count {
+		now, err := t.readClock()
+		if err != nil {
+			return fmt.Errorf("ask the agent for its clock: %w", err)
+		}
+		for _, then := range readings {
+			passed := (now.uptime - then.uptime).Seconds()
+			least, most := now.asked.Sub(then.answered).Seconds(), now.answered.Sub(then.asked).Seconds()
+			if passed < least*(1-tolerance) || passed > most*(1+tolerance) {
+				return fmt.Errorf("its clock counted %.3f s in %.3f to %.3f s", passed, least, most)
+			}
+		}
+		readings = append(readings, now)
+		<-tick.C
+	}
+	return nil
+}
+
+// clockReading is what a guest's clock said at some time between two of the host's.
+type clockReading struct {
+	asked, answered time.Time
+	uptime          time.Duration
+}
+
+func (t Template) readClock() (r clockReading, err error) {
+	r.asked = time.Now()
+	if err := json.NewEncoder(t.port).Encode(toTemplate{Clock: true}); err != nil {
+		return r, err
+	}
+	if err := binary.Read(t.port, binary.BigEndian, &r.uptime); err != nil {
+		return r, err
+	}
+	r.answered = time.Now()
+	return r, t.await()
+}

@@ -1,0 +1,13 @@
+package tsc
+
+import (
+	"math"
+	"testing"
+)
+
+func TestMeasurementsAgree(t *testing.T) {
+	first, second := float64(KHz()), float64(KHz())
+	if first < 1e5 || first > 1e7 || math.Abs(first/second-1) > 0.001 {
+		t.Errorf("%.0f kHz, and then %.0f", first, second)
+	}
+}
