@@ -62,7 +62,8 @@ func qemuArgv(spec shimSpec, fd descriptors) []string {
 	cpu, acceleration := "host", "kvm"
 	if accel == "tcg" {
 		// With erms a guest copies memory byte by byte, and la57 adds a level to each page walk.
-		cpu, acceleration = "max,erms=off,la57=off", "tcg,thread=multi,tb-size="+strconv.Itoa(translationBuffer>>20)
+		// QEMU has fsrm from version 8 on, and Linux hangs in its boot with fsrm and no erms.
+		cpu, acceleration = "max,erms=off,fsrm=off,la57=off", "tcg,thread=multi,tb-size="+strconv.Itoa(translationBuffer>>20)
 	}
 	machine, kernelLine := "q35,usb=off,vmport=off,smbus=off,sata=off,graphics=off,dump-guest-core=off", commandLine(vm.Guest.Init)
 	if fd.ram != 0 {

@@ -197,7 +197,7 @@ func bootBare(ctx context.Context, e *env, vm fogvm.VM, initramfs, accel string)
 		return 0, err
 	}
 	defer l.Close()
-	cpu := map[string]string{"kvm": "host", "tcg": "max,erms=off,la57=off"}[accel]
+	cpu := map[string]string{"kvm": "host", "tcg": "max,erms=off,fsrm=off,la57=off"}[accel]
 	argv := []string{"-nodefaults", "-nographic", "-machine", "q35", "-accel", accel, "-cpu", cpu,
 		"-m", fmt.Sprintf("%dM", vm.MemoryBytes>>20), "-smp", fmt.Sprint(vm.VCPU),
 		"-kernel", vm.Kernel, "-initrd", initramfs, "-append", "console=ttyS0 quiet", "-serial", "file:" + filepath.Join(e.Dir, "console"),
