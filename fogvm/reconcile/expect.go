@@ -4,6 +4,7 @@ import (
 	"context"
 	"slices"
 
+	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/fogvm"
 	"github.com/formthefog/formation/fogvm/reconcile/plan"
 )
@@ -41,7 +42,10 @@ func (r *Reconciler) expect(ctx context.Context, w plan.World, spare []string) {
 			}
 			vm.OwnerKey, vm.Guest.Mesh = s.Owner.String(), r.cfg.GuestMesh.guest(s, r.cfg.Self)
 		}
-		vms, expected[key] = append(vms, vm), vm
+		// A replica with volumes waits for its node, and nobody takes it over.
+		if expected[key] = vm; vm.VolumeBytes == 0 && s.Phase != crdt.PhaseStopped {
+			vms = append(vms, vm)
+		}
 	}
 	r.expected = expected
 	hypervisor.Expect(vms)

@@ -6,6 +6,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/fogvm"
 	"github.com/formthefog/formation/store"
 )
@@ -29,6 +30,15 @@ func TestTheNodeThatTakesOverHasExpectedIt(t *testing.T) {
 		expected = (*vms)[0]
 		return expected.Validate()
 	})
+	for count, phase := range []crdt.Phase{crdt.PhaseStopped, crdt.PhaseRunning} {
+		o.set(ms[0], func(s *crdt.Spec) { s.Phase = phase })
+		within(t, 20*time.Second, "it expects only what is to run", func() error {
+			if vms := *ms[1].counted.expected.Load(); len(vms) != count {
+				return fmt.Errorf("%s: it expects %v", phase, vms)
+			}
+			return nil
+		})
+	}
 	ms[0].kill()
 	within(t, 30*time.Second, "it runs what it expected", func() error {
 		ms[1].rec.mu.Lock()
