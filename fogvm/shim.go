@@ -281,7 +281,11 @@ func (s *shim) boot(ctx context.Context) (again bool, reason string) {
 	case asked:
 		return false, ""
 	case m.from != nil && !agentSeen && (!hung || s.fence.check() == nil): // else it only lacked a lease
-		s.log.Warn("the machine did not start from its template; it boots", "reason", exitReason(m, exit, consoleTail.String()))
+		why := exitReason(m, exit, consoleTail.String())
+		if hung {
+			why = fmt.Sprintf("%s within %v", endedNoBoot, wakeTurn)
+		}
+		s.log.Warn("the machine did not start from its template; it boots", "reason", why)
 		if err := s.from.close(); err != nil {
 			s.log.Warn("close the template", "error", err)
 		}
