@@ -241,6 +241,9 @@ func (w World) shortage(s *crdt.Spec, nobody string) string {
 			continue
 		}
 		text := fmt.Sprintf("%s %s", w.show(j.Node), j.Reason)
+		if what, ok := strings.CutPrefix(j.Reason, "its "); ok {
+			text = fmt.Sprintf("%s's %s", w.show(j.Node), what)
+		}
 		if n := w.nodeOf(j.Node); n != nil && w.barred(n, &small) != "" {
 			elsewhere = append(elsewhere, text)
 		} else {
