@@ -73,8 +73,12 @@ func qemuArgv(spec shimSpec, fd descriptors) []string {
 	if accel == "tcg" && spec.CounterKHz != 0 {
 		kernelLine += fmt.Sprintf(" tsc_early_khz=%d", spec.CounterKHz)
 	}
+	name := "guest=" + vm.ID
+	if fd.template {
+		name += ",process=" + templateProcess
+	}
 	q := command.NewQemuBuilder(qemu, []string{
-		"-name", "guest=" + vm.ID,
+		"-name", name,
 		"-nodefaults", "-no-user-config", "-no-reboot",
 		"-machine", machine,
 		"-accel", acceleration,

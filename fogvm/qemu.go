@@ -163,6 +163,9 @@ func (m *machine) shutdownReason() string {
 
 func (m *machine) start(argv []string, files []*os.File, spec shimSpec) error {
 	cmd := exec.Command(argv[0], argv[1:]...)
+	if spec.makesTemplate() {
+		cmd.Args[0] = templateProcess
+	}
 	cmd.Dir = "/"
 	cmd.Env = []string{"PATH=" + os.Getenv("PATH"), "HOME=/nonexistent", "LC_ALL=C"}
 	cmd.ExtraFiles = files

@@ -57,6 +57,11 @@ func (m *Manager) keepTemplates(ctx context.Context) {
 	defer q.templates.close()
 	tick := time.NewTicker(templateLook)
 	defer tick.Stop()
+	isWanted := func(kind string) bool {
+		vms, _ := m.mayStart()
+		wanted, _ := q.recipesOfAll(vms) // the next look tells of the error
+		return slices.ContainsFunc(wanted, func(r recipe) bool { return r.kind == kind })
+	}
 	told := ""
 	for {
 		select {
@@ -69,7 +74,7 @@ func (m *Manager) keepTemplates(ctx context.Context) {
 			continue
 		}
 		wanted, err := q.recipesOfAll(vms)
-		if err = errors.Join(err, q.templates.tend(ctx, wanted)); err != nil && err.Error() != told {
+		if err = errors.Join(err, q.templates.tend(ctx, wanted, isWanted)); err != nil && err.Error() != told {
 			told = err.Error()
 			m.log.Warn("some machines will start without a template", "error", err)
 		}

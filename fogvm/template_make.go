@@ -22,6 +22,8 @@ const (
 	templateTime = 10 * time.Minute
 	// templateNice gives that machine a tenth of a guest's processor time while it reads a pack.
 	templateNice = 10
+	// templateProcess is its name in a list of processes, where each QEMU stands for a replica.
+	templateProcess = "form-template"
 )
 
 // makeTemplate boots a machine without a writable disk until it waits, and saves it.

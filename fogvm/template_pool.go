@@ -117,12 +117,24 @@ func (p *templatePool) close() {
 }
 
 // tend drops the templates that are not wanted any more, and makes the first wanted one that
-// is due and fits. One goroutine calls it.
-func (p *templatePool) tend(ctx context.Context, wanted []recipe) error {
+// is due and fits. It gives that one up when isWanted says no. One goroutine calls it.
+func (p *templatePool) tend(ctx context.Context, wanted []recipe, isWanted func(kind string) bool) error {
 	k, err := p.next(wanted)
 	if k == nil {
 		return err
 	}
+	ctx, cancel := context.WithCancel(ctx)
+	defer cancel()
+	go func() {
+		defer cancel()
+		for isWanted(k.kind) {
+			select {
+			case <-ctx.Done():
+				return
+			case <-time.After(time.Second):
+			}
+		}
+	}()
 	begin := time.Now()
 	made, err := p.host.makeTemplate(ctx, k.recipe)
 	p.mu.Lock()

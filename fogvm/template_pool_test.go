@@ -22,9 +22,14 @@ type poolRig struct {
 	used      map[string]uint64
 	failure   error
 	tries     int
+	endless   bool // a template is never done
 }
 
-func (r *poolRig) makeTemplate(_ context.Context, of recipe) (*template, error) {
+func (r *poolRig) makeTemplate(ctx context.Context, of recipe) (*template, error) {
+	if r.endless {
+		<-ctx.Done()
+		return nil, ctx.Err()
+	}
 	if r.tries++; r.failure != nil {
 		return nil, r.failure
 	}
@@ -55,7 +60,7 @@ func recipesNamed(kinds string) (out []recipe) {
 func (r *poolRig) after(d time.Duration, wanted, want string) {
 	r.t.Helper()
 	for end := time.Now().Add(d); time.Now().Before(end); time.Sleep(templateLook) {
-		if err := r.tend(r.t.Context(), recipesNamed(wanted)); err != nil {
+		if err := r.tend(r.t.Context(), recipesNamed(wanted), func(string) bool { return time.Now().Before(end) }); err != nil {
 			r.t.Fatal(err)
 		}
 	}
@@ -81,6 +86,12 @@ func TestTemplatePool(t *testing.T) {
 			r.after(time.Minute, "", "base a")
 			r.after(2*time.Minute, "", "base")
 			r.after(time.Hour, "", "")
+		},
+		"one that nobody wants any more is given up, which is no failure": func(_ *testing.T, r *poolRig) {
+			r.endless = true
+			r.after(time.Minute, "a", "")
+			r.endless = false
+			r.after(templateLook, "a", "a")
 		},
 		"wanted ones do not push each other out": func(t *testing.T, r *poolRig) {
 			r.after(time.Minute, "base a b c", "base a b")

@@ -52,6 +52,7 @@ func tickingQEMU(t *testing.T) {
 s=
 for a in "$@"; do [ "$a" = -S ] && s=-S; done
 case "$*" in
+*guest=template*) exit 1 ;;
 *-name\ guest=*) exec ` + real + ` -name guest=ticker -nodefaults -no-user-config -display none -machine q35 -accel tcg -m 16M -bios ` + rom + ` \
 	-chardev socket,id=qmp,fd=3 -mon chardev=qmp,mode=control -chardev socket,id=console,fd=4 -serial chardev:console $s ;;
 *) exec ` + real + ` "$@" ;;
