@@ -280,7 +280,7 @@ func (s *shim) boot(ctx context.Context) (again bool, reason string) {
 	switch {
 	case asked:
 		return false, ""
-	case m.from != nil && !agentSeen && (!hung || s.fence.check() == nil): // else it only lacked a lease
+	case m.from != nil && !agentSeen && (!hung || !s.spec.VM.Fenced || m.hasBegun()): // else it never had a lease
 		why := exitReason(m, exit, consoleTail.String())
 		if hung {
 			why = fmt.Sprintf("%s within %v", endedNoBoot, wakeTurn)
