@@ -152,6 +152,12 @@ func (p *templatePool) tend(ctx context.Context, wanted []recipe, isWanted func(
 
 // next is the kind whose template is to be made now, or nil.
 func (p *templatePool) next(wanted []recipe) (*pooled, error) {
+	p.mu.Lock()
+	idle := len(wanted) == 0 && len(p.kinds) == 0
+	p.mu.Unlock()
+	if idle {
+		return nil, nil
+	}
 	total, available, err := p.host.hostMemory()
 	if err != nil {
 		return nil, err
