@@ -101,13 +101,26 @@ expect: {settle: 3m, delivery-p99: 60s, sends: 20}
 	if m.Convergence.Count == 0 || m.Convergence.Count+m.Overtaken+m.Open != statements || m.Convergence.P50 > m.Convergence.P99 {
 		t.Errorf("convergence: %+v, %d overtaken, %d open, %d lines", m.Convergence, m.Overtaken, m.Open, statements)
 	}
-	if m.Moves == 0 || m.MovedBytes == 0 || m.Sends == 0 {
+	if m.Moves == 0 || m.MovedBytes != 0 || m.Sends == 0 { // who is next in line has the pack already
 		t.Errorf("%+v", m)
 	}
 	if len(rec.At) != 10 || rec.Regions[rec.At[3]].Name == "" {
 		t.Errorf("places: %v", rec.At)
 	}
 	t.Logf("%+v", m)
+}
+
+func TestPacksAreFetchedWhenThoseNextInLineDieToo(t *testing.T) {
+	s := parsed(t, `about: four of ten go away together
+nodes: 10
+workload: {instances: 2/node, replicas: 2}
+schedule:
+  - {at: 20s, repeat: 4, every: 100ms, do: kill, node: running}
+expect: {settle: 5m}
+`)
+	if r := Run(t.Context(), expand(t, s, 0, 7), ""); len(r.Bad) > 0 || r.Metrics.MovedBytes == 0 {
+		t.Errorf("%v; %+v", r.Bad, r.Metrics)
+	}
 }
 
 // What statements may take to all, and what may be sent for one, is held.

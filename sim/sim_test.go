@@ -141,7 +141,7 @@ var mutants = []mutation{
 	{des.HastyDetector, "loss-and-stalls", Alive},
 	{des.LossyFork, "node-dies", des.SameStatement},
 	{des.NeverReunites, "keep", des.Connected},
-	{des.RunsWithoutPack, "node-dies", des.PackBeforeRun},
+	{des.RunsWithoutPack, "flash-crowd-pack", des.PackBeforeRun},
 	{des.ForgetsParts, "flash-crowd-pack", des.FetchedOnce},
 	{des.RefusesUnknown, "upgrade-rolling", des.UnknownKept},
 	{des.StripsUnknown, "upgrade-rolling", des.UnknownKept},
