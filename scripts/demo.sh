@@ -44,6 +44,8 @@ scripts/prepare.sh
 
 next "start three nodes"
 say "demo: these nodes wait 3 s before they replace a dead one; the default is 10 s"
+# The demo is over before templates would save the time that they take.
+[ -n "${KEEP:-}" ] || export VM_TEMPLATES=off
 NODES=3 PREPARED=1 TAKEOVER_DELAY=3s scripts/up.sh
 . "$DEMO/env"
 . "$DEMO/kit.env"

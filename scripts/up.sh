@@ -35,7 +35,8 @@ start() {
 	: >"$ready"
 	setsid bin/formd run --data "$dir" --api "unix://$sockets/$n.sock" --name "node$n" \
 		--listen /ip4/127.0.0.1/tcp/0 --listen /ip4/127.0.0.1/udp/0/quic-v1 \
-		--web off --metrics off --no-mdns --no-portmap --mesh off ${TAKEOVER_DELAY:+--takeover-delay "$TAKEOVER_DELAY"} "$@" \
+		--web off --metrics off --no-mdns --no-portmap --mesh off ${TAKEOVER_DELAY:+--takeover-delay "$TAKEOVER_DELAY"} \
+		${VM_TEMPLATES:+--vm-templates "$VM_TEMPLATES"} "$@" \
 		</dev/null >"$ready" 2>"$log" &
 	pids[n]=$!
 	echo $! >>"$DEMO/pids"
