@@ -179,12 +179,3 @@ func TestAFailedTemplateLeavesNoMemoryBehind(t *testing.T) {
 		t.Errorf("%v; %d files of templates are open, and %d were", err, open(), before)
 	}
 }
-
-func (x *managed) shellIn(t *testing.T, id, script string) string {
-	t.Helper()
-	out, code := x.exec(t, id, guest.ExecRequest{Argv: []string{"sh", "-c", script}})
-	if code != 0 {
-		t.Fatalf("%s: code %d: %s", script, code, out)
-	}
-	return strings.TrimSpace(out)
-}

@@ -13,7 +13,12 @@ import (
 // shell runs a script in the guest of web-0, and returns its output.
 func (x *managed) shell(t testing.TB, script string) string {
 	t.Helper()
-	out, code := x.exec(t, "web-0", guest.ExecRequest{Argv: []string{"sh", "-ec", script}})
+	return x.shellIn(t, "web-0", script)
+}
+
+func (x *managed) shellIn(t testing.TB, id, script string) string {
+	t.Helper()
+	out, code := x.exec(t, id, guest.ExecRequest{Argv: []string{"sh", "-ec", script}})
 	if code != 0 {
 		t.Fatalf("%s: code %d: %s", script, code, out)
 	}
