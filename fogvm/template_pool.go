@@ -49,8 +49,8 @@ type templatePool struct {
 type pooled struct {
 	recipe
 	made     *template // nil: there is none
-	due      time.Time // it is not made before
-	wanted   time.Time // when it was last
+	due      time.Time // the earliest time to make it
+	wanted   time.Time // when a machine last needed it
 	failures int
 	refused  bool // the log has said that there is no memory for it
 }

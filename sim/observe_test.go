@@ -101,7 +101,7 @@ expect: {settle: 3m, delivery-p99: 60s, sends: 20}
 	if m.Convergence.Count == 0 || m.Convergence.Count+m.Overtaken+m.Open != statements || m.Convergence.P50 > m.Convergence.P99 {
 		t.Errorf("convergence: %+v, %d overtaken, %d open, %d lines", m.Convergence, m.Overtaken, m.Open, statements)
 	}
-	if m.Moves == 0 || m.MovedBytes != 0 || m.Sends == 0 { // who is next in line has the pack already
+	if m.Moves == 0 || m.MovedBytes != 0 || m.Sends == 0 { // the node next in line has the pack already
 		t.Errorf("%+v", m)
 	}
 	if len(rec.At) != 10 || rec.Regions[rec.At[3]].Name == "" {

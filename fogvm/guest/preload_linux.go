@@ -29,7 +29,7 @@ func preload(p Preload) ([]string, error) {
 	if err != nil {
 		return nil, err
 	}
-	// What is read through this overlay stays in the layers' own cache after it is gone. An
+	// The kernel caches files by their layer, so they stay cached when this overlay is gone. An
 	// overlay without a writable part needs two folders, so the last is an empty one.
 	const merged, empty = "/preload", "/empty"
 	if err := os.Mkdir(empty, 0o755); err != nil {
@@ -50,8 +50,8 @@ func preload(p Preload) ([]string, error) {
 	return lowers, errors.Join(root.Close(), unix.Unmount(merged, 0))
 }
 
-// preloader reads files of a root into the kernel's cache. What it cannot read or load it
-// leaves out: the guest meets the same error if it needs that file, and reports it then.
+// preloader reads files of a root into the kernel's cache. It skips a file that it cannot
+// read or load: the guest meets the same error if it needs that file, and reports it then.
 type preloader struct {
 	root *os.File
 	left int64           // bytes that may still be read
