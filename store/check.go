@@ -9,6 +9,8 @@ import (
 	"strings"
 
 	"github.com/ipfs/go-cid"
+
+	"github.com/formthefog/formation/store/run"
 )
 
 var (
@@ -25,7 +27,7 @@ func invalid(format string, args ...any) error {
 
 func (r *Root) check() error {
 	switch {
-	case r.Version != Version:
+	case r.Version != r.formatVersion():
 		return invalid("format version %d", r.Version)
 	case !dnsLabel.MatchString(r.Name):
 		return invalid("pack name %q is no DNS label", r.Name)
@@ -119,7 +121,7 @@ func (c RunConfig) check() error {
 		}
 	}
 	for _, v := range c.Env {
-		if !envKey.MatchString(v.Key) || strings.ContainsRune(v.Value, 0) {
+		if !envKey.MatchString(v.Key) && (c.Image == "" || !run.IsImageVariable(v.Key)) || strings.ContainsRune(v.Value, 0) {
 			return invalid("variable %q", v.Key)
 		}
 	}

@@ -254,8 +254,8 @@ func decodeRoot(data []byte) (n node, err error) {
 	if err := decodeNode(data, MaxRoot, &head); err != nil {
 		return n, err
 	}
-	if head.Version != Version {
-		return n, fmt.Errorf("%w: format version %d, this program knows %d", ErrCorrupt, head.Version, Version)
+	if head.Version != Version && head.Version != ImageVersion {
+		return n, fmt.Errorf("%w: format version %d, this program knows up to %d: upgrade it", ErrCorrupt, head.Version, ImageVersion)
 	}
 	switch head.Kind {
 	case kindPack:

@@ -11,8 +11,13 @@ import (
 	"github.com/formthefog/formation/store/run"
 )
 
-// Version is the format version written into root nodes; others are refused.
-const Version = 1
+// Format versions of root nodes; others are refused.
+const (
+	Version = 1
+	// ImageVersion is the version of a pack made of a container image (run.Settings.Image).
+	// Older nodes would stack its layers on Debian and run it as root, so they must refuse it.
+	ImageVersion = 2
+)
 
 // Bounds of a pack, checked before a root is written and before anything it
 // links is fetched.
@@ -43,6 +48,14 @@ type Root struct {
 	// Author is the key whose detached signature is beside the root. Set by
 	// PutPack from the signing key.
 	Author ed25519.PublicKey `json:"author"`
+}
+
+// formatVersion is the version that the pack's content requires.
+func (r *Root) formatVersion() int {
+	if r.Run.Image != "" {
+		return ImageVersion
+	}
+	return Version
 }
 
 // RunConfig is how a pack wants to be run. Zero values mean "not said".

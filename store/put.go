@@ -19,7 +19,7 @@ func (s *Store) PutPack(ctx context.Context, r Root, key ed25519.PrivateKey) (ci
 	if err != nil {
 		return cid.Undef, fmt.Errorf("put pack: %w", err)
 	}
-	r.Version, r.Author = Version, pub
+	r.Version, r.Author = r.formatVersion(), pub
 	if err := r.check(); err != nil {
 		return cid.Undef, fmt.Errorf("put pack %s: %w", r.Name, err)
 	}

@@ -214,6 +214,30 @@ type Step struct {
 	Copy    *Copy    `json:"copy,omitempty"`
 	Install []string `json:"install,omitempty"` // package names, perhaps with =version, /release or :arch
 	Run     []string `json:"run,omitempty"`     // argv; the shell form is /bin/sh -c TEXT
+	Mounts  []Mount  `json:"mounts,omitempty"`  // of a RUN
+}
+
+// Types of a Mount.
+const (
+	MountBind   = "bind"   // a file or folder of the context
+	MountCache  = "cache"  // a folder that is kept from build to build
+	MountSecret = "secret" // a secret given to the build
+	MountTmpfs  = "tmpfs"
+)
+
+// Mount is one --mount of a RUN, with its defaults filled in. No layer holds its content.
+type Mount struct {
+	Pos      Pos    `json:"-"`
+	Type     string `json:"type"`
+	Target   string `json:"target,omitempty"`   // absolute and cleaned; "" for a secret that is only a variable
+	Source   string `json:"source,omitempty"`   // bind: cleaned, relative to the context
+	ID       string `json:"id,omitempty"`       // cache, secret
+	Env      string `json:"env,omitempty"`      // secret: the variable that gets its value
+	Required bool   `json:"required,omitempty"` // secret: the step fails without it
+	ReadOnly bool   `json:"readonly,omitempty"` // bind, cache; writes to a bind are discarded
+	UID      int    `json:"uid,omitempty"`      // cache, secret
+	GID      int    `json:"gid,omitempty"`
+	Mode     uint32 `json:"mode,omitempty"`
 }
 
 // VolatileDirs are the directories of / that are file systems of their own, in a

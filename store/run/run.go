@@ -7,6 +7,7 @@ import (
 	"reflect"
 	"regexp"
 	"strings"
+	"unicode"
 )
 
 // Settings say how an instance runs. formfile.File, store.RunConfig and guest.Config
@@ -22,7 +23,24 @@ type Settings struct {
 	Volumes []Volume `json:"volumes,omitempty" cbor:"volumes,omitempty"`
 	// StopSignal asks the entrypoint to end, as SignalName has it. Empty: SIGTERM.
 	StopSignal string `json:"stop_signal,omitempty" cbor:"stop_signal,omitempty"`
+	// StartPeriod is for how many seconds after a start failed health checks do not count.
+	StartPeriod int `json:"start_period_s,omitempty" cbor:"start_period,omitempty"`
+	// Image names, for people, the container image or Dockerfile that the pack was made of.
+	// If it is set, the pack's layers alone are the root file system: the base only lends its
+	// kernel, and tools that the image lacks.
+	Image string `json:"image,omitempty" cbor:"image,omitempty"`
+	// Project is the compose project of the instance. In its guest, the short name "db"
+	// leads to the owner's instance ServiceInstance(Project, "db").
+	Project string `json:"project,omitempty" cbor:"project,omitempty"`
+	// Aliases are further names that lead to instances of the owner.
+	Aliases []Alias `json:"aliases,omitempty" cbor:"aliases,omitempty"`
 }
+
+// Bounds of Settings.
+const (
+	MaxStartPeriod = 24 * 60 * 60 // seconds
+	MaxImageName   = 512          // bytes
+)
 
 var userSpec = regexp.MustCompile(`^([A-Za-z_][A-Za-z0-9_.-]{0,31}|[0-9]{1,9})(:([A-Za-z_][A-Za-z0-9_.-]{0,31}|[0-9]{1,9}))?$`)
 
@@ -36,6 +54,15 @@ func (s Settings) Check() error {
 		if _, err := Signal(s.StopSignal); err != nil {
 			return fmt.Errorf("STOPSIGNAL: %w", err)
 		}
+	}
+	if s.StartPeriod < 0 || s.StartPeriod > MaxStartPeriod {
+		return fmt.Errorf("a start period of %d seconds: at most 24 hours are possible", s.StartPeriod)
+	}
+	if len(s.Image) > MaxImageName || strings.ContainsFunc(s.Image, unicode.IsControl) {
+		return fmt.Errorf("%.80q cannot name an image", s.Image)
+	}
+	if err := checkProject(s.Project, s.Aliases); err != nil {
+		return err
 	}
 	return checkVolumes(s.Volumes)
 }
