@@ -77,6 +77,12 @@ type Options struct {
 	Reporter Reporter           // default: silent
 	Logger   *slog.Logger       // default: discard
 
+	// Image has the layers of a container image, topmost first, complete in Store. If
+	// File.Image is set, the steps run on these layers in place of the base's files.
+	Image []store.Entry
+	// Secrets are the values that RUN --mount=type=secret asks for, by ID.
+	Secrets map[string][]byte
+
 	// CacheBytes bounds the cached steps; the least recently used go first when
 	// a build ends. Default 10 GiB. Bases and the package cache do not count.
 	CacheBytes int64

@@ -31,6 +31,7 @@ var rules = []rule{
 	{"store/run", nil, "what a Formfile, its pack and its guest have in the same form: all three embed it, the guest too, which must stay small"},
 	{"internal/runtest", nil, "finds in tests what a run configuration lost on its way, whoever handed it on"},
 	{"store/formfile", []string{"internal/textfile", "store/run"}, "a language is judged by its text alone; editors and linters use it without a store"},
+	{"internal/image", []string{"store", "store/formfile", "store/run", "store/whole"}, "turns container images into layers; runs nothing of them and needs no swarm"},
 	{"store/whole", nil, "writes files for everybody, and so knows nobody"},
 	{"store", []string{"store/formfile", "store/run", "p2p/panics"}, "content addressing knows neither peers nor machines: the network is its Fetcher"},
 	{"crdt/stmt", nil, "guest, mesh and CLI verify statements too: it must stay small, static and pure Go"},
