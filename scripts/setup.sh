@@ -47,6 +47,9 @@ rsync|rsync|copies over form proxy
 curl|curl|asks public sites with other people's code
 chromium|chromium|looks at the pages of simulated runs
 prometheus|promtool|checks the example alerts
+busybox-static|/var/lib/dpkg/info/busybox-static.list|the programs in the container images of tests
+musl-tools|musl-gcc|makes a test image with another C library
+squashfs-tools-ng|sqfs2tar|makes a test image of the Debian base
 "
 fi
 

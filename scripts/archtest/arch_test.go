@@ -30,6 +30,7 @@ var rules = []rule{
 	{"internal/tmpfiles", nil, "what packages want in /run: the guest makes it, and the builder knows that it will"},
 	{"store/run", nil, "what a Formfile, its pack and its guest have in the same form: all three embed it, the guest too, which must stay small"},
 	{"internal/runtest", nil, "finds in tests what a run configuration lost on its way, whoever handed it on"},
+	{"internal/imagetest", nil, "makes container images for tests and benchmarks, independently of the code that reads them"},
 	{"store/formfile", []string{"internal/textfile", "store/run"}, "a language is judged by its text alone; editors and linters use it without a store"},
 	{"internal/image", []string{"store", "store/formfile", "store/run", "store/whole"}, "turns container images into layers; runs nothing of them and needs no swarm"},
 	{"store/whole", nil, "writes files for everybody, and so knows nobody"},
