@@ -3,22 +3,149 @@ package main
 import (
 	"context"
 	"errors"
+	"fmt"
+	"path/filepath"
+	"regexp"
+	"runtime"
+	"strings"
 
+	"github.com/distribution/reference"
 	"github.com/ipfs/go-cid"
 
+	"github.com/formthefog/formation/cmd/form/internal/cli"
+	"github.com/formthefog/formation/cmd/internal/api"
 	"github.com/formthefog/formation/internal/image"
 	"github.com/formthefog/formation/store"
+	"github.com/formthefog/formation/store/formfile"
 )
 
+// mirrorsVariable names the registries that are asked in place of others.
+const mirrorsVariable = "FORM_REGISTRY_MIRRORS"
+
+var mirrorEntry = regexp.MustCompile(`^([^\s=/]+)\s*=\s*([^\s=@]+)$`)
+
+// parseMirrors reads REGISTRY=MIRROR entries with commas between them.
+func parseMirrors(text string) (map[string]string, error) {
+	mirrors := map[string]string{}
+	for i, entry := range strings.Split(text, ",") {
+		if entry = strings.TrimSpace(entry); entry == "" {
+			continue
+		}
+		m := mirrorEntry.FindStringSubmatch(entry)
+		if m == nil { // the entry is not shown, as it may hold a password
+			return nil, cli.Errorf(api.ExitUsage, "%s: entry %d is not of the form registry=mirror", mirrorsVariable, i+1).
+				Hint("for example: %s='docker.io=mirror.example.org,*=127.0.0.1:5000'", mirrorsVariable)
+		}
+		mirrors[m[1]] = m[2]
+	}
+	return mirrors, nil
+}
+
 // importer brings images into s.
-func (a *app) importer(s *store.Store) (*image.Importer, error) { return nil, errors.ErrUnsupported }
+func (a *app) importer(s *store.Store) (*image.Importer, error) {
+	mirrors, err := parseMirrors(a.getenv(mirrorsVariable))
+	if err != nil {
+		return nil, err
+	}
+	return &image.Importer{Store: s, CacheDir: filepath.Join(a.dir().Cache, "images"), Arch: runtime.GOARCH, Mirrors: mirrors}, nil
+}
+
+// importImage runs one import with a progress bar, and prints which image was taken.
+func (a *app) importImage(ctx context.Context, s *store.Store, title string, read func(*image.Importer) (*image.Image, error)) (*image.Image, error) {
+	im, err := a.importer(s)
+	if err != nil {
+		return nil, err
+	}
+	task := a.p.Start(title)
+	im.Progress = func(_ string, done, total int64) { task.Progress(done, total) }
+	img, err := read(im)
+	task.Done()
+	if ctx.Err() != nil {
+		return nil, ctx.Err()
+	}
+	if err != nil {
+		return nil, err
+	}
+	a.p.Note("using image %s", img.Name)
+	return img, nil
+}
 
 // pullImage imports an image of a registry. Its error has an exit code and hints.
 func (a *app) pullImage(ctx context.Context, s *store.Store, ref string, policy image.PullPolicy) (*image.Image, error) {
-	return nil, errors.ErrUnsupported
+	img, err := a.importImage(ctx, s, "pulling "+ref, func(im *image.Importer) (*image.Image, error) {
+		img, err := im.Pull(ctx, ref, policy)
+		if policy != image.PullAlways || !errors.Is(err, image.ErrUnreachable) {
+			return img, err
+		}
+		known, cacheErr := im.Pull(ctx, ref, image.PullNever)
+		if cacheErr != nil {
+			return nil, err // the registry's error is the one to act on
+		}
+		a.p.Warn("%v; going on with the copy that was pulled earlier", err)
+		return known, nil
+	})
+	return img, explainPull(err, ref, policy)
+}
+
+// explainPull adds an exit code and hints to the error of a pull.
+func explainPull(err error, ref string, policy image.PullPolicy) error {
+	login := "docker login"
+	if named, err := reference.ParseNormalizedNamed(ref); err == nil {
+		login += " " + reference.Domain(named)
+	}
+	switch {
+	case errors.Is(err, image.ErrNotFound) && policy == image.PullNever:
+		return cli.Errorf(api.ExitNotFound, "%w", err).Hint("to ask the registry: --pull missing")
+	case errors.Is(err, image.ErrNotFound):
+		return cli.Errorf(api.ExitNotFound, "%w", err).Hint("check the name and the tag").
+			Hint("for an image that only your Docker has: docker save %s | form ship -", ref)
+	case errors.Is(err, image.ErrDenied):
+		return cli.Errorf(api.ExitNotAllowed, "%w", err).Hint("log in: %s", login).
+			Hint("check the name too: many registries refuse access to images that do not exist")
+	case errors.Is(err, image.ErrUnreachable):
+		return cli.Errorf(api.ExitUnreachable, "%w", err).
+			Hint("check the network; HTTPS_PROXY sets a proxy, and %s a mirror", mirrorsVariable)
+	case errors.Is(err, image.ErrInvalid):
+		return cli.Errorf(api.ExitUsage, "%w", err).Hint("choose another tag, or build the image again for linux/%s", runtime.GOARCH)
+	}
+	return err
+}
+
+// loadImage imports an image file or an OCI layout, or standard input for "-".
+func (a *app) loadImage(ctx context.Context, s *store.Store, path string) (*image.Image, error) {
+	img, err := a.importImage(ctx, s, "reading the image", func(im *image.Importer) (*image.Image, error) {
+		if path == "-" {
+			return im.Read(ctx, a.stdin)
+		}
+		return im.Load(ctx, path)
+	})
+	const hint = "write one image to a file, for example: docker save -o image.tar web:latest"
+	switch {
+	case errors.Is(err, image.ErrNotFound):
+		return nil, cli.Errorf(api.ExitNotFound, "%w", err).Hint(hint)
+	case errors.Is(err, image.ErrInvalid):
+		return nil, cli.Errorf(api.ExitUsage, "%w", err).Hint(hint)
+	}
+	return img, err
 }
 
 // putImagePack signs a pack that runs the image as cfg says, with the default base's kernel.
 func (a *app) putImagePack(ctx context.Context, s *store.Store, name string, img *image.Image, cfg store.RunConfig) (cid.Cid, error) {
-	return cid.Undef, errors.ErrUnsupported
+	base, err := a.needBase(ctx, s, formfile.DefaultFrom)
+	if err != nil {
+		return cid.Undef, err
+	}
+	if cfg.Image == "" {
+		cfg.Image = img.Name
+	}
+	return a.signPack(ctx, s, store.Root{Name: name, Base: base, Layers: img.Layers, Run: cfg})
+}
+
+// signPack stores a pack with this user as its author.
+func (a *app) signPack(ctx context.Context, s *store.Store, root store.Root) (cid.Cid, error) {
+	key, err := a.key()
+	if err != nil {
+		return cid.Undef, fmt.Errorf("sign pack %s: %w", root.Name, err)
+	}
+	return s.PutPack(ctx, root, key)
 }
