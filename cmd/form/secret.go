@@ -94,7 +94,7 @@ func newSecretRm(a *app) *cobra.Command {
 		Use: "rm INSTANCE KEY", Short: "remove a secret from an instance", Args: argsBetween(2, 2, "an INSTANCE and a KEY"),
 		RunE: func(cmd *cobra.Command, args []string) error {
 			return a.withPen(cmd.Context(), args[0], func(p *secretPen) error {
-				raws, err := p.author.RemoveSecret(p.inst.ID, args[1])
+				raws, err := p.removeSecret(args[1])
 				if err != nil {
 					return err
 				}

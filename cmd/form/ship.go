@@ -214,7 +214,7 @@ func (a *app) shipFrom(ctx context.Context, s *store.Store, arg string, want wis
 	}
 	a.p.Note("shipped: %s", t.inst)
 	var keeper *secretKeeper
-	if len(want.secrets) > 0 {
+	if countSecrets(want.secrets) > 0 {
 		keeper = &secretKeeper{a: a, conn: t.conn}
 	}
 	return t, a.stayUntilHeld(ctx, t.conn, t.pack, t.inst, keeper, o.hold)

@@ -5,6 +5,7 @@ import (
 	"context"
 	"crypto/ed25519"
 	"errors"
+	"maps"
 	"slices"
 	"strings"
 
@@ -33,6 +34,8 @@ type shipSecret struct {
 	name  string
 	env   bool
 	frame seal.Frame
+	// remove: the instance is to have no variable in a secret of this name.
+	remove bool
 }
 
 // readSecrets reads the values, after it has found that the names can be.
@@ -63,8 +66,8 @@ func (a *app) readSecrets(o secretFlags) ([]shipSecret, error) {
 	if err != nil {
 		return nil, err
 	}
-	if len(out)+len(fromFiles) > crdt.MaxSecrets {
-		return nil, cli.Errorf(api.ExitUsage, "%d secrets; an instance has at most %d", len(out)+len(fromFiles), crdt.MaxSecrets)
+	if n := len(out) + countSecrets(fromFiles); n > crdt.MaxSecrets {
+		return nil, cli.Errorf(api.ExitUsage, "%d secrets; an instance has at most %d", n, crdt.MaxSecrets)
 	}
 	for i := range out {
 		c := &out[i]
@@ -82,9 +85,10 @@ func (a *app) readSecrets(o secretFlags) ([]shipSecret, error) {
 	return append(out, fromFiles...), nil
 }
 
-// readEnvFiles reads the variables of files as secrets; of a later file they win.
-// One that flags has too is refused.
+// readEnvFiles reads the variables of files as secrets; a later file wins. A variable that
+// flags has too is refused. Variables that do not fit into a secret each become a bundle.
 func readEnvFiles(files []string, flags []shipSecret) (out []shipSecret, err error) {
+	values := map[string]string{}
 	for _, file := range files {
 		vars, err := readEnvFile(file)
 		if err != nil {
@@ -97,26 +101,51 @@ func readEnvFiles(files []string, flags []shipSecret) (out []shipSecret, err err
 			if slices.ContainsFunc(flags, func(o shipSecret) bool { return o.name == v.name }) {
 				return nil, cli.Errorf(api.ExitUsage, "secret %s is given twice: by a flag and by %s", v.name, file)
 			}
-			c := shipSecret{name: v.name, env: true}
-			if c.frame, err = seal.New([]byte(v.value)); err != nil {
-				return nil, err
-			}
-			if at := slices.IndexFunc(out, func(o shipSecret) bool { return o.name == v.name }); at >= 0 {
-				out[at] = c
-				continue
-			}
-			out = append(out, c)
+			values[v.name] = v.value
 		}
 	}
+	bundled := len(values) > 0 && len(flags)+len(values) > crdt.MaxSecrets
+	if bundled {
+		if out, err = bundleVariables(values); err != nil {
+			return nil, err
+		}
+	}
+	for _, name := range slices.Sorted(maps.Keys(values)) {
+		// An earlier value in a secret of its own would hide the new value in the bundle.
+		c := shipSecret{name: name, env: true, remove: bundled}
+		if !bundled {
+			if c.frame, err = seal.New([]byte(values[name])); err != nil {
+				return nil, err
+			}
+		}
+		out = append(out, c)
+	}
 	return out, nil
+}
+
+// countSecrets is how many secrets a list sets.
+func countSecrets(list []shipSecret) (n int) {
+	for _, c := range list {
+		if !c.remove {
+			n++
+		}
+	}
+	return n
 }
 
 // sealAll signs the secrets that differ from those the instance has. One that is
 // new has no holders yet: see secretKeeper.
 func (p *secretPen) sealAll(list []shipSecret) (raws [][]byte, err error) {
 	have := p.author.Secrets(p.inst.ID)
+	for _, name := range obsoleteSecrets(have, list) {
+		more, err := p.author.RemoveSecret(p.inst.ID, name)
+		if err != nil {
+			return nil, err
+		}
+		raws = append(raws, more...)
+	}
 	for _, c := range list {
-		if c.among(have, p.key) {
+		if c.remove || c.among(have, p.key) {
 			continue
 		}
 		more, err := p.seal(c.name, c.env, c.frame)
@@ -131,6 +160,9 @@ func (p *secretPen) sealAll(list []shipSecret) (raws [][]byte, err error) {
 // among says whether an instance has the secret already, with this value.
 func (c shipSecret) among(have []crdt.Secret, key ed25519.PrivateKey) bool {
 	at := slices.IndexFunc(have, func(o crdt.Secret) bool { return o.Name == c.name })
+	if c.remove {
+		return at < 0 || !have[at].Env
+	}
 	if at < 0 || have[at].Env != c.env {
 		return false
 	}
@@ -152,8 +184,9 @@ func (a *app) newVariables(have []crdt.Secret, list []shipSecret) (bool, error) 
 // not have: they may come from a line that was taken out.
 func (a *app) noteLeftOver(name string, have []crdt.Secret, list []shipSecret) {
 	var left []string
+	obsolete := obsoleteSecrets(have, list)
 	for _, s := range have {
-		if s.Env && !slices.ContainsFunc(list, func(c shipSecret) bool { return c.name == s.Name }) {
+		if s.Env && !slices.Contains(obsolete, s.Name) && !slices.ContainsFunc(list, func(c shipSecret) bool { return c.name == s.Name }) {
 			left = append(left, s.Name)
 		}
 	}

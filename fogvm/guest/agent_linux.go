@@ -63,7 +63,7 @@ func newAgent(log *slog.Logger, mesh Mesh) *agent {
 		log: log, mesh: mesh, volumes: volumes{home: volumesHome, root: "/", log: log}, procs: newProcesses(), out: newRing(LogBufferBytes),
 		statuses: make(chan Status, 1), power: make(chan Power, 1), grace: 10 * time.Second,
 		keys:  &keyring{write: applyKeys},
-		vault: &vault{write: func(reader account, secrets []Secret) error { return writeSecrets(SecretsDir, reader, secrets) }},
+		vault: &vault{dir: SecretsDir},
 	}
 	a.appCtx, a.stopApp = context.WithCancel(context.Background())
 	return a
@@ -308,7 +308,7 @@ func (a *agent) startApp(cfg Config, env environment) error {
 	if err := makeWorkdir(dir, acc); err != nil {
 		return fmt.Errorf("workdir: %w", err)
 	}
-	if err := a.vault.unlock(acc); err != nil {
+	if err := a.vault.unlock(acc, secretMode(cfg)); err != nil {
 		return err
 	}
 	cmd := command{argv: cfg.Entrypoint, dir: dir, as: acc}

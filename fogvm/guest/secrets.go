@@ -8,12 +8,15 @@ import (
 	"log/slog"
 	"os"
 	"path/filepath"
+	"slices"
 	"strings"
 	"sync"
+
+	"github.com/formthefog/formation/store/run"
 )
 
 // SecretsDir is where the guest finds its secrets: one file each, on a tmpfs,
-// for the user that runs the entrypoint alone to read.
+// for the user that runs the entrypoint alone to read, except in an image (see secretMode).
 const SecretsDir = "/run/secrets"
 
 // Secret is one value that is written to no disk, on the host or in the guest.
@@ -47,42 +50,71 @@ func EqualSecrets(a, b []Secret) bool {
 	return true
 }
 
+func (s Secret) isBundlePart() bool { return s.Env && run.IsVariablesSecret(s.Name) }
+
+// BundledVariables returns the variables of the bundle among the secrets, as "K=V". The only
+// error is run.ErrPartialVariables.
+func BundledVariables(secrets []Secret) ([]string, error) {
+	parts := map[string][]byte{}
+	for _, s := range secrets {
+		if s.isBundlePart() {
+			parts[s.Name] = s.Value
+		}
+	}
+	return run.UnpackVariables(parts)
+}
+
+// secretMode is the mode of the files in SecretsDir. The entrypoints of images drop root and
+// read their secrets afterwards, so there every user may read them, as with Docker.
+func secretMode(cfg Config) fs.FileMode {
+	if cfg.Image != "" {
+		return 0o444
+	}
+	return 0o400
+}
+
 // vault is the guest's secrets. The host sends the whole set before the
 // configuration and whenever it changes; it is written once the user who may read
 // it is known.
 type vault struct {
-	write func(reader account, secrets []Secret) error // called by one at a time
+	dir string // for the files
 
 	mu      sync.Mutex
-	secrets []Secret
+	secrets []Secret // without the parts of the bundle
+	bundled []string
 	reader  account
+	mode    fs.FileMode
 	open    bool
 }
 
-// replace sets the secrets.
+// replace sets the secrets. A set with a partial bundle changes nothing.
 func (v *vault) replace(secrets []Secret) error {
 	v.mu.Lock()
 	defer v.mu.Unlock()
-	v.secrets = secrets
+	bundled, err := BundledVariables(secrets)
+	if err != nil {
+		return err
+	}
+	v.secrets, v.bundled = slices.DeleteFunc(slices.Clone(secrets), Secret.isBundlePart), bundled
 	if !v.open {
 		return nil
 	}
-	return v.write(v.reader, secrets)
+	return writeSecrets(v.dir, v.reader, v.mode, v.secrets)
 }
 
 // unlock says who may read them.
-func (v *vault) unlock(reader account) error {
+func (v *vault) unlock(reader account, mode fs.FileMode) error {
 	v.mu.Lock()
 	defer v.mu.Unlock()
-	v.reader, v.open = reader, true
-	return v.write(reader, v.secrets)
+	v.reader, v.mode, v.open = reader, mode, true
+	return writeSecrets(v.dir, reader, mode, v.secrets)
 }
 
-// env is what of them the entrypoint gets as variables, as "K=V".
+// env is what of them the entrypoint gets as variables, as "K=V". Later entries win.
 func (v *vault) env() []string {
 	v.mu.Lock()
 	defer v.mu.Unlock()
-	var out []string
+	out := slices.Clone(v.bundled)
 	for _, s := range v.secrets {
 		if s.Env && envKey.MatchString(s.Name) && bytes.IndexByte(s.Value, 0) < 0 {
 			out = append(out, s.Name+"="+string(s.Value))
@@ -93,7 +125,7 @@ func (v *vault) env() []string {
 
 // writeSecrets makes dir hold just these, each replaced as a whole so that no
 // reader sees a part of one. A name that is no plain file's is left out and told.
-func writeSecrets(dir string, reader account, secrets []Secret) error {
+func writeSecrets(dir string, reader account, mode fs.FileMode, secrets []Secret) error {
 	if err := os.MkdirAll(dir, 0o755); err != nil {
 		return fmt.Errorf("secrets: %w", err)
 	}
@@ -105,7 +137,7 @@ func writeSecrets(dir string, reader account, secrets []Secret) error {
 			continue
 		}
 		keep[s.Name] = true
-		errs = append(errs, writeSecret(dir, reader, s))
+		errs = append(errs, writeSecret(dir, reader, mode, s))
 	}
 	have, err := os.ReadDir(dir)
 	if err != nil {
@@ -119,7 +151,7 @@ func writeSecrets(dir string, reader account, secrets []Secret) error {
 	return errors.Join(errs...)
 }
 
-func writeSecret(dir string, reader account, s Secret) error {
+func writeSecret(dir string, reader account, mode fs.FileMode, s Secret) error {
 	path, tmp := filepath.Join(dir, s.Name), filepath.Join(dir, "."+s.Name+".new")
 	if old, err := os.ReadFile(path); err == nil && bytes.Equal(old, s.Value) {
 		return nil
@@ -131,7 +163,7 @@ func writeSecret(dir string, reader account, s Secret) error {
 	if err != nil {
 		return fmt.Errorf("secret %s: %w", s.Name, err)
 	}
-	err = f.Chown(reader.UID, reader.GID)
+	err = errors.Join(f.Chown(reader.UID, reader.GID), f.Chmod(mode))
 	if err == nil {
 		_, err = f.Write(s.Value)
 	}

@@ -36,7 +36,7 @@ func folder(t *testing.T, dir string) string {
 func TestVault(t *testing.T) {
 	dir := filepath.Join(t.TempDir(), "secrets")
 	me := account{UID: os.Getuid(), GID: os.Getgid()}
-	v := &vault{write: func(reader account, secrets []Secret) error { return writeSecrets(dir, reader, secrets) }}
+	v := &vault{dir: dir}
 	a, b := Secret{Name: "A", Value: []byte("1\n")}, Secret{Name: "tls.key", Value: []byte{0, 1}}
 	if err := v.replace([]Secret{a, b}); err != nil {
 		t.Fatal(err)
@@ -44,7 +44,7 @@ func TestVault(t *testing.T) {
 	if _, err := os.Stat(dir); err == nil {
 		t.Fatal("written before it is known for whom")
 	}
-	if err := v.unlock(me); err != nil {
+	if err := v.unlock(me, secretMode(Config{})); err != nil {
 		t.Fatal(err)
 	}
 	if got, want := folder(t, dir), "A -r-------- \"1\\n\"\ntls.key -r-------- \"\\x00\\x01\"\n"; got != want {
@@ -89,7 +89,7 @@ func TestVault(t *testing.T) {
 
 // Variables are those that can be, and win over the pack's.
 func TestSecretVariables(t *testing.T) {
-	v := &vault{write: func(account, []Secret) error { return nil }}
+	v := &vault{}
 	if err := v.replace([]Secret{
 		{Name: "DB", Value: []byte("secret"), Env: true}, {Name: "FILE", Value: []byte("x")},
 		{Name: "tls.key", Value: []byte("x"), Env: true}, {Name: "ZERO", Value: []byte{0}, Env: true},

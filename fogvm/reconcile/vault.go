@@ -119,6 +119,9 @@ func (v *Vault) Want(view *crdt.View, w plan.World, instances []string) map[stri
 		names := v.open(id)
 		if len(names) == 0 {
 			delete(v.quest, id)
+			if v.wholeSecrets(id) == nil {
+				missing[id] = crdt.AwaitsSecrets + ": some of its variables have not arrived; if this lasts, ship them again"
+			}
 			continue
 		}
 		q := v.seek(id, names, sources(view, w, id, v.self))
@@ -189,15 +192,24 @@ func (v *Vault) hasSome(id string) bool {
 func (v *Vault) Secrets(id string) (out []guest.Secret, await bool) {
 	v.mu.Lock()
 	defer v.mu.Unlock()
+	return v.wholeSecrets(id), len(v.known[id]) > 0
+}
+
+// wholeSecrets is nil while a secret has no value here, or while the bundled variables are
+// partly old and partly new. Under mu.
+func (v *Vault) wholeSecrets(id string) []guest.Secret {
 	known, wanted := v.known[id]
 	if !wanted || !v.hasSome(id) {
-		return nil, len(known) > 0
+		return nil
 	}
-	out = []guest.Secret{}
+	out := []guest.Secret{}
 	for _, c := range known {
 		out = append(out, guest.Secret{Name: c.Name, Value: v.held[id][c.Name].Value(), Env: c.Env})
 	}
-	return out, len(known) > 0
+	if _, err := guest.BundledVariables(out); err != nil {
+		return nil
+	}
+	return out
 }
 
 // sources are the other nodes that may have an instance's secrets: those that serve it

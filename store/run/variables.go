@@ -1,8 +1,15 @@
 package run
 
 import (
+	"bytes"
+	"crypto/sha256"
+	"errors"
+	"fmt"
+	"maps"
 	"regexp"
+	"slices"
 	"strconv"
+	"strings"
 )
 
 var imageVariable = regexp.MustCompile(`^[!-<>-~]{1,256}$`)
@@ -11,7 +18,60 @@ var imageVariable = regexp.MustCompile(`^[!-<>-~]{1,256}$`)
 // use names that no shell accepts, such as "discovery.type".
 func IsImageVariable(name string) bool { return imageVariable.MatchString(name) }
 
+const (
+	// MaxVariablesBytes bounds a bundle of variables. Linux has the same bound for a single one.
+	MaxVariablesBytes = 128 << 10
+	variablesPrefix   = "formation.env."
+)
+
+// ErrPartialVariables means that parts of a bundle are missing, or belong to another bundle.
+var ErrPartialVariables = errors.New("the bundled variables are incomplete")
+
 // VariablesSecret names part n, from 0, of an instance's bundled variables. An environment
-// may have more variables than an instance has secrets, so they travel together: the values
-// of all parts, joined in order, are "NAME=value" entries that each end in a zero byte.
-func VariablesSecret(n int) string { return "formation.env." + strconv.Itoa(n) }
+// may have more variables than an instance has secrets, so they travel together, as secrets
+// that are marked as variables.
+func VariablesSecret(n int) string { return variablesPrefix + strconv.Itoa(n) }
+
+// IsVariablesSecret says whether a name is one of VariablesSecret.
+func IsVariablesSecret(name string) bool { return strings.HasPrefix(name, variablesPrefix) }
+
+// PackVariables makes a bundle in parts of at most size bytes; equal variables give equal
+// parts. Joined, the parts are a SHA-256 sum and the entries that it covers: "NAME=value",
+// each ending in a zero byte. Parts travel separately, and the sum shows when all have arrived.
+func PackVariables(vars map[string]string, size int) ([][]byte, error) {
+	var entries []byte
+	for _, name := range slices.Sorted(maps.Keys(vars)) {
+		switch value := vars[name]; {
+		case !IsImageVariable(name):
+			return nil, fmt.Errorf("%.80q cannot name a variable; use 1 to 256 ASCII characters without blanks or =", name)
+		case strings.ContainsRune(value, 0):
+			return nil, fmt.Errorf("the value of %s has a zero byte; encode it, for example as base64", name)
+		case len(entries)+len(name)+len(value)+2 > MaxVariablesBytes:
+			return nil, fmt.Errorf("with %s the variables have more than %d KiB; move large values into files", name, MaxVariablesBytes>>10)
+		default:
+			entries = fmt.Appendf(entries, "%s=%s\x00", name, value)
+		}
+	}
+	sum := sha256.Sum256(entries)
+	return slices.Collect(slices.Chunk(append(sum[:], entries...), size)), nil
+}
+
+// UnpackVariables returns the "NAME=value" entries of a bundle, given its parts by name.
+// No parts are no variables. The only error is ErrPartialVariables.
+func UnpackVariables(parts map[string][]byte) ([]string, error) {
+	if len(parts) == 0 {
+		return nil, nil
+	}
+	var joined []byte
+	// Parts of an earlier, longer bundle may follow the last part.
+	for n := range len(parts) {
+		if joined = append(joined, parts[VariablesSecret(n)]...); len(joined) < sha256.Size {
+			continue
+		}
+		entries := joined[sha256.Size:]
+		if sum := sha256.Sum256(entries); bytes.HasPrefix(joined, sum[:]) {
+			return strings.FieldsFunc(string(entries), func(r rune) bool { return r == 0 }), nil
+		}
+	}
+	return nil, ErrPartialVariables
+}
