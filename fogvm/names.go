@@ -4,6 +4,7 @@ import (
 	"context"
 	"net"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"github.com/miekg/dns"
@@ -20,6 +21,9 @@ type resolver struct {
 	servers func() []string // the host's name servers, with ports
 	ctx     context.Context // ends every question
 	slots   chan struct{}
+	// meshZone is refused, as the guest answers it itself. musl asks all its servers at once and
+	// believes the first denial, but ignores a refusal. nil: the guest is on no mesh.
+	meshZone atomic.Pointer[string]
 }
 
 const (
@@ -69,6 +73,9 @@ func (r *resolver) answer(ctx context.Context, q *dns.Msg) *dns.Msg {
 		return m.SetRcode(q, dns.RcodeNotImplemented)
 	}
 	asked := q.Question[0]
+	if zone := r.meshZone.Load(); zone != nil && dns.IsSubDomain(dns.Fqdn(*zone), asked.Name) {
+		return m.SetRcode(q, dns.RcodeRefused)
+	}
 	// A resolver that checks signatures needs everything that the name servers sent.
 	opt := q.IsEdns0()
 	checks := opt != nil && opt.Do()

@@ -218,6 +218,10 @@ func (s *shim) boot(ctx context.Context) (again bool, reason string) {
 		return false, err.Error()
 	}
 	defer vn.close()
+	if mesh := s.spec.VM.Guest.Mesh; mesh != nil {
+		zone := mesh.Full().Zone
+		vn.names.meshZone.Store(&zone)
+	}
 	vn.mesh = &s.mesh
 	s.mesh.plug(vn.wire)
 	defer s.mesh.plug(nil)

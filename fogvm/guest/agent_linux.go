@@ -37,7 +37,8 @@ type agent struct {
 	volumes  volumes
 	memory   *memoryWatch // nil: the kernel's log cannot be read
 	sshd     atomic.Pointer[entrypoint]
-	beside   *systemd // nil: the agent itself is process 1
+	task     atomic.Pointer[awaitedTask] // nil: no command is awaited
+	beside   *systemd                    // nil: the agent itself is process 1
 	// successor: an earlier agent has set the machine up, and has died.
 	successor bool
 
@@ -325,6 +326,9 @@ func (a *agent) startApp(cfg Config, env environment) error {
 		}
 	}
 	variables := func() []string { return env.forEntrypoint(acc, cfg, a.vault.env()...) }
+	if cfg.Task != nil {
+		return a.prepareTask(cfg, cmd, variables)
+	}
 	check, err := newCheck(cfg, func(ctx context.Context, argv []string) error {
 		probe := cmd
 		// Outside its group, where it would pass for a daemon that the application left.
@@ -374,6 +378,7 @@ func (a *agent) startApp(cfg Config, env environment) error {
 		if err := a.beside.up(a.appCtx); err != nil && a.appCtx.Err() == nil {
 			a.log.Error("services", "error", err)
 		}
+		a.awaitMesh(cfg)
 		app.run(a.appCtx, func() time.Duration {
 			a.mu.Lock()
 			defer a.mu.Unlock()

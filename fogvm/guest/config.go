@@ -37,6 +37,8 @@ type Config struct {
 	Init string `json:"init,omitempty"`
 	// Mesh is the guest's place on the mesh; nil: it has none.
 	Mesh *MeshConfig `json:"mesh,omitempty"`
+	// Task is set in a guest of form run.
+	Task *Task `json:"task,omitempty"`
 
 	run.Settings // what the Formfile and the pack have in the same form
 }
@@ -185,6 +187,9 @@ type ExecRequest struct {
 	// TTY allocates a pseudo-terminal of Size; stderr is then merged into stdout.
 	TTY  bool       `json:"tty,omitempty"`
 	Size WindowSize `json:"size,omitzero"`
+	// Task is the ID of the guest's Task. The command then runs as the entrypoint would, and
+	// User and Workdir are ignored.
+	Task string `json:"task,omitempty"`
 }
 
 // WindowSize is a terminal's size in characters.

@@ -52,7 +52,17 @@ func (a *agent) exec(ctx context.Context, req ExecRequest, stream net.Conn) {
 			return
 		}
 	}
-	s, err := a.startExec(req)
+	start := a.startExec
+	if req.Task != "" {
+		task, err := a.takeTask(req.Task)
+		if err != nil {
+			_ = out.write(FrameError, []byte(err.Error())) // as below
+			return
+		}
+		defer task.finish()
+		start = func(req ExecRequest) (*execSession, error) { return a.startTask(task, req) }
+	}
+	s, err := start(req)
 	if err != nil {
 		// The stream may be gone already; then nobody waits for the reason.
 		_ = out.write(FrameError, []byte(clip(err.Error(), maxExecError)))

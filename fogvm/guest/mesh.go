@@ -57,6 +57,13 @@ type Mesh interface {
 	Hear(ctx context.Context, stream net.Conn) error
 }
 
+// MeshWaiter is a Mesh that can tell when it is usable.
+type MeshWaiter interface {
+	// Await returns when names are answered and the peers of the guest's project are connected.
+	// After a bounded time it returns an error that names the missing part.
+	Await(ctx context.Context) error
+}
+
 // Bounds of one message of news.
 const (
 	MaxNews      = 16 // statements

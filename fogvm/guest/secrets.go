@@ -79,12 +79,13 @@ func secretMode(cfg Config) fs.FileMode {
 type vault struct {
 	dir string // for the files
 
-	mu      sync.Mutex
-	secrets []Secret // without the parts of the bundle
-	bundled []string
-	reader  account
-	mode    fs.FileMode
-	open    bool
+	mu       sync.Mutex
+	secrets  []Secret // without the parts of the bundle
+	bundled  []string
+	received int // secrets, the parts of the bundle included
+	reader   account
+	mode     fs.FileMode
+	open     bool
 }
 
 // replace sets the secrets. A set with a partial bundle changes nothing.
@@ -96,10 +97,18 @@ func (v *vault) replace(secrets []Secret) error {
 		return err
 	}
 	v.secrets, v.bundled = slices.DeleteFunc(slices.Clone(secrets), Secret.isBundlePart), bundled
+	v.received = len(secrets)
 	if !v.open {
 		return nil
 	}
 	return writeSecrets(v.dir, v.reader, v.mode, v.secrets)
+}
+
+// count is how many secrets the host has sent.
+func (v *vault) count() int {
+	v.mu.Lock()
+	defer v.mu.Unlock()
+	return v.received
 }
 
 // unlock says who may read them.

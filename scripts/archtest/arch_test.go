@@ -50,7 +50,7 @@ var rules = []rule{
 	{"p2p/exchange", []string{"p2p/fair", "p2p/panics"}, "moves blocks by CID and knows nothing of packs"},
 	{"p2p", []string{"p2p/exchange", "store/whole", "p2p/panics"}, "bytes only: no domain type, so admission and meaning are handed in"},
 	{"fogvm/guest", []string{"crdt/stmt", "internal/tmpfiles", "p2p/panics", "store/run"}, "it becomes PID 1 of every guest: small, static, no libp2p"},
-	{"fogvm/guest/mesh", []string{"fogvm/guest", "crdt", "crdt/stmt", "crdt/policy", "crdt/names", "wg", "wg/dns", "wg/kernel", "wg/keyfile", "wg/link", "store/whole"}, "the guest believes statements and not its host, so it needs the state's rules, and no part of a node"},
+	{"fogvm/guest/mesh", []string{"fogvm/guest", "crdt", "crdt/stmt", "crdt/policy", "crdt/names", "wg", "wg/dns", "wg/kernel", "wg/keyfile", "wg/link", "store/run", "store/whole"}, "the guest believes statements and not its host, so it needs the state's rules, and no part of a node"},
 	{"fogvm/boottime", nil, "a clock; whoever waits uses it"},
 	{"fogvm/internal/blocks", nil, "files with blocks of disks; what they are kept for is said by the caller"},
 	{"fogvm/internal/tsc", nil, "measures the processor's clock, and knows nothing of guests"},

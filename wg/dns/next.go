@@ -85,7 +85,11 @@ func (s *Server) mayAsk(asker netip.Addr) bool {
 
 // elsewhere answers a question that is not about the zone.
 func (s *Server) elsewhere(q *dns.Msg, scope, network string) *dns.Msg {
-	if m := s.short(q, scope); m != nil {
+	local := s.short
+	if s.HasAliases() {
+		local = s.answerAlias
+	}
+	if m := local(q, scope); m != nil {
 		return m
 	}
 	m := new(dns.Msg)

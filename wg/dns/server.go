@@ -42,6 +42,11 @@ type Config struct {
 	// relative to the zone; "": nothing. nil: nobody may. It is called by several
 	// goroutines.
 	Scope func(asker netip.Addr) string
+	// Aliases replaces the short names of [Server.PassOn]. It maps a lower-case host name
+	// outside the zone to names in the asker's scope. If none of these exists, the question is
+	// passed on, unless the alias is certain. An alias has IPv6 addresses only if it has no IPv4
+	// address, because many programs listen on 0.0.0.0 alone. Several goroutines call it.
+	Aliases func(host string) (names []string, certain bool)
 }
 
 // Server answers questions. Its methods may be called by several goroutines.
@@ -49,9 +54,10 @@ type Server struct {
 	cfg  Config
 	next *next
 	// learnt is when all names are known; see Learn.
-	learnt time.Time
-	zone   atomic.Pointer[zone] // never nil
-	turn   atomic.Uint32
+	learnt  time.Time
+	zone    atomic.Pointer[zone] // never nil
+	turn    atomic.Uint32
+	started atomic.Bool
 
 	setting sync.Mutex
 	have    map[string]*held // in zone, by name as given
@@ -156,9 +162,13 @@ const (
 	tcpQueries = 128 // on a connection
 )
 
+// Started says whether Run has been called, so that questions get answers.
+func (s *Server) Started() bool { return s.started.Load() }
+
 // Run answers on a socket and a listener, either of which may be nil, until ctx
 // ends or one of them does. Both are closed then.
 func (s *Server) Run(ctx context.Context, udp net.PacketConn, tcp net.Listener) error {
+	s.started.Store(true)
 	var servers []*dns.Server
 	if udp != nil {
 		servers = append(servers, &dns.Server{PacketConn: udp, Handler: s})

@@ -8,6 +8,8 @@ import (
 	"net/netip"
 	"os"
 
+	"golang.org/x/sync/errgroup"
+
 	"github.com/formthefog/formation/fogvm/guest"
 	"github.com/formthefog/formation/wg"
 	"github.com/formthefog/formation/wg/dns"
@@ -46,25 +48,44 @@ const resolvConf = "/etc/resolv.conf"
 // about everything. A short name is looked for among the owner's instances first; what
 // is not the mesh's is passed on to the host. What somebody in the guest has made of
 // resolv.conf since it has started stays.
+//
+// In a project, short names are the project's alone, and the server also answers at
+// dockerResolver.
 func ServeNames(ctx context.Context, s *dns.Server, at netip.Addr) error {
-	address := netip.AddrPortFrom(at, 53).String()
-	udp, err := net.ListenPacket("udp", address)
-	if err != nil {
-		return err
+	addresses, with := []netip.Addr{at}, resolvText(s.Zone(), at)
+	if s.HasAliases() {
+		addresses, with = append(addresses, dockerResolver), "nameserver "+at.String()+"\n"
 	}
-	tcp, err := net.Listen("tcp", address)
-	if err != nil {
-		return errors.Join(err, udp.Close())
+	group, ctx := errgroup.WithContext(ctx)
+	var servers []func() error
+	for _, a := range addresses {
+		address := netip.AddrPortFrom(a, 53).String()
+		udp, err := net.ListenPacket("udp", address)
+		if err != nil {
+			return err
+		}
+		defer udp.Close()
+		tcp, err := net.Listen("tcp", address)
+		if err != nil {
+			return err
+		}
+		defer tcp.Close()
+		servers = append(servers, func() error { return s.Run(ctx, udp, tcp) })
 	}
 	s.Learn()
 	s.PassOn(netip.AddrPortFrom(netip.MustParseAddr(guest.Gateway), 53))
 	without := "nameserver " + guest.Gateway + "\n"
-	with := resolvText(s.Zone(), at)
 	if err := exchange(resolvConf, without, with); err != nil {
-		return errors.Join(err, udp.Close(), tcp.Close())
+		return err
 	}
-	return errors.Join(s.Run(ctx, udp, tcp), exchange(resolvConf, with, without))
+	for _, serve := range servers {
+		group.Go(serve)
+	}
+	return errors.Join(group.Wait(), exchange(resolvConf, with, without))
 }
+
+// dockerResolver is where Docker answers names. Configurations of nginx and HAProxy name it.
+var dockerResolver = netip.MustParseAddr("127.0.0.11")
 
 // resolvText sends programs to one server alone: of several, the C library of Alpine
 // believes who answers first, and the host's would deny the mesh's names.

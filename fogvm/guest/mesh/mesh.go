@@ -19,6 +19,7 @@ import (
 
 	"golang.zx2c4.com/wireguard/wgctrl/wgtypes"
 
+	"github.com/formthefog/formation/crdt/policy"
 	"github.com/formthefog/formation/fogvm/guest"
 	"github.com/formthefog/formation/store/whole"
 	"github.com/formthefog/formation/wg"
@@ -48,6 +49,7 @@ type Config struct {
 type Mesh struct {
 	cfg     Config
 	started chan struct{} // closed when the rest is set
+	failed  chan struct{} // closed when Start has failed
 
 	mu      sync.Mutex
 	where   map[wg.Key]netip.AddrPort
@@ -66,15 +68,26 @@ type Mesh struct {
 	refused  uint64
 	last     error  // why something was refused last
 	said     string // as the last problem
+
+	project    project
+	isTask     bool
+	announced  bool           // under mu: the node's claim has this guest's key
+	neighbours []policy.Party // under mu; see chooseNeighbours
 }
 
 // New makes a Mesh that has not joined.
 func New(cfg Config) *Mesh {
-	return &Mesh{cfg: cfg, started: make(chan struct{}), where: map[wg.Key]netip.AddrPort{}}
+	return &Mesh{cfg: cfg, started: make(chan struct{}), failed: make(chan struct{}), where: map[wg.Key]netip.AddrPort{}}
 }
 
 // Start implements [guest.Mesh]. It may be called once.
-func (m *Mesh) Start(ctx context.Context, cfg guest.Config, problem func(string)) (string, error) {
+func (m *Mesh) Start(ctx context.Context, cfg guest.Config, problem func(string)) (_ string, err error) {
+	defer func() {
+		if err != nil {
+			close(m.failed)
+		}
+	}()
+	m.project, m.isTask = project{cfg.Project, cfg.Aliases}, cfg.Task != nil
 	pin, err := pinOf(cfg)
 	if err != nil {
 		return "", err
@@ -103,7 +116,7 @@ func (m *Mesh) Start(ctx context.Context, cfg guest.Config, problem func(string)
 	}
 	var names *answerer
 	if m.cfg.Names != nil {
-		if names, err = newAnswerer(pin, space); err != nil {
+		if names, err = newAnswerer(pin, space, m.project); err != nil {
 			return "", errors.Join(err, dev.Close())
 		}
 	}
@@ -255,7 +268,10 @@ func (m *Mesh) apply() int {
 	if claimed && own.MeshKey != "" && own.MeshKey != m.public.String() {
 		err = errors.Join(err, errors.New("the node claims another key for this guest than its own"))
 	}
-	err = errors.Join(err, m.peers.Set(peersOf(parties, theirs, m.where)))
+	m.announced = own.MeshKey == m.public.String()
+	peers := peersOf(parties, theirs, m.where)
+	m.chooseNeighbours(parties, peers)
+	err = errors.Join(err, m.peers.Set(peers))
 	text := ""
 	if err != nil {
 		text = err.Error()
@@ -323,4 +339,7 @@ func digest(raws [][]byte) [sha256.Size]byte {
 	return [sha256.Size]byte(h.Sum(nil))
 }
 
-var _ guest.Mesh = (*Mesh)(nil)
+var (
+	_ guest.Mesh       = (*Mesh)(nil)
+	_ guest.MeshWaiter = (*Mesh)(nil)
+)

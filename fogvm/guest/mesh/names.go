@@ -3,6 +3,7 @@ package mesh
 import (
 	"context"
 	"net/netip"
+	"slices"
 
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/names"
@@ -19,10 +20,14 @@ type answerer struct {
 	server *dns.Server
 }
 
-func newAnswerer(pin Pin, space wg.Space) (*answerer, error) {
+func newAnswerer(pin Pin, space wg.Space, p project) (*answerer, error) {
 	scope := names.Label(pin.Owner)
-	s, err := dns.New(dns.Config{Zone: pin.Full().Zone, Reverse: []netip.Prefix{space.Prefix4(), space.Prefix6()},
-		Servers: []netip.Addr{space.DNS4()}, Scope: func(netip.Addr) string { return scope }})
+	cfg := dns.Config{Zone: pin.Full().Zone, Reverse: []netip.Prefix{space.Prefix4(), space.Prefix6()},
+		Servers: []netip.Addr{space.DNS4()}, Scope: func(netip.Addr) string { return scope }}
+	if p.isSet() {
+		cfg.Aliases = p.resolve
+	}
+	s, err := dns.New(cfg)
 	return &answerer{space.DNS4(), s}, err
 }
 
@@ -43,7 +48,7 @@ func (m *Mesh) setNames(self []netip.Addr, parties []policy.Party, theirs [][]ne
 			addresses[string(p.Identity())] = theirs[i]
 		}
 	}
-	all, problems := names.OfOwner(proved{m.verifier.believed(), addresses}, names.Config{}, m.pin.Owner)
+	all, problems := names.OfOwner(proved{m.verifier.believed(), addresses, m.project}, names.Config{}, m.pin.Owner)
 	out := make([]dns.Name, len(all))
 	for i, n := range all {
 		out[i].Name = n.Name
@@ -66,9 +71,21 @@ func (m *Mesh) setNames(self []netip.Addr, parties []policy.Party, theirs [][]ne
 type proved struct {
 	believed
 	addresses map[string][]netip.Addr
+	project   project
 }
 
-func (p proved) Replicas(spec *crdt.Spec) []policy.Party { return policy.Replicas(p.believed, *spec) }
+// Replicas counts the running replicas of a project's service as ready while none is: the
+// members of a cluster must find each other to become ready.
+func (p proved) Replicas(spec *crdt.Spec) []policy.Party {
+	all := policy.Replicas(p.believed, *spec)
+	serves := func(r policy.Party) bool { return r.Ready && len(p.addresses[string(r.Identity())]) > 0 }
+	if p.project.includes(spec.Name) && !slices.ContainsFunc(all, serves) {
+		for i := range all {
+			all[i].Ready = p.isRunning(all[i])
+		}
+	}
+	return all
+}
 
 func (p proved) Addresses(of policy.Party) (a4, a6 netip.Addr) {
 	for _, a := range p.addresses[string(of.Identity())] {

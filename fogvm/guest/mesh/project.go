@@ -1,0 +1,150 @@
+package mesh
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+	"strconv"
+	"strings"
+	"time"
+
+	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/policy"
+	"github.com/formthefog/formation/store/run"
+	"github.com/formthefog/formation/wg"
+)
+
+const (
+	joinLimit      = time.Minute      // for the guest's own address and names
+	handshakeLimit = 12 * time.Second // WireGuard tries three times in it
+	awaitPace      = 50 * time.Millisecond
+	// neighbourKeepalive makes both ends start a handshake when they learn of each other. The
+	// end that learns last succeeds at once; the other would retry only after five seconds.
+	neighbourKeepalive = 2 * time.Minute
+	maxNeighbours      = 64
+)
+
+// project is the compose project of a guest; the zero value is none.
+type project struct {
+	name    string
+	aliases []run.Alias
+}
+
+func (p project) isSet() bool { return p.name != "" || len(p.aliases) > 0 }
+
+// includes says whether an instance, by its name, belongs to the project.
+func (p project) includes(instance string) bool {
+	return p.name != "" && strings.HasPrefix(instance, p.name+"-") ||
+		slices.ContainsFunc(p.aliases, func(a run.Alias) bool { return a.Instance == instance })
+}
+
+// resolve implements dns.Config.Aliases. It never names an instance outside the project: until
+// the project's db exists, "db" must not lead to another database of the owner.
+func (p project) resolve(host string) (instances []string, certain bool) {
+	for _, a := range p.aliases {
+		if a.Name == host && !slices.Contains(instances, a.Instance) {
+			instances = append(instances, a.Instance)
+		}
+	}
+	if len(instances) > 0 || p.name == "" {
+		return instances, len(instances) > 0
+	}
+	slot := ""
+	if first, rest, ok := strings.Cut(host, "."); ok {
+		if _, err := strconv.Atoi(first); err == nil {
+			slot, host = first+".", rest
+		}
+	}
+	instances = []string{slot + run.ServiceInstance(p.name, host)}
+	if p.includes(host) { // members of a cluster tell each other their host names
+		instances = append(instances, slot+host)
+	}
+	return instances, false
+}
+
+// isRunning says whether the machine of a replica is up, ready or not.
+func (b believed) isRunning(p policy.Party) bool {
+	return p.Ready || slices.ContainsFunc(b.Claims(p.Instance), func(c crdt.Claim) bool {
+		return c.Node == p.Node && c.Slot == p.Slot && c.StartedAt != 0 &&
+			(c.Phase == crdt.ClaimLaunching || c.Phase == crdt.ClaimRunning || c.Phase == crdt.ClaimUnhealthy)
+	})
+}
+
+// chooseNeighbours picks the peers that the guest's program may need at once: the running
+// replicas of its project, or of its owner for a task without a project. m.mu is held.
+func (m *Mesh) chooseNeighbours(parties []policy.Party, peers []wg.Peer) {
+	m.neighbours = nil
+	for i, p := range parties {
+		near := m.project.includes(p.Name) || m.isTask && !m.project.isSet()
+		if !near || p.Instance == "" || len(m.neighbours) == maxNeighbours || !m.verifier.believed().isRunning(p) {
+			continue
+		}
+		m.neighbours = append(m.neighbours, p)
+		if peers[i].Endpoint.IsValid() {
+			peers[i].Keepalive = neighbourKeepalive
+		}
+	}
+}
+
+// Await implements [guest.MeshWaiter].
+func (m *Mesh) Await(ctx context.Context) error {
+	select {
+	case <-m.started:
+	case <-m.failed:
+		return errors.New("the guest could not join the mesh")
+	case <-time.After(joinLimit):
+		return errors.New("the guest's mesh interface has not come up")
+	case <-ctx.Done():
+		return ctx.Err()
+	}
+	if err := retry(ctx, joinLimit, m.checkJoined); err != nil {
+		return err
+	}
+	return retry(ctx, handshakeLimit, m.checkNeighbours)
+}
+
+// retry calls check until it passes, and returns its last error when the time is over.
+func retry(ctx context.Context, limit time.Duration, check func() error) error {
+	ctx, cancel := context.WithTimeout(ctx, limit)
+	defer cancel()
+	for {
+		err := check()
+		if err == nil {
+			return nil
+		}
+		select {
+		case <-ctx.Done():
+			return err
+		case <-time.After(awaitPace):
+		}
+	}
+}
+
+func (m *Mesh) checkJoined() error {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	switch {
+	case !m.announced:
+		return errors.New("the node has not announced this guest")
+	case m.names != nil && !m.names.server.Started():
+		return errors.New("the guest's name server has not started")
+	}
+	return nil
+}
+
+func (m *Mesh) checkNeighbours() error {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	peers, err := m.dev.Peers()
+	if err != nil {
+		return err
+	}
+	for _, p := range m.neighbours {
+		_, located := m.where[wg.Key(p.Key)]
+		if !located || !slices.ContainsFunc(peers, func(s wg.Status) bool { return s.Key == wg.Key(p.Key) && !s.Handshake.IsZero() }) {
+			return fmt.Errorf("%s/%d does not answer", p.Name, p.Slot)
+		}
+	}
+	return nil
+}

@@ -1,0 +1,53 @@
+package dns
+
+import (
+	"strings"
+	"time"
+
+	"github.com/miekg/dns"
+)
+
+// HasAliases says whether the server was made with Config.Aliases.
+func (s *Server) HasAliases() bool { return s.cfg.Aliases != nil }
+
+// answerAlias answers a question about a name of Config.Aliases; nil: the name is none.
+func (s *Server) answerAlias(q *dns.Msg, scope string) *dns.Msg {
+	if len(q.Question) != 1 || q.Question[0].Qclass != dns.ClassINET {
+		return nil
+	}
+	asked := q.Question[0]
+	targets, certain := s.cfg.Aliases(strings.TrimSuffix(dns.CanonicalName(asked.Name), "."))
+	records, exists := s.zone.Load().merge(targets, scope)
+	if !exists && !certain {
+		return nil
+	}
+	for end := time.Now().Add(patience); len(records.a)+len(records.aaaa) == 0 && time.Now().Before(end) && time.Now().Before(s.learnt); {
+		time.Sleep(lookPace)
+		records, _ = s.zone.Load().merge(targets, scope)
+	}
+	m := new(dns.Msg).SetReply(q)
+	m.Authoritative, m.RecursionAvailable = true, true
+	if q.IsEdns0() != nil {
+		m.SetEdns0(maxUDP, false)
+	}
+	switch {
+	case asked.Qtype == dns.TypeA:
+		m.Answer = named(rotate(records.a, s.turn.Add(1)), asked.Name)
+	case asked.Qtype == dns.TypeAAAA && len(records.a) == 0:
+		m.Answer = named(rotate(records.aaaa, s.turn.Add(1)), asked.Name)
+	}
+	return m
+}
+
+// merge collects the addresses of names in a scope, and says whether any of the names exists.
+func (z *zone) merge(names []string, scope string) (all node, exists bool) {
+	for _, name := range names {
+		if scope != "" {
+			name += "." + scope
+		}
+		if n := z.names.get(dns.CanonicalName(name) + z.apex); n != nil {
+			all.a, all.aaaa, exists = append(all.a, n.a...), append(all.aaaa, n.aaaa...), true
+		}
+	}
+	return all, exists
+}
