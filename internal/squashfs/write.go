@@ -1,0 +1,108 @@
+// Package squashfs writes the layers of packs with mksquashfs, and lists their entries.
+//
+// One tar stream gives the same bytes each time. Not guaranteed: the same bytes from another
+// version of libzstd, or for files that are dated in the future. A layer therefore also
+// carries the digest of its tar stream.
+package squashfs
+
+import (
+	"bytes"
+	"errors"
+	"fmt"
+	"io"
+	"os"
+	"os/exec"
+	"runtime"
+	"strconv"
+	"strings"
+	"syscall"
+)
+
+// ErrNoTool means that mksquashfs cannot be started.
+var ErrNoTool = errors.New("cannot start mksquashfs (install the package squashfs-tools, 4.5 or later)")
+
+// newCommand fixes every choice that the tool would otherwise make by itself or take from
+// this machine. (sqfstar is the same tool, but its 4.5.1 takes no -Xcompression-level.)
+func newCommand(image *os.File, latest int64) *exec.Cmd {
+	cmd := exec.Command("mksquashfs", "-", "/dev/fd/3", "-noappend",
+		"-tar", "-comp", "zstd", "-Xcompression-level", "9", "-b", "131072",
+		"-no-fragments", // so that chunks of unchanged files stay the same
+		"-no-exports",   // the NFS export table, which 4.6 writes unasked and 4.5 does not
+		"-reproducible", "-root-mode", "755",
+		"-exit-on-error", "-quiet", "-no-progress")
+	cmd.ExtraFiles = []*os.File{image}
+	if _, err := os.Stat(image.Name()); err == nil { // a sandbox may lack /dev/fd
+		cmd.Args[2] = image.Name()
+	}
+	// Version 4.5.1 ignores -root-time for a tar stream.
+	cmd.Env = []string{"PATH=" + os.Getenv("PATH"), "SOURCE_DATE_EPOCH=" + strconv.FormatInt(latest, 10)}
+	return cmd
+}
+
+// Write fills image, which needs no name, from the tar stream that write makes. The root
+// folder and all files that are younger than latest, in Unix seconds, get that time.
+func Write(image *os.File, latest int64, write func(io.Writer) error) error {
+	runtime.LockOSThread() // the tool is killed when the thread that started it ends
+	defer runtime.UnlockOSThread()
+	r, w, err := os.Pipe()
+	if err != nil {
+		return err
+	}
+	defer r.Close()
+	defer w.Close()
+	var out tail
+	var cmd *exec.Cmd
+	for _, attr := range listProcessAttrs() {
+		cmd = newCommand(image, latest)
+		cmd.Stdin, cmd.Stdout, cmd.Stderr, cmd.SysProcAttr = r, &out, &out, attr
+		if err = cmd.Start(); err == nil {
+			break
+		}
+	}
+	if err != nil {
+		return fmt.Errorf("%w: %w", ErrNoTool, err)
+	}
+	ended := make(chan error, 1)
+	go func() {
+		err := cmd.Wait()
+		if err == nil { // it ends at the first of the two blocks of zeros that end a tar stream
+			_, err = io.Copy(onlyZeros{}, r)
+		}
+		ended <- errors.Join(err, r.Close())
+	}()
+	writeErr := write(w)
+	// A stream that broke off upsets the tool; a tool that died breaks the stream.
+	brokeOff := writeErr != nil && !errors.Is(writeErr, syscall.EPIPE)
+	if brokeOff {
+		_ = cmd.Process.Kill() // fails only if the tool has ended
+	}
+	w.Close()
+	if toolErr := <-ended; toolErr != nil && !brokeOff {
+		return fmt.Errorf("mksquashfs: %w: %s", toolErr, out.lastLine())
+	}
+	return writeErr
+}
+
+// onlyZeros discards the padding of a tar stream, and refuses anything else.
+type onlyZeros struct{}
+
+func (onlyZeros) Write(p []byte) (int, error) {
+	if bytes.Count(p, []byte{0}) != len(p) {
+		return 0, errors.New("it ended before the last file")
+	}
+	return len(p), nil
+}
+
+// tail keeps the end of the tool's output.
+type tail struct{ text []byte }
+
+func (t *tail) Write(p []byte) (int, error) {
+	t.text = append(t.text, p...)
+	t.text = t.text[max(0, len(t.text)-4096):]
+	return len(p), nil
+}
+
+func (t *tail) lastLine() string {
+	text := strings.TrimSpace(string(t.text))
+	return text[strings.LastIndexByte(text, '\n')+1:]
+}
