@@ -1,10 +1,20 @@
 // Package image turns container images into layers of the store.
+//
+// Every byte is checked against its digest, and nothing enters the store or the cache before
+// the whole image is converted. No entry of an image becomes a file of this machine: content
+// passes through temporary files that have no name. Several processes may share a cache.
+//
+// Not guaranteed: that an image comes from its claimed author; signatures are not checked.
 package image
 
 import (
+	"cmp"
 	"context"
 	"errors"
+	"fmt"
 	"io"
+	"io/fs"
+	"runtime"
 
 	dockerspec "github.com/moby/docker-image-spec/specs-go/v1"
 
@@ -22,12 +32,6 @@ type Image struct {
 	Name   string
 	Config dockerspec.DockerOCIImageConfig
 	Layers []store.Entry // topmost first; none for "scratch"
-}
-
-// RunConfig is how the image wants to be run, with the default sizes of a Formfile. Notes
-// name, one line each, the settings that could not be carried over.
-func (img *Image) RunConfig() (cfg store.RunConfig, notes []string, err error) {
-	return cfg, nil, errors.ErrUnsupported
 }
 
 // Store is what an Importer needs of *store.Store.
@@ -52,6 +56,8 @@ var (
 	ErrDenied      = errors.New("the registry refuses access")
 	ErrUnreachable = errors.New("the registry cannot be reached")
 	ErrInvalid     = errors.New("the image cannot be used")
+	// ErrRateLimit comes together with ErrUnreachable.
+	ErrRateLimit = errors.New("its rate limit is used up")
 )
 
 // Importer brings images into a store.
@@ -62,34 +68,38 @@ type Importer struct {
 	// Mirrors are asked in place of registries: "docker.io", another host, or "*" for all.
 	Mirrors map[string]string
 	// Progress hears how many bytes of an image's layers have been read. It may be nil.
+	// The calls for one image never overlap.
 	Progress func(name string, done, total int64)
+
+	limits limits // zero values mean the defaults
 }
 
-// Pull imports an image of a registry, with the logins that docker login left.
-func (im *Importer) Pull(ctx context.Context, ref string, policy PullPolicy) (*Image, error) {
-	return nil, errors.ErrUnsupported
+func (im *Importer) arch() string { return cmp.Or(im.Arch, runtime.GOARCH) }
+
+func invalidf(format string, args ...any) error {
+	return fmt.Errorf("%w: %w", ErrInvalid, fmt.Errorf(format, args...))
 }
 
-// Load imports a file that docker save wrote, or an OCI layout as a folder or a file.
-func (im *Importer) Load(ctx context.Context, path string) (*Image, error) {
-	return nil, errors.ErrUnsupported
+// blameImage makes an error of reading an ErrInvalid, unless it has another known cause.
+func blameImage(part string, err error) error {
+	for _, known := range []error{nil, ErrInvalid, ErrUnreachable, ErrDenied, context.Canceled, context.DeadlineExceeded} {
+		if errors.Is(err, known) {
+			return err
+		}
+	}
+	if _, local := errors.AsType[*fs.PathError](err); local {
+		return err
+	}
+	if errors.Is(err, io.ErrUnexpectedEOF) {
+		return invalidf("%s is truncated; save or push the image again", part)
+	}
+	return invalidf("%s is damaged (%v); save or push the image again", part, err)
 }
 
-// Read is Load of a stream.
-func (im *Importer) Read(ctx context.Context, r io.Reader) (*Image, error) {
-	return nil, errors.ErrUnsupported
-}
-
-// File is a file or folder that hides what an image has at Target, as a bind mount does.
-type File struct {
-	Target   string // absolute
-	Source   string // on this machine; "": a file with Content
-	Content  []byte
-	UID, GID int
-	Mode     uint32 // of Target itself; 0: readable by all, and executable if Source is
-}
-
-// AddFiles is the image with one more layer, which holds the files.
-func (im *Importer) AddFiles(ctx context.Context, img *Image, files []File) (*Image, error) {
-	return nil, errors.ErrUnsupported
+// nameError says which image an error is about. A cancellation wins over its consequences.
+func nameError(ctx context.Context, name string, err error) error {
+	if err == nil {
+		return nil
+	}
+	return fmt.Errorf("%s: %w", name, cmp.Or(ctx.Err(), err))
 }

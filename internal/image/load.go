@@ -1,0 +1,238 @@
+package image
+
+import (
+	"archive/tar"
+	"bytes"
+	"cmp"
+	"context"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"io"
+	"io/fs"
+	"os"
+	"regexp"
+	"slices"
+	"strings"
+)
+
+var (
+	savedName  = regexp.MustCompile(`^[A-Za-z0-9][A-Za-z0-9_.:/-]{0,399}$`)
+	configName = regexp.MustCompile(`(?:^|[/:])([0-9a-f]{64})(?:\.json)?$`)
+)
+
+// Load imports a file that docker save wrote, or an OCI layout as a folder or a file. The
+// image's name is its saved tag, or "image", with the digest of its configuration.
+func (im *Importer) Load(ctx context.Context, path string) (*Image, error) {
+	img, err := im.loadPath(ctx, path)
+	return img, nameError(ctx, path, err)
+}
+
+func (im *Importer) loadPath(ctx context.Context, path string) (*Image, error) {
+	f, err := os.Open(path)
+	if errors.Is(err, fs.ErrNotExist) {
+		return nil, fmt.Errorf("%w: %w", ErrNotFound, fs.ErrNotExist)
+	}
+	if err != nil {
+		return nil, err
+	}
+	defer f.Close()
+	info, err := f.Stat()
+	if err != nil {
+		return nil, err
+	}
+	if info.IsDir() {
+		root, err := os.OpenRoot(path)
+		if err != nil {
+			return nil, err
+		}
+		defer root.Close()
+		return im.loadArchive(ctx, openFolder(root))
+	}
+	if info.Mode().IsRegular() {
+		if img, err := im.loadTar(ctx, f, info.Size()); !errors.Is(err, errNotTar) {
+			return img, err
+		}
+	}
+	return im.Read(ctx, f) // compressed, or a pipe
+}
+
+// Read is Load of a stream. If ctx ends first, one read of r may still be under way.
+func (im *Importer) Read(ctx context.Context, r io.Reader) (*Image, error) {
+	file, err := im.newSpool() // the manifest usually comes last
+	if err != nil {
+		return nil, err
+	}
+	defer file.Close()
+	copied := make(chan error, 1)
+	go func() {
+		copied <- file.fill(ctx, func(w io.Writer) error { return copyTar(w, contextReader{ctx, r}, im.limits.newBudget()) })
+	}()
+	select {
+	case err = <-copied:
+	case <-ctx.Done():
+		err = ctx.Err()
+	}
+	if err != nil {
+		return nil, blameImage("the file", err)
+	}
+	return im.loadTar(ctx, file, file.size)
+}
+
+// copyTar decompresses a stream, and stops early if it is not a tar file.
+func copyTar(w io.Writer, r io.Reader, b *budget) error {
+	raw, err := decompressStream(r)
+	if err != nil {
+		return err
+	}
+	defer raw.Close()
+	head, err := io.ReadAll(io.LimitReader(raw, 1024))
+	if err != nil {
+		return err
+	}
+	if len(head) == 0 {
+		return invalidf("it is empty; check that docker save succeeded")
+	}
+	if _, err := tar.NewReader(bytes.NewReader(head)).Next(); errors.Is(err, tar.ErrHeader) || head[0] == 0 {
+		return errNotTar
+	}
+	_, err = io.Copy(w, io.TeeReader(io.MultiReader(bytes.NewReader(head), raw), &b.stream))
+	return err
+}
+
+func (im *Importer) loadTar(ctx context.Context, file io.ReaderAt, size int64) (*Image, error) {
+	a, err := openTar(ctx, io.NewSectionReader(file, 0, size), im.limits.newBudget())
+	if err != nil {
+		return nil, err
+	}
+	return im.loadArchive(ctx, a)
+}
+
+// loadArchive prefers Docker's manifest.json, which has the tags. Newer files also have an
+// index.json, which may lead to further platforms.
+func (im *Importer) loadArchive(ctx context.Context, a archive) (*Image, error) {
+	img, err := im.loadDockerSave(ctx, a)
+	if !errors.Is(err, ErrNotFound) && !errors.Is(err, errPlatform) {
+		return img, err
+	}
+	img, layoutErr := im.loadLayout(ctx, a)
+	switch {
+	case layoutErr == nil:
+		return img, nil
+	case errors.Is(err, errPlatform):
+		return nil, err
+	case errors.Is(layoutErr, ErrNotFound):
+		return nil, invalidf("it has no manifest.json or index.json: it is incomplete, or holds plain files as docker export writes them; use docker save")
+	}
+	return nil, layoutErr
+}
+
+func (im *Importer) loadDockerSave(ctx context.Context, a archive) (*Image, error) {
+	data, err := a.readFile("manifest.json")
+	if err != nil {
+		return nil, err
+	}
+	var saved []struct {
+		Config           string
+		RepoTags, Layers []string
+	}
+	if err := json.Unmarshal(data, &saved); err != nil {
+		return nil, blameImage("its manifest.json", err)
+	}
+	if len(saved) == 0 {
+		return nil, invalidf("its manifest.json lists no image")
+	}
+	var tags []string
+	configs := map[string]bool{}
+	for _, s := range saved {
+		tags, configs[s.Config] = append(tags, s.RepoTags...), true
+	}
+	if len(configs) > 1 {
+		return nil, refuseSeveral(len(configs), tags)
+	}
+	src, err := describeSaved(a, saved[0].Config, saved[0].Layers)
+	if err != nil {
+		return nil, err
+	}
+	return im.importSaved(ctx, cmp.Or(tags...), src)
+}
+
+func describeSaved(a archive, config string, layers []string) (src sourceImage, err error) {
+	explainMissing := func(name string, err error) error {
+		if errors.Is(err, ErrNotFound) {
+			return invalidf("its part %.200q is missing; save the image again", name)
+		}
+		return err
+	}
+	if err := checkLayerCount(len(layers)); err != nil {
+		return src, err
+	}
+	if src.config, err = a.readFile(config); err != nil {
+		return src, explainMissing(config, err)
+	}
+	if m := configName.FindStringSubmatch(config); m != nil && digestOf(src.config) != "sha256:"+m[1] {
+		return src, invalidf("its configuration does not match its digest; save the image again")
+	}
+	for _, name := range layers {
+		r, size, err := a(name)
+		if err != nil {
+			return src, explainMissing(name, err)
+		}
+		r.Close()
+		src.layers = append(src.layers, sourceLayer{size: size, open: func(context.Context) (io.ReadCloser, error) {
+			r, _, err := a(name)
+			return r, err
+		}})
+	}
+	return src, nil
+}
+
+func (im *Importer) loadLayout(ctx context.Context, a archive) (*Image, error) {
+	data, err := a.readFile("index.json")
+	if err != nil {
+		return nil, err
+	}
+	var index manifest
+	if err := json.Unmarshal(data, &index); err != nil {
+		return nil, blameImage("its index.json", err)
+	}
+	var tags []string
+	digests, platforms := map[string]bool{}, map[string]bool{}
+	for _, d := range slices.DeleteFunc(index.Manifests, isAttestation) {
+		digests[d.Digest.Hex] = true
+		if d.Platform != nil {
+			platforms[d.Platform.String()] = true
+		}
+		if tag := cmp.Or(d.Annotations["io.containerd.image.name"], d.Annotations["org.opencontainers.image.ref.name"]); tag != "" {
+			tags = append(tags, tag)
+		}
+	}
+	if len(digests) > max(1, len(platforms)) {
+		return nil, refuseSeveral(len(digests), tags)
+	}
+	src, err := im.resolveManifest(ctx, a, data)
+	if err != nil {
+		return nil, err
+	}
+	tag := cmp.Or(tags...)
+	if tag != "" && !strings.ContainsAny(tag, ":/") { // a bare tag, such as "latest"
+		tag = "image:" + tag
+	}
+	return im.importSaved(ctx, tag, src)
+}
+
+func refuseSeveral(n int, tags []string) error {
+	return invalidf("it holds %d images (%.300q); save only one of them", n, cmp.Or(strings.Join(tags, ", "), "untagged"))
+}
+
+func (im *Importer) importSaved(ctx context.Context, tag string, src sourceImage) (*Image, error) {
+	if !savedName.MatchString(tag) {
+		tag = "image"
+	}
+	img, err := im.importImage(ctx, tag, src)
+	if err != nil {
+		return nil, err
+	}
+	img.Name = tag + "@" + digestOf(src.config)
+	return img, nil
+}

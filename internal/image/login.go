@@ -1,0 +1,95 @@
+package image
+
+import (
+	"cmp"
+	"context"
+	"fmt"
+	"os"
+	"path"
+	"path/filepath"
+	"strings"
+
+	"github.com/docker/cli/cli/config/configfile"
+	"github.com/google/go-containerregistry/pkg/authn"
+	"github.com/google/go-containerregistry/pkg/name"
+
+	"github.com/formthefog/formation/internal/textfile"
+)
+
+// listLoginFiles names the files of docker login and podman login. (authn.DefaultKeychain
+// reads only the first that exists, and so misses Podman's logins beside Docker.)
+func listLoginFiles() []string {
+	below := func(variable, file string) string {
+		if dir := os.Getenv(variable); dir != "" {
+			return filepath.Join(dir, file)
+		}
+		return ""
+	}
+	return []string{
+		os.Getenv("REGISTRY_AUTH_FILE"),
+		cmp.Or(below("DOCKER_CONFIG", "config.json"), below("HOME", ".docker/config.json")),
+		cmp.Or(below("XDG_RUNTIME_DIR", "containers/auth.json"), fmt.Sprintf("/run/containers/%d/auth.json", os.Getuid())),
+		cmp.Or(below("XDG_CONFIG_HOME", "containers/auth.json"), below("HOME", ".config/containers/auth.json")),
+	}
+}
+
+// login is how this user appears to a registry.
+type login struct {
+	auth authn.Authenticator
+	// problem is why a login could not be read. Public images need none, so it is only
+	// reported when the registry refuses access.
+	problem error
+}
+
+// findLogin stops waiting for a credential helper when ctx ends.
+func findLogin(ctx context.Context, repo name.Repository) (login, error) {
+	found := make(chan login, 1)
+	go func() {
+		l := login{auth: authn.Anonymous}
+		for _, file := range listLoginFiles() {
+			auth, err := readLogin(file, repo)
+			if err != nil {
+				l.problem = cmp.Or(l.problem, fmt.Errorf("the logins in %s cannot be read: %w", file, err))
+			} else if auth != (authn.AuthConfig{}) {
+				l = login{auth: authn.FromConfig(auth)}
+				break
+			}
+		}
+		found <- l
+	}()
+	select {
+	case l := <-found:
+		return l, nil
+	case <-ctx.Done():
+		return login{}, ctx.Err()
+	}
+}
+
+func readLogin(file string, repo name.Repository) (none authn.AuthConfig, err error) {
+	data, err := os.ReadFile(file)
+	if err != nil {
+		return none, ignoreMissing(err)
+	}
+	text, err := textfile.Decode(data)
+	if err != nil {
+		return none, err
+	}
+	logins := configfile.New(file)
+	if err := logins.LoadFromReader(strings.NewReader(text)); err != nil {
+		return none, err
+	}
+	host := normalizeHost(repo.RegistryStr())
+	key := host
+	if host == "docker.io" {
+		key = authn.DefaultAuthKey
+	}
+	a, err := logins.GetAuthConfig(key)
+	// Podman also keeps logins for parts of a registry, and calls Docker Hub docker.io.
+	for scope := host + "/" + repo.RepositoryStr(); scope != key && scope != "."; scope = path.Dir(scope) {
+		if scoped := logins.AuthConfigs[scope]; scoped.Password != "" || scoped.IdentityToken != "" {
+			a, err = scoped, nil
+			break
+		}
+	}
+	return authn.AuthConfig{Username: a.Username, Password: a.Password, IdentityToken: a.IdentityToken, RegistryToken: a.RegistryToken}, err
+}

@@ -1,0 +1,108 @@
+package image
+
+import (
+	"cmp"
+	"context"
+	"encoding/json"
+	"fmt"
+	"strings"
+
+	"github.com/google/go-containerregistry/pkg/name"
+)
+
+// Pull imports an image of a registry, with the logins that docker login or podman login
+// left. An empty policy is PullMissing.
+func (im *Importer) Pull(ctx context.Context, ref string, policy PullPolicy) (*Image, error) {
+	parsed, err := name.ParseReference(ref)
+	if err != nil {
+		return nil, invalidf("%.200q is not an image name such as node:22 or ghcr.io/owner/app:1.0", ref)
+	}
+	img, err := im.pullImage(ctx, ref, parsed, cmp.Or(policy, PullMissing))
+	return img, nameError(ctx, ref, err)
+}
+
+func (im *Importer) pullImage(ctx context.Context, label string, ref name.Reference, policy PullPolicy) (*Image, error) {
+	if policy != PullMissing && policy != PullAlways && policy != PullNever {
+		return nil, fmt.Errorf("unknown pull policy %q; use missing, always or never", policy)
+	}
+	_, pinned := ref.(name.Digest)
+	if known, ok := im.loadRecord(im.nameKey(ref)); ok && (pinned || policy != PullAlways) {
+		return known.makeImage(ref)
+	}
+	if policy == PullNever {
+		return nil, fmt.Errorf("%w on this machine, and the pull policy is never", ErrNotFound)
+	}
+	reg, err := im.openRegistry(ctx, ref.Context())
+	if err != nil {
+		return nil, err
+	}
+	defer reg.close()
+	top, err := reg.fetchManifest(ctx, ref.Identifier())
+	if err != nil {
+		return nil, err
+	}
+	digest := digestOf(top)
+	digestKey := im.nameKey(ref.Context().Digest(digest))
+	r, ok := im.loadRecord(digestKey)
+	if !ok {
+		src, err := im.resolveManifest(ctx, reg, top)
+		if err != nil {
+			return nil, err
+		}
+		img, err := im.importImage(ctx, label, src)
+		if err != nil {
+			return nil, err
+		}
+		r = record{Layers: img.Layers, Digest: digest, Config: src.config}
+		if err := im.writeCache(digestKey, r); err != nil {
+			return nil, err
+		}
+	}
+	if err := im.writeCache(im.nameKey(ref), r); err != nil {
+		return nil, err
+	}
+	return r.makeImage(ref)
+}
+
+func (im *Importer) nameKey(ref name.Reference) string { return "name " + im.arch() + " " + ref.Name() }
+
+// makeImage gives all spellings of a reference one name, so that they give one pack.
+func (r record) makeImage(ref name.Reference) (*Image, error) {
+	var c configFile
+	if err := json.Unmarshal(r.Config, &c); err != nil {
+		return nil, err
+	}
+	full := normalizeHost(ref.Context().RegistryStr()) + "/" + ref.Context().RepositoryStr()
+	if tag, ok := ref.(name.Tag); ok {
+		full += ":" + tag.TagStr()
+	}
+	return &Image{Name: full + "@" + r.Digest, Config: c.Config, Layers: r.Layers}, nil
+}
+
+func normalizeHost(host string) string {
+	if host = strings.ToLower(host); host == name.DefaultRegistry || host == "registry-1.docker.io" {
+		return "docker.io"
+	}
+	return host
+}
+
+// chooseRepository gives the repository to ask: the mirror's, if there is a mirror. A mirror
+// is HOST[:PORT][/PREFIX], with http:// before it if it has no TLS.
+func (im *Importer) chooseRepository(repo name.Repository) (name.Repository, error) {
+	host := repo.RegistryStr()
+	mirror := cmp.Or(im.Mirrors[normalizeHost(host)], im.Mirrors[host], im.Mirrors["*"])
+	if mirror == "" {
+		return repo, nil
+	}
+	options := []name.Option{name.StrictValidation}
+	address, plain := strings.CutPrefix(strings.TrimPrefix(mirror, "https://"), "http://")
+	if plain {
+		options = append(options, name.Insecure)
+	}
+	address, prefix, _ := strings.Cut(address, "/")
+	reg, err := name.NewRegistry(address, options...)
+	if err != nil {
+		return repo, fmt.Errorf("the mirror of %s is not an address such as mirror.example.org:5000", normalizeHost(host))
+	}
+	return reg.Repo(prefix, repo.RepositoryStr()), nil
+}
