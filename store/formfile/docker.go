@@ -1,6 +1,7 @@
 package formfile
 
 import (
+	"cmp"
 	"encoding/json"
 	"regexp"
 	"slices"
@@ -229,7 +230,7 @@ var systemctl = regexp.MustCompile(`(^|[\s;&|(/])systemctl\s`)
 // checkInit makes a machine without an entrypoint one that runs the services of its
 // packages, and warns of services that nobody starts.
 func (p *parser) checkInit() {
-	if !p.file.InitWritten && len(p.file.Entrypoint) == 0 {
+	if !p.file.InitWritten && len(p.file.Entrypoint) == 0 && p.image == nil {
 		p.file.Init = Systemd
 	}
 	if p.file.Init != DefaultInit {
@@ -245,6 +246,6 @@ func (p *parser) checkInit() {
 		}
 	}
 	if systemctl.MatchString(strings.Join(p.file.Entrypoint, " ")) {
-		says(p.seen["ENTRYPOINT"])
+		says(cmp.Or(p.seen["ENTRYPOINT"], p.file.FromPos))
 	}
 }

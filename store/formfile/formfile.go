@@ -39,6 +39,7 @@ const (
 	MaxEntrypoint  = 256  // words of an ENTRYPOINT
 	MaxErrors      = 100  // errors reported for one file
 	MaxSSHKeys     = 32   // per USER
+	MaxMounts      = 32   // of one RUN
 	MaxLabels      = 64
 	MinVCPU        = 1
 	MaxVCPU        = 128
@@ -78,7 +79,8 @@ type File struct {
 	Source      string     `json:"source"` // the name given to Parse
 	Name        string     `json:"name"`   // DNS label
 	Description string     `json:"description,omitempty"`
-	From        string     `json:"from"` // base[:tag] or a CID; DefaultFrom if not given
+	From        string     `json:"from"` // see FromKind; DefaultFrom if not given
+	FromPos     Pos        `json:"-"`
 	VCPU        int        `json:"vcpu"`
 	MemoryBytes uint64     `json:"memory_bytes"` // whole MiB
 	DiskBytes   uint64     `json:"disk_bytes"`   // whole MiB

@@ -5,6 +5,8 @@ import (
 	"net/url"
 	"strings"
 	"time"
+
+	"github.com/formthefog/formation/store/run"
 )
 
 // Defaults and ranges of HEALTHCHECK.
@@ -23,6 +25,7 @@ const (
 // where the host can only be the instance itself.
 func (p *parser) parseHealth(in *instr) {
 	h := &Health{Interval: defaultInterval, Timeout: defaultTimeout, Retries: defaultRetries}
+	p.file.Health, p.file.StartPeriod = nil, 0 // an image's check is replaced as a whole
 	opts, off, ok := p.leading(in)
 	if !ok {
 		return
@@ -75,13 +78,14 @@ func (p *parser) healthOptions(in *instr, h *Health, ws []word) bool {
 	var known []word
 	for _, w := range ws {
 		switch name, _, _ := strings.Cut(w.text, "="); name {
-		case "--start-period", "--start-interval":
+		case "--start-interval":
 			p.warnf(in.pos(w.off), "%s is not needed here: until the first success a failure does no harm", name)
 		default:
 			known = append(known, w)
 		}
 	}
-	opts, _, ok := p.options(in, known, "interval", "timeout", "retries", "host")
+	opts, _, ok := p.options(in, known, "interval", "timeout", "retries", "host", "start-period")
+	var startPeriod time.Duration
 	durations := []struct {
 		name        string
 		to          *time.Duration
@@ -89,6 +93,7 @@ func (p *parser) healthOptions(in *instr, h *Health, ws []word) bool {
 	}{
 		{"interval", &h.Interval, time.Second, time.Hour},
 		{"timeout", &h.Timeout, 100 * time.Millisecond, 10 * time.Minute},
+		{"start-period", &startPeriod, 0, run.MaxStartPeriod * time.Second},
 	}
 	for _, d := range durations {
 		w, has := opts[d.name]
@@ -99,9 +104,11 @@ func (p *parser) healthOptions(in *instr, h *Health, ws []word) bool {
 		if !good || v < d.least || v > d.most {
 			p.errorf(in.pos(w.off), "--%s must be a duration from %s to %s, not %s", d.name, d.least, d.most, show(w.text)).hint("--%s=10s", d.name)
 			ok = false
+			continue
 		}
 		*d.to = v
 	}
+	p.file.StartPeriod = int((startPeriod + time.Second - 1) / time.Second)
 	if w, has := opts["retries"]; has {
 		n, good := p.number(in.pos(w.off), "--retries", w.text, 1, 100)
 		h.Retries, ok = n, ok && good

@@ -1,6 +1,7 @@
 package formfile
 
 import (
+	"slices"
 	"strings"
 )
 
@@ -43,4 +44,19 @@ func BaseHint(packages string) string {
 		hint += ", and on the next line INSTALL " + packages
 	}
 	return hint
+}
+
+// moreOfficialImages are further well-known images of Docker Hub's library. Unlike the
+// names of imagePackages, a base may have one of these.
+var moreOfficialImages = strings.Fields(`adminer arangodb cassandra chronograf clickhouse clojure consul couchbase couchdb dart debian
+	drupal elasticsearch emqx flink fluentd ghost groovy hello-world influxdb jetty joomla jruby julia kibana kong logstash matomo
+	mediawiki mongo mongo-express nats neo4j nextcloud odoo oraclelinux percona phpmyadmin pypy redmine registry rethinkdb solr
+	sonarqube swift telegraf traefik wordpress xwiki yourls znc zookeeper`)
+
+// IsOfficialImage says whether a name without a slash, with or without a tag, is a
+// well-known image of Docker Hub's library.
+func IsOfficialImage(name string) bool {
+	repo, _, _ := strings.Cut(name, ":")
+	_, known := imagePackages[repo]
+	return known && repo != "scratch" || slices.Contains(moreOfficialImages, repo)
 }

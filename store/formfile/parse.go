@@ -15,8 +15,23 @@ import (
 // Parse reads a Formfile. Name is only used in messages and kept as
 // File.Source. The error, if any, is an ErrorList with everything that is
 // wrong, at most MaxErrors of it; the file is nil then. Src is not kept.
-func Parse(name string, src []byte) (*File, error) {
+//
+// Unless FROM is of the kind FromBase, the result is preliminary: it lacks what the image
+// brings, and instructions with variables are not judged. Build the result of ParseOn.
+func Parse(name string, src []byte) (*File, error) { return newParser(name).parseBytes(src) }
+
+// ParseOn is Parse for a caller that has resolved FROM: to the image img, or to a base if
+// img is nil. The file inherits the image's settings and overrides those that it writes.
+func ParseOn(name string, src []byte, img *Inherited) (*File, error) {
 	p := newParser(name)
+	p.resolved = true
+	if img != nil {
+		p.inherit(img)
+	}
+	return p.parseBytes(src)
+}
+
+func (p *parser) parseBytes(src []byte) (*File, error) {
 	if len(src) > MaxFileBytes {
 		p.errorf(Pos{1, 1}, "the file is larger than %d bytes", MaxFileBytes)
 		return nil, p.errs
@@ -31,7 +46,7 @@ func Parse(name string, src []byte) (*File, error) {
 		p.errs.sort()
 		if p.full() {
 			last := p.errs[MaxErrors-1]
-			p.errs = append(p.errs[:MaxErrors-1], &Error{File: name, Line: last.Line, Col: last.Col, Msg: "too many errors; the rest is not shown"})
+			p.errs = append(p.errs[:MaxErrors-1], &Error{File: p.file.Source, Line: last.Line, Col: last.Col, Msg: "too many errors; the rest is not shown"})
 		}
 		return nil, p.errs
 	}
@@ -52,6 +67,9 @@ func newParser(name string) *parser {
 // parse reads the file until there are MaxErrors errors.
 func (p *parser) parse(src string) {
 	lines := p.splitLines(src)
+	if !p.resolved {
+		p.assumeImage(findFrom(lines))
+	}
 	here := hereDocs(lines)
 	for i := 0; i < len(lines); i++ {
 		if p.full() {
@@ -84,6 +102,11 @@ type parser struct {
 	steps      int // those that count against MaxSteps
 	expanded   int // bytes that variables made
 	runsAs     []runAs
+
+	resolved    bool       // the caller has said whether FROM is an image
+	image       *Inherited // nil on a base
+	imageUnread bool       // image is an empty stand-in
+	exposeNone  bool       // the image's ports are dropped
 
 	// For the tests: bytes read to find places, and calls of errorf.
 	work, made int
@@ -182,7 +205,7 @@ var aliases = map[string]string{
 var foreign = map[string]string{
 	"ADD":        "use COPY; download with RUN",
 	"CMD":        "use ENTRYPOINT",
-	"ARG":        "there are no build arguments; use ENV",
+	"ARG":        "use ENV, or keep build arguments in a Dockerfile and write FROM ./Dockerfile",
 	"MAINTAINER": "a pack names its author by signature",
 	"SHELL":      "RUN uses /bin/sh; start another one in the command",
 	"ONBUILD":    "a base has no triggers",
@@ -238,6 +261,10 @@ func (p *parser) instruction(l *line) {
 		p.errorf(in.start(), "%s needs an argument", in.name).hint("%s", r.usage)
 		return
 	}
+	if p.needsImage(in) {
+		errs, warnings := p.errs, p.file.Warnings
+		defer func() { p.errs, p.file.Warnings = errs, warnings }()
+	}
 	before := p.file.Settings
 	r.parse(p, in)
 	if err := p.file.Settings.Check(); err != nil {
@@ -292,6 +319,9 @@ func (p *parser) oneOf(in *instr, choices ...string) (string, bool) {
 // finish checks what only the whole file shows.
 func (p *parser) finish() {
 	f := p.file
+	if p.image != nil {
+		p.mergeInherited()
+	}
 	p.checkRunAs()
 	p.checkVolumes()
 	p.checkInit()
@@ -306,7 +336,7 @@ func (p *parser) finish() {
 		f.Workdir = p.workdir
 	}
 	p.resolveDests()
-	if _, no := p.seen["NOCOPY"]; !no && !copied {
+	if _, no := p.seen["NOCOPY"]; !no && !copied && p.copiesContext() {
 		p.addImplicitCopy()
 	}
 }
@@ -319,6 +349,7 @@ func (p *parser) resolveDests() {
 		if c == nil || c.DestIsDir {
 			continue
 		}
+		c.DestIsDir = p.image != nil && within(p.image.Workdir, c.Dest)
 		for _, s := range p.file.Steps {
 			if s.Op == OpWorkdir && within(s.Workdir, c.Dest) {
 				c.DestIsDir = true

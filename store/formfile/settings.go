@@ -13,7 +13,6 @@ import (
 
 var (
 	dnsLabel = regexp.MustCompile(`^[a-z0-9]([a-z0-9-]{0,61}[a-z0-9])?$`)
-	baseName = regexp.MustCompile(`^[a-z0-9]+([._/-][a-z0-9]+)*(:[A-Za-z0-9_][A-Za-z0-9._-]{0,127})?$`)
 	cidText  = regexp.MustCompile(`^b[a-z2-7]{58,100}$`)
 	gpuText  = regexp.MustCompile(`^([^:]+)(?::(.*))?$`)
 )
@@ -32,6 +31,9 @@ func (p *parser) parseName(in *instr) {
 	}
 	p.file.Name = w.text
 }
+
+// NearestName is the valid NAME that is nearest to s, or "".
+func NearestName(s string) string { return toLabel(s) }
 
 // toLabel makes the DNS label nearest to s, or "".
 func toLabel(s string) string {
@@ -63,22 +65,6 @@ func (p *parser) parseDescription(in *instr) {
 		text = text[1 : len(text)-1]
 	}
 	p.file.Description = text
-}
-
-func (p *parser) parseFrom(in *instr) {
-	w, ok := p.one(in)
-	if !ok {
-		return
-	}
-	if !cidText.MatchString(w.text) && (!baseName.MatchString(w.text) || len(w.text) > 255) {
-		p.errorf(in.pos(w.off), "FROM %s is neither a base name nor a CID", show(w.text)).hint("FROM debian:12")
-		return
-	}
-	if packages, is := ContainerImage(w.text); is {
-		p.errorf(in.pos(w.off), "%s is an image of a container registry, and a base here is a Debian system", w.text).hint("%s", BaseHint(packages))
-		return
-	}
-	p.file.From = w.text
 }
 
 // number parses a decimal number and checks its range.
@@ -222,6 +208,10 @@ func (p *parser) parseNoCopy(in *instr) {
 func (p *parser) parseExpose(in *instr) {
 	ws, ok := p.words(in.line, in.args, reading{vars: p.lookup("system"), keep: true})
 	if !ok {
+		return
+	}
+	if p.image != nil && len(ws) == 1 && strings.EqualFold(ws[0].text, "none") {
+		p.exposeNone = true
 		return
 	}
 	of := Port{}

@@ -44,9 +44,13 @@ func (p *parser) addStep(in *instr, s Step) {
 // leading reads the words at the start of the arguments that begin with --, up to
 // off: what comes after them may be no words.
 func (p *parser) leading(in *instr) (opts []word, off int, ok bool) {
+	return p.leadingAs(in, reading{})
+}
+
+func (p *parser) leadingAs(in *instr, how reading) (opts []word, off int, ok bool) {
 	off = in.args
 	for strings.HasPrefix(in.text[off:], "--") {
-		w, end, ok := p.word(in.line, off, reading{})
+		w, end, ok := p.word(in.line, off, how)
 		if !ok {
 			return nil, 0, false
 		}
@@ -263,44 +267,16 @@ func (p *parser) parseRun(in *instr) {
 		p.errorf(in.start(), "RUN is longer than %d bytes", MaxRunBytes).hint("COPY a script and RUN it")
 		return
 	}
-	if strings.HasPrefix(in.text[in.args:], "--") {
-		p.runOptions(in)
-		return
-	}
-	if argv, ok := p.command(in, in.args, false); ok {
-		p.addStep(in, Step{Op: OpRun, Run: argv})
-	}
-}
-
-// runOptions refuses the options of a Dockerfile's RUN, each with what does here
-// what it does there.
-func (p *parser) runOptions(in *instr) {
-	given, off, ok := p.leading(in)
+	mounts, off, ok := p.parseMounts(in)
 	if !ok {
 		return
 	}
-	rest := strings.TrimSpace(in.text[off:])
-	for _, w := range given {
-		name, value, _ := strings.Cut(w.text, "=")
-		why := "leave it out"
-		switch {
-		case name == "--mount" && strings.Contains(value, "type=cache"):
-			why = "leave it out: a step that has not changed is not run again"
-		case name == "--mount" && (strings.Contains(value, "type=secret") || strings.Contains(value, "type=ssh")):
-			why = "a step cannot be given a credential: fetch what needs one before the build, and COPY it"
-		case name == "--mount" && strings.Contains(value, "type=tmpfs"):
-			why = "leave it out: /tmp is empty after each step"
-		case name == "--mount":
-			why = "COPY the files before this step"
-		case name == "--network":
-			why = "leave it out: a step has the network"
-		}
-		n := p.errorf(in.pos(w.off), "RUN has no options, and so no %s", show(name))
-		if rest != "" && len(rest) < 500 {
-			n.hint("%s: RUN %s", why, rest)
-		} else {
-			n.hint("%s", why)
-		}
+	if off == len(in.text) {
+		p.errorf(in.start(), "RUN needs a command after its options").hint(mountUsage)
+		return
+	}
+	if argv, ok := p.command(in, off, false); ok {
+		p.addStep(in, Step{Op: OpRun, Run: argv, Mounts: mounts})
 	}
 }
 

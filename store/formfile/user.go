@@ -53,6 +53,9 @@ func (p *parser) parseUser(in *instr) {
 		return
 	}
 	u := User{Pos: in.start(), Shell: DefaultShell, DisableRoot: true}
+	if p.image != nil {
+		u.Shell = "/bin/sh" // many images have no bash
+	}
 	errs := len(p.errs)
 	seen := map[string]word{}
 	unclear := false // a word that may be the username was not understood

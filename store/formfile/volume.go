@@ -1,6 +1,7 @@
 package formfile
 
 import (
+	"cmp"
 	"encoding/json"
 	"path"
 	"slices"
@@ -91,9 +92,9 @@ func (p *parser) checkVolumes() {
 	if len(p.file.Volumes) == 0 {
 		return
 	}
-	pos := p.seen["VOLUME"]
+	pos := cmp.Or(p.seen["VOLUME"], p.file.FromPos)
 	for _, c := range containerVolumes {
-		if !slices.ContainsFunc(p.file.Volumes, func(v run.Volume) bool { return v.Path == c.image }) || !p.installs(c.software) || p.names(c.image) {
+		if p.image != nil || !slices.ContainsFunc(p.file.Volumes, func(v run.Volume) bool { return v.Path == c.image }) || !p.installs(c.software) || p.names(c.image) {
 			continue
 		}
 		p.warnf(pos, "the container image of %s has its data in %s, and the Debian package in %s: write VOLUME %s, or the next release begins without them", c.software, c.image, c.debian, c.debian)
