@@ -64,10 +64,10 @@ formd and lets that node publish the name to the network.`,
 }
 
 func (a *app) runBaseBuild(ctx context.Context, s *store.Store, o baseOptions) error {
-	if packages, is := formfile.ContainerImage(o.name); is {
+	if _, is := formfile.ContainerImage(o.name); is {
 		return cli.Errorf(api.ExitUsage, "this makes a Debian system, and %s names an image of a container registry", o.name).
 			Hint("form base build --name %s", formfile.DefaultFrom).
-			Hint("in the Formfile: %s", formfile.BaseHint(packages))
+			Hint("an image needs no base of its own: write FROM %s in the Formfile", o.name)
 	}
 	if o.publish {
 		if err := a.mayPublish(ctx, s); err != nil {
@@ -226,8 +226,13 @@ func (a *app) needBase(ctx context.Context, s *store.Store, from string) (cid.Ci
 	if ferr == nil || ctx.Err() != nil {
 		return id, ferr
 	}
+	return cid.Undef, a.explainMissingBase(from, ferr)
+}
+
+// explainMissingBase says how to get a base that the swarm did not give, for the reason ferr.
+func (a *app) explainMissingBase(from string, ferr error) error {
 	if refused := (*p2p.RefusedError)(nil); errors.As(ferr, &refused) { // to make the base would not help
-		return cid.Undef, fmt.Errorf("base %s is not here: %w", from, ferr)
+		return fmt.Errorf("base %s is not here: %w", from, ferr)
 	}
 	why, hints, _ := a.explain(ferr)
 	e := cli.Errorf(api.ExitNotFound, "no base %q here, and the swarm gives none: %s", from, why).
@@ -241,7 +246,7 @@ func (a *app) needBase(ctx context.Context, s *store.Store, from string) (cid.Ci
 			}
 		}
 	}
-	return cid.Undef, e
+	return e
 }
 
 // fetchBase resolves a name by the swarm's publishers and fetches the base.

@@ -35,7 +35,7 @@ func (a *app) build(ctx context.Context, s *store.Store, in buildInput, baseID c
 	task := a.p.Start("building " + in.file.Name)
 	defer task.Done()
 	res, err := build.Build(ctx, build.Options{
-		Context: in.dir, File: in.file, Formfile: in.inContext(), Store: s, Base: baseID,
+		Context: in.dir, File: in.file, Formfile: in.inContext(), Store: s, Base: baseID, Image: in.layers, Secrets: in.secrets,
 		CacheDir: filepath.Join(a.dir().Cache, "build"), NoCache: in.noCache, Key: key,
 		Reporter: a.buildReporter(in.verbose), Logger: a.logger(),
 	})

@@ -57,11 +57,14 @@ func (a *app) chooseDisk(ctx context.Context, c *swarm.Conn, s *store.Store, id 
 	present := plan.Incarnation(&old, old.Pack)
 	files := sameFiles
 	if old.Pack != id.String() {
-		if files, err = a.comparePacks(ctx, c, s, old.Pack, id, root); err != nil {
+		before := a.findRoot(ctx, c, s, old.Pack)
+		if files, err = a.compareRoots(ctx, c, s, old.Pack, before, id, root); err != nil {
 			return choice, err
 		}
+		if before != nil {
+			a.warnLostSettings(old.Name, before, root, o)
+		}
 	}
-	a.warnLeftVolumes(ctx, s, old.Name, old.Pack, root)
 	keep := !o.newDisk && (o.keepDisk || files != otherFiles)
 	if files == samePack {
 		choice.pack = cid.MustParse(old.Pack)
@@ -144,6 +147,7 @@ func refuseSmaller(old crdt.Spec, want uint64, disks survey) error {
 	}
 	return cli.Errorf(api.ExitUsage, "the disk of %s has %s%s, and cannot shrink to %s", old.Name, cli.Bytes(size), inUse, cli.Bytes(want)).
 		Hint("keep its size in the Formfile: DISK %s", formfileSize(size)).
+		Hint("or with a flag: --disk %s", formfileSize(size)).
 		Hint("or begin with an empty disk, and keep the present one for a week: --new-disk")
 }
 
@@ -166,16 +170,21 @@ const (
 // comparePacks compares the pack that an instance runs, or ran, with the one that it is
 // to run.
 func (a *app) comparePacks(ctx context.Context, c *swarm.Conn, s *store.Store, present string, next cid.Cid, root *store.Root) (int, error) {
+	return a.compareRoots(ctx, c, s, present, a.findRoot(ctx, c, s, present), next, root)
+}
+
+// compareRoots is comparePacks with the root of the present pack, which is nil if unknown.
+func (a *app) compareRoots(ctx context.Context, c *swarm.Conn, s *store.Store, present string, old *store.Root, next cid.Cid, root *store.Root) (int, error) {
 	id, err := cid.Decode(present)
-	if err != nil {
-		return unknownFiles, nil // nothing that could run
-	}
-	old, _, err := a.readRoot(ctx, c, s, id, id)
 	if err != nil || old == nil {
 		return unknownFiles, ctx.Err()
 	}
-	if !store.SameFiles(old.Layers, root.Layers) {
+	isImage := root.Run.Image != ""
+	if !store.SameFiles(old.Layers, root.Layers) || isImage != (old.Run.Image != "") {
 		return otherFiles, nil
+	}
+	if isImage && old.Base != root.Base {
+		return sameFiles, nil // the base only lends its kernel and tools
 	}
 	if old.Base != root.Base {
 		_, base, err := a.readRoot(ctx, c, s, root.Base, next)
@@ -263,6 +272,6 @@ func (a *app) readRoot(ctx context.Context, c *swarm.Conn, s *store.Store, id, o
 // noteReplicas tells whoever named no number that each replica has its own data.
 func (a *app) noteReplicas(asked bool, n int) {
 	if !asked && n > 1 {
-		a.p.Note("%d replicas, each with a disk of its own; an app that keeps data wants REPLICAS 1", n)
+		a.p.Note("%d replicas, each with a disk of its own; an app that keeps data wants REPLICAS 1 (or --replicas 1)", n)
 	}
 }

@@ -83,7 +83,7 @@ func emptyFleet(t *testing.T) *fleet {
 			f.env = append(f.env, kv)
 		}
 	}
-	f.env = append(f.env, "HOME="+f.home(), "FORM_PASSWORD=correct-horse", "XDG_RUNTIME_DIR="+filepath.Join(dir, "run"))
+	f.env = append(f.env, "HOME="+f.home(), mirrorsVariable+"="+noRegistry, "FORM_PASSWORD=correct-horse", "XDG_RUNTIME_DIR="+filepath.Join(dir, "run"))
 	t.Cleanup(f.stop)
 	return f
 }

@@ -240,17 +240,17 @@ func newManageScale(a *app) *cobra.Command {
 func newUpdate(a *app) *cobra.Command {
 	o := shipOptions{update: true}
 	c := &cobra.Command{
-		Use: "update INSTANCE [CID|DIR]", Short: "recreate an instance, with another pack or the same",
+		Use: "update INSTANCE [CID|DIR|IMAGE]", Short: "recreate an instance, with another pack or the same",
 		Long: `Without a pack the replicas are recreated from the one they have, with empty
 disks; form manage disk restore brings the old ones back for a week. With flags
-that say what to change, only that is changed and the disks stay. With a CID or a
-folder that holds a Formfile that pack is shipped in its place, as form ship does:
+that say what to change, only that is changed and the disks stay. With a CID, a
+folder or a container image, that pack is shipped in its place, as form ship does:
 the same files keep their disks. The instance keeps its ID.`,
 		Args: func(cmd *cobra.Command, args []string) error {
 			if err := notVariables(cmd, args); err != nil {
 				return err
 			}
-			return argsBetween(1, 2, "an INSTANCE and at most one CID or DIR")(cmd, args)
+			return argsBetween(1, 2, "an INSTANCE and at most one CID, DIR or IMAGE")(cmd, args)
 		},
 		RunE: func(cmd *cobra.Command, args []string) error {
 			o.given = cmd.Flags().Changed
@@ -278,11 +278,17 @@ func (a *app) runUpdate(ctx context.Context, instance, pack string, o shipOption
 // runUpdateInPlace keeps an instance's pack: it does what the flags say, or
 // without any begins anew with fresh disks.
 func (a *app) runUpdateInPlace(ctx context.Context, instance string, o shipOptions) error {
-	for _, f := range []string{"file", "no-cache", "hold", "keep-disk", "new-disk"} {
-		if o.given(f) {
+	for _, f := range []string{"file", "no-cache", "hold", "keep-disk", "new-disk", "pull", "target", "build-arg", "build-secret", "reset"} {
+		if o.given(f) && (f != "new-disk" || o.overrides.empty()) {
 			return cli.Errorf(api.ExitUsage, "--%s is about a pack to ship, and none is named", f).
 				Hint("form manage update %s DIR", instance)
 		}
+	}
+	if !o.overrides.empty() { // these settings are in the pack
+		return a.withWhole(ctx, instance, func(_ *swarm.Conn, i api.Instance) error {
+			o.inPlace = true
+			return a.runUpdate(ctx, i.ID, i.Pack, o)
+		})
 	}
 	want, err := a.readWishes(o)
 	if err != nil {

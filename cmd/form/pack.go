@@ -133,9 +133,8 @@ func savedAs(file string) string {
 	return ""
 }
 
-// readFormfile reads at most what the language allows, and parses it. Errors in
-// it are a formfile.ErrorList.
-func readFormfile(file string) (*formfile.File, error) {
+// readFormfileText reads at most one byte more than the language allows.
+func readFormfileText(file string) ([]byte, error) {
 	f, err := os.Open(file)
 	if errors.Is(err, fs.ErrNotExist) {
 		if other := savedAs(file); other != "" {
@@ -143,7 +142,7 @@ func readFormfile(file string) (*formfile.File, error) {
 				Hint("some editors add an ending or change the case: mv %s %s", other, file)
 		}
 		return nil, cli.Errorf(api.ExitNotFound, "%s does not exist", file).
-			Hint("name another with -f FILE, or write one: docs/examples/hello-server/Formfile shows how")
+			Hint("name another or a Dockerfile with -f FILE, or write one: docs/examples/hello-server/Formfile shows how")
 	}
 	if err != nil {
 		return nil, err
@@ -153,7 +152,7 @@ func readFormfile(file string) (*formfile.File, error) {
 	if err != nil {
 		return nil, fmt.Errorf("read %s: %w", file, err)
 	}
-	return formfile.Parse(file, b)
+	return b, nil
 }
 
 func newPackLs(a *app) *cobra.Command {
@@ -171,6 +170,7 @@ type stored struct {
 	Kind     string   `json:"kind"`
 	Name     string   `json:"name"`
 	Base     string   `json:"base,omitempty"`
+	Image    string   `json:"image,omitempty"`
 	Size     int64    `json:"size_bytes"`
 	Complete bool     `json:"complete"`
 	Added    string   `json:"added_at"`
@@ -199,6 +199,14 @@ func (a *app) listStore(ctx context.Context, s *store.Store, kind string) error 
 		if i.Base.Defined() {
 			st.Base = i.Base.String()
 		}
+		if kind == "pack" && i.Complete {
+			root, err := s.Pack(ctx, i.CID)
+			if err != nil {
+				a.p.Warn("pack %s cannot be read: %v", i.CID, err)
+			} else {
+				st.Image = root.Run.Image
+			}
+		}
 		for _, n := range names {
 			if n.CID == i.CID {
 				st.Names = append(st.Names, n.Name)
@@ -207,6 +215,10 @@ func (a *app) listStore(ctx context.Context, s *store.Store, kind string) error 
 		out = append(out, st)
 	}
 	return a.p.Answer(out, func(w io.Writer) {
+		header := []string{"NAME", "CID", "SIZE", "STATE", "AGE"}
+		if slices.ContainsFunc(out, func(st stored) bool { return st.Image != "" }) {
+			header = append(header, "IMAGE")
+		}
 		var rows [][]string
 		for _, st := range out {
 			state := "complete"
@@ -217,9 +229,10 @@ func (a *app) listStore(ctx context.Context, s *store.Store, kind string) error 
 			if kind == "base" && len(st.Names) > 0 {
 				name = strings.Join(st.Names, " ")
 			}
-			rows = append(rows, []string{name, st.CID, cli.Bytes(uint64(st.Size)), state, st.age})
+			image, _, _ := strings.Cut(st.Image, "@")
+			rows = append(rows, []string{name, st.CID, cli.Bytes(uint64(st.Size)), state, st.age, image}[:len(header)])
 		}
-		cli.Table(w, []string{"NAME", "CID", "SIZE", "STATE", "AGE"}, rows)
+		cli.Table(w, header, rows)
 	})
 }
 

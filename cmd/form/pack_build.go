@@ -1,71 +1,98 @@
 package main
 
 import (
+	"cmp"
 	"context"
-	"errors"
 	"fmt"
-	"os"
 	"path/filepath"
 
 	"github.com/ipfs/go-cid"
 	"github.com/spf13/cobra"
-	"github.com/spf13/pflag"
 
 	"github.com/formthefog/formation/cmd/form/internal/cli"
 	"github.com/formthefog/formation/cmd/internal/api"
+	"github.com/formthefog/formation/internal/image"
 	"github.com/formthefog/formation/store"
 	"github.com/formthefog/formation/store/formfile"
 )
 
-type buildOptions struct {
-	file    string
-	noCache bool
-	verbose bool
-	made    bool // form itself has written the Formfile: its warnings tell the user nothing
-}
-
-func (o *buildOptions) addFlags(f *pflag.FlagSet) {
-	f.StringVarP(&o.file, "file", "f", "", "the Formfile (default DIR/Formfile)")
-	f.BoolVar(&o.noCache, "no-cache", false, "run every step again")
-	f.BoolVarP(&o.verbose, "verbose", "v", false, "show all that the steps of the build print")
-}
-
 func newBuild(a *app) *cobra.Command {
 	var o buildOptions
+	var name string
+	var secrets []string
 	c := &cobra.Command{
-		Use: "build [DIR]", Short: "build a Formpack from a folder with a Formfile",
-		Long: `Executes the Formfile of DIR (default .) on its base, in a sandbox, and prints the
-Formpack's CID as the last line. Steps that have not changed are not run again.`,
-		Args: argsBetween(0, 1, "at most one DIR"),
+		Use: "build [DIR|IMAGE|FILE.tar|-]", Short: "build a Formpack from a Formfile, a Dockerfile or an image",
+		Long: `Executes the Formfile of DIR (default .), or else its Dockerfile, in a sandbox, and
+prints the Formpack's CID as the last line. Steps that have not changed are not run again.
+
+A container image becomes a pack as it is: from a registry, from a file that docker save
+wrote, from an OCI layout, or from standard input (-).`,
+		Example: `  form pack build
+  form pack build -f Dockerfile.prod --build-arg VERSION=1.2 --secret id=npm,src=.npmrc
+  form pack build postgres:16 --memory 1G`,
+		Args: argsBetween(0, 1, "at most one DIR or IMAGE"),
 		RunE: func(cmd *cobra.Command, args []string) error {
-			dir := "."
+			arg := "."
 			if len(args) == 1 {
-				dir = args[0]
+				arg = args[0]
 			}
-			in, err := readContext(dir, o)
-			if err != nil {
-				return err
-			}
-			return a.withStore(cmd.Context(), func(s *store.Store) error {
-				id, err := a.runBuild(cmd.Context(), s, in)
-				if err != nil {
-					return err
-				}
-				return a.answerCID(id)
-			})
+			o.buildSecrets = append(o.buildSecrets, secrets...)
+			return a.runPackBuild(cmd.Context(), arg, name, o)
 		},
 	}
 	o.addFlags(c.Flags())
+	c.Flags().StringVar(&name, "name", "", "name of the pack (default: the Formfile's NAME, else that of the image or the folder)")
+	c.Flags().StringArrayVar(&secrets, "secret", nil, "the same as --build-secret")
 	return c
 }
 
-// buildInput is a checked context and its Formfile.
+func (a *app) runPackBuild(ctx context.Context, arg, name string, o buildOptions) error {
+	if name != "" && !instanceName.MatchString(name) {
+		return badName(name)
+	}
+	in, err := readContext(arg, o)
+	if err != nil {
+		return err
+	}
+	in.name = name
+	return a.withStore(ctx, func(s *store.Store) error {
+		d, err := a.draftPack(ctx, s, in)
+		if err != nil {
+			return err
+		}
+		if !o.overrides.empty() { // form ship NAME means this pack, and no longer the plain image
+			setPackLabel(&d.root.Run, pulledLabel, "")
+		}
+		if name != "" && name != d.root.Name {
+			d.id = cid.Undef
+		}
+		id, err := a.finishPack(ctx, s, d, name, o.overrides)
+		if err != nil {
+			return err
+		}
+		return a.answerCID(id)
+	})
+}
+
+// buildInput is a checked source of a pack, with the flags of its build.
 type buildInput struct {
+	source  packSource
+	name    string // of an image's pack; "": the source's default
+	pull    image.PullPolicy
+	target  string
+	args    map[string]string
+	secrets map[string][]byte
+	noCache bool
+	verbose bool
+	ships   bool // members will read the pack, so credentials in it draw a warning
+
+	// Of a Formfile:
 	dir      string // absolute
 	formfile string // absolute
+	text     []byte
 	file     *formfile.File
-	noCache  bool
-	verbose  bool
+	from     packSource    // the file that FROM names, if it names one
+	layers   []store.Entry // of the image that FROM names
 }
 
 // inContext is the Formfile's path in the folder that is built.
@@ -78,45 +105,123 @@ func (in buildInput) inContext() string {
 }
 
 // readContext checks everything that can be checked before anything is built.
-func readContext(dir string, o buildOptions) (in buildInput, err error) {
-	in.noCache, in.verbose = o.noCache, o.verbose
-	info, err := os.Stat(dir)
-	if err != nil {
-		if errors.Is(err, os.ErrNotExist) {
-			return in, cli.Errorf(api.ExitNotFound, "there is no folder %s", dir).
-				Hint("name a folder with a Formfile in it; without a name it is this one")
+func readContext(arg string, o buildOptions) (in buildInput, err error) {
+	in.noCache, in.verbose, in.target = o.noCache, o.verbose, o.target
+	if in.source, err = findSource(arg, o.file); err != nil {
+		return in, err
+	}
+	in.pull = image.PullMissing
+	switch in.source.kind {
+	case sourceRegistry:
+		in.pull = image.PullAlways
+	case sourceFormfile:
+		if err := in.loadFormfile(); err != nil {
+			return in, err
 		}
+		if o.made {
+			in.file.Warnings = nil
+		}
+	}
+	dockerfile := in.source.kind == sourceDockerfile || in.from.kind == sourceDockerfile
+	if err := o.refuseUnused(in.source.name, dockerfile, in.source.dir != ""); err != nil {
 		return in, err
 	}
-	if !info.IsDir() {
-		return in, cli.Errorf(api.ExitUsage, "%s is not a folder", dir).Hint("a Formfile with another name: form pack build -f %s", dir)
-	}
-	name := o.file
-	if name == "" {
-		name = filepath.Join(dir, "Formfile")
-	}
-	if in.file, err = readFormfile(name); err != nil {
+	if in.pull, err = readPullPolicy(o.pull, in.pull); err != nil {
 		return in, err
 	}
-	if o.made {
-		in.file.Warnings = nil
+	if in.args, err = readBuildArgs(o.buildArgs); err != nil {
+		return in, err
 	}
-	if in.dir, err = filepath.Abs(dir); err != nil {
-		return in, fmt.Errorf("build: %w", err)
+	if in.secrets, err = readBuildSecrets(o.buildSecrets); err != nil || !dockerfile {
+		return in, err
 	}
-	in.formfile, err = filepath.Abs(name)
-	return in, err
+	return in, checkDockerfile(cmp.Or(in.from.name, in.source.name))
 }
 
-// runBuild makes sure that the base is here, and builds.
-func (a *app) runBuild(ctx context.Context, s *store.Store, in buildInput) (cid.Cid, error) {
-	for _, w := range in.file.Warnings {
-		a.p.Raw(w.String())
+// refuseUnused refuses flags that would have no effect on a source.
+func (o buildOptions) refuseUnused(source string, dockerfile, hasSteps bool) error {
+	switch {
+	case !dockerfile && (o.target != "" || len(o.buildArgs) > 0):
+		return cli.Errorf(api.ExitUsage, "--build-arg and --target are for a Dockerfile, and none is built for %s", source).
+			Hint("leave them out, or name the Dockerfile: -f Dockerfile")
+	case !hasSteps && len(o.buildSecrets) > 0:
+		return cli.Errorf(api.ExitUsage, "%s is built already, so no step can use a build secret", source).
+			Hint("a secret for the running instance: form ship --secret token=token.txt")
 	}
+	return nil
+}
+
+func (in *buildInput) loadFormfile() (err error) {
+	if in.text, err = readFormfileText(in.source.name); err != nil {
+		return err
+	}
+	if in.file, err = formfile.Parse(in.source.name, in.text); err != nil {
+		return err
+	}
+	if in.from, err = findFromFile(in.source.dir, in.file); err != nil {
+		return err
+	}
+	if in.dir, err = filepath.Abs(in.source.dir); err != nil {
+		return fmt.Errorf("build: %w", err)
+	}
+	in.formfile, err = filepath.Abs(in.source.name)
+	return err
+}
+
+// packDraft is a pack before flags such as --memory are applied.
+type packDraft struct {
+	id   cid.Cid // Undef: root is not stored yet
+	root *store.Root
+}
+
+// draftPack builds or imports a source.
+func (a *app) draftPack(ctx context.Context, s *store.Store, in buildInput) (d packDraft, err error) {
+	if in.source.kind != sourceFormfile {
+		d.root, err = a.draftImagePack(ctx, s, in)
+		return d, err
+	}
+	if d.id, err = a.runBuild(ctx, s, in); err != nil {
+		return d, err
+	}
+	d.root, err = s.Pack(ctx, d.id)
+	return d, err
+}
+
+// finishPack stores a draft with the overrides. A stored pack without any stays as it is.
+func (a *app) finishPack(ctx context.Context, s *store.Store, d packDraft, name string, o overrides) (cid.Cid, error) {
+	if d.id.Defined() && o.empty() {
+		return d.id, nil
+	}
+	root := *d.root
+	root.Name = cmp.Or(name, root.Name)
+	note, err := o.apply(&root.Run)
+	if err != nil {
+		return cid.Undef, err
+	}
+	if note != "" {
+		a.p.Note("%s", note)
+	}
+	return a.signPack(ctx, s, root)
+}
+
+// runBuild makes sure that the base and the image of a Formfile are here, and builds.
+func (a *app) runBuild(ctx context.Context, s *store.Store, in buildInput) (cid.Cid, error) {
 	if _, err := a.key(); err != nil {
 		return cid.Undef, err // the pack is signed with it
 	}
-	base, err := a.needBase(ctx, s, in.file.From)
+	from, err := a.resolveFrom(ctx, s, &in)
+	if err != nil {
+		return cid.Undef, err
+	}
+	for _, w := range in.file.Warnings {
+		a.p.Raw(w.String())
+	}
+	if in.ships {
+		if err := a.warnFiles(in); err != nil {
+			return cid.Undef, err
+		}
+	}
+	base, err := a.needBase(ctx, s, from)
 	if err != nil {
 		return cid.Undef, err
 	}

@@ -17,10 +17,10 @@ import (
 func newValidate(a *app) *cobra.Command {
 	file := ""
 	c := &cobra.Command{
-		Use: "validate [FILE|DIR]", Short: "check a Formfile",
+		Use: "validate [FILE|DIR]", Short: "check a Formfile or a Dockerfile",
 		Long: `Prints "FILE: ok", or every error as FILE:LINE:COL: message (exit 2). Without FILE
-it is ./Formfile; a folder means the Formfile in it. It warns of what COPY names and is
-not there yet: beside the Formfile, or with -f FILE in the folder DIR.`,
+it checks this folder; a folder means its Formfile, or else its Dockerfile. It warns of
+what a Formfile copies and is not there yet: beside the Formfile, or with -f FILE in DIR.`,
 		Args: argsBetween(0, 1, "at most one FILE"),
 		RunE: func(_ *cobra.Command, args []string) error {
 			name := "."
@@ -32,14 +32,14 @@ not there yet: beside the Formfile, or with -f FILE in the folder DIR.`,
 			switch {
 			case file != "" && !isDir:
 				return cli.Errorf(api.ExitUsage, "%s is not a folder", name).Hint("form pack validate DIR -f %s, or form pack validate %s", file, file)
-			case file != "":
-				return a.runValidate(name, file)
-			case len(args) == 0:
-				return a.runValidate(name, "Formfile")
-			case isDir:
-				return a.runValidate(name, filepath.Join(name, "Formfile"))
+			case !isDir:
+				name, file = filepath.Dir(name), name
 			}
-			return a.runValidate(filepath.Dir(name), name)
+			src, err := findInFolder(name, file)
+			if err != nil {
+				return err
+			}
+			return a.runValidate(src)
 		},
 	}
 	c.Flags().StringVarP(&file, "file", "f", "", "the Formfile, if it is not in the folder that is built")
@@ -54,22 +54,44 @@ type validation struct {
 	Warnings []*formfile.Warning `json:"warnings"`
 }
 
-// runValidate checks a Formfile, and dir as the folder that COPY reads.
-func (a *app) runValidate(dir, file string) error {
-	v := validation{File: file, Errors: formfile.ErrorList{}, Warnings: []*formfile.Warning{}}
-	f, err := readFormfile(file)
+// validateSource checks a Dockerfile, or a Formfile and the Dockerfile that it builds on.
+func validateSource(src packSource) ([]*formfile.Warning, error) {
+	switch src.kind {
+	case sourceDockerfile:
+		return nil, checkDockerfile(src.name)
+	case sourceArchive:
+		return nil, cli.Errorf(api.ExitUsage, "%s is an image, and has no text to check", src.name).Hint("its import checks it: form pack build %s", src.name)
+	}
+	text, err := readFormfileText(src.name)
+	if err != nil {
+		return nil, err
+	}
+	f, err := formfile.Parse(src.name, text)
+	if err != nil {
+		return nil, err
+	}
+	missing, err := contextWarnings(src.dir, src.name, f)
+	if err != nil {
+		return nil, err
+	}
+	warnings := append(f.Warnings, missing...)
+	from, err := findFromFile(src.dir, f)
+	if absent := formfile.ErrorList(nil); errors.As(err, &absent) {
+		return append(warnings, neededByBuild(absent)...), nil
+	}
+	if from.kind == sourceDockerfile {
+		err = checkDockerfile(from.name)
+	}
+	return warnings, err
+}
+
+// runValidate prints the errors and warnings of a source.
+func (a *app) runValidate(src packSource) error {
+	file := src.name
+	warnings, err := validateSource(src)
+	v := validation{File: file, Errors: formfile.ErrorList{}, Warnings: orEmpty(warnings)}
 	if err != nil && !errors.As(err, &v.Errors) {
 		return err
-	}
-	if f != nil {
-		v.Warnings = append(v.Warnings, f.Warnings...)
-	}
-	if err == nil {
-		missing, err := contextWarnings(dir, file, f)
-		if err != nil {
-			return err
-		}
-		v.Warnings = append(v.Warnings, missing...)
 	}
 	v.OK = len(v.Errors) == 0
 	for _, w := range v.Warnings {
@@ -92,6 +114,9 @@ func (a *app) runValidate(dir, file string) error {
 			e.Hint("line %d: %s", fe.Line, fe.Hint)
 		}
 	}
+	if len(e.Hints) == 0 && src.kind == sourceDockerfile {
+		e.Hint("what a Dockerfile may have here: docs/images.md")
+	}
 	if len(e.Hints) == 0 {
 		e.Hint("the language: docs/formfile.md, or form pack validate --help")
 	}
@@ -113,8 +138,12 @@ func contextWarnings(dir, file string, f *formfile.File) (out []*formfile.Warnin
 		return nil, fmt.Errorf("validate: %w", err)
 	}
 	missing, err := checkContext(in)
+	return neededByBuild(missing), err
+}
+
+func neededByBuild(missing formfile.ErrorList) (out []*formfile.Warning) {
 	for _, e := range missing {
 		out = append(out, &formfile.Warning{File: e.File, Line: e.Line, Col: e.Col, Msg: e.Msg + "; the build needs it"})
 	}
-	return out, err
+	return out
 }

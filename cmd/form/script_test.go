@@ -16,10 +16,16 @@ import (
 	"github.com/formthefog/formation/crdt/stmt"
 )
 
+// noRegistry keeps tests from real registries: nothing can listen on port 0.
+const noRegistry = "*=127.0.0.1:0"
+
 func TestMain(m *testing.M) {
 	sandboxMain() // form commit starts this binary to write a layer
 	if os.Getenv("FORM_TEST_MAIN") != "" {
 		main() // a test, or what it has started, runs form as a program
+	}
+	if err := os.Setenv(mirrorsVariable, noRegistry); err != nil {
+		panic(err)
 	}
 	testscript.Main(m, map[string]func(){"form": main})
 }
@@ -33,6 +39,7 @@ func TestScript(t *testing.T) {
 				e.Setenv(v, "")
 			}
 			e.Setenv("HOME", filepath.Join(e.WorkDir, "home"))
+			e.Setenv(mirrorsVariable, noRegistry)
 			// A daemon that happens to run on this machine must not answer.
 			e.Setenv("FORM_API", "unix://"+filepath.Join(e.WorkDir, "none.sock"))
 			for name, lasts := range map[string]time.Duration{"TICKET": time.Hour, "ENDED_TICKET": -time.Hour} {

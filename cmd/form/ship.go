@@ -1,11 +1,11 @@
 package main
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
 	"io"
-	"os"
 	"strings"
 	"time"
 
@@ -46,13 +46,15 @@ type shipOptions struct {
 	secrets  secretFlags
 	keepDisk bool
 	newDisk  bool
+	reset    bool           // drop the overrides of earlier ships
 	swap     *packSwap      // of form commit; nil: an ordinary ship
 	deadline *readyDeadline // of form commit too
 	nodes    []stmt.Key     // that alone may run it; none: any
 
-	update bool              // manage update: the instance exists and keeps its name
-	id     string            // of the instance to update, or ""
-	given  func(string) bool // whether a flag was given
+	update  bool              // manage update: the instance exists and keeps its name
+	inPlace bool              // manage update without a pack: only what the flags name changes
+	id      string            // of the instance to update, or ""
+	given   func(string) bool // whether a flag was given
 }
 
 func (o *shipOptions) addFlags(f *pflag.FlagSet) {
@@ -65,6 +67,7 @@ func (o *shipOptions) addFlags(f *pflag.FlagSet) {
 	f.IntVar(&o.replicas, "replicas", 0, "how many replicas to run (default: the Formfile's, else 2, or 1 with a VOLUME)")
 	f.BoolVar(&o.keepDisk, "keep-disk", false, "keep the disks of the replicas, though the pack has other files; not for databases that the pack begins")
 	f.BoolVar(&o.newDisk, "new-disk", false, "begin with empty disks; the present ones can come back for a week, with their pack")
+	f.BoolVar(&o.reset, "reset", false, "drop --memory, --volume, --command and the like of earlier ships, which an update otherwise keeps")
 	f.StringVar(&o.wait, "wait", "", "stay until it is ready; --wait=all: until every replica is")
 	f.Lookup("wait").NoOptDefVal = waitReady
 	f.DurationVar(&o.hold, "hold", defaultHold, "how long to stay for enough peers to hold the pack")
@@ -78,10 +81,20 @@ func (o *shipOptions) addFlags(f *pflag.FlagSet) {
 func newShip(a *app) *cobra.Command {
 	var o shipOptions
 	c := &cobra.Command{
-		Use: "ship [CID|DIR]", Short: "build if need be, and run a pack on the swarm",
+		Use: "ship [CID|DIR|IMAGE|FILE.tar|-]", Short: "build if need be, and run a pack on the swarm",
 		Long: `Ships a pack to the swarm and prints the instance's ID as the last line. A folder
 (default .) is built first. A name of yours that runs already is updated: the
 same ID, the next generation; --name makes a second instance.
+
+A folder is built by its Formfile, or else by its Dockerfile. A container image runs
+as it is: from a registry, from a file that docker save wrote, from an OCI layout, or
+from standard input (-). An image needs its tag or its registry, as in acme/web:latest,
+unless it is a well-known one such as nginx. Folders and packs here win over images.
+
+--memory, --cpus, --disk, --expose, --public, --volume, --command and --entrypoint
+override the image or the Formfile, and updates keep them until --reset. Another
+command runs without the original ports and health check, unless --expose or --public
+names such a port.
 
 An update keeps the disks of the replicas as long as the files of the pack are the
 same: MEM, DISK, ENV, EXPOSE, USER, ENTRYPOINT and the like may change. With other
@@ -101,12 +114,16 @@ more. --wait stays until a replica is ready and every eligible node is used,
 then stays too until nodes have taken replicas, and encrypts it to them. Values
 come from files or standard input, and never from the command line.`,
 		Example: `  form ship
+  form ship nginx:1.27 --public 80
+  form ship -f Dockerfile.prod --memory 1G --volume /data:10G
+  form ship --name worker --command 'node worker.js'
+  docker save web | form ship -
   form ship --replicas 3 --wait --timeout 5m
   form ship --to /ip4/192.0.2.7/tcp/51820/p2p/12D3Koo...
   form ship --secret tls.key=tls.key --wait
   pwgen 32 1 | form ship --secret-env DB_PASSWORD
   form pack ship bafyrei... --name canary --env MODE=canary`,
-		Args: argsBetween(0, 1, "at most one CID or DIR"),
+		Args: argsBetween(0, 1, "at most one CID, DIR or IMAGE"),
 		RunE: func(cmd *cobra.Command, args []string) error {
 			arg := "."
 			if len(args) == 1 {
@@ -122,6 +139,9 @@ come from files or standard input, and never from the command line.`,
 }
 
 func (a *app) runShip(ctx context.Context, arg string, o shipOptions) (err error) {
+	if err := checkSecretFlags(arg, o.secrets); err != nil {
+		return err
+	}
 	want, err := a.readWishes(o)
 	if err != nil {
 		return err
@@ -177,19 +197,15 @@ type shipped struct {
 // shipFrom builds if need be, hands the pack over, signs the instance, and
 // serves the pack for as long as that is needed.
 func (a *app) shipFrom(ctx context.Context, s *store.Store, arg string, want wishes, o shipOptions) (t shipped, err error) {
-	if t.pack, err = a.packToShip(ctx, s, arg, o); err != nil {
+	draft, err := a.packToShip(ctx, s, arg, o)
+	if err != nil {
 		return t, err
 	}
 	if t.conn, err = a.connect(ctx, s); err != nil {
 		return t, err
 	}
-	if !t.pack.Defined() {
-		if t.pack, err = cid.Decode(arg); err != nil {
-			return t, err
-		}
-		if err := a.fetch(ctx, t.conn, s, t.pack); err != nil {
-			return t, err
-		}
+	if t.pack, err = a.completePack(ctx, t.conn, s, draft, o); err != nil {
+		return t, err
 	}
 	root, err := s.Pack(ctx, t.pack)
 	if err != nil {
@@ -218,34 +234,6 @@ func (a *app) shipFrom(ctx context.Context, s *store.Store, arg string, want wis
 		keeper = &secretKeeper{a: a, conn: t.conn}
 	}
 	return t, a.stayUntilHeld(ctx, t.conn, t.pack, t.inst, keeper, o.hold)
-}
-
-// packToShip is the pack that arg means: a folder is built; a CID that is not
-// here is Undef, and comes from the swarm.
-func (a *app) packToShip(ctx context.Context, s *store.Store, arg string, o shipOptions) (cid.Cid, error) {
-	if id, err := cid.Decode(arg); err == nil {
-		ok, err := s.Complete(ctx, id)
-		if errors.Is(err, store.ErrNotFound) || err == nil && !ok {
-			return cid.Undef, nil
-		}
-		return id, err
-	}
-	if _, err := os.Stat(arg); err != nil && !strings.ContainsAny(arg, "/.") {
-		id, perr := packID(ctx, s, arg)
-		if perr == nil || api.ExitOf(perr) == api.ExitUsage {
-			return id, perr
-		}
-		return id, cli.Errorf(api.ExitNotFound, "%q is neither a folder, nor a CID, nor a pack here", arg).
-			Hint("build it first: form pack build DIR").Hint("what is here: form pack ls")
-	}
-	in, err := readContext(arg, o.buildOptions)
-	if err != nil {
-		return cid.Undef, err
-	}
-	if err := a.warnFiles(in); err != nil {
-		return cid.Undef, err
-	}
-	return a.runBuild(ctx, s, in)
 }
 
 // signShip signs the instance and hands the statements in.
@@ -297,7 +285,14 @@ func (a *app) signShip(ctx context.Context, c *swarm.Conn, id cid.Cid, root *sto
 			if restart {
 				s.Restart++
 			}
+			before := *s
 			want.apply(s, id, root, true)
+			if o.inPlace {
+				s.Phase, s.Replicas = before.Phase, cmp.Or(want.replicas, before.Replicas)
+				if !o.given("ssh-key") {
+					s.SSHKeys = before.SSHKeys
+				}
+			}
 			s.Voters = voters
 			disk.apply(s)
 			replicas = s.Replicas

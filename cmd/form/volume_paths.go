@@ -39,14 +39,6 @@ func without(some, others []string) []string {
 	return slices.DeleteFunc(slices.Clone(some), func(p string) bool { return slices.Contains(others, p) })
 }
 
-// warnLeftVolumes tells that a release has no VOLUME for a folder whose data was in one.
-func (a *app) warnLeftVolumes(ctx context.Context, s *store.Store, name, pack string, next *store.Root) {
-	before, _ := volumePaths(ctx, s, pack)
-	if left := without(before, pathsOf(next.Run.Volumes)); len(left) > 0 {
-		a.p.Warn("%s has no VOLUME %s any more: what is in it stays on its node, and the program does not see it\nhint: it is back once the Formfile names the folder again", name, strings.Join(left, " nor "))
-	}
-}
-
 // fitsVolumes refuses a backup that has nothing for the volumes of an instance, and tells
 // what of it has no place there.
 func (a *app) fitsVolumes(ctx context.Context, i api.Instance, backup string) error {

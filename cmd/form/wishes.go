@@ -363,60 +363,6 @@ func secretName(key string) bool {
 	return false
 }
 
-// maxScan bounds the search for credentials in a context.
-const maxScan = 20000
-
-// warnFiles looks at the names of what COPY takes in.
-func (a *app) warnFiles(in buildInput) error {
-	out, err := excluder(in.dir)
-	if err != nil {
-		return err
-	}
-	var found []string
-	seen := 0
-	for _, st := range in.file.Steps {
-		if st.Copy == nil {
-			continue
-		}
-		for _, src := range st.Copy.Sources {
-			hits, err := filepath.Glob(filepath.Join(in.dir, filepath.FromSlash(src)))
-			if err != nil {
-				return fmt.Errorf("COPY %s: %w", src, err)
-			}
-			for _, h := range hits {
-				err := filepath.WalkDir(h, func(p string, d fs.DirEntry, err error) error {
-					if seen++; err != nil || seen > maxScan {
-						return fs.SkipAll // the builder says what it cannot read
-					}
-					rel, err := filepath.Rel(in.dir, p)
-					if err != nil {
-						return err
-					}
-					if rel != "." && out(filepath.ToSlash(rel), d.IsDir()) {
-						if d.IsDir() {
-							return fs.SkipDir
-						}
-						return nil
-					}
-					if !d.IsDir() && secretFile(d.Name()) {
-						found = append(found, rel)
-					}
-					return nil
-				})
-				if err != nil {
-					return fmt.Errorf("look for credentials: %w", err)
-				}
-			}
-		}
-	}
-	if len(found) > 0 {
-		slices.Sort(found)
-		found = slices.Compact(found)
-		a.p.Warn("these look like credentials, and every member of the swarm can read a pack: %s\nhint: name them in .formignore to leave them out", strings.Join(found[:min(len(found), 8)], ", "))
-	}
-	return nil
-}
-
 // secretFile says whether a file's name is one that usually holds a credential.
 func secretFile(name string) bool {
 	switch name = strings.ToLower(name); name {

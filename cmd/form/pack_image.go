@@ -1,0 +1,197 @@
+package main
+
+import (
+	"context"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"io/fs"
+	"os"
+	"path/filepath"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/formthefog/formation/cmd/form/internal/cli"
+	"github.com/formthefog/formation/cmd/internal/api"
+	"github.com/formthefog/formation/internal/image"
+	"github.com/formthefog/formation/store"
+	"github.com/formthefog/formation/store/formfile"
+)
+
+// obtainImage pulls, loads or builds the image of a source.
+func (a *app) obtainImage(ctx context.Context, s *store.Store, src packSource, in buildInput) (*image.Image, error) {
+	switch src.kind {
+	case sourceRegistry:
+		return a.pullImage(ctx, s, src.name, in.pull)
+	case sourceArchive:
+		return a.loadImage(ctx, s, src.name)
+	}
+	if in.ships {
+		if err := a.warnDockerFiles(src); err != nil {
+			return nil, err
+		}
+	}
+	return a.buildDockerfile(ctx, s, dockerBuild{
+		dir: src.dir, file: src.name, target: in.target, args: in.args, secrets: in.secrets,
+		pull: in.pull, noCache: in.noCache, verbose: in.verbose,
+	})
+}
+
+// draftImagePack makes the root of a pack that has no Formfile.
+func (a *app) draftImagePack(ctx context.Context, s *store.Store, in buildInput) (root *store.Root, err error) {
+	if in.source.name == "-" && cli.IsTerminal(a.stdin) {
+		return nil, cli.Errorf(api.ExitUsage, "- reads an image from standard input, which is a terminal").Hint("for example: docker save web | %s -", a.command)
+	}
+	// A missing key or base is reported before the download.
+	if _, err := a.key(); err != nil {
+		return nil, err
+	}
+	root = &store.Root{Name: in.name}
+	if root.Base, err = a.needBase(ctx, s, formfile.DefaultFrom); err != nil {
+		return nil, err
+	}
+	img, err := a.obtainImage(ctx, s, in.source, in)
+	if err != nil {
+		return nil, err
+	}
+	if root.Name == "" {
+		if root.Name, err = in.source.defaultName(img.Name); err != nil {
+			return nil, err
+		}
+	}
+	if root.Name == "" {
+		return nil, cli.Errorf(api.ExitUsage, "neither the image nor its folder has a name that an instance can have").Hint("choose one, such as --name web")
+	}
+	root.Layers = img.Layers
+	if root.Run, err = a.readImageConfig(img); err != nil {
+		return nil, err
+	}
+	if in.source.kind == sourceRegistry {
+		setPackLabel(&root.Run, pulledLabel, normalReference(in.source.name))
+	}
+	if words := img.Config.Entrypoint; len(words) > 0 && words[0] != "" {
+		text, err := json.Marshal(words)
+		if err != nil {
+			return nil, err
+		}
+		setPackLabel(&root.Run, entrypointLabel, string(text))
+	}
+	return root, nil
+}
+
+// readImageConfig is how an image wants to be run. It prints what cannot be carried over.
+func (a *app) readImageConfig(img *image.Image) (store.RunConfig, error) {
+	cfg, notes, err := img.RunConfig()
+	if err != nil {
+		return cfg, cli.Errorf(api.ExitUsage, "%w", err).Hint("correct the setting in a Dockerfile that begins with this image")
+	}
+	for _, note := range notes {
+		a.p.Note("%s", note)
+	}
+	// An image must not pass its labels off as flags of the owner.
+	cfg.Labels = slices.DeleteFunc(cfg.Labels, func(l store.EnvVar) bool { return strings.HasPrefix(l.Key, shipLabels) })
+	return cfg, nil
+}
+
+// findFromFile is the Dockerfile or image file that FROM names, or the zero value.
+func findFromFile(dir string, f *formfile.File) (packSource, error) {
+	if formfile.KindOfFrom(f.From) != formfile.FromPath {
+		return packSource{}, nil
+	}
+	refuse := func(why, hint string) error {
+		return formfile.ErrorList{{File: f.Source, Line: f.FromPos.Line, Col: f.FromPos.Col, Msg: "FROM " + f.From + ": " + why, Hint: hint}}
+	}
+	name := filepath.Join(dir, filepath.FromSlash(f.From))
+	switch info, err := os.Stat(name); {
+	case errors.Is(err, fs.ErrNotExist):
+		return packSource{}, refuse("the context has no such file", "the path starts at the folder that is built")
+	case err != nil:
+		return packSource{}, err
+	case info.IsDir() && firstExisting(name, "oci-layout") == "":
+		return packSource{}, refuse("this folder is no OCI layout", "name the file: FROM "+strings.TrimSuffix(f.From, "/")+"/Dockerfile")
+	case info.IsDir() || formfile.IsArchiveName(name) || startsAsArchive(name):
+		return packSource{kind: sourceArchive, name: filepath.Dir(name) + string(filepath.Separator) + filepath.Base(name)}, nil // never "-"
+	}
+	return packSource{sourceDockerfile, name, dir}, nil
+}
+
+// resolveFrom gets the image that a Formfile builds on, if any, and parses the file again
+// with what it inherits. It returns the name of the base.
+func (a *app) resolveFrom(ctx context.Context, s *store.Store, in *buildInput) (base string, err error) {
+	var img *image.Image
+	switch base = in.file.From; formfile.KindOfFrom(base) {
+	case formfile.FromBase:
+		return base, nil
+	case formfile.FromScratch:
+		img = &image.Image{Name: "scratch"}
+	case formfile.FromPath:
+		img, err = a.obtainImage(ctx, s, in.from, *in)
+	case formfile.FromRegistry:
+		img, err = a.pullImage(ctx, s, base, in.pull)
+	case formfile.FromName:
+		img, err = a.pullUnlessBase(ctx, s, base, in.pull)
+	}
+	if err != nil {
+		return "", err
+	}
+	var inherited *formfile.Inherited
+	if img != nil {
+		cfg, err := a.readImageConfig(img)
+		if err != nil {
+			return "", err
+		}
+		base, inherited, in.layers = formfile.DefaultFrom, inheritedFrom(cfg), img.Layers
+	}
+	in.file, err = formfile.ParseOn(in.file.Source, in.text, inherited)
+	return base, err
+}
+
+// pullUnlessBase pulls an image of Docker Hub's library. It returns nil if a base has the
+// name, here or by a trusted publisher.
+func (a *app) pullUnlessBase(ctx context.Context, s *store.Store, name string, policy image.PullPolicy) (*image.Image, error) {
+	if _, err := s.Resolve(name); !errors.Is(err, store.ErrNotFound) {
+		return nil, err
+	}
+	swarmErr := a.checkPublished(ctx, s, name)
+	if swarmErr == nil {
+		return nil, nil
+	}
+	img, err := a.pullImage(ctx, s, name, policy)
+	if err == nil || ctx.Err() != nil || errors.Is(err, image.ErrInvalid) || formfile.IsOfficialImage(name) && !strings.HasPrefix(name, "debian") {
+		return img, err
+	}
+	err, pullErr := a.explainMissingBase(name, swarmErr), err
+	if e := (*cli.Error)(nil); errors.As(err, &e) {
+		e.Text += fmt.Sprintf("\nno image of that name could be pulled either: %v", pullErr)
+	}
+	return nil, err
+}
+
+// checkPublished is an error unless a trusted publisher has a base of this name.
+func (a *app) checkPublished(ctx context.Context, s *store.Store, name string) (err error) {
+	c, err := a.connect(ctx, s)
+	if err != nil {
+		return err
+	}
+	defer closing(c, &err)
+	_, err = a.resolveBase(ctx, c, name, nil)
+	return err
+}
+
+func inheritedFrom(cfg store.RunConfig) *formfile.Inherited {
+	out := &formfile.Inherited{Workdir: cfg.Workdir, Entrypoint: cfg.Entrypoint, Settings: cfg.Settings}
+	for _, v := range cfg.Env {
+		out.Env = append(out.Env, formfile.EnvVar{Key: v.Key, Value: v.Value})
+	}
+	for _, p := range cfg.Expose {
+		out.Expose = append(out.Expose, formfile.Port(p))
+	}
+	if h := cfg.Health; h != nil {
+		out.Health = &formfile.Health{
+			Kind: h.Kind, Command: h.Command, Port: h.Port, Path: h.Path, Host: h.Host, Retries: h.Retries,
+			Interval: time.Duration(h.Interval) * time.Millisecond, Timeout: time.Duration(h.Timeout) * time.Millisecond,
+		}
+	}
+	return out
+}

@@ -1,0 +1,324 @@
+package main
+
+import (
+	"cmp"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"path"
+	"regexp"
+	"slices"
+	"strings"
+
+	"github.com/google/shlex"
+	"github.com/spf13/pflag"
+
+	"github.com/formthefog/formation/cmd/form/internal/cli"
+	"github.com/formthefog/formation/cmd/internal/api"
+	"github.com/formthefog/formation/store"
+	"github.com/formthefog/formation/store/formfile"
+	storerun "github.com/formthefog/formation/store/run"
+)
+
+// Labels in which a pack records how it was made, for the next ship.
+const (
+	shipLabels      = "formation.ship."
+	pulledLabel     = shipLabels + "pulled"     // the reference of the image that the pack runs
+	entrypointLabel = shipLabels + "entrypoint" // JSON: the words that stay before a --command
+	flagsLabel      = shipLabels + "flags"      // the overrides, as on a command line
+)
+
+func packLabel(cfg store.RunConfig, key string) string {
+	for _, l := range cfg.Labels {
+		if l.Key == key {
+			return l.Value
+		}
+	}
+	return ""
+}
+
+// setPackLabel sets a label, or removes it for an empty value.
+func setPackLabel(cfg *store.RunConfig, key, value string) {
+	cfg.Labels = slices.DeleteFunc(slices.Clone(cfg.Labels), func(l store.EnvVar) bool { return l.Key == key })
+	if value != "" {
+		cfg.Labels = append(cfg.Labels, store.EnvVar{Key: key, Value: value})
+	}
+}
+
+// An override is one checked flag that changes a setting of a pack.
+type override struct {
+	flag, value string
+	setting     string // a later override of the same setting replaces this one
+
+	number uint64     // bytes or processors; 0 for a volume without a size
+	path   string     // of a volume
+	port   store.Port // of --expose and --public
+	words  []string   // of --command and --entrypoint
+}
+
+// overrides are sorted by flag, so that the order on the command line does not change the pack.
+type overrides []override
+
+func (o *overrides) addFlags(f *pflag.FlagSet) {
+	for flag, usage := range map[string]string{
+		"memory":     "`SIZE` of the memory, such as 1G (default: the Formfile's, else 512M)",
+		"cpus":       "`N` processors (default: the Formfile's, else 1)",
+		"disk":       "`SIZE` of the disk (default: the Formfile's, else 5G)",
+		"expose":     "`PORT`[/udp] that other instances may reach (repeatable)",
+		"public":     "`PORT`[/udp] that everybody may reach through ingress nodes (repeatable)",
+		"volume":     "`PATH`[:SIZE]: a folder that outlives releases (default 5G; repeatable)",
+		"command":    "`WORDS` that replace the CMD of an image, or the ENTRYPOINT of a Formfile",
+		"entrypoint": "`WORDS` that replace the ENTRYPOINT of an image, and drop its CMD",
+	} {
+		f.Func(flag, usage, func(value string) error { return o.add(flag, value) })
+	}
+}
+
+func (o *overrides) add(flag, value string) (err error) {
+	v := override{flag: flag, value: value, setting: flag}
+	switch flag {
+	case "command", "entrypoint":
+		v.words, err = parseCommandFlag(value)
+		if err == nil && flag == "command" && len(v.words) == 0 {
+			err = errors.New("it is empty; form ship --reset returns to the original command")
+		}
+	case "volume":
+		err = v.parseVolume()
+	default:
+		err = v.parseAsInstruction(flag, value)
+	}
+	if err == nil {
+		*o = o.with(overrides{v})
+	}
+	return err
+}
+
+var plainValue = regexp.MustCompile(`^[\w./:+-]+$`)
+
+// parseAsInstruction checks a value by the rules and bounds of the Formfile.
+func (v *override) parseAsInstruction(flag, value string) error {
+	instruction := map[string]string{"memory": "MEM", "cpus": "VCPU", "disk": "DISK", "expose": "EXPOSE", "public": "EXPOSE"}[flag]
+	if instruction == "" || !plainValue.MatchString(value) {
+		return errors.New("one value is expected")
+	}
+	f, err := formfile.Parse("", []byte("NAME flag\n"+instruction+" "+value))
+	if list := formfile.ErrorList(nil); errors.As(err, &list) {
+		return errors.New(strings.TrimPrefix(list[0].Msg, instruction+" "))
+	} else if err != nil {
+		return err
+	}
+	v.number = map[string]uint64{"memory": f.MemoryBytes, "cpus": uint64(f.VCPU), "disk": f.DiskBytes}[flag]
+	for _, p := range f.Expose {
+		v.port = store.Port{Port: p.Port, Proto: p.Proto, Public: flag == "public"}
+		v.setting = fmt.Sprintf("port %d/%s", p.Port, p.Proto)
+	}
+	return nil
+}
+
+func (v *override) parseVolume() error {
+	at, size, sized := strings.Cut(v.value, ":")
+	if !path.IsAbs(at) || strings.HasPrefix(size, "/") {
+		return errors.New("a volume is a folder inside the instance, such as /data or /data:10G; no folder of this computer can be mounted")
+	}
+	v.path = path.Clean(at)
+	v.setting = "volume " + v.path
+	if sized {
+		if err := v.parseAsInstruction("disk", size); err != nil {
+			return err
+		}
+	}
+	return storerun.Settings{Volumes: []storerun.Volume{{Path: v.path, Bytes: formfile.DefaultVolumeBytes}}}.Check()
+}
+
+var (
+	quotedText  = regexp.MustCompile(`\\.|'[^']*'|"(\\.|[^"\\])*"`)
+	shellSyntax = regexp.MustCompile("[|&;<>()$`*\n]|^\\s*\\w+=")
+)
+
+// parseCommandFlag reads a JSON array, or words with the quotes of a shell. Only text that
+// needs a shell gets one: many images have none, and their ENTRYPOINT looks at the first word.
+func parseCommandFlag(text string) (words []string, err error) {
+	unquoted := quotedText.ReplaceAllStringFunc(text, func(q string) string {
+		if q[0] == '"' && strings.ContainsAny(q, "$`") {
+			return "$"
+		}
+		return "-"
+	})
+	switch {
+	case len(text) > formfile.MaxValueBytes:
+		return nil, fmt.Errorf("it is longer than %d bytes", formfile.MaxValueBytes)
+	case json.Unmarshal([]byte(text), &words) == nil && words != nil:
+	case strings.HasPrefix(text, "[") && !strings.HasPrefix(text, "[ "):
+		return nil, errors.New(`it is no JSON array of strings, such as ["node", "worker.js"]`)
+	case strings.ContainsAny(unquoted, `"'\`):
+		return nil, errors.New("a quote is not closed, or a backslash ends it")
+	case shellSyntax.MatchString(unquoted):
+		words = []string{"/bin/sh", "-c", text}
+	default:
+		words, err = shlex.Split(text)
+	}
+	if len(words) > 0 && words[0] == "" || strings.ContainsRune(strings.Join(words, ""), 0) {
+		return nil, errors.New("its first word is empty, or it has a zero byte")
+	}
+	return words, err
+}
+
+func (o overrides) empty() bool { return len(o) == 0 }
+
+func (o overrides) index(setting string) int {
+	return slices.IndexFunc(o, func(v override) bool { return v.setting == setting })
+}
+
+// with is o, with later overrides in the place of those for the same setting.
+func (o overrides) with(later overrides) overrides {
+	out := slices.Clone(o)
+	for _, v := range later {
+		switch at := out.index(v.setting); {
+		case at < 0:
+			out = append(out, v)
+		case v.flag != "volume" || v.number > 0: // a volume without a size keeps its size
+			out[at] = v
+		}
+	}
+	slices.SortStableFunc(out, func(x, y override) int { return cmp.Compare(x.flag, y.flag) })
+	return out
+}
+
+// except is o without the settings that others has.
+func (o overrides) except(others overrides) overrides {
+	return slices.DeleteFunc(slices.Clone(o), func(v override) bool { return others.index(v.setting) >= 0 })
+}
+
+// String is the flags as they can be typed.
+func (o overrides) String() string {
+	var words []string
+	for _, v := range o {
+		value := v.value
+		if !plainValue.MatchString(value) {
+			value = "'" + strings.ReplaceAll(value, "'", `'\''`) + "'"
+		}
+		words = append(words, "--"+v.flag, value)
+	}
+	return strings.Join(words, " ")
+}
+
+// recordedOverrides are the overrides that a pack was made with.
+func recordedOverrides(cfg store.RunConfig) (o overrides, err error) {
+	words, err := shlex.Split(packLabel(cfg, flagsLabel))
+	for ; err == nil && len(words) >= 2; words = words[2:] {
+		err = o.add(strings.TrimPrefix(words[0], "--"), words[1])
+	}
+	if err != nil || len(words) > 0 {
+		return nil, cli.Errorf(api.ExitUsage, "the flags that the pack was made with cannot be read: %.200q", packLabel(cfg, flagsLabel)).
+			Hint("ship its folder or image with --reset, and name the flags that it needs")
+	}
+	return o, nil
+}
+
+// apply changes a pack's settings and records the flags. The note is for the user.
+func (o overrides) apply(cfg *store.RunConfig) (note string, err error) {
+	recorded, err := recordedOverrides(*cfg)
+	if err != nil {
+		return "", err
+	}
+	all := recorded.with(o)
+	cfg.Expose, cfg.Volumes = slices.Clone(cfg.Expose), slices.Clone(cfg.Volumes)
+	original := cfg.Entrypoint
+	if err := all.replaceCommand(cfg); err != nil {
+		return "", err
+	}
+	if !slices.Equal(original, cfg.Entrypoint) {
+		note = all.dropReadiness(cfg)
+	}
+	for _, v := range all {
+		v.set(cfg)
+	}
+	setPackLabel(cfg, flagsLabel, all.String())
+	if err := cfg.Settings.Check(); err != nil {
+		return "", cli.Errorf(api.ExitUsage, "--volume: %w", err)
+	}
+	if len(cfg.Expose) > formfile.MaxExpose {
+		return "", cli.Errorf(api.ExitUsage, "--expose and --public: %d ports; at most %d are possible", len(cfg.Expose), formfile.MaxExpose)
+	}
+	return note, nil
+}
+
+func (v override) set(cfg *store.RunConfig) {
+	switch v.flag {
+	case "memory":
+		cfg.MemoryBytes = v.number
+	case "cpus":
+		cfg.VCPU = int(v.number)
+	case "disk":
+		cfg.DiskBytes = v.number
+	case "volume":
+		at := slices.IndexFunc(cfg.Volumes, func(o storerun.Volume) bool { return o.Path == v.path })
+		if at < 0 {
+			cfg.Volumes = append(cfg.Volumes, storerun.Volume{Path: v.path, Bytes: cmp.Or(v.number, formfile.DefaultVolumeBytes)})
+		} else if v.number > 0 {
+			cfg.Volumes[at].Bytes = v.number
+		}
+	case "expose", "public":
+		// The port moves to the end: the first public port is the site, so the order counts.
+		if at := slices.IndexFunc(cfg.Expose, v.namesPort); at >= 0 {
+			v.port.Sticky = v.port.Public && cfg.Expose[at].Sticky
+			cfg.Expose = slices.Delete(cfg.Expose, at, at+1)
+		}
+		cfg.Expose = append(cfg.Expose, v.port)
+	}
+}
+
+func (v override) namesPort(p store.Port) bool {
+	return p.Port == v.port.Port && p.Proto == v.port.Proto
+}
+
+// replaceCommand applies --entrypoint and --command as docker run does.
+func (o overrides) replaceCommand(cfg *store.RunConfig) error {
+	entrypoint, command := o.index("entrypoint"), o.index("command")
+	var words []string
+	switch label := packLabel(*cfg, entrypointLabel); {
+	case entrypoint >= 0:
+		words = o[entrypoint].words
+	case command < 0:
+		return nil
+	case label != "":
+		if json.Unmarshal([]byte(label), &words) != nil || len(words) == 3 && words[1] == "-c" && strings.HasSuffix(words[0], "sh") && !strings.Contains(words[2], "$@") {
+			return cli.Errorf(api.ExitUsage, "--command would have no effect: the image's ENTRYPOINT %.200s takes no arguments", label).
+				Hint("replace it too: --entrypoint ''")
+		}
+	}
+	if command >= 0 {
+		words = slices.Concat(words, o[command].words)
+	}
+	cfg.Entrypoint = words
+	return nil
+}
+
+// dropReadiness removes the ports and the health check of a replaced command, with which a
+// worker would never be ready. Ports that a flag names stay, and with them the check.
+func (o overrides) dropReadiness(cfg *store.RunConfig) (note string) {
+	var dropped []string
+	keep := ""
+	cfg.Expose = slices.DeleteFunc(cfg.Expose, func(p store.Port) bool {
+		if slices.ContainsFunc(o, func(v override) bool { return v.namesPort(p) }) {
+			return false
+		}
+		port, flag := fmt.Sprintf("%d/%s", p.Port, p.Proto), " --expose "
+		if p.Public {
+			flag = " --public "
+		}
+		dropped, keep = append(dropped, "port "+port), keep+flag+port
+		return true
+	})
+	if h := cfg.Health; h != nil && !slices.ContainsFunc(cfg.Expose, func(p store.Port) bool { return h.Port == 0 || h.Port == p.Port }) {
+		cfg.Health, cfg.StartPeriod = nil, 0
+		dropped = append(dropped, "the health check")
+	}
+	if len(dropped) > 0 {
+		note = "left out together with the original command: " + strings.Join(dropped, ", ")
+	}
+	if keep != "" {
+		note += "\nhint: if the new command listens there too:" + keep
+	}
+	return note
+}

@@ -1,0 +1,265 @@
+package main
+
+import (
+	"bytes"
+	"context"
+	"errors"
+	"io/fs"
+	"os"
+	"path/filepath"
+	"slices"
+	"strings"
+
+	"github.com/distribution/reference"
+
+	"github.com/formthefog/formation/cmd/form/internal/cli"
+	"github.com/formthefog/formation/cmd/internal/api"
+	"github.com/formthefog/formation/cmd/internal/spell"
+	"github.com/formthefog/formation/store"
+	"github.com/formthefog/formation/store/formfile"
+)
+
+// packSource is what a pack is made of.
+type packSource struct {
+	kind sourceKind
+	name string // the path of the file, "-", or the image's reference
+	dir  string // the context of a Formfile or Dockerfile
+}
+
+type sourceKind int
+
+const (
+	sourceFormfile sourceKind = iota
+	sourceDockerfile
+	sourceArchive // an image file, an OCI layout, or standard input
+	sourceRegistry
+)
+
+// findSource decides what an argument and -f name. A path that exists wins over an image.
+func findSource(arg, file string) (packSource, error) {
+	src := packSource{kind: sourceArchive, name: arg}
+	switch info, err := os.Stat(arg); {
+	case arg == "-":
+	case err != nil && readsAsImage(arg):
+		src.kind = sourceRegistry
+		if _, err := reference.ParseNormalizedNamed(arg); err != nil {
+			return src, cli.Errorf(api.ExitNotFound, "there is no folder %s, and it cannot name an image: %w", arg, err).
+				Hint("an image is named like node:22 or ghcr.io/acme/web:1.0")
+		}
+	case errors.Is(err, fs.ErrNotExist):
+		return src, missingPath(arg)
+	case err != nil:
+		return src, err
+	case info.IsDir():
+		return findInFolder(arg, file)
+	case isDockerfile(arg):
+		src.kind, src.dir = sourceDockerfile, filepath.Dir(arg)
+	case formfile.IsArchiveName(arg) || info.Mode()&fs.ModeNamedPipe != 0 || startsAsArchive(arg):
+	case isYAML(arg):
+		return src, refuseCompose(api.ExitUsage, arg)
+	default:
+		return src, cli.Errorf(api.ExitUsage, "%s is not a folder, a Dockerfile or an image file", arg).
+			Hint("a Formfile with another name: form pack build -f %s", arg)
+	}
+	if file != "" {
+		return src, cli.Errorf(api.ExitUsage, "-f names the file to build a folder with, and %s is not a folder", arg).Hint("leave -f out")
+	}
+	return src, nil
+}
+
+// findInFolder chooses the file that a folder is built with.
+func findInFolder(dir, file string) (packSource, error) {
+	switch {
+	case file == "":
+	case isDockerfile(file):
+		if _, err := os.Stat(file); errors.Is(err, fs.ErrNotExist) {
+			return packSource{}, cli.Errorf(api.ExitNotFound, "%s does not exist", file).Hint("the path of -f starts at the current folder")
+		}
+		return packSource{sourceDockerfile, file, dir}, nil
+	case isYAML(file) && strings.Contains(filepath.Base(file), "compose"):
+		return packSource{}, refuseCompose(api.ExitUsage, file)
+	default:
+		return packSource{sourceFormfile, file, dir}, nil
+	}
+	// A Formfile that an editor has renamed is reported, and not passed over.
+	src := packSource{sourceFormfile, filepath.Join(dir, "Formfile"), dir}
+	if firstExisting(dir, "Formfile") != "" || savedAs(src.name) != "" {
+		return src, nil
+	}
+	for _, name := range []string{"Dockerfile", "Containerfile"} {
+		if found := savedAs(filepath.Join(dir, name)); found != "" {
+			if exact := firstExisting(dir, name); exact != "" {
+				found = exact
+			}
+			return packSource{sourceDockerfile, found, dir}, nil
+		}
+	}
+	if firstExisting(dir, "oci-layout") != "" {
+		return packSource{kind: sourceArchive, name: dir}, nil
+	}
+	if found := firstExisting(dir, "compose.yaml", "compose.yml", "docker-compose.yaml", "docker-compose.yml"); found != "" {
+		return src, refuseCompose(api.ExitNotFound, found)
+	}
+	return src, nil
+}
+
+// firstExisting is the path of the first of the names that a folder has, or "".
+func firstExisting(dir string, names ...string) string {
+	for _, name := range names {
+		if _, err := os.Lstat(filepath.Join(dir, name)); err == nil {
+			return filepath.Join(dir, name)
+		}
+	}
+	return ""
+}
+
+func isYAML(name string) bool { return filepath.Ext(name) == ".yaml" || filepath.Ext(name) == ".yml" }
+
+func refuseCompose(code int, file string) error {
+	return cli.Errorf(code, "a pack is built from a Formfile or a Dockerfile, and not from a compose file such as %s", file).
+		Hint("run its services: form up -f %s", shellWord(file))
+}
+
+// peekFile is the start of a regular file, or nil. The file's reader reports any error.
+func peekFile(name string, n int64) []byte {
+	if info, err := os.Stat(name); err != nil || !info.Mode().IsRegular() {
+		return nil // a pipe can be read only once
+	}
+	start, err := readFileStart(name, n)
+	if err != nil {
+		return nil
+	}
+	return start
+}
+
+// isDockerfile goes by a file's name, except that a valid Formfile stays one under any name.
+func isDockerfile(name string) bool {
+	if !formfile.IsDockerfileName(name) {
+		return false
+	}
+	_, err := formfile.Parse(name, peekFile(name, formfile.MaxFileBytes))
+	return err != nil
+}
+
+// startsAsArchive recognises tar, gzip and zstd.
+func startsAsArchive(name string) bool {
+	const tarMagicAt = 257
+	start := peekFile(name, 512)
+	return bytes.HasPrefix(start, []byte("\x1f\x8b")) || bytes.HasPrefix(start, []byte("\x28\xb5\x2f\xfd")) ||
+		bytes.HasPrefix(start[min(len(start), tarMagicAt):], []byte("ustar"))
+}
+
+// readsAsImage says whether an argument that is no existing path names an image. It needs a
+// tag, a digest, a registry's host or a well-known name: anybody can publish "apps/web", and
+// a mistyped folder must not run that image.
+func readsAsImage(arg string) bool {
+	first, _, deep := strings.Cut(arg, "/")
+	switch {
+	case first == "" || first[0] == '.' || first[0] == '~' || strings.HasSuffix(arg, "/") || formfile.IsArchiveName(arg):
+		return false
+	case strings.ContainsAny(arg, ":@"):
+		return true
+	case deep:
+		return (strings.Contains(first, ".") || first == "localhost") && firstExisting(".", first) == ""
+	}
+	return formfile.IsOfficialImage(arg)
+}
+
+func missingPath(arg string) error {
+	if formfile.IsArchiveName(arg) || formfile.IsDockerfileName(arg) {
+		return hintMeanings(cli.Errorf(api.ExitNotFound, "there is no file %s", arg), arg, nil).Hint("check the path; it starts at the current folder")
+	}
+	return hintMeanings(cli.Errorf(api.ExitNotFound, "there is no folder %s", arg), arg, nil).
+		Hint("name a folder with a Formfile or a Dockerfile in it; without a name it is this one")
+}
+
+// hintMeanings suggests the path, the pack or the image that an unknown argument may mean.
+func hintMeanings(e *cli.Error, arg string, packs []string) *cli.Error {
+	dir, base := filepath.Split(arg)
+	names := slices.Clone(packs)
+	if entries, err := os.ReadDir(filepath.Clean(dir)); err == nil {
+		for _, entry := range entries {
+			names = append(names, entry.Name())
+		}
+	}
+	if near := spell.Nearest(base, names); near != "" && near != base {
+		e.Hint("did you mean %s?", dir+near)
+	}
+	if _, err := reference.ParseNormalizedNamed(arg + ":latest"); err == nil && !formfile.IsArchiveName(arg) {
+		e.Hint("if it is an image of a registry, add its tag: %s:latest", arg)
+	}
+	return e
+}
+
+// namesLocalPack says whether an argument that is no path is meant as a pack of this store.
+func namesLocalPack(ctx context.Context, s *store.Store, arg string) (bool, error) {
+	if _, err := os.Stat(arg); err == nil || arg == "-" || strings.ContainsAny(arg, "/.:@") {
+		return false, nil
+	}
+	list, err := s.List(ctx)
+	if err != nil {
+		return false, err
+	}
+	var names []string
+	for _, i := range list {
+		names = append(names, i.Name)
+		if len(arg) >= 8 && strings.HasPrefix(i.CID.String(), arg) {
+			return true, nil
+		}
+	}
+	newestFirst(list)
+	if at := slices.IndexFunc(list, func(i store.Info) bool { return i.Kind == "pack" && i.Name == arg }); at >= 0 {
+		root, err := s.Pack(ctx, list[at].CID)
+		if err != nil {
+			return false, err
+		}
+		// The pack that "form ship nginx" left must not hide the image from the next ship.
+		return !readsAsImage(arg) || root.Parent != nil || packLabel(root.Run, pulledLabel) != normalReference(arg), nil
+	}
+	if readsAsImage(arg) {
+		return false, nil
+	}
+	return false, hintMeanings(cli.Errorf(api.ExitNotFound, "%q is neither a folder, nor a CID, nor a pack here", arg), arg, names).
+		Hint("build it first: form pack build DIR").Hint("what is here: form pack ls")
+}
+
+// normalReference is one spelling for all names of an image.
+func normalReference(ref string) string {
+	named, err := reference.ParseNormalizedNamed(ref)
+	if err != nil {
+		return ref
+	}
+	return reference.FamiliarString(reference.TagNameOnly(named))
+}
+
+// defaultName is the repository's name, else the folder's or the file's; "" if none fits.
+func (src packSource) defaultName(imageName string) (string, error) {
+	path := src.name
+	switch src.kind {
+	case sourceRegistry:
+		return repositoryName(src.name), nil
+	case sourceDockerfile:
+		path = src.dir
+	case sourceArchive:
+		tagged, _, _ := strings.Cut(imageName, "@")
+		if name := repositoryName(tagged); name != "" && name != "sha256" && strings.Contains(tagged, ":") {
+			return name, nil
+		}
+		if path == "-" || strings.HasPrefix(path, "/dev/") {
+			return "", nil
+		}
+		for formfile.IsArchiveName(path) {
+			path = strings.TrimSuffix(path, filepath.Ext(path))
+		}
+	}
+	path, err := filepath.Abs(path)
+	return formfile.NearestName(filepath.Base(path)), err
+}
+
+func repositoryName(ref string) string {
+	named, err := reference.ParseNormalizedNamed(ref)
+	if err != nil {
+		return ""
+	}
+	return formfile.NearestName(filepath.Base(reference.Path(named)))
+}

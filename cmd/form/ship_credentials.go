@@ -1,0 +1,131 @@
+package main
+
+import (
+	"cmp"
+	"errors"
+	"fmt"
+	"io/fs"
+	"path"
+	"path/filepath"
+	"slices"
+	"strings"
+
+	"github.com/moby/buildkit/frontend/dockerfile/parser"
+	"github.com/moby/patternmatcher"
+	"github.com/moby/patternmatcher/ignorefile"
+
+	"github.com/formthefog/formation/cmd/form/internal/cli"
+	"github.com/formthefog/formation/cmd/internal/api"
+	"github.com/formthefog/formation/internal/textfile"
+	"github.com/formthefog/formation/store/formfile"
+)
+
+// maxScan bounds the search for credentials in a context.
+const maxScan = 20000
+
+// warnFiles looks at the names of the files that a Formfile copies.
+func (a *app) warnFiles(in buildInput) error {
+	ignored, err := excluder(in.dir)
+	if err != nil {
+		return err
+	}
+	var sources []string
+	for _, st := range in.file.Steps {
+		if st.Copy != nil {
+			sources = append(sources, st.Copy.Sources...)
+		}
+	}
+	return a.warnCredentials(in.dir, sources, ignored, ".formignore")
+}
+
+// warnDockerFiles looks at the names of the files that any stage of a Dockerfile copies.
+func (a *app) warnDockerFiles(src packSource) error {
+	sources, err := copiedSources(src.name)
+	if err != nil {
+		a.logger().Debug("look for credentials", "err", err) // the build reports it, with its line
+		return nil
+	}
+	name := cmp.Or(firstExisting("", src.name+".dockerignore"), filepath.Join(src.dir, ".dockerignore"))
+	matcher, err := readIgnorePatterns(name)
+	if err != nil {
+		return cli.Errorf(api.ExitUsage, "%s: %w", name, err)
+	}
+	ignored := func(path string, isDir bool) bool {
+		out, err := matcher.MatchesOrParentMatches(path)
+		return err == nil && out && !(isDir && matcher.Exclusions())
+	}
+	return a.warnCredentials(src.dir, sources, ignored, filepath.Base(name))
+}
+
+func readIgnorePatterns(name string) (*patternmatcher.PatternMatcher, error) {
+	text, err := textfile.Decode(peekFile(name, formfile.MaxFileBytes))
+	if err != nil {
+		return nil, err
+	}
+	patterns, err := ignorefile.ReadAll(strings.NewReader(text))
+	if err != nil {
+		return nil, err
+	}
+	return patternmatcher.New(patterns)
+}
+
+// copiedSources are the paths and globs that COPY and ADD take from the context.
+func copiedSources(dockerfile string) (sources []string, err error) {
+	text, err := textfile.Decode(peekFile(dockerfile, formfile.MaxFileBytes))
+	if err != nil {
+		return nil, err
+	}
+	parsed, err := parser.Parse(strings.NewReader(text))
+	if err != nil {
+		return nil, err
+	}
+	for _, line := range parsed.AST.Children {
+		copies := strings.EqualFold(line.Value, "COPY") || strings.EqualFold(line.Value, "ADD")
+		if !copies || slices.ContainsFunc(line.Flags, func(f string) bool { return strings.HasPrefix(f, "--from=") }) {
+			continue
+		}
+		for word := line.Next; word != nil && word.Next != nil; word = word.Next {
+			sources = append(sources, path.Join("/", word.Value))
+		}
+	}
+	return sources, nil
+}
+
+// warnCredentials names the files below the sources that usually hold a credential.
+func (a *app) warnCredentials(dir string, sources []string, ignored func(path string, isDir bool) bool, ignoreFile string) error {
+	var found []string
+	seen := 0
+	visit := func(p string, d fs.DirEntry, err error) error {
+		if seen++; err != nil || seen > maxScan {
+			return fs.SkipAll // the builder says what it cannot read
+		}
+		switch rel, err := filepath.Rel(dir, p); {
+		case err != nil:
+			return err
+		case rel != "." && ignored(filepath.ToSlash(rel), d.IsDir()):
+			if d.IsDir() {
+				return fs.SkipDir
+			}
+		case !d.IsDir() && secretFile(d.Name()):
+			found = append(found, rel)
+		}
+		return nil
+	}
+	for _, src := range sources {
+		hits, err := filepath.Glob(filepath.Join(dir, filepath.FromSlash(src)))
+		if errors.Is(err, filepath.ErrBadPattern) {
+			continue // the builder reports it, with its line
+		}
+		for _, h := range hits {
+			if err := filepath.WalkDir(h, visit); err != nil {
+				return fmt.Errorf("look for credentials: %w", err)
+			}
+		}
+	}
+	if len(found) > 0 {
+		slices.Sort(found)
+		found = slices.Compact(found)
+		a.p.Warn("these look like credentials, and every member of the swarm can read a pack: %s\nhint: name them in %s to leave them out", strings.Join(found[:min(len(found), 8)], ", "), ignoreFile)
+	}
+	return nil
+}
