@@ -27,9 +27,10 @@ var customizeHook string
 // packages beyond minbase: what a guest's first minute needs. sshd and its
 // keys, the agent's network set-up, sudo for USER, TLS roots for apt and git,
 // module loading on demand, ping to see what is wrong, and systemd for INIT systemd.
+// rsync is also lent to container images that have none.
 // udev, logind and D-Bus come with the packages that need them: no guest's hardware
 // changes, and going through it takes longer than the rest of the boot.
-const packages = "openssh-server,iproute2,sudo,ca-certificates,kmod,iputils-ping,systemd,systemd-sysv"
+const packages = "openssh-server,iproute2,sudo,ca-certificates,kmod,iputils-ping,rsync,systemd,systemd-sysv"
 
 // mmdebstrapArgs is the command line that writes the tree as a tar to stdout.
 // The hooks are passed by content: in unshare mode the files of the calling
