@@ -122,7 +122,11 @@ func qemuArgv(spec shimSpec, fd descriptors) []string {
 		add("-device", "virtio-net-pci", "netdev=bridge", "mac="+fd.bridgeMAC, "romfile=", "addr=0xf") // the disks keep their slots
 	}
 	for i, f := range fd.lowers {
-		args = append(args, drive(guest.SerialOf(i, filepath.Base(vm.Lowers[i])), f, i+1, true, layerAddress(i))...)
+		serial := guest.SerialOf
+		if i >= len(vm.Lowers)-vm.Toolbox {
+			serial = guest.ToolboxSerialOf
+		}
+		args = append(args, drive(serial(i, filepath.Base(vm.Lowers[i])), f, i+1, true, layerAddress(i))...)
 	}
 	if fd.disk != 0 {
 		args = append(args, drive(guest.DiskSerial, fd.disk, len(fd.lowers)+1, false, "")...)

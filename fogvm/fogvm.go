@@ -44,6 +44,9 @@ type VM struct {
 	// Lowers are squashfs images, topmost first, the root filesystem last;
 	// 1 to guest.MaxLowers.
 	Lowers []string `json:"lowers"`
+	// Toolbox is how many of the last Lowers are no part of the root. They are the base of a
+	// container image, whose guest borrows kernel modules and tools from them.
+	Toolbox int `json:"toolbox,omitempty"`
 
 	// VCPU is 1 to 128. MemoryBytes is 128 MiB to 256000 MiB and a multiple of
 	// 1 MiB. DiskBytes is the size of the guest's writable disk, a multiple of

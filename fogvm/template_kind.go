@@ -49,7 +49,8 @@ func (q *qemuHypervisor) recipes(vm VM, accel string) ([]recipe, error) {
 	load := guest.PreloadFor(vm.Guest, vm.MemoryBytes)
 	pack.of, pack.vm.Lowers, pack.vm.Pack, pack.load = PackTemplate, vm.Lowers, vm.Pack, &load
 	pack.vm.VolumeBytes = min(vm.VolumeBytes, MinDisk) // it has a placeholder for them, or none
-	if pack.kind, err = kindOf(vm.Lowers, base.kind, load, pack.vm.VolumeBytes); err != nil {
+	pack.vm.Toolbox = vm.Toolbox
+	if pack.kind, err = kindOf(vm.Lowers, base.kind, load, pack.vm.VolumeBytes, vm.Toolbox); err != nil {
 		return nil, err
 	}
 	return []recipe{pack, base}, nil

@@ -36,6 +36,8 @@ func (v *VM) Validate() error {
 		return fmt.Errorf("%d bytes for %d volumes", v.VolumeBytes, len(v.Guest.Volumes))
 	case len(v.Lowers) < 1 || len(v.Lowers) > guest.MaxLowers:
 		return fmt.Errorf("%d layers: want 1 to %d", len(v.Lowers), guest.MaxLowers)
+	case v.Toolbox < 0 || v.Toolbox > len(v.Lowers) || (v.Toolbox > 0) != (v.Guest.Image != ""):
+		return fmt.Errorf("%d of %d layers as a toolbox: a container image needs one, and other packs have none", v.Toolbox, len(v.Lowers))
 	case v.Kernel == "" || v.Initrd == "":
 		return errors.New("no kernel or no modules archive")
 	case v.Guest.Init != "" && v.Guest.Init != guest.InitAgent && v.Guest.Init != guest.InitSystemd:

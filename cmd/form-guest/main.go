@@ -15,6 +15,7 @@ import (
 )
 
 func main() {
+	guest.RunHelper()
 	if os.Args[0] == guest.Beside {
 		guest.RunBeside(newMesh)
 	}

@@ -48,6 +48,7 @@ var errBusy = errors.New("it takes longer to read than the minute for which the 
 
 // runInGuest runs a command of package guest in a replica.
 func (a *app) runInGuest(ctx context.Context, c *swarm.Conn, i api.Instance, h host, req guest.ExecRequest, stdin io.Reader, stdout io.Writer) error {
+	req.Env = append([]string{guest.Maintenance}, req.Env...)
 	body, err := json.Marshal(req)
 	if err != nil {
 		return err

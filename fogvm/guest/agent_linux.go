@@ -11,6 +11,7 @@ import (
 	"os"
 	"path/filepath"
 	"runtime"
+	"slices"
 	"strings"
 	"sync"
 	"sync/atomic"
@@ -54,9 +55,11 @@ type agent struct {
 	check       *check
 	stopCheck   context.CancelFunc
 	recheck     *time.Timer
+	config      Config
 	environment environment
-	evidence    *evidence // nil: there is no application yet
-	healthcheck bool      // its owner has said how it is checked
+	imageApp    *entrypoint // nil unless the agent is process 1 and runs an image's entrypoint
+	evidence    *evidence   // nil: there is no application yet
+	healthcheck bool        // its owner has said how it is checked
 }
 
 func newAgent(log *slog.Logger, mesh Mesh) *agent {
@@ -196,6 +199,8 @@ func (a *agent) configure(cfg Config) {
 		return
 	}
 	a.cond.configured, a.cond.applying = true, true
+	a.config = cfg
+	a.cond.image, a.cond.startPeriod = cfg.Image != "", time.Duration(cfg.StartPeriod)*time.Second
 	a.cond.hasApp = len(cfg.Entrypoint) > 0 || a.beside != nil
 	a.mu.Unlock()
 	if err := panics.Contained(panics.Guest, func() error { return a.apply(cfg) })(); err != nil {
@@ -214,7 +219,7 @@ func (a *agent) apply(cfg Config) error {
 	default:
 		return fmt.Errorf("INIT %s is not supported by this agent", cfg.Init)
 	}
-	env, err := newEnvironment(cfg.Env)
+	env, err := newGuestEnvironment(cfg)
 	if err != nil {
 		return err
 	}
@@ -312,8 +317,11 @@ func (a *agent) startApp(cfg Config, env environment) error {
 	if err := a.vault.unlock(acc, secretMode(cfg)); err != nil {
 		return err
 	}
-	cmd := command{argv: cfg.Entrypoint, dir: dir, as: acc}
+	cmd := command{argv: cfg.Entrypoint, dir: dir, as: acc, image: cfg.Image != ""}
 	seen := &evidence{memory: a.memory, ports: cfg.exposedTCP(), sshd: a.sshPID, cpuAt: time.Now()}
+	if cmd.image {
+		seen.agentPorts = cfg.sshPorts()
+	}
 	var seat *unitSeat
 	switch {
 	case len(cfg.Entrypoint) == 0:
@@ -333,10 +341,14 @@ func (a *agent) startApp(cfg Config, env environment) error {
 		probe := cmd
 		// Outside its group, where it would pass for a daemon that the application left.
 		probe.argv, probe.env, probe.group = argv, variables(), nil
-		return a.runCheck(ctx, probe)
+		return a.runCheck(ctx, lendShell(probe))
 	}, seen.serves)
 	if err != nil {
 		return err
+	}
+	if check != nil && cmd.image && cfg.Health == nil {
+		public := slices.ContainsFunc(cfg.Expose, func(p Port) bool { return p.Public })
+		check.probe = func(ctx context.Context) error { return seen.servesAny(ctx, !public) }
 	}
 	a.mu.Lock()
 	a.check, a.cond.hasCheck = check, check != nil
@@ -368,11 +380,16 @@ func (a *agent) startApp(cfg Config, env environment) error {
 			a.onApp(e)
 		}
 	} else {
-		log, err := openLog("app.log")
+		log, err := openLog(cfg, "app.log")
 		if err != nil {
 			return err
 		}
 		app.out = io.MultiWriter(log, a.out)
+		if cmd.image {
+			if err := a.standInFor(app); err != nil {
+				return err
+			}
+		}
 	}
 	a.tasks.Go(func() {
 		if err := a.beside.up(a.appCtx); err != nil && a.appCtx.Err() == nil {
@@ -408,8 +425,11 @@ func (a *agent) startServices() {
 	})
 }
 
-func openLog(name string) (*RotatingFile, error) {
-	const dir = "/var/log/formation"
+func openLog(cfg Config, name string) (*RotatingFile, error) {
+	dir := "/var/log/formation"
+	if cfg.Image != "" {
+		dir = diskHome + "/log" // the image's /var/log may be missing, or a volume
+	}
 	if err := os.MkdirAll(dir, 0o755); err != nil {
 		return nil, err
 	}
@@ -435,7 +455,7 @@ func (a *agent) runCheck(ctx context.Context, cmd command) error {
 func (a *agent) onApp(e appEvent) {
 	a.update(func(c *condition) {
 		c.app = e
-		c.checked, c.checkErr = false, nil
+		c.checked, c.passed, c.checkErr = false, false, nil
 		if !e.running {
 			c.lastExit = e.why + " (it was started again)"
 		}
@@ -456,6 +476,7 @@ func (a *agent) onApp(e appEvent) {
 						c.checkErr = err
 					}
 					c.checked = c.checked || ctx.Err() == nil
+					c.passed = c.passed || ctx.Err() == nil && err == nil
 				})
 			})
 		})

@@ -151,16 +151,25 @@ func layerSerials(found map[string]string) []string {
 	return out
 }
 
-// mountLayers returns where it has mounted the layers, the topmost first.
-func mountLayers(found map[string]string) (lowers []string, err error) {
+// mountLayers mounts each layer in a folder of its own.
+func mountLayers(found map[string]string) (layers layerMounts, err error) {
 	for i, s := range layerSerials(found) {
 		at := filepath.Join(layerMount, fmt.Sprintf("%02d", i))
 		if err := mountAt(found[s], at, "squashfs", unix.MS_RDONLY, ""); err != nil {
-			return nil, err
+			return layers, err
 		}
-		lowers = append(lowers, at)
+		if strings.Contains(s, toolboxMark) {
+			layers.toolbox = append(layers.toolbox, at)
+		} else {
+			layers.root = append(layers.root, at)
+		}
 	}
-	return lowers, nil
+	if !layers.isImage() {
+		return layers, nil
+	}
+	const skeleton = layerMount + "/skeleton"
+	layers.root = append(layers.root, skeleton)
+	return layers, makeSkeleton(skeleton)
 }
 
 // mountRoot stacks the layers under the writable disk at newRoot. What an earlier boot
@@ -208,8 +217,8 @@ func mountAt(source, at, kind string, flags uintptr, options string) error {
 
 // switchRoot makes newRoot the root and frees the initramfs. The layers stay
 // mounted under the overlay; the disk moves to diskHome.
-func switchRoot() error {
-	if err := mountAt("tmpfs", newRoot+"/run", "tmpfs", unix.MS_NOSUID|unix.MS_NODEV, "mode=755"); err != nil {
+func switchRoot(layers layerMounts) error {
+	if err := mountRun(layers); err != nil {
 		return err
 	}
 	if err := os.MkdirAll(newRoot+diskHome, 0o700); err != nil {

@@ -180,9 +180,9 @@ type ExecRequest struct {
 	Argv []string `json:"argv"`
 	// Env entries are "K=V", added to the system scope and the user's.
 	Env []string `json:"env,omitempty"`
-	// Workdir defaults to the user's home.
+	// Workdir defaults to the user's home; in a container image, to Config.Workdir.
 	Workdir string `json:"workdir,omitempty"`
-	// User defaults to root.
+	// User defaults to root; in a container image, to the program's user.
 	User string `json:"user,omitempty"`
 	// TTY allocates a pseudo-terminal of Size; stderr is then merged into stdout.
 	TTY  bool       `json:"tty,omitempty"`

@@ -6,6 +6,8 @@ import (
 	"regexp"
 	"sort"
 	"strings"
+
+	"github.com/formthefog/formation/store/run"
 )
 
 const defaultPath = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin"
@@ -17,12 +19,28 @@ type environment struct {
 	system   map[string]string
 	users    map[string]map[string]string
 	services map[string]map[string]string
+	// image leaves out the defaults that a container runtime does not set.
+	image bool
 }
 
 func newEnvironment(vars []EnvVar) (environment, error) {
+	return sortVariables(vars, envKey.MatchString)
+}
+
+// newGuestEnvironment is the environment of a guest with that configuration.
+func newGuestEnvironment(cfg Config) (environment, error) {
+	if cfg.Image == "" {
+		return newEnvironment(cfg.Env)
+	}
+	e, err := sortVariables(append([]EnvVar{{Key: "HOSTNAME", Value: cfg.Hostname}}, cfg.Env...), run.IsImageVariable)
+	e.image = true
+	return e, err
+}
+
+func sortVariables(vars []EnvVar, validName func(string) bool) (environment, error) {
 	e := environment{system: map[string]string{}, users: map[string]map[string]string{}, services: map[string]map[string]string{}}
 	for _, v := range vars {
-		if !envKey.MatchString(v.Key) || strings.ContainsRune(v.Value, 0) {
+		if !validName(v.Key) || strings.ContainsRune(v.Value, 0) {
 			return e, fmt.Errorf("environment: bad variable %q", v.Key)
 		}
 		scope, name, _ := strings.Cut(v.Scope, ":")
@@ -54,6 +72,9 @@ func (e environment) forUser(acc account, extra ...string) []string {
 		"PATH": defaultPath, "HOME": acc.Home, "USER": acc.Name, "LOGNAME": acc.Name,
 		"SHELL": acc.Shell, "LANG": "C.UTF-8",
 	}
+	if e.image {
+		out = map[string]string{"PATH": defaultPath, "HOME": acc.Home}
+	}
 	for _, m := range []map[string]string{e.system, e.users[acc.Name]} {
 		for k, v := range m {
 			out[k] = v
@@ -70,6 +91,11 @@ func (e environment) forUser(acc account, extra ...string) []string {
 // forEntrypoint adds the service scopes that mean the entrypoint, and then
 // secrets ("K=V").
 func (e environment) forEntrypoint(acc account, cfg Config, secrets ...string) []string {
+	return e.forUser(acc, append(e.programVariables(cfg), secrets...)...)
+}
+
+// programVariables are the entrypoint's variables beyond those of its user, without secrets.
+func (e environment) programVariables(cfg Config) []string {
 	extra := []string{
 		"FORMATION_INSTANCE=" + cfg.Instance, "FORMATION_NAME=" + cfg.Name,
 		fmt.Sprintf("FORMATION_SLOT=%d", cfg.Slot),
@@ -77,7 +103,17 @@ func (e environment) forEntrypoint(acc account, cfg Config, secrets ...string) [
 	for _, name := range []string{"entrypoint", cfg.Name} {
 		extra = append(extra, list(e.services[name])...)
 	}
-	return e.forUser(acc, append(extra, secrets...)...)
+	return extra
+}
+
+// lookupVariable is the value of a variable in a list of "K=V"; "" if there is none.
+func lookupVariable(env []string, name string) string {
+	for _, kv := range env {
+		if value, ok := strings.CutPrefix(kv, name+"="); ok {
+			return value
+		}
+	}
+	return ""
 }
 
 func list(m map[string]string) []string {

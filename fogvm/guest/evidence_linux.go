@@ -10,6 +10,7 @@ import (
 	"slices"
 	"strconv"
 	"strings"
+	"sync/atomic"
 	"time"
 )
 
@@ -20,6 +21,9 @@ type evidence struct {
 	group  *group       // of the application; nil: it has none
 	ports  []int        // EXPOSEd, of TCP
 	sshd   func() int   // process of the machine's own SSH server; 0: it does not run
+
+	agentPorts []int       // on which the agent itself serves SSH
+	served     atomic.Bool // servesAny has succeeded in this boot
 
 	cpu   time.Duration // what the application had taken of the processors
 	cpuAt time.Time     // when that was so
@@ -91,6 +95,9 @@ func (v *evidence) taken(said string) string {
 		if !slices.Contains(v.ports, port) && !strings.Contains(said, ":"+strconv.Itoa(port)) && !strings.Contains(said, "port "+strconv.Itoa(port)) {
 			continue
 		}
+		if port == 22 && slices.Contains(v.agentPorts, port) {
+			return "port 22 is the machine's own SSH server; EXPOSE 22 leaves the port to the app"
+		}
 		if v.isSSH(l) {
 			return ownSSH(port)
 		}
@@ -106,6 +113,9 @@ func ownSSH(port int) string {
 }
 
 func (v *evidence) isSSH(l listener) bool {
+	if v.agentPorts != nil {
+		return slices.Contains(v.agentPorts, int(l.at.Port()))
+	}
 	pid := v.sshd()
 	return pid != 0 && hasSocket(pid, l.inode)
 }
@@ -116,6 +126,10 @@ func (v *evidence) serves(ctx context.Context, port int) error {
 	if err != nil {
 		return acceptsTCP(ctx, port)
 	}
+	return v.servesAmong(ctx, port, all)
+}
+
+func (v *evidence) servesAmong(ctx context.Context, port int, all []listener) error {
 	if err := reachable(port, all, v.group.owns); err != nil {
 		return err
 	}

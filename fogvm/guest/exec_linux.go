@@ -91,32 +91,10 @@ type execSession struct {
 }
 
 func (a *agent) startExec(req ExecRequest) (*execSession, error) {
-	users, err := readAccounts()
+	cmd, err := a.sessionCommand(req)
 	if err != nil {
 		return nil, err
 	}
-	name := req.User
-	if name == "" {
-		name = "root"
-	}
-	acc, err := users.lookup(name)
-	if err != nil {
-		return nil, err
-	}
-	a.mu.Lock()
-	env := a.environment.forUser(acc, req.Env...)
-	a.mu.Unlock()
-	dir := req.Workdir
-	if dir == "" {
-		dir = acc.Home
-	}
-	if info, err := os.Stat(dir); err != nil || !info.IsDir() {
-		if req.Workdir != "" {
-			return nil, fmt.Errorf("workdir %s is no folder in the guest", req.Workdir)
-		}
-		dir = "/"
-	}
-	cmd := command{argv: req.Argv, env: env, dir: dir, as: acc}
 	if req.TTY {
 		return a.startTTY(cmd, req.Size)
 	}
@@ -168,7 +146,9 @@ func (a *agent) startTTY(cmd command, size WindowSize) (*execSession, error) {
 	if err := slave.Chown(cmd.as.UID, -1); err != nil {
 		return nil, errors.Join(err, master.Close(), slave.Close())
 	}
-	cmd.env = append(cmd.env, "TERM=xterm-256color")
+	if lookupVariable(cmd.env, "TERM") == "" {
+		cmd.env = append(cmd.env, "TERM=xterm-256color")
+	}
 	cmd.files, cmd.tty = []*os.File{slave, slave, slave}, true
 	pid, exited, err := a.procs.start(cmd)
 	slave.Close()

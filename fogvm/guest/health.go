@@ -248,6 +248,9 @@ func watchHealth(ctx context.Context, c *check, report func(err error)) {
 			if c.light && time.Since(begin) < lightTime {
 				wait = min(wait, lightProbe)
 			}
+			if errors.As(err, &unopened{}) && time.Since(begin) > longestImageStart {
+				wait = c.interval
+			}
 		default:
 			failures++
 			wait = min(c.interval, maxStartProbe*time.Duration(failures))

@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"log/slog"
 	"os"
+	"sync"
 	"time"
 
 	"golang.org/x/sys/unix"
@@ -13,9 +14,18 @@ import (
 // meshHome is beside the root's own tree, as hostKeyPath is.
 const meshHome = diskHome + "/mesh"
 
+// console stays the guest's console when captureOwnOutput has replaced standard error.
+var console = sync.OnceValue(func() *os.File {
+	fd, err := unix.FcntlInt(2, unix.F_DUPFD_CLOEXEC, 3)
+	if err != nil {
+		return os.Stderr
+	}
+	return os.NewFile(uintptr(fd), "console")
+})
+
 // consoleLogger writes to the guest's console.
 func consoleLogger() *slog.Logger {
-	return slog.New(slog.NewTextHandler(os.Stderr, &slog.HandlerOptions{
+	return slog.New(slog.NewTextHandler(console(), &slog.HandlerOptions{
 		// The kernel stamps its console; a second clock in the lines only confuses.
 		ReplaceAttr: func(_ []string, a slog.Attr) slog.Attr {
 			if a.Key == slog.TimeKey {
@@ -81,10 +91,10 @@ func boot(log *slog.Logger) error {
 	}
 	modules := loadModules()
 	var wake Wake
-	var lowers []string
+	var layers layerMounts
 	if os.Getenv(TemplateVariable) != "" {
 		var err error
-		if wake, lowers, err = waitInTemplate(); err != nil {
+		if wake, layers, err = waitInTemplate(); err != nil {
 			return err
 		}
 	}
@@ -95,18 +105,25 @@ func boot(log *slog.Logger) error {
 	if modules != nil {
 		log.Warn("modules", "error", modules)
 	}
-	if lowers == nil {
-		if lowers, err = mountLayers(found); err != nil {
+	if layers.root == nil {
+		if layers, err = mountLayers(found); err != nil {
 			return err
 		}
 	}
-	if err := mountRoot(found, lowers, log); err != nil {
+	if err := mountRoot(found, layers.root, log); err != nil {
 		return err
 	}
-	if err := switchRoot(); err != nil {
+	if err := switchRoot(layers); err != nil {
 		return fmt.Errorf("switch root: %w", err)
 	}
-	if err := mountSystem(); err != nil {
+	base := "/"
+	if layers.isImage() {
+		base = toolboxRoot
+		if err := tuneForImage(); err != nil {
+			return err
+		}
+	}
+	if err := mountSystem(base); err != nil {
 		return err
 	}
 	if err := configureNetwork(); err != nil {

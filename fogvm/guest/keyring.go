@@ -1,6 +1,12 @@
 package guest
 
-import "sync"
+import (
+	"bytes"
+	"slices"
+	"sync"
+
+	"golang.org/x/crypto/ssh"
+)
 
 // keyring is who may log in: the users of the configuration and the owner's
 // keys. The host sends the owner's list in the configuration and again whenever
@@ -36,4 +42,24 @@ func (k *keyring) replace(owner []string) error {
 		return nil
 	}
 	return k.write(k.users, k.owner)
+}
+
+// authorizes says whether a key, in SSH's wire form, may log in to an account of an image.
+// The owner's keys open every account, unless the pack forbids root to log in.
+func (k *keyring) authorizes(acc account, key []byte) bool {
+	k.mu.Lock()
+	defer k.mu.Unlock()
+	if acc.UID == 0 && !rootLogin(k.users) {
+		return false
+	}
+	lines := slices.Clone(k.owner)
+	for _, u := range k.users {
+		if u.Name == acc.Name {
+			lines = append(lines, u.SSHKeys...)
+		}
+	}
+	return slices.ContainsFunc(lines, func(line string) bool {
+		known, _, _, _, err := ssh.ParseAuthorizedKey([]byte(line))
+		return err == nil && bytes.Equal(known.Marshal(), key)
+	})
 }

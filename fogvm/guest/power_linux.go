@@ -26,6 +26,9 @@ func (a *agent) signals(ctx context.Context) {
 		case <-ctx.Done():
 			return
 		case s := <-got:
+			if a.forwardSignal(s) {
+				continue
+			}
 			switch s {
 			case syscall.SIGINT, syscall.SIGTERM: // ctrl-alt-del, `kill 1`
 				a.requestPower(Power{Reboot: true})

@@ -11,6 +11,8 @@ import (
 type Preload struct {
 	// Programs are read first, with their libraries: absolute paths, or names on the usual PATH.
 	Programs []string `json:"programs"`
+	// Path replaces the usual PATH.
+	Path string `json:"path,omitempty"`
 	// Folders are read next, and then the layers above the base, the topmost first.
 	Folders []string `json:"folders"`
 	Modules []string `json:"modules,omitempty"` // are loaded into the kernel
@@ -25,6 +27,14 @@ func PreloadFor(cfg Config, memory uint64) Preload {
 	p := Preload{Bytes: int64(min(memory/4, maxPreload)), Programs: []string{"sh", "sshd"},
 		Folders: []string{"/etc", "/usr/lib/tmpfiles.d", "/lib/systemd/system"}}
 	const enough, longest = 8, 255
+	if cfg.Image != "" {
+		p.Programs = []string{"sh", "bash", "env"} // for the script that most entrypoints are
+		for _, v := range cfg.Env {
+			if v.Key == "PATH" && len(v.Value) <= enough*longest {
+				p.Path = v.Value
+			}
+		}
+	}
 	// In a shell's command line the program is one of the first words.
 	words := strings.Fields(strings.Join(cfg.Entrypoint, " "))
 	for _, word := range words[:min(len(words), enough)] {

@@ -1,6 +1,7 @@
 package guest
 
 import (
+	"cmp"
 	"debug/elf"
 	"errors"
 	"fmt"
@@ -10,44 +11,51 @@ import (
 	"path"
 	"path/filepath"
 	"slices"
-	"strings"
 	"time"
 
 	"golang.org/x/sys/unix"
 )
 
 // preload carries p out, and returns the layers as it has mounted them.
-func preload(p Preload) ([]string, error) {
+func preload(p Preload) (layers layerMounts, err error) {
 	found, err := waitDisks("/sys", 0, time.Minute)
 	if err == nil {
 		err = removePlaceholders(found)
 	}
+	if err == nil {
+		layers, err = mountLayers(found)
+	}
 	if err != nil {
-		return nil, err
+		return layers, err
 	}
-	lowers, err := mountLayers(found)
-	if err != nil {
-		return nil, err
+	// The lowest layer is a whole system, of which a start needs little.
+	base, system := layers.root, 1
+	if layers.isImage() {
+		base, system = layers.toolbox, min(2, len(layers.root)) // with the skeleton
 	}
-	// The kernel caches files by their layer, so they stay cached when this overlay is gone. An
-	// overlay without a writable part needs two folders, so the last is an empty one.
-	const merged, empty = "/preload", "/empty"
-	if err := os.Mkdir(empty, 0o755); err != nil {
-		return nil, err
-	}
-	if err := mountAt("overlay", merged, "overlay", unix.MS_RDONLY|unix.MS_NODEV, "lowerdir="+strings.Join(lowers, ":")+":"+empty); err != nil {
-		return nil, err
+	return layers, errors.Join(
+		preloadFrom(layers.root, p.Bytes, func(r *preloader) { r.readAll(p, layers.root[:len(layers.root)-system]) }),
+		preloadFrom(base, 0, func(r *preloader) {
+			for _, module := range p.Modules {
+				r.module(module)
+			}
+		}),
+	)
+}
+
+// preloadFrom stacks layers while read runs. The kernel caches files by their layer, so they
+// stay cached afterwards.
+func preloadFrom(layers []string, bytes int64, read func(*preloader)) error {
+	const merged = "/preload"
+	if err := mountReadOnly(layers, merged); err != nil {
+		return err
 	}
 	root, err := os.Open(merged)
 	if err != nil {
-		return nil, err
+		return err
 	}
-	r := newPreloader(root, p.Bytes)
-	r.readAll(p, lowers[:len(lowers)-1])
-	for _, module := range p.Modules {
-		r.module(module)
-	}
-	return lowers, errors.Join(root.Close(), unix.Unmount(merged, 0))
+	read(newPreloader(root, bytes))
+	return errors.Join(root.Close(), unix.Unmount(merged, 0))
 }
 
 // preloader reads files of a root into the kernel's cache. It skips a file that it cannot
@@ -75,7 +83,7 @@ const entryCost = 4 << 10
 // readAll reads what p names, and then the files of these layers.
 func (r *preloader) readAll(p Preload, layers []string) {
 	for _, name := range p.Programs {
-		r.program(name, filepath.SplitList(defaultPath))
+		r.program(name, filepath.SplitList(cmp.Or(p.Path, defaultPath)))
 	}
 	for _, folder := range p.Folders {
 		r.folder(r.root.Name(), folder)

@@ -76,6 +76,10 @@ type command struct {
 	tty bool
 	// group is the control group it starts in; nil: that of its parent.
 	group *group
+	// image is set for the programs of a container image.
+	image bool
+	// namespaces are flags of clone(2) for the namespaces that it gets of its own.
+	namespaces uintptr
 }
 
 // start runs c in a session of its own. The channel delivers the exit status
@@ -87,7 +91,7 @@ func (p *processes) start(c command) (pid int, exited <-chan syscall.WaitStatus,
 	}
 	fds := make([]uintptr, len(c.files))
 	for i, f := range c.files {
-		if err := givePipe(f, c.as); err != nil {
+		if err := givePipe(f, c); err != nil {
 			return 0, nil, fmt.Errorf("start %s: %w", c.argv[0], err)
 		}
 		fds[i] = f.Fd()
@@ -99,7 +103,7 @@ func (p *processes) start(c command) (pid int, exited <-chan syscall.WaitStatus,
 	attr := &syscall.ProcAttr{
 		Dir: c.dir, Env: c.env, Files: fds,
 		Sys: &syscall.SysProcAttr{
-			Setsid: true, Setctty: c.tty, Ctty: 0,
+			Setsid: true, Setctty: c.tty, Ctty: 0, Cloneflags: c.namespaces,
 			Credential: &syscall.Credential{Uid: uint32(c.as.UID), Gid: uint32(c.as.GID), Groups: groups},
 		},
 	}
@@ -122,14 +126,20 @@ func (p *processes) start(c command) (pid int, exited <-chan syscall.WaitStatus,
 	return pid, ch, nil
 }
 
-// givePipe lets a program of acc open its output anew, as /dev/stdout: that takes the
+// givePipe lets a program open its output anew, as /dev/stdout: that takes the
 // rights to the pipe.
-func givePipe(f *os.File, acc account) error {
+func givePipe(f *os.File, c command) error {
 	info, err := f.Stat()
-	if err != nil || info.Mode()&os.ModeNamedPipe == 0 || acc.UID == os.Getuid() {
+	switch {
+	case err != nil || info.Mode()&os.ModeNamedPipe == 0:
 		return err
+	case c.image && !filepath.IsAbs(f.Name()):
+		// The program may change its user, as by gosu. Others cannot reach a pipe without a name.
+		return f.Chmod(0o666)
+	case c.as.UID == os.Getuid():
+		return nil
 	}
-	return f.Chown(acc.UID, acc.GID)
+	return f.Chown(c.as.UID, c.as.GID)
 }
 
 // output runs c to its end or the context's, without input, and gives the last that it

@@ -84,6 +84,12 @@ type foreign struct{ text string }
 
 func (f foreign) Error() string { return f.text }
 
+// unopened is an answer of a check: an image has opened none of its exposed ports so far. It
+// may never do so, as a worker that shares the image of a web server.
+type unopened struct{ text string }
+
+func (u unopened) Error() string { return u.text }
+
 // reachable says whether others reach a port, by the sockets that listen: nil, or
 // what is wrong. mine says whether a socket is the application's own.
 func reachable(port int, all []listener, mine func(inode uint64) bool) error {

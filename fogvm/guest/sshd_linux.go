@@ -10,6 +10,9 @@ var errNoSSHD = errors.New("the root filesystem has no /usr/sbin/sshd")
 
 // startSSH makes the host key on first boot and keeps sshd running.
 func (a *agent) startSSH(cfg Config, env environment) error {
+	if cfg.Image != "" {
+		return a.startImageSSH(cfg)
+	}
 	const sshd = "/usr/sbin/sshd"
 	if _, err := os.Stat(sshd); err != nil {
 		return errNoSSHD
@@ -18,7 +21,15 @@ func (a *agent) startSSH(cfg Config, env environment) error {
 	if err != nil {
 		return err
 	}
-	if err := writeFile("/etc/ssh/sshd_config.d/00-formation.conf", sshdConfig(cfg, env), 0o644); err != nil {
+	users, err := readAccounts()
+	if err == nil {
+		err = writeSessionFiles(sessionsDir, users, cfg, env, a.vault.env())
+	}
+	if err != nil {
+		a.log.Warn("SSH sessions lack the program's variables", "error", err)
+	}
+	const include = "Include " + sessionsDir + "/" + sessionsConfig + "\n"
+	if err := writeFile("/etc/ssh/sshd_config.d/00-formation.conf", include+sshdConfig(cfg, env), 0o644); err != nil {
 		return err
 	}
 	a.mu.Lock()
@@ -30,7 +41,7 @@ func (a *agent) startSSH(cfg Config, env environment) error {
 	if err := os.MkdirAll("/run/sshd", 0o755); err != nil {
 		return err
 	}
-	log, err := openLog("sshd.log")
+	log, err := openLog(cfg, "sshd.log")
 	if err != nil {
 		return err
 	}

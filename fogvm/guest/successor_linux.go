@@ -1,7 +1,6 @@
 package guest
 
 import (
-	"cmp"
 	"context"
 	"encoding/hex"
 	"encoding/json"
@@ -171,7 +170,7 @@ func (e *entrypoint) resume(ctx context.Context, run savedRun, grace func() time
 	awaitEnd(ctx)
 	limit := time.Now().Add(grace())
 	if foreground && runs() {
-		killGroup(run.PID, cmp.Or(e.stop, syscall.SIGTERM))
+		e.askToStop(run.PID)
 		stopping, cancel := context.WithDeadline(context.Background(), limit)
 		defer cancel()
 		awaitEnd(stopping)

@@ -128,6 +128,7 @@ func (e *entrypoint) once(ctx context.Context, grace func() time.Duration, start
 	if e.env != nil {
 		end.cmd.env = e.env()
 	}
+	end.cmd = lendShell(end.cmd)
 	r, w, err := e.seat.newOutput()
 	if err != nil {
 		end.err = err
@@ -152,7 +153,8 @@ func (e *entrypoint) once(ctx context.Context, grace func() time.Duration, start
 	case <-ctx.Done():
 		patience := grace()
 		limit = time.Now().Add(patience)
-		end.code = exitCode(stopGroup(pid, exited, cmp.Or(e.stop, syscall.SIGTERM), patience))
+		e.askToStop(pid)
+		end.code = exitCode(awaitExit(pid, exited, patience))
 		if !time.Now().Before(limit) {
 			fmt.Fprintf(e.out, "[the entrypoint was killed: it had not ended %s after it was asked to]\n", patience)
 		}
@@ -194,6 +196,9 @@ func (e *entrypoint) begin(c command, w *os.File) (pid int, exited <-chan syscal
 	}
 	defer null.Close()
 	c.files = []*os.File{null, w, w}
+	if c.image {
+		c = adaptEntrypoint(c)
+	}
 	if pid, exited, err = e.procs.start(c); err == nil {
 		e.pid.Store(int64(pid))
 	}
@@ -259,6 +264,20 @@ func (e *entrypoint) background(ctx context.Context) (code int, daemon bool) {
 // stopGroup asks a process group to end by a signal, and makes it after the grace time.
 func stopGroup(pid int, exited <-chan syscall.WaitStatus, ask syscall.Signal, grace time.Duration) syscall.WaitStatus {
 	killGroup(pid, ask)
+	return awaitExit(pid, exited, grace)
+}
+
+// askToStop sends the stop signal. In an image only the first process gets it, as in a
+// container: the same signal may mean something else to its workers.
+func (e *entrypoint) askToStop(pid int) {
+	if !e.cmd.image {
+		pid = -pid
+	}
+	_ = syscall.Kill(pid, cmp.Or(e.stop, syscall.SIGTERM)) // it may just have ended
+}
+
+// awaitExit waits for a process, and kills its group after the grace time.
+func awaitExit(pid int, exited <-chan syscall.WaitStatus, grace time.Duration) syscall.WaitStatus {
 	select {
 	case s := <-exited:
 		return s

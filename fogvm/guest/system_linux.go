@@ -16,8 +16,9 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// mountSystem adds the mounts a Debian system expects beside those of boot.
-func mountSystem() error {
+// mountSystem adds the mounts a Debian system expects beside those of boot. base is
+// the root that has the kernel's modules.
+func mountSystem(base string) error {
 	for _, m := range []struct {
 		kind, at string
 		flags    uintptr
@@ -36,7 +37,7 @@ func mountSystem() error {
 			return err
 		}
 	}
-	if err := makeDevices(); err != nil {
+	if err := makeDevices(base); err != nil {
 		return err
 	}
 	for link, target := range map[string]string{
@@ -55,12 +56,12 @@ func mountSystem() error {
 
 // makeDevices makes the nodes that have the kernel load a module once they are opened, as
 // /dev/net/tun and /dev/fuse.
-func makeDevices() error {
+func makeDevices(base string) error {
 	var name unix.Utsname
 	if err := unix.Uname(&name); err != nil {
 		return err
 	}
-	list, err := os.ReadFile(filepath.Join("/lib/modules", unix.ByteSliceToString(name.Release[:]), "modules.devname"))
+	list, err := os.ReadFile(filepath.Join(base, "lib/modules", unix.ByteSliceToString(name.Release[:]), "modules.devname"))
 	if errors.Is(err, fs.ErrNotExist) {
 		return nil // this kernel has no modules
 	} else if err != nil {
@@ -137,6 +138,8 @@ func syncFolder(dir string) error {
 	return nil
 }
 
+const localHosts = "127.0.0.1\tlocalhost\n::1\tlocalhost ip6-localhost ip6-loopback\n"
+
 func applyHostname(cfg Config) error {
 	if cfg.Hostname == "" {
 		return nil
@@ -147,13 +150,16 @@ func applyHostname(cfg Config) error {
 	if err := writeFile("/etc/hostname", cfg.Hostname+"\n", 0o644); err != nil {
 		return err
 	}
+	if cfg.Image != "" {
+		return writeImageHosts(cfg.Hostname, Address)
+	}
 	hosts, err := os.ReadFile("/etc/hosts")
 	if err != nil && !errors.Is(err, fs.ErrNotExist) {
 		return err
 	}
 	lines := string(hosts)
 	if !strings.Contains(lines, "localhost") {
-		lines += "127.0.0.1\tlocalhost\n::1\tlocalhost ip6-localhost ip6-loopback\n"
+		lines += localHosts
 	}
 	if !strings.Contains(lines, "\t"+cfg.Hostname+"\n") {
 		lines += "127.0.1.1\t" + cfg.Hostname + "\n"
@@ -176,14 +182,19 @@ func applyMachineID() error {
 
 var accountPaths = [4]string{"/etc/passwd", "/etc/shadow", "/etc/group", "/etc/gshadow"}
 
+const onlyRoot = "root:x:0:0:root:/:/bin/sh\n"
+
 func readAccounts() (accounts, error) {
 	var a accounts
 	for i, into := range []*string{&a.passwd, &a.shadow, &a.group, &a.gshadow} {
 		data, err := os.ReadFile(accountPaths[i])
-		if err != nil && !(errors.Is(err, fs.ErrNotExist) && i != 0) {
+		if err != nil && !errors.Is(err, fs.ErrNotExist) {
 			return a, err
 		}
 		*into = string(data)
+	}
+	if find(lines(a.passwd), "root") < 0 { // images have no passwd, or one with their user alone
+		a.passwd = onlyRoot + a.passwd
 	}
 	return a, nil
 }
@@ -193,6 +204,9 @@ func readAccounts() (accounts, error) {
 const appliedUsers = diskHome + "/users.sha256"
 
 func applyUsers(cfg Config) error {
+	if cfg.Image != "" && len(cfg.Users) == 0 {
+		return nil
+	}
 	wanted, err := json.Marshal(cfg.Users)
 	if err != nil {
 		return err
@@ -300,11 +314,13 @@ func applySudo(u User) error {
 }
 
 func applyEnvironment(cfg Config, env environment) error {
-	if err := writeFile("/etc/environment", env.environmentFile(), 0o644); err != nil {
-		return err
-	}
-	if err := writeFile("/etc/profile.d/00-formation.sh", env.profile(), 0o644); err != nil {
-		return err
+	if cfg.Image == "" { // an image keeps its files: the agent starts its sessions itself
+		if err := writeFile("/etc/environment", env.environmentFile(), 0o644); err != nil {
+			return err
+		}
+		if err := writeFile("/etc/profile.d/00-formation.sh", env.profile()+sessionsProfile, 0o644); err != nil {
+			return err
+		}
 	}
 	for name := range env.services {
 		if name == "entrypoint" || name == cfg.Name {

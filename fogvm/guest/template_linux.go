@@ -20,14 +20,14 @@ import (
 // waitInTemplate says that the machine can be saved, and returns in one that goes on from
 // there. Everything that must differ between machines is new then. lowers are the mounted
 // layers of a pack's template.
-func waitInTemplate() (w Wake, lowers []string, err error) {
+func waitInTemplate() (w Wake, lowers layerMounts, err error) {
 	port, err := openPort(time.Minute)
 	if err != nil {
-		return w, nil, err
+		return w, lowers, err
 	}
 	defer func() { err = errors.Join(err, port.Close()) }() // the handshake opens it anew
 	if err := warmAgent(); err != nil {
-		return w, nil, err
+		return w, lowers, err
 	}
 	told, err := waitForHost(port)
 	for begin := time.Now(); err == nil && (told.Clock || told.Preload != nil); {
@@ -41,10 +41,10 @@ func waitInTemplate() (w Wake, lowers []string, err error) {
 		}
 	}
 	if err != nil {
-		return w, nil, fmt.Errorf("wait in a template: %w", err)
+		return w, lowers, fmt.Errorf("wait in a template: %w", err)
 	}
 	if w = told.Wake; len(w.Seed) < seedSize {
-		return w, nil, fmt.Errorf("wait in a template: a seed of %d bytes", len(w.Seed))
+		return w, lowers, fmt.Errorf("wait in a template: a seed of %d bytes", len(w.Seed))
 	}
 	now := syscall.NsecToTimeval(w.Time)
 	return w, lowers, errors.Join(syscall.Settimeofday(&now), reseed(w.Seed), os.Setenv(InitVariable, w.Init),

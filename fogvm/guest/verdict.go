@@ -37,6 +37,25 @@ type condition struct {
 	disk       string // what is wrong with the disk; "" for nothing
 	busy       bool   // the application takes half a processor or more
 	note       string // what else a user of a ready guest should know
+
+	image       bool          // the application is a container image's
+	startPeriod time.Duration // see run.Settings
+	passed      bool          // the check has succeeded in this run of the application
+}
+
+// longestImageStart bounds how long an image that is busy counts as starting.
+const longestImageStart = 10 * time.Minute
+
+// startTime is for how long after a start a check may fail before its first success. Images
+// get time by default: many set a database up first, with its port closed or on loopback.
+func (c condition) startTime() time.Duration {
+	switch {
+	case !c.image:
+		return c.startPeriod
+	case c.busy && !c.wasReady:
+		return max(c.startPeriod, longestImageStart)
+	}
+	return max(c.startPeriod, steadyRun)
 }
 
 // verdict is the status that follows from c at time now. When it may change by
@@ -85,6 +104,11 @@ func (c condition) verdict(now time.Time) (s Status, recheck time.Duration) {
 		starting("")
 	case c.hasCheck && c.checkErr == nil:
 		s.Phase = PhaseReady
+	case c.hasCheck && !c.passed && ran < c.startTime():
+		s.Phase, s.Reason = PhaseStarting, "waiting: "+c.checkErr.Error()
+		recheck = c.startTime() - ran
+	case errors.As(c.checkErr, &unopened{}):
+		s.Phase, s.Reason = PhaseReady, "the program runs, but "+c.checkErr.Error()
 	case errors.As(c.checkErr, &broken):
 		if starting("waiting: " + broken.text); ran >= settleTime {
 			s.Phase, s.Reason = PhaseUnhealthy, broken.text

@@ -209,6 +209,9 @@ func define(ctx context.Context, content Content, s *crdt.Spec, v plan.VM) (fogv
 		}
 		vm.Lowers = append(vm.Lowers, p)
 	}
+	if root.Run.Image != "" {
+		vm.Toolbox = len(vm.Lowers) - len(root.Layers)
+	}
 	return vm, nil
 }
 

@@ -1,0 +1,37 @@
+package guest
+
+import (
+	"slices"
+	"strings"
+)
+
+// SpareSSHPort is where the guest of a container image always serves SSH. It serves port 22
+// too, unless the image exposes that port itself.
+const SpareSSHPort = 65022
+
+// Maintenance in ExecRequest.Env marks a command of this package, such as ReadChanges. It
+// runs as root and without the program's variables; in a container image, by the base's tools.
+const Maintenance = "FORMATION_MAINTENANCE=1"
+
+// ToolboxSerialOf is SerialOf for a layer of the base that is mounted beside a container image.
+func ToolboxSerialOf(i int, name string) string {
+	return strings.Replace(SerialOf(i, name), ".", toolboxMark, 1)
+}
+
+const toolboxMark = "_"
+
+// layerMounts are the folders where the layers are mounted, the topmost first.
+type layerMounts struct {
+	root    []string
+	toolbox []string // empty unless the root is a container image
+}
+
+func (l layerMounts) isImage() bool { return len(l.toolbox) > 0 }
+
+// sshPorts are the ports of the SSH server in the guest of an image.
+func (c *Config) sshPorts() []int {
+	if slices.Contains(c.exposedTCP(), 22) {
+		return []int{SpareSSHPort}
+	}
+	return []int{SpareSSHPort, 22}
+}

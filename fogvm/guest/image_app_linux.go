@@ -1,0 +1,160 @@
+package guest
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"os"
+	"path/filepath"
+	"runtime/debug"
+	"slices"
+	"strconv"
+	"strings"
+	"syscall"
+
+	"golang.org/x/sys/unix"
+)
+
+// firstProcessVariable in an image's environment decides whether its entrypoint is process 1
+// of a PID namespace: "1" or "0". Without it only init systems are, because the kernel drops
+// the stop signal of a process 1 that does not handle it.
+const firstProcessVariable = "FORMATION_PID1"
+
+// adaptEntrypoint returns the command that starts an image's entrypoint.
+func adaptEntrypoint(c command) command {
+	if wantsFirstProcess("/", c) {
+		ids := strings.Trim(fmt.Sprint(append([]int{c.as.UID, c.as.GID}, c.as.Groups...)), "[]")
+		c.argv = append([]string{toolPath(initHelper), ids}, c.argv...)
+		c.as, c.namespaces = account{}, unix.CLONE_NEWPID|unix.CLONE_NEWNS
+	} else if strings.HasPrefix(filepath.Base(c.argv[0]), "tini") {
+		c.env = append(slices.Clone(c.env), "TINI_SUBREAPER=1") // else it warns that it is not process 1
+	}
+	return c
+}
+
+// wantsFirstProcess says whether an entrypoint must be process 1.
+func wantsFirstProcess(root string, c command) bool {
+	if choice, err := strconv.ParseBool(lookupVariable(c.env, firstProcessVariable)); err == nil {
+		return choice
+	}
+	if slices.Contains([]string{"init", "systemd", "my_init", "runit-init", "openrc-init"}, filepath.Base(c.argv[0])) {
+		return true
+	}
+	// Images with s6-overlay often start its /init from a script.
+	_, err := os.Lstat(filepath.Join(root, "package/admin/s6-overlay"))
+	return err == nil && (strings.HasSuffix(c.argv[0], "sh") || strings.Contains(c.argv[0], "entrypoint"))
+}
+
+// becomeFirstProcess runs as root in the namespaces of adaptEntrypoint. args are the numbers of
+// user and groups in one word, and the entrypoint. It returns only an error.
+func becomeFirstProcess(args []string) error {
+	if os.Getpid() != 1 || len(args) < 2 || len(strings.Fields(args[0])) < 2 {
+		return errors.New("only the agent starts this program")
+	}
+	var ids []int
+	for word := range strings.FieldsSeq(args[0]) {
+		id, err := strconv.Atoi(word)
+		if err != nil {
+			return err
+		}
+		ids = append(ids, id)
+	}
+	if err := unix.Mount("", "/", "", unix.MS_REC|unix.MS_SLAVE, ""); err != nil {
+		return fmt.Errorf("separate the mounts: %w", err)
+	}
+	if err := mountAt("proc", "/proc", "proc", unix.MS_NOSUID|unix.MS_NODEV|unix.MS_NOEXEC, ""); err != nil {
+		return err
+	}
+	if err := errors.Join(syscall.Setgroups(ids[2:]), syscall.Setgid(ids[1]), syscall.Setuid(ids[0])); err != nil {
+		return fmt.Errorf("become user %d: %w", ids[0], err)
+	}
+	path, err := lookPath(args[1], os.Environ(), ".")
+	if err != nil {
+		return err
+	}
+	return fmt.Errorf("start %s: %w", path, syscall.Exec(path, args[1:], os.Environ()))
+}
+
+// lendShell gives a command the toolbox's shell and tools if it names a shell that the image lacks.
+func lendShell(c command) command {
+	if name := c.argv[0]; c.image && (name == "/bin/sh" || name == "/bin/bash") && !isProgram(name) {
+		c.argv, c.env = append([]string{toolPath(filepath.Base(name))}, c.argv[1:]...), appendTools(c.env)
+	}
+	return c
+}
+
+// appendTools puts the toolbox at the end of an environment's PATH.
+func appendTools(env []string) []string {
+	env = slices.Clone(env)
+	for i, kv := range env {
+		if strings.HasPrefix(kv, "PATH=") && !strings.HasSuffix(kv, toolsDir) {
+			env[i] += ":" + toolsDir
+		}
+	}
+	return env
+}
+
+// standInFor passes on to an image's entrypoint the signals and output that other programs
+// send to process 1.
+func (a *agent) standInFor(app *entrypoint) error {
+	a.mu.Lock()
+	defer a.mu.Unlock()
+	a.imageApp = app
+	return captureOwnOutput(app.out)
+}
+
+// captureOwnOutput sends to out whatever is written to /proc/1/fd/1 and /proc/1/fd/2: in a
+// container that is the log. The agent's own messages stay on the console.
+func captureOwnOutput(out io.Writer) error {
+	if err := debug.SetCrashOutput(os.Stderr, debug.CrashOptions{}); err != nil {
+		return err
+	}
+	r, w, err := os.Pipe()
+	if err != nil {
+		return err
+	}
+	go func() { _, _ = io.Copy(out, r) }() // neither end fails while the agent lives
+	return errors.Join(unix.Dup3(int(w.Fd()), 1, 0), unix.Dup3(int(w.Fd()), 2, 0), w.Close())
+}
+
+// forwardSignal passes a signal for process 1 to an image's entrypoint, which `kill -HUP 1`
+// means in a container. It returns false if there is no such entrypoint.
+func (a *agent) forwardSignal(s os.Signal) bool {
+	a.mu.Lock()
+	defer a.mu.Unlock()
+	if sig, ok := s.(syscall.Signal); ok && a.imageApp != nil && a.cond.app.running {
+		_ = syscall.Kill(int(a.imageApp.pid.Load()), sig) // it may just have ended
+	}
+	return a.imageApp != nil
+}
+
+// servesAny is the check of an image without a HEALTHCHECK. Images expose ports that they do
+// not open, so one is enough. If optional, the image may open none at all.
+func (v *evidence) servesAny(ctx context.Context, optional bool) error {
+	all, err := listeners()
+	if err != nil {
+		return err
+	}
+	for _, port := range portsOf(all) {
+		if !slices.Contains(v.ports, port) {
+			continue
+		}
+		if err = v.servesAmong(ctx, port, all); err == nil {
+			v.served.Store(true)
+			return nil
+		}
+	}
+	if err != nil {
+		return err
+	}
+	text := fmt.Sprintf("nothing listens on an exposed port (%s)", joinPorts(v.ports))
+	others := slices.DeleteFunc(all, func(l listener) bool { return l.at.Addr().IsLoopback() || v.isSSH(l) })
+	if len(others) > 0 {
+		text += ", but the app listens on " + joinPorts(portsOf(others))
+	}
+	if optional && !v.served.Load() {
+		return unopened{text}
+	}
+	return errors.New(text)
+}

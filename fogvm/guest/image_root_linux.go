@@ -1,0 +1,121 @@
+package guest
+
+import (
+	"errors"
+	"fmt"
+	"os"
+	"path/filepath"
+	"strings"
+
+	copyfs "github.com/containerd/continuity/fs"
+	"golang.org/x/sys/unix"
+
+	"github.com/formthefog/formation/fogvm/guest/internal/toolbox"
+)
+
+// Places in the guest of a container image.
+const (
+	agentHome   = "/run/formation"
+	toolboxRoot = agentHome + "/base"       // the base, read-only
+	agentBinary = agentHome + "/form-guest" // this program
+	toolsDir    = agentHome + "/bin"        // a link to agentBinary for each tool and helper
+)
+
+// makeSkeleton makes the layer below an image, with the files that programs expect and the
+// image may lack. As a layer they do not count as changes of the machine.
+func makeSkeleton(dir string) error {
+	for _, folder := range []string{"dev", "etc", "proc", "run", "sys", "tmp"} {
+		if err := os.MkdirAll(filepath.Join(dir, folder), 0o755); err != nil {
+			return err
+		}
+	}
+	return errors.Join(
+		os.Chmod(filepath.Join(dir, "tmp"), 0o777|os.ModeSticky),
+		os.WriteFile(filepath.Join(dir, "etc/passwd"), []byte(onlyRoot), 0o644),
+		os.WriteFile(filepath.Join(dir, "etc/group"), []byte("root:x:0:\n"), 0o644),
+		os.Symlink("/proc/mounts", filepath.Join(dir, "etc/mtab")),
+	)
+}
+
+// mountReadOnly stacks layers without a writable part. Such an overlay needs two folders,
+// so the last is an empty one.
+func mountReadOnly(layers []string, at string) error {
+	const empty = layerMount + "/empty"
+	if err := os.MkdirAll(empty, 0o755); err != nil {
+		return err
+	}
+	return mountAt("overlay", at, "overlay", unix.MS_RDONLY|unix.MS_NODEV|unix.MS_NOSUID, "lowerdir="+strings.Join(layers, ":")+":"+empty)
+}
+
+// mountRun gives the new root its /run, in memory. An image keeps the files that it has
+// there, and gets the toolbox.
+func mountRun(layers layerMounts) error {
+	mountMemory := func(at string) error { return mountAt("tmpfs", at, "tmpfs", unix.MS_NOSUID|unix.MS_NODEV, "mode=755") }
+	if !layers.isImage() {
+		return mountMemory(newRoot + "/run")
+	}
+	const staged = "/newrun"
+	if err := errors.Join(makeMountPoints(newRoot, "dev", "proc", "run", "sys"), mountMemory(staged)); err != nil {
+		return err
+	}
+	if err := copyfs.CopyDir(staged, newRoot+"/run", copyfs.WithAllowXAttrErrors()); err != nil {
+		return fmt.Errorf("copy the image's /run into memory: %w", err)
+	}
+	if err := unix.Mount(staged, newRoot+"/run", "", unix.MS_MOVE, ""); err != nil {
+		return fmt.Errorf("move /run: %w", err)
+	}
+	if err := makeMountPoints(newRoot, agentHome, SecretsDir, "run/lock"); err != nil {
+		return err
+	}
+	// The image may let its user write to /run, but nobody can rename a mount.
+	if err := errors.Join(mountMemory(newRoot+agentHome), mountMemory(newRoot+SecretsDir)); err != nil {
+		return err
+	}
+	return mountToolbox(layers.toolbox)
+}
+
+// makeMountPoints makes each name below root a real folder, also where it is a link or a file.
+func makeMountPoints(root string, names ...string) error {
+	for _, name := range names {
+		if path := filepath.Join(root, name); !isFolder(path) {
+			if err := errors.Join(os.RemoveAll(path), os.Mkdir(path, 0o755)); err != nil {
+				return err
+			}
+		}
+	}
+	return nil
+}
+
+func mountToolbox(layers []string) error {
+	if err := errors.Join(mountReadOnly(layers, newRoot+toolboxRoot), os.WriteFile(newRoot+agentBinary, nil, 0o755), os.Mkdir(newRoot+toolsDir, 0o755)); err != nil {
+		return err
+	}
+	if err := unix.Mount("/init", newRoot+agentBinary, "", unix.MS_BIND, ""); err != nil {
+		return fmt.Errorf("mount %s: %w", agentBinary, err)
+	}
+	for _, name := range append(toolbox.Names(), sshHelper, sftpHelper, initHelper) {
+		if err := os.Symlink(agentBinary, newRoot+toolPath(name)); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+func toolPath(name string) string { return toolsDir + "/" + name }
+
+// tuneForImage sets the limits that containers usually have, and lets the kernel load its
+// modules from the toolbox.
+func tuneForImage() error {
+	const files = 1 << 20
+	return errors.Join(
+		os.WriteFile("/proc/sys/kernel/modprobe", []byte(toolPath("modprobe")), 0),
+		os.WriteFile("/proc/sys/net/ipv4/ping_group_range", []byte("0 2147483647"), 0),
+		unix.Setrlimit(unix.RLIMIT_NOFILE, &unix.Rlimit{Cur: files, Max: files}),
+	)
+}
+
+// writeImageHosts replaces /etc/hosts, as a container runtime does. Programs listen on the
+// address of their host name, so that must not be a loopback address.
+func writeImageHosts(hostname, address string) error {
+	return writeFile("/etc/hosts", localHosts+address+"\t"+hostname+"\n", 0o644)
+}

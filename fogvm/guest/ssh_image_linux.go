@@ -1,0 +1,208 @@
+package guest
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"net"
+	"os"
+	"path/filepath"
+	"slices"
+	"sync"
+	"sync/atomic"
+	"syscall"
+	"time"
+
+	"github.com/hashicorp/yamux"
+	"golang.org/x/sys/unix"
+
+	"github.com/formthefog/formation/fogvm/guest/internal/sshd"
+	"github.com/formthefog/formation/p2p/panics"
+)
+
+// In the guest of an image the agent accepts SSH connections, but reads nothing from them.
+// Each gets an unprivileged child, which asks the agent to check keys and to start programs.
+// The agent trusts the child to verify the client's signature.
+
+const (
+	sshUID = 1<<31 - 2 // the child's user and group: USER cannot name a number this large
+	// Further clients wait while maxLogins have not logged in, which may take loginTime each.
+	maxLogins = 8
+	loginTime = time.Minute
+)
+
+// sshRequest is the first message of each stream that the child opens. Run is answered by exec
+// frames, a key by whether it is authorised.
+type sshRequest struct {
+	User   string
+	Key    []byte
+	Proved bool // the client has signed with Key
+	Run    *sshd.Program
+}
+
+// startImageSSH listens for SSH clients until the machine stops.
+func (a *agent) startImageSSH(cfg Config) error {
+	public, err := hostKey()
+	if err != nil {
+		return err
+	}
+	a.mu.Lock()
+	a.hostKey = public
+	a.mu.Unlock()
+	for _, port := range cfg.sshPorts() {
+		l, err := net.ListenTCP("tcp", &net.TCPAddr{Port: port})
+		if err != nil {
+			return err
+		}
+		context.AfterFunc(a.appCtx, func() { l.Close() })
+		go a.acceptSSH(l)
+	}
+	return nil
+}
+
+func (a *agent) acceptSSH(l *net.TCPListener) {
+	logins := make(chan struct{}, maxLogins)
+	for {
+		client, err := l.AcceptTCP()
+		if errors.Is(err, net.ErrClosed) {
+			return
+		}
+		if err != nil {
+			a.log.Warn("ssh", "error", err)
+			time.Sleep(time.Second) // until memory or descriptors are free again
+			continue
+		}
+		logins <- struct{}{}
+		go func() {
+			defer panics.Contain(panics.Guest, nil)
+			release := sync.OnceFunc(func() { <-logins })
+			defer release()
+			if err := a.runSSHChild(client, release); err != nil {
+				a.log.Warn("ssh", "error", err)
+			}
+		}()
+	}
+}
+
+// runSSHChild hands a client to a new child, and serves the child until it ends.
+func (a *agent) runSSHChild(client *net.TCPConn, loggedIn func()) error {
+	socket, err := client.File()
+	client.Close()
+	if err != nil {
+		return err
+	}
+	defer socket.Close()
+	private, err := os.ReadFile(hostKeyPath)
+	if err != nil {
+		return err
+	}
+	null, err := os.Open(os.DevNull)
+	if err != nil {
+		return err
+	}
+	defer null.Close()
+	pair, err := unix.Socketpair(unix.AF_UNIX, unix.SOCK_STREAM|unix.SOCK_CLOEXEC|unix.SOCK_NONBLOCK, 0)
+	if err != nil {
+		return err
+	}
+	ours, theirs := os.NewFile(uintptr(pair[0]), "ssh child"), os.NewFile(uintptr(pair[1]), "agent")
+	defer ours.Close()
+	pid, _, err := a.procs.start(command{argv: []string{toolPath(sshHelper)}, dir: "/", as: account{UID: sshUID, GID: sshUID},
+		files: []*os.File{null, console(), console(), socket, theirs}})
+	theirs.Close()
+	if err != nil {
+		return err
+	}
+	late := time.AfterFunc(loginTime, func() { killGroup(pid, syscall.SIGKILL) })
+	defer late.Stop()
+	return a.serveSSHChild(ours, private, func() {
+		late.Stop()
+		loggedIn()
+	})
+}
+
+func (a *agent) serveSSHChild(child io.ReadWriteCloser, hostKey []byte, loggedIn func()) error {
+	if err := writeJSON(child, hostKey); err != nil {
+		return err
+	}
+	session, err := yamux.Server(child, muxConfig())
+	if err != nil {
+		return err
+	}
+	defer session.Close()
+	login := &sshLogin{agent: a, loggedIn: loggedIn}
+	for {
+		stream, err := session.Accept()
+		if err != nil {
+			return nil // the child has ended
+		}
+		go func() {
+			defer panics.Contain(panics.Guest, nil)
+			defer stream.Close()
+			if err := login.serveRequest(stream); err != nil {
+				a.log.Warn("ssh", "error", err)
+			}
+		}()
+	}
+}
+
+// sshLogin is the agent's state of one SSH connection.
+type sshLogin struct {
+	agent    *agent
+	loggedIn func()
+	user     atomic.Pointer[account] // nil until the client has logged in
+}
+
+func (l *sshLogin) serveRequest(stream net.Conn) error {
+	var r sshRequest
+	if err := readJSON(stream, &r); err != nil {
+		return err
+	}
+	if r.Run != nil {
+		acc := l.user.Load()
+		if acc == nil {
+			return errors.New("a program was requested before the login")
+		}
+		l.agent.exec(l.agent.appCtx, newLoginRequest(*acc, *r.Run), stream)
+		return nil
+	}
+	users, err := readAccounts()
+	if err != nil {
+		return fmt.Errorf("accounts: %w", err)
+	}
+	acc, err := users.runs(Config{EntrypointUser: r.User})
+	granted := err == nil && l.agent.keys.authorizes(acc, r.Key)
+	if granted && r.Proved && l.user.CompareAndSwap(nil, &acc) {
+		l.loggedIn()
+	}
+	return writeJSON(stream, granted)
+}
+
+// newLoginRequest starts the program of an SSH session in the user's home. The shell is no
+// login shell, because /etc/profile would replace the image's PATH.
+func newLoginRequest(acc account, p sshd.Program) ExecRequest {
+	shell := findShell(acc)
+	req := ExecRequest{Argv: []string{shell}, User: acc.Name, Workdir: "/", TTY: p.TTY, Size: WindowSize(p.Size),
+		Env: append(slices.Clone(p.Env), "SHELL="+shell, "USER="+acc.Name, "LOGNAME="+acc.Name)}
+	if isFolder(acc.Home+"/") && (acc.UID == 0 || barrier(acc.Home, acc) == "") {
+		req.Workdir = acc.Home
+	}
+	switch {
+	case p.SFTP:
+		req.Argv = []string{toolPath(sftpHelper)}
+	case p.Command != "":
+		req.Argv = append(req.Argv, "-c", p.Command)
+	}
+	return req
+}
+
+// findShell finds a shell also for the accounts of services, which have none.
+func findShell(acc account) string {
+	for _, shell := range []string{acc.Shell, "/bin/bash", "/bin/sh"} {
+		if name := filepath.Base(shell); name != "nologin" && name != "false" && isProgram(shell) {
+			return shell
+		}
+	}
+	return toolPath("bash")
+}
