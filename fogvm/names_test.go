@@ -99,6 +99,8 @@ func TestGuestsHearWhatTheNameServerSays(t *testing.T) {
 	n, s := guestStack(t, forwardLimits{tcp: 1, udp: 1, udpIdle: time.Second}, nil)
 	defer n.close()
 	hostResolver(t, n)
+	zone := "mesh.test"
+	n.names.meshZone.Store(&zone)
 	gateway := tcpip.FullAddress{NIC: nicID, Addr: tcpip.AddrFrom4([4]byte{192, 168, 127, 1}), Port: 53}
 	for _, q := range []struct {
 		name   string
@@ -117,6 +119,7 @@ func TestGuestsHearWhatTheNameServerSays(t *testing.T) {
 		{"none.test.", dns.TypeA, dns.RcodeNameError, "", false},
 		{"none.test.", dns.TypeAAAA, dns.RcodeNameError, "", false},
 		{"none.test.", dns.TypeMX, dns.RcodeNameError, "", false},
+		{"db.Mesh.test.", dns.TypeA, dns.RcodeRefused, "", false}, // musl would believe a denial
 		{"broken.test.", dns.TypeA, dns.RcodeServerFailure, "", false},
 		{"broken.test.", dns.TypeMX, dns.RcodeServerFailure, "", false},
 		{"shop.test.", dns.TypeAXFR, dns.RcodeRefused, "", false},

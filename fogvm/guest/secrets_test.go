@@ -9,6 +9,8 @@ import (
 	"slices"
 	"strings"
 	"testing"
+
+	"github.com/formthefog/formation/store/run"
 )
 
 // folder renders what a folder holds: name, mode, content.
@@ -124,5 +126,43 @@ func TestSecretDoesNotShowItself(t *testing.T) {
 	text := log.String() + fmt.Sprint(s, held) + fmt.Sprintf("%v %+v %#v %s", held, held, held, s)
 	if strings.Contains(text, "hunter2") || strings.Contains(text, "104 117") || strings.Contains(text, "0x68") {
 		t.Errorf("shows itself: %s", text)
+	}
+}
+
+func TestBundledVariablesChangeWhole(t *testing.T) {
+	bundle := func(vars map[string]string) (out []Secret) {
+		parts, err := run.PackVariables(vars, 20)
+		if err != nil {
+			t.Fatal(err)
+		}
+		for n, p := range parts {
+			out = append(out, Secret{Name: run.VariablesSecret(n), Value: p, Env: true})
+		}
+		return out
+	}
+	old, next := bundle(map[string]string{"A": "old", "EMPTY": "", "discovery.type": "two\nlines"}), bundle(map[string]string{"A": "new"})
+	v := &vault{dir: t.TempDir()}
+	if err := v.unlock(account{UID: os.Getuid(), GID: os.Getgid()}, secretMode(Config{Settings: run.Settings{Image: "postgres"}})); err != nil {
+		t.Fatal(err)
+	}
+	const before = "A=old,EMPTY=,discovery.type=two\nlines"
+	for n, step := range []struct {
+		secrets []Secret
+		whole   bool
+		want    string
+	}{
+		{old, true, before},
+		{slices.Concat(next[:1], old[1:]), false, before},
+		{next[1:], false, before},
+		{slices.Concat(next, old[len(next):]), true, "A=new"},
+		{append([]Secret{{Name: "A", Value: []byte("own"), Env: true}}, next...), true, "A=new,A=own"},
+	} {
+		err := v.replace(step.secrets)
+		if got := strings.Join(v.env(), ","); (err == nil) != step.whole || got != step.want {
+			t.Errorf("step %d: %q, %v", n, got, err)
+		}
+	}
+	if got := folder(t, v.dir); got != "A -r--r--r-- \"own\"\n" {
+		t.Errorf("the files of an image:\n%s", got)
 	}
 }

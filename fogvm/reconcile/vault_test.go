@@ -20,6 +20,7 @@ import (
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/fogvm/reconcile/plan"
 	"github.com/formthefog/formation/store"
+	"github.com/formthefog/formation/store/run"
 )
 
 const hunter = "hunter2-9f1c"
@@ -31,7 +32,7 @@ func (o *owner) secret(m *machine, name string, frame seal.Frame, to ...stmt.Key
 	if err != nil {
 		o.t.Fatal(err)
 	}
-	raws, err := o.a.SetSecret(o.id, crdt.Secret{Name: name, Box: box, Sum: frame.Sum(), To: to})
+	raws, err := o.a.SetSecret(o.id, crdt.Secret{Name: name, Env: run.IsVariablesSecret(name), Box: box, Sum: frame.Sum(), To: to})
 	if err != nil {
 		o.t.Fatal(err)
 	}
@@ -390,3 +391,24 @@ type question struct {
 
 func (q *question) Read(p []byte) (int, error)  { return q.in.Read(p) }
 func (q *question) Write(p []byte) (int, error) { return q.out.Write(p) }
+
+func TestPartialBundleIsWithheld(t *testing.T) {
+	h, l := newHub(), newLibrary()
+	pack := l.add("web", store.RunConfig{})
+	m := newMachine(t, h, l, 1)
+	o := ship(t, m, pack, 1)
+	o.waitReady(m, 1)
+	parts, err := run.PackVariables(map[string]string{"DB": hunter}, 40)
+	if err != nil {
+		t.Fatal(err)
+	}
+	for n, want := range []int{0, 2} {
+		o.secret(m, run.VariablesSecret(n), frameOf(t, string(parts[n])), m.key)
+		within(t, 20*time.Second, "all parts or none", func() error {
+			if got, await := m.vault.Secrets(o.id); !await || len(got) != want {
+				return fmt.Errorf("%d parts, want %d", len(got), want)
+			}
+			return nil
+		})
+	}
+}
