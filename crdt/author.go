@@ -306,6 +306,15 @@ func (a *Author) Delete(id string) (raws [][]byte, err error) {
 	return [][]byte{page}, nil
 }
 
+// Deletions counts the instances that the owner has deleted. The state has room for about
+// twenty thousand.
+func (a *Author) Deletions() int {
+	if o := a.state.owners[a.owner]; o != nil {
+		return len(o.dead)
+	}
+	return 0
+}
+
 // pageOf spreads an owner's instances over 64 pages, one owner statement each,
 // so that tombstones (21 bytes each, kept for good) stay within a statement's
 // size for more than twenty thousand deletions.

@@ -256,6 +256,22 @@ func (v *View) Secrets(id string) []Secret {
 // Author have them.
 func (a *Author) Secrets(id string) []Secret { return a.state.View().Secrets(id) }
 
+// HasRoomForSecrets says whether instance id can get secrets of these names within the owner's
+// bound. Beyond it, a new secret may displace one of another instance.
+func (a *Author) HasRoomForSecrets(id string, secrets []Secret) bool {
+	doc, err := ParseDocID(id)
+	total := 0
+	for d := range a.state.docsOf[a.owner] { // any order: a sum
+		total += len(a.state.secrets[d])
+	}
+	for _, c := range secrets {
+		if a.state.secrets[doc][c.Name] == nil {
+			total++
+		}
+	}
+	return err == nil && total <= maxOwnerSecrets
+}
+
 // SetSecret publishes a secret of instance id, in the place of one of that name;
 // SetAt is ignored. Errors wrap ErrNotFound, ErrInvalid, ErrQuota or
 // stmt.ErrTooLarge.

@@ -90,6 +90,29 @@ func TestE2ELine(t *testing.T) {
 		}
 		f.haveSecret(t, me)
 	})
+	step("a task has the instance's secret and names", func(t *testing.T) {
+		if !virtual(t) {
+			return
+		}
+		out, talk, code := me.with("input ").run("run", "hello-server", "--", "bash", "-c", `cat; echo $MODE $DB_PASSWORD; : </dev/tcp/hello-server/8080 && exit 7`)
+		if code != 7 || out != "input e2e "+secretValue+"\n" {
+			t.Errorf("exit %d: %q %s", code, out, talk)
+		}
+		f.eventually(2*time.Minute, "the task's VM to end", func() error {
+			vms := 0
+			for _, m := range f.nodes {
+				all, err := filepath.Glob(filepath.Join(m.dir, "data", "vms", "*-[0-9]"))
+				if err != nil {
+					return err
+				}
+				vms += len(all)
+			}
+			if vms != 2 {
+				return fmt.Errorf("%d VMs", vms)
+			}
+			return nil
+		})
+	})
 	step("a killed formd re-adopts its VM", func(t *testing.T) { f.readopt(t, me) })
 	step("a dead node's replica runs on a third", func(t *testing.T) { f.takeover(t, site) })
 	step("the moved replica has the secret", func(t *testing.T) {

@@ -27,6 +27,7 @@ type execOptions struct {
 	user    string
 	workdir string
 	env     []string
+	task    string // of form run: its ID
 }
 
 func newExec(a *app) *cobra.Command {
@@ -61,7 +62,7 @@ func (a *app) runExec(ctx context.Context, c *swarm.Conn, i api.Instance, h host
 	if argv[0] == "--" && len(argv) > 1 {
 		argv = argv[1:]
 	}
-	r := guest.ExecRequest{Argv: argv, Env: o.env, User: o.user, Workdir: o.workdir}
+	r := guest.ExecRequest{Argv: argv, Env: o.env, User: o.user, Workdir: o.workdir, Task: o.task}
 	if r.User == "" {
 		r.User = h.user
 	}
@@ -106,6 +107,10 @@ func (a *app) runExec(ctx context.Context, c *swarm.Conn, i api.Instance, h host
 			stdio.Resize = sizes
 		}
 		code, err := guest.RunExec(ctx, conn, stdio)
+		if err != nil && o.task != "" && strings.Contains(err.Error(), notInPath) {
+			a.p.Fail(fmt.Sprintf("there is no program %q in the pack", argv[0]), []string{fmt.Sprintf("to run a line of a shell: form run %s -- sh -c '…'", i.Name)})
+			return cli.ExitStatus(exitNoProgram)
+		}
 		if err != nil && strings.Contains(err.Error(), notInPath) {
 			a.p.Fail(fmt.Sprintf("there is no program %q in %s", argv[0], i.Name), []string{
 				fmt.Sprintf("words of a shell need one: form manage exec %s -- sh -c '…'", i.Name),

@@ -58,6 +58,7 @@ func TestPackArrivesInTheGuest(t *testing.T) {
 		"Expose.Sticky": "it is for ingress nodes, which have it from the owner's spec",
 	}, func(c store.RunConfig) any { return convert(c) }, all, command)
 	runtest.Complete(t, runtest.Exceptions{
+		"Task": "define adds it from the owner's spec",
 		"Mesh": "sync adds it: it is the node's and the owner's, and in no pack",
 	}, convert(all), convert(command))
 }

@@ -133,7 +133,7 @@ func (r *Reconciler) sync(ctx context.Context, w plan.World, want []plan.VM) err
 			if err != nil {
 				k = before[id].Owner // it was defined before VMs had a word of their owner
 			}
-			return w.VMDeleted(id, k)
+			return w.VMDeleted(id, k) || isTaskVM(specs, id, owner)
 		})
 	}
 	if err := r.cfg.VMs.Sync(ctx, desired); err != nil {
@@ -180,6 +180,7 @@ func define(ctx context.Context, content Content, s *crdt.Spec, v plan.VM) (fogv
 	if err != nil {
 		return fogvm.VM{}, fmt.Errorf("base %s: %w", root.Base, err)
 	}
+	root, task := reduceForTask(s, root)
 	size, volumes := place.Need(*s), root.Run.VolumeBytes()
 	if size.Disk < volumes+fogvm.MinDisk {
 		return fogvm.VM{}, fmt.Errorf("its disk has %d MiB, and the volumes of its pack alone take %d; ship it again with a newer version of form", size.Disk>>20, volumes>>20)
@@ -189,6 +190,7 @@ func define(ctx context.Context, content Content, s *crdt.Spec, v plan.VM) (fogv
 		VCPU: size.CPUs, MemoryBytes: size.Memory, DiskBytes: size.Disk - volumes, VolumeBytes: volumes,
 		Settings: plan.SettingsToken(s), Guest: guestConfig(s, root, v.Slot.Slot),
 	}
+	vm.Guest.Task = task
 	if s.Partition == "" || s.Partition == crdt.PartitionKeep {
 		vm.StopTimeout = patience
 	}

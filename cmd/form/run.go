@@ -1,0 +1,243 @@
+package main
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"os"
+	"os/signal"
+	"strconv"
+	"strings"
+	"syscall"
+	"time"
+
+	"github.com/ipfs/go-cid"
+	"github.com/spf13/cobra"
+
+	"github.com/formthefog/formation/cmd/form/internal/cli"
+	"github.com/formthefog/formation/cmd/form/internal/swarm"
+	"github.com/formthefog/formation/cmd/internal/api"
+	"github.com/formthefog/formation/cmd/internal/config"
+	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/fogvm/guest"
+	"github.com/formthefog/formation/store"
+	storerun "github.com/formthefog/formation/store/run"
+)
+
+// taskStartLimit bounds the wait for a task's machine, the transfer of its pack included.
+const taskStartLimit = 30 * time.Minute
+
+type taskOptions struct {
+	pack, memory, disk string
+	env                []string
+	noTTY              bool
+}
+
+// taskRequest is what form run was asked for, checked.
+type taskRequest struct {
+	source       api.Instance
+	argv         []string
+	exec         execOptions
+	memory, disk uint64      // 0: the default
+	pack         cid.Cid     // of --pack
+	root         *store.Root // nil: the instance's own pack
+}
+
+func newRun(a *app) *cobra.Command {
+	var o taskOptions
+	c := &cobra.Command{
+		Use: "run INSTANCE -- COMMAND [ARG...]", Short: "run a single task in a fresh machine of an instance's pack",
+		Long: `Starts a machine from the instance's pack, runs the command in the place of the
+entrypoint, and removes the machine. The exit code is the command's.
+
+The command has the instance's variables, secrets, user and working folder, and
+reaches other instances by the same names. It has none of the data in the
+instance's volumes, and gets none of its traffic. The instance may be stopped.
+
+The command runs at most once. It ends when form ends.`,
+		Example: `  form run web -- rails console
+  form run web --pack . -- rails db:migrate && form ship
+  form run web --quiet --timeout 1h -e DAYS=30 -- ./clean-up`,
+		Args: argsBetween(2, -1, "an INSTANCE and a COMMAND"),
+		RunE: func(cmd *cobra.Command, args []string) error {
+			// Without the dashes, form would take flags of the command, such as -e, for its own.
+			if cmd.ArgsLenAtDash() != 1 {
+				return cli.Errorf(api.ExitUsage, "put -- between the instance and the command").
+					Hint("form run %s -- %s", args[0], strings.Join(args[1:], " "))
+			}
+			return a.runTask(cmd.Context(), args[0], args[1:], o)
+		},
+	}
+	f := c.Flags()
+	f.StringVar(&o.pack, "pack", "", "use this folder, CID or image, as form ship takes it (default: the instance's pack)")
+	f.StringArrayVarP(&o.env, "env", "e", nil, "K=V to add to its environment (repeatable)")
+	f.StringVar(&o.memory, "memory", "", "memory, such as 2G (default: the instance's, or that of --pack)")
+	f.StringVar(&o.disk, "disk", "", "size of its disk, such as 20G (default: the pack's; 5G at most if the instance has volumes)")
+	f.BoolVarP(&o.noTTY, "no-tty", "T", false, "give it no terminal, even if form has one")
+	return c
+}
+
+func (a *app) runTask(ctx context.Context, name string, argv []string, o taskOptions) (err error) {
+	r := taskRequest{argv: argv, exec: execOptions{stdin: true, tty: !o.noTTY && cli.IsTerminal(a.stdin) && cli.IsTerminal(a.stdout)}}
+	if r.exec.tty {
+		r.exec.env = []string{"TERM=" + cmp.Or(a.getenv("TERM"), "xterm")}
+	}
+	for _, kv := range o.env {
+		if k, _, ok := strings.Cut(kv, "="); !ok || !storerun.IsImageVariable(k) {
+			return cli.Errorf(api.ExitUsage, "--env %.80q is not K=V", k)
+		}
+		r.exec.env = append(r.exec.env, kv)
+	}
+	if r.memory, err = parseTaskSize("--memory", o.memory, "M", 128<<20, crdt.MaxMemory); err != nil {
+		return err
+	}
+	if r.disk, err = parseTaskSize("--disk", o.disk, "G", 1<<30, crdt.MaxDisk); err != nil {
+		return err
+	}
+	// Neither a closed terminal nor a closed pipe may end form before it has removed the task.
+	pipe := make(chan os.Signal, 1)
+	signal.Notify(pipe, syscall.SIGPIPE)
+	defer signal.Stop(pipe)
+	if !signal.Ignored(syscall.SIGHUP) { // as under nohup
+		var stop context.CancelFunc
+		ctx, stop = signal.NotifyContext(ctx, syscall.SIGHUP)
+		defer stop()
+	}
+	return a.withWhole(ctx, name, func(c *swarm.Conn, i api.Instance) (err error) {
+		if err := a.mine(i); err != nil {
+			return err
+		}
+		if task, ok := guest.ParseTask(i.Spec.Env); ok {
+			return cli.Errorf(api.ExitUsage, "%s is a task itself", i.Name).Hint("name the instance that it belongs to: %s", task.Source)
+		}
+		if r.source = i; o.pack != "" {
+			if err := a.withStore(ctx, func(s *store.Store) error { return a.handTaskPack(ctx, s, o.pack, &r) }); err != nil {
+				return err
+			}
+		}
+		if err := a.sweepTasks(ctx, c, i.Owner); err != nil && ctx.Err() == nil {
+			a.p.Warn("earlier tasks could not be removed: %v", err)
+		}
+		if err = a.attemptTask(ctx, c, r, true); errors.Is(err, errTaskContested) {
+			err = a.attemptTask(ctx, c, r, false)
+		}
+		return err
+	})
+}
+
+// parseTaskSize reads a size as a Formfile has it: a bare number is in the given unit.
+func parseTaskSize(flag, text, unit string, least, most config.Size) (uint64, error) {
+	if text == "" {
+		return 0, nil
+	}
+	if _, err := strconv.Atoi(text); err == nil {
+		text += unit
+	}
+	size, err := config.ParseSize(text)
+	if err != nil {
+		return 0, cli.Errorf(api.ExitUsage, "%s: %w", flag, err)
+	}
+	if size < least || size > most {
+		return 0, cli.Errorf(api.ExitUsage, "%s: %s is not between %s and %s", flag, text, least, most)
+	}
+	return uint64(size), nil
+}
+
+// handTaskPack builds or finds the pack of --pack, and has a node fetch it.
+func (a *app) handTaskPack(ctx context.Context, s *store.Store, arg string, r *taskRequest) (err error) {
+	if r.pack, err = a.packToShip(ctx, s, arg, shipOptions{name: r.source.Name, given: func(string) bool { return false }}); err != nil {
+		return err
+	}
+	c, err := a.connect(ctx, s)
+	if err != nil {
+		return err
+	}
+	defer closing(c, &err)
+	if !r.pack.Defined() {
+		if r.pack, err = cid.Decode(arg); err != nil {
+			return err
+		}
+		if err := a.fetch(ctx, c, s, r.pack); err != nil {
+			return err
+		}
+	}
+	if r.root, err = s.Pack(ctx, r.pack); err != nil {
+		return fmt.Errorf("pack %s: %w", r.pack, err)
+	}
+	return a.hand(ctx, c, r.pack)
+}
+
+// errTaskContested means that the command has not started, and may be tried in another instance.
+var errTaskContested = errors.New("the task's instance was changed before the command started")
+
+// attemptTask gets an instance for the task, runs the command there and releases the instance.
+func (a *app) attemptTask(ctx context.Context, c *swarm.Conn, r taskRequest, reuse bool) error {
+	t, err := a.signTask(ctx, c, r, reuse)
+	if err != nil {
+		return cannotSign("start a task of "+r.source.Name, r.source.Name, err)
+	}
+	// A submission that fails may have arrived all the same.
+	defer func() {
+		ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), 30*time.Second)
+		defer cancel()
+		if err := a.releaseTask(ctx, c, t.spec.ID, t.ID); err != nil {
+			a.p.Warn("the task's machine was not removed: %v\nhint: a later form run removes it, or: form rm %s", err, t.spec.Name)
+		}
+	}()
+	if _, err := c.API().Submit(ctx, t.statements); err != nil {
+		if t.reused && ctx.Err() == nil {
+			return errors.Join(errTaskContested, err)
+		}
+		return err
+	}
+	i, err := a.awaitTask(ctx, c, t)
+	if err != nil {
+		return err
+	}
+	r.exec.task, i.Name = t.ID, r.source.Name
+	err = a.runExec(ctx, c, i, host{slot: -1}, r.argv, r.exec)
+	var status cli.ExitStatus
+	if err == nil || errors.As(err, &status) || ctx.Err() != nil {
+		return err
+	}
+	return cli.Errorf(a.codeOf(err), "the task of %s did not finish: %w", r.source.Name, err).
+		Hint("form does not repeat it; check whether it has done part of its work before you run it again")
+}
+
+// awaitTask waits until a machine is ready for the command. The instance that it returns has
+// only that replica, so that the command is never sent to a second one.
+func (a *app) awaitTask(ctx context.Context, c *swarm.Conn, t signedTask) (i api.Instance, err error) {
+	progress := a.p.Start("starting " + t.spec.Name)
+	defer progress.Done()
+	var keeper *secretKeeper
+	if t.Secrets > 0 {
+		keeper = &secretKeeper{a: a, conn: c}
+	}
+	judge := failureJudge{begun: time.Now()}
+	err = poll(ctx, func() (bool, error) {
+		if i, err = c.API().Instance(ctx, t.spec.ID); err != nil {
+			return false, err
+		}
+		if now, _ := guest.ParseTask(i.Spec.Env); t.reused && (now.ID != t.ID || i.Generation != t.spec.Generation) {
+			return false, errTaskContested
+		}
+		if _, err := keeper.look(ctx, i); err != nil {
+			return false, err
+		}
+		for _, r := range i.Replicas {
+			if r.Ready && r.Generation >= t.spec.Generation && r.Live != "dead" {
+				i.Replicas = []api.Replica{r}
+				return true, nil
+			}
+		}
+		reason := cmp.Or(i.Reason, "no node has started it")
+		if judge.failed(i, i.Pack, time.Now()) || time.Since(judge.begun) > taskStartLimit {
+			return false, cli.Errorf(api.ExitFailed, "the task's machine did not start, and the command has not run: %s", reason).
+				Hint("a task needs room on a node of this version: see form node ls, or ask for less with --memory and --disk")
+		}
+		progress.Title("starting " + t.spec.Name + ": " + reason)
+		return false, nil
+	})
+	return i, err
+}

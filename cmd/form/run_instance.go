@@ -1,0 +1,215 @@
+package main
+
+import (
+	"cmp"
+	"context"
+	"crypto/rand"
+	"errors"
+	"fmt"
+	mathrand "math/rand/v2"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/formthefog/formation/cmd/form/internal/cli"
+	"github.com/formthefog/formation/cmd/form/internal/swarm"
+	"github.com/formthefog/formation/cmd/internal/api"
+	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/seal"
+	"github.com/formthefog/formation/crdt/stmt"
+	"github.com/formthefog/formation/fogvm/guest"
+	"github.com/formthefog/formation/fogvm/reconcile/plan"
+)
+
+// taskDeletions is how many instances an owner may have deleted before tasks stop adding to
+// them. The state keeps each deletion for good and has room for about 20,000, which a task a
+// minute would fill in two weeks. From here on a finished task's instance stays idle, without
+// replicas or secrets, and a later task reuses it. Tests lower the number.
+var taskDeletions = 1000
+
+const (
+	maxIdleTasks = 16 // of one instance
+	// taskDisk bounds the default disk where the instance's size includes volumes.
+	taskDisk = 5 << 30
+)
+
+// signedTask is the instance of a task, before its statements are submitted.
+type signedTask struct {
+	guest.Task
+	spec       crdt.Spec
+	statements [][]byte
+	reused     bool
+}
+
+// taskOf reads the task from an instance's variables and labels; false: it is an ordinary one.
+func taskOf(env, labels map[string]string) (guest.Task, bool) {
+	t, ok := guest.ParseTask(env)
+	return t, ok && labels[plan.TasksLabel] == plan.TasksRun
+}
+
+func findSpec(au *crdt.Author, id string) (crdt.Spec, bool) {
+	for _, s := range au.Instances() {
+		if s.ID == id {
+			return s, true
+		}
+	}
+	return crdt.Spec{}, false
+}
+
+// listIdleTasks lists the instances that wait for another task of source.
+func listIdleTasks(au *crdt.Author, source string) (idle []crdt.Spec) {
+	for _, s := range au.Instances() {
+		if t, ok := taskOf(s.Env, s.Labels); ok && t.Source == source && s.Replicas == 0 {
+			idle = append(idle, s)
+		}
+	}
+	return idle
+}
+
+// makeTaskSpec derives a task's instance from its source. The task may run only where the source
+// may, because it has the same secrets.
+func makeTaskSpec(source crdt.Spec, t guest.Task, r taskRequest) crdt.Spec {
+	suffix := "-run-" + t.ID[:6]
+	s := crdt.Spec{
+		Name: source.Name[:min(len(source.Name), crdt.MaxWord-len(suffix))] + suffix,
+		Pack: source.Pack, Replicas: 1, Phase: crdt.PhaseRunning, SSHKeys: source.SSHKeys,
+		VCPU: source.VCPU, MemoryBytes: source.MemoryBytes, DiskBytes: source.DiskBytes, GPU: source.GPU,
+		Region: source.Region, Operators: source.Operators,
+	}
+	s.Env = edits{set: map[string]string{guest.TaskVariable: t.String()}, drop: []string{guest.VolumesVariable, guest.VolumesCommand}}.of(source.Env)
+	s.Labels = edits{set: map[string]string{plan.TasksLabel: plan.TasksRun}, drop: []string{plan.VolumesLabel}}.of(source.Labels)
+	if r.root != nil {
+		s.Pack, s.VCPU, s.MemoryBytes, s.DiskBytes = r.pack.String(), r.root.Run.VCPU, r.root.Run.MemoryBytes, r.root.Run.DiskBytes
+	} else if source.Labels[plan.VolumesLabel] != "" {
+		s.DiskBytes = min(s.DiskBytes, taskDisk)
+	}
+	s.MemoryBytes, s.DiskBytes = cmp.Or(r.memory, s.MemoryBytes), cmp.Or(r.disk, s.DiskBytes)
+	s.NameDisk(t.ID)
+	return s
+}
+
+// signTask signs an instance for a task, with copies of the source's secrets.
+func (a *app) signTask(ctx context.Context, c *swarm.Conn, r taskRequest, reuse bool) (t signedTask, err error) {
+	au, err := a.author(ctx, c)
+	if err != nil {
+		return t, err
+	}
+	source, ok := findSpec(au, r.source.ID)
+	if !ok {
+		return t, crdt.ErrNotFound
+	}
+	secrets := au.Secrets(source.ID)
+	t.Task = guest.Task{ID: strings.ToLower(rand.Text()), Source: source.ID, Created: time.Now().Unix(), Secrets: len(secrets)}
+	spec, id := makeTaskSpec(source, t.Task, r), ""
+	if idle := listIdleTasks(au, source.ID); reuse && len(idle) > 0 {
+		// At random, so that tasks that start together seldom choose the same one.
+		id, t.reused = idle[mathrand.N(len(idle))].ID, true
+		t.statements, err = au.Set(id, func(s *crdt.Spec) { *s = spec })
+	} else {
+		id, t.statements, err = au.Create(spec)
+	}
+	if err != nil {
+		return t, err
+	}
+	t.spec, _ = findSpec(au, id)
+	if !au.HasRoomForSecrets(id, secrets) {
+		return t, cli.Errorf(api.ExitFailed, "your instances have too many secrets for a copy of the %d of %s", len(secrets), source.Name).
+			Hint("wait for other tasks to end, or delete instances that you do not need: form ls")
+	}
+	copies, err := a.openSecrets(secrets)
+	if err != nil {
+		return t, err
+	}
+	raws, err := a.signSecrets(ctx, c, au, id, true, copies)
+	t.statements = append(t.statements, raws...)
+	return t, err
+}
+
+// openSecrets decrypts secrets with the owner's key.
+func (a *app) openSecrets(secrets []crdt.Secret) ([]shipSecret, error) {
+	key, err := a.key()
+	if err != nil {
+		return nil, err
+	}
+	out := make([]shipSecret, len(secrets))
+	for n, s := range secrets {
+		out[n] = shipSecret{name: s.Name, env: s.Env}
+		if out[n].frame, err = seal.Open(key, s.Box, s.Sum); err != nil {
+			return nil, fmt.Errorf("secret %s: %w", s.Name, err)
+		}
+	}
+	return out, nil
+}
+
+// releaseTask deletes a task's instance or makes it idle, unless another task has it by now.
+func (a *app) releaseTask(ctx context.Context, c *swarm.Conn, instance, task string) error {
+	au, err := a.author(ctx, c)
+	if err != nil {
+		return err
+	}
+	spec, _ := findSpec(au, instance)
+	t, ok := taskOf(spec.Env, spec.Labels)
+	if !ok || t.ID != task {
+		return nil
+	}
+	var raws [][]byte
+	if _, lives := findSpec(au, t.Source); lives && au.Deletions() >= taskDeletions && len(listIdleTasks(au, t.Source)) < maxIdleTasks {
+		raws, err = signIdleTask(au, instance)
+	} else {
+		raws, err = au.Delete(instance)
+	}
+	if err == nil && len(raws) > 0 {
+		_, err = c.API().Submit(ctx, raws)
+	}
+	return err
+}
+
+// signIdleTask removes the secrets first, so that the next task finds none of them.
+func signIdleTask(au *crdt.Author, instance string) (raws [][]byte, err error) {
+	for _, s := range au.Secrets(instance) {
+		more, err := au.RemoveSecret(instance, s.Name)
+		if err != nil {
+			return nil, err
+		}
+		raws = append(raws, more...)
+	}
+	more, err := au.Set(instance, func(s *crdt.Spec) { s.Replicas = 0 })
+	return append(raws, more...), err
+}
+
+// sweepTasks releases the tasks of forms that were killed, and idle ones of deleted instances.
+func (a *app) sweepTasks(ctx context.Context, c *swarm.Conn, owner stmt.Key) error {
+	all, err := c.API().Instances(ctx, &owner)
+	if err != nil {
+		return err
+	}
+	var errs []error
+	for _, i := range all {
+		t, ok := taskOf(i.Spec.Env, i.Spec.Labels)
+		if !ok {
+			continue
+		}
+		idle, orphan := i.Desired.Replicas == 0, !slices.ContainsFunc(all, func(o api.Instance) bool { return o.ID == t.Source })
+		if idle && orphan || !idle && isAbandoned(i, time.Since(time.Unix(t.Created, 0))) {
+			a.p.Note("removing %s, which an earlier task left behind", i.Name)
+			errs = append(errs, a.releaseTask(ctx, c, i.ID, t.ID))
+		}
+	}
+	return errors.Join(errs...)
+}
+
+// isAbandoned says whether no form uses a task any more. Its guest reports that. Age counts only
+// if no guest runs, because a command may take days.
+func isAbandoned(i api.Instance, age time.Duration) bool {
+	reported := false
+	for _, r := range i.Replicas {
+		switch {
+		case r.Live == "dead" || r.Generation < i.Generation:
+		case strings.Contains(r.Reason, guest.TaskAbandoned):
+			reported = true
+		case r.Ready || r.ReadyAt != nil && rank(r) < notRunning:
+			return false
+		}
+	}
+	return reported || age > 2*taskStartLimit
+}

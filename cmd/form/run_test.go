@@ -1,0 +1,223 @@
+package main
+
+import (
+	"context"
+	"encoding/json"
+	"errors"
+	"io"
+	"net"
+	"slices"
+	"strings"
+	"sync"
+	"testing"
+	"time"
+
+	"github.com/libp2p/go-libp2p/core/peer"
+
+	"github.com/formthefog/formation/cmd/internal/api"
+	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/stmt"
+	"github.com/formthefog/formation/fogvm/guest"
+	"github.com/formthefog/formation/fogvm/reconcile/plan"
+	"github.com/formthefog/formation/p2p"
+)
+
+// taskHome has a stopped instance web with a secret. Its node starts every task at once.
+type taskHome struct {
+	*home
+	web string
+
+	mu  sync.Mutex
+	ran []ranTask
+	// rival, if set, is called once after a submission.
+	rival func()
+}
+
+// ranTask is a command that reached a guest, and the state at that moment.
+type ranTask struct {
+	guest.ExecRequest
+	spec    crdt.Spec
+	secrets []crdt.Secret
+}
+
+func newTaskHome(t *testing.T) *taskHome {
+	h := &taskHome{home: newHome(t)}
+	d := h.daemon
+	d.onSubmit = func(raws ...[]byte) ([]stmt.ID, error) {
+		h.mu.Lock()
+		defer h.mu.Unlock()
+		ids, err := d.Replica.Submit(t.Context(), raws...)
+		if h.rival != nil {
+			h.rival()
+			h.rival = nil
+		}
+		var claims []crdt.Claim
+		for _, s := range d.View().Instances() {
+			if s.Replicas > 0 && s.Phase == crdt.PhaseRunning {
+				claims = append(claims, crdt.Claim{Instance: s.ID, Owner: s.Owner, Phase: crdt.ClaimRunning, Ready: true, SpecGeneration: s.Generation, Reason: s.Env["REASON"]})
+			}
+		}
+		return ids, errors.Join(err, d.SetClaims(t.Context(), claims))
+	}
+	d.listen(t, func(n *p2p.Node) { n.Handle(api.ProtoExec, h.serveExec) })
+	if err := d.SetNode(t.Context(), crdt.Node{Addrs: d.addrs}); err != nil {
+		t.Fatal(err)
+	}
+	h.web = h.ships(crdt.Spec{Name: "web", Replicas: 2, Phase: crdt.PhaseStopped, DiskBytes: 500 << 30, Expose: []string{"80/tcp"},
+		Env: map[string]string{"MODE": "live"}, Labels: map[string]string{plan.VolumesLabel: plan.VolumesKept, "disk": "ssd"}})
+	if code, _, talk := h.given(hunter, "secret", "set", "web", "DB", "--env"); code != 0 {
+		t.Fatal(talk)
+	}
+	return h
+}
+
+// serveExec prints a command's name and exits with 7. "die" cuts the stream; "hang" never ends.
+func (h *taskHome) serveExec(_ context.Context, _ peer.ID, c net.Conn) {
+	defer c.Close()
+	var r api.ExecRequest
+	var task ranTask
+	if api.ReadHeader(c, &r) != nil || json.Unmarshal(r.Exec, &task.ExecRequest) != nil || api.WriteHeader(c, api.StreamReply{OK: true}) != nil {
+		return
+	}
+	task.spec, _ = h.daemon.View().Instance(r.Instance)
+	task.secrets = h.daemon.View().Secrets(r.Instance)
+	h.mu.Lock()
+	h.ran = append(h.ran, task)
+	h.mu.Unlock()
+	if task.Argv[0] == "die" {
+		return
+	}
+	if task.Argv[0] != "hang" {
+		if err := errors.Join(guest.WriteFrame(c, guest.FrameStdout, []byte(task.Argv[0])), guest.WriteFrame(c, guest.FrameExit, []byte{0, 0, 0, 7})); err != nil {
+			h.t.Error(err)
+		}
+	}
+	_, _ = io.Copy(io.Discard, c) // until form hangs up
+}
+
+func (h *taskHome) takeCommands() (ran []ranTask) {
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	ran, h.ran = h.ran, nil
+	return ran
+}
+
+func (h *taskHome) runOnce(flags ...string) ranTask {
+	h.t.Helper()
+	code, out, talk := h.form(slices.Concat([]string{"run", "web"}, flags, []string{"--", "migrate", "-e"})...)
+	ran := h.takeCommands()
+	if code != 7 || out != "migrate" || len(ran) != 1 || strings.Contains(talk, "warning") {
+		h.t.Fatalf("exit %d, %q, %d commands: %s", code, out, len(ran), talk)
+	}
+	return ran[0]
+}
+
+func (h *taskHome) wantInstances(n int) {
+	h.t.Helper()
+	if all := h.daemon.View().Instances(); len(all) != n {
+		h.t.Errorf("%d instances, want %d: %+v", len(all), n, all)
+	}
+}
+
+func TestTaskHasTheInstancesSettingsAndIsRemoved(t *testing.T) {
+	h := newTaskHome(t)
+	got := h.runOnce("-e", "a.b=c", "--memory", "2G")
+	s := got.spec
+	if task, ok := taskOf(s.Env, s.Labels); !ok || task.ID != got.Task || task.Secrets != 1 || !slices.Equal(got.Env, []string{"a.b=c"}) {
+		t.Errorf("task %+v, request %+v", task, got.ExecRequest)
+	}
+	if !strings.HasPrefix(s.Name, "web-run-") || s.Pack != somePack || s.Replicas != 1 || s.Env["MODE"] != "live" || len(s.Expose) > 0 ||
+		s.Labels["disk"] != "ssd" || s.Labels[plan.VolumesLabel] != "" || s.MemoryBytes != 2<<30 || s.DiskBytes != taskDisk {
+		t.Errorf("spec %+v", s)
+	}
+	if who := readers(t, got.secrets[0], hunter, 1, 2, 9); string(who) != "\x01\x09" {
+		t.Errorf("readers of the secret: %v, want the owner and the task's node", who)
+	}
+	w := h.shelf()
+	next := w.pack("next", "n", nil)
+	w.close()
+	if got := h.runOnce("--pack", next); got.spec.Pack != next || h.spec(h.web).Pack != somePack {
+		t.Errorf("the task ran %s, and web has %s", got.spec.Pack, h.spec(h.web).Pack)
+	}
+	h.wantInstances(1)
+}
+
+func TestTaskThatFailsLeavesNothing(t *testing.T) {
+	h := newTaskHome(t)
+	for _, tc := range []struct {
+		args       string
+		code, most int
+		talk       string
+	}{
+		{"web -- die", api.ExitFailed, 1, "form does not repeat it"},
+		{"web --timeout 2s -- hang", api.ExitTimeout, 1, ""},
+		{"web ls", api.ExitUsage, 0, "form run web -- ls"},
+		{"web -e A -- ls", api.ExitUsage, 0, "not K=V"},
+		{"web --memory 64 -- ls", api.ExitUsage, 0, "64M is not between 128M"},
+		{"wep -- ls", api.ExitNotFound, 0, "did you mean web"},
+	} {
+		code, _, talk := h.form(strings.Fields("run " + tc.args)...)
+		if n := len(h.takeCommands()); code != tc.code || n > tc.most || !strings.Contains(talk, tc.talk) {
+			t.Errorf("%s: exit %d, %d commands: %s", tc.args, code, n, talk)
+		}
+		h.wantInstances(1)
+	}
+}
+
+func TestManyTasksReuseAnInstance(t *testing.T) {
+	defer func(n int) { taskDeletions = n }(taskDeletions)
+	taskDeletions = 1
+	h := newTaskHome(t)
+	h.runOnce()
+	h.wantInstances(1)
+	first, second := h.runOnce(), h.runOnce()
+	id := first.spec.ID
+	if second.spec.ID != id || second.spec.Disk == first.spec.Disk || len(second.secrets) != 1 {
+		t.Errorf("after %+v came %+v", first.spec, second.spec)
+	}
+	if s := h.spec(id); s.Replicas != 0 || len(h.daemon.View().Secrets(id)) > 0 {
+		t.Errorf("the idle instance has replicas or secrets: %+v", s)
+	}
+
+	// Another form changes the idle instance at the same moment.
+	au, err := crdt.NewAuthor(h.owner, testNet, h.daemon.OwnerStatements(stmt.KeyOf(h.owner)))
+	if err != nil {
+		t.Fatal(err)
+	}
+	raws, err := au.Set(id, func(s *crdt.Spec) { s.Env["RIVAL"] = "1" })
+	if err != nil {
+		t.Fatal(err)
+	}
+	h.mu.Lock()
+	h.rival = func() {
+		if _, err := h.daemon.Replica.Submit(t.Context(), raws...); err != nil && !errors.Is(err, crdt.ErrStale) {
+			t.Error(err)
+		}
+	}
+	h.mu.Unlock()
+	if got := h.runOnce(); got.spec.Env["RIVAL"] != "" {
+		t.Error("the command ran in an instance that two forms had changed")
+	}
+}
+
+func TestOnlyAbandonedTasksAreSwept(t *testing.T) {
+	h := newTaskHome(t)
+	leave := func(name, source, reason string, age time.Duration, phase crdt.Phase, replicas int) {
+		task := guest.Task{ID: name, Source: source, Created: time.Now().Add(-age).Unix()}
+		h.ships(crdt.Spec{Name: name, Replicas: replicas, Phase: phase, Labels: map[string]string{plan.TasksLabel: plan.TasksRun},
+			Env: map[string]string{guest.TaskVariable: task.String(), "REASON": reason}})
+	}
+	leave("killed", h.web, guest.TaskAbandoned, 0, crdt.PhaseRunning, 1)
+	leave("never-started", h.web, "", 2*time.Hour, crdt.PhaseStopped, 1)
+	leave("orphan", "deleted", "", 0, crdt.PhaseRunning, 0)
+	leave("long", h.web, "", 48*time.Hour, crdt.PhaseRunning, 1)
+	leave("starting", h.web, "", time.Minute, crdt.PhaseStopped, 1)
+	h.runOnce()
+	var left []string
+	for _, s := range h.daemon.View().Instances() {
+		left = append(left, s.Name)
+	}
+	if slices.Sort(left); !slices.Equal(left, []string{"long", "starting", "web"}) {
+		t.Errorf("left: %v", left)
+	}
+}

@@ -1,0 +1,31 @@
+package reconcile
+
+import (
+	"testing"
+
+	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/fogvm/guest"
+	"github.com/formthefog/formation/fogvm/reconcile/plan"
+	"github.com/formthefog/formation/store"
+	"github.com/formthefog/formation/store/run"
+)
+
+func TestTaskStartsNothingAndKeepsNothing(t *testing.T) {
+	root := &store.Root{Run: store.RunConfig{Init: guest.InitSystemd, Entrypoint: []string{"serve"}, Expose: []store.Port{{Port: 80}},
+		Health: &store.Health{}, Settings: run.Settings{User: "app", Project: "shop", Volumes: []run.Volume{{Path: "/data"}}}}}
+	s := &crdt.Spec{ID: "id", Env: map[string]string{guest.TaskVariable: guest.Task{ID: "one", Source: "web"}.String()}}
+	reduced, task := reduceForTask(s, root)
+	g := guestConfig(s, reduced, 0)
+	if len(g.Entrypoint)+len(g.Expose)+len(g.Volumes) > 0 || g.Health != nil || g.Init != guest.InitAgent ||
+		g.EntrypointUser != "app" || g.Project != "shop" || task.ID != "one" || len(task.Folders) != 1 || len(root.Run.Volumes) != 1 {
+		t.Errorf("guest %+v, task %+v, pack %+v", g, task, root.Run)
+	}
+	specs, vm := map[string]*crdt.Spec{s.ID: s}, plan.VMID(s.ID, 0)
+	if isTaskVM(specs, vm, s.Owner.String()) {
+		t.Error("a variable alone has the disks discarded")
+	}
+	s.Labels = map[string]string{plan.TasksLabel: plan.TasksRun}
+	if !isTaskVM(specs, vm, s.Owner.String()) || isTaskVM(specs, vm, "another") {
+		t.Error("the disks of a task, and only of its owner, are to be discarded")
+	}
+}
