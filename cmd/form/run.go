@@ -146,7 +146,9 @@ func parseTaskSize(flag, text, unit string, least, most config.Size) (uint64, er
 
 // handTaskPack builds or finds the pack of --pack, and has a node fetch it.
 func (a *app) handTaskPack(ctx context.Context, s *store.Store, arg string, r *taskRequest) (err error) {
-	if r.pack, err = a.packToShip(ctx, s, arg, shipOptions{name: r.source.Name, given: func(string) bool { return false }}); err != nil {
+	o := shipOptions{name: r.source.Name, id: r.source.ID, given: func(string) bool { return false }}
+	draft, err := a.packToShip(ctx, s, arg, o)
+	if err != nil {
 		return err
 	}
 	c, err := a.connect(ctx, s)
@@ -154,18 +156,41 @@ func (a *app) handTaskPack(ctx context.Context, s *store.Store, arg string, r *t
 		return err
 	}
 	defer closing(c, &err)
-	if !r.pack.Defined() {
-		if r.pack, err = cid.Decode(arg); err != nil {
-			return err
-		}
-		if err := a.fetch(ctx, c, s, r.pack); err != nil {
-			return err
-		}
+	if r.pack, err = a.completePack(ctx, c, s, draft, o); err != nil {
+		return err
 	}
 	if r.root, err = s.Pack(ctx, r.pack); err != nil {
 		return fmt.Errorf("pack %s: %w", r.pack, err)
 	}
+	if err := a.inheritProject(ctx, c, s, r); err != nil {
+		return err
+	}
 	return a.hand(ctx, c, r.pack)
+}
+
+// inheritProject gives the next image of a compose service the names, user and working folder of
+// the service. They come from the compose file, so the image alone lacks them.
+func (a *app) inheritProject(ctx context.Context, c *swarm.Conn, s *store.Store, r *taskRequest) error {
+	if r.root.Run.Image == "" || r.root.Run.Project != "" {
+		return nil
+	}
+	id, err := cid.Decode(r.source.Pack)
+	if err != nil {
+		return err
+	}
+	present, _, err := a.readRoot(ctx, c, s, id, id)
+	if err != nil {
+		return fmt.Errorf("read the pack of %s: %w", r.source.Name, err)
+	}
+	if present == nil || present.Run.Project == "" {
+		return nil
+	}
+	next, service := *r.root, present.Run
+	next.Run.Project, next.Run.Aliases, next.Run.MemoryBytes = service.Project, service.Aliases, service.MemoryBytes
+	next.Run.User, next.Run.Workdir = cmp.Or(service.User, next.Run.User), cmp.Or(service.Workdir, next.Run.Workdir)
+	r.root = &next
+	r.pack, err = a.signPack(ctx, s, next)
+	return err
 }
 
 // errTaskContested means that the command has not started, and may be tried in another instance.

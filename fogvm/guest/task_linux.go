@@ -70,6 +70,7 @@ func (a *agent) startTask(t *awaitedTask, req ExecRequest) (*execSession, error)
 	}
 	cmd := t.cmd
 	cmd.argv, cmd.env = req.Argv, list(env)
+	cmd = lendShell(cmd)
 	if req.TTY {
 		return a.startTTY(cmd, req.Size)
 	}

@@ -56,6 +56,9 @@ func (p project) resolve(host string) (instances []string, certain bool) {
 			slot, host = first+".", rest
 		}
 	}
+	if strings.Contains(host, ".") { // example.com is not the service example-com
+		return nil, false
+	}
 	instances = []string{slot + run.ServiceInstance(p.name, host)}
 	if p.includes(host) { // members of a cluster tell each other their host names
 		instances = append(instances, slot+host)

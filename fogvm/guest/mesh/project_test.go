@@ -58,6 +58,7 @@ func TestNamesOfAProject(t *testing.T) {
 		is(name, dns.TypeAAAA)
 	}
 	is("1.my_db.", dns.TypeA, three)
+	is("my.db.", dns.TypeA, "passed on")
 	is("later.", dns.TypeA)
 	is("app.", dns.TypeA, "passed on") // the owner's, but not the project's
 	claim("three", 1, crdt.ClaimRunning)
