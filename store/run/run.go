@@ -24,7 +24,7 @@ type Settings struct {
 	// StopSignal asks the entrypoint to end, as SignalName has it. Empty: SIGTERM.
 	StopSignal string `json:"stop_signal,omitempty" cbor:"stop_signal,omitempty"`
 	// StartPeriod is for how many seconds after a start failed health checks do not count.
-	StartPeriod int `json:"start_period_s,omitempty" cbor:"start_period,omitempty"`
+	StartPeriod int `json:"start_period_s,omitempty" cbor:"start_period_s,omitempty"`
 	// Image names, for people, the container image or Dockerfile that the pack was made of.
 	// If it is set, the pack's layers alone are the root file system: the base only lends its
 	// kernel, and tools that the image lacks.
