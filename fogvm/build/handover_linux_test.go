@@ -25,7 +25,7 @@ COPY --chown=alice --chmod=755 a b /srv/
 INSTALL curl
 RUN true
 EXPOSE 443 public sticky
-HEALTHCHECK --host=shop HTTP 443/up
+HEALTHCHECK --host=shop --start-period=1m HTTP 443/up
 RESTART never
 STOPSIGNAL SIGINT
 REPLICAS 3
@@ -35,6 +35,7 @@ USER alice:adm
 RUN true
 ENTRYPOINT ["/srv/a"]
 `, `NAME web
+FROM scratch
 NOCOPY
 RUN echo \x
 ENV X=\x
@@ -62,11 +63,15 @@ func TestFormfileArrivesInThePack(t *testing.T) {
 		}
 		files, packs = append(files, *f), append(packs, convert(*f))
 	}
+	const composeOnly = "only a compose file sets it"
 	runtest.Carried(t, runtest.Exceptions{
 		"Source":         "it is for messages",
 		"Name":           "the pack's root has it, beside its run configuration",
 		"Description":    "the pack's root has it, beside its run configuration",
 		"From":           "the pack's root links the base",
+		"FromPos":        "it is for messages",
+		"Project":        composeOnly,
+		"Aliases":        composeOnly,
 		"InitWritten":    "without it the builder may choose another INIT, see checkInit",
 		"Steps":          "the builder executes them",
 		"NoCopy":         "it only keeps the builder from copying",
@@ -76,5 +81,5 @@ func TestFormfileArrivesInThePack(t *testing.T) {
 		"Env.Pos":        "it is for messages",
 		"UserPos":        "it is for messages",
 	}, func(f formfile.File) any { return convert(f) }, files...)
-	runtest.Complete(t, runtest.Exceptions{"Labels.Scope": "a label has none"}, packs...)
+	runtest.Complete(t, runtest.Exceptions{"Labels.Scope": "a label has none", "Project": composeOnly, "Aliases": composeOnly}, packs...)
 }

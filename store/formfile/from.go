@@ -74,7 +74,7 @@ func (p *parser) parseFrom(in *instr) {
 		p.errorf(pos, "FROM %s has a control character", show(w.text))
 	case isPath && (path.IsAbs(clean) || clean == ".." || strings.HasPrefix(clean, "../")):
 		p.errorf(pos, "FROM %s is outside the context", show(w.text)).hint("move the file below the directory that is built")
-	case !isPath && !strings.Contains(w.text, ":") && (IsDockerfileName(w.text) || IsArchiveName(w.text)):
+	case !isPath && (IsDockerfileName(w.text) && !imageReference.MatchString(w.text) || IsArchiveName(w.text) && !strings.Contains(w.text, ":")):
 		p.errorf(pos, "FROM %s: the path of a file begins with ./", show(w.text)).hint("FROM ./%s", w.text)
 	case !isPath && !imageReference.MatchString(w.text):
 		p.errorf(pos, "FROM %s is not a base, a CID, an image or a path", show(w.text)).hint("FROM debian:12")

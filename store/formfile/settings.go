@@ -287,7 +287,7 @@ func (p *parser) exposeOne(in *instr, w word, of Port) {
 			return
 		}
 	}
-	if n == sshPort && proto == "tcp" {
+	if n == sshPort && proto == "tcp" && p.image == nil {
 		if of.Public {
 			p.warnf(pos, "port 22 is the machine's own SSH server, and public offers its login to everybody; give a server of your own another port, such as 2222")
 		} else {
