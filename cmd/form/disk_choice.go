@@ -272,6 +272,6 @@ func (a *app) readRoot(ctx context.Context, c *swarm.Conn, s *store.Store, id, o
 // noteReplicas tells whoever named no number that each replica has its own data.
 func (a *app) noteReplicas(asked bool, n int) {
 	if !asked && n > 1 {
-		a.p.Note("%d replicas, each with a disk of its own; an app that keeps data wants REPLICAS 1 (or --replicas 1)", n)
+		a.p.Note("%d replicas, each with a disk of its own; an app that keeps data wants REPLICAS 1", n)
 	}
 }

@@ -129,6 +129,15 @@ func (a *app) loadImage(ctx context.Context, s *store.Store, path string) (*imag
 	return img, err
 }
 
+// pruneImageCache forgets the images whose layers the store no longer has.
+func (a *app) pruneImageCache(s *store.Store) error {
+	im, err := a.importer(s)
+	if err == nil {
+		_, err = im.Prune()
+	}
+	return err
+}
+
 // putImagePack signs a pack that runs the image as cfg says, with the default base's kernel.
 func (a *app) putImagePack(ctx context.Context, s *store.Store, name string, img *image.Image, cfg store.RunConfig) (cid.Cid, error) {
 	base, err := a.needBase(ctx, s, formfile.DefaultFrom)

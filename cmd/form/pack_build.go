@@ -170,15 +170,15 @@ func (in *buildInput) loadFormfile() (err error) {
 
 // packDraft is a pack before flags such as --memory are applied.
 type packDraft struct {
-	id   cid.Cid // Undef: root is not stored yet
-	root *store.Root
+	id    cid.Cid // Undef: root is not stored yet
+	root  *store.Root
+	image *image.Image // of a new pack without a Formfile
 }
 
 // draftPack builds or imports a source.
 func (a *app) draftPack(ctx context.Context, s *store.Store, in buildInput) (d packDraft, err error) {
 	if in.source.kind != sourceFormfile {
-		d.root, err = a.draftImagePack(ctx, s, in)
-		return d, err
+		return a.draftImagePack(ctx, s, in)
 	}
 	if d.id, err = a.runBuild(ctx, s, in); err != nil {
 		return d, err
@@ -197,6 +197,15 @@ func (a *app) finishPack(ctx context.Context, s *store.Store, d packDraft, name 
 	note, err := o.apply(&root.Run)
 	if err != nil {
 		return cid.Undef, err
+	}
+	if d.image != nil {
+		cfg, err := a.noteImageConfig(d.image, root.Run.Entrypoint)
+		if err != nil {
+			return cid.Undef, err
+		}
+		if len(cfg.Entrypoint) == 0 { // --command bash
+			root.Run.Entrypoint = nil
+		}
 	}
 	if note != "" {
 		a.p.Note("%s", note)

@@ -8,7 +8,6 @@ import (
 	"io/fs"
 	"os"
 	"path/filepath"
-	"slices"
 	"strings"
 	"time"
 
@@ -38,34 +37,35 @@ func (a *app) obtainImage(ctx context.Context, s *store.Store, src packSource, i
 	})
 }
 
-// draftImagePack makes the root of a pack that has no Formfile.
-func (a *app) draftImagePack(ctx context.Context, s *store.Store, in buildInput) (root *store.Root, err error) {
+// draftImagePack drafts a pack that has no Formfile. The notes about its image depend on
+// the final command, so finishPack prints them.
+func (a *app) draftImagePack(ctx context.Context, s *store.Store, in buildInput) (d packDraft, err error) {
 	if in.source.name == "-" && cli.IsTerminal(a.stdin) {
-		return nil, cli.Errorf(api.ExitUsage, "- reads an image from standard input, which is a terminal").Hint("for example: docker save web | %s -", a.command)
+		return d, cli.Errorf(api.ExitUsage, "- reads an image from standard input, which is a terminal").Hint("for example: docker save web | %s -", a.command)
 	}
 	// A missing key or base is reported before the download.
 	if _, err := a.key(); err != nil {
-		return nil, err
+		return d, err
 	}
-	root = &store.Root{Name: in.name}
+	root := &store.Root{Name: in.name}
 	if root.Base, err = a.needBase(ctx, s, formfile.DefaultFrom); err != nil {
-		return nil, err
+		return d, err
 	}
 	img, err := a.obtainImage(ctx, s, in.source, in)
 	if err != nil {
-		return nil, err
+		return d, err
 	}
 	if root.Name == "" {
 		if root.Name, err = in.source.defaultName(img.Name); err != nil {
-			return nil, err
+			return d, err
 		}
 	}
 	if root.Name == "" {
-		return nil, cli.Errorf(api.ExitUsage, "neither the image nor its folder has a name that an instance can have").Hint("choose one, such as --name web")
+		return d, cli.Errorf(api.ExitUsage, "neither the image nor its folder has a name that an instance can have").Hint("choose one, such as --name web")
 	}
 	root.Layers = img.Layers
-	if root.Run, err = a.readImageConfig(img); err != nil {
-		return nil, err
+	if root.Run, _, err = readImageConfig(*img, nil); err != nil {
+		return d, err
 	}
 	if in.source.kind == sourceRegistry {
 		setPackLabel(&root.Run, pulledLabel, normalReference(in.source.name))
@@ -73,25 +73,32 @@ func (a *app) draftImagePack(ctx context.Context, s *store.Store, in buildInput)
 	if words := img.Config.Entrypoint; len(words) > 0 && words[0] != "" {
 		text, err := json.Marshal(words)
 		if err != nil {
-			return nil, err
+			return d, err
 		}
 		setPackLabel(&root.Run, entrypointLabel, string(text))
 	}
-	return root, nil
+	return packDraft{root: root, image: img}, nil
 }
 
-// readImageConfig is how an image wants to be run. It prints what cannot be carried over.
-func (a *app) readImageConfig(img *image.Image) (store.RunConfig, error) {
-	cfg, notes, err := img.RunConfig()
-	if err != nil {
-		return cfg, cli.Errorf(api.ExitUsage, "%w", err).Hint("correct the setting in a Dockerfile that begins with this image")
+// readImageConfig is how an image runs with its own command, or with another if one is
+// given. The notes name what cannot be carried over.
+func readImageConfig(img image.Image, command []string) (cfg store.RunConfig, notes []string, err error) {
+	if len(command) > 0 {
+		img.Config.Entrypoint, img.Config.Cmd = command, nil
 	}
+	if cfg, notes, err = img.RunConfig(); err != nil {
+		return cfg, nil, cli.Errorf(api.ExitUsage, "%w", err).Hint("correct the setting in a Dockerfile that begins with this image")
+	}
+	return cfg, notes, nil
+}
+
+// noteImageConfig is readImageConfig that prints the notes.
+func (a *app) noteImageConfig(img *image.Image, command []string) (store.RunConfig, error) {
+	cfg, notes, err := readImageConfig(*img, command)
 	for _, note := range notes {
 		a.p.Note("%s", note)
 	}
-	// An image must not pass its labels off as flags of the owner.
-	cfg.Labels = slices.DeleteFunc(cfg.Labels, func(l store.EnvVar) bool { return strings.HasPrefix(l.Key, shipLabels) })
-	return cfg, nil
+	return cfg, err
 }
 
 // findFromFile is the Dockerfile or image file that FROM names, or the zero value.
@@ -137,7 +144,7 @@ func (a *app) resolveFrom(ctx context.Context, s *store.Store, in *buildInput) (
 	}
 	var inherited *formfile.Inherited
 	if img != nil {
-		cfg, err := a.readImageConfig(img)
+		cfg, err := a.noteImageConfig(img, in.file.Entrypoint)
 		if err != nil {
 			return "", err
 		}
@@ -158,6 +165,9 @@ func (a *app) pullUnlessBase(ctx context.Context, s *store.Store, name string, p
 		return nil, nil
 	}
 	img, err := a.pullImage(ctx, s, name, policy)
+	if why, _, code := a.explain(swarmErr); err == nil && code != api.ExitNotFound {
+		a.p.Warn("FROM %s is taken as an image, and not as a base: %s\nhint: if a base is meant: form base import %s", name, why, name)
+	}
 	if err == nil || ctx.Err() != nil || errors.Is(err, image.ErrInvalid) || formfile.IsOfficialImage(name) && !strings.HasPrefix(name, "debian") {
 		return img, err
 	}

@@ -33,7 +33,8 @@ func newPackPrune(a *app) *cobra.Command {
 		Long: fmt.Sprintf(`Removes packs from this user's own store and frees their space, and that of cached
 build steps that no kept pack was made with. It keeps the newest packs of each name
 (--keep, default %d), and the packs that your instances run if the swarm can be
-asked. Bases stay. What the swarm holds is not touched.`, keepPacks),
+asked. Bases stay; layers of images that no kept pack has are pulled again when needed.
+What the swarm holds is not touched.`, keepPacks),
 		Args: noArgs(),
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			if o.keep < 0 {
@@ -81,6 +82,9 @@ func (a *app) runPrune(ctx context.Context, s *store.Store, o pruneOptions) erro
 	}
 	if !o.dryRun {
 		if err := a.freeSpace(ctx, s); err != nil {
+			return err
+		}
+		if err := a.pruneImageCache(s); err != nil {
 			return err
 		}
 		if err := a.pruneSteps(ctx, oldestPack(list, old)); err != nil {

@@ -242,7 +242,7 @@ func (src packSource) defaultName(imageName string) (string, error) {
 		path = src.dir
 	case sourceArchive:
 		tagged, _, _ := strings.Cut(imageName, "@")
-		if name := repositoryName(tagged); name != "" && name != "sha256" && strings.Contains(tagged, ":") {
+		if name := repositoryName(tagged); name != "" && strings.Contains(tagged, ":") {
 			return name, nil
 		}
 		if path == "-" || strings.HasPrefix(path, "/dev/") {

@@ -1,0 +1,57 @@
+package main
+
+import (
+	"os"
+	"slices"
+	"testing"
+
+	"github.com/formthefog/formation/cmd/internal/api"
+	"github.com/formthefog/formation/store"
+)
+
+func TestCommandFlagGetsAShellOnlyIfItNeedsOne(t *testing.T) {
+	for text, want := range map[string][]string{
+		`node worker.js`: {"node", "worker.js"}, `nginx -g 'daemon off;'`: {"nginx", "-g", "daemon off;"},
+		`["a b", "$c"]`: {"a b", "$c"}, `--port=1 a\ b`: {"--port=1", "a b"}, `sh -c 'echo $A'`: {"sh", "-c", "echo $A"},
+		`a && b`: nil, `serve "$PORT"`: nil, `QUEUE=mail work`: nil, "a\nb": nil,
+	} {
+		if want == nil {
+			want = []string{"/bin/sh", "-c", text}
+		}
+		var o overrides
+		var cfg store.RunConfig
+		if err := o.add("command", text); err != nil {
+			t.Fatal(err)
+		}
+		if _, err := o.apply(&cfg); err != nil || !slices.Equal(cfg.Entrypoint, want) {
+			t.Errorf("%s: %q, %v", text, cfg.Entrypoint, err)
+		}
+		if again, err := recordedOverrides(cfg); err != nil || again[0].value != text {
+			t.Errorf("%s is recorded as %v, %v", text, again, err)
+		}
+	}
+}
+
+func TestCommandFlagIsNotLostInAShellEntrypoint(t *testing.T) {
+	var cfg store.RunConfig
+	setPackLabel(&cfg, entrypointLabel, `["/bin/sh","-c","serve"]`)
+	if _, err := (overrides{{setting: "command", words: []string{"work"}}}).apply(&cfg); err == nil || exitOf(err) != api.ExitUsage {
+		t.Errorf("%q, %v", cfg.Entrypoint, err)
+	}
+}
+
+func TestBuildSecretsAreReadAsDockerReadsThem(t *testing.T) {
+	t.Chdir(t.TempDir())
+	t.Setenv("token", "variable")
+	if err := os.WriteFile("token", []byte("file\n"), 0o600); err != nil {
+		t.Fatal(err)
+	}
+	for arg, want := range map[string]string{
+		"id=token": "variable", "env=token,id=token": "variable", "type=env,id=token,src=token": "variable",
+		"id=token,src=token": "file\n", "type=file,id=token": "file\n",
+	} {
+		if got, err := readBuildSecrets([]string{arg}); err != nil || string(got["token"]) != want {
+			t.Errorf("%s: %q, %v", arg, got, err)
+		}
+	}
+}
