@@ -83,7 +83,7 @@ func (r *registry) explainError(err error) error {
 	if answer, ok := errors.AsType[*transport.Error](err); ok {
 		switch answer.StatusCode {
 		case http.StatusNotFound:
-			return fmt.Errorf("%w at %s; check the name and the tag", ErrNotFound, host)
+			return fmt.Errorf("%w at %s", ErrNotFound, host)
 		case http.StatusUnauthorized, http.StatusForbidden:
 			return r.explainRefusal(host)
 		case http.StatusTooManyRequests:
@@ -108,7 +108,7 @@ func (r *registry) explainRefusal(host string) error {
 	case r.login.problem != nil:
 		return fmt.Errorf("%w, and %v", ErrDenied, r.login.problem)
 	case r.login.auth == authn.Anonymous:
-		return fmt.Errorf("%w: the image is private or does not exist; check the name, or run: docker login %s", ErrDenied, host)
+		return fmt.Errorf("%w: no login for %s is saved", ErrDenied, host)
 	}
-	return fmt.Errorf("%w with the saved login; check the name, or renew the login: docker login %s", ErrDenied, host)
+	return fmt.Errorf("%w with the saved login for %s", ErrDenied, host)
 }

@@ -3,6 +3,7 @@ package image
 import (
 	"cmp"
 	"context"
+	"crypto/tls"
 	"errors"
 	"fmt"
 	"io"
@@ -50,6 +51,9 @@ func (t guardedTransport) RoundTrip(req *http.Request) (*http.Response, error) {
 	resp, err := t.base.RoundTrip(b.req)
 	if err != nil {
 		defer cancel(nil)
+		if _, plain := errors.AsType[tls.RecordHeaderError](err); plain {
+			return nil, err // if the library also tries HTTP, that error is the one to report
+		}
 		return nil, b.wrapError(err)
 	}
 	b.isBlob = resp.StatusCode == http.StatusOK && path.Base(path.Dir(first.URL.Path)) == "blobs"
