@@ -58,7 +58,7 @@ var rules = []rule{
 	{"fogvm/internal/blocks", nil, "files with blocks of disks; what they are kept for is said by the caller"},
 	{"fogvm/internal/tsc", nil, "measures the processor's clock, and knows nothing of guests"},
 	{"fogvm", []string{"fogvm/guest", "fogvm/boottime", "fogvm/internal/blocks", "fogvm/internal/tsc", "p2p/panics"}, "a VM's life; what should run and where its images come from is said by the caller"},
-	{"fogvm/build", []string{"internal/textfile", "internal/tmpfiles", "store", "store/formfile", "store/run", "store/whole"}, "turns a Formfile into layers; needs no swarm"},
+	{"fogvm/build", []string{"internal/squashfs", "internal/textfile", "internal/tmpfiles", "store", "store/formfile", "store/run", "store/whole"}, "turns a Formfile into layers; needs no swarm"},
 	{"fogvm/base", []string{"store"}, "makes base images; needs no swarm"},
 	{"fogvm/reconcile/plan", []string{"crdt/..."}, "decisions are a function of what is wanted, what is there, and time"},
 	{"fogvm/reconcile", []string{"store", "store/whole", "crdt/...", "fogvm", "fogvm/boottime", "fogvm/guest", "fogvm/reconcile/plan", "wg/...", "p2p/panics"}, "the one place where the leaves meet"},
