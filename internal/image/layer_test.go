@@ -49,6 +49,7 @@ var layerTraps = []struct {
 	{"folder replaces a link", items{folder("lib"), file("lib/.wh..wh..opq", ""), file("lib/a", "1")}, "lib/(opaque) lib/a=1"},
 	{"link replaces a folder", items{symlink("etc", "usr/lib"), file("etc/.wh.libc", "")}, "etc->usr/lib"},
 	{"long names", items{file(longName, "1"), hardLink("o", longName), symlink("p", longName)}, longName + "=1 o=1 p->" + longName},
+	{"link targets beyond plain tar", items{symlink("a", "/é").WithOwner(1000660000, 3000000), symlink("b", "../"+longName)}, "a->/é(777 1000660000:3000000) b->../" + longName},
 	{"odd names", items{file(" é\n=", "1"), file("..a", "2"), file("\xff", "3")}, " é\n==1 ..a=2 \xff=3"},
 }
 
