@@ -304,7 +304,7 @@ func readLower(upper, name string) (text []byte, there bool, err error) {
 	case err != nil || !st.IsDir(): // a whiteout, say
 		return nil, err == nil, err
 	}
-	hides, err := isOpaque(filepath.Join(upper, dir))
+	hides, err := isOpaque(filepath.Join(upper, dir), os.Geteuid() != 0)
 	if err != nil {
 		return nil, false, err
 	}

@@ -42,12 +42,7 @@ func (s *planned) borrow(err error) string {
 // makeFolders makes what packages want in the folders that are empty at each start. What
 // cannot be made is missing in the step, as it was before.
 func makeFolders(add accounts) error {
-	root, err := os.OpenRoot("/")
-	if err != nil {
-		return err
-	}
-	defer root.Close()
-	img, err := accountsIn(root)
+	img, err := accountsIn("/")
 	if err != nil {
 		return err
 	}

@@ -1,4 +1,5 @@
 // Package build executes a Formfile on a base, in a sandbox, and gives a pack.
+// BuildImage executes a compiled Dockerfile in the same sandbox, with the same cache.
 //
 // Each COPY, INSTALL and RUN is a step: an overlay on the base and the steps
 // before it, whose difference becomes one squashfs layer. Steps are cached by

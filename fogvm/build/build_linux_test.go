@@ -35,7 +35,7 @@ func describe(t *testing.T, dir, path string) string {
 		}
 		s += " -> " + to
 	}
-	if opaque, err := isOpaque(path); err != nil {
+	if opaque, err := isOpaque(path, false); err != nil {
 		t.Fatal(err)
 	} else if opaque {
 		s += " (opaque)"

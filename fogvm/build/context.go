@@ -307,9 +307,13 @@ func (c *buildContext) addFile(set *copySet, from, to string, st fs.FileInfo) er
 	set.entries = append(set.entries, e)
 	c.tellSavedLink(from, n, head.buf.String())
 	if looksLikeCredential(from, head.buf.Bytes()) {
-		c.warn("%s looks like a credential, and every member can read a pack: use form secret set, or list it in %s", from, c.ignoreName)
+		c.warnCredential(from)
 	}
 	return nil
+}
+
+func (c *buildContext) warnCredential(name string) {
+	c.warn("%s looks like a credential, and every member can read a pack: use form secret set, or list it in %s", name, c.ignoreName)
 }
 
 // tellSavedLink warns of a link that git on Windows, an archive or a copy saved as a

@@ -27,7 +27,8 @@ type excluder interface {
 // dockerRules are the patterns of a .dockerignore, matched by Docker's own code: they
 // begin at the context's root, and ! takes back what is below an excluded directory.
 type dockerRules struct {
-	pm *patternmatcher.PatternMatcher
+	pm       *patternmatcher.PatternMatcher
+	patterns []string
 	// back are the patterns with !, as far as they are plain text.
 	back []string
 }
@@ -46,7 +47,7 @@ func parseDockerIgnore(text string) (*dockerRules, error) {
 	if len(patterns) > maxIgnoreRules {
 		return nil, bad(1, "more than %d patterns", maxIgnoreRules)
 	}
-	r := &dockerRules{}
+	r := &dockerRules{patterns: patterns}
 	for _, p := range patterns {
 		// One by one first: the matcher does not say which pattern is wrong.
 		if pm, err := patternmatcher.New([]string{p}); err != nil {

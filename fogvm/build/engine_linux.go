@@ -45,7 +45,7 @@ func Build(ctx context.Context, opts Options) (_ *Result, err error) {
 		return nil, err
 	}
 	defer closeWith(w.close, &err)
-	b := &builder{Options: opts, ctxDir: bctx, ws: w, plan: planSteps(opts.File), counted: map[string]account{}}
+	b := &builder{Options: opts, sources: newSources(w, bctx, opts.Store, opts.Secrets), plan: planSteps(opts.File), counted: map[string]account{}}
 	if err := b.openBase(ctx, base); err != nil {
 		return nil, err
 	}
@@ -96,10 +96,10 @@ func (o *Options) check() error {
 		o.Logger = slog.New(slog.DiscardHandler)
 	}
 	if o.maxLayers == 0 {
-		o.maxLayers = MaxLayers
+		o.maxLayers = max(1, min(MaxLayers, maxImagePackLayers-len(o.Image)))
 	}
 	if o.CacheBytes == 0 {
-		o.CacheBytes = 10 << 30
+		o.CacheBytes = defaultCacheBytes
 	}
 	return nil
 }
@@ -107,8 +107,7 @@ func (o *Options) check() error {
 // A builder is one Build.
 type builder struct {
 	Options
-	ctxDir *buildContext
-	ws     *workspace
+	*sources
 
 	stack  stack         // base and what the steps so far made
 	layers []store.Entry // of stack.Lowers, topmost first
@@ -119,9 +118,10 @@ type builder struct {
 	// counted are the numbers that steps so far used for users of the Formfile.
 	counted map[string]account
 
-	plan     []planned
-	cached   int
-	warnings []string
+	plan        []planned
+	mountInputs []*tree // of the step under way
+	cached      int
+	warnings    []string
 }
 
 // baseInfo is what the builder knows of a base without mounting it.
@@ -133,6 +133,9 @@ type baseInfo struct {
 
 // openBase finds out how to use the base's file system here, and its names.
 func (b *builder) openBase(ctx context.Context, base *store.Base) error {
+	if b.File.Image != "" {
+		return b.openImage(ctx)
+	}
 	image, err := b.Store.Path(base.Rootfs)
 	if err != nil {
 		return fmt.Errorf("root file system of base %s: %w", b.Base, err)
@@ -171,6 +174,21 @@ func (b *builder) openBase(ctx context.Context, base *store.Base) error {
 		return err
 	}
 	return whole.Write(infoFile, text, 0o600)
+}
+
+// openImage is openBase for a Formfile that builds on a container image.
+func (b *builder) openImage(ctx context.Context) (err error) {
+	image := imageTree(b.Image)
+	if b.stack, err = b.openTree(ctx, image); err != nil {
+		return err
+	}
+	rep, err := b.inspect(ctx)
+	if err != nil {
+		return fmt.Errorf("look into the image: %w", err)
+	}
+	b.digest, b.base = image.id, baseInfo{*rep.Accounts, rep.HasCA, rep.Systemd}
+	b.users = assignUIDs(b.File.Users, b.base.Accounts)
+	return nil
 }
 
 func (b *builder) inspect(ctx context.Context) (reply, error) {
@@ -231,6 +249,9 @@ func (b *builder) resolve() error {
 				}
 			}
 		}
+		if err := b.checkInputs(mountsNode(s.step)); err != nil {
+			errs = append(errs, &ContextError{b.File.Source, s.step.Pos, err.Error()})
+		}
 		if known && s.runsAs() != "" {
 			if err := b.checkUser(s.step.User, s.step.UserPos, b.base.Accounts, b.users); err != nil {
 				errs = append(errs, err)
@@ -258,7 +279,10 @@ func (b *builder) runSteps(ctx context.Context) error {
 		if err := b.number(s); err != nil {
 			return err
 		}
-		key := s.key(b.Base, prev, s.users)
+		key, err := b.addMounts(ctx, s, s.key(b.Base, prev, s.users))
+		if err != nil {
+			return b.blame(s, info, err)
+		}
 		c, err := b.cachedStep(ctx, key)
 		if err != nil {
 			return fmt.Errorf("check the cache of step %d: %w", info.Index, err)
@@ -282,6 +306,18 @@ func (b *builder) runSteps(ctx context.Context) error {
 		b.Reporter.StepDone(info, out)
 	}
 	return nil
+}
+
+// addMounts finds the content of a step's mounts, and returns its key with them.
+func (b *builder) addMounts(ctx context.Context, s *planned, key string) (_ string, err error) {
+	if len(s.step.Mounts) == 0 {
+		return key, nil
+	}
+	node := mountsNode(s.step)
+	if b.mountInputs, err = b.findInputs(ctx, node, false); err != nil {
+		return "", err
+	}
+	return stepKey(key, node, b.mountInputs)
 }
 
 // cachedStep gives a step that need not run, or nil.
@@ -354,7 +390,7 @@ func (b *builder) mergeTail(ctx context.Context) error {
 	if n < 2 {
 		return nil
 	}
-	key := mergeKey(b.Base, b.layers, n)
+	key := mergeKey(b.Base, slices.Concat(b.layers, b.Image), n)
 	c, ok := b.ws.lookup(key, b.Store)
 	if !ok {
 		dir, err := b.ws.stepDir()

@@ -20,6 +20,7 @@ func (b *builder) finish(ctx context.Context) (*Result, error) {
 	if err != nil {
 		return nil, err
 	}
+	b.layers = append(b.layers, b.Image...)
 	res := &Result{Steps: len(b.plan), CachedSteps: b.cached, Layers: b.layers}
 	res.Root = store.Root{Name: b.File.Name, Description: b.File.Description, Base: b.Base, Layers: b.layers, Run: run}
 	if res.CID, err = b.Store.PutPack(ctx, res.Root, b.Key); err != nil {

@@ -16,8 +16,15 @@ var (
 	refused = regexp.MustCompile(`(?i)(could not read (username|password)|permission denied \(publickey|authentication (failed|required)|\b(401 unauthorized|403 forbidden|E401|E403)\b|invalid credentials|host key verification failed)`)
 )
 
+// missingSecret starts the message about a secret that a step requires.
+const missingSecret = "RUN needs the secret "
+
 // Hint says what to do next.
 func (e *ContextError) Hint() string {
+	if rest, ok := strings.CutPrefix(e.Msg, missingSecret); ok {
+		id, _, _ := strings.Cut(rest, ",")
+		return "give it from a file with --build-secret id=" + id + ",src=FILE, or from a variable with --build-secret id=" + id + ",env=NAME"
+	}
 	if strings.HasPrefix(e.Msg, "COPY ") {
 		return "paths are relative to the folder that is built, and cannot leave it"
 	}
@@ -27,7 +34,7 @@ func (e *ContextError) Hint() string {
 // Hint says what to do about the failure.
 func (e *StepError) Hint() string {
 	if wantsSecret.MatchString(strings.Join(e.Step.Run, " ")) || refused.MatchString(e.Tail) {
-		return "a step cannot be given a credential yet: fetch what needs one before the build, and COPY the files; do not write it into the Formfile, as every member can read a pack"
+		return "if the step needs a credential, write RUN --mount=type=secret,id=token,env=TOKEN and build with --build-secret id=token,src=FILE; do not use ENV or COPY for it, as every member can read a pack"
 	}
 	if enablesNow.MatchString(strings.Join(e.Step.Run, " ")) {
 		return "no service runs while a pack is built: write systemctl enable without --now, and it starts with the machine"

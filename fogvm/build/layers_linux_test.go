@@ -150,7 +150,7 @@ func TestManySockets(t *testing.T) {
 		}
 		defer l.Close()
 	}
-	rep, err := packLayer(&packRequest{Uppers: []string{dir}}, "")
+	rep, err := packLayer(&packRequest{Uppers: []string{dir}}, "", false)
 	if err != nil || len(rep.Warnings) != maxSkipped+1 || rep.Warnings[maxSkipped] != "5 more sockets and devices are left out" {
 		t.Errorf("%v, %q", err, rep.Warnings)
 	}

@@ -52,6 +52,9 @@ func (l *loans) takeBack() error {
 // none, and for INSTALL the package cache and a ban on starting services.
 func lend(r *runRequest) (*loans, error) {
 	l := &loans{}
+	if r.Docker {
+		return l, nil
+	}
 	if err := os.WriteFile(aptConf, []byte(aptConfig), 0o644); err != nil {
 		return l, err
 	}
@@ -118,7 +121,7 @@ func (l *loans) lendResolv(text []byte) error {
 	st, err := os.Lstat(resolv)
 	switch {
 	case errors.Is(err, fs.ErrNotExist):
-		if err := l.makeFile(resolv, nil, 0o644); err != nil {
+		if err := l.makeMountPoint(resolv, false); err != nil {
 			return err
 		}
 	case err != nil:

@@ -15,10 +15,10 @@ import (
 var volatilePath = regexp.MustCompile(`/(?:run|tmp|dev/shm)/[A-Za-z0-9._+-][A-Za-z0-9._/+-]*`)
 
 // lostFiles warns of what a RUN names and leaves in a folder that is empty whenever
-// the instance starts. What it only leaves there, as most tools do, is no loss. Start is
-// the entrypoint as a shell has it, and owner the USER that runs it: only root can make
-// a folder in /run.
-func lostFiles(commands [][]string, start, owner string) (warnings []string) {
+// the instance starts. What it only leaves there, as most tools do, is no loss, and neither
+// is a mount. Only root can make a folder in /run, so the advice depends on r.Owner.
+func lostFiles(r *runRequest) (warnings []string) {
+	commands, start, owner := r.Commands, r.Start, r.Owner
 	var seen []string
 	packages := sync.OnceValue(func() []tmpfiles.Item {
 		items, _ := tmpfiles.Load("/", nil) // what is wrong there is no fault of the step
@@ -27,7 +27,8 @@ func lostFiles(commands [][]string, start, owner string) (warnings []string) {
 	for _, argv := range commands {
 		for _, p := range volatilePath.FindAllString(strings.Join(argv, " "), 1000) {
 			p = path.Clean(p)
-			if slices.Contains(seen, p) || len(warnings) == maxSkipped {
+			mounted := slices.ContainsFunc(r.Mounts, func(m mountRequest) bool { return inside(p, m.Target) || inside(m.Target, p) })
+			if mounted || slices.Contains(seen, p) || len(warnings) == maxSkipped {
 				continue
 			}
 			seen = append(seen, p)

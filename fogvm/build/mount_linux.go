@@ -33,24 +33,32 @@ func mountStack(s stack) (*mounted, error) {
 	}
 	m := &mounted{dir: s.Scratch}
 	for i, l := range s.Lowers {
-		name := fmt.Sprintf("l%d", i)
-		if err := m.bind(l, name); err != nil {
+		if err := m.addLower(l, fmt.Sprintf("l%d", i), false); err != nil {
 			return nil, err
 		}
-		m.lowers = append(m.lowers, name)
 	}
-	if s.IsImage {
-		if err := m.mkdir("base"); err != nil {
+	for i, layer := range s.Layers {
+		st, err := os.Stat(layer)
+		if err != nil {
 			return nil, err
 		}
-		if err := mountLoop(s.Base, m.path("base")); err != nil {
+		if err := m.addLower(layer, fmt.Sprintf("i%d", i), !st.IsDir()); err != nil {
 			return nil, err
 		}
-	} else if err := m.bind(s.Base, "base"); err != nil {
-		return nil, err
 	}
-	m.lowers = append(m.lowers, "base")
-	return m, nil
+	return m, m.addLower(s.Base, "base", s.IsImage)
+}
+
+// addLower mounts a squashfs image or a directory below the ones so far.
+func (m *mounted) addLower(from, name string, isImage bool) error {
+	m.lowers = append(m.lowers, name)
+	if !isImage {
+		return m.bind(from, name)
+	}
+	if err := m.mkdir(name); err != nil {
+		return err
+	}
+	return mountLoop(from, m.path(name))
 }
 
 func (m *mounted) path(name string) string { return filepath.Join(m.dir, name) }
@@ -172,39 +180,44 @@ func tryLoop(n int, f *os.File, at string) error {
 	return nil
 }
 
-// enterRoot makes "root" the root directory, with a minimal /dev, a /proc that
-// shows and changes nothing of the host, and empty /tmp and /run.
-// The host's directories lend are bound below lendDir.
-func (m *mounted) enterRoot(lend map[string]string) error {
+// kernelDirs are the directories of / that no layer holds, not even a Dockerfile's.
+var kernelDirs = []string{"proc", "sys", "dev"}
+
+// enterRoot makes "root" the root directory, with a minimal /dev and a /proc that
+// shows and changes nothing of the host. A Formfile's step also gets empty /tmp and
+// /run, and the host's directories that it is lent below lendDir.
+func (m *mounted) enterRoot(r *runRequest) error {
 	root := m.path("root")
-	if err := mkVolatile(root); err != nil {
-		return err
+	for _, d := range kernelDirs {
+		if err := mkdirInRoot(root, d); err != nil {
+			return err
+		}
 	}
 	if err := m.mountDev(filepath.Join(root, "dev")); err != nil {
 		return err
 	}
-	mounts := []struct {
-		fs, at string
-		flags  uintptr
-		opts   string
-	}{
-		{"proc", "proc", unix.MS_NOSUID | unix.MS_NODEV | unix.MS_NOEXEC, ""},
-		{"tmpfs", "tmp", unix.MS_NOSUID | unix.MS_NODEV, "mode=1777"},
-		{"tmpfs", "run", unix.MS_NOSUID | unix.MS_NODEV, "mode=0755"},
-	}
-	for _, x := range mounts {
-		if err := unix.Mount(x.fs, filepath.Join(root, x.at), x.fs, x.flags, x.opts); err != nil {
-			return fmt.Errorf("%w: mount /%s: %w", errMachine, x.at, err)
-		}
+	if err := unix.Mount("proc", filepath.Join(root, "proc"), "proc", unix.MS_NOSUID|unix.MS_NODEV|unix.MS_NOEXEC, ""); err != nil {
+		return fmt.Errorf("%w: mount /proc: %w", errMachine, err)
 	}
 	if err := maskProc(filepath.Join(root, "proc")); err != nil {
 		return err
+	}
+	if r.Docker {
+		return pivot(root)
+	}
+	if err := mkVolatile(root); err != nil {
+		return err
+	}
+	for dir, mode := range map[string]string{"tmp": "mode=1777", "run": "mode=0755"} {
+		if err := unix.Mount("tmpfs", filepath.Join(root, dir), "tmpfs", unix.MS_NOSUID|unix.MS_NODEV, mode); err != nil {
+			return fmt.Errorf("%w: mount /%s: %w", errMachine, dir, err)
+		}
 	}
 	at := filepath.Join(root, lendDir)
 	if err := os.Mkdir(at, 0o755); err != nil {
 		return err
 	}
-	for name, from := range lend {
+	for name, from := range r.hostDirs() {
 		if err := bindDir(from, filepath.Join(at, name)); err != nil {
 			return err
 		}

@@ -3,6 +3,7 @@ package build
 import (
 	"archive/tar"
 	"bytes"
+	"cmp"
 	"crypto/sha256"
 	"encoding/hex"
 	"errors"
@@ -31,6 +32,9 @@ import (
 type packer struct {
 	low     string // the file system below, "" when an opaque directory hides it
 	started int64
+	latest  int64 // the time of new files
+	docker  bool  // see packRequest
+	userns  bool
 	entries []packEntry
 	inodes  map[[2]uint64]string // first path of each inode with several links
 	bytes   int64
@@ -52,8 +56,8 @@ type packEntry struct {
 	link     string // hard link to this earlier entry
 }
 
-func packLayer(req *packRequest, low string) (reply, error) {
-	p := &packer{low: low, started: req.Started, inodes: map[[2]uint64]string{}}
+func packLayer(req *packRequest, low string, userns bool) (reply, error) {
+	p := &packer{low: low, started: req.Started, latest: cmp.Or(req.Latest, Epoch), docker: req.Docker, userns: userns, inodes: map[[2]uint64]string{}}
 	if err := p.dir("", req.Uppers, low); err != nil {
 		return reply{}, fmt.Errorf("pack layer: %w", err)
 	}
@@ -108,7 +112,7 @@ func (p *packer) dir(rel string, tops []string, low string) error {
 	}
 	sorted := make([]string, 0, len(names))
 	for n := range names {
-		if rel != "" || !slices.Contains(formfile.VolatileDirs, n) {
+		if !p.leavesOut(rel, n) {
 			sorted = append(sorted, n)
 		}
 	}
@@ -119,6 +123,20 @@ func (p *packer) dir(rel string, tops []string, low string) error {
 		}
 	}
 	return nil
+}
+
+// buildLogs differ from run to run, and no program needs them. A Dockerfile's later steps
+// still see them.
+var buildLogs = []string{
+	"var/cache/ldconfig/aux-cache", "var/log/alternatives.log", "var/log/apk.log", "var/log/apt/eipp.log.xz", "var/log/apt/history.log",
+	"var/log/apt/term.log", "var/log/dpkg.log", "root/.npm/_logs", "root/.wget-hsts",
+}
+
+func (p *packer) leavesOut(dir, name string) bool {
+	if p.docker {
+		return dir == "" && slices.Contains(kernelDirs, name) || slices.Contains(buildLogs, dir+"/"+name)
+	}
+	return dir == "" && slices.Contains(formfile.VolatileDirs, name)
 }
 
 // child packs one name: the topmost of tops that has it decides what it is,
@@ -143,7 +161,7 @@ func (p *packer) child(rel, name string, tops []string, low string) error {
 			break
 		}
 		dirs = append(dirs, src)
-		if opaque, err := isOpaque(src); err != nil {
+		if opaque, err := isOpaque(src, p.userns); err != nil {
 			return err
 		} else if opaque {
 			hidden = true
@@ -251,20 +269,19 @@ func isWhiteout(st *unix.Stat_t) bool {
 	return st.Mode&unix.S_IFMT == unix.S_IFCHR && st.Rdev == 0
 }
 
-// isOpaque reads the mark in either spelling; an overlay in a user namespace
-// writes the second.
-func isOpaque(dir string) (bool, error) {
-	for _, name := range []string{"trusted.overlay.opaque", "user.overlay.opaque"} {
-		var buf [8]byte
-		n, err := unix.Lgetxattr(dir, name, buf[:])
-		switch {
-		case err == nil && string(buf[:n]) == "y":
-			return true, nil
-		case err != nil && !errors.Is(err, unix.ENODATA) && !errors.Is(err, unix.EOPNOTSUPP) && !errors.Is(err, unix.EPERM):
-			return false, fmt.Errorf("read %s: %w", name, err)
-		}
+// isOpaque reads the mark that this build's overlay writes. The other spelling means nothing:
+// as root, the overlay copies it up from the layers of an image like any attribute.
+func isOpaque(dir string, userns bool) (bool, error) {
+	name := "trusted.overlay.opaque"
+	if userns {
+		name = "user.overlay.opaque"
 	}
-	return false, nil
+	var buf [8]byte
+	n, err := unix.Lgetxattr(dir, name, buf[:])
+	if err := ignoreErrno(err, unix.ENODATA, unix.EOPNOTSUPP, unix.EPERM); err != nil {
+		return false, fmt.Errorf("read %s: %w", name, err)
+	}
+	return err == nil && string(buf[:n]) == "y", nil
 }
 
 // readXattrs gives the attributes that belong to an image: file capabilities
@@ -370,11 +387,11 @@ func openFile(name string) (*os.File, error) {
 }
 
 // mtime is the time of an entry: files that came with older times (those of
-// packages) keep them, and whatever this step made gets Epoch.
+// packages) keep them, and whatever this step made gets one fixed time.
 func (p *packer) mtime(st *unix.Stat_t) time.Time {
 	t := st.Mtim.Sec
 	if t > Epoch || t >= p.started || t < 0 {
-		t = Epoch
+		t = p.latest
 	}
 	return time.Unix(t, 0).UTC()
 }
@@ -393,6 +410,9 @@ func (p *packer) write(tw *tar.Writer, e *packEntry) (err error) {
 	}
 	if e.opaque {
 		h.PAXRecords["SCHILY.xattr.trusted.overlay.opaque"] = "y"
+		if p.docker { // a Formfile may be built on this layer without root
+			h.PAXRecords["SCHILY.xattr.user.overlay.opaque"] = "y"
+		}
 	}
 	switch e.st.Mode & unix.S_IFMT {
 	case unix.S_IFDIR:

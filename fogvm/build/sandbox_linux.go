@@ -85,6 +85,18 @@ func serve(req *request) (reply, error) {
 		return serveInspect(req)
 	case modeExtract:
 		return reply{}, extract(req)
+	case modeActions:
+		return reply{}, serveActions(req)
+	case modeProbe:
+		_, err := mountStack(req.Stack)
+		return reply{}, err
+	case modeExtractLayer:
+		if err := extract(req); err != nil {
+			return reply{}, err
+		}
+		return measureTree(req.Target)
+	case modeMeasure:
+		return measureTree(req.Target)
 	case modeRemove:
 		return reply{}, os.RemoveAll(req.Target)
 	case modeSquash:
@@ -115,7 +127,15 @@ func serveInRoot(req *request) (reply, error) {
 		}
 		return reply{}, unpackCopy(req.Copy, os.Stdin)
 	}
-	if err := m.enterRoot(req.Run.hostDirs()); err != nil {
+	if req.Run.NoNetwork {
+		if err := startLoopback(); err != nil {
+			return reply{}, fmt.Errorf("%w: start the loopback interface: %w", errMachine, err)
+		}
+	}
+	if err := m.openMounts(req.Run.Mounts, req.Userns); err != nil {
+		return reply{}, err
+	}
+	if err := m.enterRoot(req.Run); err != nil {
 		return reply{}, err
 	}
 	return runCommands(req.Run)
@@ -136,7 +156,7 @@ func servePack(req *request) (reply, error) {
 	if err != nil {
 		return reply{}, err
 	}
-	return packLayer(req.Pack, low)
+	return packLayer(req.Pack, low, req.Userns)
 }
 
 // serveSquash makes a tar stream an image, as root of the sandbox: see squash.
@@ -148,48 +168,6 @@ func serveSquash(req *packRequest) (reply, error) {
 		return err
 	})
 	return reply{Digest: hex.EncodeToString(sum.Sum(nil))}, err
-}
-
-func serveInspect(req *request) (reply, error) {
-	m, err := mountStack(req.Stack)
-	if err != nil {
-		return reply{}, err
-	}
-	root, err := os.OpenRoot(m.path("base"))
-	if err != nil {
-		return reply{}, err
-	}
-	defer root.Close()
-	a, err := accountsIn(root)
-	if err != nil {
-		return reply{}, err
-	}
-	_, noCA := root.Stat(strings.TrimPrefix(caBundle, "/"))
-	_, noSystemd := root.Stat(strings.TrimPrefix(systemdPath, "/"))
-	return reply{Accounts: &a, HasCA: noCA == nil, Systemd: noSystemd == nil}, nil
-}
-
-// accountsIn reads the names of an image; one without /etc/passwd has none.
-func accountsIn(root *os.Root) (accounts, error) {
-	var texts [2]io.Reader
-	for i, name := range []string{"etc/passwd", "etc/group"} {
-		b, err := root.ReadFile(name)
-		if err != nil && !errors.Is(err, fs.ErrNotExist) {
-			return accounts{}, fmt.Errorf("read /%s of the image: %w", name, err)
-		}
-		texts[i] = strings.NewReader(string(b))
-	}
-	return readAccounts(texts[0], texts[1])
-}
-
-// extract unpacks an image where it cannot be mounted.
-func extract(req *request) error {
-	cmd := exec.Command("unsquashfs", "-no-progress", "-quiet", "-force", "-dest", req.Target, req.Stack.Base)
-	out, err := cmd.CombinedOutput()
-	if err != nil {
-		return fmt.Errorf("%w: unsquashfs: %w: %s", errMachine, err, lastLine(out))
-	}
-	return nil
 }
 
 func lastLine(b []byte) string {
@@ -283,16 +261,20 @@ func runCommands(r *runRequest) (rep reply, err error) {
 	if err != nil {
 		return rep, errors.Join(err, loans.takeBack())
 	}
+	r.Env = environ(r.Env, r.SecretEnv)
 	for _, d := range append(r.Mkdirs, r.Dir) {
 		if err := mkdirs(d, homes); err != nil {
 			return rep, errors.Join(&inputError{d, "WORKDIR " + d + ": " + err.Error()}, loans.takeBack())
 		}
 	}
-	if err := dropPrivileges(); err != nil {
+	if err := loans.attachMounts(r.Mounts, r.Dir); err != nil {
 		return rep, errors.Join(err, loans.takeBack())
 	}
-	if err = runAll(r, who, &rep); err == nil && rep.ExitCode == 0 && !r.Install {
-		rep.Warnings = lostFiles(r.Commands, r.Start, r.Owner)
+	if err := dropPrivileges(r.Docker); err != nil {
+		return rep, errors.Join(err, loans.takeBack())
+	}
+	if err = runAll(r, who, &rep); err == nil && rep.ExitCode == 0 && !r.Install && !r.Docker {
+		rep.Warnings = lostFiles(r)
 	}
 	return rep, errors.Join(err, killRest(), loans.takeBack())
 }
@@ -318,7 +300,9 @@ var keptCaps = []uintptr{
 	unix.CAP_SETUID, unix.CAP_NET_BIND_SERVICE, unix.CAP_SYS_CHROOT, unix.CAP_SETFCAP, unix.CAP_AUDIT_WRITE,
 }
 
-func dropPrivileges() error {
+// dropPrivileges bounds the capabilities of all commands. If set-uid programs such as sudo are
+// allowed, they gain no more than a step that runs as root has.
+func dropPrivileges(allowSetUID bool) error {
 	keep := map[uintptr]bool{}
 	for _, c := range keptCaps {
 		keep[c] = true
@@ -335,8 +319,10 @@ func dropPrivileges() error {
 			return fmt.Errorf("%w: drop capability %d: %w", errMachine, c, err)
 		}
 	}
-	if err := unix.Prctl(unix.PR_SET_NO_NEW_PRIVS, 1, 0, 0, 0); err != nil {
-		return fmt.Errorf("%w: no_new_privs: %w", errMachine, err)
+	if !allowSetUID {
+		if err := unix.Prctl(unix.PR_SET_NO_NEW_PRIVS, 1, 0, 0, 0); err != nil {
+			return fmt.Errorf("%w: no_new_privs: %w", errMachine, err)
+		}
 	}
 	for which, n := range map[int]uint64{unix.RLIMIT_CORE: 0, unix.RLIMIT_NOFILE: 65536} {
 		var cur unix.Rlimit
@@ -364,7 +350,7 @@ func runOne(argv, env []string, dir string, stdout *os.File, who *syscall.Creden
 	}
 	defer null.Close()
 	pid, err := syscall.ForkExec(path, argv, &syscall.ProcAttr{Dir: dir, Env: env, Files: []uintptr{null.Fd(), stdout.Fd(), 2}, Sys: &syscall.SysProcAttr{Credential: who}})
-	if err != nil && who != nil {
+	if errors.Is(err, fs.ErrPermission) && who != nil && who.Uid != 0 {
 		fmt.Fprintf(os.Stderr, "USER may not run %s in %s: %v\n", argv[0], dir, err)
 		return 126, nil
 	}

@@ -1,5 +1,7 @@
 package build
 
+import "github.com/formthefog/formation/internal/buildplan"
+
 // The helper processes: the builder's own binary, started again with a marker
 // as its name. What they are asked comes as JSON on fd 3, what they answer goes
 // as JSON to fd 4.
@@ -18,6 +20,11 @@ const (
 	modeExtract = "extract" // unpack a squashfs image into a directory
 	modeRemove  = "remove"  // delete a directory tree
 	modeSquash  = "squash"  // make a tar stream (stdin) a squashfs image
+
+	modeActions      = "actions"       // do COPY, ADD or WORKDIR of a Dockerfile
+	modeProbe        = "probe"         // mount the stack, to see whether this machine can
+	modeExtractLayer = "extract-layer" // as modeExtract, with the marks of an overlay
+	modeMeasure      = "measure"       // add up the sizes in a directory tree
 )
 
 // A stack is the file systems of a step, below its own.
@@ -25,6 +32,7 @@ type stack struct {
 	Base    string   `json:"base"`              // squashfs image or directory
 	IsImage bool     `json:"is_image"`          // Base is an image, to be mounted by loop
 	Lowers  []string `json:"lowers"`            // differences of the earlier steps, topmost first
+	Layers  []string `json:"layers"`            // of a container image, between Lowers and Base: squashfs images or directories
 	Scratch string   `json:"scratch,omitempty"` // an empty directory to mount things on
 }
 
@@ -38,7 +46,25 @@ type request struct {
 	Run    *runRequest  `json:"run,omitempty"`
 	Copy   *copyRequest `json:"copy,omitempty"`
 	Pack   *packRequest `json:"pack,omitempty"`
-	Target string       `json:"target,omitempty"` // extract, remove
+	Target string       `json:"target,omitempty"` // extract, remove, measure
+
+	Actions []actionRequest `json:"actions,omitempty"`
+}
+
+// An actionRequest is an action with the file system that it reads.
+type actionRequest struct {
+	buildplan.Action
+	Stack stack
+}
+
+// A mountRequest is a mount with its content.
+type mountRequest struct {
+	buildplan.Mount
+	Stack   stack  // of a bind
+	Dir     string // a cache; of a bind, as request.Work
+	Content []byte // of a secret
+
+	fd int // in the helper: the mount before it is attached
 }
 
 // A runRequest is a list of commands, run until one fails.
@@ -61,6 +87,11 @@ type runRequest struct {
 	Owner    string     `json:"owner"`    // who runs the entrypoint, for what is told; "": root
 	AptLists string     `json:"apt_lists"`
 	AptDebs  string     `json:"apt_debs"`
+
+	Mounts    []mountRequest `json:"mounts"`
+	SecretEnv []string       `json:"secret_env"` // wins over all other variables
+	Docker    bool           `json:"docker"`     // a step of a Dockerfile: nothing but Mounts is lent
+	NoNetwork bool           `json:"no_network"`
 }
 
 // A copyRequest says where the files of the tar stream go.
@@ -81,6 +112,7 @@ type packRequest struct {
 	Image   string   `json:"image"`   // the squashfs image to write, if anything changed; "": only the digest
 	Started int64    `json:"started"` // Unix seconds; younger files are of this step
 	Latest  int64    `json:"latest"`  // Unix seconds; younger files get this time. 0: Epoch
+	Docker  bool     `json:"docker"`  // of a Dockerfile: /tmp and /run belong to the layer
 }
 
 // A reply is a helper's answer.

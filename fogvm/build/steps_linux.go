@@ -96,9 +96,9 @@ func (b *builder) runCommand(ctx context.Context, s *planned, info StepInfo, dir
 	}
 	last := &tail{}
 	out := io.MultiWriter(last, reporterWriter{b.Reporter})
-	rep, err := b.ws.spawn.do(ctx, call{network: network, stdout: out, stderr: out, req: request{
+	rep, err := b.runWithMounts(ctx, call{network: network, stdout: out, stderr: out, req: request{
 		Mode: modeRun, Stack: b.stackIn(dir), Work: filepath.Join(dir, "fs"), Run: run,
-	}})
+	}}, mountsNode(s.step).Mounts(), b.mountInputs)
 	b.warnings = append(b.warnings, rep.Warnings...)
 	switch {
 	case err != nil:
@@ -156,19 +156,12 @@ func (w reporterWriter) Write(p []byte) (int, error) {
 
 // lendHost adds what a step on the host's network needs: name servers, proxies
 // and, for a base without them, CA certificates.
-func (b *builder) lendHost(run *runRequest) error {
-	text, err := os.ReadFile("/etc/resolv.conf")
-	if err != nil && !errors.Is(err, fs.ErrNotExist) {
-		return fmt.Errorf("read the host's name servers: %w", err)
+func (b *builder) lendHost(run *runRequest) (err error) {
+	if run.Resolv, err = readNameServers(); err != nil {
+		return err
 	}
-	run.Resolv = text
-	var host []string
+	host := hostProxies()
 	defer func() { run.Env = environ(host, run.Env) }()
-	for _, k := range proxyVars {
-		if v := os.Getenv(k); v != "" {
-			host = append(host, k+"="+v)
-		}
-	}
 	if b.base.HasCA {
 		return nil
 	}
@@ -181,4 +174,21 @@ func (b *builder) lendHost(run *runRequest) error {
 		host = append(host, k+"="+lentCA)
 	}
 	return nil
+}
+
+func readNameServers() ([]byte, error) {
+	text, err := os.ReadFile(resolv)
+	if err != nil && !errors.Is(err, fs.ErrNotExist) {
+		return nil, fmt.Errorf("read the host's name servers: %w", err)
+	}
+	return text, nil
+}
+
+func hostProxies() (env []string) {
+	for _, k := range proxyVars {
+		if v := os.Getenv(k); v != "" {
+			env = append(env, k+"="+v)
+		}
+	}
+	return env
 }

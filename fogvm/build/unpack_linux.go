@@ -53,12 +53,8 @@ func unpackCopy(req *copyRequest, from io.Reader) error {
 func unpack(req *copyRequest, from io.Reader) error {
 	u := &unpacker{req: req, homes: homesOf(req.Users)}
 	if req.Chown != "" {
-		root, err := os.OpenRoot("/")
+		img, err := accountsIn("/")
 		if err != nil {
-			return err
-		}
-		img, err := accountsIn(root)
-		if err := errors.Join(err, root.Close()); err != nil {
 			return err
 		}
 		uid, gid, err := img.owner("--chown=", req.Chown, req.Users)

@@ -1,10 +1,10 @@
 package build
 
 import (
+	"bytes"
 	"fmt"
 	"os"
 	"slices"
-	"strings"
 	"syscall"
 
 	"github.com/formthefog/formation/store/run"
@@ -16,17 +16,13 @@ func enterAccount(r *runRequest, homes homes) (*syscall.Credential, error) {
 	if r.User == "" {
 		return nil, nil
 	}
-	var texts [2]string
-	for i, name := range []string{"/etc/passwd", "/etc/group"} {
-		text, err := os.ReadFile(name)
-		if err != nil {
-			return nil, fmt.Errorf("USER %s: %w", r.User, err)
-		}
-		texts[i] = string(text)
-	}
-	a, err := run.FindAccount(r.User, texts[0], texts[1])
+	passwd, group, err := readAccountFiles("/")
 	if err != nil {
-		return nil, err
+		return nil, fmt.Errorf("USER %s: %w", r.User, err)
+	}
+	a, err := run.FindAccount(r.User, string(passwd), string(group))
+	if err != nil {
+		return nil, refuse("USER %s: the image has no such user or group; make it in an earlier step, or write a number", r.User)
 	}
 	r.Env = environ(r.Env, a.Environ(), r.OwnEnv)
 	if _, ours := homes[a.Home]; ours { // the guest would make it, which is too late here
@@ -46,7 +42,7 @@ func enterAccount(r *runRequest, homes homes) (*syscall.Credential, error) {
 	for _, g := range a.Groups {
 		who.Groups = append(who.Groups, uint32(g))
 	}
-	known, err := readAccounts(strings.NewReader(texts[0]), strings.NewReader(texts[1]))
+	known, err := readAccounts(bytes.NewReader(passwd), bytes.NewReader(group))
 	for _, name := range r.Groups {
 		if g, ok := known.Groups[name]; ok && !slices.Contains(who.Groups, uint32(g)) {
 			who.Groups = append(who.Groups, uint32(g))

@@ -190,7 +190,7 @@ func (w *workspace) stepDir() (string, error) {
 			return "", err
 		}
 	}
-	return dir, nil
+	return dir, os.Chmod(filepath.Join(dir, "fs/upper"), 0o755) // whatever the umask is
 }
 
 // A cachedStep is meta.json.
@@ -210,6 +210,9 @@ type cachedStep struct {
 	Warnings []string `json:"warnings,omitempty"`
 	// Borrowed says that the Formfile's users were in the image, and may own files.
 	Borrowed bool `json:"borrowed,omitempty"`
+	// Kept says that "upper" is needed even without a layer: a step of a Dockerfile, a cache
+	// mount, or an unpacked layer of an image.
+	Kept bool `json:"kept,omitempty"`
 
 	dir string // holds "upper"; stays until the build ends
 }
@@ -254,16 +257,20 @@ func readStep(dir string, st Store) (*cachedStep, bool) {
 		return nil, false
 	}
 	if c.Entry != nil {
-		if _, err := st.Path(*c.Entry); err != nil {
+		if _, err := st.Path(*c.Entry); err != nil && c.Kept {
+			c.Entry = nil // it is packed again
+		} else if err != nil {
 			return nil, false
 		}
+	}
+	if c.Entry != nil {
 		// Steps that older versions cached have the digest only beside the entry.
 		if err := c.Entry.Files.UnmarshalText([]byte(c.Digest)); err != nil || len(c.Entry.Files) != sha256.Size {
 			return nil, false
 		}
-		if _, err := os.Stat(c.upper()); err != nil {
-			return nil, false
-		}
+	}
+	if _, err := os.Stat(c.upper()); err != nil && (c.Entry != nil || c.Kept) {
+		return nil, false
 	}
 	now := time.Now()
 	_ = os.Chtimes(meta, now, now) // only the order of eviction depends on it
@@ -285,7 +292,7 @@ func (w *workspace) commit(ctx context.Context, dir, key string, c *cachedStep) 
 	if err := w.remove(ctx, filepath.Join(c.dir, "work")); err != nil {
 		return err
 	}
-	if c.Entry == nil {
+	if c.Entry == nil && !c.Kept {
 		if err := w.remove(ctx, c.upper()); err != nil {
 			return err
 		}

@@ -1,0 +1,223 @@
+package build
+
+import (
+	"archive/tar"
+	"bufio"
+	"bytes"
+	"compress/bzip2"
+	"compress/gzip"
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"io/fs"
+	"os"
+	"path"
+	"strconv"
+	"strings"
+
+	contfs "github.com/containerd/continuity/fs"
+	"github.com/klauspost/compress/zstd"
+	"github.com/moby/go-archive"
+	"github.com/moby/go-archive/compression"
+	fscopy "github.com/tonistiigi/fsutil/copy"
+	"github.com/ulikunitz/xz"
+	"golang.org/x/sys/unix"
+
+	"github.com/formthefog/formation/internal/buildplan"
+)
+
+// Where a helper that applies actions sees its file systems. It sees nothing else.
+const (
+	actionsDest   = "/.image"
+	actionsSource = "/.source" // followed by the action's index
+)
+
+// serveActions does COPY, ADD and WORKDIR of a Dockerfile with BuildKit's own copier.
+func serveActions(req *request) error {
+	m, err := mountStack(req.Stack)
+	if err != nil {
+		return err
+	}
+	if err := m.overlay(req.Work, req.Userns); err != nil {
+		return err
+	}
+	jail := m.path("jail")
+	if err := bindDir(jail, jail); err != nil {
+		return err
+	}
+	if err := bindDir(m.path("root"), jail+actionsDest); err != nil {
+		return err
+	}
+	for i, a := range req.Actions {
+		source, err := mountStack(a.Stack)
+		if err != nil {
+			return err
+		}
+		view, err := source.lowerView(req.Userns)
+		if err != nil {
+			return err
+		}
+		if err := bindDir(view, jail+actionsSource+strconv.Itoa(i)); err != nil {
+			return err
+		}
+	}
+	if err := pivot(jail); err != nil {
+		return err
+	}
+	unix.Umask(0)
+	for i, a := range req.Actions {
+		from := actionsSource + strconv.Itoa(i)
+		if err := applyAction(a.Action, from); errors.Is(err, unix.ENOSPC) {
+			return errors.New("the disk of the build cache is full")
+		} else if err != nil {
+			return refuse("%s", strings.NewReplacer(from, "", actionsDest, "").Replace(err.Error()))
+		}
+	}
+	return nil
+}
+
+func applyAction(a buildplan.Action, from string) error {
+	owner, err := findOwner(a.Owner)
+	if err != nil {
+		return err
+	}
+	info := fscopy.CopyInfo{
+		ModeStr: a.ModeText, CopyDirContents: a.FolderContents, FollowLinks: a.FollowLinks, IncludePatterns: a.Include, ExcludePatterns: a.Exclude,
+		XAttrErrorHandler: func(_, _, _ string, err error) error {
+			return ignoreErrno(err, unix.EOPNOTSUPP, unix.EPERM, unix.ENODATA)
+		},
+	}
+	if owner != nil {
+		fscopy.WithChown(owner.UID, owner.GID)(&info)
+	}
+	if a.Mode >= 0 && a.ModeText == "" {
+		info.Mode = &a.Mode
+	}
+	dest, err := contfs.RootPath(actionsDest, a.Dest)
+	if err != nil {
+		return err
+	}
+	switch a.Kind {
+	case buildplan.MakeDir:
+		_, err := fscopy.MkdirAll(dest, fs.FileMode(a.Mode).Perm(), info.Chown, nil)
+		return err
+	case buildplan.MakeFile:
+		return os.WriteFile(dest, a.Content, fs.FileMode(a.Mode).Perm())
+	}
+	names := []string{path.Clean("/" + a.Source)}
+	if a.Wildcards {
+		if names, err = fscopy.ResolveWildcards(from, names[0], a.FollowLinks); err != nil && !errors.Is(err, fs.ErrNotExist) {
+			return err
+		}
+	}
+	for _, name := range a.Required {
+		if _, _, err := findSource(from, name); err != nil {
+			return err
+		}
+	}
+	for _, name := range names {
+		file, st, err := findSource(from, name)
+		if err != nil {
+			return err
+		}
+		if a.Unpack && st.Mode().IsRegular() && isArchive(file) {
+			if _, err = fscopy.MkdirAll(dest, 0o755, info.Chown, nil); err == nil {
+				err = unpackArchive(file, dest, owner)
+			}
+		} else {
+			err = fscopy.Copy(context.Background(), from, name, actionsDest, a.Dest, fscopy.WithCopyInfo(info))
+		}
+		if err != nil {
+			return fmt.Errorf("cannot copy %s to %s: %w", name, a.Dest, err)
+		}
+	}
+	return nil
+}
+
+func findSource(root, name string) (string, fs.FileInfo, error) {
+	file, err := contfs.RootPath(root, name)
+	if err != nil {
+		return "", nil, err
+	}
+	st, err := os.Lstat(file)
+	if errors.Is(err, fs.ErrNotExist) {
+		err = fmt.Errorf("there is no %s in the stage, image or folder that this line copies from", name)
+	}
+	return file, st, err
+}
+
+// findOwner looks "user:group" up in the image; nil for "".
+func findOwner(spec string) (*archive.ChownOpts, error) {
+	if spec == "" {
+		return nil, nil
+	}
+	known, err := accountsIn(actionsDest)
+	if err != nil {
+		return nil, err
+	}
+	name, group, grouped := strings.Cut(spec, ":")
+	user, ok := known.Users[name]
+	if id, err := strconv.Atoi(name); err == nil {
+		user = account{id, id}
+	} else if !ok {
+		return nil, fmt.Errorf("the image has no user %s; make the user before this line, or write a number", name)
+	}
+	if grouped {
+		if user.GID, err = strconv.Atoi(group); err != nil {
+			if user.GID, ok = known.Groups[group]; !ok {
+				return nil, fmt.Errorf("the image has no group %s; make the group before this line, or write a number", group)
+			}
+		}
+	}
+	return &archive.ChownOpts{UID: user.UID, GID: user.GID}, nil
+}
+
+// readArchive calls use with the uncompressed content of a file. The library's decompression
+// is not used: it starts programs, which here would be the image's.
+func readArchive(file string, use func(io.Reader) error) error {
+	f, err := os.Open(file)
+	if err != nil {
+		return err
+	}
+	defer f.Close()
+	head, err := io.ReadAll(io.LimitReader(f, 16))
+	if err != nil {
+		return err
+	}
+	var r io.Reader = bufio.NewReader(io.MultiReader(bytes.NewReader(head), f))
+	switch compression.Detect(head) {
+	case compression.Gzip:
+		r, err = gzip.NewReader(r)
+	case compression.Bzip2:
+		r = bzip2.NewReader(r)
+	case compression.Xz:
+		r, err = xz.NewReader(r)
+	case compression.Zstd:
+		r, err = zstd.NewReader(r, zstd.WithDecoderConcurrency(1))
+	}
+	if err != nil {
+		return err
+	}
+	return use(r)
+}
+
+// isArchive judges by content, as Docker does. ADD copies any other file as it is.
+func isArchive(file string) bool {
+	return readArchive(file, func(r io.Reader) error {
+		_, err := tar.NewReader(r).Next()
+		return err
+	}) == nil
+}
+
+// unpackArchive makes dest the root folder meanwhile, so no link of the archive leads out.
+func unpackArchive(file, dest string, owner *archive.ChownOpts) error {
+	return readArchive(file, func(r io.Reader) error {
+		if err := unix.Chroot(dest); err != nil {
+			return err
+		}
+		// InUserNS leaves devices out. The working folder stays the old root, to return to.
+		err := archive.UntarUncompressed(r, "/", &archive.TarOptions{ChownOpts: owner, BestEffortXattrs: true, InUserNS: true})
+		return errors.Join(err, unix.Chroot("."))
+	})
+}
