@@ -1,11 +1,15 @@
 package main
 
 import (
-	"context"
 	"errors"
+	"io"
+	"os"
 
+	"github.com/formthefog/formation/cmd/form/internal/cli"
+	"github.com/formthefog/formation/cmd/internal/api"
+	"github.com/formthefog/formation/internal/dockerfile"
 	"github.com/formthefog/formation/internal/image"
-	"github.com/formthefog/formation/store"
+	"github.com/formthefog/formation/store/formfile"
 )
 
 // dockerBuild is one build of a Dockerfile.
@@ -21,10 +25,34 @@ type dockerBuild struct {
 	verbose bool
 }
 
-// buildDockerfile builds an image. Its error has an exit code and hints.
-func (a *app) buildDockerfile(ctx context.Context, s *store.Store, b dockerBuild) (*image.Image, error) {
-	return nil, errors.ErrUnsupported
+// checkDockerfile finds the errors that the text of a Dockerfile shows, without any image.
+func checkDockerfile(name string) error {
+	text, err := readDockerfile(name)
+	if err != nil {
+		return err
+	}
+	return explainDockerfile(dockerfile.Check(name, text))
 }
 
-// checkDockerfile finds the errors that the text of a Dockerfile shows, without any image.
-func checkDockerfile(name string) error { return errors.ErrUnsupported }
+func readDockerfile(name string) (text []byte, err error) {
+	f, err := os.Open(name)
+	if errors.Is(err, os.ErrNotExist) {
+		return nil, cli.Errorf(api.ExitNotFound, "there is no Dockerfile %s", name).Hint("check its path, and upper and lower case")
+	} else if err != nil {
+		return nil, err
+	}
+	defer closing(f, &err)
+	return io.ReadAll(io.LimitReader(f, dockerfile.MaxBytes+1))
+}
+
+// explainDockerfile shows a mistake as one of a Formfile. A failed pull keeps its exit code.
+func explainDockerfile(err error) error {
+	bad, ok := errors.AsType[*dockerfile.Error](err)
+	if !ok {
+		return err
+	}
+	if pull, ok := errors.AsType[*cli.Error](err); ok {
+		return &cli.Error{Code: pull.Code, Text: bad.Error(), Hints: pull.Hints, Err: err}
+	}
+	return formfile.ErrorList{{File: bad.File, Line: bad.Line, Col: 1, Msg: bad.Err.Error()}}
+}
