@@ -307,15 +307,21 @@ func (a *agent) startApp(cfg Config, env environment) error {
 	if err := a.volumes.own(cfg.Volumes, acc); err != nil {
 		return err
 	}
+	if err := a.vault.unlock(acc, secretMode(cfg)); err != nil {
+		return err
+	}
+	if err := applyMounts(cfg.Settings, acc); err != nil {
+		return err
+	}
+	if err := cfg.revealArguments(a.vault.env()); err != nil {
+		return err
+	}
 	dir := cfg.Workdir
 	if dir == "" {
 		dir = "/"
 	}
 	if err := makeWorkdir(dir, acc); err != nil {
 		return fmt.Errorf("workdir: %w", err)
-	}
-	if err := a.vault.unlock(acc, secretMode(cfg)); err != nil {
-		return err
 	}
 	cmd := command{argv: cfg.Entrypoint, dir: dir, as: acc, image: cfg.Image != ""}
 	seen := &evidence{memory: a.memory, ports: cfg.exposedTCP(), sshd: a.sshPID, cpuAt: time.Now()}

@@ -34,6 +34,8 @@ type Settings struct {
 	Project string `json:"project,omitempty" cbor:"project,omitempty"`
 	// Aliases are further names that lead to instances of the owner.
 	Aliases []Alias `json:"aliases,omitempty" cbor:"aliases,omitempty"`
+	// Mounts are the copied files, secret files and tmpfs folders of a compose service.
+	Mounts []Mount `json:"mounts,omitempty" cbor:"mounts,omitempty"`
 }
 
 // Bounds of Settings.
@@ -62,6 +64,9 @@ func (s Settings) Check() error {
 		return fmt.Errorf("%.80q cannot name an image", s.Image)
 	}
 	if err := checkProject(s.Project, s.Aliases); err != nil {
+		return err
+	}
+	if err := checkMounts(s.Mounts); err != nil {
 		return err
 	}
 	return checkVolumes(s.Volumes)

@@ -1,0 +1,128 @@
+package guest
+
+import (
+	"cmp"
+	"errors"
+	"fmt"
+	"io/fs"
+	"os"
+	"path/filepath"
+	"slices"
+	"strings"
+
+	"golang.org/x/sys/unix"
+
+	"github.com/formthefog/formation/store/run"
+)
+
+// mountVolume is the kind of a mount that shows a volume again below another mount.
+const mountVolume = "volume"
+
+// orderMounts lists the mounts and the volumes that they would hide, parents first.
+func orderMounts(s run.Settings) []run.Mount {
+	list := slices.Clone(s.Mounts)
+	for _, v := range s.Volumes {
+		if slices.ContainsFunc(s.Mounts, func(m run.Mount) bool { return strings.HasPrefix(v.Path, m.Path+"/") }) {
+			list = append(list, run.Mount{Kind: mountVolume, Path: v.Path, Source: filepath.Join(volumesHome, v.Folder())})
+		}
+	}
+	slices.SortStableFunc(list, func(a, b run.Mount) int { return strings.Compare(a.Path, b.Path) })
+	return list
+}
+
+// applyMounts makes the pack's mounts. The volumes and the secrets must be in place.
+func applyMounts(s run.Settings, user account) error {
+	list := orderMounts(s)
+	for _, m := range list {
+		if err := applyMount(m, user); err != nil {
+			return fmt.Errorf("mount %s: %w", m, err)
+		}
+	}
+	// Last, because a mount may need a mount point in a read-only one.
+	for _, m := range list {
+		if !m.ReadOnly {
+			continue
+		}
+		if err := unix.Mount("", m.Path, "", unix.MS_REMOUNT|unix.MS_BIND|unix.MS_RDONLY, ""); err != nil {
+			return fmt.Errorf("make %s read-only: %w", m, err)
+		}
+	}
+	return nil
+}
+
+func applyMount(m run.Mount, user account) error {
+	switch m.Kind {
+	case run.MountTmpfs:
+		options := fmt.Sprintf("mode=%o,uid=%d,gid=%d", m.Mode, m.UID, m.GID)
+		if m.Bytes > 0 {
+			options += fmt.Sprintf(",size=%d", m.Bytes)
+		}
+		return mountAt("tmpfs", m.Path, "tmpfs", unix.MS_NOSUID|unix.MS_NODEV, options)
+	case run.MountSecret:
+		m.Source = filepath.Join(SecretsDir, m.Source)
+		if err := os.Chown(m.Source, cmp.Or(m.UID, user.UID), cmp.Or(m.GID, user.GID)); err != nil {
+			return err
+		}
+		if err := unix.Chmod(m.Source, m.Mode); err != nil || m.Source == m.Path {
+			return err
+		}
+	case run.MountCopy:
+		if !m.ReadOnly {
+			if err := chownTreeOnce(m.Source, user); err != nil {
+				return err
+			}
+		}
+	}
+	if err := makeBindTarget(m.Source, m.Path); err != nil {
+		return err
+	}
+	return unix.Mount(m.Source, m.Path, "", unix.MS_BIND, "")
+}
+
+// chownTreeOnce gives a tree to a user other than root. The top comes last and marks the
+// work as done.
+func chownTreeOnce(top string, user account) error {
+	var st unix.Stat_t
+	if err := unix.Stat(top, &st); err != nil || user.UID == 0 || int(st.Uid) == user.UID {
+		return err
+	}
+	err := filepath.WalkDir(top, func(name string, _ fs.DirEntry, err error) error {
+		if err != nil || name == top {
+			return err
+		}
+		return os.Lchown(name, user.UID, user.GID)
+	})
+	if err != nil {
+		return err
+	}
+	return os.Chown(top, user.UID, user.GID)
+}
+
+// makeBindTarget creates a missing target as a folder or a file, whichever source is.
+func makeBindTarget(source, target string) error {
+	if _, err := os.Stat(target); !errors.Is(err, fs.ErrNotExist) {
+		return err
+	}
+	info, err := os.Stat(source)
+	if err != nil {
+		return err
+	}
+	if info.IsDir() {
+		return os.MkdirAll(target, 0o755)
+	}
+	if err := os.MkdirAll(filepath.Dir(target), 0o755); err != nil {
+		return err
+	}
+	return os.WriteFile(target, nil, 0o644)
+}
+
+// revealArguments fills in the arguments that travel as secret variables.
+func (c *Config) revealArguments(env []string) (err error) {
+	if c.Entrypoint, err = run.RevealArguments(c.Entrypoint, env); err != nil || c.Health == nil {
+		return err
+	}
+	health := *c.Health
+	c.Health = &health
+	health.Command, err = run.RevealArguments(health.Command, env)
+	return err
+}

@@ -1,0 +1,89 @@
+package run
+
+import (
+	"fmt"
+	"path"
+	"strconv"
+	"strings"
+)
+
+// MaxMounts bounds Settings.Mounts.
+const MaxMounts = 128
+
+// Kinds of a Mount.
+const (
+	MountCopy   = "copy"   // Source is a file or folder of the pack
+	MountSecret = "secret" // Source names a secret of the instance
+	MountTmpfs  = "tmpfs"  // an empty folder in memory
+)
+
+// Mount hides the files that the pack or a volume has at Path. Volumes below Path stay
+// visible, and begin with the hidden files.
+type Mount struct {
+	Kind     string `json:"kind" cbor:"kind"`
+	Path     string `json:"path" cbor:"path"` // absolute and clean
+	Source   string `json:"source,omitempty" cbor:"source,omitempty"`
+	ReadOnly bool   `json:"read_only,omitempty" cbor:"read_only,omitempty"` // a writable copy belongs to the entrypoint's user
+
+	// Owner and permissions of a secret or a tmpfs. A secret of root goes to the entrypoint's user.
+	UID   int    `json:"uid,omitempty" cbor:"uid,omitempty"`
+	GID   int    `json:"gid,omitempty" cbor:"gid,omitempty"`
+	Mode  uint32 `json:"mode,omitempty" cbor:"mode,omitempty"`
+	Bytes uint64 `json:"bytes,omitempty" cbor:"bytes,omitempty"` // of a tmpfs; 0: half of the memory
+}
+
+func (m Mount) String() string { return m.Path + " (" + m.Kind + ")" }
+
+func isBelowRoot(p string) bool {
+	return path.IsAbs(p) && p != "/" && path.Clean(p) == p && !strings.ContainsRune(p, 0)
+}
+
+func checkMounts(mounts []Mount) error {
+	if len(mounts) > MaxMounts {
+		return fmt.Errorf("%d mounts: at most %d are possible", len(mounts), MaxMounts)
+	}
+	for _, m := range mounts {
+		switch {
+		case !isBelowRoot(m.Path):
+			return fmt.Errorf("cannot mount at %.80q: use an absolute path below /", m.Path)
+		case m.UID < 0 || m.GID < 0 || m.Mode > 0o7777:
+			return fmt.Errorf("the mount at %.80q has an invalid owner or mode", m.Path)
+		case m.Kind == MountCopy && isBelowRoot(m.Source):
+		case m.Kind == MountSecret && isBelowRoot("/"+m.Source) && !strings.Contains(m.Source, "/"):
+		case m.Kind == MountTmpfs:
+		default:
+			return fmt.Errorf("cannot mount %.80q of kind %.20q", m.Source, m.Kind)
+		}
+	}
+	return nil
+}
+
+const argumentPrefix = "FORM_ARGUMENT_"
+
+// HideArgument returns the word that stands for argument n in a pack, which members can read,
+// and the name of the secret variable that has the argument itself.
+func HideArgument(n int) (word, variable string) {
+	variable = argumentPrefix + strconv.Itoa(n)
+	return "${" + variable + "}", variable
+}
+
+// RevealArguments replaces the words of HideArgument by their values in env ("K=V").
+func RevealArguments(argv, env []string) ([]string, error) {
+	values := map[string]string{}
+	for _, entry := range env {
+		name, value, _ := strings.Cut(entry, "=")
+		values["${"+name+"}"] = value
+	}
+	var out []string
+	for _, word := range argv {
+		if strings.HasPrefix(word, "${"+argumentPrefix) {
+			value, ok := values[word]
+			if !ok {
+				return nil, fmt.Errorf("the command needs the secret variable %s; run form up to set it", word)
+			}
+			word = value
+		}
+		out = append(out, word)
+	}
+	return out, nil
+}
