@@ -26,6 +26,8 @@ type File struct {
 	Content  []byte
 	UID, GID int
 	Mode     uint32 // of Target itself; 0: readable by all, and executable if Source is
+	// Exclude leaves paths of a folder out, given relative to it. It may be nil.
+	Exclude func(rel string) bool
 }
 
 // AddFiles is the image with one more layer, which holds the files. Equal content gives an
@@ -138,7 +140,7 @@ func (a *fileAdder) addTarget(ctx context.Context, f File) error {
 	case mode.IsRegular():
 		return a.addFile(e, os.Open, f.Source)
 	case mode.IsDir():
-		return a.addFolder(ctx, e, f.Source)
+		return a.addFolder(ctx, e, f)
 	}
 	return invalidf("the source is neither a file nor a folder")
 }
@@ -165,8 +167,8 @@ func normalizeMode(mode fs.FileMode) int64 {
 	return 0o644
 }
 
-func (a *fileAdder) addFolder(ctx context.Context, top entry, source string) error {
-	root, err := os.OpenRoot(source)
+func (a *fileAdder) addFolder(ctx context.Context, top entry, f File) error {
+	root, err := os.OpenRoot(f.Source)
 	if err != nil {
 		return err
 	}
@@ -178,6 +180,12 @@ func (a *fileAdder) addFolder(ctx context.Context, top entry, source string) err
 	return fs.WalkDir(root.FS(), ".", func(name string, d fs.DirEntry, err error) error {
 		if err := cmp.Or(err, ctx.Err()); err != nil || name == "." {
 			return err
+		}
+		if f.Exclude != nil && f.Exclude(name) {
+			if d.IsDir() {
+				return fs.SkipDir
+			}
+			return nil
 		}
 		info, err := d.Info()
 		if err != nil {

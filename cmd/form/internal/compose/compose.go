@@ -1,0 +1,133 @@
+// Package compose translates a compose project into instances. It reads the project's files,
+// and needs neither a swarm nor an image.
+//
+// Guarantees: every key is carried over or has a Finding with its file and line. Values of
+// variables and secrets are in no run configuration and in no JSON. Once the files are valid
+// by the compose specification, all findings come in one pass.
+//
+// Not guaranteed: that Load runs beside another user of logrus, by which compose-go warns.
+package compose
+
+import (
+	"fmt"
+	"slices"
+
+	"github.com/compose-spec/compose-go/v2/types"
+
+	"github.com/formthefog/formation/internal/image"
+	"github.com/formthefog/formation/store/run"
+)
+
+// Project is a translated compose project.
+type Project struct {
+	Name     string     `json:"project"`  // a DNS label
+	Services []*Service `json:"services"` // the selected ones, by name
+	Findings []Finding  `json:"findings"` // by file and line
+	// Declared has the instance names of all services, also of those that are not selected.
+	Declared []string `json:"-"`
+}
+
+// Refused reports whether a finding keeps the project from running.
+func (p *Project) Refused() bool {
+	return slices.ContainsFunc(p.Findings, func(f Finding) bool { return f.Level == Refusal })
+}
+
+// Level is how much a Finding matters.
+type Level string
+
+// The levels.
+const (
+	Note    Level = "note"
+	Warning Level = "warning"
+	Refusal Level = "error"
+)
+
+// Finding is a place in a compose file that Formation treats differently from Docker.
+type Finding struct {
+	Level Level  `json:"level"`
+	File  string `json:"file"`
+	Line  int    `json:"line"`
+	Key   string `json:"key"` // "services.web.pid"; "" if the text names it
+	Text  string `json:"text"`
+}
+
+func (f Finding) String() string {
+	text := f.Text
+	if f.Key != "" {
+		text = f.Key + ": " + text
+	}
+	return fmt.Sprintf("%s:%d: %s: %s", f.File, f.Line, f.Level, text)
+}
+
+// Service is one service as an instance.
+type Service struct {
+	Name        string       `json:"service"`
+	Instance    string       `json:"instance"`
+	Image       string       `json:"image,omitempty"`
+	Build       *Build       `json:"build,omitempty"` // nil: Image is pulled; services may share one
+	Replicas    int          `json:"replicas"`
+	VCPU        int          `json:"vcpu"`
+	MemoryBytes uint64       `json:"memory_bytes"`
+	DiskBytes   uint64       `json:"disk_bytes"`
+	Restart     string       `json:"restart"`
+	Job         bool         `json:"job"` // another service waits for it to complete
+	Public      bool         `json:"public"`
+	Ports       []Port       `json:"ports,omitempty"`
+	DependsOn   []Dependency `json:"depends_on,omitempty"`
+	Aliases     []run.Alias  `json:"aliases,omitempty"`
+	Volumes     []Volume     `json:"volumes,omitempty"`
+	Mounts      []run.Mount  `json:"mounts,omitempty"`
+
+	Pull    image.PullPolicy  `json:"-"`
+	Attach  bool              `json:"-"` // form up shows its output
+	Secrets map[string][]byte `json:"-"` // files, by the name of the secret
+
+	project    string
+	config     types.ServiceConfig
+	siblings   types.Services
+	sources    *sources
+	variables  map[string]string
+	copies     map[string]fileCopy // by Mount.Path
+	publicPort int                 // 0: the first
+}
+
+// Build is the Dockerfile of a service.
+type Build struct {
+	Context    string            `json:"context"`
+	Dockerfile string            `json:"dockerfile"`
+	Target     string            `json:"target,omitempty"`
+	Inline     []byte            `json:"-"`
+	Args       map[string]string `json:"-"`
+	Secrets    map[string][]byte `json:"-"`
+	NoCache    bool              `json:"-"`
+	Pull       bool              `json:"-"`
+}
+
+// Port is a TCP port that form up forwards.
+type Port struct {
+	Local  int `json:"local"` // 0: any free port
+	Target int `json:"target"`
+
+	loopback bool // the file keeps it from other machines
+}
+
+// Conditions of a Dependency.
+const (
+	Started   = types.ServiceConditionStarted
+	Healthy   = types.ServiceConditionHealthy
+	Completed = types.ServiceConditionCompletedSuccessfully
+)
+
+// Dependency is a selected service that another one waits for.
+type Dependency struct {
+	Service   string `json:"service"`
+	Condition string `json:"condition"`
+	Required  bool   `json:"required"`
+	Restart   bool   `json:"restart"` // an update of Service restarts the dependent
+}
+
+// Volume is a volume of a service.
+type Volume struct {
+	run.Volume
+	Name string `json:"name,omitempty"` // of the volume or the folder in the file; "": anonymous
+}

@@ -1,0 +1,270 @@
+package compose
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"maps"
+	"os"
+	"path/filepath"
+	"regexp"
+	"slices"
+	"strings"
+	"sync"
+
+	"github.com/compose-spec/compose-go/v2/cli"
+	"github.com/compose-spec/compose-go/v2/consts"
+	"github.com/compose-spec/compose-go/v2/dotenv"
+	"github.com/compose-spec/compose-go/v2/loader"
+	"github.com/compose-spec/compose-go/v2/types"
+	"github.com/sirupsen/logrus"
+
+	"github.com/formthefog/formation/internal/textfile"
+	"github.com/formthefog/formation/store/run"
+)
+
+// maxFileBytes bounds a compose file, an env file and a build secret.
+const maxFileBytes = 1 << 20
+
+// ErrNoFile means that no compose file was named or found.
+var ErrNoFile = errors.New("no compose.yaml in this folder or above it")
+
+// Options choose a project. Paths are relative to the working directory.
+type Options struct {
+	Files    []string // none: found as Docker finds them; "-" is Stdin
+	Stdin    io.Reader
+	Name     string
+	Profiles []string
+	EnvFiles []string // for interpolation; none: .env
+	Environ  []string // "K=V"
+	Services []string // none: all of the active profiles
+	Public   []string // services
+	Build    bool     // never pull an image in place of a missing Dockerfile
+	Arch     string   // as GOARCH
+
+	// IsCredential reports whether files of this name usually hold a credential.
+	IsCredential func(name string) bool
+	// Excluder reads which paths of a folder the user keeps out of packs.
+	Excluder func(dir string) (func(rel string, isDir bool) bool, error)
+}
+
+// Load reads and translates a project. Faults in its files are findings, not errors.
+func Load(ctx context.Context, o Options) (*Project, error) {
+	return load(ctx, o, (*translator).translateProject)
+}
+
+// LoadNames reads only Name and Declared, so it succeeds for a project that cannot run.
+func LoadNames(ctx context.Context, o Options) (*Project, error) {
+	return load(ctx, o, func(*translator) error { return nil })
+}
+
+var projectName = regexp.MustCompile(`^[a-z0-9][a-z0-9_-]{0,60}$`)
+
+// ProjectLabel is a project's name as instance names have it.
+func ProjectLabel(name string) (string, error) {
+	if !projectName.MatchString(name) {
+		return "", fmt.Errorf("%.80q cannot name a project; use -p with at most 61 lower-case letters, digits, - and _", name)
+	}
+	return strings.TrimRight(strings.ReplaceAll(name, "_", "-"), "-"), nil
+}
+
+func load(ctx context.Context, o Options, translate func(*translator) error) (*Project, error) {
+	t := &translator{options: o, sources: &sources{parsed: map[string][]document{}}, out: &Project{Services: []*Service{}, Findings: []Finding{}}}
+	warnings, err := captureWarnings(func() (err error) {
+		details, err := t.readFiles()
+		if err != nil {
+			return err
+		}
+		if t.project, err = t.parseProject(ctx, details); err != nil {
+			t.out.Findings = t.sources.explainError(err)
+			return ctx.Err()
+		}
+		if t.out.Name, err = ProjectLabel(t.project.Name); err != nil {
+			return err
+		}
+		t.all = t.project.AllServices()
+		for _, name := range sortedKeys(t.all) {
+			t.out.Declared = append(t.out.Declared, run.ServiceInstance(t.out.Name, name))
+		}
+		return translate(t)
+	})
+	if err != nil {
+		return nil, err
+	}
+	for _, text := range warnings {
+		t.out.Findings = append(t.out.Findings, t.sources.explainWarning(text))
+	}
+	slices.SortFunc(t.out.Findings, func(a, b Finding) int {
+		return cmp.Or(cmp.Compare(a.File, b.File), a.Line-b.Line, cmp.Compare(a.Key, b.Key), cmp.Compare(a.Text, b.Text))
+	})
+	t.out.Findings = slices.Compact(t.out.Findings)
+	return t.out, nil
+}
+
+// readFiles finds and reads the compose files and the variables for their interpolation.
+func (t *translator) readFiles() (d types.ConfigDetails, err error) {
+	// The first .env may set COMPOSE_FILE; the second lies beside the file that was found.
+	o, err := cli.NewProjectOptions(t.options.Files, cli.WithEnv(t.options.Environ),
+		cli.WithEnvFiles(t.options.EnvFiles...), t.readDotEnv, cli.WithConfigFileEnv, cli.WithDefaultConfigPath,
+		cli.WithEnvFiles(t.options.EnvFiles...), t.readDotEnv)
+	if err != nil {
+		return d, err
+	}
+	if len(o.ConfigPaths) == 0 {
+		return d, ErrNoFile
+	}
+	if d.WorkingDir, err = o.GetWorkingDir(); err != nil {
+		return d, err
+	}
+	d.Environment, t.sources.env = o.Environment, o.Environment
+	for _, name := range o.ConfigPaths {
+		var text string
+		if name == "-" {
+			text, err = decodeText(name, t.options.Stdin)
+		} else if name, err = filepath.Abs(name); err == nil {
+			text, err = readText(name)
+		}
+		if err != nil {
+			return d, err
+		}
+		t.sources.addFile(name, d.WorkingDir, text)
+		d.ConfigFiles = append(d.ConfigFiles, types.ConfigFile{Filename: name, Content: []byte(text)})
+	}
+	return d, nil
+}
+
+func (t *translator) readDotEnv(o *cli.ProjectOptions) error {
+	values := types.Mapping{}
+	for _, name := range o.EnvFiles {
+		if err := readEnvFile(types.EnvFile{Path: name}, o.Environment, values); err != nil {
+			return err
+		}
+		t.markPrivate(name)
+	}
+	o.Environment.Merge(values)
+	return nil
+}
+
+func (t *translator) parseProject(ctx context.Context, d types.ConfigDetails) (p *types.Project, err error) {
+	defer func() { // compose-go asserts some types before it has validated them
+		if r := recover(); r != nil {
+			err = fmt.Errorf("a value has the wrong type (%v); check the indentation", r)
+		}
+	}()
+	return loader.LoadWithContext(ctx, d, func(o *loader.Options) {
+		name := cmp.Or(t.options.Name, d.Environment[consts.ComposeProjectName])
+		o.SetProjectName(cmp.Or(name, loader.NormalizeProjectName(filepath.Base(d.WorkingDir))), name != "")
+		o.SkipResolveEnvironment, o.SkipResolveLabels = true, true
+		if o.Profiles = t.options.Profiles; len(o.Profiles) == 0 {
+			o.Profiles = strings.Fields(strings.ReplaceAll(d.Environment[consts.ComposeProfiles], ",", " "))
+		}
+	})
+}
+
+var errorLine = regexp.MustCompile(`(?:line | L)(\d+)`)
+
+// readEnvFile adds a file's variables to values. References see env first.
+func readEnvFile(f types.EnvFile, env, values types.Mapping) error {
+	text, err := readText(f.Path)
+	if err != nil {
+		return err
+	}
+	if f.Format == "raw" {
+		for line := range strings.SplitSeq(text, "\n") {
+			name, value, set := strings.Cut(strings.TrimLeft(line, " \t"), "=")
+			if !set {
+				value, set = env[name]
+			}
+			if set && !strings.HasPrefix(name, "#") {
+				values[name] = value
+			}
+		}
+		return nil
+	}
+	if f.Format != "" {
+		return fmt.Errorf("the format %q is unknown; use raw, or none", f.Format)
+	}
+	if err := dotenv.ParseWithFormat(strings.NewReader(text), "", values, env.Resolve, ""); err != nil {
+		place := showPath(f.Path) // the parser's own message may quote a secret
+		if m := errorLine.FindStringSubmatch(err.Error()); m != nil {
+			place += ":" + m[1]
+		}
+		return fmt.Errorf("%s: expected NAME=value, with closed quotes and every required ${VARIABLE} set", place)
+	}
+	return nil
+}
+
+func readText(name string) (string, error) {
+	f, err := os.Open(showPath(name))
+	if err != nil {
+		return "", err
+	}
+	defer f.Close()
+	return decodeText(f.Name(), f)
+}
+
+func decodeText(name string, r io.Reader) (string, error) {
+	raw, err := readAtMost(name, r, maxFileBytes)
+	if err != nil {
+		return "", err
+	}
+	text, err := textfile.Decode(raw)
+	if err != nil {
+		return "", fmt.Errorf("%s:%w", name, err)
+	}
+	return text, nil
+}
+
+func readFile(name string, limit int) ([]byte, error) {
+	f, err := os.Open(showPath(name))
+	if err != nil {
+		return nil, err
+	}
+	defer f.Close()
+	return readAtMost(f.Name(), f, limit)
+}
+
+func readAtMost(name string, r io.Reader, limit int) ([]byte, error) {
+	raw, err := io.ReadAll(io.LimitReader(r, int64(limit)+1))
+	if len(raw) > limit {
+		return nil, fmt.Errorf("%s is larger than %d KiB", name, limit>>10)
+	}
+	return raw, err
+}
+
+// showPath shortens a path below the working directory.
+func showPath(name string) string {
+	if dir, err := os.Getwd(); err == nil {
+		if rel, err := filepath.Rel(dir, name); err == nil && filepath.IsLocal(rel) {
+			return rel
+		}
+	}
+	return name
+}
+
+func sortedKeys[V any](m map[string]V) []string { return slices.Sorted(maps.Keys(m)) }
+
+// warningLog is a logrus formatter that collects messages and prints nothing.
+type warningLog []string
+
+func (w *warningLog) Format(e *logrus.Entry) ([]byte, error) {
+	if !strings.Contains(e.Message, "`version` is obsolete") {
+		*w = append(*w, e.Message)
+	}
+	return nil, nil
+}
+
+var logrusMu sync.Mutex
+
+// captureWarnings returns the warnings that compose-go logs during f.
+func captureWarnings(f func() error) ([]string, error) {
+	logrusMu.Lock()
+	defer logrusMu.Unlock()
+	var log warningLog
+	defer logrus.SetFormatter(logrus.StandardLogger().Formatter)
+	logrus.SetFormatter(&log)
+	err := f()
+	return log, err
+}

@@ -1,0 +1,236 @@
+package compose
+
+import (
+	"cmp"
+	"crypto/sha256"
+	"encoding/hex"
+	"path"
+	"slices"
+	"strconv"
+	"strings"
+
+	"github.com/compose-spec/compose-go/v2/types"
+
+	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/internal/image"
+	"github.com/formthefog/formation/store/formfile"
+	"github.com/formthefog/formation/store/run"
+)
+
+const (
+	secretsDir = "/run/secrets"
+	// maxSecretFiles leaves room among an instance's secrets for its variables.
+	maxSecretFiles = crdt.MaxSecrets / 2
+)
+
+// isWithin reports whether a path is one of dirs or lies below one.
+func isWithin(name string, dirs ...string) bool {
+	return slices.ContainsFunc(dirs, func(dir string) bool { return name == dir || strings.HasPrefix(name, dir+"/") })
+}
+
+// hashPath names a thing by the path at which it is mounted.
+func hashPath(target string) string {
+	sum := sha256.Sum256([]byte(target))
+	return hex.EncodeToString(sum[:6])
+}
+
+func (t *translator) translateMounts(s *Service) {
+	for _, v := range s.config.Volumes {
+		t.translateVolume(s, v)
+	}
+	for _, entry := range s.config.Tmpfs {
+		t.translateTmpfs(s, entry)
+	}
+	if size := s.config.ShmSize; size > 0 && !s.hasMount("/dev/shm") {
+		t.addTmpfs(s, s.key("shm_size"), run.Mount{Path: "/dev/shm", Bytes: uint64(size)})
+	}
+	for _, ref := range s.config.Secrets {
+		at := s.key("secrets").item(ref.Source)
+		if value, ok := t.readObject(key{"secrets", ref.Source}, types.FileObjectConfig(t.secrets[ref.Source]), crdt.MaxSecretValue); ok {
+			t.addSecret(s, at, t.readReference(at, secretsDir, types.FileReferenceConfig(ref)), value)
+		}
+	}
+	for _, ref := range s.config.Configs {
+		t.translateConfig(s, types.FileReferenceConfig(ref))
+	}
+	t.addCredentials(s)
+	slices.SortFunc(s.Mounts, func(a, b run.Mount) int { return cmp.Compare(a.Path, b.Path) })
+	all := run.Settings{Mounts: s.Mounts}
+	for _, v := range s.Volumes {
+		all.Volumes = append(all.Volumes, v.Volume)
+	}
+	t.check(s.key("volumes"), all)
+	if s.Replicas > 1 && len(s.Volumes) > 0 {
+		t.report(Warning, s.key("volumes"), "each of the %d replicas has volumes of its own", s.Replicas)
+	}
+}
+
+func (t *translator) translateVolume(s *Service, v types.ServiceVolumeConfig) {
+	at := s.key("volumes").item(path.Clean(v.Target))
+	v.Target = path.Join("/", v.Target)
+	switch v.Type {
+	case types.VolumeTypeVolume:
+		declared := key{"volumes", v.Source}
+		size := t.readExtension(declared, t.project.Volumes[v.Source].Extensions, "size")["size"]
+		if v.Volume != nil {
+			v.Source = path.Join(v.Source, v.Volume.Subpath)
+		}
+		t.addVolume(s, at, v, t.readDiskSize(declared.with(extension, "size"), size, formfile.DefaultVolumeBytes))
+	case types.VolumeTypeBind:
+		t.translateBind(s, at, v)
+	case types.VolumeTypeTmpfs:
+		o := cmp.Or(v.Tmpfs, &types.ServiceVolumeTmpfs{})
+		t.addTmpfs(s, at, run.Mount{Path: v.Target, ReadOnly: v.ReadOnly, Mode: o.Mode, Bytes: uint64(max(o.Size, 0))})
+	default:
+		t.report(Refusal, at, "the type %s is not supported; use volume, bind or tmpfs", v.Type)
+	}
+}
+
+func (t *translator) addVolume(s *Service, at key, v types.ServiceVolumeConfig, size uint64) bool {
+	if v.Source != "" {
+		for _, name := range sortedKeys(t.users) {
+			if isWithin(name, v.Source) || isWithin(v.Source, name) {
+				t.report(Refusal, at, "%s mounts %s too, and a volume has one place on one machine; give each mount its own volume, or run the programs in one service", t.users[name], name)
+				return false
+			}
+		}
+		t.users[v.Source] = s.Name
+	}
+	if isWithin(v.Target, "/run", "/var/run", "/dev/shm") {
+		t.report(Warning, at, "%s is in memory, and empty after each start", v.Target)
+		t.addTmpfs(s, at, run.Mount{Path: v.Target})
+		return false
+	}
+	volume := run.Volume{Path: v.Target, Bytes: size}
+	if !t.check(at, run.Settings{Volumes: []run.Volume{volume}}) {
+		return false
+	}
+	if v.ReadOnly {
+		t.report(Note, at, "the volume at %s is writable", v.Target)
+	}
+	s.Volumes = append(s.Volumes, Volume{volume, v.Source})
+	return true
+}
+
+func (s *Service) hasMount(target string) bool {
+	return slices.ContainsFunc(s.Mounts, func(m run.Mount) bool { return m.Path == target }) ||
+		slices.ContainsFunc(s.Volumes, func(v Volume) bool { return v.Path == target })
+}
+
+func (t *translator) addMount(s *Service, at key, m run.Mount) bool {
+	switch target := strings.TrimPrefix(m.Path, "/var"); {
+	case s.hasMount(m.Path):
+		t.report(Refusal, at, "%s is mounted twice; remove one mount", m.Path)
+	case target == "/run" || m.Path == "/dev" || isWithin(m.Path, "/proc", "/sys", copiesDir) || isWithin(target, "/run/formation"):
+		t.report(Refusal, at, "the machine needs %s itself; choose another path", m.Path)
+	case isWithin(target, secretsDir) && m.Path != path.Join(secretsDir, m.Source):
+		t.report(Refusal, at, "%s has only secrets, without folders; list each file under secrets, with a plain name", secretsDir)
+	case t.check(at, run.Settings{Mounts: []run.Mount{m}}):
+		s.Mounts = append(s.Mounts, m)
+		return true
+	}
+	return false
+}
+
+func (t *translator) addTmpfs(s *Service, at key, m run.Mount) {
+	if m.Path == "/run" || m.Path == "/var/run" {
+		t.report(Note, at, "ignored: %s is in memory already", m.Path)
+		return
+	}
+	m.Kind, m.Mode = run.MountTmpfs, cmp.Or(m.Mode, 0o1777)
+	t.addMount(s, at, m)
+}
+
+func (t *translator) readNumber(at key, text string, base int) int {
+	n, err := strconv.ParseUint(cmp.Or(text, "0"), base, 31)
+	if err != nil {
+		t.report(Refusal, at, "%q is not valid here; use a number", text)
+	}
+	return int(n)
+}
+
+func (t *translator) translateTmpfs(s *Service, entry string) {
+	target, options, _ := strings.Cut(entry, ":")
+	m := run.Mount{Path: path.Clean(target)}
+	at := s.key("tmpfs").item(m.Path)
+	for option := range strings.SplitSeq(options, ",") {
+		var size types.UnitBytes
+		switch name, value, _ := strings.Cut(option, "="); {
+		case name == "uid":
+			m.UID = t.readNumber(at, value, 10)
+		case name == "gid":
+			m.GID = t.readNumber(at, value, 10)
+		case name == "mode":
+			m.Mode = uint32(t.readNumber(at, value, 8))
+		case name == "size" && size.DecodeMapstructure(value) == nil && size > 0:
+			m.Bytes = uint64(size)
+		case !slices.Contains([]string{"", "rw", "exec", "nosuid", "nodev"}, option):
+			t.report(Note, at, "the option %s is ignored", option)
+		}
+	}
+	t.addTmpfs(s, at, m)
+}
+
+// readReference returns the place, owner and mode of a secret or a config.
+func (t *translator) readReference(at key, dir string, ref types.FileReferenceConfig) run.Mount {
+	m := run.Mount{Path: path.Clean(resolvePath(dir, cmp.Or(ref.Target, ref.Source))), UID: t.readNumber(at, ref.UID, 10), GID: t.readNumber(at, ref.GID, 10)}
+	if ref.Mode != nil {
+		m.Mode = uint32(*ref.Mode)
+	}
+	return m
+}
+
+// readObject returns the value of a secret or a config.
+func (t *translator) readObject(at key, o types.FileObjectConfig, limit int) ([]byte, bool) {
+	if o.File != "" {
+		value, err := readFile(o.File, limit)
+		if err != nil {
+			t.report(Refusal, at.with("file"), "%v; provide a file of at most %d KiB", err, limit>>10)
+		}
+		return value, err == nil
+	}
+	value, set := t.project.Environment[o.Environment]
+	switch value = cmp.Or(o.Content, value); {
+	case o.Environment != "" && !set && value == "":
+		t.report(Refusal, at.with("environment"), "the variable %s is not set; set it in .env", o.Environment)
+	case len(value) > limit:
+		t.report(Refusal, at, "the value is larger than %d KiB; split it", limit>>10)
+	default:
+		return []byte(value), true
+	}
+	return nil, false
+}
+
+// addSecret mounts a secret. As in Docker all users can read it by default: many entrypoints
+// start as root and then change the user.
+func (t *translator) addSecret(s *Service, at key, m run.Mount, value []byte) {
+	m.Kind, m.Source, m.Mode = run.MountSecret, path.Base(m.Path), cmp.Or(m.Mode, 0o444)
+	if path.Dir(m.Path) != secretsDir || !crdt.SecretName(m.Source) || strings.HasPrefix(m.Source, "formation.") {
+		m.Source = "file." + hashPath(m.Path)
+	}
+	if len(s.Secrets) == maxSecretFiles {
+		t.report(Refusal, at, "a service has at most %d secret files; remove some, or name them in .formignore", maxSecretFiles)
+	} else if t.addMount(s, at, m) {
+		s.Secrets[m.Source] = value
+	}
+}
+
+func (t *translator) translateConfig(s *Service, ref types.FileReferenceConfig) {
+	at, o := s.key("configs").item(ref.Source), types.FileObjectConfig(t.project.Configs[ref.Source])
+	m := t.readReference(at, "/", ref)
+	file := image.File{Source: o.File, Target: m.Path, UID: m.UID, GID: m.GID, Mode: m.Mode}
+	if o.File != "" {
+		t.copyPath(s, at, file, true)
+		return
+	}
+	value, ok := t.readObject(key{"configs", ref.Source}, o, maxFileBytes)
+	switch {
+	case !ok:
+	case len(value) <= crdt.MaxSecretValue: // interpolation may have put a password into it
+		t.addSecret(s, at, m, value)
+	default:
+		file.Content = value
+		t.addCopy(s, fileCopy{File: file, at: at}, true)
+		t.report(Warning, at, "%s is too large for a secret and %s", ref.Source, copiedText)
+	}
+}

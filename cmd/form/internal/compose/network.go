@@ -1,0 +1,110 @@
+package compose
+
+import (
+	"maps"
+	"net"
+	"slices"
+	"strconv"
+	"strings"
+
+	"github.com/formthefog/formation/store/formfile"
+	"github.com/formthefog/formation/store/run"
+)
+
+// collectAliases maps the further names of services to instances. Services that are not
+// selected count too, so that a selection changes no pack.
+func (t *translator) collectAliases() map[string]string {
+	aliases := map[string]string{}
+	for _, service := range sortedKeys(t.all) {
+		c, at, instance := t.all[service], key{"services", service}, run.ServiceInstance(t.out.Name, service)
+		add := func(name string, at key) {
+			name = strings.ToLower(name)
+			other, taken := aliases[name]
+			if _, ok := t.all[name]; ok {
+				other, taken = run.ServiceInstance(t.out.Name, name), true
+			}
+			switch {
+			case name == "" || name == instance || other == instance:
+			case taken:
+				t.report(Warning, at, "ignored: the name %s leads to %s", name, other)
+			case name == "localhost" || run.Settings{Aliases: []run.Alias{{Name: name, Instance: instance}}}.Check() != nil:
+				t.report(Warning, at, "ignored: %q cannot name another machine", name)
+			default:
+				aliases[name] = instance
+			}
+		}
+		if strings.Contains(service, ".") { // a guest looks only short names up in its project
+			aliases[strings.ToLower(service)] = instance
+		}
+		add(c.ContainerName, at.with("container_name"))
+		add(c.Hostname, at.with("hostname"))
+		for _, network := range sortedKeys(c.Networks) {
+			if n := c.Networks[network]; n != nil {
+				for _, name := range n.Aliases {
+					add(name, at.with("networks", network, "aliases"))
+				}
+			}
+		}
+	}
+	return aliases
+}
+
+func (t *translator) translateNames(s *Service, aliases map[string]string) {
+	if (run.Settings{Project: s.Instance}).Check() != nil {
+		t.report(Refusal, s.key(), "the instance name %q must have at most 63 characters and end in a letter or digit; rename the service, or use -p", s.Instance)
+	}
+	for other := range t.all {
+		if other != s.Name && run.ServiceInstance(s.project, other) == s.Instance {
+			t.report(Refusal, s.key(), "the service %s would also be the instance %s; rename one", other, s.Instance)
+		}
+	}
+	aliases = maps.Clone(aliases)
+	for _, link := range s.config.Links {
+		if service, name, ok := strings.Cut(link, ":"); ok && name != service {
+			aliases[strings.ToLower(name)] = run.ServiceInstance(s.project, service)
+		}
+	}
+	for _, name := range sortedKeys(aliases) {
+		s.Aliases = append(s.Aliases, run.Alias{Name: name, Instance: aliases[name]})
+	}
+	t.check(s.key("links"), run.Settings{Aliases: s.Aliases})
+	if mode := s.config.NetworkMode; !slices.Contains([]string{"", "bridge", "default"}, mode) {
+		t.report(Refusal, s.key("network_mode"), "%q is not possible: each service has a machine and an address of its own; remove the key and list its ports", mode)
+	}
+}
+
+// parsePort returns 0 for a text that is no port.
+func parsePort(text string) int {
+	n, err := strconv.ParseUint(text, 10, 16)
+	if err != nil {
+		return 0
+	}
+	return int(n)
+}
+
+func (t *translator) translatePorts(s *Service) {
+	if len(s.config.Ports) > formfile.MaxExpose {
+		t.report(Refusal, s.key("ports"), "%d ports; list at most %d, as services reach each other's ports without this key", len(s.config.Ports), formfile.MaxExpose)
+		return
+	}
+	for _, p := range s.config.Ports {
+		at := s.key("ports").item(identifyItem(p))
+		first, _, _ := strings.Cut(p.Published, "-")
+		port := Port{Local: parsePort(first), Target: parsePort(identifyItem(p)), loopback: net.ParseIP(p.HostIP).IsLoopback()}
+		other, taken := t.ports[port.Local]
+		switch {
+		case port.Target == 0 || port.Local == 0 && first != "" && first != "0":
+			t.report(Refusal, at, "use ports from 1 to 65535")
+		case p.Protocol != "tcp":
+			t.report(Warning, s.key("ports").item(identifyItem(p)+"/"+p.Protocol), "%d/%s is not forwarded to this machine; other services reach it", p.Target, p.Protocol)
+		case slices.Contains(s.Ports, port): // once for IPv4, once for IPv6
+		case taken && port.Local != 0:
+			t.report(Refusal, at, "%s has the local port %d already; choose another", other, port.Local)
+		default:
+			if p.HostIP != "" && p.HostIP != "127.0.0.1" || p.Mode == "host" {
+				t.report(Note, at, "port %d is forwarded from 127.0.0.1 only; use --public %s to serve others", p.Target, s.Name)
+			}
+			s.Ports, t.ports[port.Local] = append(s.Ports, port), s.Name
+		}
+	}
+}

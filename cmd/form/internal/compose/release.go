@@ -1,0 +1,213 @@
+package compose
+
+import (
+	"cmp"
+	"crypto/sha256"
+	"encoding/hex"
+	"errors"
+	"fmt"
+	"maps"
+	"regexp"
+	"slices"
+	"strconv"
+	"strings"
+	"time"
+
+	"github.com/compose-spec/compose-go/v2/types"
+	dockerspec "github.com/moby/docker-image-spec/specs-go/v1"
+
+	"github.com/formthefog/formation/internal/image"
+	"github.com/formthefog/formation/store"
+	"github.com/formthefog/formation/store/run"
+)
+
+// Release is a service together with its image: the content of its pack and its variables.
+type Release struct {
+	Run       store.RunConfig
+	Files     []image.File      // for one more layer
+	Variables map[string]string // secret
+	Findings  []Finding
+	// WritesCopies means that the replica's disk may hold data that Docker would have written
+	// to the user's folders.
+	WritesCopies bool
+
+	service *Service
+}
+
+// NewRelease applies the service's settings to an image, which it does not modify.
+func (s *Service) NewRelease(img *image.Image) (*Release, error) {
+	edited := *img
+	s.overrideConfig(&edited.Config)
+	cfg, notes, err := edited.RunConfig()
+	if err != nil {
+		return nil, err
+	}
+	if s.config.Command != nil || s.config.Entrypoint != nil {
+		// RunConfig drops a bare shell, which only a service with a terminal means as "stay up".
+		if argv := slices.Concat(edited.Config.Entrypoint, edited.Config.Cmd); !s.config.Tty && !s.config.StdinOpen {
+			cfg.Entrypoint = argv
+		}
+	}
+	if s.Job && len(cfg.Entrypoint) == 0 {
+		return nil, errors.New("another service waits for it to complete, but it has no command; set command")
+	}
+	cfg.VCPU, cfg.MemoryBytes, cfg.DiskBytes = s.VCPU, s.MemoryBytes, s.DiskBytes
+	cfg.Restart, cfg.Project, cfg.Aliases = s.Restart, s.project, s.Aliases
+	r := &Release{Run: cfg, Variables: maps.Clone(s.variables), service: s}
+	for _, text := range notes {
+		r.Findings = append(r.Findings, s.Finding(Note, "image", text))
+	}
+	if err := r.exposePorts(); err != nil {
+		return nil, err
+	}
+	r.placeMounts()
+	r.hideArguments()
+	if len(s.Secrets) > 0 { // a changed variable restarts the instance; a changed file does not
+		sum := sha256.Sum256(fmt.Appendf(nil, "%q", s.Secrets))
+		r.Variables["FORM_SECRETS_VERSION"] = hex.EncodeToString(sum[:4])
+	}
+	return r, r.Run.Settings.Check()
+}
+
+func (s *Service) overrideConfig(to *dockerspec.DockerOCIImageConfig) {
+	c := s.config
+	if c.Entrypoint != nil {
+		to.Entrypoint, to.Cmd = c.Entrypoint, nil
+		if slices.Equal(to.Entrypoint, []string{""}) {
+			to.Entrypoint = nil
+		}
+	}
+	if c.Command != nil {
+		to.Cmd = c.Command
+	}
+	to.User, to.WorkingDir, to.StopSignal = cmp.Or(c.User, to.User), cmp.Or(c.WorkingDir, to.WorkingDir), cmp.Or(c.StopSignal, to.StopSignal)
+	h := cmp.Or(c.HealthCheck, &types.HealthCheckConfig{})
+	check := *cmp.Or(to.Healthcheck, &dockerspec.HealthcheckConfig{})
+	if len(h.Test) > 0 {
+		check.Test = h.Test
+	}
+	for field, value := range map[*time.Duration]*types.Duration{&check.Interval: h.Interval, &check.Timeout: h.Timeout, &check.StartPeriod: h.StartPeriod} {
+		if value != nil {
+			*field = time.Duration(*value)
+		}
+	}
+	if h.Retries != nil {
+		check.Retries = int(*h.Retries)
+	}
+	if to.Healthcheck = &check; h.Disable || s.Job || len(check.Test) == 0 {
+		to.Healthcheck = nil
+	}
+}
+
+// exposePorts exposes the published ports, not the image's. An exposed port decides when a
+// replica is ready, and a worker opens none. Services reach all of each other's ports anyway.
+func (r *Release) exposePorts() error {
+	s := r.service
+	public := s.publicPort
+	var ports []int
+	for _, p := range s.Ports {
+		public = cmp.Or(public, p.Target)
+		if !p.loopback { // a node with a bridge opens exposed ports to its LAN
+			ports = append(ports, p.Target)
+		}
+	}
+	for _, text := range s.config.Expose {
+		public = cmp.Or(public, parsePort(strings.TrimSuffix(text, "/tcp")))
+	}
+	for _, p := range r.Run.Expose {
+		if p.Proto == "tcp" {
+			public = cmp.Or(public, p.Port)
+		}
+	}
+	if s.Public {
+		if public == 0 {
+			return errors.New("it has no port to make public; list one under ports")
+		}
+		ports = append(ports, public)
+	}
+	slices.Sort(ports)
+	r.Run.Expose = nil
+	for _, port := range slices.Compact(ports) {
+		r.Run.Expose = append(r.Run.Expose, store.Port{Port: port, Proto: "tcp", Public: s.Public && port == public})
+	}
+	return nil
+}
+
+// placeMounts merges the service's volumes and mounts with the volumes of the image.
+func (r *Release) placeMounts() {
+	s := r.service
+	volumes := map[string]run.Volume{}
+	for _, v := range r.Run.Volumes {
+		volumes[v.Path] = v
+	}
+	for _, m := range s.Mounts {
+		if c, ok := s.copies[m.Path]; ok {
+			if !m.ReadOnly {
+				c.UID, c.GID = guessOwner(r.Run.User)
+				if _, isData := volumes[m.Path]; isData && c.folder {
+					r.Files = append(r.Files, c.File)
+					r.Findings = append(r.Findings, s.sources.newFinding(Warning, c.at,
+						"the image keeps data in %s, so the copy fills a volume once: writes are kept, and later changes of %s do not arrive; add :ro to ship every change", m.Path, showPath(c.Source)))
+					continue
+				}
+				r.WritesCopies = true
+			}
+			c.Target = m.Source
+			r.Files = append(r.Files, c.File)
+		}
+		delete(volumes, m.Path)
+		r.Run.Mounts = append(r.Run.Mounts, m)
+	}
+	labels := map[string]string{}
+	for _, v := range s.Volumes {
+		volumes[v.Path], labels[v.Path] = v.Volume, v.Name
+	}
+	r.Run.Volumes = nil
+	for _, target := range sortedKeys(volumes) {
+		r.Run.Volumes = append(r.Run.Volumes, volumes[target])
+		if name := labels[target]; name != "" {
+			r.Run.Labels = append(r.Run.Labels, store.EnvVar{Key: volumeLabel + target, Value: name})
+		}
+	}
+}
+
+// guessOwner returns the likely numbers of a user. A right guess spares the guest a chown of
+// every copied file.
+func guessOwner(user string) (uid, gid int) {
+	number := func(name string) int {
+		if n, err := strconv.Atoi(name); err == nil || name == "" || name == "root" {
+			return n
+		}
+		return 1000
+	}
+	name, group, _ := strings.Cut(user, ":")
+	return number(name), number(cmp.Or(group, name))
+}
+
+var mayHoldSecret = regexp.MustCompile(`(?i)\$|pass|secret|token|key|auth|://\S*@`)
+
+// hideArguments moves the arguments of the file's commands from the pack into the variables.
+// Secrets tie a replica's move to the owner's device, so a service without any gets them only
+// for arguments that look sensitive.
+func (r *Release) hideArguments() {
+	s, count := r.service, 0
+	keys := []key{s.key("command"), s.key("entrypoint"), s.key("healthcheck", "test")}
+	if len(s.variables)+len(s.Secrets) == 0 && !slices.ContainsFunc(keys, func(k key) bool { return s.sources.anyScalar(k, mayHoldSecret.MatchString) }) {
+		return
+	}
+	hide := func(argv []string) []string {
+		argv = slices.Clone(argv)
+		for i := 1; i < len(argv); i++ {
+			word, variable := run.HideArgument(count)
+			r.Variables[variable], argv[i] = argv[i], word
+			count++
+		}
+		return argv
+	}
+	if s.config.Command != nil || s.config.Entrypoint != nil {
+		r.Run.Entrypoint = hide(r.Run.Entrypoint)
+	}
+	if h := s.config.HealthCheck; h != nil && len(h.Test) > 0 && r.Run.Health != nil {
+		r.Run.Health.Command = hide(r.Run.Health.Command)
+	}
+}

@@ -1,0 +1,264 @@
+package compose
+
+import (
+	"cmp"
+	"errors"
+	"fmt"
+	"io/fs"
+	"math"
+	"path"
+	"path/filepath"
+	"reflect"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/compose-spec/compose-go/v2/types"
+
+	"github.com/formthefog/formation/store/formfile"
+	"github.com/formthefog/formation/store/run"
+)
+
+const (
+	// defaultMemory is more than a Formfile's: a container without a limit has all of its
+	// host's memory, and MySQL or a JVM does not start in 512 MiB.
+	defaultMemory = 1 << 30
+	// kernelMemory is added to a limit, which in Docker counts the program alone.
+	kernelMemory = 64 << 20
+	extension    = "x-formation"
+)
+
+// translator is the state of one Load.
+type translator struct {
+	options Options
+	sources *sources
+	project *types.Project // with the selected services
+	all     types.Services // also the others
+	secrets types.Secrets  // of all services
+	out     *Project
+
+	private []fs.FileInfo     // files that never enter a pack
+	builds  map[string]*Build // by service
+	users   map[string]string // the service that mounts a volume, by Volume.Name
+	ports   map[int]string    // the service that has a local port
+}
+
+func (t *translator) report(level Level, at key, format string, args ...any) {
+	t.out.Findings = append(t.out.Findings, t.sources.newFinding(level, at, format, args...))
+}
+
+// check refuses settings that no pack can have.
+func (t *translator) check(at key, s run.Settings) bool {
+	err := s.Check()
+	if err != nil {
+		t.report(Refusal, at, "%v", err)
+	}
+	return err == nil
+}
+
+func (s *Service) key(more ...string) key { return key{"services", s.Name}.with(more...) }
+
+// Finding places a message at a key of the service.
+func (s *Service) Finding(level Level, name, text string) Finding {
+	return s.sources.newFinding(level, s.key(name), "%s", text)
+}
+
+func (t *translator) translateProject() error {
+	t.builds, t.users, t.ports = map[string]*Build{}, map[string]string{}, map[int]string{}
+	t.secrets = t.project.Secrets
+	t.markPrivateFiles()
+	if err := t.selectServices(); err != nil {
+		return err
+	}
+	t.applyRules(reflect.ValueOf(t.project), nil, nil)
+	t.readExtension(nil, t.project.Extensions)
+	if len(t.project.Services) == 0 {
+		t.report(Refusal, key{"services"}, "no service is active; add one, or choose a --profile")
+	}
+	if len(t.project.Networks) > 1 {
+		t.report(Note, key{"networks"}, "networks do not separate services: all your instances reach each other")
+	}
+	aliases := t.collectAliases()
+	for _, name := range t.project.ServiceNames() {
+		s := &Service{
+			Name: name, Instance: run.ServiceInstance(t.out.Name, name), Secrets: map[string][]byte{},
+			project: t.out.Name, config: t.project.Services[name], siblings: t.all, sources: t.sources, copies: map[string]fileCopy{},
+		}
+		t.translateNames(s, aliases)
+		t.translateImage(s)
+		t.translateProcess(s)
+		t.translateEnvironment(s)
+		t.translateDependencies(s)
+		t.translateRestart(s)
+		t.translateSize(s)
+		t.translatePorts(s)
+		t.translateExtension(s)
+		t.translateMounts(s)
+		t.out.Services = append(t.out.Services, s)
+	}
+	return nil
+}
+
+func (t *translator) selectServices() (err error) {
+	for _, name := range slices.Concat(t.options.Services, t.options.Public) {
+		if _, ok := t.all[name]; !ok {
+			return fmt.Errorf("the project has no service %q; it has %s", name, strings.Join(sortedKeys(t.all), ", "))
+		}
+	}
+	profiles := t.project.Profiles
+	for _, name := range t.options.Services {
+		profiles = slices.Concat(profiles, t.all[name].Profiles)
+	}
+	if t.project, err = t.project.WithProfiles(profiles); err != nil {
+		return err
+	}
+	if t.project, err = t.project.WithSelectedServices(t.options.Services); err != nil {
+		return err
+	}
+	t.project = t.project.WithoutUnnecessaryResources()
+	return nil
+}
+
+func (t *translator) translateProcess(s *Service) {
+	c := s.config
+	s.Attach = c.Attach == nil || *c.Attach
+	s.config.User = strings.TrimSuffix(c.User, ":") // "${UID}:${GID}" with neither set
+	t.check(s.key("user"), run.Settings{User: s.config.User})
+	t.check(s.key("stop_signal"), run.Settings{StopSignal: c.StopSignal})
+	if h := c.HealthCheck; h != nil && h.StartPeriod != nil {
+		t.check(s.key("healthcheck", "start_period"), run.Settings{StartPeriod: int(time.Duration(*h.StartPeriod).Seconds())})
+	}
+	if c.WorkingDir != "" && !path.IsAbs(c.WorkingDir) {
+		t.report(Refusal, s.key("working_dir"), "%q is not absolute; begin it with /", c.WorkingDir)
+	}
+	if !slices.Contains([]string{"", "private", "shareable"}, c.Ipc) {
+		t.report(Refusal, s.key("ipc"), "each service has a machine of its own, which shares no memory; remove the key")
+	}
+}
+
+func (t *translator) translateEnvironment(s *Service) {
+	s.variables = map[string]string{}
+	own := s.config.Environment.Resolve(t.project.Environment.Resolve)
+	known := t.project.Environment.Clone().Merge(own.ToMapping())
+	for _, f := range s.config.EnvFiles {
+		at := s.key("env_file").item(filepath.Base(f.Path))
+		switch err := readEnvFile(f, known, s.variables); {
+		case errors.Is(err, fs.ErrNotExist):
+			if f.Required {
+				t.report(Refusal, at, "%s does not exist; create it, or set required: false", showPath(f.Path))
+			}
+		case err != nil:
+			t.report(Refusal, at, "%v", err)
+		}
+	}
+	for name, value := range own {
+		if delete(s.variables, name); value != nil {
+			s.variables[name] = *value
+		}
+	}
+	for name, value := range s.variables {
+		if !run.IsImageVariable(name) || strings.ContainsRune(value, 0) {
+			t.report(Refusal, s.key("environment", name), "cannot be a variable; write NAME=value, with no blank in the name and no zero byte")
+		}
+	}
+}
+
+func (t *translator) translateDependencies(s *Service) {
+	for _, name := range sortedKeys(s.config.DependsOn) {
+		if _, selected := t.project.Services[name]; selected {
+			d := s.config.DependsOn[name]
+			s.DependsOn = append(s.DependsOn, Dependency{name, d.Condition, d.Required, d.Restart})
+		}
+	}
+	for _, other := range t.all {
+		s.Job = s.Job || other.DependsOn[s.Name].Condition == Completed
+	}
+}
+
+func (t *translator) translateRestart(s *Service) {
+	policy, at := s.config.Restart, s.key("restart")
+	if d := s.config.Deploy; d != nil && d.RestartPolicy != nil {
+		policy, at = cmp.Or(d.RestartPolicy.Condition, "any"), s.key("deploy", "restart_policy", "condition")
+	}
+	s.Restart = "on-failure"
+	switch {
+	case policy == "" || policy == "on-failure":
+	case policy == "no" || policy == "none" || strings.HasPrefix(policy, "on-failure:"):
+		t.report(Note, at, "runs as on-failure: the program starts again until it exits with code 0")
+	case policy != "always" && policy != "unless-stopped" && policy != "any":
+		t.report(Refusal, at, "%q is unknown; use no, always, on-failure or unless-stopped", policy)
+	case s.Job:
+		t.report(Note, at, "runs as on-failure, because another service waits for it to complete")
+	default:
+		s.Restart = "always"
+	}
+}
+
+func (t *translator) translateSize(s *Service) {
+	c := s.config
+	deploy := cmp.Or(c.Deploy, &types.DeployConfig{})
+	limit, reserved := cmp.Or(deploy.Resources.Limits, &types.Resource{}), cmp.Or(deploy.Resources.Reservations, &types.Resource{})
+	either := func(short string, long ...string) key {
+		if t.sources.find(s.key(short)).depth == len(s.key(short)) {
+			return s.key(short)
+		}
+		return s.key(long...)
+	}
+	if s.Replicas = c.GetScale(); s.Replicas < 0 || s.Replicas > formfile.MaxReplicas {
+		t.report(Refusal, either("scale", "deploy", "replicas"), "use 0 to %d replicas", formfile.MaxReplicas)
+	}
+	if deploy.Mode != "" && deploy.Mode != "replicated" {
+		t.report(Warning, s.key("deploy", "mode"), "ignored: set deploy.replicas")
+	}
+	cpus := math.Ceil(float64(cmp.Or(float32(limit.NanoCPUs), c.CPUS, float32(c.CPUCount), float32(reserved.NanoCPUs), 1)))
+	if s.VCPU = int(cpus); s.VCPU < 1 || s.VCPU > formfile.MaxVCPU {
+		t.report(Refusal, either("cpus", "deploy", "resources"), "use more than 0 and at most %d CPUs", formfile.MaxVCPU)
+	}
+	memory := max(limit.MemoryBytes, c.MemLimit)
+	if memory <= 0 {
+		memory = max(defaultMemory-kernelMemory, reserved.MemoryBytes, c.MemReservation)
+	}
+	if s.MemoryBytes = max(roundToMiB(uint64(memory)+kernelMemory), formfile.MinMemoryBytes); s.MemoryBytes > formfile.MaxMemoryBytes {
+		t.report(Refusal, either("mem_limit", "deploy", "resources"), "a machine has at most %dM of memory", formfile.MaxMemoryBytes>>20)
+	}
+}
+
+func roundToMiB(n uint64) uint64 { return (n + 1<<20 - 1) >> 20 << 20 }
+
+// readExtension returns the x-formation below at, and refuses keys that are not allowed.
+func (t *translator) readExtension(at key, all types.Extensions, allowed ...string) map[string]any {
+	const known = "a service takes public and disk, and a volume takes size"
+	values, ok := all[extension].(map[string]any)
+	if !ok && all[extension] != nil {
+		t.report(Refusal, at.with(extension), "must be a mapping: %s", known)
+	}
+	for name := range values {
+		if !slices.Contains(allowed, name) {
+			t.report(Refusal, at.with(extension, name), "unknown key: %s", known)
+		}
+	}
+	return values
+}
+
+func (t *translator) readDiskSize(at key, value any, otherwise uint64) uint64 {
+	if value == nil {
+		return otherwise
+	}
+	var size types.UnitBytes
+	if err := size.DecodeMapstructure(fmt.Sprint(value)); err != nil || size < run.MinVolumeBytes || size > run.MaxVolumeBytes {
+		t.report(Refusal, at, "use a size from 1G to 65535G")
+		return otherwise
+	}
+	return roundToMiB(uint64(size))
+}
+
+func (t *translator) translateExtension(s *Service) {
+	values := t.readExtension(s.key(), s.config.Extensions, "public", "disk")
+	s.DiskBytes = t.readDiskSize(s.key(extension, "disk"), values["disk"], formfile.DefaultDiskBytes)
+	s.Public = slices.Contains(t.options.Public, s.Name)
+	if text := fmt.Sprint(values["public"]); values["public"] != nil && text != "false" {
+		if s.Public, s.publicPort = true, parsePort(text); s.publicPort == 0 && text != "true" {
+			t.report(Refusal, s.key(extension, "public"), "use true, false or the number of a port")
+		}
+	}
+}

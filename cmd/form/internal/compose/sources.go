@@ -1,0 +1,300 @@
+package compose
+
+import (
+	"cmp"
+	"fmt"
+	"path/filepath"
+	"regexp"
+	"slices"
+	"strconv"
+	"strings"
+
+	"github.com/compose-spec/compose-go/v2/template"
+	"github.com/compose-spec/compose-go/v2/types"
+	"go.yaml.in/yaml/v3"
+)
+
+// key is a path into a compose file. An element that begins with itemMark selects the list
+// item that mentions the rest of the element.
+type key []string
+
+const itemMark = "\x00"
+
+func (k key) with(more ...string) key { return slices.Concat(k, more) }
+func (k key) item(word string) key    { return k.with(itemMark + word) }
+
+func (k key) String() string {
+	return strings.Join(slices.DeleteFunc(slices.Clone(k), func(s string) bool { return strings.HasPrefix(s, itemMark) }), ".")
+}
+
+// sources finds the lines of keys, which compose-go forgets. It skips files that it cannot
+// read or parse: compose-go reports those.
+type sources struct {
+	first  string     // the main file
+	docs   []document // later ones override earlier ones
+	parsed map[string][]document
+	env    types.Mapping
+}
+
+type document struct {
+	file, dir string // dir is the base of its relative paths
+	root      *yaml.Node
+}
+
+// place is the deepest part of a key that a file has.
+type place struct {
+	file        string
+	line, depth int
+	value       *yaml.Node
+}
+
+func (s *sources) parseText(file, dir, text string) []document {
+	var docs []document
+	for dec := yaml.NewDecoder(strings.NewReader(text)); ; {
+		var n yaml.Node
+		if dec.Decode(&n) != nil || len(n.Content) == 0 {
+			s.parsed[file] = docs
+			return docs
+		}
+		docs = append(docs, document{file, dir, n.Content[0]})
+	}
+}
+
+// addFile adds a file after the files that it includes.
+func (s *sources) addFile(file, dir, text string) {
+	s.first = cmp.Or(s.first, file)
+	for _, d := range s.parseText(file, dir, text) {
+		if _, list := findChild(d.root, "include"); list != nil {
+			for _, entry := range list.Content {
+				s.addIncluded(dir, entry)
+			}
+		}
+		s.docs = append(s.docs, d)
+	}
+}
+
+func (s *sources) addIncluded(dir string, entry *yaml.Node) {
+	_, paths := findChild(entry, "path")
+	for _, n := range listScalars(cmp.Or(paths, entry)) {
+		file := resolvePath(dir, s.expand(n.Value))
+		if _, seen := s.parsed[file]; seen {
+			continue
+		}
+		if text, err := readText(file); err == nil {
+			s.addFile(file, filepath.Dir(file), text)
+		}
+	}
+}
+
+func resolvePath(dir, name string) string {
+	if filepath.IsAbs(name) {
+		return name
+	}
+	return filepath.Join(dir, name)
+}
+
+func (s *sources) expand(text string) string {
+	if out, err := template.SubstituteWithOptions(text, s.env.Resolve, template.WithoutLogging); err == nil {
+		return out
+	}
+	return text
+}
+
+// findChild looks a name up in a mapping and in the mappings that it merges.
+func findChild(n *yaml.Node, name string) (label, value *yaml.Node) {
+	seen := map[*yaml.Node]bool{nil: true}
+	for queue := []*yaml.Node{n}; len(queue) > 0; queue = queue[1:] {
+		if n = queue[0]; seen[n] {
+			continue
+		}
+		seen[n] = true
+		if n.Kind != yaml.MappingNode {
+			queue = append(append(queue, n.Alias), n.Content...)
+			continue
+		}
+		for pair := range slices.Chunk(n.Content, 2) {
+			switch pair[0].Value {
+			case name:
+				return pair[0], cmp.Or(pair[1].Alias, pair[1])
+			case "<<":
+				queue = append(queue, pair[1])
+			}
+		}
+	}
+	return nil, nil
+}
+
+// listScalars returns the scalars below a node, each once.
+func listScalars(n *yaml.Node) (out []*yaml.Node) {
+	seen := map[*yaml.Node]bool{nil: true}
+	for queue := []*yaml.Node{n}; len(queue) > 0; queue = queue[1:] {
+		if n = queue[0]; seen[n] {
+			continue
+		}
+		seen[n] = true
+		if n.Kind == yaml.ScalarNode {
+			out = append(out, n)
+		}
+		queue = append(append(queue, n.Alias), n.Content...)
+	}
+	return out
+}
+
+func (s *sources) findItem(list *yaml.Node, element string) *yaml.Node {
+	if n, err := strconv.Atoi(element); err == nil && n >= 0 && n < len(list.Content) {
+		return list.Content[n]
+	}
+	word := strings.TrimPrefix(element, itemMark)
+	for _, item := range list.Content {
+		for _, n := range listScalars(item) {
+			for part := range strings.FieldsFuncSeq(s.expand(n.Value), func(r rune) bool { return r == ':' || r == '=' }) {
+				if part = filepath.Clean(part); part == word || !filepath.IsAbs(word) && slices.Contains(strings.Split(part, "/"), word) {
+					return item
+				}
+			}
+		}
+	}
+	return nil
+}
+
+func (s *sources) find(k key) place { return s.findIn(s.docs, k, map[*yaml.Node]bool{}) }
+
+func (s *sources) findIn(docs []document, k key, followed map[*yaml.Node]bool) place {
+	best := place{file: s.first, line: 1}
+	for _, d := range slices.Backward(docs) {
+		n := d.root
+		for i, element := range k {
+			var label *yaml.Node
+			if n.Kind == yaml.SequenceNode {
+				label = s.findItem(n, element)
+				n = label
+			} else {
+				label, n = findChild(n, element)
+			}
+			if n == nil {
+				break
+			}
+			if i >= best.depth {
+				best = place{d.file, label.Line, i + 1, n}
+			}
+		}
+		if p := s.findInherited(docs, d, k, followed); p.depth > best.depth {
+			best = p
+		}
+	}
+	return best
+}
+
+// findInherited follows the extends of a service in d.
+func (s *sources) findInherited(docs []document, d document, k key, followed map[*yaml.Node]bool) place {
+	if len(k) < 3 || k[0] != "services" {
+		return place{}
+	}
+	n := d.root
+	for _, name := range k[:2].with("extends") {
+		_, n = findChild(n, name)
+	}
+	if n == nil || followed[n] {
+		return place{}
+	}
+	followed[n] = true
+	if _, name := findChild(n, "file"); name != nil {
+		file := resolvePath(d.dir, s.expand(name.Value))
+		if docs = s.parsed[file]; docs == nil {
+			if text, err := readText(file); err == nil {
+				docs = s.parseText(file, filepath.Dir(file), text)
+			}
+		}
+	}
+	_, service := findChild(n, "service")
+	return s.findIn(docs, key{"services", s.expand(cmp.Or(service, n).Value)}.with(k[2:]...), followed)
+}
+
+// anyScalar reports whether the file has k, with a text that matches before interpolation.
+func (s *sources) anyScalar(k key, match func(string) bool) bool {
+	p := s.find(k)
+	return p.depth == len(k) && slices.ContainsFunc(listScalars(p.value), func(n *yaml.Node) bool { return match(n.Value) })
+}
+
+func (s *sources) newFinding(level Level, k key, format string, args ...any) Finding {
+	p := s.find(k)
+	return Finding{level, showPath(p.file), p.line, k.String(), fmt.Sprintf(format, args...)}
+}
+
+// Parts of compose-go's messages.
+var (
+	errorFile     = regexp.MustCompile(`^(?:validating|failed to parse) (.*?): +`)
+	errorKey      = regexp.MustCompile(`\b(?:services|volumes|networks|secrets|configs|x-[\w-]+)[.\[][\w.\[\]-]+`)
+	errorService  = regexp.MustCompile(`(?:service "|cycle detected: )([\w.-]+)`)
+	errorProperty = regexp.MustCompile(`additional properties '([^']+)'`)
+	errorRefers   = regexp.MustCompile(`undefined (volume|network|secret|config) ([\w.-]+)`)
+	errorVariable = regexp.MustCompile(`(?:required variable |^The ")(\w+)`)
+)
+
+// explainError turns an error of compose-go into refusals with their places.
+func (s *sources) explainError(err error) (out []Finding) {
+	texts := []string{strings.Join(strings.Fields(err.Error()), " ")}
+	if strings.HasPrefix(err.Error(), "error while interpolating") {
+		texts = strings.Split(err.Error(), "\n")
+	}
+	for _, text := range texts {
+		file := errorFile.FindStringSubmatch(text)
+		text = errorFile.ReplaceAllString(text, "")
+		p := s.findSubject(text)
+		if file != nil && p.depth == 0 {
+			p.file = file[1]
+			if m := errorLine.FindAllStringSubmatch(text, -1); m != nil {
+				if line, err := strconv.Atoi(m[0][1]); err == nil {
+					p.line = line
+				}
+			}
+		}
+		out = append(out, Finding{Refusal, showPath(p.file), p.line, "", strings.TrimSuffix(text, ": invalid compose project")})
+	}
+	return out
+}
+
+func (s *sources) explainWarning(text string) Finding {
+	p := s.findSubject(text)
+	if m := errorVariable.FindStringSubmatch(text); m != nil {
+		text = fmt.Sprintf("the variable %s is not set and reads as empty; set it in .env", m[1])
+	}
+	return Finding{Warning, showPath(p.file), p.line, "", text}
+}
+
+// findSubject finds the key or the variable that a message of compose-go names.
+func (s *sources) findSubject(text string) place {
+	if m := errorVariable.FindStringSubmatch(text); m != nil {
+		use := regexp.MustCompile(`\$\{?` + m[1] + `\b`)
+		if p := s.findScalar(use.MatchString); p.depth > 0 {
+			return p
+		}
+	}
+	k := key(strings.FieldsFunc(errorKey.FindString(text), func(r rune) bool { return strings.ContainsRune(".[]", r) }))
+	if m := errorService.FindStringSubmatch(text); m != nil {
+		k = key{"services", m[1]}
+	}
+	if m := errorProperty.FindStringSubmatch(text); m != nil {
+		k = k.with(m[1])
+	} else if m := errorRefers.FindStringSubmatch(text); m != nil {
+		k = k.with(m[1]+"s", m[2])
+	} else if strings.Contains(text, "depend") {
+		k = k.with("depends_on")
+	}
+	if words := strings.Fields(text); len(k) == 0 && len(words) > 0 && strings.HasPrefix(text, "invalid ") {
+		// "invalid containerPort: http" names only the value.
+		return s.findScalar(func(v string) bool { return strings.Contains(v, words[len(words)-1]) })
+	}
+	return s.find(k)
+}
+
+func (s *sources) findScalar(match func(string) bool) place {
+	for _, d := range s.docs {
+		for _, n := range listScalars(d.root) {
+			if match(n.Value) {
+				return place{d.file, n.Line, 1, n}
+			}
+		}
+	}
+	return s.find(nil)
+}
