@@ -80,8 +80,6 @@ func (a *app) runForward(ctx context.Context, c *swarm.Conn, i api.Instance, h h
 	if err != nil {
 		return err
 	}
-	stop := context.AfterFunc(ctx, func() { l.Close() })
-	defer stop()
 	v := struct {
 		Listen   string `json:"listen"`
 		Instance string `json:"instance"`
@@ -91,7 +89,14 @@ func (a *app) runForward(ctx context.Context, c *swarm.Conn, i api.Instance, h h
 		return errors.Join(err, l.Close())
 	}
 	a.p.Note("forwarding to port %d of %s; Ctrl-C ends it", port, h.text)
-	guests := a.watchGuests(ctx, c, i.ID)
+	return a.serveForward(ctx, c, l, i.ID, h, port)
+}
+
+// serveForward passes the connections of l to a port of an instance until ctx ends.
+func (a *app) serveForward(ctx context.Context, c *swarm.Conn, l net.Listener, id string, h host, port int) error {
+	stop := context.AfterFunc(ctx, func() { l.Close() })
+	defer stop()
+	guests := a.watchGuests(ctx, c, id)
 	var open sync.WaitGroup
 	defer open.Wait()
 	for {
@@ -104,7 +109,7 @@ func (a *app) runForward(ctx context.Context, c *swarm.Conn, i api.Instance, h h
 		}
 		open.Go(func() {
 			defer conn.Close() // after the cause is told: the user may end form then
-			if err := a.forwardOne(ctx, c, i.ID, h, port, conn, guests); err != nil && ctx.Err() == nil {
+			if err := a.forwardOne(ctx, c, id, h, port, conn, guests); err != nil && ctx.Err() == nil {
 				a.p.Warn("connection from %s: %v", conn.RemoteAddr(), err)
 			}
 		})

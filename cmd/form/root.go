@@ -84,7 +84,7 @@ func newRoot(a *app) *cobra.Command {
 			root.AddCommand(c)
 		}
 	}
-	add("make", newPack(a), newBase(a), newShip(a), newServer(a), newCommit(a))
+	add("make", newPack(a), newBase(a), newShip(a), newUp(a), newDown(a), newServer(a), newCommit(a))
 	add("run", newManage(a), newLs(a), newStatusShort(a), newLogs(a), newPast(a), newScale(a), newRm(a), newSecret(a), newCheckpoint(a), newBackup(a), newRestore(a), newClone(a))
 	add("reach", newSSH(a), newRun(a), newSSHConfig(a), newProxy(a), newForward(a))
 	add("swarm", newNode(a), newMember(a), newPeers(a), newNet(a), newDoctor(a), newSim(a))

@@ -36,7 +36,7 @@ func obsoleteSecrets(have []crdt.Secret, list []shipSecret) (names []string) {
 	bundled := slices.ContainsFunc(list, func(c shipSecret) bool { return c.env && storerun.IsVariablesSecret(c.name) })
 	for _, s := range have {
 		at := slices.IndexFunc(list, func(c shipSecret) bool { return c.name == s.Name })
-		if s.Env && (at >= 0 && list[at].remove || at < 0 && bundled && storerun.IsVariablesSecret(s.Name)) {
+		if at >= 0 && list[at].remove && list[at].env == s.Env || at < 0 && bundled && s.Env && storerun.IsVariablesSecret(s.Name) {
 			names = append(names, s.Name)
 		}
 	}

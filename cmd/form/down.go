@@ -1,0 +1,152 @@
+package main
+
+import (
+	"context"
+	"errors"
+	"slices"
+
+	"github.com/spf13/cobra"
+
+	"github.com/formthefog/formation/cmd/form/internal/cli"
+	"github.com/formthefog/formation/cmd/form/internal/compose"
+	"github.com/formthefog/formation/cmd/form/internal/swarm"
+	"github.com/formthefog/formation/cmd/internal/api"
+	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/store"
+)
+
+type downOptions struct {
+	project       compose.Options
+	volumes       bool
+	removeOrphans bool
+}
+
+func newDown(a *app) *cobra.Command {
+	var o downOptions
+	c := &cobra.Command{
+		Use: "down", Short: "end the services of a compose file, and keep their data",
+		Long: `Ends the services that form up has started, of all profiles. An instance with volumes,
+or with writable copies of your files, is stopped, and form up starts it again with
+its data. Other instances are deleted.
+
+With -p and without -f, no file is read and all instances of the project are ended.`,
+		Example: "  form down\n  form down -p shop --volumes",
+		Args:    noArgs(),
+		RunE:    func(cmd *cobra.Command, _ []string) error { return a.runDown(cmd.Context(), o) },
+	}
+	addProjectFlags(c.Flags(), &o.project)
+	c.Flags().BoolVarP(&o.volumes, "volumes", "v", false, "delete the instances that have data too")
+	c.Flags().BoolVar(&o.removeOrphans, "remove-orphans", false, "also end services that have left the file")
+	return c
+}
+
+// readProjectNames finds the project to take down. whole means that no file limits it.
+func (a *app) readProjectNames(ctx context.Context, o compose.Options) (p *compose.Project, whole bool, err error) {
+	if o.Name != "" && len(o.Files) == 0 {
+		name, err := compose.ProjectLabel(o.Name)
+		if err != nil {
+			return nil, false, cli.Errorf(api.ExitUsage, "%w", err)
+		}
+		return &compose.Project{Name: name}, true, nil
+	}
+	if p, err = a.loadProject(ctx, o, compose.LoadNames); err == nil && p.Refused() {
+		err = a.reportFindings(p.Findings)
+	}
+	if e, ok := errors.AsType[*cli.Error](err); ok {
+		e.Hint("or name the project with -p alone, which needs no file")
+	}
+	return p, false, err
+}
+
+func (a *app) runDown(ctx context.Context, o downOptions) error {
+	p, whole, err := a.readProjectNames(ctx, o.project)
+	if err != nil {
+		return err
+	}
+	return a.withStore(ctx, func(s *store.Store) (err error) {
+		c, err := a.connect(ctx, s)
+		if err != nil {
+			return err
+		}
+		defer closing(c, &err)
+		au, err := a.author(ctx, c)
+		if err != nil {
+			return err
+		}
+		var list []projectInstance
+		for _, i := range a.findProject(ctx, c, s, au.Instances(), p.Name) {
+			if whole || o.removeOrphans || slices.Contains(p.Declared, i.Name) {
+				list = append(list, i)
+			} else {
+				a.warnOrphan(i)
+			}
+		}
+		if len(list) == 0 {
+			a.p.Warn("no service of the project %s has an instance\nhint: your instances: form ls", p.Name)
+		}
+		done, err := a.takeDown(ctx, c, list, o.volumes)
+		if err != nil {
+			return err
+		}
+		return errors.Join(a.awaitStopped(ctx, c, done), a.printServiceChanges(done))
+	})
+}
+
+func (a *app) warnOrphan(i projectInstance) {
+	a.p.Warn("the service %s has left the file, and its instance %s remains\nhint: to take it down: --remove-orphans", i.service, i.Name)
+}
+
+// takeDown stops the instances that have data, unless deleteData is set, and deletes the
+// others. It signs all changes before it submits one.
+func (a *app) takeDown(ctx context.Context, c *swarm.Conn, list []projectInstance, deleteData bool) ([]serviceChange, error) {
+	au, err := a.author(ctx, c)
+	if err != nil {
+		return nil, err
+	}
+	done := []serviceChange{}
+	var all [][]byte
+	for _, i := range list {
+		var raws [][]byte
+		action := "deleted"
+		if i.hasData() && !deleteData {
+			action = "stopped"
+			raws, err = au.Set(i.ID, func(s *crdt.Spec) { s.Phase = crdt.PhaseStopped })
+		} else {
+			raws, err = au.Delete(i.ID)
+		}
+		if err != nil {
+			return nil, cannotSign("take down "+i.Name, i.Name, err)
+		}
+		all, done = append(all, raws...), append(done, serviceChange{Service: i.service, change: change{i.ID, i.Name, action}})
+	}
+	if len(all) > 0 {
+		if _, err := c.API().Submit(ctx, all); err != nil {
+			return nil, err
+		}
+	}
+	for _, i := range list {
+		if i.hasData() && !deleteData {
+			a.p.Note("%s keeps its data; to delete them: form rm %s", i.Name, i.Name)
+		} else if i.hasVolumes() {
+			a.p.Note("nodes keep the volumes of %s for seven days: form restore --deleted %s", i.Name, i.Name)
+		}
+	}
+	return done, nil
+}
+
+func (a *app) awaitStopped(ctx context.Context, c *swarm.Conn, list []serviceChange) error {
+	task := a.p.Start("stopping")
+	defer task.Done()
+	return poll(ctx, func() (bool, error) {
+		for _, one := range list {
+			if one.Done != "stopped" {
+				continue
+			}
+			i, err := c.API().Instance(ctx, one.ID)
+			if err != nil || i.Status == api.StatusPending && i.Desired.Phase == string(crdt.PhaseStopped) {
+				return false, err
+			}
+		}
+		return true, nil
+	})
+}

@@ -1,0 +1,251 @@
+package main
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"maps"
+	"slices"
+
+	"github.com/formthefog/formation/cmd/form/internal/cli"
+	"github.com/formthefog/formation/cmd/form/internal/compose"
+	"github.com/formthefog/formation/cmd/form/internal/swarm"
+	"github.com/formthefog/formation/cmd/internal/api"
+	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/policy"
+	"github.com/formthefog/formation/crdt/seal"
+	"github.com/formthefog/formation/internal/image"
+	"github.com/formthefog/formation/store"
+	storerun "github.com/formthefog/formation/store/run"
+)
+
+// deployment is one run of form up.
+type deployment struct {
+	app     *app
+	options upOptions
+	project *compose.Project
+	store   *store.Store
+	conn    *swarm.Conn
+
+	present  []projectInstance      // before this run
+	packs    map[string]*store.Root // of present, by name; only those that could be read
+	images   map[imageSource]*image.Image
+	services []*upService
+	removed  []serviceChange // orphans
+}
+
+type imageSource struct {
+	ref   string
+	build *compose.Build
+}
+
+// upService is a service on its way into the swarm.
+type upService struct {
+	*compose.Service
+	old  projectInstance // zero for a new service
+	root *store.Root
+	want wishes
+	disk diskChoice
+
+	started  chan struct{} // closed once its program runs; id and done are final then
+	finished chan struct{} // closed once it is ready or has failed; err is final then
+	id, done string
+	err      error
+}
+
+func (s *upService) shipOptions() shipOptions {
+	return shipOptions{name: s.Instance, id: s.old.ID, replicas: s.Replicas, voters: "auto", given: func(string) bool { return false }}
+}
+
+// withoutNotes returns a copy of a that prints only warnings, to w. The steps of a ship
+// speak of Formfiles and flags that form up does not have.
+func (a *app) withoutNotes(w io.Writer) *app {
+	quiet := *a
+	quiet.p = cli.NewPrinter(io.Discard, w)
+	quiet.p.Quiet = true
+	return &quiet
+}
+
+// prepareServices builds every pack and makes every check. It changes nothing in the swarm.
+func (d *deployment) prepareServices(ctx context.Context) error {
+	if err := d.matchInstances(ctx); err != nil {
+		return err
+	}
+	// Fetching the base replaces the nodes' names by those of a connection that it closes.
+	names := d.app.names
+	defer func() { d.app.names = names }()
+	d.images = map[imageSource]*image.Image{}
+	var findings []compose.Finding
+	for _, s := range d.services {
+		if s.Replicas == 0 {
+			continue
+		}
+		more, err := d.prepareService(ctx, s)
+		if err != nil {
+			d.app.p.Raw(s.Finding(compose.Refusal, "image", "cannot be prepared, so nothing was shipped").String())
+			return err
+		}
+		findings = append(findings, more...)
+	}
+	return d.app.reportFindings(findings)
+}
+
+// matchInstances finds the instance of each service, and refuses names that others have.
+func (d *deployment) matchInstances(ctx context.Context) error {
+	au, err := d.app.author(ctx, d.conn)
+	if err != nil {
+		return err
+	}
+	mine := au.Instances()
+	d.present = d.app.findProject(ctx, d.conn, d.store, mine, d.project.Name)
+	for _, service := range d.project.Services {
+		s := &upService{Service: service, done: "skipped", started: make(chan struct{}), finished: make(chan struct{})}
+		for _, spec := range mine {
+			at := slices.IndexFunc(d.present, func(i projectInstance) bool { return i.ID == spec.ID })
+			switch {
+			case spec.Name != s.Instance:
+			case at < 0:
+				return cli.Errorf(api.ExitUsage, "your instance %s does not belong to the project %s; nothing was changed", spec.Name, d.project.Name).
+					Hint("choose another project name: form up -p %s2", d.project.Name)
+			case s.id != "":
+				return cli.Errorf(api.ExitUsage, "your instances %s and %s are both called %s; nothing was changed", s.id, spec.ID, spec.Name).
+					Hint("delete one of them by its ID with form rm")
+			default:
+				s.old, s.id = d.present[at], spec.ID
+			}
+		}
+		d.services = append(d.services, s)
+	}
+	d.packs = map[string]*store.Root{}
+	for _, i := range d.present {
+		if root, err := d.app.readPackOf(ctx, d.conn, d.store, i.Spec); err == nil {
+			d.packs[i.Name] = root
+		} else if ctx.Err() == nil {
+			d.app.p.Warn("the pack of %s cannot be read, so its volumes are not compared with the file: %v", i.Name, err)
+		}
+	}
+	return ctx.Err()
+}
+
+// obtainImage pulls or builds a service's image, once for all services that share it.
+func (d *deployment) obtainImage(ctx context.Context, s *upService) (img *image.Image, err error) {
+	b, source := s.Build, imageSource{build: s.Build}
+	if b == nil {
+		source.ref = s.Image
+	}
+	switch img = d.images[source]; {
+	case img != nil:
+	case b == nil:
+		img, err = d.app.pullImage(ctx, d.store, s.Image, d.options.pullPolicy(s.Pull))
+	default:
+		pull := image.PullMissing
+		if b.Pull {
+			pull = image.PullAlways
+		}
+		d.app.p.Note("building %s", s.Name)
+		img, err = d.app.buildDockerfile(ctx, d.store, dockerBuild{
+			dir: b.Context, file: b.Dockerfile, inline: b.Inline, target: b.Target, args: b.Args, secrets: b.Secrets,
+			pull: d.options.pullPolicy(pull), noCache: b.NoCache || d.options.noCache,
+		})
+	}
+	d.images[source] = img
+	return img, err
+}
+
+func (d *deployment) prepareService(ctx context.Context, s *upService) ([]compose.Finding, error) {
+	img, err := d.obtainImage(ctx, s)
+	if err != nil {
+		return nil, err
+	}
+	r, err := s.NewRelease(img)
+	if err != nil {
+		return []compose.Finding{s.Finding(compose.Refusal, "image", err.Error())}, nil
+	}
+	if len(r.Files) > 0 {
+		im, err := d.app.importer(d.store)
+		if err != nil {
+			return nil, err
+		}
+		if img, err = im.AddFiles(ctx, img, r.Files); err != nil {
+			return nil, err
+		}
+	}
+	if err := d.compareRelease(s, r, img); err != nil {
+		return nil, err
+	}
+	pack, err := d.app.putImagePack(ctx, d.store, s.Instance, img, r.Run)
+	if err != nil {
+		return nil, err
+	}
+	if s.root, err = d.store.Pack(ctx, pack); err != nil {
+		return nil, err
+	}
+	if s.want, err = d.makeWishes(s, r); err != nil {
+		return nil, err
+	}
+	s.disk, err = d.app.withoutNotes(io.Discard).chooseDisk(ctx, d.conn, d.store, pack, s.root, s.shipOptions())
+	if e, ok := errors.AsType[*cli.Error](err); ok && e.Code == api.ExitUsage { // the disk would shrink
+		return append(r.Findings, s.Finding(compose.Refusal, "x-formation", e.Text+"; set disk to its present size")), nil
+	}
+	if s.disk.says != "" && !s.disk.mix && s.old.Env[keepDiskVariable] != "" {
+		r.Findings = append(r.Findings, s.Finding(compose.Warning, "volumes",
+			"new copies replace the files that the service has written outside volumes; for seven days they can return: form manage disk restore "+s.Instance))
+	}
+	return r.Findings, err
+}
+
+// compareRelease adapts a release to the instance that it updates.
+func (d *deployment) compareRelease(s *upService, r *compose.Release, img *image.Image) error {
+	r.CompareVolumes(d.packs)
+	if s.old.hasVolumes() {
+		r.KeepVolumeDisk()
+	}
+	if !s.Public && len(policy.PublicPorts(&s.old.Spec)) > 0 {
+		r.Findings = append(r.Findings, s.Finding(compose.Warning, "ports",
+			fmt.Sprintf("the service is no longer public; repeat --public %s, or set x-formation: {public: true}", s.Name)))
+	}
+	if old := d.packs[s.Instance]; old != nil && store.SameFiles(old.Layers, img.Layers) && !d.options.recreates(s.Name) {
+		return r.KeepAliases(old.Run)
+	}
+	return nil
+}
+
+// makeWishes collects the parts of an instance that are not in its pack.
+func (d *deployment) makeWishes(s *upService, r *compose.Release) (w wishes, err error) {
+	o := s.shipOptions()
+	o.env = []string{projectVariable + "=" + d.project.Name, serviceVariable + "=" + s.Name, keepDiskVariable + "-"}
+	if r.WritesCopies {
+		o.env = append(o.env, keepDiskVariable+"=1")
+	}
+	if w, err = d.app.readWishes(o); err != nil {
+		return w, err
+	}
+	own, err := d.app.ownSSHKey()
+	if err != nil {
+		return w, err
+	}
+	w.sshKeys = w.authorised(own)
+	if w.secrets, err = bundleVariables(r.Variables); err != nil {
+		return w, err
+	}
+	for _, name := range slices.Sorted(maps.Keys(s.Secrets)) {
+		frame, err := seal.New(s.Secrets[name])
+		if err != nil {
+			return w, err
+		}
+		w.secrets = append(w.secrets, shipSecret{name: name, frame: frame})
+	}
+	if n := countSecrets(w.secrets); n > crdt.MaxSecrets {
+		return w, cli.Errorf(api.ExitUsage, "the variables and files of %s need %d secrets; an instance has at most %d", s.Name, n, crdt.MaxSecrets).
+			Hint("move large values that are not secret into configs")
+	}
+	if old := d.packs[s.Instance]; old != nil {
+		for _, m := range old.Run.Mounts {
+			if _, stays := s.Secrets[m.Source]; m.Kind == storerun.MountSecret && !stays {
+				w.secrets = append(w.secrets, shipSecret{name: m.Source, remove: true})
+			}
+		}
+	}
+	return w, nil
+}

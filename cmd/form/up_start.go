@@ -1,0 +1,305 @@
+package main
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"slices"
+	"strings"
+	"sync"
+	"time"
+
+	"github.com/formthefog/formation/cmd/form/internal/cli"
+	"github.com/formthefog/formation/cmd/form/internal/compose"
+	"github.com/formthefog/formation/cmd/internal/api"
+	"github.com/formthefog/formation/crdt"
+)
+
+const (
+	// readyPatience is how long a running program may take to become ready, beyond the time
+	// that its health check allows.
+	readyPatience = 5 * time.Minute
+	failureLines  = 15 // of the log of a service that has failed
+
+	// Parts of a guest's reasons: its program has completed, or runs and is being checked.
+	reasonCompleted = "entrypoint exited with code 0"
+	reasonChecking  = "waiting: "
+)
+
+// startServices ships every service as soon as its dependencies allow, and waits for all.
+// A failure keeps only the services that depend on the failed one from being shipped.
+func (d *deployment) startServices(ctx context.Context) error {
+	task := d.app.p.Start("starting " + d.project.Name)
+	var all sync.WaitGroup
+	for _, s := range d.services {
+		all.Go(func() {
+			defer close(s.finished)
+			s.err = d.startService(ctx, s)
+		})
+	}
+	all.Wait()
+	task.Done()
+	if err := ctx.Err(); err != nil {
+		d.app.p.Note("services that were shipped keep running; form up goes on from there")
+		return err
+	}
+	failure := &cli.Error{Code: api.ExitFailed}
+	for _, s := range d.services {
+		switch {
+		case s.err == nil:
+		case d.isOptional(s):
+			d.app.p.Warn("%s, which is not required: %v", s.Name, s.err)
+		default:
+			failure.Text = strings.TrimSpace(fmt.Sprintf("%s\n%s: %v", failure.Text, s.Name, s.err))
+			failure.Code = max(failure.Code, api.ExitOf(s.err))
+			if e, ok := errors.AsType[*cli.Error](s.err); ok {
+				failure.Code, failure.Hints = max(failure.Code, e.Code), append(failure.Hints, e.Hints...)
+			}
+		}
+	}
+	if failure.Text != "" {
+		return failure
+	}
+	return d.awaitHolders(ctx)
+}
+
+// isOptional reports whether a service has dependents, none of which requires it.
+func (d *deployment) isOptional(s *upService) (optional bool) {
+	for _, other := range d.services {
+		for _, dep := range other.DependsOn {
+			if dep.Service == s.Name && dep.Required {
+				return false
+			}
+			optional = optional || dep.Service == s.Name
+		}
+	}
+	return optional
+}
+
+// rawWriter prints whole lines, also with --quiet.
+type rawWriter struct{ p *cli.Printer }
+
+func (w rawWriter) Write(b []byte) (int, error) {
+	w.p.Raw(strings.TrimSuffix(string(b), "\n"))
+	return len(b), nil
+}
+
+// awaitHolders serves the new packs until enough nodes hold them.
+func (d *deployment) awaitHolders(ctx context.Context) error {
+	task := d.app.p.Start("waiting for peers to hold the packs")
+	defer task.Done()
+	errs := make([]error, len(d.services))
+	var all sync.WaitGroup
+	for n, s := range d.services {
+		if s.Replicas > 0 && s.err == nil && s.old.Pack != s.disk.pack.String() {
+			all.Go(func() {
+				errs[n] = d.app.withoutNotes(rawWriter{d.app.p}).stayUntilHeld(ctx, d.conn, s.disk.pack, s.id, nil, defaultHold)
+			})
+		}
+	}
+	all.Wait()
+	return errors.Join(errs...)
+}
+
+func (d *deployment) startService(ctx context.Context, s *upService) error {
+	if s.Replicas == 0 {
+		if s.id == "" {
+			return nil
+		}
+		s.done = "stopped"
+		return d.changeSpec(ctx, s, func(spec *crdt.Spec) { spec.Phase = crdt.PhaseStopped })
+	}
+	restart, err := d.awaitDependencies(s)
+	if err != nil {
+		return err
+	}
+	if err := d.shipService(ctx, s, restart || d.options.recreates(s.Name)); err != nil {
+		return err
+	}
+	return d.awaitService(ctx, s)
+}
+
+// awaitDependencies also reports whether the update of a dependency restarts s.
+func (d *deployment) awaitDependencies(s *upService) (restart bool, err error) {
+	for _, dep := range s.DependsOn {
+		other := d.services[slices.IndexFunc(d.services, func(o *upService) bool { return o.Name == dep.Service })]
+		if !other.awaitCondition(dep.Condition) && dep.Required {
+			return false, fmt.Errorf("not shipped, because it depends on %s", other.Name)
+		}
+		restart = restart || dep.Restart && (other.done == "updated" || other.done == "restarted")
+	}
+	return restart, nil
+}
+
+// awaitCondition reports whether the service has met the condition.
+func (s *upService) awaitCondition(condition string) bool {
+	var early chan struct{}
+	if condition == compose.Started {
+		early = s.started
+	}
+	select {
+	case <-early:
+		return true
+	case <-s.finished:
+		return s.err == nil
+	}
+}
+
+func (d *deployment) changeSpec(ctx context.Context, s *upService, mutate func(*crdt.Spec)) error {
+	i, err := d.conn.API().Instance(ctx, s.id)
+	if err != nil {
+		return err
+	}
+	return d.app.sign(ctx, d.conn, i, mutate)
+}
+
+func (d *deployment) shipService(ctx context.Context, s *upService, restart bool) error {
+	a := d.app.withoutNotes(io.Discard)
+	if err := a.hand(ctx, d.conn, s.disk.pack); err != nil {
+		return err
+	}
+	if s.id == "" { // signShip would update an instance that has got the name during the builds
+		au, err := a.author(ctx, d.conn)
+		if err != nil {
+			return err
+		}
+		if slices.ContainsFunc(au.Instances(), func(o crdt.Spec) bool { return o.Name == s.Instance }) {
+			return cli.Errorf(api.ExitFailed, "another command has created %s meanwhile", s.Instance).Hint("run form up again")
+		}
+	}
+	id, err := a.signShip(ctx, d.conn, s.disk.pack, s.root, s.want, s.disk, s.shipOptions())
+	if err != nil {
+		return err
+	}
+	s.id, s.done = id, "updated"
+	i, err := d.conn.API().Instance(ctx, id)
+	switch {
+	case s.old.ID == "":
+		s.done = "created"
+	case s.old.Phase == crdt.PhaseStopped:
+		s.done = "started"
+	case err != nil || i.Generation != s.old.Generation:
+	case restart:
+		s.done = "restarted"
+		return d.changeSpec(ctx, s, func(spec *crdt.Spec) { spec.Restart++ })
+	default:
+		s.done = "unchanged"
+	}
+	return err
+}
+
+// serviceProgress is how far the replicas of an instance's present generation have come.
+type serviceProgress struct{ started, ready, completed bool }
+
+func readServiceProgress(i api.Instance) (p serviceProgress) {
+	working := false
+	for _, r := range i.Replicas {
+		if r.Generation < i.Generation || r.Live == "dead" {
+			continue
+		}
+		p.started = p.started || r.Ready || r.Phase == string(crdt.ClaimUnhealthy) || strings.HasPrefix(r.Reason, reasonChecking)
+		p.ready = p.ready || r.Ready && i.Status == api.StatusSuccess
+		working = working || rank(r) < notRunning && !strings.Contains(r.Reason, reasonCompleted)
+	}
+	p.completed = p.ready && !working
+	return p
+}
+
+// patience is how long the service may run without becoming ready.
+func (s *upService) patience() time.Duration {
+	limit := readyPatience + time.Duration(s.root.Run.StartPeriod)*time.Second
+	if h := s.root.Run.Health; h != nil {
+		limit += time.Duration(int64(h.Retries)*h.Interval) * time.Millisecond
+	}
+	return limit * time.Duration(s.Replicas)
+}
+
+// awaitService follows a service until it is ready, or a job until it has completed.
+func (d *deployment) awaitService(ctx context.Context, s *upService) error {
+	a, pack := d.app, s.disk.pack.String()
+	var keeper *secretKeeper
+	if countSecrets(s.want.secrets) > 0 {
+		keeper = &secretKeeper{a: a, conn: d.conn}
+	}
+	judge := failureJudge{begun: time.Now()}
+	var startedAt time.Time
+	shown := ""
+	return poll(ctx, func() (bool, error) {
+		i, err := d.conn.API().Instance(ctx, s.id)
+		if err != nil {
+			return false, err
+		}
+		if i.Pack != pack || i.Desired.Phase == string(crdt.PhaseStopped) {
+			return false, cli.Errorf(api.ExitFailed, "another command has changed %s meanwhile", i.Name).Hint("form status %s", i.Name)
+		}
+		if _, err := keeper.look(ctx, i); err != nil {
+			return false, err
+		}
+		if _, err := a.healSecrets(ctx, d.conn, i, i.Reason); err != nil {
+			return false, err
+		}
+		if line := a.progressLine(i); measured.ReplaceAllString(line, "") != shown {
+			shown = measured.ReplaceAllString(line, "")
+			a.p.Note("%s", line)
+		}
+		p := readServiceProgress(i)
+		if p.started && startedAt.IsZero() {
+			startedAt = time.Now()
+			close(s.started)
+		}
+		switch {
+		case p.completed || p.ready && !s.Job:
+			a.notePublic(ctx, d.conn, s.id)
+			if s.Public && len(i.Public) == 0 {
+				a.p.Warn("no ingress node serves %s yet\nhint: form manage urls %s", s.Name, i.Name)
+			}
+			return true, nil
+		case judge.failed(i, pack, time.Now()):
+			return false, d.describeFailure(ctx, i, i.Reason)
+		case p.started && !s.Job && a.flags.timeout == 0 && time.Since(startedAt) > s.patience():
+			return false, d.describeFailure(ctx, i, fmt.Sprintf("not ready after %s: %s", s.patience(), i.Reason)).Hint("to wait longer: --timeout 1h")
+		}
+		return false, nil
+	})
+}
+
+// describeFailure adds the end of an instance's log to the reason for its failure.
+func (d *deployment) describeFailure(ctx context.Context, i api.Instance, reason string) *cli.Error {
+	e := cli.Errorf(api.ExitFailed, "%s", reason).Hint("its placement: form manage explain %s", i.Name)
+	if strings.Contains(reason, "memory") {
+		e.Hint("mem_limit sets the memory of a service; the default is 1 GiB")
+	}
+	at := slices.IndexFunc(i.Replicas, func(r api.Replica) bool { return !r.Ready && r.Live != "dead" })
+	if at < 0 {
+		return e
+	}
+	ctx, cancel := context.WithTimeout(ctx, 10*time.Second)
+	defer cancel()
+	node, err := d.conn.APIOf(ctx, i.Replicas[at].Node)
+	if err == nil {
+		err = node.Logs(ctx, i.ID, api.LogOptions{Slot: i.Replicas[at].Slot, Tail: failureLines}, func(l api.LogLine) error {
+			e.Text += "\n  | " + l.Text
+			return nil
+		})
+	}
+	if err != nil {
+		e.Text += fmt.Sprintf("\n  its log cannot be read: %v", err)
+	}
+	return e.Hint("its whole output: form logs %s", i.Name)
+}
+
+// handleOrphans names or takes down the instances of services that have left the file.
+func (d *deployment) handleOrphans(ctx context.Context) (err error) {
+	orphans := slices.DeleteFunc(slices.Clone(d.present), func(i projectInstance) bool {
+		return slices.Contains(d.project.Declared, i.Name) || i.Phase == crdt.PhaseStopped && i.hasData()
+	})
+	if d.options.removeOrphans {
+		d.removed, err = d.app.takeDown(ctx, d.conn, orphans, false)
+		return err
+	}
+	for _, i := range orphans {
+		d.app.warnOrphan(i)
+	}
+	return nil
+}
