@@ -1,0 +1,104 @@
+package main
+
+import (
+	"os"
+	"runtime"
+	"strings"
+	"testing"
+
+	"github.com/formthefog/formation/cmd/form/internal/kit"
+	"github.com/formthefog/formation/cmd/internal/api"
+	"github.com/formthefog/formation/crdt/stmt"
+	"github.com/formthefog/formation/internal/imagetest"
+	"github.com/formthefog/formation/store/formfile"
+)
+
+// newBuildingShipper is a shipper that can run build steps.
+func newBuildingShipper(t *testing.T) *shipper {
+	t.Helper()
+	if runtime.GOOS != "linux" || os.Getuid() != 0 {
+		t.Skip("needs root on Linux")
+	}
+	return newShipper(t, imagetest.NewRegistry())
+}
+
+func TestFromIsABaseOnlyByATrustedPublisher(t *testing.T) {
+	u := newShipper(t, imagetest.NewRegistry())
+	trusted, member := testKey(9), testKey(5)
+	u.check(kit.Save(kit.DefaultDir("", os.Getenv), kit.Config{BasePublishers: []string{stmt.KeyOf(trusted).String()}}))
+	for name, key := range map[string][]byte{"ours:1": trusted, "node:22": trusted, "traefik:3": member} {
+		_, err := u.daemon.Submit(t.Context(), imagetest.Must(stmt.SignBase(key, testNet, stmt.BaseBody{Name: name, CID: somePack}, 1, 1)))
+		u.check(err)
+	}
+	u.write("Formfile", "NAME a\nFROM ours:2")
+	u.expect(api.ExitNotFound, "did you mean ours:1?", "pack build")
+
+	a, _, talk := u.app()
+	w := u.shelf()
+	defer w.close()
+	u.check(w.s.SetName("mongo:7", w.base, nil))
+	for from, isImage := range map[string]bool{"debian:12": false, "mongo:7": false, "ours:1": false, "node:22": true, "traefik:3": true, "rare:1": true} {
+		u.push("library/"+from, "1")
+		u.write("Formfile", "NAME a\nFROM "+from)
+		in := imagetest.Must(readContext(".", buildOptions{}))
+		want := from
+		if isImage {
+			want = formfile.DefaultFrom
+		}
+		if base, err := a.resolveFrom(t.Context(), w.s, &in); err != nil || base != want || (in.file.Image != "") != isImage {
+			t.Errorf("FROM %s: base %q, %+v, %v", from, base, in.file, err)
+		}
+	}
+	if !strings.Contains(talk.String(), "FROM traefik:3 is taken as an image") {
+		t.Errorf("no warning of the untrusted base:\n%s", talk)
+	}
+}
+
+func TestShipFromAnImage(t *testing.T) {
+	u := newBuildingShipper(t)
+	u.push("acme/web:1", "1")
+	u.check(imagetest.Save("web.tar", "web:1", serverImage("1")))
+	u.write("Dockerfile", "FROM acme/web:1")
+	for _, from := range []string{"acme/web:1", "./web.tar", "./Dockerfile"} {
+		u.write("Formfile", "NAME shop\nFROM "+from+"\nMEM 1G\nEXPOSE $PORT public\nENV PATH=/app:$PATH")
+		id := u.expect(0, "", "ship")
+		u.expectSettings(id, "1 1G 5G [] [80/tcp public] [/start serve] health=true")
+		if p := u.packOf(id); len(p.Layers) != 1 || p.Run.Image == "" || p.Run.Env[len(p.Run.Env)-1].Value != "/app:/opt/bin" {
+			t.Errorf("FROM %s: %+v", from, p)
+		}
+	}
+}
+
+func TestShipDockerfile(t *testing.T) {
+	u := newBuildingShipper(t)
+	u.write("My_App/Dockerfile", "FROM scratch AS first\nARG PORT=80\nEXPOSE $PORT\nCOPY . /\nCMD [\"/first\"]\nFROM first\nCMD [\"/last\"]")
+	u.write("My_App/Dockerfile.prod", "FROM scratch\nCMD [\"/prod\"]")
+	u.write("My_App/.dockerignore", "\ufeff*.key\r\n")
+	for _, name := range []string{".env", "left-out.key", "sub/tls.key"} {
+		u.write("My_App/"+name, "x")
+	}
+	id := u.expect(0, "read a pack: .env, sub/tls.key\nhint: name them in .dockerignore", "ship My_App")
+	u.expectSettings(id, "1 512M 5G [] [80/tcp] [/last] health=false")
+	u.expect(0, "updating my-app", "ship My_App/Dockerfile --target first --build-arg PORT=81")
+	u.expectSettings(id, "1 512M 5G [] [81/tcp] [/first] health=false")
+	t.Chdir("My_App")
+	u.expect(0, "updating my-app", "ship -f Dockerfile.prod")
+	u.expectSettings(id, "1 512M 5G [] [] [/prod] health=false")
+}
+
+func TestBuildSecretsReachTheirStep(t *testing.T) {
+	u := newBuildingShipper(t)
+	img, err := imagetest.Musl()
+	u.check(err)
+	_, err = u.registry.Push("library/alpine:3", img)
+	u.check(err)
+	const steps = "FROM alpine:3\nRUN --mount=type=secret,id=token test \"$(cat /run/secrets/token)\" = right\n"
+	u.write("docker/Dockerfile", steps)
+	u.write("form/Formfile", steps+"NAME a")
+	u.write("token", "wrong")
+	t.Setenv("TOKEN", "right")
+	for _, dir := range []string{"docker", "form"} {
+		u.expect(api.ExitFailed, "file:2", "pack build --secret id=token,src=token "+dir)
+		u.expect(0, "", "ship --build-secret id=token,env=TOKEN "+dir)
+	}
+}
