@@ -72,6 +72,7 @@ func TestFormfileArrivesInThePack(t *testing.T) {
 		"FromPos":        "it is for messages",
 		"Project":        composeOnly,
 		"Aliases":        composeOnly,
+		"Mounts":         composeOnly,
 		"InitWritten":    "without it the builder may choose another INIT, see checkInit",
 		"Steps":          "the builder executes them",
 		"NoCopy":         "it only keeps the builder from copying",
@@ -81,5 +82,5 @@ func TestFormfileArrivesInThePack(t *testing.T) {
 		"Env.Pos":        "it is for messages",
 		"UserPos":        "it is for messages",
 	}, func(f formfile.File) any { return convert(f) }, files...)
-	runtest.Complete(t, runtest.Exceptions{"Labels.Scope": "a label has none", "Project": composeOnly, "Aliases": composeOnly}, packs...)
+	runtest.Complete(t, runtest.Exceptions{"Labels.Scope": "a label has none", "Project": composeOnly, "Aliases": composeOnly, "Mounts": composeOnly}, packs...)
 }
