@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"io"
 	"os"
 	"os/exec"
 	"path/filepath"
@@ -34,9 +35,14 @@ func newOwner(ctx context.Context, e *env, node *formd) (*owner, error) {
 }
 
 func (o *owner) form(ctx context.Context, args ...string) ([]byte, error) {
+	return o.formWithInput(ctx, nil, args...)
+}
+
+func (o *owner) formWithInput(ctx context.Context, stdin io.Reader, args ...string) ([]byte, error) {
 	cmd := exec.CommandContext(ctx, filepath.Join(o.e.Bin, "form"), args...)
 	cmd.Env = append(os.Environ(), "HOME="+o.home, "XDG_CACHE_HOME="+o.home, "XDG_DATA_HOME="+o.home, "XDG_CONFIG_HOME="+o.home,
 		"FORM_CONFIG="+filepath.Join(o.home, "kit"), "FORM_API=unix://"+o.node.socket)
+	cmd.Stdin = stdin
 	out, err := cmd.Output()
 	if exit := new(exec.ExitError); errors.As(err, &exit) {
 		err = fmt.Errorf("form %s: %w: %s", strings.Join(args, " "), err, exit.Stderr)
