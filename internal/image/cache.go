@@ -27,7 +27,7 @@ import (
 // Each file starts with the SHA-256 of the rest. The rest is gob, as file names need not be UTF-8.
 
 // cacheVersion must change whenever a layer would be converted differently.
-const cacheVersion = 2
+const cacheVersion = 3
 
 // abandonedAfter is the age at which a temporary file must be from a killed process.
 const abandonedAfter = time.Hour

@@ -98,14 +98,10 @@ func (d diff) writeTar(ctx context.Context, w io.Writer, spools map[string]io.Re
 	buffered, buffer := bufio.NewWriterSize(w, bufferSize), make([]byte, bufferSize)
 	files := tar.NewWriter(buffered)
 	for _, e := range d.entries {
-		format := tar.FormatPAX
-		if e.Type == tar.TypeSymlink { // mksquashfs 4.5.1 strips "/" and "../" from a target in a PAX record
-			format = tar.FormatGNU
-		}
-		err := files.WriteHeader(&tar.Header{
+		err := files.WriteHeader(squashfs.KeepLinkTarget(&tar.Header{
 			Name: e.Name, Typeflag: e.Type, Linkname: e.Link, Size: e.Size, Mode: e.Mode, Uid: e.UID, Gid: e.GID,
-			ModTime: time.Unix(e.Time, 0), PAXRecords: e.Xattrs, Format: format,
-		})
+			ModTime: time.Unix(e.Time, 0), PAXRecords: e.Xattrs, Format: tar.FormatPAX,
+		}))
 		if err == nil {
 			_, err = io.CopyBuffer(files, contextReader{ctx, io.NewSectionReader(spools[e.diffID], e.Offset, e.Size)}, buffer)
 		}

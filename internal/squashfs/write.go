@@ -6,6 +6,7 @@
 package squashfs
 
 import (
+	"archive/tar"
 	"bytes"
 	"errors"
 	"fmt"
@@ -16,6 +17,7 @@ import (
 	"strconv"
 	"strings"
 	"syscall"
+	"unicode"
 )
 
 // ErrNoTool means that mksquashfs cannot be started.
@@ -81,6 +83,18 @@ func Write(image *os.File, latest int64, write func(io.Writer) error) error {
 		return fmt.Errorf("mksquashfs: %w: %s", toolErr, out.lastLine())
 	}
 	return writeErr
+}
+
+// KeepLinkTarget prepares a header for mksquashfs, and returns it. Version 4.5.1 strips a
+// leading "/" or "../" from a link target in a PAX record. So a symbolic link that would need
+// such a record gets the GNU format, and loses its extended attributes.
+func KeepLinkTarget(h *tar.Header) *tar.Header {
+	const plainLength = 100
+	needsRecord := len(h.Linkname) > plainLength || strings.ContainsFunc(h.Linkname, func(r rune) bool { return r > unicode.MaxASCII })
+	if h.Typeflag == tar.TypeSymlink && needsRecord {
+		h.Format, h.PAXRecords = tar.FormatGNU, nil
+	}
+	return h
 }
 
 // onlyZeros discards the padding of a tar stream, and refuses anything else.
