@@ -90,6 +90,7 @@ func (c Changes) copy(w io.Writer, r io.Reader) (out ChangedFiles, err error) {
 			n.Name += "/"
 		case tar.TypeSymlink:
 			n.Linkname = h.Linkname
+			protectLinkTarget(n)
 			out.Files++
 		case tar.TypeLink:
 			n.Linkname, n.PAXRecords = path.Clean(h.Linkname), nil

@@ -292,3 +292,16 @@ func TestUsersOfImage(t *testing.T) {
 }
 
 var _ Store = (*store.Store)(nil)
+
+// pnpm links its packages by long relative paths.
+func TestLongAndUnicodeLinkTargetsSurvive(t *testing.T) {
+	links := map[string]string{"long@": "../" + strings.Repeat("package/", 20) + "index.js", "unicode@": "/srv/caf\u00e9"}
+	p := newProject(t, links)
+	p.write(map[string]string{"Formfile": "NAME a\nCOPY . /app/"})
+	dir := p.extract(p.mustBuild().Layers[0])
+	for name, want := range links {
+		if got, err := os.Readlink(filepath.Join(dir, "app", strings.TrimSuffix(name, "@"))); got != want {
+			t.Errorf("%s leads to %q (%v), want %q", name, got, err, want)
+		}
+	}
+}

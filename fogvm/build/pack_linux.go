@@ -422,6 +422,7 @@ func (p *packer) write(tw *tar.Writer, e *packEntry) (err error) {
 		if h.Linkname, err = os.Readlink(e.src); err != nil {
 			return err
 		}
+		protectLinkTarget(h)
 	case unix.S_IFIFO:
 		h.Typeflag = tar.TypeFifo
 	default:
