@@ -6,10 +6,15 @@ import (
 	"strings"
 	"testing"
 
+	"github.com/ipfs/go-cid"
+
 	"github.com/formthefog/formation/cmd/form/internal/kit"
 	"github.com/formthefog/formation/cmd/internal/api"
+	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/stmt"
+	"github.com/formthefog/formation/fogvm/reconcile/plan"
 	"github.com/formthefog/formation/internal/imagetest"
+	"github.com/formthefog/formation/store"
 	"github.com/formthefog/formation/store/formfile"
 )
 
@@ -100,5 +105,31 @@ func TestBuildSecretsReachTheirStep(t *testing.T) {
 	for _, dir := range []string{"docker", "form"} {
 		u.expect(api.ExitFailed, "file:2", "pack build --secret id=token,src=token "+dir)
 		u.expect(0, "", "ship --build-secret id=token,env=TOKEN "+dir)
+	}
+}
+
+func TestDockerfileBuiltTwiceGivesOneCID(t *testing.T) {
+	u := newBuildingShipper(t)
+	imagetest.Must(u.registry.Push("library/alpine:3", imagetest.Must(imagetest.Musl())))
+	u.write("Dockerfile", "FROM alpine:3 AS build\nRUN echo built > /out\nFROM alpine:3\nCOPY --from=build /out /\nCOPY page /")
+	u.write("page", "1")
+	first := u.expect(0, "3 steps (0 cached)", "pack build")
+	if again := u.expect(0, "3 steps (0 cached)", "pack build --no-cache"); again != first {
+		t.Errorf("built as %s, then as %s", first, again)
+	}
+	u.write("page", "2")
+	if u.expect(0, "3 steps (2 cached)", "pack build") == first {
+		t.Error("a changed file gives the same pack")
+	}
+}
+
+func TestImagesAreKeptFromOlderNodes(t *testing.T) {
+	var spec crdt.Spec
+	var root store.Root
+	for _, root.Run.Image = range []string{"node:22", ""} {
+		takePack(&spec, cid.MustParse(somePack), &root)
+		if _, required := spec.Labels[plan.ImagesLabel]; required != (root.Run.Image != "") {
+			t.Errorf("with the image %q the instance requires %v", root.Run.Image, spec.Labels)
+		}
 	}
 }

@@ -298,6 +298,10 @@ func takePack(s *crdt.Spec, id cid.Cid, root *store.Root) {
 		}
 		s.Labels[plan.VolumesLabel] = plan.VolumesKept
 	}
+	delete(s.Labels, plan.ImagesLabel)
+	if root.Run.Image != "" {
+		s.Labels = edits{set: map[string]string{plan.ImagesLabel: plan.ImagesRun}}.of(s.Labels)
+	}
 	s.Partition = root.Run.Partition
 	var sticky []string
 	s.Expose = nil
