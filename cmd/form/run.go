@@ -119,10 +119,12 @@ func (a *app) runTask(ctx context.Context, name string, argv []string, o taskOpt
 		if err := a.sweepTasks(ctx, c, i.Owner); err != nil && ctx.Err() == nil {
 			a.p.Warn("earlier tasks could not be removed: %v", err)
 		}
-		if err = a.attemptTask(ctx, c, r, true); errors.Is(err, errTaskContested) {
-			err = a.attemptTask(ctx, c, r, false)
+		for range taskReuseTries {
+			if err := a.attemptTask(ctx, c, r, true); !errors.Is(err, errTaskContested) {
+				return err
+			}
 		}
-		return err
+		return a.attemptTask(ctx, c, r, false)
 	})
 }
 

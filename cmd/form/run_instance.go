@@ -29,6 +29,8 @@ var taskDeletions = 1000
 
 const (
 	maxIdleTasks = 16 // of one instance
+	// taskReuseTries is how often a task competes for an idle instance before it makes a new one.
+	taskReuseTries = 5
 	// taskDisk bounds the default disk where the instance's size includes volumes.
 	taskDisk = 5 << 30
 )
