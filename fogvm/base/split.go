@@ -16,6 +16,7 @@ import (
 	"strings"
 	"time"
 
+	"github.com/formthefog/formation/internal/squashfs"
 	"github.com/formthefog/formation/store"
 )
 
@@ -117,7 +118,7 @@ func copyEntry(out *tar.Writer, hdr *tar.Header, in io.Reader, name string, epoc
 			h.Format = tar.FormatPAX
 		}
 	}
-	if err := out.WriteHeader(&h); err != nil {
+	if err := out.WriteHeader(squashfs.KeepLinkTarget(&h)); err != nil {
 		return err
 	}
 	_, err := io.Copy(out, in)

@@ -9,6 +9,8 @@ import (
 	"path"
 	"slices"
 	"strings"
+
+	"github.com/formthefog/formation/internal/squashfs"
 )
 
 // maxAccountFile bounds /etc/passwd and its kin, which are read whole.
@@ -90,7 +92,7 @@ func (c Changes) copy(w io.Writer, r io.Reader) (out ChangedFiles, err error) {
 			n.Name += "/"
 		case tar.TypeSymlink:
 			n.Linkname = h.Linkname
-			protectLinkTarget(n)
+			n = squashfs.KeepLinkTarget(n)
 			out.Files++
 		case tar.TypeLink:
 			n.Linkname, n.PAXRecords = path.Clean(h.Linkname), nil

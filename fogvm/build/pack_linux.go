@@ -19,6 +19,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"github.com/formthefog/formation/internal/squashfs"
 	"github.com/formthefog/formation/store/formfile"
 )
 
@@ -422,7 +423,7 @@ func (p *packer) write(tw *tar.Writer, e *packEntry) (err error) {
 		if h.Linkname, err = os.Readlink(e.src); err != nil {
 			return err
 		}
-		protectLinkTarget(h)
+		h = squashfs.KeepLinkTarget(h)
 	case unix.S_IFIFO:
 		h.Typeflag = tar.TypeFifo
 	default:

@@ -61,7 +61,7 @@ var rules = []rule{
 	{"fogvm/build", []string{"internal/buildplan", "internal/squashfs", "internal/textfile", "internal/tmpfiles", "store", "store/formfile", "store/run", "store/whole"}, "turns a Formfile into layers; needs no swarm"},
 	{"internal/buildplan", []string{"store"}, "plain data between the Dockerfile front end and the sandbox, so that neither knows the other"},
 	{"internal/dockerfile", []string{"internal/buildplan", "internal/image", "internal/textfile", "store/formfile"}, "the one package that knows BuildKit's front end; it executes nothing"},
-	{"fogvm/base", []string{"store"}, "makes base images; needs no swarm"},
+	{"fogvm/base", []string{"internal/squashfs", "store"}, "makes base images; needs no swarm"},
 	{"fogvm/reconcile/plan", []string{"crdt/..."}, "decisions are a function of what is wanted, what is there, and time"},
 	{"fogvm/reconcile", []string{"store", "store/whole", "crdt/...", "fogvm", "fogvm/boottime", "fogvm/guest", "fogvm/reconcile/plan", "wg/...", "p2p/panics"}, "the one place where the leaves meet"},
 	{"wg", nil, "a mesh is a set of peers; who they are is said by the caller"},
