@@ -94,6 +94,8 @@ func buildError(ctx context.Context, err error) error {
 			text += "\n  | " + strings.ReplaceAll(t, "\n", "\n  | ")
 		}
 		return cli.Errorf(api.ExitFailed, "%s", text).Hint("%s", step.Hint())
+	case errors.Is(err, build.ErrDownload):
+		return cli.Errorf(api.ExitFailed, "%w", err).Hint("check the address and the network of this machine; HTTPS_PROXY sets a proxy")
 	case errors.Is(err, build.ErrUnsupported):
 		return cli.Errorf(api.ExitFailed, "%w", err).
 			Hint("build on another machine and ship from there, or: form pack export, form pack import")

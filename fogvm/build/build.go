@@ -106,6 +106,9 @@ type Result struct {
 // a tool or a privilege is missing. The text of the error says which.
 var ErrUnsupported = errors.New("this machine cannot build packs")
 
+// ErrDownload says that an ADD of a Dockerfile could not fetch its URL or repository.
+var ErrDownload = errors.New("ADD cannot download")
+
 // ErrNoChanges says that a machine is as its pack made it.
 var ErrNoChanges = errors.New("the machine has changed nothing")
 

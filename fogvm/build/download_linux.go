@@ -33,7 +33,7 @@ func (s *sources) downloadTree(ctx context.Context, d *buildplan.Download) (*tre
 	sum := digest.Digest(d.Checksum)
 	fill := func(ctx context.Context, dir string) (err error) {
 		if sum, err = downloadFile(ctx, d, filepath.Join(dir, relativeSource(d.Name))); err != nil {
-			return fmt.Errorf("ADD cannot download %s: %w", hidePassword(d.URL), err)
+			return fmt.Errorf("%w %s: %w", ErrDownload, hidePassword(d.URL), err)
 		}
 		return nil
 	}
@@ -122,7 +122,7 @@ func (s *sources) checkoutTree(ctx context.Context, g *buildplan.Git) (*tree, er
 	var commit string
 	for _, args := range append(commands, []string{"rev-parse", "HEAD"}) {
 		if commit, err = runGit(ctx, dir, args); err != nil {
-			return nil, fmt.Errorf("ADD cannot fetch %s: %w", hidePassword(g.URL), err)
+			return nil, fmt.Errorf("%w %s: %w", ErrDownload, hidePassword(g.URL), err)
 		}
 	}
 	if !strings.HasPrefix(commit, g.Commit) {
