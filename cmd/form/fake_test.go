@@ -58,6 +58,9 @@ type daemon struct {
 	dead         stmt.Key // a node that does not answer
 	refuses      error    // packs
 
+	claims func(crdt.Spec) []crdt.Claim // instead of the state's
+	log    string                       // of every replica
+
 	made     []stmt.InviteBody
 	joined   []crdt.InviteState // by whom invites were used
 	members  []crdt.Membership  // beside those of the state
@@ -174,7 +177,12 @@ func (d *daemon) Status(v *crdt.View, s crdt.Spec) (word, reason string) {
 	return d.word, d.reason
 }
 
-func (d *daemon) Claims(v *crdt.View, id string) []crdt.Claim { return v.Claims(id) }
+func (d *daemon) Claims(v *crdt.View, id string) []crdt.Claim {
+	if s, ok := v.Instance(id); ok && d.claims != nil {
+		return d.claims(s)
+	}
+	return v.Claims(id)
+}
 
 func (d *daemon) Wanted(*crdt.View, string) int {
 	if d.onWanted != nil {
@@ -188,6 +196,9 @@ func (d *daemon) Fetch(context.Context, stmt.Key, string, api.FetchRequest, func
 }
 
 func (d *daemon) Logs(context.Context, string, api.LogOptions) (io.ReadCloser, error) {
+	if d.log != "" {
+		return io.NopCloser(strings.NewReader(d.log)), nil
+	}
 	return nil, errors.New("not here")
 }
 

@@ -77,6 +77,9 @@ func load(ctx context.Context, o Options, translate func(*translator) error) (*P
 		if err != nil {
 			return err
 		}
+		if t.out.Findings = append(t.out.Findings, t.sources.checkAnchors()...); t.out.Refused() {
+			return nil
+		}
 		if t.project, err = t.parseProject(ctx, details); err != nil {
 			t.out.Findings = t.sources.explainError(err)
 			return ctx.Err()

@@ -67,6 +67,10 @@ func (t *translator) translateMounts(s *Service) {
 
 func (t *translator) translateVolume(s *Service, v types.ServiceVolumeConfig) {
 	at := s.key("volumes").item(path.Clean(v.Target))
+	if strings.Index(v.Target, ":") == 1 || strings.Index(v.Source, ":") == 1 {
+		t.report(Refusal, at, "one letter and a colon mean a Windows drive; use a relative path, or a volume with a longer name")
+		return
+	}
 	v.Target = path.Join("/", v.Target)
 	switch v.Type {
 	case types.VolumeTypeVolume:

@@ -60,6 +60,26 @@ func (s *sources) parseText(file, dir, text string) []document {
 	}
 }
 
+// checkAnchors refuses an anchor that contains itself. compose-go needs a minute to notice.
+func (s *sources) checkAnchors() (out []Finding) {
+	open := map[*yaml.Node]bool{}
+	var visit func(file string, n *yaml.Node)
+	visit = func(file string, n *yaml.Node) {
+		if open[n.Alias] {
+			out = append(out, Finding{Refusal, showPath(file), n.Line, "", fmt.Sprintf("*%s is inside its own anchor; check the indentation", n.Value)})
+		}
+		open[n] = true
+		for _, child := range n.Content {
+			visit(file, child)
+		}
+		delete(open, n)
+	}
+	for _, d := range s.docs {
+		visit(d.file, d.root)
+	}
+	return out
+}
+
 // addFile adds a file after the files that it includes.
 func (s *sources) addFile(file, dir, text string) {
 	s.first = cmp.Or(s.first, file)
@@ -224,6 +244,7 @@ func (s *sources) newFinding(level Level, k key, format string, args ...any) Fin
 // Parts of compose-go's messages.
 var (
 	errorFile     = regexp.MustCompile(`^(?:validating|failed to parse) (.*?): +`)
+	errorWrapper  = regexp.MustCompile(`^yaml: construct errors: line \d+: `)
 	errorKey      = regexp.MustCompile(`\b(?:services|volumes|networks|secrets|configs|x-[\w-]+)[.\[][\w.\[\]-]+`)
 	errorService  = regexp.MustCompile(`(?:service "|cycle detected: )([\w.-]+)`)
 	errorProperty = regexp.MustCompile(`additional properties '([^']+)'`)
@@ -240,11 +261,12 @@ func (s *sources) explainError(err error) (out []Finding) {
 	for _, text := range texts {
 		file := errorFile.FindStringSubmatch(text)
 		text = errorFile.ReplaceAllString(text, "")
+		text = errorWrapper.ReplaceAllString(text, "")
 		p := s.findSubject(text)
 		if file != nil && p.depth == 0 {
 			p.file = file[1]
-			if m := errorLine.FindAllStringSubmatch(text, -1); m != nil {
-				if line, err := strconv.Atoi(m[0][1]); err == nil {
+			if m := errorLine.FindStringSubmatch(text); m != nil {
+				if line, err := strconv.Atoi(m[1]); err == nil {
 					p.line = line
 				}
 			}

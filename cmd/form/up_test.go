@@ -1,0 +1,215 @@
+package main
+
+import (
+	"cmp"
+	"context"
+	"crypto/ed25519"
+	"encoding/json"
+	"os"
+	"path/filepath"
+	"slices"
+	"strings"
+	"sync"
+	"testing"
+
+	v1 "github.com/google/go-containerregistry/pkg/v1"
+
+	"github.com/formthefog/formation/cmd/internal/api"
+	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/stmt"
+	"github.com/formthefog/formation/internal/imagetest"
+	"github.com/formthefog/formation/store"
+	"github.com/formthefog/formation/store/formfile"
+)
+
+// composeHome is a home in the folder of the project "shop", with the images app:1 and app:2.
+type composeHome struct {
+	*home
+	states sync.Map // a crdt.Claim by instance name; other instances are ready at once
+}
+
+func newComposeHome(t *testing.T) *composeHome {
+	h := &composeHome{home: newHome(t)}
+	h.daemon.log = "last words\n"
+	h.daemon.claims = func(s crdt.Spec) []crdt.Claim {
+		c := crdt.Claim{Phase: crdt.ClaimRunning, Ready: true}
+		if state, ok := h.states.Load(s.Name); ok {
+			c = state.(crdt.Claim)
+		}
+		c.Node, c.Pack, c.SpecGeneration = stmt.KeyOf(testKey(9)), s.Pack, s.Generation
+		return []crdt.Claim{c}
+	}
+	h.daemon.status = func(_ *crdt.View, s crdt.Spec) (string, string) {
+		c := h.daemon.claims(s)[0]
+		return map[crdt.ClaimPhase]string{crdt.ClaimRunning: api.StatusSuccess, crdt.ClaimLaunching: api.StatusPending, crdt.ClaimFailed: api.StatusFailure}[c.Phase], c.Reason
+	}
+	h.daemon.listen(t)
+	a, _, _ := h.app()
+	pack := putPack(t, a.dir().Store(), h.owner)
+	if err := a.withStore(t.Context(), func(s *store.Store) error {
+		return s.SetName(formfile.DefaultFrom, imagetest.Must(s.Pack(t.Context(), pack)).Base, h.owner.Public().(ed25519.PublicKey))
+	}); err != nil {
+		t.Fatal(err)
+	}
+	registry := imagetest.NewRegistry()
+	t.Cleanup(registry.Close)
+	t.Setenv(mirrorsVariable, "*="+registry.Host)
+	for _, tag := range []string{"1", "2"} {
+		layer := imagetest.Must(imagetest.Layer(imagetest.Program("app", tag)))
+		imagetest.Must(registry.Push("library/app:"+tag, imagetest.Must(imagetest.Image(v1.Config{Cmd: []string{"/app"}}, layer))))
+	}
+	t.Chdir(t.TempDir())
+	return h
+}
+
+func writeProjectFile(t *testing.T, name, text string) {
+	t.Helper()
+	if err := cmp.Or(os.MkdirAll(filepath.Dir(name), 0o755), os.WriteFile(name, []byte(text), 0o644)); err != nil {
+		t.Fatal(err)
+	}
+}
+
+func (h *composeHome) setServices(lines ...string) {
+	writeProjectFile(h.t, "compose.yaml", "name: shop\nvolumes: {vv: }\nsecrets: {s: {file: s}}\nservices:\n  "+strings.Join(lines, "\n  "))
+}
+
+// expect runs a command, and compares its exit code, its answer and parts of its talk.
+func (h *composeHome) expect(command string, code int, answer string, talk ...string) {
+	h.t.Helper()
+	got, out, said := h.form(strings.Fields(command + " --timeout 1m")...)
+	out = strings.NewReplacer("shop-", "", ":", "", "\n", ", ").Replace(strings.TrimSpace(out))
+	if got != code || out != answer || strings.Contains(said, hunter) || slices.ContainsFunc(talk, func(s string) bool { return !strings.Contains(said, s) }) {
+		h.t.Errorf("form %s: exit %d, %q; want %d, %q and %q in:\n%s", command, got, out, code, answer, talk, said)
+	}
+}
+
+// service is the zero spec if the service has no instance.
+func (h *composeHome) service(name string) crdt.Spec {
+	for _, s := range h.daemon.View().Instances() {
+		if s.Name == "shop-"+name {
+			return s
+		}
+	}
+	return crdt.Spec{}
+}
+
+const dbService = "db: {image: app:1, volumes: [vv:/data]}"
+
+func TestUpReplacesOnlyChangedServices(t *testing.T) {
+	h := newComposeHome(t)
+	h.setServices(dbService, "web: {image: app:1, ports: ['8080:80']}")
+	h.expect("up -d --public web", 0, "db created, web created", "form forward 8080:80 shop-web")
+	db := h.service("db")
+	h.setServices(dbService, "web: {image: app:2}")
+	h.expect("up -d", 0, "db unchanged, web updated", "no longer public")
+	h.setServices(dbService, "web: {image: app:2}", "x: {image: app:1, container_name: cache}")
+	h.expect("up -d", 0, "db unchanged, web unchanged, x created")
+	h.setServices(dbService, "web: {image: app:2, depends_on: [db]}")
+	h.expect("up -d --force-recreate web", 0, "db unchanged, web restarted", "shop-x remains")
+	h.expect("up -d db --remove-orphans", 0, "db unchanged, x deleted")
+	if now := h.service("db"); now.Generation != db.Generation || now.Replicas != 1 {
+		t.Errorf("db was %+v, and is %+v", db, now)
+	}
+}
+
+func TestUpReplacesAndRemovesSecrets(t *testing.T) {
+	h := newComposeHome(t)
+	h.setServices("web: {image: app:1, secrets: [s], environment: {A: '" + hunter + "'}}")
+	writeProjectFile(t, "s", "one")
+	h.expect("up -d", 0, "web created")
+	h.expect("up -d", 0, "web unchanged")
+	writeProjectFile(t, "s", "two")
+	h.expect("up -d", 0, "web updated")
+	web := h.service("web")
+	if web.Restart != 1 || web.Env["A"] != "" || len(readers(t, h.secret(web.ID, "s"), "two", 1)) != 1 {
+		t.Errorf("after a change of its secret: %+v", web)
+	}
+	h.setServices("web: {image: app:1}")
+	h.expect("up -d", 0, "web updated")
+	if left := h.daemon.View().Secrets(web.ID); len(left) > 0 {
+		t.Errorf("%d secrets remain", len(left))
+	}
+}
+
+func TestDownKeepsData(t *testing.T) {
+	h := newComposeHome(t)
+	writeProjectFile(t, "src/a", "")
+	h.setServices(dbService, "dev: {image: app:1, volumes: [./src:/src]}", "web: {image: app:1}")
+	h.expect("up -d", 0, "db created, dev created, web created")
+	h.expect("down", 0, "db stopped, dev stopped, web deleted")
+	h.setServices("db: {image: app:1, volumes: [vv:/moved]}")
+	h.expect("up -d", api.ExitUsage, "", "compose.yaml:5: error", "at /data in shop-db")
+	h.setServices("db: {image: app:1}")
+	h.expect("up -d --remove-orphans", 0, "db started", "/data is no volume any more")
+	h.expect("down", 0, "db stopped", "shop-dev remains")
+
+	// Another laptop has neither the file nor the packs.
+	t.Chdir(t.TempDir())
+	t.Setenv("HOME", t.TempDir())
+	h.expect("down", api.ExitNotFound, "", "-p alone")
+	h.expect("down -p shop --volumes", 0, "db deleted, dev deleted", "form restore --deleted shop-db")
+}
+
+func TestUpAndDownLeaveOtherInstancesAlone(t *testing.T) {
+	h := newComposeHome(t)
+	h.ships(crdt.Spec{Name: "shop-web"})
+	h.ships(crdt.Spec{Name: "shop-clone", Env: map[string]string{projectVariable: "shop", serviceVariable: "db"}})
+	h.ships(crdt.Spec{Name: "shop-a-b", Env: map[string]string{projectVariable: "shop-a", serviceVariable: "b"}})
+	for _, name := range []string{"web", "clone", "a-b"} {
+		h.setServices(dbService, name+": {image: app:1}")
+		h.expect("up -d", api.ExitUsage, "", "does not belong to the project")
+	}
+	h.expect("down -p shop --volumes", 0, "")
+}
+
+func TestUpShipsNothingIfOneServiceCannotRun(t *testing.T) {
+	h := newComposeHome(t)
+	h.setServices(dbService, "web: {image: app:3}")
+	h.expect("up -d", api.ExitNotFound, "", "compose.yaml:6: error")
+	h.expect("up -d wbe", api.ExitUsage, "", "it has db, web")
+	h.expect("up -d --pull often", api.ExitUsage, "", "--pull")
+	h.expect("up -d db --public db", api.ExitUsage, "", "no port to make public")
+	if h.service("db").ID != "" {
+		t.Error("db was shipped")
+	}
+	t.Setenv("FORM_API", "unix://"+filepath.Join(h.dir, "none"))
+	code, out, talk := h.given("services: {web: {image: app:3, pid: host, init: true}}", "up", "-f", "-", "--dry-run", "--json")
+	var answer struct{ Services, Findings []any }
+	if err := json.Unmarshal([]byte(out), &answer); err != nil || code != api.ExitUsage || len(answer.Services) != 1 || len(answer.Findings) != 2 {
+		t.Errorf("--dry-run: exit %d, %v\n%s%s", code, err, out, talk)
+	}
+}
+
+func TestUpWaitsForEachCondition(t *testing.T) {
+	h := newComposeHome(t)
+	after := func(name, other, condition string) string {
+		return name + ": {image: app:1, depends_on: {" + other + ": {condition: service_" + condition + "}}}"
+	}
+	h.setServices(dbService, "job: {image: app:1}", after("a", "db", "started"), after("b", "db", "healthy"), after("c", "job", "completed_successfully"))
+	h.states.Store("shop-db", crdt.Claim{Phase: crdt.ClaimLaunching, Reason: "waiting: health check exited with code 1"})
+	ctx, ended := context.WithCancel(t.Context())
+	go func() {
+		defer ended()
+		h.expect("up -d", 0, "a created, b created, c created, db created, job created")
+	}()
+	awaitOnly := func(shipped, waiting string) {
+		err := poll(ctx, func() (bool, error) { return h.service(shipped).ID != "" && h.service("job").ID != "", nil })
+		if err != nil || h.service(waiting).ID != "" {
+			t.Errorf("want %s shipped and %s waiting: %v", shipped, waiting, err)
+		}
+	}
+	awaitOnly("a", "b")
+	h.states.Delete("shop-db")
+	awaitOnly("b", "c")
+	h.states.Store("shop-job", crdt.Claim{Phase: crdt.ClaimRunning, Ready: true, Reason: "entrypoint exited with code 0"})
+	<-ctx.Done()
+}
+
+func TestUpExplainsAFailedDependency(t *testing.T) {
+	h := newComposeHome(t)
+	h.states.Store("shop-db", crdt.Claim{Phase: crdt.ClaimFailed, Reason: "entrypoint exited with code 3"})
+	h.setServices(dbService, "web: {image: app:1, depends_on: [db]}", "x: {image: app:1}")
+	h.expect("up -d", api.ExitFailed, "db created, web skipped, x created", "db: entrypoint exited with code 3", "| last words", "depends on db", "form logs shop-db")
+	h.setServices(dbService, "web: {image: app:1, depends_on: {db: {condition: service_healthy, required: false}}}")
+	h.expect("up -d", 0, "db unchanged, web created", "db, which is not required")
+}
