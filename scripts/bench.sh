@@ -2,7 +2,7 @@
 # Prints `bench: NAME VALUE UNIT (target TARGET) ok|short` for each figure that
 # BENCH (a regexp) names. Falling short is an answer, not a failure.
 . "$(dirname "$0")/env.sh"
-scripts/setup.sh
+scripts/setup.sh images
 make -s build
 scripts/base.sh >&2
 CGO_ENABLED=0 go build -o "$CACHE/bin/bench" ./scripts/bench

@@ -3,6 +3,7 @@
 #
 #   scripts/setup.sh          what building and running need
 #   scripts/setup.sh test     and what only the tests need
+#   scripts/setup.sh images   of those, only the tools that make container images
 #   scripts/setup.sh build    only what compiling needs
 #
 # Asks nothing, changes nothing that is already there, and takes a blink when
@@ -47,7 +48,10 @@ rsync|rsync|copies over form proxy
 curl|curl|asks public sites with other people's code
 chromium|chromium|looks at the pages of simulated runs
 prometheus|promtool|checks the example alerts
-busybox-static|/var/lib/dpkg/info/busybox-static.list|the programs in the container images of tests
+"
+fi
+if [ "${1:-}" = test ] || [ "${1:-}" = images ]; then
+	needs+="busybox-static|/var/lib/dpkg/info/busybox-static.list|the programs in the container images of tests
 musl-tools|musl-gcc|makes a test image with another C library
 squashfs-tools-ng|sqfs2tar|makes a test image of the Debian base
 "

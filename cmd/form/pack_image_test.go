@@ -27,6 +27,14 @@ func newBuildingShipper(t *testing.T) *shipper {
 	return newShipper(t, imagetest.NewRegistry())
 }
 
+func pushAlpine(t *testing.T, u *shipper) {
+	t.Helper()
+	if os.Getenv("FORMATION_SLOW") == "" {
+		t.Skip("needs FORMATION_SLOW=1 and the tools that make test installs")
+	}
+	imagetest.Must(u.registry.Push("library/alpine:3", imagetest.Must(imagetest.Musl())))
+}
+
 func TestFromIsABaseOnlyByATrustedPublisher(t *testing.T) {
 	u := newShipper(t, imagetest.NewRegistry())
 	trusted, member := testKey(9), testKey(5)
@@ -93,10 +101,7 @@ func TestShipDockerfile(t *testing.T) {
 
 func TestBuildSecretsReachTheirStep(t *testing.T) {
 	u := newBuildingShipper(t)
-	img, err := imagetest.Musl()
-	u.check(err)
-	_, err = u.registry.Push("library/alpine:3", img)
-	u.check(err)
+	pushAlpine(t, u)
 	const steps = "FROM alpine:3\nRUN --mount=type=secret,id=token test \"$(cat /run/secrets/token)\" = right\n"
 	u.write("docker/Dockerfile", steps)
 	u.write("form/Formfile", steps+"NAME a")
@@ -110,7 +115,7 @@ func TestBuildSecretsReachTheirStep(t *testing.T) {
 
 func TestDockerfileBuiltTwiceGivesOneCID(t *testing.T) {
 	u := newBuildingShipper(t)
-	imagetest.Must(u.registry.Push("library/alpine:3", imagetest.Must(imagetest.Musl())))
+	pushAlpine(t, u)
 	u.write("Dockerfile", "FROM alpine:3 AS build\nRUN echo built > /out\nFROM alpine:3\nCOPY --from=build /out /\nCOPY page /")
 	u.write("page", "1")
 	first := u.expect(0, "3 steps (0 cached)", "pack build")
