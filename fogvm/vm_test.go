@@ -54,7 +54,8 @@ func TestInsideTheGuest(t *testing.T) {
 		{"secrets", `cd /run/secrets && stat -c '%n %U %a' * && cat DB && printf x && cat tls.key; grep -c ' /run ' /proc/mounts; ls /run/secrets -A | wc -l`, "DB root 400\ntls.key root 400\n" + hunterValue + "xa\nb\n1\n2"},
 		{"others read no secret", `setpriv --reuid 1000 --clear-groups cat /run/secrets/DB 2>&1 | grep -c denied`, "1"},
 		{"secret in the entrypoint's environment", `for p in /proc/[0-9]*; do [ "$(cat $p/comm 2>/dev/null)" = python3 ] && tr '\0' '\n' <$p/environ | grep -E '^(DB|tls)'; done; true`, "DB=" + hunterValue},
-		{"secret in no other environment", `echo "$DB"; cat /etc/environment /etc/profile.d/00-formation.sh | grep -c DB; true`, "0"},
+		{"secret in root's environment", `echo "$DB"`, hunterValue},
+		{"secret in no other environment", `su -l nobody -s /bin/sh -c 'env; cat /etc/environment /run/formation/sessions/*' 2>&1 | grep -c DB=; true`, "0"},
 		{"secret on no disk", "sync; grep -rl " + hunterValue[:8] + " /run/formation/disk/upper /etc /var | wc -l", "0"},
 		{"dns server", "cat /etc/resolv.conf", "nameserver 192.168.127.1"},
 		// What lies beyond the gateway is judged in egress_test.go, over hosts of its own.
@@ -106,6 +107,12 @@ s = socket.socket(); s.settimeout(30); print(s.connect_ex(("192.168.127.1", 3002
 			if err != nil || out != want {
 				t.Errorf("%s: %v, got %q", user, err, out)
 			}
+		}
+	})
+	t.Run("ssh has the program's secrets", func(t *testing.T) {
+		out, err := sshRun(m, "web-0", "bigdog", signer, status.SSHHostKey, `echo "$DB"; DB= sh -lc 'echo "$DB"'`)
+		if err != nil || out != strings.Repeat(hunterValue+"\n", 2) {
+			t.Errorf("%v, got %q", err, out)
 		}
 	})
 	t.Run("a refused port says so", func(t *testing.T) {
