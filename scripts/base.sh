@@ -3,7 +3,7 @@
 # base's CID.
 . "$(dirname "$0")/env.sh"
 rm -f "$CACHE/base.log" # an older one holds the words of the key that signed the base
-if [ -s "$BASE_CAR" ] && [ -s "$CACHE/base.cid" ]; then
+if have_base; then
 	cat "$CACHE/base.cid"
 	exit 0
 fi

@@ -31,6 +31,9 @@ die() {
 	exit 1
 }
 
+# have_base: the cache has a base, and its list of packages has rsync, which older bases lack.
+have_base() { [ -s "$CACHE/base.cid" ] && LC_ALL=C grep -qsaE 'rsync [0-9][!-~]* (amd|arm)64' "$BASE_CAR"; }
+
 # now prints seconds with two decimals; since START prints the difference.
 now() { printf '%s.%02d' "$(printf '%(%s)T' -1)" "$((10#${EPOCHREALTIME#*[.,]} / 10000))"; }
 since() { LC_ALL=C awk -v a="$1" -v b="$(now)" 'BEGIN { printf "%.1f", b - a }'; }

@@ -7,7 +7,7 @@
 #
 # When nothing is missing it takes a blink.
 . "$(dirname "$0")/env.sh"
-if [ -s "$BASE_CAR" ] && [ -s "$CACHE/base.cid" ]; then
+if have_base; then
 	scripts/setup.sh
 	make -s build
 	exit 0
