@@ -39,6 +39,7 @@ type agent struct {
 	memory   *memoryWatch // nil: the kernel's log cannot be read
 	sshd     atomic.Pointer[entrypoint]
 	task     atomic.Pointer[awaitedTask] // nil: no command is awaited
+	address  atomic.Pointer[hostAddress] // nil unless it is an image on the mesh
 	beside   *systemd                    // nil: the agent itself is process 1
 	// successor: an earlier agent has set the machine up, and has died.
 	successor bool
@@ -239,7 +240,11 @@ func (a *agent) apply(cfg Config) error {
 	a.mu.Lock()
 	a.environment = env
 	a.mu.Unlock()
-	if cfg.Mesh != nil && a.mesh != nil {
+	switch {
+	case cfg.Mesh == nil || a.mesh == nil:
+	case cfg.Image != "":
+		a.joinMeshFirst(cfg)
+	default:
 		a.tasks.Go(func() { a.joinMesh(cfg) })
 	}
 	a.tasks.Go(func() { a.joinBridge(cfg) })
@@ -474,9 +479,12 @@ func (a *agent) onApp(e appEvent) {
 		}
 		ctx, cancel := context.WithCancel(a.appCtx)
 		a.stopCheck = cancel
-		check := a.check
+		check, syncOnce := a.check, sync.OnceFunc(a.syncAddress) // the node must reach a ready program
 		a.tasks.Go(func() {
 			watchHealth(ctx, check, func(err error) {
+				if err == nil {
+					syncOnce()
+				}
 				a.update(func(c *condition) {
 					if ctx.Err() == nil && !sameButTimes(c.checkErr, err) {
 						c.checkErr = err
@@ -491,6 +499,7 @@ func (a *agent) onApp(e appEvent) {
 
 // survey looks at what changes without an event, and publishes what follows.
 func (a *agent) survey() {
+	a.syncAddress()
 	a.mu.Lock()
 	seen, healthcheck := a.evidence, a.healthcheck
 	a.mu.Unlock()

@@ -1,0 +1,136 @@
+package guest
+
+import (
+	"errors"
+	"io"
+	"net"
+	"net/netip"
+	"os"
+	"slices"
+	"sync"
+
+	"github.com/vishvananda/netlink"
+)
+
+// hostAddress keeps the host name of an image's guest at its address on the mesh: programs
+// announce `hostname -i` to their peers. Some also listen on that address alone. The node
+// reaches a guest at Address, so such ports are relayed from there.
+type hostAddress struct {
+	name     string
+	reserved netip.Prefix // the part of the mesh with the resolver, whose address every guest has too
+
+	mu     sync.Mutex
+	at     netip.Addr
+	relays portRelays
+}
+
+// joinMeshFirst joins the mesh before an image's program starts and looks its host name up.
+func (a *agent) joinMeshFirst(cfg Config) {
+	if base, err := os.Open(toolboxRoot); err == nil { // else the kernel calls modprobe, which is slower
+		newPreloader(base, 0).module("wireguard")
+		base.Close()
+	}
+	a.joinMesh(cfg)
+	a.address.Store(&hostAddress{name: cfg.Hostname, reserved: netip.PrefixFrom(cfg.Mesh.Full().Prefix4.Addr(), 24), relays: portRelays{}})
+	a.syncAddress()
+}
+
+// syncAddress follows the guest's address and its program's sockets.
+func (a *agent) syncAddress() {
+	if h := a.address.Load(); h != nil {
+		if err := h.sync(); err != nil {
+			a.log.Warn("address of the host name", "error", err)
+		}
+	}
+}
+
+func (h *hostAddress) sync() error {
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	at, err := findMeshAddress(h.reserved)
+	if err != nil || !at.IsValid() {
+		return err
+	}
+	if at != h.at { // nothing listens on a new address yet
+		h.at = at
+		return writeImageHosts(h.name, at.String())
+	}
+	all, err := listeners()
+	if err != nil {
+		return err
+	}
+	return h.relays.sync(netip.MustParseAddr(Address), at, all)
+}
+
+// findMeshAddress returns the guest's IPv4 address on the mesh, if it has one.
+func findMeshAddress(reserved netip.Prefix) (netip.Addr, error) {
+	link, err := netlink.LinkByName(MeshInterface)
+	if errors.As(err, new(netlink.LinkNotFoundError)) {
+		return netip.Addr{}, nil
+	} else if err != nil {
+		return netip.Addr{}, err
+	}
+	all, err := netlink.AddrList(link, netlink.FAMILY_V4)
+	for _, a := range all {
+		if at, ok := netip.AddrFromSlice(a.IP.To4()); ok && !reserved.Contains(at) {
+			return at, nil
+		}
+	}
+	return netip.Addr{}, err
+}
+
+// portRelays are listeners, by the socket that they pass their connections to.
+type portRelays map[netip.AddrPort]*net.TCPListener
+
+// sync relays from one address exactly the ports that are open on the other alone.
+func (r portRelays) sync(from, to netip.Addr, all []listener) error {
+	isOpen := func(at netip.AddrPort) bool {
+		return slices.ContainsFunc(all, func(l listener) bool { return l.at == at })
+	}
+	var errs []error
+	for target, l := range r {
+		if target.Addr() != to || !isOpen(target) {
+			errs = append(errs, l.Close())
+			delete(r, target)
+		}
+	}
+	for _, target := range all {
+		at := netip.AddrPortFrom(from, target.at.Port())
+		if target.at.Addr() != to || r[target.at] != nil || isOpen(at) {
+			continue
+		}
+		l, err := net.ListenTCP("tcp", net.TCPAddrFromAddrPort(at))
+		if errs = append(errs, err); err == nil {
+			r[target.at] = l
+			go relayPort(l, target.at)
+		}
+	}
+	return errors.Join(errs...)
+}
+
+// relayPort runs until l is closed. A client sees any error as the end of its connection.
+func relayPort(l *net.TCPListener, target netip.AddrPort) {
+	pass := func(to, from *net.TCPConn) {
+		if _, err := io.Copy(to, from); err != nil || to.CloseWrite() != nil {
+			to.Close()
+		}
+	}
+	for {
+		client, err := l.AcceptTCP()
+		if err != nil {
+			return
+		}
+		go func() {
+			defer client.Close()
+			server, err := net.DialTCP("tcp", nil, net.TCPAddrFromAddrPort(target))
+			if err != nil {
+				return
+			}
+			defer server.Close()
+			var sending sync.WaitGroup
+			sending.Go(func() { pass(server, client) })
+			pass(client, server)
+			sending.Wait()
+		}()
+	}
+}
