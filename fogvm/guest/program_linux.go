@@ -20,7 +20,7 @@ func whyNotStarted(c command) string {
 	name := c.argv[0]
 	path, err := lookPath(name, c.env, c.dir)
 	if err != nil {
-		return err.Error() + "; " + installs(name)
+		return err.Error() + "; " + installs(name, c)
 	}
 	if !filepath.IsAbs(path) {
 		path = filepath.Join(c.dir, path)
@@ -43,7 +43,10 @@ func whyNotStarted(c command) string {
 }
 
 // installs is the step that brings a program which is not there.
-func installs(name string) string {
+func installs(name string, c command) string {
+	if c.image {
+		return "add it to the image, or give its whole path"
+	}
 	packages := map[string]string{
 		"node": "nodejs", "npx": "npm", "python3": "python3", "pip": "python3-pip", "pip3": "python3-pip", "gunicorn": "gunicorn",
 		"java": "default-jre-headless", "php": "php-cli", "ruby": "ruby", "bundle": "ruby-bundler", "bash": "bash",
@@ -92,7 +95,7 @@ func fileFault(path string, c command) string {
 		return path + " names no interpreter after #!; begin it with #!/bin/sh"
 	}
 	if _, err := os.Stat(words[0]); err != nil {
-		return fmt.Sprintf("%s asks for %s, which is not there; %s", path, words[0], installs(filepath.Base(words[0])))
+		return fmt.Sprintf("%s asks for %s, which is not there; %s", path, words[0], installs(filepath.Base(words[0]), c))
 	}
 	if filepath.Base(words[0]) != "env" {
 		return ""
@@ -102,7 +105,7 @@ func fileFault(path string, c command) string {
 			continue
 		}
 		if _, err := lookPath(w, c.env, c.dir); err != nil {
-			return fmt.Sprintf("%s asks for %s, which is not there; %s", path, w, installs(w))
+			return fmt.Sprintf("%s asks for %s, which is not there; %s", path, w, installs(w, c))
 		}
 		break
 	}
@@ -155,7 +158,7 @@ func scriptFault(c command) string {
 		if !strings.ContainsRune(p, '/') {
 			continue // looked up in PATH, where packages put it
 		}
-		if why := whyNotStarted(command{argv: []string{p}, env: c.env, dir: c.dir, as: c.as}); why != "" {
+		if why := whyNotStarted(command{argv: []string{p}, env: c.env, dir: c.dir, as: c.as, image: c.image}); why != "" {
 			return why
 		}
 	}

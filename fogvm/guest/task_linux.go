@@ -70,6 +70,10 @@ func (a *agent) startTask(t *awaitedTask, req ExecRequest) (*execSession, error)
 	}
 	cmd := t.cmd
 	cmd.argv, cmd.env = req.Argv, list(env)
+	if cmd.image {
+		cmd.env = appendTools(cmd.env)
+		cmd = lendShell(cmd)
+	}
 	cmd = lendShell(cmd)
 	if req.TTY {
 		return a.startTTY(cmd, req.Size)
