@@ -151,7 +151,8 @@ func (a *app) commit(ctx context.Context, c *swarm.Conn, s *store.Store, i api.I
 	if err != nil {
 		return cid.Undef, err
 	}
-	if len(root.Layers) >= store.MaxLayers {
+	const ofTheBase = 2 // its modules and its root
+	if len(root.Layers) >= guest.MaxLowers-ofTheBase {
 		return cid.Undef, cli.Errorf(api.ExitFailed, "the pack of %s has %d layers, and no more are possible", i.Name, len(root.Layers)).
 			Hint("write the changes into its Formfile, and ship that")
 	}
