@@ -438,6 +438,7 @@ components:
         name: {type: string}
         base: {type: string}
         users: {type: array, items: {type: string}}
+        image: {type: string}
         size_bytes: {type: integer}
         complete: {type: boolean}
         pinned: {type: boolean}

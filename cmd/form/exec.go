@@ -35,7 +35,11 @@ func newExec(a *app) *cobra.Command {
 	c := &cobra.Command{
 		Use: "exec [USER@]INSTANCE[/N] -- COMMAND [ARG...]", Short: "run a command in an instance",
 		Long: `Runs a command in one replica, without SSH, as root unless a user is named. The
-exit code is the command's.`,
+exit code is the command's. Root, users with sudo and the program's own user get the
+program's environment, secrets included.
+
+In a container image the command runs as the image's user and in its working directory,
+as with docker exec. Common tools that the image lacks, such as sh and ls, are provided.`,
 		Example: `  form manage exec hello-server -- uname -a
   form manage exec -it hello-server/1 -- bash`,
 		Args: argsBetween(2, -1, "an INSTANCE and a COMMAND"),

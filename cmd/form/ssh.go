@@ -1,6 +1,7 @@
 package main
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -8,6 +9,7 @@ import (
 	"os/exec"
 	"path/filepath"
 	"slices"
+	"strconv"
 	"strings"
 
 	"github.com/spf13/cobra"
@@ -16,6 +18,8 @@ import (
 	"github.com/formthefog/formation/cmd/form/internal/kit"
 	"github.com/formthefog/formation/cmd/form/internal/swarm"
 	"github.com/formthefog/formation/cmd/internal/api"
+	"github.com/formthefog/formation/crdt/policy"
+	"github.com/formthefog/formation/fogvm/guest"
 )
 
 // sshPort is where a guest's sshd listens.
@@ -34,7 +38,9 @@ func newSSH(a *app) *cobra.Command {
 		Long: `Runs this machine's OpenSSH over "form proxy". The guest's host key comes from
 the swarm's signed state, and the login key from the kit, so nothing is asked:
 neither to trust a key nor for a password. USER defaults to the first one of the
-pack. The exit code is ssh's, which is the command's.`,
+pack, else root. The exit code is ssh's, which is the command's.
+
+A container image needs no SSH server and no shell: the guest brings both.`,
 		Example: `  form ssh bigdog@hello-server
   form ssh bigdog@hello-server/1 -- id
   form ssh hello-server -o ForwardAgent=yes`,
@@ -75,6 +81,10 @@ func (a *app) runSSH(ctx context.Context, c *swarm.Conn, i api.Instance, h host,
 			return err
 		}
 	}
+	port, err := findSSHPort(ctx, c, i, r)
+	if err != nil {
+		return err
+	}
 	key, err := a.key()
 	if err != nil {
 		return err
@@ -95,7 +105,7 @@ func (a *app) runSSH(ctx context.Context, c *swarm.Conn, i api.Instance, h host,
 		return fmt.Errorf("find this program: %w", err)
 	}
 	argv := sshArgs(sshCall{
-		self: self, global: a.passOn(), via: a.via, instance: i.ID, slot: r.Slot, user: h.user, alias: alias,
+		self: self, global: a.passOn(), via: a.via, instance: i.ID, slot: r.Slot, user: h.user, alias: alias, port: port,
 		known: known, key: dir.SSHKey(), command: command, opts: o,
 	})
 	err = a.runProgram(ctx, ssh, argv)
@@ -110,9 +120,14 @@ const sshFails = 255
 
 // explainLogin says who can log in, if the user of a login that failed is none of them.
 func (a *app) explainLogin(ctx context.Context, c *swarm.Conn, i api.Instance, r api.Replica, user string) {
-	users, err := a.usersOf(ctx, c, i, r)
+	pack, err := describeReplicaPack(ctx, c, i, r)
+	users := pack.Users
 	if slices.Contains(users, user) || err == nil && len(users) == 0 && user == "root" {
 		return // it has failed for another reason
+	}
+	if pack.Image != "" && len(users) == 0 {
+		a.p.Fail(fmt.Sprintf("the image of %s may have no account %s", i.Name, user), []string{"log in as root: form ssh " + i.Name})
+		return
 	}
 	var hints []string
 	text := fmt.Sprintf("%s may have no account in %s to log in with", user, i.Name)
@@ -150,24 +165,42 @@ func withHostKey(i api.Instance, list []api.Replica) (api.Replica, string, error
 // firstUser is the pack's first USER, else root. The node that runs the replica
 // has the pack; this machine may.
 func (a *app) firstUser(ctx context.Context, c *swarm.Conn, i api.Instance, r api.Replica) (string, error) {
-	users, err := a.usersOf(ctx, c, i, r)
+	pack, err := describeReplicaPack(ctx, c, i, r)
 	if err != nil {
 		return "", cli.Errorf(api.ExitOf(err), "cannot tell the first user of pack %s: %w", i.Pack, err).
 			Hint("name one: form ssh USER@%s", i.Name)
 	}
-	if len(users) == 0 {
+	if len(pack.Users) == 0 {
 		return "root", nil
 	}
-	return users[0], nil
+	return pack.Users[0], nil
 }
 
-func (a *app) usersOf(ctx context.Context, c *swarm.Conn, i api.Instance, r api.Replica) ([]string, error) {
+// describeReplicaPack asks the node of a replica about the instance's pack.
+func describeReplicaPack(ctx context.Context, c *swarm.Conn, i api.Instance, r api.Replica) (api.Pack, error) {
 	node, err := c.APIOf(ctx, r.Node)
 	if err != nil {
-		return nil, err
+		return api.Pack{}, err
 	}
-	p, err := node.Pack(ctx, i.Pack)
-	return p.Users, err
+	return node.Pack(ctx, i.Pack)
+}
+
+// findSSHPort is the port for logins. A container image that exposes port 22 has that port itself.
+func findSSHPort(ctx context.Context, c *swarm.Conn, i api.Instance, r api.Replica) (string, error) {
+	if !slices.ContainsFunc(i.Spec.Expose, func(word string) bool {
+		p, ok := policy.ParsePort(word)
+		return word == sshPort || ok && p.Number == 22 && p.Proto == "tcp"
+	}) {
+		return sshPort, nil
+	}
+	pack, err := describeReplicaPack(ctx, c, i, r)
+	if err != nil {
+		return "", fmt.Errorf("cannot tell the SSH port of %s: %w", i.Name, err)
+	}
+	if pack.Image == "" {
+		return sshPort, nil
+	}
+	return strconv.Itoa(guest.SpareSSHPort), nil
 }
 
 // sshCall is everything that goes into ssh's command line.
@@ -179,6 +212,7 @@ type sshCall struct {
 	slot     int
 	user     string
 	alias    string
+	port     string // empty: sshPort
 	known    string
 	key      string
 	command  []string
@@ -201,7 +235,7 @@ func sshArgs(c sshCall) []string {
 		"-o", "IdentitiesOnly=yes",
 		"-o", "LogLevel=ERROR",
 		"-i", c.key,
-		"-p", sshPort,
+		"-p", cmp.Or(c.port, sshPort),
 		"-l", c.user,
 	}
 	for _, o := range c.opts.options {

@@ -77,7 +77,8 @@ func (a *app) runSSHConfig(ctx context.Context, names []string) (err error) {
 	}
 	var b strings.Builder
 	for _, i := range list {
-		b.WriteString(sshBlock(sshTarget{self: self, global: global, name: i.Name, id: i.ID, user: a.userFor(ctx, c, i), replicas: i.Desired.Replicas, key: a.dir().SSHKey()}))
+		user, port := a.findLogin(ctx, c, i)
+		b.WriteString(sshBlock(sshTarget{self: self, global: global, name: i.Name, id: i.ID, user: user, port: port, replicas: i.Desired.Replicas, key: a.dir().SSHKey()}))
 	}
 	return a.p.Answer(struct {
 		Config string `json:"config"`
@@ -115,15 +116,17 @@ func (a *app) configured(ctx context.Context, c *swarm.Conn, names []string) ([]
 	return list, nil
 }
 
-// userFor is whom ssh logs in as when no user is named; "" leaves it to ssh.
-func (a *app) userFor(ctx context.Context, c *swarm.Conn, i api.Instance) string {
+// findLogin returns the default user and the port of an instance; "" leaves them to ssh.
+func (a *app) findLogin(ctx context.Context, c *swarm.Conn, i api.Instance) (user, port string) {
 	for _, r := range i.Replicas {
 		if user, err := a.firstUser(ctx, c, i, r); err == nil {
-			return user
+			if port, err := findSSHPort(ctx, c, i, r); err == nil {
+				return user, port
+			}
 		}
 	}
 	a.p.Note("%s: no node that runs it tells its users, so the settings name none: ssh USER@%s", i.Name, i.Name)
-	return ""
+	return "", ""
 }
 
 // always is what a form that an editor starts needs to find the same swarm and kit: its
@@ -163,6 +166,7 @@ type sshTarget struct {
 	self           string   // form
 	global         []string // its flags
 	name, id, user string
+	port           string
 	replicas       int
 	key            string
 }
@@ -183,6 +187,9 @@ func sshBlock(t sshTarget) string {
 	fmt.Fprintf(&b, "Host %s %s/*\n", t.name, t.name)
 	if t.user != "" {
 		fmt.Fprintf(&b, "  User %s\n", t.user)
+	}
+	if t.port != "" && t.port != sshPort {
+		fmt.Fprintf(&b, "  Port %s\n", t.port)
 	}
 	fmt.Fprintf(&b, "  IdentityFile %s\n", quoteConfig(t.key))
 	b.WriteString(`  IdentitiesOnly yes

@@ -129,6 +129,7 @@ func (c *content) List(ctx context.Context) ([]api.Pack, error) {
 			if err != nil {
 				return nil, fmt.Errorf("pack %s: %w", i.CID, err)
 			}
+			p.Image = root.Run.Image
 			for _, u := range root.Run.Users {
 				p.Users = append(p.Users, u.Name)
 			}

@@ -239,6 +239,7 @@ type Pack struct {
 	Name     string    `json:"name"`
 	Base     string    `json:"base,omitempty"`
 	Users    []string  `json:"users,omitempty"` // logins of a complete pack, the default one first
+	Image    string    `json:"image,omitempty"` // the container image that a complete pack is made of
 	Size     int64     `json:"size_bytes"`
 	Complete bool      `json:"complete"`
 	Pinned   bool      `json:"pinned"`
