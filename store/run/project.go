@@ -19,7 +19,7 @@ func (a Alias) String() string { return a.Name + "=" + a.Instance }
 
 var (
 	dnsLabel  = regexp.MustCompile(`^[a-z0-9]([a-z0-9-]{0,61}[a-z0-9])?$`)
-	aliasName = regexp.MustCompile(`^[a-z0-9_][a-z0-9_.-]{0,199}$`)
+	aliasName = regexp.MustCompile(`^[a-z0-9_][a-z0-9_.-]*$`)
 	hyphens   = strings.NewReplacer("_", "-", ".", "-")
 )
 
@@ -36,7 +36,7 @@ func checkProject(project string, aliases []Alias) error {
 		return fmt.Errorf("%d aliases: at most %d are possible", len(aliases), MaxAliases)
 	}
 	for _, a := range aliases {
-		if !aliasName.MatchString(a.Name) || !dnsLabel.MatchString(a.Instance) {
+		if len(a.Name) > 200 || !aliasName.MatchString(a.Name) || !dnsLabel.MatchString(a.Instance) {
 			return fmt.Errorf("%.80q cannot be an alias of %.80q", a.Name, a.Instance)
 		}
 	}

@@ -12,11 +12,11 @@ import (
 	"strings"
 )
 
-var imageVariable = regexp.MustCompile(`^[!-<>-~]{1,256}$`)
+var imageVariable = regexp.MustCompile(`^[!-<>-~]+$`)
 
 // IsImageVariable says whether a container image may have a variable of this name. Images
 // use names that no shell accepts, such as "discovery.type".
-func IsImageVariable(name string) bool { return imageVariable.MatchString(name) }
+func IsImageVariable(name string) bool { return len(name) <= 256 && imageVariable.MatchString(name) }
 
 const (
 	// MaxVariablesBytes bounds a bundle of variables. Linux has the same bound for a single one.
