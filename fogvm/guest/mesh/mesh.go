@@ -52,6 +52,7 @@ type Mesh struct {
 	failed  chan struct{} // closed when Start has failed
 
 	mu      sync.Mutex
+	image   bool // the guest runs a container image
 	where   map[wg.Key]netip.AddrPort
 	hearing net.Conn // the stream that is heard
 
@@ -126,6 +127,7 @@ func (m *Mesh) Start(ctx context.Context, cfg guest.Config, problem func(string)
 	}
 	m.mu.Lock()
 	m.pin, m.public, m.space, m.dev, m.peers, m.problem, m.verifier = pin, key.PublicKey(), space, dev, peers, problem, verifier
+	m.image = cfg.Image != ""
 	m.names, m.saved = names, digest(verifier.Lasting())
 	m.apply()
 	m.mu.Unlock()
@@ -258,6 +260,11 @@ func (m *Mesh) end(since bool) (guest.MeshReport, error) {
 func (m *Mesh) apply() int {
 	parties := m.verifier.Parties()
 	own, claimed := m.verifier.Own()
+	if m.image && own.Address == "" {
+		// An image's program may look its address up before the claim arrives. The node
+		// claims this one unless it is taken.
+		own.Address = m.space.Candidate4(m.pin.identity(), 0).String()
+	}
 	self, theirs := addresses(m.space, m.pin, own, parties, m.verifier.state.View().Rank)
 	local := self
 	if m.names != nil {
