@@ -47,6 +47,10 @@ func TestPackArrivesInTheGuest(t *testing.T) {
 		Labels: []store.EnvVar{{Key: "version", Value: "1.2"}}, Settings: run.Settings{User: "alice:adm", Volumes: []run.Volume{{Path: "/data", Bytes: 1 << 30}}, StopSignal: "SIGINT"},
 	}
 	command := store.RunConfig{Health: &store.Health{Kind: "cmd", Command: []string{"true"}}}
+	command.Settings = run.Settings{
+		Image: "web:1", StartPeriod: 5, Project: "shop", Aliases: []run.Alias{{Name: "pg", Instance: "shop-db"}},
+		Mounts: []run.Mount{{Kind: run.MountCopy, Path: "/a", Source: "/b", ReadOnly: true, UID: 1, GID: 2, Mode: 0o400, Bytes: 3}},
+	}
 	runtest.Carried(t, runtest.Exceptions{
 		"VCPU":          "the owner's spec has the size",
 		"MemoryBytes":   "the owner's spec has the size",
