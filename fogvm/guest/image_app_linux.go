@@ -149,7 +149,10 @@ func (v *evidence) servesAny(ctx context.Context, optional bool) error {
 		return err
 	}
 	text := fmt.Sprintf("nothing listens on an exposed port (%s)", joinPorts(v.ports))
-	others := slices.DeleteFunc(all, func(l listener) bool { return l.at.Addr().IsLoopback() || v.isSSH(l) })
+	const resolverPort = 53 // the agent's own
+	others := slices.DeleteFunc(all, func(l listener) bool {
+		return l.at.Addr().IsLoopback() || v.isSSH(l) || l.at.Port() == resolverPort
+	})
 	if len(others) > 0 {
 		text += ", but the app listens on " + joinPorts(portsOf(others))
 	}
