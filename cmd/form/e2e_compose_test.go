@@ -17,7 +17,6 @@ import (
 	v1 "github.com/google/go-containerregistry/pkg/v1"
 
 	"github.com/formthefog/formation/internal/imagetest"
-	"github.com/formthefog/formation/store"
 )
 
 const shopCompose = `name: shop
@@ -54,7 +53,7 @@ func TestE2ECompose(t *testing.T) {
 	base := required(t, "FORMATION_BASE")
 	f := newFleet(t, 1, "--mesh", "userspace")
 	u := f.as(f.nodes[0])
-	u.extra = append(u.extra, mirrorsVariable+"=*="+serveShopImages(t, base))
+	u.extra = append(u.extra, mirrorsVariable+"=*="+serveShopImages(t))
 	u.must("kit", "init", "--yes")
 	u.must("base", "import", base)
 	dir := t.TempDir()
@@ -147,13 +146,8 @@ func expectShopPage(url, want string) error {
 }
 
 // serveShopImages starts a registry with debian, web:1 and web:2, and returns its host.
-func serveShopImages(t *testing.T, baseFile string) string {
-	s := imagetest.Must(store.Open(store.Config{Dir: t.TempDir()}))
-	defer s.Close()
-	car := imagetest.Must(os.Open(baseFile))
-	defer car.Close()
-	base := imagetest.Must(s.Base(t.Context(), imagetest.Must(s.Import(t.Context(), car))))
-	images := map[string]v1.Image{"debian:latest": imagetest.Must(imagetest.Debian(imagetest.Must(s.Path(base.Rootfs))))}
+func serveShopImages(t *testing.T) string {
+	images := map[string]v1.Image{"debian:latest": imagetest.Must(imagetest.Debian(baseRootFile(t)))}
 	musl := imagetest.Must(imagetest.Musl())
 	for _, version := range []string{"1", "2"} {
 		images["web:"+version] = imagetest.Must(imagetest.Extend(musl, nil, imagetest.File("www/version", version), imagetest.File("app/modules/m", "module\n")))
