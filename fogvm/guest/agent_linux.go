@@ -380,6 +380,7 @@ func (a *agent) startApp(cfg Config, env environment) error {
 		}
 	}
 	app := &entrypoint{
+		mask:  a.vault.maskSecrets,
 		stop:  syscall.Signal(ask),
 		procs: a.procs, cmd: cmd, env: variables, policy: cfg.Restart, tail: newRing(tailBytes),
 		report: a.onApp, why: seen.why, seat: seat,
@@ -456,7 +457,7 @@ func (a *agent) runCheck(ctx context.Context, cmd command) error {
 	case err != nil:
 		return fmt.Errorf("health check: %w", err)
 	case code != 0:
-		return errors.New(strings.TrimSuffix(fmt.Sprintf("health check exited with code %d: %s", code, telling(said, MaxReason/2)), ": "))
+		return errors.New(strings.TrimSuffix(fmt.Sprintf("health check exited with code %d: %s", code, telling(a.vault.maskSecrets(said), MaxReason/2)), ": "))
 	}
 	return nil
 }

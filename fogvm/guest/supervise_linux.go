@@ -13,6 +13,8 @@ import (
 
 // entrypoint keeps the pack's application running as its restart policy says.
 type entrypoint struct {
+	mask func(output string) string // hides secrets in a reason; may be nil
+
 	procs  *processes
 	cmd    command
 	env    func() []string // the environment of the next start; nil: cmd has it
@@ -113,6 +115,9 @@ func (e *entrypoint) reason(end ending) string {
 		why = fmt.Sprintf("entrypoint was ended by signal %d", end.code-128)
 	case end.code == 0 && e.policy != RestartOnFailure && e.policy != RestartNever:
 		why += "; if that is all it has to do: RESTART on-failure"
+	}
+	if e.mask != nil {
+		end.output = e.mask(end.output)
 	}
 	const next = len(" (next start in 30s)")
 	if said := telling(end.output, MaxReason-next-len(why)-len(": ")); said != "" && end.code != 0 {
