@@ -157,7 +157,7 @@ func (v *evidence) servesAny(ctx context.Context, optional bool) error {
 		text += ", but the app listens on " + joinPorts(portsOf(others))
 	}
 	if optional && !v.served.Load() {
-		return unopened{text}
+		return unopened{text, len(others) > 0}
 	}
 	return errors.New(text)
 }

@@ -75,21 +75,23 @@ func TestOnlyInitSystemsBecomeProcessOne(t *testing.T) {
 }
 
 func TestChecksMayFailWhileAProgramStarts(t *testing.T) {
-	refused, loopback, closed := errors.New("refused"), fault{"loopback"}, unopened{"closed"}
+	refused, loopback, closed := errors.New("refused"), fault{"loopback"}, unopened{text: "closed"}
 	for name, c := range map[string]struct {
 		condition
 		ran  time.Duration
 		want Phase
 	}{
-		"in the start period":      {condition{startPeriod: time.Hour, wasReady: true, checkErr: refused}, time.Minute, PhaseStarting},
-		"after the start period":   {condition{startPeriod: time.Hour, wasReady: true, checkErr: refused}, time.Hour, PhaseUnhealthy},
-		"a success ends it":        {condition{startPeriod: time.Hour, wasReady: true, passed: true, checkErr: refused}, time.Minute, PhaseUnhealthy},
-		"an image sets itself up":  {condition{image: true, checkErr: loopback}, 2 * settleTime, PhaseStarting},
-		"it stays on loopback":     {condition{image: true, checkErr: loopback}, steadyRun, PhaseUnhealthy},
-		"a worker opens no port":   {condition{image: true, checkErr: closed}, steadyRun, PhaseReady},
-		"a busy one may still":     {condition{image: true, busy: true, checkErr: closed}, steadyRun, PhaseStarting},
-		"but not for ever":         {condition{image: true, busy: true, checkErr: closed}, longestImageStart, PhaseReady},
-		"a ready worker gets busy": {condition{image: true, busy: true, wasReady: true, checkErr: closed}, steadyRun, PhaseReady},
+		"in the start period":       {condition{startPeriod: time.Hour, wasReady: true, checkErr: refused}, time.Minute, PhaseStarting},
+		"after the start period":    {condition{startPeriod: time.Hour, wasReady: true, checkErr: refused}, time.Hour, PhaseUnhealthy},
+		"a success ends it":         {condition{startPeriod: time.Hour, wasReady: true, passed: true, checkErr: refused}, time.Minute, PhaseUnhealthy},
+		"an image sets itself up":   {condition{image: true, checkErr: loopback}, 2 * settleTime, PhaseStarting},
+		"it stays on loopback":      {condition{image: true, checkErr: loopback}, steadyRun, PhaseUnhealthy},
+		"a worker opens no port":    {condition{image: true, checkErr: closed}, longestImageStart, PhaseReady},
+		"a database waits for disk": {condition{image: true, checkErr: closed}, 3 * steadyRun, PhaseStarting},
+		"a server has another port": {condition{image: true, checkErr: unopened{"other", true}}, steadyRun, PhaseReady},
+		"a busy one may still":      {condition{image: true, busy: true, checkErr: closed}, steadyRun, PhaseStarting},
+		"but not for ever":          {condition{image: true, busy: true, checkErr: closed}, longestImageStart, PhaseReady},
+		"a ready worker gets busy":  {condition{image: true, busy: true, wasReady: true, checkErr: closed}, steadyRun, PhaseReady},
 	} {
 		now := time.Now()
 		c.configured, c.hasApp, c.hasCheck, c.checked, c.app = true, true, true, true, appEvent{running: true, since: now.Add(-c.ran)}

@@ -86,7 +86,10 @@ func (f foreign) Error() string { return f.text }
 
 // unopened is an answer of a check: an image has opened none of its exposed ports so far. It
 // may never do so, as a worker that shares the image of a web server.
-type unopened struct{ text string }
+type unopened struct {
+	text      string
+	otherPort bool // it listens on a port that is not exposed
+}
 
 func (u unopened) Error() string { return u.text }
 

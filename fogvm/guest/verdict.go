@@ -43,16 +43,17 @@ type condition struct {
 	passed      bool          // the check has succeeded in this run of the application
 }
 
-// longestImageStart bounds how long an image that is busy counts as starting.
+// longestImageStart bounds how long an image that is busy, or has no port open, counts as starting.
 const longestImageStart = 10 * time.Minute
 
 // startTime is for how long after a start a check may fail before its first success. Images
 // get time by default: many set a database up first, with its port closed or on loopback.
 func (c condition) startTime() time.Duration {
+	closed, isClosed := errors.AsType[unopened](c.checkErr)
 	switch {
 	case !c.image:
 		return c.startPeriod
-	case c.busy && !c.wasReady:
+	case !c.wasReady && (c.busy || isClosed && !closed.otherPort):
 		return max(c.startPeriod, longestImageStart)
 	}
 	return max(c.startPeriod, steadyRun)
