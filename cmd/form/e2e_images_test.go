@@ -76,7 +76,10 @@ func TestE2EImages(t *testing.T) {
 		}
 	}
 
-	logIn("debian", "8080", imagetest.Must(imagetest.Debian(baseRootFile(t))), nil)
+	// This one has the port of a name server.
+	logIn("debian", "53", imagetest.Must(imagetest.Debian(baseRootFile(t))), func(c *v1.Config) {
+		c.ExposedPorts, c.Cmd = map[string]struct{}{"53/tcp": {}}, []string{"/httpd", "-f", "-h", "/www", "-p", "53"}
+	})
 	me.must("rm", "debian", "--yes")
 
 	// This one has port 22 itself, and listens only on the address of its host name.

@@ -116,7 +116,7 @@ func (m *Mesh) Start(ctx context.Context, cfg guest.Config, problem func(string)
 		return "", err
 	}
 	var names *answerer
-	if m.cfg.Names != nil {
+	if m.cfg.Names != nil && !isNameServer(cfg) {
 		if names, err = newAnswerer(pin, space, m.project); err != nil {
 			return "", errors.Join(err, dev.Close())
 		}

@@ -8,6 +8,7 @@ import (
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/names"
 	"github.com/formthefog/formation/crdt/policy"
+	"github.com/formthefog/formation/fogvm/guest"
 	"github.com/formthefog/formation/wg"
 	"github.com/formthefog/formation/wg/dns"
 )
@@ -18,6 +19,12 @@ import (
 type answerer struct {
 	at     netip.Addr
 	server *dns.Server
+}
+
+// isNameServer says whether an image needs port 53. It could not listen on 0.0.0.0 beside the
+// guest's own server, so its guest does without the mesh's names.
+func isNameServer(cfg guest.Config) bool {
+	return cfg.Image != "" && slices.ContainsFunc(cfg.Expose, func(p guest.Port) bool { return p.Port == 53 })
 }
 
 func newAnswerer(pin Pin, space wg.Space, p project) (*answerer, error) {
