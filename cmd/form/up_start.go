@@ -1,6 +1,7 @@
 package main
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -14,6 +15,7 @@ import (
 	"github.com/formthefog/formation/cmd/form/internal/compose"
 	"github.com/formthefog/formation/cmd/internal/api"
 	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/fogvm/guest"
 )
 
 const (
@@ -22,8 +24,9 @@ const (
 	readyPatience = 5 * time.Minute
 	failureLines  = 15 // of the log of a service that has failed
 
-	// Parts of a guest's reasons: its program has completed, or runs and is being checked.
-	reasonCompleted = "entrypoint exited with code 0"
+	// Parts of a guest's reasons: its program has ended, has completed, or runs and is being checked.
+	reasonExited    = "entrypoint exited with code "
+	reasonCompleted = reasonExited + "0"
 	reasonChecking  = "waiting: "
 )
 
@@ -180,7 +183,7 @@ func (d *deployment) shipService(ctx context.Context, s *upService, restart bool
 	case s.old.Phase == crdt.PhaseStopped:
 		s.done = "started"
 	case err != nil || i.Generation != s.old.Generation:
-	case restart:
+	case restart || s.Restart == guest.RestartNever && i.Status == api.StatusFailure:
 		s.done = "restarted"
 		return d.changeSpec(ctx, s, func(spec *crdt.Spec) { spec.Restart++ })
 	default:
@@ -190,7 +193,10 @@ func (d *deployment) shipService(ctx context.Context, s *upService, restart bool
 }
 
 // serviceProgress is how far the replicas of an instance's present generation have come.
-type serviceProgress struct{ started, ready, completed bool }
+type serviceProgress struct {
+	started, ready, completed bool
+	crash                     string // the reason of a replica whose program has failed
+}
 
 func readServiceProgress(i api.Instance) (p serviceProgress) {
 	working := false
@@ -200,6 +206,9 @@ func readServiceProgress(i api.Instance) (p serviceProgress) {
 		}
 		p.started = p.started || r.Ready || r.Phase == string(crdt.ClaimUnhealthy) || strings.HasPrefix(r.Reason, reasonChecking)
 		p.ready = p.ready || r.Ready && i.Status == api.StatusSuccess
+		if !r.Ready && strings.Contains(r.Reason, reasonExited) && !strings.Contains(r.Reason, reasonCompleted) {
+			p.crash = r.Reason
+		}
 		working = working || rank(r) < notRunning && !strings.Contains(r.Reason, reasonCompleted)
 	}
 	p.completed = p.ready && !working
@@ -224,7 +233,7 @@ func (d *deployment) awaitService(ctx context.Context, s *upService) error {
 	}
 	judge := failureJudge{begun: time.Now()}
 	var startedAt time.Time
-	shown := ""
+	shown, firstCrash := "", ""
 	return poll(ctx, func() (bool, error) {
 		i, err := d.conn.API().Instance(ctx, s.id)
 		if err != nil {
@@ -248,15 +257,21 @@ func (d *deployment) awaitService(ctx context.Context, s *upService) error {
 			startedAt = time.Now()
 			close(s.started)
 		}
+		firstCrash = cmp.Or(firstCrash, p.crash)
 		switch {
+		case p.crash != "" && s.Restart == guest.RestartNever:
+			return false, d.describeFailure(ctx, i, p.crash).Hint("form up runs it again")
 		case p.completed || p.ready && !s.Job:
+			if firstCrash != "" {
+				a.p.Warn("%s failed at first and was started again, so its set-up may be incomplete: %s\nhint: form logs %s", s.Name, firstCrash, i.Name)
+			}
 			a.notePublic(ctx, d.conn, s.id)
 			if s.Public && len(i.Public) == 0 {
 				a.p.Warn("no ingress node serves %s yet\nhint: form manage urls %s", s.Name, i.Name)
 			}
 			return true, nil
 		case judge.failed(i, pack, time.Now()):
-			return false, d.describeFailure(ctx, i, i.Reason)
+			return false, d.describeFailure(ctx, i, i.Reason).Hint("the swarm keeps trying; to end that: form manage stop %s", i.Name)
 		case p.started && !s.Job && a.flags.timeout == 0 && time.Since(startedAt) > s.patience():
 			return false, d.describeFailure(ctx, i, fmt.Sprintf("not ready after %s: %s", s.patience(), i.Reason)).Hint("to wait longer: --timeout 1h")
 		}

@@ -213,3 +213,11 @@ func TestUpExplainsAFailedDependency(t *testing.T) {
 	h.setServices(dbService, "web: {image: app:1, depends_on: {db: {condition: service_healthy, required: false}}}")
 	h.expect("up -d", 0, "db unchanged, web created", "db, which is not required")
 }
+
+func TestFailedMigrationRunsAgainOnlyWithTheNextUp(t *testing.T) {
+	h := newComposeHome(t)
+	h.states.Store("shop-job", crdt.Claim{Phase: crdt.ClaimFailed, Reason: "entrypoint exited with code 3"})
+	h.setServices("job: {image: app:1}", "web: {image: app:1, depends_on: {job: {condition: service_completed_successfully}}}")
+	h.expect("up -d", api.ExitFailed, "job created, web skipped", "form up runs it again")
+	h.expect("up -d", api.ExitFailed, "job restarted, web skipped")
+}

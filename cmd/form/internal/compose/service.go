@@ -182,8 +182,10 @@ func (t *translator) translateRestart(s *Service) {
 	}
 	s.Restart = "on-failure"
 	switch {
+	case policy == "no" || policy == "none" || policy == "" && s.Job:
+		s.Restart = "never" // a migration that failed half-way must not run again unasked
 	case policy == "" || policy == "on-failure":
-	case policy == "no" || policy == "none" || strings.HasPrefix(policy, "on-failure:"):
+	case strings.HasPrefix(policy, "on-failure:"):
 		t.report(Note, at, "runs as on-failure: the program starts again until it exits with code 0")
 	case policy != "always" && policy != "unless-stopped" && policy != "any":
 		t.report(Refusal, at, "%q is unknown; use no, always, on-failure or unless-stopped", policy)
