@@ -47,7 +47,7 @@ func (a *app) readProjectNames(ctx context.Context, o compose.Options) (p *compo
 		if err != nil {
 			return nil, false, cli.Errorf(api.ExitUsage, "%w", err)
 		}
-		return &compose.Project{Name: name}, true, nil
+		return &compose.Project{Name: name, Written: o.Name}, true, nil
 	}
 	if p, err = a.loadProject(ctx, o, compose.LoadNames); err == nil && p.Refused() {
 		err = a.reportFindings(p.Findings)
@@ -74,7 +74,7 @@ func (a *app) runDown(ctx context.Context, o downOptions) error {
 			return err
 		}
 		var list []projectInstance
-		for _, i := range a.findProject(ctx, c, s, au.Instances(), p.Name) {
+		for _, i := range a.findProject(ctx, c, s, au.Instances(), p) {
 			if whole || o.removeOrphans || slices.Contains(p.Declared, i.Name) {
 				list = append(list, i)
 			} else {

@@ -98,7 +98,7 @@ func (d *deployment) matchInstances(ctx context.Context) error {
 		return err
 	}
 	mine := au.Instances()
-	d.present = d.app.findProject(ctx, d.conn, d.store, mine, d.project.Name)
+	d.present = d.app.findProject(ctx, d.conn, d.store, mine, d.project)
 	for _, service := range d.project.Services {
 		s := &upService{Service: service, done: "skipped", started: make(chan struct{}), finished: make(chan struct{})}
 		for _, spec := range mine {
@@ -106,7 +106,7 @@ func (d *deployment) matchInstances(ctx context.Context) error {
 			switch {
 			case spec.Name != s.Instance:
 			case at < 0:
-				return cli.Errorf(api.ExitUsage, "your instance %s does not belong to the project %s; nothing was changed", spec.Name, d.project.Name).
+				return cli.Errorf(api.ExitUsage, "your instance %s does not belong to the project %s; nothing was changed", spec.Name, d.project.Written).
 					Hint("choose another project name: form up -p %s2", d.project.Name)
 			case s.id != "":
 				return cli.Errorf(api.ExitUsage, "your instances %s and %s are both called %s; nothing was changed", s.id, spec.ID, spec.Name).
@@ -214,7 +214,7 @@ func (d *deployment) compareRelease(s *upService, r *compose.Release, img *image
 // makeWishes collects the parts of an instance that are not in its pack.
 func (d *deployment) makeWishes(s *upService, r *compose.Release) (w wishes, err error) {
 	o := s.shipOptions()
-	o.env = []string{projectVariable + "=" + d.project.Name, serviceVariable + "=" + s.Name, keepDiskVariable + "-"}
+	o.env = []string{projectVariable + "=" + d.project.Written, serviceVariable + "=" + s.Name, keepDiskVariable + "-"}
 	if r.WritesCopies {
 		o.env = append(o.env, keepDiskVariable+"=1")
 	}

@@ -91,12 +91,13 @@ func (i projectInstance) hasData() bool    { return i.hasVolumes() || i.Env[keep
 
 // findProject picks a project's instances among the owner's, sorted by name. A clone or a
 // task has the marks of its original, but not its name.
-func (a *app) findProject(ctx context.Context, c *swarm.Conn, s *store.Store, mine []crdt.Spec, project string) (out []projectInstance) {
+func (a *app) findProject(ctx context.Context, c *swarm.Conn, s *store.Store, mine []crdt.Spec, p *compose.Project) (out []projectInstance) {
+	project := p.Name
 	for _, spec := range mine {
 		rest, ok := strings.CutPrefix(spec.Name, project+"-")
 		switch marked, service := spec.Env[projectVariable], spec.Env[serviceVariable]; {
 		case !ok:
-		case marked == project && storerun.ServiceInstance(project, service) == spec.Name:
+		case marked == p.Written && storerun.ServiceInstance(project, service) == spec.Name:
 			out = append(out, projectInstance{spec, service})
 		case marked == "" && spec.Labels[plan.VolumesLabel] == plan.VolumesKept:
 			// form restore makes an instance of the pack alone.

@@ -221,3 +221,12 @@ func TestFailedMigrationRunsAgainOnlyWithTheNextUp(t *testing.T) {
 	h.expect("up -d", api.ExitFailed, "job created, web skipped", "form up runs it again")
 	h.expect("up -d", api.ExitFailed, "job restarted, web skipped")
 }
+
+func TestProjectsThatDifferByAnUnderscoreAreTwo(t *testing.T) {
+	h := newComposeHome(t)
+	h.setServices(dbService)
+	h.expect("up -d -p a_b", 0, "a-b-db created")
+	h.expect("up -d -p a-b", api.ExitUsage, "", "does not belong to the project a-b")
+	h.expect("down -v -p a-b", 0, "")
+	h.expect("down -v -p a_b", 0, "a-b-db deleted")
+}

@@ -23,6 +23,8 @@ type Project struct {
 	Name     string     `json:"project"`  // a DNS label
 	Services []*Service `json:"services"` // the selected ones, by name
 	Findings []Finding  `json:"findings"` // by file and line
+	// Written is the name as Docker has it. "a_b" and "a-b" are two projects with one Name.
+	Written string `json:"-"`
 	// Declared has the instance names of all services, also of those that are not selected.
 	Declared []string `json:"-"`
 }

@@ -87,7 +87,7 @@ func load(ctx context.Context, o Options, translate func(*translator) error) (*P
 		if t.out.Name, err = ProjectLabel(t.project.Name); err != nil {
 			return err
 		}
-		t.all = t.project.AllServices()
+		t.all, t.out.Written = t.project.AllServices(), t.project.Name
 		for _, name := range sortedKeys(t.all) {
 			t.out.Declared = append(t.out.Declared, run.ServiceInstance(t.out.Name, name))
 		}
