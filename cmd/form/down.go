@@ -128,7 +128,7 @@ func (a *app) takeDown(ctx context.Context, c *swarm.Conn, list []projectInstanc
 		if i.hasData() && !deleteData {
 			a.p.Note("%s keeps its data; to delete them: form rm %s", i.Name, i.Name)
 		} else if i.hasVolumes() {
-			a.p.Note("nodes keep the volumes of %s for seven days: form restore --deleted %s", i.Name, i.Name)
+			a.p.Note("nodes keep the volumes of %s for seven days: form restore --deleted %s --name %[1]s", i.Name, i.ID)
 		}
 	}
 	return done, nil

@@ -16,6 +16,7 @@ import (
 	"github.com/formthefog/formation/cmd/internal/api"
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/stmt"
+	"github.com/formthefog/formation/store"
 )
 
 // leftVolumes are volumes of a deleted instance, and the node that has them.
@@ -114,11 +115,26 @@ func (a *app) runRestoreDeleted(ctx context.Context, arg, name string) error {
 		if err != nil {
 			return cli.Errorf(a.codeOf(err), "start %s with its volumes: %w", i.Name, err).Hint("run the same command again")
 		}
+		if isService, err := a.isComposeService(ctx, c, i.Pack); isService || err != nil {
+			if isService {
+				a.p.Note("its variables and secrets were deleted with it; form up gives them back")
+			}
+			return errors.Join(a.changed(i, "back, with its volumes on "+where), err)
+		}
 		if err = a.waitFor(ctx, c, i.ID, i.Pack, true); a.goesOn(ctx, i, err) {
 			return err
 		}
 		return errors.Join(a.changed(i, "back, with its volumes on "+where), err)
 	})
+}
+
+func (a *app) isComposeService(ctx context.Context, c *swarm.Conn, pack string) (is bool, err error) {
+	err = a.withStore(ctx, func(s *store.Store) error {
+		root := a.findRoot(ctx, c, s, pack)
+		is = root != nil && root.Run.Project != ""
+		return nil
+	})
+	return is, err
 }
 
 // interrupted returns the pack of an instance that the same command has shipped, and that
@@ -183,6 +199,9 @@ func (a *app) findDeleted(ctx context.Context, h host, name string) (found leftV
 		if h.left(v) {
 			if v.Pack == "" {
 				return found, cli.Errorf(api.ExitFailed, "the pack of %s is not known", h.name)
+			}
+			if v.Since != nil {
+				a.p.Note("taking the volumes of %s, deleted at %s; for another instance of this name, give its ID and --name", v.ID, v.Since.Format(time.RFC3339))
 			}
 			return v, nil
 		}

@@ -147,7 +147,7 @@ func TestDownKeepsData(t *testing.T) {
 	t.Chdir(t.TempDir())
 	t.Setenv("HOME", t.TempDir())
 	h.expect("down", api.ExitNotFound, "", "-p alone")
-	h.expect("down -p shop --volumes", 0, "db deleted, dev deleted", "form restore --deleted shop-db")
+	h.expect("down -p shop --volumes", 0, "db deleted, dev deleted", "form restore --deleted "+h.service("db").ID+" --name shop-db")
 }
 
 func TestUpAndDownLeaveOtherInstancesAlone(t *testing.T) {

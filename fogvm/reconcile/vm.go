@@ -246,7 +246,7 @@ func guestConfig(s *crdt.Spec, root *store.Root, slot int) guest.Config {
 		g.Env = append(g.Env, guest.EnvVar{Key: k, Value: s.Env[k]})
 	}
 	if s.Env[guest.VolumesVariable] == guest.VolumesAwaited {
-		g.Entrypoint, g.Init = nil, guest.InitAgent
+		g.Entrypoint, g.Mounts, g.Init = nil, nil, guest.InitAgent
 		reason := guest.VolumesRestored
 		if again := s.Env[guest.VolumesCommand]; again != "" {
 			reason += "; if that was interrupted, run it again: " + again
