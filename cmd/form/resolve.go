@@ -184,6 +184,9 @@ func (a *app) findForeign(ctx context.Context, c *swarm.Conn, h host, mine []api
 	var all []string
 	for _, i := range mine {
 		all = append(all, i.Name)
+		if i.Spec.Env[serviceVariable] == h.name {
+			e.Hint("the compose service %s is the instance %s", h.name, i.Name)
+		}
 	}
 	if near := spell.Nearest(h.name, all); near != "" {
 		e.Hint("did you mean %s?", near)

@@ -88,6 +88,9 @@ func isEmptyFolder(name string) bool {
 }
 
 func (t *translator) translateBind(s *Service, at key, v types.ServiceVolumeConfig) {
+	if _, err := os.Lstat(v.Source); err != nil { // the path may have been written on Windows
+		v.Source = filepath.Clean(strings.ReplaceAll(v.Source, `\`, "/"))
+	}
 	source := filepath.Clean(v.Source)
 	shown := showPath(source)
 	inProject := isWithin(source, t.project.WorkingDir) ||

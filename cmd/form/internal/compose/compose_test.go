@@ -116,6 +116,7 @@ func TestFindingsNameTheirLine(t *testing.T) {
 		"ports:\n    - 80:81\n    - 80:82":     "6: error: …local port 80",
 		"volumes:\n    - /a\n    - /var/run/docker.sock:/s":                    "6: error: …belongs to a host",
 		"volumes: [/usr:/host]":                                                "4: error: …outside the project",
+		`volumes: ['.\pg:/data']`:                                              "4: error: …part of a database",
 		"volumes: [/etc]":                                                      "4: error: …would hide",
 		"volumes: [./app.conf:/app.conf]":                                      "4: error: …app.conf does not exist",
 		"volumes: [./pg:/data]":                                                "4: error: …part of a database",
@@ -132,7 +133,8 @@ func TestFindingsNameTheirLine(t *testing.T) {
 		"\n  WEB: {image: x, profiles: [p]}":                                   "2: error: …would also be the instance shop-web",
 		"\n  x: {build: gone}":                                                 "5: error: …cannot find gone/Dockerfile",
 		// Faults that compose-go finds.
-		"prots: [80]":           "4: error: …prots",
+		"prots: [80]":           "4: error: …prots is no key",
+		"environment: [A: b]":   "4: error: …NAME=value",
 		"ports: 80":             "4: error: …services.web.ports",
 		"ports: [http]":         "4: error: …http",
 		"command: ${A:?set it}": "4: error: …set it",

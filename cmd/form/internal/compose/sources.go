@@ -252,6 +252,14 @@ var (
 	errorVariable = regexp.MustCompile(`(?:required variable |^The ")(\w+)`)
 )
 
+// plainWords replaces the jargon in those messages.
+var plainWords = strings.NewReplacer(
+	": invalid compose project", "",
+	" false schema", " is no key of a compose file; check its spelling and indentation",
+	"unexpected type map[string]interface {}", "a text is expected; in a list write NAME=value, or put the item in quotes",
+	"found character that cannot start any token", "a tab or another character cannot stand here; indent with blanks, or put the value in quotes",
+)
+
 // explainError turns an error of compose-go into refusals with their places.
 func (s *sources) explainError(err error) (out []Finding) {
 	texts := []string{strings.Join(strings.Fields(err.Error()), " ")}
@@ -271,7 +279,7 @@ func (s *sources) explainError(err error) (out []Finding) {
 				}
 			}
 		}
-		out = append(out, Finding{Refusal, showPath(p.file), p.line, "", strings.TrimSuffix(text, ": invalid compose project")})
+		out = append(out, Finding{Refusal, showPath(p.file), p.line, "", plainWords.Replace(text)})
 	}
 	return out
 }
@@ -279,7 +287,7 @@ func (s *sources) explainError(err error) (out []Finding) {
 func (s *sources) explainWarning(text string) Finding {
 	p := s.findSubject(text)
 	if m := errorVariable.FindStringSubmatch(text); m != nil {
-		text = fmt.Sprintf("the variable %s is not set and reads as empty; set it in .env", m[1])
+		text = fmt.Sprintf("the variable %s is not set and reads as empty; set it in .env, or write $$ for a dollar sign, also in an env_file", m[1])
 	}
 	return Finding{Warning, showPath(p.file), p.line, "", text}
 }
