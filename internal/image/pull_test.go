@@ -180,6 +180,18 @@ func TestBrokenDownloadIsResumed(t *testing.T) {
 	expectTop(t, im, pull(t, im, ref, PullMissing), "a=1")
 }
 
+func TestBrokenDownloadIsRepeatedWithoutRanges(t *testing.T) {
+	im := newImporter(t)
+	ref := serveLayout(t, makeLayout(plainLayer, nil), digestOf(plainLayer), func(w http.ResponseWriter, r *http.Request) {
+		if r.Header.Get("Range") == "" {
+			sendHalf(w, r)
+		} else {
+			fmt.Fprintf(w, "%s", plainLayer)
+		}
+	})
+	expectTop(t, im, pull(t, im, ref, PullMissing), "a=1")
+}
+
 func TestRefusalsComeBeforeDownloads(t *testing.T) {
 	var requests atomic.Int32
 	count := func(http.ResponseWriter, *http.Request) { requests.Add(1) }

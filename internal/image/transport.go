@@ -99,7 +99,15 @@ func (b *guardedBody) resumeDownload() bool {
 	if err != nil {
 		return false
 	}
-	if resp.StatusCode != http.StatusPartialContent {
+	usable := resp.StatusCode == http.StatusPartialContent
+	if resp.StatusCode == http.StatusOK { // the server knows no ranges, and starts again
+		_, err := io.CopyN(writerFunc(func(p []byte) (int, error) {
+			b.timer.Reset(b.stall)
+			return len(p), nil
+		}), resp.Body, b.read)
+		usable = err == nil
+	}
+	if !usable {
 		resp.Body.Close()
 		return false
 	}
