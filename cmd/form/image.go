@@ -2,6 +2,7 @@ package main
 
 import (
 	"context"
+	"crypto/x509"
 	"errors"
 	"fmt"
 	"path/filepath"
@@ -102,11 +103,15 @@ func explainPull(err error, ref string, policy image.PullPolicy) error {
 	case errors.Is(err, image.ErrDenied):
 		return cli.Errorf(api.ExitNotAllowed, "%w", err).Hint("log in: %s", login).
 			Hint("check the name too: many registries refuse access to images that do not exist")
+	case errors.As(err, &x509.UnknownAuthorityError{}):
+		return cli.Errorf(api.ExitUnreachable, "%w", err).Hint("if the registry has a certificate authority of its own, set SSL_CERT_FILE to its certificate")
+	case errors.Is(err, image.ErrRateLimit):
+		return cli.Errorf(api.ExitUnreachable, "%w", err).Hint("%s sets a mirror", mirrorsVariable)
 	case errors.Is(err, image.ErrUnreachable):
 		return cli.Errorf(api.ExitUnreachable, "%w", err).
 			Hint("check the network; HTTPS_PROXY sets a proxy, and %s a mirror", mirrorsVariable)
 	case errors.Is(err, image.ErrInvalid):
-		return cli.Errorf(api.ExitUsage, "%w", err).Hint("choose another tag, or build the image again for linux/%s", runtime.GOARCH)
+		return cli.Errorf(api.ExitUsage, "%w", err).Hint("if other tools can pull it, check for a proxy that changes the registry's answers")
 	}
 	return err
 }

@@ -26,7 +26,7 @@ type secretFlags struct{ files, vars, envFiles []string }
 func (o *secretFlags) addFlags(f *pflag.FlagSet) {
 	f.StringArrayVar(&o.files, "secret", nil, "NAME=FILE: a secret it has before it starts, or NAME: its value on standard input (repeatable; as secret set)")
 	f.StringArrayVar(&o.vars, "secret-env", nil, "the same, given to the entrypoint as a variable too (repeatable)")
-	f.StringArrayVar(&o.envFiles, "env-file", nil, "a file of NAME=VALUE lines, each given as by --secret-env (repeatable)")
+	f.StringArrayVar(&o.envFiles, "env-file", nil, "a file of NAME=VALUE lines, each given as by --secret-env; quotes around a value and # comments are removed (repeatable)")
 }
 
 // shipSecret is a secret to be set.
