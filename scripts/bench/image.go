@@ -166,6 +166,10 @@ func benchImageShip(ctx context.Context, e *env) (_ map[string]float64, err erro
 	if err != nil {
 		return nil, err
 	}
+	defer func() { // form proxy starts the mesh agent
+		_, stopErr := o.form(context.WithoutCancel(ctx), "net", "agent", "stop")
+		err = errors.Join(err, stopErr)
+	}()
 	var ratios []float64
 	for round := range 6 {
 		var took [2]float64
