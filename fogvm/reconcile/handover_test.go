@@ -2,6 +2,7 @@ package reconcile
 
 import (
 	"os/exec"
+	"strings"
 	"testing"
 
 	"github.com/formthefog/formation/crdt"
@@ -65,4 +66,14 @@ func TestPackArrivesInTheGuest(t *testing.T) {
 		"Task": "define adds it from the owner's spec",
 		"Mesh": "sync adds it: it is the node's and the owner's, and in no pack",
 	}, convert(all), convert(command))
+}
+
+func TestLongRestoreCommandLeavesTheReasonWhole(t *testing.T) {
+	for command, shown := range map[string]bool{"form restore f": true, "form restore " + strings.Repeat("folder/", 30): false} {
+		spec := &crdt.Spec{Env: map[string]string{guest.VolumesVariable: guest.VolumesAwaited, guest.VolumesCommand: command}}
+		argv := guestConfig(spec, &store.Root{}, 0).Health.Command
+		if reason := argv[len(argv)-1]; len(reason) > guest.MaxReason/2 || strings.HasSuffix(reason, command) != shown {
+			t.Errorf("the reason is %q", reason)
+		}
+	}
 }

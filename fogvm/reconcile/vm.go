@@ -249,7 +249,11 @@ func guestConfig(s *crdt.Spec, root *store.Root, slot int) guest.Config {
 		g.Entrypoint, g.Mounts, g.Init = nil, nil, guest.InitAgent
 		reason := guest.VolumesRestored
 		if again := s.Env[guest.VolumesCommand]; again != "" {
-			reason += "; if that was interrupted, run it again: " + again
+			reason += "; if that was interrupted, run it again"
+			// The guest cuts a longer text at its start, which form restore waits for.
+			if whole := reason + ": " + again; len(whole) <= guest.MaxReason/2 {
+				reason = whole
+			}
 		}
 		g.Health = &guest.Health{Kind: guest.HealthCommand, Command: []string{"/bin/sh", "-c", `echo "$0"; exit 1`, reason}, IntervalSeconds: 10, TimeoutSeconds: 5, Retries: 1}
 	}
