@@ -51,7 +51,12 @@ func (a *app) runLogs(ctx context.Context, c *swarm.Conn, i api.Instance, h host
 		return err
 	}
 	list, err := replicas(i, h)
-	if err != nil {
+	if err != nil { // a program that has failed for good still has its log
+		list = slices.DeleteFunc(slices.Clone(i.Replicas), func(r api.Replica) bool {
+			return r.Phase != "failed" || r.StartedAt == nil || h.slot >= 0 && r.Slot != h.slot
+		})
+	}
+	if len(list) == 0 {
 		return err
 	}
 	if h.slot >= 0 {

@@ -216,10 +216,11 @@ func TestUpExplainsAFailedDependency(t *testing.T) {
 
 func TestFailedMigrationRunsAgainOnlyWithTheNextUp(t *testing.T) {
 	h := newComposeHome(t)
-	h.states.Store("shop-job", crdt.Claim{Phase: crdt.ClaimFailed, Reason: "entrypoint exited with code 3"})
+	h.states.Store("shop-job", crdt.Claim{Phase: crdt.ClaimFailed, Reason: "entrypoint exited with code 3", StartedAt: 1})
 	h.setServices("job: {image: app:1}", "web: {image: app:1, depends_on: {job: {condition: service_completed_successfully}}}")
 	h.expect("up -d", api.ExitFailed, "job created, web skipped", "form up runs it again")
 	h.expect("up -d", api.ExitFailed, "job restarted, web skipped")
+	h.expect("logs shop-job", 0, "last words")
 }
 
 func TestProjectsThatDifferByAnUnderscoreAreTwo(t *testing.T) {
