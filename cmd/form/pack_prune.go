@@ -34,7 +34,7 @@ func newPackPrune(a *app) *cobra.Command {
 build steps that no kept pack was made with. It keeps the newest packs of each name
 (--keep, default %d), and the packs that your instances run if the swarm can be
 asked. Bases stay; layers of images that no kept pack has are pulled again when needed.
-What the swarm holds is not touched.`, keepPacks),
+The nodes of the swarm keep their packs.`, keepPacks),
 		Args: noArgs(),
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			if o.keep < 0 {

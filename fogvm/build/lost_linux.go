@@ -14,9 +14,9 @@ import (
 
 var volatilePath = regexp.MustCompile(`/(?:run|tmp|dev/shm)/[A-Za-z0-9._+-][A-Za-z0-9._/+-]*`)
 
-// lostFiles warns of what a RUN names and leaves in a folder that is empty whenever
-// the instance starts. What it only leaves there, as most tools do, is no loss, and neither
-// is a mount. Only root can make a folder in /run, so the advice depends on r.Owner.
+// lostFiles warns of files that a RUN names and leaves in a folder that is empty whenever
+// the instance starts. It ignores mounts, and the temporary files that tools leave without
+// being told to. Only root can make a folder in /run, so the advice depends on r.Owner.
 func lostFiles(r *runRequest) (warnings []string) {
 	commands, start, owner := r.Commands, r.Start, r.Owner
 	var seen []string
