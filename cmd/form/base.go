@@ -64,7 +64,7 @@ formd and lets that node publish the name to the network.`,
 }
 
 func (a *app) runBaseBuild(ctx context.Context, s *store.Store, o baseOptions) error {
-	if _, is := formfile.ContainerImage(o.name); is {
+	if formfile.IsContainerImage(o.name) {
 		return cli.Errorf(api.ExitUsage, "this makes a Debian system, and %s names an image of a container registry", o.name).
 			Hint("form base build --name %s", formfile.DefaultFrom).
 			Hint("an image needs no base of its own: write FROM %s in the Formfile", o.name)

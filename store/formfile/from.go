@@ -28,14 +28,14 @@ const maxFromBytes = 460
 
 // KindOfFrom classifies the argument of a FROM.
 func KindOfFrom(from string) FromKind {
-	switch _, known := ContainerImage(from); {
+	switch {
 	case from == DefaultFrom || cidText.MatchString(from):
 		return FromBase
 	case from == "scratch":
 		return FromScratch
 	case strings.HasPrefix(from, "./") || strings.HasPrefix(from, "../") || path.IsAbs(from):
 		return FromPath
-	case known || strings.ContainsAny(from, "/@"):
+	case IsContainerImage(from) || strings.ContainsAny(from, "/@"):
 		return FromRegistry
 	}
 	return FromName
