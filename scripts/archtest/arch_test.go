@@ -27,6 +27,9 @@ type rule struct {
 
 var rules = []rule{
 	{"internal/textfile", nil, "reads text files for everybody, and so knows nobody"},
+	{"internal/wakeup", nil, "wakes a loop"},
+	{"internal/testwait", nil, "polls in tests"},
+	{"internal/golden", nil, "compares test output with files"},
 	{"internal/tmpfiles", nil, "what packages want in /run: the guest makes it, and the builder knows that it will"},
 	{"store/run", nil, "what a Formfile, its pack and its guest have in the same form: all three embed it, the guest too, which must stay small"},
 	{"internal/runtest", nil, "finds in tests what a run configuration lost on its way, whoever handed it on"},
