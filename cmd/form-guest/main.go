@@ -1,8 +1,7 @@
 //go:build linux
 
-// Command form-guest is process 1 of every Formation guest: the initramfs
-// starts it as /init. Where systemd is process 1, it is the agent beside it, and the
-// last program to run. It does nothing useful anywhere else.
+// Command form-guest is process 1 of every Formation guest: the initramfs starts it as /init. If
+// the pack uses systemd, form-guest runs beside it as the agent, and again at the end of shutdown.
 package main
 
 import (
@@ -27,7 +26,7 @@ func main() {
 		fmt.Fprintln(os.Stderr, "form-guest: runs as process 1 of a guest (see ARCHITECTURE.md); nothing to do here")
 		os.Exit(2)
 	}
-	if os.Args[0] == "/shutdown" && len(os.Args) > 1 { // systemd's last act
+	if os.Args[0] == "/shutdown" && len(os.Args) > 1 { // systemd's last step
 		guest.Finish(os.Args[1])
 	}
 	guest.Init(newMesh)

@@ -1,2 +1,2 @@
-# Has the machine put what restore.sh has taken into its volumes at its next start.
+# Marks the data from restore.sh to replace the volumes at the VM's next start.
 cd /run/formation/volumes && rm -rf .restored && mv .restore .restored && sync -f .

@@ -8,14 +8,13 @@ import (
 	"syscall"
 )
 
-// barred says what the account of a command may not enter or run, and what to do; ""
-// when the rights of files do not keep it from starting.
-func barred(c command) string {
+// explainDeniedAccess returns why file permissions keep c from starting, with a fix, or "".
+func explainDeniedAccess(c command) string {
 	if c.as.UID == 0 {
 		return ""
 	}
-	if at := barrier(c.dir, c.as); at != "" {
-		return fmt.Sprintf("%s may not enter %s, and so not run in %s; choose another WORKDIR, such as /app", c.as.Name, at, c.dir)
+	if at := firstDeniedPath(c.dir, c.as); at != "" {
+		return fmt.Sprintf("user %s may not enter %s, so it cannot run in %s; choose another WORKDIR, such as /app", c.as.Name, at, c.dir)
 	}
 	program, err := lookPath(c.argv[0], c.env, c.dir)
 	if err != nil {
@@ -24,19 +23,19 @@ func barred(c command) string {
 	if !filepath.IsAbs(program) {
 		program = filepath.Join(c.dir, program)
 	}
-	switch at := barrier(program, c.as); at {
+	switch at := firstDeniedPath(program, c.as); at {
 	case "":
 		return ""
 	case program:
-		return fmt.Sprintf("%s may not run %s; COPY it with --chmod=755", c.as.Name, program)
+		return fmt.Sprintf("user %s may not run %s; COPY it with --chmod=755", c.as.Name, program)
 	default:
-		return fmt.Sprintf("%s may not enter %s, where %s is; COPY the program to another folder, such as /app", c.as.Name, at, program)
+		return fmt.Sprintf("user %s may not enter %s, which contains %s; COPY the program to another folder, such as /app", c.as.Name, at, program)
 	}
 }
 
-// barrier is the first part of a path that an account may not enter or run; "" if there
-// is none, or the path leads nowhere.
-func barrier(path string, acc account) string {
+// firstDeniedPath returns the shortest prefix of path that acc may not enter or run. It returns ""
+// if there is none, or if path does not exist.
+func firstDeniedPath(path string, acc account) string {
 	real, err := filepath.EvalSymlinks(path)
 	if err != nil {
 		return ""

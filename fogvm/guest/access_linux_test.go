@@ -24,16 +24,16 @@ func TestWhatBarsAnAccount(t *testing.T) {
 		dir, want    string
 	}{
 		{0o755, 0o755, other, "/", ""},
-		{0o700, 0o755, other, "/", "app may not enter " + filepath.Dir(program) + ", where " + program + " is; COPY the program to another folder, such as /app"},
-		{0o700, 0o755, other, filepath.Dir(program), "app may not enter " + filepath.Dir(program) + ", and so not run in " + filepath.Dir(program) + "; choose another WORKDIR, such as /app"},
-		{0o755, 0o744, other, "/", "app may not run " + program + "; COPY it with --chmod=755"},
+		{0o700, 0o755, other, "/", "user app may not enter " + filepath.Dir(program) + ", which contains " + program + "; COPY the program to another folder, such as /app"},
+		{0o700, 0o755, other, filepath.Dir(program), "user app may not enter " + filepath.Dir(program) + ", so it cannot run in " + filepath.Dir(program) + "; choose another WORKDIR, such as /app"},
+		{0o755, 0o744, other, "/", "user app may not run " + program + "; COPY it with --chmod=755"},
 		{0o710, 0o750, inGroup, "/", ""},
 		{0o700, 0o700, account{}, "/", ""},
 	} {
 		if err := errors.Join(os.Chmod(filepath.Dir(program), c.folder), os.Chmod(program, c.file)); err != nil {
 			t.Fatal(err)
 		}
-		if got := barred(command{argv: []string{program}, dir: c.dir, as: c.as}); got != c.want {
+		if got := explainDeniedAccess(command{argv: []string{program}, dir: c.dir, as: c.as}); got != c.want {
 			t.Errorf("%v %v: %q, want %q", c.folder, c.file, got, c.want)
 		}
 	}

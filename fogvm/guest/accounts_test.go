@@ -20,7 +20,7 @@ func baseAccounts() accounts {
 }
 
 func TestApplyUsers(t *testing.T) {
-	got, err := baseAccounts().apply([]User{
+	got, err := baseAccounts().addUsers([]User{
 		{Name: "bigdog", PasswordHash: "$6$salt$hash", Sudo: true, Groups: []string{"docker"}},
 		{Name: "cat", Shell: "/bin/zsh", LockPasswd: true, PasswordHash: "$6$x$y"},
 		{Name: "www-data", Groups: []string{"sudo"}},
@@ -39,11 +39,11 @@ func TestApplyUsers(t *testing.T) {
 	if got != want {
 		t.Errorf("got\n%+v\nwant\n%+v", got, want)
 	}
-	acc, err := got.lookup("bigdog")
+	acc, err := got.lookupUser("bigdog")
 	if err != nil || acc.UID != 1000 || acc.GID != 1000 || len(acc.Groups) != 2 || acc.Home != "/home/bigdog" {
 		t.Errorf("lookup: %+v, %v", acc, err)
 	}
-	if _, err := got.lookup("nobody-here"); err == nil {
+	if _, err := got.lookupUser("nobody-here"); err == nil {
 		t.Error("an unknown user was found")
 	}
 }
@@ -51,7 +51,7 @@ func TestApplyUsers(t *testing.T) {
 // New users get the numbers that files of the pack belong to, and a group that
 // is new as well takes none of them.
 func TestApplyUsersByNumber(t *testing.T) {
-	got, err := baseAccounts().apply([]User{
+	got, err := baseAccounts().addUsers([]User{
 		{Name: "alice", UID: 1001, Groups: []string{"docker"}},
 		{Name: "bob", UID: 1000},
 		{Name: "sudo", UID: 1002}, // a group of the base has the name
@@ -61,7 +61,7 @@ func TestApplyUsersByNumber(t *testing.T) {
 		t.Fatal(err)
 	}
 	for name, want := range map[string][2]int{"alice": {1001, 1001}, "bob": {1000, 1000}, "sudo": {1002, 27}, "www-data": {33, 33}} {
-		if acc, err := got.lookup(name); err != nil || [2]int{acc.UID, acc.GID} != want {
+		if acc, err := got.lookupUser(name); err != nil || [2]int{acc.UID, acc.GID} != want {
 			t.Errorf("%s: %+v, %v; want %v", name, acc, err, want)
 		}
 	}
@@ -83,7 +83,7 @@ func TestApplyUsersRefuses(t *testing.T) {
 		"a system number":    {Name: "a", UID: 33},
 	} {
 		before := baseAccounts()
-		if got, err := before.apply([]User{u}, "/bin/sh"); err == nil || got != before {
+		if got, err := before.addUsers([]User{u}, "/bin/sh"); err == nil || got != before {
 			t.Errorf("%s: accepted", name)
 		}
 	}
@@ -104,17 +104,17 @@ func TestApplyUsersTwice(t *testing.T) {
 				users[i].Name = "toor"
 			}
 		}
-		once, err := baseAccounts().apply(users, "/bin/sh")
+		once, err := baseAccounts().addUsers(users, "/bin/sh")
 		if err != nil {
 			t.Fatal(err)
 		}
-		twice, err := once.apply(users, "/bin/sh")
+		twice, err := once.addUsers(users, "/bin/sh")
 		if err != nil || twice != once {
 			t.Fatalf("second time differs: %v\n%+v\n%+v", err, once, twice)
 		}
 		seen := map[string]bool{}
-		for _, l := range lines(once.passwd) {
-			if uid := field(l, 2); seen[uid] {
+		for _, l := range splitLines(once.passwd) {
+			if uid := entryField(l, 2); seen[uid] {
 				t.Fatalf("UID %s twice in\n%s", uid, once.passwd)
 			} else {
 				seen[uid] = true
@@ -131,7 +131,7 @@ func TestPasswordExpiry(t *testing.T) {
 		{User{Name: "a", PasswordHash: "$6$h", PasswordExpire: true, SSHPasswordAuth: true}, "a:$6$h:0:"},
 		{User{Name: "a", PasswordHash: "$6$h", PasswordExpire: true}, "a:$6$h:19000:"},
 	} {
-		got, err := accounts{}.apply([]User{c.u}, "/bin/sh")
+		got, err := accounts{}.addUsers([]User{c.u}, "/bin/sh")
 		if err != nil || !strings.HasPrefix(got.shadow, c.want) {
 			t.Errorf("%+v: %q, %v", c.u, got.shadow, err)
 		}
@@ -149,12 +149,12 @@ func TestWhoRunsTheEntrypoint(t *testing.T) {
 		{Config{EntrypointUser: "postgres"}, "postgres 104:110 [109] /var/lib/postgresql"},
 		{Config{Settings: run.Settings{User: "1000:110"}, EntrypointUser: "postgres"}, "1000 1000:110 [] /"},
 	} {
-		acc, err := a.runs(c.cfg)
+		acc, err := a.entrypointAccount(c.cfg)
 		if got := fmt.Sprintf("%s %d:%d %v %s", acc.Name, acc.UID, acc.GID, acc.Groups, acc.Home); err != nil || got != c.want {
 			t.Errorf("%+v: %s, %v; want %s", c.cfg, got, err, c.want)
 		}
 	}
-	if _, err := a.runs(Config{Settings: run.Settings{User: "gone"}}); err == nil {
+	if _, err := a.entrypointAccount(Config{Settings: run.Settings{User: "gone"}}); err == nil {
 		t.Error("a user without an account runs the entrypoint")
 	}
 }

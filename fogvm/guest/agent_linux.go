@@ -20,58 +20,57 @@ import (
 	"github.com/formthefog/formation/p2p/panics"
 )
 
-// agent is process 1 of a guest after boot, or a process beside systemd.
+// agent serves the host. It runs as process 1 of a guest, or as a process beside systemd.
 type agent struct {
 	log      *slog.Logger
 	procs    *processes
-	out      *ring // entrypoint output for the host
+	output   *outputBuffer // entrypoint output for the host
 	statuses chan Status
 	power    chan Power
-	tasks    sync.WaitGroup // supervisors; they end when appCtx does
+	workers  sync.WaitGroup // supervisors and joiners; they end with appCtx
 	keys     *keyring
-	vault    *vault
-	mesh     Mesh // nil: it has none
+	secrets  *secretStore
+	mesh     Mesh // nil: no mesh
 	volumes  volumes
-	memory   *memoryWatch // nil: the kernel's log cannot be read
-	sshd     atomic.Pointer[entrypoint]
-	task     atomic.Pointer[awaitedTask] // nil: no command is awaited
-	address  atomic.Pointer[hostAddress] // nil unless it is an image on the mesh
-	beside   *systemd                    // nil: the agent itself is process 1
-	// successor: an earlier agent has set the machine up, and has died.
-	successor bool
+	memory   *memoryWatch // nil: the kernel log is unreadable
+	sshd     atomic.Pointer[supervisor]
+	task     atomic.Pointer[awaitedTask] // nil: no task waits for its command
+	address  atomic.Pointer[hostAddress] // nil unless the guest runs an image on the mesh
+	systemd  *systemd                    // nil: the agent itself is process 1
+	// isSuccessor is set if an earlier agent set the VM up and then died.
+	isSuccessor bool
 
 	appCtx  context.Context
 	stopApp context.CancelFunc
 
-	mu          sync.Mutex
-	cond        condition
-	hostKey     string
-	meshKey     string
-	meshProblem string
-	grace       time.Duration
-	check       *check
-	stopCheck   context.CancelFunc
-	recheck     *time.Timer
-	config      Config
-	environment environment
-	imageApp    *entrypoint // nil unless the agent is process 1 and runs an image's entrypoint
-	evidence    *evidence   // nil: there is no application yet
-	healthcheck bool        // its owner has said how it is checked
+	mu             sync.Mutex
+	cond           condition
+	hostKey        string
+	meshKey        string
+	meshProblem    string
+	grace          time.Duration
+	check          *healthCheck
+	stopCheck      context.CancelFunc
+	recheck        *time.Timer
+	config         Config
+	environment    environment
+	imageApp       *supervisor // nil unless the agent is process 1 and runs an image's entrypoint
+	diagnoser      *diagnoser  // nil: no application yet
+	hasHealthcheck bool        // the pack has a HEALTHCHECK
 }
 
 func newAgent(log *slog.Logger, mesh Mesh) *agent {
 	a := &agent{
-		log: log, mesh: mesh, volumes: volumes{home: volumesHome, root: "/", log: log}, procs: newProcesses(), out: newRing(LogBufferBytes),
+		log: log, mesh: mesh, volumes: volumes{home: volumesHome, root: "/", log: log}, procs: newProcesses(), output: newOutputBuffer(LogBufferBytes),
 		statuses: make(chan Status, 1), power: make(chan Power, 1), grace: 10 * time.Second,
-		keys:  &keyring{write: applyKeys},
-		vault: &vault{dir: SecretsDir},
+		keys:    &keyring{write: applyKeys},
+		secrets: &secretStore{dir: SecretsDir},
 	}
 	a.appCtx, a.stopApp = context.WithCancel(context.Background())
 	return a
 }
 
-// run serves the host until it asks for the end of this run, or the power
-// button does.
+// run serves the host until the host or the power button requests a shutdown or reboot.
 func (a *agent) run(ctx context.Context) (Power, error) {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
@@ -80,51 +79,51 @@ func (a *agent) run(ctx context.Context) (Power, error) {
 		return Power{}, err
 	}
 	info := Info{Version: Version, Kernel: kernelRelease(), CPUs: runtime.NumCPU(), UptimeMillis: uptimeMillis()}
-	if a.successor {
+	if a.isSuccessor {
 		if err := rejoinHost(port); err != nil {
 			return Power{}, err
 		}
 	}
-	if a.beside != nil {
-		info.Mark = a.beside.mark
+	if a.systemd != nil {
+		info.Mark = a.systemd.mark
 	} else {
-		go a.signals(ctx)
+		go a.handleSignals(ctx)
 	}
 	a.watchMemory(ctx)
 	go a.procs.run(ctx)
-	go a.beat(ctx)
+	go a.sendHeartbeats(ctx)
 	go watchPowerButton(ctx, func() { a.requestPower(Power{}) })
 	lost := make(chan error, 1)
-	go func() { lost <- serve(ctx, port, info, a.statuses, a) }()
+	go func() { lost <- serveHost(ctx, port, info, a.statuses, a) }()
 	select {
 	case p := <-a.power:
-		a.stop(p)
-		// Give the host the last status before the channel goes down.
-		a.publish()
-		if a.beside == nil {
+		a.stopPrograms(p)
+		// Send the host the last status before the channel closes.
+		a.publishStatus()
+		if a.systemd == nil {
 			return p, nil
 		}
-		if err := a.beside.end(p); err != nil {
+		if err := a.systemd.requestPower(p); err != nil {
 			return p, err
 		}
-		return p, <-lost // the host hears of the guest until the machine has ended
+		return p, <-lost // keep reporting to the host until the VM ends
 	case err := <-lost:
-		if a.successor && !errors.Is(err, io.EOF) {
-			return Power{}, err // the next successor calls the host anew
+		if a.isSuccessor && !errors.Is(err, io.EOF) {
+			return Power{}, err // the next successor connects to the host again
 		}
-		// One host process owns the channel for the guest's life: without it
-		// nobody can ever reach this guest again.
-		a.stop(Power{})
-		err = fmt.Errorf("host is gone: %w", err)
-		if a.beside != nil {
-			err = errors.Join(err, a.beside.end(Power{}))
+		// One host process owns the channel for the guest's whole life. Without that process,
+		// nobody can reach this guest again.
+		a.stopPrograms(Power{})
+		err = fmt.Errorf("lost the connection to the host: %w", err)
+		if a.systemd != nil {
+			err = errors.Join(err, a.systemd.requestPower(Power{}))
 		}
 		return Power{}, err
 	}
 }
 
-// beat repeats the status, which shows the host that the agent lives.
-func (a *agent) beat(ctx context.Context) {
+// sendHeartbeats repeats the status, so that the host knows that the agent is alive.
+func (a *agent) sendHeartbeats(ctx context.Context) {
 	tick := time.NewTicker(StatusInterval / 2)
 	defer tick.Stop()
 	for {
@@ -132,27 +131,26 @@ func (a *agent) beat(ctx context.Context) {
 		case <-ctx.Done():
 			return
 		case <-tick.C:
-			a.survey()
+			a.refreshStatus()
 		}
 	}
 }
 
-// control implements handler.
-func (a *agent) control(m toGuest) {
+func (a *agent) handleControl(m toGuest) {
 	switch {
 	case m.Config != nil:
 		go a.configure(*m.Config)
 	case m.Authorize != nil:
-		if err := a.keys.replace(*m.Authorize); err != nil {
-			a.log.Error("authorize keys", "error", err)
+		if err := a.keys.replaceOwnerKeys(*m.Authorize); err != nil {
+			a.log.Error("authorize keys", "err", err)
 		}
 	case m.Secrets != nil:
-		if err := a.vault.replace(*m.Secrets); err != nil {
-			a.log.Error("secrets", "error", err)
+		if err := a.secrets.replaceAll(*m.Secrets); err != nil {
+			a.log.Error("secrets", "err", err)
 		}
 	case m.Time != 0:
 		if err := stepClock(time.Unix(0, m.Time)); err != nil {
-			a.log.Error("set time", "error", err)
+			a.log.Error("set time", "err", err)
 		}
 	case m.Locate != nil:
 		if a.mesh != nil {
@@ -163,27 +161,25 @@ func (a *agent) control(m toGuest) {
 	}
 }
 
-// news implements handler.
-func (a *agent) news(ctx context.Context, stream net.Conn) {
+func (a *agent) serveMesh(ctx context.Context, stream net.Conn) {
 	if a.mesh == nil {
 		return
 	}
 	if err := a.mesh.Hear(ctx, stream); err != nil && ctx.Err() == nil {
-		a.log.Warn("mesh news ended", "error", err)
+		a.log.Warn("mesh update stream ended", "err", err)
 	}
 }
 
 func (a *agent) requestPower(p Power) {
 	select {
 	case a.power <- p:
-	default: // one is already being carried out
+	default: // a request is already pending
 	}
 }
 
-// logs implements handler.
-func (a *agent) logs(ctx context.Context, w io.Writer) {
-	if err := a.out.copyTo(ctx, w); err != nil && ctx.Err() == nil {
-		a.log.Warn("log stream ended", "error", err)
+func (a *agent) serveLogs(ctx context.Context, w io.Writer) {
+	if err := a.output.copyTo(ctx, w); err != nil && ctx.Err() == nil {
+		a.log.Warn("log stream ended", "err", err)
 	}
 }
 
@@ -198,21 +194,21 @@ func (a *agent) configure(cfg Config) {
 	a.cond.configured, a.cond.applying = true, true
 	a.config = cfg
 	a.cond.image, a.cond.startPeriod = cfg.Image != "", time.Duration(cfg.StartPeriod)*time.Second
-	a.cond.hasApp = len(cfg.Entrypoint) > 0 || a.beside != nil
+	a.cond.hasApp = len(cfg.Entrypoint) > 0 || a.systemd != nil
 	a.mu.Unlock()
-	if err := panics.Contained(panics.Guest, func() error { return a.apply(cfg) })(); err != nil {
-		a.log.Error("configure", "error", err)
-		a.update(func(c *condition) { c.configErr = fmt.Errorf("guest could not be configured: %w", err) })
+	if err := panics.Contained(panics.Guest, func() error { return a.applyConfig(cfg) })(); err != nil {
+		a.log.Error("configure", "err", err)
+		a.updateCondition(func(c *condition) { c.configErr = fmt.Errorf("guest could not be configured: %w", err) })
 		return
 	}
-	a.update(func(c *condition) { c.applying = false })
+	a.updateCondition(func(c *condition) { c.applying = false })
 }
 
-func (a *agent) apply(cfg Config) error {
+func (a *agent) applyConfig(cfg Config) error {
 	switch {
-	case cfg.Init == "" || cfg.Init == InitAgent || a.beside != nil:
+	case cfg.Init == "" || cfg.Init == InitAgent || a.systemd != nil:
 	case cfg.Init == InitSystemd:
-		a.log.Warn("the root has no systemd, so the agent is process 1")
+		a.log.Warn("the root file system has no systemd, so the agent is process 1")
 	default:
 		return fmt.Errorf("INIT %s is not supported by this agent", cfg.Init)
 	}
@@ -221,16 +217,16 @@ func (a *agent) apply(cfg Config) error {
 		return err
 	}
 	defer func() {
-		if err := diskReserve.close(); err != nil {
-			a.log.Warn("disk", "error", err)
+		if err := diskReserve.restore(); err != nil {
+			a.log.Warn("disk", "err", err)
 		}
 	}()
-	if !a.successor {
-		if err := a.setUpMachine(cfg, env); err != nil {
+	if !a.isSuccessor {
+		if err := a.setUpVM(cfg, env); err != nil {
 			return err
 		}
 	}
-	if err := a.keys.configure(cfg); err != nil {
+	if err := a.keys.applyConfig(cfg); err != nil {
 		return err
 	}
 	a.mu.Lock()
@@ -241,28 +237,28 @@ func (a *agent) apply(cfg Config) error {
 	case cfg.Image != "":
 		a.joinMeshFirst(cfg)
 	default:
-		a.tasks.Go(func() { a.joinMesh(cfg) })
+		a.workers.Go(func() { a.joinMesh(cfg) })
 	}
-	a.tasks.Go(func() { a.joinBridge(cfg) })
+	a.workers.Go(func() { a.joinBridge(cfg) })
 	if err := a.startSSH(cfg, env); err != nil {
-		a.log.Warn("no ssh", "reason", err)
+		a.log.Warn("SSH server not started", "reason", err)
 	}
-	if a.beside != nil && !a.successor {
-		if err := a.beside.handOver(cfg, env); err != nil {
+	if a.systemd != nil && !a.isSuccessor {
+		if err := a.systemd.handOver(cfg, env); err != nil {
 			return err
 		}
 	}
 	return a.startApp(cfg, env)
 }
 
-// setUpMachine takes the steps that are due once in a boot.
-func (a *agent) setUpMachine(cfg Config, env environment) error {
+// setUpVM runs the steps that are needed only once per boot.
+func (a *agent) setUpVM(cfg Config, env environment) error {
 	for _, step := range []func() error{
 		func() error { return applyHostname(cfg) },
 		applyMachineID,
-		func() error { return a.volumes.mount(cfg.Volumes) },
+		func() error { return a.volumes.mountAll(cfg.Volumes) },
 		func() error { return applyUsers(cfg) },
-		a.makeWanted,
+		a.makeRuntimeFiles,
 		func() error { return applyEnvironment(cfg, env) },
 	} {
 		if err := step(); err != nil {
@@ -272,8 +268,7 @@ func (a *agent) setUpMachine(cfg Config, env environment) error {
 	return nil
 }
 
-// joinMesh makes the guest a peer. Without the mesh it runs all the same, and says
-// why it has none.
+// joinMesh makes the guest a mesh peer. If that fails, the guest runs on and reports why.
 func (a *agent) joinMesh(cfg Config) {
 	problem := func(text string) {
 		if text != "" {
@@ -282,7 +277,7 @@ func (a *agent) joinMesh(cfg Config) {
 		a.mu.Lock()
 		a.meshProblem = ClipReason(text)
 		a.mu.Unlock()
-		a.publish()
+		a.publishStatus()
 	}
 	defer panics.Contain(panics.Guest, func(err error) { problem(err.Error()) })
 	key, err := a.mesh.Start(a.appCtx, cfg, problem)
@@ -293,53 +288,53 @@ func (a *agent) joinMesh(cfg Config) {
 	a.mu.Lock()
 	a.meshKey = key
 	a.mu.Unlock()
-	a.publish()
+	a.publishStatus()
 }
 
-// update changes the condition and publishes what follows.
-func (a *agent) update(change func(*condition)) {
+// updateCondition applies change under the lock, and publishes the resulting status.
+func (a *agent) updateCondition(change func(*condition)) {
 	a.mu.Lock()
 	change(&a.cond)
 	a.mu.Unlock()
-	a.publish()
+	a.publishStatus()
 }
 
-// publish puts the current status into the channel; an unsent older one is
-// replaced.
-func (a *agent) publish() {
+// publishStatus queues the current status for the host. It replaces an unsent older status.
+func (a *agent) publishStatus() {
 	a.mu.Lock()
 	defer a.mu.Unlock()
-	s, recheck := a.cond.verdict(time.Now())
+	s, recheck := a.cond.computeStatus(time.Now())
 	if s.Phase == PhaseReady {
 		a.cond.wasReady = true
 	}
 	s.SSHHostKey, s.MeshKey, s.MeshProblem = a.hostKey, a.meshKey, a.meshProblem
 	s.Reason = ClipReason(s.Reason)
-	s.Disk, s.Volumes = usedDisk(diskHome), usedDisk(volumesHome)
+	s.Disk, s.Volumes = measureDiskUse(diskHome), measureDiskUse(volumesHome)
 	if a.recheck != nil {
 		a.recheck.Stop()
 	}
 	if recheck > 0 {
-		a.recheck = time.AfterFunc(recheck, a.publish)
+		a.recheck = time.AfterFunc(recheck, a.publishStatus)
 	}
 	select {
 	case <-a.statuses:
 	default:
 	}
-	a.statuses <- s // has room: only this function sends, under the lock
+	a.statuses <- s // never blocks: only this function sends, under the lock
 }
 
-// stop ends the application and everything else, and puts the disk in order.
-func (a *agent) stop(p Power) {
-	a.update(func(c *condition) {
+// stopPrograms stops the application and, as process 1, all other programs. It then syncs the
+// disks.
+func (a *agent) stopPrograms(p Power) {
+	a.updateCondition(func(c *condition) {
 		c.stopping = true
 		if p.GraceSeconds > 0 {
 			a.grace = time.Duration(p.GraceSeconds) * time.Second
 		}
 	})
 	a.stopApp()
-	a.tasks.Wait()
-	if a.beside == nil {
+	a.workers.Wait()
+	if a.systemd == nil {
 		endAllProcesses(2 * time.Second)
 	}
 	unix.Sync()

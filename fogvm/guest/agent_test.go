@@ -26,15 +26,15 @@ type echoGuest struct {
 	heard int // statements
 }
 
-func (e *echoGuest) control(m toGuest) {
+func (e *echoGuest) handleControl(m toGuest) {
 	e.mu.Lock()
 	e.got = append(e.got, m)
 	e.mu.Unlock()
 	e.told <- struct{}{}
 }
 
-// exec echoes stdin frames to stdout until their end, then exits with 3.
-func (e *echoGuest) exec(_ context.Context, req ExecRequest, stream net.Conn) {
+// serveExec echoes stdin frames to stdout until their end, then exits with 3.
+func (e *echoGuest) serveExec(_ context.Context, req ExecRequest, stream net.Conn) {
 	for {
 		kind, payload, err := ReadFrame(stream)
 		if err != nil {
@@ -55,9 +55,9 @@ func (e *echoGuest) exec(_ context.Context, req ExecRequest, stream net.Conn) {
 	}
 }
 
-func (e *echoGuest) logs(_ context.Context, w io.Writer) { _, _ = io.WriteString(w, "log line\n") }
+func (e *echoGuest) serveLogs(_ context.Context, w io.Writer) { _, _ = io.WriteString(w, "log line\n") }
 
-func (e *echoGuest) news(_ context.Context, stream net.Conn) {
+func (e *echoGuest) serveMesh(_ context.Context, stream net.Conn) {
 	for {
 		n, err := ReadNews(stream)
 		if err != nil {
@@ -78,7 +78,7 @@ func TestChannel(t *testing.T) {
 	g := &echoGuest{told: make(chan struct{}, 10)}
 	statuses := make(chan Status, 1)
 	served := make(chan error, 1)
-	go func() { served <- serve(ctx, guestEnd, Info{Version: Version, CPUs: 2}, statuses, g) }()
+	go func() { served <- serveHost(ctx, guestEnd, Info{Version: Version, CPUs: 2}, statuses, g) }()
 	c, err := Connect(ctx, hostEnd)
 	if err != nil {
 		t.Fatal(err)
@@ -198,12 +198,12 @@ func TestVerdict(t *testing.T) {
 		{"its port is open between two failures", condition{configured: true, hasApp: true, app: again(30 * time.Second), hasCheck: true, checked: true, lastExit: "exited"}, PhaseUnhealthy, "exited"},
 		{"a minute after the last failure", condition{configured: true, hasApp: true, app: again(time.Minute), hasCheck: true, checked: true, lastExit: "exited"}, PhaseReady, ""},
 		{"restarted after a long run", condition{configured: true, hasApp: true, app: appEvent{running: true, since: now, restarts: 1}, hasCheck: true, checked: true, lastExit: "exited"}, PhaseReady, ""},
-		{"its port may open yet", condition{configured: true, hasApp: true, app: up, hasCheck: true, checked: true, checkErr: fault{"on 127.0.0.1 only"}}, PhaseStarting, "waiting: on 127.0.0.1 only"},
-		{"its port is where nobody reaches it", condition{configured: true, hasApp: true, app: long, hasCheck: true, checked: true, checkErr: fault{"on 127.0.0.1 only"}}, PhaseUnhealthy, "on 127.0.0.1 only"},
-		{"another program has its port", condition{configured: true, hasApp: true, app: appEvent{running: true, since: now.Add(-59 * time.Second)}, hasCheck: true, checked: true, checkErr: foreign{"sshd"}}, PhaseStarting, "waiting: sshd"},
-		{"and it does well without", condition{configured: true, hasApp: true, app: long, hasCheck: true, checked: true, checkErr: foreign{"sshd"}}, PhaseReady, "sshd"},
-		{"ready with a full disk", condition{configured: true, hasApp: true, app: long, disk: "disk full"}, PhaseReady, "disk full"},
-		{"failing with a full disk", condition{configured: true, hasApp: true, app: appEvent{reason: "exited"}, disk: "disk full"}, PhaseUnhealthy, "disk full; exited"},
+		{"its port may open yet", condition{configured: true, hasApp: true, app: up, hasCheck: true, checked: true, checkErr: loopbackError{"on 127.0.0.1 only"}}, PhaseStarting, "waiting: on 127.0.0.1 only"},
+		{"its port is where nobody reaches it", condition{configured: true, hasApp: true, app: long, hasCheck: true, checked: true, checkErr: loopbackError{"on 127.0.0.1 only"}}, PhaseUnhealthy, "on 127.0.0.1 only"},
+		{"another program has its port", condition{configured: true, hasApp: true, app: appEvent{running: true, since: now.Add(-59 * time.Second)}, hasCheck: true, checked: true, checkErr: foreignPortError{"sshd"}}, PhaseStarting, "waiting: sshd"},
+		{"and it does well without", condition{configured: true, hasApp: true, app: long, hasCheck: true, checked: true, checkErr: foreignPortError{"sshd"}}, PhaseReady, "sshd"},
+		{"ready with a full disk", condition{configured: true, hasApp: true, app: long, diskProblem: "disk full"}, PhaseReady, "disk full"},
+		{"failing with a full disk", condition{configured: true, hasApp: true, app: appEvent{reason: "exited"}, diskProblem: "disk full"}, PhaseUnhealthy, "disk full; exited"},
 		{"ready with a note", condition{configured: true, hasApp: true, app: long, note: "out of memory"}, PhaseReady, "out of memory"},
 		{"app up for a minute", condition{configured: true, hasApp: true, app: long}, PhaseReady, ""},
 		{"check has not answered", condition{configured: true, hasApp: true, app: long, hasCheck: true}, PhaseStarting, ""},
@@ -217,17 +217,17 @@ func TestVerdict(t *testing.T) {
 		{"a job that is done", condition{configured: true, hasApp: true, app: appEvent{done: true, reason: "code 0"}}, PhaseReady, "code 0"},
 		{"stopping wins", condition{configured: true, stopping: true, configErr: failing}, PhaseStopping, ""},
 	} {
-		s, recheck := c.c.verdict(now)
+		s, recheck := c.c.computeStatus(now)
 		if s.Phase != c.phase || s.Reason != c.reason {
 			t.Errorf("%s: %s %q, want %s %q", c.name, s.Phase, s.Reason, c.phase, c.reason)
 		}
 		if recheck == 0 {
 			continue
 		}
-		if early, _ := c.c.verdict(now.Add(recheck - 1)); early.Phase != s.Phase {
+		if early, _ := c.c.computeStatus(now.Add(recheck - 1)); early.Phase != s.Phase {
 			t.Errorf("%s: %s before the recheck in %s", c.name, early.Phase, recheck)
 		}
-		if late, _ := c.c.verdict(now.Add(recheck)); late.Phase == s.Phase && late.Reason == s.Reason {
+		if late, _ := c.c.computeStatus(now.Add(recheck)); late.Phase == s.Phase && late.Reason == s.Reason {
 			t.Errorf("%s: nothing new after %s", c.name, recheck)
 		}
 	}
@@ -245,7 +245,7 @@ func TestAfterExit(t *testing.T) {
 		{RestartAlways, 0, 1, true, time.Second}, {"", 3, 3, true, 4 * time.Second},
 		{RestartAlways, 1, 1000, true, maxBackoff},
 	} {
-		again, delay := afterExit(c.policy, c.code, c.failures)
+		again, delay := decideRestart(c.policy, c.code, c.failures)
 		if again != c.again || delay != c.delay {
 			t.Errorf("afterExit(%q, %d, %d) = %v, %s", c.policy, c.code, c.failures, again, delay)
 		}
@@ -266,7 +266,7 @@ func TestWatchHealth(t *testing.T) {
 		start := time.Now()
 		ctx, cancel := context.WithCancel(t.Context())
 		i := 0
-		c := &check{interval: 10 * time.Second, timeout: time.Second, retries: 3, probe: func(context.Context) error {
+		c := &healthCheck{interval: 10 * time.Second, timeout: time.Second, retries: 3, probe: func(context.Context) error {
 			if i++; i == len(script) {
 				cancel()
 			}
@@ -316,7 +316,7 @@ func TestSameButTimes(t *testing.T) {
 		{errors.New("tcp port 80 is closed"), errors.New("tcp port 81 is closed"), false},
 		{nil, errors.New("closed"), false}, {errors.New("closed"), nil, false}, {nil, nil, true},
 	} {
-		if got := sameButTimes(tc.a, tc.b); got != tc.same {
+		if got := equalExceptDurations(tc.a, tc.b); got != tc.same {
 			t.Errorf("%v, %v: %v", tc.a, tc.b, got)
 		}
 	}
@@ -336,10 +336,10 @@ func TestHTTPProbe(t *testing.T) {
 	address := strings.TrimPrefix(server.URL, "http://")
 	for _, tc := range []struct{ path, host, want string }{
 		{"/ok?x=1", "", ""},
-		{"/", "", "GET /: 503 Service Unavailable (asked with Host " + address + ")"},
+		{"/", "", "GET /: 503 Service Unavailable (sent with Host " + address + ")"},
 		{"/up", "shop.example.org", ""},
-		{"/up", "shop", "GET /up: 400 Bad Request (asked with Host shop)"},
-		{"/up", "", "GET /up: 400 Bad Request (asked with Host " + address + "; many apps answer only to their own names: HEALTHCHECK --host=NAME)"},
+		{"/up", "shop", "GET /up: 400 Bad Request (sent with Host shop)"},
+		{"/up", "", "GET /up: 400 Bad Request (sent with Host " + address + "; many apps accept only their own host names: use HEALTHCHECK --host=NAME)"},
 	} {
 		u, err := healthURL(server.URL + tc.path)
 		if err != nil {
@@ -365,7 +365,7 @@ func TestHTTPProbe(t *testing.T) {
 func TestRing(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		limit := rapid.IntRange(1, 50).Draw(t, "limit")
-		r := newRing(limit)
+		r := newOutputBuffer(limit)
 		var all []byte
 		for _, chunk := range rapid.SliceOfN(rapid.SliceOfN(rapid.Byte(), 0, 40), 0, 8).Draw(t, "chunks") {
 			if _, err := r.Write(chunk); err != nil {
@@ -390,7 +390,7 @@ func TestRing(t *testing.T) {
 }
 
 func TestGuestWithoutAnEntrypointIsNotReadyWhileItIsSetUp(t *testing.T) {
-	if s, _ := (condition{configured: true, applying: true}).verdict(time.Now()); s.Phase != PhaseStarting {
+	if s, _ := (condition{configured: true, applying: true}).computeStatus(time.Now()); s.Phase != PhaseStarting {
 		t.Errorf("it is %s", s.Phase)
 	}
 }

@@ -24,20 +24,20 @@ func (a *agent) startApp(cfg Config, env environment) error {
 	if err != nil {
 		return err
 	}
-	acc, err := users.runs(cfg)
+	acc, err := users.entrypointAccount(cfg)
 	if err != nil {
 		return err
 	}
-	if err := a.volumes.own(cfg.Volumes, acc); err != nil {
+	if err := a.volumes.chownNew(cfg.Volumes, acc); err != nil {
 		return err
 	}
-	if err := a.vault.unlock(acc, secretMode(cfg)); err != nil {
+	if err := a.secrets.setReader(acc, secretMode(cfg)); err != nil {
 		return err
 	}
 	if err := applyMounts(cfg.Settings, acc); err != nil {
 		return err
 	}
-	if err := cfg.revealArguments(a.vault.env()); err != nil {
+	if err := cfg.revealArguments(a.secrets.envVariables()); err != nil {
 		return err
 	}
 	dir := cfg.Workdir
@@ -48,44 +48,44 @@ func (a *agent) startApp(cfg Config, env environment) error {
 		return fmt.Errorf("workdir: %w", err)
 	}
 	cmd := command{argv: cfg.Entrypoint, dir: dir, as: acc, image: cfg.Image != ""}
-	seen := &evidence{memory: a.memory, ports: cfg.exposedTCP(), sshd: a.sshPID, cpuAt: time.Now()}
+	seen := &diagnoser{memory: a.memory, ports: cfg.exposedTCP(), sshPID: a.sshPID, cpuAt: time.Now()}
 	if cmd.image {
 		seen.agentPorts = cfg.sshPorts()
 	}
-	var seat *unitSeat
+	var seat *appUnit
 	switch {
 	case len(cfg.Entrypoint) == 0:
-	case a.beside != nil:
-		seat = newUnitSeat(a.log)
+	case a.systemd != nil:
+		seat = newAppUnit(a.log)
 		seen.group = seat.group
 	default:
-		if seen.group, err = newGroup("/sys/fs/cgroup", "formation-app"); err != nil {
-			a.log.Warn("no control group for the application", "error", err)
+		if seen.group, err = newCgroup("/sys/fs/cgroup", "formation-app"); err != nil {
+			a.log.Warn("no control group for the application", "err", err)
 		}
 	}
-	variables := func() []string { return env.forEntrypoint(acc, cfg, a.vault.env()...) }
+	variables := func() []string { return env.forEntrypoint(acc, cfg, a.secrets.envVariables()...) }
 	if cfg.Task != nil {
 		return a.prepareTask(cfg, cmd, variables)
 	}
 	check, err := newCheck(cfg, func(ctx context.Context, argv []string) error {
 		probe := cmd
-		// Outside its group, where it would pass for a daemon that the application left.
+		// Run outside the application's cgroup, where the check would look like a daemon.
 		probe.argv, probe.env, probe.group = argv, variables(), nil
 		return a.runCheck(ctx, lendShell(probe))
-	}, seen.serves)
+	}, seen.checkPort)
 	if err != nil {
 		return err
 	}
 	if check != nil && cmd.image && cfg.Health == nil {
 		public := slices.ContainsFunc(cfg.Expose, func(p Port) bool { return p.Public })
-		check.probe = func(ctx context.Context) error { return seen.servesAny(ctx, !public) }
+		check.probe = func(ctx context.Context) error { return seen.checkAnyPort(ctx, !public) }
 	}
 	a.mu.Lock()
 	a.check, a.cond.hasCheck = check, check != nil
-	a.evidence, a.healthcheck = seen, cfg.Health != nil
+	a.diagnoser, a.hasHealthcheck = seen, cfg.Health != nil
 	a.mu.Unlock()
-	if a.beside != nil {
-		go a.beside.watch(a.appCtx)
+	if a.systemd != nil {
+		go a.systemd.watchUnits(a.appCtx)
 	}
 	if len(cfg.Entrypoint) == 0 {
 		a.startServices()
@@ -98,33 +98,33 @@ func (a *agent) startApp(cfg Config, env environment) error {
 			return fmt.Errorf("stop signal: %w", err)
 		}
 	}
-	app := &entrypoint{
-		mask:  a.vault.maskSecrets,
-		stop:  syscall.Signal(ask),
-		procs: a.procs, cmd: cmd, env: variables, policy: cfg.Restart, tail: newRing(tailBytes),
-		report: a.onApp, why: seen.why, seat: seat,
+	app := &supervisor{
+		mask:       a.secrets.maskSecrets,
+		stopSignal: syscall.Signal(ask),
+		procs:      a.procs, cmd: cmd, env: variables, policy: cfg.Restart, tail: newOutputBuffer(tailBytes),
+		report: a.onAppEvent, explain: seen.explainExit, unit: seat,
 	}
 	if seat != nil {
-		app.out = io.MultiWriter(seat.out, a.out)
+		app.out = io.MultiWriter(seat.out, a.output)
 		app.report = func(e appEvent) {
-			seat.save(int(app.pid.Load()), e)
-			a.onApp(e)
+			seat.saveRun(int(app.pid.Load()), e)
+			a.onAppEvent(e)
 		}
 	} else {
 		log, err := openLog(cfg, "app.log")
 		if err != nil {
 			return err
 		}
-		app.out = io.MultiWriter(log, a.out)
+		app.out = io.MultiWriter(log, a.output)
 		if cmd.image {
-			if err := a.standInFor(app); err != nil {
+			if err := a.proxyProcessOne(app); err != nil {
 				return err
 			}
 		}
 	}
-	a.tasks.Go(func() {
-		if err := a.beside.up(a.appCtx); err != nil && a.appCtx.Err() == nil {
-			a.log.Error("services", "error", err)
+	a.workers.Go(func() {
+		if err := a.systemd.awaitServices(a.appCtx); err != nil && a.appCtx.Err() == nil {
+			a.log.Error("services", "err", err)
 		}
 		a.awaitMesh(cfg)
 		app.run(a.appCtx, func() time.Duration {
@@ -136,23 +136,22 @@ func (a *agent) startApp(cfg Config, env environment) error {
 	return nil
 }
 
-// startServices is the start of a guest without an entrypoint: what systemd starts is
-// all that runs.
+// startServices starts a guest without an entrypoint. Only the services of systemd run in it.
 func (a *agent) startServices() {
-	if a.beside == nil {
-		a.onApp(appEvent{running: true, since: time.Now()})
+	if a.systemd == nil {
+		a.onAppEvent(appEvent{running: true, since: time.Now()})
 		return
 	}
-	a.tasks.Go(func() {
-		if err := a.beside.up(a.appCtx); err != nil {
+	a.workers.Go(func() {
+		if err := a.systemd.awaitServices(a.appCtx); err != nil {
 			if a.appCtx.Err() == nil {
-				a.onApp(appEvent{reason: "the machine's services did not start: " + err.Error()})
+				a.onAppEvent(appEvent{reason: "the VM's services did not start: " + err.Error()})
 			}
 			return
 		}
-		a.survey()
-		// systemd has waited for them: there is nothing more to wait for.
-		a.onApp(appEvent{running: true, since: time.Now().Add(-settleTime)})
+		a.refreshStatus()
+		// systemd has already waited for the services, so skip settleTime.
+		a.onAppEvent(appEvent{running: true, since: time.Now().Add(-settleTime)})
 	})
 }
 
@@ -167,28 +166,28 @@ func openLog(cfg Config, name string) (*RotatingFile, error) {
 	return OpenRotatingFile(filepath.Join(dir, name), 1<<20)
 }
 
-// runCheck runs a HEALTHCHECK CMD to its end or the context's.
+// runCheck runs a HEALTHCHECK CMD until it exits or ctx ends.
 func (a *agent) runCheck(ctx context.Context, cmd command) error {
-	said, code, err := a.procs.output(ctx, cmd)
+	said, code, err := a.procs.runForOutput(ctx, cmd)
 	switch {
 	case err != nil && ctx.Err() != nil:
 		return errors.New("health check timed out")
 	case err != nil:
 		return fmt.Errorf("health check: %w", err)
 	case code != 0:
-		return errors.New(strings.TrimSuffix(fmt.Sprintf("health check exited with code %d: %s", code, telling(a.vault.maskSecrets(said), MaxReason/2)), ": "))
+		return errors.New(strings.TrimSuffix(fmt.Sprintf("health check exited with code %d: %s", code, summarizeOutput(a.secrets.maskSecrets(said), MaxReason/2)), ": "))
 	}
 	return nil
 }
 
-// onApp takes the supervisor's news. The check runs only while the application
-// does, and starts from scratch with it.
-func (a *agent) onApp(e appEvent) {
-	a.update(func(c *condition) {
+// onAppEvent records an event of the supervisor. The health check runs only while the application
+// runs, and starts over at each restart.
+func (a *agent) onAppEvent(e appEvent) {
+	a.updateCondition(func(c *condition) {
 		c.app = e
 		c.checked, c.passed, c.checkErr = false, false, nil
 		if !e.running {
-			c.lastExit = e.why + " (it was started again)"
+			c.lastExit = e.cause + " (restarted)"
 		}
 		if a.stopCheck != nil {
 			a.stopCheck()
@@ -199,14 +198,14 @@ func (a *agent) onApp(e appEvent) {
 		}
 		ctx, cancel := context.WithCancel(a.appCtx)
 		a.stopCheck = cancel
-		check, syncOnce := a.check, sync.OnceFunc(a.syncAddress) // the node must reach a ready program
-		a.tasks.Go(func() {
+		check, syncOnce := a.check, sync.OnceFunc(a.syncAddress) // the node must be able to reach a ready program
+		a.workers.Go(func() {
 			watchHealth(ctx, check, func(err error) {
 				if err == nil {
 					syncOnce()
 				}
-				a.update(func(c *condition) {
-					if ctx.Err() == nil && !sameButTimes(c.checkErr, err) {
+				a.updateCondition(func(c *condition) {
+					if ctx.Err() == nil && !equalExceptDurations(c.checkErr, err) {
 						c.checkErr = err
 					}
 					c.checked = c.checked || ctx.Err() == nil
@@ -217,51 +216,50 @@ func (a *agent) onApp(e appEvent) {
 	})
 }
 
-// survey looks at what changes without an event, and publishes what follows.
-func (a *agent) survey() {
+// refreshStatus polls the state that changes without an event, and publishes the status.
+func (a *agent) refreshStatus() {
 	a.syncAddress()
 	a.mu.Lock()
-	seen, healthcheck := a.evidence, a.healthcheck
+	seen, healthcheck := a.diagnoser, a.hasHealthcheck
 	a.mu.Unlock()
 	note := ""
 	if a.memory != nil {
-		note = a.memory.latest(time.Now().Add(-remembered))
+		note = a.memory.lastKillSince(time.Now().Add(-oomNoticeTime))
 	}
 	if note == "" {
-		note = a.beside.problem()
+		note = a.systemd.failedUnitsReason()
 	}
 	if note == "" && seen != nil && healthcheck {
-		note = seen.unreached()
+		note = seen.explainLoopbackPort()
 	}
-	disk, busy := cmp.Or(diskFault(diskHome, "disk", "DISK"), diskFault(volumesHome, "disk of volumes", "VOLUME")), seen != nil && seen.busy(time.Now())
-	a.update(func(c *condition) { c.disk, c.note, c.busy = disk, note, busy })
+	disk, busy := cmp.Or(describeFullDisk(diskHome, "disk", "DISK"), describeFullDisk(volumesHome, "volume disk", "VOLUME")), seen != nil && seen.isBusy(time.Now())
+	a.updateCondition(func(c *condition) { c.diskProblem, c.note, c.busy = disk, note, busy })
 }
 
-// remembered is how long the status of a guest that is well tells of a program that
-// was ended for want of memory.
-const remembered = 10 * time.Minute
+// oomNoticeTime is how long the status of a healthy guest mentions an out-of-memory kill.
+const oomNoticeTime = 10 * time.Minute
 
-// watchMemory tells in the application's output of programs that the kernel ends.
+// watchMemory reports the kernel's out-of-memory kills in the application's output.
 func (a *agent) watchMemory(ctx context.Context) {
 	log, err := os.OpenFile("/dev/kmsg", os.O_RDONLY|unix.O_NONBLOCK, 0)
 	if err != nil {
-		a.log.Warn("the kernel's log cannot be read", "error", err)
+		a.log.Warn("cannot read the kernel log", "err", err)
 		return
 	}
 	areas, err := os.Open("/proc/iomem")
 	if err != nil {
-		a.log.Warn("the memory's size is not known", "error", errors.Join(err, log.Close()))
+		a.log.Warn("cannot read the memory size", "err", errors.Join(err, log.Close()))
 		return
 	}
 	defer areas.Close()
-	a.memory = newMemoryWatch(installedMemory(areas), memoryKills, func(text string) { fmt.Fprintf(a.out, "[%s]\n", text) })
+	a.memory = newMemoryWatch(installedMemory(areas), countOOMKills, func(text string) { fmt.Fprintf(a.output, "[%s]\n", text) })
 	go a.memory.run(ctx, log)
 }
 
-// sshPID is the process of the machine's own SSH server; 0: it does not run.
+// sshPID returns the PID of the VM's SSH server, or 0 if it does not run.
 func (a *agent) sshPID() int {
-	if a.beside != nil {
-		return a.beside.sshPID()
+	if a.systemd != nil {
+		return a.systemd.sshPID()
 	}
 	if d := a.sshd.Load(); d != nil {
 		return int(d.pid.Load())

@@ -20,8 +20,7 @@ const (
 	layerMount = "/layers"
 )
 
-// mountKernel mounts what the agent needs to see devices; the initramfs has
-// only empty folders for them.
+// mountKernel mounts /proc, /sys and /dev, which are empty folders in the initramfs.
 func mountKernel() error {
 	for _, m := range []struct{ kind, at string }{{"proc", "/proc"}, {"sysfs", "/sys"}, {"devtmpfs", "/dev"}} {
 		if err := os.MkdirAll(m.at, 0o755); err != nil {
@@ -35,9 +34,9 @@ func mountKernel() error {
 	return nil
 }
 
-// loadModules inserts the modules of ModuleList in order. A module that is
-// built in or already loaded is fine; another failure is returned joined with
-// the rest, because what it means shows only later (no disk, no network).
+// loadModules loads the modules of ModuleList in order, and skips those already in the kernel. It
+// continues after a failure and returns all errors, because their effect (no disk, no network)
+// shows only later.
 func loadModules() error {
 	list, err := os.ReadFile(ModuleList)
 	if err != nil {
@@ -72,9 +71,8 @@ func loadModule(path string) error {
 	return err
 }
 
-// disks maps serial → device of the virtio disks whose driver is up. sys is
-// where sysfs is mounted.
-func disks(sys string) (map[string]string, error) {
+// findDisks maps serial to device for the virtio disks whose driver is up. sys is the sysfs mount.
+func findDisks(sys string) (map[string]string, error) {
 	serials, err := filepath.Glob(filepath.Join(sys, "block/vd*/serial"))
 	if err != nil {
 		return nil, err
@@ -92,9 +90,8 @@ func disks(sys string) (map[string]string, error) {
 	return out, nil
 }
 
-// busDisks counts the virtio disks on the bus, which the kernel knows before
-// any driver is up.
-func busDisks(sys string) (int, error) {
+// countBusDisks counts the virtio disks on the PCI bus, including those without a driver yet.
+func countBusDisks(sys string) (int, error) {
 	devices, err := filepath.Glob(filepath.Join(sys, "bus/pci/devices/*"))
 	if err != nil {
 		return 0, err
@@ -114,18 +111,18 @@ func busDisks(sys string) (int, error) {
 	return count, nil
 }
 
-// waitDisks waits until every disk on the bus is there, at least so many, and the writable
-// one and a layer among them: drivers probe asynchronously, and a root without one of its
-// layers is another root.
-func waitDisks(sys string, least int, limit time.Duration) (map[string]string, error) {
+// waitForDisks waits until all disks on the bus have a device. There must be no fewer than least,
+// including the writable disk and a layer. Drivers probe asynchronously, and a missing layer would
+// give a wrong root.
+func waitForDisks(sys string, least int, limit time.Duration) (map[string]string, error) {
 	deadline := time.Now().Add(limit)
 	for {
-		want, err := busDisks(sys)
+		want, err := countBusDisks(sys)
 		if err != nil {
 			return nil, err
 		}
 		want = max(want, least)
-		found, err := disks(sys)
+		found, err := findDisks(sys)
 		if err != nil {
 			return nil, err
 		}
@@ -139,7 +136,7 @@ func waitDisks(sys string, least int, limit time.Duration) (map[string]string, e
 	}
 }
 
-// layerSerials are the serials of the layers, the topmost first.
+// layerSerials returns the serials of the layers, the topmost first.
 func layerSerials(found map[string]string) []string {
 	var out []string
 	for s := range found { // any order: sorted at the end
@@ -151,7 +148,6 @@ func layerSerials(found map[string]string) []string {
 	return out
 }
 
-// mountLayers mounts each layer in a folder of its own.
 func mountLayers(found map[string]string) (layers layerMounts, err error) {
 	for i, s := range layerSerials(found) {
 		at := filepath.Join(layerMount, fmt.Sprintf("%02d", i))
@@ -172,18 +168,17 @@ func mountLayers(found map[string]string) (layers layerMounts, err error) {
 	return layers, makeSkeleton(skeleton)
 }
 
-// mountRoot stacks the layers under the writable disk at newRoot. What an earlier boot
-// left on the disk is put in order before, while nothing uses it; the guest boots also
-// where that fails.
+// mountRoot stacks the layers under the writable disk at newRoot. It first cleans up after the
+// previous boot, while nothing uses the disk. A failed cleanup does not stop the boot.
 func mountRoot(found map[string]string, lowers []string, log *slog.Logger) error {
 	if err := mountAt(found[DiskSerial], diskMount, "ext4", unix.MS_NOATIME, ""); err != nil {
 		return err
 	}
-	if err := fillDisk("/sys", found[DiskSerial], diskMount); err != nil {
-		log.Warn("the disk keeps its size", "error", err)
+	if err := growFileSystem("/sys", found[DiskSerial], diskMount); err != nil {
+		log.Warn("cannot enlarge the disk's file system", "err", err)
 	}
-	if err := diskReserve.open("/sys", found[DiskSerial]); err != nil {
-		log.Warn("a full disk may not boot", "error", err)
+	if err := diskReserve.release("/sys", found[DiskSerial]); err != nil {
+		log.Warn("cannot use the disk's reserve; a full disk may not boot", "err", err)
 	}
 	upper, work := filepath.Join(diskMount, "upper"), filepath.Join(diskMount, "work")
 	for _, d := range []string{upper, work} {
@@ -191,15 +186,14 @@ func mountRoot(found map[string]string, lowers []string, log *slog.Logger) error
 			return err
 		}
 	}
-	if err := emptyTemporary(upper); err != nil {
-		log.Warn("/tmp is not empty", "error", err)
+	if err := emptyTmp(upper); err != nil {
+		log.Warn("cannot empty /tmp", "err", err)
 	}
-	if err := newLayers(diskMount, lowers, strings.Join(layerSerials(found), "\n")); err != nil {
-		log.Warn("compiled files of other layers may be left", "error", err)
+	if err := adaptToNewLayers(diskMount, lowers, strings.Join(layerSerials(found), "\n")); err != nil {
+		log.Warn("cannot remove compiled files of earlier layers", "err", err)
 	}
-	// Plain diffs only (no redirects, no metadata-only copies): the upper folder must
-	// be readable as a layer by itself, and the kernel allows other lower layers at the
-	// next boot only without these four.
+	// Turn off redirects, metadata-only copies, index and xino. The upper folder must be readable
+	// as a layer of its own, and with any of the four the kernel refuses other lower layers later.
 	options := fmt.Sprintf("lowerdir=%s,upperdir=%s,workdir=%s,redirect_dir=off,metacopy=off,index=off,xino=off",
 		strings.Join(lowers, ":"), upper, work)
 	return mountAt("overlay", newRoot, "overlay", 0, options)
@@ -252,8 +246,8 @@ func switchRoot(layers layerMounts) error {
 	return unix.Chdir("/")
 }
 
-// emptyInitramfs removes its files, which only hold memory: it is a tmpfs
-// nobody can reach after the switch. Failures cost memory and nothing else.
+// emptyInitramfs frees the memory of the initramfs, which is unreachable after switchRoot. It
+// ignores errors, which only waste memory.
 func emptyInitramfs() {
 	_ = filepath.WalkDir("/", func(path string, d fs.DirEntry, err error) error {
 		if err != nil {

@@ -29,12 +29,12 @@ func TestWaitDisks(t *testing.T) {
 	write("bus/pci/devices/0000:00:1f.0/device", "0x1042")
 	for i, serial := range []string{DiskSerial, LayerSerial(0), LayerSerial(2)} {
 		write("block/vd"+string(rune('a'+i))+"/serial", serial)
-		if found, err := waitDisks(sys, 0, 0); err == nil {
+		if found, err := waitForDisks(sys, 0, 0); err == nil {
 			t.Errorf("goes on with %v", found)
 		}
 	}
 	write("block/vdd/serial", LayerSerial(1))
-	found, err := waitDisks(sys, 0, time.Second)
+	found, err := waitForDisks(sys, 0, time.Second)
 	if err != nil || len(found) != 4 || found[LayerSerial(1)] != "/dev/vdd" {
 		t.Errorf("%v, %v", found, err)
 	}

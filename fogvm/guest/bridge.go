@@ -10,50 +10,49 @@ import (
 	"github.com/insomniacslk/dhcp/dhcpv4"
 )
 
-// BridgeInterface is the guest's second network card. A guest has it where its node's
-// operator gives guests an address in a network of their own, by a bridge.
+// BridgeInterface is the guest's second network card. It exists if the node's operator attaches
+// guests to a bridge.
 const BridgeInterface = "eth1"
 
-// leastRenewal is the least time between two renewals, whatever the server says.
-const leastRenewal = time.Second
+// minRenewal is the shortest time between two renewals, whatever the DHCP server asks for.
+const minRenewal = time.Second
 
-// BridgeLease is the address that a DHCP server of the bridge's network gives a guest.
+// BridgeLease is the address that a DHCP server on the bridge gives to a guest.
 type BridgeLease struct {
-	Address netip.Prefix  // with the length of the network's prefix
-	For     time.Duration // from now on
-	Renew   time.Duration // after which the guest asks for more time
+	Address netip.Prefix  // with the network's prefix length
+	For     time.Duration // lease time, from now
+	Renew   time.Duration // time until the guest renews the lease
 }
 
-// ReadBridgeLease reads a DHCP server's acknowledgement, which is the word of a stranger.
-// A network that overlaps with one that every guest has, or with those of the mesh, would
-// take the guest's traffic away from there, and is refused.
+// ReadBridgeLease validates the acknowledgement of an untrusted DHCP server. It refuses a network
+// that overlaps with the guest's fixed networks or the mesh, as that would divert their traffic.
 func ReadBridgeLease(ack *dhcpv4.DHCPv4, mesh netip.Prefix) (BridgeLease, error) {
 	address, ok := netip.AddrFromSlice(ack.YourIPAddr.To4())
 	if !ok || !address.IsGlobalUnicast() || address == netip.AddrFrom4([4]byte{255, 255, 255, 255}) {
-		return BridgeLease{}, fmt.Errorf("the DHCP server gave %v, which is no machine's address", ack.YourIPAddr)
+		return BridgeLease{}, fmt.Errorf("the DHCP server offered %v, which is not a host address", ack.YourIPAddr)
 	}
 	bits, size := ack.SubnetMask().Size()
 	if size != 32 || bits < 8 || bits > 30 {
-		return BridgeLease{}, fmt.Errorf("the DHCP server gave %s in a network with the mask %v; want 8 to 30 bits", address, ack.SubnetMask())
+		return BridgeLease{}, fmt.Errorf("the DHCP server offered %s with the network mask %v; want 8 to 30 bits", address, ack.SubnetMask())
 	}
 	l := BridgeLease{Address: netip.PrefixFrom(address, bits), For: ack.IPAddressLeaseTime(0)}
-	if l.For < leastRenewal {
-		return BridgeLease{}, fmt.Errorf("the DHCP server gave %s for no time", address)
+	if l.For < minRenewal {
+		return BridgeLease{}, fmt.Errorf("the DHCP server offered %s without a lease time", address)
 	}
-	l.Renew = max(min(ack.IPAddressRenewalTime(l.For/2), l.For/2), leastRenewal)
+	l.Renew = max(min(ack.IPAddressRenewalTime(l.For/2), l.For/2), minRenewal)
 	return l, CheckBridgeNetwork(l.Address, mesh)
 }
 
-// CheckBridgeNetwork says why guests cannot have addresses of a network beside those that
-// they have anyway. mesh is the prefix of the mesh's IPv4 addresses; zero: there is none.
+// CheckBridgeNetwork returns an error if network overlaps with one that guests already use. mesh is
+// the IPv4 prefix of the mesh, or zero if there is no mesh.
 func CheckBridgeNetwork(network, mesh netip.Prefix) error {
 	for _, taken := range []struct {
 		prefix netip.Prefix
 		by     string
 	}{
-		{netip.MustParsePrefix(Subnet), "which every guest has on its first network card"},
+		{netip.MustParsePrefix(Subnet), "which every guest uses on its first network card"},
 		{mesh, "the addresses of the mesh"},
-		{MeshVirtual, "which guests reach the mesh by"},
+		{MeshVirtual, "which guests use to reach the mesh"},
 	} {
 		if taken.prefix.IsValid() && taken.prefix.Overlaps(network) {
 			return fmt.Errorf("the network %s overlaps with %s, %s", network.Masked(), taken.prefix, taken.by)
@@ -64,8 +63,7 @@ func CheckBridgeNetwork(network, mesh netip.Prefix) error {
 
 var errNoDHCP = errors.New("not a DHCP message")
 
-// DHCPPayload is the DHCP message in an IPv4 packet from the network. The packet's
-// lengths may lie.
+// DHCPPayload returns the DHCP message in an IPv4 packet, whose length fields may be wrong.
 func DHCPPayload(packet []byte) ([]byte, error) {
 	const ipv4Header, udpHeader, udp, shortest = 20, 8, 17, 240
 	if len(packet) < ipv4Header || packet[0]>>4 != 4 || packet[9] != udp {

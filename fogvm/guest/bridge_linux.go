@@ -20,8 +20,8 @@ import (
 	"github.com/formthefog/formation/p2p/panics"
 )
 
-// joinBridge keeps an address on the bridge of the guest's node, where the guest has a
-// card for it, until the application is to end. The guest does without it.
+// joinBridge keeps an address on the node's bridge until the application stops. It does nothing
+// without a bridge card, and only logs a failure.
 func (a *agent) joinBridge(cfg Config) {
 	defer panics.Contain(panics.Guest, nil)
 	var mesh netip.Prefix
@@ -29,18 +29,16 @@ func (a *agent) joinBridge(cfg Config) {
 		mesh = cfg.Mesh.Full().Prefix4
 	}
 	if err := KeepBridgeAddress(a.appCtx, BridgeInterface, mesh, a.log); err != nil {
-		a.log.Error("bridge", "error", err)
+		a.log.Error("bridge", "err", err)
 	}
 }
 
-// bridgePause is how long the guest waits before it asks again a network where nobody has
-// answered.
-const bridgePause = 15 * time.Second
+// bridgeRetryDelay is the pause after a DHCP request that gave no address.
+const bridgeRetryDelay = 15 * time.Second
 
-// KeepBridgeAddress asks for an address by DHCP on the interface of that name, and keeps
-// it until ctx ends. Of the server's answer it takes the address and the length of its
-// network's prefix, and neither routes nor name servers: those are the first card's. It
-// returns nil at once where there is no such interface.
+// KeepBridgeAddress gets an address by DHCP on the named interface, and renews it until ctx ends.
+// It uses only the address and prefix length: routes and name servers stay with the first card. It
+// returns nil at once if the interface does not exist.
 func KeepBridgeAddress(ctx context.Context, name string, mesh netip.Prefix, log *slog.Logger) error {
 	card, err := netlink.LinkByName(name)
 	if errors.As(err, new(netlink.LinkNotFoundError)) {
@@ -49,17 +47,17 @@ func KeepBridgeAddress(ctx context.Context, name string, mesh netip.Prefix, log 
 	if err != nil {
 		return fmt.Errorf("find %s: %w", name, err)
 	}
-	// A router on the bridge would give the guest routes by IPv6.
+	// Otherwise a router on the bridge could give the guest IPv6 routes.
 	off := "/proc/sys/net/ipv6/conf/" + name + "/disable_ipv6"
 	if err := os.WriteFile(off, []byte("1"), 0o644); err != nil && !errors.Is(err, fs.ErrNotExist) {
-		return fmt.Errorf("keep IPv6 off %s: %w", name, err)
+		return fmt.Errorf("disable IPv6 on %s: %w", name, err)
 	}
 	if err := netlink.LinkSetUp(card); err != nil {
 		return fmt.Errorf("%s up: %w", name, err)
 	}
 	b := &bridgeAddress{card: card, mesh: mesh, log: log}
 	for {
-		pause := b.step(ctx)
+		pause := b.acquireOrRenew(ctx)
 		select {
 		case <-ctx.Done():
 			return nil
@@ -68,21 +66,21 @@ func KeepBridgeAddress(ctx context.Context, name string, mesh netip.Prefix, log 
 	}
 }
 
-// bridgeAddress is what a card on a bridge has.
+// bridgeAddress is the DHCP state of the bridge card.
 type bridgeAddress struct {
 	card netlink.Link
 	mesh netip.Prefix
 	log  *slog.Logger
 
-	lease *nclient4.Lease // nil: none
-	has   BridgeLease
-	until time.Time
-	told  string // the last problem that was logged
+	lease     *nclient4.Lease // nil: none
+	current   BridgeLease
+	expiresAt time.Time
+	lastError string // the last logged error
 }
 
-// step asks for an address, or for more time, and returns when to do so again.
-func (b *bridgeAddress) step(ctx context.Context) time.Duration {
-	lease, err := b.ask(ctx)
+// acquireOrRenew runs one DHCP exchange, and returns the time until the next one.
+func (b *bridgeAddress) acquireOrRenew(ctx context.Context) time.Duration {
+	lease, err := b.requestLease(ctx)
 	if ctx.Err() != nil {
 		return 0
 	}
@@ -91,35 +89,35 @@ func (b *bridgeAddress) step(ctx context.Context) time.Duration {
 		got, err = ReadBridgeLease(lease.ACK, b.mesh)
 	}
 	if err == nil {
-		err = b.set(got)
+		err = b.setAddress(got)
 	}
 	if err == nil {
 		if b.lease == nil {
-			b.log.Info("an address on the bridge", "interface", b.card.Attrs().Name, "address", got.Address, "for", got.For)
+			b.log.Info("got an address on the bridge", "interface", b.card.Attrs().Name, "address", got.Address, "for", got.For)
 		}
-		b.lease, b.has, b.until, b.told = lease, got, time.Now().Add(got.For), ""
+		b.lease, b.current, b.expiresAt, b.lastError = lease, got, time.Now().Add(got.For), ""
 		return got.Renew
 	}
-	if text := err.Error(); text != b.told {
-		b.log.Warn("no answer on the bridge that gives an address; asking again", "error", err)
-		b.told = text
+	if text := err.Error(); text != b.lastError {
+		b.log.Warn("got no address on the bridge; retrying", "err", err)
+		b.lastError = text
 	}
-	left := time.Until(b.until)
+	left := time.Until(b.expiresAt)
 	if b.lease == nil {
-		return bridgePause
+		return bridgeRetryDelay
 	}
-	if !errors.As(err, new(*nclient4.ErrNak)) && left > leastRenewal {
-		return max(min(left/2, bridgePause), leastRenewal)
+	if !errors.As(err, new(*nclient4.ErrNak)) && left > minRenewal {
+		return max(min(left/2, bridgeRetryDelay), minRenewal)
 	}
-	// The address may be another machine's from now on.
-	if err := b.drop(); err != nil {
-		b.log.Error("bridge", "error", err)
+	// The lease is over, so another host may get the address.
+	if err := b.removeAddress(); err != nil {
+		b.log.Error("bridge", "err", err)
 	}
 	return 0
 }
 
-// ask has a client for one exchange: while there is one, it reads all that arrives.
-func (b *bridgeAddress) ask(ctx context.Context) (*nclient4.Lease, error) {
+// requestLease uses a new client for each exchange, because an open client reads every packet.
+func (b *bridgeAddress) requestLease(ctx context.Context) (*nclient4.Lease, error) {
 	attrs := b.card.Attrs()
 	raw, err := packet.Listen(&net.Interface{Index: attrs.Index, Name: attrs.Name, HardwareAddr: attrs.HardwareAddr}, packet.Datagram, unix.ETH_P_IP, nil)
 	if err != nil {
@@ -141,10 +139,10 @@ func (b *bridgeAddress) ask(ctx context.Context) (*nclient4.Lease, error) {
 	return client.Request(ctx, named...)
 }
 
-// set gives the card an address for the time of its lease: the kernel takes it away then.
-func (b *bridgeAddress) set(l BridgeLease) error {
-	if b.lease != nil && b.has.Address != l.Address {
-		if err := b.drop(); err != nil {
+// setAddress assigns the address. The kernel removes it when the lease expires.
+func (b *bridgeAddress) setAddress(l BridgeLease) error {
+	if b.lease != nil && b.current.Address != l.Address {
+		if err := b.removeAddress(); err != nil {
 			return err
 		}
 	}
@@ -156,12 +154,11 @@ func (b *bridgeAddress) set(l BridgeLease) error {
 	return nil
 }
 
-// drop takes the address away.
-func (b *bridgeAddress) drop() error {
+func (b *bridgeAddress) removeAddress() error {
 	b.lease = nil
-	err := netlink.AddrDel(b.card, &netlink.Addr{IPNet: ipNet(b.has.Address)})
+	err := netlink.AddrDel(b.card, &netlink.Addr{IPNet: ipNet(b.current.Address)})
 	if err != nil && !errors.Is(err, unix.EADDRNOTAVAIL) {
-		return fmt.Errorf("remove address %s: %w", b.has.Address, err)
+		return fmt.Errorf("remove address %s: %w", b.current.Address, err)
 	}
 	return nil
 }
@@ -170,8 +167,8 @@ func ipNet(p netip.Prefix) *net.IPNet {
 	return &net.IPNet{IP: p.Addr().AsSlice(), Mask: net.CIDRMask(p.Bits(), p.Addr().BitLen())}
 }
 
-// dhcpOnly passes on packets that carry a DHCP message. The client's own reader believes
-// the lengths in a packet, and must not see others.
+// dhcpOnly drops packets without a DHCP message. The DHCP library trusts the length fields of a
+// packet, so it must not see other packets.
 type dhcpOnly struct{ net.PacketConn }
 
 func (c dhcpOnly) ReadFrom(b []byte) (int, net.Addr, error) {

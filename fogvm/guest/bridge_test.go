@@ -22,17 +22,17 @@ func TestReadBridgeLease(t *testing.T) {
 		{"203.0.113.9", 28, time.Hour, "203.0.113.9/28"},
 		{"10.1.2.3", 16, time.Second, "10.1.2.3/16"},
 
-		{"192.168.127.9", 24, time.Hour, "192.168.127.0/24 overlaps with 192.168.127.0/24, which every guest has"},
+		{"192.168.127.9", 24, time.Hour, "192.168.127.0/24 overlaps with 192.168.127.0/24, which every guest uses"},
 		{"192.168.1.20", 16, time.Hour, "192.168.0.0/16 overlaps with 192.168.127.0/24"},
 		{"10.1.2.3", 8, time.Hour, "10.0.0.0/8 overlaps with 10.128.0.0/9, the addresses of the mesh"},
 		{"198.18.3.4", 24, time.Hour, "overlaps with 198.18.0.0/15"},
-		{"0.0.0.0", 24, time.Hour, "no machine's address"},
-		{"255.255.255.255", 24, time.Hour, "no machine's address"},
-		{"127.0.0.1", 24, time.Hour, "no machine's address"},
-		{"224.0.0.1", 24, time.Hour, "no machine's address"},
+		{"0.0.0.0", 24, time.Hour, "not a host address"},
+		{"255.255.255.255", 24, time.Hour, "not a host address"},
+		{"127.0.0.1", 24, time.Hour, "not a host address"},
+		{"224.0.0.1", 24, time.Hour, "not a host address"},
 		{"192.168.1.20", 0, time.Hour, "want 8 to 30 bits"}, // it would be the default route
 		{"192.168.1.20", 32, time.Hour, "want 8 to 30 bits"},
-		{"192.168.1.20", 24, 0, "for no time"},
+		{"192.168.1.20", 24, 0, "without a lease time"},
 	} {
 		ack, err := dhcpv4.New(dhcpv4.WithYourIP(net.ParseIP(c.address).To4()), dhcpv4.WithNetmask(net.CIDRMask(c.bits, 32)),
 			dhcpv4.WithLeaseTime(uint32(c.lease/time.Second)))

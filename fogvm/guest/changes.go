@@ -8,8 +8,8 @@ import (
 	"strings"
 )
 
-//go:embed still.sh
-var stillScript string
+//go:embed freeze.sh
+var freezeScript string
 
 //go:embed changes.sh
 var changesScript string
@@ -20,50 +20,47 @@ var restoreScript string
 //go:embed accept.sh
 var acceptScript string
 
-// ChangesBusy is the exit code of ReadChanges when there is more than can be read while
-// the machine's programs wait.
+// ChangesBusy is the exit code of ReadChanges if the copy outlasts the freeze of the programs.
 const ChangesBusy = 75
 
-// ReadChanges is the command that prints, as a tar stream, what a machine has changed of
-// its root file system, in the marks of an overlay. While it copies them, the programs of the
-// machine wait, for a minute at most, so that a database is as a power cut would leave
-// it; with still false they go on.
+// ReadChanges returns the command that prints the VM's changes to its root file system, as a tar
+// stream with overlayfs whiteouts. If still is set, the VM's programs are frozen during the copy,
+// for at most a minute. A database is then copied as a power cut would leave it.
 func ReadChanges(still bool) []string {
-	argv := []string{"/bin/sh", "-c", stillScript + changesScript, "reading"}
+	argv := []string{"/bin/sh", "-c", freezeScript + changesScript, "reading"}
 	if still {
 		argv = append(argv, "60")
 	}
 	return argv
 }
 
-// Withdraw in ExecRequest.Env has the guest report that it is not ready while the command
-// runs, so that clients go to other replicas. Older agents ignore it.
+// Withdraw in ExecRequest.Env makes the guest report that it is not ready while the command runs,
+// so that clients use other replicas. Older agents ignore it.
 const Withdraw = "FORMATION_WITHDRAW=1"
 
-// SyncVolumes is the command that brings what programs have written to the volumes' disk.
-// The agent does it by itself: no program is started.
+// SyncVolumes returns the command that flushes the volume disk. The agent recognizes this command
+// and runs it without starting a program.
 func SyncVolumes() []string { return []string{"/bin/sync", "-f", "/run/formation/volumes"} }
 
-// fillCommand is the name of FillDisk's command, which the agent carries out itself.
+// fillCommand is the name of FillDisk's command, which is built into the agent.
 const fillCommand = "@fill-disk"
 
-// FillDisk is the command that enlarges the file system on the disk with that serial, once
-// the guest sees that the disk has size bytes.
+// FillDisk returns the command that enlarges the file system on the disk with the given serial. The
+// command waits until the guest sees that the disk has size bytes.
 func FillDisk(serial string, size uint64) []string {
 	return []string{fillCommand, serial, strconv.FormatUint(size, 10)}
 }
 
-// WriteVolumes is the command that takes a tar stream with a folder for each volume, by
-// run.Volume.Folder. It counts for nothing before AcceptVolumes.
+// WriteVolumes returns the command that unpacks a tar stream with one folder per volume, named by
+// run.Volume.Folder. The data is not used until AcceptVolumes has run.
 func WriteVolumes() []string { return []string{"/bin/sh", "-c", restoreScript} }
 
-// AcceptVolumes is the command that has the machine find in its volumes, from its next
-// start on, what WriteVolumes has taken. Their former content is then beside them, in a
-// folder that the next restoring replaces.
+// AcceptVolumes returns the command that makes the data from WriteVolumes replace the volumes at
+// the VM's next start. Their old content is kept beside them until the next restore.
 func AcceptVolumes() []string { return []string{"/bin/sh", "-c", acceptScript} }
 
-// WritesItself says whether the agent makes a file anew at each start: it is about this
-// machine, and no part of what its user has changed.
+// WritesItself reports whether the agent writes the named file at each boot. Such a file describes
+// this VM, and is not a change by the user.
 func WritesItself(name string) bool {
 	if slices.Contains([]string{
 		"/etc/hostname", "/etc/hosts", "/etc/machine-id", "/etc/resolv.conf", "/etc/environment",

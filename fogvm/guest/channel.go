@@ -13,10 +13,9 @@ import (
 	"time"
 )
 
-// Beside systemd an agent that dies is started again, on the same channel. The channel then
-// has the remains of the dead agent's session in both directions. A random mark, which the
-// first agent names in its hello, separates the sessions: the new agent sends the mark, the
-// host sends it back, and each side drops all bytes before it.
+// systemd restarts an agent that dies. The channel then still contains bytes of the old session in
+// both directions. A random mark separates the sessions. The first agent announces the mark in its
+// hello. A new agent sends the mark, the host echoes it, and each side drops all bytes before it.
 
 // markSize is the length of that mark in bytes.
 const markSize = 32
@@ -27,11 +26,11 @@ var errNewAgent = errors.New("the guest has started another agent")
 // markFinder finds a mark in a stream that arrives in pieces.
 type markFinder struct {
 	mark []byte
-	seen []byte // the end of the stream so far, shorter than mark
+	seen []byte // the last bytes of the stream, fewer than len(mark)
 }
 
-// find says whether the mark ends in p, and how many bytes of p come before the mark.
-func (f *markFinder) find(p []byte) (before int, found bool) {
+// findMark reports whether the mark ends in p, and how many bytes of p come before the mark.
+func (f *markFinder) findMark(p []byte) (before int, found bool) {
 	kept := len(f.seen)
 	f.seen = append(f.seen, p...)
 	if at := bytes.Index(f.seen, f.mark); at >= 0 {
@@ -42,13 +41,13 @@ func (f *markFinder) find(p []byte) (before int, found bool) {
 	return len(p), false
 }
 
-// skip reads r to the end of the mark. The other side must send nothing after the mark
+// skipPastMark reads r to the end of the mark. The other side must send nothing after the mark
 // until it has an answer.
-func (f *markFinder) skip(r io.Reader) error {
+func (f *markFinder) skipPastMark(r io.Reader) error {
 	buf := make([]byte, 4<<10)
 	for {
 		n, err := r.Read(buf)
-		if _, found := f.find(buf[:n]); found {
+		if _, found := f.findMark(buf[:n]); found {
 			return nil
 		}
 		if err != nil {
@@ -57,12 +56,12 @@ func (f *markFinder) skip(r io.Reader) error {
 	}
 }
 
-// rejoin is a new agent's half of the exchange of marks.
-func rejoin(rw io.ReadWriter, mark []byte) error {
+// exchangeMarks is a new agent's half of the exchange.
+func exchangeMarks(rw io.ReadWriter, mark []byte) error {
 	if _, err := rw.Write(mark); err != nil {
-		return fmt.Errorf("call the host: %w", err)
+		return fmt.Errorf("send the mark to the host: %w", err)
 	}
-	if err := (&markFinder{mark: mark}).skip(rw); err != nil {
+	if err := (&markFinder{mark: mark}).skipPastMark(rw); err != nil {
 		return fmt.Errorf("wait for the host: %w", err)
 	}
 	return nil
@@ -76,14 +75,14 @@ type Channel struct {
 
 	reading, writing sync.Mutex // held while a session uses conn
 	finder           atomic.Pointer[markFinder]
-	marked           bool // the mark has been read and not answered yet; under reading
+	marked           bool // the mark was read but not answered yet; guarded by reading
 }
 
-// NewChannel takes a connection that no agent has spoken on yet.
+// NewChannel returns a Channel for a connection that no agent has used yet.
 func NewChannel(conn net.Conn) *Channel { return &Channel{conn: conn} }
 
-// Connect begins a session with the present agent, as the function Connect does. Closing
-// the Conn leaves the channel open.
+// Connect begins a session with the current agent, as the function Connect does. Closing the Conn
+// leaves the channel open.
 func (c *Channel) Connect(ctx context.Context) (*Conn, error) {
 	c.session = &session{Channel: c}
 	conn, err := Connect(ctx, c.session)
@@ -96,8 +95,8 @@ func (c *Channel) Connect(ctx context.Context) (*Conn, error) {
 	return conn, nil
 }
 
-// ErrOneAgent is the error of AwaitAgent where the guest does not start its agent again.
-var ErrOneAgent = errors.New("the guest starts no second agent")
+// ErrOneAgent is returned by AwaitAgent if the guest does not restart its agent.
+var ErrOneAgent = errors.New("the guest does not restart its agent")
 
 // AwaitAgent ends the session, and waits at most limit for the guest's next agent.
 func (c *Channel) AwaitAgent(limit time.Duration) error {
@@ -116,7 +115,7 @@ func (c *Channel) AwaitAgent(limit time.Duration) error {
 		return err
 	}
 	if !c.marked {
-		if err := finder.skip(c.conn); err != nil {
+		if err := finder.skipPastMark(c.conn); err != nil {
 			return fmt.Errorf("wait for another agent: %w", err)
 		}
 	}
@@ -145,7 +144,7 @@ func (s *session) Read(p []byte) (int, error) {
 	}
 	n, err := s.conn.Read(p)
 	if finder := s.finder.Load(); finder != nil {
-		if n, s.marked = finder.find(p[:n]); s.marked {
+		if n, s.marked = finder.findMark(p[:n]); s.marked {
 			err = errNewAgent
 		}
 	}
@@ -161,7 +160,7 @@ func (s *session) Write(p []byte) (int, error) {
 	return s.conn.Write(p)
 }
 
-// Close interrupts reads and writes that are under way.
+// Close interrupts pending reads and writes.
 func (s *session) Close() (err error) {
 	s.closing.Do(func() {
 		s.closed.Store(true)

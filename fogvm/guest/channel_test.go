@@ -26,7 +26,7 @@ func FuzzMarkIsFoundInPiecesOfAnySize(f *testing.F) {
 		finder := markFinder{mark: testMark}
 		for piece := range slices.Chunk(stream[:end], int(size)+1) {
 			read += len(piece)
-			if _, found := finder.find(piece); found != (read == end) {
+			if _, found := finder.findMark(piece); found != (read == end) {
 				t.Fatalf("after %d of %d bytes: found is %v", read, end, found)
 			}
 		}
@@ -36,7 +36,7 @@ func FuzzMarkIsFoundInPiecesOfAnySize(f *testing.F) {
 func TestSuccessorDropsWhatWasSentToTheDeadAgent(t *testing.T) {
 	var sent bytes.Buffer
 	in := bytes.NewReader(slices.Concat([]byte("for the dead agent"), testMark))
-	err := rejoin(struct {
+	err := exchangeMarks(struct {
 		io.Reader
 		io.Writer
 	}{iotest.OneByteReader(in), &sent}, testMark)
@@ -50,7 +50,7 @@ func connectAgent(t *testing.T, host *Channel, port net.Conn, info Info) (c *Con
 	t.Helper()
 	end := &session{Channel: NewChannel(port)}
 	served := make(chan error, 1)
-	go func() { served <- serve(context.Background(), end, info, nil, &echoGuest{}) }()
+	go func() { served <- serveHost(context.Background(), end, info, nil, &echoGuest{}) }()
 	c, err := host.Connect(t.Context())
 	if err != nil {
 		t.Fatal(err)
@@ -74,7 +74,7 @@ func TestChannelOutlivesItsAgents(t *testing.T) {
 		rejoined := make(chan error, 1)
 		go func() {
 			_, err := io.WriteString(port, remains)
-			rejoined <- errors.Join(err, rejoin(port, testMark))
+			rejoined <- errors.Join(err, exchangeMarks(port, testMark))
 		}()
 		if err := c.Run(t.Context(), func(Status, error) {}); err == nil {
 			t.Fatalf("after %q the dead agent's session ends without an error", remains)

@@ -2,9 +2,9 @@ package guest
 
 import "github.com/formthefog/formation/store/run"
 
-// Config is what the host tells the guest when the guest says hello: who lives
-// in it and what it runs. It is sent once per boot over the control channel
-// (never over the network), encoded as JSON, at most MaxConfigBytes.
+// Config describes a guest's users and what it runs. The host sends it once per boot, after the
+// agent's hello. It travels as JSON of at most MaxConfigBytes on the control channel, never on the
+// network.
 type Config struct {
 	// Hostname is a DNS label; it becomes the kernel hostname and /etc/hostname.
 	Hostname string `json:"hostname"`
@@ -16,15 +16,14 @@ type Config struct {
 	Slot int `json:"slot,omitempty"`
 
 	Users []User `json:"users,omitempty"`
-	// SSHKeys are the owner's public keys in authorized_keys form. They are
-	// authorised for every user and live on a tmpfs only.
+	// SSHKeys are the owner's public keys in authorized_keys form. They are authorised for every
+	// user, and stored only on a tmpfs.
 	SSHKeys []string `json:"ssh_keys,omitempty"`
 	Env     []EnvVar `json:"env,omitempty"`
 
 	// Workdir is absolute; empty means "/". It is created when missing.
 	Workdir string `json:"workdir,omitempty"`
-	// Entrypoint is an argv; empty means the guest runs no application and is
-	// ready once it is configured.
+	// Entrypoint is an argv. If it is empty, the guest is ready once it is configured.
 	Entrypoint []string `json:"entrypoint,omitempty"`
 	// EntrypointUser is Settings.User for the guests of older versions.
 	EntrypointUser string  `json:"entrypoint_user,omitempty"`
@@ -32,15 +31,15 @@ type Config struct {
 	Health         *Health `json:"health,omitempty"`
 	// Restart is RestartAlways (also when empty), RestartOnFailure or RestartNever.
 	Restart string `json:"restart,omitempty"`
-	// Init is InitAgent (also when empty) or InitSystemd, and says who is process 1. A
-	// root without systemd has the agent all the same. Any other value is refused.
+	// Init selects process 1: InitAgent (also when empty) or InitSystemd. If the root file system
+	// has no systemd, the agent is process 1. Any other value is refused.
 	Init string `json:"init,omitempty"`
-	// Mesh is the guest's place on the mesh; nil: it has none.
+	// Mesh is the guest's identity on the mesh, or nil if the guest does not join it.
 	Mesh *MeshConfig `json:"mesh,omitempty"`
 	// Task is set in a guest of form run.
 	Task *Task `json:"task,omitempty"`
 
-	run.Settings // what the Formfile and the pack have in the same form
+	run.Settings // shared with the Formfile and the pack
 }
 
 // Values of Config.Restart and Config.Init.
@@ -53,12 +52,11 @@ const (
 	InitSystemd = "systemd"
 )
 
-// User is one login of the guest. A user that the root filesystem already has
-// keeps its numeric IDs.
+// User is one login of the guest. A user that the root file system already has keeps its IDs.
 type User struct {
 	Name string `json:"name"`
-	// UID is the number of a new user, and of its group if that is new too, which
-	// files of the pack already belong to; 0: the first free one from 1000 on.
+	// UID is the ID of a new user, and of its group if that is new too. Files of the pack may
+	// already belong to this ID. 0 means the first free ID from 1000 on.
 	UID int `json:"uid,omitempty"`
 	// PasswordHash is a crypt(3) string; empty means no password can log in.
 	PasswordHash string `json:"password_hash,omitempty"`
@@ -67,18 +65,15 @@ type User struct {
 	Groups  []string `json:"groups,omitempty"`
 	// Shell is absolute; empty means /bin/bash where it exists, else /bin/sh.
 	Shell string `json:"shell,omitempty"`
-	// Sudo puts the user into group sudo, and without password prompt where
-	// sudo is installed.
+	// Sudo adds the user to the group sudo. If sudo is installed, it asks for no password.
 	Sudo       bool `json:"sudo,omitempty"`
 	LockPasswd bool `json:"lock_passwd,omitempty"`
 	// SSHPasswordAuth allows this user to log in over SSH by password.
 	SSHPasswordAuth bool `json:"ssh_pwauth,omitempty"`
-	// DisableRoot false allows root to log in over SSH by key. Root may also
-	// log in by key when there are no users at all.
+	// DisableRoot forbids root to log in by SSH key, if all users set it. Without users, root may.
 	DisableRoot bool `json:"disable_root,omitempty"`
-	// PasswordExpire asks for a new password at the first login. It only acts
-	// together with SSHPasswordAuth: with keys alone it would lock users out of
-	// every non-interactive session.
+	// PasswordExpire asks for a new password at the first login. It is ignored without
+	// SSHPasswordAuth, because it would lock key users out of every non-interactive session.
 	PasswordExpire bool `json:"chpasswd_expire,omitempty"`
 }
 
@@ -105,72 +100,64 @@ const (
 	HealthHTTP    = "http"
 )
 
-// VolumesVariable in an instance's environment is VolumesAwaited while its volumes are still
-// to be filled. Its machine then runs nothing of the pack, so that no program begins anew in
-// empty folders.
+// VolumesVariable is set to VolumesAwaited in an instance's environment until its volumes are
+// filled. Meanwhile the VM runs no program of the pack, so that none initializes empty folders.
 const (
 	VolumesVariable = "FORMATION_VOLUMES"
 	VolumesAwaited  = "awaited"
-	// VolumesRestored begins what the machine gives as its reason then.
+	// VolumesRestored begins the VM's reason meanwhile. Other versions of form match on it.
 	VolumesRestored = "its volumes are being restored"
-	// VolumesCommand beside VolumesVariable is the command that fills the volumes. Run again
-	// after an interruption, it goes on.
+	// VolumesCommand names the variable with the command that fills the volumes. After an
+	// interruption, running that command again resumes the work.
 	VolumesCommand = "FORMATION_VOLUMES_COMMAND"
-	// VolumesSource is the machine whose volumes they are to be, if it is one of a deleted
-	// instance.
+	// VolumesSource names the variable with the source VM, if that belongs to a deleted instance.
 	VolumesSource = "FORMATION_VOLUMES_SOURCE"
 )
 
-// Health is a HEALTHCHECK. The zero Interval, Timeout and Retries mean 10 s,
-// 5 s and 3.
+// Health is a HEALTHCHECK. By default the interval is 10 s, the timeout 5 s, and Retries 3.
 type Health struct {
 	Kind string `json:"kind"`
 	// Command is an argv, for HealthCommand: healthy when it exits 0.
 	Command []string `json:"command,omitempty"`
-	// Target is for HealthTCP a "port" or "host:port", for HealthHTTP a "port",
-	// "port/path", "/path" (port 80) or an http URL; a 2xx or 3xx answer is
-	// healthy.
+	// Target is "port" or "host:port" for HealthTCP. For HealthHTTP it is "port", "port/path",
+	// "/path" (port 80) or an http URL, and a 2xx or 3xx response is healthy.
 	Target string `json:"target,omitempty"`
-	// Host is the name that HealthHTTP asks for; empty: the target's address.
+	// Host is the Host header for HealthHTTP; empty means the target's address.
 	Host            string `json:"host,omitempty"`
 	IntervalSeconds int    `json:"interval_s,omitempty"`
 	TimeoutSeconds  int    `json:"timeout_s,omitempty"`
-	// Retries is the number of failures in a row that make a ready guest
-	// unhealthy.
+	// Retries is the number of failures in a row that make a ready guest unhealthy.
 	Retries int `json:"retries,omitempty"`
 }
 
-// Phase is what the agent says of its guest.
+// Phase is the state of a guest, as its agent reports it.
 type Phase string
 
 // Phases of a guest, in the order a healthy one passes them.
 const (
 	PhaseStarting  Phase = "starting"  // configured, entrypoint not ready yet
 	PhaseReady     Phase = "ready"     // ready, or a finished job that succeeded
-	PhaseUnhealthy Phase = "unhealthy" // was asked to run and does not do well; still trying
-	PhaseFailed    Phase = "failed"    // gave up: Restart says not to try again
+	PhaseUnhealthy Phase = "unhealthy" // failing, but the agent keeps trying
+	PhaseFailed    Phase = "failed"    // failed, and the restart policy forbids a retry
 	PhaseStopping  Phase = "stopping"
 )
 
-// Status is the agent's report, sent on every change and at least every
-// StatusInterval.
+// Status is the agent's report, sent on every change and at least every StatusInterval.
 type Status struct {
 	Phase Phase `json:"phase"`
 	// Reason is for a user to read; empty when all is well. At most MaxReason bytes.
 	Reason string `json:"reason,omitempty"`
 	// Restarts counts the entrypoint's restarts since this boot.
 	Restarts int `json:"restarts,omitempty"`
-	// SSHHostKey is the guest's ed25519 host key, "ssh-ed25519 AAAA…"; empty
-	// when the guest has no sshd.
+	// SSHHostKey is the guest's host key, "ssh-ed25519 AAAA…"; empty without an SSH server.
 	SSHHostKey string `json:"ssh_host_key,omitempty"`
-	// Disk is how full its disk is, and Volumes that of its volumes. Zero: not known.
+	// Disk and Volumes are the usage of the two writable disks; zero means unknown.
 	Disk    DiskUse `json:"disk,omitzero"`
 	Volumes DiskUse `json:"volumes,omitzero"`
-	// MeshKey is the guest's WireGuard public key; empty while it is no peer of
-	// anybody.
+	// MeshKey is the guest's WireGuard public key; empty until it has joined the mesh.
 	MeshKey string `json:"mesh_key,omitempty"`
-	// MeshProblem is why the guest is not on the mesh, or what of its host's word
-	// it does not believe; as Reason.
+	// MeshProblem is why the guest is not on the mesh, or which of its host's data it rejects. It
+	// is bounded like Reason.
 	MeshProblem string `json:"mesh_problem,omitempty"`
 }
 

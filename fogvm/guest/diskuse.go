@@ -1,10 +1,9 @@
 package guest
 
-// DiskUse is how full the guest's disk is, by its own word: the host never reads a
-// guest's file system. Used is rounded up to a hundredth of Bytes, so that a program
-// that writes does not make a report of each block.
+// DiskUse is the usage of a disk, as the guest reports it: the host never reads a guest's file
+// system. Used is rounded up to 1 % of Bytes, so that not every write causes a report.
 type DiskUse struct {
-	Bytes uint64 `json:"bytes"` // what files can take in all
+	Bytes uint64 `json:"bytes"` // total space for files
 	Used  uint64 `json:"used"`
 }
 
@@ -14,8 +13,8 @@ func newDiskUse(size, free uint64) DiskUse {
 	return DiskUse{Bytes: size, Used: min(size, (used+step-1)/step*step)}
 }
 
-// checked is what a host may believe of it.
-func (d DiskUse) checked() DiskUse {
+// sanitized returns d, or zero if the guest's numbers are impossible.
+func (d DiskUse) sanitized() DiskUse {
 	const most = 1 << 47 // bytes: more than a VM's disk has
 	if d.Bytes > most || d.Used > d.Bytes {
 		return DiskUse{}

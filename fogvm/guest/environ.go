@@ -12,22 +12,21 @@ import (
 
 const defaultPath = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin"
 
-var envKey = regexp.MustCompile(`^[A-Za-z_][A-Za-z0-9_]*$`)
+var validEnvKey = regexp.MustCompile(`^[A-Za-z_][A-Za-z0-9_]*$`)
 
 // environment is Config.Env sorted into scopes. Later entries win.
 type environment struct {
 	system   map[string]string
 	users    map[string]map[string]string
 	services map[string]map[string]string
-	// image leaves out the defaults that a container runtime does not set.
+	// image omits the defaults that a container runtime does not set.
 	image bool
 }
 
 func newEnvironment(vars []EnvVar) (environment, error) {
-	return sortVariables(vars, envKey.MatchString)
+	return sortVariables(vars, validEnvKey.MatchString)
 }
 
-// newGuestEnvironment is the environment of a guest with that configuration.
 func newGuestEnvironment(cfg Config) (environment, error) {
 	if cfg.Image == "" {
 		return newEnvironment(cfg.Env)
@@ -47,10 +46,10 @@ func sortVariables(vars []EnvVar, validName func(string) bool) (environment, err
 		switch {
 		case scope == "" || scope == "system":
 			e.system[v.Key] = v.Value
-		case scope == "user" && userName.MatchString(name):
-			put(e.users, name, v)
+		case scope == "user" && validUserName.MatchString(name):
+			putVariable(e.users, name, v)
 		case scope == "service" && name != "" && !strings.ContainsAny(name, "/\x00\n") && name[0] != '.':
-			put(e.services, name, v)
+			putVariable(e.services, name, v)
 		default:
 			return e, fmt.Errorf("environment: bad scope %q of %s", v.Scope, v.Key)
 		}
@@ -58,15 +57,14 @@ func sortVariables(vars []EnvVar, validName func(string) bool) (environment, err
 	return e, nil
 }
 
-func put(m map[string]map[string]string, name string, v EnvVar) {
+func putVariable(m map[string]map[string]string, name string, v EnvVar) {
 	if m[name] == nil {
 		m[name] = map[string]string{}
 	}
 	m[name][v.Key] = v.Value
 }
 
-// forUser is the environment of a process of acc: the system scope, the
-// user's, then extra ("K=V").
+// forUser returns the environment for acc: the system scope, the user's, then extra ("K=V").
 func (e environment) forUser(acc account, extra ...string) []string {
 	out := map[string]string{
 		"PATH": defaultPath, "HOME": acc.Home, "USER": acc.Name, "LOGNAME": acc.Name,
@@ -85,11 +83,10 @@ func (e environment) forUser(acc account, extra ...string) []string {
 			out[k] = v
 		}
 	}
-	return list(out)
+	return envList(out)
 }
 
-// forEntrypoint adds the service scopes that mean the entrypoint, and then
-// secrets ("K=V").
+// forEntrypoint is forUser plus the entrypoint's service scopes, and then secrets ("K=V").
 func (e environment) forEntrypoint(acc account, cfg Config, secrets ...string) []string {
 	return e.forUser(acc, append(e.programVariables(cfg), secrets...)...)
 }
@@ -101,12 +98,12 @@ func (e environment) programVariables(cfg Config) []string {
 		fmt.Sprintf("FORMATION_SLOT=%d", cfg.Slot),
 	}
 	for _, name := range []string{"entrypoint", cfg.Name} {
-		extra = append(extra, list(e.services[name])...)
+		extra = append(extra, envList(e.services[name])...)
 	}
 	return extra
 }
 
-// lookupVariable is the value of a variable in a list of "K=V"; "" if there is none.
+// lookupVariable returns the value of a variable in a list of "K=V", or "".
 func lookupVariable(env []string, name string) string {
 	for _, kv := range env {
 		if value, ok := strings.CutPrefix(kv, name+"="); ok {
@@ -116,7 +113,7 @@ func lookupVariable(env []string, name string) string {
 	return ""
 }
 
-func list(m map[string]string) []string {
+func envList(m map[string]string) []string {
 	out := make([]string, 0, len(m))
 	for k, v := range m {
 		out = append(out, k+"="+v)
@@ -125,23 +122,22 @@ func list(m map[string]string) []string {
 	return out
 }
 
-// environmentFile is /etc/environment, which PAM reads for every session. Its
-// syntax has no escapes and cuts at a number sign even in quotes: values with
-// one or with a line break are left to sshd and the profile.
+// environmentFile returns /etc/environment, which PAM reads for every session. The format has no
+// escapes, so values with # or a line break are left to sshd and the profile.
 func (e environment) environmentFile() string {
 	can := maps.Clone(e.system)
 	maps.DeleteFunc(can, func(_, v string) bool { return strings.Contains(v, "#") })
-	return assignments(can, func(v string) string { return `"` + v + `"` })
+	return formatAssignments(can, func(v string) string { return `"` + v + `"` })
 }
 
 // defaultsFile is /etc/default/NAME of a service, read by shells and systemd.
 func (e environment) defaultsFile(service string) string {
-	return assignments(e.services[service], shellQuote)
+	return formatAssignments(e.services[service], shellQuote)
 }
 
-func assignments(m map[string]string, quote func(string) string) string {
+func formatAssignments(m map[string]string, quote func(string) string) string {
 	var b strings.Builder
-	for _, kv := range list(m) {
+	for _, kv := range envList(m) {
 		k, v, _ := strings.Cut(kv, "=")
 		if !strings.Contains(v, "\n") {
 			fmt.Fprintf(&b, "%s=%s\n", k, quote(v))
@@ -150,12 +146,13 @@ func assignments(m map[string]string, quote func(string) string) string {
 	return b.String()
 }
 
-// profile is a script for login shells: all system variables, and each user's.
-func (e environment) profile() string {
+// profileScript returns the script that sets the system's and each user's variables in login
+// shells.
+func (e environment) profileScript() string {
 	var b strings.Builder
 	b.WriteString("# Written at each boot from the pack's ENV.\n")
 	export := func(indent string, m map[string]string) {
-		for _, kv := range list(m) {
+		for _, kv := range envList(m) {
 			k, v, _ := strings.Cut(kv, "=")
 			fmt.Fprintf(&b, "%sexport %s=%s\n", indent, k, shellQuote(v))
 		}

@@ -43,7 +43,7 @@ func TestEnvironmentScopes(t *testing.T) {
 	}
 	want := "# Written at each boot from the pack's ENV.\nexport A='it'\\''s \"2\"'\nexport PATH='/opt/bin'\n" +
 		"case \"$(id -un)\" in\nbob)\n\texport B='x\ny'\n\texport C='q\"\\z'\n\t;;\nesac\n"
-	if got := env.profile(); got != want {
+	if got := env.profileScript(); got != want {
 		t.Errorf("profile:\n%s\nwant\n%s", got, want)
 	}
 	if got, want := setEnv(env.users["bob"]), "\tSetEnv \"C=q\\\"\\\\z\"\n"; got != want {

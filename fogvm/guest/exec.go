@@ -20,10 +20,9 @@ type ExecIO struct {
 	Signals <-chan byte // signal numbers 1–31
 }
 
-// RunExec drives a command over conn, a stream of exec frames (what Conn.Exec
-// returns, or any relay of it), until it ends. It returns the exit code; 128 +
-// signal when a signal ended it. conn is closed on return. A blocked read of
-// Stdin may outlive the call; its goroutine ends at the reader's next return.
+// RunExec drives a command until it ends, and closes conn. conn is a stream of exec frames, from
+// Conn.Exec or a relay of it. The exit code is 128 + signal if a signal ended the command. A
+// blocked read of Stdin may outlive the call; its goroutine ends when that read returns.
 func RunExec(ctx context.Context, conn net.Conn, stdio ExecIO) (code int, err error) {
 	stop := context.AfterFunc(ctx, func() { conn.Close() })
 	defer stop()
@@ -31,7 +30,7 @@ func RunExec(ctx context.Context, conn net.Conn, stdio ExecIO) (code int, err er
 	defer close(done)
 	defer conn.Close()
 	out := &frameWriter{w: conn}
-	window := newCredit()
+	window := newStdinCredit()
 	go out.copyStdin(stdio.Stdin, window, done)
 	go out.copyEvents(done, stdio.Resize, stdio.Signals)
 	for {
@@ -51,7 +50,7 @@ func RunExec(ctx context.Context, conn net.Conn, stdio ExecIO) (code int, err er
 		case FrameStderr:
 			_, err = stdio.Stderr.Write(payload)
 		case FrameTaken:
-			window.give(binary.BigEndian.Uint32(payload))
+			window.addCredit(binary.BigEndian.Uint32(payload))
 		case FrameExit:
 			return int(int32(binary.BigEndian.Uint32(payload))), nil
 		case FrameError:
@@ -77,23 +76,23 @@ func (f *frameWriter) write(t FrameType, payload []byte) error {
 	return WriteFrame(f.w, t, payload)
 }
 
-// copyStdin sends r as the window allows, and its end.
-func (f *frameWriter) copyStdin(r io.Reader, window *credit, done <-chan struct{}) {
+// copyStdin sends r as fast as the window allows, and then FrameEOF.
+func (f *frameWriter) copyStdin(r io.Reader, window *stdinCredit, done <-chan struct{}) {
 	buf := make([]byte, MaxFrame)
 	for r != nil {
-		size := window.take(done)
+		size := window.reserveFrame(done)
 		if size == 0 {
 			return
 		}
 		n, err := r.Read(buf[:size])
-		window.give(uint32(size - n))
+		window.addCredit(uint32(size - n))
 		if n == 0 {
-			window.give(frameHeader)
+			window.addCredit(frameHeader)
 		} else if f.write(FrameStdin, buf[:n]) != nil {
-			return // the connection is gone, which the reader reports
+			return // the connection is lost; RunExec reports that
 		}
 		if err != nil {
-			break // what cannot be read any more is at its end
+			break // treat a read error as the end of the input
 		}
 	}
 	_ = f.write(FrameEOF, nil)

@@ -19,17 +19,17 @@ import (
 	"github.com/formthefog/formation/p2p/panics"
 )
 
-// withdrawTime lets the swarm hear that this guest is not ready, before its programs stop.
+// withdrawTime lets the swarm learn that this guest is not ready, before its programs are frozen.
 const withdrawTime = 2 * time.Second
 
-// exec implements handler: it runs a command over a stream of frames.
-func (a *agent) exec(ctx context.Context, req ExecRequest, stream net.Conn) {
+// serveExec runs a command over a stream of frames.
+func (a *agent) serveExec(ctx context.Context, req ExecRequest, stream net.Conn) {
 	out := &frameWriter{w: stream}
-	if slices.Equal(req.Argv, SyncVolumes()) { // a program takes longer to start than this takes
+	if slices.Equal(req.Argv, SyncVolumes()) { // faster than starting a program
 		code := 0
 		if err := syncFolder(a.volumes.home); err != nil {
 			code = 1
-			a.log.Warn("volumes are not synced", "error", err)
+			a.log.Warn("cannot sync the volumes", "err", err)
 		}
 		_ = out.write(FrameExit, encodeExit(code))
 		return
@@ -37,15 +37,15 @@ func (a *agent) exec(ctx context.Context, req ExecRequest, stream net.Conn) {
 	if len(req.Argv) == 3 && req.Argv[0] == fillCommand {
 		kind, answer := FrameExit, encodeExit(0)
 		if err := fillGrownDisk(ctx, req.Argv[1], req.Argv[2]); err != nil {
-			kind, answer = FrameError, []byte(clip(err.Error(), maxExecError))
+			kind, answer = FrameError, []byte(keepEnd(err.Error(), maxExecError))
 		}
-		a.survey()
+		a.refreshStatus()
 		_ = out.write(kind, answer) // the host may have stopped waiting
 		return
 	}
 	if slices.Contains(req.Env, Withdraw) {
-		a.update(func(c *condition) { c.withdrawn++ })
-		defer a.update(func(c *condition) { c.withdrawn-- })
+		a.updateCondition(func(c *condition) { c.withdrawn++ })
+		defer a.updateCondition(func(c *condition) { c.withdrawn-- })
 		select {
 		case <-time.After(withdrawTime):
 		case <-ctx.Done():
@@ -54,27 +54,27 @@ func (a *agent) exec(ctx context.Context, req ExecRequest, stream net.Conn) {
 	}
 	start := a.startExec
 	if req.Task != "" {
-		task, err := a.takeTask(req.Task)
+		task, err := a.claimTask(req.Task)
 		if err != nil {
 			_ = out.write(FrameError, []byte(err.Error())) // as below
 			return
 		}
-		defer task.finish()
+		defer task.scheduleAbandon()
 		start = func(req ExecRequest) (*execSession, error) { return a.startTask(task, req) }
 	}
 	s, err := start(req)
 	if err != nil {
-		// The stream may be gone already; then nobody waits for the reason.
-		_ = out.write(FrameError, []byte(clip(err.Error(), maxExecError)))
+		// If the write fails, the client is gone and needs no reason.
+		_ = out.write(FrameError, []byte(keepEnd(err.Error(), maxExecError)))
 		return
 	}
-	gone, input := make(chan struct{}), newInbox()
+	gone, input := make(chan struct{}), newStdinQueue()
 	go func() {
 		defer panics.Contain(panics.Guest, nil)
 		defer close(gone)
 		s.readInput(stream, input)
 	}()
-	go s.feed(input, out)
+	go s.feedStdin(input, out)
 	code := s.copyOutput(ctx, out, gone)
 	_ = out.write(FrameExit, encodeExit(code))
 	s.close()
@@ -85,7 +85,7 @@ type execSession struct {
 	pid    int
 	exited <-chan syscall.WaitStatus
 	stdin  *os.File // pipe, or the terminal
-	// outputs are what to read, by frame type.
+	// outputs are the command's output files, by the frame type that carries them.
 	outputs map[FrameType]*os.File
 	tty     bool
 }
@@ -167,7 +167,7 @@ func openTerminal() (master, slave *os.File, err error) {
 		return nil, nil, err
 	}
 	var n int
-	err = control(master, func(fd int) (err error) {
+	err = withDescriptor(master, func(fd int) (err error) {
 		if err := unix.IoctlSetPointerInt(fd, unix.TIOCSPTLCK, 0); err != nil {
 			return fmt.Errorf("unlock terminal: %w", err)
 		}
@@ -185,14 +185,14 @@ func openTerminal() (master, slave *os.File, err error) {
 }
 
 func setWindow(f *os.File, s WindowSize) error {
-	return control(f, func(fd int) error {
+	return withDescriptor(f, func(fd int) error {
 		return unix.IoctlSetWinsize(fd, unix.TIOCSWINSZ, &unix.Winsize{Row: s.Rows, Col: s.Cols})
 	})
 }
 
-// control runs do on f's descriptor without taking it out of the poller, as
-// f.Fd would: a blocking read could then not be ended by Close.
-func control(f *os.File, do func(fd int) error) error {
+// withDescriptor calls do with f's descriptor. Unlike f.Fd it leaves f in the poller, so that Close
+// still interrupts a blocked read.
+func withDescriptor(f *os.File, do func(fd int) error) error {
 	conn, err := f.SyscallConn()
 	if err != nil {
 		return err
@@ -204,10 +204,10 @@ func control(f *os.File, do func(fd int) error) error {
 	return inner
 }
 
-// readInput carries out the client's frames until the stream ends. It waits for
-// nothing else, so that it notices that end.
-func (s *execSession) readInput(stream io.Reader, input *inbox) {
-	defer input.end()
+// readInput handles the client's frames. It blocks only on the stream, so it notices when that
+// ends.
+func (s *execSession) readInput(stream io.Reader, input *stdinQueue) {
+	defer input.endInput()
 	for {
 		t, payload, err := ReadFrame(stream)
 		if err != nil {
@@ -215,12 +215,12 @@ func (s *execSession) readInput(stream io.Reader, input *inbox) {
 		}
 		switch t {
 		case FrameStdin:
-			if !input.put(payload) {
+			if !input.enqueue(payload) {
 				return
 			}
 		case FrameEOF:
 			if !s.tty {
-				input.end()
+				input.endInput()
 			}
 		case FrameResize:
 			if s.tty {
@@ -236,9 +236,8 @@ func (s *execSession) readInput(stream io.Reader, input *inbox) {
 	}
 }
 
-// feed gives the command its input. It ends with the input, at the latest after
-// close.
-func (s *execSession) feed(input *inbox, out *frameWriter) {
+// feedStdin writes the input to the command. It returns when the input ends, or after close.
+func (s *execSession) feedStdin(input *stdinQueue, out *frameWriter) {
 	defer panics.Contain(panics.Guest, nil)
 	input.copyTo(s.stdin, func(cost int) error { return out.write(FrameTaken, encodeTaken(cost)) })
 	if !s.tty {
@@ -246,8 +245,8 @@ func (s *execSession) feed(input *inbox, out *frameWriter) {
 	}
 }
 
-// copyOutput sends the command's output until it has ended and its output is
-// drained, and returns its exit code. A client that goes away hangs it up.
+// copyOutput sends the command's output until the command has ended and the output is drained. It
+// returns the exit code. If the client disconnects, the command gets SIGHUP.
 func (s *execSession) copyOutput(ctx context.Context, out *frameWriter, gone <-chan struct{}) int {
 	var busy atomic.Int32
 	var copies sync.WaitGroup
@@ -268,8 +267,8 @@ func (s *execSession) copyOutput(ctx context.Context, out *frameWriter, gone <-c
 	case <-ctx.Done():
 		status = stopGroup(s.pid, s.exited, syscall.SIGTERM, 2*time.Second)
 	}
-	// A background child may hold the pipe open for ever: stop when the pipes
-	// are empty and nobody is sending, not when the last holder ends.
+	// A background child may keep a pipe open for ever, so do not wait for the end of file. Stop
+	// when the pipes are empty and no frame is being sent.
 	tick := time.NewTicker(50 * time.Millisecond)
 	defer tick.Stop()
 	for quiet := 0; quiet < 2; {
@@ -279,7 +278,7 @@ func (s *execSession) copyOutput(ctx context.Context, out *frameWriter, gone <-c
 		case <-gone:
 			return exitCode(status)
 		case <-tick.C:
-			if busy.Load() == 0 && s.drained() {
+			if busy.Load() == 0 && s.isDrained() {
 				quiet++
 			} else {
 				quiet = 0
@@ -289,7 +288,7 @@ func (s *execSession) copyOutput(ctx context.Context, out *frameWriter, gone <-c
 	return exitCode(status)
 }
 
-// copyFrames sends f's data; busy is raised while a chunk is in hand.
+// copyFrames sends f's data as frames. It increments busy while it sends one.
 func copyFrames(out *frameWriter, t FrameType, f *os.File, busy *atomic.Int32) {
 	buf := make([]byte, MaxFrame)
 	for {
@@ -303,15 +302,15 @@ func copyFrames(out *frameWriter, t FrameType, f *os.File, busy *atomic.Int32) {
 			}
 		}
 		if err != nil {
-			return // end of file; EIO from a terminal whose users are gone
+			return // end of file, or EIO from a terminal that nobody has open
 		}
 	}
 }
 
-func (s *execSession) drained() bool {
+func (s *execSession) isDrained() bool {
 	for _, f := range s.outputs {
 		pending := 0
-		err := control(f, func(fd int) (err error) {
+		err := withDescriptor(f, func(fd int) (err error) {
 			pending, err = unix.IoctlGetInt(fd, unix.TIOCINQ)
 			return err
 		})

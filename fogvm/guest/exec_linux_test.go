@@ -50,7 +50,7 @@ func execOn(t *testing.T, argv ...string) (client net.Conn, ended <-chan struct{
 	go func() {
 		defer close(done)
 		defer stream.Close()
-		a.exec(ctx, ExecRequest{Argv: argv, Workdir: "/"}, stream)
+		a.serveExec(ctx, ExecRequest{Argv: argv, Workdir: "/"}, stream)
 	}()
 	t.Cleanup(func() {
 		client.Close()
@@ -126,28 +126,28 @@ func TestExecThatDoesNotRead(t *testing.T) {
 // and never is more under way than the window.
 func TestWindow(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
-		window, box, done := newCredit(), newInbox(), make(chan struct{})
+		window, box, done := newStdinCredit(), newStdinQueue(), make(chan struct{})
 		pieces := rapid.SliceOfN(rapid.IntRange(1, MaxFrame), 1, 40).Draw(t, "pieces")
 		var sent, got []byte
 		copied := make(chan struct{})
 		go func() {
 			defer close(copied)
 			box.copyTo(writeTo(func(p []byte) { got = append(got, p...) }), func(cost int) error {
-				window.give(uint32(cost))
+				window.addCredit(uint32(cost))
 				return nil
 			})
 		}()
 		for i, want := range pieces {
-			size := window.take(done)
+			size := window.reserveFrame(done)
 			n := min(size, want)
-			window.give(uint32(size - n))
+			window.addCredit(uint32(size - n))
 			chunk := bytes.Repeat([]byte{byte(i)}, n)
 			sent = append(sent, chunk...)
-			if !box.put(chunk) {
+			if !box.enqueue(chunk) {
 				t.Fatal("within the window, and refused")
 			}
 		}
-		box.end()
+		box.endInput()
 		<-copied
 		if !bytes.Equal(got, sent) {
 			t.Fatalf("%d bytes of %d", len(got), len(sent))
@@ -168,7 +168,7 @@ func (f writeTo) Write(p []byte) (int, error) {
 // Input that comes in small pieces at first, as an archive of many small files does, is not
 // sent in small frames for ever after.
 func TestFramesOfInputGrowAgain(t *testing.T) {
-	window, done := newCredit(), make(chan struct{})
+	window, done := newStdinCredit(), make(chan struct{})
 	var sent []int // not taken by the command yet
 	for i := range 2000 {
 		for {
@@ -181,10 +181,10 @@ func TestFramesOfInputGrowAgain(t *testing.T) {
 			if len(sent) == 0 {
 				t.Fatal("nothing is under way, and there is no credit")
 			}
-			window.give(uint32(stdinCost(sent[0])))
+			window.addCredit(uint32(stdinCost(sent[0])))
 			sent = sent[1:]
 		}
-		size := window.take(done)
+		size := window.reserveFrame(done)
 		if size != MaxFrame {
 			t.Fatalf("frame %d may have %d bytes", i, size)
 		}
@@ -192,7 +192,7 @@ func TestFramesOfInputGrowAgain(t *testing.T) {
 		if i < 1000 {
 			n = 512
 		}
-		window.give(uint32(size - n))
+		window.addCredit(uint32(size - n))
 		sent = append(sent, n)
 	}
 }
@@ -206,7 +206,7 @@ func TestSyncVolumesStartsNoProgram(t *testing.T) {
 		client, stream := net.Pipe()
 		go func() {
 			defer stream.Close()
-			a.exec(t.Context(), ExecRequest{Argv: SyncVolumes()}, stream)
+			a.serveExec(t.Context(), ExecRequest{Argv: SyncVolumes()}, stream)
 		}()
 		if code, err := RunExec(t.Context(), client, ExecIO{Stdout: io.Discard, Stderr: io.Discard}); err != nil || code != want {
 			t.Errorf("%s: code %d, %v, want %d", home, code, err, want)

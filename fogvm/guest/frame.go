@@ -8,11 +8,10 @@ import (
 	"io"
 )
 
-// FrameType says what a frame carries.
+// FrameType identifies the content of a frame.
 type FrameType byte
 
-// Frame types. Data frames carry at most MaxFrame bytes, FrameJSON at most
-// MaxConfigBytes, the others the size noted.
+// Frame types. Data frames carry at most MaxFrame bytes, and FrameJSON at most MaxConfigBytes.
 const (
 	FrameJSON   FrameType = 1 // one JSON message
 	FrameStdin  FrameType = 2
@@ -23,7 +22,7 @@ const (
 	FrameSignal FrameType = 7  // one byte: the signal number, 1–31
 	FrameExit   FrameType = 8  // exit code: int32, big endian; the last frame
 	FrameError  FrameType = 9  // text: the command could not be run; the last frame
-	FrameTaken  FrameType = 10 // so much more stdin may be sent: uint32, big endian (see stdinWindow)
+	FrameTaken  FrameType = 10 // more stdin credit in bytes: uint32, big endian (see stdinWindow)
 )
 
 const (
@@ -35,7 +34,7 @@ const (
 // ErrFrame is wrapped by every error about a malformed or oversized frame.
 var ErrFrame = errors.New("bad frame")
 
-// frameLimits gives the smallest and largest payload of a type.
+// frameLimits returns the smallest and largest payload size of a frame type.
 func frameLimits(t FrameType) (low, high int, ok bool) {
 	switch t {
 	case FrameJSON:
@@ -54,8 +53,7 @@ func frameLimits(t FrameType) (low, high int, ok bool) {
 	return 0, 0, false
 }
 
-// WriteFrame writes one frame in a single Write, so frames of several
-// goroutines only need a lock around this call.
+// WriteFrame writes one frame with a single Write. Concurrent callers need only lock this call.
 func WriteFrame(w io.Writer, t FrameType, payload []byte) error {
 	low, high, ok := frameLimits(t)
 	if !ok || len(payload) < low || len(payload) > high {
@@ -69,14 +67,13 @@ func WriteFrame(w io.Writer, t FrameType, payload []byte) error {
 	return err
 }
 
-// ReadFrame reads one frame. The size is checked against the type's bounds
-// before anything is allocated. At a clean end it returns io.EOF. The payload
-// belongs to the caller.
+// ReadFrame reads one frame, and checks its size before allocating. It returns io.EOF at a clean
+// end of the stream. The payload belongs to the caller.
 func ReadFrame(r io.Reader) (FrameType, []byte, error) {
 	var head [frameHeader]byte
 	if _, err := io.ReadFull(r, head[:]); err != nil {
 		if errors.Is(err, io.ErrUnexpectedEOF) {
-			return 0, nil, fmt.Errorf("%w: torn header", ErrFrame)
+			return 0, nil, fmt.Errorf("%w: truncated header", ErrFrame)
 		}
 		return 0, nil, err
 	}
@@ -87,7 +84,7 @@ func ReadFrame(r io.Reader) (FrameType, []byte, error) {
 	}
 	payload := make([]byte, size)
 	if _, err := io.ReadFull(r, payload); err != nil {
-		return 0, nil, fmt.Errorf("%w: torn payload", ErrFrame)
+		return 0, nil, fmt.Errorf("%w: truncated payload", ErrFrame)
 	}
 	return t, payload, nil
 }
@@ -106,7 +103,7 @@ func readJSON(r io.Reader, v any) error {
 		return err
 	}
 	if t != FrameJSON {
-		return fmt.Errorf("%w: type %d where a message was due", ErrFrame, t)
+		return fmt.Errorf("%w: type %d instead of a JSON message", ErrFrame, t)
 	}
 	if err := json.Unmarshal(payload, v); err != nil {
 		return fmt.Errorf("%w: %w", ErrFrame, err)

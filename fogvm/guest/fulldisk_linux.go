@@ -11,25 +11,24 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// A guest whose disk is full must boot all the same: nobody else can make room on it.
+// A guest must boot even with a full disk, because nobody else can free space on it.
 //
-//   - ext4 keeps a fiftieth of its room from programs, at most 16 MiB, for what it has
-//     to write at a bad moment. The agent may use it until the application starts. The
-//     kernel needs it too: without room for a folder it mounts the root read-only.
-//   - What the agent writes at each boot is not written again where it is there.
-//   - What cannot be written all the same, because there are too many files, is kept in
-//     memory for this boot.
+//   - ext4 reserves 2 % of its space, at most 16 MiB, for its own urgent writes. The agent may use
+//     this reserve until the application starts. The kernel needs it too: without space for a
+//     folder, it mounts the root read-only.
+//   - The agent does not rewrite a file that already has the right content.
+//   - A file that still cannot be written, for lack of inodes, is kept in memory for this boot.
 
-// reserve is what ext4 keeps from programs on the guest's disk.
-type reserve struct {
-	file string // in sysfs; empty while nothing was opened
+// ext4Reserve controls the space that ext4 reserves on the guest's disk.
+type ext4Reserve struct {
+	file string // in sysfs; empty unless the reserve is released
 	size []byte
 }
 
-// diskReserve is open from the boot until the guest is configured.
-var diskReserve reserve
+// diskReserve is released from the boot until the guest is configured.
+var diskReserve ext4Reserve
 
-func (r *reserve) open(sys, device string) error {
+func (r *ext4Reserve) release(sys, device string) error {
 	file := filepath.Join(sys, "fs/ext4", filepath.Base(device), "reserved_clusters")
 	size, err := os.ReadFile(file)
 	if err == nil {
@@ -42,43 +41,43 @@ func (r *reserve) open(sys, device string) error {
 	return nil
 }
 
-func (r *reserve) close() error {
+func (r *ext4Reserve) restore() error {
 	if r.file == "" {
 		return nil
 	}
 	err := os.WriteFile(r.file, r.size, 0)
 	r.file = ""
 	if err != nil {
-		return fmt.Errorf("leave the disk's reserve alone: %w", err)
+		return fmt.Errorf("restore the disk's reserve: %w", err)
 	}
 	return nil
 }
 
-// coverDir is in memory.
-const coverDir = "/run/formation/covers"
+// memoryFilesDir is a tmpfs folder for the files that do not fit on the disk.
+const memoryFilesDir = "/run/formation/covers"
 
-// covered says whether anything was kept in memory for want of room.
-var covered atomic.Bool
+// keptInMemory is set if a file did not fit on the disk.
+var keptInMemory atomic.Bool
 
-// writeFile has path be a file of this content and mode, for this boot at least.
+// writeFile gives path this content and mode. If the disk is full, that lasts for this boot only.
 func writeFile(path, content string, mode fs.FileMode) error {
-	if isFile(path, content, mode) {
+	if fileMatches(path, content, mode) {
 		return nil
 	}
 	err := replaceFile(path, content, mode)
-	if !fullDisk(err) {
+	if !isDiskFull(err) {
 		return err
 	}
-	if coverErr := coverFile(path, content, mode); coverErr != nil {
+	if coverErr := mountMemoryFile(path, content, mode); coverErr != nil {
 		return errors.Join(err, coverErr)
 	}
-	covered.Store(true)
+	keptInMemory.Store(true)
 	return nil
 }
 
-func fullDisk(err error) bool { return errors.Is(err, unix.ENOSPC) || errors.Is(err, unix.EDQUOT) }
+func isDiskFull(err error) bool { return errors.Is(err, unix.ENOSPC) || errors.Is(err, unix.EDQUOT) }
 
-func isFile(path, content string, mode fs.FileMode) bool {
+func fileMatches(path, content string, mode fs.FileMode) bool {
 	info, err := os.Lstat(path)
 	if err != nil || !info.Mode().IsRegular() || info.Mode().Perm() != mode || info.Size() != int64(len(content)) {
 		return false
@@ -87,10 +86,10 @@ func isFile(path, content string, mode fs.FileMode) bool {
 	return err == nil && string(old) == content
 }
 
-// coverFile mounts a file in memory over path, which is made when it is missing: an
-// empty file may still fit.
-func coverFile(path, content string, mode fs.FileMode) error {
-	cover := filepath.Join(coverDir, path)
+// mountMemoryFile mounts a file in memory over path. It creates a missing path, since an empty file
+// may still fit on the disk.
+func mountMemoryFile(path, content string, mode fs.FileMode) error {
+	cover := filepath.Join(memoryFilesDir, path)
 	if err := replaceFile(cover, content, mode); err != nil {
 		return err
 	}
@@ -102,7 +101,7 @@ func coverFile(path, content string, mode fs.FileMode) error {
 		return err
 	}
 	if err := unix.Mount(cover, path, "", unix.MS_BIND, ""); err != nil {
-		return fmt.Errorf("cover %s: %w", path, err)
+		return fmt.Errorf("mount a file in memory over %s: %w", path, err)
 	}
 	return nil
 }

@@ -17,10 +17,9 @@ import (
 // resizeFS is ext4's EXT4_IOC_RESIZE_FS: _IOW('f', 16, __u64).
 const resizeFS = 0x40086610
 
-// fillDisk lets the ext4 file system that is mounted at dir take all of its device,
-// which the host may have enlarged since the last boot. Nothing happens when it does
-// already.
-func fillDisk(sys, device, dir string) error {
+// growFileSystem enlarges the ext4 file system at dir to the size of its device, which the host may
+// have enlarged. It does nothing if the sizes already match.
+func growFileSystem(sys, device, dir string) error {
 	text, err := os.ReadFile(filepath.Join(sys, "class/block", filepath.Base(device), "size"))
 	if err != nil {
 		return fmt.Errorf("size of the disk: %w", err)
@@ -45,13 +44,13 @@ func fillDisk(sys, device, dir string) error {
 	return nil
 }
 
-// fillGrownDisk carries out FillDisk. The kernel learns of a new size a moment after QEMU.
+// fillGrownDisk implements FillDisk. The kernel learns the new size a moment after QEMU sets it.
 func fillGrownDisk(ctx context.Context, serial, size string) error {
 	want, err := strconv.ParseUint(size, 10, 64)
 	if err != nil {
 		return err
 	}
-	found, err := disks("/sys")
+	found, err := findDisks("/sys")
 	if err != nil {
 		return err
 	}
@@ -68,25 +67,25 @@ func fillGrownDisk(ctx context.Context, serial, size string) error {
 		case <-time.After(10 * time.Millisecond):
 		}
 	}
-	return fillDisk("/sys", found[serial], dir)
+	return growFileSystem("/sys", found[serial], dir)
 }
 
-// usedDisk measures the file system of dir; zero when it cannot.
-func usedDisk(dir string) DiskUse {
+// measureDiskUse returns the usage of the file system at dir, or zero if that is unknown.
+func measureDiskUse(dir string) DiskUse {
 	var st unix.Statfs_t
 	if err := unix.Statfs(dir, &st); err != nil || st.Type != unix.EXT4_SUPER_MAGIC {
-		return DiskUse{} // the boot has failed before there was a disk
+		return DiskUse{} // the boot failed before the disk was mounted
 	}
 	return newDiskUse(st.Blocks*uint64(st.Bsize), st.Bavail*uint64(st.Bsize))
 }
 
-// emptyTemporary removes what programs left in /tmp at the last boot, as Debian does.
-// upper is the folder of the disk that holds the root's changes, not mounted yet.
-func emptyTemporary(upper string) error {
+// emptyTmp removes what the previous boot left in /tmp, as Debian does. upper is the upper folder
+// of the root overlay, which must not be mounted yet.
+func emptyTmp(upper string) error {
 	dir := filepath.Join(upper, "tmp")
 	info, err := os.Lstat(dir)
 	if errors.Is(err, os.ErrNotExist) || err == nil && !info.IsDir() {
-		return nil // a link elsewhere is its user's affair
+		return nil // do not follow a link that the user made
 	}
 	if err != nil {
 		return err

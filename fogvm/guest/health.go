@@ -14,11 +14,11 @@ import (
 	"time"
 )
 
-// Rhythm of checks: quick until the first success, then at the interval.
+// Checks run often until their first success, and then at their interval.
 const (
 	startProbe    = 100 * time.Millisecond
 	maxStartProbe = time.Second
-	// A check that starts no process is made every lightProbe for the first lightTime.
+	// A check that starts no process runs every lightProbe during the first lightTime.
 	lightProbe      = 200 * time.Millisecond
 	lightTime       = 10 * time.Second
 	defaultInterval = 10 * time.Second
@@ -26,21 +26,21 @@ const (
 	defaultRetries  = 3
 )
 
-// check is one way to ask whether the application serves.
-type check struct {
-	// probe returns nil when it does; the error is the reason shown.
+// healthCheck tests whether the application is serving.
+type healthCheck struct {
+	// probe returns nil if the application is healthy. Its error becomes the status reason.
 	probe    func(ctx context.Context) error
 	interval time.Duration
 	timeout  time.Duration
 	retries  int
-	light    bool // it starts no process
+	light    bool // the probe starts no process
 }
 
-// newCheck picks the rule: HEALTHCHECK, else the exposed TCP ports, else nil
-// (the application has run for settleTime). run executes a command check, and serves
-// says whether others reach the application on a port.
-func newCheck(cfg Config, run func(ctx context.Context, argv []string) error, serves func(ctx context.Context, port int) error) (*check, error) {
-	c := &check{interval: defaultInterval, timeout: defaultTimeout, retries: defaultRetries, light: cfg.Health == nil || cfg.Health.Kind != HealthCommand}
+// newCheck returns the check for the HEALTHCHECK, or else for the exposed TCP ports. Without either
+// it returns nil, and the application is ready after settleTime. run executes a command, and
+// checkPort tests whether clients can reach the application on a port.
+func newCheck(cfg Config, run func(ctx context.Context, argv []string) error, serves func(ctx context.Context, port int) error) (*healthCheck, error) {
+	c := &healthCheck{interval: defaultInterval, timeout: defaultTimeout, retries: defaultRetries, light: cfg.Health == nil || cfg.Health.Kind != HealthCommand}
 	if h := cfg.Health; h != nil {
 		if h.IntervalSeconds > 0 {
 			c.interval = time.Duration(h.IntervalSeconds) * time.Second
@@ -63,10 +63,10 @@ func newCheck(cfg Config, run func(ctx context.Context, argv []string) error, se
 		return nil, nil
 	}
 	c.probe = func(ctx context.Context) error {
-		var other error // the last to be told of: another port may be broken
+		var other error // reported last, as another port may have a worse error
 		for _, port := range ports {
 			err := serves(ctx, port)
-			if errors.As(err, &foreign{}) {
+			if errors.As(err, &foreignPortError{}) {
 				other = err
 			} else if err != nil {
 				return err
@@ -77,7 +77,6 @@ func newCheck(cfg Config, run func(ctx context.Context, argv []string) error, se
 	return c, nil
 }
 
-// exposedTCP are the TCP ports that others are to reach.
 func (c *Config) exposedTCP() []int {
 	var ports []int
 	for _, p := range c.Expose {
@@ -123,7 +122,7 @@ func healthURL(target string) (*url.URL, error) {
 	default:
 		port, path, _ := strings.Cut(strings.TrimPrefix(target, ":"), "/")
 		if n, err := strconv.Atoi(port); err != nil || n < 1 || n > 65535 {
-			return nil, fmt.Errorf("health check: HTTP target %q is no port, path or http URL", target)
+			return nil, fmt.Errorf("health check: HTTP target %q is not a port, a path or an http URL", target)
 		}
 		target = "http://127.0.0.1:" + port + "/" + path
 	}
@@ -134,8 +133,7 @@ func healthURL(target string) (*url.URL, error) {
 	return u, nil
 }
 
-// acceptsTCP tries loopback and then the guest's own address: some
-// applications bind only one of them.
+// acceptsTCP tries loopback and the guest's own address: some applications bind only one.
 func acceptsTCP(ctx context.Context, port int) error {
 	var err error
 	for _, host := range []string{"127.0.0.1", Address, "::1"} {
@@ -155,8 +153,8 @@ func dialOnce(ctx context.Context, address string) error {
 	return c.Close()
 }
 
-// httpProbe asks one GET by hand: net/http would double the size of the
-// initramfs for one status line. name is the Host to ask for; "" is the address.
+// httpProbe sends one GET request. It avoids net/http, which would double the size of the
+// initramfs. name is the Host header; "" means the URL's address.
 func httpProbe(ctx context.Context, u *url.URL, name string) error {
 	host := u.Host
 	if u.Port() == "" {
@@ -173,7 +171,7 @@ func httpProbe(ctx context.Context, u *url.URL, name string) error {
 			return err
 		}
 	}
-	if _, err := fmt.Fprintf(c, "GET %s HTTP/1.1\r\nHost: %s\r\nUser-Agent: form-guest\r\nConnection: close\r\n\r\n", u.RequestURI(), orHost(name, u)); err != nil {
+	if _, err := fmt.Fprintf(c, "GET %s HTTP/1.1\r\nHost: %s\r\nUser-Agent: form-guest\r\nConnection: close\r\n\r\n", u.RequestURI(), hostHeader(name, u)); err != nil {
 		return fmt.Errorf("GET %s: no answer", u)
 	}
 	line, err := bufio.NewReaderSize(io.LimitReader(c, 4<<10), 4<<10).ReadString('\n')
@@ -189,26 +187,26 @@ func httpProbe(ctx context.Context, u *url.URL, name string) error {
 	if n >= 200 && n <= 399 {
 		return nil
 	}
-	text := fmt.Sprintf("GET %s: %s (asked with Host %s", u.RequestURI(), clipEnd(status, 60), orHost(name, u))
+	text := fmt.Sprintf("GET %s: %s (sent with Host %s", u.RequestURI(), keepStart(status, 60), hostHeader(name, u))
 	switch n {
-	case 400, 403, 421: // how frameworks refuse a name that is not theirs
+	case 400, 403, 421: // how frameworks refuse an unknown Host
 		if name == "" {
-			text += "; many apps answer only to their own names: HEALTHCHECK --host=NAME"
+			text += "; many apps accept only their own host names: use HEALTHCHECK --host=NAME"
 		}
 	}
 	return errors.New(text + ")")
 }
 
-func orHost(name string, u *url.URL) string {
+func hostHeader(name string, u *url.URL) string {
 	if name != "" {
 		return name
 	}
 	return u.Host
 }
 
-// sameButTimes says whether two answers differ in nothing but how long something took
-// ("after 250 ms"): each other status is signed and told to the whole swarm.
-func sameButTimes(a, b error) bool {
+// equalExceptDurations reports whether two errors differ only in durations ("after 250 ms").
+// Ignoring those saves traffic: each new status is signed and sent to the whole swarm.
+func equalExceptDurations(a, b error) bool {
 	if a == nil || b == nil {
 		return a == b
 	}
@@ -224,10 +222,9 @@ func sameButTimes(a, b error) bool {
 	return slices.Equal(words(a), words(b))
 }
 
-// watchHealth probes until ctx ends and reports each verdict that matters:
-// every failure before the first success, then changes after retries failures
-// in a row.
-func watchHealth(ctx context.Context, c *check, report func(err error)) {
+// watchHealth probes until ctx ends. It reports every success, and every failure before the first
+// success. After that it reports a failure only if there were c.retries in a row.
+func watchHealth(ctx context.Context, c *healthCheck, report func(err error)) {
 	wait, begin := startProbe, time.Now()
 	healthy, failures := false, 0
 	for {
@@ -248,7 +245,7 @@ func watchHealth(ctx context.Context, c *check, report func(err error)) {
 			if c.light && time.Since(begin) < lightTime {
 				wait = min(wait, lightProbe)
 			}
-			if errors.As(err, &unopened{}) && time.Since(begin) > longestImageStart {
+			if errors.As(err, &noOpenPortError{}) && time.Since(begin) > longestImageStart {
 				wait = c.interval
 			}
 		default:

@@ -18,8 +18,8 @@ const (
 	initHelper = "form-init"
 )
 
-// RunHelper is the main of form-guest when it is started under the name of a tool or of a
-// helper of the agent. It returns only under other names.
+// RunHelper is the main function of form-guest when it is started under the name of a tool or of
+// one of the agent's helpers. It returns only under other names.
 func RunHelper() {
 	var err error
 	name := filepath.Base(os.Args[0])

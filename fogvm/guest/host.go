@@ -21,23 +21,22 @@ type Conn struct {
 	control net.Conn
 	info    Info
 
-	patience time.Duration // with a guest that does not read control
+	timeout time.Duration // timeout for a write on control
 
-	mu   sync.Mutex // orders writes on control
-	torn error      // why nothing more can be written on control
+	mu      sync.Mutex // orders writes on control
+	sendErr error      // the first write error on control, which is permanent
 }
 
-// sendPatience is how long a message waits for room on the control stream. An
-// agent reads it whatever else it does, and 256 KiB of messages fit in.
-const sendPatience = 5 * time.Second
+// sendTimeout limits the wait for buffer space on the control stream. An agent always reads that
+// stream, and the buffer has 256 KiB.
+const sendTimeout = 5 * time.Second
 
-// Connect performs the host's half of the handshake on rw, which it owns from
-// now on, and waits for the agent's hello until ctx ends. rw must be fresh:
-// bytes of an earlier boot cannot be told from this one's.
+// Connect performs the host's half of the handshake, and waits for the agent's hello until ctx
+// ends. It takes ownership of rw, which must not contain bytes of an earlier boot.
 func Connect(ctx context.Context, rw io.ReadWriteCloser) (*Conn, error) {
 	stop := context.AfterFunc(ctx, func() { rw.Close() })
 	defer stop()
-	c, err := connect(rw)
+	c, err := handshakeAsHost(rw)
 	if err != nil {
 		rw.Close()
 		if ctx.Err() != nil {
@@ -48,7 +47,7 @@ func Connect(ctx context.Context, rw io.ReadWriteCloser) (*Conn, error) {
 	return c, nil
 }
 
-func connect(rw io.ReadWriteCloser) (*Conn, error) {
+func handshakeAsHost(rw io.ReadWriteCloser) (*Conn, error) {
 	if err := readPreamble(rw); err != nil {
 		return nil, err
 	}
@@ -59,8 +58,8 @@ func connect(rw io.ReadWriteCloser) (*Conn, error) {
 	if err != nil {
 		return nil, err
 	}
-	c := &Conn{session: session, patience: sendPatience}
-	if c.control, err = c.open(openStream{Kind: streamControl}); err != nil {
+	c := &Conn{session: session, timeout: sendTimeout}
+	if c.control, err = c.openStream(openStream{Kind: streamControl}); err != nil {
 		session.Close()
 		return nil, err
 	}
@@ -78,13 +77,13 @@ func connect(rw io.ReadWriteCloser) (*Conn, error) {
 	return c, nil
 }
 
-// Info is what the agent said of itself.
+// Info returns the agent's hello.
 func (c *Conn) Info() Info { return c.info }
 
-// Run reads status reports until the channel ends or ctx does, and calls
-// onStatus with them. A report's keys and text are bounded and well formed: the
-// error names what was not and is left out. Reports that come faster than one in
-// reportPace are skipped, never the last. It returns nil when ctx ended.
+// Run reads status reports and passes them to onStatus, until the channel or ctx ends. It returns
+// nil if ctx ended. Keys and text are bounded and validated: an invalid field is cleared, and the
+// callback's error names it. At most one report per reportInterval is passed on; the last is never
+// skipped.
 func (c *Conn) Run(ctx context.Context, onStatus func(Status, error)) error {
 	stop := context.AfterFunc(ctx, func() { c.Close() })
 	defer stop()
@@ -94,9 +93,9 @@ func (c *Conn) Run(ctx context.Context, onStatus func(Status, error)) error {
 	defer close(latest)
 	defer close(over)
 	pacing.Go(func() {
-		pace(latest, over, func(s Status) {
+		throttleReports(latest, over, func(s Status) {
 			defer panics.Contain(panics.Guest, nil)
-			onStatus(s.checked())
+			onStatus(s.sanitized())
 		})
 	})
 	for {
@@ -109,25 +108,25 @@ func (c *Conn) Run(ctx context.Context, onStatus func(Status, error)) error {
 		}
 		if m.Status != nil {
 			select {
-			case <-latest: // too late for that one
+			case <-latest: // drop the outdated report
 			default:
 			}
-			latest <- *m.Status // has room: nobody else sends
+			latest <- *m.Status // never blocks: this is the only sender
 		}
 	}
 }
 
-// reportPace is the least time between two reports that are passed on: each may
-// become a file here and a signed statement in the swarm.
-const reportPace = 250 * time.Millisecond
+// reportInterval is the shortest time between two reports that Run passes on. Each report may cause
+// a file write and a signed statement.
+const reportInterval = 250 * time.Millisecond
 
-// pace hands over what latest holds, at once after a quiet time and otherwise
-// one a reportPace, until latest is closed. After over nothing waits any more.
-func pace(latest <-chan Status, over <-chan struct{}, do func(Status)) {
+// throttleReports calls do for each status in latest, at most once per reportInterval. It stops
+// pausing once over is closed, and returns when latest is closed.
+func throttleReports(latest <-chan Status, over <-chan struct{}, do func(Status)) {
 	for s := range latest {
 		do(s)
 		select {
-		case <-time.After(reportPace):
+		case <-time.After(reportInterval):
 		case <-over:
 		}
 	}
@@ -139,18 +138,17 @@ func (c *Conn) Configure(cfg Config) error { return c.send(toGuest{Config: &cfg}
 // Authorize replaces the owner's SSH keys in a running guest.
 func (c *Conn) Authorize(keys []string) error { return c.send(toGuest{Authorize: &keys}) }
 
-// SetSecrets replaces the guest's secrets; those it is to start with are sent
-// before Configure.
+// SetSecrets replaces the guest's secrets. Send the initial secrets before Configure.
 func (c *Conn) SetSecrets(secrets []Secret) error {
-	all := append([]Secret{}, secrets...) // none is a set too, and null would be no message
+	all := append([]Secret{}, secrets...) // never nil: the guest would ignore null
 	return c.send(toGuest{Secrets: &all})
 }
 
-// SetTime tells the guest the time; it steps its clock when far off.
+// SetTime sends the current time. The guest steps its clock if that is far off.
 func (c *Conn) SetTime(now time.Time) error { return c.send(toGuest{Time: now.UnixNano()}) }
 
-// Power asks for an orderly shutdown or reboot. It returns when the request is
-// sent; the channel ends when the guest is gone.
+// Power requests an orderly shutdown or reboot, and does not wait for it. The channel ends when the
+// guest has stopped.
 func (c *Conn) Power(p Power) error { return c.send(toGuest{Power: &p}) }
 
 // Exec starts a command and returns its stream of exec frames (see RunExec).
@@ -158,26 +156,26 @@ func (c *Conn) Exec(req ExecRequest) (net.Conn, error) {
 	if err := req.Validate(); err != nil {
 		return nil, err
 	}
-	return c.open(openStream{Kind: streamExec, Exec: &req})
+	return c.openStream(openStream{Kind: streamExec, Exec: &req})
 }
 
-// Logs returns the entrypoint's output as raw bytes, from what the guest still
-// buffers on. One reader at a time gets everything.
-func (c *Conn) Logs() (net.Conn, error) { return c.open(openStream{Kind: streamLogs}) }
+// Logs returns the entrypoint's raw output, starting with the bytes that the guest has buffered.
+// Only a single reader gets all of it.
+func (c *Conn) Logs() (net.Conn, error) { return c.openStream(openStream{Kind: streamLogs}) }
 
-// Locate tells the guest where its peers are, all that is known of it.
+// Locate sends the complete list of known peer locations, which replaces the previous list.
 func (c *Conn) Locate(where []Location) error {
 	all := append([]Location{}, where[:min(len(where), MaxLocations)]...)
 	return c.send(toGuest{Locate: &all})
 }
 
-// Mesh opens a stream for News, which the guest answers by MeshReports.
-func (c *Conn) Mesh() (net.Conn, error) { return c.open(openStream{Kind: streamMesh}) }
+// Mesh opens a stream for mesh updates. The guest answers each round with a MeshReport.
+func (c *Conn) Mesh() (net.Conn, error) { return c.openStream(openStream{Kind: streamMesh}) }
 
 // Close ends the channel and every stream on it.
 func (c *Conn) Close() error { return c.session.Close() }
 
-func (c *Conn) open(first openStream) (net.Conn, error) {
+func (c *Conn) openStream(first openStream) (net.Conn, error) {
 	stream, err := c.session.Open()
 	if err != nil {
 		return nil, fmt.Errorf("open %s stream: %w", first.Kind, err)
@@ -189,17 +187,16 @@ func (c *Conn) open(first openStream) (net.Conn, error) {
 	return stream, nil
 }
 
-// send writes one message, in bounded time. The first failure is for good: part
-// of the message may have gone, and the guest could not tell where the next
-// one starts.
+// send writes one message, with a timeout. The first failure is permanent: after a partial message,
+// the guest could not find the start of the next one.
 func (c *Conn) send(m toGuest) error {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	if c.torn == nil {
-		c.torn = errors.Join(c.control.SetWriteDeadline(time.Now().Add(c.patience)), writeJSON(c.control, m))
+	if c.sendErr == nil {
+		c.sendErr = errors.Join(c.control.SetWriteDeadline(time.Now().Add(c.timeout)), writeJSON(c.control, m))
 	}
-	if c.torn != nil {
-		return fmt.Errorf("send to guest: %w", c.torn)
+	if c.sendErr != nil {
+		return fmt.Errorf("send to guest: %w", c.sendErr)
 	}
 	return nil
 }

@@ -49,7 +49,7 @@ func hostileGuest(t *testing.T, then func(session *yamux.Session, control net.Co
 // message to it ends.
 func TestGuestThatDoesNotListen(t *testing.T) {
 	c := hostileGuest(t, func(*yamux.Session, net.Conn) {})
-	c.patience = 50 * time.Millisecond
+	c.timeout = 50 * time.Millisecond
 	key := strings.Repeat("k", 64<<10)
 	sent := make(chan int, 1)
 	go func() {

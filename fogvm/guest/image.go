@@ -9,8 +9,8 @@ import (
 // too, unless the image exposes that port itself.
 const SpareSSHPort = 65022
 
-// Maintenance in ExecRequest.Env marks a command of this package, such as ReadChanges. It
-// runs as root and without the program's variables; in a container image, by the base's tools.
+// Maintenance in ExecRequest.Env marks a command of this package, such as ReadChanges. It runs as
+// root and without the program's variables. In a container image it uses the base's tools.
 const Maintenance = "FORMATION_MAINTENANCE=1"
 
 // ToolboxSerialOf is SerialOf for a layer of the base that is mounted beside a container image.

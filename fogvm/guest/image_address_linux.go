@@ -12,12 +12,12 @@ import (
 	"github.com/vishvananda/netlink"
 )
 
-// hostAddress keeps the host name of an image's guest at its address on the mesh: programs
-// announce `hostname -i` to their peers. Some also listen on that address alone. The node
-// reaches a guest at Address, so such ports are relayed from there.
+// hostAddress makes the host name of an image's guest resolve to its mesh address, because programs
+// announce `hostname -i` to their peers. Some programs listen only on that address. The node
+// reaches a guest at Address, so hostAddress relays such ports from there.
 type hostAddress struct {
 	name     string
-	reserved netip.Prefix // the part of the mesh with the resolver, whose address every guest has too
+	reserved netip.Prefix // the mesh range of the resolver, whose address every guest also has
 
 	mu     sync.Mutex
 	at     netip.Addr
@@ -26,8 +26,8 @@ type hostAddress struct {
 
 // joinMeshFirst joins the mesh before an image's program starts and looks its host name up.
 func (a *agent) joinMeshFirst(cfg Config) {
-	if base, err := os.Open(toolboxRoot); err == nil { // else the kernel calls modprobe, which is slower
-		newPreloader(base, 0).module("wireguard")
+	if base, err := os.Open(toolboxRoot); err == nil { // otherwise the kernel calls modprobe, which is slower
+		newPreloader(base, 0).loadModule("wireguard")
 		base.Close()
 	}
 	a.joinMesh(cfg)
@@ -35,16 +35,16 @@ func (a *agent) joinMeshFirst(cfg Config) {
 	a.syncAddress()
 }
 
-// syncAddress follows the guest's address and its program's sockets.
+// syncAddress updates /etc/hosts and the port relays to the current mesh address and sockets.
 func (a *agent) syncAddress() {
 	if h := a.address.Load(); h != nil {
-		if err := h.sync(); err != nil {
-			a.log.Warn("address of the host name", "error", err)
+		if err := h.syncHostsAndRelays(); err != nil {
+			a.log.Warn("cannot update the host name's address", "err", err)
 		}
 	}
 }
 
-func (h *hostAddress) sync() error {
+func (h *hostAddress) syncHostsAndRelays() error {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	at, err := findMeshAddress(h.reserved)
@@ -55,11 +55,11 @@ func (h *hostAddress) sync() error {
 		h.at = at
 		return writeImageHosts(h.name, at.String())
 	}
-	all, err := listeners()
+	all, err := findTCPListeners()
 	if err != nil {
 		return err
 	}
-	return h.relays.sync(netip.MustParseAddr(Address), at, all)
+	return h.relays.syncRelays(netip.MustParseAddr(Address), at, all)
 }
 
 // findMeshAddress returns the guest's IPv4 address on the mesh, if it has one.
@@ -79,11 +79,11 @@ func findMeshAddress(reserved netip.Prefix) (netip.Addr, error) {
 	return netip.Addr{}, err
 }
 
-// portRelays are listeners, by the socket that they pass their connections to.
+// portRelays maps each target socket to the listener that relays connections to it.
 type portRelays map[netip.AddrPort]*net.TCPListener
 
-// sync relays from one address exactly the ports that are open on the other alone.
-func (r portRelays) sync(from, to netip.Addr, all []listener) error {
+// syncRelays keeps one relay on address from for each port that is open only on address to.
+func (r portRelays) syncRelays(from, to netip.Addr, all []listener) error {
 	isOpen := func(at netip.AddrPort) bool {
 		return slices.ContainsFunc(all, func(l listener) bool { return l.at == at })
 	}

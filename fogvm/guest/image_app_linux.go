@@ -16,9 +16,9 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// firstProcessVariable in an image's environment decides whether its entrypoint is process 1
-// of a PID namespace: "1" or "0". Without it only init systems are, because the kernel drops
-// the stop signal of a process 1 that does not handle it.
+// firstProcessVariable in an image's environment ("1" or "0") decides whether its entrypoint is
+// process 1 of a PID namespace. By default only init systems are, because the kernel drops the stop
+// signal of a process 1 that does not handle it.
 const firstProcessVariable = "FORMATION_PID1"
 
 // adaptEntrypoint returns the command that starts an image's entrypoint.
@@ -33,7 +33,6 @@ func adaptEntrypoint(c command) command {
 	return c
 }
 
-// wantsFirstProcess says whether an entrypoint must be process 1.
 func wantsFirstProcess(root string, c command) bool {
 	if choice, err := strconv.ParseBool(lookupVariable(c.env, firstProcessVariable)); err == nil {
 		return choice
@@ -46,8 +45,8 @@ func wantsFirstProcess(root string, c command) bool {
 	return err == nil && (strings.HasSuffix(c.argv[0], "sh") || strings.Contains(c.argv[0], "entrypoint"))
 }
 
-// becomeFirstProcess runs as root in the namespaces of adaptEntrypoint. args are the numbers of
-// user and groups in one word, and the entrypoint. It returns only an error.
+// becomeFirstProcess runs as root in the namespaces of adaptEntrypoint. args[0] has the UID and
+// GIDs, separated by spaces; the rest is the entrypoint. It returns only on error.
 func becomeFirstProcess(args []string) error {
 	if os.Getpid() != 1 || len(args) < 2 || len(strings.Fields(args[0])) < 2 {
 		return errors.New("only the agent starts this program")
@@ -95,9 +94,9 @@ func appendTools(env []string) []string {
 	return env
 }
 
-// standInFor passes on to an image's entrypoint the signals and output that other programs
-// send to process 1.
-func (a *agent) standInFor(app *entrypoint) error {
+// proxyProcessOne passes signals for process 1 to an image's entrypoint, and adds output that is
+// written to process 1 to the entrypoint's log.
+func (a *agent) proxyProcessOne(app *supervisor) error {
 	a.mu.Lock()
 	defer a.mu.Unlock()
 	a.imageApp = app
@@ -118,8 +117,8 @@ func captureOwnOutput(out io.Writer) error {
 	return errors.Join(unix.Dup3(int(w.Fd()), 1, 0), unix.Dup3(int(w.Fd()), 2, 0), w.Close())
 }
 
-// forwardSignal passes a signal for process 1 to an image's entrypoint, which `kill -HUP 1`
-// means in a container. It returns false if there is no such entrypoint.
+// forwardSignal passes a signal for process 1 to an image's entrypoint, so that `kill -HUP 1` works
+// as in a container. It returns false if there is no such entrypoint.
 func (a *agent) forwardSignal(s os.Signal) bool {
 	a.mu.Lock()
 	defer a.mu.Unlock()
@@ -129,10 +128,10 @@ func (a *agent) forwardSignal(s os.Signal) bool {
 	return a.imageApp != nil
 }
 
-// servesAny is the check of an image without a HEALTHCHECK. Images expose ports that they do
-// not open, so one is enough. If optional, the image may open none at all.
-func (v *evidence) servesAny(ctx context.Context, optional bool) error {
-	all, err := listeners()
+// checkAnyPort is the check for an image without a HEALTHCHECK. Images often expose ports that they
+// never open, so one open port is enough. If optional is set, the image need not open any.
+func (v *diagnoser) checkAnyPort(ctx context.Context, optional bool) error {
+	all, err := findTCPListeners()
 	if err != nil {
 		return err
 	}
@@ -140,7 +139,7 @@ func (v *evidence) servesAny(ctx context.Context, optional bool) error {
 		if !slices.Contains(v.ports, port) {
 			continue
 		}
-		if err = v.servesAmong(ctx, port, all); err == nil {
+		if err = v.checkPortAmong(ctx, port, all); err == nil {
 			v.served.Store(true)
 			return nil
 		}
@@ -157,7 +156,7 @@ func (v *evidence) servesAny(ctx context.Context, optional bool) error {
 		text += ", but the app listens on " + joinPorts(portsOf(others))
 	}
 	if optional && !v.served.Load() {
-		return unopened{text, len(others) > 0}
+		return noOpenPortError{text, len(others) > 0}
 	}
 	return errors.New(text)
 }

@@ -33,7 +33,7 @@ func TestSessionsGetSecretsByAccount(t *testing.T) {
 	for image, want := range map[string]string{"": "root app admin", "web:1": "root app admin db"} {
 		cfg.Settings = run.Settings{User: "1000", Image: image}
 		got := slices.DeleteFunc(strings.Fields("root app admin visitor db"), func(name string) bool {
-			return !users.mayReadSecrets(cfg, orPanic(users.lookup(name)))
+			return !users.mayReadSecrets(cfg, orPanic(users.lookupUser(name)))
 		})
 		if strings.Join(got, " ") != want {
 			t.Errorf("image %q: %q get secrets, want %s", image, got, want)
@@ -75,7 +75,7 @@ func TestOnlyInitSystemsBecomeProcessOne(t *testing.T) {
 }
 
 func TestChecksMayFailWhileAProgramStarts(t *testing.T) {
-	refused, loopback, closed := errors.New("refused"), fault{"loopback"}, unopened{text: "closed"}
+	refused, loopback, closed := errors.New("refused"), loopbackError{"loopback"}, noOpenPortError{text: "closed"}
 	for name, c := range map[string]struct {
 		condition
 		ran  time.Duration
@@ -88,24 +88,24 @@ func TestChecksMayFailWhileAProgramStarts(t *testing.T) {
 		"it stays on loopback":      {condition{image: true, checkErr: loopback}, steadyRun, PhaseUnhealthy},
 		"a worker opens no port":    {condition{image: true, checkErr: closed}, longestImageStart, PhaseReady},
 		"a database waits for disk": {condition{image: true, checkErr: closed}, 3 * steadyRun, PhaseStarting},
-		"a server has another port": {condition{image: true, checkErr: unopened{"other", true}}, steadyRun, PhaseReady},
+		"a server has another port": {condition{image: true, checkErr: noOpenPortError{"other", true}}, steadyRun, PhaseReady},
 		"a busy one may still":      {condition{image: true, busy: true, checkErr: closed}, steadyRun, PhaseStarting},
 		"but not for ever":          {condition{image: true, busy: true, checkErr: closed}, longestImageStart, PhaseReady},
 		"a ready worker gets busy":  {condition{image: true, busy: true, wasReady: true, checkErr: closed}, steadyRun, PhaseReady},
 	} {
 		now := time.Now()
 		c.configured, c.hasApp, c.hasCheck, c.checked, c.app = true, true, true, true, appEvent{running: true, since: now.Add(-c.ran)}
-		if s, recheck := c.verdict(now); s.Phase != c.want || !strings.Contains(s.Reason, c.checkErr.Error()) || (recheck > 0) != (c.want == PhaseStarting) {
+		if s, recheck := c.computeStatus(now); s.Phase != c.want || !strings.Contains(s.Reason, c.checkErr.Error()) || (recheck > 0) != (c.want == PhaseStarting) {
 			t.Errorf("%s: %+v, again in %v", name, s, recheck)
 		}
 	}
 }
 
 func TestAPortThatWasOpenMustStayOpen(t *testing.T) {
-	v := &evidence{ports: []int{0}, agentPorts: []int{SpareSSHPort}} // nothing listens on port 0
+	v := &diagnoser{ports: []int{0}, agentPorts: []int{SpareSSHPort}} // nothing listens on port 0
 	for _, c := range []struct{ optional, served, excused bool }{{true, false, true}, {false, false, false}, {true, true, false}} {
 		v.served.Store(c.served)
-		if err := v.servesAny(t.Context(), c.optional); err == nil || errors.As(err, &unopened{}) != c.excused {
+		if err := v.checkAnyPort(t.Context(), c.optional); err == nil || errors.As(err, &noOpenPortError{}) != c.excused {
 			t.Errorf("%+v: %#v", c, err)
 		}
 	}
@@ -116,7 +116,7 @@ func TestPortsOfTheHostNameAreRelayed(t *testing.T) {
 	defer l.Close()
 	from, target, relays := netip.MustParseAddr("127.0.0.2"), netip.MustParseAddrPort(l.Addr().String()), portRelays{}
 	for range 2 {
-		if err := relays.sync(from, target.Addr(), []listener{{at: target}}); err != nil {
+		if err := relays.syncRelays(from, target.Addr(), []listener{{at: target}}); err != nil {
 			t.Fatal(err)
 		}
 	}
@@ -127,7 +127,7 @@ func TestPortsOfTheHostNameAreRelayed(t *testing.T) {
 	if got, err := io.ReadAll(client); err != nil || string(got) != "hello" {
 		t.Errorf("%v, %q", err, got)
 	}
-	if err := relays.sync(from, target.Addr(), nil); err != nil || len(relays) > 0 {
+	if err := relays.syncRelays(from, target.Addr(), nil); err != nil || len(relays) > 0 {
 		t.Errorf("after the port was closed: %v, %v", err, relays)
 	}
 }

@@ -13,7 +13,7 @@ import (
 	"github.com/formthefog/formation/fogvm/guest/internal/toolbox"
 )
 
-// Places in the guest of a container image.
+// Paths in the guest of a container image.
 const (
 	agentHome   = "/run/formation"
 	toolboxRoot = agentHome + "/base"       // the base, read-only
@@ -21,8 +21,8 @@ const (
 	toolsDir    = agentHome + "/bin"        // a link to agentBinary for each tool and helper
 )
 
-// makeSkeleton makes the layer below an image, with the files that programs expect and the
-// image may lack. As a layer they do not count as changes of the machine.
+// makeSkeleton creates a layer below an image, with files that programs expect and the image may
+// lack. In a layer, those files do not count as changes of the VM.
 func makeSkeleton(dir string) error {
 	for _, folder := range []string{"dev", "etc", "proc", "run", "sys", "tmp"} {
 		if err := os.MkdirAll(filepath.Join(dir, folder), 0o755); err != nil {
@@ -47,8 +47,8 @@ func mountReadOnly(layers []string, at string) error {
 	return mountAt("overlay", at, "overlay", unix.MS_RDONLY|unix.MS_NODEV|unix.MS_NOSUID, "lowerdir="+strings.Join(layers, ":")+":"+empty)
 }
 
-// mountRun gives the new root its /run, in memory. An image keeps the files that it has
-// there, and gets the toolbox.
+// mountRun mounts a tmpfs on the new root's /run. For an image, it copies the image's /run into the
+// tmpfs and adds the toolbox.
 func mountRun(layers layerMounts) error {
 	mountMemory := func(at string) error { return mountAt("tmpfs", at, "tmpfs", unix.MS_NOSUID|unix.MS_NODEV, "mode=755") }
 	if !layers.isImage() {
@@ -74,7 +74,7 @@ func mountRun(layers layerMounts) error {
 	return mountToolbox(layers.toolbox)
 }
 
-// makeMountPoints makes each name below root a real folder, also where it is a link or a file.
+// makeMountPoints makes each name below root a folder, and replaces a link or file of that name.
 func makeMountPoints(root string, names ...string) error {
 	for _, name := range names {
 		if path := filepath.Join(root, name); !isFolder(path) {

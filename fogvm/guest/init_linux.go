@@ -11,7 +11,7 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// meshHome is beside the root's own tree, as hostKeyPath is.
+// meshHome is outside the root file system, for the same reasons as hostKeyPath.
 const meshHome = diskHome + "/mesh"
 
 // console stays the guest's console when captureOwnOutput has replaced standard error.
@@ -23,10 +23,9 @@ var console = sync.OnceValue(func() *os.File {
 	return os.NewFile(uintptr(fd), "console")
 })
 
-// consoleLogger writes to the guest's console.
 func consoleLogger() *slog.Logger {
 	return slog.New(slog.NewTextHandler(console(), &slog.HandlerOptions{
-		// The kernel stamps its console; a second clock in the lines only confuses.
+		// The kernel already adds a time to console lines.
 		ReplaceAttr: func(_ []string, a slog.Attr) slog.Attr {
 			if a.Key == slog.TimeKey {
 				return slog.Attr{}
@@ -36,17 +35,17 @@ func consoleLogger() *slog.Logger {
 	}))
 }
 
-// Init is the main of form-guest as process 1. It boots the guest from the
-// initramfs, serves the host and ends the machine; it does not return. Where the pack
-// wants systemd as process 1, the agent serves the host as a process of its own. mesh
-// makes it a peer on the mesh, whose state is to be kept in that folder of the disk.
+// Init is the main function of form-guest as process 1, and does not return. It boots the guest
+// from the initramfs, serves the host, and shuts the VM down. If the pack wants systemd as process
+// 1, a separate process serves the host. mesh creates the guest's Mesh, which keeps its state in
+// dir.
 func Init(mesh func(dir string, log *slog.Logger) Mesh) {
 	log := consoleLogger()
 	failed := boot(log)
 	if failed != nil {
-		log.Error("boot", "error", failed)
+		log.Error("boot", "err", failed)
 		if os.Getenv(TemplateVariable) != "" {
-			os.Exit(1) // the machine ends, and its host boots it without a template
+			os.Exit(1) // the VM ends, and the host boots it again without a template
 		}
 	}
 	var power Power
@@ -56,18 +55,18 @@ func Init(mesh func(dir string, log *slog.Logger) Mesh) {
 	} else {
 		a := newAgent(log, mesh(meshHome, log))
 		if failed != nil {
-			a.update(func(c *condition) { c.configErr = fmt.Errorf("guest could not boot: %w", failed) })
+			a.updateCondition(func(c *condition) { c.configErr = fmt.Errorf("guest could not boot: %w", failed) })
 		}
 		log.Info("agent up", "uptime_ms", uptimeMillis())
 		power, err = a.run(context.Background())
 	}
 	if err != nil {
-		log.Error("agent", "error", err)
+		log.Error("agent", "err", err)
 	}
 	if err := powerOff(power); err != nil {
-		log.Error("power off", "error", err)
+		log.Error("power off", "err", err)
 	}
-	// Ending process 1 panics the kernel, which ends the machine too.
+	// When process 1 exits, the kernel panics, which also ends the VM.
 	os.Exit(1)
 }
 
@@ -76,7 +75,7 @@ func isProgram(path string) bool {
 	return err == nil && info.Mode().IsRegular() && info.Mode()&0o111 != 0
 }
 
-// boot takes the machine from the initramfs to a running root with network.
+// boot leaves the initramfs, mounts the root file system and configures the network.
 func boot(log *slog.Logger) error {
 	if err := mountKernel(); err != nil {
 		return err
@@ -84,10 +83,10 @@ func boot(log *slog.Logger) error {
 	if err := os.Setenv("PATH", defaultPath); err != nil {
 		return err
 	}
-	// What systemd gives its services.
+	// The limit that systemd gives its services.
 	limit := &unix.Rlimit{Cur: 1024, Max: 524288}
 	if err := unix.Setrlimit(unix.RLIMIT_NOFILE, limit); err != nil {
-		log.Warn("raise file limit", "error", err)
+		log.Warn("raise file limit", "err", err)
 	}
 	modules := loadModules()
 	var wake Wake
@@ -98,12 +97,12 @@ func boot(log *slog.Logger) error {
 			return err
 		}
 	}
-	found, err := waitDisks("/sys", wake.Disks, 10*time.Second)
+	found, err := waitForDisks("/sys", wake.Disks, 10*time.Second)
 	if err != nil {
 		return fmt.Errorf("%w (modules: %v)", err, modules)
 	}
 	if modules != nil {
-		log.Warn("modules", "error", modules)
+		log.Warn("modules", "err", modules)
 	}
 	if layers.root == nil {
 		if layers, err = mountLayers(found); err != nil {
@@ -127,8 +126,8 @@ func boot(log *slog.Logger) error {
 		return err
 	}
 	if err := configureNetwork(); err != nil {
-		// Without network the agent still answers and can tell.
-		log.Error("network", "error", err)
+		// The agent can still reach the host without a network, so continue.
+		log.Error("network", "err", err)
 	}
 	return nil
 }

@@ -8,22 +8,21 @@ import (
 	"golang.org/x/crypto/ssh"
 )
 
-// keyring is who may log in: the users of the configuration and the owner's
-// keys. The host sends the owner's list in the configuration and again whenever
-// it changes, and the two are carried out by different goroutines: a list of its
-// own always wins over the configuration's, which was there before it.
+// keyring has the users and owner keys that may log in. The host sends the owner's keys in the
+// configuration, and again whenever they change. Different goroutines apply the two. Keys that were
+// sent separately always win, because the configuration is older.
 type keyring struct {
-	write func(users []User, owner []string) error // called by one at a time
+	write func(users []User, owner []string) error // calls are serialized
 
 	mu         sync.Mutex
 	users      []User
 	owner      []string
 	configured bool
-	replaced   bool // owner is newer than the configuration's
+	replaced   bool // owner is newer than the configuration's keys
 }
 
-// configure sets the users, and the owner's keys unless newer ones came first.
-func (k *keyring) configure(cfg Config) error {
+// applyConfig sets the users, and the owner's keys unless newer ones have arrived.
+func (k *keyring) applyConfig(cfg Config) error {
 	k.mu.Lock()
 	defer k.mu.Unlock()
 	k.users, k.configured = cfg.Users, true
@@ -33,8 +32,8 @@ func (k *keyring) configure(cfg Config) error {
 	return k.write(k.users, k.owner)
 }
 
-// replace sets the owner's keys; they are written when the users are known.
-func (k *keyring) replace(owner []string) error {
+// replaceOwnerKeys sets the owner's keys. They are written once the users are known.
+func (k *keyring) replaceOwnerKeys(owner []string) error {
 	k.mu.Lock()
 	defer k.mu.Unlock()
 	k.owner, k.replaced = owner, true
@@ -44,12 +43,12 @@ func (k *keyring) replace(owner []string) error {
 	return k.write(k.users, k.owner)
 }
 
-// authorizes says whether a key, in SSH's wire form, may log in to an account of an image.
-// The owner's keys open every account, unless the pack forbids root to log in.
-func (k *keyring) authorizes(acc account, key []byte) bool {
+// isAuthorized reports whether a key, in SSH wire format, may log in to an account of an image. The
+// owner's keys open every account, except root if the pack forbids that.
+func (k *keyring) isAuthorized(acc account, key []byte) bool {
 	k.mu.Lock()
 	defer k.mu.Unlock()
-	if acc.UID == 0 && !rootLogin(k.users) {
+	if acc.UID == 0 && !allowsRootLogin(k.users) {
 		return false
 	}
 	lines := slices.Clone(k.owner)

@@ -37,9 +37,9 @@ func TestKeyring(t *testing.T) {
 		for _, s := range c.steps {
 			var err error
 			if s == "configure" {
-				err = k.configure(cfg)
+				err = k.applyConfig(cfg)
 			} else {
-				err = k.replace([]string{s})
+				err = k.replaceOwnerKeys([]string{s})
 			}
 			if err != nil {
 				t.Fatal(err)
@@ -66,13 +66,13 @@ func TestKeyringWritesOneAtATime(t *testing.T) {
 	var all sync.WaitGroup
 	for i := range 20 {
 		all.Go(func() {
-			if err := k.replace([]string{fmt.Sprint("key ", i)}); err != nil {
+			if err := k.replaceOwnerKeys([]string{fmt.Sprint("key ", i)}); err != nil {
 				t.Error(err)
 			}
 		})
 	}
 	all.Go(func() {
-		if err := k.configure(Config{SSHKeys: []string{"configured"}}); err != nil {
+		if err := k.applyConfig(Config{SSHKeys: []string{"configured"}}); err != nil {
 			t.Error(err)
 		}
 	})

@@ -1,16 +1,19 @@
-// Package guest is what runs inside a VM and how the host talks to it.
+// Package guest contains the agent that runs inside a VM, and the protocol between host and agent.
 //
-// The protocol half (this file, frame.go, wire.go, exec.go, mesh.go, host.go) builds everywhere; the
-// agent half (Linux only) is process 1 of every guest.
+// The protocol (this file, frame.go, wire.go, exec.go, mesh.go, host.go) builds on every platform.
+// The agent builds on Linux only.
 //
-// Guarantees: every frame and message is bounded before it is read; a Config
-// is applied as a whole or the agent reports why not; the agent reaps every
-// orphan; entrypoint output never blocks the entrypoint for longer than the
-// host takes to read a bounded buffer; what overflows is dropped and counted.
+// Guarantees:
+//   - The size of every frame and message is checked before it is read.
+//   - The agent applies a Config completely, or reports why it could not.
+//   - The agent reaps every orphan.
+//   - Output never blocks the entrypoint: the buffer is bounded, and drops and counts any overflow.
 //
-// Non-guarantees: the host is trusted by the guest (it owns its memory and
-// disk), but for who its peers on the mesh are (package mesh); exec streams are not resumable; log output that the guest produced
-// while no host listened is kept only up to LogBufferBytes.
+// Not guaranteed:
+//   - Protection from the host, which controls the guest's memory and disk. The guest verifies only
+//     who its mesh peers are (package mesh).
+//   - Exec streams cannot be resumed.
+//   - While no host reads the log, only the last LogBufferBytes are kept.
 package guest
 
 import (
@@ -36,13 +39,12 @@ const (
 	LogBufferBytes = 256 << 10
 	// StatusInterval is the longest silence of a live agent.
 	StatusInterval = 10 * time.Second
-	// ModuleList is the path in the base's modules cpio of the text file that
-	// names one .ko path per line in load order.
+	// ModuleList is a text file in the base's modules cpio, with one .ko path per line in load
+	// order.
 	ModuleList = "/lib/modules/load"
 )
 
-// Addresses of the user-mode network, fixed for every guest: each shim has a
-// network of its own.
+// Addresses of the user-mode network. All guests use the same, as each shim has its own network.
 const (
 	Address = "192.168.127.2"
 	Gateway = "192.168.127.1"
@@ -52,18 +54,16 @@ const (
 // DiskSerial is the virtio-blk serial of the writable disk.
 const DiskSerial = "disk"
 
-// VolumesSerial is that of the disk that has the volumes.
+// VolumesSerial is the virtio-blk serial of the volume disk.
 const VolumesSerial = "volumes"
 
 const layerSerial = "layer"
 
-// LayerSerial is the virtio-blk serial of layer i, 0 the topmost. Behind it may stand
-// what tells the layer from others, so that a guest sees when it boots from new ones:
-// see SerialOf.
+// LayerSerial returns the virtio-blk serial of layer i, where 0 is the topmost. See SerialOf.
 func LayerSerial(i int) string { return fmt.Sprintf(layerSerial+"%02d", i) }
 
-// SerialOf is LayerSerial with what the name of the layer's file says: 20 characters,
-// which is all that virtio-blk has room for.
+// SerialOf returns LayerSerial(i) followed by a hash of the layer's file name, so that a guest
+// notices when it boots from new layers. The result has 20 characters, the limit of virtio-blk.
 func SerialOf(i int, name string) string {
 	sum := sha256.Sum256([]byte(name))
 	return LayerSerial(i) + "." + hex.EncodeToString(sum[:6])

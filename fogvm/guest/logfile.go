@@ -9,25 +9,24 @@ import (
 	"os"
 	"sync"
 	"syscall"
+
+	"github.com/formthefog/formation/internal/wakeup"
 )
 
-// RotatingFile is an append-only log that keeps at most twice max bytes: PATH
-// and its predecessor PATH.1. Safe for several goroutines. What feeds it must be
-// drained whatever happens, or the program behind it blocks: so a write that
-// fails (the disk is full) loses its bytes and is no error, and the next that
-// succeeds says how many were lost.
+// RotatingFile is an append-only log of at most twice max bytes: PATH and its predecessor PATH.1.
+// It is safe for concurrent use. A write that fails, as on a full disk, drops its bytes and returns
+// no error, so the writing program never blocks. The next successful write logs how many were lost.
 type RotatingFile struct {
 	mu     sync.Mutex
 	path   string
 	max    int64
-	f      *os.File // nil after a rotation that failed, and when closed
+	f      *os.File // nil after a failed rotation, and after Close
 	size   int64
 	lost   int64
 	closed bool
 }
 
-// OpenRotatingFile opens or creates the file with mode 0640, as soon as the disk has
-// room for it.
+// OpenRotatingFile opens or creates the file with mode 0640. On a full disk, later writes retry.
 func OpenRotatingFile(path string, max int64) (*RotatingFile, error) {
 	r := &RotatingFile{path: path, max: max}
 	if err := r.open(); err != nil && !errors.Is(err, syscall.ENOSPC) {
@@ -50,8 +49,7 @@ func (r *RotatingFile) open() error {
 	return nil
 }
 
-// Write appends p, rotating first when p would go over the limit. The only
-// error is os.ErrClosed.
+// Write appends p, and rotates first if p would exceed the limit. The only error is os.ErrClosed.
 func (r *RotatingFile) Write(p []byte) (int, error) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -108,9 +106,9 @@ func (r *RotatingFile) Close() error {
 	return err
 }
 
-// ring is a bounded buffer between the entrypoint and the host: writers never
-// wait, and when the reader is slow the oldest bytes go.
-type ring struct {
+// outputBuffer buffers the entrypoint's output for the host. Writes never block: if the reader is
+// slow, the oldest bytes are dropped.
+type outputBuffer struct {
 	mu      sync.Mutex
 	buf     []byte
 	max     int
@@ -119,12 +117,14 @@ type ring struct {
 	tail    []byte // the last bytes ever written, for failure reasons
 }
 
-// tailBytes is enough for what a program says as it fails, a stack of calls included.
+// tailBytes is enough for the last messages of a failing program, including a stack trace.
 const tailBytes = 4 << 10
 
-func newRing(max int) *ring { return &ring{max: max, wake: make(chan struct{}, 1)} }
+func newOutputBuffer(max int) *outputBuffer {
+	return &outputBuffer{max: max, wake: make(chan struct{}, 1)}
+}
 
-func (r *ring) Write(p []byte) (int, error) {
+func (r *outputBuffer) Write(p []byte) (int, error) {
 	r.mu.Lock()
 	r.buf = append(r.buf, p...)
 	if over := len(r.buf) - r.max; over > 0 {
@@ -136,16 +136,12 @@ func (r *ring) Write(p []byte) (int, error) {
 		r.tail = append(r.tail[:0], r.tail[over:]...)
 	}
 	r.mu.Unlock()
-	select {
-	case r.wake <- struct{}{}:
-	default:
-	}
+	wakeup.Send(r.wake)
 	return len(p), nil
 }
 
-// copyTo moves everything written, and to be written, into w until ctx ends or
-// w fails.
-func (r *ring) copyTo(ctx context.Context, w io.Writer) error {
+// copyTo moves all buffered and future output to w, until ctx ends or w fails.
+func (r *outputBuffer) copyTo(ctx context.Context, w io.Writer) error {
 	for {
 		r.mu.Lock()
 		chunk, dropped := r.buf, r.dropped
@@ -175,8 +171,8 @@ func (r *ring) copyTo(ctx context.Context, w io.Writer) error {
 	}
 }
 
-// last returns the end of the output, for a reason; and forgets it.
-func (r *ring) last() string {
+// takeTail returns the last tailBytes of the output, and clears them.
+func (r *outputBuffer) takeTail() string {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	s := string(r.tail)

@@ -3,17 +3,17 @@ package guest
 import "testing"
 
 func TestReasonsHideSecrets(t *testing.T) {
-	v := &vault{
+	v := &secretStore{
 		secrets: []Secret{{Name: "key", Value: []byte("first line\nsecond line\n")}},
 		bundled: []string{"PORT=5432", "USER=hunter", "URL=postgres://app:hunter22@db/shop"},
 	}
-	app := &entrypoint{mask: v.maskSecrets}
+	app := &supervisor{mask: v.maskSecrets}
 	for output, want := range map[string]string{
 		"cannot reach postgres://app:hunter22@db/shop": "cannot reach ***",
 		"password hunter22 is wrong on 5432":           "password *** is wrong on 5432",
 		"bad key: second line":                         "bad key: ***",
 	} {
-		if got := app.reason(ending{code: 1, output: output}); got != "entrypoint exited with code 1: "+want {
+		if got := app.exitReason(runResult{code: 1, output: output}); got != "entrypoint exited with code 1: "+want {
 			t.Errorf("%q becomes %q", output, got)
 		}
 	}

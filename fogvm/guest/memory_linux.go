@@ -16,25 +16,24 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// memoryWatch learns from the kernel's log which programs it ended because the
-// machine was out of memory.
+// memoryWatch reads the out-of-memory kills from the kernel log.
 type memoryWatch struct {
-	total uint64                 // MEM, in bytes
-	kills func() (uint64, error) // how many programs the kernel has ended so far
-	said  func(text string)      // called at each
+	total      uint64                 // MEM, in bytes
+	countKills func() (uint64, error) // returns the number of kills so far
+	onKill     func(text string)      // called for each kill
 
-	mu    sync.Mutex
-	seen  uint64 // kills that were read of
-	last  string
-	at    time.Time
-	fresh chan struct{} // closed at the next kill
+	mu       sync.Mutex
+	seen     uint64 // kills read from the log
+	last     string
+	at       time.Time
+	nextKill chan struct{} // closed at the next kill
 }
 
 func newMemoryWatch(total uint64, kills func() (uint64, error), said func(string)) *memoryWatch {
-	return &memoryWatch{total: total, kills: kills, said: said, fresh: make(chan struct{})}
+	return &memoryWatch{total: total, countKills: kills, onKill: said, nextKill: make(chan struct{})}
 }
 
-// run reads the kernel's log, one record a read as /dev/kmsg gives it, until it ends.
+// run reads the kernel log until it ends. Each read must return one record, as /dev/kmsg does.
 func (m *memoryWatch) run(ctx context.Context, log io.ReadCloser) {
 	stop := context.AfterFunc(ctx, func() { log.Close() })
 	defer stop()
@@ -47,29 +46,28 @@ func (m *memoryWatch) run(ctx context.Context, log io.ReadCloser) {
 		if err != nil {
 			return
 		}
-		text, ok := outOfMemory(string(record[:n]), m.total)
+		text, ok := describeOOMKill(string(record[:n]), m.total)
 		if !ok {
 			continue
 		}
 		m.mu.Lock()
 		m.seen++
 		m.last, m.at = text, time.Now()
-		close(m.fresh)
-		m.fresh = make(chan struct{})
+		close(m.nextKill)
+		m.nextKill = make(chan struct{})
 		m.mu.Unlock()
-		m.said(text)
+		m.onKill(text)
 	}
 }
 
-// since is the latest kill since a moment; "" for none. The kernel counts a kill
-// before it carries it out and tells of it after, so a kill that is only counted
-// yet is waited for.
-func (m *memoryWatch) since(t time.Time) string {
+// awaitKillSince describes the latest kill since t, or returns "". The kernel counts a kill before
+// it logs it, so awaitKillSince waits for the log record of a counted kill.
+func (m *memoryWatch) awaitKillSince(t time.Time) string {
 	limit := time.After(2 * time.Second)
 	for {
-		n, err := m.kills()
+		n, err := m.countKills()
 		m.mu.Lock()
-		seen, last, at, fresh := m.seen, m.last, m.at, m.fresh
+		seen, last, at, fresh := m.seen, m.last, m.at, m.nextKill
 		m.mu.Unlock()
 		if err != nil || n <= seen {
 			if at.Before(t) {
@@ -85,8 +83,8 @@ func (m *memoryWatch) since(t time.Time) string {
 	}
 }
 
-// latest is the latest kill that was told of since a moment; "" for none.
-func (m *memoryWatch) latest(since time.Time) string {
+// lastKillSince is like awaitKillSince, but does not wait.
+func (m *memoryWatch) lastKillSince(since time.Time) string {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	if m.at.Before(since) {
@@ -95,9 +93,8 @@ func (m *memoryWatch) latest(since time.Time) string {
 	return m.last
 }
 
-// outOfMemory turns the kernel's line on a program that it has ended into one for
-// people.
-func outOfMemory(line string, total uint64) (text string, ok bool) {
+// describeOOMKill turns the kernel's log line about an out-of-memory kill into a reason.
+func describeOOMKill(line string, total uint64) (text string, ok bool) {
 	_, rest, ok := strings.Cut(line, "ut of memory: Killed process ")
 	if !ok {
 		return "", false
@@ -115,13 +112,12 @@ func outOfMemory(line string, total uint64) (text string, ok bool) {
 		}
 	}
 	if strings.Contains(line, "Memory cgroup") {
-		return fmt.Sprintf("out of memory: %s had %d MiB, all that its group may have", name, held>>20), true
+		return fmt.Sprintf("out of memory: %s used %d MiB, the limit of its cgroup", name, held>>20), true
 	}
-	return fmt.Sprintf("out of memory: %s had %d MiB of %d MiB; raise MEM", name, held>>20, total>>20), true
+	return fmt.Sprintf("out of memory: %s used %d MiB of %d MiB; raise MEM", name, held>>20, total>>20), true
 }
 
-// memoryKills is how many programs the kernel has ended for want of memory.
-func memoryKills() (uint64, error) {
+func countOOMKills() (uint64, error) {
 	data, err := os.ReadFile("/proc/vmstat")
 	if err != nil {
 		return 0, err
@@ -134,8 +130,8 @@ func memoryKills() (uint64, error) {
 	return strconv.ParseUint(string(n), 10, 64)
 }
 
-// installedMemory is what the machine has by its memory map, in whole MiB: the
-// kernel's own total leaves out what it takes itself.
+// installedMemory returns the VM's memory in bytes from its memory map, rounded up to whole MiB.
+// The kernel's own total omits the memory that the kernel uses.
 func installedMemory(iomem io.Reader) uint64 {
 	var sum uint64
 	lines := bufio.NewScanner(iomem)

@@ -13,12 +13,12 @@ const killedLine = "3,512,98765432,-;Out of memory: Killed process 99 (python3) 
 
 func TestOutOfMemory(t *testing.T) {
 	for line, want := range map[string]string{
-		killedLine: "out of memory: python3 had 168 MiB of 256 MiB; raise MEM",
-		"6,1,1,-;Memory cgroup out of memory: Killed process 7 (tmux: (x)) total-vm:10kB, anon-rss:2048kB, oom_score_adj:0": "out of memory: tmux: (x) had 2 MiB, all that its group may have",
+		killedLine: "out of memory: python3 used 168 MiB of 256 MiB; raise MEM",
+		"6,1,1,-;Memory cgroup out of memory: Killed process 7 (tmux: (x)) total-vm:10kB, anon-rss:2048kB, oom_score_adj:0": "out of memory: tmux: (x) used 2 MiB, the limit of its cgroup",
 		"6,1,1,-;oom_reaper: reaped process 99 (python3), now anon-rss:0kB":                                                 "",
 		"Out of memory: Killed process 99 (python3":                                                                         "",
 	} {
-		if got, ok := outOfMemory(line, 256<<20); got != want || ok != (want != "") {
+		if got, ok := describeOOMKill(line, 256<<20); got != want || ok != (want != "") {
 			t.Errorf("%s: %q", line, got)
 		}
 	}
@@ -48,7 +48,7 @@ func TestMemoryWatchWaitsForTheKernel(t *testing.T) {
 		m := newMemoryWatch(256<<20, func() (uint64, error) { return kills, nil }, func(text string) { said = text })
 		go m.run(t.Context(), log)
 		began := time.Now()
-		if got := m.since(began); got != "" || time.Since(began) > 0 {
+		if got := m.awaitKillSince(began); got != "" || time.Since(began) > 0 {
 			t.Errorf("%q after %s, with nothing killed", got, time.Since(began))
 		}
 		kills = 1
@@ -57,19 +57,19 @@ func TestMemoryWatchWaitsForTheKernel(t *testing.T) {
 			log.records <- "6,1,1,-;something else"
 			log.records <- killedLine
 		}()
-		if got := m.since(began); !strings.HasPrefix(got, "out of memory: python3 had") || time.Since(began) != 50*time.Millisecond {
+		if got := m.awaitKillSince(began); !strings.HasPrefix(got, "out of memory: python3 used") || time.Since(began) != 50*time.Millisecond {
 			t.Errorf("%q after %s", got, time.Since(began))
 		}
 		synctest.Wait()
-		if said != m.latest(began) || said == "" {
+		if said != m.lastKillSince(began) || said == "" {
 			t.Errorf("told %q", said)
 		}
 		time.Sleep(time.Second)
-		if got := m.since(time.Now()); got != "" {
+		if got := m.awaitKillSince(time.Now()); got != "" {
 			t.Errorf("a later run was ended by %q", got)
 		}
 		kills = 2 // and the log says nothing
-		if got := m.since(time.Now()); got != "out of memory; raise MEM" {
+		if got := m.awaitKillSince(time.Now()); got != "out of memory; raise MEM" {
 			t.Errorf("%q", got)
 		}
 		close(log.records)
@@ -77,7 +77,7 @@ func TestMemoryWatchWaitsForTheKernel(t *testing.T) {
 }
 
 func TestMemoryKills(t *testing.T) {
-	if _, err := memoryKills(); err != nil {
+	if _, err := countOOMKills(); err != nil {
 		t.Error(err)
 	}
 }
@@ -87,17 +87,17 @@ func TestDiskFault(t *testing.T) {
 		t.Skip("mounts a file system")
 	}
 	dir := t.TempDir()
-	if got := diskFault(dir, "disk", "DISK"); got != "" {
+	if got := describeFullDisk(dir, "disk", "DISK"); got != "" {
 		t.Errorf("with room: %q", got)
 	}
 	mountFor(t, "tmpfs", dir, "size=6m,nr_inodes=100")
-	if got := diskFault(dir, "disk", "DISK"); got != "" {
+	if got := describeFullDisk(dir, "disk", "DISK"); got != "" {
 		t.Errorf("with 6 MiB left: %q", got)
 	}
 	if err := os.WriteFile(dir+"/log", make([]byte, 3<<20), 0o600); err != nil {
 		t.Fatal(err)
 	}
-	if got := diskFault(dir, "disk", "DISK"); !strings.HasPrefix(got, "its disk is full (") || !strings.Contains(got, "larger DISK") {
+	if got := describeFullDisk(dir, "disk", "DISK"); !strings.HasPrefix(got, "its disk is full (") || !strings.Contains(got, "larger DISK") {
 		t.Errorf("with 3 MiB left: %q", got)
 	}
 }

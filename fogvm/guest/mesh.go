@@ -10,92 +10,90 @@ import (
 	"github.com/formthefog/formation/crdt/stmt"
 )
 
-// The mesh's datagrams leave and enter the guest by its NIC: to whoever is in
-// MeshVirtual, whom the host finds by a table of its own.
+// The guest sends and receives mesh datagrams on its network card, using addresses in MeshVirtual.
+// The host maps those addresses to the real peers.
 const (
 	// MeshPort is the UDP port at which the guest's WireGuard listens.
 	MeshPort = 51820
-	// MeshMTU is what the mesh carries over unknown paths.
+	// MeshMTU is small enough for paths with an unknown MTU.
 	MeshMTU = 1280
-	// MeshInterface is its name in the guest.
+	// MeshInterface is the name of the WireGuard interface in the guest.
 	MeshInterface = "wg0"
-	// MaxLocations is how many peers' places a guest is told.
+	// MaxLocations limits the number of peer locations that a guest receives.
 	MaxLocations = 1024
 )
 
-// MeshVirtual is where the guest's peers are as the guest sees it (RFC 2544: on
-// no network).
+// MeshVirtual contains the peers' endpoints as a guest sees them. No real network uses this range
+// (RFC 2544).
 var MeshVirtual = netip.MustParsePrefix("198.18.0.0/15")
 
-// MeshConfig is who the guest is on the mesh, beside Config.Instance and
-// Config.Slot. What a guest is told first stays so for the life of its disk.
+// MeshConfig is the guest's identity on the mesh, together with Config.Instance and Config.Slot.
+// The guest keeps the first identity that it receives for the life of its disk.
 type MeshConfig struct {
-	Network string   `json:"network"` // its name
+	Network string   `json:"network"` // the network's name
 	Root    stmt.Key `json:"root"`    // zero: an open network
 	Owner   stmt.Key `json:"owner"`
-	Node    stmt.Key `json:"node"` // that runs the guest
+	Node    stmt.Key `json:"node"` // the node that runs the guest
 
-	stmt.Settings // of the network
+	stmt.Settings // the network's settings
 }
 
-// Location is where a peer can be reached.
+// Location is the endpoint of a peer.
 type Location struct {
 	Key string         `json:"key"` // as Status.MeshKey
 	At  netip.AddrPort `json:"at"`  // in MeshVirtual
 }
 
-// Mesh makes the guest a peer on the mesh. Methods are called from several
-// goroutines; the others may come before Start.
+// Mesh makes the guest a peer on the mesh. Its methods are called concurrently, even before Start.
 type Mesh interface {
-	// Start joins as the configuration says. It returns at once with the public
-	// key, and works until ctx ends; problem is told, also later, what is wrong:
-	// "" when nothing is any more.
+	// Start joins the mesh, returns the public key at once, and keeps working until ctx ends. It
+	// calls problem whenever the current problem changes; "" means that there is none any more.
 	Start(ctx context.Context, cfg Config, problem func(string)) (key string, err error)
-	// Locate says where peers are, all that is known.
+	// Locate replaces the known locations of peers.
 	Locate(where []Location)
-	// Hear takes a stream of News until ctx or the stream ends.
+	// Hear reads updates from stream until ctx or the stream ends.
 	Hear(ctx context.Context, stream net.Conn) error
 }
 
-// MeshWaiter is a Mesh that can tell when it is usable.
+// MeshWaiter is a Mesh that can wait until it is usable.
 type MeshWaiter interface {
-	// Await returns when names are answered and the peers of the guest's project are connected.
-	// After a bounded time it returns an error that names the missing part.
+	// Await returns when names resolve and the peers of the guest's project are connected. After a
+	// timeout, it returns an error that names the missing part.
 	Await(ctx context.Context) error
 }
 
-// Bounds of one message of news.
+// Limits for one update message.
 const (
 	MaxNews      = 16 // statements
 	maxNewsBytes = MaxNews * stmt.MaxStatement
-	// MaxGone is how many statements one message says are gone, and MaxAgain how
-	// many a guest asks for again.
+	// MaxGone limits the removals in one message. MaxAgain limits the resends that a guest
+	// requests.
 	MaxGone  = 256
 	MaxAgain = 256
 )
 
-// News is signed statements that the guest looks at by itself: it takes nothing
-// from its host's word. A round is all that there is now, or what has come and gone
-// since the round before it on the same stream; what was claimed and is no part of
-// what there is does not count any more.
+// News is one message with signed statements, which the guest verifies without trusting its host.
+// Messages form rounds. A round has either the full set of statements, or the additions and
+// removals since the previous round on the same stream. Claims outside the current set no longer
+// count.
 type News struct {
 	Statements [][]byte `json:"statements,omitempty"`
-	Gone       []Name   `json:"gone,omitempty"`  // in a round that is Since
-	End        bool     `json:"end,omitempty"`   // of the round
-	Since      bool     `json:"since,omitempty"` // with End: it was what has changed
+	Gone       []Name   `json:"gone,omitempty"`  // removals, in an incremental round
+	End        bool     `json:"end,omitempty"`   // ends the round
+	Since      bool     `json:"since,omitempty"` // with End: the round was incremental
 }
 
 // MeshReport is the guest's answer to a round.
 type MeshReport struct {
 	Peers   int    `json:"peers"`
-	Held    int    `json:"held"`              // statements
+	Held    int    `json:"held"`              // number of stored statements
 	Refused uint64 `json:"refused,omitempty"` // since the guest booted
-	Problem string `json:"problem,omitempty"` // the latest reason; as Status.Reason
-	// Sum is over the names of what there is, as the guest was told; zero: it is to
-	// be told all in each round. Again are those of it that the guest does not hold.
+	Problem string `json:"problem,omitempty"` // the latest refusal; bounded like Status.Reason
+	// Sum is the hash of the set that the guest has received; zero requests the full set in each
+	// round. Again lists the statements of that set that the guest has not stored.
 	Sum   Name   `json:"sum,omitzero"`
 	Again []Name `json:"again,omitempty"`
-	All   bool   `json:"all,omitempty"` // there are more of those, or more than the guest remembers
+	All   bool   `json:"all,omitempty"` // Again would be too long, or the set is too large to track
 }
 
 // WriteNews writes one message.
@@ -112,7 +110,7 @@ func ReadNews(r io.Reader) (News, error) {
 		size += len(raw)
 	}
 	if len(n.Statements) > MaxNews || size > maxNewsBytes || len(n.Gone) > MaxGone || n.Since && !n.End {
-		return News{}, fmt.Errorf("%w: news of %d statements, %d bytes, %d gone", ErrFrame, len(n.Statements), size, len(n.Gone))
+		return News{}, fmt.Errorf("%w: mesh update with %d statements, %d bytes, %d removals", ErrFrame, len(n.Statements), size, len(n.Gone))
 	}
 	return n, nil
 }
@@ -123,14 +121,14 @@ func WriteMeshReport(w io.Writer, m MeshReport) error {
 	return writeJSON(w, m)
 }
 
-// ReadMeshReport reads one message; it is the guest's word, and bounded.
+// ReadMeshReport reads one message from the untrusted guest, and enforces its limits.
 func ReadMeshReport(r io.Reader) (MeshReport, error) {
 	var m MeshReport
 	if err := readJSON(r, &m); err != nil {
 		return MeshReport{}, err
 	}
 	if len(m.Again) > MaxAgain {
-		return MeshReport{}, fmt.Errorf("%w: %d statements again", ErrFrame, len(m.Again))
+		return MeshReport{}, fmt.Errorf("%w: the guest requests %d statements again", ErrFrame, len(m.Again))
 	}
 	m.Problem = ClipReason(m.Problem)
 	return m, nil

@@ -13,7 +13,7 @@ func TestRoundsOfNews(t *testing.T) {
 	host, agent := net.Pipe()
 	defer host.Close()
 	defer agent.Close()
-	go (&echoGuest{}).news(t.Context(), agent)
+	go (&echoGuest{}).serveMesh(t.Context(), agent)
 	for i, n := range []int{0, 1, MaxNews, 3*MaxNews + 1} {
 		statements := make([][]byte, n)
 		for i := range statements {

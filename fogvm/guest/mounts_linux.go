@@ -15,7 +15,7 @@ import (
 	"github.com/formthefog/formation/store/run"
 )
 
-// mountVolume is the kind of a mount that shows a volume again below another mount.
+// mountVolume is the kind of mount that makes a volume visible again below another mount.
 const mountVolume = "volume"
 
 // orderMounts lists the mounts and the volumes that they would hide, parents first.
@@ -79,8 +79,7 @@ func applyMount(m run.Mount, user account) error {
 	return unix.Mount(m.Source, m.Path, "", unix.MS_BIND, "")
 }
 
-// chownTreeOnce gives a tree to a user other than root. The top comes last and marks the
-// work as done.
+// chownTreeOnce gives a tree to a user other than root. It changes top last, to mark the work done.
 func chownTreeOnce(top string, user account) error {
 	var st unix.Stat_t
 	if err := unix.Stat(top, &st); err != nil || user.UID == 0 || int(st.Uid) == user.UID {
@@ -116,7 +115,7 @@ func makeBindTarget(source, target string) error {
 	return os.WriteFile(target, nil, 0o644)
 }
 
-// revealArguments fills in the arguments that travel as secret variables.
+// revealArguments fills in the arguments that were sent as secret variables.
 func (c *Config) revealArguments(env []string) (err error) {
 	if c.Entrypoint, err = run.RevealArguments(c.Entrypoint, env); err != nil || c.Health == nil {
 		return err

@@ -8,27 +8,25 @@ import (
 	"slices"
 )
 
-// newLayers prepares a disk for the layers that the guest boots from, when they are
-// others than at the last boot. disk has the root's changes in its folder upper, which
-// is not mounted yet.
+// adaptToNewLayers removes compiled Python files from the disk if the layers have changed since the
+// last boot. The overlay must not be mounted yet.
 //
-// Python trusts a compiled file as long as the size and the time of its source are those
-// noted in it. All files of a pack have one time, so a program changed within the same
-// size would go on running as it was. Compiled files are made again when they are missing.
-func newLayers(disk string, lowers []string, layers string) error {
+// Python trusts a compiled file while the size and time of its source are unchanged. All files of a
+// pack have the same time, so an edit that keeps the size would run the old code.
+func adaptToNewLayers(disk string, lowers []string, layers string) error {
 	mark := filepath.Join(disk, "layers")
 	if old, err := os.ReadFile(mark); err == nil && string(old) == layers {
 		return nil
 	}
-	if err := dropCompiled(filepath.Join(disk, "upper"), lowers, "."); err != nil {
+	if err := removePythonCaches(filepath.Join(disk, "upper"), lowers, "."); err != nil {
 		return err
 	}
 	return replaceFile(mark, layers, 0o600)
 }
 
-// dropCompiled removes the compiled Python files below a folder of the changes. Only
-// folders that a layer has too are looked into: sources in others are no layer's.
-func dropCompiled(upper string, lowers []string, folder string) error {
+// removePythonCaches removes the compiled Python files below a folder of upper. It enters only
+// folders that also exist in a layer, because sources elsewhere do not come from a layer.
+func removePythonCaches(upper string, lowers []string, folder string) error {
 	entries, err := os.ReadDir(filepath.Join(upper, folder))
 	if err != nil {
 		return err
@@ -41,7 +39,7 @@ func dropCompiled(upper string, lowers []string, folder string) error {
 		case e.Name() == "__pycache__":
 			errs = append(errs, os.RemoveAll(filepath.Join(upper, path)))
 		case slices.ContainsFunc(lowers, func(lower string) bool { return isFolder(filepath.Join(lower, path)) }):
-			errs = append(errs, dropCompiled(upper, lowers, path))
+			errs = append(errs, removePythonCaches(upper, lowers, path))
 		}
 	}
 	return errors.Join(errs...)
@@ -52,7 +50,7 @@ func isFolder(path string) bool {
 	return err == nil && info.IsDir()
 }
 
-// replaceFile replaces path, also where it is a symlink.
+// replaceFile atomically replaces path, even if it is a symlink.
 func replaceFile(path, content string, mode fs.FileMode) error {
 	if err := os.MkdirAll(filepath.Dir(path), 0o755); err != nil {
 		return err

@@ -50,7 +50,7 @@ func TestCompiledFilesOfOtherLayers(t *testing.T) {
 	}
 	boot := func(layers string) []string {
 		t.Helper()
-		if err := newLayers(disk, []string{layer, base}, layers); err != nil {
+		if err := adaptToNewLayers(disk, []string{layer, base}, layers); err != nil {
 			t.Fatal(err)
 		}
 		return filesIn(t, upper)
@@ -71,14 +71,14 @@ func TestCompiledFilesOfOtherLayers(t *testing.T) {
 // /tmp is empty at each start, whatever was made of it; /var/tmp is not.
 func TestTemporaryFilesGo(t *testing.T) {
 	upper := t.TempDir()
-	if err := emptyTemporary(upper); err != nil {
+	if err := emptyTmp(upper); err != nil {
 		t.Errorf("nothing was ever written: %v", err)
 	}
 	makeFiles(t, filepath.Join(upper, "tmp/app.lock"), filepath.Join(upper, "tmp/.X11-unix/X0"), filepath.Join(upper, "var/tmp/kept"))
 	if err := os.Chmod(filepath.Join(upper, "tmp"), fs.ModeSticky|0o777); err != nil {
 		t.Fatal(err)
 	}
-	if err := emptyTemporary(upper); err != nil {
+	if err := emptyTmp(upper); err != nil {
 		t.Fatal(err)
 	}
 	if got := filesIn(t, upper); !slices.Equal(got, []string{"var/tmp/kept"}) {
@@ -94,7 +94,7 @@ func TestTemporaryFilesGo(t *testing.T) {
 	if err := os.Symlink("var/tmp", filepath.Join(upper, "tmp")); err != nil {
 		t.Fatal(err)
 	}
-	if err := emptyTemporary(upper); err != nil {
+	if err := emptyTmp(upper); err != nil {
 		t.Fatal(err)
 	}
 	if _, err := os.Stat(filepath.Join(upper, "var/tmp/kept")); err != nil {
@@ -134,12 +134,12 @@ func TestFileThatIsThereIsNotWritten(t *testing.T) {
 
 func TestDiskUseIsChecked(t *testing.T) {
 	for _, c := range []struct{ size, free, used uint64 }{{1000, 1000, 0}, {1000, 999, 10}, {1000, 0, 1000}, {1000, 2000, 0}, {10, 3, 7}, {0, 0, 0}} {
-		if got := newDiskUse(c.size, c.free); got != (DiskUse{c.size, c.used}) || got.checked() != got {
+		if got := newDiskUse(c.size, c.free); got != (DiskUse{c.size, c.used}) || got.sanitized() != got {
 			t.Errorf("%d of %d free: %+v", c.free, c.size, got)
 		}
 	}
 	for _, bad := range []DiskUse{{10, 11}, {1 << 60, 5}} {
-		if got := bad.checked(); got != (DiskUse{}) {
+		if got := bad.sanitized(); got != (DiskUse{}) {
 			t.Errorf("%+v is believed: %+v", bad, got)
 		}
 	}

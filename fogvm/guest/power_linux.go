@@ -14,9 +14,9 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// signals carries out what a classic init does at signals. The others are
-// caught too: Go's default would end process 1, and the kernel with it.
-func (a *agent) signals(ctx context.Context) {
+// handleSignals reacts to signals as a classic init does. It also catches the other fatal signals:
+// Go's default would end process 1, and so panic the kernel.
+func (a *agent) handleSignals(ctx context.Context) {
 	got := make(chan os.Signal, 4)
 	signal.Notify(got, syscall.SIGINT, syscall.SIGTERM, syscall.SIGUSR1, syscall.SIGUSR2, syscall.SIGPWR,
 		syscall.SIGHUP, syscall.SIGQUIT, syscall.SIGALRM, syscall.SIGVTALRM, syscall.SIGXCPU, syscall.SIGXFSZ, syscall.SIGIO)
@@ -39,9 +39,8 @@ func (a *agent) signals(ctx context.Context) {
 	}
 }
 
-// watchPowerButton calls pressed at each press of the ACPI power button, which
-// the kernel shows as an input device (modules button and evdev). Without the
-// device the host's control message is the only orderly way to stop.
+// watchPowerButton calls pressed for each press of the ACPI power button, an input device (modules
+// button and evdev). Without that device, only the host's control message stops the VM cleanly.
 func watchPowerButton(ctx context.Context, pressed func()) {
 	names, err := filepath.Glob("/sys/class/input/event*/device/name")
 	if err != nil {
@@ -80,8 +79,7 @@ func readPowerKey(f *os.File, pressed func()) {
 	}
 }
 
-// endAllProcesses ends everything but process 1 (which signals sent to -1
-// spare): SIGTERM, and SIGKILL when something is left after the grace time.
+// endAllProcesses sends SIGTERM to all processes except process 1, and SIGKILL after grace.
 func endAllProcesses(grace time.Duration) {
 	_ = unix.Kill(-1, unix.SIGTERM)
 	if waitNoChildren(grace) {
@@ -91,8 +89,7 @@ func endAllProcesses(grace time.Duration) {
 	waitNoChildren(time.Second)
 }
 
-// waitNoChildren waits until process 1 has no children: everything else in the
-// guest is its descendant, and orphans become its children.
+// waitNoChildren waits until process 1 has no children, which means that no other process runs.
 func waitNoChildren(limit time.Duration) bool {
 	deadline := time.Now().Add(limit)
 	for time.Now().Before(deadline) {
@@ -107,7 +104,7 @@ func waitNoChildren(limit time.Duration) bool {
 	return false
 }
 
-// powerOff ends the machine; it only returns when the kernel refuses.
+// powerOff powers the VM off or reboots it. It returns only if the kernel refuses.
 func powerOff(p Power) error {
 	unix.Sync()
 	how := unix.LINUX_REBOOT_CMD_POWER_OFF

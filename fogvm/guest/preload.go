@@ -6,7 +6,7 @@ import (
 	"strings"
 )
 
-// Preload is what a template of a pack does before it is saved: it mounts the layers, and
+// Preload is the work of a pack's template before it is saved. The agent mounts the layers, and
 // reads the files that a start is likely to need. It runs none of the pack's programs.
 type Preload struct {
 	// Programs are read first, with their libraries: absolute paths, or names on the usual PATH.
@@ -16,19 +16,19 @@ type Preload struct {
 	// Folders are read next, and then the layers above the base, the topmost first.
 	Folders []string `json:"folders"`
 	Modules []string `json:"modules,omitempty"` // are loaded into the kernel
-	Bytes   int64    `json:"bytes"`             // that it reads at most
+	Bytes   int64    `json:"bytes"`             // limit for the bytes read
 }
 
-// maxPreload bounds the time that a template of a large pack takes to make.
+// maxPreload, in bytes, limits the time that it takes to create the template of a large pack.
 const maxPreload = 256 << 20
 
-// PreloadFor is the Preload of a guest with that configuration and that much memory.
+// PreloadFor returns the Preload for a guest with this configuration and memory size in bytes.
 func PreloadFor(cfg Config, memory uint64) Preload {
 	p := Preload{Bytes: int64(min(memory/4, maxPreload)), Programs: []string{"sh", "sshd"},
 		Folders: []string{"/etc", "/usr/lib/tmpfiles.d", "/lib/systemd/system"}}
 	const enough, longest = 8, 255
 	if cfg.Image != "" {
-		p.Programs = []string{"sh", "bash", "env"} // for the script that most entrypoints are
+		p.Programs = []string{"sh", "bash", "env"} // most entrypoints are scripts
 		for _, v := range cfg.Env {
 			if v.Key == "PATH" && len(v.Value) <= enough*longest {
 				p.Path = v.Value
@@ -54,7 +54,7 @@ func PreloadFor(cfg Config, memory uint64) Preload {
 	return p
 }
 
-// moduleFiles lists the files that a module needs by a modules.dep, in the order of loading.
+// moduleFiles returns the files that a module needs, in load order, from the text of modules.dep.
 func moduleFiles(dependencies, module string) []string {
 	for line := range strings.Lines(dependencies) {
 		if file, needs, _ := strings.Cut(line, ":"); path.Base(file) == module+".ko" {

@@ -16,9 +16,9 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// preload carries p out, and returns the layers as it has mounted them.
-func preload(p Preload) (layers layerMounts, err error) {
-	found, err := waitDisks("/sys", 0, time.Minute)
+// runPreload executes p, and returns the layers that it has mounted.
+func runPreload(p Preload) (layers layerMounts, err error) {
+	found, err := waitForDisks("/sys", 0, time.Minute)
 	if err == nil {
 		err = removePlaceholders(found)
 	}
@@ -37,14 +37,14 @@ func preload(p Preload) (layers layerMounts, err error) {
 		preloadFrom(layers.root, p.Bytes, func(r *preloader) { r.readAll(p, layers.root[:len(layers.root)-system]) }),
 		preloadFrom(base, 0, func(r *preloader) {
 			for _, module := range p.Modules {
-				r.module(module)
+				r.loadModule(module)
 			}
 		}),
 	)
 }
 
-// preloadFrom stacks layers while read runs. The kernel caches files by their layer, so they
-// stay cached afterwards.
+// preloadFrom mounts the layers as one tree while read runs. The kernel caches files per layer, so
+// they stay cached afterwards.
 func preloadFrom(layers []string, bytes int64, read func(*preloader)) error {
 	const merged = "/preload"
 	if err := mountReadOnly(layers, merged); err != nil {
@@ -58,8 +58,8 @@ func preloadFrom(layers []string, bytes int64, read func(*preloader)) error {
 	return errors.Join(root.Close(), unix.Unmount(merged, 0))
 }
 
-// preloader reads files of a root into the kernel's cache. It skips a file that it cannot
-// read or load: the guest meets the same error if it needs that file, and reports it then.
+// preloader reads files of a root into the page cache. It skips a file that it cannot read or load:
+// if the guest needs that file, it gets the same error later and reports it then.
 type preloader struct {
 	root *os.File
 	left int64           // bytes that may still be read
@@ -72,29 +72,29 @@ func newPreloader(root *os.File, bytes int64) *preloader {
 
 var (
 	libraryPath = []string{"/lib/x86_64-linux-gnu", "/usr/lib/x86_64-linux-gnu", "/usr/lib/x86_64-linux-gnu/systemd", "/usr/local/lib", "/usr/lib", "/lib"}
-	// idleFolders have nothing that a start needs.
-	idleFolders = []string{"/usr/share/doc", "/usr/share/man", "/usr/share/info", "/usr/share/locale", "/usr/include",
+	// skippedFolders contain nothing that a start needs.
+	skippedFolders = []string{"/usr/share/doc", "/usr/share/man", "/usr/share/info", "/usr/share/locale", "/usr/include",
 		"/usr/lib/modules", "/lib/modules", "/var/lib/dpkg", "/var/lib/apt", "/var/cache", "/var/log"}
 )
 
-// entryCost is what a file or folder takes of the memory beside its content, about.
+// entryCost is the approximate memory in bytes for a cached file or folder, without its content.
 const entryCost = 4 << 10
 
-// readAll reads what p names, and then the files of these layers.
+// readAll reads the programs and folders of p, and then the files of the layers.
 func (r *preloader) readAll(p Preload, layers []string) {
 	for _, name := range p.Programs {
-		r.program(name, filepath.SplitList(cmp.Or(p.Path, defaultPath)))
+		r.readProgram(name, filepath.SplitList(cmp.Or(p.Path, defaultPath)))
 	}
 	for _, folder := range p.Folders {
-		r.folder(r.root.Name(), folder)
+		r.readFolder(r.root.Name(), folder)
 	}
 	for _, layer := range layers {
-		r.folder(layer, "/")
+		r.readFolder(layer, "/")
 	}
 }
 
-// open follows links as the guest will, and gives only regular files.
-func (r *preloader) open(name string) (f *os.File, size int64, ok bool) {
+// openFile opens a regular file, and resolves links inside the root.
+func (r *preloader) openFile(name string) (f *os.File, size int64, ok bool) {
 	fd, err := unix.Openat2(int(r.root.Fd()), name, &unix.OpenHow{Flags: unix.O_RDONLY | unix.O_NONBLOCK | unix.O_CLOEXEC, Resolve: unix.RESOLVE_IN_ROOT})
 	if err != nil {
 		return nil, 0, false
@@ -108,13 +108,13 @@ func (r *preloader) open(name string) (f *os.File, size int64, ok bool) {
 	return f, info.Size(), true
 }
 
-// file reads a file once, if it fits, and says whether this call did.
-func (r *preloader) file(name string) bool {
+// readFile reads a file once, if it fits the budget. It reports whether this call read the file.
+func (r *preloader) readFile(name string) bool {
 	if _, tried := r.seen[name]; tried {
 		return false
 	}
 	r.seen[name] = false
-	f, size, ok := r.open(name)
+	f, size, ok := r.openFile(name)
 	if !ok {
 		return false
 	}
@@ -128,17 +128,16 @@ func (r *preloader) file(name string) bool {
 	return err == nil
 }
 
-// program reads a program or a library from the first of these folders that has it, and
-// the libraries that it needs.
-func (r *preloader) program(name string, folders []string) {
+// readProgram reads a program or library from the first folder that has it, and then its libraries.
+func (r *preloader) readProgram(name string, folders []string) {
 	if path.IsAbs(name) {
 		folders = []string{"/"}
 	}
 	for _, folder := range folders {
 		at := path.Join(folder, name)
-		if r.file(at) {
-			for _, library := range r.libraries(at) {
-				r.program(library, libraryPath)
+		if r.readFile(at) {
+			for _, library := range r.importedLibraries(at) {
+				r.readProgram(library, libraryPath)
 			}
 		}
 		if r.seen[at] {
@@ -147,8 +146,8 @@ func (r *preloader) program(name string, folders []string) {
 	}
 }
 
-func (r *preloader) libraries(name string) []string {
-	f, _, ok := r.open(name)
+func (r *preloader) importedLibraries(name string) []string {
+	f, _, ok := r.openFile(name)
 	if !ok {
 		return nil
 	}
@@ -164,8 +163,8 @@ func (r *preloader) libraries(name string) []string {
 	return libraries
 }
 
-// folder reads those files of the root that a tree has below that folder.
-func (r *preloader) folder(tree, folder string) {
+// readFolder reads from the root each file that tree has below folder.
+func (r *preloader) readFolder(tree, folder string) {
 	entries, err := os.ReadDir(filepath.Join(tree, folder))
 	if err != nil {
 		return
@@ -175,18 +174,18 @@ func (r *preloader) folder(tree, folder string) {
 			return
 		}
 		switch name := path.Join(folder, e.Name()); {
-		case e.IsDir() && !slices.Contains(idleFolders, name):
-			r.folder(tree, name)
+		case e.IsDir() && !slices.Contains(skippedFolders, name):
+			r.readFolder(tree, name)
 		case e.Type().IsRegular():
-			r.file(name)
+			r.readFile(name)
 		}
 	}
 }
 
-// module loads a module of the root's, and those that it needs.
-func (r *preloader) module(name string) {
+// loadModule loads a kernel module of the root, with its dependencies.
+func (r *preloader) loadModule(name string) {
 	folder := path.Join("/lib/modules", kernelRelease())
-	list, _, ok := r.open(path.Join(folder, "modules.dep"))
+	list, _, ok := r.openFile(path.Join(folder, "modules.dep"))
 	if !ok {
 		return
 	}
@@ -196,7 +195,7 @@ func (r *preloader) module(name string) {
 		return
 	}
 	for _, file := range moduleFiles(string(dependencies), name) {
-		f, _, ok := r.open(path.Join(folder, file))
+		f, _, ok := r.openFile(path.Join(folder, file))
 		if !ok {
 			return
 		}
@@ -208,8 +207,8 @@ func (r *preloader) module(name string) {
 	}
 }
 
-// removePlaceholders takes the empty disks off the bus that stand for the writable ones. They
-// have kept the first names free, so /dev/vda is the same disk as after a boot.
+// removePlaceholders unplugs the empty disks that stand in for the writable ones. They reserve the
+// first device names, so that /dev/vda is the same disk as after a normal boot.
 func removePlaceholders(found map[string]string) error {
 	for _, serial := range []string{DiskSerial, VolumesSerial} {
 		if device := found[serial]; device != "" {

@@ -16,9 +16,9 @@ import (
 	"time"
 )
 
-// processes starts children and reaps everything: as process 1 the agent
-// inherits every orphan, and a reaper beside os/exec would steal each other's
-// exit statuses. So nothing in the agent uses os/exec.
+// processes starts children and reaps all of them, including the orphans that process 1 inherits.
+// The agent must not use os/exec: that package and this reaper would steal each other's exit
+// statuses.
 type processes struct {
 	mu      sync.Mutex
 	waiting map[int]chan syscall.WaitStatus
@@ -32,7 +32,7 @@ func (p *processes) run(ctx context.Context) {
 	signal.Notify(sigs, syscall.SIGCHLD)
 	defer signal.Stop(sigs)
 	for {
-		p.reap()
+		p.reapChildren()
 		select {
 		case <-ctx.Done():
 			return
@@ -41,10 +41,9 @@ func (p *processes) run(ctx context.Context) {
 	}
 }
 
-func (p *processes) reap() {
+func (p *processes) reapChildren() {
 	for {
-		// The lock is held from fork to registration (see start), so a status
-		// collected here always finds its owner.
+		// start keeps the lock from fork to registration, so every status here finds its receiver.
 		p.mu.Lock()
 		var status syscall.WaitStatus
 		pid, err := syscall.Wait4(-1, &status, syscall.WNOHANG, nil)
@@ -64,7 +63,7 @@ func (p *processes) reap() {
 	}
 }
 
-// command describes a child.
+// command describes a child process.
 type command struct {
 	argv []string
 	env  []string
@@ -74,16 +73,15 @@ type command struct {
 	files []*os.File
 	// tty makes descriptor 0 the controlling terminal.
 	tty bool
-	// group is the control group it starts in; nil: that of its parent.
-	group *group
+	// group is the control group to start in; nil means the parent's.
+	group *cgroup
 	// image is set for the programs of a container image.
 	image bool
-	// namespaces are flags of clone(2) for the namespaces that it gets of its own.
+	// namespaces are the clone(2) flags for new namespaces.
 	namespaces uintptr
 }
 
-// start runs c in a session of its own. The channel delivers the exit status
-// once.
+// start runs c in a new session. The channel delivers the exit status once.
 func (p *processes) start(c command) (pid int, exited <-chan syscall.WaitStatus, err error) {
 	path, err := lookPath(c.argv[0], c.env, c.dir)
 	if err != nil {
@@ -91,7 +89,7 @@ func (p *processes) start(c command) (pid int, exited <-chan syscall.WaitStatus,
 	}
 	fds := make([]uintptr, len(c.files))
 	for i, f := range c.files {
-		if err := givePipe(f, c); err != nil {
+		if err := grantPipeAccess(f, c); err != nil {
 			return 0, nil, fmt.Errorf("start %s: %w", c.argv[0], err)
 		}
 		fds[i] = f.Fd()
@@ -126,15 +124,14 @@ func (p *processes) start(c command) (pid int, exited <-chan syscall.WaitStatus,
 	return pid, ch, nil
 }
 
-// givePipe lets a program open its output anew, as /dev/stdout: that takes the
-// rights to the pipe.
-func givePipe(f *os.File, c command) error {
+// grantPipeAccess gives a program the permission to reopen its output pipe, as /dev/stdout.
+func grantPipeAccess(f *os.File, c command) error {
 	info, err := f.Stat()
 	switch {
 	case err != nil || info.Mode()&os.ModeNamedPipe == 0:
 		return err
 	case c.image && !filepath.IsAbs(f.Name()):
-		// The program may change its user, as by gosu. Others cannot reach a pipe without a name.
+		// The program may change its user, as with gosu. Other users cannot reach an unnamed pipe.
 		return f.Chmod(0o666)
 	case c.as.UID == os.Getuid():
 		return nil
@@ -142,9 +139,9 @@ func givePipe(f *os.File, c command) error {
 	return f.Chown(c.as.UID, c.as.GID)
 }
 
-// output runs c to its end or the context's, without input, and gives the last that it
-// and its children say. What they leave running is ended.
-func (p *processes) output(ctx context.Context, c command) (said string, code int, err error) {
+// runForOutput runs c without input until it exits or ctx ends, and then kills its process group.
+// It returns the end of the output of c and its children.
+func (p *processes) runForOutput(ctx context.Context, c command) (said string, code int, err error) {
 	r, w, err := os.Pipe()
 	if err != nil {
 		return "", 0, err
@@ -161,7 +158,7 @@ func (p *processes) output(ctx context.Context, c command) (said string, code in
 	}
 	stop := context.AfterFunc(ctx, func() { killGroup(pid, syscall.SIGKILL) })
 	defer stop()
-	tail, copied := newRing(tailBytes), make(chan struct{})
+	tail, copied := newOutputBuffer(tailBytes), make(chan struct{})
 	go func() {
 		defer close(copied)
 		_, _ = io.Copy(tail, r) // ends when r is closed on return
@@ -170,14 +167,14 @@ func (p *processes) output(ctx context.Context, c command) (said string, code in
 	killGroup(pid, syscall.SIGKILL)
 	select {
 	case <-copied:
-	case <-time.After(200 * time.Millisecond): // somebody who left the group has the pipe
+	case <-time.After(200 * time.Millisecond): // a process that left the group has the pipe open
 	}
-	return tail.last(), code, ctx.Err()
+	return tail.takeTail(), code, ctx.Err()
 }
 
-// adopt is told the end of an orphan that has become this process's child, once; ok
-// is false when it is none, or known already.
-func (p *processes) adopt(pid int) (exited <-chan syscall.WaitStatus, ok bool) {
+// watchOrphan returns a channel that delivers the exit status of an inherited child once. ok is
+// false if pid is not a child of this process, or is already watched.
+func (p *processes) watchOrphan(pid int) (exited <-chan syscall.WaitStatus, ok bool) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	if _, known := p.waiting[pid]; known || parentOf(pid) != os.Getpid() {
@@ -188,13 +185,13 @@ func (p *processes) adopt(pid int) (exited <-chan syscall.WaitStatus, ok bool) {
 	return ch, true
 }
 
-// parentOf is the parent of a process; 0 when it is gone.
+// parentOf returns the parent PID of a process, or 0 if the process is gone.
 func parentOf(pid int) int {
 	data, err := os.ReadFile("/proc/" + strconv.Itoa(pid) + "/stat")
 	if err != nil {
 		return 0
 	}
-	// The name before may hold anything, brackets and blanks too.
+	// The process name before these fields may contain parentheses and spaces.
 	var state string
 	var parent int
 	if _, err := fmt.Sscan(string(data[bytes.LastIndexByte(data, ')')+1:]), &state, &parent); err != nil {

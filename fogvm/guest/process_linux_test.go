@@ -57,7 +57,7 @@ func supervise(t *testing.T, policy string, argv []string, stop func(last appEve
 }
 
 // superviseIn does it in a control group.
-func superviseIn(t *testing.T, in *group, policy string, argv []string, stop func(last appEvent, output string) bool, with ...func(*entrypoint)) (events []appEvent, output string) {
+func superviseIn(t *testing.T, in *cgroup, policy string, argv []string, stop func(last appEvent, output string) bool, with ...func(*supervisor)) (events []appEvent, output string) {
 	t.Helper()
 	ctx, cancel := context.WithTimeout(t.Context(), 20*time.Second)
 	defer cancel()
@@ -66,7 +66,7 @@ func superviseIn(t *testing.T, in *group, policy string, argv []string, stop fun
 	defer end()
 	var out lockedBuffer
 	var mu sync.Mutex
-	e := &entrypoint{procs: procs, policy: policy, env: func() []string { return []string{"PATH=" + defaultPath} }, out: &out, tail: newRing(tailBytes),
+	e := &supervisor{procs: procs, policy: policy, env: func() []string { return []string{"PATH=" + defaultPath} }, out: &out, tail: newOutputBuffer(tailBytes),
 		cmd: command{argv: argv, dir: "/", as: me(), group: in},
 		report: func(ev appEvent) {
 			mu.Lock()
@@ -123,7 +123,7 @@ func TestSupervise(t *testing.T) {
 	})
 	t.Run("a signal", func(t *testing.T) {
 		events, _ := supervise(t, RestartNever, []string{"sh", "-c", "kill -9 $$"}, nil)
-		if last := events[len(events)-1]; !strings.Contains(last.reason, "ended by signal 9") {
+		if last := events[len(events)-1]; !strings.Contains(last.reason, "killed by signal 9") {
 			t.Errorf("%+v", events)
 		}
 	})
@@ -137,7 +137,7 @@ func TestSupervise(t *testing.T) {
 		// PostgreSQL waits for its clients on SIGTERM, and ends at once on SIGINT.
 		argv := []string{"sh", "-c", "trap 'echo interrupted; exit' INT; trap 'echo waits' TERM; echo up; while :; do sleep 0.01; done"}
 		up := func(_ appEvent, output string) bool { return strings.Contains(output, "up") }
-		_, out := superviseIn(t, nil, RestartAlways, argv, up, func(e *entrypoint) { e.stop = syscall.SIGINT })
+		_, out := superviseIn(t, nil, RestartAlways, argv, up, func(e *supervisor) { e.stopSignal = syscall.SIGINT })
 		if out != "up\ninterrupted\n" {
 			t.Errorf("it said %q", out)
 		}
@@ -194,15 +194,15 @@ func TestOutputOfAProgram(t *testing.T) {
 	sh := func(script string) command {
 		return command{argv: []string{"/bin/sh", "-c", script}, env: []string{"PATH=" + defaultPath}, dir: "/", as: me()}
 	}
-	if said, code, err := p.output(t.Context(), sh("echo three; sleep 600 & exit 3")); strings.TrimSpace(said) != "three" || code != 3 || err != nil {
+	if said, code, err := p.runForOutput(t.Context(), sh("echo three; sleep 600 & exit 3")); strings.TrimSpace(said) != "three" || code != 3 || err != nil {
 		t.Errorf("%q, exit code %d, %v", said, code, err)
 	}
 	short, cancel := context.WithTimeout(t.Context(), 50*time.Millisecond)
 	defer cancel()
-	if _, _, err := p.output(short, sh("sleep 600")); !errors.Is(err, context.DeadlineExceeded) {
+	if _, _, err := p.runForOutput(short, sh("sleep 600")); !errors.Is(err, context.DeadlineExceeded) {
 		t.Errorf("one that does not end: %v", err)
 	}
-	if _, _, err := p.output(t.Context(), command{argv: []string{"/no/such"}, dir: "/", as: me()}); err == nil {
+	if _, _, err := p.runForOutput(t.Context(), command{argv: []string{"/no/such"}, dir: "/", as: me()}); err == nil {
 		t.Error("a program that is not there has run")
 	}
 }

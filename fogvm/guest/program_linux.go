@@ -14,13 +14,13 @@ import (
 	"strings"
 )
 
-// whyNotStarted says in words for people why a program did not start, and what to
-// do; "" when its file does not show it.
-func whyNotStarted(c command) string {
+// explainStartFailure returns why a program did not start, with a fix, or "" if its file looks
+// fine.
+func explainStartFailure(c command) string {
 	name := c.argv[0]
 	path, err := lookPath(name, c.env, c.dir)
 	if err != nil {
-		return err.Error() + "; " + installs(name, c)
+		return err.Error() + "; " + installHint(name, c)
 	}
 	if !filepath.IsAbs(path) {
 		path = filepath.Join(c.dir, path)
@@ -28,24 +28,24 @@ func whyNotStarted(c command) string {
 	info, err := os.Stat(path)
 	switch {
 	case errors.Is(err, fs.ErrNotExist):
-		return fmt.Sprintf("there is no %s; COPY brings files into the machine", path)
+		return fmt.Sprintf("%s does not exist; use COPY to add it to the VM", path)
 	case err != nil:
 		return ""
 	case info.IsDir():
-		return path + " is a folder and no program"
+		return path + " is a folder, not a program"
 	case info.Mode()&0o111 == 0:
 		return fmt.Sprintf("%s is not executable; COPY it with --chmod=755", path)
 	}
-	if why := barred(c); why != "" {
+	if why := explainDeniedAccess(c); why != "" {
 		return why
 	}
-	return fileFault(path, c)
+	return explainBadProgram(path, c)
 }
 
-// installs is the step that brings a program which is not there.
-func installs(name string, c command) string {
+// installHint tells the user how to add a missing program.
+func installHint(name string, c command) string {
 	if c.image {
-		return "add it to the image, or give its whole path"
+		return "add it to the image, or give its full path"
 	}
 	packages := map[string]string{
 		"node": "nodejs", "npx": "npm", "python3": "python3", "pip": "python3-pip", "pip3": "python3-pip", "gunicorn": "gunicorn",
@@ -57,12 +57,12 @@ func installs(name string, c command) string {
 	case name == "python":
 		return "INSTALL python3, and call it python3"
 	}
-	return "INSTALL the package that has it, or give its whole path"
+	return "INSTALL the package that contains it, or give its full path"
 }
 
-// fileFault says what about a program's file keeps it from running: its line ends,
-// its interpreter or what it was built for. "" when nothing does.
-func fileFault(path string, c command) string {
+// explainBadProgram returns why a program's file cannot run, or "". It checks the encoding, the
+// line endings, the interpreter and the architecture.
+func explainBadProgram(path string, c command) string {
 	f, err := os.Open(path)
 	if err != nil {
 		return ""
@@ -80,13 +80,13 @@ func fileFault(path string, c command) string {
 	case n == 0:
 		return path + " is empty"
 	case bytes.HasPrefix(head, []byte("\x7fELF")):
-		return binaryFault(path, head)
+		return explainBadBinary(path, head)
 	case bytes.HasPrefix(head, []byte("\xef\xbb\xbf")):
 		return path + " begins with a byte-order mark; save it as UTF-8 without one"
 	case bytes.HasPrefix(head, []byte("\xff\xfe")), bytes.HasPrefix(head, []byte("\xfe\xff")):
 		return path + " is saved as UTF-16; save it as UTF-8"
 	case bytes.HasSuffix(line, []byte("\r")):
-		return path + " has Windows line ends; save it with LF"
+		return path + " has Windows line endings; save it with LF"
 	case !isScript:
 		return path + " has no #! line; begin it with #!/bin/sh"
 	}
@@ -95,7 +95,7 @@ func fileFault(path string, c command) string {
 		return path + " names no interpreter after #!; begin it with #!/bin/sh"
 	}
 	if _, err := os.Stat(words[0]); err != nil {
-		return fmt.Sprintf("%s asks for %s, which is not there; %s", path, words[0], installs(filepath.Base(words[0]), c))
+		return fmt.Sprintf("%s needs %s, which is missing; %s", path, words[0], installHint(filepath.Base(words[0]), c))
 	}
 	if filepath.Base(words[0]) != "env" {
 		return ""
@@ -105,26 +105,25 @@ func fileFault(path string, c command) string {
 			continue
 		}
 		if _, err := lookPath(w, c.env, c.dir); err != nil {
-			return fmt.Sprintf("%s asks for %s, which is not there; %s", path, w, installs(w, c))
+			return fmt.Sprintf("%s needs %s, which is missing; %s", path, w, installHint(w, c))
 		}
 		break
 	}
 	return ""
 }
 
-// Machines of ELF files (e_machine).
+// elfMachines maps e_machine of an ELF file to a Go architecture.
 var elfMachines = map[uint16]string{3: "386", 40: "arm", 62: "amd64", 183: "arm64", 243: "riscv64"}
 
-// binaryFault says what a compiled program lacks here: its processor, or the loader
-// that it asks for.
-func binaryFault(path string, head []byte) string {
+// explainBadBinary returns a reason if an ELF file needs another processor or a missing loader.
+func explainBadBinary(path string, head []byte) string {
 	const headerSize, is64, isLittle = 64, 2, 1
 	if len(head) < headerSize || head[4] != is64 || head[5] != isLittle {
 		return ""
 	}
 	le := binary.LittleEndian
 	if built := elfMachines[le.Uint16(head[18:])]; built != "" && built != runtime.GOARCH {
-		return fmt.Sprintf("%s is built for %s, and this machine is %s; build it for linux/%s", path, built, runtime.GOARCH, runtime.GOARCH)
+		return fmt.Sprintf("%s is built for %s, but this VM is %s; build it for linux/%s", path, built, runtime.GOARCH, runtime.GOARCH)
 	}
 	const interpreter, entrySize = 3, 56
 	at := le.Uint64(head[32:])
@@ -143,22 +142,22 @@ func binaryFault(path string, head []byte) string {
 		}
 		loader := strings.TrimRight(string(head[from:from+size]), "\x00")
 		if _, err := os.Stat(loader); err != nil {
-			return fmt.Sprintf("%s asks for %s, which is not there: it is built for another system; build it on Debian, or statically", path, loader)
+			return fmt.Sprintf("%s needs %s, which is missing: it is built for another system; build it on Debian, or link it statically", path, loader)
 		}
 		return ""
 	}
 	return ""
 }
 
-// scriptFault finds among the programs that a command line starts the one that
-// cannot run: the shell or env that tries it only says "not found".
-func scriptFault(c command) string {
-	programs, read := startedBy(c.argv)
+// explainScriptFailure finds the program in a command line that cannot run, and returns why. The
+// shell or env that starts such a program reports only "not found".
+func explainScriptFailure(c command) string {
+	programs, read := startedPrograms(c.argv)
 	for _, p := range programs {
 		if !strings.ContainsRune(p, '/') {
 			continue // looked up in PATH, where packages put it
 		}
-		if why := whyNotStarted(command{argv: []string{p}, env: c.env, dir: c.dir, as: c.as, image: c.image}); why != "" {
+		if why := explainStartFailure(command{argv: []string{p}, env: c.env, dir: c.dir, as: c.as, image: c.image}); why != "" {
 			return why
 		}
 	}
@@ -168,15 +167,15 @@ func scriptFault(c command) string {
 	if !filepath.IsAbs(read) {
 		read = filepath.Join(c.dir, read)
 	}
-	if why := fileFault(read, c); strings.Contains(why, "line ends") { // all else is the shell's to judge
+	if why := explainBadProgram(read, c); strings.Contains(why, "line endings") { // the shell reports other errors itself
 		return why
 	}
 	return ""
 }
 
-// startedBy is what a command line starts, its own program first; and the script
-// that a shell only reads.
-func startedBy(argv []string) (programs []string, read string) {
+// startedPrograms returns argv[0] and the programs that it starts, and the script that a shell
+// reads.
+func startedPrograms(argv []string) (programs []string, read string) {
 	programs = argv[:1]
 	switch filepath.Base(argv[0]) {
 	case "sh", "bash", "dash":
@@ -194,7 +193,7 @@ func startedBy(argv []string) (programs []string, read string) {
 	return programs, ""
 }
 
-// commandsIn is the first word of each command of a shell's line.
+// commandsIn returns the first word of each command in a shell command line.
 func commandsIn(line string) []string {
 	var out []string
 	for _, part := range strings.FieldsFunc(line, func(r rune) bool { return strings.ContainsRune("\n;&|()", r) }) {

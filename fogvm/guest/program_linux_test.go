@@ -33,24 +33,24 @@ func TestWhyNotStarted(t *testing.T) {
 		argv []string
 		want string
 	}{
-		{[]string{file("crlf.sh", "#!/bin/sh\r\necho started\r\n", 0o755)}, "crlf.sh has Windows line ends; save it with LF"},
-		{[]string{file("env-crlf", "#!/usr/bin/env python3\r\nprint()\r\n", 0o755)}, "has Windows line ends"},
+		{[]string{file("crlf.sh", "#!/bin/sh\r\necho started\r\n", 0o755)}, "crlf.sh has Windows line endings; save it with LF"},
+		{[]string{file("env-crlf", "#!/usr/bin/env python3\r\nprint()\r\n", 0o755)}, "has Windows line endings"},
 		{[]string{file("plain.sh", "#!/bin/sh\nexit\n", 0o644)}, "plain.sh is not executable; COPY it with --chmod=755"},
 		{[]string{file("none", "echo hello\n", 0o755)}, "none has no #! line; begin it with #!/bin/sh"},
 		{[]string{file("bom", "\xef\xbb\xbf#!/bin/sh\n", 0o755)}, "bom begins with a byte-order mark"},
 		{[]string{file("utf16", "\xff\xfe#\x00!\x00", 0o755)}, "utf16 is saved as UTF-16"},
 		{[]string{file("empty", "", 0o755)}, "empty is empty"},
-		{[]string{file("zsh", "#!/opt/zsh\n", 0o755)}, "zsh asks for /opt/zsh, which is not there; INSTALL"},
-		{[]string{file("app.js", "#!/usr/bin/env -S PATH=/nowhere node\n", 0o755)}, "app.js asks for node, which is not there; INSTALL nodejs"},
+		{[]string{file("zsh", "#!/opt/zsh\n", 0o755)}, "zsh needs /opt/zsh, which is missing; INSTALL"},
+		{[]string{file("app.js", "#!/usr/bin/env -S PATH=/nowhere node\n", 0o755)}, "app.js needs node, which is missing; INSTALL nodejs"},
 		{[]string{file("arm", elf(there, "/lib/ld"), 0o755)}, "is built for"},
-		{[]string{file("musl", elf(here, "/lib/ld-musl.so.1"), 0o755)}, "musl asks for /lib/ld-musl.so.1, which is not there: it is built for another system"},
+		{[]string{file("musl", elf(here, "/lib/ld-musl.so.1"), 0o755)}, "musl needs /lib/ld-musl.so.1, which is missing: it is built for another system"},
 		{[]string{file("good.sh", "#!/bin/sh\n", 0o755)}, ""},
-		{[]string{dir}, "is a folder and no program"},
-		{[]string{"./crlf.sh"}, "crlf.sh has Windows line ends"},
-		{[]string{"/no/such/program"}, "there is no /no/such/program; COPY brings files into the machine"},
+		{[]string{dir}, "is a folder, not a program"},
+		{[]string{"./crlf.sh"}, "crlf.sh has Windows line endings"},
+		{[]string{"/no/such/program"}, "/no/such/program does not exist; use COPY to add it to the VM"},
 		{[]string{"node"}, "node: not found in PATH (/nowhere); INSTALL nodejs"},
 	} {
-		got := whyNotStarted(command{argv: tc.argv, dir: dir, env: []string{"PATH=/nowhere"}})
+		got := explainStartFailure(command{argv: tc.argv, dir: dir, env: []string{"PATH=/nowhere"}})
 		if !strings.Contains(got, tc.want) || (got == "") != (tc.want == "") {
 			t.Errorf("%s: %q, want %q", tc.argv, got, tc.want)
 		}
@@ -59,15 +59,15 @@ func TestWhyNotStarted(t *testing.T) {
 		argv []string
 		want string
 	}{
-		{[]string{"/bin/sh", "-c", "cd / && exec " + dir + "/crlf.sh --now"}, "crlf.sh has Windows line ends"},
+		{[]string{"/bin/sh", "-c", "cd / && exec " + dir + "/crlf.sh --now"}, "crlf.sh has Windows line endings"},
 		{[]string{"sh", "-c", "A=b ./plain.sh; true"}, "plain.sh is not executable"},
-		{[]string{"bash", "crlf.sh"}, "crlf.sh has Windows line ends"},
+		{[]string{"bash", "crlf.sh"}, "crlf.sh has Windows line endings"},
 		{[]string{"bash", "none"}, ""},                              // a shell reads it without
 		{[]string{"sh", "-c", "exec python3 " + dir + "/none"}, ""}, // so does Python
 		{[]string{dir + "/good.sh", dir + "/none"}, ""},
 		{[]string{"sh", "-c", "echo /none > $HOME/x"}, ""},
 	} {
-		if got := scriptFault(command{argv: tc.argv, dir: dir}); !strings.Contains(got, tc.want) || (got == "") != (tc.want == "") {
+		if got := explainScriptFailure(command{argv: tc.argv, dir: dir}); !strings.Contains(got, tc.want) || (got == "") != (tc.want == "") {
 			t.Errorf("%s: %q, want %q", tc.argv, got, tc.want)
 		}
 	}
@@ -81,6 +81,6 @@ func FuzzFileFault(f *testing.F) {
 		if err := os.WriteFile(path, content, 0o755); err != nil {
 			t.Fatal(err)
 		}
-		fileFault(path, command{dir: "/"})
+		explainBadProgram(path, command{dir: "/"})
 	})
 }

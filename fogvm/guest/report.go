@@ -10,27 +10,25 @@ import (
 	"golang.org/x/crypto/ssh"
 )
 
-// MaxReason bounds a Status.Reason in bytes: reasons travel in signed claims,
-// which have a bound of their own.
+// MaxReason limits a Status.Reason, in bytes. Reasons travel in signed claims, which are bounded.
 const MaxReason = 256
 
-// maxKeyText is more than any line of a key an honest guest reports.
+// maxKeyText is longer than any key that an honest guest reports.
 const maxKeyText = 1 << 10
 
-// checked is what a host may believe and pass on of a guest's word: keys are
-// exactly keys, in their canonical form, and text is short and printable. A
-// field that is not is left empty and named by the error.
-func (s Status) checked() (Status, error) {
+// sanitized returns the part of a guest's status that the host may pass on: valid keys in canonical
+// form, and short printable text. It clears an invalid key, and names it in the error.
+func (s Status) sanitized() (Status, error) {
 	var err1, err2 error
-	s.SSHHostKey, err1 = checkedHostKey(s.SSHHostKey)
-	s.MeshKey, err2 = checkedMeshKey(s.MeshKey)
-	s.Disk = s.Disk.checked()
+	s.SSHHostKey, err1 = canonicalHostKey(s.SSHHostKey)
+	s.MeshKey, err2 = validateMeshKey(s.MeshKey)
+	s.Disk = s.Disk.sanitized()
 	s.Reason, s.MeshProblem = ClipReason(s.Reason), ClipReason(s.MeshProblem)
 	return s, errors.Join(err1, err2)
 }
 
-// checkedHostKey is "ssh-ed25519 BASE64", the comment dropped, or nothing.
-func checkedHostKey(line string) (string, error) {
+// canonicalHostKey returns "ssh-ed25519 BASE64" without the comment. An empty line is valid.
+func canonicalHostKey(line string) (string, error) {
 	if line == "" {
 		return "", nil
 	}
@@ -47,35 +45,33 @@ func checkedHostKey(line string) (string, error) {
 	return strings.TrimSpace(string(ssh.MarshalAuthorizedKey(key))), nil
 }
 
-// checkedMeshKey is the 44 characters of a WireGuard public key, or nothing.
-func checkedMeshKey(text string) (string, error) {
+// validateMeshKey accepts "" or the 44 characters of a WireGuard public key.
+func validateMeshKey(text string) (string, error) {
 	if text == "" {
 		return "", nil
 	}
 	key, err := base64.StdEncoding.Strict().DecodeString(text[:min(len(text), maxKeyText)])
 	if err != nil || len(key) != 32 || len(text) != base64.StdEncoding.EncodedLen(32) {
-		return "", fmt.Errorf("mesh key of %d bytes is not the base64 of 32", len(text))
+		return "", fmt.Errorf("mesh key of %d bytes is not the base64 encoding of 32 bytes", len(text))
 	}
 	return text, nil
 }
 
-// ClipReason makes any text a Status.Reason: one line of printable UTF-8 of at
-// most MaxReason bytes, of which the end is kept.
+// ClipReason turns any text into a Status.Reason: one line of printable UTF-8 of at most MaxReason
+// bytes. It keeps the end of the text.
 func ClipReason(s string) string {
-	// Cut before as well, since the text may be long, and after, since what
-	// replaces a byte may be longer than it.
+	// Clip first because the text may be long, and again because a replacement may add bytes.
 	s = strings.Map(func(r rune) rune {
 		if !unicode.IsPrint(r) {
 			return ' '
 		}
 		return r
-	}, strings.ToValidUTF8(clip(s, 2*MaxReason), "?"))
-	return strings.ToValidUTF8(clip(s, MaxReason), "")
+	}, strings.ToValidUTF8(keepEnd(s, 2*MaxReason), "?"))
+	return strings.ToValidUTF8(keepEnd(s, MaxReason), "")
 }
 
-// clip cuts s to at most n bytes, keeping its end: of an output's tail the end
-// is what matters.
-func clip(s string, n int) string {
+// keepEnd cuts s to at most n bytes, and keeps its end.
+func keepEnd(s string, n int) string {
 	if len(s) <= n {
 		return s
 	}

@@ -35,7 +35,7 @@ func TestReportIsChecked(t *testing.T) {
 		{"31 bytes", "", "AAECAwQFBgcICQoLDA0ODxAREhMUFRYXGBkaGxwdHg==", "", ""},
 		{"loose bits", "", strings.TrimSuffix(mesh, "8=") + "9=", "", ""},
 	} {
-		got, err := Status{SSHHostKey: c.host, MeshKey: c.mesh}.checked()
+		got, err := Status{SSHHostKey: c.host, MeshKey: c.mesh}.sanitized()
 		if got.SSHHostKey != c.wantHost || got.MeshKey != c.wantMesh {
 			t.Errorf("%s: %q, %q", c.name, got.SSHHostKey, got.MeshKey)
 		}
@@ -75,7 +75,7 @@ func TestPace(t *testing.T) {
 		var got []string
 		go func() {
 			defer close(done)
-			pace(latest, over, func(s Status) { got = append(got, fmt.Sprint(time.Since(start), " ", s.Restarts)) })
+			throttleReports(latest, over, func(s Status) { got = append(got, fmt.Sprint(time.Since(start), " ", s.Restarts)) })
 		}()
 		offer := func(n int) {
 			select {

@@ -5,14 +5,13 @@ import "time"
 const (
 	firstBackoff = time.Second
 	maxBackoff   = 30 * time.Second
-	// A run this long counts as a success, for the back-off and for readiness.
+	// A run of this length counts as a success, for the back-off and for readiness.
 	steadyRun = time.Minute
 )
 
-// afterExit decides what follows an exit: whether to start again, and after
-// which delay. failures counts the exits in a row before steadyRun, this one
-// included.
-func afterExit(policy string, code int, failures int) (again bool, delay time.Duration) {
+// decideRestart returns whether to restart after an exit, and the delay. failures counts the
+// consecutive runs that were shorter than steadyRun, including this one.
+func decideRestart(policy string, code int, failures int) (again bool, delay time.Duration) {
 	switch policy {
 	case RestartNever:
 		return false, 0

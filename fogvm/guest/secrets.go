@@ -15,16 +15,16 @@ import (
 	"github.com/formthefog/formation/store/run"
 )
 
-// SecretsDir is where the guest finds its secrets: one file each, on a tmpfs,
-// for the user that runs the entrypoint alone to read, except in an image (see secretMode).
+// SecretsDir is a tmpfs with one file per secret. Only the entrypoint's user can read the files,
+// except in an image (see secretMode).
 const SecretsDir = "/run/secrets"
 
-// Secret is one value that is written to no disk, on the host or in the guest.
-// It does not show its value when it is printed or logged.
+// Secret is a value that neither host nor guest writes to disk. Printing or logging hides the
+// value.
 type Secret struct {
 	Name  string `json:"name"`
 	Value []byte `json:"value"`
-	// Env: the entrypoint gets it as a variable too, from its next start on.
+	// Env also passes the secret to the entrypoint as a variable, from its next start on.
 	Env bool `json:"env,omitempty"`
 }
 
@@ -37,7 +37,7 @@ func (s Secret) GoString() string { return s.String() }
 // LogValue hides the value.
 func (s Secret) LogValue() slog.Value { return slog.StringValue(s.String()) }
 
-// EqualSecrets says whether two sets, in the same order, are the same.
+// EqualSecrets reports whether two lists have the same secrets in the same order.
 func EqualSecrets(a, b []Secret) bool {
 	if len(a) != len(b) {
 		return false
@@ -73,23 +73,22 @@ func secretMode(cfg Config) fs.FileMode {
 	return 0o400
 }
 
-// vault is the guest's secrets. The host sends the whole set before the
-// configuration and whenever it changes; it is written once the user who may read
-// it is known.
-type vault struct {
+// secretStore keeps the guest's secrets. The host sends the whole set before the configuration, and
+// after every change. The files are written once their reader is known.
+type secretStore struct {
 	dir string // for the files
 
-	mu       sync.Mutex
-	secrets  []Secret // without the parts of the bundle
-	bundled  []string
-	received int // secrets, the parts of the bundle included
-	reader   account
-	mode     fs.FileMode
-	open     bool
+	mu        sync.Mutex
+	secrets   []Secret // without the parts of the bundle
+	bundled   []string
+	received  int // number of secrets, including the parts of the bundle
+	reader    account
+	mode      fs.FileMode
+	hasReader bool
 }
 
-// replace sets the secrets. A set with a partial bundle changes nothing.
-func (v *vault) replace(secrets []Secret) error {
+// replaceAll sets the secrets. A set with a partial bundle changes nothing.
+func (v *secretStore) replaceAll(secrets []Secret) error {
 	v.mu.Lock()
 	defer v.mu.Unlock()
 	bundled, err := BundledVariables(secrets)
@@ -98,42 +97,41 @@ func (v *vault) replace(secrets []Secret) error {
 	}
 	v.secrets, v.bundled = slices.DeleteFunc(slices.Clone(secrets), Secret.isBundlePart), bundled
 	v.received = len(secrets)
-	if !v.open {
+	if !v.hasReader {
 		return nil
 	}
 	return writeSecrets(v.dir, v.reader, v.mode, v.secrets)
 }
 
-// count is how many secrets the host has sent.
-func (v *vault) count() int {
+func (v *secretStore) receivedCount() int {
 	v.mu.Lock()
 	defer v.mu.Unlock()
 	return v.received
 }
 
-// unlock says who may read them.
-func (v *vault) unlock(reader account, mode fs.FileMode) error {
+// setReader sets the owner and mode of the files, and writes them.
+func (v *secretStore) setReader(reader account, mode fs.FileMode) error {
 	v.mu.Lock()
 	defer v.mu.Unlock()
-	v.reader, v.mode, v.open = reader, mode, true
+	v.reader, v.mode, v.hasReader = reader, mode, true
 	return writeSecrets(v.dir, reader, mode, v.secrets)
 }
 
-// env is what of them the entrypoint gets as variables, as "K=V". Later entries win.
-func (v *vault) env() []string {
+// envVariables returns the secrets that the entrypoint gets as "K=V". Later entries win.
+func (v *secretStore) envVariables() []string {
 	v.mu.Lock()
 	defer v.mu.Unlock()
 	out := slices.Clone(v.bundled)
 	for _, s := range v.secrets {
-		if s.Env && envKey.MatchString(s.Name) && bytes.IndexByte(s.Value, 0) < 0 {
+		if s.Env && validEnvKey.MatchString(s.Name) && bytes.IndexByte(s.Value, 0) < 0 {
 			out = append(out, s.Name+"="+string(s.Value))
 		}
 	}
 	return out
 }
 
-// writeSecrets makes dir hold just these, each replaced as a whole so that no
-// reader sees a part of one. A name that is no plain file's is left out and told.
+// writeSecrets makes dir contain exactly these secrets, and replaces each file atomically. It skips
+// a secret whose name is not a plain file name, and returns an error for it.
 func writeSecrets(dir string, reader account, mode fs.FileMode, secrets []Secret) error {
 	if err := os.MkdirAll(dir, 0o755); err != nil {
 		return fmt.Errorf("secrets: %w", err)
@@ -142,7 +140,7 @@ func writeSecrets(dir string, reader account, mode fs.FileMode, secrets []Secret
 	keep := map[string]bool{}
 	for _, s := range secrets {
 		if s.Name == "" || s.Name[0] == '.' || strings.ContainsAny(s.Name, "/\x00") {
-			errs = append(errs, fmt.Errorf("secret %.80q: no file's name", s.Name))
+			errs = append(errs, fmt.Errorf("secret %.80q: not a valid file name", s.Name))
 			continue
 		}
 		keep[s.Name] = true

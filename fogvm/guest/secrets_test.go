@@ -38,15 +38,15 @@ func folder(t *testing.T, dir string) string {
 func TestVault(t *testing.T) {
 	dir := filepath.Join(t.TempDir(), "secrets")
 	me := account{UID: os.Getuid(), GID: os.Getgid()}
-	v := &vault{dir: dir}
+	v := &secretStore{dir: dir}
 	a, b := Secret{Name: "A", Value: []byte("1\n")}, Secret{Name: "tls.key", Value: []byte{0, 1}}
-	if err := v.replace([]Secret{a, b}); err != nil {
+	if err := v.replaceAll([]Secret{a, b}); err != nil {
 		t.Fatal(err)
 	}
 	if _, err := os.Stat(dir); err == nil {
 		t.Fatal("written before it is known for whom")
 	}
-	if err := v.unlock(me, secretMode(Config{})); err != nil {
+	if err := v.setReader(me, secretMode(Config{})); err != nil {
 		t.Fatal(err)
 	}
 	if got, want := folder(t, dir), "A -r-------- \"1\\n\"\ntls.key -r-------- \"\\x00\\x01\"\n"; got != want {
@@ -67,7 +67,7 @@ func TestVault(t *testing.T) {
 		t.Fatal(err)
 	}
 	a.Value = []byte("2")
-	if err := v.replace([]Secret{a, b}); err != nil {
+	if err := v.replaceAll([]Secret{a, b}); err != nil {
 		t.Fatal(err)
 	}
 	if got, want := folder(t, dir), "A -r-------- \"2\"\ntls.key -r-------- \"\\x00\\x01\"\n"; got != want {
@@ -80,19 +80,19 @@ func TestVault(t *testing.T) {
 	if again, err := os.Stat(filepath.Join(dir, "tls.key")); err != nil || !os.SameFile(kept, again) {
 		t.Errorf("a secret that did not change was replaced: %v", err)
 	}
-	if err := v.replace(nil); err != nil || folder(t, dir) != "" {
+	if err := v.replaceAll(nil); err != nil || folder(t, dir) != "" {
 		t.Errorf("after all were removed: %v, %s", err, folder(t, dir))
 	}
 	bad := []Secret{{Name: "../x"}, {Name: ".x"}, {Name: ""}, {Name: "ok", Value: []byte("v")}}
-	if err := v.replace(bad); err == nil || !strings.Contains(err.Error(), `"../x"`) || folder(t, dir) != "ok -r-------- \"v\"\n" {
+	if err := v.replaceAll(bad); err == nil || !strings.Contains(err.Error(), `"../x"`) || folder(t, dir) != "ok -r-------- \"v\"\n" {
 		t.Errorf("bad names: %v, %s", err, folder(t, dir))
 	}
 }
 
 // Variables are those that can be, and win over the pack's.
 func TestSecretVariables(t *testing.T) {
-	v := &vault{}
-	if err := v.replace([]Secret{
+	v := &secretStore{}
+	if err := v.replaceAll([]Secret{
 		{Name: "DB", Value: []byte("secret"), Env: true}, {Name: "FILE", Value: []byte("x")},
 		{Name: "tls.key", Value: []byte("x"), Env: true}, {Name: "ZERO", Value: []byte{0}, Env: true},
 	}); err != nil {
@@ -102,7 +102,7 @@ func TestSecretVariables(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	got := env.forEntrypoint(account{Name: "root"}, Config{}, v.env()...)
+	got := env.forEntrypoint(account{Name: "root"}, Config{}, v.envVariables()...)
 	for _, want := range []string{"DB=secret", "A=1"} {
 		if !slices.Contains(got, want) {
 			t.Errorf("%s is missing in %q", want, got)
@@ -111,7 +111,7 @@ func TestSecretVariables(t *testing.T) {
 	if n := len(slices.DeleteFunc(got, func(kv string) bool { return !strings.HasPrefix(kv, "DB=") && !strings.Contains(kv, "x") })); n != 1 {
 		t.Errorf("%d variables of secrets: %q", n, got)
 	}
-	for what, text := range map[string]string{"/etc/environment": env.environmentFile(), "the profile": env.profile()} {
+	for what, text := range map[string]string{"/etc/environment": env.environmentFile(), "the profile": env.profileScript()} {
 		if strings.Contains(text, "secret") {
 			t.Errorf("%s holds a secret:\n%s", what, text)
 		}
@@ -141,8 +141,8 @@ func TestBundledVariablesChangeWhole(t *testing.T) {
 		return out
 	}
 	old, next := bundle(map[string]string{"A": "old", "EMPTY": "", "discovery.type": "two\nlines"}), bundle(map[string]string{"A": "new"})
-	v := &vault{dir: t.TempDir()}
-	if err := v.unlock(account{UID: os.Getuid(), GID: os.Getgid()}, secretMode(Config{Settings: run.Settings{Image: "postgres"}})); err != nil {
+	v := &secretStore{dir: t.TempDir()}
+	if err := v.setReader(account{UID: os.Getuid(), GID: os.Getgid()}, secretMode(Config{Settings: run.Settings{Image: "postgres"}})); err != nil {
 		t.Fatal(err)
 	}
 	const before = "A=old,EMPTY=,discovery.type=two\nlines"
@@ -157,8 +157,8 @@ func TestBundledVariablesChangeWhole(t *testing.T) {
 		{slices.Concat(next, old[len(next):]), true, "A=new"},
 		{append([]Secret{{Name: "A", Value: []byte("own"), Env: true}}, next...), true, "A=new,A=own"},
 	} {
-		err := v.replace(step.secrets)
-		if got := strings.Join(v.env(), ","); (err == nil) != step.whole || got != step.want {
+		err := v.replaceAll(step.secrets)
+		if got := strings.Join(v.envVariables(), ","); (err == nil) != step.whole || got != step.want {
 			t.Errorf("step %d: %q, %v", n, got, err)
 		}
 	}

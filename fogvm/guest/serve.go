@@ -12,22 +12,21 @@ import (
 	"github.com/formthefog/formation/p2p/panics"
 )
 
-// handler is what the agent does with what the host sends.
+// handler serves the host's requests.
 type handler interface {
-	// control handles one message; it must not block.
-	control(toGuest)
-	// exec runs a command over its stream and closes the stream.
-	exec(ctx context.Context, req ExecRequest, stream net.Conn)
-	// logs sends the entrypoint's output to w until ctx ends or w fails.
-	logs(ctx context.Context, w io.Writer)
-	// news serves a mesh stream until ctx or the stream ends.
-	news(ctx context.Context, stream net.Conn)
+	// handleControl handles one message; it must not block.
+	handleControl(toGuest)
+	// serveExec runs a command over its stream and closes the stream.
+	serveExec(ctx context.Context, req ExecRequest, stream net.Conn)
+	// serveLogs sends the entrypoint's output to w until ctx ends or w fails.
+	serveLogs(ctx context.Context, w io.Writer)
+	// serveMesh serves a mesh stream until ctx or the stream ends.
+	serveMesh(ctx context.Context, stream net.Conn)
 }
 
-// serve is the guest's half of the channel: it answers the host's handshake,
-// sends info and then every status it is given, and hands what arrives to h.
-// It ends when rw does, or without an error when parent is done.
-func serve(parent context.Context, rw io.ReadWriteCloser, info Info, statuses <-chan Status, h handler) error {
+// serveHost is the guest's half of the channel. It performs the handshake, sends info and each
+// status, and passes requests to h. It returns when rw ends, or with nil when parent is done.
+func serveHost(parent context.Context, rw io.ReadWriteCloser, info Info, statuses <-chan Status, h handler) error {
 	ctx, cancel := context.WithCancel(parent)
 	defer cancel()
 	stop := context.AfterFunc(ctx, func() { rw.Close() })
@@ -49,8 +48,8 @@ func serve(parent context.Context, rw io.ReadWriteCloser, info Info, statuses <-
 	for {
 		stream, err := session.AcceptStream()
 		if err != nil {
-			// The parent's: it is done before its end reaches ctx, and the host
-			// may hear of it in between.
+			// Check parent, not ctx: the host may react to the end of parent before that reaches
+			// ctx.
 			if parent.Err() != nil {
 				return nil
 			}
@@ -74,12 +73,12 @@ func serveStream(ctx context.Context, stream net.Conn, info Info, statuses <-cha
 		serveControl(ctx, stream, info, statuses, h)
 	case streamExec:
 		if first.Exec != nil && first.Exec.Validate() == nil {
-			h.exec(ctx, *first.Exec, stream)
+			h.serveExec(ctx, *first.Exec, stream)
 		}
 	case streamLogs:
-		h.logs(ctx, stream)
+		h.serveLogs(ctx, stream)
 	case streamMesh:
-		h.news(ctx, stream)
+		h.serveMesh(ctx, stream)
 	}
 }
 
@@ -108,12 +107,12 @@ func serveControl(ctx context.Context, stream net.Conn, info Info, statuses <-ch
 		if err := readJSON(stream, &m); err != nil {
 			return
 		}
-		obey(h, m)
+		handleContained(h, m)
 	}
 }
 
-// obey handles one message; the next ones do not depend on it.
-func obey(h handler, m toGuest) {
+// handleContained contains a panic of h, so that later messages are still handled.
+func handleContained(h handler, m toGuest) {
 	defer panics.Contain(panics.Guest, nil)
-	h.control(m)
+	h.handleControl(m)
 }

@@ -11,7 +11,7 @@ import (
 	"strings"
 )
 
-// sessionCommand is the command that an exec request means.
+// sessionCommand builds the command for an exec request.
 func (a *agent) sessionCommand(req ExecRequest) (command, error) {
 	a.mu.Lock()
 	cfg, env := a.config, a.environment
@@ -30,7 +30,7 @@ func (a *agent) sessionCommand(req ExecRequest) (command, error) {
 		return cmd, err
 	}
 	if !maintenance && users.mayReadSecrets(cfg, cmd.as) {
-		cmd.env = env.forEntrypoint(cmd.as, cfg, append(a.vault.env(), req.Env...)...)
+		cmd.env = env.forEntrypoint(cmd.as, cfg, append(a.secrets.envVariables(), req.Env...)...)
 	} else {
 		cmd.env = env.forUser(cmd.as, req.Env...)
 	}
@@ -41,26 +41,26 @@ func (a *agent) sessionCommand(req ExecRequest) (command, error) {
 	if info, err := os.Stat(dir); err == nil && info.IsDir() {
 		cmd.dir = dir
 	} else if req.Workdir != "" {
-		return cmd, fmt.Errorf("workdir %s is no folder in the guest", req.Workdir)
+		return cmd, fmt.Errorf("workdir %s is not a folder in the guest", req.Workdir)
 	}
 	return lendShell(cmd), nil
 }
 
-// findSessionUser resolves the user of an exec request. In an image it has any form of USER,
-// and defaults to the program's.
+// findSessionUser resolves the user of an exec request. In an image, name may have any form that
+// USER accepts, and defaults to the program's user.
 func (a accounts) findSessionUser(cfg Config, name string) (account, error) {
 	if cfg.Image == "" {
-		return a.lookup(cmp.Or(name, "root"))
+		return a.lookupUser(cmp.Or(name, "root"))
 	}
 	cfg.User = cmp.Or(name, cfg.User)
-	return a.runs(cfg)
+	return a.entrypointAccount(cfg)
 }
 
-// mayReadSecrets says whether sessions of an account get the program's environment. These do:
+// mayReadSecrets reports whether sessions of an account get the program's environment. These do:
 //   - root, logins with sudo, and the program's user, who can all read SecretsDir;
-//   - the accounts that an image brings, as its entrypoint hands the variables on to them.
+//   - the image's own accounts, because its entrypoint passes the variables on to them.
 func (a accounts) mayReadSecrets(cfg Config, acc account) bool {
-	if program, err := a.runs(cfg); acc.UID == 0 || err == nil && program.UID == acc.UID {
+	if program, err := a.entrypointAccount(cfg); acc.UID == 0 || err == nil && program.UID == acc.UID {
 		return true
 	}
 	if i := slices.IndexFunc(cfg.Users, func(u User) bool { return u.Name == acc.Name }); i >= 0 {
@@ -69,22 +69,21 @@ func (a accounts) mayReadSecrets(cfg Config, acc account) bool {
 	return cfg.Image != ""
 }
 
-// OpenSSH's sessions get the program's variables from files in memory, as of the machine's
-// start: sshd reads sessionsConfig, and a login shell reads the script of its user.
+// OpenSSH sessions get the program's variables, as they were at boot, from files in memory. sshd
+// reads sessionsConfig, and a login shell reads the script of its user.
 const (
 	sessionsDir     = agentHome + "/sessions"
 	sessionsConfig  = "sshd.conf"
 	sessionsProfile = `[ ! -r "` + sessionsDir + `/${USER-}.sh" ] || . "` + sessionsDir + `/$USER.sh"` + "\n"
 )
 
-// writeSessionFiles writes those files into dir.
 func writeSessionFiles(dir string, users accounts, cfg Config, env environment, secrets []string) error {
 	// sshd fails with 256 KiB of configuration, or 1000 variables.
 	const maxConfig, maxVariables = 128 << 10, 900
 	var config string
 	var errs []error
 	for _, u := range append([]User{{Name: "root"}}, cfg.Users...) {
-		acc, err := users.lookup(u.Name)
+		acc, err := users.lookupUser(u.Name)
 		if err != nil || !users.mayReadSecrets(cfg, acc) {
 			continue // a deleted account has no sessions
 		}
@@ -92,7 +91,7 @@ func writeSessionFiles(dir string, users accounts, cfg Config, env environment, 
 		maps.Copy(all, env.system)
 		maps.Copy(all, env.users[u.Name])
 		for _, kv := range append(env.programVariables(cfg), secrets...) {
-			if k, v, _ := strings.Cut(kv, "="); envKey.MatchString(k) {
+			if k, v, _ := strings.Cut(kv, "="); validEnvKey.MatchString(k) {
 				all[k] = v
 				script += "export " + k + "=" + shellQuote(v) + "\n"
 			}
@@ -100,7 +99,7 @@ func writeSessionFiles(dir string, users accounts, cfg Config, env environment, 
 		if block := "Match User " + u.Name + "\n" + setEnv(all); len(config)+len(block) <= maxConfig && len(all) <= maxVariables {
 			config += block
 		} else {
-			errs = append(errs, fmt.Errorf("the environment is too large for sshd: %s has it in login shells only", u.Name))
+			errs = append(errs, fmt.Errorf("the environment is too large for sshd: user %s gets it in login shells only", u.Name))
 		}
 		path := filepath.Join(dir, u.Name+".sh")
 		errs = append(errs, replaceFile(path, script, 0o400), os.Chown(path, acc.UID, acc.GID))

@@ -28,7 +28,7 @@ func readListeners(table io.Reader) ([]listener, error) {
 		if len(f) < 10 || f[3] != listening {
 			continue
 		}
-		at, err := socketAddress(f[1])
+		at, err := parseSocketAddress(f[1])
 		if err != nil {
 			return nil, fmt.Errorf("table of sockets: %w", err)
 		}
@@ -41,26 +41,26 @@ func readListeners(table io.Reader) ([]listener, error) {
 	return out, lines.Err()
 }
 
-// socketAddress parses "0100007F:1F90": words in the machine's byte order, and the
-// port. An IPv4 address in an IPv6 one is the IPv4 address.
-func socketAddress(text string) (netip.AddrPort, error) {
+// parseSocketAddress parses "0100007F:1F90": 32-bit words in native byte order, then the port. It
+// unmaps an IPv4-mapped IPv6 address.
+func parseSocketAddress(text string) (netip.AddrPort, error) {
 	host, port, _ := strings.Cut(text, ":")
 	b, err := hex.DecodeString(host)
 	number, perr := strconv.ParseUint(port, 16, 16)
 	if err != nil || perr != nil || len(b)%4 != 0 {
-		return netip.AddrPort{}, fmt.Errorf("%q is no address", text)
+		return netip.AddrPort{}, fmt.Errorf("%q is not an address", text)
 	}
 	for i := 0; i < len(b); i += 4 {
 		binary.BigEndian.PutUint32(b[i:], binary.NativeEndian.Uint32(b[i:]))
 	}
 	ip, ok := netip.AddrFromSlice(b)
 	if !ok {
-		return netip.AddrPort{}, fmt.Errorf("%q is no address", text)
+		return netip.AddrPort{}, fmt.Errorf("%q is not an address", text)
 	}
 	return netip.AddrPortFrom(ip.Unmap(), uint16(number)), nil
 }
 
-// portsOf are the ports of listeners, each once, ascending.
+// portsOf returns the distinct ports of the listeners in ascending order.
 func portsOf(all []listener) []int {
 	var out []int
 	for _, l := range all {
@@ -72,30 +72,29 @@ func portsOf(all []listener) []int {
 	return out
 }
 
-// fault is an answer of a check that waiting does not better.
-type fault struct{ text string }
+// loopbackError is a failed check that waiting does not fix: the port is open on loopback only.
+type loopbackError struct{ text string }
 
-func (f fault) Error() string { return f.text }
+func (f loopbackError) Error() string { return f.text }
 
-// foreign is an answer of a check: the port accepts, but by another program than
-// the application. Either the application ends for want of it, or its owner means
-// the other program.
-type foreign struct{ text string }
+// foreignPortError means that a program other than the application listens on the port. Either the
+// application will exit because it needs the port, or the owner meant that other program.
+type foreignPortError struct{ text string }
 
-func (f foreign) Error() string { return f.text }
+func (f foreignPortError) Error() string { return f.text }
 
-// unopened is an answer of a check: an image has opened none of its exposed ports so far. It
-// may never do so, as a worker that shares the image of a web server.
-type unopened struct {
+// noOpenPortError means that an image has opened none of its exposed ports yet. It may never open
+// one: a worker often shares the image of a web server.
+type noOpenPortError struct {
 	text      string
 	otherPort bool // it listens on a port that is not exposed
 }
 
-func (u unopened) Error() string { return u.text }
+func (u noOpenPortError) Error() string { return u.text }
 
-// reachable says whether others reach a port, by the sockets that listen: nil, or
-// what is wrong. mine says whether a socket is the application's own.
-func reachable(port int, all []listener, mine func(inode uint64) bool) error {
+// checkReachable returns an error unless a listener on port is reachable from outside the VM. mine
+// reports whether a socket belongs to the application.
+func checkReachable(port int, all []listener, mine func(inode uint64) bool) error {
 	var here []listener
 	for _, l := range all {
 		if int(l.at.Port()) == port {
@@ -105,7 +104,7 @@ func reachable(port int, all []listener, mine func(inode uint64) bool) error {
 	if len(here) == 0 {
 		others := slices.DeleteFunc(slices.Clone(all), func(l listener) bool { return l.at.Addr().IsLoopback() || !mine(l.inode) })
 		if ports := portsOf(others); len(ports) > 0 {
-			return fmt.Errorf("nothing listens on port %d, but the app does on %s; EXPOSE that, or have it listen on %d", port, joinPorts(ports), port)
+			return fmt.Errorf("nothing listens on port %d, but the app listens on %s; EXPOSE that port, or make the app listen on %d", port, joinPorts(ports), port)
 		}
 		return fmt.Errorf("tcp port %d does not accept connections", port)
 	}
@@ -114,7 +113,7 @@ func reachable(port int, all []listener, mine func(inode uint64) bool) error {
 			return nil
 		}
 	}
-	return fault{fmt.Sprintf("port %d is open on %s only, where nobody else reaches it; have the app listen on 0.0.0.0", port, here[0].at.Addr())}
+	return loopbackError{fmt.Sprintf("port %d is open on %s only, so it is unreachable from outside the VM; make the app listen on 0.0.0.0", port, here[0].at.Addr())}
 }
 
 func joinPorts(ports []int) string {

@@ -26,14 +26,14 @@ func TestReachable(t *testing.T) {
 		{"on all of IPv6, and so of IPv4", at("[::]:8080"), everything, ""},
 		{"on the guest's own address", at("192.168.127.2:8080"), everything, ""},
 		{"on loopback too", at("127.0.0.1:8080", "[::]:8080"), everything, ""},
-		{"on loopback only", at("127.0.0.1:8080"), everything, "port 8080 is open on 127.0.0.1 only, where nobody else reaches it; have the app listen on 0.0.0.0"},
+		{"on loopback only", at("127.0.0.1:8080"), everything, "port 8080 is open on 127.0.0.1 only, so it is unreachable from outside the VM; make the app listen on 0.0.0.0"},
 		{"on IPv6's loopback", at("[::1]:8080"), everything, "port 8080 is open on ::1 only"},
 		{"on what the hostname means", at("127.0.1.1:8080"), everything, "port 8080 is open on 127.0.1.1 only"},
 		{"nowhere", nil, everything, "tcp port 8080 does not accept connections"},
-		{"on another port", at("0.0.0.0:3000", "[::]:3000", "127.0.0.1:9"), everything, "nothing listens on port 8080, but the app does on 3000; EXPOSE that"},
+		{"on another port", at("0.0.0.0:3000", "[::]:3000", "127.0.0.1:9"), everything, "nothing listens on port 8080, but the app listens on 3000; EXPOSE that"},
 		{"another program on another port", at("0.0.0.0:22"), nothing, "tcp port 8080 does not accept connections"},
 	} {
-		err := reachable(8080, tc.all, tc.mine)
+		err := checkReachable(8080, tc.all, tc.mine)
 		if (err == nil) != (tc.want == "") || err != nil && !strings.HasPrefix(err.Error(), tc.want) {
 			t.Errorf("%s: %v", tc.name, err)
 		}
@@ -56,7 +56,7 @@ func TestReadListeners(t *testing.T) {
 		t.Errorf("%v, %v", got, err)
 	}
 	for _, address := range []string{"", "zz:50", "0100007F", "0100007F:99999", "01:50", "010000:50"} {
-		if got, err := socketAddress(address); err == nil {
+		if got, err := parseSocketAddress(address); err == nil {
 			t.Errorf("%q is %v", address, got)
 		}
 	}
@@ -81,7 +81,7 @@ func TestListenersOfThisMachine(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer l.Close()
-	all, err := listeners()
+	all, err := findTCPListeners()
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -90,7 +90,7 @@ func TestListenersOfThisMachine(t *testing.T) {
 	if i < 0 {
 		t.Fatalf("%v is not in %v", want, all)
 	}
-	if name := socketHolder(all[i].inode); !strings.HasPrefix("guest.test", name) || name == "" {
+	if name := socketOwnerName(all[i].inode); !strings.HasPrefix("guest.test", name) || name == "" {
 		t.Errorf("it is held by %q", name)
 	}
 }

@@ -21,19 +21,19 @@ import (
 	"github.com/formthefog/formation/p2p/panics"
 )
 
-// In the guest of an image the agent accepts SSH connections, but reads nothing from them.
-// Each gets an unprivileged child, which asks the agent to check keys and to start programs.
+// In the guest of an image, the agent accepts SSH connections but never reads from them. An
+// unprivileged child serves each connection, and asks the agent to check keys and start programs.
 // The agent trusts the child to verify the client's signature.
 
 const (
 	sshUID = 1<<31 - 2 // the child's user and group: USER cannot name a number this large
-	// Further clients wait while maxLogins have not logged in, which may take loginTime each.
+	// At most maxLogins clients log in at once, each within loginTime. Further clients wait.
 	maxLogins = 8
 	loginTime = time.Minute
 )
 
-// sshRequest is the first message of each stream that the child opens. Run is answered by exec
-// frames, a key by whether it is authorised.
+// sshRequest is the first message on each stream that the child opens. The agent answers Run with
+// exec frames, and Key with whether the key is authorised.
 type sshRequest struct {
 	User   string
 	Key    []byte
@@ -41,9 +41,9 @@ type sshRequest struct {
 	Run    *sshd.Program
 }
 
-// startImageSSH listens for SSH clients until the machine stops.
+// startImageSSH listens for SSH clients until the VM stops.
 func (a *agent) startImageSSH(cfg Config) error {
-	public, err := hostKey()
+	public, err := loadOrCreateHostKey()
 	if err != nil {
 		return err
 	}
@@ -69,7 +69,7 @@ func (a *agent) acceptSSH(l *net.TCPListener) {
 			return
 		}
 		if err != nil {
-			a.log.Warn("ssh", "error", err)
+			a.log.Warn("ssh", "err", err)
 			time.Sleep(time.Second) // until memory or descriptors are free again
 			continue
 		}
@@ -79,7 +79,7 @@ func (a *agent) acceptSSH(l *net.TCPListener) {
 			release := sync.OnceFunc(func() { <-logins })
 			defer release()
 			if err := a.runSSHChild(client, release); err != nil {
-				a.log.Warn("ssh", "error", err)
+				a.log.Warn("ssh", "err", err)
 			}
 		}()
 	}
@@ -141,7 +141,7 @@ func (a *agent) serveSSHChild(child io.ReadWriteCloser, hostKey []byte, loggedIn
 			defer panics.Contain(panics.Guest, nil)
 			defer stream.Close()
 			if err := login.serveRequest(stream); err != nil {
-				a.log.Warn("ssh", "error", err)
+				a.log.Warn("ssh", "err", err)
 			}
 		}()
 	}
@@ -164,15 +164,15 @@ func (l *sshLogin) serveRequest(stream net.Conn) error {
 		if acc == nil {
 			return errors.New("a program was requested before the login")
 		}
-		l.agent.exec(l.agent.appCtx, newLoginRequest(*acc, *r.Run), stream)
+		l.agent.serveExec(l.agent.appCtx, newLoginRequest(*acc, *r.Run), stream)
 		return nil
 	}
 	users, err := readAccounts()
 	if err != nil {
 		return fmt.Errorf("accounts: %w", err)
 	}
-	acc, err := users.runs(Config{EntrypointUser: r.User})
-	granted := err == nil && l.agent.keys.authorizes(acc, r.Key)
+	acc, err := users.entrypointAccount(Config{EntrypointUser: r.User})
+	granted := err == nil && l.agent.keys.isAuthorized(acc, r.Key)
 	if granted && r.Proved && l.user.CompareAndSwap(nil, &acc) {
 		l.loggedIn()
 	}
@@ -185,7 +185,7 @@ func newLoginRequest(acc account, p sshd.Program) ExecRequest {
 	shell := findShell(acc)
 	req := ExecRequest{Argv: []string{shell}, User: acc.Name, Workdir: "/", TTY: p.TTY, Size: WindowSize(p.Size),
 		Env: append(slices.Clone(p.Env), "SHELL="+shell, "USER="+acc.Name, "LOGNAME="+acc.Name)}
-	if isFolder(acc.Home+"/") && (acc.UID == 0 || barrier(acc.Home, acc) == "") {
+	if isFolder(acc.Home+"/") && (acc.UID == 0 || firstDeniedPath(acc.Home, acc) == "") {
 		req.Workdir = acc.Home
 	}
 	switch {
@@ -197,7 +197,7 @@ func newLoginRequest(acc account, p sshd.Program) ExecRequest {
 	return req
 }
 
-// findShell finds a shell also for the accounts of services, which have none.
+// findShell returns a usable shell, even for a service account that has none.
 func findShell(acc account) string {
 	for _, shell := range []string{acc.Shell, "/bin/bash", "/bin/sh"} {
 		if name := filepath.Base(shell); name != "nologin" && name != "false" && isProgram(shell) {

@@ -131,7 +131,7 @@ func TestKeysOpenOnlyTheirAccounts(t *testing.T) {
 		acc        account
 		owner, bob bool
 	}{{account{Name: "bob", UID: 1000}, true, true}, {account{Name: "postgres", UID: 70}, true, false}, {account{Name: "toor"}, false, false}} {
-		if o, b := k.authorizes(c.acc, owner.PublicKey().Marshal()), k.authorizes(c.acc, bob.PublicKey().Marshal()); o != c.owner || b != c.bob {
+		if o, b := k.isAuthorized(c.acc, owner.PublicKey().Marshal()), k.isAuthorized(c.acc, bob.PublicKey().Marshal()); o != c.owner || b != c.bob {
 			t.Errorf("%s: the owner's key %v, bob's %v", c.acc.Name, o, b)
 		}
 	}

@@ -12,32 +12,30 @@ import (
 	"golang.org/x/crypto/ssh"
 )
 
-// keysDir holds one authorized_keys file per user. It is on a tmpfs: an owner's
-// keys come with the spec and must not end up in a committed pack.
+// keysDir has one authorized_keys file per user. It is on a tmpfs, because the owner's keys come
+// from the spec and must not end up in a committed pack.
 const keysDir = "/run/formation/authorized_keys.d"
 
-// hostKeyPath is on the writable disk but outside the root's own tree: neither a
-// key that an image brings is ever used, nor does a commit take this one along.
+// hostKeyPath is on the writable disk but outside the root file system. So an image cannot supply
+// the key, and a commit does not include it.
 const hostKeyPath = diskHome + "/ssh_host_ed25519_key"
 
-// diskHome is where the writable disk itself is mounted in the guest; its
-// folder "upper" is what the guest changed of its root.
+// diskHome is the mount point of the writable disk. Its folder "upper" has the changes to the root.
 const diskHome = "/run/formation/disk"
 
-// sshdConfig is the drop-in that sorts before all others; sshd keeps the first
-// value it reads of each keyword.
+// sshdConfig returns a drop-in that must sort first: sshd uses the first value of each keyword.
 func sshdConfig(cfg Config, env environment) string {
 	var b strings.Builder
 	b.WriteString("# Written at each boot by the guest agent.\n")
 	fmt.Fprintf(&b, "HostKey %s\n", hostKeyPath)
 	b.WriteString("UsePAM yes\nUseDNS no\nPasswordAuthentication no\nKbdInteractiveAuthentication no\nPubkeyAuthentication yes\nStrictModes yes\n")
 	fmt.Fprintf(&b, "AuthorizedKeysFile .ssh/authorized_keys %s/%%u\n", keysDir)
-	if rootLogin(cfg.Users) {
+	if allowsRootLogin(cfg.Users) {
 		b.WriteString("PermitRootLogin prohibit-password\n")
 	} else {
 		b.WriteString("PermitRootLogin no\n")
 	}
-	// Not every value survives /etc/environment, and PAM reads only that.
+	// PAM reads only /etc/environment, which cannot express every value.
 	b.WriteString(strings.TrimPrefix(setEnv(env.system), "\t"))
 	password := map[string]bool{}
 	for _, u := range cfg.Users {
@@ -45,13 +43,13 @@ func sshdConfig(cfg Config, env environment) string {
 	}
 	for name := range env.users {
 		if _, ours := password[name]; !ours {
-			password[name] = false // the image's
+			password[name] = false // a user of the image
 		}
 	}
 	for _, name := range slices.Sorted(maps.Keys(password)) {
 		set := ""
 		if own := env.users[name]; len(own) > 0 {
-			// SetEnv in a Match takes the place of the one outside as a whole.
+			// SetEnv in a Match block replaces the global SetEnv completely.
 			all := maps.Clone(env.system)
 			maps.Copy(all, own)
 			set = setEnv(all)
@@ -68,9 +66,8 @@ func sshdConfig(cfg Config, env environment) string {
 	return b.String()
 }
 
-// rootLogin: root may log in by key when a user says so, or when there is
-// nobody else.
-func rootLogin(users []User) bool {
+// allowsRootLogin reports whether root may log in by key: if a user allows it, or there is no user.
+func allowsRootLogin(users []User) bool {
 	for _, u := range users {
 		if !u.DisableRoot {
 			return true
@@ -79,13 +76,13 @@ func rootLogin(users []User) bool {
 	return len(users) == 0
 }
 
-// setEnv is the one SetEnv line there may be. sshd splits it as a shell would:
-// in double quotes only \ and " need a backslash.
+// setEnv returns a SetEnv line, of which sshd uses only one. sshd splits the line like a shell:
+// inside double quotes, only \ and " need a backslash.
 func setEnv(m map[string]string) string {
 	var b strings.Builder
-	for _, kv := range list(m) {
+	for _, kv := range envList(m) {
 		if strings.ContainsAny(kv, "\n\r") {
-			continue // cannot be written in this file; the profile has it
+			continue // this file cannot express it; the profile sets it
 		}
 		b.WriteString(` "` + strings.NewReplacer(`\`, `\\`, `"`, `\"`).Replace(kv) + `"`)
 	}
@@ -95,10 +92,10 @@ func setEnv(m map[string]string) string {
 	return "\tSetEnv" + b.String() + "\n"
 }
 
-// keyFiles is the authorised keys of everyone who may log in, by user.
+// keyFiles returns the authorized_keys content for each user who may log in.
 func keyFiles(users []User, owner []string) map[string]string {
 	lists := map[string][][]string{}
-	if rootLogin(users) {
+	if allowsRootLogin(users) {
 		lists["root"] = nil
 	}
 	for _, u := range users {
@@ -111,9 +108,8 @@ func keyFiles(users []User, owner []string) map[string]string {
 	return files
 }
 
-// authorizedKeys is the content of a user's file; lines that are not keys are
-// dropped, because options such as command= are the pack author's to write in
-// the image, not the spec's.
+// authorizedKeys returns the content of one user's file. It drops invalid lines, and options such
+// as command=: only the pack's author may set those, in the image.
 func authorizedKeys(lists ...[]string) string {
 	var b strings.Builder
 	seen := map[string]bool{}
@@ -138,8 +134,8 @@ func authorizedKeys(lists ...[]string) string {
 	return b.String()
 }
 
-// newHostKey makes an ed25519 host key: the private key in OpenSSH form and the
-// public one in authorized_keys form without a line end.
+// newHostKey generates an ed25519 host key. The private key is in OpenSSH form, and the public key
+// in authorized_keys form without a newline.
 func newHostKey() (private []byte, public string, err error) {
 	_, key, err := ed25519.GenerateKey(rand.Reader)
 	if err != nil {
@@ -162,8 +158,7 @@ func publicHostKey(private []byte) (string, error) {
 	return strings.TrimSpace(string(ssh.MarshalAuthorizedKey(signer.PublicKey()))), nil
 }
 
-// NewHostKey makes an SSH host key as a guest does at its first boot and
-// returns its public half; fakes of guests use it.
+// NewHostKey generates an SSH host key and returns its public half. Fake guests use it.
 func NewHostKey() (public string, err error) {
 	_, public, err = newHostKey()
 	return public, err

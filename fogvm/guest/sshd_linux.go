@@ -8,7 +8,7 @@ import (
 
 var errNoSSHD = errors.New("the root filesystem has no /usr/sbin/sshd")
 
-// startSSH makes the host key on first boot and keeps sshd running.
+// startSSH creates the host key at the first boot, and keeps sshd running.
 func (a *agent) startSSH(cfg Config, env environment) error {
 	if cfg.Image != "" {
 		return a.startImageSSH(cfg)
@@ -17,16 +17,16 @@ func (a *agent) startSSH(cfg Config, env environment) error {
 	if _, err := os.Stat(sshd); err != nil {
 		return errNoSSHD
 	}
-	public, err := hostKey()
+	public, err := loadOrCreateHostKey()
 	if err != nil {
 		return err
 	}
 	users, err := readAccounts()
 	if err == nil {
-		err = writeSessionFiles(sessionsDir, users, cfg, env, a.vault.env())
+		err = writeSessionFiles(sessionsDir, users, cfg, env, a.secrets.envVariables())
 	}
 	if err != nil {
-		a.log.Warn("SSH sessions lack the program's variables", "error", err)
+		a.log.Warn("SSH sessions lack the program's variables", "err", err)
 	}
 	const include = "Include " + sessionsDir + "/" + sessionsConfig + "\n"
 	if err := writeFile("/etc/ssh/sshd_config.d/00-formation.conf", include+sshdConfig(cfg, env), 0o644); err != nil {
@@ -35,7 +35,7 @@ func (a *agent) startSSH(cfg Config, env environment) error {
 	a.mu.Lock()
 	a.hostKey = public
 	a.mu.Unlock()
-	if a.beside != nil {
+	if a.systemd != nil {
 		return nil // systemd starts it
 	}
 	if err := os.MkdirAll("/run/sshd", 0o755); err != nil {
@@ -46,8 +46,8 @@ func (a *agent) startSSH(cfg Config, env environment) error {
 		return err
 	}
 	root := account{Name: "root", Home: "/root", Shell: "/bin/sh"}
-	daemon := &entrypoint{
-		procs: a.procs, policy: RestartAlways, out: log, tail: newRing(tailBytes),
+	daemon := &supervisor{
+		procs: a.procs, policy: RestartAlways, out: log, tail: newOutputBuffer(tailBytes),
 		cmd: command{argv: []string{sshd, "-D", "-e"}, env: []string{"PATH=" + defaultPath}, dir: "/", as: root},
 		report: func(e appEvent) {
 			if !e.running {
@@ -56,11 +56,11 @@ func (a *agent) startSSH(cfg Config, env environment) error {
 		},
 	}
 	a.sshd.Store(daemon)
-	a.tasks.Go(func() { daemon.run(a.appCtx, func() time.Duration { return time.Second }) })
+	a.workers.Go(func() { daemon.run(a.appCtx, func() time.Duration { return time.Second }) })
 	return nil
 }
 
-func hostKey() (public string, err error) {
+func loadOrCreateHostKey() (public string, err error) {
 	private, err := os.ReadFile(hostKeyPath)
 	if err == nil {
 		if public, err = publicHostKey(private); err == nil {
@@ -74,6 +74,6 @@ func hostKey() (public string, err error) {
 	if err := writeFile(hostKeyPath, string(private), 0o600); err != nil {
 		return "", err
 	}
-	// Published keys must survive the host's crash.
+	// The key will be published, so it must survive a crash of the host.
 	return public, syncFolder(diskHome)
 }

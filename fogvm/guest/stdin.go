@@ -4,40 +4,43 @@ import (
 	"encoding/binary"
 	"io"
 	"sync"
+
+	"github.com/formthefog/formation/internal/wakeup"
 )
 
-// stdinWindow is how many bytes of FrameStdin, headers included, a client may
-// be ahead of what the command has taken, which FrameTaken tells it. It is less
-// than a stream of the control channel holds, so that whatever a command does
-// with its input, signals and the client's end still get through to it.
+// stdinWindow limits the bytes of FrameStdin, with headers, that FrameTaken has not acknowledged
+// yet. It is smaller than a stream's buffer, so that signals and a disconnect get through even if
+// the command reads no input.
 const stdinWindow = 128 << 10
 
-// stdinCost is what a frame of n bytes takes of the window.
+// stdinCost returns how much of the window a frame of n bytes uses.
 func stdinCost(n int) int { return frameHeader + n }
 
 func encodeTaken(n int) []byte { return binary.BigEndian.AppendUint32(nil, uint32(n)) }
 
-// credit is the client's part of the window.
-type credit struct {
+// stdinCredit is the part of the window that the client may still use.
+type stdinCredit struct {
 	mu   sync.Mutex
 	left int
 	more chan struct{}
 }
 
-func newCredit() *credit { return &credit{left: stdinWindow, more: make(chan struct{}, 1)} }
+func newStdinCredit() *stdinCredit {
+	return &stdinCredit{left: stdinWindow, more: make(chan struct{}, 1)}
+}
 
-// give adds to the credit, which is never more than the window.
-func (c *credit) give(n uint32) {
+// addCredit adds n bytes, up to the size of the window.
+func (c *stdinCredit) addCredit(n uint32) {
 	c.mu.Lock()
 	c.left = int(min(int64(c.left)+int64(n), stdinWindow))
 	c.mu.Unlock()
-	wake(c.more)
+	wakeup.Send(c.more)
 }
 
-// take waits for the credit of a frame of MaxFrame bytes and takes it; 0 when done comes
-// first. It takes no less: small frames come back as small credits, and all that follows
-// would be cut as small. One goroutine takes.
-func (c *credit) take(done <-chan struct{}) (size int) {
+// reserveFrame waits until it can reserve a frame of MaxFrame bytes, and returns 0 if done closes
+// first. It never reserves less: small frames return small credits, which would keep all later
+// frames small. Only one goroutine may call it.
+func (c *stdinCredit) reserveFrame(done <-chan struct{}) (size int) {
 	for {
 		c.mu.Lock()
 		if c.left >= stdinCost(MaxFrame) {
@@ -54,55 +57,45 @@ func (c *credit) take(done <-chan struct{}) (size int) {
 	}
 }
 
-func wake(c chan struct{}) {
-	select {
-	case c <- struct{}{}:
-	default:
-	}
-}
-
-// inbox is the guest's part: input that the command has not taken yet. It holds
-// at most stdinWindow.
-type inbox struct {
+// stdinQueue is the guest's buffer for input that the command has not read, at most stdinWindow.
+type stdinQueue struct {
 	mu     sync.Mutex
 	chunks [][]byte
-	cost   int // of chunks and of the one in hand
+	cost   int // of chunks, and of the chunk being written
 	ended  bool
 	more   chan struct{}
 }
 
-func newInbox() *inbox { return &inbox{more: make(chan struct{}, 1)} }
+func newStdinQueue() *stdinQueue { return &stdinQueue{more: make(chan struct{}, 1)} }
 
-// put keeps p and never waits; false when the client has gone over its window.
-func (b *inbox) put(p []byte) bool {
+// enqueue adds p without blocking. It returns false if the client has exceeded its window.
+func (b *stdinQueue) enqueue(p []byte) bool {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	if b.cost+stdinCost(len(p)) > stdinWindow {
 		return false
 	}
 	b.chunks, b.cost = append(b.chunks, p), b.cost+stdinCost(len(p))
-	wake(b.more)
+	wakeup.Send(b.more)
 	return true
 }
 
-// end says that nothing more will be put.
-func (b *inbox) end() {
+func (b *stdinQueue) endInput() {
 	b.mu.Lock()
 	b.ended = true
 	b.mu.Unlock()
-	wake(b.more)
+	wakeup.Send(b.more)
 }
 
-// copyTo writes everything put into w until the end, and says what was taken;
-// what w refuses is taken too: a command that does not read its input is its own
-// business. It returns early when taken fails.
-func (b *inbox) copyTo(w io.Writer, taken func(cost int) error) {
+// copyTo writes the queue to w until the input ends or taken fails, and calls taken for each chunk.
+// It ignores write errors: a command need not read its input.
+func (b *stdinQueue) copyTo(w io.Writer, taken func(cost int) error) {
 	for {
-		chunk, ended := b.next()
+		chunk, ended := b.nextChunk()
 		switch {
 		case chunk != nil:
 			_, _ = w.Write(chunk)
-			if b.drop(chunk); taken(stdinCost(len(chunk))) != nil {
+			if b.releaseChunk(chunk); taken(stdinCost(len(chunk))) != nil {
 				return
 			}
 		case ended:
@@ -113,7 +106,7 @@ func (b *inbox) copyTo(w io.Writer, taken func(cost int) error) {
 	}
 }
 
-func (b *inbox) next() (chunk []byte, ended bool) {
+func (b *stdinQueue) nextChunk() (chunk []byte, ended bool) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	if len(b.chunks) == 0 {
@@ -123,7 +116,7 @@ func (b *inbox) next() (chunk []byte, ended bool) {
 	return chunk, false
 }
 
-func (b *inbox) drop(chunk []byte) {
+func (b *stdinQueue) releaseChunk(chunk []byte) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	b.cost -= stdinCost(len(chunk))

@@ -18,20 +18,20 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// When the agent beside systemd dies, systemd starts a successor. Services and the
-// entrypoint run on. This file has the state that an agent leaves for its successor.
+// When the agent beside systemd dies, systemd starts a successor. Services and the entrypoint keep
+// running. This file has the state that an agent saves for its successor.
 
 // rejoinTime is how long a successor waits for the host.
 const rejoinTime = time.Minute
 
-// BecomeSuccessor turns the process that systemd has started into the agent. It returns
-// only an error.
+// BecomeSuccessor turns the process that systemd has started into the agent. It returns only on
+// error.
 func BecomeSuccessor() error {
 	// Programs of the guest must not inherit the lock that this process has waited for.
 	if err := unix.CloseRange(3, math.MaxUint32, unix.CLOSE_RANGE_CLOEXEC); err != nil {
 		return fmt.Errorf("close inherited files: %w", err)
 	}
-	return syscall.Exec(lastProgram, []string{Beside, Successor}, []string{"PATH=" + defaultPath})
+	return syscall.Exec(shutdownProgram, []string{Beside, Successor}, []string{"PATH=" + defaultPath})
 }
 
 // lockAgentFile writes the channel's mark to agentFile, and locks the file until the result
@@ -61,10 +61,10 @@ func rejoinHost(port io.ReadWriteCloser) error {
 		return fmt.Errorf("%s: %w", agentFile, err)
 	}
 	defer time.AfterFunc(rejoinTime, func() { port.Close() }).Stop()
-	return rejoin(port, mark)
+	return exchangeMarks(port, mark)
 }
 
-// Files in unitSeat.dir.
+// Files in appUnit.dir.
 const (
 	runFile    = "entrypoint.json" // savedRun
 	outputFile = "entrypoint.out"  // a named pipe
@@ -79,8 +79,8 @@ type savedRun struct {
 	Reason                string
 }
 
-// save keeps an event of the run whose first process is pid.
-func (u *unitSeat) save(pid int, e appEvent) {
+// saveRun saves an event of the run whose first process is pid.
+func (u *appUnit) saveRun(pid int, e appEvent) {
 	path := filepath.Join(u.dir, runFile)
 	text, err := json.Marshal(savedRun{pid, e.since, e.restarts, e.running, e.done, e.failed, e.reason})
 	if err == nil {
@@ -90,12 +90,12 @@ func (u *unitSeat) save(pid int, e appEvent) {
 		err = os.Rename(path+".new", path)
 	}
 	if err != nil {
-		u.log.Warn("the entrypoint's state is not saved", "error", err)
+		u.log.Warn("cannot save the entrypoint's state", "err", err)
 	}
 }
 
-// saved is the state in which an earlier agent left the entrypoint; zero when none did.
-func (u *unitSeat) saved() (run savedRun) {
+// loadRun returns the entrypoint's state as an earlier agent saved it, or zero.
+func (u *appUnit) loadRun() (run savedRun) {
 	if u == nil {
 		return run
 	}
@@ -104,18 +104,18 @@ func (u *unitSeat) saved() (run savedRun) {
 		err = json.Unmarshal(text, &run)
 	}
 	if err != nil && !errors.Is(err, fs.ErrNotExist) {
-		u.log.Warn("the entrypoint's saved state", "error", err)
+		u.log.Warn("cannot read the entrypoint's saved state", "err", err)
 	}
-	if !run.Running && len(u.group.pids()) > 0 { // the agent died right after a start
+	if !run.Running && len(u.group.listPIDs()) > 0 { // the agent died right after a start
 		return savedRun{Since: time.Now(), Restarts: run.Restarts, Running: true}
 	}
 	return run
 }
 
-// newOutput makes the pipe for the output of one run. Beside systemd the pipe has a name,
-// and the entrypoint's end is open for reading too: while no agent reads, output waits in
-// the pipe, and the entrypoint gets no SIGPIPE.
-func (u *unitSeat) newOutput() (r, w *os.File, err error) {
+// newOutput creates the output pipe of one run. Beside systemd it is a named pipe, and the
+// entrypoint's end is also open for reading. While no agent reads, the output waits in the pipe,
+// and the entrypoint gets no SIGPIPE.
+func (u *appUnit) newOutput() (r, w *os.File, err error) {
 	if u == nil {
 		return os.Pipe()
 	}
@@ -135,25 +135,25 @@ func (u *unitSeat) newOutput() (r, w *os.File, err error) {
 	return r, w, nil
 }
 
-func (u *unitSeat) openOutput() (*os.File, error) {
+func (u *appUnit) openOutput() (*os.File, error) {
 	return os.OpenFile(filepath.Join(u.dir, outputFile), os.O_RDONLY|unix.O_NONBLOCK, 0)
 }
 
-// resume supervises a run that an earlier agent started, as once does. The process is
-// systemd's child now, so its exit code is not known, and its end counts as a failure.
-func (e *entrypoint) resume(ctx context.Context, run savedRun, grace func() time.Duration, started func()) ending {
-	end := ending{cmd: e.cmd, began: run.Since, code: unknownCode}
-	r, err := e.seat.openOutput()
+// resumeRun is runOnce for a run that an earlier agent started. The process has become systemd's
+// child, so its exit code is unknown, and any exit counts as a failure.
+func (e *supervisor) resumeRun(ctx context.Context, run savedRun, grace func() time.Duration, started func()) runResult {
+	end := runResult{cmd: e.cmd, began: run.Since, code: unknownCode}
+	r, err := e.unit.openOutput()
 	if err != nil {
-		e.cmd.group.end(grace())
+		e.cmd.group.terminate(grace())
 		end.err = err
 		return end
 	}
 	finishCopy := e.copyOutput(r)
 	e.pid.Store(int64(run.PID))
-	foreground := slices.Contains(e.cmd.group.pids(), run.PID)
+	foreground := slices.Contains(e.cmd.group.listPIDs(), run.PID)
 	runs := func() bool {
-		pids := e.cmd.group.pids()
+		pids := e.cmd.group.listPIDs()
 		return slices.Contains(pids, run.PID) || !foreground && len(pids) > 0
 	}
 	awaitEnd := func(ctx context.Context) {
@@ -175,7 +175,7 @@ func (e *entrypoint) resume(ctx context.Context, run savedRun, grace func() time
 		defer cancel()
 		awaitEnd(stopping)
 	}
-	e.cmd.group.end(time.Until(limit))
+	e.cmd.group.terminate(time.Until(limit))
 	end.output = finishCopy()
 	return end
 }

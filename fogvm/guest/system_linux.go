@@ -16,8 +16,7 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// mountSystem adds the mounts a Debian system expects beside those of boot. base is
-// the root that has the kernel's modules.
+// mountSystem adds the other mounts that Debian expects. base is the root with the kernel modules.
 func mountSystem(base string) error {
 	for _, m := range []struct {
 		kind, at string
@@ -54,8 +53,7 @@ func mountSystem(base string) error {
 	return os.Chmod("/run/lock", 0o1777|os.ModeSticky)
 }
 
-// makeDevices makes the nodes that have the kernel load a module once they are opened, as
-// /dev/net/tun and /dev/fuse.
+// makeDevices creates the device files that load a module when opened, such as /dev/net/tun.
 func makeDevices(base string) error {
 	var name unix.Utsname
 	if err := unix.Uname(&name); err != nil {
@@ -67,7 +65,7 @@ func makeDevices(base string) error {
 	} else if err != nil {
 		return err
 	}
-	nodes, err := deviceNodes(string(list))
+	nodes, err := parseDeviceNodes(string(list))
 	if err != nil {
 		return err
 	}
@@ -86,8 +84,8 @@ func makeDevices(base string) error {
 	return nil
 }
 
-// configureNetwork gives the one NIC its fixed address: the shim's network has
-// exactly one guest, so there is nothing to negotiate.
+// configureNetwork gives eth0 its fixed address. The shim's network has one guest and needs no
+// DHCP.
 func configureNetwork() error {
 	lo, err := netlink.LinkByName("lo")
 	if err != nil {
@@ -117,15 +115,14 @@ func configureNetwork() error {
 	if err := netlink.RouteReplace(&netlink.Route{LinkIndex: nic.Attrs().Index, Gw: gateway.IP}); err != nil {
 		return fmt.Errorf("default route: %w", err)
 	}
-	// The machine is one application's: an ordinary user may serve on port 80, as in a
-	// container.
+	// The VM runs one application, so any user may listen on port 80, as in a container.
 	if err := os.WriteFile("/proc/sys/net/ipv4/ip_unprivileged_port_start", []byte("0"), 0o644); err != nil {
-		return fmt.Errorf("low ports for all users: %w", err)
+		return fmt.Errorf("allow low ports for all users: %w", err)
 	}
 	return writeFile("/etc/resolv.conf", "nameserver "+Gateway+"\n", 0o644)
 }
 
-// syncFolder makes durable what was written to the file system of dir.
+// syncFolder flushes the whole file system that contains dir.
 func syncFolder(dir string) error {
 	f, err := os.Open(dir)
 	if err != nil {
@@ -167,7 +164,7 @@ func applyHostname(cfg Config) error {
 	return writeFile("/etc/hosts", lines, 0o644)
 }
 
-// applyMachineID gives a fresh disk an identity of its own.
+// applyMachineID creates /etc/machine-id on a fresh disk.
 func applyMachineID() error {
 	const path = "/etc/machine-id"
 	if old, err := os.ReadFile(path); err == nil && len(strings.TrimSpace(string(old))) == 32 {
@@ -193,14 +190,13 @@ func readAccounts() (accounts, error) {
 		}
 		*into = string(data)
 	}
-	if find(lines(a.passwd), "root") < 0 { // images have no passwd, or one with their user alone
+	if findEntry(splitLines(a.passwd), "root") < 0 { // an image may have no passwd, or one without root
 		a.passwd = onlyRoot + a.passwd
 	}
 	return a, nil
 }
 
-// appliedUsers records which users were made, so that a reboot does not undo a
-// password the user has changed since.
+// appliedUsers records the created users, so that a reboot does not reset a changed password.
 const appliedUsers = diskHome + "/users.sha256"
 
 func applyUsers(cfg Config) error {
@@ -216,7 +212,7 @@ func applyUsers(cfg Config) error {
 	if done, err := os.ReadFile(appliedUsers); err == nil && string(done) == mark {
 		return nil
 	}
-	own, err := untouched(diskHome)
+	own, err := findUntouched(diskHome)
 	if err != nil {
 		return err
 	}
@@ -228,7 +224,7 @@ func applyUsers(cfg Config) error {
 	if _, err := os.Stat("/bin/bash"); err == nil {
 		shell = "/bin/bash"
 	}
-	after, err := before.apply(cfg.Users, shell)
+	after, err := before.addUsers(cfg.Users, shell)
 	if err != nil {
 		return err
 	}
@@ -248,8 +244,8 @@ func applyUsers(cfg Config) error {
 		}
 	}
 	for _, u := range cfg.Users {
-		if err := makeHome(after, u); fullDisk(err) {
-			covered.Store(true) // the next boot tries again
+		if err := makeHome(after, u); isDiskFull(err) {
+			keptInMemory.Store(true) // the next boot tries again
 		} else if err != nil {
 			return err
 		}
@@ -257,8 +253,8 @@ func applyUsers(cfg Config) error {
 			return err
 		}
 	}
-	if covered.Load() {
-		return nil // the accounts may be in memory, and are made again at the next boot
+	if keptInMemory.Load() {
+		return nil // the accounts may be in memory only; the next boot creates them again
 	}
 	if err := recordUntouched(diskHome, own); err != nil {
 		return err
@@ -266,8 +262,7 @@ func applyUsers(cfg Config) error {
 	return writeFile(appliedUsers, mark, 0o600)
 }
 
-// makeWorkdir creates the folder that the entrypoint runs in, and what is above it,
-// where a pack has none, as in /run. It is then the entrypoint's.
+// makeWorkdir creates dir with its parents if it is missing, as in /run, and then gives it to acc.
 func makeWorkdir(dir string, acc account) error {
 	_, err := os.Stat(dir)
 	if made := os.MkdirAll(dir, 0o755); made != nil || !errors.Is(err, fs.ErrNotExist) {
@@ -278,7 +273,7 @@ func makeWorkdir(dir string, acc account) error {
 
 // makeHome creates a user's home from /etc/skel unless it exists.
 func makeHome(a accounts, u User) error {
-	acc, err := a.lookup(u.Name)
+	acc, err := a.lookupUser(u.Name)
 	if err != nil {
 		return err
 	}
@@ -314,11 +309,11 @@ func applySudo(u User) error {
 }
 
 func applyEnvironment(cfg Config, env environment) error {
-	if cfg.Image == "" { // an image keeps its files: the agent starts its sessions itself
+	if cfg.Image == "" { // leave an image's files alone: the agent starts its sessions
 		if err := writeFile("/etc/environment", env.environmentFile(), 0o644); err != nil {
 			return err
 		}
-		if err := writeFile("/etc/profile.d/00-formation.sh", env.profile()+sessionsProfile, 0o644); err != nil {
+		if err := writeFile("/etc/profile.d/00-formation.sh", env.profileScript()+sessionsProfile, 0o644); err != nil {
 			return err
 		}
 	}

@@ -26,20 +26,20 @@ const (
 	systemdPath = "/lib/systemd/systemd"
 	systemdRun  = "/run/systemd"
 	unitGroups  = "/sys/fs/cgroup/system.slice"
-	leftRoot    = "/oldroot" // where systemd puts the root before it starts lastProgram
+	oldRoot     = "/oldroot" // where systemd moves the root before it starts shutdownProgram
 )
 
-// What the agent tells process 1, which waits for it.
+// Commands from the agent to process 1, which waits for one of them.
 const (
-	wordSystemd  = 's'
-	wordPowerOff = 'p'
-	wordReboot   = 'r'
+	commandSystemd  = 's'
+	commandPowerOff = 'p'
+	commandReboot   = 'r'
 )
 
-// becomeSystemd starts the agent as a process of its own, and makes process 1 systemd
-// once the agent has its configuration. It returns only what ends the machine.
+// becomeSystemd starts the agent as a separate process, and executes systemd as process 1 once the
+// agent is configured. It returns only if the VM must power off or reboot instead.
 func becomeSystemd(log *slog.Logger) (Power, error) {
-	if err := copyProgram(lastProgram); err != nil {
+	if err := copyProgram(shutdownProgram); err != nil {
 		return Power{}, err
 	}
 	r, w, err := os.Pipe()
@@ -50,7 +50,7 @@ func becomeSystemd(log *slog.Logger) (Power, error) {
 	if err != nil {
 		return Power{}, err
 	}
-	if _, err := syscall.ForkExec(lastProgram, []string{Beside}, &syscall.ProcAttr{
+	if _, err := syscall.ForkExec(shutdownProgram, []string{Beside}, &syscall.ProcAttr{
 		Dir: "/", Env: []string{"PATH=" + defaultPath}, Files: []uintptr{null.Fd(), 1, 2, w.Fd()},
 		Sys: &syscall.SysProcAttr{Setsid: true},
 	}); err != nil {
@@ -63,11 +63,11 @@ func becomeSystemd(log *slog.Logger) (Power, error) {
 	if _, err := io.ReadFull(r, word[:]); err != nil {
 		return Power{Reboot: true}, fmt.Errorf("the agent has ended: %w", err)
 	}
-	if word[0] != wordSystemd {
-		return Power{Reboot: word[0] == wordReboot}, nil
+	if word[0] != commandSystemd {
+		return Power{Reboot: word[0] == commandReboot}, nil
 	}
-	if err := diskReserve.close(); err != nil { // this process opened it, not the agent
-		log.Warn("disk", "error", err)
+	if err := diskReserve.restore(); err != nil { // this process released it, not the agent
+		log.Warn("disk", "err", err)
 	}
 	err = syscall.Exec(systemdPath, []string{"/sbin/init"}, []string{"PATH=" + defaultPath, "TERM=linux"})
 	return Power{Reboot: true}, fmt.Errorf("start systemd: %w", err)
@@ -90,43 +90,42 @@ func copyProgram(to string) error {
 	return errors.Join(err, out.Close())
 }
 
-// RunBeside is the main of form-guest beside systemd: the agent. It does not return.
+// RunBeside is the main function of the agent when systemd is process 1. It does not return.
 func RunBeside(mesh func(dir string, log *slog.Logger) Mesh) {
 	log := consoleLogger()
 	a := newAgent(log, mesh(meshHome, log))
-	a.beside = &systemd{procs: a.procs, log: log}
-	if a.successor = slices.Contains(os.Args, Successor); a.successor {
-		a.beside.handed.Store(true)
-		fmt.Fprintln(a.out, "[the machine's agent had died and was started again; programs ran on]")
+	a.systemd = &systemd{procs: a.procs, log: log}
+	if a.isSuccessor = slices.Contains(os.Args, Successor); a.isSuccessor {
+		a.systemd.commandSent.Store(true)
+		fmt.Fprintln(a.output, "[the VM's agent died and was restarted; programs kept running]")
 	} else {
 		var mark [markSize]byte
 		rand.Read(mark[:]) // never fails
-		a.beside.one, a.beside.mark = os.NewFile(3, "process 1"), hex.EncodeToString(mark[:])
+		a.systemd.initPipe, a.systemd.mark = os.NewFile(3, "process 1"), hex.EncodeToString(mark[:])
 	}
-	// What the application leaves behind becomes the agent's child, as it does where the
-	// agent is process 1.
+	// Inherit the application's orphans, as the agent does when it is process 1.
 	if err := unix.Prctl(unix.PR_SET_CHILD_SUBREAPER, 1, 0, 0, 0); err != nil {
-		log.Error("orphans", "error", err)
+		log.Error("orphans", "err", err)
 	}
 	log.Info("agent up", "uptime_ms", uptimeMillis())
 	if _, err := a.run(context.Background()); err != nil {
-		log.Error("agent", "error", err)
+		log.Error("agent", "err", err)
 	}
 	os.Exit(1) // systemd starts a successor
 }
 
-// systemd is the agent's way to the process 1 beside it.
+// systemd is the agent's handle to process 1, which becomes systemd.
 type systemd struct {
-	one    *os.File // process 1 waits at its other end
-	handed atomic.Bool
-	mark   string   // see Info.Mark
-	alive  *os.File // agentFile, locked
-	procs  *processes
-	log    *slog.Logger
-	failed atomic.Pointer[string] // the services that failed, for people
+	initPipe    *os.File // process 1 waits for a command on this pipe
+	commandSent atomic.Bool
+	mark        string   // see Info.Mark
+	lockFile    *os.File // agentFile, locked
+	procs       *processes
+	log         *slog.Logger
+	failed      atomic.Pointer[string] // the reason that names the failed services
 }
 
-// handOver gives systemd its files and makes it process 1.
+// handOver writes systemd's configuration, and lets it start as process 1.
 func (s *systemd) handOver(cfg Config, env environment) error {
 	var generators []string
 	have, err := os.ReadDir("/lib/systemd/system-generators")
@@ -138,13 +137,13 @@ func (s *systemd) handOver(cfg Config, env environment) error {
 	}
 	files := systemdFiles(cfg, env, generators)
 	root := os.DirFS("/")
-	for _, unit := range needless(root) {
+	for _, unit := range findUnneededUnits(root) {
 		files["system/"+unit] = ""
 	}
-	for _, g := range needlessGenerators(root) {
+	for _, g := range findUnneededGenerators(root) {
 		files["system-generators/"+g] = ""
 	}
-	if plainSSH(root) { // the server looks at its configuration itself
+	if usesDefaultSSHUnit(root) { // sshd checks its configuration anyway
 		files["system/ssh.service.d/20-formation.conf"] = "[Service]\nExecStartPre=\n"
 	}
 	for name, text := range files {
@@ -158,21 +157,20 @@ func (s *systemd) handOver(cfg Config, env environment) error {
 			err = os.WriteFile(path, []byte(text), 0o644)
 		}
 		if err != nil {
-			return fmt.Errorf("systemd's files: %w", err)
+			return fmt.Errorf("write systemd's configuration: %w", err)
 		}
 	}
-	if err := openForLogins(); err != nil {
+	if err := allowEarlyLogins(); err != nil {
 		return err
 	}
-	if s.alive, err = lockAgentFile(s.mark); err != nil {
+	if s.lockFile, err = lockAgentFile(s.mark); err != nil {
 		return err
 	}
-	return s.tell(wordSystemd)
+	return s.sendCommand(commandSystemd)
 }
 
-// openForLogins keeps systemd from making the file that lets nobody log in before the
-// services are up.
-func openForLogins() error {
+// allowEarlyLogins keeps systemd from creating the file that blocks logins during the boot.
+func allowEarlyLogins() error {
 	const folder = "/run/tmpfiles.d"
 	if err := os.MkdirAll(folder, 0o755); err != nil {
 		return err
@@ -180,31 +178,31 @@ func openForLogins() error {
 	return os.Symlink(os.DevNull, filepath.Join(folder, "systemd-nologin.conf"))
 }
 
-// tell has process 1 go on.
-func (s *systemd) tell(word byte) error {
-	if s.handed.Swap(true) {
-		return errors.New("process 1 has had its word")
+// sendCommand sends process 1 its only command.
+func (s *systemd) sendCommand(word byte) error {
+	if s.commandSent.Swap(true) {
+		return errors.New("process 1 has already received its command")
 	}
-	_, err := s.one.Write([]byte{word})
-	return errors.Join(err, s.one.Close())
+	_, err := s.initPipe.Write([]byte{word})
+	return errors.Join(err, s.initPipe.Close())
 }
 
-// end asks process 1 for the machine's end.
-func (s *systemd) end(p Power) error {
+// requestPower asks process 1 to power off or reboot.
+func (s *systemd) requestPower(p Power) error {
 	const firstRealTime = 34 // glibc's SIGRTMIN, which systemd counts from
-	signal, word := syscall.Signal(firstRealTime+4), byte(wordPowerOff)
+	signal, word := syscall.Signal(firstRealTime+4), byte(commandPowerOff)
 	if p.Reboot {
-		signal, word = firstRealTime+5, wordReboot
+		signal, word = firstRealTime+5, commandReboot
 	}
-	if !s.handed.Load() {
-		return s.tell(word)
+	if !s.commandSent.Load() {
+		return s.sendCommand(word)
 	}
 	return syscall.Kill(1, signal)
 }
 
-// up waits until systemd has started what the machine enables. A service that failed
-// is told and does not hold up the rest.
-func (s *systemd) up(ctx context.Context) error {
+// awaitServices waits until systemd has started the enabled services. A failed service is reported
+// in the status, and is not an error.
+func (s *systemd) awaitServices(ctx context.Context) error {
 	if s == nil {
 		return nil
 	}
@@ -218,7 +216,7 @@ func (s *systemd) up(ctx context.Context) error {
 		case <-time.After(50 * time.Millisecond):
 		}
 	}
-	state, _, err := s.ask(ctx, "is-system-running", "--wait")
+	state, _, err := s.runSystemctl(ctx, "is-system-running", "--wait")
 	if err != nil {
 		return err
 	}
@@ -227,45 +225,43 @@ func (s *systemd) up(ctx context.Context) error {
 	if state == "running" { // none has failed
 		s.failed.Store(new(string))
 	} else {
-		s.survey(ctx)
+		s.pollFailedUnits(ctx)
 	}
 	return nil
 }
 
-// ask runs systemctl, whose exit code may be an answer.
-func (s *systemd) ask(ctx context.Context, args ...string) (said string, code int, err error) {
-	return s.procs.output(ctx, command{argv: append([]string{"systemctl"}, args...), env: []string{"PATH=" + defaultPath, "LANG=C.UTF-8"}, dir: "/"})
+// runSystemctl returns a non-zero exit code without an error, since the code may be the answer.
+func (s *systemd) runSystemctl(ctx context.Context, args ...string) (said string, code int, err error) {
+	return s.procs.runForOutput(ctx, command{argv: append([]string{"systemctl"}, args...), env: []string{"PATH=" + defaultPath, "LANG=C.UTF-8"}, dir: "/"})
 }
 
-// unitsEvery is how often failed services are looked for.
-const unitsEvery = 30 * time.Second
+const unitPollInterval = 30 * time.Second
 
-// watch keeps survey's answer new.
-func (s *systemd) watch(ctx context.Context) {
-	tick := time.NewTicker(unitsEvery)
+// watchUnits polls for failed units until ctx ends.
+func (s *systemd) watchUnits(ctx context.Context) {
+	tick := time.NewTicker(unitPollInterval)
 	defer tick.Stop()
 	for {
 		select {
 		case <-ctx.Done():
 			return
 		case <-tick.C:
-			s.survey(ctx)
+			s.pollFailedUnits(ctx)
 		}
 	}
 }
 
-// survey looks for services that failed.
-func (s *systemd) survey(ctx context.Context) {
-	list, code, err := s.ask(ctx, "--failed", "--no-legend", "--plain")
+func (s *systemd) pollFailedUnits(ctx context.Context) {
+	list, code, err := s.runSystemctl(ctx, "--failed", "--no-legend", "--plain")
 	if err != nil || code != 0 {
-		return // it is asked again
+		return // the next poll tries again
 	}
-	text := failedUnits(list)
+	text := describeFailedUnits(list)
 	s.failed.Store(&text)
 }
 
-// problem is what a user should know of the machine's services; "" when all is well.
-func (s *systemd) problem() string {
+// failedUnitsReason returns the reason from the latest poll, or "" if no service has failed.
+func (s *systemd) failedUnitsReason() string {
 	if s == nil {
 		return ""
 	}
@@ -275,52 +271,51 @@ func (s *systemd) problem() string {
 	return ""
 }
 
-// sshPID is the process of the machine's SSH server; 0: it does not run.
+// sshPID returns the PID of the VM's SSH server, or 0 if it does not run.
 func (s *systemd) sshPID() int {
-	if pids := (&group{filepath.Join(unitGroups, "ssh.service")}).pids(); len(pids) > 0 {
+	if pids := (&cgroup{filepath.Join(unitGroups, "ssh.service")}).listPIDs(); len(pids) > 0 {
 		return pids[0]
 	}
 	return 0
 }
 
-// unitSeat is the application's place in its unit. systemctl stops and starts it there.
-type unitSeat struct {
-	dir   string // for the state that a successor needs
-	group *group // the application's, below the unit's own
+// appUnit ties the application to entrypointUnit, so that systemctl can stop and start it.
+type appUnit struct {
+	dir   string  // for the state that a successor needs
+	group *cgroup // the application's, below the unit's own
 	out   *journal
 	log   *slog.Logger
 }
 
-func newUnitSeat(log *slog.Logger) *unitSeat {
-	return &unitSeat{dir: filepath.Dir(agentFile), group: &group{filepath.Join(unitGroups, entrypointUnit, "app")}, out: &journal{}, log: log}
+func newAppUnit(log *slog.Logger) *appUnit {
+	return &appUnit{dir: filepath.Dir(agentFile), group: &cgroup{filepath.Join(unitGroups, entrypointUnit, "app")}, out: &journal{}, log: log}
 }
 
-func (u *unitSeat) keeper() int {
-	if pids := (&group{filepath.Dir(u.group.dir)}).pids(); len(pids) > 0 {
+func (u *appUnit) placeholderPID() int {
+	if pids := (&cgroup{filepath.Dir(u.group.dir)}).listPIDs(); len(pids) > 0 {
 		return pids[0]
 	}
 	return 0
 }
 
-// free says that the unit does not run: the application has no place, and is not wanted.
-func (u *unitSeat) free() bool { return u.keeper() == 0 }
+func (u *appUnit) isStopped() bool { return u.placeholderPID() == 0 }
 
-// take waits until the unit runs; false when ctx ended before. waiting is called when
-// it has to wait.
-func (u *unitSeat) take(ctx context.Context, waiting func(reason string)) bool {
+// awaitRunning waits until the unit runs, and returns false if ctx ends first. It calls waiting
+// once if the wait is long.
+func (u *appUnit) awaitRunning(ctx context.Context, waiting func(reason string)) bool {
 	told, begun := false, time.Now()
 	for {
-		if pid := u.keeper(); pid != 0 {
+		if pid := u.placeholderPID(); pid != 0 {
 			if err := os.Mkdir(u.group.dir, 0o755); err == nil || errors.Is(err, fs.ErrExist) {
-				if err := u.out.open(pid); err != nil {
-					u.log.Warn("the journal does not get what the application says; form logs does", "error", err)
+				if err := u.out.connectAs(pid); err != nil {
+					u.log.Warn("cannot send the application's output to the journal; form logs still shows it", "err", err)
 				}
 				return true
 			}
 		}
-		if !told && time.Since(begun) > 2*time.Second { // a start takes its time too
+		if !told && time.Since(begun) > 2*time.Second { // a normal start also takes a moment
 			told = true
-			waiting("the entrypoint is stopped in the machine (there: systemctl start entrypoint)")
+			waiting("the entrypoint is stopped; in the VM, run: systemctl start entrypoint")
 		}
 		select {
 		case <-ctx.Done():
@@ -330,17 +325,17 @@ func (u *unitSeat) take(ctx context.Context, waiting func(reason string)) bool {
 	}
 }
 
-// journal passes the application's output to the machine's journal. It never holds the
-// application up: what the journal does not take in time is left out of it.
-type journal struct{ way atomic.Pointer[journalWay] }
+// journal passes the application's output to the VM's journal. It never blocks the application for
+// long: it drops output that the journal does not accept in time.
+type journal struct{ socket atomic.Pointer[journalSocket] }
 
-type journalWay struct {
+type journalSocket struct {
 	conn   *net.UnixConn
-	sender []byte // the unit's own process, whose unit the journal takes the lines for
+	sender []byte // credentials of the placeholder, so that the lines belong to its unit
 }
 
-// open takes the way into the journal that systemd gave the unit's own process.
-func (j *journal) open(pid int) error {
+// connectAs duplicates the journal socket that systemd gave to the unit's placeholder process.
+func (j *journal) connectAs(pid int) error {
 	of, err := unix.PidfdOpen(pid, 0)
 	if err != nil {
 		return err
@@ -358,16 +353,16 @@ func (j *journal) open(pid int) error {
 	}
 	way, ok := conn.(*net.UnixConn)
 	if !ok {
-		return errors.Join(errors.New("it is no socket of the journal's"), conn.Close())
+		return errors.Join(errors.New("the unit's output is not a journal socket"), conn.Close())
 	}
-	if old := j.way.Swap(&journalWay{way, unix.UnixCredentials(&unix.Ucred{Pid: int32(pid)})}); old != nil {
+	if old := j.socket.Swap(&journalSocket{way, unix.UnixCredentials(&unix.Ucred{Pid: int32(pid)})}); old != nil {
 		return old.conn.Close()
 	}
 	return nil
 }
 
 func (j *journal) Write(p []byte) (int, error) {
-	w := j.way.Load()
+	w := j.socket.Load()
 	if w == nil {
 		return len(p), nil
 	}
@@ -377,30 +372,29 @@ func (j *journal) Write(p []byte) (int, error) {
 		n, _, err = w.conn.WriteMsgUnix(rest, w.sender, nil)
 		rest = rest[max(n, 0):] // -1 with an error
 	}
-	if err != nil && j.way.CompareAndSwap(w, nil) {
+	if err != nil && j.socket.CompareAndSwap(w, nil) {
 		w.conn.Close() // the next start of the unit opens it again
 	}
 	return len(p), nil
 }
 
-// Finish is the main of form-guest as process 1 for the second time: systemd has
-// stopped everything but the agent. It ends that, unmounts the disk and ends the machine.
+// Finish is the main function of form-guest when systemd has stopped everything except the agent,
+// and hands process 1 back. It kills the agent, unmounts the disks, and powers off or reboots.
 func Finish(verb string) {
 	log := consoleLogger()
-	endAgent(2 * time.Second)
+	killRemaining(2 * time.Second)
 	unix.Sync()
 	if err := unmountDisks(); err != nil {
-		log.Warn("the disk's journal will be replayed at the next start", "error", err)
+		log.Warn("the disk's journal will be replayed at the next start", "err", err)
 	}
 	if err := powerOff(Power{Reboot: verb == "reboot" || verb == "kexec"}); err != nil {
-		log.Error("power off", "error", err)
+		log.Error("power off", "err", err)
 	}
 	os.Exit(1)
 }
 
-// unmountDisks leaves the disks clean.
 func unmountDisks() error {
-	for tries := 5; ; tries-- { // what is mounted on another has to go first
+	for tries := 5; ; tries-- { // a nested mount must be unmounted first
 		left, err := diskMounts("/proc/self/mountinfo")
 		if err != nil || len(left) == 0 {
 			return err
@@ -417,9 +411,9 @@ func unmountDisks() error {
 	}
 }
 
-// endAgent ends whoever is left, and takes their ends, within limit.
-func endAgent(limit time.Duration) {
-	_ = unix.Kill(-1, unix.SIGKILL) // nobody being left is fine
+// killRemaining kills all other processes, and reaps them for at most limit.
+func killRemaining(limit time.Duration) {
+	_ = unix.Kill(-1, unix.SIGKILL) // fails if no process is left, which is fine
 	gone := make(chan struct{})
 	go func() {
 		defer close(gone)
@@ -435,8 +429,8 @@ func endAgent(limit time.Duration) {
 	}
 }
 
-// diskMounts are the mounts that keep a disk in use, the latest first: those of file
-// systems on disks, and all below the root that systemd has left.
+// diskMounts returns the mounts that keep a disk in use, the latest first: file systems on disks,
+// and all mounts below oldRoot.
 func diskMounts(table string) ([]string, error) {
 	text, err := os.ReadFile(table)
 	if err != nil {
@@ -449,12 +443,12 @@ func diskMounts(table string) ([]string, error) {
 		if len(fields) < 5 || len(kind) == 0 {
 			continue
 		}
-		at, err := strconv.Unquote(`"` + strings.ReplaceAll(fields[4], `"`, `\"`) + `"`) // blanks are \040
+		at, err := strconv.Unquote(`"` + strings.ReplaceAll(fields[4], `"`, `\"`) + `"`) // spaces are \040
 		if err != nil {
 			return nil, fmt.Errorf("mount %q: %w", fields[4], err)
 		}
 		onDisk := slices.Contains([]string{"overlay", "ext4", "xfs", "btrfs", "vfat"}, kind[0])
-		if onDisk || at == leftRoot || strings.HasPrefix(at, leftRoot+"/") {
+		if onDisk || at == oldRoot || strings.HasPrefix(at, oldRoot+"/") {
 			out = append([]string{at}, out...)
 		}
 	}

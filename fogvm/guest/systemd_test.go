@@ -43,10 +43,10 @@ func TestSystemdFiles(t *testing.T) {
 func TestFailedUnits(t *testing.T) {
 	for list, want := range map[string]string{
 		"": "",
-		"mariadb.service loaded failed failed MariaDB 10.11 database server\n":   "mariadb.service failed in the machine (there: systemctl status mariadb.service)",
-		"a.service loaded failed failed A\nb.timer loaded failed failed B b b\n": "a.service, b.timer failed in the machine (there: systemctl status NAME)",
+		"mariadb.service loaded failed failed MariaDB 10.11 database server\n":   "mariadb.service failed; in the VM, run: systemctl status mariadb.service",
+		"a.service loaded failed failed A\nb.timer loaded failed failed B b b\n": "a.service, b.timer failed; in the VM, run: systemctl --failed",
 	} {
-		if got := failedUnits(list); got != want {
+		if got := describeFailedUnits(list); got != want {
 			t.Errorf("%q gives %q", list, got)
 		}
 	}

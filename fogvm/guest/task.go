@@ -5,31 +5,32 @@ import (
 	"fmt"
 )
 
-// TaskVariable marks, in a spec's environment, an instance that exists for one command of
-// form run. Its value is a Task as text.
+// TaskVariable in a spec's environment marks an instance that exists for one command of form run.
+// Its value is a Task as text.
 const TaskVariable = "FORMATION_TASK"
 
-// TaskAbandoned is the reason in the status of a task's guest that form no longer uses.
+// TaskAbandoned is the reason of a task's guest that form no longer uses. Other versions of form
+// match on it.
 const TaskAbandoned = "the task is over; the next form run removes it"
 
-// Task describes a guest that starts nothing by itself. It runs one command in the place of
-// its entrypoint, when an ExecRequest names its ID. The command is in no spec, so a guest that
-// replaces this one cannot run it again.
+// Task describes a guest that starts no program at boot. It runs one command instead of its
+// entrypoint, when an ExecRequest names its ID. The command is in no spec, so a replacement guest
+// cannot run it again.
 type Task struct {
 	ID      string `json:"id"`      // of this run
-	Source  string `json:"source"`  // ID of the instance that it is a task of
+	Source  string `json:"source"`  // ID of the instance that the task belongs to
 	Created int64  `json:"created"` // Unix seconds, by the owner's clock
-	Secrets int    `json:"secrets"` // how many the command must wait for
+	Secrets int    `json:"secrets"` // number of secrets that the command must wait for
 	// Folders stand in for the pack's volumes. The node fills them in.
 	Folders []string `json:"folders,omitempty"`
 }
 
 const taskFormat = "run=%s of=%s created=%d secrets=%d"
 
-// String is the value of TaskVariable.
+// String returns the value for TaskVariable.
 func (t Task) String() string { return fmt.Sprintf(taskFormat, t.ID, t.Source, t.Created, t.Secrets) }
 
-// ParseTask reads the environment of a spec; false: the instance is no task.
+// ParseTask reads the task from a spec's environment. ok is false if the instance is not a task.
 func ParseTask(env map[string]string) (t Task, ok bool) {
 	text, ok := env[TaskVariable]
 	if !ok {
@@ -39,5 +40,5 @@ func ParseTask(env map[string]string) (t Task, ok bool) {
 	return t, err == nil
 }
 
-// ErrNoTask answers a request for a task that has run already, or is another guest's.
-var ErrNoTask = errors.New("this machine does not wait for the task; the command was not started")
+// ErrNoTask is the answer to a request for a task that has already run or belongs to another guest.
+var ErrNoTask = errors.New("this VM is not waiting for the task; the command was not started")

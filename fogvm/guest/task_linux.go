@@ -8,13 +8,13 @@ import (
 )
 
 const (
-	// taskPatience is how long a ready guest waits for its command.
-	taskPatience = 5 * time.Minute
+	// taskWaitTime is how long a ready guest waits for its command.
+	taskWaitTime = 5 * time.Minute
 	// taskLinger lets form read the last output before another form may remove the task.
 	taskLinger = time.Minute
 )
 
-// awaitedTask is how the command of a Task will run.
+// awaitedTask is a Task that waits for its command.
 type awaitedTask struct {
 	id      string
 	cmd     command // without argv
@@ -28,11 +28,11 @@ func (a *agent) prepareTask(cfg Config, cmd command, variables func() []string) 
 			return fmt.Errorf("folder for the volume %s: %w", dir, err)
 		}
 	}
-	a.update(func(c *condition) { c.hasApp = true })
-	a.tasks.Go(func() {
+	a.updateCondition(func(c *condition) { c.hasApp = true })
+	a.workers.Go(func() {
 		a.awaitMesh(cfg)
-		// The node may have heard of the instance before it heard of all its secrets.
-		for a.vault.count() < cfg.Task.Secrets {
+		// The node may learn of the instance before it has all the secrets.
+		for a.secrets.receivedCount() < cfg.Task.Secrets {
 			select {
 			case <-a.appCtx.Done():
 				return
@@ -40,18 +40,18 @@ func (a *agent) prepareTask(cfg Config, cmd command, variables func() []string) 
 			}
 		}
 		cmd.env = variables()
-		abandon := time.AfterFunc(taskPatience, func() {
+		abandon := time.AfterFunc(taskWaitTime, func() {
 			a.task.Store(nil)
-			a.onApp(appEvent{done: true, reason: TaskAbandoned})
+			a.onAppEvent(appEvent{done: true, reason: TaskAbandoned})
 		})
 		a.task.Store(&awaitedTask{id: cfg.Task.ID, cmd: cmd, abandon: abandon})
-		a.onApp(appEvent{done: true, reason: "a task of form run"})
+		a.onAppEvent(appEvent{done: true, reason: "a task of form run"})
 	})
 	return nil
 }
 
-// takeTask hands out the awaited task, once. The caller calls its finish.
-func (a *agent) takeTask(id string) (*awaitedTask, error) {
+// claimTask returns the awaited task, only once. The caller must call scheduleAbandon on it.
+func (a *agent) claimTask(id string) (*awaitedTask, error) {
 	t := a.task.Load()
 	if t == nil || t.id != id || !a.task.CompareAndSwap(t, nil) || !t.abandon.Stop() {
 		return nil, ErrNoTask
@@ -59,7 +59,7 @@ func (a *agent) takeTask(id string) (*awaitedTask, error) {
 	return t, nil
 }
 
-func (t *awaitedTask) finish() { t.abandon.Reset(taskLinger) }
+func (t *awaitedTask) scheduleAbandon() { t.abandon.Reset(taskLinger) }
 
 // startTask starts a request's command as the entrypoint would run.
 func (a *agent) startTask(t *awaitedTask, req ExecRequest) (*execSession, error) {
@@ -69,7 +69,7 @@ func (a *agent) startTask(t *awaitedTask, req ExecRequest) (*execSession, error)
 		env[k] = v
 	}
 	cmd := t.cmd
-	cmd.argv, cmd.env = req.Argv, list(env)
+	cmd.argv, cmd.env = req.Argv, envList(env)
 	if cmd.image {
 		cmd.env = appendTools(cmd.env)
 		cmd = lendShell(cmd)

@@ -10,27 +10,27 @@ import (
 func TestTaskWaitsForItsSecretsAndRunsOnce(t *testing.T) {
 	a := newAgent(slog.New(slog.DiscardHandler), nil)
 	a.cond.configured = true
-	if err := a.prepareTask(Config{Task: &Task{ID: "one", Secrets: 1}}, command{}, a.vault.env); err != nil {
+	if err := a.prepareTask(Config{Task: &Task{ID: "one", Secrets: 1}}, command{}, a.secrets.envVariables); err != nil {
 		t.Fatal(err)
 	}
 	if s := <-a.statuses; s.Phase != PhaseStarting {
 		t.Errorf("without its secret it is %s", s.Phase)
 	}
-	if err := a.vault.replace([]Secret{{Name: "A", Value: []byte("1"), Env: true}}); err != nil {
+	if err := a.secrets.replaceAll([]Secret{{Name: "A", Value: []byte("1"), Env: true}}); err != nil {
 		t.Fatal(err)
 	}
-	a.tasks.Wait()
+	a.workers.Wait()
 	if s := <-a.statuses; s.Phase != PhaseReady {
 		t.Errorf("with its secret it is %s", s.Phase)
 	}
-	if _, err := a.takeTask("other"); !errors.Is(err, ErrNoTask) {
+	if _, err := a.claimTask("other"); !errors.Is(err, ErrNoTask) {
 		t.Errorf("another task: %v", err)
 	}
-	task, err := a.takeTask("one")
+	task, err := a.claimTask("one")
 	if err != nil || !slices.Equal(task.cmd.env, []string{"A=1"}) {
 		t.Fatalf("%+v, %v", task, err)
 	}
-	if _, err := a.takeTask("one"); !errors.Is(err, ErrNoTask) {
+	if _, err := a.claimTask("one"); !errors.Is(err, ErrNoTask) {
 		t.Errorf("a second time: %v", err)
 	}
 	task.abandon.Reset(0)

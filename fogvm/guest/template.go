@@ -2,31 +2,29 @@ package guest
 
 import "encoding/json"
 
-// A template is a machine that has booted as far as needs no writable disk, and was saved
-// there. New machines go on from it: its agent reads one line, a Wake, and mounts what it
-// finds then.
+// A template is a VM that was saved at the last point of its boot that needs no writable disk. New
+// VMs resume from there: the agent reads a Wake, and then mounts the disks that it finds.
 
-// TemplateVariable on the kernel's command line has the agent wait there.
+// TemplateVariable on the kernel command line makes the agent wait at that point.
 const TemplateVariable = "FORMATION_TEMPLATE"
 
-// TemplateWord is what the agent says once it waits, as a line.
+// TemplateWord is the line that the agent sends when it starts to wait.
 const TemplateWord = "formation-template"
 
-// Wake is what the new machine is told.
+// Wake is the message that resumes a VM from a template.
 type Wake struct {
 	Time int64 `json:"time"` // unix nanoseconds
-	// Seed is for the kernel's random numbers, which are else the same in all machines of
-	// a template.
+	// Seed reseeds the kernel's random numbers, which all VMs of a template would otherwise share.
 	Seed  []byte `json:"seed"`
-	Disks int    `json:"disks"` // that it has by now
+	Disks int    `json:"disks"` // number of disks that the VM has
 	Init  string `json:"init"`  // as InitVariable
 }
 
-// toTemplate is a line that a waiting agent reads. After all but a Wake it waits again.
-type toTemplate struct {
+// templateRequest is one line for a waiting agent. After a Preload or Clock request it waits again.
+type templateRequest struct {
 	Wake
 	Preload *Preload `json:"preload,omitempty"`
-	Clock   bool     `json:"clock,omitempty"` // is answered by 8 bytes, big-endian: nanoseconds since some moment
+	Clock   bool     `json:"clock,omitempty"` // the answer is a monotonic time in nanoseconds: 8 bytes, big endian
 }
 
 const (
@@ -34,7 +32,7 @@ const (
 	maxWake  = 32 << 10
 )
 
-// Line is how a Wake is told.
+// Line encodes w as the line that the agent reads.
 func (w Wake) Line() ([]byte, error) {
 	line, err := json.Marshal(w)
 	return append(line, '\n'), err

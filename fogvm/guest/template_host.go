@@ -8,38 +8,38 @@ import (
 	"time"
 )
 
-// Template is the host's end of the control channel of a machine that becomes a template.
-// The machine can be saved whenever no method runs.
+// Template is the host's end of the control channel of a VM that becomes a template. The VM can be
+// saved whenever no method is running.
 type Template struct{ port io.ReadWriter }
 
-// AwaitTemplate returns when the machine on that channel has booted.
+// AwaitTemplate returns when the VM on port has booted and waits.
 func AwaitTemplate(port io.ReadWriter) (Template, error) {
 	t := Template{port}
-	return t, t.await()
+	return t, t.awaitWaiting()
 }
 
-func (t Template) await() error {
+func (t Template) awaitWaiting() error {
 	said := make([]byte, len(TemplateWord)+1)
 	if _, err := io.ReadFull(t.port, said); err != nil {
 		return fmt.Errorf("wait for the agent: %w", err)
 	}
 	if string(said) != TemplateWord+"\n" {
-		return fmt.Errorf("the agent says %q", said)
+		return fmt.Errorf("unexpected answer from the agent: %q", said)
 	}
 	return nil
 }
 
-// Preload makes it the template of a pack.
+// Preload turns the VM into the template of a pack.
 func (t Template) Preload(load Preload) error {
-	if err := json.NewEncoder(t.port).Encode(toTemplate{Preload: &load}); err != nil {
+	if err := json.NewEncoder(t.port).Encode(templateRequest{Preload: &load}); err != nil {
 		return fmt.Errorf("ask the agent to read the pack: %w", err)
 	}
-	return t.await()
+	return t.awaitWaiting()
 }
 
-// CheckClock fails if the machine's clock runs too fast or too slow. A kernel measures its
-// clock's rate once, and every machine from the template would inherit a wrong one. Slow
-// answers make the check less exact, and never fail it.
+// CheckClock fails if the VM's clock runs too fast or too slow. A kernel measures its clock rate
+// once, so every VM from the template would inherit a wrong rate. Slow answers make the check less
+// exact, but never fail it.
 func (t Template) CheckClock() error {
 	const count, apart, tolerance = 6, 200 * time.Millisecond, 0.01
 	var readings []clockReading
@@ -63,7 +63,7 @@ func (t Template) CheckClock() error {
 	return nil
 }
 
-// clockReading is what a guest's clock said at some time between two of the host's.
+// clockReading is the guest's uptime at some moment between asked and answered.
 type clockReading struct {
 	asked, answered time.Time
 	uptime          time.Duration
@@ -71,12 +71,12 @@ type clockReading struct {
 
 func (t Template) readClock() (r clockReading, err error) {
 	r.asked = time.Now()
-	if err := json.NewEncoder(t.port).Encode(toTemplate{Clock: true}); err != nil {
+	if err := json.NewEncoder(t.port).Encode(templateRequest{Clock: true}); err != nil {
 		return r, err
 	}
 	if err := binary.Read(t.port, binary.BigEndian, &r.uptime); err != nil {
 		return r, err
 	}
 	r.answered = time.Now()
-	return r, t.await()
+	return r, t.awaitWaiting()
 }

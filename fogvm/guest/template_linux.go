@@ -17,15 +17,15 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// waitInTemplate says that the machine can be saved, and returns in one that goes on from
-// there. Everything that must differ between machines is new then. lowers are the mounted
-// layers of a pack's template.
+// waitInTemplate signals that the VM can be saved, and returns in each VM that resumes from it. By
+// then the clock and the random seed are new. lowers are the layers that a pack's template has
+// mounted.
 func waitInTemplate() (w Wake, lowers layerMounts, err error) {
 	port, err := openPort(time.Minute)
 	if err != nil {
 		return w, lowers, err
 	}
-	defer func() { err = errors.Join(err, port.Close()) }() // the handshake opens it anew
+	defer func() { err = errors.Join(err, port.Close()) }() // the handshake opens it again
 	if err := warmAgent(); err != nil {
 		return w, lowers, err
 	}
@@ -34,7 +34,7 @@ func waitInTemplate() (w Wake, lowers layerMounts, err error) {
 		if told.Clock {
 			err = binary.Write(port, binary.BigEndian, int64(time.Since(begin)))
 		} else {
-			lowers, err = preload(*told.Preload)
+			lowers, err = runPreload(*told.Preload)
 		}
 		if err == nil {
 			told, err = waitForHost(port)
@@ -47,32 +47,31 @@ func waitInTemplate() (w Wake, lowers layerMounts, err error) {
 		return w, lowers, fmt.Errorf("wait in a template: a seed of %d bytes", len(w.Seed))
 	}
 	now := syscall.NsecToTimeval(w.Time)
-	return w, lowers, errors.Join(syscall.Settimeofday(&now), reseed(w.Seed), os.Setenv(InitVariable, w.Init),
+	return w, lowers, errors.Join(syscall.Settimeofday(&now), reseedKernel(w.Seed), os.Setenv(InitVariable, w.Init),
 		os.WriteFile("/sys/bus/pci/rescan", []byte("1"), 0o200))
 }
 
-func waitForHost(port io.ReadWriter) (told toTemplate, err error) {
-	runtime.GC() // once here, and not in each machine that goes on from here
+func waitForHost(port io.ReadWriter) (told templateRequest, err error) {
+	runtime.GC() // once here, instead of in every resumed VM
 	if _, err := io.WriteString(port, TemplateWord+"\n"); err != nil {
 		return told, err
 	}
-	line, err := bufio.NewReader(io.LimitReader(port, maxWake)).ReadBytes('\n') // the machine is saved here
+	line, err := bufio.NewReader(io.LimitReader(port, maxWake)).ReadBytes('\n') // the VM is saved here
 	if err == nil {
 		err = json.Unmarshal(line, &told)
 	}
 	return told, err
 }
 
-// warmAgent has the libraries build the tables that they build at their first use. It
-// draws no random numbers.
+// warmAgent makes libraries build their lazily built tables. It must not draw random numbers.
 func warmAgent() error {
 	ed25519.NewKeyFromSeed(make([]byte, ed25519.SeedSize))
-	_, err := json.Marshal([]any{toTemplate{}, openStream{}, toGuest{}, toHost{}})
+	_, err := json.Marshal([]any{templateRequest{}, openStream{}, toGuest{}, toHost{}})
 	return err
 }
 
-// reseed has the kernel's random numbers depend on seed from here on.
-func reseed(seed []byte) error {
+// reseedKernel mixes seed into the kernel's random number generator, with immediate effect.
+func reseedKernel(seed []byte) error {
 	random, err := os.OpenFile("/dev/urandom", os.O_RDWR, 0)
 	if err != nil {
 		return err

@@ -10,29 +10,28 @@ import (
 	"strings"
 )
 
-// The agent writes the accounts of a machine's users into its account files, which are
-// then changed files like any other. It records what it has written, so that changes.sh can
-// leave out a file that nobody else has touched: a machine in which nothing was done has
-// nothing to commit.
+// The agent writes the VM's users into the account files, which then count as changed. It records
+// their hashes, so that changes.sh can omit a file that only the agent has changed. An unused VM
+// then has nothing to commit.
 
 const (
-	// untouchedList has a line "SHA-256 PATH" for each of them, below its root.
+	// untouchedList is a file on the disk with one line "SHA-256 PATH" for each such file.
 	untouchedList = "untouched"
-	changedFiles  = "upper" // what a machine has changed, on its disk
+	changedFiles  = "upper" // the folder on the disk with the VM's changes
 )
 
-// untouched are account files, by path, that have only the agent's changes. disk is where
-// the machine's disk is mounted.
-func untouched(disk string) (map[string]bool, error) {
+// findUntouched reports for each account file whether only the agent has changed it. disk is the
+// mount point of the VM's disk.
+func findUntouched(disk string) (map[string]bool, error) {
 	list, err := os.ReadFile(filepath.Join(disk, untouchedList))
 	if err != nil && !errors.Is(err, fs.ErrNotExist) {
 		return nil, err
 	}
 	out := map[string]bool{}
 	for _, path := range accountPaths {
-		sum, err := sumOf(filepath.Join(disk, changedFiles, path))
+		sum, err := hashFile(filepath.Join(disk, changedFiles, path))
 		if errors.Is(err, fs.ErrNotExist) {
-			out[path] = true // it is as the pack has it
+			out[path] = true // unchanged from the pack
 			continue
 		}
 		if err != nil {
@@ -43,14 +42,14 @@ func untouched(disk string) (map[string]bool, error) {
 	return out, nil
 }
 
-// recordUntouched notes what the agent has made of them.
+// recordUntouched records the current hashes of the account files that are true in paths.
 func recordUntouched(disk string, paths map[string]bool) error {
 	list := ""
 	for _, path := range accountPaths {
 		if !paths[path] {
 			continue
 		}
-		sum, err := sumOf(filepath.Join(disk, changedFiles, path))
+		sum, err := hashFile(filepath.Join(disk, changedFiles, path))
 		if errors.Is(err, fs.ErrNotExist) {
 			continue
 		}
@@ -62,7 +61,7 @@ func recordUntouched(disk string, paths map[string]bool) error {
 	return writeFile(filepath.Join(disk, untouchedList), list, 0o600)
 }
 
-func sumOf(path string) (string, error) {
+func hashFile(path string) (string, error) {
 	text, err := os.ReadFile(path)
 	if err != nil {
 		return "", err

@@ -16,7 +16,7 @@ func TestUntouchedAccountFiles(t *testing.T) {
 	}
 	start := func(agentWrites string) bool {
 		t.Helper()
-		u, err := untouched(disk)
+		u, err := findUntouched(disk)
 		if err != nil {
 			t.Fatal(err)
 		}

@@ -17,36 +17,36 @@ import (
 )
 
 const (
-	// volumesHome is where the disk of volumes is mounted in the guest. Each has a folder.
+	// volumesHome is the mount point of the volume disk, which has one folder per volume.
 	volumesHome = "/run/formation/volumes"
-	// volumesList names the volumes' paths, one a line, for changes.sh.
+	// volumesList lists the volumes' paths, one per line, for changes.sh.
 	volumesList = "/run/formation/volumes.list"
 
-	// Names beside the volumes' folders, which begin with "%2F".
-	newFolder = ".new-"     // and a folder that is being filled
-	noOwner   = ".unowned-" // and a folder that has no owner yet: a file
+	// Prefixes for a volume's folder name. They cannot collide, as those names begin with "%2F".
+	fillingPrefix = ".new-"     // a folder that is being filled
+	unownedPrefix = ".unowned-" // a marker file: the folder has no owner yet
 )
 
-// volumes are the guest's folders that outlive releases. They are mounted before
-// accounts are made: a home may be in one.
+// volumes are the guest's folders that outlive releases. They are mounted before accounts are
+// created, because a home folder may be in a volume.
 type volumes struct {
-	home string // where their disk is mounted
-	root string // of the machine
+	home string // mount point of the volume disk
+	root string // the VM's root folder
 	log  *slog.Logger
 }
 
-// mount has each volume in its place. One that is new gets what the root has there.
-func (v volumes) mount(list []run.Volume) error {
+// mountAll mounts each volume. A new volume starts with the root's files at its path.
+func (v volumes) mountAll(list []run.Volume) error {
 	if len(list) == 0 {
 		return nil
 	}
-	found, err := disks("/sys")
+	found, err := findDisks("/sys")
 	if err != nil {
 		return fmt.Errorf("volumes: %w", err)
 	}
 	device := found[VolumesSerial]
 	if device == "" {
-		return errors.New("the host gave the machine no disk for its volumes; upgrade formd there")
+		return errors.New("the node gave the VM no volume disk; upgrade formd on that node")
 	}
 	if err := mountAt(device, v.home, "ext4", unix.MS_NOATIME, ""); err != nil {
 		return fmt.Errorf("volumes: %w", err)
@@ -54,17 +54,17 @@ func (v volumes) mount(list []run.Volume) error {
 	if err := os.Chmod(v.home, 0o700); err != nil {
 		return err
 	}
-	if err := fillDisk("/sys", device, v.home); err != nil {
-		v.log.Warn("the volumes keep their size", "error", err)
+	if err := growFileSystem("/sys", device, v.home); err != nil {
+		v.log.Warn("cannot enlarge the volume disk's file system", "err", err)
 	}
-	if err := v.restore(); err != nil {
+	if err := v.finishRestore(); err != nil {
 		return fmt.Errorf("restore volumes: %w", err)
 	}
-	list = slices.Clone(list) // a folder comes before those in it
+	list = slices.Clone(list) // sort parents before their children
 	slices.SortFunc(list, func(a, b run.Volume) int { return strings.Compare(a.Path, b.Path) })
 	paths := ""
 	for _, one := range list {
-		folder, err := v.fill(one)
+		folder, err := v.ensureFolder(one)
 		if err == nil {
 			err = os.MkdirAll(filepath.Join(v.root, one.Path), 0o755)
 		}
@@ -80,16 +80,15 @@ func (v volumes) mount(list []run.Volume) error {
 }
 
 const (
-	takenFolder    = ".restore"  // where WriteVolumes writes
-	restoredFolder = ".restored" // has folders that take the place of volumes, see WriteVolumes
-	beforeFolder   = ".before"   // has those whose place they took
+	incomingFolder = ".restore"  // where WriteVolumes writes
+	restoredFolder = ".restored" // the folders that will replace the volumes; see AcceptVolumes
+	replacedFolder = ".before"   // the folders that were replaced
 )
 
-// restore puts folders that were restored into their places. It may end at any moment, and
-// goes on at the next start.
-func (v volumes) restore() error {
-	// A restoring that was interrupted counts for nothing.
-	if err := os.RemoveAll(filepath.Join(v.home, takenFolder)); err != nil {
+// finishRestore moves restored folders into place. If it is interrupted, the next boot resumes it.
+func (v volumes) finishRestore() error {
+	// Discard the data of a restore that was never accepted.
+	if err := os.RemoveAll(filepath.Join(v.home, incomingFolder)); err != nil {
 		return err
 	}
 	from := filepath.Join(v.home, restoredFolder)
@@ -101,7 +100,7 @@ func (v volumes) restore() error {
 		return err
 	}
 	for _, e := range list {
-		folder, before := filepath.Join(v.home, e.Name()), filepath.Join(v.home, beforeFolder, e.Name())
+		folder, before := filepath.Join(v.home, e.Name()), filepath.Join(v.home, replacedFolder, e.Name())
 		if _, err := os.Stat(folder); err == nil {
 			if err := errors.Join(os.RemoveAll(before), os.MkdirAll(filepath.Dir(before), 0o700)); err != nil {
 				return err
@@ -117,14 +116,14 @@ func (v volumes) restore() error {
 	return errors.Join(os.RemoveAll(from), syncFolder(v.home))
 }
 
-// fill returns the folder of a volume on its disk. It appears whole, whenever the machine
-// ends: with what the root has there, or empty and without an owner.
-func (v volumes) fill(one run.Volume) (string, error) {
+// ensureFolder returns a volume's folder on the volume disk. It creates a missing folder
+// atomically: as a copy of the root's folder at that path, or else empty and without an owner.
+func (v volumes) ensureFolder(one run.Volume) (string, error) {
 	folder, from := filepath.Join(v.home, one.Folder()), filepath.Join(v.root, one.Path)
 	if _, err := os.Stat(folder); !errors.Is(err, fs.ErrNotExist) {
 		return folder, err
 	}
-	part := filepath.Join(v.home, newFolder+one.Folder())
+	part := filepath.Join(v.home, fillingPrefix+one.Folder())
 	if err := os.RemoveAll(part); err != nil {
 		return "", err
 	}
@@ -133,16 +132,16 @@ func (v volumes) fill(one run.Volume) (string, error) {
 		if err := os.Mkdir(part, 0o755); err != nil {
 			return "", err
 		}
-		if err := os.WriteFile(filepath.Join(v.home, noOwner+one.Folder()), nil, 0o600); err != nil {
+		if err := os.WriteFile(filepath.Join(v.home, unownedPrefix+one.Folder()), nil, 0o600); err != nil {
 			return "", err
 		}
 	case err != nil:
 		return "", err
 	case !info.IsDir():
-		return "", errors.New("there is a file of that name")
+		return "", errors.New("the path is a file, not a folder")
 	default:
 		if err := copyfs.CopyDir(part, from); err != nil {
-			return "", fmt.Errorf("take over what is there: %w", err)
+			return "", fmt.Errorf("copy the existing files: %w", err)
 		}
 	}
 	if err := syncFolder(v.home); err != nil {
@@ -154,10 +153,10 @@ func (v volumes) fill(one run.Volume) (string, error) {
 	return folder, syncFolder(v.home)
 }
 
-// own gives folders that were made empty to the user who runs the application.
-func (v volumes) own(list []run.Volume, acc account) error {
+// chownNew gives the volumes that were created empty to the application's user.
+func (v volumes) chownNew(list []run.Volume, acc account) error {
 	for _, one := range list {
-		folder, mark := filepath.Join(v.home, one.Folder()), filepath.Join(v.home, noOwner+one.Folder())
+		folder, mark := filepath.Join(v.home, one.Folder()), filepath.Join(v.home, unownedPrefix+one.Folder())
 		if _, err := os.Stat(mark); errors.Is(err, fs.ErrNotExist) {
 			continue
 		} else if err != nil {

@@ -40,14 +40,14 @@ func TestVolumesBeginWithThePacksFiles(t *testing.T) {
 	v := volumesAt(t)
 	data, next, none := run.Volume{Path: "/data"}, run.Volume{Path: "/data.new"}, run.Volume{Path: "/none"}
 	putFile(t, "new", v.root, "data.new/x")
-	if _, err := v.fill(next); err != nil {
+	if _, err := v.ensureFolder(next); err != nil {
 		t.Fatal(err)
 	}
 	putFile(t, "mine", v.home, next.Folder(), "x")
 	putFile(t, "one", v.root, "data/sub/x")
 	for range 2 {
 		for _, one := range []run.Volume{data, next, none} {
-			if folder, err := v.fill(one); err != nil || folder != filepath.Join(v.home, one.Folder()) {
+			if folder, err := v.ensureFolder(one); err != nil || folder != filepath.Join(v.home, one.Folder()) {
 				t.Fatalf("%s: %q, %v", one.Path, folder, err)
 			}
 		}
@@ -55,14 +55,14 @@ func TestVolumesBeginWithThePacksFiles(t *testing.T) {
 		hasText(t, "mine", v.home, next.Folder(), "x")
 		putFile(t, "two", v.root, "data/sub/x") // the next release
 	}
-	if _, err := v.fill(run.Volume{Path: "/data/sub/x"}); err == nil {
+	if _, err := v.ensureFolder(run.Volume{Path: "/data/sub/x"}); err == nil {
 		t.Error("a file is no volume")
 	}
 	// A machine that ended while it filled one begins anew.
 	half := run.Volume{Path: "/half"}
-	putFile(t, "half", v.home, newFolder+half.Folder(), "y")
+	putFile(t, "half", v.home, fillingPrefix+half.Folder(), "y")
 	putFile(t, "whole", v.root, "half/x")
-	if _, err := v.fill(half); err != nil {
+	if _, err := v.ensureFolder(half); err != nil {
 		t.Fatal(err)
 	}
 	if _, err := os.Stat(filepath.Join(v.home, half.Folder(), "y")); err == nil {
@@ -78,7 +78,7 @@ func TestEmptyVolumesAreTheApplications(t *testing.T) {
 	}
 	v := volumesAt(t)
 	one := run.Volume{Path: "/srv/up"}
-	if _, err := v.fill(one); err != nil {
+	if _, err := v.ensureFolder(one); err != nil {
 		t.Fatal(err)
 	}
 	owner := func() int {
@@ -89,7 +89,7 @@ func TestEmptyVolumesAreTheApplications(t *testing.T) {
 		return int(info.Sys().(*syscall.Stat_t).Uid)
 	}
 	for _, uid := range []int{1234, 5678} {
-		if err := v.own([]run.Volume{one}, account{UID: uid, GID: uid}); err != nil {
+		if err := v.chownNew([]run.Volume{one}, account{UID: uid, GID: uid}); err != nil {
 			t.Fatal(err)
 		}
 		if got := owner(); got != 1234 {
@@ -107,7 +107,7 @@ func TestRestoredVolumesTakeTheirPlaces(t *testing.T) {
 		putFile(t, "old a", v.home, a, "x")
 		putFile(t, "new a", v.home, restoredFolder, a, "x")
 		putFile(t, "new b", v.home, restoredFolder, b, "x")
-		putFile(t, "older a", v.home, beforeFolder, a, "x")
+		putFile(t, "older a", v.home, replacedFolder, a, "x")
 		move := func(from, to string) {
 			if err := os.RemoveAll(to); err != nil {
 				t.Fatal(err)
@@ -117,18 +117,18 @@ func TestRestoredVolumesTakeTheirPlaces(t *testing.T) {
 			}
 		}
 		if moment != "none" {
-			move(filepath.Join(v.home, a), filepath.Join(v.home, beforeFolder, a))
+			move(filepath.Join(v.home, a), filepath.Join(v.home, replacedFolder, a))
 		}
 		if moment == "a has its place" {
 			move(filepath.Join(v.home, restoredFolder, a), filepath.Join(v.home, a))
 		}
 		for range 2 {
-			if err := v.restore(); err != nil {
+			if err := v.finishRestore(); err != nil {
 				t.Fatalf("%s: %v", moment, err)
 			}
 			hasText(t, "new a", v.home, a, "x")
 			hasText(t, "new b", v.home, b, "x")
-			hasText(t, "old a", v.home, beforeFolder, a, "x")
+			hasText(t, "old a", v.home, replacedFolder, a, "x")
 		}
 	}
 }

@@ -10,26 +10,26 @@ import (
 	"github.com/hashicorp/yamux"
 )
 
-// Info is the agent's hello: what booted. It is untrusted (the guest's word).
+// Info is the agent's hello, which describes the booted system. The host must not trust it.
 type Info struct {
 	Version int    `json:"version"`
 	Kernel  string `json:"kernel"`
 	CPUs    int    `json:"cpus"`
-	// UptimeMillis is the guest's uptime when the agent was up.
+	// UptimeMillis is the guest's uptime when the agent started.
 	UptimeMillis int64 `json:"uptime_ms"`
-	// Mark, in hexadecimal, is what the next agent of this boot begins with: see Channel.
-	// Empty: there will be none.
+	// Mark, in hexadecimal, separates the sessions of a restarted agent: see Channel. It is empty
+	// if the guest does not restart its agent.
 	Mark string `json:"mark,omitempty"`
 }
 
-// streamKind is what the host opens a stream for; the first message on it.
+// streamKind is the purpose of a stream. The host sends it in the stream's first message.
 type streamKind string
 
 const (
 	streamControl streamKind = "control"
 	streamExec    streamKind = "exec"
 	streamLogs    streamKind = "logs"
-	streamMesh    streamKind = "mesh" // News, each round of it answered by a MeshReport
+	streamMesh    streamKind = "mesh" // rounds of updates, each answered by a MeshReport
 )
 
 type openStream struct {
@@ -44,7 +44,7 @@ type toGuest struct {
 	Secrets   *[]Secret `json:"secrets,omitempty"`   // the whole set; first, before Config
 	Time      int64     `json:"time,omitempty"`      // unix nanoseconds
 	Power     *Power    `json:"power,omitempty"`
-	// Locate says where peers are, all that is known; hints, that nothing proves.
+	// Locate replaces the known locations of peers. They are unverified hints.
 	Locate *[]Location `json:"locate,omitempty"`
 }
 
@@ -54,15 +54,15 @@ type toHost struct {
 	Status *Status `json:"status,omitempty"`
 }
 
-// Power asks the guest to end this run.
+// Power asks the guest to power off or reboot.
 type Power struct {
 	Reboot bool `json:"reboot,omitempty"`
-	// GraceSeconds the entrypoint has between SIGTERM and SIGKILL; 0 means 10.
+	// GraceSeconds is the entrypoint's time between SIGTERM and SIGKILL; 0 means 10.
 	GraceSeconds int `json:"grace_s,omitempty"`
 }
 
-// preamble opens the channel in both directions before yamux starts, so that
-// an old or foreign agent is told apart from a broken stream.
+// preamble is sent in both directions before yamux starts. It distinguishes an old or foreign agent
+// from a broken stream.
 func preamble() []byte { return append([]byte("formation-guest"), Version) }
 
 func readPreamble(r io.Reader) error {
@@ -72,16 +72,15 @@ func readPreamble(r io.Reader) error {
 	}
 	if want := preamble(); !bytes.Equal(got, want) {
 		if bytes.HasPrefix(got, want[:len(want)-1]) {
-			return fmt.Errorf("agent speaks protocol %d, this side %d", got[len(got)-1], Version)
+			return fmt.Errorf("agent speaks protocol %d, but this side speaks %d", got[len(got)-1], Version)
 		}
 		return fmt.Errorf("no agent on the control channel (got %q)", got)
 	}
 	return nil
 }
 
-// muxConfig: no keepalive, because a paused or starved VM is not a dead one;
-// the agent's own status messages show life. A write may wait long for an
-// emulated guest that is busy booting.
+// muxConfig disables keepalives: a paused or starved VM is not dead, and status messages show that
+// the agent is alive. The write timeout is long, for an emulated guest that is busy booting.
 func muxConfig() *yamux.Config {
 	c := yamux.DefaultConfig()
 	c.EnableKeepAlive = false
@@ -94,8 +93,7 @@ func muxConfig() *yamux.Config {
 	return c
 }
 
-// hostMuxConfig is the host's: it waits for a guest that takes nothing as long
-// as it believes one that says nothing.
+// hostMuxConfig gives a guest that does not read as much time as a guest that does not report.
 func hostMuxConfig() *yamux.Config {
 	c := muxConfig()
 	c.ConnectionWriteTimeout = 3 * StatusInterval

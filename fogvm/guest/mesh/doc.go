@@ -1,18 +1,16 @@
-// Package mesh is the guest as a peer on the mesh. Its WireGuard key is born in
-// it; whom it talks with it finds out from signed statements, which its host
-// hands it and cannot forge. The host forwards datagrams that it cannot read.
+// Package mesh makes the guest a peer on the mesh. The guest generates its own WireGuard key. It
+// derives its peers from signed statements, which its host delivers but cannot forge. The host
+// forwards datagrams that it cannot read.
 //
 // Guarantees:
-//   - A peer is one whom the owner's and the nodes' own signatures make one, by
-//     the rule of package policy; nothing else that the host says adds a peer,
-//     changes a key or an address, or brings back what was taken out.
-//   - What the guest is told first, whose network, owner, instance and node it is,
-//     is kept on its disk and holds for the life of it; so do the statements of
-//     owner and network, so that a reboot forgets none.
-//   - What the host can make the guest hold and work is bounded.
+//   - Only signatures of the owner and the nodes make a peer, by the rules of package policy. The
+//     host cannot add a peer, change a key or address, or undo a removal.
+//   - The guest stores its first identity (network, owner, instance, node) on its disk, and keeps
+//     it for the life of that disk. It also stores the owner's and the network's statements across
+//     reboots.
+//   - The memory and work that the host can cause in the guest are bounded.
 //
-// Not guaranteed: that the host tells all there is, or that it leaves the guest's
-// memory and disk alone: it can be the one replica that it runs itself, and it can
-// keep news back. Where a peer is said to be is not proved either; WireGuard finds
-// out by itself whether it is there.
+// Not guaranteed: the host can withhold statements. It can also read and change the guest's memory
+// and disk, and so impersonate the replica that it runs. Peer locations are unverified hints, which
+// the WireGuard handshake tests.
 package mesh

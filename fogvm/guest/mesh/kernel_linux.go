@@ -17,8 +17,7 @@ import (
 	"github.com/formthefog/formation/wg/link"
 )
 
-// OpenKernel opens the interface of the guest's kernel, which loads the module
-// when there is one.
+// OpenKernel opens the kernel's WireGuard interface. The kernel loads the module if it needs to.
 func OpenKernel(private wg.Key) (Interface, error) {
 	dev, err := kernel.Open(kernel.Config{Name: guest.MeshInterface, Key: private, Port: guest.MeshPort})
 	if errors.Is(err, kernel.ErrUnsupported) {
@@ -36,20 +35,18 @@ func (k kernelInterface) Address(own []netip.Addr, space wg.Space) error {
 	inTheWay, err := link.Set(link.Config{Name: k.Name(), MTU: guest.MeshMTU, Addresses: own,
 		Prefixes: []netip.Prefix{space.Prefix6(), space.Prefix4()}})
 	if err == nil && len(inTheWay) > 0 {
-		err = fmt.Errorf("the guest reaches %v otherwise than by the mesh", inTheWay)
+		err = fmt.Errorf("the guest has other routes to %v, which bypass the mesh", inTheWay)
 	}
 	return err
 }
 
-// resolvConf says whom the guest's programs ask.
 const resolvConf = "/etc/resolv.conf"
 
-// ServeNames answers at port 53 of an address, and has the guest's programs ask there
-// about everything. A short name is looked for among the owner's instances first; what
-// is not the mesh's is passed on to the host. What somebody in the guest has made of
-// resolv.conf since it has started stays.
+// ServeNames serves DNS on port 53 of at, and points resolv.conf there. A short name is looked up
+// among the owner's instances first. Names outside the mesh are forwarded to the host. A
+// resolv.conf that was edited since the boot is left alone.
 //
-// In a project, short names are the project's alone, and the server also answers at
+// In a project, short names resolve only within the project, and the server also listens on
 // dockerResolver.
 func ServeNames(ctx context.Context, s *dns.Server, at netip.Addr) error {
 	addresses, with := []netip.Addr{at}, resolvText(s.Zone(), at)
@@ -75,26 +72,26 @@ func ServeNames(ctx context.Context, s *dns.Server, at netip.Addr) error {
 	s.Learn()
 	s.PassOn(netip.AddrPortFrom(netip.MustParseAddr(guest.Gateway), 53))
 	without := "nameserver " + guest.Gateway + "\n"
-	if err := exchange(resolvConf, without, with); err != nil {
+	if err := replaceIfUnchanged(resolvConf, without, with); err != nil {
 		return err
 	}
 	for _, serve := range servers {
 		group.Go(serve)
 	}
-	return errors.Join(group.Wait(), exchange(resolvConf, with, without))
+	return errors.Join(group.Wait(), replaceIfUnchanged(resolvConf, with, without))
 }
 
-// dockerResolver is where Docker answers names. Configurations of nginx and HAProxy name it.
+// dockerResolver is Docker's DNS address, which configurations of nginx and HAProxy often name.
 var dockerResolver = netip.MustParseAddr("127.0.0.11")
 
-// resolvText sends programs to one server alone: of several, the C library of Alpine
-// believes who answers first, and the host's would deny the mesh's names.
+// resolvText names only one server. With several, Alpine's C library uses the first answer, and the
+// host's server would deny the mesh's names.
 func resolvText(zone string, at netip.Addr) string {
 	return "search " + zone + "\nnameserver " + at.String() + "\n"
 }
 
-// exchange replaces a file that reads old; another stays as it is.
-func exchange(path, old, new string) error {
+// replaceIfUnchanged writes new to a file, but only if the file contains old.
+func replaceIfUnchanged(path, old, new string) error {
 	text, err := os.ReadFile(path)
 	if err != nil || string(text) != old {
 		return err

@@ -17,6 +17,7 @@ import (
 	"sync"
 	"time"
 
+	"golang.org/x/time/rate"
 	"golang.zx2c4.com/wireguard/wgctrl/wgtypes"
 
 	"github.com/formthefog/formation/crdt/policy"
@@ -30,17 +31,17 @@ import (
 // Interface is the guest's WireGuard interface.
 type Interface interface {
 	wg.Device
-	// Address gives it its own addresses, and routes to the prefixes of a space.
+	// Address sets the interface's own addresses, and routes to the prefixes of space.
 	Address(own []netip.Addr, space wg.Space) error
 	Close() error
 }
 
-// Config is what a [Mesh] needs; all but Names.
+// Config configures a [Mesh]. Only Names is optional.
 type Config struct {
 	Dir  string // on the guest's disk
 	Open func(private wg.Key) (Interface, error)
-	// Names has the guest ask the server about names, at an address that the
-	// interface has, until ctx ends. nil: the mesh's names mean nothing in the guest.
+	// Names makes the guest use the DNS server s until ctx ends. at is an address of the interface.
+	// If Names is nil, mesh names do not resolve in the guest.
 	Names func(ctx context.Context, s *dns.Server, at netip.Addr) error
 	Log   *slog.Logger
 }
@@ -48,27 +49,27 @@ type Config struct {
 // Mesh implements [guest.Mesh].
 type Mesh struct {
 	cfg     Config
-	started chan struct{} // closed when the rest is set
+	started chan struct{} // closed when Start has succeeded
 	failed  chan struct{} // closed when Start has failed
 
-	mu      sync.Mutex
-	image   bool // the guest runs a container image
-	where   map[wg.Key]netip.AddrPort
-	hearing net.Conn // the stream that is heard
+	mu        sync.Mutex
+	image     bool // the guest runs a container image
+	endpoints map[wg.Key]netip.AddrPort
+	stream    net.Conn // the current update stream
 
-	// Set by Start; verifier, saved, refused, last and said are under mu.
-	pin      Pin
-	public   wg.Key
-	space    wg.Space
-	dev      Interface
-	peers    *wg.Mesh
-	names    *answerer // nil without Config.Names
-	problem  func(string)
-	verifier *Verifier
-	saved    [sha256.Size]byte
-	refused  uint64
-	last     error  // why something was refused last
-	said     string // as the last problem
+	// Set by Start. mu guards verifier, savedHash, refused, lastRefusal and lastProblem.
+	pin         Pin
+	public      wg.Key
+	space       wg.Space
+	dev         Interface
+	peers       *wg.Mesh
+	names       *nameServer // nil without Config.Names
+	problem     func(string)
+	verifier    *Verifier
+	savedHash   [sha256.Size]byte
+	refused     uint64
+	lastRefusal error
+	lastProblem string // the text last passed to problem
 
 	project    project
 	isTask     bool
@@ -78,7 +79,7 @@ type Mesh struct {
 
 // New makes a Mesh that has not joined.
 func New(cfg Config) *Mesh {
-	return &Mesh{cfg: cfg, started: make(chan struct{}), failed: make(chan struct{}), where: map[wg.Key]netip.AddrPort{}}
+	return &Mesh{cfg: cfg, started: make(chan struct{}), failed: make(chan struct{}), endpoints: map[wg.Key]netip.AddrPort{}}
 }
 
 // Start implements [guest.Mesh]. It may be called once.
@@ -96,28 +97,28 @@ func (m *Mesh) Start(ctx context.Context, cfg guest.Config, problem func(string)
 	if err := os.MkdirAll(m.cfg.Dir, 0o700); err != nil {
 		return "", fmt.Errorf("mesh: %w", err)
 	}
-	if err := hold(m.cfg.Dir, pin); err != nil {
+	if err := checkOrSavePin(m.cfg.Dir, pin); err != nil {
 		return "", err
 	}
-	key, err := keyfile.Load(filepath.Join(m.cfg.Dir, keyFile)) // peers know it: what cannot be read is not made anew
+	key, err := keyfile.Load(filepath.Join(m.cfg.Dir, keyFile)) // peers know this key, so never replace an unreadable one
 	if err != nil {
 		return "", fmt.Errorf("mesh: key: %w", err)
 	}
-	space, err := wg.NewSpace(pin.network(), pin.Full().Prefix4)
+	space, err := wg.NewSpace(pin.networkID(), pin.Full().Prefix4)
 	if err != nil {
 		return "", err
 	}
 	verifier := NewVerifier(pin)
-	if err := m.load(verifier); err != nil {
+	if err := m.loadStatements(verifier); err != nil {
 		return "", err
 	}
 	dev, err := m.cfg.Open(key)
 	if err != nil {
 		return "", err
 	}
-	var names *answerer
-	if m.cfg.Names != nil && !isNameServer(cfg) {
-		if names, err = newAnswerer(pin, space, m.project); err != nil {
+	var names *nameServer
+	if m.cfg.Names != nil && !needsDNSPort(cfg) {
+		if names, err = newNameServer(pin, space, m.project); err != nil {
 			return "", errors.Join(err, dev.Close())
 		}
 	}
@@ -128,18 +129,18 @@ func (m *Mesh) Start(ctx context.Context, cfg guest.Config, problem func(string)
 	m.mu.Lock()
 	m.pin, m.public, m.space, m.dev, m.peers, m.problem, m.verifier = pin, key.PublicKey(), space, dev, peers, problem, verifier
 	m.image = cfg.Image != ""
-	m.names, m.saved = names, digest(verifier.Lasting())
-	m.apply()
+	m.names, m.savedHash = names, hashStatements(verifier.Lasting())
+	m.configurePeers()
 	m.mu.Unlock()
 	close(m.started)
 	if names != nil {
-		go m.serve(ctx)
+		go m.serveNames(ctx)
 	}
 	go func() {
-		// It tells its problems in the log, and tries again.
+		// Run logs its errors and retries.
 		_ = peers.Run(ctx)
 		if err := dev.Close(); err != nil {
-			m.cfg.Log.Warn("mesh: interface", "error", err)
+			m.cfg.Log.Warn("mesh: cannot close the interface", "err", err)
 		}
 	}()
 	return m.public.String(), nil
@@ -156,9 +157,9 @@ func (m *Mesh) Locate(where []guest.Location) {
 	}
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	m.where = next
+	m.endpoints = next
 	if m.verifier != nil {
-		m.apply()
+		m.configurePeers()
 	}
 }
 
@@ -170,24 +171,32 @@ func (m *Mesh) Hear(ctx context.Context, stream net.Conn) error {
 		return nil
 	}
 	m.mu.Lock()
-	if m.hearing != nil {
-		m.hearing.Close()
+	if m.stream != nil {
+		m.stream.Close()
 	}
-	m.hearing = stream
+	m.stream = stream
 	m.verifier.Begin()
 	m.mu.Unlock()
 	defer func() {
 		m.mu.Lock()
-		if m.hearing == stream {
-			m.hearing = nil
+		if m.stream == stream {
+			m.stream = nil
 		}
 		m.mu.Unlock()
 	}()
-	return m.hear(ctx, stream)
+	return m.readRounds(ctx, stream)
 }
 
-func (m *Mesh) hear(ctx context.Context, stream net.Conn) error {
-	pace, whole := newPace(time.Now()), false
+// Limits for statements from the host. Each statement may cost a signature check.
+const statementBurst, statementsPerSecond = 4096, 500
+
+// reserveStatements returns how long to wait before using n statements, at most statementBurst.
+func reserveStatements(l *rate.Limiter, n int, now time.Time) time.Duration {
+	return l.ReserveN(now, n).DelayFrom(now)
+}
+
+func (m *Mesh) readRounds(ctx context.Context, stream net.Conn) error {
+	limiter, sawFullRound := rate.NewLimiter(statementsPerSecond, statementBurst), false
 	for {
 		news, err := guest.ReadNews(stream)
 		if errors.Is(err, io.EOF) {
@@ -196,26 +205,26 @@ func (m *Mesh) hear(ctx context.Context, stream net.Conn) error {
 		if err != nil {
 			return err
 		}
-		wait := time.NewTimer(pace.take(len(news.Statements)+1, time.Now()))
+		wait := time.NewTimer(reserveStatements(limiter, len(news.Statements)+1, time.Now()))
 		select {
 		case <-wait.C:
 		case <-ctx.Done():
 			wait.Stop()
 			return nil
 		}
-		if !m.tell(stream, news) {
+		if !m.applyUpdate(stream, news) {
 			return nil
 		}
 		if !news.End {
 			continue
 		}
-		if news.Since && !whole {
-			return fmt.Errorf("%w: changes of what was not told", guest.ErrFrame)
+		if news.Since && !sawFullRound {
+			return fmt.Errorf("%w: an incremental round came before the first full round", guest.ErrFrame)
 		}
-		whole = true
-		report, err := m.end(news.Since)
+		sawFullRound = true
+		report, err := m.endRound(news.Since)
 		if err != nil {
-			m.cfg.Log.Warn("mesh: what was heard is not kept", "error", err)
+			m.cfg.Log.Warn("mesh: cannot save the statements", "err", err)
 		}
 		if err := guest.WriteMeshReport(stream, report); err != nil {
 			return err
@@ -223,11 +232,11 @@ func (m *Mesh) hear(ctx context.Context, stream net.Conn) error {
 	}
 }
 
-// tell takes what a stream says; false: it is heard no more.
-func (m *Mesh) tell(stream net.Conn, news guest.News) bool {
+// applyUpdate passes one message to the verifier. It returns false if stream has been replaced.
+func (m *Mesh) applyUpdate(stream net.Conn, news guest.News) bool {
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	if m.hearing != stream {
+	if m.stream != stream {
 		return false
 	}
 	for _, n := range news.Gone {
@@ -236,36 +245,37 @@ func (m *Mesh) tell(stream net.Conn, news guest.News) bool {
 	for _, raw := range news.Statements {
 		if err := m.verifier.Tell(raw); err != nil {
 			m.refused++
-			m.last = err
+			m.lastRefusal = err
 		}
 	}
 	return true
 }
 
-// end ends a round: what follows from it is programmed, and kept.
-func (m *Mesh) end(since bool) (guest.MeshReport, error) {
+// endRound configures the resulting peers, saves the statements, and returns the report.
+func (m *Mesh) endRound(since bool) (guest.MeshReport, error) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	m.verifier.End(since)
-	n := m.apply()
+	n := m.configurePeers()
 	report := guest.MeshReport{Peers: n, Held: m.verifier.Held(), Refused: m.refused}
 	report.Sum, report.Again, report.All = m.verifier.Acknowledge()
-	if m.last != nil {
-		report.Problem = m.last.Error()
+	if m.lastRefusal != nil {
+		report.Problem = m.lastRefusal.Error()
 	}
-	return report, m.save()
+	return report, m.saveStatements()
 }
 
-// apply programs whom the guest talks with. m.mu is held.
-func (m *Mesh) apply() int {
+// configurePeers updates addresses, names and peers, and returns the number of peers. The caller
+// must hold m.mu.
+func (m *Mesh) configurePeers() int {
 	parties := m.verifier.Parties()
 	own, claimed := m.verifier.Own()
 	if m.image && own.Address == "" {
-		// An image's program may look its address up before the claim arrives. The node
-		// claims this one unless it is taken.
+		// An image's program may look up its address before the claim arrives. The node will claim
+		// this first candidate unless it is in use.
 		own.Address = m.space.Candidate4(m.pin.identity(), 0).String()
 	}
-	self, theirs := addresses(m.space, m.pin, own, parties, m.verifier.state.View().Rank)
+	self, theirs := assignAddresses(m.space, m.pin, own, parties, m.verifier.state.View().Rank)
 	local := self
 	if m.names != nil {
 		m.setNames(self, parties, theirs)
@@ -273,26 +283,26 @@ func (m *Mesh) apply() int {
 	}
 	err := m.dev.Address(local, m.space)
 	if claimed && own.MeshKey != "" && own.MeshKey != m.public.String() {
-		err = errors.Join(err, errors.New("the node claims another key for this guest than its own"))
+		err = errors.Join(err, errors.New("the node's claim has the wrong mesh key for this guest"))
 	}
 	m.announced = own.MeshKey == m.public.String()
-	peers := peersOf(parties, theirs, m.where)
+	peers := peersOf(parties, theirs, m.endpoints)
 	m.chooseNeighbours(parties, peers)
 	err = errors.Join(err, m.peers.Set(peers))
 	text := ""
 	if err != nil {
 		text = err.Error()
 	}
-	if text != m.said {
-		m.said = text
+	if text != m.lastProblem {
+		m.lastProblem = text
 		m.problem(text)
 	}
 	return len(parties)
 }
 
-// load tells the verifier what was kept.
-func (m *Mesh) load(v *Verifier) error {
-	f, err := os.Open(filepath.Join(m.cfg.Dir, heldFile))
+// loadStatements passes the saved statements to v.
+func (m *Mesh) loadStatements(v *Verifier) error {
+	f, err := os.Open(filepath.Join(m.cfg.Dir, statementsFile))
 	if errors.Is(err, fs.ErrNotExist) {
 		return nil
 	}
@@ -306,21 +316,21 @@ func (m *Mesh) load(v *Verifier) error {
 			return nil
 		}
 		if err != nil {
-			return fmt.Errorf("mesh: %s: %w", heldFile, err)
+			return fmt.Errorf("mesh: %s: %w", statementsFile, err)
 		}
 		for _, raw := range news.Statements {
 			if err := v.Tell(raw); err != nil {
-				m.cfg.Log.Warn("mesh: a kept statement", "error", err)
+				m.cfg.Log.Warn("mesh: a saved statement was refused", "err", err)
 			}
 		}
 	}
 }
 
-// save keeps what must not be forgotten, when that has changed. m.mu is held.
-func (m *Mesh) save() error {
+// saveStatements writes the lasting statements if they have changed. The caller must hold m.mu.
+func (m *Mesh) saveStatements() error {
 	lasting := m.verifier.Lasting()
-	sum := digest(lasting)
-	if sum == m.saved {
+	sum := hashStatements(lasting)
+	if sum == m.savedHash {
 		return nil
 	}
 	var b bytes.Buffer
@@ -331,14 +341,14 @@ func (m *Mesh) save() error {
 		}
 		lasting = lasting[n:]
 	}
-	if err := whole.Write(filepath.Join(m.cfg.Dir, heldFile), b.Bytes(), 0o600); err != nil {
+	if err := whole.Write(filepath.Join(m.cfg.Dir, statementsFile), b.Bytes(), 0o600); err != nil {
 		return err
 	}
-	m.saved = sum
+	m.savedHash = sum
 	return nil
 }
 
-func digest(raws [][]byte) [sha256.Size]byte {
+func hashStatements(raws [][]byte) [sha256.Size]byte {
 	h := sha256.New()
 	for _, raw := range raws {
 		h.Write(raw)

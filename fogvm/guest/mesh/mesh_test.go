@@ -15,6 +15,8 @@ import (
 	"testing"
 	"time"
 
+	"golang.org/x/time/rate"
+
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/fogvm/guest"
@@ -172,7 +174,7 @@ func TestJoin(t *testing.T) {
 	}
 	w.claim("one", crdt.Claim{Slot: 0, MeshKey: text(meshKey("host"))})
 	b.tell(w.host.MeshStatements(pub("olga")))
-	if len(b.problems) != 1 || !strings.Contains(b.problems[0], "another key") {
+	if len(b.problems) != 1 || !strings.Contains(b.problems[0], "the wrong mesh key") {
 		t.Errorf("the node claims a key of its own: problems %q", b.problems)
 	}
 }
@@ -254,14 +256,14 @@ func TestWhatIsPinned(t *testing.T) {
 
 func TestPace(t *testing.T) {
 	now := time.Unix(0, 0)
-	p := newPace(now)
-	if wait := p.take(paceBurst, now); wait != 0 {
+	p := rate.NewLimiter(statementsPerSecond, statementBurst)
+	if wait := reserveStatements(p, statementBurst, now); wait != 0 {
 		t.Errorf("a burst waits %s", wait)
 	}
-	if wait := p.take(paceRate, now); wait != time.Second {
+	if wait := reserveStatements(p, statementsPerSecond, now); wait != time.Second {
 		t.Errorf("what is beyond it waits %s", wait)
 	}
-	if wait := p.take(paceRate, now.Add(2*time.Second)); wait != 0 {
+	if wait := reserveStatements(p, statementsPerSecond, now.Add(2*time.Second)); wait != 0 {
 		t.Errorf("later it waits %s", wait)
 	}
 }

@@ -72,8 +72,8 @@ func TestNamesInTheGuest(t *testing.T) {
 	w.claim("two", crdt.Claim{Slot: 1, MeshKey: text(meshKey("guest-two")), Address: space.Candidate4(me, 0).String()}) // not its own
 	where := []guest.Location{{Key: text(meshKey("guest-two")), At: netip.MustParseAddrPort("198.18.0.7:51820")}}
 	m.Locate(where)
-	m.tell(nil, guest.News{Statements: w.host.MeshStatements(pub("olga"))})
-	if _, err := m.end(false); err != nil {
+	m.applyUpdate(nil, guest.News{Statements: w.host.MeshStatements(pub("olga"))})
+	if _, err := m.endRound(false); err != nil {
 		t.Fatal(err)
 	}
 	my4, my6, two6 := space.Candidate4(me, 0), space.Address6(me), space.Address6(two)
@@ -106,14 +106,14 @@ func TestExchange(t *testing.T) {
 		if err := os.WriteFile(path, []byte(tt.has), 0o644); err != nil {
 			t.Fatal(err)
 		}
-		if err := exchange(path, "old\n", "new\n"); err != nil {
+		if err := replaceIfUnchanged(path, "old\n", "new\n"); err != nil {
 			t.Error(err)
 		}
 		if got, err := os.ReadFile(path); err != nil || string(got) != tt.want {
 			t.Errorf("%q became %q, %v", tt.has, got, err)
 		}
 	}
-	if err := exchange(path+".none", "", "x"); err == nil {
+	if err := replaceIfUnchanged(path+".none", "", "x"); err == nil {
 		t.Error("no file, and no error")
 	}
 }

@@ -10,16 +10,16 @@ import (
 	"github.com/formthefog/formation/wg"
 )
 
-// identity is what the guest's own addresses follow from.
+// identity returns the bytes from which the guest's addresses are derived.
 func (p Pin) identity() []byte {
 	return policy.Party{Instance: p.Instance, Slot: p.Slot, Node: p.Node}.Identity()
 }
 
-// addresses are those of the guest and of its peers: the IPv6 address that is
-// somebody's own, and of IPv4 what was claimed by who may, each one's once. rank
-// orders nodes by when the network admitted them. Devices claim nothing: each has its
-// first candidate, unless somebody else does.
-func addresses(space wg.Space, pin Pin, own crdt.Claim, parties []policy.Party, rank func(stmt.Key) uint64) (self []netip.Addr, peers [][]netip.Addr) {
+// assignAddresses returns the addresses of the guest and of each peer. Each has its derived IPv6
+// address, and its claimed IPv4 address if that claim is valid and wins. rank is the admission
+// order of nodes. A device makes no claim: it gets its first candidate address unless a replica has
+// that.
+func assignAddresses(space wg.Space, pin Pin, own crdt.Claim, parties []policy.Party, rank func(stmt.Key) uint64) (self []netip.Addr, peers [][]netip.Addr) {
 	all := []policy.Party{{Instance: pin.Instance, Slot: pin.Slot, Node: pin.Node}}
 	if a, err := netip.ParseAddr(own.Address); err == nil {
 		all[0].Address4 = a
@@ -44,8 +44,8 @@ func addresses(space wg.Space, pin Pin, own crdt.Claim, parties []policy.Party, 
 	return peers[0], peers[1:]
 }
 
-// peersOf are parties as the device is to have them; where says at what address
-// of the host's each is.
+// peersOf converts parties to WireGuard peers. endpoints has the address at which the host forwards
+// to each.
 func peersOf(parties []policy.Party, addresses [][]netip.Addr, where map[wg.Key]netip.AddrPort) []wg.Peer {
 	out := make([]wg.Peer, len(parties))
 	for i, p := range parties {

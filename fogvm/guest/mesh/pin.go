@@ -14,10 +14,10 @@ import (
 	"github.com/formthefog/formation/store/whole"
 )
 
-// ErrPinned: the host says that the guest is another than what it was told first.
-var ErrPinned = errors.New("the host says otherwise than when this disk was new")
+// ErrPinned means that the host sent an identity that differs from the pinned one.
+var ErrPinned = errors.New("the host's value differs from the one saved at the disk's first boot")
 
-// Pin is who the guest is, as it was told first.
+// Pin is the identity that the guest received at the first boot of its disk.
 type Pin struct {
 	Network string   `json:"network"`
 	Root    stmt.Key `json:"root"`
@@ -28,10 +28,9 @@ type Pin struct {
 	Slot     int      `json:"slot"`
 }
 
-// maxNetwork is more than any network's name has.
+// maxNetwork is longer than any valid network name.
 const maxNetwork = 256
 
-// pinOf is what a configuration says.
 func pinOf(cfg guest.Config) (Pin, error) {
 	if cfg.Mesh == nil {
 		return Pin{}, errors.New("mesh: no configuration")
@@ -50,17 +49,17 @@ func pinOf(cfg guest.Config) (Pin, error) {
 	return p, nil
 }
 
-func (p Pin) network() stmt.NetworkID { return p.NetworkID(p.Network, p.Root) }
+func (p Pin) networkID() stmt.NetworkID { return p.NetworkID(p.Network, p.Root) }
 
-// Names of files in the guest's folder.
+// Files in Config.Dir.
 const (
-	pinFile  = "pin.json"
-	keyFile  = "key"
-	heldFile = "statements"
+	pinFile        = "pin.json"
+	keyFile        = "key"
+	statementsFile = "statements"
 )
 
-// hold pins p, or compares it with what was pinned before.
-func hold(dir string, p Pin) error {
+// checkOrSavePin saves p at the first boot, and later checks that p matches the saved pin.
+func checkOrSavePin(dir string, p Pin) error {
 	path := filepath.Join(dir, pinFile)
 	raw, err := os.ReadFile(path)
 	if errors.Is(err, fs.ErrNotExist) {
@@ -80,7 +79,7 @@ func hold(dir string, p Pin) error {
 		what string
 		same bool
 	}{
-		{"network", first.network() == p.network()}, {"owner", first.Owner == p.Owner},
+		{"network", first.networkID() == p.networkID()}, {"owner", first.Owner == p.Owner},
 		{"instance", first.Instance == p.Instance}, {"slot", first.Slot == p.Slot}, {"node", first.Node == p.Node},
 	} {
 		if !x.same {

@@ -18,7 +18,7 @@ import (
 const (
 	joinLimit      = time.Minute      // for the guest's own address and names
 	handshakeLimit = 12 * time.Second // WireGuard tries three times in it
-	awaitPace      = 50 * time.Millisecond
+	pollInterval   = 50 * time.Millisecond
 	// neighbourKeepalive makes both ends start a handshake when they learn of each other. The
 	// end that learns last succeeds at once; the other would retry only after five seconds.
 	neighbourKeepalive = 2 * time.Minute
@@ -33,15 +33,15 @@ type project struct {
 
 func (p project) isSet() bool { return p.name != "" || len(p.aliases) > 0 }
 
-// includes says whether an instance, by its name, belongs to the project.
-func (p project) includes(instance string) bool {
+// hasInstance reports whether the named instance belongs to the project.
+func (p project) hasInstance(instance string) bool {
 	return p.name != "" && strings.HasPrefix(instance, p.name+"-") ||
 		slices.ContainsFunc(p.aliases, func(a run.Alias) bool { return a.Instance == instance })
 }
 
-// resolve implements dns.Config.Aliases. It never names an instance outside the project: until
-// the project's db exists, "db" must not lead to another database of the owner.
-func (p project) resolve(host string) (instances []string, certain bool) {
+// resolveAlias implements dns.Config.Aliases. It never returns an instance outside the project:
+// until the project's db exists, "db" must not lead to another database of the owner.
+func (p project) resolveAlias(host string) (instances []string, certain bool) {
 	for _, a := range p.aliases {
 		if a.Name == host && !slices.Contains(instances, a.Instance) {
 			instances = append(instances, a.Instance)
@@ -60,14 +60,14 @@ func (p project) resolve(host string) (instances []string, certain bool) {
 		return nil, false
 	}
 	instances = []string{slot + run.ServiceInstance(p.name, host)}
-	if p.includes(host) { // members of a cluster tell each other their host names
+	if p.hasInstance(host) { // members of a cluster tell each other their host names
 		instances = append(instances, slot+host)
 	}
 	return instances, false
 }
 
-// isRunning says whether the machine of a replica is up, ready or not.
-func (b believed) isRunning(p policy.Party) bool {
+// isRunning reports whether a replica's VM is up, ready or not.
+func (b roundView) isRunning(p policy.Party) bool {
 	return p.Ready || slices.ContainsFunc(b.Claims(p.Instance), func(c crdt.Claim) bool {
 		return c.Node == p.Node && c.Slot == p.Slot && c.StartedAt != 0 &&
 			(c.Phase == crdt.ClaimLaunching || c.Phase == crdt.ClaimRunning || c.Phase == crdt.ClaimUnhealthy)
@@ -79,8 +79,8 @@ func (b believed) isRunning(p policy.Party) bool {
 func (m *Mesh) chooseNeighbours(parties []policy.Party, peers []wg.Peer) {
 	m.neighbours = nil
 	for i, p := range parties {
-		near := m.project.includes(p.Name) || m.isTask && !m.project.isSet()
-		if !near || p.Instance == "" || len(m.neighbours) == maxNeighbours || !m.verifier.believed().isRunning(p) {
+		near := m.project.hasInstance(p.Name) || m.isTask && !m.project.isSet()
+		if !near || p.Instance == "" || len(m.neighbours) == maxNeighbours || !m.verifier.currentView().isRunning(p) {
 			continue
 		}
 		m.neighbours = append(m.neighbours, p)
@@ -101,14 +101,14 @@ func (m *Mesh) Await(ctx context.Context) error {
 	case <-ctx.Done():
 		return ctx.Err()
 	}
-	if err := retry(ctx, joinLimit, m.checkJoined); err != nil {
+	if err := retryUntil(ctx, joinLimit, m.checkJoined); err != nil {
 		return err
 	}
-	return retry(ctx, handshakeLimit, m.checkNeighbours)
+	return retryUntil(ctx, handshakeLimit, m.checkNeighbours)
 }
 
-// retry calls check until it passes, and returns its last error when the time is over.
-func retry(ctx context.Context, limit time.Duration, check func() error) error {
+// retryUntil calls check until it passes, and returns its last error after limit.
+func retryUntil(ctx context.Context, limit time.Duration, check func() error) error {
 	ctx, cancel := context.WithTimeout(ctx, limit)
 	defer cancel()
 	for {
@@ -119,7 +119,7 @@ func retry(ctx context.Context, limit time.Duration, check func() error) error {
 		select {
 		case <-ctx.Done():
 			return err
-		case <-time.After(awaitPace):
+		case <-time.After(pollInterval):
 		}
 	}
 }
@@ -144,7 +144,7 @@ func (m *Mesh) checkNeighbours() error {
 		return err
 	}
 	for _, p := range m.neighbours {
-		_, located := m.where[wg.Key(p.Key)]
+		_, located := m.endpoints[wg.Key(p.Key)]
 		if !located || !slices.ContainsFunc(peers, func(s wg.Status) bool { return s.Key == wg.Key(p.Key) && !s.Handshake.IsZero() }) {
 			return fmt.Errorf("%s/%d does not answer", p.Name, p.Slot)
 		}

@@ -69,7 +69,7 @@ func TestNamesOfAProject(t *testing.T) {
 	if b.checkNeighbours() == nil {
 		t.Error("connected without a handshake")
 	}
-	err := retry(t.Context(), time.Minute, func() error {
+	err := retryUntil(t.Context(), time.Minute, func() error {
 		b.dev.Shake(wg.Key(meshKey("two")), time.Now(), where[0].At)
 		return b.checkNeighbours()
 	})
@@ -93,7 +93,7 @@ func (b *guestBoot) serveNames() (ask func(name string, kind uint16) []string) {
 		return c
 	}
 	own, host := listen(), listen()
-	names, err := newAnswerer(b.pin, b.space, b.project)
+	names, err := newNameServer(b.pin, b.space, b.project)
 	if err != nil {
 		t.Fatal(err)
 	}

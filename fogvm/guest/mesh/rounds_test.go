@@ -91,11 +91,11 @@ func TestChangesAgainstWholeRounds(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		s, dumb := &session{v: NewVerifier(w.pin())}, NewVerifier(w.pin())
 		if rapid.Bool().Draw(t, "few are remembered") {
-			s.v.known = 5
+			s.v.trackLimit = 5
 		}
 		for i := range rapid.IntRange(1, 7).Draw(t, "rounds") {
-			s.v.most = rapid.SampledFrom([]int{MaxBytes, 3000, 2000}).Draw(t, "room") // as if things went
-			dumb.most = s.v.most
+			s.v.byteLimit = rapid.SampledFrom([]int{MaxBytes, 3000, 2000}).Draw(t, "room") // as if things went
+			dumb.byteLimit = s.v.byteLimit
 			all := slices.Clone(rapid.SampledFrom(states).Draw(t, "state"))
 			if rapid.IntRange(0, 2).Draw(t, "kept back") == 0 {
 				all = slices.DeleteFunc(all, func([]byte) bool { return rapid.Bool().Draw(t, "this") })
@@ -120,7 +120,7 @@ func TestChangesAgainstWholeRounds(t *testing.T) {
 				_ = dumb.Tell(raw)
 			}
 			dumb.End(false)
-			if s.v.known < maxTold {
+			if s.v.trackLimit < maxTracked {
 				continue // it knows less claims of too many, and is judged by removals alone
 			}
 			if got, want := rendered(s.v.Parties()), rendered(dumb.Parties()); got != want {

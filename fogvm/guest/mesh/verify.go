@@ -13,68 +13,66 @@ import (
 	"github.com/formthefog/formation/fogvm/guest"
 )
 
-// Bounds of a Verifier.
+// Limits of a Verifier.
 const (
-	// MaxBytes is how much of statements it holds. An owner's 256 instances with a
-	// thousand claims take about a third of it.
+	// MaxBytes limits the stored statements. 256 instances with 1,000 claims need about a third.
 	MaxBytes = 4 << 20
-	// maxPending is how many statements may wait for others; honest hosts tell them
-	// in an order in which none does.
+	// maxPending limits the statements that wait for others. With an honest host, none has to wait.
 	maxPending = 128
-	// maxTold is how many statements of a round it remembers: more than it holds.
-	maxTold = 1 << 15
+	// maxTracked limits the statements of a round that are tracked. It is more than can be stored.
+	maxTracked = 1 << 15
 )
 
 // Errors of [Verifier.Tell], beside those of crdt.State.Apply.
 var (
-	// ErrUnwanted: a statement that has nothing to do with the guest's owner.
-	ErrUnwanted = errors.New("a statement that is none of this guest's affair")
-	// ErrFull: the guest holds as much as it may.
-	ErrFull = errors.New("the guest holds no more statements")
+	// ErrUnwanted means that a statement does not concern the guest's owner.
+	ErrUnwanted = errors.New("the statement does not concern this guest")
+	// ErrFull means that the guest has reached MaxBytes.
+	ErrFull = errors.New("the guest has no room for more statements")
 )
 
-// Verifier knows from signed statements whom the guest may talk with. It is pure,
-// and for one goroutine.
+// Verifier derives the guest's peers from signed statements. It is pure, and not safe for
+// concurrent use.
 type Verifier struct {
-	pin   Pin
-	state *crdt.State
-	bytes int  // at least what state holds
-	full  bool // until the round ends
-	most  int  // MaxBytes; tests have less
+	pin       Pin
+	state     *crdt.State
+	bytes     int  // upper bound for the size of state
+	full      bool // until the round ends
+	byteLimit int  // MaxBytes, except in tests
 
-	telling, set map[guest.Name]told // of the round under way, and what there is after the last one
-	gone         map[guest.Name]bool // in the round under way
-	over, all    bool                // that was more than maxTold; the last was
-	told         map[mark]bool       // claims of set that are held
-	known        int                 // maxTold; tests have less
+	round, set             map[guest.Name]receivedStatement // received in this round; the whole set after the last round
+	gone                   map[guest.Name]bool              // removed in this round
+	overflow, lastOverflow bool                             // this round exceeded maxTracked; the last round did
+	claims                 map[claimVersion]bool            // the stored claims of set
+	trackLimit             int                              // maxTracked, except in tests
 }
 
-// told is a statement that the guest was told.
-type told struct {
-	id    stmt.ID // zero: it is none
-	claim mark    // zero: it is another
+// receivedStatement identifies a statement that the host has sent.
+type receivedStatement struct {
+	id    stmt.ID      // zero: not a valid statement
+	claim claimVersion // zero: not a claim
 }
 
-// mark names a claim's statement: a node numbers what it says.
-type mark struct {
+// claimVersion identifies a claim's statement by its node's sequence number.
+type claimVersion struct {
 	node       stmt.Key
 	epoch, seq uint64
 }
 
-// NewVerifier knows of nobody.
+// NewVerifier returns a Verifier without statements.
 func NewVerifier(pin Pin) *Verifier {
-	v := &Verifier{pin: pin, state: newState(pin), most: MaxBytes, known: maxTold}
+	v := &Verifier{pin: pin, state: newState(pin), byteLimit: MaxBytes, trackLimit: maxTracked}
 	v.Begin()
 	return v
 }
 
-func newState(pin Pin) *crdt.State { return crdt.NewState(pin.network(), pin.Root, crdt.NewModel()) }
+func newState(pin Pin) *crdt.State { return crdt.NewState(pin.networkID(), pin.Root, crdt.NewModel()) }
 
-// Tell takes one statement. An error says why it changes nothing; it is no news
-// when it is held already. raw must not change afterwards.
+// Tell applies one statement, or returns why it was refused. A statement that is already stored is
+// not an error. The caller must not modify raw afterwards.
 func (v *Verifier) Tell(raw []byte) error {
-	st, err := stmt.Peek(raw, v.pin.network())
-	v.note(raw, st)
+	st, err := stmt.Peek(raw, v.pin.networkID())
+	v.trackStatement(raw, st)
 	if err != nil {
 		return err
 	}
@@ -84,96 +82,94 @@ func (v *Verifier) Tell(raw []byte) error {
 	if v.state.Holds(st.ID) {
 		return nil
 	}
-	if v.full = v.full || v.bytes+len(raw) > v.most && !v.recount(len(raw)); v.full {
+	if v.full = v.full || v.bytes+len(raw) > v.byteLimit && !v.recountBytes(len(raw)); v.full {
 		return ErrFull
 	}
-	// Without a time: whether an invite was in time is what the nodes have judged
-	// that hold the statement; the guest's clock is the host's.
+	// Pass no time, because the host controls the guest's clock. The nodes that store the statement
+	// have checked whether its invite had expired.
 	changed, err := v.state.Apply(raw, time.Time{})
 	if changed {
 		v.bytes += len(raw)
 	}
 	if v.state.Pending() > maxPending {
-		v.rebuild()
+		v.dropPending()
 	}
 	return err
 }
 
-// Begin begins with a new source of news: what an earlier one told of a round that
-// it did not end is no part of any.
+// Begin starts a new stream of updates, and discards the unfinished round of an earlier stream.
 func (v *Verifier) Begin() {
-	v.telling, v.gone, v.over = map[guest.Name]told{}, map[guest.Name]bool{}, false
+	v.round, v.gone, v.overflow = map[guest.Name]receivedStatement{}, map[guest.Name]bool{}, false
 }
 
-// note notes that raw, which is st or nothing, is told in this round.
-func (v *Verifier) note(raw []byte, st *stmt.Statement) {
-	if len(v.telling) >= v.known {
-		v.over = true
+// trackStatement adds raw to the current round. st is nil if raw could not be parsed.
+func (v *Verifier) trackStatement(raw []byte, st *stmt.Statement) {
+	if len(v.round) >= v.trackLimit {
+		v.overflow = true
 		return
 	}
-	var t told
+	var t receivedStatement
 	if st != nil {
 		t.id = st.ID
 		if st.Kind == stmt.KindClaim {
-			t.claim = mark{st.Author, st.Epoch, st.Seq}
+			t.claim = claimVersion{st.Author, st.Epoch, st.Seq}
 		}
 	}
-	v.telling[guest.NameOf(raw)] = t
+	v.round[guest.NameOf(raw)] = t
 }
 
-// Gone says that a statement that was told before is no part of what there is.
+// Gone removes a statement of an earlier round from the set.
 func (v *Verifier) Gone(n guest.Name) {
 	if _, ok := v.set[n]; ok {
 		v.gone[n] = true
 	}
 }
 
-// recount finds out how much is really held, and whether there is room for more.
-func (v *Verifier) recount(more int) bool {
+// recountBytes recomputes the stored size, and reports whether more bytes fit.
+func (v *Verifier) recountBytes(more int) bool {
 	v.bytes = 0
 	for _, raw := range v.state.Held() {
 		v.bytes += len(raw)
 	}
-	return v.bytes+more <= v.most
+	return v.bytes+more <= v.byteLimit
 }
 
-// rebuild forgets what waits for others: what is held was verified when it came.
-func (v *Verifier) rebuild() {
+// dropPending rebuilds the state without the statements that wait for others.
+func (v *Verifier) dropPending() {
 	fresh := newState(v.pin)
 	for _, raw := range v.state.Held() {
-		// It was applied before, in this order.
+		// This cannot fail: the statements were applied before, in this order.
 		_, _ = fresh.Apply(raw, time.Time{})
 	}
 	v.state = fresh
 }
 
-// End ends a round, of all that there is or, with since, of what has changed since
-// the last one. Claims that are no part of it do not count any more, as they may be
-// over, which nothing else would say.
+// End ends a round, which was incremental if since is set. Claims outside the resulting set no
+// longer count: they may have ended, and no statement would show that.
 func (v *Verifier) End(since bool) {
 	if since {
-		v.over = v.over || len(v.set)+len(v.telling) > v.known
+		v.overflow = v.overflow || len(v.set)+len(v.round) > v.trackLimit
 		for n := range v.gone {
 			delete(v.set, n)
 		}
 	} else {
-		v.set = map[guest.Name]told{}
+		v.set = map[guest.Name]receivedStatement{}
 	}
-	if !since || !v.over { // else there is no room, and all will be told
-		maps.Copy(v.set, v.telling)
+	if !since || !v.overflow { // otherwise the report requests the full set
+		maps.Copy(v.set, v.round)
 	}
-	v.told = map[mark]bool{}
+	v.claims = map[claimVersion]bool{}
 	for _, t := range v.set {
-		if t.claim != (mark{}) && v.state.Holds(t.id) {
-			v.told[t.claim] = true
+		if t.claim != (claimVersion{}) && v.state.Holds(t.id) {
+			v.claims[t.claim] = true
 		}
 	}
-	v.all, v.full = v.over, false
+	v.lastOverflow, v.full = v.overflow, false
 	v.Begin()
 }
 
-// Acknowledge is what the guest says of the last round: over what it was told, and
-// what of that it does not hold.
+// Acknowledge returns the fields of the [guest.MeshReport] for the last round: the hash of the
+// received set, the statements that are not stored, and whether the full set is needed.
 func (v *Verifier) Acknowledge() (sum guest.Name, again []guest.Name, all bool) {
 	for n, t := range v.set {
 		if !v.state.Holds(t.id) {
@@ -184,23 +180,23 @@ func (v *Verifier) Acknowledge() (sum guest.Name, again []guest.Name, all bool) 
 	if len(again) > guest.MaxAgain {
 		return guest.Sum(v.set), nil, true
 	}
-	return guest.Sum(v.set), again, v.all
+	return guest.Sum(v.set), again, v.lastOverflow
 }
 
-// Held is how many statements the Verifier holds.
+// Held returns the number of stored statements.
 func (v *Verifier) Held() int { return len(v.state.Held()) }
 
-// Lasting are the held statements that must not be forgotten: all but claims.
+// Lasting returns the stored statements that must survive a reboot: all except claims.
 func (v *Verifier) Lasting() [][]byte { return v.state.Lasting() }
 
-// Parties are the guest's peers. None before the end of the first round.
+// Parties returns the guest's peers. There are none until the first round has ended.
 func (v *Verifier) Parties() []policy.Party {
-	return policy.OfReplica(v.believed(), v.pin.Owner, v.pin.Instance, v.pin.Slot, v.pin.Node)
+	return policy.OfReplica(v.currentView(), v.pin.Owner, v.pin.Instance, v.pin.Slot, v.pin.Node)
 }
 
-// Own is what the guest's node claims for it; false: nothing.
+// Own returns the node's claim for this guest, if there is one.
 func (v *Verifier) Own() (crdt.Claim, bool) {
-	for _, c := range v.believed().Claims(v.pin.Instance) {
+	for _, c := range v.currentView().Claims(v.pin.Instance) {
 		if c.Node == v.pin.Node && c.Slot == v.pin.Slot && c.Owner == v.pin.Owner {
 			return c, true
 		}
@@ -208,18 +204,18 @@ func (v *Verifier) Own() (crdt.Claim, bool) {
 	return crdt.Claim{}, false
 }
 
-func (v *Verifier) believed() believed { return believed{v.state.View(), v.told} }
+func (v *Verifier) currentView() roundView { return roundView{v.state.View(), v.claims} }
 
-// believed is a View with those claims alone that the last round told.
-type believed struct {
+// roundView is a View that has only the claims of the last round's set.
+type roundView struct {
 	*crdt.View
-	told map[mark]bool
+	claims map[claimVersion]bool
 }
 
-func (b believed) Claims(instance string) []crdt.Claim {
+func (b roundView) Claims(instance string) []crdt.Claim {
 	var out []crdt.Claim
 	for _, c := range b.View.Claims(instance) {
-		if b.told[mark{c.Node, c.Epoch, c.Seq}] {
+		if b.claims[claimVersion{c.Node, c.Epoch, c.Seq}] {
 			out = append(out, c)
 		}
 	}

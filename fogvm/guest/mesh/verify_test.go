@@ -199,7 +199,7 @@ func TestWhatIsHeldIsBounded(t *testing.T) {
 	w := newWorld(t)
 	v := NewVerifier(w.pin())
 	w.round(v)
-	v.most = 64 << 10
+	v.byteLimit = 64 << 10
 	seed := keyOf("invite").Seed()
 	invite, err := stmt.NewInvite(keyOf("root"), netID, seed, stmt.InviteBody{Roles: []stmt.Role{stmt.RoleNode}, Expires: stmt.MaxTime})
 	if err != nil {
@@ -223,7 +223,7 @@ func TestWhatIsHeldIsBounded(t *testing.T) {
 	for _, raw := range v.state.Held() {
 		held += len(raw)
 	}
-	if !full || held > v.most {
+	if !full || held > v.byteLimit {
 		t.Fatalf("full %v, %d bytes", full, held)
 	}
 	if refused := w.round(v); len(refused) > 0 {

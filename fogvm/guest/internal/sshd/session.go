@@ -63,7 +63,7 @@ func serveSession(ctx context.Context, c ssh.NewChannel, m Machine) {
 	}
 }
 
-// prepareProgram handles a request before the program's start, and says whether it is granted.
+// prepareProgram handles a request before the program's start, and reports whether it is granted.
 // The client's variables are refused: they name a locale that few images have.
 func (s *session) prepareProgram(r *ssh.Request) bool {
 	var word struct{ Text string }

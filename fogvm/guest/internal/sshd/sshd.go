@@ -1,8 +1,8 @@
 // Package sshd is the SSH and SFTP server of guests that run a container image.
 //
 // It serves logins by key, commands, terminals, SFTP and TCP forwarding in both directions. It
-// needs no rights: a Machine knows the keys and starts the programs. It has no passwords, and
-// forwards neither agents nor X11.
+// needs no privileges: its caller checks the keys and starts the programs. It supports no
+// passwords, and forwards neither agents nor X11.
 package sshd
 
 import (
@@ -22,7 +22,7 @@ type Machine interface {
 	CheckKey(user string, key ssh.PublicKey) error
 	// LogIn is called once, when the client has proved that it has such a key.
 	LogIn(user string, key ssh.PublicKey) error
-	// Run runs a program as that user, and hangs it up when ctx ends.
+	// Run runs a program as that user, and sends it SIGHUP when ctx ends.
 	Run(ctx context.Context, p Program, streams Streams) (code int, err error)
 }
 
@@ -73,11 +73,11 @@ func Serve(conn net.Conn, hostKey ssh.Signer, m Machine) error {
 	return nil
 }
 
-// An answer fails only if the client is gone, and then the loop that reads from it ends.
+// reject and reply ignore errors: those mean that the client is gone, which ends the read loop.
 func reject(c ssh.NewChannel, why ssh.RejectionReason, text string) { _ = c.Reject(why, text) }
 func reply(r *ssh.Request, ok bool, payload []byte)                 { _ = r.Reply(ok, payload) }
 
-// ServeSFTP serves the files of this process, with its rights, until in ends.
+// ServeSFTP serves files with the permissions of this process, until in ends.
 func ServeSFTP(in io.Reader, out io.WriteCloser) error {
 	server, err := sftp.NewServer(struct {
 		io.Reader

@@ -49,7 +49,7 @@ nonsense
 		t.Fatal(err)
 	}
 	for start := range 2 { // the second changes nothing
-		bad := makeWanted(root, users, nil)
+		bad := makeRuntimeFiles(root, users, nil)
 		var places []string
 		for _, err := range bad {
 			places = append(places, strings.TrimSpace(strings.SplitN(err.Error(), ":", 3)[1]))
@@ -102,7 +102,7 @@ func TestOwnerOfServiceFolder(t *testing.T) {
 		{tmpfiles.Item{User: "redis"}, 101, -1},
 		{tmpfiles.Item{LoginGroup: true}, -1, -1},
 	} {
-		if uid, gid, err := users.owner(c.item); err != nil || uid != c.uid || gid != c.gid {
+		if uid, gid, err := users.resolveOwner(c.item); err != nil || uid != c.uid || gid != c.gid {
 			t.Errorf("%+v: %d:%d, %v, want %d:%d", c.item, uid, gid, err, c.uid, c.gid)
 		}
 	}

@@ -127,7 +127,7 @@ func TestTellerAfterAnError(t *testing.T) {
 	}{strings.NewReader(""), io.Discard}, all); err == nil {
 		t.Error("a guest that says nothing has acknowledged")
 	}
-	if teller.told != nil {
-		t.Errorf("taken for told: %v", teller.told)
+	if teller.acknowledged != nil {
+		t.Errorf("taken for told: %v", teller.acknowledged)
 	}
 }

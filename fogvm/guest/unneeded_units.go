@@ -10,33 +10,32 @@ import (
 	"strings"
 )
 
-// Units of every Debian server that would find nothing to do in this machine. Each costs
-// its start a tenth of a second or more where the processor is emulated.
+// This file finds standard Debian units that have nothing to do in this VM. On an emulated
+// processor, each of them adds 0.1 s or more to the boot.
 
 // configFolders are where systemd's tools look for their configuration, below the root.
 var configFolders = []string{"etc", "run", "usr/local/lib", "usr/lib"}
 
-// needless names the units that have nothing to do in this root. When in doubt a unit stays.
-func needless(root fs.FS) (units []string) {
-	if lines, err := configured(root, "modules-load.d"); err == nil && len(lines) == 0 {
+// findUnneededUnits returns the units that certainly have nothing to do in this root.
+func findUnneededUnits(root fs.FS) (units []string) {
+	if lines, err := readToolConfig(root, "modules-load.d"); err == nil && len(lines) == 0 {
 		units = append(units, "systemd-modules-load.service")
 	}
-	if lines, err := configured(root, "sysusers.d"); err == nil && haveAccounts(root, lines) {
+	if lines, err := readToolConfig(root, "sysusers.d"); err == nil && haveAccounts(root, lines) {
 		units = append(units, "systemd-sysusers.service")
 	}
 	if _, err := fs.Stat(root, "lib/systemd/systemd-udevd"); errors.Is(err, fs.ErrNotExist) {
-		units = append(units, "kmod-static-nodes.service") // the agent makes them
-		if lines, err := configured(root, "tmpfiles.d"); err == nil && !slices.ContainsFunc(lines, aboutDevices) {
+		units = append(units, "kmod-static-nodes.service") // the agent creates the nodes
+		if lines, err := readToolConfig(root, "tmpfiles.d"); err == nil && !slices.ContainsFunc(lines, mayAffectDevices) {
 			units = append(units, "systemd-tmpfiles-setup-dev.service")
 		}
 	}
 	return units
 }
 
-// needlessGenerators names the generators that would make no unit in this root. When in
-// doubt a generator stays.
-func needlessGenerators(root fs.FS) (names []string) {
-	if text, err := fs.ReadFile(root, "etc/fstab"); errors.Is(err, fs.ErrNotExist) || err == nil && len(said(text)) == 0 {
+// findUnneededGenerators returns the generators that certainly create no unit in this root.
+func findUnneededGenerators(root fs.FS) (names []string) {
+	if text, err := fs.ReadFile(root, "etc/fstab"); errors.Is(err, fs.ErrNotExist) || err == nil && len(significantLines(text)) == 0 {
 		names = append(names, "systemd-fstab-generator")
 	}
 	scripts, err := fs.ReadDir(root, "etc/init.d")
@@ -46,7 +45,7 @@ func needlessGenerators(root fs.FS) (names []string) {
 	return names
 }
 
-// hasUnit says whether a script of /etc/init.d has a unit of its name beside it.
+// hasUnit reports whether a script in /etc/init.d has a systemd unit of the same name.
 func hasUnit(root fs.FS, script string) bool {
 	unit := strings.TrimSuffix(script, ".sh") + ".service"
 	return script == "README" || slices.ContainsFunc([]string{"etc", "run", "usr/local/lib", "usr/lib", "lib"}, func(folder string) bool {
@@ -55,14 +54,14 @@ func hasUnit(root fs.FS, script string) bool {
 	})
 }
 
-// plainSSH says whether the SSH server is started as Debian does it.
-func plainSSH(root fs.FS) bool {
+// usesDefaultSSHUnit reports whether the root leaves Debian's ssh.service unchanged.
+func usesDefaultSSHUnit(root fs.FS) bool {
 	own, err := fs.Glob(root, "etc/systemd/system/ssh.service*")
 	return err == nil && len(own) == 0
 }
 
-// said are the lines of a file that are neither empty nor comments.
-func said(text []byte) (lines []string) {
+// significantLines returns the lines of text that are neither empty nor comments.
+func significantLines(text []byte) (lines []string) {
 	for line := range strings.Lines(string(text)) {
 		if line = strings.TrimSpace(line); line != "" && line[0] != '#' && line[0] != ';' {
 			lines = append(lines, line)
@@ -71,8 +70,8 @@ func said(text []byte) (lines []string) {
 	return lines
 }
 
-// configured are the lines of a tool's configuration that say something.
-func configured(root fs.FS, tool string) (lines []string, err error) {
+// readToolConfig returns the significant lines of all configuration files of a systemd tool.
+func readToolConfig(root fs.FS, tool string) (lines []string, err error) {
 	for _, folder := range configFolders {
 		files, err := fs.Glob(root, path.Join(folder, tool, "*.conf"))
 		if err != nil {
@@ -83,14 +82,13 @@ func configured(root fs.FS, tool string) (lines []string, err error) {
 			if err != nil {
 				return nil, err
 			}
-			lines = append(lines, said(text)...)
+			lines = append(lines, significantLines(text)...)
 		}
 	}
 	return lines, nil
 }
 
-// haveAccounts says whether the root has all users and groups that lines of sysusers.d ask
-// for.
+// haveAccounts reports whether the root has all users and groups that lines of sysusers.d request.
 func haveAccounts(root fs.FS, lines []string) bool {
 	names := map[string]map[string]bool{}
 	for _, kind := range []string{"passwd", "group"} {
@@ -110,18 +108,18 @@ func haveAccounts(root fs.FS, lines []string) bool {
 			return false
 		}
 		switch {
-		case f[0] == "r": // a range of numbers for the others
+		case f[0] == "r": // an ID range for the other lines
 		case f[0] == "g" && names["group"][f[1]]:
 		case (f[0] == "u" || f[0] == "u!") && names["passwd"][f[1]]:
-		default: // a member of a group, a name in quotes or with a specifier, or an account to make
+		default: // a group member, a quoted name, a specifier, or a missing account
 			return false
 		}
 	}
 	return true
 }
 
-// aboutDevices says whether a line of tmpfiles.d is about something in /dev.
-func aboutDevices(line string) bool {
+// mayAffectDevices reports whether a line of tmpfiles.d may refer to a path in /dev.
+func mayAffectDevices(line string) bool {
 	f := strings.Fields(line)
 	if len(f) < 2 {
 		return true
@@ -130,15 +128,15 @@ func aboutDevices(line string) bool {
 	return strings.HasPrefix(at, "/dev") || strings.HasPrefix(at, "%")
 }
 
-// deviceNode is one that makes the kernel load a module when it is opened.
+// deviceNode is a device file that makes the kernel load a module when it is opened.
 type deviceNode struct {
 	name         string // below /dev
 	block        bool
 	major, minor uint32
 }
 
-// deviceNodes reads a kernel's list of them, modules.devname.
-func deviceNodes(list string) (out []deviceNode, err error) {
+// parseDeviceNodes parses the kernel's modules.devname.
+func parseDeviceNodes(list string) (out []deviceNode, err error) {
 	for line := range strings.Lines(list) {
 		f := strings.Fields(line)
 		if len(f) == 0 || f[0][0] == '#' {

@@ -37,7 +37,7 @@ func TestNeedlessUnits(t *testing.T) {
 				root[name] = &fstest.MapFile{Data: []byte(text)}
 			}
 		}
-		if got := needless(root); !slices.Equal(got, tt.want) {
+		if got := findUnneededUnits(root); !slices.Equal(got, tt.want) {
 			t.Errorf("%s: %q, want %q", tt.name, got, tt.want)
 		}
 	}
@@ -61,19 +61,19 @@ func TestNeedlessGenerators(t *testing.T) {
 		for name, text := range tt.files {
 			root[name] = &fstest.MapFile{Data: []byte(text)}
 		}
-		if got := needlessGenerators(root); !slices.Equal(got, tt.want) {
+		if got := findUnneededGenerators(root); !slices.Equal(got, tt.want) {
 			t.Errorf("%s: %q, want %q", tt.name, got, tt.want)
 		}
 	}
 }
 
 func TestDeviceNodes(t *testing.T) {
-	got, err := deviceNodes("# Device nodes to trigger on-demand module loading.\ntun net/tun c10:200\nloop loop7 b7:7\n")
+	got, err := parseDeviceNodes("# Device nodes to trigger on-demand module loading.\ntun net/tun c10:200\nloop loop7 b7:7\n")
 	if want := []deviceNode{{"net/tun", false, 10, 200}, {"loop7", true, 7, 7}}; err != nil || !slices.Equal(got, want) {
 		t.Errorf("%v, %v; want %v", got, err, want)
 	}
 	for _, list := range []string{"tun net/tun", "tun ../sda c1:2", "tun x c1", "tun x d1:2", "tun x c1:-2", "tun x c"} {
-		if got, err := deviceNodes(list); err == nil {
+		if got, err := parseDeviceNodes(list); err == nil {
 			t.Errorf("%q gives %v", list, got)
 		}
 	}

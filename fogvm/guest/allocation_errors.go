@@ -5,9 +5,9 @@ import (
 	"strings"
 )
 
-// refusals are the lines by which programs end that were refused memory, and the limit
-// of their own that may have refused it.
-var refusals = []struct{ words, limit string }{
+// allocationErrors are the messages of programs whose memory allocation failed. limit is the
+// program's own option that may be the cause.
+var allocationErrors = []struct{ words, limit string }{
 	{"java.lang.OutOfMemoryError", "-Xmx"},
 	{"insufficient memory for the Java Runtime", "-Xmx"},
 	{"heap out of memory", "--max-old-space-size"}, // Node
@@ -19,21 +19,21 @@ var refusals = []struct{ words, limit string }{
 	{"Out of memory!", ""},        // Perl
 }
 
-// memoryRefused is why a program ended that was refused memory, by what it said; "" for
-// any other. The machine has total bytes; 0: that is not known. Lines of code, which a
-// stack of calls shows, are indented.
-func memoryRefused(output string, total uint64) string {
+// explainAllocationFailure returns a reason if output shows a failed memory allocation, or "".
+// total is the VM's memory in bytes, or 0 if unknown. Indented lines are code in a stack trace, and
+// are ignored.
+func explainAllocationFailure(output string, total uint64) string {
 	const room = 120
-	for _, l := range saidLines(output) {
-		for _, r := range refusals {
+	for _, l := range visibleLines(output) {
+		for _, r := range allocationErrors {
 			if !strings.Contains(l, r.words) || strings.TrimLeft(l, " \t") != l {
 				continue
 			}
 			of := ""
 			if total > 0 {
-				of = fmt.Sprintf(" of %d MiB", total>>20)
+				of = fmt.Sprintf(" within %d MiB", total>>20)
 			}
-			text := fmt.Sprintf("out of memory: the app got no more%s (%s); raise MEM", of, clipEnd(l, room))
+			text := fmt.Sprintf("out of memory: the app could not allocate more%s (%s); raise MEM", of, keepStart(l, room))
 			if r.limit != "" {
 				text += ", and " + r.limit + " if the app sets it"
 			}

@@ -1,5 +1,4 @@
-# Comes before what reads a machine's files. Its programs wait meanwhile, for $1 seconds at
-# most; without $1 they go on.
+# Runs before changes.sh. Freezes the VM's programs for at most $1 seconds, or not at all without $1.
 groups=
 if [ -n "$1" ]; then
 	for g in /sys/fs/cgroup/formation-app /sys/fs/cgroup/system.slice; do
@@ -10,7 +9,7 @@ freeze() { for g in $groups; do echo "$1" >$g/cgroup.freeze; done; }
 list=$(mktemp /run/formation/changes.XXXXXX) || exit 1
 trap 'freeze 0; rm -f "$list"' EXIT
 trap 'exit 1' HUP INT TERM PIPE
-# Whatever becomes of this shell, nothing waits for longer than that.
+# The guard thaws the programs after that time, even if this shell dies.
 setsid sh -c 'sleep "$1"; shift; for g; do echo 0 >$g/cgroup.freeze; done' sh "${1:-0}" $groups </dev/null >/dev/null 2>&1 &
 guard=$!
 freeze 1
@@ -21,7 +20,7 @@ for g in $groups; do
 		sleep 0.1
 	done
 done
-# thaw lets the programs go on. It exits with 75 where they have not waited until now.
+# thaw resumes the programs. It exits with 75 if the guard has already resumed them.
 thaw() {
 	[ -z "$groups" ] || kill -0 $guard 2>/dev/null || exit 75
 	freeze 0

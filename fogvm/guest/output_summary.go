@@ -2,31 +2,30 @@ package guest
 
 import "strings"
 
-// tellingWords mark the lines of an output that say what went wrong, the
-// clearest first.
-var tellingWords = [][]string{
+// errorKeywords identify the lines of output that describe a failure, the clearest first.
+var errorKeywords = [][]string{
 	{"error", "fatal", "panic", "refused", "not permitted", "denied", "exception", "emerg"},
 	{"cannot", "can't", "unable", "failed", "no such", "not found", "in use"},
 }
 
-// telling is what an output says, in at most room bytes on one line: all of it if
-// it is short, else from the line on that says what went wrong, else its end.
-func telling(output string, room int) string {
-	lines := saidLines(output)
+// summarizeOutput returns one line of at most room bytes. That is the whole output if it fits, or
+// else the part from the first line with an error keyword, or else the end.
+func summarizeOutput(output string, room int) string {
+	lines := visibleLines(output)
 	if all := strings.Join(lines, " | "); len(all) <= room {
 		return all
 	}
-	for _, words := range tellingWords {
+	for _, words := range errorKeywords {
 		for i, l := range lines {
 			if l == strings.TrimLeft(l, " \t") && containsAny(strings.ToLower(l), words) {
-				return clipEnd(strings.Join(lines[i:], " | "), room)
+				return keepStart(strings.Join(lines[i:], " | "), room)
 			}
 		}
 	}
 	for len(lines) > 1 && len(strings.Join(lines, " | ")) > room {
 		lines = lines[1:]
 	}
-	return clip(lines[0], room) + strings.Join(append([]string{""}, lines[1:]...), " | ")
+	return keepEnd(lines[0], room) + strings.Join(append([]string{""}, lines[1:]...), " | ")
 }
 
 func containsAny(s string, words []string) bool {
@@ -38,9 +37,9 @@ func containsAny(s string, words []string) bool {
 	return false
 }
 
-// saidLines are the lines that a terminal would show at the end: what was written
-// over, colours, progress meters and empty lines are left out.
-func saidLines(output string) []string {
+// visibleLines returns the lines without overwritten text, colours, progress meters and blank
+// lines.
+func visibleLines(output string) []string {
 	var lines []string
 	for l := range strings.SplitSeq(output, "\n") {
 		l = strings.TrimRight(withoutColours(l), " \t\r")
@@ -68,8 +67,8 @@ func withoutColours(s string) string {
 	}
 }
 
-// clipEnd cuts s to at most n bytes, keeping its beginning.
-func clipEnd(s string, n int) string {
+// keepStart cuts s to at most n bytes, and keeps its beginning.
+func keepStart(s string, n int) string {
 	if len(s) <= n {
 		return s
 	}

@@ -6,8 +6,8 @@ import (
 	"io"
 )
 
-// Of the stream multiplexer's header (yamux, version 0): version, type, flags,
-// stream and length, the last three big endian.
+// A yamux header (version 0) has version, type, flags, stream and length. The last three are big
+// endian.
 const (
 	muxHeader = 12
 	muxData   = 0 // length bytes follow
@@ -15,10 +15,9 @@ const (
 	muxSYN    = 1 // flag: opens a stream
 )
 
-// muxGuard is what a host reads of a guest's multiplexed stream. An agent sends
-// no pings (there is no keep-alive) and opens no streams; each ping would cost
-// the host a goroutine for as long as the guest does not read the answer, and
-// each stream a buffer. Such a frame is an error, which ends the channel.
+// muxGuard checks the yamux stream from a guest, and fails on a ping or a new stream. A real agent
+// sends neither. Each ping would cost the host a goroutine until the guest reads the answer, and
+// each stream a buffer. The error ends the channel.
 type muxGuard struct {
 	io.ReadWriteCloser
 	head [muxHeader]byte
@@ -26,16 +25,16 @@ type muxGuard struct {
 	body uint32 // bytes of data still to come
 }
 
-// Read is called by one goroutine. After an error the stream is useless.
+// Read must be called by one goroutine. After an error the stream is unusable.
 func (g *muxGuard) Read(p []byte) (int, error) {
 	n, err := g.ReadWriteCloser.Read(p)
-	if bad := g.scan(p[:n]); bad != nil {
+	if bad := g.checkFrames(p[:n]); bad != nil {
 		return 0, bad
 	}
 	return n, err
 }
 
-func (g *muxGuard) scan(p []byte) error {
+func (g *muxGuard) checkFrames(p []byte) error {
 	for len(p) > 0 {
 		if g.body > 0 {
 			n := min(uint64(g.body), uint64(len(p)))
@@ -52,7 +51,7 @@ func (g *muxGuard) scan(p []byte) error {
 		g.have = 0
 		kind, flags := g.head[1], binary.BigEndian.Uint16(g.head[2:])
 		if kind == muxPing || flags&muxSYN != 0 {
-			return fmt.Errorf("%w: the guest sends what no agent does (type %d, flags %#x)", ErrFrame, kind, flags)
+			return fmt.Errorf("%w: the guest sent a ping or opened a stream (type %d, flags %#x)", ErrFrame, kind, flags)
 		}
 		if kind == muxData {
 			g.body = binary.BigEndian.Uint32(g.head[8:])

@@ -11,10 +11,10 @@ import (
 	"github.com/formthefog/formation/internal/tmpfiles"
 )
 
-// makeWanted makes what the packages of the image want in the folders that are empty
-// at each start. Without a part of it the machine runs all the same.
-func (a *agent) makeWanted() error {
-	if a.beside != nil {
+// makeRuntimeFiles creates what packages expect in folders such as /run, which are empty at each
+// boot. It only logs the items that fail.
+func (a *agent) makeRuntimeFiles() error {
+	if a.systemd != nil {
 		return nil // systemd does
 	}
 	users, err := readAccounts()
@@ -22,18 +22,18 @@ func (a *agent) makeWanted() error {
 		return err
 	}
 	const told = 20
-	for i, err := range makeWanted("/", users, specifiers()) {
+	for i, err := range makeRuntimeFiles("/", users, vmSpecifiers()) {
 		if i == told {
-			a.log.Warn("more of the folders in /run cannot be made")
+			a.log.Warn("cannot create further runtime files")
 			break
 		}
-		a.log.Warn("a file of tmpfiles.d or a service wants what cannot be made", "problem", err)
+		a.log.Warn("cannot create a file that tmpfiles.d or a service requests", "problem", err)
 	}
 	return nil
 }
 
-// specifiers are what a machine's names stand for in tmpfiles.d(5).
-func specifiers() tmpfiles.Specifiers {
+// vmSpecifiers returns this VM's values for the % specifiers of tmpfiles.d(5).
+func vmSpecifiers() tmpfiles.Specifiers {
 	s := tmpfiles.Specifiers{'v': kernelRelease()}
 	if name, err := os.Hostname(); err == nil {
 		s['H'] = name
@@ -48,8 +48,8 @@ func specifiers() tmpfiles.Specifiers {
 	return s
 }
 
-// makeWanted does so below root, and gives what is wrong.
-func makeWanted(root string, users accounts, machine tmpfiles.Specifiers) []error {
+// makeRuntimeFiles creates the items below root, and returns their errors.
+func makeRuntimeFiles(root string, users accounts, machine tmpfiles.Specifiers) []error {
 	items, bad := tmpfiles.Load(root, machine)
 	for _, item := range items {
 		if err := makeItem(root, users, item); err != nil {
@@ -59,28 +59,28 @@ func makeWanted(root string, users accounts, machine tmpfiles.Specifiers) []erro
 	return bad
 }
 
-// makeItem makes one thing, unless it is the machine's own.
+// makeItem creates one item, unless its path belongs to the agent.
 func makeItem(root string, users accounts, item tmpfiles.Item) error {
 	for _, own := range []string{SecretsDir, path.Dir(diskHome)} {
 		if item.Path == own || strings.HasPrefix(item.Path, own+"/") {
-			return errors.New("this is the machine's own")
+			return errors.New("the path is reserved for the agent")
 		}
 	}
-	uid, gid, err := users.owner(item)
+	uid, gid, err := users.resolveOwner(item)
 	if err != nil {
 		return err
 	}
 	return tmpfiles.Make(root, item, uid, gid)
 }
 
-// owner gives the numbers of an item's user and group, each a name or a number; -1 for "".
-func (a accounts) owner(item tmpfiles.Item) (uid, gid int, err error) {
+// resolveOwner returns the IDs of an item's user and group, each a name or a number; -1 for "".
+func (a accounts) resolveOwner(item tmpfiles.Item) (uid, gid int, err error) {
 	uid, gid = -1, -1
 	if n, err := strconv.ParseUint(item.User, 10, 31); err == nil {
 		uid = int(n)
 	}
 	if login := item.LoginGroup && item.Group == ""; item.User != "" && (uid < 0 || login) {
-		acc, err := a.lookup(item.User)
+		acc, err := a.lookupUser(item.User)
 		switch {
 		case err == nil && login:
 			uid, gid = acc.UID, acc.GID

@@ -8,35 +8,35 @@ import (
 // settleTime is how long an application without checks has to run to be ready.
 const settleTime = 10 * time.Second
 
-// appEvent is what the supervisor last said of the application.
+// appEvent is the supervisor's latest report on the application.
 type appEvent struct {
 	running  bool
-	since    time.Time // of this run
+	since    time.Time // start of this run
 	restarts int
-	failedAt time.Time // when a run ended that had not lasted steadyRun; zero: none did
-	failed   bool      // it ended badly and will not be started again
-	done     bool      // it ended well and will not be started again
-	reason   string    // why it is not running, and what comes next
-	why      string    // the first half of it
+	failedAt time.Time // end of the last run shorter than steadyRun; zero: none
+	failed   bool      // it failed and will not be restarted
+	done     bool      // it succeeded and will not be restarted
+	reason   string    // why it is not running, and when it restarts
+	cause    string    // reason without the restart time
 }
 
-// condition is everything the guest's status follows from.
+// condition is all the state that determines the guest's status.
 type condition struct {
-	configErr  error // the configuration could not be applied
-	configured bool
-	applying   bool // the configuration has arrived, and is not applied yet
-	withdrawn  int  // commands with Withdraw that run
-	stopping   bool
-	hasApp     bool
-	app        appEvent
-	hasCheck   bool
-	checked    bool   // the check has answered for this run of the application
-	checkErr   error  // its last answer
-	wasReady   bool   // ready at some time since boot
-	lastExit   string // why it was started again
-	disk       string // what is wrong with the disk; "" for nothing
-	busy       bool   // the application takes half a processor or more
-	note       string // what else a user of a ready guest should know
+	configErr   error // the configuration could not be applied
+	configured  bool
+	applying    bool // the configuration has arrived, but is not applied yet
+	withdrawn   int  // number of running commands with Withdraw
+	stopping    bool
+	hasApp      bool
+	app         appEvent
+	hasCheck    bool
+	checked     bool   // the check has a result for this run of the application
+	checkErr    error  // the check's last result
+	wasReady    bool   // ready at some time since boot
+	lastExit    string // the cause of the last restart
+	diskProblem string // set if a disk is full
+	busy        bool   // the application uses more than half a CPU
+	note        string // a warning to show while the guest is ready
 
 	image       bool          // the application is a container image's
 	startPeriod time.Duration // see run.Settings
@@ -46,10 +46,10 @@ type condition struct {
 // longestImageStart bounds how long an image that is busy, or has no port open, counts as starting.
 const longestImageStart = 10 * time.Minute
 
-// startTime is for how long after a start a check may fail before its first success. Images
-// get time by default: many set a database up first, with its port closed or on loopback.
-func (c condition) startTime() time.Duration {
-	closed, isClosed := errors.AsType[unopened](c.checkErr)
+// startGrace returns how long after a start a check may fail before its first success. Images get
+// time by default: many set up a database first, with its port closed or on loopback.
+func (c condition) startGrace() time.Duration {
+	closed, isClosed := errors.AsType[noOpenPortError](c.checkErr)
 	switch {
 	case !c.image:
 		return c.startPeriod
@@ -59,17 +59,16 @@ func (c condition) startTime() time.Duration {
 	return max(c.startPeriod, steadyRun)
 }
 
-// verdict is the status that follows from c at time now. When it may change by
-// time alone, recheck says after how long.
+// computeStatus returns the status at time now. If time alone can change that status, recheck is
+// the delay until then. Other versions of form match on the prefix "waiting: ".
 //
-// An application that ended within steadyRun of its start is not ready for as long
-// again, whatever its checks say: in a loop of failures it would look well between
-// two of them.
-func (c condition) verdict(now time.Time) (s Status, recheck time.Duration) {
+// After a run that was shorter than steadyRun, the application is not ready for steadyRun, even if
+// its checks pass. Otherwise it would look healthy between two crashes.
+func (c condition) computeStatus(now time.Time) (s Status, recheck time.Duration) {
 	s.Restarts = c.app.restarts
 	starting := func(reason string) {
 		s.Phase, s.Reason = PhaseStarting, reason
-		// An application that keeps dying does not look fresh between deaths.
+		// A crashing application must not look like a fresh start after each crash.
 		if c.app.restarts > 0 && c.lastExit != "" {
 			s.Phase = PhaseUnhealthy
 			if reason == "" {
@@ -79,8 +78,8 @@ func (c condition) verdict(now time.Time) (s Status, recheck time.Duration) {
 	}
 	ran := now.Sub(c.app.since)
 	loop := steadyRun - now.Sub(c.app.failedAt)
-	var broken fault
-	var other foreign
+	var broken loopbackError
+	var other foreignPortError
 	switch {
 	case c.stopping:
 		s.Phase = PhaseStopping
@@ -89,7 +88,7 @@ func (c condition) verdict(now time.Time) (s Status, recheck time.Duration) {
 	case !c.configured, c.applying:
 		s.Phase = PhaseStarting
 	case c.withdrawn > 0:
-		s.Phase, s.Reason = PhaseStarting, "form commit reads its changes"
+		s.Phase, s.Reason = PhaseStarting, "form commit is reading its changes"
 	case c.hasApp && c.app.failed:
 		s.Phase, s.Reason = PhaseFailed, c.app.reason
 	case c.hasApp && c.app.done:
@@ -105,10 +104,10 @@ func (c condition) verdict(now time.Time) (s Status, recheck time.Duration) {
 		starting("")
 	case c.hasCheck && c.checkErr == nil:
 		s.Phase = PhaseReady
-	case c.hasCheck && !c.passed && ran < c.startTime():
+	case c.hasCheck && !c.passed && ran < c.startGrace():
 		s.Phase, s.Reason = PhaseStarting, "waiting: "+c.checkErr.Error()
-		recheck = c.startTime() - ran
-	case errors.As(c.checkErr, &unopened{}):
+		recheck = c.startGrace() - ran
+	case errors.As(c.checkErr, &noOpenPortError{}):
 		s.Phase, s.Reason = PhaseReady, "the program runs, but "+c.checkErr.Error()
 	case errors.As(c.checkErr, &broken):
 		if starting("waiting: " + broken.text); ran >= settleTime {
@@ -130,29 +129,29 @@ func (c condition) verdict(now time.Time) (s Status, recheck time.Duration) {
 		starting("")
 		recheck = settleTime - ran
 	case c.hasApp && c.busy && ran < steadyRun && !c.wasReady:
-		// A database that an emulated machine starts takes longer to fail.
+		// In an emulated VM, a starting database takes longer than settleTime to fail.
 		starting("it is still busy starting")
 		recheck = steadyRun - ran
 	default:
 		s.Phase = PhaseReady
 	}
 	if c.configured && !c.stopping {
-		s.Reason = c.remarks(s)
+		s.Reason = c.reasonWithWarnings(s)
 	}
 	return s, recheck
 }
 
-// remarks adds to a reason what is wrong beside it.
-func (c condition) remarks(s Status) string {
+// reasonWithWarnings returns the reason of s, combined with the disk problem or the note.
+func (c condition) reasonWithWarnings(s Status) string {
 	reason := s.Reason
 	if reason == "" && s.Phase == PhaseReady {
 		reason = c.note
 	}
 	switch {
-	case c.disk == "":
+	case c.diskProblem == "":
 		return reason
 	case reason == "":
-		return c.disk
+		return c.diskProblem
 	}
-	return clipEnd(c.disk+"; "+reason, MaxReason)
+	return keepStart(c.diskProblem+"; "+reason, MaxReason)
 }

@@ -13,27 +13,26 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// group is a control group: whatever a process in it starts is in it too, daemons
-// that leave their session included. A nil group has nobody in it.
-type group struct{ dir string }
+// cgroup is a control group. It contains all descendants of its processes, including daemons that
+// leave their session. A nil cgroup is empty.
+type cgroup struct{ dir string }
 
-// newGroup makes a group below the root of a cgroup2 file system.
-func newGroup(root, name string) (*group, error) {
+// newCgroup creates a control group below the root of a cgroup2 file system.
+func newCgroup(root, name string) (*cgroup, error) {
 	dir := filepath.Join(root, name)
 	if err := os.Mkdir(dir, 0o755); err != nil && !errors.Is(err, fs.ErrExist) {
 		return nil, err
 	}
-	return &group{dir}, nil
+	return &cgroup{dir}, nil
 }
 
-// pids are the processes in it that run.
-func (g *group) pids() []int {
+func (g *cgroup) listPIDs() []int {
 	if g == nil {
 		return nil
 	}
 	data, err := os.ReadFile(filepath.Join(g.dir, "cgroup.procs"))
 	if err != nil {
-		return nil // it is gone, and so is everybody
+		return nil // the group was removed, so it is empty
 	}
 	var out []int
 	for f := range strings.FieldsSeq(string(data)) {
@@ -44,8 +43,7 @@ func (g *group) pids() []int {
 	return out
 }
 
-// cpu is the processor time that it has taken so far.
-func (g *group) cpu() time.Duration {
+func (g *cgroup) cpuTime() time.Duration {
 	if g == nil {
 		return 0
 	}
@@ -60,13 +58,13 @@ func (g *group) cpu() time.Duration {
 	return time.Duration(micros) * time.Microsecond
 }
 
-// end asks all to end, and makes them after the grace time. A process that the
-// kernel itself holds up is left behind.
-func (g *group) end(grace time.Duration) {
+// terminate sends SIGTERM to all processes, and SIGKILL after grace. It gives up on a process that
+// is stuck in the kernel.
+func (g *cgroup) terminate(grace time.Duration) {
 	deadline := time.Now().Add(grace)
 	asked := map[int]bool{}
 	for {
-		left := g.pids()
+		left := g.listPIDs()
 		if len(left) == 0 || time.Since(deadline) > 2*time.Second {
 			return
 		}
@@ -84,9 +82,8 @@ func (g *group) end(grace time.Duration) {
 	}
 }
 
-// owns says whether a process of the group has a socket open.
-func (g *group) owns(inode uint64) bool {
-	for _, pid := range g.pids() {
+func (g *cgroup) ownsSocket(inode uint64) bool {
+	for _, pid := range g.listPIDs() {
 		if hasSocket(pid, inode) {
 			return true
 		}

@@ -24,7 +24,7 @@ func mountFor(t *testing.T, kind, at, options string) {
 
 // guestLike has the test inherit orphans, as process 1 of a guest does, and gives it
 // a control group for an application.
-func guestLike(t *testing.T) *group {
+func guestLike(t *testing.T) *cgroup {
 	if os.Geteuid() != 0 {
 		t.Skip("needs root, as in the guest")
 	}
@@ -33,7 +33,7 @@ func guestLike(t *testing.T) *group {
 	}
 	root := t.TempDir()
 	mountFor(t, "cgroup2", root, "")
-	g, err := newGroup(root, "formation-test-"+t.Name()[strings.LastIndexByte(t.Name(), '/')+1:])
+	g, err := newCgroup(root, "formation-test-"+t.Name()[strings.LastIndexByte(t.Name(), '/')+1:])
 	if err != nil {
 		t.Skip(err)
 	}
@@ -55,7 +55,7 @@ func TestDaemonsAreSupervised(t *testing.T) {
 		if len(events) != 1 || !events[0].running || !strings.HasSuffix(out, "bye\n") {
 			t.Errorf("%+v, output %q", events, out)
 		}
-		if left := g.pids(); len(left) > 0 {
+		if left := g.listPIDs(); len(left) > 0 {
 			t.Errorf("left: %v", left)
 		}
 	})
@@ -75,29 +75,29 @@ func TestDaemonsAreSupervised(t *testing.T) {
 		g := guestLike(t)
 		begun := time.Now()
 		events, _ := superviseIn(t, g, RestartNever, []string{"sh", "-c", "setsid sleep 60 & exit 3"}, nil)
-		if last := events[len(events)-1]; !last.failed || len(g.pids()) > 0 || time.Since(begun) > 10*time.Second {
-			t.Errorf("%+v, left %v after %s", events, g.pids(), time.Since(begun))
+		if last := events[len(events)-1]; !last.failed || len(g.listPIDs()) > 0 || time.Since(begun) > 10*time.Second {
+			t.Errorf("%+v, left %v after %s", events, g.listPIDs(), time.Since(begun))
 		}
 	})
 }
 
 // An application is busy while it computes, and not while it waits.
 func TestBusy(t *testing.T) {
-	run := func(t *testing.T, line string) (v *evidence, took time.Duration) {
+	run := func(t *testing.T, line string) (v *diagnoser, took time.Duration) {
 		g := guestLike(t)
-		v = &evidence{group: g, cpu: g.cpu(), cpuAt: time.Now()}
+		v = &diagnoser{group: g, cpu: g.cpuTime(), cpuAt: time.Now()}
 		superviseIn(t, g, RestartNever, []string{"sh", "-c", line}, nil)
-		return v, g.cpu() - v.cpu
+		return v, g.cpuTime() - v.cpu
 	}
 	t.Run("waits", func(t *testing.T) {
-		if v, took := run(t, "sleep 0.5"); v.busy(time.Now()) {
+		if v, took := run(t, "sleep 0.5"); v.isBusy(time.Now()) {
 			t.Errorf("%s of processor time in half a second are busy", took)
 		}
 	})
 	t.Run("computes", func(t *testing.T) {
 		// Where others use the processors too, it takes longer than it computes.
 		v, took := run(t, "i=0; while [ $i -lt 100000 ]; do i=$((i+1)); done")
-		if took == 0 || !v.busy(v.cpuAt.Add(took*3/2)) {
+		if took == 0 || !v.isBusy(v.cpuAt.Add(took*3/2)) {
 			t.Errorf("%s of processor time in %s are not busy", took, took*3/2)
 		}
 	})
@@ -105,11 +105,11 @@ func TestBusy(t *testing.T) {
 
 func TestForked(t *testing.T) {
 	for want, argv := range map[string][]string{
-		"nginx went to the background; have it stay in the foreground: nginx -g 'daemon off;'":               {"/usr/sbin/nginx", "-c", "/x"},
-		"the entrypoint went to the background; have it stay in the foreground: redis-server --daemonize no": {"/bin/sh", "-c", "redis-server /etc/redis.conf"},
-		"acmed went to the background; have it stay in the foreground":                                       {"acmed"},
+		"nginx went to the background; keep it in the foreground: nginx -g 'daemon off;'":               {"/usr/sbin/nginx", "-c", "/x"},
+		"the entrypoint went to the background; keep it in the foreground: redis-server --daemonize no": {"/bin/sh", "-c", "redis-server /etc/redis.conf"},
+		"acmed went to the background; keep it in the foreground":                                       {"acmed"},
 	} {
-		if got := forked(argv); got != want {
+		if got := describeDaemonized(argv); got != want {
 			t.Errorf("%q", got)
 		}
 	}

@@ -10,16 +10,16 @@ import (
 	"slices"
 )
 
-// Name names a statement between a host and its guest: SHA-256 of its bytes.
+// Name identifies a statement between a host and its guest: the SHA-256 of its bytes.
 type Name [sha256.Size]byte
 
-// NameOf is the name of a statement.
+// NameOf returns the hash of a statement.
 func NameOf(raw []byte) Name { return sha256.Sum256(raw) }
 
 // Compare orders names bytewise.
 func (n Name) Compare(o Name) int { return bytes.Compare(n[:], o[:]) }
 
-// Sum is over a set of names: SHA-256 of all, in ascending order.
+// Sum returns the SHA-256 of all hashes in a set, in ascending order.
 func Sum[V any](names map[Name]V) Name {
 	h := sha256.New()
 	for _, n := range slices.SortedFunc(maps.Keys(names), Name.Compare) {
@@ -34,21 +34,21 @@ func (n Name) MarshalText() ([]byte, error) { return hex.AppendEncode(nil, n[:])
 // UnmarshalText implements encoding.TextUnmarshaler.
 func (n *Name) UnmarshalText(text []byte) error {
 	if len(text) != hex.EncodedLen(len(n)) {
-		return fmt.Errorf("%w: %d bytes are no name of a statement", ErrFrame, len(text))
+		return fmt.Errorf("%w: invalid statement hash of %d bytes", ErrFrame, len(text))
 	}
 	if _, err := hex.Decode(n[:], text); err != nil {
-		return fmt.Errorf("%w: name of a statement: %w", ErrFrame, err)
+		return fmt.Errorf("%w: statement hash: %w", ErrFrame, err)
 	}
 	return nil
 }
 
-// Told is a statement with its name.
+// Told is a statement with its hash.
 type Told struct {
 	Name Name
 	Raw  []byte
 }
 
-// Named names statements.
+// Named pairs each statement with its hash.
 func Named(raws [][]byte) []Told {
 	out := make([]Told, len(raws))
 	for i, raw := range raws {
@@ -57,20 +57,20 @@ func Named(raws [][]byte) []Told {
 	return out
 }
 
-// Teller tells a guest rounds of news, over one stream: all there is in the first,
-// and then what has changed since the last one, as long as the guest acknowledges
-// the same set as was told. What the guest did not take it is told again in each
-// round that there is. The zero value is ready; a new stream takes a new Teller.
+// Teller sends rounds of statements to a guest over one stream. The first round has the full set.
+// Later rounds have only the changes, as long as the guest acknowledges the set that was sent.
+// Every round repeats the statements that the guest did not store. The zero value is ready; use one
+// per stream.
 type Teller struct {
-	told  map[Name]bool // that the guest has acknowledged; nil: it is told all
-	again map[Name]bool // of it, what is told again
+	acknowledged map[Name]bool // the set that the guest has acknowledged; nil: send everything
+	resend       map[Name]bool // the statements to send again
 }
 
-// Round tells a round and reads the answer. all is what there is now, in an order
-// in which it can be taken, at any time as at the first.
+// Round sends one round and reads the guest's report. all is the current set, in an order in which
+// the guest can apply it. That order is required in every round, not only in the first.
 func (t *Teller) Round(rw io.ReadWriter, all []Told) (MeshReport, error) {
-	before, again := t.told, t.again
-	t.told, t.again = nil, nil
+	before, again := t.acknowledged, t.resend
+	t.acknowledged, t.resend = nil, nil
 	now := make(map[Name]bool, len(all))
 	var news [][]byte
 	for _, s := range all {
@@ -101,9 +101,9 @@ func (t *Teller) Round(rw io.ReadWriter, all []Told) (MeshReport, error) {
 	if err != nil || m.All || m.Sum != Sum(now) {
 		return m, err
 	}
-	t.told, t.again = now, make(map[Name]bool, len(m.Again))
+	t.acknowledged, t.resend = now, make(map[Name]bool, len(m.Again))
 	for _, n := range m.Again {
-		t.again[n] = true
+		t.resend[n] = true
 	}
 	return m, nil
 }

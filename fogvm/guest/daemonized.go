@@ -6,9 +6,9 @@ import (
 	"strings"
 )
 
-// forked begins a reason and a line of the log on a program that left its place to
-// a daemon, and says how it stays in the foreground where that is known.
-func forked(argv []string) string {
+// describeDaemonized returns the message for a program that forked into the background. For known
+// programs, the message includes the option that prevents this.
+func describeDaemonized(argv []string) string {
 	name := filepath.Base(argv[0])
 	line := strings.Join(argv, " ")
 	if (name == "sh" || name == "bash") && len(argv) > 2 {
@@ -16,16 +16,15 @@ func forked(argv []string) string {
 		name = "the entrypoint"
 	}
 	text := name + " went to the background"
-	for _, d := range foreground {
+	for _, d := range foregroundOptions {
 		if strings.Contains(line, d.name) {
-			return fmt.Sprintf("%s; have it stay in the foreground: %s", text, d.command)
+			return fmt.Sprintf("%s; keep it in the foreground: %s", text, d.command)
 		}
 	}
-	return text + "; have it stay in the foreground"
+	return text + "; keep it in the foreground"
 }
 
-// foreground is how programs that go to the background are kept from it.
-var foreground = []struct{ name, command string }{
+var foregroundOptions = []struct{ name, command string }{
 	{"nginx", "nginx -g 'daemon off;'"},
 	{"apache2", "apache2ctl -D FOREGROUND"},
 	{"php-fpm", "php-fpm with -F"},

@@ -31,7 +31,7 @@ more information on how to properly start the server.
 			"\r  0     0    0     0    0     0      0      0 --:--:-- --:--:-- --:--:--     0\ncurl: (7) Failed to connect to localhost port 8080\n", 100, "curl: (7) Failed to connect to localhost port 8080"},
 		{"colours, and what was written over", "10%\r50%\r\x1b[31mbroken\x1b[0m\r\n", 50, "broken"},
 	} {
-		if got := telling(tc.output, tc.room); got != tc.want {
+		if got := summarizeOutput(tc.output, tc.room); got != tc.want {
 			t.Errorf("%s: %q, want %q", tc.name, got, tc.want)
 		}
 	}
@@ -42,7 +42,7 @@ func FuzzTelling(f *testing.F) {
 	f.Add("\x1b[", 0)
 	f.Fuzz(func(t *testing.T, output string, room int) {
 		room = 3 + max(0, room)%300
-		got := telling(output, room)
+		got := summarizeOutput(output, room)
 		if len(got) > room || strings.Contains(got, "\n") || utf8.ValidString(output) && !utf8.ValidString(ClipReason(got)) {
 			t.Errorf("%d bytes of room: %q", room, got)
 		}

@@ -1,0 +1,201 @@
+package guest
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"net/netip"
+	"os"
+	"path/filepath"
+	"slices"
+	"strconv"
+	"strings"
+	"sync/atomic"
+	"time"
+)
+
+// diagnoser inspects the VM to find out why the application fails or cannot be reached.
+type diagnoser struct {
+	memory *memoryWatch // nil: the kernel log is unreadable
+	group  *cgroup      // the application's; may be nil
+	ports  []int        // the EXPOSEd TCP ports
+	sshPID func() int   // returns the SSH server's PID, or 0
+
+	agentPorts []int       // ports on which the agent itself serves SSH
+	served     atomic.Bool // checkAnyPort has succeeded in this boot
+
+	cpu   time.Duration // the application's CPU time at cpuAt
+	cpuAt time.Time
+}
+
+// isBusy reports whether the application used more than half a CPU since the previous call.
+func (v *diagnoser) isBusy(now time.Time) bool {
+	took, passed := v.group.cpuTime()-v.cpu, now.Sub(v.cpuAt)
+	v.cpu, v.cpuAt = v.cpu+took, now
+	return took > passed/2
+}
+
+// explainExit returns why a run of the application ended, with a fix, or "" if that is unknown.
+func (v *diagnoser) explainExit(end runResult) string {
+	if end.err != nil {
+		if text := explainStartFailure(end.cmd); text != "" {
+			return "entrypoint could not start: " + text
+		}
+		return ""
+	}
+	if text := v.explainOOMKill(end); text != "" {
+		return text
+	}
+	if end.code == 0 {
+		return ""
+	}
+	const notExecutable, notFound = 126, 127
+	if text := explainScriptFailure(end.cmd); text != "" && (end.code == notExecutable || end.code == notFound || strings.Contains(text, "line endings")) {
+		return "entrypoint could not start: " + text
+	}
+	total := uint64(0)
+	if v.memory != nil {
+		total = v.memory.total
+	}
+	if text := explainAllocationFailure(end.output, total); text != "" {
+		return text
+	}
+	said := strings.ToLower(end.output)
+	if strings.Contains(said, "address already in use") || strings.Contains(said, "eaddrinuse") {
+		return v.explainPortConflict(said)
+	}
+	return ""
+}
+
+// explainOOMKill returns a reason if the kernel killed the run for lack of memory, or killed one of
+// its children shortly before the run ended.
+func (v *diagnoser) explainOOMKill(end runResult) string {
+	if v.memory == nil {
+		return ""
+	}
+	const killed, soon = 128 + 9, 10 * time.Second
+	since := end.began
+	if recently := time.Now().Add(-soon); end.code != killed && recently.After(since) {
+		since = recently
+	}
+	return v.memory.awaitKillSince(since)
+}
+
+// explainPortConflict names the program that uses a port that the application needs. output is the
+// application's output in lower case.
+func (v *diagnoser) explainPortConflict(said string) string {
+	all, err := findTCPListeners()
+	if err != nil {
+		return ""
+	}
+	for _, l := range all {
+		port := int(l.at.Port())
+		if !slices.Contains(v.ports, port) && !strings.Contains(said, ":"+strconv.Itoa(port)) && !strings.Contains(said, "port "+strconv.Itoa(port)) {
+			continue
+		}
+		if port == 22 && slices.Contains(v.agentPorts, port) {
+			return "port 22 is used by the VM's SSH server; EXPOSE 22 frees the port for the app"
+		}
+		if v.isSSH(l) {
+			return describeSSHConflict(port)
+		}
+		if name := socketOwnerName(l.inode); name != "" {
+			return fmt.Sprintf("port %d is in use by %s, another program in the VM; make one of them listen on another port", port, name)
+		}
+	}
+	return ""
+}
+
+func describeSSHConflict(port int) string {
+	return fmt.Sprintf("port %d is used by the VM's SSH server; make the app listen on another port", port)
+}
+
+func (v *diagnoser) isSSH(l listener) bool {
+	if v.agentPorts != nil {
+		return slices.Contains(v.agentPorts, int(l.at.Port()))
+	}
+	pid := v.sshPID()
+	return pid != 0 && hasSocket(pid, l.inode)
+}
+
+// checkPort returns an error unless clients outside the VM can reach the application on port.
+func (v *diagnoser) checkPort(ctx context.Context, port int) error {
+	all, err := findTCPListeners()
+	if err != nil {
+		return acceptsTCP(ctx, port)
+	}
+	return v.checkPortAmong(ctx, port, all)
+}
+
+func (v *diagnoser) checkPortAmong(ctx context.Context, port int, all []listener) error {
+	if err := checkReachable(port, all, v.group.ownsSocket); err != nil {
+		return err
+	}
+	for _, l := range all {
+		if int(l.at.Port()) != port || l.at.Addr().IsLoopback() {
+			continue
+		}
+		if v.group != nil && v.isSSH(l) {
+			return foreignPortError{describeSSHConflict(port)}
+		}
+		if !l.at.Addr().IsUnspecified() && l.at.Addr() != netip.MustParseAddr(Address) {
+			return dialOnce(ctx, l.at.String())
+		}
+	}
+	return acceptsTCP(ctx, port)
+}
+
+// explainLoopbackPort returns a reason if an exposed port is open on loopback only, or "". A
+// HEALTHCHECK runs inside the VM, so it passes in that case.
+func (v *diagnoser) explainLoopbackPort() string {
+	all, err := findTCPListeners()
+	if err != nil {
+		return ""
+	}
+	for _, port := range v.ports {
+		var broken loopbackError
+		if errors.As(checkReachable(port, all, v.group.ownsSocket), &broken) {
+			return broken.text
+		}
+	}
+	return ""
+}
+
+func findTCPListeners() ([]listener, error) {
+	var out []listener
+	for _, table := range []string{"/proc/net/tcp", "/proc/net/tcp6"} {
+		f, err := os.Open(table)
+		if errors.Is(err, os.ErrNotExist) {
+			continue // a kernel without IPv6
+		}
+		if err != nil {
+			return nil, err
+		}
+		part, err := readListeners(f)
+		if err := errors.Join(err, f.Close()); err != nil {
+			return nil, err
+		}
+		out = append(out, part...)
+	}
+	return out, nil
+}
+
+// socketOwnerName returns the name of a program that has the socket open, or "".
+func socketOwnerName(inode uint64) string {
+	all, err := filepath.Glob("/proc/[0-9]*")
+	if err != nil {
+		return ""
+	}
+	for _, dir := range all {
+		pid, err := strconv.Atoi(filepath.Base(dir))
+		if err != nil || !hasSocket(pid, inode) {
+			continue
+		}
+		name, err := os.ReadFile(filepath.Join(dir, "comm"))
+		if err != nil {
+			return ""
+		}
+		return strings.TrimSpace(string(name))
+	}
+	return ""
+}
