@@ -11,10 +11,9 @@ import (
 	"github.com/formthefog/formation/crdt"
 )
 
-// TestNodesKeepTheirPromises: whatever is shipped at once, resized, deleted, split,
-// healed, killed or drained, at no moment have a node's VMs, and its claims for
-// what they were taken for, more memory, disk or CPUs in sum than it has.
-func TestNodesKeepTheirPromises(t *testing.T) {
+// At no moment do a node's VMs and claims use more memory, disk or CPUs than it has, whatever is
+// shipped, resized, deleted, split, healed, killed or drained.
+func TestNodesNeverOvercommit(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		n := rapid.IntRange(1, 4).Draw(t, "nodes")
 		c := newCluster(n)
@@ -48,7 +47,7 @@ func TestNodesKeepTheirPromises(t *testing.T) {
 				r.Draining = !r.Draining
 			case 6, 7, 8:
 				for range rapid.IntRange(1, 2).Draw(t, "resized") {
-					c.change(instance(t, c), "other sizes", func(s *crdt.Spec) {
+					c.change(drawInstance(t, c), "other sizes", func(s *crdt.Spec) {
 						s.VCPU = rapid.IntRange(1, 6).Draw(t, "vcpu")
 						s.MemoryBytes = rapid.Uint64Range(1, 5).Draw(t, "memory") << 29
 						s.DiskBytes = rapid.Uint64Range(1, 3).Draw(t, "disk") * (5 << 30)
@@ -56,12 +55,12 @@ func TestNodesKeepTheirPromises(t *testing.T) {
 					})
 				}
 			case 9:
-				c.remove(instance(t, c))
+				c.remove(drawInstance(t, c))
 			}
 			for range rapid.IntRange(1, 25).Draw(t, "seconds") {
 				c.run(time.Second)
 				for _, n := range c.nodes {
-					if why := promised(c, n); why != "" {
+					if why := overcommitted(c, n); why != "" {
 						t.Fatalf("n%d: %s\n%s", n.id, why, c.log.String())
 					}
 				}
@@ -73,22 +72,21 @@ func TestNodesKeepTheirPromises(t *testing.T) {
 	})
 }
 
-// instance draws one that was shipped.
-func instance(t *rapid.T, c *cluster) string {
+// drawInstance draws one of the shipped instances.
+func drawInstance(t *rapid.T, c *cluster) string {
 	return fmt.Sprint("i", rapid.IntRange(0, max(len(c.sizes)-1, 0)).Draw(t, "instance"))
 }
 
-// promised says what a node's VMs, and claims that have none yet, take beyond what
-// it has.
-func promised(c *cluster, n *simNode) string {
+// overcommitted describes how far a node's VMs, and its claims without a VM, exceed its capacity.
+func overcommitted(c *cluster, n *simNode) string {
 	var sum crdt.Resources
 	for _, vm := range n.vms {
-		sum = plus(sum, vm.size)
+		sum = addResources(sum, vm.size)
 	}
 	for s, cl := range n.claims {
 		waits := cl.Phase == crdt.ClaimClaimed || cl.Phase == crdt.ClaimFetching || cl.Phase == crdt.ClaimLaunching
 		if waits && n.vms[VMID(s.Instance, s.Slot)] == nil {
-			sum = plus(sum, c.sizes[s.Instance][cl.SpecGeneration])
+			sum = addResources(sum, c.sizes[s.Instance][cl.SpecGeneration])
 		}
 	}
 	has := n.reg.Total
@@ -103,8 +101,8 @@ func promised(c *cluster, n *simNode) string {
 	return ""
 }
 
-// TestGrowthWaitsForRoom: a replica stays as it is while its node has no room for
-// what its owner asks for, and says so; it grows when there is room.
+// A replica keeps its size, and reports why, while its node has no room for a larger one. It grows
+// when there is room.
 func TestGrowthWaitsForRoom(t *testing.T) {
 	c := newCluster(2)
 	c.ship("web", 1, "p1")
@@ -128,5 +126,5 @@ func TestGrowthWaitsForRoom(t *testing.T) {
 	for _, n := range c.nodes {
 		said = strings.ReplaceAll(strings.ReplaceAll(said, n.key.String(), c.name(n.key)), n.key.Short(), c.name(n.key))
 	}
-	golden(t, "growth-without-room", c.log.String()+said)
+	checkTranscript(t, "growth-without-room", c.log.String()+said)
 }

@@ -29,7 +29,7 @@ func settledFleet(nodes, instances int) World {
 			VCPU: 1, MemoryBytes: 512 << 20, DiskBytes: 5 << 30, Generation: 1,
 		}
 		w.Instances = append(w.Instances, s)
-		for slot, at := range firstOf(w.order(&s, w.present), 3) {
+		for slot, at := range firstN(w.rankedNodes(&s, w.isAvailable), 3) {
 			w.Claims[s.ID] = append(w.Claims[s.ID], crdt.Claim{
 				Node: w.Nodes[at].Key, Instance: s.ID, Slot: slot, Generation: 1, Phase: crdt.ClaimRunning, Ready: true,
 				Pack: s.Pack, SpecGeneration: 1, StartedAt: 1,
@@ -39,8 +39,8 @@ func settledFleet(nodes, instances int) World {
 	return w
 }
 
-// A look of one of a thousand nodes at two thousand instances: when it knows how
-// they rank, after a death, with a node that has changed, and when it knows nothing.
+// BenchmarkLook measures one plan of a node among 1,000 with 2,000 instances: with cached rankings,
+// after a death, after a node changed, and without any cache.
 func BenchmarkLook(b *testing.B) {
 	w := settledFleet(1000, 2000)
 	self := w.Nodes[500].Key

@@ -11,22 +11,22 @@ import (
 	"github.com/formthefog/formation/crdt/stmt"
 )
 
-// Change is what a Decision changes.
+// Change is the kind of a Decision.
 type Change string
 
 // The changes that a node makes to the replicas that it runs.
 const (
 	Started    Change = "started"     // a replica that no node ran
-	Asked      Change = "asked"       // for the lease of a replica that no node is known to run
-	TookOver   Change = "took-over"   // from a node that runs it no more
-	Moved      Change = "moved"       // here, from a node that serves it until it is ready here
+	Asked      Change = "asked"       // for the lease of a replica that no known node runs
+	TookOver   Change = "took-over"   // from a node that no longer runs it
+	Moved      Change = "moved"       // to this node; the old one serves until it is ready here
 	TookBack   Change = "took-back"   // from the node that ran it while this one was away
-	GaveBack   Change = "gave-back"   // to the node that ran it before, and returned
-	HandedOver Change = "handed-over" // to the node where it is ready now
+	GaveBack   Change = "gave-back"   // to the node that ran it before and has returned
+	HandedOver Change = "handed-over" // to the node where it has become ready
 	Trimmed    Change = "trimmed"     // a surplus replica: another node runs it
-	Released   Change = "released"    // the replica ends here
+	Released   Change = "released"    // this node gives up the replica
 	Stopped    Change = "stopped"     // its disk is kept
-	Resumed    Change = "resumed"     // after Stopped, or after a release that was revised
+	Resumed    Change = "resumed"     // after Stopped, or after Released was undone
 	Restarted  Change = "restarted"   // for a change that its owner made
 )
 
@@ -34,61 +34,61 @@ const (
 type Decision struct {
 	Slot
 	Change Change
-	// Other is the node that ran the replica before, or that runs it from now on.
-	// Zero: there is none.
+	// Other is the node that ran the replica before, or that runs it from now on. It is zero if
+	// there is none.
 	Other stmt.Key
-	// Silent is since when Other has not answered, as World.Dead has it. Zero: it
+	// Silent is the time since which Other has not answered, from World.Dead. It is zero if Other
 	// answers.
 	Silent time.Duration
-	// Reason is for people, and may be empty where Change and Other say it all.
+	// Reason is shown to people. It may be empty if Change and Other explain enough.
 	Reason string
 }
 
-// Text is the decision in words that continue "NODE …". replica names the replica,
-// and name gives the name of a node. now is as Input.Now.
+// Text describes the decision as the rest of a sentence that begins with the node's name. replica
+// is the replica's name, name returns a node's name, and now is on the clock of Input.Now.
 func (d Decision) Text(replica string, now time.Duration, name func(stmt.Key) string) string {
-	because := d.Reason
+	reason := d.Reason
 	if d.Silent != 0 {
-		because = fmt.Sprintf("%s had not answered for %s", name(d.Other), Lasting(now-d.Silent))
+		reason = fmt.Sprintf("%s had not answered for %s", name(d.Other), Lasting(now-d.Silent))
 	}
-	with := func(text string) string {
-		if because == "" {
+	withReason := func(text string) string {
+		if reason == "" {
 			return text
 		}
-		return text + ": " + because
+		return text + ": " + reason
 	}
 	switch {
 	case d.Change == Started:
-		return with("started " + replica)
+		return withReason("started " + replica)
 	case d.Change == Asked:
-		return with("asks the voters for " + replica + ", which it starts once most of them agree")
+		return withReason("asked the voters for the lease of " + replica + ", and starts it once a majority agrees")
 	case d.Change == TookOver && d.Silent == 0 && !d.Other.IsZero():
-		return with(fmt.Sprintf("took over %s from %s", replica, name(d.Other)))
+		return withReason(fmt.Sprintf("took over %s from %s", replica, name(d.Other)))
 	case d.Change == TookOver:
-		return with("took over " + replica)
+		return withReason("took over " + replica)
 	case d.Change == Moved:
-		return with(fmt.Sprintf("takes %s from %s", replica, name(d.Other)))
+		return withReason(fmt.Sprintf("is taking over %s from %s", replica, name(d.Other)))
 	case d.Change == TookBack:
-		return with(fmt.Sprintf("took %s back from %s", replica, name(d.Other)))
+		return withReason(fmt.Sprintf("took %s back from %s", replica, name(d.Other)))
 	case d.Change == GaveBack:
-		return with(fmt.Sprintf("gave %s back to %s", replica, name(d.Other)))
+		return withReason(fmt.Sprintf("gave %s back to %s", replica, name(d.Other)))
 	case d.Change == HandedOver:
-		return with(fmt.Sprintf("handed %s over to %s", replica, name(d.Other)))
+		return withReason(fmt.Sprintf("handed %s over to %s", replica, name(d.Other)))
 	case d.Change == Trimmed:
-		return with(fmt.Sprintf("stopped a surplus replica %s, which %s runs", replica, name(d.Other)))
+		return withReason(fmt.Sprintf("stopped a surplus replica %s, which %s runs", replica, name(d.Other)))
 	case d.Change == Released && !d.Other.IsZero():
-		return with(fmt.Sprintf("left %s to %s", replica, name(d.Other)))
+		return withReason(fmt.Sprintf("left %s to %s", replica, name(d.Other)))
 	case d.Change == Released:
-		return with("gave up " + replica)
+		return withReason("gave up " + replica)
 	case d.Change == Stopped:
-		return with("stopped " + replica)
+		return withReason("stopped " + replica)
 	case d.Change == Resumed:
-		return with("started " + replica + " again")
+		return withReason("started " + replica + " again")
 	}
-	return with("restarted " + replica)
+	return withReason("restarted " + replica)
 }
 
-// Lasting is a length of time as people say it.
+// Lasting formats a duration in whole seconds, minutes or hours.
 func Lasting(d time.Duration) string {
 	switch {
 	case d < 2*time.Minute:
@@ -99,17 +99,17 @@ func Lasting(d time.Duration) string {
 	return fmt.Sprintf("%d h", int(d/time.Hour))
 }
 
-// because keeps why the planner does something about a replica. It becomes a
-// Decision if that changes what the node has claimed.
-func (p *planner) because(d Decision) {
-	if p.why == nil {
-		p.why = map[Slot]Decision{}
+// recordReason notes why the planner acts on a slot. The note becomes a Decision if the node's
+// claim changes.
+func (p *planner) recordReason(d Decision) {
+	if p.reasons == nil {
+		p.reasons = map[Slot]Decision{}
 	}
-	p.why[d.Slot] = d
+	p.reasons[d.Slot] = d
 }
 
-// vacated says why a slot is free that this node takes, by the latest claim on it.
-func (p *planner) vacated(s *crdt.Spec, claims []crdt.Claim, slot int) Decision {
+// vacancyDecision explains why this node can claim a slot, from the latest other claim on it.
+func (p *planner) vacancyDecision(s *crdt.Spec, claims []crdt.Claim, slot int) Decision {
 	d := Decision{Slot: Slot{s.ID, slot}, Change: Started}
 	if s.Partition == crdt.PartitionFence {
 		d.Change = Asked
@@ -121,14 +121,14 @@ func (p *planner) vacated(s *crdt.Spec, claims []crdt.Claim, slot int) Decision 
 		}
 		latest = c.Generation
 		d.Change, d.Other, d.Silent, d.Reason = TookOver, c.Node, p.World.Dead[c.Node], ""
-		switch n := p.World.nodeOf(c.Node); {
+		switch n := p.World.nodeRecord(c.Node); {
 		case d.Silent != 0:
 		case c.Phase == crdt.ClaimFailed:
-			d.Reason = "it failed there: " + orElse(c.Reason, "no reason is known")
-		case halted(s, c):
+			d.Reason = "it failed there: " + cmp.Or(c.Reason, "no reason is known")
+		case isStoppedByMinority(s, c):
 			d.Reason = "it is stopped there: " + c.Reason
 		case n != nil && n.Draining:
-			d.Reason = "that node drains"
+			d.Reason = "that node is draining"
 		default:
 			d.Reason = c.Reason
 		}
@@ -136,70 +136,64 @@ func (p *planner) vacated(s *crdt.Spec, claims []crdt.Claim, slot int) Decision 
 	return d
 }
 
-// superseded says why this node ends a replica that the keeper runs.
-func (p *planner) superseded(s *crdt.Spec, c, keeper crdt.Claim) Decision {
-	d := Decision{Slot: Slot{c.Instance, c.Slot}, Change: Trimmed, Other: keeper.Node}
+// supersededDecision explains why this node stops a replica that the holder runs.
+func (p *planner) supersededDecision(s *crdt.Spec, c, holder crdt.Claim) Decision {
+	d := Decision{Slot: Slot{c.Instance, c.Slot}, Change: Trimmed, Other: holder.Node}
 	switch {
-	case alone(s) && c.Generation%2 == 0 && keeper.Generation%2 == 1:
-		d.Change, d.Reason = GaveBack, "what it has written is there"
-	case strings.HasPrefix(c.Reason, handsOver):
+	case hasSingleReplica(s) && c.Generation%2 == 0 && holder.Generation%2 == 1:
+		d.Change, d.Reason = GaveBack, "that node has the replica's data"
+	case strings.HasPrefix(c.Reason, reasonHandsOver):
 		d.Change = HandedOver
 	}
 	return d
 }
 
-// handsOver begins what a claim says that another supersedes, until the other is ready.
-const handsOver = "hands over to "
-
-// decisions compares what this node had claimed with what it claims now.
-func (p *planner) decisions() {
-	had, has := p.had, p.out.Claims
-	order := func(a, b crdt.Claim) int {
-		return cmp.Or(cmp.Compare(a.Instance, b.Instance), cmp.Compare(a.Slot, b.Slot))
-	}
-	slices.SortFunc(had, order)
+// collectDecisions fills Output.Decisions by comparing this node's old claims with its new ones.
+func (p *planner) collectDecisions() {
+	had, has := p.oldClaims, p.out.Claims
+	slices.SortFunc(had, compareSlots)
 	for len(had)+len(has) > 0 {
 		var before, after *crdt.Claim
 		switch {
-		case len(had) == 0 || len(has) > 0 && order(has[0], had[0]) < 0:
+		case len(had) == 0 || len(has) > 0 && compareSlots(has[0], had[0]) < 0:
 			after, has = &has[0], has[1:]
-		case len(has) == 0 || order(had[0], has[0]) < 0:
+		case len(has) == 0 || compareSlots(had[0], has[0]) < 0:
 			before, had = &had[0], had[1:]
 		default:
 			before, after, had, has = &had[0], &has[0], had[1:], has[1:]
 		}
-		if d, ok := p.decision(before, after); ok {
+		if d, ok := p.decisionBetween(before, after); ok {
 			p.out.Decisions = append(p.out.Decisions, d)
 		}
 	}
 }
 
-// decision is what changes between two claims on one slot, of which one may be nil.
-func (p *planner) decision(before, after *crdt.Claim) (Decision, bool) {
-	given := func(c *crdt.Claim) bool { return c == nil || c.Phase == crdt.ClaimDraining }
+// decisionBetween returns the change between two claims on one slot. One of them may be nil.
+func (p *planner) decisionBetween(before, after *crdt.Claim) (Decision, bool) {
+	isReleased := func(c *crdt.Claim) bool { return c == nil || c.Phase == crdt.ClaimDraining }
 	switch {
-	case given(after):
-		if given(before) || before.Phase == crdt.ClaimFailed {
+	case isReleased(after):
+		if isReleased(before) || before.Phase == crdt.ClaimFailed {
 			return Decision{}, false
 		}
-		d := p.why[Slot{before.Instance, before.Slot}]
-		d.Slot, d.Change = Slot{before.Instance, before.Slot}, Change(orElse(string(d.Change), string(Released)))
+		d := p.reasons[Slot{before.Instance, before.Slot}]
+		d.Slot, d.Change = Slot{before.Instance, before.Slot}, cmp.Or(d.Change, Released)
 		return d, true
 	case before == nil || after.Generation > before.Generation:
-		d, ok := p.why[Slot{after.Instance, after.Slot}]
+		d, ok := p.reasons[Slot{after.Instance, after.Slot}]
 		return d, ok
 	}
 	d := Decision{Slot: Slot{after.Instance, after.Slot}}
 	switch {
-	case halting(after) && !halting(before):
-		d.Change, d.Reason = Stopped, strings.TrimPrefix(strings.TrimPrefix(after.Reason, stopping), ": ")
-		d.Reason = orElse(d.Reason, p.World.changer(after.Instance)+" wants it stopped")
-	case halting(before) && !halting(after), given(before):
+	case isStoppingOrStopped(after) && !isStoppingOrStopped(before):
+		d.Change, d.Reason = Stopped, strings.TrimPrefix(strings.TrimPrefix(after.Reason, reasonStopping), ": ")
+		d.Reason = cmp.Or(d.Reason, p.World.lastSigner(after.Instance)+" stopped it")
+	case isStoppingOrStopped(before) && !isStoppingOrStopped(after), isReleased(before):
 		d.Change = Resumed
 	case after.Phase == crdt.ClaimLaunching && after.StartedAt == 0 && before.StartedAt != 0 && after.SpecGeneration > before.SpecGeneration:
-		d.Change, d.Reason = Restarted, p.World.changer(after.Instance)+" changed it"
+		d.Change, d.Reason = Restarted, p.World.lastSigner(after.Instance)+" changed it"
 		if before.Pack != after.Pack {
-			d.Reason = p.World.changer(after.Instance) + " wants another pack"
+			d.Reason = p.World.lastSigner(after.Instance) + " released another pack"
 		}
 	default:
 		return d, false
@@ -207,8 +201,8 @@ func (p *planner) decision(before, after *crdt.Claim) (Decision, bool) {
 	return d, true
 }
 
-// changer names who signed the last change of an instance.
-func (w World) changer(instance string) string {
+// lastSigner describes who signed the last change of an instance.
+func (w World) lastSigner(instance string) string {
 	at, known := slices.BinarySearchFunc(w.Instances, instance, func(s crdt.Spec, id string) int { return strings.Compare(s.ID, id) })
 	if !known || w.Instances[at].ChangedBy.IsZero() || w.Instances[at].ChangedBy == w.Instances[at].Owner {
 		return "its owner"
@@ -222,18 +216,15 @@ func (w World) changer(instance string) string {
 	return "the delegate " + s.ChangedBy.Short()
 }
 
-// ended says why the instance of a claim is no more.
-func (w World) ended(c crdt.Claim) string {
+// removalReason explains why the instance of a claim no longer exists.
+func (w World) removalReason(c crdt.Claim) string {
 	if c.Owner.IsZero() || w.Admitted == nil || w.Admitted(c.Owner) || w.Deleted != nil && w.Deleted(c.Owner, c.Instance) {
-		return "the instance was deleted"
+		return reasonDeleted
 	}
-	return "its owner was taken out of the network"
+	return reasonOwnerRemoved
 }
 
-// stopping begins what a claim says whose VM is being stopped.
-const stopping = "stopping"
-
-// halting says whether a claim's VM is stopped, or being stopped.
-func halting(c *crdt.Claim) bool {
-	return c.Phase == crdt.ClaimStopped || c.Phase == crdt.ClaimRunning && strings.HasPrefix(c.Reason, stopping)
+// isStoppingOrStopped reports whether the VM of a claim is stopped or being stopped.
+func isStoppingOrStopped(c *crdt.Claim) bool {
+	return c.Phase == crdt.ClaimStopped || c.Phase == crdt.ClaimRunning && strings.HasPrefix(c.Reason, reasonStopping)
 }

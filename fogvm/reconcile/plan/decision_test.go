@@ -10,7 +10,7 @@ import (
 	"github.com/formthefog/formation/crdt/stmt"
 )
 
-// Every change of a replica is told once, by the node that makes it, with its reason.
+// The node that changes a replica reports the change once, with its reason.
 func TestDecisionsHaveReasons(t *testing.T) {
 	shipped := func(replicas int) func(*cluster) {
 		return func(c *cluster) {
@@ -34,8 +34,8 @@ func TestDecisionsHaveReasons(t *testing.T) {
 			c.run(time.Minute)
 		}, []string{
 			"O took over web/0: H had not answered for 10 s",
-			"H took web/0 back from O: what it has written is on this node",
-			"O gave web/0 back to H: what it has written is there",
+			"H took web/0 back from O: this node has the replica's data",
+			"O gave web/0 back to H: that node has the replica's data",
 		}},
 		{"a node dies, returns, and is surplus", 3, shipped(2), func(c *cluster) {
 			victim := c.holder("web", 0)
@@ -51,7 +51,7 @@ func TestDecisionsHaveReasons(t *testing.T) {
 			c.node(c.holder("web", 0)).reg.Draining = true
 			c.run(time.Minute)
 		}, []string{
-			"O took over web/0 from H: that node drains",
+			"O took over web/0 from H: that node is draining",
 			"H handed web/0 over to O",
 		}},
 		{"its owner stops it, starts it, changes it and deletes it", 1, shipped(1), func(c *cluster) {
@@ -64,7 +64,7 @@ func TestDecisionsHaveReasons(t *testing.T) {
 			c.remove("web")
 			c.run(10 * time.Second)
 		}, []string{
-			"H stopped web/0: its owner wants it stopped",
+			"H stopped web/0: its owner stopped it",
 			"H started web/0 again",
 			"H restarted web/0: its owner changed it",
 			"H gave up web/0: the instance was deleted",
@@ -76,7 +76,7 @@ func TestDecisionsHaveReasons(t *testing.T) {
 			c.run(10 * time.Second)
 		}, []string{
 			"H restarted web/0: its owner's device ci changed it",
-			"H stopped web/0: the delegate " + stmt.Key{78}.Short() + " wants it stopped",
+			"H stopped web/0: the delegate " + stmt.Key{78}.Short() + " stopped it",
 		}},
 		{"its owner is taken out", 1, shipped(1), func(c *cluster) {
 			c.ownerOut = true
@@ -116,7 +116,7 @@ func TestDecisionsHaveReasons(t *testing.T) {
 	}
 }
 
-// A partition is told by the side that stops, and by the side that takes over.
+// Both sides of a partition report it: the side that stops and the side that takes over.
 func TestDecisionsOfAMinority(t *testing.T) {
 	c := newCluster(3)
 	c.ship("web", 1, "p1")

@@ -1,6 +1,7 @@
 package plan
 
 import (
+	"cmp"
 	"fmt"
 	"strings"
 	"time"
@@ -13,32 +14,32 @@ import (
 // Explanation says why the replicas of an instance are where they are, as one
 // node sees it.
 type Explanation struct {
-	Now    time.Duration // of the input
-	Nodes  []Judged      // all, by key
+	Now    time.Duration // Input.Now
+	Nodes  []Judged      // all nodes, sorted by key
 	Slots  []SlotWhy
 	Budget Budget
 }
 
-// Judged is a node's part in the placement of an instance.
+// Judged describes how placement sees one node for one instance.
 type Judged struct {
 	Node   stmt.Key
-	Domain string // what fails together with it; empty: it alone
-	Weight uint64 // its share in the ranking
-	Reason string // why it may not run it, continues "NODE …"; empty: it may
+	Domain string // its failure domain; empty if it shares none
+	Weight uint64 // its weight in the ranking
+	Reason string // why it may not run the instance, to follow its name; empty if it may
 }
 
-// SlotWhy is one slot's placement.
+// SlotWhy explains the placement of one slot.
 type SlotWhy struct {
 	Slot   int
-	Keeper stmt.Key   // whose it is; zero: nobody's
-	Rank   []stmt.Key // who should take it, best first
-	// Due is when this node does something about it if nothing changes, since
-	// boot; zero: never.
+	Keeper stmt.Key   // the holder; zero if the slot is vacant
+	Rank   []stmt.Key // the preferred nodes, best first
+	// Due is the time since boot at which this node acts on the slot if nothing changes. Zero means
+	// never.
 	Due time.Duration
 	Why []string // lines for people
 }
 
-// Budget is what a node has done lately of what it may do.
+// Budget shows how much of its takeover and move budgets a node has used.
 type Budget struct {
 	Takeovers   int // in the last minute, of TakeoverBudget
 	RepairBytes int64
@@ -46,12 +47,11 @@ type Budget struct {
 	Window      time.Duration
 }
 
-// Explain says for each slot of s why it is where it is, and what is to come by
-// the timers in in.
+// Explain tells why each slot of s is where it is, and what happens next according to in.Timers.
 func Explain(in Input, s *crdt.Spec) Explanation {
-	s = active(s)
+	s = activeSpec(s)
 	p := newPlanner(in)
-	out := Explanation{Now: p.Now, Nodes: p.World.judge(s), Budget: Budget{Moves: len(p.out.Timers.Moves), Window: p.Hysteresis}}
+	out := Explanation{Now: p.Now, Nodes: p.World.assessNodes(s), Budget: Budget{Moves: len(p.out.Timers.Moves), Window: p.Hysteresis}}
 	for _, r := range p.out.Timers.Repairs {
 		if r.Slot {
 			out.Budget.Takeovers++
@@ -59,20 +59,20 @@ func Explain(in Input, s *crdt.Spec) Explanation {
 		out.Budget.RepairBytes += r.Bytes
 	}
 	claims := p.World.Present(p.World.Claims[s.ID])
-	candidates := p.World.candidates(s)
+	candidates := p.World.candidateNodes(s)
 	held := map[stmt.Key]int{}
 	for slot := range s.Replicas {
-		for _, c := range p.World.holders(s, claims, slot) {
+		for _, c := range p.World.slotHolders(s, claims, slot) {
 			held[c.Node] = slot
 		}
 	}
 	turns := map[int][]stmt.Key{}
-	for _, v := range p.vacancies(s, claims) {
+	for _, v := range p.findVacancies(s, claims) {
 		turns[v.slot] = v.turns
 	}
 	for slot := range s.Replicas {
 		e := SlotWhy{Slot: slot, Rank: place.Rank(*s, slot, candidates, held)}
-		if h := p.World.holders(s, claims, slot); len(h) > 0 {
+		if h := p.World.slotHolders(s, claims, slot); len(h) > 0 {
 			p.explainHeld(&e, s, claims, h)
 		} else {
 			p.explainVacant(&e, s, claims, turns[slot])
@@ -82,119 +82,117 @@ func Explain(in Input, s *crdt.Spec) Explanation {
 	return out
 }
 
-func (e *SlotWhy) say(format string, args ...any) {
+func (e *SlotWhy) addLine(format string, args ...any) {
 	e.Why = append(e.Why, fmt.Sprintf(format, args...))
 }
 
-// explainHeld tells of a slot that somebody holds.
 func (p *planner) explainHeld(e *SlotWhy, s *crdt.Spec, claims, holders []crdt.Claim) {
-	keeper := holders[0]
-	e.Keeper = keeper.Node
-	e.say("%s has claimed it, generation %d", p.World.show(keeper.Node), keeper.Generation)
+	holder := holders[0]
+	e.Keeper = holder.Node
+	e.addLine("%s has claimed it, generation %d", p.World.nodeName(holder.Node), holder.Generation)
 	for _, c := range claims {
 		switch {
-		case c.Slot != e.Slot || c.Node == keeper.Node:
-		case p.World.dead(c.Node):
-			e.say("%s had it and does not answer", p.World.show(c.Node))
-		case c.Ready && !keeper.Ready:
-			e.say("%s serves until it is ready there", p.World.show(c.Node))
+		case c.Slot != e.Slot || c.Node == holder.Node:
+		case p.World.isDead(c.Node):
+			e.addLine("%s ran it and does not answer", p.World.nodeName(c.Node))
+		case c.Ready && !holder.Ready:
+			e.addLine("%s serves it until the new replica is ready", p.World.nodeName(c.Node))
 		case c.Phase == crdt.ClaimFailed:
-			e.say("%s failed at it", p.World.show(c.Node))
+			e.addLine("it failed on %s", p.World.nodeName(c.Node))
 		default:
-			e.say("%s lets go of it", p.World.show(c.Node))
+			e.addLine("%s is giving it up", p.World.nodeName(c.Node))
 		}
 	}
-	if over := p.over(s, e.Slot); over.why != "" {
-		e.say("%s", over.why)
-	} else if strings.HasPrefix(keeper.Reason, refusedChange) && keeper.SpecGeneration < s.Generation {
-		e.say("it stays as it is: %s", keeper.Reason)
+	if over := p.excessOf(s, e.Slot); over.why != "" {
+		e.addLine("%s", over.why)
+	} else if strings.HasPrefix(holder.Reason, reasonChangeRefused) && holder.SpecGeneration < s.Generation {
+		e.addLine("it keeps its old settings: %s", holder.Reason)
 	}
-	to, from, ok := p.better(s, claims)
+	to, from, ok := p.findMove(s, claims)
 	switch {
 	case !ok || from.Slot != e.Slot || p.Hysteresis < 0:
 	case to != p.Self:
-		e.say("the ranking prefers %s: it moves there once it has for %v", p.World.show(to), p.Hysteresis)
+		e.addLine("the ranking prefers %s: the replica moves there if that lasts for %v", p.World.nodeName(to), p.Hysteresis)
 	default:
 		e.Due = p.moveDue(s, from.Slot)
-		e.say("the ranking prefers %s: it moves there in %v", p.World.show(to), p.in(e.Due))
+		e.addLine("the ranking prefers %s: the replica moves there in %v", p.World.nodeName(to), p.timeUntil(e.Due))
 	}
 }
 
-// explainVacant tells of a slot that nobody holds.
 func (p *planner) explainVacant(e *SlotWhy, s *crdt.Spec, claims []crdt.Claim, turns []stmt.Key) {
 	for _, c := range claims {
 		switch {
 		case c.Slot != e.Slot:
-		case p.World.dead(c.Node):
-			e.say("%s had it and has not answered for %v", p.World.show(c.Node), p.ago(p.World.Dead[c.Node]))
-		case c.Phase == crdt.ClaimFailed && !void(s, c):
-			e.say("%s failed at it: %s", p.World.show(c.Node), orElse(c.Reason, "no reason given"))
-		case c.Ready && p.World.leaving(s, c):
-			e.say("%s serves it and is to hand it over", p.World.show(c.Node))
+		case p.World.isDead(c.Node):
+			e.addLine("%s ran it and has not answered for %v", p.World.nodeName(c.Node), p.timeSince(p.World.Dead[c.Node]))
+		case c.Phase == crdt.ClaimFailed && !isOutdatedFailure(s, c):
+			e.addLine("it failed on %s: %s", p.World.nodeName(c.Node), cmp.Or(c.Reason, "no reason given"))
+		case c.Ready && p.World.mustLeave(s, c):
+			e.addLine("%s serves it until another node takes over", p.World.nodeName(c.Node))
 		case c.Ready:
-			e.say("%s serves it", p.World.show(c.Node))
+			e.addLine("%s serves it", p.World.nodeName(c.Node))
 		}
 	}
-	over := p.over(s, e.Slot).why
-	node, stranded := p.World.stranded(s, claims, e.Slot)
+	over := p.excessOf(s, e.Slot).why
+	node, stranded := p.World.deadVolumeHolder(s, claims, e.Slot)
 	switch {
-	case refusal(s) != "":
-		e.say("nobody may run it: %s", refusal(s))
+	case unsupportedReason(s) != "":
+		e.addLine("no node may run it: %s", unsupportedReason(s))
 	case s.Phase == crdt.PhaseStopped:
-		e.say("its owner has stopped it")
+		e.addLine("its owner has stopped it")
 	case place.OutOfBounds(*s) != "":
-		e.say("nobody can run it: %s", place.OutOfBounds(*s))
-	case p.World.minority(s) != "":
-		e.say("nobody starts it here: this node %s", p.World.minority(s))
+		e.addLine("no node can run it: %s", place.OutOfBounds(*s))
+	case p.World.minorityReason(s) != "":
+		e.addLine("this side of the partition does not start it: this node %s", p.World.minorityReason(s))
 	case over != "":
-		e.say("it is %s", over)
-	case p.waits(s, claims, e.Slot):
-		e.say("its node drains and hands another replica over first")
+		e.addLine("it is %s", over)
+	case p.awaitsEarlierHandover(s, claims, e.Slot):
+		e.addLine("its node is draining and hands over another replica first")
 	case stranded:
-		e.say("it waits for %s, which has its volumes; to begin with empty ones on another node, take that one out of the network: form node forget %s", p.World.show(node), p.World.show(node))
+		e.addLine("it waits for %s, which has its volumes; to start with empty volumes on another node, remove that node from the network: form node forget %s", p.World.nodeName(node), p.World.nodeName(node))
 	case len(turns) == 0:
-		e.say("no node can take it: each that may run it has a replica, failed at one or has no room")
+		e.addLine("no node can take it: every eligible node already has a replica, has failed to run one, or has no room")
 	default:
 		p.explainTurns(e, s, claims, turns)
 	}
 }
 
-// explained is how many turns are told.
-const explained = 3
+// maxExplainedTurns is the number of candidates that an explanation names.
+const maxExplainedTurns = 3
 
 func (p *planner) explainTurns(e *SlotWhy, s *crdt.Spec, claims []crdt.Claim, turns []stmt.Key) {
-	at, base, step := p.since(s, claims, e.Slot)
+	start, delay, perRank := p.takeoverSchedule(s, claims, e.Slot)
 	for i, k := range turns {
-		due := at + base + time.Duration(i)*step
+		due := start + delay + time.Duration(i)*perRank
 		if k == p.Self {
-			if base > 0 {
+			if delay > 0 {
 				due = max(due, p.repairDue(true, s.Pack))
 			}
 			e.Due = max(due, p.Now)
 		}
-		if i < explained {
-			e.say("%s takes it in %v", p.World.show(k), p.in(due))
+		if i < maxExplainedTurns {
+			e.addLine("%s takes it in %v", p.World.nodeName(k), p.timeUntil(due))
 		}
 	}
-	if more := len(turns) - explained; more > 0 {
-		e.say("then %d more in turn, each %v later", more, step)
+	if more := len(turns) - maxExplainedTurns; more > 0 {
+		e.addLine("then %d more in turn, each %v later", more, perRank)
 	}
 }
 
-// in is how long it is until due, in seconds.
-func (p *planner) in(due time.Duration) time.Duration {
+// timeUntil returns the time left until due, rounded up to seconds.
+func (p *planner) timeUntil(due time.Duration) time.Duration {
 	return max(0, due-p.Now+time.Second-1).Truncate(time.Second)
 }
 
-// ago is how long ago something was, in seconds.
-func (p *planner) ago(at time.Duration) time.Duration {
+// timeSince returns the time since at, rounded down to seconds.
+func (p *planner) timeSince(at time.Duration) time.Duration {
 	return max(0, p.Now-at).Truncate(time.Second)
 }
 
-// judge says of every node whether it may run s, by key. What those have free
-// that run it is not asked.
-func (w World) judge(s *crdt.Spec) []Judged {
-	used := w.usage()
+// assessNodes tells for every node, in key order, whether it may run s. It does not check the free
+// capacity of nodes that already run s.
+func (w World) assessNodes(s *crdt.Spec) []Judged {
+	used := w.usageByNode()
 	runs := map[stmt.Key]bool{}
 	for _, c := range w.Claims[s.ID] {
 		if c.Phase != crdt.ClaimFailed {
@@ -204,22 +202,22 @@ func (w World) judge(s *crdt.Spec) []Judged {
 	out := make([]Judged, 0, len(w.Nodes))
 	for i := range w.Nodes {
 		n := &w.Nodes[i]
-		reason := w.barred(n, s)
+		reason := w.ineligibleReason(n, s)
 		switch {
 		case reason != "":
-		case w.dead(n.Key):
+		case w.isDead(n.Key):
 			reason = "does not answer"
 		case n.Draining:
 			reason = "is draining"
 		case !runs[n.Key]:
-			reason = full(n, used[n.Key], s)
+			reason = noRoomReason(n, used[n.Key], s)
 		}
-		out = append(out, Judged{Node: n.Key, Domain: domainText(candidate(n)), Weight: place.Weight(n.Total), Reason: reason})
+		out = append(out, Judged{Node: n.Key, Domain: domainText(toCandidate(n)), Weight: place.Weight(n.Total), Reason: reason})
 	}
 	return out
 }
 
-// domainText is the failure domain of a node in words; empty: it alone.
+// domainText describes the failure domain of a node. It is empty if the node shares none.
 func domainText(c place.Candidate) string {
 	switch d := place.DomainOf(c); {
 	case d.Name != "":

@@ -11,7 +11,7 @@ import (
 	"github.com/formthefog/formation/crdt/stmt"
 )
 
-// explain renders what a node says of an instance.
+// explain renders a node's explanation of an instance.
 func (c *cluster) explain(node int, id string) string {
 	n := c.node(node)
 	w := c.world(n)
@@ -52,7 +52,6 @@ func (c *cluster) explain(node int, id string) string {
 	return out
 }
 
-// TestExplain: what each situation is told as.
 func TestExplain(t *testing.T) {
 	for _, sc := range []struct {
 		name  string
@@ -108,12 +107,12 @@ func TestExplain(t *testing.T) {
 		}},
 	} {
 		t.Run(sc.name, func(t *testing.T) {
-			golden(t, sc.name, sc.run(newCluster(sc.nodes)))
+			checkTranscript(t, sc.name, sc.run(newCluster(sc.nodes)))
 		})
 	}
 }
 
-// What is told decides nothing: Plan says the same before and after.
+// Plan returns the same before and after Explain.
 func TestExplainChangesNothing(t *testing.T) {
 	c := newCluster(4)
 	c.ship("wiki", 2, "p1")

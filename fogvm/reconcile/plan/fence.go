@@ -5,8 +5,8 @@ import (
 	"github.com/formthefog/formation/crdt/stmt"
 )
 
-// Lease is the right to run the one active replica of a fenced instance, which
-// most of its voters grant.
+// Lease is the right to run the one active replica of a fenced instance. A majority of the
+// instance's voters grants it.
 type Lease struct {
 	Instance string
 	Slot     int
@@ -14,17 +14,18 @@ type Lease struct {
 	Voters   []stmt.Key
 }
 
-// LeaseStatus is how a lease does that this node asks for.
+// LeaseStatus is the state of a lease that this node has requested.
 type LeaseStatus struct {
 	Held   bool
-	Reason string // why not
-	// Outdated: voters know a later claim on the slot, by which nobody holds it.
+	Reason string // why it is not held
+	// Outdated is true if voters refuse the lease because they know a later claim on the slot,
+	// although no node holds the lease under that claim.
 	Outdated bool
 }
 
-// active is s as its slots are counted: under fence one replica runs, and the
-// others are standbys, which hold the pack and have no claim.
-func active(s *crdt.Spec) *crdt.Spec {
+// activeSpec returns s with Replicas set to the number of replicas that run. Under fence only one
+// runs. The others are standbys, which keep the pack and have no claim.
+func activeSpec(s *crdt.Spec) *crdt.Spec {
 	if s.Partition != crdt.PartitionFence || s.Replicas <= 1 {
 		return s
 	}
@@ -33,33 +34,31 @@ func active(s *crdt.Spec) *crdt.Spec {
 	return &one
 }
 
-// ask has the lease asked for, or renewed.
-func (p *planner) ask(s *crdt.Spec, c crdt.Claim) {
+// requestLease adds the lease of s to those that this node requests or renews.
+func (p *planner) requestLease(s *crdt.Spec, c crdt.Claim) {
 	if n := len(p.out.Leases); n > 0 && p.out.Leases[n-1].Instance == s.ID {
 		return
 	}
 	p.out.Leases = append(p.out.Leases, Lease{Instance: s.ID, Slot: c.Slot, Term: s.Term, Voters: s.Voters})
 }
 
-// awaitLease keeps a VM from being launched before the lease is held, and stops
-// one that no shim fences, since the contract was another when it was launched.
-// It reports whether that is all there is to do.
-func (p *planner) awaitLease(s *crdt.Spec, c crdt.Claim, id string, vm VMStatus, there bool) bool {
+// awaitLease keeps a VM from starting until the lease is held. It also stops a VM that its shim
+// does not fence, because it was started under another contract. It reports whether the claim needs
+// no further planning.
+func (p *planner) awaitLease(s *crdt.Spec, c crdt.Claim, vm VMStatus, exists bool) bool {
 	lease := p.Leases[s.ID]
-	up := there && vm.Phase != VMStopped
+	up := exists && vm.Phase != VMStopped
 	if !up {
-		p.ask(s, c)
+		p.requestLease(s, c)
 	}
 	if lease.Held || up && vm.Fenced {
 		return false
 	}
-	if there {
-		p.out.VMs = append(p.out.VMs, VM{
-			ID: id, Slot: Slot{c.Instance, c.Slot}, Pack: c.Pack, Incarnation: vm.Incarnation, Restart: vm.Restart, Keep: true,
-		})
+	if exists {
+		p.out.VMs = append(p.out.VMs, unchangedVM(c, vm, false))
 	}
-	c.Phase, c.Reason = crdt.ClaimLaunching, waitsForLease
-	awaitMachine(&c, vm)
+	c.Phase, c.Reason = crdt.ClaimLaunching, reasonAwaitsLease
+	clearVMState(&c, vm)
 	if lease.Reason != "" {
 		c.Reason += ": " + lease.Reason
 	}
@@ -67,18 +66,15 @@ func (p *planner) awaitLease(s *crdt.Spec, c crdt.Claim, id string, vm VMStatus,
 	return true
 }
 
-const waitsForLease = "waits for the lease"
-
-// waits says whether the keeper of a fenced instance has all it needs but the
-// lease, which this node must give up for it.
-func waits(s *crdt.Spec, keeper crdt.Claim) bool {
-	return s.Partition == crdt.PartitionFence && keeper.Phase != crdt.ClaimClaimed && keeper.Phase != crdt.ClaimFetching
+// needsOnlyLease reports whether the holder of a fenced instance has everything but the lease,
+// which this node must then release.
+func needsOnlyLease(s *crdt.Spec, holder crdt.Claim) bool {
+	return s.Partition == crdt.PartitionFence && holder.Phase != crdt.ClaimClaimed && holder.Phase != crdt.ClaimFetching
 }
 
-// raise makes the generation of a claim that keeps its slot, and gets no lease
-// because of claims of nodes that are away, higher than theirs: voters grant one
-// only to the latest claim they know.
-func (p *planner) raise(s *crdt.Spec, claims []crdt.Claim, c *crdt.Claim) {
+// raiseGeneration raises the generation of c above the later claims of absent nodes, if those keep
+// c from getting the lease. Voters grant a lease only to the latest claim that they know.
+func (p *planner) raiseGeneration(s *crdt.Spec, claims []crdt.Claim, c *crdt.Claim) {
 	if !p.Leases[s.ID].Outdated {
 		return
 	}
@@ -89,6 +85,6 @@ func (p *planner) raise(s *crdt.Spec, claims []crdt.Claim, c *crdt.Claim) {
 		}
 	}
 	if len(later) > 0 {
-		c.Generation = above(*c, later)
+		c.Generation = generationAbove(*c, later)
 	}
 }

@@ -17,39 +17,39 @@ import (
 // leaseTimes are those of the simulated nodes.
 var leaseTimes = lease.Times{Lease: 12 * time.Second, Margin: 2 * time.Second}
 
-// booth is where a node votes and holds leases: the real steps, whose messages
-// take no time and reach whom the node reaches.
-type booth struct {
+// leaseDriver votes and holds leases for a node, with the real code. Its messages take no time, and
+// reach the nodes that the node reaches.
+type leaseDriver struct {
 	voter  *lease.Voter
 	tenant *Tenant
-	until  map[string]time.Duration // of VMs, by ID: what their shims were told
+	until  map[string]time.Duration // by VM ID: the deadline that each shim received
 }
 
-func (c *cluster) booth(n *simNode) *booth {
-	if c.booths == nil {
-		c.booths = map[int]*booth{}
+func (c *cluster) leaseDriverOf(n *simNode) *leaseDriver {
+	if c.leaseDrivers == nil {
+		c.leaseDrivers = map[int]*leaseDriver{}
 	}
-	b := c.booths[n.id]
+	b := c.leaseDrivers[n.id]
 	if b == nil {
-		// It has been there for long.
+		// The voter has been running for a long time.
 		v := lease.NewVoter(leaseTimes, "boot", epoch, &lease.Memory{Boot: "boot"})
-		b = &booth{voter: v, tenant: NewTenant(leaseTimes, n.key), until: map[string]time.Duration{}}
-		c.booths[n.id] = b
+		b = &leaseDriver{voter: v, tenant: NewTenant(leaseTimes, n.key), until: map[string]time.Duration{}}
+		c.leaseDrivers[n.id] = b
 	}
 	return b
 }
 
 func (c *cluster) mayRun(n *simNode, id string, vm *simVM) bool {
-	return !vm.fenced || epoch+c.now < c.booth(n).until[id]
+	return !vm.fenced || epoch+c.now < c.leaseDriverOf(n).until[id]
 }
 
 func (c *cluster) leases(n *simNode) map[string]LeaseStatus {
-	return c.booth(n).tenant.Status(epoch + c.now)
+	return c.leaseDriverOf(n).tenant.Status(epoch + c.now)
 }
 
-// lease does for one node what the driver does.
-func (c *cluster) lease(n *simNode, want []Lease) {
-	b := c.booth(n)
+// stepLeases does for one node what the real driver does.
+func (c *cluster) stepLeases(n *simNode, want []Lease) {
+	b := c.leaseDriverOf(n)
 	b.tenant.Want(want)
 	vms := map[string]FencedVM{}
 	for id, vm := range n.vms {
@@ -57,7 +57,7 @@ func (c *cluster) lease(n *simNode, want []Lease) {
 	}
 	for news := true; news; {
 		out := b.tenant.Step(epoch+c.now, vms, func() uint64 { return uint64(c.now) })
-		news = c.post(n, out.Asks)
+		news = c.sendRequests(n, out.Asks)
 		for _, e := range out.Tell {
 			b.until[e.VM] = max(b.until[e.VM], e.Until)
 			b.tenant.Told(e)
@@ -66,8 +66,8 @@ func (c *cluster) lease(n *simNode, want []Lease) {
 	maps.DeleteFunc(b.until, func(id string, _ time.Duration) bool { return n.vms[id] == nil || !n.vms[id].run })
 }
 
-// post puts questions to voters, and says whether a lease goes further by that.
-func (c *cluster) post(n *simNode, asks []lease.Ask) (news bool) {
+// sendRequests delivers requests to voters, and reports whether a lease was extended.
+func (c *cluster) sendRequests(n *simNode, asks []lease.Ask) (news bool) {
 	for len(asks) > 0 {
 		a := asks[0]
 		asks = asks[1:]
@@ -75,14 +75,14 @@ func (c *cluster) post(n *simNode, asks []lease.Ask) (news bool) {
 		if i < 0 || c.nodes[i] != n && !c.reach(n, c.nodes[i]) {
 			continue
 		}
-		more, further := c.booth(n).tenant.Answer(epoch+c.now, a, c.judge(c.nodes[i], n, a.Request))
+		more, further := c.leaseDriverOf(n).tenant.Answer(epoch+c.now, a, c.answerRequest(c.nodes[i], n, a.Request))
 		asks, news = append(asks, more...), news || further
 	}
 	return news
 }
 
-// judge is what a voter's driver does: it answers by the state it has.
-func (c *cluster) judge(voter, from *simNode, r lease.Request) lease.Answer {
+// answerRequest answers from the voter's own state, as the real driver does.
+func (c *cluster) answerRequest(voter, from *simNode, r lease.Request) lease.Answer {
 	s, ok := c.specs[r.Instance]
 	if !ok || !slices.Contains(s.Voters, voter.key) || r.Set != lease.SetOf(s.Term, s.Voters) {
 		return lease.Answer{Reason: "not a voter"}
@@ -100,11 +100,11 @@ func (c *cluster) judge(voter, from *simNode, r lease.Request) lease.Answer {
 	if !claims && !r.Release {
 		return lease.Answer{Reason: "no claim"}
 	}
-	a, _ := c.booth(voter).voter.Ask(epoch+c.now, r, known)
+	a, _ := c.leaseDriverOf(voter).voter.Ask(epoch+c.now, r, known)
 	return a
 }
 
-// executing are the nodes whose VM of a fenced instance executes now.
+// executing returns the nodes on which the VM of a fenced instance executes now.
 func (c *cluster) executing(id string) (out []int) {
 	for _, n := range c.nodes {
 		if vm := n.vms[VMID(id, 0)]; vm != nil && vm.run && c.mayRun(n, VMID(id, 0), vm) {
@@ -114,12 +114,12 @@ func (c *cluster) executing(id string) (out []int) {
 	return out
 }
 
-// fencedRun is run, with a look at every moment.
+// fencedRun is run, with a check after every tick.
 func (c *cluster) fencedRun(d time.Duration) {
 	for end := c.now + d; c.now < end; {
 		for _, n := range c.nodes {
 			if !n.up {
-				c.booth(n).tenant = NewTenant(leaseTimes, n.key) // what VMs were told stays with them
+				c.leaseDriverOf(n).tenant = NewTenant(leaseTimes, n.key) // the VMs keep their deadlines
 			}
 		}
 		c.run(c.tick)
@@ -131,8 +131,8 @@ func (c *cluster) fencedRun(d time.Duration) {
 	}
 }
 
-// heir lets time pass until another node than former has claimed a slot, and names it.
-func (c *cluster) heir(id string, former int) int {
+// awaitSuccessor runs until a node other than former has claimed a slot, and returns that node.
+func (c *cluster) awaitSuccessor(id string, former int) int {
 	for end := c.now + 10*time.Minute; c.now < end; c.fencedRun(c.tick) {
 		for _, n := range c.nodes {
 			if _, claims := n.claims[Slot{id, 0}]; claims && n.id != former {
@@ -144,10 +144,10 @@ func (c *cluster) heir(id string, former int) int {
 	return former
 }
 
-// All hosts lose their power, and boot as this version. The claim of the one that served is of
-// an earlier version: its generation is even, as that of a node that has no data. The former
-// host, which has been away since then, does not take the replica back.
-func TestWhatServedBeforeAnUpgradeKeepsItsReplica(t *testing.T) {
+// All hosts lose power and boot into this version. An older version wrote the serving node's claim,
+// so its generation is even, as for a node without data. The former host, which was away all that
+// time, must not take the replica back.
+func TestServingNodeKeepsReplicaAcrossUpgrade(t *testing.T) {
 	for _, contract := range []string{crdt.PartitionFence, crdt.PartitionStopMinority} {
 		w, s := world3()
 		s.Replicas, s.Partition, s.Voters = 1, contract, []stmt.Key{{1}, {2}, {3}}
@@ -176,7 +176,7 @@ func TestWhatServedBeforeAnUpgradeKeepsItsReplica(t *testing.T) {
 
 func TestFence(t *testing.T) {
 	ship := func(c *cluster) int {
-		c.under(crdt.PartitionFence, "web", 2, 1, 2, 3)
+		c.shipWithContract(crdt.PartitionFence, "web", 2, 1, 2, 3)
 		c.fencedRun(15 * time.Second)
 		h := c.holder("web", 0)
 		if h == 0 {
@@ -231,7 +231,7 @@ func TestFence(t *testing.T) {
 			for _, id := range c.others(holder) {
 				c.hangs[id] = true
 			}
-			heir := c.heir("web", holder)
+			heir := c.awaitSuccessor("web", holder)
 			c.logf("n%d has claimed the slot, and waits for the lease", heir)
 			c.start(holder)
 			c.fencedRun(40 * time.Second)
@@ -239,7 +239,7 @@ func TestFence(t *testing.T) {
 				c.violate("n%v execute it, not n%d, which has the data", out, holder)
 			}
 			c.kill(holder, true)
-			heir = c.heir("web", holder)
+			heir = c.awaitSuccessor("web", holder)
 			for len(c.executing("web")) == 0 && c.now < 10*time.Minute {
 				c.fencedRun(c.tick)
 			}
@@ -308,15 +308,15 @@ func TestFence(t *testing.T) {
 	})
 }
 
-// TestFencedAnyHistory: whatever happens, a fenced replica executes once at most;
-// once every machine is back and together it is served.
+// In any history, a fenced replica executes on at most one node. Once all nodes are back and
+// connected, it is served.
 func TestFencedAnyHistory(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		n := rapid.IntRange(3, 5).Draw(t, "nodes")
 		c := newCluster(n)
 		c.tick = 500 * time.Millisecond
 		some := func() int { return rapid.IntRange(1, n).Draw(t, "node") }
-		c.under(crdt.PartitionFence, "web", 2, 1, 2, 3)
+		c.shipWithContract(crdt.PartitionFence, "web", 2, 1, 2, 3)
 		t.Repeat(map[string]func(*rapid.T){
 			"kill":  func(t *rapid.T) { c.kill(some(), rapid.Bool().Draw(t, "vms")) },
 			"start": func(t *rapid.T) { c.start(some()) },

@@ -14,9 +14,8 @@ func signedBefore() crdt.Spec {
 	}
 }
 
-// A spec without a disk's name is one that an older version of form signed. Its
-// machines run under the names and tokens that the older formd gave them: an upgrade
-// of formd that found others would replace every disk, or boot every machine again.
+// An older form signs specs without a disk name. Their VMs must keep the names and tokens that the
+// older formd gave them. Otherwise an upgrade of formd would replace every disk or reboot every VM.
 func TestNamesOfOlderVersionsStay(t *testing.T) {
 	s := signedBefore()
 	if got, want := Incarnation(&s, s.Pack), "iektxac454gonb35"; got != want {
@@ -31,8 +30,7 @@ func TestNamesOfOlderVersionsStay(t *testing.T) {
 	}
 }
 
-// The disk that a replica has already can be named in the next spec, whatever else
-// changes in it.
+// The next spec can name a replica's existing disk, whatever else it changes.
 func TestOwnerNamesTheDisk(t *testing.T) {
 	old := signedBefore()
 	present := Incarnation(&old, old.Pack)
@@ -72,8 +70,8 @@ func TestOwnerNamesTheDisk(t *testing.T) {
 	}
 }
 
-// A smaller disk is not to be had. A machine is not booted again for it; other changes
-// reach it all the same, and its claim says what its disk has.
+// A disk cannot shrink, and a VM does not reboot for such a request. Other changes still reach it,
+// and its claim reports the disk's real size.
 func TestDiskDoesNotShrink(t *testing.T) {
 	c := newCluster(1)
 	c.ship("web", 1, "p1")
@@ -85,7 +83,7 @@ func TestDiskDoesNotShrink(t *testing.T) {
 
 	c.change("web", "wants 2 GiB of disk", func(s *crdt.Spec) { s.DiskBytes = 2 << 30 })
 	c.run(10 * time.Second)
-	if vm.boots != 1 || reason() != refusedChange+why {
+	if vm.boots != 1 || reason() != reasonChangeRefused+why {
 		t.Errorf("booted %d times, %q", vm.boots, reason())
 	}
 	c.change("web", "restarts", func(s *crdt.Spec) { s.Restart++ })

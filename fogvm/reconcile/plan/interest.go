@@ -6,16 +6,16 @@ import (
 	"github.com/formthefog/formation/crdt/stmt"
 )
 
-// smallSwarm is the number of nodes up to which everybody is of interest.
+// smallSwarm is the number of nodes up to which every node watches all others.
 const smallSwarm = 16
 
-// interestDepth is how many nodes beside the preferred ones watch the holders of
-// an instance: the first ranks act first, and one of them suffices.
+// interestDepth is how many nodes, beyond the preferred ones, watch the holders of an instance. The
+// best-ranked nodes act first, and one of them is enough.
 const interestDepth = 3
 
-// Interest lists the nodes whose death this node might have to act upon, by key:
-// the holders of slots that this node ranks highly for, and those that vote on
-// such an instance or on one that runs here. In a small swarm that is everybody.
+// Interest returns, sorted by key, the nodes whose death self may have to act on. These are the
+// holders of instances that self ranks high for, and the voters of those instances and of instances
+// that self runs. In a small swarm it returns all other nodes.
 func Interest(w World, self stmt.Key) []stmt.Key {
 	set := map[stmt.Key]bool{}
 	if w.Ranks == nil {
@@ -26,10 +26,10 @@ func Interest(w World, self stmt.Key) []stmt.Key {
 			set[w.Nodes[i].Key] = true
 		}
 	} else {
-		for i := range w.watches(self) {
+		for i := range w.watchedInstances(self) {
 			s := &w.Instances[i]
-			ranks := w.among(firstOf(w.order(s, w.present), interestDepth+s.Replicas), self)
-			if counts(s) && (ranks || w.claimed(s, self)) {
+			ranks := w.isAmong(firstN(w.rankedNodes(s, w.isAvailable), interestDepth+s.Replicas), self)
+			if countsVoters(s) && (ranks || w.hasClaim(s, self)) {
 				for _, k := range s.Voters {
 					set[k] = true
 				}
@@ -38,7 +38,7 @@ func Interest(w World, self stmt.Key) []stmt.Key {
 				continue
 			}
 			for _, c := range w.Claims[s.ID] {
-				if c.Slot < active(s).Replicas {
+				if c.Slot < activeSpec(s).Replicas {
 					set[c.Node] = true
 				}
 			}

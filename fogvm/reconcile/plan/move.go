@@ -12,67 +12,66 @@ import (
 // replica that runs moves there.
 const DefaultHysteresis = 5 * time.Minute
 
-// MoveBudget is how many replicas a node takes from others in a window of
-// hysteresis, so that one that joins takes its share over slowly.
+// MoveBudget is how many replicas a node may move to itself within one Input.Hysteresis, so that a
+// new node takes its share slowly.
 const MoveBudget = 4
 
-// trialTime is how long a node keeps a slot whose replica does not do well here
-// while another node's still serves it: longer than a boot may take.
+// trialTime is how long a node keeps a slot whose replica is not ready, while another node still
+// serves that slot. It is longer than a boot may take.
 const trialTime = bootLimit + time.Minute
 
-// maxTries bounds the exponent of the pause after moves to no avail.
+// maxTries limits how often the pause after a failed move doubles.
 const maxTries = 6
 
-// move takes over a slot that another node serves, when the ranking has preferred
-// this node for a full window, and reports whether it did. The other serves on
-// until the replica here is ready (see surplus).
-func (p *planner) move(s *crdt.Spec, claims []crdt.Claim, busy bool) bool {
-	if p.Hysteresis < 0 || busy || !p.accepts(s) {
+// tryMove claims a slot that another node serves, if the ranking has preferred this node for a full
+// Hysteresis. It reports whether it did. The other node serves until the new replica is ready (see
+// planSurplus).
+func (p *planner) tryMove(s *crdt.Spec, claims []crdt.Claim, busy bool) bool {
+	if p.Hysteresis < 0 || busy || !p.acceptsOwner(s) {
 		return false
 	}
-	to, from, ok := p.better(s, claims)
+	to, from, ok := p.findMove(s, claims)
 	if !ok || to != p.Self {
 		return false
 	}
 	if due := p.moveDue(s, from.Slot); p.Now < due {
-		p.wake(due)
+		p.wakeAt(due)
 		return false
 	}
 	delete(p.out.Timers.Preferred, Slot{s.ID, from.Slot})
 	p.out.Timers.Moves = append(p.out.Timers.Moves, p.Now)
 	p.out.Timers.Tries[s.ID]++
-	p.because(Decision{Slot: Slot{s.ID, from.Slot}, Change: Moved, Other: from.Node, Reason: "the ranking prefers this node"})
-	p.take(s, claims, from.Slot)
+	p.recordReason(Decision{Slot: Slot{s.ID, from.Slot}, Change: Moved, Other: from.Node, Reason: "the ranking prefers this node"})
+	p.claimSlot(s, claims, from.Slot)
 	return true
 }
 
-// moveDue is when this node, which the ranking prefers, may take a slot.
+// moveDue returns when this node, which the ranking prefers, may claim the slot.
 func (p *planner) moveDue(s *crdt.Spec, slot int) time.Duration {
-	due := first(p.Timers.Preferred, p.out.Timers.Preferred, Slot{s.ID, slot}, p.Now) + p.Hysteresis<<min(p.Timers.Tries[s.ID], maxTries)
+	due := firstSeen(p.Timers.Preferred, p.out.Timers.Preferred, Slot{s.ID, slot}, p.Now) + p.Hysteresis<<min(p.Timers.Tries[s.ID], maxTries)
 	if n := len(p.out.Timers.Moves); n >= MoveBudget {
 		due = max(due, p.out.Timers.Moves[n-MoveBudget]+p.Hysteresis)
 	}
 	return due
 }
 
-// better says which node the ranking prefers to one that serves a slot of s, and
-// the claim of that one: the best that has no slot instead of the worst that has.
-// Nothing is better while anything about the instance is under way, so one
-// replica moves at a time.
+// findMove returns the move that the ranking asks for: to is the best node without a slot of s, and
+// from is the claim of the worst node with one. There is no move unless the instance is steady, so
+// one replica moves at a time.
 //
-// Moves come to an end: each puts the nodes of an instance, best first, before
-// what they were in the order of place, which does not depend on what is free.
-func (p *planner) better(s *crdt.Spec, claims []crdt.Claim) (to stmt.Key, from crdt.Claim, ok bool) {
-	holds, steady := p.World.steady(s, claims)
+// Moves come to an end: each one improves the instance's list of nodes in the order of package
+// place, and that order does not depend on free capacity.
+func (p *planner) findMove(s *crdt.Spec, claims []crdt.Claim) (to stmt.Key, from crdt.Claim, ok bool) {
+	holds, steady := p.World.steadyHolders(s, claims)
 	if !steady {
 		return to, from, false
 	}
 	able := func(n *crdt.Node) bool {
 		_, has := holds[n.Key]
-		return p.World.present(n) && (has || full(n, p.takes(n.Key), s) == "")
+		return p.World.isAvailable(n) && (has || noRoomReason(n, p.usedBy(n.Key), s) == "")
 	}
 	ranked := 0
-	for i := range p.World.order(s, able) {
+	for i := range p.World.rankedNodes(s, able) {
 		k := p.World.Nodes[i].Key
 		c, has := holds[k]
 		switch {
@@ -89,11 +88,13 @@ func (p *planner) better(s *crdt.Spec, claims []crdt.Claim) (to stmt.Key, from c
 	return to, from, ok
 }
 
-// steady says whether every slot of s is served as its owner wants it by one node
-// that may stay, and by which; nobody else has a claim on s. Only under the
-// contract "keep" may two nodes run a slot for the time of a move. An instance of
-// one replica stays: what its disk holds is nowhere else. So does one with volumes.
-func (w World) steady(s *crdt.Spec, claims []crdt.Claim) (map[stmt.Key]crdt.Claim, bool) {
+// steadyHolders returns the claims on s by node, and reports whether a replica of s may move. That
+// requires:
+//
+//   - Every slot serves the current spec on one node that may keep it, and there is no other claim.
+//   - The partition contract is "keep". No other lets two nodes run a slot during a move.
+//   - The instance has several replicas and no volumes. Otherwise its data exists nowhere else.
+func (w World) steadyHolders(s *crdt.Spec, claims []crdt.Claim) (map[stmt.Key]crdt.Claim, bool) {
 	if s.Replicas < 2 || hasVolumes(s) || s.Partition != "" && s.Partition != "keep" {
 		return nil, false
 	}
@@ -101,8 +102,8 @@ func (w World) steady(s *crdt.Spec, claims []crdt.Claim) (map[stmt.Key]crdt.Clai
 	slots := make(map[int]bool, s.Replicas)
 	for _, c := range claims {
 		switch {
-		case w.dead(c.Node):
-		case !w.holds(s, c) || !c.Ready || c.SpecGeneration < s.Generation || c.Slot >= s.Replicas || slots[c.Slot]:
+		case w.isDead(c.Node):
+		case !w.holdsSlot(s, c) || !c.Ready || c.SpecGeneration < s.Generation || c.Slot >= s.Replicas || slots[c.Slot]:
 			return nil, false
 		default:
 			out[c.Node], slots[c.Slot] = c, true
@@ -111,40 +112,40 @@ func (w World) steady(s *crdt.Spec, claims []crdt.Claim) (map[stmt.Key]crdt.Clai
 	return out, len(slots) == s.Replicas && len(out) == s.Replicas
 }
 
-// onTrial gives a slot back that another node still serves, when its replica has
-// not done well here for long, and reports whether it did.
-func (p *planner) onTrial(s *crdt.Spec, c crdt.Claim, holders []crdt.Claim) bool {
-	vm, there := p.VMs[VMID(c.Instance, c.Slot)]
+// abandonFailedMove gives a slot back to the node that still serves it, if the replica here has not
+// become ready within trialTime. It reports whether it did.
+func (p *planner) abandonFailedMove(s *crdt.Spec, c crdt.Claim, holders []crdt.Claim) bool {
+	vm, exists := p.VMs[VMID(c.Instance, c.Slot)]
 	if vm.Ready {
 		delete(p.out.Timers.Tries, s.ID)
 	}
-	if s.Phase == crdt.PhaseStopped || !there || vm.Ready {
+	if s.Phase == crdt.PhaseStopped || !exists || vm.Ready {
 		return false
 	}
 	for _, o := range holders {
 		if o.Node == p.Self || !o.Ready {
 			continue
 		}
-		end := first(p.Timers.Trials, p.out.Timers.Trials, Slot{c.Instance, c.Slot}, p.Now) + trialTime
+		end := firstSeen(p.Timers.Trials, p.out.Timers.Trials, Slot{c.Instance, c.Slot}, p.Now) + trialTime
 		if p.Now < end {
-			p.wake(end)
+			p.wakeAt(end)
 			return false
 		}
-		p.because(Decision{Slot: Slot{c.Instance, c.Slot}, Other: o.Node, Reason: "it did not become ready here"})
-		p.drain(c, fmt.Sprintf("it does not do well here: %s goes on with this replica", o.Node))
+		p.recordReason(Decision{Slot: Slot{c.Instance, c.Slot}, Other: o.Node, Reason: "it did not become ready here"})
+		p.releaseClaim(c, fmt.Sprintf(reasonMoveFailed, o.Node))
 		return true
 	}
 	return false
 }
 
-// tries are the counts of instances that are still there.
-func (t Timers) tries(w World) map[string]int {
+// liveTries returns t.Tries without the instances that no longer exist.
+func (t Timers) liveTries(w World) map[string]int {
 	out := map[string]int{}
 	if len(t.Tries) == 0 {
 		return out
 	}
-	live := w.lives()
-	for id, n := range t.Tries { // any order: each by itself
+	live := w.instanceExists()
+	for id, n := range t.Tries { // any order: entries are independent
 		if n > 0 && live(id) {
 			out[id] = n
 		}
@@ -152,8 +153,8 @@ func (t Timers) tries(w World) map[string]int {
 	return out
 }
 
-// moves are those of the last window. The result is a new slice.
-func (t Timers) moves(now, window time.Duration) []time.Duration {
+// recentMoves returns the moves of the last window, in a new slice.
+func (t Timers) recentMoves(now, window time.Duration) []time.Duration {
 	var out []time.Duration
 	for _, at := range t.Moves {
 		if now-at < window {

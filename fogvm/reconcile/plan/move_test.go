@@ -46,10 +46,9 @@ func (c *cluster) moved(d, step time.Duration) (total int, to map[int]int) {
 	return total, to
 }
 
-// TestRebalancingEnds: nodes join and leave at random, in racks or not. Whatever
-// went before, the moves that follow the last of it are at most one a replica,
-// at most MoveBudget to a node in a window; they end where the ranking wants
-// every replica, none is ever served by nobody, and then nothing moves.
+// Nodes join and leave at random, with or without racks. After the last such event, each replica
+// moves at most once, and at most MoveBudget replicas move to one node in a window. Every replica
+// is served throughout, and ends where the ranking wants it. Then nothing moves.
 func TestRebalancingEnds(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		c := newCluster(rapid.IntRange(1, 3).Draw(t, "nodes"))
@@ -114,7 +113,7 @@ func TestRebalancingEnds(t *testing.T) {
 					got = append(got, c.node(n).key)
 				}
 			}
-			want := place.Order(*s, w.candidates(s))
+			want := place.Order(*s, w.candidateNodes(s))
 			want = want[:min(s.Replicas, len(want))]
 			slices.SortFunc(got, stmt.Key.Compare)
 			slices.SortFunc(want, stmt.Key.Compare)
@@ -128,8 +127,8 @@ func TestRebalancingEnds(t *testing.T) {
 	})
 }
 
-// TestMoveBudget: a node that joins takes at most MoveBudget replicas in any
-// window, and every replica is served all the time.
+// A node that joins takes at most MoveBudget replicas in any window, and every replica is served
+// throughout.
 func TestMoveBudget(t *testing.T) {
 	c := newCluster(2)
 	c.tick, c.hysteresis = time.Second, time.Minute
@@ -162,8 +161,7 @@ func TestMoveBudget(t *testing.T) {
 	}
 }
 
-// A node takes a slot from another only while nothing else of the instance is
-// under way, the contract allows two, and it may move at all.
+// A replica moves only if moves are on, its instance is steady, and its contract allows two copies.
 func TestMovesOnlyWhatIsSteady(t *testing.T) {
 	const window = time.Minute
 	for _, tc := range []struct {
@@ -203,7 +201,7 @@ func TestMovesOnlyWhatIsSteady(t *testing.T) {
 			s := &in.World.Instances[0]
 			s.Replicas = 2
 			// The last two in the ranking serve.
-			order := place.Order(*s, w.candidates(s))
+			order := place.Order(*s, w.candidateNodes(s))
 			in.Self = order[0]
 			w.Claims["web"] = []crdt.Claim{
 				claimOf(order[2][0], 0, crdt.ClaimRunning, true), claimOf(order[1][0], 1, crdt.ClaimRunning, true),

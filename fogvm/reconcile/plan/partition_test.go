@@ -8,8 +8,8 @@ import (
 	"github.com/formthefog/formation/crdt/stmt"
 )
 
-// under ships an instance under a partition contract; its voters are nodes.
-func (c *cluster) under(contract, id string, replicas int, voters ...int) {
+// shipWithContract ships an instance under a partition contract, with the given nodes as voters.
+func (c *cluster) shipWithContract(contract, id string, replicas int, voters ...int) {
 	c.ship(id, replicas, "p1")
 	s := c.specs[id]
 	s.Partition = contract
@@ -20,7 +20,7 @@ func (c *cluster) under(contract, id string, replicas int, voters ...int) {
 	c.logf("its contract is %s, its voters n%v", contract, voters)
 }
 
-// others are the nodes but for these.
+// others returns all nodes except the given ones.
 func (c *cluster) others(ids ...int) (out []int) {
 	for _, n := range c.nodes {
 		if !contains(ids, n.id) {
@@ -39,7 +39,7 @@ func contains(ids []int, id int) bool {
 	return false
 }
 
-// outageOfVoters ends the voters 1, 2 and 3 for a minute, but for one node.
+// outageOfVoters stops the voters 1, 2 and 3 for a minute, except for one node.
 func (c *cluster) outageOfVoters(except int) {
 	for _, id := range c.others(except) {
 		if id <= 3 {
@@ -57,7 +57,7 @@ func (c *cluster) outageOfVoters(except int) {
 
 func TestStopMinority(t *testing.T) {
 	ship := func(c *cluster, replicas int) {
-		c.under(crdt.PartitionStopMinority, "web", replicas, 1, 2, 3)
+		c.shipWithContract(crdt.PartitionStopMinority, "web", replicas, 1, 2, 3)
 		c.run(10 * time.Second)
 	}
 	checkScenarios(t, []scenario{
@@ -96,8 +96,8 @@ func TestStopMinority(t *testing.T) {
 			}
 		}},
 		{"stop-minority-without-its-voters", 5, func(c *cluster) {
-			// The larger side has one voter of three: it counts for nothing.
-			c.under(crdt.PartitionStopMinority, "web", 2, 1, 2, 3)
+			// The larger side has only one of three voters, so its size does not help.
+			c.shipWithContract(crdt.PartitionStopMinority, "web", 2, 1, 2, 3)
 			c.run(10 * time.Second)
 			c.split([]int{1, 2}, []int{3, 4, 5})
 			c.run(40 * time.Second)
@@ -134,15 +134,15 @@ func TestStopMinority(t *testing.T) {
 	})
 }
 
-// A contract that counts voters fails with a reason when none are signed, and so
-// does one of a later version.
+// An instance fails with a reason if its contract needs voters and has none, or is unknown to this
+// version.
 func TestContractsThatCannotBeKept(t *testing.T) {
 	for contract, want := range map[string]string{
 		crdt.PartitionStopMinority: "partition contract stop-minority needs voters, and none are signed",
 		"quorum":                   `partition contract "quorum" is not known to this version`,
 	} {
 		c := newCluster(3)
-		c.under(contract, "web", 1)
+		c.shipWithContract(contract, "web", 1)
 		c.run(20 * time.Second)
 		s := c.specs["web"]
 		if word, reason := Status(c.world(c.node(1)), &s); word != Failure || reason != want {
@@ -157,12 +157,12 @@ func TestContractsThatCannotBeKept(t *testing.T) {
 // The status on a side that sees too few voters says so.
 func TestStatusOfTheMinority(t *testing.T) {
 	c := newCluster(3)
-	c.under(crdt.PartitionStopMinority, "web", 1, 1, 2, 3)
+	c.shipWithContract(crdt.PartitionStopMinority, "web", 1, 1, 2, 3)
 	c.run(10 * time.Second)
 	c.split([]int{1}, []int{2, 3})
 	c.run(60 * time.Second)
 	s := c.specs["web"]
-	for id, want := range map[int]string{1: "PENDING this side sees 1 of 3 voters, too few to run it here; the side with most of them runs it, if there is one", 2: "SUCCESS "} {
+	for id, want := range map[int]string{1: "PENDING this side of the partition sees 1 of 3 voters, too few to run it here; it runs on the side with the majority, if there is one", 2: "SUCCESS "} {
 		word, reason := Status(c.world(c.node(id)), &s)
 		if got := word + " " + reason; got != want {
 			t.Errorf("on n%d: %s, want %s", id, got, want)
@@ -170,8 +170,8 @@ func TestStatusOfTheMinority(t *testing.T) {
 	}
 }
 
-// A node whose state is not synchronised stops what must not run without voters
-// that are dead, keeps the rest, and does nothing about those it has not met.
+// A node whose state is not synchronised stops the replicas whose voters are dead, and keeps the
+// rest. Voters that it has not heard from yet do not count as dead.
 func TestIsolated(t *testing.T) {
 	w, s := world3()
 	s.Partition, s.Voters = crdt.PartitionStopMinority, []stmt.Key{{1}, {2}, {3}}

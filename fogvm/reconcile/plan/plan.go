@@ -1,64 +1,37 @@
-// Package plan decides what one node runs, fetches and says of it. Plan is a
-// pure function of what the node knows: no clock, randomness, goroutine, disk
-// or network.
-//
-// Guarantees, for nodes that hold equal views:
-//
-//   - they rank every slot alike, and a node claims a slot only in its turn;
-//   - of several claims on a slot exactly one is the keeper for all of them, and
-//     the keeper never gives way to a claim it outranks;
-//   - two slots of an instance are never claimed by one node;
-//   - nothing flaps: equal inputs (apart from time passing before Wake) give
-//     equal outputs; a replica that runs keeps its slot until the ranking has
-//     preferred another node for Input.Hysteresis, and every such move brings the
-//     instance nearer to where the ranking wants it, so they come to an end.
-//
-// Not guaranteed: that a slot is claimed once while views differ. Both sides of
-// a partition may run it; the surplus is trimmed when they meet.
 package plan
 
 import (
 	"cmp"
 	"maps"
 	"slices"
-	"strings"
 	"time"
 
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/stmt"
 )
 
-// DefaultTakeoverDelay is how long rank 0 waits for a dead node to come back
-// (DESIGN §5).
-const DefaultTakeoverDelay = 10 * time.Second
-
-// rankStep is how much later each further rank claims a slot that never ran
-// (DESIGN §5).
-const rankStep = time.Second
-
 // Input is everything a decision depends on. Plan does not modify it.
 type Input struct {
-	// Now is the time since boot, suspension included (package boottime); so are
-	// all times here that decide something.
+	// Now is the time since boot, including suspension (see package boottime). All times that
+	// affect a decision are on this clock.
 	Now   time.Duration
 	Self  stmt.Key
 	World World
-	// VMs are the virtual machines of this host by VM ID.
+	// VMs are the VMs of this host, by VM ID.
 	VMs map[string]VMStatus
-	// Packs are the packs this node has or fetches; an absent entry is Absent.
+	// Packs are the packs that this node has or is fetching. A missing entry means Absent.
 	Packs map[string]PackStatus
-	// Secrets says, by instance, why its secrets are not all known here as they
-	// are now; an absent entry: they are, or it has none.
+	// Secrets explains, by instance, why this node lacks some of the current secrets. An instance
+	// without an entry has all its secrets here, or has none.
 	Secrets map[string]string
-	// Leases are those that this node asked for, by instance.
+	// Leases are the leases that this node has requested, by instance.
 	Leases map[string]LeaseStatus
-	// Accepts says whose instances may run here. nil accepts everybody.
+	// Accepts reports whether an owner's instances may run here. nil accepts all owners.
 	Accepts func(owner stmt.Key) bool
-	// TakeoverDelay of zero is DefaultTakeoverDelay.
+	// TakeoverDelay is how long each rank waits for a dead node. Zero means DefaultTakeoverDelay.
 	TakeoverDelay time.Duration
-	// Hysteresis is how long the ranking must have preferred another node before
-	// a replica that runs moves there. Zero is DefaultHysteresis; below zero
-	// nothing moves.
+	// Hysteresis is how long the ranking must prefer another node before a running replica moves
+	// there. Zero means DefaultHysteresis; a negative value turns moves off.
 	Hysteresis time.Duration
 	// Timers is the Output.Timers of the previous call; the zero value at first.
 	Timers Timers
@@ -71,14 +44,14 @@ type Output struct {
 	Fetch  []string     // packs to fetch, most urgent first
 	Keep   []string     // packs that must not be collected, sorted
 	Leases []Lease      // the full set of leases to ask for and to renew, by instance
-	// Standby are the instances whose secrets this node keeps for a node that goes on
-	// with them, sorted; see World.Standbys.
+	// Standby lists, sorted, the instances whose secrets this node keeps for a later takeover. See
+	// World.Standbys.
 	Standby []string
-	// Spare are the instances for which this node is next in line, sorted: it holds their
-	// packs, and gets a replica when a node dies or their owner wants more.
+	// Spare lists, sorted, the instances for which this node is next in line. It keeps their packs,
+	// and gets a replica when a node dies or the owner scales up.
 	Spare []string
-	// Decisions are what this changes about the replicas here, by slot. They come
-	// again until the claims that follow from them are in Input.World.
+	// Decisions are the changes to this node's replicas, sorted by slot. Plan repeats them until
+	// the resulting claims are in Input.World.
 	Decisions []Decision
 	Wake      time.Duration // when to plan again if nothing changes; zero: never
 	Timers    Timers
@@ -90,26 +63,26 @@ type Slot struct {
 	Slot     int
 }
 
-// Timers are what a node remembers between two calls, all of it first sightings
-// of its own: losing them only delays a claim, or the end of a VM (see Remember).
+// Timers is the state that a node keeps between two calls of Plan. It consists of the node's own
+// observations, so losing it only delays a claim or the removal of a VM (see Remember).
 type Timers struct {
-	Empty     map[Slot]time.Duration   // since when nobody holds the slot
-	Failed    map[Slot]time.Duration   // since when only failed claims hold it
+	Empty     map[Slot]time.Duration   // since when the slot is vacant
+	Failed    map[Slot]time.Duration   // since when the slot has only failed claims
 	Boots     map[Boot]time.Duration   // since when a guest has not answered
-	Stray     map[string]time.Duration // since when a VM, by ID, is of nothing ever known
+	Stray     map[string]time.Duration // since when a VM, by ID, belongs to no known instance
 	Known     map[string]bool          // VMs, by ID, whose instance was known once
 	Repairs   []Repair                 // of the last minute, oldest first
-	Preferred map[Slot]time.Duration   // since when this node ranks before the slot's holder
-	Moves     []time.Duration          // of the last window of hysteresis
-	Tries     map[string]int           // how often this node took a slot of the instance to no avail
-	Trials    map[Slot]time.Duration   // since when a slot that another serves does not do well here
+	Preferred map[Slot]time.Duration   // since when this node outranks the slot's holder
+	Moves     []time.Duration          // times of the moves within the last Hysteresis
+	Tries     map[string]int           // moves to this node that did not become ready, by instance
+	Trials    map[Slot]time.Duration   // since when a replica that another node serves is not ready here
 	Settling  map[Slot]time.Duration   // since when this node serves a slot that it took over
 }
 
 // Boot is one launch of a VM.
 type Boot struct {
 	VM        string // its ID
-	StartedAt int64  // as in VMStatus: tells one launch from the next, no more
+	StartedAt int64  // as in VMStatus; only tells launches apart
 }
 
 // VMPhase mirrors fogvm.Phase; the reconciler translates.
@@ -125,7 +98,7 @@ const (
 	VMFailed    VMPhase = "failed"
 )
 
-// VMStatus is what is known of a VM on this host.
+// VMStatus is the observed state of a VM on this host.
 type VMStatus struct {
 	Incarnation string
 	Restart     uint64
@@ -140,16 +113,17 @@ type VMStatus struct {
 	SSHHostKey  string
 	MeshKey     string
 	Fenced      bool // it runs only while a lease lasts
-	// Owner is whose instance it was defined for. Zero: not known.
+	// Owner is the owner of the instance that the VM was defined for. Zero means unknown.
 	Owner stmt.Key
-	// Size is the largest that it was defined with and may still have. Zero: not
-	// known, and taken to be what its spec says.
+	// Size is the largest size that the VM was defined with and may still have. Zero means unknown;
+	// the size in the spec is then assumed.
 	Size crdt.Resources
-	// HasData: a guest has left something on its disk, which no other node has.
+	// HasData is true if a guest has written to the VM's disk. No other node has that data.
 	HasData bool
-	// HasVolumes: the same of its volumes, which fit every disk.
+	// HasVolumes is true if a guest has written to the VM's volumes, which fit any incarnation.
 	HasVolumes bool
-	// DiskUsed is how much of its disk is in use, by the guest's word. Zero: not known.
+	// DiskUsed is the number of bytes in use on the disk, as the guest reports it. Zero means
+	// unknown.
 	DiskUsed uint64
 }
 
@@ -159,13 +133,12 @@ type VM struct {
 	Slot
 	Pack string
 	Run  bool
-	// Fenced: it is to run only while a lease lasts.
+	// Fenced is true if the VM may run only while a lease lasts.
 	Fenced bool
-	// Incarnation and Restart as fogvm.VM has them.
+	// Incarnation and Restart are as in fogvm.VM.
 	Incarnation string
 	Restart     uint64
-	// Keep: leave the VM exactly as it was last defined; its turn in the
-	// rollout of a change has not come.
+	// Keep leaves the VM exactly as it was last defined, for example until its turn in a rollout.
 	Keep bool
 }
 
@@ -180,31 +153,30 @@ const (
 	Failed // the last attempt failed; the reconciler tries again
 )
 
-// PackStatus is what is known of a pack on this host.
+// PackStatus is the state of a pack on this host.
 type PackStatus struct {
 	State    PackState
 	Reason   string // why the last attempt failed
-	Attempts int    // failed ones in a row
-	Bytes    int64  // what fetching it takes in all; 0: not known yet
+	Attempts int    // consecutive failed attempts
+	Bytes    int64  // total size to fetch; 0: not known yet
 }
 
-// fetchAttempts is how many failed attempts a claim survives as "fetching";
-// then it is "failed" and another node may take the slot.
+// fetchAttempts is the number of failed fetches after which a claim changes from "fetching" to
+// "failed", so that another node may take the slot.
 const fetchAttempts = 3
 
-// Plan decides. It is O(instances × nodes) at worst, ranks only slots that nobody
-// holds, and with a Brief looks at those instances only that concern this node.
+// Plan decides what the node should do. It takes O(instances × nodes) at worst, and ranks only
+// vacant slots. With a Brief it examines only the instances that concern this node.
 func Plan(in Input) Output {
 	p := newPlanner(in)
-	for i := range p.World.concerns(p.Self) {
-		p.instance(&p.World.Instances[i])
+	for i := range p.World.relevantInstances(p.Self) {
+		p.planInstance(&p.World.Instances[i])
 	}
-	p.orphans()
-	p.finish()
+	p.planOrphans()
+	p.finishOutput()
 	return p.out
 }
 
-// newPlanner has decided nothing yet.
 func newPlanner(in Input) *planner {
 	if in.TakeoverDelay == 0 {
 		in.TakeoverDelay = DefaultTakeoverDelay
@@ -217,50 +189,50 @@ func newPlanner(in Input) *planner {
 	}
 	p := &planner{
 		Input: in,
-		used:  in.World.usage(),
+		used:  in.World.usageByNode(),
 		out: Output{Timers: Timers{
 			Empty: map[Slot]time.Duration{}, Failed: map[Slot]time.Duration{},
 			Boots: map[Boot]time.Duration{}, Stray: map[string]time.Duration{},
-			Known:     in.Timers.known(in.World, in.Self, in.VMs),
-			Repairs:   recent(in.Timers.Repairs, in.Now),
+			Known:     in.Timers.knownVMs(in.World, in.Self, in.VMs),
+			Repairs:   recentRepairs(in.Timers.Repairs, in.Now),
 			Preferred: map[Slot]time.Duration{}, Trials: map[Slot]time.Duration{}, Settling: map[Slot]time.Duration{},
-			Tries: in.Timers.tries(in.World), Moves: in.Timers.moves(in.Now, in.Hysteresis),
+			Tries: in.Timers.liveTries(in.World), Moves: in.Timers.recentMoves(in.Now, in.Hysteresis),
 		}},
 		wanted: map[string]bool{}, keep: map[string]bool{},
 	}
-	p.remeasure()
-	p.count()
-	p.handing = p.handovers()
-	p.self = in.World.nodeOf(in.Self)
+	p.replaceGuesses()
+	p.countReservations()
+	p.handovers = p.nextHandovers()
+	p.self = in.World.nodeRecord(in.Self)
 	return p
 }
 
 type planner struct {
 	Input
-	self    *crdt.Node                  // nil until this node has published a register
-	used    map[stmt.Key]crdt.Resources // by others' claims; it is only read, see takes
-	mine    crdt.Resources              // what this node has promised, and what it owes
-	parts   map[string]crdt.Resources   // see count
-	sum     crdt.Resources              // of parts
-	out     Output
-	wanted  map[string]bool // packs to fetch, in p.out.Fetch
-	keep    map[string]bool
-	later   []string                     // packs to fetch after those of claims
-	handing map[stmt.Key]Slot            // see handovers
-	quotas  map[stmt.Key]map[Slot]excess // overQuota by owner
-	had     []crdt.Claim                 // this node's, as they were
-	why     map[Slot]Decision            // see because
+	self          *crdt.Node                  // nil until this node has published its node record
+	used          map[stmt.Key]crdt.Resources // by claims, read-only; see usedBy
+	ownUsage      crdt.Resources              // this node's reservations, plus growth that is still to be granted
+	reserved      map[string]crdt.Resources   // by VM ID; see countReservations
+	reservedTotal crdt.Resources              // sum of reserved
+	out           Output
+	wanted        map[string]bool // packs to fetch, in p.out.Fetch
+	keep          map[string]bool
+	laterFetches  []string                          // packs to fetch after those of claims
+	handovers     map[stmt.Key]Slot                 // see nextHandovers
+	quotas        map[stmt.Key]map[Slot]quotaExcess // cache of overQuota, by owner
+	oldClaims     []crdt.Claim                      // this node's claims before this plan
+	reasons       map[Slot]Decision                 // see recordReason
 }
 
-func (p *planner) wake(t time.Duration) {
+func (p *planner) wakeAt(t time.Duration) {
 	if p.out.Wake == 0 || t < p.out.Wake {
 		p.out.Wake = t
 	}
 }
 
-// first is since when key is in a state: from before, or now if that is news. It
-// is kept in after.
-func first[K comparable](before, after map[K]time.Duration, key K, now time.Duration) time.Duration {
+// firstSeen returns the time at which key was first seen: its entry in before, or else now. It
+// stores that time in after.
+func firstSeen[K comparable](before, after map[K]time.Duration, key K, now time.Duration) time.Duration {
 	at, seen := before[key]
 	if !seen {
 		at = now
@@ -269,24 +241,23 @@ func first[K comparable](before, after map[K]time.Duration, key K, now time.Dura
 	return at
 }
 
-// fetch asks for a pack unless it is complete; urgent ones come first.
-func (p *planner) fetch(pack string, urgent bool) {
+// fetchPack asks for a pack unless it is complete. Urgent packs are fetched first.
+func (p *planner) fetchPack(pack string, urgent bool) {
 	p.keep[pack] = true
 	if p.Packs[pack].State == Complete || p.wanted[pack] {
 		return
 	}
 	if !urgent {
-		p.later = append(p.later, pack)
+		p.laterFetches = append(p.laterFetches, pack)
 		return
 	}
 	p.wanted[pack] = true
 	p.out.Fetch = append(p.out.Fetch, pack)
 }
 
-// instance decides everything about one instance.
-func (p *planner) instance(s *crdt.Spec) {
+func (p *planner) planInstance(s *crdt.Spec) {
 	all := s
-	s = active(s)
+	s = activeSpec(s)
 	claims := p.World.Claims[s.ID]
 	var own []crdt.Claim
 	for _, c := range claims {
@@ -296,102 +267,37 @@ func (p *planner) instance(s *crdt.Spec) {
 	}
 	kept := false
 	for _, c := range own {
-		if p.own(s, claims, c, kept) {
+		if p.planOwnClaim(s, claims, c, kept) {
 			kept = true
 		}
 	}
 	switch {
-	case p.World.minority(s) != "":
-		// How long a slot is vacant counts from when most voters are seen again: its own
-		// node sees them then too, and goes on with the disk that it has.
-	case !kept && p.self != nil && runnable(s):
-		kept = p.claimEmpty(s, claims, len(own) > 0) || p.move(s, claims, len(own) > 0)
+	case p.World.minorityReason(s) != "":
+		// The vacancy timers start only when a majority of voters is visible again. The slot's own
+		// node sees them then too, and resumes with the disk that it has.
+	case !kept && p.self != nil && isRunnable(s):
+		kept = p.claimVacancy(s, claims, len(own) > 0) || p.tryMove(s, claims, len(own) > 0)
 	default:
-		p.observeEmpty(s, claims)
+		p.trackVacancies(s, claims)
 	}
-	p.hold(all, claims, kept)
+	p.planSpare(all, claims, kept)
 }
 
-// orphans drains the VMs and claims of instances that are no more.
-func (p *planner) orphans() {
-	live := p.World.lives()
-	p.had = p.World.Own(p.Self)
-	for _, c := range p.had {
-		if !live(c.Instance) {
-			p.drain(c, p.World.ended(c))
-		}
-	}
-	for _, id := range sortedKeys(p.VMs) {
-		if !p.out.Timers.Known[id] && !p.World.deleted(id, p.VMs[id].Owner) {
-			p.stray(id)
-		}
-	}
-}
-
-// Remember are the first Timers of a node that starts with the state and the VMs
-// that an earlier run left.
+// Remember returns the first Timers of a node that starts with the state and VMs of an earlier run.
 func Remember(w World, self stmt.Key, vms map[string]VMStatus) Timers {
-	return Timers{Known: Timers{}.known(w, self, vms)}
+	return Timers{Known: Timers{}.knownVMs(w, self, vms)}
 }
 
-// Awake are the timers of a node that slept: how long slots are as they are counts from
-// when it sees that anew.
+// Awake returns the timers to use after the host has slept. The slot timers start again.
 func (t Timers) Awake() Timers {
 	t.Empty, t.Failed, t.Preferred, t.Trials = nil, nil, nil, nil
 	return t
 }
 
-// known are the VMs of instances that the world knows or did once.
-func (t Timers) known(w World, self stmt.Key, vms map[string]VMStatus) map[string]bool {
-	live, own := w.lives(), map[string]bool{}
-	for _, c := range w.Own(self) {
-		own[c.Instance] = true
-	}
-	out := map[string]bool{}
-	for id := range vms {
-		if instance, _, _ := strings.Cut(id, "-"); live(instance) || own[instance] || t.Known[id] {
-			out[id] = true
-		}
-	}
-	return out
-}
-
-// strayTime is how long a VM of an instance that was never known, and not deleted by
-// its owner, is left as it is: this node has lost its state, and its peers may bring
-// it back. A restart of the node begins it anew.
-const strayTime = 24 * time.Hour
-
-func (p *planner) stray(id string) {
-	end := first(p.Timers.Stray, p.out.Timers.Stray, id, p.Now) + strayTime
-	if p.Now >= end {
-		delete(p.out.Timers.Stray, id)
-		return
-	}
-	p.wake(end)
-	vm := p.VMs[id]
-	p.out.VMs = append(p.out.VMs, VM{
-		ID: id, Run: vm.Phase != VMStopped, Incarnation: vm.Incarnation, Restart: vm.Restart, Keep: true,
-	})
-}
-
-// drain gives a claim up: the VM is not wanted any more, and the claim is held
-// as draining until the VM is gone.
-func (p *planner) drain(c crdt.Claim, reason string) {
-	slot := Slot{c.Instance, c.Slot}
-	if _, told := p.why[slot]; !told {
-		p.because(Decision{Slot: slot, Reason: reason})
-	}
-	if _, there := p.VMs[VMID(c.Instance, c.Slot)]; !there {
-		return
-	}
-	c.Phase, c.Ready, c.Reason = crdt.ClaimDraining, false, reason
-	p.out.Claims = append(p.out.Claims, c)
-}
-
-// finish orders the output and adds what has low urgency.
-func (p *planner) finish() {
+// finishOutput adds the fetches that are not urgent, and sorts the output.
+func (p *planner) finishOutput() {
 	o := &p.out
-	for _, pack := range p.later {
+	for _, pack := range p.laterFetches {
 		if !p.wanted[pack] {
 			p.wanted[pack] = true
 			o.Fetch = append(o.Fetch, pack)
@@ -400,10 +306,8 @@ func (p *planner) finish() {
 	o.Keep = slices.Sorted(maps.Keys(p.keep))
 	slices.Sort(o.Standby)
 	slices.Sort(o.Spare)
-	slices.SortFunc(o.Claims, func(a, b crdt.Claim) int {
-		return cmp.Or(cmp.Compare(a.Instance, b.Instance), cmp.Compare(a.Slot, b.Slot))
-	})
-	p.decisions()
+	slices.SortFunc(o.Claims, compareSlots)
+	p.collectDecisions()
 	slices.SortFunc(o.Leases, func(a, b Lease) int { return cmp.Compare(a.Instance, b.Instance) })
 	slices.SortFunc(o.VMs, func(a, b VM) int { return cmp.Compare(a.ID, b.ID) })
 	for _, vm := range o.VMs {

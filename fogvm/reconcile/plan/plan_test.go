@@ -1,7 +1,6 @@
 package plan
 
 import (
-	"flag"
 	"os"
 	"path/filepath"
 	"strings"
@@ -12,9 +11,8 @@ import (
 
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/stmt"
+	"github.com/formthefog/formation/internal/golden"
 )
-
-var rewrite = flag.Bool("rewrite", false, "rewrite testdata/*.txt")
 
 // holder is the node that serves a slot, 0 for none.
 func (c *cluster) holder(id string, slot int) int {
@@ -26,7 +24,7 @@ func (c *cluster) holder(id string, slot int) int {
 	return 0
 }
 
-// scenario is a history whose transcript is kept.
+// scenario is a history whose transcript is kept in testdata.
 type scenario struct {
 	name  string
 	nodes int
@@ -158,7 +156,7 @@ func TestScenarios(t *testing.T) {
 			}
 		}},
 		{"former-host-is-cut-off", 4, func(c *cluster) {
-			// It drained, and its old disk is no data to defend.
+			// The node was drained, so its old disk gives it no right to the slot.
 			c.ship("blog", 1, "p1")
 			c.run(10 * time.Second)
 			former := c.node(c.holder("blog", 0))
@@ -345,7 +343,7 @@ func TestScenarios(t *testing.T) {
 	})
 }
 
-// checkScenarios plays each history, and compares what happened.
+// checkScenarios plays each history and compares its transcript.
 func checkScenarios(t *testing.T, scenarios []scenario) {
 	for _, sc := range scenarios {
 		t.Run(sc.name, func(t *testing.T) {
@@ -354,13 +352,13 @@ func checkScenarios(t *testing.T, scenarios []scenario) {
 			for _, b := range append(c.bad, c.settled()...) {
 				t.Error(b)
 			}
-			golden(t, sc.name, c.log.String())
+			checkTranscript(t, sc.name, c.log.String())
 			before := c.log.Len()
 			c.run(2 * time.Minute)
 			if extra := c.log.String()[before:]; extra != "" {
 				t.Errorf("not settled:\n%s", extra)
 			}
-			// Clocks on the wall that jump by an hour to either side decide nothing.
+			// Wall clocks that jump by an hour in either direction change nothing.
 			jumpy := newCluster(sc.nodes)
 			jumpy.jumps = time.Hour
 			sc.run(jumpy)
@@ -371,29 +369,8 @@ func checkScenarios(t *testing.T, scenarios []scenario) {
 	}
 }
 
-func golden(t *testing.T, name, got string) {
-	t.Helper()
-	path := filepath.Join("testdata", name+".txt")
-	if *rewrite {
-		if err := os.MkdirAll("testdata", 0o755); err != nil {
-			t.Fatal(err)
-		}
-		if err := os.WriteFile(path, []byte(got), 0o644); err != nil {
-			t.Fatal(err)
-		}
-	}
-	want, err := os.ReadFile(path)
-	if err != nil {
-		t.Fatal(err)
-	}
-	if got != string(want) {
-		t.Errorf("transcript differs from %s; got:\n%s", path, got)
-	}
-}
-
-// TestAnyHistorySettles: whatever happened, once every machine is back and
-// together each slot is served exactly once, nothing is left over, and nothing
-// moves any more.
+// After any history, once all nodes are back and connected, each slot is served exactly once,
+// nothing is left over, and nothing moves.
 func TestAnyHistorySettles(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		n := rapid.IntRange(1, 5).Draw(t, "nodes")
@@ -449,8 +426,7 @@ func TestAnyHistorySettles(t *testing.T) {
 	})
 }
 
-// A change that its owner takes back while it is rolled out leaves one replica serving all
-// the time.
+// One replica serves throughout when an owner reverts a change during its rollout.
 func TestChangeTakenBackMidway(t *testing.T) {
 	c := newCluster(3)
 	c.ship("web", 2, "p")
@@ -480,4 +456,15 @@ func TestChangeTakenBackMidway(t *testing.T) {
 			}
 		}
 	}
+}
+
+// checkTranscript compares got with a file in testdata. The file's first line is its title.
+func checkTranscript(t *testing.T, name, got string) {
+	t.Helper()
+	path := filepath.Join("testdata", name+".txt")
+	title := "# " + name
+	if old, err := os.ReadFile(path); err == nil && strings.HasPrefix(string(old), "# ") {
+		title, _, _ = strings.Cut(string(old), "\n")
+	}
+	golden.Check(t, path, title+"\n"+got)
 }

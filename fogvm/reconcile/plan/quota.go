@@ -10,34 +10,33 @@ import (
 	"github.com/formthefog/formation/crdt/stmt"
 )
 
-// What has a share of its owner's quota first.
+// The order in which slots count against their owner's quota.
 const (
-	shareRuns    = iota // a node has it, as the spec is now
-	shareChanges        // a node has it, as the spec was
-	shareNew            // nobody has it
+	shareRuns    = iota // claimed at the current spec
+	shareChanges        // claimed at an older spec
+	shareNew            // not claimed
 )
 
-// share is a slot that counts against its owner's quota.
-type share struct {
+// quotaShare is a slot that counts against its owner's quota.
+type quotaShare struct {
 	spec  *crdt.Spec
 	slot  int
 	class int
 }
 
-// excess is why a slot is over its owner's quota.
-type excess struct {
+// quotaExcess explains why a slot is over its owner's quota.
+type quotaExcess struct {
 	why string
-	// change: it is only what its owner changed last that is, so the replica stays
-	// as it was, and counts as all that is left.
+	// change is true if only the owner's last change exceeds the quota. The replica then keeps its
+	// old size, and counts as all that is left of the quota.
 	change bool
 }
 
-// overQuota says which slots of an owner's instances may not run, and why; nil
-// when nothing bounds the owner. What a node has a claim on counts first, so a
-// new instance, a further replica or a larger size never ends what runs; among
-// equals the lower instance ID does, then the lower slot. Whose node is alive is
-// not asked: equal views give equal answers.
-func (w World) overQuota(owner stmt.Key) map[Slot]excess {
+// overQuota returns the slots of an owner that may not run, and why. It returns nil if the owner
+// has no quota. Claimed slots count first, so a new instance, another replica or a larger size
+// never stops a running replica. Ties go to the lower instance ID, then to the lower slot. Liveness
+// is ignored, so equal views give equal results.
+func (w World) overQuota(owner stmt.Key) map[Slot]quotaExcess {
 	if w.Quota == nil {
 		return nil
 	}
@@ -45,39 +44,39 @@ func (w World) overQuota(owner stmt.Key) map[Slot]excess {
 	if !bounded {
 		return nil
 	}
-	over := map[Slot]excess{}
+	over := map[Slot]quotaExcess{}
 	var sum stmt.Quota
 	begun := map[string]bool{}
-	for _, sh := range w.shares(owner) {
+	for _, sh := range w.quotaShares(owner) {
 		next, need := sum, place.Need(*sh.spec)
 		if !begun[sh.spec.ID] {
 			next.Instances++
 		}
 		next.Replicas++
 		next.CPUs, next.Memory, next.Disk = next.CPUs+need.CPUs, next.Memory+need.Memory, next.Disk+need.Disk
-		if bound := exceeded(next, quota); bound != "" {
+		if bound := exceededLimit(next, quota); bound != "" {
 			few := stmt.Quota{Instances: next.Instances, Replicas: next.Replicas}
-			change := sh.class == shareChanges && exceeded(few, quota) == ""
-			over[Slot{sh.spec.ID, sh.slot}] = excess{"over its owner's quota: " + bound + " allowed", change}
+			change := sh.class == shareChanges && exceededLimit(few, quota) == ""
+			over[Slot{sh.spec.ID, sh.slot}] = quotaExcess{"over its owner's quota: " + bound + " allowed", change}
 			if !change {
 				continue
 			}
-			next = cut(next, quota)
+			next = clampToQuota(next, quota)
 		}
 		sum, begun[sh.spec.ID] = next, true
 	}
 	return over
 }
 
-// shares lists what counts against an owner's quota, in the order in which it
-// does.
-func (w World) shares(owner stmt.Key) []share {
-	var out []share
+// quotaShares lists the slots that count against an owner's quota, in the order in which they
+// count.
+func (w World) quotaShares(owner stmt.Key) []quotaShare {
+	var out []quotaShare
 	for i := range w.Instances {
 		if w.Instances[i].Owner != owner {
 			continue
 		}
-		s := active(&w.Instances[i])
+		s := activeSpec(&w.Instances[i])
 		class := map[int]int{}
 		for _, c := range w.Claims[s.ID] {
 			if c.Phase == crdt.ClaimDraining {
@@ -93,18 +92,18 @@ func (w World) shares(owner stmt.Key) []share {
 		}
 		for slot := range s.Replicas {
 			if now, claimed := class[slot]; claimed {
-				out = append(out, share{s, slot, now})
-			} else if runnable(s) {
-				out = append(out, share{s, slot, shareNew})
+				out = append(out, quotaShare{s, slot, now})
+			} else if isRunnable(s) {
+				out = append(out, quotaShare{s, slot, shareNew})
 			}
 		}
 	}
-	slices.SortStableFunc(out, func(a, b share) int { return cmp.Compare(a.class, b.class) })
+	slices.SortStableFunc(out, func(a, b quotaShare) int { return cmp.Compare(a.class, b.class) })
 	return out
 }
 
-// cut is sum without what is over the sizes of quota.
-func cut(sum, quota stmt.Quota) stmt.Quota {
+// clampToQuota limits the CPUs, memory and disk of sum to those of quota.
+func clampToQuota(sum, quota stmt.Quota) stmt.Quota {
 	if quota.CPUs > 0 {
 		sum.CPUs = min(sum.CPUs, quota.CPUs)
 	}
@@ -117,15 +116,15 @@ func cut(sum, quota stmt.Quota) stmt.Quota {
 	return sum
 }
 
-// exceeded is the first bound of quota that sum is over, in words; else empty.
-func exceeded(sum, quota stmt.Quota) string {
+// exceededLimit describes the first limit of quota that sum exceeds. It is empty if there is none.
+func exceededLimit(sum, quota stmt.Quota) string {
 	switch {
 	case quota.Instances > 0 && sum.Instances > quota.Instances:
-		return counted(quota.Instances, "instance")
+		return countNoun(quota.Instances, "instance")
 	case quota.Replicas > 0 && sum.Replicas > quota.Replicas:
-		return counted(quota.Replicas, "replica")
+		return countNoun(quota.Replicas, "replica")
 	case quota.CPUs > 0 && sum.CPUs > quota.CPUs:
-		return counted(quota.CPUs, "vCPU")
+		return countNoun(quota.CPUs, "vCPU")
 	case quota.Memory > 0 && sum.Memory > quota.Memory:
 		return fmt.Sprintf("%d MiB of memory", quota.Memory>>20)
 	case quota.Disk > 0 && sum.Disk > quota.Disk:
@@ -134,17 +133,17 @@ func exceeded(sum, quota stmt.Quota) string {
 	return ""
 }
 
-func counted(n int, noun string) string {
+func countNoun(n int, noun string) string {
 	if n == 1 {
 		return "1 " + noun
 	}
 	return fmt.Sprintf("%d %ss", n, noun)
 }
 
-// over is why a slot may not run by its owner's quota; zero when it may.
-func (p *planner) over(s *crdt.Spec, slot int) excess {
+// excessOf returns why a slot is over its owner's quota, or the zero value if it is not.
+func (p *planner) excessOf(s *crdt.Spec, slot int) quotaExcess {
 	if p.quotas == nil {
-		p.quotas = map[stmt.Key]map[Slot]excess{}
+		p.quotas = map[stmt.Key]map[Slot]quotaExcess{}
 	}
 	slots, known := p.quotas[s.Owner]
 	if !known {
@@ -154,10 +153,10 @@ func (p *planner) over(s *crdt.Spec, slot int) excess {
 	return slots[Slot{s.ID, slot}]
 }
 
-// whollyOver says whether no slot of s may run by its owner's quota.
-func (p *planner) whollyOver(s *crdt.Spec) bool {
+// isWhollyOverQuota reports whether every slot of s is over its owner's quota.
+func (p *planner) isWhollyOverQuota(s *crdt.Spec) bool {
 	for slot := range s.Replicas {
-		if p.over(s, slot).why == "" {
+		if p.excessOf(s, slot).why == "" {
 			return false
 		}
 	}

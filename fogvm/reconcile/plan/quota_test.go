@@ -44,11 +44,11 @@ func quotaWorld(t *rapid.T) (World, stmt.Quota) {
 	return w, q
 }
 
-// shared are the slots that a world gives a share.
-func shared(w World) map[Slot]bool {
+// slotsWithinQuota returns the slots that count against the quota and may run.
+func slotsWithinQuota(w World) map[Slot]bool {
 	out := map[Slot]bool{}
 	over := w.overQuota(stmt.Key{99})
-	for _, sh := range w.shares(stmt.Key{99}) {
+	for _, sh := range w.quotaShares(stmt.Key{99}) {
 		if k := (Slot{sh.spec.ID, sh.slot}); over[k].why == "" {
 			out[k] = true
 		}
@@ -56,13 +56,12 @@ func shared(w World) map[Slot]bool {
 	return out
 }
 
-// What may run is within the quota, and nothing that is over would fit; the order
-// of claims does not matter; another new instance, or further replicas, take no
-// share from what had one before it came and runs.
+// The slots that may run fit the quota, and no refused slot would fit. The order of claims does not
+// matter. A new instance or further replicas never displace a running slot.
 func TestQuotaHolds(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		w, q := quotaWorld(t)
-		got := shared(w)
+		got := slotsWithinQuota(w)
 		var sum stmt.Quota
 		instances := map[string]bool{}
 		specs := map[string]*crdt.Spec{}
@@ -82,14 +81,14 @@ func TestQuotaHolds(t *testing.T) {
 			sum = add(sum, k)
 			instances[k.Instance] = true
 		}
-		if bound := exceeded(sum, q); bound != "" {
+		if bound := exceededLimit(sum, q); bound != "" {
 			t.Fatalf("%+v of %+v: %s allowed", sum, q, bound)
 		}
 		over := w.overQuota(stmt.Key{99})
-		changes := slices.ContainsFunc(slices.Collect(maps.Values(over)), func(e excess) bool { return e.change })
+		changes := slices.ContainsFunc(slices.Collect(maps.Values(over)), func(e quotaExcess) bool { return e.change })
 		for k, over := range over {
 			// A change that is refused counts as all that was left.
-			if !changes && exceeded(add(sum, k), q) == "" {
+			if !changes && exceededLimit(add(sum, k), q) == "" {
 				t.Fatalf("%v is %s, and would fit beside %+v", k, over.why, sum)
 			}
 		}
@@ -101,7 +100,7 @@ func TestQuotaHolds(t *testing.T) {
 			rng.Shuffle(len(cs), func(i, j int) { cs[i], cs[j] = cs[j], cs[i] })
 			shuffled.Claims[id] = cs
 		}
-		if again := shared(shuffled); !maps.Equal(again, got) {
+		if again := slotsWithinQuota(shuffled); !maps.Equal(again, got) {
 			t.Fatalf("another order of claims gives %v, not %v", again, got)
 		}
 		more := w
@@ -109,8 +108,8 @@ func TestQuotaHolds(t *testing.T) {
 		for i := range more.Instances {
 			more.Instances[i].Replicas++
 		}
-		after := shared(more)
-		for _, sh := range w.shares(stmt.Key{99}) {
+		after := slotsWithinQuota(more)
+		for _, sh := range w.quotaShares(stmt.Key{99}) {
 			if k := (Slot{sh.spec.ID, sh.slot}); sh.class == shareRuns && got[k] && !after[k] {
 				t.Fatalf("%v loses its share to what is new", k)
 			}

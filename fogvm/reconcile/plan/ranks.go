@@ -9,64 +9,64 @@ import (
 	"github.com/formthefog/formation/crdt/stmt"
 )
 
-// Ranks remembers how nodes rank for instances from one decision to the next, so
-// that a decision costs what changed and not instances × nodes. It holds no
-// decision: without it all answers are the same. It is not safe for concurrent
-// use. The zero value is ready.
+// Ranks caches the rankings of nodes between plans, so that the cost of a plan depends on what
+// changed and not on instances × nodes. All results are the same without it. It is not safe for
+// concurrent use. The zero value is ready to use.
 type Ranks struct {
-	nodes []crdt.Node // that field is of
+	nodes []crdt.Node // the nodes that field was built from
 	field place.Field
 }
 
-// Field ranks these nodes, by key. It is r's.
+// Field returns the place.Field of nodes, which are sorted by key. The result belongs to r.
 func (r *Ranks) Field(nodes []crdt.Node) *place.Field {
 	if r.nodes != nil && len(nodes) == len(r.nodes) && (len(nodes) == 0 || &nodes[0] == &r.nodes[0]) {
 		return &r.field
 	}
-	if r.nodes != nil && alike(r.nodes, nodes) {
+	if r.nodes != nil && nodesRankAlike(r.nodes, nodes) {
 		r.nodes = nodes
 		return &r.field
 	}
 	cands := make([]place.Candidate, len(nodes))
 	for i := range nodes {
-		cands[i] = candidate(&nodes[i])
+		cands[i] = toCandidate(&nodes[i])
 	}
 	r.field.Set(cands)
 	r.nodes = nodes
 	return &r.field
 }
 
-// order yields those nodes that may run s and that able admits as package place
-// ranks them, best first, each by its position in w.Nodes.
-func (w World) order(s *crdt.Spec, able func(n *crdt.Node) bool) iter.Seq[int] {
-	return w.field().Order(*s, w.willing(s, able))
+// rankedNodes yields the positions in w.Nodes of the nodes that may run s and pass able, best
+// first.
+func (w World) rankedNodes(s *crdt.Spec, able func(n *crdt.Node) bool) iter.Seq[int] {
+	return w.rankingField().Order(*s, w.eligibleFilter(s, able))
 }
 
-// rank is place.Rank of the nodes that may run s and that able admits.
-func (w World) rank(s *crdt.Spec, slot int, able func(n *crdt.Node) bool, held map[stmt.Key]int) []stmt.Key {
-	return w.field().Rank(*s, slot, w.willing(s, able), held)
+// rankForSlot returns place.Rank of the nodes that may run s and pass able.
+func (w World) rankForSlot(s *crdt.Spec, slot int, able func(n *crdt.Node) bool, held map[stmt.Key]int) []stmt.Key {
+	return w.rankingField().Rank(*s, slot, w.eligibleFilter(s, able), held)
 }
 
-func (w World) field() *place.Field {
+func (w World) rankingField() *place.Field {
 	if w.Ranks == nil {
 		return (&Ranks{}).Field(w.Nodes)
 	}
 	return w.Ranks.Field(w.Nodes)
 }
 
-// willing narrows able, by position, to the nodes that accept s and may run it.
-func (w World) willing(s *crdt.Spec, able func(n *crdt.Node) bool) func(i int) bool {
+// eligibleFilter returns a filter, by position, for the nodes that accept s, may run it and pass
+// able.
+func (w World) eligibleFilter(s *crdt.Spec, able func(n *crdt.Node) bool) func(i int) bool {
 	return func(i int) bool {
 		n := &w.Nodes[i]
 		return w.MayRun(s, n.Key) && LabelAccepts(n.Labels[AcceptLabel], s.Owner) && able(n)
 	}
 }
 
-// present admits the nodes that are there.
-func (w World) present(n *crdt.Node) bool { return !w.dead(n.Key) && !n.Draining }
+// isAvailable reports whether n is neither dead nor draining.
+func (w World) isAvailable(n *crdt.Node) bool { return !w.isDead(n.Key) && !n.Draining }
 
-// firstOf are the best n of an order.
-func firstOf(order iter.Seq[int], n int) []int {
+// firstN returns the first n values of order.
+func firstN(order iter.Seq[int], n int) []int {
 	out := make([]int, 0, n)
 	if n <= 0 {
 		return out
@@ -79,7 +79,7 @@ func firstOf(order iter.Seq[int], n int) []int {
 	return out
 }
 
-// among says whether k is one of the nodes at these positions.
-func (w World) among(at []int, k stmt.Key) bool {
+// isAmong reports whether k is one of the nodes at the given positions.
+func (w World) isAmong(at []int, k stmt.Key) bool {
 	return slices.ContainsFunc(at, func(i int) bool { return w.Nodes[i].Key == k })
 }

@@ -7,10 +7,10 @@ import (
 	"github.com/formthefog/formation/crdt/stmt"
 )
 
-// A machine that a release replaces takes its time to end: its volumes are copied, and its
-// programs save what they have. Until then its peers on the mesh keep it, or all that is
-// connected to it would be cut off at the release's start.
-func TestAReleaseLeavesTheOldMachineOnTheMesh(t *testing.T) {
+// A VM that a release replaces takes time to stop: its volumes are copied, and its programs save
+// their state. Its mesh peers must keep it until then, or the release would cut its connections at
+// once.
+func TestReleaseKeepsOldVMOnTheMesh(t *testing.T) {
 	w, s := world3()
 	s.Replicas = 1
 	was := VMStatus{Incarnation: Incarnation(s, s.Pack), Restart: RestartToken(s), Phase: VMRunning, Ready: true, Booted: true,

@@ -8,8 +8,8 @@ import (
 	"github.com/formthefog/formation/crdt/stmt"
 )
 
-// Where two halves of a network meet, this node hears the claim of the half that ran the
-// replica before it hears of the node itself. It gives that node time to answer.
+// When two halves of a network meet, a node may see the other half's claim before it hears from the
+// claim's node. It gives that node time to answer.
 func TestNobodyTakesOverInTheMomentOfReunion(t *testing.T) {
 	w, _ := world3()
 	s := &w.Instances[0]

@@ -29,7 +29,7 @@ func largeWorld(n, m int) World {
 			Phase: crdt.PhaseRunning, VCPU: 1, MemoryBytes: 512 << 20, DiskBytes: 5 << 30,
 		}
 		w.Instances = append(w.Instances, s)
-		for slot, at := range firstOf(w.order(&s, w.present), 2) {
+		for slot, at := range firstN(w.rankedNodes(&s, w.isAvailable), 2) {
 			w.Claims[s.ID] = append(w.Claims[s.ID], crdt.Claim{
 				Node: w.Nodes[at].Key, Instance: s.ID, Owner: s.Owner, Slot: slot, Generation: 1, SpecGeneration: 1,
 				Phase: crdt.ClaimRunning, Ready: true, Pack: s.Pack, StartedAt: 1,

@@ -8,8 +8,7 @@ import (
 	"github.com/formthefog/formation/crdt/stmt"
 )
 
-// What a replica does while its instance's secrets are not known here: nothing is
-// started without them, and what has them runs on.
+// No VM starts while secrets of its instance are missing, and a running VM keeps running.
 func TestReplicaWithoutItsSecrets(t *testing.T) {
 	self := stmt.Key{1}
 	spec := crdt.Spec{
@@ -75,7 +74,7 @@ func TestReplicaWithoutItsSecrets(t *testing.T) {
 	}
 }
 
-// Keeps is true of the one node that all who hold the view take for the keeper.
+// Keeps is true only for the holder of a slot.
 func TestKeeps(t *testing.T) {
 	spec := crdt.Spec{ID: "web", Name: "web", Replicas: 1, Phase: crdt.PhaseRunning, VCPU: 1, MemoryBytes: 512 << 20, DiskBytes: 5 << 30}
 	w := World{MayRun: func(_ *crdt.Spec, k stmt.Key) bool { return k[0] != 4 }, Dead: map[stmt.Key]time.Duration{{3}: 1}}
@@ -108,8 +107,7 @@ func TestKeeps(t *testing.T) {
 	}
 }
 
-// A node that claims every slot of an instance, and says it is ahead of all, has
-// one of them.
+// A node that claims every slot of an instance, with the highest generations, holds only one.
 func TestNodeKeepsOneSlotOfAnInstance(t *testing.T) {
 	spec := crdt.Spec{ID: "web", Name: "web", Replicas: 3, Phase: crdt.PhaseRunning, VCPU: 1, MemoryBytes: 512 << 20, DiskBytes: 5 << 30}
 	w := World{MayRun: func(*crdt.Spec, stmt.Key) bool { return true }, Claims: map[string][]crdt.Claim{}}
@@ -122,13 +120,13 @@ func TestNodeKeepsOneSlotOfAnInstance(t *testing.T) {
 			crdt.Claim{Node: stmt.Key{2}, Instance: "web", Slot: slot, Generation: 1 << 52, Phase: crdt.ClaimRunning, Ready: true})
 	}
 	for slot, want := range []byte{2, 3, 4} {
-		if h := w.holders(&spec, w.Claims["web"], slot); len(h) == 0 || h[0].Node != (stmt.Key{want}) {
+		if h := w.slotHolders(&spec, w.Claims["web"], slot); len(h) == 0 || h[0].Node != (stmt.Key{want}) {
 			t.Errorf("slot %d is kept by %v, want node %d", slot, h, want)
 		}
 	}
-	// The claim on its lowest slot counts no more: then that on the next does.
+	// Once the claim on its lowest slot stops counting, the claim on the next one counts.
 	w.Claims["web"][1].Phase = crdt.ClaimFailed
-	if h := w.holders(&spec, w.Claims["web"], 1); h[0].Node != (stmt.Key{2}) {
+	if h := w.slotHolders(&spec, w.Claims["web"], 1); h[0].Node != (stmt.Key{2}) {
 		t.Errorf("slot 1 is kept by %v", h)
 	}
 }

@@ -1,6 +1,7 @@
 package plan
 
 import (
+	"cmp"
 	"fmt"
 	"slices"
 	"strings"
@@ -9,21 +10,23 @@ import (
 	"github.com/formthefog/formation/crdt/place"
 )
 
-// The status words of an instance (CONTRACT, form manage get status).
+// The statuses of an instance, as form manage get status prints them.
 const (
 	Pending = "PENDING"
 	Success = "SUCCESS"
 	Failure = "FAILURE"
 )
 
-// Status is the word for an instance and the reason for it, as a node with this
-// World sees it. SUCCESS: every replica serves the spec as it is now, or at
-// least one does and every eligible node has been used (then the reason names
-// the shortage). A stopped instance succeeds when nothing of it runs. FAILURE:
-// nothing serves and nothing is left to try, or a change cannot be rolled out.
+// Status returns the status of an instance and the reason for it, as a node with this World sees
+// them.
+//
+//   - SUCCESS: every replica serves the current spec. Or at least one does and no eligible node is
+//     left; the reason then names the shortage. Or the instance is stopped and no replica runs.
+//   - FAILURE: no replica serves and nothing is left to try, or a change cannot be rolled out.
+//   - PENDING: anything else.
 func Status(w World, s *crdt.Spec) (word, reason string) {
-	s = active(s)
-	if r := refusal(s); r != "" {
+	s = activeSpec(s)
+	if r := unsupportedReason(s); r != "" {
 		return Failure, r
 	}
 	if s.Phase == crdt.PhaseStopped {
@@ -32,95 +35,87 @@ func Status(w World, s *crdt.Spec) (word, reason string) {
 	if why := place.OutOfBounds(*s); why != "" {
 		return Failure, why
 	}
-	if why := w.lost(s); why != "" {
-		return Pending, "this side " + why + ", too few to run it here; the side with most of them runs it, if there is one"
+	if why := w.lostMajorityReason(s); why != "" {
+		return Pending, "this side of the partition " + why + ", too few to run it here; it runs on the side with the majority, if there is one"
 	}
-	t := w.tally(s)
+	t := w.summarizeSlots(s)
 	switch {
 	case t.ready == s.Replicas && t.current == s.Replicas:
 		return Success, t.note
 	case t.rolling != "" && t.broken != "":
 		return Failure, "the change cannot be rolled out: " + t.broken
 	case t.busy != "":
-		return Pending, t.count(s) + t.busy
+		return Pending, t.readyPrefix(s) + t.busy
 	case t.vacant != "":
-		return Pending, t.count(s) + t.vacant
+		return Pending, t.readyPrefix(s) + t.vacant
 	case t.rolling != "":
-		return Pending, t.count(s) + t.rolling
+		return Pending, t.readyPrefix(s) + t.rolling
 	case t.ready > 0:
-		return Success, t.count(s) + t.causes(w, s, "no other node") + after("; ", t.note)
+		return Success, t.readyPrefix(s) + t.missingReason(w, s, "no other node") + withSeparator("; ", t.note)
 	}
-	return Failure, t.causes(w, s, "no node")
+	return Failure, t.missingReason(w, s, "no node")
 }
 
-// after is text behind a separator; nothing for no text.
-func after(separator, text string) string {
+// withSeparator returns separator + text, or "" if text is empty.
+func withSeparator(separator, text string) string {
 	if text == "" {
 		return ""
 	}
 	return separator + text
 }
 
-func orElse(s, t string) string {
-	if s != "" {
-		return s
-	}
-	return t
-}
-
 func stoppedStatus(w World, s *crdt.Spec) (string, string) {
 	for _, c := range w.Claims[s.ID] {
-		if !w.dead(c.Node) && c.Phase != crdt.ClaimStopped && c.Phase != crdt.ClaimFailed {
+		if !w.isDead(c.Node) && c.Phase != crdt.ClaimStopped && c.Phase != crdt.ClaimFailed {
 			return Pending, fmt.Sprintf("replica %d is stopping", c.Slot)
 		}
 	}
 	return Success, "stopped"
 }
 
-// tally counts an instance's slots. The texts are empty when there is nothing
-// of their kind, else they speak of the first one.
-type tally struct {
-	ready    int    // slots with a replica that serves
-	current  int    // of them, as the spec is now
-	busy     string // a slot on its way
-	vacant   string // a slot that nobody holds and some node may still take
-	broken   string // a slot that failed or does badly
-	rolling  string // a slot that serves an older spec
-	note     string // a slot that serves, though something is wrong with it
-	quota    string // a slot that is over its owner's quota; it counts as broken too
-	homeless string // a slot that nobody holds, and no node can take
+// slotSummary counts the slots of an instance. Each text describes the first slot of its kind, and
+// is empty if there is none.
+type slotSummary struct {
+	ready       int    // slots with a replica that serves
+	current     int    // ready slots at the current spec
+	busy        string // a slot that is starting
+	vacant      string // a vacant slot that some node may still claim
+	broken      string // a slot that failed or is unhealthy
+	rolling     string // a slot that serves an older spec
+	note        string // a slot that serves, though something is wrong with it
+	quota       string // a slot over its owner's quota; it also counts as broken
+	unplaceable string // a vacant slot that no node can claim
 }
 
-// causes says why replicas are missing. One cause does not hide another that needs a
-// different remedy. nobody is as for shortage.
-func (t tally) causes(w World, s *crdt.Spec, nobody string) string {
+// missingReason explains why replicas are missing. It names every cause that needs a remedy of its
+// own. nobody is as in shortageReason.
+func (t slotSummary) missingReason(w World, s *crdt.Spec, nobody string) string {
 	if t.broken == "" {
-		return w.shortage(s, nobody)
+		return w.shortageReason(s, nobody)
 	}
 	text := t.broken
 	if t.quota != t.broken {
-		text += after("; ", t.quota)
+		text += withSeparator("; ", t.quota)
 	}
-	// Where nothing runs, the failure is why the nodes take no other slot.
-	if t.homeless != "" && (t.ready > 0 || t.quota == t.broken) {
-		text += "; " + t.homeless + ", and " + w.shortage(s, nobody)
+	// If no replica runs, the failure already explains why the nodes claim no other slot.
+	if t.unplaceable != "" && (t.ready > 0 || t.quota == t.broken) {
+		text += "; " + t.unplaceable + ", and " + w.shortageReason(s, nobody)
 	}
 	return text
 }
 
-func (t tally) count(s *crdt.Spec) string {
+func (t slotSummary) readyPrefix(s *crdt.Spec) string {
 	return fmt.Sprintf("%d of %d replicas ready: ", t.ready, s.Replicas)
 }
 
-// Why a claim may no longer be true.
+// The reasons why a claim may be out of date.
 const (
 	StaleRestarted = "its node has restarted, and has not started this replica again yet"
-	StaleReturned  = "its node answers again, and has not told yet whether this replica runs"
+	StaleReturned  = "its node answers again, but has not reported yet whether this replica runs"
 )
 
-// Present are claims as far as they are known to be true now: a node that lost its power
-// claims what it ran before until it decides anew, and none of it runs. It does not modify
-// claims.
+// Present returns claims with the stale ones reset to phase "claimed". A node that lost power still
+// claims its replicas as running until it plans again. The argument is not modified.
 func (w World) Present(claims []crdt.Claim) []crdt.Claim {
 	if w.Stale == nil {
 		return claims
@@ -138,29 +133,29 @@ func (w World) Present(claims []crdt.Claim) []crdt.Claim {
 	return out
 }
 
-func (w World) tally(s *crdt.Spec) tally {
+func (w World) summarizeSlots(s *crdt.Spec) slotSummary {
 	claims := w.Present(w.Claims[s.ID])
-	var t tally
+	var t slotSummary
 	first := func(to *string, format string, args ...any) {
 		if *to == "" {
 			*to = fmt.Sprintf(format, args...)
 		}
 	}
-	p := planner{Input: Input{World: w}, used: w.usage()}
+	p := planner{Input: Input{World: w}, used: w.usageByNode()}
 	takers := map[int]bool{}
-	for _, v := range p.vacancies(s, claims) {
+	for _, v := range p.findVacancies(s, claims) {
 		takers[v.slot] = len(v.turns) > 0
 	}
 	for slot := range s.Replicas {
-		best, ok := w.shown(s, claims, slot)
-		over := p.over(s, slot)
-		node, stranded := w.stranded(s, claims, slot)
+		best, ok := w.displayedClaim(s, claims, slot)
+		over := p.excessOf(s, slot)
+		node, stranded := w.deadVolumeHolder(s, claims, slot)
 		switch {
 		case over.why != "":
 			if ok && best.Ready {
 				t.ready++
 				if over.change {
-					first(&t.rolling, "replica %d stays as it is", slot)
+					first(&t.rolling, "replica %d keeps its old settings", slot)
 				}
 			}
 			first(&t.broken, "replica %d is %s", slot, over.why)
@@ -172,33 +167,33 @@ func (w World) tally(s *crdt.Spec) tally {
 				if best.Reason != "" {
 					first(&t.note, "replica %d: %s", slot, best.Reason)
 				}
-			} else if why, refused := strings.CutPrefix(best.Reason, refusedChange); refused {
-				first(&t.rolling, "replica %d stays as it is", slot)
-				first(&t.broken, "replica %d on %s: %s", slot, w.show(best.Node), why)
+			} else if why, refused := strings.CutPrefix(best.Reason, reasonChangeRefused); refused {
+				first(&t.rolling, "replica %d keeps its old settings", slot)
+				first(&t.broken, "replica %d on %s: %s", slot, w.nodeName(best.Node), why)
 			} else {
 				first(&t.rolling, "replica %d waits for its turn in the rollout", slot)
 			}
 		case stranded:
-			first(&t.broken, "replica %d waits for %s, which has its volumes and does not answer", slot, w.show(node))
+			first(&t.broken, "replica %d waits for %s, which has its volumes and does not answer", slot, w.nodeName(node))
 		case takers[slot]:
 			first(&t.vacant, "replica %d waits for a node", slot)
-		case !ok || void(s, best):
-			first(&t.homeless, "replica %d has no node", slot)
+		case !ok || isOutdatedFailure(s, best):
+			first(&t.unplaceable, "replica %d has no node", slot)
 		case best.SpecGeneration < s.Generation:
-			// How the release before did says nothing of this one.
-			if why, refused := strings.CutPrefix(best.Reason, refusedChange); refused {
-				first(&t.broken, "replica %d on %s: %s", slot, w.show(best.Node), why)
-			} else if strings.HasPrefix(best.Reason, fetchesNext) {
-				first(&t.busy, "replica %d on %s %s", slot, w.show(best.Node), best.Reason)
+			// The state of the previous release tells nothing about this one.
+			if why, refused := strings.CutPrefix(best.Reason, reasonChangeRefused); refused {
+				first(&t.broken, "replica %d on %s: %s", slot, w.nodeName(best.Node), why)
+			} else if strings.HasPrefix(best.Reason, reasonFetchesNext) {
+				first(&t.busy, "replica %d on %s %s", slot, w.nodeName(best.Node), best.Reason)
 			} else {
-				first(&t.busy, "replica %d on %s is about to start the new release", slot, w.show(best.Node))
+				first(&t.busy, "replica %d on %s is about to start the new release", slot, w.nodeName(best.Node))
 			}
 		case best.Phase == crdt.ClaimFailed:
-			first(&t.broken, "replica %d failed: %s", slot, orElse(best.Reason, "no reason given"))
+			first(&t.broken, "replica %d failed: %s", slot, cmp.Or(best.Reason, "no reason given"))
 		case best.Phase == crdt.ClaimUnhealthy:
-			first(&t.broken, "replica %d is unhealthy: %s", slot, orElse(best.Reason, "no reason given"))
+			first(&t.broken, "replica %d is unhealthy: %s", slot, cmp.Or(best.Reason, "no reason given"))
 		default:
-			text := fmt.Sprintf("replica %d is %s on %s", slot, best.Phase, w.show(best.Node))
+			text := fmt.Sprintf("replica %d is %s on %s", slot, best.Phase, w.nodeName(best.Node))
 			if best.Reason != "" {
 				text += ": " + best.Reason
 			}
@@ -208,43 +203,43 @@ func (w World) tally(s *crdt.Spec) tally {
 	return t
 }
 
-// shown is the claim that speaks for a slot: one that serves, else the keeper,
-// else the latest failure.
-func (w World) shown(s *crdt.Spec, claims []crdt.Claim, slot int) (best crdt.Claim, ok bool) {
+// displayedClaim returns the claim that represents a slot: one that serves, else the holder's, else
+// the latest failed one.
+func (w World) displayedClaim(s *crdt.Spec, claims []crdt.Claim, slot int) (best crdt.Claim, ok bool) {
 	for _, c := range claims {
-		if c.Slot == slot && c.Ready && !w.dead(c.Node) && (!ok || c.SpecGeneration > best.SpecGeneration) {
+		if c.Slot == slot && c.Ready && !w.isDead(c.Node) && (!ok || c.SpecGeneration > best.SpecGeneration) {
 			best, ok = c, true
 		}
 	}
 	if ok {
 		return best, true
 	}
-	if h := w.holders(s, claims, slot); len(h) > 0 {
+	if h := w.slotHolders(s, claims, slot); len(h) > 0 {
 		return h[0], true
 	}
 	for _, c := range claims {
-		if c.Slot == slot && !w.dead(c.Node) && (!ok || c.Generation > best.Generation) {
+		if c.Slot == slot && !w.isDead(c.Node) && (!ok || c.Generation > best.Generation) {
 			best, ok = c, true
 		}
 	}
 	return best, ok
 }
 
-// shortage says why no further node can take a replica. nobody is "no node" or
-// "no other node". Nodes that the owner wants it on come first: those lack something.
-func (w World) shortage(s *crdt.Spec, nobody string) string {
+// shortageReason explains why no further node can run a replica. nobody is "no node" or "no other
+// node". Nodes that the spec allows, but that lack capacity, are listed first.
+func (w World) shortageReason(s *crdt.Spec, nobody string) string {
 	var why, elsewhere []string
 	small := *s
 	small.VCPU, small.MemoryBytes, small.DiskBytes = 1, 1, 1
-	for _, j := range w.judge(s) {
+	for _, j := range w.assessNodes(s) {
 		if j.Reason == "" {
 			continue
 		}
-		text := fmt.Sprintf("%s %s", w.show(j.Node), j.Reason)
+		text := fmt.Sprintf("%s %s", w.nodeName(j.Node), j.Reason)
 		if what, ok := strings.CutPrefix(j.Reason, "its "); ok {
-			text = fmt.Sprintf("%s's %s", w.show(j.Node), what)
+			text = fmt.Sprintf("%s's %s", w.nodeName(j.Node), what)
 		}
-		if n := w.nodeOf(j.Node); n != nil && w.barred(n, &small) != "" {
+		if n := w.nodeRecord(j.Node); n != nil && w.ineligibleReason(n, &small) != "" {
 			elsewhere = append(elsewhere, text)
 		} else {
 			why = append(why, text)
@@ -252,7 +247,7 @@ func (w World) shortage(s *crdt.Spec, nobody string) string {
 	}
 	why = append(why, elsewhere...)
 	if len(why) == 0 {
-		return nobody + " is there"
+		return nobody + " is available"
 	}
 	const most = 4
 	if len(why) > most {

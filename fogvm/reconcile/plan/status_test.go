@@ -45,7 +45,7 @@ func TestStatus(t *testing.T) {
 		{"all ready", []crdt.Claim{claimOf(1, 0, running, true), claimOf(2, 1, running, true)}, nil, Success, ""},
 		{"a node short", []crdt.Claim{claimOf(1, 0, running, true)}, func(w *World, _ *crdt.Spec) {
 			w.Nodes = w.Nodes[:1]
-		}, Success, "1 of 2 replicas ready: no other node is there"},
+		}, Success, "1 of 2 replicas ready: no other node is available"},
 		{"the others do not fit", []crdt.Claim{claimOf(1, 0, running, true)}, func(w *World, _ *crdt.Spec) {
 			w.Nodes[1].Total.Memory, w.Nodes[2].Labels = 1, map[string]string{AcceptLabel: "keys:"}
 		}, Success, "does not accept this owner's instances"},
@@ -74,11 +74,11 @@ func TestStatus(t *testing.T) {
 		}, Pending, "replica 0 on " + stmt.Key{1}.Short() + " is about to start the new release"},
 		{"the release before fails until the next pack is there", []crdt.Claim{claimOf(1, 0, crdt.ClaimUnhealthy, false), claimOf(2, 1, running, true)}, func(w *World, s *crdt.Spec) {
 			s.Generation = 4
-			w.Claims["web"][0].Reason = fetchesNext + ": 3 of 8 MiB"
+			w.Claims["web"][0].Reason = reasonFetchesNext + ": 3 of 8 MiB"
 		}, Pending, "fetches its next pack: 3 of 8 MiB"},
 		{"the release before failed, and the change is refused", []crdt.Claim{claimOf(1, 0, crdt.ClaimUnhealthy, false), claimOf(2, 1, running, true)}, func(w *World, s *crdt.Spec) {
 			s.Generation = 4
-			w.Claims["web"][0].Reason = refusedChange + "no room"
+			w.Claims["web"][0].Reason = reasonChangeRefused + "no room"
 		}, Failure, "cannot be rolled out: replica 0 on " + stmt.Key{1}.Short() + ": no room"},
 		{"all serve, and one has a full disk", []crdt.Claim{claimOf(1, 0, running, true), claimOf(2, 1, running, true)}, func(w *World, _ *crdt.Spec) {
 			w.Claims["web"][1].Reason = "its disk is full"
@@ -103,7 +103,7 @@ func TestStatus(t *testing.T) {
 	}
 }
 
-// Status and Plan agree: what nobody may run is claimed by nobody.
+// Status and Plan agree: no node claims an instance that no node may run.
 func TestNobodyClaimsWhatMayNotRun(t *testing.T) {
 	for name, change := range map[string]func(w *World, s *crdt.Spec){
 		"operators": func(w *World, _ *crdt.Spec) { w.MayRun = func(*crdt.Spec, stmt.Key) bool { return false } },
@@ -167,16 +167,15 @@ func TestTakeoverBudget(t *testing.T) {
 	}
 	now := 100 * time.Second
 	seen := Plan(Input{Now: 50 * time.Second, Self: stmt.Key{1}, World: w}).Timers
-	seen.Repairs = nil // of packs to hold: what was charged for them ends sooner
+	seen.Repairs = nil // those of spare packs would expire sooner
 	out := Plan(Input{Now: now, Self: stmt.Key{1}, World: w, Timers: seen})
 	if len(out.Claims) != TakeoverBudget || out.Wake != now+time.Minute {
 		t.Errorf("%d takeovers at once, wake after %v", len(out.Claims), out.Wake-now)
 	}
 }
 
-// Admission counts what claims take: memory and disk are promised once, CPUs
-// CPUOvercommit times, and what is free never goes below zero.
-func TestRoom(t *testing.T) {
+// Memory and disk are reserved once, and CPUs CPUOvercommit times. Free capacity is never negative.
+func TestFreeCapacity(t *testing.T) {
 	node := crdt.Node{Total: crdt.Resources{CPUs: 4, Memory: 1 << 30, Disk: 10 << 30}}
 	used := crdt.Resources{CPUs: 2, Memory: 768 << 20, Disk: 9 << 30}
 	for _, tc := range []struct {
@@ -187,9 +186,9 @@ func TestRoom(t *testing.T) {
 		{crdt.Spec{VCPU: 15}, "its CPUs are taken"},
 		{crdt.Spec{VCPU: 1, MemoryBytes: 257 << 20}, "its memory is taken"},
 		{crdt.Spec{VCPU: 1, MemoryBytes: 256 << 20, DiskBytes: 1<<30 + 1}, "its disk is taken"},
-		{crdt.Spec{}, "its memory is taken"}, // nothing said takes the defaults
+		{crdt.Spec{}, "its memory is taken"}, // an empty spec has the default size
 	} {
-		if got := full(&node, used, &tc.spec); got != tc.want {
+		if got := noRoomReason(&node, used, &tc.spec); got != tc.want {
 			t.Errorf("%+v: %q, want %q", tc.spec, got, tc.want)
 		}
 	}
@@ -230,8 +229,8 @@ func TestStrayVMsAreKeptForADay(t *testing.T) {
 	}
 }
 
-// A VM of an instance that was never known here ends at once when its owner has
-// deleted it, and by nobody else's word.
+// A VM of an instance that was never known here ends at once if its owner, and only its owner, has
+// deleted the instance.
 func TestStrayVMsOfDeletedInstances(t *testing.T) {
 	owner, other := stmt.Key{99}, stmt.Key{98}
 	says := func(by stmt.Key, id string) func(stmt.Key, string) bool {
@@ -307,8 +306,8 @@ func TestWantedHolders(t *testing.T) {
 	}
 }
 
-// A claim from before its node restarted, or was out of reach, is not told as if it were true
-// now. Claims of replicas that do not run need no doubt.
+// Status does not trust a running claim from before its node restarted or was unreachable. Other
+// claims are shown as they are.
 func TestStatusOfStaleClaims(t *testing.T) {
 	w, s := world3()
 	w.Claims["web"] = []crdt.Claim{claimOf(1, 0, crdt.ClaimRunning, true), claimOf(2, 1, crdt.ClaimRunning, true)}

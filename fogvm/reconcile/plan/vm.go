@@ -1,6 +1,7 @@
 package plan
 
 import (
+	"cmp"
 	"crypto/sha256"
 	"encoding/base32"
 	"encoding/binary"
@@ -14,12 +15,11 @@ import (
 // VMID is the host-unique name of a replica's VM.
 func VMID(instance string, slot int) string { return instance + "-" + strconv.Itoa(slot) }
 
-var lower = base32.NewEncoding("abcdefghijklmnopqrstuvwxyz234567").WithPadding(base32.NoPadding)
+var lowerBase32 = base32.NewEncoding("abcdefghijklmnopqrstuvwxyz234567").WithPadding(base32.NoPadding)
 
-// Incarnation names the disk of each replica, by a DNS label. It is the name that the
-// owner signed. Another follows from it when a version of form that does not know the
-// name asks for an empty disk. Where no name is signed, the disk belongs to the pack
-// and to the disk's size.
+// Incarnation returns the name of each replica's disk, as a DNS label. Normally this is the name in
+// the spec. If an older form, which does not know that name, asks for an empty disk, a new name is
+// derived from it. If the spec has no name, the name is derived from the pack and the disk size.
 func Incarnation(s *crdt.Spec, pack string) string {
 	name, recreated := s.DiskName()
 	switch {
@@ -34,7 +34,7 @@ func Incarnation(s *crdt.Spec, pack string) string {
 func diskName(format string, args ...any) string {
 	h := sha256.New()
 	fmt.Fprintf(h, format, args...)
-	return lower.EncodeToString(h.Sum(nil)[:10])
+	return lowerBase32.EncodeToString(h.Sum(nil)[:10])
 }
 
 // RestartToken changes when a replica must boot again with its disk.
@@ -48,7 +48,7 @@ func RestartToken(s *crdt.Spec) uint64 {
 	if s.Partition == crdt.PartitionFence {
 		fmt.Fprint(h, "\x00fence")
 	}
-	if name, _ := s.DiskName(); name != "" { // else another pack or size is another disk
+	if name, _ := s.DiskName(); name != "" { // otherwise a new pack or size means a new disk
 		fmt.Fprintf(h, "\x00%s\x00%d", s.Pack, s.DiskBytes)
 	}
 	return binary.BigEndian.Uint64(h.Sum(nil))
@@ -62,53 +62,53 @@ func SettingsToken(s *crdt.Spec) uint64 {
 	return RestartToken(&rest)
 }
 
-// run wants the VM of a claim this node keeps, and says how it does. It reports
-// false when there is no VM, nor room for one: the slot is given up.
-func (p *planner) run(s *crdt.Spec, claims []crdt.Claim, c crdt.Claim) bool {
+// planVM plans the VM of a claim that this node keeps, and updates the claim with the VM's state.
+// It returns false, and so gives up the slot, if there is no VM and no room for one.
+func (p *planner) planVM(s *crdt.Spec, claims []crdt.Claim, c crdt.Claim) bool {
 	id := VMID(c.Instance, c.Slot)
-	vm, there := p.VMs[id]
+	vm, exists := p.VMs[id]
 	p.keep[c.Pack], p.keep[s.Pack] = true, true
 	if s.Phase == crdt.PhaseStopped {
-		p.stop(s, c, vm, there)
+		p.stopVM(s, c, vm, exists)
 		return true
 	}
 	incarnation, restart := Incarnation(s, s.Pack), RestartToken(s)
-	current := there && vm.Incarnation == incarnation && vm.Restart == restart
+	current := exists && vm.Incarnation == incarnation && vm.Restart == restart
 	if s.Partition == crdt.PartitionFence {
-		p.raise(s, claims, &c)
-		if there && vm.Phase != VMStopped {
-			p.ask(s, c)
+		p.raiseGeneration(s, claims, &c)
+		if exists && vm.Phase != VMStopped {
+			p.requestLease(s, c)
 		}
 	}
-	if !current && there && vm.Ready && !p.turn(s, claims, c) {
-		p.fetch(s.Pack, true)
-		p.retain(c, id, vm, "waits for its turn in the rollout")
+	if !current && exists && vm.Ready && !p.isRolloutTurn(s, claims, c) {
+		p.fetchPack(s.Pack, true)
+		p.retainVM(c, vm, reasonAwaitsRollout)
 		return true
 	}
-	if why := p.grow(s, c); why != "" {
+	if why := p.tryReserve(s, c); why != "" {
 		return p.refuseChange(s, c, why)
 	}
 	kept := ""
 	if vm.Incarnation == incarnation {
-		kept = keptSize(s, vm)
+		kept = shrinkRefusal(s, vm)
 	}
-	if kept != "" && !current && shrinksOnly(s, vm) {
+	if kept != "" && !current && onlyDiskShrank(s, vm) {
 		return p.refuseChange(s, c, kept)
 	}
 	if p.Packs[s.Pack].State != Complete && (vm.Incarnation != incarnation || c.Pack != s.Pack) {
-		p.awaitPack(s, c, id, vm, there)
+		p.awaitPack(s, c, vm, exists)
 		return true
 	}
 	if p.Packs[s.Pack].State != Complete {
-		p.fetch(s.Pack, true)
+		p.fetchPack(s.Pack, true)
 	}
 	if p.Secrets[s.ID] != "" && (!current || vm.Phase == VMStopped) {
-		p.awaitSecrets(s, c, id, vm, there)
+		p.awaitSecrets(s, c, vm, exists)
 		return true
 	}
 	before := c
 	c.Pack, c.SpecGeneration = s.Pack, s.Generation
-	if s.Partition == crdt.PartitionFence && p.awaitLease(s, c, id, vm, there) {
+	if s.Partition == crdt.PartitionFence && p.awaitLease(s, c, vm, exists) {
 		return true
 	}
 	p.out.VMs = append(p.out.VMs, VM{
@@ -121,36 +121,36 @@ func (p *planner) run(s *crdt.Spec, claims []crdt.Claim, c crdt.Claim) bool {
 		if l := p.Leases[s.ID]; !vm.Ready && vm.Reason != "" && l.Reason != "" { // it is paused
 			c.Reason += ": " + l.Reason
 		}
-		c.Reason = orElse(orElse(c.Reason, p.Secrets[s.ID]), kept)
+		c.Reason = cmp.Or(c.Reason, p.Secrets[s.ID], kept)
 	case vm.Ready && vm.Incarnation == incarnation && vm.Settings == SettingsToken(s):
-		c = before // it serves while its disks grow, or until it is being stopped
+		c = before // it serves while its disks grow, or until it is stopped
 		p.observeVM(&c, vm)
 	default:
 		c.Phase, c.Reason = crdt.ClaimLaunching, ""
-		awaitMachine(&c, vm)
+		clearVMState(&c, vm)
 	}
 	p.out.Claims = append(p.out.Claims, c)
 	return true
 }
 
-// awaitMachine has a claim say nothing of a machine that has yet to start. The one before it,
-// vm, stays a peer on the mesh until it has stopped: it may take minutes to end, and serves
-// the connections that it has meanwhile. No name leads to it any more.
-func awaitMachine(c *crdt.Claim, vm VMStatus) {
+// clearVMState resets the fields of a claim whose VM has yet to start. The previous VM, vm, stays a
+// peer on the mesh until it has stopped. That may take minutes, during which it serves its open
+// connections. No name resolves to it any more.
+func clearVMState(c *crdt.Claim, vm VMStatus) {
 	c.Ready, c.StartedAt, c.ReadyAt, c.SSHHostKey, c.MeshKey = false, 0, 0, "", ""
 	if vm.Phase != VMStopped && vm.Phase != VMFailed {
 		c.MeshKey = vm.MeshKey
 	}
 }
 
-// turn says whether it is this replica's turn in the rollout of a change: all
-// lower slots that anybody is concerned with serve the spec as it is now. One
-// that fails stops the rollout, and what serves goes on serving. The last one that
-// serves waits for another that is on its way: its owner may have changed it twice.
-func (p *planner) turn(s *crdt.Spec, claims []crdt.Claim, c crdt.Claim) bool {
+// isRolloutTurn reports whether the replica of c may restart for a change. All lower slots that
+// have a claim must serve the current spec. So a replica that fails stops the rollout, and the
+// others keep serving. The last replica that serves also waits for one that is starting, because
+// the owner may have changed the spec twice.
+func (p *planner) isRolloutTurn(s *crdt.Spec, claims []crdt.Claim, c crdt.Claim) bool {
 	serves, coming := false, false
 	for slot := range s.Replicas {
-		best, ok := p.World.shown(s, claims, slot)
+		best, ok := p.World.displayedClaim(s, claims, slot)
 		if !ok || slot == c.Slot {
 			continue
 		}
@@ -163,30 +163,32 @@ func (p *planner) turn(s *crdt.Spec, claims []crdt.Claim, c crdt.Claim) bool {
 	return serves || !coming
 }
 
-// retain leaves a VM as it is.
-func (p *planner) retain(c crdt.Claim, id string, vm VMStatus, reason string) {
-	p.observeVM(&c, vm)
-	c.Reason = reason // how the old one does says nothing of the change
-	p.out.Claims = append(p.out.Claims, c)
-	p.out.VMs = append(p.out.VMs, VM{
-		ID: id, Slot: Slot{c.Instance, c.Slot}, Pack: c.Pack, Run: true, Incarnation: vm.Incarnation,
-		Restart: vm.Restart, Keep: true,
-	})
+// unchangedVM returns the VM of c as it was last defined, running or not.
+func unchangedVM(c crdt.Claim, vm VMStatus, run bool) VM {
+	return VM{
+		ID: VMID(c.Instance, c.Slot), Slot: Slot{c.Instance, c.Slot}, Pack: c.Pack, Run: run,
+		Incarnation: vm.Incarnation, Restart: vm.Restart, Keep: true,
+	}
 }
 
-// fetchesNext begins what a claim says whose VM runs until its next pack is there.
-const fetchesNext = "fetches its next pack"
+// retainVM leaves a VM as it is, and sets the reason of its claim.
+func (p *planner) retainVM(c crdt.Claim, vm VMStatus, reason string) {
+	p.observeVM(&c, vm)
+	c.Reason = reason // the old VM's reason tells nothing about the change
+	p.out.Claims = append(p.out.Claims, c)
+	p.out.VMs = append(p.out.VMs, unchangedVM(c, vm, true))
+}
 
-// awaitPack fetches the pack; a VM of an older one runs on meanwhile.
-func (p *planner) awaitPack(s *crdt.Spec, c crdt.Claim, id string, vm VMStatus, there bool) {
-	p.fetch(s.Pack, true)
+// awaitPack fetches the pack. A VM of an older pack keeps running meanwhile.
+func (p *planner) awaitPack(s *crdt.Spec, c crdt.Claim, vm VMStatus, exists bool) {
+	p.fetchPack(s.Pack, true)
 	pack := p.Packs[s.Pack]
-	if there {
-		reason := fetchesNext
+	if exists {
+		reason := reasonFetchesNext
 		if pack.Reason != "" {
 			reason += ": " + pack.Reason
 		}
-		p.retain(c, id, vm, reason)
+		p.retainVM(c, vm, reason)
 		return
 	}
 	c.Pack, c.SpecGeneration, c.Ready, c.Reason = s.Pack, s.Generation, false, pack.Reason
@@ -198,59 +200,52 @@ func (p *planner) awaitPack(s *crdt.Spec, c crdt.Claim, id string, vm VMStatus, 
 	p.out.Claims = append(p.out.Claims, c)
 }
 
-// awaitSecrets starts nothing while the instance's secrets are not known; a VM
-// that has them runs on meanwhile.
-func (p *planner) awaitSecrets(s *crdt.Spec, c crdt.Claim, id string, vm VMStatus, there bool) {
-	if there && vm.Phase != VMStopped {
-		p.retain(c, id, vm, p.Secrets[s.ID])
+// awaitSecrets starts no VM while secrets of the instance are missing. A running VM keeps running.
+func (p *planner) awaitSecrets(s *crdt.Spec, c crdt.Claim, vm VMStatus, exists bool) {
+	if exists && vm.Phase != VMStopped {
+		p.retainVM(c, vm, p.Secrets[s.ID])
 		return
 	}
-	if there {
-		p.out.VMs = append(p.out.VMs, VM{
-			ID: id, Slot: Slot{c.Instance, c.Slot}, Pack: c.Pack, Incarnation: vm.Incarnation, Restart: vm.Restart, Keep: true,
-		})
+	if exists {
+		p.out.VMs = append(p.out.VMs, unchangedVM(c, vm, false))
 	} else {
 		c.Pack = s.Pack
 	}
 	c.Phase, c.Reason, c.SpecGeneration = crdt.ClaimClaimed, p.Secrets[s.ID], s.Generation
-	awaitMachine(&c, vm)
+	clearVMState(&c, vm)
 	p.out.Claims = append(p.out.Claims, c)
 }
 
-// stop has the VM shut down with its disk kept, or says that it is.
-func (p *planner) stop(s *crdt.Spec, c crdt.Claim, vm VMStatus, there bool) {
+// stopVM shuts the VM down and keeps its disk, or reports in the claim that it is stopped.
+func (p *planner) stopVM(s *crdt.Spec, c crdt.Claim, vm VMStatus, exists bool) {
 	c.Ready, c.Reason, c.ReadyAt, c.Phase = false, "", 0, crdt.ClaimStopped
-	if there {
+	if exists {
 		c.SpecGeneration = s.Generation
-		p.out.VMs = append(p.out.VMs, VM{
-			ID: VMID(c.Instance, c.Slot), Slot: Slot{c.Instance, c.Slot}, Pack: c.Pack, Run: false,
-			Incarnation: vm.Incarnation, Restart: vm.Restart, Keep: true,
-		})
+		p.out.VMs = append(p.out.VMs, unchangedVM(c, vm, false))
 		if vm.Phase != VMStopped {
-			c.Phase, c.Reason = crdt.ClaimRunning, stopping
+			c.Phase, c.Reason = crdt.ClaimRunning, reasonStopping
 		}
 	}
 	p.out.Claims = append(p.out.Claims, c)
 }
 
-// bootLimit is how long a guest may take until its agent answers. Emulated and
-// on a busy machine a minute is usual. Its shim ends such a guest as well; this
-// frees the slot also where the shim hangs.
+// bootLimit is how long a guest's agent may take to answer. A minute is usual under emulation on a
+// busy host. The shim also ends such a guest; this limit frees the slot even if the shim hangs.
 const bootLimit = 10 * time.Minute
 
-// observeVM copies what is known of the VM into its claim.
+// observeVM copies the state of a VM into its claim.
 func (p *planner) observeVM(c *crdt.Claim, vm VMStatus) {
 	c.Ready, c.Reason, c.Accel = vm.Ready, vm.Reason, vm.Accel
 	c.StartedAt, c.ReadyAt = vm.StartedAt, vm.ReadyAt
 	c.SSHHostKey, c.MeshKey = vm.SSHHostKey, vm.MeshKey
 	if vm.Phase == VMLaunching && vm.StartedAt != 0 && !vm.Booted {
 		boot := Boot{VMID(c.Instance, c.Slot), vm.StartedAt}
-		end := first(p.Timers.Boots, p.out.Timers.Boots, boot, p.Now) + bootLimit
+		end := firstSeen(p.Timers.Boots, p.out.Timers.Boots, boot, p.Now) + bootLimit
 		if p.Now >= end {
-			c.Phase, c.Reason = down(vm), orElse(vm.Reason, fmt.Sprintf("the guest did not come up within %v", bootLimit))
+			c.Phase, c.Reason = failurePhase(vm), cmp.Or(vm.Reason, fmt.Sprintf(reasonBootTimeout, bootLimit))
 			return
 		}
-		p.wake(end)
+		p.wakeAt(end)
 	}
 	switch vm.Phase {
 	case VMRunning:
@@ -258,21 +253,21 @@ func (p *planner) observeVM(c *crdt.Claim, vm VMStatus) {
 	case VMUnhealthy:
 		c.Phase = crdt.ClaimUnhealthy
 	case VMFailed:
-		c.Phase = down(vm)
+		c.Phase = failurePhase(vm)
 	default:
 		c.Phase = crdt.ClaimLaunching
 	}
 }
 
-// down is how a claim says that its VM does not come up. Another node takes the slot of
-// one that failed, and begins with an empty disk: so a replica that has data is not given
-// up for it. It stays where its data is, and its node goes on trying.
-func down(vm VMStatus) crdt.ClaimPhase {
-	if vm.keeps() {
+// failurePhase returns the claim phase for a VM that does not come up. Another node takes over a
+// failed slot, with an empty disk. So a replica that has data is only reported as unhealthy: it
+// stays with its data, and its node keeps trying.
+func failurePhase(vm VMStatus) crdt.ClaimPhase {
+	if vm.hasLocalData() {
 		return crdt.ClaimUnhealthy
 	}
 	return crdt.ClaimFailed
 }
 
-// keeps says whether a guest has left something on this node.
-func (vm VMStatus) keeps() bool { return vm.HasData || vm.HasVolumes }
+// hasLocalData reports whether a guest has written data on this node.
+func (vm VMStatus) hasLocalData() bool { return vm.HasData || vm.HasVolumes }

@@ -5,24 +5,23 @@ import (
 	"github.com/formthefog/formation/crdt/stmt"
 )
 
-// VolumesLabel is the node label that says what becomes of volumes: VolumesKept where they
-// stay when another disk is wanted. The spec of an instance with volumes asks for it. So no
-// older version runs one, and leaves its data on a disk that the next release replaces.
+// VolumesLabel is the node label that tells what happens to volumes. With VolumesKept they survive
+// a change of disk. The spec of an instance with volumes requires the label. So no older version
+// runs it and puts its data on a disk that the next release replaces.
 const VolumesLabel = "formd.volumes"
 
 // VolumesKept is the value of VolumesLabel.
 const VolumesKept = "kept"
 
-// Volumes have no copy on another node. So a replica that has volumes stays on
-// its node: it does not move for a better one, nor when the node drains. While the node
-// does not answer, the replica waits for it, and nobody begins with empty volumes. Once
-// the node was taken out of the network, another one does.
+// Volumes have no copy on another node, so a replica with volumes stays on its node. It moves
+// neither to a better node nor in a drain. While its node does not answer, the replica waits, and
+// no node starts it with empty volumes. That happens only once the node is removed from the
+// network.
 
-// hasVolumes says whether an instance has volumes.
 func hasVolumes(s *crdt.Spec) bool { return s.Labels[VolumesLabel] == VolumesKept }
 
-// stays says whether a claim's node has the volumes of the slot.
-func (w World) stays(s *crdt.Spec, c crdt.Claim) bool {
+// isPinnedByVolumes reports whether the node of c has the volumes of the slot.
+func (w World) isPinnedByVolumes(s *crdt.Spec, c crdt.Claim) bool {
 	if !hasVolumes(s) {
 		return false
 	}
@@ -31,12 +30,12 @@ func (w World) stays(s *crdt.Spec, c crdt.Claim) bool {
 	default:
 		return false
 	}
-	n := w.nodeOf(c.Node)
+	n := w.nodeRecord(c.Node)
 	return n != nil && n.Labels[VolumesLabel] == VolumesKept && w.MayRun(s, n.Key) && LabelAccepts(n.Labels[AcceptLabel], s.Owner)
 }
 
-// stranded gives the node that has the volumes of a slot and does not answer.
-func (w World) stranded(s *crdt.Spec, claims []crdt.Claim, slot int) (node stmt.Key, ok bool) {
+// deadVolumeHolder returns the node that has the volumes of a slot, if that node does not answer.
+func (w World) deadVolumeHolder(s *crdt.Spec, claims []crdt.Claim, slot int) (node stmt.Key, ok bool) {
 	if !hasVolumes(s) {
 		return node, false
 	}
@@ -45,7 +44,7 @@ func (w World) stranded(s *crdt.Spec, claims []crdt.Claim, slot int) (node stmt.
 		if c.Slot != slot || c.Generation < generation || c.Phase == crdt.ClaimFailed {
 			continue
 		}
-		node, generation, ok = c.Node, c.Generation, w.dead(c.Node) && w.stays(s, c)
+		node, generation, ok = c.Node, c.Generation, w.isDead(c.Node) && w.isPinnedByVolumes(s, c)
 	}
 	return node, ok
 }

@@ -21,8 +21,8 @@ func withVolumes(nodes, replicas int) *cluster {
 	return c
 }
 
-// Volumes are on one node. While that does not answer, nobody begins with empty
-// ones, and the status says for whom the replica waits.
+// While the node with the volumes does not answer, no node starts with empty ones, and the status
+// names the missing node.
 func TestNobodyTakesOverVolumes(t *testing.T) {
 	c := withVolumes(3, 1)
 	home := c.holder("db", 0)
@@ -52,7 +52,7 @@ func TestNobodyTakesOverVolumes(t *testing.T) {
 
 // A replica with volumes does not move away from them: neither when its node drains, nor
 // when a better node joins, nor when its next release fails.
-func TestVolumesHoldTheirReplica(t *testing.T) {
+func TestReplicaWithVolumesDoesNotMove(t *testing.T) {
 	c := withVolumes(3, 2)
 	c.hysteresis = time.Minute
 	before := c.serving("db")
@@ -79,18 +79,18 @@ func TestVolumesHoldTheirReplica(t *testing.T) {
 	}
 }
 
-// A node that was taken out of the network is waited for no more.
+// A replica no longer waits for a node that was removed from the network.
 func TestForgottenNodeHasNoVolumes(t *testing.T) {
 	c := withVolumes(2, 1)
 	home := c.holder("db", 0)
 	c.kill(home, true)
 	c.run(time.Minute)
 	spec, w := c.specs["db"], c.world(c.node(3-home))
-	if _, waits := w.stranded(&spec, w.Claims["db"], 0); !waits {
+	if _, waits := w.deadVolumeHolder(&spec, w.Claims["db"], 0); !waits {
 		t.Fatal("nobody waits for the dead node")
 	}
 	w.Nodes = slices.DeleteFunc(slices.Clone(w.Nodes), func(n crdt.Node) bool { return n.Key == c.node(home).key })
-	if _, waits := w.stranded(&spec, w.Claims["db"], 0); waits {
+	if _, waits := w.deadVolumeHolder(&spec, w.Claims["db"], 0); waits {
 		t.Error("it is still waited for")
 	}
 }

@@ -1,7 +1,6 @@
 package plan
 
 import (
-	"encoding/hex"
 	"maps"
 	"slices"
 	"strings"
@@ -12,102 +11,56 @@ import (
 	"github.com/formthefog/formation/crdt/stmt"
 )
 
-// AcceptLabel is the node label that says whose instances the node runs, so
-// that the others do not wait for it: "any", or "keys:" and the first 16 hex
-// digits of each owner's key. Without the label a node is taken to accept all.
-const AcceptLabel = "formd.accept"
-
-// MaxAcceptKeys bounds the keys in an AcceptLabel.
-const MaxAcceptKeys = 32
-
-// AcceptLabelOf is the label's value for a list of owners; anybody makes it
-// "any". At most MaxAcceptKeys owners are listed.
-func AcceptLabelOf(anybody bool, owners []stmt.Key) string {
-	if anybody {
-		return "any"
-	}
-	words := make([]string, 0, len(owners))
-	for _, k := range owners[:min(len(owners), MaxAcceptKeys)] {
-		words = append(words, hex.EncodeToString(k[:8]))
-	}
-	slices.Sort(words)
-	return "keys:" + strings.Join(words, ",")
-}
-
-// LabelAccepts says whether a node with this AcceptLabel runs instances of owner. The
-// zero key stands for an owner whom no list names.
-func LabelAccepts(label string, owner stmt.Key) bool {
-	list, ok := strings.CutPrefix(label, "keys:")
-	return !ok || slices.Contains(strings.Split(list, ","), hex.EncodeToString(owner[:8]))
-}
-
-// WritesLabel is the node label by which a node says that its disk is full or broken: its
-// value is WritesNothing then, and else the label is missing. Such a node grants no lease,
-// and is no good voter.
-const WritesLabel = "formd.writes"
-
-// WritesNothing is the value of WritesLabel.
-const WritesNothing = "no"
-
-// Unwritable says whether a node with these labels cannot write its disk.
-func Unwritable(labels map[string]string) bool { return labels[WritesLabel] == WritesNothing }
-
-// CPUOvercommit is how many virtual CPUs in all a node runs per core it offers.
-// Memory and disk are never promised twice.
-const CPUOvercommit = 4
-
-// World is the part of a view that decisions depend on, and what this node's
-// own probes add to it. Its content is only read.
+// World is the part of a view that planning depends on, plus the results of this node's probes.
+// This package never modifies its content.
 type World struct {
-	Instances []crdt.Spec // owners that the network admits, by ID
-	Nodes     []crdt.Node // members, by key
-	// Show names a node to people. nil shows the end of its key.
+	Instances []crdt.Spec // of admitted owners, sorted by ID
+	Nodes     []crdt.Node // members, sorted by key
+	// Show returns a node's name for people. If it is nil, the end of the key is shown.
 	Show func(node stmt.Key) string
-	// Claims by instance, in any order; only claims that count (crdt.View
-	// leaves the others out). Claims on unknown instances are in it too.
+	// Claims are the valid claims by instance, in any order. They include claims on unknown
+	// instances.
 	Claims map[string][]crdt.Claim
-	// Stale says why a claim may no longer be true, as StaleRestarted or StaleReturned; empty: nothing
-	// speaks against it. nil doubts no claim. Only what people are told depends on it; see
-	// Present.
+	// Stale returns StaleRestarted or StaleReturned if a claim may be out of date, and ""
+	// otherwise. nil trusts all claims. It affects only what is displayed; see Present.
 	Stale func(c crdt.Claim) string
-	// Ranks, when not nil, is kept from one decision to the next.
+	// Ranks is an optional cache, to be kept from one plan to the next.
 	Ranks *Ranks
-	// Members is another whenever MayRun answers otherwise.
+	// Members must change whenever the results of MayRun change.
 	Members stmt.ID
-	// MayRun says whether a node is a member on the spec's operators list.
+	// MayRun reports whether node is a member that the spec's operators list allows.
 	MayRun func(s *crdt.Spec, node stmt.Key) bool
-	// Quota bounds what an owner may have. nil bounds nobody.
+	// Quota returns the quota of an owner. nil means no quotas.
 	Quota func(owner stmt.Key) (q stmt.Quota, bounded bool)
-	// Deleted says whether an owner has deleted an instance, by ID, which may be
-	// anybody's. nil knows of no deletion.
+	// Deleted reports whether owner has deleted the instance with this ID. The ID may be that of
+	// another owner's instance. nil means no deletions.
 	Deleted func(owner stmt.Key, instance string) bool
-	// Admitted says whether the network admits an owner. nil admits everybody.
+	// Admitted reports whether the network admits an owner. nil admits all.
 	Admitted func(owner stmt.Key) bool
-	// Device is the name that an owner gives to one of its devices; empty: it is none.
-	// nil names none.
+	// Device returns the name that an owner gave to a device key, or "" if it is not that owner's
+	// device. It may be nil.
 	Device func(owner, key stmt.Key) string
-	// Dead holds the nodes this node has confirmed dead, and since when.
+	// Dead maps the nodes that this node has confirmed dead to the time since which they are.
 	Dead map[stmt.Key]time.Duration
-	// Seen holds the voters that this node has heard of and not confirmed dead,
-	// itself among them.
+	// Seen contains the voters that this node has heard from and not confirmed dead, including
+	// itself.
 	Seen map[stmt.Key]bool
 
-	// Stamped: a Brief is made with what Input.Stamp is of, which costs something.
+	// Stamped makes Briefed also compute the digests that Input.Stamp needs, at some cost.
 	Stamped bool
 
-	used  map[stmt.Key]crdt.Resources // usage, when it is counted already
-	brief *Brief
+	used  map[stmt.Key]crdt.Resources // cache of usageByNode
+	index *Brief
 }
 
-// Counted returns w for many questions: what its claims take is counted once.
-// Instances and Claims must not change afterwards.
+// Counted returns w with its resource usage cached, for repeated queries. Instances and Claims must
+// not change afterwards.
 func (w World) Counted() World {
-	w.used = w.usage()
+	w.used = w.usageByNode()
 	return w
 }
 
-// WorldOf reads a view. self's own claims are included even on instances the
-// view does not know.
+// WorldOf builds a World from a view. It includes the claims of self even on unknown instances.
 func WorldOf(v *crdt.View, self stmt.Key, dead map[stmt.Key]time.Duration) World {
 	w := World{Nodes: v.Nodes(), Show: v.ShowNode, Claims: map[string][]crdt.Claim{}, Members: v.Admissions(), MayRun: v.MayRun, Quota: v.Quota, Deleted: v.Deleted, Admitted: v.OwnerAllowed, Dead: dead}
 	w.Device = func(owner, key stmt.Key) string {
@@ -145,26 +98,23 @@ func (w World) Own(self stmt.Key) []crdt.Claim {
 	return out
 }
 
-// claimedBy lists the instances that a node may have claims on, by ID.
+// claimedBy returns, sorted, the IDs of the instances that k may have claims on.
 func (w World) claimedBy(k stmt.Key) []string {
-	if w.brief == nil {
+	if w.index == nil {
 		return sortedKeys(w.Claims)
 	}
-	out := slices.Clone(w.brief.strays[k])
-	for _, i := range w.brief.by[k] {
+	out := slices.Clone(w.index.strays[k])
+	for _, i := range w.index.relevant[k] {
 		out = append(out, w.Instances[i].ID)
 	}
 	slices.Sort(out)
 	return out
 }
 
-// VMDeleted says whether a VM, by ID, is of an instance that owner has deleted: nobody
-// wants its disks back. Nothing is known of a VM whose owner is not.
-func (w World) VMDeleted(vm string, owner stmt.Key) bool { return w.deleted(vm, owner) }
-
-// deleted says whether a VM is of an instance that the owner it was defined for has
-// deleted. Nobody else's word ends it.
-func (w World) deleted(vm string, owner stmt.Key) bool {
+// VMDeleted reports whether the VM with this ID belongs to an instance that owner has deleted, so
+// that its disks are no longer wanted. owner is the owner that the VM was defined for; no other
+// key's deletion counts. The result is false for the zero owner.
+func (w World) VMDeleted(vm string, owner stmt.Key) bool {
 	if w.Deleted == nil || owner.IsZero() {
 		return false
 	}
@@ -172,90 +122,35 @@ func (w World) deleted(vm string, owner stmt.Key) bool {
 	return w.Deleted(owner, instance)
 }
 
-// show names a node to people.
-func (w World) show(k stmt.Key) string {
+func (w World) nodeName(k stmt.Key) string {
 	if w.Show == nil {
 		return k.Short()
 	}
 	return w.Show(k)
 }
 
-func (w World) dead(k stmt.Key) bool {
+func (w World) isDead(k stmt.Key) bool {
 	_, dead := w.Dead[k]
 	return dead
 }
 
-// usage is what every node's claims take by the specs as they are now. It is only
-// read.
-func (w World) usage() map[stmt.Key]crdt.Resources {
-	switch {
-	case w.used != nil:
-		return w.used
-	case w.brief != nil:
-		return w.brief.used
-	}
-	used := map[stmt.Key]crdt.Resources{}
-	for i := range w.Instances {
-		s := &w.Instances[i]
-		for _, c := range w.Claims[s.ID] {
-			if c.Phase == crdt.ClaimFailed {
-				continue
-			}
-			used[c.Node] = plus(used[c.Node], place.Need(*s))
-		}
-	}
-	return used
-}
-
-// Used is what a node's claims take by the specs as they are now.
-func (w World) Used(node stmt.Key) crdt.Resources { return w.usage()[node] }
-
-// Free is what a node can still admit by the claims in w.
-func (w World) Free(n crdt.Node) crdt.Resources {
-	u := w.usage()[n.Key]
-	return crdt.Resources{
-		CPUs:   max(0, n.Total.CPUs*CPUOvercommit-u.CPUs),
-		Memory: n.Total.Memory - min(u.Memory, n.Total.Memory),
-		Disk:   n.Total.Disk - min(u.Disk, n.Total.Disk),
-	}
-}
-
-// full says why n has no room for one more replica of s beside used; empty when
-// it has. Total capacity is judged by barred.
-func full(n *crdt.Node, used crdt.Resources, s *crdt.Spec) string {
-	return lacks(n, used, place.Need(*s))
-}
-
-// lacks is full of what a replica takes.
-func lacks(n *crdt.Node, used, r crdt.Resources) string {
-	switch {
-	case used.CPUs+r.CPUs > n.Total.CPUs*CPUOvercommit:
-		return "its CPUs are taken"
-	case used.Memory+r.Memory > n.Total.Memory:
-		return "its memory is taken"
-	case used.Disk+r.Disk > n.Total.Disk:
-		return "its disk is taken"
-	}
-	return ""
-}
-
-// candidate is a node as package place sees it, taken for alive and willing.
-func candidate(n *crdt.Node) place.Candidate {
+// toCandidate converts a node for package place, as if it were alive and not draining.
+func toCandidate(n *crdt.Node) place.Candidate {
 	return place.Candidate{
 		Key: n.Key, Operator: n.Operator, Total: n.Total, Labels: n.Labels, Region: n.Region, GPU: n.GPU, Alive: true,
 	}
 }
 
-// barred says why n must not run s whatever it has free; empty when it may.
-// Being dead or draining is not judged here.
-func (w World) barred(n *crdt.Node, s *crdt.Spec) string {
+// ineligibleReason explains why n may not run s, whatever its free capacity. It is empty if n may.
+// It does not check whether n is dead or draining.
+func (w World) ineligibleReason(n *crdt.Node, s *crdt.Spec) string {
 	if !w.MayRun(s, n.Key) {
 		return "not on the operators list"
 	}
 	if !LabelAccepts(n.Labels[AcceptLabel], s.Owner) {
 		return "does not accept this owner's instances"
 	}
-	if ok, why := place.Eligible(*s, candidate(n)); !ok {
+	if ok, why := place.Eligible(*s, toCandidate(n)); !ok {
 		return why
 	}
 	return ""
@@ -268,13 +163,13 @@ func sortedKeys[V any](m map[string]V) []string {
 	return slices.Sorted(maps.Keys(m))
 }
 
-// runnable says whether slots of s are to be filled at all.
-func runnable(s *crdt.Spec) bool {
-	return s.Phase != crdt.PhaseStopped && refusal(s) == "" && place.OutOfBounds(*s) == ""
+// isRunnable reports whether the slots of s should be filled.
+func isRunnable(s *crdt.Spec) bool {
+	return s.Phase != crdt.PhaseStopped && unsupportedReason(s) == "" && place.OutOfBounds(*s) == ""
 }
 
-// refusal says why no node of this version may run s; empty when it may.
-func refusal(s *crdt.Spec) string {
+// unsupportedReason explains why no node of this version may run s. It is empty if they may.
+func unsupportedReason(s *crdt.Spec) string {
 	switch {
 	case len(s.Critical) > 0:
 		return "it needs what this version does not know: " + strings.Join(s.Critical, ", ")

@@ -9,8 +9,8 @@ import (
 	"github.com/formthefog/formation/crdt/stmt"
 )
 
-// fleet is n large nodes that serve an instance of one replica each, k a node,
-// with packs of their own of so many bytes.
+// fleet returns n large nodes. Each serves k instances of one replica, and each instance has its
+// own pack of the given size.
 func fleet(n, k int, bytes int64) *cluster {
 	c := newCluster(n)
 	c.tick, c.bytes = time.Second, map[string]int64{}
@@ -59,8 +59,7 @@ func TestDeathMovesOnlyItsReplicas(t *testing.T) {
 	t.Logf("%d of %d replicas moved", lost, len(before))
 }
 
-// Stopping and starting a node within the takeover delay moves nothing, and no
-// machine boots again.
+// Stopping and starting a node within the takeover delay moves nothing and reboots no VM.
 func TestRestartMovesNothing(t *testing.T) {
 	c := fleet(10, 6, 1<<20)
 	before, log := c.placed(), c.log.Len()
@@ -114,8 +113,8 @@ func TestSwitchRebootStaysWithinTheBudget(t *testing.T) {
 			if most == 0 || most > TakeoverBudget {
 				t.Errorf("a node took %d slots over in a minute, the budget is %d", most, TakeoverBudget)
 			}
-			// What turns out larger than was guessed shows when it has begun.
-			if over := guesses * max(0, bytes-unknownPack); bytesMost > RepairBytes+over {
+			// A pack turns out larger than guessed only after its fetch has started.
+			if over := maxGuesses * max(0, bytes-guessedPackBytes); bytesMost > RepairBytes+over {
 				t.Errorf("a node began to fetch %d MiB in a minute, the budget is %d", bytesMost>>20, int64(RepairBytes>>20))
 			}
 			moved := 0
@@ -139,8 +138,8 @@ func TestSwitchRebootStaysWithinTheBudget(t *testing.T) {
 	}
 }
 
-// The budget of bytes: what is here costs nothing, a known size counts, another
-// is guessed until it is known, and one pack a minute may always begin.
+// A pack that is present costs nothing, a known size is charged, and an unknown size is guessed
+// until it is known. One pack a minute may always start.
 func TestRepairBytes(t *testing.T) {
 	now := 10 * time.Minute
 	for _, tc := range []struct {
@@ -152,7 +151,7 @@ func TestRepairBytes(t *testing.T) {
 		{"small", 1 << 20, Absent, 10},
 		{"half of the budget", RepairBytes / 2, Absent, 2},
 		{"more than the budget", 3 * RepairBytes, Absent, 1},
-		{"not known", 0, Absent, guesses},
+		{"not known", 0, Absent, maxGuesses},
 		{"here", 3 * RepairBytes, Complete, 10},
 		{"on its way", 3 * RepairBytes, Fetching, 10},
 	} {
@@ -174,7 +173,7 @@ func TestRepairBytes(t *testing.T) {
 		}
 		in.World = w
 		in.Timers = Plan(in).Timers
-		in.Timers.Repairs = nil // what it has fetched to hold a copy was long ago
+		in.Timers.Repairs = nil // it fetched its spare copies long ago
 		in.Now = now
 		out := Plan(in)
 		if len(out.Claims) != tc.want {
@@ -182,15 +181,15 @@ func TestRepairBytes(t *testing.T) {
 		}
 		due := now + time.Minute
 		if tc.size == 0 {
-			due = now + guessTime
+			due = now + guessWindow
 		}
 		if tc.want < 10 && out.Wake != due {
 			t.Errorf("%s: wakes %v later, want %v", tc.name, out.Wake-now, due-now)
 		}
 	}
-	// A size that turns out takes the place of the guess.
+	// The real size replaces the guess.
 	in := Input{Now: now, Packs: map[string]PackStatus{"p": {State: Fetching, Bytes: 7}}}
-	in.Timers.Repairs = []Repair{{At: now - time.Second, Pack: "p", Bytes: unknownPack, Guess: true}, {At: now - time.Minute, Slot: true}}
+	in.Timers.Repairs = []Repair{{At: now - time.Second, Pack: "p", Bytes: guessedPackBytes, Guess: true}, {At: now - time.Minute, Slot: true}}
 	if got := Plan(in).Timers.Repairs; len(got) != 1 || got[0].Bytes != 7 || got[0].Guess {
 		t.Errorf("repairs: %+v", got)
 	}

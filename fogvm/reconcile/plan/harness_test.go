@@ -13,10 +13,9 @@ import (
 	"github.com/formthefog/formation/crdt/stmt"
 )
 
-// cluster runs one Plan per node over simulated machines: registers that spread
-// to whoever is reachable, a liveness verdict after detect of silence, packs
-// that take fetchTime and VMs that take bootTime. Everything it does that a
-// reader would want to know goes to the transcript.
+// cluster runs one Plan per node on simulated hosts. Registers spread to all reachable nodes, a
+// node counts as dead after detect of silence, fetches take fetchTime and boots take bootTime.
+// Events of interest go to the transcript.
 type cluster struct {
 	now   time.Duration
 	tick  time.Duration
@@ -31,13 +30,13 @@ type cluster struct {
 	noted map[string]string // last line of each subject, to log changes only
 	did   []string          // decisions of all nodes, in words
 
-	hysteresis time.Duration    // as Input has it
-	ranks      Ranks            // of all nodes
-	quota      *stmt.Quota      // of the owner of everything
-	ownerOut   bool             // that owner is no member any more
-	bytes      map[string]int64 // of packs; others are not known
-	jumps      time.Duration    // how far wall clocks are from the truth, either way
-	booths     map[int]*booth   // of nodes, by ID: leases
+	hysteresis   time.Duration        // as Input has it
+	ranks        Ranks                // of all nodes
+	quota        *stmt.Quota          // of the owner of everything
+	ownerOut     bool                 // that owner is no longer a member
+	bytes        map[string]int64     // of packs; others are not known
+	jumps        time.Duration        // how far wall clocks are from the truth, either way
+	leaseDrivers map[int]*leaseDriver // of nodes, by ID: leases
 }
 
 const (
@@ -64,7 +63,7 @@ type simNode struct {
 	packs    map[string]time.Duration // complete from then on
 	timers   Timers
 	accepted func(stmt.Key) bool
-	volumes  map[string]bool // VMs that have left something in volumes here
+	volumes  map[string]bool // VMs that have written to volumes here
 }
 
 type simVM struct {
@@ -77,7 +76,7 @@ type simVM struct {
 	fenced      bool
 	size        crdt.Resources
 	data        bool      // it was ready once, so there is something on its disk
-	wall        time.Time // what the clock of its host showed then
+	wall        time.Time // the host's wall clock at that time
 }
 
 func newCluster(n int) *cluster {
@@ -99,7 +98,7 @@ func (c *cluster) add(id int) *simNode {
 	return n
 }
 
-// wall is what a node's clock on the wall shows.
+// wall returns a node's wall-clock time.
 func (c *cluster) wall(n *simNode) time.Time {
 	jump := c.jumps
 	if (c.steps+n.id)%2 == 0 {
@@ -134,7 +133,7 @@ func (c *cluster) change(id, what string, f func(*crdt.Spec)) {
 	c.logf("owner: %s %s", id, what)
 }
 
-// sign has a spec known to everybody as the next generation.
+// sign publishes a spec to all nodes as the next generation.
 func (c *cluster) sign(s crdt.Spec) {
 	s.Generation++
 	c.specs[s.ID] = s
@@ -149,7 +148,7 @@ func (c *cluster) remove(id string) {
 	c.logf("owner deletes %s", id)
 }
 
-// kill ends the daemon; vms says whether its machines die with it.
+// kill ends the daemon. If vms is true, its VMs die too.
 func (c *cluster) kill(id int, vms bool) {
 	n := c.node(id)
 	if !n.up {
@@ -210,7 +209,7 @@ func (c *cluster) run(d time.Duration) {
 	}
 }
 
-// spread gives everyone the registers of whom it reaches.
+// spread gives each node the registers of the nodes that it reaches.
 func (c *cluster) spread() {
 	for _, a := range c.nodes {
 		for _, b := range c.nodes {
@@ -315,7 +314,7 @@ func (c *cluster) step(n *simNode) {
 		}
 	}
 	if c.steps%8 == 3 {
-		c.checkBrief(n, in, out)
+		c.checkIndex(n, in, out)
 	}
 	if out.Wake != 0 && out.Wake <= in.Now {
 		c.violate("n%d: wakes at %v, not after %v", n.id, out.Wake, in.Now)
@@ -339,13 +338,13 @@ func (c *cluster) step(n *simNode) {
 	for _, cl := range out.Claims {
 		n.claims[Slot{cl.Instance, cl.Slot}] = cl
 	}
-	c.lease(n, out.Leases)
-	c.note(n)
+	c.stepLeases(n, out.Leases)
+	c.logClaimChanges(n)
 }
 
-// checkBrief holds that what a Brief leaves out decides nothing: of the node itself and
-// of what it would know if it had confirmed others dead.
-func (c *cluster) checkBrief(n *simNode, in Input, out Output) {
+// checkIndex checks that planning with a Brief gives the same result as without, also if the node
+// had confirmed others dead.
+func (c *cluster) checkIndex(n *simNode, in Input, out Output) {
 	again := in
 	again.World = again.World.Briefed(World{})
 	if got := Plan(again); fmt.Sprint(got) != fmt.Sprint(out) {
@@ -392,8 +391,8 @@ func (c *cluster) syncVMs(n *simNode, want []VM) {
 	}
 }
 
-// note logs what changed in a node's claims.
-func (c *cluster) note(n *simNode) {
+// logClaimChanges logs what changed in a node's claims.
+func (c *cluster) logClaimChanges(n *simNode) {
 	now := map[string]string{}
 	for s, cl := range n.claims {
 		line := fmt.Sprintf("%s gen=%d pack=%s", cl.Phase, cl.Generation, cl.Pack)
@@ -428,7 +427,7 @@ func (c *cluster) violate(format string, args ...any) {
 	c.bad = append(c.bad, fmt.Sprintf("%v: ", c.now)+fmt.Sprintf(format, args...))
 }
 
-// check holds what is true at every moment.
+// check checks the invariants that must hold at every moment.
 func (c *cluster) check() {
 	for _, n := range c.nodes {
 		active := map[string]int{}
@@ -475,7 +474,7 @@ func (c *cluster) settled() []string {
 		if s.Phase == crdt.PhaseStopped {
 			continue
 		}
-		s = *active(&s)
+		s = *activeSpec(&s)
 		served := 0
 		for slot := range s.Replicas {
 			if k := len(slots[Slot{id, slot}]); k > 1 {

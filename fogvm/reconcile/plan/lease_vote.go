@@ -9,8 +9,8 @@ import (
 	"github.com/formthefog/formation/crdt/stmt"
 )
 
-// Question is what a holder says when it asks a voter for a lease. Who it is, the
-// connection says; which claim it has, the voter's own state.
+// Question is the message in which a node asks a voter for a lease. The voter learns the sender
+// from the connection, and the sender's claim from its own view.
 type Question struct {
 	Instance      string
 	Set           lease.SetID
@@ -19,17 +19,17 @@ type Question struct {
 	Run           uint64 // see lease.Request
 }
 
-// votes says whether node votes on the lease of s.
-func votes(s *crdt.Spec, node stmt.Key) bool {
+// isLeaseVoter reports whether node votes on the lease of s.
+func isLeaseVoter(s *crdt.Spec, node stmt.Key) bool {
 	return s.Partition == crdt.PartitionFence && slices.Contains(s.Voters, node)
 }
 
-// Ballot judges a question by the state that the voter self holds: what to ask of
-// its lease.Voter, with the highest generation of the claims that count. Empty
-// refusal: it may be asked.
+// Ballot checks a request against the view of the voter self. It returns the request to pass to
+// that node's lease.Voter, and the highest generation of the claims that count. If refusal is not
+// empty, the request must not be passed on.
 func Ballot(v *crdt.View, self, from stmt.Key, q Question) (r lease.Request, known uint64, refusal string) {
 	s, ok := v.Instance(q.Instance)
-	if !ok || !v.OwnerAllowed(s.Owner) || !votes(&s, self) || q.Set != lease.SetOf(s.Term, s.Voters) {
+	if !ok || !v.OwnerAllowed(s.Owner) || !isLeaseVoter(&s, self) || q.Set != lease.SetOf(s.Term, s.Voters) {
 		return r, 0, "it does not vote on this"
 	}
 	generation, claims := uint64(0), false
@@ -51,12 +51,12 @@ func Ballot(v *crdt.View, self, from stmt.Key, q Question) (r lease.Request, kno
 	}, known, ""
 }
 
-// Register shows a voter what it votes on by the view that its node holds, so that
-// the wait of new voters counts from when they were seen. It reports whether there
-// is something new to keep.
+// Register brings a voter up to date with the fenced instances in v, so that a new voter's waiting
+// period starts when its node first sees the instance. It reports whether the voter's state changed
+// and must be saved.
 func Register(v *crdt.View, self stmt.Key, now time.Duration, voter *lease.Voter) (changed bool) {
 	for _, s := range v.Instances() {
-		if votes(&s, self) {
+		if isLeaseVoter(&s, self) {
 			changed = voter.See(now, s.ID, lease.SetOf(s.Term, s.Voters), s.Term) || changed
 		}
 	}

@@ -10,8 +10,8 @@ import (
 	"github.com/formthefog/formation/crdt/stmt"
 )
 
-// Voters that are dead for this node, and those that are no nodes of the network;
-// what is stopped, or counts none, is nobody's trouble.
+// Electorates lists dead voters and voters that are not nodes of the network. It skips instances
+// that are stopped or have no voters.
 func TestElectorates(t *testing.T) {
 	key := func(n ...byte) (out []stmt.Key) {
 		for _, n := range n {
@@ -46,8 +46,8 @@ func TestElectorates(t *testing.T) {
 	}
 }
 
-// Each owner is held to its own bound, and an owner within it, or without one, is
-// not named.
+// Each owner is checked against its own quota. Owners within their quota, or without one, are not
+// listed.
 func TestOverruns(t *testing.T) {
 	quotas := map[stmt.Key]stmt.Quota{{1}: {Replicas: 3}, {2}: {Instances: 1}, {3}: {Replicas: 9}}
 	w := World{

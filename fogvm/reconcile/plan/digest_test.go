@@ -13,8 +13,8 @@ import (
 	"github.com/formthefog/formation/crdt/stmt"
 )
 
-// drift changes one thing of a World, as Views and detectors do.
-func drift(t *rapid.T, w *World) {
+// changeWorld makes one random change to a World, as views and detectors do.
+func changeWorld(t *rapid.T, w *World) {
 	i := rapid.IntRange(0, len(w.Instances)-1).Draw(t, "instance")
 	k := w.Nodes[rapid.IntRange(0, len(w.Nodes)-1).Draw(t, "node")].Key
 	s := &w.Instances[i]
@@ -47,7 +47,7 @@ func drift(t *rapid.T, w *World) {
 		if l := w.Claims[s.ID]; len(l) > 0 {
 			w.Claims[s.ID] = slices.Clone(l[1:])
 		}
-	case 4: // and taken, of an instance that is known or not
+	case 4: // a slot is claimed, of a known or unknown instance
 		id := rapid.SampledFrom([]string{s.ID, "zzz"}).Draw(t, "of")
 		w.Claims[id] = append(slices.Clone(w.Claims[id]), crdt.Claim{Node: k, Instance: id, Generation: 1, Phase: crdt.ClaimRunning, Slot: 1})
 	case 5:
@@ -74,7 +74,7 @@ func drift(t *rapid.T, w *World) {
 		for n := range w.Nodes[:len(w.Nodes)/2] {
 			w.Nodes[n].Total.CPUs, w.Nodes[n].Total.Memory = w.Nodes[n].Total.CPUs/2, w.Nodes[n].Total.Memory/2
 		}
-	case 13: // nothing that ranks it
+	case 13: // a change that does not affect its rank
 		renode(func(n *crdt.Node) {
 			n.Holds, n.Seq, n.Addrs = append(n.Holds, "p1"), n.Seq+1, []string{"/ip4/10.0.0.1"}
 		})
@@ -88,9 +88,9 @@ func drift(t *rapid.T, w *World) {
 	}
 }
 
-// Whatever changes: what a node decides and watches is the same for one Stamp, and that
-// of a Brief made of the one before is the one of a Brief made of nothing.
-func TestOneStampOneDecision(t *testing.T) {
+// After any change, equal digests mean equal plans and equal interest. An updated index has the
+// same digests as a new one.
+func TestEqualDigestsGiveEqualPlans(t *testing.T) {
 	rested := 0
 	rapid.Check(t, func(t *rapid.T) {
 		type decided struct {
@@ -113,7 +113,7 @@ func TestOneStampOneDecision(t *testing.T) {
 		seen := map[asked]decided{}
 		var before World
 		for range rapid.IntRange(1, 12).Draw(t, "changes") {
-			drift(t, &w)
+			changeWorld(t, &w)
 			next, fresh := w.Briefed(before), w.Briefed(World{})
 			for n := range w.Nodes {
 				in := Input{Now: time.Hour, Self: w.Nodes[n].Key, World: next, VMs: vms, Timers: Timers{Tries: map[string]int{"i00004": 2}}}
@@ -144,8 +144,8 @@ func TestOneStampOneDecision(t *testing.T) {
 	}
 }
 
-// What concerns few is no concern of the rest.
-func TestAStampIsOfWhatConcernsTheNode(t *testing.T) {
+// A change that concerns few nodes leaves the digests of the others unchanged.
+func TestDigestIgnoresUnrelatedChanges(t *testing.T) {
 	w := settledFleet(200, 50)
 	w.Stamped = true
 	before := w.Briefed(World{})

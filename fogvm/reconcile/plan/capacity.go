@@ -1,0 +1,173 @@
+package plan
+
+import (
+	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/place"
+	"github.com/formthefog/formation/crdt/stmt"
+)
+
+func addResources(a, b crdt.Resources) crdt.Resources {
+	return crdt.Resources{CPUs: a.CPUs + b.CPUs, Memory: a.Memory + b.Memory, Disk: a.Disk + b.Disk}
+}
+
+// maxResources returns the larger of a and b for each resource.
+func maxResources(a, b crdt.Resources) crdt.Resources {
+	return crdt.Resources{CPUs: max(a.CPUs, b.CPUs), Memory: max(a.Memory, b.Memory), Disk: max(a.Disk, b.Disk)}
+}
+
+// countReservations computes the resources that this node has reserved, by VM ID. It counts each
+// existing VM at its defined size, even one that is being removed, and each claim that has no VM
+// yet. Growth that is not granted yet is not reserved. It does count in ownUsage, as other nodes
+// count it, so that no new replica takes the room first.
+func (p *planner) countReservations() {
+	p.reserved = make(map[string]crdt.Resources, len(p.VMs))
+	needs := make(map[string]crdt.Resources, len(p.VMs))
+	for id, vm := range p.VMs { // any order: entries are independent
+		p.reserved[id] = vm.Size
+	}
+	for i := range p.World.relevantInstances(p.Self) {
+		s := &p.World.Instances[i]
+		for _, c := range p.World.Claims[s.ID] {
+			if c.Node != p.Self {
+				continue
+			}
+			id, need := VMID(c.Instance, c.Slot), place.Need(*s)
+			if c.Phase != crdt.ClaimFailed {
+				needs[id] = need
+			}
+			vm, exists := p.VMs[id]
+			granted := c.Phase != crdt.ClaimFailed && s.Phase != crdt.PhaseStopped && c.SpecGeneration >= s.Generation
+			if granted || exists && vm.Size == (crdt.Resources{}) {
+				p.reserved[id] = maxResources(p.reserved[id], need)
+			}
+		}
+	}
+	var used crdt.Resources
+	for id, part := range p.reserved { // any order: sums
+		p.reservedTotal = addResources(p.reservedTotal, part)
+		used = addResources(used, maxResources(part, needs[id]))
+		delete(needs, id)
+	}
+	for _, need := range needs { // any order: a sum
+		used = addResources(used, need)
+	}
+	p.ownUsage = used
+}
+
+// usedBy returns the resources that a node's claims use. For this node it includes all
+// reservations.
+func (p *planner) usedBy(k stmt.Key) crdt.Resources {
+	if k == p.Self {
+		return p.ownUsage
+	}
+	return p.used[k]
+}
+
+// reserve raises the reservation of a VM to at least need.
+func (p *planner) reserve(id string, need crdt.Resources) {
+	part := p.reserved[id]
+	to := maxResources(part, need)
+	p.reservedTotal.CPUs += to.CPUs - part.CPUs
+	p.reservedTotal.Memory += to.Memory - part.Memory
+	p.reservedTotal.Disk += to.Disk - part.Disk
+	p.reserved[id] = to
+}
+
+// tryReserve reserves what the current spec of a claim needs, or explains why this node has no
+// room. It does not check resources that are reserved already.
+func (p *planner) tryReserve(s *crdt.Spec, c crdt.Claim) string {
+	id, need := VMID(c.Instance, c.Slot), place.Need(*s)
+	if p.self == nil {
+		return ""
+	}
+	part, has := p.reserved[id], p.self.Total
+	switch {
+	case need.CPUs > part.CPUs && p.reservedTotal.CPUs-part.CPUs+need.CPUs > has.CPUs*CPUOvercommit:
+		return reasonNoCPUs
+	case need.Memory > part.Memory && p.reservedTotal.Memory-part.Memory+need.Memory > has.Memory:
+		return reasonNoMemory
+	case need.Disk > part.Disk && p.reservedTotal.Disk-part.Disk+need.Disk > has.Disk:
+		return reasonNoDisk
+	}
+	p.reserve(id, need)
+	return ""
+}
+
+// refuseChange keeps a replica as it was before a change that exceeds the size limits, the owner's
+// quota or this node's capacity. It returns false if there is no replica to keep.
+func (p *planner) refuseChange(s *crdt.Spec, c crdt.Claim, why string) bool {
+	vm, exists := p.VMs[VMID(c.Instance, c.Slot)]
+	switch {
+	case !exists && c.Phase == crdt.ClaimFailed:
+		p.keepFailedClaim(c)
+		return true
+	case !exists:
+		return false
+	case s.Partition == crdt.PartitionFence && !vm.Fenced:
+		p.releaseClaim(c, reasonChangeRefused+why) // its shim would not pause it
+		return false
+	case s.Partition == crdt.PartitionFence:
+		p.requestLease(s, c)
+	}
+	p.keep[c.Pack] = true
+	p.retainVM(c, vm, reasonChangeRefused+why)
+	return true
+}
+
+// CPUOvercommit is how many virtual CPUs a node runs for each core that it offers. Memory and disk
+// are never overcommitted.
+const CPUOvercommit = 4
+
+// usageByNode returns the resources that each node's claims use at the current specs. The caller
+// must not modify the result.
+func (w World) usageByNode() map[stmt.Key]crdt.Resources {
+	switch {
+	case w.used != nil:
+		return w.used
+	case w.index != nil:
+		return w.index.used
+	}
+	used := map[stmt.Key]crdt.Resources{}
+	for i := range w.Instances {
+		s := &w.Instances[i]
+		for _, c := range w.Claims[s.ID] {
+			if c.Phase == crdt.ClaimFailed {
+				continue
+			}
+			used[c.Node] = addResources(used[c.Node], place.Need(*s))
+		}
+	}
+	return used
+}
+
+// Used returns the resources that a node's claims use at the current specs.
+func (w World) Used(node stmt.Key) crdt.Resources { return w.usageByNode()[node] }
+
+// Free returns the resources that a node has left after the claims in w.
+func (w World) Free(n crdt.Node) crdt.Resources {
+	u := w.usageByNode()[n.Key]
+	return crdt.Resources{
+		CPUs:   max(0, n.Total.CPUs*CPUOvercommit-u.CPUs),
+		Memory: n.Total.Memory - min(u.Memory, n.Total.Memory),
+		Disk:   n.Total.Disk - min(u.Disk, n.Total.Disk),
+	}
+}
+
+// noRoomReason explains why n has no room for another replica of s beside used. It is empty if
+// there is room. ineligibleReason checks the node's total capacity.
+func noRoomReason(n *crdt.Node, used crdt.Resources, s *crdt.Spec) string {
+	return shortfallReason(n, used, place.Need(*s))
+}
+
+// shortfallReason is noRoomReason for a replica of size r.
+func shortfallReason(n *crdt.Node, used, r crdt.Resources) string {
+	switch {
+	case used.CPUs+r.CPUs > n.Total.CPUs*CPUOvercommit:
+		return "its CPUs are taken"
+	case used.Memory+r.Memory > n.Total.Memory:
+		return "its memory is taken"
+	case used.Disk+r.Disk > n.Total.Disk:
+		return "its disk is taken"
+	}
+	return ""
+}

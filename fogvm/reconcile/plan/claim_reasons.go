@@ -1,0 +1,37 @@
+package plan
+
+// This file has the texts that Plan writes to Claim.Reason. A claim is a signed statement, so these
+// bytes reach nodes of other versions, and the simulator's hashes depend on them. Reword them only
+// with care. Reasons also quote the errors of VMs, fetches, secrets and leases, and the results of
+// unsupportedReason, tooFewVotersReason, overQuota and shrinkRefusal.
+
+// Code in this and other versions matches on these prefixes. They must never change.
+const (
+	reasonHandsOver     = "hands over to "          // the replica serves until the new holder is ready
+	reasonStopping      = "stopping"                // the VM is shutting down
+	reasonChangeRefused = "the change is refused: " // the replica keeps its old settings
+	reasonFetchesNext   = "fetches its next pack"   // the old VM runs until the pack is complete
+)
+
+// Reasons of claims that the node keeps.
+const (
+	reasonAwaitsLease     = "waits for the lease"
+	reasonAwaitsRollout   = "waits for its turn in the rollout"
+	reasonDraining        = "this node drains: waits for another node to take it"
+	reasonDrainingVolumes = "this node is draining, but the replica stays: its volumes are here"
+	reasonBootTimeout     = "the guest did not come up within %v"
+	reasonNoCPUs          = "its node has not enough CPUs free"
+	reasonNoMemory        = "its node has not enough memory free"
+	reasonNoDisk          = "its node has not enough disk free"
+)
+
+// Reasons of claims that the node gives up.
+const (
+	reasonSurplus      = "surplus: %s runs this replica"
+	reasonMoveFailed   = "not ready on this node; %s keeps running the replica"
+	reasonSecondSlot   = "this node runs another replica of the instance"
+	reasonForbidden    = "this node may not run it any more"
+	reasonScaledDown   = "scaled down"
+	reasonDeleted      = "the instance was deleted"
+	reasonOwnerRemoved = "its owner was taken out of the network"
+)

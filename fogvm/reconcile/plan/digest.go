@@ -1,0 +1,222 @@
+package plan
+
+import (
+	"crypto/sha256"
+	"encoding/binary"
+	"fmt"
+	"maps"
+	"slices"
+	"strings"
+
+	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/stmt"
+)
+
+// Stamp is a digest of everything in a World that one node's plan depends on, except the times in
+// Dead and the voters in Seen. If the digest and the rest of the Input are unchanged, Plan and
+// Interest return the same, so the caller may skip them. A different digest proves nothing. It is
+// the first half of a SHA-256, so no author of a statement can cause a collision.
+type Stamp [16]byte
+
+// sharedDigests are the digests of an index that are equal for all nodes.
+type sharedDigests struct {
+	nodes Stamp              // the nodes, as far as they affect ranking
+	world Stamp              // nodes, members, dead and full nodes, and the instances that concern all
+	owner map[stmt.Key]Stamp // all instances of each owner that has a quota
+}
+
+// Stamp returns the digest of in. known is false without a Brief or World.Stamped. It is also false
+// while a node is draining, because that node's replicas wait for each other across instances.
+func (in *Input) Stamp() (s Stamp, known bool) {
+	b := in.World.index
+	if b == nil || !in.World.Stamped || b.anyDraining {
+		return s, false
+	}
+	t := digestBuffer(b.digests.world[:])
+	for _, i := range b.relevant[in.Self] {
+		b.addInstanceDigest(&t, &in.World, i)
+	}
+	t.endList()
+	for _, i := range b.watched[in.Self] {
+		t.addBytes(b.entries[i].digest[:])
+	}
+	t.endList()
+	for _, id := range b.straysOf(in.Self) {
+		for _, c := range in.World.Claims[id] {
+			if c.Node == in.Self {
+				stray := claimDigest(c)
+				t.addBytes(stray[:])
+			}
+		}
+	}
+	t.endList()
+	for _, id := range sortedKeys(in.VMs) {
+		instance, _, _ := strings.Cut(id, "-")
+		_, lives := b.position[instance]
+		t.addString(id)
+		t.addFlags(lives, in.World.VMDeleted(id, in.VMs[id].Owner))
+	}
+	t.endList()
+	for _, id := range sortedKeys(in.Timers.Tries) {
+		_, lives := b.position[id]
+		t.addString(id)
+		t.addFlags(lives)
+	}
+	return t.sum(), true
+}
+
+// straysOf returns the unknown instances that k has claims on. There are rarely any.
+func (b *Brief) straysOf(k stmt.Key) []string {
+	if len(b.strays) == 0 {
+		return nil
+	}
+	return b.strays[k]
+}
+
+func (b *Brief) addInstanceDigest(t *digestBuffer, w *World, i int) {
+	t.addBytes(b.entries[i].digest[:])
+	if all, bounded := b.digests.owner[w.Instances[i].Owner]; bounded {
+		t.addBytes(all[:])
+	}
+}
+
+// computeDigests fills in b.digests, once the rest of b is complete. If sameNodes is true, it
+// reuses the digest of the nodes from before.
+func (b *Brief) computeDigests(w, before World, sameNodes bool) {
+	if sameNodes {
+		b.digests.nodes = before.index.digests.nodes
+	} else {
+		b.digests.nodes = nodesDigest(w.Nodes)
+	}
+	b.digests.owner = b.ownerDigests(w)
+	t := digestBuffer(b.digests.nodes[:])
+	t.addBytes(w.Members[:])
+	for _, k := range slices.SortedFunc(maps.Keys(w.Dead), stmt.Key.Compare) {
+		t.addBytes(k[:])
+	}
+	t.endList()
+	if len(b.full) > 0 {
+		for _, need := range b.needs {
+			t.addResources(need)
+		}
+		for _, k := range slices.SortedFunc(maps.Keys(b.full), stmt.Key.Compare) {
+			t.addBytes(k[:])
+			t.addString(b.full[k])
+		}
+	}
+	t.endList()
+	for _, i := range b.global {
+		b.addInstanceDigest(&t, &w, i)
+	}
+	b.digests.world = t.sum()
+}
+
+// ownerDigests returns a digest of all instances of each owner that has a quota, since any of them
+// may use up the quota.
+func (b *Brief) ownerDigests(w World) map[stmt.Key]Stamp {
+	if w.Quota == nil {
+		return nil
+	}
+	tags, free := map[stmt.Key]*digestBuffer{}, map[stmt.Key]bool{}
+	for i := range w.Instances {
+		owner := w.Instances[i].Owner
+		if free[owner] {
+			continue
+		}
+		t := tags[owner]
+		if t == nil {
+			quota, bounded := w.Quota(owner)
+			if !bounded {
+				free[owner] = true
+				continue
+			}
+			t = &digestBuffer{}
+			t.addString(fmt.Sprint(quota))
+			tags[owner] = t
+		}
+		t.addBytes(b.entries[i].digest[:])
+	}
+	out := make(map[stmt.Key]Stamp, len(tags))
+	for k, t := range tags { // any order: entries are independent
+		out[k] = t.sum()
+	}
+	return out
+}
+
+// nodesDigest covers the fields that nodesRankAlike compares.
+func nodesDigest(nodes []crdt.Node) Stamp {
+	h := sha256.New()
+	t := make(digestBuffer, 0, 256)
+	for i := range nodes {
+		n := &nodes[i]
+		t = t[:0]
+		t.addBytes(n.Key[:])
+		t.addBytes(n.Operator[:])
+		t.addResources(n.Total)
+		t.addString(n.Region)
+		t.addString(n.GPU)
+		t.addFlags(n.Draining)
+		for _, l := range sortedKeys(n.Labels) {
+			t.addString(l)
+			t.addString(n.Labels[l])
+		}
+		t.endList()
+		h.Write(t)
+	}
+	return Stamp(h.Sum(nil))
+}
+
+func instanceDigest(s *crdt.Spec, claims []crdt.Claim) Stamp {
+	var t digestBuffer
+	t.addCBOR(*s)
+	t.addCBOR(claims)
+	return t.sum()
+}
+
+func claimDigest(c crdt.Claim) Stamp {
+	var t digestBuffer
+	t.addCBOR(c)
+	return t.sum()
+}
+
+// digestBuffer collects the input of a digest. Parts of variable size carry their length.
+type digestBuffer []byte
+
+func (t *digestBuffer) addBytes(fixed []byte) { *t = append(*t, fixed...) }
+
+func (t *digestBuffer) endList() { *t = append(*t, 0xff) }
+
+func (t *digestBuffer) addString(s string) {
+	*t = binary.AppendUvarint(*t, uint64(len(s)))
+	*t = append(*t, s...)
+}
+
+func (t *digestBuffer) addFlags(flags ...bool) {
+	for _, f := range flags {
+		if f {
+			*t = append(*t, 1)
+		} else {
+			*t = append(*t, 0)
+		}
+	}
+}
+
+func (t *digestBuffer) addResources(r crdt.Resources) {
+	*t = binary.AppendVarint(*t, int64(r.CPUs))
+	*t = binary.AppendUvarint(*t, r.Memory)
+	*t = binary.AppendUvarint(*t, r.Disk)
+}
+
+// addCBOR adds the whole of v. Values from a View were decoded from CBOR, so they can be encoded.
+func (t *digestBuffer) addCBOR(v any) {
+	b, err := stmt.Marshal(v)
+	if err != nil {
+		b = fmt.Appendf(nil, "%#v", v)
+	}
+	t.addString(string(b))
+}
+
+func (t *digestBuffer) sum() Stamp {
+	sum := sha256.Sum256(*t)
+	return Stamp(sum[:len(Stamp{})])
+}

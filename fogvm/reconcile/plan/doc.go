@@ -1,0 +1,36 @@
+// Package plan decides which replicas one node runs, which packs it fetches and which claims it
+// publishes. Plan is a pure function of what the node knows: it uses no clock, randomness,
+// goroutine, disk or network.
+//
+// Guarantees, for nodes with equal views:
+//
+//   - They rank every slot alike, and a node claims a slot only in its turn.
+//   - They agree on which of several claims on a slot is the holder's, and the holder never gives
+//     way to a claim that it outranks.
+//   - No node claims two slots of one instance.
+//   - Nothing flaps. Equal inputs give equal outputs, even if time passes, until Output.Wake. A
+//     running replica keeps its slot until the ranking has preferred another node for
+//     Input.Hysteresis. Each move brings the instance closer to its ranking, so moves end.
+//
+// Not guaranteed: that a slot is claimed only once while views differ. Both sides of a partition
+// may run it; the surplus replica stops when they meet.
+//
+// # Why a replica starts, moves or stops
+//
+//	takeover.go         the slot is vacant, or its node died or failed to run it
+//	takeover_budget.go  limits the takeovers of one node
+//	takeback.go         a node returns with the only copy of the data
+//	move.go             the ranking prefers another node
+//	drain.go            the node is draining
+//	own_claim.go        the replica is scaled down, forbidden or surplus
+//	orphan.go           the instance no longer exists
+//	partition.go        the node sees too few voters
+//	fence.go            the replica waits for its lease; see also lease_*.go
+//	quota.go            the owner is over its quota
+//	capacity.go         the node has no room
+//	volumes.go          why a replica with volumes stays where it is
+//	vm.go               the owner changed or stopped the instance
+//
+// The texts for people are in status.go, explain.go, decision.go and claim_reasons.go. The caches
+// in index.go, digest.go and ranks.go only make planning faster.
+package plan

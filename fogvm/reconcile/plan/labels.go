@@ -1,0 +1,62 @@
+package plan
+
+import (
+	"encoding/hex"
+	"slices"
+	"strings"
+
+	"github.com/formthefog/formation/crdt/stmt"
+)
+
+// Nodes that can run packs of container images set ImagesLabel to ImagesRun. Such an instance
+// requires the label, so no older node claims a pack that it cannot read.
+const (
+	ImagesLabel = "formd.images"
+	ImagesRun   = "run"
+)
+
+// Nodes that can run the tasks of form run set TasksLabel to TasksRun. A task's spec requires the
+// label, because an older node would start the pack's entrypoint instead.
+const (
+	TasksLabel = "formd.tasks"
+	TasksRun   = "run"
+)
+
+// AcceptLabel is the node label that lists the owners whose instances the node runs, so that other
+// nodes do not wait for it in vain. The value is "any", or "keys:" and the first 16 hex digits of
+// each owner's key. A node without the label accepts all owners.
+const AcceptLabel = "formd.accept"
+
+// MaxAcceptKeys bounds the keys in an AcceptLabel.
+const MaxAcceptKeys = 32
+
+// AcceptLabelOf returns the value of AcceptLabel for a list of owners, or "any" if anybody is true.
+// It lists at most MaxAcceptKeys owners.
+func AcceptLabelOf(anybody bool, owners []stmt.Key) string {
+	if anybody {
+		return "any"
+	}
+	words := make([]string, 0, len(owners))
+	for _, k := range owners[:min(len(owners), MaxAcceptKeys)] {
+		words = append(words, hex.EncodeToString(k[:8]))
+	}
+	slices.Sort(words)
+	return "keys:" + strings.Join(words, ",")
+}
+
+// LabelAccepts reports whether a node with this AcceptLabel runs instances of owner. The zero key
+// stands for an owner who is on no list.
+func LabelAccepts(label string, owner stmt.Key) bool {
+	list, ok := strings.CutPrefix(label, "keys:")
+	return !ok || slices.Contains(strings.Split(list, ","), hex.EncodeToString(owner[:8]))
+}
+
+// WritesLabel is set to WritesNothing by a node whose disk is full or broken, and is absent
+// otherwise. Such a node grants no leases, so it is a poor voter.
+const WritesLabel = "formd.writes"
+
+// WritesNothing is the value of WritesLabel.
+const WritesNothing = "no"
+
+// Unwritable reports whether a node with these labels cannot write to its disk.
+func Unwritable(labels map[string]string) bool { return labels[WritesLabel] == WritesNothing }

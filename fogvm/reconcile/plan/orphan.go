@@ -1,0 +1,57 @@
+package plan
+
+import (
+	"strings"
+	"time"
+
+	"github.com/formthefog/formation/crdt/stmt"
+)
+
+// planOrphans releases the VMs and claims of instances that no longer exist.
+func (p *planner) planOrphans() {
+	live := p.World.instanceExists()
+	p.oldClaims = p.World.Own(p.Self)
+	for _, c := range p.oldClaims {
+		if !live(c.Instance) {
+			p.releaseClaim(c, p.World.removalReason(c))
+		}
+	}
+	for _, id := range sortedKeys(p.VMs) {
+		if !p.out.Timers.Known[id] && !p.World.VMDeleted(id, p.VMs[id].Owner) {
+			p.planStrayVM(id)
+		}
+	}
+}
+
+// knownVMs returns the VMs whose instance is known, or was known earlier.
+func (t Timers) knownVMs(w World, self stmt.Key, vms map[string]VMStatus) map[string]bool {
+	live, own := w.instanceExists(), map[string]bool{}
+	for _, c := range w.Own(self) {
+		own[c.Instance] = true
+	}
+	out := map[string]bool{}
+	for id := range vms {
+		if instance, _, _ := strings.Cut(id, "-"); live(instance) || own[instance] || t.Known[id] {
+			out[id] = true
+		}
+	}
+	return out
+}
+
+// strayTime is how long a node keeps a VM whose instance it has never known, unless the owner
+// deleted it. Such a node has lost its state, and its peers may restore it. The time starts again
+// when the node restarts.
+const strayTime = 24 * time.Hour
+
+func (p *planner) planStrayVM(id string) {
+	end := firstSeen(p.Timers.Stray, p.out.Timers.Stray, id, p.Now) + strayTime
+	if p.Now >= end {
+		delete(p.out.Timers.Stray, id)
+		return
+	}
+	p.wakeAt(end)
+	vm := p.VMs[id]
+	p.out.VMs = append(p.out.VMs, VM{
+		ID: id, Run: vm.Phase != VMStopped, Incarnation: vm.Incarnation, Restart: vm.Restart, Keep: true,
+	})
+}

@@ -1,0 +1,130 @@
+package plan
+
+import (
+	"cmp"
+	"fmt"
+	"slices"
+
+	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/place"
+)
+
+// planOwnClaim decides about a claim of this node on s, and reports whether the node keeps the
+// slot. kept is true if it already keeps another slot of s.
+func (p *planner) planOwnClaim(s *crdt.Spec, claims []crdt.Claim, c crdt.Claim, kept bool) bool {
+	switch {
+	case kept:
+		p.releaseClaim(c, reasonSecondSlot)
+		return false
+	case unsupportedReason(s) != "":
+		p.releaseClaim(c, unsupportedReason(s))
+		return false
+	case !p.World.MayRun(s, p.Self) || !p.acceptsOwner(s):
+		p.releaseClaim(c, reasonForbidden)
+		return false
+	case c.Slot >= s.Replicas:
+		p.releaseClaim(c, reasonScaledDown)
+		return false
+	}
+	if why := place.OutOfBounds(*s); why != "" && s.Phase != crdt.PhaseStopped {
+		return p.refuseChange(s, c, why)
+	}
+	if over := p.excessOf(s, c.Slot); over.change {
+		return p.refuseChange(s, c, over.why)
+	} else if over.why != "" {
+		p.releaseClaim(c, over.why)
+		return false
+	}
+	if c.Phase == crdt.ClaimDraining {
+		// The claim was released on an earlier view. Judge it again, like any other claim.
+		c.Phase = crdt.ClaimLaunching
+	}
+	if why := p.mustHaltReason(s, c); why != "" {
+		p.haltForMinority(s, c, why)
+		return true
+	}
+	holders := p.World.slotHolders(s, claims, c.Slot)
+	if len(holders) > 0 && holders[0].Node != p.Self {
+		if !p.shouldTakeBack(s, c, holders[0]) {
+			return p.planSurplus(s, c, holders[0])
+		}
+		c.Generation = holders[0].Generation + 1
+		p.recordReason(Decision{Slot: Slot{c.Instance, c.Slot}, Change: TookBack, Other: holders[0].Node, Reason: "this node has the replica's data"})
+	}
+	settleIfServed(s, &c)
+	if c.Phase == crdt.ClaimFailed && !p.VMs[VMID(c.Instance, c.Slot)].hasLocalData() && len(holders) == 0 && p.anotherFailedLater(s, claims, c) {
+		p.keepFailedClaim(c)
+		return true
+	}
+	if p.abandonFailedMove(s, c, holders) {
+		return false
+	}
+	if !p.planVM(s, claims, c) {
+		return false
+	}
+	p.settleWhenDue(s, claims, &p.out.Claims[len(p.out.Claims)-1])
+	if o := &p.out.Claims[len(p.out.Claims)-1]; p.self != nil && p.self.Draining && o.Ready && o.Reason == "" {
+		o.Reason = reasonDraining
+		if p.World.isPinnedByVolumes(s, *o) {
+			o.Reason = reasonDrainingVolumes
+		}
+	}
+	return true
+}
+
+// planSurplus decides about a claim that the holder's claim supersedes. The replica serves until
+// the holder's is ready. It reports whether this node keeps its claim.
+func (p *planner) planSurplus(s *crdt.Spec, c, holder crdt.Claim) bool {
+	if c.Phase == crdt.ClaimFailed && !isOutdatedFailure(s, c) && !holder.Ready {
+		// Keep the failed claim until the slot is served elsewhere. Otherwise nodes that fail alike
+		// would pass the slot around forever.
+		p.keepFailedClaim(c)
+		return true
+	}
+	if vm := p.VMs[VMID(c.Instance, c.Slot)]; vm.Ready && !holder.Ready && s.Phase != crdt.PhaseStopped && !needsOnlyLease(s, holder) {
+		if s.Partition == crdt.PartitionFence {
+			p.requestLease(s, c)
+		}
+		p.observeVM(&c, vm)
+		c.Reason = reasonHandsOver + holder.Node.String()
+		p.out.Claims = append(p.out.Claims, c)
+		p.out.VMs = append(p.out.VMs, unchangedVM(c, vm, true))
+		p.keep[c.Pack] = true
+		return true
+	}
+	p.recordReason(p.supersededDecision(s, c, holder))
+	p.releaseClaim(c, fmt.Sprintf(reasonSurplus, p.World.nodeName(holder.Node)))
+	return false
+}
+
+// anotherFailedLater reports whether another live node failed at the slot after this one. That node
+// then does the retrying.
+func (p *planner) anotherFailedLater(s *crdt.Spec, claims []crdt.Claim, c crdt.Claim) bool {
+	if isOutdatedFailure(s, c) {
+		return false
+	}
+	return slices.ContainsFunc(claims, func(o crdt.Claim) bool {
+		return o.Slot == c.Slot && o.Node != c.Node && o.Phase == crdt.ClaimFailed && !isOutdatedFailure(s, o) && !p.World.isDead(o.Node) &&
+			cmp.Or(cmp.Compare(o.Generation, c.Generation), o.Node.Compare(c.Node)) > 0
+	})
+}
+
+// keepFailedClaim keeps a failed claim without its VM.
+func (p *planner) keepFailedClaim(c crdt.Claim) {
+	c.Ready = false
+	p.out.Claims = append(p.out.Claims, c)
+}
+
+// releaseClaim gives up a claim. The VM is no longer wanted, and the claim stays in phase
+// "draining" until the VM is gone.
+func (p *planner) releaseClaim(c crdt.Claim, reason string) {
+	slot := Slot{c.Instance, c.Slot}
+	if _, recorded := p.reasons[slot]; !recorded {
+		p.recordReason(Decision{Slot: slot, Reason: reason})
+	}
+	if _, exists := p.VMs[VMID(c.Instance, c.Slot)]; !exists {
+		return
+	}
+	c.Phase, c.Ready, c.Reason = crdt.ClaimDraining, false, reason
+	p.out.Claims = append(p.out.Claims, c)
+}

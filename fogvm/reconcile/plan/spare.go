@@ -1,0 +1,108 @@
+package plan
+
+import (
+	"slices"
+
+	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/stmt"
+)
+
+// planSpare keeps a copy of the pack of s on this node, if it is one of the instance's spares.
+func (p *planner) planSpare(s *crdt.Spec, claims []crdt.Claim, runs bool) {
+	if runs || p.self == nil || !p.acceptsOwner(s) || unsupportedReason(s) != "" || p.isWhollyOverQuota(s) {
+		return
+	}
+	for _, k := range p.World.spareNodes(s, claims) {
+		if k == p.Self {
+			p.fetchSparePack(s.Pack)
+			p.out.Spare = append(p.out.Spare, s.ID)
+			if activeSpec(s).Replicas == 1 {
+				p.out.Standby = append(p.out.Standby, s.ID)
+			}
+			return
+		}
+	}
+}
+
+// fetchSparePack keeps a pack on this node. While any node is dead, the fetch counts against the
+// takeover budget, because this node may be replacing the dead one as a spare.
+func (p *planner) fetchSparePack(pack string) {
+	if bytes, _ := p.fetchCost(pack); bytes > 0 && len(p.World.Dead) > 0 {
+		if due := p.repairDue(false, pack); p.Now < due {
+			p.keep[pack] = true
+			p.wakeAt(due)
+			return
+		}
+		p.chargeRepair(false, pack)
+	}
+	p.fetchPack(pack, false)
+}
+
+// Standbys returns the nodes that keep the secrets of an instance without running it. For an
+// instance with one replica, these are its spares; otherwise no node could take over when its host
+// dies. Instances with more replicas have no standbys: the replicas' nodes get the secrets from
+// each other.
+func (w World) Standbys(s *crdt.Spec) []stmt.Key {
+	if activeSpec(s).Replicas != 1 {
+		return nil
+	}
+	return w.spareNodes(s, w.Claims[s.ID])
+}
+
+// spareNodes returns the nodes that keep the pack of s without running it, so that the pack
+// survives the machine that built or shipped it. There are min(replicas, eligible − replicas) of
+// them. They are the next in rank, so the node that takes over has nothing to fetch. Under fence
+// they are the standbys.
+func (w World) spareNodes(s *crdt.Spec, claims []crdt.Claim) []stmt.Key {
+	// Dead and draining nodes count here. Otherwise a spare would drop the pack just when it is
+	// needed.
+	everybody := w.rankedNodes(s, func(*crdt.Node) bool { return true })
+	run, spare := s.Replicas, s.Replicas
+	if s.Partition == crdt.PartitionFence {
+		run, spare = 1, max(s.Replicas-1, 1)
+	}
+	n := len(firstN(everybody, run+spare)) - run
+	if n <= 0 {
+		return nil
+	}
+	var runs, out []stmt.Key
+	for _, c := range claims {
+		if !w.isDead(c.Node) {
+			runs = append(runs, c.Node)
+		}
+	}
+	for i := range w.rankedNodes(s, w.isAvailable) {
+		if k := w.Nodes[i].Key; !slices.Contains(runs, k) {
+			out = append(out, k)
+		}
+		if len(out) == n {
+			break
+		}
+	}
+	return out
+}
+
+// WantedHolders returns how many nodes should have a complete copy of a pack, for all instances
+// that use it.
+func (w World) WantedHolders(pack string) int {
+	nodes := map[stmt.Key]bool{}
+	for i := range w.Instances {
+		s := &w.Instances[i]
+		if s.Pack != pack {
+			continue
+		}
+		for _, c := range w.Claims[s.ID] {
+			if w.holdsSlot(s, c) && c.Slot < activeSpec(s).Replicas {
+				nodes[c.Node] = true
+			}
+		}
+		p := planner{Input: Input{World: w}}
+		if p.isWhollyOverQuota(s) {
+			continue
+		}
+		for _, k := range w.spareNodes(s, w.Claims[s.ID]) {
+			nodes[k] = true
+		}
+	}
+	return len(nodes)
+}
