@@ -8,8 +8,8 @@ import (
 	"github.com/ipfs/go-cid"
 )
 
-// Announcer tells the network which packs are here; *store.Store has this method. A
-// Keeper that has it too is asked to announce what is complete, again and again.
+// Announcer announces to the network that a pack is on this node. *store.Store implements it. If
+// the Keeper implements it too, the Reconciler announces all complete packs periodically.
 type Announcer interface {
 	Announce(ctx context.Context, root cid.Cid) error
 }
@@ -18,22 +18,22 @@ const (
 	// announceEvery is how often a pack is announced. Other nodes forget an
 	// announcement after 48 hours, and when they restart.
 	announceEvery = 12 * time.Hour
-	// announcePause is between two announcements, so that a node with hundreds of packs
+	// announcePause is the pause between two announcements, so that a node with hundreds of packs
 	// does not flood the network when it starts.
 	announcePause = 200 * time.Millisecond
-	// announceRetry is the pause after one that failed, mostly because nobody is
-	// connected yet. The same pack is tried again after announceAgain.
+	// announceRetry is the pause after a failed announcement, usually because no peer is connected
+	// yet. The pack that failed is retried after announceAgain.
 	announceRetry = 10 * time.Second
 	announceAgain = time.Minute
 )
 
-// announce announces all complete packs, each when it is due, until ctx ends.
-func (p *packs) announce(ctx context.Context) {
+// announceLoop announces each complete pack when it is due, until ctx ends.
+func (p *packCache) announceLoop(ctx context.Context) {
 	to, ok := p.keeper.(Announcer)
 	if !ok {
 		return
 	}
-	due := map[string]time.Duration{} // by pack; what is not in it is due at once
+	due := map[string]time.Duration{} // by pack; a missing pack is due at once
 	timer := time.NewTimer(0)
 	defer timer.Stop()
 	for {
@@ -43,7 +43,7 @@ func (p *packs) announce(ctx context.Context) {
 		case <-p.found:
 		case <-timer.C:
 		}
-		next, wait := p.nextAnnounced(due)
+		next, wait := p.nextToAnnounce(due)
 		if next == "" {
 			timer.Reset(wait)
 			continue
@@ -60,16 +60,16 @@ func (p *packs) announce(ctx context.Context) {
 			timer.Reset(announceRetry)
 			continue
 		}
-		// Spread out: packs that were announced together are not due together again.
+		// Add jitter, so that packs do not stay due at the same time.
 		due[next] = p.now() + announceEvery - rand.N(announceEvery/2)
 		timer.Reset(announcePause)
 	}
 }
 
-// nextAnnounced is a pack that is due, those of running instances first; else it says
-// for how long none will be. It forgets packs that are gone.
-func (p *packs) nextAnnounced(due map[string]time.Duration) (string, time.Duration) {
-	held, now, wait := p.holds(), p.now(), time.Hour // the clock may jump ahead when the machine has slept
+// nextToAnnounce returns a pack that is due, preferring those of running instances. If none is due,
+// it returns how long to wait. It also forgets packs that are gone.
+func (p *packCache) nextToAnnounce(due map[string]time.Duration) (string, time.Duration) {
+	held, now, wait := p.completePacks(), p.now(), time.Hour // the clock may jump after a sleep
 	for _, c := range held {
 		at, known := due[c]
 		if !known || at <= now {
@@ -78,7 +78,7 @@ func (p *packs) nextAnnounced(due map[string]time.Duration) (string, time.Durati
 		wait = min(wait, at-now)
 	}
 	for c, at := range due {
-		if at <= now { // it is not held, or it would have been returned
+		if at <= now { // the pack is gone, or it would have been returned
 			delete(due, c)
 		}
 	}

@@ -17,9 +17,9 @@ import (
 	"github.com/formthefog/formation/fogvm/reconcile/plan"
 )
 
-// crier is a shelf that notes when each pack was announced.
-type crier struct {
-	*shelf
+// announceRecorder is a fakeStore that records when each pack was announced.
+type announceRecorder struct {
+	*fakeStore
 	since time.Time
 
 	mu    sync.Mutex
@@ -27,7 +27,7 @@ type crier struct {
 	said  map[string][]time.Duration
 }
 
-func (c *crier) Announce(_ context.Context, root cid.Cid) error {
+func (c *announceRecorder) Announce(_ context.Context, root cid.Cid) error {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	if c.alone {
@@ -37,12 +37,12 @@ func (c *crier) Announce(_ context.Context, root cid.Cid) error {
 	return nil
 }
 
-// Other nodes forget after 48 hours who has a pack. All that are here are announced soon
-// after the start, once somebody is connected, and again long before that.
+// Other nodes forget after 48 hours which node has a pack. So all packs are announced soon after
+// the start, once a peer is connected, and again well within that time.
 func TestPacksAreAnnouncedAgainAndAgain(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		began := time.Now()
-		said := &crier{shelf: newShelf(newLibrary()), since: began, alone: true, said: map[string][]time.Duration{}}
+		said := &announceRecorder{fakeStore: newFakeStore(newLibrary()), since: began, alone: true, said: map[string][]time.Duration{}}
 		for i := range 200 {
 			said.here[cidOf(fmt.Sprint(i)).String()] = true
 		}
@@ -57,10 +57,10 @@ func TestPacksAreAnnouncedAgainAndAgain(t *testing.T) {
 		said.mu.Unlock()
 		time.Sleep(5 * time.Minute)
 		late := cidOf("late").String()
-		said.shelf.mu.Lock()
+		said.fakeStore.mu.Lock()
 		said.here[late] = true
-		said.shelf.mu.Unlock()
-		p.scan(ctx)
+		said.fakeStore.mu.Unlock()
+		p.scanStore(ctx)
 		time.Sleep(7 * 24 * time.Hour)
 		cancel()
 		run.Wait()
@@ -93,10 +93,10 @@ func TestPacksAreAnnouncedAgainAndAgain(t *testing.T) {
 	})
 }
 
-// A register has room for some packs only. The ones that are looked for come first.
-func TestHoldsNamesFirstWhatRuns(t *testing.T) {
+// A node record has room for only some packs. Those that peers look for come first.
+func TestNodeRecordListsNeededPacksFirst(t *testing.T) {
 	now := time.Hour
-	s := newShelf(newLibrary())
+	s := newFakeStore(newLibrary())
 	p := packsOf(s, &now)
 	var all []string
 	for i := range 200 {
@@ -105,14 +105,14 @@ func TestHoldsNamesFirstWhatRuns(t *testing.T) {
 		all = append(all, c)
 	}
 	slices.Sort(all)
-	p.scan(t.Context())
+	p.scanStore(t.Context())
 	runs, elsewhere := []string{all[150], all[199]}, []string{all[120], all[198]}
 	var w plan.World
 	for _, c := range append(slices.Clone(elsewhere), runs...) {
 		w.Instances = append(w.Instances, crdt.Spec{Pack: c})
 	}
-	p.want(nil, runs, w, true)
-	got := p.holds()
+	p.setWanted(nil, runs, w, true)
+	got := p.completePacks()
 	if want := append(slices.Clone(runs), elsewhere...); !slices.Equal(got[:4], want) {
 		t.Errorf("first come %v, want %v", got[:4], want)
 	}

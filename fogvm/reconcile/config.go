@@ -15,7 +15,7 @@ import (
 	"github.com/formthefog/formation/store"
 )
 
-// State is the swarm's state; *crdt.Replica has these methods.
+// State is the shared state of the swarm. *crdt.Replica implements it.
 type State interface {
 	Watch(ctx context.Context) <-chan *crdt.View
 	SetNode(ctx context.Context, n crdt.Node) error
@@ -23,7 +23,7 @@ type State interface {
 	Synced(since time.Duration) <-chan struct{}
 }
 
-// Content is the node's packs; *store.Store has these methods.
+// Content gives access to the node's packs. *store.Store implements it.
 type Content interface {
 	Pack(ctx context.Context, c cid.Cid) (*store.Root, error)
 	Base(ctx context.Context, c cid.Cid) (*store.Base, error)
@@ -31,13 +31,13 @@ type Content interface {
 	List(ctx context.Context) ([]store.Info, error)
 }
 
-// Keeper fetches and collects packs; *store.Store has these methods.
+// Keeper fetches packs and collects unused ones. *store.Store implements it.
 type Keeper interface {
 	Fetch(ctx context.Context, c cid.Cid, o store.FetchOptions) error
 	GC(ctx context.Context, keep func() []cid.Cid) (freed int64, err error)
 }
 
-// VMs is the machine's hypervisor; *fogvm.Manager has these methods.
+// VMs runs the VMs of this host. *fogvm.Manager implements it.
 type VMs interface {
 	Sync(ctx context.Context, desired []fogvm.VM) error
 	List() []fogvm.Status
@@ -45,19 +45,18 @@ type VMs interface {
 	Hold()
 }
 
-// Liveness tells which nodes this node has confirmed dead; *Prober has these
-// methods.
+// Liveness reports which nodes this node has confirmed dead. *Prober implements it.
 type Liveness interface {
 	Dead() map[stmt.Key]time.Duration
 	Changed() <-chan struct{}
 	SetInterest(nodes []stmt.Key)
-	// Sees says whether a node was heard of and is not confirmed dead.
+	// Sees reports whether a node has been heard from and is not confirmed dead.
 	Sees(node stmt.Key) bool
-	// Returned says whether a node has just answered again that was confirmed dead.
+	// Returned reports whether a node that was confirmed dead has just answered again.
 	Returned(node stmt.Key) bool
 }
 
-// Leaser asks for the leases of fenced instances; *Leases has these methods.
+// Leaser acquires the leases of fenced instances. *Leases implements it.
 type Leaser interface {
 	Want(leases []plan.Lease)
 	Status() map[string]plan.LeaseStatus
@@ -71,80 +70,77 @@ func (noLeases) Want([]plan.Lease)                   {}
 func (noLeases) Status() map[string]plan.LeaseStatus { return nil }
 func (noLeases) Changed() <-chan struct{}            { return nil }
 
-// Config of a Reconciler. All fields but the last group are required.
+// Config configures a Reconciler. The fields of the first group are required.
 type Config struct {
 	Self     stmt.Key
 	State    State
-	View     func() *crdt.View // the present one of State
+	View     func() *crdt.View // returns the current view of State
 	Content  Content
 	Keeper   Keeper
 	VMs      VMs
 	Liveness Liveness
-	Dir      string // keeps what must outlive a restart: drain flag, VM definitions
+	Dir      string // stores the drain flag and the VM definitions
 
-	// Leases lets fenced instances run; without it they wait for ever.
+	// Leases lets fenced instances run. Without it they wait forever.
 	Leases Leaser
 
-	// GaveWay is closed when another machine goes on with this node's key: from then on
-	// nothing is decided, and VMs are left as they are. nil: never.
+	// GaveWay is closed when this node yields to a twin, another host with its key. The Reconciler
+	// then stops planning and leaves the VMs as they are. It may be nil.
 	GaveWay <-chan struct{}
 
-	// TakenOut is closed when this node is no member of its network any more: from then
-	// on nothing is decided, and the VMs are shut down; their disks stay. nil: never.
+	// TakenOut is closed when this node is removed from its network. The Reconciler then stops
+	// planning and shuts the VMs down; their disks stay. It may be nil.
 	TakenOut <-chan struct{}
-	// Unserve, if not nil, is called then, before the VMs are shut down: it returns when
-	// nobody is served by them any more, or ctx ends.
+	// Unserve, if not nil, is called after TakenOut is closed and before the VMs are shut down. It
+	// returns when no traffic reaches the VMs any more, or when ctx ends.
 	Unserve func(ctx context.Context)
-	// Barred says whether peers refuse this node and none has ever admitted it: until it
-	// is admitted nothing is decided. nil: no.
+	// Barred reports whether peers refuse this node and none has ever admitted it. The Reconciler
+	// plans nothing while that is so. It may be nil.
 	Barred func() bool
 
-	// Loaded is the state that an earlier run left; nil: none.
+	// Loaded is the state that an earlier run left, or nil.
 	Loaded *crdt.View
 
-	// Node is this node's register as it is published; Addrs, Holds and Draining
-	// are filled in.
+	// Node is the node record to publish. The Reconciler fills in Addrs, Holds and Draining.
 	Node  crdt.Node
 	Addrs func() []string
 
-	// Disk is how much disk the node offers by now, in bytes, in the place of that in
-	// Node.Total. What its replicas were promised is offered all the same, as they have
-	// it. nil: as in Node.
+	// Disk, if not nil, returns the bytes of disk that the node offers now, in place of
+	// Node.Total.Disk. The node never offers less than its replicas have reserved.
 	Disk func() uint64
-	// Writes says whether the disk takes what this node has to write; nil: yes.
+	// Writes reports whether this node can write to its disk. nil means that it can.
 	Writes func() bool
 
-	// Mesh is the public key of the node's own device on the mesh, and the IPv4
-	// address that it claims there; nil leaves both out.
+	// Mesh returns the node's own public key on the mesh, and the IPv4 address that it claims
+	// there. If it is nil, the node record has neither.
 	Mesh func() (key stmt.Key, address netip.Addr)
 
-	// GuestMesh has the guests be peers on it; nil: they are not.
+	// GuestMesh, if not nil, makes the guests peers on the mesh.
 	GuestMesh *GuestMesh
 
-	// Vault has the secrets of instances; without one, what has secrets waits.
+	// Vault provides the secrets of instances. Without it, instances with secrets wait.
 	Vault *Vault
 
-	// Accepts says whose instances may run here; nil accepts everybody. Kick
-	// makes a change of its answer take effect.
+	// Accepts reports whether an owner's instances may run here. nil accepts all owners. Call Kick
+	// when its answer changes.
 	Accepts func(owner stmt.Key) bool
-	// AcceptLabel is the value of plan.AcceptLabel in the register; nil leaves it
-	// out.
+	// AcceptLabel returns the value of plan.AcceptLabel for the node record. nil omits the label.
 	AcceptLabel   func() string
 	TakeoverDelay time.Duration        // 0: plan.DefaultTakeoverDelay
-	Hysteresis    time.Duration        // 0: plan.DefaultHysteresis; below: nothing that runs moves
+	Hysteresis    time.Duration        // 0: plan.DefaultHysteresis; negative: no moves
 	Now           func() time.Duration // since boot; nil: boottime.Now
-	// Woke, if not nil, is called when this machine has slept, before State is asked
-	// to synchronise. It must not block.
+	// Woke, if not nil, is called after the host has slept, before State is asked to synchronise.
+	// It must not block.
 	Woke func()
-	// Decided, if not nil, is told each decision once, when others know the claims that
-	// follow from it. It must not block.
+	// Decided, if not nil, is called once for each decision, after its claims are published. It
+	// must not block.
 	Decided func(plan.Decision, Replica)
-	// CutOff says whether there are other nodes and none is connected; nil: no. It is
-	// for what the log says.
+	// CutOff, if not nil, reports whether other nodes exist and none is connected. It affects only
+	// the log.
 	CutOff func() bool
 	Logger *slog.Logger
 }
 
-// Fetching is how many packs are fetched at once; the store shares the line
-// among them.
+// Fetching is the number of packs that are fetched at once. The store shares the bandwidth among
+// them.
 const Fetching = 2

@@ -10,23 +10,23 @@ import (
 	"github.com/formthefog/formation/fogvm/reconcile/plan"
 )
 
-// Replica is whose replica something happened to.
+// Replica identifies the replica that an event is about.
 type Replica struct {
 	Instance string // its ID
 	Slot     int
-	Name     string   // of the instance; empty: not known
-	Owner    stmt.Key // zero: not known
+	Name     string   // of the instance; empty if unknown
+	Owner    stmt.Key // zero if unknown
 }
 
-// ReplicaOf says whose replica a VM is, by the VM's ID. It knows the VMs as they were
-// last defined, those of deleted instances too.
+// ReplicaOf identifies the replica of a VM by the VM's ID. It uses the VM's last definition, so it
+// also works for deleted instances.
 func (r *Reconciler) ReplicaOf(vm string) Replica {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	instance, slot, _ := strings.Cut(vm, "-")
 	d := r.applied[vm]
 	out := Replica{Instance: instance, Name: d.Guest.Hostname, Owner: d.Owner}
-	out.Slot, _ = strconv.Atoi(slot) // zero where the ID is not from package plan
+	out.Slot, _ = strconv.Atoi(slot) // zero if the ID is not from package plan
 	all := r.world.Instances         // by ID
 	if i, ok := slices.BinarySearchFunc(all, instance, func(s crdt.Spec, id string) int { return strings.Compare(s.ID, id) }); ok {
 		out.Name, out.Owner = all[i].Name, all[i].Owner
@@ -34,9 +34,9 @@ func (r *Reconciler) ReplicaOf(vm string) Replica {
 	return out
 }
 
-// tell tells decisions that are news: until the next view is there, the same ones are
-// made again.
-func (r *Reconciler) tell(decisions []plan.Decision) {
+// reportDecisions passes new decisions to Config.Decided. Plan repeats a decision until the next
+// view arrives.
+func (r *Reconciler) reportDecisions(decisions []plan.Decision) {
 	before := r.decided
 	r.decided = decisions
 	if r.cfg.Decided == nil {

@@ -9,18 +9,18 @@ import (
 	"github.com/formthefog/formation/fogvm/reconcile/plan"
 )
 
-// A decision is made again until the view has its claims, and told once, with the name
-// of its instance, even when that was deleted.
-func TestDecisionsAreToldOnce(t *testing.T) {
+// Plan repeats a decision until the view has its claims. It is reported once, with the name of its
+// instance, even if that was deleted.
+func TestDecisionsAreReportedOnce(t *testing.T) {
 	var told []Replica
 	owner := stmt.Key{7}
 	r := &Reconciler{
 		cfg:     Config{Decided: func(_ plan.Decision, of Replica) { told = append(told, of) }},
-		applied: map[string]definition{"i-1": {VM: fogvm.VM{Guest: guest.Config{Hostname: "web"}}, Owner: owner}},
+		applied: map[string]vmDefinition{"i-1": {VM: fogvm.VM{Guest: guest.Config{Hostname: "web"}}, Owner: owner}},
 	}
 	d := plan.Decision{Slot: plan.Slot{Instance: "i", Slot: 1}, Change: plan.Stopped}
 	for _, decisions := range [][]plan.Decision{{d}, {d}, nil, {d}} {
-		r.tell(decisions)
+		r.reportDecisions(decisions)
 	}
 	if want := (Replica{Instance: "i", Slot: 1, Name: "web", Owner: owner}); len(told) != 2 || told[0] != want {
 		t.Errorf("told %+v, want %+v twice", told, want)

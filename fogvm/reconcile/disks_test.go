@@ -16,8 +16,8 @@ import (
 	"github.com/formthefog/formation/store"
 )
 
-// A disk that is set aside fits the files of its pack alone: both are kept, until the
-// owner deletes the instance.
+// A disk that is set aside fits only the files of its pack. Both are kept until the owner deletes
+// the instance.
 func TestPackOfADiskIsKept(t *testing.T) {
 	h, l := newHub(), newLibrary()
 	one, two := l.add("one", store.RunConfig{}), l.add("two", store.RunConfig{})
@@ -37,9 +37,9 @@ func TestPackOfADiskIsKept(t *testing.T) {
 	o.waitReady(m, 1)
 	holds := func(want ...string) {
 		t.Helper()
-		m.rec.packs.collect(context.Background())
+		m.rec.packs.collectGarbage(context.Background())
 		slices.Sort(want)
-		if got := slices.Sorted(slices.Values(m.rec.packs.holds())); !slices.Equal(got, want) {
+		if got := slices.Sorted(slices.Values(m.rec.packs.completePacks())); !slices.Equal(got, want) {
 			t.Errorf("it holds %v, want %v", got, want)
 		}
 	}
@@ -58,9 +58,8 @@ func TestPackOfADiskIsKept(t *testing.T) {
 	holds()
 }
 
-// A host reboots, and takes longer than others wait. Another node runs the replica
-// meanwhile, with an empty disk. The host takes it back, with what was written before, and
-// the other's disk is set aside.
+// A host's reboot takes longer than the takeover delay, so another node runs the replica with an
+// empty disk. The host takes the replica back with its data, and the other disk is set aside.
 func TestRebootedHostTakesItsReplicaBack(t *testing.T) {
 	h, l := newHub(), newLibrary()
 	p := l.add("one", store.RunConfig{})

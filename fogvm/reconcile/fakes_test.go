@@ -19,6 +19,7 @@ import (
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/fogvm"
+	"github.com/formthefog/formation/internal/testwait"
 	"github.com/formthefog/formation/store"
 )
 
@@ -35,7 +36,7 @@ type endpoint struct {
 	id  peer.ID
 
 	cut      bool // guarded by hub.mu
-	mute     bool // guarded by hub.mu: its connections stand, and carry nothing
+	mute     bool // guarded by hub.mu: connections stay open but carry nothing
 	handlers map[string]func(context.Context, peer.ID, net.Conn)
 	topics   map[string]func(context.Context, peer.ID, []byte) bool
 	open     map[net.Conn]bool
@@ -55,7 +56,7 @@ func (h *hub) join(k stmt.Key) *endpoint {
 	return e
 }
 
-// setCut takes the node off the network, its open streams included, or back.
+// setCut takes the node off the network and closes its streams, or reconnects it.
 func (e *endpoint) setCut(cut bool) {
 	e.hub.mu.Lock()
 	defer e.hub.mu.Unlock()
@@ -66,7 +67,7 @@ func (e *endpoint) setCut(cut bool) {
 	clear(e.open)
 }
 
-// setMute has the node's connections carry nothing, or go on.
+// setMute makes the node's connections drop everything, or work again.
 func (e *endpoint) setMute(mute bool) {
 	e.setCut(false) // its streams end
 	e.hub.mu.Lock()
@@ -137,21 +138,20 @@ type gate struct {
 	err    error
 	writes int // of claims
 	late   bool
-	behind int // after new claims, the views come so many writes of claims later
+	behind int // views are delayed by this many writes of claims
 	said   [][]crdt.Claim
 	free   chan struct{} // closed and renewed at each write; nil: nobody waits
 }
 
-// hold has views come late from now on: each after n writes of claims that follow the
-// ones it has.
-func (g *gate) hold(n int) {
+// delayViews delays each later view until n more writes of claims have happened.
+func (g *gate) delayViews(n int) {
 	g.mu.Lock()
 	defer g.mu.Unlock()
 	g.behind, g.said, g.free = n, nil, make(chan struct{})
 }
 
-// await returns when a view may come that was there at the present write.
-func (g *gate) await(ctx context.Context) {
+// awaitRelease returns when a view of the current write may be delivered.
+func (g *gate) awaitRelease(ctx context.Context) {
 	g.mu.Lock()
 	until := g.writes + g.behind
 	for g.free != nil && g.writes < until && ctx.Err() == nil {
@@ -166,8 +166,7 @@ func (g *gate) await(ctx context.Context) {
 	g.mu.Unlock()
 }
 
-// Watch gives the first view alone where the gate is late: no later one has come yet
-// when something else happens.
+// Watch delivers only the first view if the gate is late, as if later ones had not arrived yet.
 func (g *gate) Watch(ctx context.Context) <-chan *crdt.View {
 	views := g.State.Watch(ctx)
 	if !g.late {
@@ -175,7 +174,7 @@ func (g *gate) Watch(ctx context.Context) <-chan *crdt.View {
 		go func() {
 			defer close(out)
 			for v := range views {
-				g.await(ctx)
+				g.awaitRelease(ctx)
 				select {
 				case out <- v:
 				case <-ctx.Done():
@@ -224,7 +223,7 @@ func (g *gate) SetClaims(ctx context.Context, claims []crdt.Claim) error {
 	return err
 }
 
-// counters count what a reconciler does with its machine's other parts.
+// counters count a reconciler's calls to the other parts of its node.
 type counters struct {
 	VMs
 	Liveness
@@ -257,14 +256,14 @@ func (c countedVMs) Aside() []fogvm.AsideDisk      { return c.VMs.(*fogvm.Manage
 func (c countedVMs) Changed() <-chan struct{}      { return c.VMs.Changed() }
 func (c countedLiveness) Changed() <-chan struct{} { return c.Liveness.Changed() }
 
-// library is the packs there are; shelf is one node's part of it.
+// library has all packs of a test. A fakeStore has one node's part of them.
 type library struct {
 	mu    sync.Mutex
 	roots map[string]*store.Root
 	fail  map[string]error // fetches of these packs fail
 }
 
-type shelf struct {
+type fakeStore struct {
 	lib *library
 
 	mu      sync.Mutex
@@ -306,11 +305,11 @@ func (l *library) setFail(c string, err error) {
 	l.fail[c] = err
 }
 
-func newShelf(l *library) *shelf {
-	return &shelf{lib: l, here: map[string]bool{}, pinned: map[string]bool{}}
+func newFakeStore(l *library) *fakeStore {
+	return &fakeStore{lib: l, here: map[string]bool{}, pinned: map[string]bool{}}
 }
 
-func (s *shelf) Pack(_ context.Context, c cid.Cid) (*store.Root, error) {
+func (s *fakeStore) Pack(_ context.Context, c cid.Cid) (*store.Root, error) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if !s.here[c.String()] {
@@ -321,13 +320,13 @@ func (s *shelf) Pack(_ context.Context, c cid.Cid) (*store.Root, error) {
 	return s.lib.roots[c.String()], nil
 }
 
-func (s *shelf) Base(context.Context, cid.Cid) (*store.Base, error) {
+func (s *fakeStore) Base(context.Context, cid.Cid) (*store.Base, error) {
 	return &store.Base{Kernel: entry("kernel"), Initrd: entry("initrd"), Modules: entry("modules"), Rootfs: entry("rootfs")}, nil
 }
 
-func (s *shelf) Path(e store.Entry) (string, error) { return "/store/" + e.Kind, nil }
+func (s *fakeStore) Path(e store.Entry) (string, error) { return "/store/" + e.Kind, nil }
 
-func (s *shelf) List(context.Context) ([]store.Info, error) {
+func (s *fakeStore) List(context.Context) ([]store.Info, error) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	var out []store.Info
@@ -341,7 +340,7 @@ func (s *shelf) List(context.Context) ([]store.Info, error) {
 	return out, nil
 }
 
-func (s *shelf) Fetch(_ context.Context, c cid.Cid, o store.FetchOptions) error {
+func (s *fakeStore) Fetch(_ context.Context, c cid.Cid, o store.FetchOptions) error {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	s.fetches++
@@ -365,13 +364,13 @@ func (s *shelf) Fetch(_ context.Context, c cid.Cid, o store.FetchOptions) error 
 }
 
 // drop loses a pack.
-func (s *shelf) drop(c string) {
+func (s *fakeStore) drop(c string) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	delete(s.here, c)
 }
 
-func (s *shelf) GC(_ context.Context, keep func() []cid.Cid) (int64, error) {
+func (s *fakeStore) GC(_ context.Context, keep func() []cid.Cid) (int64, error) {
 	kept := keep()
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -384,23 +383,12 @@ func (s *shelf) GC(_ context.Context, keep func() []cid.Cid) (int64, error) {
 	return 0, nil
 }
 
-// within polls until check says nil.
+// within polls until check returns nil.
 func within(t *testing.T, d time.Duration, what string, check func() error) {
 	t.Helper()
-	// Stalled by what else runs here, a node takes itself for one that slept, and
-	// for half a minute may decide nothing.
-	d += 40 * time.Second
-	deadline := time.Now().Add(d)
-	for {
-		err := check()
-		if err == nil {
-			return
-		}
-		if time.Now().After(deadline) {
-			t.Fatalf("%s: not within %v: %v", what, d, err)
-		}
-		time.Sleep(10 * time.Millisecond)
-	}
+	// A node that is stalled by other load concludes that it slept, and may then plan nothing for
+	// half a minute.
+	testwait.UntilNil(t, d+40*time.Second, what, check)
 }
 
 func keyOf(n byte) ed25519.PrivateKey {

@@ -14,8 +14,7 @@ import (
 	"github.com/formthefog/formation/store"
 )
 
-// breakVotes keeps the machine from writing its votes, as a full disk does; the result
-// ends that.
+// breakVotes keeps the node from writing its votes, as a full disk does. mend undoes that.
 func (m *machine) breakVotes() (mend func()) {
 	m.t.Helper()
 	dir := filepath.Join(m.dir, "leases")
@@ -31,8 +30,8 @@ func (m *machine) breakVotes() (mend func()) {
 	}
 }
 
-// Voters that cannot write their votes say so to all nodes, and the claim of the replica
-// that pauses for it names them. With their disks it goes on.
+// Voters that cannot write their votes publish that, and the claim of the paused replica names
+// them. The replica resumes when their disks work again.
 func TestVotersThatCannotWriteAreNamed(t *testing.T) {
 	f := newFence(t)
 	holder := f.serves("the replica runs", nil)
@@ -73,8 +72,8 @@ func TestVotersThatCannotWriteAreNamed(t *testing.T) {
 	})
 }
 
-// A node whose disk fills up offers no more than its replicas have. They stay, and no
-// other comes before there is room again.
+// A node whose disk fills up offers only what its replicas have. They stay, and no other replica
+// arrives until there is room.
 func TestAFullDiskTakesNoReplica(t *testing.T) {
 	h, l := newHub(), newLibrary()
 	p := l.add("one", store.RunConfig{})

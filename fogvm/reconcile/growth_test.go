@@ -13,8 +13,8 @@ import (
 	"github.com/formthefog/formation/store"
 )
 
-// A replica stays as it is while its machine has no room for what its owner asks
-// for, and grows when it has; what it grew to counts.
+// A replica keeps its size while its node has no room for a larger one, and grows when there is
+// room. The new size then counts.
 func TestGrowthWaitsForRoom(t *testing.T) {
 	h, l := newHub(), newLibrary()
 	p := l.add("one", store.RunConfig{})

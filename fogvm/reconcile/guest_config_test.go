@@ -12,7 +12,7 @@ import (
 	"github.com/formthefog/formation/store/run"
 )
 
-// While volumes are awaited, nothing of the pack runs that could begin anew in them.
+// While volumes are being restored, no program of the pack runs that could initialise them.
 func TestNothingRunsWhileVolumesAreAwaited(t *testing.T) {
 	spec := &crdt.Spec{ID: "id", Name: "db", Env: map[string]string{guest.VolumesVariable: guest.VolumesAwaited, guest.VolumesCommand: "form restore 'my db'"}}
 	root := &store.Root{Run: store.RunConfig{Entrypoint: []string{"postgres"}, Init: guest.InitSystemd}}
@@ -30,8 +30,8 @@ func TestNothingRunsWhileVolumesAreAwaited(t *testing.T) {
 	}
 }
 
-// What a pack says arrives in the guest. A new field of either must be handed on, or
-// stand here with the reason why not.
+// Every setting of a pack reaches the guest. A new field must be passed on, or be listed here with
+// a reason.
 func TestPackArrivesInTheGuest(t *testing.T) {
 	spec := &crdt.Spec{ID: "id", Name: "shop", SSHKeys: []string{"ssh-ed25519 OWNER"}}
 	convert := func(c store.RunConfig) guest.Config { return guestConfig(spec, &store.Root{Name: "web", Run: c}, 1) }

@@ -16,84 +16,84 @@ import (
 	"github.com/formthefog/formation/fogvm"
 	"github.com/formthefog/formation/fogvm/boottime"
 	"github.com/formthefog/formation/fogvm/reconcile/plan"
+	"github.com/formthefog/formation/internal/wakeup"
 	"github.com/formthefog/formation/p2p/panics"
 )
 
-// FencedVMs are the machines that leases let run; *fogvm.Manager has these
-// methods.
+// FencedVMs controls the VMs that run under leases. *fogvm.Manager implements it.
 type FencedVMs interface {
 	RunUntil(ctx context.Context, id string, until time.Duration) error
 	Pause(ctx context.Context, id string) error
 	List() []fogvm.Status
 }
 
-// LeasesConfig of Leases. The first group is required.
+// LeasesConfig configures Leases. The fields of the first group are required.
 type LeasesConfig struct {
 	Self    stmt.Key
 	Streams Streams
 	View    func() *crdt.View
 	VMs     FencedVMs
-	Dir     string // keeps the votes
-	// Ready says whether the state counts: a voter that does not know that it
-	// knows the voters of today grants nothing.
+	Dir     string // stores the votes
+	// Ready reports whether the state is synchronised. Until then the node grants no lease, because
+	// it may not know the current voters.
 	Ready func() bool
 
-	// Run is MachineRun's, by which voters tell this machine from another with the
-	// same key; 0 does not say.
+	// Run is the result of MachineRun, by which voters tell this host from a twin. It is 0 if
+	// unknown.
 	Run uint64
-	// GaveWay is closed when another machine goes on with this node's key: then no
-	// lease is asked for or renewed, and fenced VMs pause. nil: never.
+	// GaveWay is closed when this node yields to a twin, another host with its key. No lease is
+	// requested or renewed after that, and fenced VMs pause. It may be nil.
 	GaveWay <-chan struct{}
 	Times   lease.Times          // zero: lease.DefaultTimes
-	Boot    string               // names this boot; "": the kernel's
+	Boot    string               // the boot ID; "": the kernel's
 	Now     func() time.Duration // since boot; nil: boottime.Now
 	Logger  *slog.Logger
 }
 
-// Leases votes on the leases of fenced instances, and holds those that this node
-// runs: it asks for what it is told to want, renews, and tells the VMs until when
-// they may run. Its methods are safe for concurrent use.
+// Leases votes on the leases of fenced instances, and holds the leases of those that this node
+// runs. It requests and renews the wanted leases, and tells each VM until when it may run. Its
+// methods are safe for concurrent use.
 type Leases struct {
-	cfg     LeasesConfig
-	log     *slog.Logger
-	changed chan struct{}
-	kick    chan struct{}
-	asking  chan struct{} // one token per question in progress
-	serve   chan struct{} // one token per question of others
+	cfg          LeasesConfig
+	log          *slog.Logger
+	changed      chan struct{}
+	kick         chan struct{}
+	requestSlots chan struct{} // one token per outgoing request
+	serveSlots   chan struct{} // one token per incoming request
 
-	mu     sync.Mutex
-	voter  *lease.Voter
-	seen   *crdt.View // the view that the voter knows
-	tenant *plan.Tenant
-	shown  map[string]plan.LeaseStatus
-	given  uint64 // requests of nodes, this one's too, that were granted
-	denied uint64
-	unkept error         // why the disk did not take the votes last; nil: it did
-	wrote  time.Duration // when it was asked last
+	mu       sync.Mutex
+	voter    *lease.Voter
+	seen     *crdt.View // the view that the voter has processed
+	manager  *plan.Tenant
+	logged   map[string]plan.LeaseStatus
+	granted  uint64 // requests granted, including this node's own
+	denied   uint64
+	writeErr error         // of the last write of the votes
+	wroteAt  time.Duration // time of the last attempt to write
 }
 
-// LeaseStats are figures of Leases; the counts are since its start.
+// LeaseStats are the metrics of Leases. Counters start when it is created.
 type LeaseStats struct {
 	Held            int    // leases that this node holds
-	Paused          int    // VMs here that no lease lets run
+	Paused          int    // VMs here that wait for a lease
 	Granted, Denied uint64 // as a voter
-	RenewalsFailed  uint64 // rounds of questions without a majority
+	RenewalsFailed  uint64 // rounds of requests without a majority
 }
 
-// Timing and bounds of leases.
+// Timing and limits of leases.
 const (
-	leaseTick   = 250 * time.Millisecond
-	leaseAsks   = 64 // questions at once
-	leaseServes = 64 // of others
-	pushTimeout = 2 * time.Second
+	leaseTick        = 250 * time.Millisecond
+	maxLeaseRequests = 64 // concurrent outgoing requests
+	maxServedVotes   = 64 // concurrent incoming requests
+	extendTimeout    = 2 * time.Second
 
-	// The votes are written again so long after the disk refused them, and after
-	// they were written last, so that a node notices a full disk before it is asked.
-	rewriteAfter = 2 * time.Second
-	proveAfter   = 20 * time.Second
+	// The votes are written again rewriteAfter a failed write, and checkDiskAfter a successful one.
+	// So a node notices a full disk before it is asked to vote.
+	rewriteAfter   = 2 * time.Second
+	checkDiskAfter = 20 * time.Second
 )
 
-// NewLeases reads the votes that an earlier run gave; Run starts it.
+// NewLeases loads the votes of an earlier run. Call Run to start it.
 func NewLeases(cfg LeasesConfig) (*Leases, error) {
 	if cfg.Logger == nil {
 		cfg.Logger = slog.New(slog.DiscardHandler)
@@ -112,87 +112,79 @@ func NewLeases(cfg LeasesConfig) (*Leases, error) {
 	}
 	l := &Leases{
 		cfg: cfg, log: cfg.Logger, changed: make(chan struct{}, 1), kick: make(chan struct{}, 1),
-		asking: make(chan struct{}, leaseAsks), serve: make(chan struct{}, leaseServes),
-		tenant: plan.NewTenant(cfg.Times, cfg.Self), shown: map[string]plan.LeaseStatus{},
+		requestSlots: make(chan struct{}, maxLeaseRequests), serveSlots: make(chan struct{}, maxServedVotes),
+		manager: plan.NewTenant(cfg.Times, cfg.Self), logged: map[string]plan.LeaseStatus{},
 	}
-	l.tenant.Run = cfg.Run
-	l.tenant.Show = func(k stmt.Key) string { return cfg.View().ShowNode(k) }
+	l.manager.Run = cfg.Run
+	l.manager.Show = func(k stmt.Key) string { return cfg.View().ShowNode(k) }
 	memory, err := loadVotes(cfg.Dir)
 	if err != nil {
 		return nil, fmt.Errorf("leases: %w", err)
 	}
 	l.voter = lease.NewVoter(cfg.Times, cfg.Boot, cfg.Now(), memory)
-	l.keep() // a full disk does not keep the node from starting: it grants nothing until there is room
+	l.persistVotes() // with a full disk the node still starts, but grants no lease
 	return l, nil
 }
 
-// keep writes the votes to the disk, and notes whether it takes them. Under mu.
-func (l *Leases) keep() {
-	before := l.unkept
-	l.unkept, l.wrote = saveVotes(l.cfg.Dir, l.voter.Memory()), l.cfg.Now()
+// persistVotes writes the votes to disk and records the result. The caller holds mu.
+func (l *Leases) persistVotes() {
+	before := l.writeErr
+	l.writeErr, l.wroteAt = saveVotes(l.cfg.Dir, l.voter.Memory()), l.cfg.Now()
 	switch {
-	case l.unkept != nil && before == nil:
-		l.log.Error("the votes on leases cannot be written: this node grants none", "err", l.unkept)
-	case l.unkept == nil && before != nil:
-		l.log.Info("the votes on leases are written again")
+	case l.writeErr != nil && before == nil:
+		l.log.Error("cannot write lease votes to disk; this node grants no leases", "err", l.writeErr)
+	case l.writeErr == nil && before != nil:
+		l.log.Info("lease votes can be written again")
 	}
 }
 
-// prove writes the votes again when that is due.
-func (l *Leases) prove() {
+// rewriteVotesIfDue checks the disk by writing the votes again.
+func (l *Leases) rewriteVotesIfDue() {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	due := l.wrote + proveAfter
-	if l.unkept != nil {
-		due = l.wrote + rewriteAfter
+	due := l.wroteAt + checkDiskAfter
+	if l.writeErr != nil {
+		due = l.wroteAt + rewriteAfter
 	}
 	if l.cfg.Now() >= due {
-		l.keep()
+		l.persistVotes()
 	}
 }
 
-// Unkept is why the disk does not take this node's votes, so that it grants no lease;
-// empty: it takes them.
+// Unkept explains why this node cannot write its votes, and so grants no lease. It is empty if
+// writing works.
 func (l *Leases) Unkept() string {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	if l.unkept == nil {
+	if l.writeErr == nil {
 		return ""
 	}
-	return diskWord(l.unkept)
+	return diskErrorText(l.writeErr)
 }
 
-// Want replaces the leases to ask for and to renew. A lease that is not wanted any
-// more is renewed until its VM has stopped, and then given back.
+// Want replaces the set of leases to request and renew. A lease that is no longer wanted is renewed
+// until its VM has stopped, and then released.
 func (l *Leases) Want(leases []plan.Lease) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	l.tenant.Want(leases)
-	l.soon()
+	l.manager.Want(leases)
+	wakeup.Send(l.kick)
 }
 
-// soon has Run take a step at once.
-func (l *Leases) soon() {
-	select {
-	case l.kick <- struct{}{}:
-	default:
-	}
-}
-
-// Status is how the leases do that are asked for, by instance.
+// Status returns the state of the requested leases, by instance.
 func (l *Leases) Status() map[string]plan.LeaseStatus {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	return l.tenant.Status(l.cfg.Now())
+	return l.manager.Status(l.cfg.Now())
 }
 
-// Stats counts what there is and was.
+// Stats returns the current metrics.
 func (l *Leases) Stats() LeaseStats {
 	vms, now := l.cfg.VMs.List(), l.cfg.Now()
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	s := LeaseStats{Granted: l.given, Denied: l.denied, RenewalsFailed: l.tenant.Failed()}
-	for _, status := range l.tenant.Status(now) { // any order: a sum
+	s := LeaseStats{Granted: l.granted, Denied: l.denied, RenewalsFailed: l.manager.Failed()}
+	for _, status := range l.manager.Status(now) { // any order: a sum
 		if status.Held {
 			s.Held++
 		}
@@ -205,13 +197,13 @@ func (l *Leases) Stats() LeaseStats {
 	return s
 }
 
-// Changed has an element after Status has changed.
+// Changed receives a value after the result of Status has changed.
 func (l *Leases) Changed() <-chan struct{} { return l.changed }
 
-// Run votes and holds until ctx ends, and then returns nil. The VMs run on until
+// Run votes and renews leases until ctx ends, and then returns nil. The VMs keep running until
 // their leases end.
 func (l *Leases) Run(ctx context.Context) error {
-	l.cfg.Streams.Handle(ProtoLease, l.vote)
+	l.cfg.Streams.Handle(ProtoLease, l.serveVote)
 	var asks sync.WaitGroup
 	defer asks.Wait()
 	ctx, cancel := context.WithCancel(ctx)
@@ -219,14 +211,14 @@ func (l *Leases) Run(ctx context.Context) error {
 	tick := time.NewTicker(leaseTick)
 	defer tick.Stop()
 	for {
-		l.look()
-		l.prove()
-		l.step(ctx, &asks)
+		l.updateVoter()
+		l.rewriteVotesIfDue()
+		l.stepLeases(ctx, &asks)
 		select {
 		case <-ctx.Done():
 			return nil
 		case <-l.cfg.GaveWay:
-			l.pause(ctx, tick.C)
+			l.keepPaused(ctx, tick.C)
 			return nil
 		case <-tick.C:
 		case <-l.kick:
@@ -234,17 +226,17 @@ func (l *Leases) Run(ctx context.Context) error {
 	}
 }
 
-// pause keeps fenced VMs paused until ctx ends: what tells one of a lease may be on its
-// way still.
-func (l *Leases) pause(ctx context.Context, tick <-chan time.Time) {
+// keepPaused pauses fenced VMs repeatedly until ctx ends, because an extension may still be on its
+// way to one.
+func (l *Leases) keepPaused(ctx context.Context, tick <-chan time.Time) {
 	for {
 		for _, s := range l.cfg.VMs.List() {
 			if !s.Fenced || s.ShimPID == 0 || s.HeldUntil <= l.cfg.Now() {
 				continue
 			}
-			ctx, cancel := context.WithTimeout(ctx, pushTimeout)
+			ctx, cancel := context.WithTimeout(ctx, extendTimeout)
 			if err := l.cfg.VMs.Pause(ctx, s.ID); err != nil && !errors.Is(err, fogvm.ErrNotRunning) && !errors.Is(err, fogvm.ErrNotFound) {
-				l.log.Warn("a VM is not paused before its lease ends", "vm", s.ID, "err", err)
+				l.log.Warn("cannot pause a VM before its lease ends", "vm", s.ID, "err", err)
 			}
 			cancel()
 		}
@@ -256,9 +248,9 @@ func (l *Leases) pause(ctx context.Context, tick <-chan time.Time) {
 	}
 }
 
-// look shows the voter what it votes on, so that the wait of new voters counts
-// from when they were seen.
-func (l *Leases) look() {
+// updateVoter passes the current view to the voter, so that a new voter's waiting period starts
+// when it first sees the instance.
+func (l *Leases) updateVoter() {
 	v := l.cfg.View()
 	if !l.cfg.Ready() {
 		return
@@ -269,13 +261,13 @@ func (l *Leases) look() {
 		return
 	}
 	if plan.Register(v, l.cfg.Self, l.cfg.Now(), l.voter) {
-		l.keep()
+		l.persistVotes()
 	}
 	l.seen = v
 }
 
-// step does what the tenant says.
-func (l *Leases) step(ctx context.Context, asks *sync.WaitGroup) {
+// stepLeases sends the requests and extensions that are due.
+func (l *Leases) stepLeases(ctx context.Context, asks *sync.WaitGroup) {
 	vms := map[string]plan.FencedVM{}
 	for _, s := range l.cfg.VMs.List() {
 		vms[s.ID] = plan.FencedVM{
@@ -286,78 +278,71 @@ func (l *Leases) step(ctx context.Context, asks *sync.WaitGroup) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	now := l.cfg.Now()
-	out := l.tenant.Step(now, vms, nonce)
-	l.send(ctx, asks, out.Asks)
+	out := l.manager.Step(now, vms, randomNonce)
+	l.sendRequests(ctx, asks, out.Asks)
 	for _, e := range out.Tell {
-		l.push(ctx, asks, e)
+		l.extendVM(ctx, asks, e)
 	}
 	if out.Changed {
-		l.show(l.tenant.Status(now))
-		l.notify()
+		l.logStatusChanges(l.manager.Status(now))
+		wakeup.Send(l.changed)
 	}
 }
 
-func nonce() uint64 {
+func randomNonce() uint64 {
 	var b [8]byte
 	rand.Read(b[:]) // never fails (crypto/rand)
 	return binary.BigEndian.Uint64(b[:]) >> 1
 }
 
-// show logs what has changed.
-func (l *Leases) show(now map[string]plan.LeaseStatus) {
+// logStatusChanges logs the leases whose status changed.
+func (l *Leases) logStatusChanges(now map[string]plan.LeaseStatus) {
 	for id, s := range now {
-		if s != l.shown[id] {
+		if s != l.logged[id] {
 			l.log.Info("lease", "instance", id, "held", s.Held, "reason", s.Reason)
 		}
 	}
-	l.shown = now
+	l.logged = now
 }
 
-// send puts questions to voters.
-func (l *Leases) send(ctx context.Context, asks *sync.WaitGroup, list []lease.Ask) {
+// sendRequests sends requests to voters in the background.
+func (l *Leases) sendRequests(ctx context.Context, asks *sync.WaitGroup, list []lease.Ask) {
 	for _, a := range list {
 		select {
-		case l.asking <- struct{}{}:
+		case l.requestSlots <- struct{}{}:
 		default:
-			continue // as one that was not answered
+			continue // counts as unanswered
 		}
 		asks.Go(func() {
 			defer panics.Contain(panics.Stream, nil)
-			defer func() { <-l.asking }()
-			answer, err := l.ask(ctx, a)
+			defer func() { <-l.requestSlots }()
+			answer, err := l.askVoter(ctx, a)
 			if err != nil {
 				l.log.Debug("a voter does not answer", "voter", a.To, "instance", a.Instance, "err", err)
 				return
 			}
 			l.mu.Lock()
 			defer l.mu.Unlock()
-			more, news := l.tenant.Answer(l.cfg.Now(), a, answer)
-			l.send(ctx, asks, more)
+			more, news := l.manager.Answer(l.cfg.Now(), a, answer)
+			l.sendRequests(ctx, asks, more)
 			if news {
-				l.soon()
+				wakeup.Send(l.kick)
 			}
 		})
 	}
 }
 
-// push tells a VM until when it may run.
-func (l *Leases) push(ctx context.Context, asks *sync.WaitGroup, e plan.Extension) {
+// extendVM tells a VM until when it may run, in the background.
+func (l *Leases) extendVM(ctx context.Context, asks *sync.WaitGroup, e plan.Extension) {
 	asks.Go(func() {
-		ctx, cancel := context.WithTimeout(ctx, pushTimeout)
+		ctx, cancel := context.WithTimeout(ctx, extendTimeout)
 		defer cancel()
 		err := l.cfg.VMs.RunUntil(ctx, e.VM, e.Until)
 		if err != nil && !errors.Is(err, fogvm.ErrNotRunning) && !errors.Is(err, fogvm.ErrNotFound) {
-			l.log.Warn("a VM is not told of its lease", "vm", e.VM, "err", err)
+			l.log.Warn("cannot extend the lease of a VM", "vm", e.VM, "err", err)
 		}
 		l.mu.Lock()
 		defer l.mu.Unlock()
-		l.tenant.Told(e)
+		l.manager.Told(e)
 	})
-}
-
-func (l *Leases) notify() {
-	select {
-	case l.changed <- struct{}{}:
-	default:
-	}
 }

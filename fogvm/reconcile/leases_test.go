@@ -18,13 +18,14 @@ import (
 	"github.com/formthefog/formation/fogvm"
 	"github.com/formthefog/formation/fogvm/boottime"
 	"github.com/formthefog/formation/fogvm/reconcile/plan"
+	"github.com/formthefog/formation/internal/golden"
 	"github.com/formthefog/formation/store"
 )
 
-// testLeases are short, and still many times what a busy machine takes to answer.
+// testLeases are short, but still far longer than a busy host takes to answer.
 var testLeases = lease.Times{Lease: 4 * time.Second, Margin: 600 * time.Millisecond}
 
-// fence is three machines, all of them voters, and one fenced replica.
+// fence is three nodes, all of them voters, and one fenced replica.
 type fence struct {
 	*owner
 	ms []*machine
@@ -32,7 +33,7 @@ type fence struct {
 
 func newFence(t *testing.T) *fence { return newContract(t, crdt.PartitionFence, 2) }
 
-// newContract is a fence of another kind.
+// newContract is newFence for any contract.
 func newContract(t *testing.T, contract string, replicas int) *fence {
 	t.Helper()
 	h, l := newHub(), newLibrary()
@@ -61,7 +62,7 @@ func newContract(t *testing.T, contract string, replicas int) *fence {
 	return f
 }
 
-// runs says whether the machine's VM executes at this moment, by its keeper's word
+// runs reports whether the node's VM is ready, and whether it executes now according to its shim
 // and the clock.
 func (f *fence) runs(m *machine) (ready, executes bool) {
 	for _, s := range m.vms.List() {
@@ -72,7 +73,7 @@ func (f *fence) runs(m *machine) (ready, executes bool) {
 	return false, false
 }
 
-// watch sees to it until the test ends that never two VMs execute at once.
+// watch checks, until the test ends, that two VMs never execute at once.
 func (f *fence) watch() {
 	stop, ended := make(chan struct{}), make(chan struct{})
 	go func() {
@@ -103,7 +104,7 @@ func (f *fence) watch() {
 	})
 }
 
-// serves waits for a machine other than not whose replica is ready and executes.
+// serves waits for a node other than not whose replica is ready and executes.
 func (f *fence) serves(what string, not *machine) (holder *machine) {
 	f.t.Helper()
 	within(f.t, 60*time.Second, what, func() error {
@@ -122,9 +123,8 @@ func (f *fence) serves(what string, not *machine) (holder *machine) {
 	return holder
 }
 
-// TestFence: one replica runs. The node that runs it is cut off: its VM pauses
-// before another node's starts. When it comes back it gives up; and a drained
-// node hands over.
+// The node that runs a fenced replica is cut off, and its VM pauses before another node's starts.
+// When it returns, it gives up the slot. A drained node hands the slot over.
 func TestFence(t *testing.T) {
 	f := newFence(t)
 	first := f.serves("the replica runs", nil)
@@ -173,8 +173,8 @@ func TestFence(t *testing.T) {
 	t.Logf("handed over within %v", boottime.Now()-start)
 }
 
-// The host of a fenced replica is cut off, and another node starts the replica with an empty
-// disk. The host returns before it is ready there, and goes on where it was.
+// The host of a fenced replica is cut off, and another node starts the replica with an empty disk.
+// The host returns before that replica is ready, and resumes its own.
 func TestFencedReplicaGoesBackToItsData(t *testing.T) {
 	f := newFence(t)
 	host := f.serves("the replica runs", nil)
@@ -208,8 +208,7 @@ func TestFencedReplicaGoesBackToItsData(t *testing.T) {
 	}
 }
 
-// TestFenceWithoutMajority: with most of its voters gone a fenced instance stands
-// still, until its owner signs new ones.
+// A fenced instance pauses when most of its voters are gone, until its owner signs new ones.
 func TestFenceWithoutMajority(t *testing.T) {
 	f := newFence(t)
 	holder := f.serves("the replica runs", nil)
@@ -246,8 +245,8 @@ func TestFenceWithoutMajority(t *testing.T) {
 	f.serves("it runs by the new voters", nil)
 }
 
-// TestStopMinority: the node that is cut off stops its replica and keeps the disk,
-// the others run one; when it comes back the surplus ends.
+// The node that is cut off stops its replica and keeps the disk, and the others start one. The
+// surplus ends when it returns.
 func TestStopMinority(t *testing.T) {
 	f := newContract(t, crdt.PartitionStopMinority, 1)
 	first := f.serves("the replica runs", nil)
@@ -280,8 +279,8 @@ func TestStopMinority(t *testing.T) {
 	}
 }
 
-// A voter answers by its own state: nothing that a request says makes up for a
-// claim or a spec that is not there, and nonsense ends the stream.
+// A voter answers from its own state. No request makes up for a missing claim or spec, and a
+// malformed one ends the stream.
 func TestHostileHolders(t *testing.T) {
 	f := newFence(t)
 	holder := f.serves("the replica runs", nil)
@@ -312,11 +311,11 @@ func TestHostileHolders(t *testing.T) {
 			t.Fatal(err)
 		}
 		var a leaseAnswer
-		if err := errors.Join(writeLeaseFrame(c, r), readLeaseFrame(c, &a), c.Close()); err != nil || a.Granted || a.Reason == "" {
+		if err := errors.Join(writeRecord(c, r), readLeaseFrame(c, &a), c.Close()); err != nil || a.Granted || a.Reason == "" {
 			t.Errorf("a holder %s: %+v, %v", name, a, err)
 		}
 	}
-	if n := voter.leases.Stats().Denied - before; n < 4 { // what gives back asks for nothing
+	if n := voter.leases.Stats().Denied - before; n < 4 { // a release is not counted
 		t.Errorf("%d refusals are counted, of 4", n)
 	}
 	for name, b := range map[string][]byte{
@@ -337,8 +336,8 @@ func TestHostileHolders(t *testing.T) {
 	}
 }
 
-// While a lease lasts another machine with the holder's key is refused, and the holder
-// itself goes on, also when its formd has restarted.
+// While a lease lasts, a twin of the holder is refused. The holder keeps the lease, even after its
+// formd restarts.
 func TestLeaseIsOfOneMachine(t *testing.T) {
 	f := newFence(t)
 	holder := f.serves("the replica runs", nil)
@@ -358,7 +357,7 @@ func TestLeaseIsOfOneMachine(t *testing.T) {
 			t.Fatal(err)
 		}
 		r := leaseRequest{Instance: doc, Set: lease.SetOf(spec.Term, spec.Voters), Nonce: 7, Held: true, Run: run}
-		if err := errors.Join(writeLeaseFrame(c, r), readLeaseFrame(c, &a), c.Close()); err != nil {
+		if err := errors.Join(writeRecord(c, r), readLeaseFrame(c, &a), c.Close()); err != nil {
 			t.Fatal(err)
 		}
 		return a
@@ -378,8 +377,7 @@ func TestLeaseIsOfOneMachine(t *testing.T) {
 	}
 }
 
-// What a voter kept is what it finds; what is torn, flipped or of another version
-// counts as lost.
+// A voter loads what it saved. A file that is torn, corrupt or from another version counts as lost.
 func TestVotesAreKept(t *testing.T) {
 	dir := t.TempDir()
 	if m, err := loadVotes(dir); m != nil || err != nil {
@@ -416,8 +414,7 @@ func TestVotesAreKept(t *testing.T) {
 	}
 }
 
-// What is said on the wire is what docs/wire.md says of it: examples for a second
-// implementation.
+// The frames are as docs/wire.md describes them. They serve as examples for other implementations.
 func TestLeaseFrames(t *testing.T) {
 	voters := []stmt.Key{{3}, {1}, {2}}
 	set := lease.SetOf(7, voters)
@@ -436,30 +433,18 @@ func TestLeaseFrames(t *testing.T) {
 		{"later", leaseAnswer{Later: true, Reason: "a later claim on the slot is known"}},
 	} {
 		var b bytes.Buffer
-		if err := writeLeaseFrame(&b, v.frame); err != nil {
+		if err := writeRecord(&b, v.frame); err != nil {
 			t.Fatal(err)
 		}
 		fmt.Fprintf(&out, "%s: %x\n", v.name, b.Bytes())
 	}
-	path := filepath.Join("testdata", "lease-frames.txt")
-	if *rewrite {
-		if err := os.WriteFile(path, []byte(out.String()), 0o644); err != nil {
-			t.Fatal(err)
-		}
-	}
-	want, err := os.ReadFile(path)
-	if err != nil {
-		t.Fatal(err)
-	}
-	if out.String() != string(want) {
-		t.Errorf("%s differs; this version says\n%s", path, out.String())
-	}
+	golden.Check(t, "testdata/lease-frames.txt", out.String())
 }
 
 // FuzzLeaseFrame: a frame is refused, or means one request.
 func FuzzLeaseFrame(f *testing.F) {
 	var b bytes.Buffer
-	if err := writeLeaseFrame(&b, leaseRequest{Nonce: 7, Held: true}); err != nil {
+	if err := writeRecord(&b, leaseRequest{Nonce: 7, Held: true}); err != nil {
 		f.Fatal(err)
 	}
 	f.Add(b.Bytes())
@@ -471,7 +456,7 @@ func FuzzLeaseFrame(f *testing.F) {
 			return
 		}
 		var again bytes.Buffer
-		if err := writeLeaseFrame(&again, r); err != nil {
+		if err := writeRecord(&again, r); err != nil {
 			t.Fatal(err)
 		}
 		if err := readLeaseFrame(&again, &same); err != nil || same != r {
@@ -480,9 +465,9 @@ func FuzzLeaseFrame(f *testing.F) {
 	})
 }
 
-// A node that woke where nobody answers, and so decides nothing, stops what its contract does
-// not let run without the voters as soon as it has found them dead; no claim says
-// so before it decides again. What it keeps otherwise is left alone.
+// A node wakes where no peer answers, and so plans nothing. It still stops replicas under
+// stop-minority as soon as it finds their voters dead, and leaves other VMs alone. Its claims
+// change only when it plans again.
 func TestStopMinorityWhileNothingIsDecided(t *testing.T) {
 	f := newContract(t, crdt.PartitionStopMinority, 1)
 	holder := f.serves("the replica runs", nil)
@@ -499,7 +484,7 @@ func TestStopMinorityWhileNothingIsDecided(t *testing.T) {
 	holder.clock.stop(0)
 	holder.end.setMute(true)
 	holder.clock.stop(time.Hour)
-	holder.look(1)
+	holder.runSteps(1)
 	if holder.rec.Deciding() {
 		t.Fatal("it decides at once")
 	}
@@ -508,7 +493,7 @@ func TestStopMinorityWhileNothingIsDecided(t *testing.T) {
 	holder.gate.mu.Unlock()
 	woke, advanced := boottime.Now(), time.Duration(0)
 	within(t, 60*time.Second, "the minority stops", func() error {
-		// As time passes, but for less than it takes to decide alone.
+		// Advance time, but by less than a node waits before it plans alone.
 		if d := boottime.Now() - woke - advanced; advanced+d < 25*time.Second {
 			holder.clock.stop(d)
 			advanced += d

@@ -4,7 +4,6 @@ import (
 	"context"
 	"encoding/binary"
 	"errors"
-	"fmt"
 	"hash/crc32"
 	"io"
 	"io/fs"
@@ -23,18 +22,17 @@ import (
 	"github.com/formthefog/formation/store/whole"
 )
 
-// ProtoLease is the bare protocol name of requests for leases: one frame each
-// way, a length of four bytes and a map (docs/wire.md).
+// ProtoLease is the protocol of lease requests, without the network's prefix. Each side sends one
+// frame: a length of four bytes and a CBOR map (docs/wire.md).
 const ProtoLease = "lease/1"
 
-// maxLeaseFrame bounds a request and an answer.
+// maxLeaseFrame is the size limit of a request or an answer, in bytes.
 const maxLeaseFrame = 1 << 10
 
-// leaseTimeout bounds one question: the round it belongs to does not last longer.
+// leaseTimeout limits one request. Its round lasts no longer.
 const leaseTimeout = 5 * time.Second
 
-// leaseRequest is what a holder says. Who it is, the connection says; which claim
-// it has, the voter's own state.
+// leaseRequest is plan.Question on the wire.
 type leaseRequest struct {
 	Instance crdt.DocID  `cbor:"inst"`
 	Set      lease.SetID `cbor:"set"`
@@ -51,18 +49,18 @@ type leaseAnswer struct {
 	Reason  string `cbor:"why,omitempty"`
 }
 
-// maxReason bounds what another node says.
+// maxReason limits the length of a voter's reason, in bytes.
 const maxReason = 200
 
-// ask puts a question to a voter, which may be this node.
-func (l *Leases) ask(ctx context.Context, a lease.Ask) (lease.Answer, error) {
+// askVoter sends a request to a voter, which may be this node.
+func (l *Leases) askVoter(ctx context.Context, a lease.Ask) (lease.Answer, error) {
 	doc, err := crdt.ParseDocID(a.Instance)
 	if err != nil {
 		return lease.Answer{}, err
 	}
 	r := leaseRequest{Instance: doc, Set: a.Set, Nonce: a.Nonce, Held: a.Held, Release: a.Release, Run: a.Run}
 	if a.To == l.cfg.Self {
-		return l.judge(l.cfg.Self, r), nil
+		return l.answerAndCount(l.cfg.Self, r), nil
 	}
 	ctx, cancel := context.WithTimeout(ctx, leaseTimeout)
 	defer cancel()
@@ -74,22 +72,22 @@ func (l *Leases) ask(ctx context.Context, a lease.Ask) (lease.Answer, error) {
 	stop := context.AfterFunc(ctx, func() { c.Close() })
 	defer stop()
 	var answer leaseAnswer
-	if err := errors.Join(writeLeaseFrame(c, r), readLeaseFrame(c, &answer)); err != nil {
+	if err := errors.Join(writeRecord(c, r), readLeaseFrame(c, &answer)); err != nil {
 		return lease.Answer{}, err
 	}
 	return lease.Answer{Granted: answer.Granted, Busy: answer.Busy, Later: answer.Later, Reason: answer.Reason[:min(len(answer.Reason), maxReason)]}, nil
 }
 
-// vote answers one request of another node.
-func (l *Leases) vote(ctx context.Context, from peer.ID, c net.Conn) {
+// serveVote answers one request from another node.
+func (l *Leases) serveVote(ctx context.Context, from peer.ID, c net.Conn) {
 	defer c.Close()
 	stop := context.AfterFunc(ctx, func() { c.Close() })
 	defer stop()
 	select {
-	case l.serve <- struct{}{}:
-		defer func() { <-l.serve }()
+	case l.serveSlots <- struct{}{}:
+		defer func() { <-l.serveSlots }()
 	default:
-		return // busy: the holder asks again
+		return // busy; the holder retries
 	}
 	k, err := KeyOf(from)
 	if err != nil || !l.cfg.View().IsMember(k, stmt.RoleNode) || c.SetDeadline(time.Now().Add(leaseTimeout)) != nil {
@@ -97,33 +95,31 @@ func (l *Leases) vote(ctx context.Context, from peer.ID, c net.Conn) {
 	}
 	var r leaseRequest
 	if err := readLeaseFrame(c, &r); err != nil {
-		l.log.Debug("a request for a lease", "peer", k, "err", err)
+		l.log.Debug("cannot read a lease request", "peer", k, "err", err)
 		return
 	}
-	a := l.judge(k, r)
-	_ = writeLeaseFrame(c, leaseAnswer{Granted: a.Granted, Busy: a.Busy, Later: a.Later, Reason: a.Reason}) // a holder that went away asks again
+	a := l.answerAndCount(k, r)
+	_ = writeRecord(c, leaseAnswer{Granted: a.Granted, Busy: a.Busy, Later: a.Later, Reason: a.Reason}) // the holder retries
 }
 
-// judge answers a request, and counts what it answers unless a lease was given
-// back by it.
-func (l *Leases) judge(from stmt.Key, r leaseRequest) lease.Answer {
-	a := l.decide(from, r)
+// answerAndCount answers a request, and counts the answer unless the request was a release.
+func (l *Leases) answerAndCount(from stmt.Key, r leaseRequest) lease.Answer {
+	a := l.castVote(from, r)
 	if r.Release {
 		return a
 	}
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	if a.Granted {
-		l.given++
+		l.granted++
 	} else {
 		l.denied++
 	}
 	return a
 }
 
-// decide answers a request by the state that this node holds. What it grants is on
-// disk before it says so.
-func (l *Leases) decide(from stmt.Key, r leaseRequest) lease.Answer {
+// castVote answers a request from this node's state. A grant is on disk before it is returned.
+func (l *Leases) castVote(from stmt.Key, r leaseRequest) lease.Answer {
 	no := func(why string) lease.Answer { return lease.Answer{Reason: why} }
 	if !l.cfg.Ready() {
 		return no("its state is not synchronised")
@@ -136,17 +132,17 @@ func (l *Leases) decide(from stmt.Key, r leaseRequest) lease.Answer {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	a, changed := l.voter.Ask(l.cfg.Now(), request, known)
-	if changed || a.Granted && l.unkept != nil {
-		l.keep()
+	if changed || a.Granted && l.writeErr != nil {
+		l.persistVotes()
 	}
-	if l.unkept != nil && a.Granted {
-		return no("it cannot write its votes: " + diskWord(l.unkept))
+	if l.writeErr != nil && a.Granted {
+		return no("it cannot write its votes: " + diskErrorText(l.writeErr))
 	}
 	return a
 }
 
-// diskWord says why a write failed, without the path, for others and for people.
-func diskWord(err error) string {
+// diskErrorText describes a failed write without the path, for other nodes and for people.
+func diskErrorText(err error) string {
 	var code syscall.Errno
 	if errors.As(err, &code) {
 		return code.Error()
@@ -154,42 +150,14 @@ func diskWord(err error) string {
 	return "its disk fails"
 }
 
-func writeLeaseFrame(w io.Writer, v any) error {
-	b, err := stmt.Marshal(v)
-	if err != nil {
-		return fmt.Errorf("lease: %w", err)
-	}
-	if _, err := w.Write(append(binary.BigEndian.AppendUint32(nil, uint32(len(b))), b...)); err != nil {
-		return fmt.Errorf("lease: %w", err)
-	}
-	return nil
-}
-
-func readLeaseFrame(r io.Reader, v any) error {
-	var head [4]byte
-	if _, err := io.ReadFull(r, head[:]); err != nil {
-		return fmt.Errorf("lease: %w", err)
-	}
-	n := binary.BigEndian.Uint32(head[:])
-	if n == 0 || n > maxLeaseFrame {
-		return fmt.Errorf("lease: a frame of %d bytes", n)
-	}
-	b := make([]byte, n)
-	if _, err := io.ReadFull(r, b); err != nil {
-		return fmt.Errorf("lease: %w", err)
-	}
-	if err := stmt.Unmarshal(b, v); err != nil {
-		return fmt.Errorf("lease: %w", err)
-	}
-	return nil
-}
+func readLeaseFrame(r io.Reader, v any) error { return readRecord(r, maxLeaseFrame, v) }
 
 const votesFile = "votes"
 
 var castagnoli = crc32.MakeTable(crc32.Castagnoli)
 
-// loadVotes reads what a voter kept; nil when there is nothing, or nothing that is
-// whole: then the voter knows that it may have forgotten.
+// loadVotes reads a voter's saved state. It returns nil if the file is missing or damaged; the
+// voter then assumes that it has forgotten votes.
 func loadVotes(dir string) (*lease.Memory, error) {
 	b, err := os.ReadFile(filepath.Join(dir, votesFile))
 	if errors.Is(err, fs.ErrNotExist) {
@@ -204,13 +172,12 @@ func loadVotes(dir string) (*lease.Memory, error) {
 	}
 	var m lease.Memory
 	if stmt.Unmarshal(b[:n], &m) != nil {
-		return nil, nil // another version's
+		return nil, nil // written by another version
 	}
 	return &m, nil
 }
 
-// saveVotes replaces what is kept. When it returns nil that outlives a crash of
-// the machine.
+// saveVotes replaces the saved state. If it returns nil, the state survives a crash of the host.
 func saveVotes(dir string, m lease.Memory) error {
 	b, err := stmt.Marshal(m)
 	if err != nil {

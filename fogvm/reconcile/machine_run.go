@@ -12,34 +12,33 @@ import (
 	"github.com/formthefog/formation/fogvm/boottime"
 )
 
-// runFile keeps a machine's run below its data folder.
+// runFile is the file in the data folder that stores the result of MachineRun.
 const runFile = "run"
 
-// MachineRun is a random number that names this machine from its boot to the next, as
-// the one that runs on dir. It is the same after a restart of formd. A copy of dir has
-// another number, on another machine and on this one: the file says in which boot it
-// was made, and which file it is. One process at a time may use dir.
+// MachineRun returns a random number that identifies this host and data folder until the next boot.
+// It stays the same when formd restarts. A copy of dir gets another number, on this host or
+// another, because the file records the boot ID and its own inode. Only one process at a time may
+// use dir.
 //
-// Not told apart: machines that go on from one snapshot of a running machine, memory
-// included.
+// It cannot tell apart hosts that were resumed from one snapshot that includes memory.
 func MachineRun(dir string) (uint64, error) {
 	boot, err := boottime.ID()
 	if err != nil {
-		return 0, fmt.Errorf("run of this machine: %w", err)
+		return 0, fmt.Errorf("identify this host: %w", err)
 	}
 	path := filepath.Join(dir, runFile)
-	run, err := keptRun(path, boot)
+	run, err := readRun(path, boot)
 	if run == 0 && err == nil {
 		run, err = writeRun(path, boot)
 	}
 	if err != nil {
-		return 0, fmt.Errorf("run of this machine: %w", err)
+		return 0, fmt.Errorf("identify this host: %w", err)
 	}
 	return run, nil
 }
 
-// placeOf says which file f is, in which boot.
-func placeOf(f *os.File, boot string) (string, error) {
+// fileIdentity returns the boot ID, device and inode of f as text.
+func fileIdentity(f *os.File, boot string) (string, error) {
 	var st unix.Stat_t
 	if err := unix.Fstat(int(f.Fd()), &st); err != nil {
 		return "", &fs.PathError{Op: "stat", Path: f.Name(), Err: err}
@@ -47,8 +46,8 @@ func placeOf(f *os.File, boot string) (string, error) {
 	return fmt.Sprintf("%s %d %d", boot, st.Dev, st.Ino), nil
 }
 
-// keptRun is what the file says; 0 where there is none, or it was written elsewhere.
-func keptRun(path, boot string) (uint64, error) {
+// readRun returns the number in the file, or 0 if the file is missing or was written elsewhere.
+func readRun(path, boot string) (uint64, error) {
 	f, err := os.Open(path)
 	if errors.Is(err, fs.ErrNotExist) {
 		return 0, nil
@@ -57,26 +56,26 @@ func keptRun(path, boot string) (uint64, error) {
 		return 0, err
 	}
 	defer f.Close()
-	here, err := placeOf(f, boot)
+	here, err := fileIdentity(f, boot)
 	if err != nil {
 		return 0, err
 	}
 	var run, dev, ino uint64
 	var in string
 	if _, err := fmt.Fscanf(f, "%d %s %d %d\n", &run, &in, &dev, &ino); err != nil || fmt.Sprintf("%s %d %d", in, dev, ino) != here {
-		return 0, nil // of another boot, a copy, or torn: this is another run
+		return 0, nil // from another boot, a copy, or torn
 	}
 	return run, nil
 }
 
-// writeRun begins a run. What it writes need not outlive the boot, so nothing is synced.
+// writeRun stores a new number. The file need not survive a reboot, so it is not synced.
 func writeRun(path, boot string) (run uint64, err error) {
 	f, err := os.CreateTemp(filepath.Dir(path), "."+runFile+"-*")
 	if err != nil {
 		return 0, err
 	}
-	here, err := placeOf(f, boot)
-	if run = nonce() | 1; err == nil {
+	here, err := fileIdentity(f, boot)
+	if run = randomNonce() | 1; err == nil {
 		_, err = fmt.Fprintf(f, "%d %s\n", run, here)
 	}
 	if err = errors.Join(err, f.Close()); err == nil {

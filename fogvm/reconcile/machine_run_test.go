@@ -9,8 +9,8 @@ import (
 	"github.com/formthefog/formation/fogvm/boottime"
 )
 
-// A machine keeps its run over restarts of formd. A copy of its data folder, one of
-// another boot and a file that is torn begin another.
+// The number stays the same when formd restarts. A copied data folder, another boot and a torn file
+// each give a new one.
 func TestMachineRun(t *testing.T) {
 	runOf := func(dir string) uint64 {
 		t.Helper()

@@ -11,30 +11,30 @@ import (
 	"github.com/formthefog/formation/wg"
 )
 
-// GuestMesh is the mesh of which the guests here are peers.
+// GuestMesh describes the mesh that this node's guests join.
 type GuestMesh struct {
 	Network string   // its name
 	Root    stmt.Key // zero: an open network
 	stmt.Settings
 	Space wg.Space
-	// Endpoint returns where guests here can be reached from elsewhere, by UDP; the
-	// zero value: not known.
+	// Endpoint returns the UDP address at which others can reach the guests here, or the zero value
+	// if it is unknown.
 	Endpoint func() netip.AddrPort
 }
 
-// guest is the place of a guest of s on the mesh; nil: there is no mesh.
-func (m *GuestMesh) guest(s *crdt.Spec, self stmt.Key) *guest.MeshConfig {
+// guestMeshConfig returns the mesh configuration for a guest of s, or nil if there is no mesh.
+func (m *GuestMesh) guestMeshConfig(s *crdt.Spec, self stmt.Key) *guest.MeshConfig {
 	if m == nil {
 		return nil
 	}
 	return &guest.MeshConfig{Network: m.Network, Root: m.Root, Settings: m.Settings, Owner: s.Owner, Node: self}
 }
 
-// address fills in where the guests of claims are on the mesh, those that have a
-// key: what follows from who they are, and the IPv4 address that is theirs to
-// claim. One that another has by right is given up. rank orders nodes by when the
-// network admitted them.
-func (m *GuestMesh) address(rank func(node stmt.Key) uint64, w plan.World, self stmt.Key, claims []crdt.Claim) {
+// assignAddresses fills in the endpoint and mesh addresses of the claims that have a mesh key. The
+// IPv6 address follows from the replica's identity. The IPv4 address is chosen among its
+// candidates, and is given up if another party has the better right. rank returns a node's place in
+// the order of admission.
+func (m *GuestMesh) assignAddresses(rank func(node stmt.Key) uint64, w plan.World, self stmt.Key, claims []crdt.Claim) {
 	if m == nil {
 		for i := range claims {
 			claims[i].MeshKey, claims[i].Address, claims[i].Address6, claims[i].Endpoint = "", "", "", ""
@@ -45,7 +45,7 @@ func (m *GuestMesh) address(rank func(node stmt.Key) uint64, w plan.World, self 
 	if at := m.Endpoint(); at.IsValid() {
 		endpoint = at.String()
 	}
-	var taken *rivals
+	var taken *addressRivals
 	for i := range claims {
 		c := &claims[i]
 		if c.MeshKey == "" {
@@ -53,7 +53,7 @@ func (m *GuestMesh) address(rank func(node stmt.Key) uint64, w plan.World, self 
 			continue
 		}
 		if taken == nil {
-			taken = m.rivals(rank, w, self, claims)
+			taken = m.findRivals(rank, w, self, claims)
 		}
 		id := policy.Party{Node: self, Instance: c.Instance, Slot: c.Slot}.Identity()
 		has, err := netip.ParseAddr(c.Address)
@@ -61,24 +61,24 @@ func (m *GuestMesh) address(rank func(node stmt.Key) uint64, w plan.World, self 
 			has = netip.Addr{}
 		}
 		c.Address, c.Address6, c.Endpoint = "", m.Space.Address6(id).String(), endpoint
-		if a, ok := m.Space.Choose(id, has, func(a netip.Addr) bool { return taken.have(a, id) }); ok {
+		if a, ok := m.Space.Choose(id, has, func(a netip.Addr) bool { return taken.isTaken(a, id) }); ok {
 			c.Address = a.String()
 			taken.mine[a] = true
 		}
 	}
 }
 
-// rivals are the claims of others to addresses that guests here may claim.
-type rivals struct {
+// addressRivals are other parties' claims to addresses that guests here could choose.
+type addressRivals struct {
 	space  wg.Space
 	rank   uint64 // of this node
 	claims map[netip.Addr][]wg.Claim
 	mine   map[netip.Addr]bool // chosen already
 }
 
-// rivals looks through the claims on all instances, and those of nodes.
-func (m *GuestMesh) rivals(rank func(stmt.Key) uint64, w plan.World, self stmt.Key, claims []crdt.Claim) *rivals {
-	r := &rivals{space: m.Space, rank: rank(self), claims: map[netip.Addr][]wg.Claim{}, mine: map[netip.Addr]bool{}}
+// findRivals searches the claims on all instances, and the addresses of nodes.
+func (m *GuestMesh) findRivals(rank func(stmt.Key) uint64, w plan.World, self stmt.Key, claims []crdt.Claim) *addressRivals {
+	r := &addressRivals{space: m.Space, rank: rank(self), claims: map[netip.Addr][]wg.Claim{}, mine: map[netip.Addr]bool{}}
 	could := map[string]bool{}
 	for _, c := range claims {
 		id := policy.Party{Node: self, Instance: c.Instance, Slot: c.Slot}.Identity()
@@ -86,28 +86,28 @@ func (m *GuestMesh) rivals(rank func(stmt.Key) uint64, w plan.World, self stmt.K
 			could[m.Space.Candidate4(id, i).String()] = true
 		}
 	}
-	for id, all := range w.Claims { // any order: of rivals the order does not matter
+	for id, all := range w.Claims { // any order: Resolve ignores the order of rivals
 		for _, c := range all {
 			if c.Node != self && could[c.Address] {
-				r.add(c.Address, policy.Party{Node: c.Node, Instance: id, Slot: c.Slot}, rank(c.Node))
+				r.addRival(c.Address, policy.Party{Node: c.Node, Instance: id, Slot: c.Slot}, rank(c.Node))
 			}
 		}
 	}
 	for _, n := range w.Nodes {
 		if n.Address4.IsValid() && could[n.Address4.String()] {
-			r.add(n.Address4.String(), policy.Party{Node: n.Key}, rank(n.Key))
+			r.addRival(n.Address4.String(), policy.Party{Node: n.Key}, rank(n.Key))
 		}
 	}
 	return r
 }
 
-func (r *rivals) add(address string, p policy.Party, rank uint64) {
-	a := netip.MustParseAddr(address) // it is one of ours, as text
+func (r *addressRivals) addRival(address string, p policy.Party, rank uint64) {
+	a := netip.MustParseAddr(address) // equal to one of our candidates, so it parses
 	r.claims[a] = append(r.claims[a], wg.Claim{Address: a, Identity: p.Identity(), Admitted: rank})
 }
 
-// have says whether somebody else has an address that identity could claim.
-func (r *rivals) have(a netip.Addr, identity []byte) bool {
+// isTaken reports whether another party has the right to an address that identity could claim.
+func (r *addressRivals) isTaken(a netip.Addr, identity []byte) bool {
 	if r.mine[a] {
 		return true
 	}

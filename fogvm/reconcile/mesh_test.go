@@ -12,7 +12,7 @@ import (
 	"github.com/formthefog/formation/wg"
 )
 
-// crowded is a mesh of few addresses, where claims meet.
+// crowded returns a mesh with so few addresses that claims collide.
 func crowded(t *testing.T) *GuestMesh {
 	space, err := wg.NewSpace([32]byte{1}, netip.MustParsePrefix("10.0.0.0/22"))
 	if err != nil {
@@ -61,7 +61,7 @@ func TestAddressesOfGuests(t *testing.T) {
 			{Node: self, Instance: "app", MeshKey: "key", Address: tt.has},
 			{Node: self, Instance: "db", Address: "10.0.1.1", Address6: "fd00::1", Endpoint: "192.0.2.9:1"}, // its guest is not up
 		}
-		m.address(func(k stmt.Key) uint64 { return tt.ranks[k] }, w, self, claims)
+		m.assignAddresses(func(k stmt.Key) uint64 { return tt.ranks[k] }, w, self, claims)
 		c := claims[0]
 		if c.Address != tt.want || c.Address6 != m.Space.Address6(mine).String() || c.Endpoint != "192.0.2.1:51820" {
 			t.Errorf("%s: %s, %s, %s; want %s", tt.name, c.Address, c.Address6, c.Endpoint, tt.want)
@@ -71,7 +71,7 @@ func TestAddressesOfGuests(t *testing.T) {
 		}
 	}
 	none := []crdt.Claim{{Node: self, Instance: "app", MeshKey: "key", Address: first, Address6: "fd00::1", Endpoint: "192.0.2.1:1"}}
-	(*GuestMesh)(nil).address(nil, plan.World{}, self, none)
+	(*GuestMesh)(nil).assignAddresses(nil, plan.World{}, self, none)
 	if c := none[0]; c.MeshKey+c.Address+c.Address6+c.Endpoint != "" {
 		t.Errorf("without a mesh: %+v", c)
 	}
@@ -91,7 +91,7 @@ func TestAddressesOfOneNodeDiffer(t *testing.T) {
 		for i, c := range claims {
 			before[i] = c.Address
 		}
-		m.address(func(stmt.Key) uint64 { return 0 }, plan.World{}, stmt.Key{1}, claims)
+		m.assignAddresses(func(stmt.Key) uint64 { return 0 }, plan.World{}, stmt.Key{1}, claims)
 		seen := map[string]bool{}
 		for i, c := range claims {
 			if c.Address == "" || seen[c.Address] || before[i] != "" && before[i] != c.Address || c.Endpoint != "" {

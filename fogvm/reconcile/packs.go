@@ -18,55 +18,56 @@ import (
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/fogvm"
 	"github.com/formthefog/formation/fogvm/reconcile/plan"
+	"github.com/formthefog/formation/internal/wakeup"
 	"github.com/formthefog/formation/store"
 )
 
 const (
-	// Lease is how long a pack that somebody had fetched here is kept without an
-	// instance that uses it: long enough to sign one.
+	// Lease is how long a pack that was fetched on request is kept without an instance that uses
+	// it. That is long enough to sign a spec.
 	Lease = 30 * time.Minute
-	// collectEvery is how often the store is collected; the first time after as
-	// long, so a restart does not collect what it has not looked at yet.
+	// collectEvery is the interval of garbage collection in the store. The first run waits as long,
+	// so that a restarted node has planned before it collects.
 	collectEvery = 10 * time.Minute
 	// A failed fetch is tried again after retryMin, doubling up to retryMax.
 	retryMin = time.Second
 	retryMax = time.Minute
-	// A pack that is bad itself is fetched whole before that shows, and stays bad:
-	// only what this machine may have done to it is a reason to try again.
+	// retryBad is the pause after a pack turned out to be invalid. That shows only after a full
+	// fetch, and a retry helps only if this host damaged the pack.
 	retryBad = 6 * time.Hour
-	// badAttempts are the failures that one of a bad pack counts as, enough for
-	// plan to give the slot up at once.
+	// badAttempts is how many failed attempts an invalid pack counts as: enough for plan to give up
+	// the slot at once.
 	badAttempts = 16
 )
 
-// packs fetches what the plan wants, a few at a time, and lets the store collect
-// what nobody wants.
-type packs struct {
+// packCache fetches the packs that the plan wants, a few at a time, and lets the store collect the
+// others.
+type packCache struct {
 	content Content
 	keeper  Keeper
 	vms     VMs
 	now     func() time.Duration // since boot
 	log     *slog.Logger
-	woke    func() time.Duration // of a Vigil
+	woke    func() time.Duration // when the host last woke from sleep
 	changed func()
-	work    chan struct{} // something to fetch, capacity 1
-	found   chan struct{} // other packs are complete, capacity 1
+	work    chan struct{} // wakes the fetch loop
+	found   chan struct{} // wakes the announce loop
 	slots   chan struct{} // one token per fetch in progress
 
-	mu       sync.Mutex
-	complete map[string]bool
-	queue    []string // wanted, most urgent first
-	keep     []string
-	used     map[string]bool // by any instance
-	whole    bool            // keep names all that is needed here
-	asOf     time.Duration   // what woke said when keep was decided
-	sources  map[string][]peer.ID
-	state    map[string]*fetchState
-	bytes    map[string]int64         // of kept packs, what the loop had to fetch; while it fetches, at most so many
-	leases   map[string]time.Duration // until
+	mu             sync.Mutex
+	complete       map[string]bool
+	queue          []string // wanted, most urgent first
+	keep           []string
+	used           map[string]bool // by any instance
+	keepIsComplete bool            // keep lists every pack that is needed here
+	asOf           time.Duration   // the result of woke when keep was set
+	sources        map[string][]peer.ID
+	state          map[string]*fetchState
+	bytes          map[string]int64         // bytes to fetch for each kept pack; an upper bound during the fetch
+	leases         map[string]time.Duration // expiry, by pack
 }
 
-// fetchState is what is known of a pack that was not complete.
+// fetchState tracks the attempts to fetch one pack.
 type fetchState struct {
 	running  bool
 	attempts int
@@ -74,16 +75,16 @@ type fetchState struct {
 	next     time.Duration
 }
 
-func newPacks(cfg Config, woke func() time.Duration, changed func()) *packs {
-	return &packs{
+func newPacks(cfg Config, woke func() time.Duration, changed func()) *packCache {
+	return &packCache{
 		content: cfg.Content, keeper: cfg.Keeper, vms: cfg.VMs, now: cfg.Now, log: cfg.Logger, woke: woke, changed: changed,
 		work: make(chan struct{}, 1), found: make(chan struct{}, 1), slots: make(chan struct{}, Fetching),
 		complete: map[string]bool{}, state: map[string]*fetchState{}, bytes: map[string]int64{}, leases: map[string]time.Duration{},
 	}
 }
 
-// status is what plan needs to know of these packs.
-func (p *packs) status(cids []string) map[string]plan.PackStatus {
+// statusOf returns the status of the given packs, for plan.
+func (p *packCache) statusOf(cids []string) map[string]plan.PackStatus {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	out := map[string]plan.PackStatus{}
@@ -106,10 +107,10 @@ func (p *packs) status(cids []string) map[string]plan.PackStatus {
 	return out
 }
 
-// holds lists what is complete here: first what this node needs, then what other
-// instances use, then the rest, each sorted. A register has room for the first of them
-// only, and these are the ones that somebody will look for.
-func (p *packs) holds() []string {
+// completePacks lists the complete packs: first those that this node needs, then those that other
+// instances use, then the rest, each group sorted. A node record has room for only the first few,
+// which are the ones that peers look for.
+func (p *packCache) completePacks() []string {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	rank := func(c string) int {
@@ -126,9 +127,9 @@ func (p *packs) holds() []string {
 	})
 }
 
-// want replaces what is to be fetched and kept. whole says that keep names all
-// that is needed here; before the first want it does not.
-func (p *packs) want(fetch, keep []string, w plan.World, whole bool) {
+// setWanted replaces the packs to fetch and to keep. whole is true if keep lists every pack that is
+// needed here. Nothing is collected until then.
+func (p *packCache) setWanted(fetch, keep []string, w plan.World, whole bool) {
 	sources := map[string][]peer.ID{}
 	for _, c := range fetch {
 		sources[c] = holdersOf(w, c)
@@ -138,20 +139,13 @@ func (p *packs) want(fetch, keep []string, w plan.World, whole bool) {
 		used[w.Instances[i].Pack] = true
 	}
 	p.mu.Lock()
-	p.queue, p.keep, p.used, p.sources, p.whole, p.asOf = fetch, keep, used, sources, whole, p.woke()
+	p.queue, p.keep, p.used, p.sources, p.keepIsComplete, p.asOf = fetch, keep, used, sources, whole, p.woke()
 	maps.DeleteFunc(p.bytes, func(c string, _ int64) bool { return !slices.Contains(keep, c) })
 	p.mu.Unlock()
-	p.poke()
+	wakeup.Send(p.work)
 }
 
-func (p *packs) poke() {
-	select {
-	case p.work <- struct{}{}:
-	default:
-	}
-}
-
-// holdersOf are the live nodes that say they hold a pack, as peers.
+// holdersOf returns the live nodes that advertise a pack.
 func holdersOf(w plan.World, pack string) []peer.ID {
 	var out []peer.ID
 	for i := range w.Nodes {
@@ -164,27 +158,23 @@ func holdersOf(w plan.World, pack string) []peer.ID {
 }
 
 // run fetches and collects until ctx ends.
-func (p *packs) run(ctx context.Context) error {
-	p.scan(ctx)
+func (p *packCache) run(ctx context.Context) error {
+	p.scanStore(ctx)
 	collect := time.NewTicker(collectEvery)
 	defer collect.Stop()
 	retry := time.NewTimer(retryMax)
 	defer retry.Stop()
 	var fetches sync.WaitGroup
 	defer fetches.Wait()
-	fetches.Go(func() { p.announce(ctx) })
+	fetches.Go(func() { p.announceLoop(ctx) })
 	for {
 		for {
-			c, wait := p.next()
+			c, wait := p.nextFetch()
 			if c == "" {
 				retry.Reset(wait)
 				break
 			}
-			fetches.Add(1)
-			go func() {
-				defer fetches.Done()
-				p.fetch(ctx, c)
-			}()
+			fetches.Go(func() { p.attemptFetch(ctx, c) })
 		}
 		select {
 		case <-ctx.Done():
@@ -192,16 +182,16 @@ func (p *packs) run(ctx context.Context) error {
 		case <-p.work:
 		case <-retry.C:
 		case <-collect.C:
-			p.collect(ctx)
+			p.collectGarbage(ctx)
 		}
 	}
 }
 
-// scan looks what the store holds.
-func (p *packs) scan(ctx context.Context) {
+// scanStore updates the set of complete packs from the store.
+func (p *packCache) scanStore(ctx context.Context) {
 	list, err := p.content.List(ctx)
 	if err != nil {
-		p.log.Error("list packs", "err", err)
+		p.log.Error("cannot list packs", "err", err)
 		return
 	}
 	complete := map[string]bool{}
@@ -215,17 +205,14 @@ func (p *packs) scan(ctx context.Context) {
 	p.complete = complete
 	p.mu.Unlock()
 	if !same {
-		select {
-		case p.found <- struct{}{}:
-		default:
-		}
+		wakeup.Send(p.found)
 		p.changed()
 	}
 }
 
-// next takes a pack to fetch now off the queue; else it says how long nothing
-// will be due.
-func (p *packs) next() (string, time.Duration) {
+// nextFetch returns a pack to fetch now, and marks it as running. If there is none, it returns how
+// long to wait.
+func (p *packCache) nextFetch() (string, time.Duration) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	now, wait := p.now(), retryMax
@@ -247,15 +234,15 @@ func (p *packs) next() (string, time.Duration) {
 			f.running = true
 			return c, 0
 		default:
-			return "", retryMax // a fetch that ends pokes
+			return "", retryMax // a fetch that ends wakes the loop
 		}
 	}
 	return "", wait
 }
 
-// fetch makes one attempt for the loop.
-func (p *packs) fetch(ctx context.Context, c string) {
-	defer p.poke()
+// attemptFetch makes one attempt to fetch a pack for the loop.
+func (p *packCache) attemptFetch(ctx context.Context, c string) {
+	defer wakeup.Send(p.work)
 	defer func() { <-p.slots }()
 	p.mu.Lock()
 	from := p.sources[c]
@@ -263,13 +250,13 @@ func (p *packs) fetch(ctx context.Context, c string) {
 	id, err := cid.Decode(c)
 	if err == nil {
 		p.log.Info("fetching", "pack", c, "holders", len(from))
-		err = p.get(ctx, id, from, func(s store.Progress) { p.measure(c, s) })
+		err = p.fetchUnpinned(ctx, id, from, func(s store.Progress) { p.recordSize(c, s) })
 	} else {
 		err = fmt.Errorf("%w: %w", store.ErrCorrupt, err)
 	}
 	p.mu.Lock()
 	if err != nil {
-		p.state[c].failed(err, p.now())
+		p.state[c].recordFailure(err, p.now())
 	} else {
 		delete(p.state, c)
 	}
@@ -281,91 +268,90 @@ func (p *packs) fetch(ctx context.Context, c string) {
 		p.changed()
 	default:
 		p.log.Info("fetched", "pack", c)
-		p.scan(ctx)
+		p.scanStore(ctx)
 	}
 }
 
-// measure notes how many bytes of a pack must come here.
-func (p *packs) measure(c string, s store.Progress) {
+// recordSize records how many bytes of a pack must be fetched.
+func (p *packCache) recordSize(c string, s store.Progress) {
 	if s.Total == 0 {
 		return
 	}
 	p.mu.Lock()
-	news := p.bytes[c] == 0
+	isFirst := p.bytes[c] == 0
 	p.bytes[c] = max(s.Total-s.Local, 1)
 	p.mu.Unlock()
-	if news {
+	if isFirst {
 		p.changed()
 	}
 }
 
-// failed notes the end of an attempt.
-func (f *fetchState) failed(err error, now time.Duration) {
+func (f *fetchState) recordFailure(err error, now time.Duration) {
 	f.running, f.reason = false, err.Error()
 	f.attempts++
 	pause := min(retryMin<<min(f.attempts-1, 10), retryMax)
-	if bad(err) {
+	if isBadPack(err) {
 		f.attempts, pause = max(f.attempts, badAttempts), retryBad
 	}
 	f.next = now + pause
 }
 
-// bad says that a fetch failed by what the pack itself is, not by what its peers
-// are: those of which each gave something wrong end in ErrNoPeer. What is too large
-// was signed so.
-func bad(err error) bool {
+// isBadPack reports whether a fetch failed because of the pack itself, and not because of its
+// peers. If every peer sent corrupt data, the error is also ErrNoPeer. A pack that is too large was
+// signed that way.
+func isBadPack(err error) bool {
 	return errors.Is(err, store.ErrTooLarge) || errors.Is(err, store.ErrCorrupt) && !errors.Is(err, store.ErrNoPeer)
 }
 
-// get fetches without a pin: what is kept is decided by collect.
-func (p *packs) get(ctx context.Context, c cid.Cid, from []peer.ID, progress func(store.Progress)) error {
+// fetchUnpinned fetches without a pin, because collectGarbage decides what is kept.
+func (p *packCache) fetchUnpinned(ctx context.Context, c cid.Cid, from []peer.ID, progress func(store.Progress)) error {
 	return p.keeper.Fetch(ctx, c, store.FetchOptions{From: from, Progress: progress, NoPin: true})
 }
 
-// fetchNow fetches for somebody who asks and leases the pack.
-func (p *packs) fetchNow(ctx context.Context, c cid.Cid, from []peer.ID, progress func(store.Progress)) error {
+// fetchNow fetches a pack on request and keeps it for Lease.
+func (p *packCache) fetchNow(ctx context.Context, c cid.Cid, from []peer.ID, progress func(store.Progress)) error {
 	if err := store.CheckCID(c); err != nil {
 		return err
 	}
 	p.mu.Lock()
 	p.leases[c.String()] = p.now() + Lease
 	p.mu.Unlock()
-	if err := p.get(ctx, c, from, progress); err != nil {
+	if err := p.fetchUnpinned(ctx, c, from, progress); err != nil {
 		return err
 	}
 	p.mu.Lock()
 	p.leases[c.String()] = p.now() + Lease
 	p.mu.Unlock()
-	p.scan(ctx)
+	p.scanStore(ctx)
 	return nil
 }
 
-// collect lets the store drop what is neither wanted, leased, pinned nor of a disk
-// here; not after a sleep, before it is decided again what is wanted.
-func (p *packs) collect(ctx context.Context) {
+// collectGarbage lets the store drop the packs that are not wanted, leased, pinned or needed by a
+// disk here. After a sleep it does nothing until the node has planned again.
+func (p *packCache) collectGarbage(ctx context.Context) {
 	p.mu.Lock()
-	whole := p.whole && p.asOf == p.woke()
+	whole := p.keepIsComplete && p.asOf == p.woke()
 	p.mu.Unlock()
 	if !whole {
 		return
 	}
-	freed, err := p.keeper.GC(ctx, p.kept)
+	freed, err := p.keeper.GC(ctx, p.packsToKeep)
 	if err != nil {
-		p.log.Warn("collect packs", "err", err)
+		p.log.Warn("cannot collect unused packs", "err", err)
 		return
 	}
 	if freed > 0 {
 		p.log.Info("collected packs", "bytes", freed)
 	}
-	p.scan(ctx)
+	p.scanStore(ctx)
 }
 
-// asider is a hypervisor that sets disks aside.
-type asider interface{ Aside() []fogvm.AsideDisk }
+// asideLister is implemented by VMs that set disks aside.
+type asideLister interface{ Aside() []fogvm.AsideDisk }
 
-// ofDisks are the packs that the disks on this node ran with last. A disk fits no other
+// packsOfDisks returns the packs that the disks on this node last ran with. A disk fits only that
 // pack's files, so its owner may want both back.
-func (p *packs) ofDisks() []string {
+func (p *packCache) packsOfDisks() []string {
 	var out []string
 	if p.vms == nil {
 		return nil
@@ -373,8 +359,8 @@ func (p *packs) ofDisks() []string {
 	for _, s := range p.vms.List() {
 		out = append(out, s.Pack)
 	}
-	// In this order, as a disk that is replaced meanwhile goes from there to here.
-	if m, ok := p.vms.(asider); ok {
+	// List these second: a disk that is replaced meanwhile moves from the first list to this one.
+	if m, ok := p.vms.(asideLister); ok {
 		for _, d := range m.Aside() {
 			out = append(out, d.Pack)
 		}
@@ -382,21 +368,21 @@ func (p *packs) ofDisks() []string {
 	return out
 }
 
-func (p *packs) kept() []cid.Cid {
-	disks := p.ofDisks()
+func (p *packCache) packsToKeep() []cid.Cid {
+	disks := p.packsOfDisks()
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	now := p.now()
-	words := slices.Clone(p.keep)
+	names := slices.Clone(p.keep)
 	for c, until := range p.leases {
 		if now > until {
 			delete(p.leases, c)
 		} else {
-			words = append(words, c)
+			names = append(names, c)
 		}
 	}
 	var out []cid.Cid
-	for _, w := range append(words, disks...) {
+	for _, w := range append(names, disks...) {
 		if c, err := cid.Decode(w); err == nil && store.CheckCID(c) == nil && !slices.Contains(out, c) {
 			out = append(out, c)
 		}
@@ -404,10 +390,10 @@ func (p *packs) kept() []cid.Cid {
 	return out
 }
 
-// PeerOf is a node's libp2p identity.
+// PeerOf returns the libp2p identity of a node.
 func PeerOf(k stmt.Key) peer.ID { return peer.ID(k.PeerID()) }
 
-// KeyOf is the node of a libp2p identity.
+// KeyOf returns the node key of a libp2p identity.
 func KeyOf(p peer.ID) (stmt.Key, error) { return stmt.KeyOfPeerID(string(p)) }
 
 var _ State = (*crdt.Replica)(nil)

@@ -9,40 +9,40 @@ import (
 	"github.com/formthefog/formation/fogvm/reconcile/plan"
 )
 
-// expecter is a hypervisor that can prepare the start of VMs.
-type expecter interface{ Expect(vms []fogvm.VM) }
+// vmPreparer is implemented by VMs that can prepare the start of a VM.
+type vmPreparer interface{ Expect(vms []fogvm.VM) }
 
-// release names what a VM of an instance would be defined from.
-type release struct {
+// releaseKey identifies the inputs of a VM's definition.
+type releaseKey struct {
 	instance, pack string
 	settings       uint64
 }
 
-// expect tells the hypervisor of the instances for which this node is next in line, as far
-// as their packs are here. spare is sorted.
-func (r *Reconciler) expect(ctx context.Context, w plan.World, spare []string) {
-	hypervisor, ok := r.cfg.VMs.(expecter)
+// prepareSpares tells the VM manager which VMs this node may have to start: those of the instances
+// in spare whose packs are complete. spare is sorted.
+func (r *Reconciler) prepareSpares(ctx context.Context, w plan.World, spare []string) {
+	hypervisor, ok := r.cfg.VMs.(vmPreparer)
 	if !ok {
 		return
 	}
 	var vms []fogvm.VM
-	expected := map[release]fogvm.VM{}
+	expected := map[releaseKey]fogvm.VM{}
 	for i := range w.Instances {
 		s := &w.Instances[i]
-		if _, next := slices.BinarySearch(spare, s.ID); !next || r.packs.status([]string{s.Pack})[s.Pack].State != plan.Complete {
+		if _, next := slices.BinarySearch(spare, s.ID); !next || r.packs.statusOf([]string{s.Pack})[s.Pack].State != plan.Complete {
 			continue
 		}
-		key := release{s.ID, s.Pack, plan.SettingsToken(s)}
+		key := releaseKey{s.ID, s.Pack, plan.SettingsToken(s)}
 		vm, known := r.expected[key]
 		if !known {
 			var err error
-			if vm, err = define(ctx, r.cfg.Content, s, plan.VM{ID: plan.VMID(s.ID, 0), Incarnation: "expected", Pack: s.Pack, Run: true}); err != nil {
-				r.log.Debug("cannot prepare for a takeover", "instance", s.ID, "err", err) // the nodes that run it say so too
+			if vm, err = defineVM(ctx, r.cfg.Content, s, plan.VM{ID: plan.VMID(s.ID, 0), Incarnation: "expected", Pack: s.Pack, Run: true}); err != nil {
+				r.log.Debug("cannot prepare for a takeover", "instance", s.ID, "err", err) // the nodes that run it report the error
 				continue
 			}
-			vm.OwnerKey, vm.Guest.Mesh = s.Owner.String(), r.cfg.GuestMesh.guest(s, r.cfg.Self)
+			vm.OwnerKey, vm.Guest.Mesh = s.Owner.String(), r.cfg.GuestMesh.guestMeshConfig(s, r.cfg.Self)
 		}
-		// A replica with volumes waits for its node, and nobody takes it over.
+		// No node takes over a replica with volumes.
 		if expected[key] = vm; vm.VolumeBytes == 0 && s.Phase != crdt.PhaseStopped {
 			vms = append(vms, vm)
 		}

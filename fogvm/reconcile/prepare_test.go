@@ -13,7 +13,7 @@ import (
 
 func (c countedVMs) Expect(vms []fogvm.VM) { c.expected.Store(&vms) }
 
-func TestTheNodeThatTakesOverHasExpectedIt(t *testing.T) {
+func TestSpareNodePreparesItsVM(t *testing.T) {
 	h, l := newHub(), newLibrary()
 	pack := l.add("web", store.RunConfig{})
 	ms := []*machine{newMachine(t, h, l, 1), newMachine(t, h, l, 2)}

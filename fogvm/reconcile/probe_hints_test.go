@@ -62,9 +62,8 @@ func closedView(t *testing.T, nodes ...byte) *crdt.View {
 	return s.View()
 }
 
-// Of what comes as a hint only the word of a node about a node is heard, once, and
-// passed on.
-func TestHintsAreJudged(t *testing.T) {
+// A hint is accepted and forwarded once, and only if its author and its subject are nodes.
+func TestHintsAreValidated(t *testing.T) {
 	v := closedView(t, 1, 2, 3)
 	now := time.Hour
 	var heard []live.Heard
@@ -103,7 +102,7 @@ func TestHintsAreJudged(t *testing.T) {
 		{"a contradiction", 2, sign(3, v.Network(), stmt.HintBody{Peer: k(3), Alive: true, Epoch: 5, Count: 1}, 5, 1), true},
 	} {
 		before := len(heard)
-		if got := h.validate(context.Background(), PeerOf(k(tc.from)), tc.raw); got != tc.ok {
+		if got := h.validateHint(context.Background(), PeerOf(k(tc.from)), tc.raw); got != tc.ok {
 			t.Errorf("%s: passed on: %v", tc.name, got)
 		}
 		if n := len(heard) - before; (n == 1) != tc.ok {
@@ -115,7 +114,7 @@ func TestHintsAreJudged(t *testing.T) {
 	}
 }
 
-// One author, and all about one node, are heard no more often than their rates.
+// Hints from one author, and hints about one node, are limited to their rates.
 func TestHintsAreBounded(t *testing.T) {
 	v := closedView(t, 1, 2, 3, 4, 5)
 	now := time.Hour
@@ -126,7 +125,7 @@ func TestHintsAreBounded(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		h.validate(context.Background(), PeerOf(stmt.KeyOf(keyOf(by))), raw)
+		h.validateHint(context.Background(), PeerOf(stmt.KeyOf(keyOf(by))), raw)
 	}
 	for i := range 200 {
 		send(2, byte(3+i%3), i+1)
@@ -144,8 +143,8 @@ func TestHintsAreBounded(t *testing.T) {
 	}
 	now += 10 * time.Minute
 	n = 0
-	for i := range 3000 { // junk is counted before it is looked at
-		h.validate(context.Background(), PeerOf(stmt.KeyOf(keyOf(2))), []byte{byte(i)})
+	for i := range 3000 { // junk counts against the limit before it is parsed
+		h.validateHint(context.Background(), PeerOf(stmt.KeyOf(keyOf(2))), []byte{byte(i)})
 	}
 	send(2, 3, 5000)
 	if n != 0 {
@@ -153,24 +152,23 @@ func TestHintsAreBounded(t *testing.T) {
 	}
 }
 
-// Which numbers of an author were seen is known as by remembering all of the
-// highest epoch's last 64.
-func TestSaid(t *testing.T) {
+// replayWindow agrees with a model that remembers the last 64 numbers of the highest epoch.
+func TestReplayWindow(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		type at struct{ epoch, seq uint64 }
-		var s said
+		var s replayWindow
 		all := map[at]bool{}
 		var top at
 		for range rapid.IntRange(1, 60).Draw(t, "hints") {
 			a := at{rapid.Uint64Range(1, 3).Draw(t, "epoch"), rapid.Uint64Range(1, 150).Draw(t, "seq")}
 			want := !all[a] && (a.epoch > top.epoch || a.epoch == top.epoch && a.seq+64 > top.seq)
-			if got := s.news(a.epoch, a.seq); got != want {
+			if got := s.isNew(a.epoch, a.seq); got != want {
 				t.Fatalf("%v after %v: news: %v", a, top, got)
 			}
 			if !want {
 				continue
 			}
-			s.note(a.epoch, a.seq)
+			s.markSeen(a.epoch, a.seq)
 			all[a] = true
 			if a.epoch > top.epoch || a.epoch == top.epoch && a.seq > top.seq {
 				top = a
@@ -179,8 +177,8 @@ func TestSaid(t *testing.T) {
 	})
 }
 
-// A node that hears that it is suspected says at once that it is alive, in a higher
-// incarnation, and the one that suspected it hears that.
+// A suspected node announces at once that it is alive, in a higher incarnation, and the node that
+// suspected it receives that.
 func TestSuspectedNodeContradicts(t *testing.T) {
 	v := closedView(t, 1, 2)
 	view := func() *crdt.View { return v }
@@ -190,22 +188,22 @@ func TestSuspectedNodeContradicts(t *testing.T) {
 	ctx, cancel := context.WithCancel(context.Background())
 	defer cancel()
 	var probes sync.WaitGroup
-	p.handle(ctx, &probes, time.Hour, live.Tick{}) // learns who there is
+	p.handleEvent(ctx, &probes, time.Hour, live.Tick{}) // loads the peer list
 	raw, err := stmt.SignHint(keyOf(2), v.Network(), stmt.HintBody{Peer: stmt.KeyOf(keyOf(1)), Epoch: 5}, 5, 1)
 	if err != nil {
 		t.Fatal(err)
 	}
-	if !p.hints.validate(ctx, PeerOf(stmt.KeyOf(keyOf(2))), raw) {
+	if !p.hints.validateHint(ctx, PeerOf(stmt.KeyOf(keyOf(2))), raw) {
 		t.Fatal("the suspicion is refused")
 	}
-	p.handle(ctx, &probes, time.Hour, <-p.events)
+	p.handleEvent(ctx, &probes, time.Hour, <-p.events)
 	probes.Wait()
 	if len(b.messages) != 1 {
 		t.Fatalf("%d hints were told", len(b.messages))
 	}
 	var heard []live.Heard
 	other := newHints(keyOf(2), &bus{}, view, func() time.Duration { return time.Hour }, func(e live.Heard) { heard = append(heard, e) })
-	if !other.validate(ctx, PeerOf(stmt.KeyOf(keyOf(1))), b.messages[0]) || len(heard) != 1 {
+	if !other.validateHint(ctx, PeerOf(stmt.KeyOf(keyOf(1))), b.messages[0]) || len(heard) != 1 {
 		t.Fatal("the contradiction is refused")
 	}
 	if e := heard[0]; !e.Alive || e.From != e.Peer || e.Incarnation != (live.Incarnation{Epoch: 5, Count: 1}) {

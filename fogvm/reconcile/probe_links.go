@@ -7,39 +7,38 @@ import (
 )
 
 const (
-	// linkProbes is how many of the last direct probes of a node a Link counts, and linkAge
-	// the greatest age of one.
+	// A Link counts the last linkProbes direct probes of a node, if they are at most linkAge old.
 	linkProbes = 16
 	linkAge    = 3 * time.Minute
-	// slowProbe is what no healthy line takes.
+	// slowProbe is a round-trip time that no healthy link exceeds.
 	slowProbe = time.Second
-	// lostInARow is how many probes without an answer mean that a node cannot be reached.
+	// lostInARow is the number of consecutive lost probes after which a link counts as cut.
 	lostInARow = 4
 )
 
-// Link says how a node has answered this one's own probes lately. A node that others reach
-// counts as alive, whatever its Link says.
+// Link summarises how a node has answered this node's recent direct probes. A node that others can
+// reach counts as alive regardless of its Link.
 type Link struct {
-	Probes int  // that were sent
-	Lost   int  // without an answer within probeTimeout
-	Slow   int  // with one after more than slowProbe
+	Probes int  // probes sent
+	Lost   int  // not answered within probeTimeout
+	Slow   int  // answered after more than slowProbe
 	Cut    bool // the last ones were all lost
 }
 
-// outcome is that of one probe; took is 0 for a lost one.
-type outcome struct {
+// probeResult is the result of one probe. took is 0 if it was lost.
+type probeResult struct {
 	at, took time.Duration
 }
 
-// links keeps the last outcomes by node, the newest last.
-type links map[stmt.Key][]outcome
+// probeHistory keeps the last results by node, newest last.
+type probeHistory map[stmt.Key][]probeResult
 
-func (l links) add(k stmt.Key, o outcome) {
+func (l probeHistory) add(k stmt.Key, o probeResult) {
 	list := append(l[k], o)
 	l[k] = list[max(0, len(list)-linkProbes):]
 }
 
-func (l links) at(now time.Duration) map[stmt.Key]Link {
+func (l probeHistory) summarizeLinks(now time.Duration) map[stmt.Key]Link {
 	out := map[stmt.Key]Link{}
 	for k, list := range l {
 		var link Link
@@ -67,17 +66,16 @@ func (l links) at(now time.Duration) map[stmt.Key]Link {
 	return out
 }
 
-// Links tells how each node that was probed lately answered.
+// Links returns the Link of each node that was probed recently.
 func (p *Prober) Links() map[stmt.Key]Link {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	return p.links.at(p.cfg.Now())
+	return p.links.summarizeLinks(p.cfg.Now())
 }
 
-// sent keeps how a direct probe went.
-func (p *Prober) sent(k stmt.Key, began time.Duration, err error) {
+func (p *Prober) recordProbe(k stmt.Key, began time.Duration, err error) {
 	now := p.cfg.Now()
-	o := outcome{at: now}
+	o := probeResult{at: now}
 	if err == nil {
 		o.took = max(now-began, 1)
 	}

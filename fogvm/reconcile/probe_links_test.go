@@ -7,7 +7,7 @@ import (
 	"github.com/formthefog/formation/crdt/stmt"
 )
 
-// A line is judged by the last probes on it.
+// A link is judged by its last probes.
 func TestLinks(t *testing.T) {
 	const lost = 0
 	fast, slow := 20*time.Millisecond, 1500*time.Millisecond
@@ -23,15 +23,15 @@ func TestLinks(t *testing.T) {
 		{"no longer cut", []time.Duration{lost, lost, lost, lost, fast}, Link{Probes: 5, Lost: 4}},
 		{"only the last ones count", append(make([]time.Duration, 30), fast), Link{Probes: 16, Lost: 15}},
 	} {
-		l, peer := links{}, stmt.Key{1}
+		l, peer := probeHistory{}, stmt.Key{1}
 		const now = time.Hour
 		for i, took := range tt.took {
-			l.add(peer, outcome{at: now - time.Duration(len(tt.took)-1-i)*time.Second, took: took})
+			l.add(peer, probeResult{at: now - time.Duration(len(tt.took)-1-i)*time.Second, took: took})
 		}
-		if got := l.at(now)[peer]; got != tt.want {
+		if got := l.summarizeLinks(now)[peer]; got != tt.want {
 			t.Errorf("%s: %+v, want %+v", tt.name, got, tt.want)
 		}
-		if got := l.at(now + time.Hour); len(got) > 0 {
+		if got := l.summarizeLinks(now + time.Hour); len(got) > 0 {
 			t.Errorf("%s: an hour later %v", tt.name, got)
 		}
 	}

@@ -12,7 +12,7 @@ import (
 	"github.com/formthefog/formation/crdt/stmt"
 )
 
-// The prober finds a silent node through no helper and a cut link through one.
+// The prober confirms a silent node dead, and reaches a node behind a cut link through a helper.
 func TestProber(t *testing.T) {
 	h, l := newHub(), newLibrary()
 	var ms []*machine
@@ -40,8 +40,7 @@ func TestProber(t *testing.T) {
 	}
 }
 
-// Contacts between the ticks, in whatever rhythm, do not keep the prober from
-// learning who there is.
+// Contacts between ticks, in any rhythm, do not keep the prober from updating its peer list.
 func TestProberLearnsPeersBetweenContacts(t *testing.T) {
 	m := newMachine(t, newHub(), newLibrary(), 1)
 	within(t, 20*time.Second, "a register in the view", func() error {
@@ -59,14 +58,14 @@ func TestProberLearnsPeersBetweenContacts(t *testing.T) {
 		var probes sync.WaitGroup
 		for tick := range peersEvery + 1 {
 			now := time.Duration(tick+1) * probeTick
-			p.handle(ctx, &probes, now, live.Tick{})
+			p.handleEvent(ctx, &probes, now, live.Tick{})
 			view = m.state.View()
 			contacts := others
 			if tick == 0 {
 				contacts = first
 			}
 			for range contacts {
-				p.handle(ctx, &probes, now, live.Contact{Key: m.key})
+				p.handleEvent(ctx, &probes, now, live.Contact{Key: m.key})
 			}
 		}
 		probes.Wait()

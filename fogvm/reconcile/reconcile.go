@@ -1,18 +1,19 @@
-// Package reconcile is one machine's loop, the one place where the leaves meet:
-// view → claim → fetch → launch → report. What to do is decided by package plan;
-// this package gathers its input and carries its output out.
+// Package reconcile is the main loop of a node. It connects the shared state, the store and the
+// VMs: view → claim → fetch → launch → report. Package plan makes the decisions; this package
+// gathers its input and carries out its output. It also drives the probes (Prober), the leases
+// (Leases) and the exchange of secrets (Vault).
 //
-// Guarantees: nothing is claimed, launched, stopped or deleted before the state
-// has been synchronised after a start, and again after every sleep of the machine
-// or of this process (package boottime); every step may be repeated, so a
-// crash at any point is repaired by the next start; VMs keep running while this
-// package does not. A VM and its disk end by what the state says of the instance,
-// never because something could not be read, defined or published, nor because
-// the state was lost (a day later they do).
+// Guarantees:
 //
-// Not guaranteed: that a step is carried out at once; what fails (a fetch, a
-// launch, a write) is tried again with back-off and shows as a reason in the
-// claim.
+//   - Nothing is claimed, launched, stopped or deleted until the state is synchronised, after a
+//     start and after every sleep of the host or the process (see package boottime).
+//   - Every step can be repeated, so the next start repairs a crash at any point.
+//   - VMs keep running while this package does not.
+//   - A VM and its disk end only because of the instance's state, never because something could not
+//     be read, defined or published. If the state is lost, they end a day later.
+//
+// Not guaranteed: that a step succeeds at once. A failed fetch, launch or write is retried with
+// back-off, and shows as a reason in the claim.
 package reconcile
 
 import (
@@ -37,38 +38,39 @@ import (
 	"github.com/formthefog/formation/fogvm"
 	"github.com/formthefog/formation/fogvm/boottime"
 	"github.com/formthefog/formation/fogvm/reconcile/plan"
+	"github.com/formthefog/formation/internal/wakeup"
 	"github.com/formthefog/formation/store"
 )
 
-// Reconciler is the loop. Its methods are safe for concurrent use.
+// Reconciler makes a node run what the plan assigns to it. Its methods are safe for concurrent use.
 type Reconciler struct {
 	cfg  Config
 	log  *slog.Logger
 	kick chan struct{}
 
-	vigil *boottime.Vigil
+	sleeps *boottime.Vigil
 
-	packs *packs
+	packs *packCache
 
-	mu       sync.Mutex
-	deciding bool
-	since    time.Duration // when deciding became what it is
-	draining bool
-	applied  map[string]definition      // last definition of each VM, by ID
-	broken   map[string]definitionError // why a VM could not be defined, by ID
-	world    plan.World
-	told     plan.Timers // as of the last decision; nobody changes them
-	claimed  bool        // what this node claims is of this run
+	mu           sync.Mutex
+	deciding     bool
+	since        time.Duration // when deciding last changed
+	draining     bool
+	applied      map[string]vmDefinition    // last definition of each VM, by ID
+	broken       map[string]definitionError // why a VM could not be defined, by ID
+	world        plan.World
+	lastTimers   plan.Timers // of the last plan; read-only
+	hasPublished bool        // this process has published claims
 
 	// Owned by the loop.
-	ranks    plan.Ranks
-	briefed  plan.World // of the last look, for this loop alone
-	timers   plan.Timers
-	served   []string             // instances that the last decision has a claim on, or stands by for
-	expected map[release]fogvm.VM // as the hypervisor was last told
-	woke     time.Duration        // as of the vigil, when what is decided on was held
-	node     string               // the register as last published, rendered
-	decided  []plan.Decision      // of the last look whose claims were published
+	ranks      plan.Ranks
+	indexed    plan.World // of the last step, with its index
+	timers     plan.Timers
+	served     []string                // instances that the last plan claims or stands by for
+	expected   map[releaseKey]fogvm.VM // as last passed to the VM manager
+	wokeAt     time.Duration           // the last wake from sleep that the loop has handled
+	lastRecord string                  // the last published node record, as text
+	decided    []plan.Decision         // of the last step whose claims were published
 }
 
 // New loads what an earlier run left in cfg.Dir.
@@ -86,7 +88,7 @@ func New(cfg Config) (*Reconciler, error) {
 		return nil, fmt.Errorf("reconcile: %w", err)
 	}
 	r := &Reconciler{
-		cfg: cfg, log: cfg.Logger, kick: make(chan struct{}, 1), vigil: boottime.NewVigil(cfg.Now),
+		cfg: cfg, log: cfg.Logger, kick: make(chan struct{}, 1), sleeps: boottime.NewVigil(cfg.Now),
 		broken: map[string]definitionError{}, since: cfg.Now(),
 	}
 	var err error
@@ -101,21 +103,16 @@ func New(cfg Config) (*Reconciler, error) {
 	if cfg.Loaded != nil {
 		r.timers = plan.Remember(r.WorldOf(cfg.Loaded), cfg.Self, r.vmStatus())
 	}
-	r.packs = newPacks(cfg, r.vigil.Woke, r.Kick)
+	r.packs = newPacks(cfg, r.sleeps.Woke, r.Kick)
 	return r, nil
 }
 
 func (r *Reconciler) path(name string) string { return filepath.Join(r.cfg.Dir, name) }
 
-// Kick has the loop look again soon. It never blocks.
-func (r *Reconciler) Kick() {
-	select {
-	case r.kick <- struct{}{}:
-	default:
-	}
-}
+// Kick makes the loop plan again soon. It never blocks.
+func (r *Reconciler) Kick() { wakeup.Send(r.kick) }
 
-// SetDraining starts or ends the draining of this node; it outlives a restart.
+// SetDraining starts or ends the drain of this node. The setting survives a restart.
 func (r *Reconciler) SetDraining(draining bool) error {
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -133,21 +130,21 @@ func (r *Reconciler) SetDraining(draining bool) error {
 	return nil
 }
 
-// Draining says whether this node hands its replicas over to others.
+// Draining reports whether this node is handing its replicas to other nodes.
 func (r *Reconciler) Draining() bool {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	return r.draining
 }
 
-// World is what the last decision was made on.
+// World returns the input of the last plan.
 func (r *Reconciler) World() plan.World {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	return r.world
 }
 
-// WorldOf is the World of a view with this node's own probes.
+// WorldOf combines a view with the results of this node's probes.
 func (r *Reconciler) WorldOf(v *crdt.View) plan.World {
 	w := plan.WorldOf(v, r.cfg.Self, r.cfg.Liveness.Dead())
 	w.Seen = map[stmt.Key]bool{}
@@ -156,17 +153,17 @@ func (r *Reconciler) WorldOf(v *crdt.View) plan.World {
 			w.Seen[k] = k == r.cfg.Self || r.cfg.Liveness.Sees(k)
 		}
 	}
-	w.Stale = r.stale(v)
+	w.Stale = r.staleCheck(v)
 	return w
 }
 
-// stale is plan.World.Stale: what the state tells of other nodes, and, until this node has
-// claimed anew, what it sees of its own VMs.
-func (r *Reconciler) stale(v *crdt.View) func(crdt.Claim) string {
+// staleCheck returns a function for plan.World.Stale. It judges other nodes' claims by the view and
+// the probes. It judges this node's claims by its VMs, until it has published new claims.
+func (r *Reconciler) staleCheck(v *crdt.View) func(crdt.Claim) string {
 	vms := sync.OnceValue(r.vmStatus)
 	return func(c crdt.Claim) string {
 		switch {
-		case c.Node == r.cfg.Self && r.lacks(c, vms), c.Node != r.cfg.Self && v.Ended(c):
+		case c.Node == r.cfg.Self && r.isLeftoverClaim(c, vms), c.Node != r.cfg.Self && v.Ended(c):
 			return plan.StaleRestarted
 		case c.Node != r.cfg.Self && r.cfg.Liveness.Returned(c.Node):
 			return plan.StaleReturned
@@ -175,48 +172,47 @@ func (r *Reconciler) stale(v *crdt.View) func(crdt.Claim) string {
 	}
 }
 
-// lacks says whether a claim of this node is of an earlier run, and its VM does not run.
-func (r *Reconciler) lacks(c crdt.Claim, vms func() map[string]plan.VMStatus) bool {
+// isLeftoverClaim reports whether an earlier process published c, and its VM does not run.
+func (r *Reconciler) isLeftoverClaim(c crdt.Claim, vms func() map[string]plan.VMStatus) bool {
 	r.mu.Lock()
-	claimed := r.claimed
+	claimed := r.hasPublished
 	r.mu.Unlock()
 	if claimed {
 		return false
 	}
-	vm, there := vms()[plan.VMID(c.Instance, c.Slot)]
-	return !there || vm.Phase == plan.VMStopped || vm.Phase == plan.VMFailed
+	vm, exists := vms()[plan.VMID(c.Instance, c.Slot)]
+	return !exists || vm.Phase == plan.VMStopped || vm.Phase == plan.VMFailed
 }
 
-// Explain says why the replicas of an instance are where they are, and what this
-// node is about to do of itself.
+// Explain tells why the replicas of an instance are where they are, and what this node will do
+// next.
 func (r *Reconciler) Explain(v *crdt.View, s *crdt.Spec) plan.Explanation {
 	w := r.WorldOf(v)
 	r.mu.Lock()
-	timers := r.told
+	timers := r.lastTimers
 	r.mu.Unlock()
 	return plan.Explain(plan.Input{
-		Now: r.cfg.Now(), Self: r.cfg.Self, World: w, VMs: r.vmStatus(), Packs: r.packs.status([]string{s.Pack}), Accepts: r.cfg.Accepts,
+		Now: r.cfg.Now(), Self: r.cfg.Self, World: w, VMs: r.vmStatus(), Packs: r.packs.statusOf([]string{s.Pack}), Accepts: r.cfg.Accepts,
 		TakeoverDelay: r.cfg.TakeoverDelay, Hysteresis: r.cfg.Hysteresis, Timers: timers,
 	}, s)
 }
 
-// Fetch brings a pack here for somebody who asks, beside what the loop fetches,
-// and keeps it for Lease. from are asked first.
+// Fetch fetches a pack on request, independently of the loop, and keeps it for Lease. The peers in
+// from are asked first.
 func (r *Reconciler) Fetch(ctx context.Context, c cid.Cid, from []peer.ID, progress func(store.Progress)) error {
 	return r.packs.fetchNow(ctx, c, from, progress)
 }
 
-// Rescan looks again what the store holds, after something else changed it.
-func (r *Reconciler) Rescan(ctx context.Context) { r.packs.scan(ctx) }
+// Rescan updates the list of complete packs. Call it after changing the store from outside.
+func (r *Reconciler) Rescan(ctx context.Context) { r.packs.scanStore(ctx) }
 
-// refresh is how often the loop looks without a reason, and renews its
-// register's list of packs.
-const refresh = 15 * time.Second
+// refreshEvery is how often the loop plans, and updates the node record, when nothing wakes it.
+const refreshEvery = 15 * time.Second
 
 // Run reconciles until ctx ends, and then returns nil. The VMs are left alone.
 func (r *Reconciler) Run(ctx context.Context) error {
 	g, ctx := errgroup.WithContext(ctx)
-	g.Go(func() error { r.vigil.Run(ctx); return nil })
+	g.Go(func() error { r.sleeps.Run(ctx); return nil })
 	g.Go(func() error { return r.packs.run(ctx) })
 	g.Go(func() error { return r.loop(ctx) })
 	if err := g.Wait(); err != nil && ctx.Err() == nil {
@@ -227,7 +223,7 @@ func (r *Reconciler) Run(ctx context.Context) error {
 
 func (r *Reconciler) loop(ctx context.Context) error {
 	views := r.cfg.State.Watch(ctx)
-	timer := time.NewTimer(refresh)
+	timer := time.NewTimer(refreshEvery)
 	defer timer.Stop()
 	synced := r.cfg.State.Synced(0)
 	var secrets <-chan struct{}
@@ -238,19 +234,19 @@ func (r *Reconciler) loop(ctx context.Context) error {
 	for {
 		select {
 		case <-r.cfg.TakenOut:
-			return r.leave(ctx)
+			return r.shutDownAfterRemoval(ctx)
 		default:
 		}
 		if barred && !r.cfg.Barred() {
-			barred, synced = false, r.cfg.State.Synced(r.woke)
+			barred, synced = false, r.cfg.State.Synced(r.wokeAt)
 		}
-		if r.slept() {
-			synced = r.cfg.State.Synced(r.woke)
+		if r.handleSleep() {
+			synced = r.cfg.State.Synced(r.wokeAt)
 		}
-		wait := refresh
-		// What Watch gave last may be older than this node's own claims: by it a slot that
-		// was just taken over is free, and its VM would be stopped.
-		wake, err := r.step(ctx, r.cfg.View())
+		wait := refreshEvery
+		// Use the current view. The last one from Watch may lack this node's newest claims. A slot
+		// that it just took over would then look vacant, and its VM would be stopped.
+		wake, err := r.reconcileOnce(ctx, r.cfg.View())
 		if ctx.Err() != nil {
 			return nil
 		}
@@ -268,7 +264,7 @@ func (r *Reconciler) loop(ctx context.Context) error {
 			if !ok {
 				return nil
 			}
-		case <-r.cfg.TakenOut: // seen above
+		case <-r.cfg.TakenOut: // handled at the top of the loop
 		case <-synced:
 			if barred = r.cfg.Barred != nil && r.cfg.Barred(); barred {
 				synced = nil
@@ -281,7 +277,7 @@ func (r *Reconciler) loop(ctx context.Context) error {
 			r.cfg.VMs.Hold()
 			<-ctx.Done()
 			return nil
-		case <-r.vigil.Changed():
+		case <-r.sleeps.Changed():
 		case <-r.cfg.VMs.Changed():
 		case <-secrets:
 		case <-r.cfg.Liveness.Changed():
@@ -292,9 +288,9 @@ func (r *Reconciler) loop(ctx context.Context) error {
 	}
 }
 
-// leave shuts down all VMs, until ctx ends: the network has replaced them, or will. Each
-// is named, so that its disk stays where it is.
-func (r *Reconciler) leave(ctx context.Context) error {
+// shutDownAfterRemoval shuts down all VMs and waits for ctx to end. The network has replaced the
+// VMs, or will. Each VM is still listed, so that its disk stays in place.
+func (r *Reconciler) shutDownAfterRemoval(ctx context.Context) error {
 	r.setDeciding(false)
 	r.cfg.VMs.Hold()
 	if r.cfg.Unserve != nil {
@@ -306,32 +302,31 @@ func (r *Reconciler) leave(ctx context.Context) error {
 		stopped = append(stopped, fogvm.VM{ID: s.ID, Incarnation: s.Incarnation, Restart: s.Restart})
 	}
 	if err := r.cfg.VMs.Sync(ctx, stopped); err != nil && ctx.Err() == nil {
-		return fmt.Errorf("shut down the VMs of a node that was taken out: %w", err)
+		return fmt.Errorf("shut down the VMs after this node was removed from the network: %w", err)
 	}
 	<-ctx.Done()
 	return nil
 }
 
-// slept says whether the machine or this process has slept since it was asked
-// last. If so nothing that was known counts until the state is synchronised anew,
-// and slots become vacant when that is seen then.
-func (r *Reconciler) slept() bool {
-	woke := r.vigil.Woke()
-	if woke == r.woke {
+// handleSleep reports whether the host or process has slept since the last call. If so, it suspends
+// planning until the state is synchronised again, and restarts the slot timers.
+func (r *Reconciler) handleSleep() bool {
+	woke := r.sleeps.Woke()
+	if woke == r.wokeAt {
 		return false
 	}
-	r.log.Warn("this node slept: it decides nothing before it has synchronised; VMs run on")
+	r.log.Warn("this node slept; its VMs keep running, and it changes nothing until it has synchronised")
 	r.cfg.VMs.Hold()
 	if r.cfg.Woke != nil {
 		r.cfg.Woke()
 	}
-	r.woke, r.timers = woke, r.timers.Awake()
+	r.wokeAt, r.timers = woke, r.timers.Awake()
 	r.setDeciding(false)
 	return true
 }
 
-// awake says whether what the loop knows still counts.
-func (r *Reconciler) awake() bool { return r.vigil.Woke() == r.woke }
+// isAwake reports whether there was no sleep since handleSleep last ran.
+func (r *Reconciler) isAwake() bool { return r.sleeps.Woke() == r.wokeAt }
 
 func (r *Reconciler) setDeciding(deciding bool) {
 	r.mu.Lock()
@@ -339,7 +334,7 @@ func (r *Reconciler) setDeciding(deciding bool) {
 	if r.deciding != deciding {
 		r.since = r.cfg.Now()
 		if deciding && r.cfg.CutOff != nil && r.cfg.CutOff() {
-			r.log.Warn("no other node of the network has answered: this node decides by what it knows")
+			r.log.Warn("no other node of the network has answered; this node acts on its local state")
 		} else {
 			r.log.Info("state", "synchronised", deciding)
 		}
@@ -347,16 +342,15 @@ func (r *Reconciler) setDeciding(deciding bool) {
 	r.deciding = deciding
 }
 
-// Deciding says whether the state has been synchronised since the node started or
-// last slept, so that it is acted upon.
+// Deciding reports whether the node acts on its state: it has synchronised since it started or last
+// slept.
 func (r *Reconciler) Deciding() bool {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	return r.deciding
 }
 
-// Undecided is for how long the node has not decided, because it synchronises; 0: it
-// decides.
+// Undecided returns how long the node has been waiting to synchronise, or 0 if it is deciding.
 func (r *Reconciler) Undecided() time.Duration {
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -366,32 +360,32 @@ func (r *Reconciler) Undecided() time.Duration {
 	return max(r.cfg.Now()-r.since, 1)
 }
 
-// step looks once. Before the state is synchronised only the register is
-// published, and what must not run without the voters is stopped. A sleep in the
-// midst of a step ends it where it is.
-func (r *Reconciler) step(ctx context.Context, view *crdt.View) (time.Duration, error) {
+// reconcileOnce plans once and carries the plan out. It returns when to plan again, or 0. Until the
+// state is synchronised, it only publishes the node record and stops replicas that have lost their
+// voters. If the host sleeps during a step, the step ends there.
+func (r *Reconciler) reconcileOnce(ctx context.Context, view *crdt.View) (time.Duration, error) {
 	w := r.WorldOf(view)
 	r.mu.Lock()
 	r.world = w
 	r.mu.Unlock()
 	ranked := w
-	ranked.Ranks = &r.ranks // for this loop alone
-	ranked = ranked.Briefed(r.briefed)
-	r.briefed = ranked
-	// Nothing that cannot be published keeps what runs from being looked after.
+	ranked.Ranks = &r.ranks // only this loop uses the cache
+	ranked = ranked.Briefed(r.indexed)
+	r.indexed = ranked
+	// A failure to publish must not keep the node from managing its VMs.
 	nodeErr := r.publishNode(ctx, ranked.Used(r.cfg.Self))
 	r.cfg.Liveness.SetInterest(plan.Interest(ranked, r.cfg.Self))
 	if !r.Deciding() {
-		return 0, errors.Join(nodeErr, r.isolated(ctx, w))
+		return 0, errors.Join(nodeErr, r.stopIsolatedVMs(ctx, w))
 	}
 	secrets := r.wantSecrets(view, w)
 	out := plan.Plan(plan.Input{
 		Now: r.cfg.Now(), Self: r.cfg.Self, World: ranked, VMs: r.vmStatus(),
-		Packs: r.packs.status(relevant(w, r.cfg.Self)), Accepts: r.cfg.Accepts, Secrets: secrets,
+		Packs: r.packs.statusOf(relevantPacks(w, r.cfg.Self)), Accepts: r.cfg.Accepts, Secrets: secrets,
 		TakeoverDelay: r.cfg.TakeoverDelay, Hysteresis: r.cfg.Hysteresis, Timers: r.timers,
 		Leases: r.cfg.Leases.Status(),
 	})
-	if !r.awake() {
+	if !r.isAwake() {
 		return 0, nodeErr
 	}
 	r.timers = out.Timers
@@ -404,32 +398,32 @@ func (r *Reconciler) step(ctx context.Context, view *crdt.View) (time.Duration, 
 		r.wantSecrets(view, w)
 	}
 	r.mu.Lock()
-	r.told = out.Timers
+	r.lastTimers = out.Timers
 	r.mu.Unlock()
-	r.packs.want(out.Fetch, out.Keep, w, len(out.Timers.Stray) == 0)
-	r.cfg.GuestMesh.address(view.Rank, w, r.cfg.Self, out.Claims)
-	// A claim is published before its VM is started, so that others know. When
-	// that fails nothing starts, but what is here is still run, stopped and ended.
+	r.packs.setWanted(out.Fetch, out.Keep, w, len(out.Timers.Stray) == 0)
+	r.cfg.GuestMesh.assignAddresses(view.Rank, w, r.cfg.Self, out.Claims)
+	// Publish a claim before its VM starts, so that other nodes know of it. If that fails, no new
+	// VM starts, but existing VMs are still run, stopped and removed.
 	claimErr := r.cfg.State.SetClaims(ctx, out.Claims)
-	if !r.awake() {
+	if !r.isAwake() {
 		return 0, errors.Join(nodeErr, claimErr)
 	}
 	if claimErr != nil {
 		claimErr = fmt.Errorf("publish claims: %w", claimErr)
-		out.VMs = r.present(out.VMs)
+		out.VMs = r.existingVMs(out.VMs)
 	} else {
 		r.mu.Lock()
-		r.claimed = true
+		r.hasPublished = true
 		r.mu.Unlock()
-		r.tell(out.Decisions)
+		r.reportDecisions(out.Decisions)
 	}
 	r.cfg.Leases.Want(out.Leases) // voters must know the claims
-	r.expect(ctx, w, out.Spare)
-	return out.Wake, errors.Join(nodeErr, claimErr, r.sync(ctx, w, out.VMs))
+	r.prepareSpares(ctx, w, out.Spare)
+	return out.Wake, errors.Join(nodeErr, claimErr, r.syncVMs(ctx, w, out.VMs))
 }
 
-// wantSecrets has the vault get the secrets of the instances that this node has
-// claims on, or stands by for. It says which instances' secrets are not all here.
+// wantSecrets asks the vault for the secrets of the instances that this node claims or stands by
+// for. It returns a reason for each instance whose secrets are not all here.
 func (r *Reconciler) wantSecrets(view *crdt.View, w plan.World) map[string]string {
 	var own []string
 	for _, c := range w.Own(r.cfg.Self) {
@@ -453,8 +447,8 @@ func (r *Reconciler) wantSecrets(view *crdt.View, w plan.World) map[string]strin
 	return out
 }
 
-// isolated stops what must not run where most of its voters do not answer.
-func (r *Reconciler) isolated(ctx context.Context, w plan.World) error {
+// stopIsolatedVMs stops the replicas that may not run because most of their voters do not answer.
+func (r *Reconciler) stopIsolatedVMs(ctx context.Context, w plan.World) error {
 	want := plan.Isolated(w, r.cfg.Self, r.vmStatus())
 	r.mu.Lock()
 	defined := !slices.ContainsFunc(want, func(v plan.VM) bool { _, ok := r.applied[v.ID]; return !ok })
@@ -463,13 +457,13 @@ func (r *Reconciler) isolated(ctx context.Context, w plan.World) error {
 		return nil
 	}
 	if !defined {
-		return errors.New("voters are lost, and the VMs here cannot be told apart before the state is synchronised")
+		return errors.New("cannot stop replicas that lost their voters: some VMs have no definition until the state is synchronised")
 	}
-	return r.sync(ctx, w, want)
+	return r.syncVMs(ctx, w, want)
 }
 
-// present are those VMs that are on this host already.
-func (r *Reconciler) present(vms []plan.VM) []plan.VM {
+// existingVMs filters vms to those that already exist on this host.
+func (r *Reconciler) existingVMs(vms []plan.VM) []plan.VM {
 	here := map[string]bool{}
 	for _, s := range r.cfg.VMs.List() {
 		here[s.ID] = true
@@ -477,8 +471,8 @@ func (r *Reconciler) present(vms []plan.VM) []plan.VM {
 	return slices.DeleteFunc(vms, func(v plan.VM) bool { return !here[v.ID] })
 }
 
-// relevant are the packs a decision may ask about.
-func relevant(w plan.World, self stmt.Key) []string {
+// relevantPacks returns the packs whose status a plan may need.
+func relevantPacks(w plan.World, self stmt.Key) []string {
 	var out []string
 	for i := range w.Instances {
 		out = append(out, w.Instances[i].Pack)
@@ -490,14 +484,14 @@ func relevant(w plan.World, self stmt.Key) []string {
 	return slices.Compact(out)
 }
 
-// publishNode publishes this node's register, when it differs from the last one. used is
-// what its replicas take.
+// publishNode publishes this node's record if it has changed. used is the sum of its replicas'
+// resources.
 func (r *Reconciler) publishNode(ctx context.Context, used crdt.Resources) error {
 	n := r.cfg.Node
 	if r.cfg.Disk != nil {
 		n.Total.Disk = max(r.cfg.Disk(), used.Disk)
 	}
-	n.Key, n.Addrs, n.Holds = r.cfg.Self, r.cfg.Addrs(), r.packs.holds()
+	n.Key, n.Addrs, n.Holds = r.cfg.Self, r.cfg.Addrs(), r.packs.completePacks()
 	r.mu.Lock()
 	n.Draining = r.draining
 	r.mu.Unlock()
@@ -514,12 +508,12 @@ func (r *Reconciler) publishNode(ctx context.Context, used crdt.Resources) error
 	maps.Copy(labels, n.Labels)
 	n.Labels = labels
 	text := fmt.Sprint(n) // maps are printed in key order
-	if text == r.node {
+	if text == r.lastRecord {
 		return nil
 	}
 	if err := r.cfg.State.SetNode(ctx, n); err != nil {
 		return fmt.Errorf("publish node: %w", err)
 	}
-	r.node = text
+	r.lastRecord = text
 	return nil
 }

@@ -4,7 +4,6 @@ import (
 	"context"
 	"encoding/json"
 	"errors"
-	"flag"
 	"fmt"
 	"log/slog"
 	"os"
@@ -24,10 +23,9 @@ import (
 	"github.com/formthefog/formation/fogvm"
 	"github.com/formthefog/formation/fogvm/boottime"
 	"github.com/formthefog/formation/fogvm/reconcile/plan"
+	"github.com/formthefog/formation/internal/golden"
 	"github.com/formthefog/formation/store"
 )
-
-var rewrite = flag.Bool("rewrite", false, "rewrite testdata")
 
 var network = stmt.NewNetworkID("test", stmt.Key{})
 
@@ -40,7 +38,7 @@ type machine struct {
 	dir   string
 	n     byte
 	key   stmt.Key
-	shelf *shelf
+	shelf *fakeStore
 
 	clock   clock
 	end     *endpoint
@@ -53,20 +51,20 @@ type machine struct {
 	prober  *Prober
 	vault   *Vault
 	fake    *fogvm.Fake
-	forged  atomic.Pointer[plan.World] // what the vault is told instead of the truth
+	forged  atomic.Pointer[plan.World] // the World that the vault gets instead of the real one
 	leases  *Leases
 	out     chan struct{} // see Config.TakenOut; nil: never
 	unserve func(context.Context)
 	barred  atomic.Bool   // see Config.Barred
 	disk    atomic.Uint64 // that it offers now
 	hangs   atomic.Bool   // VMs that start now do not become ready
-	wakes   atomic.Int64  // how often its connections were looked at after a sleep
+	wakes   atomic.Int64  // calls of Config.Woke
 	stop    context.CancelFunc
 	stopped chan error
 }
 
 func newMachine(t *testing.T, h *hub, l *library, n byte) *machine {
-	m := &machine{t: t, hub: h, lib: l, dir: t.TempDir(), n: n, key: stmt.KeyOf(keyOf(n)), shelf: newShelf(l)}
+	m := &machine{t: t, hub: h, lib: l, dir: t.TempDir(), n: n, key: stmt.KeyOf(keyOf(n)), shelf: newFakeStore(l)}
 	m.start()
 	t.Cleanup(m.kill)
 	return m
@@ -223,8 +221,8 @@ func (o *owner) set(m *machine, f func(*crdt.Spec)) {
 	o.submit(m, raws)
 }
 
-// ready are the nodes whose claims on the instance are ready, by slot, in m's
-// view; anything else is an error.
+// ready returns the nodes with ready claims on the instance in m's view, by slot. Any other claim
+// is an error.
 func (o *owner) ready(m *machine, replicas int) (map[int]stmt.Key, error) {
 	out := map[int]stmt.Key{}
 	for _, c := range m.state.View().Claims(o.id) {
@@ -254,8 +252,8 @@ func (o *owner) waitReady(m *machine, replicas int) (out map[int]stmt.Key) {
 	return out
 }
 
-// Four machines run an instance through its life: shipped, a machine killed and
-// back, updated, scaled, drained, deleted.
+// Four nodes run an instance through its life: it is shipped, loses a node that returns, and is
+// updated, scaled, drained and deleted.
 func TestLifeOfAnInstance(t *testing.T) {
 	h, l := newHub(), newLibrary()
 	p1, p2 := l.add("one", store.RunConfig{}), l.add("two", store.RunConfig{})
@@ -317,7 +315,8 @@ func TestLifeOfAnInstance(t *testing.T) {
 		return err
 	})
 
-	// Whoever had a replica has its disk still: what was superseded, replaced, drained.
+	// Every node that had a replica still has its disk, whether it was superseded, replaced or
+	// drained.
 	for _, m := range []*machine{victim, drained} {
 		if len(m.vms.Aside()) == 0 {
 			t.Errorf("machine %d has set no disk aside", m.n)
@@ -338,8 +337,7 @@ func TestLifeOfAnInstance(t *testing.T) {
 	}
 }
 
-// A fetch that fails is tried again, shows its reason, and gives up the slot
-// after a few attempts to whoever can.
+// A failed fetch is retried and shows its reason. After a few attempts the node gives up the slot.
 func TestFetchFailuresShow(t *testing.T) {
 	h, l := newHub(), newLibrary()
 	p := l.add("one", store.RunConfig{})
@@ -363,8 +361,7 @@ func TestFetchFailuresShow(t *testing.T) {
 	within(t, 30*time.Second, "ready after all", claim(func(c crdt.Claim) bool { return c.Ready }))
 }
 
-// A VM that runs outlives that its definition cannot be made again: its disk
-// cannot.
+// A running VM, and so its disk, survives when its definition cannot be built again.
 func TestRunningVMOutlivesItsDefinition(t *testing.T) {
 	h, l := newHub(), newLibrary()
 	p := l.add("one", store.RunConfig{})
@@ -387,8 +384,8 @@ func TestRunningVMOutlivesItsDefinition(t *testing.T) {
 	}
 }
 
-// A machine whose state is lost keeps its VMs, which peers or their owner may
-// still know; one that learns of a deletion while it was away ends them.
+// A node that lost its state keeps its VMs, which peers or the owner may still know. A node that
+// learns of a deletion during its absence ends them.
 func TestVMsOutliveALostState(t *testing.T) {
 	h, l := newHub(), newLibrary()
 	p := l.add("one", store.RunConfig{})
@@ -411,9 +408,9 @@ func TestVMsOutliveALostState(t *testing.T) {
 	if _, err := os.Stat(filepath.Join(m.dir, "vms", plan.VMID(o.id, 0))); err != nil || len(m.vms.List()) != 1 {
 		t.Fatalf("VMs: %+v, %v", m.vms.List(), err)
 	}
-	m.rec.packs.collect(context.Background())
-	if !slices.Equal(m.rec.packs.holds(), []string{p}) {
-		t.Errorf("its pack is collected; kept are %v", m.rec.packs.holds())
+	m.rec.packs.collectGarbage(context.Background())
+	if !slices.Equal(m.rec.packs.completePacks(), []string{p}) {
+		t.Errorf("its pack is collected; kept are %v", m.rec.packs.completePacks())
 	}
 	raws, err := o.a.Delete(o.id)
 	if err != nil {
@@ -428,7 +425,7 @@ func TestVMsOutliveALostState(t *testing.T) {
 	})
 }
 
-// While nothing can be published, nothing starts, and what is to end ends.
+// While claims cannot be published, no VM starts, but unwanted VMs still end.
 func TestUnpublishedClaims(t *testing.T) {
 	h, l := newHub(), newLibrary()
 	p := l.add("one", store.RunConfig{})
@@ -453,7 +450,7 @@ func TestUnpublishedClaims(t *testing.T) {
 	waits.waitReady(m, 1)
 }
 
-// What is neither claimed, spare, leased nor pinned is collected.
+// Packs that are not claimed, spare, leased or pinned are collected.
 func TestCollectKeepsLeases(t *testing.T) {
 	h, l := newHub(), newLibrary()
 	m := newMachine(t, h, l, 1)
@@ -466,13 +463,13 @@ func TestCollectKeepsLeases(t *testing.T) {
 	m.shelf.mu.Lock()
 	m.shelf.here[l.add("old", store.RunConfig{})] = true
 	m.shelf.mu.Unlock()
-	m.rec.packs.collect(context.Background())
-	if got, want := m.rec.packs.holds(), []string{used, leased}; len(got) != 2 || !slices.Contains(got, want[0]) || !slices.Contains(got, want[1]) {
+	m.rec.packs.collectGarbage(context.Background())
+	if got, want := m.rec.packs.completePacks(), []string{used, leased}; len(got) != 2 || !slices.Contains(got, want[0]) || !slices.Contains(got, want[1]) {
 		t.Errorf("kept %v, want %v", got, want)
 	}
 	m.rec.packs.now = func() time.Duration { return boottime.Now() + 2*Lease }
-	m.rec.packs.collect(context.Background())
-	if got := m.rec.packs.holds(); !slices.Equal(got, []string{used}) {
+	m.rec.packs.collectGarbage(context.Background())
+	if got := m.rec.packs.completePacks(); !slices.Equal(got, []string{used}) {
 		t.Errorf("kept %v after the lease, want %v", got, used)
 	}
 }
@@ -504,11 +501,10 @@ func TestDrainIsKept(t *testing.T) {
 	drains(false)
 }
 
-// define maps a spec and its pack to a VM; the golden is what QEMU and the guest
-// are given.
+// defineVM maps a spec and its pack to a VM. The golden file is what QEMU and the guest receive.
 func TestDefine(t *testing.T) {
 	l := newLibrary()
-	s := newShelf(l)
+	s := newFakeStore(l)
 	pack := l.add("hello-server", store.RunConfig{
 		VCPU: 2, MemoryBytes: 1 << 30, DiskBytes: 10 << 30, Workdir: "/app", Entrypoint: []string{"python3", "hello.py"},
 		Users:  []store.User{{Name: "bigdog", PasswordHash: "$6$x", Groups: []string{"adm"}, Sudo: true, SSHAuthorizedKeys: []string{"ssh-ed25519 A"}, DisableRoot: true}},
@@ -521,7 +517,7 @@ func TestDefine(t *testing.T) {
 		ID: "abc", Name: "web", VCPU: 2, MemoryBytes: 2 << 30, DiskBytes: 10 << 30, Env: map[string]string{"PORT": "81", "B": "c"},
 		SSHKeys: []string{"ssh-ed25519 OWNER"}, Expose: []string{"8080/tcp", "9090", "bad"},
 	}
-	vm, err := define(context.Background(), s, spec, plan.VM{
+	vm, err := defineVM(context.Background(), s, spec, plan.VM{
 		ID: "abc-1", Slot: plan.Slot{Instance: "abc", Slot: 1}, Pack: pack, Run: true, Incarnation: "inc", Restart: 7,
 	})
 	if err != nil {
@@ -531,26 +527,11 @@ func TestDefine(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	path := filepath.Join("testdata", "vm.json")
-	if *rewrite {
-		if err := os.MkdirAll("testdata", 0o755); err != nil {
-			t.Fatal(err)
-		}
-		if err := os.WriteFile(path, append(got, '\n'), 0o644); err != nil {
-			t.Fatal(err)
-		}
-	}
-	want, err := os.ReadFile(path)
-	if err != nil {
-		t.Fatal(err)
-	}
-	if string(got)+"\n" != string(want) {
-		t.Errorf("differs from %s:\n%s", path, got)
-	}
+	golden.Check(t, "testdata/vm.json", string(got)+"\n")
 	if err := vm.Validate(); err != nil {
 		t.Error(err)
 	}
-	if _, err := define(context.Background(), s, spec, plan.VM{Pack: cidOf("absent").String()}); !errors.Is(err, store.ErrNotFound) {
+	if _, err := defineVM(context.Background(), s, spec, plan.VM{Pack: cidOf("absent").String()}); !errors.Is(err, store.ErrNotFound) {
 		t.Errorf("absent pack: %v", err)
 	}
 }

@@ -20,12 +20,12 @@ func (m *machine) shutDown() error {
 	return nil
 }
 
-// A node that was taken out of its network shuts its VMs down when nobody is served by them
-// any more, keeps their disks in place, and starts nothing, also after another start.
+// A removed node shuts its VMs down once no traffic reaches them, and keeps their disks in place.
+// It starts nothing, even after a restart.
 func TestNodeThatWasTakenOut(t *testing.T) {
 	h, l := newHub(), newLibrary()
 	pack := l.add("one", store.RunConfig{})
-	m := &machine{t: t, hub: h, lib: l, dir: t.TempDir(), n: 1, shelf: newShelf(l), out: make(chan struct{})}
+	m := &machine{t: t, hub: h, lib: l, dir: t.TempDir(), n: 1, shelf: newFakeStore(l), out: make(chan struct{})}
 	m.key = stmt.KeyOf(keyOf(1))
 	served, end := make(chan struct{}), make(chan struct{})
 	m.unserve = func(context.Context) {
@@ -58,7 +58,7 @@ func TestNodeThatWasNeverAdmitted(t *testing.T) {
 	h, l := newHub(), newLibrary()
 	pack := l.add("one", store.RunConfig{})
 	newMachine(t, h, l, 1)
-	m := &machine{t: t, hub: h, lib: l, dir: t.TempDir(), n: 2, shelf: newShelf(l)}
+	m := &machine{t: t, hub: h, lib: l, dir: t.TempDir(), n: 2, shelf: newFakeStore(l)}
 	m.key = stmt.KeyOf(keyOf(2))
 	m.barred.Store(true)
 	m.start()

@@ -14,9 +14,9 @@ import (
 	"github.com/formthefog/formation/store"
 )
 
-// A host loses its power and boots again. Until its replica serves, no node says that it does,
-// though the claims from before are on all disks.
-func TestNobodySaysThatAReplicaRunsAfterAPowerCut(t *testing.T) {
+// A host loses power and boots again. No node reports its replica as serving until it does,
+// although all nodes still have the old claims.
+func TestReplicaIsNotReportedRunningAfterPowerCut(t *testing.T) {
 	for name, reboots := range map[string]bool{"the host boots again": true, "formd starts again, and its machines have ended": false} {
 		t.Run(name, func(t *testing.T) {
 			h, l := newHub(), newLibrary()

@@ -20,64 +20,65 @@ import (
 	"github.com/formthefog/formation/fogvm/boottime"
 	"github.com/formthefog/formation/fogvm/guest"
 	"github.com/formthefog/formation/fogvm/reconcile/plan"
+	"github.com/formthefog/formation/internal/wakeup"
 	"github.com/formthefog/formation/p2p/panics"
 )
 
-// Times of asking other nodes for secrets.
+// Timing and limits of requests for secrets.
 const (
-	askTimeout = 10 * time.Second // one node's time to answer
-	askAgain   = time.Second      // after the first failure; doubles
-	askSeldom  = 30 * time.Second // to this
-	asking     = 4                // instances asked for at once
-	// askedEnough is after how many rounds in which nobody had them the owner is
-	// asked to help.
-	askedEnough = 2
+	askTimeout       = 10 * time.Second // for one node's answer
+	minAskPause      = time.Second      // after the first failure; doubles
+	maxAskPause      = 30 * time.Second // upper limit of that pause
+	maxSecretFetches = 4                // instances requested at once
+	// roundsBeforeHelp is the number of failed rounds after which the claim asks the owner for
+	// help.
+	roundsBeforeHelp = 2
 )
 
-// VaultConfig of a Vault. All fields but the last three are required.
+// VaultConfig configures a Vault. All fields but the last three are required.
 type VaultConfig struct {
 	Key     ed25519.PrivateKey // this node's
 	Streams Streams
 	View    func() *crdt.View
-	World   func() plan.World // of the view as it is now
-	Dir     string            // for what other nodes told, see vault_disk.go; empty: memory only
+	World   func() plan.World // of the current view
+	Dir     string            // stores secrets received from other nodes; empty: memory only
 	Now     func() time.Duration
 	Logger  *slog.Logger
 }
 
-// Vault is the secrets of the instances that this node has claims on, or stands by for. It
-// opens what is encrypted to this node, asks others that have them for the rest, and answers
-// those that have come to keep a slot or to stand by. Its methods are safe for concurrent use.
+// Vault keeps the secrets of the instances that this node claims or stands by for. It decrypts
+// those that are encrypted to this node, and requests the rest from other nodes. It also answers
+// requests from holders and standbys. Its methods are safe for concurrent use.
 type Vault struct {
-	cfg     VaultConfig
-	self    stmt.Key
-	changed chan struct{}
-	wake    chan struct{}
-	serve   chan struct{} // one token per peer that is answered
-	rates   *askRates
+	cfg        VaultConfig
+	self       stmt.Key
+	changed    chan struct{}
+	wake       chan struct{}
+	serveSlots chan struct{} // one token per incoming request
+	rates      *requestLimiter
 
-	mu    sync.Mutex
-	held  map[string]map[string]seal.Frame // by instance and name
-	known map[string][]crdt.Secret         // what the state says of them, by instance
-	bad   map[string]map[string][]byte     // boxes that did not open, by instance and name
-	quest map[string]*quest                // by instance: what is missing
+	mu       sync.Mutex
+	values   map[string]map[string]seal.Frame // by instance and name
+	known    map[string][]crdt.Secret         // as in the view, by instance
+	badBoxes map[string]map[string][]byte     // boxes that failed to decrypt, by instance and name
+	fetches  map[string]*secretFetch          // for missing secrets, by instance
 
-	began     time.Duration
-	cleaned   bool             // of files that nothing wants
-	boxes     map[string]boxes // by instance, as they were read
-	unwritten map[string]bool  // instances whose file is out of date
+	startedAt time.Duration
+	cleaned   bool             // unused files have been removed
+	boxes     map[string]boxes // cache of the files, by instance
+	dirty     map[string]bool  // instances whose file is out of date
 }
 
-// quest is the search for secrets of one instance that are not known here.
-type quest struct {
-	names    []string
-	from     []stmt.Key
-	next     time.Duration // when to ask again
-	rounds   int           // failed ones
-	underWay bool
+// secretFetch is the search for the missing secrets of one instance.
+type secretFetch struct {
+	names   []string
+	from    []stmt.Key
+	next    time.Duration // when to ask again
+	rounds  int           // failed rounds
+	running bool
 }
 
-// NewVault makes a Vault; Run starts it.
+// NewVault returns a Vault. Call Run to start it.
 func NewVault(cfg VaultConfig) *Vault {
 	if cfg.Logger == nil {
 		cfg.Logger = slog.New(slog.DiscardHandler)
@@ -87,18 +88,18 @@ func NewVault(cfg VaultConfig) *Vault {
 	}
 	return &Vault{
 		cfg: cfg, self: stmt.KeyOf(cfg.Key), changed: make(chan struct{}, 1), wake: make(chan struct{}, 1),
-		serve: make(chan struct{}, servingSecrets), rates: newAskRates(),
-		held: map[string]map[string]seal.Frame{}, known: map[string][]crdt.Secret{},
-		bad: map[string]map[string][]byte{}, quest: map[string]*quest{},
-		began: cfg.Now(), boxes: map[string]boxes{}, unwritten: map[string]bool{},
+		serveSlots: make(chan struct{}, maxServedRequests), rates: newRequestLimiter(),
+		values: map[string]map[string]seal.Frame{}, known: map[string][]crdt.Secret{},
+		badBoxes: map[string]map[string][]byte{}, fetches: map[string]*secretFetch{},
+		startedAt: cfg.Now(), boxes: map[string]boxes{}, dirty: map[string]bool{},
 	}
 }
 
-// Changed has an element after what Want or Secrets say may have changed.
+// Changed receives a value when the results of Want or Secrets may have changed.
 func (v *Vault) Changed() <-chan struct{} { return v.changed }
 
-// Want sets the instances whose secrets this node is to have, and forgets all
-// others. It says, by instance, what is missing and why.
+// Want sets the instances whose secrets this node needs, and forgets all others. It returns a
+// reason for each instance that still lacks secrets.
 func (v *Vault) Want(view *crdt.View, w plan.World, instances []string) map[string]string {
 	v.mu.Lock()
 	defer v.mu.Unlock()
@@ -106,38 +107,38 @@ func (v *Vault) Want(view *crdt.View, w plan.World, instances []string) map[stri
 	for id := range v.known {
 		if !slices.Contains(instances, id) {
 			delete(v.known, id)
-			delete(v.held, id)
-			delete(v.bad, id)
-			delete(v.quest, id)
+			delete(v.values, id)
+			delete(v.badBoxes, id)
+			delete(v.fetches, id)
 			delete(v.boxes, id)
-			v.changedSecrets(id)
+			v.markDirty(id)
 		}
 	}
-	v.clean()
+	v.removeUnusedFiles()
 	for _, id := range instances {
 		v.known[id] = view.Secrets(id)
-		names := v.open(id)
+		names := v.decryptSecrets(id)
 		if len(names) == 0 {
-			delete(v.quest, id)
+			delete(v.fetches, id)
 			if v.wholeSecrets(id) == nil {
 				missing[id] = crdt.AwaitsSecrets + ": some of its variables have not arrived; if this lasts, ship them again"
 			}
 			continue
 		}
-		q := v.seek(id, names, sources(view, w, id, v.self))
+		q := v.updateFetch(id, names, secretSources(view, w, id, v.self))
 		spec, _ := view.Instance(id)
-		missing[id] = q.reason(spec.Name, v.hasSome(id))
+		missing[id] = q.claimReason(spec.Name, v.hasAllValues(id))
 	}
 	return missing
 }
 
-// open decrypts what is new of an instance's secrets, forgets what is removed,
-// and returns the names of those whose value as it is now is not here. Under mu.
-func (v *Vault) open(id string) (missing []string) {
-	held := v.held[id]
+// decryptSecrets decrypts the new secrets of an instance and forgets the removed ones. It returns
+// the names whose current value is missing. The caller holds mu.
+func (v *Vault) decryptSecrets(id string) (missing []string) {
+	held := v.values[id]
 	if held == nil {
 		held = map[string]seal.Frame{}
-		v.held[id], v.bad[id] = held, map[string][]byte{}
+		v.values[id], v.badBoxes[id] = held, map[string][]byte{}
 	}
 	names := map[string]bool{}
 	for _, c := range v.known[id] {
@@ -145,17 +146,17 @@ func (v *Vault) open(id string) (missing []string) {
 		if f, ok := held[c.Name]; ok && f.Sum() == c.Sum {
 			continue
 		}
-		if v.reads(c) && !bytes.Equal(v.bad[id][c.Name], c.Box) {
+		if v.isRecipient(c) && !bytes.Equal(v.badBoxes[id][c.Name], c.Box) {
 			f, err := seal.Open(v.cfg.Key, c.Box, c.Sum)
 			if err == nil {
 				held[c.Name] = f
 				continue
 			}
-			v.bad[id][c.Name] = c.Box // tried, and told, once
-			v.cfg.Logger.Warn("a secret that is for this node does not open", "instance", id, "secret", c.Name, "err", err)
+			v.badBoxes[id][c.Name] = c.Box // try and log only once
+			v.cfg.Logger.Warn("cannot decrypt a secret that is encrypted to this node", "instance", id, "secret", c.Name, "err", err)
 		}
-		if box := v.told(id)[c.Name]; box != nil {
-			if f, err := seal.Open(v.cfg.Key, box, c.Sum); err == nil { // else it is an older value
+		if box := v.savedBoxes(id)[c.Name]; box != nil {
+			if f, err := seal.Open(v.cfg.Key, box, c.Sum); err == nil { // fails for an older value
 				held[c.Name] = f
 				continue
 			}
@@ -165,46 +166,47 @@ func (v *Vault) open(id string) (missing []string) {
 	for name := range held {
 		if !names[name] {
 			delete(held, name)
-			v.changedSecrets(id)
+			v.markDirty(id)
 		}
 	}
-	for name := range v.bad[id] {
+	for name := range v.badBoxes[id] {
 		if !names[name] {
-			delete(v.bad[id], name)
+			delete(v.badBoxes[id], name)
 		}
 	}
 	return missing
 }
 
-// hasSome says whether a value, perhaps an older one, is here of every secret.
-// Under mu.
-func (v *Vault) hasSome(id string) bool {
+// hasAllValues reports whether every secret has a value here, perhaps an older one. The caller
+// holds mu.
+func (v *Vault) hasAllValues(id string) bool {
 	for _, c := range v.known[id] {
-		if v.held[id][c.Name] == nil {
+		if v.values[id][c.Name] == nil {
 			return false
 		}
 	}
 	return true
 }
 
-// Secrets are what the VMs of an instance get, by name; older values where new
-// ones have not come. nil: not known. await: there are some.
+// Secrets returns the secrets for the VMs of an instance, sorted by name. It uses older values
+// until new ones arrive, and returns nil if any has no value. await is true if the instance has
+// secrets.
 func (v *Vault) Secrets(id string) (out []guest.Secret, await bool) {
 	v.mu.Lock()
 	defer v.mu.Unlock()
 	return v.wholeSecrets(id), len(v.known[id]) > 0
 }
 
-// wholeSecrets is nil while a secret has no value here, or while the bundled variables are
-// partly old and partly new. Under mu.
+// wholeSecrets returns nil while a secret has no value here, or while the bundled variables are
+// partly old and partly new. The caller holds mu.
 func (v *Vault) wholeSecrets(id string) []guest.Secret {
 	known, wanted := v.known[id]
-	if !wanted || !v.hasSome(id) {
+	if !wanted || !v.hasAllValues(id) {
 		return nil
 	}
 	out := []guest.Secret{}
 	for _, c := range known {
-		out = append(out, guest.Secret{Name: c.Name, Value: v.held[id][c.Name].Value(), Env: c.Env})
+		out = append(out, guest.Secret{Name: c.Name, Value: v.values[id][c.Name].Value(), Env: c.Env})
 	}
 	if _, err := guest.BundledVariables(out); err != nil {
 		return nil
@@ -212,9 +214,9 @@ func (v *Vault) wholeSecrets(id string) []guest.Secret {
 	return out
 }
 
-// sources are the other nodes that may have an instance's secrets: those that serve it
-// first, then its standbys, and last those to which its owner has encrypted them.
-func sources(view *crdt.View, w plan.World, id string, self stmt.Key) []stmt.Key {
+// secretSources returns the other nodes that may have an instance's secrets: first those that run
+// it, then its standbys, and last those to which the owner encrypted them.
+func secretSources(view *crdt.View, w plan.World, id string, self stmt.Key) []stmt.Key {
 	claims := slices.DeleteFunc(slices.Clone(view.Claims(id)), func(c crdt.Claim) bool { return c.Phase == crdt.ClaimFailed })
 	order := func(c crdt.Claim) int {
 		switch {
@@ -248,13 +250,13 @@ func sources(view *crdt.View, w plan.World, id string, self stmt.Key) []stmt.Key
 	return out
 }
 
-// seek goes on with the search for secrets; at once when what is missing, or who
-// may have it, has changed. Under mu.
-func (v *Vault) seek(id string, names []string, from []stmt.Key) *quest {
-	q := v.quest[id]
+// updateFetch starts or continues the search for secrets. It retries at once if the missing names
+// or their sources changed. The caller holds mu.
+func (v *Vault) updateFetch(id string, names []string, from []stmt.Key) *secretFetch {
+	q := v.fetches[id]
 	if q == nil {
-		q = &quest{}
-		v.quest[id] = q
+		q = &secretFetch{}
+		v.fetches[id] = q
 	}
 	if !slices.Equal(q.names, names) {
 		q.rounds = 0
@@ -263,7 +265,7 @@ func (v *Vault) seek(id string, names []string, from []stmt.Key) *quest {
 		return q
 	}
 	q.names, q.from, q.next = names, from, v.cfg.Now()
-	poke(v.wake)
+	wakeup.Send(v.wake)
 	return q
 }
 
@@ -271,36 +273,30 @@ func sameKeys(a, b []stmt.Key) bool {
 	return slices.Equal(slices.SortedFunc(slices.Values(a), stmt.Key.Compare), slices.SortedFunc(slices.Values(b), stmt.Key.Compare))
 }
 
-// reason is what a claim says of what is missing.
-func (q *quest) reason(instance string, old bool) string {
+// claimReason describes the missing secrets for a claim. Other versions match on the prefix
+// crdt.AwaitsSecrets.
+func (q *secretFetch) claimReason(instance string, old bool) string {
 	what := crdt.AwaitsSecrets
 	if old {
 		what = "has older values of secrets"
 	}
-	if len(q.from) > 0 && q.rounds < askedEnough {
+	if len(q.from) > 0 && q.rounds < roundsBeforeHelp {
 		return what + ": asks other replicas for them"
 	}
 	return fmt.Sprintf("%s: run form secret sync %s", what, instance)
 }
 
-func poke(c chan struct{}) {
-	select {
-	case c <- struct{}{}:
-	default:
-	}
-}
-
-// Run asks and answers until ctx ends, and then returns nil.
+// Run requests and serves secrets until ctx ends, and then returns nil.
 func (v *Vault) Run(ctx context.Context) error {
-	v.cfg.Streams.Handle(ProtoSecret, v.answer)
+	v.cfg.Streams.Handle(ProtoSecret, v.handleStream)
 	var asks sync.WaitGroup
 	defer asks.Wait()
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
 	for {
-		v.write()
+		v.flushFiles()
 		var again <-chan time.Time
-		if wait := v.start(ctx, &asks); wait > 0 {
+		if wait := v.startDueFetches(ctx, &asks); wait > 0 {
 			again = time.After(wait)
 		}
 		select {
@@ -312,87 +308,87 @@ func (v *Vault) Run(ctx context.Context) error {
 	}
 }
 
-// start asks for what is due, and says how long until more is; 0: nothing is
-// known to become due.
-func (v *Vault) start(ctx context.Context, asks *sync.WaitGroup) (wait time.Duration) {
+// startDueFetches starts the fetches that are due. It returns the time until the next one, or 0 if
+// none is scheduled.
+func (v *Vault) startDueFetches(ctx context.Context, asks *sync.WaitGroup) (wait time.Duration) {
 	v.mu.Lock()
 	defer v.mu.Unlock()
 	now, busy := v.cfg.Now(), 0
-	for _, q := range v.quest {
-		if q.underWay {
+	for _, q := range v.fetches {
+		if q.running {
 			busy++
 		}
 	}
-	for _, id := range slices.Sorted(maps.Keys(v.quest)) {
-		q := v.quest[id]
+	for _, id := range slices.Sorted(maps.Keys(v.fetches)) {
+		q := v.fetches[id]
 		switch {
-		case q.underWay || len(q.from) == 0:
+		case q.running || len(q.from) == 0:
 		case q.next > now:
 			if left := q.next - now; wait == 0 || left < wait {
 				wait = left
 			}
-		case busy < asking: // else whoever ends makes room
+		case busy < maxSecretFetches: // otherwise a fetch that ends wakes the loop
 			busy++
-			q.underWay = true
+			q.running = true
 			names, from := q.names, q.from
 			asks.Go(func() {
 				defer panics.Contain(panics.Stream, nil)
-				v.ask(ctx, id, q, names, from)
+				v.fetchSecrets(ctx, id, q, names, from)
 			})
 		}
 	}
 	return wait
 }
 
-// ask asks the nodes that may have them for the secrets of a quest.
-func (v *Vault) ask(ctx context.Context, id string, q *quest, left []string, from []stmt.Key) {
+// fetchSecrets asks the nodes in from, one by one, for the secrets in left.
+func (v *Vault) fetchSecrets(ctx context.Context, id string, q *secretFetch, left []string, from []stmt.Key) {
 	var errs []error
 	for _, k := range from {
 		if len(left) == 0 || ctx.Err() != nil {
 			break
 		}
 		frames, err := v.askNode(ctx, k, id, left)
-		left = v.take(id, frames, left)
+		left = v.storeFrames(id, frames, left)
 		if err != nil {
 			errs = append(errs, fmt.Errorf("%s: %w", k, err))
 		}
 	}
 	if len(left) > 0 && ctx.Err() == nil {
-		v.cfg.Logger.Info("nobody has these secrets for this node", "instance", id, "secrets", left, "err", errors.Join(errs...))
+		v.cfg.Logger.Info("no other node provided these secrets", "instance", id, "secrets", left, "err", errors.Join(errs...))
 	}
 	v.mu.Lock()
-	q.underWay = false
+	q.running = false
 	q.rounds++
-	q.next = v.cfg.Now() + min(askAgain<<min(q.rounds-1, 8), askSeldom)
+	q.next = v.cfg.Now() + min(minAskPause<<min(q.rounds-1, 8), maxAskPause)
 	v.mu.Unlock()
-	poke(v.wake)
-	poke(v.changed)
+	wakeup.Send(v.wake)
+	wakeup.Send(v.changed)
 }
 
-// take keeps the frames that are what the owner signed, and returns the names
-// that are missing still.
-func (v *Vault) take(id string, frames map[string][]byte, names []string) (left []string) {
+// storeFrames keeps the frames that match what the owner signed, and returns the names that are
+// still missing.
+func (v *Vault) storeFrames(id string, frames map[string][]byte, names []string) (left []string) {
 	v.mu.Lock()
 	defer v.mu.Unlock()
 	for _, c := range v.known[id] {
 		b, came := frames[c.Name]
-		if !came || v.held[id] == nil {
+		if !came || v.values[id] == nil {
 			continue
 		}
 		f, err := seal.Check(b, c.Sum)
 		if err != nil {
-			v.cfg.Logger.Warn("a secret of another node is not what its owner signed", "instance", id, "secret", c.Name)
+			v.cfg.Logger.Warn("another node sent a secret that its owner did not sign", "instance", id, "secret", c.Name)
 			continue
 		}
-		v.held[id][c.Name] = f
-		v.changedSecrets(id)
+		v.values[id][c.Name] = f
+		v.markDirty(id)
 	}
 	for _, n := range names {
 		i := slices.IndexFunc(v.known[id], func(c crdt.Secret) bool { return c.Name == n })
 		if i < 0 {
 			continue // it was removed meanwhile
 		}
-		if f := v.held[id][n]; f == nil || f.Sum() != v.known[id][i].Sum {
+		if f := v.values[id][n]; f == nil || f.Sum() != v.known[id][i].Sum {
 			left = append(left, n)
 		}
 	}

@@ -12,23 +12,24 @@ import (
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/seal"
 	"github.com/formthefog/formation/crdt/stmt"
+	"github.com/formthefog/formation/internal/wakeup"
 	"github.com/formthefog/formation/store/whole"
 )
 
-// The Vault keeps secrets that other nodes told it in a file for each instance, encrypted to
-// this node's key alone: the nodes that the owner encrypted them to may be gone for good when
-// all the others lose their power at once. It removes the file when this node wants the
-// secrets no more.
+// The Vault saves the secrets that it received from other nodes, in one file per instance,
+// encrypted to this node's key. Otherwise a power cut on all nodes would lose the secrets if the
+// nodes that the owner encrypted them to are gone for good. The file is removed when this node no
+// longer needs the secrets.
 
-// leftFor is how long after a start a file stays that nothing wants: this node may have to
-// learn first what it runs.
-const leftFor = time.Hour
+// unusedFileGrace is how long after a start unused files are kept. The node may first have to learn
+// what it runs.
+const unusedFileGrace = time.Hour
 
-// boxes are encrypted secrets of one instance by name, as a file has them.
+// boxes are the encrypted secrets of one instance by name: the content of one file.
 type boxes map[string][]byte
 
-// told reads what was kept of an instance's secrets. Under mu.
-func (v *Vault) told(id string) boxes {
+// savedBoxes returns the saved secrets of an instance. The caller holds mu.
+func (v *Vault) savedBoxes(id string) boxes {
 	if have, read := v.boxes[id]; read || v.cfg.Dir == "" {
 		return have
 	}
@@ -38,43 +39,43 @@ func (v *Vault) told(id string) boxes {
 		err = json.Unmarshal(b, &out)
 	}
 	if err != nil && !errors.Is(err, fs.ErrNotExist) {
-		v.cfg.Logger.Warn("kept secrets cannot be read: other nodes are asked for them", "instance", id, "err", err)
+		v.cfg.Logger.Warn("cannot read saved secrets; asking other nodes for them", "instance", id, "err", err)
 	}
 	v.boxes[id] = out
 	return out
 }
 
-// changedSecrets has the file of an instance's secrets written anew. Under mu.
-func (v *Vault) changedSecrets(id string) {
+// markDirty schedules a rewrite of an instance's file. The caller holds mu.
+func (v *Vault) markDirty(id string) {
 	if v.cfg.Dir != "" {
-		v.unwritten[id] = true
-		poke(v.wake)
+		v.dirty[id] = true
+		wakeup.Send(v.wake)
 	}
 }
 
-// write brings the files up to date.
-func (v *Vault) write() {
+// flushFiles brings the files up to date.
+func (v *Vault) flushFiles() {
 	v.mu.Lock()
 	frames := map[string]map[string]seal.Frame{}
-	for id := range v.unwritten {
+	for id := range v.dirty {
 		frames[id] = map[string]seal.Frame{}
 		for _, c := range v.known[id] {
-			if f := v.held[id][c.Name]; f != nil && f.Sum() == c.Sum && !v.reads(c) {
+			if f := v.values[id][c.Name]; f != nil && f.Sum() == c.Sum && !v.isRecipient(c) {
 				frames[id][c.Name] = f
 			}
 		}
 	}
-	clear(v.unwritten)
+	clear(v.dirty)
 	v.mu.Unlock()
 	for id, of := range frames {
 		if err := v.writeFile(id, of); err != nil {
-			v.cfg.Logger.Warn("secrets that other nodes told are not on the disk, and are asked for again after a restart", "instance", id, "err", err)
+			v.cfg.Logger.Warn("cannot save secrets from other nodes; they will be requested again after a restart", "instance", id, "err", err)
 		}
 	}
 }
 
-// reads says whether the owner has encrypted a secret to this node.
-func (v *Vault) reads(c crdt.Secret) bool {
+// isRecipient reports whether the owner encrypted a secret to this node.
+func (v *Vault) isRecipient(c crdt.Secret) bool {
 	_, mine := slices.BinarySearchFunc(c.To, v.self, stmt.Key.Compare)
 	return mine
 }
@@ -105,19 +106,20 @@ func (v *Vault) writeFile(id string, frames map[string]seal.Frame) error {
 	return whole.Write(path, b, 0o600)
 }
 
-// clean removes the files of earlier runs that nothing has wanted in this one. Under mu.
-func (v *Vault) clean() {
-	if v.cfg.Dir == "" || v.cleaned || v.cfg.Now()-v.began < leftFor {
+// removeUnusedFiles schedules the removal of earlier runs' files that this run has not needed. The
+// caller holds mu.
+func (v *Vault) removeUnusedFiles() {
+	if v.cfg.Dir == "" || v.cleaned || v.cfg.Now()-v.startedAt < unusedFileGrace {
 		return
 	}
 	v.cleaned = true
 	files, err := os.ReadDir(v.cfg.Dir)
 	if err != nil && !errors.Is(err, fs.ErrNotExist) {
-		v.cfg.Logger.Warn("secrets that are not wanted any more", "err", err)
+		v.cfg.Logger.Warn("cannot list saved secrets to remove unused ones", "err", err)
 	}
 	for _, f := range files {
 		if _, wanted := v.known[f.Name()]; !wanted {
-			v.changedSecrets(f.Name())
+			v.markDirty(f.Name())
 		}
 	}
 }

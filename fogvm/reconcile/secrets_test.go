@@ -48,7 +48,7 @@ func frameOf(t *testing.T, value string) seal.Frame {
 	return f
 }
 
-// given is what the VM of an instance here has as secrets.
+// given returns the secrets that the instance's VM on this node received.
 func (m *machine) given(instance string) string {
 	var out []string
 	for slot := range 4 {
@@ -59,8 +59,8 @@ func (m *machine) given(instance string) string {
 	return strings.Join(out, " ")
 }
 
-// A replica starts with its instance's secrets, sees new values, and one that
-// moves gets them from one that runs, though nothing is encrypted to its node.
+// A replica starts with its instance's secrets and sees new values. A replica that moves gets them
+// from a running one, although none is encrypted to its node.
 func TestSecretsFollowAReplica(t *testing.T) {
 	h, l := newHub(), newLibrary()
 	pack := l.add("web", store.RunConfig{})
@@ -143,8 +143,8 @@ func soleReplica(t *testing.T, f seal.Frame) (o *owner, host, standby, other *ma
 	return o, host, standby, other
 }
 
-// When the only host dies, another node goes on with the secrets: nobody has to come and
-// encrypt them to it.
+// When the only host dies, a standby takes over with the secrets. The owner need not encrypt them
+// again.
 func TestSecretsOutliveTheOnlyHost(t *testing.T) {
 	o, host, standby, other := soleReplica(t, frameOf(t, hunter))
 	host.kill()
@@ -157,9 +157,9 @@ func TestSecretsOutliveTheOnlyHost(t *testing.T) {
 	})
 }
 
-// The node that the owner encrypted a secret to is gone for good, and then all others lose
-// their power at once: what it had told them is still there.
-func TestToldSecretsOutliveAPowerCut(t *testing.T) {
+// The node that the owner encrypted a secret to is gone for good, and then all others lose power.
+// They still have the secret afterwards.
+func TestReceivedSecretsSurvivePowerCut(t *testing.T) {
 	o, host, standby, other := soleReplica(t, frameOf(t, hunter))
 	file := filepath.Join(standby.dir, "secrets", o.id)
 	within(t, 20*time.Second, "the file", func() error {
@@ -192,9 +192,9 @@ func TestToldSecretsOutliveAPowerCut(t *testing.T) {
 	})
 }
 
-// After a replica has moved, its secrets are encrypted to a node that does not run it. That
-// one still tells them, as when all others have restarted and have nothing in memory.
-func TestSecretsComeFromWhomTheyAreFor(t *testing.T) {
+// After a replica has moved, its secrets are encrypted to a node that does not run it. That node
+// still serves them, for example after all others have restarted.
+func TestRecipientServesSecretsWithoutReplica(t *testing.T) {
 	o, host, standby, other := soleReplica(t, frameOf(t, hunter))
 	standby.kill()
 	o.secret(host, "DB", frameOf(t, "new"), other.key)
@@ -206,7 +206,7 @@ func TestSecretsComeFromWhomTheyAreFor(t *testing.T) {
 	})
 }
 
-// With all gone that had the secrets the new replica waits, says for what, and starts when
+// When all nodes with the secrets are gone, the new replica waits and reports why. It starts once
 // the owner has encrypted them to its node.
 func TestSecretsWaitForTheOwner(t *testing.T) {
 	f := frameOf(t, hunter)
@@ -238,7 +238,7 @@ func TestSecretsWaitForTheOwner(t *testing.T) {
 	})
 }
 
-// A member node that keeps no slot gets nothing by asking, whatever it claims.
+// A member node that holds no slot gets no secrets, whatever it claims.
 func TestSecretsAreRefused(t *testing.T) {
 	o, runs, _, other := soleReplica(t, frameOf(t, hunter))
 	ask := func(what, instance string, names ...string) {
@@ -256,7 +256,7 @@ func TestSecretsAreRefused(t *testing.T) {
 	}
 	ask("without a claim", o.id, "DB")
 	for what, slot := range map[string]int{"with a claim on a slot beyond the replicas": 1, "with a claim on a slot that another keeps": 0} {
-		// Published, the machine's own reconciler would take it back.
+		// If the claim were published, the node's own reconciler would withdraw it.
 		w := runs.rec.WorldOf(runs.state.View())
 		w.Claims[o.id] = append(slices.Clone(w.Claims[o.id]), crdt.Claim{Node: other.key, Instance: o.id, Owner: o.a.Owner(), Slot: slot, Phase: crdt.ClaimLaunching})
 		runs.forged.Store(&w)
@@ -266,38 +266,38 @@ func TestSecretsAreRefused(t *testing.T) {
 	ask("without names", o.id)
 	ask("with many names", o.id, slices.Repeat([]string{"DB"}, crdt.MaxSecrets+1)...)
 	ask("of an unknown instance", crdt.DocID{1}.String(), "DB")
-	f, ok := runs.vault.current(o.id, "DB")
+	f, ok := runs.vault.currentValue(o.id, "DB")
 	box := runs.state.View().Secrets(o.id)[0]
 	if _, err := seal.Open(keyOf(other.n), box.Box, box.Sum); !ok || string(f.Value()) != hunter || !errors.Is(err, seal.ErrNotForUs) {
 		t.Errorf("the other node opens what is not for it: %v", err)
 	}
 }
 
-func TestAskRates(t *testing.T) {
-	r := newAskRates()
+func TestRequestLimiter(t *testing.T) {
+	r := newRequestLimiter()
 	n := 0
 	for range 2 * secretBurst {
-		if r.begin(stmt.Key{1}, 0) {
+		if r.tryBegin(stmt.Key{1}, 0) {
 			n++
 			r.end(stmt.Key{1})
 		}
 	}
-	if n != secretBurst || r.begin(stmt.Key{1}, secretRate-1) || !r.begin(stmt.Key{1}, secretRate) {
+	if n != secretBurst || r.tryBegin(stmt.Key{1}, secretRate-1) || !r.tryBegin(stmt.Key{1}, secretRate) {
 		t.Errorf("%d questions at once, want %d, and one more a second later", n, secretBurst)
 	}
-	for range servingOne {
-		if !r.begin(stmt.Key{2}, 0) {
+	for range maxServedPerPeer {
+		if !r.tryBegin(stmt.Key{2}, 0) {
 			t.Fatal("refused")
 		}
 	}
-	if r.begin(stmt.Key{2}, 0) {
+	if r.tryBegin(stmt.Key{2}, 0) {
 		t.Error("one peer has all the tokens")
 	}
 	for i := range 2 * maxAskers {
-		r.begin(stmt.Key{3, byte(i), byte(i >> 8)}, 0)
+		r.tryBegin(stmt.Key{3, byte(i), byte(i >> 8)}, 0)
 	}
-	if len(r.due) > maxAskers {
-		t.Errorf("%d peers are remembered", len(r.due))
+	if len(r.rates.buckets) > maxAskers {
+		t.Errorf("%d peers are remembered", len(r.rates.buckets))
 	}
 }
 
@@ -315,7 +315,7 @@ func (p pipes) Open(context.Context, peer.ID, string) (net.Conn, error) {
 
 func (pipes) Handle(string, func(context.Context, peer.ID, net.Conn)) {}
 
-// Whatever a peer answers, only what the owner signed is taken.
+// Whatever a peer answers, the vault accepts only what the owner signed.
 func TestHostileAnswers(t *testing.T) {
 	good := frameOf(t, hunter)
 	for what, tc := range map[string]struct {
@@ -344,9 +344,9 @@ func TestHostileAnswers(t *testing.T) {
 		}}})
 		id := crdt.DocID{7}.String()
 		v.known[id] = []crdt.Secret{{Name: "DB", Sum: good.Sum()}}
-		v.held[id] = map[string]seal.Frame{}
-		q := &quest{}
-		v.ask(t.Context(), id, q, []string{"DB"}, []stmt.Key{{2}})
+		v.values[id] = map[string]seal.Frame{}
+		q := &secretFetch{}
+		v.fetchSecrets(t.Context(), id, q, []string{"DB"}, []stmt.Key{{2}})
 		if got, _ := v.Secrets(id); (len(got) == 1 && string(got[0].Value) == hunter) != tc.want || q.rounds != 1 {
 			t.Errorf("%s: %d secrets, want %v", what, len(got), tc.want)
 		}
@@ -359,7 +359,7 @@ func cut(c net.Conn) error {
 	return err
 }
 
-// FuzzSecretQuestion: whatever is asked, the answer ends and holds no value.
+// For any request, the answer ends and contains no value.
 func FuzzSecretQuestion(f *testing.F) {
 	var b bytes.Buffer
 	if err := writeRecord(&b, secretRequest{crdt.DocID{7}, []string{"DB"}}); err != nil {
@@ -373,16 +373,16 @@ func FuzzSecretQuestion(f *testing.F) {
 			Key: keyOf(1), View: func() *crdt.View { return view }, World: func() plan.World { return plan.World{} }, Now: func() time.Duration { return 0 },
 		})
 		v.known[crdt.DocID{7}.String()] = []crdt.Secret{{Name: "DB"}}
-		v.held[crdt.DocID{7}.String()] = map[string]seal.Frame{"DB": append(make(seal.Frame, 32), hunter...)}
+		v.values[crdt.DocID{7}.String()] = map[string]seal.Frame{"DB": append(make(seal.Frame, 32), hunter...)}
 		c := &question{in: bytes.NewReader(asked)}
-		_ = v.respond(PeerOf(stmt.KeyOf(keyOf(2))), c)
+		_ = v.answerRequest(PeerOf(stmt.KeyOf(keyOf(2))), c)
 		if bytes.Contains(c.out.Bytes(), []byte(hunter)) {
 			t.Fatal("a value is told")
 		}
 	})
 }
 
-// question is a stream with a question that is over.
+// question is a stream that contains one complete request.
 type question struct {
 	net.Conn
 	in  *bytes.Reader

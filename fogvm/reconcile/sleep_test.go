@@ -11,8 +11,8 @@ import (
 	"github.com/formthefog/formation/store"
 )
 
-// look has the loop look n times, each because of a kick of its own.
-func (m *machine) look(n int) {
+// runSteps makes the loop run n steps, with one kick each.
+func (m *machine) runSteps(n int) {
 	m.t.Helper()
 	for range n {
 		before := m.counted.steps.Load()
@@ -36,8 +36,8 @@ func (m *machine) deciding(want bool) {
 	})
 }
 
-// A machine that slept does nothing about what it remembers, whatever it sees and
-// whoever asks, until it has synchronised; then it does what has become due.
+// A node that slept does not act on its old state until it has synchronised. Then it does what has
+// become due.
 func TestNothingIsDoneBetweenWakeAndResync(t *testing.T) {
 	h, l := newHub(), newLibrary()
 	all := map[stmt.Key]*machine{}
@@ -73,7 +73,7 @@ func TestNothingIsDoneBetweenWakeAndResync(t *testing.T) {
 	o.submit(witness, raws)
 
 	sleeper.clock.stop(time.Hour)
-	sleeper.look(1) // the first thing that happens after the sleep
+	sleeper.runSteps(1) // the first thing that happens after the sleep
 	if sleeper.rec.Deciding() {
 		t.Fatal("it decides at once")
 	}
@@ -84,16 +84,16 @@ func TestNothingIsDoneBetweenWakeAndResync(t *testing.T) {
 	writes := sleeper.gate.writes
 	sleeper.gate.mu.Unlock()
 	syncs := sleeper.counted.syncs.Load()
-	// What it remembers and sees would move it otherwise: every other node seems
-	// dead, and its store has packs that nothing it knows needs.
+	// Without that rule it would act: every other node seems dead, and its store has packs that
+	// seem unused.
 	if dead := sleeper.prober.Dead(); len(dead) != 0 {
 		t.Errorf("it believes these dead: %v", dead)
 	}
 	sleeper.shelf.mu.Lock()
 	sleeper.shelf.here[l.add("stray", store.RunConfig{})] = true
 	sleeper.shelf.mu.Unlock()
-	sleeper.rec.packs.collect(context.Background())
-	sleeper.look(10)
+	sleeper.rec.packs.collectGarbage(context.Background())
+	sleeper.runSteps(10)
 	sleeper.gate.mu.Lock()
 	if n := sleeper.gate.writes; n != writes {
 		t.Errorf("claims were written %d times", n-writes)
@@ -124,20 +124,19 @@ func TestNothingIsDoneBetweenWakeAndResync(t *testing.T) {
 	})
 }
 
-// With nobody to synchronise with a machine that slept goes on alone, as one that
-// starts alone does.
+// A node that slept and has no peer to synchronise with continues alone, as after a start.
 func TestAloneAfterASleep(t *testing.T) {
 	m := newMachine(t, newHub(), newLibrary(), 1)
 	m.deciding(true)
 	o := ship(t, m, m.lib.add("one", store.RunConfig{}), 1)
 	o.waitReady(m, 1)
 	m.clock.stop(time.Hour)
-	m.look(1)
+	m.runSteps(1)
 	if m.rec.Deciding() {
 		t.Fatal("it decides at once")
 	}
 	m.clock.stop(4 * time.Second)
-	m.look(2)
+	m.runSteps(2)
 	if m.rec.Deciding() {
 		t.Fatal("it decides after 4 s alone")
 	}

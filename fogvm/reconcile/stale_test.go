@@ -13,8 +13,8 @@ import (
 	"github.com/formthefog/formation/store"
 )
 
-// A node that has taken a slot over keeps it, also when it decides again before it is told
-// of the state that has its own claim: the VM that it started is not stopped.
+// A node keeps a slot that it took over, and its VM, even if it plans again before Watch delivers
+// its own claim.
 func TestATakeoverNeedsOneTry(t *testing.T) {
 	h, l := newHub(), newLibrary()
 	dies, takes := newMachine(t, h, l, 1), newMachine(t, h, l, 2)
@@ -30,7 +30,7 @@ func TestATakeoverNeedsOneTry(t *testing.T) {
 	if len(takes.vms.List()) > 0 {
 		dies, takes = takes, dies
 	}
-	takes.gate.hold(3)
+	takes.gate.delayViews(3)
 	dies.kill()
 	within(t, 30*time.Second, "the takeover", func() error {
 		takes.rec.Kick()
@@ -51,10 +51,10 @@ func TestATakeoverNeedsOneTry(t *testing.T) {
 	}
 }
 
-// A node whose disk knows of instances and not of who runs them, as after a restore,
-// takes none of them from the node that does: its first decision is made on what it
-// has synchronised, also when the loop has not been given that view yet.
-func TestOldStateTakesNothing(t *testing.T) {
+// After a restore, a node's disk may have instances but not their claims. The node must not take
+// them from their holder. Its first plan uses the synchronised state, even if Watch has not
+// delivered that view yet.
+func TestRestoredNodeTakesNoSlots(t *testing.T) {
 	h, l := newHub(), newLibrary()
 	old, serves := newMachine(t, h, l, 1), newMachine(t, h, l, 2)
 	within(t, 20*time.Second, "both know each other", func() error {
@@ -107,7 +107,7 @@ func TestOldStateTakesNothing(t *testing.T) {
 	old.late = true
 	old.start()
 	old.deciding(true)
-	old.look(2)
+	old.runSteps(2)
 	if n := len(old.state.View().ClaimsBy(old.key)); n != 0 {
 		t.Errorf("it claims %d slots that another node serves", n)
 	}

@@ -9,8 +9,8 @@ import (
 	"github.com/formthefog/formation/store"
 )
 
-// reduceForTask takes from a pack everything that starts, serves or lasts, if the instance is a
-// task of form run. For other instances it returns the pack itself and no task.
+// reduceForTask removes the entrypoint, health check, ports and volumes from a pack if the instance
+// is a task of form run. For other instances it returns the pack itself and no task.
 func reduceForTask(s *crdt.Spec, root *store.Root) (*store.Root, *guest.Task) {
 	task, ok := guest.ParseTask(s.Env)
 	if !ok {
@@ -25,14 +25,14 @@ func reduceForTask(s *crdt.Spec, root *store.Root) (*store.Root, *guest.Task) {
 	return &reduced, &task
 }
 
-// isTaskVM says whether a VM belongs to a task of this owner. Its disks are not set aside.
+// isTaskVM reports whether a VM belongs to a task of this owner. Its disks are not set aside.
 func isTaskVM(specs map[string]*crdt.Spec, vm, owner string) bool {
 	instance, _, _ := strings.Cut(vm, "-")
 	s := specs[instance]
 	if s == nil || s.Owner.String() != owner {
 		return false
 	}
-	// The label too: a variable that was copied to an ordinary instance must not cost its data.
+	// Check the label too: an ordinary instance with a copied variable must not lose its data.
 	_, ok := guest.ParseTask(s.Env)
 	return ok && s.Labels[plan.TasksLabel] == plan.TasksRun
 }

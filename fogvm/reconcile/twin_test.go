@@ -21,7 +21,7 @@ func TestCopyOfAHost(t *testing.T) {
 	f := newFence(t)
 	holder := f.serves("the replica runs", nil)
 	holder.deciding(true)
-	copied := &machine{t: t, hub: holder.hub, lib: holder.lib, dir: t.TempDir(), n: holder.n, key: holder.key, shelf: newShelf(holder.lib)}
+	copied := &machine{t: t, hub: holder.hub, lib: holder.lib, dir: t.TempDir(), n: holder.n, key: holder.key, shelf: newFakeStore(holder.lib)}
 	if err := os.CopyFS(filepath.Join(copied.dir, "state"), os.DirFS(filepath.Join(holder.dir, "state"))); err != nil {
 		t.Fatal(err)
 	}
@@ -76,8 +76,7 @@ func (v *heldVM) List() []fogvm.Status {
 	return []fogvm.Status{{ID: "web-0", Fenced: true, ShimPID: 1, HeldUntil: v.until}}
 }
 
-// A node that gives way to another machine with its key pauses its fenced VMs, and does
-// not wait for their leases to end.
+// A node that yields to a twin pauses its fenced VMs without waiting for their leases to end.
 func TestFencedVMsPauseWhenTheNodeGivesWay(t *testing.T) {
 	vm, gaveWay := &heldVM{until: boottime.Now() + time.Hour}, make(chan struct{})
 	view := crdt.NewState(network, stmt.Key{}, crdt.NewModel()).View()

@@ -1,6 +1,7 @@
 package reconcile
 
 import (
+	"cmp"
 	"context"
 	"encoding/json"
 	"errors"
@@ -27,8 +28,8 @@ import (
 	"github.com/formthefog/formation/store/whole"
 )
 
-// vmStatus is what plan needs to know of this host's VMs. A VM that could not be
-// defined counts as failed.
+// vmStatus returns the status of this host's VMs, for plan. A VM that could not be defined counts
+// as failed.
 func (r *Reconciler) vmStatus() map[string]plan.VMStatus {
 	out := map[string]plan.VMStatus{}
 	for _, s := range r.cfg.VMs.List() {
@@ -53,22 +54,15 @@ func (r *Reconciler) vmStatus() map[string]plan.VMStatus {
 		}
 	}
 	for id, b := range r.broken {
-		vm, there := out[id]
-		if there && vm.Incarnation == b.incarnation && vm.Restart == b.restart {
-			vm.Reason = orElse(vm.Reason, b.reason) // it runs as it was
+		vm, exists := out[id]
+		if exists && vm.Incarnation == b.incarnation && vm.Restart == b.restart {
+			vm.Reason = cmp.Or(vm.Reason, b.reason) // it runs with its old definition
 			out[id] = vm
 			continue
 		}
 		out[id] = plan.VMStatus{Incarnation: b.incarnation, Restart: b.restart, Phase: plan.VMFailed, Reason: b.reason, Size: vm.Size, Owner: vm.Owner, HasData: vm.HasData, HasVolumes: vm.HasVolumes}
 	}
 	return out
-}
-
-func orElse(s, t string) string {
-	if s != "" {
-		return s
-	}
-	return t
 }
 
 func unixOf(t time.Time) int64 {
@@ -78,8 +72,8 @@ func unixOf(t time.Time) int64 {
 	return t.Unix()
 }
 
-// sync has the hypervisor run exactly these VMs.
-func (r *Reconciler) sync(ctx context.Context, w plan.World, want []plan.VM) error {
+// syncVMs makes the VM manager run exactly these VMs.
+func (r *Reconciler) syncVMs(ctx context.Context, w plan.World, want []plan.VM) error {
 	specs := map[string]*crdt.Spec{}
 	for i := range w.Instances {
 		specs[w.Instances[i].ID] = &w.Instances[i]
@@ -87,21 +81,21 @@ func (r *Reconciler) sync(ctx context.Context, w plan.World, want []plan.VM) err
 	r.mu.Lock()
 	before := maps.Clone(r.applied)
 	r.mu.Unlock()
-	desired, applied := make([]fogvm.VM, 0, len(want)), map[string]definition{}
+	desired, applied := make([]fogvm.VM, 0, len(want)), map[string]vmDefinition{}
 	broken := map[string]definitionError{}
 	for _, v := range want {
 		vm, known := before[v.ID]
 		if !v.Keep || !known {
 			var err error
-			if vm.VM, err = define(ctx, r.cfg.Content, specs[v.Instance], v); err != nil {
+			if vm.VM, err = defineVM(ctx, r.cfg.Content, specs[v.Instance], v); err != nil {
 				r.log.Error("cannot define the VM", "instance", v.Instance, "slot", v.Slot.Slot, "pack", v.Pack, "err", err)
 				broken[v.ID] = definitionError{v.Incarnation, v.Restart, err.Error()}
 				if vm, known = before[v.ID]; !known {
 					continue
 				}
-				// What runs has a disk: it is left as it is.
+				// An existing VM has a disk, so keep its old definition.
 			} else {
-				vm.Guest.Mesh = r.cfg.GuestMesh.guest(specs[v.Instance], r.cfg.Self)
+				vm.Guest.Mesh = r.cfg.GuestMesh.guestMeshConfig(specs[v.Instance], r.cfg.Self)
 				vm.Owner = specs[v.Instance].Owner
 			}
 		}
@@ -127,11 +121,11 @@ func (r *Reconciler) sync(ctx context.Context, w plan.World, want []plan.VM) err
 	if changed {
 		r.Kick()
 	}
-	if d, ok := r.cfg.VMs.(discarder); ok {
+	if d, ok := r.cfg.VMs.(diskDiscarder); ok {
 		d.Discard(func(id, owner string) bool {
 			k, err := stmt.ParseKey(owner)
 			if err != nil {
-				k = before[id].Owner // it was defined before VMs had a word of their owner
+				k = before[id].Owner // an older version defined it, without OwnerKey
 			}
 			return w.VMDeleted(id, k) || isTaskVM(specs, id, owner)
 		})
@@ -142,15 +136,15 @@ func (r *Reconciler) sync(ctx context.Context, w plan.World, want []plan.VM) err
 	return nil
 }
 
-// discarder is a hypervisor that sets disks aside, and deletes those for good whose
-// instance its owner deleted.
-type discarder interface {
+// diskDiscarder is implemented by VMs that set disks aside. It deletes the disks of deleted
+// instances for good.
+type diskDiscarder interface {
 	Discard(gone func(id, owner string) bool)
 }
 
-// definition is a VM as it was last defined, and whose instance that was for: what the
-// state no longer tells once the instance is deleted. Zero: not known.
-type definition struct {
+// vmDefinition is a VM as it was last defined, with its instance's owner. The state no longer has
+// the owner once the instance is deleted. Owner is zero if unknown.
+type vmDefinition struct {
 	fogvm.VM
 	Owner stmt.Key `json:"owner,omitzero"`
 }
@@ -162,9 +156,9 @@ type definitionError struct {
 	reason      string
 }
 
-// define makes a VM of a spec and its pack. Its size is what the swarm has
-// counted for it, so the pack's own is not looked at.
-func define(ctx context.Context, content Content, s *crdt.Spec, v plan.VM) (fogvm.VM, error) {
+// defineVM builds a VM from a spec and its pack. It uses the size that placement counted, and
+// ignores the pack's own.
+func defineVM(ctx context.Context, content Content, s *crdt.Spec, v plan.VM) (fogvm.VM, error) {
 	if s == nil {
 		return fogvm.VM{}, fmt.Errorf("instance %s is unknown", v.Instance)
 	}
@@ -192,7 +186,7 @@ func define(ctx context.Context, content Content, s *crdt.Spec, v plan.VM) (fogv
 	}
 	vm.Guest.Task = task
 	if s.Partition == "" || s.Partition == crdt.PartitionKeep {
-		vm.StopTimeout = patience
+		vm.StopTimeout = keepStopTimeout
 	}
 	if vm.Kernel, err = content.Path(base.Kernel); err != nil {
 		return fogvm.VM{}, fmt.Errorf("kernel: %w", err)
@@ -217,19 +211,19 @@ func define(ctx context.Context, content Content, s *crdt.Spec, v plan.VM) (fogv
 	return vm, nil
 }
 
-// patience is how long a guest may take to shut down where nobody counts on its end: a
-// database may have much to save. The other contracts promise when a replica has
-// stopped (docs/partitions.md).
-const patience = 2 * time.Minute
+// keepStopTimeout is how long a guest may take to shut down under the contract "keep"; a database
+// may have much to save. The other contracts promise when a replica has stopped
+// (docs/partitions.md).
+const keepStopTimeout = 2 * time.Minute
 
-// guestConfig is what the guest is told: the pack's run configuration with the
-// spec's environment, ports and keys on top.
+// guestConfig returns the pack's run configuration, with the spec's environment, ports and keys
+// added.
 func guestConfig(s *crdt.Spec, root *store.Root, slot int) guest.Config {
 	run := &root.Run
 	g := guest.Config{
 		Hostname: s.Name, Instance: s.ID, Name: root.Name, Slot: slot, SSHKeys: s.SSHKeys,
 		Workdir: run.Workdir, Entrypoint: run.Entrypoint, Restart: run.Restart, Init: run.Init,
-		Expose: ports(run.Expose, s.Expose), Health: guestHealth(run.Health),
+		Expose: mergePorts(run.Expose, s.Expose), Health: guestHealth(run.Health),
 		EntrypointUser: run.User, Settings: run.Settings,
 	}
 	for _, u := range run.Users {
@@ -260,9 +254,9 @@ func guestConfig(s *crdt.Spec, root *store.Root, slot int) guest.Config {
 	return g
 }
 
-// ports joins the pack's ports with those the owner added. What is not of a port's
-// form is of another version's: the owner's CLI checks its own.
-func ports(pack []store.Port, owner []string) []guest.Port {
+// mergePorts joins the pack's ports with those that the owner added. It skips entries that it
+// cannot parse. Those come from another version, because form validates its own.
+func mergePorts(pack []store.Port, owner []string) []guest.Port {
 	var out []guest.Port
 	for _, p := range pack {
 		out = append(out, guest.Port{Port: p.Port, Proto: p.Proto, Public: p.Public})
@@ -286,7 +280,7 @@ func guestHealth(h *store.Health) *guest.Health {
 	}
 	out := &guest.Health{
 		Kind: h.Kind, Command: h.Command, Host: h.Host, Retries: h.Retries,
-		IntervalSeconds: seconds(h.Interval), TimeoutSeconds: seconds(h.Timeout),
+		IntervalSeconds: ceilSeconds(h.Interval), TimeoutSeconds: ceilSeconds(h.Timeout),
 	}
 	switch h.Kind {
 	case guest.HealthTCP:
@@ -297,11 +291,11 @@ func guestHealth(h *store.Health) *guest.Health {
 	return out
 }
 
-// seconds rounds milliseconds up.
-func seconds(ms int64) int { return int((ms + 999) / 1000) }
+// ceilSeconds converts milliseconds to seconds, rounding up.
+func ceilSeconds(ms int64) int { return int((ms + 999) / 1000) }
 
-func loadDefinitions(path string) (map[string]definition, error) {
-	out := map[string]definition{}
+func loadDefinitions(path string) (map[string]vmDefinition, error) {
+	out := map[string]vmDefinition{}
 	b, err := os.ReadFile(path)
 	if errors.Is(err, fs.ErrNotExist) {
 		return out, nil
@@ -310,14 +304,14 @@ func loadDefinitions(path string) (map[string]definition, error) {
 		return nil, err
 	}
 	if err := json.Unmarshal(b, &out); err != nil {
-		// Only a rollout in progress needs it; the next step writes it anew.
-		return map[string]definition{}, nil
+		// Only a rollout in progress needs the file, and the next step rewrites it.
+		return map[string]vmDefinition{}, nil
 	}
 	return out, nil
 }
 
 // saveDefinitions replaces the file atomically. It holds password hashes.
-func saveDefinitions(path string, vms map[string]definition) error {
+func saveDefinitions(path string, vms map[string]vmDefinition) error {
 	b, err := json.Marshal(vms)
 	if err != nil {
 		return fmt.Errorf("save VM definitions: %w", err)
