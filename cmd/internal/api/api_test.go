@@ -211,7 +211,7 @@ func TestAccess(t *testing.T) {
 	}
 	may := map[access][]string{
 		public: {"web", "socket", "peer", "session"}, member: {"socket", "peer", "session"},
-		local: {"socket"}, owner_: {"session"}, concerned: {"socket", "session"},
+		local: {"socket"}, owner_: {"session"}, localOrOwner: {"socket", "session"},
 	}
 	for name, c := range callers {
 		_, _, url := serve(t, c)
@@ -274,12 +274,12 @@ func TestReplicasOfDeadNodes(t *testing.T) {
 	s := &server{Config{State: f, Placement: deadly{f, stmt.KeyOf(key(11))}}}
 	f.claim(key(11), crdt.Claim{Instance: id, Slot: 0, Generation: 1, Phase: crdt.ClaimRunning, Ready: true, StartedAt: 1700000000})
 	spec, _ := f.View().Instance(id)
-	got := s.replicas(f.View(), spec)
+	got := s.visibleReplicas(f.View(), spec)
 	if len(got) != 1 || got[0].Phase != "unhealthy" || got[0].Ready || got[0].StartedAt == nil || got[0].Address != nil {
 		t.Errorf("alone: %+v", got)
 	}
 	f.claim(key(12), crdt.Claim{Instance: id, Slot: 0, Generation: 2, Phase: crdt.ClaimRunning, Ready: true})
-	got = s.replicas(f.View(), spec)
+	got = s.visibleReplicas(f.View(), spec)
 	if len(got) != 1 || got[0].Node != stmt.KeyOf(key(12)) || !got[0].Ready {
 		t.Errorf("taken over: %+v", got)
 	}
@@ -575,9 +575,9 @@ func FuzzBody(f *testing.F) {
 			r.Body = http.MaxBytesReader(nil, r.Body, MaxBody)
 			return r
 		}
-		s, err := decode[SubmitRequest](read())
-		_, ierr := decode[InviteRequest](read())
-		_, ferr := decode[FetchRequest](read())
+		s, err := decodeBody[SubmitRequest](read())
+		_, ierr := decodeBody[InviteRequest](read())
+		_, ferr := decodeBody[FetchRequest](read())
 		for _, err := range []error{err, ierr, ferr} {
 			if err != nil && ExitOf(err) != ExitUsage {
 				t.Fatalf("not the sender's mistake: %v", err)

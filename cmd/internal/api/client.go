@@ -21,7 +21,7 @@ import (
 // Dialer opens one connection to a formd: a unix socket or a libp2p stream.
 type Dialer func(ctx context.Context) (net.Conn, error)
 
-// Unix dials a unix socket, given as a path or as unix:///path.
+// Unix returns a Dialer for a unix socket, given as a path or as unix:///path.
 func Unix(address string) Dialer {
 	path := strings.TrimPrefix(address, "unix://")
 	return func(ctx context.Context) (net.Conn, error) {
@@ -30,16 +30,14 @@ func Unix(address string) Dialer {
 	}
 }
 
-// Client calls a formd. It is safe for concurrent use. Every error is a
-// *Problem: ExitUnreachable when no connection could be made or it broke,
-// ExitTimeout when ctx ran out, else what the server said.
+// Client calls a formd. It is safe for concurrent use. Every error is a *Problem: ExitUnreachable
+// if the connection failed or broke, ExitTimeout if ctx expired, otherwise the server's Problem.
 type Client struct {
 	http      *http.Client
 	transport *http.Transport
 }
 
-// NewClient returns a client that opens its connections by dial and keeps idle
-// ones until Close.
+// NewClient returns a client that connects with dial and keeps idle connections until Close.
 func NewClient(dial Dialer) *Client {
 	t := &http.Transport{
 		DialContext:         func(ctx context.Context, _, _ string) (net.Conn, error) { return dial(ctx) },
@@ -53,20 +51,20 @@ func NewClient(dial Dialer) *Client {
 // Close drops idle connections. Calls in flight are not disturbed.
 func (c *Client) Close() { c.transport.CloseIdleConnections() }
 
-// Health asks whether the daemon answers.
+// Health checks whether the daemon answers.
 func (c *Client) Health(ctx context.Context) (Health, error) {
 	return get[Health](ctx, c, "/v1/health")
 }
 
-// Node is the answering node, its network and its addresses.
+// Node describes the answering node, its network and its addresses.
 func (c *Client) Node(ctx context.Context) (Self, error) { return get[Self](ctx, c, "/v1/node") }
 
-// Nodes lists the machines of the swarm, by key.
+// Nodes lists the nodes of the swarm, sorted by key.
 func (c *Client) Nodes(ctx context.Context) ([]Node, error) {
 	return get[[]Node](ctx, c, "/v1/nodes")
 }
 
-// NodeNames are the names of nodes. An older formd knows none.
+// NodeNames lists the names of nodes. It returns nil from a formd that is too old to know names.
 func (c *Client) NodeNames(ctx context.Context) ([]NodeName, error) {
 	names, err := get[[]NodeName](ctx, c, "/v1/nodes/names")
 	if ExitOf(err) == ExitNotFound {
@@ -75,7 +73,7 @@ func (c *Client) NodeNames(ctx context.Context) ([]NodeName, error) {
 	return names, err
 }
 
-// Mesh is the answering node's part in formnet.
+// Mesh returns the answering node's mesh status.
 func (c *Client) Mesh(ctx context.Context) (Mesh, error) { return get[Mesh](ctx, c, "/v1/mesh") }
 
 // Peers lists the answering node's connections.
@@ -83,7 +81,7 @@ func (c *Client) Peers(ctx context.Context) ([]Peer, error) {
 	return get[[]Peer](ctx, c, "/v1/peers")
 }
 
-// Status is the swarm at a glance.
+// Status returns a summary of the swarm.
 func (c *Client) Status(ctx context.Context) (Status, error) {
 	return get[Status](ctx, c, "/v1/status")
 }
@@ -93,7 +91,7 @@ func (c *Client) Doctor(ctx context.Context) ([]Check, error) {
 	return get[[]Check](ctx, c, "/v1/doctor")
 }
 
-// Instances lists instances by ID; owner nil lists everyone's.
+// Instances lists an owner's instances, sorted by ID. A nil owner lists all instances.
 func (c *Client) Instances(ctx context.Context, owner *stmt.Key) ([]Instance, error) {
 	path := "/v1/instances"
 	if owner != nil {
@@ -102,26 +100,26 @@ func (c *Client) Instances(ctx context.Context, owner *stmt.Key) ([]Instance, er
 	return get[[]Instance](ctx, c, path)
 }
 
-// Instance is one instance by ID; a Problem with ExitNotFound when unknown.
+// Instance returns the instance with this ID, or a Problem with ExitNotFound.
 func (c *Client) Instance(ctx context.Context, id string) (Instance, error) {
 	return get[Instance](ctx, c, "/v1/instances/"+url.PathEscape(id))
 }
 
-// Explain says why each replica is where it is.
+// Explain returns the reasons for the placement of each replica.
 func (c *Client) Explain(ctx context.Context, id string) (Explain, error) {
 	return get[Explain](ctx, c, "/v1/instances/"+url.PathEscape(id)+"/explain")
 }
 
-// LogOptions chooses log lines of one replica.
+// LogOptions selects log lines of one replica.
 type LogOptions struct {
 	Slot   int
 	Follow bool
-	Tail   int // the last so many lines first; 0 means all that is kept
+	Tail   int // start with this many of the latest lines; 0 means all stored lines
 }
 
-// Logs calls line for each log line of a replica that runs on the answering
-// node. A replica that runs elsewhere is a Problem whose Nodes names the host:
-// connect there. It needs a session of the owner.
+// Logs calls line for each log line of a replica on the answering node. It needs the owner's
+// session. If the replica runs elsewhere, Logs returns a Problem whose Nodes lists the nodes to
+// ask.
 func (c *Client) Logs(ctx context.Context, id string, o LogOptions, line func(LogLine) error) error {
 	q := url.Values{"slot": {strconv.Itoa(o.Slot)}}
 	if o.Follow {
@@ -133,8 +131,8 @@ func (c *Client) Logs(ctx context.Context, id string, o LogOptions, line func(Lo
 	return stream(ctx, c, http.MethodGet, "/v1/instances/"+url.PathEscape(id)+"/logs?"+q.Encode(), nil, line)
 }
 
-// Events calls event for each change of the session owner's instances, until
-// ctx ends. instance may be empty for all of them.
+// Events calls event for each change to the session owner's instances, until ctx ends. An empty
+// instance selects all of them.
 func (c *Client) Events(ctx context.Context, instance string, event func(Event) error) error {
 	path := "/v1/events"
 	if instance != "" {
@@ -143,9 +141,8 @@ func (c *Client) Events(ctx context.Context, instance string, event func(Event) 
 	return stream(ctx, c, http.MethodGet, path, nil, event)
 }
 
-// History calls event for what has happened on the answering node, the oldest first.
-// The unix socket shows all, an owner's session what is about its instances and about
-// nodes.
+// History calls event for each event in the answering node's history, oldest first. The unix socket
+// sees all events. An owner's session sees the events about its instances and about nodes.
 func (c *Client) History(ctx context.Context, o HistoryOptions, event func(history.PastEvent) error) error {
 	q := url.Values{}
 	if o.Instance != "" {
@@ -166,32 +163,32 @@ func (c *Client) History(ctx context.Context, o HistoryOptions, event func(histo
 	return stream(ctx, c, http.MethodGet, "/v1/history?"+q.Encode(), nil, event)
 }
 
-// ClaimStatements is the raw claims on an instance, with what proves that their
-// authors are nodes: for crdt.State.Apply.
+// ClaimStatements returns the raw claims on an instance, for crdt.State.Apply. It includes the
+// statements which prove that the authors are nodes.
 func (c *Client) ClaimStatements(ctx context.Context, id string) ([][]byte, error) {
 	out, err := get[Statements](ctx, c, "/v1/instances/"+url.PathEscape(id)+"/claims")
 	return out.Statements, err
 }
 
-// Secrets is what may be told of an instance's secrets; the owner's only.
+// Secrets lists an instance's secrets without their values. Only the owner may call it.
 func (c *Client) Secrets(ctx context.Context, id string) ([]Secret, error) {
 	return get[[]Secret](ctx, c, "/v1/instances/"+url.PathEscape(id)+"/secrets")
 }
 
-// MeshStatements is the raw statements that prove who an owner's peers on the mesh
-// are. They are to be verified: whoever answers may have left some out.
+// MeshStatements returns the raw statements that identify an owner's peers on the mesh. The caller
+// must verify them, and the answering node may have omitted some.
 func (c *Client) MeshStatements(ctx context.Context, owner stmt.Key) ([][]byte, error) {
 	s, err := get[Statements](ctx, c, "/v1/owners/"+url.PathEscape(owner.String())+"/mesh")
 	return s.Statements, err
 }
 
-// OwnerStatements is an owner's raw statements, for crdt.NewAuthor.
+// OwnerStatements returns an owner's raw statements, for crdt.NewAuthor.
 func (c *Client) OwnerStatements(ctx context.Context, owner stmt.Key) ([][]byte, error) {
 	s, err := get[Statements](ctx, c, "/v1/owners/"+url.PathEscape(owner.String())+"/statements")
 	return s.Statements, err
 }
 
-// Submit hands in raw signed statements and returns their IDs.
+// Submit sends raw signed statements and returns their IDs.
 func (c *Client) Submit(ctx context.Context, raws [][]byte) ([]string, error) {
 	r, err := send[SubmitResponse](ctx, c, http.MethodPost, "/v1/statements", SubmitRequest{Statements: raws})
 	return r.IDs, err
@@ -202,14 +199,13 @@ func (c *Client) Packs(ctx context.Context) ([]Pack, error) {
 	return get[[]Pack](ctx, c, "/v1/packs")
 }
 
-// Pack is one pack of the answering node's store.
+// Pack describes one pack in the answering node's store.
 func (c *Client) Pack(ctx context.Context, cid string) (Pack, error) {
 	return get[Pack](ctx, c, "/v1/packs/"+url.PathEscape(cid))
 }
 
-// FetchPack has the node fetch a pack and returns when it is complete there.
-// Over libp2p the caller's own exchange is asked first, so it may be the only
-// holder.
+// FetchPack makes the node fetch a pack, and returns when the pack is complete there. Over libp2p
+// the node asks the caller first, so the caller may have the only copy.
 func (c *Client) FetchPack(ctx context.Context, cid string, r FetchRequest, progress func(FetchProgress)) error {
 	done := false
 	err := stream(ctx, c, http.MethodPost, "/v1/packs/"+url.PathEscape(cid)+"/fetch", r, func(p FetchProgress) error {
@@ -225,7 +221,7 @@ func (c *Client) FetchPack(ctx context.Context, cid string, r FetchRequest, prog
 	return err
 }
 
-// Holders says who holds a pack and how many should.
+// Holders returns which nodes store a pack and how many should.
 func (c *Client) Holders(ctx context.Context, cid string) (Holders, error) {
 	return get[Holders](ctx, c, "/v1/packs/"+url.PathEscape(cid)+"/holders")
 }
@@ -240,25 +236,24 @@ func (c *Client) ImportBase(ctx context.Context, r BaseRequest) (Base, error) {
 	return send[Base](ctx, c, http.MethodPost, "/v1/bases", r)
 }
 
-// Invite makes a ticket.
+// Invite creates a ticket.
 func (c *Client) Invite(ctx context.Context, r InviteRequest) (Invite, error) {
 	return send[Invite](ctx, c, http.MethodPost, "/v1/invites", r)
 }
 
-// Drain starts or ends draining of the answering node.
+// Drain starts or ends a drain of the answering node.
 func (c *Client) Drain(ctx context.Context, draining bool) error {
 	_, err := send[DrainRequest](ctx, c, http.MethodPost, "/v1/node/drain", DrainRequest{Draining: draining})
 	return err
 }
 
-// Forget takes a node out of the network for good. Unix socket of a node with the
-// root key only.
+// Forget permanently removes a node. It needs the unix socket of a node with the root key.
 func (c *Client) Forget(ctx context.Context, node stmt.Key, r ForgetRequest) (Forgotten, error) {
 	return send[Forgotten](ctx, c, http.MethodPost, "/v1/nodes/"+node.String()+"/forget", r)
 }
 
-// NameOperator says whom a node belongs to by the root's word; zero: nobody. Unix
-// socket of a node with the root key only.
+// NameOperator assigns a node to an operator, signed by the root key. A zero operator removes the
+// assignment. It needs the unix socket of a node with the root key.
 func (c *Client) NameOperator(ctx context.Context, node, operator stmt.Key) error {
 	_, err := send[NodeOperator](ctx, c, http.MethodPost, "/v1/nodes/"+node.String()+"/operator", NodeOperator{Operator: operator})
 	return err
@@ -268,7 +263,7 @@ func get[T any](ctx context.Context, c *Client, path string) (T, error) {
 	return send[T](ctx, c, http.MethodGet, path, nil)
 }
 
-// send calls and decodes one JSON answer.
+// send sends a request and decodes one JSON response.
 func send[T any](ctx context.Context, c *Client, method, path string, body any) (T, error) {
 	var out T
 	res, err := c.do(ctx, method, path, body)
@@ -276,14 +271,14 @@ func send[T any](ctx context.Context, c *Client, method, path string, body any) 
 		return out, err
 	}
 	defer res.Body.Close()
-	// A list may be longer than a request: the server is trusted this far.
+	// A list may be larger than MaxBody, so the response has a higher limit.
 	if err := json.NewDecoder(io.LimitReader(res.Body, 64*MaxBody)).Decode(&out); err != nil {
 		return out, c.transportProblem(ctx, fmt.Errorf("%s %s: %w", method, path, err))
 	}
 	return out, nil
 }
 
-// stream calls and hands each server-sent event's data to f.
+// stream sends a request and passes the data of each server-sent event to f.
 func stream[T any](ctx context.Context, c *Client, method, path string, body any, f func(T) error) error {
 	res, err := c.do(ctx, method, path, body)
 	if err != nil {
@@ -318,7 +313,7 @@ func stream[T any](ctx context.Context, c *Client, method, path string, body any
 	return err
 }
 
-// do sends one request and returns the answer of a 2xx status.
+// do sends one request. It returns the response if the status is 2xx, and an error otherwise.
 func (c *Client) do(ctx context.Context, method, path string, body any) (*http.Response, error) {
 	var r io.Reader
 	if body != nil {
@@ -356,7 +351,7 @@ func (c *Client) do(ctx context.Context, method, path string, body any) (*http.R
 func (c *Client) transportProblem(ctx context.Context, err error) error {
 	var p *Problem
 	switch {
-	case errors.As(err, &p): // a dialer's own
+	case errors.As(err, &p): // from the Dialer
 		return p
 	case errors.Is(err, context.DeadlineExceeded), errors.Is(ctx.Err(), context.DeadlineExceeded):
 		return Problemf(ExitTimeout, "timed out: %v", err)

@@ -9,7 +9,7 @@ import (
 	"github.com/formthefog/formation/crdt/stmt"
 )
 
-// snapshot is what events are told from: the owner's instances and claims.
+// snapshot holds an owner's instances and claims. Events are differences between snapshots.
 type snapshot struct {
 	specs  map[string]crdt.Spec
 	claims map[claimKey]crdt.Claim
@@ -35,8 +35,8 @@ func takeSnapshot(v *crdt.View, owner stmt.Key, only string) snapshot {
 	return s
 }
 
-// changes are the events between two snapshots, in a fixed order.
-func changes(a, b snapshot, now time.Time) []Event {
+// diffSnapshots returns the events that lead from a to b, in a fixed order.
+func diffSnapshots(a, b snapshot, now time.Time) []Event {
 	var out []Event
 	for _, id := range sortedKeys(a.specs, b.specs) {
 		old, was := a.specs[id]
@@ -102,7 +102,7 @@ func sortedKeys(maps ...map[string]crdt.Spec) []string {
 	return slices.Compact(keys)
 }
 
-func (s *server) events(w http.ResponseWriter, r *http.Request) error {
+func (s *server) handleEvents(w http.ResponseWriter, r *http.Request) error {
 	ctx, owner, only := r.Context(), CallerOf(r.Context()).Owner, r.URL.Query().Get("instance")
 	v := s.State.View()
 	if only != "" {
@@ -124,14 +124,14 @@ func (s *server) events(w http.ResponseWriter, r *http.Request) error {
 				return nil
 			}
 			next := takeSnapshot(v, owner, only)
-			for _, ev := range changes(last, next, s.Now().UTC()) {
+			for _, ev := range diffSnapshots(last, next, s.Now().UTC()) {
 				if err := e.send("", ev); err != nil {
 					return nil // the peer is gone
 				}
 			}
 			last = next
 		case <-idle.C:
-			if err := e.comment(); err != nil {
+			if err := e.sendKeepAlive(); err != nil {
 				return nil // the peer is gone
 			}
 		}

@@ -9,21 +9,21 @@ import (
 	"github.com/formthefog/formation/crdt/stmt"
 )
 
-// History is what has happened on this node; *history.Log has this method.
+// History reads this node's past events. *history.Log implements it.
 type History interface {
 	Select(from uint64, match func(*history.PastEvent) bool) (found []history.PastEvent, next uint64, more <-chan struct{})
 }
 
-// HistoryOptions choose events of a node's history. The zero value chooses all.
+// HistoryOptions selects events from a node's history. The zero value selects all.
 type HistoryOptions struct {
-	Instance string    // only of this one, by ID
-	Node     stmt.Key  // only what is about this node, and about no instance
-	Since    time.Time // only what happened from then on
-	Last     int       // only the last so many; 0: all
-	Follow   bool      // go on with what comes
+	Instance string    // only events of the instance with this ID
+	Node     stmt.Key  // only events about this node that concern no instance
+	Since    time.Time // only events at or after this time
+	Last     int       // only this many of the latest events; 0 means all
+	Follow   bool      // keep sending new events
 }
 
-func historyOptions(r *http.Request) (o HistoryOptions, err error) {
+func parseHistoryOptions(r *http.Request) (o HistoryOptions, err error) {
 	q := r.URL.Query()
 	o.Instance, o.Follow = q.Get("instance"), q.Get("follow") == "true"
 	if s := q.Get("node"); s != "" {
@@ -33,19 +33,19 @@ func historyOptions(r *http.Request) (o HistoryOptions, err error) {
 	}
 	if s := q.Get("since"); s != "" {
 		if o.Since, err = time.Parse(time.RFC3339, s); err != nil {
-			return o, Problemf(ExitUsage, "since: %q is no time such as 2026-01-31T12:00:00Z", s)
+			return o, Problemf(ExitUsage, "since: %q is not a time such as 2026-01-31T12:00:00Z", s)
 		}
 	}
 	if s := q.Get("last"); s != "" {
 		if o.Last, err = strconv.Atoi(s); err != nil || o.Last < 0 {
-			return o, Problemf(ExitUsage, "last: %q is no number of events", s)
+			return o, Problemf(ExitUsage, "last: %q is not a number of events", s)
 		}
 	}
 	return o, nil
 }
 
-// shows says whether a caller may see an event, and asked for it.
-func (o HistoryOptions) shows(e *history.PastEvent, c Caller) bool {
+// selects reports whether the caller may see an event and the options select it.
+func (o HistoryOptions) selects(e *history.PastEvent, c Caller) bool {
 	switch {
 	case !c.Local && (e.Operator || e.Instance != "" && e.Owner != c.Owner):
 		return false
@@ -57,15 +57,13 @@ func (o HistoryOptions) shows(e *history.PastEvent, c Caller) bool {
 	return !e.Time.Before(o.Since)
 }
 
-// history sends what has happened, the oldest first. Owners see what is about their
-// instances and about nodes.
-func (s *server) history(w http.ResponseWriter, r *http.Request) error {
-	o, err := historyOptions(r)
+func (s *server) handleHistory(w http.ResponseWriter, r *http.Request) error {
+	o, err := parseHistoryOptions(r)
 	if err != nil {
 		return err
 	}
 	c := CallerOf(r.Context())
-	match := func(e *history.PastEvent) bool { return o.shows(e, c) }
+	match := func(e *history.PastEvent) bool { return o.selects(e, c) }
 	found, next, more := s.History.Select(0, match)
 	if o.Last > 0 && len(found) > o.Last {
 		found = found[len(found)-o.Last:]
@@ -89,14 +87,14 @@ func (s *server) history(w http.ResponseWriter, r *http.Request) error {
 		case <-more:
 			found, next, more = s.History.Select(next, match)
 		case <-idle.C:
-			if err := out.comment(); err != nil {
+			if err := out.sendKeepAlive(); err != nil {
 				return nil // the peer is gone
 			}
 		}
 	}
 }
 
-// noHistory is that of a node that keeps none.
+// noHistory is the History of a node that stores no events.
 type noHistory struct{}
 
 func (noHistory) Select(uint64, func(*history.PastEvent) bool) ([]history.PastEvent, uint64, <-chan struct{}) {

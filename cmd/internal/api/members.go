@@ -11,74 +11,73 @@ import (
 	"github.com/formthefog/formation/crdt/stmt"
 )
 
-// Memberships is what the state knows of members; *crdt.Replica has these methods.
+// Memberships lists the members and invites in the state. *crdt.Replica implements it.
 type Memberships interface {
 	Memberships() []crdt.Membership
 	Invites() []crdt.InviteState
 }
 
-// Admissions is what the network's root says of owners and invites.
+// Admissions manages owners and invites with the network's root key.
 type Admissions interface {
 	// AdmitOwner admits an owner, or changes its quota.
 	AdmitOwner(ctx context.Context, owner stmt.Key, r AdmitRequest) error
-	// RemoveMember takes a key out in every role that it has.
+	// RemoveMember removes a key from the network in all its roles.
 	RemoveMember(ctx context.Context, key stmt.Key) error
-	// RevokeInvite has nobody join by an invite any more; with members, those who have
-	// joined by it go too.
+	// RevokeInvite stops further joins. With members, it also removes all who used the invite.
 	RevokeInvite(ctx context.Context, invite stmt.Key, members bool) error
-	// MadeInvites are those that this node made, also those that nobody has used.
+	// MadeInvites lists the invites that this node created, including unused ones.
 	MadeInvites() ([]stmt.InviteBody, error)
 }
 
-// RoleRoot is the role of the key that made the network, beside those of stmt.
+// RoleRoot is the role of the root key. Package stmt defines the other roles.
 const RoleRoot = "root"
 
-// Member is a key of the network, what it may do, and what it has.
+// Member describes a key of the network: its roles, its quota and its usage.
 type Member struct {
 	Key        stmt.Key          `json:"key"`
-	Roles      []string          `json:"roles"`      // node, operator, owner, root; empty: it was removed
-	Admissions []MemberAdmission `json:"admissions"` // empty: by nothing of its own, as in an open network
-	Removed    bool              `json:"removed"`    // wholly, or in some role
-	Returns    bool              `json:"returns"`    // the root can admit the removed owner again, with its instances
+	Roles      []string          `json:"roles"`      // node, operator, owner, root; empty if removed
+	Admissions []MemberAdmission `json:"admissions"` // empty if it needs none, as in an open network
+	Removed    bool              `json:"removed"`    // in some or all roles
+	Returns    bool              `json:"returns"`    // the root key can readmit this removed owner, with its instances
 	Quota      Quota             `json:"quota"`
-	Uses       Quota             `json:"uses"` // what nodes have taken on of its instances
+	Uses       Quota             `json:"uses"` // total of its replicas that nodes have claimed
 }
 
-// MemberAdmission is why a key is a member.
+// MemberAdmission describes how a key became a member.
 type MemberAdmission struct {
 	Role    string     `json:"role"`
-	Invite  *stmt.Key  `json:"invite"`  // the key in the ticket it joined by; null: the root admitted it
-	Expires *time.Time `json:"expires"` // when that ticket ends; the member stays
+	Invite  *stmt.Key  `json:"invite"`  // the key of its invite; null if the root key admitted it
+	Expires *time.Time `json:"expires"` // when that invite expires; the member stays
 }
 
 // AdmitRequest is POST /v1/members/{key}/admit.
 type AdmitRequest struct {
-	Role  string `json:"role,omitempty"` // owner, or operator; "" is owner
+	Role  string `json:"role,omitempty"` // owner or operator; empty means owner
 	Quota Quota  `json:"quota,omitzero"`
 }
 
-// InviteInfo is an invite: the key in a ticket.
+// InviteInfo describes an invite, which is identified by the key in its ticket.
 type InviteInfo struct {
 	Invite  stmt.Key   `json:"invite"`
 	Roles   []string   `json:"roles"`
-	Expires *time.Time `json:"expires"` // null: not known
-	Quota   Quota      `json:"quota"`   // of each owner it admits
-	Members []stmt.Key `json:"members"` // who joined by it
-	Revoked bool       `json:"revoked"` // nobody joins by it any more
+	Expires *time.Time `json:"expires"` // null if unknown
+	Quota   Quota      `json:"quota"`   // for each owner that it admits
+	Members []stmt.Key `json:"members"` // the keys that joined with it
+	Revoked bool       `json:"revoked"` // nobody can join with it any more
 }
 
 // RevokeRequest is POST /v1/invites/{key}/revoke.
 type RevokeRequest struct {
-	Members bool `json:"members,omitempty"` // whom it admitted go too
+	Members bool `json:"members,omitempty"` // also remove the members that it admitted
 }
 
-func (s *server) members(w http.ResponseWriter, _ *http.Request) error {
-	return reply(w, s.memberList(s.State.View()))
+func (s *server) handleMembers(w http.ResponseWriter, _ *http.Request) error {
+	return replyJSON(w, s.listMembers(s.State.View()))
 }
 
-// memberList is everybody whom the network admits or has admitted, and who else has
-// something in it: in an open network, and where anybody may be an owner.
-func (s *server) memberList(v *crdt.View) []Member {
+// listMembers returns all present and former members. It includes nodes and owners that need no
+// admission: in an open network, and where anybody may be an owner.
+func (s *server) listMembers(v *crdt.View) []Member {
 	all := map[stmt.Key]*Member{}
 	of := func(key stmt.Key) *Member {
 		if all[key] == nil {
@@ -104,7 +103,7 @@ func (s *server) memberList(v *crdt.View) []Member {
 		for _, a := range m.Admissions {
 			ad := MemberAdmission{Role: string(a.Role)}
 			if !a.Invite.IsZero() {
-				ad.Invite, ad.Expires = &a.Invite, unix(a.Expires)
+				ad.Invite, ad.Expires = &a.Invite, unixTimeOrNil(a.Expires)
 			}
 			out.Admissions = append(out.Admissions, ad)
 		}
@@ -117,7 +116,7 @@ func (s *server) memberList(v *crdt.View) []Member {
 		if spec.Owner != v.Root() && !slices.Contains(m.Roles, string(stmt.RoleOperator)) {
 			is(m, string(stmt.RoleOwner))
 		}
-		m.Uses.add(spec, v.Claims(spec.ID))
+		m.Uses.addUsage(spec, v.Claims(spec.ID))
 	}
 	out := make([]Member, 0, len(all))
 	for _, m := range all { // any order: sorted below
@@ -128,8 +127,8 @@ func (s *server) memberList(v *crdt.View) []Member {
 	return out
 }
 
-// add counts the replicas of an instance that nodes have taken on.
-func (q *Quota) add(spec crdt.Spec, claims []crdt.Claim) {
+// addUsage adds the replicas of an instance that nodes have claimed.
+func (q *Quota) addUsage(spec crdt.Spec, claims []crdt.Claim) {
 	slots := map[int]bool{}
 	for _, c := range claims {
 		if c.Phase != crdt.ClaimDraining && c.Slot < spec.Replicas {
@@ -147,32 +146,32 @@ func (q *Quota) add(spec crdt.Spec, claims []crdt.Claim) {
 	q.Disk += uint64(n) * need.Disk
 }
 
-// memberNow is what holds of one key after a change.
-func (s *server) memberNow(w http.ResponseWriter, key stmt.Key) error {
-	for _, m := range s.memberList(s.State.View()) {
+// replyWithMember responds with the current state of one member.
+func (s *server) replyWithMember(w http.ResponseWriter, key stmt.Key) error {
+	for _, m := range s.listMembers(s.State.View()) {
 		if m.Key == key {
-			return reply(w, m)
+			return replyJSON(w, m)
 		}
 	}
-	return Problemf(ExitNotFound, "%s is no member of this network", key).WithHint("who is: form member ls")
+	return Problemf(ExitNotFound, "%s is not a member of this network", key).WithHint("list the members: form member ls")
 }
 
-func (s *server) admitMember(w http.ResponseWriter, r *http.Request) error {
+func (s *server) handleAdmitMember(w http.ResponseWriter, r *http.Request) error {
 	key, err := stmt.ParseKey(r.PathValue("key"))
 	if err != nil {
 		return Problemf(ExitUsage, "%v", err)
 	}
-	req, err := decode[AdmitRequest](r)
+	req, err := decodeBody[AdmitRequest](r)
 	if err != nil {
 		return err
 	}
 	if err := s.Admissions.AdmitOwner(r.Context(), key, req); err != nil {
 		return err
 	}
-	return s.memberNow(w, key)
+	return s.replyWithMember(w, key)
 }
 
-func (s *server) removeMember(w http.ResponseWriter, r *http.Request) error {
+func (s *server) handleRemoveMember(w http.ResponseWriter, r *http.Request) error {
 	key, err := stmt.ParseKey(r.PathValue("key"))
 	if err != nil {
 		return Problemf(ExitUsage, "%v", err)
@@ -180,25 +179,25 @@ func (s *server) removeMember(w http.ResponseWriter, r *http.Request) error {
 	if err := s.Admissions.RemoveMember(r.Context(), key); err != nil {
 		return err
 	}
-	return s.memberNow(w, key)
+	return s.replyWithMember(w, key)
 }
 
-func (s *server) invites(w http.ResponseWriter, _ *http.Request) error {
-	out, err := s.inviteList()
+func (s *server) handleInvites(w http.ResponseWriter, _ *http.Request) error {
+	out, err := s.listInvites()
 	if err != nil {
 		return err
 	}
-	return reply(w, out)
+	return replyJSON(w, out)
 }
 
-func (s *server) inviteList() ([]InviteInfo, error) {
+func (s *server) listInvites() ([]InviteInfo, error) {
 	made, err := s.Admissions.MadeInvites()
 	if err != nil {
 		return nil, err
 	}
 	out := []InviteInfo{}
 	add := func(b stmt.InviteBody) {
-		i := InviteInfo{Invite: b.Invite, Roles: []string{}, Quota: Quota(b.Quota), Members: []stmt.Key{}, Expires: unix(b.Expires)}
+		i := InviteInfo{Invite: b.Invite, Roles: []string{}, Quota: Quota(b.Quota), Members: []stmt.Key{}, Expires: unixTimeOrNil(b.Expires)}
 		for _, r := range b.Roles {
 			i.Roles = append(i.Roles, string(r))
 		}
@@ -220,62 +219,61 @@ func (s *server) inviteList() ([]InviteInfo, error) {
 	return out, nil
 }
 
-func (s *server) revokeInvite(w http.ResponseWriter, r *http.Request) error {
+func (s *server) handleRevokeInvite(w http.ResponseWriter, r *http.Request) error {
 	key, err := stmt.ParseKey(r.PathValue("key"))
 	if err != nil {
 		return Problemf(ExitUsage, "%v", err)
 	}
-	req, err := decode[RevokeRequest](r)
+	req, err := decodeBody[RevokeRequest](r)
 	if err != nil {
 		return err
 	}
 	if err := s.Admissions.RevokeInvite(r.Context(), key, req.Members); err != nil {
 		return err
 	}
-	list, err := s.inviteList()
+	list, err := s.listInvites()
 	if err != nil {
 		return err
 	}
 	for _, i := range list {
 		if i.Invite == key {
-			return reply(w, i)
+			return replyJSON(w, i)
 		}
 	}
 	return Problemf(ExitNotFound, "no invite %s", key)
 }
 
-// forgetRequest is the body of POST /v1/nodes/{key}/forget, which may be left out.
-func forgetRequest(r *http.Request) (ForgetRequest, error) {
+// decodeForgetRequest reads the optional body of POST /v1/nodes/{key}/forget.
+func decodeForgetRequest(r *http.Request) (ForgetRequest, error) {
 	if r.ContentLength == 0 {
 		return ForgetRequest{}, nil
 	}
-	return decode[ForgetRequest](r)
+	return decodeBody[ForgetRequest](r)
 }
 
-// Members lists who is in the network.
+// Members lists the members of the network.
 func (c *Client) Members(ctx context.Context) ([]Member, error) {
 	return get[[]Member](ctx, c, "/v1/members")
 }
 
-// AdmitMember admits an owner, or changes its quota. Unix socket of a node with the root
-// key only.
+// AdmitMember admits an owner or changes its quota. It needs the unix socket of a node with the
+// root key.
 func (c *Client) AdmitMember(ctx context.Context, key stmt.Key, r AdmitRequest) (Member, error) {
 	return send[Member](ctx, c, http.MethodPost, "/v1/members/"+key.String()+"/admit", r)
 }
 
-// RemoveMember takes a key out of the network. Unix socket of a node with the root key
-// only.
+// RemoveMember removes a key. It needs the unix socket of a node with the root key.
 func (c *Client) RemoveMember(ctx context.Context, key stmt.Key) (Member, error) {
 	return send[Member](ctx, c, http.MethodPost, "/v1/members/"+key.String()+"/remove", struct{}{})
 }
 
-// Invites lists the invites that members came by, and those that the node made.
+// Invites lists the invites that members joined with, and those that the node created.
 func (c *Client) Invites(ctx context.Context) ([]InviteInfo, error) {
 	return get[[]InviteInfo](ctx, c, "/v1/invites")
 }
 
-// RevokeInvite has nobody join by an invite any more; with members, whom it admitted go
-// too. Unix socket of a node with the root key only.
+// RevokeInvite stops further joins with an invite. With members, it also removes all who used the
+// invite. It needs the unix socket of a node with the root key.
 func (c *Client) RevokeInvite(ctx context.Context, invite stmt.Key, members bool) (InviteInfo, error) {
 	return send[InviteInfo](ctx, c, http.MethodPost, "/v1/invites/"+invite.String()+"/revoke", RevokeRequest{Members: members})
 }

@@ -7,9 +7,8 @@ import (
 	"github.com/formthefog/formation/crdt/stmt"
 )
 
-// How somebody on the mesh is reached at this moment: straight at an address of
-// its own, straight through a hole in a NAT, by a stream to its host, by one
-// through another host, or not.
+// Kinds of path to a peer on the mesh: direct to the peer's own address, direct through a hole
+// punched in a NAT, a stream to the peer's host, a stream through a relay, or no path.
 const (
 	PathDirect  = "direct"
 	PathPunched = "punched"
@@ -18,38 +17,38 @@ const (
 	PathNone    = "none"
 )
 
-// Mesh is the answering node's part in formnet.
+// Mesh is the answering node's mesh status.
 type Mesh struct {
-	Interface string     `json:"interface"`        // the machine's own; "": it has none
-	Reason    string     `json:"reason,omitempty"` // why not, or what is wrong with it
+	Interface string     `json:"interface"`        // the host's interface; empty if there is none
+	Reason    string     `json:"reason,omitempty"` // why the interface is missing or faulty
 	Key       string     `json:"mesh_key"`         // WireGuard public key
-	Address   string     `json:"address"`          // IPv4 that the node claims; "": none
+	Address   string     `json:"address"`          // the IPv4 address that the node claims, or empty
 	Address6  string     `json:"address6"`
-	Port      int        `json:"port"`     // UDP, also of QUIC
-	InTheWay  []string   `json:"overlaps"` // prefixes that the machine reaches otherwise
-	Guests    int        `json:"guests"`   // of this node that are on the mesh
-	Peers     []MeshPeer `json:"peers"`    // of the machine's own interface
-	Hosts     []MeshHost `json:"hosts"`    // with which datagrams were exchanged lately, its guests' too
+	Port      int        `json:"port"`     // UDP, shared with QUIC
+	InTheWay  []string   `json:"overlaps"` // mesh prefixes that the host routes elsewhere
+	Guests    int        `json:"guests"`   // this node's guests that are on the mesh
+	Peers     []MeshPeer `json:"peers"`    // of the host's interface
+	Hosts     []MeshHost `json:"hosts"`    // hosts that the node or its guests recently exchanged datagrams with
 }
 
-// MeshPeer is a peer of the machine's own interface.
+// MeshPeer is a peer of the host's mesh interface.
 type MeshPeer struct {
-	Name      string     `json:"name"` // a device's; "": none
+	Name      string     `json:"name"` // of a device; may be empty
 	Kind      string     `json:"kind"` // node or device
 	Node      stmt.Key   `json:"node,omitzero"`
 	Owner     stmt.Key   `json:"owner,omitzero"` // of a device
 	Key       string     `json:"mesh_key"`
-	Address   string     `json:"address"` // IPv4; "": none
+	Address   string     `json:"address"` // IPv4; may be empty
 	Address6  string     `json:"address6"`
 	Path      string     `json:"path"`
-	Endpoint  string     `json:"endpoint"`        // where datagrams go straight; "": they do not
-	Latency   float64    `json:"latency_seconds"` // of the straight path; 0: not known
+	Endpoint  string     `json:"endpoint"`        // of the direct path; empty if there is none
+	Latency   float64    `json:"latency_seconds"` // of the direct path; 0 if unknown
 	Handshake *time.Time `json:"handshake"`       // the last one
 	Received  int64      `json:"received_bytes"`
 	Sent      int64      `json:"sent_bytes"`
 }
 
-// MeshHost is how datagrams travel to a host, or to the device of a user.
+// MeshHost describes the path of datagrams to a host or to an owner's device.
 type MeshHost struct {
 	Host     stmt.Key `json:"host"`
 	Path     string   `json:"path"`
@@ -58,4 +57,6 @@ type MeshHost struct {
 	Idle     float64  `json:"idle_seconds"` // since the last datagram
 }
 
-func (s *server) mesh(w http.ResponseWriter, _ *http.Request) error { return reply(w, s.Mesh()) }
+func (s *server) handleMesh(w http.ResponseWriter, _ *http.Request) error {
+	return replyJSON(w, s.Mesh())
+}

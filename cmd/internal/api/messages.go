@@ -1,16 +1,14 @@
-// Package api is the HTTP API of formd: its JSON types, the handler that
-// serves it and the client that calls it. The same handler answers on the unix
-// socket and on libp2p streams of protocol Proto.
+// Package api is the HTTP API of formd: its JSON types, its handler and its client. The same
+// handler serves the unix socket and libp2p streams of protocol Proto.
 //
-// Guarantees: reads show public, signed state only; writes carry statements
-// that were signed elsewhere, so nothing that passes through here can be
-// forged; a body is at most MaxBody bytes; every error is a Problem with the
-// exit code the command line should end with.
+// Guarantees: reads show only public, signed state. Writes carry statements that were signed
+// elsewhere, so the API cannot forge anything. A body has at most MaxBody bytes. Every error is a
+// Problem that carries the exit code for the command line.
 //
-// Not guaranteed: that a read is the newest state of the swarm (it is what this
-// node holds), nor that an accepted statement has reached another node.
+// Not guaranteed: a read shows this node's state, which may not be the newest in the swarm. An
+// accepted statement may not have reached another node yet.
 //
-// Who calls is decided by the transport, never by a header: see Caller.
+// The transport identifies the caller; a header never does. See Caller.
 package api
 
 import (
@@ -23,8 +21,7 @@ import (
 const (
 	// Proto is the bare libp2p protocol name the API is served on.
 	Proto = "api/1"
-	// ProtoPublic carries what strangers send to a public port of a guest
-	// (PublicRequest first), from the node where they came in.
+	// ProtoPublic carries traffic from an ingress to a guest's public port (PublicRequest first).
 	ProtoPublic = "public/1"
 	// ProtoProxy carries raw bytes to a guest's TCP port (ProxyRequest first).
 	ProtoProxy = "proxy/1"
@@ -32,19 +29,19 @@ const (
 	ProtoExec = "exec/1"
 	// ProtoVolumes carries the disk of a checkpoint (VolumesRequest first).
 	ProtoVolumes = "volumes/1"
-	// MaxBody bounds a request body and every non-streamed response, in bytes.
+	// MaxBody limits a request body and every non-streamed response, in bytes.
 	MaxBody = 1 << 20
 )
 
-// Status words of an instance, as `form manage get status` prints them.
+// Values of Instance.Status, as `form manage get status` prints them.
 const (
 	StatusPending = "PENDING"
 	StatusSuccess = "SUCCESS"
 	StatusFailure = "FAILURE"
 )
 
-// Instance is one instance as a user sees it. The first level is the stable
-// contract of `--json`; Spec adds what its owner asked for.
+// Instance is an instance as a user sees it. Its top-level fields are the stable contract of
+// `--json`. Spec adds the owner's settings.
 type Instance struct {
 	ID         string      `json:"id"`
 	Name       string      `json:"name"`
@@ -57,35 +54,34 @@ type Instance struct {
 	Replicas   []Replica   `json:"replicas"` // sorted by slot, then node; never null
 	Public     []PublicURL `json:"public"`   // never null
 	Spec       Spec        `json:"spec"`
-	Omitted    []Omitted   `json:"omitted,omitempty"` // of one instance only: the latest last
+	Omitted    []Omitted   `json:"omitted,omitempty"` // only when one instance is requested; newest last
 }
 
-// PublicURL is a URL by which everybody reaches an instance, as the nodes that are
-// an ingress say of themselves: of https, http, tcp or udp.
+// PublicURL is an https, http, tcp or udp URL of an instance, derived from ingress node records.
 type PublicURL struct {
 	URL       string     `json:"url"`
-	Nodes     []stmt.Key `json:"nodes"`     // that serve it
-	Addresses []string   `json:"addresses"` // theirs, where they are known; never null
+	Nodes     []stmt.Key `json:"nodes"`     // the nodes that serve it
+	Addresses []string   `json:"addresses"` // the known addresses of Nodes; never null
 }
 
-// Omitted is a change of an instance that does not count, because a later epoch of
-// its document began without it.
+// Omitted is a change to an instance that has no effect, because a later epoch of the instance's
+// document began without it.
 type Omitted struct {
 	ID       string    `json:"id"`
 	Author   stmt.Key  `json:"author"`
 	Epoch    uint64    `json:"epoch"`
 	SignedAt time.Time `json:"signed_at"`
 	FoundAt  time.Time `json:"found_at"`
-	Keys     []string  `json:"keys"` // what it set
+	Keys     []string  `json:"keys"` // the fields that it set
 }
 
-// Desired is what the owner asked for, in short.
+// Desired is the number of replicas and the phase that the owner requested.
 type Desired struct {
 	Replicas int    `json:"replicas"`
 	Phase    string `json:"phase"` // running or stopped
 }
 
-// Spec is what the owner asked for beyond Desired. Sizes are bytes.
+// Spec holds the owner's other settings. Sizes are in bytes.
 type Spec struct {
 	Restart     uint64            `json:"restart"`
 	VCPU        int               `json:"vcpu"`
@@ -98,15 +94,15 @@ type Spec struct {
 	Region      string            `json:"region,omitempty"`
 	Operators   []stmt.Key        `json:"operators,omitempty"`
 	Partition   string            `json:"partition,omitempty"`
-	Voters      []stmt.Key        `json:"voters,omitempty"` // whose majority the partition contract counts
+	Voters      []stmt.Key        `json:"voters,omitempty"` // the partition contract needs a majority of them
 	GPU         string            `json:"gpu,omitempty"`
-	Delegates   []stmt.Key        `json:"delegates,omitempty"` // keys beside the owner's that may change it
-	// Frozen: two contents were signed for one change. All of this is as its epoch
-	// began, until the owner begins the next one by a change.
+	Delegates   []stmt.Key        `json:"delegates,omitempty"` // other keys that may change the instance
+	// Frozen reports that two different statements were signed for one change. The spec then stays
+	// as it was at the start of its epoch, until a change by the owner begins the next epoch.
 	Frozen bool `json:"frozen,omitempty"`
 }
 
-// Replica is one node's claim on a slot. What is not known yet is null.
+// Replica is one node's claim on a slot. Values that are not known yet are null.
 type Replica struct {
 	Node       stmt.Key   `json:"node"`
 	Slot       int        `json:"slot"`
@@ -114,29 +110,29 @@ type Replica struct {
 	Ready      bool       `json:"ready"`
 	Reason     string     `json:"reason"`
 	Pack       string     `json:"pack"`
-	Generation uint64     `json:"generation"` // of the instance that Phase, Ready and Reason are about
+	Generation uint64     `json:"generation"` // the spec generation that Phase, Ready and Reason refer to
 	Address    *string    `json:"address"`
 	Address6   *string    `json:"address6"`
 	MeshKey    *string    `json:"mesh_key"`
-	SSHHostKey *string    `json:"ssh_host_key"` // "ssh-ed25519 AAAA…", born in the guest
+	SSHHostKey *string    `json:"ssh_host_key"` // "ssh-ed25519 AAAA…", generated in the guest
 	Endpoint   *string    `json:"endpoint"`
 	Accel      *string    `json:"accel"` // kvm, tcg or fake
 	StartedAt  *time.Time `json:"started_at"`
 	ReadyAt    *time.Time `json:"ready_at"`
-	// Live is what the answering node's own probes say of the replica's node:
-	// alive, suspect, dead or unknown. A hint, never authority.
+	// Live is the state of the replica's node according to the answering node's probes: alive,
+	// suspect, dead or unknown. It is only a hint.
 	Live string `json:"live"`
 }
 
-// Node is one machine of the swarm.
+// Node describes one node of the swarm.
 type Node struct {
 	Key    stmt.Key `json:"key"`
-	Name   string   `json:"name"`  // a DNS label that it gives itself, not unique; empty: none
+	Name   string   `json:"name"`  // a DNS label that the node chose; not unique, may be empty
 	Addrs  []string `json:"addrs"` // multiaddrs that end in /p2p/<key>
 	CPUs   int      `json:"cpus"`
 	Memory uint64   `json:"memory_bytes"`
 	Disk   uint64   `json:"disk_bytes"`
-	// FreeMemory and FreeDisk are what the replicas there leave; nil from older nodes.
+	// FreeMemory and FreeDisk are the capacity that replicas leave. Older nodes omit them.
 	FreeMemory *uint64           `json:"free_memory_bytes,omitempty"`
 	FreeDisk   *uint64           `json:"free_disk_bytes,omitempty"`
 	Labels     map[string]string `json:"labels"`
@@ -147,28 +143,28 @@ type Node struct {
 	Restarts   uint64            `json:"restarts"`
 	Live       string            `json:"live"` // alive, suspect, dead, unknown; self is alive
 	Self       bool              `json:"self"`
-	Instances  int               `json:"instances"` // claims it holds
-	Holds      []string          `json:"holds"`     // CIDs complete there
-	// Operator is whom it belongs to by the root's word; zero: nobody.
+	Instances  int               `json:"instances"` // number of its claims
+	Holds      []string          `json:"holds"`     // CIDs that it stores completely
+	// Operator is the key that the root key assigned the node to, or zero.
 	Operator stmt.Key `json:"operator,omitzero"`
-	// Operators are the keys that may take it out of the network, and Operated is
-	// the raw statement by which it names them.
+	// Operators are the keys that may remove the node from the network. Operated is the raw
+	// statement in which the node names them.
 	Operators []stmt.Key `json:"operators"`
 	Operated  []byte     `json:"operated,omitempty"`
-	// Equivocations are what the answering node can prove: two contents that the
-	// node has signed under one number. Its key is used twice, or it lies.
+	// Equivocations are the proven cases in which the node signed two different statements for one
+	// version. Either two hosts use its key, or the node is dishonest.
 	Equivocations []Equivocation `json:"equivocations"`
-	// Twin is where another machine runs with the node's key: a multiaddr, or "?".
+	// Twin is the multiaddr of a second host with the node's key, or "?" if that is unknown.
 	Twin string `json:"twin,omitempty"`
 }
 
-// NodeName is the name of one node: GET /v1/nodes/names lists those that have one.
+// NodeName is one entry of GET /v1/nodes/names, which lists the nodes that have a name.
 type NodeName struct {
 	Key  stmt.Key `json:"key"`
 	Name string   `json:"name"`
 }
 
-// Equivocation is one thing of which a key has signed two contents.
+// Equivocation identifies a version for which a key signed two different statements.
 type Equivocation struct {
 	Kind    string    `json:"kind"` // node or claim
 	Epoch   uint64    `json:"epoch"`
@@ -182,14 +178,14 @@ type Network struct {
 	ID    string   `json:"id"`    // hex of the 32-byte network ID
 	Short string   `json:"short"` // as in protocol IDs
 	Root  stmt.Key `json:"root"`
-	Open  bool     `json:"open"` // no root: anyone is a member
-	// Prefix4 is where the mesh has its IPv4 addresses, Zone what its names end in.
+	Open  bool     `json:"open"` // no root key: anyone is a member
+	// Prefix4 is the IPv4 prefix of the mesh. Zone is the DNS suffix of its names.
 	Prefix4 string `json:"prefix4"`
 	Zone    string `json:"zone"`
 }
 
-// Settings are what of the network's ID is beside name and root, as far as they can
-// be read. An answering node may say an ID to which they do not lead.
+// Settings returns the settings that are part of the network ID, leaving out an invalid prefix. The
+// answering node may report an ID that does not match them.
 func (n Network) Settings() stmt.Settings {
 	s := stmt.Settings{Zone: n.Zone}
 	if p, err := netip.ParsePrefix(n.Prefix4); err == nil {
@@ -198,7 +194,7 @@ func (n Network) Settings() stmt.Settings {
 	return s
 }
 
-// NetworkID is what name, root and settings lead to.
+// NetworkID computes the ID from the name, the root key and the settings.
 func (n Network) NetworkID() stmt.NetworkID { return n.Settings().NetworkID(n.Name, n.Root) }
 
 // Self is GET /v1/node: the answering node.
@@ -246,7 +242,7 @@ type Pack struct {
 	AddedAt  time.Time `json:"added_at,omitzero"`
 }
 
-// FetchRequest asks a node to fetch a pack (and its base).
+// FetchRequest asks a node to fetch a pack and its base.
 type FetchRequest struct {
 	// From are peer IDs to ask first. Over libp2p the caller is always asked too.
 	From []string `json:"from,omitempty"`
@@ -257,19 +253,17 @@ type FetchRequest struct {
 // FetchProgress is one progress event of a fetch. The last has Done set.
 type FetchProgress struct {
 	Stage string `json:"stage"` // root, base, image, done
-	Bytes int64  `json:"bytes"` // verified so far, reused ones included
+	Bytes int64  `json:"bytes"` // verified so far, including reused bytes
 	Total int64  `json:"total_bytes"`
-	Moved int64  `json:"moved_bytes"` // came over the network
+	Moved int64  `json:"moved_bytes"` // transferred over the network
 	Done  bool   `json:"done"`
 }
 
-// Holders says which nodes hold a pack completely, by their signed registers,
-// and how many the placement wants.
+// Holders lists the nodes that store a complete pack, according to their node records.
 type Holders struct {
 	CID   string     `json:"cid"`
 	Nodes []stmt.Key `json:"nodes"`
-	// Wanted is the number of nodes that should hold it for the live specs that
-	// use it; 0 when no spec does.
+	// Wanted is the number of nodes that should store the pack; 0 if no live spec uses it.
 	Wanted int `json:"wanted"`
 }
 
@@ -282,8 +276,7 @@ type Base struct {
 	Trusted   bool     `json:"trusted"` // the answering node trusts the publisher
 }
 
-// BaseRequest names a base of the local store and publishes the name.
-// Unix socket only.
+// BaseRequest publishes a name for a base in the local store. Unix socket only.
 type BaseRequest struct {
 	Name string `json:"name"`
 	CID  string `json:"cid"`
@@ -291,21 +284,21 @@ type BaseRequest struct {
 	Path string `json:"path,omitempty"`
 }
 
-// InviteRequest asks for a ticket. Unix socket of a node that can invite only. A
-// node without the root key has one invite to hand on: what is asked for must
-// not be less than that. An open network has none, and takes no wishes.
+// InviteRequest asks for a ticket, over the unix socket only. A node without the root key can only
+// pass on the invite that it joined with, and refuses a request for a narrower one. An open network
+// has no invites and accepts none of these options.
 type InviteRequest struct {
-	Roles   []string `json:"roles,omitempty"`       // node, operator, owner; none: node and owner, or those of the invite
-	Seconds int64    `json:"ttl_seconds,omitempty"` // 0: a day, or what is left of the invite
-	Quota   Quota    `json:"quota,omitzero"`        // of each owner it admits
-	// Operators are whom a node that joins by the ticket names as its own.
+	Roles   []string `json:"roles,omitempty"`       // node, operator, owner; default: node and owner, or the invite's roles
+	Seconds int64    `json:"ttl_seconds,omitempty"` // 0 means a day, or the invite's remaining time
+	Quota   Quota    `json:"quota,omitzero"`        // for each owner that it admits
+	// Operators become the operators of each node that joins with the ticket.
 	Operators []stmt.Key `json:"operators,omitempty"`
 }
 
-// Quota bounds what one owner may have; zero is no bound.
+// Quota limits what one owner may run. A zero field means no limit.
 type Quota struct {
 	Instances int    `json:"instances,omitempty"`
-	Replicas  int    `json:"replicas,omitempty"` // of all instances together, and so the next
+	Replicas  int    `json:"replicas,omitempty"` // this and the following are totals over all instances
 	CPUs      int    `json:"cpus,omitempty"`
 	Memory    uint64 `json:"memory,omitempty"` // bytes
 	Disk      uint64 `json:"disk,omitempty"`   // bytes
@@ -314,16 +307,16 @@ type Quota struct {
 // Invite is a ticket.
 type Invite struct {
 	Ticket  string    `json:"ticket"`
-	Expires time.Time `json:"expires,omitzero"` // absent: never (an open network)
+	Expires time.Time `json:"expires,omitzero"` // absent if it never expires (an open network)
 }
 
-// SubmitRequest carries raw signed statements, at most MaxBody in all; they
-// are applied in order, and each is checked by itself.
+// SubmitRequest carries raw signed statements, at most MaxBody bytes in total. The node checks each
+// one separately and applies them in order.
 type SubmitRequest struct {
 	Statements [][]byte `json:"statements"` // base64 in JSON
 }
 
-// SubmitResponse names the accepted statements, in order.
+// SubmitResponse lists the IDs of the accepted statements, in order.
 type SubmitResponse struct {
 	IDs []string `json:"ids"`
 }
@@ -334,16 +327,15 @@ type Statements struct {
 	Statements [][]byte `json:"statements"`
 }
 
-// Secret is what may be told of a secret of an instance; its value is in no
-// answer of the API.
+// Secret describes a secret of an instance. The API never returns its value.
 type Secret struct {
 	Name  string     `json:"name"`
 	SetAt time.Time  `json:"set_at"` // by its owner's clock
-	Env   bool       `json:"env"`    // the entrypoint gets it as a variable too
-	Nodes []stmt.Key `json:"nodes"`  // it is encrypted to, beside its owner
+	Env   bool       `json:"env"`    // the entrypoint also gets it as a variable
+	Nodes []stmt.Key `json:"nodes"`  // it is encrypted to these nodes and to its owner
 }
 
-// Status is GET /v1/status: the swarm at a glance, as this node sees it.
+// Status is GET /v1/status: a summary of the swarm as this node sees it.
 type Status struct {
 	Version    string         `json:"version"`
 	Network    Network        `json:"network"`
@@ -351,7 +343,7 @@ type Status struct {
 	Nodes      int            `json:"nodes"`
 	NodesAlive int            `json:"nodes_alive"`
 	Peers      int            `json:"peers"`
-	Instances  map[string]int `json:"instances"` // by status word
+	Instances  map[string]int `json:"instances"` // by status
 	Replicas   map[string]int `json:"replicas"`  // by phase
 	Local      int            `json:"local_vms"`
 	Capacity   Capacity       `json:"capacity"`
@@ -375,7 +367,7 @@ type Check struct {
 	Fix    string `json:"fix,omitempty"` // what to run or change
 }
 
-// Explain says why each slot of an instance is where it is.
+// Explain gives the reasons for the placement of each slot of an instance.
 type Explain struct {
 	ID       string        `json:"id"`
 	Name     string        `json:"name"`
@@ -387,7 +379,7 @@ type Explain struct {
 	Budget   ExplainBudget `json:"budget"` // of the answering node
 }
 
-// ExplainBudget is what the answering node has done lately of what it may do.
+// ExplainBudget shows the answering node's recent takeovers and moves, and their limits.
 type ExplainBudget struct {
 	Takeovers   int   `json:"takeovers"` // in the last minute
 	Slots       int   `json:"takeovers_most"`
@@ -395,25 +387,25 @@ type ExplainBudget struct {
 	Bytes       int64 `json:"repair_bytes_most"`
 	Moves       int   `json:"moves"` // in the last window
 	MovesMost   int   `json:"moves_most"`
-	Window      int64 `json:"window_seconds"` // how long another node must be preferred; below zero: nothing moves
+	Window      int64 `json:"window_seconds"` // how long another node must be preferred before a move; negative disables moves
 }
 
 // ExplainNode is one node's part in a placement.
 type ExplainNode struct {
 	Node   stmt.Key `json:"node"`
 	Live   string   `json:"live"`
-	Domain string   `json:"domain"` // what fails together with it; empty: it alone
+	Domain string   `json:"domain"` // its failure domain; empty if it shares none
 	Weight uint64   `json:"weight"` // its share in the ranking
 	Reason string   `json:"reason,omitempty"`
 }
 
-// ExplainSlot is the ranking of one slot, best first, and who claims it.
+// ExplainSlot holds the ranking of one slot, best node first, and the claims on the slot.
 type ExplainSlot struct {
 	Slot   int        `json:"slot"`
-	Keeper *stmt.Key  `json:"keeper"` // whose it is
+	Keeper *stmt.Key  `json:"keeper"` // the node that holds the slot
 	Rank   []stmt.Key `json:"rank"`
-	// Due is in how many seconds the answering node does something about it if
-	// nothing changes; null: never.
+	// Due is the number of seconds until the answering node acts on the slot if nothing changes. It
+	// is null if no action is pending.
 	Due    *int64    `json:"due_seconds"`
 	Why    []string  `json:"why"` // lines for people
 	Claims []Replica `json:"claims"`
@@ -437,17 +429,17 @@ type Event struct {
 	Detail   string    `json:"detail,omitempty"`
 }
 
-// NodeOperator is whom a node belongs to by the root's word.
+// NodeOperator names the operator that the root key assigns a node to.
 type NodeOperator struct {
-	Operator stmt.Key `json:"operator"` // zero: nobody
+	Operator stmt.Key `json:"operator"` // zero removes the assignment
 }
 
-// ForgetRequest is POST /v1/nodes/{key}/forget. It may be left out.
+// ForgetRequest is the optional body of POST /v1/nodes/{key}/forget.
 type ForgetRequest struct {
-	DropBases bool `json:"drop_bases,omitempty"` // the names of bases that the node published count no more
+	DropBases bool `json:"drop_bases,omitempty"` // also withdraw the base names that the node published
 }
 
-// Forgotten is a node that was taken out of the network.
+// Forgotten names a node that was removed from the network.
 type Forgotten struct {
 	Node stmt.Key `json:"node"`
 }

@@ -20,11 +20,10 @@ const (
 	ExitTimeout     = 6
 )
 
-// Problem is an application/problem+json error (RFC 9457) with the exit code
-// the command line should end with and, where there is one, a hint that names
-// the next thing to do.
+// Problem is an application/problem+json error (RFC 9457). It adds the exit code for the command
+// line and, optionally, a hint about the next step.
 type Problem struct {
-	Type   string `json:"type"`  // about:blank: Title says it all
+	Type   string `json:"type"`  // always about:blank
 	Title  string `json:"title"` // the status text
 	Status int    `json:"status"`
 	Detail string `json:"detail"`
@@ -34,7 +33,7 @@ type Problem struct {
 	Nodes []string `json:"nodes,omitempty"`
 }
 
-// Error is the detail, or the title when there is none.
+// Error returns the detail, or the title if there is no detail.
 func (p *Problem) Error() string {
 	if p.Detail != "" {
 		return p.Detail
@@ -42,7 +41,7 @@ func (p *Problem) Error() string {
 	return p.Title
 }
 
-// Problemf makes a Problem of an exit code; the HTTP status follows from it.
+// Problemf returns a Problem with an exit code and the HTTP status that corresponds to it.
 func Problemf(exit int, format string, args ...any) *Problem {
 	status := http.StatusInternalServerError
 	switch exit {
@@ -63,7 +62,7 @@ func Problemf(exit int, format string, args ...any) *Problem {
 	}
 }
 
-// MethodProblem is the Problem of a method that an address does not take.
+// MethodProblem returns the Problem for an HTTP method that is not allowed.
 func MethodProblem(format string, args ...any) *Problem {
 	p := Problemf(ExitUsage, format, args...)
 	p.Status, p.Title = http.StatusMethodNotAllowed, http.StatusText(http.StatusMethodNotAllowed)
@@ -77,8 +76,7 @@ func (p *Problem) WithHint(hint string) *Problem {
 	return &q
 }
 
-// ExitOf is the exit code of an error: a Problem's own, else ExitFailed; nil is
-// ExitOK.
+// ExitOf returns a Problem's exit code, ExitOK for nil, and ExitFailed for any other error.
 func ExitOf(err error) int {
 	if err == nil {
 		return ExitOK
@@ -90,7 +88,6 @@ func ExitOf(err error) int {
 	return ExitFailed
 }
 
-// asProblem turns any error into what is sent.
 func asProblem(err error) *Problem {
 	var p *Problem
 	if errors.As(err, &p) {
@@ -104,7 +101,7 @@ func asProblem(err error) *Problem {
 	}
 	var slow net.Error
 	if errors.As(err, &slow) && slow.Timeout() && !errors.Is(err, context.DeadlineExceeded) {
-		q := Problemf(ExitTimeout, "the request did not come in time")
+		q := Problemf(ExitTimeout, "the request did not arrive in time")
 		q.Status, q.Title = http.StatusRequestTimeout, http.StatusText(http.StatusRequestTimeout)
 		return q
 	}
@@ -116,6 +113,6 @@ func WriteProblem(w http.ResponseWriter, err error) {
 	p := asProblem(err)
 	w.Header().Set("Content-Type", "application/problem+json")
 	w.WriteHeader(p.Status)
-	// The peer may be gone; there is nobody left to tell.
+	// A write error means that the peer is gone, so it cannot be reported.
 	_ = json.NewEncoder(w).Encode(p)
 }

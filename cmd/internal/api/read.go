@@ -10,38 +10,38 @@ import (
 	"github.com/formthefog/formation/crdt/stmt"
 )
 
-func (s *server) node(w http.ResponseWriter, r *http.Request) error {
+func (s *server) handleNode(w http.ResponseWriter, r *http.Request) error {
 	c := CallerOf(r.Context())
 	self := s.Host.Self(c)
 	if n, ok := s.State.View().Node(self.Node.Key); ok {
-		self.Node = s.wireNode(s.State.View(), n, self.Node.Key)
+		self.Node = s.convertNode(s.State.View(), n, self.Node.Key)
 	}
 	if !c.Local {
 		self.API, self.DataDir = "", ""
 	}
-	return reply(w, self)
+	return replyJSON(w, self)
 }
 
-func (s *server) nodes(w http.ResponseWriter, r *http.Request) error {
+func (s *server) handleNodes(w http.ResponseWriter, r *http.Request) error {
 	v, self := s.State.View(), s.Host.Self(CallerOf(r.Context())).Node.Key
 	out := []Node{}
 	for _, n := range v.Nodes() {
-		out = append(out, s.wireNode(v, n, self))
+		out = append(out, s.convertNode(v, n, self))
 	}
-	return reply(w, out)
+	return replyJSON(w, out)
 }
 
-func (s *server) nodeNames(w http.ResponseWriter, _ *http.Request) error {
+func (s *server) handleNodeNames(w http.ResponseWriter, _ *http.Request) error {
 	out := []NodeName{}
 	for _, n := range s.State.View().Nodes() {
 		if n.Name != "" {
 			out = append(out, NodeName{n.Key, n.Name})
 		}
 	}
-	return reply(w, out)
+	return replyJSON(w, out)
 }
 
-func (s *server) wireNode(v *crdt.View, n crdt.Node, self stmt.Key) Node {
+func (s *server) convertNode(v *crdt.View, n crdt.Node, self stmt.Key) Node {
 	out := Node{
 		Key: n.Key, Name: n.Name, Addrs: n.Addrs, CPUs: n.Total.CPUs, Memory: n.Total.Memory, Disk: n.Total.Disk,
 		Labels: n.Labels, Region: n.Region, Version: n.Version, Accel: n.Accel, Draining: n.Draining,
@@ -75,15 +75,15 @@ func (s *server) wireNode(v *crdt.View, n crdt.Node, self stmt.Key) Node {
 	return out
 }
 
-func (s *server) peers(w http.ResponseWriter, _ *http.Request) error {
-	return reply(w, s.Host.Peers())
+func (s *server) handlePeers(w http.ResponseWriter, _ *http.Request) error {
+	return replyJSON(w, s.Host.Peers())
 }
 
-func (s *server) doctor(w http.ResponseWriter, r *http.Request) error {
-	return reply(w, s.Host.Doctor(r.Context()))
+func (s *server) handleDoctor(w http.ResponseWriter, r *http.Request) error {
+	return replyJSON(w, s.Host.Doctor(r.Context()))
 }
 
-func (s *server) status(w http.ResponseWriter, r *http.Request) error {
+func (s *server) handleStatus(w http.ResponseWriter, r *http.Request) error {
 	v, self := s.State.View(), s.Host.Self(CallerOf(r.Context()))
 	out := Status{
 		Version: s.Version, Network: self.Network, Self: self.Node.Key, Peers: len(s.Host.Peers()),
@@ -99,14 +99,14 @@ func (s *server) status(w http.ResponseWriter, r *http.Request) error {
 	for _, spec := range v.Instances() {
 		word, _ := s.Placement.Status(v, spec)
 		out.Instances[word]++
-		for _, rep := range s.replicas(v, spec) {
+		for _, rep := range s.visibleReplicas(v, spec) {
 			out.Replicas[rep.Phase]++
 		}
 	}
-	return reply(w, out)
+	return replyJSON(w, out)
 }
 
-func (s *server) instances(w http.ResponseWriter, r *http.Request) error {
+func (s *server) handleInstances(w http.ResponseWriter, r *http.Request) error {
 	v := s.State.View()
 	specs := v.Instances()
 	if q := r.URL.Query().Get("owner"); q != "" {
@@ -118,13 +118,13 @@ func (s *server) instances(w http.ResponseWriter, r *http.Request) error {
 	}
 	out := []Instance{}
 	for _, spec := range specs {
-		out = append(out, s.wireInstance(v, spec))
+		out = append(out, s.convertInstance(v, spec))
 	}
-	return reply(w, out)
+	return replyJSON(w, out)
 }
 
-// find is the instance a request names.
-func (s *server) find(v *crdt.View, r *http.Request) (crdt.Spec, error) {
+// findInstance returns the instance whose ID is in the request's path.
+func (s *server) findInstance(v *crdt.View, r *http.Request) (crdt.Spec, error) {
 	id := r.PathValue("id")
 	spec, ok := v.Instance(id)
 	if !ok {
@@ -133,13 +133,13 @@ func (s *server) find(v *crdt.View, r *http.Request) (crdt.Spec, error) {
 	return spec, nil
 }
 
-func (s *server) instance(w http.ResponseWriter, r *http.Request) error {
+func (s *server) handleInstance(w http.ResponseWriter, r *http.Request) error {
 	v := s.State.View()
-	spec, err := s.find(v, r)
+	spec, err := s.findInstance(v, r)
 	if err != nil {
 		return err
 	}
-	out := s.wireInstance(v, spec)
+	out := s.convertInstance(v, spec)
 	for _, o := range s.Signed.Omitted(spec.ID) {
 		w := Omitted{ID: o.ID.String(), Author: o.Author, Epoch: o.Epoch, SignedAt: time.Unix(o.SignedAt, 0).UTC(), FoundAt: o.FoundAt.UTC(), Keys: []string{}}
 		for _, op := range o.Ops {
@@ -147,19 +147,19 @@ func (s *server) instance(w http.ResponseWriter, r *http.Request) error {
 		}
 		out.Omitted = append(out.Omitted, w)
 	}
-	return reply(w, out)
+	return replyJSON(w, out)
 }
 
-func (s *server) explain(w http.ResponseWriter, r *http.Request) error {
+func (s *server) handleExplain(w http.ResponseWriter, r *http.Request) error {
 	v := s.State.View()
-	spec, err := s.find(v, r)
+	spec, err := s.findInstance(v, r)
 	if err != nil {
 		return err
 	}
 	out := s.Placement.Explain(v, spec)
 	out.ID, out.Name = spec.ID, spec.Name
 	out.Status, out.Reason = s.Placement.Status(v, spec)
-	all := s.replicas(v, spec)
+	all := s.visibleReplicas(v, spec)
 	for i := range out.Slots {
 		out.Slots[i].Claims = []Replica{}
 		for _, rep := range all {
@@ -168,16 +168,16 @@ func (s *server) explain(w http.ResponseWriter, r *http.Request) error {
 			}
 		}
 	}
-	return reply(w, out)
+	return replyJSON(w, out)
 }
 
-func (s *server) wireInstance(v *crdt.View, spec crdt.Spec) Instance {
+func (s *server) convertInstance(v *crdt.View, spec crdt.Spec) Instance {
 	word, reason := s.Placement.Status(v, spec)
 	return Instance{
 		ID: spec.ID, Name: spec.Name, Owner: spec.Owner, Pack: spec.Pack, Generation: spec.Generation,
 		Status: word, Reason: reason,
 		Desired:  Desired{Replicas: spec.Replicas, Phase: string(spec.Phase)},
-		Replicas: s.replicas(v, spec),
+		Replicas: s.visibleReplicas(v, spec),
 		Public:   append([]PublicURL{}, s.Public(v, spec.ID)...),
 		Spec: Spec{
 			Restart: spec.Restart, VCPU: spec.VCPU, MemoryBytes: spec.MemoryBytes, DiskBytes: spec.DiskBytes,
@@ -188,16 +188,15 @@ func (s *server) wireInstance(v *crdt.View, spec crdt.Spec) Instance {
 	}
 }
 
-// replicas are the claims a user wants to see: a dead node's claim is left out
-// as soon as another node runs the slot, and else shown as unhealthy, because a
-// dead node cannot take back what it said.
-func (s *server) replicas(v *crdt.View, spec crdt.Spec) []Replica {
+// visibleReplicas returns the claims to show to a user. A dead node cannot withdraw its claim, so
+// the claim is omitted once another node runs the slot, and shown as unhealthy until then.
+func (s *server) visibleReplicas(v *crdt.View, spec crdt.Spec) []Replica {
 	held, alive := map[int]bool{}, map[stmt.Key]string{}
 	for _, c := range v.Claims(spec.ID) {
 		alive[c.Node] = s.Placement.Live(c.Node)
 		held[c.Slot] = held[c.Slot] || alive[c.Node] != "dead"
 	}
-	claims := s.Placement.Claims(v, spec.ID) // after Live: what a node claims is in doubt once it answers again
+	claims := s.Placement.Claims(v, spec.ID) // must follow Live: a node's claims are in doubt once it answers again
 	out := []Replica{}
 	for _, c := range claims {
 		live := alive[c.Node]
@@ -206,9 +205,9 @@ func (s *server) replicas(v *crdt.View, spec crdt.Spec) []Replica {
 		}
 		rep := Replica{
 			Node: c.Node, Slot: c.Slot, Phase: string(c.Phase), Ready: c.Ready, Reason: c.Reason, Pack: c.Pack, Generation: c.SpecGeneration,
-			Address: text(c.Address), Address6: text(c.Address6), MeshKey: text(c.MeshKey),
-			SSHHostKey: text(c.SSHHostKey), Endpoint: text(c.Endpoint), Accel: text(c.Accel),
-			StartedAt: unix(c.StartedAt), ReadyAt: unix(c.ReadyAt), Live: live,
+			Address: nilIfEmpty(c.Address), Address6: nilIfEmpty(c.Address6), MeshKey: nilIfEmpty(c.MeshKey),
+			SSHHostKey: nilIfEmpty(c.SSHHostKey), Endpoint: nilIfEmpty(c.Endpoint), Accel: nilIfEmpty(c.Accel),
+			StartedAt: unixTimeOrNil(c.StartedAt), ReadyAt: unixTimeOrNil(c.ReadyAt), Live: live,
 		}
 		if live == "dead" {
 			rep.Phase, rep.Ready, rep.Reason = "unhealthy", false, "its node does not answer"
@@ -221,16 +220,14 @@ func (s *server) replicas(v *crdt.View, spec crdt.Spec) []Replica {
 	return out
 }
 
-// text is nil for what is not known.
-func text(s string) *string {
+func nilIfEmpty(s string) *string {
 	if s == "" {
 		return nil
 	}
 	return &s
 }
 
-// unix is nil for what has not happened.
-func unix(sec int64) *time.Time {
+func unixTimeOrNil(sec int64) *time.Time {
 	if sec == 0 {
 		return nil
 	}
@@ -238,16 +235,16 @@ func unix(sec int64) *time.Time {
 	return &t
 }
 
-func (s *server) ownerStatements(w http.ResponseWriter, r *http.Request) error {
-	return statementsOf(w, r, s.Signed.OwnerStatements)
+func (s *server) handleOwnerStatements(w http.ResponseWriter, r *http.Request) error {
+	return replyWithStatements(w, r, s.Signed.OwnerStatements)
 }
 
-func (s *server) meshStatements(w http.ResponseWriter, r *http.Request) error {
-	return statementsOf(w, r, s.Signed.DeviceStatements)
+func (s *server) handleMeshStatements(w http.ResponseWriter, r *http.Request) error {
+	return replyWithStatements(w, r, s.Signed.DeviceStatements)
 }
 
-// statementsOf writes raw statements that have to do with the owner of the path.
-func statementsOf(w http.ResponseWriter, r *http.Request, of func(stmt.Key) [][]byte) error {
+// replyWithStatements responds with the raw statements that of returns for the owner in the path.
+func replyWithStatements(w http.ResponseWriter, r *http.Request, of func(stmt.Key) [][]byte) error {
 	k, err := stmt.ParseKey(r.PathValue("key"))
 	if err != nil {
 		return Problemf(ExitUsage, "%v", err)
@@ -256,11 +253,11 @@ func statementsOf(w http.ResponseWriter, r *http.Request, of func(stmt.Key) [][]
 	if out.Statements == nil {
 		out.Statements = [][]byte{}
 	}
-	return reply(w, out)
+	return replyJSON(w, out)
 }
 
-func (s *server) claimStatements(w http.ResponseWriter, r *http.Request) error {
-	spec, err := s.find(s.State.View(), r)
+func (s *server) handleClaimStatements(w http.ResponseWriter, r *http.Request) error {
+	spec, err := s.findInstance(s.State.View(), r)
 	if err != nil {
 		return err
 	}
@@ -268,22 +265,22 @@ func (s *server) claimStatements(w http.ResponseWriter, r *http.Request) error {
 	if out.Statements == nil {
 		out.Statements = [][]byte{}
 	}
-	return reply(w, out)
+	return replyJSON(w, out)
 }
 
-func (s *server) secrets(w http.ResponseWriter, r *http.Request) error {
+func (s *server) handleSecrets(w http.ResponseWriter, r *http.Request) error {
 	v := s.State.View()
-	spec, err := s.find(v, r)
+	spec, err := s.findInstance(v, r)
 	if err != nil {
 		return err
 	}
 	if CallerOf(r.Context()).Owner != spec.Owner {
 		return Problemf(ExitNotAllowed, "instance %s is another owner's", spec.ID)
 	}
-	return reply(w, SecretsOf(v, spec.ID))
+	return replyJSON(w, SecretsOf(v, spec.ID))
 }
 
-// SecretsOf is what may be told of an instance's secrets, by name.
+// SecretsOf lists an instance's secrets without their values, sorted by name.
 func SecretsOf(v *crdt.View, instance string) []Secret {
 	out := []Secret{}
 	for _, c := range v.Secrets(instance) {

@@ -14,45 +14,42 @@ import (
 	"github.com/formthefog/formation/crdt/stmt"
 )
 
-// State is the swarm's state on this node; *crdt.Replica has these methods.
+// State is this node's copy of the shared state. *crdt.Replica implements it.
 type State interface {
 	View() *crdt.View
 	Watch(ctx context.Context) <-chan *crdt.View
 	Submit(ctx context.Context, raws ...[]byte) ([]stmt.ID, error)
 }
 
-// Signed gives raw statements, for those who take nobody's word for what they
-// say; *crdt.Replica has these methods.
+// Signed returns raw statements for clients that verify them. *crdt.Replica implements it.
 type Signed interface {
 	OwnerStatements(owner stmt.Key) [][]byte
 	ClaimStatements(instance string) [][]byte
 	DeviceStatements(owner stmt.Key) [][]byte
-	// Omitted are the changes that a later epoch of an instance began without.
+	// Omitted returns the changes that a later epoch of an instance began without.
 	Omitted(instance string) []crdt.Omission
-	// Equivocations are the authors found to have signed two contents for one thing.
+	// Equivocations returns the known cases in which a key signed two statements for one version.
 	Equivocations() []crdt.Equivocation
 }
 
-// Placement judges instances: pure functions of the view and this node's own
-// probes.
+// Placement evaluates instances. Its results depend only on the view and this node's probes.
 type Placement interface {
-	// Status is PENDING, SUCCESS or FAILURE with the reason.
+	// Status returns PENDING, SUCCESS or FAILURE, and the reason.
 	Status(v *crdt.View, s crdt.Spec) (word, reason string)
 	// Explain fills everything but ID, Name, Status and Reason.
 	Explain(v *crdt.View, s crdt.Spec) Explain
-	// Claims are those on an instance, as far as they are known to be true now.
+	// Claims returns the claims on an instance, as far as they are known to be current.
 	Claims(v *crdt.View, instance string) []crdt.Claim
-	// Live is alive, suspect, dead or unknown.
+	// Live returns alive, suspect, dead or unknown.
 	Live(node stmt.Key) string
-	// Wanted is how many nodes should hold a pack for the live specs.
+	// Wanted returns how many nodes should store a pack for the live specs.
 	Wanted(v *crdt.View, cid string) int
 }
 
 // Packs is the node's content store.
 type Packs interface {
 	List(ctx context.Context) ([]Pack, error)
-	// Fetch returns when the pack is complete here. The owner is zero for the
-	// unix socket.
+	// Fetch returns when the pack is complete here. The owner is zero for the unix socket.
 	Fetch(ctx context.Context, owner stmt.Key, cid string, r FetchRequest, progress func(FetchProgress)) error
 }
 
@@ -64,57 +61,55 @@ type Host interface {
 	Capacity() Capacity
 }
 
-// Guests reaches the VMs of this node.
+// Guests gives access to the VMs of this node.
 type Guests interface {
-	// Logs returns the entrypoint's output; the caller closes it. A replica that
-	// is not here is a Problem with ExitNotFound.
+	// Logs returns the entrypoint's output, which the caller must close. If the replica is not on
+	// this node, the error is a Problem with ExitNotFound.
 	Logs(ctx context.Context, instance string, o LogOptions) (io.ReadCloser, error)
-	// Disks are the disks of an instance's replicas that are here, in use or aside.
+	// Disks lists the disks of an instance on this node, whether in use or set aside.
 	Disks(instance string) []Disk
-	// Checkpoint does what r says to the volumes of a replica of owner's that is here.
+	// Checkpoint applies r to the volumes of one of owner's replicas on this node.
 	Checkpoint(ctx context.Context, owner stmt.Key, instance string, r CheckpointRequest) error
-	// LeftVolumes are those of an owner's deleted instances that are still here.
+	// LeftVolumes lists the volumes that an owner's deleted instances left on this node.
 	LeftVolumes(owner stmt.Key) []LeftVolumes
-	// Count is the number of VMs.
+	// Count returns the number of VMs.
 	Count() int
 }
 
-// Operator acts for whoever runs the node.
+// Operator performs the actions that only the node's operator may request.
 type Operator interface {
 	Invite(ctx context.Context, r InviteRequest) (Invite, error)
 	NameBase(ctx context.Context, r BaseRequest) (Base, error)
 	Drain(ctx context.Context, draining bool) error
 }
 
-// Root says what is the network's root's to say of nodes.
+// Root manages nodes with the network's root key.
 type Root interface {
-	// Forget takes a node out of the network for good. The names of bases that it
-	// published go on to count unless they are dropped.
+	// Forget permanently removes a node. Its base names stay valid unless dropBases is set.
 	Forget(ctx context.Context, node stmt.Key, dropBases bool) error
-	// NameOperator says whom a node belongs to; zero: nobody.
+	// NameOperator assigns a node to an operator. A zero operator removes the assignment.
 	NameOperator(ctx context.Context, node, operator stmt.Key) error
 }
 
-// Config is what the handler serves. All fields but History, Metrics, Pprof, Refused
-// and Logger are required.
+// Config holds the handler's dependencies. History, Metrics, Pprof, Refused, Logger, Now, Public
+// and Free are optional.
 type Config struct {
-	State     State
-	Signed    Signed
-	Placement Placement
-	Packs     Packs
-	Host      Host
-	Guests    Guests
-	Operator  Operator
-	Root      Root
-	History   History
-	// Memberships and Admissions are who is in the network, and who decides on it.
+	State       State
+	Signed      Signed
+	Placement   Placement
+	Packs       Packs
+	Host        Host
+	Guests      Guests
+	Operator    Operator
+	Root        Root
+	History     History
 	Memberships Memberships
 	Admissions  Admissions
 
-	Mesh func() Mesh // the node's part in it
-	// Public are the URLs by which everybody reaches an instance; nil: there are none.
+	Mesh func() Mesh // returns the node's mesh status
+	// Public returns the public URLs of an instance. If it is nil, instances have none.
 	Public func(v *crdt.View, id string) []PublicURL
-	// Free is what a node's replicas leave of what it offers; nil: it is not known.
+	// Free returns the capacity that a node's replicas leave. If it is nil, responses omit that.
 	Free    func(v *crdt.View, n crdt.Node) crdt.Resources
 	Version string
 	// Publishers are the keys whose base names this node trusts.
@@ -123,15 +118,15 @@ type Config struct {
 	Metrics    http.Handler // GET /metrics
 	Pprof      http.Handler // /debug/pprof/, unix socket only
 	Now        func() time.Time
-	// Refused is told why a request got a Problem; ctx is the request's.
+	// Refused is called with the request's context whenever the response is a Problem.
 	Refused func(ctx context.Context, err error)
 	Logger  *slog.Logger
 }
 
 type server struct{ Config }
 
-// NewHandler returns the API. It trusts CallerOf(ctx) and nothing else about
-// who calls. The returned handler is safe for concurrent use.
+// NewHandler returns the API's handler, which is safe for concurrent use. It identifies the caller
+// by CallerOf alone.
 func NewHandler(c Config) http.Handler {
 	if c.Logger == nil {
 		c.Logger = slog.New(slog.DiscardHandler)
@@ -152,7 +147,7 @@ func NewHandler(c Config) http.Handler {
 	mux := http.NewServeMux()
 	allow := map[string][]string{}
 	for _, r := range s.routes() {
-		mux.HandleFunc(r.method+" "+r.path, s.wrap(r))
+		mux.HandleFunc(r.method+" "+r.path, s.routeHandler(r))
 		allow[r.path] = append(allow[r.path], r.method)
 	}
 	if c.Metrics != nil {
@@ -160,11 +155,11 @@ func NewHandler(c Config) http.Handler {
 		allow["/metrics"] = []string{"GET"}
 	}
 	for path, methods := range allow { // any order: one pattern each
-		mux.HandleFunc(path, notAllowed(methods))
+		mux.HandleFunc(path, methodNotAllowedHandler(methods))
 	}
 	if c.Pprof != nil {
 		mux.HandleFunc("/debug/pprof/", func(w http.ResponseWriter, r *http.Request) {
-			if err := local.check(CallerOf(r.Context())); err != nil {
+			if err := local.checkCaller(CallerOf(r.Context())); err != nil {
 				c.Refused(r.Context(), err)
 				WriteProblem(w, err)
 				return
@@ -173,25 +168,25 @@ func NewHandler(c Config) http.Handler {
 		})
 	}
 	mux.HandleFunc("/", func(w http.ResponseWriter, r *http.Request) {
+		// form, in other versions too, matches on "no such endpoint".
 		WriteProblem(w, Problemf(ExitNotFound, "%s %s: no such endpoint; see /v1/openapi.yaml", r.Method, r.URL.Path))
 	})
 	return mux
 }
 
-// notAllowed answers requests by a method that a path does not take.
-func notAllowed(methods []string) http.HandlerFunc {
+func methodNotAllowedHandler(methods []string) http.HandlerFunc {
 	list := strings.Join(methods, ", ")
 	if slices.Contains(methods, "GET") {
-		list += ", HEAD" // as http.ServeMux has it
+		list += ", HEAD" // http.ServeMux serves HEAD with the GET handler
 	}
 	return func(w http.ResponseWriter, r *http.Request) {
 		w.Header().Set("Allow", list)
-		WriteProblem(w, MethodProblem("%s %s: this endpoint takes %s", r.Method, r.URL.Path, list))
+		WriteProblem(w, MethodProblem("%s %s: this endpoint accepts only %s", r.Method, r.URL.Path, list))
 	}
 }
 
-// route is one endpoint. serve either writes the answer itself and returns nil,
-// or returns an error before it wrote anything.
+// route is one endpoint. serve either writes the response and returns nil, or writes nothing and
+// returns an error.
 type route struct {
 	method, path string
 	access       access
@@ -200,51 +195,51 @@ type route struct {
 
 func (s *server) routes() []route {
 	return []route{
-		{"GET", "/v1/openapi.yaml", public, s.openapi},
-		{"GET", "/v1/health", public, s.health},
-		{"GET", "/v1/status", public, s.status},
-		{"GET", "/v1/node", public, s.node},
-		{"POST", "/v1/node/drain", local, s.drain},
-		{"GET", "/v1/nodes", public, s.nodes},
-		{"GET", "/v1/nodes/names", public, s.nodeNames},
-		{"POST", "/v1/nodes/{key}/forget", local, s.forget},
-		{"POST", "/v1/nodes/{key}/operator", local, s.nameOperator},
-		{"GET", "/v1/members", public, s.members},
-		{"POST", "/v1/members/{key}/admit", local, s.admitMember},
-		{"POST", "/v1/members/{key}/remove", local, s.removeMember},
-		{"GET", "/v1/peers", member, s.peers},
-		{"GET", "/v1/mesh", member, s.mesh},
-		{"GET", "/v1/doctor", member, s.doctor},
-		{"GET", "/v1/instances", public, s.instances},
-		{"GET", "/v1/instances/{id}", public, s.instance},
-		{"GET", "/v1/instances/{id}/explain", public, s.explain},
-		{"GET", "/v1/instances/{id}/claims", public, s.claimStatements},
-		{"GET", "/v1/instances/{id}/secrets", owner, s.secrets},
-		{"GET", "/v1/instances/{id}/disks", owner, s.disks},
-		{"POST", "/v1/instances/{id}/checkpoints", owner, s.checkpoint},
-		{"GET", "/v1/volumes", owner, s.leftVolumes},
-		{"GET", "/v1/instances/{id}/logs", owner, s.logs},
-		{"GET", "/v1/events", owner, s.events},
-		{"GET", "/v1/history", concerned, s.history},
-		{"GET", "/v1/owners/{key}/statements", public, s.ownerStatements},
-		{"GET", "/v1/owners/{key}/mesh", public, s.meshStatements},
-		{"POST", "/v1/statements", member, s.submit},
-		{"GET", "/v1/packs", public, s.packs},
-		{"GET", "/v1/packs/{cid}", public, s.pack},
-		{"GET", "/v1/packs/{cid}/holders", public, s.holders},
-		{"POST", "/v1/packs/{cid}/fetch", member, s.fetch},
-		{"GET", "/v1/bases", public, s.bases},
-		{"POST", "/v1/bases", local, s.nameBase},
-		{"GET", "/v1/invites", member, s.invites},
-		{"POST", "/v1/invites", local, s.invite},
-		{"POST", "/v1/invites/{key}/revoke", local, s.revokeInvite},
+		{"GET", "/v1/openapi.yaml", public, s.handleOpenAPI},
+		{"GET", "/v1/health", public, s.handleHealth},
+		{"GET", "/v1/status", public, s.handleStatus},
+		{"GET", "/v1/node", public, s.handleNode},
+		{"POST", "/v1/node/drain", local, s.handleDrain},
+		{"GET", "/v1/nodes", public, s.handleNodes},
+		{"GET", "/v1/nodes/names", public, s.handleNodeNames},
+		{"POST", "/v1/nodes/{key}/forget", local, s.handleForget},
+		{"POST", "/v1/nodes/{key}/operator", local, s.handleNameOperator},
+		{"GET", "/v1/members", public, s.handleMembers},
+		{"POST", "/v1/members/{key}/admit", local, s.handleAdmitMember},
+		{"POST", "/v1/members/{key}/remove", local, s.handleRemoveMember},
+		{"GET", "/v1/peers", member, s.handlePeers},
+		{"GET", "/v1/mesh", member, s.handleMesh},
+		{"GET", "/v1/doctor", member, s.handleDoctor},
+		{"GET", "/v1/instances", public, s.handleInstances},
+		{"GET", "/v1/instances/{id}", public, s.handleInstance},
+		{"GET", "/v1/instances/{id}/explain", public, s.handleExplain},
+		{"GET", "/v1/instances/{id}/claims", public, s.handleClaimStatements},
+		{"GET", "/v1/instances/{id}/secrets", owner, s.handleSecrets},
+		{"GET", "/v1/instances/{id}/disks", owner, s.handleDisks},
+		{"POST", "/v1/instances/{id}/checkpoints", owner, s.handleCheckpoint},
+		{"GET", "/v1/volumes", owner, s.handleLeftVolumes},
+		{"GET", "/v1/instances/{id}/logs", owner, s.handleLogs},
+		{"GET", "/v1/events", owner, s.handleEvents},
+		{"GET", "/v1/history", localOrOwner, s.handleHistory},
+		{"GET", "/v1/owners/{key}/statements", public, s.handleOwnerStatements},
+		{"GET", "/v1/owners/{key}/mesh", public, s.handleMeshStatements},
+		{"POST", "/v1/statements", member, s.handleSubmit},
+		{"GET", "/v1/packs", public, s.handlePacks},
+		{"GET", "/v1/packs/{cid}", public, s.handlePack},
+		{"GET", "/v1/packs/{cid}/holders", public, s.handleHolders},
+		{"POST", "/v1/packs/{cid}/fetch", member, s.handleFetch},
+		{"GET", "/v1/bases", public, s.handleBases},
+		{"POST", "/v1/bases", local, s.handleNameBase},
+		{"GET", "/v1/invites", member, s.handleInvites},
+		{"POST", "/v1/invites", local, s.handleInvite},
+		{"POST", "/v1/invites/{key}/revoke", local, s.handleRevokeInvite},
 	}
 }
 
-func (s *server) wrap(r route) http.HandlerFunc {
+func (s *server) routeHandler(r route) http.HandlerFunc {
 	return func(w http.ResponseWriter, req *http.Request) {
-		w.Header().Set("Date", s.Now().UTC().Format(http.TimeFormat)) // nodes compare clocks by it
-		if err := r.access.check(CallerOf(req.Context())); err != nil {
+		w.Header().Set("Date", s.Now().UTC().Format(http.TimeFormat)) // nodes compare their clocks with this header
+		if err := r.access.checkCaller(CallerOf(req.Context())); err != nil {
 			s.Refused(req.Context(), err)
 			WriteProblem(w, err)
 			return
@@ -258,20 +253,19 @@ func (s *server) wrap(r route) http.HandlerFunc {
 	}
 }
 
-// reply writes v as JSON.
-func reply(w http.ResponseWriter, v any) error {
+func replyJSON(w http.ResponseWriter, v any) error {
 	b, err := json.Marshal(v)
 	if err != nil {
 		return err
 	}
 	w.Header().Set("Content-Type", "application/json")
-	// The peer may be gone; there is nobody left to tell.
+	// A write error means that the peer is gone, so it cannot be reported.
 	_, _ = w.Write(append(b, '\n'))
 	return nil
 }
 
-// decode reads a JSON body of at most MaxBody bytes; unknown keys are refused.
-func decode[T any](r *http.Request) (T, error) {
+// decodeBody reads a JSON body of at most MaxBody bytes and refuses unknown keys.
+func decodeBody[T any](r *http.Request) (T, error) {
 	var v T
 	dec := json.NewDecoder(r.Body)
 	dec.DisallowUnknownFields()
@@ -279,7 +273,7 @@ func decode[T any](r *http.Request) (T, error) {
 		if p := asProblem(err); p.Status == http.StatusRequestEntityTooLarge || p.Status == http.StatusRequestTimeout {
 			return v, p
 		}
-		return v, Problemf(ExitUsage, "the body is not what this endpoint takes: %v", err)
+		return v, Problemf(ExitUsage, "invalid request body: %v", err)
 	}
 	if _, err := dec.Token(); err != io.EOF {
 		return v, Problemf(ExitUsage, "there are bytes after the JSON body")
@@ -287,12 +281,12 @@ func decode[T any](r *http.Request) (T, error) {
 	return v, nil
 }
 
-func (s *server) openapi(w http.ResponseWriter, _ *http.Request) error {
+func (s *server) handleOpenAPI(w http.ResponseWriter, _ *http.Request) error {
 	w.Header().Set("Content-Type", "application/yaml")
 	_, _ = w.Write(s.OpenAPI)
 	return nil
 }
 
-func (s *server) health(w http.ResponseWriter, _ *http.Request) error {
-	return reply(w, Health{OK: true, Version: s.Version})
+func (s *server) handleHealth(w http.ResponseWriter, _ *http.Request) error {
+	return replyJSON(w, Health{OK: true, Version: s.Version})
 }

@@ -12,8 +12,8 @@ import (
 	"time"
 )
 
-// keepAlive is how often an idle event stream sends a comment, so that a dead
-// peer is noticed and idle connections are not cut.
+// keepAlive is how often an idle event stream sends a comment. The comment detects a dead peer and
+// prevents idle timeouts.
 const keepAlive = 15 * time.Second
 
 // eventWriter writes server-sent events. It is safe for concurrent use.
@@ -28,12 +28,12 @@ func newEventWriter(w http.ResponseWriter) *eventWriter {
 	w.Header().Set("Cache-Control", "no-store")
 	w.WriteHeader(http.StatusOK)
 	e := &eventWriter{w: w, rc: http.NewResponseController(w)}
-	// A failed flush shows again at the next write.
+	// If the flush fails, the next write fails too.
 	_ = e.rc.Flush()
 	return e
 }
 
-// send writes one event; an empty name is the default one.
+// send writes one event. An empty name selects the default event type.
 func (e *eventWriter) send(name string, v any) error {
 	b, err := json.Marshal(v)
 	if err != nil {
@@ -47,7 +47,7 @@ func (e *eventWriter) send(name string, v any) error {
 	return e.write(buf.Bytes())
 }
 
-func (e *eventWriter) comment() error { return e.write([]byte(":\n\n")) }
+func (e *eventWriter) sendKeepAlive() error { return e.write([]byte(":\n\n")) }
 
 func (e *eventWriter) write(b []byte) error {
 	e.mu.Lock()
@@ -58,15 +58,15 @@ func (e *eventWriter) write(b []byte) error {
 	return e.rc.Flush()
 }
 
-// end closes the stream: with a problem event when err is not nil.
-func (e *eventWriter) end(err error) {
+// sendFinalError sends a problem event if err is not nil.
+func (e *eventWriter) sendFinalError(err error) {
 	if err != nil {
-		// The peer may be gone; there is nobody left to tell.
+		// A write error means that the peer is gone, so it cannot be reported.
 		_ = e.send("problem", asProblem(err))
 	}
 }
 
-// streamError is a broken transport under an event stream.
+// streamError reports that the transport of an event stream broke.
 type streamError struct{ err error }
 
 func (s *streamError) Error() string { return s.err.Error() }

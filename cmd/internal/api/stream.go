@@ -7,7 +7,7 @@ import (
 	"io"
 )
 
-// MaxHeader bounds the JSON line that opens a proxy or exec stream, in bytes.
+// MaxHeader limits the JSON line that opens a proxy or exec stream, in bytes.
 const MaxHeader = 64 << 10
 
 // ProxyRequest opens a ProtoProxy stream on the replica's host. After a
@@ -18,11 +18,9 @@ type ProxyRequest struct {
 	Port     int    `json:"port"` // guest TCP port, 1–65535
 }
 
-// PublicRequest opens a ProtoPublic stream on the replica's host, which takes it
-// from nodes of the network, for ports that the instance offers to everybody.
-// After a StreamReply with OK set both sides are raw bytes for TCP, with
-// half-close; for UDP datagrams, each with its length in two bytes, big endian,
-// before it.
+// PublicRequest opens a ProtoPublic stream on the replica's host. The host accepts it only from
+// nodes of the network, and only for public ports. After a StreamReply with OK set, TCP is raw
+// bytes with half-close. Each UDP datagram follows its length in two big-endian bytes.
 type PublicRequest struct {
 	Instance string `json:"instance"`
 	Slot     int    `json:"slot"`
@@ -39,25 +37,25 @@ type ExecRequest struct {
 	Exec     json.RawMessage `json:"exec"` // a guest.ExecRequest
 }
 
-// VolumesRequest opens a ProtoVolumes stream on the replica's host. After a StreamReply with
-// OK set one side sends the disk of a checkpoint, as package fogvm writes it, and the host
-// says by a VolumesReply how it went: before what it sends, or after what it was sent.
+// VolumesRequest opens a ProtoVolumes stream on the replica's host. After a StreamReply with OK
+// set, one side sends the disk of a checkpoint in the format of package fogvm. The host sends a
+// VolumesReply before it sends the disk, or after it has received the disk.
 type VolumesRequest struct {
 	Instance   string `json:"instance"`
 	Slot       int    `json:"slot"`
 	Checkpoint string `json:"checkpoint"`
-	Receive    bool   `json:"receive,omitempty"` // the host makes a checkpoint of what it is sent
+	Receive    bool   `json:"receive,omitempty"` // the client sends, and the host stores a new checkpoint
 	Why        string `json:"why,omitempty"`
 }
 
-// VolumesReply says how large the disk is that follows, or what is wrong.
+// VolumesReply carries the size of the disk that follows, or an error.
 type VolumesReply struct {
 	Size  int64  `json:"size,omitempty"`
 	Error string `json:"error,omitempty"`
 	Exit  int    `json:"exit,omitempty"`
 }
 
-// Err is nil where nothing is wrong, else a Problem.
+// Err returns the reply's error as a Problem, or nil.
 func (r VolumesReply) Err() error {
 	if r.Error == "" {
 		return nil
@@ -85,8 +83,8 @@ func WriteHeader(w io.Writer, v any) error {
 	return err
 }
 
-// ReadHeader reads one JSON line of at most MaxHeader bytes into v. It reads a
-// byte at a time, so that not one byte after the line is consumed.
+// ReadHeader reads one JSON line of at most MaxHeader bytes into v. It reads one byte at a time, so
+// it consumes nothing after the line.
 func ReadHeader(r io.Reader, v any) error {
 	var line bytes.Buffer
 	var b [1]byte
@@ -110,7 +108,7 @@ func ReadHeader(r io.Reader, v any) error {
 	return nil
 }
 
-// Err is nil for an OK reply, else a Problem.
+// Err returns nil for an OK reply, and a Problem otherwise.
 func (r StreamReply) Err() error {
 	if r.OK {
 		return nil

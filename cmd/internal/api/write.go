@@ -15,8 +15,8 @@ import (
 	"github.com/formthefog/formation/p2p/panics"
 )
 
-func (s *server) submit(w http.ResponseWriter, r *http.Request) error {
-	req, err := decode[SubmitRequest](r)
+func (s *server) handleSubmit(w http.ResponseWriter, r *http.Request) error {
+	req, err := decodeBody[SubmitRequest](r)
 	if err != nil {
 		return err
 	}
@@ -36,10 +36,10 @@ func (s *server) submit(w http.ResponseWriter, r *http.Request) error {
 	for _, id := range ids {
 		out.IDs = append(out.IDs, id.String())
 	}
-	return reply(w, out)
+	return replyJSON(w, out)
 }
 
-func (s *server) packs(w http.ResponseWriter, r *http.Request) error {
+func (s *server) handlePacks(w http.ResponseWriter, r *http.Request) error {
 	out, err := s.Packs.List(r.Context())
 	if err != nil {
 		return err
@@ -47,27 +47,27 @@ func (s *server) packs(w http.ResponseWriter, r *http.Request) error {
 	if out == nil {
 		out = []Pack{}
 	}
-	return reply(w, out)
+	return replyJSON(w, out)
 }
 
-func (s *server) pack(w http.ResponseWriter, r *http.Request) error {
+func (s *server) handlePack(w http.ResponseWriter, r *http.Request) error {
 	all, err := s.Packs.List(r.Context())
 	if err != nil {
 		return err
 	}
 	for _, p := range all {
 		if p.CID == r.PathValue("cid") {
-			return reply(w, p)
+			return replyJSON(w, p)
 		}
 	}
-	return Problemf(ExitNotFound, "this node does not hold %s", r.PathValue("cid")).
-		WithHint("see who does: GET /v1/packs/{cid}/holders")
+	return Problemf(ExitNotFound, "this node does not store %s", r.PathValue("cid")).
+		WithHint("list the nodes that do: GET /v1/packs/{cid}/holders")
 }
 
-func (s *server) holders(w http.ResponseWriter, r *http.Request) error {
+func (s *server) handleHolders(w http.ResponseWriter, r *http.Request) error {
 	c, v := r.PathValue("cid"), s.State.View()
 	if _, err := cid.Decode(c); err != nil {
-		return Problemf(ExitUsage, "%q is no CID: %v", c, err)
+		return Problemf(ExitUsage, "%q is not a CID: %v", c, err)
 	}
 	out := Holders{CID: c, Nodes: []stmt.Key{}, Wanted: s.Placement.Wanted(v, c)}
 	for _, n := range v.Nodes() {
@@ -75,11 +75,11 @@ func (s *server) holders(w http.ResponseWriter, r *http.Request) error {
 			out.Nodes = append(out.Nodes, n.Key)
 		}
 	}
-	return reply(w, out)
+	return replyJSON(w, out)
 }
 
-func (s *server) fetch(w http.ResponseWriter, r *http.Request) error {
-	req, err := decode[FetchRequest](r)
+func (s *server) handleFetch(w http.ResponseWriter, r *http.Request) error {
+	req, err := decodeBody[FetchRequest](r)
 	if err != nil {
 		return err
 	}
@@ -100,18 +100,18 @@ func (s *server) fetch(w http.ResponseWriter, r *http.Request) error {
 	var last FetchProgress
 	err = s.Packs.Fetch(r.Context(), c.Owner, r.PathValue("cid"), req, func(p FetchProgress) {
 		last = p
-		// A peer that is gone cancels the request's context, and so the fetch.
+		// If the peer is gone, the request's context cancels the fetch.
 		_ = e.send("", p)
 	})
 	if err == nil {
 		last.Stage, last.Done = "done", true
 		err = e.send("", last)
 	}
-	e.end(err)
+	e.sendFinalError(err)
 	return nil
 }
 
-func (s *server) bases(w http.ResponseWriter, r *http.Request) error {
+func (s *server) handleBases(w http.ResponseWriter, r *http.Request) error {
 	have, err := s.Packs.List(r.Context())
 	if err != nil {
 		return err
@@ -121,11 +121,11 @@ func (s *server) bases(w http.ResponseWriter, r *http.Request) error {
 		here := slices.ContainsFunc(have, func(p Pack) bool { return p.CID == b.CID && p.Complete })
 		out = append(out, Base{Name: b.Name, CID: b.CID, Publisher: b.Publisher, Local: here, Trusted: slices.Contains(s.Publishers, b.Publisher)})
 	}
-	return reply(w, out)
+	return replyJSON(w, out)
 }
 
-func (s *server) nameBase(w http.ResponseWriter, r *http.Request) error {
-	req, err := decode[BaseRequest](r)
+func (s *server) handleNameBase(w http.ResponseWriter, r *http.Request) error {
+	req, err := decodeBody[BaseRequest](r)
 	if err != nil {
 		return err
 	}
@@ -133,11 +133,11 @@ func (s *server) nameBase(w http.ResponseWriter, r *http.Request) error {
 	if err != nil {
 		return err
 	}
-	return reply(w, out)
+	return replyJSON(w, out)
 }
 
-func (s *server) invite(w http.ResponseWriter, r *http.Request) error {
-	req, err := decode[InviteRequest](r)
+func (s *server) handleInvite(w http.ResponseWriter, r *http.Request) error {
+	req, err := decodeBody[InviteRequest](r)
 	if err != nil {
 		return err
 	}
@@ -145,56 +145,56 @@ func (s *server) invite(w http.ResponseWriter, r *http.Request) error {
 	if err != nil {
 		return err
 	}
-	return reply(w, out)
+	return replyJSON(w, out)
 }
 
-func (s *server) drain(w http.ResponseWriter, r *http.Request) error {
-	req, err := decode[DrainRequest](r)
+func (s *server) handleDrain(w http.ResponseWriter, r *http.Request) error {
+	req, err := decodeBody[DrainRequest](r)
 	if err != nil {
 		return err
 	}
 	if err := s.Operator.Drain(r.Context(), req.Draining); err != nil {
 		return err
 	}
-	return reply(w, req)
+	return replyJSON(w, req)
 }
 
-func (s *server) forget(w http.ResponseWriter, r *http.Request) error {
+func (s *server) handleForget(w http.ResponseWriter, r *http.Request) error {
 	key, err := stmt.ParseKey(r.PathValue("key"))
 	if err != nil {
 		return Problemf(ExitUsage, "%v", err)
 	}
-	req, err := forgetRequest(r)
+	req, err := decodeForgetRequest(r)
 	if err != nil {
 		return err
 	}
 	if err := s.Root.Forget(r.Context(), key, req.DropBases); err != nil {
 		return err
 	}
-	return reply(w, Forgotten{Node: key})
+	return replyJSON(w, Forgotten{Node: key})
 }
 
-func (s *server) nameOperator(w http.ResponseWriter, r *http.Request) error {
+func (s *server) handleNameOperator(w http.ResponseWriter, r *http.Request) error {
 	key, err := stmt.ParseKey(r.PathValue("key"))
 	if err != nil {
 		return Problemf(ExitUsage, "%v", err)
 	}
-	req, err := decode[NodeOperator](r)
+	req, err := decodeBody[NodeOperator](r)
 	if err != nil {
 		return err
 	}
 	if err := s.Root.NameOperator(r.Context(), key, req.Operator); err != nil {
 		return err
 	}
-	return reply(w, req)
+	return replyJSON(w, req)
 }
 
-// maxLogLine cuts longer log lines, in bytes.
+// maxLogLine is the length in bytes at which log lines are split.
 const maxLogLine = 16 << 10
 
-func (s *server) logs(w http.ResponseWriter, r *http.Request) error {
+func (s *server) handleLogs(w http.ResponseWriter, r *http.Request) error {
 	v := s.State.View()
-	spec, err := s.find(v, r)
+	spec, err := s.findInstance(v, r)
 	if err != nil {
 		return err
 	}
@@ -205,7 +205,7 @@ func (s *server) logs(w http.ResponseWriter, r *http.Request) error {
 	for key, to := range map[string]*int{"slot": &o.Slot, "tail": &o.Tail} {
 		if q := r.URL.Query().Get(key); q != "" {
 			if *to, err = strconv.Atoi(q); err != nil || *to < 0 {
-				return Problemf(ExitUsage, "%s: %q is not a number from 0", key, q)
+				return Problemf(ExitUsage, "%s: %q is not a whole number of 0 or more", key, q)
 			}
 		}
 	}
@@ -225,7 +225,7 @@ func (s *server) logs(w http.ResponseWriter, r *http.Request) error {
 	}
 	defer src.Close()
 	e := newEventWriter(w)
-	e.end(copyLines(r, e, src, o.Slot))
+	e.sendFinalError(copyLines(r, e, src, o.Slot))
 	return nil
 }
 
@@ -270,7 +270,7 @@ func copyLines(r *http.Request, e *eventWriter, src io.Reader, slot int) error {
 			}
 			return err
 		case <-idle.C:
-			if err := e.comment(); err != nil {
+			if err := e.sendKeepAlive(); err != nil {
 				return err
 			}
 		}

@@ -8,17 +8,17 @@ import (
 	"github.com/formthefog/formation/crdt/stmt"
 )
 
-// Accept says whose instances may run on a node.
+// Accept is the policy for whose instances may run on a node.
 type Accept struct {
-	Any      bool       // everyone's
-	Members  bool       // those of owners the network admits
-	Operator bool       // those of whoever runs the node
-	Owners   []stmt.Key // these, sorted
+	Any      bool       // all owners
+	Members  bool       // owners that the network admits
+	Operator bool       // the node's operators
+	Owners   []stmt.Key // these owners, sorted
 }
 
-// ParseAccept reads words of the forms any, members, operator and
-// owner:KEY[,KEY…], separated by commas or given as several values. No word at
-// all is the zero Accept, which accepts nobody: the caller chooses a default.
+// ParseAccept parses the words any, members, operator and owner:KEY[,KEY…], separated by commas or
+// given as several values. Without words it returns the zero Accept, which accepts nobody; the
+// caller then chooses a default.
 func ParseAccept(words []string) (Accept, error) {
 	var a Accept
 	for _, list := range words {
@@ -60,7 +60,7 @@ func ParseAccept(words []string) (Accept, error) {
 // IsZero reports whether a accepts nobody.
 func (a Accept) IsZero() bool { return !a.Any && !a.Members && !a.Operator && len(a.Owners) == 0 }
 
-// String is the form ParseAccept reads.
+// String returns the form that ParseAccept reads.
 func (a Accept) String() string {
 	var words []string
 	if a.Any {

@@ -1,13 +1,12 @@
-// Package config is formd's configuration: the TOML file, the flags that
-// override it and the values they share.
+// Package config is formd's configuration: the TOML file, the flags that override it and the value
+// types that both use.
 //
-// Guarantees: every flag of `formd run` is a key of the file under the same
-// name and the reverse; unknown keys and values out of range are errors that
-// name file, line and column or the key; nothing on the host is touched before
-// all of it has been checked.
+// Guarantees: every flag of `formd run` is a key of the file with the same name, and vice versa.
+// Unknown keys and values out of range are errors that name the key, or the file, line and column.
+// The whole configuration is checked before anything on the host changes.
 //
-// Not guaranteed: that a valid configuration can be carried out (a port may be
-// taken, KVM may be missing); formd says so when it starts.
+// Not guaranteed: a valid configuration may still fail, for example if a port is in use or KVM is
+// missing. formd reports that when it starts.
 package config
 
 import (
@@ -29,66 +28,66 @@ import (
 	"github.com/formthefog/formation/crdt/stmt"
 )
 
-// maxFile bounds a configuration file, in bytes.
+// maxFile limits a configuration file, in bytes.
 const maxFile = 1 << 20
 
 // Off turns an optional listener off.
 const Off = "off"
 
-// Config is the whole configuration. The zero value of a field means its
-// default where the comment names one. Keys are the flags' names.
+// Config is the whole configuration. Its keys are the names of the flags.
 type Config struct {
-	Name      string   `toml:"name"`                   // what others call this machine: a DNS label; empty: the hostname's first
-	Data      string   `toml:"data"`                   // directory of everything this node keeps
-	Listen    []string `toml:"listen"`                 // multiaddrs; empty: tcp and quic on DefaultPort, or the next free one
+	Name      string   `toml:"name"`                   // a DNS label; empty means the first label of the hostname
+	Data      string   `toml:"data"`                   // directory for all of this node's data
+	Listen    []string `toml:"listen"`                 // multiaddrs; empty means TCP and QUIC on DefaultPort or the next free port
 	Bootstrap []string `toml:"bootstrap"`              // multiaddrs with /p2p/…
 	Join      string   `toml:"join" settings:"secret"` // ticket
-	// JoinFile holds the ticket in place of Join; InviteFile is where the first
-	// ticket of a new network goes, else to standard error.
+	// JoinFile names a file that contains the ticket, as an alternative to Join. InviteFile
+	// receives the first ticket of a new network; if it is empty, the ticket goes to standard
+	// error.
 	JoinFile    string `toml:"join-file"`
 	InviteFile  string `toml:"invite-file"`
-	Network     string `toml:"network"`      // name of an open network; empty: a private one
+	Network     string `toml:"network"`      // name of an open network; empty means a private network
 	API         string `toml:"api"`          // unix:///path
-	Web         string `toml:"web"`          // host:port of the read-only HTTP API, or off; empty: DefaultWeb or the next free port
+	Web         string `toml:"web"`          // host:port of the read-only HTTP API, or off; empty means DefaultWeb or the next free port
 	Metrics     string `toml:"metrics"`      // host:port of Prometheus metrics, or off
 	Accel       string `toml:"accel"`        // auto, kvm or tcg
 	VMDriver    string `toml:"vm-driver"`    // qemu or fake
 	VMTemplates string `toml:"vm-templates"` // auto, on or off
 	VMNet       string `toml:"vm-net"`       // user or bridge
-	Bridge      string `toml:"bridge"`       // bridge of vm-net=bridge
-	// AllowEgress are networks that guests reach beside the public internet.
+	Bridge      string `toml:"bridge"`       // the bridge for vm-net=bridge
+	// AllowEgress lists networks that guests may reach in addition to the public internet.
 	AllowEgress []string `toml:"allow-egress"`
 	warnings    []string // see Warnings
-	// Ingress serves public sites and ports of instances to everybody.
+	// Ingress makes the node serve the public sites and ports of instances.
 	Ingress       bool     `toml:"ingress"`
 	IngressHTTP   string   `toml:"ingress-http"`   // host:port, or off
 	IngressHTTPS  string   `toml:"ingress-https"`  // host:port, or off
 	IngressDomain []string `toml:"ingress-domain"` // DNS names under which sites are served
-	IngressACME   string   `toml:"ingress-acme"`   // directory URL of an ACME authority, or internal
-	IngressEmail  string   `toml:"ingress-email"`  // for that authority
-	IngressPorts  string   `toml:"ingress-ports"`  // LOW-HIGH of plain ports; empty: none
-	// IngressAddress are addresses that names lead to beside those the node knows.
+	IngressACME   string   `toml:"ingress-acme"`   // directory URL of an ACME certificate authority, or internal
+	IngressEmail  string   `toml:"ingress-email"`  // contact address for that authority
+	IngressPorts  string   `toml:"ingress-ports"`  // LOW-HIGH range of plain ports; empty means none
+	// IngressAddress lists further addresses of this node that site names resolve to.
 	IngressAddress []string `toml:"ingress-address"`
-	// IngressTimeout is how long a site's replica may take to begin an answer; 0: 10 min.
+	// IngressTimeout is how long a site's replica may take to start a response; 0 means 10 min.
 	IngressTimeout Duration `toml:"ingress-timeout"`
-	Mesh           string   `toml:"mesh"`        // this machine's own interface on formnet: auto, kernel, userspace or off
-	MeshPort       int      `toml:"mesh-port"`   // 0: as Listen's UDP port
-	MeshPrefix     string   `toml:"mesh-prefix"` // of a new network's IPv4 addresses; empty: as usual, or as the network has it
-	MeshZone       string   `toml:"mesh-zone"`   // of a new network's names; empty: likewise
-	CPUs           int      `toml:"cpus"`        // offered cores; 0: all of the machine
-	Memory         Size     `toml:"memory"`      // offered bytes; 0: what the machine can spare
-	Disk           Size     `toml:"disk"`        // offered bytes; 0: what the data directory's disk can spare
+	Mesh           string   `toml:"mesh"`        // the host's mesh interface: auto, kernel, userspace or off
+	MeshPort       int      `toml:"mesh-port"`   // 0 means the UDP port of Listen
+	MeshPrefix     string   `toml:"mesh-prefix"` // IPv4 prefix of a new network; empty means the default, or the existing network's
+	MeshZone       string   `toml:"mesh-zone"`   // DNS zone of a new network; empty as for MeshPrefix
+	CPUs           int      `toml:"cpus"`        // offered cores; 0 means all
+	Memory         Size     `toml:"memory"`      // offered bytes; 0 means what the host can spare
+	Disk           Size     `toml:"disk"`        // offered bytes; 0 means what the data directory's disk can spare
 	Label          []string `toml:"label"`       // K=V
 	Region         string   `toml:"region"`
-	Accept         []string `toml:"accept"`   // whose instances may run here; empty: operator, or members after a join
-	Operator       []string `toml:"operator"` // owner keys of whoever runs this node
+	Accept         []string `toml:"accept"`   // whose instances may run here; empty means operator, or members after a join
+	Operator       []string `toml:"operator"` // owner keys of this node's operators
 
-	// CheckpointEvery is how often this node keeps what the volumes here have; 0: never.
+	// CheckpointEvery is the interval of automatic checkpoints of volumes; 0 disables them.
 	CheckpointEvery Duration `toml:"checkpoint-every"`
 
-	TakeoverDelay Duration `toml:"takeover-delay"` // how long a dead node's slot waits; 0: 10 s
-	// RebalanceAfter is how long another node must be preferred before a replica
-	// that runs moves there; 0: never.
+	TakeoverDelay Duration `toml:"takeover-delay"` // wait before a dead node's slot is taken over; 0 means 10 s
+	// RebalanceAfter is how long another node must be preferred before a running replica moves
+	// there; 0 disables moves.
 	RebalanceAfter Duration `toml:"rebalance-after"`
 	LogFormat      string   `toml:"log-format"` // text or json
 	LogLevel       string   `toml:"log-level"`  // debug, info, warn or error
@@ -97,30 +96,28 @@ type Config struct {
 	NoMDNS         bool     `toml:"no-mdns"`    // no discovery on the LAN
 }
 
-// DefaultPort is where libp2p listens unless told otherwise, TCP and UDP, as
-// the seed's documentation has it.
+// DefaultPort is the default TCP and UDP port of libp2p.
 const DefaultPort = 51820
 
-// LetsEncrypt is the ACME directory that certificates come from unless told
-// otherwise; Internal is an authority of the node's own.
+// Values of IngressACME. LetsEncrypt is the default. Internal selects the node's own authority.
 const (
 	LetsEncrypt = "https://acme-v02.api.letsencrypt.org/directory"
 	Internal    = "internal"
 )
 
-// DefaultWeb is the read-only HTTP API's address, as the seed has it.
+// DefaultWeb is the default address of the read-only HTTP API.
 const DefaultWeb = "127.0.0.1:3002"
 
-// Env is what defaults depend on outside the file.
+// Env is the part of the process environment that defaults depend on.
 type Env struct {
 	Root   bool
 	Getenv func(string) string
 }
 
-// HostEnv is the running process's Env.
+// HostEnv returns the Env of the running process.
 func HostEnv() Env { return Env{Root: os.Geteuid() == 0, Getenv: os.Getenv} }
 
-// Default is the configuration of `formd run` without file and flags.
+// Default returns the configuration of `formd run` without a file or flags.
 func Default(env Env) Config {
 	return Config{
 		Data:            defaultData(env),
@@ -153,7 +150,7 @@ func defaultData(env Env) string {
 	return filepath.Join(env.Getenv("HOME"), ".local", "state", "formd")
 }
 
-// DefaultSocket is the API socket's path when nothing names another.
+// DefaultSocket returns the default path of the API socket.
 func DefaultSocket(env Env) string {
 	if env.Root {
 		return "/run/formd/api.sock"
@@ -164,9 +161,9 @@ func DefaultSocket(env Env) string {
 	return filepath.Join(defaultData(env), "api.sock")
 }
 
-// Find is the path of the configuration file: explicit, else SECRET_PATH (the
-// seed's name), else /etc/formd/formd.toml, else the user's. Empty when there
-// is none; an explicitly named file is returned whether it exists or not.
+// Find returns the path of the configuration file: the first of explicit, $SECRET_PATH,
+// /etc/formd/formd.toml and the user's file, or "". The first two are returned even if they do not
+// exist.
 func Find(explicit string, env Env) string {
 	if explicit != "" {
 		return explicit
@@ -186,17 +183,15 @@ func Find(explicit string, env Env) string {
 	return ""
 }
 
-// MissingError says that a file that was named is not there. It is an
-// fs.ErrNotExist.
+// MissingError reports that a named configuration file does not exist.
 type MissingError struct{ Path string }
 
 func (e *MissingError) Error() string { return fmt.Sprintf("config: %s does not exist", e.Path) }
 
-// Unwrap is fs.ErrNotExist.
+// Unwrap returns fs.ErrNotExist.
 func (e *MissingError) Unwrap() error { return fs.ErrNotExist }
 
-// Load reads a file over base. It does not Validate. Without a file the error is
-// a *MissingError.
+// Load applies a file on top of base, without Validate. A missing file is a *MissingError.
 func Load(path string, base Config) (Config, error) {
 	info, err := os.Stat(path)
 	if err != nil {
@@ -212,35 +207,33 @@ func Load(path string, base Config) (Config, error) {
 	if err != nil {
 		return base, fmt.Errorf("config: %w", err)
 	}
-	return over(path, b, base)
+	return applyTOML(path, b, base)
 }
 
-// Parse reads TOML over base. Unknown keys are errors.
-func Parse(b []byte, base Config) (Config, error) { return over("formd.toml", b, base) }
+// Parse applies TOML on top of base. Unknown keys are errors.
+func Parse(b []byte, base Config) (Config, error) { return applyTOML("formd.toml", b, base) }
 
-// over fills base from a file.
-func over(path string, b []byte, base Config) (Config, error) {
+func applyTOML(path string, b []byte, base Config) (Config, error) {
 	c := base
 	if err := settings.Decode(path, b, &c); err != nil {
 		return base, err
 	}
-	c.leaveOutIPv6(path)
+	c.dropIPv6Egress(path)
 	return c, nil
 }
 
-// Warnings are what the file says in vain.
+// Warnings describes the settings that have no effect.
 func (c Config) Warnings() []string { return c.warnings }
 
-// leaveOutIPv6 takes networks out of a file's allow-egress that guests cannot reach.
-// Earlier versions accepted them without effect, and a node must start after an
-// upgrade with the file that it has.
-func (c *Config) leaveOutIPv6(path string) {
+// dropIPv6Egress removes IPv6 networks, which guests cannot reach, from a file's allow-egress.
+// Earlier versions accepted them without effect, and an upgraded node must start with its old file.
+func (c *Config) dropIPv6Egress(path string) {
 	c.AllowEgress = slices.DeleteFunc(slices.Clone(c.AllowEgress), func(w string) bool {
 		p, err := netip.ParsePrefix(w)
 		if err != nil || !p.Addr().Is6() {
 			return false
 		}
-		c.warnings = append(c.warnings, fmt.Sprintf("%s: allow-egress: %s has no effect, as guests have no IPv6 to the outside", path, w))
+		c.warnings = append(c.warnings, fmt.Sprintf("%s: allow-egress: %s has no effect, because guests have no outbound IPv6", path, w))
 		return true
 	})
 }
@@ -254,7 +247,7 @@ func Encode(c Config) ([]byte, error) {
 	return b, nil
 }
 
-// A valueError is a value that cannot be.
+// valueError reports an invalid value of a key.
 type valueError struct {
 	key string
 	err error
@@ -263,8 +256,8 @@ type valueError struct {
 func (e *valueError) Error() string { return e.key + ": " + e.err.Error() }
 func (e *valueError) Unwrap() error { return e.err }
 
-// Locate gives each error of Validate its place in the file that the value is from,
-// if it is from there: a flag of the same name, one of given, wins over the file.
+// Locate prefixes each error of Validate with the position of its value in the file. It skips the
+// keys in given, because flags override those values.
 func Locate(path string, err error, given ...string) error {
 	all, ok := err.(interface{ Unwrap() []error })
 	if !ok || path == "" {
@@ -272,7 +265,7 @@ func Locate(path string, err error, given ...string) error {
 	}
 	text, rerr := os.ReadFile(path)
 	if rerr != nil {
-		return err // it could be read a moment ago: what is wrong with the values counts
+		return err // the invalid values matter more than this unlikely error
 	}
 	lines := settings.Lines(text)
 	var out []error
@@ -301,7 +294,7 @@ func (c Config) Validate() error {
 		bad(key, "%q is not one of %s", v, strings.Join(words, ", "))
 	}
 	if c.Name != "" && !stmt.IsLabel(c.Name) {
-		bad("name", "%q is no DNS label: small letters, digits and hyphens, at most 63", c.Name)
+		bad("name", "%q is not a DNS label: use at most 63 lower-case letters, digits and hyphens", c.Name)
 	}
 	if c.Data == "" {
 		bad("data", "must name a directory")
@@ -325,7 +318,7 @@ func (c Config) Validate() error {
 	oneOf("vm-driver", c.VMDriver, "qemu", "fake")
 	oneOf("vm-templates", c.VMTemplates, "auto", "on", "off")
 	oneOf("vm-net", c.VMNet, "user", "bridge")
-	if c.VMNet == "bridge" && !isInterface(c.Bridge) {
+	if c.VMNet == "bridge" && !isInterfaceName(c.Bridge) {
 		bad("bridge", "%q is not the name of a network interface", c.Bridge)
 	}
 	if _, err := ParseNetworks(c.AllowEgress); err != nil {
@@ -333,8 +326,8 @@ func (c Config) Validate() error {
 	}
 	oneOf("mesh", c.Mesh, "auto", "kernel", "userspace", Off)
 	if _, err := netip.ParsePrefix(c.MeshPrefix); err != nil && c.MeshPrefix != "" {
-		bad("mesh-prefix", "%q is no network such as 100.64.0.0/10", c.MeshPrefix)
-	} else if err := (stmt.Settings{Prefix4: c.prefix4()}).Check(); err != nil {
+		bad("mesh-prefix", "%q is not a network such as 100.64.0.0/10", c.MeshPrefix)
+	} else if err := (stmt.Settings{Prefix4: c.meshPrefix()}).Check(); err != nil {
 		bad("mesh-prefix", "%v", err)
 	}
 	if err := (stmt.Settings{Zone: c.MeshZone}).Check(); err != nil {
@@ -373,18 +366,18 @@ func (c Config) Validate() error {
 	}
 	quic := ""
 	for _, a := range c.Listen {
-		if !isListen(a) {
+		if !isListenAddr(a) {
 			bad("listen", "%q is neither /ip4|ip6/ADDRESS/tcp/PORT nor /ip4|ip6/ADDRESS/udp/PORT/quic-v1", a)
 		} else if parts := strings.Split(a, "/"); parts[3] == "udp" && quic == "" {
 			quic = parts[4]
 		}
 	}
 	if quic != "" && quic != "0" && c.MeshPort != 0 && quic != strconv.Itoa(c.MeshPort) {
-		bad("mesh-port", "%d is not the QUIC port that listen names, %s: both share one", c.MeshPort, quic)
+		bad("mesh-port", "%d differs from the QUIC port %s in listen; the mesh and QUIC share one port", c.MeshPort, quic)
 	}
 	for _, a := range c.Bootstrap {
 		if _, err := peer.AddrInfoFromString(a); err != nil {
-			bad("bootstrap", "%q is no multiaddr that ends in /p2p/PEER", a)
+			bad("bootstrap", "%q is not a multiaddr that ends in /p2p/PEER", a)
 		}
 	}
 	if c.Join != "" {
@@ -393,7 +386,7 @@ func (c Config) Validate() error {
 		}
 	}
 	if c.Join != "" && c.Network != "" {
-		bad("join", "a ticket names its network: leave network out")
+		bad("join", "a ticket already names its network; set either join or network")
 	}
 	if len(c.Network) > 63 {
 		bad("network", "the name has %d bytes; at most 63 are allowed", len(c.Network))
@@ -410,23 +403,23 @@ func (c Config) Validate() error {
 	return errors.Join(errs...)
 }
 
-// isInterface says whether Linux could have a network interface of that name.
-func isInterface(name string) bool {
+// isInterfaceName reports whether name is a valid name for a Linux network interface.
+func isInterfaceName(name string) bool {
 	return name != "" && len(name) < 16 && name != "." && name != ".." && !strings.ContainsAny(name, "/: \t\r\n\v\f")
 }
 
-// Settings are those of the network that is asked for, of a valid Config.
+// Settings returns the network settings that a valid Config asks for.
 func (c Config) Settings() stmt.Settings {
-	return stmt.Settings{Prefix4: c.prefix4(), Zone: c.MeshZone}
+	return stmt.Settings{Prefix4: c.meshPrefix(), Zone: c.MeshZone}
 }
 
-func (c Config) prefix4() netip.Prefix {
+func (c Config) meshPrefix() netip.Prefix {
 	p, err := netip.ParsePrefix(c.MeshPrefix)
 	if err != nil {
-		return netip.Prefix{} // none, or refused by Validate
+		return netip.Prefix{} // unset, or refused by Validate
 	}
 	return p
 }
 
-// Socket is the API socket's path.
+// Socket returns the path of the API socket.
 func (c Config) Socket() string { return strings.TrimPrefix(c.API, "unix://") }

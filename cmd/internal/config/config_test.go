@@ -158,7 +158,7 @@ func TestValidateNamesTheKey(t *testing.T) {
 		"mesh-prefix: prefix 192.168.0.0/16": func(c *Config) { c.MeshPrefix = "192.168.0.0/16" },
 		"mesh-zone":                          func(c *Config) { c.MeshZone = "cloud" },
 		"mesh-port":                          func(c *Config) { c.MeshPort = 70000 },
-		"mesh-port: 7 is":                    func(c *Config) { c.Listen, c.MeshPort = []string{"/ip4/0.0.0.0/udp/8/quic-v1"}, 7 },
+		"mesh-port: 7 differs":                    func(c *Config) { c.Listen, c.MeshPort = []string{"/ip4/0.0.0.0/udp/8/quic-v1"}, 7 },
 		"cpus":                               func(c *Config) { c.CPUs = -1 },
 		"memory":                             func(c *Config) { c.Memory = 1 },
 		"disk":                               func(c *Config) { c.Disk = 1 },
@@ -352,7 +352,7 @@ func TestParseNetworks(t *testing.T) {
 			t.Errorf("%q is accepted: %v", bad, got)
 		}
 	}
-	if _, err := ParseNetworks([]string{"fd42:1::/64"}); err == nil || !strings.Contains(err.Error(), "guests have no IPv6 to the outside") {
+	if _, err := ParseNetworks([]string{"fd42:1::/64"}); err == nil || !strings.Contains(err.Error(), "guests have no outbound IPv6") {
 		t.Errorf("an IPv6 network is refused by %v", err)
 	}
 }

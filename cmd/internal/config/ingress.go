@@ -10,15 +10,15 @@ import (
 	"strings"
 )
 
-// maxDomains bounds the names of an ingress.
+// maxDomains limits the domains of an ingress, and also its extra addresses.
 const maxDomains = 16
 
-var domain = regexp.MustCompile(`^([a-z0-9]([a-z0-9-]{0,61}[a-z0-9])?\.)+[a-z0-9]([a-z0-9-]{0,61}[a-z0-9])?$`)
+var domainPattern = regexp.MustCompile(`^([a-z0-9]([a-z0-9-]{0,61}[a-z0-9])?\.)+[a-z0-9]([a-z0-9-]{0,61}[a-z0-9])?$`)
 
-// maxPorts bounds a range of plain ports: each that is wanted is a socket.
+// maxPorts limits the range of plain ports, because each served port needs a socket.
 const maxPorts = 10_000
 
-// ParsePorts reads LOW-HIGH, or one port; empty is 0 and 0, which is none.
+// ParsePorts parses LOW-HIGH or a single port. It returns 0, 0 for an empty text.
 func ParsePorts(text string) (low, high int, err error) {
 	if text == "" {
 		return 0, 0, nil
@@ -32,16 +32,16 @@ func ParsePorts(text string) (low, high int, err error) {
 	}
 	switch {
 	case err != nil || low < 1 || high > 65535 || low > high:
-		return 0, 0, fmt.Errorf("%q is no range of ports such as 7000-7999", text)
+		return 0, 0, fmt.Errorf("%q is not a port range such as 7000-7999", text)
 	case high-low >= maxPorts:
 		return 0, 0, fmt.Errorf("%q has more than %d ports", text, maxPorts)
 	}
 	return low, high, nil
 }
 
-// ValidDomain says whether sites may be served under a name: with APP and OWNER
-// before it, a name has 253 bytes at most.
-func ValidDomain(name string) bool { return len(name) <= 120 && domain.MatchString(name) }
+// ValidDomain reports whether name can be an ingress domain. It must leave room for APP and OWNER
+// within the 253 bytes of a DNS name.
+func ValidDomain(name string) bool { return len(name) <= 120 && domainPattern.MatchString(name) }
 
 func (c Config) validateIngress(bad func(key, format string, args ...any)) {
 	for key, v := range map[string]string{"ingress-http": c.IngressHTTP, "ingress-https": c.IngressHTTPS} {
@@ -54,7 +54,7 @@ func (c Config) validateIngress(bad func(key, format string, args ...any)) {
 	}
 	for _, d := range c.IngressDomain {
 		if !ValidDomain(d) {
-			bad("ingress-domain", "%q is no DNS name in small letters", d)
+			bad("ingress-domain", "%q is not a lower-case DNS name", d)
 		}
 	}
 	if u, err := url.Parse(c.IngressACME); c.IngressACME != Internal && (err != nil || u.Scheme != "https" || u.Host == "") {
@@ -62,7 +62,7 @@ func (c Config) validateIngress(bad func(key, format string, args ...any)) {
 	}
 	if c.IngressEmail != "" {
 		if a, err := mail.ParseAddress(c.IngressEmail); err != nil || a.Address != c.IngressEmail {
-			bad("ingress-email", "%q is no email address", c.IngressEmail)
+			bad("ingress-email", "%q is not an email address", c.IngressEmail)
 		}
 	}
 	if len(c.IngressAddress) > maxDomains {
@@ -70,7 +70,7 @@ func (c Config) validateIngress(bad func(key, format string, args ...any)) {
 	}
 	for _, a := range c.IngressAddress {
 		if ip, err := netip.ParseAddr(a); err != nil || ip.Zone() != "" {
-			bad("ingress-address", "%q is no IP address such as 203.0.113.7", a)
+			bad("ingress-address", "%q is not an IP address such as 203.0.113.7", a)
 		}
 	}
 	if s := c.IngressTimeout.Seconds(); s != 0 && (s < 1 || s > 24*3600) {

@@ -9,12 +9,12 @@ import (
 	"strings"
 )
 
-// maxTicket bounds a ticket's file, in bytes.
+// maxTicket limits a ticket file, in bytes.
 const maxTicket = 64 << 10
 
-// readTicket puts the ticket of JoinFile into Join. A node needs it once: when the
-// file is gone, it is the caller who knows whether that matters. A "-" before the path
-// means that the file need not be there, as in systemd's units; then JoinFile is emptied.
+// readTicket reads the ticket from JoinFile into Join. A node needs its ticket only once, so the
+// caller decides whether a missing file matters. A "-" before the path marks the file as optional,
+// as in systemd units; JoinFile is then cleared unless the file is used.
 func (c *Config) readTicket() error {
 	if path, may := strings.CutPrefix(c.JoinFile, "-"); may {
 		c.JoinFile = ""
@@ -22,7 +22,7 @@ func (c *Config) readTicket() error {
 		switch {
 		case c.Join != "" || c.Network != "" || errors.Is(err, fs.ErrNotExist):
 		case errors.Is(err, fs.ErrPermission):
-			c.warnings = append(c.warnings, fmt.Sprintf("join-file: %s is not for this user to read, so this node does not join by it", path))
+			c.warnings = append(c.warnings, fmt.Sprintf("join-file: this user may not read %s, so the node does not use its ticket", path))
 		default:
 			c.JoinFile = path
 		}
@@ -34,7 +34,7 @@ func (c *Config) readTicket() error {
 		return nil
 	}
 	if c.Join != "" {
-		return errors.New("join-file: there is a ticket in join too; leave one of them out")
+		return errors.New("join-file: join also has a ticket; set only one of them")
 	}
 	f, err := os.Open(c.JoinFile)
 	if errors.Is(err, fs.ErrNotExist) {

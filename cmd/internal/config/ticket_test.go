@@ -20,7 +20,7 @@ func TestJoinFile(t *testing.T) {
 		{name: "empty", text: "\n", err: "is empty"},
 		{name: "no ticket", text: "hello", err: "join: "},
 		{name: "too large", text: strings.Repeat("x", maxTicket+1), err: "larger than any ticket"},
-		{name: "two tickets", text: ticket, join: ticket, err: "leave one of them out"},
+		{name: "two tickets", text: ticket, join: ticket, err: "set only one of them"},
 	} {
 		file := filepath.Join(t.TempDir(), "ticket")
 		if err := os.WriteFile(file, []byte(tt.text), 0o600); err != nil {

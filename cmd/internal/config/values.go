@@ -15,11 +15,10 @@ import (
 	ma "github.com/multiformats/go-multiaddr"
 )
 
-// Size is a number of bytes. Its text is a whole number with an optional
-// binary unit K, M, G or T; a bare number is bytes.
+// Size is a number of bytes. Its text is a whole number with an optional binary unit: K, M, G or T.
 type Size uint64
 
-// ParseSize reads a Size; it refuses signs, fractions and overflow.
+// ParseSize parses a Size. It refuses signs, fractions and overflow.
 func ParseSize(s string) (Size, error) {
 	t := strings.ToUpper(strings.TrimSpace(s))
 	t = strings.TrimSuffix(t, "IB")
@@ -42,7 +41,7 @@ func ParseSize(s string) (Size, error) {
 	return Size(v << shift), nil
 }
 
-// String is the shortest exact text.
+// String returns the shortest exact text.
 func (s Size) String() string {
 	units := "TGMK"
 	for i, u := range units {
@@ -54,13 +53,13 @@ func (s Size) String() string {
 	return strconv.FormatUint(uint64(s), 10)
 }
 
-// MarshalText is String.
+// MarshalText implements encoding.TextMarshaler.
 func (s Size) MarshalText() ([]byte, error) { return []byte(s.String()), nil }
 
-// UnmarshalText is ParseSize.
+// UnmarshalText implements encoding.TextUnmarshaler.
 func (s *Size) UnmarshalText(b []byte) error { return s.Set(string(b)) }
 
-// Set is ParseSize, for flags.
+// Set implements pflag.Value.
 func (s *Size) Set(v string) error {
 	p, err := ParseSize(v)
 	if err == nil {
@@ -75,7 +74,7 @@ func (s *Size) Type() string { return "size" }
 // Duration is a time.Duration in Go's notation, or a bare number of seconds.
 type Duration time.Duration
 
-// ParseDuration reads a Duration.
+// ParseDuration parses a Duration.
 func ParseDuration(s string) (Duration, error) {
 	s = strings.TrimSpace(s)
 	if n, err := strconv.ParseFloat(s, 64); err == nil {
@@ -91,19 +90,19 @@ func ParseDuration(s string) (Duration, error) {
 	return Duration(d), nil
 }
 
-// Seconds is the length in seconds.
+// Seconds returns the duration in seconds.
 func (d Duration) Seconds() float64 { return time.Duration(d).Seconds() }
 
-// String is Go's notation.
+// String returns the duration in Go's notation.
 func (d Duration) String() string { return time.Duration(d).String() }
 
-// MarshalText is String.
+// MarshalText implements encoding.TextMarshaler.
 func (d Duration) MarshalText() ([]byte, error) { return []byte(d.String()), nil }
 
-// UnmarshalText is ParseDuration.
+// UnmarshalText implements encoding.TextUnmarshaler.
 func (d *Duration) UnmarshalText(b []byte) error { return d.Set(string(b)) }
 
-// Set is ParseDuration, for flags.
+// Set implements pflag.Value.
 func (d *Duration) Set(v string) error {
 	p, err := ParseDuration(v)
 	if err == nil {
@@ -118,10 +117,10 @@ func (d *Duration) Type() string { return "duration" }
 // ReservedLabel is the prefix of labels that formd itself sets.
 const ReservedLabel = "formd."
 
-var labelKey = regexp.MustCompile(`^[a-z0-9]([a-z0-9._/-]{0,61}[a-z0-9])?$`)
+var labelKeyPattern = regexp.MustCompile(`^[a-z0-9]([a-z0-9._/-]{0,61}[a-z0-9])?$`)
 
-// ParseLabels reads K=V words: at most 32, keys of lower case letters, digits
-// and "._/-" (63 bytes), values of at most 63 bytes, no key twice.
+// ParseLabels parses at most 32 K=V words. Keys are unique and consist of lower-case letters,
+// digits and "._/-". Keys and values have at most 63 bytes.
 func ParseLabels(words []string) (map[string]string, error) {
 	if len(words) > 32 {
 		return nil, fmt.Errorf("%d labels; at most 32 are allowed", len(words))
@@ -132,8 +131,8 @@ func ParseLabels(words []string) (map[string]string, error) {
 		switch {
 		case !ok:
 			return nil, fmt.Errorf("%q is not K=V", w)
-		case !labelKey.MatchString(k):
-			return nil, fmt.Errorf("%q is not a label's key", k)
+		case !labelKeyPattern.MatchString(k):
+			return nil, fmt.Errorf("%q is not a valid label key", k)
 		case strings.HasPrefix(k, ReservedLabel):
 			return nil, fmt.Errorf("%q is reserved", k)
 		case len(v) > 63:
@@ -147,12 +146,10 @@ func ParseLabels(words []string) (map[string]string, error) {
 	return out, nil
 }
 
-// maxNetworks bounds a list of networks.
 const maxNetworks = 64
 
-// ParseNetworks reads networks as ADDRESS/BITS; an address alone is one of one.
-// Loopback is none, nor is any of IPv6: the network between a guest and its host has
-// IPv4 only.
+// ParseNetworks parses networks of the form ADDRESS/BITS, or single addresses. It refuses loopback.
+// It also refuses IPv6, because the network between a guest and its host is IPv4 only.
 func ParseNetworks(words []string) ([]netip.Prefix, error) {
 	if len(words) > maxNetworks {
 		return nil, fmt.Errorf("%d networks; at most %d are allowed", len(words), maxNetworks)
@@ -165,13 +162,13 @@ func ParseNetworks(words []string) ([]netip.Prefix, error) {
 		}
 		switch {
 		case err != nil:
-			return nil, fmt.Errorf("%q is no network such as 10.1.0.0/16", w)
+			return nil, fmt.Errorf("%q is not a network such as 10.1.0.0/16", w)
 		case p != p.Masked():
-			return nil, fmt.Errorf("%q is no network: did you mean %v or %v?", w, p.Masked(), p.Addr())
+			return nil, fmt.Errorf("%q is not a network: did you mean %v or %v?", w, p.Masked(), p.Addr())
 		case p.Addr().Is6():
-			return nil, fmt.Errorf("%q: guests have no IPv6 to the outside; name the IPv4 network of what they are to reach", w)
+			return nil, fmt.Errorf("%q: guests have no outbound IPv6; give the IPv4 network that they should reach", w)
 		case p.Addr().IsLoopback():
-			return nil, fmt.Errorf("%q: loopback is the guest's own", w)
+			return nil, fmt.Errorf("%q: a guest cannot reach the host's loopback addresses", w)
 		}
 		out = append(out, p)
 	}
@@ -195,8 +192,8 @@ func checkHostPort(s string) error {
 	return nil
 }
 
-// isListen says whether p2p listens on what s names: TCP or QUIC on an IP.
-func isListen(s string) bool {
+// isListenAddr reports whether s is a multiaddr that p2p can listen on: TCP or QUIC on an IP.
+func isListenAddr(s string) bool {
 	a, err := ma.NewMultiaddr(s)
 	if err != nil || len(a) < 2 {
 		return false

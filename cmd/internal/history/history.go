@@ -1,13 +1,11 @@
-// Package history keeps what has happened on one node, for people who ask
-// afterwards.
+// Package history stores the events of one node, so that people can see later what happened.
 //
-// Guarantees: Add never waits for the disk; what it was given shows in Select at
-// once, and is on the disk soon after; a restart, a crash or a torn last line lose
-// nothing that was on the disk before. A full disk ends nothing: events are kept in
-// memory, and written when there is room again.
+// Guarantees: Add never waits for the disk. An added event is visible to Select at once and is
+// written soon after. A restart, a crash or a torn last line loses no event that was already
+// written. On a full disk, events stay in memory and are written when there is room again.
 //
-// Not guaranteed: that an event outlives a crash in the moment after it, nor a full
-// disk until the next restart. The oldest events are dropped at Bounds.
+// Not guaranteed: an event may be lost in a crash right after Add, or if the disk stays full until
+// a restart. The oldest events are dropped when the history exceeds its Bounds.
 package history
 
 import (
@@ -28,44 +26,43 @@ import (
 	"github.com/formthefog/formation/crdt/stmt"
 )
 
-// PastEvent is one thing that happened.
+// PastEvent is one entry of a node's history.
 type PastEvent struct {
 	Time time.Time `json:"time"`
-	Kind string    `json:"kind"` // a word for programs
-	// Node is the node that the event is about; zero: none.
+	Kind string    `json:"kind"` // a fixed value for programs
+	// Node is the node that the event is about, or zero.
 	Node stmt.Key `json:"node,omitzero"`
-	// Instance is the ID of the instance concerned, Name its name, Owner whose it is,
-	// and Slot which replica; -1: the whole instance. Without Instance they are not set.
+	// Instance, Name and Owner identify the instance that the event is about, if any. Slot is the
+	// replica, or -1 for the whole instance.
 	Instance string   `json:"instance,omitempty"`
 	Name     string   `json:"name,omitempty"`
 	Owner    stmt.Key `json:"owner,omitzero"`
 	Slot     int      `json:"slot"`
-	// Text tells people what happened, in one line.
+	// Text describes the event for people, in one line.
 	Text string `json:"text"`
-	// Operator: it is told to whoever operates the node, and to nobody else.
+	// Operator reports that only the node's operator may see the event.
 	Operator bool `json:"operator,omitempty"`
 }
 
-// Bounds of what is kept, whichever is less.
+// Bounds limits the stored events. The limit that is reached first applies.
 type Bounds struct {
 	Events int
 	Bytes  int
 }
 
-// DefaultBounds are weeks of a busy node.
+// DefaultBounds is enough for weeks of a busy node.
 var DefaultBounds = Bounds{Events: 10_000, Bytes: 8 << 20}
 
-// maxText bounds PastEvent.Text, in bytes.
+// maxText limits PastEvent.Text, in bytes.
 const maxText = 1000
 
-// Names of the files. The newest events are in the first; when it has half of what
-// may be kept it takes the place of the second.
+// The newest events are in newFile. When that file reaches half of Bounds, it replaces oldFile.
 const (
 	newFile = "events.jsonl"
 	oldFile = "events.old.jsonl"
 )
 
-// retryAfter is how long a disk that took nothing is left alone.
+// retryAfter is the delay before a failed write is retried.
 const retryAfter = 5 * time.Second
 
 // Log is a node's history. Its methods are safe for concurrent use.
@@ -73,18 +70,18 @@ type Log struct {
 	dir    string
 	bounds Bounds
 	log    *slog.Logger
-	wake   chan struct{} // there is something to write; buffered
-	done   chan struct{} // the writer has ended
+	wake   chan struct{} // signals unwritten events; buffered
+	done   chan struct{} // closed when the writer has ended
 	closed chan struct{}
 	once   sync.Once
 
 	mu      sync.Mutex
-	events  []entry // the oldest first
-	first   uint64  // the number of events[0]
-	written uint64  // the number of the first event that is not on the disk yet
+	events  []entry // oldest first
+	first   uint64  // sequence number of events[0]
+	written uint64  // sequence number of the first unwritten event
 	size    int     // of events, in bytes
 	dropped uint64
-	changed chan struct{} // closed and renewed at each event
+	changed chan struct{} // closed and replaced at each event
 
 	// Owned by the writer.
 	file   *os.File
@@ -95,11 +92,11 @@ type Log struct {
 type entry struct {
 	PastEvent
 	size int
-	line []byte // as it is written; nil: it was
+	line []byte // the encoded event; nil once it is written
 }
 
-// Open reads what earlier runs have left in dir, which need not exist. What cannot be
-// read is left out. Close ends the Log.
+// Open loads the events that earlier runs stored in dir, which need not exist. It skips what it
+// cannot read. The caller must Close the Log.
 func Open(dir string, b Bounds, log *slog.Logger) *Log {
 	l := &Log{
 		dir: dir, bounds: b, log: log, wake: make(chan struct{}, 1), done: make(chan struct{}),
@@ -107,18 +104,18 @@ func Open(dir string, b Bounds, log *slog.Logger) *Log {
 	}
 	for _, name := range []string{oldFile, newFile} {
 		l.lines = 0
-		if err := l.load(filepath.Join(dir, name)); err != nil && !errors.Is(err, fs.ErrNotExist) {
-			log.Warn("a part of the history cannot be read", "err", err)
+		if err := l.loadFile(filepath.Join(dir, name)); err != nil && !errors.Is(err, fs.ErrNotExist) {
+			log.Warn("cannot read part of the history", "err", err)
 		}
 	}
 	l.written = l.first + uint64(len(l.events))
-	go l.write()
+	go l.writeLoop()
 	return l
 }
 
-// load adds the events of a file. Lines that are none are left out: the last one may
-// be torn.
-func (l *Log) load(path string) error {
+// loadFile adds the events of a file. It skips invalid lines, because a crash may tear the last
+// one.
+func (l *Log) loadFile(path string) error {
 	f, err := os.Open(path)
 	if err != nil {
 		return fmt.Errorf("history: %w", err)
@@ -128,7 +125,7 @@ func (l *Log) load(path string) error {
 	for {
 		line, err := r.ReadBytes('\n')
 		if errors.Is(err, io.EOF) {
-			return nil // without its end a line is torn
+			return nil // a line without a newline is torn
 		}
 		if err != nil {
 			return fmt.Errorf("history: %w", err)
@@ -136,13 +133,13 @@ func (l *Log) load(path string) error {
 		l.lines++
 		var e PastEvent
 		if json.Unmarshal(line, &e) == nil && !e.Time.IsZero() {
-			l.keep(entry{PastEvent: e, size: len(line)})
+			l.appendEvent(entry{PastEvent: e, size: len(line)})
 		}
 	}
 }
 
-// keep appends an event and drops the oldest over the bounds.
-func (l *Log) keep(e entry) {
+// appendEvent appends an event and drops the oldest events that exceed the bounds.
+func (l *Log) appendEvent(e entry) {
 	l.events = append(l.events, e)
 	l.size += e.size
 	for len(l.events) > l.bounds.Events || l.size > l.bounds.Bytes {
@@ -156,16 +153,16 @@ func (l *Log) keep(e entry) {
 	}
 }
 
-// Add keeps an event. It never waits.
+// Add stores an event. It never waits for the disk.
 func (l *Log) Add(e PastEvent) {
-	e.Text = line(e.Text)
+	e.Text = sanitizeText(e.Text)
 	b, err := json.Marshal(e)
 	if err != nil {
-		l.log.Error("an event is not kept", "event", e.Text, "err", err)
+		l.log.Error("cannot store an event", "event", e.Text, "err", err)
 		return
 	}
 	l.mu.Lock()
-	l.keep(entry{e, len(b) + 1, append(b, '\n')})
+	l.appendEvent(entry{e, len(b) + 1, append(b, '\n')})
 	close(l.changed)
 	l.changed = make(chan struct{})
 	l.mu.Unlock()
@@ -175,9 +172,8 @@ func (l *Log) Add(e PastEvent) {
 	}
 }
 
-// line makes any text one line of printable characters: parts of it come from guests
-// and from other nodes.
-func line(s string) string {
+// sanitizeText returns s as one printable line. Parts of s come from guests and other nodes.
+func sanitizeText(s string) string {
 	s = strings.Map(func(r rune) rune {
 		if !unicode.IsPrint(r) {
 			return ' '
@@ -190,8 +186,8 @@ func line(s string) string {
 	return s
 }
 
-// Select gives the events from number from on that match, the oldest first, the number
-// to go on from, and a channel that is closed when there are more.
+// Select returns the matching events from sequence number from on, oldest first. It also returns
+// the number to continue from, and a channel that is closed when another event is added.
 func (l *Log) Select(from uint64, match func(*PastEvent) bool) (found []PastEvent, next uint64, more <-chan struct{}) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -208,23 +204,23 @@ func (l *Log) Select(from uint64, match func(*PastEvent) bool) (found []PastEven
 	return found, next, l.changed
 }
 
-// Dropped is how many events were dropped before they were written, since Open.
+// Dropped returns how many events were dropped unwritten since Open.
 func (l *Log) Dropped() uint64 {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	return l.dropped
 }
 
-// Close writes what is left and returns when the disk has it, or has refused it.
+// Close writes the remaining events, and returns when that has succeeded or failed.
 func (l *Log) Close() {
 	l.once.Do(func() { close(l.closed) })
 	<-l.done
 }
 
-// write brings events to the disk until Close.
-func (l *Log) write() {
+// writeLoop writes events to the disk until Close.
+func (l *Log) writeLoop() {
 	defer close(l.done)
-	var retry <-chan time.Time // not nil while the disk takes nothing
+	var retry <-chan time.Time // not nil while writes fail
 	for last := false; !last; {
 		select {
 		case <-l.wake:
@@ -241,13 +237,13 @@ func (l *Log) write() {
 			retry = nil
 			continue
 		case retry == nil:
-			l.log.Warn("the history is kept in memory only", "err", err)
+			l.log.Warn("cannot write the history; events are kept in memory only", "err", err)
 		}
 		retry = time.After(retryAfter)
 	}
 	if l.file != nil {
 		if err := l.file.Close(); err != nil {
-			l.log.Warn("the history may lack its end", "err", err)
+			l.log.Warn("cannot close the history file; the latest events may be missing", "err", err)
 		}
 	}
 }
@@ -255,11 +251,11 @@ func (l *Log) write() {
 // flush writes all events that are not on the disk yet.
 func (l *Log) flush() error {
 	for {
-		batch, lines, from := l.batch()
+		batch, lines, from := l.nextBatch()
 		if lines == 0 {
 			return nil
 		}
-		if err := l.ready(lines, len(batch)); err != nil {
+		if err := l.ensureRoom(lines, len(batch)); err != nil {
 			return fmt.Errorf("history: %w", err)
 		}
 		_, err := l.file.Write(batch)
@@ -267,19 +263,19 @@ func (l *Log) flush() error {
 			err = l.file.Sync()
 		}
 		if err != nil {
-			// Half a batch would be there twice after the next attempt.
+			// Remove a partly written batch, or the retry would duplicate it.
 			err = errors.Join(err, l.file.Truncate(l.length), l.file.Close())
 			l.file = nil
 			return fmt.Errorf("history: %w", err)
 		}
 		l.length += int64(len(batch))
 		l.lines += lines
-		l.wrote(from + uint64(lines))
+		l.markWritten(from + uint64(lines))
 	}
 }
 
-// wrote takes note that the events before number next are on the disk.
-func (l *Log) wrote(next uint64) {
+// markWritten records that the events before sequence number next are on the disk.
+func (l *Log) markWritten(next uint64) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	for ; l.written < next; l.written++ {
@@ -287,9 +283,8 @@ func (l *Log) wrote(next uint64) {
 	}
 }
 
-// batch is the next events to write, as many as a file takes, and the number of the
-// first.
-func (l *Log) batch() (out []byte, lines int, from uint64) {
+// nextBatch returns as many unwritten events as fit in one file, and the first one's number.
+func (l *Log) nextBatch() (out []byte, lines int, from uint64) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	from = l.written
@@ -302,11 +297,11 @@ func (l *Log) batch() (out []byte, lines int, from uint64) {
 	return out, lines, from
 }
 
-// ready has a file open that takes so much more.
-func (l *Log) ready(lines, size int) error {
+// ensureRoom opens a file with room for the given lines and bytes, and rotates a full one.
+func (l *Log) ensureRoom(lines, size int) error {
 	path := filepath.Join(l.dir, newFile)
 	if l.file == nil {
-		if err := l.open(path); err != nil {
+		if err := l.openFile(path); err != nil {
 			return err
 		}
 	}
@@ -322,12 +317,11 @@ func (l *Log) ready(lines, size int) error {
 		return err
 	}
 	l.lines = 0
-	return l.open(path)
+	return l.openFile(path)
 }
 
-// open opens the file to append to. A torn last line gets an end, so that it is one
-// that load leaves out.
-func (l *Log) open(path string) error {
+// openFile opens the file for appending. It terminates a torn last line, which loadFile then skips.
+func (l *Log) openFile(path string) error {
 	if err := os.MkdirAll(l.dir, 0o700); err != nil {
 		return err
 	}

@@ -1,18 +1,15 @@
-// Package keystore makes, restores and keeps owner keys.
+// Package keystore creates, restores and stores owner keys.
 //
-// A key comes from BIP-39 words (English, 12 or 24, with an optional
-// passphrase) by SLIP-0010 for Ed25519 at [Path]. At rest it is a PKCS #8 PEM
-// block, encrypted with age under a password unless the caller asks for an
-// unencrypted file.
+// A key is derived from BIP-39 words (English, 12 or 24, with an optional passphrase) by SLIP-0010
+// for Ed25519 at [Path]. It is stored as a PKCS #8 PEM block, encrypted with age under a password
+// unless the caller asks for an unencrypted file.
 //
-// Guarantees: the same words and passphrase give the same key for ever; a file
-// is written whole, durably and with mode 0600, or not at all, and is not read if
-// other users can; a file from elsewhere cannot make Load use more than [MaxFile] bytes of it or more than
-// 1 GiB of memory.
+// Guarantees: the same words and passphrase always give the same key. A file is written completely,
+// durably and with mode 0600, or not at all. Load refuses a file that other users can access. It
+// reads at most [MaxFile] bytes of an untrusted file and uses at most 1 GiB of memory.
 //
-// Not guaranteed: that secrets leave memory when they are no longer needed (Go
-// may have copied them), or that a password withstands guessing: its cost per
-// guess is about 64 MiB and a fifth of a second.
+// Not guaranteed: secrets may stay in memory after use, because Go may have copied them. A weak
+// password can be guessed: each guess costs about 64 MiB and a fifth of a second.
 package keystore
 
 import (
@@ -33,30 +30,30 @@ import (
 
 // Errors that callers tell apart with errors.Is.
 var (
-	// ErrPassword: the password does not open the file.
+	// ErrPassword means that the password does not decrypt the file.
 	ErrPassword = errors.New("wrong password")
-	// ErrFormat: the file is no key file of this package.
+	// ErrFormat means that the file is not a key file.
 	ErrFormat = errors.New("not a key file")
-	// ErrExposed: others than the file's owner may read or write it.
+	// ErrExposed means that users other than the file's owner may read or write it.
 	ErrExposed = errors.New("the key file is open to other users")
 )
 
 const (
-	// MaxFile bounds a key file in bytes.
+	// MaxFile limits a key file, in bytes.
 	MaxFile = 64 << 10
-	// workFactor is the scrypt log2(N) of new files. It is two less than age's
-	// default, because a command line opens its key at every call.
+	// workFactor is the scrypt log2(N) of new files. It is two less than age's default, because
+	// every command decrypts the key again.
 	workFactor = 16
-	// maxWorkFactor bounds what a file may ask for: 1 GiB of memory.
+	// maxWorkFactor limits the memory that decrypting a file needs to 1 GiB.
 	maxWorkFactor = 20
 
 	pemType = "PRIVATE KEY"
 )
 
-// Save writes key to path, replacing what is there. An empty password writes it
-// unencrypted. The folder must exist.
+// Save writes key to path and replaces any existing file. With an empty password the key is not
+// encrypted. The folder must exist.
 func Save(path string, key ed25519.PrivateKey, password []byte) error {
-	b, err := encode(key, password, workFactor)
+	b, err := encodeKey(key, password, workFactor)
 	if err != nil {
 		return fmt.Errorf("save key: %w", err)
 	}
@@ -66,7 +63,7 @@ func Save(path string, key ed25519.PrivateKey, password []byte) error {
 	return nil
 }
 
-func encode(key ed25519.PrivateKey, password []byte, factor int) ([]byte, error) {
+func encodeKey(key ed25519.PrivateKey, password []byte, factor int) ([]byte, error) {
 	if len(key) != ed25519.PrivateKeySize {
 		return nil, fmt.Errorf("a key of %d bytes", len(key))
 	}
@@ -98,17 +95,16 @@ func encode(key ed25519.PrivateKey, password []byte, factor int) ([]byte, error)
 	return out.Bytes(), nil
 }
 
-// Load reads a key file. password is called only if the file is encrypted; its
-// error is returned as it is. Errors wrap ErrPassword, ErrFormat or ErrExposed
-// where they apply. An encrypted file must be the owner's alone, too: its
-// password can be guessed at leisure by whoever has a copy.
+// Load reads a key file. It calls password only if the file is encrypted, and returns that
+// function's error unchanged. Other errors wrap ErrPassword, ErrFormat or ErrExposed where they
+// apply. An encrypted file must be private too, because a copy allows offline password guessing.
 func Load(path string, password func() ([]byte, error)) (ed25519.PrivateKey, error) {
 	f, err := os.Open(path)
 	if err != nil {
 		return nil, fmt.Errorf("load key: %w", err)
 	}
 	defer f.Close()
-	info, err := f.Stat() // of what is open, whatever the path names by now
+	info, err := f.Stat() // the open file, since the path may have been replaced
 	if err != nil {
 		return nil, fmt.Errorf("load key: %w", err)
 	}
@@ -131,7 +127,7 @@ func Load(path string, password func() ([]byte, error)) (ed25519.PrivateKey, err
 			return nil, fmt.Errorf("load key: %s: %w", path, err)
 		}
 	}
-	key, err := decode(b)
+	key, err := decodeKey(b)
 	if err != nil {
 		return nil, fmt.Errorf("load key: %s: %w", path, err)
 	}
@@ -141,7 +137,7 @@ func Load(path string, password func() ([]byte, error)) (ed25519.PrivateKey, err
 func decrypt(b, password []byte) ([]byte, error) {
 	identity, err := age.NewScryptIdentity(string(password))
 	if err != nil {
-		return nil, fmt.Errorf("%w: %w", ErrPassword, err) // it is empty
+		return nil, fmt.Errorf("%w: %w", ErrPassword, err) // the password is empty
 	}
 	identity.SetMaxWorkFactor(maxWorkFactor)
 	r, err := age.Decrypt(armor.NewReader(bytes.NewReader(b)), identity)
@@ -159,7 +155,7 @@ func decrypt(b, password []byte) ([]byte, error) {
 	return plain, nil
 }
 
-func decode(b []byte) (ed25519.PrivateKey, error) {
+func decodeKey(b []byte) (ed25519.PrivateKey, error) {
 	block, rest := pem.Decode(b)
 	if block == nil || block.Type != pemType || len(bytes.TrimSpace(rest)) > 0 {
 		return nil, fmt.Errorf("%w: not one PEM block of type %q", ErrFormat, pemType)

@@ -33,7 +33,7 @@ func TestDerive(t *testing.T) {
 		{seed1, []uint32{0, 1}, "b1d0bad404bf35da785a64ca1ac54b2617211d2777696fbffaf208f746ae84f2", "1932a5270f335bed617d5b935c80aedb1a35bd9fc1e31acafd5372c30f5c1187"},
 		{seed2, nil, "171cb88b1b3c1db25add599712e36245d75bc65a1a5c9e18d76f9f2b1eab4012", "8fe9693f8fa62a4305a140b9764c5ee01e455963744fe18204b4fb948249308a"},
 	} {
-		key := derive(unhex(t, c.seed), c.path)
+		key := deriveKey(unhex(t, c.seed), c.path)
 		if got := hex.EncodeToString(key.Seed()); got != c.private {
 			t.Errorf("%s %v: private %s, want %s", c.seed, c.path, got, c.private)
 		}
@@ -54,7 +54,7 @@ func TestSeedVectors(t *testing.T) {
 		{"legal winner thank year wave sausage worth useful legal winner thank yellow", "TREZOR", "2e8905819b8723fe2c1d161860e5ee1830318dbf49a83bd451cfb8440c28bd6fa457fe1296106559a3c80937a1c1069be3a3a5bd381ee6260e8d9739fce1f607"},
 		{strings.Repeat("あいこくしん　", 11) + "あおぞら", japanese, "a262d6fb6122ecf45be09c50492b31f92e9beb7d9a845987a02cefda57a15f9c467a17872029a9e92299b5cbdf306e3a0ee620245cbd508959b6cb7ca637bd55"},
 	} {
-		if got := hex.EncodeToString(seedOf(c.words, c.passphrase)); got != c.seed {
+		if got := hex.EncodeToString(normalizedSeed(c.words, c.passphrase)); got != c.seed {
 			t.Errorf("%s: seed %s, want %s", c.words, got, c.seed)
 		}
 	}
@@ -181,7 +181,7 @@ func TestLoadErrors(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	good, err := encode(key, []byte("right"), 10) // cheap: it is opened often here
+	good, err := encodeKey(key, []byte("right"), 10) // cheap: it is opened often here
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -269,7 +269,7 @@ func TestLoadRefusesExposedFiles(t *testing.T) {
 
 // FuzzDecode: a key file is refused, or is one key.
 func FuzzDecode(f *testing.F) {
-	b, err := encode(ed25519.NewKeyFromSeed(make([]byte, ed25519.SeedSize)), nil, 0)
+	b, err := encodeKey(ed25519.NewKeyFromSeed(make([]byte, ed25519.SeedSize)), nil, 0)
 	if err != nil {
 		f.Fatal(err)
 	}
@@ -277,18 +277,18 @@ func FuzzDecode(f *testing.F) {
 	f.Add(bytes.Repeat(b, 2))
 	f.Add([]byte("-----BEGIN PRIVATE KEY-----\n-----END PRIVATE KEY-----\n"))
 	f.Fuzz(func(t *testing.T, b []byte) {
-		key, err := decode(b)
+		key, err := decodeKey(b)
 		if err != nil {
 			if !errors.Is(err, ErrFormat) {
 				t.Fatalf("an error of another kind: %v", err)
 			}
 			return
 		}
-		again, err := encode(key, nil, 0)
+		again, err := encodeKey(key, nil, 0)
 		if err != nil {
 			t.Fatal(err)
 		}
-		if same, err := decode(again); err != nil || !same.Equal(key) {
+		if same, err := decodeKey(again); err != nil || !same.Equal(key) {
 			t.Fatalf("it is another key after writing: %v", err)
 		}
 	})

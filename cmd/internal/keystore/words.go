@@ -14,18 +14,16 @@ import (
 	"golang.org/x/text/unicode/norm"
 )
 
-// Path is where in the tree of a seed the owner's key is: BIP-44's purpose, a
-// coin type that spells "FORM" in ASCII, account 0, all hardened. Changing it
-// would lose every key whose words are on paper.
+// Path is the derivation path of the owner's key: BIP-44's purpose, a coin type that spells "FORM"
+// in ASCII, and account 0, all hardened. Changing it would lose every key kept as words.
 const Path = "m/44'/1179603533'/0'"
 
-var path = []uint32{44, 1179603533, 0}
+var derivationPath = []uint32{44, 1179603533, 0}
 
-// ErrWords: not a valid list of words.
+// ErrWords means that a list of recovery words is not valid.
 var ErrWords = errors.New("not 12 or 24 valid BIP-39 words")
 
-// NewMnemonic makes n random words, 12 (128 bits) or 24 (256 bits), separated
-// by single spaces.
+// NewMnemonic returns 12 (128 bits) or 24 (256 bits) random words, separated by single spaces.
 func NewMnemonic(n int) (string, error) {
 	if n != 12 && n != 24 {
 		return "", fmt.Errorf("%w: %d asked for", ErrWords, n)
@@ -41,16 +39,15 @@ func NewMnemonic(n int) (string, error) {
 	return words, nil
 }
 
-// FromMnemonic is the key of words, in any case and spacing, and a passphrase,
-// usually empty. Every passphrase is valid and gives another key. How its letters are
-// encoded does not matter: ü as one code point and as u with a mark give one key.
+// FromMnemonic derives the key from words, in any case and spacing, and a passphrase, which is
+// usually empty. Every passphrase is valid and gives a different key. The passphrase is normalized:
+// ü as one code point and as u with a combining mark give the same key.
 func FromMnemonic(words, passphrase string) (ed25519.PrivateKey, error) {
-	return fromMnemonic(words, passphrase, seedOf)
+	return fromMnemonic(words, passphrase, normalizedSeed)
 }
 
-// seedOf is the seed of BIP-39, which takes both texts in their normal form NFKD. The
-// library leaves that to its callers.
-func seedOf(words, passphrase string) []byte {
+// normalizedSeed returns the BIP-39 seed. BIP-39 requires NFKD, which the library does not apply.
+func normalizedSeed(words, passphrase string) []byte {
 	return bip39.NewSeed(norm.NFKD.String(words), norm.NFKD.String(passphrase))
 }
 
@@ -61,27 +58,25 @@ func fromMnemonic(words, passphrase string, seedOf func(words, passphrase string
 	}
 	words = strings.Join(list, " ")
 	if _, err := bip39.MnemonicToByteArray(words); err != nil {
-		// The library's text quotes the word that is wrong: a secret.
+		// The library's error quotes the wrong word, which is a secret.
 		return nil, fmt.Errorf("%w: a word is misspelt, missing or in the wrong place", ErrWords)
 	}
-	return derive(seedOf(words, passphrase), path), nil
+	return deriveKey(seedOf(words, passphrase), derivationPath), nil
 }
 
-// Import is the key of what a person has kept: words as FromMnemonic takes them,
-// or the 64 hexadecimal digits of a raw Ed25519 seed, to which a passphrase does
-// not apply.
+// Import derives the key from words, as FromMnemonic does, or from the 64 hexadecimal digits of a
+// raw Ed25519 seed. A raw seed must not have a passphrase.
 func Import(text, passphrase string) (ed25519.PrivateKey, error) {
-	return importKey(text, passphrase, seedOf)
+	return importKey(text, passphrase, normalizedSeed)
 }
 
-// ImportBytes is Import with the bytes of the passphrase as they are, which BIP-39
-// does not allow. It brings back keys that were made so. The key differs from
-// Import's only if [Normal] says false.
+// ImportBytes is Import without normalizing the passphrase, which violates BIP-39. It restores keys
+// that were derived that way. Its key differs from Import's only if [Normal] returns false.
 func ImportBytes(text, passphrase string) (ed25519.PrivateKey, error) {
 	return importKey(text, passphrase, bip39.NewSeed)
 }
 
-// Normal says whether BIP-39 takes the bytes of a passphrase as they are.
+// Normal reports whether a passphrase is already in the normal form that BIP-39 requires.
 func Normal(passphrase string) bool { return norm.NFKD.IsNormalString(passphrase) }
 
 func importKey(text, passphrase string, seedOf func(words, passphrase string) []byte) (ed25519.PrivateKey, error) {
@@ -90,26 +85,26 @@ func importKey(text, passphrase string, seedOf func(words, passphrase string) []
 		return fromMnemonic(text, passphrase, seedOf)
 	}
 	seed, err := hex.DecodeString(text)
-	if err != nil { // the library's text quotes a character of the secret
+	if err != nil { // the library's error quotes a character of the secret
 		return fromMnemonic(text, passphrase, seedOf)
 	}
 	if passphrase != "" {
-		return nil, fmt.Errorf("%w: a passphrase belongs to words, not to a raw seed", ErrWords)
+		return nil, fmt.Errorf("%w: a passphrase works only with words, not with a raw seed", ErrWords)
 	}
 	return ed25519.NewKeyFromSeed(seed), nil
 }
 
-// derive is SLIP-0010 for Ed25519, where every index is hardened.
-func derive(seed []byte, path []uint32) ed25519.PrivateKey {
-	node := mac([]byte("ed25519 seed"), seed)
+// deriveKey implements SLIP-0010 for Ed25519, where every index is hardened.
+func deriveKey(seed []byte, path []uint32) ed25519.PrivateKey {
+	node := hmacSHA512([]byte("ed25519 seed"), seed)
 	for _, index := range path {
 		data := append([]byte{0}, node[:32]...)
-		node = mac(node[32:], binary.BigEndian.AppendUint32(data, index|1<<31))
+		node = hmacSHA512(node[32:], binary.BigEndian.AppendUint32(data, index|1<<31))
 	}
 	return ed25519.NewKeyFromSeed(node[:32])
 }
 
-func mac(key, data []byte) []byte {
+func hmacSHA512(key, data []byte) []byte {
 	h := hmac.New(sha512.New, key)
 	h.Write(data)
 	return h.Sum(nil)

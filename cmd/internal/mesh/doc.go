@@ -1,3 +1,3 @@
-// Package mesh turns what is known into what the parts of a mesh are told: pure
-// functions of a View, for a node and for a device.
+// Package mesh derives the peers, addresses and DNS names of the mesh from a View. Its functions
+// are pure, and both nodes and devices use them.
 package mesh

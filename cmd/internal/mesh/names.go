@@ -6,9 +6,8 @@ import (
 	"github.com/formthefog/formation/wg/dns"
 )
 
-// Names are those of everybody in the book, as a DNS server takes them, and what
-// is wrong with some of them. alive says whether a node is there, as far as one
-// knows; nil: all are.
+// Names returns the DNS names of all parties in the book, and the problems with invalid names.
+// alive reports whether a node is believed to be alive; if it is nil, all nodes are.
 func (b *Book) Names(alive func(node stmt.Key) bool) ([]dns.Name, []error) {
 	cfg := names.Config{Alive: alive}
 	all, problems := names.Of(b, cfg)

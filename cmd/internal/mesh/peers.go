@@ -11,15 +11,15 @@ import (
 	"github.com/formthefog/formation/wg/carrier"
 )
 
-// Peer is a party with the addresses that are its own.
+// Peer is a party together with its assigned addresses.
 type Peer struct {
 	policy.Party
-	Host     peer.ID    // through which it is reached; "": it comes by itself
-	Address6 netip.Addr // its own by its identity
-	Address4 netip.Addr // what it claims and nobody has more right to; the zero Addr: none
+	Host     peer.ID    // the host through which it is reached; empty if it connects to us
+	Address6 netip.Addr // derived from its identity
+	Address4 netip.Addr // the address that it claimed and won, or the zero Addr
 }
 
-// Peers gives parties what is their own.
+// Peers adds the assigned addresses and the host to each party.
 func (b *Book) Peers(parties []policy.Party) []Peer {
 	out := make([]Peer, len(parties))
 	for i, p := range parties {
@@ -32,7 +32,7 @@ func (b *Book) Peers(parties []policy.Party) []Peer {
 	return out
 }
 
-// Wanted is peers as a device takes them.
+// Wanted converts peers to the configuration of a WireGuard device.
 func Wanted(peers []Peer) []wg.Peer {
 	out := make([]wg.Peer, len(peers))
 	for i, p := range peers {
@@ -41,14 +41,14 @@ func Wanted(peers []Peer) []wg.Peer {
 			out[i].Addresses = append(out[i].Addresses, p.Address4)
 		}
 		if p.Host != "" {
-			// Wherever the host is, and without a keepalive: the carrier keeps holes.
+			// The carrier finds the host and keeps NAT holes open, so no keepalive is needed.
 			out[i].Endpoint, out[i].Fixed = carrier.Address(p.Host), true
 		}
 	}
 	return out
 }
 
-// Hosts are those through which peers are reached, each once.
+// Hosts returns the distinct hosts through which peers are reached.
 func Hosts(peers []Peer) []peer.ID {
 	var out []peer.ID
 	seen := map[peer.ID]bool{"": true}
@@ -61,9 +61,8 @@ func Hosts(peers []Peer) []peer.ID {
 	return out
 }
 
-// Claim4 is the IPv4 address that a node should claim, which has this one: the
-// first of its candidates that nobody has more right to. The zero Addr: there is
-// none.
+// Claim4 returns the IPv4 address that a node should claim, given its current address has. That is
+// the first candidate that no other party holds, or the zero Addr if there is none.
 func (b *Book) Claim4(node stmt.Key, has netip.Addr) netip.Addr {
 	self := policy.Party{Node: node}.Identity()
 	a, ok := b.space.Choose(self, has, func(a netip.Addr) bool { return b.Taken(a, self) })

@@ -18,8 +18,8 @@ import (
 	"github.com/formthefog/formation/crdt/stmt"
 )
 
-// Labels by which an ingress says what it serves: its first domain, or "on"; the
-// ports of its sites; its range of plain ports.
+// Labels in which an ingress publishes its first domain (or noDomain), the ports of its sites, and
+// its range of plain ports.
 const (
 	labelDomain = config.ReservedLabel + "ingress"
 	labelHTTP   = config.ReservedLabel + "ingress.http"
@@ -27,10 +27,10 @@ const (
 	labelPorts  = config.ReservedLabel + "ingress.ports"
 )
 
-// noDomain is for an ingress without one, or with one that is longer than a label.
+// noDomain is published by an ingress that has no domain, or one too long for a label value.
 const noDomain = "on"
 
-// Labels are those of a node's register; nil where it is no ingress.
+// Labels returns the labels that an ingress adds to its node record, or nil for other nodes.
 func Labels(c config.Config) map[string]string {
 	if !c.Ingress {
 		return nil
@@ -40,7 +40,7 @@ func Labels(c config.Config) map[string]string {
 		out[labelDomain] = c.IngressDomain[0]
 	}
 	for label, address := range map[string]string{labelHTTP: c.IngressHTTP, labelHTTPS: c.IngressHTTPS} {
-		// Port 0 is another at each start, and for tests.
+		// Port 0, which tests use, gives a different port at each start.
 		if _, port, err := net.SplitHostPort(address); err == nil && port != "0" {
 			out[label] = port
 		}
@@ -51,23 +51,23 @@ func Labels(c config.Config) map[string]string {
 	return out
 }
 
-// front is an ingress as its node's register has it.
-type front struct {
+// ingressNode describes an ingress as its node record publishes it.
+type ingressRecord struct {
 	node        stmt.Key
-	domain      string // "": none
-	address     string // of the machine; "": not known
-	http, https int    // 0: not served
+	domain      string // may be empty
+	address     string // of the host; empty if unknown
+	http, https int    // 0 if not served
 	low, high   int
 }
 
-// frontOf reads a register; false: the node is no ingress. What is no port or no
-// domain is as if it were not said: the node may say anything.
-func frontOf(n *crdt.Node) (front, bool) {
+// parseIngressRecord reads a node record and reports whether the node is an ingress. It ignores
+// invalid ports and domains, because a node can publish anything.
+func parseIngressRecord(n *crdt.Node) (ingressRecord, bool) {
 	domain, ok := n.Labels[labelDomain]
 	if !ok {
-		return front{}, false
+		return ingressRecord{}, false
 	}
-	f := front{node: n.Key, address: outsideOf(n.Addrs), http: port(n.Labels[labelHTTP]), https: port(n.Labels[labelHTTPS])}
+	f := ingressRecord{node: n.Key, address: externalAddress(n.Addrs), http: parsePort(n.Labels[labelHTTP]), https: parsePort(n.Labels[labelHTTPS])}
 	if domain != noDomain && config.ValidDomain(domain) {
 		f.domain = domain
 	}
@@ -77,13 +77,13 @@ func frontOf(n *crdt.Node) (front, bool) {
 	return f, true
 }
 
-// IsIngress says whether a node calls itself one.
+// IsIngress reports whether a node declares itself an ingress.
 func IsIngress(n *crdt.Node) bool {
 	_, ok := n.Labels[labelDomain]
 	return ok
 }
 
-func port(word string) int {
+func parsePort(word string) int {
 	n, err := strconv.Atoi(word)
 	if err != nil || n < 1 || n > 65535 {
 		return 0
@@ -91,9 +91,8 @@ func port(word string) int {
 	return n
 }
 
-// outsideOf is where others reach a machine: the first of its public addresses,
-// else the first of all.
-func outsideOf(addrs []string) string {
+// externalAddress returns the first public IP address in addrs, or else the first IP address.
+func externalAddress(addrs []string) string {
 	var first netip.Addr
 	for _, a := range addrs {
 		m, err := ma.NewMultiaddr(a)
@@ -106,7 +105,7 @@ func outsideOf(addrs []string) string {
 		}
 		at, ok := netip.AddrFromSlice(ip)
 		if _, circuit := m.ValueForProtocol(ma.P_CIRCUIT); !ok || circuit == nil {
-			continue // of somebody who relays
+			continue // a relay's address
 		}
 		if manet.IsPublicAddr(m) {
 			return at.Unmap().String()
@@ -121,45 +120,44 @@ func outsideOf(addrs []string) string {
 	return first.String()
 }
 
-// URL is one by which everybody reaches an instance: https, http, tcp or udp.
+// URL is a public https, http, tcp or udp URL of an instance.
 type URL struct {
 	URL   string
-	Nodes []stmt.Key // that serve it, in the order of their keys
-	// Addresses are theirs, in the same order without those that are not known: what
-	// a name must lead to.
+	Nodes []stmt.Key // the nodes that serve it, sorted by key
+	// Addresses lists the known addresses of Nodes, in order. The name must resolve to them.
 	Addresses []string
 }
 
-// maxURLs bounds those of an instance: nodes may say that they are an ingress.
+// maxURLs limits the URLs of an instance, because any node can declare itself an ingress.
 const maxURLs = 64
 
-// Public returns the URLs of each instance that has some, by what ingress nodes
-// say of themselves; zone is the network's, for those without a domain. Two nodes that know the same return the same. A site goes by
-// the name with its owner in it; what several owners want, or two instances of
-// one, is left out: who has it, the ingress decides.
+// Public returns the public URLs by instance ID, derived from the records of ingress nodes. An
+// ingress without a domain uses the network's zone. The same view gives the same result on every
+// node. A site's URL uses the name that contains its owner. Names and ports that several instances
+// compete for are omitted, because each ingress decides which instance gets them.
 func Public(s Swarm, nodes []crdt.Node, zone string) map[string][]URL {
-	var fronts []front
+	var fronts []ingressRecord
 	for i := range nodes {
-		if f, ok := frontOf(&nodes[i]); ok {
+		if f, ok := parseIngressRecord(&nodes[i]); ok {
 			fronts = append(fronts, f)
 		}
 	}
-	slices.SortFunc(fronts, func(a, b front) int { return a.node.Compare(b.node) })
+	slices.SortFunc(fronts, func(a, b ingressRecord) int { return a.node.Compare(b.node) })
 	out := map[string][]URL{}
 	if len(fronts) == 0 {
 		return out
 	}
 	specs := s.Instances()
-	wanted := countWanted(specs)
+	wanted := countDemand(specs)
 	for i := range specs {
-		site, ports := wanted.left(&specs[i])
+		site, ports := wanted.uncontestedRoutes(&specs[i])
 		by := map[string]*URL{}
 		for _, f := range fronts {
-			for _, u := range f.urls(&specs[i], site, ports, zone) {
+			for _, u := range f.instanceURLs(&specs[i], site, ports, zone) {
 				if by[u] == nil {
 					by[u] = &URL{URL: u}
 				}
-				by[u].add(f)
+				by[u].addNode(f)
 			}
 		}
 		all := slices.SortedFunc(maps.Values(by), func(a, b *URL) int { return cmp.Compare(a.URL, b.URL) })
@@ -170,21 +168,21 @@ func Public(s Swarm, nodes []crdt.Node, zone string) map[string][]URL {
 	return out
 }
 
-// wanted counts who wants what.
-type wanted struct {
-	names map[ownName]int
+// demand counts how many instances ask for each name and each port.
+type demand struct {
+	names map[ownedName]int
 	ports map[policy.Port]int
 }
 
-type ownName struct {
+type ownedName struct {
 	owner stmt.Key
 	name  string
 }
 
-func countWanted(specs []crdt.Spec) wanted {
-	w := wanted{map[ownName]int{}, map[policy.Port]int{}}
+func countDemand(specs []crdt.Spec) demand {
+	w := demand{map[ownedName]int{}, map[policy.Port]int{}}
 	for i := range specs {
-		w.names[ownName{specs[i].Owner, specs[i].Name}]++
+		w.names[ownedName{specs[i].Owner, specs[i].Name}]++
 		for _, p := range policy.PublicPorts(&specs[i]) {
 			w.ports[p]++
 		}
@@ -192,11 +190,11 @@ func countWanted(specs []crdt.Spec) wanted {
 	return w
 }
 
-// left is what of an instance nobody else wants: whether it has a site, and its
-// ports.
-func (w wanted) left(spec *crdt.Spec) (site bool, ports []policy.Port) {
+// uncontestedRoutes reports whether the instance has a site whose name no other instance asks for,
+// and returns the ports that no other instance asks for.
+func (w demand) uncontestedRoutes(spec *crdt.Spec) (site bool, ports []policy.Port) {
 	for _, p := range policy.PublicPorts(spec) {
-		if p.Proto == "tcp" && spec.Name != "" && w.names[ownName{spec.Owner, spec.Name}] == 1 {
+		if p.Proto == "tcp" && spec.Name != "" && w.names[ownedName{spec.Owner, spec.Name}] == 1 {
 			site = true
 		}
 		if w.ports[p] == 1 {
@@ -206,15 +204,14 @@ func (w wanted) left(spec *crdt.Spec) (site bool, ports []policy.Port) {
 	return site, ports
 }
 
-func (u *URL) add(f front) {
+func (u *URL) addNode(f ingressRecord) {
 	u.Nodes = append(u.Nodes, f.node)
 	if f.address != "" {
 		u.Addresses = append(u.Addresses, f.address)
 	}
 }
 
-// urls are those of an instance at one ingress.
-func (f *front) urls(spec *crdt.Spec, site bool, ports []policy.Port, zone string) (out []string) {
+func (f *ingressRecord) instanceURLs(spec *crdt.Spec, site bool, ports []policy.Port, zone string) (out []string) {
 	name := spec.Name + "." + names.Label(spec.Owner) + "." + cmp.Or(f.domain, zone)
 	switch {
 	case !site:
@@ -235,7 +232,7 @@ func (f *front) urls(spec *crdt.Spec, site bool, ports []policy.Port, zone strin
 	return out
 }
 
-// hostPort leaves a scheme's own port out.
+// hostPort joins host and port, but omits the port if it is the scheme's default.
 func hostPort(host string, port, own int) string {
 	if port == own {
 		return host

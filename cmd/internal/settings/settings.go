@@ -1,16 +1,14 @@
-// Package settings reads a flat TOML file into a struct, as people write such
-// files.
+// Package settings reads a flat, hand-written TOML file into a struct.
 //
 // Guarantees:
-//   - Unknown keys are errors, and every error has the form FILE:LINE:COL: message.
-//     It names the key and, where one can know it, the line to write.
-//   - A value means the same in another spelling that leaves no doubt: one text
-//     where a list is wanted is a list of one, an empty one is an empty list, and a
-//     number or a yes and no may stand in quotes.
-//   - The file may be in every form that package textfile knows, and non-breaking
-//     blanks outside quotes are blanks.
+//   - Unknown keys are errors. Every error has the form FILE:LINE:COL: message, names the key and,
+//     where possible, suggests the corrected line.
+//   - Unambiguous other spellings are accepted. A string in place of a list is a list of one, an
+//     empty string is an empty list, and a number or a boolean may be quoted.
+//   - The file may have any encoding that package textfile reads. Non-breaking spaces outside
+//     quotes count as spaces.
 //
-// Not guaranteed: that a value is in range. The struct's owner checks that.
+// Not guaranteed: that a value is in range. The caller checks that.
 package settings
 
 import (
@@ -30,39 +28,38 @@ import (
 	"github.com/formthefog/formation/internal/textfile"
 )
 
-// Decode reads b over the struct that into points to, whose fields have toml tags;
-// after an error the struct may be half filled. File is for messages.
+// Decode applies b to the struct that into points to, whose fields have toml tags. After an error
+// the struct may be partly filled. file is used in messages.
 func Decode(file string, b []byte, into any) error {
 	text, err := textfile.Read(b)
 	if err != nil {
 		return fmt.Errorf("%s:%w", file, err)
 	}
 	f := &reader{file: file, fields: fieldsOf(reflect.TypeOf(into).Elem())}
-	doc, err := f.clean([]byte(text))
+	doc, err := f.normalizeValues([]byte(text))
 	if err != nil {
 		return err
 	}
 	dec := toml.NewDecoder(bytes.NewReader(doc))
 	dec.DisallowUnknownFields()
-	return f.explain(doc, dec.Decode(into))
+	return f.describeError(doc, dec.Decode(into))
 }
 
-// A reader is one Decode.
+// reader holds the state of one Decode call.
 type reader struct {
 	file   string
 	fields map[string]field // by key
-	blanks int              // non-breaking ones that were found
+	blanks int              // non-breaking spaces replaced so far
 }
 
-// A field is one of the struct's. The value of a secret one, which has the tag
-// settings:"secret", is in no message.
+// field describes a struct field. Messages never show a value tagged settings:"secret".
 type field struct {
 	reflect.Type
 	secret bool
 }
 
-// show is a value for a message.
-func (f field) show(s string) string {
+// displayValue shortens or hides a value for a message.
+func (f field) displayValue(s string) string {
 	if f.secret {
 		return "…"
 	}
@@ -83,7 +80,7 @@ func fieldsOf(t reflect.Type) map[string]field {
 	return out
 }
 
-func (f *reader) keys() []string {
+func (f *reader) knownKeys() []string {
 	var out []string
 	for k := range f.fields {
 		out = append(out, k)
@@ -92,8 +89,8 @@ func (f *reader) keys() []string {
 	return out
 }
 
-// at is an error at a byte of the document.
-func (f *reader) at(doc []byte, off int, format string, args ...any) error {
+// errorAt returns an error with the position of the byte offset off in doc.
+func (f *reader) errorAt(doc []byte, off int, format string, args ...any) error {
 	line, col := textfile.Place(string(doc), off)
 	return fmt.Errorf("%s:%d:%d: %s", f.file, line, col, fmt.Sprintf(format, args...))
 }
@@ -104,9 +101,9 @@ type edit struct {
 	text       string
 }
 
-// clean writes the values that another spelling means as TOML wants them. The
-// error, if any, is all that cannot be meant, or the first that is no TOML.
-func (f *reader) clean(doc []byte) ([]byte, error) {
+// normalizeValues rewrites the accepted other spellings as the TOML that the decoder expects. The
+// error lists all invalid values, or the first syntax error.
+func (f *reader) normalizeValues(doc []byte) ([]byte, error) {
 	p := &unstable.Parser{}
 	p.Reset(doc)
 	var edits []edit
@@ -115,7 +112,7 @@ func (f *reader) clean(doc []byte) ([]byte, error) {
 	for p.NextExpression() {
 		e := p.Expression()
 		if e.Kind != unstable.KeyValue {
-			top = false // a table: the decoder calls it unknown
+			top = false // a table, which the decoder reports as unknown
 			continue
 		}
 		if !top {
@@ -126,22 +123,22 @@ func (f *reader) clean(doc []byte) ([]byte, error) {
 		for it := e.Key(); it.Next(); parts++ {
 			key, from = string(it.Node().Data), int(it.Node().Raw.Offset+it.Node().Raw.Length)
 		}
-		want, known := f.fields[strings.ToLower(key)] // the decoder does not mind case either
+		want, known := f.fields[strings.ToLower(key)] // the decoder ignores case too
 		if !known || parts > 1 {
 			continue
 		}
 		to := int(e.Raw.Offset + e.Raw.Length)
 		from += bytes.IndexByte(doc[from:to], '=') + 1
 		from += len(doc[from:to]) - len(bytes.TrimLeft(doc[from:to], " \t"))
-		text, err := spelled(want, e.Value(), string(doc[from:to]))
+		text, err := normalizeValue(want, e.Value(), string(doc[from:to]))
 		if err != nil {
-			errs = append(errs, f.at(doc, from, "%s: %v", key, err))
+			errs = append(errs, f.errorAt(doc, from, "%s: %v", key, err))
 		} else if text != "" {
 			edits = append(edits, edit{from, to, text})
 		}
 	}
 	if err := p.Error(); err != nil {
-		return f.mend(doc, err)
+		return f.recoverFromSyntaxError(doc, err)
 	}
 	if len(errs) > 0 {
 		return nil, errors.Join(errs...)
@@ -154,16 +151,16 @@ func (f *reader) clean(doc []byte) ([]byte, error) {
 
 var textType = reflect.TypeFor[encoding.TextUnmarshaler]()
 
-// spelled is how TOML writes a value of the wanted type, or "" if raw is right.
-func spelled(want field, v *unstable.Node, raw string) (string, error) {
+// normalizeValue returns v as TOML of the wanted type, or "" if raw needs no change.
+func normalizeValue(want field, v *unstable.Node, raw string) (string, error) {
 	text := strings.TrimSpace(string(v.Data))
 	isText := v.Kind == unstable.String
 	switch {
 	case reflect.PointerTo(want.Type).Implements(textType):
 		if v.Kind == unstable.Array || v.Kind == unstable.InlineTable {
-			return "", errors.New("one value is wanted, not a list")
+			return "", errors.New("expected one value, not a list")
 		}
-		if !isText { // or the decoder writes the number past UnmarshalText
+		if !isText { // the decoder would store a bare number without calling UnmarshalText
 			return strconv.Quote(text), nil
 		}
 	case want.Kind() == reflect.Slice:
@@ -173,21 +170,21 @@ func spelled(want field, v *unstable.Node, raw string) (string, error) {
 		case isText:
 			return "[" + raw + "]", nil
 		case v.Kind != unstable.Array:
-			return "", fmt.Errorf("a list of texts is wanted: [%s]", strconv.Quote(want.show(raw)))
+			return "", fmt.Errorf("expected a list of strings: [%s]", strconv.Quote(want.displayValue(raw)))
 		}
 		for it := v.Children(); it.Next(); {
 			if e := it.Node(); e.Kind != unstable.String && e.Kind != unstable.Comment {
-				return "", fmt.Errorf("a list of texts is wanted, each in double quotes; %s is none", want.show(string(e.Data)))
+				return "", fmt.Errorf("expected a list of strings, each in double quotes; %s is not a string", want.displayValue(string(e.Data)))
 			}
 		}
 	case want.Kind() == reflect.Bool:
-		b, ok := truth(text)
+		b, ok := parseBool(text)
 		switch {
 		case v.Kind == unstable.Bool:
 		case ok && (isText || v.Kind == unstable.Integer):
 			return strconv.FormatBool(b), nil
 		default:
-			return "", fmt.Errorf("true or false is wanted, not %s", want.show(raw))
+			return "", fmt.Errorf("expected true or false, not %s", want.displayValue(raw))
 		}
 	case want.Kind() == reflect.Int:
 		n, err := strconv.ParseFloat(text, 64)
@@ -196,18 +193,18 @@ func spelled(want field, v *unstable.Node, raw string) (string, error) {
 		case (isText || v.Kind == unstable.Float) && err == nil && n == float64(int64(n)):
 			return strconv.FormatInt(int64(n), 10), nil
 		default:
-			return "", fmt.Errorf("a whole number is wanted, not %s", want.show(raw))
+			return "", fmt.Errorf("expected a whole number, not %s", want.displayValue(raw))
 		}
 	case want.Kind() == reflect.String && !isText:
 		if v.Kind == unstable.Array || v.Kind == unstable.InlineTable {
-			return "", errors.New("one text is wanted, not a list")
+			return "", errors.New("expected one string, not a list")
 		}
-		return "", fmt.Errorf("a text is wanted, in double quotes: %q", want.show(raw))
+		return "", fmt.Errorf("expected a string in double quotes: %q", want.displayValue(raw))
 	}
 	return "", nil
 }
 
-func truth(s string) (v, ok bool) {
+func parseBool(s string) (v, ok bool) {
 	switch strings.ToLower(s) {
 	case "true", "yes", "on", "1":
 		return true, true
@@ -217,8 +214,8 @@ func truth(s string) (v, ok bool) {
 	return false, false
 }
 
-// explain gives an error of the decoder its place and words.
-func (f *reader) explain(doc []byte, err error) error {
+// describeError adds the position and a readable message to an error of the decoder.
+func (f *reader) describeError(doc []byte, err error) error {
 	var strict *toml.StrictMissingError
 	var bad *toml.DecodeError
 	switch {
@@ -230,7 +227,7 @@ func (f *reader) explain(doc []byte, err error) error {
 			row, col := strict.Errors[i].Position()
 			key := strings.Join(strict.Errors[i].Key(), ".")
 			line := fmt.Sprintf("%s:%d:%d: unknown key %q", f.file, row, col, key)
-			if near := spell.Nearest(strings.ReplaceAll(key, "_", "-"), f.keys()); near != "" {
+			if near := spell.Nearest(strings.ReplaceAll(key, "_", "-"), f.knownKeys()); near != "" {
 				line += fmt.Sprintf("; did you mean %q?", near)
 			}
 			errs = append(errs, errors.New(line))
@@ -247,7 +244,7 @@ func (f *reader) explain(doc []byte, err error) error {
 	return fmt.Errorf("%s: %w", f.file, err)
 }
 
-// Lines gives the line of each key at the top of a file that Decode has read.
+// Lines returns the line number of each top-level key in a file that Decode has accepted.
 func Lines(b []byte) map[string]int {
 	out := map[string]int{}
 	text, err := textfile.Read(b)

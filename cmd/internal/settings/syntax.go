@@ -11,47 +11,46 @@ import (
 	"github.com/pelletier/go-toml/v2/unstable"
 )
 
-// maxBlanks bounds how many non-breaking blanks a file may have in place of others:
-// each is found by reading the file once more.
+// maxBlanks limits the non-breaking spaces that are replaced, because each costs another parse.
 const maxBlanks = 200
 
-// mend goes on after an error of syntax: it makes a non-breaking blank a blank, and
-// says what to write in place of all else.
-func (f *reader) mend(doc []byte, err error) ([]byte, error) {
+// recoverFromSyntaxError replaces a non-breaking space with a space and parses again. For any other
+// syntax error it returns a message that suggests a correction where possible.
+func (f *reader) recoverFromSyntaxError(doc []byte, err error) ([]byte, error) {
 	var bad *unstable.ParserError
 	if !errors.As(err, &bad) {
-		return nil, f.at(doc, len(doc), "%v", err)
+		return nil, f.errorAt(doc, len(doc), "%v", err)
 	}
-	off := cap(doc) - cap(bad.Highlight) // both end where the memory does
+	off := cap(doc) - cap(bad.Highlight) // both slices end at the end of the same array
 	if off < 0 || off > len(doc) {
 		off = len(doc)
 	}
 	if r, n := utf8.DecodeRune(doc[off:]); r > unicode.MaxASCII && unicode.IsSpace(r) && f.blanks < maxBlanks {
 		f.blanks++
 		copy(doc[off:off+n], "    ")
-		return f.clean(doc)
+		return f.normalizeValues(doc)
 	}
 	start := 1 + strings.LastIndexByte(string(doc[:off]), '\n')
 	line, _, _ := strings.Cut(string(doc[start:]), "\n")
-	if write := f.meant(line); write != "" {
-		return nil, f.at(doc, off, "this is not as TOML wants it: write %s", write)
+	if write := f.suggestLine(line); write != "" {
+		return nil, f.errorAt(doc, off, "invalid TOML: write %s", write)
 	}
-	return nil, f.at(doc, off, "%s", bad.Message)
+	return nil, f.errorAt(doc, off, "%s", bad.Message)
 }
 
 var (
-	assignment = regexp.MustCompile(`^\s*([A-Za-z0-9_-]+)\s*[=:]\s*([^\s#].*?)\s*$`)
-	curly      = "“”„‟«»‘’‚‛"
+	assignment        = regexp.MustCompile(`^\s*([A-Za-z0-9_-]+)\s*[=:]\s*([^\s#].*?)\s*$`)
+	typographicQuotes = "“”„‟«»‘’‚‛"
 )
 
-// meant is a line as TOML wants it, or "" where that is not clear: a value without
-// quotes or in typographic ones, or a colon for the equals sign.
-func (f *reader) meant(line string) string {
+// suggestLine returns the line as valid TOML, or "" if the intent is unclear. It corrects missing
+// quotes, typographic quotes, and a colon in place of the equals sign.
+func (f *reader) suggestLine(line string) string {
 	m := assignment.FindStringSubmatch(line)
 	if m == nil {
 		return ""
 	}
-	key, value := m[1], strings.Trim(m[2], curly)
+	key, value := m[1], strings.Trim(m[2], typographicQuotes)
 	want, known := f.fields[strings.ToLower(key)]
 	if !known || value == "" || utf8.RuneCountInString(value) > 200 {
 		return ""
@@ -59,19 +58,19 @@ func (f *reader) meant(line string) string {
 	quoted := value
 	switch {
 	case value[0] == '"' || value[0] == '\'' || value[0] == '[':
-		if strings.ContainsAny(value, curly) || want.secret {
+		if strings.ContainsAny(value, typographicQuotes) || want.secret {
 			return ""
 		}
-	case strings.ContainsAny(value, curly+`"'\,`):
+	case strings.ContainsAny(value, typographicQuotes+`"'\,`):
 		return ""
 	case want.Kind() == reflect.Bool:
-		b, ok := truth(value)
+		b, ok := parseBool(value)
 		if !ok {
 			return ""
 		}
 		quoted = map[bool]string{true: "true", false: "false"}[b]
 	case want.Kind() != reflect.Int || reflect.PointerTo(want.Type).Implements(textType):
-		quoted = `"` + want.show(value) + `"`
+		quoted = `"` + want.displayValue(value) + `"`
 	}
 	if write := key + " = " + quoted; write != strings.TrimSpace(line) {
 		return write

@@ -1,25 +1,25 @@
-// Package spell finds what a mistyped word was meant to be.
+// Package spell suggests a correction for a mistyped word.
 //
-// It guarantees the nearest candidate by Levenshtein distance in bytes, the
-// first of equally near ones, and no answer for a word unlike all of them. It
-// does not know swaps of neighbours as one edit. Pure, safe for concurrent use.
+// It returns the nearest candidate by Levenshtein distance in bytes, or the first of equally near
+// ones. It returns nothing for a word that resembles no candidate. Swapping two neighbours counts
+// as two edits. The package is pure and safe for concurrent use.
 package spell
 
 import "strings"
 
-// Nearest is the candidate that word was probably meant to be, or "".
+// Nearest returns the candidate that word was probably meant to be, or "".
 func Nearest(word string, candidates []string) string {
 	best, at := "", len(word)/3+2
 	for _, c := range candidates {
-		if d := distance(strings.ToLower(word), strings.ToLower(c)); d < at {
+		if d := editDistance(strings.ToLower(word), strings.ToLower(c)); d < at {
 			best, at = c, d
 		}
 	}
 	return best
 }
 
-// distance is the Levenshtein distance in bytes.
-func distance(a, b string) int {
+// editDistance returns the Levenshtein distance in bytes.
+func editDistance(a, b string) int {
 	row := make([]int, len(b)+1)
 	for j := range row {
 		row[j] = j

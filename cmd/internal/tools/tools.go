@@ -1,5 +1,5 @@
-// Package tools finds the programs of this machine that form and formd run, and
-// names the packages that bring those which are missing.
+// Package tools finds the external programs that form and formd run, and names the packages that
+// provide missing ones.
 package tools
 
 import (
@@ -10,12 +10,11 @@ import (
 	"strings"
 )
 
-// adminDirs hold mkfs.ext4, losetup, nft and others. Debian has them in the PATH of
-// root alone, though everybody may run what is in them.
+// adminDirs contain mkfs.ext4, losetup, nft and others. Debian puts these folders only in root's
+// PATH, although every user may run the programs.
 var adminDirs = []string{"/usr/local/sbin", "/usr/sbin", "/sbin"}
 
-// FindAdmin makes this process and those it starts find the programs in
-// administrators' folders too, after all others.
+// FindAdmin appends the sbin folders to the PATH of this process and its children.
 func FindAdmin() error { return os.Setenv("PATH", withAdmin(os.Getenv("PATH"))) }
 
 func withAdmin(path string) string {
@@ -28,10 +27,10 @@ func withAdmin(path string) string {
 	return strings.Join(dirs, string(filepath.ListSeparator))
 }
 
-// A Tool is a program, the package of Debian and Ubuntu that brings it, and its use.
+// A Tool is a program, the Debian and Ubuntu package that provides it, and its purpose.
 type Tool struct{ Name, Package, Use string }
 
-// Missing are those of the tools that are not on this machine.
+// Missing returns the tools that are not in the PATH.
 func Missing(list []Tool) (out []Tool) {
 	for _, t := range list {
 		if _, err := exec.LookPath(t.Name); err != nil {
@@ -41,7 +40,7 @@ func Missing(list []Tool) (out []Tool) {
 	return out
 }
 
-// Describe says what is missing, and the command that installs it.
+// Describe returns a sentence about the missing tools, and the command that installs them.
 func Describe(missing []Tool) (detail, fix string) {
 	var names, packages []string
 	for _, t := range missing {

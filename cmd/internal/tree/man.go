@@ -9,19 +9,18 @@ import (
 	"github.com/formthefog/formation/cmd/internal/api"
 )
 
-// newMan writes the manual of a whole tree, a page for each command. Packages run it
-// when they are built.
+// newMan returns the command that writes a manual page for each command. Package builds run it.
 func newMan(root *cobra.Command) *cobra.Command {
 	return &cobra.Command{
 		Use: "man DIR", Short: "write the manual pages into a folder", Hidden: true,
 		Args: func(cmd *cobra.Command, args []string) error {
 			if len(args) != 1 {
-				return api.Problemf(api.ExitUsage, "%s takes a folder; %d arguments given", cmd.CommandPath(), len(args))
+				return api.Problemf(api.ExitUsage, "%s needs one folder; %d arguments given", cmd.CommandPath(), len(args))
 			}
 			return nil
 		},
 		RunE: func(_ *cobra.Command, args []string) error {
-			// One date for all builds, or no two packages would be alike.
+			// A fixed date keeps package builds reproducible.
 			date := time.Date(2025, 1, 1, 0, 0, 0, 0, time.UTC)
 			root.DisableAutoGenTag = true
 			return doc.GenManTree(root, &doc.GenManHeader{Section: "1", Source: "Formation", Manual: "Formation", Date: &date}, args[0])

@@ -1,8 +1,7 @@
-// Package tree makes a cobra command tree refuse words that it does not know.
+// Package tree makes a cobra command tree refuse unknown commands.
 //
-// Guarantees: a word that names no command, and a command that only holds others
-// called without one, are Problems with api.ExitUsage and a hint; so are they for
-// the help and completion commands that cobra adds.
+// Guarantees: an unknown command, and a group called without a subcommand, return a Problem with
+// api.ExitUsage and a hint. This includes the help and completion commands that cobra adds.
 package tree
 
 import (
@@ -14,11 +13,11 @@ import (
 	"github.com/formthefog/formation/cmd/internal/spell"
 )
 
-// Group makes c a command that only holds others.
+// Group makes c a command that only contains subcommands.
 func Group(c *cobra.Command) *cobra.Command {
 	c.Args = func(cmd *cobra.Command, args []string) error {
 		if len(args) == 0 {
-			return api.Problemf(api.ExitUsage, "%s needs a subcommand: %s", cmd.CommandPath(), strings.Join(names(cmd), ", ")).
+			return api.Problemf(api.ExitUsage, "%s needs a subcommand: %s", cmd.CommandPath(), strings.Join(visibleSubcommands(cmd), ", ")).
 				WithHint(cmd.CommandPath() + " --help")
 		}
 		return Unknown(cmd, args[0])
@@ -37,15 +36,15 @@ func Finish(root *cobra.Command) {
 		case "completion":
 			Group(c)
 		case "help":
-			c.Args = func(_ *cobra.Command, args []string) error { return known(root, args) }
+			c.Args = func(_ *cobra.Command, args []string) error { return checkCommandPath(root, args) }
 		}
 	}
 }
 
-// known wants args to be the path of a command.
-func known(at *cobra.Command, args []string) error {
+// checkCommandPath returns an error unless args are the path of a command.
+func checkCommandPath(at *cobra.Command, args []string) error {
 	for _, word := range args {
-		next := child(at, word)
+		next := findChild(at, word)
 		if next == nil {
 			return Unknown(at, word)
 		}
@@ -54,7 +53,7 @@ func known(at *cobra.Command, args []string) error {
 	return nil
 }
 
-func child(cmd *cobra.Command, word string) *cobra.Command {
+func findChild(cmd *cobra.Command, word string) *cobra.Command {
 	for _, c := range cmd.Commands() {
 		if c.Name() == word || c.HasAlias(word) {
 			return c
@@ -63,32 +62,30 @@ func child(cmd *cobra.Command, word string) *cobra.Command {
 	return nil
 }
 
-// Unknown is the error of a word that is no subcommand of cmd.
+// Unknown returns the error for a word that is not a subcommand of cmd.
 func Unknown(cmd *cobra.Command, word string) error {
 	hint := cmd.CommandPath() + " --help"
-	if deeper := lookup(cmd, word); deeper != nil {
+	if deeper := findDescendant(cmd, word); deeper != nil {
 		hint = "did you mean: " + deeper.CommandPath()
-	} else if near := spell.Nearest(word, names(cmd)); near != "" {
+	} else if near := spell.Nearest(word, visibleSubcommands(cmd)); near != "" {
 		hint = "did you mean: " + cmd.CommandPath() + " " + near
 	}
 	return api.Problemf(api.ExitUsage, "unknown command %q for %q", word, cmd.CommandPath()).WithHint(hint)
 }
 
-// lookup finds a command called word anywhere below cmd.
-func lookup(cmd *cobra.Command, word string) *cobra.Command {
+func findDescendant(cmd *cobra.Command, word string) *cobra.Command {
 	for _, c := range cmd.Commands() {
 		if c.Name() == word && !c.Hidden {
 			return c
 		}
-		if d := lookup(c, word); d != nil {
+		if d := findDescendant(c, word); d != nil {
 			return d
 		}
 	}
 	return nil
 }
 
-// names are the subcommands that help shows.
-func names(cmd *cobra.Command) []string {
+func visibleSubcommands(cmd *cobra.Command) []string {
 	var out []string
 	for _, c := range cmd.Commands() {
 		if !c.Hidden {

@@ -8,24 +8,24 @@ import (
 	"github.com/formthefog/formation/wg"
 )
 
-// Swarm is what is known of everybody; *crdt.View is one.
+// Swarm is the part of the shared state that a Book reads. *crdt.View implements it.
 type Swarm interface {
 	policy.Claims
 	policy.Fleet
 	Instances() []crdt.Spec
 }
 
-// Book says who is on the mesh, and who has which address. It never changes.
+// Book lists the nodes and replicas on the mesh and their addresses. It is immutable.
 type Book struct {
 	space    wg.Space
 	specs    []crdt.Spec
 	replicas map[string][]policy.Party // by instance
 	nodes    []policy.Party
-	owner    map[netip.Addr]string // identity of who has an IPv4 address
+	owner    map[netip.Addr]string // identity that holds each IPv4 address
 }
 
-// NewBook finds out who has which address: of all that claim one, who may, and was
-// admitted first.
+// NewBook assigns the IPv4 addresses. Among the valid claims on one address, the claim whose node
+// comes first in the admission order wins.
 func NewBook(v Swarm, space wg.Space) *Book {
 	b := &Book{space: space, specs: v.Instances(), nodes: policy.Nodes(v)}
 	b.replicas = make(map[string][]policy.Party, len(b.specs))
@@ -44,22 +44,22 @@ func NewBook(v Swarm, space wg.Space) *Book {
 	}
 	claim(b.nodes)
 	b.owner = make(map[netip.Addr]string, len(claims))
-	for at, i := range space.Resolve(claims) { // any order: an address is in it once
+	for at, i := range space.Resolve(claims) { // any order: each address occurs once
 		b.owner[at] = string(claims[i].Identity)
 	}
 	return b
 }
 
-// Instances are all of them, by ID.
+// Instances returns all instances, sorted by ID.
 func (b *Book) Instances() []crdt.Spec { return b.specs }
 
-// Replicas are those of an instance whose claims count.
+// Replicas returns the replicas of an instance whose claims count.
 func (b *Book) Replicas(spec *crdt.Spec) []policy.Party { return b.replicas[spec.ID] }
 
-// Nodes are those that are on the mesh, by key.
+// Nodes returns the nodes that are on the mesh, sorted by key.
 func (b *Book) Nodes() []policy.Party { return b.nodes }
 
-// Addresses are a party's own; the zero Addr: it has none of that kind.
+// Addresses returns a party's addresses. a4 is the zero Addr if the party holds no IPv4 address.
 func (b *Book) Addresses(p policy.Party) (a4, a6 netip.Addr) {
 	id := p.Identity()
 	if has, ok := b.owner[p.Address4]; ok && has == string(id) {
@@ -68,7 +68,7 @@ func (b *Book) Addresses(p policy.Party) (a4, a6 netip.Addr) {
 	return a4, b.space.Address6(id)
 }
 
-// Taken says whether somebody else than the identity has an address.
+// Taken reports whether a different identity holds the address.
 func (b *Book) Taken(at netip.Addr, identity []byte) bool {
 	has, ok := b.owner[at]
 	return ok && has != string(identity)

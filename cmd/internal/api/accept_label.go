@@ -2,8 +2,8 @@ package api
 
 import "strings"
 
-// AcceptText says to people whose instances a node runs, by the label that tells other
-// nodes. The label's "any" is every owner whom the network admits.
+// AcceptText describes, from a node's accept label, whose instances the node runs. The label value
+// "any" means every owner that the network admits.
 func AcceptText(label string) string {
 	switch keys, listed := strings.CutPrefix(label, "keys:"); {
 	case !listed:
