@@ -1,4 +1,4 @@
-// Package docs holds the documents that programs serve.
+// Package docs embeds the documents that formd serves.
 package docs
 
 import _ "embed"

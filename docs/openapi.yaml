@@ -4,62 +4,63 @@ info:
   version: "1"
   description: >-
     The API of a Formation node, on its unix socket and on libp2p streams of
-    protocol /formd/api/1/NETWORK. Reads show public, signed state as the
-    answering node holds it. Writes carry statements that an owner signed: the
-    API can forge nothing. Who calls is proven by the transport: the unix socket
-    is the node's operator; a libp2p connection speaks for the owner whose
-    session it presented. Errors are application/problem+json with the exit code
-    of the command line in "exit". Bodies are at most 1 MiB, except streams.
+    protocol /formd/api/1/NETWORK. Reads show the answering node's copy of the
+    public, signed state. Writes carry statements that an owner signed, so the
+    API cannot forge anything. The transport identifies the caller: the unix
+    socket belongs to the node's operator, and a libp2p connection acts for the
+    owner whose session it presented. Errors are application/problem+json, with
+    the command line's exit code in "exit". A body has at most 1 MiB, except in
+    streams.
 paths:
   /v1/openapi.yaml:
     get: {summary: This document, responses: {"200": {description: OpenAPI, content: {application/yaml: {}}}}}
   /v1/health:
     get: {summary: Whether the node answers, responses: {"200": {description: ok, content: {application/json: {schema: {$ref: "#/components/schemas/Health"}}}}}}
   /v1/status:
-    get: {summary: The swarm at a glance, responses: {"200": {description: counts, content: {application/json: {schema: {$ref: "#/components/schemas/Status"}}}}}}
+    get: {summary: A summary of the swarm, responses: {"200": {description: counts, content: {application/json: {schema: {$ref: "#/components/schemas/Status"}}}}}}
   /v1/node:
     get: {summary: "The answering node, its network and its addresses", responses: {"200": {description: the node, content: {application/json: {schema: {$ref: "#/components/schemas/Self"}}}}}}
   /v1/node/drain:
     post:
-      summary: Start or end draining of the node (unix socket only)
+      summary: Start or end a drain of the node (unix socket only)
       requestBody: {content: {application/json: {schema: {type: object, required: [draining], properties: {draining: {type: boolean}}}}}}
       responses: {"200": {description: the new value, content: {application/json: {schema: {$ref: "#/components/schemas/DrainRequest"}}}}, "403": {$ref: "#/components/responses/Problem"}}
   /v1/nodes:
-    get: {summary: The machines of the swarm, responses: {"200": {description: a list, content: {application/json: {schema: {type: array, items: {$ref: "#/components/schemas/Node"}}}}}}}
+    get: {summary: The nodes of the swarm, responses: {"200": {description: a list, content: {application/json: {schema: {type: array, items: {$ref: "#/components/schemas/Node"}}}}}}}
   /v1/nodes/names:
-    get: {summary: The names of the machines that have one, responses: {"200": {description: a list, content: {application/json: {schema: {type: array, items: {$ref: "#/components/schemas/NodeName"}}}}}}}
+    get: {summary: The names of the nodes that have one, responses: {"200": {description: a list, content: {application/json: {schema: {type: array, items: {$ref: "#/components/schemas/NodeName"}}}}}}}
   /v1/nodes/{key}/forget:
     post:
-      summary: Take a node out of the network for good (unix socket of a node with the root key only); its key cannot come back
+      summary: Permanently remove a node; its key cannot rejoin (unix socket of a node with the root key only)
       parameters: [{name: key, in: path, required: true, schema: {type: string}, description: the node's peer ID}]
-      requestBody: {content: {application/json: {schema: {type: object, properties: {drop_bases: {type: boolean, description: the names of bases that the node published count no more}}}}}}
+      requestBody: {content: {application/json: {schema: {type: object, properties: {drop_bases: {type: boolean, description: also withdraw the base names that the node published}}}}}}
       responses: {"200": {description: the node, content: {application/json: {schema: {$ref: "#/components/schemas/Forgotten"}}}}, "403": {$ref: "#/components/responses/Problem"}}
   /v1/nodes/{key}/operator:
     post:
-      summary: Say by the root's word whom a node belongs to (unix socket of a node with the root key only)
+      summary: Assign a node to an operator with the root key (unix socket of a node with the root key only)
       parameters: [{name: key, in: path, required: true, schema: {type: string}, description: the node's peer ID}]
       requestBody: {content: {application/json: {schema: {$ref: "#/components/schemas/NodeOperator"}}}}
-      responses: {"200": {description: what holds now, content: {application/json: {schema: {$ref: "#/components/schemas/NodeOperator"}}}}, "403": {$ref: "#/components/responses/Problem"}}
+      responses: {"200": {description: the new assignment, content: {application/json: {schema: {$ref: "#/components/schemas/NodeOperator"}}}}, "403": {$ref: "#/components/responses/Problem"}}
   /v1/members:
-    get: {summary: "Who is in the network: nodes, owners and operators, by whom they were admitted, their quotas and what they use", responses: {"200": {description: a list, content: {application/json: {schema: {type: array, items: {$ref: "#/components/schemas/Member"}}}}}}}
+    get: {summary: "The nodes, owners and operators of the network, with their admissions, quotas and usage", responses: {"200": {description: a list, content: {application/json: {schema: {type: array, items: {$ref: "#/components/schemas/Member"}}}}}}}
   /v1/members/{key}/admit:
     post:
-      summary: Admit an owner by the root's word, also one that was removed, or change its quota (unix socket of a node with the root key only)
+      summary: Admit or readmit an owner, or change its quota (unix socket of a node with the root key only)
       parameters: [{name: key, in: path, required: true, schema: {type: string}, description: the owner's peer ID}]
-      requestBody: {content: {application/json: {schema: {type: object, properties: {role: {enum: [owner, operator]}, quota: {type: object, description: "0 or absent: no bound", properties: {instances: {type: integer, minimum: 0}, replicas: {type: integer, minimum: 0}, cpus: {type: integer, minimum: 0}, memory: {type: integer, minimum: 0}, disk: {type: integer, minimum: 0}}}}}}}}
+      requestBody: {content: {application/json: {schema: {type: object, properties: {role: {enum: [owner, operator]}, quota: {type: object, description: "0 or absent means no limit", properties: {instances: {type: integer, minimum: 0}, replicas: {type: integer, minimum: 0}, cpus: {type: integer, minimum: 0}, memory: {type: integer, minimum: 0}, disk: {type: integer, minimum: 0}}}}}}}}
       responses: {"200": {description: the member, content: {application/json: {schema: {$ref: "#/components/schemas/Member"}}}}, "403": {$ref: "#/components/responses/Problem"}}
   /v1/members/{key}/remove:
     post:
-      summary: Take a member out of the network (unix socket of a node with the root key only); an owner's instances end, and come back when it is admitted again
+      summary: Remove a member (unix socket of a node with the root key only); an owner's instances stop, and return if it is readmitted
       parameters: [{name: key, in: path, required: true, schema: {type: string}, description: the member's peer ID}]
-      responses: {"200": {description: what is left of it, content: {application/json: {schema: {$ref: "#/components/schemas/Member"}}}}, "403": {$ref: "#/components/responses/Problem"}}
+      responses: {"200": {description: the member after its removal, content: {application/json: {schema: {$ref: "#/components/schemas/Member"}}}}, "403": {$ref: "#/components/responses/Problem"}}
   /v1/peers:
     get:
       summary: The node's open connections (not on the web address)
       responses: {"200": {description: a list, content: {application/json: {schema: {type: array, items: {$ref: "#/components/schemas/Peer"}}}}}, "403": {$ref: "#/components/responses/Problem"}}
   /v1/mesh:
     get:
-      summary: The node's part in formnet (not on the web address)
+      summary: The node's mesh status (not on the web address)
       responses: {"200": {description: interface, peers and paths, content: {application/json: {schema: {$ref: "#/components/schemas/Mesh"}}}}, "403": {$ref: "#/components/responses/Problem"}}
   /v1/doctor:
     get:
@@ -67,7 +68,7 @@ paths:
       responses: {"200": {description: a list, content: {application/json: {schema: {type: array, items: {$ref: "#/components/schemas/Check"}}}}}, "403": {$ref: "#/components/responses/Problem"}}
   /v1/instances:
     get:
-      summary: Instances, by ID
+      summary: Instances, sorted by ID
       parameters: [{name: owner, in: query, schema: {type: string}, description: an owner's key}]
       responses:
         "200":
@@ -87,29 +88,29 @@ paths:
       responses: {"200": {description: eligible and excluded nodes and the ranking of each slot, content: {application/json: {schema: {$ref: "#/components/schemas/Explain"}}}}, "404": {$ref: "#/components/responses/Problem"}}
   /v1/instances/{id}/claims:
     get:
-      summary: "The raw claims on an instance and the admissions of their nodes, base64: they prove who runs it"
+      summary: "The raw claims on an instance and the admissions of their nodes, in base64; they prove which nodes run it"
       parameters: [{$ref: "#/components/parameters/id"}]
       responses: {"200": {description: the statements, content: {application/json: {schema: {$ref: "#/components/schemas/Statements"}}}}, "404": {$ref: "#/components/responses/Problem"}}
   /v1/instances/{id}/secrets:
     get:
-      summary: Names and recipients of an instance's secrets; no answer holds a value (its owner's session)
+      summary: Names and recipients of an instance's secrets, without their values (owner's session only)
       parameters: [{$ref: "#/components/parameters/id"}]
       responses: {"200": {description: secrets, content: {application/json: {schema: {type: array, items: {$ref: "#/components/schemas/Secret"}}}}}, "403": {$ref: "#/components/responses/Problem"}, "404": {$ref: "#/components/responses/Problem"}}
   /v1/instances/{id}/disks:
     get:
-      summary: Disks of an instance's replicas on this node, those that were set aside too (owner's session only)
+      summary: Disks of an instance's replicas on this node, including those that were set aside (owner's session only)
       parameters: [{$ref: "#/components/parameters/id"}]
       responses: {"200": {description: disks, content: {application/json: {schema: {type: array, items: {$ref: "#/components/schemas/Disk"}}}}}, "403": {$ref: "#/components/responses/Problem"}, "404": {$ref: "#/components/responses/Problem"}}
   /v1/instances/{id}/checkpoints:
     post:
-      summary: Take, return to or drop a checkpoint of the volumes of a replica on this node (owner's session only); disks lists them
+      summary: Create, restore or delete a checkpoint of a replica on this node (owner's session only); the disks endpoint lists the checkpoints
       parameters: [{$ref: "#/components/parameters/id"}]
       requestBody:
-        content: {application/json: {schema: {type: object, required: [slot, verb, name], properties: {slot: {type: integer, minimum: 0}, verb: {enum: [take, return, drop, inherit], description: "return and inherit: at the replica's next start"}, name: {type: string, description: "1 to 40 of a-z, 0-9, - and .; for inherit the ID of LeftVolumes"}, why: {type: string, maxLength: 200}}}}}
-      responses: {"200": {description: it is done, content: {application/json: {schema: {$ref: "#/components/schemas/CheckpointRequest"}}}}, "403": {$ref: "#/components/responses/Problem"}, "404": {$ref: "#/components/responses/Problem"}}
+        content: {application/json: {schema: {type: object, required: [slot, verb, name], properties: {slot: {type: integer, minimum: 0}, verb: {enum: [take, return, drop, inherit], description: "return and inherit take effect at the replica's next start"}, name: {type: string, description: "1 to 40 characters of a-z, 0-9, - and .; for inherit, the id of a LeftVolumes"}, why: {type: string, maxLength: 200}}}}}
+      responses: {"200": {description: the completed request, content: {application/json: {schema: {$ref: "#/components/schemas/CheckpointRequest"}}}}, "403": {$ref: "#/components/responses/Problem"}, "404": {$ref: "#/components/responses/Problem"}}
   /v1/volumes:
     get:
-      summary: Volumes on this node of the caller's deleted instances (owner's session only)
+      summary: Volumes that the caller's deleted instances left on this node (owner's session only)
       responses: {"200": {description: volumes, content: {application/json: {schema: {type: array, items: {$ref: "#/components/schemas/LeftVolumes"}}}}}, "403": {$ref: "#/components/responses/Problem"}}
   /v1/instances/{id}/logs:
     get:
@@ -122,7 +123,7 @@ paths:
       responses:
         "200": {description: "events {slot, text}", content: {text/event-stream: {schema: {$ref: "#/components/schemas/LogLine"}}}}
         "403": {$ref: "#/components/responses/Problem"}
-        "421": {description: "the replica runs elsewhere; nodes names its hosts", content: {application/problem+json: {schema: {$ref: "#/components/schemas/Problem"}}}}
+        "421": {description: "the replica runs elsewhere; the nodes field lists the nodes to ask", content: {application/problem+json: {schema: {$ref: "#/components/schemas/Problem"}}}}
   /v1/events:
     get:
       summary: Changes of the caller's instances, as server-sent events (owner's session only)
@@ -130,13 +131,13 @@ paths:
       responses: {"200": {description: events, content: {text/event-stream: {schema: {$ref: "#/components/schemas/Event"}}}}, "403": {$ref: "#/components/responses/Problem"}}
   /v1/history:
     get:
-      summary: What has happened on this node, the oldest first, as server-sent events (the unix socket sees all; an owner's session what is about its instances and about nodes)
+      summary: The node's history, oldest first, as server-sent events (the unix socket sees all events; an owner's session sees those about its instances and about nodes)
       parameters:
-        - {name: instance, in: query, description: "only of this one, by ID", schema: {type: string}}
-        - {name: node, in: query, description: "only what is about this node, and about no instance", schema: {type: string}}
-        - {name: since, in: query, description: only what happened from then on, schema: {type: string, format: date-time}}
-        - {name: last, in: query, description: only the last so many, schema: {type: integer}}
-        - {name: follow, in: query, description: go on with what comes, schema: {type: boolean}}
+        - {name: instance, in: query, description: "only events of the instance with this ID", schema: {type: string}}
+        - {name: node, in: query, description: "only events about this node that concern no instance", schema: {type: string}}
+        - {name: since, in: query, description: only events at or after this time, schema: {type: string, format: date-time}}
+        - {name: last, in: query, description: only this many of the latest events, schema: {type: integer}}
+        - {name: follow, in: query, description: keep sending new events, schema: {type: boolean}}
       responses: {"200": {description: events, content: {text/event-stream: {schema: {$ref: "#/components/schemas/PastEvent"}}}}, "400": {$ref: "#/components/responses/Problem"}, "403": {$ref: "#/components/responses/Problem"}}
   /v1/owners/{key}/statements:
     get:
@@ -145,7 +146,7 @@ paths:
       responses: {"200": {description: the statements, content: {application/json: {schema: {$ref: "#/components/schemas/Statements"}}}}}
   /v1/owners/{key}/mesh:
     get:
-      summary: "The raw statements that prove who an owner's peers on the mesh are, base64: its admission, devices and specs, and the claims on its instances with the admissions of their nodes"
+      summary: "The raw statements that identify an owner's peers on the mesh, in base64: its admission, devices and specs, and the claims on its instances with the admissions of their nodes"
       parameters: [{name: key, in: path, required: true, schema: {type: string}}]
       responses: {"200": {description: the statements, content: {application/json: {schema: {$ref: "#/components/schemas/Statements"}}}}}
   /v1/statements:
@@ -163,12 +164,12 @@ paths:
       responses: {"200": {description: the pack, content: {application/json: {schema: {$ref: "#/components/schemas/Pack"}}}}, "404": {$ref: "#/components/responses/Problem"}}
   /v1/packs/{cid}/holders:
     get:
-      summary: Which nodes hold a pack, and how many should (400 for what is no CID)
+      summary: Which nodes store a pack, and how many should (400 for an invalid CID)
       parameters: [{$ref: "#/components/parameters/cid"}]
       responses: {"200": {description: holders, content: {application/json: {schema: {$ref: "#/components/schemas/Holders"}}}}}
   /v1/packs/{cid}/fetch:
     post:
-      summary: Have the node fetch a pack; progress as server-sent events (unix socket, or an owner's session)
+      summary: Make the node fetch a pack; progress as server-sent events (unix socket, or an owner's session)
       parameters: [{$ref: "#/components/parameters/cid"}]
       requestBody:
         content: {application/json: {schema: {type: object, properties: {from: {type: array, items: {type: string}}, pin: {type: boolean}}}}}
@@ -181,17 +182,17 @@ paths:
         content: {application/json: {schema: {type: object, required: [name, cid], properties: {name: {type: string}, cid: {type: string}, path: {type: string}}}}}
       responses: {"200": {description: the base, content: {application/json: {schema: {$ref: "#/components/schemas/Base"}}}}, "403": {$ref: "#/components/responses/Problem"}}
   /v1/invites:
-    get: {summary: "The invites that members came by, those that were revoked and those that this node made (not on the web address)", responses: {"200": {description: a list, content: {application/json: {schema: {type: array, items: {$ref: "#/components/schemas/InviteInfo"}}}}}, "403": {$ref: "#/components/responses/Problem"}}}
+    get: {summary: "The invites that members joined with, that were revoked, or that this node created (not on the web address)", responses: {"200": {description: a list, content: {application/json: {schema: {type: array, items: {$ref: "#/components/schemas/InviteInfo"}}}}}, "403": {$ref: "#/components/responses/Problem"}}}
     post:
-      summary: Make a ticket (unix socket only); a node without the root key refuses to narrow the invite it joined by
+      summary: Create a ticket (unix socket only); a node without the root key can only pass on the invite that it joined with
       requestBody:
-        content: {application/json: {schema: {type: object, properties: {roles: {type: array, items: {enum: [node, operator, owner]}}, ttl_seconds: {type: integer, minimum: 0, description: "0: a day, or what is left of the invite"}, quota: {type: object, description: bounds each owner it admits, properties: {instances: {type: integer, minimum: 0}, replicas: {type: integer, minimum: 0}, cpus: {type: integer, minimum: 0}, memory: {type: integer, minimum: 0}, disk: {type: integer, minimum: 0}}}, operators: {type: array, maxItems: 8, description: whom a node that joins by it names as its own, items: {type: string}}}}}}
+        content: {application/json: {schema: {type: object, properties: {roles: {type: array, items: {enum: [node, operator, owner]}}, ttl_seconds: {type: integer, minimum: 0, description: "0 means a day, or the invite's remaining time"}, quota: {type: object, description: limits each owner that the ticket admits, properties: {instances: {type: integer, minimum: 0}, replicas: {type: integer, minimum: 0}, cpus: {type: integer, minimum: 0}, memory: {type: integer, minimum: 0}, disk: {type: integer, minimum: 0}}}, operators: {type: array, maxItems: 8, description: the operators of each node that joins with the ticket, items: {type: string}}}}}}
       responses: {"200": {description: the ticket, content: {application/json: {schema: {$ref: "#/components/schemas/Invite"}}}}, "403": {$ref: "#/components/responses/Problem"}}
   /v1/invites/{key}/revoke:
     post:
-      summary: Have nobody join by an invite any more (unix socket of a node with the root key only)
+      summary: Stop further joins with an invite (unix socket of a node with the root key only)
       parameters: [{name: key, in: path, required: true, schema: {type: string}, description: the invite's key}]
-      requestBody: {content: {application/json: {schema: {type: object, properties: {members: {type: boolean, description: whom it admitted go too}}}}}}
+      requestBody: {content: {application/json: {schema: {type: object, properties: {members: {type: boolean, description: also remove the members that it admitted}}}}}}
       responses: {"200": {description: the invite, content: {application/json: {schema: {$ref: "#/components/schemas/InviteInfo"}}}}, "403": {$ref: "#/components/responses/Problem"}}
 components:
   parameters:
@@ -226,16 +227,16 @@ components:
         reason: {type: string}
         desired: {$ref: "#/components/schemas/Desired"}
         replicas: {type: array, items: {$ref: "#/components/schemas/Replica"}}
-        public: {type: array, description: URLs by which everybody reaches it, items: {$ref: "#/components/schemas/PublicURL"}}
+        public: {type: array, description: its public URLs, items: {$ref: "#/components/schemas/PublicURL"}}
         spec: {$ref: "#/components/schemas/Spec"}
         omitted: {type: array, items: {$ref: "#/components/schemas/Omitted"}}
     PublicURL:
       type: object
       required: [url, nodes, addresses]
       properties:
-        url: {type: string, description: "of https, http, tcp or udp"}
-        nodes: {type: array, items: {type: string}, description: "that serve it, as they say themselves"}
-        addresses: {type: array, items: {type: string}, description: "of these nodes, where they are known: what the name must lead to"}
+        url: {type: string, description: "an https, http, tcp or udp URL"}
+        nodes: {type: array, items: {type: string}, description: "the nodes that serve it, according to their own records"}
+        addresses: {type: array, items: {type: string}, description: "the known addresses of those nodes; the name must resolve to them"}
     Omitted:
       type: object
       properties:
@@ -254,7 +255,7 @@ components:
         ready: {type: boolean}
         reason: {type: string}
         pack: {type: string}
-        generation: {type: integer, description: "of the instance that phase, ready and reason are about: how an older release does says nothing of the newest"}
+        generation: {type: integer, description: "the spec generation that phase, ready and reason refer to; an older release's state does not apply to the newest"}
         address: {type: [string, "null"]}
         address6: {type: [string, "null"]}
         mesh_key: {type: [string, "null"]}
@@ -280,7 +281,7 @@ components:
         partition: {type: string}
         voters: {type: array, items: {type: string}}
         delegates: {type: array, items: {type: string}}
-        frozen: {type: boolean, description: "two contents were signed for one change: all of this is as its epoch began, until the owner changes it"}
+        frozen: {type: boolean, description: "two different statements were signed for one change; the spec stays as it was at the start of its epoch until the owner changes it"}
         gpu: {type: string}
     Desired:
       type: object
@@ -322,8 +323,8 @@ components:
         short: {type: string}
         root: {type: string}
         open: {type: boolean}
-        prefix4: {type: string, description: where the mesh has its IPv4 addresses}
-        zone: {type: string, description: that the mesh's names end in}
+        prefix4: {type: string, description: the IPv4 prefix of the mesh}
+        zone: {type: string, description: the DNS suffix of the mesh's names}
     Self:
       type: object
       properties:
@@ -346,13 +347,13 @@ components:
       type: object
       properties:
         key: {type: string}
-        name: {type: string, description: "a DNS label that the node gives itself, not unique; empty: none"}
+        name: {type: string, description: "a DNS label that the node chose; not unique, may be empty"}
         addrs: {type: array, items: {type: string}}
         cpus: {type: integer}
         memory_bytes: {type: integer}
         disk_bytes: {type: integer}
-        free_memory_bytes: {type: [integer, "null"], description: "that its replicas leave"}
-        free_disk_bytes: {type: [integer, "null"], description: "likewise"}
+        free_memory_bytes: {type: [integer, "null"], description: "offered memory that its replicas leave free"}
+        free_disk_bytes: {type: [integer, "null"], description: "offered disk space that its replicas leave free"}
         labels: {type: object, additionalProperties: {type: string}}
         region: {type: string}
         version: {type: string}
@@ -363,14 +364,14 @@ components:
         self: {type: boolean}
         instances: {type: integer}
         holds: {type: array, items: {type: string}}
-        operator: {type: string, description: whom it belongs to by the root's word}
+        operator: {type: string, description: the operator that the root key assigned it to}
         operators: {type: array, items: {type: string}}
         operated: {type: string, format: byte}
         equivocations: {type: array, items: {$ref: "#/components/schemas/Equivocation"}}
-        twin: {type: string, description: where another machine runs with the node's key}
+        twin: {type: string, description: the address of a second host with the node's key}
     Equivocation:
       type: object
-      description: Two contents that the node has signed under one number.
+      description: A version for which the node signed two different statements.
       properties:
         kind: {enum: [node, claim]}
         epoch: {type: integer}
@@ -461,18 +462,18 @@ components:
       type: object
       properties:
         key: {type: string}
-        roles: {type: array, items: {enum: [node, operator, owner, root]}, description: empty when it was removed}
+        roles: {type: array, items: {enum: [node, operator, owner, root]}, description: empty if the member was removed}
         admissions: {type: array, items: {$ref: "#/components/schemas/MemberAdmission"}}
-        removed: {type: boolean, description: "wholly, or in some role"}
-        returns: {type: boolean, description: "the root can admit the removed owner again, with its instances"}
+        removed: {type: boolean, description: "in some or all roles"}
+        returns: {type: boolean, description: "the root key can readmit this removed owner, with its instances"}
         quota: {$ref: "#/components/schemas/Quota"}
         uses: {$ref: "#/components/schemas/Quota"}
     MemberAdmission:
       type: object
       properties:
         role: {type: string}
-        invite: {type: [string, "null"], description: "the key in the ticket it joined by; null: the root admitted it"}
-        expires: {type: [string, "null"], format: date-time, description: when that ticket ends; the member stays}
+        invite: {type: [string, "null"], description: "the key of its invite; null if the root key admitted it"}
+        expires: {type: [string, "null"], format: date-time, description: when that invite expires; the member stays}
     Quota:
       type: object
       properties:
@@ -508,22 +509,22 @@ components:
       type: object
       properties:
         slot: {type: integer}
-        name: {type: string, description: "the same for all replicas; a disk comes back when its owner names it again"}
-        state: {enum: [in use, aside, volumes, unused volumes, checkpoint], description: "volumes: the disk that has the volumes of a replica; unused: of one that left the node"}
+        name: {type: string, description: "the same for all replicas; a disk is restored when its owner asks for this name again"}
+        state: {enum: [in use, aside, volumes, unused volumes, checkpoint], description: "volumes is the disk with a replica's volumes; unused volumes belong to a replica that left the node"}
         size_bytes: {type: integer}
-        used_bytes: {type: integer, description: "what files take of it; 0: not known"}
+        used_bytes: {type: integer, description: "bytes that files occupy; 0 if unknown"}
         has_data: {type: boolean}
         since: {type: [string, "null"], format: date-time, description: when it was set aside}
         until: {type: [string, "null"], format: date-time, description: when the node deletes it at the latest}
         reason: {type: string}
-        pack: {type: string, description: "CID of the pack that it ran with last; empty: not known"}
+        pack: {type: string, description: "CID of the pack that last ran with it; empty if unknown"}
     LeftVolumes:
       type: object
       properties:
-        id: {type: string, description: "what inherit names"}
+        id: {type: string, description: "the name to pass with the verb inherit"}
         name: {type: string, description: of the instance}
         slot: {type: integer}
-        pack: {type: string, description: "CID of the pack that ran last; empty: not known"}
+        pack: {type: string, description: "CID of the pack that ran last; empty if unknown"}
         size_bytes: {type: integer}
         used_bytes: {type: integer}
         since: {type: [string, "null"], format: date-time, description: when the replica left the node}
@@ -538,7 +539,7 @@ components:
     NodeOperator:
       type: object
       properties:
-        operator: {type: string, description: an owner's key; an empty one is nobody}
+        operator: {type: string, description: an owner's key; empty removes the assignment}
     Forgotten:
       type: object
       properties:
@@ -609,17 +610,17 @@ components:
         detail: {type: string}
     PastEvent:
       type: object
-      description: One thing that has happened. Kinds may be added.
+      description: One entry of a node's history. Later versions may add kinds.
       properties:
         time: {type: string, format: date-time}
-        kind: {type: string, description: "started, took-over, moved, took-back, gave-back, handed-over, trimmed, released, stopped, resumed, restarted: of a replica; vm-started, vm-ended, vm-not-started, vm-on-bridge, vm-not-on-bridge, lease-lost: of its machine; node-dead, node-alive, node-joined, node-left, synchronised, not-synchronised, disk-full, disk-free, gave-way, key-used-twice, clocks-differ, clocks-agree, draining, not-draining, formd-started, formd-stopped, configuration-changed, version-changed: of a node; instance-created, instance-changed, instance-deleted, secret-set, secret-removed: by the owner of an instance; owner-joined, owner-left, quota-changed, over-quota, within-quota, device-added, device-removed, ticket-revoked: of members"}
+        kind: {type: string, description: "Of a replica: started, took-over, moved, took-back, gave-back, handed-over, trimmed, released, stopped, resumed, restarted. Of its VM: vm-started, vm-ended, vm-not-started, vm-on-bridge, vm-not-on-bridge, lease-lost. Of a node: node-dead, node-alive, node-joined, node-left, synchronised, not-synchronised, disk-full, disk-free, gave-way, key-used-twice, clocks-differ, clocks-agree, draining, not-draining, formd-started, formd-stopped, configuration-changed, version-changed. Of an instance: instance-created, instance-changed, instance-deleted, secret-set, secret-removed. Of members: owner-joined, owner-left, quota-changed, over-quota, within-quota, device-added, device-removed, ticket-revoked."}
         node: {type: string, description: the node that it is about}
-        instance: {type: string, description: the ID; empty when it is about a node}
+        instance: {type: string, description: the ID; empty if the event is about a node}
         name: {type: string, description: of the instance}
         owner: {type: string, description: of the instance}
-        slot: {type: integer, description: "which replica; -1: the whole instance"}
+        slot: {type: integer, description: "the replica, or -1 for the whole instance"}
         text: {type: string, description: "what happened, in one line for people"}
-        operator: {type: boolean, description: only whoever operates the node sees it}
+        operator: {type: boolean, description: only the node's operator sees the event}
     FetchProgress:
       type: object
       properties:
