@@ -15,30 +15,30 @@ import (
 	"github.com/formthefog/formation/store/whole"
 )
 
-// acceptance is whose instances may run here: the --accept policy, and who this
-// node's operator is. An owner whose statements came through the unix socket is
-// the operator: opening it proves the uid.
+// acceptance decides whose instances may run here, from the --accept policy and the node's
+// operators. An owner who submits through the unix socket is an operator: the socket proves the
+// uid.
 type acceptance struct {
-	policy config.Accept
-	path   string // of the operators that were learnt
-	kick   func()
+	policy   config.Accept
+	path     string // file of the operators that addOperator added
+	onChange func()
 
 	mu        sync.Mutex
 	operators []stmt.Key
 }
 
-// maxOperators bounds what is learnt, and what fits the node's register.
+// maxOperators limits the stored operators to the number that fits in the node record.
 const maxOperators = plan.MaxAcceptKeys
 
 func newAcceptance(c config.Config, joined bool, path string) (*acceptance, error) {
 	policy, err := config.ParseAccept(c.Accept)
 	if err != nil {
-		return nil, usage(err)
+		return nil, usageProblem(err)
 	}
 	if policy.IsZero() {
 		policy.Operator, policy.Members = true, joined
 	}
-	a := &acceptance{policy: policy, path: path, kick: func() {}}
+	a := &acceptance{policy: policy, path: path, onChange: func() {}}
 	b, err := os.ReadFile(path)
 	if err != nil && !errors.Is(err, fs.ErrNotExist) {
 		return nil, fmt.Errorf("operators: %w", err)
@@ -51,7 +51,7 @@ func newAcceptance(c config.Config, joined bool, path string) (*acceptance, erro
 	for _, word := range c.Operator {
 		k, err := stmt.ParseKey(word)
 		if err != nil {
-			return nil, usage(err)
+			return nil, usageProblem(err)
 		}
 		if !slices.Contains(a.operators, k) {
 			a.operators = append(a.operators, k)
@@ -60,15 +60,15 @@ func newAcceptance(c config.Config, joined bool, path string) (*acceptance, erro
 	return a, nil
 }
 
-// learn adds an operator and keeps it.
-func (a *acceptance) learn(k stmt.Key) error {
+// addOperator adds an operator and saves the list.
+func (a *acceptance) addOperator(k stmt.Key) error {
 	a.mu.Lock()
 	defer a.mu.Unlock()
 	if slices.Contains(a.operators, k) {
 		return nil
 	}
 	if len(a.operators) >= maxOperators {
-		return fmt.Errorf("operators: there are %d already, the most that are kept in %s", maxOperators, a.path)
+		return fmt.Errorf("operators: the limit of %d operators is reached; they are listed in %s", maxOperators, a.path)
 	}
 	next := append(slices.Clone(a.operators), k)
 	b, err := json.Marshal(next)
@@ -79,13 +79,12 @@ func (a *acceptance) learn(k stmt.Key) error {
 		return err
 	}
 	a.operators = next
-	a.kick()
+	a.onChange()
 	return nil
 }
 
-// accepts says whether owner's instances may run here. That the network admits
-// the owner at all is judged elsewhere.
-func (a *acceptance) accepts(owner stmt.Key) bool {
+// acceptsInstancesOf applies the policy alone. It does not check that the network admits the owner.
+func (a *acceptance) acceptsInstancesOf(owner stmt.Key) bool {
 	if a.policy.Any || a.policy.Members || slices.Contains(a.policy.Owners, owner) {
 		return true
 	}
@@ -94,21 +93,19 @@ func (a *acceptance) accepts(owner stmt.Key) bool {
 	return a.policy.Operator && slices.Contains(a.operators, owner)
 }
 
-// takes says whether packs of owner may be kept here: those of whose instances may run
-// here, and those of the node's operators, who ship to other nodes by this one.
-func (a *acceptance) takes(owner stmt.Key) bool {
-	return a.accepts(owner) || slices.Contains(a.operatorsNow(), owner)
+// acceptsPacksOf also accepts the node's operators, who ship to other nodes through this one.
+func (a *acceptance) acceptsPacksOf(owner stmt.Key) bool {
+	return a.acceptsInstancesOf(owner) || slices.Contains(a.currentOperators(), owner)
 }
 
-// operatorsNow are those that are known now.
-func (a *acceptance) operatorsNow() []stmt.Key {
+func (a *acceptance) currentOperators() []stmt.Key {
 	a.mu.Lock()
 	defer a.mu.Unlock()
 	return slices.Clone(a.operators)
 }
 
-// label tells the other nodes.
-func (a *acceptance) label() string {
+// policyLabel returns the value of the label that publishes the policy to other nodes.
+func (a *acceptance) policyLabel() string {
 	a.mu.Lock()
 	defer a.mu.Unlock()
 	owners := slices.Clone(a.policy.Owners)

@@ -17,27 +17,25 @@ import (
 	"github.com/formthefog/formation/p2p"
 )
 
-// memberState is what admission asks of the state; *crdt.Replica has these
-// methods.
+// memberState is the part of *crdt.Replica that admission uses.
 type memberState interface {
 	View() *crdt.View
 	Admit(ctx context.Context, raw []byte, vouched stmt.Key) (stmt.Key, stmt.Role, error)
 	Revocation(key stmt.Key, member []byte) []byte
 }
 
-// admission decides which connections this node takes part in: those of member
-// nodes, and those of clients that present a session of an owner whom the
-// network admits. It remembers which owner a client speaks for.
+// admission accepts connections from member nodes, and from clients that present a session of an
+// admitted owner. It remembers which owner each client acts for.
 type admission struct {
 	network stmt.NetworkID
 	self    stmt.Key
 	hello   []byte
 	now     func() time.Time
-	vouched map[stmt.Key]bool // whose membership may rest on an invite that is over
-	gaveWay <-chan struct{}   // closed: another machine goes on with this node's key, and nobody is admitted here
-	out     <-chan struct{}   // closed: this node was taken out of the network, and admits nobody who is new
+	vouched map[stmt.Key]bool // peers whose membership may rest on an expired invite
+	gaveWay <-chan struct{}   // closed when this node yields to its twin; it then admits nobody
+	removed <-chan struct{}   // closed when this node is removed; it then admits only member nodes
 
-	answeredTwin atomic.Bool // after gaveWay: the last answer needs no connection any more
+	answeredTwin atomic.Bool // after gaveWay: the last reply to the twin no longer needs a connection
 
 	state    memberState
 	mu       sync.Mutex
@@ -46,7 +44,7 @@ type admission struct {
 }
 
 type session struct {
-	by      stmt.Key // the owner's own key, or a device's
+	signer  stmt.Key // the owner's own key, or a device's
 	owner   stmt.Key
 	expires time.Time
 }
@@ -57,18 +55,18 @@ func newAdmission(id *identity, state memberState, now func() time.Time) (*admis
 		return nil, fmt.Errorf("admission: %w", err)
 	}
 	return &admission{
-		network: id.network(), self: id.self(), hello: hello, state: state, now: now, sessions: map[peer.ID]session{}, refused: map[string]uint64{},
-		vouched: id.vouched(),
+		network: id.networkID(), self: id.nodeKey(), hello: hello, state: state, now: now, sessions: map[peer.ID]session{}, refused: map[string]uint64{},
+		vouched: id.vouchedPeers(),
 	}, nil
 }
 
-// Hello presents this node's own membership.
+// Hello presents this node's membership.
 func (a *admission) Hello(peer.ID) ([]byte, error) { return a.hello, nil }
 
-// Admit judges a peer: whoever presents a session is a client, also if its key
-// is a node's. The text of its error is told to the peer.
+// Admit checks a peer. A peer that presents a session is a client, even if it has a node's key. The
+// peer receives the text of the error.
 func (a *admission) Admit(ctx context.Context, from peer.ID, hello []byte) (client bool, err error) {
-	if client, err = a.judge(ctx, from, hello); err != nil {
+	if client, err = a.checkPeer(ctx, from, hello); err != nil {
 		a.mu.Lock()
 		defer a.mu.Unlock()
 		a.refused[admissionReason(err)]++
@@ -76,14 +74,14 @@ func (a *admission) Admit(ctx context.Context, from peer.ID, hello []byte) (clie
 	return client, err
 }
 
-// refusals counts the connections that were not admitted, by a few reasons.
-func (a *admission) refusals() map[string]uint64 {
+// refusalCounts returns the number of refused connections by reason.
+func (a *admission) refusalCounts() map[string]uint64 {
 	a.mu.Lock()
 	defer a.mu.Unlock()
 	return maps.Clone(a.refused)
 }
 
-// admissionReason is one word.
+// admissionReason returns the metric label for a refused connection.
 func admissionReason(err error) string {
 	for _, c := range []struct {
 		err  error
@@ -99,23 +97,23 @@ func admissionReason(err error) string {
 	return "stranger"
 }
 
-// noMember is in what a node is told that this network does not admit; form doctor over
-// there knows it again, also from earlier versions.
-const noMember = "is not a member of this network"
+// notMemberPhrase is part of every refusal of a non-member node. The doctor of the refused node
+// matches on it, in other versions too, so it must not change.
+const notMemberPhrase = "is not a member of this network"
 
-// errTakenOut is what others are told whom a node that was taken out does not admit.
-var errTakenOut = errors.New("this node was taken out of the network; ask another one")
+// errNodeRemoved is the refusal that a removed node sends.
+var errNodeRemoved = errors.New("this node was removed from the network; ask another node")
 
-// prove lets the refused peer check err, if a revocation is behind it. member is by what
-// the peer asks to be admitted.
-func (a *admission) prove(err error, key stmt.Key, member []byte) error {
+// attachRevocation adds the revocation behind err, if there is one, so that the refused peer can
+// verify it. member is the statement that the peer presented.
+func (a *admission) attachRevocation(err error, key stmt.Key, member []byte) error {
 	if raw := a.state.Revocation(key, member); raw != nil {
 		return &p2p.ProvenError{Err: err, Proof: raw}
 	}
 	return err
 }
 
-func (a *admission) judge(ctx context.Context, from peer.ID, hello []byte) (client bool, err error) {
+func (a *admission) checkPeer(ctx context.Context, from peer.ID, hello []byte) (client bool, err error) {
 	if done(a.gaveWay) {
 		return false, errKeyUsedTwice
 	}
@@ -129,28 +127,28 @@ func (a *admission) judge(ctx context.Context, from peer.ID, hello []byte) (clie
 		return false, err
 	}
 	if v := state.View(); len(h.Session) == 0 && v.Revoked(key) && !v.IsMember(key, stmt.RoleNode) {
-		return false, a.prove(fmt.Errorf("%s %s any more: it was taken out; to join again it needs an empty --data and a new ticket", key, noMember), key, nil)
+		return false, a.attachRevocation(fmt.Errorf("%s %s any more: it was removed; to join again it needs an empty --data and a new ticket", key, notMemberPhrase), key, nil)
 	}
-	if done(a.out) && (len(h.Session) > 0 || !state.View().IsMember(key, stmt.RoleNode)) {
-		return false, errTakenOut // members may come, and hear of it
+	if done(a.removed) && (len(h.Session) > 0 || !state.View().IsMember(key, stmt.RoleNode)) {
+		return false, errNodeRemoved // members may still connect and learn of the removal
 	}
 	if len(h.Member) > 0 {
 		var vouched stmt.Key
 		if a.vouched[key] {
 			vouched = key
 		}
-		// A stale or unneeded statement is no reason to refuse a member. The session
-		// of an owner who was taken out is judged below, with the reason.
+		// A stale or unneeded statement is no reason to refuse a member. admitSession refuses the
+		// session of a removed owner, with a better reason.
 		_, _, err := state.Admit(ctx, h.Member, vouched)
 		if err != nil && !errors.Is(err, crdt.ErrStale) && !(len(h.Session) > 0 && errors.Is(err, crdt.ErrNotMember)) {
-			return false, a.prove(fmt.Errorf("membership: %w", err), key, h.Member)
+			return false, a.attachRevocation(fmt.Errorf("membership: %w", err), key, h.Member)
 		}
 	}
 	if len(h.Session) > 0 {
 		return true, a.admitSession(state.View(), from, key, h.Session)
 	}
 	if !state.View().IsMember(key, stmt.RoleNode) {
-		return false, a.prove(fmt.Errorf("%s %s; join it by a ticket", key, noMember), key, h.Member)
+		return false, a.attachRevocation(fmt.Errorf("%s %s; it needs a ticket to join", key, notMemberPhrase), key, h.Member)
 	}
 	return false, nil
 }
@@ -160,14 +158,16 @@ func (a *admission) admitSession(v *crdt.View, from peer.ID, key stmt.Key, raw [
 	if err != nil {
 		return fmt.Errorf("session: %w", err)
 	}
+	// form, in other versions too, matches on "form member add", "a ticket admits it" and
+	// "form key device add" in these refusals.
 	if v.Revoked(owner) && !v.OwnerAllowed(owner) {
-		return fmt.Errorf("owner %s was taken out of this network; the network's root lets it in again: form member add", owner)
+		return fmt.Errorf("owner %s was removed from this network; to readmit it, run on the node with the root key: form member add", owner)
 	}
 	if !v.OwnerAllowed(owner) {
 		return fmt.Errorf("owner %s is not a member of this network; a ticket admits it", owner)
 	}
 	if !v.SpeaksFor(by, owner) {
-		return fmt.Errorf("%s is no device of owner %s, or was removed; the owner lists it: form key device add", by, owner)
+		return fmt.Errorf("%s is not a device of owner %s, or was removed; the owner can add it: form key device add", by, owner)
 	}
 	a.mu.Lock()
 	defer a.mu.Unlock()
@@ -182,21 +182,21 @@ func (a *admission) Gone(p peer.ID) {
 	delete(a.sessions, p)
 }
 
-// owner is whom a connected peer speaks for; zero for nobody, also when the
-// session has ended, the owner is no member any more, or the device was removed.
-func (a *admission) owner(p peer.ID) stmt.Key {
+// sessionOwner returns the owner that a connected peer acts for. It returns zero if there is no
+// session, the session has expired, or the owner or the device was removed.
+func (a *admission) sessionOwner(p peer.ID) stmt.Key {
 	a.mu.Lock()
 	defer a.mu.Unlock()
 	s, ok := a.sessions[p]
-	if !ok || a.now().After(s.expires) || !a.state.View().SpeaksFor(s.by, s.owner) {
+	if !ok || a.now().After(s.expires) || !a.state.View().SpeaksFor(s.signer, s.owner) {
 		return stmt.Key{}
 	}
 	return s.owner
 }
 
-// stays says whether a connected peer may remain: as a node while it is a
-// member, as a client while it may speak for its owner.
-func (a *admission) stays(v *crdt.View, p peer.ID) bool {
+// mayStay reports whether a connected peer is still a member node, or a client that may still act
+// for its owner.
+func (a *admission) mayStay(v *crdt.View, p peer.ID) bool {
 	if done(a.gaveWay) {
 		return false
 	}
@@ -204,27 +204,26 @@ func (a *admission) stays(v *crdt.View, p peer.ID) bool {
 	s, client := a.sessions[p]
 	a.mu.Unlock()
 	if client {
-		return v.SpeaksFor(s.by, s.owner)
+		return v.SpeaksFor(s.signer, s.owner)
 	}
 	key, err := stmt.KeyOfPeerID(string(p))
 	return err == nil && v.IsMember(key, stmt.RoleNode)
 }
 
-// connections are those of this node; *p2p.Node has these methods.
+// connections is the part of *p2p.Node that lists and drops peers.
 type connections interface {
 	PeerInfo() []p2p.PeerInfo
 	Drop(p peer.ID, reason string) error
 }
 
-// lookAgain is how soon a peer is found that was admitted by a view which a
-// revocation replaced before the peer counted as connected.
-const lookAgain = 30 * time.Second
+// recheckInterval bounds how long a revoked peer can stay connected if its admission raced with the
+// revocation.
+const recheckInterval = 30 * time.Second
 
-// enforce cuts the connections of peers that are no members any more, until ctx
-// ends. views are those of the state. A connection that does not close is tried
-// again at the next look.
-func (a *admission) enforce(ctx context.Context, views <-chan *crdt.View, c connections, log *slog.Logger) {
-	tick := time.NewTicker(lookAgain)
+// dropRevokedPeers disconnects peers that are no longer members, until ctx ends. If a connection
+// fails to close, the next pass retries it.
+func (a *admission) dropRevokedPeers(ctx context.Context, views <-chan *crdt.View, c connections, log *slog.Logger) {
+	tick := time.NewTicker(recheckInterval)
 	defer tick.Stop()
 	var v *crdt.View
 	for {
@@ -242,19 +241,19 @@ func (a *admission) enforce(ctx context.Context, views <-chan *crdt.View, c conn
 			continue
 		}
 		for _, p := range c.PeerInfo() {
-			// Who connected after v was made may be a member by a later view.
-			if a.stays(v, p.ID) || a.stays(a.state.View(), p.ID) {
+			// A peer that connected after v was made may be a member in a later view.
+			if a.mayStay(v, p.ID) || a.mayStay(a.state.View(), p.ID) {
 				continue
 			}
-			why := "its membership, or its owner's word for it, was revoked"
+			why := "its membership was revoked, or its owner removed it as a device"
 			if done(a.gaveWay) {
 				if !a.answeredTwin.Load() {
-					continue // leaveToTwin sends the answer first, and then drops the peer
+					continue // leaveToTwin drops the peer after it has sent the reply
 				}
 				why = leftToTwin
 			}
 			if err := c.Drop(p.ID, why); err != nil {
-				log.Warn("a revoked peer is not cut off yet", "peer", p.ID, "err", err)
+				log.Warn("cannot disconnect a revoked peer yet", "peer", p.ID, "err", err)
 			}
 		}
 	}

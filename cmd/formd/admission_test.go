@@ -53,7 +53,7 @@ func testNode(t *testing.T, ticket stmt.Ticket, now time.Time) (*identity, *crdt
 		t.Fatal(err)
 	}
 	clock := func() time.Time { return now }
-	r, err := crdt.Open(crdt.ReplicaConfig{Dir: t.TempDir(), Key: id.Key, Network: id.network(), Root: id.Root, Engine: crdt.NewModel(), Now: clock})
+	r, err := crdt.Open(crdt.ReplicaConfig{Dir: t.TempDir(), Key: id.Key, Network: id.networkID(), Root: id.Root, Engine: crdt.NewModel(), Now: clock})
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -115,7 +115,7 @@ func TestRejoin(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		m, err := stmt.CheckMember(id.Member, id.network(), id.Root)
+		m, err := stmt.CheckMember(id.Member, id.networkID(), id.Root)
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -130,7 +130,7 @@ func TestRejoin(t *testing.T) {
 		t.Errorf("the old ticket again: admitted until %d, first %v", expires, id.First)
 	}
 	c.Join = testTicket(t, root, later.Add(time.Hour)).String()
-	if id, expires := load(later); expires != later.Add(time.Hour).Unix() || id.self() != first.self() {
+	if id, expires := load(later); expires != later.Add(time.Hour).Unix() || id.nodeKey() != first.nodeKey() {
 		t.Errorf("a new ticket does not renew: admitted until %d", expires)
 	}
 	c.Join = ""
@@ -153,7 +153,7 @@ func TestSessionIsAClient(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	session, err := stmt.SignSession(other, id.network(), stmt.SessionBody{Client: node, Server: id.self(), Expires: now.Add(time.Hour).Unix()})
+	session, err := stmt.SignSession(other, id.networkID(), stmt.SessionBody{Client: node, Server: id.nodeKey(), Expires: now.Add(time.Hour).Unix()})
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -207,13 +207,13 @@ func TestRevocationCuts(t *testing.T) {
 		}
 		return raw
 	}
-	session, err := stmt.SignSession(owner, id.network(), stmt.SessionBody{Client: stmt.KeyOf(laptop), Server: id.self(), Expires: now.Add(time.Hour).Unix()})
+	session, err := stmt.SignSession(owner, id.networkID(), stmt.SessionBody{Client: stmt.KeyOf(laptop), Server: id.nodeKey(), Expires: now.Add(time.Hour).Unix()})
 	if err != nil {
 		t.Fatal(err)
 	}
 	// A phone speaks for the owner once it is listed, and not after it was removed.
 	phone, phoneID := newKey(t), peer.ID("")
-	pen, err := crdt.NewAuthor(owner, id.network(), nil)
+	pen, err := crdt.NewAuthor(owner, id.networkID(), nil)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -228,8 +228,8 @@ func TestRevocationCuts(t *testing.T) {
 	}
 	phoneHello := func(client ed25519.PrivateKey) stmt.Hello {
 		t.Helper()
-		raw, err := stmt.SignSession(phone, id.network(), stmt.SessionBody{
-			Client: stmt.KeyOf(client), Server: id.self(), Expires: now.Add(time.Hour).Unix(), Owner: stmt.KeyOf(owner),
+		raw, err := stmt.SignSession(phone, id.networkID(), stmt.SessionBody{
+			Client: stmt.KeyOf(client), Server: id.nodeKey(), Expires: now.Add(time.Hour).Unix(), Owner: stmt.KeyOf(owner),
 		})
 		if err != nil {
 			t.Fatal(err)
@@ -244,7 +244,7 @@ func TestRevocationCuts(t *testing.T) {
 			t.Fatal(err)
 		}
 		p := peerOf(stmt.KeyOf(client))
-		if _, err := a.Admit(ctx, p, b); err == nil || !a.owner(p).IsZero() {
+		if _, err := a.Admit(ctx, p, b); err == nil || !a.sessionOwner(p).IsZero() {
 			t.Errorf("a device is let in %s", when)
 		}
 	}
@@ -255,7 +255,7 @@ func TestRevocationCuts(t *testing.T) {
 	say(pen.SetDevice(crdt.Device{Key: stmt.KeyOf(phone)}))
 	client := newKey(t)
 	phoneID = admit(client, phoneHello(client))
-	if got := a.owner(phoneID); got != stmt.KeyOf(owner) {
+	if got := a.sessionOwner(phoneID); got != stmt.KeyOf(owner) {
 		t.Fatalf("the device speaks for %s", got)
 	}
 	for _, p := range []peer.ID{badID, goodID, clientID, phoneID} {
@@ -264,11 +264,11 @@ func TestRevocationCuts(t *testing.T) {
 	done := make(chan struct{})
 	go func() {
 		defer close(done)
-		a.enforce(ctx, state.Watch(ctx), conns, slog.New(slog.DiscardHandler))
+		a.dropRevokedPeers(ctx, state.Watch(ctx), conns, slog.New(slog.DiscardHandler))
 	}()
 	revoke := func(key ed25519.PrivateKey) {
 		t.Helper()
-		raw, err := stmt.SignMember(root, id.network(), stmt.MemberBody{Key: stmt.KeyOf(key), Revoked: true}, nil, 0, 0)
+		raw, err := stmt.SignMember(root, id.networkID(), stmt.MemberBody{Key: stmt.KeyOf(key), Revoked: true}, nil, 0, 0)
 		if err == nil {
 			_, err = state.Submit(ctx, raw)
 		}

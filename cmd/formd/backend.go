@@ -22,43 +22,42 @@ import (
 	"github.com/formthefog/formation/store"
 )
 
-// placement is api.Placement by package plan and this node's probes.
+// placement implements api.Placement with package plan and this node's probes.
 type placement struct {
 	self   stmt.Key
 	rec    *reconcile.Reconciler
 	prober *reconcile.Prober
 
-	mu    sync.Mutex
-	view  *crdt.View // of world
-	world plan.World
-	at    time.Time // when world was made
+	mu      sync.Mutex
+	view    *crdt.View // the view that world was built from
+	world   plan.World
+	builtAt time.Time // when world was built
 }
 
-// worldFor is how long a World of one view serves: the probes may say something
-// else by then.
-const worldFor = time.Second
+// worldTTL is how long a cached World is used. Probe results may change while the view does not.
+const worldTTL = time.Second
 
-// of is the World of a view, made once for the many instances of one answer.
-func (p *placement) of(v *crdt.View) plan.World {
+// worldOf returns the World of a view. It is cached, because one response covers many instances.
+func (p *placement) worldOf(v *crdt.View) plan.World {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	if now := time.Now(); p.view != v || now.Sub(p.at) > worldFor {
-		p.view, p.world, p.at = v, p.rec.WorldOf(v).Counted(), now
+	if now := time.Now(); p.view != v || now.Sub(p.builtAt) > worldTTL {
+		p.view, p.world, p.builtAt = v, p.rec.WorldOf(v).Counted(), now
 	}
 	return p.world
 }
 
-// Status is plan.Status.
+// Status implements api.Placement.
 func (p *placement) Status(v *crdt.View, s crdt.Spec) (word, reason string) {
-	return plan.Status(p.of(v), &s)
+	return plan.Status(p.worldOf(v), &s)
 }
 
-// Claims are the World's, as far as they are known to be true now.
+// Claims implements api.Placement.
 func (p *placement) Claims(v *crdt.View, instance string) []crdt.Claim {
-	return p.of(v).Present(v.Claims(instance))
+	return p.worldOf(v).Present(v.Claims(instance))
 }
 
-// Live is what the probes say.
+// Live implements api.Placement.
 func (p *placement) Live(k stmt.Key) string {
 	if k == p.self {
 		return "alive"
@@ -66,13 +65,13 @@ func (p *placement) Live(k stmt.Key) string {
 	return p.prober.Live(k)
 }
 
-// Wanted is plan's WantedHolders.
-func (p *placement) Wanted(v *crdt.View, c string) int { return p.of(v).WantedHolders(c) }
+// Wanted implements api.Placement.
+func (p *placement) Wanted(v *crdt.View, c string) int { return p.worldOf(v).WantedHolders(c) }
 
-// Free is what a node's replicas leave of what it offers.
-func (p *placement) Free(v *crdt.View, n crdt.Node) crdt.Resources { return p.of(v).Free(n) }
+// Free returns the capacity that a node's replicas leave.
+func (p *placement) Free(v *crdt.View, n crdt.Node) crdt.Resources { return p.worldOf(v).Free(n) }
 
-// Explain is the reconciler's in the API's words.
+// Explain converts the reconciler's explanation to the API's type.
 func (p *placement) Explain(v *crdt.View, s crdt.Spec) api.Explain {
 	e := p.rec.Explain(v, &s)
 	out := api.Explain{Eligible: []api.ExplainNode{}, Excluded: []api.ExplainNode{}, Slots: []api.ExplainSlot{}}
@@ -102,15 +101,15 @@ func (p *placement) Explain(v *crdt.View, s crdt.Spec) api.Explain {
 	return out
 }
 
-// content is api.Packs over the store.
-type content struct {
+// packService implements api.Packs with the store.
+type packService struct {
 	store  *store.Store
 	rec    *reconcile.Reconciler
 	accept *acceptance
 }
 
-// List shows the store.
-func (c *content) List(ctx context.Context) ([]api.Pack, error) {
+// List lists the packs and bases in the store.
+func (c *packService) List(ctx context.Context) ([]api.Pack, error) {
 	list, err := c.store.List(ctx)
 	if err != nil {
 		return nil, err
@@ -139,21 +138,21 @@ func (c *content) List(ctx context.Context) ([]api.Pack, error) {
 	return out, nil
 }
 
-// Fetch brings a pack here for somebody whose instances may run here.
-func (c *content) Fetch(ctx context.Context, owner stmt.Key, text string, r api.FetchRequest, progress func(api.FetchProgress)) error {
+// Fetch downloads a pack, if this node accepts packs of the owner.
+func (c *packService) Fetch(ctx context.Context, owner stmt.Key, text string, r api.FetchRequest, progress func(api.FetchProgress)) error {
 	id, err := cid.Decode(text)
 	if err != nil {
-		return api.Problemf(api.ExitUsage, "%q is no CID: %v", text, err)
+		return api.Problemf(api.ExitUsage, "%q is not a CID: %v", text, err)
 	}
-	if !owner.IsZero() && !c.accept.takes(owner) {
+	if !owner.IsZero() && !c.accept.acceptsPacksOf(owner) {
 		return api.Problemf(api.ExitNotAllowed, "this node does not accept packs of %s", owner).
-			WithHint("its operator decides by --accept; ship to another peer")
+			WithHint("the node's operator decides that with --accept; ship to another peer")
 	}
 	var from []peer.ID
 	for _, w := range r.From {
 		p, err := peer.Decode(w)
 		if err != nil {
-			return api.Problemf(api.ExitUsage, "from: %q is no peer ID", w)
+			return api.Problemf(api.ExitUsage, "from: %q is not a peer ID", w)
 		}
 		from = append(from, p)
 	}
@@ -180,18 +179,18 @@ func storeProblem(err error) error {
 	case errors.Is(err, store.ErrNotFound):
 		return api.Problemf(api.ExitNotFound, "%v", err)
 	case errors.Is(err, store.ErrCorrupt), errors.Is(err, store.ErrTooLarge):
-		return api.Problemf(api.ExitUsage, "%v", err).WithHint("the bytes are not a whole pack: get them again from somewhere else")
+		return api.Problemf(api.ExitUsage, "%v", err).WithHint("the data is not a valid pack; get it again from another source")
 	case errors.Is(err, store.ErrIncomplete):
-		return api.Problemf(api.ExitUsage, "%v", err).WithHint("take its base in first")
+		return api.Problemf(api.ExitUsage, "%v", err).WithHint("import its base first")
 	}
 	return err
 }
 
-// guests is api.Guests over the hypervisor.
-type guests struct{ vms guestVMs }
+// guestService implements api.Guests with the VM manager.
+type guestService struct{ vms guestVMs }
 
-// Logs is the entrypoint's output of one replica.
-func (g guests) Logs(ctx context.Context, instance string, o api.LogOptions) (io.ReadCloser, error) {
+// Logs returns the entrypoint's output of one replica.
+func (g guestService) Logs(ctx context.Context, instance string, o api.LogOptions) (io.ReadCloser, error) {
 	r, err := g.vms.Logs(ctx, plan.VMID(instance, o.Slot), fogvm.LogOptions{Tail: o.Tail, Follow: o.Follow})
 	if errors.Is(err, fogvm.ErrNotFound) {
 		return nil, api.Problemf(api.ExitNotFound, "%v", err)
@@ -199,33 +198,32 @@ func (g guests) Logs(ctx context.Context, instance string, o api.LogOptions) (io
 	return r, err
 }
 
-// Count is the number of VMs.
-func (g guests) Count() int { return len(g.vms.List()) }
+// Count returns the number of VMs.
+func (g guestService) Count() int { return len(g.vms.List()) }
 
-// operator is api.Operator.
+// operator implements api.Operator, api.Root and api.Admissions.
 type operator struct {
-	chronicle *chronicle
-	id        *identity
-	addrs     func() []string
-	state     *crdt.Replica
-	store     *store.Store
-	rec       *reconcile.Reconciler
-	now       func() time.Time
+	recorder *eventRecorder
+	id       *identity
+	addrs    func() []string
+	state    *crdt.Replica
+	store    *store.Store
+	rec      *reconcile.Reconciler
+	now      func() time.Time
 }
 
-// How long invites last: that of a new network's first ticket, one that is asked
-// for without saying how long, and the most.
+// Lifetimes of invites: for a new network's first ticket, for a request without one, and the limit.
 const (
-	defaultInvite = 30 * 24 * time.Hour
-	shortInvite   = 24 * time.Hour
-	maxInvite     = 366 * 24 * time.Hour
+	firstInviteTTL   = 30 * 24 * time.Hour
+	defaultInviteTTL = 24 * time.Hour
+	maxInviteTTL     = 366 * 24 * time.Hour
 )
 
-// Invite makes a ticket: a new invite by the root key, else the one this node
-// joined by, if that admits to no more, and no longer, than is asked for.
+// Invite creates a ticket. With the root key it signs a new invite. Otherwise it passes on the
+// invite that this node joined with, unless that grants more than the request asks for.
 func (o *operator) Invite(_ context.Context, r api.InviteRequest) (api.Invite, error) {
-	if r.Seconds < 0 || r.Seconds > int64(maxInvite/time.Second) {
-		return api.Invite{}, api.Problemf(api.ExitUsage, "an invite lasts from 1 s to %d s", int64(maxInvite/time.Second))
+	if r.Seconds < 0 || r.Seconds > int64(maxInviteTTL/time.Second) {
+		return api.Invite{}, api.Problemf(api.ExitUsage, "an invite lasts from 1 s to %d s", int64(maxInviteTTL/time.Second))
 	}
 	roles := []stmt.Role{}
 	for _, w := range r.Roles {
@@ -235,10 +233,10 @@ func (o *operator) Invite(_ context.Context, r api.InviteRequest) (api.Invite, e
 		}
 		roles = append(roles, role)
 	}
-	if err := o.mayName(r.Operators, roles); err != nil {
+	if err := o.checkTicketOperators(r.Operators, roles); err != nil {
 		return api.Invite{}, err
 	}
-	inv, err := o.open(r, roles)
+	inv, err := o.createTicket(r, roles)
 	if err != nil || len(r.Operators) == 0 {
 		return inv, err
 	}
@@ -251,58 +249,56 @@ func (o *operator) Invite(_ context.Context, r api.InviteRequest) (api.Invite, e
 	return inv, nil
 }
 
-// mayName says why a ticket may not name these operators; nil: it may.
-func (o *operator) mayName(keys []stmt.Key, roles []stmt.Role) error {
+// checkTicketOperators returns an error if a ticket may not name these operators.
+func (o *operator) checkTicketOperators(keys []stmt.Key, roles []stmt.Role) error {
 	switch {
 	case len(keys) == 0:
 		return nil
 	case len(keys) > stmt.MaxOperators:
-		return api.Problemf(api.ExitUsage, "%d operators, at most %d", len(keys), stmt.MaxOperators)
-	case o.id.open():
-		return api.Problemf(api.ExitUsage, "the network %q is open: nobody can be kept out of it", o.id.Name).WithHint("ask for its ticket without --operator")
+		return api.Problemf(api.ExitUsage, "%d operators given; at most %d are allowed", len(keys), stmt.MaxOperators)
+	case o.id.isOpenNetwork():
+		return api.Problemf(api.ExitUsage, "the network %q is open: it cannot exclude anybody", o.id.Name).WithHint("ask for its ticket without --operator")
 	case len(roles) > 0 && !slices.Contains(roles, stmt.RoleNode):
-		return api.Problemf(api.ExitUsage, "an operator runs nodes, and the invite admits none").WithHint("give it to whom you admit as a node: --role node")
+		return api.Problemf(api.ExitUsage, "an operator runs nodes, but this invite admits no nodes").WithHint("add --role node, or omit --operator")
 	}
 	return nil
 }
 
-// open makes the ticket itself.
-func (o *operator) open(r api.InviteRequest, roles []stmt.Role) (api.Invite, error) {
+func (o *operator) createTicket(r api.InviteRequest, roles []stmt.Role) (api.Invite, error) {
 	life, quota := time.Duration(r.Seconds)*time.Second, stmt.Quota(r.Quota)
 	bounded := quota != stmt.Quota{}
-	if err := o.errTakenOut(); err != nil {
+	if err := o.checkNotRemoved(); err != nil {
 		return api.Invite{}, err
 	}
 	switch {
 	case quota.Instances < 0 || quota.Replicas < 0 || quota.CPUs < 0:
-		return api.Invite{}, api.Problemf(api.ExitUsage, "a quota is not negative")
+		return api.Invite{}, api.Problemf(api.ExitUsage, "a quota cannot be negative")
 	case bounded && len(roles) > 0 && !slices.ContainsFunc(roles, func(r stmt.Role) bool { return r != stmt.RoleNode }):
-		return api.Invite{}, api.Problemf(api.ExitUsage, "a quota bounds owners, and the invite admits none").WithHint("give it to whom you admit as an owner: --role owner")
-	case o.id.open() && (len(roles) > 0 || life > 0 || bounded):
-		return api.Invite{}, api.Problemf(api.ExitUsage, "the network %q is open: whoever knows it is a member, for any role and for ever", o.id.Name).
+		return api.Invite{}, api.Problemf(api.ExitUsage, "a quota limits owners, but this invite admits no owners").WithHint("add --role owner, or omit the quota")
+	case o.id.isOpenNetwork() && (len(roles) > 0 || life > 0 || bounded):
+		return api.Invite{}, api.Problemf(api.ExitUsage, "the network %q is open: anyone who knows its name is a member, in every role and without expiry", o.id.Name).
 			WithHint("ask for its ticket without --role, --ttl and --max-…")
-	case o.id.open():
-		return api.Invite{Ticket: o.id.ticket(o.addrs()).String()}, nil
+	case o.id.isOpenNetwork():
+		return api.Invite{Ticket: o.id.buildTicket(o.addrs()).String()}, nil
 	case o.id.RootKey == nil:
-		if err := o.mayHandOn(); err != nil {
+		if err := o.checkOwnInvite(); err != nil {
 			return api.Invite{}, err
 		}
-		return o.id.handOn(o.addrs(), roles, life, quota, o.now())
+		return o.id.passOnInvite(o.addrs(), roles, life, quota, o.now())
 	}
 	if len(roles) == 0 {
 		roles = []stmt.Role{stmt.RoleNode, stmt.RoleOwner}
 	}
 	if life == 0 {
-		life = shortInvite
+		life = defaultInviteTTL
 	}
-	return o.id.invite(o.addrs(), stmt.InviteBody{Roles: roles, Expires: o.now().Add(life).Unix(), Quota: quota})
+	return o.id.signInvite(o.addrs(), stmt.InviteBody{Roles: roles, Expires: o.now().Add(life).Unix(), Quota: quota})
 }
 
-// NameBase publishes a name for a base that is complete here, importing it
-// first when the request names a file.
+// NameBase publishes a name for a complete local base. It first imports r.Path, if that is set.
 func (o *operator) NameBase(ctx context.Context, r api.BaseRequest) (api.Base, error) {
 	if r.Name == "" || len(r.Name) > stmt.MaxBaseName {
-		return api.Base{}, api.Problemf(api.ExitUsage, "a base's name has 1 to %d bytes", stmt.MaxBaseName)
+		return api.Base{}, api.Problemf(api.ExitUsage, "a base name must have 1 to %d bytes", stmt.MaxBaseName)
 	}
 	var c cid.Cid
 	var err error
@@ -311,16 +307,16 @@ func (o *operator) NameBase(ctx context.Context, r api.BaseRequest) (api.Base, e
 			return api.Base{}, err
 		}
 		if r.CID != "" && r.CID != c.String() {
-			return api.Base{}, api.Problemf(api.ExitUsage, "%s holds %s, not %s", r.Path, c, r.CID)
+			return api.Base{}, api.Problemf(api.ExitUsage, "%s contains %s, not %s", r.Path, c, r.CID)
 		}
 	} else if c, err = cid.Decode(r.CID); err != nil {
-		return api.Base{}, api.Problemf(api.ExitUsage, "%q is no CID: %v", r.CID, err)
+		return api.Base{}, api.Problemf(api.ExitUsage, "%q is not a CID: %v", r.CID, err)
 	}
 	if _, err := o.store.Base(ctx, c); err != nil {
 		return api.Base{}, storeProblem(fmt.Errorf("base %s: %w", c, err))
 	}
 	if ok, err := o.store.Complete(ctx, c); err != nil || !ok {
-		return api.Base{}, errors.Join(err, api.Problemf(api.ExitNotFound, "base %s is not complete here", c))
+		return api.Base{}, errors.Join(err, api.Problemf(api.ExitNotFound, "base %s is incomplete on this node", c))
 	}
 	if err := o.store.Pin(ctx, c); err != nil {
 		return api.Base{}, err
@@ -328,7 +324,7 @@ func (o *operator) NameBase(ctx context.Context, r api.BaseRequest) (api.Base, e
 	if err := o.store.SetName(r.Name, c, nil); err != nil {
 		return api.Base{}, err
 	}
-	raw, err := stmt.SignBase(o.id.Key, o.id.network(), stmt.BaseBody{Name: r.Name, CID: c.String()}, 1, uint64(o.now().Unix()))
+	raw, err := stmt.SignBase(o.id.Key, o.id.networkID(), stmt.BaseBody{Name: r.Name, CID: c.String()}, 1, uint64(o.now().Unix()))
 	if err != nil {
 		return api.Base{}, err
 	}
@@ -336,7 +332,7 @@ func (o *operator) NameBase(ctx context.Context, r api.BaseRequest) (api.Base, e
 		return api.Base{}, submitProblem(err)
 	}
 	o.rec.Rescan(ctx)
-	return api.Base{Name: r.Name, CID: c.String(), Publisher: o.id.self(), Local: true, Trusted: true}, nil
+	return api.Base{Name: r.Name, CID: c.String(), Publisher: o.id.nodeKey(), Local: true, Trusted: true}, nil
 }
 
 func (o *operator) importCAR(ctx context.Context, path string) (cid.Cid, error) {
@@ -352,57 +348,57 @@ func (o *operator) importCAR(ctx context.Context, path string) (cid.Cid, error) 
 	return c, nil
 }
 
-// NameOperator says by the root key whom a node belongs to.
+// NameOperator assigns a node to an operator with the root key.
 func (o *operator) NameOperator(ctx context.Context, node, owner stmt.Key) error {
 	switch v := o.state.View(); {
-	case o.id.open():
-		return api.Problemf(api.ExitUsage, "the network %q is open: nodes belong to nobody in it", o.id.Name)
+	case o.id.isOpenNetwork():
+		return api.Problemf(api.ExitUsage, "the network %q is open: it has no root key that could assign an operator", o.id.Name)
 	case !v.IsMember(node, stmt.RoleNode):
-		return api.Problemf(api.ExitNotFound, "no node %s is a member of this network", node).WithHint("who is there: form node ls")
+		return api.Problemf(api.ExitNotFound, "no node %s is a member of this network", node).WithHint("list the nodes: form node ls")
 	case o.id.RootKey == nil:
-		return api.Problemf(api.ExitNotAllowed, "this node does not hold the network's root key, so it cannot say whom a node belongs to").
-			WithHint("run the same on the node that made the network; or the owner says it itself: form node operator NODE; " + restoreRoot)
+		return api.Problemf(api.ExitNotAllowed, "this node does not hold the network's root key, so it cannot assign an operator").
+			WithHint("run the command on the node that created the network, or let the owner confirm the node: form node operator NODE; " + restoreRootHint)
 	}
 	return o.state.NameOperator(ctx, node, owner)
 }
 
-// Drain starts or ends the draining of this node.
+// Drain starts or ends a drain of this node.
 func (o *operator) Drain(_ context.Context, draining bool) error {
 	before := o.rec.Draining()
 	err := o.rec.SetDraining(draining)
 	if err == nil && draining != before {
-		o.chronicle.recordDrain(draining)
+		o.recorder.recordDrain(draining)
 	}
 	return err
 }
 
-// invite makes a ticket that admits to roles until expires, by the root key.
-func (i *identity) invite(addrs []string, body stmt.InviteBody) (api.Invite, error) {
+// signInvite signs a new invite with the root key and returns its ticket.
+func (i *identity) signInvite(addrs []string, body stmt.InviteBody) (api.Invite, error) {
 	seed := newSeed()
-	raw, err := stmt.NewInvite(i.RootKey, i.network(), seed, body)
+	raw, err := stmt.NewInvite(i.RootKey, i.networkID(), seed, body)
 	if err != nil {
 		return api.Invite{}, err
 	}
-	if err := i.made.add(raw); err != nil {
+	if err := i.createdInvites.addInvite(raw); err != nil {
 		return api.Invite{}, err
 	}
-	t := i.ticket(addrs)
+	t := i.buildTicket(addrs)
 	t.InviteSeed, t.Invite = seed, raw
 	return api.Invite{Ticket: t.String(), Expires: time.Unix(body.Expires, 0).UTC()}, nil
 }
 
-// handOn is the ticket that this node joined by. Nobody but the root can narrow
-// an invite: one that admits to another role than those asked for (none: any),
-// for longer than life (0: any), or owners to more than quota, is refused.
-func (i *identity) handOn(addrs []string, roles []stmt.Role, life time.Duration, quota stmt.Quota, now time.Time) (api.Invite, error) {
+// passOnInvite returns the ticket that this node joined with. Only the root key can narrow an
+// invite, so passOnInvite fails if the invite has other roles, lasts longer than life, or exceeds
+// quota. Empty roles and a zero life match any invite.
+func (i *identity) passOnInvite(addrs []string, roles []stmt.Role, life time.Duration, quota stmt.Quota, now time.Time) (api.Invite, error) {
 	refuse := func(format string, args ...any) (api.Invite, error) {
 		return api.Invite{}, api.Problemf(api.ExitNotAllowed, format, args...).
-			WithHint("ask a node that holds the network's root key: form net invite, over there")
+			WithHint("run form net invite on a node that holds the network's root key")
 	}
 	if len(i.Invite) == 0 {
 		return refuse("this node holds neither the network's root key nor an invite")
 	}
-	v, err := stmt.Verify(i.Invite, i.network())
+	v, err := stmt.Verify(i.Invite, i.networkID())
 	if err != nil {
 		return api.Invite{}, err
 	}
@@ -413,18 +409,17 @@ func (i *identity) handOn(addrs []string, roles []stmt.Role, life time.Duration,
 	expires := time.Unix(has.Expires, 0).UTC()
 	switch {
 	case !expires.After(now):
-		return refuse("the invite this node joined by ended at %s", expires.Format(time.RFC3339))
+		return refuse("the invite that this node joined with expired at %s", expires.Format(time.RFC3339))
 	case len(roles) > 0 && !sameRoles(roles, has.Roles):
-		return refuse("this node can only hand on the invite it joined by, which admits to %s", has.Roles)
+		return refuse("this node can only pass on the invite that it joined with, which has the roles %s", has.Roles)
 	case life > 0 && expires.After(now.Add(life)):
-		return refuse("this node can only hand on the invite it joined by, which lasts until %s", expires.Format(time.RFC3339))
+		return refuse("this node can only pass on the invite that it joined with, which lasts until %s", expires.Format(time.RFC3339))
 	case !has.Quota.Within(quota):
-		return refuse("this node can only hand on the invite it joined by, which allows an owner more than asked for")
+		return refuse("this node can only pass on the invite that it joined with, which has a larger quota than requested")
 	}
-	return api.Invite{Ticket: i.ticket(addrs).String(), Expires: expires}, nil
+	return api.Invite{Ticket: i.buildTicket(addrs).String(), Expires: expires}, nil
 }
 
-// sameRoles says whether two lists hold the same roles.
 func sameRoles(a, b []stmt.Role) bool {
 	in := func(list []stmt.Role) func(stmt.Role) bool {
 		return func(r stmt.Role) bool { return !slices.Contains(list, r) }

@@ -13,48 +13,46 @@ import (
 	"github.com/formthefog/formation/crdt/stmt"
 )
 
-// hosts are the addresses of other nodes that the ticket or --bootstrap names.
-func (i *identity) hosts() []string {
+// bootstrapAddrs returns the addresses of other nodes from the ticket and from --bootstrap.
+func (i *identity) bootstrapAddrs() []string {
 	var out []string
-	for _, a := range slices.Concat(i.peers, i.Bootstrap) {
+	for _, a := range slices.Concat(i.bootstrapFlags, i.Bootstrap) {
 		info, err := peer.AddrInfoFromString(a)
-		if err == nil && string(info.ID) != i.self().PeerID() && !slices.Contains(out, a) {
+		if err == nil && string(info.ID) != i.nodeKey().PeerID() && !slices.Contains(out, a) {
 			out = append(out, a)
 		}
 	}
 	return out
 }
 
-// findTime is how long a node that knows of others looks for them before it is ready
-// without. A node without any peer has synchronised by then.
-const findTime = 6 * time.Second
+// peerSearchTimeout is how long a starting node looks for known nodes before it reports ready
+// without them. A node without any peer counts as synchronised by then.
+const peerSearchTimeout = 6 * time.Second
 
-// findMembers waits until this node has synchronised with another, if there is any to
-// find, and returns how many others it then knows; 0: none answers.
+// findMembers waits until this node has synchronised with another node, if it knows of any. It
+// returns the number of other nodes, or 0 if none answers.
 func (d *formd) findMembers(ctx context.Context) int {
-	if !d.seeks() {
+	if !d.knowsOtherNodes() {
 		return 0
 	}
-	ctx, cancel := context.WithTimeout(ctx, findTime)
+	ctx, cancel := context.WithTimeout(ctx, peerSearchTimeout)
 	defer cancel()
 	select {
 	case <-d.state.Synced(0):
 	case <-ctx.Done():
 	}
 	if peers := len(d.node.Peers()); peers > 0 {
-		return max(peers, otherNodes(d.state.View(), d.id.self()))
+		return max(peers, countOtherNodes(d.state.View(), d.id.nodeKey()))
 	}
 	return 0
 }
 
-// seeks says whether there are other nodes to find.
-func (d *formd) seeks() bool {
-	return len(d.id.hosts()) > 0 || otherNodes(d.state.View(), d.id.self()) > 0
+func (d *formd) knowsOtherNodes() bool {
+	return len(d.id.bootstrapAddrs()) > 0 || countOtherNodes(d.state.View(), d.id.nodeKey()) > 0
 }
 
-// otherNodes counts the nodes in a view beside self, which may not have published its
-// register yet.
-func otherNodes(v *crdt.View, self stmt.Key) int {
+// countOtherNodes counts the nodes except self, which may not have published its record yet.
+func countOtherNodes(v *crdt.View, self stmt.Key) int {
 	n := len(v.Nodes())
 	if _, there := v.Node(self); there {
 		n--
@@ -62,49 +60,47 @@ func otherNodes(v *crdt.View, self stmt.Key) int {
 	return n
 }
 
-// cutOff says whether there are other nodes and none is connected.
-func (d *formd) cutOff() bool { return len(d.node.Peers()) == 0 && d.seeks() }
+// isCutOff reports whether other nodes exist but none is connected.
+func (d *formd) isCutOff() bool { return len(d.node.Peers()) == 0 && d.knowsOtherNodes() }
 
-// synchronised says whether this node decides with the state of its network. A node that
-// reaches no other node of it decides too, but by its own state alone.
-func (d *formd) synchronised() bool {
-	alone := len(d.node.Peers()) == 0 && otherNodes(d.state.View(), d.id.self()) > 0
-	return d.rec.Deciding() && !d.standing.awaits.Load() && !alone
+// isSynchronised reports whether this node decides with the state of its network. A node that
+// reaches no other node decides too, but only with its own state.
+func (d *formd) isSynchronised() bool {
+	alone := len(d.node.Peers()) == 0 && countOtherNodes(d.state.View(), d.id.nodeKey()) > 0
+	return d.rec.Deciding() && !d.membership.awaitsAdmission.Load() && !alone
 }
 
-// tellSilent has the log name the addresses that did not answer.
-func (d *formd) tellSilent() {
-	tried := d.id.hosts()
+func (d *formd) logUnansweredAddrs() {
+	tried := d.id.bootstrapAddrs()
 	if len(tried) == 0 {
-		tried = knownAddrs(d.state.View(), d.id.self())
+		tried = knownAddrs(d.state.View(), d.id.nodeKey())
 	}
-	d.log.Warn("no other node of the network answers; this node goes on trying", "tried", strings.Join(tried, " "))
+	d.log.Warn("no other node of the network answers; this node keeps trying", "tried", strings.Join(tried, " "))
 }
 
-// ownTicketAddrs is how many of its own addresses a node puts into a ticket before those
-// of others.
+// ownTicketAddrs is how many of its own addresses a node puts first in a ticket.
 const ownTicketAddrs = 4
 
-// ticketAddrs are the addresses by which a ticket leads into the network: this node's,
-// and those of others that live, in case this one is gone when the ticket is used.
+// ticketAddrs returns the addresses for a ticket. They include other live nodes, in case this node
+// is gone when the ticket is used.
 func (d *formd) ticketAddrs() []string {
 	connected := d.node.Peers()
 	var others [][]string
 	for _, n := range d.state.View().Nodes() {
-		if n.Key != d.id.self() && (slices.Contains(connected, peer.ID(n.Key.PeerID())) || d.prober.Live(n.Key) == "alive") {
+		if n.Key != d.id.nodeKey() && (slices.Contains(connected, peer.ID(n.Key.PeerID())) || d.prober.Live(n.Key) == "alive") {
 			others = append(others, n.Addrs)
 		}
 	}
-	return spreadAddrs(d.node.Addrs(), others)
+	return interleaveAddrs(d.node.Addrs(), others)
 }
 
-// spreadAddrs puts the best addresses of each node first: some of one's own, then one of
-// each other node, then the next of each. The addresses that other nodes publish are checked here.
-func spreadAddrs(own []string, others [][]string) []string {
-	own = reachable(own)
+// interleaveAddrs puts the best addresses of each node first: a few of own, then the first of each
+// other node, then the second of each, and so on. It drops invalid addresses.
+func interleaveAddrs(own []string, others [][]string) []string {
+	own = usableAddrs(own)
 	out := slices.Clone(own[:min(len(own), ownTicketAddrs)])
 	for i, addrs := range others {
-		others[i] = reachable(addrs)
+		others[i] = usableAddrs(addrs)
 	}
 	slices.SortStableFunc(others, func(a, b []string) int { return cmp.Compare(len(b), len(a)) })
 	for round := 0; len(out) < stmt.MaxBootstrap; round++ {
@@ -126,9 +122,8 @@ func spreadAddrs(own []string, others [][]string) []string {
 	return out
 }
 
-// reachable leaves out what is no address of a node, and loopback addresses unless there
-// are no others.
-func reachable(addrs []string) []string {
+// usableAddrs drops invalid addresses, and also loopback addresses unless no others remain.
+func usableAddrs(addrs []string) []string {
 	out := slices.DeleteFunc(slices.Clone(addrs), func(a string) bool {
 		_, err := peer.AddrInfoFromString(a)
 		return err != nil

@@ -10,6 +10,7 @@ import (
 
 	"github.com/formthefog/formation/cmd/internal/api"
 	"github.com/formthefog/formation/crdt/stmt"
+	"github.com/formthefog/formation/internal/testwait"
 )
 
 // A ticket leads to several nodes, the one that gives it first, and never to the reader's
@@ -26,18 +27,18 @@ func TestTicketAddresses(t *testing.T) {
 	b := []string{addr("b", "192.0.2.2"), addr("b", "10.0.0.2"), "/ip4/10.0.0.9/tcp/1", "nonsense"}
 	c := []string{addr("c", "127.0.0.1"), addr("c", "192.0.2.3")}
 	want := []string{own[0], own[1], b[0], c[1], b[1]}
-	if got := spreadAddrs(own, [][]string{c, b}); !slices.Equal(got, want) {
+	if got := interleaveAddrs(own, [][]string{c, b}); !slices.Equal(got, want) {
 		t.Errorf("got\n%s\nwant\n%s", strings.Join(got, "\n"), strings.Join(want, "\n"))
 	}
 	local := []string{addr("a", "127.0.0.1")}
-	if got := spreadAddrs(local, [][]string{{addr("c", "127.0.0.1")}}); len(got) != 2 {
+	if got := interleaveAddrs(local, [][]string{{addr("c", "127.0.0.1")}}); len(got) != 2 {
 		t.Errorf("on one machine: %v", got)
 	}
 	var many [][]string
 	for i := range 30 {
 		many = append(many, []string{addr(fmt.Sprint(i), "192.0.2.9"), addr(fmt.Sprint(i), "10.0.0.9")})
 	}
-	if got := spreadAddrs(own, many); len(got) != stmt.MaxBootstrap || got[0] != own[0] {
+	if got := interleaveAddrs(own, many); len(got) != stmt.MaxBootstrap || got[0] != own[0] {
 		t.Errorf("of many nodes: %d addresses, first %s", len(got), got[0])
 	}
 }
@@ -60,13 +61,13 @@ func TestTicketOutlivesItsNode(t *testing.T) {
 	if !strings.HasSuffix(alone.ready, " members=0") {
 		t.Errorf("ready line %q, want no member", alone.ready)
 	}
-	within(t, 30*time.Second, "the log says who does not answer", func() error {
+	testwait.UntilNil(t, 30*time.Second, "the log says who does not answer", func() error {
 		if said := alone.stderr.String(); !strings.Contains(said, "no other node of the network answers") || !strings.Contains(said, procs[0].addrs[0]) {
 			return errors.New(said)
 		}
 		return nil
 	})
-	within(t, 30*time.Second, "the node decides", func() error {
+	testwait.UntilNil(t, 30*time.Second, "the node decides", func() error {
 		if said := alone.stderr.String(); !strings.Contains(said, "decides by what it knows") {
 			return errors.New(said)
 		}
@@ -78,7 +79,7 @@ func TestTicketOutlivesItsNode(t *testing.T) {
 	if said := alone.stderr.String(); strings.Contains(said, "synchronised=true") {
 		t.Errorf("it says that it has synchronised:\n%s", said)
 	}
-	within(t, 90*time.Second, "doctor names the addresses", func() error {
+	testwait.UntilNil(t, 90*time.Second, "doctor names the addresses", func() error {
 		checks, err := alone.local.Doctor(t.Context())
 		if err != nil {
 			return err
@@ -96,7 +97,7 @@ func TestMemberWithoutPeersIsNotSynchronised(t *testing.T) {
 	procs := swarm(t, 2)
 	await := func(want float64) {
 		t.Helper()
-		within(t, time.Minute, "formd_synchronised", func() error {
+		testwait.UntilNil(t, time.Minute, "formd_synchronised", func() error {
 			if got := procs[1].metrics()["formd_synchronised"]; got != want {
 				return fmt.Errorf("it is %v, want %v", got, want)
 			}

@@ -21,17 +21,17 @@ func TestBridgeIsForOperators(t *testing.T) {
 	if d.accept, err = newAcceptance(d.cfg, true, filepath.Join(t.TempDir(), "operators.json")); err != nil {
 		t.Fatal(err)
 	}
-	if err := d.accept.learn(met); err != nil {
+	if err := d.accept.addOperator(met); err != nil {
 		t.Fatal(err)
 	}
-	if d.state, err = crdt.Open(crdt.ReplicaConfig{Dir: t.TempDir(), Key: id.Key, Network: id.network(), Root: id.Root, RootKey: id.RootKey, Engine: crdt.NewModel(), Now: time.Now}); err != nil {
+	if d.state, err = crdt.Open(crdt.ReplicaConfig{Dir: t.TempDir(), Key: id.Key, Network: id.networkID(), Root: id.Root, RootKey: id.RootKey, Engine: crdt.NewModel(), Now: time.Now}); err != nil {
 		t.Fatal(err)
 	}
 	t.Cleanup(func() { _ = d.state.Close() })
-	if err := d.state.NameOperator(t.Context(), id.self(), named); err != nil {
+	if err := d.state.NameOperator(t.Context(), id.nodeKey(), named); err != nil {
 		t.Fatal(err)
 	}
-	b := d.bridge(id.Full().Prefix4)
+	b := d.bridgeConfig(id.Full().Prefix4)
 	for _, c := range []struct {
 		who, key string
 		want     bool
@@ -47,7 +47,7 @@ func TestBridgeIsForOperators(t *testing.T) {
 		}
 	}
 	d.cfg.VMNet = "user"
-	if d.bridge(id.Full().Prefix4) != nil {
+	if d.bridgeConfig(id.Full().Prefix4) != nil {
 		t.Error("guests have a card that nobody asked for")
 	}
 }

@@ -12,57 +12,57 @@ import (
 	"github.com/formthefog/formation/p2p"
 )
 
-// wallClock is what the clock of this machine says; tests set it wrong.
+// wallClock reads the host's clock. Tests replace it to simulate a wrong clock.
 var wallClock = time.Now
 
-// How often peers are asked for their time: each one when it is new, and again later.
+// A new peer is asked for its time at the next poll, and then again after an interval.
 const (
-	clockLook  = 10 * time.Second // for new peers
-	clockAgain = 10 * time.Minute
-	clockWrong = time.Minute // a peer whose clock differed
+	clockPollInterval         = 10 * time.Second
+	clockRecheckInterval      = 10 * time.Minute
+	wrongClockRecheckInterval = time.Minute
 )
 
-// clockWatch compares the clock of this machine with those of connected nodes, and has
-// the log say where they differ. Invites, sessions and certificates end by clocks, and
-// nothing else tells an operator why they do so too early.
+// clockWatch compares this host's clock with those of connected nodes, and logs differences.
+// Invites, sessions and certificates expire by the clock, and nothing else would show an operator
+// why they expire early.
 type clockWatch struct {
 	peers func() []p2p.PeerInfo
 	ask   func(ctx context.Context, p peer.ID) (skew time.Duration, err error)
 	now   func() time.Time
 	log   *slog.Logger
-	next  map[peer.ID]clockTurn // of connected peers
+	next  map[peer.ID]peerClock // of connected peers
 
-	// told is told of peers whose clocks began to differ, or agree again. It may be nil.
-	told   func(p peer.ID, here, there string, differs bool)
-	differ map[peer.ID]bool
+	// onChange, if set, is called when a peer's clock starts to differ or agrees again.
+	onChange func(p peer.ID, here, there string, differs bool)
+	differ   map[peer.ID]bool
 
 	offset atomic.Int64 // see lastOffset
 }
 
-// clockTurn is when a peer is asked, by this process's own time. One that has connected
-// anew since may have been restarted, with another clock: it is asked at once.
-type clockTurn struct {
-	at, connected time.Time
-	skew          time.Duration // the peer's clock minus this machine's
-	answered      bool          // skew is known
+// peerClock holds a peer's last result and when to ask it next, by the monotonic clock. A peer that
+// has reconnected is asked at once, because it may have restarted with a different clock.
+type peerClock struct {
+	dueAt, connected time.Time
+	skew             time.Duration // the peer's clock minus this host's
+	answered         bool          // skew is valid
 }
 
 func (c *clockWatch) run(ctx context.Context) {
-	tick := time.NewTicker(clockLook)
+	tick := time.NewTicker(clockPollInterval)
 	defer tick.Stop()
 	for {
 		select {
 		case <-ctx.Done():
 			return
 		case <-tick.C:
-			c.look(ctx, time.Now())
+			c.pollPeers(ctx, time.Now())
 		}
 	}
 }
 
-// look asks those peers that are due at now, a few at a time.
-func (c *clockWatch) look(ctx context.Context, now time.Time) {
-	next := make(map[peer.ID]clockTurn)
+// pollPeers asks at most maxAskedPeers of the peers that are due at now.
+func (c *clockWatch) pollPeers(ctx context.Context, now time.Time) {
+	next := make(map[peer.ID]peerClock)
 	asked := 0
 	for _, p := range c.peers() {
 		if p.Client {
@@ -70,25 +70,25 @@ func (c *clockWatch) look(ctx context.Context, now time.Time) {
 		}
 		due := c.next[p.ID]
 		if !due.connected.Equal(p.Since) {
-			due = clockTurn{connected: p.Since}
+			due = peerClock{connected: p.Since}
 		}
-		if next[p.ID] = due; now.Before(due.at) || asked == askMost {
+		if next[p.ID] = due; now.Before(due.dueAt) || asked == maxAskedPeers {
 			continue
 		}
 		asked++
-		next[p.ID] = clockTurn{at: now.Add(clockAgain), connected: p.Since}
+		next[p.ID] = peerClock{dueAt: now.Add(clockRecheckInterval), connected: p.Since}
 		actx, cancel := context.WithTimeout(ctx, askTimeout)
 		skew, err := c.ask(actx, p.ID)
 		cancel()
 		if err != nil {
-			c.log.Debug("a peer does not tell its time", "peer", p.ID, "err", err)
+			c.log.Debug("cannot get the time of a peer", "peer", p.ID, "err", err)
 			continue
 		}
-		turn := clockTurn{at: now.Add(clockAgain), connected: p.Since, skew: skew, answered: true}
+		turn := peerClock{dueAt: now.Add(clockRecheckInterval), connected: p.Since, skew: skew, answered: true}
 		here, there := clockTexts(c.now(), skew)
-		differs := skew.Abs() > skewMost
-		if c.told != nil && differs != c.differ[p.ID] {
-			c.told(p.ID, here, there, differs)
+		differs := skew.Abs() > maxClockSkew
+		if c.onChange != nil && differs != c.differ[p.ID] {
+			c.onChange(p.ID, here, there, differs)
 		}
 		delete(c.differ, p.ID)
 		if differs {
@@ -96,8 +96,8 @@ func (c *clockWatch) look(ctx context.Context, now time.Time) {
 				c.differ = map[peer.ID]bool{}
 			}
 			c.differ[p.ID] = true
-			turn.at = now.Add(clockWrong)
-			c.log.Warn("the clocks of two machines differ: this machine's says "+here+", the peer's "+there, "peer", p.ID)
+			turn.dueAt = now.Add(wrongClockRecheckInterval)
+			c.log.Warn("the clocks of two hosts differ: this host's says "+here+", the peer's "+there, "peer", p.ID)
 		}
 		next[p.ID] = turn
 	}
@@ -105,12 +105,13 @@ func (c *clockWatch) look(ctx context.Context, now time.Time) {
 	c.offset.Store(int64(majorityOffset(next)))
 }
 
-// lastOffset is the majorityOffset of the last look. Any goroutine may call it.
+// lastOffset returns the majorityOffset of the last poll. Any goroutine may call it.
 func (c *clockWatch) lastOffset() time.Duration { return time.Duration(c.offset.Load()) }
 
-// majorityOffset is how far this machine's clock is ahead of more than half of the peers
-// that answered; negative: behind. Wrong clocks on half of them, or fewer, do not move it.
-func majorityOffset(turns map[peer.ID]clockTurn) time.Duration {
+// majorityOffset returns how far this host's clock is ahead of more than half of the peers that
+// answered; it is negative if the clock is behind. Wrong clocks on up to half of them do not move
+// it.
+func majorityOffset(turns map[peer.ID]peerClock) time.Duration {
 	var offsets []time.Duration
 	for _, t := range turns {
 		if t.answered {
@@ -125,7 +126,7 @@ func majorityOffset(turns map[peer.ID]clockTurn) time.Duration {
 	return min(max(low, 0), high) // between the two medians, the value nearest to zero
 }
 
-// clockTexts are the times of this machine and of one whose clock differs by skew.
+// clockTexts formats now, and the time of a clock that differs from it by skew.
 func clockTexts(now time.Time, skew time.Duration) (here, there string) {
 	return now.UTC().Format(time.RFC3339), now.Add(skew).UTC().Format(time.RFC3339)
 }

@@ -13,6 +13,7 @@ import (
 
 	"github.com/libp2p/go-libp2p/core/peer"
 
+	"github.com/formthefog/formation/internal/testwait"
 	"github.com/formthefog/formation/p2p"
 )
 
@@ -38,23 +39,23 @@ func TestClockWatch(t *testing.T) {
 			}
 			return time.Second, nil
 		},
-		told: func(p peer.ID, here, there string, differs bool) {
+		onChange: func(p peer.ID, here, there string, differs bool) {
 			told = append(told, fmt.Sprint(string(p), " ", differs))
 		},
 		now: func() time.Time { return now }, log: slog.New(slog.NewTextHandler(&log, nil)),
 	}
-	for ; now.Before(start.Add(5 * time.Minute)); now = now.Add(clockLook) {
-		c.look(t.Context(), now)
+	for ; now.Before(start.Add(5 * time.Minute)); now = now.Add(clockPollInterval) {
+		c.pollPeers(t.Context(), now)
 	}
 	if asked[wrong] != 5 || asked[right] != 1 || asked[client] != 0 {
 		t.Errorf("asked in five minutes: %v", asked)
 	}
-	want := "this machine's says 2026-03-01T12:00:00Z, the peer's 2026-02-28T12:00:00Z"
+	want := "this host's says 2026-03-01T12:00:00Z, the peer's 2026-02-28T12:00:00Z"
 	if said := log.String(); strings.Count(said, want) != 1 || strings.Count(said, "\n") != 5 {
 		t.Errorf("want %q in\n%s", want, said)
 	}
 	skew, connected = 0, now
-	c.look(t.Context(), now.Add(clockWrong))
+	c.pollPeers(t.Context(), now.Add(wrongClockRecheckInterval))
 	if asked[right] != 2 {
 		t.Errorf("a peer that has connected anew was asked %d times", asked[right])
 	}
@@ -71,13 +72,13 @@ func TestNodeWithWrongClock(t *testing.T) {
 	wrong.env = []string{"FORMD_TEST_AHEAD=24h"}
 	wrong.start()
 	for _, p := range []*proc{first, wrong} {
-		within(t, 60*time.Second, "the log names the clocks", func() error {
-			if said := p.stderr.String(); !strings.Contains(said, "the clocks of two machines differ: this machine's says 2") {
+		testwait.UntilNil(t, 60*time.Second, "the log names the clocks", func() error {
+			if said := p.stderr.String(); !strings.Contains(said, "the clocks of two hosts differ: this host's says 2") {
 				return errors.New(said)
 			}
 			return nil
 		})
-		within(t, 30*time.Second, "doctor fails the clock", func() error {
+		testwait.UntilNil(t, 30*time.Second, "doctor fails the clock", func() error {
 			checks, err := p.local.Doctor(t.Context())
 			if err != nil {
 				return err
@@ -90,8 +91,8 @@ func TestNodeWithWrongClock(t *testing.T) {
 			return fmt.Errorf("%v", checks)
 		})
 	}
-	within(t, 30*time.Second, "the metric shows the day", func() error {
-		if got := wrong.metrics()["formd_clock_offset_seconds"]; math.Abs(got-86400) > skewMost.Seconds() {
+	testwait.UntilNil(t, 30*time.Second, "the metric shows the day", func() error {
+		if got := wrong.metrics()["formd_clock_offset_seconds"]; math.Abs(got-86400) > maxClockSkew.Seconds() {
 			return fmt.Errorf("an offset of %v s", got)
 		}
 		return nil
@@ -117,9 +118,9 @@ func TestMajorityOffset(t *testing.T) {
 		{"this machine is ahead", []time.Duration{-h, -2 * h}, h},
 		{"this machine and a peer are behind", []time.Duration{h, 0, h}, -h},
 	} {
-		turns := map[peer.ID]clockTurn{"silent": {}}
+		turns := map[peer.ID]peerClock{"silent": {}}
 		for i, skew := range tt.skews {
-			turns[peer.ID(fmt.Sprint(i))] = clockTurn{skew: skew, answered: true}
+			turns[peer.ID(fmt.Sprint(i))] = peerClock{skew: skew, answered: true}
 		}
 		if got := majorityOffset(turns); got != tt.want {
 			t.Errorf("%s: %s, want %s", tt.name, got, tt.want)

@@ -16,11 +16,11 @@ func (d *formd) addServer(s *http.Server, l net.Listener) {
 	d.servers = append(d.servers, server{l: l, serve: func(ctx context.Context) error { return serveHTTP(ctx, s, l) }})
 }
 
-// close releases what open took, in reverse. After serve the parts that run have
+// close releases what open acquired, in reverse order. After serve, the running parts have already
 // closed themselves.
 func (d *formd) close() error {
 	var errs []error
-	if !d.ready {
+	if !d.serving {
 		for _, s := range d.servers {
 			errs = append(errs, s.l.Close())
 		}
@@ -28,7 +28,7 @@ func (d *formd) close() error {
 			d.mesh.host.close()
 		}
 		if d.node != nil {
-			// A node that never ran is released by running it with an ended context.
+			// A node that never ran is released by running it with a cancelled context.
 			ended, end := context.WithCancel(context.Background())
 			end()
 			errs = append(errs, d.node.Run(ended))
@@ -44,8 +44,8 @@ func (d *formd) close() error {
 	if d.store != nil {
 		errs = append(errs, d.store.Close())
 	}
-	if d.past != nil {
-		d.past.Close()
+	if d.history != nil {
+		d.history.Close()
 	}
 	if d.lock != nil {
 		errs = append(errs, d.lock.Close())
@@ -53,16 +53,16 @@ func (d *formd) close() error {
 	return errors.Join(errs...)
 }
 
-// fetcher is the node as the store's network. It embeds the node, because the store also
-// looks for methods that store.Fetcher does not name.
+// fetcher connects the store to the network. It embeds the node, because the store also looks for
+// optional methods that store.Fetcher does not list.
 type fetcher struct{ *p2p.Node }
 
-// Without its ID a node cannot tell its own share of a fetch from that of other nodes.
+// Without ID, a node cannot distinguish its own share of a fetch from the shares of other nodes.
 var _ interface {
 	store.Fetcher
 	ID() peer.ID
 	Peers() []peer.ID
 } = fetcher{}
 
-// Broke tells of a peer that gave other blocks than it was asked for.
+// Broke reports a peer that sent other blocks than it was asked for.
 func (f fetcher) Broke(p peer.ID, err error) { f.Node.Broke(p, p2p.Blocks, err) }

@@ -10,29 +10,28 @@ import (
 )
 
 const (
-	// straightEvery is how often relayed connections are looked at.
-	straightEvery = 2 * time.Second
-	// seekFor is for how long the mesh looks for a straight path to a relayed member. It
-	// tries again after seekPause, doubled up to seekLimit: some NATs let nobody through.
-	seekFor   = 20 * time.Second
-	seekPause = time.Minute
-	seekLimit = 15 * time.Minute
+	relayCheckInterval = 2 * time.Second
+	// A search for a direct path lasts pathSearchTime. The pause before the next search doubles up
+	// to maxPathSearchPause, because some NATs never let a connection through.
+	pathSearchTime       = 20 * time.Second
+	firstPathSearchPause = time.Minute
+	maxPathSearchPause   = 15 * time.Minute
 )
 
-// seeking is the search for a straight path to one relayed member.
-type seeking struct {
+// pathSearch is the search for a direct path to one relayed member.
+type pathSearch struct {
 	until time.Time
-	next  time.Time // when it begins anew
+	next  time.Time // when the next search starts
 	pause time.Duration
 }
 
-// straighten makes relayed connections direct until ctx ends: packs, form ssh and the
-// ingress would go through a third node for ever. The mesh's probes find the holes in
+// upgradeRelayedConns replaces relayed connections with direct ones until ctx ends. Otherwise
+// packs, form ssh and the ingress would use a relay for ever. The mesh's probes punch the holes in
 // NATs, on the socket that QUIC shares.
-func (d *formd) straighten(ctx context.Context) error {
-	tick := time.NewTicker(straightEvery)
+func (d *formd) upgradeRelayedConns(ctx context.Context) error {
+	tick := time.NewTicker(relayCheckInterval)
 	defer tick.Stop()
-	seeks := map[peer.ID]*seeking{}
+	seeks := map[peer.ID]*pathSearch{}
 	for {
 		select {
 		case <-ctx.Done():
@@ -40,18 +39,18 @@ func (d *formd) straighten(ctx context.Context) error {
 		case <-tick.C:
 		}
 		relayed := d.node.Relayed()
-		maps.DeleteFunc(seeks, func(p peer.ID, _ *seeking) bool { return !slices.Contains(relayed, p) })
+		maps.DeleteFunc(seeks, func(p peer.ID, _ *pathSearch) bool { return !slices.Contains(relayed, p) })
 		now := time.Now()
 		for _, p := range relayed {
 			s := seeks[p]
 			if s == nil {
-				s = &seeking{until: now.Add(seekFor), pause: seekPause}
+				s = &pathSearch{until: now.Add(pathSearchTime), pause: firstPathSearchPause}
 				s.next = s.until.Add(s.pause)
 				seeks[p] = s
 			}
 			if now.After(s.next) {
-				s.pause = min(2*s.pause, seekLimit)
-				s.until = now.Add(seekFor)
+				s.pause = min(2*s.pause, maxPathSearchPause)
+				s.until = now.Add(pathSearchTime)
 				s.next = s.until.Add(s.pause)
 			}
 			if now.After(s.until) {
@@ -62,7 +61,7 @@ func (d *formd) straighten(ctx context.Context) error {
 				continue
 			}
 			if err := d.node.Straighten(ctx, p, at); err != nil && ctx.Err() == nil {
-				d.log.Debug("a relayed connection stays", "peer", p, "at", at, "err", err)
+				d.log.Debug("cannot replace a relayed connection with a direct one", "peer", p, "at", at, "err", err)
 			}
 		}
 	}

@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"github.com/formthefog/formation/cmd/internal/api"
+	"github.com/formthefog/formation/internal/testwait"
 )
 
 // Two nodes behind NATs meet through a third. Their own connection becomes direct, so that
@@ -14,7 +15,7 @@ import (
 func TestRelayedConnectionsBecomeDirect(t *testing.T) {
 	in := newInternet(t, "")
 	for _, c := range []struct{ from, to *proc }{{in.a, in.b}, {in.b, in.a}} {
-		within(t, time.Minute, "a direct connection", func() error {
+		testwait.UntilNil(t, time.Minute, "a direct connection", func() error {
 			peers, err := c.from.local.Peers(t.Context())
 			if err != nil {
 				return err

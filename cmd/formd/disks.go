@@ -14,11 +14,11 @@ import (
 	"github.com/formthefog/formation/fogvm/reconcile/plan"
 )
 
-// volumesName stands where a disk has its name: a replica has one disk of volumes.
+// volumesName is the Name of a volumes disk, which needs none: a replica has only one.
 const volumesName = "-"
 
-// Disks is what this node has of an instance's data.
-func (g guests) Disks(instance string) []api.Disk {
+// Disks lists the data that this node stores for an instance.
+func (g guestService) Disks(instance string) []api.Disk {
 	var out []api.Disk
 	for _, s := range g.vms.List() {
 		if slot, ok := slotOf(s.ID, instance); ok && s.Size.DiskBytes > 0 {
@@ -46,7 +46,7 @@ func (g guests) Disks(instance string) []api.Disk {
 		}
 		list, err := keeper.Checkpoints(plan.VMID(instance, d.Slot))
 		if err != nil {
-			continue // the same disk tells of it in the log when it is used
+			continue // the error is logged when the disk is used
 		}
 		for _, c := range list {
 			made := c.Made.UTC()
@@ -80,15 +80,15 @@ func (g guests) Disks(instance string) []api.Disk {
 	return out
 }
 
-// slotOf reads the ID of a VM as plan.VMID writes it.
+// slotOf parses a VM ID that plan.VMID produced for instance.
 func slotOf(vm, instance string) (slot int, ok bool) {
 	text, ok := strings.CutPrefix(vm, instance+"-")
 	slot, err := strconv.Atoi(text)
 	return slot, ok && err == nil
 }
 
-// Checkpoint does what r says to the volumes of a replica that is here.
-func (g guests) Checkpoint(ctx context.Context, owner stmt.Key, instance string, r api.CheckpointRequest) error {
+// Checkpoint applies r to the volumes of a replica on this node.
+func (g guestService) Checkpoint(ctx context.Context, owner stmt.Key, instance string, r api.CheckpointRequest) error {
 	keeper, ok := g.vms.(interface {
 		TakeCheckpoint(ctx context.Context, id, name, why string) error
 		ReturnTo(id, name string) error
@@ -96,7 +96,7 @@ func (g guests) Checkpoint(ctx context.Context, owner stmt.Key, instance string,
 		Bequeath(from, to, owner string) error
 	})
 	if !ok {
-		return api.Problemf(api.ExitFailed, "this node makes no checkpoints")
+		return api.Problemf(api.ExitFailed, "this node does not support checkpoints")
 	}
 	vm, err := plan.VMID(instance, r.Slot), error(nil)
 	switch r.Verb {
@@ -109,12 +109,12 @@ func (g guests) Checkpoint(ctx context.Context, owner stmt.Key, instance string,
 	case api.CheckpointInherit:
 		err = keeper.Bequeath(r.Name, vm, owner.String())
 	default:
-		return api.Problemf(api.ExitUsage, "%q is none of %s, %s, %s and %s", r.Verb, api.CheckpointTake, api.CheckpointReturn, api.CheckpointDrop, api.CheckpointInherit)
+		return api.Problemf(api.ExitUsage, "%q is not one of %s, %s, %s and %s", r.Verb, api.CheckpointTake, api.CheckpointReturn, api.CheckpointDrop, api.CheckpointInherit)
 	}
 	return checkpointProblem(err)
 }
 
-// checkpointProblem gives an error the exit code that it has for users.
+// checkpointProblem converts an error to a Problem with the matching exit code.
 func checkpointProblem(err error) error {
 	switch {
 	case err == nil:
@@ -127,8 +127,8 @@ func checkpointProblem(err error) error {
 	return api.Problemf(api.ExitFailed, "%v", err)
 }
 
-// LeftVolumes are those of an owner's deleted instances that are still here.
-func (g guests) LeftVolumes(owner stmt.Key) []api.LeftVolumes {
+// LeftVolumes lists the volumes that an owner's deleted instances left on this node.
+func (g guestService) LeftVolumes(owner stmt.Key) []api.LeftVolumes {
 	keeper, ok := g.vms.(interface{ UnusedVolumes() []fogvm.UnusedVolumes })
 	if !ok {
 		return nil

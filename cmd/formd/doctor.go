@@ -26,12 +26,12 @@ import (
 	"github.com/formthefog/formation/fogvm/reconcile/plan"
 )
 
-// Doctor looks for what commonly goes wrong.
+// Doctor checks the node for common problems.
 func (h *hostInfo) Doctor(ctx context.Context) []api.Check {
 	if done(h.state.GaveWay()) {
-		// A copy has left the network. What helps a node that lost its peers would harm the
-		// original: to wait, or to have the node forgotten.
-		return keyChecks(h.state, h.id.self(), nil)
+		// This host is a twin that has left the network. The usual advice for a node without peers,
+		// to wait or to forget the node, would harm the original.
+		return twinChecks(h.state, h.id.nodeKey(), nil)
 	}
 	var out []api.Check
 	add := func(name, state, detail, fix string) {
@@ -47,41 +47,41 @@ func (h *hostInfo) Doctor(ctx context.Context) []api.Check {
 	if h.cfg.VMDriver == fogvm.DriverQEMU {
 		out = append(out, toolChecks()...)
 	}
-	show, at := h.state.View().ShowNode, h.reached()
-	if at.trouble == "" { // else it is why nothing is decided
+	show, at := h.state.View().ShowNode, h.currentConnectivity()
+	if at.problem == "" { // otherwise that problem already explains why the node makes no decisions
 		out = append(out, stateCheck(h.state.Recovered(), h.state.Lost(), h.rec.Undecided(), at.peers))
 	}
 	out = append(out, peersCheck(at))
 	dead := h.prober.Dead()
 	seen := h.askPeers(ctx, dead)
-	out = append(out, lagCheck(h.state.Lag(), at.peers, at.up), clockCheck(seen, h.now(), show))
-	if at.trouble == "" { // else nobody is to answer
-		out = append(out, reachCheck(dead, len(h.state.View().Nodes())-1, seen, show))
+	out = append(out, syncCheck(h.state.Lag(), at.peers, at.uptime), clockCheck(seen, h.now(), show))
+	if at.problem == "" { // otherwise no node is expected to answer
+		out = append(out, reachabilityCheck(dead, len(h.state.View().Nodes())-1, seen, show))
 		out = append(out, linksCheck(h.prober.Links(), func(k stmt.Key) bool { return h.prober.Live(k) == "alive" }, show))
 	}
-	if why := h.unkept(); why != "" {
-		add("votes", "fail", "the votes on leases cannot be written, so this node grants none, and replicas under PARTITION fence that need its vote pause: "+why,
-			"free some space or repair the disk under --data; formd goes on by itself")
+	if why := h.voteWriteError(); why != "" {
+		add("votes", "fail", "cannot write lease votes, so this node grants no leases, and replicas with PARTITION fence that need its vote pause: "+why,
+			"free some space or repair the disk under --data; formd recovers without a restart")
 	}
 	if n := len(h.state.OmittedInstances()); n > 0 {
-		add("left out", "warn", fmt.Sprintf("%d instances began a new epoch without some change that was made at the same time", n),
-			"form manage inspect INSTANCE shows what; make it again if it is still wanted")
+		add("left out", "warn", fmt.Sprintf("%d instances began a new epoch that left out a concurrent change", n),
+			"form manage inspect INSTANCE shows the change; repeat it if you still want it")
 	}
-	out = append(out, keyChecks(h.state, h.id.self(), dead)...)
+	out = append(out, twinChecks(h.state, h.id.nodeKey(), dead)...)
 	if list := h.state.Equivocations(); len(list) > 0 {
-		out = append(out, equivocationCheck(list, h.id.self(), h.now(), show))
+		out = append(out, equivocationCheck(list, h.id.nodeKey(), h.now(), show))
 	}
 	if gone := h.state.Forgotten(); len(gone) > 0 {
-		add("forgotten", "warn", fmt.Sprintf("dead for a week, and counted no more: %s", someKeys(gone, stmt.Key.String)),
-			"if it is gone for good: form node forget PEER-ID, on a node with the root key or with its operator's key")
+		add("forgotten", "warn", fmt.Sprintf("dead for a week and no longer counted: %s", summariseKeys(gone, stmt.Key.String)),
+			"if the node is gone for good, run form node forget PEER-ID on a node with the root key, or with its operator's key")
 	}
 	if h.rec.Deciding() {
 		out = append(out, swarmChecks(h.rec.WorldOf(h.state.View()), h.state.ClosedOwners(), show)...)
 	}
-	out = append(out, h.mesh.check())
+	out = append(out, h.mesh.doctorCheck())
 	out = append(out, diskChecks(h.cfg.Data)...)
 	if h.mesh.names != nil {
-		out = append(out, h.mesh.names.doctor())
+		out = append(out, h.mesh.names.doctorCheck())
 	}
 	if s := h.sites(); s != nil && s.certificates != nil && !done(s.ended) {
 		out = append(out, s.certificatesCheck())
@@ -92,12 +92,12 @@ func (h *hostInfo) Doctor(ctx context.Context) []api.Check {
 	return out
 }
 
-// proofFresh is for how long this node fails after it was found to have signed two contents
-// for one thing: what is wrong still shows in the check of the node's key.
-const proofFresh = 15 * time.Minute
+// equivocationFailPeriod is how long the check fails after this node's own equivocation was found.
+// A twin that is still running keeps failing the node key check.
+const equivocationFailPeriod = 15 * time.Minute
 
-// equivocationCheck names who has signed two contents for one thing: this node
-// first, then other nodes, then owners.
+// equivocationCheck reports one equivocation: preferably this node's, then another node's, then an
+// owner's.
 func equivocationCheck(list []crdt.Equivocation, self stmt.Key, now time.Time, show func(stmt.Key) string) api.Check {
 	rank := func(e crdt.Equivocation) int {
 		switch {
@@ -112,83 +112,83 @@ func equivocationCheck(list []crdt.Equivocation, self stmt.Key, now time.Time, s
 		return cmp.Or(cmp.Compare(rank(a), rank(b)), b.FoundAt.Compare(a.FoundAt))
 	})
 	c := api.Check{Name: "equivocation", State: "warn"}
-	c.Detail = fmt.Sprintf("%s has signed two different %s statements under one number (epoch %d, seq %d), found %s ago", show(e.Author), e.Kind, e.Epoch, e.Seq, plan.Lasting(now.Sub(e.FoundAt)))
+	c.Detail = fmt.Sprintf("%s signed two different %s statements for one version (epoch %d, seq %d), found %s ago", show(e.Author), e.Kind, e.Epoch, e.Seq, plan.Lasting(now.Sub(e.FoundAt)))
 	if len(list) > 1 {
-		c.Detail += fmt.Sprintf("; %d others are known", len(list)-1)
+		c.Detail += fmt.Sprintf("; %d more are known", len(list)-1)
 	}
 	switch {
-	case rank(e) == 0 && now.Sub(e.FoundAt) > proofFresh:
-		c.Fix = "if another machine ran with this node's key then, and is stopped now, there is nothing left to do"
+	case rank(e) == 0 && now.Sub(e.FoundAt) > equivocationFailPeriod:
+		c.Fix = "if another host ran with this node's key at that time and has been stopped, there is nothing left to do"
 	case rank(e) == 0:
-		c.State, c.Fix = "fail", "another machine runs with this node's key, or with a copy of --data: stop one of them, and give it an empty --data"
+		c.State, c.Fix = "fail", "another host runs with this node's key or with a copy of --data: stop one of them and give it an empty --data"
 	case rank(e) == 1:
-		c.Fix = "its key was used twice, or it lies: ask its operator, or form node forget NODE on a node with the root key"
+		c.Fix = "two hosts used its key, or it is dishonest: ask its operator, or run form node forget NODE on a node with the root key"
 	default:
-		c.Fix = "the owner's next form manage update ends it; a device that was restored from a backup needs nothing else"
+		c.Fix = "the owner's next form manage update resolves this; a device that was restored from a backup needs nothing else"
 	}
 	return c
 }
 
-// lagLate is after how long without a session doctor warns; they are held every
-// twenty seconds or so.
-const lagLate = 3 * time.Minute
+// syncWarnAfter is how long without an anti-entropy session doctor tolerates. Sessions run about
+// every twenty seconds.
+const syncWarnAfter = 3 * time.Minute
 
-// lagCheck says whether this node has what others have.
-func lagCheck(l crdt.Lag, peers int, up time.Duration) api.Check {
+// syncCheck reports whether this node has the same statements as its peers.
+func syncCheck(l crdt.Lag, peers int, up time.Duration) api.Check {
 	c := api.Check{Name: "sync", State: "ok"}
 	switch {
 	case l.Behind:
-		c.State, c.Detail = "fail", "the state log cannot be written: nothing is acknowledged"
-		c.Fix = "free some space or repair the disk under --data; formd goes on by itself"
+		c.State, c.Detail = "fail", "cannot write the state log, so this node acknowledges no changes"
+		c.Fix = "free some space or repair the disk under --data; formd recovers without a restart"
 	case peers == 0:
-		c.Detail = "nobody to compare with"
-	case l.Last < 0 && up < startTime:
+		c.Detail = "no peer to compare with"
+	case l.Last < 0 && up < startupGrace:
 		c.Detail = "the first comparison with a peer is under way"
-	case l.Last < 0 || l.Last > lagLate:
+	case l.Last < 0 || l.Last > syncWarnAfter:
 		c.State, c.Detail = "warn", "no peer has answered a comparison yet"
 		if l.Last >= 0 {
 			c.Detail = fmt.Sprintf("the last comparison with a peer was %s ago", l.Last.Round(time.Second))
 		}
-		c.Fix = "form peers shows who is connected; the log of formd (--log-level debug) says why sessions fail"
+		c.Fix = "form peers shows the connections; with --log-level debug, formd logs why comparisons fail"
 	case l.Differ > 0:
 		c.State = "warn"
-		c.Detail = fmt.Sprintf("the view differs from %d of %d peers for %s", l.Differ, l.Peers, l.For.Round(time.Second))
-		c.Fix = "nodes of one version agree: compare versions by form node ls; the log names refused statements with their reason"
+		c.Detail = fmt.Sprintf("the view has differed from %d of %d peers for %s", l.Differ, l.Peers, l.For.Round(time.Second))
+		c.Fix = "nodes of the same version should agree: compare versions with form node ls; the log lists refused statements and the reasons"
 	default:
 		c.Detail = fmt.Sprintf("compared with %d peers, the last time %s ago", l.Peers, l.Last.Round(time.Second))
 	}
 	return c
 }
 
-// witness is what one peer says when it is asked.
-type witness struct {
+// peerReport is a peer's answer to askPeer.
+type peerReport struct {
 	peer stmt.Key
 	skew time.Duration     // its wall clock minus ours
-	live map[stmt.Key]bool // the nodes it finds alive; nil when it was not asked
+	live map[stmt.Key]bool // whether it finds each node alive; nil if it was not asked
 }
 
-// Bounds of asking peers.
+// Limits for asking peers.
 const (
-	askMost    = 16
-	askTimeout = 5 * time.Second
-	askBytes   = 4 << 20
-	// skewMost is more than an invite, a session or a log can bear well. The
-	// peers' clocks are told to the second.
-	skewMost = 30 * time.Second
+	maxAskedPeers  = 16
+	askTimeout     = 5 * time.Second
+	maxAnswerBytes = 4 << 20
+	// maxClockSkew is the skew that invites, sessions and logs still tolerate. Peers report their
+	// time to the second.
+	maxClockSkew = 30 * time.Second
 )
 
-// askPeers asks some connected nodes for their time, and, when nodes are dead for
-// this one, whom they find alive. Who does not answer is left out.
-func (h *hostInfo) askPeers(ctx context.Context, dead map[stmt.Key]time.Duration) []witness {
+// askPeers asks some connected nodes for their time. If any node is dead, it also asks which nodes
+// they find alive. It omits peers that do not answer.
+func (h *hostInfo) askPeers(ctx context.Context, dead map[stmt.Key]time.Duration) []peerReport {
 	peers := h.node.Peers()
 	ctx, cancel := context.WithTimeout(ctx, askTimeout)
 	defer cancel()
 	var mu sync.Mutex
-	var out []witness
+	var out []peerReport
 	var all sync.WaitGroup
-	for _, p := range peers[:min(len(peers), askMost)] {
+	for _, p := range peers[:min(len(peers), maxAskedPeers)] {
 		all.Go(func() {
-			w, err := h.ask(ctx, p, len(dead) > 0)
+			w, err := h.askPeer(ctx, p, len(dead) > 0)
 			if err != nil {
 				return
 			}
@@ -198,11 +198,11 @@ func (h *hostInfo) askPeers(ctx context.Context, dead map[stmt.Key]time.Duration
 		})
 	}
 	all.Wait()
-	slices.SortFunc(out, func(a, b witness) int { return a.peer.Compare(b.peer) })
+	slices.SortFunc(out, func(a, b peerReport) int { return a.peer.Compare(b.peer) })
 	return out
 }
 
-func (h *hostInfo) ask(ctx context.Context, p peer.ID, nodes bool) (w witness, err error) {
+func (h *hostInfo) askPeer(ctx context.Context, p peer.ID, nodes bool) (w peerReport, err error) {
 	if w.peer, err = stmt.KeyOfPeerID(string(p)); err != nil {
 		return w, err
 	}
@@ -230,7 +230,7 @@ func (h *hostInfo) ask(ctx context.Context, p peer.ID, nodes bool) (w witness, e
 	if err != nil {
 		return w, fmt.Errorf("time of %s: %w", p, err)
 	}
-	// Date is cut to the second: the middle of it is the best guess.
+	// Date is truncated to the second, so the middle of that second is the best estimate.
 	w.skew = at.Add(time.Second / 2).Sub(wall.Add(took / 2))
 	if !nodes {
 		return w, nil
@@ -239,7 +239,7 @@ func (h *hostInfo) ask(ctx context.Context, p peer.ID, nodes bool) (w witness, e
 		return w, errors.New(res.Status)
 	}
 	var list []api.Node
-	if err := json.NewDecoder(io.LimitReader(res.Body, askBytes)).Decode(&list); err != nil {
+	if err := json.NewDecoder(io.LimitReader(res.Body, maxAnswerBytes)).Decode(&list); err != nil {
 		return w, err
 	}
 	w.live = map[stmt.Key]bool{}
@@ -249,10 +249,10 @@ func (h *hostInfo) ask(ctx context.Context, p peer.ID, nodes bool) (w witness, e
 	return w, nil
 }
 
-// reachCheck tells nodes that are down from those that only this one cannot
-// reach. members are the other nodes of the network.
-func reachCheck(dead map[stmt.Key]time.Duration, members int, seen []witness, show func(stmt.Key) string) api.Check {
-	for _, w := range seen { // a peer that answers this question is not dead any more
+// reachabilityCheck distinguishes nodes that are down from nodes that only this one cannot reach.
+// members is the number of other nodes.
+func reachabilityCheck(dead map[stmt.Key]time.Duration, members int, seen []peerReport, show func(stmt.Key) string) api.Check {
+	for _, w := range seen { // a peer that has just answered is not dead
 		if _, was := dead[w.peer]; was {
 			dead = maps.Clone(dead)
 			delete(dead, w.peer)
@@ -263,31 +263,31 @@ func reachCheck(dead map[stmt.Key]time.Duration, members int, seen []witness, sh
 	}
 	var cut []string
 	for _, k := range slices.SortedFunc(maps.Keys(dead), stmt.Key.Compare) {
-		if i := slices.IndexFunc(seen, func(w witness) bool { return w.live[k] }); i >= 0 {
-			cut = append(cut, fmt.Sprintf("%s (%s does)", show(k), show(seen[i].peer)))
+		if i := slices.IndexFunc(seen, func(w peerReport) bool { return w.live[k] }); i >= 0 {
+			cut = append(cut, fmt.Sprintf("%s (reached by %s)", show(k), show(seen[i].peer)))
 		}
 	}
 	if len(cut) == 0 && len(dead) > members/2 {
-		return api.Check{Name: "nodes", State: "warn", Detail: fmt.Sprintf("no answer from %d of %s: this machine may be the one that is cut off", len(dead), counted(members, "other node")),
-			Fix: "check this machine's network first; then formd on the others"}
+		return api.Check{Name: "nodes", State: "warn", Detail: fmt.Sprintf("no answer from %d of %s: this host may be the one that is cut off", len(dead), countNoun(members, "other node")),
+			Fix: "check this host's network first, then formd on the other hosts"}
 	}
 	if len(cut) == 0 {
-		return api.Check{Name: "nodes", State: "warn", Detail: "no answer from " + someKeys(slices.SortedFunc(maps.Keys(dead), stmt.Key.Compare), show),
-			Fix: "start formd there again; for a machine that is gone for good: form node forget NODE"}
+		return api.Check{Name: "nodes", State: "warn", Detail: "no answer from " + summariseKeys(slices.SortedFunc(maps.Keys(dead), stmt.Key.Compare), show),
+			Fix: "start formd there again; if the host is gone for good: form node forget NODE"}
 	}
 	return api.Check{
-		Name: "nodes", State: "warn", Detail: fmt.Sprintf("this node does not reach %s that others reach: %s", counted(len(cut), "node"), strings.Join(cut[:min(len(cut), 3)], ", ")),
-		Fix: "check routes and firewalls between this machine and the addresses that form node status NODE shows",
+		Name: "nodes", State: "warn", Detail: fmt.Sprintf("this node cannot reach %s that others can: %s", countNoun(len(cut), "node"), strings.Join(cut[:min(len(cut), 3)], ", ")),
+		Fix: "check the routes and firewalls between this host and the addresses that form node status NODE shows",
 	}
 }
 
-// diskChecks looks at the file systems that the node writes to.
+// diskChecks checks the file systems that the node writes to.
 func diskChecks(data string) (out []api.Check) {
 	var seen []unix.Fsid
 	for _, d := range []struct{ name, path, fix string }{
 		{"disk", data, "free some space, or move --data"},
-		{"disk state", filepath.Join(data, "state"), "free some space: without it nothing is acknowledged"},
-		{"disk packs", filepath.Join(data, "store"), "form pack rm what is not needed, or give the store more space"},
+		{"disk state", filepath.Join(data, "state"), "free some space; the node acknowledges no changes while this disk is full"},
+		{"disk packs", filepath.Join(data, "store"), "remove unneeded packs with form pack rm, or give the store more space"},
 		{"disk vms", filepath.Join(data, "vms"), "remove instances, or give the VMs' disks more space"},
 	} {
 		var fs unix.Statfs_t
@@ -295,15 +295,15 @@ func diskChecks(data string) (out []api.Check) {
 		if errors.Is(err, unix.ENOENT) && d.path == data {
 			return []api.Check{{
 				Name: d.name, State: "fail", Detail: data + " is gone, with this node's key and disks",
-				Fix: "mount it again and restart formd; if it was deleted, restart with a ticket, or formd makes a new network: formd run --join TICKET",
+				Fix: "mount it again and restart formd; if it was deleted, restart with a ticket, or else formd creates a new network: formd run --join TICKET",
 			}}
 		}
 		if errors.Is(err, unix.ENOENT) || err == nil && slices.Contains(seen, fs.Fsid) {
-			continue // made when it is needed, or told already
+			continue // not created yet, or already checked
 		}
 		seen = append(seen, fs.Fsid)
-		if err == nil && fs.Files > 0 && fs.Ffree < fewFiles { // some file systems have no bound, and say 0
-			out = append(out, filesCheck(d.name, d.path, fs.Files))
+		if err == nil && fs.Files > 0 && fs.Ffree < minFreeInodes { // file systems without a limit report 0
+			out = append(out, inodesCheck(d.name, d.path, fs.Files))
 			continue
 		}
 		out = append(out, diskCheck(d.name, d.path, d.fix, fs.Bavail*uint64(fs.Bsize), err))
@@ -311,14 +311,13 @@ func diskChecks(data string) (out []api.Check) {
 	return out
 }
 
-// fewFiles is when doctor says that a file system can hold no more files.
-const fewFiles = 64
+// minFreeInodes is the number of free inodes below which the disk check fails.
+const minFreeInodes = 64
 
-// filesCheck is about a file system that has room and no inode left for another file.
-func filesCheck(name, path string, most uint64) api.Check {
+func inodesCheck(name, path string, most uint64) api.Check {
 	return api.Check{
-		Name: name, State: "fail", Detail: fmt.Sprintf("the file system of %s holds as many files as it can, %d, whatever room is free", path, most),
-		Fix: "delete small files on it: df -i shows how many it has",
+		Name: name, State: "fail", Detail: fmt.Sprintf("the file system of %s has used up its %d inodes, so it cannot store more files even if space is free", path, most),
+		Fix: "delete small files there; df -i shows the inode usage",
 	}
 }
 
@@ -334,5 +333,5 @@ func diskCheck(name, path, fix string, free uint64, err error) api.Check {
 	return api.Check{Name: name, State: "ok", Detail: fmt.Sprintf("%d GiB free under %s", free>>30, path)}
 }
 
-// fullDisk is when doctor says that a disk is full, in bytes.
+// fullDisk is the free space in bytes below which the disk check fails.
 const fullDisk = 64 << 20

@@ -9,49 +9,49 @@ import (
 	"github.com/formthefog/formation/fogvm/reconcile"
 )
 
-// A line is bad when, of at least linkFew probes, one of linkShare is lost or slow.
+// A link is bad if it has at least minLinkProbes probes and one in badProbeRatio is lost or slow.
 const (
-	linkFew   = 6
-	linkShare = 4
+	minLinkProbes = 6
+	badProbeRatio = 4
 )
 
-// linksCheck looks at the lines to nodes that are alive, as others reach them: a broken or
-// bad line moves no replica, and people feel it all the same.
+// linksCheck checks the links to live nodes. A broken or bad link moves no replica, because other
+// nodes still reach the node, but users notice it.
 func linksCheck(links map[stmt.Key]reconcile.Link, alive func(stmt.Key) bool, show func(stmt.Key) string) api.Check {
 	var cut, bad []stmt.Key
 	probed := 0
 	var sum reconcile.Link
 	for k, l := range links {
 		if !alive(k) {
-			continue // the check of nodes names it, or soon will
+			continue // reachabilityCheck reports this node, now or soon
 		}
 		probed++
 		switch {
 		case l.Cut:
 			cut = append(cut, k)
-		case l.Probes >= linkFew && linkShare*(l.Lost+l.Slow) >= l.Probes:
+		case l.Probes >= minLinkProbes && badProbeRatio*(l.Lost+l.Slow) >= l.Probes:
 			bad = append(bad, k)
 			sum.Probes, sum.Lost, sum.Slow = sum.Probes+l.Probes, sum.Lost+l.Lost, sum.Slow+l.Slow
 		}
 	}
 	slices.SortFunc(cut, stmt.Key.Compare)
 	slices.SortFunc(bad, stmt.Key.Compare)
-	c := api.Check{Name: "links", State: "ok", Detail: "good lines to " + counted(probed, "node")}
+	c := api.Check{Name: "links", State: "ok", Detail: "good links to " + countNoun(probed, "node")}
 	if probed == 0 {
-		c.Detail = "no other node to judge them by"
+		c.Detail = "no other node to probe"
 	}
 	own := probed > 2 && 2*(len(cut)+len(bad)) > probed
 	switch {
 	case len(cut) > 0:
-		c.State, c.Detail = "warn", fmt.Sprintf("no answer on the direct way to %s, which others reach", someKeys(cut, show))
-		c.Fix = "check routes and firewalls between this machine and the addresses that form node status NODE shows"
+		c.State, c.Detail = "warn", fmt.Sprintf("no answer on the direct path to %s, which other nodes reach", summariseKeys(cut, show))
+		c.Fix = "check the routes and firewalls between this host and the addresses that form node status NODE shows"
 	case len(bad) > 0:
-		c.State, c.Detail = "warn", fmt.Sprintf("bad lines to %s: of the last %s %d had no answer, and %d took more than a second", someKeys(bad, show), counted(sum.Probes, "probe"), sum.Lost, sum.Slow)
-		c.Fix = "look for lost packets between the machines: ping, mtr; form peers shows the round trips"
+		c.State, c.Detail = "warn", fmt.Sprintf("bad links to %s: of the last %s, %d got no answer and %d took more than a second", summariseKeys(bad, show), countNoun(sum.Probes, "probe"), sum.Lost, sum.Slow)
+		c.Fix = "look for packet loss between the hosts with ping or mtr; form peers shows the round-trip times"
 	}
 	if own {
-		c.Detail += fmt.Sprintf("; %d of %d lines are like that, so it may be this machine's own", len(cut)+len(bad), probed)
-		c.Fix = "look at this machine's network first: its load, cable, interface errors (ip -s link) and packet loss (ping, mtr)"
+		c.Detail += fmt.Sprintf("; %d of %d links are affected, so the cause may be this host", len(cut)+len(bad), probed)
+		c.Fix = "check this host's network first: its load, cable, interface errors (ip -s link) and packet loss (ping, mtr)"
 	}
 	return c
 }

@@ -11,11 +11,9 @@ import (
 	"github.com/formthefog/formation/fogvm/reconcile/plan"
 )
 
-// Nothing of these checks fails the node: who signs instances could choose what
-// every node's doctor says.
+// These checks only warn. Otherwise any owner could make doctor fail on every node.
 
-// swarmChecks looks at what owners have signed, by what this node knows; it must
-// have synchronised.
+// swarmChecks checks what owners have signed. The node must be synchronised.
 func swarmChecks(w plan.World, closed []stmt.Key, show func(stmt.Key) string) (out []api.Check) {
 	if list := w.Electorates(); len(list) > 0 {
 		out = append(out, votersCheck(list, show))
@@ -24,13 +22,13 @@ func swarmChecks(w plan.World, closed []stmt.Key, show func(stmt.Key) string) (o
 		out = append(out, quotaCheck(list))
 	}
 	if len(closed) > 0 {
-		out = append(out, closedCheck(closed))
+		out = append(out, closedOwnersCheck(closed))
 	}
 	return out
 }
 
-// votersCheck says which instance lacks voters most: first those that no majority
-// is left of, then those with the most away.
+// votersCheck reports the instance that lacks voters most: first one that has lost its majority,
+// then the one with the most voters missing.
 func votersCheck(list []plan.Electorate, show func(stmt.Key) string) api.Check {
 	var lacking []plan.Electorate
 	for _, e := range list {
@@ -39,7 +37,7 @@ func votersCheck(list []plan.Electorate, show func(stmt.Key) string) api.Check {
 		}
 	}
 	if len(lacking) == 0 {
-		return api.Check{Name: "voters", State: "ok", Detail: "the voters of " + counted(len(list), "instance") + " are there"}
+		return api.Check{Name: "voters", State: "ok", Detail: "the voters of " + countNoun(len(list), "instance") + " are available"}
 	}
 	rank := func(e plan.Electorate) int {
 		if e.Lost() {
@@ -51,9 +49,9 @@ func votersCheck(list []plan.Electorate, show func(stmt.Key) string) api.Check {
 		return cmp.Or(cmp.Compare(rank(a), rank(b)), cmp.Compare(b.Away(), a.Away()))
 	})
 	c := api.Check{Name: "voters", State: "warn"}
-	replace := "its owner signs others: form manage update " + e.Spec.ID + " --voters auto"
+	replace := "its owner can choose other voters: form manage update " + e.Spec.ID + " --voters auto"
 	if len(e.Spec.Voters) == 0 {
-		c.Detail, c.Fix = fmt.Sprintf("%s (%s) has no voters, so its contract %s lets nothing run", e.Spec.Name, e.Spec.ID, e.Spec.Partition), replace
+		c.Detail, c.Fix = fmt.Sprintf("%s (%s) has no voters, so no replica may run under its partition contract %s", e.Spec.Name, e.Spec.ID, e.Spec.Partition), replace
 	} else {
 		var parts []string
 		for _, p := range []struct {
@@ -61,23 +59,23 @@ func votersCheck(list []plan.Electorate, show func(stmt.Key) string) api.Check {
 			keys []stmt.Key
 		}{{"dead", e.Dead}, {"gone from the network", e.Gone}, {"cannot write their votes", e.Full}} {
 			if len(p.keys) > 0 {
-				parts = append(parts, p.what+": "+someKeys(p.keys, show))
+				parts = append(parts, p.what+": "+summariseKeys(p.keys, show))
 			}
 		}
 		c.Detail = fmt.Sprintf("%s (%s) lacks %d of %d voters (%s)", e.Spec.Name, e.Spec.ID, e.Away(), len(e.Spec.Voters), strings.Join(parts, "; "))
-		c.Fix = "bring them back, or when they are away for good " + replace
+		c.Fix = "bring them back; if they are gone for good, " + replace
 		switch {
 		case len(e.Full) > 0:
-			c.Fix = "free some space on the disk of " + someKeys(e.Full, show) + ", or " + replace
+			c.Fix = "free some space on the disk of " + summariseKeys(e.Full, show) + ", or " + replace
 		case len(e.Dead) == 0:
 			c.Fix = replace
 		}
 		if e.Lost() {
-			c.Detail += ": no majority is left here, and nothing of it runs without one"
+			c.Detail += ": this node sees no majority, and no replica runs without one"
 		}
 	}
 	if n := len(lacking) - 1; n > 0 {
-		c.Detail += fmt.Sprintf("; voters are away of %s too", counted(n, "other instance"))
+		c.Detail += fmt.Sprintf("; voters are also missing for %s", countNoun(n, "other instance"))
 	}
 	return c
 }
@@ -85,26 +83,26 @@ func votersCheck(list []plan.Electorate, show func(stmt.Key) string) api.Check {
 func quotaCheck(list []plan.Overrun) api.Check {
 	o := slices.MaxFunc(list, func(a, b plan.Overrun) int { return cmp.Compare(a.Over, b.Over) })
 	c := api.Check{Name: "quotas", State: "warn"}
-	c.Detail = fmt.Sprintf("%d of %s of owner %s may not run as they are signed: %s", o.Over, counted(o.All, "replica"), o.Owner, o.Why)
+	c.Detail = fmt.Sprintf("%d of %s of owner %s may not run as specified: %s", o.Over, countNoun(o.All, "replica"), o.Owner, o.Why)
 	if n := len(list) - 1; n > 0 {
-		c.Detail += fmt.Sprintf("; over quota too: %s", counted(n, "other owner"))
+		c.Detail += fmt.Sprintf("; also over quota: %s", countNoun(n, "other owner"))
 	}
-	c.Fix = "the owner deletes or shrinks something (form manage delete, scale, update), or the root allows more: form member quota " + o.Owner.String() + " --max-replicas N and the like, on a node with the root key"
+	c.Fix = "the owner can delete or shrink instances (form manage delete, scale, update); or raise the quota on a node with the root key: form member quota " + o.Owner.String() + " --max-replicas N (or another --max-… flag)"
 	return c
 }
 
-func closedCheck(list []stmt.Key) api.Check {
+func closedOwnersCheck(list []stmt.Key) api.Check {
 	c := api.Check{Name: "closed owners", State: "warn"}
-	c.Detail = fmt.Sprintf("owner %s has signed more owner statements than are kept, so none of its instances and devices counts", list[0])
+	c.Detail = fmt.Sprintf("owner %s has signed more owner statements than nodes keep, so all its instances and devices are ignored", list[0])
 	if n := len(list) - 1; n > 0 {
-		c.Detail += fmt.Sprintf("; closed too: %s", counted(n, "other owner"))
+		c.Detail += fmt.Sprintf("; also affected: %s", countNoun(n, "other owner"))
 	}
-	c.Fix = "it ships something new (form ship --name NAME), which says in one statement what many said; what else signs with its key must stop"
+	c.Fix = "the owner should ship a new instance (form ship --name NAME), which merges those statements into one, and stop any other program that signs with its key"
 	return c
 }
 
-// someKeys names at most three.
-func someKeys(keys []stmt.Key, show func(stmt.Key) string) string {
+// summariseKeys names at most three keys and counts the rest.
+func summariseKeys(keys []stmt.Key, show func(stmt.Key) string) string {
 	var words []string
 	for _, k := range keys[:min(len(keys), 3)] {
 		words = append(words, show(k))
@@ -115,7 +113,7 @@ func someKeys(keys []stmt.Key, show func(stmt.Key) string) string {
 	return strings.Join(words, ", ")
 }
 
-func counted(n int, noun string) string {
+func countNoun(n int, noun string) string {
 	if n == 1 {
 		return "1 " + noun
 	}

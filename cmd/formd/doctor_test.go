@@ -15,24 +15,26 @@ import (
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/fogvm/reconcile"
 	"github.com/formthefog/formation/fogvm/reconcile/plan"
+	"github.com/formthefog/formation/internal/golden"
+	"github.com/formthefog/formation/internal/testwait"
 )
 
 // What doctor finds, and the fix it names.
 func TestDoctorFinds(t *testing.T) {
 	key := func(n byte) stmt.Key { return stmt.Key{n} }
-	clocks := func(skews ...time.Duration) (out []witness) {
+	clocks := func(skews ...time.Duration) (out []peerReport) {
 		for i, s := range skews {
-			out = append(out, witness{peer: key(byte(i + 1)), skew: s})
+			out = append(out, peerReport{peer: key(byte(i + 1)), skew: s})
 		}
 		return out
 	}
 	down := map[stmt.Key]time.Duration{key(8): 0, key(9): 0}
-	sees := func(alive ...byte) []witness {
-		w := witness{peer: key(1), live: map[stmt.Key]bool{}}
+	sees := func(alive ...byte) []peerReport {
+		w := peerReport{peer: key(1), live: map[stmt.Key]bool{}}
 		for _, n := range alive {
 			w.live[key(n)] = true
 		}
-		return []witness{{peer: key(2)}, w}
+		return []peerReport{{peer: key(2)}, w}
 	}
 	vote := func(name string, voters, dead, gone byte) plan.Electorate {
 		e := plan.Electorate{Spec: &crdt.Spec{ID: strings.Repeat(name, 40), Name: name, Partition: crdt.PartitionFence}}
@@ -77,26 +79,26 @@ func TestDoctorFinds(t *testing.T) {
 		{"no peer to synchronise with", stateCheck(crdt.LogWhole, false, 5*m, 1)},
 		{"the state was lost", stateCheck(crdt.LogCut, true, 5*m, 1)},
 		{"the log was cut", stateCheck(crdt.LogCut, false, 0, 1)},
-		{"a new network", peersCheck(reached{up: time.Second})},
-		{"connected", peersCheck(reached{peers: 1, others: 4, up: m})},
-		{"no answer yet", peersCheck(reached{others: 4, up: 3 * time.Second})},
-		{"cut off", peersCheck(reached{others: 4, up: m})},
-		{"a ticket that leads nowhere", peersCheck(reached{hosts: hosts, up: m})},
-		{"a ticket that never led anywhere", peersCheck(reached{hosts: hosts, joining: true, up: m})},
+		{"a new network", peersCheck(connectivity{uptime: time.Second})},
+		{"connected", peersCheck(connectivity{peers: 1, others: 4, uptime: m})},
+		{"no answer yet", peersCheck(connectivity{others: 4, uptime: 3 * time.Second})},
+		{"cut off", peersCheck(connectivity{others: 4, uptime: m})},
+		{"a ticket that leads nowhere", peersCheck(connectivity{bootstrap: hosts, uptime: m})},
+		{"a ticket that never led anywhere", peersCheck(connectivity{bootstrap: hosts, joining: true, uptime: m})},
 		{"deciding without peers", stateCheck(crdt.LogWhole, false, 0, 0)},
-		{"taken out", peersCheck(reached{trouble: "this node was taken out", fix: "join again", peers: 1})},
-		{"taken out, as peers say", peersCheck(reached{others: 4, hosts: hosts, forgotten: true, up: time.Second})},
-		{"not compared yet", lagCheck(crdt.Lag{Last: -1}, 2, 3*time.Second)},
-		{"in step", lagCheck(crdt.Lag{Peers: 3, Last: 12 * time.Second}, 2, time.Hour)},
-		{"alone", lagCheck(crdt.Lag{Last: -1}, 0, time.Hour)},
-		{"never compared", lagCheck(crdt.Lag{Last: -1}, 2, time.Hour)},
-		{"not compared for long", lagCheck(crdt.Lag{Peers: 2, Last: 20 * m}, 2, time.Hour)},
-		{"views differ", lagCheck(crdt.Lag{Peers: 5, Differ: 2, For: 7 * m, Last: time.Second}, 5, time.Hour)},
-		{"the disk fails", lagCheck(crdt.Lag{Peers: 5, Behind: true, Last: time.Second}, 5, time.Hour)},
-		{"everybody answers", reachCheck(nil, 9, nil, show)},
-		{"nodes are down", reachCheck(down, 9, sees(), show)},
-		{"nodes are down for this node alone", reachCheck(down, 9, sees(7, 9), show)},
-		{"a node that answers again", reachCheck(map[stmt.Key]time.Duration{key(1): 0}, 9, sees(1), show)},
+		{"taken out", peersCheck(connectivity{problem: "this node was removed", fix: "join again", peers: 1})},
+		{"taken out, as peers say", peersCheck(connectivity{others: 4, bootstrap: hosts, refusedAsNonMember: true, uptime: time.Second})},
+		{"not compared yet", syncCheck(crdt.Lag{Last: -1}, 2, 3*time.Second)},
+		{"in step", syncCheck(crdt.Lag{Peers: 3, Last: 12 * time.Second}, 2, time.Hour)},
+		{"alone", syncCheck(crdt.Lag{Last: -1}, 0, time.Hour)},
+		{"never compared", syncCheck(crdt.Lag{Last: -1}, 2, time.Hour)},
+		{"not compared for long", syncCheck(crdt.Lag{Peers: 2, Last: 20 * m}, 2, time.Hour)},
+		{"views differ", syncCheck(crdt.Lag{Peers: 5, Differ: 2, For: 7 * m, Last: time.Second}, 5, time.Hour)},
+		{"the disk fails", syncCheck(crdt.Lag{Peers: 5, Behind: true, Last: time.Second}, 5, time.Hour)},
+		{"everybody answers", reachabilityCheck(nil, 9, nil, show)},
+		{"nodes are down", reachabilityCheck(down, 9, sees(), show)},
+		{"nodes are down for this node alone", reachabilityCheck(down, 9, sees(7, 9), show)},
+		{"a node that answers again", reachabilityCheck(map[stmt.Key]time.Duration{key(1): 0}, 9, sees(1), show)},
 		{"good lines", linksCheck(lines(reconcile.Link{Probes: 16, Lost: 1}, reconcile.Link{Probes: 2, Lost: 2}), alive, show)},
 		{"a cut line", linksCheck(lines(reconcile.Link{Probes: 16}, reconcile.Link{Probes: 16, Lost: 9, Cut: true}), alive, show)},
 		{"a bad line", linksCheck(lines(reconcile.Link{Probes: 16}, reconcile.Link{Probes: 16, Lost: 3, Slow: 8}), alive, show)},
@@ -105,7 +107,7 @@ func TestDoctorFinds(t *testing.T) {
 		{"room", diskCheck("disk", "/data", "fix", 40<<30, nil)},
 		{"little room", diskCheck("disk", "/data", "fix", 1<<30, nil)},
 		{"no room", diskCheck("disk", "/data", "fix", 1<<20, nil)},
-		{"no inodes", filesCheck("disk", "/data", 65536)},
+		{"no inodes", inodesCheck("disk", "/data", 65536)},
 		{"no disk", diskCheck("disk", "/data", "fix", 0, errors.New("input/output error"))},
 		{"voters are there", votersCheck(votes(vote("a", 3, 0, 0), vote("b", 1, 0, 0)), show)},
 		{"a voter is dead", votersCheck(votes(vote("a", 3, 0, 0), vote("b", 3, 1, 0)), show)},
@@ -118,8 +120,8 @@ func TestDoctorFinds(t *testing.T) {
 		{"no voters", votersCheck(votes(vote("a", 0, 0, 0)), show)},
 		{"an owner is over its quota", quotaCheck([]plan.Overrun{{Owner: key(3), Over: 2, All: 5, Why: "over its owner's quota: 3 replicas allowed"}})},
 		{"owners are over their quotas", quotaCheck([]plan.Overrun{{Owner: key(3), Over: 1, All: 1, Why: "a"}, {Owner: key(4), Over: 2, All: 2, Why: "b"}})},
-		{"an owner is closed", closedCheck([]stmt.Key{key(5)})},
-		{"owners are closed", closedCheck([]stmt.Key{key(5), key(6), key(7)})},
+		{"an owner is closed", closedOwnersCheck([]stmt.Key{key(5)})},
+		{"owners are closed", closedOwnersCheck([]stmt.Key{key(5), key(6), key(7)})},
 	} {
 		fmt.Fprintf(&all, "== %s\n%s %s: %s\n", tt.name, tt.check.State, tt.check.Name, tt.check.Detail)
 		if tt.check.Fix != "" {
@@ -129,7 +131,7 @@ func TestDoctorFinds(t *testing.T) {
 			t.Errorf("%s: no fix is named", tt.name)
 		}
 	}
-	golden(t, "doctor.txt", all.String())
+	golden.Check(t, "testdata/doctor.txt", all.String())
 }
 
 // What owners signed is told of only where there is something to tell, and never
@@ -190,7 +192,7 @@ func TestDoctorNamesEquivocators(t *testing.T) {
 // Doctor on one of two nodes hears the other's clock and compares states.
 func TestDoctorAsksPeers(t *testing.T) {
 	procs := swarm(t, 2)
-	within(t, 60*time.Second, "doctor has compared", func() error {
+	testwait.UntilNil(t, 60*time.Second, "doctor has compared", func() error {
 		checks, err := procs[0].local.Doctor(context.Background())
 		if err != nil {
 			return err

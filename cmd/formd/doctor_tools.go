@@ -13,7 +13,7 @@ var vmTools = []tools.Tool{
 	{Name: "mkfs.ext4", Package: "e2fsprogs", Use: "formats the disks of VMs"},
 }
 
-// toolChecks say whether VMs can start here at all.
+// toolChecks reports whether the programs that VMs need are installed.
 func toolChecks() (out []api.Check) {
 	for i, name := range []string{"qemu", "mkfs.ext4"} {
 		tool := vmTools[i]

@@ -26,73 +26,72 @@ import (
 	"github.com/formthefog/formation/store/whole"
 )
 
-// Kinds of events beside those of package plan's decisions.
+// Kinds of events. Package plan defines the kinds of placement decisions.
 const (
-	kindStart      = "formd-started"
-	kindStop       = "formd-stopped"
-	kindConfig     = "configuration-changed"
-	kindVersion    = "version-changed"
-	kindVMStarted  = "vm-started"
-	kindVMEnded    = "vm-ended"
-	kindVMFailed   = "vm-not-started"
-	kindRebooted   = "vm-rebooted"
-	kindSecrets    = "secrets-changed"
-	kindDiskBack   = "disk-back"
-	kindBridged    = "vm-on-bridge"
-	kindUnbridged  = "vm-not-on-bridge"
-	kindNodeDead   = "node-dead"
-	kindNodeAlive  = "node-alive"
-	kindNodeJoined = "node-joined"
-	kindNodeLeft   = "node-left"
-	kindSynced     = "synchronised"
-	kindUnsynced   = "not-synchronised"
-	kindDiskFull   = "disk-full"
-	kindDiskFree   = "disk-free"
-	kindLeaseLost  = "lease-lost"
-	kindLeaseBack  = "lease-back"
-	kindGaveWay    = "gave-way"
-	kindKeyTwice   = "key-used-twice"
-	kindTakenOut   = "taken-out"
-	kindClocks     = "clocks-differ"
-	kindClocksSame = "clocks-agree"
-	kindDrains     = "draining"
-	kindDrained    = "not-draining"
-	kindOwnerIn    = "owner-joined"
-	kindOwnerOut   = "owner-left"
-	kindQuota      = "quota-changed"
+	kindStart        = "formd-started"
+	kindStop         = "formd-stopped"
+	kindConfig       = "configuration-changed"
+	kindVersion      = "version-changed"
+	kindVMStarted    = "vm-started"
+	kindVMEnded      = "vm-ended"
+	kindVMFailed     = "vm-not-started"
+	kindRebooted     = "vm-rebooted"
+	kindSecrets      = "secrets-changed"
+	kindDiskBack     = "disk-back"
+	kindBridged      = "vm-on-bridge"
+	kindUnbridged    = "vm-not-on-bridge"
+	kindNodeDead     = "node-dead"
+	kindNodeAlive    = "node-alive"
+	kindNodeJoined   = "node-joined"
+	kindNodeLeft     = "node-left"
+	kindSynced       = "synchronised"
+	kindUnsynced     = "not-synchronised"
+	kindDiskFull     = "disk-full"
+	kindDiskFree     = "disk-free"
+	kindLeaseLost    = "lease-lost"
+	kindLeaseBack    = "lease-back"
+	kindGaveWay      = "gave-way"
+	kindKeyTwice     = "key-used-twice"
+	kindRemoved      = "taken-out"
+	kindClocksDiffer = "clocks-differ"
+	kindClocksAgree  = "clocks-agree"
+	kindDraining     = "draining"
+	kindNotDraining  = "not-draining"
+	kindOwnerJoined  = "owner-joined"
+	kindOwnerLeft    = "owner-left"
+	kindQuota        = "quota-changed"
 )
 
 const (
-	drains  = "drains: others take its replicas"
-	drained = "takes replicas again"
+	drainingText    = "is draining: other nodes take over its replicas"
+	notDrainingText = "accepts replicas again"
 )
 
-// chronicle puts what happens on this node into its history and its log, and counts it.
-type chronicle struct {
+// eventRecorder writes what happens on this node to its history and its log, and counts it.
+type eventRecorder struct {
 	self    stmt.Key
-	name    string // of this machine; empty: it has none
+	name    string // of this node; may be empty
 	log     *slog.Logger
-	past    *history.Log
+	history *history.Log
 	now     func() time.Time
 	replica func(vm string) reconcile.Replica
-	repeats *repeats
-	names   *atomic.Pointer[func(stmt.Key) string] // of nodes; nil: they are shown by their keys
+	repeats *repeatLimiter
+	names   *atomic.Pointer[func(stmt.Key) string] // formats node names; while it is nil, keys are shown
 
-	orphans   map[plan.Slot]orphan     // only watch touches it
-	leaseless map[string]time.Duration // since when an instance's lease is lost; as orphans
-	silent    silences                 // not heard of since this start; as orphans
-	flaps     map[stmt.Key]*flap       // as orphans
+	orphans     map[plan.Slot]orphan     // this and the next three fields belong to the watch goroutine
+	leaseLostAt map[string]time.Duration // when each instance's lease was lost, as time since boot
+	openOutages outages                  // nodes that have not answered since formd started or woke
+	flaps       map[stmt.Key]*flap
 
-	mu        sync.Mutex
-	takeovers uint64
-	ends      map[fogvm.Cause]uint64
-	hushed    map[string]bool      // VMs whose last end was not told: neither is the start after it
-	seen      claimView            // as compare saw it last; nil: it follows no replicas
-	vacant    map[plan.Slot]string // replicas of nodes that left the network, and the names of these
+	mu            sync.Mutex
+	takeovers     uint64
+	vmEnds        map[fogvm.Cause]uint64
+	suppressedVMs map[string]bool      // VMs whose last end was not recorded, so their next start is not either
+	lastView      claimView            // the view of the last comparison; may be nil
+	vacant        map[plan.Slot]string // replicas of a removed node, with that node's name
 }
 
-// show names a node to people.
-func (c *chronicle) show(k stmt.Key) string {
+func (c *eventRecorder) nodeName(k stmt.Key) string {
 	shown := k.Short()
 	if c.names != nil {
 		if show := c.names.Load(); show != nil {
@@ -100,42 +99,40 @@ func (c *chronicle) show(k stmt.Key) string {
 		}
 	}
 	if k == c.self && !strings.HasPrefix(shown, c.name) {
-		// The state is not open yet, or has no register of this node, or that of a copy.
+		// The state is not open yet, or its record for this key is missing or is a twin's.
 		return c.name
 	}
 	return shown
 }
 
-// keep puts an event into the history. Its text continues the name of its node; without
-// one, of this node.
-func (c *chronicle) keep(e history.PastEvent) { c.keepOf(e, c.show) }
+// record adds an event to the history. It prefixes the text with the name of the event's node,
+// which defaults to this node.
+func (c *eventRecorder) record(e history.PastEvent) { c.recordWithNames(e, c.nodeName) }
 
-// keepOf is keep with other names of nodes.
-func (c *chronicle) keepOf(e history.PastEvent, show func(stmt.Key) string) {
+func (c *eventRecorder) recordWithNames(e history.PastEvent, show func(stmt.Key) string) {
 	e.Time = c.now().UTC().Truncate(time.Millisecond)
 	if e.Node.IsZero() {
 		e.Node = c.self
 	}
 	e.Text = show(e.Node) + " " + e.Text
-	c.past.Add(e)
+	c.history.Add(e)
 }
 
-// knownTwin says whether the history tells already that a copy of a node runs there: the
-// node says so for a while, and after a restart too.
-func (c *chronicle) knownTwin(e history.PastEvent) bool {
+// isTwinRecorded reports whether the history has this twin event from the last hour. A node keeps
+// publishing its twin for a while, even across a restart.
+func (c *eventRecorder) isTwinRecorded(e history.PastEvent) bool {
 	since := c.now().Add(-time.Hour)
-	found, _, _ := c.past.Select(0, func(o *history.PastEvent) bool {
+	found, _, _ := c.history.Select(0, func(o *history.PastEvent) bool {
 		return o.Kind == e.Kind && o.Node == e.Node && strings.HasSuffix(o.Text, e.Text) && o.Time.After(since)
 	})
 	return len(found) > 0
 }
 
-func of(r reconcile.Replica) history.PastEvent {
+func replicaEvent(r reconcile.Replica) history.PastEvent {
 	return history.PastEvent{Instance: r.Instance, Name: r.Name, Owner: r.Owner, Slot: r.Slot}
 }
 
-// nameOf shows a replica to people.
-func nameOf(r reconcile.Replica) string {
+func replicaName(r reconcile.Replica) string {
 	name := r.Name
 	if name == "" {
 		name = r.Instance
@@ -143,8 +140,8 @@ func nameOf(r reconcile.Replica) string {
 	return fmt.Sprintf("%s/%d", name, r.Slot)
 }
 
-// decided is told what the planner has decided.
-func (c *chronicle) decided(d plan.Decision, r reconcile.Replica) {
+// recordDecision records a decision of the planner.
+func (c *eventRecorder) recordDecision(d plan.Decision, r reconcile.Replica) {
 	if d.Change == plan.TookOver {
 		c.mu.Lock()
 		c.takeovers++
@@ -152,73 +149,73 @@ func (c *chronicle) decided(d plan.Decision, r reconcile.Replica) {
 	}
 	if d.Reason == "" && d.Other.IsZero() && (d.Change == plan.Started || d.Change == plan.Asked) {
 		if node := c.formerNode(d.Slot); node != "" {
-			d.Reason = node + ", which ran it, was taken out of the network"
+			d.Reason = node + ", which ran it, was removed from the network"
 		}
 	}
-	e := of(r)
-	e.Kind, e.Text = string(d.Change), d.Text(nameOf(r), boottime.Now(), c.show)
+	e := replicaEvent(r)
+	e.Kind, e.Text = string(d.Change), d.Text(replicaName(r), boottime.Now(), c.nodeName)
 	c.log.Info("this node "+e.Text, "instance", r.Instance, "instance_name", r.Name, "slot", r.Slot, "change", e.Kind)
-	c.keep(e)
+	c.record(e)
 }
 
-// machine is told what happens to VMs. An end that was asked for is counted alone: the
-// decision behind it has been told.
-func (c *chronicle) machine(v fogvm.Event) {
+// recordVMEvent records an event of a VM. A requested stop is only counted, because the decision
+// behind it is already recorded.
+func (c *eventRecorder) recordVMEvent(v fogvm.Event) {
 	if v.What == fogvm.Ended {
 		c.mu.Lock()
-		c.ends[v.Cause]++
+		c.vmEnds[v.Cause]++
 		c.mu.Unlock()
 	}
 	if v.Cause == fogvm.CauseAsked {
 		return
 	}
 	r := c.replica(v.ID)
-	e, retry := of(r), ""
+	e, retry := replicaEvent(r), ""
 	if v.Retry > 0 {
 		retry = fmt.Sprintf("; it starts again in %s", v.Retry.Round(time.Second))
 	}
 	switch v.What {
 	case fogvm.Began:
-		e.Kind, e.Text = kindVMStarted, "started the machine of "+nameOf(r)
+		e.Kind, e.Text = kindVMStarted, "started the VM of "+replicaName(r)
 	case fogvm.NotStarted:
-		e.Kind, e.Text = kindVMFailed, fmt.Sprintf("could not start %s: %s%s", nameOf(r), v.Reason, retry)
+		e.Kind, e.Text = kindVMFailed, fmt.Sprintf("could not start %s: %s%s", replicaName(r), v.Reason, retry)
 	case fogvm.Rebooted:
-		e.Kind, e.Text = kindRebooted, fmt.Sprintf("saw %s reboot, by its own wish", nameOf(r))
+		e.Kind, e.Text = kindRebooted, fmt.Sprintf("saw %s reboot itself", replicaName(r))
 	case fogvm.NewSecrets:
-		e.Kind, e.Text = kindSecrets, fmt.Sprintf("gave %s its changed secrets: %s", nameOf(r), v.Reason)
+		e.Kind, e.Text = kindSecrets, fmt.Sprintf("gave %s its changed secrets: %s", replicaName(r), v.Reason)
 	case fogvm.DiskBack:
-		e.Kind, e.Text = kindDiskBack, fmt.Sprintf("runs %s with the disk that it had here until %s", nameOf(r), v.Reason)
+		e.Kind, e.Text = kindDiskBack, fmt.Sprintf("runs %s with the disk that it had here until %s", replicaName(r), v.Reason)
 	case fogvm.OnBridge:
-		e.Kind, e.Text = kindBridged, fmt.Sprintf("has %s on its bridge, at %s", nameOf(r), v.Reason)
+		e.Kind, e.Text = kindBridged, fmt.Sprintf("connected %s to its bridge, at %s", replicaName(r), v.Reason)
 	case fogvm.NotOnBridge:
-		e.Kind, e.Text = kindUnbridged, fmt.Sprintf("has no address on its bridge for %s: %s", nameOf(r), v.Reason)
+		e.Kind, e.Text = kindUnbridged, fmt.Sprintf("has no address on its bridge for %s: %s", replicaName(r), v.Reason)
 	default:
 		reason := v.Reason
 		if reason == "" {
 			reason = "no reason is known"
 		}
-		e.Kind, e.Text = kindVMEnded, fmt.Sprintf("lost the machine of %s: %s%s", nameOf(r), reason, retry)
+		e.Kind, e.Text = kindVMEnded, fmt.Sprintf("lost the VM of %s: %s%s", replicaName(r), reason, retry)
 	}
 	missed, tell := 0, true
 	c.mu.Lock()
-	hushed := c.hushed[v.ID]
+	hushed := c.suppressedVMs[v.ID]
 	c.mu.Unlock()
 	if v.What == fogvm.Began {
 		tell = !hushed
 	} else {
-		missed, tell = c.repeats.few(e.Kind + v.ID + v.Reason)
+		missed, tell = c.repeats.shouldReportBurst(e.Kind + v.ID + v.Reason)
 	}
 	c.mu.Lock()
-	delete(c.hushed, v.ID)
+	delete(c.suppressedVMs, v.ID)
 	if !tell && v.What != fogvm.Began {
-		c.hushed[v.ID] = true
+		c.suppressedVMs[v.ID] = true
 	}
 	c.mu.Unlock()
 	if !tell {
 		return
 	}
 	if missed > 1 {
-		e.Text += fmt.Sprintf(" (%d times since this was last said)", missed)
+		e.Text += fmt.Sprintf(" (%d times since the last report)", missed)
 	}
 	switch v.What {
 	case fogvm.Began:
@@ -227,83 +224,83 @@ func (c *chronicle) machine(v fogvm.Event) {
 	default:
 		c.log.Warn("this node "+e.Text, "instance", r.Instance, "instance_name", r.Name, "slot", r.Slot, "cause", v.Cause)
 	}
-	c.keep(e)
+	c.record(e)
 }
 
-// counts are the takeovers, and the ends of VMs by cause, since the start.
-func (c *chronicle) counts() (takeovers uint64, ends map[fogvm.Cause]uint64) {
+// counts returns the number of takeovers, and of VM ends by cause, since formd started.
+func (c *eventRecorder) counts() (takeovers uint64, ends map[fogvm.Cause]uint64) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	ends = map[fogvm.Cause]uint64{}
 	for _, cause := range fogvm.Causes {
-		ends[cause] = c.ends[cause]
+		ends[cause] = c.vmEnds[cause]
 	}
 	return c.takeovers, ends
 }
 
-// clocks tells that the clock of a peer differs from this machine's, or does no more.
-func (c *chronicle) clocks(p peer.ID, here, there string, differ bool) {
+// recordClockSkew records that a peer's clock differs from this host's, or agrees again.
+func (c *eventRecorder) recordClockSkew(p peer.ID, here, there string, differ bool) {
 	k, err := stmt.KeyOfPeerID(string(p))
 	if err != nil {
 		return // no node has such a key
 	}
-	e := history.PastEvent{Kind: kindClocks, Node: k, Text: fmt.Sprintf("has another time than %s: its clock says %s, that of %s %s", c.show(c.self), there, c.show(c.self), here)}
+	e := history.PastEvent{Kind: kindClocksDiffer, Node: k, Text: fmt.Sprintf("disagrees with %s about the time: its clock says %s, and the clock of %s says %s", c.nodeName(c.self), there, c.nodeName(c.self), here)}
 	if !differ {
-		e.Kind, e.Text = kindClocksSame, fmt.Sprintf("has the same time as %s again", c.show(c.self))
+		e.Kind, e.Text = kindClocksAgree, fmt.Sprintf("agrees with %s about the time again", c.nodeName(c.self))
 	}
-	c.keep(e)
+	c.record(e)
 }
 
-// started tells how the last run ended, that this one has begun, and what is
-// configured otherwise. settings is where the configuration is kept for the next start.
-func (c *chronicle) started(version string, cfg config.Config, settings string) {
-	found, _, _ := c.past.Select(0, func(e *history.PastEvent) bool { return e.Kind == kindStart || e.Kind == kindStop })
+// recordStart records an unclean end of the last run, the start of this run, and changes to the
+// configuration. settings is the file that keeps the configuration for the next comparison.
+func (c *eventRecorder) recordStart(version string, cfg config.Config, settings string) {
+	found, _, _ := c.history.Select(0, func(e *history.PastEvent) bool { return e.Kind == kindStart || e.Kind == kindStop })
 	if n := len(found); n > 0 && found[n-1].Kind == kindStart {
-		c.keep(history.PastEvent{Kind: kindStop, Text: "had ended without a word: formd crashed or was killed, or the machine lost its power"})
+		c.record(history.PastEvent{Kind: kindStop, Text: "did not shut down cleanly: formd crashed or was killed, or the host lost power"})
 	}
-	c.keep(history.PastEvent{Kind: kindStart, Text: "started formd " + version})
+	c.record(history.PastEvent{Kind: kindStart, Text: "started formd " + version})
 	changed, err := changedSettings(cfg, settings)
 	if err != nil {
-		c.log.Warn("the configuration cannot be compared with that of the last start", "err", err)
+		c.log.Warn("cannot compare the configuration with that of the last start", "err", err)
 	}
 	if len(changed) > 0 {
-		text := "has another configuration since the last start: " + strings.Join(changed, ", ")
+		text := "changed its configuration since the last start: " + strings.Join(changed, ", ")
 		c.log.Info("this node " + text)
-		c.keep(history.PastEvent{Kind: kindConfig, Text: text, Operator: true})
+		c.record(history.PastEvent{Kind: kindConfig, Text: text, Operator: true})
 	}
 }
 
 // recordDrain records that the operator has begun or ended a drain.
-func (c *chronicle) recordDrain(draining bool) {
-	e := history.PastEvent{Kind: kindDrained, Text: drained}
+func (c *eventRecorder) recordDrain(draining bool) {
+	e := history.PastEvent{Kind: kindNotDraining, Text: notDrainingText}
 	if draining {
-		e = history.PastEvent{Kind: kindDrains, Text: drains}
+		e = history.PastEvent{Kind: kindDraining, Text: drainingText}
 	}
 	c.log.Info("this node " + e.Text)
-	c.keep(e)
+	c.record(e)
 }
 
-// failedToStart records why formd ends before it has served. The error may quote the
-// configuration, so only the operator sees it.
-func (c *chronicle) failedToStart(err error) {
-	c.keep(history.PastEvent{Kind: kindStop, Text: "could not start formd: " + strings.ReplaceAll(err.Error(), "\n", "; "), Operator: true})
+// recordFailedStart records why formd could not start. The error may quote the configuration, so
+// only the operator sees the event.
+func (c *eventRecorder) recordFailedStart(err error) {
+	c.record(history.PastEvent{Kind: kindStop, Text: "could not start formd: " + strings.ReplaceAll(err.Error(), "\n", "; "), Operator: true})
 }
 
-// stopped tells why formd ends: a signal, or an error.
-func (c *chronicle) stopped(cause, err error) {
+// recordStop records the signal or the error that ends formd.
+func (c *eventRecorder) recordStop(cause, err error) {
 	var s *signalError
 	text := "stopped formd"
 	switch {
 	case err != nil:
 		text += ": " + err.Error()
 	case errors.As(cause, &s):
-		text += ": it got " + s.name()
+		text += ": it received " + s.signalName()
 	}
-	c.keep(history.PastEvent{Kind: kindStop, Text: text})
+	c.record(history.PastEvent{Kind: kindStop, Text: text})
 }
 
-// changedSettings compares a configuration with the one kept at path, and keeps it
-// there. Secrets are left out.
+// changedSettings compares cfg with the configuration saved at path, and then saves cfg there. It
+// leaves out the ticket, which is a secret.
 func changedSettings(cfg config.Config, path string) ([]string, error) {
 	cfg.Join = ""
 	text, err := config.Encode(cfg)
@@ -323,7 +320,7 @@ func changedSettings(cfg config.Config, path string) ([]string, error) {
 	}
 	var out []string
 	for key, v := range is {
-		if old, known := was[key]; known && fmt.Sprint(old) != fmt.Sprint(v) { // else the setting is new
+		if old, known := was[key]; known && fmt.Sprint(old) != fmt.Sprint(v) { // a new setting is not a change
 			out = append(out, fmt.Sprintf("%s %s (was %s)", key, orNone(fmt.Sprint(v)), orNone(fmt.Sprint(old))))
 		}
 	}
@@ -331,37 +328,36 @@ func changedSettings(cfg config.Config, path string) ([]string, error) {
 	return out, whole.Write(path, text, 0o600)
 }
 
-// sight is what a chronicle compares from one look to the next.
-type sight struct {
-	deciding, behind, gaveWay bool
-	takenOut                  bool                       // standing tells of it
-	unkept                    string                     // why votes on leases are not written; empty: they are
-	slept                     time.Duration              // before this look: the machine, or formd
-	peers                     int                        // that this node is connected to
-	dead                      map[stmt.Key]time.Duration // since when, since boot
-	sees                      func(stmt.Key) bool        // whether a node was heard of; nil: nobody was
-	nodes                     []stmt.Key                 // sorted
-	held                      map[string]bool            // leases, by instance
-	refusals                  map[string]string          // why one of them is not held
-	twins                     map[stmt.Key]string        // where a second machine runs with the key of a node
-	owners                    map[stmt.Key]string        // with their quotas
-	tickets                   map[stmt.Key]bool          // that were revoked
-	over                      map[stmt.Key]plan.Overrun  // owners that want more than their quotas allow
-	wishes                    wishView                   // nil: what owners want is not followed
-	view                      claimView                  // nil: replicas on other nodes are not followed
-	show                      func(stmt.Key) string      // names of nodes; nil: those of the chronicle
+// observation is the state of the node at one moment. Events are differences between two of them.
+type observation struct {
+	deciding, stateUnwritable, gaveWay bool
+	removed                            bool                       // reportRemoval records this
+	voteWriteError                     string                     // why lease votes cannot be written; empty if they can
+	slept                              time.Duration              // how long the host or formd was suspended before this observation
+	peers                              int                        // number of connected nodes
+	dead                               map[stmt.Key]time.Duration // when each node died, as time since boot
+	hasAnswered                        func(stmt.Key) bool        // reports whether a node has answered; nil means that none has
+	nodes                              []stmt.Key                 // sorted
+	leasesHeld                         map[string]bool            // whether each requested lease is held, by instance
+	leaseRefusals                      map[string]string          // why a lease is not held
+	twins                              map[stmt.Key]string        // the address of each node's twin
+	owners                             map[stmt.Key]string        // each owner's quota, as text
+	revokedInvites                     map[stmt.Key]bool          // revoked invites
+	overQuota                          map[stmt.Key]plan.Overrun  // owners that exceed their quotas
+	specs                              specView                   // nil disables events about specs and node records
+	view                               claimView                  // nil disables events about replicas on other nodes
+	nodeName                           func(stmt.Key) string      // formats node names; nil selects eventRecorder.nodeName
 }
 
-// sightEvery is how often the chronicle looks.
-const sightEvery = time.Second
+const observeInterval = time.Second
 
-// watch tells what changes on the node, until ctx ends.
-func (c *chronicle) watch(ctx context.Context, look func() sight) {
-	tick := time.NewTicker(sightEvery)
+// watchNode records changes of the node until ctx ends.
+func (c *eventRecorder) watchNode(ctx context.Context, look func() observation) {
+	tick := time.NewTicker(observeInterval)
 	defer tick.Stop()
-	c.silent = c.silencesBefore()
+	c.openOutages = c.loadOpenOutages()
 	last, at := look(), boottime.Now()
-	ready := false // the node has known the others of its network
+	ready := false // the node has synchronised at least once
 	for {
 		select {
 		case <-ctx.Done():
@@ -374,138 +370,137 @@ func (c *chronicle) watch(ctx context.Context, look func() sight) {
 			now.slept = 0
 		}
 		at = boottime.Now()
-		c.compare(last, now, at, ready)
+		c.recordChanges(last, now, at, ready)
 		last, ready = now, ready || now.deciding
 	}
 }
 
-// compare tells what differs between two looks. Before the node was ready once it has
-// yet to learn who the others are: none of them joins.
-func (c *chronicle) compare(last, now sight, at time.Duration, ready bool) {
+// recordChanges records the differences between two observations. Until ready is true the node is
+// still learning about existing nodes, so it does not record them as joining.
+func (c *eventRecorder) recordChanges(last, now observation, at time.Duration, ready bool) {
 	switch {
 	case now.gaveWay && !last.gaveWay:
-		c.keep(history.PastEvent{Kind: kindGaveWay, Text: "decides nothing any more: another machine runs with this node's key"})
-	case now.gaveWay, now.takenOut:
+		c.record(history.PastEvent{Kind: kindGaveWay, Text: "stopped making decisions: another host runs with this node's key"})
+	case now.gaveWay, now.removed:
 	case now.slept > 0:
-		c.keep(history.PastEvent{Kind: kindUnsynced, Text: fmt.Sprintf("stood still for %s, as a machine that sleeps does: it decides nothing until it has synchronised", plan.Lasting(now.slept))})
+		c.record(history.PastEvent{Kind: kindUnsynced, Text: fmt.Sprintf("was suspended for %s, as when a host sleeps: it makes no decisions until it has synchronised", plan.Lasting(now.slept))})
 	case now.deciding && !last.deciding && now.peers == 0:
-		c.keep(history.PastEvent{Kind: kindSynced, Text: "is connected to no other node, and decides alone"})
+		c.record(history.PastEvent{Kind: kindSynced, Text: "is not connected to any other node, and makes decisions alone"})
 	case now.deciding && !last.deciding:
-		c.keep(history.PastEvent{Kind: kindSynced, Text: "is synchronised with its peers, and decides"})
+		c.record(history.PastEvent{Kind: kindSynced, Text: "is synchronised with its peers, and makes decisions"})
 	case !now.deciding && last.deciding:
-		c.keep(history.PastEvent{Kind: kindUnsynced, Text: "has lost synchronisation, and decides nothing until it has it again"})
+		c.record(history.PastEvent{Kind: kindUnsynced, Text: "is no longer synchronised, and makes no decisions until it is again"})
 	}
 	for k, at := range now.twins {
-		e := history.PastEvent{Kind: kindKeyTwice, Node: k, Text: "goes on, and another machine runs with its key, at " + place(at)}
-		if last.twins[k] != at && !now.gaveWay && !c.knownTwin(e) {
-			c.keep(e)
+		e := history.PastEvent{Kind: kindKeyTwice, Node: k, Text: "keeps running, but another host runs with its key, at " + displayAddr(at)}
+		if last.twins[k] != at && !now.gaveWay && !c.isTwinRecorded(e) {
+			c.record(e)
 		}
 	}
 	switch {
-	case now.behind && !last.behind:
-		c.keep(history.PastEvent{Kind: kindDiskFull, Text: "cannot write its state, and acknowledges nothing: the disk is full or broken"})
-	case !now.behind && last.behind:
-		c.keep(history.PastEvent{Kind: kindDiskFree, Text: "can write its state again"})
+	case now.stateUnwritable && !last.stateUnwritable:
+		c.record(history.PastEvent{Kind: kindDiskFull, Text: "cannot write its state, and acknowledges no changes: the disk is full or broken"})
+	case !now.stateUnwritable && last.stateUnwritable:
+		c.record(history.PastEvent{Kind: kindDiskFree, Text: "can write its state again"})
 	}
 	switch {
-	case now.unkept != "" && last.unkept == "":
-		c.keep(history.PastEvent{Kind: kindDiskFull, Text: "cannot write its votes on leases, and grants none: " + now.unkept})
-	case now.unkept == "" && last.unkept != "":
-		c.keep(history.PastEvent{Kind: kindDiskFree, Text: "can write its votes on leases again"})
+	case now.voteWriteError != "" && last.voteWriteError == "":
+		c.record(history.PastEvent{Kind: kindDiskFull, Text: "cannot write its lease votes, and grants no leases: " + now.voteWriteError})
+	case now.voteWriteError == "" && last.voteWriteError != "":
+		c.record(history.PastEvent{Kind: kindDiskFree, Text: "can write its lease votes again"})
 	}
-	if now.gaveWay || now.takenOut {
-		now.dead = nil // that nobody answers this node is as it should be
+	if now.gaveWay || now.removed {
+		now.dead = nil // other nodes are not expected to answer this node
 	}
 	c.summariseFlaps()
 	for k := range now.dead {
 		if since, was := last.dead[k]; was {
-			now.dead[k] = min(since, now.dead[k]) // probes may have begun anew
-			c.staysSilent(k, at-now.dead[k])
+			now.dead[k] = min(since, now.dead[k]) // probing may have restarted
+			c.recordLongOutage(k, at-now.dead[k])
 			continue
 		}
-		if _, known := c.silent[k]; !known {
-			c.fellSilent(k)
+		if _, known := c.openOutages[k]; !known {
+			c.recordOutageStart(k)
 		}
-		c.orphaned(k, last.view)
+		c.trackOrphans(k, last.view)
 	}
 	gone := func(k stmt.Key, list []stmt.Key) bool {
 		_, there := slices.BinarySearchFunc(list, k, stmt.Key.Compare)
 		return !there
 	}
 	for k, since := range last.dead {
-		if _, still := now.dead[k]; !still && !gone(k, now.nodes) && !now.gaveWay && !now.takenOut {
-			if now.sees != nil && !now.sees(k) { // this machine slept, and has yet to ask
-				c.stillSilent(k, at-since)
+		if _, still := now.dead[k]; !still && !gone(k, now.nodes) && !now.gaveWay && !now.removed {
+			if now.hasAnswered != nil && !now.hasAnswered(k) { // this host slept and has not probed it yet
+				c.carryOverOutage(k, at-since)
 				continue
 			}
-			c.answered(k, at-since)
+			c.recordOutageEnd(k, at-since)
 		}
 	}
-	for k := range c.silent {
-		if _, dead := now.dead[k]; !dead && now.sees != nil && now.sees(k) {
-			c.answered(k, 0)
+	for k := range c.openOutages {
+		if _, dead := now.dead[k]; !dead && now.hasAnswered != nil && now.hasAnswered(k) {
+			c.recordOutageEnd(k, 0)
 		}
 	}
 	if ready {
-		c.neighbours(last.wishes, now.wishes)
+		c.recordNodeChanges(last.specs, now.specs)
 		for _, k := range now.nodes {
 			if gone(k, last.nodes) && k != c.self {
-				c.keep(history.PastEvent{Kind: kindNodeJoined, Node: k, Text: "joined the network"})
+				c.record(history.PastEvent{Kind: kindNodeJoined, Node: k, Text: "joined the network"})
 			}
 		}
 		for _, k := range last.nodes {
 			if gone(k, now.nodes) && k != c.self {
-				show := last.show
+				show := last.nodeName
 				if show == nil {
-					show = c.show
+					show = c.nodeName
 				}
-				c.keepOf(history.PastEvent{Kind: kindNodeLeft, Node: k, Text: "was taken out of the network"}, show)
-				c.vacated(last.view, k, show(k))
+				c.recordWithNames(history.PastEvent{Kind: kindNodeLeft, Node: k, Text: "was removed from the network"}, show)
+				c.trackVacatedSlots(last.view, k, show(k))
 			}
 		}
-		c.admitted(last.owners, now.owners)
-		c.ticketsOut(last.tickets, now.tickets)
-		c.wished(last, now)
-		c.bounded(last.over, now.over)
+		c.recordOwnerChanges(last.owners, now.owners)
+		c.recordRevokedTickets(last.revokedInvites, now.revokedInvites)
+		c.recordSpecChanges(last, now)
+		c.recordQuotaOverruns(last.overQuota, now.overQuota)
 	}
-	c.adopted(now, at)
+	c.recordTakeovers(now, at)
 	c.mu.Lock()
-	c.seen = now.view
+	c.lastView = now.view
 	c.mu.Unlock()
-	c.leased(last.held, now, at)
+	c.recordLeaseChanges(last.leasesHeld, now, at)
 }
 
-// leased tells of leases of this node that are lost, and of those that it has again. They
-// are by instance; false: the node asks for one and does not have it.
-func (c *chronicle) leased(last map[string]bool, now sight, at time.Duration) {
+// recordLeaseChanges records the leases that this node has lost or regained.
+func (c *eventRecorder) recordLeaseChanges(last map[string]bool, now observation, at time.Duration) {
 	tell := func(id, kind, format string, args ...any) {
 		r := c.replica(plan.VMID(id, 0))
-		e := of(r)
-		e.Kind, e.Text = kind, fmt.Sprintf(format, append([]any{nameOf(r)}, args...)...)
+		e := replicaEvent(r)
+		e.Kind, e.Text = kind, fmt.Sprintf(format, append([]any{replicaName(r)}, args...)...)
 		c.log.Warn("this node "+e.Text, "instance", r.Instance, "instance_name", r.Name)
-		c.keep(e)
+		c.record(e)
 	}
-	for id := range c.leaseless {
-		if _, wanted := now.held[id]; !wanted {
-			delete(c.leaseless, id)
+	for id := range c.leaseLostAt {
+		if _, wanted := now.leasesHeld[id]; !wanted {
+			delete(c.leaseLostAt, id)
 		}
 	}
-	for id, held := range now.held {
-		since, lost := c.leaseless[id]
+	for id, held := range now.leasesHeld {
+		since, lost := c.leaseLostAt[id]
 		switch {
 		case held && lost:
-			delete(c.leaseless, id)
-			tell(id, kindLeaseBack, "has the lease of %s again, after %s: its machine goes on", plan.Lasting(at-since))
+			delete(c.leaseLostAt, id)
+			tell(id, kindLeaseBack, "regained the lease of %s after %s: its VM resumes", plan.Lasting(at-since))
 		case !held && last[id]:
-			if c.leaseless == nil {
-				c.leaseless = map[string]time.Duration{}
+			if c.leaseLostAt == nil {
+				c.leaseLostAt = map[string]time.Duration{}
 			}
-			c.leaseless[id] = at
+			c.leaseLostAt[id] = at
 			why := ""
-			if r := now.refusals[id]; r != "" {
+			if r := now.leaseRefusals[id]; r != "" {
 				why = " (" + r + ")"
 			}
-			tell(id, kindLeaseLost, "lost the lease of %s: its machine pauses until most voters grant it again%s", why)
+			tell(id, kindLeaseLost, "lost the lease of %s: its VM pauses until a majority of the voters grants the lease again%s", why)
 		}
 	}
 }
@@ -519,28 +514,27 @@ func isClosed(c <-chan struct{}) bool {
 	}
 }
 
-// sight looks at the node.
-func (d *formd) sight() sight {
+func (d *formd) observeNode() observation {
 	v := d.state.View()
-	s := sight{
-		view: v, wishes: v, owners: d.owners.of(v), show: v.ShowNode,
-		deciding: d.rec.Deciding(), behind: d.state.Lag().Behind, peers: len(d.node.Peers()), dead: d.prober.Dead(), sees: d.prober.Sees, unkept: d.leases.Unkept(), held: map[string]bool{}, refusals: map[string]string{}, twins: map[stmt.Key]string{},
+	s := observation{
+		view: v, specs: v, owners: d.owners.get(v), nodeName: v.ShowNode,
+		deciding: d.rec.Deciding(), stateUnwritable: d.state.Lag().Behind, peers: len(d.node.Peers()), dead: d.prober.Dead(), hasAnswered: d.prober.Sees, voteWriteError: d.leases.Unkept(), leasesHeld: map[string]bool{}, leaseRefusals: map[string]string{}, twins: map[stmt.Key]string{},
 	}
-	s.over, s.tickets = d.bounds.of(v, d.id.self(), d.state)
+	s.overQuota, s.revokedInvites = d.limits.get(v, d.id.nodeKey(), d.state)
 	if at := d.state.Twin(); at != "" {
-		s.twins[d.id.self()] = at
+		s.twins[d.id.nodeKey()] = at
 	}
-	s.gaveWay = isClosed(d.state.GaveWay()) // after Twin: so it is never later news than that
-	s.takenOut = isClosed(d.standing.out)
+	s.gaveWay = isClosed(d.state.GaveWay()) // read after Twin, so that a node that gave way is never reported as still running
+	s.removed = isClosed(d.membership.removed)
 	nodes := v.Nodes()
 	for _, n := range nodes {
-		if n.Twin != "" && n.Key != d.id.self() && !hasOwnKey(nodes, n.Key, n.Twin, d.hears) {
+		if n.Twin != "" && n.Key != d.id.nodeKey() && !hasOwnKey(nodes, n.Key, n.Twin, d.isAlive) {
 			s.twins[n.Key] = n.Twin
 		}
-		s.nodes = append(s.nodes, n.Key) // by key
+		s.nodes = append(s.nodes, n.Key) // sorted by key
 	}
 	for id, l := range d.leases.Status() {
-		s.held[id], s.refusals[id] = l.Held, l.Reason
+		s.leasesHeld[id], s.leaseRefusals[id] = l.Held, l.Reason
 	}
 	return s
 }

@@ -14,9 +14,9 @@ import (
 	"github.com/formthefog/formation/fogvm/reconcile/plan"
 )
 
-// neighbours tells what other nodes say of themselves since the last look: the history of a
-// machine that is down can be asked no more.
-func (c *chronicle) neighbours(last, now wishView) {
+// recordNodeChanges records changes in the records of other nodes, because their own history is
+// unavailable while they are down.
+func (c *eventRecorder) recordNodeChanges(last, now specView) {
 	if last == nil || now == nil || last.Version() == now.Version() {
 		return
 	}
@@ -26,32 +26,32 @@ func (c *chronicle) neighbours(last, now wishView) {
 	}
 	for _, n := range now.Nodes() {
 		was, known := before[n.Key]
-		if !known || n.Key == c.self || n.Twin != "" { // two machines with one key contradict each other
+		if !known || n.Key == c.self || n.Twin != "" { // the records of twins contradict each other
 			continue
 		}
 		if was.Version != n.Version {
-			c.keep(history.PastEvent{Kind: kindVersion, Node: n.Key, Text: fmt.Sprintf("runs formd %s (was %s)", n.Version, was.Version)})
+			c.record(history.PastEvent{Kind: kindVersion, Node: n.Key, Text: fmt.Sprintf("runs formd %s (was %s)", n.Version, was.Version)})
 		}
 		if what := nodeChanges(was, n); what != "" {
-			c.keep(history.PastEvent{Kind: kindConfig, Node: n.Key, Text: "has another configuration: " + what})
+			c.record(history.PastEvent{Kind: kindConfig, Node: n.Key, Text: "changed its configuration: " + what})
 		}
 		switch {
 		case n.Draining && !was.Draining:
-			c.keep(history.PastEvent{Kind: kindDrains, Node: n.Key, Text: drains})
+			c.record(history.PastEvent{Kind: kindDraining, Node: n.Key, Text: drainingText})
 		case !n.Draining && was.Draining:
-			c.keep(history.PastEvent{Kind: kindDrained, Node: n.Key, Text: drained})
+			c.record(history.PastEvent{Kind: kindNotDraining, Node: n.Key, Text: notDrainingText})
 		}
 		switch full, before := plan.Unwritable(n.Labels), plan.Unwritable(was.Labels); {
 		case full && !before:
-			c.keep(history.PastEvent{Kind: kindDiskFull, Node: n.Key, Text: "cannot write its disk: it acknowledges nothing, or grants no lease"})
+			c.record(history.PastEvent{Kind: kindDiskFull, Node: n.Key, Text: "cannot write to its disk: it acknowledges no changes, or grants no leases"})
 		case !full && before:
-			c.keep(history.PastEvent{Kind: kindDiskFree, Node: n.Key, Text: "can write its disk again"})
+			c.record(history.PastEvent{Kind: kindDiskFree, Node: n.Key, Text: "can write to its disk again"})
 		}
 	}
 }
 
-// nodeChanges says what differs between two registers of a node that its operator has
-// configured. Its disk is left out: the offer follows the free room.
+// nodeChanges describes the configured fields that differ between two records of a node. It omits
+// the disk, because the offer follows the free space.
 func nodeChanges(was, is crdt.Node) string {
 	var out []string
 	changed := func(what, before, after string) {
@@ -76,7 +76,7 @@ func orNone(s string) string {
 	return s
 }
 
-// labelText has the labels that an operator has given, and none of formd's own.
+// labelText formats the labels that the operator set, without formd's own.
 func labelText(labels map[string]string) string {
 	var out []string
 	for _, k := range slices.Sorted(maps.Keys(labels)) {

@@ -9,13 +9,13 @@ import (
 	"github.com/formthefog/formation/fogvm/reconcile/plan"
 )
 
-// silences are nodes that did not answer when formd ended, or when this machine fell asleep,
-// and since when: a restart or a sleep here makes no new incident of them.
-type silences map[stmt.Key]time.Time
+// outages holds the start times of outages that were under way when formd stopped or the host
+// slept. A restart or a sleep must not record them as new.
+type outages map[stmt.Key]time.Time
 
-func (c *chronicle) silencesBefore() silences {
-	out := silences{}
-	found, _, _ := c.past.Select(0, func(e *history.PastEvent) bool {
+func (c *eventRecorder) loadOpenOutages() outages {
+	out := outages{}
+	found, _, _ := c.history.Select(0, func(e *history.PastEvent) bool {
 		return e.Kind == kindNodeDead || e.Kind == kindNodeAlive || e.Kind == kindNodeLeft
 	})
 	for _, e := range found {
@@ -28,95 +28,93 @@ func (c *chronicle) silencesBefore() silences {
 	return out
 }
 
-// How a node that comes and goes is told: once in flapEvery, and when it stays away for
-// flapLong.
+// A flapping node is recorded once per flapWindow, and whenever an outage exceeds longOutage.
 const (
-	flapEvery = 5 * time.Minute
-	flapLong  = time.Minute
+	flapWindow = 5 * time.Minute
+	longOutage = time.Minute
 )
 
-// flap is what was told of a node's silences lately.
+// flap tracks the recent outages of one node.
 type flap struct {
-	told, last time.Time
-	untold     int  // since told
-	hushed     bool // the present silence is one of them
+	reportedAt, lastAt time.Time
+	unreported         int  // outages since reportedAt
+	suppressed         bool // the current outage is one of them
 }
 
-// fellSilent tells that a node does not answer, unless it comes and goes.
-func (c *chronicle) fellSilent(k stmt.Key) {
+// recordOutageStart records that a node does not answer, unless the node is flapping.
+func (c *eventRecorder) recordOutageStart(k stmt.Key) {
 	now := c.now()
 	f := c.flaps[k]
-	if f == nil || now.Sub(f.last) > flapEvery {
+	if f == nil || now.Sub(f.lastAt) > flapWindow {
 		f = &flap{}
 	}
 	if c.flaps == nil {
 		c.flaps = map[stmt.Key]*flap{}
 	}
 	c.flaps[k] = f
-	if f.last = now; now.Sub(f.told) < flapEvery {
-		f.untold++
-		f.hushed = true
+	if f.lastAt = now; now.Sub(f.reportedAt) < flapWindow {
+		f.unreported++
+		f.suppressed = true
 		return
 	}
 	text := "does not answer"
-	if f.untold > 0 {
-		text += fmt.Sprintf(": it comes and goes, %d times in %s", f.untold+1, plan.Lasting(now.Sub(f.told)))
+	if f.unreported > 0 {
+		text += fmt.Sprintf(": it is flapping, with %d outages in %s", f.unreported+1, plan.Lasting(now.Sub(f.reportedAt)))
 	}
-	*f = flap{told: now, last: now}
-	c.keep(history.PastEvent{Kind: kindNodeDead, Node: k, Text: text})
+	*f = flap{reportedAt: now, lastAt: now}
+	c.record(history.PastEvent{Kind: kindNodeDead, Node: k, Text: text})
 }
 
-// staysSilent tells of a silence that was not told once it lasts.
-func (c *chronicle) staysSilent(k stmt.Key, silent time.Duration) {
-	if silent > flapLong {
-		c.revealSilence(k, silent)
-	}
-}
-
-// revealSilence records the present silence of a node, if fellSilent left it out.
-func (c *chronicle) revealSilence(k stmt.Key, silent time.Duration) {
-	if f := c.flaps[k]; f != nil && f.hushed {
-		f.hushed, f.told, f.untold = false, c.now(), 0
-		c.keep(history.PastEvent{Kind: kindNodeDead, Node: k, Text: "does not answer, for " + plan.Lasting(silent)})
+// recordLongOutage records a suppressed outage once it exceeds longOutage.
+func (c *eventRecorder) recordLongOutage(k stmt.Key, silent time.Duration) {
+	if silent > longOutage {
+		c.revealOutage(k, silent)
 	}
 }
 
-// summariseFlaps records the silences that were left out, once their node has stopped coming
-// and going.
-func (c *chronicle) summariseFlaps() {
+// revealOutage records a node's current outage if recordOutageStart suppressed it.
+func (c *eventRecorder) revealOutage(k stmt.Key, silent time.Duration) {
+	if f := c.flaps[k]; f != nil && f.suppressed {
+		f.suppressed, f.reportedAt, f.unreported = false, c.now(), 0
+		c.record(history.PastEvent{Kind: kindNodeDead, Node: k, Text: "has not answered for " + plan.Lasting(silent)})
+	}
+}
+
+// summariseFlaps records the suppressed outages once their node has stopped flapping.
+func (c *eventRecorder) summariseFlaps() {
 	for k, f := range c.flaps {
-		quiet := c.now().Sub(f.last)
-		if f.hushed || quiet <= flapEvery {
+		quiet := c.now().Sub(f.lastAt)
+		if f.suppressed || quiet <= flapWindow {
 			continue
 		}
-		if f.untold > 0 {
-			text := fmt.Sprintf("answers steadily again, after %s; the last began %s ago", counted(f.untold, "more short outage"), plan.Lasting(quiet))
-			c.keep(history.PastEvent{Kind: kindNodeAlive, Node: k, Text: text})
+		if f.unreported > 0 {
+			text := fmt.Sprintf("answers steadily again, after %s; the last began %s ago", countNoun(f.unreported, "more short outage"), plan.Lasting(quiet))
+			c.record(history.PastEvent{Kind: kindNodeAlive, Node: k, Text: text})
 		}
 		delete(c.flaps, k)
 	}
 }
 
-// stillSilent remembers a node that is neither found silent nor heard of at the moment.
-func (c *chronicle) stillSilent(k stmt.Key, silent time.Duration) {
-	if c.silent == nil {
-		c.silent = silences{}
+// carryOverOutage remembers the outage of a node whose current state is unknown.
+func (c *eventRecorder) carryOverOutage(k stmt.Key, silent time.Duration) {
+	if c.openOutages == nil {
+		c.openOutages = outages{}
 	}
-	if _, known := c.silent[k]; !known {
-		c.silent[k] = c.now().Add(-silent)
+	if _, known := c.openOutages[k]; !known {
+		c.openOutages[k] = c.now().Add(-silent)
 	}
 }
 
-// answered tells that a node answers again; silent is how long this run of formd has had no
-// answer of it.
-func (c *chronicle) answered(k stmt.Key, silent time.Duration) {
-	if since, earlier := c.silent[k]; earlier {
+// recordOutageEnd records that a node answers again. silent is the part of the outage that this run
+// of formd observed.
+func (c *eventRecorder) recordOutageEnd(k stmt.Key, silent time.Duration) {
+	if since, earlier := c.openOutages[k]; earlier {
 		silent = max(silent, c.now().Sub(since))
-		delete(c.silent, k)
+		delete(c.openOutages, k)
 	}
-	if f := c.flaps[k]; f != nil && f.hushed {
-		f.hushed = false
+	if f := c.flaps[k]; f != nil && f.suppressed {
+		f.suppressed = false
 		return
 	}
-	c.keep(history.PastEvent{Kind: kindNodeAlive, Node: k, Text: "answers again, after " + plan.Lasting(silent)})
+	c.record(history.PastEvent{Kind: kindNodeAlive, Node: k, Text: "answers again, after " + plan.Lasting(silent)})
 }

@@ -15,44 +15,45 @@ import (
 	"github.com/formthefog/formation/fogvm/reconcile/plan"
 )
 
-// Events of what owners have signed.
+// Kinds of events about changes by owners.
 const (
 	kindCreated       = "instance-created"
 	kindChanged       = "instance-changed"
 	kindDeleted       = "instance-deleted"
 	kindSecretSet     = "secret-set"
 	kindSecretRemoved = "secret-removed"
-	kindDeviceIn      = "device-added"
-	kindDeviceOut     = "device-removed"
-	kindTicketOut     = "ticket-revoked"
+	kindDeviceAdded   = "device-added"
+	kindDeviceRemoved = "device-removed"
+	kindTicketRevoked = "ticket-revoked"
 	kindOverQuota     = "over-quota"
-	kindInQuota       = "within-quota"
+	kindWithinQuota   = "within-quota"
 )
 
-// maxWishes is how many changes by owners one look tells. In a large network the history
-// would else have little but them.
-const maxWishes = 20
+// maxSpecEvents limits the changes by owners that one observation records. In a large network they
+// would otherwise fill the history.
+const maxSpecEvents = 20
 
-// wholeInstance is the slot of events that are about no single replica.
+// wholeInstance is the slot of events that are not about a single replica.
 const wholeInstance = -1
 
-// wishView is what the chronicle reads of a view to follow what owners and other nodes say.
-type wishView interface {
+// specView is the part of a view that eventRecorder reads to follow specs and node records.
+type specView interface {
 	Version() uint64
 	Nodes() []crdt.Node
-	Instances() []crdt.Spec // by ID
+	Instances() []crdt.Spec // sorted by ID
 	Secrets(id string) []crdt.Secret
 	Deleted(owner stmt.Key, id string) bool
 	Devices(owner stmt.Key) []crdt.Device
 }
 
-// wished tells what owners have changed between two looks. The instances of an owner who
-// was taken out end with it: one event tells it.
-func (c *chronicle) wished(before, after sight) {
-	last, now := before.wishes, after.wishes
+// recordSpecChanges records what owners changed between two observations. The instances of a
+// removed owner get no events, because the removal has its own.
+func (c *eventRecorder) recordSpecChanges(before, after observation) {
+	last, now := before.specs, after.specs
 	if last == nil || now == nil || last.Version() == now.Version() {
 		return
 	}
+	// form events merges equal texts from different nodes, so they must not depend on the node.
 	var told []history.PastEvent
 	of := func(s crdt.Spec, kind, text string) {
 		told = append(told, history.PastEvent{Kind: kind, Instance: s.ID, Name: s.Name, Owner: s.Owner, Slot: wholeInstance, Text: text})
@@ -62,18 +63,18 @@ func (c *chronicle) wished(before, after sight) {
 		switch {
 		case len(was) == 0 || len(is) > 0 && is[0].ID < was[0].ID:
 			s := is[0]
-			of(s, kindCreated, fmt.Sprintf("heard of the instance %s of owner %s: %s", s.Name, s.Owner.Short(), counted(s.Replicas, "replica")))
+			of(s, kindCreated, fmt.Sprintf("learned of the new instance %s of owner %s: %s", s.Name, s.Owner.Short(), countNoun(s.Replicas, "replica")))
 			is = is[1:]
 		case len(is) == 0 || was[0].ID < is[0].ID:
 			if s := was[0]; now.Deleted(s.Owner, s.ID) {
-				of(s, kindDeleted, fmt.Sprintf("heard that its owner deleted %s", s.Name))
+				of(s, kindDeleted, fmt.Sprintf("learned that the owner deleted %s", s.Name))
 			}
 			was = was[1:]
 		default:
 			s := is[0]
 			if was[0].Generation != s.Generation || was[0].Epoch != s.Epoch {
 				if what := specChanges(was[0], s); what != "" {
-					of(s, kindChanged, fmt.Sprintf("heard that %s changed %s: %s", changer(now, s), s.Name, what))
+					of(s, kindChanged, fmt.Sprintf("learned that %s changed %s: %s", changeAuthor(now, s), s.Name, what))
 				}
 			}
 			for _, e := range secretChanges(last.Secrets(s.ID), now.Secrets(s.ID), s.Name) {
@@ -88,29 +89,28 @@ func (c *chronicle) wished(before, after sight) {
 		}
 	}
 	for i, e := range told {
-		if i == maxWishes {
-			c.keep(history.PastEvent{Kind: kindChanged, Text: fmt.Sprintf("heard of %d more changes by owners", len(told)-i)})
+		if i == maxSpecEvents {
+			c.record(history.PastEvent{Kind: kindChanged, Text: fmt.Sprintf("learned of %d more changes by owners", len(told)-i)})
 			return
 		}
-		c.keep(e)
+		c.record(e)
 	}
 }
 
-// changer names who signed the last change of an instance.
-func changer(v wishView, s crdt.Spec) string {
+// changeAuthor describes who signed the last change of an instance.
+func changeAuthor(v specView, s crdt.Spec) string {
 	if s.ChangedBy.IsZero() || s.ChangedBy == s.Owner {
-		return "its owner"
+		return "the owner"
 	}
 	for _, d := range v.Devices(s.Owner) {
 		if d.Key == s.ChangedBy && d.Name != "" {
-			return "its owner's device " + d.Name
+			return "the owner's device " + d.Name
 		}
 	}
 	return "the delegate " + s.ChangedBy.Short()
 }
 
-// specChanges says what differs between two specs of an instance; empty: nothing of which
-// people would want to read.
+// specChanges describes the differences between two specs that matter to people, or returns "".
 func specChanges(was, is crdt.Spec) string {
 	var out []string
 	changed := func(differs bool, text string, args ...any) {
@@ -118,13 +118,13 @@ func specChanges(was, is crdt.Spec) string {
 			out = append(out, fmt.Sprintf(text, args...))
 		}
 	}
-	changed(was.Replicas != is.Replicas, "%s (was %d)", counted(is.Replicas, "replica"), was.Replicas)
-	changed(was.Phase != is.Phase && is.Phase == crdt.PhaseStopped, "it is to stop")
-	changed(was.Phase != is.Phase && is.Phase != crdt.PhaseStopped, "it is to run")
-	changed(was.Pack != is.Pack, "another pack")
-	changed(was.Restart < is.Restart, "its replicas restart")
-	changed(was.Recreate < is.Recreate, "its replicas are made anew")
-	changed(was.VCPU != is.VCPU, "%s (was %d)", counted(is.VCPU, "vCPU"), was.VCPU)
+	changed(was.Replicas != is.Replicas, "%s (was %d)", countNoun(is.Replicas, "replica"), was.Replicas)
+	changed(was.Phase != is.Phase && is.Phase == crdt.PhaseStopped, "stop requested")
+	changed(was.Phase != is.Phase && is.Phase != crdt.PhaseStopped, "start requested")
+	changed(was.Pack != is.Pack, "new pack")
+	changed(was.Restart < is.Restart, "restart requested")
+	changed(was.Recreate < is.Recreate, "new replicas requested")
+	changed(was.VCPU != is.VCPU, "%s (was %d)", countNoun(is.VCPU, "vCPU"), was.VCPU)
 	changed(was.MemoryBytes != is.MemoryBytes, "%s of memory (was %s)", config.Size(is.MemoryBytes), config.Size(was.MemoryBytes))
 	changed(was.DiskBytes != is.DiskBytes, "%s of disk (was %s)", config.Size(is.DiskBytes), config.Size(was.DiskBytes))
 	changed(!maps.Equal(was.Env, is.Env), "its environment")
@@ -137,7 +137,7 @@ func specChanges(was, is crdt.Spec) string {
 	return strings.Join(out, ", ")
 }
 
-// secretChanges are the events, kind and text alone, of the secrets of an instance.
+// secretChanges returns the events for an instance's secrets, with only Kind and Text set.
 func secretChanges(was, is []crdt.Secret, name string) (out []history.PastEvent) {
 	find := func(list []crdt.Secret, name string) *crdt.Secret {
 		if i := slices.IndexFunc(list, func(s crdt.Secret) bool { return s.Name == name }); i >= 0 {
@@ -148,20 +148,20 @@ func secretChanges(was, is []crdt.Secret, name string) (out []history.PastEvent)
 	for _, s := range is {
 		switch before := find(was, s.Name); {
 		case before == nil:
-			out = append(out, history.PastEvent{Kind: kindSecretSet, Text: fmt.Sprintf("heard that the owner of %s gave it the secret %s", name, s.Name)})
-		case before.Sum != s.Sum: // else it was encrypted to other nodes
-			out = append(out, history.PastEvent{Kind: kindSecretSet, Text: fmt.Sprintf("heard that the owner of %s changed its secret %s", name, s.Name)})
+			out = append(out, history.PastEvent{Kind: kindSecretSet, Text: fmt.Sprintf("learned that the owner of %s added the secret %s", name, s.Name)})
+		case before.Sum != s.Sum: // an equal sum means that it was only re-encrypted
+			out = append(out, history.PastEvent{Kind: kindSecretSet, Text: fmt.Sprintf("learned that the owner of %s changed the secret %s", name, s.Name)})
 		}
 	}
 	for _, s := range was {
 		if find(is, s.Name) == nil {
-			out = append(out, history.PastEvent{Kind: kindSecretRemoved, Text: fmt.Sprintf("heard that the owner of %s removed its secret %s", name, s.Name)})
+			out = append(out, history.PastEvent{Kind: kindSecretRemoved, Text: fmt.Sprintf("learned that the owner of %s removed the secret %s", name, s.Name)})
 		}
 	}
 	return out
 }
 
-// deviceChanges are the events of an owner's devices.
+// deviceChanges returns the events for an owner's added and removed devices.
 func deviceChanges(owner stmt.Key, was, is []crdt.Device) (out []history.PastEvent) {
 	missing := func(from, in []crdt.Device, kind, text string) {
 		for _, d := range from {
@@ -170,20 +170,19 @@ func deviceChanges(owner stmt.Key, was, is []crdt.Device) (out []history.PastEve
 				if d.Name != "" {
 					name = d.Name + " (" + name + ")"
 				}
-				out = append(out, history.PastEvent{Kind: kind, Operator: true, Text: fmt.Sprintf("heard that owner %s "+text, owner.Short(), name)})
+				out = append(out, history.PastEvent{Kind: kind, Operator: true, Text: fmt.Sprintf("learned that owner %s "+text, owner.Short(), name)})
 			}
 		}
 	}
-	missing(is, was, kindDeviceIn, "added the device %s")
-	missing(was, is, kindDeviceOut, "removed the device %s: it may change nothing any more")
+	missing(is, was, kindDeviceAdded, "added the device %s")
+	missing(was, is, kindDeviceRemoved, "removed the device %s, which can no longer make changes")
 	return out
 }
 
 // inviteState lists the network's invites.
 type inviteState interface{ Invites() []crdt.InviteState }
 
-// revoked are the invites by which nobody joins any more.
-func revoked(s inviteState) map[stmt.Key]bool {
+func revokedInvites(s inviteState) map[stmt.Key]bool {
 	out := map[stmt.Key]bool{}
 	for _, i := range s.Invites() {
 		if i.Ended || len(i.Stopped) > 0 {
@@ -193,31 +192,29 @@ func revoked(s inviteState) map[stmt.Key]bool {
 	return out
 }
 
-// ticketsOut tells which tickets were revoked.
-func (c *chronicle) ticketsOut(last, now map[stmt.Key]bool) {
+func (c *eventRecorder) recordRevokedTickets(last, now map[stmt.Key]bool) {
 	for _, k := range slices.SortedFunc(maps.Keys(now), stmt.Key.Compare) {
 		if !last[k] {
-			c.keep(history.PastEvent{Kind: kindTicketOut, Operator: true, Text: fmt.Sprintf("heard that the ticket %s was revoked: nobody joins by it any more", k.Short())})
+			c.record(history.PastEvent{Kind: kindTicketRevoked, Operator: true, Text: fmt.Sprintf("learned that the ticket %s was revoked: nobody can join with it any more", k.Short())})
 		}
 	}
 }
 
-// bounded tells which owners want more than their quotas allow.
-func (c *chronicle) bounded(last, now map[stmt.Key]plan.Overrun) {
+// recordQuotaOverruns records owners that exceed their quotas by more than before, or no longer do.
+func (c *eventRecorder) recordQuotaOverruns(last, now map[stmt.Key]plan.Overrun) {
 	for _, k := range slices.SortedFunc(maps.Keys(now), stmt.Key.Compare) {
 		if o := now[k]; o.Over > last[k].Over {
-			c.keep(history.PastEvent{Kind: kindOverQuota, Operator: true, Text: fmt.Sprintf("heard that %d of %s of owner %s may not run: %s", o.Over, counted(o.All, "replica"), k.Short(), o.Why)})
+			c.record(history.PastEvent{Kind: kindOverQuota, Operator: true, Text: fmt.Sprintf("learned that %d of %s of owner %s may not run: %s", o.Over, countNoun(o.All, "replica"), k.Short(), o.Why)})
 		}
 	}
 	for _, k := range slices.SortedFunc(maps.Keys(last), stmt.Key.Compare) {
 		if now[k].Over == 0 {
-			c.keep(history.PastEvent{Kind: kindInQuota, Operator: true, Text: fmt.Sprintf("heard that owner %s is within its quota again", k.Short())})
+			c.record(history.PastEvent{Kind: kindWithinQuota, Operator: true, Text: fmt.Sprintf("learned that owner %s is within its quota again", k.Short())})
 		}
 	}
 }
 
-// overruns are the owners of a view that are over their quotas.
-func overruns(v *crdt.View, self stmt.Key) map[stmt.Key]plan.Overrun {
+func quotaOverruns(v *crdt.View, self stmt.Key) map[stmt.Key]plan.Overrun {
 	out := map[stmt.Key]plan.Overrun{}
 	for _, o := range plan.WorldOf(v, self, nil).Overruns() {
 		out[o.Owner] = o
@@ -225,26 +222,26 @@ func overruns(v *crdt.View, self stmt.Key) map[stmt.Key]plan.Overrun {
 	return out
 }
 
-// overrunsEvery is how often quotas are looked at: that takes all instances of the network.
-const overrunsEvery = 10 * time.Second
+// overrunsInterval limits how often quotas are checked, because a check visits every instance.
+const overrunsInterval = 10 * time.Second
 
-// boundsSeen keeps what overruns and revoked gave: most looks find nothing new.
-type boundsSeen struct {
+// limitCache caches quotaOverruns and revokedInvites, which rarely change between observations.
+type limitCache struct {
 	version    uint64
-	at         time.Duration // of over, since boot
+	at         time.Duration // when over was computed, as time since boot
 	over       map[stmt.Key]plan.Overrun
 	admissions stmt.ID
 	tickets    map[stmt.Key]bool
 }
 
-func (b *boundsSeen) of(v *crdt.View, self stmt.Key, s inviteState) (over map[stmt.Key]plan.Overrun, tickets map[stmt.Key]bool) {
-	if now := boottime.Now(); b.over == nil || b.version != v.Version() && now-b.at >= overrunsEvery {
-		b.version, b.at, b.over = v.Version(), now, overruns(v, self)
+func (b *limitCache) get(v *crdt.View, self stmt.Key, s inviteState) (over map[stmt.Key]plan.Overrun, tickets map[stmt.Key]bool) {
+	if now := boottime.Now(); b.over == nil || b.version != v.Version() && now-b.at >= overrunsInterval {
+		b.version, b.at, b.over = v.Version(), now, quotaOverruns(v, self)
 	}
 	if b.tickets == nil || b.admissions != v.Admissions() {
-		b.admissions, b.tickets = v.Admissions(), revoked(s)
+		b.admissions, b.tickets = v.Admissions(), revokedInvites(s)
 	}
 	return b.over, b.tickets
 }
 
-var _ wishView = (*crdt.View)(nil)
+var _ specView = (*crdt.View)(nil)

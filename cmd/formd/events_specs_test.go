@@ -46,31 +46,31 @@ func TestChangesByOwnersAreKept(t *testing.T) {
 		want      string
 	}{
 		{"nothing", wanted{specs: spec(1, nil)}, wanted{specs: spec(1, nil)}, ""},
-		{"shipped", wanted{}, wanted{specs: spec(1, nil)}, "SELF heard of the instance web of owner OTHER: 2 replicas"},
-		{"scaled", wanted{specs: spec(1, nil)}, wanted{specs: spec(2, func(s *crdt.Spec) { s.Replicas = 1 })}, "SELF heard that its owner changed web: 1 replica (was 2)"},
+		{"shipped", wanted{}, wanted{specs: spec(1, nil)}, "SELF learned of the new instance web of owner OTHER: 2 replicas"},
+		{"scaled", wanted{specs: spec(1, nil)}, wanted{specs: spec(2, func(s *crdt.Spec) { s.Replicas = 1 })}, "SELF learned that the owner changed web: 1 replica (was 2)"},
 		{
 			"changed by a device", wanted{specs: spec(1, nil), devices: []crdt.Device{ci}},
 			wanted{specs: spec(2, func(s *crdt.Spec) { s.Pack, s.MemoryBytes, s.ChangedBy = "q", 2<<30, device }), devices: []crdt.Device{ci}},
-			"SELF heard that its owner's device ci changed web: another pack, 2G of memory (was 1G)",
+			"SELF learned that the owner's device ci changed web: new pack, 2G of memory (was 1G)",
 		},
-		{"stopped", wanted{specs: spec(1, nil)}, wanted{specs: spec(2, func(s *crdt.Spec) { s.Phase = crdt.PhaseStopped })}, "SELF heard that its owner changed web: it is to stop"},
-		{"deleted", wanted{specs: spec(1, nil)}, wanted{deleted: true}, "SELF heard that its owner deleted web"},
+		{"stopped", wanted{specs: spec(1, nil)}, wanted{specs: spec(2, func(s *crdt.Spec) { s.Phase = crdt.PhaseStopped })}, "SELF learned that the owner changed web: stop requested"},
+		{"deleted", wanted{specs: spec(1, nil)}, wanted{deleted: true}, "SELF learned that the owner deleted web"},
 		{"gone with its owner", wanted{specs: spec(1, nil)}, wanted{}, ""},
-		{"a secret", wanted{specs: spec(1, nil)}, wanted{specs: spec(1, nil), secrets: []crdt.Secret{{Name: "PW"}}}, "SELF heard that the owner of web gave it the secret PW"},
+		{"a secret", wanted{specs: spec(1, nil)}, wanted{specs: spec(1, nil), secrets: []crdt.Secret{{Name: "PW"}}}, "SELF learned that the owner of web added the secret PW"},
 		{
 			"a secret with another value", wanted{specs: spec(1, nil), secrets: []crdt.Secret{{Name: "PW"}}},
-			wanted{specs: spec(1, nil), secrets: []crdt.Secret{{Name: "PW", Sum: [32]byte{1}}}}, "SELF heard that the owner of web changed its secret PW",
+			wanted{specs: spec(1, nil), secrets: []crdt.Secret{{Name: "PW", Sum: [32]byte{1}}}}, "SELF learned that the owner of web changed the secret PW",
 		},
 		{
 			"a secret encrypted to other nodes", wanted{specs: spec(1, nil), secrets: []crdt.Secret{{Name: "PW"}}},
 			wanted{specs: spec(1, nil), secrets: []crdt.Secret{{Name: "PW", SetAt: 5}}}, "",
 		},
-		{"a secret removed", wanted{specs: spec(1, nil), secrets: []crdt.Secret{{Name: "PW"}}}, wanted{specs: spec(1, nil)}, "SELF heard that the owner of web removed its secret PW"},
-		{"a device removed", wanted{devices: []crdt.Device{ci}}, wanted{}, "SELF heard that owner OTHER removed the device ci (" + device.Short() + "): it may change nothing any more"},
+		{"a secret removed", wanted{specs: spec(1, nil), secrets: []crdt.Secret{{Name: "PW"}}}, wanted{specs: spec(1, nil)}, "SELF learned that the owner of web removed the secret PW"},
+		{"a device removed", wanted{devices: []crdt.Device{ci}}, wanted{}, "SELF learned that owner OTHER removed the device ci (" + device.Short() + "), which can no longer make changes"},
 	} {
 		tc.now.version = 1
 		c, told := newChronicle(t, t.TempDir())
-		c.compare(sight{wishes: tc.last, owners: owners}, sight{wishes: tc.now, owners: owners}, time.Hour, true)
+		c.recordChanges(observation{specs: tc.last, owners: owners}, observation{specs: tc.now, owners: owners}, time.Hour, true)
 		if got := told(); got != tc.want {
 			t.Errorf("%s: got %q, want %q", tc.name, got, tc.want)
 		}
@@ -84,8 +84,8 @@ func TestManyChangesAtOnceAreCounted(t *testing.T) {
 		now.specs = append(now.specs, crdt.Spec{ID: fmt.Sprintf("%03d", i), Name: "web"})
 	}
 	c, told := newChronicle(t, t.TempDir())
-	c.compare(sight{wishes: wanted{}}, sight{wishes: now}, time.Hour, true)
-	if got := told(); strings.Count(got, "\n") != maxWishes || !strings.HasSuffix(got, "SELF heard of 80 more changes by owners") {
+	c.recordChanges(observation{specs: wanted{}}, observation{specs: now}, time.Hour, true)
+	if got := told(); strings.Count(got, "\n") != maxSpecEvents || !strings.HasSuffix(got, "SELF learned of 80 more changes by owners") {
 		t.Errorf("got\n%s", got)
 	}
 }
@@ -108,17 +108,17 @@ func TestChangesOfOtherNodesAreKept(t *testing.T) {
 		{"nothing", same, same, ""},
 		{"less free on its disk", same, func(n *crdt.Node) { n.Total.Disk = 2 }, ""},
 		{"upgraded", same, func(n *crdt.Node) { n.Version = "v2" }, "OTHER runs formd v2 (was v1)"},
-		{"configured", same, func(n *crdt.Node) { n.Total.Memory, n.Region, n.Labels["disk"] = 4<<30, "eu", "ssd" }, "OTHER has another configuration: memory 4G (was 8G), region eu (was none), label disk=ssd (was none)"},
+		{"configured", same, func(n *crdt.Node) { n.Total.Memory, n.Region, n.Labels["disk"] = 4<<30, "eu", "ssd" }, "OTHER changed its configuration: memory 4G (was 8G), region eu (was none), label disk=ssd (was none)"},
 		{"copied", same, func(n *crdt.Node) { n.Region, n.Twin = "eu", "?" }, ""},
-		{"drained", same, func(n *crdt.Node) { n.Draining = true }, "OTHER drains: others take its replicas"},
-		{"undrained", func(n *crdt.Node) { n.Draining = true }, same, "OTHER takes replicas again"},
-		{"disk full", same, full, "OTHER cannot write its disk: it acknowledges nothing, or grants no lease"},
-		{"disk free", full, same, "OTHER can write its disk again"},
+		{"drained", same, func(n *crdt.Node) { n.Draining = true }, "OTHER is draining: other nodes take over its replicas"},
+		{"undrained", func(n *crdt.Node) { n.Draining = true }, same, "OTHER accepts replicas again"},
+		{"disk full", same, full, "OTHER cannot write to its disk: it acknowledges no changes, or grants no leases"},
+		{"disk free", full, same, "OTHER can write to its disk again"},
 	} {
 		last, now := node(tc.last), node(tc.now)
 		now.version = 1
 		c, told := newChronicle(t, t.TempDir())
-		c.compare(sight{wishes: last}, sight{wishes: now}, time.Hour, true)
+		c.recordChanges(observation{specs: last}, observation{specs: now}, time.Hour, true)
 		if got := told(); got != tc.want {
 			t.Errorf("%s: got %q, want %q", tc.name, got, tc.want)
 		}
@@ -129,13 +129,13 @@ func TestTicketsAndQuotasAreFollowed(t *testing.T) {
 	owner := stmt.Key{2}
 	over := map[stmt.Key]plan.Overrun{owner: {Owner: owner, Over: 1, All: 3, Why: "over its owner's quota: 2 replicas allowed"}}
 	c, told := newChronicle(t, t.TempDir())
-	looks := []sight{{}, {tickets: map[stmt.Key]bool{owner: true}}, {tickets: map[stmt.Key]bool{owner: true}, over: over}, {tickets: map[stmt.Key]bool{owner: true}}}
+	looks := []observation{{}, {revokedInvites: map[stmt.Key]bool{owner: true}}, {revokedInvites: map[stmt.Key]bool{owner: true}, overQuota: over}, {revokedInvites: map[stmt.Key]bool{owner: true}}}
 	for i := range looks[1:] {
-		c.compare(looks[i], looks[i+1], time.Hour, true)
+		c.recordChanges(looks[i], looks[i+1], time.Hour, true)
 	}
-	want := `SELF heard that the ticket OTHER was revoked: nobody joins by it any more
-SELF heard that 1 of 3 replicas of owner OTHER may not run: over its owner's quota: 2 replicas allowed
-SELF heard that owner OTHER is within its quota again`
+	want := `SELF learned that the ticket OTHER was revoked: nobody can join with it any more
+SELF learned that 1 of 3 replicas of owner OTHER may not run: over its owner's quota: 2 replicas allowed
+SELF learned that owner OTHER is within its quota again`
 	if got := told(); got != want {
 		t.Errorf("got\n%s\nwant\n%s", got, want)
 	}

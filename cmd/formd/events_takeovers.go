@@ -14,7 +14,7 @@ import (
 	"github.com/formthefog/formation/fogvm/reconcile/plan"
 )
 
-// claimView is what the chronicle reads of a view to follow replicas on other nodes.
+// claimView is the part of a view that eventRecorder reads to follow replicas on other nodes.
 type claimView interface {
 	Claims(instance string) []crdt.Claim
 	ClaimsBy(node stmt.Key) []crdt.Claim
@@ -22,12 +22,12 @@ type claimView interface {
 
 // orphan is a replica whose node does not answer.
 type orphan struct {
-	node       stmt.Key // that one
-	generation uint64   // of its claim
+	node       stmt.Key
+	generation uint64 // of the node's claim
 }
 
-// orphaned remembers the replicas of a node that has just stopped answering.
-func (c *chronicle) orphaned(node stmt.Key, v claimView) {
+// trackOrphans remembers the replicas of a node that has just stopped answering.
+func (c *eventRecorder) trackOrphans(node stmt.Key, v claimView) {
 	if v == nil {
 		return
 	}
@@ -41,9 +41,9 @@ func (c *chronicle) orphaned(node stmt.Key, v claimView) {
 	}
 }
 
-// adopted tells which nodes took over from one that does not answer. Each node tells of
-// itself why it did; all others keep it too, so that any of them can be asked.
-func (c *chronicle) adopted(now sight, at time.Duration) {
+// recordTakeovers records which other nodes took over from a dead node. Every node records this, so
+// that the history of any node can explain the takeover.
+func (c *eventRecorder) recordTakeovers(now observation, at time.Duration) {
 	var order []plan.Slot
 	for s := range c.orphans {
 		order = append(order, s)
@@ -63,66 +63,66 @@ func (c *chronicle) adopted(now sight, at time.Duration) {
 				continue
 			}
 			delete(c.orphans, s)
-			c.revealSilence(o.node, at-since)
+			c.revealOutage(o.node, at-since)
 			if cl.Node == c.self {
-				break // it has told why
+				break // recordDecision has recorded it
 			}
 			r := c.replica(plan.VMID(s.Instance, s.Slot))
-			e := of(r)
+			e := replicaEvent(r)
 			e.Kind, e.Node = string(plan.TookOver), cl.Node
-			e.Text = fmt.Sprintf("took over %s: %s does not answer", nameOf(r), c.show(o.node))
-			if silent := at - since; silent >= time.Second { // else the heir noticed it before this node
-				e.Text = fmt.Sprintf("took over %s: %s had not answered for %s", nameOf(r), c.show(o.node), plan.Lasting(silent))
+			e.Text = fmt.Sprintf("took over %s: %s does not answer", replicaName(r), c.nodeName(o.node))
+			if silent := at - since; silent >= time.Second { // otherwise the new holder noticed the death first
+				e.Text = fmt.Sprintf("took over %s: %s had not answered for %s", replicaName(r), c.nodeName(o.node), plan.Lasting(silent))
 			}
-			c.keep(e)
+			c.record(e)
 			break
 		}
 	}
 }
 
-// vacated remembers which replicas a node ran that has left the network: the state knows
-// nothing of them any more when another node starts them.
-func (c *chronicle) vacated(v claimView, node stmt.Key, name string) {
+// trackVacatedSlots remembers the replicas of a removed node. By the time another node starts them,
+// the state has dropped the removed node's claims.
+func (c *eventRecorder) trackVacatedSlots(v claimView, node stmt.Key, name string) {
 	if v == nil {
 		return
 	}
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	c.vacant = map[plan.Slot]string{} // of the latest that left: those before have been replaced
+	c.vacant = map[plan.Slot]string{} // the replicas of nodes that left earlier have been replaced
 	for _, cl := range v.ClaimsBy(node) {
 		c.vacant[plan.Slot{Instance: cl.Instance, Slot: cl.Slot}] = name
 	}
 }
 
-// formerNode names the node that ran a replica until it left the network; "": none did. The
-// planner may be quicker than the chronicle, which then still sees the claim.
-func (c *chronicle) formerNode(s plan.Slot) string {
+// formerNode returns the name of the removed node that ran a replica, or "". The planner may act
+// before the next observation; lastView then still has the claim.
+func (c *eventRecorder) formerNode(s plan.Slot) string {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	if name, ok := c.vacant[s]; ok {
 		delete(c.vacant, s)
 		return name
 	}
-	if c.seen == nil {
+	if c.lastView == nil {
 		return ""
 	}
-	for _, cl := range c.seen.Claims(s.Instance) {
+	for _, cl := range c.lastView.Claims(s.Instance) {
 		if cl.Slot == s.Slot && cl.Node != c.self && cl.Phase == crdt.ClaimRunning {
-			return c.show(cl.Node)
+			return c.nodeName(cl.Node)
 		}
 	}
 	return ""
 }
 
-// ownerView is what the chronicle reads of a view to follow its owners.
+// ownerView is the part of a view that eventRecorder reads to follow owners.
 type ownerView interface {
 	Members() []stmt.Key
 	IsMember(key stmt.Key, role stmt.Role) bool
 	Quota(owner stmt.Key) (stmt.Quota, bool)
 }
 
-// admitted tells which owners came, left, or have another quota.
-func (c *chronicle) admitted(last, now map[stmt.Key]string) {
+// recordOwnerChanges records owners that joined, left, or got a different quota.
+func (c *eventRecorder) recordOwnerChanges(last, now map[stmt.Key]string) {
 	all := maps.Clone(last)
 	maps.Copy(all, now)
 	for _, k := range slices.SortedFunc(maps.Keys(all), stmt.Key.Compare) {
@@ -131,20 +131,20 @@ func (c *chronicle) admitted(last, now map[stmt.Key]string) {
 		e := history.PastEvent{Operator: true}
 		switch {
 		case before && !after:
-			e.Kind, e.Text = kindOwnerOut, fmt.Sprintf("heard that owner %s was taken out of the network: its instances end", k.Short())
+			e.Kind, e.Text = kindOwnerLeft, fmt.Sprintf("learned that owner %s was removed from the network: its instances stop", k.Short())
 		case after && !before:
-			e.Kind, e.Text = kindOwnerIn, fmt.Sprintf("heard that owner %s was let into the network", k.Short())
+			e.Kind, e.Text = kindOwnerJoined, fmt.Sprintf("learned that owner %s was admitted to the network", k.Short())
 		case was != is:
-			e.Kind, e.Text = kindQuota, fmt.Sprintf("heard of another quota of owner %s: %s (was %s)", k.Short(), is, was)
+			e.Kind, e.Text = kindQuota, fmt.Sprintf("learned that the quota of owner %s changed: %s (was %s)", k.Short(), is, was)
 		default:
 			continue
 		}
-		c.keep(e)
+		c.record(e)
 	}
 }
 
-// ownersOf are the owners of a network, with their quotas in words.
-func ownersOf(v ownerView) map[stmt.Key]string {
+// ownerQuotas returns the owners of a network, with their quotas as text.
+func ownerQuotas(v ownerView) map[stmt.Key]string {
 	out := map[stmt.Key]string{}
 	for _, k := range v.Members() {
 		if !v.IsMember(k, stmt.RoleOwner) {
@@ -158,15 +158,15 @@ func ownersOf(v ownerView) map[stmt.Key]string {
 	return out
 }
 
-// ownersSeen keeps what ownersOf gave: most looks find the view of the one before.
-type ownersSeen struct {
+// ownerCache caches ownerQuotas, because the view rarely changes between two observations.
+type ownerCache struct {
 	version uint64
 	owners  map[stmt.Key]string
 }
 
-func (o *ownersSeen) of(v *crdt.View) map[stmt.Key]string {
+func (o *ownerCache) get(v *crdt.View) map[stmt.Key]string {
 	if o.owners == nil || o.version != v.Version() {
-		o.version, o.owners = v.Version(), ownersOf(v)
+		o.version, o.owners = v.Version(), ownerQuotas(v)
 	}
 	return o.owners
 }
@@ -178,7 +178,7 @@ func quotaText(q stmt.Quota) string {
 		what string
 	}{{q.Instances, "instance"}, {q.Replicas, "replica"}, {q.CPUs, "CPU"}} {
 		if w.n > 0 {
-			words = append(words, counted(w.n, w.what))
+			words = append(words, countNoun(w.n, w.what))
 		}
 	}
 	if q.Memory > 0 {

@@ -30,9 +30,9 @@ func TestTakeoversOfOthersAreKept(t *testing.T) {
 	after := append(claims{{Node: heir, Instance: "web", Slot: 1, Generation: 2, Phase: crdt.ClaimFetching}, {Node: heir, Instance: "web", Slot: 2, Generation: 2}}, before...)
 	dead := map[stmt.Key]time.Duration{lost: time.Hour}
 	c, told := newChronicle(t, t.TempDir())
-	c.compare(sight{view: before}, sight{view: before, dead: dead}, time.Hour, true)
+	c.recordChanges(observation{view: before}, observation{view: before, dead: dead}, time.Hour, true)
 	for range 2 {
-		c.compare(sight{view: before, dead: dead}, sight{view: after, dead: dead}, time.Hour+12*time.Second, true)
+		c.recordChanges(observation{view: before, dead: dead}, observation{view: after, dead: dead}, time.Hour+12*time.Second, true)
 	}
 	want := "OTHER does not answer\n" + heir.Short() + " took over web/1: OTHER had not answered for 12 s"
 	if got := told(); got != want {
@@ -41,33 +41,33 @@ func TestTakeoversOfOthersAreKept(t *testing.T) {
 
 	c, told = newChronicle(t, t.TempDir())
 	after[0].Node = self
-	c.compare(sight{view: before}, sight{view: before, dead: dead}, time.Hour, true)
-	c.compare(sight{view: before, dead: dead}, sight{view: after, dead: dead}, time.Hour, true)
+	c.recordChanges(observation{view: before}, observation{view: before, dead: dead}, time.Hour, true)
+	c.recordChanges(observation{view: before, dead: dead}, observation{view: after, dead: dead}, time.Hour, true)
 	if got := told(); got != "OTHER does not answer" {
 		t.Errorf("this node took over, which its planner tells, and the history has\n%s", got)
 	}
 }
 
-// A node that starts what a node ran that was taken out of the network says so, whether or not
+// A node that starts what a node ran that was removed from the network says so, whether or not
 // it has seen that node leave.
 func TestReplicasOfNodesThatLeft(t *testing.T) {
 	lost := stmt.Key{2}
 	before := claims{{Node: lost, Instance: "web", Slot: 1, Generation: 1, Phase: crdt.ClaimRunning}}
 	start := plan.Decision{Slot: plan.Slot{Instance: "web", Slot: 1}, Change: plan.Started}
 	web := reconcile.Replica{Instance: "web", Name: "web", Slot: 1}
-	const says = "SELF started web/1: OTHER, which ran it, was taken out of the network"
+	const says = "SELF started web/1: OTHER, which ran it, was removed from the network"
 
 	c, told := newChronicle(t, t.TempDir())
-	c.compare(sight{view: before, nodes: []stmt.Key{lost}}, sight{view: claims{}}, time.Hour, true)
-	c.decided(start, web)
-	c.decided(start, web) // again, after it had failed here
-	if got, want := told(), "OTHER was taken out of the network\n"+says+"\nSELF started web/1"; got != want {
+	c.recordChanges(observation{view: before, nodes: []stmt.Key{lost}}, observation{view: claims{}}, time.Hour, true)
+	c.recordDecision(start, web)
+	c.recordDecision(start, web) // again, after it had failed here
+	if got, want := told(), "OTHER was removed from the network\n"+says+"\nSELF started web/1"; got != want {
 		t.Errorf("got\n%s\nwant\n%s", got, want)
 	}
 
 	c, told = newChronicle(t, t.TempDir())
-	c.compare(sight{view: before, nodes: []stmt.Key{lost}}, sight{view: before, nodes: []stmt.Key{lost}}, time.Hour, true)
-	c.decided(start, web)
+	c.recordChanges(observation{view: before, nodes: []stmt.Key{lost}}, observation{view: before, nodes: []stmt.Key{lost}}, time.Hour, true)
+	c.recordDecision(start, web)
 	if got := told(); got != says {
 		t.Errorf("before it has seen that: %s", got)
 	}
@@ -80,12 +80,12 @@ func TestOwnersAreFollowed(t *testing.T) {
 	c, told := newChronicle(t, t.TempDir())
 	before := map[stmt.Key]string{}
 	for _, owners := range []map[stmt.Key]string{{owner: "none"}, {owner: few}, {owner: few}, {}} {
-		c.compare(sight{owners: before}, sight{owners: owners}, time.Hour, true)
+		c.recordChanges(observation{owners: before}, observation{owners: owners}, time.Hour, true)
 		before = owners
 	}
-	want := `SELF heard that owner OTHER was let into the network
-SELF heard of another quota of owner OTHER: 4 replicas, 2G of memory (was none)
-SELF heard that owner OTHER was taken out of the network: its instances end`
+	want := `SELF learned that owner OTHER was admitted to the network
+SELF learned that the quota of owner OTHER changed: 4 replicas, 2G of memory (was none)
+SELF learned that owner OTHER was removed from the network: its instances stop`
 	if got := told(); got != want {
 		t.Errorf("got\n%s\nwant\n%s", got, want)
 	}

@@ -16,16 +16,17 @@ import (
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/fogvm"
 	"github.com/formthefog/formation/fogvm/reconcile"
+	"github.com/formthefog/formation/internal/testwait"
 )
 
 // newChronicle begins a run on a data directory. told gives what it has kept.
-func newChronicle(t *testing.T, dir string) (c *chronicle, told func() string) {
+func newChronicle(t *testing.T, dir string) (c *eventRecorder, told func() string) {
 	t.Helper()
 	past := history.Open(filepath.Join(dir, "history"), history.DefaultBounds, slog.New(slog.DiscardHandler))
 	t.Cleanup(past.Close)
 	now := func() time.Time { return time.Unix(1e9, 0) }
-	c = &chronicle{
-		self: stmt.Key{1}, log: slog.New(slog.DiscardHandler), past: past, now: now, repeats: newRepeats(now), ends: map[fogvm.Cause]uint64{}, hushed: map[string]bool{},
+	c = &eventRecorder{
+		self: stmt.Key{1}, log: slog.New(slog.DiscardHandler), history: past, now: now, repeats: newRepeatLimiter(now), vmEnds: map[fogvm.Cause]uint64{}, suppressedVMs: map[string]bool{},
 		replica: func(vm string) reconcile.Replica { return reconcile.Replica{Instance: vm, Name: "web", Slot: 1} },
 	}
 	return c, func() string {
@@ -46,22 +47,22 @@ func TestStartsAndStopsAreKept(t *testing.T) {
 	cfg := config.Config{Memory: 4 << 30, Region: "north", Join: "form1secret"}
 
 	c, _ := newChronicle(t, dir)
-	c.started("v1", cfg, settings)
-	c.stopped(&signalError{syscall.SIGHUP}, nil)
-	c.past.Close()
+	c.recordStart("v1", cfg, settings)
+	c.recordStop(&signalError{syscall.SIGHUP}, nil)
+	c.history.Close()
 
 	c, _ = newChronicle(t, dir)
 	cfg.Memory, cfg.Region, cfg.Join = 8<<30, "", "form1other"
-	c.started("v2", cfg, settings) // and crashes
-	c.past.Close()
+	c.recordStart("v2", cfg, settings) // and crashes
+	c.history.Close()
 
 	c, told := newChronicle(t, dir)
-	c.started("v2", cfg, settings)
+	c.recordStart("v2", cfg, settings)
 	want := `SELF started formd v1
-SELF stopped formd: it got SIGHUP
+SELF stopped formd: it received SIGHUP
 SELF started formd v2
-SELF has another configuration since the last start: memory 8G (was 4G), region none (was north)
-SELF had ended without a word: formd crashed or was killed, or the machine lost its power
+SELF changed its configuration since the last start: memory 8G (was 4G), region none (was north)
+SELF did not shut down cleanly: formd crashed or was killed, or the host lost power
 SELF started formd v2`
 	if got := told(); got != want {
 		t.Errorf("got\n%s\nwant\n%s", got, want)
@@ -73,7 +74,7 @@ SELF started formd v2`
 func TestTheStartNamesTheMachine(t *testing.T) {
 	c, told := newChronicle(t, t.TempDir())
 	c.name = "web1"
-	c.started("v1", config.Config{}, filepath.Join(t.TempDir(), "settings"))
+	c.recordStart("v1", config.Config{}, filepath.Join(t.TempDir(), "settings"))
 	if got, want := told(), "web1 started formd v1"; got != want {
 		t.Errorf("got %q, want %q", got, want)
 	}
@@ -83,17 +84,17 @@ func TestTheStartNamesTheMachine(t *testing.T) {
 func TestEndsOfMachinesHaveCauses(t *testing.T) {
 	c, told := newChronicle(t, t.TempDir())
 	for range 8 {
-		c.machine(fogvm.Event{ID: "web-1", What: fogvm.Ended, Reason: "QEMU ended by SIGKILL", Cause: fogvm.CauseSignal, Retry: time.Second})
-		c.machine(fogvm.Event{ID: "web-1", What: fogvm.Began})
+		c.recordVMEvent(fogvm.Event{ID: "web-1", What: fogvm.Ended, Reason: "QEMU ended by SIGKILL", Cause: fogvm.CauseSignal, Retry: time.Second})
+		c.recordVMEvent(fogvm.Event{ID: "web-1", What: fogvm.Began})
 	}
-	c.machine(fogvm.Event{ID: "web-1", What: fogvm.Ended, Cause: fogvm.CauseAsked})
-	c.machine(fogvm.Event{ID: "web-1", What: fogvm.NotStarted, Reason: "no kernel"})
-	c.machine(fogvm.Event{ID: "web-1", What: fogvm.Rebooted})
-	c.machine(fogvm.Event{ID: "web-1", What: fogvm.NewSecrets, Reason: "DB_PASSWORD"})
-	c.machine(fogvm.Event{ID: "web-1", What: fogvm.DiskBack, Reason: "2026-12-24T17:32:00Z"})
-	want := strings.Repeat("SELF lost the machine of web/1: QEMU ended by SIGKILL; it starts again in 1s\nSELF started the machine of web/1\n", 5) +
+	c.recordVMEvent(fogvm.Event{ID: "web-1", What: fogvm.Ended, Cause: fogvm.CauseAsked})
+	c.recordVMEvent(fogvm.Event{ID: "web-1", What: fogvm.NotStarted, Reason: "no kernel"})
+	c.recordVMEvent(fogvm.Event{ID: "web-1", What: fogvm.Rebooted})
+	c.recordVMEvent(fogvm.Event{ID: "web-1", What: fogvm.NewSecrets, Reason: "DB_PASSWORD"})
+	c.recordVMEvent(fogvm.Event{ID: "web-1", What: fogvm.DiskBack, Reason: "2026-12-24T17:32:00Z"})
+	want := strings.Repeat("SELF lost the VM of web/1: QEMU ended by SIGKILL; it starts again in 1s\nSELF started the VM of web/1\n", 5) +
 		`SELF could not start web/1: no kernel
-SELF saw web/1 reboot, by its own wish
+SELF saw web/1 reboot itself
 SELF gave web/1 its changed secrets: DB_PASSWORD
 SELF runs web/1 with the disk that it had here until 2026-12-24T17:32:00Z`
 	if got := told(); got != want {
@@ -106,9 +107,9 @@ SELF runs web/1 with the disk that it had here until 2026-12-24T17:32:00Z`
 
 func TestAddressesOnABridgeAreTold(t *testing.T) {
 	c, told := newChronicle(t, t.TempDir())
-	c.machine(fogvm.Event{ID: "web-1", What: fogvm.OnBridge, Reason: "192.168.1.20/24"})
-	c.machine(fogvm.Event{ID: "web-1", What: fogvm.NotOnBridge, Reason: "no DHCP server answers on br0"})
-	want := `SELF has web/1 on its bridge, at 192.168.1.20/24
+	c.recordVMEvent(fogvm.Event{ID: "web-1", What: fogvm.OnBridge, Reason: "192.168.1.20/24"})
+	c.recordVMEvent(fogvm.Event{ID: "web-1", What: fogvm.NotOnBridge, Reason: "no DHCP server answers on br0"})
+	want := `SELF connected web/1 to its bridge, at 192.168.1.20/24
 SELF has no address on its bridge for web/1: no DHCP server answers on br0`
 	if got := told(); got != want {
 		t.Errorf("got\n%s\nwant\n%s", got, want)
@@ -121,35 +122,35 @@ func TestChangesOfANodeAreKept(t *testing.T) {
 	both := []stmt.Key{self, other}
 	for _, tc := range []struct {
 		name      string
-		last, now sight
+		last, now observation
 		fresh     bool
 		want      string
 	}{
-		{"nothing", sight{deciding: true, nodes: both}, sight{deciding: true, nodes: both}, false, ""},
-		{"synchronised", sight{}, sight{deciding: true, peers: 1}, false, "SELF is synchronised with its peers, and decides"},
-		{"alone", sight{}, sight{deciding: true}, false, "SELF is connected to no other node, and decides alone"},
-		{"copied", sight{deciding: true}, sight{gaveWay: true}, false, "SELF decides nothing any more: another machine runs with this node's key"},
-		{"the copy of this node", sight{}, sight{twins: map[stmt.Key]string{self: "/ip4/10.0.0.9/tcp/4001/p2p/x"}}, false, "SELF goes on, and another machine runs with its key, at /ip4/10.0.0.9/tcp/4001"},
-		{"the copy of another", sight{}, sight{twins: map[stmt.Key]string{other: "?"}}, false, "OTHER goes on, and another machine runs with its key, at an address that is not known"},
-		{"a copy that is known", sight{twins: map[stmt.Key]string{other: "?"}}, sight{twins: map[stmt.Key]string{other: "?"}}, false, ""},
-		{"slept", sight{deciding: true}, sight{slept: 45 * time.Second}, false, "SELF stood still for 45 s, as a machine that sleeps does: it decides nothing until it has synchronised"},
-		{"out of step", sight{deciding: true}, sight{}, false, "SELF has lost synchronisation, and decides nothing until it has it again"},
-		{"disk full", sight{}, sight{behind: true}, false, "SELF cannot write its state, and acknowledges nothing: the disk is full or broken"},
-		{"votes are not written", sight{}, sight{unkept: "no space left on device"}, false, "SELF cannot write its votes on leases, and grants none: no space left on device"},
-		{"votes are written", sight{unkept: "full"}, sight{}, false, "SELF can write its votes on leases again"},
-		{"disk free", sight{behind: true}, sight{}, false, "SELF can write its state again"},
-		{"a node dies", sight{nodes: both}, sight{nodes: both, dead: map[stmt.Key]time.Duration{other: time.Hour}}, false, "OTHER does not answer"},
-		{"others are silent for a node that was taken out", sight{nodes: both, takenOut: true}, sight{nodes: both, takenOut: true, dead: map[stmt.Key]time.Duration{other: time.Hour}}, false, ""},
-		{"it answers again", sight{nodes: both, dead: map[stmt.Key]time.Duration{other: time.Hour}}, sight{nodes: both}, false, "OTHER answers again, after 5 min"},
-		{"a node joins", sight{nodes: alone}, sight{nodes: both}, false, "OTHER joined the network"},
-		{"this node joins others", sight{nodes: alone}, sight{nodes: both}, true, ""},
-		{"a node leaves", sight{nodes: both}, sight{nodes: alone}, false, "OTHER was taken out of the network"},
-		{"a lease is lost", sight{held: map[string]bool{"i": true}}, sight{held: map[string]bool{"i": false}}, false,
-			"SELF lost the lease of web/1: its machine pauses until most voters grant it again"},
-		{"a lease is given up", sight{held: map[string]bool{"i": true}}, sight{}, false, ""},
+		{"nothing", observation{deciding: true, nodes: both}, observation{deciding: true, nodes: both}, false, ""},
+		{"synchronised", observation{}, observation{deciding: true, peers: 1}, false, "SELF is synchronised with its peers, and makes decisions"},
+		{"alone", observation{}, observation{deciding: true}, false, "SELF is not connected to any other node, and makes decisions alone"},
+		{"copied", observation{deciding: true}, observation{gaveWay: true}, false, "SELF stopped making decisions: another host runs with this node's key"},
+		{"the copy of this node", observation{}, observation{twins: map[stmt.Key]string{self: "/ip4/10.0.0.9/tcp/4001/p2p/x"}}, false, "SELF keeps running, but another host runs with its key, at /ip4/10.0.0.9/tcp/4001"},
+		{"the copy of another", observation{}, observation{twins: map[stmt.Key]string{other: "?"}}, false, "OTHER keeps running, but another host runs with its key, at an unknown address"},
+		{"a copy that is known", observation{twins: map[stmt.Key]string{other: "?"}}, observation{twins: map[stmt.Key]string{other: "?"}}, false, ""},
+		{"slept", observation{deciding: true}, observation{slept: 45 * time.Second}, false, "SELF was suspended for 45 s, as when a host sleeps: it makes no decisions until it has synchronised"},
+		{"out of step", observation{deciding: true}, observation{}, false, "SELF is no longer synchronised, and makes no decisions until it is again"},
+		{"disk full", observation{}, observation{stateUnwritable: true}, false, "SELF cannot write its state, and acknowledges no changes: the disk is full or broken"},
+		{"votes are not written", observation{}, observation{voteWriteError: "no space left on device"}, false, "SELF cannot write its lease votes, and grants no leases: no space left on device"},
+		{"votes are written", observation{voteWriteError: "full"}, observation{}, false, "SELF can write its lease votes again"},
+		{"disk free", observation{stateUnwritable: true}, observation{}, false, "SELF can write its state again"},
+		{"a node dies", observation{nodes: both}, observation{nodes: both, dead: map[stmt.Key]time.Duration{other: time.Hour}}, false, "OTHER does not answer"},
+		{"others are silent for a node that was taken out", observation{nodes: both, removed: true}, observation{nodes: both, removed: true, dead: map[stmt.Key]time.Duration{other: time.Hour}}, false, ""},
+		{"it answers again", observation{nodes: both, dead: map[stmt.Key]time.Duration{other: time.Hour}}, observation{nodes: both}, false, "OTHER answers again, after 5 min"},
+		{"a node joins", observation{nodes: alone}, observation{nodes: both}, false, "OTHER joined the network"},
+		{"this node joins others", observation{nodes: alone}, observation{nodes: both}, true, ""},
+		{"a node leaves", observation{nodes: both}, observation{nodes: alone}, false, "OTHER was removed from the network"},
+		{"a lease is lost", observation{leasesHeld: map[string]bool{"i": true}}, observation{leasesHeld: map[string]bool{"i": false}}, false,
+			"SELF lost the lease of web/1: its VM pauses until a majority of the voters grants the lease again"},
+		{"a lease is given up", observation{leasesHeld: map[string]bool{"i": true}}, observation{}, false, ""},
 	} {
 		c, told := newChronicle(t, t.TempDir())
-		c.compare(tc.last, tc.now, time.Hour+5*time.Minute, !tc.fresh)
+		c.recordChanges(tc.last, tc.now, time.Hour+5*time.Minute, !tc.fresh)
 		if got := told(); got != tc.want {
 			t.Errorf("%s: got %q, want %q", tc.name, got, tc.want)
 		}
@@ -159,13 +160,13 @@ func TestChangesOfANodeAreKept(t *testing.T) {
 // After a split the history says for how long a fenced machine stood still.
 func TestLeaseThatComesBack(t *testing.T) {
 	c, told := newChronicle(t, t.TempDir())
-	held := func(is bool) sight {
-		return sight{held: map[string]bool{"i": is}, refusals: map[string]string{"i": "1 of 3 voters grant the lease"}}
+	held := func(is bool) observation {
+		return observation{leasesHeld: map[string]bool{"i": is}, leaseRefusals: map[string]string{"i": "1 of 3 voters grant the lease"}}
 	}
-	for i, looks := range [][2]sight{{held(false), held(true)}, {held(true), held(false)}, {held(false), held(false)}, {held(false), held(true)}} {
-		c.compare(looks[0], looks[1], time.Duration(i)*20*time.Second, true)
+	for i, looks := range [][2]observation{{held(false), held(true)}, {held(true), held(false)}, {held(false), held(false)}, {held(false), held(true)}} {
+		c.recordChanges(looks[0], looks[1], time.Duration(i)*20*time.Second, true)
 	}
-	want := "SELF lost the lease of web/1: its machine pauses until most voters grant it again (1 of 3 voters grant the lease)\nSELF has the lease of web/1 again, after 40 s: its machine goes on"
+	want := "SELF lost the lease of web/1: its VM pauses until a majority of the voters grants the lease again (1 of 3 voters grant the lease)\nSELF regained the lease of web/1 after 40 s: its VM resumes"
 	if got := told(); got != want {
 		t.Errorf("got %q, want %q", got, want)
 	}
@@ -175,10 +176,10 @@ func TestLeaseThatComesBack(t *testing.T) {
 func TestSilenceCountsFromItsBeginning(t *testing.T) {
 	other := stmt.Key{2}
 	c, told := newChronicle(t, t.TempDir())
-	looks := []sight{{}, {dead: map[stmt.Key]time.Duration{other: time.Hour}}, {dead: map[stmt.Key]time.Duration{other: time.Hour + 50*time.Second}}, {}}
+	looks := []observation{{}, {dead: map[stmt.Key]time.Duration{other: time.Hour}}, {dead: map[stmt.Key]time.Duration{other: time.Hour + 50*time.Second}}, {}}
 	for i := range looks[1:] {
 		looks[i].nodes, looks[i+1].nodes = []stmt.Key{other}, []stmt.Key{other}
-		c.compare(looks[i], looks[i+1], time.Hour+time.Minute, true)
+		c.recordChanges(looks[i], looks[i+1], time.Hour+time.Minute, true)
 	}
 	if got, want := told(), "OTHER does not answer\nOTHER answers again, after 60 s"; got != want {
 		t.Errorf("got\n%s\nwant\n%s", got, want)
@@ -189,26 +190,26 @@ func TestSilenceCountsFromItsBeginning(t *testing.T) {
 // silence is as long as it was.
 func TestSilenceOutlastsARestart(t *testing.T) {
 	other := stmt.Key{2}
-	here := sight{nodes: []stmt.Key{other}}
-	away := func() sight {
-		return sight{nodes: here.nodes, dead: map[stmt.Key]time.Duration{other: time.Hour}}
+	here := observation{nodes: []stmt.Key{other}}
+	away := func() observation {
+		return observation{nodes: here.nodes, dead: map[stmt.Key]time.Duration{other: time.Hour}}
 	}
-	back := sight{nodes: here.nodes, sees: func(stmt.Key) bool { return true }}
-	for name, looks := range map[string][]sight{
+	back := observation{nodes: here.nodes, hasAnswered: func(stmt.Key) bool { return true }}
+	for name, looks := range map[string][]observation{
 		"it is found silent again": {here, away(), back},
 		"it is back already":       {here, here, back},
 	} {
 		dir := t.TempDir()
 		c, _ := newChronicle(t, dir)
-		c.compare(here, away(), time.Hour, true)
-		c.past.Close()
+		c.recordChanges(here, away(), time.Hour, true)
+		c.history.Close()
 
 		c, told := newChronicle(t, dir)
 		before := c.now()
 		c.now = func() time.Time { return before.Add(12 * time.Minute) }
-		c.silent = c.silencesBefore()
+		c.openOutages = c.loadOpenOutages()
 		for i := range looks[1:] {
-			c.compare(looks[i], looks[i+1], time.Hour+time.Minute, true)
+			c.recordChanges(looks[i], looks[i+1], time.Hour+time.Minute, true)
 		}
 		if got, want := told(), "OTHER does not answer\nOTHER answers again, after 12 min"; got != want {
 			t.Errorf("%s: got\n%s\nwant\n%s", name, got, want)
@@ -219,29 +220,29 @@ func TestSilenceOutlastsARestart(t *testing.T) {
 // A node that comes and goes does not fill the history, and is told when it stays away.
 func TestFlappingNodeIsToldAFewTimes(t *testing.T) {
 	other := stmt.Key{2}
-	here := sight{nodes: []stmt.Key{other}}
+	here := observation{nodes: []stmt.Key{other}}
 	c, told := newChronicle(t, t.TempDir())
 	now := c.now()
 	c.now = func() time.Time { return now }
-	away := func(since time.Duration) sight {
-		return sight{nodes: here.nodes, dead: map[stmt.Key]time.Duration{other: since}}
+	away := func(since time.Duration) observation {
+		return observation{nodes: here.nodes, dead: map[stmt.Key]time.Duration{other: since}}
 	}
 	at := time.Hour
 	for range 40 { // for thirteen minutes
-		c.compare(here, away(at), at, true)
-		c.compare(away(at), here, at+10*time.Second, true)
+		c.recordChanges(here, away(at), at, true)
+		c.recordChanges(away(at), here, at+10*time.Second, true)
 		now, at = now.Add(20*time.Second), at+20*time.Second
 	}
-	c.compare(here, away(at), at, true)
+	c.recordChanges(here, away(at), at, true)
 	now = now.Add(2 * time.Minute)
-	c.compare(away(at), away(at), at+2*time.Minute, true)
+	c.recordChanges(away(at), away(at), at+2*time.Minute, true)
 	want := `OTHER does not answer
 OTHER answers again, after 10 s
-OTHER does not answer: it comes and goes, 15 times in 5 min
+OTHER does not answer: it is flapping, with 15 outages in 5 min
 OTHER answers again, after 10 s
-OTHER does not answer: it comes and goes, 15 times in 5 min
+OTHER does not answer: it is flapping, with 15 outages in 5 min
 OTHER answers again, after 10 s
-OTHER does not answer, for 2 min`
+OTHER has not answered for 2 min`
 	if got := told(); got != want {
 		t.Errorf("got\n%s\nwant\n%s", got, want)
 	}
@@ -251,14 +252,14 @@ OTHER does not answer, for 2 min`
 func TestSleepBringsNobodyBack(t *testing.T) {
 	other := stmt.Key{2}
 	hears := func(is bool) func(stmt.Key) bool { return func(stmt.Key) bool { return is } }
-	away := func() sight {
-		return sight{nodes: []stmt.Key{other}, dead: map[stmt.Key]time.Duration{other: time.Hour}, sees: hears(false)}
+	away := func() observation {
+		return observation{nodes: []stmt.Key{other}, dead: map[stmt.Key]time.Duration{other: time.Hour}, hasAnswered: hears(false)}
 	}
-	here := func(heard bool) sight { return sight{nodes: []stmt.Key{other}, sees: hears(heard)} }
+	here := func(heard bool) observation { return observation{nodes: []stmt.Key{other}, hasAnswered: hears(heard)} }
 	c, told := newChronicle(t, t.TempDir())
-	looks := []sight{here(true), away(), here(false), away(), here(true)} // dead, asleep, still dead, back
+	looks := []observation{here(true), away(), here(false), away(), here(true)} // dead, asleep, still dead, back
 	for i := range looks[1:] {
-		c.compare(looks[i], looks[i+1], time.Hour+10*time.Minute, true)
+		c.recordChanges(looks[i], looks[i+1], time.Hour+10*time.Minute, true)
 	}
 	if got, want := told(), "OTHER does not answer\nOTHER answers again, after 10 min"; got != want {
 		t.Errorf("got\n%s\nwant\n%s", got, want)
@@ -279,23 +280,23 @@ func TestSecondOutageIsKept(t *testing.T) {
 	const first = "OTHER does not answer\nOTHER answers again, after 30 s\n"
 	held := crdt.Claim{Instance: "web", Node: other, Generation: 1}
 	for want, after := range map[string]crdt.Claim{
-		"OTHER does not answer, for 10 s\nOTHER answers again, after 30 s":                  {Instance: "web", Node: self, Generation: 2},
+		"OTHER has not answered for 10 s\nOTHER answers again, after 30 s":                  {Instance: "web", Node: self, Generation: 2},
 		"OTHER answers steadily again, after 1 more short outage; the last began 6 min ago": held,
 	} {
 		c, told := newChronicle(t, t.TempDir())
-		here := sight{nodes: []stmt.Key{other}, view: oneClaim{claim: held}}
-		away := func(cl crdt.Claim) sight {
-			return sight{nodes: here.nodes, view: oneClaim{claim: cl}, dead: map[stmt.Key]time.Duration{other: 0}}
+		here := observation{nodes: []stmt.Key{other}, view: oneClaim{claim: held}}
+		away := func(cl crdt.Claim) observation {
+			return observation{nodes: here.nodes, view: oneClaim{claim: cl}, dead: map[stmt.Key]time.Duration{other: 0}}
 		}
 		for _, cl := range []crdt.Claim{held, after} {
-			c.compare(here, away(held), 0, true)
-			c.compare(away(held), away(cl), 10*time.Second, true)
-			c.compare(away(cl), here, 30*time.Second, true)
+			c.recordChanges(here, away(held), 0, true)
+			c.recordChanges(away(held), away(cl), 10*time.Second, true)
+			c.recordChanges(away(cl), here, 30*time.Second, true)
 		}
 		later := c.now().Add(6 * time.Minute)
 		c.now = func() time.Time { return later }
-		c.compare(here, here, 6*time.Minute, true)
-		c.compare(here, here, 6*time.Minute, true)
+		c.recordChanges(here, here, 6*time.Minute, true)
+		c.recordChanges(here, here, 6*time.Minute, true)
 		if got := told(); got != first+want {
 			t.Errorf("got\n%s\nwant\n%s", got, first+want)
 		}
@@ -311,14 +312,14 @@ func TestFailedStartIsKept(t *testing.T) {
 	defer taken.Close()
 	p := newProc(t, "--metrics", taken.Addr().String())
 	p.launch()
-	within(t, time.Minute, "formd ends", func() error {
+	testwait.UntilNil(t, time.Minute, "formd ends", func() error {
 		if !done(p.exited) {
 			return errors.New("it runs")
 		}
 		return nil
 	})
 	c, told := newChronicle(t, filepath.Join(p.dir, "data"))
-	c.started("v1", config.Config{}, filepath.Join(p.dir, "settings"))
+	c.recordStart("v1", config.Config{}, filepath.Join(p.dir, "settings"))
 	if got := told(); !strings.Contains(got, "could not start formd: ") || !strings.Contains(got, taken.Addr().String()) || strings.Contains(got, "crashed") {
 		t.Error(got)
 	}

@@ -15,10 +15,10 @@ import (
 func TestForgetNode(t *testing.T) {
 	root := &identity{Key: newKey(t), RootKey: newKey(t)}
 	root.Name, root.Root = privateName, stmt.KeyOf(root.RootKey)
-	joined := &identity{Key: newKey(t), membership: root.membership}
-	open := &identity{Key: newKey(t), membership: membership{Name: "fog"}}
+	joined := &identity{Key: newKey(t), networkFile: root.networkFile}
+	open := &identity{Key: newKey(t), networkFile: networkFile{Name: "fog"}}
 	operate := func(id *identity) *operator {
-		r, err := crdt.Open(crdt.ReplicaConfig{Dir: t.TempDir(), Key: id.Key, Network: id.network(), Root: id.Root, RootKey: id.RootKey, Engine: crdt.NewModel()})
+		r, err := crdt.Open(crdt.ReplicaConfig{Dir: t.TempDir(), Key: id.Key, Network: id.networkID(), Root: id.Root, RootKey: id.RootKey, Engine: crdt.NewModel()})
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -39,7 +39,7 @@ func TestForgetNode(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	register, err := crdt.NewRegisters(other, root.network(), 0).Node(crdt.NewState(root.network(), root.Root, crdt.NewModel()), crdt.Node{})
+	register, err := crdt.NewRegisters(other, root.networkID(), 0).Node(crdt.NewState(root.networkID(), root.Root, crdt.NewModel()), crdt.Node{})
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -56,7 +56,7 @@ func TestForgetNode(t *testing.T) {
 		node stmt.Key
 		exit int
 	}{
-		{"itself", o, root.self(), api.ExitUsage},
+		{"itself", o, root.nodeKey(), api.ExitUsage},
 		{"a stranger", o, strange, api.ExitNotFound},
 		{"without the root key", asJoined, key, api.ExitNotAllowed},
 		{"in an open network", asOpen, key, api.ExitUsage},
@@ -78,7 +78,7 @@ func TestOperatorForgetsItsNode(t *testing.T) {
 	root := &identity{Key: newKey(t), RootKey: newKey(t)}
 	root.Name, root.Root = privateName, stmt.KeyOf(root.RootKey)
 	state := func(id *identity) *crdt.Replica {
-		r, err := crdt.Open(crdt.ReplicaConfig{Dir: t.TempDir(), Key: id.Key, Network: id.network(), Root: id.Root, RootKey: id.RootKey, Engine: crdt.NewModel()})
+		r, err := crdt.Open(crdt.ReplicaConfig{Dir: t.TempDir(), Key: id.Key, Network: id.networkID(), Root: id.Root, RootKey: id.RootKey, Engine: crdt.NewModel()})
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -104,21 +104,21 @@ func TestOperatorForgetsItsNode(t *testing.T) {
 		t.Fatal(err)
 	}
 	node := &identity{Key: newKey(t)}
-	if err := node.join(ticket, time.Now()); err != nil {
+	if err := node.joinWithTicket(ticket, time.Now()); err != nil {
 		t.Fatal(err)
 	}
-	named, err := node.named([]string{node.Operators[0].String()})
+	named, err := node.signOperators([]string{node.Operators[0].String()})
 	if err != nil {
 		t.Fatal(err)
 	}
-	register, err := crdt.NewRegisters(node.Key, root.network(), 0).Node(crdt.NewState(root.network(), root.Root, crdt.NewModel()), crdt.Node{Operators: named})
+	register, err := crdt.NewRegisters(node.Key, root.networkID(), 0).Node(crdt.NewState(root.networkID(), root.Root, crdt.NewModel()), crdt.Node{Operators: named})
 	if err != nil {
 		t.Fatal(err)
 	}
 	if _, err := at.state.Submit(ctx, node.Admission, register[0].Statement().Raw); err != nil {
 		t.Fatal(err)
 	}
-	n, there := at.state.View().Node(node.self())
+	n, there := at.state.View().Node(node.nodeKey())
 	if !there {
 		t.Fatal("the node is not there")
 	}
@@ -133,12 +133,12 @@ func TestOperatorForgetsItsNode(t *testing.T) {
 		{"another's word", others, mustName(t, root, others), false},
 		{"its operator", mine, n.Operators, true},
 	} {
-		raw, err := stmt.SignMember(tt.by, root.network(), stmt.MemberBody{Key: node.self(), Role: stmt.RoleNode, Revoked: true}, tt.via, 0, 0)
+		raw, err := stmt.SignMember(tt.by, root.networkID(), stmt.MemberBody{Key: node.nodeKey(), Role: stmt.RoleNode, Revoked: true}, tt.via, 0, 0)
 		if err != nil {
 			t.Fatal(err)
 		}
 		_, err = sub.Submit(ctx, raw)
-		if _, there := at.state.View().Node(node.self()); there == tt.gone || (err == nil) != tt.gone {
+		if _, there := at.state.View().Node(node.nodeKey()); there == tt.gone || (err == nil) != tt.gone {
 			t.Errorf("%s: %v, the node is there: %v", tt.name, err, there)
 		}
 	}
@@ -150,7 +150,7 @@ func TestOperatorForgetsItsNode(t *testing.T) {
 // mustName is a node's word that key is its operator.
 func mustName(t *testing.T, id *identity, key ed25519.PrivateKey) []byte {
 	t.Helper()
-	raw, err := id.named([]string{stmt.KeyOf(key).String()})
+	raw, err := id.signOperators([]string{stmt.KeyOf(key).String()})
 	if err != nil {
 		t.Fatal(err)
 	}

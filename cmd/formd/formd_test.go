@@ -12,6 +12,7 @@ import (
 	"github.com/formthefog/formation/cmd/internal/history"
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/stmt"
+	"github.com/formthefog/formation/internal/testwait"
 )
 
 // errTold ends the reading of a history.
@@ -53,7 +54,7 @@ func TestShipKillReturn(t *testing.T) {
 	running := func(from *proc) api.Instance {
 		t.Helper()
 		var inst api.Instance
-		within(t, 60*time.Second, "two replicas", func() (err error) {
+		testwait.UntilNil(t, 60*time.Second, "two replicas", func() (err error) {
 			if inst, err = from.local.Instance(ctx, id); err != nil {
 				return err
 			}
@@ -76,7 +77,7 @@ func TestShipKillReturn(t *testing.T) {
 			t.Errorf("replica %d answers %q, %v", r.Slot, answer, err)
 		}
 	}
-	within(t, 30*time.Second, "the swarm holds the pack", func() error {
+	testwait.UntilNil(t, 30*time.Second, "the swarm holds the pack", func() error {
 		h, err := procs[0].local.Holders(ctx, packID.String())
 		if err != nil || len(h.Nodes) < h.Wanted || h.Wanted != 3 {
 			return fmt.Errorf("%+v, %v", h, err)
@@ -92,7 +93,7 @@ func TestShipKillReturn(t *testing.T) {
 		}
 	}
 	victim.kill()
-	within(t, 60*time.Second, "takeover", func() error {
+	testwait.UntilNil(t, 60*time.Second, "takeover", func() error {
 		now, err := witness.local.Instance(ctx, id)
 		if err != nil {
 			return err
@@ -110,7 +111,7 @@ func TestShipKillReturn(t *testing.T) {
 	running(witness)
 
 	victim.start()
-	within(t, 60*time.Second, "the returned node trims", func() error {
+	testwait.UntilNil(t, 60*time.Second, "the returned node trims", func() error {
 		s, err := victim.local.Status(ctx)
 		if err != nil || s.Local != 0 || s.Replicas["running"] != 2 || len(s.Replicas) != 1 {
 			return fmt.Errorf("%+v, %v", s, err)
@@ -123,10 +124,10 @@ func TestShipKillReturn(t *testing.T) {
 		{"others", "took-over", victim.key.Short() + " had not answered for "},
 		{"others", "node-dead", victim.key.Short() + " does not answer"},
 		{"others", "node-alive", victim.key.Short() + " answers again, after "},
-		{"victim", "formd-stopped", "had ended without a word"},
+		{"victim", "formd-stopped", "did not shut down cleanly"},
 		{"victim", "trimmed", "stopped a surplus replica web/0, which "},
 	} {
-		within(t, 10*time.Second, want.text, func() error {
+		testwait.UntilNil(t, 10*time.Second, want.text, func() error {
 			var told []string
 			for _, p := range procs {
 				if (p == victim) != (want.who == "victim") {
@@ -163,7 +164,7 @@ func TestShipKillReturn(t *testing.T) {
 		t.Fatalf("delete: %v", err)
 	}
 	for _, p := range procs {
-		within(t, 30*time.Second, "nothing is left", func() error {
+		testwait.UntilNil(t, 30*time.Second, "nothing is left", func() error {
 			s, err := p.local.Status(ctx)
 			if err != nil || s.Local != 0 || len(s.Replicas) != 0 {
 				return fmt.Errorf("%+v, %v", s, err)

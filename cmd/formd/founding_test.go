@@ -67,8 +67,8 @@ func TestOperatorsPacksAreTaken(t *testing.T) {
 		owner         stmt.Key
 		runs, isTaken bool
 	}{{"operator", mine, false, true}, {"whom it runs", other, true, true}, {"stranger", stranger, false, false}} {
-		if a.accepts(tt.owner) != tt.runs || a.takes(tt.owner) != tt.isTaken {
-			t.Errorf("%s: runs %v, takes %v", tt.name, a.accepts(tt.owner), a.takes(tt.owner))
+		if a.acceptsInstancesOf(tt.owner) != tt.runs || a.acceptsPacksOf(tt.owner) != tt.isTaken {
+			t.Errorf("%s: runs %v, takes %v", tt.name, a.acceptsInstancesOf(tt.owner), a.acceptsPacksOf(tt.owner))
 		}
 	}
 }

@@ -17,27 +17,26 @@ import (
 	"github.com/formthefog/formation/fogvm"
 )
 
-// vmFolder is where the run directories of VMs are, below the data directory.
+// vmFolder contains the VMs' folders, below the data directory.
 const vmFolder = "vms"
 
 func newGuestsCommand(stdout, stderr io.Writer) *cobra.Command {
 	cmd := &cobra.Command{
-		Use: "guests", Short: "Act on the virtual machines of a node that is stopped",
-		Long: `Act on the virtual machines that a stopped formd has left running. While formd runs,
-form manage does this.`,
+		Use: "guests", Short: "Manage the VMs of a stopped node",
+		Long: `Manage the VMs that a stopped formd has left running. While formd runs, use form manage.`,
 	}
 	var file string
 	stop := &cobra.Command{
-		Use: "stop", Short: "Shut down every virtual machine in order",
-		Long: `Shut down every virtual machine in the data directory in order, and return when all
-have ended. Their disks stay, and formd starts the machines again when it starts.
+		Use: "stop", Short: "Shut down every VM cleanly",
+		Long: `Shut down every VM in the data directory cleanly, and wait until all have ended.
+Their disks stay, and formd starts the VMs again at its next start.
 
 formd-guests.service runs this when the host is shut down or rebooted.`,
-		Args: func(_ *cobra.Command, args []string) error { return usage(noArgs(args)) },
+		Args: func(_ *cobra.Command, args []string) error { return usageProblem(noArgs(args)) },
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			c, _, err := config.Resolve(cmd.Flags(), file, config.HostEnv())
 			if err != nil {
-				return usage(err)
+				return usageProblem(err)
 			}
 			return stopGuests(cmd.Context(), c.Data, stdout, newLogger(c, stderr))
 		},
@@ -51,13 +50,13 @@ formd-guests.service runs this when the host is shut down or rebooted.`,
 
 func stopGuests(ctx context.Context, data string, stdout io.Writer, log *slog.Logger) error {
 	if _, err := os.Stat(data); err != nil {
-		return usage(err)
+		return usageProblem(err)
 	}
 	lock, err := lockData(data)
 	if err != nil {
 		var p *api.Problem
 		if errors.As(err, &p) {
-			return api.Problemf(api.ExitFailed, "formd runs with %s and would start the machines again", data).
+			return api.Problemf(api.ExitFailed, "formd is running with %s and would start the VMs again", data).
 				WithHint("stop formd first (systemctl stop formd), or stop one instance: form manage stop NAME")
 		}
 		return err

@@ -19,7 +19,7 @@ func TestGuestsStop(t *testing.T) {
 		code := Main([]string{"guests", "stop", "--data", dir}, &out, &talk)
 		return code, out.String() + talk.String()
 	}
-	if code, said := stop(data); code != api.ExitFailed || !strings.Contains(said, "formd runs with "+data) || !strings.Contains(said, "systemctl stop formd") {
+	if code, said := stop(data); code != api.ExitFailed || !strings.Contains(said, "formd is running with "+data) || !strings.Contains(said, "systemctl stop formd") {
 		t.Errorf("while formd runs: exit %d, %s", code, said)
 	}
 	p.kill()

@@ -25,6 +25,7 @@ import (
 
 	"github.com/formthefog/formation/cmd/internal/api"
 	"github.com/formthefog/formation/crdt/stmt"
+	"github.com/formthefog/formation/internal/testwait"
 	"github.com/formthefog/formation/p2p"
 	"github.com/formthefog/formation/store"
 	"github.com/formthefog/formation/wg/wgtest"
@@ -204,7 +205,7 @@ func (p *proc) terminate() int {
 func (p *proc) ticket() string {
 	p.t.Helper()
 	var ticket string
-	within(p.t, 5*time.Second, "a ticket on stderr", func() error { // its pipe may lag behind stdout's
+	testwait.UntilNil(p.t, 5*time.Second, "a ticket on stderr", func() error { // its pipe may lag behind stdout's
 		for line := range strings.Lines(p.stderr.String()) {
 			if t, ok := strings.CutPrefix(line, "ticket: "); ok && strings.HasSuffix(t, "\n") {
 				ticket = strings.TrimSpace(t)
@@ -214,23 +215,6 @@ func (p *proc) ticket() string {
 		return errors.New("none")
 	})
 	return ticket
-}
-
-// within polls until check says nil, and fails the test with its last error
-// otherwise.
-func within(t *testing.T, d time.Duration, what string, check func() error) {
-	t.Helper()
-	deadline := time.Now().Add(d)
-	for {
-		err := check()
-		if err == nil {
-			return
-		}
-		if time.Now().After(deadline) {
-			t.Fatalf("%s: not within %v: %v", what, d, err)
-		}
-		time.Sleep(100 * time.Millisecond)
-	}
 }
 
 // client is an owner at a terminal: an owner's key, a throw-away libp2p identity
@@ -388,7 +372,7 @@ func swarm(t *testing.T, n int) []*proc {
 		procs = append(procs, newProc(t, "--join", first.ticket(), "--takeover-delay", "1s").start())
 	}
 	for _, p := range procs {
-		within(t, 30*time.Second, "nodes meet", func() error {
+		testwait.UntilNil(t, 30*time.Second, "nodes meet", func() error {
 			nodes, err := p.local.Nodes(context.Background())
 			if err != nil {
 				return err

@@ -2,12 +2,14 @@ package main
 
 import (
 	"context"
+	"fmt"
 	"testing"
 	"time"
 
 	"github.com/ipfs/go-cid"
 
 	"github.com/formthefog/formation/crdt/stmt"
+	"github.com/formthefog/formation/internal/testwait"
 )
 
 // A node forgets the announcements of others when it restarts. After an upgrade of all
@@ -36,17 +38,12 @@ func TestPacksAreFoundAfterARestart(t *testing.T) {
 	}
 	c.to(first)
 	c.to(second)
-	deadline := time.Now().Add(time.Minute)
-	for {
+	testwait.UntilNil(t, time.Minute, "a provider of the pack", func() error {
 		ctx, cancel := context.WithTimeout(t.Context(), 5*time.Second)
-		found, err := c.node.Providers(ctx, pack)
-		cancel()
-		if len(found) > 0 {
-			return
+		defer cancel()
+		if found, err := c.node.Providers(ctx, pack); len(found) == 0 {
+			return fmt.Errorf("the network names none (%v)", err)
 		}
-		if time.Now().After(deadline) {
-			t.Fatalf("the network names %v (%v)", found, err)
-		}
-		time.Sleep(100 * time.Millisecond)
-	}
+		return nil
+	})
 }

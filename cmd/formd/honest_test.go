@@ -14,6 +14,7 @@ import (
 	"github.com/formthefog/formation/cmd/internal/api"
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/stmt"
+	"github.com/formthefog/formation/internal/testwait"
 )
 
 // honest is an owner whose instance runs on the nodes of a test and changes all
@@ -91,7 +92,7 @@ func (h *honest) runs() {
 	h.t.Helper()
 	var last api.Instance
 	for _, p := range h.procs {
-		within(h.t, 2*time.Minute, "the honest instance runs, says "+p.key.String(), func() (err error) {
+		testwait.UntilNil(h.t, 2*time.Minute, "the honest instance runs, says "+p.key.String(), func() (err error) {
 			if last, err = p.local.Instance(context.Background(), h.id); err != nil {
 				return err
 			}
@@ -111,7 +112,7 @@ func (h *honest) runs() {
 		})
 	}
 	for _, r := range last.Replicas {
-		within(h.t, 2*time.Minute, "a replica answers", func() error {
+		testwait.UntilNil(h.t, 2*time.Minute, "a replica answers", func() error {
 			answer, err := h.get(h.host(r.Node), h.id, r.Slot, 80)
 			if err == nil && !strings.Contains(answer, fmt.Sprintf("hello from %s-%d", h.id, r.Slot)) {
 				err = fmt.Errorf("turn %d: replica %d on %s answers %q", h.turn, r.Slot, r.Node, answer)
@@ -205,7 +206,7 @@ func (h *honest) spread(raws [][]byte, at *proc, arrived func(*api.Client) error
 	}
 	for i, p := range h.procs {
 		// The bound is one of rounds; the time is for a loaded machine.
-		within(h.t, 2*time.Minute, "an honest change arrives", func() error {
+		testwait.UntilNil(h.t, 2*time.Minute, "an honest change arrives", func() error {
 			err := arrived(p.local)
 			if n := sessions(p) - began[i]; err != nil && n > hostileRounds {
 				h.t.Fatalf("%s: after %.0f sessions: %v", p.key, n, err)

@@ -21,39 +21,39 @@ import (
 	"github.com/formthefog/formation/p2p"
 )
 
-// hostInfo is api.Host: what this node is and how it does.
+// hostInfo implements api.Host.
 type hostInfo struct {
-	cfg      config.Config
-	id       *identity
-	accept   *acceptance
-	node     *p2p.Node
-	mesh     *mesh
-	rec      *reconcile.Reconciler
-	prober   *reconcile.Prober
-	state    *crdt.Replica
-	standing *standing
-	owner    func(peer.ID) stmt.Key
-	register crdt.Node // as published, without what changes
-	warnings []string
-	web      string
-	metrics  string
-	started  time.Time
-	now      func() time.Time    // the machine's wall clock
-	sites    func() *publicSites // nil: this node is no ingress
-	unkept   func() string       // why the votes on leases are not written; empty: they are
+	cfg            config.Config
+	id             *identity
+	accept         *acceptance
+	node           *p2p.Node
+	mesh           *mesh
+	rec            *reconcile.Reconciler
+	prober         *reconcile.Prober
+	state          *crdt.Replica
+	membership     *ownMembership
+	owner          func(peer.ID) stmt.Key
+	record         crdt.Node // the node record, without the fields that change at run time
+	warnings       []string
+	web            string
+	metrics        string
+	started        time.Time
+	now            func() time.Time    // the host's wall clock
+	sites          func() *publicSites // returns nil unless this node is an ingress
+	voteWriteError func() string       // why lease votes cannot be written; empty if they can
 }
 
 // Self is this node. What depends on the state is filled in by the handler.
 func (h *hostInfo) Self(api.Caller) api.Self {
-	total := h.total()
+	total := h.offeredResources()
 	return api.Self{
 		Node: api.Node{
-			Key: h.id.self(), Name: h.register.Name, Addrs: h.node.Addrs(), CPUs: total.CPUs, Memory: total.Memory,
-			Disk: total.Disk, Labels: map[string]string{}, Region: h.register.Region,
-			Version: h.register.Version, Accel: h.register.Accel, Live: "alive", Self: true, Holds: []string{}, Operators: []stmt.Key{},
+			Key: h.id.nodeKey(), Name: h.record.Name, Addrs: h.node.Addrs(), CPUs: total.CPUs, Memory: total.Memory,
+			Disk: total.Disk, Labels: map[string]string{}, Region: h.record.Region,
+			Version: h.record.Version, Accel: h.record.Accel, Live: "alive", Self: true, Holds: []string{}, Operators: []stmt.Key{},
 		},
 		Network: api.Network{
-			Name: h.id.Name, ID: h.id.network().String(), Short: h.id.network().Short(), Root: h.id.Root, Open: h.id.open(),
+			Name: h.id.Name, ID: h.id.networkID().String(), Short: h.id.networkID().Short(), Root: h.id.Root, Open: h.id.isOpenNetwork(),
 			Prefix4: h.id.Full().Prefix4.String(), Zone: h.id.Full().Zone,
 		},
 		HasRoot: h.id.RootKey != nil, Accept: h.accept.policy.String(), API: h.cfg.API, Web: h.web,
@@ -61,7 +61,7 @@ func (h *hostInfo) Self(api.Caller) api.Self {
 	}
 }
 
-// Peers are the open connections.
+// Peers lists the open connections.
 func (h *hostInfo) Peers() []api.Peer {
 	out := []api.Peer{}
 	for _, p := range h.node.PeerInfo() {
@@ -80,29 +80,28 @@ func (h *hostInfo) Peers() []api.Peer {
 	return out
 }
 
-// total is what this node offers, as others know it.
-func (h *hostInfo) total() crdt.Resources {
-	if n, ok := h.state.View().Node(h.id.self()); ok {
+// offeredResources returns the capacity that this node has published.
+func (h *hostInfo) offeredResources() crdt.Resources {
+	if n, ok := h.state.View().Node(h.id.nodeKey()); ok {
 		return n.Total
 	}
-	return h.register.Total // nothing was published yet
+	return h.record.Total // nothing is published yet
 }
 
-// Capacity is what this node offers and what of it is free.
+// Capacity returns what this node offers and how much of it is free.
 func (h *hostInfo) Capacity() api.Capacity {
-	t := h.total()
-	free := plan.World(h.rec.World()).Free(crdt.Node{Key: h.id.self(), Total: t})
+	t := h.offeredResources()
+	free := plan.World(h.rec.World()).Free(crdt.Node{Key: h.id.nodeKey(), Total: t})
 	return api.Capacity{
 		CPUs: t.CPUs, Memory: t.Memory, Disk: t.Disk, FreeCPUs: min(t.CPUs, free.CPUs), FreeMemory: free.Memory, FreeDisk: free.Disk,
 	}
 }
 
-// ageInterval is how often the state is told which nodes are dead.
 const ageInterval = 10 * time.Minute
 
-// age tells the state how long nodes have been dead, until ctx ends. Time asleep
-// counts no more than one interval: nobody was probed in it.
-func (d *formd) age(ctx context.Context) {
+// ageDeadNodes reports to the state how long nodes have been dead, until ctx ends. Time asleep
+// counts as at most one extra interval, because no node was probed then.
+func (d *formd) ageDeadNodes(ctx context.Context) {
 	tick := time.NewTicker(ageInterval)
 	defer tick.Stop()
 	last := boottime.Now()
@@ -115,24 +114,24 @@ func (d *formd) age(ctx context.Context) {
 		now := boottime.Now()
 		dead := slices.SortedFunc(maps.Keys(d.prober.Dead()), stmt.Key.Compare)
 		if err := d.state.Age(dead, min(now-last, 2*ageInterval)); err != nil {
-			d.log.Warn("how long nodes have been dead is not kept over a restart", "err", err)
+			d.log.Warn("cannot save how long nodes have been dead; a restart would lose that time", "err", err)
 		}
 		last = now
 	}
 }
 
-// lowDisk is when doctor warns, in bytes.
+// lowDisk is the free space in bytes below which the disk check warns.
 const lowDisk = 2 << 30
 
-// machineName is what the configuration calls this machine, else the first label of its
-// hostname. Many machines are called localhost, so that is no name.
-func machineName(given string) string {
+// resolveNodeName returns the configured name, or else the first label of the hostname. It returns
+// "" for localhost, because many hosts have that name.
+func resolveNodeName(given string) string {
 	if given != "" {
 		return given
 	}
 	host, err := os.Hostname()
 	if err != nil {
-		return "" // a machine without a name is shown by its key
+		return "" // a node without a name is shown by its key
 	}
 	host, _, _ = strings.Cut(strings.ToLower(host), ".")
 	if host = strings.ReplaceAll(host, "_", "-"); host == "localhost" || !stmt.IsLabel(host) {
@@ -141,8 +140,8 @@ func machineName(given string) string {
 	return host
 }
 
-// guestBinary finds form-guest: beside formd, else in the PATH.
-func guestBinary() (string, error) {
+// findGuestBinary looks for form-guest beside formd, and then in the PATH.
+func findGuestBinary() (string, error) {
 	const name = "form-guest"
 	if self, err := os.Executable(); err == nil {
 		beside := self[:strings.LastIndexByte(self, '/')+1] + name

@@ -20,7 +20,7 @@ func TestStateCheck(t *testing.T) {
 		state string
 		word  string // of the detail
 	}{
-		"first start, not synchronised": {"", "warn", "nothing is decided"},
+		"first start, not synchronised": {"", "warn", "makes no decisions"},
 		"damaged":                       {"formation/log/1\n" + strings.Repeat("x", 64), "warn", "damaged"},
 	} {
 		dir := t.TempDir()
@@ -57,14 +57,14 @@ func TestOfferCountsOwnDisks(t *testing.T) {
 	if err := os.Truncate(disk, 1<<40); err != nil { // sparse: only what is written counts
 		t.Fatal(err)
 	}
-	got, err := occupied(filepath.Join(c.Data, "vms"))
+	got, err := allocatedBytes(filepath.Join(c.Data, "vms"))
 	if err != nil || got < written || got > written+1<<20 {
 		t.Errorf("occupied: %d bytes, %v; want %d", got, err, written)
 	}
-	if got, err := occupied(filepath.Join(c.Data, "absent")); got != 0 || err != nil {
+	if got, err := allocatedBytes(filepath.Join(c.Data, "absent")); got != 0 || err != nil {
 		t.Errorf("occupied by nothing: %d, %v", got, err)
 	}
-	r, err := offer(c)
+	r, err := resourceOffer(c)
 	if err != nil || r.CPUs != 2 || r.Memory != 1<<30 || r.Disk == 0 || r.Disk > 1<<50 {
 		t.Errorf("offer: %+v, %v", r, err)
 	}

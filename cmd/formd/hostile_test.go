@@ -19,6 +19,7 @@ import (
 
 	"github.com/formthefog/formation/cmd/internal/api"
 	"github.com/formthefog/formation/crdt/stmt"
+	"github.com/formthefog/formation/internal/testwait"
 )
 
 // Bounds of what an attack may cost a node.
@@ -177,7 +178,7 @@ func TestHostilePeers(t *testing.T) {
 	honest.remove()
 
 	// Whoever was told what holds in the end need not hear of the rest.
-	within(t, time.Minute, "a node that says two things is counted", func() error {
+	testwait.UntilNil(t, time.Minute, "a node that says two things is counted", func() error {
 		missing := 0
 		for i, p := range procs {
 			if name := equivocations("node"); p.metrics()[name] == before[i][name] {
@@ -287,13 +288,13 @@ func checkAttack(t *testing.T, procs []*proc, r attackReport) {
 		case !r.Admit: // the reason is a sentence there
 			word = "not admitted"
 		}
-		within(t, 5*time.Second, r.Attack+" is told in the log", func() error { return told(procs[i].stderr.String(), r.Peer, word) })
+		testwait.UntilNil(t, 5*time.Second, r.Attack+" is told in the log", func() error { return told(procs[i].stderr.String(), r.Peer, word) })
 	}
 	for _, p := range procs {
 		if r.Frozen == "" {
 			continue
 		}
-		within(t, 2*time.Minute, "the instance of an owner that says two things at once is frozen", func() error {
+		testwait.UntilNil(t, 2*time.Minute, "the instance of an owner that says two things at once is frozen", func() error {
 			i, err := p.local.Instance(context.Background(), r.Frozen)
 			if err == nil && (!i.Spec.Frozen || i.Spec.Restart != 0) {
 				err = fmt.Errorf("%s: frozen %v, restart %d", p.key, i.Spec.Frozen, i.Spec.Restart)

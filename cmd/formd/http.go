@@ -21,13 +21,12 @@ import (
 	"github.com/formthefog/formation/p2p/panics/httppanics"
 )
 
-// listenSocket opens the API's unix socket for its owner alone. A socket that a
-// dead formd left behind is replaced, and nothing else is.
+// listenSocket opens the API's unix socket with mode 0600. It replaces only a stale socket.
 func listenSocket(path string) (net.Listener, error) {
 	if err := os.MkdirAll(filepath.Dir(path), 0o755); err != nil {
 		return nil, fmt.Errorf("api socket: %w", err)
 	}
-	if err := freeSocket(path); err != nil {
+	if err := removeStaleSocket(path); err != nil {
 		return nil, err
 	}
 	l, err := net.Listen("unix", path)
@@ -40,8 +39,8 @@ func listenSocket(path string) (net.Listener, error) {
 	return l, nil
 }
 
-// freeSocket removes the socket of a formd that has gone.
-func freeSocket(path string) error {
+// removeStaleSocket removes a socket that no formd answers on.
+func removeStaleSocket(path string) error {
 	info, err := os.Lstat(path)
 	if errors.Is(err, fs.ErrNotExist) {
 		return nil
@@ -50,13 +49,13 @@ func freeSocket(path string) error {
 		return fmt.Errorf("api socket: %w", err)
 	}
 	if info.Mode().Type() != fs.ModeSocket {
-		return api.Problemf(api.ExitFailed, "api socket: %s is there, and is no socket", path).
-			WithHint("name a path that is free: --api unix:///PATH")
+		return api.Problemf(api.ExitFailed, "api socket: %s exists and is not a socket", path).
+			WithHint("choose an unused path: --api unix:///PATH")
 	}
 	if c, err := net.DialTimeout("unix", path, time.Second); err == nil {
 		c.Close()
 		return api.Problemf(api.ExitFailed, "another formd answers at %s", path).
-			WithHint("give this one its own: --api unix:///PATH")
+			WithHint("give this formd its own socket: --api unix:///PATH")
 	}
 	if err := os.Remove(path); err != nil && !errors.Is(err, fs.ErrNotExist) {
 		return fmt.Errorf("api socket: %w", err)
@@ -64,15 +63,14 @@ func freeSocket(path string) error {
 	return nil
 }
 
-// portTries is how many ports after a default one are tried.
+// portTries is how many ports are tried, starting from a default port.
 const portTries = 200
 
-// gatewayPort is the default port of the gateway for packs, which this version
-// does not have: whatever takes it now would be in its way.
+// gatewayPort is reserved for a gateway for packs, which this version does not have.
 const gatewayPort = 3003
 
-// listenWeb opens a TCP address: off gives nil, empty the default or the next
-// free port after it, which moved reports.
+// listenWeb opens a TCP address. It returns nil for off. For an empty address it opens def or the
+// next free port, and moved reports the latter.
 func listenWeb(addr, def string) (l net.Listener, moved bool, err error) {
 	if addr == config.Off {
 		return nil, false, nil
@@ -100,18 +98,17 @@ func listenWeb(addr, def string) (l net.Listener, moved bool, err error) {
 	return nil, false, err
 }
 
-// httpServer answers with h on behalf of whom caller names for a connection's
-// context.
+// httpServer serves h, and attaches to each request the Caller that caller returns for it.
 func httpServer(h http.Handler, caller func(ctx context.Context) api.Caller, log *slog.Logger) *http.Server {
 	h = httppanics.Contain(h, func(w http.ResponseWriter, err error) {
-		api.WriteProblem(w, api.Problemf(api.ExitFailed, "%v", err).WithHint("please report it, with what formd's log says"))
+		api.WriteProblem(w, api.Problemf(api.ExitFailed, "%v", err).WithHint("please report this, with formd's log"))
 	})
 	return &http.Server{
 		Handler: http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 			if s, ok := r.Context().Value(connKey{}).(*servedConn); ok {
-				s.asked.Store(true)
+				s.gotRequest.Store(true)
 			}
-			if r.ContentLength != 0 { // handlers read what they take, and the server the rest
+			if r.ContentLength != 0 { // limit both the handler's reads and the server's draining of the rest
 				r.Body = newTimedBody(w, r.Body)
 			}
 			h.ServeHTTP(w, r.WithContext(api.WithCaller(r.Context(), caller(r.Context()))))
@@ -129,10 +126,10 @@ func httpServer(h http.Handler, caller func(ctx context.Context) api.Caller, log
 	}
 }
 
-// connKey is the stream that a request of a peer came by.
+// connKey is the context key of the stream that carried a peer's request.
 type connKey struct{}
 
-// callingPeer is whose request ctx is; empty for none of a peer.
+// callingPeer returns the peer that sent the request of ctx, or "" if no peer did.
 func callingPeer(ctx context.Context) peer.ID {
 	if s, ok := ctx.Value(connKey{}).(*servedConn); ok {
 		return s.from
@@ -140,51 +137,51 @@ func callingPeer(ctx context.Context) peer.ID {
 	return ""
 }
 
-// timedBody is a request's body, which must come at some pace: who sends it byte
-// by byte would hold the handler for ever.
+// timedBody is a request body with a minimum rate. Otherwise a client that sends one byte at a time
+// could block a handler for ever.
 type timedBody struct {
 	io.ReadCloser
-	rc    *http.ResponseController
-	began time.Time
-	moved int64
-	ended bool
+	rc        *http.ResponseController
+	began     time.Time
+	bytesRead int64
+	ended     bool
 }
 
-// Pace of a body: so long at first, and a second more for so many bytes.
+// A body may take bodyTimeout, plus one second for every bodyBytesPerSecond bytes.
 const (
-	bodyTimeout = 10 * time.Second
-	bodyPace    = 16 << 10
+	bodyTimeout        = 10 * time.Second
+	bodyBytesPerSecond = 16 << 10
 )
 
 func newTimedBody(w http.ResponseWriter, body io.ReadCloser) *timedBody {
 	b := &timedBody{ReadCloser: body, rc: http.NewResponseController(w), began: time.Now()}
-	b.allow()
+	b.extendDeadline()
 	return b
 }
 
-// allow moves the deadline. Where there is none to set, the body has no pace.
-func (b *timedBody) allow() {
-	_ = b.rc.SetReadDeadline(b.began.Add(bodyTimeout + time.Duration(b.moved/bodyPace)*time.Second))
+// extendDeadline ignores errors: a connection without deadlines has no minimum rate.
+func (b *timedBody) extendDeadline() {
+	_ = b.rc.SetReadDeadline(b.began.Add(bodyTimeout + time.Duration(b.bytesRead/bodyBytesPerSecond)*time.Second))
 }
 
-// Read reads, and ends the deadline with the body: the answer may take its time.
+// Read clears the deadline at the end of the body, because the response may take longer.
 func (b *timedBody) Read(p []byte) (int, error) {
 	if b.ended {
 		return b.ReadCloser.Read(p)
 	}
 	n, err := b.ReadCloser.Read(p)
-	b.moved += int64(n)
+	b.bytesRead += int64(n)
 	switch {
 	case errors.Is(err, io.EOF):
 		b.ended = true
-		_ = b.rc.SetReadDeadline(time.Time{}) // as allow
+		_ = b.rc.SetReadDeadline(time.Time{}) // see extendDeadline
 	case n > 0:
-		b.allow()
+		b.extendDeadline()
 	}
 	return n, err
 }
 
-// serveHTTP serves until ctx ends; then requests have a moment to finish.
+// serveHTTP serves until ctx ends, and then gives running requests two seconds to finish.
 func serveHTTP(ctx context.Context, s *http.Server, l net.Listener) error {
 	base, cancel := context.WithCancel(ctx)
 	s.BaseContext = func(net.Listener) context.Context { return base }
@@ -196,7 +193,7 @@ func serveHTTP(ctx context.Context, s *http.Server, l net.Listener) error {
 		grace, done := context.WithTimeout(context.WithoutCancel(ctx), 2*time.Second)
 		defer done()
 		if s.Shutdown(grace) != nil {
-			_ = s.Close() // what is left is cut
+			_ = s.Close() // abort the remaining requests
 		}
 	}()
 	err := s.Serve(l)
@@ -208,8 +205,8 @@ func serveHTTP(ctx context.Context, s *http.Server, l net.Listener) error {
 	return nil
 }
 
-// readOnly lets reads of public state through, and only under a name of this
-// machine: a web page of another origin must not reach it by a DNS trick.
+// readOnly allows only GET and HEAD. It also requires an IP address or localhost as the Host, so
+// that a web page cannot reach the API by DNS rebinding.
 func readOnly(h http.Handler) http.Handler {
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		host := r.Host
@@ -221,10 +218,10 @@ func readOnly(h http.Handler) http.Handler {
 		case r.Method != http.MethodGet && r.Method != http.MethodHead:
 			w.Header().Set("Allow", "GET, HEAD")
 			api.WriteProblem(w, api.MethodProblem("%s: this address is read-only", r.Method).
-				WithHint("writes go to the unix socket, or over libp2p: form does both"))
+				WithHint("send writes to the unix socket or over libp2p, as form does"))
 		case host != "localhost" && ip == nil:
-			api.WriteProblem(w, api.Problemf(api.ExitNotAllowed, "%q is no name of this address", host).
-				WithHint("ask by its IP address, or as localhost"))
+			api.WriteProblem(w, api.Problemf(api.ExitNotAllowed, "the host name %q is not allowed for this address", host).
+				WithHint("use the IP address or localhost"))
 		default:
 			h.ServeHTTP(w, r)
 		}

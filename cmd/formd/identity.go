@@ -25,47 +25,47 @@ import (
 	"github.com/formthefog/formation/store/whole"
 )
 
-// identity is who this node is and which network it belongs to. It lives in the
-// data directory: node.key and root.key (PKCS #8, mode 0600) and network.json.
+// identity holds this node's key and its network. It is stored in the data directory: node.key and
+// root.key (PKCS #8, mode 0600) and network.json.
 type identity struct {
-	Key     ed25519.PrivateKey
-	RootKey ed25519.PrivateKey // nil unless this node holds it
-	Member  []byte             // raw statement that admits Key; nil in an open network
-	Fresh   bool               // this start made the network
-	First   bool               // this start is the node's first one in its network
-	peers   []string           // --bootstrap
-	made    *madeInvites       // nil: they are not kept
+	Key            ed25519.PrivateKey
+	RootKey        ed25519.PrivateKey // nil unless this node holds it
+	Member         []byte             // raw statement that admits Key; nil in an open network
+	Fresh          bool               // this start created the network
+	First          bool               // this is the node's first start in its network
+	bootstrapFlags []string           // --bootstrap
+	createdInvites *inviteLog         // nil disables the record of created invites
 
-	membership
+	networkFile
 }
 
-// membership is the content of network.json.
-type membership struct {
+// networkFile is the content of network.json.
+type networkFile struct {
 	Name string   `json:"name"`
 	Root stmt.Key `json:"root"`
 	stmt.Settings
 	Bootstrap  []string   `json:"bootstrap,omitempty"`
 	Publishers []stmt.Key `json:"base_publishers,omitempty"`
-	Operators  []stmt.Key `json:"operators,omitempty"` // whom the ticket named
-	// InviteSeed and Invite are those of the ticket this node joined by: while
-	// the invite lasts it may admit others by it.
+	Operators  []stmt.Key `json:"operators,omitempty"` // from the ticket
+	// InviteSeed and Invite come from this node's ticket. They can admit others until they expire.
 	InviteSeed []byte `json:"invite_seed,omitempty"`
 	Invite     []byte `json:"invite,omitempty"`
 	Admission  []byte `json:"member,omitempty"`
-	// Awaits: the node joined by a ticket, and no peer has admitted it yet.
+	// Awaits is true from joining with a ticket until a peer admits the node.
 	Awaits bool `json:"awaits_admission,omitempty"`
 }
 
-func (m membership) network() stmt.NetworkID { return m.NetworkID(m.Name, m.Root) }
-func (i *identity) self() stmt.Key           { return stmt.KeyOf(i.Key) }
-func (i *identity) open() bool               { return i.Root.IsZero() }
-func (i *identity) joined() bool             { return len(i.Invite) > 0 || i.RootKey == nil && !i.open() }
+func (m networkFile) networkID() stmt.NetworkID { return m.NetworkID(m.Name, m.Root) }
+func (i *identity) nodeKey() stmt.Key           { return stmt.KeyOf(i.Key) }
+func (i *identity) isOpenNetwork() bool         { return i.Root.IsZero() }
+func (i *identity) hasJoined() bool {
+	return len(i.Invite) > 0 || i.RootKey == nil && !i.isOpenNetwork()
+}
 
-// privateName is the name of networks that nobody named. Their root key tells
-// them apart.
+// privateName is the name of every unnamed network. Their root keys distinguish them.
 const privateName = "private"
 
-// lockData makes the data directory and takes it for this process alone.
+// lockData creates the data directory and locks it for this process.
 func lockData(dir string) (*os.File, error) {
 	if err := os.MkdirAll(dir, 0o700); err != nil {
 		return nil, fmt.Errorf("data directory: %w", err)
@@ -77,15 +77,14 @@ func lockData(dir string) (*os.File, error) {
 	if err := unix.Flock(int(f.Fd()), unix.LOCK_EX|unix.LOCK_NB); err != nil {
 		f.Close()
 		return nil, api.Problemf(api.ExitFailed, "another formd uses %s", dir).
-			WithHint("give this one its own: --data DIR --api unix:///PATH")
+			WithHint("give this formd its own paths: --data DIR --api unix:///PATH")
 	}
 	return f, nil
 }
 
-// loadIdentity reads the identity of a data directory, or makes it as the
-// configuration says.
+// loadIdentity reads the identity from the data directory, or creates it from the configuration.
 func loadIdentity(c config.Config, now time.Time) (*identity, error) {
-	id := &identity{peers: c.Bootstrap, made: &madeInvites{path: filepath.Join(c.Data, "invites.json")}}
+	id := &identity{bootstrapFlags: c.Bootstrap, createdInvites: &inviteLog{path: filepath.Join(c.Data, "invites.json")}}
 	var err error
 	if id.Key, _, err = loadKey(filepath.Join(c.Data, "node.key"), true); err != nil {
 		return nil, err
@@ -95,14 +94,14 @@ func loadIdentity(c config.Config, now time.Time) (*identity, error) {
 	switch {
 	case errors.Is(err, fs.ErrNotExist):
 		id.First = true
-		err = id.begin(c, now)
+		err = id.chooseNetwork(c, now)
 	case err != nil:
 		return nil, fmt.Errorf("network: %w", err)
 	default:
-		if err = json.Unmarshal(b, &id.membership); err != nil {
-			return nil, damagedFile(path, err.Error())
+		if err = json.Unmarshal(b, &id.networkFile); err != nil {
+			return nil, damagedFileProblem(path, err.Error())
 		}
-		err = id.resume(c, now)
+		err = id.resumeNetwork(c, now)
 	}
 	if err != nil {
 		return nil, err
@@ -111,9 +110,8 @@ func loadIdentity(c config.Config, now time.Time) (*identity, error) {
 	return id, id.save(path)
 }
 
-// save writes network.json, unless it says the same: a full disk does not keep a node from
-// starting again.
-func (m membership) save(path string) error {
+// save writes network.json only if it has changed, so that a node can restart on a full disk.
+func (m networkFile) save(path string) error {
 	b, err := json.MarshalIndent(m, "", "  ")
 	if err != nil {
 		return fmt.Errorf("network: %w", err)
@@ -125,31 +123,30 @@ func (m membership) save(path string) error {
 	return whole.Write(path, b, 0o600)
 }
 
-// joinedBy is the key of the invite that admits this node; zero: the root itself does.
-func (i *identity) joinedBy() stmt.Key {
-	m, err := stmt.CheckMember(i.Admission, i.network(), i.Root)
+// inviteKey returns the key of the invite that admitted this node, or zero if the root key did.
+func (i *identity) inviteKey() stmt.Key {
+	m, err := stmt.CheckMember(i.Admission, i.networkID(), i.Root)
 	if err != nil {
 		return stmt.Key{}
 	}
 	return m.Invite
 }
 
-// begin chooses the network of a new node: a ticket's, an open one, or a
-// private one of its own.
-func (i *identity) begin(c config.Config, now time.Time) (err error) {
+// chooseNetwork selects a new node's network: the ticket's, an open one, or a new private one.
+func (i *identity) chooseNetwork(c config.Config, now time.Time) (err error) {
 	switch {
 	case c.Join != "":
 		t, err := stmt.ParseTicket(c.Join)
 		if err != nil {
 			return api.Problemf(api.ExitUsage, "--join: %v", err).WithHint("print a new ticket: form net invite")
 		}
-		if err := (membership{Settings: t.Settings}).sameSettings(c, "the ticket"); err != nil {
+		if err := (networkFile{Settings: t.Settings}).checkSettings(c, "the ticket"); err != nil {
 			return err
 		}
-		return i.join(t, now)
+		return i.joinWithTicket(t, now)
 	case c.JoinFile != "":
 		return api.Problemf(api.ExitUsage, "join-file: %s does not exist", c.JoinFile).
-			WithHint("write a ticket to it; on a node of the network: form net invite")
+			WithHint("write a ticket to that file; to get one, run form net invite on a node of the network")
 	case c.Network != "":
 		i.Name, i.Settings = c.Network, c.Settings()
 		return nil
@@ -160,45 +157,42 @@ func (i *identity) begin(c config.Config, now time.Time) (err error) {
 		return err
 	}
 	i.Fresh, i.Name, i.Root, i.Settings = fresh, privateName, stmt.KeyOf(i.RootKey), c.Settings()
-	i.Admission, err = stmt.SignMember(i.RootKey, i.network(), stmt.MemberBody{Key: i.self(), Role: stmt.RoleNode}, nil, 0, 0)
+	i.Admission, err = stmt.SignMember(i.RootKey, i.networkID(), stmt.MemberBody{Key: i.nodeKey(), Role: stmt.RoleNode}, nil, 0, 0)
 	return err
 }
 
-// join admits this node by a ticket.
-func (i *identity) join(t stmt.Ticket, now time.Time) error {
+func (i *identity) joinWithTicket(t stmt.Ticket, now time.Time) error {
 	i.Name, i.Root, i.Bootstrap, i.Publishers = t.Name, t.Root, t.Bootstrap, t.BasePublishers
 	i.InviteSeed, i.Invite, i.Operators, i.Settings = t.InviteSeed, t.Invite, t.Operators, t.Settings
-	if i.open() {
+	if i.isOpenNetwork() {
 		return nil
 	}
 	var err error
-	if i.Admission, err = t.Join(i.self(), stmt.RoleNode, now); err != nil {
+	if i.Admission, err = t.Join(i.nodeKey(), stmt.RoleNode, now); err != nil {
 		return api.Problemf(api.ExitNotAllowed, "--join: %v", err).WithHint("print a new ticket: form net invite")
 	}
 	i.Awaits = true
 	return nil
 }
 
-// sameSettings checks that a network which there is has the settings that were asked
-// for; they are fixed at its birth.
-func (m membership) sameSettings(c config.Config, who string) error {
+// checkSettings returns an error if c asks for other settings than the existing network has.
+func (m networkFile) checkSettings(c config.Config, who string) error {
 	has := m.Full()
 	for _, x := range []struct{ flag, has, asked string }{
 		{"mesh-prefix", has.Prefix4.String(), c.MeshPrefix}, {"mesh-zone", has.Zone, c.MeshZone},
 	} {
 		if x.asked != "" && x.asked != x.has {
-			return api.Problemf(api.ExitUsage, "--%s %s: %s says %s", x.flag, x.asked, who, x.has).
-				WithHint("a network's prefix and zone are fixed when it is made: leave them out, or make another network with another --data")
+			return api.Problemf(api.ExitUsage, "--%s %s: %s has %s", x.flag, x.asked, who, x.has).
+				WithHint("a network's prefix and zone are fixed when it is created: omit them, or create another network with another --data")
 		}
 	}
 	return nil
 }
 
-// resume checks that a known network is the one asked for, and renews what a
-// ticket says.
-func (i *identity) resume(c config.Config, now time.Time) error {
+// resumeNetwork checks that the stored network is the requested one, and applies a new ticket.
+func (i *identity) resumeNetwork(c config.Config, now time.Time) error {
 	other := func(asked string) error {
-		return api.Problemf(api.ExitUsage, "%s belongs to network %q (%s), not to %s", c.Data, i.Name, i.network().Short(), asked).
+		return api.Problemf(api.ExitUsage, "%s belongs to network %q (%s), not to %s", c.Data, i.Name, i.networkID().Short(), asked).
 			WithHint("a node belongs to one network: use another --data for another network")
 	}
 	if c.Join != "" {
@@ -206,17 +200,17 @@ func (i *identity) resume(c config.Config, now time.Time) error {
 		if err != nil {
 			return api.Problemf(api.ExitUsage, "--join: %v", err)
 		}
-		if t.Network() != i.network() {
+		if t.Network() != i.networkID() {
 			return other(fmt.Sprintf("the ticket's %q (%s)", t.Name, t.Network().Short()))
 		}
-		if err := i.renew(t, now); err != nil {
+		if err := i.applyNewTicket(t, now); err != nil {
 			return err
 		}
 	}
-	if err := i.sameSettings(c, fmt.Sprintf("network %q", i.Name)); err != nil {
+	if err := i.checkSettings(c, fmt.Sprintf("network %q", i.Name)); err != nil {
 		return err
 	}
-	if c.Network != "" && (c.Network != i.Name || !i.open()) {
+	if c.Network != "" && (c.Network != i.Name || !i.isOpenNetwork()) {
 		return other(fmt.Sprintf("the open network %q", c.Network))
 	}
 	key, _, err := loadKey(filepath.Join(c.Data, "root.key"), false)
@@ -229,16 +223,15 @@ func (i *identity) resume(c config.Config, now time.Time) error {
 	return err
 }
 
-// renew takes what a ticket to the node's own network says. Its invite, while it
-// lasts, admits the node anew: peers that have not met it yet let it in by that
-// one. An ended invite is no obstacle for who is a member already, and the root's
-// own admission needs none.
-func (i *identity) renew(t stmt.Ticket, now time.Time) error {
+// applyNewTicket applies a ticket to the node's own network. A valid invite replaces the node's
+// admission, so that peers that have not met the node admit it with the new one. The node keeps its
+// old admission if the invite has expired, or if the root key admitted it directly.
+func (i *identity) applyNewTicket(t stmt.Ticket, now time.Time) error {
 	if i.Admission == nil {
-		return i.join(t, now)
+		return i.joinWithTicket(t, now)
 	}
 	old := i.Admission
-	m, err := stmt.CheckMember(old, i.network(), i.Root)
+	m, err := stmt.CheckMember(old, i.networkID(), i.Root)
 	if err != nil {
 		return fmt.Errorf("network: own admission: %w", err)
 	}
@@ -253,39 +246,39 @@ func (i *identity) renew(t stmt.Ticket, now time.Time) error {
 	if m.Invite.IsZero() {
 		return nil
 	}
-	if i.Admission, err = t.Join(i.self(), stmt.RoleNode, now); err != nil {
+	if i.Admission, err = t.Join(i.nodeKey(), stmt.RoleNode, now); err != nil {
 		i.Admission = old
 	}
 	return nil
 }
 
-// named is this node's word on those who run it, each by a key in text, so that
-// they may take it out of the network; nil: nobody is, or anyone is a member.
-func (i *identity) named(operators []string) ([]byte, error) {
-	if len(operators) == 0 || i.open() {
+// signOperators returns the statement in which this node names the keys that may remove it from the
+// network. It returns nil without operators, and in an open network.
+func (i *identity) signOperators(operators []string) ([]byte, error) {
+	if len(operators) == 0 || i.isOpenNetwork() {
 		return nil, nil
 	}
 	var keys []stmt.Key
 	for _, word := range operators {
 		k, err := stmt.ParseKey(word)
 		if err != nil {
-			return nil, usage(err)
+			return nil, usageProblem(err)
 		}
 		keys = append(keys, k)
 	}
 	if len(keys) > stmt.MaxOperators {
-		return nil, api.Problemf(api.ExitUsage, "--operator: %d keys, at most %d", len(keys), stmt.MaxOperators)
+		return nil, api.Problemf(api.ExitUsage, "--operator: %d keys given; at most %d are allowed", len(keys), stmt.MaxOperators)
 	}
-	return stmt.SignOperators(i.Key, i.network(), keys)
+	return stmt.SignOperators(i.Key, i.networkID(), keys)
 }
 
-// vouched are the peers for which the ticket or the operator vouches.
-func (i *identity) vouched() map[stmt.Key]bool {
+// vouchedPeers returns the peers that the ticket or --bootstrap names.
+func (i *identity) vouchedPeers() map[stmt.Key]bool {
 	out := map[stmt.Key]bool{}
-	for _, addr := range slices.Concat(i.Bootstrap, i.peers) {
+	for _, addr := range slices.Concat(i.Bootstrap, i.bootstrapFlags) {
 		info, err := peer.AddrInfoFromString(addr)
 		if err != nil {
-			continue // the network part reports what it cannot dial
+			continue // p2p reports addresses that it cannot dial
 		}
 		if key, err := stmt.KeyOfPeerID(string(info.ID)); err == nil {
 			out[key] = true
@@ -294,13 +287,13 @@ func (i *identity) vouched() map[stmt.Key]bool {
 	return out
 }
 
-// sign admits key to role with the root key or the invite this node holds.
-// Without either it is a Problem with ExitNotAllowed.
-func (i *identity) sign(key stmt.Key, role stmt.Role, now time.Time) ([]byte, error) {
+// signMember admits key to role with the root key or with this node's invite. If it has neither,
+// the error is a Problem with ExitNotAllowed.
+func (i *identity) signMember(key stmt.Key, role stmt.Role, now time.Time) ([]byte, error) {
 	if i.RootKey != nil {
-		return stmt.SignMember(i.RootKey, i.network(), stmt.MemberBody{Key: key, Role: role}, nil, 0, 0)
+		return stmt.SignMember(i.RootKey, i.networkID(), stmt.MemberBody{Key: key, Role: role}, nil, 0, 0)
 	}
-	raw, err := i.ticket(nil).Join(key, role, now)
+	raw, err := i.buildTicket(nil).Join(key, role, now)
 	if err != nil {
 		return nil, api.Problemf(api.ExitNotAllowed, "this node cannot admit %s: %v", key, err).
 			WithHint("ask a node that holds the network's root key")
@@ -308,19 +301,19 @@ func (i *identity) sign(key stmt.Key, role stmt.Role, now time.Time) ([]byte, er
 	return raw, nil
 }
 
-// ticket opens this node's network by the invite it holds.
-func (i *identity) ticket(addrs []string) stmt.Ticket {
+// buildTicket returns a ticket to this node's network with the invite that the node has.
+func (i *identity) buildTicket(addrs []string) stmt.Ticket {
 	t := stmt.Ticket{
 		Name: i.Name, Root: i.Root, InviteSeed: i.InviteSeed, Invite: i.Invite,
-		Bootstrap: addrs, BasePublishers: i.publishers(), Settings: i.Settings,
+		Bootstrap: addrs, BasePublishers: i.trustedPublishers(), Settings: i.Settings,
 	}
 	return t
 }
 
-// publishers are the keys whose base names this node trusts.
-func (i *identity) publishers() []stmt.Key {
+// trustedPublishers returns the keys whose base names this node trusts.
+func (i *identity) trustedPublishers() []stmt.Key {
 	out := slices.Clone(i.Publishers)
-	for _, k := range []stmt.Key{i.self(), i.Root} {
+	for _, k := range []stmt.Key{i.nodeKey(), i.Root} {
 		if !k.IsZero() && !slices.Contains(out, k) && len(out) < stmt.MaxBootstrap {
 			out = append(out, k)
 		}
@@ -328,7 +321,7 @@ func (i *identity) publishers() []stmt.Key {
 	return out
 }
 
-// loadKey reads a PKCS #8 PEM file; with create it makes one that is not there.
+// loadKey reads a PKCS #8 PEM file. With create, it generates a key if the file is missing.
 func loadKey(path string, create bool) (key ed25519.PrivateKey, fresh bool, err error) {
 	b, err := os.ReadFile(path)
 	if errors.Is(err, fs.ErrNotExist) && create {
@@ -347,41 +340,40 @@ func loadKey(path string, create bool) (key ed25519.PrivateKey, fresh bool, err 
 	}
 	block, _ := pem.Decode(b)
 	if block == nil {
-		return nil, false, damagedFile(path, "it is no PEM file")
+		return nil, false, damagedFileProblem(path, "it is not a PEM file")
 	}
 	any, err := x509.ParsePKCS8PrivateKey(block.Bytes)
 	if err != nil {
-		return nil, false, damagedFile(path, err.Error())
+		return nil, false, damagedFileProblem(path, err.Error())
 	}
 	key, ok := any.(ed25519.PrivateKey)
 	if !ok {
-		return nil, false, damagedFile(path, "it holds no Ed25519 key")
+		return nil, false, damagedFileProblem(path, "it does not contain an Ed25519 key")
 	}
 	return key, false, nil
 }
 
-// damagedFile is the Problem of a file of the identity that cannot be parsed.
-func damagedFile(path, why string) error {
+// damagedFileProblem returns the Problem for an identity file that cannot be parsed.
+func damagedFileProblem(path, why string) error {
 	hint := "restore it from a backup"
 	switch filepath.Base(path) {
 	case "node.key":
 		hint += "; or keep this folder for its disks, and join as a new node with an empty --data and a ticket"
 	case "root.key":
-		hint += "; or move it away, and the node runs without the root's power"
+		hint += "; or move it away, and the node runs without the root key"
 	case "network.json":
 		hint += "; or move it away, and start with a ticket of the same network: formd run --join TICKET"
 	}
 	return api.Problemf(api.ExitFailed, "%s is damaged: %s", path, why).WithHint(hint)
 }
 
-// newSeed is fresh randomness for an invite key.
+// newSeed returns random bytes for an invite key.
 func newSeed() []byte {
 	seed := make([]byte, ed25519.SeedSize)
 	rand.Read(seed) // never fails (crypto/rand)
 	return seed
 }
 
-// isLoopback says whether a multiaddr leads to the machine itself.
 func isLoopback(addr string) bool {
 	return strings.HasPrefix(addr, "/ip4/127.") || strings.HasPrefix(addr, "/ip6/::1/")
 }

@@ -23,23 +23,23 @@ func TestSettingsAreFixed(t *testing.T) {
 		t.Fatal(err)
 	}
 	want := stmt.Settings{Prefix4: netip.MustParsePrefix("100.64.0.0/10"), Zone: "fog.example.org"}
-	if first.Settings != want || first.network() == stmt.NewNetworkID(first.Name, first.Root) {
-		t.Errorf("%+v", first.membership)
+	if first.Settings != want || first.networkID() == stmt.NewNetworkID(first.Name, first.Root) {
+		t.Errorf("%+v", first.networkFile)
 	}
 	first.InviteSeed = newSeed()
-	first.Invite, err = stmt.NewInvite(first.RootKey, first.network(), first.InviteSeed, stmt.InviteBody{Roles: []stmt.Role{stmt.RoleNode}, Expires: now.Unix() + 60})
+	first.Invite, err = stmt.NewInvite(first.RootKey, first.networkID(), first.InviteSeed, stmt.InviteBody{Roles: []stmt.Role{stmt.RoleNode}, Expires: now.Unix() + 60})
 	if err != nil {
 		t.Fatal(err)
 	}
-	ticket := first.ticket(nil).String()
+	ticket := first.buildTicket(nil).String()
 	joined := config.Config{Data: t.TempDir(), Join: ticket}
 	second, err := loadIdentity(joined, now)
-	if err != nil || second.Settings != want || second.network() != first.network() {
+	if err != nil || second.Settings != want || second.networkID() != first.networkID() {
 		t.Fatalf("%+v, %v", second, err)
 	}
 	open := config.Config{Data: t.TempDir(), Network: "fog", MeshZone: "fog.example.org"}
 	third, err := loadIdentity(open, now)
-	if err != nil || third.network() != (stmt.Settings{Zone: "fog.example.org"}).NetworkID("fog", stmt.Key{}) {
+	if err != nil || third.networkID() != (stmt.Settings{Zone: "fog.example.org"}).NetworkID("fog", stmt.Key{}) {
 		t.Errorf("an open network: %+v, %v", third, err)
 	}
 	for _, c := range []struct {
@@ -53,15 +53,15 @@ func TestSettingsAreFixed(t *testing.T) {
 		{"another prefix", made, func(c *config.Config) { c.MeshPrefix = "10.128.0.0/9" }, `--mesh-prefix 10.128.0.0/9: network "private" says 100.64.0.0/10`},
 		{"another zone", made, func(c *config.Config) { c.MeshZone = "dev.formation.cloud" }, `--mesh-zone dev.formation.cloud: network "private" says fog.example.org`},
 		{"joined again", joined, func(c *config.Config) { c.MeshZone = "fog.example.org" }, ""},
-		{"joined with another zone", joined, func(c *config.Config) { c.MeshZone = "a.b" }, "says fog.example.org"},
+		{"joined with another zone", joined, func(c *config.Config) { c.MeshZone = "a.b" }, "has fog.example.org"},
 		{"joining as the ticket says", joined, func(c *config.Config) { c.Data, c.MeshPrefix = t.TempDir(), "100.64.0.0/10" }, ""},
-		{"joining otherwise", joined, func(c *config.Config) { c.Data, c.MeshPrefix = t.TempDir(), "10.0.0.0/8" }, "--mesh-prefix 10.0.0.0/8: the ticket says 100.64.0.0/10"},
+		{"joining otherwise", joined, func(c *config.Config) { c.Data, c.MeshPrefix = t.TempDir(), "10.0.0.0/8" }, "--mesh-prefix 10.0.0.0/8: the ticket has 100.64.0.0/10"},
 	} {
 		cfg := c.base
 		c.change(&cfg)
 		id, err := loadIdentity(cfg, now)
 		switch {
-		case c.says == "" && (err != nil || id.network() != first.network()):
+		case c.says == "" && (err != nil || id.networkID() != first.networkID()):
 			t.Errorf("%s: %v", c.name, err)
 		case c.says != "" && (api.ExitOf(err) != api.ExitUsage || !strings.Contains(err.Error(), c.says)):
 			t.Errorf("%s: %v, want %q", c.name, err, c.says)
@@ -73,7 +73,7 @@ func TestSettingsAreFixed(t *testing.T) {
 // writes nothing.
 func TestAnUnchangedNetworkIsNotWritten(t *testing.T) {
 	path := filepath.Join(t.TempDir(), "network.json")
-	save := func(m membership) os.FileInfo {
+	save := func(m networkFile) os.FileInfo {
 		t.Helper()
 		if err := m.save(path); err != nil {
 			t.Fatal(err)
@@ -84,18 +84,18 @@ func TestAnUnchangedNetworkIsNotWritten(t *testing.T) {
 		}
 		return info
 	}
-	first := save(membership{Name: "a"})
-	if !os.SameFile(first, save(membership{Name: "a"})) {
+	first := save(networkFile{Name: "a"})
+	if !os.SameFile(first, save(networkFile{Name: "a"})) {
 		t.Error("the same is written again")
 	}
-	if os.SameFile(first, save(membership{Name: "b"})) {
+	if os.SameFile(first, save(networkFile{Name: "b"})) {
 		t.Error("a change is not written")
 	}
 }
 
 // A damaged file or ticket stops the start with a hint that fits it.
 func TestDamagedIdentityHasAHint(t *testing.T) {
-	for file, want := range map[string]string{"node.key": "as a new node", "root.key": "without the root's power", "network.json": "--join"} {
+	for file, want := range map[string]string{"node.key": "as a new node", "root.key": "without the root key", "network.json": "--join"} {
 		c := config.Config{Data: t.TempDir()}
 		if _, err := loadIdentity(c, time.Now()); err != nil {
 			t.Fatal(err)
@@ -103,11 +103,11 @@ func TestDamagedIdentityHasAHint(t *testing.T) {
 		if err := os.Truncate(filepath.Join(c.Data, file), 0); err != nil {
 			t.Fatal(err)
 		}
-		if _, err := loadIdentity(c, time.Now()); err == nil || !strings.Contains(hint(err), want) {
-			t.Errorf("empty %s: %v; hint: %s", file, err, hint(err))
+		if _, err := loadIdentity(c, time.Now()); err == nil || !strings.Contains(hintFor(err), want) {
+			t.Errorf("empty %s: %v; hint: %s", file, err, hintFor(err))
 		}
 	}
-	if got := hint(usage(config.Config{Join: "form1cut"}.Validate())); !strings.Contains(got, "copy the whole ticket") {
+	if got := hintFor(usageProblem(config.Config{Join: "form1cut"}.Validate())); !strings.Contains(got, "copy the whole ticket") {
 		t.Errorf("a ticket that is cut short: %s", got)
 	}
 }

@@ -22,31 +22,31 @@ import (
 	"github.com/formthefog/formation/wg/ingress"
 )
 
-// publicSites is the ingress of a node that is one.
+// publicSites runs the ingress of a node.
 type publicSites struct {
 	*ingress.Ingress
 	certificates *ingress.Certificates // nil without HTTPS
 	listeners    []net.Listener
 	routes       routes.Config
-	proofs       *proofs // likewise
+	challenges   *challengeExchange // nil without an ACME authority
 	operators    func() []stmt.Key
 	live         func(stmt.Key) string
 	log          *slog.Logger
-	ended        chan struct{} // closed when run has
+	ended        chan struct{} // closed when run returns
 }
 
-// openIngress listens, when the node is to serve the public.
+// openIngress opens the listeners, if this node is an ingress.
 func (d *formd) openIngress() (err error) {
 	if !d.cfg.Ingress {
 		return nil
 	}
-	s := &publicSites{operators: d.accept.operatorsNow, live: d.prober.Live, log: d.log.With("part", "ingress"), ended: make(chan struct{})}
-	d.sites = s // closed from now on, whatever happens
+	s := &publicSites{operators: d.accept.currentOperators, live: d.prober.Live, log: d.log.With("part", "ingress"), ended: make(chan struct{})}
+	d.sites = s // from here on, formd.close closes it even after an error
 	s.routes = routes.Config{Zones: append([]string{d.id.Full().Zone}, d.cfg.IngressDomain...), Domains: d.cfg.IngressDomain}
 	if s.routes.Low, s.routes.High, err = config.ParsePorts(d.cfg.IngressPorts); err != nil {
-		return usage(err)
+		return usageProblem(err)
 	}
-	c := ingress.Config{Dialer: &publicDialer{self: d.id.self(), node: d.node, local: d.public}, Logger: s.log}
+	c := ingress.Config{Dialer: &publicDialer{self: d.id.nodeKey(), node: d.node, local: d.public}, Logger: s.log}
 	c.Limits.Answer = time.Duration(d.cfg.IngressTimeout)
 	if c.HTTP, err = s.listen(d.cfg.IngressHTTP); err != nil {
 		return fmt.Errorf("--ingress-http: %w", err)
@@ -60,11 +60,11 @@ func (d *formd) openIngress() (err error) {
 			directory = ingress.Internal
 		}
 		cc := ingress.CertConfig{
-			Dir: d.path("ingress"), Directory: directory, Email: d.cfg.IngressEmail,
+			Dir: d.dataPath("ingress"), Directory: directory, Email: d.cfg.IngressEmail,
 			Allowed: func(name string) bool { return s.Ingress.Serves(name) }, HTTP: c.HTTP, HTTPS: c.HTTPS, Logger: s.log,
 		}
-		if directory != ingress.Internal { // which asks nobody, and has no limits
-			s.prove(d, &cc)
+		if directory != ingress.Internal { // the internal authority needs no challenges and has no rate limits
+			s.setUpChallenges(d, &cc)
 		}
 		if s.certificates, err = ingress.NewCertificates(cc); err != nil {
 			return err
@@ -74,23 +74,23 @@ func (d *formd) openIngress() (err error) {
 	if s.Ingress, err = ingress.New(c); err != nil {
 		return err
 	}
-	return d.figures.Register(newIngressCollector(s))
+	return d.metrics.Register(newIngressCollector(s))
 }
 
-// prove has the names of sites proven to an authority: only those that lead here, and
-// together with the other nodes that they lead to.
-func (s *publicSites) prove(d *formd, cc *ingress.CertConfig) {
-	names := &siteNames{
+// setUpChallenges restricts certificate orders to names that resolve to this node. It also shares
+// ACME challenges with the other nodes that those names resolve to.
+func (s *publicSites) setUpChallenges(d *formd, cc *ingress.CertConfig) {
+	names := &siteResolver{
 		lookup: func(ctx context.Context, name string) ([]netip.Addr, error) {
 			return net.DefaultResolver.LookupNetIP(ctx, "ip", name+".")
 		},
 		own:     func() []netip.Addr { return ownAddresses(d.cfg.IngressAddress, d.node.Addrs) },
 		domains: d.cfg.IngressDomain,
 	}
-	s.proofs = &proofs{self: d.id.self(), node: d.node, nodes: func() []crdt.Node { return members(d.state.View()) }, names: names, places: make(chan struct{}, maxProofs),
+	s.challenges = &challengeExchange{self: d.id.nodeKey(), node: d.node, nodes: func() []crdt.Node { return memberNodes(d.state.View()) }, names: names, semaphore: make(chan struct{}, maxProofs),
 		begun: func(ctx context.Context, name string) []byte { return s.certificates.Begun(ctx, name) }}
-	cc.Leads, cc.Ask = names.leads, s.proofs.ask
-	d.node.Handle(protoProof, s.proofs.serve)
+	cc.Leads, cc.Ask = names.checkResolvesHere, s.challenges.fetchProofs
+	d.node.Handle(protoProof, s.challenges.handleStream)
 }
 
 func (s *publicSites) listen(address string) (net.Listener, error) {
@@ -104,7 +104,7 @@ func (s *publicSites) listen(address string) (net.Listener, error) {
 	return l, err
 }
 
-// close releases what openIngress took. The listeners may have been closed by run.
+// close releases what openIngress opened. run may already have closed the listeners.
 func (s *publicSites) close() error {
 	if s == nil {
 		return nil
@@ -121,22 +121,21 @@ func (s *publicSites) close() error {
 	return errors.Join(errs...)
 }
 
-// Who is dead is looked at every second; a view is turned into routes at most so
-// often.
+// Dead nodes are checked every routesInterval. Routes are rebuilt at most once per routesPause.
 const (
 	routesInterval = time.Second
 	routesPause    = 100 * time.Millisecond
 )
 
-// run serves until ctx ends, or until the node is out of its network: it was taken out, or
-// gave way to another machine. Nobody new is served then, and requests have a moment to end.
+// run serves until ctx ends, or until the node is removed or yields to its twin. It then accepts no
+// new connections, and running requests get a short time to finish.
 func (s *publicSites) run(ctx context.Context, views <-chan *crdt.View, takenOut, gaveWay <-chan struct{}) error {
 	defer close(s.ended)
 	serving, end := context.WithCancel(ctx)
 	defer end()
 	g, serving := errgroup.WithContext(serving)
 	g.Go(func() error { return s.Ingress.Run(serving) })
-	g.Go(func() error { s.follow(serving, views); return nil })
+	g.Go(func() error { s.syncRoutes(serving, views); return nil })
 	g.Go(func() error {
 		select {
 		case <-serving.Done():
@@ -144,20 +143,20 @@ func (s *publicSites) run(ctx context.Context, views <-chan *crdt.View, takenOut
 		case <-takenOut:
 		case <-gaveWay:
 		}
-		s.log.Warn("this node is out of its network, and serves no site and no port any more")
+		s.log.Warn("this node has left its network and no longer serves any site or port")
 		end()
 		return nil
 	})
 	err := g.Wait()
 	if err == nil && ctx.Err() == nil {
 		s.Set(ingress.Desired{})
-		s.want(ingress.Desired{}, nil) // no certificate is renewed
+		s.requestCertificates(ingress.Desired{}, nil) // stop renewing certificates
 	}
 	return err
 }
 
-// unserve returns when the ingress of a node that was taken out has ended.
-func (d *formd) unserve(ctx context.Context) {
+// waitForIngressEnd returns when the ingress of a removed node has stopped.
+func (d *formd) waitForIngressEnd(ctx context.Context) {
 	if d.sites == nil {
 		return
 	}
@@ -167,8 +166,8 @@ func (d *formd) unserve(ctx context.Context) {
 	}
 }
 
-// follow keeps what is served as the latest view has it.
-func (s *publicSites) follow(ctx context.Context, views <-chan *crdt.View) {
+// syncRoutes keeps the routes in line with the latest view.
+func (s *publicSites) syncRoutes(ctx context.Context, views <-chan *crdt.View) {
 	tick := time.NewTicker(routesInterval)
 	defer tick.Stop()
 	var view *crdt.View
@@ -189,29 +188,29 @@ func (s *publicSites) follow(ctx context.Context, views <-chan *crdt.View) {
 		if view == nil {
 			continue
 		}
-		if now := s.gone(view); changed || !maps.Equal(now, gone) {
+		if now := s.deadNodes(view); changed || !maps.Equal(now, gone) {
 			gone = now
 			c := s.routes
 			c.First, c.Gone = s.operators(), func(k stmt.Key) bool { return gone[k] }
 			desired, problems := routes.Of(view, c)
 			s.Set(desired)
-			s.want(desired, c.First)
+			s.requestCertificates(desired, c.First)
 			if !slices.Equal(problems, said) && len(problems) > 0 {
-				s.log.Warn("not all that is public is served", "problems", strings.Join(problems, "; "))
+				s.log.Warn("cannot serve some public sites or ports", "problems", strings.Join(problems, "; "))
 			}
 			said = problems
 		}
 		select {
 		case <-ctx.Done():
 			return
-		case <-time.After(routesPause): // views may come often
+		case <-time.After(routesPause):
 		}
 	}
 }
 
-// want has the certificates of what is served got. Who runs the node may have as many
-// as the authority gives.
-func (s *publicSites) want(d ingress.Desired, operators []stmt.Key) {
+// requestCertificates asks for a certificate for each site. The sites of the node's operators are
+// exempt from the limit per owner.
+func (s *publicSites) requestCertificates(d ingress.Desired, operators []stmt.Key) {
 	if s.certificates == nil {
 		return
 	}
@@ -225,31 +224,32 @@ func (s *publicSites) want(d ingress.Desired, operators []stmt.Key) {
 	s.certificates.Want(whose)
 }
 
-// certificatesCheck says for doctor which sites have no certificate, and why.
+// certificatesCheck reports which sites have no certificate, and why.
 func (s *publicSites) certificatesCheck() api.Check {
 	sites := s.Sites()
 	counts := s.certificates.Stats(sites)
-	c := api.Check{Name: "certificates", State: "ok", Detail: fmt.Sprintf("%d of %d sites have one", counts.Held, len(sites))}
+	c := api.Check{Name: "certificates", State: "ok", Detail: fmt.Sprintf("%d of %d sites have a certificate", counts.Held, len(sites))}
 	if counts.Elsewhere > 0 {
-		c.Detail += fmt.Sprintf("; names that do not lead to this node: %d", counts.Elsewhere)
+		c.Detail += fmt.Sprintf("; names that do not resolve to this node: %d", counts.Elsewhere)
 	}
 	for _, m := range s.certificates.Missing() {
 		if errors.Is(m.Err, ingress.ErrElsewhere) {
-			// The network's own names need not lead anywhere; the operator's should.
-			if c.State == "ok" && counts.Held == 0 && s.proofs.names.isOperators(m.Name) {
+			// Names in the network's zone need not resolve, but names in the operator's domains
+			// should.
+			if c.State == "ok" && counts.Held == 0 && s.challenges.names.isInOperatorDomain(m.Name) {
 				c.State = "warn"
 				c.Detail += fmt.Sprintf("; %s: %v", m.Name, m.Err)
-				c.Fix = "let the names of --ingress-domain lead here, or name the address that they lead to: --ingress-address"
+				c.Fix = "point the names under --ingress-domain to this node, or give the address that they resolve to with --ingress-address"
 			}
 			continue
 		}
 		c.State = "warn"
 		c.Detail += fmt.Sprintf("; %s: %v, next attempt at %s", m.Name, m.Err, m.Next.Format(time.TimeOnly))
-		c.Fix = "see that the ports of --ingress-http and --ingress-https are reached from outside; the log has each failure"
+		c.Fix = "make sure that the ports of --ingress-http and --ingress-https are reachable from outside; the log lists each failure"
 		if errors.Is(m.Err, ingress.ErrManyNames) {
-			c.Fix = "wait, or name the owner with --operator if it is you"
+			c.Fix = "wait; or, if you are the site's owner, add your key with --operator"
 		}
-		break // the others are counted
+		break // the other sites are only counted
 	}
 	if counts.Missing > 1 {
 		c.Detail += fmt.Sprintf("; and %d more", counts.Missing-1)
@@ -257,7 +257,7 @@ func (s *publicSites) certificatesCheck() api.Check {
 	return c
 }
 
-func (s *publicSites) gone(v *crdt.View) map[stmt.Key]bool {
+func (s *publicSites) deadNodes(v *crdt.View) map[stmt.Key]bool {
 	out := map[stmt.Key]bool{}
 	for _, n := range v.Nodes() {
 		if s.live(n.Key) == "dead" {

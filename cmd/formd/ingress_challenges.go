@@ -22,9 +22,8 @@ import (
 	"github.com/formthefog/formation/fogvm/reconcile"
 )
 
-// protoProof is by which an ingress asks another what a certificate authority will ask
-// about a name, because the other has ordered its certificate: one proofRequest, one
-// proofReply.
+// protoProof lets an ingress fetch the answer to an ACME challenge from the ingress that ordered
+// the certificate. A stream carries one proofRequest and one proofReply.
 const protoProof = "ingress-proof/1"
 
 type proofRequest struct {
@@ -32,37 +31,36 @@ type proofRequest struct {
 }
 
 type proofReply struct {
-	Proof json.RawMessage `json:"proof,omitempty"` // ingress.Certificates.Begun
+	Proof json.RawMessage `json:"proof,omitempty"` // from ingress.Certificates.Begun
 }
 
-// Bounds of such questions.
+// Limits of protoProof.
 const (
 	maxProofPeers = 8
-	proofTime     = 3 * time.Second
-	maxProofs     = 32 // that are answered at once
+	proofTimeout  = 3 * time.Second
+	maxProofs     = 32 // requests that are served at once
 )
 
-// proofs asks other ingress nodes, and answers them.
-type proofs struct {
-	self   stmt.Key
-	node   streamOpener
-	nodes  func() []crdt.Node // members of the network, this one too
-	names  *siteNames
-	begun  func(ctx context.Context, name string) []byte
-	places chan struct{}
+// challengeExchange requests challenge answers from other ingress nodes, and serves its own.
+type challengeExchange struct {
+	self      stmt.Key
+	node      streamOpener
+	nodes     func() []crdt.Node // the member nodes, including this one
+	names     *siteResolver
+	begun     func(ctx context.Context, name string) []byte
+	semaphore chan struct{}
 }
 
-// ask is for ingress.CertConfig. A node is asked when the name leads to it too, or
-// when it belongs to who runs this one: whoever could answer in this node's place
-// could have a certificate of the name for itself, and to be an ingress is what each
-// node says of itself.
-func (p *proofs) ask(ctx context.Context, name string) [][]byte {
+// fetchProofs implements ingress.CertConfig.Ask. It asks only nodes that the name also resolves to,
+// or that have the same operator as this node. Any node can declare itself an ingress, and one that
+// answers in this node's place could obtain a certificate for the name.
+func (p *challengeExchange) fetchProofs(ctx context.Context, name string) [][]byte {
 	nodes := p.nodes()
 	var own crdt.Node
 	if i := slices.IndexFunc(nodes, func(n crdt.Node) bool { return n.Key == p.self }); i >= 0 {
 		own = nodes[i]
 	}
-	at, err := p.names.addresses(ctx, name)
+	at, err := p.names.resolveName(ctx, name)
 	if err != nil {
 		return nil
 	}
@@ -75,14 +73,14 @@ func (p *proofs) ask(ctx context.Context, name string) [][]byte {
 			continue
 		}
 		ours := !own.Operator.IsZero() && n.Operator == own.Operator
-		if !ours && !slices.ContainsFunc(n.Addrs, func(a string) bool { return leadsTo(at, a) }) {
+		if !ours && !slices.ContainsFunc(n.Addrs, func(a string) bool { return isAddrAmong(at, a) }) {
 			continue
 		}
 		if asked++; asked > maxProofPeers {
 			break
 		}
 		asking.Go(func() {
-			if proof, err := p.askOne(ctx, n.Key, name, at, ours); err == nil && len(proof) > 0 {
+			if proof, err := p.fetchProof(ctx, n.Key, name, at, ours); err == nil && len(proof) > 0 {
 				mu.Lock()
 				defer mu.Unlock()
 				out = append(out, proof)
@@ -93,21 +91,21 @@ func (p *proofs) ask(ctx context.Context, name string) [][]byte {
 	return out
 }
 
-// errElsewhere: a node says that it is at an address of the name's, and is not.
-var errElsewhere = errors.New("it is reached at another address than the name's")
+// errWrongAddress means that a node is not connected from the address that it publishes.
+var errWrongAddress = errors.New("the node is connected at an address that the name does not resolve to")
 
-func (p *proofs) askOne(ctx context.Context, to stmt.Key, name string, at []netip.Addr, ours bool) ([]byte, error) {
-	ctx, cancel := context.WithTimeout(ctx, proofTime)
+func (p *challengeExchange) fetchProof(ctx context.Context, to stmt.Key, name string, at []netip.Addr, ours bool) ([]byte, error) {
+	ctx, cancel := context.WithTimeout(ctx, proofTimeout)
 	defer cancel()
 	c, err := p.node.Open(ctx, peer.ID(to.PeerID()), protoProof)
 	if err != nil {
 		return nil, err
 	}
 	defer c.Close()
-	if !ours && !leadsToConn(at, c) {
-		return nil, errElsewhere
+	if !ours && !isConnAmong(at, c) {
+		return nil, errWrongAddress
 	}
-	if err := c.SetDeadline(time.Now().Add(proofTime)); err != nil {
+	if err := c.SetDeadline(time.Now().Add(proofTimeout)); err != nil {
 		return nil, err
 	}
 	if err := api.WriteHeader(c, proofRequest{name}); err != nil {
@@ -120,13 +118,13 @@ func (p *proofs) askOne(ctx context.Context, to stmt.Key, name string, at []neti
 	return reply.Proof, nil
 }
 
-// leadsTo says whether a multiaddr is at one of some addresses, and not at a relay.
-func leadsTo(at []netip.Addr, address string) bool {
+// isAddrAmong reports whether a multiaddr is at one of the IP addresses, and is not relayed.
+func isAddrAmong(at []netip.Addr, address string) bool {
 	m, err := ma.NewMultiaddr(address)
-	return err == nil && isAt(at, m)
+	return err == nil && isMultiaddrAmong(at, m)
 }
 
-func isAt(at []netip.Addr, m ma.Multiaddr) bool {
+func isMultiaddrAmong(at []netip.Addr, m ma.Multiaddr) bool {
 	if _, circuit := m.ValueForProtocol(ma.P_CIRCUIT); circuit == nil {
 		return false
 	}
@@ -138,24 +136,22 @@ func isAt(at []netip.Addr, m ma.Multiaddr) bool {
 	return ok && slices.Contains(at, a.Unmap())
 }
 
-// leadsToConn says whether a stream's other end is at one of some addresses: where a
-// node says that it is proves nothing.
-func leadsToConn(at []netip.Addr, c net.Conn) bool {
+// isConnAmong checks the actual remote address of a stream. A published address proves nothing.
+func isConnAmong(at []netip.Addr, c net.Conn) bool {
 	s, ok := c.(interface{ Conn() network.Conn })
-	return ok && isAt(at, s.Conn().RemoteMultiaddr())
+	return ok && isMultiaddrAmong(at, s.Conn().RemoteMultiaddr())
 }
 
-// members are the nodes that the network has admitted.
-func members(v *crdt.View) []crdt.Node {
+func memberNodes(v *crdt.View) []crdt.Node {
 	return slices.DeleteFunc(slices.Clone(v.Nodes()), func(n crdt.Node) bool { return !v.IsMember(n.Key, stmt.RoleNode) })
 }
 
-// serve answers nodes of the network. What is told is no secret.
-func (p *proofs) serve(ctx context.Context, from peer.ID, c net.Conn) {
+// handleStream answers nodes of the network. The answers are not secret.
+func (p *challengeExchange) handleStream(ctx context.Context, from peer.ID, c net.Conn) {
 	defer c.Close()
 	select {
-	case p.places <- struct{}{}:
-		defer func() { <-p.places }()
+	case p.semaphore <- struct{}{}:
+		defer func() { <-p.semaphore }()
 	default:
 		return
 	}
@@ -163,13 +159,13 @@ func (p *proofs) serve(ctx context.Context, from peer.ID, c net.Conn) {
 	if err != nil || !slices.ContainsFunc(p.nodes(), func(n crdt.Node) bool { return n.Key == k }) {
 		return
 	}
-	if c.SetDeadline(time.Now().Add(proofTime)) != nil {
+	if c.SetDeadline(time.Now().Add(proofTimeout)) != nil {
 		return
 	}
 	var r proofRequest
 	if api.ReadHeader(c, &r) != nil || len(r.Name) > 253 {
 		return
 	}
-	// Whoever asked is gone, or asks again.
+	// If the write fails, the peer is gone or will ask again.
 	_ = api.WriteHeader(c, proofReply{p.begun(ctx, r.Name)})
 }

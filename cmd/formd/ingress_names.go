@@ -17,81 +17,79 @@ import (
 	"github.com/formthefog/formation/wg/ingress"
 )
 
-// For how long it is remembered where a name leads: here, and elsewhere.
+// How long a lookup is cached if the name resolves to this node, and if not; the size of the cache.
 const (
-	leadsFor     = 5 * time.Minute
-	elsewhereFor = time.Minute
-	maxLeads     = 4096
+	ownNameTTL     = 5 * time.Minute
+	foreignNameTTL = time.Minute
+	maxCachedNames = 4096
 )
 
-// siteNames says where the names of sites lead.
-type siteNames struct {
+// siteResolver resolves the names of sites and caches the results.
+type siteResolver struct {
 	lookup  func(ctx context.Context, name string) ([]netip.Addr, error)
 	own     func() []netip.Addr // addresses of this node
-	domains []string            // of the operator's, who says that they lead here
+	domains []string            // the operator's domains, which are meant to resolve to this node
 
 	mu    sync.Mutex
-	known map[string]ledTo
+	cache map[string]cachedLookup
 }
 
-type ledTo struct {
+type cachedLookup struct {
 	at    []netip.Addr
 	err   error
 	until time.Time
 }
 
-// addresses are those that a name leads to, asked for once in a while.
-func (n *siteNames) addresses(ctx context.Context, name string) ([]netip.Addr, error) {
+func (n *siteResolver) resolveName(ctx context.Context, name string) ([]netip.Addr, error) {
 	n.mu.Lock()
-	led, ok := n.known[name]
+	led, ok := n.cache[name]
 	n.mu.Unlock()
 	if ok && time.Now().Before(led.until) {
 		return led.at, led.err
 	}
-	led = ledTo{until: time.Now().Add(elsewhereFor)}
+	led = cachedLookup{until: time.Now().Add(foreignNameTTL)}
 	led.at, led.err = n.lookup(ctx, name)
 	for i, a := range led.at {
 		led.at[i] = a.Unmap().WithZone("")
 	}
-	if n.among(led.at) {
-		led.until = time.Now().Add(leadsFor)
+	if n.includesOwnAddress(led.at) {
+		led.until = time.Now().Add(ownNameTTL)
 	}
 	n.mu.Lock()
 	defer n.mu.Unlock()
-	if n.known == nil || len(n.known) >= maxLeads {
-		n.known = map[string]ledTo{}
+	if n.cache == nil || len(n.cache) >= maxCachedNames {
+		n.cache = map[string]cachedLookup{}
 	}
-	n.known[name] = led
+	n.cache[name] = led
 	return led.at, led.err
 }
 
-func (n *siteNames) among(at []netip.Addr) bool {
+func (n *siteResolver) includesOwnAddress(at []netip.Addr) bool {
 	own := n.own()
 	return slices.ContainsFunc(at, func(a netip.Addr) bool { return slices.Contains(own, a) })
 }
 
-// leads is for ingress.CertConfig.
-func (n *siteNames) leads(ctx context.Context, name string) error {
-	at, err := n.addresses(ctx, name)
+// checkResolvesHere implements ingress.CertConfig.Leads.
+func (n *siteResolver) checkResolvesHere(ctx context.Context, name string) error {
+	at, err := n.resolveName(ctx, name)
 	own := n.own()
 	switch {
 	case err != nil:
 		return fmt.Errorf("%w: %w", ingress.ErrElsewhere, err)
-	case n.among(at):
+	case n.includesOwnAddress(at):
 		return nil
-	case !slices.ContainsFunc(own, isPublic) && slices.ContainsFunc(at, isPublic) && n.isOperators(name):
-		// Behind a router that nobody has told it of, a node does not know under which
-		// address the world sees it.
+	case !slices.ContainsFunc(own, isPublic) && slices.ContainsFunc(at, isPublic) && n.isInOperatorDomain(name):
+		// A node behind a NAT may not know its public address.
 		return nil
 	}
-	return fmt.Errorf("%w: it leads to %s, and this node is at %s", ingress.ErrElsewhere, listed(at), cmp.Or(listed(own), "no address"))
+	return fmt.Errorf("%w: it resolves to %s, and this node is at %s", ingress.ErrElsewhere, formatAddrs(at), cmp.Or(formatAddrs(own), "no address"))
 }
 
-func (n *siteNames) isOperators(name string) bool {
+func (n *siteResolver) isInOperatorDomain(name string) bool {
 	return slices.ContainsFunc(n.domains, func(d string) bool { return strings.HasSuffix(name, "."+d) })
 }
 
-func listed(at []netip.Addr) string {
+func formatAddrs(at []netip.Addr) string {
 	const most = 4
 	var words []string
 	for _, a := range at[:min(len(at), most)] {
@@ -103,15 +101,14 @@ func listed(at []netip.Addr) string {
 	return strings.Join(words, ", ")
 }
 
-var shared4 = netip.MustParsePrefix("100.64.0.0/10")
+var carrierNATPrefix = netip.MustParsePrefix("100.64.0.0/10")
 
-// isPublic says whether the world may reach an address.
 func isPublic(a netip.Addr) bool {
-	return a.IsGlobalUnicast() && !a.IsPrivate() && !shared4.Contains(a)
+	return a.IsGlobalUnicast() && !a.IsPrivate() && !carrierNATPrefix.Contains(a)
 }
 
-// ownAddresses are those that the machine has, those under which peers see the node,
-// and those that its operator has given, public ones first.
+// ownAddresses returns the addresses that the operator gave, that peers see, and that the host's
+// interfaces have. Public addresses come first.
 func ownAddresses(given []string, seen func() []string) []netip.Addr {
 	var out []netip.Addr
 	add := func(ip net.IP) {
@@ -128,13 +125,13 @@ func ownAddresses(given []string, seen func() []string) []netip.Addr {
 			continue
 		}
 		if _, circuit := m.ValueForProtocol(ma.P_CIRCUIT); circuit == nil {
-			continue // of somebody who relays
+			continue // a relay's address
 		}
 		if ip, err := manet.ToIP(m); err == nil {
 			add(ip)
 		}
 	}
-	// Without them the others count.
+	// After an error the other sources still apply.
 	interfaces, _ := net.InterfaceAddrs()
 	for _, i := range interfaces {
 		if n, ok := i.(*net.IPNet); ok {

@@ -19,6 +19,7 @@ import (
 	"github.com/formthefog/formation/cmd/internal/routes"
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/stmt"
+	"github.com/formthefog/formation/internal/testwait"
 	"github.com/formthefog/formation/wg/ingress"
 )
 
@@ -45,7 +46,7 @@ func TestSiteNames(t *testing.T) {
 		{"behind a router, a name of another LAN", "lan.apps.example", "192.168.1.2", false},
 	} {
 		asked := 0
-		n := &siteNames{domains: []string{"apps.example"}, own: func() (own []netip.Addr) {
+		n := &siteResolver{domains: []string{"apps.example"}, own: func() (own []netip.Addr) {
 			for a := range strings.FieldsSeq(tt.own) {
 				own = append(own, netip.MustParseAddr(a))
 			}
@@ -61,7 +62,7 @@ func TestSiteNames(t *testing.T) {
 			return at, err
 		}}
 		for range 3 {
-			if err := n.leads(t.Context(), tt.name); (err == nil) != tt.want || err != nil && !errors.Is(err, ingress.ErrElsewhere) {
+			if err := n.checkResolvesHere(t.Context(), tt.name); (err == nil) != tt.want || err != nil && !errors.Is(err, ingress.ErrElsewhere) {
 				t.Errorf("%s: %v", tt.why, err)
 			}
 		}
@@ -97,21 +98,21 @@ func TestWhoProves(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		if got := isAt(at, m); got != want {
+		if got := isMultiaddrAmong(at, m); got != want {
 			t.Errorf("%s: %v", address, got)
 		}
 	}
 	near, far := net.Pipe()
 	defer near.Close()
 	defer far.Close()
-	if leadsToConn(at, near) {
+	if isConnAmong(at, near) {
 		t.Error("a connection without an address is at the name's")
 	}
 }
 
 // ingressAt is a streamOpener to one other ingress, which is reached at an address.
 type ingressAt struct {
-	to    *proofs
+	to    *challengeExchange
 	from  peer.ID
 	at    string
 	asked int
@@ -121,7 +122,7 @@ type ingressAt struct {
 func (i *ingressAt) Open(ctx context.Context, _ peer.ID, _ string) (net.Conn, error) {
 	i.asked++
 	near, far := net.Pipe()
-	go i.to.serve(ctx, i.from, far)
+	go i.to.handleStream(ctx, i.from, far)
 	at, err := ma.NewMultiaddr(i.at)
 	return streamAt{near, at}, err
 }
@@ -172,19 +173,19 @@ func TestProofs(t *testing.T) {
 		{"no ingress", []crdt.Node{node(me, 1, label), node(other, 1, nil)}, "/ip4/203.0.113.8/tcp/1", `[]`, 0, true},
 		{"asked by one who is no member", []crdt.Node{node(me, 0, label), node(other, 0, label)}, "/ip4/203.0.113.8/tcp/1", `[]`, 1, false},
 	} {
-		them := &proofs{self: other, places: make(chan struct{}, 1), nodes: func() []crdt.Node {
+		them := &challengeExchange{self: other, semaphore: make(chan struct{}, 1), nodes: func() []crdt.Node {
 			if !tt.member {
 				return nil
 			}
 			return tt.nodes
 		}, begun: func(_ context.Context, name string) []byte { return fmt.Appendf(nil, "%q", name) }}
 		way := &ingressAt{to: them, from: peer.ID(me.PeerID()), at: tt.at}
-		names := &siteNames{own: func() []netip.Addr { return nil }, lookup: func(context.Context, string) ([]netip.Addr, error) {
+		names := &siteResolver{own: func() []netip.Addr { return nil }, lookup: func(context.Context, string) ([]netip.Addr, error) {
 			return []netip.Addr{netip.MustParseAddr("203.0.113.7"), netip.MustParseAddr("203.0.113.8")}, nil
 		}}
-		us := &proofs{self: me, node: way, nodes: func() []crdt.Node { return tt.nodes }, names: names}
+		us := &challengeExchange{self: me, node: way, nodes: func() []crdt.Node { return tt.nodes }, names: names}
 		got := []string{}
-		for _, proof := range us.ask(t.Context(), "x.example") {
+		for _, proof := range us.fetchProofs(t.Context(), "x.example") {
 			got = append(got, string(proof))
 		}
 		if text := "[" + strings.Join(got, " ") + "]"; text != tt.want || way.asked != tt.asked {
@@ -208,11 +209,11 @@ func TestCertificatesCheck(t *testing.T) {
 		detail string
 		fix    string
 	}{
-		{"the authority is away", nil, "0 of 1 sites have one; web.apps.example: ", "--ingress-http"},
-		{"the name leads elsewhere", ingress.ErrElsewhere, "0 of 1 sites have one; names that do not lead to this node: 1; web.apps.example: ", "--ingress-address"},
+		{"the authority is away", nil, "0 of 1 sites have a certificate; web.apps.example: ", "--ingress-http"},
+		{"the name leads elsewhere", ingress.ErrElsewhere, "0 of 1 sites have a certificate; names that do not resolve to this node: 1; web.apps.example: ", "--ingress-address"},
 	} {
 		log := slog.New(slog.DiscardHandler)
-		s := &publicSites{proofs: &proofs{names: &siteNames{domains: []string{"apps.example"}}}}
+		s := &publicSites{challenges: &challengeExchange{names: &siteResolver{domains: []string{"apps.example"}}}}
 		if s.Ingress, err = ingress.New(ingress.Config{Dialer: &publicDialer{}, Logger: log}); err != nil {
 			t.Fatal(err)
 		}
@@ -226,8 +227,8 @@ func TestCertificatesCheck(t *testing.T) {
 		t.Cleanup(s.certificates.Close)
 		desired := ingress.Desired{Sites: map[string]ingress.Service{"web.apps.example": {Port: 80, Owner: "olga"}}}
 		s.Set(desired)
-		s.want(desired, nil)
-		within(t, 30*time.Second, tt.why, func() error {
+		s.requestCertificates(desired, nil)
+		testwait.UntilNil(t, 30*time.Second, tt.why, func() error {
 			if c := s.certificatesCheck(); c.State != "warn" || !strings.HasPrefix(c.Detail, tt.detail) || !strings.Contains(c.Fix, tt.fix) {
 				return fmt.Errorf("%+v", c)
 			}

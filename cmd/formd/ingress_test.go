@@ -21,6 +21,7 @@ import (
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/names"
 	"github.com/formthefog/formation/crdt/stmt"
+	"github.com/formthefog/formation/internal/testwait"
 )
 
 // freePublicPort is one that was free a moment ago, for TCP and UDP.
@@ -71,7 +72,7 @@ func ship(t *testing.T, c *client, p *proc, replicas int, expose ...string) (id 
 func ready(t *testing.T, p *proc, id string, replicas int) []api.Replica {
 	t.Helper()
 	var inst api.Instance
-	within(t, 60*time.Second, "ready replicas", func() (err error) {
+	testwait.UntilNil(t, 60*time.Second, "ready replicas", func() (err error) {
 		if inst, err = p.local.Instance(t.Context(), id); err != nil {
 			return err
 		}
@@ -121,12 +122,12 @@ func TestIngress(t *testing.T) {
 		return string(b), err
 	}
 	for _, host := range []string{site, "web.example.org", strings.Replace(site, names.Zone, "example.org", 1)} {
-		within(t, 30*time.Second, host, func() error {
+		testwait.UntilNil(t, 30*time.Second, host, func() error {
 			_, err := get(host)
 			return err
 		})
 	}
-	within(t, 20*time.Second, "a cookie of the sticky site", func() error {
+	testwait.UntilNil(t, 20*time.Second, "a cookie of the sticky site", func() error {
 		r, err := http.NewRequestWithContext(t.Context(), "GET", "http://"+web+"/", nil)
 		if err != nil {
 			return err
@@ -142,7 +143,7 @@ func TestIngress(t *testing.T) {
 		}
 		return errors.Join(err, res.Body.Close())
 	})
-	within(t, 20*time.Second, "public URLs, as another node tells them", func() error {
+	testwait.UntilNil(t, 20*time.Second, "public URLs, as another node tells them", func() error {
 		i, err := first.local.Instance(t.Context(), id)
 		if err != nil {
 			return err
@@ -170,7 +171,7 @@ func TestIngress(t *testing.T) {
 			t.Errorf("curl: %s, %v", out, err)
 		}
 	}
-	within(t, 20*time.Second, "doctor to tell of certificates", func() error {
+	testwait.UntilNil(t, 20*time.Second, "doctor to tell of certificates", func() error {
 		for _, c := range front.doctor() {
 			if c.Name == "certificates" && c.State == "ok" && strings.HasPrefix(c.Detail, "3 of 3 sites") {
 				return nil
@@ -180,7 +181,7 @@ func TestIngress(t *testing.T) {
 	})
 	t.Run("plain ports", func(t *testing.T) {
 		for _, network := range []string{"tcp", "udp"} {
-			within(t, 20*time.Second, network, func() error { return echoes(network, fmt.Sprintf("127.0.0.1:%d", port)) })
+			testwait.UntilNil(t, 20*time.Second, network, func() error { return echoes(network, fmt.Sprintf("127.0.0.1:%d", port)) })
 		}
 	})
 	t.Run("to nodes only", func(t *testing.T) {
@@ -213,7 +214,7 @@ func TestIngress(t *testing.T) {
 	}
 	more := func(n int64) {
 		from := asked.Load()
-		within(t, 60*time.Second, "requests", func() error {
+		testwait.UntilNil(t, 60*time.Second, "requests", func() error {
 			if asked.Load() < from+n {
 				return fmt.Errorf("%d of %d", asked.Load()-from, n)
 			}
@@ -290,7 +291,7 @@ func (c *client) public(p *proc, r api.PublicRequest) error {
 		return err
 	}
 	defer s.Close()
-	return askPublic(ctx, s, r)
+	return requestPublicPort(ctx, s, r)
 }
 
 // TestPublicPortsOnly: a host lets nodes reach what is public, and nothing else.

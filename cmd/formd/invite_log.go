@@ -14,18 +14,18 @@ import (
 	"github.com/formthefog/formation/store/whole"
 )
 
-// maxMadeInvites is how many invites a node remembers: the latest.
-const maxMadeInvites = 1024
+// maxStoredInvites is how many of its latest invites a node remembers.
+const maxStoredInvites = 1024
 
-// madeInvites are the invites that this node has signed by the root key, in a file: the
-// network knows of one only once somebody has joined by it. The file has no secret.
-type madeInvites struct {
+// inviteLog is a file of the invites that this node signed with the root key. The network learns of
+// an invite only when somebody joins with it. The file contains no secret.
+type inviteLog struct {
 	path string
 	mu   sync.Mutex
 }
 
-// add remembers a raw invite, and forgets those that ended a month ago.
-func (m *madeInvites) add(raw []byte) error {
+// addInvite stores a raw invite, and deletes those that expired more than a month ago.
+func (m *inviteLog) addInvite(raw []byte) error {
 	if m == nil {
 		return nil
 	}
@@ -41,14 +41,14 @@ func (m *madeInvites) add(raw []byte) error {
 		return err != nil || b.Expires < old
 	})
 	all = append(all, raw)
-	b, err := json.Marshal(all[max(0, len(all)-maxMadeInvites):])
+	b, err := json.Marshal(all[max(0, len(all)-maxStoredInvites):])
 	if err != nil {
 		return fmt.Errorf("invites: %w", err)
 	}
 	return whole.Write(m.path, append(b, '\n'), 0o600)
 }
 
-func (m *madeInvites) load() (all [][]byte, err error) {
+func (m *inviteLog) load() (all [][]byte, err error) {
 	b, err := os.ReadFile(m.path)
 	if errors.Is(err, fs.ErrNotExist) {
 		return nil, nil
@@ -62,8 +62,8 @@ func (m *madeInvites) load() (all [][]byte, err error) {
 	return all, nil
 }
 
-// list is what they say, the oldest first.
-func (m *madeInvites) list() ([]stmt.InviteBody, error) {
+// listInvites returns the bodies of the invites, oldest first.
+func (m *inviteLog) listInvites() ([]stmt.InviteBody, error) {
 	if m == nil {
 		return nil, nil
 	}
@@ -84,7 +84,7 @@ func (m *madeInvites) list() ([]stmt.InviteBody, error) {
 	return out, nil
 }
 
-// inviteBody is what a raw invite of this node's own says.
+// inviteBody decodes a raw invite that this node signed.
 func inviteBody(raw []byte) (b stmt.InviteBody, err error) {
 	st, err := stmt.Reread(raw)
 	if err != nil {

@@ -16,7 +16,7 @@ func TestInviteGivesNoMoreThanAskedFor(t *testing.T) {
 	root := &identity{Key: newKey(t), RootKey: newKey(t)}
 	root.Name, root.Root = privateName, stmt.KeyOf(root.RootKey)
 	joined := func(expires time.Time, roles ...stmt.Role) *identity {
-		inv, err := root.invite(nil, stmt.InviteBody{Roles: roles, Expires: expires.Unix(), Quota: small})
+		inv, err := root.signInvite(nil, stmt.InviteBody{Roles: roles, Expires: expires.Unix(), Quota: small})
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -53,7 +53,7 @@ func TestInviteGivesNoMoreThanAskedFor(t *testing.T) {
 		"joined, otherwise": {joined(now.Add(time.Hour), both...), api.InviteRequest{Quota: api.Quota{CPUs: 9}}, api.ExitNotAllowed, nil, 0},
 		"open, a quota":     {open, api.InviteRequest{Quota: api.Quota(small)}, api.ExitUsage, nil, 0},
 		"joined, ended":     {joined(now, both...), api.InviteRequest{}, api.ExitNotAllowed, nil, 0},
-		"no invite":         {&identity{Key: newKey(t), membership: membership{Name: privateName, Root: root.Root}}, api.InviteRequest{}, api.ExitNotAllowed, nil, 0},
+		"no invite":         {&identity{Key: newKey(t), networkFile: networkFile{Name: privateName, Root: root.Root}}, api.InviteRequest{}, api.ExitNotAllowed, nil, 0},
 		"open, no wish":     {open, api.InviteRequest{}, 0, nil, 0},
 		"open, a role":      {open, api.InviteRequest{Roles: []string{"owner"}}, api.ExitUsage, nil, 0},
 		"open, a time":      {open, api.InviteRequest{Seconds: 3600}, api.ExitUsage, nil, 0},

@@ -24,6 +24,7 @@ import (
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/fogvm/boottime"
 	"github.com/formthefog/formation/fogvm/reconcile/plan"
+	"github.com/formthefog/formation/internal/testwait"
 	"github.com/formthefog/formation/p2p"
 )
 
@@ -106,7 +107,7 @@ func TestHint(t *testing.T) {
 		{api.Problemf(api.ExitNotAllowed, "x"), "root key"},
 		{errors.New("x"), "--log-level debug"},
 	} {
-		if got := hint(tc.err); !strings.Contains(got, tc.want) {
+		if got := hintFor(tc.err); !strings.Contains(got, tc.want) {
 			t.Errorf("%v: hint %q, want %q in it", tc.err, got, tc.want)
 		}
 	}
@@ -176,7 +177,7 @@ func TestSecretsAreOnlyForTheUser(t *testing.T) {
 func TestOpenNetwork(t *testing.T) {
 	a := newProc(t, "--network", "fog").start()
 	b := newProc(t, "--network", "fog", "--bootstrap", a.addrs[0]).start()
-	within(t, 20*time.Second, "they meet", func() error {
+	testwait.UntilNil(t, 20*time.Second, "they meet", func() error {
 		n, err := a.local.Nodes(context.Background())
 		if err != nil || len(n) != 2 {
 			return fmt.Errorf("%d nodes, %v", len(n), err)
@@ -215,7 +216,7 @@ func TestTheSocketAdmitsItsOwner(t *testing.T) {
 		t.Fatal(err)
 	}
 	owner := c.to(p) // now it may connect
-	within(t, 20*time.Second, "the instance is claimed, and says what it waits for", func() error {
+	testwait.UntilNil(t, 20*time.Second, "the instance is claimed, and says what it waits for", func() error {
 		i, err := owner.Instance(ctx, id)
 		if err != nil || len(i.Replicas) != 1 || i.Status == api.StatusSuccess || i.Replicas[0].Reason == "" {
 			return fmt.Errorf("%+v, %v", i, err)
@@ -225,7 +226,7 @@ func TestTheSocketAdmitsItsOwner(t *testing.T) {
 	if err := owner.FetchPack(ctx, i2pack(t, owner, id), api.FetchRequest{}, nil); err != nil {
 		t.Fatal(err)
 	}
-	within(t, 60*time.Second, "it runs", func() error {
+	testwait.UntilNil(t, 60*time.Second, "it runs", func() error {
 		i, err := owner.Instance(ctx, id)
 		if err != nil || i.Status != api.StatusSuccess {
 			return fmt.Errorf("%s (%s), %v", i.Status, i.Reason, err)
@@ -269,7 +270,7 @@ func TestInviteAndDrain(t *testing.T) {
 	if err := second.local.Drain(ctx, true); err != nil {
 		t.Fatal(err)
 	}
-	within(t, 20*time.Second, "the drained node says so", func() error {
+	testwait.UntilNil(t, 20*time.Second, "the drained node says so", func() error {
 		nodes, err := first.local.Nodes(ctx)
 		if err != nil {
 			return err
@@ -299,15 +300,15 @@ func TestShortDrainIsInTheHistoryOnce(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
-	within(t, 20*time.Second, "both events", func() error {
+	testwait.UntilNil(t, 20*time.Second, "both events", func() error {
 		got := ""
 		err := p.local.History(t.Context(), api.HistoryOptions{}, func(e history.PastEvent) error {
-			if e.Kind == kindDrains || e.Kind == kindDrained {
+			if e.Kind == kindDraining || e.Kind == kindNotDraining {
 				got += e.Text + "\n"
 			}
 			return nil
 		})
-		if err == nil && got != "ash drains: others take its replicas\nash takes replicas again\n" {
+		if err == nil && got != "ash is draining: other nodes take over its replicas\nash accepts replicas again\n" {
 			err = errors.New(got)
 		}
 		return err
@@ -406,7 +407,7 @@ func TestStoppedProcessResynchronises(t *testing.T) {
 	procs := swarm(t, 2)
 	p := procs[1]
 	said := func(word string) int { return strings.Count(p.stderr.String(), word) }
-	within(t, 60*time.Second, "first synchronisation", func() error {
+	testwait.UntilNil(t, 60*time.Second, "first synchronisation", func() error {
 		if said("synchronised=true") == 0 {
 			return errors.New("not synchronised")
 		}
@@ -425,7 +426,7 @@ func TestStoppedProcessResynchronises(t *testing.T) {
 	signal(syscall.SIGSTOP)
 	<-time.After(boottime.Gap + 2*time.Second) // what is tested is this wait
 	signal(syscall.SIGCONT)
-	within(t, 60*time.Second, "synchronisation after the stop", func() error {
+	testwait.UntilNil(t, 60*time.Second, "synchronisation after the stop", func() error {
 		if said("this node slept") != 1 || said("synchronised=true") != before+1 {
 			return errors.New("not synchronised again")
 		}

@@ -12,15 +12,15 @@ import (
 	"github.com/formthefog/formation/crdt/stmt"
 )
 
-// nodeNamer adds the names of nodes to what is logged about them: behind peer=ID comes
-// peer_name=web1. The ID stays, as it alone proves who it was.
+// nodeNamer adds node names to log records: peer_name=web1 follows peer=ID. The ID stays, because
+// only the ID identifies a node reliably.
 type nodeNamer struct {
 	slog.Handler
 	show *atomic.Pointer[func(stmt.Key) string] // nil until the state is open
 }
 
-// updateLogNames has the log name nodes and instances as v does. The state logs while it is
-// locked, so the log cannot ask it.
+// updateLogNames makes the log use the node and instance names in v. The log cannot query the
+// state, because the state logs while it holds its lock.
 func (d *formd) updateLogNames(v *crdt.View) {
 	show := v.ShowNode
 	d.names.Store(&show)
@@ -46,12 +46,12 @@ func (h nodeNamer) Handle(ctx context.Context, r slog.Record) error {
 	return h.Handler.Handle(ctx, out)
 }
 
-// WithAttrs is [slog.Handler]'s.
+// WithAttrs implements slog.Handler.
 func (h nodeNamer) WithAttrs(a []slog.Attr) slog.Handler {
 	return nodeNamer{h.Handler.WithAttrs(a), h.show}
 }
 
-// WithGroup is [slog.Handler]'s.
+// WithGroup implements slog.Handler.
 func (h nodeNamer) WithGroup(name string) slog.Handler {
 	return nodeNamer{h.Handler.WithGroup(name), h.show}
 }
@@ -67,8 +67,7 @@ func loggedNode(v any) (stmt.Key, bool) {
 	return stmt.Key{}, false
 }
 
-// instanceNamer adds instance_name=web to lines that have instance=ID, where ID is that of an
-// instance or of one of its virtual machines.
+// instanceNamer adds instance_name=web to records with instance=ID, for an instance or a VM ID.
 type instanceNamer struct {
 	slog.Handler
 	lookup   func(id string) (crdt.Spec, bool)
@@ -102,7 +101,7 @@ func (h instanceNamer) Handle(ctx context.Context, r slog.Record) error {
 	return h.Handler.Handle(ctx, r)
 }
 
-// WithAttrs is [slog.Handler]'s.
+// WithAttrs implements slog.Handler.
 func (h instanceNamer) WithAttrs(attrs []slog.Attr) slog.Handler {
 	for _, a := range attrs {
 		if a.Key == "instance" {
@@ -113,7 +112,7 @@ func (h instanceNamer) WithAttrs(attrs []slog.Attr) slog.Handler {
 	return h
 }
 
-// WithGroup is [slog.Handler]'s.
+// WithGroup implements slog.Handler.
 func (h instanceNamer) WithGroup(name string) slog.Handler {
 	h.Handler = h.Handler.WithGroup(name)
 	return h

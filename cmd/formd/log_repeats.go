@@ -10,95 +10,94 @@ import (
 	"time"
 )
 
-// How often something that goes on is told: after a minute, after two more, and at
-// last once an hour.
+// A repeating message is reported after one minute, then at doubling intervals up to an hour.
 const (
-	repeatAfter = time.Minute
-	repeatMost  = time.Hour
-	peerRepeat  = 5 * time.Minute // instead of the minute, of what a peer does
-	mostRepeats = 1024            // things that are remembered as told
+	firstRepeatInterval = time.Minute
+	maxRepeatInterval   = time.Hour
+	peerRepeatInterval  = 5 * time.Minute // the first interval for a refused peer
+	maxTrackedRepeats   = 1024            // messages that are tracked
 )
 
-// anyNumber is one that differs each time, as in the name of a temporary file.
-var anyNumber = regexp.MustCompile(`[0-9]{5,}`)
+// longNumber matches numbers that differ each time, as in the name of a temporary file.
+var longNumber = regexp.MustCompile(`[0-9]{5,}`)
 
-// repeats keeps what happens again and again from being told each time. It is safe
-// for concurrent use.
-type repeats struct {
+// repeatLimiter suppresses repeated messages. It is safe for concurrent use.
+type repeatLimiter struct {
 	now func() time.Time
 
-	mu   sync.Mutex
-	told map[string]*repeat
+	mu       sync.Mutex
+	messages map[string]*repeatedMessage
 }
 
-type repeat struct {
-	told, seen time.Time
-	wait       time.Duration // from told until it is told again
-	missed     int           // since told
+type repeatedMessage struct {
+	reportedAt, seenAt time.Time
+	wait               time.Duration // from reportedAt until the next report
+	missed             int           // occurrences since reportedAt
 }
 
-func newRepeats(now func() time.Time) *repeats {
-	return &repeats{now: now, told: map[string]*repeat{}}
+func newRepeatLimiter(now func() time.Time) *repeatLimiter {
+	return &repeatLimiter{now: now, messages: map[string]*repeatedMessage{}}
 }
 
-// again says whether to tell of what, and how often it has happened since it was told
-// last.
-func (r *repeats) again(what string) (missed int, tell bool) { return r.againAfter(repeatAfter, what) }
+// shouldReport reports whether to show a message now, and how often it occurred since it was shown.
+func (r *repeatLimiter) shouldReport(what string) (missed int, tell bool) {
+	return r.shouldReportAfter(firstRepeatInterval, what)
+}
 
-// few is again for what is told five times before it is counted.
-func (r *repeats) few(what string) (missed int, tell bool) {
+// shouldReportBurst is shouldReport, but lets the first five occurrences through.
+func (r *repeatLimiter) shouldReportBurst(what string) (missed int, tell bool) {
 	for i := range 5 {
-		if missed, tell = r.again(fmt.Sprintf("%s #%d", what, i)); tell {
+		if missed, tell = r.shouldReport(fmt.Sprintf("%s #%d", what, i)); tell {
 			break
 		}
 	}
 	return missed, tell
 }
 
-// againAfter is again with another time until the first repeat is told.
-func (r *repeats) againAfter(first time.Duration, what string) (missed int, tell bool) {
+// shouldReportAfter is shouldReport with a different first interval.
+func (r *repeatLimiter) shouldReportAfter(first time.Duration, what string) (missed int, tell bool) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	now := r.now()
-	x := r.told[what]
-	if x == nil || now.Sub(x.seen) > repeatMost {
-		if len(r.told) >= mostRepeats {
-			maps.DeleteFunc(r.told, func(_ string, x *repeat) bool { return now.Sub(x.seen) > repeatAfter })
+	x := r.messages[what]
+	if x == nil || now.Sub(x.seenAt) > maxRepeatInterval {
+		if len(r.messages) >= maxTrackedRepeats {
+			maps.DeleteFunc(r.messages, func(_ string, x *repeatedMessage) bool { return now.Sub(x.seenAt) > firstRepeatInterval })
 		}
-		if len(r.told) < mostRepeats {
-			r.told[what] = &repeat{told: now, seen: now, wait: first}
+		if len(r.messages) < maxTrackedRepeats {
+			r.messages[what] = &repeatedMessage{reportedAt: now, seenAt: now, wait: first}
 		}
 		return 0, true
 	}
-	x.seen = now
-	if x.missed++; now.Sub(x.told) < x.wait {
+	x.seenAt = now
+	if x.missed++; now.Sub(x.reportedAt) < x.wait {
 		return 0, false
 	}
 	missed = x.missed
-	x.told, x.wait, x.missed = now, min(2*x.wait, repeatMost), 0
+	x.reportedAt, x.wait, x.missed = now, min(2*x.wait, maxRepeatInterval), 0
 	return missed, true
 }
 
-// calmHandler passes a warning or an error on once, and then now and then with a
-// count. So it does with what a peer is refused for: a machine that was taken out and runs
-// on comes back each second.
-type calmHandler struct {
+// dedupHandler logs a warning or an error once, and then occasionally with a count. It treats
+// refusals of a peer the same way, because a removed node that keeps running reconnects every
+// second.
+type dedupHandler struct {
 	slog.Handler
-	repeats *repeats
-	context string // what With has added
+	repeats *repeatLimiter
+	context string // the attributes and groups that were added
 }
 
 // Handle implements slog.Handler.
-func (h calmHandler) Handle(ctx context.Context, r slog.Record) error {
-	what, first := h.context+r.Message, repeatAfter
+func (h dedupHandler) Handle(ctx context.Context, r slog.Record) error {
+	what, first := h.context+r.Message, firstRepeatInterval
 	if refused := refusedPeer(r); refused != "" && r.Level >= slog.LevelInfo {
-		what, first = what+refused, peerRepeat
+		what, first = what+refused, peerRepeatInterval
 	} else if r.Level < slog.LevelWarn {
 		return h.Handler.Handle(ctx, r)
 	} else {
-		r.Attrs(func(a slog.Attr) bool { what += " " + anyNumber.ReplaceAllString(a.String(), "#"); return true })
+		r.Attrs(func(a slog.Attr) bool { what += " " + longNumber.ReplaceAllString(a.String(), "#"); return true })
 	}
-	missed, tell := h.repeats.againAfter(first, what)
+	missed, tell := h.repeats.shouldReportAfter(first, what)
 	if !tell {
 		return nil
 	}
@@ -109,8 +108,8 @@ func (h calmHandler) Handle(ctx context.Context, r slog.Record) error {
 	return h.Handler.Handle(ctx, r)
 }
 
-// refusedPeer is the peer and the reason of a record that has both; else empty. What else
-// it says, as the port that the peer came from, is another each time.
+// refusedPeer returns the peer and the reason of a record that has both, or "". It ignores other
+// attributes, such as the source port, because they differ each time.
 func refusedPeer(r slog.Record) string {
 	var peer, reason string
 	r.Attrs(func(a slog.Attr) bool {
@@ -129,11 +128,11 @@ func refusedPeer(r slog.Record) string {
 }
 
 // WithAttrs implements slog.Handler.
-func (h calmHandler) WithAttrs(attrs []slog.Attr) slog.Handler {
-	return calmHandler{h.Handler.WithAttrs(attrs), h.repeats, fmt.Sprint(h.context, attrs)}
+func (h dedupHandler) WithAttrs(attrs []slog.Attr) slog.Handler {
+	return dedupHandler{h.Handler.WithAttrs(attrs), h.repeats, fmt.Sprint(h.context, attrs)}
 }
 
 // WithGroup implements slog.Handler.
-func (h calmHandler) WithGroup(name string) slog.Handler {
-	return calmHandler{h.Handler.WithGroup(name), h.repeats, h.context + name + "."}
+func (h dedupHandler) WithGroup(name string) slog.Handler {
+	return dedupHandler{h.Handler.WithGroup(name), h.repeats, h.context + name + "."}
 }

@@ -13,7 +13,7 @@ import (
 func TestRepeatedWarningsAreCounted(t *testing.T) {
 	now := time.Unix(0, 0)
 	var out bytes.Buffer
-	log := slog.New(calmHandler{Handler: slog.NewTextHandler(&out, nil), repeats: newRepeats(func() time.Time { return now })}).With("part", "reconcile")
+	log := slog.New(dedupHandler{Handler: slog.NewTextHandler(&out, nil), repeats: newRepeatLimiter(func() time.Time { return now })}).With("part", "reconcile")
 	for i := range 3600 { // the name of a temporary file is another each time
 		log.Warn("reconcile", "err", fmt.Sprintf("write .vms.json-%d: the disk is full", 793011977+i*7919))
 		now = now.Add(time.Second)
@@ -29,7 +29,7 @@ func TestRepeatedWarningsAreCounted(t *testing.T) {
 func TestARefusedPeerIsToldNowAndThen(t *testing.T) {
 	now := time.Unix(0, 0)
 	var out bytes.Buffer
-	log := slog.New(calmHandler{Handler: slog.NewTextHandler(&out, nil), repeats: newRepeats(func() time.Time { return now })})
+	log := slog.New(dedupHandler{Handler: slog.NewTextHandler(&out, nil), repeats: newRepeatLimiter(func() time.Time { return now })})
 	for port := range 1200 {
 		log.Info("peer not admitted", "peer", "a", "addr", port, "reason", "it was taken out")
 		now = now.Add(time.Second)
@@ -43,7 +43,7 @@ func TestARefusedPeerIsToldNowAndThen(t *testing.T) {
 
 func TestOnlyEqualWarningsAreRepeats(t *testing.T) {
 	var out bytes.Buffer
-	log := slog.New(calmHandler{Handler: slog.NewTextHandler(&out, nil), repeats: newRepeats(time.Now)})
+	log := slog.New(dedupHandler{Handler: slog.NewTextHandler(&out, nil), repeats: newRepeatLimiter(time.Now)})
 	for range 2 {
 		log.Info("VM started") // each counts
 	}

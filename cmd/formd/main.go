@@ -1,6 +1,6 @@
-// Command formd is the daemon of a Formation node: it joins a network, keeps
-// its share of the packs, runs the virtual machines that fall to it and answers
-// the API. It assembles the packages below it and decides nothing itself.
+// Command formd is the daemon of a Formation node. It joins a network, stores its share of the
+// packs, runs the VMs that are placed on it, and serves the API. It only connects the packages that
+// make the decisions.
 package main
 
 import (
@@ -36,8 +36,7 @@ func main() {
 	os.Exit(Main(os.Args[1:], os.Stdout, os.Stderr))
 }
 
-// Main runs one command line and returns its exit code. stdout gets the answer,
-// stderr the talk.
+// Main runs one command line and returns its exit code. Results go to stdout, messages to stderr.
 func Main(args []string, stdout, stderr io.Writer) int {
 	cmd := newRoot(stdout, stderr)
 	cmd.SetArgs(args)
@@ -45,49 +44,48 @@ func Main(args []string, stdout, stderr io.Writer) int {
 	if err == nil {
 		return api.ExitOK
 	}
-	fmt.Fprintf(stderr, "formd: %v\nhint: %s\n", err, hint(err))
+	fmt.Fprintf(stderr, "formd: %v\nhint: %s\n", err, hintFor(err))
 	return api.ExitOf(err)
 }
 
-// hint is what to do about an error: its own, else what helps with its kind.
-func hint(err error) string {
+// hintFor returns the error's own hint, or a general one for its kind.
+func hintFor(err error) string {
 	var p *api.Problem
 	var listen *p2p.ListenError
 	switch {
 	case errors.As(err, &p) && p.Hint != "":
 		return p.Hint
 	case errors.As(err, &listen):
-		return "name an address of this machine with a free port: --listen /ip4/0.0.0.0/tcp/PORT (0: any)"
+		return "use an address of this host with a free port: --listen /ip4/0.0.0.0/tcp/PORT (0 picks any)"
 	case errors.Is(err, syscall.EADDRINUSE):
-		return "something else listens there: name a free port, or 0 for any (ss -ltnp shows who)"
+		return "another program listens there (ss -ltnp shows which); choose a free port, or 0 for any"
 	case errors.Is(err, fs.ErrPermission):
-		return "check the owner and mode of what it names, or run formd as another user"
+		return "check the owner and mode of that path, or run formd as another user"
 	case errors.Is(err, stmt.ErrTicket):
-		return "copy the whole ticket; or print a new one, on a node that holds the network's root key: form net invite --role node"
+		return "copy the whole ticket, or print a new one on a node that holds the network's root key: form net invite --role node"
 	case errors.Is(err, syscall.ENOSPC):
 		return "free some space, or move --data to another disk"
 	}
 	switch api.ExitOf(err) {
 	case api.ExitUsage:
-		return "formd COMMAND --help shows what it takes; docs/formd.toml explains every key"
+		return "formd --help lists the commands, and formd run --help the flags; docs/formd.toml explains every key"
 	case api.ExitNotFound:
 		return "check the path"
 	case api.ExitNotAllowed:
-		return "a node that holds the network's root key can help: form net invite, over there"
+		return "get a ticket: run form net invite on a node that holds the network's root key"
 	}
-	return "--log-level debug says more"
+	return "--log-level debug shows more details"
 }
 
-// usage marks an error as one of the command line or the configuration; a file
-// that is not there is not found.
-func usage(err error) error {
+// usageProblem marks an error as a usage or configuration error. A missing file is ExitNotFound.
+func usageProblem(err error) error {
 	switch {
 	case err == nil:
 		return nil
 	case errors.Is(err, fs.ErrNotExist):
-		return api.Problemf(api.ExitNotFound, "%v", err).WithHint("check the path, or write one with: form kit operator config")
+		return api.Problemf(api.ExitNotFound, "%v", err).WithHint("check the path, or create a configuration file: form kit operator config")
 	case errors.Is(err, stmt.ErrTicket):
-		return api.Problemf(api.ExitUsage, "%v", err).WithHint(hint(err))
+		return api.Problemf(api.ExitUsage, "%v", err).WithHint(hintFor(err))
 	}
 	return api.Problemf(api.ExitUsage, "%v", err)
 }
@@ -96,7 +94,7 @@ func newRoot(stdout, stderr io.Writer) *cobra.Command {
 	root := &cobra.Command{
 		Use:   "formd",
 		Short: "The daemon of a Formation node",
-		Long: `formd joins a network, keeps packs, runs virtual machines and answers the API.
+		Long: `formd joins a network, stores packs, runs VMs and serves the API.
 
 Exit codes: 0 done, 1 failed, 2 usage or invalid configuration, 3 not found,
 4 unreachable, 5 not allowed, 6 timed out.`,
@@ -112,7 +110,7 @@ Exit codes: 0 done, 1 failed, 2 usage or invalid configuration, 3 not found,
 	}
 	root.SetOut(stdout)
 	root.SetErr(stderr)
-	root.SetFlagErrorFunc(func(_ *cobra.Command, err error) error { return usage(err) })
+	root.SetFlagErrorFunc(func(_ *cobra.Command, err error) error { return usageProblem(err) })
 	root.AddCommand(newRunCommand(stdout, stderr), newVMCommand(), newGuestsCommand(stdout, stderr), newConfigCommand(stdout), newStateCommand(stdout), newVersionCommand(stdout))
 	tree.Finish(root)
 	return root
@@ -129,19 +127,19 @@ func newRunCommand(stdout, stderr io.Writer) *cobra.Command {
 	var file string
 	cmd := &cobra.Command{
 		Use:   "run",
-		Short: "Run a node until it is told to stop",
+		Short: "Run a node until it receives a signal to stop",
 		Long: `Run a node until SIGTERM, SIGINT or SIGHUP; a second signal exits at once.
 
 When it is ready it prints one line on stdout:
   ready peer=PEER api=SOCKET listen=MULTIADDR,...
 
-Flags win over the configuration file, which is the first of --config,
+Flags override the configuration file, which is the first of --config,
 $SECRET_PATH, /etc/formd/formd.toml and $XDG_CONFIG_HOME/formd/formd.toml.`,
-		Args: func(_ *cobra.Command, args []string) error { return usage(noArgs(args)) },
+		Args: func(_ *cobra.Command, args []string) error { return usageProblem(noArgs(args)) },
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			c, file, err := config.Resolve(cmd.Flags(), file, config.HostEnv())
 			if err != nil {
-				return usage(err)
+				return usageProblem(err)
 			}
 			return run(cmd.Context(), c, file, stdout, stderr)
 		},
@@ -155,9 +153,9 @@ $SECRET_PATH, /etc/formd/formd.toml and $XDG_CONFIG_HOME/formd/formd.toml.`,
 func newVMCommand() *cobra.Command {
 	return &cobra.Command{
 		Use:    "vm DIR",
-		Short:  "Keep one virtual machine (started by formd run)",
+		Short:  "Run the shim of one VM (started by formd run)",
 		Hidden: true,
-		Args:   func(c *cobra.Command, args []string) error { return usage(cobra.ExactArgs(1)(c, args)) },
+		Args:   func(c *cobra.Command, args []string) error { return usageProblem(cobra.ExactArgs(1)(c, args)) },
 		RunE: func(cmd *cobra.Command, args []string) error {
 			return fogvm.RunShim(cmd.Context(), args[0])
 		},
@@ -165,11 +163,11 @@ func newVMCommand() *cobra.Command {
 }
 
 func newConfigCommand(stdout io.Writer) *cobra.Command {
-	cmd := &cobra.Command{Use: "config", Short: "Look at configuration files"}
+	cmd := &cobra.Command{Use: "config", Short: "Check configuration files"}
 	cmd.AddCommand(&cobra.Command{
 		Use:   "check [FILE]",
 		Short: "Check a configuration file without running anything",
-		Args:  func(c *cobra.Command, args []string) error { return usage(cobra.MaximumNArgs(1)(c, args)) },
+		Args:  func(c *cobra.Command, args []string) error { return usageProblem(cobra.MaximumNArgs(1)(c, args)) },
 		RunE: func(_ *cobra.Command, args []string) error {
 			env := config.HostEnv()
 			explicit := ""
@@ -179,14 +177,14 @@ func newConfigCommand(stdout io.Writer) *cobra.Command {
 			path := config.Find(explicit, env)
 			if path == "" {
 				return api.Problemf(api.ExitNotFound, "there is no configuration file").
-					WithHint("name one, or write one with: form kit operator config")
+					WithHint("give its path, or create one: form kit operator config")
 			}
 			c, err := config.Load(path, config.Default(env))
 			if err != nil {
-				return usage(err)
+				return usageProblem(err)
 			}
 			if err := c.Validate(); err != nil {
-				return usage(config.Locate(path, err))
+				return usageProblem(config.Locate(path, err))
 			}
 			fmt.Fprintf(stdout, "%s: ok\n", path)
 			return nil
@@ -200,7 +198,7 @@ func newVersionCommand(stdout io.Writer) *cobra.Command {
 	cmd := &cobra.Command{
 		Use:   "version",
 		Short: "Print the version",
-		Args:  func(_ *cobra.Command, args []string) error { return usage(noArgs(args)) },
+		Args:  func(_ *cobra.Command, args []string) error { return usageProblem(noArgs(args)) },
 		RunE: func(*cobra.Command, []string) error {
 			if asJSON {
 				return json.NewEncoder(stdout).Encode(map[string]string{
@@ -215,7 +213,7 @@ func newVersionCommand(stdout io.Writer) *cobra.Command {
 	return cmd
 }
 
-// versionText is the linker's version, else the module's or the commit's.
+// versionText returns the version from the linker, or else from the module or the commit.
 func versionText() string {
 	if version != "" {
 		return version

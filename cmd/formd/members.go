@@ -11,39 +11,38 @@ import (
 	"github.com/formthefog/formation/crdt/stmt"
 )
 
-// restoreRoot is for who has lost the node with the root's key.
-const restoreRoot = "if that node is gone for good, copy your backup of its root.key into --data of this one, and restart formd"
+// restoreRootHint is the advice for an operator who has lost the node with the root key.
+const restoreRootHint = "if that node is gone for good, copy your backup of its root.key into this node's --data and restart formd"
 
-// byRoot is a Problem unless this node can speak for the network's root; what names what
-// was asked for.
-func (o *operator) byRoot(what string) error {
+// requireRootKey returns a Problem unless this node has the root key. what names the action.
+func (o *operator) requireRootKey(what string) error {
 	switch {
-	case o.id.open():
-		return api.Problemf(api.ExitUsage, "the network %q is open: nobody can be kept out of it", o.id.Name)
+	case o.id.isOpenNetwork():
+		return api.Problemf(api.ExitUsage, "the network %q is open: it cannot exclude anybody", o.id.Name)
 	case o.id.RootKey == nil:
 		return api.Problemf(api.ExitNotAllowed, "this node does not hold the network's root key, so it cannot %s", what).
-			WithHint("run the same on the node that made the network; " + restoreRoot)
+			WithHint("run the command on the node that created the network; " + restoreRootHint)
 	}
 	return nil
 }
 
-// Forget revokes a node for good by the root key.
+// Forget permanently revokes a node with the root key.
 func (o *operator) Forget(ctx context.Context, node stmt.Key, dropBases bool) error {
 	v := o.state.View()
 	bases := v.BasesOf(node)
 	switch {
-	case o.id.open():
-		return api.Problemf(api.ExitUsage, "the network %q is open: nobody can be kept out of it", o.id.Name).
-			WithHint("a node that is dead for a week counts no more by itself")
-	case node == o.id.self():
-		return api.Problemf(api.ExitUsage, "%s is the node that answers", node).WithHint("form node drain, then stop it; another node can forget it")
+	case o.id.isOpenNetwork():
+		return api.Problemf(api.ExitUsage, "the network %q is open: it cannot exclude anybody", o.id.Name).
+			WithHint("a node that has been dead for a week is ignored automatically")
+	case node == o.id.nodeKey():
+		return api.Problemf(api.ExitUsage, "%s is the node that answers, and a node cannot forget itself", node).WithHint("run form node drain, stop the node, then forget it from another node")
 	case v.Revoked(node) && (!dropBases || len(bases) == 0):
 		return nil
 	case !v.Revoked(node) && !v.IsMember(node, stmt.RoleNode):
-		return api.Problemf(api.ExitNotFound, "no node %s is a member of this network", node).WithHint("who is there: form node ls")
+		return api.Problemf(api.ExitNotFound, "no node %s is a member of this network", node).WithHint("list the nodes: form node ls")
 	case o.id.RootKey == nil:
-		return api.Problemf(api.ExitNotAllowed, "this node does not hold the network's root key, and only that or the node's operator can take it out").
-			WithHint("run the same on the node that made the network, or with the key that the node named by --operator; " + restoreRoot)
+		return api.Problemf(api.ExitNotAllowed, "this node does not hold the network's root key, and only the root key or the node's operator can remove a node").
+			WithHint("run the command on the node that created the network, or with a key from the removed node's --operator; " + restoreRootHint)
 	}
 	if dropBases {
 		return o.state.RevokeMember(ctx, node)
@@ -51,7 +50,7 @@ func (o *operator) Forget(ctx context.Context, node stmt.Key, dropBases bool) er
 	return o.state.ForgetNode(ctx, node, bases)
 }
 
-// AdmitOwner admits an owner by the root key, or changes its quota.
+// AdmitOwner admits an owner with the root key, or changes its quota.
 func (o *operator) AdmitOwner(ctx context.Context, owner stmt.Key, r api.AdmitRequest) error {
 	role, q := stmt.Role(r.Role), stmt.Quota(r.Quota)
 	if role == "" {
@@ -59,34 +58,34 @@ func (o *operator) AdmitOwner(ctx context.Context, owner stmt.Key, r api.AdmitRe
 	}
 	switch {
 	case role != stmt.RoleOwner && role != stmt.RoleOperator:
-		return api.Problemf(api.ExitUsage, "%q is not owner or operator", r.Role).WithHint("a node joins by a ticket: form net invite --role node")
+		return api.Problemf(api.ExitUsage, "%q is not owner or operator", r.Role).WithHint("a node joins with a ticket: form net invite --role node")
 	case q.Instances < 0 || q.Replicas < 0 || q.CPUs < 0:
-		return api.Problemf(api.ExitUsage, "a quota is not negative")
-	case owner == o.id.Root && !o.id.open():
-		return api.Problemf(api.ExitUsage, "%s is the network's root key: it is an owner, and nothing bounds it", owner)
+		return api.Problemf(api.ExitUsage, "a quota cannot be negative")
+	case owner == o.id.Root && !o.id.isOpenNetwork():
+		return api.Problemf(api.ExitUsage, "%s is the network's root key: it is always an owner and has no quota", owner)
 	}
-	if err := o.byRoot("admit an owner"); err != nil {
+	if err := o.requireRootKey("admit an owner"); err != nil {
 		return err
 	}
 	err := o.state.AdmitOwner(ctx, owner, role, q)
 	if errors.Is(err, crdt.ErrStale) {
-		return api.Problemf(api.ExitNotAllowed, "%s was revoked for ever", owner).WithHint("its holder needs a new key: form key new")
+		return api.Problemf(api.ExitNotAllowed, "%s was permanently revoked", owner).WithHint("its holder needs a new key: form key new")
 	}
 	return err
 }
 
-// RemoveMember takes a key out of the network by the root key, as a node for ever.
+// RemoveMember removes a key with the root key. The removal of a node is permanent.
 func (o *operator) RemoveMember(ctx context.Context, key stmt.Key) error {
-	if err := o.byRoot("take out a member"); err != nil {
+	if err := o.requireRootKey("remove a member"); err != nil {
 		return err
 	}
 	v := o.state.View()
 	node, owner := v.IsMember(key, stmt.RoleNode), v.OwnerAllowed(key)
 	switch {
 	case key == o.id.Root:
-		return api.Problemf(api.ExitUsage, "%s is the network's root key, which cannot be taken out", key)
+		return api.Problemf(api.ExitUsage, "%s is the network's root key, which cannot be removed", key)
 	case !node && !owner && !v.Revoked(key):
-		return api.Problemf(api.ExitNotFound, "%s is no member of this network", key).WithHint("who is: form member ls")
+		return api.Problemf(api.ExitNotFound, "%s is not a member of this network", key).WithHint("list the members: form member ls")
 	}
 	if node {
 		if err := o.Forget(ctx, key, false); err != nil {
@@ -99,13 +98,13 @@ func (o *operator) RemoveMember(ctx context.Context, key stmt.Key) error {
 	return nil
 }
 
-// RevokeInvite has nobody join by an invite any more.
+// RevokeInvite stops further joins. With members, it also removes all who used the invite.
 func (o *operator) RevokeInvite(ctx context.Context, invite stmt.Key, members bool) error {
-	if err := o.byRoot("revoke a ticket"); err != nil {
+	if err := o.requireRootKey("revoke a ticket"); err != nil {
 		return err
 	}
 	if len(o.state.View().Roles(invite)) > 0 {
-		return api.Problemf(api.ExitUsage, "%s is a member, and not the key of an invite", invite).WithHint("form member rm " + invite.String())
+		return api.Problemf(api.ExitUsage, "%s is a member, not the key of an invite", invite).WithHint("form member rm " + invite.String())
 	}
 	if members {
 		return o.state.RevokeInvite(ctx, invite)
@@ -113,18 +112,18 @@ func (o *operator) RevokeInvite(ctx context.Context, invite stmt.Key, members bo
 	return o.state.StopInvite(ctx, invite)
 }
 
-// MadeInvites are those that this node made.
-func (o *operator) MadeInvites() ([]stmt.InviteBody, error) { return o.id.made.list() }
+// MadeInvites lists the invites that this node created.
+func (o *operator) MadeInvites() ([]stmt.InviteBody, error) { return o.id.createdInvites.listInvites() }
 
-// mayHandOn is a Problem if the invite that this node joined by was revoked.
-func (o *operator) mayHandOn() error {
+// checkOwnInvite returns a Problem if the invite that this node joined with was revoked.
+func (o *operator) checkOwnInvite() error {
 	if len(o.id.InviteSeed) == 0 || o.state == nil {
 		return nil
 	}
 	key := stmt.KeyOf(ed25519.NewKeyFromSeed(o.id.InviteSeed))
 	if slices.ContainsFunc(o.state.Invites(), func(i crdt.InviteState) bool { return i.Invite == key && (i.Ended || len(i.Stopped) > 0) }) {
-		return api.Problemf(api.ExitNotAllowed, "the invite this node joined by was revoked").
-			WithHint("ask a node that holds the network's root key: form net invite, over there")
+		return api.Problemf(api.ExitNotAllowed, "the invite that this node joined with was revoked").
+			WithHint("run form net invite on a node that holds the network's root key")
 	}
 	return nil
 }

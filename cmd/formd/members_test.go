@@ -15,6 +15,7 @@ import (
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/fogvm/reconcile/plan"
+	"github.com/formthefog/formation/internal/testwait"
 )
 
 // The root takes an owner out: its instances end on all nodes, and the owner can neither
@@ -54,7 +55,7 @@ func TestOwnerLeavesAndComesBack(t *testing.T) {
 		}
 		return nil
 	}
-	within(t, 60*time.Second, "it runs", func() error { return runs(home) })
+	testwait.UntilNil(t, 60*time.Second, "it runs", func() error { return runs(home) })
 	disk := ""
 	for _, p := range procs {
 		file := filepath.Join(p.dir, "data", "vms", plan.VMID(id, 0), "disk.raw")
@@ -90,7 +91,7 @@ func TestOwnerLeavesAndComesBack(t *testing.T) {
 		t.Fatalf("%+v, %v", m, err)
 	}
 	for _, p := range procs {
-		within(t, 60*time.Second, "its instance ends", func() error {
+		testwait.UntilNil(t, 60*time.Second, "its instance ends", func() error {
 			s, err := p.local.Status(ctx)
 			if err != nil || s.Local != 0 || s.Instances[api.StatusSuccess] != 0 {
 				return fmt.Errorf("%d VMs, %v, %w", s.Local, s.Instances, err)
@@ -118,7 +119,7 @@ func TestOwnerLeavesAndComesBack(t *testing.T) {
 		t.Fatal(err)
 	}
 	for _, p := range procs {
-		within(t, 60*time.Second, "it runs again", func() error { return runs(p) })
+		testwait.UntilNil(t, 60*time.Second, "it runs again", func() error { return runs(p) })
 	}
 	back, err := os.Open(disk)
 	if err != nil {

@@ -19,95 +19,94 @@ import (
 	"github.com/formthefog/formation/crdt/stmt"
 )
 
-// revocations is what *crdt.Replica knows of who is out.
+// revocations is the part of *crdt.Replica that knows about removed keys.
 type revocations interface {
 	View() *crdt.View
 	Revocation(key stmt.Key, member []byte) []byte
 	Submit(ctx context.Context, raws ...[]byte) ([]stmt.ID, error)
 }
 
-// refusers are the peers of a node; *p2p.Node has these methods.
+// refusers is the part of *p2p.Node that lists peers and their refusals.
 type refusers interface {
 	Peers() []peer.ID
 	RefusedBy() []string
 }
 
-// standing says whether this node is a member of its network. A node that was taken out
-// knows it by a revocation that it holds: peers send it when they refuse the node. What
-// peers say without one stops only a node that no peer has ever admitted.
-type standing struct {
+// ownMembership tracks whether this node is a member of its network. A node counts as removed only
+// if it has a revocation, which peers send when they refuse it. A refusal without proof stops only
+// a node that no peer has ever admitted.
+type ownMembership struct {
 	id    *identity
 	state revocations
 	peers refusers // nil until the network is open
 	log   *slog.Logger
-	save  func() error // keeps id
+	save  func() error // writes id to the disk
 
-	awaits atomic.Bool // no peer has ever admitted this node
-	once   sync.Once
-	out    chan struct{} // closed: a revocation has ended the membership
+	awaitsAdmission atomic.Bool // no peer has ever admitted this node
+	once            sync.Once
+	removed         chan struct{} // closed when a revocation ends the membership
 }
 
-func newStanding(id *identity, state revocations, log *slog.Logger, save func() error) *standing {
-	s := &standing{id: id, state: state, log: log, save: save, out: make(chan struct{})}
-	s.awaits.Store(id.Awaits)
-	s.look(state.View())
+func newOwnMembership(id *identity, state revocations, log *slog.Logger, save func() error) *ownMembership {
+	s := &ownMembership{id: id, state: state, log: log, save: save, removed: make(chan struct{})}
+	s.awaitsAdmission.Store(id.Awaits)
+	s.checkRevoked(state.View())
 	return s
 }
 
-// look closes out when the node is no member in v, and a revocation says why.
-func (s *standing) look(v *crdt.View) {
-	self := s.id.self()
-	if !s.id.open() && !v.IsMember(self, stmt.RoleNode) && s.state.Revocation(self, s.id.Admission) != nil {
-		s.once.Do(func() { close(s.out) })
+// checkRevoked closes removed if the node is not a member in v because of a revocation.
+func (s *ownMembership) checkRevoked(v *crdt.View) {
+	self := s.id.nodeKey()
+	if !s.id.isOpenNetwork() && !v.IsMember(self, stmt.RoleNode) && s.state.Revocation(self, s.id.Admission) != nil {
+		s.once.Do(func() { close(s.removed) })
 	}
 }
 
-// heed takes the proof that a peer sends with its refusal, if it is a revocation of this
-// node or of the ticket that it joined by.
-func (s *standing) heed(by peer.ID, proof []byte) {
-	m, err := stmt.CheckMember(proof, s.id.network(), s.id.Root)
-	if err == nil && (!m.Revoked || m.Key != s.id.self() && m.Key != s.id.joinedBy()) {
+// handleRefusalProof applies the proof in a peer's refusal, if it revokes this node or its invite.
+func (s *ownMembership) handleRefusalProof(by peer.ID, proof []byte) {
+	m, err := stmt.CheckMember(proof, s.id.networkID(), s.id.Root)
+	if err == nil && (!m.Revoked || m.Key != s.id.nodeKey() && m.Key != s.id.inviteKey()) {
 		err = errors.New("it does not revoke this node")
 	}
 	if err == nil {
 		_, err = s.state.Submit(context.Background(), proof)
 	}
 	if err != nil && !errors.Is(err, crdt.ErrStale) {
-		s.log.Warn("a peer refuses this node, and its proof does not hold", "peer", by, "err", err)
+		s.log.Warn("a peer refuses this node, but its proof is invalid", "peer", by, "err", err)
 	}
 }
 
-// barred says whether no peer has ever admitted this node, and some refuse it.
-func (s *standing) barred() bool {
-	return s.awaits.Load() && (done(s.out) || len(s.peers.Peers()) == 0 && len(s.peers.RefusedBy()) > 0)
+// isBarred reports whether no peer has ever admitted this node, and some peer refuses it.
+func (s *ownMembership) isBarred() bool {
+	return s.awaitsAdmission.Load() && (done(s.removed) || len(s.peers.Peers()) == 0 && len(s.peers.RefusedBy()) > 0)
 }
 
-// trouble says in which way the node is no member, and the way back; both empty: it is
-// one, as far as it knows.
-func (s *standing) trouble() (detail, fix string) {
+// describeProblem returns why the node is not a member, and the remedy. Both are empty for a
+// member.
+func (s *ownMembership) describeProblem() (detail, fix string) {
 	const (
-		stopped = "it decides nothing, and its VMs are shut down; their disks stay under --data"
-		renew   = "restart with a new ticket, which form net invite prints on a node of the network: formd run --join TICKET"
+		stopped = "the node makes no decisions, and its VMs are shut down; their disks stay under --data"
+		renew   = "get a new ticket with form net invite on a node of the network, then restart: formd run --join TICKET"
 	)
-	out, refused := done(s.out), s.peers.RefusedBy()
+	out, refused := done(s.removed), s.peers.RefusedBy()
 	switch {
-	case out && s.state.View().Revoked(s.id.self()):
-		return "this node was taken out of its network, and its key cannot come back: " + stopped,
+	case out && s.state.View().Revoked(s.id.nodeKey()):
+		return "this node was removed from its network, and its key cannot rejoin: " + stopped,
 			"to join again, start formd with an empty --data and a new ticket: formd run --data DIR --join TICKET"
 	case out:
-		return "the ticket that this node joined by was revoked, with its members: " + stopped, renew
-	case s.barred() && len(refused) > 0:
-		return "this node was never admitted to its network, and decides nothing; a peer says: " + refused[0], renew
+		return "the ticket that this node joined with was revoked together with its members: " + stopped, renew
+	case s.isBarred() && len(refused) > 0:
+		return "this node was never admitted to its network and makes no decisions; a peer says: " + refused[0], renew
 	}
 	return "", ""
 }
 
-// standingTick is how often a node that waits to be admitted looks for peers.
-const standingTick = 500 * time.Millisecond
+// admissionPollInterval is how often a node that waits to be admitted checks for peers.
+const admissionPollInterval = 500 * time.Millisecond
 
-// run follows views until ctx ends, and notes when a peer first admits this node.
-func (s *standing) run(ctx context.Context, views <-chan *crdt.View, kick func()) {
-	tick := time.NewTicker(standingTick)
+// run follows views until ctx ends, and records when a peer first admits this node.
+func (s *ownMembership) run(ctx context.Context, views <-chan *crdt.View, kick func()) {
+	tick := time.NewTicker(admissionPollInterval)
 	defer tick.Stop()
 	for {
 		select {
@@ -117,15 +116,15 @@ func (s *standing) run(ctx context.Context, views <-chan *crdt.View, kick func()
 			if !ok {
 				return
 			}
-			s.look(v)
+			s.checkRevoked(v)
 		case <-tick.C:
 			if len(s.peers.Peers()) == 0 {
 				continue
 			}
-			if s.awaits.Swap(false) {
+			if s.awaitsAdmission.Swap(false) {
 				s.id.Awaits = false
 				if err := s.save(); err != nil {
-					s.log.Warn("that this node was admitted is not kept over a restart", "err", err)
+					s.log.Warn("cannot save that this node was admitted; a restart would forget it", "err", err)
 				}
 				kick()
 			}
@@ -134,37 +133,36 @@ func (s *standing) run(ctx context.Context, views <-chan *crdt.View, kick func()
 	}
 }
 
-// tellOut has the log and the history say that this node was taken out, once it is.
-func (d *formd) tellOut(ctx context.Context) {
+// reportRemoval waits until this node is removed, and then writes that to the log and the history.
+func (d *formd) reportRemoval(ctx context.Context) {
 	select {
 	case <-ctx.Done():
 		return
-	case <-d.standing.out:
+	case <-d.membership.removed:
 	}
-	detail, fix := d.standing.trouble()
+	detail, fix := d.membership.describeProblem()
 	d.log.Error(detail, "fix", fix)
 	about := strings.TrimPrefix(detail, "this node ")
 	if about == detail {
-		about = "is out of its network: " + detail
+		about = "is no longer in its network: " + detail
 	}
-	d.chronicle.keep(history.PastEvent{Kind: kindTakenOut, Text: about + "; " + fix})
+	d.recorder.record(history.PastEvent{Kind: kindRemoved, Text: about + "; " + fix})
 }
 
-// admitted waits while this node is out of its network, or peers refuse it and none has ever
-// admitted it. It says whether the node is ready then; it is not when ctx ends before.
-func (d *formd) admitted(ctx context.Context) bool {
-	excluded := func() bool { return d.standing.barred() || done(d.standing.out) }
+// waitUntilAdmitted waits while this node is removed or barred. It returns false if ctx ends first.
+func (d *formd) waitUntilAdmitted(ctx context.Context) bool {
+	excluded := func() bool { return d.membership.isBarred() || done(d.membership.removed) }
 	if !excluded() {
 		return true
 	}
-	detail, fix := d.standing.trouble()
-	if !done(d.standing.out) { // else tellOut says it
+	detail, fix := d.membership.describeProblem()
+	if !done(d.membership.removed) { // otherwise reportRemoval logs it
 		d.log.Error(detail, "fix", fix)
 	}
 	fmt.Fprintf(d.stderr, "formd: not ready: %s; %s\n", detail, fix)
-	// systemd would end a service that is silent for long, and doctor could not be asked.
-	d.notify("STATUS=not ready: " + detail + "\n" + daemon.SdNotifyReady)
-	tick := time.NewTicker(standingTick)
+	// systemd would kill a service that never reports ready, and then doctor could not be asked.
+	d.notifySystemd("STATUS=not ready: " + detail + "\n" + daemon.SdNotifyReady)
+	tick := time.NewTicker(admissionPollInterval)
 	defer tick.Stop()
 	for excluded() {
 		select {
@@ -173,18 +171,18 @@ func (d *formd) admitted(ctx context.Context) bool {
 		case <-tick.C:
 		}
 	}
-	d.notify("STATUS=")
+	d.notifySystemd("STATUS=")
 	return true
 }
 
-// errTakenOut is a Problem when this node was taken out of its network; nil: it was not.
-func (o *operator) errTakenOut() error {
-	if o.state == nil || o.id.open() {
+// checkNotRemoved returns a Problem if this node was removed from its network.
+func (o *operator) checkNotRemoved() error {
+	if o.state == nil || o.id.isOpenNetwork() {
 		return nil
 	}
-	if v := o.state.View(); v.IsMember(o.id.self(), stmt.RoleNode) || o.state.Revocation(o.id.self(), o.id.Admission) == nil {
+	if v := o.state.View(); v.IsMember(o.id.nodeKey(), stmt.RoleNode) || o.state.Revocation(o.id.nodeKey(), o.id.Admission) == nil {
 		return nil
 	}
-	return api.Problemf(api.ExitNotAllowed, "this node was taken out of its network, and admits nobody").
-		WithHint("ask a node of the network: form net invite, over there")
+	return api.Problemf(api.ExitNotAllowed, "this node was removed from its network and cannot admit anybody").
+		WithHint("run form net invite on another node of the network")
 }

@@ -12,12 +12,13 @@ import (
 	"github.com/formthefog/formation/cmd/internal/api"
 	"github.com/formthefog/formation/cmd/internal/history"
 	"github.com/formthefog/formation/crdt/stmt"
+	"github.com/formthefog/formation/internal/testwait"
 )
 
 // fails waits until doctor fails on a node with these words.
 func (p *proc) fails(words ...string) {
 	p.t.Helper()
-	within(p.t, 30*time.Second, fmt.Sprintf("doctor says %q", words), func() error {
+	testwait.UntilNil(p.t, 30*time.Second, fmt.Sprintf("doctor says %q", words), func() error {
 		checks, err := p.local.Doctor(p.t.Context())
 		if err != nil {
 			return err
@@ -41,7 +42,7 @@ func TestForgottenHostReturns(t *testing.T) {
 	first := newProc(t).start()
 	ticket := first.ticket()
 	host := newProc(t, "--join", ticket).start()
-	within(t, 30*time.Second, "the host is known", func() error {
+	testwait.UntilNil(t, 30*time.Second, "the host is known", func() error {
 		if nodes, err := first.local.Nodes(t.Context()); err != nil || len(nodes) != 2 {
 			return fmt.Errorf("%d nodes, %v", len(nodes), err)
 		}
@@ -53,8 +54,8 @@ func TestForgottenHostReturns(t *testing.T) {
 	}
 	for range 2 {
 		host.launch()
-		within(t, time.Minute, "it says that it is not ready", func() error {
-			if said := host.stderr.String(); !strings.Contains(said, "not ready: this node was taken out") {
+		testwait.UntilNil(t, time.Minute, "it says that it is not ready", func() error {
+			if said := host.stderr.String(); !strings.Contains(said, "not ready: this node was removed") {
 				return errors.New(said)
 			}
 			return nil
@@ -62,8 +63,8 @@ func TestForgottenHostReturns(t *testing.T) {
 		if len(host.lines) > 0 {
 			t.Errorf("it says %q", <-host.lines)
 		}
-		host.fails("taken out of its network", "decides nothing", "disks stay", "empty --data")
-		if said := host.stderr.String(); !strings.Contains(said, "taken out of its network") {
+		host.fails("removed from its network", "makes no decisions", "disks stay", "empty --data")
+		if said := host.stderr.String(); !strings.Contains(said, "removed from its network") {
 			t.Errorf("the log does not say so:\n%s", said)
 		}
 		if _, err := host.local.Invite(t.Context(), api.InviteRequest{}); api.ExitOf(err) != api.ExitNotAllowed {
@@ -74,7 +75,7 @@ func TestForgottenHostReturns(t *testing.T) {
 			_, err := fmt.Fprintln(&past, e.Kind, e.Text)
 			return err
 		})
-		if err != nil || !strings.Contains(past.String(), "taken out of its network") {
+		if err != nil || !strings.Contains(past.String(), "removed from its network") {
 			t.Errorf("the history does not say so: %v\n%s", err, past.String())
 		}
 		host.kill()
@@ -94,7 +95,7 @@ func TestForgottenHostServesNobody(t *testing.T) {
 		}
 		return err == nil
 	}
-	within(t, 30*time.Second, "the ingress listens, and its node is known", func() error {
+	testwait.UntilNil(t, 30*time.Second, "the ingress listens, and its node is known", func() error {
 		if nodes, err := first.local.Nodes(t.Context()); err != nil || len(nodes) != 2 || !serves() {
 			return fmt.Errorf("%d nodes, %v", len(nodes), err)
 		}
@@ -104,8 +105,8 @@ func TestForgottenHostServesNobody(t *testing.T) {
 		t.Fatal(err)
 	}
 	for range 2 {
-		within(t, time.Minute, "the ingress ends", func() error {
-			if said := host.stderr.String(); serves() || !strings.Contains(said, "serves no site and no port any more") {
+		testwait.UntilNil(t, time.Minute, "the ingress ends", func() error {
+			if said := host.stderr.String(); serves() || !strings.Contains(said, "no longer serves any site or port") {
 				return errors.New(said)
 			}
 			return nil
@@ -139,7 +140,7 @@ func TestRevokedTicketIsNoWayIn(t *testing.T) {
 			late := newProc(t, "--join", text)
 			late.launch()
 			late.fails("revoked", "form net invite")
-			within(t, 20*time.Second, "the log says why it is not ready", func() error {
+			testwait.UntilNil(t, 20*time.Second, "the log says why it is not ready", func() error {
 				if said := late.stderr.String(); !strings.Contains(said, "not ready: ") || !strings.Contains(said, "revoked") {
 					return errors.New(said)
 				}
@@ -153,7 +154,7 @@ func TestRevokedTicketIsNoWayIn(t *testing.T) {
 			late.kill()
 			late.args = append(late.args, "--join", invite())
 			late.start()
-			within(t, 30*time.Second, "a new ticket lets it in", func() error {
+			testwait.UntilNil(t, 30*time.Second, "a new ticket lets it in", func() error {
 				if nodes, err := first.local.Nodes(t.Context()); err != nil || len(nodes) != 2 {
 					return fmt.Errorf("%d nodes, %v", len(nodes), err)
 				}

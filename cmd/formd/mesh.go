@@ -21,81 +21,78 @@ import (
 	"github.com/formthefog/formation/wg/carrier"
 )
 
-// protoMesh carries WireGuard datagrams between hosts where no straight path
-// does, and tells them how to find one (docs/wire.md).
+// protoMesh carries WireGuard datagrams between hosts that have no direct path, and helps them to
+// find one (docs/wire.md).
 const protoMesh = "wg/1"
 
-// Streams of it at once, from one peer and from all. A peer needs one; while one
-// ends the next may have begun.
+// Limits on concurrent protoMesh streams. A peer needs one, but the next may start before it ends.
 const (
-	maxMeshOfOne = 3
-	maxMesh      = 1024
+	maxMeshStreamsPerPeer = 3
+	maxMeshStreams        = 1024
 )
 
-var errManyMesh = errors.New("too many streams of the mesh")
+var errTooManyMeshStreams = errors.New("too many mesh streams")
 
-// mesh is this node's part in formnet: its key, its UDP port, the carrier that
-// brings datagrams to and from the hosts of others.
+// mesh is this node's part of the mesh: its key, its UDP port, and the carrier that exchanges
+// datagrams with other hosts.
 type mesh struct {
-	key     wg.Key // private
-	socket  *carrier.Socket
-	carrier *carrier.Carrier
-	places  *fair.Places
-	log     *slog.Logger
-	space   wg.Space
-	host    *hostDevice // nil: there is none
-	none    string      // why
-	names   *meshNames  // nil without host
-	wanted  bool        // it was tried
+	key            wg.Key // private
+	socket         *carrier.Socket
+	carrier        *carrier.Carrier
+	streamSlots    *fair.Places
+	log            *slog.Logger
+	space          wg.Space
+	host           *hostDevice // nil if the host has no mesh interface
+	disabledReason string      // why host is nil
+	names          *meshNames  // nil without host
+	requested      bool        // formd tried to create host
 
 	address6 netip.Addr // of the node
-	noIPv6   sync.Once  // says that the interface has IPv4 alone
+	noIPv6   sync.Once  // warns once that the interface has only IPv4
 
-	mu       sync.Mutex
-	stations map[string]carrier.Station
-	device   wg.Key               // public, of host; zero: there is none
-	hosts    map[string][]peer.ID // by who talks with them
-	told     bool                 // a view was looked at
-	gone     bool                 // host's interface was removed
-	address4 netip.Addr           // that the node claims
-	peers    []meshview.Peer      // of host
-	inTheWay []netip.Prefix       // that the machine reaches otherwise
-	linkErr  error
+	mu               sync.Mutex
+	stations         map[string]carrier.Station
+	device           wg.Key               // public key of host, or zero
+	hosts            map[string][]peer.ID // the hosts that "guests" and "device" talk to
+	sawFirstView     bool
+	interfaceRemoved bool
+	address4         netip.Addr      // claimed by the node
+	peers            []meshview.Peer // of host
+	overlaps         []netip.Prefix  // mesh prefixes that the host routes elsewhere
+	linkErr          error
 }
 
-// openCarrier makes the carrier of a socket that is open.
+// openCarrier creates the carrier. The socket must be open.
 func (d *formd) openCarrier() (err error) {
 	m := d.mesh
-	m.places, m.hosts, m.log = fair.New(maxMesh, maxMeshOfOne), map[string][]peer.ID{}, d.log.With("part", "mesh")
+	m.streamSlots, m.hosts, m.log = fair.New(maxMeshStreams, maxMeshStreamsPerPeer), map[string][]peer.ID{}, d.log.With("part", "mesh")
 	m.carrier, err = carrier.New(carrier.Config{
-		Self: peer.ID(d.id.self().PeerID()), Socket: m.socket, Streams: meshStreams{d.node}, Now: boottime.Now, Log: m.log,
-		Inner: m.prefixes(), Witnesses: d.node.Outside,
+		Self: peer.ID(d.id.nodeKey().PeerID()), Socket: m.socket, Streams: meshStreams{d.node}, Now: boottime.Now, Log: m.log,
+		Inner: m.addressPrefixes(), Witnesses: d.node.Outside,
 		Addresses: func() []netip.AddrPort { return udpAddrs(d.node.Addrs()) },
-		Seen:      func(host peer.ID) []netip.AddrPort { return seenAt(d.node.PeerInfo(), host) },
+		Seen:      func(host peer.ID) []netip.AddrPort { return remoteUDPAddrs(d.node.PeerInfo(), host) },
 	})
 	return err
 }
 
-// setGuests says what guests are behind the port, by name, and with which hosts
-// they talk: all of them.
+// setGuests replaces the guests behind the port, by name, and the hosts that they talk to.
 func (m *mesh) setGuests(stations map[string]carrier.Station, hosts []peer.ID) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	m.stations, m.hosts["guests"] = stations, hosts
-	m.apply()
+	m.updateCarrier()
 }
 
-// setDevice says what the public key of this node's own device is, zero for none,
-// and with which hosts it talks.
+// setDevice sets the public key of the node's own device, or zero, and the hosts that it talks to.
 func (m *mesh) setDevice(public wg.Key, hosts []peer.ID) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	m.device, m.hosts["device"] = public, hosts
-	m.apply()
+	m.updateCarrier()
 }
 
-// apply tells the carrier; m.mu is held.
-func (m *mesh) apply() {
+// updateCarrier requires m.mu.
+func (m *mesh) updateCarrier() {
 	var all []peer.ID
 	for _, ids := range m.hosts {
 		all = append(all, ids...)
@@ -111,31 +108,31 @@ func (m *mesh) apply() {
 	m.carrier.Stations(device, stations)
 }
 
-// handler serves protoMesh to whoever stays by right.
-func (m *mesh) handler(stays func(peer.ID) bool, refused func(from peer.ID, reason string, err error)) func(context.Context, peer.ID, net.Conn) {
+// streamHandler serves protoMesh to the peers for which stays returns true.
+func (m *mesh) streamHandler(stays func(peer.ID) bool, refused func(from peer.ID, reason string, err error)) func(context.Context, peer.ID, net.Conn) {
 	return func(_ context.Context, from peer.ID, c net.Conn) {
 		defer c.Close()
 		if !stays(from) {
-			return // its connection is about to be cut
+			return // its connection is about to be dropped
 		}
-		place := m.places.Enter(from, func() { c.Close() })
+		place := m.streamSlots.Enter(from, func() { c.Close() })
 		if place == nil {
-			refused(from, refusedRate, errManyMesh)
+			refused(from, refusedRate, errTooManyMeshStreams)
 			return
 		}
-		defer m.places.Leave(place)
+		defer m.streamSlots.Leave(place)
 		m.carrier.Accept(from, c)
 	}
 }
 
-// meshStreams opens streams of protoMesh. They carry what cannot go by UDP.
+// meshStreams opens protoMesh streams.
 type meshStreams struct{ node *p2p.Node }
 
 func (s meshStreams) OpenStream(ctx context.Context, host peer.ID) (io.ReadWriteCloser, error) {
 	return s.node.OpenApart(ctx, host, protoMesh)
 }
 
-// udpAddrs are the UDP addresses among multiaddrs, in their order.
+// udpAddrs returns the UDP addresses among multiaddrs, in order.
 func udpAddrs(addrs []string) []netip.AddrPort {
 	var out []netip.AddrPort
 	for _, a := range addrs {
@@ -150,8 +147,8 @@ func udpAddrs(addrs []string) []netip.AddrPort {
 	return out
 }
 
-// seenAt is from where a host's connections come.
-func seenAt(peers []p2p.PeerInfo, host peer.ID) []netip.AddrPort {
+// remoteUDPAddrs returns the UDP addresses that a host's connections come from.
+func remoteUDPAddrs(peers []p2p.PeerInfo, host peer.ID) []netip.AddrPort {
 	for _, p := range peers {
 		if p.ID == host {
 			return udpAddrs(p.Addrs)

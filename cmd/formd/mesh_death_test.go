@@ -16,6 +16,7 @@ import (
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/names"
 	"github.com/formthefog/formation/crdt/stmt"
+	"github.com/formthefog/formation/internal/testwait"
 	"github.com/formthefog/formation/store"
 	"github.com/formthefog/formation/wg/wgtest"
 )
@@ -93,7 +94,7 @@ func forgotten(t *testing.T, since time.Time, addresses []string, known func(*pr
 		}
 		return nil
 	}
-	within(t, 90*time.Second, "no answer with the dead", func() error {
+	testwait.UntilNil(t, 90*time.Second, "no answer with the dead", func() error {
 		var errs []error
 		for i := range all {
 			errs = append(errs, look(i))
@@ -156,7 +157,7 @@ func TestNamesForgetDeadReplicas(t *testing.T) {
 	settled := func(replicas int) map[int]api.Replica {
 		t.Helper()
 		var by map[int]api.Replica
-		within(t, 90*time.Second, "the name to lead to every replica", func() error {
+		testwait.UntilNil(t, 90*time.Second, "the name to lead to every replica", func() error {
 			i, err := asker.local.Instance(t.Context(), id)
 			if err != nil {
 				return err

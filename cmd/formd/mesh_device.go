@@ -27,61 +27,61 @@ import (
 	"github.com/formthefog/formation/wg/splitdns"
 )
 
-// meshMTU fits every path that QUIC needs, with what WireGuard adds (docs/wire.md).
+// meshMTU fits every path that QUIC works on, including WireGuard's overhead (docs/wire.md).
 const meshMTU = 1280
 
-// How often the state is looked at at most, and the machine's routes at least.
+// Views are applied at most once per meshSyncPause. The host's routes are also checked
+// periodically.
 const (
-	meshEvery  = time.Second
-	routeEvery = 30 * time.Second
+	meshSyncPause      = time.Second
+	routeCheckInterval = 30 * time.Second
 )
 
-// hostDevice is the node's own interface on the mesh.
+// hostDevice is the host's own WireGuard interface on the mesh.
 type hostDevice struct {
 	wg.Device
-	kind  string
-	name  string
-	own   func([]netip.Addr) error    // which addresses peers may send to
-	serve func(context.Context) error // what the device needs while it is there
-	ended <-chan struct{}             // closed when the interface is gone
-	close func()
-	mesh  *wg.Mesh
-	// deliver is [carrier.Station.Deliver] of a device that has not the carrier's
-	// Bind; nil: it has.
+	kind         string
+	name         string
+	setAddresses func([]netip.Addr) error    // sets the addresses that peers may send to
+	serve        func(context.Context) error // runs the device's background work
+	ended        <-chan struct{}             // closed when the interface is gone
+	close        func()
+	mesh         *wg.Mesh
+	// deliver is [carrier.Station.Deliver]. It is nil if the device uses the carrier's Bind.
 	deliver func(b []byte, from netip.AddrPort)
 }
 
-// openDevice opens the node's own device as --mesh says. Without the right to make
-// an interface auto has none: guests are on the mesh all the same.
+// openDevice opens the host's device as --mesh asks. With auto, a node that may not create an
+// interface has none; its guests are still on the mesh.
 func (d *formd) openDevice() error {
 	m := d.mesh
-	resolver, err := splitdns.New(splitdns.Config{State: d.path("splitdns.json")})
+	resolver, err := splitdns.New(splitdns.Config{State: d.dataPath("splitdns.json")})
 	if err != nil {
 		return err
 	}
-	// Of an earlier start, which was killed.
+	// An earlier run that was killed may have left its resolver settings.
 	if err := resolver.Undo(context.Background()); err != nil {
-		d.log.Warn("the machine's resolver still asks an earlier start of formd", "err", err)
+		d.log.Warn("cannot remove the resolver settings of an earlier run of formd", "err", err)
 	}
-	d.sweepKernel()
+	d.removeStaleInterfaces()
 	if d.cfg.Mesh == config.Off {
-		m.none = "--mesh off: this machine itself has no interface on the mesh"
+		m.disabledReason = "--mesh off: this host has no mesh interface of its own"
 		return nil
 	}
-	m.wanted = true
+	m.requested = true
 	dev, err := d.chooseDevice()
 	switch {
 	case err == nil:
-	case d.cfg.Mesh == "auto" && noRight(err):
-		m.none = fmt.Sprintf("this machine itself has no interface on the mesh: %v", err)
-		d.log.Info(m.none)
+	case d.cfg.Mesh == "auto" && isInterfaceDenied(err):
+		m.disabledReason = fmt.Sprintf("this host has no mesh interface of its own: %v", err)
+		d.log.Info(m.disabledReason)
 		return nil
-	case noRight(err):
+	case isInterfaceDenied(err):
 		return api.Problemf(api.ExitNotAllowed, "--mesh %s: %v", d.cfg.Mesh, err).
-			WithHint("run formd as root, give it CAP_NET_ADMIN (setcap cap_net_admin+ep; --mesh kernel needs CAP_SYS_ADMIN too), or take --mesh auto")
-	case noKernel(err):
+			WithHint("run formd as root, give it CAP_NET_ADMIN (setcap cap_net_admin+ep; --mesh kernel needs CAP_SYS_ADMIN too), or use --mesh auto")
+	case isKernelUnsupported(err):
 		return api.Problemf(api.ExitFailed, "--mesh %s: %v", d.cfg.Mesh, err).
-			WithHint("modprobe wireguard says why, or take --mesh auto or --mesh userspace")
+			WithHint("run modprobe wireguard to see why, or use --mesh auto or --mesh userspace")
 	default:
 		return err
 	}
@@ -97,29 +97,27 @@ func (d *formd) openDevice() error {
 	return nil
 }
 
-// chooseDevice opens the kind of device that --mesh says; auto is the kernel's where
-// that can be had.
+// chooseDevice opens the kind of device that --mesh names. auto prefers the kernel's.
 func (d *formd) chooseDevice() (*hostDevice, error) {
 	if d.cfg.Mesh == "userspace" {
-		return d.userspaceDevice()
+		return d.openUserspaceDevice()
 	}
-	dev, err := d.kernelDevice()
+	dev, err := d.openKernelDevice()
 	if err == nil || d.cfg.Mesh == "kernel" {
 		return dev, err
 	}
-	d.log.Info("mesh: WireGuard is in this process, not in the kernel", "reason", err)
-	return d.userspaceDevice()
+	d.log.Info("mesh: using userspace WireGuard instead of the kernel's", "err", err)
+	return d.openUserspaceDevice()
 }
 
-// noRight says whether err is of a machine that lets this process make no
-// interface.
-func noRight(err error) bool {
+// isInterfaceDenied reports whether err means that this process may not create an interface.
+func isInterfaceDenied(err error) bool {
 	return errors.Is(err, fs.ErrPermission) || errors.Is(err, fs.ErrNotExist) || errors.Is(err, unix.ENODEV)
 }
 
-// userspaceDevice is wireguard-go in this process, over a TUN interface.
-func (d *formd) userspaceDevice() (*hostDevice, error) {
-	// tun.CreateTUN does not say in its error what is missing.
+// openUserspaceDevice runs wireguard-go in this process, over a TUN interface.
+func (d *formd) openUserspaceDevice() (*hostDevice, error) {
+	// Open the device first, because the error of tun.CreateTUN does not name what is missing.
 	fd, err := unix.Open("/dev/net/tun", unix.O_RDWR|unix.O_CLOEXEC, 0)
 	if err != nil {
 		return nil, &fs.PathError{Op: "open", Path: "/dev/net/tun", Err: err}
@@ -127,29 +125,29 @@ func (d *formd) userspaceDevice() (*hostDevice, error) {
 	if err := unix.Close(fd); err != nil {
 		return nil, err
 	}
-	name, err := freeInterface()
+	name, err := freeInterfaceName()
 	if err != nil {
 		return nil, err
 	}
 	raw, err := tun.CreateTUN(name, meshMTU)
 	if err != nil {
-		return nil, fmt.Errorf("make interface %s: %w", name, err)
+		return nil, fmt.Errorf("create interface %s: %w", name, err)
 	}
 	only := &embedded.Only{Device: raw}
 	dev, err := embedded.Open(embedded.Config{TUN: only, Bind: d.mesh.carrier.Bind(), Key: d.mesh.key, Log: d.mesh.log})
 	if err != nil {
 		return nil, err
 	}
-	return &hostDevice{Device: dev, kind: "wireguard-go", name: name, own: func(a []netip.Addr) error { only.Set(a); return nil },
+	return &hostDevice{Device: dev, kind: "wireguard-go", name: name, setAddresses: func(a []netip.Addr) error { only.Set(a); return nil },
 		serve: dev.Serve, ended: dev.Done(), close: dev.Close}, nil
 }
 
-// maxInterfaces is how many names are tried.
+// maxInterfaces is how many interface names are tried.
 const maxInterfaces = 64
 
-// freeInterface is the first name form0, form1, … that no interface has, and no
-// device in another network namespace whose control socket is in the same folder.
-func freeInterface() (string, error) {
+// freeInterfaceName returns the first unused name of form0, form1, …. A device in another network
+// namespace also uses a name if its control socket is in the same folder.
+func freeInterfaceName() (string, error) {
 	for i := range maxInterfaces {
 		name := fmt.Sprintf("form%d", i)
 		if _, err := net.InterfaceByName(name); err == nil {
@@ -161,21 +159,21 @@ func freeInterface() (string, error) {
 		}
 		return name, nil
 	}
-	return "", fmt.Errorf("form0 to form%d are all taken", maxInterfaces-1)
+	return "", fmt.Errorf("the interface names form0 to form%d are all in use", maxInterfaces-1)
 }
 
-// published is what the node's register says of its device.
-func (m *mesh) published() (key stmt.Key, address netip.Addr) {
+// publishedIdentity returns the mesh key and the IPv4 address for the node record.
+func (m *mesh) publishedIdentity() (key stmt.Key, address netip.Addr) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	if m.host == nil || m.gone {
+	if m.host == nil || m.interfaceRemoved {
 		return stmt.Key{}, netip.Addr{}
 	}
 	return stmt.Key(m.key.PublicKey()), m.address4
 }
 
-// runDevice keeps the node's own device in line with the state until ctx ends, and
-// closes it. changed is called when the register is to be published anew.
+// runDevice keeps the host's device in line with the state until ctx ends, and then closes it. It
+// calls changed when the node record must be published again.
 func (m *mesh) runDevice(ctx context.Context, views <-chan *crdt.View, self stmt.Key, dead func() map[stmt.Key]time.Duration, changed func()) error {
 	if m.host == nil {
 		return nil
@@ -185,17 +183,17 @@ func (m *mesh) runDevice(ctx context.Context, views <-chan *crdt.View, self stmt
 	g.Go(func() error { return m.host.mesh.Run(ctx) })
 	g.Go(func() error {
 		if err := m.host.serve(ctx); err != nil {
-			m.log.Warn("mesh: the device is not served any more", "interface", m.host.name, "err", err)
+			m.log.Warn("mesh: the device has stopped", "interface", m.host.name, "err", err)
 		}
 		return nil
 	})
-	g.Go(func() error { return m.follow(ctx, views, self, changed) })
+	g.Go(func() error { return m.followViews(ctx, views, self, changed) })
 	g.Go(func() error { return m.names.run(ctx, dead) })
 	return g.Wait()
 }
 
-func (m *mesh) follow(ctx context.Context, views <-chan *crdt.View, self stmt.Key, changed func()) error {
-	routes := time.NewTicker(routeEvery)
+func (m *mesh) followViews(ctx context.Context, views <-chan *crdt.View, self stmt.Key, changed func()) error {
+	routes := time.NewTicker(routeCheckInterval)
 	defer routes.Stop()
 	next, rested := views, (<-chan time.Time)(nil)
 	for {
@@ -204,10 +202,10 @@ func (m *mesh) follow(ctx context.Context, views <-chan *crdt.View, self stmt.Ke
 			return nil
 		case <-m.host.ended:
 			m.mu.Lock()
-			m.gone, m.device = true, wg.Key{}
-			m.apply()
+			m.interfaceRemoved, m.device = true, wg.Key{}
+			m.updateCarrier()
 			m.mu.Unlock()
-			m.log.Warn("the mesh's interface was removed; this machine itself is on the mesh again after a restart", "interface", m.host.name)
+			m.log.Warn("the mesh interface was removed; restart formd to put this host back on the mesh", "interface", m.host.name)
 			changed()
 			<-ctx.Done()
 			return nil
@@ -215,47 +213,47 @@ func (m *mesh) follow(ctx context.Context, views <-chan *crdt.View, self stmt.Ke
 			if !ok {
 				return nil
 			}
-			m.settle(v, self, changed)
-			next, rested = nil, time.After(meshEvery)
+			m.applyView(v, self, changed)
+			next, rested = nil, time.After(meshSyncPause)
 		case <-rested:
 			next, rested = views, nil
 		case <-routes.C:
-			m.setLink()
+			m.configureLink()
 		}
 	}
 }
 
-// settle makes the device's peers, the hosts and the interface what a view says.
-func (m *mesh) settle(v *crdt.View, self stmt.Key, changed func()) {
+// applyView updates the device's peers, the carrier's hosts and the interface from a view.
+func (m *mesh) applyView(v *crdt.View, self stmt.Key, changed func()) {
 	had := m.address4
 	n, published := v.Node(self)
 	if published && !had.IsValid() {
-		had = n.Address4 // of an earlier start
+		had = n.Address4 // from an earlier run
 	}
 	book := meshview.NewBook(v, m.space)
 	address4 := book.Claim4(self, had)
 	peers := book.Peers(policy.OfNode(v, self))
 	m.mu.Lock()
-	moved := !m.told || address4 != m.address4
-	m.told, m.address4, m.peers = true, address4, peers
+	moved := !m.sawFirstView || address4 != m.address4
+	m.sawFirstView, m.address4, m.peers = true, address4, peers
 	m.mu.Unlock()
 	m.setDevice(m.key.PublicKey(), meshview.Hosts(peers))
 	if err := m.host.mesh.Set(meshview.Wanted(peers)); err != nil {
-		m.log.Warn("peers on the mesh are left out", "err", err)
+		m.log.Warn("some mesh peers are left out", "err", err)
 	}
-	m.names.know(book, runsIt(n), peers)
-	m.setLink()
+	m.names.setBook(book, scopeOwner(n), peers)
+	m.configureLink()
 	if moved {
 		changed()
 	}
 }
 
-// setLink gives the interface its addresses and routes.
-func (m *mesh) setLink() {
+// configureLink sets the interface's addresses and routes.
+func (m *mesh) configureLink() {
 	m.mu.Lock()
-	c := link.Config{Name: m.host.name, MTU: meshMTU, Addresses: []netip.Addr{m.address6}, Prefixes: m.prefixes(), Host: true, NoIPv6: func() {
+	c := link.Config{Name: m.host.name, MTU: meshMTU, Addresses: []netip.Addr{m.address6}, Prefixes: m.addressPrefixes(), Host: true, NoIPv6: func() {
 		m.noIPv6.Do(func() {
-			m.log.Warn("IPv6 is switched off on this machine: the mesh has IPv4 alone here", "interface", m.host.name, "hint", "sysctl net.ipv6.conf.all.disable_ipv6=0 switches it on")
+			m.log.Warn("IPv6 is disabled on this host, so its mesh interface has only IPv4", "interface", m.host.name, "hint", "enable it with sysctl net.ipv6.conf.all.disable_ipv6=0")
 		})
 	}}
 	if m.address4.IsValid() {
@@ -267,33 +265,32 @@ func (m *mesh) setLink() {
 			c.Peers = append(c.Peers, p.Address4)
 		}
 	}
-	told := m.told
+	told := m.sawFirstView
 	m.mu.Unlock()
 	if !told {
-		return // nothing is known yet
+		return
 	}
 	own := slices.Clip(c.Addresses)
-	c.Addresses = append(own, m.names.addresses()...)
+	c.Addresses = append(own, m.names.extraAddresses()...)
 	inTheWay, err := link.Set(c)
-	if err == nil && m.names.choose(inTheWay) {
-		c.Addresses = append(own, m.names.addresses()...)
+	if err == nil && m.names.chooseLocalAddress(inTheWay) {
+		c.Addresses = append(own, m.names.extraAddresses()...)
 		inTheWay, err = link.Set(c)
 	}
-	err = errors.Join(err, m.host.own(own))
+	err = errors.Join(err, m.host.setAddresses(own))
 	m.mu.Lock()
 	before := m.linkErr
-	fresh := !slices.Equal(m.inTheWay, inTheWay)
-	m.inTheWay, m.linkErr = inTheWay, err
+	fresh := !slices.Equal(m.overlaps, inTheWay)
+	m.overlaps, m.linkErr = inTheWay, err
 	m.mu.Unlock()
 	if err != nil && (before == nil || before.Error() != err.Error()) {
-		m.log.Warn("the mesh's interface is not in order", "err", err)
+		m.log.Warn("cannot configure the mesh interface", "err", err)
 	}
 	if fresh && len(inTheWay) > 0 {
-		m.log.Warn("this machine reaches other things by addresses of the mesh: peers there are not reached", "prefixes", inTheWay)
+		m.log.Warn("this host already routes some mesh addresses elsewhere, so it cannot reach peers at those addresses", "prefixes", inTheWay)
 	}
 }
 
-// prefixes are those of the mesh.
-func (m *mesh) prefixes() []netip.Prefix {
+func (m *mesh) addressPrefixes() []netip.Prefix {
 	return []netip.Prefix{m.space.Prefix6(), m.space.Prefix4()}
 }

@@ -17,6 +17,7 @@ import (
 	"github.com/formthefog/formation/cmd/internal/api"
 	"github.com/formthefog/formation/crdt/names"
 	"github.com/formthefog/formation/crdt/policy"
+	"github.com/formthefog/formation/internal/testwait"
 	"github.com/formthefog/formation/wg"
 	"github.com/formthefog/formation/wg/embedded"
 	"github.com/formthefog/formation/wg/kernel"
@@ -89,7 +90,7 @@ func TestNodesOnTheMeshOfTheKernel(t *testing.T) {
 		nodesOnTheMesh(t, "kernel", "wireguard")
 		return
 	}
-	if !noKernel(err) {
+	if !isKernelUnsupported(err) {
 		t.Fatal(err)
 	}
 	p := newProcIn(t, ns, "--mesh", "kernel")
@@ -118,9 +119,9 @@ func nodesOnTheMesh(t *testing.T, kind, link string) {
 	one := newProcIn(t, a, "--accept", "any", "--mesh", kind, "--mesh-prefix", "172.16.0.0/12", "--mesh-zone", "fog.example.org").start()
 	two := newProcIn(t, b, "--join", one.ticket(), "--mesh", kind).start()
 	began := time.Now()
-	within(t, 30*time.Second, "a ping over the mesh", func() error { return one.ping(two.mesh6()) })
+	testwait.UntilNil(t, 30*time.Second, "a ping over the mesh", func() error { return one.ping(two.mesh6()) })
 	t.Logf("first ping %s after the second node was ready", time.Since(began).Round(time.Millisecond))
-	within(t, 20*time.Second, "IPv4 addresses", func() error {
+	testwait.UntilNil(t, 20*time.Second, "IPv4 addresses", func() error {
 		for _, p := range []*proc{one, two} {
 			for _, o := range []*proc{one, two} {
 				space := p.space()
@@ -135,7 +136,7 @@ func nodesOnTheMesh(t *testing.T, kind, link string) {
 		return nil
 	})
 	name := names.Label(two.key) + "." + names.Nodes + ".fog.example.org"
-	within(t, 20*time.Second, "a name", func() error {
+	testwait.UntilNil(t, 20*time.Second, "a name", func() error {
 		out, err := a.Output(t.Context(), "dig", "@172.16.0.53", "+time=2", "+tries=1", "+short", "AAAA", name)
 		if err == nil && strings.TrimSpace(out) != two.mesh6().String() {
 			err = fmt.Errorf("%s is %q", name, out)

@@ -29,16 +29,15 @@ import (
 	"github.com/formthefog/formation/wg/splitdns"
 )
 
-// namesEvery is how often at most the names are made anew, and namesShare how much
-// of the time that may take: one part in so many.
+// The names are rebuilt at most once per namesInterval, and in at most 1/namesTimeShare of the
+// time.
 const (
-	namesEvery = time.Second
-	namesShare = 10
+	namesInterval  = time.Second
+	namesTimeShare = 10
 )
 
-// meshNames answers on the node's own interface about the names of the mesh, and
-// has this machine ask there. The machine itself asks at an address that none of
-// the interface's peers may send to; they ask at the node's address in the mesh.
+// meshNames serves DNS for the mesh on the host's interface, and points the host's resolver to it.
+// The host queries an address that no peer may send to. Peers query the node's mesh address.
 type meshNames struct {
 	zone     string
 	space    wg.Space
@@ -48,32 +47,32 @@ type meshNames struct {
 	log      *slog.Logger
 
 	server *meshdns.Server
-	scopes atomic.Pointer[map[netip.Addr]string] // of peers, by their addresses
-	own    atomic.Pointer[string]                // scope of this machine
+	scopes atomic.Pointer[map[netip.Addr]string] // of peers, by address
+	own    atomic.Pointer[string]                // the scope of this host
 	linked chan struct{}                         // closed when local is set
 
 	mu    sync.Mutex
-	local netip.Addr // where the machine itself asks
+	local netip.Addr // the address that the host queries
 	book  *meshview.Book
 	check api.Check // for doctor
 }
 
-// newMeshNames makes what answers; nothing happens before run.
+// newMeshNames creates the DNS server. Nothing happens before run.
 func newMeshNames(zone string, space wg.Space, iface string, address6 netip.Addr, resolver *splitdns.Resolver, log *slog.Logger) (*meshNames, error) {
 	n := &meshNames{zone: zone, space: space, iface: iface, address6: address6, resolver: resolver, log: log, linked: make(chan struct{})}
-	n.say("warn", "the interface has no addresses yet", "")
+	n.setCheck("warn", "the interface has no addresses yet", "")
 	nobody := ""
 	n.scopes.Store(&map[netip.Addr]string{})
 	n.own.Store(&nobody)
 	var err error
 	n.server, err = meshdns.New(meshdns.Config{Zone: zone, Reverse: []netip.Prefix{space.Prefix4(), space.Prefix6()},
-		Servers: []netip.Addr{address6}, Scope: n.scope})
+		Servers: []netip.Addr{address6}, Scope: n.scopeOfClient})
 	return n, err
 }
 
-// choose decides where the machine itself asks, once it is known what of the
-// mesh's it reaches otherwise. It returns whether that is new.
-func (n *meshNames) choose(inTheWay []netip.Prefix) bool {
+// chooseLocalAddress picks the address that the host queries, given the mesh prefixes that the host
+// routes elsewhere. It picks only once, and reports whether this call did.
+func (n *meshNames) chooseLocalAddress(inTheWay []netip.Prefix) bool {
 	n.mu.Lock()
 	defer n.mu.Unlock()
 	if n.local.IsValid() {
@@ -87,8 +86,8 @@ func (n *meshNames) choose(inTheWay []netip.Prefix) bool {
 	return true
 }
 
-// addresses are what the interface needs for names beside the node's own.
-func (n *meshNames) addresses() []netip.Addr {
+// extraAddresses returns the addresses that the interface needs for DNS, beyond the node's own.
+func (n *meshNames) extraAddresses() []netip.Addr {
 	n.mu.Lock()
 	defer n.mu.Unlock()
 	if !n.local.IsValid() || n.local == n.address6 {
@@ -97,16 +96,16 @@ func (n *meshNames) addresses() []netip.Addr {
 	return []netip.Addr{n.local}
 }
 
-func (n *meshNames) scope(asker netip.Addr) string {
+func (n *meshNames) scopeOfClient(asker netip.Addr) string {
 	if scope, ok := (*n.scopes.Load())[asker]; ok {
 		return scope
 	}
 	return *n.own.Load()
 }
 
-// know says what there is to answer, and whose names the machine itself and its
-// peers mean when they name no owner.
-func (n *meshNames) know(book *meshview.Book, own stmt.Key, peers []meshview.Peer) {
+// setBook sets the names to serve, and the owner that a short name refers to for the host and for
+// each peer.
+func (n *meshNames) setBook(book *meshview.Book, own stmt.Key, peers []meshview.Peer) {
 	label := scopeOf(own)
 	scopes := make(map[netip.Addr]string, 2*len(peers))
 	for _, p := range peers {
@@ -129,31 +128,31 @@ func scopeOf(owner stmt.Key) string {
 	return names.Label(owner)
 }
 
-// runsIt is in whose scope a node's own machine is: of who runs it, by the root's
-// word or else by its own.
-func runsIt(n crdt.Node) stmt.Key {
+// scopeOwner returns the owner whose names a host uses: the operator that the root key assigned, or
+// else the first one that the node names.
+func scopeOwner(n crdt.Node) stmt.Key {
 	if n.Operator.IsZero() && len(n.Named) > 0 {
 		return n.Named[0]
 	}
 	return n.Operator
 }
 
-// run answers, and has the machine ask, until ctx ends. Without names all else
-// works, so that what goes wrong is logged and told by doctor.
+// run serves DNS and configures the host's resolver until ctx ends. Everything else works without
+// names, so errors only go to the log and to doctor.
 func (n *meshNames) run(ctx context.Context, dead func() map[stmt.Key]time.Duration) error {
 	select {
 	case <-n.linked:
 	case <-ctx.Done():
 		return nil
 	}
-	var open []sockets
-	for _, at := range append(n.addresses(), n.address6) {
+	var open []dnsSockets
+	for _, at := range append(n.extraAddresses(), n.address6) {
 		s, err := listenNames(at, n.iface)
 		if err != nil {
 			for _, o := range open {
 				err = errors.Join(err, o.close())
 			}
-			return n.without(ctx, err)
+			return n.reportAndWait(ctx, err)
 		}
 		open = append(open, s)
 	}
@@ -161,23 +160,23 @@ func (n *meshNames) run(ctx context.Context, dead func() map[stmt.Key]time.Durat
 	for _, s := range open {
 		g.Go(func() error { return n.server.Run(gctx, s.udp, s.tcp) })
 	}
-	g.Go(func() error { n.follow(gctx, dead); return nil })
-	g.Go(func() error { n.ask(gctx); return nil })
-	return n.without(ctx, g.Wait())
+	g.Go(func() error { n.syncNames(gctx, dead); return nil })
+	g.Go(func() error { n.configureResolver(gctx); return nil })
+	return n.reportAndWait(ctx, g.Wait())
 }
 
-// without tells of an error and waits for the end.
-func (n *meshNames) without(ctx context.Context, err error) error {
+// reportAndWait reports an error, if there is one, and then waits until ctx ends.
+func (n *meshNames) reportAndWait(ctx context.Context, err error) error {
 	if err != nil && ctx.Err() == nil {
-		n.log.Warn("names of the mesh are not answered on this machine", "err", err)
-		n.say("warn", err.Error(), "free port 53 of the mesh's interface, and run formd with the right to open it (root, or CAP_NET_BIND_SERVICE)")
+		n.log.Warn("cannot serve the mesh's DNS names on this host", "err", err)
+		n.setCheck("warn", err.Error(), "free port 53 on the mesh interface, and run formd with the right to open it (root, or CAP_NET_BIND_SERVICE)")
 		<-ctx.Done()
 	}
 	return nil
 }
 
-// follow has the answers be what is known.
-func (n *meshNames) follow(ctx context.Context, dead func() map[stmt.Key]time.Duration) {
+// syncNames keeps the served names in line with the book and with the dead nodes.
+func (n *meshNames) syncNames(ctx context.Context, dead func() map[stmt.Key]time.Duration) {
 	var last *meshview.Book
 	var without map[stmt.Key]time.Duration
 	said := ""
@@ -189,7 +188,7 @@ func (n *meshNames) follow(ctx context.Context, dead func() map[stmt.Key]time.Du
 			return
 		case <-timer.C:
 		}
-		wait = namesEvery
+		wait = namesInterval
 		n.mu.Lock()
 		book := n.book
 		n.mu.Unlock()
@@ -205,56 +204,55 @@ func (n *meshNames) follow(ctx context.Context, dead func() map[stmt.Key]time.Du
 		last, without = book, gone
 		if text := fmt.Sprint(errors.Join(problems...)); text != said && len(problems) > 0 {
 			said = text
-			n.log.Warn("names of the mesh", "err", text)
+			n.log.Warn("some mesh names are not served", "err", text)
 		}
-		wait = max(wait, namesShare*time.Since(began))
+		wait = max(wait, namesTimeShare*time.Since(began))
 	}
 }
 
-// ask has this machine ask here about the mesh's names, until ctx ends.
-func (n *meshNames) ask(ctx context.Context) {
+// configureResolver makes the host send queries for mesh names here, until ctx ends.
+func (n *meshNames) configureResolver(ctx context.Context) {
 	want := splitdns.Want{Interface: n.iface, Servers: []netip.Addr{n.local}, Domains: append([]string{n.zone}, reverseDomains(n.space)...)}
 	by, err := n.resolver.Set(ctx, want)
 	switch {
 	case errors.Is(err, splitdns.ErrUnsupported):
-		n.say("ok", fmt.Sprintf("answered at %s; this machine does not ask there: %v", n.local, err), n.resolver.Manual(want))
+		n.setCheck("ok", fmt.Sprintf("served at %s, but this host's resolver does not query it: %v", n.local, err), n.resolver.Manual(want))
 		return
 	case err != nil:
-		n.log.Warn("this machine does not ask the mesh about its names", "err", err)
-		n.say("warn", err.Error(), n.resolver.Manual(want))
+		n.log.Warn("cannot configure this host's resolver for mesh names", "err", err)
+		n.setCheck("warn", err.Error(), n.resolver.Manual(want))
 		return
 	}
-	n.say("ok", fmt.Sprintf("%s asks %s about %s", by, n.local, n.zone), "")
+	n.setCheck("ok", fmt.Sprintf("%s queries %s for %s", by, n.local, n.zone), "")
 	<-ctx.Done()
 	if err := n.resolver.Undo(context.WithoutCancel(ctx)); err != nil {
-		n.log.Warn("the machine's resolver still asks the mesh; the next start of formd takes it back", "err", err)
+		n.log.Warn("cannot restore this host's resolver settings; the next start of formd tries again", "err", err)
 	}
 }
 
-func (n *meshNames) say(state, detail, fix string) {
+func (n *meshNames) setCheck(state, detail, fix string) {
 	n.mu.Lock()
 	defer n.mu.Unlock()
 	n.check = api.Check{Name: "names", State: state, Detail: detail, Fix: fix}
 }
 
-// doctor says how it is with names.
-func (n *meshNames) doctor() api.Check {
+func (n *meshNames) doctorCheck() api.Check {
 	n.mu.Lock()
 	defer n.mu.Unlock()
 	return n.check
 }
 
-// sockets are those of one address.
-type sockets struct {
+// dnsSockets are the UDP and TCP sockets of one address.
+type dnsSockets struct {
 	udp net.PacketConn
 	tcp net.Listener
 }
 
-func (s sockets) close() error { return errors.Join(s.udp.Close(), s.tcp.Close()) }
+func (s dnsSockets) close() error { return errors.Join(s.udp.Close(), s.tcp.Close()) }
 
-// listenNames opens port 53 of an address, which the machine may be given later, for
-// what comes in by the address's interface, as what the machine sends itself does.
-func listenNames(at netip.Addr, iface string) (s sockets, err error) {
+// listenNames opens port 53 on an address that the host may not have yet. It accepts only traffic
+// on the given interface, which includes the host's own queries.
+func listenNames(at netip.Addr, iface string) (s dnsSockets, err error) {
 	c := net.ListenConfig{Control: func(_, _ string, raw syscall.RawConn) error {
 		var err error
 		if cerr := raw.Control(func(fd uintptr) {
@@ -274,7 +272,7 @@ func listenNames(at netip.Addr, iface string) (s sockets, err error) {
 	return s, nil
 }
 
-// reverseDomains are the domains of the mesh's addresses, where a prefix is one.
+// reverseDomains returns the reverse DNS domains of the mesh prefixes that end on a label boundary.
 func reverseDomains(space wg.Space) []string {
 	var out []string
 	for _, p := range []netip.Prefix{space.Prefix4(), space.Prefix6()} {
@@ -282,7 +280,7 @@ func reverseDomains(space wg.Space) []string {
 		if p.Addr().Is6() {
 			label = 4
 		}
-		// Of an address the error cannot be.
+		// ReverseAddr cannot fail for a valid address.
 		rev, err := dns.ReverseAddr(p.Addr().String())
 		if err != nil || p.Bits()%label != 0 {
 			continue

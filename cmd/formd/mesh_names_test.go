@@ -17,6 +17,7 @@ import (
 	"github.com/formthefog/formation/crdt/names"
 	"github.com/formthefog/formation/crdt/policy"
 	"github.com/formthefog/formation/crdt/stmt"
+	"github.com/formthefog/formation/internal/testwait"
 	"github.com/formthefog/formation/wg"
 	"github.com/formthefog/formation/wg/splitdns"
 	"github.com/formthefog/formation/wg/wgtest"
@@ -37,7 +38,7 @@ func TestNamesOnTheMesh(t *testing.T) {
 	}
 	is := func(what string, ns *wgtest.Namespace, want string, args ...string) {
 		t.Helper()
-		within(t, 30*time.Second, what, func() error {
+		testwait.UntilNil(t, 30*time.Second, what, func() error {
 			got, err := dig(ns, args...)
 			if err == nil && got != want {
 				err = fmt.Errorf("dig %v: %q, want %q", args, got, want)
@@ -112,16 +113,16 @@ func TestMachineAsks(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	n.choose(nil)
+	n.chooseLocalAddress(nil)
 	ctx, cancel := context.WithCancel(t.Context())
 	done := make(chan struct{})
-	go func() { n.ask(ctx); close(done) }()
-	within(t, 10*time.Second, "resolvconf is told", func() error {
-		c := n.doctor()
+	go func() { n.configureResolver(ctx); close(done) }()
+	testwait.UntilNil(t, 10*time.Second, "resolvconf is told", func() error {
+		c := n.doctorCheck()
 		if strings.Contains(c.Detail, "another network namespace") {
 			t.Skip(c.Detail)
 		}
-		if c.State != "ok" || !strings.Contains(c.Detail, "resolvconf asks 10.128.0.53 about dev.formation.cloud") {
+		if c.State != "ok" || !strings.Contains(c.Detail, "resolvconf queries 10.128.0.53 for dev.formation.cloud") {
 			return fmt.Errorf("%+v", c)
 		}
 		return nil
@@ -148,9 +149,9 @@ func TestWhereTheMachineAsks(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		first, again := n.choose([]netip.Prefix{netip.MustParsePrefix(tt.inTheWay)}), n.choose(nil)
-		if !first || again || n.local != tt.local || len(n.addresses()) != tt.more {
-			t.Errorf("with %s in the way: asks at %s, addresses %v", tt.inTheWay, n.local, n.addresses())
+		first, again := n.chooseLocalAddress([]netip.Prefix{netip.MustParsePrefix(tt.inTheWay)}), n.chooseLocalAddress(nil)
+		if !first || again || n.local != tt.local || len(n.extraAddresses()) != tt.more {
+			t.Errorf("with %s in the way: asks at %s, addresses %v", tt.inTheWay, n.local, n.extraAddresses())
 		}
 	}
 	if got := strings.Join(reverseDomains(space), " "); !strings.HasSuffix(got, ".d.f.ip6.arpa") || len(strings.Split(got, ".")) != 14 {
@@ -169,9 +170,9 @@ func TestScopes(t *testing.T) {
 	}
 	me, other := newKey(t), newKey(t)
 	laptop := netip.MustParseAddr("fd00::1")
-	n.know(nil, stmt.KeyOf(me), []meshview.Peer{{Party: policy.Party{Owner: stmt.KeyOf(other)}, Address6: laptop}})
+	n.setBook(nil, stmt.KeyOf(me), []meshview.Peer{{Party: policy.Party{Owner: stmt.KeyOf(other)}, Address6: laptop}})
 	for at, want := range map[netip.Addr]stmt.Key{laptop: stmt.KeyOf(other), netip.MustParseAddr("10.128.0.53"): stmt.KeyOf(me)} {
-		if got := n.scope(at); got != names.Label(want) {
+		if got := n.scopeOfClient(at); got != names.Label(want) {
 			t.Errorf("%s asks in the scope of %s", at, got)
 		}
 	}
@@ -179,7 +180,7 @@ func TestScopes(t *testing.T) {
 		node crdt.Node
 		want byte
 	}{{crdt.Node{}, 0}, {crdt.Node{Operator: stmt.Key{1}, Named: []stmt.Key{{2}}}, 1}, {crdt.Node{Named: []stmt.Key{{2}, {3}}}, 2}} {
-		if got := runsIt(c.node); got != (stmt.Key{c.want}) {
+		if got := scopeOwner(c.node); got != (stmt.Key{c.want}) {
 			t.Errorf("%+v is run by %v", c.node, got)
 		}
 	}

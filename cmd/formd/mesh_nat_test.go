@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"github.com/formthefog/formation/cmd/internal/api"
+	"github.com/formthefog/formation/internal/testwait"
 	"github.com/formthefog/formation/wg/wgtest"
 )
 
@@ -75,7 +76,7 @@ func (p *proc) path(o *proc) (api.MeshPeer, error) {
 func (p *proc) reaches(o *proc, d time.Duration, path string) api.MeshPeer {
 	p.t.Helper()
 	var v api.MeshPeer
-	within(p.t, d, "a path that is "+path, func() (err error) {
+	testwait.UntilNil(p.t, d, "a path that is "+path, func() (err error) {
 		if v, err = p.path(o); err == nil && v.Path != path {
 			err = fmt.Errorf("it is %s", v.Path)
 		}
@@ -92,7 +93,7 @@ func (p *proc) talks(o *proc) {
 	if err != nil {
 		p.t.Fatal(err)
 	}
-	within(p.t, 20*time.Second, "thirty pings", func() error {
+	testwait.UntilNil(p.t, 20*time.Second, "thirty pings", func() error {
 		v, err := p.path(o)
 		if err == nil && v.Received < before.Received+bytes {
 			err = fmt.Errorf("%d bytes received", v.Received-before.Received)
@@ -139,7 +140,7 @@ var pingLine = regexp.MustCompile(`(?m)^\[([0-9.]+)\] .*icmp_seq=(\d+)`)
 // is cut between them they fall back to it, and return without loss.
 func TestNodesPunchThroughNATs(t *testing.T) {
 	in := newInternet(t, "")
-	within(t, 30*time.Second, "a ping over the mesh", func() error { return in.a.ping(in.b.mesh6()) })
+	testwait.UntilNil(t, 30*time.Second, "a ping over the mesh", func() error { return in.a.ping(in.b.mesh6()) })
 	t.Logf("join to first ping: %s", time.Since(in.joined).Round(time.Millisecond))
 	v := in.a.reaches(in.b, 30*time.Second, api.PathPunched)
 	t.Logf("punched after %s: %s, latency %.2f ms", time.Since(in.joined).Round(time.Millisecond), v.Endpoint, v.Latency*1000)
@@ -147,7 +148,7 @@ func TestNodesPunchThroughNATs(t *testing.T) {
 	if !strings.HasPrefix(v.Endpoint, wanNet) || v.Handshake == nil || v.Received == 0 || v.Sent == 0 {
 		t.Errorf("status says %+v", v)
 	}
-	within(t, 10*time.Second, "a ping to the public node", func() error { return in.a.ping(in.public.mesh6()) })
+	testwait.UntilNil(t, 10*time.Second, "a ping to the public node", func() error { return in.a.ping(in.public.mesh6()) })
 	in.a.reaches(in.public, 10*time.Second, api.PathDirect)
 
 	// A busy machine may lose time of its own: what is promised must hold once.
@@ -191,11 +192,11 @@ func (in *internet) cutUDP(t *testing.T) (longest time.Duration, lost int) {
 // third node relays for as long as it takes.
 func TestNodesBehindSymmetricNATsAreRelayed(t *testing.T) {
 	in := newInternet(t, "fully-random")
-	within(t, 30*time.Second, "a ping over the mesh", func() error { return in.a.ping(in.b.mesh6()) })
+	testwait.UntilNil(t, 30*time.Second, "a ping over the mesh", func() error { return in.a.ping(in.b.mesh6()) })
 	t.Logf("join to first ping: %s", time.Since(in.joined).Round(time.Millisecond))
 	in.a.reaches(in.b, 10*time.Second, api.PathRelayed)
 	stop := in.a.pings(in.b)
-	within(t, 10*time.Second, "a ping to the public node", func() error { return in.a.ping(in.public.mesh6()) })
+	testwait.UntilNil(t, 10*time.Second, "a ping to the public node", func() error { return in.a.ping(in.public.mesh6()) })
 	in.a.reaches(in.public, 10*time.Second, api.PathDirect)
 	in.a.talks(in.b)
 	sent, answered, _ := stop()

@@ -14,6 +14,7 @@ import (
 	"github.com/formthefog/formation/cmd/internal/keystore"
 	"github.com/formthefog/formation/crdt/names"
 	"github.com/formthefog/formation/crdt/stmt"
+	"github.com/formthefog/formation/internal/testwait"
 	"github.com/formthefog/formation/wg/wgtest"
 )
 
@@ -92,7 +93,7 @@ func TestOperatorReachesItsNode(t *testing.T) {
 	mine := newProcIn(t, a, "--accept", "any", "--operator", u.owner.String()).start()
 	hostile := newProcIn(t, c, "--join", mine.ticket(), "--operator", u.owner.String()).start()
 	u.asks(mine, "192.168.7.1")
-	within(t, 20*time.Second, "both nodes", func() error {
+	testwait.UntilNil(t, 20*time.Second, "both nodes", func() error {
 		if nodes, err := mine.local.Nodes(t.Context()); err != nil || len(nodes) != 2 || len(nodes[0].Operators) != 1 || len(nodes[1].Operators) != 1 {
 			return fmt.Errorf("%+v, %v", nodes, err)
 		}
@@ -114,10 +115,10 @@ func TestOperatorReachesItsNode(t *testing.T) {
 		}
 		return nil
 	}
-	within(t, 40*time.Second, "a ping of the node", func() error { return ping(mine.mesh6()) })
+	testwait.UntilNil(t, 40*time.Second, "a ping of the node", func() error { return ping(mine.mesh6()) })
 	t.Logf("first ping %s after the owner's word", time.Since(began).Round(time.Millisecond))
 	name := names.Label(mine.key) + "." + names.Nodes + "." + names.Zone
-	within(t, 20*time.Second, "the node's name", func() error {
+	testwait.UntilNil(t, 20*time.Second, "the node's name", func() error {
 		out, err := b.Output(t.Context(), "dig", "@"+address.String(), "+short", "+time=2", "+tries=1", "AAAA", name)
 		if err == nil && strings.TrimSpace(out) != mine.mesh6().String() {
 			err = fmt.Errorf("%s is %q", name, out)

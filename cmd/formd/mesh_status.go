@@ -11,15 +11,14 @@ import (
 	"github.com/formthefog/formation/wg/carrier"
 )
 
-// status is the node's part in the mesh at this moment.
-func (m *mesh) status() api.Mesh {
+func (m *mesh) currentStatus() api.Mesh {
 	m.mu.Lock()
-	peers, inTheWay := m.peers, m.inTheWay
+	peers, inTheWay := m.peers, m.overlaps
 	out := api.Mesh{
 		Key: m.key.PublicKey().String(), Address6: m.address6.String(), Port: int(m.socket.Port()), Guests: len(m.stations),
-		InTheWay: []string{}, Peers: []api.MeshPeer{}, Hosts: []api.MeshHost{}, Reason: m.trouble(),
+		InTheWay: []string{}, Peers: []api.MeshPeer{}, Hosts: []api.MeshHost{}, Reason: m.interfaceProblem(),
 	}
-	if m.host != nil && !m.gone {
+	if m.host != nil && !m.interfaceRemoved {
 		out.Interface = m.host.name
 	}
 	if m.address4.IsValid() {
@@ -64,7 +63,7 @@ func (m *mesh) status() api.Mesh {
 		}
 		at := s.Endpoint
 		if p.Host != "" {
-			at = carrier.Address(p.Host) // wherever its last packet came from
+			at = carrier.Address(p.Host) // regardless of where its last packet came from
 		}
 		if path, ok := paths[at]; ok {
 			h := meshHost(path)
@@ -77,13 +76,12 @@ func (m *mesh) status() api.Mesh {
 	return out
 }
 
-// trouble is what is wrong with the machine's own interface, or why there is none;
-// m.mu is held.
-func (m *mesh) trouble() string {
+// interfaceProblem describes why the host's interface is missing or faulty. It requires m.mu.
+func (m *mesh) interfaceProblem() string {
 	switch {
 	case m.host == nil:
-		return m.none
-	case m.gone:
+		return m.disabledReason
+	case m.interfaceRemoved:
 		return "the interface " + m.host.name + " was removed"
 	case m.linkErr != nil:
 		return m.linkErr.Error()
@@ -92,7 +90,7 @@ func (m *mesh) trouble() string {
 }
 
 func meshHost(p carrier.Path) api.MeshHost {
-	out := api.MeshHost{Path: pathWord(p), Idle: p.Idle.Seconds()}
+	out := api.MeshHost{Path: pathKind(p), Idle: p.Idle.Seconds()}
 	if key, err := stmt.KeyOfPeerID(string(p.Host)); err == nil {
 		out.Host = key
 	}
@@ -102,7 +100,7 @@ func meshHost(p carrier.Path) api.MeshHost {
 	return out
 }
 
-func pathWord(p carrier.Path) string {
+func pathKind(p carrier.Path) string {
 	switch {
 	case p.Straight.IsValid() && p.Punched:
 		return api.PathPunched
@@ -116,37 +114,36 @@ func pathWord(p carrier.Path) string {
 	return api.PathNone
 }
 
-// pathCounts is how many hosts are reached by each kind of path.
+// pathCounts returns the number of hosts for each kind of path.
 func (m *mesh) pathCounts() map[string]int {
 	out := map[string]int{api.PathDirect: 0, api.PathPunched: 0, api.PathStream: 0, api.PathRelayed: 0, api.PathNone: 0}
 	for _, p := range m.carrier.Paths() {
-		out[pathWord(p)]++
+		out[pathKind(p)]++
 	}
 	return out
 }
 
-// check is doctor's word on the mesh.
-func (m *mesh) check() api.Check {
+func (m *mesh) doctorCheck() api.Check {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	c := api.Check{Name: "mesh", State: "ok"}
 	switch {
 	case m.host == nil:
-		c.Detail = m.none
-		if m.wanted {
-			c.Fix = "run formd as root, or give it CAP_NET_ADMIN and /dev/net/tun, if the machine itself is to be on the mesh; guests are in any case"
+		c.Detail = m.disabledReason
+		if m.requested {
+			c.Fix = "to put the host itself on the mesh, run formd as root, or give it CAP_NET_ADMIN and /dev/net/tun; guests are on the mesh either way"
 		}
-	case m.gone:
-		c.State, c.Detail, c.Fix = "fail", m.trouble(), "restart formd"
+	case m.interfaceRemoved:
+		c.State, c.Detail, c.Fix = "fail", m.interfaceProblem(), "restart formd"
 	case m.linkErr != nil:
-		c.State, c.Detail, c.Fix = "fail", m.linkErr.Error(), "look at ip address and ip route; it is tried again every half minute"
-	case len(m.inTheWay) > 0:
+		c.State, c.Detail, c.Fix = "fail", m.linkErr.Error(), "check ip address and ip route; formd retries every 30 seconds"
+	case len(m.overlaps) > 0:
 		var list []string
-		for _, p := range m.inTheWay {
+		for _, p := range m.overlaps {
 			list = append(list, p.String())
 		}
-		c.State, c.Detail = "warn", "this machine reaches other things by addresses of the mesh: "+strings.Join(list, " ")
-		c.Fix = "peers there are reached by their IPv6 addresses; nothing else is lost"
+		c.State, c.Detail = "warn", "this host already routes these mesh addresses elsewhere: "+strings.Join(list, " ")
+		c.Fix = "peers in those ranges are still reachable at their IPv6 addresses; nothing else is affected"
 	default:
 		c.Detail = fmt.Sprintf("%s, %s, has %d peers", m.host.name, m.host.kind, len(m.peers))
 		if problems := m.host.mesh.Problems(); len(problems) > 0 {

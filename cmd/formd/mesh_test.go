@@ -18,6 +18,7 @@ import (
 	"github.com/formthefog/formation/cmd/internal/api"
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/fogvm/boottime"
+	"github.com/formthefog/formation/internal/testwait"
 	"github.com/formthefog/formation/p2p/fair"
 	"github.com/formthefog/formation/wg/carrier"
 )
@@ -59,11 +60,11 @@ func TestSharedPort(t *testing.T) {
 		{[]string{tcp}, 0, "127.0.0.1", 0, 0, tcp},
 		{[]string{tcp}, 5, "127.0.0.1", 5, 0, tcp},
 	} {
-		s, quics := findShare(c.listen, c.port)
+		s, quics := findSharedPort(c.listen, c.port)
 		if s.at != netip.MustParseAddr(c.at) || s.port != c.want || quics != c.quics {
 			t.Errorf("%v: %+v, %d QUIC addresses", c.listen, s, quics)
 		}
-		if got := strings.Join(s.onPort(c.listen, 9), " "); got != c.after {
+		if got := strings.Join(s.fillInPort(c.listen, 9), " "); got != c.after {
 			t.Errorf("%v becomes %s, want %s", c.listen, got, c.after)
 		}
 	}
@@ -82,13 +83,13 @@ func TestUDPAddresses(t *testing.T) {
 
 // Only who stays by right gets a stream of the mesh, and not without end.
 func TestMeshStreamsAreBounded(t *testing.T) {
-	m := &mesh{places: fair.New(1, 1)}
-	if m.places.Enter("a", func() {}) == nil {
+	m := &mesh{streamSlots: fair.New(1, 1)}
+	if m.streamSlots.Enter("a", func() {}) == nil {
 		t.Fatal("no place at all")
 	}
 	for _, stays := range []bool{true, false} {
 		var refused []error
-		h := m.handler(func(peer.ID) bool { return stays }, func(_ peer.ID, _ string, err error) { refused = append(refused, err) })
+		h := m.streamHandler(func(peer.ID) bool { return stays }, func(_ peer.ID, _ string, err error) { refused = append(refused, err) })
 		ours, theirs := net.Pipe()
 		h(t.Context(), "a", theirs)
 		if _, err := ours.Read(make([]byte, 1)); !errors.Is(err, io.EOF) {
@@ -145,7 +146,7 @@ func TestClientReachesTheMeshPort(t *testing.T) {
 	m.carrier.Hosts([]peer.ID{host})
 	m.carrier.Stations([32]byte{}, map[string]carrier.Station{"it": {Public: [32]byte{1}, Deliver: func([]byte, netip.AddrPort) {}}})
 	quic := udpAddrs(p.addrs)
-	within(t, 20*time.Second, "a straight path", func() error {
+	testwait.UntilNil(t, 20*time.Second, "a straight path", func() error {
 		initiation := make([]byte, 148)
 		initiation[0] = 1
 		m.carrier.Send("it", initiation, carrier.Address(host))

@@ -17,56 +17,56 @@ import (
 	"github.com/formthefog/formation/p2p/panics"
 )
 
-// collector reads the node's figures when it is scraped.
+// collector reads the metrics of the network, the state, the mesh and the VMs at each scrape.
 type collector struct {
 	node      *p2p.Node
 	mesh      *mesh
 	state     *crdt.Replica
 	placement api.Placement
-	guests    guests
+	guests    guestService
 	leases    func() reconcile.LeaseStats
-	refused   func() map[string]uint64 // connections, by reason
-	requests  func() map[string]uint64 // that were refused, by reason
+	refused   func() map[string]uint64 // refused connections, by reason
+	requests  func() map[string]uint64 // refused requests, by reason
 	descs     map[string]*prometheus.Desc
 }
 
-func newCollector(node *p2p.Node, m *mesh, state *crdt.Replica, placement api.Placement, g guests, leases func() reconcile.LeaseStats, refused, requests func() map[string]uint64) *collector {
+func newCollector(node *p2p.Node, m *mesh, state *crdt.Replica, placement api.Placement, g guestService, leases func() reconcile.LeaseStats, refused, requests func() map[string]uint64) *collector {
 	c := &collector{node: node, mesh: m, state: state, placement: placement, guests: g, leases: leases, refused: refused, requests: requests, descs: map[string]*prometheus.Desc{}}
 	for name, d := range map[string]struct {
 		help   string
 		labels []string
 	}{
-		"peers":                        {"Nodes this node is connected to.", nil},
+		"peers":                        {"Nodes that this node is connected to.", nil},
 		"clients":                      {"Clients connected to this node.", nil},
-		"nodes":                        {"Nodes of the swarm by what this node's probes say.", []string{"live"}},
-		"instances":                    {"Instances by status.", []string{"status"}},
-		"vms":                          {"Virtual machines on this node by phase.", []string{"phase"}},
-		"vms_paused":                   {"Virtual machines on this node that are paused because no lease lets them run.", nil},
+		"nodes":                        {"Nodes of the swarm, by their state according to this node's probes.", []string{"live"}},
+		"instances":                    {"Instances, by status.", []string{"status"}},
+		"vms":                          {"VMs on this node, by phase.", []string{"phase"}},
+		"vms_paused":                   {"VMs on this node that are paused because they have no lease.", nil},
 		"leases_held":                  {"Leases of fenced instances that this node holds.", nil},
-		"lease_requests_total":         {"Requests for leases that this node has answered as a voter since the start, its own too.", []string{"result"}},
-		"lease_renewals_failed_total":  {"Attempts to renew a lease that most of the voters did not grant, since the start.", nil},
-		"statements_held":              {"Signed statements held.", nil},
-		"statements_pending":           {"Statements that wait for others.", nil},
-		"statements_applied_total":     {"Statements merged since the start.", nil},
-		"statements_refused_total":     {"What peers said and was refused since the start: statements, whole messages, sessions.", []string{"reason"}},
-		"equivocations_total":          {"Two contents that one key has signed for one register or change, found since the start.", []string{"kind"}},
-		"peers_refused":                {"Peers kept out for repeated offences.", nil},
-		"peer_offences_total":          {"What peers did that no honest one does, since the start.", []string{"reason"}},
-		"streams_refused_total":        {"Streams of peers over a limit of this node, since the start.", nil},
-		"admissions_refused_total":     {"Connections not admitted since the start.", []string{"reason"}},
-		"requests_refused_total":       {"Requests and streams to guests that peers were refused since the start.", []string{"reason"}},
-		"panics_total":                 {"Faults in formd that ended one request each, and not formd, since the start; the log has their stacks.", []string{"in"}},
-		"sync_sessions_total":          {"Anti-entropy sessions since the start.", []string{"result"}},
+		"lease_requests_total":         {"Lease requests that this node has answered as a voter, including its own.", []string{"result"}},
+		"lease_renewals_failed_total":  {"Lease renewals that a majority of the voters did not grant.", nil},
+		"statements_held":              {"Signed statements that this node stores.", nil},
+		"statements_pending":           {"Statements that are waiting for statements that they depend on.", nil},
+		"statements_applied_total":     {"Statements merged into the state.", nil},
+		"statements_refused_total":     {"Statements, messages and sessions from peers that this node refused.", []string{"reason"}},
+		"equivocations_total":          {"Cases found in which one key signed two different statements for the same version.", []string{"kind"}},
+		"peers_refused":                {"Peers that are blocked for repeated protocol violations.", nil},
+		"peer_offences_total":          {"Protocol violations by peers.", []string{"reason"}},
+		"streams_refused_total":        {"Streams from peers that exceeded a limit of this node.", nil},
+		"admissions_refused_total":     {"Connections that this node did not admit.", []string{"reason"}},
+		"requests_refused_total":       {"API requests and streams to guests that this node refused to peers.", []string{"reason"}},
+		"panics_total":                 {"Panics in formd that each ended one request. The log has their stack traces.", []string{"in"}},
+		"sync_sessions_total":          {"Anti-entropy sessions, by result.", []string{"result"}},
 		"state_log_bytes":              {"Size of the state log.", nil},
 		"network_received_bytes_total": {"Bytes received from peers.", nil},
 		"network_sent_bytes_total":     {"Bytes sent to peers.", nil},
 		"relay_circuits":               {"Connections between members that this node relays.", nil},
-		"relay_bytes_total":            {"Bytes relayed for members since the start; waited: those over a budget.", []string{"pace"}},
-		"relay_refused_total":          {"Reservations and circuits that were refused since the start.", []string{"reason"}},
-		"mesh_peers":                   {"Peers of this machine's own interface on the mesh.", nil},
-		"mesh_hosts":                   {"Hosts and devices with which datagrams of the mesh were exchanged lately, by path.", []string{"path"}},
-		"mesh_received_bytes":          {"Bytes received by this machine's own interface on the mesh, from the peers it has.", nil},
-		"mesh_sent_bytes":              {"Bytes sent by this machine's own interface on the mesh, to the peers it has.", nil},
+		"relay_bytes_total":            {"Bytes relayed for members. With pace=waited, the bytes exceeded a budget and were delayed.", []string{"pace"}},
+		"relay_refused_total":          {"Relay reservations and circuits that this node refused.", []string{"reason"}},
+		"mesh_peers":                   {"Peers of this host's own mesh interface.", nil},
+		"mesh_hosts":                   {"Hosts and devices that recently exchanged mesh datagrams with this node, by path.", []string{"path"}},
+		"mesh_received_bytes":          {"Bytes that this host's own mesh interface received from its current peers.", nil},
+		"mesh_sent_bytes":              {"Bytes that this host's own mesh interface sent to its current peers.", nil},
 	} {
 		c.descs[name] = prometheus.NewDesc("formd_"+name, d.help, d.labels, nil)
 	}
@@ -118,7 +118,7 @@ func (c *collector) Collect(ch chan<- prometheus.Metric) {
 	for path, n := range c.mesh.pathCounts() {
 		gauge("mesh_hosts", float64(n), path)
 	}
-	own := c.mesh.status()
+	own := c.mesh.currentStatus()
 	var received, sent int64
 	for _, p := range own.Peers {
 		received, sent = received+p.Received, sent+p.Sent
@@ -175,9 +175,8 @@ func (c *collector) Collect(ch chan<- prometheus.Metric) {
 	count("lease_renewals_failed_total", float64(l.RenewalsFailed))
 }
 
-// newFigures has the collector's figures and the Go runtime's; parts that not every
-// node has add theirs.
-func newFigures(c *collector) *prometheus.Registry {
+// newMetricsRegistry registers c and the Go runtime's collectors. Optional parts add their own.
+func newMetricsRegistry(c *collector) *prometheus.Registry {
 	r := prometheus.NewRegistry()
 	r.MustRegister(c, collectors.NewGoCollector(), collectors.NewProcessCollector(collectors.ProcessCollectorOpts{}))
 	return r
@@ -187,7 +186,7 @@ func metricsHandler(r *prometheus.Registry) http.Handler {
 	return promhttp.HandlerFor(r, promhttp.HandlerOpts{})
 }
 
-// pprofHandler serves profiles; only the unix socket reaches it.
+// pprofHandler serves profiles. Only the unix socket can reach it.
 func pprofHandler() http.Handler {
 	mux := http.NewServeMux()
 	mux.HandleFunc("/debug/pprof/", pprof.Index)

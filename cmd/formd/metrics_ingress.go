@@ -6,8 +6,8 @@ import (
 	"github.com/formthefog/formation/wg/ingress"
 )
 
-// ingressCollector reads an ingress's figures when it is scraped. Its labels have
-// few values, whatever tenants and clients do: no names, no addresses.
+// ingressCollector reads the ingress metrics at each scrape. Labels never contain names or
+// addresses, so owners and clients cannot add label values.
 type ingressCollector struct {
 	sites *publicSites
 	descs map[string]*prometheus.Desc
@@ -19,18 +19,18 @@ func newIngressCollector(s *publicSites) *ingressCollector {
 		help   string
 		labels []string
 	}{
-		"requests_total":                        {"HTTP requests for sites since the start, by the class of the answer; broken: it ended half-way, none: the client left before it.", []string{"code"}},
-		"retries_total":                         {"Further attempts of requests on another replica, since the start.", nil},
-		"failed_total":                          {"What no replica took since the start: HTTP requests, TCP connections, UDP clients.", []string{"kind"}},
-		"refused_total":                         {"What clients were refused since the start.", []string{"reason"}},
-		"open":                                  {"Connections of clients, and clients of UDP ports, that there are.", []string{"kind"}},
-		"sites":                                 {"Host names that are served.", nil},
-		"ports":                                 {"Plain ports that are served; shut: they could not be opened.", []string{"state"}},
-		"certificates":                          {"Certificates held for sites.", nil},
-		"certificates_missing":                  {"Sites without a certificate; elsewhere: their names do not lead to this node, refused: the log says why.", []string{"reason"}},
-		"certificates_expiry_timestamp_seconds": {"Unix time at which the first of the certificates held expires.", nil},
-		"certificates_obtained_total":           {"Certificates got since the start, renewals too.", nil},
-		"certificates_obtain_failures_total":    {"Attempts to get a certificate that failed since the start.", nil},
+		"requests_total":                        {"HTTP requests to sites, by status class. With code=broken, the response ended early; with code=none, the client left before the response.", []string{"code"}},
+		"retries_total":                         {"Requests that were retried on another replica.", nil},
+		"failed_total":                          {"HTTP requests, TCP connections and UDP clients that no replica accepted.", []string{"kind"}},
+		"refused_total":                         {"Requests and connections of clients that the ingress refused.", []string{"reason"}},
+		"open":                                  {"Open client connections, and current clients of UDP ports.", []string{"kind"}},
+		"sites":                                 {"Host names that the ingress serves.", nil},
+		"ports":                                 {"Plain ports that the ingress serves. With state=shut, the port could not be opened.", []string{"state"}},
+		"certificates":                          {"Certificates that the ingress has for sites.", nil},
+		"certificates_missing":                  {"Sites without a certificate. With reason=elsewhere, the name does not resolve to this node; with reason=refused, the log has the cause.", []string{"reason"}},
+		"certificates_expiry_timestamp_seconds": {"Unix time at which the first certificate expires.", nil},
+		"certificates_obtained_total":           {"Certificates obtained, including renewals.", nil},
+		"certificates_obtain_failures_total":    {"Failed attempts to obtain a certificate.", nil},
 	} {
 		c.descs[name] = prometheus.NewDesc("formd_ingress_"+name, d.help, d.labels, nil)
 	}

@@ -12,46 +12,46 @@ import (
 	"github.com/formthefog/formation/fogvm/reconcile/plan"
 )
 
-// nodeFigures are of what an operator is to be told when it goes wrong.
-type nodeFigures struct {
-	self         stmt.Key
-	version      string
-	data         string // the data directory
-	state        *crdt.Replica
-	writes       func() bool // whether the disk takes state and votes
-	synchronised func() bool
-	clockOffset  func() time.Duration
-	capacity     func() api.Capacity
-	world        func(*crdt.View) plan.World
-	chronicle    *chronicle
-	descs        map[string]*prometheus.Desc
+// nodeCollector reads the metrics that an operator's alerts are based on.
+type nodeCollector struct {
+	self           stmt.Key
+	version        string
+	data           string // the data directory
+	state          *crdt.Replica
+	isDiskWritable func() bool // whether the state and lease votes can be written
+	synchronised   func() bool
+	clockOffset    func() time.Duration
+	capacity       func() api.Capacity
+	world          func(*crdt.View) plan.World
+	recorder       *eventRecorder
+	descs          map[string]*prometheus.Desc
 }
 
 // withDescs fills in what is measured.
-func (n nodeFigures) withDescs() *nodeFigures {
+func (n nodeCollector) withDescs() *nodeCollector {
 	n.descs = map[string]*prometheus.Desc{}
 	for name, d := range map[string]struct {
 		help   string
 		labels []string
 	}{
-		"build_info":            {"Always 1; the version of formd that runs.", []string{"version"}},
-		"synchronised":          {"1 once the node has compared its state with its peers, and decides; 0: it decides nothing while machines run on, or it reaches no other node of its network.", nil},
-		"clock_offset_seconds":  {"How far this machine's clock is ahead of those of most peers, to about a second; negative: behind; 0 without peers. Peers are asked when they connect, and then every ten minutes.", nil},
-		"draining":              {"1 while this node hands its replicas over to others.", nil},
-		"state_log_writable":    {"0 while the disk does not take the node's state or its votes on leases: it acknowledges nothing, or grants no lease.", nil},
-		"data_free_bytes":       {"Bytes free on the disk of the data directory.", nil},
+		"build_info":            {"Always 1. The label is the version of formd.", []string{"version"}},
+		"synchronised":          {"1 if the node has compared its state with its peers and makes decisions. 0 if it makes no decisions (its VMs keep running), or if it reaches no other node of its network.", nil},
+		"clock_offset_seconds":  {"How far this host's clock is ahead of the clocks of most peers, to about a second. Negative if it is behind, and 0 without peers. Peers are asked when they connect and then every ten minutes.", nil},
+		"draining":              {"1 while this node hands its replicas over to other nodes.", nil},
+		"state_log_writable":    {"0 while the node cannot write its state or its lease votes. It then acknowledges no changes, or grants no leases.", nil},
+		"data_free_bytes":       {"Free bytes on the disk of the data directory.", nil},
 		"cpus_offered":          {"CPU cores that this node offers to instances.", nil},
-		"cpus_free":             {"CPU cores that this node can still give.", nil},
+		"cpus_free":             {"Offered CPU cores that are still free.", nil},
 		"memory_offered_bytes":  {"Memory that this node offers to instances.", nil},
-		"memory_free_bytes":     {"Memory that this node can still give.", nil},
-		"disk_offered_bytes":    {"Disk that this node offers to instances.", nil},
-		"disk_free_bytes":       {"Disk that this node can still give.", nil},
-		"replicas_wanted":       {"Replicas that the owners of all instances want, as this node knows.", nil},
-		"replicas_ready":        {"Of the replicas wanted, those that serve.", nil},
-		"replicas_over_quota":   {"Of the replicas wanted, those that do not serve because their owners' quotas do not allow them.", nil},
-		"takeovers_total":       {"Replicas that this node has taken over from others that failed or left, since the start.", nil},
-		"vm_ends_total":         {"Virtual machines that ended on this node since the start, by cause; asked: by a decision.", []string{"cause"}},
-		"history_dropped_total": {"Events that were dropped before the disk took them, since the start.", nil},
+		"memory_free_bytes":     {"Offered memory that is still free.", nil},
+		"disk_offered_bytes":    {"Disk space that this node offers to instances.", nil},
+		"disk_free_bytes":       {"Offered disk space that is still free.", nil},
+		"replicas_wanted":       {"Replicas that the owners of all instances have requested, as far as this node knows.", nil},
+		"replicas_ready":        {"Requested replicas that are ready.", nil},
+		"replicas_over_quota":   {"Requested replicas that are not ready because they exceed their owners' quotas.", nil},
+		"takeovers_total":       {"Replicas that this node has taken over from nodes that failed or left.", nil},
+		"vm_ends_total":         {"VMs that ended on this node, by cause. With cause=asked, the node decided to stop the VM.", []string{"cause"}},
+		"history_dropped_total": {"Events that were dropped before they could be written to the disk.", nil},
 	} {
 		n.descs[name] = prometheus.NewDesc("formd_"+name, d.help, d.labels, nil)
 	}
@@ -59,14 +59,14 @@ func (n nodeFigures) withDescs() *nodeFigures {
 }
 
 // Describe implements prometheus.Collector.
-func (n *nodeFigures) Describe(ch chan<- *prometheus.Desc) {
+func (n *nodeCollector) Describe(ch chan<- *prometheus.Desc) {
 	for _, d := range n.descs {
 		ch <- d
 	}
 }
 
 // Collect implements prometheus.Collector.
-func (n *nodeFigures) Collect(ch chan<- prometheus.Metric) {
+func (n *nodeCollector) Collect(ch chan<- prometheus.Metric) {
 	send := func(name string, t prometheus.ValueType, v float64, labels ...string) {
 		ch <- prometheus.MustNewConstMetric(n.descs[name], t, v, labels...)
 	}
@@ -84,9 +84,9 @@ func (n *nodeFigures) Collect(ch chan<- prometheus.Metric) {
 	yes("synchronised", n.synchronised())
 	gauge("clock_offset_seconds", n.clockOffset().Seconds())
 	yes("draining", own.Draining)
-	yes("state_log_writable", n.writes())
+	yes("state_log_writable", n.isDiskWritable())
 	var fs unix.Statfs_t
-	if err := unix.Statfs(n.data, &fs); err == nil { // else its absence tells
+	if err := unix.Statfs(n.data, &fs); err == nil { // after an error the metric is absent
 		gauge("data_free_bytes", float64(fs.Bavail)*float64(fs.Bsize))
 	}
 
@@ -103,10 +103,10 @@ func (n *nodeFigures) Collect(ch chan<- prometheus.Metric) {
 	gauge("replicas_ready", float64(s.Ready))
 	gauge("replicas_over_quota", float64(s.OverQuota))
 
-	takeovers, ends := n.chronicle.counts()
+	takeovers, ends := n.recorder.counts()
 	send("takeovers_total", prometheus.CounterValue, float64(takeovers))
 	for cause, count := range ends {
 		send("vm_ends_total", prometheus.CounterValue, float64(count), string(cause))
 	}
-	send("history_dropped_total", prometheus.CounterValue, float64(n.chronicle.past.Dropped()))
+	send("history_dropped_total", prometheus.CounterValue, float64(n.recorder.history.Dropped()))
 }

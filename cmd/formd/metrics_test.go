@@ -9,16 +9,18 @@ import (
 	"testing"
 
 	"github.com/prometheus/client_golang/prometheus"
+
+	"github.com/formthefog/formation/internal/golden"
 )
 
 // documentedFigures are the rows of docs/metrics.md, made of what is served.
 func documentedFigures(t *testing.T) []string {
 	t.Helper()
 	descs := make(chan *prometheus.Desc, 1024)
-	for _, c := range []prometheus.Collector{newCollector(nil, nil, nil, nil, guests{}, nil, nil, nil), nodeFigures{}.withDescs(), newIngressCollector(nil)} {
+	for _, c := range []prometheus.Collector{newCollector(nil, nil, nil, nil, guestService{}, nil, nil, nil), nodeCollector{}.withDescs(), newIngressCollector(nil)} {
 		c.Describe(descs)
 	}
-	keyFigure(nil).Describe(descs)
+	twinMetric(nil).Describe(descs)
 	close(descs)
 	parts := regexp.MustCompile(`fqName: "(\w+)", help: "(.*?)"(?:, unit: "\w*")?, constLabels: {}, variableLabels: \{?\[?([\w ,]*)`)
 	var rows []string
@@ -39,7 +41,7 @@ func documentedFigures(t *testing.T) []string {
 
 // docs/metrics.md lists every metric, one line each.
 func TestMetricsAreDocumented(t *testing.T) {
-	const path, head = "../../docs/metrics.md", "| metric | what it is |\n|---|---|\n"
+	const path, head = "../../docs/metrics.md", "| metric | meaning |\n|---|---|\n"
 	b, err := os.ReadFile(path)
 	if err != nil {
 		t.Fatal(err)
@@ -48,17 +50,8 @@ func TestMetricsAreDocumented(t *testing.T) {
 	if !ok {
 		t.Fatalf("%s has no table that begins with\n%s", path, head)
 	}
-	table, after, _ := strings.Cut(rest, "\n\n")
-	rows := strings.Join(documentedFigures(t), "")
-	if *rewrite {
-		if err := os.WriteFile(path, []byte(before+head+rows+"\n"+after), 0o644); err != nil {
-			t.Fatal(err)
-		}
-		return
-	}
-	if strings.TrimSpace(table) != strings.TrimSpace(rows) {
-		t.Errorf("%s does not list what is served: go test ./cmd/formd -run %s -rewrite", path, t.Name())
-	}
+	_, after, _ := strings.Cut(rest, "\n\n")
+	golden.Check(t, path, before+head+strings.Join(documentedFigures(t), "")+"\n"+after)
 }
 
 // docs/metrics.md lists exactly the metrics that a running node serves.

@@ -20,9 +20,9 @@ import (
 	"github.com/formthefog/formation/fogvm"
 )
 
-// offer is what this node has for instances: what the configuration says, else
-// what the machine can spare. The disk is never more than what is really free.
-func offer(c config.Config) (crdt.Resources, error) {
+// resourceOffer returns the capacity to offer to instances: the configured values, or else what the
+// host can spare. The disk offer never exceeds the space that is really free.
+func resourceOffer(c config.Config) (crdt.Resources, error) {
 	if c.VMDriver == fogvm.DriverQEMU && len(tools.Missing(vmTools)) > 0 {
 		return crdt.Resources{}, nil // no VM would start
 	}
@@ -33,7 +33,7 @@ func offer(c config.Config) (crdt.Resources, error) {
 	if r.Memory == 0 {
 		var info unix.Sysinfo_t
 		if err := unix.Sysinfo(&info); err != nil {
-			return r, fmt.Errorf("memory of this machine: %w", err)
+			return r, fmt.Errorf("memory of this host: %w", err)
 		}
 		total := info.Totalram * uint64(info.Unit)
 		// The host keeps an eighth, and at least 512 MiB.
@@ -48,28 +48,27 @@ func offer(c config.Config) (crdt.Resources, error) {
 	return r, nil
 }
 
-// offeredDisk is what a node offers that has so much room for the disks of VMs.
+// offeredDisk returns the disk offer of a node that has room bytes for the disks of VMs.
 func offeredDisk(c config.Config, room uint64) uint64 {
 	switch set := uint64(c.Disk); {
 	case set == 0:
 		return room
-	case room > 0 && c.VMDriver == fogvm.DriverFake: // its machines write nothing
+	case room > 0 && c.VMDriver == fogvm.DriverFake: // fake VMs write nothing
 		return set
 	default:
 		return min(set, room)
 	}
 }
 
-// diskReserve is what the host keeps of its disk for itself at least, in bytes; of a small
-// disk it is half.
+// diskReserve is the least space in bytes that the host keeps, or half of a small disk.
 const diskReserve = 512 << 20
 
-// kept is what the host leaves of so much free space.
-func kept(free uint64) uint64 { return free - max(free/10, min(diskReserve, free/2)) }
+// minusHostReserve returns the part of free that VMs may use.
+func minusHostReserve(free uint64) uint64 { return free - max(free/10, min(diskReserve, free/2)) }
 
-// diskRoom is how much the disks of VMs may take in all on the file system that they are
-// on, in bytes. Their own files are part of it, or each restart would offer less
-// than runs already. Checkpoints, disks set aside and volumes kept for owners are not.
+// diskRoom returns how many bytes the disks of all VMs may use. That includes the space that they
+// already use, or each restart would offer less than is running. It excludes checkpoints, disks set
+// aside, and volumes kept for owners.
 func diskRoom(data string) (uint64, error) {
 	at := filepath.Join(data, vmFolder)
 	var st unix.Statfs_t
@@ -81,7 +80,7 @@ func diskRoom(data string) (uint64, error) {
 	if err != nil {
 		return 0, fmt.Errorf("disk of %s: %w", at, err)
 	}
-	own, err := occupied(filepath.Join(data, vmFolder))
+	own, err := allocatedBytes(filepath.Join(data, vmFolder))
 	if err != nil {
 		return 0, fmt.Errorf("disks of VMs: %w", err)
 	}
@@ -89,20 +88,19 @@ func diskRoom(data string) (uint64, error) {
 	if err != nil {
 		return 0, fmt.Errorf("checkpoints and volumes: %w", err)
 	}
-	return roomBeside(st.Bavail*uint64(st.Bsize)+own, usage), nil
+	return usableRoom(st.Bavail*uint64(st.Bsize)+own, usage), nil
 }
 
-// roomBeside is what checkpoints and unused disks leave of all the room. Those that the node
-// may delete keep new replicas away, but not the present ones: the disk that a release sets
-// aside must not push its own replica off the node.
-func roomBeside(all uint64, u fogvm.DiskUsage) uint64 {
+// usableRoom subtracts checkpoints and unused disks from all. Those that the node may delete block
+// new replicas, but not present ones: a disk that a release sets aside must not push its own
+// replica off the node.
+func usableRoom(all uint64, u fogvm.DiskUsage) uint64 {
 	all -= min(all, u.Retained)
-	return max(kept(all-min(all, u.Reclaimable)), min(kept(all), u.Promised))
+	return max(minusHostReserve(all-min(all, u.Reclaimable)), min(minusHostReserve(all), u.Promised))
 }
 
-// occupied is how much disk the files below a folder take, in bytes. What goes
-// away meanwhile, or is not there, takes none.
-func occupied(dir string) (sum uint64, err error) {
+// allocatedBytes returns the disk space of the files below dir. It ignores missing files.
+func allocatedBytes(dir string) (sum uint64, err error) {
 	err = filepath.WalkDir(dir, func(path string, _ fs.DirEntry, err error) error {
 		var st unix.Stat_t
 		if err == nil {
@@ -114,29 +112,28 @@ func occupied(dir string) (sum uint64, err error) {
 		if err != nil {
 			return err
 		}
-		sum += uint64(st.Blocks) * 512 // POSIX: st_blocks counts these
+		sum += uint64(st.Blocks) * 512 // st_blocks counts units of 512 bytes
 		return nil
 	})
 	return sum, err
 }
 
-// offerEvery is how often a node looks what is free on its disk.
-const offerEvery = 10 * time.Second
+const diskOfferInterval = 10 * time.Second
 
-// diskOffer follows what this node can offer of its disk.
+// diskOffer tracks how much disk space this node can offer.
 type diskOffer struct {
-	cfg    config.Config
-	writes func() bool // whether the disk takes what formd writes
-	log    *slog.Logger
-	now    atomic.Uint64 // bytes
+	cfg            config.Config
+	isDiskWritable func() bool // whether the state and lease votes can be written
+	log            *slog.Logger
+	bytes          atomic.Uint64
 }
 
-// run looks again and again until ctx ends, and calls changed when the offer has.
+// run measures the disk until ctx ends, and calls changed whenever the offer changes.
 func (o *diskOffer) run(ctx context.Context, changed func()) {
-	tick := time.NewTicker(offerEvery)
+	tick := time.NewTicker(diskOfferInterval)
 	defer tick.Stop()
 	for {
-		if o.look() {
+		if o.updateOffer() {
 			changed()
 		}
 		select {
@@ -147,15 +144,14 @@ func (o *diskOffer) run(ctx context.Context, changed func()) {
 	}
 }
 
-// look measures the disk, and says whether the offer has changed. A difference that is
-// small beside what the host keeps for itself changes nothing, or each write would be
-// news to the whole network.
-func (o *diskOffer) look() bool {
-	before, room := o.now.Load(), uint64(0)
-	if o.writes() {
+// updateOffer measures the disk and reports whether the offer changed. It ignores a difference
+// below 1/64 of the offer, or each write would cause gossip in the whole network.
+func (o *diskOffer) updateOffer() bool {
+	before, room := o.bytes.Load(), uint64(0)
+	if o.isDiskWritable() {
 		var err error
 		if room, err = diskRoom(o.cfg.Data); err != nil {
-			o.log.Warn("what is free on the disk cannot be read: this node offers what it did before", "err", err)
+			o.log.Warn("cannot measure the free disk space; this node keeps its previous offer", "err", err)
 			return false
 		}
 	}
@@ -163,6 +159,6 @@ func (o *diskOffer) look() bool {
 	if now == before || now != 0 && before != 0 && max(now, before)-min(now, before) < before/64 {
 		return false
 	}
-	o.now.Store(now)
+	o.bytes.Store(now)
 	return true
 }

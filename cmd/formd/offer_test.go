@@ -16,6 +16,7 @@ import (
 	"github.com/formthefog/formation/cmd/internal/history"
 	"github.com/formthefog/formation/fogvm"
 	"github.com/formthefog/formation/fogvm/reconcile/plan"
+	"github.com/formthefog/formation/internal/testwait"
 )
 
 // A node never offers more disk than there is, whatever is configured.
@@ -49,7 +50,7 @@ func TestOfferCountsCheckpointsAndDisksSetAside(t *testing.T) {
 		{Retained: 50 * gib, Promised: 60 * gib}:    45,
 		{Retained: 200 * gib, Reclaimable: gib}:     0,
 	} {
-		if got := roomBeside(100*gib, usage); got != want*gib {
+		if got := usableRoom(100*gib, usage); got != want*gib {
 			t.Errorf("%+v: %d GiB, want %d", usage, got/gib, want)
 		}
 	}
@@ -59,7 +60,7 @@ func TestOfferCountsCheckpointsAndDisksSetAside(t *testing.T) {
 func TestHostKeepsSomeDisk(t *testing.T) {
 	const mib = 1 << 20
 	for free, want := range map[uint64]uint64{0: 0, 64 * mib: 32 * mib, 2048 * mib: 1536 * mib, 10240 * mib: 9216 * mib} {
-		if got := kept(free); got != want {
+		if got := minusHostReserve(free); got != want {
 			t.Errorf("of %d bytes %d are left, want %d", free, got, want)
 		}
 	}
@@ -69,22 +70,22 @@ func TestHostKeepsSomeDisk(t *testing.T) {
 // has no room.
 func TestOfferFollowsTheDisk(t *testing.T) {
 	writes := true
-	o := &diskOffer{cfg: config.Config{Data: t.TempDir(), VMDriver: fogvm.DriverQEMU}, writes: func() bool { return writes }, log: slog.New(slog.DiscardHandler)}
-	if !o.look() || o.now.Load() == 0 {
-		t.Fatalf("offers %d bytes", o.now.Load())
+	o := &diskOffer{cfg: config.Config{Data: t.TempDir(), VMDriver: fogvm.DriverQEMU}, isDiskWritable: func() bool { return writes }, log: slog.New(slog.DiscardHandler)}
+	if !o.updateOffer() || o.bytes.Load() == 0 {
+		t.Fatalf("offers %d bytes", o.bytes.Load())
 	}
-	first := o.now.Load()
-	o.now.Store(first + first/100)
-	if o.look() {
+	first := o.bytes.Load()
+	o.bytes.Store(first + first/100)
+	if o.updateOffer() {
 		t.Error("a hundredth is news")
 	}
-	o.now.Store(2 * first)
-	if !o.look() || o.now.Load() > first+first/10 {
-		t.Errorf("offers %d bytes, of %d", o.now.Load(), first)
+	o.bytes.Store(2 * first)
+	if !o.updateOffer() || o.bytes.Load() > first+first/10 {
+		t.Errorf("offers %d bytes, of %d", o.bytes.Load(), first)
 	}
 	writes = false
-	if !o.look() || o.now.Load() != 0 {
-		t.Errorf("offers %d bytes of a disk that takes nothing", o.now.Load())
+	if !o.updateOffer() || o.bytes.Load() != 0 {
+		t.Errorf("offers %d bytes of a disk that takes nothing", o.bytes.Load())
 	}
 }
 
@@ -120,9 +121,9 @@ func TestVotesThatAreNotWrittenAreTold(t *testing.T) {
 	if err := os.Rename(dir, dir+".away"); err != nil {
 		t.Fatal(err)
 	}
-	within(t, 2*time.Minute, "the node tells", func() error { return told(0, "fail", "cannot write its votes on leases") })
+	testwait.UntilNil(t, 2*time.Minute, "the node tells", func() error { return told(0, "fail", "cannot write its lease votes") })
 	if err := os.Rename(dir+".away", dir); err != nil {
 		t.Fatal(err)
 	}
-	within(t, 2*time.Minute, "the end is told", func() error { return told(1, "ok", "can write its votes on leases again") })
+	testwait.UntilNil(t, 2*time.Minute, "the end is told", func() error { return told(1, "ok", "can write its lease votes again") })
 }

@@ -16,6 +16,7 @@ import (
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/fogvm"
+	"github.com/formthefog/formation/internal/testwait"
 )
 
 // TestClosedPorts: five clients of one owner ask for a closed port a thousand times.
@@ -46,7 +47,7 @@ func TestClosedPorts(t *testing.T) {
 	if _, err := target.Submit(ctx, raws); err != nil {
 		t.Fatal(err)
 	}
-	within(t, time.Minute, "a replica", func() error {
+	testwait.UntilNil(t, time.Minute, "a replica", func() error {
 		if i, err := p.local.Instance(ctx, id); err != nil || i.Status != api.StatusSuccess {
 			return fmt.Errorf("%s (%s), %v", i.Status, i.Reason, err)
 		}

@@ -14,46 +14,44 @@ import (
 	"github.com/formthefog/formation/p2p/fair"
 )
 
-// Streams of the API at once, from one peer and from all. A peer uses one for each
-// request under way, and for each log or events that it follows.
+// Limits on concurrent API streams. A peer uses one for each running request or followed stream.
 const (
-	maxCallsOfOne = 32
-	maxCalls      = 256
-	// takeTime is how long a peer may take nothing of what it is sent.
-	takeTime = 30 * time.Second
+	maxAPIStreamsPerPeer = 32
+	maxAPIStreams        = 256
+	// peerWriteTimeout is how long a write may wait for the peer to read.
+	peerWriteTimeout = 30 * time.Second
 )
 
 var (
-	errManyCalls = errors.New("too many streams of the API")
-	errNoRequest = errors.New("a stream without a whole request")
+	errTooManyAPIStreams = errors.New("too many API streams")
+	errNoRequest         = errors.New("the stream carried no complete request")
 )
 
-// peerListener turns the streams of a libp2p protocol into connections for an
-// http.Server. When all are taken, one of the peer that has the most goes to a
-// peer that has fewer.
+// peerListener turns libp2p streams into connections for an http.Server. At the limit, the peer
+// with the most streams loses one to a peer with fewer.
 type peerListener struct {
 	conns   chan *servedConn
 	done    chan struct{}
 	once    sync.Once
 	refused func(from peer.ID, reason string, err error)
-	places  *fair.Places
+	slots   *fair.Places
 }
 
 func newPeerListener(refused func(from peer.ID, reason string, err error)) *peerListener {
 	return &peerListener{
-		conns: make(chan *servedConn), done: make(chan struct{}), refused: refused, places: fair.New(maxCalls, maxCallsOfOne),
+		conns: make(chan *servedConn), done: make(chan struct{}), refused: refused, slots: fair.New(maxAPIStreams, maxAPIStreamsPerPeer),
 	}
 }
 
-// servedConn knows whom it is from, and tells when it is closed.
+// servedConn is one API stream. It records its peer and signals when it is closed.
 type servedConn struct {
 	net.Conn
-	from   peer.ID
-	began  time.Time
-	asked  atomic.Bool // a request has come
-	given  atomic.Bool // its place went to another
-	once   sync.Once
-	closed chan struct{}
+	from       peer.ID
+	began      time.Time
+	gotRequest atomic.Bool
+	evicted    atomic.Bool // its slot went to another peer
+	once       sync.Once
+	closed     chan struct{}
 }
 
 // Close closes the connection once.
@@ -66,27 +64,27 @@ func (c *servedConn) Close() error {
 	return err
 }
 
-// Write fails when the peer takes nothing.
+// Write fails if the peer does not read in time.
 func (c *servedConn) Write(b []byte) (int, error) {
-	if err := c.SetWriteDeadline(time.Now().Add(takeTime)); err != nil {
+	if err := c.SetWriteDeadline(time.Now().Add(peerWriteTimeout)); err != nil {
 		return 0, err
 	}
 	return c.Conn.Write(b)
 }
 
-// handle is a stream handler: it returns when the server is done with c.
-func (l *peerListener) handle(ctx context.Context, from peer.ID, c net.Conn) {
+// handleStream returns when the server has finished with c.
+func (l *peerListener) handleStream(ctx context.Context, from peer.ID, c net.Conn) {
 	s := &servedConn{Conn: c, from: from, began: time.Now(), closed: make(chan struct{})}
 	defer s.Close()
-	place := l.places.Enter(from, func() {
-		s.given.Store(true)
+	place := l.slots.Enter(from, func() {
+		s.evicted.Store(true)
 		s.Close()
 	})
 	if place == nil {
-		l.refused(from, refusedRate, errManyCalls)
+		l.refused(from, refusedRate, errTooManyAPIStreams)
 		return
 	}
-	defer l.places.Leave(place)
+	defer l.slots.Leave(place)
 	select {
 	case l.conns <- s:
 	case <-l.done:
@@ -100,9 +98,9 @@ func (l *peerListener) handle(ctx context.Context, from peer.ID, c net.Conn) {
 		return
 	}
 	switch {
-	case s.given.Load():
-		l.refused(from, refusedRate, errManyCalls)
-	case s.asked.Load():
+	case s.evicted.Load():
+		l.refused(from, refusedRate, errTooManyAPIStreams)
+	case s.gotRequest.Load():
 	case time.Since(s.began) >= headerTimeout:
 		l.refused(from, refusedTime, errNoRequest)
 	default:

@@ -21,19 +21,19 @@ import (
 
 // refusedList notes whom a listener refuses, and why.
 type refusedList struct {
-	*refusals
+	*refusalLog
 	log *bytes.Buffer
 }
 
 func newRefusedList() *refusedList {
 	var b bytes.Buffer
-	return &refusedList{newRefusals(slog.New(slog.NewTextHandler(&b, nil)), time.Now), &b}
+	return &refusedList{newRefusalLog(slog.New(slog.NewTextHandler(&b, nil)), time.Now), &b}
 }
 
 // served is an API server for streams, until the test ends. Call it in a bubble.
 func served(t *testing.T, refused *refusedList) (open func(from peer.ID) net.Conn) {
 	t.Helper()
-	l := newPeerListener(refused.refuse)
+	l := newPeerListener(refused.recordRefusal)
 	h := http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		b, err := io.ReadAll(r.Body)
 		if err != nil {
@@ -70,7 +70,7 @@ func served(t *testing.T, refused *refusedList) (open func(from peer.ID) net.Con
 	return func(from peer.ID) net.Conn {
 		ours, theirs := net.Pipe()
 		t.Cleanup(func() { ours.Close() })
-		go l.handle(ctx, from, theirs)
+		go l.handleStream(ctx, from, theirs)
 		return ours
 	}
 }
@@ -154,7 +154,7 @@ func TestWhoTakesNothingIsCutOff(t *testing.T) {
 		if _, err := c.Read(make([]byte, 10)); err != nil {
 			t.Fatal(err)
 		}
-		time.Sleep(takeTime + time.Second)
+		time.Sleep(peerWriteTimeout + time.Second)
 		synctest.Wait()
 		if n, err := io.Copy(io.Discard, c); err != nil || n > 1<<20 {
 			t.Errorf("%d bytes more, %v", n, err)
@@ -168,8 +168,8 @@ func TestStreamsOfTheAPIAreShared(t *testing.T) {
 		refused := newRefusedList()
 		open := served(t, refused)
 		var first net.Conn
-		for i := range maxCalls / maxCallsOfOne {
-			for range maxCallsOfOne + 1 {
+		for i := range maxAPIStreams / maxAPIStreamsPerPeer {
+			for range maxAPIStreamsPerPeer + 1 {
 				c := open(peer.ID(fmt.Sprintf("greedy %d", i)))
 				if first == nil {
 					first = c
@@ -178,7 +178,7 @@ func TestStreamsOfTheAPIAreShared(t *testing.T) {
 			}
 		}
 		synctest.Wait()
-		if n := refused.counts()[refusedRate]; n != maxCalls/maxCallsOfOne {
+		if n := refused.counts()[refusedRate]; n != maxAPIStreams/maxAPIStreamsPerPeer {
 			t.Errorf("%d refused", n)
 		}
 		c := open("modest")
@@ -199,21 +199,21 @@ func TestRefusalsAreToldNowAndThen(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		r := newRefusedList()
 		for range 100 {
-			r.refuse("p", refusedRate, errManyCalls)
+			r.recordRefusal("p", refusedRate, errTooManyAPIStreams)
 		}
-		r.refuse("p", refusedTime, errNoRequest)
-		for i := range 2 * mostNamed {
-			r.refuse(peer.ID(fmt.Sprint(i)), refusedRate, errManyCalls)
+		r.recordRefusal("p", refusedTime, errNoRequest)
+		for i := range 2 * maxLoggedRefusals {
+			r.recordRefusal(peer.ID(fmt.Sprint(i)), refusedRate, errTooManyAPIStreams)
 		}
-		if by := r.counts(); by[refusedRate] != 100+2*mostNamed || by[refusedTime] != 1 {
+		if by := r.counts(); by[refusedRate] != 100+2*maxLoggedRefusals || by[refusedTime] != 1 {
 			t.Errorf("counted %v", by)
 		}
-		if n := strings.Count(r.log.String(), "\n"); n != mostNamed {
+		if n := strings.Count(r.log.String(), "\n"); n != maxLoggedRefusals {
 			t.Errorf("%d lines", n)
 		}
-		time.Sleep(nameAgain)
+		time.Sleep(refusalLogInterval)
 		r.log.Reset()
-		if r.refuse("p", refusedRate, errManyCalls); strings.Count(r.log.String(), "\n") != 1 {
+		if r.recordRefusal("p", refusedRate, errTooManyAPIStreams); strings.Count(r.log.String(), "\n") != 1 {
 			t.Errorf("a minute later: %q", r.log)
 		}
 	})

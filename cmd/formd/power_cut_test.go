@@ -11,6 +11,7 @@ import (
 	"github.com/formthefog/formation/cmd/internal/api"
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/stmt"
+	"github.com/formthefog/formation/internal/testwait"
 )
 
 // A host loses its power and boots again. Neither it nor another node shows the replica that it
@@ -43,7 +44,7 @@ func TestStatusAfterAPowerCut(t *testing.T) {
 		t.Fatal(err)
 	}
 	var before time.Time
-	within(t, 60*time.Second, "the replica runs", func() error {
+	testwait.UntilNil(t, 60*time.Second, "the replica runs", func() error {
 		i, err := other.local.Instance(t.Context(), id)
 		if err != nil || i.Status != api.StatusSuccess {
 			return fmt.Errorf("%s (%s), %v", i.Status, i.Reason, err)
@@ -52,7 +53,7 @@ func TestStatusAfterAPowerCut(t *testing.T) {
 		return nil
 	})
 	host.kill()
-	within(t, 60*time.Second, "the other notices", func() error {
+	testwait.UntilNil(t, 60*time.Second, "the other notices", func() error {
 		if i, err := other.local.Instance(t.Context(), id); err != nil || i.Status == api.StatusSuccess {
 			return fmt.Errorf("%s (%s), %v", i.Status, i.Reason, err)
 		}
@@ -62,7 +63,7 @@ func TestStatusAfterAPowerCut(t *testing.T) {
 		t.Fatal(err)
 	}
 	host.launch()
-	within(t, 60*time.Second, "the replica runs again", func() error {
+	testwait.UntilNil(t, 60*time.Second, "the replica runs again", func() error {
 		serve := 0
 		for _, p := range procs {
 			i, err := p.local.Instance(t.Context(), id)

@@ -21,39 +21,37 @@ import (
 	"github.com/formthefog/formation/p2p/fair"
 )
 
-// Streams to public ports at once, from one node and from all.
+// Limits on concurrent streams to public ports.
 const (
-	maxPublicOfOne = 1024
-	maxPublic      = 4096
+	maxPublicStreamsPerNode = 1024
+	maxPublicStreams        = 4096
 )
 
-var errManyPublic = errors.New("too many streams to public ports")
+var errTooManyPublicStreams = errors.New("too many streams to public ports")
 
-// publicVMs reaches ports of guests; *fogvm.Manager has these methods.
+// publicVMs is the part of *fogvm.Manager that reaches the ports of guests.
 type publicVMs interface {
 	Dial(ctx context.Context, id string, port int) (net.Conn, error)
 	DialUDP(ctx context.Context, id string, port int) (net.Conn, error)
 	List() []fogvm.Status
 }
 
-// publicPorts opens public ports of the guests on this node: for its own ingress,
-// and by public/1 for those of other nodes.
+// publicPorts connects to public ports of local guests, for this node's ingress and for others.
 type publicPorts struct {
 	vms     publicVMs
 	view    func() *crdt.View
 	streams *guestStreams
-	places  *fair.Places
+	slots   *fair.Places
 }
 
-// open opens a port of a guest that its instance offers to everybody, and no
-// other. Errors are Problems.
-func (p *publicPorts) open(ctx context.Context, r api.PublicRequest) (net.Conn, error) {
+// dialPort connects to a guest's port only if its instance makes it public. Errors are Problems.
+func (p *publicPorts) dialPort(ctx context.Context, r api.PublicRequest) (net.Conn, error) {
 	spec, ok := p.view().Instance(r.Instance)
 	if !ok {
 		return nil, api.Problemf(api.ExitNotFound, "no instance %s", r.Instance)
 	}
 	if !policy.IsPublic(&spec, r.Proto, r.Port) {
-		return nil, api.Problemf(api.ExitNotAllowed, "%s does not offer %d/%s to everybody", spec.Name, r.Port, r.Proto)
+		return nil, api.Problemf(api.ExitNotAllowed, "%s does not expose %d/%s as public", spec.Name, r.Port, r.Proto)
 	}
 	id := plan.VMID(r.Instance, r.Slot)
 	if !slices.ContainsFunc(p.vms.List(), func(s fogvm.Status) bool { return s.ID == id }) {
@@ -72,46 +70,45 @@ func (p *publicPorts) open(ctx context.Context, r api.PublicRequest) (net.Conn, 
 	return c, nil
 }
 
-// serve serves api.ProtoPublic to nodes of the network.
-func (p *publicPorts) serve(ctx context.Context, from peer.ID, c net.Conn) {
+// handleStream serves api.ProtoPublic to nodes of the network.
+func (p *publicPorts) handleStream(ctx context.Context, from peer.ID, c net.Conn) {
 	defer c.Close()
-	place := p.places.Enter(from, func() { c.Close() })
+	place := p.slots.Enter(from, func() { c.Close() })
 	if place == nil {
-		p.streams.refused(from, refusedRate, errManyPublic)
+		p.streams.refused(from, refusedRate, errTooManyPublicStreams)
 		return
 	}
-	defer p.places.Leave(place)
+	defer p.slots.Leave(place)
 	var req api.PublicRequest
 	var inner net.Conn
-	ok := p.streams.open(from, c, &req, func() (err error) {
+	ok := p.streams.acceptStream(from, c, &req, func() (err error) {
 		if k, err := reconcile.KeyOf(from); err != nil || !p.view().IsMember(k, stmt.RoleNode) {
-			return api.Problemf(api.ExitNotAllowed, "%s is no node of this network", from)
+			return api.Problemf(api.ExitNotAllowed, "%s is not a node of this network", from)
 		}
-		inner, err = p.open(ctx, req)
+		inner, err = p.dialPort(ctx, req)
 		return err
 	})
 	if inner != nil {
 		defer inner.Close()
 	}
 	if ok {
-		splice(ctx, c, inner)
+		spliceConns(ctx, c, inner)
 	}
 }
 
-// publicDialer reaches public ports of replicas, wherever they are; it is an
-// ingress's Dialer.
+// publicDialer is the ingress's Dialer. It reaches public ports of replicas on any node.
 type publicDialer struct {
 	self  stmt.Key
 	node  streamOpener
 	local *publicPorts
 }
 
-// streamOpener opens streams; *p2p.Node is one.
+// streamOpener is the part of *p2p.Node that opens streams.
 type streamOpener interface {
 	Open(ctx context.Context, p peer.ID, proto string) (net.Conn, error)
 }
 
-// Dial implements ingress.Dialer. replica is what routes.ReplicaID made.
+// Dial implements ingress.Dialer. replica comes from routes.ReplicaID.
 func (d *publicDialer) Dial(ctx context.Context, replica, network string, port int) (net.Conn, error) {
 	instance, at, err := routes.ParseReplica(replica)
 	if err != nil {
@@ -119,19 +116,19 @@ func (d *publicDialer) Dial(ctx context.Context, replica, network string, port i
 	}
 	req := api.PublicRequest{Instance: instance, Slot: at.Slot, Port: port, Proto: network}
 	if at.Node == d.self {
-		return d.local.open(ctx, req)
+		return d.local.dialPort(ctx, req)
 	}
 	c, err := d.node.Open(ctx, peer.ID(at.Node.PeerID()), api.ProtoPublic)
 	if err != nil {
 		return nil, err
 	}
-	if err := askPublic(ctx, c, req); err != nil {
+	if err := requestPublicPort(ctx, c, req); err != nil {
 		return nil, fmt.Errorf("public port: %w", errors.Join(err, c.Close()))
 	}
 	return c, nil
 }
 
-func askPublic(ctx context.Context, c net.Conn, req api.PublicRequest) error {
+func requestPublicPort(ctx context.Context, c net.Conn, req api.PublicRequest) error {
 	ends := time.Now().Add(headerTimeout)
 	if t, ok := ctx.Deadline(); ok && t.Before(ends) {
 		ends = t

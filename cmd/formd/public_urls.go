@@ -8,9 +8,8 @@ import (
 	"github.com/formthefog/formation/crdt"
 )
 
-// publicURLs says by which URLs everybody reaches an instance. Those of all are
-// found out at once and kept as long as the view is the same, because lists ask
-// for each.
+// publicURLs returns a function that lists an instance's public URLs. It computes the URLs of all
+// instances once per view, because a list of instances asks for each one.
 func publicURLs(zone string) func(*crdt.View, string) []api.PublicURL {
 	var mu sync.Mutex
 	var of *crdt.View

@@ -19,22 +19,20 @@ import (
 	"github.com/formthefog/formation/store/whole"
 )
 
-// signalError says which signal ends formd.
+// signalError names the signal that ends formd.
 type signalError struct{ os.Signal }
 
-func (e *signalError) Error() string { return e.name() }
+func (e *signalError) Error() string { return e.signalName() }
 
-// name is the signal's, such as SIGTERM.
-func (e *signalError) name() string {
+func (e *signalError) signalName() string {
 	if s, ok := e.Signal.(syscall.Signal); ok {
 		return unix.SignalName(s)
 	}
 	return e.String()
 }
 
-// watchSignals calls first for the first SIGTERM, SIGINT or SIGHUP; a second one exits
-// at once. A SIGHUP that is ignored, as under nohup, stays so. The result ends the
-// watch.
+// watchSignals calls first for the first SIGTERM, SIGINT or SIGHUP; a second signal exits at once.
+// An ignored SIGHUP, as under nohup, stays ignored. The returned function stops the watch.
 func watchSignals(log *slog.Logger, first func(*signalError)) (end func()) {
 	ch := make(chan os.Signal, 2)
 	signal.Notify(ch, syscall.SIGTERM, syscall.SIGINT)
@@ -48,10 +46,10 @@ func watchSignals(log *slog.Logger, first func(*signalError)) (end func()) {
 			case s := <-ch:
 				err := &signalError{s}
 				if n > 0 {
-					log.Warn("a second signal: formd ends at once", "signal", err.name())
+					log.Warn("second signal received; formd exits at once", "signal", err.signalName())
 					os.Exit(api.ExitFailed)
 				}
-				log.Info("stopping", "signal", err.name())
+				log.Info("stopping", "signal", err.signalName())
 				first(err)
 			case <-done:
 				return
@@ -64,22 +62,22 @@ func watchSignals(log *slog.Logger, first func(*signalError)) (end func()) {
 	}
 }
 
-// announce waits until the node is up and says so.
-func (d *formd) announce(ctx context.Context) error {
+// announceReady waits until the node is up, then prints the ready line and notifies systemd.
+func (d *formd) announceReady(ctx context.Context) error {
 	select {
 	case <-d.node.Ready():
 	case <-ctx.Done():
 		return nil
 	}
 	if d.id.Fresh {
-		t, err := d.id.invite(d.ticketAddrs(), stmt.InviteBody{
-			Roles: []stmt.Role{stmt.RoleNode, stmt.RoleOwner}, Expires: d.now().Add(defaultInvite).Unix(),
+		t, err := d.id.signInvite(d.ticketAddrs(), stmt.InviteBody{
+			Roles: []stmt.Role{stmt.RoleNode, stmt.RoleOwner}, Expires: d.now().Add(firstInviteTTL).Unix(),
 		})
 		if err != nil {
 			return fmt.Errorf("ticket: %w", err)
 		}
-		fmt.Fprintf(d.stderr, "formd: made a private network; its root key is in %s\n", d.path("root.key"))
-		if err := d.tellTicket(t); err != nil {
+		fmt.Fprintf(d.stderr, "formd: created a private network; its root key is in %s\n", d.dataPath("root.key"))
+		if err := d.printFirstTicket(t); err != nil {
 			return err
 		}
 	}
@@ -87,41 +85,41 @@ func (d *formd) announce(ctx context.Context) error {
 	if ctx.Err() != nil {
 		return nil
 	}
-	if !d.admitted(ctx) {
+	if !d.waitUntilAdmitted(ctx) {
 		return nil
 	}
-	if found == 0 && d.seeks() {
-		d.tellSilent()
+	if found == 0 && d.knowsOtherNodes() {
+		d.logUnansweredAddrs()
 	}
 	if _, err := fmt.Fprintf(d.stdout, "ready peer=%s api=%s listen=%s members=%d\n",
-		d.id.self(), d.cfg.Socket(), strings.Join(d.node.Addrs(), ","), found); err != nil {
+		d.id.nodeKey(), d.cfg.Socket(), strings.Join(d.node.Addrs(), ","), found); err != nil {
 		return fmt.Errorf("ready line: %w", err)
 	}
-	d.notify(daemon.SdNotifyReady)
+	d.notifySystemd(daemon.SdNotifyReady)
 	return nil
 }
 
-// tellTicket shows the first ticket of a new network, or keeps it out of a log that
-// others may read.
-func (d *formd) tellTicket(t api.Invite) error {
+// printFirstTicket prints the first ticket of a new network. It writes the ticket to a file instead
+// if --invite-file is set, or if stderr is the journal, which others may read.
+func (d *formd) printFirstTicket(t api.Invite) error {
 	until := t.Expires.Format(time.DateOnly)
 	file := d.cfg.InviteFile
 	if inJournal, err := journal.StderrIsJournalStream(); file == "" && err == nil && inJournal {
-		file = d.path("ticket")
+		file = d.dataPath("ticket")
 	}
 	if file == "" {
-		fmt.Fprintf(d.stderr, "formd: others join until %s by: formd run --join TICKET\nticket: %s\n", until, t.Ticket)
+		fmt.Fprintf(d.stderr, "formd: other nodes can join until %s with: formd run --join TICKET\nticket: %s\n", until, t.Ticket)
 		return nil
 	}
 	if err := whole.Write(file, []byte(t.Ticket+"\n"), 0o600); err != nil {
 		return fmt.Errorf("invite-file: %w", err)
 	}
-	fmt.Fprintf(d.stderr, "formd: others join until %s by the ticket in %s: formd run --join-file %s\n", until, file, file)
+	fmt.Fprintf(d.stderr, "formd: other nodes can join until %s with the ticket in %s: formd run --join-file %s\n", until, file, file)
 	return nil
 }
 
-func (d *formd) notify(state string) {
+func (d *formd) notifySystemd(state string) {
 	if _, err := daemon.SdNotify(false, state); err != nil {
-		d.log.Warn("notify systemd", "err", err)
+		d.log.Warn("cannot notify systemd", "err", err)
 	}
 }

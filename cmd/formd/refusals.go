@@ -15,22 +15,21 @@ import (
 	"github.com/formthefog/formation/cmd/internal/api"
 )
 
-// Why a request or a stream of a peer is refused: few words, as metrics have them.
+// Reasons for refusing a peer's request or stream. They are metric labels.
 const (
-	refusedAuthority = "authority" // not this peer's to ask
+	refusedAuthority = "authority" // the peer lacks permission
 	refusedSize      = "size"      // over a limit
-	refusedShape     = "shape"     // not what the endpoint takes, or no request
+	refusedShape     = "shape"     // malformed, or no request at all
 	refusedTime      = "time"      // too slow
 	refusedRate      = "rate"      // too many at once
 )
 
-// refusalReason is the word for an error of the API; empty for one that is no
-// refusal, as that something is not found.
+// refusalReason classifies an API error. It returns "" for one that is no refusal, like not found.
 func refusalReason(err error) string {
 	var p *api.Problem
 	var t net.Error
 	switch {
-	case errors.As(err, &t) && t.Timeout() && !errors.Is(err, context.DeadlineExceeded): // a stream's, not ours
+	case errors.As(err, &t) && t.Timeout() && !errors.Is(err, context.DeadlineExceeded): // the stream's timeout, not our context's
 		return refusedTime
 	case !errors.As(err, &p):
 		return ""
@@ -46,61 +45,60 @@ func refusalReason(err error) string {
 	return ""
 }
 
-// refusals counts what peers asked and was refused, and names the peers now and
-// then. Safe for concurrent use.
-type refusals struct {
+// refusalLog counts refused requests and logs them with a rate limit. It is safe for concurrent
+// use.
+type refusalLog struct {
 	log *slog.Logger
 	now func() time.Time
 
-	mu   sync.Mutex
-	by   map[string]uint64
-	told map[refusalOf]time.Time
+	mu       sync.Mutex
+	byReason map[string]uint64
+	loggedAt map[refusalKey]time.Time
 }
 
-type refusalOf struct {
+type refusalKey struct {
 	peer   peer.ID
 	reason string
 }
 
-// How often a peer is named for one reason, and how many are remembered as named.
+// How often a peer is logged for one reason, and how many such pairs are remembered.
 const (
-	nameAgain = time.Minute
-	mostNamed = 4096
+	refusalLogInterval = time.Minute
+	maxLoggedRefusals  = 4096
 )
 
-func newRefusals(log *slog.Logger, now func() time.Time) *refusals {
-	return &refusals{log: log, now: now, by: map[string]uint64{}, told: map[refusalOf]time.Time{}}
+func newRefusalLog(log *slog.Logger, now func() time.Time) *refusalLog {
+	return &refusalLog{log: log, now: now, byReason: map[string]uint64{}, loggedAt: map[refusalKey]time.Time{}}
 }
 
-// refuse counts a refusal.
-func (r *refusals) refuse(from peer.ID, reason string, err error) {
-	if r.count(refusalOf{from, reason}) {
-		r.log.Info("refused what a peer asked", "peer", from, "reason", reason, "err", err)
+func (r *refusalLog) recordRefusal(from peer.ID, reason string, err error) {
+	if r.countRefusal(refusalKey{from, reason}) {
+		r.log.Info("refused a peer's request", "peer", from, "reason", reason, "err", err)
 	}
 }
 
-// count counts, and says whether to name the peer.
-func (r *refusals) count(what refusalOf) bool {
+// countRefusal counts a refusal and reports whether to log it.
+func (r *refusalLog) countRefusal(what refusalKey) bool {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	r.by[what.reason]++
+	r.byReason[what.reason]++
 	now := r.now()
-	if last, ok := r.told[what]; ok && now.Sub(last) < nameAgain {
+	if last, ok := r.loggedAt[what]; ok && now.Sub(last) < refusalLogInterval {
 		return false
 	}
-	if len(r.told) >= mostNamed {
-		maps.DeleteFunc(r.told, func(_ refusalOf, at time.Time) bool { return now.Sub(at) >= nameAgain })
+	if len(r.loggedAt) >= maxLoggedRefusals {
+		maps.DeleteFunc(r.loggedAt, func(_ refusalKey, at time.Time) bool { return now.Sub(at) >= refusalLogInterval })
 	}
-	if len(r.told) >= mostNamed {
-		return false // so many at once that naming one more helps nobody
+	if len(r.loggedAt) >= maxLoggedRefusals {
+		return false // during such a flood one more line helps nobody
 	}
-	r.told[what] = now
+	r.loggedAt[what] = now
 	return true
 }
 
-// counts are all refusals since the start, by reason.
-func (r *refusals) counts() map[string]uint64 {
+// counts returns the refusals since formd started, by reason.
+func (r *refusalLog) counts() map[string]uint64 {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	return maps.Clone(r.by)
+	return maps.Clone(r.byReason)
 }

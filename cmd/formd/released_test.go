@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"github.com/formthefog/formation/cmd/internal/api"
+	"github.com/formthefog/formation/internal/testwait"
 )
 
 // What formd of a released version left on its host opens whole: the node is who it
@@ -44,7 +45,7 @@ func TestReleasedVersionsData(t *testing.T) {
 	before := defined()
 	p.start()
 	var i api.Instance
-	within(t, 60*time.Second, "the instance is ready", func() error {
+	testwait.UntilNil(t, 60*time.Second, "the instance is ready", func() error {
 		list, err := p.local.Instances(t.Context(), nil)
 		if err != nil {
 			return err

@@ -24,8 +24,8 @@ import (
 
 func newStateCommand(stdout io.Writer) *cobra.Command {
 	cmd := &cobra.Command{
-		Use: "state", Short: "Look at the state a stopped node has on disk",
-		Long: `Look at the state in a data directory while no formd runs on it. Nothing is changed.`,
+		Use: "state", Short: "Inspect the state that a stopped node has on disk",
+		Long: `Inspect the state in a data directory that no formd is using. Nothing is changed.`,
 	}
 	data := config.Default(config.HostEnv()).Data
 	cmd.PersistentFlags().StringVar(&data, "data", data, "data directory of the node")
@@ -37,10 +37,10 @@ func newVerifyCommand(stdout io.Writer, data *string) *cobra.Command {
 	asJSON := false
 	cmd := &cobra.Command{
 		Use: "verify", Short: "Check every statement of the state log",
-		Long: `Reads the state log frame by frame, checks checksums, canonical form, network and
-signature of every statement, replays it, and says what it found. Exits 1 when the
-log is damaged or holds what does not verify.`,
-		Args: func(_ *cobra.Command, args []string) error { return usage(noArgs(args)) },
+		Long: `Read the state log frame by frame, and check the checksum, canonical form, network and
+signature of every statement. Then replay the log and report the result. The exit code
+is 1 if the log is damaged or contains an invalid statement.`,
+		Args: func(_ *cobra.Command, args []string) error { return usageProblem(noArgs(args)) },
 		RunE: func(*cobra.Command, []string) error { return verifyState(*data, asJSON, stdout) },
 	}
 	cmd.Flags().BoolVar(&asJSON, "json", false, "print the answer as JSON")
@@ -51,57 +51,56 @@ func newDumpCommand(stdout io.Writer, data *string) *cobra.Command {
 	var f dumpFilter
 	cmd := &cobra.Command{
 		Use: "dump", Short: "Print the statements of the state log as lines of JSON",
-		Long: `Prints one line of JSON for each statement of the state log, in its order: where its
-frame begins, its ID, kind, author, epoch, sequence number and body, and what becomes
-of it when the log is replayed (held, waits, superseded, refused or bad).`,
-		Args: func(_ *cobra.Command, args []string) error { return usage(noArgs(args)) },
+		Long: `Print one line of JSON for each statement of the state log, in order. A line has the
+offset of the frame; the statement's ID, kind, author, epoch, sequence number and body;
+and the result of replaying it (held, waits, superseded, refused or bad).`,
+		Args: func(_ *cobra.Command, args []string) error { return usageProblem(noArgs(args)) },
 		RunE: func(*cobra.Command, []string) error { return dumpState(*data, f, stdout) },
 	}
 	cmd.Flags().StringVar(&f.kind, "kind", "", "only statements of this kind")
-	cmd.Flags().StringVar(&f.author, "author", "", "only statements by this key (a peer ID)")
+	cmd.Flags().StringVar(&f.author, "author", "", "only statements signed by this key (a peer ID)")
 	cmd.Flags().StringVar(&f.instance, "instance", "", "only statements about this instance ID")
 	return cmd
 }
 
-// auditState audits the log of a data directory.
 func auditState(data string, each func(crdt.Found) error) (crdt.Audit, error) {
 	path := filepath.Join(data, "network.json")
 	b, err := os.ReadFile(path)
 	if errors.Is(err, fs.ErrNotExist) {
-		return crdt.Audit{}, api.Problemf(api.ExitNotFound, "%s is no node's data directory: it has no network.json", data).
-			WithHint("name it by --data DIR")
+		return crdt.Audit{}, api.Problemf(api.ExitNotFound, "%s is not a node's data directory: it has no network.json", data).
+			WithHint("give the right directory with --data DIR")
 	}
 	if err != nil {
 		return crdt.Audit{}, err
 	}
-	var m membership
+	var m networkFile
 	if err := json.Unmarshal(b, &m); err != nil {
 		return crdt.Audit{}, fmt.Errorf("%s: %w", path, err)
 	}
-	a, err := crdt.AuditLog(filepath.Join(data, "state"), m.network(), m.Root, automerge.New(), each)
+	a, err := crdt.AuditLog(filepath.Join(data, "state"), m.networkID(), m.Root, automerge.New(), each)
 	if errors.Is(err, fs.ErrNotExist) {
-		return a, api.Problemf(api.ExitNotFound, "%s holds no state log", data).WithHint("start formd: it makes one, and peers give back what they hold")
+		return a, api.Problemf(api.ExitNotFound, "%s has no state log", data).WithHint("start formd: it creates a log, and peers restore the state")
 	}
 	if errors.Is(err, crdt.ErrInUse) {
-		return a, api.Problemf(api.ExitFailed, "a formd runs on %s", data).WithHint("stop it first; form doctor looks at a running node")
+		return a, api.Problemf(api.ExitFailed, "formd is running with %s", data).WithHint("stop it first, or use form doctor to check a running node")
 	}
 	return a, err
 }
 
-// stateReport is the answer of verify.
+// stateReport is the output of formd state verify.
 type stateReport struct {
 	Log        string         `json:"log"`
 	Bytes      int64          `json:"bytes"`
 	Frames     int            `json:"frames"`
 	Kinds      map[string]int `json:"kinds"` // frames, by kind
-	Fates      map[string]int `json:"fates"` // frames, by what becomes of them
-	Bad        []badFrame     `json:"bad"`   // the first maxBad that do not verify, or are refused
+	Fates      map[string]int `json:"fates"` // frames, by the result of replaying them
+	Bad        []badFrame     `json:"bad"`   // the first maxBad frames that are invalid or refused
 	Damage     *damage        `json:"damage"`
-	Resync     bool           `json:"resync"` // state was lost and has not come back yet
+	Resync     bool           `json:"resync"` // state was lost and is not restored yet
 	Members    int            `json:"members"`
 	Nodes      int            `json:"nodes"`
 	Instances  int            `json:"instances"`
-	Statements int            `json:"statements"` // that count
+	Statements int            `json:"statements"` // those in effect
 	OK         bool           `json:"ok"`
 }
 
@@ -113,11 +112,11 @@ type badFrame struct {
 
 type damage struct {
 	Offset int64  `json:"offset"`
-	Rest   int64  `json:"rest"` // bytes from there on
+	Rest   int64  `json:"rest"` // bytes from Offset to the end
 	Error  string `json:"error"`
 }
 
-// maxBad bounds the bad frames that are listed.
+// maxBad limits the listed bad frames.
 const maxBad = 20
 
 func verifyState(data string, asJSON bool, stdout io.Writer) error {
@@ -147,17 +146,17 @@ func verifyState(data string, asJSON bool, stdout io.Writer) error {
 	if asJSON {
 		err = json.NewEncoder(stdout).Encode(r)
 	} else {
-		err = r.print(stdout)
+		err = r.writeText(stdout)
 	}
 	if err != nil || r.OK {
 		return err
 	}
 	return api.Problemf(api.ExitFailed, "the state log is damaged").
-		WithHint("start formd: it keeps what is whole, and peers give back the rest; what it cuts off stays in state.log.cut")
+		WithHint("start formd: it keeps the intact part and peers restore the rest; the damaged part is saved as state.log.cut")
 }
 
-func (r stateReport) print(w io.Writer) error {
-	p := &lines{w: w}
+func (r stateReport) writeText(w io.Writer) error {
+	p := &errWriter{w: w}
 	p.printf("%s: %d bytes, %d frames\n", r.Log, r.Bytes, r.Frames)
 	for _, k := range sortedNames(r.Kinds) {
 		p.printf("  %-12s %d\n", k, r.Kinds[k])
@@ -171,10 +170,10 @@ func (r stateReport) print(w io.Writer) error {
 		p.printf("%s at byte %d: %s\n", b.Fate, b.Offset, b.Error)
 	}
 	if d := r.Damage; d != nil {
-		p.printf("damaged at byte %d: %s; %d bytes from there on are not read\n", d.Offset, d.Error, d.Rest)
+		p.printf("damaged at byte %d: %s; the remaining %d bytes are not read\n", d.Offset, d.Error, d.Rest)
 	}
 	if r.Resync {
-		p.printf("state was lost at an earlier start: the node decides nothing before a peer has given it back\n")
+		p.printf("state was lost at an earlier start: the node makes no decisions until a peer has restored it\n")
 	}
 	p.printf("replays to %d members, %d nodes, %d instances\n", r.Members, r.Nodes, r.Instances)
 	if r.OK {
@@ -183,13 +182,13 @@ func (r stateReport) print(w io.Writer) error {
 	return p.err
 }
 
-// lines keeps the first error of writing.
-type lines struct {
+// errWriter keeps the first write error.
+type errWriter struct {
 	w   io.Writer
 	err error
 }
 
-func (l *lines) printf(format string, args ...any) {
+func (l *errWriter) printf(format string, args ...any) {
 	if l.err == nil {
 		_, l.err = fmt.Fprintf(l.w, format, args...)
 	}
@@ -204,11 +203,11 @@ func sortedNames(m map[string]int) []string {
 	return out
 }
 
-// dumpFilter says which statements are printed; empty fields admit all.
+// dumpFilter selects the statements to print. An empty field matches all.
 type dumpFilter struct{ kind, author, instance string }
 
-// dumped is a line of dump.
-type dumped struct {
+// dumpLine is one line of formd state dump.
+type dumpLine struct {
 	Offset    int64      `json:"offset"`
 	Verdict   crdt.Fate  `json:"verdict"`
 	Error     string     `json:"error,omitempty"`
@@ -219,7 +218,7 @@ type dumped struct {
 	Seq       uint64     `json:"seq"`
 	Time      *time.Time `json:"time,omitempty"`
 	Deps      []string   `json:"deps,omitempty"`
-	Instances []string   `json:"instances,omitempty"` // it is about
+	Instances []string   `json:"instances,omitempty"` // that it refers to
 	Size      int        `json:"size"`
 	Body      any        `json:"body,omitempty"`
 }
@@ -232,12 +231,12 @@ func dumpState(data string, f dumpFilter, stdout io.Writer) error {
 	}
 	if f.instance != "" {
 		if _, err := crdt.ParseDocID(f.instance); err != nil {
-			return api.Problemf(api.ExitUsage, "--instance: %v", err).WithHint("an instance's ID, not its name: form manage ls --json")
+			return api.Problemf(api.ExitUsage, "--instance: %v", err).WithHint("give the instance's ID, not its name; form manage ls --json shows it")
 		}
 	}
 	out := json.NewEncoder(stdout)
 	_, err := auditState(data, func(found crdt.Found) error {
-		d := dump(found)
+		d := newDumpLine(found)
 		if f.kind != "" && string(d.Kind) != f.kind || f.author != "" && (d.Author == nil || d.Author.String() != f.author) ||
 			f.instance != "" && !slices.Contains(d.Instances, f.instance) {
 			return nil
@@ -247,8 +246,8 @@ func dumpState(data string, f dumpFilter, stdout io.Writer) error {
 	return err
 }
 
-func dump(f crdt.Found) dumped {
-	d := dumped{Offset: f.Offset, Verdict: f.Fate, Size: len(f.Raw)}
+func newDumpLine(f crdt.Found) dumpLine {
+	d := dumpLine{Offset: f.Offset, Verdict: f.Fate, Size: len(f.Raw)}
 	if f.Err != nil {
 		d.Error = f.Err.Error()
 	}
@@ -269,13 +268,12 @@ func dump(f crdt.Found) dumped {
 		d.Error = errors.Join(f.Err, err).Error()
 		return d
 	}
-	d.Instances = aboutInstances(st, body)
-	d.Body = readable("", body)
+	d.Instances = referencedInstances(st, body)
+	d.Body = toJSONValue("", body)
 	return d
 }
 
-// aboutInstances are the instances that a statement names.
-func aboutInstances(st *stmt.Statement, body map[string]any) (out []string) {
+func referencedInstances(st *stmt.Statement, body map[string]any) (out []string) {
 	add := func(v any) {
 		if b, ok := v.([]byte); ok && len(b) == len(crdt.DocID{}) {
 			out = append(out, crdt.DocID(b).String())
@@ -305,15 +303,14 @@ func aboutInstances(st *stmt.Statement, body map[string]any) (out []string) {
 	return out
 }
 
-// keyFields and idFields are the fields whose bytes are keys and instance IDs;
-// all other bytes are shown in hexadecimal.
+// The bytes of keyFields are shown as keys, those of idFields as instance IDs, and others as hex.
 var (
 	keyFields = []string{"key", "operator", "owner", "own", "dev", "invite", "to", "operators", "delegates", "node"}
 	idFields  = []string{"inst", "live", "dead"}
 )
 
-// readable is a decoded value as JSON takes it.
-func readable(field string, v any) any {
+// toJSONValue converts a decoded CBOR value for JSON output.
+func toJSONValue(field string, v any) any {
 	switch v := v.(type) {
 	case []byte:
 		switch {
@@ -326,20 +323,20 @@ func readable(field string, v any) any {
 	case []any:
 		out := make([]any, len(v))
 		for i, e := range v {
-			out[i] = readable(field, e)
+			out[i] = toJSONValue(field, e)
 		}
 		return out
 	case map[string]any:
 		out := make(map[string]any, len(v))
 		for k, e := range v {
-			out[k] = readable(k, e)
+			out[k] = toJSONValue(k, e)
 		}
 		return out
 	case map[any]any:
 		out := make(map[string]any, len(v))
 		for k, e := range v {
 			name := fmt.Sprint(k) // canonical maps have text keys
-			out[name] = readable(name, e)
+			out[name] = toJSONValue(name, e)
 		}
 		return out
 	}

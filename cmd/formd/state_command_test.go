@@ -4,7 +4,6 @@ import (
 	"bytes"
 	"encoding/binary"
 	"encoding/json"
-	"flag"
 	"fmt"
 	"hash/crc32"
 	"os"
@@ -17,9 +16,8 @@ import (
 
 	"github.com/formthefog/formation/cmd/internal/api"
 	"github.com/formthefog/formation/crdt/stmt"
+	"github.com/formthefog/formation/internal/golden"
 )
-
-var rewrite = flag.Bool("rewrite", false, "write the golden files anew")
 
 // fixedLog is a log of every kind of statement, made from fixed keys.
 func fixedLog(t *testing.T) (root stmt.Key, raws [][]byte) {
@@ -55,7 +53,7 @@ func logOf(raws ...[]byte) []byte {
 func stateDir(t *testing.T, root stmt.Key, log []byte) string {
 	t.Helper()
 	dir := t.TempDir()
-	m, err := json.Marshal(membership{Name: "test", Root: root})
+	m, err := json.Marshal(networkFile{Name: "test", Root: root})
 	if err == nil {
 		err = os.WriteFile(filepath.Join(dir, "network.json"), m, 0o600)
 	}
@@ -69,26 +67,6 @@ func stateDir(t *testing.T, root stmt.Key, log []byte) string {
 		t.Fatal(err)
 	}
 	return dir
-}
-
-func golden(t *testing.T, name, got string) {
-	t.Helper()
-	path := filepath.Join("testdata", name)
-	if *rewrite {
-		if err := os.MkdirAll("testdata", 0o755); err != nil {
-			t.Fatal(err)
-		}
-		if err := os.WriteFile(path, []byte(got), 0o644); err != nil {
-			t.Fatal(err)
-		}
-	}
-	want, err := os.ReadFile(path)
-	if err != nil {
-		t.Fatalf("%v (write it by: go test ./cmd/formd -run TestState -rewrite)", err)
-	}
-	if got != string(want) {
-		t.Errorf("%s: got\n%s\nwant\n%s", name, got, want)
-	}
 }
 
 // A log is told frame by frame, damaged or not, and stays as it is.
@@ -144,7 +122,7 @@ func TestStateVerify(t *testing.T) {
 			t.Errorf("%s: the log was changed, %v", tt.name, err)
 		}
 	}
-	golden(t, "state-verify.txt", all.String())
+	golden.Check(t, "testdata/state-verify.txt", all.String())
 }
 
 func TestStateDump(t *testing.T) {
@@ -154,10 +132,10 @@ func TestStateDump(t *testing.T) {
 	if code != api.ExitOK {
 		t.Fatalf("exit %d, %s", code, stderr)
 	}
-	golden(t, "state-dump.jsonl", stdout)
-	var lines []dumped
+	golden.Check(t, "testdata/state-dump.jsonl", stdout)
+	var lines []dumpLine
 	for line := range strings.Lines(stdout) {
-		var d dumped
+		var d dumpLine
 		if err := json.Unmarshal([]byte(line), &d); err != nil {
 			t.Fatal(err)
 		}
@@ -166,11 +144,11 @@ func TestStateDump(t *testing.T) {
 	if len(lines) != len(raws)+2 {
 		t.Fatalf("%d lines, want %d", len(lines), len(raws)+2)
 	}
-	i := slices.IndexFunc(lines, func(d dumped) bool { return d.Kind == stmt.KindSpec })
+	i := slices.IndexFunc(lines, func(d dumpLine) bool { return d.Kind == stmt.KindSpec })
 	if i < 0 || len(lines[i].Instances) != 1 {
 		t.Fatal("no spec, or one about nothing")
 	}
-	count := func(keep func(dumped) bool) (n int) {
+	count := func(keep func(dumpLine) bool) (n int) {
 		for _, d := range lines {
 			if keep(d) {
 				n++
@@ -182,9 +160,9 @@ func TestStateDump(t *testing.T) {
 		args []string
 		want int
 	}{
-		{[]string{"--kind", "claim"}, count(func(d dumped) bool { return d.Kind == stmt.KindClaim })},
-		{[]string{"--author", root.String()}, count(func(d dumped) bool { return d.Author != nil && *d.Author == root })},
-		{[]string{"--instance", lines[i].Instances[0]}, count(func(d dumped) bool { return slices.Contains(d.Instances, lines[i].Instances[0]) })},
+		{[]string{"--kind", "claim"}, count(func(d dumpLine) bool { return d.Kind == stmt.KindClaim })},
+		{[]string{"--author", root.String()}, count(func(d dumpLine) bool { return d.Author != nil && *d.Author == root })},
+		{[]string{"--instance", lines[i].Instances[0]}, count(func(d dumpLine) bool { return slices.Contains(d.Instances, lines[i].Instances[0]) })},
 		{[]string{"--kind", "nothing"}, 0},
 	} {
 		_, stdout, _ := command(append([]string{"state", "dump", "--data", dir}, tt.args...)...)
@@ -211,7 +189,7 @@ func TestStateOfARunningNode(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer f.Close()
-	if code, _, stderr := command("state", "verify", "--data", dir); code != api.ExitFailed || !strings.Contains(stderr, "a formd runs on") {
+	if code, _, stderr := command("state", "verify", "--data", dir); code != api.ExitFailed || !strings.Contains(stderr, "formd is running with") {
 		t.Errorf("exit %d, %q", code, stderr)
 	}
 	if code, _, _ := command("state", "verify", "--data", t.TempDir()); code != api.ExitNotFound {

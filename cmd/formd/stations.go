@@ -24,46 +24,43 @@ import (
 	"github.com/formthefog/formation/wg/carrier"
 )
 
-// meshVMs reaches the mesh of guests; *fogvm.Manager has these methods.
+// meshVMs is the part of *fogvm.Manager that connects guests to the mesh.
 type meshVMs interface {
 	List() []fogvm.Status
 	Mesh(ctx context.Context, id string) (*fogvm.MeshPort, error)
 	MeshNews(ctx context.Context, id string) (net.Conn, error)
 }
 
-// stations makes the guests of this node stations behind its port: it hands them
-// their datagrams, which it cannot read, tells them where their peers' hosts are,
-// and what proves who those are.
-type stations struct {
+// guestStations makes each guest a station behind this node's port. It forwards the guests'
+// encrypted datagrams. It also sends each guest the hosts of its peers, and the statements that
+// identify those peers.
+type guestStations struct {
 	self       stmt.Key
 	vms        meshVMs
 	watch      func(context.Context) <-chan *crdt.View
 	statements func(owner stmt.Key) [][]byte
 	dead       func() map[stmt.Key]time.Duration // nodes that do not answer
-	// set says who is behind the port and with which hosts they talk; send is a
-	// datagram of one of them.
+	// set replaces the stations and the hosts that they talk to. send sends a station's datagram.
 	set  func(map[string]carrier.Station, []peer.ID)
 	send func(station string, b []byte, to netip.AddrPort)
 	log  *slog.Logger
 
-	problems map[string]string // by VM, as last logged; of run alone
+	problems map[string]string // the last logged problem of each VM; only run uses it
 }
 
-// stations makes those of this node.
-func (d *formd) stations() *stations {
-	return &stations{self: d.id.self(), vms: d.vms, watch: d.state.Watch, statements: d.state.MeshStatements,
+func (d *formd) newGuestStations() *guestStations {
+	return &guestStations{self: d.id.nodeKey(), vms: d.vms, watch: d.state.Watch, statements: d.state.MeshStatements,
 		dead: d.prober.Dead, set: d.mesh.setGuests, send: d.mesh.carrier.Send, log: d.mesh.log}
 }
 
-// guestMesh is what reconciling needs to know of the mesh.
+// guestMesh returns the mesh settings that the reconciler passes to guests.
 func (d *formd) guestMesh() *reconcile.GuestMesh {
 	return &reconcile.GuestMesh{Network: d.id.Name, Root: d.id.Root, Settings: d.id.Settings, Space: d.mesh.space,
 		Endpoint: func() netip.AddrPort { return bestEndpoint(udpAddrs(d.node.Addrs())) }}
 }
 
-// bestEndpoint is the address, of several of this node's, that is most likely to be
-// reached from elsewhere: a public one before one of a private network, and that
-// before loopback; the first of equal ones.
+// bestEndpoint returns the address that others most likely reach: a public one, else a private one,
+// else loopback. The first of equal addresses wins.
 func bestEndpoint(all []netip.AddrPort) netip.AddrPort {
 	class := func(a netip.AddrPort) int {
 		switch ip := a.Addr(); {
@@ -86,14 +83,14 @@ func bestEndpoint(all []netip.AddrPort) netip.AddrPort {
 	return best
 }
 
-// When guests are looked at: not more often than, and at least.
+// Guests are synchronised at most once per stationsPace, and at least once per stationsRefresh.
 const (
 	stationsPace    = 300 * time.Millisecond
 	stationsRefresh = 2 * time.Second
 )
 
-// run works until ctx ends; then nobody is behind the port.
-func (s *stations) run(ctx context.Context) {
+// run works until ctx ends, and then removes all stations.
+func (s *guestStations) run(ctx context.Context) {
 	links := map[string]*guestLink{}
 	var running sync.WaitGroup
 	defer func() {
@@ -120,7 +117,7 @@ func (s *stations) run(ctx context.Context) {
 		case <-refresh.C:
 		}
 		if view != nil {
-			s.look(ctx, view, links, &running)
+			s.syncGuests(ctx, view, links, &running)
 		}
 		select {
 		case <-pace.C:
@@ -130,40 +127,40 @@ func (s *stations) run(ctx context.Context) {
 	}
 }
 
-// guestOf is a guest that runs here and has a key.
-type guestOf struct {
+// meshGuest is a local guest that has a mesh key.
+type meshGuest struct {
 	claim crdt.Claim
 	key   wgtypes.Key
 }
 
-// guests are this node's, by the names of their VMs.
-func (s *stations) guests(v *crdt.View) map[string]guestOf {
+// runningGuests returns this node's guests by VM ID.
+func (s *guestStations) runningGuests(v *crdt.View) map[string]meshGuest {
 	claims := map[string]crdt.Claim{}
 	for _, c := range v.ClaimsBy(s.self) {
 		claims[plan.VMID(c.Instance, c.Slot)] = c
 	}
-	out := map[string]guestOf{}
+	out := map[string]meshGuest{}
 	problems := map[string]string{}
 	for _, vm := range s.vms.List() {
 		if vm.MeshProblem != "" {
 			problems[vm.ID] = vm.MeshProblem
 		}
 		if vm.MeshProblem != s.problems[vm.ID] {
-			s.log.Warn("mesh: a guest's report", "vm", vm.ID, "problem", vm.MeshProblem)
+			s.log.Warn("mesh: a guest's problem report changed", "vm", vm.ID, "problem", vm.MeshProblem)
 		}
 		c, claimed := claims[vm.ID]
 		key, err := wgtypes.ParseKey(vm.MeshKey)
 		if claimed && err == nil && vm.ShimPID != 0 {
-			out[vm.ID] = guestOf{c, key}
+			out[vm.ID] = meshGuest{c, key}
 		}
 	}
 	s.problems = problems
 	return out
 }
 
-// look brings links, and who is behind the port, to what runs here now.
-func (s *stations) look(ctx context.Context, v *crdt.View, links map[string]*guestLink, running *sync.WaitGroup) {
-	guests := s.guests(v)
+// syncGuests brings the links and the stations in line with the running guests.
+func (s *guestStations) syncGuests(ctx context.Context, v *crdt.View, links map[string]*guestLink, running *sync.WaitGroup) {
+	guests := s.runningGuests(v)
 	for id, l := range links {
 		if g, ok := guests[id]; !ok || g.key != l.key {
 			l.end()
@@ -172,7 +169,7 @@ func (s *stations) look(ctx context.Context, v *crdt.View, links map[string]*gue
 	}
 	behind := make(map[string]carrier.Station, len(guests))
 	hosts := map[stmt.Key]bool{}
-	told := map[stmt.Key]toldOf{}
+	told := map[stmt.Key]statementBundle{}
 	dead := s.dead()
 	for _, id := range slices.Sorted(maps.Keys(guests)) {
 		g := guests[id]
@@ -182,22 +179,22 @@ func (s *stations) look(ctx context.Context, v *crdt.View, links map[string]*gue
 			links[id] = l
 		}
 		if _, ok := told[g.claim.Owner]; !ok {
-			told[g.claim.Owner] = newTold(s.statements(g.claim.Owner))
+			told[g.claim.Owner] = newStatementBundle(s.statements(g.claim.Owner))
 		}
-		l.tell(told[g.claim.Owner])
-		where := placesOf(v, g.claim)
+		l.setStatements(told[g.claim.Owner])
+		where := peerLocations(v, g.claim)
 		for _, p := range where {
 			hosts[p.host] = true
 		}
-		// Whom it is told no way to the guest does not name (fogvm/guest/mesh); that a
-		// datagram can come from there holds all the same.
-		l.locate(slices.DeleteFunc(where, func(p placeOf) bool { _, is := dead[p.host]; return is }))
+		// Omit peers on dead hosts, so that the guest's DNS omits them too (fogvm/guest/mesh). The
+		// carrier still accepts datagrams from those hosts.
+		l.setLocations(slices.DeleteFunc(where, func(p peerLocation) bool { _, is := dead[p.host]; return is }))
 		if !known {
 			linked, end := context.WithCancel(ctx)
 			l.end = end
 			running.Go(func() { l.run(linked) })
 		}
-		behind[id] = carrier.Station{Public: g.key, Deliver: l.deliver}
+		behind[id] = carrier.Station{Public: g.key, Deliver: l.deliverDatagram}
 	}
 	var ids []peer.ID
 	for _, k := range slices.SortedFunc(maps.Keys(hosts), stmt.Key.Compare) {
@@ -206,48 +203,47 @@ func (s *stations) look(ctx context.Context, v *crdt.View, links map[string]*gue
 	s.set(behind, ids)
 }
 
-// placeOf is at which host a peer of a guest is.
-type placeOf struct {
+// peerLocation is the host of one of a guest's peers.
+type peerLocation struct {
 	key  [32]byte
 	host stmt.Key
 }
 
-// placesOf are those of the peers of the guest of a claim. Devices come by
-// themselves.
-func placesOf(v *crdt.View, c crdt.Claim) []placeOf {
-	var out []placeOf
+// peerLocations returns the hosts of a guest's peers. Devices have none: they connect to the guest.
+func peerLocations(v *crdt.View, c crdt.Claim) []peerLocation {
+	var out []peerLocation
 	for _, p := range policy.OfReplica(v, c.Owner, c.Instance, c.Slot, c.Node) {
 		if !p.Node.IsZero() {
-			out = append(out, placeOf{p.Key, p.Node})
+			out = append(out, peerLocation{p.Key, p.Node})
 		}
 	}
 	return out
 }
 
-// guestLink carries what there is between the carrier and one guest.
+// guestLink carries datagrams, peer locations and statements between the node and one guest.
 type guestLink struct {
 	id  string
 	key wgtypes.Key
-	s   *stations
+	s   *guestStations
 	end context.CancelFunc
 
-	out     chan inbound
-	located chan struct{} // where has changed; capacity 1
-	news    chan struct{} // statements have; capacity 1
+	out              chan inboundDatagram
+	locationsChanged chan struct{} // signals a change of where; capacity 1
+	bundleChanged    chan struct{} // signals a change of bundle; capacity 1
 
-	mu    sync.Mutex
-	where []placeOf
-	told  toldOf
+	mu     sync.Mutex
+	where  []peerLocation
+	bundle statementBundle
 }
 
-// toldOf is what guests of one owner are told, in that order, and a sum over it.
-type toldOf struct {
+// statementBundle is the ordered statements for the guests of one owner, and their hash.
+type statementBundle struct {
 	statements []guest.Told
 	sum        [sha256.Size]byte
 }
 
-func newTold(raws [][]byte) toldOf {
-	t := toldOf{statements: guest.Named(raws)}
+func newStatementBundle(raws [][]byte) statementBundle {
+	t := statementBundle{statements: guest.Named(raws)}
 	h := sha256.New()
 	for _, s := range t.statements {
 		h.Write(s.Name[:])
@@ -256,42 +252,42 @@ func newTold(raws [][]byte) toldOf {
 	return t
 }
 
-// inbound is a datagram for the guest.
-type inbound struct {
+// inboundDatagram is a datagram for the guest.
+type inboundDatagram struct {
 	b    []byte
 	from netip.AddrPort
 }
 
-// maxInbound is how many datagrams wait for a guest; more are dropped.
+// maxInbound is how many datagrams may wait for a guest. More are dropped.
 const maxInbound = 512
 
-func newGuestLink(id string, key wgtypes.Key, s *stations) *guestLink {
-	return &guestLink{id: id, key: key, s: s, out: make(chan inbound, maxInbound), located: make(chan struct{}, 1), news: make(chan struct{}, 1)}
+func newGuestLink(id string, key wgtypes.Key, s *guestStations) *guestLink {
+	return &guestLink{id: id, key: key, s: s, out: make(chan inboundDatagram, maxInbound), locationsChanged: make(chan struct{}, 1), bundleChanged: make(chan struct{}, 1)}
 }
 
-// deliver is [carrier.Station.Deliver].
-func (l *guestLink) deliver(b []byte, from netip.AddrPort) {
+// deliverDatagram implements [carrier.Station.Deliver].
+func (l *guestLink) deliverDatagram(b []byte, from netip.AddrPort) {
 	select {
-	case l.out <- inbound{slices.Clone(b), from}:
+	case l.out <- inboundDatagram{slices.Clone(b), from}:
 	default:
 	}
 }
 
-func (l *guestLink) locate(where []placeOf) {
+func (l *guestLink) setLocations(where []peerLocation) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	if !slices.Equal(where, l.where) {
 		l.where = where
-		nudge(l.located)
+		nudge(l.locationsChanged)
 	}
 }
 
-func (l *guestLink) tell(told toldOf) {
+func (l *guestLink) setStatements(told statementBundle) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	if told.sum != l.told.sum {
-		l.told = told
-		nudge(l.news)
+	if told.sum != l.bundle.sum {
+		l.bundle = told
+		nudge(l.bundleChanged)
 	}
 }
 
@@ -302,7 +298,7 @@ func nudge(c chan struct{}) {
 	}
 }
 
-func (l *guestLink) locations() []fogvm.MeshLocation {
+func (l *guestLink) currentLocations() []fogvm.MeshLocation {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	out := make([]fogvm.MeshLocation, len(l.where))
@@ -312,8 +308,8 @@ func (l *guestLink) locations() []fogvm.MeshLocation {
 	return out
 }
 
-func (l *guestLink) held() []guest.Told {
+func (l *guestLink) currentStatements() []guest.Told {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	return l.told.statements
+	return l.bundle.statements
 }

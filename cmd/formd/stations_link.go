@@ -11,10 +11,10 @@ import (
 	"github.com/formthefog/formation/p2p/panics"
 )
 
-// Between two tries to reach a guest's shim, and between two rounds of news.
+// The pause between two attempts to reach a guest's shim, and between two rounds of statements.
 const (
-	linkRetry = time.Second
-	newsPace  = time.Second
+	linkRetry       = time.Second
+	statementsPause = time.Second
 )
 
 // run keeps the guest connected until ctx ends.
@@ -22,37 +22,37 @@ func (l *guestLink) run(ctx context.Context) {
 	var both sync.WaitGroup
 	defer both.Wait()
 	both.Go(func() {
-		l.again(ctx, "port", func() error {
+		l.retryForever(ctx, "port", func() error {
 			port, err := l.s.vms.Mesh(ctx, l.id)
 			if err != nil {
 				return err
 			}
-			return l.carry(ctx, port)
+			return l.forwardDatagrams(ctx, port)
 		})
 	})
 	both.Go(func() {
-		l.again(ctx, "news", func() error {
+		l.retryForever(ctx, "news", func() error {
 			stream, err := l.s.vms.MeshNews(ctx, l.id)
 			if err != nil {
 				return err
 			}
-			return l.tellAll(ctx, stream)
+			return l.sendStatements(ctx, stream)
 		})
 	})
 }
 
-// again does what ends by itself until ctx does.
-func (l *guestLink) again(ctx context.Context, what string, do func() error) {
+// retryForever calls do again whenever it returns, until ctx ends.
+func (l *guestLink) retryForever(ctx context.Context, what string, do func() error) {
 	for ctx.Err() == nil {
 		err := panics.Contained(panics.Guest, do)()
 		if ctx.Err() == nil {
-			l.s.log.Debug("mesh: a guest is out of reach", "vm", l.id, "what", what, "err", err)
+			l.s.log.Debug("mesh: cannot reach a guest", "vm", l.id, "what", what, "err", err)
 		}
-		wait(ctx, linkRetry)
+		sleepOrDone(ctx, linkRetry)
 	}
 }
 
-func wait(ctx context.Context, d time.Duration) {
+func sleepOrDone(ctx context.Context, d time.Duration) {
 	t := time.NewTimer(d)
 	defer t.Stop()
 	select {
@@ -61,8 +61,8 @@ func wait(ctx context.Context, d time.Duration) {
 	}
 }
 
-// carry moves datagrams both ways until the port or ctx ends. It closes port.
-func (l *guestLink) carry(ctx context.Context, port *fogvm.MeshPort) error {
+// forwardDatagrams moves datagrams both ways until the port or ctx ends. It closes port.
+func (l *guestLink) forwardDatagrams(ctx context.Context, port *fogvm.MeshPort) error {
 	ctx, cancel := context.WithCancel(ctx)
 	var writing sync.WaitGroup
 	defer writing.Wait()
@@ -72,12 +72,12 @@ func (l *guestLink) carry(ctx context.Context, port *fogvm.MeshPort) error {
 	writing.Go(func() {
 		defer panics.Contain(panics.Packet, nil)
 		defer port.Close()
-		for err := port.Locate(l.locations()); err == nil; {
+		for err := port.Locate(l.currentLocations()); err == nil; {
 			select {
 			case <-ctx.Done():
 				return
-			case <-l.located:
-				err = port.Locate(l.locations())
+			case <-l.locationsChanged:
+				err = port.Locate(l.currentLocations())
 			case in := <-l.out:
 				err = port.Send(in.b, in.from)
 			}
@@ -92,27 +92,27 @@ func (l *guestLink) carry(ctx context.Context, port *fogvm.MeshPort) error {
 	}
 }
 
-// tellAll tells the guest all statements there are, and what changes of them, until
-// the stream or ctx ends. It closes stream.
-func (l *guestLink) tellAll(ctx context.Context, stream net.Conn) error {
+// sendStatements sends all statements to the guest, and then each change, until the stream or ctx
+// ends. It closes stream.
+func (l *guestLink) sendStatements(ctx context.Context, stream net.Conn) error {
 	stop := context.AfterFunc(ctx, func() { stream.Close() })
 	defer stop()
 	defer stream.Close()
 	var teller guest.Teller
 	for problem := ""; ; {
-		report, err := teller.Round(stream, l.held())
+		report, err := teller.Round(stream, l.currentStatements())
 		if err != nil {
 			return err
 		}
 		if report.Problem != problem {
-			// The guest's word. A statement of this node's that a guest refuses is one
-			// that the guest knows better of.
+			// This text comes from the guest, which has the last word on the statements that it
+			// accepts.
 			problem = report.Problem
 			l.s.log.Info("mesh: a guest refuses a statement", "vm", l.id, "refused", report.Refused, "reason", problem)
 		}
-		wait(ctx, newsPace)
+		sleepOrDone(ctx, statementsPause)
 		select {
-		case <-l.news:
+		case <-l.bundleChanged:
 		case <-ctx.Done():
 			return nil
 		}

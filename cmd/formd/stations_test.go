@@ -22,6 +22,7 @@ import (
 	"github.com/formthefog/formation/fogvm"
 	"github.com/formthefog/formation/fogvm/guest"
 	"github.com/formthefog/formation/fogvm/reconcile/plan"
+	"github.com/formthefog/formation/internal/testwait"
 	"github.com/formthefog/formation/wg/carrier"
 	"github.com/formthefog/formation/wg/wgtest"
 )
@@ -154,7 +155,7 @@ func (h *hosted) elsewhere(n byte, slot int, key wgtypes.Key) stmt.Key {
 }
 
 func (h *hosted) start() {
-	s := &stations{self: stmt.KeyOf(seedKey(1)), vms: h.vms, watch: h.state.Watch, statements: h.state.MeshStatements,
+	s := &guestStations{self: stmt.KeyOf(seedKey(1)), vms: h.vms, watch: h.state.Watch, statements: h.state.MeshStatements,
 		log: slog.New(slog.DiscardHandler), dead: func() map[stmt.Key]time.Duration { return nil },
 		set: func(behind map[string]carrier.Station, hosts []peer.ID) {
 			h.mu.Lock()
@@ -196,7 +197,7 @@ func TestGuestsAreStations(t *testing.T) {
 	far := h.elsewhere(2, 1, wgtypes.Key{2})
 	h.claim(0)
 	h.start()
-	within(t, 20*time.Second, "the guest is a station, and its peer's host is known", func() error {
+	testwait.UntilNil(t, 20*time.Second, "the guest is a station, and its peer's host is known", func() error {
 		stations, hosts := h.behind()
 		if s, ok := stations[vm]; !ok || s.Public != h.guest[vm].Public || len(hosts) != 0 {
 			return fmt.Errorf("stations %v, hosts %v", stations, hosts)
@@ -212,7 +213,7 @@ func TestGuestsAreStations(t *testing.T) {
 	if err := h.state.SetClaims(context.Background(), []crdt.Claim{c}); err != nil {
 		t.Fatal(err)
 	}
-	within(t, 20*time.Second, "its peer's host is known", func() error {
+	testwait.UntilNil(t, 20*time.Second, "its peer's host is known", func() error {
 		if _, hosts := h.behind(); !slices.Equal(hosts, []peer.ID{peer.ID(far.PeerID())}) {
 			return fmt.Errorf("hosts %v", hosts)
 		}
@@ -228,7 +229,7 @@ func TestGuestsAreStations(t *testing.T) {
 	if err := h.vms.Sync(context.Background(), nil); err != nil {
 		t.Fatal(err)
 	}
-	within(t, 20*time.Second, "nobody is left", func() error {
+	testwait.UntilNil(t, 20*time.Second, "nobody is left", func() error {
 		if stations, hosts := h.behind(); len(stations)+len(hosts) > 0 {
 			return fmt.Errorf("stations %v, hosts %v", stations, hosts)
 		}
@@ -243,7 +244,7 @@ func TestDeadHostsAreNotLocated(t *testing.T) {
 	vm := plan.VMID(h.id, 0)
 	far := h.elsewhere(2, 1, wgtypes.Key{2})
 	h.claim(0)
-	within(t, 20*time.Second, "the guest has a key", func() error {
+	testwait.UntilNil(t, 20*time.Second, "the guest has a key", func() error {
 		for _, v := range h.vms.List() {
 			if v.ID == vm && v.MeshKey != "" {
 				return nil
@@ -258,7 +259,7 @@ func TestDeadHostsAreNotLocated(t *testing.T) {
 	}
 	dead := map[stmt.Key]time.Duration{}
 	var hosts []peer.ID
-	s := &stations{self: stmt.KeyOf(seedKey(1)), vms: h.vms, statements: h.state.MeshStatements, log: slog.New(slog.DiscardHandler),
+	s := &guestStations{self: stmt.KeyOf(seedKey(1)), vms: h.vms, statements: h.state.MeshStatements, log: slog.New(slog.DiscardHandler),
 		dead: func() map[stmt.Key]time.Duration { return dead },
 		set:  func(_ map[string]carrier.Station, ids []peer.ID) { hosts = ids }}
 	links := map[string]*guestLink{}
@@ -271,8 +272,8 @@ func TestDeadHostsAreNotLocated(t *testing.T) {
 		if want == 0 {
 			dead[far] = time.Second
 		}
-		s.look(ctx, h.state.View(), links, &running)
-		if got := len(links[vm].locations()); got != want || len(hosts) != 1 {
+		s.syncGuests(ctx, h.state.View(), links, &running)
+		if got := len(links[vm].currentLocations()); got != want || len(hosts) != 1 {
 			t.Errorf("%d dead: %d locations, want %d; hosts %v", len(dead), got, want, hosts)
 		}
 	}

@@ -23,7 +23,7 @@ import (
 	"github.com/formthefog/formation/p2p/panics"
 )
 
-// guestVMs reaches guests; *fogvm.Manager has these methods.
+// guestVMs is the part of *fogvm.Manager that reaches guests.
 type guestVMs interface {
 	Dial(ctx context.Context, id string, port int) (net.Conn, error)
 	Exec(ctx context.Context, id string, req guest.ExecRequest, conn net.Conn) error
@@ -31,27 +31,27 @@ type guestVMs interface {
 	List() []fogvm.Status
 }
 
-// guestStreams serves proxy/1 and exec/1 to the owner of an instance.
+// guestStreams serves proxy, exec and volumes streams to the owner of an instance.
 type guestStreams struct {
 	vms   guestVMs
 	view  func() *crdt.View
 	owner func(peer.ID) stmt.Key
-	// refused is told of streams that are refused.
+	// refused is called for each refused stream.
 	refused func(from peer.ID, reason string, err error)
 	log     *slog.Logger
 }
 
-// headerTimeout bounds how long a stream may take to say what it wants.
+// headerTimeout limits how long a stream may take to send its request.
 const headerTimeout = 10 * time.Second
 
-// authorise says which VM a stream may reach. Errors are Problems.
-func (g *guestStreams) authorise(from peer.ID, instance string, slot int) (string, error) {
+// authoriseVM returns the ID of a replica's VM if the peer may reach it. Errors are Problems.
+func (g *guestStreams) authoriseVM(from peer.ID, instance string, slot int) (string, error) {
 	spec, ok := g.view().Instance(instance)
 	if !ok {
 		return "", api.Problemf(api.ExitNotFound, "no instance %s", instance)
 	}
 	if owner := g.owner(from); owner.IsZero() || owner != spec.Owner {
-		return "", api.Problemf(api.ExitNotAllowed, "this connection does not speak for the owner of %s", spec.Name)
+		return "", api.Problemf(api.ExitNotAllowed, "this connection has no session of the owner of %s", spec.Name)
 	}
 	id := plan.VMID(instance, slot)
 	if !slices.ContainsFunc(g.vms.List(), func(s fogvm.Status) bool { return s.ID == id }) {
@@ -60,9 +60,9 @@ func (g *guestStreams) authorise(from peer.ID, instance string, slot int) (strin
 	return id, nil
 }
 
-// open reads a stream's header and answers it with what prepare says. It
-// reports whether the stream goes on.
-func (g *guestStreams) open(from peer.ID, c net.Conn, header any, prepare func() error) bool {
+// acceptStream reads a stream's header, calls prepare, and replies with the result. It reports
+// whether the stream continues.
+func (g *guestStreams) acceptStream(from peer.ID, c net.Conn, header any, prepare func() error) bool {
 	deadline := func(t time.Time) bool { return c.SetDeadline(t) == nil }
 	if !deadline(time.Now().Add(headerTimeout)) {
 		return false
@@ -79,23 +79,23 @@ func (g *guestStreams) open(from peer.ID, c net.Conn, header any, prepare func()
 			g.refused(from, reason, err)
 		}
 	}
-	// Preparing may have taken its time; the answer gets a deadline of its own.
+	// prepare may have been slow, so the reply gets a new deadline.
 	if !deadline(time.Now().Add(headerTimeout)) || api.WriteHeader(c, reply) != nil {
 		return false
 	}
 	return err == nil && deadline(time.Time{})
 }
 
-// proxy serves api.ProtoProxy.
-func (g *guestStreams) proxy(ctx context.Context, from peer.ID, c net.Conn) {
+// handleProxy serves api.ProtoProxy.
+func (g *guestStreams) handleProxy(ctx context.Context, from peer.ID, c net.Conn) {
 	defer c.Close()
 	var req api.ProxyRequest
 	var inner net.Conn
-	ok := g.open(from, c, &req, func() error {
+	ok := g.acceptStream(from, c, &req, func() error {
 		if req.Port < 1 || req.Port > 65535 {
 			return api.Problemf(api.ExitUsage, "%d is not a TCP port", req.Port)
 		}
-		id, err := g.authorise(from, req.Instance, req.Slot)
+		id, err := g.authoriseVM(from, req.Instance, req.Slot)
 		if err != nil {
 			return err
 		}
@@ -110,11 +110,11 @@ func (g *guestStreams) proxy(ctx context.Context, from peer.ID, c net.Conn) {
 		defer inner.Close()
 	}
 	if ok {
-		splice(ctx, c, inner)
+		spliceConns(ctx, c, inner)
 	}
 }
 
-// dialProblem says why a port of a guest is not reached, and what to do about it.
+// dialProblem explains why a guest's port is unreachable, and what to do.
 func (g *guestStreams) dialProblem(req api.ProxyRequest, vm string, err error) error {
 	name := req.Instance
 	if spec, ok := g.view().Instance(req.Instance); ok {
@@ -127,25 +127,25 @@ func (g *guestStreams) dialProblem(req api.ProxyRequest, vm string, err error) e
 	case starting && (closed || errors.Is(err, fogvm.ErrNotRunning) || errors.Is(err, context.DeadlineExceeded)):
 		return api.Problemf(api.ExitUnreachable, "%s is not open yet: the guest is starting; try again when \"form status %s\" says SUCCESS", port, name)
 	case closed:
-		return api.Problemf(api.ExitUnreachable, "%s refused the connection: no program in the guest listens on 0.0.0.0:%d; start one that does, or name another port", port, req.Port)
+		return api.Problemf(api.ExitUnreachable, "%s refused the connection: no program in the guest listens on 0.0.0.0:%d; start one that does, or choose another port", port, req.Port)
 	}
 	return api.Problemf(api.ExitUnreachable, "%s: %v", port, err)
 }
 
-// exec serves api.ProtoExec.
-func (g *guestStreams) exec(ctx context.Context, from peer.ID, c net.Conn) {
+// handleExec serves api.ProtoExec.
+func (g *guestStreams) handleExec(ctx context.Context, from peer.ID, c net.Conn) {
 	defer c.Close()
 	var req api.ExecRequest
 	var cmd guest.ExecRequest
 	var id string
-	ok := g.open(from, c, &req, func() (err error) {
+	ok := g.acceptStream(from, c, &req, func() (err error) {
 		if err := json.Unmarshal(req.Exec, &cmd); err != nil {
 			return api.Problemf(api.ExitUsage, "exec: %v", err)
 		}
 		if len(cmd.Argv) == 0 {
 			return api.Problemf(api.ExitUsage, "exec: no command")
 		}
-		id, err = g.authorise(from, req.Instance, req.Slot)
+		id, err = g.authoriseVM(from, req.Instance, req.Slot)
 		return err
 	})
 	if !ok {
@@ -153,31 +153,30 @@ func (g *guestStreams) exec(ctx context.Context, from peer.ID, c net.Conn) {
 	}
 	if err := g.vms.Exec(ctx, id, cmd, c); err != nil && ctx.Err() == nil {
 		text := err.Error()
-		// The client may be the one that went away.
+		// The write fails if the client is gone.
 		_ = guest.WriteFrame(c, guest.FrameError, []byte(text[:min(len(text), 4<<10)]))
 	}
 }
 
-// lastWords is how long what a stream was given last has to arrive: a reset overtakes it.
-const lastWords = time.Second
+// resetDelay lets the last data of a stream arrive, because a reset would overtake it.
+const resetDelay = time.Second
 
-// breakOff ends a connection in the middle. The other side of a stream then does not take
-// what it got for all there is.
-func breakOff(ctx context.Context, c net.Conn) error {
+// abortConn resets a stream, so that the other side does not mistake partial data for complete.
+func abortConn(ctx context.Context, c net.Conn) error {
 	stream, ok := c.(interface{ Reset() error })
 	if !ok {
 		return c.Close()
 	}
 	select {
-	case <-time.After(lastWords):
+	case <-time.After(resetDelay):
 	case <-ctx.Done():
 	}
 	return stream.Reset()
 }
 
-// splice copies both ways until both directions have ended or ctx does. The end
-// of one direction is passed on as a half-close. When b breaks, so does a.
-func splice(ctx context.Context, a, b net.Conn) {
+// spliceConns copies both ways until both directions or ctx end. It passes the end of one direction
+// on as a half-close. If b breaks, it aborts a.
+func spliceConns(ctx context.Context, a, b net.Conn) {
 	stop := context.AfterFunc(ctx, func() {
 		_ = a.Close()
 		_ = b.Close()
@@ -196,12 +195,12 @@ func splice(ctx context.Context, a, b net.Conn) {
 		}
 		// Without half-close, or after an error, the other direction ends too.
 		if err != nil {
-			return errors.Join(err, b.Close(), breakOff(ctx, a))
+			return errors.Join(err, b.Close(), abortConn(ctx, a))
 		}
 		return errors.Join(a.Close(), b.Close())
 	}
 	g.Go(func() error { return pipe(a, b) })
 	g.Go(func() error { return pipe(b, a) })
-	// Either side may break a connection at any time; there is nobody to tell.
+	// Either side may break a connection at any time, so the error is not reported.
 	_ = g.Wait()
 }

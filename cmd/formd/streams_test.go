@@ -57,7 +57,7 @@ func TestStreamsBreakWithTheGuest(t *testing.T) {
 		done := make(chan struct{})
 		go func() {
 			defer close(done)
-			splice(t.Context(), stream, &endingConn{Conn: inner, word: "last word", err: err})
+			spliceConns(t.Context(), stream, &endingConn{Conn: inner, word: "last word", err: err})
 		}()
 		if got, err := io.ReadAll(client); err != nil || string(got) != "last word" {
 			t.Errorf("%s: the client hears %q, %v", want, got, err)

@@ -10,25 +10,25 @@ import (
 	"github.com/formthefog/formation/cmd/internal/api"
 )
 
-// checkpointDisks moves the disks of checkpoints; *fogvm.Manager has these methods.
+// checkpointDisks is the part of *fogvm.Manager that transfers the disks of checkpoints.
 type checkpointDisks interface {
 	SendCheckpoint(ctx context.Context, id, name string, w io.Writer, size func(int64) error) error
 	ReceiveCheckpoint(ctx context.Context, id, name, why string, r io.Reader) error
 }
 
-// volumes serves api.ProtoVolumes.
-func (g *guestStreams) volumes(ctx context.Context, from peer.ID, c net.Conn) {
+// handleVolumes serves api.ProtoVolumes.
+func (g *guestStreams) handleVolumes(ctx context.Context, from peer.ID, c net.Conn) {
 	defer c.Close()
 	stop := context.AfterFunc(ctx, func() { c.Close() })
 	defer stop()
 	var req api.VolumesRequest
 	var id string
 	disks, ok := g.vms.(checkpointDisks)
-	if !g.open(from, c, &req, func() (err error) {
+	if !g.acceptStream(from, c, &req, func() (err error) {
 		if !ok {
-			return api.Problemf(api.ExitFailed, "this node makes no checkpoints")
+			return api.Problemf(api.ExitFailed, "this node does not support checkpoints")
 		}
-		id, err = g.authorise(from, req.Instance, req.Slot)
+		id, err = g.authoriseVM(from, req.Instance, req.Slot)
 		return err
 	}) {
 		return
@@ -50,10 +50,10 @@ func (g *guestStreams) volumes(ctx context.Context, from peer.ID, c net.Conn) {
 	if err == nil {
 		return
 	}
-	g.log.Info("volumes are not moved", "instance", id, "checkpoint", req.Checkpoint, "err", err)
+	g.log.Info("cannot transfer volumes", "instance", id, "checkpoint", req.Checkpoint, "err", err)
 	if !told {
 		problem := checkpointProblem(err)
-		// The other side may be the one that went away.
+		// The write fails if the other side is gone.
 		_ = tell(api.VolumesReply{Error: problem.Error(), Exit: api.ExitOf(problem)})
 	}
 }

@@ -11,9 +11,8 @@ import (
 	"github.com/formthefog/formation/crdt/stmt"
 )
 
-// submitter is the API's way to the state. Statements are judged by the state
-// alone; beside that, an owner who comes through the unix socket is taken for
-// this node's operator, and admitted where this node can.
+// submitter passes statements from the API to the state, which validates them. It also makes an
+// owner who uses the unix socket an operator of this node, and admits that owner if it can.
 type submitter struct {
 	*crdt.Replica
 	id     *identity
@@ -26,12 +25,12 @@ type submitter struct {
 func (s *submitter) Submit(ctx context.Context, raws ...[]byte) ([]stmt.ID, error) {
 	keep := make([][]byte, 0, len(raws))
 	for i, raw := range raws {
-		st, err := stmt.Verify(raw, s.id.network())
+		st, err := stmt.Verify(raw, s.id.networkID())
 		if err != nil {
 			return nil, submitProblem(err)
 		}
 		if st.Kind == stmt.KindSession && api.CallerOf(ctx).Local {
-			if err := s.meet(ctx, st); err != nil {
+			if err := s.adoptSessionOwner(ctx, st); err != nil {
 				return nil, err
 			}
 			continue
@@ -39,17 +38,17 @@ func (s *submitter) Submit(ctx context.Context, raws ...[]byte) ([]stmt.ID, erro
 		keep = append(keep, raw)
 		switch st.Kind {
 		case stmt.KindOwner, stmt.KindSpec, stmt.KindSecret:
-			if err := s.maySay(crdt.OwnerOf(st), st.Author); err != nil {
+			if err := s.checkAuthor(crdt.OwnerOf(st), st.Author); err != nil {
 				return nil, err
 			}
-			if api.CallerOf(ctx).Local && crdt.OwnerOf(st) == st.Author { // a delegate operates nothing
-				if err := s.adopt(ctx, st.Author); err != nil {
+			if api.CallerOf(ctx).Local && crdt.OwnerOf(st) == st.Author { // a delegate never becomes an operator
+				if err := s.adoptOperator(ctx, st.Author); err != nil {
 					return nil, err
 				}
 			}
 		case stmt.KindMember, stmt.KindBase:
 		default:
-			return nil, api.Problemf(api.ExitNotAllowed, "statement %d: a %s statement is not for the API", i, st.Kind)
+			return nil, api.Problemf(api.ExitNotAllowed, "statement %d: the API does not accept %s statements", i, st.Kind)
 		}
 	}
 	ids, err := s.Replica.Submit(ctx, keep...)
@@ -59,47 +58,47 @@ func (s *submitter) Submit(ctx context.Context, raws ...[]byte) ([]stmt.ID, erro
 	return ids, nil
 }
 
-// maySay is a Problem for what the state would hold, or refuse without a reason that
-// helps: statements of an owner who was taken out, and of a device that its owner removed.
-func (s *submitter) maySay(owner, author stmt.Key) error {
+// checkAuthor returns a Problem for a removed owner or a removed device. The state would store
+// their statements, or refuse them without a helpful reason.
+func (s *submitter) checkAuthor(owner, author stmt.Key) error {
 	switch v := s.View(); {
 	case v.Revoked(owner) && !v.OwnerAllowed(owner):
-		return api.Problemf(api.ExitNotAllowed, "owner %s was taken out of this network", owner).
-			WithHint("to let it in again, on the node with the network's root key: form member add " + owner.String())
+		return api.Problemf(api.ExitNotAllowed, "owner %s was removed from this network", owner).
+			WithHint("to readmit it, run on the node with the network's root key: form member add " + owner.String())
 	case owner != author && s.RemovedDevice(owner, author):
-		return api.Problemf(api.ExitNotAllowed, "%s was a device of %s, who has removed it", author, owner).
-			WithHint("the owner lists a new key: form key device add, form manage delegate")
+		return api.Problemf(api.ExitNotAllowed, "%s was a device of owner %s, who has removed it", author, owner).
+			WithHint("the owner can add a new key: form key device add, form manage delegate")
 	}
 	return nil
 }
 
-// meet takes the owner who signed a session with this node for its operator. The
-// session came through the unix socket, and is for the owner's key itself: what an owner
-// presents on another connection proves nothing here. It is not kept.
-func (s *submitter) meet(ctx context.Context, st *stmt.Statement) error {
-	by, owner, _, err := stmt.CheckSession(st.Raw, s.id.network(), st.Author, s.id.self(), s.now())
+// adoptSessionOwner makes the signer of a session from the unix socket an operator. The session
+// must be for the owner's own key, because one from another connection proves nothing here. The
+// session is not stored.
+func (s *submitter) adoptSessionOwner(ctx context.Context, st *stmt.Statement) error {
+	by, owner, _, err := stmt.CheckSession(st.Raw, s.id.networkID(), st.Author, s.id.nodeKey(), s.now())
 	if err != nil {
 		return submitProblem(err)
 	}
 	if by != owner {
-		return api.Problemf(api.ExitNotAllowed, "%s is a device of %s, and a device operates no node", by, owner)
+		return api.Problemf(api.ExitNotAllowed, "%s is a device of %s, and a device cannot be the operator of a node", by, owner)
 	}
-	if err := s.maySay(owner, by); err != nil {
+	if err := s.checkAuthor(owner, by); err != nil {
 		return err
 	}
-	return s.adopt(ctx, owner)
+	return s.adoptOperator(ctx, owner)
 }
 
-// adopt makes an owner the operator of this node and a member of its network.
-func (s *submitter) adopt(ctx context.Context, owner stmt.Key) error {
-	if err := s.accept.learn(owner); err != nil {
+// adoptOperator makes an owner an operator of this node and a member of its network.
+func (s *submitter) adoptOperator(ctx context.Context, owner stmt.Key) error {
+	if err := s.accept.addOperator(owner); err != nil {
 		return err
 	}
 	v := s.View()
 	if v.OwnerAllowed(owner) || v.Revoked(owner) {
 		return nil
 	}
-	raw, err := s.id.sign(owner, stmt.RoleOwner, s.now())
+	raw, err := s.id.signMember(owner, stmt.RoleOwner, s.now())
 	if err != nil {
 		return err
 	}
@@ -127,13 +126,13 @@ func submitProblem(err error) error {
 	case errors.Is(err, crdt.ErrStale):
 		return api.Problemf(api.ExitFailed, "%v", err).WithHint("it was changed meanwhile; try again")
 	case errors.Is(err, crdt.ErrPending):
-		return api.Problemf(api.ExitFailed, "set aside, as this node lacks what it builds on: %v", err).
-			WithHint("nothing is saved yet: it may take effect once the rest arrives; look with form ls in a minute, and try again, here or at another node (--peer)")
+		return api.Problemf(api.ExitFailed, "the statement is pending, because this node lacks statements that it depends on: %v", err).
+			WithHint("nothing is saved yet, but the change may take effect when those arrive; check form ls in a minute, then try again here or on another node (--peer)")
 	case errors.Is(err, crdt.ErrFrozen):
 		return api.Problemf(api.ExitFailed, "%v", err).
-			WithHint("two changes were signed as one and the same: stop whoever else signs with this key, and try again")
+			WithHint("two different changes were signed for one version: stop any other program that signs with this key, and try again")
 	case errors.Is(err, crdt.ErrQuota):
-		return api.Problemf(api.ExitUsage, "%v", err).WithHint("delete what is not needed any more: form ls, form rm")
+		return api.Problemf(api.ExitUsage, "%v", err).WithHint("delete what you no longer need: form ls, form rm")
 	case errors.Is(err, crdt.ErrInvalid), errors.Is(err, stmt.ErrShape), errors.Is(err, stmt.ErrEncoding), errors.Is(err, stmt.ErrTooLarge):
 		return api.Problemf(api.ExitUsage, "%v", err)
 	}

@@ -15,12 +15,12 @@ import (
 func TestChangeIsSetAside(t *testing.T) {
 	id := &identity{Key: newKey(t)}
 	id.Name = "open"
-	r, err := crdt.Open(crdt.ReplicaConfig{Dir: t.TempDir(), Key: id.Key, Network: id.network(), Root: id.Root, Engine: crdt.NewModel()})
+	r, err := crdt.Open(crdt.ReplicaConfig{Dir: t.TempDir(), Key: id.Key, Network: id.networkID(), Root: id.Root, Engine: crdt.NewModel()})
 	if err != nil {
 		t.Fatal(err)
 	}
 	t.Cleanup(func() { _ = r.Close() })
-	au, err := crdt.NewAuthor(newKey(t), id.network(), nil)
+	au, err := crdt.NewAuthor(newKey(t), id.networkID(), nil)
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"github.com/formthefog/formation/cmd/internal/api"
+	"github.com/formthefog/formation/internal/testwait"
 )
 
 // A network grows without a ticket in a log or on a command line.
@@ -18,7 +19,7 @@ func TestTicketsInFiles(t *testing.T) {
 		t.Errorf("without the file: %d, %s", code, errs)
 	}
 	first := newProc(t, "--invite-file", file).start()
-	within(t, 10*time.Second, "the log says where the ticket is", func() error {
+	testwait.UntilNil(t, 10*time.Second, "the log says where the ticket is", func() error {
 		if said := first.stderr.String(); !strings.Contains(said, file) {
 			return errors.New(said)
 		}
@@ -31,7 +32,7 @@ func TestTicketsInFiles(t *testing.T) {
 		t.Fatalf("the ticket's file: %v, %v", info, err)
 	}
 	second := newProc(t, "--join-file", file).start()
-	within(t, 30*time.Second, "both nodes know each other", func() error {
+	testwait.UntilNil(t, 30*time.Second, "both nodes know each other", func() error {
 		nodes, err := second.local.Nodes(t.Context())
 		if err == nil && len(nodes) < 2 {
 			err = errors.New("alone")

@@ -16,21 +16,20 @@ import (
 	"github.com/formthefog/formation/crdt/stmt"
 )
 
-// Another machine may run with this node's key, from a copy of --data. Package crdt
-// notices, and says which of the two goes on; the other leaves the network.
+// A twin is another host that runs with this node's key, usually from a copy of --data. Package
+// crdt detects it and decides which of the two continues. The other one leaves the network.
 
-// errKeyUsedTwice is what others are told who connect to a node that gave way.
-var errKeyUsedTwice = errors.New("the machine that answers is a second one with this key, and has left the network; the first one goes on")
+// errKeyUsedTwice is the refusal that a node sends after it has yielded to its twin.
+var errKeyUsedTwice = errors.New("the host that answers is a copy with the same node key and has left the network; the original keeps running")
 
-// leftToTwin is why a node that gave way cuts others off.
-const leftToTwin = "another machine runs with this node's key, and goes on: this one has left the network"
+// leftToTwin is the reason for dropping peers after this node has yielded.
+const leftToTwin = "another host keeps running with this node's key, so this host has left the network"
 
-// answerTimeout is for how long a node that gave way tries to tell the other machine of
-// itself, before it ends its connections.
+// answerTimeout is how long a node that yielded tries to notify its twin before it disconnects.
 const answerTimeout = 5 * time.Second
 
-// keyState is what *crdt.Replica knows of it.
-type keyState interface {
+// twinState is the part of *crdt.Replica that reports twins.
+type twinState interface {
 	View() *crdt.View
 	Twin() string
 	GaveWay() <-chan struct{}
@@ -45,8 +44,8 @@ func done(c <-chan struct{}) bool {
 	}
 }
 
-// leaveToTwin ends all connections once this node has given way: what others send to
-// its key is for the other machine. Admission refuses new ones.
+// leaveToTwin ends all connections once this node has yielded, because traffic to its key is meant
+// for the twin. Admission refuses new connections.
 func (d *formd) leaveToTwin(ctx context.Context) {
 	select {
 	case <-ctx.Done():
@@ -55,25 +54,23 @@ func (d *formd) leaveToTwin(ctx context.Context) {
 	}
 	actx, cancel := context.WithTimeout(ctx, answerTimeout)
 	if err := d.state.AnswerTwin(actx); err != nil {
-		d.log.Warn("the other machine with this node's key may not know of this one", "err", err)
+		d.log.Warn("cannot notify the other host that runs with this node's key", "err", err)
 	}
 	cancel()
 	d.admission.answeredTwin.Store(true)
 	for _, p := range d.node.PeerInfo() {
 		if err := d.node.Drop(p.ID, leftToTwin); err != nil {
-			d.log.Warn("a peer is not cut off yet", "peer", p.ID, "err", err)
+			d.log.Warn("cannot disconnect a peer yet", "peer", p.ID, "err", err)
 		}
 	}
 }
 
-// twinEvery is how often a node looks whether the other machine with its key has got one of
-// its own.
-const twinEvery = 5 * time.Second
+const twinCheckInterval = 5 * time.Second
 
-// forgetCleaned ends the alarm about a copy of this node once its machine has joined with a
-// key of its own: the alarm's advice would end a healthy node.
-func (d *formd) forgetCleaned(ctx context.Context) {
-	tick := time.NewTicker(twinEvery)
+// clearResolvedTwin clears the twin alarm once the other host has joined with its own key.
+// Following the alarm's advice would then destroy a healthy node.
+func (d *formd) clearResolvedTwin(ctx context.Context) {
+	tick := time.NewTicker(twinCheckInterval)
 	defer tick.Stop()
 	for {
 		select {
@@ -81,20 +78,18 @@ func (d *formd) forgetCleaned(ctx context.Context) {
 			return
 		case <-tick.C:
 		}
-		if at := d.state.Twin(); at != "" && hasOwnKey(d.state.View().Nodes(), d.id.self(), at, d.hears) {
-			d.log.Info("the other machine with this node's key has one of its own now", "address", place(at))
+		if at := d.state.Twin(); at != "" && hasOwnKey(d.state.View().Nodes(), d.id.nodeKey(), at, d.isAlive) {
+			d.log.Info("the other host that ran with this node's key now has its own key", "address", displayAddr(at))
 			d.state.ForgetTwin()
 		}
 	}
 }
 
-// hears says whether a node answers now.
-func (d *formd) hears(k stmt.Key) bool { return d.prober.Live(k) == "alive" }
+func (d *formd) isAlive(k stmt.Key) bool { return d.prober.Live(k) == "alive" }
 
-// keyFigure is 1 while another machine is known to run with this node's key.
-func keyFigure(s keyState) prometheus.Collector {
+func twinMetric(s twinState) prometheus.Collector {
 	return prometheus.NewGaugeFunc(prometheus.GaugeOpts{
-		Name: "formd_key_used_twice", Help: "1 from when another machine runs with this node's key: on the one that goes on, until a quarter of an hour after its last sign; on the one that decides nothing for it, until formd is restarted.",
+		Name: "formd_key_used_twice", Help: "1 if another host runs with this node's key. The host that keeps running reports 1 until 15 minutes after the last sign of the other. The host that stopped making decisions reports 1 until formd restarts.",
 	}, func() float64 {
 		if s.Twin() != "" {
 			return 1
@@ -103,8 +98,8 @@ func keyFigure(s keyState) prometheus.Collector {
 	})
 }
 
-// hasOwnKey says whether the machine at a copy's address has got a key of its own since: a
-// node that is alive has that address. To clean it once more would end a healthy node.
+// hasOwnKey reports whether a live node with a different key has the twin's address. That host has
+// been cleaned, and cleaning it again would destroy a healthy node.
 func hasOwnKey(nodes []crdt.Node, key stmt.Key, at string, alive func(stmt.Key) bool) bool {
 	at, _, _ = strings.Cut(at, "/p2p/")
 	return at != "" && slices.ContainsFunc(nodes, func(n crdt.Node) bool {
@@ -115,21 +110,20 @@ func hasOwnKey(nodes []crdt.Node, key stmt.Key, at string, alive func(stmt.Key) 
 	})
 }
 
-// keyChecks names the nodes whose key two machines run with, this one first. dead are the
-// nodes that do not answer.
-func keyChecks(s keyState, self stmt.Key, dead map[stmt.Key]time.Duration) (out []api.Check) {
+// twinChecks reports this node's twin, or else the twins of other nodes.
+func twinChecks(s twinState, self stmt.Key, dead map[stmt.Key]time.Duration) (out []api.Check) {
 	const name = "node key"
 	answers := func(k stmt.Key) bool { _, away := dead[k]; return !away }
 	nodes := s.View().Nodes()
 	if at := s.Twin(); at != "" && (done(s.GaveWay()) || !hasOwnKey(nodes, self, at, answers)) {
 		c := api.Check{
-			Name: name, State: "fail", Detail: fmt.Sprintf("another machine runs with this node's key, at %s; this one goes on", place(at)),
-			Fix: "on the other machine: stop formd, then run formd guests stop, as its machines run on otherwise; then give it an empty --data and a ticket of its own. This check passes a quarter of an hour after the last sign of it",
+			Name: name, State: "fail", Detail: fmt.Sprintf("another host runs with this node's key, at %s; this host keeps running", displayAddr(at)),
+			Fix: "on the other host: stop formd, run formd guests stop to end its VMs, then give it an empty --data and its own ticket. This check passes 15 minutes after the last sign of that host",
 		}
 		if done(s.GaveWay()) {
-			c.Detail = fmt.Sprintf("another machine runs with this node's key, at %s, and goes on: this one has left the network and decides nothing", place(at))
-			c.Fix = "on this machine: stop formd, then run formd guests stop, as its machines run on otherwise; then give it an empty --data and a ticket of its own. " +
-				"Or, to go on here: stop formd and its machines on the other one in the same way, and restart formd on this one"
+			c.Detail = fmt.Sprintf("another host keeps running with this node's key, at %s; this host has left the network and makes no decisions", displayAddr(at))
+			c.Fix = "on this host: stop formd, run formd guests stop to end its VMs, then give it an empty --data and its own ticket. " +
+				"Or, to keep this host: stop formd and its VMs on the other host in the same way, and restart formd here"
 		}
 		return []api.Check{c}
 	}
@@ -142,15 +136,14 @@ func keyChecks(s keyState, self stmt.Key, dead map[stmt.Key]time.Duration) (out 
 			at = n.Addrs[0]
 		}
 		out = append(out, api.Check{
-			Name: name, State: "warn", Detail: fmt.Sprintf("two machines run with the key of %s: at %s, which goes on, and at %s", s.View().ShowNode(n.Key), place(at), place(n.Twin)),
-			Fix: "its operator stops formd on the second, runs formd guests stop there, and gives it an empty --data and a ticket of its own",
+			Name: name, State: "warn", Detail: fmt.Sprintf("two hosts run with the key of %s: the one at %s keeps running, and the second is at %s", s.View().ShowNode(n.Key), displayAddr(at), displayAddr(n.Twin)),
+			Fix: "on the second host: stop formd, run formd guests stop, then give it an empty --data and its own ticket",
 		})
 	}
 	return out
 }
 
-// place is an address for people.
-func place(addr string) string {
+func displayAddr(addr string) string {
 	addr, _, _ = strings.Cut(addr, "/p2p/")
-	return cmp.Or(strings.TrimPrefix(addr, "?"), "an address that is not known")
+	return cmp.Or(strings.TrimPrefix(addr, "?"), "an unknown address")
 }

@@ -17,6 +17,7 @@ import (
 	"github.com/formthefog/formation/cmd/internal/history"
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/stmt"
+	"github.com/formthefog/formation/internal/testwait"
 	"github.com/formthefog/formation/p2p"
 )
 
@@ -30,7 +31,7 @@ func TestCopyOfDataIsNoticed(t *testing.T) {
 			t.Parallel()
 			other := newProc(t).start()
 			host := newProc(t, "--join", other.ticket()).start()
-			within(t, 30*time.Second, "the host is known", func() error {
+			testwait.UntilNil(t, 30*time.Second, "the host is known", func() error {
 				if nodes, err := other.local.Nodes(t.Context()); err != nil || len(nodes) != 2 {
 					return fmt.Errorf("%d nodes, %v", len(nodes), err)
 				}
@@ -45,7 +46,7 @@ func TestCopyOfDataIsNoticed(t *testing.T) {
 			}
 			if older {
 				host.start()
-				within(t, 90*time.Second, "the sessions of nodes that met are over", func() error {
+				testwait.UntilNil(t, 90*time.Second, "the sessions of nodes that met are over", func() error {
 					if n := host.metrics()[`formd_sync_sessions_total{result="ok"}`]; n < 6 {
 						return fmt.Errorf("%v sessions", n)
 					}
@@ -61,11 +62,11 @@ func TestCopyOfDataIsNoticed(t *testing.T) {
 				who         *proc
 				says, event string
 			}{
-				{copied, "this one has left the network and decides nothing", kindGaveWay},
-				{host, "this one goes on", kindKeyTwice},
+				{copied, "this host has left the network and makes no decisions", kindGaveWay},
+				{host, "this host keeps running", kindKeyTwice},
 				{other, "…" + host.key.String()[44:] + ": at ", kindKeyTwice}, // the machines of this test have one name
 			} {
-				within(t, 40*time.Second, "doctor and the history say: "+c.says, func() error {
+				testwait.UntilNil(t, 40*time.Second, "doctor and the history say: "+c.says, func() error {
 					checks, err := c.who.local.Doctor(t.Context())
 					if err != nil {
 						return err
@@ -93,7 +94,7 @@ func TestCopyOfDataIsNoticed(t *testing.T) {
 			}
 			host.terminate()
 			host.start()
-			within(t, 10*time.Second, "the host knows of the copy after a restart", func() error {
+			testwait.UntilNil(t, 10*time.Second, "the host knows of the copy after a restart", func() error {
 				checks, err := host.local.Doctor(t.Context())
 				if err == nil && !slices.ContainsFunc(checks, func(c api.Check) bool { return c.Name == "node key" }) {
 					err = errors.New("it does not")
@@ -103,7 +104,7 @@ func TestCopyOfDataIsNoticed(t *testing.T) {
 			at, _, _ := strings.Cut(host.twin(), "/p2p/")
 			copied.terminate()
 			cleaned := newProc(t, "--join", other.ticket(), "--listen", at).start()
-			within(t, 40*time.Second, "the alarm ends once the copy's machine has a key of its own", func() error {
+			testwait.UntilNil(t, 40*time.Second, "the alarm ends once the copy's machine has a key of its own", func() error {
 				if twin := host.twin(); twin != "" {
 					return fmt.Errorf("the host still says that another machine runs with its key, at %s", twin)
 				}
@@ -185,7 +186,7 @@ func TestCopyAnswersBeforeItDropsPeers(t *testing.T) {
 		views := make(chan *crdt.View, 1)
 		views <- node.View()
 		close(views)
-		a.enforce(t.Context(), views, node, slog.New(slog.DiscardHandler))
+		a.dropRevokedPeers(t.Context(), views, node, slog.New(slog.DiscardHandler))
 		if node.dropped != answered {
 			t.Errorf("answered %v: dropped %v", answered, node.dropped)
 		}
