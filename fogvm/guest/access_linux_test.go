@@ -7,8 +7,7 @@ import (
 	"testing"
 )
 
-// An entrypoint that its USER may not start says what keeps it, and what to do.
-func TestWhatBarsAnAccount(t *testing.T) {
+func TestDeniedAccessIsExplained(t *testing.T) {
 	dir := t.TempDir()
 	program := filepath.Join(dir, "closed", "program")
 	err := errors.Join(os.Chmod(filepath.Dir(dir), 0o755), os.Mkdir(filepath.Dir(program), 0o755), os.WriteFile(program, []byte("#!/bin/sh\n"), 0o755))
@@ -39,8 +38,7 @@ func TestWhatBarsAnAccount(t *testing.T) {
 	}
 }
 
-// A pack need not have the folder that its entrypoint runs in.
-func TestWorkdirIsMade(t *testing.T) {
+func TestMissingWorkdirIsCreated(t *testing.T) {
 	dir := filepath.Join(t.TempDir(), "a", "b")
 	for range 2 {
 		if err := makeWorkdir(dir, me()); err != nil {

@@ -48,8 +48,7 @@ func TestApplyUsers(t *testing.T) {
 	}
 }
 
-// New users get the numbers that files of the pack belong to, and a group that
-// is new as well takes none of them.
+// New users get the UIDs that own the pack's files, and a new group uses none of those IDs.
 func TestApplyUsersByNumber(t *testing.T) {
 	got, err := baseAccounts().addUsers([]User{
 		{Name: "alice", UID: 1001, Groups: []string{"docker"}},
@@ -89,7 +88,7 @@ func TestApplyUsersRefuses(t *testing.T) {
 	}
 }
 
-// TestApplyUsersTwice: a reboot changes nothing, and no two users share a UID.
+// A reboot changes nothing, and no two users share a UID.
 func TestApplyUsersTwice(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		users := rapid.SliceOfNDistinct(rapid.Custom(func(t *rapid.T) User {
@@ -138,7 +137,7 @@ func TestPasswordExpiry(t *testing.T) {
 	}
 }
 
-func TestWhoRunsTheEntrypoint(t *testing.T) {
+func TestEntrypointAccount(t *testing.T) {
 	a := accounts{passwd: "root:x:0:0::/root:/bin/bash\npostgres:x:104:110::/var/lib/postgresql:/bin/bash\n", group: "postgres:x:110:\nssl-cert:x:109:postgres\n"}
 	for _, c := range []struct {
 		cfg  Config

@@ -18,7 +18,7 @@ import (
 	"pgregory.net/rapid"
 )
 
-// echoGuest is a handler that remembers what it was told.
+// echoGuest is a handler that records the messages that it receives.
 type echoGuest struct {
 	mu    sync.Mutex
 	got   []toGuest
@@ -170,7 +170,7 @@ func TestConnectEndsWithItsContext(t *testing.T) {
 	}
 }
 
-func TestVerdict(t *testing.T) {
+func TestComputeStatus(t *testing.T) {
 	now := time.Unix(1000, 0)
 	failing := errors.New("tcp port 80 does not accept connections")
 	up := appEvent{running: true, since: now.Add(-time.Second)}
@@ -233,7 +233,7 @@ func TestVerdict(t *testing.T) {
 	}
 }
 
-func TestAfterExit(t *testing.T) {
+func TestDecideRestart(t *testing.T) {
 	for _, c := range []struct {
 		policy         string
 		code, failures int
@@ -252,8 +252,7 @@ func TestAfterExit(t *testing.T) {
 	}
 }
 
-// TestWatchHealth: quick until the first success, then patient, and only
-// retries failures in a row count.
+// Checks run often until the first success. After that, only retries failures in a row count.
 func TestWatchHealth(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		bad := errors.New("no")
@@ -275,9 +274,9 @@ func TestWatchHealth(t *testing.T) {
 		watchHealth(ctx, c, func(err error) { got = append(got, answer{time.Since(start), err}) })
 		want := []answer{
 			{0, bad}, {200 * time.Millisecond, bad}, {600 * time.Millisecond, nil}, {10600 * time.Millisecond, nil},
-			// 20.6 s: one failure is no verdict; 21.6 s: well again.
+			// 20.6 s: one failure is not reported; 21.6 s: healthy again.
 			{21600 * time.Millisecond, nil},
-			// 31.6, 32.6 and 34.6 s fail: the third is the verdict.
+			// 31.6, 32.6 and 34.6 s fail: the third is reported.
 			{34600 * time.Millisecond, bad},
 		}
 		if fmt.Sprint(got) != fmt.Sprint(want) {
@@ -306,7 +305,7 @@ func TestAnOpenPortIsNoticedSoon(t *testing.T) {
 	})
 }
 
-func TestSameButTimes(t *testing.T) {
+func TestEqualExceptDurations(t *testing.T) {
 	for _, tc := range []struct {
 		a, b error
 		same bool
@@ -361,8 +360,8 @@ func TestHTTPProbe(t *testing.T) {
 	}
 }
 
-// TestRing: what comes out is what went in, less a counted oldest part.
-func TestRing(t *testing.T) {
+// The output equals the input, minus an oldest part whose size is reported.
+func TestOutputBufferDropsOldestBytes(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		limit := rapid.IntRange(1, 50).Draw(t, "limit")
 		r := newOutputBuffer(limit)

@@ -5,7 +5,7 @@ import (
 	"testing"
 )
 
-func TestMemoryRefused(t *testing.T) {
+func TestExplainAllocationFailure(t *testing.T) {
 	for _, tc := range []struct{ name, output, want string }{
 		{"Python", "Traceback (most recent call last):\n  File \"<string>\", line 1, in <module>\nMemoryError\n",
 			"out of memory: the app could not allocate more within 256 MiB (MemoryError); raise MEM"},
@@ -33,9 +33,8 @@ func TestMemoryRefused(t *testing.T) {
 	}
 }
 
-// A program that ends by itself for want of memory is told of like one that the kernel
-// ended; one that ended well is not.
-func TestWhyMemoryRefused(t *testing.T) {
+// A failed allocation is reported like an out-of-memory kill, unless the program exits with 0.
+func TestAllocationFailureBecomesExitReason(t *testing.T) {
 	v, cmd := &diagnoser{}, command{argv: []string{"/bin/true"}, dir: "/"}
 	if got := v.explainExit(runResult{cmd: cmd, code: 1, output: "MemoryError\n"}); got != "out of memory: the app could not allocate more (MemoryError); raise MEM" {
 		t.Errorf("%q", got)

@@ -7,9 +7,8 @@ import (
 	"time"
 )
 
-// TestWaitDisks: the root is stacked when every disk on the bus has come up, in
-// whatever order.
-func TestWaitDisks(t *testing.T) {
+// The root is mounted only when every disk on the bus is up, in any order.
+func TestWaitForDisks(t *testing.T) {
 	sys := t.TempDir()
 	write := func(path, text string) {
 		t.Helper()

@@ -16,7 +16,7 @@ func TestReadBridgeLease(t *testing.T) {
 		address string
 		bits    int
 		lease   time.Duration
-		want    string // the address, or what the refusal says
+		want    string // the address, or part of the error
 	}{
 		{"192.168.1.20", 24, time.Hour, "192.168.1.20/24"},
 		{"203.0.113.9", 28, time.Hour, "203.0.113.9/28"},
@@ -52,7 +52,7 @@ func TestReadBridgeLease(t *testing.T) {
 	}
 }
 
-// FuzzDHCPPayload: whatever is in a packet, what is read of it lies within.
+// For any packet, the payload lies within the packet.
 func FuzzDHCPPayload(f *testing.F) {
 	packet := make([]byte, 20+8+240)
 	packet[0], packet[2], packet[3], packet[9] = 0x45, 1, 12, 17
@@ -61,7 +61,7 @@ func FuzzDHCPPayload(f *testing.F) {
 	}
 	f.Add(packet)
 	short := append([]byte{}, packet...)
-	short[2], short[3] = 0, 22 // padded: the UDP header is not all there
+	short[2], short[3] = 0, 22 // padded: the UDP header is incomplete
 	if _, err := DHCPPayload(short); err == nil {
 		f.Error("a packet that says to be shorter than its headers is read")
 	}

@@ -22,8 +22,7 @@ func mountFor(t *testing.T, kind, at, options string) {
 	})
 }
 
-// guestLike has the test inherit orphans, as process 1 of a guest does, and gives it
-// a control group for an application.
+// guestLike makes the test inherit orphans like process 1, and returns a cgroup for an application.
 func guestLike(t *testing.T) *cgroup {
 	if os.Geteuid() != 0 {
 		t.Skip("needs root, as in the guest")
@@ -45,8 +44,7 @@ func guestLike(t *testing.T) *cgroup {
 	return g
 }
 
-// A program that goes to the background is watched there: it is one run, until the
-// daemon ends.
+// A program that forks a daemon counts as one run, until the daemon ends.
 func TestDaemonsAreSupervised(t *testing.T) {
 	t.Run("it runs on, and is asked to end", func(t *testing.T) {
 		g := guestLike(t)
@@ -82,7 +80,7 @@ func TestDaemonsAreSupervised(t *testing.T) {
 }
 
 // An application is busy while it computes, and not while it waits.
-func TestBusy(t *testing.T) {
+func TestIsBusy(t *testing.T) {
 	run := func(t *testing.T, line string) (v *diagnoser, took time.Duration) {
 		g := guestLike(t)
 		v = &diagnoser{group: g, cpu: g.cpuTime(), cpuAt: time.Now()}
@@ -95,7 +93,7 @@ func TestBusy(t *testing.T) {
 		}
 	})
 	t.Run("computes", func(t *testing.T) {
-		// Where others use the processors too, it takes longer than it computes.
+		// On a loaded machine, this takes longer than its CPU time.
 		v, took := run(t, "i=0; while [ $i -lt 100000 ]; do i=$((i+1)); done")
 		if took == 0 || !v.isBusy(v.cpuAt.Add(took*3/2)) {
 			t.Errorf("%s of processor time in %s are not busy", took, took*3/2)
@@ -103,7 +101,7 @@ func TestBusy(t *testing.T) {
 	})
 }
 
-func TestForked(t *testing.T) {
+func TestDescribeDaemonized(t *testing.T) {
 	for want, argv := range map[string][]string{
 		"nginx went to the background; keep it in the foreground: nginx -g 'daemon off;'":               {"/usr/sbin/nginx", "-c", "/x"},
 		"the entrypoint went to the background; keep it in the foreground: redis-server --daemonize no": {"/bin/sh", "-c", "redis-server /etc/redis.conf"},

@@ -104,8 +104,7 @@ func TestHostKey(t *testing.T) {
 	}
 }
 
-// TestSystemScopeReachesSSH: what the entrypoint sees every session sees, also
-// what /etc/environment cannot hold.
+// Every session gets the entrypoint's variables, even those that /etc/environment cannot express.
 func TestSystemScopeReachesSSH(t *testing.T) {
 	env, err := newEnvironment([]EnvVar{
 		{Key: "COLOR", Value: "#fff # not a comment"}, {Key: "Q", Value: `a "b" \c`}, {Key: "BREAK", Value: "x\ny"},

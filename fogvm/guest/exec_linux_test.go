@@ -17,8 +17,7 @@ import (
 	"pgregory.net/rapid"
 )
 
-// endless is input without an end; it says when more has been read of it than a
-// pipe and the relays before it hold.
+// endless is infinite input. It signals once more was read than a pipe and the relays can buffer.
 type endless struct {
 	read int
 	much chan struct{}
@@ -35,8 +34,7 @@ func (e *endless) Read(p []byte) (int, error) {
 	return len(p), nil
 }
 
-// execOn runs a command as the agent does and returns the client's end, and a
-// channel that closes when nothing of the command is left.
+// execOn runs a command as the agent does. ended closes when the command is completely gone.
 func execOn(t *testing.T, argv ...string) (client net.Conn, ended <-chan struct{}) {
 	t.Helper()
 	if os.Geteuid() != 0 {
@@ -80,8 +78,7 @@ func TestExecPassesInput(t *testing.T) {
 	}
 }
 
-// TestExecThatDoesNotRead: a command that leaves its input lying about still
-// gets signals, and ends with its client.
+// A command that does not read its input still gets signals, and ends with its client.
 func TestExecThatDoesNotRead(t *testing.T) {
 	t.Run("a signal", func(t *testing.T) {
 		client, ended := execOn(t, "sleep", "9999")
@@ -122,9 +119,8 @@ func TestExecThatDoesNotRead(t *testing.T) {
 	})
 }
 
-// TestWindow: whatever is sent and taken, in whatever pieces, arrives in order,
-// and never is more under way than the window.
-func TestWindow(t *testing.T) {
+// Input of any chunk size arrives in order, and the data in flight never exceeds the window.
+func TestStdinWindow(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		window, box, done := newStdinCredit(), newStdinQueue(), make(chan struct{})
 		pieces := rapid.SliceOfN(rapid.IntRange(1, MaxFrame), 1, 40).Draw(t, "pieces")
@@ -165,11 +161,10 @@ func (f writeTo) Write(p []byte) (int, error) {
 	return len(p), nil
 }
 
-// Input that comes in small pieces at first, as an archive of many small files does, is not
-// sent in small frames for ever after.
+// Frames grow again after a phase of small reads, such as an archive of many small files.
 func TestFramesOfInputGrowAgain(t *testing.T) {
 	window, done := newStdinCredit(), make(chan struct{})
-	var sent []int // not taken by the command yet
+	var sent []int // not read by the command yet
 	for i := range 2000 {
 		for {
 			window.mu.Lock()
@@ -197,8 +192,7 @@ func TestFramesOfInputGrowAgain(t *testing.T) {
 	}
 }
 
-// The agent syncs the volumes by itself: a guest without /bin/sync has them in its
-// checkpoints too, and nobody waits for a program to start.
+// The agent syncs the volumes itself, so checkpoints are fast and work without /bin/sync.
 func TestSyncVolumesStartsNoProgram(t *testing.T) {
 	for home, want := range map[string]int{t.TempDir(): 0, "/nonexistent": 1} {
 		a := newAgent(slog.New(slog.DiscardHandler), nil)

@@ -51,8 +51,7 @@ func TestFrameBounds(t *testing.T) {
 	}
 }
 
-// FuzzFrames: whatever arrives, reading ends without a panic, never yields a
-// payload over its type's bound, and what it accepts encodes to what was read.
+// Reading never panics or exceeds a type's limit, and accepted frames encode to the same bytes.
 func FuzzFrames(f *testing.F) {
 	f.Add([]byte{})
 	f.Add([]byte{2, 0, 0, 0, 2, 'h', 'i', 5, 0, 0, 0, 0})
@@ -80,14 +79,13 @@ func FuzzFrames(f *testing.F) {
 	})
 }
 
-// Whatever opens the channel, only the preamble of this version is one; a window
-// size comes back as it was sent.
+// Only this version's preamble is accepted, and a window size survives a round trip.
 func FuzzPreamble(f *testing.F) {
-	f.Add(preamble())
-	f.Add(append(preamble()[:len(preamble())-1], 0xff))
+	f.Add(preambleBytes())
+	f.Add(append(preambleBytes()[:len(preambleBytes())-1], 0xff))
 	f.Add([]byte("formation"))
 	f.Fuzz(func(t *testing.T, b []byte) {
-		if err := readPreamble(bytes.NewReader(b)); (err == nil) != bytes.HasPrefix(b, preamble()) {
+		if err := readPreamble(bytes.NewReader(b)); (err == nil) != bytes.HasPrefix(b, preambleBytes()) {
 			t.Fatalf("%q: %v", b, err)
 		}
 		if len(b) == 4 && !bytes.Equal(encodeSize(decodeSize(b)), b) {

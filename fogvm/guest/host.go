@@ -51,7 +51,7 @@ func handshakeAsHost(rw io.ReadWriteCloser) (*Conn, error) {
 	if err := readPreamble(rw); err != nil {
 		return nil, err
 	}
-	if _, err := rw.Write(preamble()); err != nil {
+	if _, err := rw.Write(preambleBytes()); err != nil {
 		return nil, err
 	}
 	session, err := yamux.Client(&muxGuard{ReadWriteCloser: rw}, hostMuxConfig())
@@ -133,23 +133,23 @@ func throttleReports(latest <-chan Status, over <-chan struct{}, do func(Status)
 }
 
 // Configure sends the guest its configuration; call it once.
-func (c *Conn) Configure(cfg Config) error { return c.send(toGuest{Config: &cfg}) }
+func (c *Conn) Configure(cfg Config) error { return c.sendMessage(toGuest{Config: &cfg}) }
 
 // Authorize replaces the owner's SSH keys in a running guest.
-func (c *Conn) Authorize(keys []string) error { return c.send(toGuest{Authorize: &keys}) }
+func (c *Conn) Authorize(keys []string) error { return c.sendMessage(toGuest{Authorize: &keys}) }
 
 // SetSecrets replaces the guest's secrets. Send the initial secrets before Configure.
 func (c *Conn) SetSecrets(secrets []Secret) error {
 	all := append([]Secret{}, secrets...) // never nil: the guest would ignore null
-	return c.send(toGuest{Secrets: &all})
+	return c.sendMessage(toGuest{Secrets: &all})
 }
 
 // SetTime sends the current time. The guest steps its clock if that is far off.
-func (c *Conn) SetTime(now time.Time) error { return c.send(toGuest{Time: now.UnixNano()}) }
+func (c *Conn) SetTime(now time.Time) error { return c.sendMessage(toGuest{Time: now.UnixNano()}) }
 
 // Power requests an orderly shutdown or reboot, and does not wait for it. The channel ends when the
 // guest has stopped.
-func (c *Conn) Power(p Power) error { return c.send(toGuest{Power: &p}) }
+func (c *Conn) Power(p Power) error { return c.sendMessage(toGuest{Power: &p}) }
 
 // Exec starts a command and returns its stream of exec frames (see RunExec).
 func (c *Conn) Exec(req ExecRequest) (net.Conn, error) {
@@ -166,7 +166,7 @@ func (c *Conn) Logs() (net.Conn, error) { return c.openStream(openStream{Kind: s
 // Locate sends the complete list of known peer locations, which replaces the previous list.
 func (c *Conn) Locate(where []Location) error {
 	all := append([]Location{}, where[:min(len(where), MaxLocations)]...)
-	return c.send(toGuest{Locate: &all})
+	return c.sendMessage(toGuest{Locate: &all})
 }
 
 // Mesh opens a stream for mesh updates. The guest answers each round with a MeshReport.
@@ -187,9 +187,9 @@ func (c *Conn) openStream(first openStream) (net.Conn, error) {
 	return stream, nil
 }
 
-// send writes one message, with a timeout. The first failure is permanent: after a partial message,
+// sendMessage writes one message, with a timeout. The first failure is permanent: after a partial message,
 // the guest could not find the start of the next one.
-func (c *Conn) send(m toGuest) error {
+func (c *Conn) sendMessage(m toGuest) error {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	if c.sendErr == nil {

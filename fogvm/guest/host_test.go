@@ -9,13 +9,12 @@ import (
 	"github.com/hashicorp/yamux"
 )
 
-// hostileGuest connects a host to a guest that greets it as an agent would and
-// then does as it likes.
+// hostileGuest connects a host to a guest that sends a valid hello and then misbehaves.
 func hostileGuest(t *testing.T, then func(session *yamux.Session, control net.Conn)) *Conn {
 	t.Helper()
 	host, guest := net.Pipe()
 	go func() {
-		if _, err := guest.Write(preamble()); err != nil {
+		if _, err := guest.Write(preambleBytes()); err != nil {
 			return
 		}
 		if err := readPreamble(guest); err != nil {
@@ -45,9 +44,8 @@ func hostileGuest(t *testing.T, then func(session *yamux.Session, control net.Co
 	return c
 }
 
-// TestGuestThatDoesNotListen: its control stream fills up, and still every
-// message to it ends.
-func TestGuestThatDoesNotListen(t *testing.T) {
+// Every send returns, even when the guest's control stream is full.
+func TestSendTimesOutIfGuestDoesNotRead(t *testing.T) {
 	c := hostileGuest(t, func(*yamux.Session, net.Conn) {})
 	c.timeout = 50 * time.Millisecond
 	key := strings.Repeat("k", 64<<10)

@@ -14,8 +14,8 @@ import (
 // meshHome is outside the root file system, for the same reasons as hostKeyPath.
 const meshHome = diskHome + "/mesh"
 
-// console stays the guest's console when captureOwnOutput has replaced standard error.
-var console = sync.OnceValue(func() *os.File {
+// consoleFile stays the guest's console when captureOwnOutput has replaced standard error.
+var consoleFile = sync.OnceValue(func() *os.File {
 	fd, err := unix.FcntlInt(2, unix.F_DUPFD_CLOEXEC, 3)
 	if err != nil {
 		return os.Stderr
@@ -24,7 +24,7 @@ var console = sync.OnceValue(func() *os.File {
 })
 
 func consoleLogger() *slog.Logger {
-	return slog.New(slog.NewTextHandler(console(), &slog.HandlerOptions{
+	return slog.New(slog.NewTextHandler(consoleFile(), &slog.HandlerOptions{
 		// The kernel already adds a time to console lines.
 		ReplaceAttr: func(_ []string, a slog.Attr) slog.Attr {
 			if a.Key == slog.TimeKey {

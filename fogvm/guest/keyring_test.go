@@ -7,8 +7,7 @@ import (
 	"testing"
 )
 
-// TestKeyring: the latest list of keys is what is written last, in whatever
-// order the guest gets to the host's messages.
+// The newest keys are written last, in whatever order the guest handles the host's messages.
 func TestKeyring(t *testing.T) {
 	cfg := Config{Users: []User{{Name: "bob"}}, SSHKeys: []string{"configured"}}
 	for _, c := range []struct {
@@ -51,7 +50,7 @@ func TestKeyring(t *testing.T) {
 	}
 }
 
-// TestKeyringWritesOneAtATime: the files of two lists never mix.
+// The files of two key lists never mix.
 func TestKeyringWritesOneAtATime(t *testing.T) {
 	writing, last := false, ""
 	k := &keyring{write: func(_ []User, owner []string) error {

@@ -9,8 +9,7 @@ import (
 	"testing"
 )
 
-// TestLogOnAFullDisk: what cannot be written is lost and counted, what feeds the
-// log never notices, and it goes on when there is room again.
+// Failed writes are dropped and counted without an error, and logging resumes when there is space.
 func TestLogOnAFullDisk(t *testing.T) {
 	path := filepath.Join(t.TempDir(), "app.log")
 	r, err := OpenRotatingFile(path, 1<<20)
@@ -19,7 +18,7 @@ func TestLogOnAFullDisk(t *testing.T) {
 	}
 	write := func(line string) {
 		t.Helper()
-		// As the application's pipe is read.
+		// Copy as the supervisor does from the application's pipe.
 		if n, err := io.Copy(io.MultiWriter(r, io.Discard), strings.NewReader(line)); err != nil || int(n) != len(line) {
 			t.Errorf("%q: %d bytes, %v", line, n, err)
 		}
@@ -48,7 +47,7 @@ func TestLogOnAFullDisk(t *testing.T) {
 	}
 }
 
-// TestLogAfterAFailedRotation: a log whose folder is gone for a time comes back.
+// A log recovers after its folder was missing for a while.
 func TestLogAfterAFailedRotation(t *testing.T) {
 	dir := filepath.Join(t.TempDir(), "log")
 	move := func(from, to string) {

@@ -11,7 +11,7 @@ import (
 
 const killedLine = "3,512,98765432,-;Out of memory: Killed process 99 (python3) total-vm:182788kB, anon-rss:169992kB, file-rss:2048kB, shmem-rss:0kB, UID:0 pgtables:388kB oom_score_adj:0\n"
 
-func TestOutOfMemory(t *testing.T) {
+func TestDescribeOOMKill(t *testing.T) {
 	for line, want := range map[string]string{
 		killedLine: "out of memory: python3 used 168 MiB of 256 MiB; raise MEM",
 		"6,1,1,-;Memory cgroup out of memory: Killed process 7 (tmux: (x)) total-vm:10kB, anon-rss:2048kB, oom_score_adj:0": "out of memory: tmux: (x) used 2 MiB, the limit of its cgroup",
@@ -28,7 +28,7 @@ func TestOutOfMemory(t *testing.T) {
 	}
 }
 
-// kernelLog gives a record a read, as /dev/kmsg does.
+// kernelLog returns one record per read, as /dev/kmsg does.
 type kernelLog struct{ records chan string }
 
 func (k kernelLog) Read(p []byte) (int, error) {
@@ -40,8 +40,7 @@ func (k kernelLog) Read(p []byte) (int, error) {
 }
 func (k kernelLog) Close() error { return nil }
 
-// A program's death may be noticed before the kernel has told of it: then its line
-// is waited for. A death without a kill waits for nothing.
+// If a kill is counted but not logged yet, the watch waits for the record. Otherwise it does not.
 func TestMemoryWatchWaitsForTheKernel(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		log, kills, said := kernelLog{make(chan string)}, uint64(0), ""
@@ -68,7 +67,7 @@ func TestMemoryWatchWaitsForTheKernel(t *testing.T) {
 		if got := m.awaitKillSince(time.Now()); got != "" {
 			t.Errorf("a later run was ended by %q", got)
 		}
-		kills = 2 // and the log says nothing
+		kills = 2 // without a log record
 		if got := m.awaitKillSince(time.Now()); got != "out of memory; raise MEM" {
 			t.Errorf("%q", got)
 		}
@@ -76,13 +75,13 @@ func TestMemoryWatchWaitsForTheKernel(t *testing.T) {
 	})
 }
 
-func TestMemoryKills(t *testing.T) {
+func TestCountOOMKills(t *testing.T) {
 	if _, err := countOOMKills(); err != nil {
 		t.Error(err)
 	}
 }
 
-func TestDiskFault(t *testing.T) {
+func TestDescribeFullDisk(t *testing.T) {
 	if os.Geteuid() != 0 {
 		t.Skip("mounts a file system")
 	}

@@ -9,7 +9,7 @@ import (
 	"testing"
 )
 
-func TestRoundsOfNews(t *testing.T) {
+func TestUpdateRounds(t *testing.T) {
 	host, agent := net.Pipe()
 	defer host.Close()
 	defer agent.Close()
@@ -26,7 +26,7 @@ func TestRoundsOfNews(t *testing.T) {
 	}
 }
 
-func TestNewsAreBounded(t *testing.T) {
+func TestUpdatesAreBounded(t *testing.T) {
 	for _, n := range []News{
 		{Statements: make([][]byte, MaxNews+1)},
 		{Statements: [][]byte{make([]byte, maxNewsBytes+1)}},
@@ -66,8 +66,7 @@ func TestNewsAreBounded(t *testing.T) {
 	}
 }
 
-// FuzzNews: whatever arrives, what is read is within the bounds, and is written
-// as it can be read again.
+// Every accepted message is within the limits, and survives a round trip.
 func FuzzNews(f *testing.F) {
 	for _, n := range []News{{}, {End: true}, {Statements: [][]byte{{1, 2}, {}}}, {Gone: []Name{{1}, {31: 2}}}, {End: true, Since: true}} {
 		var b bytes.Buffer

@@ -29,9 +29,9 @@ type readOnly struct{ io.Reader }
 func (readOnly) Write([]byte) (int, error) { return 0, io.ErrClosedPipe }
 func (readOnly) Close() error              { return nil }
 
-// TestGuard: however a stream is cut, an agent's frames pass unchanged and the
-// first one that no agent sends ends it, also when data looks like one.
-func TestGuard(t *testing.T) {
+// However the stream is split, an agent's frames pass unchanged, even data that looks like a
+// forbidden frame. The first forbidden frame ends the stream.
+func TestMuxGuard(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		var stream []byte
 		for range rapid.IntRange(0, 8).Draw(t, "frames") {
@@ -63,20 +63,18 @@ func TestGuard(t *testing.T) {
 	})
 }
 
-// TestFloods: neither pings nor streams of a guest that reads nothing cost the
-// host more than the channel.
-func TestFloods(t *testing.T) {
+// A guest that floods the host with pings or streams only loses its channel.
+func TestFloodEndsTheChannel(t *testing.T) {
 	for name, frame := range map[string][]byte{"pings": muxFrame(2, 1, 0, 1, nil), "streams": muxFrame(1, 1, 2, 0, nil)} {
 		t.Run(name, func(t *testing.T) {
 			host, guest := net.Pipe()
 			defer guest.Close()
 			connected := make(chan struct{})
 			go func() {
-				if _, err := guest.Write(preamble()); err != nil || readPreamble(guest) != nil {
+				if _, err := guest.Write(preambleBytes()); err != nil || readPreamble(guest) != nil {
 					return
 				}
-				// What the host opens its control stream with is read, and
-				// nothing after it.
+				// Read the host's opening of the control stream, and nothing else.
 				var hello bytes.Buffer
 				if writeJSON(&hello, toHost{Hello: &Info{Version: Version}}) != nil {
 					return
@@ -124,8 +122,7 @@ func TestFloods(t *testing.T) {
 	}
 }
 
-// TestGuardedSession: what the multiplexer itself sends in an ordinary life
-// passes.
+// The guard accepts all frames of a normal yamux session.
 func TestGuardedSession(t *testing.T) {
 	host, guest := net.Pipe()
 	server, err := yamux.Server(guest, muxConfig())

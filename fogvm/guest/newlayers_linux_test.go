@@ -35,8 +35,7 @@ func filesIn(t *testing.T, dir string) (out []string) {
 	return out
 }
 
-// A disk that meets other layers loses the compiled files of their sources, once.
-// Nothing else goes, and nobody looks through a database.
+// New layers remove the compiled files of their sources, once. Other folders are not even searched.
 func TestCompiledFilesOfOtherLayers(t *testing.T) {
 	disk, base, layer := t.TempDir(), t.TempDir(), t.TempDir()
 	upper := filepath.Join(disk, "upper")
@@ -68,8 +67,8 @@ func TestCompiledFilesOfOtherLayers(t *testing.T) {
 	}
 }
 
-// /tmp is empty at each start, whatever was made of it; /var/tmp is not.
-func TestTemporaryFilesGo(t *testing.T) {
+// /tmp is emptied at each boot; /var/tmp is not.
+func TestTmpIsEmptied(t *testing.T) {
 	upper := t.TempDir()
 	if err := emptyTmp(upper); err != nil {
 		t.Errorf("nothing was ever written: %v", err)
@@ -102,8 +101,7 @@ func TestTemporaryFilesGo(t *testing.T) {
 	}
 }
 
-// What the agent writes at each boot is not written again: a full disk has no room.
-func TestFileThatIsThereIsNotWritten(t *testing.T) {
+func TestUnchangedFileIsNotRewritten(t *testing.T) {
 	path := filepath.Join(t.TempDir(), "hostname")
 	inode := func() os.FileInfo {
 		t.Helper()

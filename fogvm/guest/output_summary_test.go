@@ -6,7 +6,7 @@ import (
 	"unicode/utf8"
 )
 
-func TestTelling(t *testing.T) {
+func TestSummarizeOutput(t *testing.T) {
 	const postgres = `"root" execution of the PostgreSQL server is not permitted.
 The server must be started under an unprivileged user ID to prevent
 possible system security compromise.  See the documentation for

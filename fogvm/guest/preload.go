@@ -54,8 +54,8 @@ func PreloadFor(cfg Config, memory uint64) Preload {
 	return p
 }
 
-// moduleFiles returns the files that a module needs, in load order, from the text of modules.dep.
-func moduleFiles(dependencies, module string) []string {
+// moduleLoadOrder returns the files that a module needs, in load order, from the text of modules.dep.
+func moduleLoadOrder(dependencies, module string) []string {
 	for line := range strings.Lines(dependencies) {
 		if file, needs, _ := strings.Cut(line, ":"); path.Base(file) == module+".ko" {
 			files := strings.Fields(needs)

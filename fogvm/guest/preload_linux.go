@@ -194,7 +194,7 @@ func (r *preloader) loadModule(name string) {
 	if err != nil {
 		return
 	}
-	for _, file := range moduleFiles(string(dependencies), name) {
+	for _, file := range moduleLoadOrder(string(dependencies), name) {
 		f, _, ok := r.openFile(path.Join(folder, file))
 		if !ok {
 			return

@@ -12,7 +12,7 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-func TestWhatATemplateReads(t *testing.T) {
+func TestPreloadedFiles(t *testing.T) {
 	shell, err := os.ReadFile("/bin/sh")
 	if err != nil {
 		t.Fatal(err)
@@ -53,8 +53,8 @@ func TestPreloadFindsTheProgramOfAShellCommand(t *testing.T) {
 	}
 }
 
-func TestModulesComeAfterWhatTheyNeed(t *testing.T) {
-	got := moduleFiles("net/notwireguard.ko:\nnet/wireguard.ko: lib/chacha.ko lib/core.ko\n", "wireguard")
+func TestModulesLoadAfterDependencies(t *testing.T) {
+	got := moduleLoadOrder("net/notwireguard.ko:\nnet/wireguard.ko: lib/chacha.ko lib/core.ko\n", "wireguard")
 	if want := []string{"lib/core.ko", "lib/chacha.ko", "net/wireguard.ko"}; !slices.Equal(got, want) {
 		t.Errorf("got %v, want %v", got, want)
 	}

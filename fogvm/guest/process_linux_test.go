@@ -32,8 +32,7 @@ func (l *lockedBuffer) String() string {
 	return l.b.String()
 }
 
-// reaping is what starts children in a test, and is gone with it: two reapers
-// steal each other's.
+// reaping runs a reaper until the test ends. Two reapers would steal each other's exit statuses.
 func reaping(t *testing.T) *processes {
 	procs := newProcesses()
 	ctx, cancel := context.WithCancel(context.Background())
@@ -56,7 +55,7 @@ func supervise(t *testing.T, policy string, argv []string, stop func(last appEve
 	return superviseIn(t, nil, policy, argv, stop)
 }
 
-// superviseIn does it in a control group.
+// superviseIn is supervise in a control group.
 func superviseIn(t *testing.T, in *cgroup, policy string, argv []string, stop func(last appEvent, output string) bool, with ...func(*supervisor)) (events []appEvent, output string) {
 	t.Helper()
 	ctx, cancel := context.WithTimeout(t.Context(), 20*time.Second)
@@ -151,8 +150,7 @@ func TestSupervise(t *testing.T) {
 	})
 }
 
-// TestReapsManyChildren: a child's status goes to its owner while others' are
-// collected too.
+// Each exit status reaches its own receiver, while other children are reaped too.
 func TestReapsManyChildren(t *testing.T) {
 	if os.Geteuid() != 0 {
 		t.Skip("needs root, as in the guest")
@@ -188,7 +186,7 @@ func TestReapsManyChildren(t *testing.T) {
 	}
 }
 
-// A program is asked until it ends, and what it leaves behind does not hold that up.
+// runForOutput waits for the program, but not for the processes that it leaves behind.
 func TestOutputOfAProgram(t *testing.T) {
 	p := reaping(t)
 	sh := func(script string) command {

@@ -8,8 +8,8 @@ import (
 	"testing"
 )
 
-// Each reason names the file and the step that helps.
-func TestWhyNotStarted(t *testing.T) {
+// Each reason names the file and a fix.
+func TestExplainStartFailure(t *testing.T) {
 	dir := t.TempDir()
 	file := func(name, content string, mode os.FileMode) string {
 		path := filepath.Join(dir, name)
@@ -62,8 +62,8 @@ func TestWhyNotStarted(t *testing.T) {
 		{[]string{"/bin/sh", "-c", "cd / && exec " + dir + "/crlf.sh --now"}, "crlf.sh has Windows line endings"},
 		{[]string{"sh", "-c", "A=b ./plain.sh; true"}, "plain.sh is not executable"},
 		{[]string{"bash", "crlf.sh"}, "crlf.sh has Windows line endings"},
-		{[]string{"bash", "none"}, ""},                              // a shell reads it without
-		{[]string{"sh", "-c", "exec python3 " + dir + "/none"}, ""}, // so does Python
+		{[]string{"bash", "none"}, ""},                              // a shell needs no #! line
+		{[]string{"sh", "-c", "exec python3 " + dir + "/none"}, ""}, // nor does Python
 		{[]string{dir + "/good.sh", dir + "/none"}, ""},
 		{[]string{"sh", "-c", "echo /none > $HOME/x"}, ""},
 	} {

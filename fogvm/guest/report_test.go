@@ -48,8 +48,7 @@ func TestReportIsChecked(t *testing.T) {
 	}
 }
 
-// TestClipReason: whatever a guest says is short, printable and valid UTF-8,
-// and what was all that already is left alone.
+// The result is short, printable, valid UTF-8. Such text is left unchanged.
 func TestClipReason(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		in := strings.Repeat(string(rapid.SliceOfN(rapid.Byte(), 0, 40).Draw(t, "raw"))+rapid.String().Draw(t, "text"), rapid.IntRange(0, 40).Draw(t, "times"))
@@ -66,9 +65,8 @@ func TestClipReason(t *testing.T) {
 	}
 }
 
-// TestPace: a guest that reports as fast as it can is heard four times a second,
-// and its last word always.
-func TestPace(t *testing.T) {
+// At most four reports a second are passed on, and always the last one.
+func TestThrottleReports(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		latest, over, done := make(chan Status, 1), make(chan struct{}), make(chan struct{})
 		start := time.Now()

@@ -12,8 +12,8 @@ import (
 	"github.com/formthefog/formation/internal/tmpfiles"
 )
 
-// A start makes what packages want in /run, and touches nothing that a link leads to.
-func TestMakeWanted(t *testing.T) {
+// The boot creates what packages expect in /run, and follows no links.
+func TestMakeRuntimeFiles(t *testing.T) {
 	root := t.TempDir()
 	uid, gid := os.Getuid(), os.Getgid()
 	users := accounts{passwd: fmt.Sprintf("app:x:%d:%d::/:/bin/sh\n", uid, gid), group: fmt.Sprintf("web:x:%d:\n", gid)}
@@ -68,7 +68,7 @@ nonsense
 			}
 			got := st.Mode()
 			if strings.HasPrefix(name, "run/db/deep") {
-				got &^= fs.ModeSetgid // of the folder above
+				got &^= fs.ModeSetgid // inherited from the parent folder
 			}
 			if owner := st.Sys().(*syscall.Stat_t); got != want || int(owner.Uid) != uid || int(owner.Gid) != gid {
 				t.Errorf("%s is %s of %d:%d, want %s", name, st.Mode(), owner.Uid, owner.Gid, want)
@@ -90,7 +90,7 @@ nonsense
 	}
 }
 
-// A service's folder is of the group of its user, as when systemd makes it.
+// A service's folder belongs to its user's group, as under systemd.
 func TestOwnerOfServiceFolder(t *testing.T) {
 	users := accounts{passwd: "redis:x:101:109::/var/lib/redis:/usr/sbin/nologin\n", group: "redis:x:109:\nweb:x:33:\n"}
 	for _, c := range []struct {

@@ -13,7 +13,7 @@ import (
 	"github.com/formthefog/formation/store/run"
 )
 
-// folder renders what a folder holds: name, mode, content.
+// folder formats the name, mode and content of each file in dir.
 func folder(t *testing.T, dir string) string {
 	t.Helper()
 	list, err := os.ReadDir(dir)
@@ -35,7 +35,7 @@ func folder(t *testing.T, dir string) string {
 	return out.String()
 }
 
-func TestVault(t *testing.T) {
+func TestSecretStore(t *testing.T) {
 	dir := filepath.Join(t.TempDir(), "secrets")
 	me := account{UID: os.Getuid(), GID: os.Getgid()}
 	v := &secretStore{dir: dir}
@@ -52,7 +52,7 @@ func TestVault(t *testing.T) {
 	if got, want := folder(t, dir), "A -r-------- \"1\\n\"\ntls.key -r-------- \"\\x00\\x01\"\n"; got != want {
 		t.Errorf("holds\n%swant\n%s", got, want)
 	}
-	// A reader that has a file open keeps what it had; a new one sees the new.
+	// A reader with an open file keeps the old value; a new reader gets the new one.
 	old, err := os.Open(filepath.Join(dir, "A"))
 	if err != nil {
 		t.Fatal(err)
@@ -62,7 +62,7 @@ func TestVault(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	// What an interrupted write left is no obstacle.
+	// A leftover of an interrupted write does no harm.
 	if err := os.WriteFile(filepath.Join(dir, ".A.new"), []byte("part"), 0o600); err != nil {
 		t.Fatal(err)
 	}
@@ -89,7 +89,7 @@ func TestVault(t *testing.T) {
 	}
 }
 
-// Variables are those that can be, and win over the pack's.
+// Only valid variables are passed on, and they override the pack's.
 func TestSecretVariables(t *testing.T) {
 	v := &secretStore{}
 	if err := v.replaceAll([]Secret{

@@ -31,7 +31,7 @@ func serveHost(parent context.Context, rw io.ReadWriteCloser, info Info, statuse
 	defer cancel()
 	stop := context.AfterFunc(ctx, func() { rw.Close() })
 	defer stop()
-	if _, err := rw.Write(preamble()); err != nil {
+	if _, err := rw.Write(preambleBytes()); err != nil {
 		return fmt.Errorf("write preamble: %w", err)
 	}
 	if err := readPreamble(rw); err != nil {

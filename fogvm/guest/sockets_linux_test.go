@@ -74,8 +74,7 @@ func FuzzListeners(f *testing.F) {
 	})
 }
 
-// The table of this machine has the socket that this test opens.
-func TestListenersOfThisMachine(t *testing.T) {
+func TestFindsOwnListener(t *testing.T) {
 	l, err := net.Listen("tcp", "127.0.0.1:0")
 	if err != nil {
 		t.Fatal(err)

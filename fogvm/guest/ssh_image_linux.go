@@ -109,7 +109,7 @@ func (a *agent) runSSHChild(client *net.TCPConn, loggedIn func()) error {
 	ours, theirs := os.NewFile(uintptr(pair[0]), "ssh child"), os.NewFile(uintptr(pair[1]), "agent")
 	defer ours.Close()
 	pid, _, err := a.procs.start(command{argv: []string{toolPath(sshHelper)}, dir: "/", as: account{UID: sshUID, GID: sshUID},
-		files: []*os.File{null, console(), console(), socket, theirs}})
+		files: []*os.File{null, consoleFile(), consoleFile(), socket, theirs}})
 	theirs.Close()
 	if err != nil {
 		return err

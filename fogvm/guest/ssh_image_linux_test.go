@@ -18,6 +18,7 @@ import (
 	"golang.org/x/crypto/ssh"
 
 	"github.com/formthefog/formation/fogvm/guest/internal/sshd"
+	"github.com/formthefog/formation/internal/testwait"
 )
 
 // orPanic keeps the set-up of a test short.
@@ -103,11 +104,7 @@ func TestImageSSH(t *testing.T) {
 			t.Errorf("got %q, %q", first, second)
 		}
 		s.Close()
-		for begin := time.Now(); syscall.Kill(pid, 0) == nil; time.Sleep(10 * time.Millisecond) {
-			if time.Since(begin) > time.Minute {
-				t.Fatal("the program outlives its session")
-			}
-		}
+		testwait.Until(t, time.Minute, "the program ends with its session", func() bool { return syscall.Kill(pid, 0) != nil })
 	})
 	t.Run("ports are forwarded both ways", func(t *testing.T) {
 		l := orPanic(client.Listen("tcp", "127.0.0.1:0"))

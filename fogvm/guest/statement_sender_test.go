@@ -9,13 +9,13 @@ import (
 	"testing"
 )
 
-// script is a guest that answers what it is told to, and remembers what it hears.
+// script is a guest with scripted answers, which records what it receives.
 type script struct {
 	heard  []string
 	answer func(told map[Name]bool) MeshReport
 }
 
-// run serves a stream until it ends; told is what an honest guest has acknowledged.
+// run serves a stream until it ends; told is the set that an honest guest would acknowledge.
 func (s *script) run(stream net.Conn) {
 	var told map[Name]bool
 	for line, next := "", map[Name]bool(nil); ; {
@@ -60,9 +60,9 @@ func (s *script) run(stream net.Conn) {
 	}
 }
 
-// What a guest acknowledges it is not told again; what it asks for it is, and all
-// of it when it says another sum, or none, or that it has lost count.
-func TestTeller(t *testing.T) {
+// Acknowledged statements are not resent, but requested ones are. A wrong or missing sum, or All,
+// causes a full round.
+func TestSenderSendsOnlyChanges(t *testing.T) {
 	honest := func(told map[Name]bool) MeshReport { return MeshReport{Sum: Sum(told)} }
 	again := func(told map[Name]bool) MeshReport {
 		return MeshReport{Sum: Sum(told), Again: []Name{NameOf([]byte("b")), NameOf([]byte("never told"))}}
@@ -117,8 +117,8 @@ func TestTeller(t *testing.T) {
 	}
 }
 
-// A round that fails has told nothing for sure.
-func TestTellerAfterAnError(t *testing.T) {
+// After a failed round, the next round is a full one.
+func TestSenderAfterAnError(t *testing.T) {
 	var teller Teller
 	all := Named([][]byte{[]byte("a")})
 	if _, err := teller.Round(struct {

@@ -59,11 +59,11 @@ func (c *stdinCredit) reserveFrame(done <-chan struct{}) (size int) {
 
 // stdinQueue is the guest's buffer for input that the command has not read, at most stdinWindow.
 type stdinQueue struct {
-	mu     sync.Mutex
-	chunks [][]byte
-	cost   int // of chunks, and of the chunk being written
-	ended  bool
-	more   chan struct{}
+	mu         sync.Mutex
+	chunks     [][]byte
+	usedWindow int // of chunks, and of the chunk being written
+	ended      bool
+	more       chan struct{}
 }
 
 func newStdinQueue() *stdinQueue { return &stdinQueue{more: make(chan struct{}, 1)} }
@@ -72,10 +72,10 @@ func newStdinQueue() *stdinQueue { return &stdinQueue{more: make(chan struct{}, 
 func (b *stdinQueue) enqueue(p []byte) bool {
 	b.mu.Lock()
 	defer b.mu.Unlock()
-	if b.cost+stdinCost(len(p)) > stdinWindow {
+	if b.usedWindow+stdinCost(len(p)) > stdinWindow {
 		return false
 	}
-	b.chunks, b.cost = append(b.chunks, p), b.cost+stdinCost(len(p))
+	b.chunks, b.usedWindow = append(b.chunks, p), b.usedWindow+stdinCost(len(p))
 	wakeup.Send(b.more)
 	return true
 }
@@ -119,5 +119,5 @@ func (b *stdinQueue) nextChunk() (chunk []byte, ended bool) {
 func (b *stdinQueue) releaseChunk(chunk []byte) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
-	b.cost -= stdinCost(len(chunk))
+	b.usedWindow -= stdinCost(len(chunk))
 }

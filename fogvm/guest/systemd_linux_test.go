@@ -7,7 +7,7 @@ import (
 	"testing"
 )
 
-// What keeps the disk in use is unmounted from the top: what lies on another first.
+// Nested mounts come before their parents.
 func TestDiskMounts(t *testing.T) {
 	table := filepath.Join(t.TempDir(), "mountinfo")
 	text := `22 1 0:20 / / rw - tmpfs tmpfs rw

@@ -25,9 +25,9 @@ func TestSystemdFiles(t *testing.T) {
 		}
 	}
 	for _, name := range []string{
-		"system-generators/systemd-sysv-generator", // packages with an init script alone need it
+		"system-generators/systemd-sysv-generator", // needed by packages with only an init script
 		"system-generators/postgresql-generator",   // a package's own
-		"system/web.service.d/10-formation.conf",   // the application is no unit of that name
+		"system/web.service.d/10-formation.conf",   // the application has no unit of its own name
 	} {
 		if _, ok := files[name]; ok {
 			t.Errorf("%s is there", name)

@@ -6,8 +6,8 @@ import (
 	"testing/fstest"
 )
 
-// A unit is left out only where it would do nothing.
-func TestNeedlessUnits(t *testing.T) {
+// A unit is masked only if it would do nothing.
+func TestUnneededUnits(t *testing.T) {
 	const modules, users, nodes, devices = "systemd-modules-load.service", "systemd-sysusers.service", "kmod-static-nodes.service", "systemd-tmpfiles-setup-dev.service"
 	debian := map[string]string{
 		"etc/passwd":                              "root:x:0:0::/root:/bin/sh\nsystemd-network:x:998:998::/:/bin/sh\n",
@@ -43,7 +43,7 @@ func TestNeedlessUnits(t *testing.T) {
 	}
 }
 
-func TestNeedlessGenerators(t *testing.T) {
+func TestUnneededGenerators(t *testing.T) {
 	const mounts, scripts = "systemd-fstab-generator", "systemd-sysv-generator"
 	for _, tt := range []struct {
 		name  string

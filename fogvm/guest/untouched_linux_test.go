@@ -6,8 +6,7 @@ import (
 	"testing"
 )
 
-// A file counts as untouched while only the agent has written it, over any number of
-// starts; once somebody else has, it never does again.
+// A file stays untouched across boots while only the agent writes it. Any other write ends that.
 func TestUntouchedAccountFiles(t *testing.T) {
 	disk := t.TempDir()
 	file := filepath.Join(disk, changedFiles, "/etc/passwd")

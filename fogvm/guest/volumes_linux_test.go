@@ -10,7 +10,7 @@ import (
 	"github.com/formthefog/formation/store/run"
 )
 
-// volumesAt are volumes on folders of a test, in place of a disk.
+// volumesAt returns volumes in temporary folders instead of on a disk.
 func volumesAt(t *testing.T) volumes {
 	t.Helper()
 	return volumes{home: t.TempDir(), root: t.TempDir(), log: slog.New(slog.DiscardHandler)}
@@ -34,8 +34,7 @@ func hasText(t *testing.T, want string, path ...string) {
 	}
 }
 
-// A new volume begins with what the pack has there, once. Volumes whose names differ by an
-// ending do not touch each other.
+// A new volume is filled from the pack, once. Volumes whose names share a prefix stay separate.
 func TestVolumesBeginWithThePacksFiles(t *testing.T) {
 	v := volumesAt(t)
 	data, next, none := run.Volume{Path: "/data"}, run.Volume{Path: "/data.new"}, run.Volume{Path: "/none"}
@@ -58,7 +57,7 @@ func TestVolumesBeginWithThePacksFiles(t *testing.T) {
 	if _, err := v.ensureFolder(run.Volume{Path: "/data/sub/x"}); err == nil {
 		t.Error("a file is no volume")
 	}
-	// A machine that ended while it filled one begins anew.
+	// A VM that stopped while it filled a volume starts that volume over.
 	half := run.Volume{Path: "/half"}
 	putFile(t, "half", v.home, fillingPrefix+half.Folder(), "y")
 	putFile(t, "whole", v.root, "half/x")
@@ -70,9 +69,8 @@ func TestVolumesBeginWithThePacksFiles(t *testing.T) {
 	}
 }
 
-// A folder that no pack has belongs to the application's user, also when the machine ended
-// before it was given to him, and it is given once.
-func TestEmptyVolumesAreTheApplications(t *testing.T) {
+// An empty volume goes to the application's user exactly once, even if the VM stopped in between.
+func TestEmptyVolumesBelongToTheAppUser(t *testing.T) {
 	if os.Geteuid() != 0 {
 		t.Skip("only root gives files away")
 	}
@@ -98,9 +96,9 @@ func TestEmptyVolumesAreTheApplications(t *testing.T) {
 	}
 }
 
-// Restored folders take the place of volumes at the next start, whole, whenever the machine
-// ended meanwhile; those that were there before are beside them.
-func TestRestoredVolumesTakeTheirPlaces(t *testing.T) {
+// Restored folders replace the volumes at the next boot, even after an interruption. The old
+// folders are kept.
+func TestRestoredFoldersReplaceVolumes(t *testing.T) {
 	a, b := run.Volume{Path: "/a"}.Folder(), run.Volume{Path: "/b"}.Folder()
 	for _, moment := range []string{"none", "a was moved away", "a has its place"} {
 		v := volumesAt(t)

@@ -61,16 +61,16 @@ type Power struct {
 	GraceSeconds int `json:"grace_s,omitempty"`
 }
 
-// preamble is sent in both directions before yamux starts. It distinguishes an old or foreign agent
+// preambleBytes is sent in both directions before yamux starts. It distinguishes an old or foreign agent
 // from a broken stream.
-func preamble() []byte { return append([]byte("formation-guest"), Version) }
+func preambleBytes() []byte { return append([]byte("formation-guest"), Version) }
 
 func readPreamble(r io.Reader) error {
-	got := make([]byte, len(preamble()))
+	got := make([]byte, len(preambleBytes()))
 	if _, err := io.ReadFull(r, got); err != nil {
 		return fmt.Errorf("read agent preamble: %w", err)
 	}
-	if want := preamble(); !bytes.Equal(got, want) {
+	if want := preambleBytes(); !bytes.Equal(got, want) {
 		if bytes.HasPrefix(got, want[:len(want)-1]) {
 			return fmt.Errorf("agent speaks protocol %d, but this side speaks %d", got[len(got)-1], Version)
 		}

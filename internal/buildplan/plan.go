@@ -1,9 +1,8 @@
-// Package buildplan describes a compiled Dockerfile as plain data: a graph of file systems,
-// each made from others by one step. Package dockerfile writes a plan, and fogvm/build
-// executes it.
+// Package buildplan describes a compiled Dockerfile as plain data: a graph of file systems, each
+// made from others by one step. Package dockerfile writes a plan, and fogvm/build executes it.
 //
-// The JSON of a Run, a Mount and an Action is part of a cache key. It leaves out the nodes
-// that they read, which the key names by content.
+// The JSON of a Run, a Mount and an Action is part of a cache key. It omits their input nodes,
+// which the key identifies by content.
 package buildplan
 
 import (
@@ -19,7 +18,7 @@ type Node struct {
 	Line int    // in the Dockerfile, from 1
 	Text string // the instruction; "" for a step that the user did not write
 
-	Context  bool          // the folder that is built
+	Context  bool          // the build context folder
 	Image    []store.Entry // layers, topmost first
 	Download *Download
 	Git      *Git
@@ -53,18 +52,18 @@ type Run struct {
 	Proxies   []string `json:"-"` // variables that do not change the result
 }
 
-// Mount is lent to one command. No layer holds its content.
+// Mount is available during one command only. Its content enters no layer.
 type Mount struct {
 	Type     string // formfile.MountBind and its siblings
 	Target   string // absolute; "" for a secret that is only a variable
-	From     *Node  `json:"-"` // of a bind; the first content of a cache
+	From     *Node  `json:"-"` // the source of a bind, or the initial content of a cache
 	Source   string // path in From
 	ID       string // of a cache or a secret
 	Env      string // the variable that gets a secret
 	Required bool   // of a secret
 	ReadOnly bool
 	UID, GID int    // of a secret, or of a cache without From
-	Mode     uint32 // as UID
+	Mode     uint32 // applies where UID does
 }
 
 // Kinds of an Action.
@@ -93,10 +92,10 @@ type Action struct {
 	Required         []string // paths that From must have
 }
 
-// IsStep says whether the node changes its Parent.
+// IsStep reports whether the node changes its Parent.
 func (n *Node) IsStep() bool { return n != nil && (n.Run != nil || len(n.Actions) > 0) }
 
-// Mounts are the mounts of the node's command, if it has one.
+// Mounts returns the mounts of the node's command, if it has one.
 func (n *Node) Mounts() []Mount {
 	if n.Run == nil {
 		return nil
@@ -104,7 +103,7 @@ func (n *Node) Mounts() []Mount {
 	return n.Run.Mounts
 }
 
-// Steps lists the steps that make the node, each after all that it reads.
+// Steps returns the steps that build the node, each after its inputs.
 func (n *Node) Steps() []*Node {
 	var steps []*Node
 	seen := map[*Node]bool{}

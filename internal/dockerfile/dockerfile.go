@@ -1,10 +1,10 @@
 // Package dockerfile compiles a Dockerfile to a build plan, with BuildKit's own front end.
 //
-// Guarantees: stages, variables, here-documents and ONBUILD mean what they mean to Docker. A
-// feature that the sandbox lacks is an error or a warning with its line. The package reads no
-// file and uses no network: images come from Options.Pull.
+// Guarantees: stages, variables, here-documents and ONBUILD work as in Docker. A feature that the
+// sandbox lacks causes an error or a warning with its line. The package reads no file and uses no
+// network: images come from Options.Pull.
 //
-// Not guaranteed: front ends that "# syntax=" names. They are never fetched.
+// Not supported: the front ends that "# syntax=" names. They are never fetched.
 package dockerfile
 
 import (
@@ -65,7 +65,7 @@ type Error struct {
 func (e *Error) Error() string { return fmt.Sprintf("%s:%d:1: %v", e.File, e.Line, e.Err) }
 func (e *Error) Unwrap() error { return e.Err }
 
-// Check finds the first mistake that the text alone shows. The error is an *Error.
+// Check returns the first mistake that can be found without pulling images, as an *Error.
 func Check(name string, src []byte) error {
 	_, err := readText(name, src)
 	return err
@@ -120,17 +120,17 @@ func Compile(ctx context.Context, name string, src []byte, o Options) (*Compiled
 	platform := ocispec.Platform{OS: "linux", Architecture: o.Arch}
 	t := &translator{file: name, images: &resolver{options: o, pulled: map[string]*image.Image{}}, nodes: map[string]*buildplan.Node{}, names: map[*buildplan.Node]string{}}
 	if syntax, _, _, ok := parser.DetectSyntax(text); ok && !strings.Contains(syntax, "docker/dockerfile") {
-		t.warn(1, "the front end %s is not fetched: the file is read as a standard Dockerfile", syntax)
+		t.addWarning(1, "the front end %s is not fetched: the file is read as a standard Dockerfile", syntax)
 	}
 	for _, arg := range slices.Sorted(maps.Keys(o.Args)) {
 		if !bytes.Contains(text, []byte(arg)) && !strings.HasSuffix(strings.ToLower(arg), "_proxy") {
-			t.warn(1, "the build argument %s is given, and the file has no such ARG", arg)
+			t.addWarning(1, "the build argument %s is given, but the file has no such ARG", arg)
 		}
 	}
 	res, err := dockerfile2llb.Dockerfile2LLB(ctx, text, dockerfile2llb.ConvertOpt{
 		Config:    dockerui.Config{BuildArgs: maps.Clone(o.Args), Target: o.Target, BuildPlatforms: []ocispec.Platform{platform}},
 		SourceMap: llb.NewSourceMap(nil, name, "Dockerfile", text), TargetPlatform: &platform,
-		MetaResolver: t.images, LLBCaps: capabilities(),
+		MetaResolver: t.images, LLBCaps: supportedCapabilities(),
 		Warn: func(_, _, _, _ string, _ []parser.Range) {}, // advice on style
 	})
 	if failed := (pullError{}); errors.As(err, &failed) {
@@ -153,9 +153,9 @@ func Compile(ctx context.Context, name string, src []byte, o Options) (*Compiled
 	return &Compiled{Plan: plan, Config: res.Image.Config, Base: t.names[bottom], Warnings: t.warnings}, nil
 }
 
-// capabilities tells the front end which optional operations it may emit. Without merging,
+// supportedCapabilities tells the front end which optional operations it may emit. Without merging,
 // COPY --link is a plain COPY. Devices are listed so that they are refused, not dropped.
-func capabilities() *apicaps.CapSet {
+func supportedCapabilities() *apicaps.CapSet {
 	set := pb.Caps.CapSet(slices.DeleteFunc(pb.Caps.All(), func(c *apicaps.PBCap) bool {
 		return c.ID != string(pb.CapExecMountBindReadWriteNoOutput) && c.ID != string(pb.CapExecMetaCDI)
 	}))

@@ -76,7 +76,7 @@ var mistakes = map[string]string{
 	"ARG X":                                 "Dockerfile:1:1: there is no FROM",
 	"FROM node:22\nCOPPY a b":               "Dockerfile:2:1: unknown instruction: COPPY (did you mean COPY?)",
 	"\nFROM node:99":                        "Dockerfile:2:1: no such image",
-	"\nFROM --platform=linux/arm64 node:22": "Dockerfile:2:1: node:22: the image is wanted for linux/arm64",
+	"\nFROM --platform=linux/arm64 node:22": "Dockerfile:2:1: node:22: the image is requested for linux/arm64",
 	"FROM node:22\nRUN --security=insecure x":       "Dockerfile:2:1: RUN --security=insecure",
 	"FROM node:22\nRUN --device=a.com/gpu x":        "Dockerfile:2:1: RUN --device",
 	"FROM node:22\nRUN --mount=type=ssh,required x": "Dockerfile:2:1: RUN --mount=type=ssh",

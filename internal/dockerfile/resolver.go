@@ -14,7 +14,7 @@ import (
 	"github.com/formthefog/formation/internal/image"
 )
 
-// A resolver answers the front end's questions about images, which come in parallel.
+// A resolver serves the front end's concurrent requests for image configurations.
 type resolver struct {
 	options Options
 
@@ -28,7 +28,7 @@ type pullError struct{ error }
 func (r *resolver) ResolveImageConfig(ctx context.Context, ref string, opt sourceresolver.Opt) (string, digest.Digest, []byte, error) {
 	platform := opt.ImageOpt.Platform
 	if platform.OS != "linux" || platform.Architecture != r.options.Arch {
-		return "", "", nil, fmt.Errorf("the image is wanted for %s/%s, and this machine builds for linux/%s only; remove --platform", platform.OS, platform.Architecture, r.options.Arch)
+		return "", "", nil, fmt.Errorf("the image is requested for %s/%s, but this machine builds only for linux/%s; remove --platform", platform.OS, platform.Architecture, r.options.Arch)
 	}
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -42,7 +42,7 @@ func (r *resolver) ResolveImageConfig(ctx context.Context, ref string, opt sourc
 	}
 	config := dockerspec.DockerOCIImage{Config: img.Config}
 	config.Platform = *platform
-	for _, layer := range img.Layers { // the front end reads an image without any as scratch
+	for _, layer := range img.Layers { // the front end treats an image without layers as scratch
 		config.RootFS.DiffIDs = append(config.RootFS.DiffIDs, digest.NewDigestFromBytes(digest.SHA256, layer.SHA256))
 	}
 	text, err := json.Marshal(config)

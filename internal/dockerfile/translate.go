@@ -23,7 +23,7 @@ type translator struct {
 	warnings []string
 }
 
-func (t *translator) warn(line int, format string, args ...any) {
+func (t *translator) addWarning(line int, format string, args ...any) {
 	t.warnings = append(t.warnings, fmt.Sprintf("%s:%d:1: warning: %s", t.file, line, fmt.Sprintf(format, args...)))
 }
 
@@ -154,7 +154,7 @@ func (t *translator) translateRun(n *buildplan.Node, exec *pb.ExecOp, in inputs)
 			if !m.SSHOpt.Optional {
 				return errors.New(noAgent)
 			}
-			t.warn(n.Line, noAgent)
+			t.addWarning(n.Line, noAgent)
 			continue
 		default:
 			return errNeedsBuildKit

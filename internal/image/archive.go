@@ -58,8 +58,8 @@ func openFolder(root *os.Root) archive {
 	}
 }
 
-// member is a file of a tar file, or a link: docker save stores a repeated layer as a link.
-type member struct {
+// tarMember is a file in a tar file, or a link: docker save stores a repeated layer as a link.
+type tarMember struct {
 	offset, size int64
 	link         string
 }
@@ -82,8 +82,8 @@ func openTar(ctx context.Context, file *io.SectionReader, b *budget) (archive, e
 	}, nil
 }
 
-func listMembers(ctx context.Context, file *io.SectionReader, b *budget) (map[string]member, error) {
-	members := map[string]member{}
+func listMembers(ctx context.Context, file *io.SectionReader, b *budget) (map[string]tarMember, error) {
+	members := map[string]tarMember{}
 	for files, first := tar.NewReader(file), true; ctx.Err() == nil; first = false {
 		h, err := files.Next()
 		switch {
@@ -93,7 +93,7 @@ func listMembers(ctx context.Context, file *io.SectionReader, b *budget) (map[st
 		case err == io.EOF:
 			return members, nil
 		default:
-			return nil, blameImage("the file", err)
+			return nil, wrapReadError("the file", err)
 		}
 		if err := b.spendEntry(len(h.Name) + len(h.Linkname)); err != nil {
 			return nil, err
@@ -104,11 +104,11 @@ func listMembers(ctx context.Context, file *io.SectionReader, b *budget) (map[st
 			if err != nil {
 				return nil, err
 			}
-			members[name] = member{offset: offset, size: h.Size}
+			members[name] = tarMember{offset: offset, size: h.Size}
 		case tar.TypeSymlink:
-			members[name] = member{link: path.Join(path.Dir(name), h.Linkname)}
+			members[name] = tarMember{link: path.Join(path.Dir(name), h.Linkname)}
 		case tar.TypeLink:
-			members[name] = member{link: path.Join("/", h.Linkname)}
+			members[name] = tarMember{link: path.Join("/", h.Linkname)}
 		}
 	}
 	return nil, ctx.Err()

@@ -17,9 +17,9 @@ import (
 	"github.com/formthefog/formation/store/whole"
 )
 
-// The cache holds no content, only small files that are named after their keys:
+// The cache contains no file content, only small files that are named after their keys:
 //
-//	name ARCH REFERENCE   a record of the image that a tag or a digest led to
+//	name ARCH REFERENCE   a record of the image that a tag or a digest resolved to
 //	stack DIFFID...       a record of an image's converted layers
 //	layer HASH            a record of the layer that a diff was converted to
 //	listing DIFFID        the entries of a source layer, from which diffs are computed
@@ -35,12 +35,12 @@ const abandonedAfter = time.Hour
 var cacheFile = regexp.MustCompile(`^(name|stack|layer|listing)-[0-9a-f]{64}$`)
 var tempFile = regexp.MustCompile(`^\.(import|[a-z]+-[0-9a-f]{64})-[0-9]+$`)
 
-// record is valid as long as the store has all its layers.
-type record struct {
+// cacheRecord is valid as long as the store has all its layers.
+type cacheRecord struct {
 	Layers  []store.Entry
 	Sources []string // diff IDs of the listings that lead to the layers
-	Digest  string   // names only: of the manifest or index
-	Config  []byte   // names only
+	Digest  string   // only in name records: of the manifest or index
+	Config  []byte   // only in name records
 }
 
 func (im *Importer) cachePath(key string) string {
@@ -77,7 +77,7 @@ func (im *Importer) writeCache(key string, value any) error {
 	return whole.Write(im.cachePath(key), append(sum[:], data.Bytes()...), 0o600)
 }
 
-func (im *Importer) loadRecord(key string) (r record, ok bool) {
+func (im *Importer) loadRecord(key string) (r cacheRecord, ok bool) {
 	ok = im.readCache(key, &r) && im.hasLayers(r.Layers)
 	return r, ok
 }
@@ -91,16 +91,15 @@ func (im *Importer) hasLayers(layers []store.Entry) bool {
 	return true
 }
 
-// Prune removes the cache's files about layers that the store no longer has, and returns
-// their size. Call it after the store's garbage collection. An import that runs at the same
-// time is not harmed.
+// Prune removes the cache files for layers that the store no longer has, and returns their size in
+// bytes. Call it after the store's garbage collection. It is safe during an import.
 func (im *Importer) Prune() (freed int64, err error) {
 	needed := map[string]bool{}
 	records, err := im.removeCacheFiles(func(path string, info fs.FileInfo) bool {
 		if !cacheFile.MatchString(info.Name()) || strings.HasPrefix(info.Name(), "listing") {
 			return isAbandoned(path, info)
 		}
-		var r record
+		var r cacheRecord
 		if !decodeCacheFile(path, &r) || !im.hasLayers(r.Layers) {
 			return true
 		}

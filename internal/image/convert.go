@@ -17,7 +17,7 @@ import (
 
 const parallelDownloads = 3
 
-// sourceLayer is a layer as a registry or a file has it.
+// sourceLayer is an unconverted layer in a registry or a file.
 type sourceLayer struct {
 	diffID string // the claimed digest of the uncompressed layer
 	size   int64  // as stored
@@ -29,15 +29,15 @@ type conversion struct {
 	*Importer
 	name    string
 	budget  *budget
-	inputs  map[string]*input // by diff ID
-	outputs []*output         // lowest first
+	inputs  map[string]*layerInput // by diff ID
+	outputs []*layerOutput         // lowest first
 
 	progress    sync.Mutex
 	done, total int64
 }
 
-// input is a source layer that is read at most once.
-type input struct {
+// layerInput is a source layer that is read at most once.
+type layerInput struct {
 	sourceLayer
 	cached []entry // nil if the cache does not list the layer
 
@@ -47,8 +47,8 @@ type input struct {
 	err     error
 }
 
-// output is a converted layer.
-type output struct {
+// layerOutput is a converted layer.
+type layerOutput struct {
 	key    string
 	source string // diff ID of its topmost source layer
 	entry  store.Entry
@@ -68,7 +68,7 @@ func (im *Importer) importLayers(ctx context.Context, name string, layers []sour
 	if _, err := im.removeCacheFiles(isAbandoned); err != nil {
 		return nil, err
 	}
-	c := &conversion{Importer: im, name: name, budget: im.limits.newBudget(), inputs: map[string]*input{}}
+	c := &conversion{Importer: im, name: name, budget: im.limits.newBudget(), inputs: map[string]*layerInput{}}
 	defer c.closeSpools()
 	stop := c.startDownloads(ctx, layers)
 	err := c.convertLayers(ctx, layers)
@@ -76,22 +76,22 @@ func (im *Importer) importLayers(ctx context.Context, name string, layers []sour
 	if err != nil {
 		return nil, err
 	}
-	// The image is good. From here on a cancellation would leave half of it in the store.
+	// The image is valid. Ignore cancellation from here on, or half of it would stay in the store.
 	stack, err := c.commitLayers(context.WithoutCancel(ctx))
 	if err != nil {
 		return nil, err
 	}
-	return stack, im.writeCache(key, record{Layers: stack, Sources: diffIDs})
+	return stack, im.writeCache(key, cacheRecord{Layers: stack, Sources: diffIDs})
 }
 
 // startDownloads reads the unknown layers ahead of their conversion.
 func (c *conversion) startDownloads(ctx context.Context, layers []sourceLayer) (stop func()) {
-	queue := make(chan *input, len(layers))
+	queue := make(chan *layerInput, len(layers))
 	for _, l := range layers {
 		if c.inputs[l.diffID] != nil {
 			continue
 		}
-		in := &input{sourceLayer: l}
+		in := &layerInput{sourceLayer: l}
 		c.inputs[l.diffID] = in
 		var listing []entry
 		if c.readCache("listing "+l.diffID, &listing) {
@@ -125,17 +125,17 @@ func (c *conversion) reportProgress(done, total int64) {
 	}
 }
 
-func (c *conversion) fetchInput(ctx context.Context, in *input) error {
+func (c *conversion) fetchInput(ctx context.Context, in *layerInput) error {
 	in.once.Do(func() {
 		if in.cached != nil {
 			c.reportProgress(0, in.size)
 		}
-		in.err = blameImage("the layer", c.readInput(ctx, in))
+		in.err = wrapReadError("the layer", c.readInput(ctx, in))
 	})
 	return in.err
 }
 
-func (c *conversion) readInput(ctx context.Context, in *input) (err error) {
+func (c *conversion) readInput(ctx context.Context, in *layerInput) (err error) {
 	if in.content, err = c.newSpool(); err != nil {
 		return err
 	}
@@ -153,7 +153,7 @@ func (c *conversion) readInput(ctx context.Context, in *input) (err error) {
 	}
 	defer raw.Close()
 	sum := sha256.New()
-	err = in.content.fill(ctx, func(w io.Writer) (err error) {
+	err = in.content.writeSparse(ctx, func(w io.Writer) (err error) {
 		in.entries, err = readLayer(io.TeeReader(contextReader{ctx, raw}, sum), w, c.budget)
 		return err
 	})
@@ -177,7 +177,7 @@ func (c *conversion) convertLayers(ctx context.Context, layers []sourceLayer) er
 	return ctx.Err()
 }
 
-func (c *conversion) applyInput(ctx context.Context, t *tree, in *input) error {
+func (c *conversion) applyInput(ctx context.Context, t *tree, in *layerInput) error {
 	entries := in.cached
 	if entries == nil {
 		if err := c.fetchInput(ctx, in); err != nil {
@@ -198,7 +198,7 @@ func (c *conversion) convertDiff(ctx context.Context, source string, d diff, b *
 	if len(d.entries) == 0 {
 		return nil
 	}
-	out := &output{key: d.cacheKey(), source: source}
+	out := &layerOutput{key: d.cacheKey(), source: source}
 	c.outputs = append(c.outputs, out)
 	for _, e := range d.entries { // repeated layers and links to lower layers multiply content
 		if err := b.content.spend(e.Size); err != nil {
@@ -231,7 +231,7 @@ func (c *conversion) commitLayers(ctx context.Context) (stack []store.Entry, err
 			if out.entry, err = c.storeLayer(ctx, out.image, out.entry.Files); err != nil {
 				return nil, err
 			}
-			if err := c.writeCache(out.key, record{Layers: []store.Entry{out.entry}, Sources: []string{out.source}}); err != nil {
+			if err := c.writeCache(out.key, cacheRecord{Layers: []store.Entry{out.entry}, Sources: []string{out.source}}); err != nil {
 				return nil, err
 			}
 		}
@@ -253,7 +253,7 @@ func pushLayer(stack []store.Entry, top store.Entry) []store.Entry {
 	return append([]store.Entry{top}, slices.DeleteFunc(slices.Clone(stack), top.SameFiles)...)
 }
 
-// storeLayer copies a converted layer to a file with a name, which the store takes over.
+// storeLayer copies a converted layer to a named file, and hands that file to the store.
 func (im *Importer) storeLayer(ctx context.Context, image *spool, files store.Digest) (e store.Entry, err error) {
 	if _, err := image.Seek(0, io.SeekStart); err != nil {
 		return e, err

@@ -16,7 +16,7 @@ import (
 	"github.com/formthefog/formation/internal/squashfs"
 )
 
-// A guest reads the first mark of an opaque folder, and a build without root the second.
+// The marks of an opaque folder. A guest reads the first, and a rootless build the second.
 const (
 	trustedOpaque = squashfs.XattrPrefix + "trusted.overlay.opaque"
 	userOpaque    = squashfs.XattrPrefix + "user.overlay.opaque"
@@ -26,12 +26,11 @@ const (
 // link after its file: mksquashfs mishandles anything else.
 type diff struct {
 	entries []entry
-	// hidesAll stands for an opaque root. Overlayfs ignores that mark, so the layers below
-	// must be left out.
+	// hidesAll means an opaque root. Overlayfs ignores that mark, so lower layers must be left out.
 	hidesAll bool
 }
 
-// takeDiff gives the changes since its last call.
+// takeDiff returns the changes since its last call.
 func (t *tree) takeDiff() diff {
 	d := diff{hidesAll: t.root.cleared > t.taken}
 	d.addFolder(t.root, "", t.taken, d.hidesAll, map[*entry]string{})
@@ -39,8 +38,8 @@ func (t *tree) takeDiff() diff {
 	return d
 }
 
-// addFolder adds the changes in a folder. If the folder is covered by an opaque mark it gets
-// no whiteouts, which overlayfs would list as broken files there.
+// addFolder adds the changes in a folder. A folder under an opaque mark gets no whiteouts, because
+// overlayfs would list them as broken files.
 func (d *diff) addFolder(folder *node, dir string, since int, covered bool, files map[*entry]string) {
 	var names []string
 	for name, n := range folder.children {
@@ -81,7 +80,7 @@ func (d *diff) addFolder(folder *node, dir string, since int, covered bool, file
 	folder.removed = nil
 }
 
-// cacheKey covers all that the converted layer depends on, and needs no content.
+// cacheKey hashes everything that the converted layer depends on, without reading file content.
 func (d diff) cacheKey() string {
 	sum := sha256.New()
 	for _, e := range d.entries {
@@ -93,7 +92,7 @@ func (d diff) cacheKey() string {
 	return fmt.Sprintf("layer %x", sum.Sum(nil))
 }
 
-// writeTar takes the content of files from the spools, which are keyed by diff ID.
+// writeTar reads the content of files from the spools, which are keyed by diff ID.
 func (d diff) writeTar(ctx context.Context, w io.Writer, spools map[string]io.ReaderAt) error {
 	buffered, buffer := bufio.NewWriterSize(w, bufferSize), make([]byte, bufferSize)
 	files := tar.NewWriter(buffered)

@@ -18,20 +18,20 @@ import (
 	"github.com/formthefog/formation/store"
 )
 
-// File is a file or folder that hides what an image has at Target, as a bind mount does.
-// Links inside a folder stay links; sockets, pipes and devices there are left out.
+// File is a file or folder that hides the image's content at Target, like a bind mount. Links
+// inside a folder stay links; sockets, pipes and devices are left out.
 type File struct {
 	Target   string // absolute
-	Source   string // on this machine; "": a file with Content
+	Source   string // a local path; "": a file with Content
 	Content  []byte
 	UID, GID int
 	Mode     uint32 // of Target itself; 0: readable by all, and executable if Source is
-	// Exclude leaves paths of a folder out, given relative to it. It may be nil.
+	// Exclude reports whether to leave out a path, relative to the folder. It may be nil.
 	Exclude func(rel string) bool
 }
 
-// AddFiles is the image with one more layer, which holds the files. Equal content gives an
-// equal layer, whatever its times and owners are on this machine.
+// AddFiles returns the image with one more layer, which contains the files. Equal content gives an
+// equal layer, regardless of local times and owners.
 func (im *Importer) AddFiles(ctx context.Context, img *Image, files []File) (*Image, error) {
 	result := *img
 	if len(files) == 0 {
@@ -46,7 +46,7 @@ func (im *Importer) AddFiles(ctx context.Context, img *Image, files []File) (*Im
 		return nil, err
 	}
 	defer content.Close()
-	err = content.fill(ctx, func(w io.Writer) error {
+	err = content.writeSparse(ctx, func(w io.Writer) error {
 		a := fileAdder{tree: t, content: w, limit: cmp.Or(im.limits.bytes, MaxAddedBytes)}
 		// A target inside another target must come after it.
 		for _, f := range slices.SortedStableFunc(slices.Values(files), func(a, b File) int {
@@ -106,7 +106,7 @@ func (im *Importer) readTree(ctx context.Context, layers []store.Entry) (*tree, 
 	return t, nil
 }
 
-// fileAdder applies files of this machine to a tree.
+// fileAdder applies local files to a tree.
 type fileAdder struct {
 	*tree
 	content       io.Writer
@@ -118,7 +118,7 @@ func (a *fileAdder) addTarget(ctx context.Context, f File) error {
 		return invalidf("the target must be an absolute path")
 	}
 	if !isID(f.UID) || !isID(f.GID) || f.Mode > 0o7777 {
-		return invalidf("owner %d:%d with mode %o is impossible", f.UID, f.GID, f.Mode)
+		return invalidf("owner %d:%d or mode %o is invalid", f.UID, f.GID, f.Mode)
 	}
 	a.layer++
 	var mode fs.FileMode
@@ -155,7 +155,7 @@ func (a *fileAdder) resolveTarget(target string, folder bool) (string, error) {
 	dir, _, err := a.resolvePath(dir, true)
 	name := path.Join(dir, base)
 	if err == nil && (name == "" || isKernelPath(name+"/")) {
-		err = invalidf("the guest makes %q itself; choose another target", "/"+name)
+		err = invalidf("the guest creates %q itself; choose another target", "/"+name)
 	}
 	return name, err
 }

@@ -40,8 +40,8 @@ func TestAddFilesRefusals(t *testing.T) {
 	check(t, syscall.Mkfifo(filepath.Join(dir, "pipe"), 0o600))
 	for cause, f := range map[string]File{
 		"absolute":        {Target: "etc"},
-		`makes "/"`:       {Target: "/", Source: dir},
-		`makes "/proc/x"`: {Target: "/proc/x"},
+		`creates "/"`:       {Target: "/", Source: dir},
+		`creates "/proc/x"`: {Target: "/proc/x"},
 		"owner -1":        {Target: "/x", UID: -1},
 		"too large":       {Target: "/x", Source: dir},
 		"neither":         {Target: "/x", Source: filepath.Join(dir, "pipe")},

@@ -12,10 +12,10 @@ import (
 	"github.com/formthefog/formation/internal/squashfs"
 )
 
-// Types of an entry beside those of package tar.
+// Entry types in addition to those of package tar.
 const (
-	typeWhiteout = 'w' // hides Name of the layers below
-	typeOpaque   = 'o' // hides their content of the folder Name
+	typeWhiteout = 'w' // hides Name in lower layers
+	typeOpaque   = 'o' // hides the content of folder Name in lower layers
 )
 
 // entry is one checked header of a layer. The cache stores its exported fields.
@@ -51,7 +51,7 @@ func readLayer(r io.Reader, content io.Writer, b *budget) ([]entry, error) {
 			_, err := io.Copy(io.Discard, r)
 			return entries, err
 		}
-		if err != nil && !errors.Is(err, tar.ErrInsecurePath) { // parseHeader judges names
+		if err != nil && !errors.Is(err, tar.ErrInsecurePath) { // parseHeader validates names
 			return nil, err
 		}
 		e, keep, err := parseHeader(h)
@@ -94,7 +94,7 @@ func parseHeader(h *tar.Header) (e entry, keep bool, err error) {
 	case strings.HasPrefix(base, ".wh."):
 		return entry{Name: path.Join(dir, base[len(".wh."):]), Type: typeWhiteout}, true, nil
 	case !isID(h.Uid) || !isID(h.Gid):
-		return e, false, invalidf("%.200q has the impossible owner %d:%d", name, h.Uid, h.Gid)
+		return e, false, invalidf("%.200q has the invalid owner %d:%d", name, h.Uid, h.Gid)
 	}
 	e = entry{Name: name, Type: h.Typeflag, Mode: h.Mode & 0o7777, UID: h.Uid, GID: h.Gid, Time: min(max(h.ModTime.Unix(), 0), math.MaxUint32)}
 	switch h.Typeflag {
@@ -125,7 +125,7 @@ func parseHeader(h *tar.Header) (e entry, keep bool, err error) {
 	if name == "." && e.Type != tar.TypeDir {
 		return e, false, invalidf("its root is not a folder")
 	}
-	return e, name != ".", nil // the guest makes its own root folder
+	return e, name != ".", nil // the guest creates its own root folder
 }
 
 func isID(id int) bool { return id >= 0 && int64(id) < math.MaxUint32 }
@@ -134,13 +134,12 @@ func isOverlayWhiteout(h *tar.Header) bool {
 	return h.Typeflag == tar.TypeChar && h.Devmajor == 0 && h.Devminor == 0
 }
 
-// isKernelPath says whether a file system of the guest's kernel covers the name.
+// isKernelPath reports whether the name is below a mount of the guest's kernel.
 func isKernelPath(name string) bool {
 	return strings.HasPrefix(name, "dev/") || strings.HasPrefix(name, "proc/") || strings.HasPrefix(name, "sys/")
 }
 
-// filterXattrs drops attributes that would steer overlayfs, or that belong to the machine
-// which built the image.
+// filterXattrs drops attributes that would control overlayfs, or that belong to the build host.
 func filterXattrs(h *tar.Header) (kept map[string]string) {
 	for key, value := range h.PAXRecords {
 		name, ok := strings.CutPrefix(key, squashfs.XattrPrefix)

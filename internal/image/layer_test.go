@@ -178,7 +178,7 @@ func TestHostileLayersAreRefused(t *testing.T) {
 		{"root is not a folder", makeTar(symlink(".", "etc"))},
 		{"entries below it", makeTar(file("a", ""), file("a/b", ""))},
 		{"too long", makeTar(file(longName+longName, ""))},
-		{"impossible owner", makeTar(file("a", "").WithOwner(1<<32, 0))},
+		{"invalid owner", makeTar(file("a", "").WithOwner(1<<32, 0))},
 		{"extended attributes", makeTar(withXattrs(file("a", ""), "user.a", strings.Repeat("x", maxXattrs)))},
 		{"too many entries", makeTar(many...)},
 		{"too many entries", makeTar(file(strings.Repeat("d/", 101)+"x", ""))},

@@ -7,7 +7,7 @@ import (
 	"time"
 )
 
-// Bounds of an image, over all its layers.
+// Limits for an image, over all its layers.
 const (
 	MaxSourceLayers = 127       // before merging
 	MaxBytes        = 32 << 30  // unpacked
@@ -24,13 +24,13 @@ const (
 	stallTimeout = 30 * time.Second
 )
 
-// limits lets tests reach the bounds with small images.
+// limits lets tests reach the limits with small images.
 type limits struct {
 	bytes, entries int64
 	stall          time.Duration
 }
 
-// quota counts towards one bound. Several goroutines may use it.
+// quota counts usage against one limit. It is safe for concurrent use.
 type quota struct {
 	used    atomic.Int64
 	limit   int64
@@ -52,7 +52,7 @@ func (q *quota) Write(p []byte) (int, error) {
 	return len(p), nil
 }
 
-// budget bounds one stage of an import. Streams and files count apart: a sparse file is
+// budget limits one stage of an import. Streams and files are counted separately: a sparse file is
 // larger than its stream, and padding belongs to no file.
 type budget struct{ stream, content, entries, names quota }
 

@@ -25,7 +25,7 @@ var (
 // image's name is its saved tag, or "image", with the digest of its configuration.
 func (im *Importer) Load(ctx context.Context, path string) (*Image, error) {
 	img, err := im.loadPath(ctx, path)
-	return img, nameError(ctx, path, err)
+	return img, wrapWithName(ctx, path, err)
 }
 
 func (im *Importer) loadPath(ctx context.Context, path string) (*Image, error) {
@@ -57,7 +57,7 @@ func (im *Importer) loadPath(ctx context.Context, path string) (*Image, error) {
 	return im.Read(ctx, f) // compressed, or a pipe
 }
 
-// Read is Load of a stream. If ctx ends first, one read of r may still be under way.
+// Read is like Load for a stream. If ctx ends first, one read of r may still be pending.
 func (im *Importer) Read(ctx context.Context, r io.Reader) (*Image, error) {
 	file, err := im.newSpool() // the manifest usually comes last
 	if err != nil {
@@ -66,7 +66,7 @@ func (im *Importer) Read(ctx context.Context, r io.Reader) (*Image, error) {
 	defer file.Close()
 	copied := make(chan error, 1)
 	go func() {
-		copied <- file.fill(ctx, func(w io.Writer) error { return copyTar(w, contextReader{ctx, r}, im.limits.newBudget()) })
+		copied <- file.writeSparse(ctx, func(w io.Writer) error { return copyTar(w, contextReader{ctx, r}, im.limits.newBudget()) })
 	}()
 	select {
 	case err = <-copied:
@@ -74,7 +74,7 @@ func (im *Importer) Read(ctx context.Context, r io.Reader) (*Image, error) {
 		err = ctx.Err()
 	}
 	if err != nil {
-		return nil, blameImage("the file", err)
+		return nil, wrapReadError("the file", err)
 	}
 	return im.loadTar(ctx, file, file.size)
 }
@@ -137,7 +137,7 @@ func (im *Importer) loadDockerSave(ctx context.Context, a archive) (*Image, erro
 		RepoTags, Layers []string
 	}
 	if err := json.Unmarshal(data, &saved); err != nil {
-		return nil, blameImage("its manifest.json", err)
+		return nil, wrapReadError("its manifest.json", err)
 	}
 	if len(saved) == 0 {
 		return nil, invalidf("its manifest.json lists no image")
@@ -194,7 +194,7 @@ func (im *Importer) loadLayout(ctx context.Context, a archive) (*Image, error) {
 	}
 	var index manifest
 	if err := json.Unmarshal(data, &index); err != nil {
-		return nil, blameImage("its index.json", err)
+		return nil, wrapReadError("its index.json", err)
 	}
 	var tags []string
 	digests, platforms := map[string]bool{}, map[string]bool{}

@@ -16,8 +16,8 @@ import (
 	"github.com/formthefog/formation/internal/textfile"
 )
 
-// listLoginFiles names the files of docker login and podman login. (authn.DefaultKeychain
-// reads only the first that exists, and so misses Podman's logins beside Docker.)
+// listLoginFiles returns the files of docker login and podman login. authn.DefaultKeychain reads
+// only the first that exists, and so misses Podman's logins if Docker is installed too.
 func listLoginFiles() []string {
 	below := func(variable, file string) string {
 		if dir := os.Getenv(variable); dir != "" {
@@ -33,7 +33,7 @@ func listLoginFiles() []string {
 	}
 }
 
-// login is how this user appears to a registry.
+// login is this user's credential for a registry.
 type login struct {
 	auth authn.Authenticator
 	// problem is why a login could not be read. Public images need none, so it is only

@@ -37,7 +37,7 @@ type manifest struct {
 	Layers        []v1.Descriptor
 }
 
-// configFile is the part of an image's configuration that matters here.
+// configFile is the part of an image's configuration that this package uses.
 type configFile struct {
 	OS, Architecture string
 	Config           dockerspec.DockerOCIImageConfig
@@ -60,7 +60,7 @@ func (im *Importer) resolveManifest(ctx context.Context, src blobSource, data []
 	for range deepest {
 		var m manifest
 		if err := json.Unmarshal(data, &m); err != nil {
-			return sourceImage{}, blameImage("its manifest", err)
+			return sourceImage{}, wrapReadError("its manifest", err)
 		}
 		if len(m.Manifests) == 0 {
 			return describeImage(ctx, src, m)
@@ -116,7 +116,7 @@ func refusePlatform(has, arch string) error {
 
 func checkLayerCount(n int) error {
 	if n > MaxSourceLayers {
-		return invalidf("it has %d layers, and at most %d are possible; build it with fewer steps", n, MaxSourceLayers)
+		return invalidf("it has %d layers, and the limit is %d; build it with fewer steps", n, MaxSourceLayers)
 	}
 	return nil
 }
@@ -147,11 +147,11 @@ func describeImage(ctx context.Context, src blobSource, m manifest) (img sourceI
 	return img, err
 }
 
-// importImage checks all that can be checked without the layers, and then converts them.
+// importImage first runs the checks that need no layers, and then converts the layers.
 func (im *Importer) importImage(ctx context.Context, label string, src sourceImage) (*Image, error) {
 	var c configFile
 	if err := json.Unmarshal(src.config, &c); err != nil {
-		return nil, blameImage("its configuration", err)
+		return nil, wrapReadError("its configuration", err)
 	}
 	if c.OS != "" && c.OS != "linux" || c.Architecture != "" && c.Architecture != im.arch() {
 		return nil, refusePlatform(c.OS+"/"+c.Architecture, im.arch())
@@ -189,15 +189,14 @@ func readDocument(ctx context.Context, open opener, d v1.Descriptor, part string
 	}
 	r, err := openVerified(ctx, open, d)
 	if err != nil {
-		return nil, blameImage(part, err)
+		return nil, wrapReadError(part, err)
 	}
 	defer r.Close()
 	data, err := io.ReadAll(r)
-	return data, blameImage(part, err)
+	return data, wrapReadError(part, err)
 }
 
-// openVerified never follows the URLs of a descriptor: an image must not choose the hosts
-// that this machine contacts.
+// openVerified ignores a descriptor's URLs: an image must not choose which hosts are contacted.
 func openVerified(ctx context.Context, open opener, d v1.Descriptor) (io.ReadCloser, error) {
 	sum, err := v1.Hasher(d.Digest.Algorithm)
 	if err != nil {
@@ -212,18 +211,18 @@ func openVerified(ctx context.Context, open opener, d v1.Descriptor) (io.ReadClo
 	case err != nil:
 		return nil, err
 	}
-	return &verifier{ReadCloser: r, want: d, sum: sum}, nil
+	return &verifyingReader{ReadCloser: r, want: d, sum: sum}, nil
 }
 
-// verifier reports the end of a blob only if its size and digest are right.
-type verifier struct {
+// verifyingReader reports the end of a blob only if its size and digest are right.
+type verifyingReader struct {
 	io.ReadCloser
 	want v1.Descriptor
 	sum  hash.Hash
 	read int64
 }
 
-func (v *verifier) Read(p []byte) (int, error) {
+func (v *verifyingReader) Read(p []byte) (int, error) {
 	n, err := v.ReadCloser.Read(p)
 	v.sum.Write(p[:n])
 	v.read += int64(n)

@@ -10,15 +10,15 @@ import (
 	"github.com/google/go-containerregistry/pkg/name"
 )
 
-// Pull imports an image of a registry, with the logins that docker login or podman login
-// left. An empty policy is PullMissing.
+// Pull imports an image from a registry, using the logins of docker login or podman login. An empty
+// policy means PullMissing.
 func (im *Importer) Pull(ctx context.Context, ref string, policy PullPolicy) (*Image, error) {
 	parsed, err := name.ParseReference(ref)
 	if err != nil {
 		return nil, invalidf("%.200q is not an image name such as node:22 or ghcr.io/owner/app:1.0", ref)
 	}
 	img, err := im.pullImage(ctx, ref, parsed, cmp.Or(policy, PullMissing))
-	return img, nameError(ctx, ref, err)
+	return img, wrapWithName(ctx, ref, err)
 }
 
 func (im *Importer) pullImage(ctx context.Context, label string, ref name.Reference, policy PullPolicy) (*Image, error) {
@@ -53,7 +53,7 @@ func (im *Importer) pullImage(ctx context.Context, label string, ref name.Refere
 		if err != nil {
 			return nil, err
 		}
-		r = record{Layers: img.Layers, Digest: digest, Config: src.config}
+		r = cacheRecord{Layers: img.Layers, Digest: digest, Config: src.config}
 		if err := im.writeCache(digestKey, r); err != nil {
 			return nil, err
 		}
@@ -66,8 +66,8 @@ func (im *Importer) pullImage(ctx context.Context, label string, ref name.Refere
 
 func (im *Importer) nameKey(ref name.Reference) string { return "name " + im.arch() + " " + ref.Name() }
 
-// makeImage gives all spellings of a reference one name, so that they give one pack.
-func (r record) makeImage(ref name.Reference) (*Image, error) {
+// makeImage uses one name for all spellings of a reference, so that they produce the same pack.
+func (r cacheRecord) makeImage(ref name.Reference) (*Image, error) {
 	var c configFile
 	if err := json.Unmarshal(r.Config, &c); err != nil {
 		return nil, err
@@ -86,8 +86,8 @@ func normalizeHost(host string) string {
 	return host
 }
 
-// chooseRepository gives the repository to ask: the mirror's, if there is a mirror. A mirror
-// is HOST[:PORT][/PREFIX], with http:// before it if it has no TLS.
+// chooseRepository returns the mirror's repository if there is a mirror, or else repo. A mirror is
+// HOST[:PORT][/PREFIX], with http:// before it if it has no TLS.
 func (im *Importer) chooseRepository(repo name.Repository) (name.Repository, error) {
 	host := repo.RegistryStr()
 	mirror := cmp.Or(im.Mirrors[normalizeHost(host)], im.Mirrors[host], im.Mirrors["*"])

@@ -216,7 +216,7 @@ func TestRefusalsComeBeforeDownloads(t *testing.T) {
 	}
 }
 
-// A kill leaves the files that exist at its moment, so none may exist in mid-import.
+// A kill would leave behind every named file, so none may exist during an import.
 func TestInterruptedImportLeavesNothing(t *testing.T) {
 	im, reg := newImporter(t), startRegistry(t)
 	converted := filepath.Join(t.TempDir(), "converted")

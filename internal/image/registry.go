@@ -26,8 +26,8 @@ type registry struct {
 	close  func()
 }
 
-// openRegistry looks up the login of the host that is asked, so a mirror never gets the
-// login of the registry that it stands for.
+// openRegistry looks up the login for the host that it contacts, so a mirror never gets the login
+// for the original registry.
 func (im *Importer) openRegistry(ctx context.Context, repo name.Repository) (r *registry, err error) {
 	base := &http.Transport{Proxy: http.ProxyFromEnvironment, ForceAttemptHTTP2: true, DisableCompression: true, IdleConnTimeout: time.Minute}
 	r = &registry{close: base.CloseIdleConnections}
@@ -44,7 +44,7 @@ func (im *Importer) openRegistry(ctx context.Context, repo name.Repository) (r *
 	return r, err
 }
 
-// fetchManifest takes a tag or a digest.
+// fetchManifest fetches by tag or by digest.
 func (r *registry) fetchManifest(ctx context.Context, id string) ([]byte, error) {
 	var ref name.Reference = r.repo.Tag(id)
 	if strings.Contains(id, ":") {
@@ -54,7 +54,7 @@ func (r *registry) fetchManifest(ctx context.Context, id string) ([]byte, error)
 	if err != nil {
 		return nil, r.explainError(err)
 	}
-	// The library believes the digest that a registry claims for a manifest of schema 1.
+	// For schema 1, the library trusts the registry's digest without checking it.
 	if d.MediaType.IsSchema1() {
 		return nil, errSchema1
 	}

@@ -19,17 +19,17 @@ import (
 	"github.com/formthefog/formation/store/run"
 )
 
-// Shares of a pack's root node, which has store.MaxRoot bytes for settings and layers.
+// Size limits within a pack's root node, which has store.MaxRoot bytes for settings and layers.
 const (
 	maxCommandBytes = 32 << 10
-	maxEnvBytes     = 32 << 10 // less the command
+	maxEnvBytes     = 32 << 10 // minus the size of the command
 	maxLabelBytes   = 4 << 10
 	pairOverhead    = 32 // of an encoded variable or label
 )
 
-// RunConfig is how the image wants to be run, with the default sizes of a Formfile. Notes
-// name, one line each, the settings that could not be carried over. Only a user, command or
-// working directory that cannot be carried over is an error.
+// RunConfig translates the image's settings, and adds the default sizes of a Formfile. Each note is
+// one line about a setting that could not be translated. Only an unusable user, command or working
+// directory is an error.
 func (img *Image) RunConfig() (cfg store.RunConfig, notes []string, err error) {
 	t := translation{RunConfig: store.RunConfig{
 		VCPU: formfile.DefaultVCPU, MemoryBytes: formfile.DefaultMemoryBytes, DiskBytes: formfile.DefaultDiskBytes,
@@ -49,7 +49,7 @@ func (img *Image) RunConfig() (cfg store.RunConfig, notes []string, err error) {
 	t.setHealth(c)
 	if len(t.Entrypoint) == 0 && (len(t.Expose) > 0 || t.Health != nil) {
 		t.Expose, t.Health, t.StartPeriod = nil, nil, 0
-		t.addNote("ports and health check are left out: no program runs that could answer them")
+		t.addNote("left out the ports and the health check: the image starts no program that could answer them")
 	}
 	return t.RunConfig, t.notes, nil
 }
@@ -63,7 +63,7 @@ func (t *translation) addNote(format string, args ...any) {
 	t.notes = append(t.notes, fmt.Sprintf(format, args...))
 }
 
-// noteOmitted makes one line of any number of names.
+// noteOmitted adds one note for any number of names.
 func (t *translation) noteOmitted(kind string, names []string, reason string) {
 	const shown = 5
 	if len(names) == 0 {
@@ -98,7 +98,7 @@ func (t *translation) setCommand(c *dockerspec.DockerOCIImageConfig) error {
 	case len(text) > maxCommandBytes || strings.ContainsRune(text, 0):
 		return invalidf("its command has a zero byte or more than %d KiB; move it into a script", maxCommandBytes>>10)
 	case isPrompt(argv):
-		t.addNote("the command %.80q needs a terminal and is not started; the instance is a machine to log in to", text)
+		t.addNote("the command %.80q needs a terminal and is not started; the instance is a VM to log in to", text)
 	case len(argv) > 0:
 		t.Entrypoint = argv
 	}
@@ -112,8 +112,7 @@ var (
 	promptFlags = []string{"-i", "-l", "--login", "-a", "-de0"}
 )
 
-// isPrompt says whether a command is a bare shell or interpreter, which ends at once
-// without a terminal.
+// isPrompt reports whether argv is a bare shell or interpreter, which exits without a terminal.
 func isPrompt(argv []string) bool {
 	for len(argv) > 0 && wrapper.MatchString(path.Base(argv[0])) {
 		argv = argv[1:]

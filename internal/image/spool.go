@@ -15,7 +15,7 @@ import (
 
 const bufferSize = 256 << 10
 
-// spool is a temporary file without a name, so that even a killed process leaves nothing.
+// spool is an unnamed temporary file, so that even a killed process leaves nothing behind.
 type spool struct {
 	*os.File
 	size int64
@@ -32,8 +32,8 @@ func (im *Importer) newSpool() (*spool, error) {
 	return &spool{File: f}, nil
 }
 
-// fill writes the spool's content. Long runs of zeros become holes and cost no disk.
-func (s *spool) fill(ctx context.Context, write func(io.Writer) error) error {
+// writeSparse writes the spool's content. Long runs of zeros become holes and use no disk space.
+func (s *spool) writeSparse(ctx context.Context, write func(io.Writer) error) error {
 	w := bufio.NewWriterSize(writerFunc(func(p []byte) (n int, err error) {
 		if n = len(p); bytes.Count(p, []byte{0}) != n {
 			n, err = s.WriteAt(p, s.size)
@@ -64,7 +64,7 @@ func (r contextReader) Read(p []byte) (int, error) {
 	return r.Reader.Read(p)
 }
 
-// decompressStream goes by the first bytes, as media types are often wrong.
+// decompressStream detects the format from the first bytes, as media types are often wrong.
 func decompressStream(r io.Reader) (io.ReadCloser, error) {
 	buffered := bufio.NewReaderSize(r, bufferSize)
 	head, err := buffered.Peek(6)

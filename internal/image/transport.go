@@ -19,7 +19,7 @@ const (
 
 var errLargeAnswer = checkDocumentSize("its manifest or another answer of the registry", maxDocument+1)
 
-// networkError is an ErrUnreachable. It names no URL, as those may hold tokens.
+// networkError is an ErrUnreachable. It omits the URL, which may contain a token.
 type networkError struct {
 	host  string
 	cause error
@@ -30,8 +30,8 @@ func (e *networkError) Error() string {
 }
 func (e *networkError) Unwrap() []error { return []error{ErrUnreachable, e.cause} }
 
-// guardedTransport bounds silence, redirects and the size of all answers but blobs, whose
-// size the manifest declares. It resumes downloads that break off.
+// guardedTransport limits idle time, redirects, and the size of all responses except blobs, whose
+// size the manifest declares. It resumes interrupted downloads.
 type guardedTransport struct {
 	base  http.RoundTripper
 	stall time.Duration
@@ -65,7 +65,7 @@ type guardedBody struct {
 	guardedTransport
 	req     *http.Request
 	body    io.ReadCloser
-	timer   *time.Timer // runs only while the registry is waited for
+	timer   *time.Timer // runs only while waiting for the registry
 	cancel  context.CancelCauseFunc
 	isBlob  bool
 	read    int64
@@ -100,7 +100,7 @@ func (b *guardedBody) resumeDownload() bool {
 		return false
 	}
 	usable := resp.StatusCode == http.StatusPartialContent
-	if resp.StatusCode == http.StatusOK { // the server knows no ranges, and starts again
+	if resp.StatusCode == http.StatusOK { // the server ignored the range, and starts over
 		_, err := io.CopyN(writerFunc(func(p []byte) (int, error) {
 			b.timer.Reset(b.stall)
 			return len(p), nil

@@ -7,12 +7,11 @@ import (
 	"strings"
 )
 
-// fixedTime dates entries that have no time of their own. The builder uses the same date.
+// fixedTime is the Unix time of entries without a time. The builder uses the same value.
 const fixedTime = 1735689600
 
-// tree is the file system that the layers so far add up to, without content. Layers are
-// applied as a container runtime would unpack them; takeDiff then gives the changes in the
-// form that overlayfs needs.
+// tree is the merged file system of the layers so far, without content. Layers are applied as a
+// container runtime would unpack them. takeDiff then returns the changes in the form for overlayfs.
 type tree struct {
 	root   *node
 	layer  int // the layer being applied, from 1
@@ -25,7 +24,7 @@ type node struct {
 	children map[string]*node
 	removed  map[string]bool // children from earlier diffs that were removed or replaced
 
-	// The layers that last did these things to the node:
+	// The last layer that added the node, listed it, changed it or a descendant, or made it opaque.
 	created, declared, touched, cleared int
 }
 

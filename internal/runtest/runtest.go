@@ -1,5 +1,4 @@
-// Package runtest finds what a run configuration lost on its way: from a Formfile to
-// the pack, and from the pack to the guest.
+// Package runtest finds settings that get lost between a Formfile, its pack and its guest.
 package runtest
 
 import (
@@ -9,17 +8,17 @@ import (
 	"testing"
 )
 
-// Exceptions are fields that need not arrive, as "Field" or "Field.Field", each with the
-// reason. What is below one needs no reason of its own.
+// Exceptions maps each field that may get lost ("Field" or "Field.Field") to the reason. An
+// exception also covers nested fields.
 type Exceptions map[string]string
 
-// Carried fails for each field of T, also in structs inside, whose value makes no
-// difference to what convert gives. The samples together must set every field.
+// Carried fails for each field of T, including nested ones, that does not affect the result of
+// convert. The samples together must set every field.
 func Carried[T any](t *testing.T, exceptions Exceptions, convert func(T) any, samples ...T) {
 	t.Helper()
 	arrives := func(name string) (set, carried bool) {
 		for _, s := range samples {
-			less := without(reflect.ValueOf(s), strings.Split(name, ".")).Interface().(T)
+			less := withoutField(reflect.ValueOf(s), strings.Split(name, ".")).Interface().(T)
 			if reflect.DeepEqual(s, less) {
 				continue
 			}
@@ -30,36 +29,35 @@ func Carried[T any](t *testing.T, exceptions Exceptions, convert func(T) any, sa
 		}
 		return set, false
 	}
-	check[T](t, exceptions, func(name string) string {
+	checkFields[T](t, exceptions, func(name string) string {
 		switch set, carried := arrives(name); {
 		case !set:
-			return "is in no sample: add it to one"
+			return "is not set in any sample: add it to one"
 		case !carried:
-			return "stops here: hand it on, or say in the exceptions why not"
+			return "gets lost here: pass it on, or add an exception with the reason"
 		}
 		return ""
 	})
 }
 
-// Complete fails for each field of T, also in structs inside, that no value sets.
+// Complete fails for each field of T, including nested ones, that no value sets.
 func Complete[T any](t *testing.T, exceptions Exceptions, values ...T) {
 	t.Helper()
-	check[T](t, exceptions, func(name string) string {
+	checkFields[T](t, exceptions, func(name string) string {
 		for _, v := range values {
-			if !reflect.DeepEqual(v, without(reflect.ValueOf(v), strings.Split(name, ".")).Interface()) {
+			if !reflect.DeepEqual(v, withoutField(reflect.ValueOf(v), strings.Split(name, ".")).Interface()) {
 				return ""
 			}
 		}
-		return "is set by nobody: set it, or say in the exceptions why not"
+		return "is never set: set it, or add an exception with the reason"
 	})
 }
 
-// check asks what is wrong with each field. An exception without a fault is one too
-// many.
-func check[T any](t *testing.T, exceptions Exceptions, fault func(name string) string) {
+// checkFields reports each field for which fault returns a text, and each unneeded exception.
+func checkFields[T any](t *testing.T, exceptions Exceptions, fault func(name string) string) {
 	t.Helper()
 	whole := reflect.TypeFor[T]()
-	all := fields(whole, "")
+	all := listFields(whole, "")
 	for _, name := range all {
 		top := name
 		for exceptions[top] == "" && strings.Contains(top, ".") {
@@ -73,19 +71,18 @@ func check[T any](t *testing.T, exceptions Exceptions, fault func(name string) s
 		case wrong != "" && reason == "":
 			t.Errorf("%v.%s %s", whole, name, wrong)
 		case wrong == "" && reason != "":
-			t.Errorf("%v.%s arrives, and so is no exception (%s)", whole, name, reason)
+			t.Errorf("%v.%s arrives, so remove its exception (%s)", whole, name, reason)
 		}
 	}
 	for name := range exceptions {
 		if !slices.Contains(all, name) {
-			t.Errorf("%v has no field %s, which is an exception", whole, name)
+			t.Errorf("%v has no field %s, so remove its exception", whole, name)
 		}
 	}
 }
 
-// fields are the exported fields of a struct and of the structs in it. Those of an
-// embedded one are its own.
-func fields(t reflect.Type, prefix string) (all []string) {
+// listFields returns the exported fields of a struct and its nested structs. It flattens embedding.
+func listFields(t reflect.Type, prefix string) (all []string) {
 	for i := range t.NumField() {
 		f := t.Field(i)
 		if !f.IsExported() {
@@ -101,14 +98,14 @@ func fields(t reflect.Type, prefix string) (all []string) {
 			inner = inner.Elem()
 		}
 		if inner.Kind() == reflect.Struct {
-			all = append(all, fields(inner, name)...)
+			all = append(all, listFields(inner, name)...)
 		}
 	}
 	return all
 }
 
-// without is a copy of v in which a field is zero, in each element of a list.
-func without(v reflect.Value, field []string) reflect.Value {
+// withoutField returns a copy of v with the field set to zero, also in each element of a slice.
+func withoutField(v reflect.Value, field []string) reflect.Value {
 	out := reflect.New(v.Type()).Elem()
 	out.Set(v)
 	switch {
@@ -117,15 +114,15 @@ func without(v reflect.Value, field []string) reflect.Value {
 		out.SetZero()
 	case v.Kind() == reflect.Pointer:
 		out.Set(reflect.New(v.Type().Elem()))
-		out.Elem().Set(without(v.Elem(), field))
+		out.Elem().Set(withoutField(v.Elem(), field))
 	case v.Kind() == reflect.Slice:
 		out.Set(reflect.MakeSlice(v.Type(), v.Len(), v.Len()))
 		for i := range v.Len() {
-			out.Index(i).Set(without(v.Index(i), field))
+			out.Index(i).Set(withoutField(v.Index(i), field))
 		}
 	default:
 		f := out.FieldByName(field[0])
-		f.Set(without(f, field[1:]))
+		f.Set(withoutField(f, field[1:]))
 	}
 	return out
 }

@@ -32,9 +32,9 @@ type superblock struct {
 	Root, Size, IDTable, XattrTable, InodeTable, DirTable uint64
 }
 
-// List describes the entries of an image that Write made, each folder before its content.
-// Hard links appear as files, and only folders have their extended attributes. (The listing
-// of unsquashfs lacks those, and so does not show which folders are opaque.)
+// List visits the entries of an image from Write, each folder before its content. Hard links appear
+// as files, and only folders have extended attributes. unsquashfs is no substitute: its listing
+// omits attributes, and so does not show which folders are opaque.
 func List(image string, visit func(*tar.Header) error) error {
 	f, err := os.Open(image)
 	if err != nil {
@@ -55,7 +55,7 @@ func List(image string, visit func(*tar.Header) error) error {
 	return nil
 }
 
-// reader reads the tables of an image. After its first error all reads give zeros.
+// reader reads the tables of an image. After its first error, all reads return zeros.
 type reader struct {
 	file    io.ReaderAt
 	super   superblock
@@ -69,7 +69,7 @@ type block struct {
 	next uint64
 }
 
-func (r *reader) require(ok bool) bool {
+func (r *reader) checkIntact(ok bool) bool {
 	if !ok && r.err == nil {
 		r.err = errDamaged
 	}
@@ -94,7 +94,7 @@ func (r *reader) readBlock(at uint64) block {
 		if r.err == nil && head&uncompressed == 0 {
 			b.data, r.err = r.decoder.DecodeAll(b.data, nil)
 		}
-		r.require(len(b.data) > 0 && len(b.data) <= metadataBlock)
+		r.checkIntact(len(b.data) > 0 && len(b.data) <= metadataBlock)
 		r.blocks[at] = b
 	}
 	return b
@@ -115,7 +115,7 @@ func (r *reader) seekIndexed(index, offset uint64) *cursor {
 }
 
 func (c *cursor) readBytes(n uint64) (data []byte) {
-	for c.require(n <= 1<<16) && n > 0 {
+	for c.checkIntact(n <= 1<<16) && n > 0 {
 		b := c.readBlock(c.block)
 		size := uint64(len(b.data))
 		if c.offset >= size {
@@ -149,7 +149,7 @@ var tarTypes = [7]byte{tar.TypeDir, tar.TypeReg, tar.TypeSymlink, tar.TypeBlock,
 func (r *reader) walkInode(name string, ref uint64, visit func(*tar.Header) error) {
 	c := r.seekRef(r.super.InodeTable, ref)
 	f := c.readFields(2, 2, 2, 2, 4, 4) // type, mode, user, group, time, number
-	if !r.require(f[0] >= 1 && f[0] <= 14 && len(name) <= maxPath) {
+	if !r.checkIntact(f[0] >= 1 && f[0] <= 14 && len(name) <= maxPath) {
 		return
 	}
 	h := &tar.Header{Name: name, Typeflag: tarTypes[(f[0]-1)%7], Mode: int64(f[1] & 0o7777), Uid: r.readID(f[2]), Gid: r.readID(f[3]), ModTime: time.Unix(int64(f[4]), 0)}
@@ -177,7 +177,7 @@ func (r *reader) walkInode(name string, ref uint64, visit func(*tar.Header) erro
 			f = c.readFields(2, 2, 2, 2) // offset, number, type, length - 1
 			child := path.Join(name, string(c.readBytes(f[3]+1)))
 			read += 8 + f[3] + 1
-			r.require(len(child) > len(name))
+			r.checkIntact(len(child) > len(name))
 			r.walkInode(child, group[1]<<16|f[0], visit)
 		}
 	}
@@ -194,7 +194,7 @@ func (r *reader) readXattrs(index uint64) map[string]string {
 	c, records := r.seekRef(table, set[0]), map[string]string{}
 	for range set[1] {
 		f := c.readFields(2, 2) // type, length
-		if !r.require(int(f[0]&0xff) < len(namespaces)) {
+		if !r.checkIntact(int(f[0]&0xff) < len(namespaces)) {
 			break
 		}
 		key, value := XattrPrefix+namespaces[f[0]&0xff]+string(c.readBytes(f[1])), c

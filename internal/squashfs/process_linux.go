@@ -5,9 +5,9 @@ import (
 	"syscall"
 )
 
-// listProcessAttrs lists the ways to start mksquashfs, the best first. Version 4.5.1 gives
-// the root folder to its own user, whatever -root-uid says, so it runs as root of a user
-// namespace. Where those are forbidden the bytes differ in that owner, which no guest sees.
+// listProcessAttrs lists the ways to start mksquashfs, the best first. Version 4.5.1 ignores
+// -root-uid and gives the root folder to the calling user, so it runs as root of a user namespace.
+// If those are forbidden, the image differs in that owner, which no guest sees.
 func listProcessAttrs() []*syscall.SysProcAttr {
 	plain := &syscall.SysProcAttr{Pdeathsig: syscall.SIGKILL}
 	if os.Getuid() == 0 {

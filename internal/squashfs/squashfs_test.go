@@ -15,8 +15,9 @@ import (
 	"time"
 )
 
-// More than a pipe holds follows the last file, so the tool ends before the writer does.
-func TestWriteTakesTheEndOfTheStream(t *testing.T) {
+// The padding after the last file is larger than a pipe's buffer, so the tool exits before the
+// writer.
+func TestWriteDrainsTrailingPadding(t *testing.T) {
 	for rest, good := range map[byte]bool{0: true, 'x': false} {
 		err := Write(createImage(t), 0, func(w io.Writer) error {
 			files := tar.NewWriter(w)

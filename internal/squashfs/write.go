@@ -23,13 +23,13 @@ import (
 // ErrNoTool means that mksquashfs cannot be started.
 var ErrNoTool = errors.New("cannot start mksquashfs (install the package squashfs-tools, 4.5 or later)")
 
-// newCommand fixes every choice that the tool would otherwise make by itself or take from
-// this machine. (sqfstar is the same tool, but its 4.5.1 takes no -Xcompression-level.)
+// newCommand sets every option whose default could depend on the tool's version or the host. It
+// does not use sqfstar, because version 4.5.1 of that has no -Xcompression-level.
 func newCommand(image *os.File, latest int64) *exec.Cmd {
 	cmd := exec.Command("mksquashfs", "-", "/dev/fd/3", "-noappend",
 		"-tar", "-comp", "zstd", "-Xcompression-level", "9", "-b", "131072",
 		"-no-fragments", // so that chunks of unchanged files stay the same
-		"-no-exports",   // the NFS export table, which 4.6 writes unasked and 4.5 does not
+		"-no-exports",   // the NFS export table, which 4.6 writes by default and 4.5 does not
 		"-reproducible", "-root-mode", "755",
 		"-exit-on-error", "-quiet", "-no-progress")
 	cmd.ExtraFiles = []*os.File{image}
@@ -41,8 +41,8 @@ func newCommand(image *os.File, latest int64) *exec.Cmd {
 	return cmd
 }
 
-// Write fills image, which needs no name, from the tar stream that write makes. The root
-// folder and all files that are younger than latest, in Unix seconds, get that time.
+// Write fills image, which may be unnamed, from the tar stream that write produces. The root folder
+// and all files newer than latest (Unix seconds) get that time.
 func Write(image *os.File, latest int64, write func(io.Writer) error) error {
 	runtime.LockOSThread() // the tool is killed when the thread that started it ends
 	defer runtime.UnlockOSThread()
@@ -52,7 +52,7 @@ func Write(image *os.File, latest int64, write func(io.Writer) error) error {
 	}
 	defer r.Close()
 	defer w.Close()
-	var out tail
+	var out outputTail
 	var cmd *exec.Cmd
 	for _, attr := range listProcessAttrs() {
 		cmd = newCommand(image, latest)
@@ -67,13 +67,13 @@ func Write(image *os.File, latest int64, write func(io.Writer) error) error {
 	ended := make(chan error, 1)
 	go func() {
 		err := cmd.Wait()
-		if err == nil { // it ends at the first of the two blocks of zeros that end a tar stream
+		if err == nil { // the tool stops at the first of the two zero blocks that end a tar stream
 			_, err = io.Copy(onlyZeros{}, r)
 		}
 		ended <- errors.Join(err, r.Close())
 	}()
 	writeErr := write(w)
-	// A stream that broke off upsets the tool; a tool that died breaks the stream.
+	// Report the cause: an aborted stream makes the tool fail, and a dead tool breaks the stream.
 	brokeOff := writeErr != nil && !errors.Is(writeErr, syscall.EPIPE)
 	if brokeOff {
 		_ = cmd.Process.Kill() // fails only if the tool has ended
@@ -107,16 +107,16 @@ func (onlyZeros) Write(p []byte) (int, error) {
 	return len(p), nil
 }
 
-// tail keeps the end of the tool's output.
-type tail struct{ text []byte }
+// outputTail keeps the end of the tool's output.
+type outputTail struct{ text []byte }
 
-func (t *tail) Write(p []byte) (int, error) {
+func (t *outputTail) Write(p []byte) (int, error) {
 	t.text = append(t.text, p...)
 	t.text = t.text[max(0, len(t.text)-4096):]
 	return len(p), nil
 }
 
-func (t *tail) lastLine() string {
+func (t *outputTail) lastLine() string {
 	text := strings.TrimSpace(string(t.text))
 	return text[strings.LastIndexByte(text, '\n')+1:]
 }

@@ -1,12 +1,11 @@
-// Package textfile reads the text files that people write: configuration,
-// Formfiles, scenarios, lists of names.
+// Package textfile decodes hand-written text files: configuration, Formfiles, scenarios and lists.
 //
-// Guarantees: a file means the same in UTF-8 with or without a byte-order mark
-// and in UTF-16 with one, and with LF, CR LF or CR at the end of its lines. Text
-// that is plain already comes back as it is. Pure, safe for concurrent use.
+// Guarantees: the result is the same for UTF-8 with or without a byte-order mark and for UTF-16
+// with one, and for LF, CR LF or CR line endings. Plain text is returned unchanged. The package is
+// pure, and safe for concurrent use.
 //
-// Not guaranteed: legacy code pages. A file in one of them is not UTF-8, and Check
-// names the place: guessing the code page would change what people wrote.
+// Legacy code pages are not supported, because a wrong guess would change the text. Check reports
+// the first byte that is not UTF-8.
 package textfile
 
 import (
@@ -18,8 +17,7 @@ import (
 	"unicode/utf8"
 )
 
-// Error is a place that is no text. Line and Col are 1-based; Col counts code
-// points.
+// Error is the position of invalid text. Line and Col start at 1; Col counts code points.
 type Error struct {
 	Line, Col int
 	Msg       string
@@ -29,7 +27,7 @@ func (e *Error) Error() string { return fmt.Sprintf("%d:%d: %s", e.Line, e.Col, 
 
 const saveHint = "save the file as UTF-8 text"
 
-// Read is Decode and Check.
+// Read calls Decode and then Check.
 func Read(b []byte) (string, error) {
 	text, err := Decode(b)
 	if err == nil {
@@ -38,9 +36,8 @@ func Read(b []byte) (string, error) {
 	return text, err
 }
 
-// Decode gives the text as UTF-8 without a byte-order mark, each line ending in
-// LF. Bytes of a UTF-8 file that are no text stay as they are, for Check. The
-// error is an *Error.
+// Decode returns the text as UTF-8 without a byte-order mark, with LF line endings. It keeps
+// invalid bytes of a UTF-8 file, for Check to find. The error is an *Error.
 func Decode(b []byte) (string, error) {
 	text := string(bytes.TrimPrefix(b, []byte("\xef\xbb\xbf")))
 	var order binary.ByteOrder
@@ -87,8 +84,7 @@ func utf16Text(b []byte, order binary.ByteOrder) (string, error) {
 	return s.String(), nil
 }
 
-// unixLines ends each line in LF. CR CR LF, which a file gets that was converted
-// twice, is one end too.
+// unixLines converts line endings to LF, including the CR CR LF of a file converted twice.
 func unixLines(s string) string {
 	if !strings.Contains(s, "\r") {
 		return s
@@ -96,8 +92,7 @@ func unixLines(s string) string {
 	return strings.NewReplacer("\r\r\n", "\n", "\r\n", "\n", "\r", "\n").Replace(s)
 }
 
-// Check finds the first byte that is not UTF-8, and the first control character
-// other than a tab or a line's end. The error is an *Error.
+// Check returns an *Error for the first invalid UTF-8 byte, or control character except tab and LF.
 func Check(text string) error {
 	for i, r := range text {
 		msg := ""
@@ -116,7 +111,7 @@ func Check(text string) error {
 	return nil
 }
 
-// Place is the line and column of the byte at off, of the end if off is negative.
+// Place returns the line and column of the byte at off, or of the end if off is negative.
 func Place(text string, off int) (line, col int) {
 	if off < 0 || off > len(text) {
 		off = len(text)

@@ -19,7 +19,7 @@ func encode16(order binary.AppendByteOrder, text string) []byte {
 	return out
 }
 
-func TestTheSameTextInEveryForm(t *testing.T) {
+func TestAllEncodingsGiveTheSameText(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		clean := rapid.StringMatching(`([a-zà-ü€😀 \t=#]{0,8}\n){0,6}`).Draw(t, "text")
 		for name, b := range map[string][]byte{
@@ -39,7 +39,7 @@ func TestTheSameTextInEveryForm(t *testing.T) {
 	})
 }
 
-func TestNoText(t *testing.T) {
+func TestInvalidTextIsRefused(t *testing.T) {
 	for in, want := range map[string]string{
 		"a\nGr\xfc\xdfe\n":            "2:3: not UTF-8: byte 0xfc: save the file as UTF-8 text",
 		"a\nb\x00\n":                  "2:2: control character U+0000",

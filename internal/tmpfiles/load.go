@@ -13,20 +13,20 @@ import (
 	"strings"
 )
 
-// folders have the files; of one name that in the first folder counts.
-var folders = []string{"etc/tmpfiles.d", "run/tmpfiles.d", "usr/local/lib/tmpfiles.d", "usr/lib/tmpfiles.d"}
+// configFolders are in order of precedence, for files of the same name.
+var configFolders = []string{"etc/tmpfiles.d", "run/tmpfiles.d", "usr/local/lib/tmpfiles.d", "usr/lib/tmpfiles.d"}
 
 const (
 	maxFile  = 1 << 20
 	maxItems = 10_000
 )
 
-// Load gives what the files below root want, folders before what is in them, and what
-// is wrong with the files. Of two lines for one path the first counts, in the order of
-// the files' names; those of tmpfiles.d come before those of services.
+// Load returns the items that the files below root request, parents first, and the errors in those
+// files. For each path the first line wins: files are read in name order, tmpfiles.d before
+// services.
 func Load(root string, machine Specifiers) (items []Item, bad []error) {
 	files := map[string]string{} // name → path
-	for _, dir := range folders {
+	for _, dir := range configFolders {
 		bad = append(bad, findFiles(filepath.Join(root, dir), ".conf", files)...)
 	}
 	seen := map[string]bool{}
@@ -57,7 +57,7 @@ func Load(root string, machine Specifiers) (items []Item, bad []error) {
 	return items, bad
 }
 
-// findFiles adds the files of a folder whose names end so, unless the name is there.
+// findFiles adds the files of dir with the given suffix, unless files already has their name.
 func findFiles(dir, ending string, files map[string]string) (bad []error) {
 	list, err := os.ReadDir(dir)
 	if err != nil && !errors.Is(err, fs.ErrNotExist) {
@@ -71,8 +71,7 @@ func findFiles(dir, ending string, files map[string]string) (bad []error) {
 	return bad
 }
 
-// readFile reads a regular file. A link to /dev/null is how an administrator takes a
-// package's file out of effect.
+// readFile reads a regular file. A link to /dev/null, which masks a package's file, reads as empty.
 func readFile(name string) (string, error) {
 	st, err := os.Stat(name)
 	if err != nil {
@@ -82,9 +81,9 @@ func readFile(name string) (string, error) {
 		return "", nil
 	}
 	if !st.Mode().IsRegular() {
-		return "", fmt.Errorf("%s is no file", name)
+		return "", fmt.Errorf("%s is not a regular file", name)
 	}
-	if st.Size() == 0 { // or one of the kernel's, some of which have no end
+	if st.Size() == 0 { // includes kernel files, which may be endless
 		return "", nil
 	}
 	f, err := os.Open(name)

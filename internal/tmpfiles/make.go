@@ -10,8 +10,8 @@ import (
 	"strings"
 )
 
-// Make makes an item below root for the owner uid:gid; -1 leaves it as it is. It follows
-// no link, so that it changes nothing elsewhere.
+// Make creates an item below root with owner uid:gid; -1 keeps that ID. It follows no links, so it
+// changes nothing elsewhere.
 func Make(root string, item Item, uid, gid int) error {
 	top := "/" + strings.SplitN(item.Path, "/", 3)[1]
 	name := strings.TrimPrefix(item.Path, top+"/")
@@ -42,7 +42,7 @@ func Make(root string, item Item, uid, gid int) error {
 			return err
 		}
 	}
-	if item.Mode != nil { // after its owner, whose change takes bits away
+	if item.Mode != nil { // after chown, which clears mode bits
 		return dir.Chmod(name, *item.Mode)
 	}
 	return nil
@@ -66,7 +66,7 @@ func makeFolder(in *os.Root, name string) error {
 	if st, err := in.Lstat(name); err != nil {
 		return err
 	} else if !st.IsDir() {
-		return fmt.Errorf("%s is there and no folder", name)
+		return fmt.Errorf("%s exists and is not a folder", name)
 	}
 	return nil
 }
@@ -75,7 +75,7 @@ func makeFile(in *os.Root, name string, item Item) error {
 	flags := os.O_WRONLY | os.O_CREATE | os.O_EXCL
 	if st, err := in.Lstat(name); err == nil {
 		if !st.Mode().IsRegular() {
-			return errors.New("it is there and no file")
+			return errors.New("it exists and is not a regular file")
 		}
 		if !item.Replace {
 			return nil
@@ -98,7 +98,7 @@ func makeLink(in *os.Root, name string, item Item) error {
 		}
 		return err
 	}
-	if err := in.Remove(name); err != nil { // not a folder that has something in it
+	if err := in.Remove(name); err != nil { // fails for a folder that is not empty
 		return err
 	}
 	return in.Symlink(item.Target, name)

@@ -1,12 +1,11 @@
-// Package tmpfiles reads which folders, links and files Debian's packages want in the
-// folders that are empty at each start, as tmpfiles.d(5) and the RuntimeDirectory= of
-// their services say it.
+// Package tmpfiles reads which folders, links and files Debian packages expect in the folders that
+// are empty at each boot. The sources are tmpfiles.d(5) and the RuntimeDirectory= of services.
 //
-// Guarantees: a malformed line is told of and left out, and the others hold. Every
-// path is absolute and clean, and below one of Roots.
+// Guarantees: a malformed line is reported and skipped, and the other lines still apply. Every path
+// is absolute, clean, and below one of Roots.
 //
-// Not guaranteed: the rest of the format. What changes, copies or removes things, what is
-// elsewhere on the disk, and what only a running systemd has is left out without a word.
+// The rest of the format is silently ignored: lines that change, copy or remove files, paths
+// elsewhere on the disk, and paths that only a running systemd has.
 package tmpfiles
 
 import (
@@ -22,7 +21,7 @@ import (
 // Roots are the folders that are empty at each start.
 var Roots = []string{"/run", "/tmp"}
 
-// A Kind is what an item makes.
+// A Kind is the file type of an Item.
 type Kind byte
 
 // The kinds.
@@ -32,39 +31,38 @@ const (
 	Link Kind = 'L'
 )
 
-// An Item is one thing that is wanted.
+// An Item is one folder, file or link to create.
 type Item struct {
 	Kind    Kind
 	Path    string
-	Replace bool         // what is there: the file's text, or what is in the link's place
-	Mode    *fs.FileMode // nil: as it is, or 0755 for a new folder and 0644 for a new file
-	User    string       // a name or a number; "": as it is
+	Replace bool         // overwrite an existing file's text, or the entry at a link's path
+	Mode    *fs.FileMode // nil: unchanged; 0755 for a new folder, 0644 for a new file
+	User    string       // a name or a number; "": unchanged
 	Group   string       // as User
 	Text    string       // of a file
 	Target  string       // of a link
 	Source  string       // FILE:LINE, or the service
 
-	LoginGroup bool // without a Group it is that of User
+	LoginGroup bool // an empty Group means the login group of User
 }
 
-// Specifiers are the texts that %X stands for, by X.
+// Specifiers maps X to the text that %X stands for.
 type Specifiers map[byte]string
 
-// always are the specifiers that are the same on every machine.
-var always = Specifiers{
+var fixedSpecifiers = Specifiers{
 	'%': "%", 'C': "/var/cache", 'g': "root", 'G': "0", 'h': "/root", 'L': "/var/log",
 	'S': "/var/lib", 't': "/run", 'T': "/tmp", 'u': "root", 'U': "0", 'V': "/var/tmp",
 }
 
-// aliases are where Debian has links into Roots.
-var aliases = [][2]string{{"/var/run", "/run"}, {"/var/lock", "/run/lock"}}
+// rootAliases are Debian's links into Roots.
+var rootAliases = [][2]string{{"/var/run", "/run"}, {"/var/lock", "/run/lock"}}
 
-// running are what says that systemd is up, or that it has not let people in yet. Where
-// there is none, the one would mislead programs, and the other keep everybody out.
-var running = []string{"/run/systemd", "/run/nologin"}
+// systemdPaths signal that systemd is running, and that logins are not allowed yet. Without
+// systemd, the first would mislead programs and the second would block all logins.
+var systemdPaths = []string{"/run/systemd", "/run/nologin"}
 
-// Parse gives the items of one file, in its order, and what is wrong with its other
-// lines. Name is the file's in errors and items.
+// Parse returns the items of one file in order, and an error for each malformed line. name is the
+// file's name in errors and items.
 func Parse(name, text string, machine Specifiers) (items []Item, bad []error) {
 	n := 0
 	for line := range strings.SplitSeq(text, "\n") {
@@ -84,14 +82,14 @@ func Parse(name, text string, machine Specifiers) (items []Item, bad []error) {
 	return items, bad
 }
 
-// The types of lines, and those that are left out.
+// Line types: those that create an item, and those that are ignored.
 const (
-	makesDir = "dDvqQ"
-	makes    = makesDir + "fFL"
-	leftOut  = "wepcbCxXrRzZtTaAhHm"
+	folderTypes    = "dDvqQ"
+	supportedTypes = folderTypes + "fFL"
+	ignoredTypes   = "wepcbCxXrRzZtTaAhHm"
 )
 
-// parseLine gives nil for a line that is about something else.
+// parseLine returns nil for a line that this package ignores.
 func parseLine(line string, machine Specifiers) (*Item, error) {
 	var f [6]string // type, path, mode, user, group, age
 	rest := line
@@ -102,32 +100,32 @@ func parseLine(line string, machine Specifiers) (*Item, error) {
 		}
 	}
 	if f[0] == "" || f[1] == "" {
-		return nil, errors.New("it has no type and path")
+		return nil, errors.New("it lacks a type or a path")
 	}
 	kind, marks := f[0][0], f[0][1:]
 	switch {
-	case strings.IndexByte(leftOut, kind) >= 0:
+	case strings.IndexByte(ignoredTypes, kind) >= 0:
 		return nil, nil
-	case strings.IndexByte(makes, kind) < 0 || strings.Trim(marks, "+!-=~^$?") != "":
-		return nil, fmt.Errorf("there is no type %q", f[0])
+	case strings.IndexByte(supportedTypes, kind) < 0 || strings.Trim(marks, "+!-=~^$?") != "":
+		return nil, fmt.Errorf("unknown type %q", f[0])
 	case strings.ContainsAny(marks, "~^?"):
-		return nil, nil // text in Base64 or from elsewhere; a condition
+		return nil, nil // Base64 text, a credential, or a condition
 	}
-	item := &Item{Kind: Dir, Replace: strings.Contains(marks, "+"), User: owner(f[3]), Group: owner(f[4])}
+	item := &Item{Kind: Dir, Replace: strings.Contains(marks, "+"), User: parseOwner(f[3]), Group: parseOwner(f[4])}
 	var err error
-	if item.Path, err = expand(f[1], machine); err != nil {
+	if item.Path, err = expandSpecifiers(f[1], machine); err != nil {
 		return nil, err
 	}
 	if !path.IsAbs(item.Path) || slices.Contains(strings.Split(item.Path, "/"), "..") || strings.Contains(item.Path, "\x00") {
-		return nil, fmt.Errorf("%q is no absolute path", item.Path)
+		return nil, fmt.Errorf("%q is not an absolute path", item.Path)
 	}
-	if item.Path = resolve(item.Path); !volatile(item.Path) {
+	if item.Path = resolveAliases(item.Path); !isVolatile(item.Path) {
 		return nil, nil
 	}
 	if item.Mode, err = parseMode(f[2]); err != nil {
 		return nil, err
 	}
-	if strings.IndexByte(makesDir, kind) >= 0 {
+	if strings.IndexByte(folderTypes, kind) >= 0 {
 		return item, nil
 	}
 	if rest = strings.TrimSpace(rest); rest == "-" {
@@ -135,7 +133,7 @@ func parseLine(line string, machine Specifiers) (*Item, error) {
 	}
 	argument, err := unescape(rest)
 	if err == nil {
-		argument, err = expand(argument, machine)
+		argument, err = expandSpecifiers(argument, machine)
 	}
 	if err != nil {
 		return nil, err
@@ -148,15 +146,15 @@ func parseLine(line string, machine Specifiers) (*Item, error) {
 		item.Target = "/usr/share/factory" + item.Path
 	}
 	if strings.Contains(item.Target, "\x00") {
-		return nil, fmt.Errorf("%q is no path", item.Target)
+		return nil, fmt.Errorf("%q is not a valid path", item.Target)
 	}
 	return item, nil
 }
 
-// resolve is a clean path without Debian's links into Roots.
-func resolve(p string) string {
+// resolveAliases cleans p and resolves rootAliases in it.
+func resolveAliases(p string) string {
 	p = path.Clean(p)
-	for _, a := range aliases {
+	for _, a := range rootAliases {
 		if below, ok := strings.CutPrefix(p, a[0]+"/"); ok {
 			return a[1] + "/" + below
 		}
@@ -164,14 +162,13 @@ func resolve(p string) string {
 	return p
 }
 
-func volatile(p string) bool {
+func isVolatile(p string) bool {
 	below := func(dir string) bool { return strings.HasPrefix(p, dir+"/") }
-	return slices.ContainsFunc(Roots, below) && !slices.Contains(running, p) && !slices.ContainsFunc(running, below)
+	return slices.ContainsFunc(Roots, below) && !slices.Contains(systemdPaths, p) && !slices.ContainsFunc(systemdPaths, below)
 }
 
-// owner is a user or group. Of one for new things only (":") the name is enough, as
-// everything is new.
-func owner(s string) string {
+// parseOwner parses a user or group. It ignores the prefix ":" (new files only): all files are new.
+func parseOwner(s string) string {
 	if s = strings.TrimPrefix(s, ":"); s == "-" {
 		return ""
 	}
@@ -185,7 +182,7 @@ func parseMode(s string) (*fs.FileMode, error) {
 	}
 	n, err := strconv.ParseUint(s, 8, 12)
 	if err != nil {
-		return nil, fmt.Errorf("%q is no mode such as 0755", s)
+		return nil, fmt.Errorf("%q is not a mode such as 0755", s)
 	}
 	mode := fs.FileMode(n & 0o777)
 	for bit, m := range map[uint64]fs.FileMode{0o4000: fs.ModeSetuid, 0o2000: fs.ModeSetgid, 0o1000: fs.ModeSticky} {
@@ -196,7 +193,7 @@ func parseMode(s string) (*fs.FileMode, error) {
 	return &mode, nil
 }
 
-func expand(s string, machine Specifiers) (string, error) {
+func expandSpecifiers(s string, machine Specifiers) (string, error) {
 	var out strings.Builder
 	for {
 		before, after, found := strings.Cut(s, "%")
@@ -207,19 +204,19 @@ func expand(s string, machine Specifiers) (string, error) {
 		if after == "" {
 			return "", errors.New("it ends in a single %")
 		}
-		text, ok := always[after[0]]
+		text, ok := fixedSpecifiers[after[0]]
 		if !ok {
 			text, ok = machine[after[0]]
 		}
 		if !ok {
-			return "", fmt.Errorf("%%%c is not known here", after[0])
+			return "", fmt.Errorf("unknown specifier %%%c", after[0])
 		}
 		out.WriteString(text)
 		s = after[1:]
 	}
 }
 
-// cutWord takes the first word off a line: quotes keep spaces, and escapes are C's.
+// cutWord splits the first word off a line. It handles quotes and C escapes.
 func cutWord(s string) (word, rest string, err error) {
 	s = strings.TrimLeft(s, " \t\r")
 	var out strings.Builder
@@ -244,7 +241,7 @@ func cutWord(s string) (word, rest string, err error) {
 		}
 	}
 	if quote != 0 {
-		return "", "", fmt.Errorf("a %c has no end", quote)
+		return "", "", fmt.Errorf("unclosed quote %c", quote)
 	}
 	return out.String(), "", nil
 }
@@ -266,8 +263,8 @@ func unescape(s string) (string, error) {
 	}
 }
 
-// unescapeOne takes an escape off the start of s. Those that Go does not have are \s, a
-// space, and the quotes.
+// unescapeOne decodes the escape at the start of s. Unlike Go, it accepts \s (space) and both
+// quotes.
 func unescapeOne(s string) (text, rest string, err error) {
 	if len(s) > 1 {
 		switch s[1] {
@@ -279,7 +276,7 @@ func unescapeOne(s string) (text, rest string, err error) {
 	}
 	r, multibyte, rest, err := strconv.UnquoteChar(s, 0)
 	if err != nil {
-		return "", "", fmt.Errorf("%.4q is no escape", s)
+		return "", "", fmt.Errorf("%.4q is not a valid escape", s)
 	}
 	if !multibyte {
 		return string([]byte{byte(r)}), rest, nil

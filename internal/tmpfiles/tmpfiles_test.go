@@ -10,7 +10,7 @@ import (
 	"testing"
 )
 
-// text is an item in a line.
+// text formats an item as one line.
 func (i Item) text() string {
 	mode := "-"
 	if i.Mode != nil {
@@ -40,18 +40,18 @@ func TestParse(t *testing.T) {
 		"z /run/log/journal 2755 root systemd-journal - -":   "",
 		"a+ /run/log - - - - d:group:adm:r-x":                "",
 		"f~ /run/x - - - - aGk=":                             "",
-		"y /run/x":                                           `no type "y"`,
-		`"" /run/x`:                                          "no type and path",
-		"d":                                                  "no type and path",
-		"d run/x":                                            "no absolute path",
-		"d /run/../etc/x":                                    "no absolute path",
-		"d /run/x 0999":                                      "no mode such as 0755",
-		"d /run/x 17777":                                     "no mode such as 0755",
-		"d /run/%j":                                          "%j is not known here",
+		"y /run/x":                                           `unknown type "y"`,
+		`"" /run/x`:                                          "lacks a type or a path",
+		"d":                                                  "lacks a type or a path",
+		"d run/x":                                            "not an absolute path",
+		"d /run/../etc/x":                                    "not an absolute path",
+		"d /run/x 0999":                                      "not a mode such as 0755",
+		"d /run/x 17777":                                     "not a mode such as 0755",
+		"d /run/%j":                                          "unknown specifier %j",
 		"d /run/x%":                                          "ends in a single %",
-		`d "/run/x`:                                          `a " has no end`,
-		`d /run/\q`:                                          "no escape",
-		"d /run/a\\x00b":                                     "no absolute path",
+		`d "/run/x`:                                          `unclosed quote "`,
+		`d /run/\q`:                                          "not a valid escape",
+		"d /run/a\\x00b":                                     "not an absolute path",
 	} {
 		items, bad := Parse("x.conf", "\n"+line+"\n", Specifiers{'H': "web"})
 		switch {
@@ -100,7 +100,7 @@ func TestLoad(t *testing.T) {
 	if !slices.Equal(got, want) {
 		t.Errorf("%q, want %q", got, want)
 	}
-	if text := fmt.Sprint(bad); len(bad) != 3 || !strings.Contains(text, "a.conf:2: ") || !strings.Contains(text, "larger than 1 MiB") || !strings.Contains(text, "is no file") {
+	if text := fmt.Sprint(bad); len(bad) != 3 || !strings.Contains(text, "a.conf:2: ") || !strings.Contains(text, "larger than 1 MiB") || !strings.Contains(text, "is not a regular file") {
 		t.Errorf("told: %s", text)
 	}
 	if items, bad := Load(t.TempDir(), nil); len(items)+len(bad) > 0 {
@@ -117,7 +117,7 @@ func FuzzParse(f *testing.F) {
 			t.Fatalf("%d items and %d errors of %d lines", len(items), len(bad), n)
 		}
 		for _, i := range items {
-			if path.Clean(i.Path) != i.Path || !volatile(i.Path) || strings.Contains(i.Path+i.Target, "\x00") {
+			if path.Clean(i.Path) != i.Path || !isVolatile(i.Path) || strings.Contains(i.Path+i.Target, "\x00") {
 				t.Errorf("%q: %+v", text, i)
 			}
 		}

@@ -14,10 +14,10 @@ import (
 	"github.com/coreos/go-systemd/v22/unit"
 )
 
-// unitFolders have the units of systemd; of one name that in the first folder counts.
+// unitFolders are in order of precedence, for units of the same name.
 var unitFolders = []string{"etc/systemd/system", "run/systemd/system", "usr/local/lib/systemd/system", "usr/lib/systemd/system", "lib/systemd/system"}
 
-// maxUnits is how much text the units and their drop-ins may have together.
+// maxUnits limits the total size in bytes of the units and their drop-ins.
 const maxUnits = 4 << 20
 
 // A service is a unit with its drop-ins.
@@ -30,28 +30,27 @@ type service struct {
 // A unitReader reads the units below a root.
 type unitReader struct {
 	machine Specifiers
-	left    int // of maxUnits
+	left    int // remaining bytes of maxUnits
 	items   []Item
 	bad     []error
 }
 
-// loadUnits gives the folders that systemd would make in /run before it starts a
-// service: RuntimeDirectory= of systemd.exec(5).
+// loadUnits returns the folders that systemd would create for RuntimeDirectory= (systemd.exec(5)).
 func loadUnits(root string, machine Specifiers) ([]Item, []error) {
 	services, bad := findServices(root)
 	r := unitReader{machine: machine, left: maxUnits, bad: bad}
 	for _, s := range services {
 		if r.left < 0 {
-			r.bad = append(r.bad, fmt.Errorf("the units of services are larger than %d MiB: %s and those behind it are left out", maxUnits>>20, s.name))
+			r.bad = append(r.bad, fmt.Errorf("the units of services are larger than %d MiB: %s and all later ones are left out", maxUnits>>20, s.name))
 			break
 		}
-		r.read(s)
+		r.addService(s)
 	}
 	return r.items, r.bad
 }
 
-// findServices gives the services in the order of their names. Another name of a
-// service, which is a link, brings its drop-ins along.
+// findServices returns the services sorted by name. Drop-ins of an alias (a link) apply to its
+// target.
 func findServices(root string) (list []*service, bad []error) {
 	units, links, dropIns := map[string]*service{}, map[string]string{}, map[string]map[string]string{}
 	for _, dir := range unitFolders {
@@ -95,16 +94,15 @@ func findServices(root string) (list []*service, bad []error) {
 	return list, bad
 }
 
-// read adds what a service wants. An empty unit, or a link to /dev/null, is one that an
-// administrator took out of effect.
-func (r *unitReader) read(s *service) {
-	text := r.file(s.file)
+// addService adds a service's items. It skips a masked unit: an empty file or a link to /dev/null.
+func (r *unitReader) addService(s *service) {
+	text := r.readCounted(s.file)
 	if text == "" {
 		return
 	}
 	texts := []string{text}
 	for _, name := range slices.Sorted(maps.Keys(s.dropIns)) {
-		texts = append(texts, r.file(s.dropIns[name]))
+		texts = append(texts, r.readCounted(s.dropIns[name]))
 	}
 	if !slices.ContainsFunc(texts, func(t string) bool { return strings.Contains(t, "RuntimeDirectory") }) {
 		return
@@ -113,7 +111,7 @@ func (r *unitReader) read(s *service) {
 	r.items, r.bad = append(r.items, items...), append(r.bad, bad...)
 }
 
-func (r *unitReader) file(name string) string {
+func (r *unitReader) readCounted(name string) string {
 	text, err := readFile(name)
 	if err != nil {
 		r.bad = append(r.bad, err)
@@ -122,15 +120,15 @@ func (r *unitReader) file(name string) string {
 	return text
 }
 
-// parseService gives the folders in /run that a service wants, and what is wrong with
-// it. Texts are its unit and its drop-ins, in the order in which they count.
+// parseService returns the folders in /run that a service requests, and its errors. texts are the
+// unit and then its drop-ins, in the order in which they apply.
 func parseService(name string, texts []string, machine Specifiers) (items []Item, bad []error) {
 	var dirs []string // lines of words
 	set := map[string]string{}
 	for _, text := range texts {
 		options, err := unit.DeserializeOptions(strings.NewReader(text))
 		if err != nil {
-			bad = append(bad, fmt.Errorf("%s: %w; what follows it is left out", name, err))
+			bad = append(bad, fmt.Errorf("%s: %w; the rest of the file is left out", name, err))
 		}
 		for _, o := range options {
 			value := strings.TrimSpace(strings.ReplaceAll(o.Value, "\\\n", " "))
@@ -147,7 +145,7 @@ func parseService(name string, texts []string, machine Specifiers) (items []Item
 	}
 	names, template := unitSpecifiers(name, machine)
 	fail := func(err error) {
-		if !template { // a template says what its instances want, and there are none
+		if !template { // a template applies only to its instances, and there are none
 			bad = append(bad, fmt.Errorf("%s: %w", name, err))
 		}
 	}
@@ -161,7 +159,7 @@ func parseService(name string, texts []string, machine Specifiers) (items []Item
 		for line != "" && len(items) < maxItems {
 			var word string
 			if word, line, err = cutWord(line); err == nil {
-				word, err = expand(word, names)
+				word, err = expandSpecifiers(word, names)
 			}
 			if err != nil {
 				fail(fmt.Errorf("RuntimeDirectory: %w", err))
@@ -177,13 +175,13 @@ func parseService(name string, texts []string, machine Specifiers) (items []Item
 	return items, bad
 }
 
-// serviceOwner says whose a service's folders are. The account of DynamicUser= is there
-// only while systemd runs the service, so that its folders are root's.
+// serviceOwner returns the owner and mode of a service's folders. With DynamicUser= they belong to
+// root, because that account exists only while systemd runs the service.
 func serviceOwner(set map[string]string, names Specifiers) (user, group string, mode *fs.FileMode, err error) {
 	if !slices.Contains([]string{"1", "yes", "y", "true", "t", "on"}, strings.ToLower(set["DynamicUser"])) {
-		user, err = expand(set["User"], names)
+		user, err = expandSpecifiers(set["User"], names)
 		if err == nil {
-			group, err = expand(set["Group"], names)
+			group, err = expandSpecifiers(set["Group"], names)
 		}
 	}
 	if err != nil {
@@ -199,7 +197,7 @@ func serviceOwner(set map[string]string, names Specifiers) (user, group string, 
 	return user, group, mode, nil
 }
 
-// runtimeDirectory reads NAME, or NAME:LINK, below /run.
+// runtimeDirectory parses NAME or NAME:LINK, relative to /run.
 func runtimeDirectory(like Item, word string) ([]Item, error) {
 	parts := strings.Split(word, ":")
 	for i, p := range parts[:min(len(parts), 2)] {
@@ -208,24 +206,23 @@ func runtimeDirectory(like Item, word string) ([]Item, error) {
 			break
 		}
 		if p == "" || path.Clean("/"+p) != "/"+strings.TrimSuffix(p, "/") || strings.Contains(p, "\x00") {
-			return nil, fmt.Errorf("RuntimeDirectory: %q is no folder below /run", p)
+			return nil, fmt.Errorf("RuntimeDirectory: %q is not a folder below /run", p)
 		}
 	}
 	like.Path = path.Join("/run", parts[0])
-	if !volatile(like.Path) {
+	if !isVolatile(like.Path) {
 		return nil, nil
 	}
 	out := []Item{like}
 	if len(parts) > 1 {
-		if link := path.Join("/run", parts[1]); volatile(link) {
+		if link := path.Join("/run", parts[1]); isVolatile(link) {
 			out = append(out, Item{Kind: Link, Path: link, Target: like.Path, Source: like.Source})
 		}
 	}
 	return out, nil
 }
 
-// unitSpecifiers adds what a unit's name stands for. That of a template's instances is
-// not known.
+// unitSpecifiers adds the specifiers for a unit's name. For a template, the instance is unknown.
 func unitSpecifiers(name string, machine Specifiers) (s Specifiers, template bool) {
 	s = maps.Clone(machine)
 	if s == nil {

@@ -9,7 +9,7 @@ import (
 	"testing"
 )
 
-// A service has the folders that systemd would make for it, as its user.
+// A service gets the folders that systemd would create for it, owned by its user.
 func TestServiceFolders(t *testing.T) {
 	for _, c := range []struct{ name, unit, dropIn, want, bad string }{
 		{name: "redis-server.service", unit: "User=redis\nGroup=redis\nRuntimeDirectory=redis\nRuntimeDirectoryMode=2755",
@@ -27,10 +27,10 @@ func TestServiceFolders(t *testing.T) {
 		{name: "many@one.service", unit: "RuntimeDirectory=%p-%i", want: "d /run/many-one -rwxr-xr-x : replace=false"},
 		{name: "running.service", unit: "RuntimeDirectory=systemd/x"},
 		{name: "elsewhere.service", unit: "[Unit]\nRuntimeDirectory=a"},
-		{name: "out.service", unit: "RuntimeDirectory=../etc /etc a/../../etc . a:../etc", bad: `"../etc" is no folder below /run`},
-		{name: "unknown.service", unit: "RuntimeDirectory=%?", bad: "%? is not known here"},
-		{name: "mode.service", unit: "RuntimeDirectory=a\nRuntimeDirectoryMode=rwx", bad: `RuntimeDirectoryMode: "rwx" is no mode`},
-		{name: "torn.service", unit: "RuntimeDirectory=a\nnonsense\nRuntimeDirectory=b", want: "d /run/a -rwxr-xr-x : replace=false", bad: "what follows it is left out"},
+		{name: "out.service", unit: "RuntimeDirectory=../etc /etc a/../../etc . a:../etc", bad: `"../etc" is not a folder below /run`},
+		{name: "unknown.service", unit: "RuntimeDirectory=%?", bad: "unknown specifier %?"},
+		{name: "mode.service", unit: "RuntimeDirectory=a\nRuntimeDirectoryMode=rwx", bad: `RuntimeDirectoryMode: "rwx" is not a mode`},
+		{name: "torn.service", unit: "RuntimeDirectory=a\nnonsense\nRuntimeDirectory=b", want: "d /run/a -rwxr-xr-x : replace=false", bad: "the rest of the file is left out"},
 	} {
 		items, bad := parseService(c.name, []string{"[Unit]\nUser=x\n[Service]\n" + c.unit, "[Service]\n" + c.dropIn}, Specifiers{'H': "web"})
 		var got []string
@@ -49,7 +49,7 @@ func TestServiceFolders(t *testing.T) {
 	}
 }
 
-// Units are found where systemd finds them, with their drop-ins and other names.
+// Units are found where systemd finds them, with their drop-ins and aliases.
 func TestLoadServices(t *testing.T) {
 	root := t.TempDir()
 	service := func(lines string) string { return "[Service]\n" + lines + "\n" }
@@ -103,7 +103,7 @@ func TestLoadServices(t *testing.T) {
 	}
 }
 
-// A pack cannot have the start read units without end.
+// A pack cannot make the boot read units endlessly.
 func TestTooManyUnits(t *testing.T) {
 	root := t.TempDir()
 	dir := filepath.Join(root, "lib/systemd/system")
@@ -131,7 +131,7 @@ func FuzzParseService(f *testing.F) {
 	f.Fuzz(func(t *testing.T, name, text string) {
 		items, _ := parseService(name, []string{text, text}, Specifiers{'H': "../.."})
 		for _, i := range items {
-			if path.Clean(i.Path) != i.Path || !volatile(i.Path) || strings.Contains(i.Path+i.Target, "\x00") {
+			if path.Clean(i.Path) != i.Path || !isVolatile(i.Path) || strings.Contains(i.Path+i.Target, "\x00") {
 				t.Errorf("%q: %+v", text, i)
 			}
 		}

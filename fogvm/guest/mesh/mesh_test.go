@@ -20,6 +20,7 @@ import (
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/fogvm/guest"
+	"github.com/formthefog/formation/internal/testwait"
 	"github.com/formthefog/formation/wg"
 )
 
@@ -107,17 +108,15 @@ func (b *guestBoot) tell(statements [][]byte) guest.MeshReport {
 	return m
 }
 
-// device waits until the device reads as wanted.
+// device waits until the device's state equals want.
 func (b *guestBoot) device(want string) {
 	b.t.Helper()
-	got := ""
-	for range 1000 {
-		if got = b.dev.String(); got == want {
-			return
+	testwait.UntilNil(b.t, 5*time.Second, "the device's peers", func() error {
+		if got := b.dev.String(); got != want {
+			return fmt.Errorf("the device has\n%s\nwant\n%s", got, want)
 		}
-		time.Sleep(5 * time.Millisecond) // the Mesh's loop has no end to wait for
-	}
-	b.t.Fatalf("the device has\n%s\nwant\n%s", got, want)
+		return nil
+	})
 }
 
 func TestJoin(t *testing.T) {
@@ -148,7 +147,7 @@ func TestJoin(t *testing.T) {
 	w.claim("two", crdt.Claim{Slot: 1, MeshKey: text(meshKey("guest-two")), Address: space.Candidate4(two, 1).String()})
 	b.Locate([]guest.Location{
 		{Key: text(meshKey("guest-two")), At: netip.MustParseAddrPort("198.18.0.7:51820")},
-		{Key: text(meshKey("laptop")), At: netip.MustParseAddrPort("192.0.2.1:51820")}, // no place that a host may name
+		{Key: text(meshKey("laptop")), At: netip.MustParseAddrPort("192.0.2.1:51820")}, // outside MeshVirtual, so it is ignored
 		{Key: "no key", At: netip.MustParseAddrPort("198.18.0.8:51820")},
 	})
 	if m := b.tell(w.host.MeshStatements(pub("olga"))); m.Peers != 2 || m.Refused != 0 || m.Problem != "" {
@@ -163,7 +162,7 @@ func TestJoin(t *testing.T) {
 	if got := b.dev.addresses(); len(got) != 2 || got[1] != space.Candidate4(me, 0) {
 		t.Errorf("the guest has %v", got)
 	}
-	// An address that is not one of its candidates is nobody's.
+	// A claimed address that is not one of the replica's candidates is ignored.
 	w.claim("two", crdt.Claim{Slot: 1, MeshKey: text(meshKey("guest-two")), Address: space.Candidate4(me, 0).String()})
 	b.tell(w.host.MeshStatements(pub("olga")))
 	lines[slices.IndexFunc(lines, func(l string) bool { return strings.Contains(l, "198.18") })] =
@@ -184,8 +183,7 @@ func pubBytes(name string) []byte {
 	return k[:]
 }
 
-// The key and what was heard of the owner outlive a reboot, and nothing that was
-// taken out comes back by it.
+// The key and the owner's statements survive a reboot, and a reboot undoes no removal.
 func TestReboot(t *testing.T) {
 	w := newWorld(t)
 	dir := t.TempDir()
@@ -209,7 +207,7 @@ func TestReboot(t *testing.T) {
 	}
 }
 
-func TestWhatIsPinned(t *testing.T) {
+func TestIdentityIsPinned(t *testing.T) {
 	w := newWorld(t)
 	dir := t.TempDir()
 	if b := boot(t, dir, w.config()); b.err != nil {
@@ -254,7 +252,7 @@ func TestWhatIsPinned(t *testing.T) {
 	}
 }
 
-func TestPace(t *testing.T) {
+func TestStatementRateLimit(t *testing.T) {
 	now := time.Unix(0, 0)
 	p := rate.NewLimiter(statementsPerSecond, statementBurst)
 	if wait := reserveStatements(p, statementBurst, now); wait != 0 {

@@ -17,8 +17,7 @@ import (
 	"github.com/formthefog/formation/wg/dns"
 )
 
-// A guest's programs resolve what its owner's statements prove, and nothing that
-// its host says.
+// Names resolve from the owner's statements only, never from the host's data.
 func TestNamesInTheGuest(t *testing.T) {
 	w := newWorld(t)
 	space, err := wg.NewSpace(netID, netip.Prefix{})
@@ -91,8 +90,7 @@ func TestNamesInTheGuest(t *testing.T) {
 	}
 }
 
-// The guest's programs ask one server, whatever C library they have, and find the
-// owner's instances by their short names.
+// resolv.conf names one server, which works with every C library, and a search domain.
 func TestResolvText(t *testing.T) {
 	want := "search dev.formation.cloud\nnameserver 10.128.0.53\n"
 	if got := resolvText("dev.formation.cloud", netip.MustParseAddr("10.128.0.53")); got != want {
@@ -100,7 +98,7 @@ func TestResolvText(t *testing.T) {
 	}
 }
 
-func TestExchange(t *testing.T) {
+func TestReplaceIfUnchanged(t *testing.T) {
 	path := filepath.Join(t.TempDir(), "resolv.conf")
 	for _, tt := range []struct{ has, want string }{{"old\n", "new\n"}, {"somebody's\n", "somebody's\n"}, {"new\n", "new\n"}} {
 		if err := os.WriteFile(path, []byte(tt.has), 0o644); err != nil {

@@ -16,7 +16,7 @@ import (
 	"github.com/formthefog/formation/fogvm/guest"
 )
 
-// history is what a host holds for its guest, as things happen.
+// history returns the successive sets of statements that a host has for its guest.
 func history(w *world) (states [][][]byte) {
 	then := func() { states = append(states, w.host.MeshStatements(pub("olga"))) }
 	then()
@@ -41,14 +41,13 @@ func history(w *world) (states [][][]byte) {
 	return states
 }
 
-// session is a guest that is told changes, and the stream to it.
+// session is a guest that receives incremental rounds, and the stream to it.
 type session struct {
 	v      *Verifier
 	teller guest.Teller
 }
 
-// round is one round over a stream that loses nothing, of the guest's side of which
-// [Mesh] does the same.
+// round runs one round over a lossless stream. The guest's side mirrors [Mesh].
 func (s *session) round(t *rapid.T, all [][]byte) {
 	host, agent := net.Pipe()
 	done := make(chan error, 1)
@@ -82,10 +81,9 @@ func (s *session) round(t *rapid.T, all [][]byte) {
 	}
 }
 
-// A guest that is told what changes knows what one knows that is told all each
-// time, whatever its host says and holds back, whatever of it cannot be taken yet,
-// and after any loss of the stream. So no removal gets lost.
-func TestChangesAgainstWholeRounds(t *testing.T) {
+// Incremental rounds give the same state as full rounds, so no removal gets lost. This holds if the
+// host lies or withholds, if statements cannot be applied yet, and if the stream breaks.
+func TestIncrementalRoundsEqualFullRounds(t *testing.T) {
 	w := newWorld(t)
 	states := history(w)
 	rapid.Check(t, func(t *rapid.T) {
@@ -94,7 +92,7 @@ func TestChangesAgainstWholeRounds(t *testing.T) {
 			s.v.trackLimit = 5
 		}
 		for i := range rapid.IntRange(1, 7).Draw(t, "rounds") {
-			s.v.byteLimit = rapid.SampledFrom([]int{MaxBytes, 3000, 2000}).Draw(t, "room") // as if things went
+			s.v.byteLimit = rapid.SampledFrom([]int{MaxBytes, 3000, 2000}).Draw(t, "room") // small limits simulate a full guest
 			dumb.byteLimit = s.v.byteLimit
 			all := slices.Clone(rapid.SampledFrom(states).Draw(t, "state"))
 			if rapid.IntRange(0, 2).Draw(t, "kept back") == 0 {
@@ -104,7 +102,7 @@ func TestChangesAgainstWholeRounds(t *testing.T) {
 				slices.Reverse(all)
 			}
 			switch rapid.IntRange(0, 5).Draw(t, "stream") {
-			case 0: // it breaks, maybe within a round
+			case 0: // the stream breaks, maybe within a round
 				for _, raw := range all[:rapid.IntRange(0, len(all)).Draw(t, "heard")] {
 					_ = s.v.Tell(raw)
 					_ = dumb.Tell(raw)
@@ -121,7 +119,7 @@ func TestChangesAgainstWholeRounds(t *testing.T) {
 			}
 			dumb.End(false)
 			if s.v.trackLimit < maxTracked {
-				continue // it knows less claims of too many, and is judged by removals alone
+				continue // a full guest misses claims, so only removals are checked
 			}
 			if got, want := rendered(s.v.Parties()), rendered(dumb.Parties()); got != want {
 				t.Fatalf("round %d: peers %s, told all %s", i, got, want)
@@ -154,8 +152,7 @@ func (c *counted) Read(b []byte) (int, error) {
 	return n, err
 }
 
-// An unchanged round costs the same however much there is, and a change what it
-// has in it.
+// An unchanged round has a constant cost, and a change costs only its own size.
 func TestCostOfRounds(t *testing.T) {
 	type cost struct{ all, same, claim, device, revoked int64 }
 	measured := map[int]cost{}
@@ -216,8 +213,7 @@ func TestCostOfRounds(t *testing.T) {
 	}
 }
 
-// What has changed since nothing is no round.
-func TestChangesOfNothing(t *testing.T) {
+func TestIncrementalRoundNeedsAFullRoundFirst(t *testing.T) {
 	w := newWorld(t)
 	m := New(Config{})
 	close(m.started)

@@ -12,7 +12,7 @@ import (
 
 const all = "laptop=laptop app/1=guest-two"
 
-// A guest has the peers that the swarm gives it, and hears of each change.
+// A guest's peers follow every change in the swarm.
 func TestPeersFollowTheSwarm(t *testing.T) {
 	for _, tt := range []struct {
 		name   string
@@ -77,15 +77,14 @@ func TestPeersFollowTheSwarm(t *testing.T) {
 	}
 }
 
-// What a host can try. None of it gives the guest another peer than the swarm
-// does; what is refused says why.
+// No forgery by the host gives the guest a wrong peer, and each refusal has a reason.
 func TestHostsThatLie(t *testing.T) {
 	other := crdt.Device{Key: pub("spy"), Name: "spy", MeshKey: meshKey("spy")}
 	for _, tt := range []struct {
 		name  string
 		tells func(w *world) [][]byte
 		why   error
-		want  string // "" means that it is as it was
+		want  string // "" means unchanged
 	}{
 		{"no statement at all", func(*world) [][]byte { return [][]byte{{}, {0x82}, []byte("a peer, please")} }, stmt.ErrEncoding, ""},
 		{"one that is too large", func(*world) [][]byte { return [][]byte{make([]byte, stmt.MaxStatement+1)} }, stmt.ErrTooLarge, ""},
@@ -179,8 +178,8 @@ func last(raws [][]byte, err error) []byte {
 	return raws[len(raws)-1]
 }
 
-// A host that tells less takes peers away, and can do no more.
-func TestHostsThatKeepBack(t *testing.T) {
+// A host that withholds statements can only remove peers.
+func TestHostsThatWithholdStatements(t *testing.T) {
 	w := newWorld(t)
 	v := NewVerifier(w.pin())
 	w.round(v)
@@ -194,8 +193,8 @@ func TestHostsThatKeepBack(t *testing.T) {
 	}
 }
 
-// A host that tells millions fills a bounded memory, and what is held stays.
-func TestWhatIsHeldIsBounded(t *testing.T) {
+// A flood of statements fills a bounded memory, and evicts nothing.
+func TestStoredStatementsAreBounded(t *testing.T) {
 	w := newWorld(t)
 	v := NewVerifier(w.pin())
 	w.round(v)
@@ -234,7 +233,7 @@ func TestWhatIsHeldIsBounded(t *testing.T) {
 	}
 }
 
-func TestWhatWaitsIsBounded(t *testing.T) {
+func TestPendingStatementsAreBounded(t *testing.T) {
 	w := newWorld(t)
 	v := NewVerifier(w.pin())
 	w.round(v)

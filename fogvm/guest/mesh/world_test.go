@@ -22,16 +22,16 @@ func keyOf(name string) ed25519.PrivateKey {
 
 func pub(name string) stmt.Key { return stmt.KeyOf(keyOf(name)) }
 
-// meshKey is a WireGuard public key, and as claims say it.
+// meshKey returns a WireGuard public key; text encodes it for a claim.
 func meshKey(name string) stmt.Key { return stmt.Key([]byte(fmt.Sprintf("%-32.32s", name))) }
 func text(k stmt.Key) string       { return base64.StdEncoding.EncodeToString(k[:]) }
 
-// world is a swarm: what its people say, and a node of it that knows it all.
+// world is a swarm: the statements of its members, and a host that has them all.
 type world struct {
 	t     *testing.T
 	seq   uint64
 	host  *crdt.Replica
-	node  map[string]*crdt.Replica // by name, each with what it says itself
+	node  map[string]*crdt.Replica // by name; each has its own statements
 	olga  *crdt.Author
 	id    string
 	admit map[string][]byte
@@ -51,8 +51,8 @@ func open(t *testing.T, c crdt.ReplicaConfig) *crdt.Replica {
 	return r
 }
 
-// newWorld has olga run an instance of two replicas, on nodes one and two, with a
-// laptop; otto, another owner, has one too.
+// newWorld returns a swarm in which olga has a laptop, and an instance with replicas on nodes one
+// and two. Another owner, otto, has an instance too.
 func newWorld(t *testing.T) *world {
 	w := &world{t: t, node: map[string]*crdt.Replica{}, admit: map[string][]byte{}}
 	w.host = open(t, crdt.ReplicaConfig{Key: keyOf("one"), Root: pub("root")})
@@ -81,7 +81,7 @@ func (w *world) author(name string) *crdt.Author {
 	return a
 }
 
-// all has the swarm hear what somebody says.
+// all publishes statements to the swarm.
 func (w *world) all(raws [][]byte, err error) [][]byte {
 	w.t.Helper()
 	if err == nil {
@@ -100,7 +100,7 @@ func (w *world) member(m stmt.MemberBody) []byte {
 	return w.all([][]byte{raw}, err)[0]
 }
 
-// says is what a node claims from now on of olga's instance, unpublished.
+// says returns a node's new claim on olga's instance, without publishing it.
 func (w *world) says(node string, c crdt.Claim) []byte {
 	w.t.Helper()
 	if c.Instance == "" {
@@ -123,7 +123,7 @@ func (w *world) pin() Pin {
 	return Pin{Network: netName, Root: pub("root"), Owner: pub("olga"), Node: pub("one"), Instance: w.id}
 }
 
-// round tells a Verifier all that the host knows, and some more.
+// round sends a Verifier all of the host's statements, plus more.
 func (w *world) round(v *Verifier, more ...[]byte) (refused []error) {
 	for _, raw := range slices.Concat(w.host.MeshStatements(pub("olga")), more) {
 		if err := v.Tell(raw); err != nil {
@@ -134,7 +134,7 @@ func (w *world) round(v *Verifier, more ...[]byte) (refused []error) {
 	return refused
 }
 
-// rendered is parties as text.
+// rendered formats parties as text.
 func rendered(ps []policy.Party) string {
 	var out []string
 	for _, p := range ps {
@@ -147,7 +147,7 @@ func rendered(ps []policy.Party) string {
 	return strings.Join(out, " ")
 }
 
-// forged is raw with another key's signature, or in another's name with none.
+// forged returns raw with another key's signature, or with another author and no signature.
 func forged(t *testing.T, raw []byte, by string) []byte {
 	t.Helper()
 	st, err := stmt.Verify(raw, netID)

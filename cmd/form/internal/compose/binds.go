@@ -20,9 +20,9 @@ import (
 )
 
 const (
-	// copiesDir has the copies in a pack; the guest mounts them from there. At its target a
-	// copy would be hidden by a volume above it, and would hide the files that a volume below
-	// it begins with (/app/node_modules).
+	// copiesDir contains the copies in a pack; the guest mounts them from there. Stored at its
+	// target, a copy would be hidden by a volume above it. It would also hide the initial files of
+	// a volume below it (/app/node_modules).
 	copiesDir  = "/.compose"
 	copiedText = "is copied into the pack, which every member of the swarm can read"
 
@@ -31,7 +31,7 @@ const (
 )
 
 var (
-	// Paths of a host that a machine has too, and paths that only make sense on the host.
+	// ownPaths exist in every VM too. hostPaths only make sense on a host.
 	ownPaths  = []string{"/lib/modules", "/dev/shm", "/dev/random", "/dev/urandom", "/dev/net/tun", "/sys/fs/cgroup", "/etc/ssl/certs", "/etc/machine-id"}
 	hostPaths = []string{"/", "/dev", "/proc", "/sys", "/run", "/var/run", "/var/lib/docker"}
 
@@ -94,24 +94,24 @@ func (t *translator) translateBind(s *Service, at key, v types.ServiceVolumeConf
 	source := filepath.Clean(v.Source)
 	shown := showPath(source)
 	inProject := isWithin(source, t.project.WorkingDir) ||
-		t.sources.anyScalar(at, func(text string) bool { return strings.HasPrefix(t.sources.expand(text), ".") })
+		t.sources.anyScalar(at, func(text string) bool { return strings.HasPrefix(t.sources.interpolate(text), ".") })
 	info, err := os.Stat(source)
 	missing := errors.Is(err, fs.ErrNotExist)
 	switch {
 	case !inProject && (v.Target == "/etc/localtime" || v.Target == "/etc/timezone"):
-		t.report(Note, at, "%s is ignored: the machine runs on UTC; set TZ under environment", source)
+		t.addFinding(Note, at, "%s is ignored: the VM runs on UTC; set TZ under environment", source)
 	case source == v.Target && slices.Contains(ownPaths, source):
-		t.report(Note, at, "%s is ignored: the machine has its own", source)
+		t.addFinding(Note, at, "%s is ignored: the VM has its own", source)
 	case source == os.DevNull:
 		t.addCopy(s, fileCopy{File: image.File{Target: v.Target}, at: at}, true)
 	case filepath.Ext(source) == ".sock" || !inProject && isWithin(source, hostPaths...):
-		t.report(Refusal, at, "%s belongs to a host, which a service cannot reach; remove the mount", source)
+		t.addFinding(Refusal, at, "%s belongs to a host, which a service cannot reach; remove the mount", source)
 	case missing && (slices.Contains(fileExtensions, filepath.Ext(source)) || strings.HasSuffix(source, "file") || v.Bind != nil && !bool(v.Bind.CreateHostPath)):
-		t.report(Refusal, at, "%s does not exist; create it", shown)
+		t.addFinding(Refusal, at, "%s does not exist; create it", shown)
 	case missing || err == nil && info.IsDir() && isEmptyFolder(source):
 		t.bindEmptyFolder(s, at, v, inProject)
 	case !inProject:
-		t.report(Refusal, at, "%s is outside the project, and is not copied to the swarm; use a named volume, or a relative path to ship a copy", source)
+		t.addFinding(Refusal, at, "%s is outside the project, and is not copied to the swarm; use a named volume, or a relative path to ship a copy", source)
 	default:
 		t.copyPath(s, at, image.File{Source: source, Target: v.Target}, v.ReadOnly)
 	}
@@ -126,10 +126,10 @@ func (t *translator) bindEmptyFolder(s *Service, at key, v types.ServiceVolumeCo
 		v.Source = "./" + rel // the same in every checkout
 	}
 	if !written {
-		t.report(Warning, at, "%s is missing or empty, so %s is an empty folder", v.Source, v.Target)
+		t.addFinding(Warning, at, "%s is missing or empty, so %s is an empty folder", v.Source, v.Target)
 		t.addTmpfs(s, at, run.Mount{Path: v.Target, Mode: 0o755, ReadOnly: true})
 	} else if t.addVolume(s, at, v, formfile.DefaultVolumeBytes) {
-		t.report(Note, at, "%s is missing or empty, so %s becomes a volume; its data stay in the swarm", v.Source, v.Target)
+		t.addFinding(Note, at, "%s is missing or empty, so %s becomes a volume; its data stay in the swarm", v.Source, v.Target)
 	}
 }
 
@@ -140,32 +140,32 @@ func (t *translator) addCopy(s *Service, c fileCopy, readOnly bool) {
 	}
 }
 
-// copyPath ships a file or folder of this machine: credentials as secrets, the rest in the pack.
+// copyPath ships a local file or folder: credentials as secrets, the rest in the pack.
 func (t *translator) copyPath(s *Service, at key, f image.File, readOnly bool) {
 	shown := showPath(f.Source)
 	info, err := os.Stat(f.Source)
 	switch {
 	case err != nil:
-		t.report(Refusal, at, "%s: %v", shown, errors.Unwrap(err))
+		t.addFinding(Refusal, at, "%s: %v", shown, errors.Unwrap(err))
 		return
 	case info.IsDir():
 	case !info.Mode().IsRegular():
-		t.report(Refusal, at, "%s is neither a file nor a folder; remove the mount", shown)
+		t.addFinding(Refusal, at, "%s is neither a file nor a folder; remove the mount", shown)
 		return
 	case t.isCredential(f.Source, info) || isWithin(f.Target, secretsDir):
 		value, err := readFile(f.Source, crdt.MaxSecretValue)
 		if err != nil {
-			t.report(Refusal, at, "%v, so this credential cannot travel as a secret; pass its content by environment or env_file", err)
+			t.addFinding(Refusal, at, "%v, so this credential cannot travel as a secret; pass its content by environment or env_file", err)
 			return
 		}
 		t.addSecret(s, at, run.Mount{Path: f.Target, UID: f.UID, GID: f.GID, Mode: f.Mode}, value)
-		t.report(Note, at, "%s looks like a credential and travels as a secret", shown)
+		t.addFinding(Note, at, "%s looks like a credential and travels as a secret", shown)
 		return
 	}
 	c := fileCopy{File: f, at: at, folder: info.IsDir()}
 	if c.folder {
 		if err := t.scanFolder(s, &c); err != nil {
-			t.report(Refusal, at, "cannot copy %s: %v; use a named volume for data, or leave files out by a .formignore in the folder", shown, err)
+			t.addFinding(Refusal, at, "cannot copy %s: %v; use a named volume for data, or exclude files with a .formignore in the folder", shown, err)
 			return
 		}
 	}
@@ -174,7 +174,7 @@ func (t *translator) copyPath(s *Service, at key, f image.File, readOnly bool) {
 	if !readOnly {
 		writes = "; writes stay in this service's copy until its image or files change, so keep data in a named volume"
 	}
-	t.report(Warning, at, "%s %s%s", shown, copiedText, writes)
+	t.addFinding(Warning, at, "%s %s%s", shown, copiedText, writes)
 }
 
 // scanFolder decides which files of a folder stay out of the pack.
@@ -229,11 +229,11 @@ func (t *translator) addCredentials(s *Service) {
 			}
 			value, err := readFile(name, crdt.MaxSecretValue)
 			if err != nil {
-				t.report(Warning, c.at, "a credential is left out, because it cannot travel as a secret: %v", err)
+				t.addFinding(Warning, c.at, "a credential is left out, because it cannot travel as a secret: %v", err)
 				continue
 			}
 			t.addSecret(s, c.at, m, value)
-			t.report(Note, c.at, "%s looks like a credential and travels as a secret", showPath(name))
+			t.addFinding(Note, c.at, "%s looks like a credential and travels as a secret", showPath(name))
 		}
 	}
 }

@@ -25,11 +25,11 @@ func (t *translator) translateImage(s *Service) {
 		s.Pull = image.PullAlways
 	default:
 		s.Pull = image.PullAlways
-		t.report(Note, s.key("pull_policy"), "every form up asks the registry")
+		t.addFinding(Note, s.key("pull_policy"), "every form up asks the registry")
 	}
 	platform := strings.NewReplacer("x86_64", "amd64", "aarch64", "arm64").Replace(c.Platform)
 	if arch, _, _ := strings.Cut(strings.TrimPrefix(platform, "linux/"), "/"); arch != "" && arch != "linux" && arch != t.options.Arch {
-		t.report(Refusal, s.key("platform"), "only linux/%s runs here; remove the key", t.options.Arch)
+		t.addFinding(Refusal, s.key("platform"), "only linux/%s runs here; remove the key", t.options.Arch)
 	}
 	if builder, ok := t.findBuilder(c); ok {
 		if _, done := t.builds[builder.Name]; !done {
@@ -69,17 +69,17 @@ func (t *translator) translateBuild(c types.ServiceConfig) *Build {
 	}
 	problem := ""
 	if !filepath.IsAbs(in.Context) {
-		problem = "the context is no local folder"
+		problem = "the context is not a local folder"
 	} else if _, err := os.Stat(needed); err != nil {
 		problem = "cannot find " + needed
 	}
 	switch {
 	case problem == "":
 	case c.Image != "" && !t.options.Build && c.PullPolicy != types.PullPolicyBuild:
-		t.report(Warning, at, "%s, so %s is pulled", problem, c.Image)
+		t.addFinding(Warning, at, "%s, so %s is pulled", problem, c.Image)
 		return nil
 	default:
-		t.report(Refusal, at, "%s; check out the sources and name their folder", problem)
+		t.addFinding(Refusal, at, "%s; check out the sources and name their folder", problem)
 		return nil
 	}
 	for _, ref := range in.Secrets {

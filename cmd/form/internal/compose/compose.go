@@ -1,11 +1,11 @@
-// Package compose translates a compose project into instances. It reads the project's files,
-// and needs neither a swarm nor an image.
+// Package compose translates a compose project into instances. It reads the project's files, and
+// needs neither a swarm nor an image.
 //
-// Guarantees: every key is carried over or has a Finding with its file and line. Values of
-// variables and secrets are in no run configuration and in no JSON. Once the files are valid
-// by the compose specification, all findings come in one pass.
+// Guarantees: every key is translated or has a Finding with its file and line. Values of variables
+// and secrets appear in no run configuration and no JSON. If the files are valid by the compose
+// specification, one Load returns all findings.
 //
-// Not guaranteed: that Load runs beside another user of logrus, by which compose-go warns.
+// Load is not safe while other code uses logrus, because it captures compose-go's warnings there.
 package compose
 
 import (
@@ -23,9 +23,9 @@ type Project struct {
 	Name     string     `json:"project"`  // a DNS label
 	Services []*Service `json:"services"` // the selected ones, by name
 	Findings []Finding  `json:"findings"` // by file and line
-	// Written is the name as Docker has it. "a_b" and "a-b" are two projects with one Name.
+	// Written is the project's name in Docker. "a_b" and "a-b" are two projects with the same Name.
 	Written string `json:"-"`
-	// Declared has the instance names of all services, also of those that are not selected.
+	// Declared has the instance names of all services, including those that are not selected.
 	Declared []string `json:"-"`
 }
 
@@ -34,7 +34,7 @@ func (p *Project) Refused() bool {
 	return slices.ContainsFunc(p.Findings, func(f Finding) bool { return f.Level == Refusal })
 }
 
-// Level is how much a Finding matters.
+// Level is the severity of a Finding.
 type Level string
 
 // The levels.
@@ -110,7 +110,7 @@ type Port struct {
 	Local  int `json:"local"` // 0: any free port
 	Target int `json:"target"`
 
-	loopback bool // the file keeps it from other machines
+	loopback bool // the file binds it to a loopback address
 }
 
 // Conditions of a Dependency.

@@ -71,7 +71,7 @@ func TestEveryKeyHasARule(t *testing.T) {
 	used := map[string]bool{}
 	var walk func(reflect.Type, key)
 	walk = func(typ reflect.Type, at key) {
-		if _, ok := rules[at.String()]; ok {
+		if _, ok := keyRules[at.String()]; ok {
 			used[at.String()] = true
 			return
 		}
@@ -87,7 +87,7 @@ func TestEveryKeyHasARule(t *testing.T) {
 		}
 	}
 	walk(reflect.TypeFor[types.Project](), nil)
-	expectEqual(t, "rules that match a key", sortedKeys(used), sortedKeys(rules))
+	expectEqual(t, "rules that match a key", sortedKeys(used), sortedKeys(keyRules))
 }
 
 func TestFindingsNameTheirLine(t *testing.T) {
@@ -133,7 +133,7 @@ func TestFindingsNameTheirLine(t *testing.T) {
 		"\n  WEB: {image: x, profiles: [p]}":                                   "2: error: …would also be the instance shop-web",
 		"\n  x: {build: gone}":                                                 "5: error: …cannot find gone/Dockerfile",
 		// Faults that compose-go finds.
-		"prots: [80]":           "4: error: …prots is no key",
+		"prots: [80]":           "4: error: …prots is not a key",
 		"environment: [A: b]":   "4: error: …NAME=value",
 		"ports: 80":             "4: error: …services.web.ports",
 		"ports: [http]":         "4: error: …http",

@@ -8,27 +8,27 @@ import (
 	"github.com/compose-spec/compose-go/v2/types"
 )
 
-// rule is the fate of a key and of all keys below it. The zero rule leaves the key to the
-// translator.
-type rule struct {
+// keyRule decides how a key and all keys below it are reported. The zero rule means that the
+// translator handles the key.
+type keyRule struct {
 	level Level
 	text  string
 }
 
-// rules has every key of the specification, without the names of services and the like.
-var rules = func() map[string]rule {
-	all := map[string]rule{}
-	add := func(r rule, prefixes, names string) {
+// keyRules has every key of the specification, without the names of services and the like.
+var keyRules = func() map[string]keyRule {
+	all := map[string]keyRule{}
+	add := func(r keyRule, prefixes, names string) {
 		for prefix := range strings.SplitSeq(prefixes, " ") {
 			for name := range strings.FieldsSeq(names) {
 				all[strings.TrimPrefix(prefix+"."+name, ".")] = r
 			}
 		}
 	}
-	carry := func(prefixes, names string) { add(rule{}, prefixes, names) }
-	note := func(prefixes, names, why string) { add(rule{Note, "ignored: " + why}, prefixes, names) }
-	warn := func(prefixes, names, why string) { add(rule{Warning, "ignored: " + why}, prefixes, names) }
-	refuse := func(prefixes, names, why string) { add(rule{Refusal, why}, prefixes, names) }
+	carry := func(prefixes, names string) { add(keyRule{}, prefixes, names) }
+	note := func(prefixes, names, why string) { add(keyRule{Note, "ignored: " + why}, prefixes, names) }
+	warn := func(prefixes, names, why string) { add(keyRule{Warning, "ignored: " + why}, prefixes, names) }
+	refuse := func(prefixes, names, why string) { add(keyRule{Refusal, why}, prefixes, names) }
 	const s = "services"
 
 	carry(" services networks volumes secrets configs", "name")
@@ -45,14 +45,14 @@ var rules = func() map[string]rule {
 	carry(s+".deploy.resources.limits "+s+".deploy.resources.reservations", "cpus memory")
 	carry("secrets configs", "file environment content")
 
-	note(s, "cap_add privileged", "root has all privileges in its own virtual machine")
+	note(s, "cap_add privileged", "root has all privileges in its own VM")
 	note(s, "cap_drop security_opt userns_mode cgroup cgroup_parent isolation runtime uts device_cgroup_rules",
-		"a virtual machine isolates the service")
+		"a VM isolates the service")
 	note(s, `blkio_config cpu_percent cpu_period cpu_quota cpu_rt_period cpu_rt_runtime cpuset cpu_shares memswap_limit
 		mem_swappiness oom_kill_disable oom_score_adj pids_limit ulimits storage_opt deploy.resources.limits.pids
-		deploy.resources.reservations.pids`, "the size of the machine limits the service; set cpus and mem_limit")
+		deploy.resources.reservations.pids`, "the size of the VM limits the service; set cpus and mem_limit")
 	note(s, "logging log_driver log_opt", "form logs shows the output")
-	note(s, "init", "every machine has an init process")
+	note(s, "init", "every VM has an init process")
 	note(s, "stdin_open tty", "use form ssh for a terminal")
 	note(s, "develop", "run form up again after a change")
 	note(s, "pull_refresh_after", "use form up --pull always")
@@ -62,7 +62,7 @@ var rules = func() map[string]rule {
 	note(s, "labels label_file annotations deploy.labels build.labels ports.name ports.app_protocol volumes.volume.labels", "no program reads such labels here")
 	note("networks volumes secrets configs", "labels", "no program reads such labels here")
 	note(s+".deploy", "update_config rollback_config endpoint_mode", "the swarm rolls out and names replicas by its own rules")
-	note(s+".deploy.restart_policy", "delay max_attempts window", "restarts go on, with growing pauses")
+	note(s+".deploy.restart_policy", "delay max_attempts window", "restarts continue without a limit, with growing delays")
 	note(s+".volumes", "consistency bind.selinux bind.propagation bind.recursive", "no folder of a host is mounted")
 	note(s+".volumes", "volume.nocopy", "a new volume begins with the image's files")
 	note(s+".build", "cache_from cache_to provenance sbom isolation network shm_size ulimits platforms",
@@ -84,7 +84,7 @@ var rules = func() map[string]rule {
 
 	refuse(s, "devices gpus", "a service cannot use a host's devices; remove the key")
 	refuse(s+".deploy.resources.limits "+s+".deploy.resources.reservations", "devices generic_resources", "a service cannot use a host's devices; remove the key")
-	refuse(s, "pid net volumes_from", "each service has a machine of its own; run programs that must share one in a single service")
+	refuse(s, "pid net volumes_from", "each service has its own VM; run programs that must share a VM in a single service")
 	refuse(s, "use_api_socket provider models credential_spec volume_driver", "needs Docker itself; remove the key")
 	refuse(s, "pre_start post_start", "hooks are not supported; move the command into the entrypoint or into a service of its own")
 	refuse(s, "dockerfile", "move it below build")
@@ -111,14 +111,14 @@ func yamlFields(t reflect.Type) map[string]reflect.StructField {
 	return out
 }
 
-// applyRules reports the keys below v that are set and not carried over.
+// applyRules reports the keys below v that are set but not translated.
 func (t *translator) applyRules(v reflect.Value, at, pattern key) {
 	if v.IsZero() || (v.Kind() == reflect.Map || v.Kind() == reflect.Slice) && v.Len() == 0 {
 		return
 	}
-	if r, ok := rules[pattern.String()]; ok {
+	if r, ok := keyRules[pattern.String()]; ok {
 		if r.level != "" {
-			t.report(r.level, at, "%s", r.text)
+			t.addFinding(r.level, at, "%s", r.text)
 		}
 		return
 	}
@@ -138,7 +138,7 @@ func (t *translator) applyRules(v reflect.Value, at, pattern key) {
 			t.applyRules(item, at.item(identifyItem(item.Interface())), pattern)
 		}
 	default:
-		t.report(Warning, at, "ignored: this version of form does not know the key")
+		t.addFinding(Warning, at, "ignored: this version of form does not know the key")
 	}
 }
 

@@ -39,38 +39,38 @@ type Options struct {
 	Profiles []string
 	EnvFiles []string // for interpolation; none: .env
 	Environ  []string // "K=V"
-	Services []string // none: all of the active profiles
-	Public   []string // services
+	Services []string // empty: all services of the active profiles
+	Public   []string // the services to make public
 	Build    bool     // never pull an image in place of a missing Dockerfile
 	Arch     string   // as GOARCH
 
 	// IsCredential reports whether files of this name usually hold a credential.
 	IsCredential func(name string) bool
-	// Excluder reads which paths of a folder the user keeps out of packs.
+	// Excluder returns a function that reports which paths of dir the user keeps out of packs.
 	Excluder func(dir string) (func(rel string, isDir bool) bool, error)
 }
 
-// Load reads and translates a project. Faults in its files are findings, not errors.
+// Load reads and translates a project. Mistakes in its files are findings, not errors.
 func Load(ctx context.Context, o Options) (*Project, error) {
-	return load(ctx, o, (*translator).translateProject)
+	return loadAndTranslate(ctx, o, (*translator).translateProject)
 }
 
 // LoadNames reads only Name and Declared, so it succeeds for a project that cannot run.
 func LoadNames(ctx context.Context, o Options) (*Project, error) {
-	return load(ctx, o, func(*translator) error { return nil })
+	return loadAndTranslate(ctx, o, func(*translator) error { return nil })
 }
 
 var projectName = regexp.MustCompile(`^[a-z0-9][a-z0-9_-]{0,60}$`)
 
-// ProjectLabel is a project's name as instance names have it.
+// ProjectLabel returns a project's name in the form that instance names use.
 func ProjectLabel(name string) (string, error) {
 	if !projectName.MatchString(name) {
-		return "", fmt.Errorf("%.80q cannot name a project; use -p with at most 61 lower-case letters, digits, - and _", name)
+		return "", fmt.Errorf("%.80q is not a valid project name; use -p with at most 61 lower-case letters, digits, - and _", name)
 	}
 	return strings.TrimRight(strings.ReplaceAll(name, "_", "-"), "-"), nil
 }
 
-func load(ctx context.Context, o Options, translate func(*translator) error) (*Project, error) {
+func loadAndTranslate(ctx context.Context, o Options, translate func(*translator) error) (*Project, error) {
 	t := &translator{options: o, sources: &sources{parsed: map[string][]document{}}, out: &Project{Services: []*Service{}, Findings: []Finding{}}}
 	warnings, err := captureWarnings(func() (err error) {
 		details, err := t.readFiles()

@@ -28,7 +28,7 @@ func isWithin(name string, dirs ...string) bool {
 	return slices.ContainsFunc(dirs, func(dir string) bool { return name == dir || strings.HasPrefix(name, dir+"/") })
 }
 
-// hashPath names a thing by the path at which it is mounted.
+// hashPath derives a short name from a mount path.
 func hashPath(target string) string {
 	sum := sha256.Sum256([]byte(target))
 	return hex.EncodeToString(sum[:6])
@@ -59,16 +59,16 @@ func (t *translator) translateMounts(s *Service) {
 	for _, v := range s.Volumes {
 		all.Volumes = append(all.Volumes, v.Volume)
 	}
-	t.check(s.key("volumes"), all)
+	t.checkSettings(s.key("volumes"), all)
 	if s.Replicas > 1 && len(s.Volumes) > 0 {
-		t.report(Warning, s.key("volumes"), "each of the %d replicas has volumes of its own", s.Replicas)
+		t.addFinding(Warning, s.key("volumes"), "each of the %d replicas has volumes of its own", s.Replicas)
 	}
 }
 
 func (t *translator) translateVolume(s *Service, v types.ServiceVolumeConfig) {
 	at := s.key("volumes").item(path.Clean(v.Target))
 	if strings.Index(v.Target, ":") == 1 || strings.Index(v.Source, ":") == 1 {
-		t.report(Refusal, at, "one letter and a colon mean a Windows drive; use a relative path, or a volume with a longer name")
+		t.addFinding(Refusal, at, "one letter and a colon mean a Windows drive; use a relative path, or a volume with a longer name")
 		return
 	}
 	v.Target = path.Join("/", v.Target)
@@ -86,31 +86,31 @@ func (t *translator) translateVolume(s *Service, v types.ServiceVolumeConfig) {
 		o := cmp.Or(v.Tmpfs, &types.ServiceVolumeTmpfs{})
 		t.addTmpfs(s, at, run.Mount{Path: v.Target, ReadOnly: v.ReadOnly, Mode: o.Mode, Bytes: uint64(max(o.Size, 0))})
 	default:
-		t.report(Refusal, at, "the type %s is not supported; use volume, bind or tmpfs", v.Type)
+		t.addFinding(Refusal, at, "the type %s is not supported; use volume, bind or tmpfs", v.Type)
 	}
 }
 
 func (t *translator) addVolume(s *Service, at key, v types.ServiceVolumeConfig, size uint64) bool {
 	if v.Source != "" {
-		for _, name := range sortedKeys(t.users) {
+		for _, name := range sortedKeys(t.volumeUsers) {
 			if isWithin(name, v.Source) || isWithin(v.Source, name) {
-				t.report(Refusal, at, "%s mounts %s too, and a volume has one place on one machine; give each mount its own volume, or run the programs in one service", t.users[name], name)
+				t.addFinding(Refusal, at, "%s mounts %s too, but a volume can be mounted only once, in one VM; give each mount its own volume, or run the programs in one service", t.volumeUsers[name], name)
 				return false
 			}
 		}
-		t.users[v.Source] = s.Name
+		t.volumeUsers[v.Source] = s.Name
 	}
 	if isWithin(v.Target, "/run", "/var/run", "/dev/shm") {
-		t.report(Warning, at, "%s is in memory, and empty after each start", v.Target)
+		t.addFinding(Warning, at, "%s is in memory, and empty after each start", v.Target)
 		t.addTmpfs(s, at, run.Mount{Path: v.Target})
 		return false
 	}
 	volume := run.Volume{Path: v.Target, Bytes: size}
-	if !t.check(at, run.Settings{Volumes: []run.Volume{volume}}) {
+	if !t.checkSettings(at, run.Settings{Volumes: []run.Volume{volume}}) {
 		return false
 	}
 	if v.ReadOnly {
-		t.report(Note, at, "the volume at %s is writable", v.Target)
+		t.addFinding(Note, at, "the volume at %s is writable", v.Target)
 	}
 	s.Volumes = append(s.Volumes, Volume{volume, v.Source})
 	return true
@@ -124,12 +124,12 @@ func (s *Service) hasMount(target string) bool {
 func (t *translator) addMount(s *Service, at key, m run.Mount) bool {
 	switch target := strings.TrimPrefix(m.Path, "/var"); {
 	case s.hasMount(m.Path):
-		t.report(Refusal, at, "%s is mounted twice; remove one mount", m.Path)
+		t.addFinding(Refusal, at, "%s is mounted twice; remove one mount", m.Path)
 	case target == "/run" || m.Path == "/dev" || isWithin(m.Path, "/proc", "/sys", copiesDir) || isWithin(target, "/run/formation"):
-		t.report(Refusal, at, "the machine needs %s itself; choose another path", m.Path)
+		t.addFinding(Refusal, at, "the VM needs %s itself; choose another path", m.Path)
 	case isWithin(target, secretsDir) && m.Path != path.Join(secretsDir, m.Source):
-		t.report(Refusal, at, "%s has only secrets, without folders; list each file under secrets, with a plain name", secretsDir)
-	case t.check(at, run.Settings{Mounts: []run.Mount{m}}):
+		t.addFinding(Refusal, at, "%s can contain only secrets, and no folders; list each file under secrets, with a plain name", secretsDir)
+	case t.checkSettings(at, run.Settings{Mounts: []run.Mount{m}}):
 		s.Mounts = append(s.Mounts, m)
 		return true
 	}
@@ -138,7 +138,7 @@ func (t *translator) addMount(s *Service, at key, m run.Mount) bool {
 
 func (t *translator) addTmpfs(s *Service, at key, m run.Mount) {
 	if m.Path == "/run" || m.Path == "/var/run" {
-		t.report(Note, at, "ignored: %s is in memory already", m.Path)
+		t.addFinding(Note, at, "ignored: %s is in memory already", m.Path)
 		return
 	}
 	m.Kind, m.Mode = run.MountTmpfs, cmp.Or(m.Mode, 0o1777)
@@ -148,7 +148,7 @@ func (t *translator) addTmpfs(s *Service, at key, m run.Mount) {
 func (t *translator) readNumber(at key, text string, base int) int {
 	n, err := strconv.ParseUint(cmp.Or(text, "0"), base, 31)
 	if err != nil {
-		t.report(Refusal, at, "%q is not valid here; use a number", text)
+		t.addFinding(Refusal, at, "%q is not valid here; use a number", text)
 	}
 	return int(n)
 }
@@ -169,13 +169,13 @@ func (t *translator) translateTmpfs(s *Service, entry string) {
 		case name == "size" && size.DecodeMapstructure(value) == nil && size > 0:
 			m.Bytes = uint64(size)
 		case !slices.Contains([]string{"", "rw", "exec", "nosuid", "nodev"}, option):
-			t.report(Note, at, "the option %s is ignored", option)
+			t.addFinding(Note, at, "the option %s is ignored", option)
 		}
 	}
 	t.addTmpfs(s, at, m)
 }
 
-// readReference returns the place, owner and mode of a secret or a config.
+// readReference returns the path, owner and mode of a secret or a config.
 func (t *translator) readReference(at key, dir string, ref types.FileReferenceConfig) run.Mount {
 	m := run.Mount{Path: path.Clean(resolvePath(dir, cmp.Or(ref.Target, ref.Source))), UID: t.readNumber(at, ref.UID, 10), GID: t.readNumber(at, ref.GID, 10)}
 	if ref.Mode != nil {
@@ -189,16 +189,16 @@ func (t *translator) readObject(at key, o types.FileObjectConfig, limit int) ([]
 	if o.File != "" {
 		value, err := readFile(o.File, limit)
 		if err != nil {
-			t.report(Refusal, at.with("file"), "%v; provide a file of at most %d KiB", err, limit>>10)
+			t.addFinding(Refusal, at.with("file"), "%v; provide a file of at most %d KiB", err, limit>>10)
 		}
 		return value, err == nil
 	}
 	value, set := t.project.Environment[o.Environment]
 	switch value = cmp.Or(o.Content, value); {
 	case o.Environment != "" && !set && value == "":
-		t.report(Refusal, at.with("environment"), "the variable %s is not set; set it in .env", o.Environment)
+		t.addFinding(Refusal, at.with("environment"), "the variable %s is not set; set it in .env", o.Environment)
 	case len(value) > limit:
-		t.report(Refusal, at, "the value is larger than %d KiB; split it", limit>>10)
+		t.addFinding(Refusal, at, "the value is larger than %d KiB; split it", limit>>10)
 	default:
 		return []byte(value), true
 	}
@@ -213,7 +213,7 @@ func (t *translator) addSecret(s *Service, at key, m run.Mount, value []byte) {
 		m.Source = "file." + hashPath(m.Path)
 	}
 	if len(s.Secrets) == maxSecretFiles {
-		t.report(Refusal, at, "a service has at most %d secret files; remove some, or name them in .formignore", maxSecretFiles)
+		t.addFinding(Refusal, at, "a service has at most %d secret files; remove some, or name them in .formignore", maxSecretFiles)
 	} else if t.addMount(s, at, m) {
 		s.Secrets[m.Source] = value
 	}
@@ -235,6 +235,6 @@ func (t *translator) translateConfig(s *Service, ref types.FileReferenceConfig) 
 	default:
 		file.Content = value
 		t.addCopy(s, fileCopy{File: file, at: at}, true)
-		t.report(Warning, at, "%s is too large for a secret and %s", ref.Source, copiedText)
+		t.addFinding(Warning, at, "%s is too large for a secret and %s", ref.Source, copiedText)
 	}
 }

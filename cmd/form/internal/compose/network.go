@@ -11,8 +11,8 @@ import (
 	"github.com/formthefog/formation/store/run"
 )
 
-// collectAliases maps the further names of services to instances. Services that are not
-// selected count too, so that a selection changes no pack.
+// collectAliases maps the additional names of services to instances. It includes unselected
+// services, so that a selection changes no pack.
 func (t *translator) collectAliases() map[string]string {
 	aliases := map[string]string{}
 	for _, service := range sortedKeys(t.all) {
@@ -26,9 +26,9 @@ func (t *translator) collectAliases() map[string]string {
 			switch {
 			case name == "" || name == instance || other == instance:
 			case taken:
-				t.report(Warning, at, "ignored: the name %s leads to %s", name, other)
+				t.addFinding(Warning, at, "ignored: the name %s already refers to %s", name, other)
 			case name == "localhost" || run.Settings{Aliases: []run.Alias{{Name: name, Instance: instance}}}.Check() != nil:
-				t.report(Warning, at, "ignored: %q cannot name another machine", name)
+				t.addFinding(Warning, at, "ignored: %q cannot be the name of another VM", name)
 			default:
 				aliases[name] = instance
 			}
@@ -51,11 +51,11 @@ func (t *translator) collectAliases() map[string]string {
 
 func (t *translator) translateNames(s *Service, aliases map[string]string) {
 	if (run.Settings{Project: s.Instance}).Check() != nil {
-		t.report(Refusal, s.key(), "the instance name %q must have at most 63 characters and end in a letter or digit; rename the service, or use -p", s.Instance)
+		t.addFinding(Refusal, s.key(), "the instance name %q must have at most 63 characters and end in a letter or digit; rename the service, or use -p", s.Instance)
 	}
 	for other := range t.all {
 		if other != s.Name && run.ServiceInstance(s.project, other) == s.Instance {
-			t.report(Refusal, s.key(), "the service %s would also be the instance %s; rename one", other, s.Instance)
+			t.addFinding(Refusal, s.key(), "the service %s would also be the instance %s; rename one", other, s.Instance)
 		}
 	}
 	aliases = maps.Clone(aliases)
@@ -67,13 +67,13 @@ func (t *translator) translateNames(s *Service, aliases map[string]string) {
 	for _, name := range sortedKeys(aliases) {
 		s.Aliases = append(s.Aliases, run.Alias{Name: name, Instance: aliases[name]})
 	}
-	t.check(s.key("links"), run.Settings{Aliases: s.Aliases})
+	t.checkSettings(s.key("links"), run.Settings{Aliases: s.Aliases})
 	if mode := s.config.NetworkMode; !slices.Contains([]string{"", "bridge", "default"}, mode) {
-		t.report(Refusal, s.key("network_mode"), "%q is not possible: each service has a machine and an address of its own; remove the key and list its ports", mode)
+		t.addFinding(Refusal, s.key("network_mode"), "%q is not supported: each service has its own VM and address; remove the key and list its ports", mode)
 	}
 }
 
-// parsePort returns 0 for a text that is no port.
+// parsePort returns 0 if text is not a port.
 func parsePort(text string) int {
 	n, err := strconv.ParseUint(text, 10, 16)
 	if err != nil {
@@ -84,7 +84,7 @@ func parsePort(text string) int {
 
 func (t *translator) translatePorts(s *Service) {
 	if len(s.config.Ports) > formfile.MaxExpose {
-		t.report(Refusal, s.key("ports"), "%d ports; list at most %d, as services reach each other's ports without this key", len(s.config.Ports), formfile.MaxExpose)
+		t.addFinding(Refusal, s.key("ports"), "%d ports; list at most %d, as services reach each other's ports without this key", len(s.config.Ports), formfile.MaxExpose)
 		return
 	}
 	for _, p := range s.config.Ports {
@@ -94,15 +94,15 @@ func (t *translator) translatePorts(s *Service) {
 		other, taken := t.ports[port.Local]
 		switch {
 		case port.Target == 0 || port.Local == 0 && first != "" && first != "0":
-			t.report(Refusal, at, "use ports from 1 to 65535")
+			t.addFinding(Refusal, at, "use ports from 1 to 65535")
 		case p.Protocol != "tcp":
-			t.report(Warning, s.key("ports").item(identifyItem(p)+"/"+p.Protocol), "%d/%s is not forwarded to this machine; other services reach it", p.Target, p.Protocol)
+			t.addFinding(Warning, s.key("ports").item(identifyItem(p)+"/"+p.Protocol), "%d/%s is not forwarded to this machine; other services reach it", p.Target, p.Protocol)
 		case slices.Contains(s.Ports, port): // once for IPv4, once for IPv6
 		case taken && port.Local != 0:
-			t.report(Refusal, at, "%s has the local port %d already; choose another", other, port.Local)
+			t.addFinding(Refusal, at, "%s already uses the local port %d; choose another", other, port.Local)
 		default:
 			if p.HostIP != "" && p.HostIP != "127.0.0.1" || p.Mode == "host" {
-				t.report(Note, at, "port %d is forwarded from 127.0.0.1 only; use --public %s to serve others", p.Target, s.Name)
+				t.addFinding(Note, at, "port %d is forwarded from 127.0.0.1 only; use --public %s to serve others", p.Target, s.Name)
 			}
 			s.Ports, t.ports[port.Local] = append(s.Ports, port), s.Name
 		}

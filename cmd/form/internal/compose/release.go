@@ -27,8 +27,7 @@ type Release struct {
 	Files     []image.File      // for one more layer
 	Variables map[string]string // secret
 	Findings  []Finding
-	// WritesCopies means that the replica's disk may hold data that Docker would have written
-	// to the user's folders.
+	// WritesCopies means that the replica's disk may have data that Docker writes to the host.
 	WritesCopies bool
 
 	service *Service
@@ -43,7 +42,7 @@ func (s *Service) NewRelease(img *image.Image) (*Release, error) {
 		return nil, err
 	}
 	if s.config.Command != nil || s.config.Entrypoint != nil {
-		// RunConfig drops a bare shell, which only a service with a terminal means as "stay up".
+		// RunConfig drops a bare shell. That is right only with a terminal ("stay up").
 		if argv := slices.Concat(edited.Config.Entrypoint, edited.Config.Cmd); !s.config.Tty && !s.config.StdinOpen {
 			cfg.Entrypoint = argv
 		}
@@ -99,8 +98,8 @@ func (s *Service) overrideConfig(to *dockerspec.DockerOCIImageConfig) {
 	}
 }
 
-// exposePorts exposes the published ports, not the image's. An exposed port decides when a
-// replica is ready, and a worker opens none. Services reach all of each other's ports anyway.
+// exposePorts exposes the published ports instead of the image's. Exposed ports decide when a
+// replica is ready, and a worker opens none. Services can reach all of each other's ports anyway.
 func (r *Release) exposePorts() error {
 	s := r.service
 	public := s.publicPort
@@ -171,8 +170,7 @@ func (r *Release) placeMounts() {
 	}
 }
 
-// guessOwner returns the likely numbers of a user. A right guess spares the guest a chown of
-// every copied file.
+// guessOwner returns the likely IDs of a user. A right guess saves the guest a recursive chown.
 func guessOwner(user string) (uid, gid int) {
 	number := func(name string) int {
 		if n, err := strconv.Atoi(name); err == nil || name == "" || name == "root" {
@@ -186,9 +184,9 @@ func guessOwner(user string) (uid, gid int) {
 
 var mayHoldSecret = regexp.MustCompile(`(?i)\$|pass|secret|token|key|auth|://\S*@`)
 
-// hideArguments moves the arguments of the file's commands from the pack into the variables.
-// Secrets tie a replica's move to the owner's device, so a service without any gets them only
-// for arguments that look sensitive.
+// hideArguments moves the arguments of the file's commands from the pack into secret variables.
+// With secrets, a replica's move may depend on the owner's device. So a service without secrets
+// gets them only if an argument looks sensitive.
 func (r *Release) hideArguments() {
 	s, count := r.service, 0
 	keys := []key{s.key("command"), s.key("entrypoint"), s.key("healthcheck", "test")}

@@ -157,7 +157,7 @@ func TestChangedVolumesAreReported(t *testing.T) {
 		want           []string
 	}{
 		{"shop-web", "vv:/a, ww:/b", nil},
-		{"shop-web", "", []string{at + "warning: …/a is no volume any more"}},
+		{"shop-web", "", []string{at + "warning: …/a is no longer a volume"}},
 		{"shop-web", "ww:/a", []string{at + "warning: …ww has the data of vv"}},
 		{"shop-web", "vv:/b", []string{at + "error: …at /a in shop-web", at + "warning"}},
 		{"shop-old", "vv:/a", []string{at + "error: …at /a in shop-old"}},

@@ -32,39 +32,39 @@ const (
 type translator struct {
 	options Options
 	sources *sources
-	project *types.Project // with the selected services
-	all     types.Services // also the others
+	project *types.Project // only the selected services
+	all     types.Services // including unselected services
 	secrets types.Secrets  // of all services
 	out     *Project
 
-	private []fs.FileInfo     // files that never enter a pack
-	builds  map[string]*Build // by service
-	users   map[string]string // the service that mounts a volume, by Volume.Name
-	ports   map[int]string    // the service that has a local port
+	private     []fs.FileInfo     // files that never enter a pack
+	builds      map[string]*Build // by service
+	volumeUsers map[string]string // the service that mounts a volume, by Volume.Name
+	ports       map[int]string    // the service that has a local port
 }
 
-func (t *translator) report(level Level, at key, format string, args ...any) {
+func (t *translator) addFinding(level Level, at key, format string, args ...any) {
 	t.out.Findings = append(t.out.Findings, t.sources.newFinding(level, at, format, args...))
 }
 
-// check refuses settings that no pack can have.
-func (t *translator) check(at key, s run.Settings) bool {
+// checkSettings refuses settings that are invalid in a pack.
+func (t *translator) checkSettings(at key, s run.Settings) bool {
 	err := s.Check()
 	if err != nil {
-		t.report(Refusal, at, "%v", err)
+		t.addFinding(Refusal, at, "%v", err)
 	}
 	return err == nil
 }
 
 func (s *Service) key(more ...string) key { return key{"services", s.Name}.with(more...) }
 
-// Finding places a message at a key of the service.
+// Finding returns a finding at the named key of the service.
 func (s *Service) Finding(level Level, name, text string) Finding {
 	return s.sources.newFinding(level, s.key(name), "%s", text)
 }
 
 func (t *translator) translateProject() error {
-	t.builds, t.users, t.ports = map[string]*Build{}, map[string]string{}, map[int]string{}
+	t.builds, t.volumeUsers, t.ports = map[string]*Build{}, map[string]string{}, map[int]string{}
 	t.secrets = t.project.Secrets
 	t.markPrivateFiles()
 	if err := t.selectServices(); err != nil {
@@ -73,10 +73,10 @@ func (t *translator) translateProject() error {
 	t.applyRules(reflect.ValueOf(t.project), nil, nil)
 	t.readExtension(nil, t.project.Extensions)
 	if len(t.project.Services) == 0 {
-		t.report(Refusal, key{"services"}, "no service is active; add one, or choose a --profile")
+		t.addFinding(Refusal, key{"services"}, "no service is active; add one, or choose a --profile")
 	}
 	if len(t.project.Networks) > 1 {
-		t.report(Note, key{"networks"}, "networks do not separate services: all your instances reach each other")
+		t.addFinding(Note, key{"networks"}, "networks do not separate services: all your instances reach each other")
 	}
 	aliases := t.collectAliases()
 	for _, name := range t.project.ServiceNames() {
@@ -123,16 +123,16 @@ func (t *translator) translateProcess(s *Service) {
 	c := s.config
 	s.Attach = c.Attach == nil || *c.Attach
 	s.config.User = strings.TrimSuffix(c.User, ":") // "${UID}:${GID}" with neither set
-	t.check(s.key("user"), run.Settings{User: s.config.User})
-	t.check(s.key("stop_signal"), run.Settings{StopSignal: c.StopSignal})
+	t.checkSettings(s.key("user"), run.Settings{User: s.config.User})
+	t.checkSettings(s.key("stop_signal"), run.Settings{StopSignal: c.StopSignal})
 	if h := c.HealthCheck; h != nil && h.StartPeriod != nil {
-		t.check(s.key("healthcheck", "start_period"), run.Settings{StartPeriod: int(time.Duration(*h.StartPeriod).Seconds())})
+		t.checkSettings(s.key("healthcheck", "start_period"), run.Settings{StartPeriod: int(time.Duration(*h.StartPeriod).Seconds())})
 	}
 	if c.WorkingDir != "" && !path.IsAbs(c.WorkingDir) {
-		t.report(Refusal, s.key("working_dir"), "%q is not absolute; begin it with /", c.WorkingDir)
+		t.addFinding(Refusal, s.key("working_dir"), "%q is not absolute; begin it with /", c.WorkingDir)
 	}
 	if !slices.Contains([]string{"", "private", "shareable"}, c.Ipc) {
-		t.report(Refusal, s.key("ipc"), "each service has a machine of its own, which shares no memory; remove the key")
+		t.addFinding(Refusal, s.key("ipc"), "each service has its own VM, which shares no memory; remove the key")
 	}
 }
 
@@ -145,10 +145,10 @@ func (t *translator) translateEnvironment(s *Service) {
 		switch err := readEnvFile(f, known, s.variables); {
 		case errors.Is(err, fs.ErrNotExist):
 			if f.Required {
-				t.report(Refusal, at, "%s does not exist; create it, or set required: false", showPath(f.Path))
+				t.addFinding(Refusal, at, "%s does not exist; create it, or set required: false", showPath(f.Path))
 			}
 		case err != nil:
-			t.report(Refusal, at, "%v", err)
+			t.addFinding(Refusal, at, "%v", err)
 		}
 	}
 	for name, value := range own {
@@ -158,7 +158,7 @@ func (t *translator) translateEnvironment(s *Service) {
 	}
 	for name, value := range s.variables {
 		if !run.IsImageVariable(name) || strings.ContainsRune(value, 0) {
-			t.report(Refusal, s.key("environment", name), "cannot be a variable; write NAME=value, with no blank in the name and no zero byte")
+			t.addFinding(Refusal, s.key("environment", name), "is not a valid variable; write NAME=value, with no space in the name and no zero byte")
 		}
 	}
 }
@@ -183,14 +183,14 @@ func (t *translator) translateRestart(s *Service) {
 	s.Restart = "on-failure"
 	switch {
 	case policy == "no" || policy == "none" || policy == "" && s.Job:
-		s.Restart = "never" // a migration that failed half-way must not run again unasked
+		s.Restart = "never" // a migration that failed half-way must not repeat automatically
 	case policy == "" || policy == "on-failure":
 	case strings.HasPrefix(policy, "on-failure:"):
-		t.report(Note, at, "runs as on-failure: the program starts again until it exits with code 0")
+		t.addFinding(Note, at, "runs as on-failure: the program starts again until it exits with code 0")
 	case policy != "always" && policy != "unless-stopped" && policy != "any":
-		t.report(Refusal, at, "%q is unknown; use no, always, on-failure or unless-stopped", policy)
+		t.addFinding(Refusal, at, "%q is unknown; use no, always, on-failure or unless-stopped", policy)
 	case s.Job:
-		t.report(Note, at, "runs as on-failure, because another service waits for it to complete")
+		t.addFinding(Note, at, "runs as on-failure, because another service waits for it to complete")
 	default:
 		s.Restart = "always"
 	}
@@ -201,27 +201,27 @@ func (t *translator) translateSize(s *Service) {
 	deploy := cmp.Or(c.Deploy, &types.DeployConfig{})
 	limit, reserved := cmp.Or(deploy.Resources.Limits, &types.Resource{}), cmp.Or(deploy.Resources.Reservations, &types.Resource{})
 	either := func(short string, long ...string) key {
-		if t.sources.find(s.key(short)).depth == len(s.key(short)) {
+		if t.sources.findKey(s.key(short)).depth == len(s.key(short)) {
 			return s.key(short)
 		}
 		return s.key(long...)
 	}
 	if s.Replicas = c.GetScale(); s.Replicas < 0 || s.Replicas > formfile.MaxReplicas {
-		t.report(Refusal, either("scale", "deploy", "replicas"), "use 0 to %d replicas", formfile.MaxReplicas)
+		t.addFinding(Refusal, either("scale", "deploy", "replicas"), "use 0 to %d replicas", formfile.MaxReplicas)
 	}
 	if deploy.Mode != "" && deploy.Mode != "replicated" {
-		t.report(Warning, s.key("deploy", "mode"), "ignored: set deploy.replicas")
+		t.addFinding(Warning, s.key("deploy", "mode"), "ignored: set deploy.replicas")
 	}
 	cpus := math.Ceil(float64(cmp.Or(float32(limit.NanoCPUs), c.CPUS, float32(c.CPUCount), float32(reserved.NanoCPUs), 1)))
 	if s.VCPU = int(cpus); s.VCPU < 1 || s.VCPU > formfile.MaxVCPU {
-		t.report(Refusal, either("cpus", "deploy", "resources"), "use more than 0 and at most %d CPUs", formfile.MaxVCPU)
+		t.addFinding(Refusal, either("cpus", "deploy", "resources"), "use more than 0 and at most %d CPUs", formfile.MaxVCPU)
 	}
 	memory := max(limit.MemoryBytes, c.MemLimit)
 	if memory <= 0 {
 		memory = max(defaultMemory-kernelMemory, reserved.MemoryBytes, c.MemReservation)
 	}
 	if s.MemoryBytes = max(roundToMiB(uint64(memory)+kernelMemory), formfile.MinMemoryBytes); s.MemoryBytes > formfile.MaxMemoryBytes {
-		t.report(Refusal, either("mem_limit", "deploy", "resources"), "a machine has at most %dM of memory", formfile.MaxMemoryBytes>>20)
+		t.addFinding(Refusal, either("mem_limit", "deploy", "resources"), "a VM has at most %dM of memory", formfile.MaxMemoryBytes>>20)
 	}
 }
 
@@ -232,11 +232,11 @@ func (t *translator) readExtension(at key, all types.Extensions, allowed ...stri
 	const known = "a service takes public and disk, and a volume takes size"
 	values, ok := all[extension].(map[string]any)
 	if !ok && all[extension] != nil {
-		t.report(Refusal, at.with(extension), "must be a mapping: %s", known)
+		t.addFinding(Refusal, at.with(extension), "must be a mapping: %s", known)
 	}
 	for name := range values {
 		if !slices.Contains(allowed, name) {
-			t.report(Refusal, at.with(extension, name), "unknown key: %s", known)
+			t.addFinding(Refusal, at.with(extension, name), "unknown key: %s", known)
 		}
 	}
 	return values
@@ -248,7 +248,7 @@ func (t *translator) readDiskSize(at key, value any, otherwise uint64) uint64 {
 	}
 	var size types.UnitBytes
 	if err := size.DecodeMapstructure(fmt.Sprint(value)); err != nil || size < run.MinVolumeBytes || size > run.MaxVolumeBytes {
-		t.report(Refusal, at, "use a size from 1G to 65535G")
+		t.addFinding(Refusal, at, "use a size from 1G to 65535G")
 		return otherwise
 	}
 	return roundToMiB(uint64(size))
@@ -260,7 +260,7 @@ func (t *translator) translateExtension(s *Service) {
 	s.Public = slices.Contains(t.options.Public, s.Name)
 	if text := fmt.Sprint(values["public"]); values["public"] != nil && text != "false" {
 		if s.Public, s.publicPort = true, parsePort(text); s.publicPort == 0 && text != "true" {
-			t.report(Refusal, s.key(extension, "public"), "use true, false or the number of a port")
+			t.addFinding(Refusal, s.key(extension, "public"), "use true, false or the number of a port")
 		}
 	}
 }

@@ -27,7 +27,7 @@ func (k key) String() string {
 	return strings.Join(slices.DeleteFunc(slices.Clone(k), func(s string) bool { return strings.HasPrefix(s, itemMark) }), ".")
 }
 
-// sources finds the lines of keys, which compose-go forgets. It skips files that it cannot
+// sources finds the line numbers of keys, which compose-go discards. It skips files that it cannot
 // read or parse: compose-go reports those.
 type sources struct {
 	first  string     // the main file
@@ -41,8 +41,8 @@ type document struct {
 	root      *yaml.Node
 }
 
-// place is the deepest part of a key that a file has.
-type place struct {
+// keyLocation is the position of the longest prefix of a key that exists in a file.
+type keyLocation struct {
 	file        string
 	line, depth int
 	value       *yaml.Node
@@ -96,7 +96,7 @@ func (s *sources) addFile(file, dir, text string) {
 func (s *sources) addIncluded(dir string, entry *yaml.Node) {
 	_, paths := findChild(entry, "path")
 	for _, n := range listScalars(cmp.Or(paths, entry)) {
-		file := resolvePath(dir, s.expand(n.Value))
+		file := resolvePath(dir, s.interpolate(n.Value))
 		if _, seen := s.parsed[file]; seen {
 			continue
 		}
@@ -113,7 +113,7 @@ func resolvePath(dir, name string) string {
 	return filepath.Join(dir, name)
 }
 
-func (s *sources) expand(text string) string {
+func (s *sources) interpolate(text string) string {
 	if out, err := template.SubstituteWithOptions(text, s.env.Resolve, template.WithoutLogging); err == nil {
 		return out
 	}
@@ -167,7 +167,7 @@ func (s *sources) findItem(list *yaml.Node, element string) *yaml.Node {
 	word := strings.TrimPrefix(element, itemMark)
 	for _, item := range list.Content {
 		for _, n := range listScalars(item) {
-			for part := range strings.FieldsFuncSeq(s.expand(n.Value), func(r rune) bool { return r == ':' || r == '=' }) {
+			for part := range strings.FieldsFuncSeq(s.interpolate(n.Value), func(r rune) bool { return r == ':' || r == '=' }) {
 				if part = filepath.Clean(part); part == word || !filepath.IsAbs(word) && slices.Contains(strings.Split(part, "/"), word) {
 					return item
 				}
@@ -177,10 +177,10 @@ func (s *sources) findItem(list *yaml.Node, element string) *yaml.Node {
 	return nil
 }
 
-func (s *sources) find(k key) place { return s.findIn(s.docs, k, map[*yaml.Node]bool{}) }
+func (s *sources) findKey(k key) keyLocation { return s.findIn(s.docs, k, map[*yaml.Node]bool{}) }
 
-func (s *sources) findIn(docs []document, k key, followed map[*yaml.Node]bool) place {
-	best := place{file: s.first, line: 1}
+func (s *sources) findIn(docs []document, k key, followed map[*yaml.Node]bool) keyLocation {
+	best := keyLocation{file: s.first, line: 1}
 	for _, d := range slices.Backward(docs) {
 		n := d.root
 		for i, element := range k {
@@ -195,7 +195,7 @@ func (s *sources) findIn(docs []document, k key, followed map[*yaml.Node]bool) p
 				break
 			}
 			if i >= best.depth {
-				best = place{d.file, label.Line, i + 1, n}
+				best = keyLocation{d.file, label.Line, i + 1, n}
 			}
 		}
 		if p := s.findInherited(docs, d, k, followed); p.depth > best.depth {
@@ -206,20 +206,20 @@ func (s *sources) findIn(docs []document, k key, followed map[*yaml.Node]bool) p
 }
 
 // findInherited follows the extends of a service in d.
-func (s *sources) findInherited(docs []document, d document, k key, followed map[*yaml.Node]bool) place {
+func (s *sources) findInherited(docs []document, d document, k key, followed map[*yaml.Node]bool) keyLocation {
 	if len(k) < 3 || k[0] != "services" {
-		return place{}
+		return keyLocation{}
 	}
 	n := d.root
 	for _, name := range k[:2].with("extends") {
 		_, n = findChild(n, name)
 	}
 	if n == nil || followed[n] {
-		return place{}
+		return keyLocation{}
 	}
 	followed[n] = true
 	if _, name := findChild(n, "file"); name != nil {
-		file := resolvePath(d.dir, s.expand(name.Value))
+		file := resolvePath(d.dir, s.interpolate(name.Value))
 		if docs = s.parsed[file]; docs == nil {
 			if text, err := readText(file); err == nil {
 				docs = s.parseText(file, filepath.Dir(file), text)
@@ -227,17 +227,17 @@ func (s *sources) findInherited(docs []document, d document, k key, followed map
 		}
 	}
 	_, service := findChild(n, "service")
-	return s.findIn(docs, key{"services", s.expand(cmp.Or(service, n).Value)}.with(k[2:]...), followed)
+	return s.findIn(docs, key{"services", s.interpolate(cmp.Or(service, n).Value)}.with(k[2:]...), followed)
 }
 
-// anyScalar reports whether the file has k, with a text that matches before interpolation.
+// anyScalar reports whether k exists and has a value that matches, before interpolation.
 func (s *sources) anyScalar(k key, match func(string) bool) bool {
-	p := s.find(k)
+	p := s.findKey(k)
 	return p.depth == len(k) && slices.ContainsFunc(listScalars(p.value), func(n *yaml.Node) bool { return match(n.Value) })
 }
 
 func (s *sources) newFinding(level Level, k key, format string, args ...any) Finding {
-	p := s.find(k)
+	p := s.findKey(k)
 	return Finding{level, showPath(p.file), p.line, k.String(), fmt.Sprintf(format, args...)}
 }
 
@@ -255,12 +255,12 @@ var (
 // plainWords replaces the jargon in those messages.
 var plainWords = strings.NewReplacer(
 	": invalid compose project", "",
-	" false schema", " is no key of a compose file; check its spelling and indentation",
-	"unexpected type map[string]interface {}", "a text is expected; in a list write NAME=value, or put the item in quotes",
-	"found character that cannot start any token", "a tab or another character cannot stand here; indent with blanks, or put the value in quotes",
+	" false schema", " is not a key of a compose file; check its spelling and indentation",
+	"unexpected type map[string]interface {}", "a string is expected; in a list write NAME=value, or put the item in quotes",
+	"found character that cannot start any token", "a tab or another character is not allowed here; indent with spaces, or put the value in quotes",
 )
 
-// explainError turns an error of compose-go into refusals with their places.
+// explainError turns an error of compose-go into refusals with file and line.
 func (s *sources) explainError(err error) (out []Finding) {
 	texts := []string{strings.Join(strings.Fields(err.Error()), " ")}
 	if strings.HasPrefix(err.Error(), "error while interpolating") {
@@ -293,7 +293,7 @@ func (s *sources) explainWarning(text string) Finding {
 }
 
 // findSubject finds the key or the variable that a message of compose-go names.
-func (s *sources) findSubject(text string) place {
+func (s *sources) findSubject(text string) keyLocation {
 	if m := errorVariable.FindStringSubmatch(text); m != nil {
 		use := regexp.MustCompile(`\$\{?` + m[1] + `\b`)
 		if p := s.findScalar(use.MatchString); p.depth > 0 {
@@ -315,16 +315,16 @@ func (s *sources) findSubject(text string) place {
 		// "invalid containerPort: http" names only the value.
 		return s.findScalar(func(v string) bool { return strings.Contains(v, words[len(words)-1]) })
 	}
-	return s.find(k)
+	return s.findKey(k)
 }
 
-func (s *sources) findScalar(match func(string) bool) place {
+func (s *sources) findScalar(match func(string) bool) keyLocation {
 	for _, d := range s.docs {
 		for _, n := range listScalars(d.root) {
 			if match(n.Value) {
-				return place{d.file, n.Line, 1, n}
+				return keyLocation{d.file, n.Line, 1, n}
 			}
 		}
 	}
-	return s.find(nil)
+	return s.findKey(nil)
 }

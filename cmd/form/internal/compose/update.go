@@ -13,9 +13,9 @@ import (
 )
 
 const (
-	// volumeLabel and a path is the label of a pack that has the Volume.Name.
+	// volumeLabel followed by a path is the key of the pack label that stores the Volume.Name.
 	volumeLabel = "formation.volume:"
-	// anchorVolume keeps a replica with its disk of volumes after the last one left the file.
+	// anchorVolume ties a replica to its volume disk once the file has no volume left.
 	anchorVolume = copiesDir + "/kept"
 )
 
@@ -33,9 +33,9 @@ func volumeNames(cfg store.RunConfig) map[string]string {
 	return names
 }
 
-// CompareVolumes adds findings about data that the release would no longer see. A volume's
-// data belong to an instance and a path, whereas in Docker they follow the volume's name.
-// present has the packs of the project's instances, by instance name.
+// CompareVolumes adds findings about data that the release would no longer see. Here, a volume's
+// data belong to an instance and a path; in Docker they follow the volume's name. present has the
+// packs of the project's instances, by instance name.
 func (r *Release) CompareVolumes(present map[string]*store.Root) {
 	s := r.service
 	report := func(level Level, target, format string, args ...any) {
@@ -55,32 +55,32 @@ func (r *Release) CompareVolumes(present map[string]*store.Root) {
 		for _, instance := range sortedKeys(present) {
 			for target, name := range volumeNames(present[instance].Run) {
 				if name == v.Name {
-					report(Refusal, v.Path, "the data of %s are at %s in %s, and cannot follow it here; mount it there again, or rename the volume to begin with an empty one", name, target, instance)
+					report(Refusal, v.Path, "the data of %s are at %s in %s, and cannot move here; mount it there again, or rename the volume to begin with an empty one", name, target, instance)
 				}
 			}
 		}
 	}
 	for _, target := range sortedKeys(before) {
 		if _, stays := after[target]; !stays && target != anchorVolume {
-			report(Warning, target, "%s is no volume any more; its data stay on the node, and return when a volume is mounted there again", target)
+			report(Warning, target, "%s is no longer a volume; its data stay on the node, and return when a volume is mounted there again", target)
 		}
 	}
 }
 
-// KeepVolumeDisk is for an instance that has had volumes. Without any, the swarm would move
-// its replica away from the data, and form down would delete it.
+// KeepVolumeDisk adds anchorVolume if the release has no volume. Call it for an instance that had
+// volumes: otherwise its replica could move away from the data, and form down would delete it.
 func (r *Release) KeepVolumeDisk() {
 	if len(r.Run.Volumes) == 0 {
 		r.Run.Volumes = []run.Volume{{Path: anchorVolume, Bytes: run.MinVolumeBytes}}
 	}
 }
 
-// KeepAliases spares a service the restart for names of other services that it does not seem
-// to use. old is its present configuration, with the same files.
+// KeepAliases keeps the old aliases, and so avoids a restart, if only aliases changed that the
+// service does not seem to use. old is its current configuration, with the same files.
 func (r *Release) KeepAliases(old store.RunConfig) error {
 	s, kept := r.service, r.Run
 	kept.Aliases = old.Aliases
-	// As JSON, because a stored pack does not tell empty lists from absent ones.
+	// Compare as JSON, because a stored pack does not distinguish empty lists from absent ones.
 	x, err := json.Marshal(kept)
 	if err != nil {
 		return err
