@@ -323,8 +323,7 @@ func (a *agent) publishStatus() {
 	a.statuses <- s // never blocks: only this function sends, under the lock
 }
 
-// stopPrograms stops the application and, as process 1, all other programs. It then syncs the
-// disks.
+// stopPrograms stops the application (as process 1, every program), and syncs the disks.
 func (a *agent) stopPrograms(p Power) {
 	a.updateCondition(func(c *condition) {
 		c.stopping = true

@@ -20,8 +20,8 @@ var allocationErrors = []struct{ words, limit string }{
 }
 
 // explainAllocationFailure returns a reason if output shows a failed memory allocation, or "".
-// total is the VM's memory in bytes, or 0 if unknown. Indented lines are code in a stack trace, and
-// are ignored.
+// total is the VM's memory in bytes, or 0 if unknown. It ignores indented lines: code in a stack
+// trace.
 func explainAllocationFailure(output string, total uint64) string {
 	const room = 120
 	for _, l := range visibleLines(output) {

@@ -40,26 +40,23 @@ func (a *agent) startApp(cfg Config, env environment) error {
 	if err := cfg.revealArguments(a.secrets.envVariables()); err != nil {
 		return err
 	}
-	dir := cfg.Workdir
-	if dir == "" {
-		dir = "/"
-	}
+	dir := cmp.Or(cfg.Workdir, "/")
 	if err := makeWorkdir(dir, acc); err != nil {
 		return fmt.Errorf("workdir: %w", err)
 	}
 	cmd := command{argv: cfg.Entrypoint, dir: dir, as: acc, image: cfg.Image != ""}
-	seen := &diagnoser{memory: a.memory, ports: cfg.exposedTCP(), sshPID: a.sshPID, cpuAt: time.Now()}
+	diag := &diagnoser{memory: a.memory, ports: cfg.exposedTCP(), sshPID: a.sshPID, cpuAt: time.Now()}
 	if cmd.image {
-		seen.agentPorts = cfg.sshPorts()
+		diag.agentPorts = cfg.sshPorts()
 	}
-	var seat *appUnit
+	var unit *appUnit
 	switch {
 	case len(cfg.Entrypoint) == 0:
 	case a.systemd != nil:
-		seat = newAppUnit(a.log)
-		seen.group = seat.group
+		unit = newAppUnit(a.log)
+		diag.group = unit.group
 	default:
-		if seen.group, err = newCgroup("/sys/fs/cgroup", "formation-app"); err != nil {
+		if diag.group, err = newCgroup("/sys/fs/cgroup", "formation-app"); err != nil {
 			a.log.Warn("no control group for the application", "err", err)
 		}
 	}
@@ -72,17 +69,17 @@ func (a *agent) startApp(cfg Config, env environment) error {
 		// Run outside the application's cgroup, where the check would look like a daemon.
 		probe.argv, probe.env, probe.group = argv, variables(), nil
 		return a.runCheck(ctx, lendShell(probe))
-	}, seen.checkPort)
+	}, diag.checkPort)
 	if err != nil {
 		return err
 	}
 	if check != nil && cmd.image && cfg.Health == nil {
 		public := slices.ContainsFunc(cfg.Expose, func(p Port) bool { return p.Public })
-		check.probe = func(ctx context.Context) error { return seen.checkAnyPort(ctx, !public) }
+		check.probe = func(ctx context.Context) error { return diag.checkAnyPort(ctx, !public) }
 	}
 	a.mu.Lock()
 	a.check, a.cond.hasCheck = check, check != nil
-	a.diagnoser, a.hasHealthcheck = seen, cfg.Health != nil
+	a.diagnoser, a.hasHealthcheck = diag, cfg.Health != nil
 	a.mu.Unlock()
 	if a.systemd != nil {
 		go a.systemd.watchUnits(a.appCtx)
@@ -91,23 +88,23 @@ func (a *agent) startApp(cfg Config, env environment) error {
 		a.startServices()
 		return nil
 	}
-	cmd.group = seen.group
-	var ask int
+	cmd.group = diag.group
+	var stopSignal int
 	if cfg.StopSignal != "" {
-		if ask, err = run.Signal(cfg.StopSignal); err != nil {
+		if stopSignal, err = run.Signal(cfg.StopSignal); err != nil {
 			return fmt.Errorf("stop signal: %w", err)
 		}
 	}
 	app := &supervisor{
 		mask:       a.secrets.maskSecrets,
-		stopSignal: syscall.Signal(ask),
+		stopSignal: syscall.Signal(stopSignal),
 		procs:      a.procs, cmd: cmd, env: variables, policy: cfg.Restart, tail: newOutputBuffer(tailBytes),
-		report: a.onAppEvent, explain: seen.explainExit, unit: seat,
+		report: a.onAppEvent, explain: diag.explainExit, unit: unit,
 	}
-	if seat != nil {
-		app.out = io.MultiWriter(seat.out, a.output)
+	if unit != nil {
+		app.out = io.MultiWriter(unit.out, a.output)
 		app.report = func(e appEvent) {
-			seat.saveRun(int(app.pid.Load()), e)
+			unit.saveRun(int(app.pid.Load()), e)
 			a.onAppEvent(e)
 		}
 	} else {
@@ -168,14 +165,14 @@ func openLog(cfg Config, name string) (*RotatingFile, error) {
 
 // runCheck runs a HEALTHCHECK CMD until it exits or ctx ends.
 func (a *agent) runCheck(ctx context.Context, cmd command) error {
-	said, code, err := a.procs.runForOutput(ctx, cmd)
+	output, code, err := a.procs.runForOutput(ctx, cmd)
 	switch {
 	case err != nil && ctx.Err() != nil:
 		return errors.New("health check timed out")
 	case err != nil:
 		return fmt.Errorf("health check: %w", err)
 	case code != 0:
-		return errors.New(strings.TrimSuffix(fmt.Sprintf("health check exited with code %d: %s", code, summarizeOutput(a.secrets.maskSecrets(said), MaxReason/2)), ": "))
+		return errors.New(strings.TrimSuffix(fmt.Sprintf("health check exited with code %d: %s", code, summarizeOutput(a.secrets.maskSecrets(output), MaxReason/2)), ": "))
 	}
 	return nil
 }
@@ -220,7 +217,7 @@ func (a *agent) onAppEvent(e appEvent) {
 func (a *agent) refreshStatus() {
 	a.syncAddress()
 	a.mu.Lock()
-	seen, healthcheck := a.diagnoser, a.hasHealthcheck
+	diag, healthcheck := a.diagnoser, a.hasHealthcheck
 	a.mu.Unlock()
 	note := ""
 	if a.memory != nil {
@@ -229,10 +226,10 @@ func (a *agent) refreshStatus() {
 	if note == "" {
 		note = a.systemd.failedUnitsReason()
 	}
-	if note == "" && seen != nil && healthcheck {
-		note = seen.explainLoopbackPort()
+	if note == "" && diag != nil && healthcheck {
+		note = diag.explainLoopbackPort()
 	}
-	disk, busy := cmp.Or(describeFullDisk(diskHome, "disk", "DISK"), describeFullDisk(volumesHome, "volume disk", "VOLUME")), seen != nil && seen.isBusy(time.Now())
+	disk, busy := cmp.Or(describeFullDisk(diskHome, "disk", "DISK"), describeFullDisk(volumesHome, "volume disk", "VOLUME")), diag != nil && diag.isBusy(time.Now())
 	a.updateCondition(func(c *condition) { c.diskProblem, c.note, c.busy = disk, note, busy })
 }
 

@@ -5,9 +5,10 @@ import (
 	"fmt"
 	"io/fs"
 	"log/slog"
+	"maps"
 	"os"
 	"path/filepath"
-	"sort"
+	"slices"
 	"strings"
 	"time"
 
@@ -35,8 +36,7 @@ func mountKernel() error {
 }
 
 // loadModules loads the modules of ModuleList in order, and skips those already in the kernel. It
-// continues after a failure and returns all errors, because their effect (no disk, no network)
-// shows only later.
+// continues after a failure and returns all errors: their effect, such as no disk, shows later.
 func loadModules() error {
 	list, err := os.ReadFile(ModuleList)
 	if err != nil {
@@ -138,14 +138,8 @@ func waitForDisks(sys string, least int, limit time.Duration) (map[string]string
 
 // layerSerials returns the serials of the layers, the topmost first.
 func layerSerials(found map[string]string) []string {
-	var out []string
-	for s := range found { // any order: sorted at the end
-		if strings.HasPrefix(s, layerSerial) {
-			out = append(out, s)
-		}
-	}
-	sort.Strings(out)
-	return out
+	serials := slices.Sorted(maps.Keys(found))
+	return slices.DeleteFunc(serials, func(s string) bool { return !strings.HasPrefix(s, layerSerial) })
 }
 
 func mountLayers(found map[string]string) (layers layerMounts, err error) {

@@ -10,8 +10,7 @@ import (
 	"github.com/insomniacslk/dhcp/dhcpv4"
 )
 
-// BridgeInterface is the guest's second network card. It exists if the node's operator attaches
-// guests to a bridge.
+// BridgeInterface is the second network card, which a guest has if its node uses a bridge.
 const BridgeInterface = "eth1"
 
 // minRenewal is the shortest time between two renewals, whatever the DHCP server asks for.

@@ -58,10 +58,8 @@ func KeepBridgeAddress(ctx context.Context, name string, mesh netip.Prefix, log 
 	b := &bridgeAddress{card: card, mesh: mesh, log: log}
 	for {
 		pause := b.acquireOrRenew(ctx)
-		select {
-		case <-ctx.Done():
+		if !sleep(ctx, pause) {
 			return nil
-		case <-time.After(pause):
 		}
 	}
 }

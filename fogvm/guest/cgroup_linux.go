@@ -6,6 +6,7 @@ import (
 	"io/fs"
 	"os"
 	"path/filepath"
+	"slices"
 	"strconv"
 	"strings"
 	"time"
@@ -83,12 +84,7 @@ func (g *cgroup) terminate(grace time.Duration) {
 }
 
 func (g *cgroup) ownsSocket(inode uint64) bool {
-	for _, pid := range g.listPIDs() {
-		if hasSocket(pid, inode) {
-			return true
-		}
-	}
-	return false
+	return slices.ContainsFunc(g.listPIDs(), func(pid int) bool { return hasSocket(pid, inode) })
 }
 
 func hasSocket(pid int, inode uint64) bool {

@@ -3,8 +3,7 @@ package guest
 import "github.com/formthefog/formation/store/run"
 
 // Config describes a guest's users and what it runs. The host sends it once per boot, after the
-// agent's hello. It travels as JSON of at most MaxConfigBytes on the control channel, never on the
-// network.
+// agent's hello. It is JSON of at most MaxConfigBytes on the control channel, never on the network.
 type Config struct {
 	// Hostname is a DNS label; it becomes the kernel hostname and /etc/hostname.
 	Hostname string `json:"hostname"`

@@ -29,21 +29,21 @@ type diagnoser struct {
 }
 
 // isBusy reports whether the application used more than half a CPU since the previous call.
-func (v *diagnoser) isBusy(now time.Time) bool {
-	took, passed := v.group.cpuTime()-v.cpu, now.Sub(v.cpuAt)
-	v.cpu, v.cpuAt = v.cpu+took, now
+func (d *diagnoser) isBusy(now time.Time) bool {
+	took, passed := d.group.cpuTime()-d.cpu, now.Sub(d.cpuAt)
+	d.cpu, d.cpuAt = d.cpu+took, now
 	return took > passed/2
 }
 
 // explainExit returns why a run of the application ended, with a fix, or "" if that is unknown.
-func (v *diagnoser) explainExit(end runResult) string {
+func (d *diagnoser) explainExit(end runResult) string {
 	if end.err != nil {
 		if text := explainStartFailure(end.cmd); text != "" {
 			return "entrypoint could not start: " + text
 		}
 		return ""
 	}
-	if text := v.explainOOMKill(end); text != "" {
+	if text := d.explainOOMKill(end); text != "" {
 		return text
 	}
 	if end.code == 0 {
@@ -54,23 +54,23 @@ func (v *diagnoser) explainExit(end runResult) string {
 		return "entrypoint could not start: " + text
 	}
 	total := uint64(0)
-	if v.memory != nil {
-		total = v.memory.total
+	if d.memory != nil {
+		total = d.memory.total
 	}
 	if text := explainAllocationFailure(end.output, total); text != "" {
 		return text
 	}
-	said := strings.ToLower(end.output)
-	if strings.Contains(said, "address already in use") || strings.Contains(said, "eaddrinuse") {
-		return v.explainPortConflict(said)
+	output := strings.ToLower(end.output)
+	if strings.Contains(output, "address already in use") || strings.Contains(output, "eaddrinuse") {
+		return d.explainPortConflict(output)
 	}
 	return ""
 }
 
 // explainOOMKill returns a reason if the kernel killed the run for lack of memory, or killed one of
 // its children shortly before the run ended.
-func (v *diagnoser) explainOOMKill(end runResult) string {
-	if v.memory == nil {
+func (d *diagnoser) explainOOMKill(end runResult) string {
+	if d.memory == nil {
 		return ""
 	}
 	const killed, soon = 128 + 9, 10 * time.Second
@@ -78,25 +78,25 @@ func (v *diagnoser) explainOOMKill(end runResult) string {
 	if recently := time.Now().Add(-soon); end.code != killed && recently.After(since) {
 		since = recently
 	}
-	return v.memory.awaitKillSince(since)
+	return d.memory.awaitKillSince(since)
 }
 
 // explainPortConflict names the program that uses a port that the application needs. output is the
 // application's output in lower case.
-func (v *diagnoser) explainPortConflict(said string) string {
+func (d *diagnoser) explainPortConflict(output string) string {
 	all, err := findTCPListeners()
 	if err != nil {
 		return ""
 	}
 	for _, l := range all {
 		port := int(l.at.Port())
-		if !slices.Contains(v.ports, port) && !strings.Contains(said, ":"+strconv.Itoa(port)) && !strings.Contains(said, "port "+strconv.Itoa(port)) {
+		if !slices.Contains(d.ports, port) && !strings.Contains(output, ":"+strconv.Itoa(port)) && !strings.Contains(output, "port "+strconv.Itoa(port)) {
 			continue
 		}
-		if port == 22 && slices.Contains(v.agentPorts, port) {
+		if port == 22 && slices.Contains(d.agentPorts, port) {
 			return "port 22 is used by the VM's SSH server; EXPOSE 22 frees the port for the app"
 		}
-		if v.isSSH(l) {
+		if d.isSSH(l) {
 			return describeSSHConflict(port)
 		}
 		if name := socketOwnerName(l.inode); name != "" {
@@ -110,32 +110,32 @@ func describeSSHConflict(port int) string {
 	return fmt.Sprintf("port %d is used by the VM's SSH server; make the app listen on another port", port)
 }
 
-func (v *diagnoser) isSSH(l listener) bool {
-	if v.agentPorts != nil {
-		return slices.Contains(v.agentPorts, int(l.at.Port()))
+func (d *diagnoser) isSSH(l listener) bool {
+	if d.agentPorts != nil {
+		return slices.Contains(d.agentPorts, int(l.at.Port()))
 	}
-	pid := v.sshPID()
+	pid := d.sshPID()
 	return pid != 0 && hasSocket(pid, l.inode)
 }
 
 // checkPort returns an error unless clients outside the VM can reach the application on port.
-func (v *diagnoser) checkPort(ctx context.Context, port int) error {
+func (d *diagnoser) checkPort(ctx context.Context, port int) error {
 	all, err := findTCPListeners()
 	if err != nil {
 		return acceptsTCP(ctx, port)
 	}
-	return v.checkPortAmong(ctx, port, all)
+	return d.checkPortAmong(ctx, port, all)
 }
 
-func (v *diagnoser) checkPortAmong(ctx context.Context, port int, all []listener) error {
-	if err := checkReachable(port, all, v.group.ownsSocket); err != nil {
+func (d *diagnoser) checkPortAmong(ctx context.Context, port int, all []listener) error {
+	if err := checkReachable(port, all, d.group.ownsSocket); err != nil {
 		return err
 	}
 	for _, l := range all {
 		if int(l.at.Port()) != port || l.at.Addr().IsLoopback() {
 			continue
 		}
-		if v.group != nil && v.isSSH(l) {
+		if d.group != nil && d.isSSH(l) {
 			return foreignPortError{describeSSHConflict(port)}
 		}
 		if !l.at.Addr().IsUnspecified() && l.at.Addr() != netip.MustParseAddr(Address) {
@@ -147,14 +147,14 @@ func (v *diagnoser) checkPortAmong(ctx context.Context, port int, all []listener
 
 // explainLoopbackPort returns a reason if an exposed port is open on loopback only, or "". A
 // HEALTHCHECK runs inside the VM, so it passes in that case.
-func (v *diagnoser) explainLoopbackPort() string {
+func (d *diagnoser) explainLoopbackPort() string {
 	all, err := findTCPListeners()
 	if err != nil {
 		return ""
 	}
-	for _, port := range v.ports {
+	for _, port := range d.ports {
 		var broken loopbackError
-		if errors.As(checkReachable(port, all, v.group.ownsSocket), &broken) {
+		if errors.As(checkReachable(port, all, d.group.ownsSocket), &broken) {
 			return broken.text
 		}
 	}

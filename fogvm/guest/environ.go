@@ -4,7 +4,7 @@ import (
 	"fmt"
 	"maps"
 	"regexp"
-	"sort"
+	"slices"
 	"strings"
 
 	"github.com/formthefog/formation/store/run"
@@ -73,11 +73,8 @@ func (e environment) forUser(acc account, extra ...string) []string {
 	if e.image {
 		out = map[string]string{"PATH": defaultPath, "HOME": acc.Home}
 	}
-	for _, m := range []map[string]string{e.system, e.users[acc.Name]} {
-		for k, v := range m {
-			out[k] = v
-		}
-	}
+	maps.Copy(out, e.system)
+	maps.Copy(out, e.users[acc.Name])
 	for _, kv := range extra {
 		if k, v, ok := strings.Cut(kv, "="); ok {
 			out[k] = v
@@ -118,7 +115,7 @@ func envList(m map[string]string) []string {
 	for k, v := range m {
 		out = append(out, k+"="+v)
 	}
-	sort.Strings(out)
+	slices.Sort(out)
 	return out
 }
 
@@ -146,8 +143,7 @@ func formatAssignments(m map[string]string, quote func(string) string) string {
 	return b.String()
 }
 
-// profileScript returns the script that sets the system's and each user's variables in login
-// shells.
+// profileScript returns the script that sets system and user variables in login shells.
 func (e environment) profileScript() string {
 	var b strings.Builder
 	b.WriteString("# Written at each boot from the pack's ENV.\n")
@@ -158,14 +154,9 @@ func (e environment) profileScript() string {
 		}
 	}
 	export("", e.system)
-	names := make([]string, 0, len(e.users))
-	for n := range e.users {
-		names = append(names, n)
-	}
-	sort.Strings(names)
-	if len(names) > 0 {
+	if len(e.users) > 0 {
 		b.WriteString("case \"$(id -un)\" in\n")
-		for _, n := range names {
+		for _, n := range slices.Sorted(maps.Keys(e.users)) {
 			fmt.Fprintf(&b, "%s)\n", n)
 			export("\t", e.users[n])
 			b.WriteString("\t;;\n")

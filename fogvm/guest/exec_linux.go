@@ -46,9 +46,7 @@ func (a *agent) serveExec(ctx context.Context, req ExecRequest, stream net.Conn)
 	if slices.Contains(req.Env, Withdraw) {
 		a.updateCondition(func(c *condition) { c.withdrawn++ })
 		defer a.updateCondition(func(c *condition) { c.withdrawn-- })
-		select {
-		case <-time.After(withdrawTime):
-		case <-ctx.Done():
+		if !sleep(ctx, withdrawTime) {
 			return
 		}
 	}
@@ -95,6 +93,10 @@ func (a *agent) startExec(req ExecRequest) (*execSession, error) {
 	if err != nil {
 		return nil, err
 	}
+	return a.startSession(cmd, req)
+}
+
+func (a *agent) startSession(cmd command, req ExecRequest) (*execSession, error) {
 	if req.TTY {
 		return a.startTTY(cmd, req.Size)
 	}
@@ -204,8 +206,7 @@ func withDescriptor(f *os.File, do func(fd int) error) error {
 	return inner
 }
 
-// readInput handles the client's frames. It blocks only on the stream, so it notices when that
-// ends.
+// readInput handles the client's frames. It blocks only on the stream, to notice its end.
 func (s *execSession) readInput(stream io.Reader, input *stdinQueue) {
 	defer input.endInput()
 	for {

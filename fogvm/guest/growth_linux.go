@@ -61,10 +61,8 @@ func fillGrownDisk(ctx context.Context, serial, size string) error {
 	ctx, cancel := context.WithTimeout(ctx, time.Minute)
 	defer cancel()
 	for deviceSize(dir, 0) < want {
-		select {
-		case <-ctx.Done():
+		if !sleep(ctx, 10*time.Millisecond) {
 			return fmt.Errorf("disk %s has not grown to %d bytes: %w", serial, want, ctx.Err())
-		case <-time.After(10 * time.Millisecond):
 		}
 	}
 	return growFileSystem("/sys", found[serial], dir)

@@ -2,6 +2,7 @@ package guest
 
 import (
 	"bufio"
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -171,7 +172,7 @@ func httpProbe(ctx context.Context, u *url.URL, name string) error {
 			return err
 		}
 	}
-	if _, err := fmt.Fprintf(c, "GET %s HTTP/1.1\r\nHost: %s\r\nUser-Agent: form-guest\r\nConnection: close\r\n\r\n", u.RequestURI(), hostHeader(name, u)); err != nil {
+	if _, err := fmt.Fprintf(c, "GET %s HTTP/1.1\r\nHost: %s\r\nUser-Agent: form-guest\r\nConnection: close\r\n\r\n", u.RequestURI(), cmp.Or(name, u.Host)); err != nil {
 		return fmt.Errorf("GET %s: no answer", u)
 	}
 	line, err := bufio.NewReaderSize(io.LimitReader(c, 4<<10), 4<<10).ReadString('\n')
@@ -187,7 +188,7 @@ func httpProbe(ctx context.Context, u *url.URL, name string) error {
 	if n >= 200 && n <= 399 {
 		return nil
 	}
-	text := fmt.Sprintf("GET %s: %s (sent with Host %s", u.RequestURI(), keepStart(status, 60), hostHeader(name, u))
+	text := fmt.Sprintf("GET %s: %s (sent with Host %s", u.RequestURI(), keepStart(status, 60), cmp.Or(name, u.Host))
 	switch n {
 	case 400, 403, 421: // how frameworks refuse an unknown Host
 		if name == "" {
@@ -195,13 +196,6 @@ func httpProbe(ctx context.Context, u *url.URL, name string) error {
 		}
 	}
 	return errors.New(text + ")")
-}
-
-func hostHeader(name string, u *url.URL) string {
-	if name != "" {
-		return name
-	}
-	return u.Host
 }
 
 // equalExceptDurations reports whether two errors differ only in durations ("after 250 ms").
@@ -220,6 +214,16 @@ func equalExceptDurations(a, b error) bool {
 		return all
 	}
 	return slices.Equal(words(a), words(b))
+}
+
+// sleep waits for d. It returns false if ctx ends first.
+func sleep(ctx context.Context, d time.Duration) bool {
+	select {
+	case <-ctx.Done():
+		return false
+	case <-time.After(d):
+		return true
+	}
 }
 
 // watchHealth probes until ctx ends. It reports every success, and every failure before the first
@@ -255,10 +259,8 @@ func watchHealth(ctx context.Context, c *healthCheck, report func(err error)) {
 				report(err)
 			}
 		}
-		select {
-		case <-ctx.Done():
+		if !sleep(ctx, wait) {
 			return
-		case <-time.After(wait):
 		}
 	}
 }

@@ -82,8 +82,8 @@ func (c *Conn) Info() Info { return c.info }
 
 // Run reads status reports and passes them to onStatus, until the channel or ctx ends. It returns
 // nil if ctx ended. Keys and text are bounded and validated: an invalid field is cleared, and the
-// callback's error names it. At most one report per reportInterval is passed on; the last is never
-// skipped.
+// callback's error names it. It passes on at most one report per reportInterval, and always the
+// last.
 func (c *Conn) Run(ctx context.Context, onStatus func(Status, error)) error {
 	stop := context.AfterFunc(ctx, func() { c.Close() })
 	defer stop()

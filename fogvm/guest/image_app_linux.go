@@ -130,32 +130,32 @@ func (a *agent) forwardSignal(s os.Signal) bool {
 
 // checkAnyPort is the check for an image without a HEALTHCHECK. Images often expose ports that they
 // never open, so one open port is enough. If optional is set, the image need not open any.
-func (v *diagnoser) checkAnyPort(ctx context.Context, optional bool) error {
+func (d *diagnoser) checkAnyPort(ctx context.Context, optional bool) error {
 	all, err := findTCPListeners()
 	if err != nil {
 		return err
 	}
 	for _, port := range portsOf(all) {
-		if !slices.Contains(v.ports, port) {
+		if !slices.Contains(d.ports, port) {
 			continue
 		}
-		if err = v.checkPortAmong(ctx, port, all); err == nil {
-			v.served.Store(true)
+		if err = d.checkPortAmong(ctx, port, all); err == nil {
+			d.served.Store(true)
 			return nil
 		}
 	}
 	if err != nil {
 		return err
 	}
-	text := fmt.Sprintf("nothing listens on an exposed port (%s)", joinPorts(v.ports))
+	text := fmt.Sprintf("nothing listens on an exposed port (%s)", joinPorts(d.ports))
 	const resolverPort = 53 // the agent's own
 	others := slices.DeleteFunc(all, func(l listener) bool {
-		return l.at.Addr().IsLoopback() || v.isSSH(l) || l.at.Port() == resolverPort
+		return l.at.Addr().IsLoopback() || d.isSSH(l) || l.at.Port() == resolverPort
 	})
 	if len(others) > 0 {
 		text += ", but the app listens on " + joinPorts(portsOf(others))
 	}
-	if optional && !v.served.Load() {
+	if optional && !d.served.Load() {
 		return noOpenPortError{text, len(others) > 0}
 	}
 	return errors.New(text)

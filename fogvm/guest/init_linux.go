@@ -37,8 +37,7 @@ func consoleLogger() *slog.Logger {
 
 // Init is the main function of form-guest as process 1, and does not return. It boots the guest
 // from the initramfs, serves the host, and shuts the VM down. If the pack wants systemd as process
-// 1, a separate process serves the host. mesh creates the guest's Mesh, which keeps its state in
-// dir.
+// 1, a separate process serves the host. mesh creates the Mesh, which keeps its state in dir.
 func Init(mesh func(dir string, log *slog.Logger) Mesh) {
 	log := consoleLogger()
 	failed := boot(log)

@@ -39,8 +39,7 @@ const (
 	LogBufferBytes = 256 << 10
 	// StatusInterval is the longest silence of a live agent.
 	StatusInterval = 10 * time.Second
-	// ModuleList is a text file in the base's modules cpio, with one .ko path per line in load
-	// order.
+	// ModuleList is a file in the base's modules cpio: one .ko path per line, in load order.
 	ModuleList = "/lib/modules/load"
 )
 

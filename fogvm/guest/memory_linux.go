@@ -29,8 +29,8 @@ type memoryWatch struct {
 	nextKill chan struct{} // closed at the next kill
 }
 
-func newMemoryWatch(total uint64, kills func() (uint64, error), said func(string)) *memoryWatch {
-	return &memoryWatch{total: total, countKills: kills, onKill: said, nextKill: make(chan struct{})}
+func newMemoryWatch(total uint64, kills func() (uint64, error), onKill func(string)) *memoryWatch {
+	return &memoryWatch{total: total, countKills: kills, onKill: onKill, nextKill: make(chan struct{})}
 }
 
 // run reads the kernel log until it ends. Each read must return one record, as /dev/kmsg does.

@@ -66,16 +66,14 @@ type MeshWaiter interface {
 const (
 	MaxNews      = 16 // statements
 	maxNewsBytes = MaxNews * stmt.MaxStatement
-	// MaxGone limits the removals in one message. MaxAgain limits the resends that a guest
-	// requests.
+	// MaxGone limits the removals in one message, and MaxAgain the requested resends.
 	MaxGone  = 256
 	MaxAgain = 256
 )
 
 // News is one message with signed statements, which the guest verifies without trusting its host.
 // Messages form rounds. A round has either the full set of statements, or the additions and
-// removals since the previous round on the same stream. Claims outside the current set no longer
-// count.
+// removals since the previous round on the same stream. Only claims in the current set count.
 type News struct {
 	Statements [][]byte `json:"statements,omitempty"`
 	Gone       []Name   `json:"gone,omitempty"`  // removals, in an incremental round

@@ -6,8 +6,7 @@ import (
 	"io"
 )
 
-// A yamux header (version 0) has version, type, flags, stream and length. The last three are big
-// endian.
+// A yamux header (version 0) has version and type, then flags, stream and length in big endian.
 const (
 	muxHeader = 12
 	muxData   = 0 // length bytes follow

@@ -1,6 +1,9 @@
 package guest
 
-import "strings"
+import (
+	"slices"
+	"strings"
+)
 
 // errorKeywords identify the lines of output that describe a failure, the clearest first.
 var errorKeywords = [][]string{
@@ -29,16 +32,10 @@ func summarizeOutput(output string, room int) string {
 }
 
 func containsAny(s string, words []string) bool {
-	for _, w := range words {
-		if strings.Contains(s, w) {
-			return true
-		}
-	}
-	return false
+	return slices.ContainsFunc(words, func(w string) bool { return strings.Contains(s, w) })
 }
 
-// visibleLines returns the lines without overwritten text, colours, progress meters and blank
-// lines.
+// visibleLines splits output, and drops overwritten text, colours, progress meters and blank lines.
 func visibleLines(output string) []string {
 	var lines []string
 	for l := range strings.SplitSeq(output, "\n") {

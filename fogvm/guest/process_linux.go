@@ -17,8 +17,7 @@ import (
 )
 
 // processes starts children and reaps all of them, including the orphans that process 1 inherits.
-// The agent must not use os/exec: that package and this reaper would steal each other's exit
-// statuses.
+// The agent must not use os/exec: two reapers would steal each other's exit statuses.
 type processes struct {
 	mu      sync.Mutex
 	waiting map[int]chan syscall.WaitStatus
@@ -141,7 +140,7 @@ func grantPipeAccess(f *os.File, c command) error {
 
 // runForOutput runs c without input until it exits or ctx ends, and then kills its process group.
 // It returns the end of the output of c and its children.
-func (p *processes) runForOutput(ctx context.Context, c command) (said string, code int, err error) {
+func (p *processes) runForOutput(ctx context.Context, c command) (output string, code int, err error) {
 	r, w, err := os.Pipe()
 	if err != nil {
 		return "", 0, err

@@ -14,8 +14,7 @@ import (
 	"strings"
 )
 
-// explainStartFailure returns why a program did not start, with a fix, or "" if its file looks
-// fine.
+// explainStartFailure returns why a program did not start, with a fix, or "" if that is unknown.
 func explainStartFailure(c command) string {
 	name := c.argv[0]
 	path, err := lookPath(name, c.env, c.dir)
@@ -173,8 +172,7 @@ func explainScriptFailure(c command) string {
 	return ""
 }
 
-// startedPrograms returns argv[0] and the programs that it starts, and the script that a shell
-// reads.
+// startedPrograms returns argv[0] and the programs it starts, and a script that a shell reads.
 func startedPrograms(argv []string) (programs []string, read string) {
 	programs = argv[:1]
 	switch filepath.Base(argv[0]) {

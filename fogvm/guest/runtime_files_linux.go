@@ -21,9 +21,9 @@ func (a *agent) makeRuntimeFiles() error {
 	if err != nil {
 		return err
 	}
-	const told = 20
+	const maxLogged = 20
 	for i, err := range makeRuntimeFiles("/", users, vmSpecifiers()) {
-		if i == told {
+		if i == maxLogged {
 			a.log.Warn("cannot create further runtime files")
 			break
 		}

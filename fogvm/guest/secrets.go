@@ -19,8 +19,7 @@ import (
 // except in an image (see secretMode).
 const SecretsDir = "/run/secrets"
 
-// Secret is a value that neither host nor guest writes to disk. Printing or logging hides the
-// value.
+// Secret is a value that neither host nor guest writes to disk. Printing or logging hides it.
 type Secret struct {
 	Name  string `json:"name"`
 	Value []byte `json:"value"`
@@ -39,15 +38,9 @@ func (s Secret) LogValue() slog.Value { return slog.StringValue(s.String()) }
 
 // EqualSecrets reports whether two lists have the same secrets in the same order.
 func EqualSecrets(a, b []Secret) bool {
-	if len(a) != len(b) {
-		return false
-	}
-	for i := range a {
-		if a[i].Name != b[i].Name || a[i].Env != b[i].Env || !bytes.Equal(a[i].Value, b[i].Value) {
-			return false
-		}
-	}
-	return true
+	return slices.EqualFunc(a, b, func(x, y Secret) bool {
+		return x.Name == y.Name && x.Env == y.Env && bytes.Equal(x.Value, y.Value)
+	})
 }
 
 func (s Secret) isBundlePart() bool { return s.Env && run.IsVariablesSecret(s.Name) }

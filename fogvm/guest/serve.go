@@ -48,8 +48,7 @@ func serveHost(parent context.Context, rw io.ReadWriteCloser, info Info, statuse
 	for {
 		stream, err := session.AcceptStream()
 		if err != nil {
-			// Check parent, not ctx: the host may react to the end of parent before that reaches
-			// ctx.
+			// Check parent, not ctx: the host may react to parent's end before ctx is done.
 			if parent.Err() != nil {
 				return nil
 			}

@@ -64,12 +64,10 @@ func parseSocketAddress(text string) (netip.AddrPort, error) {
 func portsOf(all []listener) []int {
 	var out []int
 	for _, l := range all {
-		if p := int(l.at.Port()); !slices.Contains(out, p) {
-			out = append(out, p)
-		}
+		out = append(out, int(l.at.Port()))
 	}
 	slices.Sort(out)
-	return out
+	return slices.Compact(out)
 }
 
 // loopbackError is a failed check that waiting does not fix: the port is open on loopback only.
@@ -92,26 +90,19 @@ type noOpenPortError struct {
 
 func (u noOpenPortError) Error() string { return u.text }
 
-// checkReachable returns an error unless a listener on port is reachable from outside the VM. mine
-// reports whether a socket belongs to the application.
-func checkReachable(port int, all []listener, mine func(inode uint64) bool) error {
-	var here []listener
-	for _, l := range all {
-		if int(l.at.Port()) == port {
-			here = append(here, l)
-		}
-	}
+// checkReachable returns an error unless a listener on port is reachable from outside the VM.
+// belongsToApp identifies the application's sockets.
+func checkReachable(port int, all []listener, belongsToApp func(inode uint64) bool) error {
+	here := slices.DeleteFunc(slices.Clone(all), func(l listener) bool { return int(l.at.Port()) != port })
 	if len(here) == 0 {
-		others := slices.DeleteFunc(slices.Clone(all), func(l listener) bool { return l.at.Addr().IsLoopback() || !mine(l.inode) })
+		others := slices.DeleteFunc(slices.Clone(all), func(l listener) bool { return l.at.Addr().IsLoopback() || !belongsToApp(l.inode) })
 		if ports := portsOf(others); len(ports) > 0 {
 			return fmt.Errorf("nothing listens on port %d, but the app listens on %s; EXPOSE that port, or make the app listen on %d", port, joinPorts(ports), port)
 		}
 		return fmt.Errorf("tcp port %d does not accept connections", port)
 	}
-	for _, l := range here {
-		if !l.at.Addr().IsLoopback() {
-			return nil
-		}
+	if slices.ContainsFunc(here, func(l listener) bool { return !l.at.Addr().IsLoopback() }) {
+		return nil
 	}
 	return loopbackError{fmt.Sprintf("port %d is open on %s only, so it is unreachable from outside the VM; make the app listen on 0.0.0.0", port, here[0].at.Addr())}
 }

@@ -68,12 +68,7 @@ func sshdConfig(cfg Config, env environment) string {
 
 // allowsRootLogin reports whether root may log in by key: if a user allows it, or there is no user.
 func allowsRootLogin(users []User) bool {
-	for _, u := range users {
-		if !u.DisableRoot {
-			return true
-		}
-	}
-	return len(users) == 0
+	return len(users) == 0 || slices.ContainsFunc(users, func(u User) bool { return !u.DisableRoot })
 }
 
 // setEnv returns a SetEnv line, of which sshd uses only one. sshd splits the line like a shell:

@@ -24,8 +24,7 @@ import (
 // rejoinTime is how long a successor waits for the host.
 const rejoinTime = time.Minute
 
-// BecomeSuccessor turns the process that systemd has started into the agent. It returns only on
-// error.
+// BecomeSuccessor turns the process that systemd started into the agent, or returns an error.
 func BecomeSuccessor() error {
 	// Programs of the guest must not inherit the lock that this process has waited for.
 	if err := unix.CloseRange(3, math.MaxUint32, unix.CLOSE_RANGE_CLOEXEC); err != nil {
@@ -158,10 +157,7 @@ func (e *supervisor) resumeRun(ctx context.Context, run savedRun, grace func() t
 	}
 	awaitEnd := func(ctx context.Context) {
 		for ctx.Err() == nil && runs() {
-			select {
-			case <-ctx.Done():
-			case <-time.After(250 * time.Millisecond):
-			}
+			sleep(ctx, 250*time.Millisecond)
 		}
 	}
 	if runs() {

@@ -85,10 +85,8 @@ func (e *supervisor) run(ctx context.Context, grace func() time.Duration) {
 		why := e.exitReason(end)
 		next := fmt.Sprintf(" (next start in %s)", delay)
 		e.report(appEvent{restarts: restarts, failedAt: failed, cause: why, reason: keepStart(why, MaxReason-len(next)) + next})
-		select {
-		case <-ctx.Done():
+		if !sleep(ctx, delay) {
 			return
-		case <-time.After(delay):
 		}
 		restarts++
 	}
@@ -119,8 +117,8 @@ func (e *supervisor) exitReason(end runResult) string {
 		end.output = e.mask(end.output)
 	}
 	const next = len(" (next start in 30s)")
-	if said := summarizeOutput(end.output, MaxReason-next-len(why)-len(": ")); said != "" && end.code != 0 {
-		why += ": " + said
+	if summary := summarizeOutput(end.output, MaxReason-next-len(why)-len(": ")); summary != "" && end.code != 0 {
+		why += ": " + summary
 	}
 	return why
 }
@@ -155,12 +153,12 @@ func (e *supervisor) runOnce(ctx context.Context, grace func() time.Duration, st
 		}
 		limit = time.Now().Add(grace())
 	case <-ctx.Done():
-		patience := grace()
-		limit = time.Now().Add(patience)
+		timeout := grace()
+		limit = time.Now().Add(timeout)
 		e.askToStop(pid)
-		end.code = exitCode(awaitExit(pid, exited, patience))
+		end.code = exitCode(awaitExit(pid, exited, timeout))
 		if !time.Now().Before(limit) {
-			fmt.Fprintf(e.out, "[the entrypoint was killed: it was still running %s after its stop signal]\n", patience)
+			fmt.Fprintf(e.out, "[the entrypoint was killed: it was still running %s after its stop signal]\n", timeout)
 		}
 	}
 	// A remaining process may be a database, so it gets SIGTERM before SIGKILL.

@@ -55,11 +55,7 @@ func mountSystem(base string) error {
 
 // makeDevices creates the device files that load a module when opened, such as /dev/net/tun.
 func makeDevices(base string) error {
-	var name unix.Utsname
-	if err := unix.Uname(&name); err != nil {
-		return err
-	}
-	list, err := os.ReadFile(filepath.Join(base, "lib/modules", unix.ByteSliceToString(name.Release[:]), "modules.devname"))
+	list, err := os.ReadFile(filepath.Join(base, "lib/modules", kernelRelease(), "modules.devname"))
 	if errors.Is(err, fs.ErrNotExist) {
 		return nil // this kernel has no modules
 	} else if err != nil {
@@ -84,8 +80,7 @@ func makeDevices(base string) error {
 	return nil
 }
 
-// configureNetwork gives eth0 its fixed address. The shim's network has one guest and needs no
-// DHCP.
+// configureNetwork gives eth0 its fixed address: the shim's network has only one guest.
 func configureNetwork() error {
 	lo, err := netlink.LinkByName("lo")
 	if err != nil {

@@ -1,6 +1,7 @@
 package guest
 
 import (
+	"cmp"
 	"context"
 	"crypto/rand"
 	"encoding/hex"
@@ -59,12 +60,12 @@ func becomeSystemd(log *slog.Logger) (Power, error) {
 	if err := errors.Join(w.Close(), null.Close()); err != nil {
 		return Power{}, err
 	}
-	var word [1]byte
-	if _, err := io.ReadFull(r, word[:]); err != nil {
+	var code [1]byte
+	if _, err := io.ReadFull(r, code[:]); err != nil {
 		return Power{Reboot: true}, fmt.Errorf("the agent has ended: %w", err)
 	}
-	if word[0] != commandSystemd {
-		return Power{Reboot: word[0] == commandReboot}, nil
+	if code[0] != commandSystemd {
+		return Power{Reboot: code[0] == commandReboot}, nil
 	}
 	if err := diskReserve.restore(); err != nil { // this process released it, not the agent
 		log.Warn("disk", "err", err)
@@ -179,23 +180,23 @@ func allowEarlyLogins() error {
 }
 
 // sendCommand sends process 1 its only command.
-func (s *systemd) sendCommand(word byte) error {
+func (s *systemd) sendCommand(code byte) error {
 	if s.commandSent.Swap(true) {
 		return errors.New("process 1 has already received its command")
 	}
-	_, err := s.initPipe.Write([]byte{word})
+	_, err := s.initPipe.Write([]byte{code})
 	return errors.Join(err, s.initPipe.Close())
 }
 
 // requestPower asks process 1 to power off or reboot.
 func (s *systemd) requestPower(p Power) error {
 	const firstRealTime = 34 // glibc's SIGRTMIN, which systemd counts from
-	signal, word := syscall.Signal(firstRealTime+4), byte(commandPowerOff)
+	signal, code := syscall.Signal(firstRealTime+4), byte(commandPowerOff)
 	if p.Reboot {
-		signal, word = firstRealTime+5, commandReboot
+		signal, code = firstRealTime+5, commandReboot
 	}
 	if !s.commandSent.Load() {
-		return s.sendCommand(word)
+		return s.sendCommand(code)
 	}
 	return syscall.Kill(1, signal)
 }
@@ -210,10 +211,8 @@ func (s *systemd) awaitServices(ctx context.Context) error {
 		if _, err := os.Stat(systemdRun + "/private"); err == nil {
 			break
 		}
-		select {
-		case <-ctx.Done():
+		if !sleep(ctx, 50*time.Millisecond) {
 			return ctx.Err()
-		case <-time.After(50 * time.Millisecond):
 		}
 	}
 	state, _, err := s.runSystemctl(ctx, "is-system-running", "--wait")
@@ -231,7 +230,7 @@ func (s *systemd) awaitServices(ctx context.Context) error {
 }
 
 // runSystemctl returns a non-zero exit code without an error, since the code may be the answer.
-func (s *systemd) runSystemctl(ctx context.Context, args ...string) (said string, code int, err error) {
+func (s *systemd) runSystemctl(ctx context.Context, args ...string) (output string, code int, err error) {
 	return s.procs.runForOutput(ctx, command{argv: append([]string{"systemctl"}, args...), env: []string{"PATH=" + defaultPath, "LANG=C.UTF-8"}, dir: "/"})
 }
 
@@ -273,11 +272,11 @@ func (s *systemd) failedUnitsReason() string {
 
 // sshPID returns the PID of the VM's SSH server, or 0 if it does not run.
 func (s *systemd) sshPID() int {
-	if pids := (&cgroup{filepath.Join(unitGroups, "ssh.service")}).listPIDs(); len(pids) > 0 {
-		return pids[0]
-	}
-	return 0
+	return firstPID(filepath.Join(unitGroups, "ssh.service"))
 }
+
+// firstPID returns the first process of the control group at dir, or 0 if it is empty.
+func firstPID(dir string) int { return cmp.Or((&cgroup{dir}).listPIDs()...) }
 
 // appUnit ties the application to entrypointUnit, so that systemctl can stop and start it.
 type appUnit struct {
@@ -292,10 +291,7 @@ func newAppUnit(log *slog.Logger) *appUnit {
 }
 
 func (u *appUnit) placeholderPID() int {
-	if pids := (&cgroup{filepath.Dir(u.group.dir)}).listPIDs(); len(pids) > 0 {
-		return pids[0]
-	}
-	return 0
+	return firstPID(filepath.Dir(u.group.dir))
 }
 
 func (u *appUnit) isStopped() bool { return u.placeholderPID() == 0 }
@@ -303,7 +299,7 @@ func (u *appUnit) isStopped() bool { return u.placeholderPID() == 0 }
 // awaitRunning waits until the unit runs, and returns false if ctx ends first. It calls waiting
 // once if the wait is long.
 func (u *appUnit) awaitRunning(ctx context.Context, waiting func(reason string)) bool {
-	told, begun := false, time.Now()
+	reported, begun := false, time.Now()
 	for {
 		if pid := u.placeholderPID(); pid != 0 {
 			if err := os.Mkdir(u.group.dir, 0o755); err == nil || errors.Is(err, fs.ErrExist) {
@@ -313,14 +309,12 @@ func (u *appUnit) awaitRunning(ctx context.Context, waiting func(reason string))
 				return true
 			}
 		}
-		if !told && time.Since(begun) > 2*time.Second { // a normal start also takes a moment
-			told = true
+		if !reported && time.Since(begun) > 2*time.Second { // a normal start also takes a moment
+			reported = true
 			waiting("the entrypoint is stopped; in the VM, run: systemctl start entrypoint")
 		}
-		select {
-		case <-ctx.Done():
+		if !sleep(ctx, 200*time.Millisecond) {
 			return false
-		case <-time.After(200 * time.Millisecond):
 		}
 	}
 }
@@ -351,11 +345,11 @@ func (j *journal) connectAs(pid int) error {
 	if err != nil {
 		return err
 	}
-	way, ok := conn.(*net.UnixConn)
+	socket, ok := conn.(*net.UnixConn)
 	if !ok {
 		return errors.Join(errors.New("the unit's output is not a journal socket"), conn.Close())
 	}
-	if old := j.socket.Swap(&journalSocket{way, unix.UnixCredentials(&unix.Ucred{Pid: int32(pid)})}); old != nil {
+	if old := j.socket.Swap(&journalSocket{socket, unix.UnixCredentials(&unix.Ucred{Pid: int32(pid)})}); old != nil {
 		return old.conn.Close()
 	}
 	return nil

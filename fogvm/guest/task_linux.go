@@ -33,10 +33,8 @@ func (a *agent) prepareTask(cfg Config, cmd command, variables func() []string) 
 		a.awaitMesh(cfg)
 		// The node may learn of the instance before it has all the secrets.
 		for a.secrets.receivedCount() < cfg.Task.Secrets {
-			select {
-			case <-a.appCtx.Done():
+			if !sleep(a.appCtx, 50*time.Millisecond) {
 				return
-			case <-time.After(50 * time.Millisecond):
 			}
 		}
 		cmd.env = variables()
@@ -72,11 +70,6 @@ func (a *agent) startTask(t *awaitedTask, req ExecRequest) (*execSession, error)
 	cmd.argv, cmd.env = req.Argv, envList(env)
 	if cmd.image {
 		cmd.env = appendTools(cmd.env)
-		cmd = lendShell(cmd)
 	}
-	cmd = lendShell(cmd)
-	if req.TTY {
-		return a.startTTY(cmd, req.Size)
-	}
-	return a.startPipes(cmd)
+	return a.startSession(lendShell(cmd), req)
 }

@@ -19,12 +19,12 @@ func AwaitTemplate(port io.ReadWriter) (Template, error) {
 }
 
 func (t Template) awaitWaiting() error {
-	said := make([]byte, len(TemplateWord)+1)
-	if _, err := io.ReadFull(t.port, said); err != nil {
+	line := make([]byte, len(TemplateWord)+1)
+	if _, err := io.ReadFull(t.port, line); err != nil {
 		return fmt.Errorf("wait for the agent: %w", err)
 	}
-	if string(said) != TemplateWord+"\n" {
-		return fmt.Errorf("unexpected answer from the agent: %q", said)
+	if string(line) != TemplateWord+"\n" {
+		return fmt.Errorf("unexpected answer from the agent: %q", line)
 	}
 	return nil
 }

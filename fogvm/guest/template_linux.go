@@ -17,9 +17,8 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// waitInTemplate signals that the VM can be saved, and returns in each VM that resumes from it. By
-// then the clock and the random seed are new. lowers are the layers that a pack's template has
-// mounted.
+// waitInTemplate signals that the VM can be saved, and returns in each VM that resumes from it. The
+// clock and random seed are new then. lowers are the layers mounted by a pack's template.
 func waitInTemplate() (w Wake, lowers layerMounts, err error) {
 	port, err := openPort(time.Minute)
 	if err != nil {
@@ -29,21 +28,21 @@ func waitInTemplate() (w Wake, lowers layerMounts, err error) {
 	if err := warmAgent(); err != nil {
 		return w, lowers, err
 	}
-	told, err := waitForHost(port)
-	for begin := time.Now(); err == nil && (told.Clock || told.Preload != nil); {
-		if told.Clock {
+	req, err := waitForHost(port)
+	for begin := time.Now(); err == nil && (req.Clock || req.Preload != nil); {
+		if req.Clock {
 			err = binary.Write(port, binary.BigEndian, int64(time.Since(begin)))
 		} else {
-			lowers, err = runPreload(*told.Preload)
+			lowers, err = runPreload(*req.Preload)
 		}
 		if err == nil {
-			told, err = waitForHost(port)
+			req, err = waitForHost(port)
 		}
 	}
 	if err != nil {
 		return w, lowers, fmt.Errorf("wait in a template: %w", err)
 	}
-	if w = told.Wake; len(w.Seed) < seedSize {
+	if w = req.Wake; len(w.Seed) < seedSize {
 		return w, lowers, fmt.Errorf("wait in a template: a seed of %d bytes", len(w.Seed))
 	}
 	now := syscall.NsecToTimeval(w.Time)
@@ -51,16 +50,16 @@ func waitInTemplate() (w Wake, lowers layerMounts, err error) {
 		os.WriteFile("/sys/bus/pci/rescan", []byte("1"), 0o200))
 }
 
-func waitForHost(port io.ReadWriter) (told templateRequest, err error) {
+func waitForHost(port io.ReadWriter) (req templateRequest, err error) {
 	runtime.GC() // once here, instead of in every resumed VM
 	if _, err := io.WriteString(port, TemplateWord+"\n"); err != nil {
-		return told, err
+		return req, err
 	}
 	line, err := bufio.NewReader(io.LimitReader(port, maxWake)).ReadBytes('\n') // the VM is saved here
 	if err == nil {
-		err = json.Unmarshal(line, &told)
+		err = json.Unmarshal(line, &req)
 	}
-	return told, err
+	return req, err
 }
 
 // warmAgent makes libraries build their lazily built tables. It must not draw random numbers.

@@ -15,8 +15,7 @@ import (
 	"time"
 )
 
-// The padding after the last file is larger than a pipe's buffer, so the tool exits before the
-// writer.
+// The trailing padding is larger than a pipe's buffer, so the tool exits before the writer.
 func TestWriteDrainsTrailingPadding(t *testing.T) {
 	for rest, good := range map[byte]bool{0: true, 'x': false} {
 		err := Write(createImage(t), 0, func(w io.Writer) error {

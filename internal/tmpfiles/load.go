@@ -22,8 +22,7 @@ const (
 )
 
 // Load returns the items that the files below root request, parents first, and the errors in those
-// files. For each path the first line wins: files are read in name order, tmpfiles.d before
-// services.
+// files. For each path the first line wins: files count in name order, services last.
 func Load(root string, machine Specifiers) (items []Item, bad []error) {
 	files := map[string]string{} // name → path
 	for _, dir := range configFolders {

@@ -92,11 +92,11 @@ func makeFile(in *os.Root, name string, item Item) error {
 
 func makeLink(in *os.Root, name string, item Item) error {
 	err := in.Symlink(item.Target, name)
-	if !errors.Is(err, fs.ErrExist) || !item.Replace {
-		if errors.Is(err, fs.ErrExist) {
-			return nil
-		}
+	if !errors.Is(err, fs.ErrExist) {
 		return err
+	}
+	if !item.Replace {
+		return nil
 	}
 	if err := in.Remove(name); err != nil { // fails for a folder that is not empty
 		return err

@@ -263,8 +263,7 @@ func unescape(s string) (string, error) {
 	}
 }
 
-// unescapeOne decodes the escape at the start of s. Unlike Go, it accepts \s (space) and both
-// quotes.
+// unescapeOne decodes the escape at the start of s: those of Go, \s (space) and both quotes.
 func unescapeOne(s string) (text, rest string, err error) {
 	if len(s) > 1 {
 		switch s[1] {

@@ -49,8 +49,7 @@ func loadUnits(root string, machine Specifiers) ([]Item, []error) {
 	return r.items, r.bad
 }
 
-// findServices returns the services sorted by name. Drop-ins of an alias (a link) apply to its
-// target.
+// findServices returns the services sorted by name. An alias's drop-ins apply to its target.
 func findServices(root string) (list []*service, bad []error) {
 	units, links, dropIns := map[string]*service{}, map[string]string{}, map[string]map[string]string{}
 	for _, dir := range unitFolders {

@@ -265,8 +265,7 @@ func (m *Mesh) endRound(since bool) (guest.MeshReport, error) {
 	return report, m.saveStatements()
 }
 
-// configurePeers updates addresses, names and peers, and returns the number of peers. The caller
-// must hold m.mu.
+// configurePeers updates addresses, names and peers, and returns the peer count. m.mu is held.
 func (m *Mesh) configurePeers() int {
 	parties := m.verifier.Parties()
 	own, claimed := m.verifier.Own()

@@ -17,8 +17,7 @@ func (p Pin) identity() []byte {
 
 // assignAddresses returns the addresses of the guest and of each peer. Each has its derived IPv6
 // address, and its claimed IPv4 address if that claim is valid and wins. rank is the admission
-// order of nodes. A device makes no claim: it gets its first candidate address unless a replica has
-// that.
+// order of nodes. A device makes no claim: it gets its first candidate address if that is free.
 func assignAddresses(space wg.Space, pin Pin, own crdt.Claim, parties []policy.Party, rank func(stmt.Key) uint64) (self []netip.Addr, peers [][]netip.Addr) {
 	all := []policy.Party{{Instance: pin.Instance, Slot: pin.Slot, Node: pin.Node}}
 	if a, err := netip.ParseAddr(own.Address); err == nil {
@@ -44,12 +43,11 @@ func assignAddresses(space wg.Space, pin Pin, own crdt.Claim, parties []policy.P
 	return peers[0], peers[1:]
 }
 
-// peersOf converts parties to WireGuard peers. endpoints has the address at which the host forwards
-// to each.
-func peersOf(parties []policy.Party, addresses [][]netip.Addr, where map[wg.Key]netip.AddrPort) []wg.Peer {
+// peersOf converts parties to WireGuard peers. endpoints has their addresses at the host.
+func peersOf(parties []policy.Party, addresses [][]netip.Addr, endpoints map[wg.Key]netip.AddrPort) []wg.Peer {
 	out := make([]wg.Peer, len(parties))
 	for i, p := range parties {
-		at := where[wg.Key(p.Key)]
+		at := endpoints[wg.Key(p.Key)]
 		out[i] = wg.Peer{Key: wg.Key(p.Key), Addresses: addresses[i], Endpoint: at, Fixed: at.IsValid()}
 	}
 	return out

@@ -31,8 +31,7 @@ var (
 	ErrFull = errors.New("the guest has no room for more statements")
 )
 
-// Verifier derives the guest's peers from signed statements. It is pure, and not safe for
-// concurrent use.
+// Verifier derives the guest's peers from signed statements. It is pure, and for one goroutine.
 type Verifier struct {
 	pin       Pin
 	state     *crdt.State
