@@ -11,9 +11,7 @@ func TestDeniedAccessIsExplained(t *testing.T) {
 	dir := t.TempDir()
 	program := filepath.Join(dir, "closed", "program")
 	err := errors.Join(os.Chmod(filepath.Dir(dir), 0o755), os.Mkdir(filepath.Dir(program), 0o755), os.WriteFile(program, []byte("#!/bin/sh\n"), 0o755))
-	if err != nil {
-		t.Fatal(err)
-	}
+	check(t, err)
 	other := account{Name: "app", UID: os.Getuid() + 12345, GID: os.Getgid() + 12345}
 	inGroup := other
 	inGroup.Groups = []int{os.Getgid()}
@@ -29,9 +27,7 @@ func TestDeniedAccessIsExplained(t *testing.T) {
 		{0o710, 0o750, inGroup, "/", ""},
 		{0o700, 0o700, account{}, "/", ""},
 	} {
-		if err := errors.Join(os.Chmod(filepath.Dir(program), c.folder), os.Chmod(program, c.file)); err != nil {
-			t.Fatal(err)
-		}
+		check(t, errors.Join(os.Chmod(filepath.Dir(program), c.folder), os.Chmod(program, c.file)))
 		if got := explainDeniedAccess(command{argv: []string{program}, dir: c.dir, as: c.as}); got != c.want {
 			t.Errorf("%v %v: %q, want %q", c.folder, c.file, got, c.want)
 		}
@@ -49,9 +45,7 @@ func TestMissingWorkdirIsCreated(t *testing.T) {
 		}
 	}
 	file := filepath.Join(dir, "file")
-	if err := os.WriteFile(file, nil, 0o600); err != nil {
-		t.Fatal(err)
-	}
+	check(t, os.WriteFile(file, nil, 0o600))
 	if err := makeWorkdir(file, me()); err == nil {
 		t.Error("a file is taken for a folder")
 	}

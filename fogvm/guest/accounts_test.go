@@ -25,9 +25,7 @@ func TestApplyUsers(t *testing.T) {
 		{Name: "cat", Shell: "/bin/zsh", LockPasswd: true, PasswordHash: "$6$x$y"},
 		{Name: "www-data", Groups: []string{"sudo"}},
 	}, "/bin/bash")
-	if err != nil {
-		t.Fatal(err)
-	}
+	check(t, err)
 	want := accounts{
 		passwd: "root:x:0:0:root:/root:/bin/bash\nwww-data:x:33:33::/var/www:/usr/sbin/nologin\n" +
 			"bigdog:x:1000:1000::/home/bigdog:/bin/bash\ncat:x:1001:1001::/home/cat:/bin/zsh\n",
@@ -56,9 +54,7 @@ func TestApplyUsersByNumber(t *testing.T) {
 		{Name: "sudo", UID: 1002}, // a group of the base has the name
 		{Name: "www-data", UID: 1003},
 	}, "/bin/sh")
-	if err != nil {
-		t.Fatal(err)
-	}
+	check(t, err)
 	for name, want := range map[string][2]int{"alice": {1001, 1001}, "bob": {1000, 1000}, "sudo": {1002, 27}, "www-data": {33, 33}} {
 		if acc, err := got.lookupUser(name); err != nil || [2]int{acc.UID, acc.GID} != want {
 			t.Errorf("%s: %+v, %v; want %v", name, acc, err, want)

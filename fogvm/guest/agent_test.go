@@ -80,9 +80,7 @@ func TestChannel(t *testing.T) {
 	served := make(chan error, 1)
 	go func() { served <- serveHost(ctx, guestEnd, Info{Version: Version, CPUs: 2}, statuses, g) }()
 	c, err := Connect(ctx, hostEnd)
-	if err != nil {
-		t.Fatal(err)
-	}
+	check(t, err)
 	if c.Info().CPUs != 2 {
 		t.Errorf("info %+v", c.Info())
 	}
@@ -94,9 +92,7 @@ func TestChannel(t *testing.T) {
 	if s := <-heard; s.Phase != PhaseReady || len(s.Reason) > MaxReason {
 		t.Errorf("status %s, reason of %d bytes", s.Phase, len(s.Reason))
 	}
-	if err := errors.Join(c.Configure(Config{Hostname: "h"}), c.Authorize([]string{"k"}), c.SetSecrets([]Secret{{Name: "S", Value: []byte{0, 255}}}), c.SetSecrets(nil), c.SetTime(time.Unix(5, 0)), c.Power(Power{Reboot: true})); err != nil {
-		t.Fatal(err)
-	}
+	check(t, errors.Join(c.Configure(Config{Hostname: "h"}), c.Authorize([]string{"k"}), c.SetSecrets([]Secret{{Name: "S", Value: []byte{0, 255}}}), c.SetSecrets(nil), c.SetTime(time.Unix(5, 0)), c.Power(Power{Reboot: true})))
 	for range 6 {
 		<-g.told
 	}
@@ -106,17 +102,13 @@ func TestChannel(t *testing.T) {
 	}
 
 	logs, err := c.Logs()
-	if err != nil {
-		t.Fatal(err)
-	}
+	check(t, err)
 	if data, err := io.ReadAll(logs); err != nil || string(data) != "log line\n" {
 		t.Errorf("logs %q, %v", data, err)
 	}
 
 	stream, err := c.Exec(ExecRequest{Argv: []string{"cat"}})
-	if err != nil {
-		t.Fatal(err)
-	}
+	check(t, err)
 	input := bytes.Repeat([]byte("0123456789"), 20000)
 	var out, stderr bytes.Buffer
 	sizes := make(chan WindowSize, 1)
@@ -296,9 +288,7 @@ func TestAnOpenPortIsNoticedSoon(t *testing.T) {
 			}
 			return errors.New("closed")
 		})
-		if err != nil {
-			t.Fatal(err)
-		}
+		check(t, err)
 		if watchHealth(ctx, c, func(error) {}); time.Since(opens) > lightProbe {
 			t.Errorf("it was asked %s after it opened", time.Since(opens))
 		}
@@ -341,9 +331,7 @@ func TestHTTPProbe(t *testing.T) {
 		{"/up", "", "GET /up: 400 Bad Request (sent with Host " + address + "; many apps accept only their own host names: use HEALTHCHECK --host=NAME)"},
 	} {
 		u, err := healthURL(server.URL + tc.path)
-		if err != nil {
-			t.Fatal(err)
-		}
+		check(t, err)
 		err = httpProbe(t.Context(), u, tc.host)
 		if (err == nil) != (tc.want == "") || err != nil && err.Error() != tc.want {
 			t.Errorf("%s as %q: %v", tc.path, tc.host, err)
@@ -391,5 +379,12 @@ func TestOutputBufferDropsOldestBytes(t *testing.T) {
 func TestGuestWithoutAnEntrypointIsNotReadyWhileItIsSetUp(t *testing.T) {
 	if s, _ := (condition{configured: true, applying: true}).computeStatus(time.Now()); s.Phase != PhaseStarting {
 		t.Errorf("it is %s", s.Phase)
+	}
+}
+
+func check(t testing.TB, err error) {
+	t.Helper()
+	if err != nil {
+		t.Fatal(err)
 	}
 }

@@ -13,12 +13,8 @@ func TestWaitForDisks(t *testing.T) {
 	write := func(path, text string) {
 		t.Helper()
 		path = filepath.Join(sys, path)
-		if err := os.MkdirAll(filepath.Dir(path), 0o755); err != nil {
-			t.Fatal(err)
-		}
-		if err := os.WriteFile(path, []byte(text+"\n"), 0o644); err != nil {
-			t.Fatal(err)
-		}
+		check(t, os.MkdirAll(filepath.Dir(path), 0o755))
+		check(t, os.WriteFile(path, []byte(text+"\n"), 0o644))
 	}
 	for slot, device := range map[string]string{"80.0": "0x1042", "80.1": "0x1042", "80.2": "0x1001", "03.0": "0x1042", "02.0": "0x1041"} {
 		write("bus/pci/devices/0000:00:"+slot+"/vendor", "0x1af4")

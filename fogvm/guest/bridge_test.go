@@ -36,9 +36,7 @@ func TestReadBridgeLease(t *testing.T) {
 	} {
 		ack, err := dhcpv4.New(dhcpv4.WithYourIP(net.ParseIP(c.address).To4()), dhcpv4.WithNetmask(net.CIDRMask(c.bits, 32)),
 			dhcpv4.WithLeaseTime(uint32(c.lease/time.Second)))
-		if err != nil {
-			t.Fatal(err)
-		}
+		check(t, err)
 		got, err := ReadBridgeLease(ack, mesh)
 		if text := got.Address.String(); err == nil && (text != c.want || got.For != c.lease) {
 			t.Errorf("%s/%d: got %s for %s, want %s", c.address, c.bits, text, got.For, c.want)

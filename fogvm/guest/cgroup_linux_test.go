@@ -27,9 +27,7 @@ func guestLike(t *testing.T) *cgroup {
 	if os.Geteuid() != 0 {
 		t.Skip("needs root, as in the guest")
 	}
-	if err := unix.Prctl(unix.PR_SET_CHILD_SUBREAPER, 1, 0, 0, 0); err != nil {
-		t.Fatal(err)
-	}
+	check(t, unix.Prctl(unix.PR_SET_CHILD_SUBREAPER, 1, 0, 0, 0))
 	root := t.TempDir()
 	mountFor(t, "cgroup2", root, "")
 	g, err := newCgroup(root, "formation-test-"+t.Name()[strings.LastIndexByte(t.Name(), '/')+1:])

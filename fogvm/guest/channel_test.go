@@ -52,15 +52,11 @@ func connectAgent(t *testing.T, host *Channel, port net.Conn, info Info) (c *Con
 	served := make(chan error, 1)
 	go func() { served <- serveHost(context.Background(), end, info, nil, &echoGuest{}) }()
 	c, err := host.Connect(t.Context())
-	if err != nil {
-		t.Fatal(err)
-	}
+	check(t, err)
 	return c, func() {
 		err := end.Close()
 		<-served
-		if err := errors.Join(err, port.SetDeadline(time.Time{})); err != nil {
-			t.Fatal(err)
-		}
+		check(t, errors.Join(err, port.SetDeadline(time.Time{})))
 	}
 }
 
@@ -84,9 +80,7 @@ func TestChannelOutlivesItsAgents(t *testing.T) {
 		}
 		c, kill = connectAgent(t, host, port, Info{})
 		logs, err := c.Logs()
-		if err != nil {
-			t.Fatal(err)
-		}
+		check(t, err)
 		if got, err := io.ReadAll(logs); err != nil || string(got) != "log line\n" {
 			t.Fatalf("after %q the successor's log is %q, %v", remains, got, err)
 		}

@@ -13,9 +13,7 @@ func TestEnvironmentScopes(t *testing.T) {
 		{Scope: "user:bob", Key: "B", Value: "x\ny"}, {Scope: "user:bob", Key: "C", Value: `q"\z`},
 		{Scope: "service:web", Key: "D", Value: "4"}, {Scope: "service:redis", Key: "E", Value: "5 6"},
 	})
-	if err != nil {
-		t.Fatal(err)
-	}
+	check(t, err)
 	bob := account{Name: "bob", Home: "/home/bob", Shell: "/bin/sh"}
 	got := env.forUser(bob, "F=6")
 	for _, want := range []string{`A=it's "2"`, "B=x\ny", "F=6", "PATH=/opt/bin", "HOME=/home/bob", "USER=bob"} {
@@ -64,9 +62,7 @@ func TestEnvironmentRefuses(t *testing.T) {
 
 func TestSSHDConfig(t *testing.T) {
 	env, err := newEnvironment([]EnvVar{{Scope: "user:a", Key: "X", Value: "two words"}})
-	if err != nil {
-		t.Fatal(err)
-	}
+	check(t, err)
 	got := sshdConfig(Config{Users: []User{
 		{Name: "b", SSHPasswordAuth: true, PasswordHash: "$6$h", DisableRoot: true},
 		{Name: "a", DisableRoot: true},
@@ -95,9 +91,7 @@ func TestAuthorizedKeys(t *testing.T) {
 
 func TestHostKey(t *testing.T) {
 	private, public, err := newHostKey()
-	if err != nil {
-		t.Fatal(err)
-	}
+	check(t, err)
 	again, err := publicHostKey(private)
 	if err != nil || again != public || !strings.HasPrefix(public, "ssh-ed25519 ") {
 		t.Errorf("%q, %q, %v", public, again, err)
@@ -110,9 +104,7 @@ func TestSystemScopeReachesSSH(t *testing.T) {
 		{Key: "COLOR", Value: "#fff # not a comment"}, {Key: "Q", Value: `a "b" \c`}, {Key: "BREAK", Value: "x\ny"},
 		{Scope: "user:bob", Key: "Q", Value: "bob's"}, {Scope: "user:eve", Key: "E", Value: "1"}, {Scope: "user:nl", Key: "N", Value: "\n"},
 	})
-	if err != nil {
-		t.Fatal(err)
-	}
+	check(t, err)
 	if got := env.environmentFile(); got != "Q=\"a \"b\" \\c\"\n" {
 		t.Errorf("/etc/environment: %q", got)
 	}
@@ -131,9 +123,7 @@ Match User nl
 		t.Errorf("got\n%s\nwant it to end in\n%s", got, want)
 	}
 	none, err := newEnvironment([]EnvVar{{Key: "BREAK", Value: "x\ny"}})
-	if err != nil {
-		t.Fatal(err)
-	}
+	check(t, err)
 	if got := sshdConfig(Config{}, none); strings.Contains(got, "SetEnv") {
 		t.Errorf("a SetEnv without a variable, which sshd refuses:\n%s", got)
 	}

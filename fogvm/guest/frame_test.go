@@ -69,9 +69,7 @@ func FuzzFrames(f *testing.F) {
 			if _, high, ok := frameLimits(kind); !ok || len(payload) > high {
 				t.Fatalf("type %d with %d bytes", kind, len(payload))
 			}
-			if err := WriteFrame(&again, kind, payload); err != nil {
-				t.Fatal(err)
-			}
+			check(t, WriteFrame(&again, kind, payload))
 		}
 		if !bytes.HasPrefix(in, again.Bytes()) {
 			t.Fatal("re-encoding differs from the input")

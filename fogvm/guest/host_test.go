@@ -34,9 +34,7 @@ func hostileGuest(t *testing.T, then func(session *yamux.Session, control net.Co
 		then(session, control)
 	}()
 	c, err := Connect(t.Context(), host)
-	if err != nil {
-		t.Fatal(err)
-	}
+	check(t, err)
 	t.Cleanup(func() {
 		c.Close()
 		guest.Close()

@@ -57,9 +57,7 @@ func TestSessionsGetSecretsByAccount(t *testing.T) {
 
 func TestOnlyInitSystemsBecomeProcessOne(t *testing.T) {
 	plain, s6 := t.TempDir(), t.TempDir()
-	if err := os.MkdirAll(filepath.Join(s6, "package/admin/s6-overlay"), 0o755); err != nil {
-		t.Fatal(err)
-	}
+	check(t, os.MkdirAll(filepath.Join(s6, "package/admin/s6-overlay"), 0o755))
 	for _, c := range []struct {
 		root, program, choice string
 		want                  bool
@@ -116,9 +114,7 @@ func TestPortsOfTheHostNameAreRelayed(t *testing.T) {
 	defer l.Close()
 	from, target, relays := netip.MustParseAddr("127.0.0.2"), netip.MustParseAddrPort(l.Addr().String()), portRelays{}
 	for range 2 {
-		if err := relays.syncRelays(from, target.Addr(), []listener{{at: target}}); err != nil {
-			t.Fatal(err)
-		}
+		check(t, relays.syncRelays(from, target.Addr(), []listener{{at: target}}))
 	}
 	client, server := orPanic(net.Dial("tcp", netip.AddrPortFrom(from, target.Port()).String())), orPanic(l.Accept())
 	defer client.Close()

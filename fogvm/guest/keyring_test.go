@@ -40,9 +40,7 @@ func TestKeyring(t *testing.T) {
 			} else {
 				err = k.replaceOwnerKeys([]string{s})
 			}
-			if err != nil {
-				t.Fatal(err)
-			}
+			check(t, err)
 		}
 		if !slices.Equal(got, c.want) {
 			t.Errorf("%s: wrote %q, want %q", c.name, got, c.want)

@@ -13,9 +13,7 @@ import (
 func TestLogOnAFullDisk(t *testing.T) {
 	path := filepath.Join(t.TempDir(), "app.log")
 	r, err := OpenRotatingFile(path, 1<<20)
-	if err != nil {
-		t.Fatal(err)
-	}
+	check(t, err)
 	write := func(line string) {
 		t.Helper()
 		// Copy as the supervisor does from the application's pipe.
@@ -26,9 +24,7 @@ func TestLogOnAFullDisk(t *testing.T) {
 	write("one\n")
 	good := r.f
 	full, err := os.OpenFile("/dev/full", os.O_WRONLY, 0)
-	if err != nil {
-		t.Fatal(err)
-	}
+	check(t, err)
 	defer full.Close()
 	r.f = full
 	write("two\n")
@@ -39,9 +35,7 @@ func TestLogOnAFullDisk(t *testing.T) {
 	if got, err := os.ReadFile(path); err != nil || string(got) != "one\n\n[10 bytes of output lost]\nfour\nfive\n" {
 		t.Errorf("%q, %v", got, err)
 	}
-	if err := r.Close(); err != nil {
-		t.Fatal(err)
-	}
+	check(t, r.Close())
 	if _, err := r.Write([]byte("x")); !errors.Is(err, os.ErrClosed) {
 		t.Errorf("after Close: %v", err)
 	}
@@ -52,18 +46,12 @@ func TestLogAfterAFailedRotation(t *testing.T) {
 	dir := filepath.Join(t.TempDir(), "log")
 	move := func(from, to string) {
 		t.Helper()
-		if err := os.Rename(from, to); err != nil {
-			t.Fatal(err)
-		}
+		check(t, os.Rename(from, to))
 	}
-	if err := os.Mkdir(dir, 0o755); err != nil {
-		t.Fatal(err)
-	}
+	check(t, os.Mkdir(dir, 0o755))
 	path := filepath.Join(dir, "app.log")
 	r, err := OpenRotatingFile(path, 8)
-	if err != nil {
-		t.Fatal(err)
-	}
+	check(t, err)
 	defer r.Close()
 	for _, step := range []struct {
 		do   func()
@@ -82,9 +70,7 @@ func TestLogAfterAFailedRotation(t *testing.T) {
 		t.Errorf("%q, %v", got, err)
 	}
 	// The new file cannot be opened: the next write tries again.
-	if err := os.Remove(path); err != nil {
-		t.Fatal(err)
-	}
+	check(t, os.Remove(path))
 	r.f.Close()
 	r.f = nil
 	if n, err := r.Write([]byte("four\n")); n != 5 || err != nil {

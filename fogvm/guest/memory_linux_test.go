@@ -93,9 +93,7 @@ func TestDescribeFullDisk(t *testing.T) {
 	if got := describeFullDisk(dir, "disk", "DISK"); got != "" {
 		t.Errorf("with 6 MiB left: %q", got)
 	}
-	if err := os.WriteFile(dir+"/log", make([]byte, 3<<20), 0o600); err != nil {
-		t.Fatal(err)
-	}
+	check(t, os.WriteFile(dir+"/log", make([]byte, 3<<20), 0o600))
 	if got := describeFullDisk(dir, "disk", "DISK"); !strings.HasPrefix(got, "its disk is full (") || !strings.Contains(got, "larger DISK") {
 		t.Errorf("with 3 MiB left: %q", got)
 	}

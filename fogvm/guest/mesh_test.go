@@ -34,33 +34,25 @@ func TestUpdatesAreBounded(t *testing.T) {
 		{Since: true},
 	} {
 		var b bytes.Buffer
-		if err := WriteNews(&b, n); err != nil {
-			t.Fatal(err)
-		}
+		check(t, WriteNews(&b, n))
 		if _, err := ReadNews(&b); !errors.Is(err, ErrFrame) {
 			t.Errorf("%d statements: %v", len(n.Statements), err)
 		}
 	}
 	for _, text := range []string{`{"gone":["00"]}`, `{"gone":["` + strings.Repeat("zz", 32) + `"]}`, `{"gone":[7]}`} {
 		var b bytes.Buffer
-		if err := WriteFrame(&b, FrameJSON, []byte(text)); err != nil {
-			t.Fatal(err)
-		}
+		check(t, WriteFrame(&b, FrameJSON, []byte(text)))
 		if n, err := ReadNews(&b); !errors.Is(err, ErrFrame) {
 			t.Errorf("%s: %+v, %v", text, n, err)
 		}
 	}
 	var b bytes.Buffer
-	if err := WriteMeshReport(&b, MeshReport{Again: make([]Name, MaxAgain+1)}); err != nil {
-		t.Fatal(err)
-	}
+	check(t, WriteMeshReport(&b, MeshReport{Again: make([]Name, MaxAgain+1)}))
 	if _, err := ReadMeshReport(&b); !errors.Is(err, ErrFrame) {
 		t.Errorf("%d again: %v", MaxAgain+1, err)
 	}
 	b.Reset()
-	if err := WriteMeshReport(&b, MeshReport{Problem: strings.Repeat("x\n", MaxReason)}); err != nil {
-		t.Fatal(err)
-	}
+	check(t, WriteMeshReport(&b, MeshReport{Problem: strings.Repeat("x\n", MaxReason)}))
 	if m, err := ReadMeshReport(&b); err != nil || len(m.Problem) > MaxReason || strings.Contains(m.Problem, "\n") {
 		t.Errorf("%+v, %v", m, err)
 	}
@@ -81,9 +73,7 @@ func FuzzNews(f *testing.F) {
 				t.Fatalf("%d statements, %d gone", len(n.Statements), len(n.Gone))
 			}
 			var b bytes.Buffer
-			if err := WriteNews(&b, n); err != nil {
-				t.Fatal(err)
-			}
+			check(t, WriteNews(&b, n))
 			if again, err := ReadNews(&b); err != nil || len(again.Statements) != len(n.Statements) || !slices.Equal(again.Gone, n.Gone) {
 				t.Fatalf("%v, %v", again, err)
 			}

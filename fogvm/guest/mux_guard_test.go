@@ -99,9 +99,7 @@ func TestFloodEndsTheChannel(t *testing.T) {
 				}
 			}()
 			c, err := Connect(t.Context(), host)
-			if err != nil {
-				t.Fatal(err)
-			}
+			check(t, err)
 			defer c.Close()
 			close(connected)
 			before := runtime.NumGoroutine()
@@ -126,14 +124,10 @@ func TestFloodEndsTheChannel(t *testing.T) {
 func TestGuardedSession(t *testing.T) {
 	host, guest := net.Pipe()
 	server, err := yamux.Server(guest, muxConfig())
-	if err != nil {
-		t.Fatal(err)
-	}
+	check(t, err)
 	defer server.Close()
 	client, err := yamux.Client(&muxGuard{ReadWriteCloser: host}, hostMuxConfig())
-	if err != nil {
-		t.Fatal(err)
-	}
+	check(t, err)
 	defer client.Close()
 	go func() {
 		for {
@@ -150,16 +144,12 @@ func TestGuardedSession(t *testing.T) {
 	data := bytes.Repeat([]byte("0123456789abcdef"), 100_000) // several windows
 	for range 3 {
 		s, err := client.Open()
-		if err != nil {
-			t.Fatal(err)
-		}
+		check(t, err)
 		go func() { _, _ = s.Write(data) }()
 		got := make([]byte, len(data))
 		if _, err := io.ReadFull(s, got); err != nil || !bytes.Equal(got, data) {
 			t.Fatalf("echo: %v", err)
 		}
-		if err := s.Close(); err != nil {
-			t.Fatal(err)
-		}
+		check(t, s.Close())
 	}
 }

@@ -11,12 +11,8 @@ import (
 func makeFiles(t *testing.T, paths ...string) {
 	t.Helper()
 	for _, p := range paths {
-		if err := os.MkdirAll(filepath.Dir(p), 0o755); err != nil {
-			t.Fatal(err)
-		}
-		if err := os.WriteFile(p, []byte("x"), 0o644); err != nil {
-			t.Fatal(err)
-		}
+		check(t, os.MkdirAll(filepath.Dir(p), 0o755))
+		check(t, os.WriteFile(p, []byte("x"), 0o644))
 	}
 }
 
@@ -29,9 +25,7 @@ func filesIn(t *testing.T, dir string) (out []string) {
 		}
 		return err
 	})
-	if err != nil {
-		t.Fatal(err)
-	}
+	check(t, err)
 	return out
 }
 
@@ -49,9 +43,7 @@ func TestCompiledFilesOfOtherLayers(t *testing.T) {
 	}
 	boot := func(layers string) []string {
 		t.Helper()
-		if err := adaptToNewLayers(disk, []string{layer, base}, layers); err != nil {
-			t.Fatal(err)
-		}
+		check(t, adaptToNewLayers(disk, []string{layer, base}, layers))
 		return filesIn(t, upper)
 	}
 	put()
@@ -74,12 +66,8 @@ func TestTmpIsEmptied(t *testing.T) {
 		t.Errorf("nothing was ever written: %v", err)
 	}
 	makeFiles(t, filepath.Join(upper, "tmp/app.lock"), filepath.Join(upper, "tmp/.X11-unix/X0"), filepath.Join(upper, "var/tmp/kept"))
-	if err := os.Chmod(filepath.Join(upper, "tmp"), fs.ModeSticky|0o777); err != nil {
-		t.Fatal(err)
-	}
-	if err := emptyTmp(upper); err != nil {
-		t.Fatal(err)
-	}
+	check(t, os.Chmod(filepath.Join(upper, "tmp"), fs.ModeSticky|0o777))
+	check(t, emptyTmp(upper))
 	if got := filesIn(t, upper); !slices.Equal(got, []string{"var/tmp/kept"}) {
 		t.Errorf("left: %v", got)
 	}
@@ -87,15 +75,9 @@ func TestTmpIsEmptied(t *testing.T) {
 		t.Errorf("/tmp: %v, %v", info, err)
 	}
 
-	if err := os.Remove(filepath.Join(upper, "tmp")); err != nil {
-		t.Fatal(err)
-	}
-	if err := os.Symlink("var/tmp", filepath.Join(upper, "tmp")); err != nil {
-		t.Fatal(err)
-	}
-	if err := emptyTmp(upper); err != nil {
-		t.Fatal(err)
-	}
+	check(t, os.Remove(filepath.Join(upper, "tmp")))
+	check(t, os.Symlink("var/tmp", filepath.Join(upper, "tmp")))
+	check(t, emptyTmp(upper))
 	if _, err := os.Stat(filepath.Join(upper, "var/tmp/kept")); err != nil {
 		t.Errorf("what /tmp leads to was emptied: %v", err)
 	}
@@ -106,16 +88,12 @@ func TestUnchangedFileIsNotRewritten(t *testing.T) {
 	inode := func() os.FileInfo {
 		t.Helper()
 		info, err := os.Stat(path)
-		if err != nil {
-			t.Fatal(err)
-		}
+		check(t, err)
 		return info
 	}
 	write := func(content string, mode fs.FileMode) {
 		t.Helper()
-		if err := writeFile(path, content, mode); err != nil {
-			t.Fatal(err)
-		}
+		check(t, writeFile(path, content, mode))
 		if data, err := os.ReadFile(path); err != nil || string(data) != content || inode().Mode().Perm() != mode {
 			t.Fatalf("%q, %v, %v", data, inode().Mode(), err)
 		}

@@ -14,24 +14,18 @@ import (
 
 func TestPreloadedFiles(t *testing.T) {
 	shell, err := os.ReadFile("/bin/sh")
-	if err != nil {
-		t.Fatal(err)
-	}
+	check(t, err)
 	dir := t.TempDir()
 	for name, content := range map[string]string{
 		"opt/server": string(shell), "usr/lib/libc.so.6": "a library", "app/main.py": "pass",
 		"app/huge": strings.Repeat("x", 4<<20), "usr/share/doc/README": "words",
 	} {
-		if err := replaceFile(filepath.Join(dir, name), content, 0o755); err != nil {
-			t.Fatal(err)
-		}
+		check(t, replaceFile(filepath.Join(dir, name), content, 0o755))
 	}
 	err = errors.Join(os.Mkdir(dir+"/bin", 0o755), os.Symlink("/opt/server", dir+"/bin/server"), os.Symlink("loop", dir+"/bin/loop"),
 		os.Symlink("/etc/passwd", dir+"/bin/outside"), unix.Mkfifo(dir+"/bin/pipe", 0o755))
 	root, openErr := os.Open(dir)
-	if err := errors.Join(err, openErr); err != nil {
-		t.Fatal(err)
-	}
+	check(t, errors.Join(err, openErr))
 	defer root.Close()
 	for bytes, want := range map[int]string{
 		len(shell) + 100: "/bin/server /usr/lib/libc.so.6",

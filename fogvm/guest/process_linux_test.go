@@ -157,9 +157,7 @@ func TestReapsManyChildren(t *testing.T) {
 	}
 	procs := reaping(t)
 	null, err := os.Open(os.DevNull)
-	if err != nil {
-		t.Fatal(err)
-	}
+	check(t, err)
 	defer null.Close()
 	var all sync.WaitGroup
 	for i := range 30 {

@@ -13,9 +13,7 @@ func TestExplainStartFailure(t *testing.T) {
 	dir := t.TempDir()
 	file := func(name, content string, mode os.FileMode) string {
 		path := filepath.Join(dir, name)
-		if err := os.WriteFile(path, []byte(content), mode); err != nil {
-			t.Fatal(err)
-		}
+		check(t, os.WriteFile(path, []byte(content), mode))
 		return path
 	}
 	elf := func(machine byte, loader string) string {
@@ -78,9 +76,7 @@ func FuzzFileFault(f *testing.F) {
 	f.Add([]byte("\x7fELF\x02\x01"))
 	path := filepath.Join(f.TempDir(), "program")
 	f.Fuzz(func(t *testing.T, content []byte) {
-		if err := os.WriteFile(path, content, 0o755); err != nil {
-			t.Fatal(err)
-		}
+		check(t, os.WriteFile(path, content, 0o755))
 		explainBadProgram(path, command{dir: "/"})
 	})
 }

@@ -18,16 +18,10 @@ func TestMakeRuntimeFiles(t *testing.T) {
 	uid, gid := os.Getuid(), os.Getgid()
 	users := accounts{passwd: fmt.Sprintf("app:x:%d:%d::/:/bin/sh\n", uid, gid), group: fmt.Sprintf("web:x:%d:\n", gid)}
 	for _, dir := range []string{"usr/lib/tmpfiles.d", "lib/systemd/system", "etc", "run"} {
-		if err := os.MkdirAll(filepath.Join(root, dir), 0o755); err != nil {
-			t.Fatal(err)
-		}
+		check(t, os.MkdirAll(filepath.Join(root, dir), 0o755))
 	}
-	if err := os.Symlink("../etc", filepath.Join(root, "run/out")); err != nil {
-		t.Fatal(err)
-	}
-	if err := os.Symlink("db", filepath.Join(root, "run/in")); err != nil {
-		t.Fatal(err)
-	}
+	check(t, os.Symlink("../etc", filepath.Join(root, "run/out")))
+	check(t, os.Symlink("db", filepath.Join(root, "run/in")))
 	const conf = `d /run/db 2775 app web - -
 d /run/db/deep/er 0700
 f /run/db/note 0640 app - - hello\n
@@ -41,13 +35,9 @@ d /run/who 0755 nobody-there
 d /run/formation/disk 0777
 nonsense
 `
-	if err := os.WriteFile(filepath.Join(root, "usr/lib/tmpfiles.d/db.conf"), []byte(conf), 0o644); err != nil {
-		t.Fatal(err)
-	}
+	check(t, os.WriteFile(filepath.Join(root, "usr/lib/tmpfiles.d/db.conf"), []byte(conf), 0o644))
 	const unit = "[Service]\nUser=app\nRuntimeDirectory=redis out/y db\nRuntimeDirectoryMode=2750\n"
-	if err := os.WriteFile(filepath.Join(root, "lib/systemd/system/redis.service"), []byte(unit), 0o644); err != nil {
-		t.Fatal(err)
-	}
+	check(t, os.WriteFile(filepath.Join(root, "lib/systemd/system/redis.service"), []byte(unit), 0o644))
 	for start := range 2 { // the second changes nothing
 		bad := makeRuntimeFiles(root, users, nil)
 		var places []string

@@ -17,19 +17,13 @@ import (
 func folder(t *testing.T, dir string) string {
 	t.Helper()
 	list, err := os.ReadDir(dir)
-	if err != nil {
-		t.Fatal(err)
-	}
+	check(t, err)
 	var out strings.Builder
 	for _, e := range list {
 		info, err := e.Info()
-		if err != nil {
-			t.Fatal(err)
-		}
+		check(t, err)
 		b, err := os.ReadFile(filepath.Join(dir, e.Name()))
-		if err != nil {
-			t.Fatal(err)
-		}
+		check(t, err)
 		fmt.Fprintf(&out, "%s %v %q\n", e.Name(), info.Mode(), b)
 	}
 	return out.String()
@@ -40,36 +34,24 @@ func TestSecretStore(t *testing.T) {
 	me := account{UID: os.Getuid(), GID: os.Getgid()}
 	v := &secretStore{dir: dir}
 	a, b := Secret{Name: "A", Value: []byte("1\n")}, Secret{Name: "tls.key", Value: []byte{0, 1}}
-	if err := v.replaceAll([]Secret{a, b}); err != nil {
-		t.Fatal(err)
-	}
+	check(t, v.replaceAll([]Secret{a, b}))
 	if _, err := os.Stat(dir); err == nil {
 		t.Fatal("written before it is known for whom")
 	}
-	if err := v.setReader(me, secretMode(Config{})); err != nil {
-		t.Fatal(err)
-	}
+	check(t, v.setReader(me, secretMode(Config{})))
 	if got, want := folder(t, dir), "A -r-------- \"1\\n\"\ntls.key -r-------- \"\\x00\\x01\"\n"; got != want {
 		t.Errorf("holds\n%swant\n%s", got, want)
 	}
 	// A reader with an open file keeps the old value; a new reader gets the new one.
 	old, err := os.Open(filepath.Join(dir, "A"))
-	if err != nil {
-		t.Fatal(err)
-	}
+	check(t, err)
 	defer old.Close()
 	kept, err := os.Stat(filepath.Join(dir, "tls.key"))
-	if err != nil {
-		t.Fatal(err)
-	}
+	check(t, err)
 	// A leftover of an interrupted write does no harm.
-	if err := os.WriteFile(filepath.Join(dir, ".A.new"), []byte("part"), 0o600); err != nil {
-		t.Fatal(err)
-	}
+	check(t, os.WriteFile(filepath.Join(dir, ".A.new"), []byte("part"), 0o600))
 	a.Value = []byte("2")
-	if err := v.replaceAll([]Secret{a, b}); err != nil {
-		t.Fatal(err)
-	}
+	check(t, v.replaceAll([]Secret{a, b}))
 	if got, want := folder(t, dir), "A -r-------- \"2\"\ntls.key -r-------- \"\\x00\\x01\"\n"; got != want {
 		t.Errorf("holds\n%swant\n%s", got, want)
 	}
@@ -99,9 +81,7 @@ func TestSecretVariables(t *testing.T) {
 		t.Fatal(err)
 	}
 	env, err := newEnvironment([]EnvVar{{Key: "DB", Value: "default"}, {Key: "A", Value: "1"}})
-	if err != nil {
-		t.Fatal(err)
-	}
+	check(t, err)
 	got := env.forEntrypoint(account{Name: "root"}, Config{}, v.envVariables()...)
 	for _, want := range []string{"DB=secret", "A=1"} {
 		if !slices.Contains(got, want) {
@@ -132,9 +112,7 @@ func TestSecretDoesNotShowItself(t *testing.T) {
 func TestBundledVariablesChangeWhole(t *testing.T) {
 	bundle := func(vars map[string]string) (out []Secret) {
 		parts, err := run.PackVariables(vars, 20)
-		if err != nil {
-			t.Fatal(err)
-		}
+		check(t, err)
 		for n, p := range parts {
 			out = append(out, Secret{Name: run.VariablesSecret(n), Value: p, Env: true})
 		}
@@ -142,9 +120,7 @@ func TestBundledVariablesChangeWhole(t *testing.T) {
 	}
 	old, next := bundle(map[string]string{"A": "old", "EMPTY": "", "discovery.type": "two\nlines"}), bundle(map[string]string{"A": "new"})
 	v := &secretStore{dir: t.TempDir()}
-	if err := v.setReader(account{UID: os.Getuid(), GID: os.Getgid()}, secretMode(Config{Settings: run.Settings{Image: "postgres"}})); err != nil {
-		t.Fatal(err)
-	}
+	check(t, v.setReader(account{UID: os.Getuid(), GID: os.Getgid()}, secretMode(Config{Settings: run.Settings{Image: "postgres"}})))
 	const before = "A=old,EMPTY=,discovery.type=two\nlines"
 	for n, step := range []struct {
 		secrets []Secret

@@ -76,14 +76,10 @@ func FuzzListeners(f *testing.F) {
 
 func TestFindsOwnListener(t *testing.T) {
 	l, err := net.Listen("tcp", "127.0.0.1:0")
-	if err != nil {
-		t.Fatal(err)
-	}
+	check(t, err)
 	defer l.Close()
 	all, err := findTCPListeners()
-	if err != nil {
-		t.Fatal(err)
-	}
+	check(t, err)
 	want := l.Addr().(*net.TCPAddr).AddrPort()
 	i := slices.IndexFunc(all, func(l listener) bool { return l.at == want })
 	if i < 0 {

@@ -31,9 +31,7 @@ func orPanic[T any](v T, err error) T {
 
 func newTestKey(t *testing.T) (private []byte, public string, signer ssh.Signer) {
 	private, public, err := newHostKey()
-	if err != nil {
-		t.Fatal(err)
-	}
+	check(t, err)
 	return private, public, orPanic(ssh.ParsePrivateKey(private))
 }
 
@@ -97,9 +95,7 @@ func TestImageSSH(t *testing.T) {
 			t.Fatal(err)
 		}
 		pid, first := orPanic(strconv.Atoi(line())), line()
-		if err := s.WindowChange(50, 132); err != nil {
-			t.Fatal(err)
-		}
+		check(t, s.WindowChange(50, 132))
 		if second := line(); first != "vt100 24 80" || second != "50 132" {
 			t.Errorf("got %q, %q", first, second)
 		}

@@ -16,9 +16,7 @@ func TestDiskMounts(t *testing.T) {
 32 31 0:5 / /oldroot/my\040folder rw - tmpfs tmpfs rw
 33 22 0:6 / /proc rw - proc proc rw
 `
-	if err := os.WriteFile(table, []byte(text), 0o600); err != nil {
-		t.Fatal(err)
-	}
+	check(t, os.WriteFile(table, []byte(text), 0o600))
 	got, err := diskMounts(table)
 	if want := []string{"/oldroot/my folder", "/oldroot", "/run/formation/disk"}; err != nil || !slices.Equal(got, want) {
 		t.Errorf("%q, %v", got, err)

@@ -11,9 +11,7 @@ func TestSystemdFiles(t *testing.T) {
 		{Scope: "service:nginx", Key: "TWO", Value: "a\nb"},
 		{Scope: "service:web", Key: "MINE", Value: "1"},
 	})
-	if err != nil {
-		t.Fatal(err)
-	}
+	check(t, err)
 	files := systemdFiles(Config{Name: "web"}, env, []string{"systemd-gpt-auto-generator", "systemd-sysv-generator", "postgresql-generator"})
 	for name, want := range map[string]string{
 		"system-generators/systemd-gpt-auto-generator": "",

@@ -10,15 +10,11 @@ import (
 func TestTaskWaitsForItsSecretsAndRunsOnce(t *testing.T) {
 	a := newAgent(slog.New(slog.DiscardHandler), nil)
 	a.cond.configured = true
-	if err := a.prepareTask(Config{Task: &Task{ID: "one", Secrets: 1}}, command{}, a.secrets.envVariables); err != nil {
-		t.Fatal(err)
-	}
+	check(t, a.prepareTask(Config{Task: &Task{ID: "one", Secrets: 1}}, command{}, a.secrets.envVariables))
 	if s := <-a.statuses; s.Phase != PhaseStarting {
 		t.Errorf("without its secret it is %s", s.Phase)
 	}
-	if err := a.secrets.replaceAll([]Secret{{Name: "A", Value: []byte("1"), Env: true}}); err != nil {
-		t.Fatal(err)
-	}
+	check(t, a.secrets.replaceAll([]Secret{{Name: "A", Value: []byte("1"), Env: true}}))
 	a.workers.Wait()
 	if s := <-a.statuses; s.Phase != PhaseReady {
 		t.Errorf("with its secret it is %s", s.Phase)

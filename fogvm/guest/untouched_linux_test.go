@@ -10,29 +10,19 @@ import (
 func TestUntouchedAccountFiles(t *testing.T) {
 	disk := t.TempDir()
 	file := filepath.Join(disk, changedFiles, "/etc/passwd")
-	if err := os.MkdirAll(filepath.Dir(file), 0o755); err != nil {
-		t.Fatal(err)
-	}
+	check(t, os.MkdirAll(filepath.Dir(file), 0o755))
 	start := func(agentWrites string) bool {
 		t.Helper()
 		u, err := findUntouched(disk)
-		if err != nil {
-			t.Fatal(err)
-		}
-		if err := os.WriteFile(file, []byte(agentWrites), 0o644); err != nil {
-			t.Fatal(err)
-		}
-		if err := recordUntouched(disk, u); err != nil {
-			t.Fatal(err)
-		}
+		check(t, err)
+		check(t, os.WriteFile(file, []byte(agentWrites), 0o644))
+		check(t, recordUntouched(disk, u))
 		return u["/etc/passwd"]
 	}
 	if !start("root, alice") || !start("root, alice, bob") {
 		t.Error("only the agent has written it")
 	}
-	if err := os.WriteFile(file, []byte("root, alice, bob, mysql"), 0o644); err != nil {
-		t.Fatal(err)
-	}
+	check(t, os.WriteFile(file, []byte("root, alice, bob, mysql"), 0o644))
 	if start("root, alice, bob, mysql, carol") || start("root, alice") {
 		t.Error("a package has written it too")
 	}

@@ -19,12 +19,8 @@ func volumesAt(t *testing.T) volumes {
 func putFile(t *testing.T, text string, path ...string) {
 	t.Helper()
 	file := filepath.Join(path...)
-	if err := os.MkdirAll(filepath.Dir(file), 0o755); err != nil {
-		t.Fatal(err)
-	}
-	if err := os.WriteFile(file, []byte(text), 0o640); err != nil {
-		t.Fatal(err)
-	}
+	check(t, os.MkdirAll(filepath.Dir(file), 0o755))
+	check(t, os.WriteFile(file, []byte(text), 0o640))
 }
 
 func hasText(t *testing.T, want string, path ...string) {
@@ -81,15 +77,11 @@ func TestEmptyVolumesBelongToTheAppUser(t *testing.T) {
 	}
 	owner := func() int {
 		info, err := os.Stat(filepath.Join(v.home, one.Folder()))
-		if err != nil {
-			t.Fatal(err)
-		}
+		check(t, err)
 		return int(info.Sys().(*syscall.Stat_t).Uid)
 	}
 	for _, uid := range []int{1234, 5678} {
-		if err := v.chownNew([]run.Volume{one}, account{UID: uid, GID: uid}); err != nil {
-			t.Fatal(err)
-		}
+		check(t, v.chownNew([]run.Volume{one}, account{UID: uid, GID: uid}))
 		if got := owner(); got != 1234 {
 			t.Errorf("it belongs to %d", got)
 		}
@@ -107,12 +99,8 @@ func TestRestoredFoldersReplaceVolumes(t *testing.T) {
 		putFile(t, "new b", v.home, restoredFolder, b, "x")
 		putFile(t, "older a", v.home, replacedFolder, a, "x")
 		move := func(from, to string) {
-			if err := os.RemoveAll(to); err != nil {
-				t.Fatal(err)
-			}
-			if err := os.Rename(from, to); err != nil {
-				t.Fatal(err)
-			}
+			check(t, os.RemoveAll(to))
+			check(t, os.Rename(from, to))
 		}
 		if moment != "none" {
 			move(filepath.Join(v.home, a), filepath.Join(v.home, replacedFolder, a))

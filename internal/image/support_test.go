@@ -31,9 +31,7 @@ func must[T any](v T, err error) T { return imagetest.Must(v, err) }
 
 func check(t testing.TB, err error) {
 	t.Helper()
-	if err != nil {
-		t.Fatal(err)
-	}
+	check(t, err)
 }
 
 func hardLink(name, target string) imagetest.Entry {

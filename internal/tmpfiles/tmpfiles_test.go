@@ -78,19 +78,11 @@ func TestLoad(t *testing.T) {
 		"run/tmpfiles.d/big.conf":      strings.Repeat("#", maxFile+1),
 	} {
 		file := filepath.Join(root, name)
-		if err := os.MkdirAll(filepath.Dir(file), 0o755); err != nil {
-			t.Fatal(err)
-		}
-		if err := os.WriteFile(file, []byte(text), 0o644); err != nil {
-			t.Fatal(err)
-		}
+		check(t, os.MkdirAll(filepath.Dir(file), 0o755))
+		check(t, os.WriteFile(file, []byte(text), 0o644))
 	}
-	if err := os.Symlink(os.DevNull, filepath.Join(root, "etc/tmpfiles.d/gone.conf")); err != nil {
-		t.Fatal(err)
-	}
-	if err := os.Mkdir(filepath.Join(root, "etc/tmpfiles.d/folder.conf"), 0o755); err != nil {
-		t.Fatal(err)
-	}
+	check(t, os.Symlink(os.DevNull, filepath.Join(root, "etc/tmpfiles.d/gone.conf")))
+	check(t, os.Mkdir(filepath.Join(root, "etc/tmpfiles.d/folder.conf"), 0o755))
 	items, bad := Load(root, nil)
 	var got []string
 	for _, i := range items {
@@ -122,4 +114,11 @@ func FuzzParse(f *testing.F) {
 			}
 		}
 	})
+}
+
+func check(t testing.TB, err error) {
+	t.Helper()
+	if err != nil {
+		t.Fatal(err)
+	}
 }

@@ -70,19 +70,13 @@ func TestLoadServices(t *testing.T) {
 		"lib/systemd/system/big.service":                   strings.Repeat("#", maxFile+1),
 	} {
 		file := filepath.Join(root, name)
-		if err := os.MkdirAll(filepath.Dir(file), 0o755); err != nil {
-			t.Fatal(err)
-		}
-		if err := os.WriteFile(file, []byte(text), 0o644); err != nil {
-			t.Fatal(err)
-		}
+		check(t, os.MkdirAll(filepath.Dir(file), 0o755))
+		check(t, os.WriteFile(file, []byte(text), 0o644))
 	}
 	for name, to := range map[string]string{
 		"masked.service": os.DevNull, "mysql.service": "/lib/systemd/system/mariadb.service", "gone.service": "nowhere", "loop.service": "loop.service", "endless.service": "/dev/zero",
 	} {
-		if err := os.Symlink(to, filepath.Join(root, "etc/systemd/system", name)); err != nil {
-			t.Fatal(err)
-		}
+		check(t, os.Symlink(to, filepath.Join(root, "etc/systemd/system", name)))
 	}
 	items, bad := Load(root, nil)
 	var got []string
@@ -107,17 +101,11 @@ func TestLoadServices(t *testing.T) {
 func TestTooManyUnits(t *testing.T) {
 	root := t.TempDir()
 	dir := filepath.Join(root, "lib/systemd/system")
-	if err := os.MkdirAll(dir, 0o755); err != nil {
-		t.Fatal(err)
-	}
+	check(t, os.MkdirAll(dir, 0o755))
 	text := "[Service]\nRuntimeDirectory=a\n" + strings.Repeat(strings.Repeat("#", 1023)+"\n", maxFile/1024-1)
-	if err := os.WriteFile(filepath.Join(dir, "a.service"), []byte(text), 0o644); err != nil {
-		t.Fatal(err)
-	}
+	check(t, os.WriteFile(filepath.Join(dir, "a.service"), []byte(text), 0o644))
 	for i := range 10 {
-		if err := os.Link(filepath.Join(dir, "a.service"), filepath.Join(dir, strings.Repeat("b", i+1)+".service")); err != nil {
-			t.Fatal(err)
-		}
+		check(t, os.Link(filepath.Join(dir, "a.service"), filepath.Join(dir, strings.Repeat("b", i+1)+".service")))
 	}
 	items, bad := Load(root, nil)
 	if len(items) != 1 || len(bad) != 1 || !strings.Contains(bad[0].Error(), "larger than 4 MiB") {

@@ -102,9 +102,7 @@ func boot(t *testing.T, dir string, cfg guest.Config) *guestBoot {
 func (b *guestBoot) tell(statements [][]byte) guest.MeshReport {
 	b.t.Helper()
 	m, err := new(guest.Teller).Round(b.host, guest.Named(statements))
-	if err != nil {
-		b.t.Fatal(err)
-	}
+	check(b.t, err)
 	return m
 }
 
@@ -135,9 +133,7 @@ func TestJoin(t *testing.T) {
 		}
 	}
 	space, err := wg.NewSpace(netID, netip.Prefix{})
-	if err != nil {
-		t.Fatal(err)
-	}
+	check(t, err)
 	me, two := w.pin().identity(), Pin{Node: pub("two"), Instance: w.id, Slot: 1}.identity()
 	laptop := append(append([]byte("d"), pubBytes("olga")...), pubBytes("laptop")...)
 	if got := b.dev.addresses(); len(got) != 1 || got[0] != space.Address6(me) {

@@ -21,13 +21,9 @@ import (
 func TestNamesInTheGuest(t *testing.T) {
 	w := newWorld(t)
 	space, err := wg.NewSpace(netID, netip.Prefix{})
-	if err != nil {
-		t.Fatal(err)
-	}
+	check(t, err)
 	socket, err := net.ListenPacket("udp4", "127.0.0.1:0")
-	if err != nil {
-		t.Fatal(err)
-	}
+	check(t, err)
 	dev := &fakeInterface{}
 	at := make(chan netip.Addr, 1)
 	served := make(chan error, 1)
@@ -40,9 +36,7 @@ func TestNamesInTheGuest(t *testing.T) {
 		}})
 	ctx, cancel := context.WithCancel(t.Context())
 	key, err := m.Start(ctx, w.config(), func(string) {})
-	if err != nil {
-		t.Fatal(err)
-	}
+	check(t, err)
 	defer func() {
 		cancel()
 		if err := <-served; err != nil {
@@ -101,9 +95,7 @@ func TestResolvText(t *testing.T) {
 func TestReplaceIfUnchanged(t *testing.T) {
 	path := filepath.Join(t.TempDir(), "resolv.conf")
 	for _, tt := range []struct{ has, want string }{{"old\n", "new\n"}, {"somebody's\n", "somebody's\n"}, {"new\n", "new\n"}} {
-		if err := os.WriteFile(path, []byte(tt.has), 0o644); err != nil {
-			t.Fatal(err)
-		}
+		check(t, os.WriteFile(path, []byte(tt.has), 0o644))
 		if err := replaceIfUnchanged(path, "old\n", "new\n"); err != nil {
 			t.Error(err)
 		}

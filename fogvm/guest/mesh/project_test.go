@@ -86,17 +86,13 @@ func (b *guestBoot) serveNames() (ask func(name string, kind uint16) []string) {
 	t := b.t
 	listen := func() net.PacketConn {
 		c, err := net.ListenPacket("udp4", "127.0.0.1:0")
-		if err != nil {
-			t.Fatal(err)
-		}
+		check(t, err)
 		t.Cleanup(func() { c.Close() })
 		return c
 	}
 	own, host := listen(), listen()
 	names, err := newNameServer(b.pin, b.space, b.project)
-	if err != nil {
-		t.Fatal(err)
-	}
+	check(t, err)
 	b.names = names
 	names.server.PassOn(netip.MustParseAddrPort(host.LocalAddr().String()))
 	// Both end with their sockets; an earlier failure shows as a missing answer.
@@ -108,9 +104,7 @@ func (b *guestBoot) serveNames() (ask func(name string, kind uint16) []string) {
 	}()
 	return func(name string, kind uint16) (addresses []string) {
 		m, _, err := (&dns.Client{Timeout: 30 * time.Second}).Exchange(new(dns.Msg).SetQuestion(name, kind), own.LocalAddr().String())
-		if err != nil {
-			t.Fatal(err)
-		}
+		check(t, err)
 		if m.Rcode != dns.RcodeSuccess {
 			return []string{"passed on"}
 		}

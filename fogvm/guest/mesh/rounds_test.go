@@ -168,9 +168,7 @@ func TestCostOfRounds(t *testing.T) {
 				claims = append(claims, crdt.Claim{Instance: id, Owner: pub("olga"), Slot: slot, Phase: crdt.ClaimRunning, MeshKey: text(meshKey(fmt.Sprint(i, "/", slot)))})
 			}
 		}
-		if err := w.node["three"].SetClaims(context.Background(), claims); err != nil {
-			t.Fatal(err)
-		}
+		check(t, w.node["three"].SetClaims(context.Background(), claims))
 		for _, id := range ids {
 			w.all(w.node["three"].ClaimStatements(id), nil)
 		}
@@ -222,9 +220,7 @@ func TestIncrementalRoundNeedsAFullRoundFirst(t *testing.T) {
 	defer host.Close()
 	heard := make(chan error, 1)
 	go func() { heard <- m.Hear(t.Context(), agent) }()
-	if err := guest.WriteNews(host, guest.News{End: true, Since: true}); err != nil {
-		t.Fatal(err)
-	}
+	check(t, guest.WriteNews(host, guest.News{End: true, Since: true}))
 	if err := <-heard; !errors.Is(err, guest.ErrFrame) {
 		t.Error(err)
 	}

@@ -35,9 +35,7 @@ func TestPeersFollowTheSwarm(t *testing.T) {
 		}, "laptop=laptop app/1=guest-three app/1=guest-two"},
 		{"the other node drops it", func(w *world) {
 			w.says("two", crdt.Claim{Slot: 1})
-			if err := w.node["two"].SetClaims(context.Background(), nil); err != nil {
-				w.t.Fatal(err)
-			}
+			check(w.t, w.node["two"].SetClaims(context.Background(), nil))
 			w.all(w.node["two"].MeshStatements(pub("olga")), nil)
 			w.member(stmt.MemberBody{Key: pub("two"), Role: stmt.RoleNode, Revoked: true})
 		}, "laptop=laptop"},
@@ -119,9 +117,7 @@ func TestHostsThatLie(t *testing.T) {
 		}, crdt.ErrNotMember, ""},
 		{"a stranger's admission, in the root's name", func(w *world) [][]byte {
 			raw, err := stmt.SignMember(keyOf("one"), netID, stmt.MemberBody{Key: pub("stranger"), Role: stmt.RoleNode}, nil, 1, 1)
-			if err != nil {
-				w.t.Fatal(err)
-			}
+			check(w.t, err)
 			return [][]byte{raw}
 		}, stmt.ErrAuthority, ""},
 		{"a spec that lets others run it, by a stranger", func(w *world) [][]byte {
@@ -130,9 +126,7 @@ func TestHostsThatLie(t *testing.T) {
 		}, ErrUnwanted, ""},
 		{"statements of another network", func(w *world) [][]byte {
 			a, err := crdt.NewAuthor(keyOf("olga"), stmt.NewNetworkID("other", pub("root")), nil)
-			if err != nil {
-				w.t.Fatal(err)
-			}
+			check(w.t, err)
 			return [][]byte{last(a.SetDevice(other))}
 		}, stmt.ErrNetwork, ""},
 		{"an older claim", func(w *world) [][]byte {
@@ -201,16 +195,12 @@ func TestStoredStatementsAreBounded(t *testing.T) {
 	v.byteLimit = 64 << 10
 	seed := keyOf("invite").Seed()
 	invite, err := stmt.NewInvite(keyOf("root"), netID, seed, stmt.InviteBody{Roles: []stmt.Role{stmt.RoleNode}, Expires: stmt.MaxTime})
-	if err != nil {
-		t.Fatal(err)
-	}
+	check(t, err)
 	full := false
 	for i := 0; i < 1000 && !full; i++ { // each is a node that the host's own ticket admits
 		m := stmt.MemberBody{Key: stmt.Key{1, byte(i), byte(i >> 8), 1}, Role: stmt.RoleNode}
 		raw, err := stmt.SignMember(keyOf("invite"), netID, m, invite, 0, 0)
-		if err != nil {
-			t.Fatal(err)
-		}
+		check(t, err)
 		switch err := v.Tell(raw); {
 		case errors.Is(err, ErrFull):
 			full = true

@@ -44,9 +44,7 @@ var netID = stmt.NewNetworkID(netName, pub("root"))
 func open(t *testing.T, c crdt.ReplicaConfig) *crdt.Replica {
 	c.Dir, c.Network, c.Engine = t.TempDir(), netID, crdt.NewModel()
 	r, err := crdt.Open(c)
-	if err != nil {
-		t.Fatal(err)
-	}
+	check(t, err)
 	t.Cleanup(func() { r.Close() })
 	return r
 }
@@ -75,9 +73,7 @@ func newWorld(t *testing.T) *world {
 
 func (w *world) author(name string) *crdt.Author {
 	a, err := crdt.NewAuthor(keyOf(name), netID, w.host.OwnerStatements(pub(name)))
-	if err != nil {
-		w.t.Fatal(err)
-	}
+	check(w.t, err)
 	return a
 }
 
@@ -87,9 +83,7 @@ func (w *world) all(raws [][]byte, err error) [][]byte {
 	if err == nil {
 		_, err = w.host.Submit(context.Background(), raws...)
 	}
-	if err != nil {
-		w.t.Fatal(err)
-	}
+	check(w.t, err)
 	return raws
 }
 
@@ -107,9 +101,7 @@ func (w *world) says(node string, c crdt.Claim) []byte {
 		c.Instance = w.id
 	}
 	c.Owner, c.Phase, c.Ready = pub("olga"), crdt.ClaimRunning, true
-	if err := w.node[node].SetClaims(context.Background(), []crdt.Claim{c}); err != nil {
-		w.t.Fatal(err)
-	}
+	check(w.t, w.node[node].SetClaims(context.Background(), []crdt.Claim{c}))
 	raws := w.node[node].ClaimStatements(c.Instance)
 	return raws[len(raws)-1]
 }
@@ -151,9 +143,7 @@ func rendered(ps []policy.Party) string {
 func forged(t *testing.T, raw []byte, by string) []byte {
 	t.Helper()
 	st, err := stmt.Verify(raw, netID)
-	if err != nil {
-		t.Fatal(err)
-	}
+	check(t, err)
 	if by == "" {
 		out := slices.Clone(raw)
 		out[len(out)-1] ^= 1
@@ -161,8 +151,13 @@ func forged(t *testing.T, raw []byte, by string) []byte {
 	}
 	st.Author = stmt.Key{}
 	out, err := stmt.Sign(keyOf(by), *st)
+	check(t, err)
+	return out
+}
+
+func check(t testing.TB, err error) {
+	t.Helper()
 	if err != nil {
 		t.Fatal(err)
 	}
-	return out
 }

@@ -25,9 +25,7 @@ func loadProject(t *testing.T, text string, more files, edits ...func(*Options))
 	for _, set := range []files{{"compose.yaml": text}, more} {
 		for name, content := range set {
 			name = filepath.Join(dir, name)
-			if err := cmp.Or(os.MkdirAll(filepath.Dir(name), 0o700), os.WriteFile(name, []byte(content), 0o600)); err != nil {
-				t.Fatal(err)
-			}
+			check(t, cmp.Or(os.MkdirAll(filepath.Dir(name), 0o700), os.WriteFile(name, []byte(content), 0o600)))
 		}
 	}
 	t.Chdir(dir)
@@ -42,9 +40,7 @@ func loadProject(t *testing.T, text string, more files, edits ...func(*Options))
 		edit(&o)
 	}
 	p, err := Load(t.Context(), o)
-	if err != nil {
-		t.Fatal(err)
-	}
+	check(t, err)
 	return p
 }
 
@@ -233,5 +229,12 @@ secrets: {s: {file: token}}`, files{"app/D": "FROM x", "token": "t"})
 	})
 	if p.Services[1].Build != p.Services[0].Build {
 		t.Error("the worker does not use the image that web builds")
+	}
+}
+
+func check(t testing.TB, err error) {
+	t.Helper()
+	if err != nil {
+		t.Fatal(err)
 	}
 }

@@ -26,18 +26,14 @@ func releaseOf(t *testing.T, keys string, more files) *Release {
 	c.ExposedPorts, c.Volumes = map[string]struct{}{"80/tcp": {}}, map[string]struct{}{"/state": {}}
 	c.Healthcheck = &dockerspec.HealthcheckConfig{Test: []string{"CMD", "/check"}}
 	r, err := p.Services[0].NewRelease(img)
-	if err != nil {
-		t.Fatal(err)
-	}
+	check(t, err)
 	return r
 }
 
 func asJSON(t *testing.T, v ...any) string {
 	t.Helper()
 	text, err := json.Marshal(v)
-	if err != nil {
-		t.Fatal(err)
-	}
+	check(t, err)
 	return strings.ReplaceAll(string(text), `"`, "")
 }
 
@@ -172,9 +168,7 @@ func TestNewAliasChangesOnlyServicesThatUseIt(t *testing.T) {
 	old := releaseOf(t, "", nil).Run
 	for keys, want := range map[string]int{"": 0, "environment: [HOST=cache]": 1, "depends_on: [x]": 1, "cpus: 2": 1} {
 		r := releaseOf(t, keys+"\n  x: {image: x, container_name: cache}", nil)
-		if err := r.KeepAliases(old); err != nil {
-			t.Fatal(err)
-		}
+		check(t, r.KeepAliases(old))
 		expectEqual(t, "aliases and notes with "+keys, []int{len(r.Run.Aliases), len(r.Findings)}, []int{want, 1 - want})
 	}
 }
