@@ -13,42 +13,40 @@ import (
 	"github.com/formthefog/formation/p2p/panics"
 )
 
-// The sliding window: about 16 MiB of wants. More does not help, costs the memory
-// of as many blocks, and above 1,024 wants boxo's servers drop them.
+// A session keeps about 16 MiB of wants open. A larger window is no faster and needs memory for as
+// many blocks, and boxo's servers drop wants above 1,024.
 const (
 	wantBatch    = 16
 	wantInFlight = 4
-	maxStalls    = 3 // sessions in a row that gave nothing
+	maxStalls    = 3 // consecutive sessions without a block
 )
 
-var errStalled = errors.New("no block in the stall time")
+var errStalled = errors.New("no block arrived within the stall timeout")
 
-// bitswap gets leaves by bitswap sessions until none is missing. A session that
-// gives nothing for the stall time is replaced by a new one.
-func (w *swarm) bitswap(ctx context.Context) error {
+// runBitswap downloads leaves over bitswap until none is missing. It replaces a stalled session.
+func (w *transfer) runBitswap(ctx context.Context) error {
 	stalls := 0
 	for ctx.Err() == nil {
-		before := w.j.fetched.Load()
-		err := w.session(ctx)
+		before := w.job.fetched.Load()
+		err := w.runBitswapSession(ctx)
 		if err == nil || ctx.Err() != nil {
 			return nil
 		}
 		if !errors.Is(err, errStalled) {
 			return err
 		}
-		if w.j.fetched.Load() > before {
+		if w.job.fetched.Load() > before {
 			stalls = 0
 		}
 		if stalls++; stalls >= maxStalls {
-			return w.errNobody()
+			return w.noPeerError()
 		}
-		w.j.s.log.Warn("bitswap stalled; starting a new session", "pack", w.j.root)
+		w.job.s.log.Warn("bitswap stalled; starting a new session", "pack", w.job.root)
 	}
 	return nil
 }
 
-// session runs one bitswap session to its end.
-func (w *swarm) session(ctx context.Context) error {
+func (w *transfer) runBitswapSession(ctx context.Context) error {
 	group, ctx := errgroup.WithContext(ctx)
 	w.mu.Lock()
 	var from []peer.ID
@@ -56,26 +54,26 @@ func (w *swarm) session(ctx context.Context) error {
 		from = append(from, p)
 	}
 	w.mu.Unlock()
-	ses, err := w.j.fetcher.Session(ctx, from)
+	ses, err := w.job.fetcher.Session(ctx, from)
 	if err != nil {
-		w.j.s.log.Debug("no bitswap session", "pack", w.j.root, "err", err)
+		w.job.s.log.Debug("no bitswap session", "pack", w.job.root, "err", err)
 		select {
-		case <-time.After(w.j.s.cfg.Stall):
+		case <-time.After(w.job.s.cfg.Stall):
 		case <-ctx.Done():
 		}
 		return errStalled
 	}
 	alive := make(chan struct{}, 1)
-	group.Go(func() error { return w.watchdog(ctx, alive) })
-	p := &source{full: true} // stands for whoever answers the session
+	group.Go(func() error { return w.watchForStall(ctx, alive) })
+	p := &remotePeer{isOrigin: true} // stands for all peers of the session
 	for range wantInFlight {
 		group.Go(panics.Contained(panics.Stream, func() error {
 			for {
-				batch, ok := w.batch(ctx, p)
+				batch, ok := w.nextWantList(ctx, p)
 				if !ok {
 					return nil
 				}
-				if err := w.want(ctx, ses, batch, alive); err != nil {
+				if err := w.fetchWantList(ctx, ses, batch, alive); err != nil {
 					return err
 				}
 			}
@@ -84,17 +82,17 @@ func (w *swarm) session(ctx context.Context) error {
 	return group.Wait()
 }
 
-// watchdog ends the session when no block comes.
-func (w *swarm) watchdog(ctx context.Context, alive <-chan struct{}) error {
-	timer := time.NewTimer(w.j.s.cfg.Stall)
+// watchForStall returns errStalled when no block arrives within the stall timeout.
+func (w *transfer) watchForStall(ctx context.Context, alive <-chan struct{}) error {
+	timer := time.NewTimer(w.job.s.cfg.Stall)
 	defer timer.Stop()
 	for {
 		select {
 		case <-alive:
-			timer.Reset(w.j.s.cfg.Stall)
+			timer.Reset(w.job.s.cfg.Stall)
 		case <-timer.C:
 			return errStalled
-		case <-w.whole:
+		case <-w.allWritten:
 			return nil
 		case <-ctx.Done():
 			return nil
@@ -102,31 +100,30 @@ func (w *swarm) watchdog(ctx context.Context, alive <-chan struct{}) error {
 	}
 }
 
-// leafRef is a leaf of a segment.
 type leafRef struct{ seg, leaf int }
 
-// wants is a batch of leaves, in file order.
-type wants struct {
+// wantList is a batch of leaves, in file order.
+type wantList struct {
 	keys   []cid.Cid
 	leaves map[cid.Cid]leafRef
 }
 
-// batch takes leaves to want: whole segments, up to about wantBatch leaves.
-func (w *swarm) batch(ctx context.Context, p *source) (wants, bool) {
+// nextWantList waits for unrequested segments and returns about wantBatch of their leaves.
+func (w *transfer) nextWantList(ctx context.Context, p *remotePeer) (wantList, bool) {
 	for {
 		w.mu.Lock()
-		out := wants{leaves: map[cid.Cid]leafRef{}}
+		out := wantList{leaves: map[cid.Cid]leafRef{}}
 		for len(out.keys) < wantBatch {
-			seg, ok := w.work.inOrder()
+			seg, ok := w.sched.pickInOrder()
 			if !ok {
 				break
 			}
-			s := &w.work.segments[seg]
-			s.asks++
-			s.asked = time.Now()
-			p.asking += s.bytes
+			s := &w.sched.segments[seg]
+			s.requests++
+			s.requestedAt = time.Now()
+			p.inFlight += s.bytes
 			for i := s.first; i < s.first+s.count; i++ {
-				if part := w.parts[s.part]; !part.has(i) {
+				if part := w.parts[s.part]; !part.Has(i) {
 					c := part.leafCID(i)
 					out.keys = append(out.keys, c)
 					out.leaves[c] = leafRef{seg, i}
@@ -139,18 +136,18 @@ func (w *swarm) batch(ctx context.Context, p *source) (wants, bool) {
 			return out, true
 		}
 		select {
-		case <-w.whole:
-			return wants{}, false
+		case <-w.allWritten:
+			return wantList{}, false
 		case <-wake:
 		case <-ctx.Done():
-			return wants{}, false
+			return wantList{}, false
 		}
 	}
 }
 
-// want gets one batch. What did not come is given back.
-func (w *swarm) want(ctx context.Context, ses exchange.Fetcher, batch wants, alive chan<- struct{}) error {
-	p := &source{full: true}
+// fetchWantList downloads one batch, and returns the missing leaves to the scheduler.
+func (w *transfer) fetchWantList(ctx context.Context, ses exchange.Fetcher, batch wantList, alive chan<- struct{}) error {
+	p := &remotePeer{isOrigin: true}
 	defer func() {
 		w.mu.Lock()
 		defer w.mu.Unlock()
@@ -159,9 +156,9 @@ func (w *swarm) want(ctx context.Context, ses exchange.Fetcher, batch wants, ali
 			segs[l.seg] = true
 		}
 		for seg := range segs {
-			w.work.answered(p, seg)
+			w.sched.closeRequest(p, seg)
 		}
-		w.changed()
+		w.wakeRequesters()
 	}()
 	got, err := ses.GetBlocks(ctx, batch.keys)
 	if err != nil {
@@ -177,22 +174,22 @@ func (w *swarm) want(ctx context.Context, ses exchange.Fetcher, batch wants, ali
 			if !wanted {
 				continue
 			}
-			part := w.parts[w.work.segments[l.seg].part]
-			// Bitswap names a block by hashing its bytes: it is the one wanted.
+			part := w.parts[w.sched.segments[l.seg].part]
+			// Bitswap derives a block's CID from its bytes, so the hash is already verified.
 			added, err := part.putVerified(l.leaf, b.RawData())
 			if errors.Is(err, ErrCorrupt) {
-				w.j.s.log.Warn("a block has another length than declared", "pack", w.j.root, "err", err)
+				w.job.s.log.Warn("a block's length differs from its declared length", "pack", w.job.root, "err", err)
 				continue
 			}
 			if err != nil {
 				return err
 			}
 			select {
-			case w.placed <- placed{part: part, leaf: l.leaf, data: b.RawData()}:
+			case w.written <- writtenLeaf{part: part, leaf: l.leaf, data: b.RawData()}:
 			case <-ctx.Done():
 			}
 			if added {
-				w.landed(arrival{seg: l.seg, leaf: l.leaf})
+				w.countLeaf(receivedLeaf{seg: l.seg, leaf: l.leaf})
 			}
 			select {
 			case alive <- struct{}{}:

@@ -14,17 +14,17 @@ import (
 	bolt "go.etcd.io/bbolt"
 )
 
-// Blocks is a read-only view of every block here: nodes, and chunks out of the
-// image files, those still arriving included. Each is hashed when it is read; a
-// chunk that rotted on disk is as good as absent, and logged.
-func (s *Store) Blocks() blockstore.Blockstore { return view{s} }
+// Blocks returns a read-only view of all blocks in the store: nodes, and the chunks of complete and
+// partial images. Reads verify the hash (see Config.Recheck). A chunk that was damaged on disk is
+// logged and treated as absent.
+func (s *Store) Blocks() blockstore.Blockstore { return blockView{s} }
 
-type view struct{ s *Store }
+type blockView struct{ s *Store }
 
 var errReadOnly = errors.New("blocks enter the store through AddImage, Fetch and Import")
 
-func (v view) Get(_ context.Context, c cid.Cid) (blocks.Block, error) {
-	data, err := v.s.block(c)
+func (v blockView) Get(_ context.Context, c cid.Cid) (blocks.Block, error) {
+	data, err := v.s.readBlock(c)
 	if errors.Is(err, ErrNotFound) {
 		return nil, ipld.ErrNotFound{Cid: c}
 	}
@@ -38,7 +38,7 @@ func (v view) Get(_ context.Context, c cid.Cid) (blocks.Block, error) {
 	return b, nil
 }
 
-func (v view) Has(ctx context.Context, c cid.Cid) (bool, error) {
+func (v blockView) Has(ctx context.Context, c cid.Cid) (bool, error) {
 	_, err := v.GetSize(ctx, c)
 	if ipld.IsNotFound(err) {
 		return false, nil
@@ -46,7 +46,7 @@ func (v view) Has(ctx context.Context, c cid.Cid) (bool, error) {
 	return err == nil, err
 }
 
-func (v view) GetSize(_ context.Context, c cid.Cid) (int, error) {
+func (v blockView) GetSize(_ context.Context, c cid.Cid) (int, error) {
 	if CheckCID(c) != nil {
 		return -1, ipld.ErrNotFound{Cid: c}
 	}
@@ -55,7 +55,7 @@ func (v view) GetSize(_ context.Context, c cid.Cid) (int, error) {
 		d := digestOf(c)
 		if data := tx.Bucket(bNodes).Get(d[:]); data != nil {
 			size = len(data)
-		} else if places := leafPlaces(tx, d); len(places) > 0 {
+		} else if places := leafLocations(tx, d); len(places) > 0 {
 			size = int(places[0].length)
 		}
 		return nil
@@ -69,12 +69,12 @@ func (v view) GetSize(_ context.Context, c cid.Cid) (int, error) {
 	return size, nil
 }
 
-func (view) Put(context.Context, blocks.Block) error       { return errReadOnly }
-func (view) PutMany(context.Context, []blocks.Block) error { return errReadOnly }
-func (view) DeleteBlock(context.Context, cid.Cid) error    { return errReadOnly }
+func (blockView) Put(context.Context, blocks.Block) error       { return errReadOnly }
+func (blockView) PutMany(context.Context, []blocks.Block) error { return errReadOnly }
+func (blockView) DeleteBlock(context.Context, cid.Cid) error    { return errReadOnly }
 
 // AllKeysChan lists the blocks as raw CIDs, as blockstores do.
-func (v view) AllKeysChan(ctx context.Context) (<-chan cid.Cid, error) {
+func (v blockView) AllKeysChan(ctx context.Context) (<-chan cid.Cid, error) {
 	out := make(chan cid.Cid)
 	go func() {
 		defer close(out)
@@ -99,8 +99,8 @@ func (v view) AllKeysChan(ctx context.Context) (<-chan cid.Cid, error) {
 	return out, nil
 }
 
-// keysAfter copies up to 1,024 keys with distinct digests, so that no
-// transaction is open while a reader dawdles.
+// keysAfter copies up to 1,024 keys with distinct digests, so that a slow reader keeps no
+// transaction open.
 func (s *Store) keysAfter(bucket, after []byte) [][]byte {
 	var out [][]byte
 	err := s.db.View(func(tx *bolt.Tx) error {
@@ -119,30 +119,30 @@ func (s *Store) keysAfter(bucket, after []byte) [][]byte {
 		}
 		return nil
 	})
-	if err != nil { // only a closed database: nothing is left to list
+	if err != nil { // the database is closed
 		return nil
 	}
 	return out
 }
 
-// block reads and verifies any block. ErrNotFound.
-func (s *Store) block(c cid.Cid) ([]byte, error) {
+// readBlock reads and verifies a node or a chunk. It returns ErrNotFound if there is none.
+func (s *Store) readBlock(c cid.Cid) ([]byte, error) {
 	if CheckCID(c) != nil {
 		return nil, ErrNotFound
 	}
-	data, err := s.node(c)
+	data, err := s.readNode(c)
 	if !errors.Is(err, ErrNotFound) {
 		return data, err
 	}
-	return s.chunk(digestOf(c))
+	return s.readChunk(digestOf(c))
 }
 
-// chunk reads a leaf from whichever image has it, verified. ErrNotFound.
-func (s *Store) chunk(d digest) ([]byte, error) {
+// readChunk returns a verified leaf from any image that contains it, or ErrNotFound.
+func (s *Store) readChunk(d digest) ([]byte, error) {
 	var places []location
 	var paths []string
 	err := s.db.View(func(tx *bolt.Tx) error {
-		for _, l := range leafPlaces(tx, d) {
+		for _, l := range leafLocations(tx, d) {
 			p, err := s.pathOf(tx, l.image)
 			if err != nil {
 				return err
@@ -163,7 +163,7 @@ func (s *Store) chunk(d digest) ([]byte, error) {
 			s.log.Warn("cannot read a chunk", "image", paths[i], "offset", l.off, "err", err)
 			continue
 		}
-		if s.lately(l.image) {
+		if s.isRecentlyVerified(l.image) {
 			return buf, nil
 		}
 		if err := verifyBlock(cidOfDigest(cid.Raw, d), buf); err != nil {
@@ -175,13 +175,13 @@ func (s *Store) chunk(d digest) ([]byte, error) {
 	return nil, ErrNotFound
 }
 
-// pathOf is the file of an image, whole or arriving.
+// pathOf returns the file of a complete or partial image.
 func (s *Store) pathOf(tx *bolt.Tx, image uint32) (string, error) {
 	var r imageRecord
 	if err := getRecord(tx, bImages, imageKey(image), &r); err != nil {
 		return "", err
 	}
-	e, err := r.entry()
+	e, err := r.toEntry()
 	if err != nil {
 		return "", err
 	}

@@ -7,9 +7,9 @@ import (
 	bolt "go.etcd.io/bbolt"
 )
 
-// borrow copies leaves that other images of the store hold, and repeats within
-// this one. It returns how many bytes that gave.
-func (p *part) borrow() (int64, error) {
+// copyLocalChunks fills in the missing leaves that exist in another image of the store, or earlier
+// in this image. It returns the number of bytes copied.
+func (p *part) copyLocalChunks() (int64, error) {
 	type found struct {
 		leaf int
 		path string
@@ -18,16 +18,16 @@ func (p *part) borrow() (int64, error) {
 	var todo []found
 	err := p.s.db.View(func(tx *bolt.Tx) error {
 		paths := map[uint32]string{}
-		for i := range p.tree.leaves() {
-			if p.has(i) {
+		for i := range p.tree.NumLeaves() {
+			if p.Has(i) {
 				continue
 			}
-			if first, ok := p.repeats[i]; ok && p.has(first) {
-				off, _ := p.tree.span(first)
+			if first, ok := p.repeats[i]; ok && p.Has(first) {
+				off, _ := p.tree.Span(first)
 				todo = append(todo, found{i, p.s.partPath(p.entry.Root), off})
 				continue
 			}
-			for _, l := range leafPlaces(tx, p.tree.digest(i)) {
+			for _, l := range leafLocations(tx, p.tree.Digest(i)) {
 				if _, ok := paths[l.image]; !ok {
 					path, err := p.s.pathOf(tx, l.image)
 					if err != nil {
@@ -47,12 +47,12 @@ func (p *part) borrow() (int64, error) {
 	buf := make([]byte, MaxChunk)
 	var gained int64
 	for _, f := range todo {
-		_, length := p.tree.span(f.leaf)
+		_, length := p.tree.Span(f.leaf)
 		if err := readAt(f.path, f.off, buf[:length]); err != nil {
-			p.s.log.Debug("cannot borrow a chunk", "from", f.path, "err", err)
+			p.s.log.Debug("cannot copy a chunk from a local image", "from", f.path, "err", err)
 			continue
 		}
-		switch added, err := p.put(f.leaf, buf[:length]); {
+		switch added, err := p.Put(f.leaf, buf[:length]); {
 		case errors.Is(err, ErrCorrupt):
 			p.s.log.Warn("a chunk has changed on disk", "image", f.path, "offset", f.off)
 		case err != nil:

@@ -21,40 +21,40 @@ type carHeader struct {
 }
 
 const (
-	maxCarHeader = 4 << 10
-	maxSeals     = 16 // signature blocks remembered while importing
+	maxCarHeader  = 4 << 10
+	maxSignatures = 16 // signature blocks kept during an import
 )
 
-// ExportOption changes Export.
+// ExportOption is an option of Export.
 type ExportOption func(*exportOptions)
 
 type exportOptions struct{ noBase bool }
 
-// WithoutBase leaves the base's images out (its node stays); importing then needs
-// them there already.
+// WithoutBase omits the base's images, but not its root node. The importing store must already have
+// those images.
 func WithoutBase() ExportOption { return func(o *exportOptions) { o.noBase = true } }
 
-// Export writes a pack with its base, or a base, as a CAR v1 with that one root:
-// root node, signature, base's node and signature, interior nodes, leaves, each
-// block once. ErrNotFound, ErrIncomplete.
+// Export writes a pack with its base, or a base, as a CAR v1 with c as its only root. Each block
+// appears once, in this order: root node, signature, the base's node and signature, interior nodes,
+// leaves. It returns ErrNotFound or ErrIncomplete if data is missing.
 func (s *Store) Export(ctx context.Context, c cid.Cid, w io.Writer, opts ...ExportOption) error {
 	var o exportOptions
 	for _, opt := range opts {
 		opt(&o)
 	}
-	if err := s.export(ctx, c, w, o); err != nil {
+	if err := s.exportCAR(ctx, c, w, o); err != nil {
 		return fmt.Errorf("export %s: %w", c, err)
 	}
 	return nil
 }
 
-func (s *Store) export(ctx context.Context, c cid.Cid, w io.Writer, o exportOptions) error {
-	n, err := s.root(c)
+func (s *Store) exportCAR(ctx context.Context, c cid.Cid, w io.Writer, o exportOptions) error {
+	n, err := s.loadRoot(c)
 	if err != nil {
 		return err
 	}
 	out := &carWriter{w: bufio.NewWriterSize(w, 256<<10), seen: map[digest]bool{}}
-	if err := out.header(c); err != nil {
+	if err := out.writeHeader(c); err != nil {
 		return err
 	}
 	entries := n.entries()
@@ -80,17 +80,17 @@ func (s *Store) export(ctx context.Context, c cid.Cid, w io.Writer, o exportOpti
 }
 
 func (s *Store) exportRoot(out *carWriter, c cid.Cid) error {
-	r, n, err := s.signedRoot(c)
+	r, n, err := s.loadSignedRoot(c)
 	if err != nil {
 		return err
 	}
-	if err := checkSignature(r.seal, c, n.author()); err != nil {
+	if err := checkSignature(r.sigBlock, c, n.author()); err != nil {
 		return err
 	}
-	if err := out.block(c, r.data); err != nil {
+	if err := out.writeBlock(c, r.data); err != nil {
 		return err
 	}
-	return out.block(r.sig, r.seal)
+	return out.writeBlock(r.sig, r.sigBlock)
 }
 
 func (s *Store) exportImage(ctx context.Context, out *carWriter, e Entry) error {
@@ -99,11 +99,11 @@ func (s *Store) exportImage(ctx context.Context, out *carWriter, e Entry) error 
 		return err
 	}
 	t, err := readTree(e, func(c cid.Cid) ([]byte, error) {
-		data, err := s.node(c)
+		data, err := s.readNode(c)
 		if err != nil {
 			return nil, err
 		}
-		return data, out.block(c, data)
+		return data, out.writeBlock(c, data)
 	})
 	if err != nil {
 		return err
@@ -114,19 +114,19 @@ func (s *Store) exportImage(ctx context.Context, out *carWriter, e Entry) error 
 	}
 	defer f.Close()
 	buf := make([]byte, MaxChunk)
-	for i := range t.leaves() {
+	for i := range t.NumLeaves() {
 		if err := ctx.Err(); err != nil {
 			return err
 		}
-		off, length := t.span(i)
+		off, length := t.Span(i)
 		if _, err := f.ReadAt(buf[:length], off); err != nil {
 			return err
 		}
-		c := cidOfDigest(cid.Raw, t.digest(i))
+		c := cidOfDigest(cid.Raw, t.Digest(i))
 		if err := verifyBlock(c, buf[:length]); err != nil {
 			return err
 		}
-		if err := out.block(c, buf[:length]); err != nil {
+		if err := out.writeBlock(c, buf[:length]); err != nil {
 			return err
 		}
 	}
@@ -138,23 +138,23 @@ type carWriter struct {
 	seen map[digest]bool
 }
 
-func (o *carWriter) header(root cid.Cid) error {
+func (o *carWriter) writeHeader(root cid.Cid) error {
 	data, err := encoder.Marshal(carHeader{Roots: []link{{root}}, Version: 1})
 	if err != nil {
 		return err
 	}
-	return o.section(data)
+	return o.writeSection(data)
 }
 
-func (o *carWriter) block(c cid.Cid, data []byte) error {
+func (o *carWriter) writeBlock(c cid.Cid, data []byte) error {
 	if o.seen[digestOf(c)] {
 		return nil
 	}
 	o.seen[digestOf(c)] = true
-	return o.section(c.Bytes(), data)
+	return o.writeSection(c.Bytes(), data)
 }
 
-func (o *carWriter) section(chunks ...[]byte) error {
+func (o *carWriter) writeSection(chunks ...[]byte) error {
 	n := 0
 	for _, b := range chunks {
 		n += len(b)
@@ -170,10 +170,10 @@ func (o *carWriter) section(chunks ...[]byte) error {
 	return nil
 }
 
-// Import takes a CAR v1 with one root in: wholly, pinned, or not at all. Every
-// block in it must match its CID, and everything that Fetch checks is checked.
-// Blocks may come in any order. A reader that is an io.ReaderAt (a file, read
-// from its start) is not copied first. ErrCorrupt, ErrTooLarge, ErrIncomplete.
+// Import reads a CAR v1 with one root, in any block order, and stores and pins all of it or
+// nothing. It verifies every block against its CID and makes the same checks as Fetch. An
+// io.ReaderAt, such as a file, is read from its start and needs no temporary copy. Errors include
+// ErrCorrupt, ErrTooLarge and ErrIncomplete.
 func (s *Store) Import(ctx context.Context, r io.Reader) (cid.Cid, error) {
 	c, err := s.importCAR(ctx, r)
 	if err != nil {
@@ -200,20 +200,20 @@ func (s *Store) importCAR(ctx context.Context, r io.Reader) (cid.Cid, error) {
 		return cid.Undef, err
 	}
 	car.at = at
-	return car.root, s.take(ctx, car)
+	return car.root, s.storeCAR(ctx, car)
 }
 
-// carIndex says where in a CAR its blocks are. All of them matched their CIDs.
+// carIndex locates the blocks of a CAR. Every indexed block matched its CID.
 type carIndex struct {
-	at     io.ReaderAt
-	root   cid.Cid
-	blocks map[digest]location
-	seals  map[cid.Cid][]byte // signature blocks by what they sign
+	at         io.ReaderAt
+	root       cid.Cid
+	blocks     map[digest]location
+	signatures map[cid.Cid][]byte // signature blocks, by the root that they sign
 }
 
 func readCAR(r io.Reader, limit int64) (*carIndex, error) {
 	in := &carReader{r: bufio.NewReaderSize(r, 256<<10)}
-	head, err := in.section(maxCarHeader)
+	head, err := in.nextSection(maxCarHeader)
 	if err != nil {
 		return nil, carError(err)
 	}
@@ -222,11 +222,11 @@ func readCAR(r io.Reader, limit int64) (*carIndex, error) {
 		return nil, fmt.Errorf("CAR header: %w", err)
 	}
 	if h.Version != 1 || len(h.Roots) != 1 {
-		return nil, fmt.Errorf("%w: CAR of version %d with %d roots, not 1 with 1", ErrCorrupt, h.Version, len(h.Roots))
+		return nil, fmt.Errorf("%w: CAR has version %d and %d roots; only version 1 with one root is supported", ErrCorrupt, h.Version, len(h.Roots))
 	}
-	x := &carIndex{root: h.Roots[0].Cid, blocks: map[digest]location{}, seals: map[cid.Cid][]byte{}}
+	x := &carIndex{root: h.Roots[0].Cid, blocks: map[digest]location{}, signatures: map[cid.Cid][]byte{}}
 	for {
-		sec, err := in.section(MaxChunk + 64)
+		sec, err := in.nextSection(MaxChunk + 64)
 		if errors.Is(err, io.EOF) {
 			return x, nil
 		}
@@ -243,7 +243,7 @@ func readCAR(r io.Reader, limit int64) (*carIndex, error) {
 		if err := verifyBlock(c, sec[n:]); err != nil {
 			return nil, err
 		}
-		x.add(c, sec[n:], in.pos-int64(len(sec)-n))
+		x.addBlock(c, sec[n:], in.pos-int64(len(sec)-n))
 	}
 }
 
@@ -251,21 +251,21 @@ func carError(err error) error {
 	if errors.Is(err, context.Canceled) || errors.Is(err, context.DeadlineExceeded) {
 		return err
 	}
-	return fmt.Errorf("%w: not a whole CAR: %w", ErrCorrupt, err)
+	return fmt.Errorf("%w: truncated or invalid CAR: %w", ErrCorrupt, err)
 }
 
-func (x *carIndex) add(c cid.Cid, data []byte, off int64) {
+func (x *carIndex) addBlock(c cid.Cid, data []byte, off int64) {
 	x.blocks[digestOf(c)] = location{off: off, length: int64(len(data))}
-	if c.Type() != cid.DagCBOR || len(data) > MaxSignature || len(x.seals) >= maxSeals {
+	if c.Type() != cid.DagCBOR || len(data) > MaxSignature || len(x.signatures) >= maxSignatures {
 		return
 	}
 	var w wireSig
 	if decodeNode(data, MaxSignature, &w) == nil && w.Kind == kindSig {
-		x.seals[w.Pack.Cid] = bytes.Clone(data)
+		x.signatures[w.Pack.Cid] = bytes.Clone(data)
 	}
 }
 
-func (x *carIndex) read(d digest, buf []byte) ([]byte, error) {
+func (x *carIndex) readBlock(d digest, buf []byte) ([]byte, error) {
 	l, ok := x.blocks[d]
 	if !ok {
 		return nil, ErrNotFound
@@ -278,12 +278,11 @@ func (x *carIndex) read(d digest, buf []byte) ([]byte, error) {
 	return buf, err
 }
 
-// described gives a block of a description from the CAR.
-func (x *carIndex) described(w want) ([]byte, error) {
+func (x *carIndex) readWanted(w wantedBlock) ([]byte, error) {
 	if !w.seal {
-		return x.read(digestOf(w.cid), nil)
+		return x.readBlock(digestOf(w.cid), nil)
 	}
-	if seal, ok := x.seals[w.cid]; ok {
+	if seal, ok := x.signatures[w.cid]; ok {
 		return seal, nil
 	}
 	return nil, ErrNotFound
@@ -295,10 +294,10 @@ type carReader struct {
 	buf []byte
 }
 
-// section reads one; the result is valid until the next call. io.EOF only at the
-// end of a section.
-func (c *carReader) section(limit int) ([]byte, error) {
-	n, size, err := c.uvarint()
+// nextSection returns data that is valid until the next call. It returns io.EOF only between
+// sections.
+func (c *carReader) nextSection(limit int) ([]byte, error) {
+	n, size, err := c.readUvarint()
 	if err != nil {
 		return nil, err
 	}
@@ -315,7 +314,7 @@ func (c *carReader) section(limit int) ([]byte, error) {
 	return c.buf[:n], nil
 }
 
-func (c *carReader) uvarint() (v uint64, size int, err error) {
+func (c *carReader) readUvarint() (v uint64, size int, err error) {
 	for shift := 0; shift < 35; shift += 7 {
 		b, err := c.r.ReadByte()
 		if err != nil {
@@ -333,7 +332,7 @@ func (c *carReader) uvarint() (v uint64, size int, err error) {
 	return 0, 0, errors.New("length of a section is too long")
 }
 
-// ignoreEOF keeps "ended in the middle" from looking like "ended".
+// ignoreEOF drops EOF errors, so that a truncated file is not mistaken for a complete one.
 func ignoreEOF(err error) error {
 	if errors.Is(err, io.EOF) || errors.Is(err, io.ErrUnexpectedEOF) {
 		return nil

@@ -17,7 +17,7 @@ import (
 	"github.com/ipfs/go-cid"
 )
 
-func exported(t testing.TB, s *Store, c cid.Cid, opts ...ExportOption) []byte {
+func exportBytes(t testing.TB, s *Store, c cid.Cid, opts ...ExportOption) []byte {
 	t.Helper()
 	var out bytes.Buffer
 	if err := s.Export(t.Context(), c, &out, opts...); err != nil {
@@ -28,9 +28,9 @@ func exported(t testing.TB, s *Store, c cid.Cid, opts ...ExportOption) []byte {
 
 func TestExportImport(t *testing.T) {
 	origin := openStore(t, t.TempDir())
-	layer := noise(100, 2<<20)
+	layer := randomBytes(100, 2<<20)
 	c := packOf(t, origin, "hello", layer)
-	car := exported(t, origin, c)
+	car := exportBytes(t, origin, c)
 	for name, r := range map[string]io.Reader{"stream": struct{ io.Reader }{bytes.NewReader(car)}, "file": bytes.NewReader(car)} {
 		t.Run(name, func(t *testing.T) {
 			s := openStore(t, t.TempDir())
@@ -39,7 +39,7 @@ func TestExportImport(t *testing.T) {
 				t.Fatalf("import: %v, %v", got, err)
 			}
 			checkPack(t, s, c, layer)
-			if again := exported(t, s, c); !bytes.Equal(again, car) {
+			if again := exportBytes(t, s, c); !bytes.Equal(again, car) {
 				t.Error("the export of the import is another file")
 			}
 			if _, err := s.Import(t.Context(), bytes.NewReader(car)); err != nil {
@@ -62,9 +62,9 @@ func checkEmptyOfTmp(t *testing.T, s *Store) {
 
 func TestExportWithoutBase(t *testing.T) {
 	origin := openStore(t, t.TempDir())
-	layer := noise(101, 1<<20)
+	layer := randomBytes(101, 1<<20)
 	c := packOf(t, origin, "hello", layer)
-	car := exported(t, origin, c, WithoutBase())
+	car := exportBytes(t, origin, c, WithoutBase())
 	if len(car) > 1<<20+16<<10 {
 		t.Errorf("%d bytes", len(car))
 	}
@@ -72,17 +72,17 @@ func TestExportWithoutBase(t *testing.T) {
 	if _, err := bare.Import(t.Context(), bytes.NewReader(car)); !errors.Is(err, ErrCorrupt) && !errors.Is(err, ErrIncomplete) {
 		t.Errorf("import without the base here: %v", err)
 	}
-	checkNothing(t, bare)
+	checkStoreEmpty(t, bare)
 	other := openStore(t, t.TempDir())
-	packOf(t, other, "another", noise(102, 1<<10))
+	packOf(t, other, "another", randomBytes(102, 1<<10))
 	if _, err := other.Import(t.Context(), bytes.NewReader(car)); err != nil {
 		t.Fatalf("import with the base here: %v", err)
 	}
 	checkPack(t, other, c, layer)
 }
 
-// checkNothing: a store that has no pack, image, file or index entry.
-func checkNothing(t *testing.T, s *Store) {
+// checkStoreEmpty fails the test if s has a pack, image, file or index entry.
+func checkStoreEmpty(t *testing.T, s *Store) {
 	t.Helper()
 	infos, err := s.List(t.Context())
 	if err != nil || len(infos) > 0 {
@@ -103,8 +103,8 @@ func checkNothing(t *testing.T, s *Store) {
 
 func TestChangedCARsAreRefusedWholly(t *testing.T) {
 	origin := openStore(t, t.TempDir())
-	c := packOf(t, origin, "hello", noise(103, 300<<10))
-	car := exported(t, origin, c)
+	c := packOf(t, origin, "hello", randomBytes(103, 300<<10))
+	car := exportBytes(t, origin, c)
 	s := openStore(t, t.TempDir())
 	r := rand.New(rand.NewPCG(1, 2))
 	spots := []int{0, 1, 5, 20, 40, 60, 61, 62, 63, 64, 100, len(car) - 1}
@@ -128,13 +128,13 @@ func TestChangedCARsAreRefusedWholly(t *testing.T) {
 	if _, err := s.Import(ctx, bytes.NewReader(car)); !errors.Is(err, context.Canceled) {
 		t.Errorf("ended context: %v", err)
 	}
-	checkNothing(t, s)
+	checkStoreEmpty(t, s)
 }
 
 func FuzzImport(f *testing.F) {
 	origin := openStore(f, f.TempDir())
-	c := packOf(f, origin, "hello", noise(104, 2<<10))
-	f.Add(exported(f, origin, c, WithoutBase()))
+	c := packOf(f, origin, "hello", randomBytes(104, 2<<10))
+	f.Add(exportBytes(f, origin, c, WithoutBase()))
 	f.Add([]byte{})
 	s := openStore(f, f.TempDir())
 	f.Fuzz(func(t *testing.T, b []byte) {
@@ -147,11 +147,11 @@ func FuzzImport(f *testing.F) {
 	})
 }
 
-// The IPLD project's own reader agrees about the file.
+// The IPLD project's Go library reads an exported file.
 func TestGoCarReadsExports(t *testing.T) {
 	s := openStore(t, t.TempDir())
-	c := packOf(t, s, "hello", noise(105, 1<<20))
-	r, err := carv2.NewBlockReader(bytes.NewReader(exported(t, s, c)))
+	c := packOf(t, s, "hello", randomBytes(105, 1<<20))
+	r, err := carv2.NewBlockReader(bytes.NewReader(exportBytes(t, s, c)))
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -177,8 +177,7 @@ func TestGoCarReadsExports(t *testing.T) {
 	}
 }
 
-// Other IPFS tools read it: npm's @ipld/car, installed by "npm ci" in
-// testdata/car-js.
+// npm's @ipld/car reads an exported file. Install it with "npm ci" in testdata/car-js.
 func TestJavaScriptReadsExports(t *testing.T) {
 	dir := filepath.Join("testdata", "car-js")
 	if _, err := os.Stat(filepath.Join(dir, "node_modules", "@ipld", "car")); err != nil {
@@ -188,10 +187,10 @@ func TestJavaScriptReadsExports(t *testing.T) {
 		t.Skipf("run npm ci in store/%s: %v", dir, err)
 	}
 	s := openStore(t, t.TempDir())
-	layer := noise(106, 3<<20)
+	layer := randomBytes(106, 3<<20)
 	c := packOf(t, s, "hello", layer)
 	file := filepath.Join(t.TempDir(), "x.car")
-	if err := os.WriteFile(file, exported(t, s, c), 0o600); err != nil {
+	if err := os.WriteFile(file, exportBytes(t, s, c), 0o600); err != nil {
 		t.Fatal(err)
 	}
 	r, err := s.Pack(t.Context(), c)

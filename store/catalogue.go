@@ -14,8 +14,8 @@ import (
 	bolt "go.etcd.io/bbolt"
 )
 
-// Pin keeps c (a pack, a base or an entry root, here already or not) and what it
-// links from GC.
+// Pin protects c and everything that it links to from GC. c is a pack, a base or an entry root, and
+// need not be in the store yet.
 func (s *Store) Pin(_ context.Context, c cid.Cid) error {
 	if err := CheckCID(c); err != nil {
 		return fmt.Errorf("pin: %w", err)
@@ -27,7 +27,7 @@ func (s *Store) Pin(_ context.Context, c cid.Cid) error {
 	return nil
 }
 
-// Unpin ends Pin. Unpinning what is not pinned is no error.
+// Unpin removes the pin of c. It does nothing if c is not pinned.
 func (s *Store) Unpin(_ context.Context, c cid.Cid) error {
 	err := s.db.Update(func(tx *bolt.Tx) error { return tx.Bucket(bPins).Delete(c.Bytes()) })
 	if err != nil {
@@ -36,17 +36,17 @@ func (s *Store) Unpin(_ context.Context, c cid.Cid) error {
 	return nil
 }
 
-// Pins lists what is pinned, sorted by the CID's bytes.
+// Pins returns the pinned CIDs, sorted by their bytes.
 func (s *Store) Pins(_ context.Context) ([]cid.Cid, error) {
 	var out []cid.Cid
-	err := s.db.View(func(tx *bolt.Tx) error { return eachKey(tx, bPins, &out) })
+	err := s.db.View(func(tx *bolt.Tx) error { return appendKeyCIDs(tx, bPins, &out) })
 	if err != nil {
 		return nil, fmt.Errorf("pins: %w", err)
 	}
 	return out, nil
 }
 
-func eachKey(tx *bolt.Tx, bucket []byte, out *[]cid.Cid) error {
+func appendKeyCIDs(tx *bolt.Tx, bucket []byte, out *[]cid.Cid) error {
 	return tx.Bucket(bucket).ForEach(func(k, _ []byte) error {
 		c, err := cid.Cast(bytes.Clone(k))
 		if err != nil {
@@ -57,27 +57,27 @@ func eachKey(tx *bolt.Tx, bucket []byte, out *[]cid.Cid) error {
 	})
 }
 
-// List shows packs and bases that are or were whole here, sorted by name and CID.
+// List returns the packs and bases in the store, sorted by name and CID.
 func (s *Store) List(ctx context.Context) ([]Info, error) {
 	var roots []cid.Cid
 	pinned := map[cid.Cid]bool{}
 	err := s.db.View(func(tx *bolt.Tx) error {
 		var pins []cid.Cid
-		if err := eachKey(tx, bPins, &pins); err != nil {
+		if err := appendKeyCIDs(tx, bPins, &pins); err != nil {
 			return err
 		}
 		for _, c := range pins {
 			pinned[c] = true
 		}
-		return eachKey(tx, bRoots, &roots)
+		return appendKeyCIDs(tx, bRoots, &roots)
 	})
 	if err != nil {
 		return nil, fmt.Errorf("list: %w", err)
 	}
 	var out []Info
 	for _, c := range roots {
-		i, err := s.info(ctx, c)
-		if errors.Is(err, ErrNotFound) { // removed meanwhile
+		i, err := s.loadInfo(ctx, c)
+		if errors.Is(err, ErrNotFound) { // removed concurrently
 			continue
 		}
 		if err != nil {
@@ -92,12 +92,12 @@ func (s *Store) List(ctx context.Context) ([]Info, error) {
 	return out, nil
 }
 
-func (s *Store) info(ctx context.Context, c cid.Cid) (Info, error) {
-	n, err := s.root(c)
+func (s *Store) loadInfo(ctx context.Context, c cid.Cid) (Info, error) {
+	n, err := s.loadRoot(c)
 	if err != nil {
 		return Info{}, err
 	}
-	rec, err := s.rootRecord(c)
+	rec, err := s.loadRootRecord(c)
 	if err != nil {
 		return Info{}, err
 	}
@@ -123,8 +123,8 @@ func (s *Store) info(ctx context.Context, c cid.Cid) (Info, error) {
 	return i, err
 }
 
-// Remove unpins and forgets a pack or base, and the names given to it; GC frees
-// its images when nothing else refers to them. ErrNotFound.
+// Remove deletes the record, pin and names of a pack or base, or returns ErrNotFound. GC frees its
+// images once nothing else refers to them.
 func (s *Store) Remove(_ context.Context, c cid.Cid) error {
 	err := s.db.Update(func(tx *bolt.Tx) error {
 		if tx.Bucket(bRoots).Get(c.Bytes()) == nil {
@@ -160,12 +160,12 @@ func (s *Store) Remove(_ context.Context, c cid.Cid) error {
 	return nil
 }
 
-// SetName gives a base a local name such as "debian:12", replacing what the name
-// meant. Publisher is the key that said so, nil for this machine; whether it is
-// trusted is the caller's business. The base need not be here.
+// SetName points a local name such as "debian:12" at a base, replacing any earlier target. The base
+// need not be in the store. publisher is the key that published the name, or nil for a name set on
+// this host. The caller decides whether to trust that key.
 func (s *Store) SetName(name string, c cid.Cid, publisher ed25519.PublicKey) error {
 	if !baseName.MatchString(name) {
-		return fmt.Errorf("set name: %q is no base name", name)
+		return fmt.Errorf("set name: %q is not a valid base name", name)
 	}
 	if err := CheckCID(c); err != nil {
 		return fmt.Errorf("set name %s: %w", name, err)
@@ -179,7 +179,7 @@ func (s *Store) SetName(name string, c cid.Cid, publisher ed25519.PublicKey) err
 	return nil
 }
 
-// Resolve looks a local name up. ErrNotFound.
+// Resolve returns the CID that a local name points at, or ErrNotFound.
 func (s *Store) Resolve(name string) (cid.Cid, error) {
 	var r nameRecord
 	err := s.db.View(func(tx *bolt.Tx) error { return getRecord(tx, bNames, []byte(name), &r) })

@@ -17,79 +17,79 @@ var (
 	dnsLabel = regexp.MustCompile(`^[a-z0-9]([a-z0-9-]{0,61}[a-z0-9])?$`)
 	baseName = regexp.MustCompile(`^[a-z0-9][a-z0-9._-]{0,62}(:[a-zA-Z0-9._-]{1,63})?$`)
 	userName = regexp.MustCompile(`^[a-z_][a-z0-9_-]{0,31}$`)
-	word     = regexp.MustCompile(`^[a-z0-9][a-z0-9.+-]{0,31}$`)
+	kindWord = regexp.MustCompile(`^[a-z0-9][a-z0-9.+-]{0,31}$`)
 	envKey   = regexp.MustCompile(`^[A-Za-z_][A-Za-z0-9_]{0,255}$`)
 )
 
-func invalid(format string, args ...any) error {
+func corruptf(format string, args ...any) error {
 	return fmt.Errorf("%w: %s", ErrCorrupt, fmt.Sprintf(format, args...))
 }
 
-func (r *Root) check() error {
+func (r *Root) validate() error {
 	switch {
 	case r.Version != r.formatVersion():
-		return invalid("format version %d", r.Version)
+		return corruptf("format version %d", r.Version)
 	case !dnsLabel.MatchString(r.Name):
-		return invalid("pack name %q is no DNS label", r.Name)
+		return corruptf("pack name %q is not a DNS label", r.Name)
 	case len(r.Author) != ed25519.PublicKeySize:
-		return invalid("author of %d bytes", len(r.Author))
+		return corruptf("author of %d bytes", len(r.Author))
 	case len(r.Layers) > MaxLayers:
-		return invalid("%d layers, at most %d", len(r.Layers), MaxLayers)
+		return corruptf("%d layers, at most %d", len(r.Layers), MaxLayers)
 	case !r.Base.Defined() || r.Base.Type() != cid.DagCBOR:
-		return invalid("base is no DAG-CBOR link")
+		return corruptf("base is not a DAG-CBOR link")
 	}
 	if err := CheckCID(r.Base); err != nil {
 		return err
 	}
 	for i, e := range r.Layers {
-		if err := e.check(); err != nil {
+		if err := e.validate(); err != nil {
 			return fmt.Errorf("layer %d: %w", i, err)
 		}
 	}
-	return r.Run.check()
+	return r.Run.validate()
 }
 
-func (b *Base) check() error {
+func (b *Base) validate() error {
 	switch {
 	case b.Version != Version:
-		return invalid("format version %d", b.Version)
+		return corruptf("format version %d", b.Version)
 	case !baseName.MatchString(b.Name):
-		return invalid("base name %q", b.Name)
+		return corruptf("base name %q", b.Name)
 	case len(b.Author) != ed25519.PublicKeySize:
-		return invalid("author of %d bytes", len(b.Author))
+		return corruptf("author of %d bytes", len(b.Author))
 	case !b.Kernel.Root.Defined() || !b.Rootfs.Root.Defined():
-		return invalid("a base needs a kernel and a root file system")
+		return corruptf("a base needs a kernel and a root file system")
 	}
 	for _, e := range b.Entries() {
-		if err := e.check(); err != nil {
+		if err := e.validate(); err != nil {
 			return fmt.Errorf("%s: %w", e.Kind, err)
 		}
 	}
 	return nil
 }
 
-func (e Entry) check() error {
+func (e Entry) validate() error {
 	switch {
 	case !e.Root.Defined() || (e.Root.Type() != cid.Raw && e.Root.Type() != cid.DagProtobuf):
-		return invalid("entry root is no file")
+		return corruptf("entry root is not a file")
 	case e.Size <= 0:
-		return invalid("entry of %d bytes", e.Size)
+		return corruptf("entry of %d bytes", e.Size)
 	case len(e.SHA256) != sha256.Size:
-		return invalid("entry hash of %d bytes", len(e.SHA256))
+		return corruptf("entry hash of %d bytes", len(e.SHA256))
 	case len(e.Files) != 0 && len(e.Files) != sha256.Size:
-		return invalid("digest of files of %d bytes", len(e.Files))
-	case !word.MatchString(e.Kind) || !word.MatchString(e.Format):
-		return invalid("entry kind %q, format %q", e.Kind, e.Format)
+		return corruptf("digest of files of %d bytes", len(e.Files))
+	case !kindWord.MatchString(e.Kind) || !kindWord.MatchString(e.Format):
+		return corruptf("entry kind %q, format %q", e.Kind, e.Format)
 	}
-	if _, err := minChunk(e.Chunker); err != nil {
+	if _, err := minChunkSize(e.Chunker); err != nil {
 		return err
 	}
 	return CheckCID(e.Root)
 }
 
-// minChunk is the smallest chunk a chunker makes, the last one excepted. It
-// bounds how many leaves a declared size can have.
-func minChunk(chunker string) (int64, error) {
+// minChunkSize returns the smallest chunk that a chunker produces, apart from the last one. This
+// limits the number of leaves that an image of a declared size can have.
+func minChunkSize(chunker string) (int64, error) {
 	if chunker == DefaultChunker {
 		return 128 << 10, nil
 	}
@@ -99,49 +99,49 @@ func minChunk(chunker string) (int64, error) {
 			return n, nil
 		}
 	}
-	return 0, invalid("chunker %q is not %q or size-16384 … size-%d", chunker, DefaultChunker, MaxChunk)
+	return 0, corruptf("chunker %q is not %q or size-16384 … size-%d", chunker, DefaultChunker, MaxChunk)
 }
 
-func (c RunConfig) check() error {
+func (c RunConfig) validate() error {
 	switch {
 	case c.VCPU < 0 || c.VCPU > 128:
-		return invalid("%d vCPUs", c.VCPU)
+		return corruptf("%d vCPUs", c.VCPU)
 	case c.MemoryBytes > 256000<<20:
-		return invalid("%d bytes of memory", c.MemoryBytes)
+		return corruptf("%d bytes of memory", c.MemoryBytes)
 	case c.DiskBytes > 65535<<30:
-		return invalid("%d bytes of disk", c.DiskBytes)
+		return corruptf("%d bytes of disk", c.DiskBytes)
 	case c.Replicas < 0 || c.Replicas > 64:
-		return invalid("%d replicas", c.Replicas)
+		return corruptf("%d replicas", c.Replicas)
 	case c.Workdir != "" && !strings.HasPrefix(c.Workdir, "/"):
-		return invalid("working directory %q is not absolute", c.Workdir)
+		return corruptf("working directory %q is not absolute", c.Workdir)
 	}
 	for _, u := range c.Users {
 		if !userName.MatchString(u.Name) {
-			return invalid("user name %q", u.Name)
+			return corruptf("user name %q", u.Name)
 		}
 	}
 	for _, v := range c.Env {
 		if !envKey.MatchString(v.Key) && (c.Image == "" || !run.IsImageVariable(v.Key)) || strings.ContainsRune(v.Value, 0) {
-			return invalid("variable %q", v.Key)
+			return corruptf("variable %q", v.Key)
 		}
 	}
 	for _, a := range c.Entrypoint {
 		if strings.ContainsRune(a, 0) {
-			return invalid("entrypoint with a zero byte")
+			return corruptf("entrypoint with a zero byte")
 		}
 	}
 	for _, p := range c.Expose {
 		if p.Port < 1 || p.Port > 65535 || (p.Proto != "tcp" && p.Proto != "udp") {
-			return invalid("port %d/%s", p.Port, p.Proto)
+			return corruptf("port %d/%s", p.Port, p.Proto)
 		}
 	}
 	if err := c.Settings.Check(); err != nil {
-		return invalid("%v", err)
+		return corruptf("%v", err)
 	}
 	return nil
 }
 
-// size of all entries; an overflow is caught by the limit.
+// totalSize sums the sizes of entries. Comparing each size with limit also prevents overflow.
 func totalSize(entries []Entry, limit int64) (int64, error) {
 	var sum int64
 	for _, e := range entries {

@@ -11,7 +11,7 @@ import (
 	"github.com/multiformats/go-multihash"
 )
 
-// oddCIDs are well-formed or nearly so, and name nothing a store has.
+// oddCIDs returns valid or nearly valid CIDs of kinds that a store never contains.
 func oddCIDs(t testing.TB) map[string]cid.Cid {
 	t.Helper()
 	sum := func(kind uint64, length int) multihash.Multihash {
@@ -36,7 +36,7 @@ func oddCIDs(t testing.TB) map[string]cid.Cid {
 	}
 }
 
-// callAll gives c to everything exported that takes one.
+// callAll passes c to every exported method that accepts a CID.
 func callAll(ctx context.Context, s *Store, c cid.Cid) map[string]error {
 	src, blocks := s.Source(), s.Blocks()
 	e := Entry{Kind: "layer", Root: c, Size: 1, SHA256: make([]byte, 32), Format: "raw", Chunker: DefaultChunker}
@@ -66,8 +66,7 @@ func callAll(ctx context.Context, s *Store, c cid.Cid) map[string]error {
 	return out
 }
 
-// Peers and specs name what they like: an odd CID is refused or not here, and
-// never more than that.
+// Peers and specs can name any CID. An odd one is rejected or not found, and causes no panic.
 func TestOddCIDs(t *testing.T) {
 	s := openStore(t, t.TempDir())
 	s.SetFetcher(fakeFetcher{newFakeNet(), "node"})
@@ -85,7 +84,7 @@ func TestOddCIDs(t *testing.T) {
 			t.Errorf("%s: pins %v, %v", name, pins, err)
 		}
 	}
-	checkNothing(t, s)
+	checkStoreEmpty(t, s)
 }
 
 func FuzzCIDs(f *testing.F) {

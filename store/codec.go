@@ -14,17 +14,17 @@ import (
 	"github.com/multiformats/go-multihash"
 )
 
-// What a root node says it is.
+// Values of a node's "kind" key.
 const (
 	kindPack = "pack"
 	kindBase = "base"
 	kindSig  = "sig"
 )
 
-// signatureDomain keeps a pack's signature from meaning anything elsewhere.
+// signatureDomain prefixes the signed bytes, so that a pack's signature is valid for nothing else.
 const signatureDomain = "formation pack signature v1\x00"
 
-// The wire forms differ from the exported ones in their links only.
+// The wire types mirror the exported types, with links in place of CIDs.
 type (
 	wireRoot struct {
 		Version int         `cbor:"v"`
@@ -104,7 +104,7 @@ func (l *link) UnmarshalCBOR(b []byte) error {
 
 var (
 	encoder = must(cbor.EncOptions{
-		Sort:          cbor.SortLengthFirst, // DAG-CBOR's order
+		Sort:          cbor.SortLengthFirst, // DAG-CBOR's key order
 		IndefLength:   cbor.IndefLengthForbidden,
 		NilContainers: cbor.NilContainerAsEmpty,
 	}.EncMode())
@@ -117,7 +117,7 @@ var (
 	}.DecMode())
 )
 
-// must is for options that are constants: a failure is a bug of this file.
+// must panics on an error that only a bug in this file can cause.
 func must[T any](v T, err error) T {
 	if err != nil {
 		panic(err)
@@ -125,11 +125,11 @@ func must[T any](v T, err error) T {
 	return v
 }
 
-// hashLen is the length of a whole sha2-256 as a multihash.
+// hashLen is the length in bytes of an untruncated sha2-256 multihash.
 const hashLen = 2 + sha256.Size
 
-// CheckCID accepts CIDv1 with a whole sha2-256 only: nothing else names anything in
-// a store. ErrCorrupt.
+// CheckCID returns ErrCorrupt unless c is a CIDv1 with an untruncated sha2-256 hash. A store uses
+// no other kind of CID.
 func CheckCID(c cid.Cid) error {
 	p := c.Prefix()
 	if p.Version != 1 || p.MhType != multihash.SHA2_256 || p.MhLength != sha256.Size || len(c.Hash()) != hashLen {
@@ -138,17 +138,16 @@ func CheckCID(c cid.Cid) error {
 	return nil
 }
 
-// digest is the key of a block; only sha2-256 gets this far.
+// digest is the SHA-256 of a block, and its key in the database.
 type digest [sha256.Size]byte
 
-// digestOf is for a CID that has passed CheckCID: of another it panics.
+// digestOf requires a CID that passed CheckCID, and may panic on any other.
 func digestOf(c cid.Cid) (d digest) {
 	h := c.Hash()
 	copy(d[:], h[len(h)-sha256.Size:])
 	return d
 }
 
-// cidOf names data of a codec.
 func cidOf(codec uint64, data []byte) cid.Cid {
 	return cidOfDigest(codec, sha256.Sum256(data))
 }
@@ -158,22 +157,21 @@ func cidOfDigest(codec uint64, d digest) cid.Cid {
 	return cid.NewCidV1(codec, must(multihash.Encode(d[:], multihash.SHA2_256)))
 }
 
-// errOther is ErrCorrupt of a peer: it gave other bytes than those it was asked for,
-// which nobody who has them does. That the right bytes are no pack is not its fault.
-var errOther = fmt.Errorf("%w: other bytes than asked for", ErrCorrupt)
+// errWrongBytes is the kind of ErrCorrupt that proves a peer to be at fault: it sent bytes that do
+// not match the requested hash. A peer is not at fault if the matching bytes are an invalid pack.
+var errWrongBytes = fmt.Errorf("%w: the data differs from what was requested", ErrCorrupt)
 
-// verifyBlock checks that data is what c names.
 func verifyBlock(c cid.Cid, data []byte) error {
 	if err := CheckCID(c); err != nil {
 		return err
 	}
 	if sha256.Sum256(data) != digestOf(c) {
-		return fmt.Errorf("%w: block %s does not match its hash", errOther, c)
+		return fmt.Errorf("%w: block %s does not match its hash", errWrongBytes, c)
 	}
 	return nil
 }
 
-// encodeNode is the deterministic DAG-CBOR of a wire form, and its CID.
+// encodeNode returns the deterministic DAG-CBOR encoding of a wire type, and its CID.
 func encodeNode(v any, limit int) ([]byte, cid.Cid, error) {
 	data, err := encoder.Marshal(v)
 	if err != nil {
@@ -193,8 +191,8 @@ func decodeNode(data []byte, limit int, v any) error {
 	if err := decoder.Unmarshal(data, v); err != nil {
 		return fmt.Errorf("%w: %w", ErrCorrupt, err)
 	}
-	// Two encodings of one pack would be two packs: only the canonical one is
-	// read. The IPLD library is the judge, so other tools agree.
+	// Two encodings of one pack would have two CIDs, so accept only the canonical encoding. The
+	// IPLD library decides what is canonical, so that other tools agree.
 	nb := basicnode.Prototype.Any.NewBuilder()
 	if err := dagcbor.Decode(nb, bytes.NewReader(data)); err != nil {
 		return fmt.Errorf("%w: not DAG-CBOR: %w", ErrCorrupt, err)
@@ -209,29 +207,29 @@ func decodeNode(data []byte, limit int, v any) error {
 	return nil
 }
 
-// node is a decoded root node of either kind.
-type node struct {
+// rootNode is a decoded root node. Exactly one field is set.
+type rootNode struct {
 	pack *Root
 	base *Base
 }
 
-// entries are the images the node itself links.
-func (n node) entries() []Entry {
+// entries returns the images that the node links to directly.
+func (n rootNode) entries() []Entry {
 	if n.pack != nil {
 		return n.pack.Layers
 	}
 	return n.base.Entries()
 }
 
-func (n node) author() ed25519.PublicKey {
+func (n rootNode) author() ed25519.PublicKey {
 	if n.pack != nil {
 		return n.pack.Author
 	}
 	return n.base.Author
 }
 
-// ReadRoot reads the root node of a pack or a base that somebody else keeps: one
-// of the two is nil. The bytes are checked against c; a signature is not.
+// ReadRoot decodes a root node that is kept outside the store, and returns either a pack or a base.
+// It verifies data against c, but checks no signature.
 func ReadRoot(c cid.Cid, data []byte) (*Root, *Base, error) {
 	if len(data) > MaxRoot {
 		return nil, nil, fmt.Errorf("%w: root node of %d bytes", ErrCorrupt, len(data))
@@ -246,7 +244,7 @@ func ReadRoot(c cid.Cid, data []byte) (*Root, *Base, error) {
 	return n.pack, n.base, nil
 }
 
-func decodeRoot(data []byte) (n node, err error) {
+func decodeRoot(data []byte) (n rootNode, err error) {
 	var head struct {
 		Version int    `cbor:"v"`
 		Kind    string `cbor:"kind"`
@@ -263,22 +261,22 @@ func decodeRoot(data []byte) (n node, err error) {
 		if err := decoder.Unmarshal(data, &w); err != nil {
 			return n, fmt.Errorf("%w: pack: %w", ErrCorrupt, err)
 		}
-		n.pack = w.root()
-		err = n.pack.check()
+		n.pack = w.toRoot()
+		err = n.pack.validate()
 	case kindBase:
 		var w wireBase
 		if err := decoder.Unmarshal(data, &w); err != nil {
 			return n, fmt.Errorf("%w: base: %w", ErrCorrupt, err)
 		}
-		n.base = w.base()
-		err = n.base.check()
+		n.base = w.toBase()
+		err = n.base.validate()
 	default:
 		err = fmt.Errorf("%w: node of kind %q", ErrCorrupt, head.Kind)
 	}
 	return n, err
 }
 
-func (r *Root) wire() wireRoot {
+func (r *Root) toWire() wireRoot {
 	w := wireRoot{
 		Version: r.Version, Kind: kindPack, Name: r.Name, About: r.Description, Base: link{r.Base},
 		Run: r.Run, Message: r.Message, Salt: r.Salt, Author: r.Author,
@@ -287,12 +285,12 @@ func (r *Root) wire() wireRoot {
 		w.Parent = &link{*r.Parent}
 	}
 	for _, e := range r.Layers {
-		w.Layers = append(w.Layers, e.wire())
+		w.Layers = append(w.Layers, e.toWire())
 	}
 	return w
 }
 
-func (w wireRoot) root() *Root {
+func (w wireRoot) toRoot() *Root {
 	r := &Root{
 		Version: w.Version, Name: w.Name, Description: w.About, Base: w.Base.Cid,
 		Run: w.Run, Message: w.Message, Salt: w.Salt, Author: w.Author,
@@ -301,50 +299,50 @@ func (w wireRoot) root() *Root {
 		r.Parent = &w.Parent.Cid
 	}
 	for _, e := range w.Layers {
-		r.Layers = append(r.Layers, e.entry())
+		r.Layers = append(r.Layers, e.toEntry())
 	}
 	return r
 }
 
-func (b *Base) wire() wireBase {
+func (b *Base) toWire() wireBase {
 	optional := func(e Entry) *wireEntry {
 		if !e.Root.Defined() {
 			return nil
 		}
-		w := e.wire()
+		w := e.toWire()
 		return &w
 	}
 	return wireBase{
-		Version: b.Version, Kind: kindBase, Name: b.Name, Kernel: b.Kernel.wire(), Initrd: optional(b.Initrd),
-		Modules: optional(b.Modules), Rootfs: b.Rootfs.wire(), Packages: b.Packages, Release: b.KernelVersion,
+		Version: b.Version, Kind: kindBase, Name: b.Name, Kernel: b.Kernel.toWire(), Initrd: optional(b.Initrd),
+		Modules: optional(b.Modules), Rootfs: b.Rootfs.toWire(), Packages: b.Packages, Release: b.KernelVersion,
 		Arch: b.Arch, Provenance: b.Provenance, Author: b.Author,
 	}
 }
 
-func (w wireBase) base() *Base {
+func (w wireBase) toBase() *Base {
 	b := &Base{
-		Version: w.Version, Name: w.Name, Kernel: w.Kernel.entry(), Rootfs: w.Rootfs.entry(),
+		Version: w.Version, Name: w.Name, Kernel: w.Kernel.toEntry(), Rootfs: w.Rootfs.toEntry(),
 		Packages: w.Packages, KernelVersion: w.Release, Arch: w.Arch, Provenance: w.Provenance, Author: w.Author,
 	}
 	if w.Initrd != nil {
-		b.Initrd = w.Initrd.entry()
+		b.Initrd = w.Initrd.toEntry()
 	}
 	if w.Modules != nil {
-		b.Modules = w.Modules.entry()
+		b.Modules = w.Modules.toEntry()
 	}
 	return b
 }
 
-func (e Entry) wire() wireEntry {
+func (e Entry) toWire() wireEntry {
 	return wireEntry{Kind: e.Kind, Root: link{e.Root}, Size: e.Size, SHA256: e.SHA256, Format: e.Format, Chunker: e.Chunker, Files: e.Files}
 }
 
-func (w wireEntry) entry() Entry {
+func (w wireEntry) toEntry() Entry {
 	return Entry{Kind: w.Kind, Root: w.Root.Cid, Size: w.Size, SHA256: w.SHA256, Format: w.Format, Chunker: w.Chunker, Files: w.Files}
 }
 
-// sign makes the detached signature block of a root.
-func sign(root cid.Cid, key ed25519.PrivateKey) ([]byte, cid.Cid, error) {
+// signRoot returns the detached signature block of a root, and the block's CID.
+func signRoot(root cid.Cid, key ed25519.PrivateKey) ([]byte, cid.Cid, error) {
 	pub, ok := key.Public().(ed25519.PublicKey)
 	if !ok {
 		return nil, cid.Undef, errors.New("sign: not an Ed25519 key")
@@ -353,7 +351,6 @@ func sign(root cid.Cid, key ed25519.PrivateKey) ([]byte, cid.Cid, error) {
 	return encodeNode(wireSig{Version: Version, Kind: kindSig, Pack: link{root}, Author: pub, Sig: sig}, MaxSignature)
 }
 
-// checkSignature verifies the signature block of a root made by author.
 func checkSignature(block []byte, root cid.Cid, author ed25519.PublicKey) error {
 	var w wireSig
 	if err := decodeNode(block, MaxSignature, &w); err != nil {
@@ -361,11 +358,11 @@ func checkSignature(block []byte, root cid.Cid, author ed25519.PublicKey) error 
 	}
 	switch {
 	case w.Version != Version || w.Kind != kindSig:
-		return fmt.Errorf("%w: block beside %s is no signature", ErrCorrupt, root)
+		return fmt.Errorf("%w: the signature block of %s is not a signature", ErrCorrupt, root)
 	case w.Pack.Cid != root:
-		return fmt.Errorf("%w: signature beside %s is of %s", ErrCorrupt, root, w.Pack.Cid)
+		return fmt.Errorf("%w: the signature stored for %s signs %s instead", ErrCorrupt, root, w.Pack.Cid)
 	case !bytes.Equal(w.Author, author):
-		return fmt.Errorf("%w: signature of %s is not its author's", ErrCorrupt, root)
+		return fmt.Errorf("%w: signature of %s was not made by its author", ErrCorrupt, root)
 	case !ed25519.Verify(author, append([]byte(signatureDomain), root.Bytes()...), w.Sig):
 		return fmt.Errorf("%w: signature of %s does not verify", ErrCorrupt, root)
 	}

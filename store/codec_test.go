@@ -18,8 +18,8 @@ import (
 
 var rewrite = flag.Bool("rewrite", false, "write testdata anew")
 
-// sampleRoot uses every field, so that the golden file fixes them all. Its Settings stay
-// empty: they came later, and a pack without them keeps its CID.
+// sampleRoot sets every field, so that the golden file covers them all. Settings stays empty,
+// because a pack without settings must keep the CID that older versions gave it.
 func sampleRoot(t testing.TB) Root {
 	t.Helper()
 	parent := cidOf(cid.DagCBOR, []byte("parent"))
@@ -45,10 +45,10 @@ func sampleRoot(t testing.TB) Root {
 	}
 }
 
-// The bytes of a root node are what packs are named by: they must never change.
+// The encoding of a root node determines the pack's CID, so it must never change.
 func TestRootNodeGolden(t *testing.T) {
 	r := sampleRoot(t)
-	data, c, err := encodeNode(r.wire(), MaxRoot)
+	data, c, err := encodeNode(r.toWire(), MaxRoot)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -70,17 +70,17 @@ func TestRootNodeGolden(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	again, _, err := encodeNode(n.pack.wire(), MaxRoot)
+	again, _, err := encodeNode(n.pack.toWire(), MaxRoot)
 	if err != nil || !bytes.Equal(again, data) {
 		t.Errorf("decoding and encoding gives other bytes, %v", err)
 	}
 }
 
-// change decodes a root to a map, changes it, and encodes it canonically.
-func change(t testing.TB, edit func(m map[string]any)) []byte {
+// editRoot decodes a root to a map, edits it, and encodes it canonically.
+func editRoot(t testing.TB, edit func(m map[string]any)) []byte {
 	t.Helper()
 	r := sampleRoot(t)
-	data, _, err := encodeNode(r.wire(), MaxRoot)
+	data, _, err := encodeNode(r.toWire(), MaxRoot)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -96,21 +96,20 @@ func change(t testing.TB, edit func(m map[string]any)) []byte {
 }
 
 func TestUnknownKeysAreTolerated(t *testing.T) {
-	data := change(t, func(m map[string]any) { m["later"] = map[string]any{"x": []any{1, "y"}} })
+	data := editRoot(t, func(m map[string]any) { m["later"] = map[string]any{"x": []any{1, "y"}} })
 	n, err := decodeRoot(data)
 	if err != nil || n.pack.Name != "hello-server" {
 		t.Errorf("%v", err)
 	}
 }
 
-// The digest of the files is one more key: a root with it is read as before, and
-// one without it has the bytes it always had.
+// The digest of the files is an optional key. A root without it keeps its encoding.
 func TestDigestOfFiles(t *testing.T) {
 	plain := sampleRoot(t)
 	r := plain
 	r.Layers = slices.Clone(plain.Layers)
 	r.Layers[0].Files = Digest(bytes.Repeat([]byte{7}, 32))
-	data, c, err := encodeNode(r.wire(), MaxRoot)
+	data, c, err := encodeNode(r.toWire(), MaxRoot)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -185,11 +184,11 @@ func TestBadRootsAreRefused(t *testing.T) {
 		"too long":     func(m map[string]any) { m["about"] = strings.Repeat("x", MaxRoot) },
 		"float32":      func(m map[string]any) { m["later"] = float32(1) },
 	} {
-		if _, err := decodeRoot(change(t, edit)); !errors.Is(err, ErrCorrupt) {
+		if _, err := decodeRoot(editRoot(t, edit)); !errors.Is(err, ErrCorrupt) {
 			t.Errorf("%s: %v", name, err)
 		}
 	}
-	good := change(t, func(map[string]any) {})
+	good := editRoot(t, func(map[string]any) {})
 	for name, data := range map[string][]byte{
 		"empty":         {},
 		"trailing byte": append(bytes.Clone(good), 0),
@@ -208,7 +207,7 @@ func TestSignatures(t *testing.T) {
 	root, other := cidOf(cid.DagCBOR, []byte("root")), cidOf(cid.DagCBOR, []byte("other"))
 	key := testKey("owner")
 	pub := key.Public().(ed25519.PublicKey)
-	block, _, err := sign(root, key)
+	block, _, err := signRoot(root, key)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -228,8 +227,8 @@ func TestSignatures(t *testing.T) {
 		return data
 	}
 	for name, b := range map[string][]byte{
-		"of another root": must2(sign(other, key)),
-		"by another key":  must2(sign(root, testKey("thief"))),
+		"of another root": must2(signRoot(other, key)),
+		"by another key":  must2(signRoot(root, testKey("thief"))),
 		"author swapped":  resign(func(w *wireSig) { w.Author = testKey("thief").Public().(ed25519.PublicKey) }),
 		"without domain":  resign(func(w *wireSig) { w.Sig = ed25519.Sign(key, root.Bytes()) }),
 		"root swapped":    resign(func(w *wireSig) { w.Pack = link{other} }),
@@ -248,7 +247,7 @@ func must2(b []byte, _ cid.Cid, err error) []byte { return must(b, err) }
 
 func FuzzDecodeRoot(f *testing.F) {
 	r := sampleRoot(f)
-	data, _, err := encodeNode(r.wire(), MaxRoot)
+	data, _, err := encodeNode(r.toWire(), MaxRoot)
 	if err != nil {
 		f.Fatal(err)
 	}
@@ -262,19 +261,18 @@ func FuzzDecodeRoot(f *testing.F) {
 			return
 		}
 		if pack != nil {
-			if _, _, err := encodeNode(pack.wire(), MaxRoot); err != nil {
+			if _, _, err := encodeNode(pack.toWire(), MaxRoot); err != nil {
 				t.Errorf("decoded but not encodable: %v", err)
 			}
 		}
 	})
 }
 
-// Whatever an interior node says, its parts make up just the size that is asked
-// for, and a tree of it ends.
+// The links of an accepted interior node add up to the declared size, and reading its tree ends.
 func FuzzInterior(f *testing.F) {
-	nodes, leaf := interior{}, cidOf(cid.Raw, []byte("leaf"))
-	below := interiorNode(f, nodes, item{leaf, 1})
-	f.Add(nodes[interiorNode(f, nodes, item{below, 1}, item{leaf, 9})], int64(10))
+	nodes, leaf := interiorNodes{}, cidOf(cid.Raw, []byte("leaf"))
+	below := interiorNode(f, nodes, sizedLink{leaf, 1})
+	f.Add(nodes[interiorNode(f, nodes, sizedLink{below, 1}, sizedLink{leaf, 9})], int64(10))
 	f.Add([]byte{0x0a, 0x02, 0x08, 0x02}, int64(0))
 	f.Add([]byte{}, int64(10))
 	f.Fuzz(func(t *testing.T, data []byte, size int64) {

@@ -11,37 +11,37 @@ import (
 	bolterrors "go.etcd.io/bbolt/errors"
 )
 
-// How a shared database is handed between processes. A process that waits tries
-// every 50 ms (bbolt's flock), so a gap must be longer than that to be found.
+// These times control how processes take turns with a shared database. A waiting process retries
+// bbolt's flock every 50 ms, so the file must stay closed for longer than that.
 const (
-	shareIdle = 100 * time.Millisecond // without a transaction for so long the file is closed
-	shareHold = time.Second            // after so long it is closed between two transactions
-	shareGap  = 120 * time.Millisecond // and stays closed for so long
-	shareWait = time.Minute            // for the turns of others, and a transaction that is long
+	shareIdle = 100 * time.Millisecond // close the file after this long without a transaction
+	shareHold = time.Second            // close it between transactions after this long
+	shareGap  = 120 * time.Millisecond // then leave it closed for this long
+	shareWait = time.Minute            // timeout for other processes' turns and long transactions
 )
 
-// database is the store's bolt file. bbolt locks the file for as long as it is
-// open. A shared one is therefore open only around its transactions.
+// database is the store's bolt file. bbolt locks the file while it is open, so a shared database is
+// open only around its transactions.
 type database struct {
-	path   string
-	shared bool
-	wait   time.Duration // for another process, each time the file is opened
+	path        string
+	shared      bool
+	lockTimeout time.Duration // timeout for the file lock, at each open
 
-	mu     sync.Mutex
-	free   *sync.Cond // users is 0
-	db     *bolt.DB   // nil: closed for now
-	users  int        // transactions under way
-	opened time.Time
-	again  time.Time // not to be opened before
-	idle   *time.Timer
-	closed bool
+	mu       sync.Mutex
+	free     *sync.Cond // signalled when users drops to 0
+	db       *bolt.DB   // nil while the file is closed
+	users    int        // running transactions
+	opened   time.Time
+	reopenAt time.Time // earliest time to open the file again
+	idle     *time.Timer
+	closed   bool
 }
 
-// openDB opens the database and makes sure of its buckets.
+// openDB opens the database and creates missing buckets.
 func openDB(dir string, shared bool, wait time.Duration) (*database, error) {
-	d := &database{path: filepath.Join(dir, "store.db"), shared: shared, wait: wait}
+	d := &database{path: filepath.Join(dir, "store.db"), shared: shared, lockTimeout: wait}
 	d.free = sync.NewCond(&d.mu)
-	d.idle = time.AfterFunc(time.Hour, d.rest)
+	d.idle = time.AfterFunc(time.Hour, d.closeIfIdle)
 	d.idle.Stop()
 	err := d.Update(func(tx *bolt.Tx) error {
 		for _, b := range [][]byte{bNodes, bRoots, bImages, bByRoot, bLeaves, bPins, bNames} {
@@ -55,35 +55,34 @@ func openDB(dir string, shared bool, wait time.Duration) (*database, error) {
 		return nil, errors.Join(fmt.Errorf("open store: %w", err), d.Close())
 	}
 	if shared {
-		// From here on others only take their turns, and work under way must not
-		// fail for it.
-		d.wait = max(wait, shareWait)
+		// Other processes lock the file only briefly, which must not make a running operation fail.
+		d.lockTimeout = max(wait, shareWait)
 	}
 	return d, nil
 }
 
-// View runs a transaction that reads.
+// View runs a read-only transaction.
 func (d *database) View(f func(*bolt.Tx) error) error {
-	db, err := d.enter()
+	db, err := d.acquire()
 	if err != nil {
 		return err
 	}
-	defer d.leave()
+	defer d.release()
 	return db.View(f)
 }
 
-// Update runs a transaction that writes.
+// Update runs a read-write transaction.
 func (d *database) Update(f func(*bolt.Tx) error) error {
-	db, err := d.enter()
+	db, err := d.acquire()
 	if err != nil {
 		return err
 	}
-	defer d.leave()
+	defer d.release()
 	return db.Update(f)
 }
 
-// enter opens the file if need be. ErrLocked if another process keeps it.
-func (d *database) enter() (*bolt.DB, error) {
+// acquire opens the file if necessary. It returns ErrLocked if another process keeps it locked.
+func (d *database) acquire() (*bolt.DB, error) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	for d.shared && d.db != nil && time.Since(d.opened) > shareHold {
@@ -91,18 +90,18 @@ func (d *database) enter() (*bolt.DB, error) {
 			d.free.Wait()
 			continue
 		}
-		if err := d.shut(); err != nil {
+		if err := d.closeFile(); err != nil {
 			return nil, err
 		}
-		d.again = time.Now().Add(shareGap)
+		d.reopenAt = time.Now().Add(shareGap)
 	}
 	if d.closed {
 		return nil, bolterrors.ErrDatabaseNotOpen
 	}
 	if d.db == nil {
-		time.Sleep(time.Until(d.again))
+		time.Sleep(time.Until(d.reopenAt))
 		db, err := bolt.Open(d.path, 0o600, &bolt.Options{
-			Timeout: d.wait, FreelistType: bolt.FreelistMapType, NoFreelistSync: true,
+			Timeout: d.lockTimeout, FreelistType: bolt.FreelistMapType, NoFreelistSync: true,
 		})
 		if errors.Is(err, bolterrors.ErrTimeout) {
 			return nil, fmt.Errorf("%w: %s", ErrLocked, filepath.Dir(d.path))
@@ -117,7 +116,7 @@ func (d *database) enter() (*bolt.DB, error) {
 	return d.db, nil
 }
 
-func (d *database) leave() {
+func (d *database) release() {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	if d.users--; d.users > 0 {
@@ -129,17 +128,16 @@ func (d *database) leave() {
 	}
 }
 
-// rest closes the file of a shared database that nobody here uses. An error shows
-// itself at the next transaction, which opens the file again.
-func (d *database) rest() {
+// closeIfIdle ignores errors: they reappear when the next transaction opens the file.
+func (d *database) closeIfIdle() {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	if d.users == 0 {
-		_ = d.shut()
+		_ = d.closeFile()
 	}
 }
 
-func (d *database) shut() error {
+func (d *database) closeFile() error {
 	if d.db == nil {
 		return nil
 	}
@@ -148,7 +146,7 @@ func (d *database) shut() error {
 	return db.Close()
 }
 
-// Close waits for transactions and closes the file for good.
+// Close waits for running transactions and closes the database permanently.
 func (d *database) Close() error {
 	d.mu.Lock()
 	defer d.mu.Unlock()
@@ -157,5 +155,5 @@ func (d *database) Close() error {
 	for d.users > 0 {
 		d.free.Wait()
 	}
-	return d.shut()
+	return d.closeFile()
 }

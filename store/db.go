@@ -20,15 +20,15 @@ var (
 	bNames  = []byte("names")  // name → nameRecord
 )
 
-// rootRecord says what is beside a root node.
+// rootRecord is the metadata of a root node.
 type rootRecord struct {
 	Kind  string `cbor:"kind"`
 	Sig   []byte `cbor:"sig"`   // CID of the signature block
-	Whole bool   `cbor:"whole"` // everything was here once; images are checked when asked
+	Whole bool   `cbor:"whole"` // was complete once; Complete checks the images
 	Added int64  `cbor:"added"` // unix seconds
 }
 
-// imageRecord is one image file, whole or on its way.
+// imageRecord describes one complete or partial image file.
 type imageRecord struct {
 	Root    []byte `cbor:"root"` // entry root CID
 	Size    int64  `cbor:"size"`
@@ -39,8 +39,8 @@ type imageRecord struct {
 	Whole   bool   `cbor:"whole"`
 	Added   int64  `cbor:"added"` // unix seconds
 
-	id  uint32
-	old bool // it was there before this fetch
+	id      uint32
+	existed bool // the record existed before this fetch
 }
 
 type nameRecord struct {
@@ -49,7 +49,7 @@ type nameRecord struct {
 	Set       int64  `cbor:"set"`
 }
 
-func (r imageRecord) entry() (Entry, error) {
+func (r imageRecord) toEntry() (Entry, error) {
 	c, err := cid.Cast(r.Root)
 	if err != nil {
 		return Entry{}, fmt.Errorf("%w: image record: %w", ErrCorrupt, err)
@@ -57,7 +57,7 @@ func (r imageRecord) entry() (Entry, error) {
 	return Entry{Kind: r.Kind, Root: c, Size: r.Size, SHA256: r.SHA256, Format: r.Format, Chunker: r.Chunker}, nil
 }
 
-// location is where a chunk lies.
+// location is the position of a chunk in an image.
 type location struct {
 	image  uint32
 	off    int64
@@ -72,7 +72,7 @@ func putRecord(tx *bolt.Tx, bucket, key []byte, v any) error {
 	return tx.Bucket(bucket).Put(key, raw)
 }
 
-// getRecord says ErrNotFound for an absent key.
+// getRecord returns ErrNotFound for an absent key.
 func getRecord(tx *bolt.Tx, bucket, key []byte, v any) error {
 	raw := tx.Bucket(bucket).Get(key)
 	if raw == nil {
@@ -86,7 +86,6 @@ func getRecord(tx *bolt.Tx, bucket, key []byte, v any) error {
 
 func imageKey(id uint32) []byte { return binary.BigEndian.AppendUint32(nil, id) }
 
-// imageOf finds the record of an entry root.
 func imageOf(tx *bolt.Tx, root cid.Cid) (r imageRecord, err error) {
 	key := tx.Bucket(bByRoot).Get(root.Bytes())
 	if key == nil {
@@ -97,7 +96,7 @@ func imageOf(tx *bolt.Tx, root cid.Cid) (r imageRecord, err error) {
 	return r, err
 }
 
-// putImage writes a record; a new one (id 0) gets a number.
+// putImage writes a record, and assigns an id if it is 0.
 func putImage(tx *bolt.Tx, r *imageRecord) error {
 	if r.id == 0 {
 		seq, err := tx.Bucket(bImages).NextSequence()
@@ -122,8 +121,8 @@ func putLeaf(tx *bolt.Tx, d digest, l location) error {
 	return tx.Bucket(bLeaves).Put(leafKey(d, l.image), v)
 }
 
-// leafPlaces lists where a chunk lies, whichever image it belongs to.
-func leafPlaces(tx *bolt.Tx, d digest) []location {
+// leafLocations returns the locations of a chunk in all images.
+func leafLocations(tx *bolt.Tx, d digest) []location {
 	var out []location
 	c := tx.Bucket(bLeaves).Cursor()
 	for k, v := c.Seek(d[:]); k != nil && bytes.HasPrefix(k, d[:]); k, v = c.Next() {
@@ -139,8 +138,7 @@ func leafPlaces(tx *bolt.Tx, d digest) []location {
 	return out
 }
 
-// leafIn finds a chunk in one image.
-func leafIn(tx *bolt.Tx, d digest, image uint32) (l location, ok bool) {
+func findLeafInImage(tx *bolt.Tx, d digest, image uint32) (l location, ok bool) {
 	v := tx.Bucket(bLeaves).Get(leafKey(d, image))
 	if len(v) != 12 {
 		return l, false
@@ -148,8 +146,7 @@ func leafIn(tx *bolt.Tx, d digest, image uint32) (l location, ok bool) {
 	return location{image: image, off: int64(binary.BigEndian.Uint64(v)), length: int64(binary.BigEndian.Uint32(v[8:]))}, true
 }
 
-// dropLeaves forgets all chunks of the images. One pass over the index, since
-// keys are ordered by digest.
+// dropLeaves deletes the images' chunks from the index. Keys sort by digest, so it scans them all.
 func dropLeaves(tx *bolt.Tx, images map[uint32]bool) error {
 	c := tx.Bucket(bLeaves).Cursor()
 	var dead [][]byte
@@ -166,9 +163,8 @@ func dropLeaves(tx *bolt.Tx, images map[uint32]bool) error {
 	return nil
 }
 
-// node reads a stored block that is no leaf; the copy belongs to the caller.
-// ErrNotFound, ErrCorrupt.
-func (s *Store) node(c cid.Cid) ([]byte, error) {
+// readNode returns a verified copy of a block that is not a leaf, or ErrNotFound or ErrCorrupt.
+func (s *Store) readNode(c cid.Cid) ([]byte, error) {
 	if err := CheckCID(c); err != nil {
 		return nil, err
 	}
@@ -195,8 +191,8 @@ func putNode(tx *bolt.Tx, c cid.Cid, data []byte) error {
 	return tx.Bucket(bNodes).Put(d[:], data)
 }
 
-// image reads the record of an entry root. ErrNotFound.
-func (s *Store) image(root cid.Cid) (r imageRecord, err error) {
+// loadImageRecord returns ErrNotFound for an unknown entry root.
+func (s *Store) loadImageRecord(root cid.Cid) (r imageRecord, err error) {
 	err = s.db.View(func(tx *bolt.Tx) error {
 		r, err = imageOf(tx, root)
 		return err
@@ -204,13 +200,12 @@ func (s *Store) image(root cid.Cid) (r imageRecord, err error) {
 	return r, err
 }
 
-// rootRecord reads what is kept beside a root. ErrNotFound.
-func (s *Store) rootRecord(c cid.Cid) (r rootRecord, err error) {
+// loadRootRecord returns ErrNotFound for an unknown root.
+func (s *Store) loadRootRecord(c cid.Cid) (r rootRecord, err error) {
 	err = s.db.View(func(tx *bolt.Tx) error { return getRecord(tx, bRoots, c.Bytes(), &r) })
 	return r, err
 }
 
-// eachImage visits all image records.
 func eachImage(tx *bolt.Tx, visit func(imageRecord) error) error {
 	return tx.Bucket(bImages).ForEach(func(k, _ []byte) error {
 		var r imageRecord

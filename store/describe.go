@@ -7,83 +7,83 @@ import (
 	"github.com/ipfs/go-cid"
 )
 
-// description is the check of everything of a pack but its leaves, one block at
-// a time in one fixed order, so that sender and receiver need not speak of it and
-// the first bad block ends the matter: root node, signature, base's node and
-// signature, then each image's interior nodes.
+// description collects and verifies all blocks of a pack except its leaves. The blocks come in a
+// fixed order: root node, signature, the base's node and signature, then each image's interior
+// nodes. Sender and receiver therefore need not negotiate, and the first bad block ends the
+// exchange.
 type description struct {
-	limit   int64
-	roots   []signed // the pack or base asked for, then the pack's base
-	root    node
-	entries []Entry
-	trees   []*tree
-	nodes   map[cid.Cid][]byte // interior nodes to store
-	stage   int
-	asked   cid.Cid
-	author  ed25519.PublicKey
-	walk    *walk
-	pos     int
+	limit     int64
+	roots     []signedNode // the requested pack or base, then the pack's base
+	root      rootNode
+	entries   []Entry
+	trees     []*tree
+	nodes     map[cid.Cid][]byte // interior nodes to store
+	stage     int
+	requested cid.Cid
+	author    ed25519.PublicKey
+	walk      *treeWalker
+	pos       int
 }
 
 // Stages of a description.
 const (
 	stageRoot = iota
-	stageSeal
+	stageSignature
 	stageBase
-	stageBaseSeal
+	stageBaseSignature
 	stageTrees
 	stageDone
 )
 
-// want is the block wanted next: by CID, or the signature beside a CID.
-type want struct {
+// wantedBlock identifies the block cid or, if seal is set, that block's signature.
+type wantedBlock struct {
 	cid  cid.Cid
 	seal bool
 }
 
 func newDescription(root cid.Cid, limit int64) *description {
-	return &description{asked: root, limit: limit, nodes: map[cid.Cid][]byte{}}
+	return &description{requested: root, limit: limit, nodes: map[cid.Cid][]byte{}}
 }
 
-// next is what add must be given; ok is false at the end.
-func (d *description) next() (w want, ok bool) {
+// nextWanted returns the block that Add expects; ok is false at the end.
+func (d *description) nextWanted() (w wantedBlock, ok bool) {
 	switch d.stage {
 	case stageRoot:
-		return want{cid: d.asked}, true
-	case stageSeal:
-		return want{cid: d.asked, seal: true}, true
+		return wantedBlock{cid: d.requested}, true
+	case stageSignature:
+		return wantedBlock{cid: d.requested, seal: true}, true
 	case stageBase:
-		return want{cid: d.root.pack.Base}, true
-	case stageBaseSeal:
-		return want{cid: d.root.pack.Base, seal: true}, true
+		return wantedBlock{cid: d.root.pack.Base}, true
+	case stageBaseSignature:
+		return wantedBlock{cid: d.root.pack.Base, seal: true}, true
 	case stageTrees:
-		c, ok := d.walk.next()
-		return want{cid: c}, ok
+		c, ok := d.walk.nextNode()
+		return wantedBlock{cid: c}, ok
 	}
-	return want{}, false
+	return wantedBlock{}, false
 }
 
-// add checks and takes a block; data may be reused by the caller afterwards.
-func (d *description) add(data []byte) error {
+// Add verifies and copies the next block.
+func (d *description) Add(data []byte) error {
 	data = append([]byte(nil), data...)
 	switch d.stage {
 	case stageRoot, stageBase:
 		return d.addRoot(data)
-	case stageSeal, stageBaseSeal:
-		return d.addSeal(data)
+	case stageSignature, stageBaseSignature:
+		return d.addSignature(data)
 	case stageTrees:
-		c, _ := d.walk.next()
-		if err := d.walk.add(data); err != nil {
+		c, _ := d.walk.nextNode()
+		if err := d.walk.addNode(data); err != nil {
 			return fmt.Errorf("image %s: %w", d.entries[d.pos].Root, err)
 		}
 		d.nodes[c] = data
-		return d.settle()
+		return d.advanceToNextNode()
 	}
-	return fmt.Errorf("%w: block too many", ErrCorrupt)
+	return fmt.Errorf("%w: unexpected block after the last node", ErrCorrupt)
 }
 
 func (d *description) addRoot(data []byte) error {
-	w, _ := d.next()
+	w, _ := d.nextWanted()
 	if len(data) > MaxRoot {
 		return fmt.Errorf("%w: root node of %d bytes", ErrCorrupt, len(data))
 	}
@@ -101,43 +101,43 @@ func (d *description) addRoot(data []byte) error {
 	if d.stage == stageRoot {
 		d.root = n
 	} else if n.base == nil {
-		return fmt.Errorf("%w: base %s is no base", ErrCorrupt, w.cid)
+		return fmt.Errorf("%w: %s is linked as a base but is a pack", ErrCorrupt, w.cid)
 	}
-	d.roots = append(d.roots, signed{cid: w.cid, kind: kind, data: data})
+	d.roots = append(d.roots, signedNode{cid: w.cid, kind: kind, data: data})
 	d.author = n.author()
-	if n.base != nil { // lowest first
+	if n.base != nil { // the base's images come first
 		d.entries = n.base.Entries()
 	}
 	d.stage++
 	return nil
 }
 
-func (d *description) addSeal(data []byte) error {
+func (d *description) addSignature(data []byte) error {
 	r := &d.roots[len(d.roots)-1]
 	if err := checkSignature(data, r.cid, d.author); err != nil {
-		return fmt.Errorf("%w: %w", errOther, err)
+		return fmt.Errorf("%w: %w", errWrongBytes, err)
 	}
-	r.seal, r.sig = data, cidOf(cid.DagCBOR, data)
-	if d.stage == stageSeal && d.root.pack != nil {
+	r.sigBlock, r.sig = data, cidOf(cid.DagCBOR, data)
+	if d.stage == stageSignature && d.root.pack != nil {
 		d.stage = stageBase
 		return nil
 	}
 	if d.root.pack != nil {
 		d.entries = append(d.entries, d.root.pack.Layers...)
 	}
-	d.entries = unique(d.entries)
+	d.entries = uniqueEntries(d.entries)
 	if _, err := totalSize(d.entries, d.limit); err != nil {
 		return err
 	}
 	d.stage = stageTrees
-	return d.settle()
+	return d.advanceToNextNode()
 }
 
-// settle moves on to the next image with an interior node to read.
-func (d *description) settle() error {
+// advanceToNextNode moves on to the next image that has an unread interior node.
+func (d *description) advanceToNextNode() error {
 	for {
 		if d.walk != nil {
-			if _, ok := d.walk.next(); ok {
+			if _, ok := d.walk.nextNode(); ok {
 				return nil
 			}
 			d.trees = append(d.trees, d.walk.tree)
@@ -148,13 +148,13 @@ func (d *description) settle() error {
 			return nil
 		}
 		var err error
-		if d.walk, err = newWalk(d.entries[d.pos]); err != nil {
+		if d.walk, err = newTreeWalker(d.entries[d.pos]); err != nil {
 			return err
 		}
 	}
 }
 
-func (d *description) entryRoots() []cid.Cid {
+func (d *description) EntryRoots() []cid.Cid {
 	out := make([]cid.Cid, len(d.entries))
 	for i, e := range d.entries {
 		out[i] = e.Root

@@ -8,14 +8,14 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// disk is what fetches ask of the file system; tests make it fail.
+// disk contains the file system calls of a fetch. Tests replace them to inject failures.
 type disk struct {
-	space    func(dir string) (free, size int64, err error) // bytes this user may write, and of the whole
+	space    func(dir string) (free, size int64, err error) // bytes available to this user, and in total
 	allocate func(f *os.File, size int64) error
 	writeAt  func(f *os.File, data []byte, off int64) (int, error)
 }
 
-var realDisk = disk{space: diskSpace, allocate: allocate, writeAt: (*os.File).WriteAt}
+var realDisk = disk{space: diskSpace, allocate: allocateFile, writeAt: (*os.File).WriteAt}
 
 func diskSpace(dir string) (free, size int64, err error) {
 	var st unix.Statfs_t
@@ -25,20 +25,20 @@ func diskSpace(dir string) (free, size int64, err error) {
 	return int64(st.Bavail) * int64(st.Bsize), int64(st.Blocks) * int64(st.Bsize), nil
 }
 
-// reserve is how much of a file system of so many bytes fetches leave free: what
-// else is on it, VM disks and the swarm's state first, must go on.
-func reserve(size int64) int64 { return min(size/20, 1<<30) }
+// reservedSpace returns how many bytes fetches leave free on a file system of the given size. Other
+// writers, above all VM disks and the shared state, need that space.
+func reservedSpace(size int64) int64 { return min(size/20, 1<<30) }
 
-// noSpace marks the error of a full disk as ErrNoSpace.
-func noSpace(err error) error {
+// wrapNoSpace adds ErrNoSpace to an ENOSPC error.
+func wrapNoSpace(err error) error {
 	if errors.Is(err, unix.ENOSPC) {
 		return fmt.Errorf("%w: %w", ErrNoSpace, err)
 	}
 	return err
 }
 
-// needSpace is ErrNoSpace unless n more bytes fit beside the reserve.
-func (s *Store) needSpace(n int64) error {
+// checkSpace returns ErrNoSpace unless n more bytes fit without using the reserved space.
+func (s *Store) checkSpace(n int64) error {
 	if n <= 0 {
 		return nil
 	}
@@ -46,17 +46,16 @@ func (s *Store) needSpace(n int64) error {
 	if err != nil {
 		return fmt.Errorf("free space of %s: %w", s.cfg.Dir, err)
 	}
-	if keep := reserve(size); n > free-keep {
-		return fmt.Errorf("%w: %d bytes are needed, %d are free and %d of them stay so", ErrNoSpace, n, free, min(free, keep))
+	if keep := reservedSpace(size); n > free-keep {
+		return fmt.Errorf("%w: %d bytes are needed, %d are free and %d of them are reserved", ErrNoSpace, n, free, min(free, keep))
 	}
 	return nil
 }
 
-// unallocated is how many bytes the images of entries will take beyond what they
-// have on disk.
-func (s *Store) unallocated(entries []Entry) (n int64, err error) {
+// unallocatedBytes returns how much more disk space the images of entries need.
+func (s *Store) unallocatedBytes(entries []Entry) (n int64, err error) {
 	for _, e := range entries {
-		r, err := s.image(e.Root)
+		r, err := s.loadImageRecord(e.Root)
 		if err != nil && !errors.Is(err, ErrNotFound) {
 			return 0, err
 		}

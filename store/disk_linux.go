@@ -7,9 +7,9 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// allocate reserves size bytes for a file, so that a full disk is noticed before
-// anything is fetched; where the file system cannot, the file is only sized.
-func allocate(f *os.File, size int64) error {
+// allocateFile reserves size bytes for a file, so that a full disk is noticed before the download.
+// If the file system cannot reserve space, it only sets the file's size.
+func allocateFile(f *os.File, size int64) error {
 	err := unix.Fallocate(int(f.Fd()), 0, 0, size)
 	if errors.Is(err, unix.EOPNOTSUPP) {
 		return f.Truncate(size)
@@ -17,7 +17,7 @@ func allocate(f *os.File, size int64) error {
 	return err
 }
 
-// startWriteback has the system begin to write a file's data to disk.
+// startWriteback asks the kernel to start writing a file's data to disk.
 func startWriteback(f *os.File) error {
 	err := unix.SyncFileRange(int(f.Fd()), 0, 0, unix.SYNC_FILE_RANGE_WRITE)
 	if errors.Is(err, unix.ENOSYS) {

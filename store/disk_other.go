@@ -4,8 +4,8 @@ package store
 
 import "os"
 
-// allocate sizes a file; nothing is reserved.
-func allocate(f *os.File, size int64) error { return f.Truncate(size) }
+// allocateFile sets the size of a file, without reserving space.
+func allocateFile(f *os.File, size int64) error { return f.Truncate(size) }
 
 // startWriteback leaves the writing to the next sync.
 func startWriteback(*os.File) error { return nil }

@@ -14,7 +14,7 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// onDisk lists the files of a store's images, whole and arriving.
+// onDisk lists the files of a store's complete and partial images.
 func onDisk(t testing.TB, s *Store) []string {
 	t.Helper()
 	files, err := filepath.Glob(filepath.Join(s.cfg.Dir, "images", "*"))
@@ -24,7 +24,7 @@ func onDisk(t testing.TB, s *Store) []string {
 	return files
 }
 
-// spaceOf makes a disk say that it has so many bytes free of size.
+// spaceOf makes the store's disk report the given free and total bytes.
 func spaceOf(s *Store, free, size int64) {
 	s.disk.space = func(string) (int64, int64, error) { return free, size, nil }
 }
@@ -48,7 +48,7 @@ func TestFetchLeavesTheReserve(t *testing.T) {
 			origin, node := openStore(t, t.TempDir()), openStore(t, t.TempDir())
 			net.join("origin", origin)
 			net.join("node", node)
-			c := packOf(t, origin, "big", noise(160, layer))
+			c := packOf(t, origin, "big", randomBytes(160, layer))
 			spaceOf(node, tc.free, tc.size)
 			err := node.Fetch(t.Context(), c, FetchOptions{From: []peer.ID{"origin"}})
 			if tc.fits {
@@ -75,9 +75,8 @@ func TestFetchLeavesTheReserve(t *testing.T) {
 	}
 }
 
-// A disk that fills up while the parts of a pack are allocated or written gets all
-// of it back, and the next fetch succeeds.
-func TestFullDiskIsGivenBack(t *testing.T) {
+// If the disk fills up during allocation or writing, the fetch frees its space. A retry succeeds.
+func TestFullDiskFreesPartialImages(t *testing.T) {
 	full := &os.PathError{Op: "write", Err: unix.ENOSPC}
 	for name, fail := range map[string]func(s *Store, after int64){
 		"allocate": func(s *Store, after int64) {
@@ -86,7 +85,7 @@ func TestFullDiskIsGivenBack(t *testing.T) {
 				if n.Add(1) > after {
 					return errors.Join(f.Truncate(size/2), full)
 				}
-				return allocate(f, size)
+				return allocateFile(f, size)
 			}
 		},
 		"write": func(s *Store, after int64) {
@@ -105,7 +104,7 @@ func TestFullDiskIsGivenBack(t *testing.T) {
 				origin, node := openStore(t, t.TempDir()), openStore(t, t.TempDir())
 				net.join("origin", origin)
 				net.join("node", node)
-				layer := noise(161, 4<<20)
+				layer := randomBytes(161, 4<<20)
 				c := packOf(t, origin, "big", layer)
 				fail(node, after)
 				err := node.Fetch(t.Context(), c, FetchOptions{From: []peer.ID{"origin"}})
@@ -113,7 +112,7 @@ func TestFullDiskIsGivenBack(t *testing.T) {
 					t.Fatalf("fetch: %v", err)
 				}
 				for _, f := range onDisk(t, node) {
-					if !strings.HasSuffix(f, ".img") { // an image of the pack that was whole before
+					if !strings.HasSuffix(f, ".img") { // a complete image of the pack
 						t.Errorf("left: %s", f)
 					}
 				}
@@ -125,14 +124,14 @@ func TestFullDiskIsGivenBack(t *testing.T) {
 	}
 }
 
-// A fetch of which nothing came leaves no allocated file; one that got half keeps it.
-func TestEmptyPartsGo(t *testing.T) {
+// A fetch that received nothing leaves no file. A fetch that received some data keeps it.
+func TestEmptyPartsAreDeleted(t *testing.T) {
 	for _, leaves := range []int{0, 6} {
 		net := newFakeNet()
 		origin, node := openStore(t, t.TempDir()), openStore(t, t.TempDir())
 		net.join("origin", origin)
 		net.join("node", node)
-		c := packOf(t, origin, "big", noise(162, 6<<20))
+		c := packOf(t, origin, "big", randomBytes(162, 6<<20))
 		ctx, cancel := context.WithCancel(t.Context())
 		var n atomic.Int64
 		net.get("origin").tamper = func(_ cid.Cid, _ int, data []byte) ([]byte, error) {

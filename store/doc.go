@@ -1,31 +1,28 @@
-// Package store keeps Formpacks: what a virtual machine is made of, named by
-// its hash.
+// Package store keeps Formpacks: the files and settings that a VM boots from, named by their hash.
 //
-// A pack is an IPLD DAG. Its root node is deterministic DAG-CBOR with the run
-// configuration, a link to a base (another root node) and links to layers;
-// base and layers link images, which are files cut into chunks the way IPFS
-// tools do it (boxo's buzhash, balanced UnixFS, raw leaves, CIDv1, sha2-256).
-// The CID of the root node is the pack's name everywhere.
+// A pack is an IPLD DAG, and the CID of its root node names it everywhere. The root node is
+// deterministic DAG-CBOR. It contains the run configuration and links to a base (another root node)
+// and to layers. Each layer, and each file of the base, is an image: a file that is split into
+// chunks as IPFS tools do it (boxo's buzhash, balanced UnixFS, raw leaves, CIDv1, sha2-256). The
+// chunks are the leaves of the DAG. Package store/internal/download fetches them from peers.
 //
 // Guarantees:
-//   - Bytes that came from elsewhere are hashed before they are kept, given to
-//     anyone, or counted as present; a pack's signature, sizes, link counts,
-//     depths and hash kinds are checked before its images are asked for.
-//   - The image file is the only copy of an image's chunks. It is complete,
-//     durable and its whole-file SHA-256 matched before it has its final name.
-//   - A fetch killed at any moment goes on where it was; what is half there is
-//     served to others, and never handed out by Path.
-//   - Chunks that any image of the store holds are copied, not fetched. Packs
-//     that share a base or a layer store it once.
-//   - All methods may be called concurrently; fetches of one CID coalesce.
+//   - Received bytes are verified before they are kept, served or counted as present. A pack's
+//     signature, sizes, link counts, depths and hash kinds are checked before its images are
+//     requested.
+//   - The image file is the only copy of an image's chunks. It gets its final name only when it is
+//     complete and durable and its SHA-256 matches.
+//   - A fetch that is killed at any moment resumes where it stopped. Partial images are served to
+//     peers, but Path never returns one.
+//   - Chunks that exist in any image of the store are copied, not fetched. Packs that share a base
+//     or a layer store it once.
+//   - All methods are safe for concurrent use. Concurrent fetches of one CID share one download.
 //
-// Not guaranteed:
-//   - A store belongs to one process at a time; Open fails with ErrLocked. Processes
-//     that open it with Config.Shared take turns instead, transaction by transaction.
-//   - Nothing is collected until GC is called, and what GC keeps is decided by
-//     pins and its caller.
-//   - A disk that rots under a complete image is noticed when the chunk is read
-//     through Blocks or by Verify, not when QEMU reads it.
-//   - A signature says who made a pack, not that its maker may run here: that is
-//     decided by signed state, elsewhere.
+// Limits:
+//   - Only one process can open a store; Open fails with ErrLocked for others. Processes that set
+//     Config.Shared take turns instead, one transaction at a time.
+//   - Nothing is deleted until GC is called. Pins and the caller of GC decide what is kept.
+//   - Blocks and Verify detect disk damage in a complete image. QEMU's reads do not.
+//   - A signature proves who made a pack, not that the pack may run here. The signed shared state
+//     decides that.
 package store

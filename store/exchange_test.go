@@ -79,7 +79,7 @@ func (p *netPeer) connect(t *testing.T, to *netPeer) {
 	}
 }
 
-// pack puts a pack with one layer of so many bytes into the peer's store.
+// pack stores a pack with one layer of size bytes.
 func (p *netPeer) pack(t *testing.T, size int) cid.Cid {
 	t.Helper()
 	key := ed25519.NewKeyFromSeed(make([]byte, ed25519.SeedSize))

@@ -19,14 +19,13 @@ import (
 	"github.com/libp2p/go-libp2p/core/peer"
 )
 
-// fakeNet is a network in memory: every member is reached at once, unless a test
-// makes it misbehave.
+// fakeNet is an in-memory network. Members respond at once unless a test makes them misbehave.
 type fakeNet struct {
 	mu        sync.Mutex
 	members   map[peer.ID]*member
-	connected bool                         // members are each other's peers without being named
-	broke     map[peer.ID]int              // who gave other bytes than it was asked for
-	asked     map[cid.Cid]map[peer.ID]bool // who asked for an entry: peers told of each other
+	connected bool                         // Peers returns all other members
+	broke     map[peer.ID]int              // reports of wrong bytes, by peer
+	asked     map[cid.Cid]map[peer.ID]bool // peers that asked for each entry
 }
 
 type member struct {
@@ -121,7 +120,7 @@ func (b fakeBulk) Describe(ctx context.Context, root cid.Cid, recv func([]byte) 
 		return err
 	})
 	if errors.Is(err, done) {
-		// The last block was accepted; what follows is as from a second call.
+		// The last block was accepted. Append the result of Have.
 		entries, err = b.m.store.Source().Describe(ctx, root, func([]byte) error { return nil })
 	}
 	if err != nil || entries == nil {
@@ -227,8 +226,6 @@ func (s fakeSession) GetBlocks(ctx context.Context, cs []cid.Cid) (<-chan blocks
 	return out, nil
 }
 
-// Below: stores and packs to test with.
-
 func openStore(t testing.TB, dir string) *Store {
 	t.Helper()
 	s, err := Open(Config{Dir: dir, Stall: 500 * time.Millisecond, LockWait: 100 * time.Millisecond})
@@ -250,8 +247,8 @@ func testKey(name string) ed25519.PrivateKey {
 	return ed25519.NewKeyFromSeed(seed)
 }
 
-// noise is size bytes that depend on seed only.
-func noise(seed uint64, size int) []byte {
+// randomBytes is size bytes that depend on seed only.
+func randomBytes(seed uint64, size int) []byte {
 	r := rand.New(rand.NewPCG(seed, 1))
 	b := make([]byte, size)
 	for i := 0; i+8 <= size; i += 8 {
@@ -280,8 +277,8 @@ func addBytes(t testing.TB, s *Store, data []byte, kind string) Entry {
 func smallBase(t testing.TB, s *Store) cid.Cid {
 	t.Helper()
 	c, err := s.PutBase(t.Context(), Base{
-		Name: "debian:12", Kernel: addBytes(t, s, noise(1, 5000), "kernel"), Initrd: addBytes(t, s, noise(2, 700), "initrd"),
-		Rootfs: addBytes(t, s, noise(3, 600<<10), "rootfs"), Packages: []string{"bash 5"}, Arch: "amd64",
+		Name: "debian:12", Kernel: addBytes(t, s, randomBytes(1, 5000), "kernel"), Initrd: addBytes(t, s, randomBytes(2, 700), "initrd"),
+		Rootfs: addBytes(t, s, randomBytes(3, 600<<10), "rootfs"), Packages: []string{"bash 5"}, Arch: "amd64",
 	}, testKey("publisher"))
 	if err != nil {
 		t.Fatal(err)

@@ -15,19 +15,20 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// Fetch brings a pack with its base, or a base, here; verified, durable, announced
-// and, but for NoPin, pinned when it returns nil. What is here already is not
-// asked for, and what came before an error or the end of ctx is kept for the next
-// Fetch. Callers that ask for the same CID share one fetch, which ends when all
-// of them have gone. ErrNoPeer, ErrCorrupt (the pack itself is bad; a bad peer is
-// only left aside), ErrTooLarge, ErrNoSpace (it does not fit beside what is kept
-// free; the message has both numbers).
+// Fetch downloads a pack with its base, or a base. When it returns nil, the data is verified,
+// durable and, unless NoPin is set, pinned; the announcement runs in the background. It requests
+// only missing data, and keeps partial progress for the next Fetch. Callers that fetch the same CID
+// share one download, which is cancelled when the last of them leaves.
+//
+// Errors include ErrNoPeer, ErrTooLarge, ErrNoSpace (with the needed and free bytes) and
+// ErrCorrupt. ErrCorrupt means that the pack itself is invalid; a peer that sends bad data is only
+// skipped.
 func (s *Store) Fetch(ctx context.Context, c cid.Cid, opts FetchOptions) error {
 	if err := CheckCID(c); err != nil {
 		return fmt.Errorf("fetch: %w", err)
 	}
 	for {
-		j, err := s.join(c, opts)
+		j, err := s.joinFetch(c, opts)
 		if err != nil {
 			return fmt.Errorf("fetch %s: %w", c, err)
 		}
@@ -42,11 +43,10 @@ func (s *Store) Fetch(ctx context.Context, c cid.Cid, opts FetchOptions) error {
 	}
 }
 
-// progressEvery is how often a caller hears of progress.
-const progressEvery = 200 * time.Millisecond
+const progressInterval = 200 * time.Millisecond
 
-// job is one fetch, shared by its callers.
-type job struct {
+// fetchJob is one fetch, shared by its callers.
+type fetchJob struct {
 	s       *Store
 	root    cid.Cid
 	fetcher Fetcher
@@ -59,15 +59,15 @@ type job struct {
 	mu      sync.Mutex
 	callers int
 	from    []peer.ID
-	pins    int // callers that want it pinned
+	pins    int // callers that want the root pinned
 
 	total, local, fetched, blocks atomic.Int64
-	started                       atomic.Int64 // bytes in place before this fetch
+	started                       atomic.Int64 // bytes present before this fetch
 	peers                         atomic.Int64
 }
 
-// join finds the fetch of a root or starts it.
-func (s *Store) join(c cid.Cid, opts FetchOptions) (*job, error) {
+// joinFetch adds a caller to the running fetch of a root, or starts the fetch.
+func (s *Store) joinFetch(c cid.Cid, opts FetchOptions) (*fetchJob, error) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if s.closed {
@@ -77,7 +77,7 @@ func (s *Store) join(c cid.Cid, opts FetchOptions) (*job, error) {
 	fresh := j == nil
 	if fresh {
 		ctx, cancel := context.WithCancel(s.ctx)
-		j = &job{s: s, root: c, fetcher: s.fetcher, bitswap: opts.Bitswap, ctx: ctx, cancel: cancel, done: make(chan struct{})}
+		j = &fetchJob{s: s, root: c, fetcher: s.fetcher, bitswap: opts.Bitswap, ctx: ctx, cancel: cancel, done: make(chan struct{})}
 		s.jobs[c] = j
 	}
 	j.mu.Lock()
@@ -103,11 +103,11 @@ func (s *Store) join(c cid.Cid, opts FetchOptions) (*job, error) {
 	return j, nil
 }
 
-// wait follows the job for one caller. again says that the job ended because
-// its earlier callers had gone, so this one needs another.
-func (j *job) wait(ctx context.Context, opts FetchOptions) (again bool, err error) {
+// wait reports progress to one caller until the job ends. again is true if the job was cancelled
+// because its earlier callers left; this caller must then start a new one.
+func (j *fetchJob) wait(ctx context.Context, opts FetchOptions) (again bool, err error) {
 	report := opts.Progress
-	tick := time.NewTicker(progressEvery)
+	tick := time.NewTicker(progressInterval)
 	defer tick.Stop()
 	for {
 		select {
@@ -130,14 +130,14 @@ func (j *job) wait(ctx context.Context, opts FetchOptions) (again bool, err erro
 			j.mu.Unlock()
 			if last {
 				j.cancel()
-				<-j.done // what came is on disk now
+				<-j.done // wait until the progress is on disk
 			}
 			return false, ctx.Err()
 		}
 	}
 }
 
-func (j *job) progress() Progress {
+func (j *fetchJob) progress() Progress {
 	local, fetched := j.local.Load(), j.fetched.Load()
 	return Progress{
 		Total: j.total.Load(), Done: j.started.Load() + local + fetched, Fetched: fetched, Local: local,
@@ -145,17 +145,17 @@ func (j *job) progress() Progress {
 	}
 }
 
-// known gives the peers that callers named so far.
-func (j *job) known() []peer.ID {
+// namedPeers returns the peers that callers have passed in FetchOptions.From.
+func (j *fetchJob) namedPeers() []peer.ID {
 	j.mu.Lock()
 	defer j.mu.Unlock()
 	return slices.Clone(j.from)
 }
 
-// run brings the root here and notes it, pinned if a caller wants that. GC keeps
-// the root until the note is made, and nobody joins afterwards.
-func (j *job) run(ctx context.Context) error {
-	err := j.fetch(ctx)
+// run fetches the root, records it as complete, and pins it if a caller wants that. The job stays
+// in Store.jobs until then, which protects the root from GC and lets late callers join.
+func (j *fetchJob) run(ctx context.Context) error {
+	err := j.fetchIfIncomplete(ctx)
 	for noted, pinned := false, false; ; noted = true {
 		j.s.mu.Lock()
 		pin := j.wantsPin()
@@ -165,22 +165,21 @@ func (j *job) run(ctx context.Context) error {
 			break
 		}
 		j.s.mu.Unlock()
-		err, pinned = j.s.noteWhole(j.root, pin), pin
+		err, pinned = j.s.markComplete(j.root, pin), pin
 	}
 	if err == nil {
-		j.s.announce(j.root)
+		j.s.announceInBackground(j.root)
 	}
 	return err
 }
 
-func (j *job) wantsPin() bool {
+func (j *fetchJob) wantsPin() bool {
 	j.mu.Lock()
 	defer j.mu.Unlock()
 	return j.pins > 0
 }
 
-// fetch brings what is missing of the root, if anything is.
-func (j *job) fetch(ctx context.Context) error {
+func (j *fetchJob) fetchIfIncomplete(ctx context.Context) error {
 	whole, err := j.s.Complete(ctx, j.root)
 	if err != nil && !errors.Is(err, ErrCorrupt) {
 		return err
@@ -188,12 +187,11 @@ func (j *job) fetch(ctx context.Context) error {
 	if whole {
 		return nil
 	}
-	return j.bring(ctx)
+	return j.fetchMissing(ctx)
 }
 
-// bring gets what is missing.
-func (j *job) bring(ctx context.Context) error {
-	d, first, err := j.describe(ctx)
+func (j *fetchJob) fetchMissing(ctx context.Context) error {
+	d, first, err := j.loadDescription(ctx)
 	if err != nil {
 		return err
 	}
@@ -203,7 +201,7 @@ func (j *job) bring(ctx context.Context) error {
 	if err := j.s.putDescription(d, false); err != nil {
 		return err
 	}
-	parts, closeAll, err := j.open(ctx, d)
+	parts, closeAll, err := j.openParts(ctx, d)
 	if err != nil {
 		return err
 	}
@@ -211,25 +209,25 @@ func (j *job) bring(ctx context.Context) error {
 	if len(parts) == 0 {
 		return nil
 	}
-	return giveBack(newSwarm(j, parts, first).run(ctx), parts)
+	return discardIfDiskFull(newTransfer(j, parts, first).run(ctx), parts)
 }
 
-// giveBack removes the parts of a fetch that filled the disk: what they hold can
-// be fetched again, and what others write now cannot.
-func giveBack(err error, parts []*part) error {
+// discardIfDiskFull deletes the unfinished parts of a fetch that filled the disk. They can be
+// fetched again, whereas the data of other writers would be lost.
+func discardIfDiskFull(err error, parts []*part) error {
 	if !errors.Is(err, unix.ENOSPC) {
 		return err
 	}
 	for _, p := range parts {
 		if !p.record.Whole {
-			err = errors.Join(err, p.discard())
+			err = errors.Join(err, p.Discard())
 		}
 	}
 	return err
 }
 
-// putDescription stores a pack's nodes, so that a later fetch and other peers
-// have them. pin also pins it, which says that its images are whole.
+// putDescription stores a pack's nodes for later fetches and for peers. If pin is set, it also pins
+// the root and records it as complete.
 func (s *Store) putDescription(d *description, pin bool) error {
 	err := s.db.Update(func(tx *bolt.Tx) error {
 		for i, r := range d.roots {
@@ -250,8 +248,8 @@ func (s *Store) putDescription(d *description, pin bool) error {
 	return nil
 }
 
-// noteWhole records that everything of a root is here. pin also pins it.
-func (s *Store) noteWhole(root cid.Cid, pin bool) error {
+// markComplete records that all data of a root is present, and pins the root if pin is set.
+func (s *Store) markComplete(root cid.Cid, pin bool) error {
 	err := s.db.Update(func(tx *bolt.Tx) error {
 		var rec rootRecord
 		if err := getRecord(tx, bRoots, root.Bytes(), &rec); err != nil {
@@ -269,9 +267,8 @@ func (s *Store) noteWhole(root cid.Cid, pin bool) error {
 	return nil
 }
 
-// announce provides a root and its entry roots in the background: routing may
-// take its time, and the data is here either way.
-func (s *Store) announce(root cid.Cid) {
+// announceInBackground calls Announce without delaying the fetch, because routing can be slow.
+func (s *Store) announceInBackground(root cid.Cid) {
 	s.mu.Lock()
 	f := s.fetcher
 	if f == nil || s.closed {
@@ -283,14 +280,14 @@ func (s *Store) announce(root cid.Cid) {
 	go func() {
 		defer s.work.Done()
 		if err := s.Announce(s.ctx, root); err != nil && s.ctx.Err() == nil {
-			// A node that is alone has nobody to tell, and repeats it later.
+			// This is normal for a node without peers, which announces again later.
 			s.log.Info("a pack is not announced yet", "pack", root, "err", err)
 		}
 	}()
 }
 
-// Announce tells the network that this node holds a pack or base: its root and
-// its entry roots, never chunks. Announcements expire, so callers repeat it.
+// Announce tells the network that this node has a pack or base. It announces the root and its entry
+// roots, never chunks. Announcements expire, so callers must repeat them.
 func (s *Store) Announce(ctx context.Context, root cid.Cid) error {
 	s.mu.Lock()
 	f := s.fetcher
@@ -298,7 +295,7 @@ func (s *Store) Announce(ctx context.Context, root cid.Cid) error {
 	if f == nil {
 		return nil
 	}
-	n, err := s.root(root)
+	n, err := s.loadRoot(root)
 	if err != nil {
 		return fmt.Errorf("announce %s: %w", root, err)
 	}
@@ -317,13 +314,13 @@ func (s *Store) Announce(ctx context.Context, root cid.Cid) error {
 	return nil
 }
 
-// open claims the entries that are not whole, opens their parts and fills in what
-// this machine has. closeAll ends what is left of the work, and releases all.
-func (j *job) open(ctx context.Context, d *description) (parts []*part, closeAll func(), err error) {
+// openParts locks the incomplete entries, opens their parts and copies in local chunks. closeAll
+// closes the remaining parts and releases all locks.
+func (j *fetchJob) openParts(ctx context.Context, d *description) (parts []*part, closeAll func(), err error) {
 	var free []func()
 	end := func() {
 		for _, p := range parts {
-			j.s.drop(p)
+			j.s.releasePart(p)
 		}
 		for _, f := range free {
 			f()
@@ -331,18 +328,18 @@ func (j *job) open(ctx context.Context, d *description) (parts []*part, closeAll
 	}
 	defer func() {
 		if err != nil {
-			err = giveBack(err, parts)
+			err = discardIfDiskFull(err, parts)
 			end()
 		}
 	}()
-	need, err := j.s.unallocated(d.entries)
+	need, err := j.s.unallocatedBytes(d.entries)
 	if err != nil {
 		return nil, nil, err
 	}
-	if err := j.s.needSpace(need); err != nil {
+	if err := j.s.checkSpace(need); err != nil {
 		return nil, nil, err
 	}
-	order := make([]int, len(d.entries)) // one order for all jobs, or they wait for each other
+	order := make([]int, len(d.entries)) // all jobs lock in the same order, to avoid deadlock
 	for i := range order {
 		order[i] = i
 		j.total.Add(d.entries[i].Size)
@@ -352,11 +349,11 @@ func (j *job) open(ctx context.Context, d *description) (parts []*part, closeAll
 	})
 	for _, i := range order {
 		e := d.entries[i]
-		release, err := j.s.claim(ctx, e.Root)
+		release, err := j.s.lockEntry(ctx, e.Root)
 		if err != nil {
 			return parts, nil, err
 		}
-		r, err := j.s.touch(e.Root)
+		r, err := j.s.touchImage(e.Root)
 		if err == nil && r.Whole {
 			release()
 			j.started.Add(e.Size)
@@ -373,9 +370,9 @@ func (j *job) open(ctx context.Context, d *description) (parts []*part, closeAll
 		}
 		p.claimed = release
 		parts = append(parts, p)
-		_, inPlace := p.state()
+		_, inPlace := p.Progress()
 		j.started.Add(inPlace)
-		if err := j.borrow(p); err != nil {
+		if err := j.copyLocalChunks(p); err != nil {
 			return parts, nil, err
 		}
 		j.s.mu.Lock()
@@ -385,19 +382,19 @@ func (j *job) open(ctx context.Context, d *description) (parts []*part, closeAll
 	return parts, end, nil
 }
 
-func (j *job) borrow(p *part) error {
-	gained, err := p.borrow()
+func (j *fetchJob) copyLocalChunks(p *part) error {
+	gained, err := p.copyLocalChunks()
 	j.local.Add(gained)
 	return err
 }
 
-// drop ends work on a part, finished or not: once, whoever comes first.
-func (s *Store) drop(p *part) {
+// releasePart closes a finished or unfinished part and unlocks its entry. Later calls do nothing.
+func (s *Store) releasePart(p *part) {
 	p.release.Do(func() {
 		s.mu.Lock()
 		delete(s.parts, p.entry.Root)
 		s.mu.Unlock()
-		if err := p.close(); err != nil {
+		if err := p.Close(); err != nil {
 			s.log.Error("cannot save the progress of a fetch", "entry", p.entry.Root, "err", err)
 		}
 		p.claimed()

@@ -22,7 +22,7 @@ func TestFetchBringsAPackWithItsBase(t *testing.T) {
 	origin, node := openStore(t, t.TempDir()), openStore(t, t.TempDir())
 	net.join("origin", origin)
 	net.join("node", node)
-	layer := noise(10, 5<<20)
+	layer := randomBytes(10, 5<<20)
 	c := packOf(t, origin, "hello", layer)
 
 	p := mustFetch(t, node, c, "origin")
@@ -73,11 +73,11 @@ func TestFetchWithoutNetworkOrPeer(t *testing.T) {
 	}
 }
 
-// Neither a register nor the DHT names who has the pack, and the one that is named has
-// it no longer. A connected member has it.
+// No node record or DHT record names a provider, and the named peer lacks the pack. Only a
+// connected member has it.
 func TestFetchAsksConnectedMembers(t *testing.T) {
 	node, holder := openStore(t, t.TempDir()), openStore(t, t.TempDir())
-	layer := noise(9, 300<<10)
+	layer := randomBytes(9, 300<<10)
 	c := packOf(t, holder, "one", layer)
 	net := newFakeNet()
 	net.connected = true
@@ -89,12 +89,12 @@ func TestFetchAsksConnectedMembers(t *testing.T) {
 }
 
 // Leaves that any local image has are copied, not fetched.
-func TestFetchBorrowsLocalChunks(t *testing.T) {
+func TestFetchCopiesLocalChunks(t *testing.T) {
 	net := newFakeNet()
 	origin, node := openStore(t, t.TempDir()), openStore(t, t.TempDir())
 	net.join("origin", origin)
 	net.join("node", node)
-	old := noise(20, 6<<20)
+	old := randomBytes(20, 6<<20)
 	updated := append([]byte("changed"), old...)
 	mustFetch(t, node, packOf(t, origin, "app", old), "origin")
 	p := mustFetch(t, node, packOf(t, origin, "app", updated), "origin")
@@ -109,7 +109,7 @@ func TestFetchResumesAfterAbort(t *testing.T) {
 			net := newFakeNet()
 			origin := openStore(t, t.TempDir())
 			net.join("origin", origin)
-			layer := noise(30, 24<<20)
+			layer := randomBytes(30, 24<<20)
 			c := packOf(t, origin, "big", layer)
 			dir := t.TempDir()
 			node, err := Open(Config{Dir: dir, Stall: time.Second})
@@ -155,25 +155,25 @@ func TestFetchResumesAfterAbort(t *testing.T) {
 	}
 }
 
-// A leaf that the journal does not list is hashed before it counts.
+// A leaf that the journal does not list must be verified before it counts.
 func TestResumeDistrustsWhatFollowsTheCheckpoint(t *testing.T) {
 	net := newFakeNet()
 	origin, node := openStore(t, t.TempDir()), openStore(t, t.TempDir())
 	net.join("origin", origin)
 	net.join("node", node)
-	layer := noise(31, 4<<20)
+	layer := randomBytes(31, 4<<20)
 	c := packOf(t, origin, "torn", layer)
 	r, err := origin.Pack(t.Context(), c)
 	if err != nil {
 		t.Fatal(err)
 	}
 	e := r.Layers[0]
-	// As after a power cut: the file has its size, some of it was written and is
-	// right, some is not, and the index knows nothing.
+	// Simulate a power cut: the file has its full size and some valid and some invalid data, and
+	// the journal is empty.
 	torn := make([]byte, len(layer))
 	copy(torn, layer[:2<<20])
 	copy(torn[3<<20:], "garbage")
-	if _, err := node.partRecord(e); err != nil {
+	if _, err := node.putPartRecord(e); err != nil {
 		t.Fatal(err)
 	}
 	if err := os.WriteFile(node.partPath(e.Root), torn, 0o600); err != nil {
@@ -191,7 +191,7 @@ func TestFetchesOfOnePackCoalesce(t *testing.T) {
 	origin, node := openStore(t, t.TempDir()), openStore(t, t.TempDir())
 	net.join("origin", origin)
 	net.join("node", node)
-	layer := noise(40, 8<<20)
+	layer := randomBytes(40, 8<<20)
 	c := packOf(t, origin, "one", layer)
 	var wg sync.WaitGroup
 	for range 8 {
@@ -212,33 +212,33 @@ func TestFetchesOfOnePackCoalesce(t *testing.T) {
 		t.Fatal(err)
 	}
 	for _, e := range entries {
-		tr, err := readTree(e, node.node)
+		tr, err := readTree(e, node.readNode)
 		if err != nil {
 			t.Fatal(err)
 		}
-		whole += tr.leaves()
+		whole += tr.NumLeaves()
 	}
 	if n := net.leavesSent("origin"); n != whole {
 		t.Errorf("origin sent %d leaves for %d (%d layers)", n, whole, len(r.Layers))
 	}
 }
 
-func node1(t *testing.T, s *Store, c cid.Cid) node {
+func node1(t *testing.T, s *Store, c cid.Cid) rootNode {
 	t.Helper()
-	n, err := s.root(c)
+	n, err := s.loadRoot(c)
 	if err != nil {
 		t.Fatal(err)
 	}
 	return n
 }
 
-// Two packs that share a base, fetched at once, move and store it once.
+// Two packs that share a base and are fetched concurrently download and store it once.
 func TestPacksShareTheirBase(t *testing.T) {
 	net := newFakeNet()
 	origin, node := openStore(t, t.TempDir()), openStore(t, t.TempDir())
 	net.join("origin", origin)
 	net.join("node", node)
-	a, b := packOf(t, origin, "a", noise(50, 1<<20)), packOf(t, origin, "b", noise(51, 1<<20))
+	a, b := packOf(t, origin, "a", randomBytes(50, 1<<20)), packOf(t, origin, "b", randomBytes(51, 1<<20))
 	var wg sync.WaitGroup
 	var fetched atomic.Int64
 	for _, c := range []cid.Cid{a, b} {
@@ -254,13 +254,13 @@ func TestPacksShareTheirBase(t *testing.T) {
 	}
 }
 
-// An image with repeats in it moves each chunk once.
-func TestRepeatsMoveOnce(t *testing.T) {
+// A chunk that repeats within an image is downloaded once.
+func TestRepeatedChunksAreFetchedOnce(t *testing.T) {
 	net := newFakeNet()
 	origin, node := openStore(t, t.TempDir()), openStore(t, t.TempDir())
 	net.join("origin", origin)
 	net.join("node", node)
-	layer := []byte(strings.Repeat(string(noise(60, 1<<20)), 8))
+	layer := []byte(strings.Repeat(string(randomBytes(60, 1<<20)), 8))
 	c := packOf(t, origin, "zeros", layer, make([]byte, 9<<20))
 	p := mustFetch(t, node, c, "origin")
 	if p.Fetched > 4<<20 {
@@ -297,7 +297,7 @@ func TestHostilePeersDoNotSpoilAFetch(t *testing.T) {
 			net.join("origin", origin)
 			net.join("liar", liar)
 			net.join("node", node)
-			layer := noise(70, 6<<20)
+			layer := randomBytes(70, 6<<20)
 			c := packOf(t, origin, "hello", layer)
 			mustFetch(t, liar, c, "origin")
 			net.get("liar").tamper = tamper
@@ -313,7 +313,7 @@ func TestHostileDescriptionsAreRefused(t *testing.T) {
 	net.join("origin", origin)
 	net.join("liar", liar)
 	net.join("node", node)
-	c := packOf(t, origin, "hello", noise(80, 3<<20))
+	c := packOf(t, origin, "hello", randomBytes(80, 3<<20))
 	mustFetch(t, liar, c, "origin")
 	for n := range 7 { // root, signature, base, signature, interior nodes
 		net.get("liar").describe = func(i int, data []byte) []byte {
@@ -341,26 +341,26 @@ func TestHostileDescriptionsAreRefused(t *testing.T) {
 	mustFetch(t, node, c, "liar", "origin")
 }
 
-// A signed pack whose entry declares another file hash than its chunks give.
+// A signed pack declares a file hash that does not match its chunks.
 func TestWrongDeclaredHashLeavesNothing(t *testing.T) {
 	net := newFakeNet()
 	origin, node := openStore(t, t.TempDir()), openStore(t, t.TempDir())
 	net.join("origin", origin)
 	net.join("node", node)
-	e := addBytes(t, origin, noise(90, 1<<20), "layer")
+	e := addBytes(t, origin, randomBytes(90, 1<<20), "layer")
 	r := Root{Version: Version, Name: "bad", Base: smallBase(t, origin), Layers: []Entry{e}}
 	lie := sha256.Sum256([]byte("another file"))
 	r.Layers[0].SHA256 = lie[:]
 	r.Author, _ = publicKey(testKey("owner"))
-	data, c, err := encodeNode(r.wire(), MaxRoot)
+	data, c, err := encodeNode(r.toWire(), MaxRoot)
 	if err != nil {
 		t.Fatal(err)
 	}
-	seal, sig, err := sign(c, testKey("owner"))
+	seal, sig, err := signRoot(c, testKey("owner"))
 	if err != nil {
 		t.Fatal(err)
 	}
-	if err := origin.putDescription(&description{roots: []signed{{c, kindPack, data, sig, seal}}}, true); err != nil {
+	if err := origin.putDescription(&description{roots: []signedNode{{c, kindPack, data, sig, seal}}}, true); err != nil {
 		t.Fatal(err)
 	}
 	if err := node.Fetch(t.Context(), c, FetchOptions{From: []peer.ID{"origin"}}); !errors.Is(err, ErrCorrupt) {
@@ -377,14 +377,13 @@ func TestWrongDeclaredHashLeavesNothing(t *testing.T) {
 	}
 }
 
-// Peers without the bulk protocol serve leaves by bitswap, once the nodes are
-// here.
+// Once the nodes are local, peers without the bulk protocol serve leaves over bitswap.
 func TestBitswapIsTheFallback(t *testing.T) {
 	net := newFakeNet()
 	origin, node := openStore(t, t.TempDir()), openStore(t, t.TempDir())
 	net.join("origin", origin)
 	net.join("node", node)
-	layer := noise(95, 6<<20)
+	layer := randomBytes(95, 6<<20)
 	c := packOf(t, origin, "hello", layer)
 	ctx, cancel := context.WithCancel(t.Context())
 	net.get("origin").tamper = func(cid.Cid, int, []byte) ([]byte, error) {
@@ -407,10 +406,10 @@ func TestFiveFetchersShare(t *testing.T) {
 	origin := openStore(t, t.TempDir())
 	net.join("origin", origin)
 	net.get("origin").tamper = func(_ cid.Cid, _ int, d []byte) ([]byte, error) {
-		time.Sleep(time.Millisecond) // a link, not a wait: the origin is the narrow place
+		time.Sleep(time.Millisecond) // simulates a slow link, which makes the origin the bottleneck
 		return d, nil
 	}
-	layer := noise(99, 32<<20)
+	layer := randomBytes(99, 32<<20)
 	c := packOf(t, origin, "popular", layer)
 	var wg sync.WaitGroup
 	for i := range 5 {
@@ -428,11 +427,11 @@ func TestFiveFetchersShare(t *testing.T) {
 		t.Fatal(err)
 	}
 	for _, e := range entries {
-		tr, err := readTree(e, origin.node)
+		tr, err := readTree(e, origin.readNode)
 		if err != nil {
 			t.Fatal(err)
 		}
-		whole += tr.leaves()
+		whole += tr.NumLeaves()
 	}
 	copies := float64(net.leavesSent("origin")) / float64(whole)
 	t.Logf("the origin sent %.2f copies", copies)

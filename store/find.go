@@ -14,12 +14,11 @@ import (
 	"github.com/formthefog/formation/p2p/panics"
 )
 
-// hedge is how long one peer may think before the next is asked as well.
-const hedge = 500 * time.Millisecond
+// hedgeDelay is how long to wait for one peer before also asking the next.
+const hedgeDelay = 500 * time.Millisecond
 
-// describe gets the pack's nodes: from this store if they are all here, else
-// from the first peer that gives them whole and right.
-func (j *job) describe(ctx context.Context) (*description, *opening, error) {
+// loadDescription reads the pack's nodes from this store or, if any is missing, from a peer.
+func (j *fetchJob) loadDescription(ctx context.Context) (*description, *FirstPeer, error) {
 	d := newDescription(j.root, j.s.cfg.MaxPack)
 	whole, err := j.s.describeLocal(ctx, d)
 	if err != nil {
@@ -34,52 +33,50 @@ func (j *job) describe(ctx context.Context) (*description, *opening, error) {
 	return j.describeRemote(ctx)
 }
 
-// describeLocal says false when something is not here, or not right, and must
-// come from a peer.
+// describeLocal returns false if a node is missing or damaged and must come from a peer.
 func (s *Store) describeLocal(ctx context.Context, d *description) (bool, error) {
 	for {
-		w, ok := d.next()
+		w, ok := d.nextWanted()
 		if !ok {
 			return true, nil
 		}
 		if err := ctx.Err(); err != nil {
 			return false, err
 		}
-		data, err := s.described(w)
+		data, err := s.readWanted(w)
 		if errors.Is(err, ErrNotFound) || errors.Is(err, ErrCorrupt) {
 			return false, nil
 		}
 		if err != nil {
 			return false, err
 		}
-		if err := d.add(data); err != nil {
+		if err := d.Add(data); err != nil {
 			return false, err
 		}
 	}
 }
 
-// opening is a stream that described the pack, with what the peer said it has.
-type opening struct {
+// FirstPeer is the peer that described the pack, with its open stream and its leaf bitmaps.
+type FirstPeer struct {
 	from   peer.ID
 	stream Bulk
 	have   map[cid.Cid][]byte
 	others []peer.ID
 }
 
-type answer struct {
-	opening
+type describeResult struct {
+	FirstPeer
 	d   *description
 	err error
 }
 
-// maxMembers bounds how many connected members are asked for a pack that nobody is
-// said to have.
+// maxMembers limits how many connected members are asked for a pack without a known provider.
 const maxMembers = 32
 
-// members are connected peers, in any order, to ask when those that are said to have
-// the pack do not. Registers name a part of what a node holds, and what the network
-// has noted of it expires and goes with the node that noted it.
-func (j *job) members() []peer.ID {
+// randomMembers returns connected peers to ask when no known provider has the pack. Provider lists
+// are incomplete: a node record names only some of the node's packs, and a DHT record expires or is
+// lost with the node that stored it.
+func (j *fetchJob) randomMembers() []peer.ID {
 	f, ok := j.fetcher.(interface{ Peers() []peer.ID })
 	if !ok {
 		return nil
@@ -89,10 +86,10 @@ func (j *job) members() []peer.ID {
 	return all[:min(len(all), maxMembers)]
 }
 
-// describeRemote asks the peers named by callers, then the ones the network finds,
-// and when all these have failed the connected members; a slow one does not hold up
-// the next.
-func (j *job) describeRemote(ctx context.Context) (*description, *opening, error) {
+// Describe returns the first complete and valid description that a peer sends. It asks the peers
+// that callers named, then the providers that the network finds, and last the connected members. A
+// slow peer does not delay the next one by more than hedgeDelay.
+func (j *fetchJob) describeRemote(ctx context.Context) (*description, *FirstPeer, error) {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
 	found := make(chan []peer.ID, 1)
@@ -103,10 +100,10 @@ func (j *job) describeRemote(ctx context.Context) (*description, *opening, error
 		}
 		found <- peers
 	}()
-	queue := j.known()
+	queue := j.namedPeers()
 	asked := map[peer.ID]bool{}
-	answers := make(chan answer)
-	running, searching, asking := 0, true, false // asking: the members are in the queue
+	answers := make(chan describeResult)
+	running, searching, asking := 0, true, false // asking: the members have been queued
 	timer := time.NewTimer(0)
 	defer timer.Stop()
 	var reasons []error
@@ -121,7 +118,7 @@ func (j *job) describeRemote(ctx context.Context) (*description, *opening, error
 		case a := <-answers:
 			running--
 			if a.err == nil {
-				return a.d, &a.opening, nil
+				return a.d, &a.FirstPeer, nil
 			}
 			reasons = append(reasons, fmt.Errorf("peer %s: %w", a.from, a.err))
 			timer.Reset(0)
@@ -143,7 +140,7 @@ func (j *job) describeRemote(ctx context.Context) (*description, *opening, error
 						}
 					}
 				}()
-				timer.Reset(hedge)
+				timer.Reset(hedgeDelay)
 			}
 		}
 		if running > 0 || searching || !allAsked(queue, asked) {
@@ -153,7 +150,7 @@ func (j *job) describeRemote(ctx context.Context) (*description, *opening, error
 			return nil, nil, errors.Join(ErrNoPeer, errors.Join(reasons...))
 		}
 		asking = true
-		queue = j.members()
+		queue = j.randomMembers()
 		timer.Reset(0)
 	}
 }
@@ -167,9 +164,8 @@ func allAsked(queue []peer.ID, asked map[peer.ID]bool) bool {
 	return true
 }
 
-// describeFrom asks one peer. The stream stays open for its leaves: it outlives
-// ctx, so each use brings its own.
-func (j *job) describeFrom(ctx context.Context, p peer.ID) (a answer) {
+// describeFrom asks one peer. On success the stream outlives ctx, to be reused for leaves.
+func (j *fetchJob) describeFrom(ctx context.Context, p peer.ID) (a describeResult) {
 	defer panics.Contain(panics.Stream, func(err error) { a.err = err })
 	a.from = p
 	b, err := j.fetcher.Bulk(ctx, p)
@@ -179,17 +175,17 @@ func (j *job) describeFrom(ctx context.Context, p peer.ID) (a answer) {
 	}
 	a.d = newDescription(j.root, j.s.cfg.MaxPack)
 	have, others, err := b.Describe(ctx, j.root, func(data []byte) (bool, error) {
-		if err := a.d.add(data); err != nil {
+		if err := a.d.Add(data); err != nil {
 			return false, err
 		}
-		_, more := a.d.next()
+		_, more := a.d.nextWanted()
 		return !more, nil
 	})
-	if _, more := a.d.next(); err == nil && more {
+	if _, more := a.d.nextWanted(); err == nil && more {
 		err = fmt.Errorf("%w: it does not have all of the pack's nodes", ErrIncomplete)
 	}
 	if err != nil {
-		j.blame(p, err)
+		j.reportIfDishonest(p, err)
 		a.err = errors.Join(err, b.Close())
 		return a
 	}

@@ -14,26 +14,25 @@ import (
 	"github.com/formthefog/formation/p2p/panics"
 )
 
-// attempts to use one peer, with growing pauses, before it is left aside.
-const attempts = 3
+// maxAttempts is how often a peer is tried, with growing pauses, before it is dropped.
+const maxAttempts = 3
 
-// follow gets leaves from one peer for as long as there are any to get, and
-// comes back to it after failures that may pass.
-func (w *swarm) follow(ctx context.Context, p *source) {
-	defer w.leave(ctx, p)
-	for n := range attempts {
-		began := w.j.fetched.Load()
-		err := w.use(ctx, p)
+// runPeer downloads leaves from one peer until none is missing, and retries temporary failures.
+func (w *transfer) runPeer(ctx context.Context, p *remotePeer) {
+	defer w.retirePeer(ctx, p)
+	for n := range maxAttempts {
+		began := w.job.fetched.Load()
+		err := w.downloadFrom(ctx, p)
 		if err == nil || ctx.Err() != nil {
 			return
 		}
-		w.j.s.log.Debug("peer failed", "peer", p.id, "pack", w.j.root, "attempt", n+1, "err", err)
+		w.job.s.log.Debug("peer failed", "peer", p.id, "pack", w.job.root, "attempt", n+1, "err", err)
 		if errors.Is(err, ErrCorrupt) {
-			w.j.blame(p.id, err)
+			w.job.reportIfDishonest(p.id, err)
 			return
 		}
 		pause := time.Second << n
-		if w.j.fetched.Load() > began {
+		if w.job.fetched.Load() > began {
 			pause = 100 * time.Millisecond
 		}
 		select {
@@ -44,22 +43,21 @@ func (w *swarm) follow(ctx context.Context, p *source) {
 	}
 }
 
-// leave writes a peer off and lets the next in.
-func (w *swarm) leave(ctx context.Context, p *source) {
+// retirePeer stops using a peer and starts the next waiting one.
+func (w *transfer) retirePeer(ctx context.Context, p *remotePeer) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	p.gone = true
-	w.changed()
+	p.retired = true
+	w.wakeRequesters()
 	if len(w.waiting) > 0 && ctx.Err() == nil {
 		next := w.waiting[0]
 		w.waiting = w.waiting[1:]
-		w.start(ctx, next)
+		w.startPeer(ctx, next)
 	}
 }
 
-// use works with one peer over two streams: one to ask what it has and who else
-// fetches, one for the leaves.
-func (w *swarm) use(ctx context.Context, p *source) (err error) {
+// downloadFrom uses two streams to one peer: one to poll its bitmaps, and one to read leaves.
+func (w *transfer) downloadFrom(ctx context.Context, p *remotePeer) (err error) {
 	ctx, fail := context.WithCancelCause(ctx)
 	defer fail(nil)
 	defer func() {
@@ -67,27 +65,27 @@ func (w *swarm) use(ctx context.Context, p *source) (err error) {
 			err = cause
 		}
 	}()
-	stream, err := w.open(ctx, p)
+	stream, err := w.openStream(ctx, p)
 	if err != nil {
 		return err
 	}
 	defer stream.Close()
 	group, ctx := errgroup.WithContext(ctx)
 	group.Go(panics.Contained(panics.Stream, func() error { return w.keepPolling(ctx, p) }))
-	if !w.j.bitswap {
+	if !w.job.bitswap {
 		group.Go(panics.Contained(panics.Stream, func() error {
-			// Reading ends first; the poller must not go on alone.
+			// Stop the poller when reading ends.
 			defer fail(nil)
-			w.j.peers.Add(1)
-			defer w.j.peers.Add(-1)
-			return w.read(ctx, stream, p, fail)
+			w.job.peers.Add(1)
+			defer w.job.peers.Add(-1)
+			return w.readLeaves(ctx, stream, p, fail)
 		}))
 	}
 	return group.Wait()
 }
 
-// open gives a stream to a peer that has said what it has.
-func (w *swarm) open(ctx context.Context, p *source) (Bulk, error) {
+// openStream returns a stream to p, after recording which leaves p has.
+func (w *transfer) openStream(ctx context.Context, p *remotePeer) (Bulk, error) {
 	w.mu.Lock()
 	first := w.first
 	if first != nil && first.from == p.id {
@@ -101,36 +99,36 @@ func (w *swarm) open(ctx context.Context, p *source) (Bulk, error) {
 		for i, c := range w.entries {
 			raw[i] = first.have[c]
 		}
-		if err := w.take(p, raw, first.others); err != nil {
+		if err := w.recordBitmaps(p, raw, first.others); err != nil {
 			return nil, errors.Join(err, first.stream.Close())
 		}
 		return first.stream, nil
 	}
-	stream, err := w.j.fetcher.Bulk(ctx, p.id)
+	stream, err := w.job.fetcher.Bulk(ctx, p.id)
 	if err != nil {
 		w.mu.Lock()
 		w.noBulk = true
-		p.unreachable()
-		w.changed()
+		p.markUnreachable()
+		w.wakeRequesters()
 		w.mu.Unlock()
 		return nil, err
 	}
-	if err := w.poll(ctx, stream, p); err != nil {
+	if err := w.pollBitmaps(ctx, stream, p); err != nil {
 		return nil, errors.Join(err, stream.Close())
 	}
 	return stream, nil
 }
 
-// keepPolling asks a peer what it has, again and again, over a stream of its own.
-func (w *swarm) keepPolling(ctx context.Context, p *source) error {
+// keepPolling polls a peer's bitmaps over a separate stream until ctx ends.
+func (w *transfer) keepPolling(ctx context.Context, p *remotePeer) error {
 	var talk Bulk
 	for {
 		w.mu.Lock()
-		pause := pollFellow
+		pause := pollDownloader
 		switch {
-		case p.polls < 2: // see pick
+		case p.polls < 2: // see scheduler.pickSegment
 			pause = 0
-		case p.full:
+		case p.isOrigin:
 			pause = pollOrigin
 		}
 		w.mu.Unlock()
@@ -141,199 +139,196 @@ func (w *swarm) keepPolling(ctx context.Context, p *source) error {
 		}
 		if talk == nil {
 			var err error
-			if talk, err = w.j.fetcher.Bulk(ctx, p.id); err != nil {
-				return unlessEnded(ctx, err)
+			if talk, err = w.job.fetcher.Bulk(ctx, p.id); err != nil {
+				return ignoreIfCancelled(ctx, err)
 			}
 			defer talk.Close()
 		}
-		if err := w.poll(ctx, talk, p); err != nil {
-			return unlessEnded(ctx, err)
+		if err := w.pollBitmaps(ctx, talk, p); err != nil {
+			return ignoreIfCancelled(ctx, err)
 		}
 	}
 }
 
-func unlessEnded(ctx context.Context, err error) error {
+func ignoreIfCancelled(ctx context.Context, err error) error {
 	if ctx.Err() != nil {
 		return nil
 	}
 	return err
 }
 
-// poll asks a peer once what it has.
-func (w *swarm) poll(ctx context.Context, talk Bulk, p *source) error {
+func (w *transfer) pollBitmaps(ctx context.Context, talk Bulk, p *remotePeer) error {
 	raw, others, err := talk.Have(ctx, w.entries)
 	if err != nil {
 		return err
 	}
-	return w.take(p, raw, others)
+	return w.recordBitmaps(p, raw, others)
 }
 
-// take notes what a peer says it has, and who else fetches.
-func (w *swarm) take(p *source, raw [][]byte, others []peer.ID) error {
-	have := make([]bits, len(w.parts))
+// recordBitmaps records which leaves a peer has, and adds the other downloaders that it named.
+func (w *transfer) recordBitmaps(p *remotePeer, raw [][]byte, others []peer.ID) error {
+	have := make([]Bitmap, len(w.parts))
 	for i, b := range raw {
 		if b == nil || i >= len(have) {
 			continue
 		}
-		if len(b) != len(newBits(w.parts[i].tree.leaves())) {
-			return fmt.Errorf("%w: bitmap of %d bytes", errOther, len(b))
+		if len(b) != len(NewBitmap(w.parts[i].tree.NumLeaves())) {
+			return fmt.Errorf("%w: bitmap of %d bytes", errWrongBytes, len(b))
 		}
 		have[i] = b
 	}
 	w.mu.Lock()
-	w.work.update(p, have, time.Now())
-	w.changed()
+	w.sched.updatePeer(p, have, time.Now())
+	w.wakeRequesters()
 	w.mu.Unlock()
 	for _, o := range others {
-		w.add(w.ctx, o)
+		w.addPeer(w.ctx, o)
 	}
 	return nil
 }
 
-// asked is a segment that a peer owes: next counts the leaves it has answered,
-// open those not yet in place, refused or given up.
-type asked struct{ seg, next, open int }
+// request is a segment that was requested from a peer. next counts the leaves that the peer has
+// answered. open counts the leaves that are not yet written, refused or abandoned.
+type request struct{ seg, next, open int }
 
-// read pipelines segments from a peer.
-func (w *swarm) read(ctx context.Context, stream Bulk, p *source, fail context.CancelCauseFunc) error {
-	r := &reader{w: w, p: p, fail: fail}
-	defer r.abandon()
-	return stream.Read(ctx, r.ask,
-		func() []byte { return r.room(ctx) },
-		func(data []byte) error { return r.recv(ctx, data) })
+func (w *transfer) readLeaves(ctx context.Context, stream Bulk, p *remotePeer, fail context.CancelCauseFunc) error {
+	r := &leafReader{transfer: w, peer: p, fail: fail}
+	defer r.abandonRequests()
+	return stream.Read(ctx, r.nextRequest,
+		func() []byte { return r.nextBuffer(ctx) },
+		func(data []byte) error { return r.receiveLeaf(ctx, data) })
 }
 
-// reader is the state of one Read: what was asked, in order.
-type reader struct {
-	w    *swarm
-	p    *source
-	fail context.CancelCauseFunc
+// leafReader is the state of one Stream.Read call: the unanswered requests, in order.
+type leafReader struct {
+	transfer *transfer
+	peer     *remotePeer
+	fail     context.CancelCauseFunc
 
-	mu   sync.Mutex
-	owed []*asked
-	buf  []byte
+	mu      sync.Mutex
+	pending []*request
+	buf     []byte
 }
 
-// ask waits for a segment to ask the peer for.
-func (r *reader) ask(ctx context.Context) (entry cid.Cid, first, count int, ok bool) {
+// nextRequest waits for a segment to request from the peer.
+func (r *leafReader) nextRequest(ctx context.Context) (entry cid.Cid, first, count int, ok bool) {
 	for {
-		r.w.mu.Lock()
-		seg, found := r.w.work.pick(r.p, time.Now())
-		wake := r.w.wake
+		r.transfer.mu.Lock()
+		seg, found := r.transfer.sched.pickSegment(r.peer, time.Now())
+		wake := r.transfer.wake
 		s := segment{}
 		if found {
-			s = r.w.work.segments[seg]
+			s = r.transfer.sched.segments[seg]
 		}
-		r.w.mu.Unlock()
+		r.transfer.mu.Unlock()
 		if found {
 			r.mu.Lock()
-			r.owed = append(r.owed, &asked{seg: seg, open: s.count})
+			r.pending = append(r.pending, &request{seg: seg, open: s.count})
 			r.mu.Unlock()
-			return r.w.entries[s.part], s.first, s.count, true
+			return r.transfer.entries[s.part], s.first, s.count, true
 		}
 		select {
 		case <-wake:
-		case <-r.w.whole:
+		case <-r.transfer.allWritten:
 			return cid.Undef, 0, 0, false
-		case <-time.After(50 * time.Millisecond): // what pick says depends on time too
+		case <-time.After(50 * time.Millisecond): // the scheduler's choice also depends on time
 		case <-ctx.Done():
 			return cid.Undef, 0, 0, false
 		}
 	}
 }
 
-// current is the leaf that the next frame must be.
-func (r *reader) current() (a *asked, leaf int, ok bool) {
+// expectedLeaf returns the leaf that the next frame must contain.
+func (r *leafReader) expectedLeaf() (a *request, leaf int, ok bool) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	if len(r.owed) == 0 {
+	if len(r.pending) == 0 {
 		return nil, 0, false
 	}
-	a = r.owed[0]
-	return a, r.w.work.segments[a.seg].first + a.next, true
+	a = r.pending[0]
+	return a, r.transfer.sched.segments[a.seg].first + a.next, true
 }
 
-func (r *reader) room(ctx context.Context) []byte {
-	a, leaf, ok := r.current()
+func (r *leafReader) nextBuffer(ctx context.Context) []byte {
+	a, leaf, ok := r.expectedLeaf()
 	if !ok {
 		return nil
 	}
-	_, length := r.w.parts[r.w.work.segments[a.seg].part].tree.span(leaf)
-	r.buf = r.w.room(ctx, length)
+	_, length := r.transfer.parts[r.transfer.sched.segments[a.seg].part].tree.Span(leaf)
+	r.buf = r.transfer.acquireBuffer(ctx, length)
 	return r.buf
 }
 
-// recv hands a leaf on to be verified, or notes that the peer lacks it.
-func (r *reader) recv(ctx context.Context, data []byte) error {
-	a, leaf, ok := r.current()
+// receiveLeaf queues a leaf for verification. Nil data means that the peer lacks the leaf.
+func (r *leafReader) receiveLeaf(ctx context.Context, data []byte) error {
+	a, leaf, ok := r.expectedLeaf()
 	if !ok {
-		return fmt.Errorf("%w: leaf nobody asked for", ErrCorrupt)
+		return fmt.Errorf("%w: the peer sent a leaf that was not requested", ErrCorrupt)
 	}
 	buf := r.buf
 	r.buf = nil
 	if data == nil {
-		r.w.give(buf)
-		r.advance()
-		r.w.settled(r.p, a, 1)
-		return r.refused(a.seg, leaf)
+		r.transfer.releaseBuffer(buf)
+		r.expectNextLeaf()
+		r.transfer.settleLeaves(r.peer, a, 1)
+		return r.recordRefusal(a.seg, leaf)
 	}
 	select {
-	case r.w.arrived <- arrival{from: r.p, asked: a, seg: a.seg, leaf: leaf, data: data, fail: r.fail}:
-		r.advance()
+	case r.transfer.received <- receivedLeaf{from: r.peer, request: a, seg: a.seg, leaf: leaf, data: data, fail: r.fail}:
+		r.expectNextLeaf()
 		return nil
 	case <-ctx.Done():
-		r.w.give(buf)
+		r.transfer.releaseBuffer(buf)
 		return ctx.Err()
 	}
 }
 
-// refused notes a leaf that the peer said it had and did not give.
-func (r *reader) refused(seg, leaf int) error {
-	r.w.mu.Lock()
-	defer r.w.mu.Unlock()
-	part := r.w.work.segments[seg].part
-	if b := r.p.have[part]; b != nil && leaf/8 < len(b) {
+// recordRefusal records a leaf that the peer announced but did not send.
+func (r *leafReader) recordRefusal(seg, leaf int) error {
+	r.transfer.mu.Lock()
+	defer r.transfer.mu.Unlock()
+	part := r.transfer.sched.segments[seg].part
+	if b := r.peer.have[part]; b != nil && leaf/8 < len(b) {
 		b[leaf/8] &^= 1 << (leaf % 8)
-		r.p.full = false
+		r.peer.isOrigin = false
 	}
-	if r.p.refused++; r.p.refused > maxRefusals {
-		return fmt.Errorf("%w: peer lacks what it announces", ErrCorrupt)
+	if r.peer.refused++; r.peer.refused > maxRefusals {
+		return fmt.Errorf("%w: the peer does not send the chunks that it announces", ErrCorrupt)
 	}
 	return nil
 }
 
-// advance moves on to the next frame expected.
-func (r *reader) advance() {
+func (r *leafReader) expectNextLeaf() {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	a := r.owed[0]
-	if a.next++; a.next == r.w.work.segments[a.seg].count {
-		r.owed = r.owed[1:]
+	a := r.pending[0]
+	if a.next++; a.next == r.transfer.sched.segments[a.seg].count {
+		r.pending = r.pending[1:]
 	}
 }
 
-// abandon gives back what the peer still owes.
-func (r *reader) abandon() {
+// abandonRequests returns the unanswered requests to the scheduler.
+func (r *leafReader) abandonRequests() {
 	if r.buf != nil {
-		r.w.give(r.buf)
+		r.transfer.releaseBuffer(r.buf)
 		r.buf = nil
 	}
 	r.mu.Lock()
-	owed := r.owed
-	r.owed = nil
+	owed := r.pending
+	r.pending = nil
 	r.mu.Unlock()
 	for _, a := range owed {
-		r.w.settled(r.p, a, r.w.work.segments[a.seg].count-a.next)
+		r.transfer.settleLeaves(r.peer, a, r.transfer.sched.segments[a.seg].count-a.next)
 	}
 }
 
-// settled notes that n leaves of a segment asked of a peer need no more waiting
-// for. Once none do, what is missing of it may be asked again.
-func (w *swarm) settled(p *source, a *asked, n int) {
+// settleLeaves closes n leaves of a request. When none is left open, the missing leaves of the
+// segment may be requested again.
+func (w *transfer) settleLeaves(p *remotePeer, a *request, n int) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	if a.open -= n; a.open == 0 {
-		w.work.answered(p, a.seg)
-		w.changed()
+		w.sched.closeRequest(p, a.seg)
+		w.wakeRequesters()
 	}
 }

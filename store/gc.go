@@ -16,15 +16,14 @@ import (
 	bolt "go.etcd.io/bbolt"
 )
 
-// GC deletes what nothing refers to: marked are pins, fetches and additions in
-// flight, names, and the packs, bases and entry roots that keep lists (running
-// VMs, live specs; it is called once and may be nil). Images younger than
-// Config.Grace that no pack refers to yet are left alone, so a build under way
-// loses nothing. freed counts bytes of image files. While another process has a
-// shared store open, what that one needs is not known here: ErrInUse.
+// GC deletes unreferenced data and returns the bytes of image files that it freed. It keeps pins,
+// named bases, running fetches and additions, and the packs, bases and entry roots that keep
+// returns (those of running VMs and live specs). keep is called once and may be nil. Unreferenced
+// images younger than Config.Grace also stay, so that a running build loses nothing. GC returns
+// ErrInUse while another process has the store open, because that process's needs are unknown.
 func (s *Store) GC(_ context.Context, keep func() []cid.Cid) (freed int64, err error) {
-	alone, err := s.here.whenAlone(func() error {
-		freed, err = s.collect(keep)
+	alone, err := s.folderLock.runIfAlone(func() error {
+		freed, err = s.markAndSweep(keep)
 		return err
 	})
 	if err == nil && !alone {
@@ -36,26 +35,26 @@ func (s *Store) GC(_ context.Context, keep func() []cid.Cid) (freed int64, err e
 	return freed, nil
 }
 
-func (s *Store) collect(keep func() []cid.Cid) (freed int64, err error) {
-	// In one write transaction, so that no image is added, recorded as used, or
-	// pinned between mark and sweep.
+func (s *Store) markAndSweep(keep func() []cid.Cid) (freed int64, err error) {
+	// Use one write transaction, so that no image is added, touched or pinned between mark and
+	// sweep.
 	err = s.db.Update(func(tx *bolt.Tx) error {
 		var roots []cid.Cid
 		if keep != nil {
 			roots = append(roots, keep()...)
 		}
 		roots = append(roots, s.inFlight()...)
-		if err := eachKey(tx, bPins, &roots); err != nil {
+		if err := appendKeyCIDs(tx, bPins, &roots); err != nil {
 			return err
 		}
 		if err := eachName(tx, func(n Name) { roots = append(roots, n.CID) }); err != nil {
 			return err
 		}
-		m := marker{tx: tx, log: s.log, nodes: map[digest]bool{}, images: map[cid.Cid]bool{}, cutoff: time.Now().Add(-s.cfg.Grace).Unix()}
+		m := gcMarker{tx: tx, log: s.log, nodes: map[digest]bool{}, images: map[cid.Cid]bool{}, cutoff: time.Now().Add(-s.cfg.Grace).Unix()}
 		for _, c := range roots {
-			m.mark(c)
+			m.markRoot(c)
 		}
-		freed, err = s.sweep(tx, m)
+		freed, err = s.sweepUnmarked(tx, m)
 		return err
 	})
 	return freed, err
@@ -68,13 +67,13 @@ func (s *Store) inFlight() []cid.Cid {
 	for c := range s.jobs {
 		out = append(out, c)
 	}
-	for c := range s.claims {
+	for c := range s.entryLocks {
 		out = append(out, c)
 	}
 	return out
 }
 
-type marker struct {
+type gcMarker struct {
 	tx     *bolt.Tx
 	log    *slog.Logger
 	nodes  map[digest]bool
@@ -82,10 +81,10 @@ type marker struct {
 	cutoff int64            // unix seconds; younger unreferenced images stay
 }
 
-// mark follows a root as far as it is here and can be read. Specs name what they
-// like: a CID that names nothing keeps nothing, a node that is no root, or a
-// damaged one, only itself; neither may keep the rest from being collected.
-func (m *marker) mark(c cid.Cid) {
+// markRoot marks everything that is reachable from c and readable. A spec can name any CID, and a
+// bad one must not stop the collection. So an invalid CID marks nothing, and a node that is damaged
+// or not a root marks only itself.
+func (m *gcMarker) markRoot(c cid.Cid) {
 	if CheckCID(c) != nil {
 		return
 	}
@@ -99,24 +98,23 @@ func (m *marker) mark(c cid.Cid) {
 		return
 	}
 	m.nodes[d] = true
-	if err := m.markSeal(c); err != nil {
+	if err := m.markSignature(c); err != nil {
 		m.log.Warn("cannot follow a signature; keeping its root", "pack", c, "err", err)
 	}
 	n, err := decodeRoot(data)
 	if err != nil {
-		m.log.Warn("cannot follow a kept node; keeping it alone", "pack", c, "err", err)
+		m.log.Warn("cannot decode a kept node; keeping it without the data that it links to", "pack", c, "err", err)
 		return
 	}
 	if n.pack != nil {
-		m.mark(n.pack.Base)
+		m.markRoot(n.pack.Base)
 	}
 	for _, e := range n.entries() {
 		m.markImage(e.Root)
 	}
 }
 
-// markSeal keeps the signature block of a root.
-func (m *marker) markSeal(root cid.Cid) error {
+func (m *gcMarker) markSignature(root cid.Cid) error {
 	var rec rootRecord
 	err := getRecord(m.tx, bRoots, root.Bytes(), &rec)
 	if errors.Is(err, ErrNotFound) {
@@ -136,9 +134,8 @@ func (m *marker) markSeal(root cid.Cid) error {
 	return nil
 }
 
-// markImage keeps an image and the interior nodes over it, as far as they can be
-// read.
-func (m *marker) markImage(root cid.Cid) {
+// markImage marks an image and those of its interior nodes that are readable.
+func (m *gcMarker) markImage(root cid.Cid) {
 	if m.images[root] {
 		return
 	}
@@ -148,7 +145,7 @@ func (m *marker) markImage(root cid.Cid) {
 	}
 }
 
-func (m *marker) markTree(root cid.Cid) error {
+func (m *gcMarker) markTree(root cid.Cid) error {
 	r, err := imageOf(m.tx, root)
 	if errors.Is(err, ErrNotFound) {
 		return nil
@@ -156,34 +153,33 @@ func (m *marker) markTree(root cid.Cid) error {
 	if err != nil {
 		return err
 	}
-	e, err := r.entry()
+	e, err := r.toEntry()
 	if err != nil {
 		return err
 	}
-	w, err := newWalk(e)
+	w, err := newTreeWalker(e)
 	if err != nil {
 		return err
 	}
-	for c, ok := w.next(); ok; c, ok = w.next() {
+	for c, ok := w.nextNode(); ok; c, ok = w.nextNode() {
 		d := digestOf(c)
 		m.nodes[d] = true
 		data := m.tx.Bucket(bNodes).Get(d[:])
 		if data == nil { // a fetch that has only begun
 			return nil
 		}
-		if err := w.add(data); err != nil {
+		if err := w.addNode(data); err != nil {
 			return err
 		}
 	}
 	return nil
 }
 
-// sweep deletes images, roots and nodes that are not marked.
-func (s *Store) sweep(tx *bolt.Tx, m marker) (freed int64, err error) {
+func (s *Store) sweepUnmarked(tx *bolt.Tx, m gcMarker) (freed int64, err error) {
 	dead := map[uint32]bool{}
 	var files []string
 	err = eachImage(tx, func(r imageRecord) error {
-		e, err := r.entry()
+		e, err := r.toEntry()
 		if err != nil {
 			return err
 		}
@@ -201,7 +197,7 @@ func (s *Store) sweep(tx *bolt.Tx, m marker) (freed int64, err error) {
 	if err != nil {
 		return 0, err
 	}
-	if err := forgetImages(tx, dead); err != nil {
+	if err := deleteImageRecordsTx(tx, dead); err != nil {
 		return 0, err
 	}
 	if err := sweepKeys(tx, bRoots, func(k []byte) bool {
@@ -213,8 +209,8 @@ func (s *Store) sweep(tx *bolt.Tx, m marker) (freed int64, err error) {
 	if err := sweepKeys(tx, bNodes, func(k []byte) bool { return len(k) == sha256.Size && m.nodes[digest(k)] }); err != nil {
 		return 0, err
 	}
-	// Before the commit: once it is done, an addition may use the names again.
-	// If the commit fails, Open finds the files missing and forgets the records.
+	// Delete the files before the commit, because an addition may reuse their names right after it.
+	// If the commit fails, Open finds the files missing and deletes their records.
 	for _, f := range files {
 		if err := os.Remove(f); err != nil && !errors.Is(err, fs.ErrNotExist) {
 			return 0, err
@@ -242,19 +238,18 @@ func sweepKeys(tx *bolt.Tx, bucket []byte, live func(k []byte) bool) error {
 	return nil
 }
 
-// Verify re-reads a whole pack, base or entry root from disk and hashes it:
-// ErrCorrupt names the first image whose bytes have changed, ErrIncomplete what is
-// missing.
+// Verify reads a pack, base or entry root from disk and checks its hashes. It returns ErrCorrupt
+// for the first image that has changed, or ErrIncomplete if data is missing.
 func (s *Store) Verify(ctx context.Context, c cid.Cid) error {
 	var entries []Entry
-	if r, err := s.image(c); err == nil {
-		e, err := r.entry()
+	if r, err := s.loadImageRecord(c); err == nil {
+		e, err := r.toEntry()
 		if err != nil {
 			return err
 		}
 		entries = []Entry{e}
 	} else {
-		n, err := s.root(c)
+		n, err := s.loadRoot(c)
 		if err != nil {
 			return fmt.Errorf("verify %s: %w", c, err)
 		}

@@ -35,7 +35,7 @@ func collect(t testing.TB, s *Store, keep ...cid.Cid) int64 {
 func TestGCKeepsWhatIsReferredTo(t *testing.T) {
 	s := openStore(t, t.TempDir())
 	s.cfg.Grace = -time.Hour // nothing is young
-	a, b := packOf(t, s, "a", noise(110, 100<<10)), packOf(t, s, "b", noise(111, 200<<10))
+	a, b := packOf(t, s, "a", randomBytes(110, 100<<10)), packOf(t, s, "b", randomBytes(111, 200<<10))
 	if freed := collect(t, s); freed != 0 {
 		t.Errorf("freed %d bytes of pinned packs", freed)
 	}
@@ -51,7 +51,7 @@ func TestGCKeepsWhatIsReferredTo(t *testing.T) {
 	if _, err := s.Pack(t.Context(), b); !errors.Is(err, ErrNotFound) {
 		t.Errorf("pack after collection: %v", err)
 	}
-	checkPack(t, s, a, noise(110, 100<<10))
+	checkPack(t, s, a, randomBytes(110, 100<<10))
 
 	if err := s.Remove(t.Context(), a); err != nil {
 		t.Fatal(err)
@@ -82,13 +82,13 @@ func TestGCKeepsWhatIsReferredTo(t *testing.T) {
 		t.Errorf("name of a removed base: %v", err)
 	}
 	collect(t, s)
-	checkNothing(t, s)
+	checkStoreEmpty(t, s)
 }
 
-// Images no pack refers to yet stay for a while: a build may be under way.
-func TestGCSparesTheYoung(t *testing.T) {
+// Unreferenced images stay for the grace period, because a build may be running.
+func TestGCKeepsRecentImages(t *testing.T) {
 	s := openStore(t, t.TempDir())
-	e := addBytes(t, s, noise(112, 50<<10), "layer")
+	e := addBytes(t, s, randomBytes(112, 50<<10), "layer")
 	if freed := collect(t, s); freed != 0 {
 		t.Errorf("freed %d bytes of a young image", freed)
 	}
@@ -110,29 +110,29 @@ func TestGCSparesTheYoung(t *testing.T) {
 	}
 }
 
-// Whatever a spec names as its pack, and whatever is damaged, the rest is
-// collected; what could not be followed stays.
-func TestGCGoesOnOverWhatItCannotFollow(t *testing.T) {
-	for name, spoil := range map[string]func(s *Store, pack signed) cid.Cid{
-		"a signature block": func(_ *Store, pack signed) cid.Cid { return pack.sig },
-		"an interior node's hash": func(s *Store, pack signed) cid.Cid {
+// GC collects the rest even if a spec names an invalid CID or a node is damaged. Unreadable data
+// stays.
+func TestGCContinuesPastUnreadableNodes(t *testing.T) {
+	for name, spoil := range map[string]func(s *Store, pack signedNode) cid.Cid{
+		"a signature block": func(_ *Store, pack signedNode) cid.Cid { return pack.sig },
+		"an interior node's hash": func(s *Store, pack signedNode) cid.Cid {
 			n := node1(t, s, pack.cid)
 			return cidOfDigest(cid.DagCBOR, digestOf(n.entries()[0].Root))
 		},
-		"a damaged root": func(s *Store, pack signed) cid.Cid {
+		"a damaged root": func(s *Store, pack signedNode) cid.Cid {
 			putRaw(t, s, bNodes, pack.cid.Hash()[2:], pack.data[:len(pack.data)/2])
 			return pack.cid
 		},
-		"a damaged record": func(s *Store, pack signed) cid.Cid {
+		"a damaged record": func(s *Store, pack signedNode) cid.Cid {
 			putRaw(t, s, bRoots, pack.cid.Bytes(), []byte("x"))
 			return pack.cid
 		},
-		"a damaged signature CID": func(s *Store, pack signed) cid.Cid {
+		"a damaged signature CID": func(s *Store, pack signedNode) cid.Cid {
 			raw := must(encoder.Marshal(rootRecord{Kind: kindPack, Sig: must(cid.Decode("bafyqaaa")).Bytes()}))
 			putRaw(t, s, bRoots, pack.cid.Bytes(), raw)
 			return pack.cid
 		},
-		"a damaged interior node": func(s *Store, pack signed) cid.Cid {
+		"a damaged interior node": func(s *Store, pack signedNode) cid.Cid {
 			n := node1(t, s, pack.cid)
 			putRaw(t, s, bNodes, n.entries()[0].Root.Hash()[2:], []byte("x"))
 			return pack.cid
@@ -141,8 +141,8 @@ func TestGCGoesOnOverWhatItCannotFollow(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			s := openStore(t, t.TempDir())
 			s.cfg.Grace = -time.Hour
-			kept, old := packOf(t, s, "kept", noise(114, 1<<20)), packOf(t, s, "old", noise(115, 50<<10))
-			pack, _, err := s.signedRoot(kept)
+			kept, old := packOf(t, s, "kept", randomBytes(114, 1<<20)), packOf(t, s, "old", randomBytes(115, 50<<10))
+			pack, _, err := s.loadSignedRoot(kept)
 			if err != nil {
 				t.Fatal(err)
 			}
@@ -176,7 +176,7 @@ func TestGCSparesFetchesInFlight(t *testing.T) {
 	node.cfg.Grace = -time.Hour
 	net.join("origin", origin)
 	net.join("node", node)
-	layer := noise(113, 6<<20)
+	layer := randomBytes(113, 6<<20)
 	c := packOf(t, origin, "hello", layer)
 	net.get("origin").tamper = func(_ cid.Cid, leaf int, d []byte) ([]byte, error) {
 		if leaf%8 == 3 {
@@ -190,7 +190,7 @@ func TestGCSparesFetchesInFlight(t *testing.T) {
 	checkPack(t, node, c, layer)
 }
 
-// Marking is right whatever the packs share: against a model that remembers.
+// GC keeps the same images as a simple model, however the packs share them.
 func TestGCAgainstModel(t *testing.T) {
 	seed := uint64(time.Now().UnixNano())
 	t.Logf("seed %d", seed)
@@ -200,7 +200,7 @@ func TestGCAgainstModel(t *testing.T) {
 	base := smallBase(t, s)
 	layers := make([][]byte, 5)
 	for i := range layers {
-		layers[i] = noise(uint64(120+i), 1000*(i+1))
+		layers[i] = randomBytes(uint64(120+i), 1000*(i+1))
 	}
 	for round := range 12 {
 		kept, want := map[cid.Cid]bool{}, map[int]bool{}
@@ -242,7 +242,7 @@ func TestGCAgainstModel(t *testing.T) {
 func TestBlocksAreVerifiedOnRead(t *testing.T) {
 	s := openStore(t, t.TempDir())
 	s.cfg.Recheck = 1
-	data := noise(130, 1<<20)
+	data := randomBytes(130, 1<<20)
 	e := addBytes(t, s, data, "layer")
 	n := 0
 	keys, err := s.Blocks().AllKeysChan(t.Context())
@@ -260,19 +260,19 @@ func TestBlocksAreVerifiedOnRead(t *testing.T) {
 		}
 		n++
 	}
-	tr, err := readTree(e, s.node)
+	tr, err := readTree(e, s.readNode)
 	if err != nil {
 		t.Fatal(err)
 	}
-	if n != tr.leaves()+len(tr.nodes) {
-		t.Errorf("%d keys for %d leaves and %d nodes", n, tr.leaves(), len(tr.nodes))
+	if n != tr.NumLeaves()+len(tr.nodes) {
+		t.Errorf("%d keys for %d leaves and %d nodes", n, tr.NumLeaves(), len(tr.nodes))
 	}
 	path, err := s.Path(e)
 	if err != nil {
 		t.Fatal(err)
 	}
 	rot := bytes.Clone(data)
-	off, _ := tr.span(1)
+	off, _ := tr.Span(1)
 	rot[off] ^= 1
 	if err := os.Chmod(path, 0o600); err != nil {
 		t.Fatal(err)
@@ -280,10 +280,10 @@ func TestBlocksAreVerifiedOnRead(t *testing.T) {
 	if err := os.WriteFile(path, rot, 0o600); err != nil {
 		t.Fatal(err)
 	}
-	if _, err := s.Blocks().Get(t.Context(), cidOfDigest(cid.Raw, tr.digest(1))); err == nil {
+	if _, err := s.Blocks().Get(t.Context(), cidOfDigest(cid.Raw, tr.Digest(1))); err == nil {
 		t.Error("a rotten chunk was served")
 	}
-	if _, err := s.Blocks().Get(t.Context(), cidOfDigest(cid.Raw, tr.digest(0))); err != nil {
+	if _, err := s.Blocks().Get(t.Context(), cidOfDigest(cid.Raw, tr.Digest(0))); err != nil {
 		t.Errorf("a good chunk: %v", err)
 	}
 	if err := s.Verify(t.Context(), e.Root); !errors.Is(err, ErrCorrupt) {
@@ -291,16 +291,16 @@ func TestBlocksAreVerifiedOnRead(t *testing.T) {
 	}
 }
 
-func TestOpenMendsWhatACrashLeft(t *testing.T) {
+func TestOpenRecoversFromCrash(t *testing.T) {
 	dir := t.TempDir()
 	s, err := Open(Config{Dir: dir})
 	if err != nil {
 		t.Fatal(err)
 	}
-	layer := noise(140, 300<<10)
+	layer := randomBytes(140, 300<<10)
 	c := packOf(t, s, "hello", layer)
-	lost := addBytes(t, s, noise(141, 10<<10), "layer")
-	half := addBytes(t, s, noise(142, 10<<10), "layer")
+	lost := addBytes(t, s, randomBytes(141, 10<<10), "layer")
+	half := addBytes(t, s, randomBytes(142, 10<<10), "layer")
 	path, err := s.Path(lost)
 	if err != nil {
 		t.Fatal(err)
@@ -308,13 +308,13 @@ func TestOpenMendsWhatACrashLeft(t *testing.T) {
 	if _, err := Open(Config{Dir: dir, LockWait: 10 * time.Millisecond}); !errors.Is(err, ErrLocked) {
 		t.Errorf("opened twice: %v", err)
 	}
-	// Renamed, and killed before the record said so.
-	r, err := s.image(half.Root)
+	// Simulate a kill between the rename and the update of the record.
+	r, err := s.loadImageRecord(half.Root)
 	if err != nil {
 		t.Fatal(err)
 	}
 	r.Whole = false
-	if err := s.index(&r, &tree{}, nil); err != nil {
+	if err := s.indexImage(&r, &tree{}, nil); err != nil {
 		t.Fatal(err)
 	}
 	if err := s.Close(); err != nil {

@@ -20,28 +20,27 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// AddImage takes the file at path into the store: it is cut into chunks, hashed,
-// and moved (copied, across file systems), so that afterwards the store's file
-// is the only one. Nothing may write to it any more. Kind and format are those
-// of Entry. An image that is here already is left as it is, and path removed.
+// AddImage chunks and hashes the file at path and moves it into the store, by copying if it is on
+// another file system. Nothing may write to the file afterwards. kind and format become the fields
+// of the Entry. If the store already has the image, AddImage only removes path.
 func (s *Store) AddImage(ctx context.Context, path, kind, format string) (Entry, error) {
-	e, nodes, err := cut(ctx, path, kind, format)
+	e, nodes, err := chunkFile(ctx, path, kind, format)
 	if err != nil {
 		return Entry{}, fmt.Errorf("add image %s: %w", path, err)
 	}
-	release, err := s.claim(ctx, e.Root)
+	release, err := s.lockEntry(ctx, e.Root)
 	if err != nil {
 		return Entry{}, fmt.Errorf("add image %s: %w", path, err)
 	}
 	defer release()
-	if err := s.adopt(e, nodes, path); err != nil {
+	if err := s.adoptFile(e, nodes, path); err != nil {
 		return Entry{}, fmt.Errorf("add image %s: %w", path, err)
 	}
 	return e, nil
 }
 
-// cut chunks and hashes a file, and gives its interior nodes.
-func cut(ctx context.Context, path, kind, format string) (e Entry, nodes interior, err error) {
+// chunkFile splits and hashes a file, and returns its entry and interior nodes.
+func chunkFile(ctx context.Context, path, kind, format string) (e Entry, nodes interiorNodes, err error) {
 	f, err := os.Open(path)
 	if err != nil {
 		return e, nil, err
@@ -52,10 +51,10 @@ func cut(ctx context.Context, path, kind, format string) (e Entry, nodes interio
 		return e, nil, err
 	}
 	if !st.Mode().IsRegular() || st.Size() == 0 {
-		return e, nil, errors.New("not a regular file with content")
+		return e, nil, errors.New("the file is empty or not a regular file")
 	}
 	whole := sha256.New()
-	nodes = interior{}
+	nodes = interiorNodes{}
 	params := helpers.DagBuilderParams{
 		Maxlinks: MaxLinks, RawLeaves: true, Dagserv: nodes,
 		CidBuilder: cid.V1Builder{Codec: cid.DagProtobuf, MhType: multihash.SHA2_256},
@@ -69,7 +68,7 @@ func cut(ctx context.Context, path, kind, format string) (e Entry, nodes interio
 		return e, nil, err
 	}
 	e = Entry{Kind: kind, Root: root.Cid(), Size: st.Size(), SHA256: whole.Sum(nil), Format: format, Chunker: DefaultChunker}
-	return e, nodes, e.check()
+	return e, nodes, e.validate()
 }
 
 // ctxReader ends a long read when ctx ends.
@@ -85,18 +84,17 @@ func (r ctxReader) Read(p []byte) (int, error) {
 	return r.r.Read(p)
 }
 
-// interior collects what the importer makes, leaves left out: they stay in the
-// file.
-type interior map[cid.Cid][]byte
+// interiorNodes is a DAG service that collects interior nodes. Leaves stay in the image file.
+type interiorNodes map[cid.Cid][]byte
 
-func (n interior) Add(_ context.Context, nd ipld.Node) error {
+func (n interiorNodes) Add(_ context.Context, nd ipld.Node) error {
 	if nd.Cid().Type() != cid.Raw {
 		n[nd.Cid()] = nd.RawData()
 	}
 	return nil
 }
 
-func (n interior) AddMany(ctx context.Context, nds []ipld.Node) error {
+func (n interiorNodes) AddMany(ctx context.Context, nds []ipld.Node) error {
 	for _, nd := range nds {
 		if err := n.Add(ctx, nd); err != nil {
 			return err
@@ -105,7 +103,7 @@ func (n interior) AddMany(ctx context.Context, nds []ipld.Node) error {
 	return nil
 }
 
-func (n interior) get(c cid.Cid) ([]byte, error) {
+func (n interiorNodes) get(c cid.Cid) ([]byte, error) {
 	data, ok := n[c]
 	if !ok {
 		return nil, ErrNotFound
@@ -115,14 +113,14 @@ func (n interior) get(c cid.Cid) ([]byte, error) {
 
 var errWriteOnly = errors.New("the importer only adds")
 
-func (interior) Get(context.Context, cid.Cid) (ipld.Node, error)            { return nil, errWriteOnly }
-func (interior) GetMany(context.Context, []cid.Cid) <-chan *ipld.NodeOption { return nil }
-func (interior) Remove(context.Context, cid.Cid) error                      { return errWriteOnly }
-func (interior) RemoveMany(context.Context, []cid.Cid) error                { return errWriteOnly }
+func (interiorNodes) Get(context.Context, cid.Cid) (ipld.Node, error)            { return nil, errWriteOnly }
+func (interiorNodes) GetMany(context.Context, []cid.Cid) <-chan *ipld.NodeOption { return nil }
+func (interiorNodes) Remove(context.Context, cid.Cid) error                      { return errWriteOnly }
+func (interiorNodes) RemoveMany(context.Context, []cid.Cid) error                { return errWriteOnly }
 
-// adopt moves the file in and records it. The caller holds the entry's claim.
-func (s *Store) adopt(e Entry, nodes interior, path string) error {
-	old, err := s.touch(e.Root)
+// adoptFile moves the file into the store and records it. The caller has locked the entry.
+func (s *Store) adoptFile(e Entry, nodes interiorNodes, path string) error {
+	old, err := s.touchImage(e.Root)
 	switch {
 	case errors.Is(err, ErrNotFound):
 	case err != nil:
@@ -137,25 +135,25 @@ func (s *Store) adopt(e Entry, nodes interior, path string) error {
 	if err != nil {
 		return err
 	}
-	if err := s.moveIn(path, e); err != nil {
+	if err := s.moveIntoStore(path, e); err != nil {
 		return err
 	}
 	r := imageRecord{
 		Root: e.Root.Bytes(), Size: e.Size, SHA256: e.SHA256, Kind: e.Kind, Format: e.Format,
 		Chunker: e.Chunker, Added: time.Now().Unix(), id: old.id,
 	}
-	if err := s.index(&r, t, nodes); err != nil {
+	if err := s.indexImage(&r, t, nodes); err != nil {
 		return err
 	}
-	s.noteHashed(r.id)
+	s.markVerified(r.id)
 	if err := os.Remove(s.partPath(e.Root)); err != nil && !errors.Is(err, os.ErrNotExist) {
 		return err
 	}
 	return nil
 }
 
-// touch renews an image's grace before GC, and reads its record. ErrNotFound.
-func (s *Store) touch(root cid.Cid) (r imageRecord, err error) {
+// touchImage restarts an image's GC grace period and returns its record, or ErrNotFound.
+func (s *Store) touchImage(root cid.Cid) (r imageRecord, err error) {
 	err = s.db.Update(func(tx *bolt.Tx) error {
 		if r, err = imageOf(tx, root); err != nil {
 			return err
@@ -166,8 +164,8 @@ func (s *Store) touch(root cid.Cid) (r imageRecord, err error) {
 	return r, err
 }
 
-// moveIn makes path the image file: durable under its final name.
-func (s *Store) moveIn(path string, e Entry) error {
+// moveIntoStore moves path durably to the image's final name.
+func (s *Store) moveIntoStore(path string, e Entry) error {
 	final := s.imagePath(e.Root)
 	err := os.Rename(path, final+".tmp")
 	if errors.Is(err, unix.EXDEV) {
@@ -178,11 +176,11 @@ func (s *Store) moveIn(path string, e Entry) error {
 	if err != nil {
 		return err
 	}
-	return settle(final+".tmp", final)
+	return commitFile(final+".tmp", final)
 }
 
-// settle makes a file read-only and durable, and gives it its final name.
-func settle(tmp, final string) error {
+// commitFile makes a file read-only and durable, and gives it its final name.
+func commitFile(tmp, final string) error {
 	if err := os.Chmod(tmp, 0o444); err != nil {
 		return err
 	}
@@ -217,11 +215,11 @@ func copyFile(from, to string) error {
 	return errors.Join(err, out.Close())
 }
 
-// indexBatch bounds the memory of one transaction.
+// indexBatch is the number of leaves indexed in one transaction. It limits memory use.
 const indexBatch = 16384
 
-// index records an image whose file is in place, whole at the last step.
-func (s *Store) index(r *imageRecord, t *tree, nodes interior) error {
+// indexImage records an image whose file is in place. The last transaction marks it complete.
+func (s *Store) indexImage(r *imageRecord, t *tree, nodes interiorNodes) error {
 	r.Whole = false
 	err := s.db.Update(func(tx *bolt.Tx) error {
 		for c, data := range nodes {
@@ -234,16 +232,16 @@ func (s *Store) index(r *imageRecord, t *tree, nodes interior) error {
 	if err != nil {
 		return fmt.Errorf("index: %w", err)
 	}
-	for from := 0; from < t.leaves(); from += indexBatch {
-		to := min(from+indexBatch, t.leaves())
+	for from := 0; from < t.NumLeaves(); from += indexBatch {
+		to := min(from+indexBatch, t.NumLeaves())
 		err := s.db.Update(func(tx *bolt.Tx) error {
 			for i := from; i < to; i++ {
-				off, length := t.span(i)
-				if err := putLeaf(tx, t.digest(i), location{r.id, off, length}); err != nil {
+				off, length := t.Span(i)
+				if err := putLeaf(tx, t.Digest(i), location{r.id, off, length}); err != nil {
 					return err
 				}
 			}
-			r.Whole = to == t.leaves()
+			r.Whole = to == t.NumLeaves()
 			return putImage(tx, r)
 		})
 		if err != nil {
@@ -253,10 +251,10 @@ func (s *Store) index(r *imageRecord, t *tree, nodes interior) error {
 	return nil
 }
 
-// Path is the image file of an entry, mode 0444, to be opened read-only. It
-// stays until GC removes the image. ErrNotFound, ErrIncomplete.
+// Path returns the image file of an entry, or ErrNotFound or ErrIncomplete. The file has mode 0444
+// and exists until GC removes the image.
 func (s *Store) Path(e Entry) (string, error) {
-	r, err := s.image(e.Root)
+	r, err := s.loadImageRecord(e.Root)
 	if err != nil {
 		return "", fmt.Errorf("image %s: %w", e.Root, err)
 	}
@@ -266,19 +264,18 @@ func (s *Store) Path(e Entry) (string, error) {
 	return s.imagePath(e.Root), nil
 }
 
-// claim makes the caller the only one that brings an entry into being. It waits
-// for whoever has it.
-func (s *Store) claim(ctx context.Context, root cid.Cid) (release func(), err error) {
+// lockEntry waits until the caller is the only one that creates the image of an entry.
+func (s *Store) lockEntry(ctx context.Context, root cid.Cid) (release func(), err error) {
 	for {
 		s.mu.Lock()
-		wait, taken := s.claims[root]
+		wait, taken := s.entryLocks[root]
 		if !taken {
 			done := make(chan struct{})
-			s.claims[root] = done
+			s.entryLocks[root] = done
 			s.mu.Unlock()
 			return func() {
 				s.mu.Lock()
-				delete(s.claims, root)
+				delete(s.entryLocks, root)
 				s.mu.Unlock()
 				close(done)
 			}, nil

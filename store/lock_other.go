@@ -4,7 +4,7 @@ package store
 
 import "os"
 
-// lockAlone: without flock a process takes itself for alone.
-func lockAlone(*os.File) (bool, error) { return true, nil }
+// tryLockExclusive always succeeds: without flock, other processes cannot be detected.
+func tryLockExclusive(*os.File) (bool, error) { return true, nil }
 
 func lockShared(*os.File) error { return nil }

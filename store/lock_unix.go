@@ -10,8 +10,8 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// lockAlone takes the exclusive lock if nobody else has any.
-func lockAlone(f *os.File) (bool, error) {
+// tryLockExclusive takes the exclusive lock unless another process has any lock.
+func tryLockExclusive(f *os.File) (bool, error) {
 	err := unix.Flock(int(f.Fd()), unix.LOCK_EX|unix.LOCK_NB)
 	if errors.Is(err, unix.EWOULDBLOCK) {
 		return false, nil
@@ -22,8 +22,8 @@ func lockAlone(f *os.File) (bool, error) {
 	return true, nil
 }
 
-// lockShared takes the shared lock, or turns the exclusive one into it. It waits
-// for a process that is alone for a moment.
+// lockShared takes the shared lock, or downgrades the exclusive lock to it. It waits while another
+// process has the exclusive lock.
 func lockShared(f *os.File) error {
 	for {
 		err := unix.Flock(int(f.Fd()), unix.LOCK_SH)

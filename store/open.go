@@ -25,31 +25,31 @@ const (
 	defaultLockWait = 5 * time.Second
 )
 
-// Store keeps packs in one folder. Make it with Open.
+// Store keeps packs in one folder. Create it with Open.
 type Store struct {
-	cfg    Config
-	log    *slog.Logger
-	disk   disk
-	db     *database
-	here   *presence
-	ctx    context.Context // ends with Close
-	cancel context.CancelFunc
-	work   sync.WaitGroup // fetches and announcements
+	cfg        Config
+	log        *slog.Logger
+	disk       disk
+	db         *database
+	folderLock *folderLock
+	ctx        context.Context // cancelled by Close
+	cancel     context.CancelFunc
+	work       sync.WaitGroup // fetches and announcements
 
-	// mu is never held during a database transaction or a transfer; the other
-	// way round is allowed.
-	mu      sync.Mutex
-	closed  bool
-	fetcher Fetcher
-	jobs    map[cid.Cid]*job          // fetches in flight by root
-	claims  map[cid.Cid]chan struct{} // entries being made; closed when done
-	parts   map[cid.Cid]*part         // entries being fetched, served while they arrive
-	trees   treeCache
-	hashed  map[uint32]time.Time // when this process last hashed the whole of an image
+	// Never start a database transaction or a transfer while holding mu. Locking mu inside one is
+	// allowed.
+	mu         sync.Mutex
+	closed     bool
+	fetcher    Fetcher
+	jobs       map[cid.Cid]*fetchJob     // running fetches, by root
+	entryLocks map[cid.Cid]chan struct{} // entries being created; closed when done
+	parts      map[cid.Cid]*part         // entries being fetched; also served to peers
+	trees      treeCache
+	verifiedAt map[uint32]time.Time // when this process last verified each image
 }
 
-// Open opens or creates the store of a folder, and cleans up what a crash left.
-// ErrLocked if another process has it, unless both share it.
+// Open opens or creates the store in cfg.Dir, and cleans up after a crash. It returns ErrLocked if
+// another process has the store open, unless both set Config.Shared.
 func Open(cfg Config) (*Store, error) {
 	if cfg.Dir == "" {
 		return nil, errors.New("store: Dir is required")
@@ -62,8 +62,7 @@ func Open(cfg Config) (*Store, error) {
 	if cfg.Logger == nil {
 		cfg.Logger = slog.New(slog.DiscardHandler)
 	}
-	// Hypervisors run as other users: they may open an image whose path they
-	// are told, and list nothing.
+	// Hypervisors run as other users. They may open an image by its path, but not list the folder.
 	for _, d := range []string{cfg.Dir, filepath.Join(cfg.Dir, "images")} {
 		if err := os.MkdirAll(d, 0o711); err != nil {
 			return nil, fmt.Errorf("open store: %w", err)
@@ -76,10 +75,10 @@ func Open(cfg Config) (*Store, error) {
 	ctx, cancel := context.WithCancel(context.Background())
 	s := &Store{
 		cfg: cfg, log: cfg.Logger, disk: realDisk, db: db, ctx: ctx, cancel: cancel, fetcher: cfg.Fetcher,
-		jobs: map[cid.Cid]*job{}, claims: map[cid.Cid]chan struct{}{}, parts: map[cid.Cid]*part{},
-		hashed: map[uint32]time.Time{},
+		jobs: map[cid.Cid]*fetchJob{}, entryLocks: map[cid.Cid]chan struct{}{}, parts: map[cid.Cid]*part{},
+		verifiedAt: map[uint32]time.Time{},
 	}
-	if s.here, err = enterFolder(cfg.Dir, s.recover); err != nil {
+	if s.folderLock, err = openFolderLock(cfg.Dir, s.recoverFromCrash); err != nil {
 		return nil, errors.Join(fmt.Errorf("open store: %w", err), s.Close())
 	}
 	return s, nil
@@ -92,7 +91,7 @@ func orDefault[T comparable](v *T, def T) {
 	}
 }
 
-// Close ends fetches, waits for them, and releases the folder.
+// Close cancels running fetches, waits for them, and releases the folder.
 func (s *Store) Close() error {
 	s.mu.Lock()
 	s.closed = true
@@ -100,8 +99,8 @@ func (s *Store) Close() error {
 	s.cancel()
 	s.work.Wait()
 	err := s.db.Close()
-	if s.here != nil {
-		err = errors.Join(err, s.here.leave())
+	if s.folderLock != nil {
+		err = errors.Join(err, s.folderLock.close())
 	}
 	if err != nil {
 		return fmt.Errorf("close store: %w", err)
@@ -116,19 +115,17 @@ func (s *Store) SetFetcher(f Fetcher) {
 	s.fetcher = f
 }
 
-// noteHashed remembers that an image has just been read and found right.
-func (s *Store) noteHashed(image uint32) {
+func (s *Store) markVerified(image uint32) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	s.hashed[image] = time.Now()
+	s.verifiedAt[image] = time.Now()
 }
 
-// lately says whether an image was found right so recently that its chunks need
-// not be hashed again.
-func (s *Store) lately(image uint32) bool {
+// isRecentlyVerified reports whether an image's chunks can be served without hashing them again.
+func (s *Store) isRecentlyVerified(image uint32) bool {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	at, ok := s.hashed[image]
+	at, ok := s.verifiedAt[image]
 	return ok && time.Since(at) < s.cfg.Recheck
 }
 
@@ -140,10 +137,9 @@ func (s *Store) partPath(root cid.Cid) string {
 	return filepath.Join(s.cfg.Dir, "images", root.String()+".part")
 }
 
-// recover makes files and records agree after a crash: an image renamed but not
-// recorded as whole is a part again, a file nobody recorded goes, and a record
-// without its file goes with its index.
-func (s *Store) recover() error {
+// recoverFromCrash makes files and records agree. An image that was renamed but not recorded as
+// complete becomes a part again. It deletes files without a record, and records without a file.
+func (s *Store) recoverFromCrash() error {
 	var records []imageRecord
 	err := s.db.View(func(tx *bolt.Tx) error {
 		return eachImage(tx, func(r imageRecord) error { records = append(records, r); return nil })
@@ -154,7 +150,7 @@ func (s *Store) recover() error {
 	known := map[string]bool{}
 	lost := map[uint32]bool{}
 	for _, r := range records {
-		e, err := r.entry()
+		e, err := r.toEntry()
 		if err != nil {
 			return err
 		}
@@ -176,14 +172,13 @@ func (s *Store) recover() error {
 			delete(known, img)
 		}
 	}
-	if err := s.forget(lost); err != nil {
+	if err := s.deleteImageRecords(lost); err != nil {
 		return err
 	}
-	return s.sweepFiles(known)
+	return s.removeUnknownFiles(known)
 }
 
-// sweepFiles removes files of the images folder that are not known.
-func (s *Store) sweepFiles(known map[string]bool) error {
+func (s *Store) removeUnknownFiles(known map[string]bool) error {
 	dir := filepath.Join(s.cfg.Dir, "images")
 	files, err := os.ReadDir(dir)
 	if err != nil {
@@ -201,15 +196,15 @@ func (s *Store) sweepFiles(known map[string]bool) error {
 	return nil
 }
 
-// forget deletes the records of images and their index.
-func (s *Store) forget(images map[uint32]bool) error {
+// deleteImageRecords deletes the records of images and their chunks' index entries.
+func (s *Store) deleteImageRecords(images map[uint32]bool) error {
 	if len(images) == 0 {
 		return nil
 	}
-	return s.db.Update(func(tx *bolt.Tx) error { return forgetImages(tx, images) })
+	return s.db.Update(func(tx *bolt.Tx) error { return deleteImageRecordsTx(tx, images) })
 }
 
-func forgetImages(tx *bolt.Tx, images map[uint32]bool) error {
+func deleteImageRecordsTx(tx *bolt.Tx, images map[uint32]bool) error {
 	for id := range images {
 		var r imageRecord
 		if err := getRecord(tx, bImages, imageKey(id), &r); err != nil {

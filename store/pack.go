@@ -11,7 +11,7 @@ import (
 	"github.com/formthefog/formation/store/run"
 )
 
-// Format versions of root nodes; others are refused.
+// Format versions of root nodes. Other versions are rejected.
 const (
 	Version = 1
 	// ImageVersion is the version of a pack made of a container image (run.Settings.Image).
@@ -19,8 +19,7 @@ const (
 	ImageVersion = 2
 )
 
-// Bounds of a pack, checked before a root is written and before anything it
-// links is fetched.
+// Limits of a pack. They are checked before a root is written and before its links are fetched.
 const (
 	MaxRoot      = 64 << 10  // bytes of a root node
 	MaxLayers    = 64        // layers of a pack
@@ -31,9 +30,9 @@ const (
 	MaxSignature = 4 << 10   // bytes of a detached signature block
 )
 
-// Root is a Formpack: everything needed to run it, by content. Its CID is the
-// pack's name. Keys this version does not know survive in the stored bytes and
-// are relayed, because the bytes are what is hashed.
+// Root is the root node of a Formpack: everything needed to run it, linked by hash. Its CID names
+// the pack. The store keeps and relays the original bytes, so keys that this version does not know
+// survive.
 type Root struct {
 	Version     int       `json:"version"`     // set by PutPack
 	Name        string    `json:"name"`        // a DNS label
@@ -41,16 +40,15 @@ type Root struct {
 	Base        cid.Cid   `json:"base"`        // root node of the base, always present
 	Layers      []Entry   `json:"layers"`      // overlay diffs on the base, topmost first
 	Run         RunConfig `json:"run"`
-	Parent      *cid.Cid  `json:"parent,omitempty"`  // the pack this one was committed from; history, not fetched
-	Message     string    `json:"message,omitempty"` // of a commit
-	Salt        []byte    `json:"salt,omitempty"`    // of the password hashes, recorded so that builds repeat
+	Parent      *cid.Cid  `json:"parent,omitempty"`  // the pack that this one was committed from; never fetched
+	Message     string    `json:"message,omitempty"` // the commit message
+	Salt        []byte    `json:"salt,omitempty"`    // for password hashes; recorded to make builds reproducible
 
-	// Author is the key whose detached signature is beside the root. Set by
-	// PutPack from the signing key.
+	// Author is the key that made the root's detached signature. PutPack sets it.
 	Author ed25519.PublicKey `json:"author"`
 }
 
-// formatVersion is the version that the pack's content requires.
+// formatVersion returns the version that the pack's content requires.
 func (r *Root) formatVersion() int {
 	if r.Run.Image != "" {
 		return ImageVersion
@@ -58,35 +56,35 @@ func (r *Root) formatVersion() int {
 	return Version
 }
 
-// RunConfig is how a pack wants to be run. Zero values mean "not said".
+// RunConfig describes how to run a pack. A zero value means that the pack does not set the field.
+// Add new settings to run.Settings, not here.
 type RunConfig struct {
 	VCPU        int      `json:"vcpu" cbor:"vcpu"`                                 // 1–128
 	MemoryBytes uint64   `json:"memory_bytes" cbor:"memory"`                       // bytes
 	DiskBytes   uint64   `json:"disk_bytes" cbor:"disk"`                           // bytes of the writable disk, without volumes
 	Users       []User   `json:"users,omitempty" cbor:"users,omitempty"`           // in Formfile order
-	Env         []EnvVar `json:"env,omitempty" cbor:"env,omitempty"`               // in Formfile order, later wins
+	Env         []EnvVar `json:"env,omitempty" cbor:"env,omitempty"`               // in Formfile order; the last one wins
 	Workdir     string   `json:"workdir,omitempty" cbor:"workdir,omitempty"`       // absolute
 	Entrypoint  []string `json:"entrypoint,omitempty" cbor:"entrypoint,omitempty"` // argv; a shell form is ["/bin/sh","-c",…]
 	Expose      []Port   `json:"expose,omitempty" cbor:"expose,omitempty"`         // in Formfile order
-	Health      *Health  `json:"health,omitempty" cbor:"health,omitempty"`         // nil: ports, else 10 s of life
+	Health      *Health  `json:"health,omitempty" cbor:"health,omitempty"`         // nil: ready when its ports listen, or after 10 s without ports
 	Restart     string   `json:"restart,omitempty" cbor:"restart,omitempty"`       // always | on-failure | never
-	Init        string   `json:"init,omitempty" cbor:"init,omitempty"`             // agent | systemd (which no guest has yet)
+	Init        string   `json:"init,omitempty" cbor:"init,omitempty"`             // agent | systemd (no guest supports systemd yet)
 	Partition   string   `json:"partition,omitempty" cbor:"partition,omitempty"`   // keep | stop-minority | fence
-	Replicas    int      `json:"replicas,omitempty" cbor:"replicas,omitempty"`     // 1–64, 0: the shipper decides
-	GPU         []GPU    `json:"gpu,omitempty" cbor:"gpu,omitempty"`               // devices asked for
+	Replicas    int      `json:"replicas,omitempty" cbor:"replicas,omitempty"`     // 1–64; 0: chosen when the pack is shipped
+	GPU         []GPU    `json:"gpu,omitempty" cbor:"gpu,omitempty"`               // requested devices
 	Labels      []EnvVar `json:"labels,omitempty" cbor:"labels,omitempty"`         // free annotations, without a scope
 
-	run.Settings // what the Formfile and the guest have in the same form
+	run.Settings // copied unchanged from the Formfile and to the guest
 }
 
-// HostDisk is what a replica takes of its host's disk, in bytes: its own disk and its
-// volumes.
+// HostDisk returns the bytes that a replica needs on its host: its disk and its volumes.
 func (c *RunConfig) HostDisk() uint64 { return c.DiskBytes + c.VolumeBytes() }
 
-// User is a login of the guest. Passwords are hashed before they get here.
+// User is an account in the guest. Its password is already hashed.
 type User struct {
 	Name              string   `json:"name" cbor:"name"`
-	UID               int      `json:"uid,omitempty" cbor:"uid,omitempty"`            // number that COPY --chown used; 0: the guest chooses
+	UID               int      `json:"uid,omitempty" cbor:"uid,omitempty"`            // the ID that COPY --chown used; 0: the guest chooses
 	PasswordHash      string   `json:"password_hash,omitempty" cbor:"hash,omitempty"` // crypt(3), $6$…
 	SSHAuthorizedKeys []string `json:"ssh_authorized_keys,omitempty" cbor:"keys,omitempty"`
 	Groups            []string `json:"groups,omitempty" cbor:"groups,omitempty"`
@@ -119,20 +117,20 @@ type Health struct {
 	Command  []string `json:"command,omitempty" cbor:"command,omitempty"` // argv, kind cmd
 	Port     int      `json:"port,omitempty" cbor:"port,omitempty"`       // kinds tcp and http
 	Path     string   `json:"path,omitempty" cbor:"path,omitempty"`       // kind http
-	Host     string   `json:"host,omitempty" cbor:"host,omitempty"`       // kind http: asked for by this name
+	Host     string   `json:"host,omitempty" cbor:"host,omitempty"`       // kind http: the Host header
 	Interval int64    `json:"interval_ms,omitempty" cbor:"interval,omitempty"`
 	Timeout  int64    `json:"timeout_ms,omitempty" cbor:"timeout,omitempty"`
 	Retries  int      `json:"retries,omitempty" cbor:"retries,omitempty"`
 }
 
-// GPU is a device model and how many of it.
+// GPU is a request for Count devices of one model.
 type GPU struct {
 	Model string `json:"model" cbor:"model"`
 	Count int    `json:"count" cbor:"count"`
 }
 
-// Base is what packs build on: kernel and modules apart from the root file
-// system, because a kernel update changes most of an image.
+// Base is the system image that packs build on. The kernel and its modules are separate from the
+// root file system, because a kernel update changes most of an image.
 type Base struct {
 	Version       int      `json:"version"` // set by PutBase
 	Name          string   `json:"name"`    // "debian:12"
@@ -143,7 +141,7 @@ type Base struct {
 	Packages      []string `json:"packages,omitempty"`
 	KernelVersion string   `json:"kernel_version,omitempty"`
 	Arch          string   `json:"arch,omitempty"`
-	Provenance    string   `json:"provenance,omitempty"` // how it was made, for people
+	Provenance    string   `json:"provenance,omitempty"` // human-readable record of how it was built
 
 	Author ed25519.PublicKey `json:"author"` // set by PutBase
 }
@@ -159,9 +157,9 @@ func (b *Base) Entries() []Entry {
 	return out
 }
 
-// SameFiles says whether packs on either base boot from the same system. The kernel
-// may be packed otherwise: its version and the packages tell which it is. So do
-// packages and provenance for the root of an older base, which has no digest of its files.
+// SameFiles reports whether both bases contain the same system. Kernels may be compressed
+// differently, so it compares their version and the package lists. An older base has no digest of
+// its root's files; it is compared by packages and provenance.
 func (b *Base) SameFiles(o *Base) bool {
 	same := b.Rootfs.SameFiles(o.Rootfs)
 	if !same && (len(b.Rootfs.Files) == 0 || len(o.Rootfs.Files) == 0) {
@@ -177,23 +175,23 @@ type Entry struct {
 	Size    int64   `json:"size"`    // bytes of the file
 	SHA256  Digest  `json:"sha256"`  // of the whole file, 32 bytes
 	Format  string  `json:"format"`  // squashfs | vmlinuz | cpio | raw
-	Chunker string  `json:"chunker"` // how it was cut; DefaultChunker
-	// Files is the digest of the files in the image, whatever compressed them;
-	// none in packs of older versions. It is the author's word, and nobody's proof.
+	Chunker string  `json:"chunker"` // how the file was split, usually DefaultChunker
+	// Files is the digest of the files in the image, independent of compression. Older packs lack
+	// it. The author declares it, and nothing verifies it.
 	Files Digest `json:"files,omitempty"`
 }
 
-// SameFiles says whether two images hold the same files. Two versions of the
-// compressor make two images of them, and so two roots.
+// SameFiles reports whether two images contain the same files. Their roots can still differ,
+// because two versions of the compressor produce different bytes.
 func (e Entry) SameFiles(o Entry) bool {
 	return e.Kind == o.Kind && (e.Root.Equals(o.Root) || len(e.Files) > 0 && bytes.Equal(e.Files, o.Files))
 }
 
-// SameFiles says whether two lists of images hold the same files in the same order.
+// SameFiles reports whether two lists of images contain the same files in the same order.
 func SameFiles(a, b []Entry) bool { return slices.EqualFunc(a, b, Entry.SameFiles) }
 
-// DefaultChunker cuts content-defined chunks of 128–512 KiB, so that an updated
-// image re-uses most of its predecessor's.
+// DefaultChunker makes content-defined chunks of 128–512 KiB, so that an updated image reuses most
+// chunks of the previous one.
 const DefaultChunker = "buzhash"
 
 // Digest is a SHA-256, hex in text and JSON.
@@ -202,7 +200,7 @@ type Digest []byte
 // MarshalText writes hex.
 func (d Digest) MarshalText() ([]byte, error) { return []byte(hex.EncodeToString(d)), nil }
 
-// UnmarshalText reads hex of any length; a Digest is judged where it is used.
+// UnmarshalText reads hex of any length. Users of a Digest check its length.
 func (d *Digest) UnmarshalText(text []byte) (err error) {
 	*d, err = hex.DecodeString(string(text))
 	return err

@@ -16,16 +16,15 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// bits is a bitmap, least significant bit first.
-type bits []byte
+// Bitmap is a set of leaves, least significant bit first.
+type Bitmap []byte
 
-func newBits(n int) bits      { return make(bits, (n+7)/8) }
-func (b bits) has(i int) bool { return i/8 < len(b) && b[i/8]>>(i%8)&1 == 1 }
-func (b bits) set(i int)      { b[i/8] |= 1 << (i % 8) }
+func NewBitmap(n int) Bitmap    { return make(Bitmap, (n+7)/8) }
+func (b Bitmap) Has(i int) bool { return i/8 < len(b) && b[i/8]>>(i%8)&1 == 1 }
+func (b Bitmap) Set(i int)      { b[i/8] |= 1 << (i % 8) }
 
-// part is an image on its way: a preallocated file, the tree, and which leaves
-// are in place. The database's index is its journal: it lists leaves only after
-// the data is durable.
+// Part is an image that is being downloaded: a preallocated file, and the set of leaves written to
+// it. Its journal lists a leaf only after the leaf's data is durable.
 type part struct {
 	s      *Store
 	entry  Entry
@@ -33,47 +32,46 @@ type part struct {
 	tree   *tree
 	file   *os.File
 
-	mu      sync.Mutex
-	have    bits
-	missing int     // leaves
-	bytes   int64   // in place
-	gone    bool    // discarded
-	fresh   []int32 // leaves in place that no checkpoint lists
+	mu        sync.Mutex
+	have      Bitmap
+	missing   int     // leaves not yet written
+	bytes     int64   // bytes written
+	discarded bool    // discarded
+	fresh     []int32 // written leaves that the journal does not list yet
 
-	release sync.Once   // of the claim, when finished or given up
-	claimed func()      // releases the claim
-	repeats map[int]int // leaves whose content comes before in the same image, and where
+	release sync.Once
+	claimed func()
+	repeats map[int]int // see Repeats
 
-	saving  sync.Mutex // held while the index is written and while the file is closed
+	saving  sync.Mutex // held while writing the journal or closing the file
 	closed  bool
-	hashing sync.Mutex // held by the one goroutine that advances whole
-	whole   hash.Hash  // of the leaves before next
+	hashing sync.Mutex // held by the one goroutine that advances the hash
+	whole   hash.Hash  // hash of the leaves before next
 	next    int
 	buf     []byte
 }
 
-// openPart opens or creates the part of an entry. Leaves that the journal lists
-// are taken as they are; what was written after the last checkpoint is hashed.
+// OpenPart opens or creates the file of a part. It trusts the leaves that the journal lists, and
+// verifies data that was written after the last checkpoint.
 func (s *Store) openPart(e Entry, t *tree) (*part, error) {
-	p := &part{s: s, entry: e, tree: t, have: newBits(t.leaves()), missing: t.leaves(), whole: sha256.New()}
+	p := &part{s: s, entry: e, tree: t, have: NewBitmap(t.NumLeaves()), missing: t.NumLeaves(), whole: sha256.New()}
 	var err error
-	if p.record, err = s.partRecord(e); err != nil {
+	if p.record, err = s.putPartRecord(e); err != nil {
 		return nil, err
 	}
 	p.file, err = os.OpenFile(s.partPath(e.Root), os.O_RDWR|os.O_CREATE, 0o600)
 	if err != nil {
 		return nil, err
 	}
-	if err := p.prepare(); err != nil {
+	if err := p.resumeOrAllocate(); err != nil {
 		return nil, errors.Join(fmt.Errorf("part %s: %w", e.Root, err), p.file.Close())
 	}
-	p.repeats = t.duplicates()
+	p.repeats = t.Repeats()
 	return p, nil
 }
 
-// partRecord records an image on its way. A record that is there keeps its number,
-// and with it the journal.
-func (s *Store) partRecord(e Entry) (r imageRecord, err error) {
+// putPartRecord records a partial image. An existing record keeps its id, and so its journal.
+func (s *Store) putPartRecord(e Entry) (r imageRecord, err error) {
 	err = s.db.Update(func(tx *bolt.Tx) error {
 		r, err = imageOf(tx, e.Root)
 		if err != nil && !errors.Is(err, ErrNotFound) {
@@ -81,14 +79,14 @@ func (s *Store) partRecord(e Entry) (r imageRecord, err error) {
 		}
 		r = imageRecord{
 			Root: e.Root.Bytes(), Size: e.Size, SHA256: e.SHA256, Kind: e.Kind, Format: e.Format,
-			Chunker: e.Chunker, Added: time.Now().Unix(), id: r.id, old: r.id != 0,
+			Chunker: e.Chunker, Added: time.Now().Unix(), id: r.id, existed: r.id != 0,
 		}
 		return putImage(tx, &r)
 	})
 	return r, err
 }
 
-func (p *part) prepare() error {
+func (p *part) resumeOrAllocate() error {
 	st, err := p.file.Stat()
 	if err != nil {
 		return err
@@ -97,38 +95,37 @@ func (p *part) prepare() error {
 		if err := p.readJournal(); err != nil {
 			return err
 		}
-		return p.adoptWritten()
+		return p.recoverUnlistedLeaves()
 	}
 	if err := p.file.Truncate(0); err != nil {
 		return err
 	}
-	if p.record.old {
+	if p.record.existed {
 		if err := p.forgetJournal(); err != nil {
 			return err
 		}
 	}
 	if err := p.allocate(); err != nil {
-		return errors.Join(err, p.discard()) // half of it would fill the disk for nothing
+		return errors.Join(err, p.Discard()) // free the space of a partial allocation
 	}
 	return nil
 }
 
 func (p *part) allocate() error {
-	if err := p.s.needSpace(p.entry.Size); err != nil {
+	if err := p.s.checkSpace(p.entry.Size); err != nil {
 		return err
 	}
 	if err := p.s.disk.allocate(p.file, p.entry.Size); err != nil {
-		return fmt.Errorf("allocate %d bytes: %w", p.entry.Size, noSpace(err))
+		return fmt.Errorf("allocate %d bytes: %w", p.entry.Size, wrapNoSpace(err))
 	}
 	return nil
 }
 
-// forgetJournal drops what an index says of a file that is not there.
 func (p *part) forgetJournal() error {
 	return p.s.db.Update(func(tx *bolt.Tx) error {
 		b := tx.Bucket(bLeaves)
-		for i := range p.tree.leaves() {
-			if err := b.Delete(leafKey(p.tree.digest(i), p.record.id)); err != nil {
+		for i := range p.tree.NumLeaves() {
+			if err := b.Delete(leafKey(p.tree.Digest(i), p.record.id)); err != nil {
 				return err
 			}
 		}
@@ -138,20 +135,19 @@ func (p *part) forgetJournal() error {
 
 func (p *part) readJournal() error {
 	return p.s.db.View(func(tx *bolt.Tx) error {
-		for i := range p.tree.leaves() {
-			off, length := p.tree.span(i)
-			if l, ok := leafIn(tx, p.tree.digest(i), p.record.id); ok && l.off == off && l.length == length {
-				p.mark(i, false)
+		for i := range p.tree.NumLeaves() {
+			off, length := p.tree.Span(i)
+			if l, ok := findLeafInImage(tx, p.tree.Digest(i), p.record.id); ok && l.off == off && l.length == length {
+				p.markWritten(i, false)
 			}
 		}
 		return nil
 	})
 }
 
-// adoptWritten hashes the leaves that lie in written parts of the file and that
-// the journal does not list: after a kill they are all good, after a power cut
-// some are.
-func (p *part) adoptWritten() error {
+// recoverUnlistedLeaves verifies the leaves that lie in written regions of the file but are not in
+// the journal. After a kill all of them are valid; after a power cut only some are.
+func (p *part) recoverUnlistedLeaves() error {
 	buf := make([]byte, MaxChunk)
 	for off := int64(0); off < p.entry.Size; {
 		start, err := unix.Seek(int(p.file.Fd()), off, unix.SEEK_DATA)
@@ -165,19 +161,19 @@ func (p *part) adoptWritten() error {
 		if err != nil {
 			return fmt.Errorf("seek: %w", err)
 		}
-		for i := p.tree.leafAt(start); i < p.tree.leaves(); i++ {
-			at, length := p.tree.span(i)
+		for i := p.tree.LeafAt(start); i < p.tree.NumLeaves(); i++ {
+			at, length := p.tree.Span(i)
 			if at >= end {
 				break
 			}
-			if p.has(i) {
+			if p.Has(i) {
 				continue
 			}
 			if _, err := p.file.ReadAt(buf[:length], at); err != nil {
 				return err
 			}
-			if sha256.Sum256(buf[:length]) == p.tree.digest(i) {
-				p.mark(i, true)
+			if sha256.Sum256(buf[:length]) == p.tree.Digest(i) {
+				p.markWritten(i, true)
 			}
 		}
 		off = end
@@ -185,34 +181,34 @@ func (p *part) adoptWritten() error {
 	return nil
 }
 
-func (p *part) has(i int) bool {
+func (p *part) Has(i int) bool {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	return p.have.has(i)
+	return p.have.Has(i)
 }
 
-func (p *part) bitmap() []byte {
+func (p *part) CopyBitmap() []byte {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	return bytes.Clone(p.have)
 }
 
-func (p *part) state() (missing int, inPlace int64) {
+func (p *part) Progress() (missing int, inPlace int64) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	return p.missing, p.bytes
 }
 
-// mark notes a leaf as in place; fresh ones wait for a checkpoint. It says
-// whether the leaf was new.
-func (p *part) mark(i int, fresh bool) bool {
+// markWritten records a leaf and reports whether it was new. A fresh leaf is not yet in the
+// journal.
+func (p *part) markWritten(i int, fresh bool) bool {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	if p.have.has(i) {
+	if p.have.Has(i) {
 		return false
 	}
-	_, length := p.tree.span(i)
-	p.have.set(i)
+	_, length := p.tree.Span(i)
+	p.have.Set(i)
 	p.missing--
 	p.bytes += length
 	if fresh {
@@ -221,50 +217,49 @@ func (p *part) mark(i int, fresh bool) bool {
 	return true
 }
 
-// put verifies a leaf and writes it; advance is the caller's to call. ErrCorrupt if it is not what the tree says.
-// added is false for one that was there.
-func (p *part) put(i int, data []byte) (added bool, err error) {
-	if sha256.Sum256(data) != p.tree.digest(i) {
-		return false, fmt.Errorf("%w: leaf %d of %s", errOther, i, p.entry.Root)
+// Put verifies and writes a leaf. It returns ErrCorrupt if the data does not match the tree. added
+// is false if the leaf was already written.
+func (p *part) Put(i int, data []byte) (added bool, err error) {
+	if sha256.Sum256(data) != p.tree.Digest(i) {
+		return false, fmt.Errorf("%w: leaf %d of %s", errWrongBytes, i, p.entry.Root)
 	}
 	return p.putVerified(i, data)
 }
 
-// putVerified is put for data whose hash the caller has computed.
+// putVerified is Put for data whose hash the caller has verified.
 func (p *part) putVerified(i int, data []byte) (added bool, err error) {
-	off, length := p.tree.span(i)
+	off, length := p.tree.Span(i)
 	if int64(len(data)) != length {
 		return false, fmt.Errorf("%w: leaf %d of %s has %d bytes", ErrCorrupt, i, p.entry.Root, len(data))
 	}
-	if p.has(i) {
+	if p.Has(i) {
 		return false, nil
 	}
 	if _, err := p.s.disk.writeAt(p.file, data, off); err != nil {
-		return false, fmt.Errorf("write %s: %w", p.entry.Root, noSpace(err))
+		return false, fmt.Errorf("write %s: %w", p.entry.Root, wrapNoSpace(err))
 	}
-	return p.mark(i, true), nil
+	return p.markWritten(i, true), nil
 }
 
-// advance moves the whole-file hash on over leaves in place. Leaf i, just
-// written, need not be read again; a goroutine that finds another one at it
-// leaves the work to that one.
-func (p *part) advance(i int, data []byte) error {
+// tryAdvanceHash extends the whole-file hash over the written leaves, unless another goroutine is
+// doing so. data is the content of leaf i, which saves reading that leaf back.
+func (p *part) tryAdvanceHash(i int, data []byte) error {
 	if !p.hashing.TryLock() {
 		return nil
 	}
 	defer p.hashing.Unlock()
-	return p.hashOn(i, data)
+	return p.advanceHash(i, data)
 }
 
-// hashOn is advance for who holds hashing.
-func (p *part) hashOn(i int, data []byte) error {
-	for p.next < p.tree.leaves() && p.has(p.next) {
+// advanceHash requires p.hashing to be locked.
+func (p *part) advanceHash(i int, data []byte) error {
+	for p.next < p.tree.NumLeaves() && p.Has(p.next) {
 		if p.next == i && data != nil {
 			p.whole.Write(data)
 			p.next++
 			continue
 		}
-		off, length := p.tree.span(p.next)
+		off, length := p.tree.Span(p.next)
 		if p.buf == nil {
 			p.buf = make([]byte, MaxChunk)
 		}
@@ -277,9 +272,8 @@ func (p *part) hashOn(i int, data []byte) error {
 	return nil
 }
 
-// writeBack starts writing what is in place to disk, so that the next sync is
-// short. It promises nothing.
-func (p *part) writeBack() error {
+// startWriteback starts flushing new leaves to shorten the next sync. It guarantees no durability.
+func (p *part) startWriteback() error {
 	p.saving.Lock()
 	defer p.saving.Unlock()
 	p.mu.Lock()
@@ -294,9 +288,8 @@ func (p *part) writeBack() error {
 	return nil
 }
 
-// checkpoint makes what is in place durable and lists it: data first, then
-// index.
-func (p *part) checkpoint() error {
+// saveCheckpoint makes the new leaves durable, and then lists them in the journal.
+func (p *part) saveCheckpoint() error {
 	p.saving.Lock()
 	defer p.saving.Unlock()
 	p.mu.Lock()
@@ -307,7 +300,7 @@ func (p *part) checkpoint() error {
 		return nil
 	}
 	if err := syncData(p.file); err != nil {
-		return fmt.Errorf("sync %s: %w", p.entry.Root, noSpace(err))
+		return fmt.Errorf("sync %s: %w", p.entry.Root, wrapNoSpace(err))
 	}
 	for len(fresh) > 0 {
 		batch := fresh[:min(len(fresh), indexBatch)]
@@ -319,35 +312,34 @@ func (p *part) checkpoint() error {
 	return nil
 }
 
-// finish turns a part with every leaf into an image. On ErrCorrupt (the file is
-// not what the entry declares, though each chunk is) nothing is left of it.
-func (p *part) finish() error {
-	sum, err := p.sum()
+// Finish turns a complete part into an image. If the chunks are valid but the file's SHA-256 is not
+// the declared one, it discards the part and returns ErrCorrupt.
+func (p *part) Finish() error {
+	sum, err := p.fileHash()
 	if err != nil {
 		return err
 	}
 	if !bytes.Equal(sum, p.entry.SHA256) {
-		return errors.Join(fmt.Errorf("%w: image %s has another SHA-256 than declared", ErrCorrupt, p.entry.Root), p.discard())
+		return errors.Join(fmt.Errorf("%w: the SHA-256 of image %s differs from the declared one", ErrCorrupt, p.entry.Root), p.Discard())
 	}
-	return p.become()
+	return p.commit()
 }
 
-// sum is the SHA-256 of the whole file, after whoever still hashes has done so.
-// ErrIncomplete while leaves are missing.
-func (p *part) sum() ([]byte, error) {
+// fileHash waits for other hashers and returns the SHA-256 of the file, or ErrIncomplete.
+func (p *part) fileHash() ([]byte, error) {
 	p.hashing.Lock()
 	defer p.hashing.Unlock()
-	if err := p.hashOn(-1, nil); err != nil {
+	if err := p.advanceHash(-1, nil); err != nil {
 		return nil, err
 	}
-	if p.next != p.tree.leaves() {
+	if p.next != p.tree.NumLeaves() {
 		return nil, fmt.Errorf("image %s: %w", p.entry.Root, ErrIncomplete)
 	}
 	return p.whole.Sum(nil), nil
 }
 
-// become gives the image its final name, durably, and records it.
-func (p *part) become() error {
+// commit durably gives the file its final name, and records the image as complete.
+func (p *part) commit() error {
 	p.saving.Lock()
 	defer p.saving.Unlock()
 	if err := p.file.Chmod(0o444); err != nil {
@@ -370,13 +362,13 @@ func (p *part) become() error {
 			return err
 		}
 		if p.record.Whole {
-			p.s.noteHashed(p.record.id)
+			p.s.markVerified(p.record.id)
 			return nil
 		}
 	}
 }
 
-// takeFresh takes up to n leaves that no checkpoint lists.
+// takeFresh removes and returns up to n leaves that the journal does not list yet.
 func (p *part) takeFresh(n int) []int32 {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -385,12 +377,11 @@ func (p *part) takeFresh(n int) []int32 {
 	return fresh
 }
 
-// list puts durable leaves into the index, with the record as it is.
 func (p *part) list(leaves []int32) error {
 	err := p.s.db.Update(func(tx *bolt.Tx) error {
 		for _, i := range leaves {
-			off, length := p.tree.span(int(i))
-			if err := putLeaf(tx, p.tree.digest(int(i)), location{p.record.id, off, length}); err != nil {
+			off, length := p.tree.Span(int(i))
+			if err := putLeaf(tx, p.tree.Digest(int(i)), location{p.record.id, off, length}); err != nil {
 				return err
 			}
 		}
@@ -405,24 +396,23 @@ func (p *part) list(leaves []int32) error {
 	return nil
 }
 
-// discard removes all there is of a part, once.
-func (p *part) discard() error {
+// Discard deletes the part's file and journal. Later calls do nothing.
+func (p *part) Discard() error {
 	p.mu.Lock()
-	again := p.gone
-	p.fresh, p.gone = nil, true
+	again := p.discarded
+	p.fresh, p.discarded = nil, true
 	p.mu.Unlock()
 	if again {
 		return nil
 	}
-	return errors.Join(p.s.forget(map[uint32]bool{p.record.id: true}), os.Remove(p.s.partPath(p.entry.Root)))
+	return errors.Join(p.s.deleteImageRecords(map[uint32]bool{p.record.id: true}), os.Remove(p.s.partPath(p.entry.Root)))
 }
 
-// close ends work on the part and keeps what came. A part of which nothing came
-// goes: it would only take space.
-func (p *part) close() error {
-	err := p.checkpoint()
-	if _, inPlace := p.state(); inPlace == 0 {
-		err = errors.Join(err, p.discard())
+// Close saves the progress and closes the file. It discards an empty part, which only uses space.
+func (p *part) Close() error {
+	err := p.saveCheckpoint()
+	if _, inPlace := p.Progress(); inPlace == 0 {
+		err = errors.Join(err, p.Discard())
 	}
 	p.saving.Lock()
 	defer p.saving.Unlock()
@@ -430,5 +420,4 @@ func (p *part) close() error {
 	return errors.Join(err, p.file.Close())
 }
 
-// leafCID names a leaf.
-func (p *part) leafCID(i int) cid.Cid { return cidOfDigest(cid.Raw, p.tree.digest(i)) }
+func (p *part) leafCID(i int) cid.Cid { return cidOfDigest(cid.Raw, p.tree.Digest(i)) }

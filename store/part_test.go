@@ -11,7 +11,7 @@ import (
 // emptyPart opens the part of an image that origin has, in a store of its own.
 func emptyPart(t testing.TB, origin, s *Store, e Entry) *part {
 	t.Helper()
-	tr, err := readTree(e, origin.node)
+	tr, err := readTree(e, origin.readNode)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -22,19 +22,18 @@ func emptyPart(t testing.TB, origin, s *Store, e Entry) *part {
 	return p
 }
 
-// The hash goroutine and the one that finishes may meet at the last leaf in any
-// order: the sum is of every leaf.
-func TestSumBesideHashing(t *testing.T) {
+// The hashing goroutine and Finish can reach the last leaf in either order. The hash must cover it.
+func TestFileHashWithConcurrentHasher(t *testing.T) {
 	origin, s := openStore(t, t.TempDir()), openStore(t, t.TempDir())
-	data := noise(150, 4<<10)
+	data := randomBytes(150, 4<<10)
 	e := addBytes(t, origin, data, "layer")
 	p := emptyPart(t, origin, s, e)
 	t.Cleanup(func() {
-		if err := p.close(); err != nil {
+		if err := p.Close(); err != nil {
 			t.Error(err)
 		}
 	})
-	if _, err := p.put(0, data); err != nil {
+	if _, err := p.Put(0, data); err != nil {
 		t.Fatal(err)
 	}
 	for range 1500 {
@@ -43,7 +42,7 @@ func TestSumBesideHashing(t *testing.T) {
 		var hasher sync.WaitGroup
 		hasher.Go(func() {
 			for !ended.Load() {
-				if err := p.advance(0, data); err != nil {
+				if err := p.tryAdvanceHash(0, data); err != nil {
 					t.Error(err)
 				}
 			}
@@ -54,7 +53,7 @@ func TestSumBesideHashing(t *testing.T) {
 			runtime.Gosched()
 			p.hashing.Unlock()
 		})
-		sum, err := p.sum()
+		sum, err := p.fileHash()
 		ended.Store(true)
 		hasher.Wait()
 		if err != nil || !bytes.Equal(sum, e.SHA256) {

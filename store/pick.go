@@ -9,86 +9,84 @@ import (
 	"github.com/libp2p/go-libp2p/core/peer"
 )
 
-// How a fetch shares its work between peers, without sockets or clock: the
-// caller says what the time is.
+// The scheduler decides which segment to request from which peer. It uses no sockets and no clock;
+// the caller passes the time.
 //
-// Alone with peers that have everything, segments are taken in file order. When
-// others fetch the same at the same time, a peer that has everything (the
-// origin) is asked only for segments that no other fetcher has, and of those for
-// the ones that fall to this node by rendezvous hashing; the rest comes from the
-// others. So the origin sends about one copy, whatever the number of fetchers. A
-// fetcher that stopped moving is not counted on, and a node that waits too long
-// takes what it needs. Until a peer has been asked twice what it has and who else
-// fetches, only a part is asked of it, at a random place: nodes that start in the
-// same moment do not know of each other yet.
+// An origin is a peer that has every missing leaf. With only origins, segments are requested in
+// file order. When other nodes download the same pack, this node asks an origin only for the
+// segments that no other downloader has and that rendezvous hashing assigns to this node. It gets
+// the rest from the other downloaders, so the origin sends about one copy in total. A downloader
+// that makes no progress loses its share, and a node that waits too long requests any segment.
+//
+// Nodes that start together do not know each other yet. Until a peer has been polled twice, it is
+// therefore asked only for a fraction of the data, at random positions.
 const (
-	segmentBytes = 2 << 20 // a segment is about this long …
-	segmentMax   = 128     // … and never more leaves
-	segmentShare = 32      // small images are cut in at least so many
-	earlyShare   = 8       // this part of all may be asked before others are known
+	segmentBytes = 2 << 20 // target size of a segment
+	segmentMax   = 128     // maximum leaves in a segment
+	segmentShare = 32      // minimum segments of a small image
+	earlyShare   = 8       // 1/8 of the data may be requested before the second poll
 
-	windowAlone  = 16 << 20 // bytes asked of one peer and not yet here
-	windowOrigin = 4 << 20  // the same, of an origin shared with other fetchers
-	windowFellow = 8 << 20  // the same, of another fetcher
+	windowAlone      = 16 << 20 // bytes in flight from one origin
+	windowOrigin     = 4 << 20  // the same, when other downloaders share the origin
+	windowDownloader = 8 << 20  // bytes in flight from another downloader
 
-	fellowTime = 2 * time.Second // a fetcher that gained nothing for so long is not counted on
-	graceStart = time.Second     // how long others' segments are waited for; halves while it does not help
-	graceLeast = 20 * time.Millisecond
-	askAgain   = 3 * time.Second // after so long a segment is asked of a second peer
+	progressTimeout = 2 * time.Second // a downloader without progress for this long loses its share
+	graceStart      = time.Second     // wait for other downloaders' segments; halves after each miss
+	graceMin        = 20 * time.Millisecond
+	requestTimeout  = 3 * time.Second // then a second peer is asked for the segment
 )
 
-// segment is a run of leaves asked for as one.
+// segment is a run of leaves that is requested as a unit.
 type segment struct {
 	part, first, count int
 	bytes              int64
-	missing            int // leaves not in place
-	asks               int // peers it is asked of
-	asked              time.Time
+	missing            int // leaves not yet written
+	requests           int // open requests
+	requestedAt        time.Time
 }
 
-// source is a peer that has some of what is missing.
-type source struct {
-	id      peer.ID
-	have    []bits    // by part; nil: nothing of it
-	full    bool      // has every leaf that any segment needs
-	polls   int       // times it said what it has
-	moved   time.Time // when have last grew
-	asking  int64     // bytes asked and not yet here
-	gone    bool
-	refused int // leaves it said it has and then had not
+// remotePeer is a peer that leaves are downloaded from.
+type remotePeer struct {
+	id         peer.ID
+	have       []Bitmap  // by part; nil if the peer has none of it
+	isOrigin   bool      // the peer is an origin
+	polls      int       // number of bitmap reports
+	progressAt time.Time // when have last grew
+	inFlight   int64     // bytes requested and not yet received
+	retired    bool
+	refused    int // leaves that it announced but did not send
 }
 
-// unreachable notes that no stream to p could be opened. No share of the segments is
-// left to p until it reports progress.
-func (p *source) unreachable() { p.moved = time.Time{} }
+// markUnreachable removes p's share of the segments until p reports progress again.
+func (p *remotePeer) markUnreachable() { p.progressAt = time.Time{} }
 
-// work is the shared state of a fetch. Callers serialise access.
-type work struct {
-	self     peer.ID
-	segments []segment
-	keys     []uint64 // per segment, the same on every node: input of rendezvous
-	left     int      // leaves missing in all segments
-	total    int64    // bytes of all segments
-	early    int64    // bytes asked before others could be known
-	cursor   int      // segments before it are asked or done
-	sources  map[peer.ID]*source
-	gained   time.Time // when a leaf last came
-	grace    time.Duration
-	rng      *rand.Rand
+// scheduler is the state of all segments and peers of a transfer. Callers serialise access.
+type scheduler struct {
+	self       peer.ID
+	segments   []segment
+	keys       []uint64 // rendezvous key of each segment, the same on every node
+	missing    int      // leaves missing in all segments
+	total      int64    // bytes of all segments
+	early      int64    // bytes requested before the second poll
+	cursor     int      // all earlier segments are requested or complete
+	peers      map[peer.ID]*remotePeer
+	lastLeafAt time.Time // when the last leaf arrived
+	grace      time.Duration
+	rng        *rand.Rand
 }
 
-// newWork cuts what the parts lack into segments, repeats left out.
-func newWork(self peer.ID, parts []*part, now time.Time, rng *rand.Rand) *work {
-	w := &work{self: self, sources: map[peer.ID]*source{}, gained: now, grace: graceStart, rng: rng}
+// newScheduler splits the missing leaves of parts into segments. It skips repeated leaves.
+func newScheduler(self peer.ID, parts []*part, now time.Time, rng *rand.Rand) *scheduler {
+	w := &scheduler{self: self, peers: map[peer.ID]*remotePeer{}, lastLeafAt: now, grace: graceStart, rng: rng}
 	for n, p := range parts {
-		run := runLength(p.tree)
-		for first := 0; first < p.tree.leaves(); {
-			// Boundaries are the same on all nodes, so that fellows' segments
-			// match; what is in place is skipped at their ends.
-			end := min(first-first%run+run, p.tree.leaves())
+		run := leavesPerSegment(p.tree)
+		for first := 0; first < p.tree.NumLeaves(); {
+			// All nodes use the same boundaries, so that their segments match. Written leaves are
+			// trimmed from the ends of a segment.
+			end := min(first-first%run+run, p.tree.NumLeaves())
 			s := segment{part: n, first: first}
 			for i := first; i < end; i++ {
-				if _, again := p.repeats[i]; again || p.has(i) {
+				if _, again := p.repeats[i]; again || p.Has(i) {
 					if s.count == 0 {
 						s.first = i + 1
 						continue
@@ -96,13 +94,13 @@ func newWork(self peer.ID, parts []*part, now time.Time, rng *rand.Rand) *work {
 					end = i
 					break
 				}
-				_, length := p.tree.span(i)
+				_, length := p.tree.Span(i)
 				s.count++
 				s.bytes += length
 			}
 			if s.count > 0 {
 				s.missing = s.count
-				w.left += s.count
+				w.missing += s.count
 				w.total += s.bytes
 				w.segments = append(w.segments, s)
 				w.keys = append(w.keys, segmentKey(p, s.first-s.first%run))
@@ -113,8 +111,8 @@ func newWork(self peer.ID, parts []*part, now time.Time, rng *rand.Rand) *work {
 	return w
 }
 
-func runLength(t *tree) int {
-	n := t.leaves()
+func leavesPerSegment(t *tree) int {
+	n := t.NumLeaves()
 	mean := max(t.ends[n-1]/int64(n), 1)
 	return max(1, min(int(segmentBytes/mean), segmentMax, n/segmentShare))
 }
@@ -126,12 +124,11 @@ func segmentKey(p *part, first int) uint64 {
 	return h.Sum64()
 }
 
-// weight is the rendezvous weight of a peer for a segment.
-func weight(key uint64, p peer.ID) uint64 {
+func rendezvousWeight(key uint64, p peer.ID) uint64 {
 	h := fnv.New64a()
 	h.Write(binary.BigEndian.AppendUint64(nil, key))
 	h.Write([]byte(p))
-	x := h.Sum64() // FNV mixes its last bytes badly; finish as splitmix64 does
+	x := h.Sum64() // FNV mixes its last bytes poorly, so apply splitmix64's finaliser
 	x ^= x >> 30
 	x *= 0xbf58476d1ce4e5b9
 	x ^= x >> 27
@@ -139,34 +136,34 @@ func weight(key uint64, p peer.ID) uint64 {
 	return x ^ x>>31
 }
 
-// fellows are other fetchers that get on with it.
-func (w *work) fellows(now time.Time) []*source {
-	var out []*source
-	for _, p := range w.sources {
-		if !p.full && !p.gone && now.Sub(p.moved) < fellowTime {
+// activeDownloaders returns the other downloaders that made progress recently.
+func (w *scheduler) activeDownloaders(now time.Time) []*remotePeer {
+	var out []*remotePeer
+	for _, p := range w.peers {
+		if !p.isOrigin && !p.retired && now.Sub(p.progressAt) < progressTimeout {
 			out = append(out, p)
 		}
 	}
 	return out
 }
 
-// update takes what a peer says it has. full is judged on what is needed.
-func (w *work) update(p *source, have []bits, now time.Time) {
-	if len(p.have) == 0 || grew(p.have, have) {
-		p.moved = now
+// updatePeer records a peer's bitmaps, and whether they cover all incomplete segments.
+func (w *scheduler) updatePeer(p *remotePeer, have []Bitmap, now time.Time) {
+	if len(p.have) == 0 || hasNewLeaves(p.have, have) {
+		p.progressAt = now
 	}
 	p.polls++
 	p.have = have
-	p.full = true
+	p.isOrigin = true
 	for i := range w.segments {
-		if w.segments[i].missing > 0 && !w.holds(p, i) {
-			p.full = false
+		if w.segments[i].missing > 0 && !w.hasSegment(p, i) {
+			p.isOrigin = false
 			break
 		}
 	}
 }
 
-func grew(before, after []bits) bool {
+func hasNewLeaves(before, after []Bitmap) bool {
 	for i, b := range after {
 		if i >= len(before) || len(before[i]) != len(b) {
 			return len(b) > 0
@@ -180,74 +177,76 @@ func grew(before, after []bits) bool {
 	return false
 }
 
-func (w *work) holds(p *source, seg int) bool {
+func (w *scheduler) hasSegment(p *remotePeer, seg int) bool {
 	s := &w.segments[seg]
 	if s.part >= len(p.have) || p.have[s.part] == nil {
 		return false
 	}
 	for i := s.first; i < s.first+s.count; i++ {
-		if !p.have[s.part].has(i) {
+		if !p.have[s.part].Has(i) {
 			return false
 		}
 	}
 	return true
 }
 
-func (w *work) todo(i int) bool { return w.segments[i].asks == 0 && w.segments[i].missing > 0 }
+func (w *scheduler) needsRequest(i int) bool {
+	return w.segments[i].requests == 0 && w.segments[i].missing > 0
+}
 
-// pick chooses the next segment to ask p for; false means not now.
-func (w *work) pick(p *source, now time.Time) (int, bool) {
-	fellows := w.fellows(now)
+// pickSegment chooses the next segment to request from p. It returns false if there is none now.
+func (w *scheduler) pickSegment(p *remotePeer, now time.Time) (int, bool) {
+	fellows := w.activeDownloaders(now)
 	window := int64(windowAlone)
 	switch {
-	case !p.full:
-		window = windowFellow
+	case !p.isOrigin:
+		window = windowDownloader
 	case len(fellows) > 0:
 		window = windowOrigin
 	}
-	if p.gone || p.asking >= window {
+	if p.retired || p.inFlight >= window {
 		return 0, false
 	}
 	var seg int
 	var ok bool
 	switch {
-	case !p.full:
-		seg, ok = w.rarest(p)
+	case !p.isOrigin:
+		seg, ok = w.pickRarest(p)
 	case len(fellows) == 0 && p.polls < 2:
-		seg, ok = w.anywhere()
+		seg, ok = w.pickRandom()
 	case len(fellows) == 0:
-		seg, ok = w.inOrder()
+		seg, ok = w.pickInOrder()
 	default:
-		seg, ok = w.ours(fellows, now)
+		seg, ok = w.pickOwnShare(fellows, now)
 	}
 	if !ok {
-		seg, ok = w.slow(p, now)
+		seg, ok = w.pickOverdue(p, now)
 	}
 	if !ok {
 		return 0, false
 	}
 	s := &w.segments[seg]
-	s.asks++
-	s.asked = now
-	p.asking += s.bytes
+	s.requests++
+	s.requestedAt = now
+	p.inFlight += s.bytes
 	return seg, true
 }
 
-func (w *work) inOrder() (int, bool) {
+func (w *scheduler) pickInOrder() (int, bool) {
 	for ; w.cursor < len(w.segments); w.cursor++ {
-		if w.todo(w.cursor) {
+		if w.needsRequest(w.cursor) {
 			return w.cursor, true
 		}
 	}
 	return 0, false
 }
 
-// anywhere is a random segment, within what may be asked early.
-func (w *work) anywhere() (int, bool) {
-	start := w.start()
+// pickRandom returns a random segment, within the limit of earlyShare.
+func (w *scheduler) pickRandom() (int, bool) {
+	start := w.randomIndex()
 	for n := range w.segments {
 		i := (start + n) % len(w.segments)
-		if !w.todo(i) {
+		if !w.needsRequest(i) {
 			continue
 		}
 		bytes := w.segments[i].bytes
@@ -260,111 +259,110 @@ func (w *work) anywhere() (int, bool) {
 	return 0, false
 }
 
-// rarest is the segment of p that the fewest peers have.
-func (w *work) rarest(p *source) (int, bool) {
+// pickRarest returns the segment of p that the fewest peers have.
+func (w *scheduler) pickRarest(p *remotePeer) (int, bool) {
 	best, holders, found := 0, 0, false
-	start := w.start()
+	start := w.randomIndex()
 	for n := range w.segments {
 		i := (start + n) % len(w.segments)
-		if !w.todo(i) || !w.holds(p, i) {
+		if !w.needsRequest(i) || !w.hasSegment(p, i) {
 			continue
 		}
 		count := 0
-		for _, o := range w.sources {
-			if !o.gone && w.holds(o, i) {
+		for _, o := range w.peers {
+			if !o.retired && w.hasSegment(o, i) {
 				count++
 			}
 		}
 		if !found || count < holders {
 			best, holders, found = i, count, true
 		}
-		if count <= 2 { // p and the origin: no segment is rarer
+		if count <= 2 { // only p and the origin: no segment is rarer
 			break
 		}
 	}
 	return best, found
 }
 
-// ours is a segment no fellow has that falls to this node, or after a while any
-// that is needed.
-func (w *work) ours(fellows []*source, now time.Time) (int, bool) {
+// pickOwnShare returns a segment that is assigned to this node and that no other downloader has.
+// After the grace time without progress, it returns any missing segment.
+func (w *scheduler) pickOwnShare(fellows []*remotePeer, now time.Time) (int, bool) {
 	foreign, found := 0, false
-	start := w.start()
+	start := w.randomIndex()
 	for n := range w.segments {
 		i := (start + n) % len(w.segments)
-		if !w.todo(i) || w.heldBy(fellows, i) {
+		if !w.needsRequest(i) || w.anyHasSegment(fellows, i) {
 			continue
 		}
-		if w.self == "" || w.owner(fellows, i) == w.self { // without an ID no share is known
+		if w.self == "" || w.assignedPeer(fellows, i) == w.self { // a node without an ID cannot compute its share
 			return i, true
 		}
 		foreign, found = i, true
 	}
-	if !found { // fellows have all the rest; but they may not give it
-		foreign, found = w.inOrder()
+	if !found { // other downloaders have the rest, but may not send it
+		foreign, found = w.pickInOrder()
 	}
-	if found && now.Sub(w.gained) >= w.grace {
-		w.grace = max(w.grace/2, graceLeast)
-		w.gained = now
+	if found && now.Sub(w.lastLeafAt) >= w.grace {
+		w.grace = max(w.grace/2, graceMin)
+		w.lastLeafAt = now
 		return foreign, true
 	}
 	return 0, false
 }
 
-func (w *work) heldBy(peers []*source, seg int) bool {
+func (w *scheduler) anyHasSegment(peers []*remotePeer, seg int) bool {
 	for _, p := range peers {
-		if w.holds(p, seg) {
+		if w.hasSegment(p, seg) {
 			return true
 		}
 	}
 	return false
 }
 
-func (w *work) owner(fellows []*source, seg int) peer.ID {
-	best, top := w.self, weight(w.keys[seg], w.self)
+func (w *scheduler) assignedPeer(fellows []*remotePeer, seg int) peer.ID {
+	best, top := w.self, rendezvousWeight(w.keys[seg], w.self)
 	for _, p := range fellows {
-		if x := weight(w.keys[seg], p.id); x > top || x == top && p.id > best {
+		if x := rendezvousWeight(w.keys[seg], p.id); x > top || x == top && p.id > best {
 			best, top = p.id, x
 		}
 	}
 	return best
 }
 
-// slow is a segment asked of one other peer long ago.
-func (w *work) slow(p *source, now time.Time) (int, bool) {
+// pickOverdue returns a segment that one other peer has failed to send in time.
+func (w *scheduler) pickOverdue(p *remotePeer, now time.Time) (int, bool) {
 	for i := range w.segments {
 		s := &w.segments[i]
-		if s.missing > 0 && s.asks == 1 && now.Sub(s.asked) > askAgain && w.holds(p, i) {
+		if s.missing > 0 && s.requests == 1 && now.Sub(s.requestedAt) > requestTimeout && w.hasSegment(p, i) {
 			return i, true
 		}
 	}
 	return 0, false
 }
 
-func (w *work) start() int {
+func (w *scheduler) randomIndex() int {
 	if len(w.segments) == 0 {
 		return 0
 	}
 	return w.rng.IntN(len(w.segments))
 }
 
-// came notes a leaf of a segment in place, from a fellow or from an origin.
-func (w *work) came(seg int, from *source, now time.Time) {
+// recordLeaf counts a written leaf of a segment. from is nil for bitswap.
+func (w *scheduler) recordLeaf(seg int, from *remotePeer, now time.Time) {
 	w.segments[seg].missing--
-	w.left--
-	w.gained = now
-	if from != nil && !from.full {
+	w.missing--
+	w.lastLeafAt = now
+	if from != nil && !from.isOrigin {
 		w.grace = graceStart
 	}
 }
 
-// answered notes that p owes a segment no more; if leaves of it are missing
-// still, it is to be asked again.
-func (w *work) answered(p *source, seg int) {
+// closeRequest ends p's request for a segment. An incomplete segment can then be requested again.
+func (w *scheduler) closeRequest(p *remotePeer, seg int) {
 	s := &w.segments[seg]
-	s.asks--
-	p.asking -= s.bytes
-	if s.missing > 0 && s.asks == 0 {
+	s.requests--
+	p.inFlight -= s.bytes
+	if s.missing > 0 && s.requests == 0 {
 		w.cursor = min(w.cursor, seg)
 	}
 }

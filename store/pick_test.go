@@ -8,20 +8,20 @@ import (
 	"github.com/libp2p/go-libp2p/core/peer"
 )
 
-// Two nodes fetch one pack. A segment that each leaves to the other costs a second of waiting.
-func TestEverySegmentFallsToSomeFetcher(t *testing.T) {
+// Two nodes fetch one pack. A segment that each leaves to the other would cost a second of waiting.
+func TestEverySegmentIsAssignedToADownloader(t *testing.T) {
 	const segments = 64
 	now := time.Now()
 	for _, selves := range [][2]peer.ID{{"a", "b"}, {"", ""}, {"a", ""}} {
 		asked := map[int]bool{}
 		for i, fellow := range []peer.ID{"b", "a"} {
-			w := newWork(selves[i], nil, now, rand.New(rand.NewPCG(1, 2)))
+			w := newScheduler(selves[i], nil, now, rand.New(rand.NewPCG(1, 2)))
 			for key := range uint64(segments) {
 				w.segments, w.keys = append(w.segments, segment{count: 1, missing: 1}), append(w.keys, key)
 			}
-			w.sources[fellow] = &source{id: fellow, moved: now}
-			origin := &source{id: "origin", full: true}
-			for seg, ok := w.pick(origin, now); ok; seg, ok = w.pick(origin, now) {
+			w.peers[fellow] = &remotePeer{id: fellow, progressAt: now}
+			origin := &remotePeer{id: "origin", isOrigin: true}
+			for seg, ok := w.pickSegment(origin, now); ok; seg, ok = w.pickSegment(origin, now) {
 				asked[seg] = true
 			}
 		}
@@ -31,24 +31,24 @@ func TestEverySegmentFallsToSomeFetcher(t *testing.T) {
 	}
 }
 
-// An origin also names fetchers that have left since. Waiting for one costs fellowTime.
+// An origin also names downloaders that have left. Waiting for one would cost progressTimeout.
 func TestNoShareIsLeftToAnUnreachableFetcher(t *testing.T) {
 	now := time.Now()
-	w := &swarm{
-		j: &job{fetcher: fakeFetcher{newFakeNet(), "node"}}, wake: make(chan struct{}),
-		work: newWork("node", nil, now, rand.New(rand.NewPCG(1, 2))),
+	w := &transfer{
+		job: &fetchJob{fetcher: fakeFetcher{newFakeNet(), "node"}}, wake: make(chan struct{}),
+		sched: newScheduler("node", nil, now, rand.New(rand.NewPCG(1, 2))),
 	}
-	w.work.segments = []segment{{count: 2, missing: 2}}
-	away := &source{id: "away", moved: now}
-	w.work.sources[away.id] = away
-	if _, err := w.open(t.Context(), away); err == nil {
+	w.sched.segments = []segment{{count: 2, missing: 2}}
+	away := &remotePeer{id: "away", progressAt: now}
+	w.sched.peers[away.id] = away
+	if _, err := w.openStream(t.Context(), away); err == nil {
 		t.Fatal("opened a stream to a peer that is away")
 	}
-	if len(w.work.fellows(now)) != 0 {
+	if len(w.sched.activeDownloaders(now)) != 0 {
 		t.Error("an unreachable fetcher still has a share")
 	}
-	w.work.update(away, []bits{{1}}, now)
-	if len(w.work.fellows(now)) != 1 {
+	w.sched.updatePeer(away, []Bitmap{{1}}, now)
+	if len(w.sched.activeDownloaders(now)) != 1 {
 		t.Error("the fetcher has no share after it reported progress")
 	}
 }

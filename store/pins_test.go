@@ -10,8 +10,8 @@ import (
 	"github.com/libp2p/go-libp2p/core/peer"
 )
 
-// A fetch pins for the callers that want it and stayed, and takes nobody's pin.
-func TestFetchPinsForWhoWantsIt(t *testing.T) {
+// A fetch pins if a caller that wants the pin is still waiting, and never removes a pin.
+func TestFetchPinsOnlyOnRequest(t *testing.T) {
 	type caller struct{ noPin, leaves bool }
 	for name, tc := range map[string]struct {
 		before  bool // pinned by its user
@@ -32,22 +32,22 @@ func TestFetchPinsForWhoWantsIt(t *testing.T) {
 			origin, node := openStore(t, t.TempDir()), openStore(t, t.TempDir())
 			net.join("origin", origin)
 			net.join("node", node)
-			c := packOf(t, origin, "one", noise(41, 100<<10))
+			c := packOf(t, origin, "one", randomBytes(41, 100<<10))
 			if tc.before {
 				if err := node.Pin(t.Context(), c); err != nil {
 					t.Fatal(err)
 				}
 			}
-			goOn := make(chan struct{}) // nothing arrives before all have joined, and some left
+			goOn := make(chan struct{}) // blocks all data until every caller has joined and some have left
 			net.get("origin").tamper = func(_ cid.Cid, _ int, data []byte) ([]byte, error) {
 				<-goOn
 				return data, nil
 			}
 			var all sync.WaitGroup
-			var left []*job
+			var left []*fetchJob
 			for _, who := range tc.callers {
 				opts := FetchOptions{From: []peer.ID{"origin"}, NoPin: who.noPin}
-				j, err := node.join(c, opts)
+				j, err := node.joinFetch(c, opts)
 				if err != nil {
 					t.Fatal(err)
 				}

@@ -7,33 +7,32 @@ import (
 	"path/filepath"
 )
 
-// presence is a lock on the store's folder that every process shares which has the
-// store open. Only a process that is alone may remove files that no record names:
-// they may be another one's, on their way.
-type presence struct{ file *os.File }
+// folderLock is a lock that all processes with the store open share. Only a process that is alone
+// may delete files without a record, because another process may still be writing them.
+type folderLock struct{ file *os.File }
 
-// enterFolder takes the shared lock. If no other process has the store open, alone
-// runs first.
-func enterFolder(dir string, alone func() error) (*presence, error) {
+// openFolderLock takes the shared lock. If no other process has the store open, it first calls
+// alone.
+func openFolderLock(dir string, alone func() error) (*folderLock, error) {
 	f, err := os.OpenFile(filepath.Join(dir, "store.use"), os.O_CREATE|os.O_RDWR, 0o600)
 	if err != nil {
 		return nil, fmt.Errorf("open store: %w", err)
 	}
-	p := &presence{file: f}
-	if _, err := p.whenAlone(alone); err != nil {
+	p := &folderLock{file: f}
+	if _, err := p.runIfAlone(alone); err != nil {
 		return nil, errors.Join(err, f.Close())
 	}
 	return p, nil
 }
 
-// whenAlone runs f while no other process can open the store, and reports whether
-// it did. The shared lock is held again afterwards.
-func (p *presence) whenAlone(f func() error) (ran bool, err error) {
-	ran, err = lockAlone(p.file)
+// runIfAlone runs f under the exclusive lock if that is available, and reports whether it did. It
+// returns with the shared lock held.
+func (p *folderLock) runIfAlone(f func() error) (ran bool, err error) {
+	ran, err = tryLockExclusive(p.file)
 	if ran {
 		err = f()
 	}
 	return ran, errors.Join(err, lockShared(p.file))
 }
 
-func (p *presence) leave() error { return p.file.Close() }
+func (p *folderLock) close() error { return p.file.Close() }

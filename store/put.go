@@ -11,16 +11,16 @@ import (
 	bolt "go.etcd.io/bbolt"
 )
 
-// PutPack signs a pack, stores and pins it. Version and Author are filled in. Its
-// base and layers must be complete here: ErrIncomplete. A root that breaks a
-// bound is ErrCorrupt or ErrTooLarge and nothing is stored.
+// PutPack fills in Version and Author, then signs, stores and pins the pack. It returns
+// ErrIncomplete unless the base and layers are complete in the store. If the root exceeds a limit,
+// it stores nothing and returns ErrCorrupt or ErrTooLarge.
 func (s *Store) PutPack(ctx context.Context, r Root, key ed25519.PrivateKey) (cid.Cid, error) {
 	pub, err := publicKey(key)
 	if err != nil {
 		return cid.Undef, fmt.Errorf("put pack: %w", err)
 	}
 	r.Version, r.Author = r.formatVersion(), pub
-	if err := r.check(); err != nil {
+	if err := r.validate(); err != nil {
 		return cid.Undef, fmt.Errorf("put pack %s: %w", r.Name, err)
 	}
 	base, err := s.Base(ctx, r.Base)
@@ -28,25 +28,25 @@ func (s *Store) PutPack(ctx context.Context, r Root, key ed25519.PrivateKey) (ci
 		return cid.Undef, fmt.Errorf("put pack %s: base: %w", r.Name, err)
 	}
 	entries := append(base.Entries(), r.Layers...)
-	c, err := s.putRoot(r.wire(), kindPack, entries, key)
+	c, err := s.putRoot(r.toWire(), kindPack, entries, key)
 	if err != nil {
 		return cid.Undef, fmt.Errorf("put pack %s: %w", r.Name, err)
 	}
 	return c, nil
 }
 
-// PutBase signs a base, stores and pins it. Version and Author are filled in. Its
-// images must be complete here: ErrIncomplete.
+// PutBase fills in Version and Author, then signs, stores and pins the base. It returns
+// ErrIncomplete unless the base's images are complete in the store.
 func (s *Store) PutBase(ctx context.Context, b Base, key ed25519.PrivateKey) (cid.Cid, error) {
 	pub, err := publicKey(key)
 	if err != nil {
 		return cid.Undef, fmt.Errorf("put base: %w", err)
 	}
 	b.Version, b.Author = Version, pub
-	if err := b.check(); err != nil {
+	if err := b.validate(); err != nil {
 		return cid.Undef, fmt.Errorf("put base %s: %w", b.Name, err)
 	}
-	c, err := s.putRoot(b.wire(), kindBase, b.Entries(), key)
+	c, err := s.putRoot(b.toWire(), kindBase, b.Entries(), key)
 	if err != nil {
 		return cid.Undef, fmt.Errorf("put base %s: %w", b.Name, err)
 	}
@@ -68,7 +68,7 @@ func (s *Store) putRoot(wire any, kind string, entries []Entry, key ed25519.Priv
 	if err != nil {
 		return cid.Undef, err
 	}
-	sig, sigCID, err := sign(c, key)
+	sig, sigCID, err := signRoot(c, key)
 	if err != nil {
 		return cid.Undef, err
 	}
@@ -81,30 +81,30 @@ func (s *Store) putRoot(wire any, kind string, entries []Entry, key ed25519.Priv
 			if !r.Whole {
 				return fmt.Errorf("image %s: %w", e.Root, ErrIncomplete)
 			}
-			if have, err := r.entry(); err != nil || have.Size != e.Size || string(have.SHA256) != string(e.SHA256) {
-				return fmt.Errorf("%w: entry %s is not the image of that CID", ErrCorrupt, e.Root)
+			if have, err := r.toEntry(); err != nil || have.Size != e.Size || string(have.SHA256) != string(e.SHA256) {
+				return fmt.Errorf("%w: entry %s does not match the stored image with that CID", ErrCorrupt, e.Root)
 			}
 		}
-		return putSigned(tx, signed{c, kind, data, sigCID, sig}, true)
+		return putSigned(tx, signedNode{c, kind, data, sigCID, sig}, true)
 	})
 	return c, err
 }
 
-// signed is a root node with the signature beside it.
-type signed struct {
-	cid  cid.Cid
-	kind string
-	data []byte
-	sig  cid.Cid
-	seal []byte // the signature block
+// signedNode is an encoded root node with its signature.
+type signedNode struct {
+	cid      cid.Cid
+	kind     string
+	data     []byte
+	sig      cid.Cid
+	sigBlock []byte // the signature block
 }
 
-// putSigned stores a root; pin also pins it, which says it is whole.
-func putSigned(tx *bolt.Tx, r signed, pin bool) error {
+// putSigned stores a root. If pin is set, it also pins the root and records it as complete.
+func putSigned(tx *bolt.Tx, r signedNode, pin bool) error {
 	if err := putNode(tx, r.cid, r.data); err != nil {
 		return err
 	}
-	if err := putNode(tx, r.sig, r.seal); err != nil {
+	if err := putNode(tx, r.sig, r.sigBlock); err != nil {
 		return err
 	}
 	var old rootRecord
@@ -123,20 +123,20 @@ func putSigned(tx *bolt.Tx, r signed, pin bool) error {
 	return putRecord(tx, bRoots, r.cid.Bytes(), old)
 }
 
-// root reads and verifies a root node and its signature.
-func (s *Store) root(c cid.Cid) (node, error) {
-	r, n, err := s.signedRoot(c)
+// loadRoot reads a root node and verifies it and its signature.
+func (s *Store) loadRoot(c cid.Cid) (rootNode, error) {
+	r, n, err := s.loadSignedRoot(c)
 	if err != nil {
-		return node{}, err
+		return rootNode{}, err
 	}
-	return n, checkSignature(r.seal, c, n.author())
+	return n, checkSignature(r.sigBlock, c, n.author())
 }
 
-func (s *Store) signedRoot(c cid.Cid) (r signed, n node, err error) {
+func (s *Store) loadSignedRoot(c cid.Cid) (r signedNode, n rootNode, err error) {
 	if err := CheckCID(c); err != nil {
 		return r, n, err
 	}
-	rec, err := s.rootRecord(c)
+	rec, err := s.loadRootRecord(c)
 	if err != nil {
 		return r, n, err
 	}
@@ -144,20 +144,20 @@ func (s *Store) signedRoot(c cid.Cid) (r signed, n node, err error) {
 	if r.sig, err = cid.Cast(rec.Sig); err != nil {
 		return r, n, fmt.Errorf("%w: signature CID: %w", ErrCorrupt, err)
 	}
-	if r.data, err = s.node(c); err != nil {
+	if r.data, err = s.readNode(c); err != nil {
 		return r, n, err
 	}
-	if r.seal, err = s.node(r.sig); err != nil {
+	if r.sigBlock, err = s.readNode(r.sig); err != nil {
 		return r, n, err
 	}
 	n, err = decodeRoot(r.data)
 	return r, n, err
 }
 
-// Pack reads a pack's root node and verifies its signature. ErrNotFound also
-// when c is here and no pack; ErrCorrupt.
+// Pack reads a pack's root node and verifies its signature. It returns ErrNotFound if c is absent
+// or a base, and ErrCorrupt if verification fails.
 func (s *Store) Pack(_ context.Context, c cid.Cid) (*Root, error) {
-	n, err := s.root(c)
+	n, err := s.loadRoot(c)
 	if err == nil && n.pack == nil {
 		err = fmt.Errorf("%w: it is a base", ErrNotFound)
 	}
@@ -167,10 +167,10 @@ func (s *Store) Pack(_ context.Context, c cid.Cid) (*Root, error) {
 	return n.pack, nil
 }
 
-// Base reads a base's root node and verifies its signature. ErrNotFound also
-// when c is here and no base; ErrCorrupt.
+// Base reads a base's root node and verifies its signature. It returns ErrNotFound if c is absent
+// or a pack, and ErrCorrupt if verification fails.
 func (s *Store) Base(_ context.Context, c cid.Cid) (*Base, error) {
-	n, err := s.root(c)
+	n, err := s.loadRoot(c)
 	if err == nil && n.base == nil {
 		err = fmt.Errorf("%w: it is a pack", ErrNotFound)
 	}
@@ -180,24 +180,23 @@ func (s *Store) Base(_ context.Context, c cid.Cid) (*Base, error) {
 	return n.base, nil
 }
 
-// allEntries lists the images of a pack with its base, or of a base: the base's
-// first, each entry root once.
-func (s *Store) allEntries(n node) ([]Entry, error) {
+// allEntries returns the distinct images of a base, or of a pack and its base, the base's first.
+func (s *Store) allEntries(n rootNode) ([]Entry, error) {
 	var all []Entry
 	if n.pack != nil {
-		base, err := s.root(n.pack.Base)
+		base, err := s.loadRoot(n.pack.Base)
 		if err != nil {
 			return nil, fmt.Errorf("base %s: %w", n.pack.Base, err)
 		}
 		if base.base == nil {
-			return nil, fmt.Errorf("%w: base %s is no base", ErrCorrupt, n.pack.Base)
+			return nil, fmt.Errorf("%w: %s is linked as a base but is a pack", ErrCorrupt, n.pack.Base)
 		}
 		all = base.base.Entries()
 	}
-	return unique(append(all, n.entries()...)), nil
+	return uniqueEntries(append(all, n.entries()...)), nil
 }
 
-func unique(entries []Entry) []Entry {
+func uniqueEntries(entries []Entry) []Entry {
 	seen := map[cid.Cid]bool{}
 	out := entries[:0:0]
 	for _, e := range entries {
@@ -209,16 +208,16 @@ func unique(entries []Entry) []Entry {
 	return out
 }
 
-// Complete says whether a pack with its base, a base, or the image of an entry
-// root is here whole. What the store does not know is not complete, and no error.
+// Complete reports whether the store has all data of a pack with its base, a base, or an entry
+// root. For an unknown CID it returns false and no error.
 func (s *Store) Complete(_ context.Context, c cid.Cid) (bool, error) {
-	switch r, err := s.image(c); {
+	switch r, err := s.loadImageRecord(c); {
 	case err == nil:
 		return r.Whole, nil
 	case !errors.Is(err, ErrNotFound):
 		return false, fmt.Errorf("complete %s: %w", c, err)
 	}
-	n, err := s.root(c)
+	n, err := s.loadRoot(c)
 	if err == nil {
 		var all []Entry
 		if all, err = s.allEntries(n); err == nil {
@@ -233,7 +232,7 @@ func (s *Store) Complete(_ context.Context, c cid.Cid) (bool, error) {
 
 func (s *Store) haveAll(entries []Entry) (bool, error) {
 	for _, e := range entries {
-		r, err := s.image(e.Root)
+		r, err := s.loadImageRecord(e.Root)
 		if errors.Is(err, ErrNotFound) || err == nil && !r.Whole {
 			return false, nil
 		}

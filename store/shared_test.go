@@ -8,8 +8,7 @@ import (
 	"time"
 )
 
-// openShared opens a store as another process of the same user does: each Open has
-// locks of its own.
+// openShared opens a store like a second process would: each Open has its own locks.
 func openShared(t *testing.T, dir string) *Store {
 	t.Helper()
 	s, err := Open(Config{Dir: dir, Shared: true, LockWait: 10 * time.Second})
@@ -27,7 +26,7 @@ func openShared(t *testing.T, dir string) *Store {
 func TestSharedStoresTakeTurns(t *testing.T) {
 	dir := t.TempDir()
 	builder, reader := openShared(t, dir), openShared(t, dir)
-	first := packOf(t, builder, "hello", noise(1, 10<<10))
+	first := packOf(t, builder, "hello", randomBytes(1, 10<<10))
 	if list, err := reader.List(t.Context()); err != nil || len(list) != 2 { // the pack and its base
 		t.Fatalf("the reader sees %v, %v", list, err)
 	}
@@ -39,11 +38,11 @@ func TestSharedStoresTakeTurns(t *testing.T) {
 	}
 }
 
-// A process that never rests must let others in all the same.
+// A process that runs transactions without a pause must still let other processes in.
 func TestBusySharedStoreLetsOthersIn(t *testing.T) {
 	dir := t.TempDir()
 	busy := openShared(t, dir)
-	c := packOf(t, busy, "hello", noise(1, 10<<10))
+	c := packOf(t, busy, "hello", randomBytes(1, 10<<10))
 	stop, ended := make(chan struct{}), make(chan error, 2)
 	for range 2 {
 		go func() {

@@ -12,38 +12,38 @@ import (
 	"github.com/ipfs/go-cid"
 )
 
-// Source is what the bulk server of p2p/exchange reads from. Leaves it gives are
-// not hashed again: they were when they came, and the receiver must anyway.
+// Source provides the store's data to the bulk server of p2p/exchange. It does not hash leaves:
+// they were verified on arrival, and the receiver must verify them anyway.
 type Source struct{ s *Store }
 
-// Source returns the store's.
+// Source returns the store's Source.
 func (s *Store) Source() *Source { return &Source{s} }
 
-// Describe sends everything of a pack or base but the leaves: root node,
-// signature, for a pack its base's node and signature, and the interior nodes of
-// every image, the base's first, level by level, each once. What is not here ends
-// the list; if all is, the entry roots are returned in that order.
+// Describe sends all blocks of a pack or base except the leaves, each once. The order is: root
+// node, signature, the base's node and signature, then each image's interior nodes level by level,
+// the base's images first. It returns the entry roots in that order. At the first missing block it
+// stops and returns nil.
 func (src *Source) Describe(ctx context.Context, root cid.Cid, send func(data []byte) error) ([]cid.Cid, error) {
-	if CheckCID(root) != nil { // peers ask for what they like; such a CID names nothing
+	if CheckCID(root) != nil { // peers can send any CID; the store has none of this kind
 		return nil, nil
 	}
 	d := newDescription(root, src.s.cfg.MaxPack)
 	for {
-		want, ok := d.next()
+		want, ok := d.nextWanted()
 		if !ok {
-			return d.entryRoots(), nil
+			return d.EntryRoots(), nil
 		}
 		if err := ctx.Err(); err != nil {
 			return nil, err
 		}
-		data, err := src.s.described(want)
+		data, err := src.s.readWanted(want)
 		if errors.Is(err, ErrNotFound) {
 			return nil, nil
 		}
 		if err != nil {
 			return nil, err
 		}
-		if err := d.add(data); err != nil {
+		if err := d.Add(data); err != nil {
 			return nil, err
 		}
 		if err := send(data); err != nil {
@@ -52,12 +52,11 @@ func (src *Source) Describe(ctx context.Context, root cid.Cid, send func(data []
 	}
 }
 
-// described reads what a description wants next from this store.
-func (s *Store) described(w want) ([]byte, error) {
+func (s *Store) readWanted(w wantedBlock) ([]byte, error) {
 	if !w.seal {
-		return s.node(w.cid)
+		return s.readNode(w.cid)
 	}
-	rec, err := s.rootRecord(w.cid)
+	rec, err := s.loadRootRecord(w.cid)
 	if err != nil {
 		return nil, err
 	}
@@ -65,17 +64,17 @@ func (s *Store) described(w want) ([]byte, error) {
 	if err != nil {
 		return nil, fmt.Errorf("%w: signature CID: %w", ErrCorrupt, err)
 	}
-	return s.node(sig)
+	return s.readNode(sig)
 }
 
-// Have gives the bitmap of the leaves of an entry that are here (bit i of byte
-// i/8 is leaf i), nil if the entry is not known.
+// Have returns the bitmap of an entry's leaves that the store has, or nil for an unknown entry.
+// Leaf i is bit i%8 of byte i/8.
 func (src *Source) Have(_ context.Context, entry cid.Cid) ([]byte, error) {
 	s := src.s
-	if p := s.arriving(entry); p != nil {
-		return p.bitmap(), nil
+	if p := s.activePart(entry); p != nil {
+		return p.CopyBitmap(), nil
 	}
-	r, err := s.image(entry)
+	r, err := s.loadImageRecord(entry)
 	if errors.Is(err, ErrNotFound) || err == nil && !r.Whole {
 		return nil, nil
 	}
@@ -86,18 +85,17 @@ func (src *Source) Have(_ context.Context, entry cid.Cid) ([]byte, error) {
 	if err != nil {
 		return nil, err
 	}
-	full := newBits(t.leaves())
+	full := NewBitmap(t.NumLeaves())
 	for i := range full {
 		full[i] = 0xff
 	}
-	if extra := t.leaves() % 8; extra != 0 {
+	if extra := t.NumLeaves() % 8; extra != 0 {
 		full[len(full)-1] = byte(1)<<extra - 1
 	}
 	return full, nil
 }
 
-// Leaves sends count leaves from the first on; nil stands for one that is not
-// here.
+// Leaves sends count leaves, starting at first. It sends nil for a leaf that the store lacks.
 func (src *Source) Leaves(ctx context.Context, entry cid.Cid, first, count int, send func(data []byte) error) error {
 	buf := leafBuffers.Get().(*[]byte)
 	defer leafBuffers.Put(buf)
@@ -112,13 +110,13 @@ func (src *Source) Leaves(ctx context.Context, entry cid.Cid, first, count int, 
 		if err := ctx.Err(); err != nil {
 			return err
 		}
-		if f == nil || i >= t.leaves() || !here(i) {
+		if f == nil || i >= t.NumLeaves() || !here(i) {
 			if err := send(nil); err != nil {
 				return err
 			}
 			continue
 		}
-		off, length := t.span(i)
+		off, length := t.Span(i)
 		if _, err := f.ReadAt((*buf)[:length], off); err != nil {
 			return fmt.Errorf("image %s: %w", entry, err)
 		}
@@ -131,18 +129,18 @@ func (src *Source) Leaves(ctx context.Context, entry cid.Cid, first, count int, 
 
 var leafBuffers = sync.Pool{New: func() any { b := make([]byte, MaxChunk); return &b }}
 
-// openLeaves opens an entry's file for reading leaves, whole or arriving.
+// openLeaves opens the complete or partial file of an entry. here reports whether it has a leaf.
 func (s *Store) openLeaves(entry cid.Cid) (t *tree, f *os.File, here func(i int) bool, err error) {
-	if p := s.arriving(entry); p != nil {
+	if p := s.activePart(entry); p != nil {
 		f, err = os.Open(s.partPath(entry))
 		if err == nil {
-			return p.tree, f, p.has, nil
+			return p.tree, f, p.Has, nil
 		}
 		if !errors.Is(err, os.ErrNotExist) {
 			return nil, nil, nil, err
-		} // it has just become whole
+		} // otherwise the download has just finished
 	}
-	r, err := s.image(entry)
+	r, err := s.loadImageRecord(entry)
 	if err != nil {
 		return nil, nil, nil, err
 	}
@@ -156,14 +154,13 @@ func (s *Store) openLeaves(entry cid.Cid) (t *tree, f *os.File, here func(i int)
 	return t, f, func(int) bool { return true }, err
 }
 
-func (s *Store) arriving(entry cid.Cid) *part {
+func (s *Store) activePart(entry cid.Cid) *part {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	return s.parts[entry]
 }
 
-// treeCache keeps trees of images being served. Its memory is bounded, and
-// given back when serving stops long enough.
+// treeCache keeps the trees of images that are being served, up to cacheLeaves leaves.
 type treeCache struct {
 	trees  map[cid.Cid]*cachedTree
 	leaves int
@@ -179,9 +176,8 @@ const (
 	cacheTime   = time.Minute
 )
 
-// treeOf reads an image's tree, or finds it in the cache.
 func (s *Store) treeOf(r imageRecord) (*tree, error) {
-	e, err := r.entry()
+	e, err := r.toEntry()
 	if err != nil {
 		return nil, err
 	}
@@ -193,7 +189,7 @@ func (s *Store) treeOf(r imageRecord) (*tree, error) {
 		return c.tree, nil
 	}
 	s.mu.Unlock()
-	t, err := readTree(e, s.node)
+	t, err := readTree(e, s.readNode)
 	if err != nil {
 		return nil, fmt.Errorf("image %s: %w", e.Root, err)
 	}
@@ -203,19 +199,19 @@ func (s *Store) treeOf(r imageRecord) (*tree, error) {
 	return t, nil
 }
 
-// add makes room by dropping idle trees, and all of them if that is not enough.
+// add caches a tree. It first evicts idle trees, and all trees if that frees too little.
 func (c *treeCache) add(root cid.Cid, t *tree, now time.Time) {
 	for k, v := range c.trees {
 		if now.Sub(v.used) > cacheTime {
-			c.leaves -= v.tree.leaves()
+			c.leaves -= v.tree.NumLeaves()
 			delete(c.trees, k)
 		}
 	}
-	if c.leaves+t.leaves() > cacheLeaves || c.trees == nil {
+	if c.leaves+t.NumLeaves() > cacheLeaves || c.trees == nil {
 		c.trees, c.leaves = map[cid.Cid]*cachedTree{}, 0
 	}
 	if _, there := c.trees[root]; !there {
 		c.trees[root] = &cachedTree{t, now}
-		c.leaves += t.leaves()
+		c.leaves += t.NumLeaves()
 	}
 }

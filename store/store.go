@@ -13,54 +13,54 @@ import (
 
 // Errors that callers tell apart with errors.Is.
 var (
-	ErrNotFound   = errors.New("not found")  // the store knows nothing of that CID or name
-	ErrIncomplete = errors.New("incomplete") // part of it is here; Fetch goes on
+	ErrNotFound   = errors.New("not found")  // the CID or name is unknown
+	ErrIncomplete = errors.New("incomplete") // data is missing; Fetch resumes it
 	ErrCorrupt    = errors.New("corrupt")    // bytes do not match their hash, signature, size or shape
 	ErrLocked     = errors.New("store is in use by another process")
 	ErrTooLarge   = errors.New("too large") // more than Config.MaxPack allows
 	ErrNoPeer     = errors.New("no peer has it")
 	ErrNoSpace    = errors.New("not enough disk space")
-	ErrInUse      = errors.New("another process uses the store") // GC of a shared store
+	ErrInUse      = errors.New("another process uses the store") // returned by GC of a shared store
 )
 
-// Config of a store. Zero values take the documented default.
+// Config configures a store. A zero field selects its default.
 type Config struct {
-	Dir      string        // created with mode 0700 if absent
-	Fetcher  Fetcher       // may be nil, and may be set later by SetFetcher
-	MaxPack  int64         // bytes of a pack with its base; default 256 GiB
-	Grace    time.Duration // GC leaves images alone that no pack refers to and that are younger; default 1 h
-	Stall    time.Duration // without a block for so long another way is tried; default 10 s
-	Recheck  time.Duration // chunks read through Blocks are hashed unless this process hashed their image so recently; default 1 h
+	Dir      string        // created with mode 0711 if absent
+	Fetcher  Fetcher       // optional; SetFetcher can set it later
+	MaxPack  int64         // maximum bytes of a pack with its base; default 64 GiB
+	Grace    time.Duration // GC keeps unreferenced images younger than this; default 1 h
+	Stall    time.Duration // a fetch tries another way after this long without a block; default 10 s
+	Recheck  time.Duration // Blocks skips hashing for this long after verifying an image; default 1 h
 	LockWait time.Duration // how long to wait for another process; default 5 s
-	Shared   bool          // other processes that share the folder may work in it too; see Open
+	Shared   bool          // lets other processes use the folder too; see Open
 	Logger   *slog.Logger  // default: discard
 }
 
-// Progress of a fetch. Bytes count image bytes.
+// Progress is the state of a fetch. Byte counts cover images only.
 type Progress struct {
-	Total   int64 // bytes of all images; 0 until the pack's nodes are here
-	Done    int64 // bytes in place, however they came
-	Fetched int64 // of them, from peers by this fetch
-	Local   int64 // of them, copied from other images of this store
-	Blocks  int64 // leaves from peers by this fetch
-	Peers   int   // peers giving at this moment
+	Total   int64 // bytes of all images; 0 until the pack's nodes have arrived
+	Done    int64 // bytes present, from any source
+	Fetched int64 // part of Done that this fetch received from peers
+	Local   int64 // part of Done that was copied from local images
+	Blocks  int64 // leaves that this fetch received from peers
+	Peers   int   // peers that are being read from
 }
 
-// FetchOptions of one Fetch.
+// FetchOptions are the options of one Fetch call.
 type FetchOptions struct {
-	From     []peer.ID      // asked first, before and beside what the network finds
-	Progress func(Progress) // called a few times a second from one goroutine; nil: none
-	Bitswap  bool           // leaves by bitswap only
-	NoPin    bool           // leave pins as they are: the caller has GC keep the pack
+	From     []peer.ID      // peers to ask first, in addition to those that the network finds
+	Progress func(Progress) // optional; called a few times a second from one goroutine
+	Bitswap  bool           // download leaves over bitswap only
+	NoPin    bool           // do not pin; the caller protects the pack from GC
 }
 
-// Info is a pack or base as List shows it.
+// Info describes a pack or base in the result of List.
 type Info struct {
 	CID      cid.Cid
 	Kind     string // pack | base
 	Name     string
 	Author   ed25519.PublicKey
-	Base     cid.Cid // of a pack
+	Base     cid.Cid // set for a pack
 	Size     int64   // bytes of its images, its base's included
 	Pinned   bool
 	Complete bool
@@ -71,6 +71,6 @@ type Info struct {
 type Name struct {
 	Name      string
 	CID       cid.Cid
-	Publisher ed25519.PublicKey // nil: set on this machine
+	Publisher ed25519.PublicKey // nil if the name was set on this host
 	Set       time.Time
 }

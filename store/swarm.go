@@ -16,84 +16,83 @@ import (
 )
 
 const (
-	maxSources    = 12                     // peers asked at once
-	pollFellow    = 150 * time.Millisecond // how often a fetcher is asked what it has
-	pollOrigin    = 500 * time.Millisecond // how often a whole holder is asked who else fetches
-	checkpointLen = 32 << 20               // bytes …
-	checkpointAge = 2 * time.Second        // … or time between checkpoints
-	leafBufferMem = 8 << 20                // bytes of leaves between network and disk
-	maxRefusals   = 64                     // leaves announced and not given
+	maxSources     = 12                     // peers used at once
+	pollDownloader = 150 * time.Millisecond // how often another downloader is polled for its bitmaps
+	pollOrigin     = 500 * time.Millisecond // how often an origin is polled for other downloaders
+	checkpointLen  = 32 << 20               // maximum bytes between checkpoints
+	checkpointAge  = 2 * time.Second        // maximum time between checkpoints
+	leafBufferMem  = 8 << 20                // bytes of leaves buffered between network and disk
+	maxRefusals    = 64                     // announced leaves that a peer may fail to send
 )
 
-// swarm is the transfer of one job: peers on one side, parts on the other.
-type swarm struct {
-	j       *job
-	parts   []*part
-	entries []cid.Cid
-	ctx     context.Context // ends with the transfer
-	group   *errgroup.Group
-	first   *opening // nil once used, or if the nodes were here
-	longest int64    // bytes of the longest leaf
-	buffers chan []byte
-	arrived chan arrival
-	placed  chan placed
-	ready   chan *part // all its leaves are in place
+// transfer moves the missing leaves of one job from peers into parts.
+type transfer struct {
+	job      *fetchJob
+	parts    []*part
+	entries  []cid.Cid
+	ctx      context.Context // cancelled when the transfer ends
+	group    *errgroup.Group
+	first    *FirstPeer // nil once used, or if the description was local
+	longest  int64      // bytes of the longest leaf
+	buffers  chan []byte
+	received chan receivedLeaf
+	written  chan writtenLeaf
+	ready    chan *part // parts whose segments are all written
 
-	mu       sync.Mutex
-	work     *work
-	wake     chan struct{} // closed when something changed
-	whole    chan struct{} // closed when no leaf is missing
-	lacking  []int         // leaves that segments of each part lack
-	known    map[peer.ID]bool
-	waiting  []peer.ID // known and not yet asked
-	noBulk   bool      // a peer is there that does not speak bulk
-	lastSeen time.Time // when a bulk peer was last at work
+	mu         sync.Mutex
+	sched      *scheduler
+	wake       chan struct{} // closed and replaced when the schedule changes
+	allWritten chan struct{} // closed when no leaf is missing
+	lacking    []int         // leaves missing in the segments of each part
+	known      map[peer.ID]bool
+	waiting    []peer.ID // known peers beyond maxSources
+	noBulk     bool      // a bulk stream to some peer could not be opened
+	lastSeen   time.Time // when a bulk stream was last being read
 }
 
-// arrival is a leaf on its way to disk.
-type arrival struct {
-	from  *source
-	asked *asked
-	seg   int
-	leaf  int
-	data  []byte
-	fail  context.CancelCauseFunc // of the peer
+// receivedLeaf is a leaf that waits to be verified and written.
+type receivedLeaf struct {
+	from    *remotePeer
+	request *request
+	seg     int
+	leaf    int
+	data    []byte
+	fail    context.CancelCauseFunc // stops the download from the sender
 }
 
-func newSwarm(j *job, parts []*part, first *opening) *swarm {
+func newTransfer(j *fetchJob, parts []*part, first *FirstPeer) *transfer {
 	self := peer.ID("")
 	if f, ok := j.fetcher.(interface{ ID() peer.ID }); ok {
 		self = f.ID()
 	}
 	now := time.Now()
-	w := &swarm{
-		j: j, parts: parts, wake: make(chan struct{}), whole: make(chan struct{}),
+	w := &transfer{
+		job: j, parts: parts, wake: make(chan struct{}), allWritten: make(chan struct{}),
 		first: first, ready: make(chan *part, len(parts)), known: map[peer.ID]bool{}, lastSeen: now,
-		work:    newWork(self, parts, now, rand.New(rand.NewPCG(rand.Uint64(), rand.Uint64()))),
+		sched:   newScheduler(self, parts, now, rand.New(rand.NewPCG(rand.Uint64(), rand.Uint64()))),
 		lacking: make([]int, len(parts)),
 	}
 	for _, p := range parts {
 		w.entries = append(w.entries, p.entry.Root)
-		for i := range p.tree.leaves() {
-			_, length := p.tree.span(i)
+		for i := range p.tree.NumLeaves() {
+			_, length := p.tree.Span(i)
 			w.longest = max(w.longest, length)
 		}
 	}
-	for _, s := range w.work.segments {
+	for _, s := range w.sched.segments {
 		w.lacking[s.part] += s.count
 	}
 	w.buffers = make(chan []byte, max(6, leafBufferMem/w.longest))
-	w.arrived = make(chan arrival, 2)
-	w.placed = make(chan placed, cap(w.buffers)+wantInFlight)
+	w.received = make(chan receivedLeaf, 2)
+	w.written = make(chan writtenLeaf, cap(w.buffers)+wantInFlight)
 	for range cap(w.buffers) {
-		w.buffers <- nil // made when first used
+		w.buffers <- nil // allocated on first use
 	}
 	return w
 }
 
-// run moves everything that is missing, and finishes the parts. It returns when
-// all is done, or with the first error that no other peer can mend.
-func (w *swarm) run(ctx context.Context) error {
+// run returns when all parts are finished, or at the first error that no other peer can fix.
+func (w *transfer) run(ctx context.Context) error {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
 	first := w.first
@@ -104,55 +103,54 @@ func (w *swarm) run(ctx context.Context) error {
 			w.ready <- w.parts[i]
 		}
 	}
-	if w.work.left == 0 {
-		close(w.whole)
+	if w.sched.missing == 0 {
+		close(w.allWritten)
 	}
 	network, stop := context.WithCancel(ctx)
 	group.Go(panics.Contained(panics.Stream, func() error {
-		defer cancel() // ends the watchers below; Wait has its nil by then
-		return w.finish(ctx)
+		defer cancel() // stops the goroutines below
+		return w.finishParts(ctx)
 	}))
 	group.Go(func() error {
 		select {
-		case <-w.whole:
+		case <-w.allWritten:
 		case <-ctx.Done():
 		}
 		stop()
 		return nil
 	})
-	if w.work.left > 0 {
-		group.Go(panics.Contained(panics.Stream, func() error { return w.verify(network) }))
-		group.Go(panics.Contained(panics.Stream, func() error { return w.hash(network) }))
-		group.Go(func() error { return w.seek(network) })
-		group.Go(func() error { return w.checkpoint(network) })
+	if w.sched.missing > 0 {
+		group.Go(panics.Contained(panics.Stream, func() error { return w.writeLeaves(network) }))
+		group.Go(panics.Contained(panics.Stream, func() error { return w.hashFiles(network) }))
+		group.Go(func() error { return w.superviseSources(network) })
+		group.Go(func() error { return w.saveCheckpoints(network) })
 		if first != nil {
-			w.add(network, first.from)
+			w.addPeer(network, first.from)
 		}
-		for _, p := range w.j.known() {
-			w.add(network, p)
+		for _, p := range w.job.namedPeers() {
+			w.addPeer(network, p)
 		}
 	}
 	err := group.Wait()
-	if errors.Is(err, context.Canceled) && w.j.ctx.Err() != nil {
-		return w.j.ctx.Err()
+	if errors.Is(err, context.Canceled) && w.job.ctx.Err() != nil {
+		return w.job.ctx.Err()
 	}
 	return err
 }
 
-// finish turns parts into images as they get ready.
-func (w *swarm) finish(ctx context.Context) error {
+func (w *transfer) finishParts(ctx context.Context) error {
 	for range w.parts {
 		select {
 		case p := <-w.ready:
-			gained, err := p.borrow() // repeats
-			w.j.local.Add(gained)
+			gained, err := p.copyLocalChunks()
+			w.job.local.Add(gained)
 			if err != nil {
 				return err
 			}
-			if err := p.finish(); err != nil {
+			if err := p.Finish(); err != nil {
 				return err
 			}
-			w.j.s.drop(p) // others may be waiting for this image
+			w.job.s.releasePart(p)
 		case <-ctx.Done():
 			return ctx.Err()
 		}
@@ -160,20 +158,20 @@ func (w *swarm) finish(ctx context.Context) error {
 	return nil
 }
 
-// verify hashes and writes leaves, at the end of ctx also those that wait.
-func (w *swarm) verify(ctx context.Context) error {
+// writeLeaves verifies and writes received leaves. When ctx ends, it first empties the queue.
+func (w *transfer) writeLeaves(ctx context.Context) error {
 	for {
 		select {
-		case a := <-w.arrived:
-			if err := w.store(a); err != nil {
+		case a := <-w.received:
+			if err := w.writeLeaf(a); err != nil {
 				return err
 			}
 			continue
 		default:
 		}
 		select {
-		case a := <-w.arrived:
-			if err := w.store(a); err != nil {
+		case a := <-w.received:
+			if err := w.writeLeaf(a); err != nil {
 				return err
 			}
 		case <-ctx.Done():
@@ -182,44 +180,43 @@ func (w *swarm) verify(ctx context.Context) error {
 	}
 }
 
-// store puts one leaf into its part.
-func (w *swarm) store(a arrival) error {
-	p := w.parts[w.work.segments[a.seg].part]
-	added, err := p.put(a.leaf, a.data)
+func (w *transfer) writeLeaf(a receivedLeaf) error {
+	p := w.parts[w.sched.segments[a.seg].part]
+	added, err := p.Put(a.leaf, a.data)
 	if errors.Is(err, ErrCorrupt) {
 		a.fail(err)
-		w.give(a.data)
-		w.settled(a.from, a.asked, 1)
+		w.releaseBuffer(a.data)
+		w.settleLeaves(a.from, a.request, 1)
 		return nil
 	}
 	if err != nil {
 		return err
 	}
-	w.placed <- placed{p, a.leaf, a.data, true} // holds more than there are buffers
+	w.written <- writtenLeaf{p, a.leaf, a.data, true} // never blocks: its capacity exceeds the number of buffers
 	if added {
-		w.landed(a)
+		w.countLeaf(a)
 	}
-	w.settled(a.from, a.asked, 1)
+	w.settleLeaves(a.from, a.request, 1)
 	return nil
 }
 
-// placed is a leaf on disk whose bytes are still at hand.
-type placed struct {
-	part *part
-	leaf int
-	data []byte
-	ours bool // data is a buffer of the swarm, to be given back
+// writtenLeaf is a leaf that is on disk and still in memory.
+type writtenLeaf struct {
+	part   *part
+	leaf   int
+	data   []byte
+	pooled bool // data must be returned with releaseBuffer
 }
 
-// hash carries the whole-file hashes on beside the writing, from the bytes at
-// hand where they come in file order.
-func (w *swarm) hash(ctx context.Context) error {
+// hashFiles advances the whole-file hashes in parallel with the writes. Leaves that arrive in file
+// order are hashed from memory.
+func (w *transfer) hashFiles(ctx context.Context) error {
 	for {
 		select {
-		case l := <-w.placed:
-			err := l.part.advance(l.leaf, l.data)
-			if l.ours {
-				w.give(l.data)
+		case l := <-w.written:
+			err := l.part.tryAdvanceHash(l.leaf, l.data)
+			if l.pooled {
+				w.releaseBuffer(l.data)
 			}
 			if err != nil {
 				return err
@@ -230,28 +227,27 @@ func (w *swarm) hash(ctx context.Context) error {
 	}
 }
 
-// landed counts a leaf in place.
-func (w *swarm) landed(a arrival) {
-	_, length := w.parts[w.work.segments[a.seg].part].tree.span(a.leaf)
-	w.j.fetched.Add(length)
-	w.j.blocks.Add(1)
+// countLeaf updates the progress and the schedule after a new leaf was written.
+func (w *transfer) countLeaf(a receivedLeaf) {
+	_, length := w.parts[w.sched.segments[a.seg].part].tree.Span(a.leaf)
+	w.job.fetched.Add(length)
+	w.job.blocks.Add(1)
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	w.work.came(a.seg, a.from, time.Now())
-	n := w.work.segments[a.seg].part
+	w.sched.recordLeaf(a.seg, a.from, time.Now())
+	n := w.sched.segments[a.seg].part
 	if w.lacking[n]--; w.lacking[n] == 0 {
 		w.ready <- w.parts[n]
 	}
-	if w.work.left == 0 {
-		close(w.whole)
+	if w.sched.missing == 0 {
+		close(w.allWritten)
 	}
 }
 
-// checkpoint makes progress durable from time to time.
-func (w *swarm) checkpoint(ctx context.Context) error {
+func (w *transfer) saveCheckpoints(ctx context.Context) error {
 	tick := time.NewTicker(100 * time.Millisecond)
 	defer tick.Stop()
-	last, lastBytes := time.Now(), w.j.fetched.Load()
+	last, lastBytes := time.Now(), w.job.fetched.Load()
 	for {
 		select {
 		case <-ctx.Done():
@@ -259,28 +255,28 @@ func (w *swarm) checkpoint(ctx context.Context) error {
 		case <-tick.C:
 		}
 		for _, p := range w.parts {
-			if err := p.writeBack(); err != nil {
+			if err := p.startWriteback(); err != nil {
 				return err
 			}
 		}
-		got := w.j.fetched.Load() - lastBytes
+		got := w.job.fetched.Load() - lastBytes
 		if got < checkpointLen && (got == 0 || time.Since(last) < checkpointAge) {
 			continue
 		}
 		last, lastBytes = time.Now(), lastBytes+got
 		for _, p := range w.parts {
-			if missing, _ := p.state(); missing == 0 {
-				continue // finish sees to it
+			if missing, _ := p.Progress(); missing == 0 {
+				continue // finishParts syncs it
 			}
-			if err := p.checkpoint(); err != nil {
+			if err := p.saveCheckpoint(); err != nil {
 				return err
 			}
 		}
 	}
 }
 
-// room takes a buffer for a leaf of n bytes, waiting for one.
-func (w *swarm) room(ctx context.Context, n int64) []byte {
+// acquireBuffer waits for a buffer for a leaf of n bytes. It returns nil if ctx ends.
+func (w *transfer) acquireBuffer(ctx context.Context, n int64) []byte {
 	select {
 	case b := <-w.buffers:
 		if int64(cap(b)) < n {
@@ -292,85 +288,85 @@ func (w *swarm) room(ctx context.Context, n int64) []byte {
 	}
 }
 
-func (w *swarm) give(b []byte) { w.buffers <- b[:0] }
+func (w *transfer) releaseBuffer(b []byte) { w.buffers <- b[:0] }
 
-// changed wakes everyone who waits for something to ask. Callers hold mu.
-func (w *swarm) changed() {
+// wakeRequesters wakes all goroutines that wait for a segment. The caller holds mu.
+func (w *transfer) wakeRequesters() {
 	close(w.wake)
 	w.wake = make(chan struct{})
 }
 
-// add takes a peer in, unless it is known.
-func (w *swarm) add(ctx context.Context, id peer.ID) {
+// addPeer starts or queues the download from a peer, unless the peer is already known.
+func (w *transfer) addPeer(ctx context.Context, id peer.ID) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	if w.known[id] || id == w.work.self {
+	if w.known[id] || id == w.sched.self {
 		return
 	}
 	w.known[id] = true
-	if w.live() >= maxSources {
+	if w.countActivePeers() >= maxSources {
 		w.waiting = append(w.waiting, id)
 		return
 	}
-	w.start(ctx, id)
+	w.startPeer(ctx, id)
 }
 
-// live counts peers in use. Callers hold mu.
-func (w *swarm) live() int {
+// countActivePeers requires mu to be locked.
+func (w *transfer) countActivePeers() int {
 	n := 0
-	for _, p := range w.work.sources {
-		if !p.gone {
+	for _, p := range w.sched.peers {
+		if !p.retired {
 			n++
 		}
 	}
 	return n
 }
 
-// start begins asking a peer. Callers hold mu.
-func (w *swarm) start(ctx context.Context, id peer.ID) {
-	p := &source{id: id, moved: time.Now()}
-	w.work.sources[id] = p
+// startPeer requires mu to be locked.
+func (w *transfer) startPeer(ctx context.Context, id peer.ID) {
+	p := &remotePeer{id: id, progressAt: time.Now()}
+	w.sched.peers[id] = p
 	w.group.Go(panics.Contained(panics.Stream, func() error {
-		w.follow(ctx, p)
+		w.runPeer(ctx, p)
 		return nil
 	}))
 }
 
-// seek finds peers while the ones there are do not suffice, starts bitswap when
-// bulk streams lead nowhere, and gives up when nobody is left.
-func (w *swarm) seek(ctx context.Context) error {
+// superviseSources searches for peers periodically, and starts bitswap when no bulk stream works.
+// Bitswap ends the transfer with ErrNoPeer if it stalls too.
+func (w *transfer) superviseSources(ctx context.Context) error {
 	tick := time.NewTicker(250 * time.Millisecond)
 	defer tick.Stop()
 	var looked time.Time
 	searching := make(chan struct{}, 1)
 	bitswapping := false
 	for {
-		if time.Since(looked) > w.j.s.cfg.Stall {
+		if time.Since(looked) > w.job.s.cfg.Stall {
 			looked = time.Now()
 			select {
 			case searching <- struct{}{}:
 				w.group.Go(func() error {
 					defer func() { <-searching }()
-					w.find(ctx)
+					w.findProviders(ctx)
 					return nil
 				})
 			default:
 			}
 		}
-		for _, p := range w.j.known() { // a later caller may have named more
-			w.add(ctx, p)
+		for _, p := range w.job.namedPeers() { // a later caller may have named more peers
+			w.addPeer(ctx, p)
 		}
 		w.mu.Lock()
 		idle := time.Since(w.lastSeen)
-		if w.j.peers.Load() > 0 {
+		if w.job.peers.Load() > 0 {
 			idle = 0
 			w.lastSeen = time.Now()
 		}
 		noBulk := w.noBulk
 		w.mu.Unlock()
-		if !bitswapping && (w.j.bitswap || idle > hedge && noBulk || idle > w.j.s.cfg.Stall/2) {
+		if !bitswapping && (w.job.bitswap || idle > hedgeDelay && noBulk || idle > w.job.s.cfg.Stall/2) {
 			bitswapping = true
-			w.group.Go(func() error { return w.bitswap(ctx) })
+			w.group.Go(func() error { return w.runBitswap(ctx) })
 		}
 		select {
 		case <-tick.C:
@@ -380,22 +376,21 @@ func (w *swarm) seek(ctx context.Context) error {
 	}
 }
 
-func (w *swarm) find(ctx context.Context) {
-	peers, err := w.j.fetcher.Providers(ctx, w.j.root)
+func (w *transfer) findProviders(ctx context.Context) {
+	peers, err := w.job.fetcher.Providers(ctx, w.job.root)
 	if err != nil && ctx.Err() == nil {
-		w.j.s.log.Debug("no providers", "pack", w.j.root, "err", err)
+		w.job.s.log.Debug("no providers", "pack", w.job.root, "err", err)
 	}
-	if len(peers) == 0 && w.j.peers.Load() == 0 {
-		peers = w.j.members()
+	if len(peers) == 0 && w.job.peers.Load() == 0 {
+		peers = w.job.randomMembers()
 	}
 	for _, p := range peers {
-		w.add(ctx, p)
+		w.addPeer(ctx, p)
 	}
 }
 
-// errNobody says why a transfer ended before its end.
-func (w *swarm) errNobody() error {
+func (w *transfer) noPeerError() error {
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	return fmt.Errorf("%w: %d chunks are missing and %d peers were asked", ErrNoPeer, w.work.left, len(w.known))
+	return fmt.Errorf("%w: %d chunks are missing and %d peers were asked", ErrNoPeer, w.sched.missing, len(w.known))
 }

@@ -10,37 +10,37 @@ import (
 	"github.com/ipfs/go-cid"
 )
 
-// tree is an image's DAG with the interior nodes read: which chunks, in which
-// order, how long. It takes 44 bytes a leaf, so that images of any size fit.
+// Tree lists the hashes and positions of an image's chunks, which are the leaves of its DAG. It
+// needs only 40 bytes for each leaf, so that the tree of any image fits in memory.
 type tree struct {
 	digests []byte    // 32 bytes a leaf
 	ends    []int64   // where leaf i ends in the file; it starts where i-1 ends
 	nodes   []cid.Cid // interior nodes, each once, level by level: the order Describe sends them in
 }
 
-func (t *tree) leaves() int { return len(t.ends) }
+func (t *tree) NumLeaves() int { return len(t.ends) }
 
-func (t *tree) digest(i int) (d digest) {
+func (t *tree) Digest(i int) (d digest) {
 	copy(d[:], t.digests[i*len(d):])
 	return d
 }
 
-func (t *tree) span(i int) (off, length int64) {
+func (t *tree) Span(i int) (off, length int64) {
 	if i > 0 {
 		off = t.ends[i-1]
 	}
 	return off, t.ends[i] - off
 }
 
-// leafAt finds the leaf that contains a file offset.
-func (t *tree) leafAt(off int64) int {
+// LeafAt returns the leaf that contains a file offset.
+func (t *tree) LeafAt(off int64) int {
 	return sort.Search(len(t.ends), func(i int) bool { return t.ends[i] > off })
 }
 
-// duplicates lists leaves whose content occurred before in the same image,
-// with the first place of it. Deduplicated images have few.
-func (t *tree) duplicates() map[int]int {
-	order := make([]int32, t.leaves())
+// Repeats maps each leaf whose content occurs earlier in the image to the first such leaf.
+// Deduplicated images have few.
+func (t *tree) Repeats() map[int]int {
+	order := make([]int32, t.NumLeaves())
 	for i := range order {
 		order[i] = int32(i)
 	}
@@ -64,52 +64,51 @@ func (t *tree) duplicates() map[int]int {
 	return out
 }
 
-// walk is the check of an image's DAG, one node at a time, so that a bad node
-// is found before the next is asked for. Levels are uniform, as boxo's balanced
-// layout makes them.
-type walk struct {
+// treeWalker verifies an image's DAG one node at a time, so that a bad node is found before the
+// next is requested. All leaves must be at the same depth, as in boxo's balanced layout.
+type treeWalker struct {
 	entry Entry
-	min   int64 // smallest chunk
-	max   int64 // leaves that the declared size allows
+	min   int64 // minimum chunk size
+	max   int64 // maximum leaves for the declared size
 	tree  *tree
-	level []item // the level being read
-	below []item // the level under it, as far as known
+	level []sizedLink // the level being read
+	below []sizedLink // the links collected for the next level
 	pos   int
 	depth int
-	seen  map[digest][]item // children of nodes that occur more than once
+	seen  map[digest][]sizedLink // children of the nodes read on this level, which may repeat
 }
 
-// item is a link with the file size its parent declares.
-type item struct {
+// sizedLink is a link with the file size that its parent declares.
+type sizedLink struct {
 	cid  cid.Cid
 	size int64
 }
 
-func newWalk(e Entry) (*walk, error) {
-	if err := e.check(); err != nil {
+func newTreeWalker(e Entry) (*treeWalker, error) {
+	if err := e.validate(); err != nil {
 		return nil, err
 	}
-	least, err := minChunk(e.Chunker)
+	least, err := minChunkSize(e.Chunker)
 	if err != nil {
 		return nil, err
 	}
-	w := &walk{
+	w := &treeWalker{
 		entry: e, min: least, max: (e.Size + least - 1) / least,
-		tree: &tree{}, level: []item{{e.Root, e.Size}}, seen: map[digest][]item{},
+		tree: &tree{}, level: []sizedLink{{e.Root, e.Size}}, seen: map[digest][]sizedLink{},
 	}
-	return w, w.settle()
+	return w, w.advanceToNextNode()
 }
 
-// next is the interior node wanted now; ok is false when the tree is whole.
-func (w *walk) next() (c cid.Cid, ok bool) {
+// nextNode returns the interior node that addNode expects; ok is false when the tree is complete.
+func (w *treeWalker) nextNode() (c cid.Cid, ok bool) {
 	if w.pos >= len(w.level) {
 		return cid.Undef, false
 	}
 	return w.level[w.pos].cid, true
 }
 
-// add takes the data of next(), verified by the caller or not: it checks.
-func (w *walk) add(data []byte) error {
+// addNode verifies and adds the data of the node that nextNode returned.
+func (w *treeWalker) addNode(data []byte) error {
 	it := w.level[w.pos]
 	if len(data) > MaxNode {
 		return fmt.Errorf("%w: interior node of %d bytes", ErrCorrupt, len(data))
@@ -123,13 +122,13 @@ func (w *walk) add(data []byte) error {
 	}
 	w.seen[digestOf(it.cid)] = children
 	w.tree.nodes = append(w.tree.nodes, it.cid)
-	if err := w.descend(children); err != nil {
+	if err := w.queueChildren(children); err != nil {
 		return err
 	}
-	return w.settle()
+	return w.advanceToNextNode()
 }
 
-func (w *walk) descend(children []item) error {
+func (w *treeWalker) queueChildren(children []sizedLink) error {
 	w.pos++
 	w.below = append(w.below, children...)
 	if int64(len(w.below)) > w.max {
@@ -138,16 +137,15 @@ func (w *walk) descend(children []item) error {
 	return nil
 }
 
-// settle goes on over nodes already seen and to the next level, until a node
-// is wanted or the leaves are reached.
-func (w *walk) settle() error {
+// advanceToNextNode skips repeated nodes and finished levels, up to an unread node or the leaves.
+func (w *treeWalker) advanceToNextNode() error {
 	for {
 		for w.pos < len(w.level) {
 			if w.level[w.pos].cid.Type() == cid.Raw {
 				if w.pos > 0 {
 					return fmt.Errorf("%w: chunks at different depths", ErrCorrupt)
 				}
-				return w.finish()
+				return w.collectLeaves()
 			}
 			children, ok := w.seen[digestOf(w.level[w.pos].cid)]
 			if !ok {
@@ -160,7 +158,7 @@ func (w *walk) settle() error {
 			if sum != w.level[w.pos].size {
 				return fmt.Errorf("%w: one node with two sizes", ErrCorrupt)
 			}
-			if err := w.descend(children); err != nil {
+			if err := w.queueChildren(children); err != nil {
 				return err
 			}
 		}
@@ -172,8 +170,7 @@ func (w *walk) settle() error {
 	}
 }
 
-// finish turns the last level into leaves.
-func (w *walk) finish() error {
+func (w *treeWalker) collectLeaves() error {
 	var off int64
 	w.tree.digests = make([]byte, 0, 32*len(w.level))
 	w.tree.ends = make([]int64, 0, len(w.level))
@@ -197,8 +194,8 @@ func (w *walk) finish() error {
 	return nil
 }
 
-// parseInterior reads a UnixFS file node that has links and no data of its own.
-func parseInterior(data []byte, size int64) ([]item, error) {
+// parseInterior decodes a UnixFS file node that has links and no data of its own.
+func parseInterior(data []byte, size int64) ([]sizedLink, error) {
 	n, err := merkledag.DecodeProtobuf(data)
 	if err != nil {
 		return nil, fmt.Errorf("%w: %w", ErrCorrupt, err)
@@ -214,7 +211,7 @@ func parseInterior(data []byte, size int64) ([]item, error) {
 	case len(links) == 0 || len(links) > MaxLinks || len(links) != len(sizes):
 		return nil, fmt.Errorf("%w: %d links with %d sizes", ErrCorrupt, len(links), len(sizes))
 	}
-	out := make([]item, len(links))
+	out := make([]sizedLink, len(links))
 	left := size
 	for i, l := range links {
 		if err := CheckCID(l.Cid); err != nil {
@@ -227,7 +224,7 @@ func parseInterior(data []byte, size int64) ([]item, error) {
 			return nil, fmt.Errorf("%w: links of more than %d bytes", ErrCorrupt, size)
 		}
 		left -= int64(sizes[i])
-		out[i] = item{l.Cid, int64(sizes[i])}
+		out[i] = sizedLink{l.Cid, int64(sizes[i])}
 	}
 	if left != 0 {
 		return nil, fmt.Errorf("%w: links lack %d of %d bytes", ErrCorrupt, left, size)
@@ -235,18 +232,17 @@ func parseInterior(data []byte, size int64) ([]item, error) {
 	return out, nil
 }
 
-// readTree reads an image's tree from nodes that get gives.
 func readTree(e Entry, get func(cid.Cid) ([]byte, error)) (*tree, error) {
-	w, err := newWalk(e)
+	w, err := newTreeWalker(e)
 	if err != nil {
 		return nil, err
 	}
-	for c, ok := w.next(); ok; c, ok = w.next() {
+	for c, ok := w.nextNode(); ok; c, ok = w.nextNode() {
 		data, err := get(c)
 		if err != nil {
 			return nil, fmt.Errorf("node %s: %w", c, err)
 		}
-		if err := w.add(data); err != nil {
+		if err := w.addNode(data); err != nil {
 			return nil, err
 		}
 	}

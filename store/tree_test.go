@@ -16,7 +16,7 @@ import (
 )
 
 // interiorNode makes a UnixFS file node over children with declared sizes.
-func interiorNode(t testing.TB, nodes interior, children ...item) cid.Cid {
+func interiorNode(t testing.TB, nodes interiorNodes, children ...sizedLink) cid.Cid {
 	t.Helper()
 	fs := unixfs.NewFSNode(unixfs.TFile)
 	nd := &merkledag.ProtoNode{}
@@ -44,64 +44,66 @@ func TestHostileTreesAreRefused(t *testing.T) {
 	other := cidOf(cid.Raw, []byte("other"))
 	for name, tt := range map[string]struct {
 		size  int64
-		build func(n interior) cid.Cid
+		build func(n interiorNodes) cid.Cid
 		good  bool
 	}{
-		"two chunks":       {2 * k, func(n interior) cid.Cid { return interiorNode(t, n, item{leaf, k}, item{other, k}) }, true},
-		"the same twice":   {2 * k, func(n interior) cid.Cid { return interiorNode(t, n, item{leaf, k}, item{leaf, k}) }, true},
-		"one leaf":         {k, func(interior) cid.Cid { return leaf }, true},
-		"declared longer":  {3 * k, func(n interior) cid.Cid { return interiorNode(t, n, item{leaf, k}, item{other, k}) }, false},
-		"declared shorter": {k, func(n interior) cid.Cid { return interiorNode(t, n, item{leaf, k}, item{other, k}) }, false},
-		"empty chunk":      {k, func(n interior) cid.Cid { return interiorNode(t, n, item{leaf, k}, item{other, 0}) }, false},
-		"tiny chunk":       {k + 2, func(n interior) cid.Cid { return interiorNode(t, n, item{leaf, 1}, item{other, k + 1}) }, false},
-		"huge chunk":       {2 * MaxChunk, func(n interior) cid.Cid { return interiorNode(t, n, item{leaf, 2 * MaxChunk}) }, false},
-		"huge sizes":       {k, func(n interior) cid.Cid { return interiorNode(t, n, item{leaf, 1 << 62}, item{other, 1 << 62}) }, false},
-		"no links":         {k, func(n interior) cid.Cid { return interiorNode(t, n) }, false},
-		"too many links": {(MaxLinks + 1) * k, func(n interior) cid.Cid {
-			var c []item
+		"two chunks":       {2 * k, func(n interiorNodes) cid.Cid { return interiorNode(t, n, sizedLink{leaf, k}, sizedLink{other, k}) }, true},
+		"the same twice":   {2 * k, func(n interiorNodes) cid.Cid { return interiorNode(t, n, sizedLink{leaf, k}, sizedLink{leaf, k}) }, true},
+		"one leaf":         {k, func(interiorNodes) cid.Cid { return leaf }, true},
+		"declared longer":  {3 * k, func(n interiorNodes) cid.Cid { return interiorNode(t, n, sizedLink{leaf, k}, sizedLink{other, k}) }, false},
+		"declared shorter": {k, func(n interiorNodes) cid.Cid { return interiorNode(t, n, sizedLink{leaf, k}, sizedLink{other, k}) }, false},
+		"empty chunk":      {k, func(n interiorNodes) cid.Cid { return interiorNode(t, n, sizedLink{leaf, k}, sizedLink{other, 0}) }, false},
+		"tiny chunk":       {k + 2, func(n interiorNodes) cid.Cid { return interiorNode(t, n, sizedLink{leaf, 1}, sizedLink{other, k + 1}) }, false},
+		"huge chunk":       {2 * MaxChunk, func(n interiorNodes) cid.Cid { return interiorNode(t, n, sizedLink{leaf, 2 * MaxChunk}) }, false},
+		"huge sizes": {k, func(n interiorNodes) cid.Cid {
+			return interiorNode(t, n, sizedLink{leaf, 1 << 62}, sizedLink{other, 1 << 62})
+		}, false},
+		"no links": {k, func(n interiorNodes) cid.Cid { return interiorNode(t, n) }, false},
+		"too many links": {(MaxLinks + 1) * k, func(n interiorNodes) cid.Cid {
+			var c []sizedLink
 			for range MaxLinks + 1 {
-				c = append(c, item{leaf, k})
+				c = append(c, sizedLink{leaf, k})
 			}
 			return interiorNode(t, n, c...)
 		}, false},
-		"too deep": {k, func(n interior) cid.Cid {
-			c := interiorNode(t, n, item{leaf, k})
+		"too deep": {k, func(n interiorNodes) cid.Cid {
+			c := interiorNode(t, n, sizedLink{leaf, k})
 			for range MaxDepth {
-				c = interiorNode(t, n, item{c, k})
+				c = interiorNode(t, n, sizedLink{c, k})
 			}
 			return c
 		}, false},
-		"mixed depths": {3 * k, func(n interior) cid.Cid {
-			return interiorNode(t, n, item{interiorNode(t, n, item{leaf, k}, item{other, k}), 2 * k}, item{leaf, k})
+		"mixed depths": {3 * k, func(n interiorNodes) cid.Cid {
+			return interiorNode(t, n, sizedLink{interiorNode(t, n, sizedLink{leaf, k}, sizedLink{other, k}), 2 * k}, sizedLink{leaf, k})
 		}, false},
-		"one node, two sizes": {5 * k, func(n interior) cid.Cid {
-			c := interiorNode(t, n, item{leaf, k}, item{other, k})
-			return interiorNode(t, n, item{c, 2 * k}, item{c, 3 * k})
+		"one node, two sizes": {5 * k, func(n interiorNodes) cid.Cid {
+			c := interiorNode(t, n, sizedLink{leaf, k}, sizedLink{other, k})
+			return interiorNode(t, n, sizedLink{c, 2 * k}, sizedLink{c, 3 * k})
 		}, false},
-		"a link to a pack": {k, func(n interior) cid.Cid { return interiorNode(t, n, item{cidOf(cid.DagCBOR, nil), k}) }, false},
-		"sha2-512": {k, func(n interior) cid.Cid {
-			return interiorNode(t, n, item{cid.NewCidV1(cid.Raw, append([]byte{0x13, 64}, make([]byte, 64)...)), k})
+		"a link to a pack": {k, func(n interiorNodes) cid.Cid { return interiorNode(t, n, sizedLink{cidOf(cid.DagCBOR, nil), k}) }, false},
+		"sha2-512": {k, func(n interiorNodes) cid.Cid {
+			return interiorNode(t, n, sizedLink{cid.NewCidV1(cid.Raw, append([]byte{0x13, 64}, make([]byte, 64)...)), k})
 		}, false},
-		"not protobuf": {k, func(n interior) cid.Cid {
+		"not protobuf": {k, func(n interiorNodes) cid.Cid {
 			c := cidOf(cid.DagProtobuf, []byte("junk"))
 			n[c] = []byte("junk")
 			return c
 		}, false},
-		"a directory": {k, func(n interior) cid.Cid {
+		"a directory": {k, func(n interiorNodes) cid.Cid {
 			nd := unixfs.EmptyDirNode()
 			nd.SetCidBuilder(cid.V1Builder{Codec: cid.DagProtobuf, MhType: 0x12})
 			n[nd.Cid()] = nd.RawData()
 			return nd.Cid()
 		}, false},
 	} {
-		nodes := interior{}
+		nodes := interiorNodes{}
 		e := Entry{Kind: "layer", Root: tt.build(nodes), Size: tt.size, SHA256: make([]byte, 32), Format: "raw", Chunker: DefaultChunker}
 		got, err := readTree(e, nodes.get)
 		if tt.good && err != nil || !tt.good && !errors.Is(err, ErrCorrupt) {
 			t.Errorf("%s: %v", name, err)
 		}
-		if tt.good && got.ends[got.leaves()-1] != tt.size {
-			t.Errorf("%s: ends at %d", name, got.ends[got.leaves()-1])
+		if tt.good && got.ends[got.NumLeaves()-1] != tt.size {
+			t.Errorf("%s: ends at %d", name, got.ends[got.NumLeaves()-1])
 		}
 	}
 }
@@ -109,13 +111,13 @@ func TestHostileTreesAreRefused(t *testing.T) {
 // Repeated nodes make a small DAG large: the declared size bounds the work.
 func TestRepeatedNodesAreBounded(t *testing.T) {
 	const k = 128 << 10
-	nodes := interior{}
+	nodes := interiorNodes{}
 	size := int64(k)
 	c := cidOf(cid.Raw, []byte("leaf"))
 	for range 2 {
-		var links []item
+		var links []sizedLink
 		for range MaxLinks {
-			links = append(links, item{c, size})
+			links = append(links, sizedLink{c, size})
 		}
 		c = interiorNode(t, nodes, links...)
 		size *= MaxLinks
@@ -129,16 +131,16 @@ func TestRepeatedNodesAreBounded(t *testing.T) {
 	}
 }
 
-func TestBitsAgainstModel(t *testing.T) {
+func TestBitmapAgainstModel(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		n := rapid.IntRange(1, 200).Draw(t, "n")
-		b, model := newBits(n), map[int]bool{}
+		b, model := NewBitmap(n), map[int]bool{}
 		for _, i := range rapid.SliceOf(rapid.IntRange(0, n-1)).Draw(t, "set") {
-			b.set(i)
+			b.Set(i)
 			model[i] = true
 		}
 		for i := range n + 20 {
-			if b.has(i) != model[i] {
+			if b.Has(i) != model[i] {
 				t.Fatalf("bit %d", i)
 			}
 		}
@@ -147,7 +149,7 @@ func TestBitsAgainstModel(t *testing.T) {
 
 func TestAddImage(t *testing.T) {
 	s := openStore(t, t.TempDir())
-	data := noise(150, 3<<20)
+	data := randomBytes(150, 3<<20)
 	a, b := addBytes(t, s, data, "layer"), addBytes(t, s, data, "layer")
 	if a.Root != b.Root || string(a.SHA256) != string(b.SHA256) {
 		t.Errorf("the same file as %v and %v", a, b)
@@ -183,10 +185,10 @@ func TestAddImage(t *testing.T) {
 	}
 }
 
-func TestPutRefusesWhatIsNotWhole(t *testing.T) {
+func TestPutRejectsIncompletePacks(t *testing.T) {
 	s := openStore(t, t.TempDir())
 	base := smallBase(t, s)
-	e := addBytes(t, s, noise(151, 1000), "layer")
+	e := addBytes(t, s, randomBytes(151, 1000), "layer")
 	missing := e
 	missing.Root = cidOf(cid.Raw, []byte("missing"))
 	if _, err := s.PutPack(t.Context(), Root{Name: "x", Base: base, Layers: []Entry{missing}}, testKey("o")); !errors.Is(err, ErrIncomplete) {
