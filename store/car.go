@@ -122,7 +122,7 @@ func (s *Store) exportImage(ctx context.Context, out *carWriter, e Entry) error 
 		if _, err := f.ReadAt(buf[:length], off); err != nil {
 			return err
 		}
-		c := cidOfDigest(cid.Raw, t.Digest(i))
+		c := t.LeafCID(i)
 		if err := verifyBlock(c, buf[:length]); err != nil {
 			return err
 		}
@@ -154,15 +154,15 @@ func (o *carWriter) writeBlock(c cid.Cid, data []byte) error {
 	return o.writeSection(c.Bytes(), data)
 }
 
-func (o *carWriter) writeSection(chunks ...[]byte) error {
+func (o *carWriter) writeSection(pieces ...[]byte) error {
 	n := 0
-	for _, b := range chunks {
+	for _, b := range pieces {
 		n += len(b)
 	}
 	if _, err := o.w.Write(binary.AppendUvarint(nil, uint64(n))); err != nil {
 		return err
 	}
-	for _, b := range chunks {
+	for _, b := range pieces {
 		if _, err := o.w.Write(b); err != nil {
 			return err
 		}

@@ -12,6 +12,8 @@ import (
 	"github.com/ipld/go-ipld-prime/codec/dagcbor"
 	"github.com/ipld/go-ipld-prime/node/basicnode"
 	"github.com/multiformats/go-multihash"
+
+	"github.com/formthefog/formation/store/internal/chunks"
 )
 
 // Values of a node's "kind" key.
@@ -157,16 +159,12 @@ func cidOfDigest(codec uint64, d digest) cid.Cid {
 	return cid.NewCidV1(codec, must(multihash.Encode(d[:], multihash.SHA2_256)))
 }
 
-// errWrongBytes is the kind of ErrCorrupt that proves a peer to be at fault: it sent bytes that do
-// not match the requested hash. A peer is not at fault if the matching bytes are an invalid pack.
-var errWrongBytes = fmt.Errorf("%w: the data differs from what was requested", ErrCorrupt)
-
 func verifyBlock(c cid.Cid, data []byte) error {
 	if err := CheckCID(c); err != nil {
 		return err
 	}
 	if sha256.Sum256(data) != digestOf(c) {
-		return fmt.Errorf("%w: block %s does not match its hash", errWrongBytes, c)
+		return fmt.Errorf("%w: block %s does not match its hash", chunks.ErrWrongBytes, c)
 	}
 	return nil
 }

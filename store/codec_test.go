@@ -5,8 +5,6 @@ import (
 	"crypto/ed25519"
 	"encoding/hex"
 	"errors"
-	"flag"
-	"os"
 	"path/filepath"
 	"slices"
 	"strings"
@@ -14,9 +12,9 @@ import (
 
 	"github.com/fxamacker/cbor/v2"
 	"github.com/ipfs/go-cid"
-)
 
-var rewrite = flag.Bool("rewrite", false, "write testdata anew")
+	"github.com/formthefog/formation/internal/golden"
+)
 
 // sampleRoot sets every field, so that the golden file covers them all. Settings stays empty,
 // because a pack without settings must keep the CID that older versions gave it.
@@ -52,20 +50,7 @@ func TestRootNodeGolden(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	got := c.String() + "\n" + hex.EncodeToString(data) + "\n"
-	file := filepath.Join("testdata", "root.golden")
-	if *rewrite {
-		if err := os.WriteFile(file, []byte(got), 0o644); err != nil {
-			t.Fatal(err)
-		}
-	}
-	want, err := os.ReadFile(file)
-	if err != nil {
-		t.Fatal(err)
-	}
-	if got != string(want) {
-		t.Errorf("got\n%swant\n%s", got, want)
-	}
+	golden.Check(t, filepath.Join("testdata", "root.golden"), c.String()+"\n"+hex.EncodeToString(data)+"\n")
 	n, err := decodeRoot(data)
 	if err != nil {
 		t.Fatal(err)
@@ -268,7 +253,7 @@ func FuzzDecodeRoot(f *testing.F) {
 	})
 }
 
-// The links of an accepted interior node add up to the declared size, and reading its tree ends.
+// The links of an accepted interior node add up to the declared size.
 func FuzzInterior(f *testing.F) {
 	nodes, leaf := interiorNodes{}, cidOf(cid.Raw, []byte("leaf"))
 	below := interiorNode(f, nodes, sizedLink{leaf, 1})

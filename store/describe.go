@@ -1,10 +1,14 @@
 package store
 
 import (
+	"context"
 	"crypto/ed25519"
+	"errors"
 	"fmt"
 
 	"github.com/ipfs/go-cid"
+
+	"github.com/formthefog/formation/store/internal/chunks"
 )
 
 // description collects and verifies all blocks of a pack except its leaves. The blocks come in a
@@ -16,7 +20,7 @@ type description struct {
 	roots     []signedNode // the requested pack or base, then the pack's base
 	root      rootNode
 	entries   []Entry
-	trees     []*tree
+	trees     []*chunks.Tree
 	nodes     map[cid.Cid][]byte // interior nodes to store
 	stage     int
 	requested cid.Cid
@@ -115,7 +119,7 @@ func (d *description) addRoot(data []byte) error {
 func (d *description) addSignature(data []byte) error {
 	r := &d.roots[len(d.roots)-1]
 	if err := checkSignature(data, r.cid, d.author); err != nil {
-		return fmt.Errorf("%w: %w", errWrongBytes, err)
+		return fmt.Errorf("%w: %w", chunks.ErrWrongBytes, err)
 	}
 	r.sigBlock, r.sig = data, cidOf(cid.DagCBOR, data)
 	if d.stage == stageSignature && d.root.pack != nil {
@@ -160,4 +164,30 @@ func (d *description) EntryRoots() []cid.Cid {
 		out[i] = e.Root
 	}
 	return out
+}
+
+// IsComplete reports whether the last block has been added.
+func (d *description) IsComplete() bool {
+	_, more := d.nextWanted()
+	return !more
+}
+
+// describeLocal fills d from the store. It returns false if a node is missing or damaged.
+func (s *Store) describeLocal(ctx context.Context, d *description) (bool, error) {
+	for w, ok := d.nextWanted(); ok; w, ok = d.nextWanted() {
+		if err := ctx.Err(); err != nil {
+			return false, err
+		}
+		data, err := s.readWanted(w)
+		if errors.Is(err, ErrNotFound) || errors.Is(err, ErrCorrupt) {
+			return false, nil
+		}
+		if err != nil {
+			return false, err
+		}
+		if err := d.Add(data); err != nil {
+			return false, err
+		}
+	}
+	return true, nil
 }

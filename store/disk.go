@@ -70,3 +70,24 @@ func (s *Store) unallocatedBytes(entries []Entry) (n int64, err error) {
 	}
 	return n, nil
 }
+
+// partDisk implements download.Disk. It reports a full disk as ErrNoSpace.
+type partDisk struct{ s *Store }
+
+func (d partDisk) Allocate(f *os.File, size int64) error {
+	if err := d.s.checkSpace(size); err != nil {
+		return err
+	}
+	if err := d.s.disk.allocate(f, size); err != nil {
+		return fmt.Errorf("allocate %d bytes: %w", size, wrapNoSpace(err))
+	}
+	return nil
+}
+
+func (d partDisk) WriteAt(f *os.File, data []byte, off int64) error {
+	_, err := d.s.disk.writeAt(f, data, off)
+	return wrapNoSpace(err)
+}
+
+func (partDisk) StartWriteback(f *os.File) error { return startWriteback(f) }
+func (partDisk) SyncData(f *os.File) error       { return wrapNoSpace(syncData(f)) }

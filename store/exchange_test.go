@@ -17,6 +17,7 @@ import (
 	rcmgr "github.com/libp2p/go-libp2p/p2p/host/resource-manager"
 	"github.com/libp2p/go-libp2p/p2p/transport/tcp"
 
+	"github.com/formthefog/formation/internal/testwait"
 	"github.com/formthefog/formation/p2p/exchange"
 	"github.com/formthefog/formation/store"
 )
@@ -63,11 +64,7 @@ func newNetPeer(t *testing.T) *netPeer {
 			}
 		}
 	})
-	for deadline := time.Now().Add(10 * time.Second); !x.Running(); time.Sleep(time.Millisecond) {
-		if time.Now().After(deadline) {
-			t.Fatal("exchange does not start")
-		}
-	}
+	testwait.Until(t, 10*time.Second, "the exchange starts", x.Running)
 	s.SetFetcher(x)
 	return &netPeer{s, x, h}
 }

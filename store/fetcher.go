@@ -2,7 +2,6 @@ package store
 
 import (
 	"context"
-	"errors"
 
 	"github.com/ipfs/boxo/exchange"
 	"github.com/ipfs/go-cid"
@@ -46,15 +45,4 @@ type Bulk = interface {
 	Have(ctx context.Context, entries []cid.Cid) (bitmaps [][]byte, others []peer.ID, err error)
 	Read(ctx context.Context, next func(ctx context.Context) (entry cid.Cid, first, count int, ok bool), room func() []byte, recv func(data []byte) error) error
 	Close() error
-}
-
-// reportIfDishonest reports a peer to the network layer if err proves that it sent wrong bytes.
-func (j *fetchJob) reportIfDishonest(p peer.ID, err error) {
-	if !errors.Is(err, errWrongBytes) {
-		return
-	}
-	j.s.log.Warn("a peer sent data that differs from what was requested", "peer", p, "pack", j.root, "err", err)
-	if f, ok := j.fetcher.(interface{ Broke(p peer.ID, err error) }); ok {
-		f.Broke(p, err)
-	}
 }

@@ -12,6 +12,8 @@ import (
 
 	"github.com/ipfs/go-cid"
 	bolt "go.etcd.io/bbolt"
+
+	"github.com/formthefog/formation/store/internal/chunks"
 )
 
 func imageFiles(t testing.TB, s *Store) int {
@@ -264,8 +266,8 @@ func TestBlocksAreVerifiedOnRead(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	if n != tr.NumLeaves()+len(tr.nodes) {
-		t.Errorf("%d keys for %d leaves and %d nodes", n, tr.NumLeaves(), len(tr.nodes))
+	if n != tr.NumLeaves()+len(tr.Nodes) {
+		t.Errorf("%d keys for %d leaves and %d nodes", n, tr.NumLeaves(), len(tr.Nodes))
 	}
 	path, err := s.Path(e)
 	if err != nil {
@@ -314,7 +316,7 @@ func TestOpenRecoversFromCrash(t *testing.T) {
 		t.Fatal(err)
 	}
 	r.Whole = false
-	if err := s.indexImage(&r, &tree{}, nil); err != nil {
+	if err := s.indexImage(&r, &chunks.Tree{}, nil); err != nil {
 		t.Fatal(err)
 	}
 	if err := s.Close(); err != nil {

@@ -18,6 +18,8 @@ import (
 	"github.com/multiformats/go-multihash"
 	bolt "go.etcd.io/bbolt"
 	"golang.org/x/sys/unix"
+
+	"github.com/formthefog/formation/store/internal/chunks"
 )
 
 // AddImage chunks and hashes the file at path and moves it into the store, by copying if it is on
@@ -138,10 +140,7 @@ func (s *Store) adoptFile(e Entry, nodes interiorNodes, path string) error {
 	if err := s.moveIntoStore(path, e); err != nil {
 		return err
 	}
-	r := imageRecord{
-		Root: e.Root.Bytes(), Size: e.Size, SHA256: e.SHA256, Kind: e.Kind, Format: e.Format,
-		Chunker: e.Chunker, Added: time.Now().Unix(), id: old.id,
-	}
+	r := newImageRecord(e, old.id)
 	if err := s.indexImage(&r, t, nodes); err != nil {
 		return err
 	}
@@ -219,7 +218,7 @@ func copyFile(from, to string) error {
 const indexBatch = 16384
 
 // indexImage records an image whose file is in place. The last transaction marks it complete.
-func (s *Store) indexImage(r *imageRecord, t *tree, nodes interiorNodes) error {
+func (s *Store) indexImage(r *imageRecord, t *chunks.Tree, nodes interiorNodes) error {
 	r.Whole = false
 	err := s.db.Update(func(tx *bolt.Tx) error {
 		for c, data := range nodes {

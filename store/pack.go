@@ -8,6 +8,7 @@ import (
 
 	"github.com/ipfs/go-cid"
 
+	"github.com/formthefog/formation/store/internal/chunks"
 	"github.com/formthefog/formation/store/run"
 )
 
@@ -21,13 +22,13 @@ const (
 
 // Limits of a pack. They are checked before a root is written and before its links are fetched.
 const (
-	MaxRoot      = 64 << 10  // bytes of a root node
-	MaxLayers    = 64        // layers of a pack
-	MaxChunk     = 1 << 20   // bytes of one leaf; buzhash makes at most 512 KiB
-	MaxNode      = 256 << 10 // bytes of an interior node (1,024 links are about 50 KiB)
-	MaxLinks     = 1024      // links of an interior node, as boxo's balanced layout makes them
-	MaxDepth     = 5         // levels of an image's DAG; 1,024⁴ chunks need 5
-	MaxSignature = 4 << 10   // bytes of a detached signature block
+	MaxRoot      = 64 << 10       // bytes of a root node
+	MaxLayers    = 64             // layers of a pack
+	MaxChunk     = chunks.MaxSize // 1 MiB: bytes of one leaf; buzhash makes at most 512 KiB
+	MaxNode      = 256 << 10      // bytes of an interior node (1,024 links are about 50 KiB)
+	MaxLinks     = 1024           // links of an interior node, as boxo's balanced layout makes them
+	MaxDepth     = 5              // levels of an image's DAG; 1,024⁴ chunks need 5
+	MaxSignature = 4 << 10        // bytes of a detached signature block
 )
 
 // Root is the root node of a Formpack: everything needed to run it, linked by hash. Its CID names

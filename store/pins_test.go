@@ -8,6 +8,8 @@ import (
 
 	"github.com/ipfs/go-cid"
 	"github.com/libp2p/go-libp2p/core/peer"
+
+	"github.com/formthefog/formation/internal/testwait"
 )
 
 // A fetch pins if a caller that wants the pin is still waiting, and never removes a pin.
@@ -64,7 +66,7 @@ func TestFetchPinsOnlyOnRequest(t *testing.T) {
 				})
 			}
 			for _, j := range left {
-				within(t, func() bool {
+				testwait.Until(t, 10*time.Second, "callers leave", func() bool {
 					j.mu.Lock()
 					defer j.mu.Unlock()
 					return j.callers == len(tc.callers)-len(left)
@@ -80,15 +82,5 @@ func TestFetchPinsOnlyOnRequest(t *testing.T) {
 				t.Errorf("complete: %v, %v", whole, err)
 			}
 		})
-	}
-}
-
-// within polls until check is true.
-func within(t testing.TB, check func() bool) {
-	t.Helper()
-	for deadline := time.Now().Add(10 * time.Second); !check(); time.Sleep(time.Millisecond) {
-		if time.Now().After(deadline) {
-			t.Fatal("not within 10 s")
-		}
 	}
 }

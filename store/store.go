@@ -3,22 +3,24 @@ package store
 import (
 	"crypto/ed25519"
 	"errors"
-
 	"log/slog"
 	"time"
 
 	"github.com/ipfs/go-cid"
 	"github.com/libp2p/go-libp2p/core/peer"
+
+	"github.com/formthefog/formation/store/internal/chunks"
+	"github.com/formthefog/formation/store/internal/download"
 )
 
 // Errors that callers tell apart with errors.Is.
 var (
-	ErrNotFound   = errors.New("not found")  // the CID or name is unknown
-	ErrIncomplete = errors.New("incomplete") // data is missing; Fetch resumes it
-	ErrCorrupt    = errors.New("corrupt")    // bytes do not match their hash, signature, size or shape
+	ErrNotFound   = errors.New("not found") // the CID or name is unknown
+	ErrIncomplete = chunks.ErrIncomplete    // data is missing; Fetch resumes it
+	ErrCorrupt    = chunks.ErrCorrupt       // bytes do not match their hash, signature, size or shape
 	ErrLocked     = errors.New("store is in use by another process")
 	ErrTooLarge   = errors.New("too large") // more than Config.MaxPack allows
-	ErrNoPeer     = errors.New("no peer has it")
+	ErrNoPeer     = download.ErrNoPeer
 	ErrNoSpace    = errors.New("not enough disk space")
 	ErrInUse      = errors.New("another process uses the store") // returned by GC of a shared store
 )

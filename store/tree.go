@@ -1,68 +1,14 @@
 package store
 
 import (
-	"bytes"
 	"fmt"
-	"sort"
 
 	"github.com/ipfs/boxo/ipld/merkledag"
 	"github.com/ipfs/boxo/ipld/unixfs"
 	"github.com/ipfs/go-cid"
+
+	"github.com/formthefog/formation/store/internal/chunks"
 )
-
-// Tree lists the hashes and positions of an image's chunks, which are the leaves of its DAG. It
-// needs only 40 bytes for each leaf, so that the tree of any image fits in memory.
-type tree struct {
-	digests []byte    // 32 bytes a leaf
-	ends    []int64   // where leaf i ends in the file; it starts where i-1 ends
-	nodes   []cid.Cid // interior nodes, each once, level by level: the order Describe sends them in
-}
-
-func (t *tree) NumLeaves() int { return len(t.ends) }
-
-func (t *tree) Digest(i int) (d digest) {
-	copy(d[:], t.digests[i*len(d):])
-	return d
-}
-
-func (t *tree) Span(i int) (off, length int64) {
-	if i > 0 {
-		off = t.ends[i-1]
-	}
-	return off, t.ends[i] - off
-}
-
-// LeafAt returns the leaf that contains a file offset.
-func (t *tree) LeafAt(off int64) int {
-	return sort.Search(len(t.ends), func(i int) bool { return t.ends[i] > off })
-}
-
-// Repeats maps each leaf whose content occurs earlier in the image to the first such leaf.
-// Deduplicated images have few.
-func (t *tree) Repeats() map[int]int {
-	order := make([]int32, t.NumLeaves())
-	for i := range order {
-		order[i] = int32(i)
-	}
-	at := func(i int32) []byte { return t.digests[int(i)*32 : int(i)*32+32] }
-	sort.Slice(order, func(a, b int) bool {
-		if c := bytes.Compare(at(order[a]), at(order[b])); c != 0 {
-			return c < 0
-		}
-		return order[a] < order[b]
-	})
-	out := map[int]int{}
-	for i := 1; i < len(order); i++ {
-		if bytes.Equal(at(order[i]), at(order[i-1])) {
-			first := int(order[i-1])
-			if f, ok := out[first]; ok {
-				first = f
-			}
-			out[int(order[i])] = first
-		}
-	}
-	return out
-}
 
 // treeWalker verifies an image's DAG one node at a time, so that a bad node is found before the
 // next is requested. All leaves must be at the same depth, as in boxo's balanced layout.
@@ -70,7 +16,7 @@ type treeWalker struct {
 	entry Entry
 	min   int64 // minimum chunk size
 	max   int64 // maximum leaves for the declared size
-	tree  *tree
+	tree  *chunks.Tree
 	level []sizedLink // the level being read
 	below []sizedLink // the links collected for the next level
 	pos   int
@@ -94,7 +40,7 @@ func newTreeWalker(e Entry) (*treeWalker, error) {
 	}
 	w := &treeWalker{
 		entry: e, min: least, max: (e.Size + least - 1) / least,
-		tree: &tree{}, level: []sizedLink{{e.Root, e.Size}}, seen: map[digest][]sizedLink{},
+		tree: &chunks.Tree{}, level: []sizedLink{{e.Root, e.Size}}, seen: map[digest][]sizedLink{},
 	}
 	return w, w.advanceToNextNode()
 }
@@ -121,7 +67,7 @@ func (w *treeWalker) addNode(data []byte) error {
 		return fmt.Errorf("node %s: %w", it.cid, err)
 	}
 	w.seen[digestOf(it.cid)] = children
-	w.tree.nodes = append(w.tree.nodes, it.cid)
+	w.tree.Nodes = append(w.tree.Nodes, it.cid)
 	if err := w.queueChildren(children); err != nil {
 		return err
 	}
@@ -172,8 +118,7 @@ func (w *treeWalker) advanceToNextNode() error {
 
 func (w *treeWalker) collectLeaves() error {
 	var off int64
-	w.tree.digests = make([]byte, 0, 32*len(w.level))
-	w.tree.ends = make([]int64, 0, len(w.level))
+	w.tree.Grow(len(w.level))
 	for i, it := range w.level {
 		last := i == len(w.level)-1
 		switch {
@@ -182,10 +127,8 @@ func (w *treeWalker) collectLeaves() error {
 		case it.size < 1 || it.size > MaxChunk || (!last && it.size < w.min):
 			return fmt.Errorf("%w: chunk of %d bytes", ErrCorrupt, it.size)
 		}
-		d := digestOf(it.cid)
 		off += it.size
-		w.tree.digests = append(w.tree.digests, d[:]...)
-		w.tree.ends = append(w.tree.ends, off)
+		w.tree.Append(digestOf(it.cid), off)
 	}
 	if off != w.entry.Size {
 		return fmt.Errorf("%w: chunks of %d bytes, %d declared", ErrCorrupt, off, w.entry.Size)
@@ -232,7 +175,7 @@ func parseInterior(data []byte, size int64) ([]sizedLink, error) {
 	return out, nil
 }
 
-func readTree(e Entry, get func(cid.Cid) ([]byte, error)) (*tree, error) {
+func readTree(e Entry, get func(cid.Cid) ([]byte, error)) (*chunks.Tree, error) {
 	w, err := newTreeWalker(e)
 	if err != nil {
 		return nil, err

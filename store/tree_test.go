@@ -12,7 +12,6 @@ import (
 	"github.com/ipfs/boxo/ipld/unixfs"
 	"github.com/ipfs/go-cid"
 	ipld "github.com/ipfs/go-ipld-format"
-	"pgregory.net/rapid"
 )
 
 // interiorNode makes a UnixFS file node over children with declared sizes.
@@ -102,8 +101,10 @@ func TestHostileTreesAreRefused(t *testing.T) {
 		if tt.good && err != nil || !tt.good && !errors.Is(err, ErrCorrupt) {
 			t.Errorf("%s: %v", name, err)
 		}
-		if tt.good && got.ends[got.NumLeaves()-1] != tt.size {
-			t.Errorf("%s: ends at %d", name, got.ends[got.NumLeaves()-1])
+		if tt.good {
+			if off, length := got.Span(got.NumLeaves() - 1); off+length != tt.size {
+				t.Errorf("%s: ends at %d", name, off+length)
+			}
 		}
 	}
 }
@@ -129,22 +130,6 @@ func TestRepeatedNodesAreBounded(t *testing.T) {
 	if _, err := totalSize([]Entry{e}, 64<<30); !errors.Is(err, ErrTooLarge) {
 		t.Errorf("128 GiB: %v", err)
 	}
-}
-
-func TestBitmapAgainstModel(t *testing.T) {
-	rapid.Check(t, func(t *rapid.T) {
-		n := rapid.IntRange(1, 200).Draw(t, "n")
-		b, model := NewBitmap(n), map[int]bool{}
-		for _, i := range rapid.SliceOf(rapid.IntRange(0, n-1)).Draw(t, "set") {
-			b.Set(i)
-			model[i] = true
-		}
-		for i := range n + 20 {
-			if b.Has(i) != model[i] {
-				t.Fatalf("bit %d", i)
-			}
-		}
-	})
 }
 
 func TestAddImage(t *testing.T) {

@@ -1,4 +1,4 @@
-package store
+package download
 
 import (
 	"context"
@@ -12,61 +12,35 @@ import (
 	"github.com/libp2p/go-libp2p/core/peer"
 
 	"github.com/formthefog/formation/p2p/panics"
+	"github.com/formthefog/formation/store/internal/chunks"
 )
 
 // hedgeDelay is how long to wait for one peer before also asking the next.
 const hedgeDelay = 500 * time.Millisecond
 
-// loadDescription reads the pack's nodes from this store or, if any is missing, from a peer.
-func (j *fetchJob) loadDescription(ctx context.Context) (*description, *FirstPeer, error) {
-	d := newDescription(j.root, j.s.cfg.MaxPack)
-	whole, err := j.s.describeLocal(ctx, d)
-	if err != nil {
-		return nil, nil, err
-	}
-	if whole {
-		return d, nil, nil
-	}
-	if j.fetcher == nil {
-		return nil, nil, fmt.Errorf("%w: there is no network", ErrNoPeer)
-	}
-	return j.describeRemote(ctx)
-}
-
-// describeLocal returns false if a node is missing or damaged and must come from a peer.
-func (s *Store) describeLocal(ctx context.Context, d *description) (bool, error) {
-	for {
-		w, ok := d.nextWanted()
-		if !ok {
-			return true, nil
-		}
-		if err := ctx.Err(); err != nil {
-			return false, err
-		}
-		data, err := s.readWanted(w)
-		if errors.Is(err, ErrNotFound) || errors.Is(err, ErrCorrupt) {
-			return false, nil
-		}
-		if err != nil {
-			return false, err
-		}
-		if err := d.Add(data); err != nil {
-			return false, err
-		}
-	}
+// Description collects and verifies all blocks of a pack except its leaves.
+type Description interface {
+	// Add verifies and copies the next block.
+	Add(block []byte) error
+	IsComplete() bool
+	// EntryRoots returns the pack's images in the order of the peer's bitmaps.
+	EntryRoots() []cid.Cid
 }
 
 // FirstPeer is the peer that described the pack, with its open stream and its leaf bitmaps.
 type FirstPeer struct {
 	from   peer.ID
-	stream Bulk
+	stream Stream
 	have   map[cid.Cid][]byte
 	others []peer.ID
 }
 
+// Close closes the peer's stream.
+func (f *FirstPeer) Close() error { return f.stream.Close() }
+
 type describeResult struct {
 	FirstPeer
-	d   *description
+	d   Description
 	err error
 }
 
@@ -76,8 +50,8 @@ const maxMembers = 32
 // randomMembers returns connected peers to ask when no known provider has the pack. Provider lists
 // are incomplete: a node record names only some of the node's packs, and a DHT record expires or is
 // lost with the node that stored it.
-func (j *fetchJob) randomMembers() []peer.ID {
-	f, ok := j.fetcher.(interface{ Peers() []peer.ID })
+func (j *Job) randomMembers() []peer.ID {
+	f, ok := j.Network.(interface{ Peers() []peer.ID })
 	if !ok {
 		return nil
 	}
@@ -89,18 +63,18 @@ func (j *fetchJob) randomMembers() []peer.ID {
 // Describe returns the first complete and valid description that a peer sends. It asks the peers
 // that callers named, then the providers that the network finds, and last the connected members. A
 // slow peer does not delay the next one by more than hedgeDelay.
-func (j *fetchJob) describeRemote(ctx context.Context) (*description, *FirstPeer, error) {
+func (j *Job) Describe(ctx context.Context, newDescription func() Description) (Description, *FirstPeer, error) {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
 	found := make(chan []peer.ID, 1)
 	go func() {
-		peers, err := j.fetcher.Providers(ctx, j.root)
+		peers, err := j.Network.Providers(ctx, j.Root)
 		if err != nil {
-			j.s.log.Debug("no providers", "pack", j.root, "err", err)
+			j.Log.Debug("no providers", "pack", j.Root, "err", err)
 		}
 		found <- peers
 	}()
-	queue := j.namedPeers()
+	queue := j.NamedPeers()
 	asked := map[peer.ID]bool{}
 	answers := make(chan describeResult)
 	running, searching, asking := 0, true, false // asking: the members have been queued
@@ -131,7 +105,7 @@ func (j *fetchJob) describeRemote(ctx context.Context) (*description, *FirstPeer
 				queue, asked[p] = queue[1:], true
 				running++
 				go func() {
-					a := j.describeFrom(ctx, p)
+					a := j.describeFrom(ctx, p, newDescription())
 					select {
 					case answers <- a:
 					case <-ctx.Done():
@@ -143,7 +117,7 @@ func (j *fetchJob) describeRemote(ctx context.Context) (*description, *FirstPeer
 				timer.Reset(hedgeDelay)
 			}
 		}
-		if running > 0 || searching || !allAsked(queue, asked) {
+		if running > 0 || searching || slices.ContainsFunc(queue, func(p peer.ID) bool { return !asked[p] }) {
 			continue
 		}
 		if asking {
@@ -155,34 +129,23 @@ func (j *fetchJob) describeRemote(ctx context.Context) (*description, *FirstPeer
 	}
 }
 
-func allAsked(queue []peer.ID, asked map[peer.ID]bool) bool {
-	for _, p := range queue {
-		if !asked[p] {
-			return false
-		}
-	}
-	return true
-}
-
 // describeFrom asks one peer. On success the stream outlives ctx, to be reused for leaves.
-func (j *fetchJob) describeFrom(ctx context.Context, p peer.ID) (a describeResult) {
+func (j *Job) describeFrom(ctx context.Context, p peer.ID, d Description) (a describeResult) {
 	defer panics.Contain(panics.Stream, func(err error) { a.err = err })
-	a.from = p
-	b, err := j.fetcher.Bulk(ctx, p)
+	a.from, a.d = p, d
+	b, err := j.Network.Bulk(ctx, p)
 	if err != nil {
 		a.err = err
 		return a
 	}
-	a.d = newDescription(j.root, j.s.cfg.MaxPack)
-	have, others, err := b.Describe(ctx, j.root, func(data []byte) (bool, error) {
-		if err := a.d.Add(data); err != nil {
+	have, others, err := b.Describe(ctx, j.Root, func(data []byte) (bool, error) {
+		if err := d.Add(data); err != nil {
 			return false, err
 		}
-		_, more := a.d.nextWanted()
-		return !more, nil
+		return d.IsComplete(), nil
 	})
-	if _, more := a.d.nextWanted(); err == nil && more {
-		err = fmt.Errorf("%w: it does not have all of the pack's nodes", ErrIncomplete)
+	if err == nil && !d.IsComplete() {
+		err = fmt.Errorf("%w: the peer lacks some of the pack's nodes", chunks.ErrIncomplete)
 	}
 	if err != nil {
 		j.reportIfDishonest(p, err)
@@ -190,9 +153,9 @@ func (j *fetchJob) describeFrom(ctx context.Context, p peer.ID) (a describeResul
 		return a
 	}
 	a.stream, a.others, a.have = b, others, map[cid.Cid][]byte{}
-	for i, e := range a.d.entries {
+	for i, root := range d.EntryRoots() {
 		if i < len(have) {
-			a.have[e.Root] = have[i]
+			a.have[root] = have[i]
 		}
 	}
 	return a

@@ -13,6 +13,8 @@ import (
 	"github.com/libp2p/go-libp2p/core/peer"
 	bolt "go.etcd.io/bbolt"
 	"golang.org/x/sys/unix"
+
+	"github.com/formthefog/formation/store/internal/download"
 )
 
 // Fetch downloads a pack with its base, or a base. When it returns nil, the data is verified,
@@ -47,23 +49,19 @@ const progressInterval = 200 * time.Millisecond
 
 // fetchJob is one fetch, shared by its callers.
 type fetchJob struct {
-	s       *Store
-	root    cid.Cid
-	fetcher Fetcher
-	bitswap bool
-	ctx     context.Context
-	cancel  context.CancelFunc
-	done    chan struct{}
-	err     error // valid after done
+	download.Job
+	s      *Store
+	cancel context.CancelFunc
+	done   chan struct{}
+	err    error // valid after done
 
 	mu      sync.Mutex
 	callers int
 	from    []peer.ID
 	pins    int // callers that want the root pinned
 
-	total, local, fetched, blocks atomic.Int64
-	started                       atomic.Int64 // bytes present before this fetch
-	peers                         atomic.Int64
+	total, local atomic.Int64 // bytes; see Progress
+	started      atomic.Int64 // bytes present before this fetch
 }
 
 // joinFetch adds a caller to the running fetch of a root, or starts the fetch.
@@ -76,8 +74,8 @@ func (s *Store) joinFetch(c cid.Cid, opts FetchOptions) (*fetchJob, error) {
 	j := s.jobs[c]
 	fresh := j == nil
 	if fresh {
-		ctx, cancel := context.WithCancel(s.ctx)
-		j = &fetchJob{s: s, root: c, fetcher: s.fetcher, bitswap: opts.Bitswap, ctx: ctx, cancel: cancel, done: make(chan struct{})}
+		j = &fetchJob{s: s, done: make(chan struct{})}
+		j.Job = download.Job{Root: c, Network: s.fetcher, NamedPeers: j.namedPeers, BitswapOnly: opts.Bitswap, Stall: s.cfg.Stall, Log: s.log}
 		s.jobs[c] = j
 	}
 	j.mu.Lock()
@@ -92,13 +90,13 @@ func (s *Store) joinFetch(c cid.Cid, opts FetchOptions) (*fetchJob, error) {
 	}
 	j.mu.Unlock()
 	if fresh {
-		s.work.Add(1)
-		go func() {
-			defer s.work.Done()
-			defer j.cancel()
-			j.err = j.run(j.ctx)
+		ctx, cancel := context.WithCancel(s.ctx)
+		j.cancel = cancel
+		s.work.Go(func() {
+			defer cancel()
+			j.err = j.run(ctx)
 			close(j.done)
-		}()
+		})
 	}
 	return j, nil
 }
@@ -138,10 +136,10 @@ func (j *fetchJob) wait(ctx context.Context, opts FetchOptions) (again bool, err
 }
 
 func (j *fetchJob) progress() Progress {
-	local, fetched := j.local.Load(), j.fetched.Load()
+	local, fetched := j.local.Load(), j.FetchedBytes.Load()
 	return Progress{
 		Total: j.total.Load(), Done: j.started.Load() + local + fetched, Fetched: fetched, Local: local,
-		Blocks: j.blocks.Load(), Peers: int(j.peers.Load()),
+		Blocks: j.FetchedLeaves.Load(), Peers: int(j.ActivePeers.Load()),
 	}
 }
 
@@ -160,15 +158,15 @@ func (j *fetchJob) run(ctx context.Context) error {
 		j.s.mu.Lock()
 		pin := j.wantsPin()
 		if err != nil || noted && (pinned || !pin) {
-			delete(j.s.jobs, j.root)
+			delete(j.s.jobs, j.Root)
 			j.s.mu.Unlock()
 			break
 		}
 		j.s.mu.Unlock()
-		err, pinned = j.s.markComplete(j.root, pin), pin
+		err, pinned = j.s.markComplete(j.Root, pin), pin
 	}
 	if err == nil {
-		j.s.announceInBackground(j.root)
+		j.s.announceInBackground(j.Root)
 	}
 	return err
 }
@@ -180,7 +178,7 @@ func (j *fetchJob) wantsPin() bool {
 }
 
 func (j *fetchJob) fetchIfIncomplete(ctx context.Context) error {
-	whole, err := j.s.Complete(ctx, j.root)
+	whole, err := j.s.Complete(ctx, j.Root)
 	if err != nil && !errors.Is(err, ErrCorrupt) {
 		return err
 	}
@@ -196,7 +194,7 @@ func (j *fetchJob) fetchMissing(ctx context.Context) error {
 		return err
 	}
 	if first != nil {
-		defer first.stream.Close()
+		defer first.Close()
 	}
 	if err := j.s.putDescription(d, false); err != nil {
 		return err
@@ -209,7 +207,40 @@ func (j *fetchJob) fetchMissing(ctx context.Context) error {
 	if len(parts) == 0 {
 		return nil
 	}
-	return discardIfDiskFull(newTransfer(j, parts, first).run(ctx), parts)
+	files := make([]*download.Part, len(parts))
+	for i, p := range parts {
+		files[i] = p.Part
+	}
+	return discardIfDiskFull(j.Transfer(ctx, files, first, func(i int) error { return j.finishPart(parts[i]) }), parts)
+}
+
+// finishPart copies the repeated leaves, commits the image, and unlocks it for other fetches.
+func (j *fetchJob) finishPart(p *part) error {
+	if err := j.copyLocalChunks(p); err != nil {
+		return err
+	}
+	if err := p.Finish(); err != nil {
+		return err
+	}
+	j.s.releasePart(p)
+	return nil
+}
+
+// loadDescription reads the pack's nodes from this store or, if any is missing, from a peer.
+func (j *fetchJob) loadDescription(ctx context.Context) (*description, *download.FirstPeer, error) {
+	d := newDescription(j.Root, j.s.cfg.MaxPack)
+	whole, err := j.s.describeLocal(ctx, d)
+	if whole || err != nil {
+		return d, nil, err
+	}
+	if j.Network == nil {
+		return nil, nil, fmt.Errorf("%w: there is no network", ErrNoPeer)
+	}
+	remote, first, err := j.Describe(ctx, func() download.Description { return newDescription(j.Root, j.s.cfg.MaxPack) })
+	if err != nil {
+		return nil, nil, err
+	}
+	return remote.(*description), first, nil
 }
 
 // discardIfDiskFull deletes the unfinished parts of a fetch that filled the disk. They can be
@@ -317,13 +348,9 @@ func (s *Store) Announce(ctx context.Context, root cid.Cid) error {
 // openParts locks the incomplete entries, opens their parts and copies in local chunks. closeAll
 // closes the remaining parts and releases all locks.
 func (j *fetchJob) openParts(ctx context.Context, d *description) (parts []*part, closeAll func(), err error) {
-	var free []func()
 	end := func() {
 		for _, p := range parts {
 			j.s.releasePart(p)
-		}
-		for _, f := range free {
-			f()
 		}
 	}
 	defer func() {
@@ -360,15 +387,15 @@ func (j *fetchJob) openParts(ctx context.Context, d *description) (parts []*part
 			continue
 		}
 		if err != nil && !errors.Is(err, ErrNotFound) {
-			free = append(free, release)
+			release()
 			return parts, nil, err
 		}
 		p, err := j.s.openPart(e, d.trees[i])
 		if err != nil {
-			free = append(free, release)
+			release()
 			return parts, nil, err
 		}
-		p.claimed = release
+		p.unlock = release
 		parts = append(parts, p)
 		_, inPlace := p.Progress()
 		j.started.Add(inPlace)
@@ -386,17 +413,4 @@ func (j *fetchJob) copyLocalChunks(p *part) error {
 	gained, err := p.copyLocalChunks()
 	j.local.Add(gained)
 	return err
-}
-
-// releasePart closes a finished or unfinished part and unlocks its entry. Later calls do nothing.
-func (s *Store) releasePart(p *part) {
-	p.release.Do(func() {
-		s.mu.Lock()
-		delete(s.parts, p.entry.Root)
-		s.mu.Unlock()
-		if err := p.Close(); err != nil {
-			s.log.Error("cannot save the progress of a fetch", "entry", p.entry.Root, "err", err)
-		}
-		p.claimed()
-	})
 }

@@ -10,11 +10,7 @@ import (
 // storeCAR stores the content of a verified CAR. On an error it stores nothing.
 func (s *Store) storeCAR(ctx context.Context, car *carIndex) (err error) {
 	d := newDescription(car.root, s.cfg.MaxPack)
-	for {
-		w, ok := d.nextWanted()
-		if !ok {
-			break
-		}
+	for w, ok := d.nextWanted(); ok; w, ok = d.nextWanted() {
 		data, err := car.readWanted(w)
 		if errors.Is(err, ErrNotFound) {
 			data, err = s.readWanted(w) // the CAR may omit the base
@@ -30,7 +26,7 @@ func (s *Store) storeCAR(ctx context.Context, car *carIndex) (err error) {
 			return err
 		}
 	}
-	j := &fetchJob{s: s, root: car.root}
+	j := &fetchJob{s: s}
 	parts, closeAll, err := j.openParts(ctx, d)
 	if err != nil {
 		return err
@@ -38,7 +34,7 @@ func (s *Store) storeCAR(ctx context.Context, car *carIndex) (err error) {
 	defer closeAll()
 	defer func() {
 		if err != nil {
-			err = errors.Join(err, s.undoImport(parts))
+			err = errors.Join(err, undoImport(parts))
 		}
 	}()
 	for _, p := range parts {
@@ -65,7 +61,7 @@ func (x *carIndex) fillPart(ctx context.Context, p *part) error {
 		}
 		data, err := x.readBlock(p.tree.Digest(i), buf)
 		if errors.Is(err, ErrNotFound) {
-			return fmt.Errorf("%w: chunk %s is not in the CAR", ErrIncomplete, p.leafCID(i))
+			return fmt.Errorf("%w: chunk %s is not in the CAR", ErrIncomplete, p.tree.LeafCID(i))
 		}
 		if err != nil {
 			return err
@@ -78,11 +74,11 @@ func (x *carIndex) fillPart(ctx context.Context, p *part) error {
 }
 
 // undoImport deletes the images that a failed import created, including finished ones.
-func (s *Store) undoImport(parts []*part) error {
+func undoImport(parts []*part) error {
 	var errs []error
 	for _, p := range parts {
 		if p.record.Whole {
-			errs = append(errs, s.deleteImageRecords(map[uint32]bool{p.record.id: true}), os.Remove(s.imagePath(p.entry.Root)))
+			errs = append(errs, p.Delete(), os.Remove(p.FinalPath))
 			continue
 		}
 		errs = append(errs, p.Discard())

@@ -1,11 +1,15 @@
-package store
+package download
 
 import (
+	"context"
+	"errors"
 	"math/rand/v2"
 	"testing"
 	"time"
 
 	"github.com/libp2p/go-libp2p/core/peer"
+
+	"github.com/formthefog/formation/store/internal/chunks"
 )
 
 // Two nodes fetch one pack. A segment that each leaves to the other would cost a second of waiting.
@@ -14,12 +18,12 @@ func TestEverySegmentIsAssignedToADownloader(t *testing.T) {
 	now := time.Now()
 	for _, selves := range [][2]peer.ID{{"a", "b"}, {"", ""}, {"a", ""}} {
 		asked := map[int]bool{}
-		for i, fellow := range []peer.ID{"b", "a"} {
+		for i, other := range []peer.ID{"b", "a"} {
 			w := newScheduler(selves[i], nil, now, rand.New(rand.NewPCG(1, 2)))
 			for key := range uint64(segments) {
 				w.segments, w.keys = append(w.segments, segment{count: 1, missing: 1}), append(w.keys, key)
 			}
-			w.peers[fellow] = &remotePeer{id: fellow, progressAt: now}
+			w.peers[other] = &remotePeer{id: other, progressAt: now}
 			origin := &remotePeer{id: "origin", isOrigin: true}
 			for seg, ok := w.pickSegment(origin, now); ok; seg, ok = w.pickSegment(origin, now) {
 				asked[seg] = true
@@ -31,11 +35,18 @@ func TestEverySegmentIsAssignedToADownloader(t *testing.T) {
 	}
 }
 
+// offline is a network in which no peer is reachable.
+type offline struct{ Network }
+
+func (offline) Bulk(context.Context, peer.ID) (Stream, error) {
+	return nil, errors.New("unreachable")
+}
+
 // An origin also names downloaders that have left. Waiting for one would cost progressTimeout.
 func TestNoShareIsLeftToAnUnreachableFetcher(t *testing.T) {
 	now := time.Now()
 	w := &transfer{
-		job: &fetchJob{fetcher: fakeFetcher{newFakeNet(), "node"}}, wake: make(chan struct{}),
+		job: &Job{Network: offline{}}, wake: make(chan struct{}),
 		sched: newScheduler("node", nil, now, rand.New(rand.NewPCG(1, 2))),
 	}
 	w.sched.segments = []segment{{count: 2, missing: 2}}
@@ -47,7 +58,7 @@ func TestNoShareIsLeftToAnUnreachableFetcher(t *testing.T) {
 	if len(w.sched.activeDownloaders(now)) != 0 {
 		t.Error("an unreachable fetcher still has a share")
 	}
-	w.sched.updatePeer(away, []Bitmap{{1}}, now)
+	w.sched.updatePeer(away, []chunks.Bitmap{{1}}, now)
 	if len(w.sched.activeDownloaders(now)) != 1 {
 		t.Error("the fetcher has no share after it reported progress")
 	}

@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"encoding/binary"
 	"fmt"
+	"time"
 
 	"github.com/ipfs/go-cid"
 	bolt "go.etcd.io/bbolt"
@@ -47,6 +48,13 @@ type nameRecord struct {
 	CID       []byte `cbor:"cid"`
 	Publisher []byte `cbor:"publisher,omitempty"`
 	Set       int64  `cbor:"set"`
+}
+
+func newImageRecord(e Entry, id uint32) imageRecord {
+	return imageRecord{
+		Root: e.Root.Bytes(), Size: e.Size, SHA256: e.SHA256, Kind: e.Kind, Format: e.Format,
+		Chunker: e.Chunker, Added: time.Now().Unix(), id: id,
+	}
 }
 
 func (r imageRecord) toEntry() (Entry, error) {

@@ -1,4 +1,4 @@
-package store
+package download
 
 import (
 	"context"
@@ -12,27 +12,28 @@ import (
 	"golang.org/x/sync/errgroup"
 
 	"github.com/formthefog/formation/p2p/panics"
+	"github.com/formthefog/formation/store/internal/chunks"
 )
 
 // maxAttempts is how often a peer is tried, with growing pauses, before it is dropped.
 const maxAttempts = 3
 
 // runPeer downloads leaves from one peer until none is missing, and retries temporary failures.
-func (w *transfer) runPeer(ctx context.Context, p *remotePeer) {
-	defer w.retirePeer(ctx, p)
+func (t *transfer) runPeer(ctx context.Context, p *remotePeer) {
+	defer t.retirePeer(ctx, p)
 	for n := range maxAttempts {
-		began := w.job.fetched.Load()
-		err := w.downloadFrom(ctx, p)
+		began := t.job.FetchedBytes.Load()
+		err := t.downloadFrom(ctx, p)
 		if err == nil || ctx.Err() != nil {
 			return
 		}
-		w.job.s.log.Debug("peer failed", "peer", p.id, "pack", w.job.root, "attempt", n+1, "err", err)
-		if errors.Is(err, ErrCorrupt) {
-			w.job.reportIfDishonest(p.id, err)
+		t.job.Log.Debug("peer failed", "peer", p.id, "pack", t.job.Root, "attempt", n+1, "err", err)
+		if errors.Is(err, chunks.ErrCorrupt) {
+			t.job.reportIfDishonest(p.id, err)
 			return
 		}
 		pause := time.Second << n
-		if w.job.fetched.Load() > began {
+		if t.job.FetchedBytes.Load() > began {
 			pause = 100 * time.Millisecond
 		}
 		select {
@@ -44,86 +45,86 @@ func (w *transfer) runPeer(ctx context.Context, p *remotePeer) {
 }
 
 // retirePeer stops using a peer and starts the next waiting one.
-func (w *transfer) retirePeer(ctx context.Context, p *remotePeer) {
-	w.mu.Lock()
-	defer w.mu.Unlock()
+func (t *transfer) retirePeer(ctx context.Context, p *remotePeer) {
+	t.mu.Lock()
+	defer t.mu.Unlock()
 	p.retired = true
-	w.wakeRequesters()
-	if len(w.waiting) > 0 && ctx.Err() == nil {
-		next := w.waiting[0]
-		w.waiting = w.waiting[1:]
-		w.startPeer(ctx, next)
+	t.wakeRequesters()
+	if len(t.waiting) > 0 && ctx.Err() == nil {
+		next := t.waiting[0]
+		t.waiting = t.waiting[1:]
+		t.startPeer(ctx, next)
 	}
 }
 
 // downloadFrom uses two streams to one peer: one to poll its bitmaps, and one to read leaves.
-func (w *transfer) downloadFrom(ctx context.Context, p *remotePeer) (err error) {
+func (t *transfer) downloadFrom(ctx context.Context, p *remotePeer) (err error) {
 	ctx, fail := context.WithCancelCause(ctx)
 	defer fail(nil)
 	defer func() {
-		if cause := context.Cause(ctx); errors.Is(cause, ErrCorrupt) {
+		if cause := context.Cause(ctx); errors.Is(cause, chunks.ErrCorrupt) {
 			err = cause
 		}
 	}()
-	stream, err := w.openStream(ctx, p)
+	stream, err := t.openStream(ctx, p)
 	if err != nil {
 		return err
 	}
 	defer stream.Close()
 	group, ctx := errgroup.WithContext(ctx)
-	group.Go(panics.Contained(panics.Stream, func() error { return w.keepPolling(ctx, p) }))
-	if !w.job.bitswap {
+	group.Go(panics.Contained(panics.Stream, func() error { return t.keepPolling(ctx, p) }))
+	if !t.job.BitswapOnly {
 		group.Go(panics.Contained(panics.Stream, func() error {
 			// Stop the poller when reading ends.
 			defer fail(nil)
-			w.job.peers.Add(1)
-			defer w.job.peers.Add(-1)
-			return w.readLeaves(ctx, stream, p, fail)
+			t.job.ActivePeers.Add(1)
+			defer t.job.ActivePeers.Add(-1)
+			return t.readLeaves(ctx, stream, p, fail)
 		}))
 	}
 	return group.Wait()
 }
 
 // openStream returns a stream to p, after recording which leaves p has.
-func (w *transfer) openStream(ctx context.Context, p *remotePeer) (Bulk, error) {
-	w.mu.Lock()
-	first := w.first
+func (t *transfer) openStream(ctx context.Context, p *remotePeer) (Stream, error) {
+	t.mu.Lock()
+	first := t.first
 	if first != nil && first.from == p.id {
-		w.first = nil
+		t.first = nil
 	} else {
 		first = nil
 	}
-	w.mu.Unlock()
+	t.mu.Unlock()
 	if first != nil {
-		raw := make([][]byte, len(w.entries))
-		for i, c := range w.entries {
+		raw := make([][]byte, len(t.entries))
+		for i, c := range t.entries {
 			raw[i] = first.have[c]
 		}
-		if err := w.recordBitmaps(p, raw, first.others); err != nil {
+		if err := t.recordBitmaps(p, raw, first.others); err != nil {
 			return nil, errors.Join(err, first.stream.Close())
 		}
 		return first.stream, nil
 	}
-	stream, err := w.job.fetcher.Bulk(ctx, p.id)
+	stream, err := t.job.Network.Bulk(ctx, p.id)
 	if err != nil {
-		w.mu.Lock()
-		w.noBulk = true
+		t.mu.Lock()
+		t.noBulk = true
 		p.markUnreachable()
-		w.wakeRequesters()
-		w.mu.Unlock()
+		t.wakeRequesters()
+		t.mu.Unlock()
 		return nil, err
 	}
-	if err := w.pollBitmaps(ctx, stream, p); err != nil {
+	if err := t.pollBitmaps(ctx, stream, p); err != nil {
 		return nil, errors.Join(err, stream.Close())
 	}
 	return stream, nil
 }
 
 // keepPolling polls a peer's bitmaps over a separate stream until ctx ends.
-func (w *transfer) keepPolling(ctx context.Context, p *remotePeer) error {
-	var talk Bulk
+func (t *transfer) keepPolling(ctx context.Context, p *remotePeer) error {
+	var talk Stream
 	for {
-		w.mu.Lock()
+		t.mu.Lock()
 		pause := pollDownloader
 		switch {
 		case p.polls < 2: // see scheduler.pickSegment
@@ -131,7 +132,7 @@ func (w *transfer) keepPolling(ctx context.Context, p *remotePeer) error {
 		case p.isOrigin:
 			pause = pollOrigin
 		}
-		w.mu.Unlock()
+		t.mu.Unlock()
 		select {
 		case <-time.After(pause):
 		case <-ctx.Done():
@@ -139,12 +140,12 @@ func (w *transfer) keepPolling(ctx context.Context, p *remotePeer) error {
 		}
 		if talk == nil {
 			var err error
-			if talk, err = w.job.fetcher.Bulk(ctx, p.id); err != nil {
+			if talk, err = t.job.Network.Bulk(ctx, p.id); err != nil {
 				return ignoreIfCancelled(ctx, err)
 			}
 			defer talk.Close()
 		}
-		if err := w.pollBitmaps(ctx, talk, p); err != nil {
+		if err := t.pollBitmaps(ctx, talk, p); err != nil {
 			return ignoreIfCancelled(ctx, err)
 		}
 	}
@@ -157,32 +158,32 @@ func ignoreIfCancelled(ctx context.Context, err error) error {
 	return err
 }
 
-func (w *transfer) pollBitmaps(ctx context.Context, talk Bulk, p *remotePeer) error {
-	raw, others, err := talk.Have(ctx, w.entries)
+func (t *transfer) pollBitmaps(ctx context.Context, talk Stream, p *remotePeer) error {
+	raw, others, err := talk.Have(ctx, t.entries)
 	if err != nil {
 		return err
 	}
-	return w.recordBitmaps(p, raw, others)
+	return t.recordBitmaps(p, raw, others)
 }
 
 // recordBitmaps records which leaves a peer has, and adds the other downloaders that it named.
-func (w *transfer) recordBitmaps(p *remotePeer, raw [][]byte, others []peer.ID) error {
-	have := make([]Bitmap, len(w.parts))
+func (t *transfer) recordBitmaps(p *remotePeer, raw [][]byte, others []peer.ID) error {
+	have := make([]chunks.Bitmap, len(t.parts))
 	for i, b := range raw {
 		if b == nil || i >= len(have) {
 			continue
 		}
-		if len(b) != len(NewBitmap(w.parts[i].tree.NumLeaves())) {
-			return fmt.Errorf("%w: bitmap of %d bytes", errWrongBytes, len(b))
+		if len(b) != len(chunks.NewBitmap(t.parts[i].Tree.NumLeaves())) {
+			return fmt.Errorf("%w: bitmap of %d bytes", chunks.ErrWrongBytes, len(b))
 		}
 		have[i] = b
 	}
-	w.mu.Lock()
-	w.sched.updatePeer(p, have, time.Now())
-	w.wakeRequesters()
-	w.mu.Unlock()
+	t.mu.Lock()
+	t.sched.updatePeer(p, have, time.Now())
+	t.wakeRequesters()
+	t.mu.Unlock()
 	for _, o := range others {
-		w.addPeer(w.ctx, o)
+		t.addPeer(t.ctx, o)
 	}
 	return nil
 }
@@ -191,8 +192,8 @@ func (w *transfer) recordBitmaps(p *remotePeer, raw [][]byte, others []peer.ID) 
 // answered. open counts the leaves that are not yet written, refused or abandoned.
 type request struct{ seg, next, open int }
 
-func (w *transfer) readLeaves(ctx context.Context, stream Bulk, p *remotePeer, fail context.CancelCauseFunc) error {
-	r := &leafReader{transfer: w, peer: p, fail: fail}
+func (t *transfer) readLeaves(ctx context.Context, stream Stream, p *remotePeer, fail context.CancelCauseFunc) error {
+	r := &leafReader{transfer: t, peer: p, fail: fail}
 	defer r.abandonRequests()
 	return stream.Read(ctx, r.nextRequest,
 		func() []byte { return r.nextBuffer(ctx) },
@@ -254,7 +255,7 @@ func (r *leafReader) nextBuffer(ctx context.Context) []byte {
 	if !ok {
 		return nil
 	}
-	_, length := r.transfer.parts[r.transfer.sched.segments[a.seg].part].tree.Span(leaf)
+	_, length := r.transfer.parts[r.transfer.sched.segments[a.seg].part].Tree.Span(leaf)
 	r.buf = r.transfer.acquireBuffer(ctx, length)
 	return r.buf
 }
@@ -263,7 +264,7 @@ func (r *leafReader) nextBuffer(ctx context.Context) []byte {
 func (r *leafReader) receiveLeaf(ctx context.Context, data []byte) error {
 	a, leaf, ok := r.expectedLeaf()
 	if !ok {
-		return fmt.Errorf("%w: the peer sent a leaf that was not requested", ErrCorrupt)
+		return fmt.Errorf("%w: the peer sent a leaf that was not requested", chunks.ErrCorrupt)
 	}
 	buf := r.buf
 	r.buf = nil
@@ -293,7 +294,7 @@ func (r *leafReader) recordRefusal(seg, leaf int) error {
 		r.peer.isOrigin = false
 	}
 	if r.peer.refused++; r.peer.refused > maxRefusals {
-		return fmt.Errorf("%w: the peer does not send the chunks that it announces", ErrCorrupt)
+		return fmt.Errorf("%w: the peer does not send the chunks that it announces", chunks.ErrCorrupt)
 	}
 	return nil
 }
@@ -324,11 +325,11 @@ func (r *leafReader) abandonRequests() {
 
 // settleLeaves closes n leaves of a request. When none is left open, the missing leaves of the
 // segment may be requested again.
-func (w *transfer) settleLeaves(p *remotePeer, a *request, n int) {
-	w.mu.Lock()
-	defer w.mu.Unlock()
+func (t *transfer) settleLeaves(p *remotePeer, a *request, n int) {
+	t.mu.Lock()
+	defer t.mu.Unlock()
 	if a.open -= n; a.open == 0 {
-		w.sched.closeRequest(p, a.seg)
-		w.wakeRequesters()
+		t.sched.closeRequest(p, a.seg)
+		t.wakeRequesters()
 	}
 }

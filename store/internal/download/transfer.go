@@ -1,4 +1,4 @@
-package store
+package download
 
 import (
 	"context"
@@ -13,6 +13,7 @@ import (
 	"golang.org/x/sync/errgroup"
 
 	"github.com/formthefog/formation/p2p/panics"
+	"github.com/formthefog/formation/store/internal/chunks"
 )
 
 const (
@@ -27,8 +28,8 @@ const (
 
 // transfer moves the missing leaves of one job from peers into parts.
 type transfer struct {
-	job      *fetchJob
-	parts    []*part
+	job      *Job
+	parts    []*Part
 	entries  []cid.Cid
 	ctx      context.Context // cancelled when the transfer ends
 	group    *errgroup.Group
@@ -37,7 +38,7 @@ type transfer struct {
 	buffers  chan []byte
 	received chan receivedLeaf
 	written  chan writtenLeaf
-	ready    chan *part // parts whose segments are all written
+	ready    chan int // indexes of parts whose segments are all written
 
 	mu         sync.Mutex
 	sched      *scheduler
@@ -60,97 +61,93 @@ type receivedLeaf struct {
 	fail    context.CancelCauseFunc // stops the download from the sender
 }
 
-func newTransfer(j *fetchJob, parts []*part, first *FirstPeer) *transfer {
+func newTransfer(j *Job, parts []*Part, first *FirstPeer) *transfer {
 	self := peer.ID("")
-	if f, ok := j.fetcher.(interface{ ID() peer.ID }); ok {
+	if f, ok := j.Network.(interface{ ID() peer.ID }); ok {
 		self = f.ID()
 	}
 	now := time.Now()
-	w := &transfer{
+	t := &transfer{
 		job: j, parts: parts, wake: make(chan struct{}), allWritten: make(chan struct{}),
-		first: first, ready: make(chan *part, len(parts)), known: map[peer.ID]bool{}, lastSeen: now,
+		first: first, ready: make(chan int, len(parts)), known: map[peer.ID]bool{}, lastSeen: now,
 		sched:   newScheduler(self, parts, now, rand.New(rand.NewPCG(rand.Uint64(), rand.Uint64()))),
 		lacking: make([]int, len(parts)),
 	}
 	for _, p := range parts {
-		w.entries = append(w.entries, p.entry.Root)
-		for i := range p.tree.NumLeaves() {
-			_, length := p.tree.Span(i)
-			w.longest = max(w.longest, length)
+		t.entries = append(t.entries, p.Root)
+		for i := range p.Tree.NumLeaves() {
+			_, length := p.Tree.Span(i)
+			t.longest = max(t.longest, length)
 		}
 	}
-	for _, s := range w.sched.segments {
-		w.lacking[s.part] += s.count
+	for _, s := range t.sched.segments {
+		t.lacking[s.part] += s.count
 	}
-	w.buffers = make(chan []byte, max(6, leafBufferMem/w.longest))
-	w.received = make(chan receivedLeaf, 2)
-	w.written = make(chan writtenLeaf, cap(w.buffers)+wantInFlight)
-	for range cap(w.buffers) {
-		w.buffers <- nil // allocated on first use
+	t.buffers = make(chan []byte, max(6, leafBufferMem/t.longest))
+	t.received = make(chan receivedLeaf, 2)
+	t.written = make(chan writtenLeaf, cap(t.buffers)+wantInFlight)
+	for range cap(t.buffers) {
+		t.buffers <- nil // allocated on first use
 	}
-	return w
+	return t
 }
 
-// run returns when all parts are finished, or at the first error that no other peer can fix.
-func (w *transfer) run(ctx context.Context) error {
-	ctx, cancel := context.WithCancel(ctx)
+// Transfer downloads the missing leaves of parts, which must not be empty. first may be nil. When
+// only repeated leaves of a part are missing, it calls finish with the part's index. It returns
+// when all parts are finished, or at the first error that no other peer can fix.
+func (j *Job) Transfer(parent context.Context, parts []*Part, first *FirstPeer, finish func(part int) error) error {
+	t := newTransfer(j, parts, first)
+	ctx, cancel := context.WithCancel(parent)
 	defer cancel()
-	first := w.first
 	group, ctx := errgroup.WithContext(ctx)
-	w.ctx, w.group = ctx, group
-	for i, n := range w.lacking {
+	t.ctx, t.group = ctx, group
+	for i, n := range t.lacking {
 		if n == 0 {
-			w.ready <- w.parts[i]
+			t.ready <- i
 		}
 	}
-	if w.sched.missing == 0 {
-		close(w.allWritten)
+	if t.sched.missing == 0 {
+		close(t.allWritten)
 	}
 	network, stop := context.WithCancel(ctx)
 	group.Go(panics.Contained(panics.Stream, func() error {
 		defer cancel() // stops the goroutines below
-		return w.finishParts(ctx)
+		return t.finishParts(ctx, finish)
 	}))
 	group.Go(func() error {
 		select {
-		case <-w.allWritten:
+		case <-t.allWritten:
 		case <-ctx.Done():
 		}
 		stop()
 		return nil
 	})
-	if w.sched.missing > 0 {
-		group.Go(panics.Contained(panics.Stream, func() error { return w.writeLeaves(network) }))
-		group.Go(panics.Contained(panics.Stream, func() error { return w.hashFiles(network) }))
-		group.Go(func() error { return w.superviseSources(network) })
-		group.Go(func() error { return w.saveCheckpoints(network) })
+	if t.sched.missing > 0 {
+		group.Go(panics.Contained(panics.Stream, func() error { return t.writeLeaves(network) }))
+		group.Go(panics.Contained(panics.Stream, func() error { return t.hashFiles(network) }))
+		group.Go(func() error { return t.superviseSources(network) })
+		group.Go(func() error { return t.saveCheckpoints(network) })
 		if first != nil {
-			w.addPeer(network, first.from)
+			t.addPeer(network, first.from)
 		}
-		for _, p := range w.job.namedPeers() {
-			w.addPeer(network, p)
+		for _, p := range t.job.NamedPeers() {
+			t.addPeer(network, p)
 		}
 	}
 	err := group.Wait()
-	if errors.Is(err, context.Canceled) && w.job.ctx.Err() != nil {
-		return w.job.ctx.Err()
+	if errors.Is(err, context.Canceled) && parent.Err() != nil {
+		return parent.Err()
 	}
 	return err
 }
 
-func (w *transfer) finishParts(ctx context.Context) error {
-	for range w.parts {
+func (t *transfer) finishParts(ctx context.Context, finish func(part int) error) error {
+	for range t.parts {
 		select {
-		case p := <-w.ready:
-			gained, err := p.copyLocalChunks()
-			w.job.local.Add(gained)
-			if err != nil {
+		case i := <-t.ready:
+			if err := finish(i); err != nil {
 				return err
 			}
-			if err := p.Finish(); err != nil {
-				return err
-			}
-			w.job.s.releasePart(p)
 		case <-ctx.Done():
 			return ctx.Err()
 		}
@@ -159,19 +156,19 @@ func (w *transfer) finishParts(ctx context.Context) error {
 }
 
 // writeLeaves verifies and writes received leaves. When ctx ends, it first empties the queue.
-func (w *transfer) writeLeaves(ctx context.Context) error {
+func (t *transfer) writeLeaves(ctx context.Context) error {
 	for {
 		select {
-		case a := <-w.received:
-			if err := w.writeLeaf(a); err != nil {
+		case a := <-t.received:
+			if err := t.writeLeaf(a); err != nil {
 				return err
 			}
 			continue
 		default:
 		}
 		select {
-		case a := <-w.received:
-			if err := w.writeLeaf(a); err != nil {
+		case a := <-t.received:
+			if err := t.writeLeaf(a); err != nil {
 				return err
 			}
 		case <-ctx.Done():
@@ -180,29 +177,29 @@ func (w *transfer) writeLeaves(ctx context.Context) error {
 	}
 }
 
-func (w *transfer) writeLeaf(a receivedLeaf) error {
-	p := w.parts[w.sched.segments[a.seg].part]
+func (t *transfer) writeLeaf(a receivedLeaf) error {
+	p := t.parts[t.sched.segments[a.seg].part]
 	added, err := p.Put(a.leaf, a.data)
-	if errors.Is(err, ErrCorrupt) {
+	if errors.Is(err, chunks.ErrCorrupt) {
 		a.fail(err)
-		w.releaseBuffer(a.data)
-		w.settleLeaves(a.from, a.request, 1)
+		t.releaseBuffer(a.data)
+		t.settleLeaves(a.from, a.request, 1)
 		return nil
 	}
 	if err != nil {
 		return err
 	}
-	w.written <- writtenLeaf{p, a.leaf, a.data, true} // never blocks: its capacity exceeds the number of buffers
+	t.written <- writtenLeaf{p, a.leaf, a.data, true} // never blocks: its capacity exceeds the number of buffers
 	if added {
-		w.countLeaf(a)
+		t.countLeaf(a)
 	}
-	w.settleLeaves(a.from, a.request, 1)
+	t.settleLeaves(a.from, a.request, 1)
 	return nil
 }
 
 // writtenLeaf is a leaf that is on disk and still in memory.
 type writtenLeaf struct {
-	part   *part
+	part   *Part
 	leaf   int
 	data   []byte
 	pooled bool // data must be returned with releaseBuffer
@@ -210,13 +207,13 @@ type writtenLeaf struct {
 
 // hashFiles advances the whole-file hashes in parallel with the writes. Leaves that arrive in file
 // order are hashed from memory.
-func (w *transfer) hashFiles(ctx context.Context) error {
+func (t *transfer) hashFiles(ctx context.Context) error {
 	for {
 		select {
-		case l := <-w.written:
+		case l := <-t.written:
 			err := l.part.tryAdvanceHash(l.leaf, l.data)
 			if l.pooled {
-				w.releaseBuffer(l.data)
+				t.releaseBuffer(l.data)
 			}
 			if err != nil {
 				return err
@@ -228,45 +225,45 @@ func (w *transfer) hashFiles(ctx context.Context) error {
 }
 
 // countLeaf updates the progress and the schedule after a new leaf was written.
-func (w *transfer) countLeaf(a receivedLeaf) {
-	_, length := w.parts[w.sched.segments[a.seg].part].tree.Span(a.leaf)
-	w.job.fetched.Add(length)
-	w.job.blocks.Add(1)
-	w.mu.Lock()
-	defer w.mu.Unlock()
-	w.sched.recordLeaf(a.seg, a.from, time.Now())
-	n := w.sched.segments[a.seg].part
-	if w.lacking[n]--; w.lacking[n] == 0 {
-		w.ready <- w.parts[n]
+func (t *transfer) countLeaf(a receivedLeaf) {
+	_, length := t.parts[t.sched.segments[a.seg].part].Tree.Span(a.leaf)
+	t.job.FetchedBytes.Add(length)
+	t.job.FetchedLeaves.Add(1)
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	t.sched.recordLeaf(a.seg, a.from, time.Now())
+	n := t.sched.segments[a.seg].part
+	if t.lacking[n]--; t.lacking[n] == 0 {
+		t.ready <- n
 	}
-	if w.sched.missing == 0 {
-		close(w.allWritten)
+	if t.sched.missing == 0 {
+		close(t.allWritten)
 	}
 }
 
-func (w *transfer) saveCheckpoints(ctx context.Context) error {
+func (t *transfer) saveCheckpoints(ctx context.Context) error {
 	tick := time.NewTicker(100 * time.Millisecond)
 	defer tick.Stop()
-	last, lastBytes := time.Now(), w.job.fetched.Load()
+	last, lastBytes := time.Now(), t.job.FetchedBytes.Load()
 	for {
 		select {
 		case <-ctx.Done():
 			return nil
 		case <-tick.C:
 		}
-		for _, p := range w.parts {
+		for _, p := range t.parts {
 			if err := p.startWriteback(); err != nil {
 				return err
 			}
 		}
-		got := w.job.fetched.Load() - lastBytes
+		got := t.job.FetchedBytes.Load() - lastBytes
 		if got < checkpointLen && (got == 0 || time.Since(last) < checkpointAge) {
 			continue
 		}
 		last, lastBytes = time.Now(), lastBytes+got
-		for _, p := range w.parts {
+		for _, p := range t.parts {
 			if missing, _ := p.Progress(); missing == 0 {
-				continue // finishParts syncs it
+				continue // Finish syncs it
 			}
 			if err := p.saveCheckpoint(); err != nil {
 				return err
@@ -276,11 +273,11 @@ func (w *transfer) saveCheckpoints(ctx context.Context) error {
 }
 
 // acquireBuffer waits for a buffer for a leaf of n bytes. It returns nil if ctx ends.
-func (w *transfer) acquireBuffer(ctx context.Context, n int64) []byte {
+func (t *transfer) acquireBuffer(ctx context.Context, n int64) []byte {
 	select {
-	case b := <-w.buffers:
+	case b := <-t.buffers:
 		if int64(cap(b)) < n {
-			b = make([]byte, w.longest)
+			b = make([]byte, t.longest)
 		}
 		return b[:n]
 	case <-ctx.Done():
@@ -288,33 +285,33 @@ func (w *transfer) acquireBuffer(ctx context.Context, n int64) []byte {
 	}
 }
 
-func (w *transfer) releaseBuffer(b []byte) { w.buffers <- b[:0] }
+func (t *transfer) releaseBuffer(b []byte) { t.buffers <- b[:0] }
 
 // wakeRequesters wakes all goroutines that wait for a segment. The caller holds mu.
-func (w *transfer) wakeRequesters() {
-	close(w.wake)
-	w.wake = make(chan struct{})
+func (t *transfer) wakeRequesters() {
+	close(t.wake)
+	t.wake = make(chan struct{})
 }
 
 // addPeer starts or queues the download from a peer, unless the peer is already known.
-func (w *transfer) addPeer(ctx context.Context, id peer.ID) {
-	w.mu.Lock()
-	defer w.mu.Unlock()
-	if w.known[id] || id == w.sched.self {
+func (t *transfer) addPeer(ctx context.Context, id peer.ID) {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	if t.known[id] || id == t.sched.self {
 		return
 	}
-	w.known[id] = true
-	if w.countActivePeers() >= maxSources {
-		w.waiting = append(w.waiting, id)
+	t.known[id] = true
+	if t.countActivePeers() >= maxSources {
+		t.waiting = append(t.waiting, id)
 		return
 	}
-	w.startPeer(ctx, id)
+	t.startPeer(ctx, id)
 }
 
 // countActivePeers requires mu to be locked.
-func (w *transfer) countActivePeers() int {
+func (t *transfer) countActivePeers() int {
 	n := 0
-	for _, p := range w.sched.peers {
+	for _, p := range t.sched.peers {
 		if !p.retired {
 			n++
 		}
@@ -323,50 +320,50 @@ func (w *transfer) countActivePeers() int {
 }
 
 // startPeer requires mu to be locked.
-func (w *transfer) startPeer(ctx context.Context, id peer.ID) {
+func (t *transfer) startPeer(ctx context.Context, id peer.ID) {
 	p := &remotePeer{id: id, progressAt: time.Now()}
-	w.sched.peers[id] = p
-	w.group.Go(panics.Contained(panics.Stream, func() error {
-		w.runPeer(ctx, p)
+	t.sched.peers[id] = p
+	t.group.Go(panics.Contained(panics.Stream, func() error {
+		t.runPeer(ctx, p)
 		return nil
 	}))
 }
 
 // superviseSources searches for peers periodically, and starts bitswap when no bulk stream works.
 // Bitswap ends the transfer with ErrNoPeer if it stalls too.
-func (w *transfer) superviseSources(ctx context.Context) error {
+func (t *transfer) superviseSources(ctx context.Context) error {
 	tick := time.NewTicker(250 * time.Millisecond)
 	defer tick.Stop()
 	var looked time.Time
 	searching := make(chan struct{}, 1)
 	bitswapping := false
 	for {
-		if time.Since(looked) > w.job.s.cfg.Stall {
+		if time.Since(looked) > t.job.Stall {
 			looked = time.Now()
 			select {
 			case searching <- struct{}{}:
-				w.group.Go(func() error {
+				t.group.Go(func() error {
 					defer func() { <-searching }()
-					w.findProviders(ctx)
+					t.findProviders(ctx)
 					return nil
 				})
 			default:
 			}
 		}
-		for _, p := range w.job.namedPeers() { // a later caller may have named more peers
-			w.addPeer(ctx, p)
+		for _, p := range t.job.NamedPeers() { // a later caller may have named more peers
+			t.addPeer(ctx, p)
 		}
-		w.mu.Lock()
-		idle := time.Since(w.lastSeen)
-		if w.job.peers.Load() > 0 {
+		t.mu.Lock()
+		idle := time.Since(t.lastSeen)
+		if t.job.ActivePeers.Load() > 0 {
 			idle = 0
-			w.lastSeen = time.Now()
+			t.lastSeen = time.Now()
 		}
-		noBulk := w.noBulk
-		w.mu.Unlock()
-		if !bitswapping && (w.job.bitswap || idle > hedgeDelay && noBulk || idle > w.job.s.cfg.Stall/2) {
+		noBulk := t.noBulk
+		t.mu.Unlock()
+		if !bitswapping && (t.job.BitswapOnly || idle > hedgeDelay && noBulk || idle > t.job.Stall/2) {
 			bitswapping = true
-			w.group.Go(func() error { return w.runBitswap(ctx) })
+			t.group.Go(func() error { return t.runBitswap(ctx) })
 		}
 		select {
 		case <-tick.C:
@@ -376,21 +373,21 @@ func (w *transfer) superviseSources(ctx context.Context) error {
 	}
 }
 
-func (w *transfer) findProviders(ctx context.Context) {
-	peers, err := w.job.fetcher.Providers(ctx, w.job.root)
+func (t *transfer) findProviders(ctx context.Context) {
+	peers, err := t.job.Network.Providers(ctx, t.job.Root)
 	if err != nil && ctx.Err() == nil {
-		w.job.s.log.Debug("no providers", "pack", w.job.root, "err", err)
+		t.job.Log.Debug("no providers", "pack", t.job.Root, "err", err)
 	}
-	if len(peers) == 0 && w.job.peers.Load() == 0 {
-		peers = w.job.randomMembers()
+	if len(peers) == 0 && t.job.ActivePeers.Load() == 0 {
+		peers = t.job.randomMembers()
 	}
 	for _, p := range peers {
-		w.addPeer(ctx, p)
+		t.addPeer(ctx, p)
 	}
 }
 
-func (w *transfer) noPeerError() error {
-	w.mu.Lock()
-	defer w.mu.Unlock()
-	return fmt.Errorf("%w: %d chunks are missing and %d peers were asked", ErrNoPeer, w.sched.missing, len(w.known))
+func (t *transfer) noPeerError() error {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	return fmt.Errorf("%w: %d chunks are missing and %d peers were asked", ErrNoPeer, t.sched.missing, len(t.known))
 }

@@ -1,4 +1,4 @@
-package store
+package download
 
 import (
 	"encoding/binary"
@@ -7,6 +7,8 @@ import (
 	"time"
 
 	"github.com/libp2p/go-libp2p/core/peer"
+
+	"github.com/formthefog/formation/store/internal/chunks"
 )
 
 // The scheduler decides which segment to request from which peer. It uses no sockets and no clock;
@@ -48,11 +50,11 @@ type segment struct {
 // remotePeer is a peer that leaves are downloaded from.
 type remotePeer struct {
 	id         peer.ID
-	have       []Bitmap  // by part; nil if the peer has none of it
-	isOrigin   bool      // the peer is an origin
-	polls      int       // number of bitmap reports
-	progressAt time.Time // when have last grew
-	inFlight   int64     // bytes requested and not yet received
+	have       []chunks.Bitmap // by part; nil if the peer has none of it
+	isOrigin   bool            // the peer is an origin
+	polls      int             // number of bitmap reports
+	progressAt time.Time       // when have last grew
+	inFlight   int64           // bytes requested and not yet received
 	retired    bool
 	refused    int // leaves that it announced but did not send
 }
@@ -76,17 +78,17 @@ type scheduler struct {
 }
 
 // newScheduler splits the missing leaves of parts into segments. It skips repeated leaves.
-func newScheduler(self peer.ID, parts []*part, now time.Time, rng *rand.Rand) *scheduler {
-	w := &scheduler{self: self, peers: map[peer.ID]*remotePeer{}, lastLeafAt: now, grace: graceStart, rng: rng}
+func newScheduler(self peer.ID, parts []*Part, now time.Time, rng *rand.Rand) *scheduler {
+	sc := &scheduler{self: self, peers: map[peer.ID]*remotePeer{}, lastLeafAt: now, grace: graceStart, rng: rng}
 	for n, p := range parts {
-		run := leavesPerSegment(p.tree)
-		for first := 0; first < p.tree.NumLeaves(); {
+		run := leavesPerSegment(p.Tree)
+		for first := 0; first < p.Tree.NumLeaves(); {
 			// All nodes use the same boundaries, so that their segments match. Written leaves are
 			// trimmed from the ends of a segment.
-			end := min(first-first%run+run, p.tree.NumLeaves())
+			end := min(first-first%run+run, p.Tree.NumLeaves())
 			s := segment{part: n, first: first}
 			for i := first; i < end; i++ {
-				if _, again := p.repeats[i]; again || p.Has(i) {
+				if _, again := p.Repeats[i]; again || p.Has(i) {
 					if s.count == 0 {
 						s.first = i + 1
 						continue
@@ -94,32 +96,33 @@ func newScheduler(self peer.ID, parts []*part, now time.Time, rng *rand.Rand) *s
 					end = i
 					break
 				}
-				_, length := p.tree.Span(i)
+				_, length := p.Tree.Span(i)
 				s.count++
 				s.bytes += length
 			}
 			if s.count > 0 {
 				s.missing = s.count
-				w.missing += s.count
-				w.total += s.bytes
-				w.segments = append(w.segments, s)
-				w.keys = append(w.keys, segmentKey(p, s.first-s.first%run))
+				sc.missing += s.count
+				sc.total += s.bytes
+				sc.segments = append(sc.segments, s)
+				sc.keys = append(sc.keys, segmentKey(p, s.first-s.first%run))
 			}
 			first = max(end, first+1)
 		}
 	}
-	return w
+	return sc
 }
 
-func leavesPerSegment(t *tree) int {
+func leavesPerSegment(t *chunks.Tree) int {
 	n := t.NumLeaves()
-	mean := max(t.ends[n-1]/int64(n), 1)
+	off, length := t.Span(n - 1)
+	mean := max((off+length)/int64(n), 1)
 	return max(1, min(int(segmentBytes/mean), segmentMax, n/segmentShare))
 }
 
-func segmentKey(p *part, first int) uint64 {
+func segmentKey(p *Part, first int) uint64 {
 	h := fnv.New64a()
-	h.Write(p.entry.Root.Bytes())
+	h.Write(p.Root.Bytes())
 	h.Write(binary.BigEndian.AppendUint32(nil, uint32(first)))
 	return h.Sum64()
 }
@@ -137,9 +140,9 @@ func rendezvousWeight(key uint64, p peer.ID) uint64 {
 }
 
 // activeDownloaders returns the other downloaders that made progress recently.
-func (w *scheduler) activeDownloaders(now time.Time) []*remotePeer {
+func (sc *scheduler) activeDownloaders(now time.Time) []*remotePeer {
 	var out []*remotePeer
-	for _, p := range w.peers {
+	for _, p := range sc.peers {
 		if !p.isOrigin && !p.retired && now.Sub(p.progressAt) < progressTimeout {
 			out = append(out, p)
 		}
@@ -148,22 +151,22 @@ func (w *scheduler) activeDownloaders(now time.Time) []*remotePeer {
 }
 
 // updatePeer records a peer's bitmaps, and whether they cover all incomplete segments.
-func (w *scheduler) updatePeer(p *remotePeer, have []Bitmap, now time.Time) {
+func (sc *scheduler) updatePeer(p *remotePeer, have []chunks.Bitmap, now time.Time) {
 	if len(p.have) == 0 || hasNewLeaves(p.have, have) {
 		p.progressAt = now
 	}
 	p.polls++
 	p.have = have
 	p.isOrigin = true
-	for i := range w.segments {
-		if w.segments[i].missing > 0 && !w.hasSegment(p, i) {
+	for i := range sc.segments {
+		if sc.segments[i].missing > 0 && !sc.hasSegment(p, i) {
 			p.isOrigin = false
 			break
 		}
 	}
 }
 
-func hasNewLeaves(before, after []Bitmap) bool {
+func hasNewLeaves(before, after []chunks.Bitmap) bool {
 	for i, b := range after {
 		if i >= len(before) || len(before[i]) != len(b) {
 			return len(b) > 0
@@ -177,8 +180,8 @@ func hasNewLeaves(before, after []Bitmap) bool {
 	return false
 }
 
-func (w *scheduler) hasSegment(p *remotePeer, seg int) bool {
-	s := &w.segments[seg]
+func (sc *scheduler) hasSegment(p *remotePeer, seg int) bool {
+	s := &sc.segments[seg]
 	if s.part >= len(p.have) || p.have[s.part] == nil {
 		return false
 	}
@@ -190,18 +193,18 @@ func (w *scheduler) hasSegment(p *remotePeer, seg int) bool {
 	return true
 }
 
-func (w *scheduler) needsRequest(i int) bool {
-	return w.segments[i].requests == 0 && w.segments[i].missing > 0
+func (sc *scheduler) needsRequest(i int) bool {
+	return sc.segments[i].requests == 0 && sc.segments[i].missing > 0
 }
 
 // pickSegment chooses the next segment to request from p. It returns false if there is none now.
-func (w *scheduler) pickSegment(p *remotePeer, now time.Time) (int, bool) {
-	fellows := w.activeDownloaders(now)
+func (sc *scheduler) pickSegment(p *remotePeer, now time.Time) (int, bool) {
+	others := sc.activeDownloaders(now)
 	window := int64(windowAlone)
 	switch {
 	case !p.isOrigin:
 		window = windowDownloader
-	case len(fellows) > 0:
+	case len(others) > 0:
 		window = windowOrigin
 	}
 	if p.retired || p.inFlight >= window {
@@ -211,66 +214,66 @@ func (w *scheduler) pickSegment(p *remotePeer, now time.Time) (int, bool) {
 	var ok bool
 	switch {
 	case !p.isOrigin:
-		seg, ok = w.pickRarest(p)
-	case len(fellows) == 0 && p.polls < 2:
-		seg, ok = w.pickRandom()
-	case len(fellows) == 0:
-		seg, ok = w.pickInOrder()
+		seg, ok = sc.pickRarest(p)
+	case len(others) == 0 && p.polls < 2:
+		seg, ok = sc.pickRandom()
+	case len(others) == 0:
+		seg, ok = sc.pickInOrder()
 	default:
-		seg, ok = w.pickOwnShare(fellows, now)
+		seg, ok = sc.pickOwnShare(others, now)
 	}
 	if !ok {
-		seg, ok = w.pickOverdue(p, now)
+		seg, ok = sc.pickOverdue(p, now)
 	}
 	if !ok {
 		return 0, false
 	}
-	s := &w.segments[seg]
+	s := &sc.segments[seg]
 	s.requests++
 	s.requestedAt = now
 	p.inFlight += s.bytes
 	return seg, true
 }
 
-func (w *scheduler) pickInOrder() (int, bool) {
-	for ; w.cursor < len(w.segments); w.cursor++ {
-		if w.needsRequest(w.cursor) {
-			return w.cursor, true
+func (sc *scheduler) pickInOrder() (int, bool) {
+	for ; sc.cursor < len(sc.segments); sc.cursor++ {
+		if sc.needsRequest(sc.cursor) {
+			return sc.cursor, true
 		}
 	}
 	return 0, false
 }
 
 // pickRandom returns a random segment, within the limit of earlyShare.
-func (w *scheduler) pickRandom() (int, bool) {
-	start := w.randomIndex()
-	for n := range w.segments {
-		i := (start + n) % len(w.segments)
-		if !w.needsRequest(i) {
+func (sc *scheduler) pickRandom() (int, bool) {
+	start := sc.randomIndex()
+	for n := range sc.segments {
+		i := (start + n) % len(sc.segments)
+		if !sc.needsRequest(i) {
 			continue
 		}
-		bytes := w.segments[i].bytes
-		if w.early > 0 && w.early+bytes > w.total/earlyShare {
+		bytes := sc.segments[i].bytes
+		if sc.early > 0 && sc.early+bytes > sc.total/earlyShare {
 			return 0, false
 		}
-		w.early += bytes
+		sc.early += bytes
 		return i, true
 	}
 	return 0, false
 }
 
 // pickRarest returns the segment of p that the fewest peers have.
-func (w *scheduler) pickRarest(p *remotePeer) (int, bool) {
+func (sc *scheduler) pickRarest(p *remotePeer) (int, bool) {
 	best, holders, found := 0, 0, false
-	start := w.randomIndex()
-	for n := range w.segments {
-		i := (start + n) % len(w.segments)
-		if !w.needsRequest(i) || !w.hasSegment(p, i) {
+	start := sc.randomIndex()
+	for n := range sc.segments {
+		i := (start + n) % len(sc.segments)
+		if !sc.needsRequest(i) || !sc.hasSegment(p, i) {
 			continue
 		}
 		count := 0
-		for _, o := range w.peers {
-			if !o.retired && w.hasSegment(o, i) {
+		for _, o := range sc.peers {
+			if !o.retired && sc.hasSegment(o, i) {
 				count++
 			}
 		}
@@ -286,43 +289,43 @@ func (w *scheduler) pickRarest(p *remotePeer) (int, bool) {
 
 // pickOwnShare returns a segment that is assigned to this node and that no other downloader has.
 // After the grace time without progress, it returns any missing segment.
-func (w *scheduler) pickOwnShare(fellows []*remotePeer, now time.Time) (int, bool) {
+func (sc *scheduler) pickOwnShare(others []*remotePeer, now time.Time) (int, bool) {
 	foreign, found := 0, false
-	start := w.randomIndex()
-	for n := range w.segments {
-		i := (start + n) % len(w.segments)
-		if !w.needsRequest(i) || w.anyHasSegment(fellows, i) {
+	start := sc.randomIndex()
+	for n := range sc.segments {
+		i := (start + n) % len(sc.segments)
+		if !sc.needsRequest(i) || sc.anyHasSegment(others, i) {
 			continue
 		}
-		if w.self == "" || w.assignedPeer(fellows, i) == w.self { // a node without an ID cannot compute its share
+		if sc.self == "" || sc.assignedPeer(others, i) == sc.self { // a node without an ID cannot compute its share
 			return i, true
 		}
 		foreign, found = i, true
 	}
 	if !found { // other downloaders have the rest, but may not send it
-		foreign, found = w.pickInOrder()
+		foreign, found = sc.pickInOrder()
 	}
-	if found && now.Sub(w.lastLeafAt) >= w.grace {
-		w.grace = max(w.grace/2, graceMin)
-		w.lastLeafAt = now
+	if found && now.Sub(sc.lastLeafAt) >= sc.grace {
+		sc.grace = max(sc.grace/2, graceMin)
+		sc.lastLeafAt = now
 		return foreign, true
 	}
 	return 0, false
 }
 
-func (w *scheduler) anyHasSegment(peers []*remotePeer, seg int) bool {
+func (sc *scheduler) anyHasSegment(peers []*remotePeer, seg int) bool {
 	for _, p := range peers {
-		if w.hasSegment(p, seg) {
+		if sc.hasSegment(p, seg) {
 			return true
 		}
 	}
 	return false
 }
 
-func (w *scheduler) assignedPeer(fellows []*remotePeer, seg int) peer.ID {
-	best, top := w.self, rendezvousWeight(w.keys[seg], w.self)
-	for _, p := range fellows {
-		if x := rendezvousWeight(w.keys[seg], p.id); x > top || x == top && p.id > best {
+func (sc *scheduler) assignedPeer(others []*remotePeer, seg int) peer.ID {
+	best, top := sc.self, rendezvousWeight(sc.keys[seg], sc.self)
+	for _, p := range others {
+		if x := rendezvousWeight(sc.keys[seg], p.id); x > top || x == top && p.id > best {
 			best, top = p.id, x
 		}
 	}
@@ -330,39 +333,39 @@ func (w *scheduler) assignedPeer(fellows []*remotePeer, seg int) peer.ID {
 }
 
 // pickOverdue returns a segment that one other peer has failed to send in time.
-func (w *scheduler) pickOverdue(p *remotePeer, now time.Time) (int, bool) {
-	for i := range w.segments {
-		s := &w.segments[i]
-		if s.missing > 0 && s.requests == 1 && now.Sub(s.requestedAt) > requestTimeout && w.hasSegment(p, i) {
+func (sc *scheduler) pickOverdue(p *remotePeer, now time.Time) (int, bool) {
+	for i := range sc.segments {
+		s := &sc.segments[i]
+		if s.missing > 0 && s.requests == 1 && now.Sub(s.requestedAt) > requestTimeout && sc.hasSegment(p, i) {
 			return i, true
 		}
 	}
 	return 0, false
 }
 
-func (w *scheduler) randomIndex() int {
-	if len(w.segments) == 0 {
+func (sc *scheduler) randomIndex() int {
+	if len(sc.segments) == 0 {
 		return 0
 	}
-	return w.rng.IntN(len(w.segments))
+	return sc.rng.IntN(len(sc.segments))
 }
 
 // recordLeaf counts a written leaf of a segment. from is nil for bitswap.
-func (w *scheduler) recordLeaf(seg int, from *remotePeer, now time.Time) {
-	w.segments[seg].missing--
-	w.missing--
-	w.lastLeafAt = now
+func (sc *scheduler) recordLeaf(seg int, from *remotePeer, now time.Time) {
+	sc.segments[seg].missing--
+	sc.missing--
+	sc.lastLeafAt = now
 	if from != nil && !from.isOrigin {
-		w.grace = graceStart
+		sc.grace = graceStart
 	}
 }
 
 // closeRequest ends p's request for a segment. An incomplete segment can then be requested again.
-func (w *scheduler) closeRequest(p *remotePeer, seg int) {
-	s := &w.segments[seg]
+func (sc *scheduler) closeRequest(p *remotePeer, seg int) {
+	s := &sc.segments[seg]
 	s.requests--
 	p.inFlight -= s.bytes
 	if s.missing > 0 && s.requests == 0 {
-		w.cursor = min(w.cursor, seg)
+		sc.cursor = min(sc.cursor, seg)
 	}
 }

@@ -4,12 +4,13 @@ import (
 	"context"
 	"errors"
 	"fmt"
-
 	"os"
 	"sync"
 	"time"
 
 	"github.com/ipfs/go-cid"
+
+	"github.com/formthefog/formation/store/internal/chunks"
 )
 
 // Source provides the store's data to the bulk server of p2p/exchange. It does not hash leaves:
@@ -85,7 +86,7 @@ func (src *Source) Have(_ context.Context, entry cid.Cid) ([]byte, error) {
 	if err != nil {
 		return nil, err
 	}
-	full := NewBitmap(t.NumLeaves())
+	full := chunks.NewBitmap(t.NumLeaves())
 	for i := range full {
 		full[i] = 0xff
 	}
@@ -130,7 +131,7 @@ func (src *Source) Leaves(ctx context.Context, entry cid.Cid, first, count int, 
 var leafBuffers = sync.Pool{New: func() any { b := make([]byte, MaxChunk); return &b }}
 
 // openLeaves opens the complete or partial file of an entry. here reports whether it has a leaf.
-func (s *Store) openLeaves(entry cid.Cid) (t *tree, f *os.File, here func(i int) bool, err error) {
+func (s *Store) openLeaves(entry cid.Cid) (t *chunks.Tree, f *os.File, here func(i int) bool, err error) {
 	if p := s.activePart(entry); p != nil {
 		f, err = os.Open(s.partPath(entry))
 		if err == nil {
@@ -167,7 +168,7 @@ type treeCache struct {
 }
 
 type cachedTree struct {
-	tree *tree
+	tree *chunks.Tree
 	used time.Time
 }
 
@@ -176,7 +177,7 @@ const (
 	cacheTime   = time.Minute
 )
 
-func (s *Store) treeOf(r imageRecord) (*tree, error) {
+func (s *Store) treeOf(r imageRecord) (*chunks.Tree, error) {
 	e, err := r.toEntry()
 	if err != nil {
 		return nil, err
@@ -200,7 +201,7 @@ func (s *Store) treeOf(r imageRecord) (*tree, error) {
 }
 
 // add caches a tree. It first evicts idle trees, and all trees if that frees too little.
-func (c *treeCache) add(root cid.Cid, t *tree, now time.Time) {
+func (c *treeCache) add(root cid.Cid, t *chunks.Tree, now time.Time) {
 	for k, v := range c.trees {
 		if now.Sub(v.used) > cacheTime {
 			c.leaves -= v.tree.NumLeaves()

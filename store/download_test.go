@@ -15,6 +15,7 @@ import (
 
 	"github.com/ipfs/go-cid"
 	"github.com/libp2p/go-libp2p/core/peer"
+	bolt "go.etcd.io/bbolt"
 )
 
 func TestFetchBringsAPackWithItsBase(t *testing.T) {
@@ -173,7 +174,8 @@ func TestResumeDistrustsWhatFollowsTheCheckpoint(t *testing.T) {
 	torn := make([]byte, len(layer))
 	copy(torn, layer[:2<<20])
 	copy(torn[3<<20:], "garbage")
-	if _, err := node.putPartRecord(e); err != nil {
+	record := newImageRecord(e, 0)
+	if err := node.db.Update(func(tx *bolt.Tx) error { return putImage(tx, &record) }); err != nil {
 		t.Fatal(err)
 	}
 	if err := os.WriteFile(node.partPath(e.Root), torn, 0o600); err != nil {

@@ -1,4 +1,4 @@
-package store
+package download
 
 import (
 	"context"
@@ -10,7 +10,9 @@ import (
 	"github.com/libp2p/go-libp2p/core/peer"
 	"golang.org/x/sync/errgroup"
 
+	"github.com/formthefog/formation/internal/wakeup"
 	"github.com/formthefog/formation/p2p/panics"
+	"github.com/formthefog/formation/store/internal/chunks"
 )
 
 // A session keeps about 16 MiB of wants open. A larger window is no faster and needs memory for as
@@ -24,56 +26,56 @@ const (
 var errStalled = errors.New("no block arrived within the stall timeout")
 
 // runBitswap downloads leaves over bitswap until none is missing. It replaces a stalled session.
-func (w *transfer) runBitswap(ctx context.Context) error {
+func (t *transfer) runBitswap(ctx context.Context) error {
 	stalls := 0
 	for ctx.Err() == nil {
-		before := w.job.fetched.Load()
-		err := w.runBitswapSession(ctx)
+		before := t.job.FetchedBytes.Load()
+		err := t.runBitswapSession(ctx)
 		if err == nil || ctx.Err() != nil {
 			return nil
 		}
 		if !errors.Is(err, errStalled) {
 			return err
 		}
-		if w.job.fetched.Load() > before {
+		if t.job.FetchedBytes.Load() > before {
 			stalls = 0
 		}
 		if stalls++; stalls >= maxStalls {
-			return w.noPeerError()
+			return t.noPeerError()
 		}
-		w.job.s.log.Warn("bitswap stalled; starting a new session", "pack", w.job.root)
+		t.job.Log.Warn("bitswap stalled; starting a new session", "pack", t.job.Root)
 	}
 	return nil
 }
 
-func (w *transfer) runBitswapSession(ctx context.Context) error {
+func (t *transfer) runBitswapSession(ctx context.Context) error {
 	group, ctx := errgroup.WithContext(ctx)
-	w.mu.Lock()
+	t.mu.Lock()
 	var from []peer.ID
-	for p := range w.known {
+	for p := range t.known {
 		from = append(from, p)
 	}
-	w.mu.Unlock()
-	ses, err := w.job.fetcher.Session(ctx, from)
+	t.mu.Unlock()
+	ses, err := t.job.Network.Session(ctx, from)
 	if err != nil {
-		w.job.s.log.Debug("no bitswap session", "pack", w.job.root, "err", err)
+		t.job.Log.Debug("no bitswap session", "pack", t.job.Root, "err", err)
 		select {
-		case <-time.After(w.job.s.cfg.Stall):
+		case <-time.After(t.job.Stall):
 		case <-ctx.Done():
 		}
 		return errStalled
 	}
 	alive := make(chan struct{}, 1)
-	group.Go(func() error { return w.watchForStall(ctx, alive) })
+	group.Go(func() error { return t.watchForStall(ctx, alive) })
 	p := &remotePeer{isOrigin: true} // stands for all peers of the session
 	for range wantInFlight {
 		group.Go(panics.Contained(panics.Stream, func() error {
 			for {
-				batch, ok := w.nextWantList(ctx, p)
+				batch, ok := t.nextWantList(ctx, p)
 				if !ok {
 					return nil
 				}
-				if err := w.fetchWantList(ctx, ses, batch, alive); err != nil {
+				if err := t.fetchWantList(ctx, ses, batch, alive); err != nil {
 					return err
 				}
 			}
@@ -83,16 +85,16 @@ func (w *transfer) runBitswapSession(ctx context.Context) error {
 }
 
 // watchForStall returns errStalled when no block arrives within the stall timeout.
-func (w *transfer) watchForStall(ctx context.Context, alive <-chan struct{}) error {
-	timer := time.NewTimer(w.job.s.cfg.Stall)
+func (t *transfer) watchForStall(ctx context.Context, alive <-chan struct{}) error {
+	timer := time.NewTimer(t.job.Stall)
 	defer timer.Stop()
 	for {
 		select {
 		case <-alive:
-			timer.Reset(w.job.s.cfg.Stall)
+			timer.Reset(t.job.Stall)
 		case <-timer.C:
 			return errStalled
-		case <-w.allWritten:
+		case <-t.allWritten:
 			return nil
 		case <-ctx.Done():
 			return nil
@@ -109,34 +111,34 @@ type wantList struct {
 }
 
 // nextWantList waits for unrequested segments and returns about wantBatch of their leaves.
-func (w *transfer) nextWantList(ctx context.Context, p *remotePeer) (wantList, bool) {
+func (t *transfer) nextWantList(ctx context.Context, p *remotePeer) (wantList, bool) {
 	for {
-		w.mu.Lock()
+		t.mu.Lock()
 		out := wantList{leaves: map[cid.Cid]leafRef{}}
 		for len(out.keys) < wantBatch {
-			seg, ok := w.sched.pickInOrder()
+			seg, ok := t.sched.pickInOrder()
 			if !ok {
 				break
 			}
-			s := &w.sched.segments[seg]
+			s := &t.sched.segments[seg]
 			s.requests++
 			s.requestedAt = time.Now()
 			p.inFlight += s.bytes
 			for i := s.first; i < s.first+s.count; i++ {
-				if part := w.parts[s.part]; !part.Has(i) {
-					c := part.leafCID(i)
+				if part := t.parts[s.part]; !part.Has(i) {
+					c := part.Tree.LeafCID(i)
 					out.keys = append(out.keys, c)
 					out.leaves[c] = leafRef{seg, i}
 				}
 			}
 		}
-		wake := w.wake
-		w.mu.Unlock()
+		wake := t.wake
+		t.mu.Unlock()
 		if len(out.keys) > 0 {
 			return out, true
 		}
 		select {
-		case <-w.allWritten:
+		case <-t.allWritten:
 			return wantList{}, false
 		case <-wake:
 		case <-ctx.Done():
@@ -146,19 +148,19 @@ func (w *transfer) nextWantList(ctx context.Context, p *remotePeer) (wantList, b
 }
 
 // fetchWantList downloads one batch, and returns the missing leaves to the scheduler.
-func (w *transfer) fetchWantList(ctx context.Context, ses exchange.Fetcher, batch wantList, alive chan<- struct{}) error {
+func (t *transfer) fetchWantList(ctx context.Context, ses exchange.Fetcher, batch wantList, alive chan<- struct{}) error {
 	p := &remotePeer{isOrigin: true}
 	defer func() {
-		w.mu.Lock()
-		defer w.mu.Unlock()
+		t.mu.Lock()
+		defer t.mu.Unlock()
 		segs := map[int]bool{}
 		for _, l := range batch.leaves {
 			segs[l.seg] = true
 		}
 		for seg := range segs {
-			w.sched.closeRequest(p, seg)
+			t.sched.closeRequest(p, seg)
 		}
-		w.wakeRequesters()
+		t.wakeRequesters()
 	}()
 	got, err := ses.GetBlocks(ctx, batch.keys)
 	if err != nil {
@@ -174,27 +176,24 @@ func (w *transfer) fetchWantList(ctx context.Context, ses exchange.Fetcher, batc
 			if !wanted {
 				continue
 			}
-			part := w.parts[w.sched.segments[l.seg].part]
+			part := t.parts[t.sched.segments[l.seg].part]
 			// Bitswap derives a block's CID from its bytes, so the hash is already verified.
 			added, err := part.putVerified(l.leaf, b.RawData())
-			if errors.Is(err, ErrCorrupt) {
-				w.job.s.log.Warn("a block's length differs from its declared length", "pack", w.job.root, "err", err)
+			if errors.Is(err, chunks.ErrCorrupt) {
+				t.job.Log.Warn("a block's length differs from its declared length", "pack", t.job.Root, "err", err)
 				continue
 			}
 			if err != nil {
 				return err
 			}
 			select {
-			case w.written <- writtenLeaf{part: part, leaf: l.leaf, data: b.RawData()}:
+			case t.written <- writtenLeaf{part: part, leaf: l.leaf, data: b.RawData()}:
 			case <-ctx.Done():
 			}
 			if added {
-				w.countLeaf(receivedLeaf{seg: l.seg, leaf: l.leaf})
+				t.countLeaf(receivedLeaf{seg: l.seg, leaf: l.leaf})
 			}
-			select {
-			case alive <- struct{}{}:
-			default:
-			}
+			wakeup.Send(alive)
 		case <-ctx.Done():
 			return ctx.Err()
 		}
