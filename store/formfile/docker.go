@@ -11,21 +11,22 @@ import (
 	"github.com/formthefog/formation/store/run"
 )
 
-// A runAs is a USER of a Dockerfile, which says as whom the programs after it run.
+// runAs is a Dockerfile-style USER, which selects the account for the commands after it.
 type runAs struct {
 	name  string
 	pos   Pos
-	steps int // before it
+	steps int // number of steps before it
 }
 
-// dockerUser takes USER name, USER name:group and numbers. It leaves key:value.
-func (p *parser) dockerUser(in *instr, w word) bool {
+// parseRunAsUser handles USER name, USER name:group and numeric IDs. It returns false for
+// key:value.
+func (p *parser) parseRunAsUser(in *instr, w word) bool {
 	name, group, grouped := strings.Cut(w.text, ":")
 	if slices.Contains(userKeys, name) || grouped && name != group && keySynonyms[name] != "" {
 		return false
 	}
 	if strings.Contains(w.text, "$") {
-		ws, ok := p.words(in.line, in.args, reading{vars: p.lookup("system"), keep: true})
+		ws, ok := p.splitWords(in.line, in.args, wordSyntax{vars: p.variablesIn("system"), keepUnset: true})
 		if !ok {
 			return true
 		}
@@ -35,10 +36,10 @@ func (p *parser) dockerUser(in *instr, w word) bool {
 	if (run.Settings{User: w.text}).Check() != nil {
 		return false
 	}
-	if meant := meantKey(name); grouped && name != group && meant != "" {
-		p.warnf(in.pos(w.off), "USER %s runs programs as the user %s, with the group %s%s", w.text, name, group, meant)
+	if meant := suggestUserKey(name); grouped && name != group && meant != "" {
+		p.warnf(in.posAt(w.off), "USER %s runs programs as the user %s, with the group %s%s", w.text, name, group, meant)
 	}
-	p.file.User, p.file.UserPos = w.text, in.pos(w.off)
+	p.file.User, p.file.UserPos = w.text, in.posAt(w.off)
 	switch w.text {
 	case "root", "0", "root:root", "0:0", "root:0", "0:root":
 		p.file.User = ""
@@ -47,30 +48,14 @@ func (p *parser) dockerUser(in *instr, w word) bool {
 	return true
 }
 
-// parseStopSignal takes what a Dockerfile does.
-func (p *parser) parseStopSignal(in *instr) {
-	w, ok := p.one(in)
-	if !ok {
-		return
-	}
-	n, err := run.Signal(w.text)
-	if err != nil {
-		p.errorf(in.pos(w.off), "STOPSIGNAL: %v", err).hint("STOPSIGNAL SIGINT")
-		return
-	}
-	if p.file.StopSignal = run.SignalName(n); p.file.StopSignal == "SIGTERM" {
-		p.file.StopSignal = "" // as without the instruction, so that the pack is the same
-	}
-}
-
-// baseAccounts are those of the default base, as far as programs are run by them.
+// baseAccounts are the accounts of the default base that programs may run as.
 var baseAccounts = []string{
 	"root", "daemon", "bin", "sys", "sync", "games", "man", "lp", "mail", "news", "uucp", "proxy", "www-data", "backup", "list", "irc",
 	"_apt", "nobody", "messagebus", "sshd", "systemd-network", "systemd-resolve", "systemd-timesync", "polkitd",
 }
 
-// checkRunAs warns of accounts that nothing before a USER can have made. The builder
-// knows for sure.
+// checkRunAs warns about a USER whose account no earlier instruction can have created. The builder
+// makes the exact check.
 func (p *parser) checkRunAs() {
 	var told []string
 	for _, r := range p.runsAs {
@@ -79,13 +64,14 @@ func (p *parser) checkRunAs() {
 			slices.ContainsFunc(p.file.Users, func(u User) bool { return u.Username == r.name })
 		if !numeric && !made && p.file.From == DefaultFrom && !slices.Contains(append(told, baseAccounts...), r.name) {
 			told = append(told, r.name)
-			p.warnf(r.pos, "USER %s: nothing before this line makes the account; INSTALL its package or RUN useradd --system %s above it, or write USER username:%s for one to log in with", r.name, r.name, r.name)
+			p.warnf(r.pos, "USER %s: nothing before this line creates the account; INSTALL its package or RUN useradd --system %s above it, or write USER username:%s to create a login account", r.name, r.name, r.name)
 		}
 	}
 }
 
-// execForm is a command as ENTRYPOINT and RUN take it, short enough for a hint.
-func execForm(argv []string) string {
+// formatExecForm formats argv as a JSON array for a hint, or returns a placeholder if it is too
+// long.
+func formatExecForm(argv []string) string {
 	var b strings.Builder
 	enc := json.NewEncoder(&b)
 	enc.SetEscapeHTML(false)
@@ -95,9 +81,9 @@ func execForm(argv []string) string {
 	return strings.ReplaceAll(strings.TrimSpace(b.String()), `","`, `", "`)
 }
 
-// looseList reads what looks like an exec form with other quotes, or none, around
-// its words: ['python3', app.py]. It gives nil for what is no such list.
-func looseList(text string) []string {
+// splitLooseList reads an exec form with wrong or missing quotes, such as ['python3', app.py]. It
+// returns nil for any other text.
+func splitLooseList(text string) []string {
 	text = strings.TrimSpace(text)
 	if !strings.HasPrefix(text, "[") {
 		return nil
@@ -134,9 +120,9 @@ func looseList(text string) []string {
 	return out
 }
 
-// oldEnv is ENV KEY some words, as a Dockerfile may have it, in the form of this
-// language: KEY="some words". It gives "" for what is no such line.
-func oldEnv(in *instr, ws []word) string {
+// suggestEnvPair rewrites a Dockerfile's ENV KEY some words as KEY="some words". It returns "" for
+// any other line.
+func suggestEnvPair(in *instr, ws []word) string {
 	if len(ws) < 2 || !envKey.MatchString(ws[0].text) {
 		return ""
 	}
@@ -171,9 +157,8 @@ func oldEnv(in *instr, ws []word) string {
 
 var hereDoc = regexp.MustCompile(`<<-?\s*["']?([A-Za-z_][A-Za-z0-9_]*)["']?`)
 
-// hereDocs finds the instructions with a here-document, which a Dockerfile may have,
-// and gives for each the line that ends it.
-func hereDocs(lines []line) map[int]int {
+// findHereDocs maps the index of each line that starts a here-document to that of its last line.
+func findHereDocs(lines []line) map[int]int {
 	last := map[string]int{}
 	for i := range lines {
 		if t := strings.TrimSpace(lines[i].text); len(t) < 100 {
@@ -193,9 +178,9 @@ func hereDocs(lines []line) map[int]int {
 	return out
 }
 
-// plainBlanks makes the blanks that do not break, outside quotes, those that a shell
-// knows: web pages and word processors put them into commands.
-func (p *parser) plainBlanks(in *instr, off int, text string) string {
+// normalizeSpaces replaces non-ASCII spaces outside quotes with plain ones. Web pages and word
+// processors put no-break spaces into commands, and a shell does not split at them.
+func (p *parser) normalizeSpaces(in *instr, off int, text string) string {
 	var b strings.Builder
 	quote := rune(0)
 	escaped, changed := false, false
@@ -213,7 +198,7 @@ func (p *parser) plainBlanks(in *instr, off int, text string) string {
 			quote = r
 		case r > unicode.MaxASCII && unicode.IsSpace(r):
 			if !changed {
-				p.warnf(in.pos(off+i), "a blank that does not break is read as a plain one; quotes keep it")
+				p.warnf(in.posAt(off+i), "a no-break space is read as a plain space; quote it to keep it")
 			}
 			r, changed = ' ', true
 		}
@@ -227,8 +212,8 @@ func (p *parser) plainBlanks(in *instr, off int, text string) string {
 
 var systemctl = regexp.MustCompile(`(^|[\s;&|(/])systemctl\s`)
 
-// checkInit makes a machine without an entrypoint one that runs the services of its
-// packages, and warns of services that nobody starts.
+// checkInit selects systemd for a VM without an entrypoint, so that the services of its packages
+// run. It warns if the file uses systemctl without systemd.
 func (p *parser) checkInit() {
 	if !p.file.InitWritten && len(p.file.Entrypoint) == 0 && p.image == nil {
 		p.file.Init = Systemd

@@ -6,9 +6,8 @@ import (
 	"strings"
 )
 
-// Error is one thing wrong with a Formfile. Line and Col are 1-based and point
-// at the offending word, or at the instruction when the line as a whole is
-// wrong. Hint, when not empty, says what to write instead.
+// Error is one mistake in a Formfile. Line and Col are 1-based and point at the offending word, or
+// at the instruction if the whole line is wrong. The optional Hint shows what to write instead.
 type Error struct {
 	File string `json:"file"`
 	Line int    `json:"line"`
@@ -17,17 +16,15 @@ type Error struct {
 	Hint string `json:"hint,omitempty"`
 }
 
-// Error gives FILE:LINE:COL: message, without the hint.
+// Error returns "FILE:LINE:COL: message", without the hint.
 func (e *Error) Error() string {
 	return fmt.Sprintf("%s:%d:%d: %s", e.File, e.Line, e.Col, e.Msg)
 }
 
-// ErrorList is every error of one file, sorted by position; Parse returns it
-// as its error (use errors.As).
+// ErrorList contains the errors of one file, sorted by position. Parse returns it; use errors.As.
 type ErrorList []*Error
 
-// Error gives one line an error, each followed by its hint on a line of its
-// own.
+// Error returns one line for each error, followed by a line for its hint.
 func (l ErrorList) Error() string {
 	var b strings.Builder
 	for i, e := range l {
@@ -42,7 +39,7 @@ func (l ErrorList) Error() string {
 	return b.String()
 }
 
-// Warning is something that works but is probably not what its author wants.
+// Warning reports valid input that its author probably did not intend.
 type Warning struct {
 	File string `json:"file"`
 	Line int    `json:"line"`
@@ -50,12 +47,12 @@ type Warning struct {
 	Msg  string `json:"message"`
 }
 
-// String gives FILE:LINE:COL: warning: message.
+// String returns "FILE:LINE:COL: warning: message".
 func (w *Warning) String() string {
 	return fmt.Sprintf("%s:%d:%d: warning: %s", w.File, w.Line, w.Col, w.Msg)
 }
 
-func (l ErrorList) sort() {
+func (l ErrorList) sortByPosition() {
 	sort.SliceStable(l, func(i, j int) bool {
 		if l[i].Line != l[j].Line {
 			return l[i].Line < l[j].Line

@@ -1,19 +1,18 @@
-// Package formfile is the Formfile language: what an instance is made of and
-// how it runs, in one small text.
+// Package formfile parses Formfiles, which describe what an instance contains and how it runs.
+// instructions.go lists the instructions and explains how to add one.
 //
 // Guarantees:
-//   - Parse reports every error of a file in one pass, sorted by position, each
-//     with the line and column of the offending word. It never panics and
-//     never touches anything but its argument.
-//   - A *File that Parse returned without an error satisfies every bound of the
-//     language (see the constants), so its users need not check again.
-//   - Everything is bounded: the file, the number of words, steps and errors.
+//   - Parse reports all errors of a file in one pass, sorted by position, each with the line and
+//     column of the offending word. It never panics and reads nothing but its arguments.
+//   - A *File that Parse returns without an error is within all limits of the language (see the
+//     constants). Callers need not check them again.
+//   - The size of the file and the numbers of words, steps and errors are limited.
 //
-// Columns are 1-based and count Unicode code points; a tab is one column. A
-// continued instruction keeps the true line and column of each of its words.
+// Columns are 1-based and count Unicode code points; a tab is one column. Words of a continued
+// instruction keep their original line and column.
 //
-// Not guaranteed: that the base exists, that packages exist, that COPY sources
-// exist, or that an SSH key is one that sshd accepts. The builder finds out.
+// The parser does not check that the base, the packages or COPY sources exist, or that sshd accepts
+// an SSH key. The builder finds that out.
 package formfile
 
 import (
@@ -23,7 +22,7 @@ import (
 	"github.com/formthefog/formation/store/run"
 )
 
-// Bounds of the language.
+// Limits of the language.
 const (
 	MaxFileBytes   = 1 << 20   // a Formfile
 	MaxLineBytes   = 256 << 10 // one instruction, with its continuations
@@ -59,7 +58,7 @@ const (
 	TiB uint64 = 1 << 40
 )
 
-// Defaults of instructions a file leaves out.
+// Defaults for omitted instructions.
 const (
 	DefaultFrom        = "debian:12"
 	DefaultVCPU        = 1
@@ -94,7 +93,7 @@ type File struct {
 	Health      *Health    `json:"health,omitempty"`
 	Restart     string     `json:"restart"`            // always | on-failure | never
 	Init        string     `json:"init"`               // DefaultInit | Systemd
-	InitWritten bool       `json:"-"`                  // it is the author's word
+	InitWritten bool       `json:"-"`                  // the file has an INIT instruction
 	Replicas    int        `json:"replicas,omitempty"` // 0: not given
 	Partition   string     `json:"partition"`          // keep | stop-minority | fence
 	Entrypoint  []string   `json:"entrypoint,omitempty"`
@@ -102,22 +101,22 @@ type File struct {
 	Warnings    []*Warning `json:"warnings,omitempty"`
 
 	run.Settings
-	UserPos Pos `json:"-"` // of the last USER that names who runs programs
+	UserPos Pos `json:"-"` // of the last USER that selects an account
 }
 
-// Label is a note for people and their tools; nothing here acts on it.
+// Label is an annotation for people and their tools. Formation does not act on it.
 type Label struct {
 	Key   string `json:"key"`
 	Value string `json:"value"`
 }
 
-// Pos is a place in the file: 1-based line, 1-based column in code points.
+// Pos is a position in the file: 1-based line, 1-based column in code points.
 type Pos struct {
 	Line int `json:"line"`
 	Col  int `json:"col"`
 }
 
-// GPU is a wish for Count devices of one model.
+// GPU is a request for Count devices of one model.
 type GPU struct {
 	Model string `json:"model"` // one of GPUModels
 	Count int    `json:"count"` // 1–MaxGPUCount
@@ -126,7 +125,7 @@ type GPU struct {
 // GPUModels are the models a Formfile may name.
 var GPUModels = []string{"B200", "H100", "H200", "RTX5090"}
 
-// User is an account that the guest makes when it boots; layers hold none.
+// User is an account that the guest creates at boot. It is not stored in any layer.
 type User struct {
 	Pos          Pos      `json:"pos"`
 	Username     string   `json:"username"`
@@ -146,13 +145,13 @@ type User struct {
 // "[redacted]". Convert it with string(s) to use it.
 type Secret string
 
-func (s Secret) String() string   { return s.mask() }
-func (s Secret) GoString() string { return s.mask() }
+func (s Secret) String() string   { return s.redactedText() }
+func (s Secret) GoString() string { return s.redactedText() }
 
-// MarshalJSON shows that there is a secret, never which.
-func (s Secret) MarshalJSON() ([]byte, error) { return json.Marshal(s.mask()) }
+// MarshalJSON writes "[redacted]", or "" for an empty secret.
+func (s Secret) MarshalJSON() ([]byte, error) { return json.Marshal(s.redactedText()) }
 
-func (s Secret) mask() string {
+func (s Secret) redactedText() string {
 	if s == "" {
 		return ""
 	}
@@ -176,13 +175,13 @@ type Port struct {
 	Sticky bool   `json:"sticky,omitempty"` // a client stays on one replica; public TCP only
 }
 
-// Health is how to tell that the instance serves.
+// Health is the check that decides whether the instance is ready and healthy.
 type Health struct {
 	Kind     string        `json:"kind"` // cmd | tcp | http
 	Command  []string      `json:"command,omitempty"`
 	Port     int           `json:"port,omitempty"`
 	Path     string        `json:"path,omitempty"` // http only, starts with "/"
-	Host     string        `json:"host,omitempty"` // http only: the name to ask for; empty: the address
+	Host     string        `json:"host,omitempty"` // http only: the Host header; empty: the address
 	Interval time.Duration `json:"interval_ns"`    // default 10 s; 1 s – 1 h
 	Timeout  time.Duration `json:"timeout_ns"`     // default 5 s; 100 ms – 10 min
 	Retries  int           `json:"retries"`        // default 3; 1–100
@@ -200,18 +199,17 @@ const (
 	OpWorkdir Op = "WORKDIR"
 )
 
-// Step is one instruction that the builder executes, in the file's order.
-// Exactly the field of its Op is set. Workdir, Env and User are the state in effect
-// at this step, its own ENV or WORKDIR included; Env holds system scope only,
-// a later entry wins, and shares memory with the other steps.
+// Step is one instruction that the builder executes, in file order. Of Copy, Install and Run, only
+// the field for Op is set. Workdir, Env and User are the state at this step, including its own ENV
+// or WORKDIR. Env contains system scope only, later entries win, and all steps share its memory.
 type Step struct {
 	Pos     Pos      `json:"pos"`
 	Words   []Pos    `json:"-"` // of COPY's sources and destination, INSTALL's packages, WORKDIR's path
 	Op      Op       `json:"op"`
-	Text    string   `json:"text"` // the instruction on one line, for people and for cache keys
+	Text    string   `json:"text"` // the instruction on one line, for display and cache keys
 	Workdir string   `json:"workdir"`
 	Env     []EnvVar `json:"env,omitempty"`
-	User    string   `json:"user,omitempty"` // who runs a RUN, and has the folder of a WORKDIR; as Settings.User
+	User    string   `json:"user,omitempty"` // runs a RUN, owns a new WORKDIR; see Settings.User
 	UserPos Pos      `json:"-"`
 	Copy    *Copy    `json:"copy,omitempty"`
 	Install []string `json:"install,omitempty"` // package names, perhaps with =version, /release or :arch
@@ -227,7 +225,7 @@ const (
 	MountTmpfs  = "tmpfs"
 )
 
-// Mount is one --mount of a RUN, with its defaults filled in. No layer holds its content.
+// Mount is one --mount of a RUN, with its defaults filled in. Its content enters no layer.
 type Mount struct {
 	Pos      Pos    `json:"-"`
 	Type     string `json:"type"`
@@ -242,34 +240,31 @@ type Mount struct {
 	Mode     uint32 `json:"mode,omitempty"`
 }
 
-// VolatileDirs are the directories of / that are file systems of their own, in a
-// step and in the instance: empty at each start, so no COPY can fill them.
+// VolatileDirs are the top-level directories that are separate file systems, both in a step and in
+// the instance. They are empty at each start, so COPY cannot fill them.
 var VolatileDirs = []string{"proc", "sys", "dev", "run", "tmp"}
 
-// Volatile gives the one of VolatileDirs, with its slash, that the cleaned
-// absolute path p is or is below; "" if none.
+// Volatile returns the entry of VolatileDirs, with a leading slash, that contains the cleaned
+// absolute path p. It returns "" if there is none.
 func Volatile(p string) string {
 	for _, d := range VolatileDirs {
-		if within(p, "/"+d) {
+		if isWithin(p, "/"+d) {
 			return "/" + d
 		}
 	}
 	return ""
 }
 
-// Copy brings files of the context into the image.
+// Copy copies files of the context into the image.
 //
-// Sources are slash-separated, relative to the context, cleaned, and never
-// start with "..". They may hold the globs of path.Match. Dest is absolute and
-// cleaned.
+// Sources are slash-separated, relative to the context, cleaned, and never start with "..". They
+// may contain the globs of path.Match. Dest is absolute and cleaned.
 //
-// Dest names a directory if DestIsDir is set: it was written with a trailing
-// slash or as ".", has several sources, or is a WORKDIR of this file or one of
-// its parents (so "COPY ./hello.py /app" with "WORKDIR /app" gives
-// /app/hello.py). The builder also treats it as one if the image already has a
-// directory there, or if a glob matches several files. Otherwise a single file
-// gets the name Dest. The content of a source directory always goes *into*
-// Dest.
+// DestIsDir is set if Dest was written with a trailing slash or as ".", if there are several
+// sources, or if Dest is a WORKDIR of this file or a parent of one. So "COPY ./hello.py /app" with
+// "WORKDIR /app" creates /app/hello.py. The builder also treats Dest as a directory if the image
+// has one there, or if a glob matches several files. Otherwise a single file gets the name Dest.
+// The content of a source directory always goes into Dest.
 type Copy struct {
 	Sources   []string `json:"sources"`
 	Dest      string   `json:"dest"`
@@ -277,5 +272,5 @@ type Copy struct {
 	Chown     string   `json:"chown,omitempty"` // user[:group], names or numbers
 	ChownPos  Pos      `json:"-"`
 	Chmod     *uint32  `json:"chmod,omitempty"`    // 0–07777
-	Implicit  bool     `json:"implicit,omitempty"` // neither COPY nor NOCOPY was given: the whole context to WORKDIR
+	Implicit  bool     `json:"implicit,omitempty"` // added for a file without COPY or NOCOPY: copies the context to WORKDIR
 }

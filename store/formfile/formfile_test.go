@@ -4,7 +4,6 @@ import (
 	"bytes"
 	"encoding/json"
 	"errors"
-	"flag"
 	"fmt"
 	"os"
 	"path/filepath"
@@ -12,12 +11,11 @@ import (
 	"testing"
 	"unicode/utf8"
 
+	"github.com/formthefog/formation/internal/golden"
 	"github.com/formthefog/formation/internal/textfile"
 )
 
-var update = flag.Bool("update", false, "rewrite the golden files; review them as a diff")
-
-// TestGood compares what valid files mean with testdata/good/*.json.
+// TestGood compares the parsed valid files with testdata/good/*.json.
 func TestGood(t *testing.T) {
 	for _, file := range files(t, "good", 12) {
 		t.Run(filepath.Base(file), func(t *testing.T) {
@@ -32,7 +30,7 @@ func TestGood(t *testing.T) {
 			if err := enc.Encode(f); err != nil {
 				t.Fatal(err)
 			}
-			golden(t, strings.TrimSuffix(file, ".formfile")+".json", got.Bytes())
+			golden.Check(t, strings.TrimSuffix(file, ".formfile")+".json", got.String())
 		})
 	}
 }
@@ -47,12 +45,25 @@ func TestBad(t *testing.T) {
 				t.Fatalf("accepted: %+v", f)
 			}
 			checkErrors(t, src, err)
-			golden(t, strings.TrimSuffix(file, ".formfile")+".golden", []byte(err.Error()+"\n"))
+			golden.Check(t, strings.TrimSuffix(file, ".formfile")+".golden", err.Error()+"\n")
 		})
 	}
 }
 
-// checkErrors says what holds for the errors of any input.
+// Hints show the usage column of the table, so each example must be valid.
+func TestEveryInstructionExampleParses(t *testing.T) {
+	for name, in := range instructions {
+		src := in.usage + "\n"
+		if name != "NAME" {
+			src += "NAME a\n"
+		}
+		if _, err := Parse("Formfile", []byte(src)); err != nil {
+			t.Errorf("%s: %v", name, err)
+		}
+	}
+}
+
+// checkErrors checks the properties that the errors of any input must have.
 func checkErrors(t *testing.T, src []byte, err error) {
 	t.Helper()
 	var list ErrorList
@@ -61,7 +72,7 @@ func checkErrors(t *testing.T, src []byte, err error) {
 	}
 	text, bad := textfile.Decode(src)
 	if bad != nil {
-		return // the place is that of the error itself
+		return // the position comes from the decoder
 	}
 	lines := strings.Split(text, "\n")
 	prev := Pos{}
@@ -90,10 +101,9 @@ func TestTooLarge(t *testing.T) {
 	}
 }
 
-// TestWork: places are found without reading a line over and over, errors stop
-// the work, and no instruction is larger than it may be.
-func TestWork(t *testing.T) {
-	// Lines of head and parts, as long and as many as fit.
+// Large hostile files cause linear work: no line is scanned repeatedly, and errors stop the parser.
+func TestWorkIsLinear(t *testing.T) {
+	// lines repeats part in each line, and the line in the file, up to the size limits.
 	lines := func(head, part, tail string) string {
 		line := head + strings.Repeat(part, min(MaxWords-10, (MaxLineBytes-len(head)-len(tail))/len(part))) + tail + "\n"
 		return "NAME a\n" + strings.Repeat(line, (MaxFileBytes-7)/len(line))
@@ -118,15 +128,15 @@ func TestWork(t *testing.T) {
 		"too long":       "NAME a\nRUN " + strings.Repeat("x \\\n", MaxFileBytes/4-10) + "\n",
 	} {
 		p := newParser("Formfile")
-		p.parse(src)
-		if p.work > 2*len(src) {
-			t.Errorf("%s: %d bytes read for places in %d", name, p.work, len(src))
+		p.parseText(src)
+		if p.scannedBytes > 2*len(src) {
+			t.Errorf("%s: %d bytes read for places in %d", name, p.scannedBytes, len(src))
 		}
 		if len(p.errs) > MaxErrors || len(p.file.Warnings) > MaxErrors {
 			t.Errorf("%s: %d errors", name, len(p.errs))
 		}
-		if p.made > 2*MaxErrors {
-			t.Errorf("%s: %d errors were made, to show %d", name, p.made, MaxErrors)
+		if p.errorCount > 2*MaxErrors {
+			t.Errorf("%s: %d errors were made, to show %d", name, p.errorCount, MaxErrors)
 		}
 	}
 }
@@ -166,13 +176,13 @@ func TestSuggest(t *testing.T) {
 		{"INSTAL", "INSTALL"}, {"entripoint", "ENTRYPOINT"}, {"COYP", "COPY"}, {"CPUS", "CPU"},
 		{"XYZZY", ""}, {strings.Repeat("A", 1000), ""}, {"", ""},
 	} {
-		if got := suggest(c.word, instructionNames()); got != c.want {
+		if got := closestMatch(c.word, instructionNames()); got != c.want {
 			t.Errorf("suggest(%.20q) = %q, want %q", c.word, got, c.want)
 		}
 	}
 }
 
-// FuzzParse: no panic, errors with true places, and bounds that hold.
+// FuzzParse checks for panics, invalid error positions and exceeded limits.
 func FuzzParse(f *testing.F) {
 	for _, dir := range []string{"good", "bad"} {
 		names, err := filepath.Glob(filepath.Join("testdata", dir, "*.formfile"))
@@ -202,7 +212,7 @@ func FuzzParse(f *testing.F) {
 	})
 }
 
-// checkBounds is the promise of the package doc about valid files.
+// checkBounds checks the limits that the package doc guarantees for valid files.
 func checkBounds(t *testing.T, f *File) {
 	t.Helper()
 	ok := dnsLabel.MatchString(f.Name) &&
@@ -249,17 +259,4 @@ func read(t *testing.T, name string) []byte {
 		t.Fatal(err)
 	}
 	return b
-}
-
-func golden(t *testing.T, name string, got []byte) {
-	t.Helper()
-	if *update {
-		if err := os.WriteFile(name, got, 0o644); err != nil {
-			t.Fatal(err)
-		}
-		return
-	}
-	if want := read(t, name); !bytes.Equal(got, want) {
-		t.Errorf("%s differs.\ngot:\n%s\nwant:\n%s", name, got, want)
-	}
 }

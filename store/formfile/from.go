@@ -8,14 +8,14 @@ import (
 	"unicode"
 )
 
-// FromKind is what the text of a FROM says about its origin.
+// FromKind is the kind of source that the argument of a FROM names.
 type FromKind int
 
 // The kinds of FROM.
 const (
 	FromBase     FromKind = iota // DefaultFrom or a CID
-	FromName                     // a base if one has this name, else an image of a registry
-	FromRegistry                 // an image of a registry, and never a base
+	FromName                     // the base of this name if there is one, else a registry image
+	FromRegistry                 // a registry image, never a base
 	FromPath                     // a Dockerfile, an image file or an OCI layout, relative to the context
 	FromScratch                  // an image without files
 )
@@ -41,7 +41,7 @@ func KindOfFrom(from string) FromKind {
 	return FromName
 }
 
-// IsDockerfileName says whether a file is named as Dockerfiles are: Dockerfile,
+// IsDockerfileName reports whether a file name looks like that of a Dockerfile: Dockerfile,
 // Dockerfile.prod, web.dockerfile, Containerfile.
 func IsDockerfileName(name string) bool {
 	words := strings.FieldsFunc(strings.ToLower(path.Base(name)), func(r rune) bool { return strings.ContainsRune(".-_", r) })
@@ -49,7 +49,7 @@ func IsDockerfileName(name string) bool {
 		!slices.Contains(words, "formfile") && !slices.Contains(words, "dockerignore") && !IsArchiveName(name)
 }
 
-// IsArchiveName says whether a file is named as saved images are.
+// IsArchiveName reports whether a file name looks like that of a saved image.
 func IsArchiveName(name string) bool {
 	return slices.ContainsFunc([]string{".tar", ".tgz", ".tar.gz", ".tar.zst", ".tar.xz", ".tar.bz2", ".oci"}, func(ending string) bool {
 		return strings.HasSuffix(strings.ToLower(name), ending)
@@ -57,38 +57,38 @@ func IsArchiveName(name string) bool {
 }
 
 func (p *parser) parseFrom(in *instr) {
-	if words := strings.Fields(in.rest()); len(words) == 3 && strings.EqualFold(words[1], "AS") {
-		p.errorf(in.start(), "a Formfile has no stages").hint("keep the stages in a Dockerfile, and write FROM ./Dockerfile")
+	if words := strings.Fields(in.argText()); len(words) == 3 && strings.EqualFold(words[1], "AS") {
+		p.errorf(in.startPos(), "a Formfile has no stages").hint("keep the stages in a Dockerfile, and write FROM ./Dockerfile")
 		return
 	}
-	w, ok := p.one(in)
+	w, ok := p.singleWord(in)
 	if !ok {
 		return
 	}
-	pos := in.pos(w.off)
+	pos := in.posAt(w.off)
 	isPath := KindOfFrom(w.text) == FromPath
 	switch clean := path.Clean(w.text); {
 	case len(w.text) > maxFromBytes:
 		p.errorf(pos, "FROM is longer than %d bytes", maxFromBytes)
 	case strings.ContainsFunc(w.text, unicode.IsControl):
-		p.errorf(pos, "FROM %s has a control character", show(w.text))
+		p.errorf(pos, "FROM %s has a control character", quoteShort(w.text))
 	case isPath && (path.IsAbs(clean) || clean == ".." || strings.HasPrefix(clean, "../")):
-		p.errorf(pos, "FROM %s is outside the context", show(w.text)).hint("move the file below the directory that is built")
+		p.errorf(pos, "FROM %s is outside the context", quoteShort(w.text)).hint("move the file below the directory that is built")
 	case !isPath && (IsDockerfileName(w.text) && !imageReference.MatchString(w.text) || IsArchiveName(w.text) && !strings.Contains(w.text, ":")):
-		p.errorf(pos, "FROM %s: the path of a file begins with ./", show(w.text)).hint("FROM ./%s", w.text)
+		p.errorf(pos, "FROM %s: a file path must begin with ./", quoteShort(w.text)).hint("FROM ./%s", w.text)
 	case !isPath && !imageReference.MatchString(w.text):
-		p.errorf(pos, "FROM %s is not a base, a CID, an image or a path", show(w.text)).hint("FROM debian:12")
+		p.errorf(pos, "FROM %s is not a base, a CID, an image or a path", quoteShort(w.text)).hint("FROM debian:12")
 	default:
 		p.file.From, p.file.FromPos = w.text, pos
 	}
 }
 
-// findFrom is the file's FROM, wherever it stands. Its errors are left to the main pass.
+// findFrom returns the file's FROM, wherever it is. The main pass reports its errors.
 func findFrom(lines []line) string {
 	scout := newParser("")
 	for _, l := range lines {
-		if len(l.text) > 4 && strings.EqualFold(l.text[:4], "FROM") && blank(l.text[4:]) > 0 {
-			scout.instruction(&l)
+		if len(l.text) > 4 && strings.EqualFold(l.text[:4], "FROM") && spaceWidth(l.text[4:]) > 0 {
+			scout.parseInstruction(&l)
 			break
 		}
 	}

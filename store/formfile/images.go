@@ -5,14 +5,14 @@ import (
 	"strings"
 )
 
-// commonImages are the images that most Dockerfiles begin with. No base may have such a name.
+// commonImages are the images that most Dockerfiles start from. No base may have such a name.
 var commonImages = strings.Fields(`
 	adoptopenjdk almalinux alpine amazoncorretto amazonlinux archlinux bash buildpack-deps busybox caddy centos distroless
 	eclipse-mosquitto eclipse-temurin elixir erlang fedora gcc golang gradle haproxy haskell httpd mariadb maven memcached
 	mosquitto mysql nginx node openjdk perl php postgres python r-base rabbitmq redis rockylinux ruby rust scratch tomcat
 	ubuntu varnish`)
 
-// IsContainerImage says whether a name always means an image of a registry, and never a base.
+// IsContainerImage reports whether a name always means a registry image, and never a base.
 func IsContainerImage(name string) bool {
 	if first, _, deep := strings.Cut(name, "/"); deep && (strings.ContainsAny(first, ".:") || first == "localhost") {
 		return true
@@ -31,8 +31,8 @@ var moreOfficialImages = strings.Fields(`adminer arangodb cassandra chronograf c
 	mediawiki mongo mongo-express nats neo4j nextcloud odoo oraclelinux percona phpmyadmin pypy redmine registry rethinkdb solr
 	sonarqube swift telegraf traefik wordpress xwiki yourls znc zookeeper`)
 
-// IsOfficialImage says whether a name without a slash, with or without a tag, is a
-// well-known image of Docker Hub's library.
+// IsOfficialImage reports whether a name without a slash, with or without a tag, is a well-known
+// image of Docker Hub's library.
 func IsOfficialImage(name string) bool {
 	repo, _, _ := strings.Cut(name, ":")
 	return slices.Contains(commonImages, repo) && repo != "scratch" || slices.Contains(moreOfficialImages, repo)

@@ -9,7 +9,7 @@ import (
 	"github.com/formthefog/formation/store/run"
 )
 
-// Inherited is what a Formfile gets from the container image that its FROM names.
+// Inherited contains the settings that a Formfile inherits from the container image in its FROM.
 type Inherited struct {
 	Env        []EnvVar // the scope is ignored
 	Workdir    string
@@ -20,18 +20,18 @@ type Inherited struct {
 	run.Settings // Image must be set
 }
 
-// assumeImage prepares for a file on an image that has not been read yet.
+// assumeImage inherits from an empty placeholder if from names an image that has not been read yet.
 func (p *parser) assumeImage(from string) {
 	if kind := KindOfFrom(from); kind == FromBase || kind == FromName && !IsOfficialImage(from) {
 		return
 	}
 	p.imageUnread = KindOfFrom(from) != FromScratch
-	p.inherit(&Inherited{Settings: run.Settings{Image: from}})
+	p.inheritImage(&Inherited{Settings: run.Settings{Image: from}})
 }
 
-// inherit makes the image's settings the state before the first instruction. Ports and
-// volumes are left to mergeInherited, so that the file may name them again.
-func (p *parser) inherit(img *Inherited) {
+// inheritImage makes the image's settings the state before the first instruction. mergeInherited
+// adds ports and volumes later, so that the file may name them again.
+func (p *parser) inheritImage(img *Inherited) {
 	f := p.file
 	p.image = img
 	f.Settings, f.Entrypoint, f.Health = img.Settings, img.Entrypoint, img.Health
@@ -43,11 +43,10 @@ func (p *parser) inherit(img *Inherited) {
 	p.sysEnv = slices.Clone(f.Env)
 }
 
-// needsImage says whether an instruction may use a variable of an image that is not read
-// yet. Only ParseOn can judge such an instruction.
+// needsImage reports whether an instruction may use a variable of an image that has not been read
+// yet. Only ParseOn can check such an instruction.
 func (p *parser) needsImage(in *instr) bool {
-	return p.imageUnread && strings.Contains(in.text, "$") &&
-		slices.Contains([]string{"ENV", "LABEL", "COPY", "EXPOSE", "WORKDIR", "USER", "VOLUME", "RUN"}, in.name)
+	return p.imageUnread && strings.Contains(in.text, "$") && instructions[in.name].flags&usesVariables != 0
 }
 
 // mergeInherited adds the image's ports and volumes that the file does not name itself.
@@ -77,9 +76,9 @@ func (p *parser) mergeInherited() {
 	}
 }
 
-// copiesContext says whether a file without COPY and NOCOPY gets the whole context. A
-// Dockerfile or an image file has the application already, and so has an image of a
-// registry unless the Formfile sets a WORKDIR of its own.
+// copiesContext reports whether a file without COPY and NOCOPY copies the whole context. A
+// Dockerfile or an image file already contains the application. So does a registry image, unless
+// the Formfile sets its own WORKDIR.
 func (p *parser) copiesContext() bool {
 	return p.image == nil || KindOfFrom(p.file.From) != FromPath && p.workdirPos != Pos{}
 }

@@ -9,7 +9,7 @@ import (
 	"strings"
 )
 
-// mountKeys are the keys that each type of mount takes, beside "type".
+// mountKeys are the keys that each type of mount accepts, apart from "type".
 var mountKeys = map[string][]string{
 	MountBind:   {"target", "source", "ro", "rw"},
 	MountCache:  {"target", "id", "sharing", "ro", "rw", "uid", "gid", "mode"},
@@ -23,28 +23,28 @@ const mountUsage = "RUN --mount=type=cache,target=/root/.cache make"
 
 // parseMounts reads the options of a RUN. The command begins at off.
 func (p *parser) parseMounts(in *instr) (mounts []Mount, off int, ok bool) {
-	given, off, ok := p.leadingAs(in, reading{vars: p.lookup("system"), keep: true})
+	given, off, ok := p.leadingOptionsAs(in, wordSyntax{vars: p.variablesIn("system"), keepUnset: true})
 	if len(given) > MaxMounts {
-		p.errorf(in.start(), "RUN has more than %d options", MaxMounts)
+		p.errorf(in.startPos(), "RUN has more than %d options", MaxMounts)
 		return nil, 0, false
 	}
-	errs := p.made
+	errs := p.errorCount
 	for _, w := range given {
-		pos := in.pos(w.off)
+		pos := in.posAt(w.off)
 		switch name, value, _ := strings.Cut(w.text, "="); {
 		case name != "--mount":
-			p.errorf(pos, "RUN has no option %s%s", show(name), didYouMean(name, []string{"--mount"})).hint("RUN takes --mount alone; a step always has the network")
+			p.errorf(pos, "RUN has no option %s%s", quoteShort(name), DidYouMean(name, []string{"--mount"})).hint("RUN accepts only --mount; a step always has network access")
 		case value == "" || len(value) > MaxValueBytes:
 			p.errorf(pos, "--mount needs a value of at most %d bytes", MaxValueBytes).hint(mountUsage)
 		default:
 			m := p.parseMount(pos, value)
 			if m.Target != "" && slices.ContainsFunc(mounts, func(o Mount) bool { return o.Target == m.Target }) {
-				p.errorf(pos, "two mounts have the target %s", show(m.Target))
+				p.errorf(pos, "two mounts have the target %s", quoteShort(m.Target))
 			}
 			mounts = append(mounts, m)
 		}
 	}
-	return mounts, off, ok && p.made == errs
+	return mounts, off, ok && p.errorCount == errs
 }
 
 // parseMount reads the value of one --mount, with the defaults of a Dockerfile.
@@ -65,10 +65,10 @@ func (p *parser) parseMount(pos Pos, text string) Mount {
 		m.Mode = 0o400
 	case MountTmpfs:
 	default:
-		p.errorf(pos, "--mount cannot have the type %s", show(m.Type)).hint("one of bind, cache, secret, tmpfs")
+		p.errorf(pos, "--mount cannot have the type %s", quoteShort(m.Type)).hint("one of bind, cache, secret, tmpfs")
 		return m
 	}
-	errs := p.made
+	errs := p.errorCount
 	seen := map[string]bool{}
 	for _, field := range fields {
 		key, value, _ := strings.Cut(field, "=")
@@ -77,14 +77,14 @@ func (p *parser) parseMount(pos Pos, text string) Mount {
 		case seen[key]:
 			p.errorf(pos, "--mount has %s twice", key)
 		case key == "from":
-			p.errorf(pos, "--mount has no from, as a Formfile has no stages").hint("keep the stages in a Dockerfile, and write FROM ./Dockerfile")
+			p.errorf(pos, "--mount does not support from, because a Formfile has no stages").hint("keep the stages in a Dockerfile, and write FROM ./Dockerfile")
 		case key != "type" && !slices.Contains(mountKeys[m.Type], key):
-			p.errorf(pos, "a %s mount has no key %s%s", m.Type, show(key), didYouMean(key, mountKeys[m.Type])).
+			p.errorf(pos, "a %s mount has no key %s%s", m.Type, quoteShort(key), DidYouMean(key, mountKeys[m.Type])).
 				hint("one of %s", strings.Join(mountKeys[m.Type], ", "))
 		default:
 			p.setMountKey(&m, key, value)
 		}
-		if seen[key] = true; p.made > errs {
+		if seen[key] = true; p.errorCount > errs {
 			return m
 		}
 	}
@@ -93,7 +93,7 @@ func (p *parser) parseMount(pos Pos, text string) Mount {
 }
 
 func (p *parser) setMountKey(m *Mount, key, value string) {
-	refuse := func(want string) { p.errorf(m.Pos, "--mount: %s must be %s, not %s", key, want, show(value)) }
+	refuse := func(want string) { p.errorf(m.Pos, "--mount: %s must be %s, not %s", key, want, quoteShort(value)) }
 	switch key {
 	case "target":
 		m.Target = value
@@ -113,9 +113,9 @@ func (p *parser) setMountKey(m *Mount, key, value string) {
 			refuse("shared, private or locked")
 		}
 	case "uid":
-		m.UID, _ = p.number(m.Pos, "--mount: uid", value, 0, math.MaxInt32)
+		m.UID, _ = p.intInRange(m.Pos, "--mount: uid", value, 0, math.MaxInt32)
 	case "gid":
-		m.GID, _ = p.number(m.Pos, "--mount: gid", value, 0, math.MaxInt32)
+		m.GID, _ = p.intInRange(m.Pos, "--mount: gid", value, 0, math.MaxInt32)
 	case "mode":
 		mode, err := strconv.ParseUint(value, 8, 12)
 		if m.Mode = uint32(mode); err != nil {

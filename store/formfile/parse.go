@@ -5,19 +5,17 @@ import (
 	"errors"
 	"fmt"
 	"path"
-	"sort"
 	"strings"
 	"unicode"
 
 	"github.com/formthefog/formation/internal/textfile"
 )
 
-// Parse reads a Formfile. Name is only used in messages and kept as
-// File.Source. The error, if any, is an ErrorList with everything that is
-// wrong, at most MaxErrors of it; the file is nil then. Src is not kept.
+// Parse reads a Formfile. name is used only in messages and as File.Source, and src is not
+// retained. On failure the file is nil and the error is an ErrorList of up to MaxErrors entries.
 //
-// Unless FROM is of the kind FromBase, the result is preliminary: it lacks what the image
-// brings, and instructions with variables are not judged. Build the result of ParseOn.
+// Unless FROM is of the kind FromBase, the result is preliminary: it lacks the image's settings,
+// and instructions with variables are not checked. Build the result of ParseOn instead.
 func Parse(name string, src []byte) (*File, error) { return newParser(name).parseBytes(src) }
 
 // ParseOn is Parse for a caller that has resolved FROM: to the image img, or to a base if
@@ -26,7 +24,7 @@ func ParseOn(name string, src []byte, img *Inherited) (*File, error) {
 	p := newParser(name)
 	p.resolved = true
 	if img != nil {
-		p.inherit(img)
+		p.inheritImage(img)
 	}
 	return p.parseBytes(src)
 }
@@ -41,10 +39,10 @@ func (p *parser) parseBytes(src []byte) (*File, error) {
 		p.errorf(Pos{at.Line, at.Col}, "%s", at.Msg)
 		return nil, p.errs
 	}
-	p.parse(text)
+	p.parseText(text)
 	if len(p.errs) > 0 {
-		p.errs.sort()
-		if p.full() {
+		p.errs.sortByPosition()
+		if p.hasMaxErrors() {
 			last := p.errs[MaxErrors-1]
 			p.errs = append(p.errs[:MaxErrors-1], &Error{File: p.file.Source, Line: last.Line, Col: last.Col, Msg: "too many errors; the rest is not shown"})
 		}
@@ -64,70 +62,69 @@ func newParser(name string) *parser {
 	}
 }
 
-// parse reads the file until there are MaxErrors errors.
-func (p *parser) parse(src string) {
+// parseText stops early after MaxErrors errors.
+func (p *parser) parseText(src string) {
 	lines := p.splitLines(src)
 	if !p.resolved {
 		p.assumeImage(findFrom(lines))
 	}
-	here := hereDocs(lines)
+	here := findHereDocs(lines)
 	for i := 0; i < len(lines); i++ {
-		if p.full() {
+		if p.hasMaxErrors() {
 			return
 		}
 		if end, ok := here[i]; ok {
 			at := hereDoc.FindStringIndex(lines[i].text)[0]
-			p.errorf(lines[i].pos(at), "a Formfile has no here-documents").hint("write the lines to a file of their own, COPY it, and RUN it")
+			p.errorf(lines[i].posAt(at), "a Formfile has no here-documents").hint("write the lines to a file of their own, COPY it, and RUN it")
 			i = end
 			continue
 		}
-		p.instruction(&lines[i])
-		p.work += lines[i].read
+		p.parseInstruction(&lines[i])
+		p.scannedBytes += lines[i].read
 	}
-	if !p.full() {
-		p.finish()
+	if !p.hasMaxErrors() {
+		p.finishFile()
 	}
 }
 
 type parser struct {
 	file *File
 	errs ErrorList
-	seen map[string]Pos // first place of each canonical instruction
+	seen map[string]Pos // first position of each instruction, by canonical name
 
-	workdir    string // in effect
+	workdir    string // the current WORKDIR
 	workdirPos Pos
 	sysEnv     []EnvVar
 	envBytes   int
 	labelBytes int
-	steps      int // those that count against MaxSteps
-	expanded   int // bytes that variables made
+	steps      int // steps that count against MaxSteps
+	expanded   int // bytes produced by variable expansion
 	runsAs     []runAs
 
-	resolved    bool       // the caller has said whether FROM is an image
+	resolved    bool       // the caller has resolved FROM
 	image       *Inherited // nil on a base
-	imageUnread bool       // image is an empty stand-in
+	imageUnread bool       // image is an empty placeholder
 	exposeNone  bool       // the image's ports are dropped
 
-	// For the tests: bytes read to find places, and calls of errorf.
-	work, made int
+	// Bytes scanned to find positions (for tests), and calls of errorf.
+	scannedBytes, errorCount int
 }
 
-// A note lets a call of errorf go on with .hint(…).
-type note struct{ e *Error }
+// hinter lets a call of errorf continue with .hint(…).
+type hinter struct{ e *Error }
 
-func (n note) hint(format string, args ...any) { n.e.Hint = fmt.Sprintf(format, args...) }
+func (n hinter) hint(format string, args ...any) { n.e.Hint = fmt.Sprintf(format, args...) }
 
-func (p *parser) errorf(pos Pos, format string, args ...any) note {
+func (p *parser) errorf(pos Pos, format string, args ...any) hinter {
 	e := &Error{File: p.file.Source, Line: pos.Line, Col: pos.Col, Msg: fmt.Sprintf(format, args...)}
-	if p.made++; !p.full() {
+	if p.errorCount++; !p.hasMaxErrors() {
 		p.errs = append(p.errs, e)
 	}
-	return note{e}
+	return hinter{e}
 }
 
-// full says that there are as many errors as are shown: what goes over many
-// words or lines stops then.
-func (p *parser) full() bool { return len(p.errs) >= MaxErrors }
+// hasMaxErrors tells loops over words and lines to stop, since further errors would be dropped.
+func (p *parser) hasMaxErrors() bool { return len(p.errs) >= MaxErrors }
 
 func (p *parser) warnf(pos Pos, format string, args ...any) {
 	if len(p.file.Warnings) < MaxErrors {
@@ -135,95 +132,27 @@ func (p *parser) warnf(pos Pos, format string, args ...any) {
 	}
 }
 
-// An instr is one instruction being parsed.
+// instr is one instruction being parsed.
 type instr struct {
 	*line
 	name string // canonical
-	args int    // offset of the arguments in the line, at the first one
+	args int    // offset of the first argument in the line
 }
 
-func (in *instr) start() Pos { return in.pos(0) }
+func (in *instr) startPos() Pos { return in.posAt(0) }
 
-// rest is everything after the name, without blanks at both ends.
-func (in *instr) rest() string { return strings.TrimRightFunc(in.text[in.args:], unicode.IsSpace) }
+// argText returns everything after the name, without surrounding white space.
+func (in *instr) argText() string { return strings.TrimRightFunc(in.text[in.args:], unicode.IsSpace) }
 
-// with is the instruction with the n bytes at off replaced, for a hint.
-func (in *instr) with(off, n int, text string) string {
+// withReplaced returns the instruction with the n bytes at off replaced, for a hint.
+func (in *instr) withReplaced(off, n int, text string) string {
 	return in.name + " " + in.text[in.args:off] + text + strings.TrimRightFunc(in.text[off+n:], unicode.IsSpace)
 }
 
-// until is the instruction up to a byte, for a hint.
-func (in *instr) until(off int) string { return in.name + " " + in.text[in.args:off] }
+// textBefore returns the instruction up to byte off, for a hint.
+func (in *instr) textBefore(off int) string { return in.name + " " + in.text[in.args:off] }
 
-type rule struct {
-	parse func(*parser, *instr)
-	once  bool
-	usage string
-}
-
-// rules are the instructions by canonical name. An init cycle keeps this from
-// being a literal: handlers suggest names from it.
-var rules map[string]rule
-
-func init() {
-	rules = map[string]rule{
-		"NAME":        {(*parser).parseName, true, "NAME my-app"},
-		"DESCRIPTION": {(*parser).parseDescription, true, "DESCRIPTION some text"},
-		"FROM":        {(*parser).parseFrom, true, "FROM debian:12"},
-		"VCPU":        {(*parser).parseVCPU, true, "VCPU 2"},
-		"MEM":         {(*parser).parseMem, true, "MEM 512M"},
-		"DISK":        {(*parser).parseDisk, true, "DISK 5G"},
-		"VOLUME":      {(*parser).parseVolume, false, "VOLUME /var/lib/postgresql 10G"},
-		"GPU":         {(*parser).parseGPU, false, "GPU H100:1"},
-		"USER":        {(*parser).parseUser, false, `USER username:alice sudo:true ssh_authorized_keys:"ssh-ed25519 AAAA…"`},
-		"COPY":        {(*parser).parseCopy, false, "COPY ./src /app/"},
-		"NOCOPY":      {(*parser).parseNoCopy, true, "NOCOPY"},
-		"INSTALL":     {(*parser).parseInstall, false, "INSTALL python3"},
-		"ENV":         {(*parser).parseEnv, false, "ENV KEY=value"},
-		"RUN":         {(*parser).parseRun, false, "RUN make install"},
-		"WORKDIR":     {(*parser).parseWorkdir, false, "WORKDIR /app"},
-		"EXPOSE":      {(*parser).parseExpose, false, "EXPOSE 8080/tcp"},
-		"HEALTHCHECK": {(*parser).parseHealth, true, "HEALTHCHECK --interval=10s HTTP 8080/healthz"},
-		"RESTART":     {(*parser).parseRestart, true, "RESTART on-failure"},
-		"STOPSIGNAL":  {(*parser).parseStopSignal, true, "STOPSIGNAL SIGINT"},
-		"INIT":        {(*parser).parseInit, true, "INIT agent"},
-		"REPLICAS":    {(*parser).parseReplicas, true, "REPLICAS 2"},
-		"PARTITION":   {(*parser).parsePartition, true, "PARTITION keep"},
-		"LABEL":       {(*parser).parseLabel, false, "LABEL version=1.2"},
-		"ENTRYPOINT":  {(*parser).parseEntrypoint, true, `ENTRYPOINT ["python3", "/app/hello.py"]`},
-	}
-}
-
-// aliases are other spellings of the same instruction.
-var aliases = map[string]string{
-	"CPU": "VCPU", "CORES": "VCPU",
-	"MEMORY": "MEM", "MBS": "MEM",
-	"STORAGE": "DISK",
-}
-
-// foreign are instructions of other languages, with what to write here.
-var foreign = map[string]string{
-	"ADD":        "use COPY; download with RUN",
-	"CMD":        "use ENTRYPOINT",
-	"ARG":        "use ENV, or keep build arguments in a Dockerfile and write FROM ./Dockerfile",
-	"MAINTAINER": "a pack names its author by signature",
-	"SHELL":      "RUN uses /bin/sh; start another one in the command",
-	"ONBUILD":    "a base has no triggers",
-}
-
-func instructionNames() []string {
-	names := make([]string, 0, len(rules)+len(aliases))
-	for n := range rules {
-		names = append(names, n)
-	}
-	for n := range aliases {
-		names = append(names, n)
-	}
-	sort.Strings(names) // a tie in edit distance must not depend on map order
-	return names
-}
-
-func (p *parser) instruction(l *line) {
+func (p *parser) parseInstruction(l *line) {
 	end := strings.IndexFunc(l.text, unicode.IsSpace)
 	if end < 0 {
 		end = len(l.text)
@@ -232,33 +161,33 @@ func (p *parser) instruction(l *line) {
 	in := &instr{line: l, name: strings.ToUpper(written)}
 	in.args = end + len(l.text[end:]) - len(strings.TrimLeftFunc(l.text[end:], unicode.IsSpace))
 	if in.name == "MODEL" {
-		p.errorf(in.start(), "MODEL is not supported: it names an entry of a model marketplace, and Formation has none").
+		p.errorf(in.startPos(), "MODEL is not supported: it names an entry of a model marketplace, and Formation has none").
 			hint("bring the model in with COPY, or download it with RUN")
 		return
 	}
-	if h, ok := foreign[in.name]; ok {
-		p.errorf(in.start(), "%s is not a Formfile instruction", in.name).hint("%s", h)
+	if h, ok := dockerOnlyHints[in.name]; ok {
+		p.errorf(in.startPos(), "%s is not a Formfile instruction", in.name).hint("%s", h)
 		return
 	}
 	if c, ok := aliases[in.name]; ok {
 		in.name = c
 	}
-	r, ok := rules[in.name]
+	r, ok := instructions[in.name]
 	if !ok {
-		p.errorf(in.start(), "unknown instruction %s%s", show(written), didYouMean(written, instructionNames()))
-		if meant := suggest(written, instructionNames()); meant == "NAME" {
-			p.seen[meant] = in.start() // do not call it missing, too
+		p.errorf(in.startPos(), "unknown instruction %s%s", quoteShort(written), DidYouMean(written, instructionNames()))
+		if meant := closestMatch(written, instructionNames()); meant == "NAME" {
+			p.seen[meant] = in.startPos() // do not also report NAME as missing
 		}
 		return
 	}
 	first, again := p.seen[in.name]
 	if !again {
-		p.seen[in.name] = in.start()
-	} else if r.once {
-		p.errorf(in.start(), "%s is given twice; the first is at line %d", in.name, first.Line).hint("keep one of them")
+		p.seen[in.name] = in.startPos()
+	} else if r.flags&repeatable == 0 {
+		p.errorf(in.startPos(), "%s is given twice; the first is at line %d", in.name, first.Line).hint("keep one of them")
 	}
-	if in.rest() == "" && in.name != "NOCOPY" {
-		p.errorf(in.start(), "%s needs an argument", in.name).hint("%s", r.usage)
+	if in.argText() == "" && in.name != "NOCOPY" {
+		p.errorf(in.startPos(), "%s needs an argument", in.name).hint("%s", r.usage)
 		return
 	}
 	if p.needsImage(in) {
@@ -268,13 +197,13 @@ func (p *parser) instruction(l *line) {
 	before := p.file.Settings
 	r.parse(p, in)
 	if err := p.file.Settings.Check(); err != nil {
-		p.errorf(in.pos(in.args), "%v", err).hint("%s", r.usage)
-		p.file.Settings = before // say it once
+		p.errorf(in.posAt(in.args), "%v", err).hint("%s", r.usage)
+		p.file.Settings = before // or every later instruction would repeat the error
 	}
 }
 
-// show quotes text for a message, and cuts it when it is long.
-func show(s string) string {
+// quoteShort quotes text for a message, and truncates long text.
+func quoteShort(s string) string {
 	const most = 60
 	if r := []rune(s); len(r) > most {
 		s = string(r[:most]) + "…"
@@ -282,16 +211,16 @@ func show(s string) string {
 	return fmt.Sprintf("%q", s)
 }
 
-// one returns the only word of the instruction.
-func (p *parser) one(in *instr) (word, bool) { return p.oneAs(in, reading{}) }
+// singleWord returns the instruction's only argument.
+func (p *parser) singleWord(in *instr) (word, bool) { return p.singleWordAs(in, wordSyntax{}) }
 
-func (p *parser) oneAs(in *instr, how reading) (word, bool) {
-	ws, ok := p.words(in.line, in.args, how)
+func (p *parser) singleWordAs(in *instr, how wordSyntax) (word, bool) {
+	ws, ok := p.splitWords(in.line, in.args, how)
 	if !ok {
 		return word{}, false
 	}
 	if len(ws) > 1 {
-		n := p.errorf(in.pos(ws[1].off), "%s takes one value", in.name)
+		n := p.errorf(in.posAt(ws[1].off), "%s takes one value", in.name)
 		if strings.HasPrefix(ws[1].raw, "#") {
 			n.hint("a comment needs a line of its own")
 		}
@@ -300,9 +229,9 @@ func (p *parser) oneAs(in *instr, how reading) (word, bool) {
 	return ws[0], true
 }
 
-// oneOf returns the canonical spelling of a choice.
-func (p *parser) oneOf(in *instr, choices ...string) (string, bool) {
-	w, ok := p.one(in)
+// chooseOne matches the argument against choices, ignoring case, and returns the match.
+func (p *parser) chooseOne(in *instr, choices ...string) (string, bool) {
+	w, ok := p.singleWord(in)
 	if !ok {
 		return "", false
 	}
@@ -311,13 +240,13 @@ func (p *parser) oneOf(in *instr, choices ...string) (string, bool) {
 			return c, true
 		}
 	}
-	p.errorf(in.pos(w.off), "%s cannot be %s%s", in.name, show(w.text), didYouMean(w.text, choices)).
+	p.errorf(in.posAt(w.off), "%s cannot be %s%s", in.name, quoteShort(w.text), DidYouMean(w.text, choices)).
 		hint("one of %s", strings.Join(choices, ", "))
 	return "", false
 }
 
-// finish checks what only the whole file shows.
-func (p *parser) finish() {
+// finishFile runs the checks and defaults that need the whole file.
+func (p *parser) finishFile() {
 	f := p.file
 	if p.image != nil {
 		p.mergeInherited()
@@ -341,31 +270,30 @@ func (p *parser) finish() {
 	}
 }
 
-// resolveDests decides which COPY destinations are directories because a
-// WORKDIR of the file says so, wherever it stands.
+// resolveDests marks COPY destinations as directories if any WORKDIR is at or below them.
 func (p *parser) resolveDests() {
 	for i := range p.file.Steps {
 		c := p.file.Steps[i].Copy
 		if c == nil || c.DestIsDir {
 			continue
 		}
-		c.DestIsDir = p.image != nil && within(p.image.Workdir, c.Dest)
+		c.DestIsDir = p.image != nil && isWithin(p.image.Workdir, c.Dest)
 		for _, s := range p.file.Steps {
-			if s.Op == OpWorkdir && within(s.Workdir, c.Dest) {
+			if s.Op == OpWorkdir && isWithin(s.Workdir, c.Dest) {
 				c.DestIsDir = true
 			}
 		}
 	}
 }
 
-// within says whether the cleaned absolute path p is dir or below it.
-func within(p, dir string) bool {
+// isWithin reports whether the cleaned absolute path p is dir or below it.
+func isWithin(p, dir string) bool {
 	return p == dir || dir == "/" || strings.HasPrefix(p, dir+"/")
 }
 
-// addImplicitCopy adds "the whole context to WORKDIR" where it is of most use:
-// before the first RUN, which may build it, and after every INSTALL that
-// precedes that, which then stay cached when the context changes.
+// addImplicitCopy adds a step that copies the context to WORKDIR. It goes right before the first
+// RUN, which may build the context. Earlier INSTALL steps then stay cached when the context
+// changes.
 func (p *parser) addImplicitCopy() {
 	f := p.file
 	if d := Volatile(f.Workdir); d != "" {

@@ -4,6 +4,7 @@ import (
 	"encoding/json"
 	"errors"
 	"regexp"
+	"slices"
 	"strconv"
 	"strings"
 	"time"
@@ -18,13 +19,13 @@ var (
 )
 
 func (p *parser) parseName(in *instr) {
-	w, ok := p.one(in)
+	w, ok := p.singleWord(in)
 	if !ok {
 		return
 	}
 	if !dnsLabel.MatchString(w.text) {
-		n := p.errorf(in.pos(w.off), "NAME %s is not a DNS label: 1–63 characters of a–z, 0–9 and -, no - at either end", show(w.text))
-		if s := toLabel(w.text); s != "" {
+		n := p.errorf(in.posAt(w.off), "NAME %s is not a DNS label: 1–63 characters of a–z, 0–9 and -, no - at either end", quoteShort(w.text))
+		if s := NearestName(w.text); s != "" {
 			n.hint("NAME %s", s)
 		}
 		return
@@ -32,11 +33,8 @@ func (p *parser) parseName(in *instr) {
 	p.file.Name = w.text
 }
 
-// NearestName is the valid NAME that is nearest to s, or "".
-func NearestName(s string) string { return toLabel(s) }
-
-// toLabel makes the DNS label nearest to s, or "".
-func toLabel(s string) string {
+// NearestName returns the valid NAME that is closest to s, or "" if there is none.
+func NearestName(s string) string {
 	s = strings.Map(func(r rune) rune {
 		switch {
 		case r >= 'a' && r <= 'z', r >= '0' && r <= '9':
@@ -56,9 +54,9 @@ func toLabel(s string) string {
 }
 
 func (p *parser) parseDescription(in *instr) {
-	text := in.rest()
+	text := in.argText()
 	if len(text) > MaxValueBytes {
-		p.errorf(in.pos(in.args), "DESCRIPTION is longer than %d bytes", MaxValueBytes)
+		p.errorf(in.posAt(in.args), "DESCRIPTION is longer than %d bytes", MaxValueBytes)
 		return
 	}
 	if len(text) > 1 && text[0] == '"' && text[len(text)-1] == '"' {
@@ -67,11 +65,11 @@ func (p *parser) parseDescription(in *instr) {
 	p.file.Description = text
 }
 
-// number parses a decimal number and checks its range.
-func (p *parser) number(pos Pos, what, text string, least, most int) (int, bool) {
+// intInRange parses a decimal number and checks its range.
+func (p *parser) intInRange(pos Pos, what, text string, least, most int) (int, bool) {
 	n, err := strconv.ParseUint(text, 10, 31)
 	if err != nil && !errors.Is(err, strconv.ErrRange) {
-		p.errorf(pos, "%s must be a whole number from %d to %d, not %s", what, least, most, show(text))
+		p.errorf(pos, "%s must be a whole number from %d to %d, not %s", what, least, most, quoteShort(text))
 		return 0, false
 	}
 	if err != nil || n < uint64(least) || n > uint64(most) {
@@ -81,39 +79,11 @@ func (p *parser) number(pos Pos, what, text string, least, most int) (int, bool)
 	return int(n), true
 }
 
-func (p *parser) parseVCPU(in *instr) {
-	if w, ok := p.one(in); ok {
-		if n, ok := p.number(in.pos(w.off), in.name, w.text, MinVCPU, MaxVCPU); ok {
-			p.file.VCPU = n
-		}
-	}
-}
-
-func (p *parser) parseReplicas(in *instr) {
-	if w, ok := p.one(in); ok {
-		if n, ok := p.number(in.pos(w.off), in.name, w.text, 1, MaxReplicas); ok {
-			p.file.Replicas = n
-		}
-	}
-}
-
-func (p *parser) parseMem(in *instr) {
-	if n, ok := p.size(in, "KMG", MiB, MinMemoryBytes, MaxMemoryBytes, "128M to 256000M"); ok {
-		p.file.MemoryBytes = n
-	}
-}
-
-func (p *parser) parseDisk(in *instr) {
-	if n, ok := p.size(in, "MGT", GiB, MinDiskBytes, MaxDiskBytes, "1G to 65535G"); ok {
-		p.file.DiskBytes = n
-	}
-}
-
 var units = map[byte]uint64{'K': KiB, 'M': MiB, 'G': GiB, 'T': TiB}
 
-// size parses "n" or "n" with one of the unit letters, in bytes.
-func (p *parser) size(in *instr, letters string, bare, least, most uint64, span string) (uint64, bool) {
-	w, ok := p.one(in)
+// sizeArg parses a number with an optional unit letter, and returns bytes.
+func (p *parser) sizeArg(in *instr, letters string, bare, least, most uint64, span string) (uint64, bool) {
+	w, ok := p.singleWord(in)
 	if !ok {
 		return 0, false
 	}
@@ -121,14 +91,14 @@ func (p *parser) size(in *instr, letters string, bare, least, most uint64, span 
 }
 
 func (p *parser) sizeOf(in *instr, w word, letters string, bare, least, most uint64, span string) (uint64, bool) {
-	pos := in.pos(w.off)
+	pos := in.posAt(w.off)
 	digits, unit := w.text, bare
 	if i := strings.IndexFunc(w.text, func(r rune) bool { return r < '0' || r > '9' }); i >= 0 {
 		digits = w.text[:i]
 		suffix := strings.ToUpper(w.text[i:])
 		if digits == "" || len(suffix) != 1 || !strings.Contains(letters, suffix) {
-			p.errorf(pos, "%s %s is not a size: a whole number, then nothing or one of %s", in.name, show(w.text), strings.Join(strings.Split(letters, ""), ", ")).
-				hint("%s", rules[in.name].usage)
+			p.errorf(pos, "%s %s is not a size: a whole number, then nothing or one of %s", in.name, quoteShort(w.text), strings.Join(strings.Split(letters, ""), ", ")).
+				hint("%s", instructions[in.name].usage)
 			return 0, false
 		}
 		unit = units[suffix[0]]
@@ -146,67 +116,37 @@ func (p *parser) sizeOf(in *instr, w word, letters string, bare, least, most uin
 }
 
 func (p *parser) parseGPU(in *instr) {
-	w, ok := p.one(in)
+	w, ok := p.singleWord(in)
 	if !ok {
 		return
 	}
 	m := gpuText.FindStringSubmatch(w.text)
 	if m == nil {
-		p.errorf(in.pos(w.off), "GPU %s is not MODEL or MODEL:COUNT", show(w.text)).hint("GPU H100:1")
+		p.errorf(in.posAt(w.off), "GPU %s is not MODEL or MODEL:COUNT", quoteShort(w.text)).hint("GPU H100:1")
 		return
 	}
 	g := GPU{Model: strings.ToUpper(m[1]), Count: 1}
-	known := false
-	for _, k := range GPUModels {
-		known = known || k == g.Model
-	}
-	if !known {
-		p.errorf(in.pos(w.off), "unknown GPU model %s%s", show(m[1]), didYouMean(m[1], GPUModels)).
+	if !slices.Contains(GPUModels, g.Model) {
+		p.errorf(in.posAt(w.off), "unknown GPU model %s%s", quoteShort(m[1]), DidYouMean(m[1], GPUModels)).
 			hint("one of %s", strings.Join(GPUModels, ", "))
 		return
 	}
 	if strings.Contains(w.text, ":") {
-		if g.Count, ok = p.number(in.pos(w.at(len(m[1])+1)), "the number of GPUs", m[2], 1, MaxGPUCount); !ok {
+		if g.Count, ok = p.intInRange(in.posAt(w.offsetAfter(len(m[1])+1)), "the number of GPUs", m[2], 1, MaxGPUCount); !ok {
 			return
 		}
 	}
 	for _, have := range p.file.GPUs {
 		if have.Model == g.Model {
-			p.errorf(in.pos(w.off), "GPU %s is given twice", g.Model).hint("GPU %s:%d", g.Model, min(MaxGPUCount, have.Count+g.Count))
+			p.errorf(in.posAt(w.off), "GPU %s is given twice", g.Model).hint("GPU %s:%d", g.Model, min(MaxGPUCount, have.Count+g.Count))
 			return
 		}
 	}
 	p.file.GPUs = append(p.file.GPUs, g)
 }
 
-func (p *parser) parseRestart(in *instr) {
-	if s, ok := p.oneOf(in, "always", "on-failure", "never"); ok {
-		p.file.Restart = s
-	}
-}
-
-func (p *parser) parseInit(in *instr) {
-	if s, ok := p.oneOf(in, DefaultInit, Systemd); ok {
-		p.file.Init, p.file.InitWritten = s, true
-	}
-}
-
-func (p *parser) parsePartition(in *instr) {
-	if s, ok := p.oneOf(in, "keep", "stop-minority", "fence"); ok {
-		p.file.Partition = s
-	}
-}
-
-func (p *parser) parseNoCopy(in *instr) {
-	if in.rest() != "" {
-		p.errorf(in.pos(in.args), "NOCOPY takes no argument").hint("keep files out with .formignore")
-		return
-	}
-	p.file.NoCopy = true
-}
-
 func (p *parser) parseExpose(in *instr) {
-	ws, ok := p.words(in.line, in.args, reading{vars: p.lookup("system"), keep: true})
+	ws, ok := p.splitWords(in.line, in.args, wordSyntax{vars: p.variablesIn("system"), keepUnset: true})
 	if !ok {
 		return
 	}
@@ -215,7 +155,7 @@ func (p *parser) parseExpose(in *instr) {
 		return
 	}
 	of := Port{}
-	sticky := 0 // where that stands
+	sticky := 0 // offset of the word "sticky"
 	for ; len(ws) > 0; ws = ws[:len(ws)-1] {
 		last := ws[len(ws)-1]
 		if strings.EqualFold(last.text, "public") && !of.Public {
@@ -227,45 +167,45 @@ func (p *parser) parseExpose(in *instr) {
 		}
 	}
 	if len(ws) == 0 {
-		p.errorf(in.start(), "EXPOSE needs a port").hint("EXPOSE 8080/tcp public")
+		p.errorf(in.startPos(), "EXPOSE needs a port").hint("EXPOSE 8080/tcp public")
 		return
 	}
 	if of.Sticky && !of.Public {
-		p.errorf(in.pos(sticky), "sticky is for a port that is public: it keeps a client of a site on one replica").hint("EXPOSE 8080/tcp public sticky")
+		p.errorf(in.posAt(sticky), "sticky needs a public port: it keeps each client of a site on one replica").hint("EXPOSE 8080/tcp public sticky")
 		return
 	}
 	for _, w := range ws {
-		if p.full() {
+		if p.hasMaxErrors() {
 			return
 		}
 		if strings.EqualFold(w.text, "public") {
-			p.errorf(in.pos(w.off), "public stands once, after the ports it makes public").hint("EXPOSE 8080/tcp public")
+			p.errorf(in.posAt(w.off), "write public once, after the ports that it applies to").hint("EXPOSE 8080/tcp public")
 			continue
 		}
 		if strings.EqualFold(w.text, "sticky") {
-			p.errorf(in.pos(w.off), "sticky stands once, after the ports it is for").hint("EXPOSE 8080/tcp public sticky")
+			p.errorf(in.posAt(w.off), "write sticky once, after the ports that it applies to").hint("EXPOSE 8080/tcp public sticky")
 			continue
 		}
-		p.exposeOne(in, w, of)
+		p.exposePort(in, w, of)
 	}
 }
 
-// exposeOne takes one port; of has what holds for all of the line.
 // sshPort is where the guest's own SSH server listens.
 const sshPort = 22
 
-func (p *parser) exposeOne(in *instr, w word, of Port) {
-	pos := in.pos(w.off)
+// exposePort adds one port. of carries the Public and Sticky flags of the line.
+func (p *parser) exposePort(in *instr, w word, of Port) {
+	pos := in.posAt(w.off)
 	num, proto, hasProto := strings.Cut(w.text, "/")
 	if strings.Contains(num, ":") {
-		p.errorf(pos, "EXPOSE %s: a port of the instance is not mapped to another", show(w.text)).hint("EXPOSE 8080/tcp")
+		p.errorf(pos, "EXPOSE %s: ports cannot be mapped; name only the port of the instance", quoteShort(w.text)).hint("EXPOSE 8080/tcp")
 		return
 	}
 	if num != "" && strings.Trim(num, "0123456789") != "" && !hasProto {
-		p.errorf(pos, "EXPOSE takes a port, perhaps /tcp or /udp, perhaps public; not %s%s", show(w.text), didYouMean(w.text, []string{"public", "sticky"}))
+		p.errorf(pos, "EXPOSE needs a port, optionally with /tcp or /udp and public, not %s%s", quoteShort(w.text), DidYouMean(w.text, []string{"public", "sticky"}))
 		return
 	}
-	n, ok := p.number(pos, "a port", num, 1, 65535)
+	n, ok := p.intInRange(pos, "a port", num, 1, 65535)
 	if !ok {
 		return
 	}
@@ -274,11 +214,11 @@ func (p *parser) exposeOne(in *instr, w word, of Port) {
 	}
 	proto = strings.ToLower(proto)
 	if proto != "tcp" && proto != "udp" {
-		p.errorf(in.pos(w.at(len(num)+1)), "unknown protocol %s%s", show(proto), didYouMean(proto, []string{"tcp", "udp"})).hint("tcp or udp")
+		p.errorf(in.posAt(w.offsetAfter(len(num)+1)), "unknown protocol %s%s", quoteShort(proto), DidYouMean(proto, []string{"tcp", "udp"})).hint("tcp or udp")
 		return
 	}
 	if of.Sticky && proto == "udp" {
-		p.errorf(pos, "sticky is for sites, which are TCP ports; not for %d/udp", n).hint("expose the UDP port in a line of its own")
+		p.errorf(pos, "sticky applies only to TCP ports, not to %d/udp", n).hint("expose the UDP port in a line of its own")
 		return
 	}
 	for _, have := range p.file.Expose {
@@ -289,9 +229,9 @@ func (p *parser) exposeOne(in *instr, w word, of Port) {
 	}
 	if n == sshPort && proto == "tcp" && p.image == nil {
 		if of.Public {
-			p.warnf(pos, "port 22 is the machine's own SSH server, and public offers its login to everybody; give a server of your own another port, such as 2222")
+			p.warnf(pos, "port 22 is the VM's own SSH server, and public opens its login to everybody; run your server on another port, such as 2222")
 		} else {
-			p.warnf(pos, "port 22 is the machine's own SSH server; give a server of your own another port, such as 2222")
+			p.warnf(pos, "port 22 is the VM's own SSH server; run your server on another port, such as 2222")
 		}
 	}
 	if len(p.file.Expose) == MaxExpose {
@@ -302,46 +242,46 @@ func (p *parser) exposeOne(in *instr, w word, of Port) {
 }
 
 func (p *parser) parseEntrypoint(in *instr) {
-	argv, ok := p.command(in, in.args, true)
+	argv, ok := p.parseCommand(in, in.args, true)
 	if !ok {
 		return
 	}
 	if len(argv) > MaxEntrypoint {
-		p.errorf(in.pos(in.args), "ENTRYPOINT has more than %d words", MaxEntrypoint)
+		p.errorf(in.posAt(in.args), "ENTRYPOINT has more than %d words", MaxEntrypoint)
 		return
 	}
 	for _, a := range argv {
 		if len(a) > MaxValueBytes {
-			p.errorf(in.pos(in.args), "a word of ENTRYPOINT is longer than %d bytes", MaxValueBytes)
+			p.errorf(in.posAt(in.args), "a word of ENTRYPOINT is longer than %d bytes", MaxValueBytes)
 			return
 		}
 	}
 	p.file.Entrypoint = argv
 }
 
-// command parses the exec form (a JSON array of strings) or the shell form of
-// a command that starts at off. With strict, text that starts with [ must be
-// the exec form; without, "[ -f x ] && y" is a shell command.
-func (p *parser) command(in *instr, off int, strict bool) ([]string, bool) {
+// parseCommand parses the exec form (a JSON array of strings) or the shell form of a command that
+// starts at off. If strict is set, text that starts with [ must be the exec form. Otherwise "[ -f x
+// ] && y" is a shell command.
+func (p *parser) parseCommand(in *instr, off int, strict bool) ([]string, bool) {
 	text := strings.TrimRightFunc(in.text[off:], unicode.IsSpace)
 	if !strings.HasPrefix(text, "[") {
-		return []string{"/bin/sh", "-c", p.plainBlanks(in, off, text)}, true
+		return []string{"/bin/sh", "-c", p.normalizeSpaces(in, off, text)}, true
 	}
-	loose := looseList(text)
+	loose := splitLooseList(text)
 	if len(loose) > 0 && text[len(text)-1] == ']' && strings.IndexAny(text[1:], "\"'“‘„”’") == 0 {
-		strict = true // [ as a command has a blank after it
+		strict = true // the shell command [ is followed by a space
 	}
 	var argv []string
 	err := json.Unmarshal([]byte(text), &argv)
-	if null := nullAt(text); err == nil && null >= 0 {
-		p.errorf(in.pos(off+null), "%s: null is not a word", in.name).hint("every word in double quotes")
+	if null := indexOfNull(text); err == nil && null >= 0 {
+		p.errorf(in.posAt(off+null), "%s: null is not a word", in.name).hint("put every word in double quotes")
 		return nil, false
 	}
 	switch {
 	case err == nil && len(argv) > 0 && argv[0] != "":
 		for _, a := range argv {
 			if strings.ContainsRune(a, 0) {
-				p.errorf(in.pos(off), "%s: a word holds a NUL byte", in.name)
+				p.errorf(in.posAt(off), "%s: a word contains a NUL byte", in.name)
 				return nil, false
 			}
 		}
@@ -349,7 +289,7 @@ func (p *parser) command(in *instr, off int, strict bool) ([]string, bool) {
 	case err != nil && !strict:
 		return []string{"/bin/sh", "-c", text}, true
 	case err == nil:
-		p.errorf(in.pos(off), "%s names no program", in.name).hint("%s", rules[in.name].usage)
+		p.errorf(in.posAt(off), "%s names no program", in.name).hint("%s", instructions[in.name].usage)
 		return nil, false
 	}
 	at := 0
@@ -363,19 +303,19 @@ func (p *parser) command(in *instr, off int, strict bool) ([]string, bool) {
 	at = max(0, min(at, len(text)-1))
 	why := strings.TrimPrefix(err.Error(), "json: ")
 	if r, _ := utf8.DecodeRuneInString(text[at:]); r > unicode.MaxASCII && r != utf8.RuneError {
-		why = "unexpected " + string(r) // the decoder shows its first byte alone
+		why = "unexpected " + string(r) // the JSON decoder would show only its first byte
 	}
-	n := p.errorf(in.pos(off+at), "%s: not a JSON array of strings: %s", in.name, why)
+	n := p.errorf(in.posAt(off+at), "%s: not a JSON array of strings: %s", in.name, why)
 	if len(loose) > 0 {
-		n.hint("every word in double quotes: %s%s", in.until(off), execForm(loose))
+		n.hint("put every word in double quotes: %s%s", in.textBefore(off), formatExecForm(loose))
 	} else {
-		n.hint(`every word in double quotes, commas between: ["python3", "/app/hello.py"]`)
+		n.hint(`put every word in double quotes, with commas between them: ["python3", "/app/hello.py"]`)
 	}
 	return nil, false
 }
 
-// nullAt is where the first null of a JSON array of strings and nulls is, or -1.
-func nullAt(text string) int {
+// indexOfNull returns the offset of the first null in a JSON array, or -1.
+func indexOfNull(text string) int {
 	const null = "null"
 	for dec := json.NewDecoder(strings.NewReader(text)); ; {
 		switch tok, err := dec.Token(); {

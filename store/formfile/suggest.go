@@ -2,10 +2,10 @@ package formfile
 
 import "strings"
 
-// suggest returns the candidate nearest to word by edit distance, or "" when
-// none is near enough to be what was meant. Case does not count.
-func suggest(word string, candidates []string) string {
-	// A longer word is no typo of anything we know; do not spend time on it.
+// closestMatch returns the candidate with the smallest edit distance to word, ignoring case. It
+// returns "" if none is close enough.
+func closestMatch(word string, candidates []string) string {
+	// A word this long is not a typo of any known name.
 	if len(word) > 40 {
 		return ""
 	}
@@ -19,13 +19,9 @@ func suggest(word string, candidates []string) string {
 	return best
 }
 
-// DidYouMean is "; did you mean X?" or "", for those who know more names than a
-// Formfile holds.
-func DidYouMean(word string, candidates []string) string { return didYouMean(word, candidates) }
-
-// didYouMean is "; did you mean X?" or "".
-func didYouMean(word string, candidates []string) string {
-	if s := suggest(word, candidates); s != "" {
+// DidYouMean returns "; did you mean X?" for the candidate closest to word, or "" if none is close.
+func DidYouMean(word string, candidates []string) string {
+	if s := closestMatch(word, candidates); s != "" {
 		return "; did you mean " + s + "?"
 	}
 	return ""

@@ -11,7 +11,7 @@ import (
 
 var (
 	userName = regexp.MustCompile(`^[a-z_][a-z0-9_-]{0,31}$`)
-	// The guest takes no other characters.
+	// The guest accepts no other characters.
 	cryptHash   = regexp.MustCompile(`^\$(6|5|y|2[aby]|7|gy)\$[A-Za-z0-9./$=,_+-]{8,}$`)
 	cryptPrefix = regexp.MustCompile(`^\$(6|5|y|2[aby]|7|gy)\$`)
 )
@@ -21,21 +21,21 @@ var userKeys = []string{
 	"ssh_pwauth", "disable_root", "chpasswd_expire", "groups",
 }
 
-// keySynonyms are words of other tools for our keys.
+// keySynonyms maps the keys of other tools to USER keys.
 var keySynonyms = map[string]string{
 	"name": "username", "user": "username", "login": "username",
 	"password": "passwd", "pass": "passwd",
 	"ssh_keys": "ssh_authorized_keys", "ssh_key": "ssh_authorized_keys", "authorized_keys": "ssh_authorized_keys",
 }
 
-// meantKey is didYouMean for a USER key.
-func meantKey(key string) string {
+// suggestUserKey is DidYouMean for a USER key.
+func suggestUserKey(key string) string {
 	names := slices.Clone(userKeys)
 	for n := range keySynonyms {
 		names = append(names, n)
 	}
 	slices.Sort(names)
-	s := suggest(key, names)
+	s := closestMatch(key, names)
 	if k, ok := keySynonyms[s]; ok {
 		s = k
 	}
@@ -45,25 +45,25 @@ func meantKey(key string) string {
 	return "; did you mean " + s + "?"
 }
 
-// parseUser parses key:value words, which make an account, and the USER of a
-// Dockerfile, which uses one. A word without a colon may use = instead.
+// parseUser parses key:value words, which create an account, or a Dockerfile-style USER, which
+// selects one. A word without a colon may use = instead.
 func (p *parser) parseUser(in *instr) {
-	ws, ok := p.words(in.line, in.args, reading{lax: true})
+	ws, ok := p.splitWords(in.line, in.args, wordSyntax{allowTypographic: true})
 	if !ok {
 		return
 	}
-	u := User{Pos: in.start(), Shell: DefaultShell, DisableRoot: true}
+	u := User{Pos: in.startPos(), Shell: DefaultShell, DisableRoot: true}
 	if p.image != nil {
 		u.Shell = "/bin/sh" // many images have no bash
 	}
 	errs := len(p.errs)
 	seen := map[string]word{}
 	unclear := false // a word that may be the username was not understood
-	if len(ws) == 1 && p.dockerUser(in, ws[0]) {
+	if len(ws) == 1 && p.parseRunAsUser(in, ws[0]) {
 		return
 	}
 	for _, w := range ws {
-		if p.full() {
+		if p.hasMaxErrors() {
 			return
 		}
 		sep := strings.IndexByte(w.text, ':')
@@ -72,34 +72,34 @@ func (p *parser) parseUser(in *instr) {
 		}
 		if sep <= 0 {
 			if strings.HasPrefix(w.text, "$") {
-				p.errorf(in.pos(w.off), "USER %s: no ENV above sets this variable", show(w.text)).hint("ENV %s=app", strings.Trim(w.text, "${}"))
+				p.errorf(in.posAt(w.off), "USER %s: no ENV above sets this variable", quoteShort(w.text)).hint("ENV %s=app", strings.Trim(w.text, "${}"))
 				return
 			}
-			n := p.errorf(in.pos(w.off), "USER %s is not key:value", show(w.text))
+			n := p.errorf(in.posAt(w.off), "USER %s is not key:value", quoteShort(w.text))
 			if len(ws) == 1 {
-				n.hint("USER username:alice makes an account, and USER alice runs what follows as alice")
+				n.hint("USER username:alice creates an account, and USER alice runs later commands as alice")
 				return
 			}
-			n.hint(`a value with blanks needs double quotes: ssh_authorized_keys:"ssh-ed25519 AAAA…"`)
+			n.hint(`a value with spaces needs double quotes: ssh_authorized_keys:"ssh-ed25519 AAAA…"`)
 			unclear = true
 			continue
 		}
-		key, value := w.text[:sep], w.cut(sep+1)
+		key, value := w.text[:sep], w.dropPrefix(sep+1)
 		if !slices.Contains(userKeys, key) {
-			p.errorf(in.pos(w.off), "USER has no key %s%s", show(key), meantKey(key)).
+			p.errorf(in.posAt(w.off), "USER has no key %s%s", quoteShort(key), suggestUserKey(key)).
 				hint("one of %s", strings.Join(userKeys, ", "))
 			unclear = true
 			continue
 		}
 		if _, twice := seen[key]; twice {
-			p.errorf(in.pos(w.off), "USER has %s twice", key)
+			p.errorf(in.posAt(w.off), "USER has %s twice", key)
 			continue
 		}
 		seen[key] = value
-		p.userKey(in, &u, key, value)
+		p.setUserKey(in, &u, key, value)
 	}
 	if _, ok := seen["username"]; !ok && !unclear {
-		p.errorf(in.start(), "USER needs a username").hint("USER username:alice")
+		p.errorf(in.startPos(), "USER needs a username").hint("USER username:alice")
 	}
 	if len(p.errs) == errs {
 		p.addUser(in, u, seen)
@@ -107,7 +107,7 @@ func (p *parser) parseUser(in *instr) {
 }
 
 func (p *parser) addUser(in *instr, u User, seen map[string]word) {
-	namePos := in.pos(seen["username"].off)
+	namePos := in.posAt(seen["username"].off)
 	for _, have := range p.file.Users {
 		if have.Username == u.Username {
 			p.errorf(namePos, "USER %s is given twice; the first is at line %d", u.Username, have.Pos.Line)
@@ -119,28 +119,28 @@ func (p *parser) addUser(in *instr, u User, seen map[string]word) {
 		return
 	}
 	if u.Username == "root" && u.Sudo {
-		p.errorf(in.pos(seen["sudo"].off), "USER root needs no sudo").hint("leave sudo out")
+		p.errorf(in.posAt(seen["sudo"].off), "USER root needs no sudo").hint("leave sudo out")
 		return
 	}
 	if len(p.file.Users) == MaxUsers {
-		p.errorf(in.start(), "more than %d users", MaxUsers)
+		p.errorf(in.startPos(), "more than %d users", MaxUsers)
 		return
 	}
 	if u.Password != "" {
-		p.warnf(in.pos(seen["passwd"].off), "the password of %s is written in the Formfile, and its hash will be readable in the pack: prefer ssh_authorized_keys", u.Username)
+		p.warnf(in.posAt(seen["passwd"].off), "the password of %s is written in the Formfile, and its hash will be readable in the pack: prefer ssh_authorized_keys", u.Username)
 	}
 	if u.SSHPwauth && u.Password == "" && u.PasswordHash == "" {
-		p.warnf(in.pos(seen["ssh_pwauth"].off), "ssh_pwauth has no effect: %s has no passwd", u.Username)
+		p.warnf(in.posAt(seen["ssh_pwauth"].off), "ssh_pwauth has no effect: %s has no passwd", u.Username)
 	}
 	p.file.Users = append(p.file.Users, u)
 }
 
-func (p *parser) userKey(in *instr, u *User, key string, w word) {
-	pos := in.pos(w.off)
+func (p *parser) setUserKey(in *instr, u *User, key string, w word) {
+	pos := in.posAt(w.off)
 	switch key {
 	case "username":
 		if !userName.MatchString(w.text) {
-			p.errorf(pos, "username %s: 1–32 characters of a–z, 0–9, _ and -, starting with a letter or _", show(w.text))
+			p.errorf(pos, "username %s: 1–32 characters of a–z, 0–9, _ and -, starting with a letter or _", quoteShort(w.text))
 		}
 		u.Username = w.text
 	case "passwd":
@@ -152,23 +152,23 @@ func (p *parser) userKey(in *instr, u *User, key string, w word) {
 		case cryptHash.MatchString(w.text):
 			u.PasswordHash = Secret(w.text)
 		case cryptPrefix.MatchString(w.text):
-			p.errorf(pos, "passwd starts like a crypt(3) hash, and goes on with what no hash has").hint("openssl passwd -6 makes one")
+			p.errorf(pos, "passwd starts like a crypt(3) hash, but the rest is not a valid hash").hint("create a hash with openssl passwd -6")
 		default:
 			u.Password = Secret(w.text)
 		}
 	case "ssh_authorized_keys":
-		u.SSHKeys = p.sshKeys(in, w)
+		u.SSHKeys = p.parseSSHKeys(in, w)
 	case "shell":
 		if !path.IsAbs(w.text) || path.Clean(w.text) != w.text || strings.ContainsAny(w.text, ": ") || len(w.text) > 255 {
-			p.errorf(pos, "shell %s is not an absolute path", show(w.text)).hint("shell:/bin/bash")
+			p.errorf(pos, "shell %s is not an absolute path", quoteShort(w.text)).hint("shell:/bin/bash")
 		}
 		u.Shell = w.text
 	case "groups":
-		u.Groups = p.groups(in, w)
+		u.Groups = p.parseGroups(in, w)
 	default:
 		b, ok := parseBool(w.text)
 		if !ok {
-			p.errorf(pos, "%s must be true or false, not %s%s", key, show(w.text), didYouMean(w.text, []string{"true", "false", "yes", "no"}))
+			p.errorf(pos, "%s must be true or false, not %s%s", key, quoteShort(w.text), DidYouMean(w.text, []string{"true", "false", "yes", "no"}))
 		}
 		switch key {
 		case "sudo":
@@ -195,19 +195,19 @@ func parseBool(s string) (v, ok bool) {
 	return false, false
 }
 
-func (p *parser) groups(in *instr, w word) []string {
+func (p *parser) parseGroups(in *instr, w word) []string {
 	var out []string
 	off := 0
 	for g := range strings.SplitSeq(w.text, ",") {
 		if t := strings.TrimSpace(g); !userName.MatchString(t) {
-			p.errorf(in.pos(w.at(off)), "%s is not a group name", show(g))
+			p.errorf(in.posAt(w.offsetAfter(off)), "%s is not a group name", quoteShort(g))
 		} else if !slices.Contains(out, t) {
 			out = append(out, t)
 		}
 		if len(out) > MaxUsers {
-			p.errorf(in.pos(w.off), "more than %d groups", MaxUsers)
+			p.errorf(in.posAt(w.off), "more than %d groups", MaxUsers)
 		}
-		if len(out) > MaxUsers || p.full() {
+		if len(out) > MaxUsers || p.hasMaxErrors() {
 			return nil
 		}
 		off += len(g) + 1
@@ -215,9 +215,9 @@ func (p *parser) groups(in *instr, w word) []string {
 	return out
 }
 
-// sshKeys takes a comma list of public keys. One that OpenSSH would ignore is
-// kept out of nothing here: it is a warning, because it opens no door.
-func (p *parser) sshKeys(in *instr, w word) []string {
+// parseSSHKeys reads a comma-separated list of public keys. An invalid key grants no access, so it
+// causes only a warning.
+func (p *parser) parseSSHKeys(in *instr, w word) []string {
 	var out []string
 	for k := range strings.SplitSeq(w.text, ",") {
 		k = strings.TrimSpace(k)
@@ -225,24 +225,24 @@ func (p *parser) sshKeys(in *instr, w word) []string {
 			continue
 		}
 		if len(k) > MaxValueBytes {
-			p.errorf(in.pos(w.off), "an SSH key is longer than %d bytes", MaxValueBytes)
+			p.errorf(in.posAt(w.off), "an SSH key is longer than %d bytes", MaxValueBytes)
 			return nil
 		}
 		if !validSSHKey(k) {
-			p.warnf(in.pos(w.off), "%s is not an OpenSSH public key: sshd will ignore it", show(k))
+			p.warnf(in.posAt(w.off), "%s is not an OpenSSH public key: sshd will ignore it", quoteShort(k))
 		}
 		if out = append(out, k); len(out) > MaxSSHKeys {
-			p.errorf(in.pos(w.off), "more than %d SSH keys", MaxSSHKeys)
+			p.errorf(in.posAt(w.off), "more than %d SSH keys", MaxSSHKeys)
 			return nil
 		}
 	}
 	if len(out) == 0 {
-		p.errorf(in.pos(w.off), "ssh_authorized_keys is empty")
+		p.errorf(in.posAt(w.off), "ssh_authorized_keys is empty")
 	}
 	return out
 }
 
-// validSSHKey checks "TYPE BASE64 [comment]" where the blob repeats the type.
+// validSSHKey reports whether s is "TYPE BASE64 [comment]" and the blob repeats the type.
 func validSSHKey(s string) bool {
 	f := strings.Fields(s)
 	if len(f) < 2 {

@@ -4,13 +4,12 @@ import (
 	"strings"
 )
 
-// SystemPath is the PATH of an instance and of the steps that make it, unless ENV
-// says otherwise.
+// SystemPath is the PATH of an instance and of its build steps, unless ENV sets another.
 const SystemPath = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin"
 
-// lookup gives the variables that ENV has set so far, for a scope. A variable of the
-// instruction itself does not count, as in a Dockerfile.
-func (p *parser) lookup(scope string) func(string) (string, bool) {
+// variablesIn returns a lookup of the variables that ENV has set so far for a scope. As in a
+// Dockerfile, the current instruction's own variables do not count.
+func (p *parser) variablesIn(scope string) func(string) (string, bool) {
 	return func(name string) (string, bool) {
 		for _, s := range []string{scope, "system"} {
 			for i := len(p.file.Env) - 1; i >= 0; i-- {
@@ -23,19 +22,19 @@ func (p *parser) lookup(scope string) func(string) (string, bool) {
 	}
 }
 
-// dollar reads $NAME, ${NAME} and ${NAME:-word}, and what else of that kind a
-// Dockerfile has. A $ before anything else is a character.
-func (x *lexer) dollar() bool {
+// expandVariable reads $NAME, ${NAME}, ${NAME:-word} and the other Dockerfile forms. Any other $ is
+// literal.
+func (x *lexer) expandVariable() bool {
 	s, at := x.l.text, x.i
 	x.i++
 	if !strings.HasPrefix(s[x.i:], "{") {
 		name := varName(s[x.i:])
 		x.i += len(name)
 		if name == "" {
-			x.add("$", at)
+			x.appendLiteral("$", at)
 			return true
 		}
-		return x.put(name, at)
+		return x.appendVariable(name, at)
 	}
 	x.i++
 	name := varName(s[x.i:])
@@ -48,33 +47,34 @@ func (x *lexer) dollar() bool {
 		}
 	}
 	if name == "" || op == "" {
-		x.p.errorf(x.l.pos(at), "this ${ is not ${NAME}, ${NAME:-word} or ${NAME:+word}").hint(`write \$ for a dollar sign`)
+		x.p.errorf(x.l.posAt(at), "this ${ is not ${NAME}, ${NAME:-word} or ${NAME:+word}").hint(`write \$ for a dollar sign`)
 		return false
 	}
 	x.i += len(op)
 	if op == "}" {
-		return x.put(name, at)
+		return x.appendVariable(name, at)
 	}
-	return x.choice(name, op, at)
+	return x.expandConditional(name, op, at)
 }
 
-// choice reads the word of ${NAME:-word} and takes it, or the variable.
-func (x *lexer) choice(name, op string, at int) bool {
+// expandConditional reads the word of a form such as ${NAME:-word}, and keeps the word or the
+// value.
+func (x *lexer) expandConditional(name, op string, at int) bool {
 	const deepest = 16
 	if x.depth++; x.depth > deepest {
-		x.p.errorf(x.l.pos(at), "more than %d variables inside each other", deepest)
+		x.p.errorf(x.l.posAt(at), "variables are nested more than %d levels deep", deepest)
 		return false
 	}
 	before := len(x.text)
 	pairs := x.pairs
 	x.pairs = false
-	if !x.run('}') {
+	if !x.scanUntil('}') {
 		return false
 	}
 	x.pairs = pairs
 	x.depth--
 	if !strings.HasPrefix(x.l.text[x.i:], "}") {
-		x.p.errorf(x.l.pos(at), "this ${ is not closed").hint("a word with blanks needs double quotes: ${%s%s\"some words\"}", name, op)
+		x.p.errorf(x.l.posAt(at), "this ${ is not closed").hint("a word with spaces needs double quotes: ${%s%s\"some words\"}", name, op)
 		return false
 	}
 	x.i++
@@ -86,7 +86,7 @@ func (x *lexer) choice(name, op string, at int) bool {
 			return true // the word stays
 		}
 		x.text, x.from = x.text[:before], x.from[:before]
-		return x.value(value, at)
+		return x.appendValue(value, at)
 	case '+':
 		if !set {
 			x.text, x.from = x.text[:before], x.from[:before]
@@ -99,31 +99,31 @@ func (x *lexer) choice(name, op string, at int) bool {
 		if why == "" {
 			why = "is not set"
 		}
-		x.p.errorf(x.l.pos(at), "%s: %s", name, show(why))
+		x.p.errorf(x.l.posAt(at), "%s: %s", name, quoteShort(why))
 		return false
 	}
-	return x.value(value, at)
+	return x.appendValue(value, at)
 }
 
-// put adds the value of a variable that is written at a byte of the line.
-func (x *lexer) put(name string, at int) bool {
+// appendVariable appends the value of the variable that is written at byte offset at.
+func (x *lexer) appendVariable(name string, at int) bool {
 	value, set := x.vars(name)
 	switch {
 	case set:
-		return x.value(value, at)
-	case x.keep:
-		x.add(x.l.text[at:x.i], at)
+		return x.appendValue(value, at)
+	case x.keepUnset:
+		x.appendLiteral(x.l.text[at:x.i], at)
 	case name == "HOME":
-		x.p.warnf(x.l.pos(at), "HOME is another for each user, so it is empty here; write the folder, such as /root")
+		x.p.warnf(x.l.posAt(at), "HOME differs for each user, so it is empty here; write the folder, such as /root")
 	default:
-		x.p.warnf(x.l.pos(at), `no ENV before this line sets %s, so it is empty here; \$ stays a dollar sign`, name)
+		x.p.warnf(x.l.posAt(at), `no ENV before this line sets %s, so it is empty here; write \$ for a dollar sign`, name)
 	}
 	return true
 }
 
-func (x *lexer) value(v string, at int) bool {
+func (x *lexer) appendValue(v string, at int) bool {
 	if x.p.expanded += len(v); x.p.expanded > maxExpanded {
-		x.p.errorf(x.l.pos(at), "the variables of the file make more than %d bytes", maxExpanded)
+		x.p.errorf(x.l.posAt(at), "the file's variables expand to more than %d bytes", maxExpanded)
 		return false
 	}
 	for k := range len(v) {
@@ -132,8 +132,8 @@ func (x *lexer) value(v string, at int) bool {
 	return true
 }
 
-// varName is the name at the start of s: letters, digits and _, a number, or one of
-// the shell's own signs, which nothing sets.
+// varName returns the name at the start of s: an identifier, a number, or a special shell
+// parameter, which is never set.
 func varName(s string) string {
 	if s == "" {
 		return ""

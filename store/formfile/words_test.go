@@ -9,7 +9,7 @@ import (
 	"pgregory.net/rapid"
 )
 
-// env gives the value of the last variable of a Formfile, and its warnings.
+// env returns the value of a Formfile's last variable, and the file's warnings.
 func env(t interface {
 	Helper()
 	Fatalf(string, ...any)
@@ -26,7 +26,7 @@ func env(t interface {
 	return f.Env[len(f.Env)-1].Value, strings.Join(warnings, "\n")
 }
 
-// The right side is what `docker build` makes of the line.
+// The expected values are those of `docker build`.
 func TestValuesAsInADockerfile(t *testing.T) {
 	for _, c := range []struct{ line, want string }{
 		{`ENV A='x'`, `x`},
@@ -67,16 +67,16 @@ func TestValuesAsInADockerfile(t *testing.T) {
 	}
 }
 
-// What changes a value without a word of its author is told.
-func TestValuesThatAreNotMeant(t *testing.T) {
+// The parser warns when it changes a value in a way that the author may not expect.
+func TestSurprisingValuesCauseWarnings(t *testing.T) {
 	for _, c := range []struct{ line, want, warned string }{
-		{`ENV A=don't B=c`, `c`, `f:3:10: warning: this ' is not closed, so it is an apostrophe; write \' to say so`},
-		{`ENV A=don't`, `don't`, `f:3:10: warning: this ' is not closed, so it is an apostrophe; write \' to say so`},
-		{`ENV A=\d+`, `d+`, `f:3:7: warning: a backslash outside quotes is taken away, as in a Dockerfile; write \\ for one that stays`},
-		{`ENV A=pa$$word$1`, `paword`, "f:3:9: warning: no ENV before this line sets $, so it is empty here; \\$ stays a dollar sign\n" +
-			`f:3:15: warning: no ENV before this line sets 1, so it is empty here; \$ stays a dollar sign`},
-		{`ENV A=$HOME/x`, `/x`, `f:3:7: warning: HOME is another for each user, so it is empty here; write the folder, such as /root`},
-		{`ENV A=“x”`, `“x”`, `f:3:7: warning: typographic quotes group nothing, and are part of the value; write " or '`},
+		{`ENV A=don't B=c`, `c`, `f:3:10: warning: this ' is not closed, so it is read as an apostrophe; write \' to make that explicit`},
+		{`ENV A=don't`, `don't`, `f:3:10: warning: this ' is not closed, so it is read as an apostrophe; write \' to make that explicit`},
+		{`ENV A=\d+`, `d+`, `f:3:7: warning: a backslash outside quotes is removed, as in a Dockerfile; write \\ to keep it`},
+		{`ENV A=pa$$word$1`, `paword`, "f:3:9: warning: no ENV before this line sets $, so it is empty here; write \\$ for a dollar sign\n" +
+			`f:3:15: warning: no ENV before this line sets 1, so it is empty here; write \$ for a dollar sign`},
+		{`ENV A=$HOME/x`, `/x`, `f:3:7: warning: HOME differs for each user, so it is empty here; write the folder, such as /root`},
+		{`ENV A=“x”`, `“x”`, `f:3:7: warning: typographic quotes do not group words and become part of the value; write " or '`},
 	} {
 		if got, warned := env(t, c.line); got != c.want || warned != c.warned {
 			t.Errorf("%s\n got %q %s\nwant %q %s", c.line, got, warned, c.want, c.warned)
@@ -84,7 +84,7 @@ func TestValuesThatAreNotMeant(t *testing.T) {
 	}
 }
 
-// Whatever a value holds, each way to quote it gives it back.
+// Every value survives every way of quoting it.
 func TestQuoting(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		v := rapid.StringMatching(`[a-z0-9 \t'"\\$#={}:é€\[\]*-]{0,20}`).Draw(t, "value")
@@ -114,8 +114,8 @@ func TestQuoting(t *testing.T) {
 	})
 }
 
-// The place of a mistake is right behind quotes, escapes and variables.
-func TestPlacesBehindQuotes(t *testing.T) {
+// Error positions are correct after quotes, escapes and variables.
+func TestPositionsAfterQuotes(t *testing.T) {
 	for _, c := range []struct {
 		line string
 		col  int
@@ -134,12 +134,12 @@ func TestPlacesBehindQuotes(t *testing.T) {
 	}
 }
 
-// Variables in variables do not grow without end.
+// Nested variables cannot grow without limit.
 func TestExpansionIsBounded(t *testing.T) {
 	src := "NAME a\nENV A=" + strings.Repeat("x", MaxValueBytes) + "\n" +
 		strings.Repeat("WORKDIR /"+strings.Repeat("$A", 1000)+"\n", 100)
 	p := newParser("f")
-	p.parse(src)
+	p.parseText(src)
 	if p.expanded > maxExpanded+100*MaxValueBytes {
 		t.Errorf("%d bytes were made of %d", p.expanded, len(src))
 	}

@@ -9,18 +9,17 @@ import (
 	"github.com/moby/sys/user"
 )
 
-// Account is a Settings.User in the accounts of one system.
+// Account is a Settings.User, resolved against the accounts of one system.
 type Account struct {
-	Name     string // the number of a user without an account
+	Name     string // the UID in decimal, if the user has no account
 	UID, GID int
-	Groups   []int // beside GID
+	Groups   []int // supplementary groups
 	Home     string
 	Shell    string
 }
 
-// FindAccount looks a Settings.User up in the text of passwd(5) and group(5), by the
-// rules of Docker: a number needs no account, and with a named group the user has no
-// other.
+// FindAccount resolves a Settings.User against the text of passwd(5) and group(5). It follows
+// Docker's rules: a numeric ID needs no account, and an explicit group replaces all other groups.
 func FindAccount(spec, passwd, group string) (Account, error) {
 	found, err := user.GetExecUser(spec, &user.ExecUser{Home: "/"}, strings.NewReader(passwd), strings.NewReader(group))
 	if err != nil {
@@ -40,7 +39,7 @@ func FindAccount(spec, passwd, group string) (Account, error) {
 	return a, nil
 }
 
-// Environ is what a program of the account finds in its environment, as "K=V".
+// Environ returns the account's environment variables as "K=V".
 func (a Account) Environ() []string {
 	return []string{"HOME=" + a.Home, "USER=" + a.Name, "LOGNAME=" + a.Name}
 }

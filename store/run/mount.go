@@ -17,8 +17,8 @@ const (
 	MountTmpfs  = "tmpfs"  // an empty folder in memory
 )
 
-// Mount hides the files that the pack or a volume has at Path. Volumes below Path stay
-// visible, and begin with the hidden files.
+// Mount hides the files that the pack or a volume has at Path. Volumes below Path stay visible, and
+// are initialised with the hidden files.
 type Mount struct {
 	Kind     string `json:"kind" cbor:"kind"`
 	Path     string `json:"path" cbor:"path"` // absolute and clean
@@ -60,14 +60,14 @@ func checkMounts(mounts []Mount) error {
 
 const argumentPrefix = "FORM_ARGUMENT_"
 
-// HideArgument returns the word that stands for argument n in a pack, which members can read,
-// and the name of the secret variable that has the argument itself.
+// HideArgument returns a placeholder for argument n, to be stored in the pack, which all members
+// can read. It also returns the name of the secret variable that carries the real argument.
 func HideArgument(n int) (word, variable string) {
 	variable = argumentPrefix + strconv.Itoa(n)
 	return "${" + variable + "}", variable
 }
 
-// RevealArguments replaces the words of HideArgument by their values in env ("K=V").
+// RevealArguments replaces the placeholders of HideArgument with their values in env ("K=V").
 func RevealArguments(argv, env []string) ([]string, error) {
 	values := map[string]string{}
 	for _, entry := range env {

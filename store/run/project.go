@@ -9,7 +9,7 @@ import (
 // MaxAliases bounds Settings.Aliases.
 const MaxAliases = 128
 
-// Alias is a host name that leads to an instance of the same owner.
+// Alias is a host name that resolves to an instance of the same owner.
 type Alias struct {
 	Name     string `json:"name" cbor:"name"`         // lower case; may have dots and underscores
 	Instance string `json:"instance" cbor:"instance"` // the instance's name
@@ -30,7 +30,7 @@ func ServiceInstance(project, service string) string {
 
 func checkProject(project string, aliases []Alias) error {
 	if project != "" && !dnsLabel.MatchString(project) {
-		return fmt.Errorf("project name %.80q is no DNS label", project)
+		return fmt.Errorf("project name %.80q is not a DNS label", project)
 	}
 	if len(aliases) > MaxAliases {
 		return fmt.Errorf("%d aliases: at most %d are possible", len(aliases), MaxAliases)

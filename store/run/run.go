@@ -1,5 +1,5 @@
-// Package run has the settings of a run that are the same wherever they are: in a
-// Formfile, in the pack that it becomes and in the guest that boots from the pack.
+// Package run defines the settings that have the same form in a Formfile, in the pack that is built
+// from it, and in the guest that boots from the pack.
 package run
 
 import (
@@ -10,35 +10,36 @@ import (
 	"unicode"
 )
 
-// Settings say how an instance runs. formfile.File, store.RunConfig and guest.Config
-// embed them, and every hand-over copies them whole. So an instruction that the guest
-// carries out needs one field here, with its bounds in Check, and a parser in formfile.
+// Settings describe how an instance runs. formfile.File, store.RunConfig and guest.Config embed
+// them, and each stage copies them unchanged. A new Formfile instruction for the guest therefore
+// needs one field here, with its limits in Check; see store/formfile/instructions.go for the rest.
 //
-// Every key has omitempty: a pack that does not use a setting keeps its CID.
+// Every key must have omitempty, so that a pack that does not use the setting keeps its CID.
 type Settings struct {
 	// User runs the entrypoint and the command of a health check: "name",
 	// "name:group" or their numbers, as in a Dockerfile. Empty: root.
 	User string `json:"user,omitempty" cbor:"user,omitempty"`
-	// Volumes are folders that are on a disk of their own, in the order of the Formfile.
+	// Volumes are the folders on the volume disk, in Formfile order.
 	Volumes []Volume `json:"volumes,omitempty" cbor:"volumes,omitempty"`
-	// StopSignal asks the entrypoint to end, as SignalName has it. Empty: SIGTERM.
+	// StopSignal asks the entrypoint to exit, in the form of SignalName. Empty: SIGTERM.
 	StopSignal string `json:"stop_signal,omitempty" cbor:"stop_signal,omitempty"`
-	// StartPeriod is for how many seconds after a start failed health checks do not count.
+	// StartPeriod is the number of seconds after a start in which failed health checks do not
+	// count.
 	StartPeriod int `json:"start_period_s,omitempty" cbor:"start_period_s,omitempty"`
-	// Image names, for people, the container image or Dockerfile that the pack was made of.
-	// If it is set, the pack's layers alone are the root file system: the base only lends its
-	// kernel, and tools that the image lacks.
+	// Image is the display name of the container image or Dockerfile that the pack was made from.
+	// If it is set, the pack's layers are the entire root file system. The base then supplies only
+	// the kernel, and tools that the image lacks.
 	Image string `json:"image,omitempty" cbor:"image,omitempty"`
-	// Project is the compose project of the instance. In its guest, the short name "db"
-	// leads to the owner's instance ServiceInstance(Project, "db").
+	// Project is the compose project of the instance. In its guest, the short name "db" resolves to
+	// the owner's instance ServiceInstance(Project, "db").
 	Project string `json:"project,omitempty" cbor:"project,omitempty"`
-	// Aliases are further names that lead to instances of the owner.
+	// Aliases are further host names for instances of the owner.
 	Aliases []Alias `json:"aliases,omitempty" cbor:"aliases,omitempty"`
 	// Mounts are the copied files, secret files and tmpfs folders of a compose service.
 	Mounts []Mount `json:"mounts,omitempty" cbor:"mounts,omitempty"`
 }
 
-// Bounds of Settings.
+// Limits of Settings.
 const (
 	MaxStartPeriod = 24 * 60 * 60 // seconds
 	MaxImageName   = 512          // bytes
@@ -46,11 +47,11 @@ const (
 
 var userSpec = regexp.MustCompile(`^([A-Za-z_][A-Za-z0-9_.-]{0,31}|[0-9]{1,9})(:([A-Za-z_][A-Za-z0-9_.-]{0,31}|[0-9]{1,9}))?$`)
 
-// Check refuses settings out of their bounds. The parser of Formfiles calls it, and
-// the store for each pack that it reads.
+// Check returns an error if a setting is outside its limits. The Formfile parser calls it after
+// each instruction, and the store calls it for each pack that it reads.
 func (s Settings) Check() error {
 	if s.User != "" && !userSpec.MatchString(s.User) {
-		return fmt.Errorf("USER %.80q is no user or user:group, by name or number", s.User)
+		return fmt.Errorf("USER %.80q is not a user or user:group, by name or number", s.User)
 	}
 	if s.StopSignal != "" {
 		if _, err := Signal(s.StopSignal); err != nil {
@@ -58,10 +59,10 @@ func (s Settings) Check() error {
 		}
 	}
 	if s.StartPeriod < 0 || s.StartPeriod > MaxStartPeriod {
-		return fmt.Errorf("a start period of %d seconds: at most 24 hours are possible", s.StartPeriod)
+		return fmt.Errorf("a start period of %d seconds is out of range; the maximum is 24 hours", s.StartPeriod)
 	}
 	if len(s.Image) > MaxImageName || strings.ContainsFunc(s.Image, unicode.IsControl) {
-		return fmt.Errorf("%.80q cannot name an image", s.Image)
+		return fmt.Errorf("%.80q is not a valid image name", s.Image)
 	}
 	if err := checkProject(s.Project, s.Aliases); err != nil {
 		return err
@@ -72,8 +73,7 @@ func (s Settings) Check() error {
 	return checkVolumes(s.Volumes)
 }
 
-// Pairs are all settings with their values for people to read; "" is one that is not
-// set.
+// Pairs returns the key and display value of every setting. An unset setting has the value "".
 func (s Settings) Pairs() [][2]string {
 	v := reflect.ValueOf(s)
 	out := make([][2]string, v.NumField())

@@ -18,7 +18,7 @@ func TestUsersAsDockerfilesNameThem(t *testing.T) {
 	}
 }
 
-// A pack that does not use a setting must not show it: its CID would be another.
+// An unused setting must be omitted from the encoding, or the CIDs of existing packs would change.
 func TestEverySettingMayBeLeftOut(t *testing.T) {
 	s := reflect.TypeFor[Settings]()
 	for i := range s.NumField() {

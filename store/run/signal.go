@@ -7,21 +7,21 @@ import (
 	"strings"
 )
 
-// signals are Linux's by number, from 1 on, without "SIG". They are the guest's, so they
-// stand here: the machine that builds may have others.
+// signals lists the guest's Linux signals from number 1, without "SIG". The building host may
+// number them differently.
 var signals = []string{
 	"HUP", "INT", "QUIT", "ILL", "TRAP", "ABRT", "BUS", "FPE", "KILL", "USR1", "SEGV", "USR2", "PIPE", "ALRM", "TERM", "STKFLT",
 	"CHLD", "CONT", "STOP", "TSTP", "TTIN", "TTOU", "URG", "XCPU", "XFSZ", "VTALRM", "PROF", "WINCH", "IO", "PWR", "SYS",
 }
 
 const (
-	firstRealTime = 34 // SIGRTMIN of glibc and musl's programs
+	firstRealTime = 34 // SIGRTMIN for glibc and musl programs
 	lastRealTime  = 64
 	realTime      = "RTMIN"
 )
 
-// Signal is the number of a signal by its name, such as "SIGINT", "int" or "SIGRTMIN+3", or
-// by its number, as a Dockerfile's STOPSIGNAL has it.
+// Signal returns the number of a signal. Like a Dockerfile's STOPSIGNAL, it accepts a number or a
+// name such as "SIGINT", "int" or "SIGRTMIN+3".
 func Signal(text string) (int, error) {
 	name := strings.TrimPrefix(strings.ToUpper(text), "SIG")
 	if n, err := strconv.ParseUint(name, 10, 8); err == nil && n >= 1 && n <= lastRealTime {
@@ -36,10 +36,10 @@ func Signal(text string) (int, error) {
 			return firstRealTime + int(n), nil
 		}
 	}
-	return 0, fmt.Errorf("%.80q is no signal, such as SIGINT", text)
+	return 0, fmt.Errorf("%.80q is not a signal name such as SIGINT", text)
 }
 
-// SignalName is what Signal takes for a number.
+// SignalName returns the canonical name of a signal number. Signal accepts that name.
 func SignalName(n int) string {
 	switch {
 	case n >= 1 && n <= len(signals):

@@ -14,8 +14,8 @@ import (
 
 var imageVariable = regexp.MustCompile(`^[!-<>-~]+$`)
 
-// IsImageVariable says whether a container image may have a variable of this name. Images
-// use names that no shell accepts, such as "discovery.type".
+// IsImageVariable reports whether a container image may have a variable of this name. Images use
+// names that no shell accepts, such as "discovery.type".
 func IsImageVariable(name string) bool { return len(name) <= 256 && imageVariable.MatchString(name) }
 
 const (
@@ -27,23 +27,23 @@ const (
 // ErrPartialVariables means that parts of a bundle are missing, or belong to another bundle.
 var ErrPartialVariables = errors.New("the bundled variables are incomplete")
 
-// VariablesSecret names part n, from 0, of an instance's bundled variables. An environment
-// may have more variables than an instance has secrets, so they travel together, as secrets
-// that are marked as variables.
+// VariablesSecret returns the secret name for part n, from 0, of an instance's bundled variables.
+// An instance may need more variables than it may have secrets, so the variables are bundled into a
+// few secrets.
 func VariablesSecret(n int) string { return variablesPrefix + strconv.Itoa(n) }
 
-// IsVariablesSecret says whether a name is one of VariablesSecret.
+// IsVariablesSecret reports whether name has the form that VariablesSecret returns.
 func IsVariablesSecret(name string) bool { return strings.HasPrefix(name, variablesPrefix) }
 
-// PackVariables makes a bundle in parts of at most size bytes; equal variables give equal
-// parts. Joined, the parts are a SHA-256 sum and the entries that it covers: "NAME=value",
-// each ending in a zero byte. Parts travel separately, and the sum shows when all have arrived.
+// PackVariables bundles vars into parts of at most size bytes. Equal variables give equal parts.
+// The joined parts are a SHA-256 sum followed by the entries that it covers, each "NAME=value" and
+// a zero byte. Parts are delivered separately, and the sum shows when all have arrived.
 func PackVariables(vars map[string]string, size int) ([][]byte, error) {
 	var entries []byte
 	for _, name := range slices.Sorted(maps.Keys(vars)) {
 		switch value := vars[name]; {
 		case !IsImageVariable(name):
-			return nil, fmt.Errorf("%.80q cannot name a variable; use 1 to 256 ASCII characters without blanks or =", name)
+			return nil, fmt.Errorf("%.80q is not a valid variable name; use 1 to 256 ASCII characters without spaces or =", name)
 		case strings.ContainsRune(value, 0):
 			return nil, fmt.Errorf("the value of %s has a zero byte; encode it, for example as base64", name)
 		case len(entries)+len(name)+len(value)+2 > MaxVariablesBytes:
@@ -56,8 +56,8 @@ func PackVariables(vars map[string]string, size int) ([][]byte, error) {
 	return slices.Collect(slices.Chunk(append(sum[:], entries...), size)), nil
 }
 
-// UnpackVariables returns the "NAME=value" entries of a bundle, given its parts by name.
-// No parts are no variables. The only error is ErrPartialVariables.
+// UnpackVariables returns the "NAME=value" entries of a bundle, given its parts by name. Without
+// parts it returns nil. The only error is ErrPartialVariables.
 func UnpackVariables(parts map[string][]byte) ([]string, error) {
 	if len(parts) == 0 {
 		return nil, nil

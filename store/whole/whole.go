@@ -1,8 +1,7 @@
-// Package whole writes files of which a reader sees the old content or the new,
-// and nothing between, also after a crash of the machine.
+// Package whole writes files atomically: a reader sees either the old or the new content, even
+// after a crash of the host.
 //
-// Not guaranteed: that of two who write at once a certain one wins; that nothing
-// is left beside the file when the machine crashes in between, as ".NAME-*".
+// If two writers race, either may win. A crash can leave a temporary file ".NAME-*" in the folder.
 package whole
 
 import (
@@ -13,16 +12,15 @@ import (
 	"path/filepath"
 )
 
-// Write replaces a file, or makes it, in a folder that is there. When it returns
-// nil the new content outlives a crash.
+// Write creates or replaces a file in an existing folder. When it returns nil, the file is durable.
 func Write(path string, b []byte, mode fs.FileMode) error {
-	if err := replace(path, b, mode); err != nil {
+	if err := replaceFile(path, b, mode); err != nil {
 		return fmt.Errorf("write %s: %w", path, err)
 	}
 	return nil
 }
 
-func replace(path string, b []byte, mode fs.FileMode) error {
+func replaceFile(path string, b []byte, mode fs.FileMode) error {
 	dir := filepath.Dir(path)
 	f, err := os.CreateTemp(dir, "."+filepath.Base(path)+"-*") // mode 0600
 	if err != nil {
@@ -45,7 +43,7 @@ func replace(path string, b []byte, mode fs.FileMode) error {
 	return SyncDir(dir)
 }
 
-// SyncDir makes the names in a folder outlive a crash.
+// SyncDir makes the entries of a folder durable.
 func SyncDir(dir string) error {
 	f, err := os.Open(dir)
 	if err != nil {

@@ -10,9 +10,8 @@ import (
 	"testing"
 )
 
-// Who reads while others write sees one of the contents, whole; nothing is left
-// beside the file.
-func TestWhole(t *testing.T) {
+// During concurrent writes a reader sees one complete version, and no temporary file remains.
+func TestWriteIsAtomic(t *testing.T) {
 	dir := t.TempDir()
 	path := filepath.Join(dir, "file")
 	contents := [][]byte{bytes.Repeat([]byte("a"), 100<<10), bytes.Repeat([]byte("b"), 50<<10), {}}
@@ -49,11 +48,11 @@ func TestWhole(t *testing.T) {
 	if err != nil || info.Mode() != 0o640 {
 		t.Errorf("%v, %v", info.Mode(), err)
 	}
-	alone(t, dir, "file")
+	checkOnlyFile(t, dir, "file")
 }
 
-// alone checks that a folder holds nothing else.
-func alone(t *testing.T, dir, name string) {
+// checkOnlyFile checks that name is the only file in dir.
+func checkOnlyFile(t *testing.T, dir, name string) {
 	t.Helper()
 	entries, err := os.ReadDir(dir)
 	if err != nil || len(entries) != 1 || entries[0].Name() != name {
@@ -61,8 +60,8 @@ func alone(t *testing.T, dir, name string) {
 	}
 }
 
-// What cannot be written leaves what was there, says which file, and clears up.
-func TestNotWritten(t *testing.T) {
+// A failed write keeps the old content, names the file in its error, and cleans up.
+func TestFailedWriteKeepsOldContent(t *testing.T) {
 	dir := t.TempDir()
 	if err := os.MkdirAll(filepath.Join(dir, "is", "folder"), 0o700); err != nil {
 		t.Fatal(err)
@@ -74,5 +73,5 @@ func TestNotWritten(t *testing.T) {
 			t.Errorf("%s: %v", name, err)
 		}
 	}
-	alone(t, dir, "is")
+	checkOnlyFile(t, dir, "is")
 }

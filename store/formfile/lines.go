@@ -7,27 +7,26 @@ import (
 	"unicode/utf8"
 )
 
-// A line is one logical line: physical lines joined at their continuations.
-// text is what remains without the backslashes and line ends; segs says where
-// each piece of it came from.
+// line is a logical line: physical lines joined at their continuations. text omits the backslashes
+// and line ends, and segs maps its pieces back to the file.
 type line struct {
 	text string
-	segs []seg
+	segs []lineSegment
 
-	// The last place asked for, from which a later one in the same seg is found:
-	// words are asked for in order, so finding all of them reads a line once.
+	// The result of the last posAt call. Positions are requested in order, so continuing from here
+	// scans each line only once.
 	seg, off, col int
-	read          int // bytes read to find places, for the tests
+	read          int // bytes that posAt has scanned, for tests
 }
 
-// A seg is the piece of text that starts at byte off and came from pos.
-type seg struct {
+// lineSegment is the piece of text that starts at byte off and came from pos.
+type lineSegment struct {
 	off int
 	pos Pos
 }
 
-// pos is the place in the file of the byte at off.
-func (l *line) pos(off int) Pos {
+// posAt returns the file position of the byte at off.
+func (l *line) posAt(off int) Pos {
 	i := sort.Search(len(l.segs)-1, func(i int) bool { return l.segs[i+1].off > off })
 	s := l.segs[i]
 	off = min(off, len(l.text))
@@ -40,18 +39,18 @@ func (l *line) pos(off int) Pos {
 	return Pos{s.pos.Line, l.col}
 }
 
-// A draft is a line while its physical lines are joined.
-type draft struct {
+// lineBuilder joins physical lines into a line.
+type lineBuilder struct {
 	line
 	b   strings.Builder
-	bad bool // a part was not text, which has been said
+	bad bool // an error was reported; drop the line
 }
 
-// splitLines cuts src into logical lines, without blank and comment lines.
-// Comment lines inside a continued instruction are dropped, as in a Dockerfile.
+// splitLines splits src into logical lines, and omits blank and comment lines. As in a Dockerfile,
+// it also drops comment lines inside a continued instruction.
 func (p *parser) splitLines(src string) []line {
 	var out []line
-	var cur *draft
+	var cur *lineBuilder
 	end := func() {
 		if cur.text = cur.b.String(); !cur.bad {
 			out = append(out, cur.line)
@@ -59,7 +58,7 @@ func (p *parser) splitLines(src string) []line {
 		cur = nil
 	}
 	lastNo := 0
-	for no := 1; src != "" && !p.full(); no++ {
+	for no := 1; src != "" && !p.hasMaxErrors(); no++ {
 		phys, rest, _ := strings.Cut(src, "\n")
 		src, lastNo = rest, no
 		isText := p.checkChars(phys, no)
@@ -69,7 +68,7 @@ func (p *parser) splitLines(src string) []line {
 		}
 		if trimmed == "" {
 			if cur != nil {
-				p.errorf(Pos{no, 1}, "the instruction goes on after \\, but this line is empty").
+				p.errorf(Pos{no, 1}, "the instruction continues after \\, but this line is empty").
 					hint("remove the backslash at the end of the line above")
 				end()
 			}
@@ -78,10 +77,10 @@ func (p *parser) splitLines(src string) []line {
 		body, more := cutContinuation(phys)
 		start := 0
 		if cur == nil {
-			cur = &draft{}
+			cur = &lineBuilder{}
 			start = len(body) - len(strings.TrimLeftFunc(body, unicode.IsSpace))
 		}
-		p.add(cur, body[start:], Pos{no, 1 + utf8.RuneCountInString(body[:start])})
+		p.appendPhysicalLine(cur, body[start:], Pos{no, 1 + utf8.RuneCountInString(body[:start])})
 		cur.bad = cur.bad || !isText
 		if !more {
 			end()
@@ -95,12 +94,11 @@ func (p *parser) splitLines(src string) []line {
 	return out
 }
 
-// add joins one physical line to a logical one.
-func (p *parser) add(d *draft, body string, at Pos) {
+func (p *parser) appendPhysicalLine(d *lineBuilder, body string, at Pos) {
 	if d.bad {
 		return
 	}
-	d.segs = append(d.segs, seg{d.b.Len(), at})
+	d.segs = append(d.segs, lineSegment{d.b.Len(), at})
 	d.b.WriteString(body)
 	if d.b.Len() > MaxLineBytes {
 		p.errorf(d.segs[0].pos, "the instruction is longer than %d bytes", MaxLineBytes)
@@ -108,8 +106,7 @@ func (p *parser) add(d *draft, body string, at Pos) {
 	}
 }
 
-// cutContinuation removes a backslash at the end of the line, blanks after it
-// included.
+// cutContinuation removes a trailing backslash and any white space after it.
 func cutContinuation(s string) (body string, more bool) {
 	t := strings.TrimRightFunc(s, unicode.IsSpace)
 	if strings.HasSuffix(t, `\`) {
@@ -118,7 +115,7 @@ func cutContinuation(s string) (body string, more bool) {
 	return s, false
 }
 
-// checkChars reports bytes that are not text.
+// checkChars reports an error and returns false for invalid UTF-8 or a control character.
 func (p *parser) checkChars(s string, no int) bool {
 	col := 0
 	for i, r := range s {
