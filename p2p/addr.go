@@ -13,8 +13,8 @@ import (
 	manet "github.com/multiformats/go-multiaddr/net"
 )
 
-// ipPort splits a listen address of the two forms this package serves, and
-// says whether it is one.
+// ipPort returns the IP and port of a TCP or QUIC listen address. ok is false for any other
+// address.
 func ipPort(a ma.Multiaddr) (ip netip.Addr, port int, ok bool) {
 	if len(a) != 2 && len(a) != 3 {
 		return ip, 0, false
@@ -37,7 +37,6 @@ func ipPort(a ma.Multiaddr) (ip netip.Addr, port int, ok bool) {
 	return ip, port, err == nil
 }
 
-// withPort replaces the port of a listen address.
 func withPort(a ma.Multiaddr, port int) (ma.Multiaddr, error) {
 	c, err := ma.NewComponent(a[1].Protocol().Name, strconv.Itoa(port))
 	if err != nil {
@@ -50,10 +49,10 @@ func withPort(a ma.Multiaddr, port int) (ma.Multiaddr, error) {
 	return out, nil
 }
 
-// listen binds addresses one by one, so that each failure is named. Those with
-// port 0 share one free port per IP, TCP and QUIC alike.
-func listen(h host.Host, addrs []ma.Multiaddr) error {
-	const attempts = 16 // a free TCP port may be a taken UDP port
+// listenOnAll binds the addresses one by one, so that an error names its address. Addresses with
+// port 0 and the same IP share one free port for TCP and QUIC.
+func listenOnAll(h host.Host, addrs []ma.Multiaddr) error {
+	const attempts = 16 // a free TCP port may be in use for UDP
 	for try := 1; ; try++ {
 		err := listenOnce(h, addrs)
 		if err == nil || try == attempts || !errors.Is(err, errPortClash) {
@@ -63,8 +62,7 @@ func listen(h host.Host, addrs []ma.Multiaddr) error {
 	}
 }
 
-// errPortClash: a port that was free for one transport is taken for another.
-var errPortClash = errors.New("the free port picked is taken for the other transport")
+var errPortClash = errors.New("the chosen free port is in use for the other transport")
 
 func listenOnce(h host.Host, addrs []ma.Multiaddr) error {
 	chosen := make(map[netip.Addr]int)
@@ -90,7 +88,7 @@ func listenOnce(h host.Host, addrs []ma.Multiaddr) error {
 	return nil
 }
 
-// boundPort finds the port that the listener of a, given with port 0, got.
+// boundPort returns the port that the system assigned to a, which was bound with port 0.
 func boundPort(h host.Host, ip netip.Addr, a ma.Multiaddr) int {
 	for _, l := range h.Network().ListenAddresses() {
 		lip, port, ok := ipPort(l)
@@ -107,22 +105,22 @@ func closeListeners(h host.Host) {
 	}
 }
 
-// widestFirst orders addresses by how widely they can be reached, the same ones
-// always alike, without repetition, and leaves out what is over MaxAddrs.
+// widestFirst returns up to MaxAddrs distinct addresses in a stable order, the most widely
+// reachable first.
 func widestFirst(addrs []ma.Multiaddr) []ma.Multiaddr {
 	out := slices.DeleteFunc(slices.Clone(addrs), func(a ma.Multiaddr) bool {
-		return len(a) == 0 || a[0].Protocol().Code == ma.P_CIRCUIT // "through a relay", with none named
+		return len(a) == 0 || a[0].Protocol().Code == ma.P_CIRCUIT // a circuit address without a relay
 	})
 	slices.SortFunc(out, func(a, b ma.Multiaddr) int {
-		return cmp.Or(cmp.Compare(reach(a), reach(b)), cmp.Compare(a.String(), b.String()))
+		return cmp.Or(cmp.Compare(reachRank(a), reachRank(b)), cmp.Compare(a.String(), b.String()))
 	})
 	out = slices.CompactFunc(out, func(a, b ma.Multiaddr) bool { return a.Equal(b) })
 	return out[:min(len(out), MaxAddrs)]
 }
 
-// reach ranks an address: 0 from anywhere, then through a relay, on the LAN, on
-// the link, and 4 on this machine.
-func reach(a ma.Multiaddr) int {
+// reachRank is 0 for a public address, 1 for relayed, 2 for LAN, 3 for link-local and 4 for
+// loopback.
+func reachRank(a ma.Multiaddr) int {
 	switch {
 	case manet.IsIPLoopback(a):
 		return 4
@@ -136,23 +134,21 @@ func reach(a ma.Multiaddr) int {
 	return 3
 }
 
-// inside says whether an address is in one of the prefixes.
-func inside(prefixes []netip.Prefix, a ma.Multiaddr) bool {
+func isInPrefixes(prefixes []netip.Prefix, a ma.Multiaddr) bool {
 	if len(prefixes) == 0 || isRelayAddr(a) || len(a) == 0 {
 		return false
 	}
 	ip, err := manet.ToIP(a)
 	if err != nil {
-		return false // a name, which is resolved later
+		return false // a DNS name, which is resolved later
 	}
 	at, ok := netip.AddrFromSlice(ip)
 	return ok && slices.ContainsFunc(prefixes, func(p netip.Prefix) bool { return p.Contains(at.Unmap()) })
 }
 
-// outside leaves out the addresses in the prefixes.
-func outside(prefixes []netip.Prefix, addrs []ma.Multiaddr) []ma.Multiaddr {
+func withoutPrefixes(prefixes []netip.Prefix, addrs []ma.Multiaddr) []ma.Multiaddr {
 	if len(prefixes) == 0 {
 		return addrs
 	}
-	return slices.DeleteFunc(slices.Clone(addrs), func(a ma.Multiaddr) bool { return inside(prefixes, a) })
+	return slices.DeleteFunc(slices.Clone(addrs), func(a ma.Multiaddr) bool { return isInPrefixes(prefixes, a) })
 }

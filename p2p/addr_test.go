@@ -18,13 +18,13 @@ func TestInnerAddresses(t *testing.T) {
 		"/ip4/10.129.0.1/tcp/1/p2p/QmYyQSo1c1Ym7orWxLYvCrM2EmxFTANf8wXmmE7DWjhx5N/p2p-circuit": false,
 	} {
 		a := ma.StringCast(text)
-		if got := inside(inner, a); got != want {
+		if got := isInPrefixes(inner, a); got != want {
 			t.Errorf("%s is inside: %v", text, got)
 		}
-		if got := len(outside(inner, []ma.Multiaddr{a})) == 0; got != want {
+		if got := len(withoutPrefixes(inner, []ma.Multiaddr{a})) == 0; got != want {
 			t.Errorf("%s is left out: %v", text, got)
 		}
-		if inside(nil, a) {
+		if isInPrefixes(nil, a) {
 			t.Errorf("%s is inside of nothing", text)
 		}
 	}
@@ -53,7 +53,7 @@ func TestWidestFirst(t *testing.T) {
 			t.Fatalf("got %v", got)
 		}
 	}
-	for i := range 200 { // a machine full of containers
+	for i := range 200 { // a host with many containers
 		in = append(in, ma.StringCast(fmt.Sprintf("/ip4/172.17.%d.1/tcp/1", i)))
 	}
 	got := text(widestFirst(in))

@@ -21,7 +21,7 @@ import (
 	msmux "github.com/multiformats/go-multistream"
 )
 
-// rawHost is a libp2p host that keeps no rule of ours.
+// rawHost returns a plain libp2p host that follows none of this package's rules.
 func rawHost(t *testing.T, opt libp2p.Option) host.Host {
 	t.Helper()
 	opts := []libp2p.Option{libp2p.ListenAddrStrings("/ip4/127.0.0.1/tcp/0"), libp2p.DisableMetrics()}
@@ -59,9 +59,9 @@ func TestRefusalTellsTheReason(t *testing.T) {
 			"we refuse peer":  {word: "sesame", want: "other", byPeer: false},
 		} {
 			t.Run(name+via, func(t *testing.T) {
-				ac := newClub("sesame")
+				ac := newFakeAdmission("sesame")
 				a, _ := start(t, func(c *Config) { c.Admission = ac })
-				bc := newClub(tc.word)
+				bc := newFakeAdmission(tc.word)
 				bc.want = tc.want
 				b, _ := start(t, func(c *Config) { c.Admission = bc })
 				_, err := b.Connect(ctxT(t), addrWith(t, a, via))
@@ -78,7 +78,7 @@ func TestRefusalTellsTheReason(t *testing.T) {
 				if len(a.Peers())+len(b.Peers()) != 0 {
 					t.Error("a refused peer counts as a peer")
 				}
-				// Whoever was let in by one side has left that side again.
+				// If one side admitted the peer, it has called Gone since.
 				eventually(t, "Gone is told", func() bool { return !ac.has(b.ID()) && !bc.has(a.ID()) })
 			})
 		}
@@ -95,11 +95,10 @@ func TestOtherNetworkIsRefused(t *testing.T) {
 	}
 }
 
-// A stranger that speaks libp2p, even one that forges the protocol names, can
-// use identify and ping and nothing else.
+// A stranger can use only identify and ping, even if it forges the protocol names.
 func TestStrangerCanUseNothing(t *testing.T) {
 	var served atomic.Int32
-	ac := newClub("sesame")
+	ac := newFakeAdmission("sesame")
 	a, _ := start(t, func(c *Config) {
 		c.Admission = ac
 		c.tune.hello = 2 * time.Second
@@ -147,7 +146,7 @@ func TestStrangerCanUseNothing(t *testing.T) {
 	if tried < 10 {
 		t.Errorf("tried only %d of %v", tried, protocols)
 	}
-	// Gossip from a stranger's pubsub under our topic's name does not arrive.
+	// Gossip that a stranger publishes on the network's topic does not arrive.
 	ps, err := pubsub.NewGossipSub(ctxT(t), h, pubsub.WithMessageSignaturePolicy(pubsub.StrictNoSign), pubsub.WithNoAuthor())
 	if err != nil {
 		t.Fatal(err)
@@ -159,7 +158,7 @@ func TestStrangerCanUseNothing(t *testing.T) {
 	if err := topic.Publish(ctxT(t), []byte("forged")); err != nil {
 		t.Fatal(err)
 	}
-	// And a hello that is garbage, is too long or comes twice is no way in.
+	// A hello that is invalid, too long or repeated does not admit the stranger.
 	for name, bad := range map[string][]byte{
 		"garbage": {9, 9, 9, 9}, "too long": {1, 0, 0xff, 0xff}, "wrong word": {1, 0, 0, 1, 'x'},
 	} {
@@ -179,7 +178,7 @@ func TestStrangerCanUseNothing(t *testing.T) {
 		}
 		eventually(t, name+": connection closed", func() bool { return len(h.Network().ConnsToPeer(a.ID())) == 0 })
 	}
-	// Silence is cut off, too.
+	// A silent stranger is disconnected too.
 	eventually(t, "silent stranger is disconnected", func() bool {
 		return len(a.inner.Network().ConnsToPeer(h.ID())) == 0
 	})
@@ -191,7 +190,7 @@ func TestStrangerCanUseNothing(t *testing.T) {
 	}
 }
 
-// A peer that was let in, but has not let us in, is not used either.
+// The node opens no stream to a peer that it has admitted until that peer admits it too.
 func TestWeHoldOurStreamsUntilThePeerAdmitsUs(t *testing.T) {
 	a, _ := start(t, func(c *Config) { c.tune.hello = time.Second })
 	h := rawHost(t, nil)
@@ -227,7 +226,7 @@ func TestWeHoldOurStreamsUntilThePeerAdmitsUs(t *testing.T) {
 }
 
 func TestGoneComesOnceWithTheLastConnection(t *testing.T) {
-	ac := newClub("sesame")
+	ac := newFakeAdmission("sesame")
 	a, _ := start(t, func(c *Config) { c.Admission = ac })
 	b, stopB := start(t, nil)
 	if _, err := b.Connect(ctxT(t), tcpAddr(t, a)); err != nil {
@@ -256,8 +255,8 @@ func TestGoneComesOnceWithTheLastConnection(t *testing.T) {
 	})
 }
 
-// secondConn proves a connection beside the one there is, below b's swarm, as
-// two peers get that dial each other at once.
+// secondConn opens and admits a second connection that bypasses b's swarm, as happens when two
+// peers dial each other at once.
 func secondConn(t *testing.T, b *Node, pi peer.AddrInfo) io.Closer {
 	t.Helper()
 	c, err := b.inner.Network().(*swarm.Swarm).TransportForDialing(pi.Addrs[0]).Dial(ctxT(t), pi.Addrs[0], pi.ID)

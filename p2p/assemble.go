@@ -31,26 +31,25 @@ import (
 	manet "github.com/multiformats/go-multiaddr/net"
 )
 
-// hostParts say what a libp2p host is made of. libp2p.New makes such hosts too, and
-// brings WebRTC, WebTransport and WebSocket into every program: a hundred packages that
-// no node uses, and that everybody who builds Formation would compile.
+// hostParts configures a libp2p host. It replaces libp2p.New, which would link WebRTC, WebTransport
+// and WebSocket into every program: a hundred packages that no node uses.
 type hostParts struct {
 	key       crypto.PrivKey
 	resources network.ResourceManager
-	gater     connmgr.ConnectionGater // nil: everybody may connect
-	bytes     metrics.Reporter        // nil: nobody counts
+	gater     connmgr.ConnectionGater // nil: allow all connections
+	bytes     metrics.Reporter        // nil: do not count traffic
 	cfg       *Config                 // for QUIC's sockets
 	rank      network.DialRanker      // nil: rankDials
 	options   basichost.HostOpts
 
-	reachable      bool               // finds out whether others can reach it
-	tellsReachable bool               // tells others whether they can be reached
-	observed       bool               // learns its addresses from others
-	relayed        bool               // dials, and can be dialled, through others
-	relays         []autorelay.Option // nil: asks nobody to relay for it
+	reachable bool               // detect whether others can reach this host
+	dialsBack bool               // dial peers back to test their reachability
+	observed  bool               // learn own addresses from peers
+	relayed   bool               // dial and accept through relays
+	relays    []autorelay.Option // nil: reserve no relay slots
 }
 
-// closers end what was started, the last one first.
+// closers are cleanup functions that run in reverse order.
 type closers []func() error
 
 func (c *closers) add(f func() error) { *c = append(*c, f) }
@@ -63,16 +62,16 @@ func (c closers) close() error {
 	return errors.Join(errs...)
 }
 
-// partedHost is a host that ends its parts.
-type partedHost struct {
+// assembledHost is a host whose Close also closes its parts.
+type assembledHost struct {
 	host.Host
 	parts closers
 }
 
-func (h *partedHost) Close() error { return h.parts.close() }
+func (h *assembledHost) Close() error { return h.parts.close() }
 
-// assemble starts a host that listens on nothing yet.
-func (p *hostParts) assemble() (_ host.Host, err error) {
+// assembleHost starts a host without listeners.
+func (p *hostParts) assembleHost() (_ host.Host, err error) {
 	var parts closers
 	defer func() {
 		if err != nil {
@@ -84,7 +83,7 @@ func (p *hostParts) assemble() (_ host.Host, err error) {
 	if rank == nil {
 		rank = rankDials
 	}
-	network, up, err := p.connect(&parts, p.cfg, p.key, bus, swarm.WithDialRanker(rank))
+	network, up, err := p.newSwarm(&parts, p.cfg, p.key, bus, swarm.WithDialRanker(rank))
 	if err != nil {
 		return nil, err
 	}
@@ -121,15 +120,15 @@ func (p *hostParts) assemble() (_ host.Host, err error) {
 	}
 	h.Start()
 	if p.reachable {
-		if err := p.findReachability(&parts, h); err != nil {
+		if err := p.startAutoNAT(&parts, h); err != nil {
 			return nil, err
 		}
 	}
-	return &partedHost{h, parts}, nil
+	return &assembledHost{h, parts}, nil
 }
 
-// connect makes a network of its own key that dials by TCP and QUIC.
-func (p *hostParts) connect(parts *closers, cfg *Config, key crypto.PrivKey, bus event.Bus, opts ...swarm.Option) (*swarm.Swarm, transport.Upgrader, error) {
+// newSwarm creates a libp2p network with TCP and QUIC transports for key.
+func (p *hostParts) newSwarm(parts *closers, cfg *Config, key crypto.PrivKey, bus event.Bus, opts ...swarm.Option) (*swarm.Swarm, transport.Upgrader, error) {
 	id, err := peer.IDFromPrivateKey(key)
 	if err != nil {
 		return nil, nil, err
@@ -147,9 +146,9 @@ func (p *hostParts) connect(parts *closers, cfg *Config, key crypto.PrivKey, bus
 		return nil, nil, fmt.Errorf("QUIC: %w", err)
 	}
 	parts.add(sockets.Close)
-	// Without the detectors of black holes, which refuse all public UDP or IPv6
-	// addresses when few dials succeed. The book redials lost peers for ever, so
-	// few do, and after an outage the node would not find its peers again.
+	// Disable the black hole detectors, which block all public UDP or IPv6 addresses when few dials
+	// succeed. The address book redials lost peers indefinitely, so few dials do succeed, and after
+	// an outage the node would never find its peers again.
 	out, err := swarm.NewSwarm(id, peers, bus, append(opts,
 		swarm.WithUDPBlackHoleSuccessCounter(nil), swarm.WithIPv6BlackHoleSuccessCounter(nil),
 		swarm.WithResourceManager(p.resources), swarm.WithConnectionGater(p.gater), swarm.WithMetrics(p.bytes))...)
@@ -167,7 +166,7 @@ func (p *hostParts) connect(parts *closers, cfg *Config, key crypto.PrivKey, bus
 	if err != nil {
 		return nil, nil, err
 	}
-	// Without SO_REUSEPORT, so that a port taken by another node is an error.
+	// Disable SO_REUSEPORT, so that binding another node's port is an error.
 	byTCP, err := tcp.NewTCPTransport(up, p.resources, nil, tcp.DisableReuseport())
 	if err != nil {
 		return nil, nil, fmt.Errorf("TCP: %w", err)
@@ -183,19 +182,18 @@ func (p *hostParts) connect(parts *closers, cfg *Config, key crypto.PrivKey, bus
 	return out, up, errors.Join(out.AddTransport(byTCP), out.AddTransport(byQUIC))
 }
 
-// findReachability has peers dial the host's public addresses. In return the host dials
-// theirs, with a key and sockets of its own: a connection that is there already would
-// prove nothing.
-func (p *hostParts) findReachability(parts *closers, h *basichost.BasicHost) error {
+// startAutoNAT asks peers to dial the host's public addresses. The host does the same for them,
+// with a separate key and sockets, because reusing an existing connection would prove nothing.
+func (p *hostParts) startAutoNAT(parts *closers, h *basichost.BasicHost) error {
 	opts := []autonat.Option{autonat.UsingAddresses(func() []ma.Multiaddr {
 		return slices.DeleteFunc(slices.Clone(p.options.AddrsFactory(h.AllAddrs())), func(a ma.Multiaddr) bool { return !manet.IsPublicAddr(a) })
 	})}
-	if p.tellsReachable {
+	if p.dialsBack {
 		key, _, err := crypto.GenerateEd25519Key(rand.Reader)
 		if err != nil {
 			return err
 		}
-		dialer, _, err := p.connect(parts, &Config{}, key, eventbus.NewBus(), swarm.WithDialRanker(swarm.NoDelayDialRanker))
+		dialer, _, err := p.newSwarm(parts, &Config{}, key, eventbus.NewBus(), swarm.WithDialRanker(swarm.NoDelayDialRanker))
 		if err != nil {
 			return err
 		}

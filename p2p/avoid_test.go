@@ -6,7 +6,7 @@ import (
 	"github.com/libp2p/go-libp2p/core/peer"
 )
 
-// Whom a node avoids it neither dials nor lets in.
+// A node neither dials nor accepts a peer that it avoids.
 func TestAvoidedPeers(t *testing.T) {
 	nobody := func(c *Config) { c.Avoid = func(peer.ID) bool { return true } }
 	shy, _ := start(t, nobody)

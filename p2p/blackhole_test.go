@@ -14,9 +14,8 @@ import (
 	ma "github.com/multiformats/go-multiaddr"
 )
 
-// Peers that are gone for long must not keep a node from dialling those that are
-// there. libp2p's defaults refuse all public UDP or IPv6 addresses once 95 of 100
-// dials have failed, and a node that redials lost peers for ever soon has that many.
+// Lost peers must not stop a node from dialling live ones. libp2p's defaults block all public UDP
+// or IPv6 addresses once 95 of 100 dials have failed, which endless redialling soon reaches.
 func TestLostPeersDoNotStopDialling(t *testing.T) {
 	for _, family := range []struct{ name, self, there, gone string }{
 		{"IPv4", "/ip4/44.128.0.1", "/ip4/44.128.0.2", "/ip4/44.128.1.%d"},
@@ -24,7 +23,7 @@ func TestLostPeersDoNotStopDialling(t *testing.T) {
 	} {
 		t.Run(family.name, func(t *testing.T) {
 			t.Parallel()
-			cable := &cable{ends: make(map[netip.AddrPort]*cableEnd)}
+			cable := &memNetwork{ends: make(map[netip.AddrPort]*memSocket)}
 			on := func(ip string) *Node {
 				n, _ := start(t, func(c *Config) {
 					c.Simulated, c.ListenUDP, c.Listen = true, cable.listen, []string{ip + "/udp/4001/quic-v1"}
@@ -34,7 +33,7 @@ func TestLostPeersDoNotStopDialling(t *testing.T) {
 			a, b := on(family.self), on(family.there)
 			var dials sync.WaitGroup
 			for i := range 15 {
-				at := fmt.Sprintf(family.gone, i+16) // apart, as connections to one address are bounded
+				at := fmt.Sprintf(family.gone, i+16) // distinct IPs, because connections per IP are limited
 				lost := peer.AddrInfo{ID: peerOf(t)}
 				for port := range 8 {
 					lost.Addrs = append(lost.Addrs, ma.StringCast(fmt.Sprintf("%s/udp/%d/quic-v1", at, 7000+port)))
@@ -64,11 +63,10 @@ func peerOf(t *testing.T) peer.ID {
 	return id
 }
 
-// cable carries datagrams between sockets in memory, so that tests have public
-// addresses without a network.
-type cable struct {
+// memNetwork carries datagrams in memory, so that tests can use public addresses without a network.
+type memNetwork struct {
 	mu   sync.Mutex
-	ends map[netip.AddrPort]*cableEnd
+	ends map[netip.AddrPort]*memSocket
 }
 
 type datagram struct {
@@ -76,9 +74,9 @@ type datagram struct {
 	from    net.Addr
 }
 
-// cableEnd is a socket on a cable. Its buffer and deadlines are those of a channel.
-type cableEnd struct {
-	cable *cable
+// memSocket is a socket of a memNetwork, buffered by a channel.
+type memSocket struct {
+	cable *memNetwork
 	at    *net.UDPAddr
 	queue chan datagram
 
@@ -88,10 +86,10 @@ type cableEnd struct {
 	closed   bool
 }
 
-func (c *cable) listen(_ string, at *net.UDPAddr) (net.PacketConn, error) {
+func (c *memNetwork) listen(_ string, at *net.UDPAddr) (net.PacketConn, error) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	e := &cableEnd{cable: c, at: at, queue: make(chan datagram, 1024), changed: make(chan struct{})}
+	e := &memSocket{cable: c, at: at, queue: make(chan datagram, 1024), changed: make(chan struct{})}
 	if c.ends[at.AddrPort()] != nil {
 		return nil, fmt.Errorf("%s is taken", at)
 	}
@@ -99,19 +97,19 @@ func (c *cable) listen(_ string, at *net.UDPAddr) (net.PacketConn, error) {
 	return e, nil
 }
 
-func (e *cableEnd) WriteTo(b []byte, to net.Addr) (int, error) {
+func (e *memSocket) WriteTo(b []byte, to net.Addr) (int, error) {
 	e.cable.mu.Lock()
 	defer e.cable.mu.Unlock()
 	if other := e.cable.ends[to.(*net.UDPAddr).AddrPort()]; other != nil {
 		select {
 		case other.queue <- datagram{append([]byte(nil), b...), e.at}:
-		default: // a full buffer loses what comes
+		default: // a full buffer drops the datagram
 		}
 	}
 	return len(b), nil
 }
 
-func (e *cableEnd) ReadFrom(b []byte) (int, net.Addr, error) {
+func (e *memSocket) ReadFrom(b []byte) (int, net.Addr, error) {
 	for {
 		e.mu.Lock()
 		deadline, changed, closed := e.deadline, e.changed, e.closed
@@ -133,7 +131,7 @@ func (e *cableEnd) ReadFrom(b []byte) (int, net.Addr, error) {
 	}
 }
 
-func (e *cableEnd) change(f func()) {
+func (e *memSocket) change(f func()) {
 	e.mu.Lock()
 	defer e.mu.Unlock()
 	f()
@@ -141,7 +139,7 @@ func (e *cableEnd) change(f func()) {
 	e.changed = make(chan struct{})
 }
 
-func (e *cableEnd) Close() error {
+func (e *memSocket) Close() error {
 	e.cable.mu.Lock()
 	defer e.cable.mu.Unlock()
 	delete(e.cable.ends, e.at.AddrPort())
@@ -149,14 +147,14 @@ func (e *cableEnd) Close() error {
 	return nil
 }
 
-func (e *cableEnd) LocalAddr() net.Addr { return e.at }
-func (e *cableEnd) SetReadDeadline(at time.Time) error {
+func (e *memSocket) LocalAddr() net.Addr { return e.at }
+func (e *memSocket) SetReadDeadline(at time.Time) error {
 	e.change(func() { e.deadline = at })
 	return nil
 }
-func (e *cableEnd) SetDeadline(at time.Time) error   { return e.SetReadDeadline(at) }
-func (e *cableEnd) SetWriteDeadline(time.Time) error { return nil } // no write waits
-func (e *cableEnd) SetReadBuffer(int) error          { return nil }
-func (e *cableEnd) SetWriteBuffer(int) error         { return nil }
+func (e *memSocket) SetDeadline(at time.Time) error   { return e.SetReadDeadline(at) }
+func (e *memSocket) SetWriteDeadline(time.Time) error { return nil } // writes never block
+func (e *memSocket) SetReadBuffer(int) error          { return nil }
+func (e *memSocket) SetWriteBuffer(int) error         { return nil }
 
-var _ net.PacketConn = (*cableEnd)(nil)
+var _ net.PacketConn = (*memSocket)(nil)

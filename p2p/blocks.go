@@ -9,10 +9,10 @@ import (
 	"github.com/libp2p/go-libp2p/core/peer"
 )
 
-// The block exchange of package exchange, on admitted connections only. Each
-// method returns ErrNoBlocks on a node that was configured without Blocks.
+// These methods expose package exchange, on admitted connections only. They return ErrNoBlocks if
+// Config.Blocks is nil.
 
-// Providers lists peers that may hold c, found in the DHT.
+// Providers searches the DHT for peers that may have c.
 func (n *Node) Providers(ctx context.Context, c cid.Cid) ([]peer.ID, error) {
 	if n.blocks == nil {
 		return nil, ErrNoBlocks
@@ -20,7 +20,7 @@ func (n *Node) Providers(ctx context.Context, c cid.Cid) ([]peer.ID, error) {
 	return n.blocks.Providers(ctx, c)
 }
 
-// Provide announces in the DHT that this node holds c.
+// Provide announces in the DHT that this node has c.
 func (n *Node) Provide(ctx context.Context, c cid.Cid) error {
 	if n.blocks == nil {
 		return ErrNoBlocks
@@ -28,8 +28,7 @@ func (n *Node) Provide(ctx context.Context, c cid.Cid) error {
 	return n.blocks.Provide(ctx, c)
 }
 
-// Session is a bitswap session that starts with the peers in from, and ends
-// with ctx.
+// Session starts a bitswap session with the peers in from. The session ends with ctx.
 func (n *Node) Session(ctx context.Context, from []peer.ID) (bitswap.Fetcher, error) {
 	if n.blocks == nil {
 		return nil, ErrNoBlocks

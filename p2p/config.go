@@ -17,47 +17,47 @@ import (
 	ma "github.com/multiformats/go-multiaddr"
 )
 
-// Limits of what the network may send, in bytes unless said otherwise. The
-// first two are those of the contract's page of limits and of the design.
+// Limits on what peers may send, in bytes unless stated otherwise.
 const (
-	// MaxGossip bounds one gossip message.
+	// MaxGossip limits one gossip message.
 	MaxGossip = 64 << 10
-	// MaxHello bounds the bytes a peer presents to be admitted.
+	// MaxHello limits the credentials that a peer presents for admission.
 	MaxHello = 16<<10 + 64
-	// MaxReason bounds the text of a refusal; longer ones are cut.
+	// MaxReason limits the text of a refusal. Longer text is truncated.
 	MaxReason = 256
-	// MaxProof bounds what goes with a refusal to prove it; a larger one is left out.
+	// MaxProof limits the proof that accompanies a refusal. A larger proof is omitted.
 	MaxProof = 8 << 10
-	// MaxAddrs is how many addresses a node tells of itself. A machine with many
-	// interfaces has more, and they would not fit what is published.
+	// MaxAddrs is the most addresses that a node advertises. All addresses of a host with many
+	// interfaces would not fit into its node record.
 	MaxAddrs = 16
-	// HelloTimeout is how long a connection may stay unproven.
+	// HelloTimeout is how long a connection may stay open without admission.
 	HelloTimeout = 10 * time.Second
 )
 
 // Errors of this package, to be tested with errors.Is.
 var (
-	// ErrRefused: one side did not admit the other. Always a *RefusedError.
+	// ErrRefused means that one side did not admit the other. The error is a *RefusedError.
 	ErrRefused = errors.New("connection refused by membership check")
-	// ErrClientOnly: a ClientOnly node does not gossip.
+	// ErrClientOnly means that the operation, such as gossip, is not available to a ClientOnly
+	// node.
 	ErrClientOnly = errors.New("not available on a client-only node")
-	// ErrNotRunning: Run has not started yet, or has returned.
+	// ErrNotRunning means that Run has not started yet or has returned.
 	ErrNotRunning = errors.New("p2p node is not running")
-	// ErrTooLarge: a message is over MaxGossip.
+	// ErrTooLarge means that a message exceeds its limit, such as MaxGossip.
 	ErrTooLarge = errors.New("message too large")
-	// ErrSubscribed: the topic already has a subscription.
+	// ErrSubscribed means that the topic already has a subscription.
 	ErrSubscribed = errors.New("already subscribed")
-	// ErrNoBlocks: the node was configured without Blocks.
+	// ErrNoBlocks means that Config.Blocks is nil.
 	ErrNoBlocks = errors.New("node has no block exchange")
-	// ErrNoNetwork: the peer is reachable but runs no network of this kind.
-	ErrNoNetwork = errors.New("peer speaks no formation network")
+	// ErrNoNetwork means that the peer is reachable but is not part of a Formation network.
+	ErrNoNetwork = errors.New("peer is not part of a Formation network")
 )
 
-// RefusedError says why a connection was not admitted. It is ErrRefused.
+// RefusedError explains why a connection was not admitted. It matches ErrRefused.
 type RefusedError struct {
 	Peer   peer.ID
 	Reason string
-	ByPeer bool // the remote refused us, rather than we it
+	ByPeer bool // the peer refused this node, not the reverse
 }
 
 func (e *RefusedError) Error() string {
@@ -67,11 +67,11 @@ func (e *RefusedError) Error() string {
 	return fmt.Sprintf("refused peer %s: %s", e.Peer, e.Reason)
 }
 
-// Is makes every RefusedError an ErrRefused.
+// Is reports whether target is ErrRefused.
 func (e *RefusedError) Is(target error) bool { return target == ErrRefused }
 
-// ProvenError is a refusal by an Admission that the refused peer can check: Proof is sent
-// to it with the text of Err.
+// ProvenError is a refusal that the refused peer can verify. If Admission returns one, the node
+// sends Proof along with the text of Err.
 type ProvenError struct {
 	Err   error
 	Proof []byte // at most MaxProof
@@ -82,7 +82,7 @@ func (e *ProvenError) Error() string { return e.Err.Error() }
 // Unwrap returns Err.
 func (e *ProvenError) Unwrap() error { return e.Err }
 
-// ListenError says which address could not be listened on, and why.
+// ListenError reports the address that could not be bound, and why.
 type ListenError struct {
 	Addr string
 	Err  error
@@ -92,95 +92,88 @@ func (e *ListenError) Error() string { return fmt.Sprintf("listen on %s: %v", e.
 
 func (e *ListenError) Unwrap() error { return e.Err }
 
-// Admission decides who takes part. Its methods are called concurrently, and
-// must not call back into the Node.
+// Admission decides which peers may join. Its methods are called concurrently, and must not call
+// back into the Node.
 type Admission interface {
 	// Hello returns the bytes to present to a peer, at most MaxHello.
 	Hello(to peer.ID) ([]byte, error)
-	// Admit judges the bytes a peer presented. The peer's ID is proven already.
-	// nil admits this connection, and client says as what: as a client, which
-	// takes no part in the DHT, gossip and Peers, whatever the peer says of
-	// itself, or as what it says it is. The text of an error is told to the peer.
+	// Admit checks the hello of a peer whose ID is already authenticated. A nil error admits this
+	// connection; the text of any other error is sent to the peer. If client is true, the peer is
+	// excluded from the DHT, gossip and Peers. Otherwise the peer's own client flag decides.
 	Admit(ctx context.Context, from peer.ID, hello []byte) (client bool, err error)
-	// Gone tells that the last connection on which Admit let the peer in has
-	// closed.
+	// Gone is called when the last connection that Admit accepted for p has closed.
 	Gone(p peer.ID)
 }
 
-// Config is what a Node needs. Zero values are allowed where noted.
+// Config configures a Node. Fields that may be zero say so.
 type Config struct {
 	// Key is the node's identity.
 	Key ed25519.PrivateKey
-	// Network names the network in protocol IDs: 1 to 64 lower-case letters and
-	// digits. formd uses the whole network ID in hexadecimal, so that a client
-	// learns it from the peer it dials (Discover).
+	// Network is the network's name in protocol IDs: 1 to 64 lower-case letters and digits. formd
+	// uses the whole network ID in hexadecimal, so that a client can learn it with Discover.
 	Network string
-	// Listen holds multiaddrs of TCP and QUIC (/udp/…/quic-v1). Port 0 asks for
-	// a free port, and one that TCP and QUIC on the same IP share. Ignored by
-	// a ClientOnly node; otherwise at least one is required.
+	// Listen lists TCP and QUIC (/udp/…/quic-v1) multiaddrs. Port 0 selects a free port, which TCP
+	// and QUIC on the same IP share. A ClientOnly node ignores Listen; others need at least one.
 	Listen []string
-	// Announce replaces the addresses told to others, for a node behind a
-	// forwarded port. Optional.
+	// Announce replaces the advertised addresses, for a node behind a forwarded port. Optional.
 	Announce []string
-	// Inner holds the prefixes of networks that are carried by this one: addresses
-	// in them are not told, and not dialled. Optional.
+	// Inner lists the prefixes of overlay networks that run on top of this one. The node neither
+	// advertises nor dials addresses in them. Optional.
 	Inner []netip.Prefix
-	// Bootstrap holds multiaddrs that end in /p2p/<peer ID>. Optional.
+	// Bootstrap lists multiaddrs that end in /p2p/<peer ID>. Optional.
 	Bootstrap []string
-	// Dir keeps peers.json, the remembered peers. Empty: nothing is kept.
+	// Dir is the folder of peers.json, the remembered peers. If it is empty, nothing is saved.
 	Dir string
 	// Blocks is served to admitted peers. nil: no block exchange.
 	Blocks blockstore.Blockstore
 	// Source answers bulk streams. Optional, and without effect if Blocks is nil.
 	Source exchange.Source
-	// MDNS finds and announces on the LAN. A machine without a usable
-	// interface logs it at debug level and goes on.
+	// MDNS enables discovery on the LAN. Without a usable interface, the node logs that at debug
+	// level and continues.
 	MDNS bool
-	// ListenUDP opens QUIC's sockets, instead of the kernel's own: so that somebody
-	// else shares the port. It is called with "udp4" or "udp6", once or more. Optional.
+	// ListenUDP opens QUIC's sockets, so that the caller can share the port. It may be called
+	// several times, with "udp4" or "udp6". Optional.
 	ListenUDP func(network string, addr *net.UDPAddr) (net.PacketConn, error)
-	// Simulated keeps the node off this machine's network: all it sends goes
-	// through ListenUDP, which is required, and it has the addresses in Listen,
-	// which are QUIC's, with an IP and a port each, and no others. Such a node
-	// neither dials others back to tell them whether they can be reached, nor
-	// learns its own addresses from peers; and it can run in virtual time.
+	// Simulated keeps the node off the host's network, so that it can run in virtual time. All
+	// traffic goes through ListenUDP, which is required. Listen must contain only QUIC addresses
+	// with an explicit IP and port, and the node has no others. It neither dials peers back to test
+	// their reachability nor learns its own addresses from them.
 	Simulated bool
-	// Avoid says of a peer that there is to be no connection with it, neither dialled
-	// nor accepted. Optional.
+	// Avoid reports whether to block connections to and from a peer. Optional.
 	Avoid func(p peer.ID) bool
-	// Trace sees what gossip does, as the library tells it. Optional.
+	// Trace receives the gossip library's events. Optional.
 	Trace pubsub.RawTracer
-	// Background names protocols of which streams stay open to members that nobody works
-	// with. All others keep a peer from being dropped when there are too many. Optional.
+	// Background lists protocols whose streams stay open to idle members. A stream of any other
+	// protocol protects its peer when the node trims connections. Optional.
 	Background []string
 	// Portmap asks the router for a port by UPnP or NAT-PMP.
 	Portmap bool
-	// ClientOnly makes a node that listens on nothing, serves no DHT record,
-	// gossips nothing and remembers nobody: what a CLI needs.
+	// ClientOnly configures a node for a CLI: it does not listen, serve DHT records, gossip or
+	// remember peers.
 	ClientOnly bool
 	// Admission is required.
 	Admission Admission
-	// Refused is called when a peer does not admit this node and sends a proof. The proof
-	// is the peer's own bytes: nothing has checked them. It must not block. Optional.
+	// Refused is called when a peer refuses this node and sends a proof. The proof is not verified.
+	// Refused must not block. Optional.
 	Refused func(by peer.ID, proof []byte)
-	// Logger is required to be non-nil only if the caller wants to see logs.
+	// Logger is optional. The default discards logs.
 	Logger *slog.Logger
 
 	// tune and allowed are for this package's tests.
 	tune    tuning
-	allowed func(p peer.ID, addr ma.Multiaddr, inbound bool) bool // asked of every connection
+	allowed func(p peer.ID, addr ma.Multiaddr, inbound bool) bool // called for every connection
 }
 
-// tuning holds intervals which tests shorten. Zero fields take the defaults.
+// tuning contains the values that tests change. Zero fields select the defaults.
 type tuning struct {
-	hello      time.Duration // HelloTimeout
-	backoffMin time.Duration // first retry of a lost peer
-	backoffMax time.Duration // and the longest wait between two
-	explore    time.Duration // how often a peer outside the wanted set is tried
-	save       time.Duration // how long a change to peers.json may wait
-	answer     time.Duration // how long Recheck waits for one
-	relayEach  budget        // what one member may send through this node
-	relayAll   budget        // and all together
+	hello       time.Duration // default HelloTimeout
+	backoffMin  time.Duration // first retry of a lost peer
+	backoffMax  time.Duration // longest pause between retries
+	explore     time.Duration // interval of dials beyond wantPeers
+	save        time.Duration // longest delay before peers.json is saved
+	pingTimeout time.Duration // timeout of a ping
+	relayEach   budget        // relay budget of one member
+	relayAll    budget        // relay budget of all members
 
 	connLow, connHigh int // see the constants of that name
 	connGrace         time.Duration
@@ -197,7 +190,7 @@ func (t tuning) withDefaults() tuning {
 	set(&t.backoffMax, 30*time.Second)
 	set(&t.explore, 20*time.Second)
 	set(&t.save, 10*time.Second)
-	set(&t.answer, 3*time.Second)
+	set(&t.pingTimeout, 3*time.Second)
 	set(&t.connGrace, connGrace)
 	if t.connHigh == 0 {
 		t.connLow, t.connHigh = connLow, connHigh
@@ -211,14 +204,14 @@ func (t tuning) withDefaults() tuning {
 	return t
 }
 
-// parsed is the validated form of a Config.
-type parsed struct {
+// parsedAddrs are the validated addresses of a Config.
+type parsedAddrs struct {
 	listen, announce []ma.Multiaddr
 	bootstrap        []peer.AddrInfo
 }
 
-func (c *Config) validate() (parsed, error) {
-	var p parsed
+func (c *Config) validate() (parsedAddrs, error) {
+	var p parsedAddrs
 	if len(c.Key) != ed25519.PrivateKeySize {
 		return p, fmt.Errorf("p2p: key has %d bytes, want %d", len(c.Key), ed25519.PrivateKeySize)
 	}
@@ -229,7 +222,7 @@ func (c *Config) validate() (parsed, error) {
 		return p, errors.New("p2p: no Admission")
 	}
 	if c.Simulated && (c.ListenUDP == nil || c.MDNS || c.Portmap) {
-		return p, errors.New("p2p: a simulated node has sockets that are handed in, and nothing else")
+		return p, errors.New("p2p: a simulated node needs ListenUDP and cannot use MDNS or Portmap")
 	}
 	if !c.ClientOnly {
 		if len(c.Listen) == 0 {
@@ -240,8 +233,8 @@ func (c *Config) validate() (parsed, error) {
 			if err != nil {
 				return p, err
 			}
-			if ip, port, _ := ipPort(a); c.Simulated && (!has(a, ma.P_QUIC_V1) || ip.IsUnspecified() || port == 0) {
-				return p, fmt.Errorf("p2p: listen %q: a simulated node has /ip4|ip6/ADDR/udp/PORT/quic-v1", s)
+			if ip, port, _ := ipPort(a); c.Simulated && (!hasProtocol(a, ma.P_QUIC_V1) || ip.IsUnspecified() || port == 0) {
+				return p, fmt.Errorf("p2p: listen %q: a simulated node needs /ip4|ip6/ADDR/udp/PORT/quic-v1", s)
 			}
 			p.listen = append(p.listen, a)
 		}

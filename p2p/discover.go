@@ -15,13 +15,11 @@ import (
 	rcmgr "github.com/libp2p/go-libp2p/p2p/host/resource-manager"
 )
 
-// discoverTimeout bounds Discover for callers without a deadline.
 const discoverTimeout = 15 * time.Second
 
-// Discover connects to a multiaddr that ends in /p2p/<peer ID>, with a
-// throw-away identity, and returns the network the peer takes part in. The
-// answer is the peer's own claim: it proves its ID, not that it is a member.
-// ErrNoNetwork if it claims none, or more than one.
+// Discover connects with a temporary identity to a multiaddr that ends in /p2p/<peer ID>, and
+// returns the network that the peer claims to be in. This authenticates the peer's ID, but not its
+// membership. It returns ErrNoNetwork unless the peer claims exactly one network.
 func Discover(ctx context.Context, addr string) (network string, id peer.ID, err error) {
 	defer func() {
 		if err != nil {
@@ -34,7 +32,7 @@ func Discover(ctx context.Context, addr string) (network string, id peer.ID, err
 	}
 	ctx, cancel := context.WithTimeout(ctx, discoverTimeout)
 	defer cancel()
-	h, err := passingHost()
+	h, err := newTemporaryHost()
 	if err != nil {
 		return "", "", err
 	}
@@ -62,8 +60,8 @@ func Discover(ctx context.Context, addr string) (network string, id peer.ID, err
 	return network, pi.ID, nil
 }
 
-// passingHost is a host with a key that nobody keeps. It dials and does not listen.
-func passingHost() (host.Host, error) {
+// newTemporaryHost returns a host with a random key and no listeners.
+func newTemporaryHost() (host.Host, error) {
 	key, _, err := crypto.GenerateEd25519Key(rand.Reader)
 	if err != nil {
 		return nil, err
@@ -75,5 +73,5 @@ func passingHost() (host.Host, error) {
 		return nil, err
 	}
 	parts := &hostParts{key: key, resources: resources, cfg: &Config{}, options: basichost.HostOpts{UserAgent: userAgent, EnablePing: true}}
-	return parts.assemble()
+	return parts.assembleHost()
 }

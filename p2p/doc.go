@@ -1,37 +1,31 @@
 // Package p2p connects one node to the other members of its network.
 //
-// A Node is a libp2p host (Ed25519, QUIC and TCP) with a Kademlia DHT under
-// the network's own prefix, gossip, streams, block exchange, discovery on the
-// LAN, and a memory of the peers it met. It moves bytes and knows no domain
-// type: who may take part is decided by the Admission handed to it.
+// A Node is a libp2p host (Ed25519, QUIC and TCP) with a private Kademlia DHT, gossip, streams,
+// block exchange, LAN discovery and an address book of past peers. It moves bytes and knows no
+// domain types. The caller's Admission decides which peers may join.
 //
 // # Guarantees
 //
-//   - Every connection, in or out, whatever its transport, proves itself on
-//     /formd/hello/1/<network> before any other protocol of this package, the
-//     DHT, gossip, relaying or the block exchange is served or used on it. Only
-//     libp2p's identify and ping run earlier. A connection that has not proved
-//     itself after ten seconds is closed.
-//   - A peer that Admission refused is told the reason, and the connection is
-//     closed. The other side gets it as a *RefusedError.
-//   - Networks never mix: the network's short ID is part of every protocol ID,
-//     the DHT prefix, every topic and the mDNS service name.
-//   - No address is dialled that was not configured, remembered, announced on
-//     the LAN under this network's name, or told by an admitted member. Public
-//     libp2p bootstrap nodes and relays are not used.
-//   - A gossip message is shown to the topic's validator before it is passed
-//     on, and is not passed on when the validator says no.
-//   - Peers that were met are redialled for as long as the node runs, with
-//     jittered exponential back-off, so that a partition heals by itself.
+//   - Every connection, in either direction and on any transport, must pass admission on
+//     /formd/hello/1/<network> before streams, the DHT, gossip, relaying or block exchange use it.
+//     Only libp2p's identify and ping run earlier. A connection that is not admitted within ten
+//     seconds is closed.
+//   - A refused peer receives the reason as a *RefusedError, and its connection is closed.
+//   - Networks never mix: the network's name is part of every protocol ID, the DHT prefix, every
+//     topic and the mDNS service name.
+//   - The node dials only addresses that were configured, remembered, announced on the LAN for this
+//     network, or received from an admitted member. It uses no public libp2p bootstrap nodes or
+//     relays.
+//   - A gossip message is forwarded only after the topic's validator has accepted it.
+//   - The node keeps redialling known peers, with jittered exponential back-off, so a partition
+//     heals without intervention.
 //
 // # Non-guarantees
 //
-//   - Gossip is best effort: messages are lost under load and while
-//     partitioned, and may arrive twice, some time apart. State needs its own
-//     repair (crdt does anti-entropy over streams).
-//   - Admission is judged once per connection. Revoking a member does not cut
-//     it off by itself: call Drop.
-//   - Admission says who a peer is, not that it behaves. Limits bound what an
-//     admitted peer can cost, they do not make it harmless.
-//   - The network's short ID is visible to anyone who can connect.
+//   - Gossip is best effort. Messages are lost under load and during partitions, and may arrive
+//     twice, some time apart. Shared state needs its own repair; crdt uses anti-entropy over
+//     streams.
+//   - Admission is checked once per connection. To disconnect a revoked member, call Drop.
+//   - An admitted peer can still misbehave. Limits cap its cost, but do not make it harmless.
+//   - Anyone who can connect can read the network's name.
 package p2p

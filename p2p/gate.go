@@ -11,88 +11,87 @@ import (
 	"github.com/libp2p/go-libp2p/core/peer"
 )
 
-// gate knows, for each connection, which side admitted which. It runs no
-// goroutine and calls nothing while it holds its lock.
+// gate tracks, for each connection, which side has admitted the other. It starts no goroutine and
+// makes no callback while it holds its lock.
 //
-// The two directions are apart on purpose: as soon as we let a peer in it may
-// open streams to us, and we open streams to it only after it said that it let
-// us in. So neither side ever has to guess what the other knows already.
+// The two directions are separate on purpose. A peer may open streams as soon as this node admits
+// it, and this node opens streams only after the peer confirms its own admission. Neither side has
+// to guess what the other knows.
 type gate struct {
 	mu    sync.Mutex
 	peers map[peer.ID]*gatePeer
 }
 
-// gatePeer exists while it has connections, holders or refs. Its fields are
-// guarded by gate.mu, except admit.
+// gatePeer exists while it has connections, holders or refs. gate.mu guards all fields but admit.
 type gatePeer struct {
-	admit   sync.Mutex        // held around Admission.Admit and Gone, so that they alternate
-	conns   map[string]*proof // by connection ID
+	admit   sync.Mutex            // serialises Admission.Admit and Gone
+	conns   map[string]*connState // by connection ID
 	refs    int
-	holders int           // connections on which Admit let the peer in; see Node.release
-	changed chan struct{} // closed and replaced when anything here changes
+	holders int           // connections that Admit accepted; see Node.releaseAdmission
+	changed chan struct{} // closed and replaced on every change
 	last    error         // why the latest connection failed
 }
 
-// proof is the state of one connection. Fields are guarded by gate.mu.
-type proof struct {
-	conn    network.Conn
-	judged  bool  // a hello was received, of which there may be one
-	in      bool  // we admitted the peer
-	out     bool  // the peer admitted us
-	client  bool  // it said it is a client
-	refusal error // why it will fail, once the peer has been told
-	failed  error
-	since   time.Time     // when both held
-	done    chan struct{} // closed when in and out, or failed
+// connState is the admission state of one connection. gate.mu guards its fields.
+type connState struct {
+	conn      network.Conn
+	helloSeen bool  // the one allowed hello was received
+	in        bool  // this node admitted the peer
+	out       bool  // the peer admitted this node
+	client    bool  // the peer is a client
+	refusal   error // the refusal that is being delivered
+	failed    error
+	since     time.Time     // when in and out both became true
+	done      chan struct{} // closed on admission or failure
 }
 
-func (p *proof) admitted() bool { return p.in && p.out && p.failed == nil }
+func (p *connState) isAdmitted() bool { return p.in && p.out && p.failed == nil }
 
 func newGate() *gate { return &gate{peers: make(map[peer.ID]*gatePeer)} }
 
-// ref returns the peer's entry and keeps it until unref.
-func (g *gate) ref(p peer.ID) *gatePeer {
+// retainPeer returns the peer's entry and keeps it until releasePeer.
+func (g *gate) retainPeer(p peer.ID) *gatePeer {
 	g.mu.Lock()
 	defer g.mu.Unlock()
-	gp := g.entry(p)
+	gp := g.ensurePeer(p)
 	gp.refs++
 	return gp
 }
 
-func (g *gate) unref(p peer.ID) {
+func (g *gate) releasePeer(p peer.ID) {
 	g.mu.Lock()
 	defer g.mu.Unlock()
 	g.peers[p].refs--
-	g.tidy(p)
+	g.deleteIfUnused(p)
 }
 
-// hold counts one holder more or fewer, and returns how many there are. The
-// caller holds a ref and the admit lock.
-func (g *gate) hold(p peer.ID, more int) int {
+// addHolders changes the number of holders and returns the result. The caller has retained the peer
+// and holds its admit lock.
+func (g *gate) addHolders(p peer.ID, more int) int {
 	g.mu.Lock()
 	defer g.mu.Unlock()
 	g.peers[p].holders += more
 	return g.peers[p].holders
 }
 
-func (g *gate) entry(p peer.ID) *gatePeer {
+func (g *gate) ensurePeer(p peer.ID) *gatePeer {
 	gp := g.peers[p]
 	if gp == nil {
-		gp = &gatePeer{conns: make(map[string]*proof), changed: make(chan struct{})}
+		gp = &gatePeer{conns: make(map[string]*connState), changed: make(chan struct{})}
 		g.peers[p] = gp
 	}
 	return gp
 }
 
-func (g *gate) tidy(p peer.ID) {
+func (g *gate) deleteIfUnused(p peer.ID) {
 	if gp := g.peers[p]; gp != nil && gp.refs == 0 && gp.holders == 0 && len(gp.conns) == 0 {
 		delete(g.peers, p)
 	}
 }
 
-// wake tells waiters, and settles the proof if it is decided.
-func (gp *gatePeer) wake(pr *proof) {
-	if pr != nil && (pr.admitted() || pr.failed != nil) {
+// notifyWaiters wakes the peer's waiters, and closes pr.done if the admission is decided.
+func (gp *gatePeer) notifyWaiters(pr *connState) {
+	if pr != nil && (pr.isAdmitted() || pr.failed != nil) {
 		select {
 		case <-pr.done:
 		default:
@@ -103,24 +102,24 @@ func (gp *gatePeer) wake(pr *proof) {
 	gp.changed = make(chan struct{})
 }
 
-// add registers a connection; adding one twice returns the first proof. A
-// closed one is not added, as its closing may have been told already, and nil.
-func (g *gate) add(c network.Conn) *proof {
+// addConn registers a connection, or returns its existing state. It returns nil for a closed
+// connection, whose close event may already have passed.
+func (g *gate) addConn(c network.Conn) *connState {
 	g.mu.Lock()
 	defer g.mu.Unlock()
-	if pr := g.find(c); pr != nil || c.IsClosed() {
+	if pr := g.findConn(c); pr != nil || c.IsClosed() {
 		return pr
 	}
-	gp := g.entry(c.RemotePeer())
-	pr := &proof{conn: c, done: make(chan struct{})}
+	gp := g.ensurePeer(c.RemotePeer())
+	pr := &connState{conn: c, done: make(chan struct{})}
 	gp.conns[c.ID()] = pr
-	gp.wake(pr)
+	gp.notifyWaiters(pr)
 	return pr
 }
 
-// remove forgets a closed connection. It says whether the peer was admitted
-// before and is not any more, and whether we had let it in on this connection.
-func (g *gate) remove(c network.Conn) (down, wasIn bool) {
+// removeConn forgets a closed connection. down is true if it was the peer's last admitted
+// connection. wasIn is true if this node had admitted the peer on it.
+func (g *gate) removeConn(c network.Conn) (down, wasIn bool) {
 	g.mu.Lock()
 	defer g.mu.Unlock()
 	p := c.RemotePeer()
@@ -132,7 +131,7 @@ func (g *gate) remove(c network.Conn) (down, wasIn bool) {
 	if pr == nil {
 		return false, false
 	}
-	was := pr.admitted()
+	was := pr.isAdmitted()
 	if pr.failed == nil && !was {
 		if pr.failed = pr.refusal; pr.failed == nil {
 			pr.failed = fmt.Errorf("connection to %s closed before it was admitted", p)
@@ -140,93 +139,92 @@ func (g *gate) remove(c network.Conn) (down, wasIn bool) {
 		gp.last = pr.failed
 	}
 	delete(gp.conns, c.ID())
-	gp.wake(pr)
-	down = was && gp.best(true) == nil
-	g.tidy(p)
+	gp.notifyWaiters(pr)
+	down = was && gp.bestConn(true) == nil
+	g.deleteIfUnused(p)
 	return down, pr.in
 }
 
-// claimHello reserves the one hello a connection may present.
+// claimHello reserves the one hello that a connection may present.
 func (g *gate) claimHello(c network.Conn) bool {
 	g.mu.Lock()
 	defer g.mu.Unlock()
-	pr := g.find(c)
-	if pr == nil || pr.judged || pr.failed != nil {
+	pr := g.findConn(c)
+	if pr == nil || pr.helloSeen || pr.failed != nil {
 		return false
 	}
-	pr.judged = true
+	pr.helloSeen = true
 	return true
 }
 
-func (g *gate) find(c network.Conn) *proof {
+func (g *gate) findConn(c network.Conn) *connState {
 	if gp := g.peers[c.RemotePeer()]; gp != nil {
 		return gp.conns[c.ID()]
 	}
 	return nil
 }
 
-// allow records one direction of admission. It reports whether the peer has
-// just become admitted, having no other admitted connection, and whether the
-// connection is still there to be admitted.
-func (g *gate) allow(c network.Conn, in bool, client bool, now time.Time) (up, live bool) {
+// recordAdmission records one direction of admission. up is true if this is now the peer's only
+// admitted connection. live is false if the connection has already closed or failed.
+func (g *gate) recordAdmission(c network.Conn, in bool, client bool, now time.Time) (up, live bool) {
 	g.mu.Lock()
 	defer g.mu.Unlock()
-	pr := g.find(c)
+	pr := g.findConn(c)
 	if pr == nil || pr.failed != nil {
 		return false, false
 	}
 	gp := g.peers[c.RemotePeer()]
-	before := gp.best(true) != nil
+	before := gp.bestConn(true) != nil
 	if in {
 		pr.in, pr.client = true, client
 	} else {
 		pr.out = true
 	}
-	if pr.admitted() {
+	if pr.isAdmitted() {
 		pr.since = now
 		gp.last = nil
 	}
-	gp.wake(pr)
-	return !before && pr.admitted(), true
+	gp.notifyWaiters(pr)
+	return !before && pr.isAdmitted(), true
 }
 
-// refuse notes why a connection will fail, in case it closes before fail.
-func (g *gate) refuse(c network.Conn, err error) {
+// recordRefusal keeps the reason in case the connection closes before markFailed is called.
+func (g *gate) recordRefusal(c network.Conn, err error) {
 	g.mu.Lock()
 	defer g.mu.Unlock()
-	if pr := g.find(c); pr != nil {
+	if pr := g.findConn(c); pr != nil {
 		pr.refusal = err
 	}
 }
 
-// fail settles a connection that will not be admitted. The first error stays,
-// and so does an admission.
-func (g *gate) fail(c network.Conn, err error) {
+// markFailed records that a connection will not be admitted. It does not override an earlier error
+// or admission.
+func (g *gate) markFailed(c network.Conn, err error) {
 	g.mu.Lock()
 	defer g.mu.Unlock()
-	pr := g.find(c)
-	if pr == nil || pr.failed != nil || pr.admitted() {
+	pr := g.findConn(c)
+	if pr == nil || pr.failed != nil || pr.isAdmitted() {
 		return
 	}
 	if pr.refusal != nil && !errors.Is(err, ErrRefused) {
-		err = pr.refusal // the peer, told of it, has closed before us
+		err = pr.refusal // the peer read the refusal and closed first
 	}
 	pr.failed = err
 	gp := g.peers[c.RemotePeer()]
 	gp.last = err
-	gp.wake(pr)
+	gp.notifyWaiters(pr)
 }
 
-// mayOpen says whether we let the peer in on this connection.
+// mayOpen reports whether this node admitted the peer on c.
 func (g *gate) mayOpen(c network.Conn) bool {
 	g.mu.Lock()
 	defer g.mu.Unlock()
-	pr := g.find(c)
+	pr := g.findConn(c)
 	return pr != nil && pr.in && pr.failed == nil
 }
 
-// knows says whether we let the peer in on any connection.
-func (g *gate) knows(p peer.ID) bool {
+// hasAdmitted reports whether this node admitted the peer on any connection.
+func (g *gate) hasAdmitted(p peer.ID) bool {
 	g.mu.Lock()
 	defer g.mu.Unlock()
 	gp := g.peers[p]
@@ -241,22 +239,21 @@ func (g *gate) knows(p peer.ID) bool {
 	return false
 }
 
-// best picks the admitted connection to use: direct before relayed, then the
-// oldest, so that the choice is stable.
-func (gp *gatePeer) best(limited bool) *proof {
-	var best *proof
+// bestConn prefers direct connections to relayed ones, and then the oldest, for a stable choice.
+func (gp *gatePeer) bestConn(limited bool) *connState {
+	var best *connState
 	for _, pr := range gp.conns {
-		if !pr.admitted() || pr.conn.IsClosed() || (!limited && pr.conn.Stat().Limited) {
+		if !pr.isAdmitted() || pr.conn.IsClosed() || (!limited && pr.conn.Stat().Limited) {
 			continue
 		}
-		if best == nil || better(pr, best) {
+		if best == nil || isBetterConn(pr, best) {
 			best = pr
 		}
 	}
 	return best
 }
 
-func better(a, b *proof) bool {
+func isBetterConn(a, b *connState) bool {
 	if ra, rb := isRelayed(a.conn), isRelayed(b.conn); ra != rb {
 		return rb
 	}
@@ -266,32 +263,31 @@ func better(a, b *proof) bool {
 	return a.conn.ID() < b.conn.ID()
 }
 
-// conn returns an admitted connection to p, or nil.
-func (g *gate) conn(p peer.ID, limited bool) network.Conn {
+// admittedConn returns an admitted connection to p, or nil.
+func (g *gate) admittedConn(p peer.ID, limited bool) network.Conn {
 	g.mu.Lock()
 	defer g.mu.Unlock()
 	if gp := g.peers[p]; gp != nil {
-		if pr := gp.best(limited); pr != nil {
+		if pr := gp.bestConn(limited); pr != nil {
 			return pr.conn
 		}
 	}
 	return nil
 }
 
-// wait blocks until p has an admitted connection, or none that may become one.
-// The caller holds a ref, taken before the connection was made, so that the
-// reason of a refusal is still known here.
-func (g *gate) wait(ctx context.Context, p peer.ID, limited bool) (network.Conn, error) {
+// waitForConn blocks until p has an admitted connection, or no pending one. The caller must retain
+// p before it dials, so that the reason of a refusal is still available here.
+func (g *gate) waitForConn(ctx context.Context, p peer.ID, limited bool) (network.Conn, error) {
 	for {
 		g.mu.Lock()
 		gp := g.peers[p]
-		if pr := gp.best(limited); pr != nil {
+		if pr := gp.bestConn(limited); pr != nil {
 			g.mu.Unlock()
 			return pr.conn, nil
 		}
 		pending := false
 		for _, pr := range gp.conns {
-			pending = pending || (pr.failed == nil && !pr.admitted())
+			pending = pending || (pr.failed == nil && !pr.isAdmitted())
 		}
 		last, changed := gp.last, gp.changed
 		g.mu.Unlock()
@@ -318,18 +314,18 @@ type admittedPeer struct {
 	since  time.Time
 }
 
-func (g *gate) admitted() []admittedPeer {
+func (g *gate) admittedPeers() []admittedPeer {
 	g.mu.Lock()
 	defer g.mu.Unlock()
 	var out []admittedPeer
 	for p, gp := range g.peers {
-		best := gp.best(true)
+		best := gp.bestConn(true)
 		if best == nil {
 			continue
 		}
 		a := admittedPeer{id: p, best: best.conn, client: best.client, since: best.since}
 		for _, pr := range gp.conns {
-			if pr.admitted() {
+			if pr.isAdmitted() {
 				a.conns = append(a.conns, pr.conn)
 				if pr.since.Before(a.since) {
 					a.since = pr.since
@@ -341,12 +337,11 @@ func (g *gate) admitted() []admittedPeer {
 	return out
 }
 
-// isClient says whether an admitted peer is a client.
 func (g *gate) isClient(p peer.ID) bool {
 	g.mu.Lock()
 	defer g.mu.Unlock()
 	if gp := g.peers[p]; gp != nil {
-		if pr := gp.best(true); pr != nil {
+		if pr := gp.bestConn(true); pr != nil {
 			return pr.client
 		}
 	}

@@ -16,22 +16,21 @@ import (
 )
 
 const (
-	// gossipQueue is the length of the validation queue and of each peer's
-	// outbound queue. The library's 32 lost messages at 20 a second.
+	// gossipQueue is the length of the validation queue and of each peer's outbound queue. The
+	// library's default of 32 loses messages at 20 per second.
 	gossipQueue = 512
-	// maxTopics bounds the topics one peer may claim to follow.
-	maxTopics = 128
-	// validateTimeout ends the context a validator gets.
+	// maxTopics limits the topics that one peer may subscribe to.
+	maxTopics       = 128
 	validateTimeout = 5 * time.Second
 )
 
-// gossip is pubsub with this network's rules.
+// gossip wraps pubsub with this network's topic names and peer scores.
 type gossip struct {
 	ps      *pubsub.PubSub
 	host    *gossipHost
 	self    peer.ID
-	short   string
-	repute  *repute
+	network string
+	repute  *reputation
 	offence func(p peer.ID, what string)
 
 	mu     sync.Mutex
@@ -39,20 +38,20 @@ type gossip struct {
 	subbed map[string]bool
 }
 
-// followed returns the full names of the topics that have a subscription.
-func (g *gossip) followed() []string {
+// subscribedTopics returns the full names of the topics that have a subscription.
+func (g *gossip) subscribedTopics() []string {
 	g.mu.Lock()
 	defer g.mu.Unlock()
 	out := make([]string, 0, len(g.subbed))
 	for t := range g.subbed {
-		out = append(out, g.name(t))
+		out = append(out, g.fullTopicName(t))
 	}
 	return out
 }
 
-func newGossip(ctx context.Context, h *gossipHost, short string, now func() time.Time, near *near, trace pubsub.RawTracer, offence func(p peer.ID, what string)) (*gossip, error) {
+func newGossip(ctx context.Context, h *gossipHost, short string, now func() time.Time, near *rttTable, trace pubsub.RawTracer, offence func(p peer.ID, what string)) (*gossip, error) {
 	g := &gossip{
-		host: h, self: h.ID(), short: short, repute: newRepute(now), offence: offence,
+		host: h, self: h.ID(), network: short, repute: newReputation(now), offence: offence,
 		topics: make(map[string]*pubsub.Topic), subbed: make(map[string]bool),
 	}
 	ours := regexp.MustCompile("^" + regexp.QuoteMeta("/formd/") + ".+" + regexp.QuoteMeta("/"+short) + "$")
@@ -64,7 +63,7 @@ func newGossip(ctx context.Context, h *gossipHost, short string, now func() time
 		pubsub.WithMessageSignaturePolicy(pubsub.StrictNoSign),
 		pubsub.WithNoAuthor(),
 		pubsub.WithMessageIdFn(messageID),
-		pubsub.WithMaxMessageSize(MaxGossip+4096), // an RPC carries its message and some control
+		pubsub.WithMaxMessageSize(MaxGossip+4096), // room for the RPC's control data
 		pubsub.WithPeerOutboundQueueSize(gossipQueue),
 		pubsub.WithValidateQueueSize(gossipQueue),
 		pubsub.WithFloodPublish(true),
@@ -78,8 +77,7 @@ func newGossip(ctx context.Context, h *gossipHost, short string, now func() time
 	return g, nil
 }
 
-// messageID is a hash of the content, so that copies which came by different
-// ways, or were published by two nodes, are one message.
+// messageID hashes the content, so that copies from different routes or publishers count as one.
 func messageID(m *pb.Message) string {
 	h := sha256.New()
 	h.Write([]byte(m.GetTopic()))
@@ -88,17 +86,16 @@ func messageID(m *pb.Message) string {
 	return string(h.Sum(nil)[:20])
 }
 
-// scoreParams is deliberately mild. In a swarm of three every peer is needed,
-// and the score parameters made for public networks (delivery rates, one IP per
-// peer, time in mesh) punish the quiet and the neighbours. What counts is junk,
-// judged by our own validators (repute), and breaking the router's rules. Of those
-// who have done neither the near ones are better, by less than one point: so the
-// library keeps some of them when it has too many, and looks for some when it has too
-// few (docs/decisions/0024).
-func scoreParams(r *repute, n *near) (*pubsub.PeerScoreParams, *pubsub.PeerScoreThresholds) {
+// scoreParams is deliberately lenient. A swarm of three needs every peer, and the usual scores for
+// public networks (delivery rates, one IP per peer, time in mesh) punish quiet peers and peers on
+// one LAN. Only two things lower a score: messages that the validators reject (see reputation), and
+// violations of the router's rules. Among the other peers, near ones score up to one point more.
+// The library then keeps some near peers when it prunes its mesh, and grafts some when it has too
+// few (decision 24).
+func scoreParams(r *reputation, n *rttTable) (*pubsub.PeerScoreParams, *pubsub.PeerScoreThresholds) {
 	return &pubsub.PeerScoreParams{
 			SkipAtomicValidation:      true,
-			AppSpecificScore:          func(p peer.ID) float64 { return worth(r.score(p), n.score(p)) },
+			AppSpecificScore:          func(p peer.ID) float64 { return peerScore(r.peerScore(p), n.nearnessOf(p)) },
 			AppSpecificWeight:         1,
 			BehaviourPenaltyWeight:    -1,
 			BehaviourPenaltyThreshold: 10,
@@ -116,24 +113,23 @@ func scoreParams(r *repute, n *near) (*pubsub.PeerScoreParams, *pubsub.PeerScore
 		}
 }
 
-// worth is what a peer scores by what it sent and by how near it is, which makes up for
-// nothing that it did.
-func worth(repute, nearness float64) float64 {
+// peerScore combines reputation and nearness. Nearness never offsets a bad reputation.
+func peerScore(repute, nearness float64) float64 {
 	if repute < 0 {
 		return repute
 	}
 	return nearness
 }
 
-func (g *gossip) name(topic string) string { return "/formd/" + topic + "/" + g.short }
+func (g *gossip) fullTopicName(topic string) string { return "/formd/" + topic + "/" + g.network }
 
-func (g *gossip) join(topic string) (*pubsub.Topic, error) {
+func (g *gossip) joinTopic(topic string) (*pubsub.Topic, error) {
 	g.mu.Lock()
 	defer g.mu.Unlock()
 	if t := g.topics[topic]; t != nil {
 		return t, nil
 	}
-	t, err := g.ps.Join(g.name(topic))
+	t, err := g.ps.Join(g.fullTopicName(topic))
 	if err != nil {
 		return nil, fmt.Errorf("join topic %s: %w", topic, err)
 	}
@@ -141,11 +137,11 @@ func (g *gossip) join(topic string) (*pubsub.Topic, error) {
 	return t, nil
 }
 
-func (g *gossip) publish(ctx context.Context, topic string, msg []byte) error {
+func (g *gossip) publishMessage(ctx context.Context, topic string, msg []byte) error {
 	if len(msg) > MaxGossip {
 		return fmt.Errorf("publish %d bytes to %s: %w", len(msg), topic, ErrTooLarge)
 	}
-	t, err := g.join(topic)
+	t, err := g.joinTopic(topic)
 	if err != nil {
 		return err
 	}
@@ -155,9 +151,9 @@ func (g *gossip) publish(ctx context.Context, topic string, msg []byte) error {
 	return nil
 }
 
-// subscribe registers the validator before the subscription is announced.
-func (g *gossip) subscribe(topic string, validate func(context.Context, peer.ID, []byte) bool) (cancel func(), err error) {
-	t, err := g.join(topic)
+// subscribeTopic registers the validator before it announces the subscription.
+func (g *gossip) subscribeTopic(topic string, validate func(context.Context, peer.ID, []byte) bool) (cancel func(), err error) {
+	t, err := g.joinTopic(topic)
 	if err != nil {
 		return nil, err
 	}
@@ -167,7 +163,7 @@ func (g *gossip) subscribe(topic string, validate func(context.Context, peer.ID,
 		return nil, fmt.Errorf("subscribe to %s: %w", topic, ErrSubscribed)
 	}
 	check := func(ctx context.Context, from peer.ID, m *pubsub.Message) (result pubsub.ValidationResult) {
-		// It is not passed on: others have the same fault.
+		// Do not forward a message that caused a panic: other nodes have the same bug.
 		defer panics.Contain(panics.Gossip, func(error) { result = pubsub.ValidationIgnore })
 		if from == g.self {
 			return pubsub.ValidationAccept
@@ -177,17 +173,17 @@ func (g *gossip) subscribe(topic string, validate func(context.Context, peer.ID,
 			return pubsub.ValidationReject
 		}
 		ok := validate(ctx, from, m.Data)
-		g.repute.saw(from, ok)
+		g.repute.countMessage(from, ok)
 		if !ok {
-			// Not Reject: stale and unknown messages come from honest peers too.
+			// Ignore rather than reject: honest peers also send stale and unknown messages.
 			return pubsub.ValidationIgnore
 		}
 		return pubsub.ValidationAccept
 	}
-	if err := g.ps.RegisterTopicValidator(g.name(topic), check, pubsub.WithValidatorTimeout(validateTimeout)); err != nil {
+	if err := g.ps.RegisterTopicValidator(g.fullTopicName(topic), check, pubsub.WithValidatorTimeout(validateTimeout)); err != nil {
 		return nil, fmt.Errorf("subscribe to %s: %w", topic, err)
 	}
-	// A relay follows and forwards the topic; the validator is the reader.
+	// Relay joins and forwards the topic without a reader. The validator consumes the messages.
 	stop, err := t.Relay()
 	if err != nil {
 		return nil, fmt.Errorf("subscribe to %s: %w", topic, err)
@@ -198,47 +194,47 @@ func (g *gossip) subscribe(topic string, validate func(context.Context, peer.ID,
 		g.mu.Lock()
 		defer g.mu.Unlock()
 		delete(g.subbed, topic)
-		// The only error is that pubsub has ended, and the validator with it.
-		_ = g.ps.UnregisterTopicValidator(g.name(topic))
+		// This fails only if pubsub has stopped, which also removes the validator.
+		_ = g.ps.UnregisterTopicValidator(g.fullTopicName(topic))
 	}, nil
 }
 
-// repute counts what validators said of each peer's messages. Counts halve
-// every reputeHalf, so a peer that stops sending junk is heard again.
-type repute struct {
+// reputation counts each peer's accepted and rejected messages. Counts halve every
+// reputationHalfLife, so a peer that stops sending junk recovers.
+type reputation struct {
 	now   func() time.Time
 	mu    sync.Mutex
-	peers map[peer.ID]*record
+	peers map[peer.ID]*messageCounts
 }
 
-type record struct {
+type messageCounts struct {
 	good, bad float64
 	at        time.Time
 }
 
 const (
-	reputeHalf = 30 * time.Second
-	// junkFree is how many refused messages cost nothing, as long as more than
-	// a third of a peer's messages are good.
+	reputationHalfLife = 30 * time.Second
+	// junkFree is how many rejected messages cost nothing. More are also free while at least a
+	// third of a peer's messages are accepted.
 	junkFree = 64
-	// reputePeers bounds the table; the peer that was idle longest leaves.
-	reputePeers = 1024
+	// maxReputations limits the table. The peer that has been idle longest is evicted.
+	maxReputations = 1024
 )
 
-func newRepute(now func() time.Time) *repute {
-	return &repute{now: now, peers: make(map[peer.ID]*record)}
+func newReputation(now func() time.Time) *reputation {
+	return &reputation{now: now, peers: make(map[peer.ID]*messageCounts)}
 }
 
-func (r *repute) saw(p peer.ID, ok bool) {
+func (r *reputation) countMessage(p peer.ID, ok bool) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	rec := r.peers[p]
 	if rec == nil {
-		r.evict()
-		rec = &record{at: r.now()}
+		r.evictIfFull()
+		rec = &messageCounts{at: r.now()}
 		r.peers[p] = rec
 	}
-	rec.decay(r.now())
+	rec.decayTo(r.now())
 	if ok {
 		rec.good++
 	} else {
@@ -246,8 +242,8 @@ func (r *repute) saw(p peer.ID, ok bool) {
 	}
 }
 
-func (r *repute) evict() {
-	if len(r.peers) < reputePeers {
+func (r *reputation) evictIfFull() {
+	if len(r.peers) < maxReputations {
 		return
 	}
 	var oldest peer.ID
@@ -259,8 +255,8 @@ func (r *repute) evict() {
 	delete(r.peers, oldest)
 }
 
-func (rec *record) decay(now time.Time) {
-	for ; now.Sub(rec.at) >= reputeHalf && rec.good+rec.bad > 0.01; rec.at = rec.at.Add(reputeHalf) {
+func (rec *messageCounts) decayTo(now time.Time) {
+	for ; now.Sub(rec.at) >= reputationHalfLife && rec.good+rec.bad > 0.01; rec.at = rec.at.Add(reputationHalfLife) {
 		rec.good /= 2
 		rec.bad /= 2
 	}
@@ -269,16 +265,15 @@ func (rec *record) decay(now time.Time) {
 	}
 }
 
-// score is 0, or as negative as a peer's refused messages are many, if they are
-// the larger part of what it sends.
-func (r *repute) score(p peer.ID) float64 {
+// peerScore is minus the number of rejected messages if the peer exceeds junkFree, and otherwise 0.
+func (r *reputation) peerScore(p peer.ID) float64 {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	rec := r.peers[p]
 	if rec == nil {
 		return 0
 	}
-	rec.decay(r.now())
+	rec.decayTo(r.now())
 	if rec.bad <= junkFree || rec.bad <= 2*rec.good {
 		return 0
 	}

@@ -15,16 +15,16 @@ import (
 	"google.golang.org/protobuf/proto"
 )
 
-// ear collects what a node hears on a topic, and accepts what ok says.
-type ear struct {
+// topicListener records the messages of a topic.
+type topicListener struct {
 	mu    sync.Mutex
 	heard map[string]int
 	from  map[string]peer.ID
 }
 
-func listenTo(t *testing.T, n *Node, topic string, ok func(msg string) bool) *ear {
+func listenTo(t *testing.T, n *Node, topic string, ok func(msg string) bool) *topicListener {
 	t.Helper()
-	e := &ear{heard: make(map[string]int), from: make(map[string]peer.ID)}
+	e := &topicListener{heard: make(map[string]int), from: make(map[string]peer.ID)}
 	err := n.Subscribe(ctxLong(t), topic, func(_ context.Context, from peer.ID, msg []byte) bool {
 		e.mu.Lock()
 		defer e.mu.Unlock()
@@ -44,15 +44,15 @@ func ctxLong(t *testing.T) context.Context {
 	return ctx
 }
 
-func (e *ear) times(msg string) int {
+func (e *topicListener) times(msg string) int {
 	e.mu.Lock()
 	defer e.mu.Unlock()
 	return e.heard[msg]
 }
 
-// tell publishes fresh messages until one is heard by all: gossip is best
-// effort, and a mesh takes a heartbeat to form.
-func tell(t *testing.T, n *Node, topic, prefix string, ears ...*ear) {
+// publishUntilHeard publishes new messages until all listeners receive one. Gossip is best effort,
+// and a mesh needs a heartbeat to form.
+func publishUntilHeard(t *testing.T, n *Node, topic, prefix string, ears ...*topicListener) {
 	t.Helper()
 	i := 0
 	eventually(t, prefix+" is heard by all", func() bool {
@@ -74,10 +74,10 @@ func tell(t *testing.T, n *Node, topic, prefix string, ears ...*ear) {
 	})
 }
 
-// line makes a – b – c where a and c cannot reach each other.
-func line(t *testing.T) (a, b, c *Node) {
-	fw := newCut()
-	a, b, c = walled(t, fw), walled(t, fw), walled(t, fw)
+// startChain connects a – b – c, where a and c cannot reach each other.
+func startChain(t *testing.T) (a, b, c *Node) {
+	fw := newFirewall()
+	a, b, c = startBehindFirewall(t, fw), startBehindFirewall(t, fw), startBehindFirewall(t, fw)
 	fw.set(a, c)
 	connect(t, a, b)
 	connect(t, c, b)
@@ -91,11 +91,11 @@ func connect(t *testing.T, from, to *Node) {
 	}
 }
 
-func TestValidatorStandsBeforeTheRelay(t *testing.T) {
-	a, b, c := line(t)
+func TestRejectedMessagesAreNotForwarded(t *testing.T) {
+	a, b, c := startChain(t)
 	only := func(msg string) bool { return len(msg) < 4 || msg[:4] != "junk" }
 	ea, eb, ec := listenTo(t, a, "news/1", nil), listenTo(t, b, "news/1", only), listenTo(t, c, "news/1", nil)
-	tell(t, a, "news/1", "good", eb, ec)
+	publishUntilHeard(t, a, "news/1", "good", eb, ec)
 	ec.mu.Lock()
 	for msg, from := range ec.from {
 		if from != b.ID() {
@@ -103,12 +103,12 @@ func TestValidatorStandsBeforeTheRelay(t *testing.T) {
 		}
 	}
 	ec.mu.Unlock()
-	// Junk reaches b, and stops there, although c follows the topic.
+	// Junk reaches b and is not forwarded, although c subscribes to the topic.
 	if err := a.Publish(ctxT(t), "news/1", []byte("junk")); err != nil {
 		t.Fatal(err)
 	}
 	eventually(t, "b hears the junk", func() bool { return eb.times("junk") > 0 })
-	tell(t, a, "news/1", "more", eb, ec) // whatever was before it has arrived
+	publishUntilHeard(t, a, "news/1", "more", eb, ec) // all earlier messages have arrived by now
 	if ec.times("junk") != 0 {
 		t.Error("junk was relayed")
 	}
@@ -124,10 +124,10 @@ func TestValidatorStandsBeforeTheRelay(t *testing.T) {
 }
 
 func TestOversizeGossip(t *testing.T) {
-	a, b, _ := line(t)
+	a, b, _ := startChain(t)
 	eb := listenTo(t, b, "big/1", nil)
 	listenTo(t, a, "big/1", nil)
-	tell(t, a, "big/1", "small", eb)
+	publishUntilHeard(t, a, "big/1", "small", eb)
 	if err := a.Publish(ctxT(t), "big/1", make([]byte, MaxGossip+1)); !errors.Is(err, ErrTooLarge) {
 		t.Errorf("Publish over the limit: %v, want ErrTooLarge", err)
 	}
@@ -137,8 +137,8 @@ func TestOversizeGossip(t *testing.T) {
 	}
 	eventually(t, "the largest message arrives", func() bool { return eb.times(string(most)) == 1 })
 
-	// A member that ignores the limit is not heard. It is a client, which runs
-	// no pubsub that would open streams of its own.
+	// A message over the limit is dropped. The sender is a client, so that it has no pubsub that
+	// opens streams of its own.
 	cl, _ := start(t, func(c *Config) { c.ClientOnly, c.Listen = true, nil })
 	connect(t, cl, b)
 	s, err := cl.host.NewStream(ctxT(t), b.ID(), "/meshsub/1.1.0")
@@ -147,7 +147,7 @@ func TestOversizeGossip(t *testing.T) {
 	}
 	over := bytes.Repeat([]byte{8}, MaxGossip+1)
 	for _, data := range [][]byte{[]byte("by hand"), over, []byte("by hand, too")} {
-		topic := a.gossip.name("big/1")
+		topic := a.gossip.fullTopicName("big/1")
 		raw, err := proto.Marshal(&pb.RPC{Publish: []*pb.Message{{Topic: &topic, Data: data}}})
 		if err != nil {
 			t.Fatal(err)
@@ -164,12 +164,12 @@ func TestOversizeGossip(t *testing.T) {
 	}
 }
 
-// One stream of a pair dies alone, again and again: pubsub by itself is deaf in
-// that direction from the first time on.
+// One stream of a pair fails repeatedly. Plain pubsub would lose that direction at the first
+// failure.
 func TestGossipSurvivesLostStreams(t *testing.T) {
-	a, b, _ := line(t)
+	a, b, _ := startChain(t)
 	ea, eb := listenTo(t, a, "x/1", nil), listenTo(t, b, "x/1", nil)
-	tell(t, a, "x/1", "first", eb)
+	publishUntilHeard(t, a, "x/1", "first", eb)
 	for i := range 3 {
 		h := a.gossip.host
 		h.mu.Lock()
@@ -186,46 +186,46 @@ func TestGossipSurvivesLostStreams(t *testing.T) {
 			defer h.mu.Unlock()
 			return h.out[b.ID()] != nil && h.out[b.ID()] != s
 		})
-		tell(t, a, "x/1", fmt.Sprint("a after ", i), eb)
-		tell(t, b, "x/1", fmt.Sprint("b after ", i), ea)
+		publishUntilHeard(t, a, "x/1", fmt.Sprint("a after ", i), eb)
+		publishUntilHeard(t, b, "x/1", fmt.Sprint("b after ", i), ea)
 	}
 }
 
-func TestReputeIsMildAndForgets(t *testing.T) {
+func TestReputationIsLenientAndDecays(t *testing.T) {
 	now := time.Unix(1e9, 0)
-	r := newRepute(func() time.Time { return now })
+	r := newReputation(func() time.Time { return now })
 	say := func(p peer.ID, good, bad int) {
 		for range good {
-			r.saw(p, true)
+			r.countMessage(p, true)
 		}
 		for range bad {
-			r.saw(p, false)
+			r.countMessage(p, false)
 		}
 	}
 	say("honest, with some stale", 400, 300)
 	say("new, with few", 0, junkFree)
 	say("junk", 10, 1000)
 	for p, want := range map[peer.ID]float64{"honest, with some stale": 0, "new, with few": 0, "junk": -1000, "unknown": 0} {
-		if got := r.score(p); got != want {
+		if got := r.peerScore(p); got != want {
 			t.Errorf("score of %q is %v, want %v", p, got, want)
 		}
 	}
-	_, limits := scoreParams(r, newNear())
-	if r.score("junk") > limits.GraylistThreshold {
+	_, limits := scoreParams(r, newRTTTable())
+	if r.peerScore("junk") > limits.GraylistThreshold {
 		t.Error("a thousand refused messages do not silence a peer")
 	}
-	now = now.Add(2 * reputeHalf)
-	if got := r.score("junk"); got != -250 {
+	now = now.Add(2 * reputationHalfLife)
+	if got := r.peerScore("junk"); got != -250 {
 		t.Errorf("score after two half-lives is %v, want -250", got)
 	}
 	now = now.Add(20 * time.Minute)
-	if got := r.score("junk"); got != 0 {
+	if got := r.peerScore("junk"); got != 0 {
 		t.Errorf("score is never forgotten: %v", got)
 	}
-	for i := range 2 * reputePeers {
-		r.saw(peer.ID(fmt.Sprint(i)), false)
+	for i := range 2 * maxReputations {
+		r.countMessage(peer.ID(fmt.Sprint(i)), false)
 	}
-	if len(r.peers) > reputePeers {
+	if len(r.peers) > maxReputations {
 		t.Errorf("table grew to %d", len(r.peers))
 	}
 }

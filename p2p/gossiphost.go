@@ -17,21 +17,19 @@ import (
 	"google.golang.org/protobuf/proto"
 )
 
-// gossipHost is the host pubsub runs on. It cures two ways in which pubsub
-// (v0.19) goes deaf to a peer for as long as a connection stays, when one of its
-// two streams to that peer ends alone, as it does with the lesser of two
-// connections:
+// gossipHost is the host that pubsub runs on. One of pubsub's two streams to a peer can end alone,
+// for example when the worse of two connections closes. pubsub v0.19 then stops exchanging messages
+// with that peer while the connection lasts, in two ways that gossipHost works around:
 //
-//   - The side whose stream ended forgets the other's topics, and the other has
-//     no reason to tell them again. A new stream from a peer is the sign: we then
-//     repeat our topics on our own stream.
-//   - After four such ends in ten minutes it gives the peer up until the next
-//     identify. We remind it, with the event it waits for.
+//   - The side whose stream ended forgets the other's topics, and the other never resends them. So
+//     when a peer opens a new stream, gossipHost repeats this node's topics.
+//   - After four such ends in ten minutes, pubsub drops the peer until the next identify.
+//     gossipHost emits the event that pubsub waits for.
 type gossipHost struct {
 	host.Host
-	topics func() []string                  // full names of what we follow
-	remind func(p peer.ID, pid protocol.ID) // make pubsub take up a peer again
-	after  func(d time.Duration, f func())  // runs f once, unless the node ends
+	topics func() []string                  // full names of the subscribed topics
+	remind func(p peer.ID, pid protocol.ID) // makes pubsub reconnect to a peer
+	after  func(d time.Duration, f func())  // runs f once, unless the node stops
 
 	mu  sync.Mutex
 	out map[peer.ID]*gossipStream
@@ -39,9 +37,9 @@ type gossipHost struct {
 
 const (
 	gossipPrefix = "/meshsub/"
-	// remindAfter is well over pubsub's own longest back-off of 10 s.
+	// remindAfter is well above pubsub's longest back-off of 10 s.
 	remindAfter = 30 * time.Second
-	// repeatTimeout bounds the repeating of topics to a peer that reads slowly.
+	// repeatTimeout limits the write of the topics to a slow peer.
 	repeatTimeout = 10 * time.Second
 )
 
@@ -64,19 +62,19 @@ func (h *gossipHost) NewStream(ctx context.Context, p peer.ID, pids ...protocol.
 	return gs, nil
 }
 
-// repeatTopics tells a peer our topics on the stream we have to it, if any.
+// repeatTopics sends this node's topics on the outbound stream to p, if there is one.
 func (h *gossipHost) repeatTopics(p peer.ID) {
 	h.mu.Lock()
 	s := h.out[p]
 	h.mu.Unlock()
 	if s == nil {
-		return // pubsub tells them first thing on a new stream
+		return // pubsub sends them when it opens a stream
 	}
 	h.after(0, func() { s.sendTopics(h.topics()) })
 }
 
-// ended forgets a stream, and checks later that pubsub has opened another.
-func (h *gossipHost) ended(s *gossipStream) {
+// forgetStream drops an ended stream, and checks later that pubsub has opened another.
+func (h *gossipHost) forgetStream(s *gossipStream) {
 	p := s.Conn().RemotePeer()
 	h.mu.Lock()
 	defer h.mu.Unlock()
@@ -95,7 +93,7 @@ func (h *gossipHost) ended(s *gossipStream) {
 	})
 }
 
-// gossipStream is a stream that pubsub writes to, one whole frame a Write.
+// gossipStream is an outbound pubsub stream. Each Write is one whole frame.
 type gossipStream struct {
 	network.Stream
 	host *gossipHost
@@ -109,17 +107,17 @@ func (s *gossipStream) Write(b []byte) (int, error) {
 }
 
 func (s *gossipStream) Close() error {
-	s.host.ended(s)
+	s.host.forgetStream(s)
 	return s.Stream.Close()
 }
 
 func (s *gossipStream) Reset() error {
-	s.host.ended(s)
+	s.host.forgetStream(s)
 	return s.Stream.Reset()
 }
 
 func (s *gossipStream) ResetWithError(code network.StreamErrorCode) error {
-	s.host.ended(s)
+	s.host.forgetStream(s)
 	return s.Stream.ResetWithError(code)
 }
 
@@ -130,16 +128,16 @@ func (s *gossipStream) sendTopics(topics []string) {
 	}
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	// pubsub sets a deadline of its own before each of its writes.
+	// This deadline does not affect pubsub, which sets its own before each write.
 	if err = s.SetWriteDeadline(time.Now().Add(repeatTimeout)); err == nil {
 		_, err = s.Stream.Write(frame)
 	}
 	if err != nil {
-		s.Stream.Reset() // pubsub notices, and starts over
+		s.Stream.Reset() // pubsub notices and opens a new stream
 	}
 }
 
-// topicsFrame is pubsub's message "I follow these", with its length before it.
+// topicsFrame returns pubsub's length-prefixed subscription message.
 func topicsFrame(topics []string) ([]byte, error) {
 	if len(topics) == 0 {
 		return nil, nil
@@ -155,13 +153,12 @@ func topicsFrame(topics []string) ([]byte, error) {
 	return append(binary.AppendUvarint(nil, uint64(len(raw))), raw...), nil
 }
 
-// newGossipHost wires a gossipHost to the node.
 func (n *Node) newGossipHost() *gossipHost {
 	return &gossipHost{
 		Host: &guardedHost{Host: n.inner, gate: n.gate, find: n.findPeer, nodesOnly: true},
 		out:  make(map[peer.ID]*gossipStream),
 		topics: func() []string {
-			return n.gossip.followed()
+			return n.gossip.subscribedTopics()
 		},
 		after: func(d time.Duration, f func()) {
 			n.tasks.run(func() {
@@ -178,7 +175,7 @@ func (n *Node) newGossipHost() *gossipHost {
 			})
 		},
 		remind: func(p peer.ID, pid protocol.ID) {
-			if n.gate.conn(p, true) == nil || n.gate.isClient(p) {
+			if n.gate.admittedConn(p, true) == nil || n.gate.isClient(p) {
 				return
 			}
 			e, err := n.inner.EventBus().Emitter(new(event.EvtPeerProtocolsUpdated))
@@ -186,7 +183,7 @@ func (n *Node) newGossipHost() *gossipHost {
 				err = e.Emit(event.EvtPeerProtocolsUpdated{Peer: p, Added: []protocol.ID{pid}})
 			}
 			if err != nil {
-				n.log.Debug("gossip does not take up peer", "peer", p, "err", err)
+				n.log.Debug("cannot make gossip reconnect to a peer", "peer", p, "err", err)
 				return
 			}
 			if err := e.Close(); err != nil {

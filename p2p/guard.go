@@ -23,32 +23,30 @@ import (
 	"github.com/formthefog/formation/p2p/panics"
 )
 
-// openTimeout bounds the opening of a stream for callers without a deadline.
+// openTimeout limits the opening of a stream for callers without a deadline.
 const openTimeout = 15 * time.Second
 
-// guardedHost is the host that the DHT, gossip, the exchange and all users get:
-// inbound streams on a connection that is not admitted are reset, outbound ones
-// wait until their connection is.
+// guardedHost is the host that the DHT, gossip, the exchange and callers use. It resets inbound
+// streams on connections that are not admitted, and delays outbound streams until admission.
 type guardedHost struct {
 	host.Host
 	gate *gate
-	// find looks up the addresses of a peer of which none are known. nil for
-	// the DHT, which would ask itself.
+	// find looks up a peer without known addresses. It is nil for the DHT, which would recurse.
 	find func(context.Context, peer.ID) (peer.AddrInfo, error)
-	// nodesOnly refuses to open streams to clients, so that the DHT and gossip
-	// take none for a node, whatever it serves.
+	// nodesOnly blocks streams to clients, so that the DHT and gossip never treat a client as a
+	// node.
 	nodesOnly bool
 }
 
 func (h *guardedHost) SetStreamHandler(pid protocol.ID, f network.StreamHandler) {
-	h.Host.SetStreamHandler(pid, h.guard(f))
+	h.Host.SetStreamHandler(pid, h.guardHandler(f))
 }
 
 func (h *guardedHost) SetStreamHandlerMatch(pid protocol.ID, m func(protocol.ID) bool, f network.StreamHandler) {
-	h.Host.SetStreamHandlerMatch(pid, m, h.guard(f))
+	h.Host.SetStreamHandlerMatch(pid, m, h.guardHandler(f))
 }
 
-func (h *guardedHost) guard(f network.StreamHandler) network.StreamHandler {
+func (h *guardedHost) guardHandler(f network.StreamHandler) network.StreamHandler {
 	return func(s network.Stream) {
 		if !h.gate.mayOpen(s.Conn()) {
 			s.ResetWithError(network.StreamGated)
@@ -59,20 +57,20 @@ func (h *guardedHost) guard(f network.StreamHandler) network.StreamHandler {
 	}
 }
 
-// Connect dials the peer if need be, and waits until it is admitted.
+// Connect dials the peer if necessary, and waits until it is admitted.
 func (h *guardedHost) Connect(ctx context.Context, pi peer.AddrInfo) error {
 	if direct, _ := network.GetForceDirectDial(ctx); !direct {
-		if h.gate.conn(pi.ID, true) != nil {
+		if h.gate.admittedConn(pi.ID, true) != nil {
 			return nil
 		}
 	}
-	_, err := h.connect(ctx, pi, true)
+	_, err := h.dialAndAwaitAdmission(ctx, pi, true)
 	return err
 }
 
-func (h *guardedHost) connect(ctx context.Context, pi peer.AddrInfo, limited bool) (network.Conn, error) {
-	circuits := through(h.Host, h.gate, pi.ID)
-	if h.find != nil && len(pi.Addrs) == 0 && !slices.ContainsFunc(h.Peerstore().Addrs(pi.ID), isWhole) && len(h.Network().ConnsToPeer(pi.ID)) == 0 {
+func (h *guardedHost) dialAndAwaitAdmission(ctx context.Context, pi peer.AddrInfo, limited bool) (network.Conn, error) {
+	circuits := circuitAddrs(h.Host, h.gate, pi.ID)
+	if h.find != nil && len(pi.Addrs) == 0 && !slices.ContainsFunc(h.Peerstore().Addrs(pi.ID), hasTransport) && len(h.Network().ConnsToPeer(pi.ID)) == 0 {
 		finding, cancel := ctx, func() {}
 		if len(circuits) > 0 {
 			finding, cancel = context.WithTimeout(ctx, findTimeout)
@@ -85,16 +83,16 @@ func (h *guardedHost) connect(ctx context.Context, pi peer.AddrInfo, limited boo
 		pi.Addrs = found.Addrs
 	}
 	pi.Addrs = append(slices.Clip(pi.Addrs), circuits...)
-	h.gate.ref(pi.ID)
-	defer h.gate.unref(pi.ID)
+	h.gate.retainPeer(pi.ID)
+	defer h.gate.releasePeer(pi.ID)
 	if err := h.Host.Connect(ctx, pi); err != nil {
 		return nil, err
 	}
-	// The connection may be so new that its event has not arrived.
+	// The event for a new connection may not have arrived yet.
 	for _, c := range h.Network().ConnsToPeer(pi.ID) {
-		h.gate.add(c)
+		h.gate.addConn(c)
 	}
-	return h.gate.wait(ctx, pi.ID, limited)
+	return h.gate.waitForConn(ctx, pi.ID, limited)
 }
 
 // NewStream opens a stream on an admitted connection, dialling if ctx allows.
@@ -105,7 +103,7 @@ func (h *guardedHost) NewStream(ctx context.Context, p peer.ID, pids ...protocol
 		defer cancel()
 	}
 	limited, _ := network.GetAllowLimitedConn(ctx)
-	c := h.gate.conn(p, limited)
+	c := h.gate.admittedConn(p, limited)
 	if c == nil {
 		var err error
 		if c, err = h.admittedConn(ctx, p, limited); err != nil {
@@ -132,11 +130,11 @@ func (h *guardedHost) NewStream(ctx context.Context, p peer.ID, pids ...protocol
 
 func (h *guardedHost) admittedConn(ctx context.Context, p peer.ID, limited bool) (network.Conn, error) {
 	if nodial, _ := network.GetNoDial(ctx); nodial {
-		h.gate.ref(p)
-		defer h.gate.unref(p)
-		return h.gate.wait(ctx, p, limited)
+		h.gate.retainPeer(p)
+		defer h.gate.releasePeer(p)
+		return h.gate.waitForConn(ctx, p, limited)
 	}
-	return h.connect(ctx, peer.AddrInfo{ID: p}, limited)
+	return h.dialAndAwaitAdmission(ctx, peer.AddrInfo{ID: p}, limited)
 }
 
 // openOn opens a stream on one connection and negotiates its protocol.
@@ -160,8 +158,8 @@ func openOn(ctx context.Context, c network.Conn, pids ...protocol.ID) (network.S
 	return s, nil
 }
 
-// openLazily opens a stream for a protocol that the peer is known to speak: the
-// negotiation travels with the first write, which saves a round trip.
+// openLazily opens a stream for a protocol that the peer is known to support. It sends the
+// negotiation with the first write, which saves a round trip.
 func openLazily(ctx context.Context, c network.Conn, pid protocol.ID) (network.Stream, error) {
 	s, err := c.NewStream(network.WithAllowLimitedConn(ctx, "negotiate"))
 	if err != nil {
@@ -177,7 +175,7 @@ func openLazily(ctx context.Context, c network.Conn, pid protocol.ID) (network.S
 type lazyStream struct {
 	network.Stream
 	rw       msmux.LazyConn
-	answered atomic.Bool // the peer has agreed to the protocol
+	answered atomic.Bool // the peer has accepted the protocol
 	reading  atomic.Int32
 }
 
@@ -193,47 +191,45 @@ func (s *lazyStream) Read(b []byte) (int, error) {
 	return n, err
 }
 
-// Close does not wait for a peer that has not answered the negotiation, as one that is
-// down: whoever gives up on it, as an HTTP client does whose time is over, would wait too.
+// Close does not wait for the negotiation to finish. If the peer is down, waiting would block a
+// caller that is giving up, such as an HTTP client after its timeout.
 func (s *lazyStream) Close() error {
 	if s.answered.Load() {
 		return s.rw.Close()
 	}
 	limit := time.Now()
-	if s.reading.Load() == 0 { // else that one waits for the answer, and is to end
+	if s.reading.Load() == 0 { // otherwise end the blocked Read at once
 		limit = limit.Add(openTimeout)
 	}
 	if err := s.SetReadDeadline(limit); err != nil {
 		return errors.Join(err, s.Stream.Reset())
 	}
-	go func() { _ = s.rw.Close() }() // what was written goes out; nobody asks for more
+	go func() { _ = s.rw.Close() }() // flushes the written data; nobody needs the result
 	return nil
 }
 
 // CloseWrite sends the negotiation if nothing was written yet.
 func (s *lazyStream) CloseWrite() error {
-	if err := s.rw.Flush(); err != nil {
-		// The peer may have stopped reading already, which is no failure of
-		// ours to stop writing. A failed negotiation shows at the next Read.
-		return s.Stream.CloseWrite()
-	}
+	// Ignore a Flush error: the peer may have stopped reading, and a failed negotiation shows
+	// at the next Read.
+	_ = s.rw.Flush()
 	return s.Stream.CloseWrite()
 }
 
-// gatedResources refuses, below every protocol handler, inbound streams of
-// peers that are not admitted. It is the second lock: libp2p registers services
-// of its own (relay, hole punching, reachability) on the unguarded host.
+// gatedResources refuses inbound streams of peers that are not admitted, below every protocol
+// handler. This second check is needed because libp2p registers its own services (relay, hole
+// punching, reachability) on the unguarded host.
 type gatedResources struct {
 	network.ResourceManager
 	gate    *gate
 	refused func(p peer.ID, err error)
 	hello   protocol.ID
-	used    *inUse
-	uses    func(protocol.ID) bool // whether a stream of that protocol keeps its peer
+	used    *activePeers
+	uses    func(protocol.ID) bool // whether such a stream protects its peer
 }
 
-// GetConnLimit lets the library compare the limit with the connection manager's, and
-// warn. It asks for this method, which embedding the interface hides.
+// GetConnLimit lets the library warn if this limit is below the connection manager's. Embedding the
+// ResourceManager interface would hide the method.
 func (r *gatedResources) GetConnLimit() int {
 	if l, ok := r.ResourceManager.(connmgr.GetConnLimiter); ok {
 		return l.GetConnLimit()
@@ -260,7 +256,7 @@ type gatedScope struct {
 
 	mu     sync.Mutex
 	ended  bool
-	counts bool // among those in use
+	counts bool // counted in activePeers
 }
 
 // Done is called when both directions of the stream have ended.
@@ -269,16 +265,16 @@ func (s *gatedScope) Done() {
 	defer s.mu.Unlock()
 	if s.ended = true; s.counts {
 		s.counts = false
-		s.r.used.closed(s.peer)
+		s.r.used.removeStream(s.peer)
 	}
 	s.StreamManagementScope.Done()
 }
 
-func (s *gatedScope) use(pid protocol.ID) {
+func (s *gatedScope) protectPeer(pid protocol.ID) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if !s.ended && !s.counts && s.r.uses(pid) {
-		s.counts = s.r.used.opened(s.peer)
+		s.counts = s.r.used.addStream(s.peer)
 	}
 }
 
@@ -286,14 +282,14 @@ func (s *gatedScope) SetProtocol(pid protocol.ID) error {
 	if !s.inbound {
 		err := s.StreamManagementScope.SetProtocol(pid)
 		if err == nil {
-			s.use(pid)
+			s.protectPeer(pid)
 		}
 		return err
 	}
 	switch pid {
 	case identify.ID, identify.IDPush, ping.ID, s.r.hello:
 	default:
-		if !s.r.gate.knows(s.peer) {
+		if !s.r.gate.hasAdmitted(s.peer) {
 			return fmt.Errorf("protocol %s for %s: %w", pid, s.peer, ErrRefused)
 		}
 	}
@@ -302,6 +298,6 @@ func (s *gatedScope) SetProtocol(pid protocol.ID) error {
 		s.r.refused(s.peer, err)
 		return err
 	}
-	s.use(pid)
+	s.protectPeer(pid)
 	return nil
 }

@@ -11,7 +11,7 @@ import (
 	msmux "github.com/multiformats/go-multistream"
 )
 
-// silent is a stream to a peer that takes everything and never answers.
+// silent is a stream to a peer that accepts all data and never answers.
 type silent struct {
 	network.Stream
 	reads chan struct{} // has an element once a Read waits
@@ -39,8 +39,7 @@ func (s silent) SetReadDeadline(at time.Time) error {
 func (s silent) Write(b []byte) (int, error) { return len(b), nil }
 func (s silent) Close() error                { return nil }
 
-// A caller whose time is over, as that of an HTTP request, is not held up by a peer that is
-// down.
+// A peer that is down does not block a caller that has timed out, such as an HTTP request.
 func TestCloseDoesNotWaitForASilentPeer(t *testing.T) {
 	for name, reads := range map[string]bool{"nobody reads": false, "a Read waits": true} {
 		s := newSilent()

@@ -17,20 +17,19 @@ import (
 	msmux "github.com/multiformats/go-multistream"
 )
 
-// The hello exchange. Each side opens one stream per connection, sends
+// The hello exchange. Each side opens one stream per connection and sends
 //
 //	version(1)=1 flags(1) length(2, big endian) hello(length ≤ MaxHello)
 //
-// and reads the other's verdict on it:
+// It then reads the other side's verdict:
 //
-//	code(1): 1 admitted, 2 refused  length(2) reason(length ≤ MaxReason)
+//	code(1): 1 admitted, 2 refused   length(2) reason(length ≤ MaxReason)
 //
-// A refusal may go on with a proof, which versions that do not know it leave unread:
+// A refusal may be followed by a proof, which older versions leave unread:
 //
 //	length(2) proof(length ≤ MaxProof)
 //
-// The connection is bound to both peer IDs by its handshake, so nothing in a
-// hello needs a nonce.
+// The transport's handshake binds the connection to both peer IDs, so a hello needs no nonce.
 const (
 	helloVersion = 1
 	flagClient   = 1 << 0
@@ -38,8 +37,7 @@ const (
 	verdictAdmitted = 1
 	verdictRefused  = 2
 
-	// lingerTimeout is how long a refused peer has to read the reason before
-	// the connection is closed under it.
+	// lingerTimeout is how long a refused peer has to read the reason before the connection closes.
 	lingerTimeout = 2 * time.Second
 )
 
@@ -60,13 +58,12 @@ func writeHello(w io.Writer, hello []byte, client bool) error {
 	return err
 }
 
-// errCut: the stream ended within a hello.
-var errCut = errors.New("hello is cut off")
+var errTruncatedHello = errors.New("hello is cut off")
 
 func readHello(r io.Reader) (hello []byte, client bool, err error) {
 	var head [4]byte
 	if _, err := io.ReadFull(r, head[:]); err != nil {
-		return nil, false, fmt.Errorf("%w: %w", errCut, err)
+		return nil, false, fmt.Errorf("%w: %w", errTruncatedHello, err)
 	}
 	if head[0] != helloVersion {
 		return nil, false, fmt.Errorf("hello version %d is not supported", head[0])
@@ -77,9 +74,9 @@ func readHello(r io.Reader) (hello []byte, client bool, err error) {
 	}
 	hello = make([]byte, n)
 	if _, err := io.ReadFull(r, hello); err != nil {
-		return nil, false, fmt.Errorf("%w: %w", errCut, err)
+		return nil, false, fmt.Errorf("%w: %w", errTruncatedHello, err)
 	}
-	// Unknown flags are left alone: later versions may define them.
+	// Ignore unknown flags: later versions may define them.
 	return hello, head[1]&flagClient != 0, nil
 }
 
@@ -98,7 +95,7 @@ func writeVerdict(w io.Writer, refusal error) error {
 	return err
 }
 
-// readProof reads what follows the reason of a refusal; nil: nothing does.
+// readProof reads the proof after the reason of a refusal. It returns nil if there is none.
 func readProof(r io.Reader) ([]byte, error) {
 	var head [2]byte
 	if _, err := io.ReadFull(r, head[:]); errors.Is(err, io.EOF) {
@@ -140,7 +137,7 @@ func readVerdict(r io.Reader) (reason string, refused bool, err error) {
 	return "", false, fmt.Errorf("verdict %d is not known", head[0])
 }
 
-// cleanReason makes text safe for a terminal and a log, and bounds it.
+// cleanReason makes text safe for terminals and logs, and truncates it to MaxReason.
 func cleanReason(s string) string {
 	s = strings.Map(func(r rune) rune {
 		if unicode.IsPrint(r) {
@@ -154,32 +151,32 @@ func cleanReason(s string) string {
 	return s
 }
 
-// watch runs for the life of a connection's proof: it presents our hello, and
-// closes the connection if it is not admitted by both sides in time.
-func (n *Node) watch(c network.Conn) {
-	pr := n.gate.add(c)
+// runAdmission sends this node's hello on a new connection. It closes the connection unless both
+// sides admit each other in time.
+func (n *Node) runAdmission(c network.Conn) {
+	pr := n.gate.addConn(c)
 	if pr == nil {
 		return
 	}
 	began := time.Now()
 	ctx, cancel := context.WithTimeout(n.ctx, n.tune.hello)
 	defer cancel()
-	if err := n.present(ctx, c, pr); err != nil && ctx.Err() == nil {
-		n.gate.fail(c, err)
+	if err := n.sendHello(ctx, c, pr); err != nil && ctx.Err() == nil {
+		n.gate.markFailed(c, err)
 	}
 	select {
 	case <-pr.done:
 	case <-ctx.Done():
-		n.gate.fail(c, &RefusedError{Peer: c.RemotePeer(), Reason: "it did not prove itself in time"})
+		n.gate.markFailed(c, &RefusedError{Peer: c.RemotePeer(), Reason: "it did not complete admission in time"})
 	}
 	if !n.gate.mayOpen(c) {
-		n.noteStall(c, time.Since(began))
-		n.gateClose(c)
+		n.recordStall(c, time.Since(began))
+		n.closeGatedConn(c)
 	}
 }
 
-// present sends our hello on a connection and reads the verdict.
-func (n *Node) present(ctx context.Context, c network.Conn, pr *proof) error {
+// sendHello sends this node's hello and reads the verdict.
+func (n *Node) sendHello(ctx context.Context, c network.Conn, pr *connState) error {
 	p := c.RemotePeer()
 	hello, err := n.cfg.Admission.Hello(p)
 	if err != nil {
@@ -192,11 +189,11 @@ func (n *Node) present(ctx context.Context, c network.Conn, pr *proof) error {
 			return fmt.Errorf("say hello to %s: %w", p, err)
 		}
 		if c.Stat().Direction == network.DirInbound {
-			// It may be here only to learn which network this is (Discover).
-			// It gets nothing else, and has until the deadline to leave.
+			// The peer may only want to learn the network's name (Discover). It can use nothing
+			// else, and may stay until the deadline.
 			select {
 			case <-ctx.Done():
-			case <-pr.done: // it left
+			case <-pr.done: // the peer left
 			}
 		}
 		return &RefusedError{Peer: p, Reason: "it does not take part in network " + n.cfg.Network}
@@ -219,17 +216,17 @@ func (n *Node) present(ctx context.Context, c network.Conn, pr *proof) error {
 		n.log.Warn("refused by peer", "peer", p, "reason", reason)
 		n.refusals.add(p, reason)
 		err := &RefusedError{Peer: p, Reason: reason, ByPeer: true}
-		n.gate.refuse(c, err) // the peer closes the connection as soon as we close s
-		n.takeProof(s, p)
+		n.gate.recordRefusal(c, err) // the peer closes the connection as soon as s is closed
+		n.deliverProof(s, p)
 		return err
 	}
 	n.refusals.remove(p)
-	n.allow(c, false, false)
+	n.recordAdmission(c, false, false)
 	return nil
 }
 
-// takeProof hands on what a peer sends with its refusal.
-func (n *Node) takeProof(s io.Reader, p peer.ID) {
+// deliverProof passes the proof of a peer's refusal to Config.Refused.
+func (n *Node) deliverProof(s io.Reader, p peer.ID) {
 	if n.cfg.Refused == nil {
 		return
 	}
@@ -241,11 +238,11 @@ func (n *Node) takeProof(s io.Reader, p peer.ID) {
 	}
 }
 
-// serveHello judges the hello of the peer that opened s.
+// serveHello admits or refuses the peer that opened s.
 func (n *Node) serveHello(s network.Stream) {
 	c := s.Conn()
 	p := c.RemotePeer()
-	if n.gate.add(c) == nil {
+	if n.gate.addConn(c) == nil {
 		s.Reset()
 		return
 	}
@@ -257,11 +254,10 @@ func (n *Node) serveHello(s network.Stream) {
 		s.Reset()
 		return
 	}
-	client, err := n.judge(ctx, s, c)
+	client, err := n.checkHello(ctx, s, c)
 	if err == nil {
-		// The order matters: the peer may open streams as soon as it reads
-		// the verdict.
-		n.allow(c, true, client)
+		// Record the admission first: the peer may open streams as soon as it reads the verdict.
+		n.recordAdmission(c, true, client)
 		if err := writeVerdict(s, nil); err != nil {
 			n.log.Debug("send verdict", "peer", p, "err", err)
 		}
@@ -270,57 +266,56 @@ func (n *Node) serveHello(s network.Stream) {
 		}
 		return
 	}
-	if errors.Is(err, errCut) {
-		// Nothing was judged: the connection is about to close, maybe because
-		// the peer refused us, and that is the reason to report.
+	if errors.Is(err, errTruncatedHello) {
+		// Do not record a refusal. The connection is closing, perhaps because the peer refused this
+		// node, and that reason must be the one reported.
 		n.log.Debug("no hello", "peer", p, "err", err)
 		s.Reset()
 		return
 	}
 	n.log.Info("peer not admitted", "peer", p, "addr", c.RemoteMultiaddr(), "reason", cleanReason(err.Error()))
 	refused := &RefusedError{Peer: p, Reason: cleanReason(err.Error())}
-	n.gate.refuse(c, refused)
-	n.refuse(s, err)
-	n.gate.fail(c, refused)
-	n.gateClose(c)
+	n.gate.recordRefusal(c, refused)
+	n.sendRefusal(s, err)
+	n.gate.markFailed(c, refused)
+	n.closeGatedConn(c)
 }
 
-// judge reads a hello and asks Admission. On success the connection is counted
-// as one that holds the peer in.
-func (n *Node) judge(ctx context.Context, s network.Stream, c network.Conn) (client bool, err error) {
+// checkHello reads a hello and calls Admit. On success it counts the connection as a holder.
+func (n *Node) checkHello(ctx context.Context, s network.Stream, c network.Conn) (client bool, err error) {
 	hello, client, err := readHello(s)
 	if err != nil {
 		return false, err
 	}
 	p := c.RemotePeer()
-	if err := n.refusedFor(p); err != nil {
+	if err := n.banError(p); err != nil {
 		return false, err
 	}
-	gp := n.gate.ref(p)
-	defer n.gate.unref(p)
+	gp := n.gate.retainPeer(p)
+	defer n.gate.releasePeer(p)
 	gp.admit.Lock()
 	defer gp.admit.Unlock()
 	session, err := n.cfg.Admission.Admit(ctx, p, bytes.Clone(hello))
 	if err != nil {
 		return false, err
 	}
-	n.gate.hold(p, 1)
+	n.gate.addHolders(p, 1)
 	return client || session, nil
 }
 
-// release undoes judge once the connection has closed.
-func (n *Node) release(p peer.ID) {
-	gp := n.gate.ref(p)
-	defer n.gate.unref(p)
+// releaseAdmission undoes checkHello after the connection has closed.
+func (n *Node) releaseAdmission(p peer.ID) {
+	gp := n.gate.retainPeer(p)
+	defer n.gate.releasePeer(p)
 	gp.admit.Lock()
 	defer gp.admit.Unlock()
-	if n.gate.hold(p, -1) == 0 {
+	if n.gate.addHolders(p, -1) == 0 {
 		n.cfg.Admission.Gone(p)
 	}
 }
 
-// refuse sends the reason and gives the peer a moment to read it.
-func (n *Node) refuse(s network.Stream, reason error) {
+// sendRefusal sends the reason and gives the peer lingerTimeout to read it.
+func (n *Node) sendRefusal(s network.Stream, reason error) {
 	if err := s.SetDeadline(time.Now().Add(lingerTimeout)); err != nil {
 		n.log.Debug("refuse", "err", err)
 	}
@@ -329,7 +324,7 @@ func (n *Node) refuse(s network.Stream, reason error) {
 		err = s.CloseWrite()
 	}
 	if err == nil {
-		// EOF or a reset means that the peer has read it, or left.
+		// EOF or a reset means that the peer has read the reason or left.
 		_, err = io.Copy(io.Discard, io.LimitReader(s, 1))
 	}
 	if err != nil {
@@ -337,13 +332,12 @@ func (n *Node) refuse(s network.Stream, reason error) {
 	}
 }
 
-// allow records a direction of admission and tells the node when a peer has
-// become admitted.
-func (n *Node) allow(c network.Conn, in, client bool) {
-	up, live := n.gate.allow(c, in, client, time.Now())
+// recordAdmission records one direction of admission, and calls peerUp for a newly admitted peer.
+func (n *Node) recordAdmission(c network.Conn, in, client bool) {
+	up, live := n.gate.recordAdmission(c, in, client, time.Now())
 	if !live && in {
-		// Closed while it was judged: nobody else will release it.
-		n.release(c.RemotePeer())
+		// The connection closed during Admit, so Disconnected will not release it.
+		n.releaseAdmission(c.RemotePeer())
 		return
 	}
 	if up {
@@ -351,7 +345,7 @@ func (n *Node) allow(c network.Conn, in, client bool) {
 	}
 }
 
-func (n *Node) gateClose(c network.Conn) {
+func (n *Node) closeGatedConn(c network.Conn) {
 	if err := c.CloseWithError(network.ConnGated); err != nil {
 		n.log.Debug("close connection", "peer", c.RemotePeer(), "err", err)
 	}

@@ -45,7 +45,7 @@ func TestReasonIsMadeSafe(t *testing.T) {
 	}
 }
 
-// A proof arrives behind the reason, and a refusal without one is whole.
+// A proof follows the reason, and a refusal without a proof is still valid.
 func TestProofOfARefusal(t *testing.T) {
 	for _, want := range [][]byte{nil, []byte("signed"), make([]byte, MaxProof)} {
 		var b bytes.Buffer
@@ -62,7 +62,7 @@ func TestProofOfARefusal(t *testing.T) {
 	}
 }
 
-// Whatever a peer sends, reading it is bounded and ends.
+// Reading any input terminates and uses limited memory.
 func FuzzHello(f *testing.F) {
 	for _, seed := range [][]byte{nil, {1, 0, 0, 0}, {1, 1, 0, 2, 'h', 'i'}, {1, 0, 0xff, 0xff}, {2, 0, 0, 0}, {2, 0, 3, 'n', 'o', 0x1b}} {
 		f.Add(seed)

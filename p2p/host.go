@@ -24,47 +24,45 @@ import (
 
 const userAgent = "formation"
 
-// The connection manager trims idle connections down to connLow when there are
-// more than connHigh. wantPeers is far below: see book.
+// Above connHigh connections, the connection manager trims idle ones down to connLow. Both are far
+// above the address book's wantPeers.
 const (
 	connLow   = 96
 	connHigh  = 160
-	connGrace = 30 * time.Second // for new connections
+	connGrace = 30 * time.Second // new connections are not trimmed for this long
 )
 
-// perIP bounds connections and their rate per IPv4 address or IPv6 /56. The
-// library's defaults (8, and one each five seconds) refuse a handful of nodes
-// or CLI calls behind one router.
+// Limits for each IPv4 address or IPv6 /56. The library's defaults (8 connections, one new one
+// every five seconds) would refuse a handful of nodes or CLI calls behind one router.
 const (
 	perIPConns = 64
 	perIPRate  = 20 // per second
 	perIPBurst = 128
 )
 
-// hostOptions is what newHost needs beyond the configuration.
 type hostOptions struct {
 	rank    network.DialRanker
 	gate    *gate
 	gater   *connGater
 	bytes   metrics.Reporter
 	relays  autorelay.PeerSource
-	refused func(p peer.ID, err error) // is told of streams over a limit
+	refused func(p peer.ID, err error) // called for a stream that exceeds a limit
 }
 
-// newHost makes a libp2p host that listens on nothing yet.
-func newHost(cfg *Config, p parsed, o hostOptions) (host.Host, error) {
+// newHost creates a libp2p host without listeners.
+func newHost(cfg *Config, p parsedAddrs, o hostOptions) (host.Host, error) {
 	parts, err := partsOf(cfg, p, o)
 	if err != nil {
 		return nil, err
 	}
-	h, err := parts.assemble()
+	h, err := parts.assembleHost()
 	if err != nil {
 		return nil, fmt.Errorf("p2p: start host: %w", err)
 	}
 	return h, nil
 }
 
-func partsOf(cfg *Config, p parsed, o hostOptions) (*hostParts, error) {
+func partsOf(cfg *Config, p parsedAddrs, o hostOptions) (*hostParts, error) {
 	key, err := crypto.UnmarshalEd25519PrivateKey(cfg.Key)
 	if err != nil {
 		return nil, fmt.Errorf("p2p: key: %w", err)
@@ -74,7 +72,7 @@ func partsOf(cfg *Config, p parsed, o hostOptions) (*hostParts, error) {
 	if err != nil {
 		return nil, fmt.Errorf("p2p: connection manager: %w", err)
 	}
-	resources, err := newResources(cfg, o, newInUse(conns, trim.connLow/2))
+	resources, err := newResources(cfg, o, newActivePeers(conns, trim.connLow/2))
 	if err != nil {
 		return nil, err
 	}
@@ -86,7 +84,7 @@ func partsOf(cfg *Config, p parsed, o hostOptions) (*hostParts, error) {
 		rank:      o.rank,
 		cfg:       cfg,
 		reachable: true,
-		relayed:   true, // to reach, and be reached, through members
+		relayed:   true, // members relay for each other
 		observed:  !cfg.Simulated,
 		options: basichost.HostOpts{
 			ConnManager: conns,
@@ -96,7 +94,7 @@ func partsOf(cfg *Config, p parsed, o hostOptions) (*hostParts, error) {
 				if len(p.announce) > 0 {
 					return p.announce
 				}
-				return outside(cfg.Inner, addrs)
+				return withoutPrefixes(cfg.Inner, addrs)
 			},
 		},
 	}
@@ -106,13 +104,13 @@ func partsOf(cfg *Config, p parsed, o hostOptions) (*hostParts, error) {
 		if cfg.Portmap {
 			parts.options.NATManager = basichost.NewNATManager
 		}
-		parts.tellsReachable = !cfg.Simulated // from sockets of its own
+		parts.dialsBack = !cfg.Simulated // needs real sockets
 	}
 	return parts, nil
 }
 
-// newResources limits what peers cost this machine.
-func newResources(cfg *Config, o hostOptions, used *inUse) (network.ResourceManager, error) {
+// newResources limits the resources that peers can use on this host.
+func newResources(cfg *Config, o hostOptions, used *activePeers) (network.ResourceManager, error) {
 	scaling := rcmgr.DefaultLimits
 	limitServices(&scaling)
 	limiter := rcmgr.NewFixedLimiter(limitsFor(scaling.AutoScale(), cfg.Network))
@@ -123,7 +121,7 @@ func newResources(cfg *Config, o hostOptions, used *inUse) (network.ResourceMana
 			[]rcmgr.ConnLimitPerSubnet{{PrefixLength: 32, ConnCount: perIPConns}},
 			[]rcmgr.ConnLimitPerSubnet{{PrefixLength: 56, ConnCount: perIPConns}, {PrefixLength: 48, ConnCount: 4 * perIPConns}}),
 		rcmgr.WithConnRateLimiters(&rate.Limiter{
-			NetworkPrefixLimits: []rate.PrefixLimit{ // loopback is this machine's own business
+			NetworkPrefixLimits: []rate.PrefixLimit{ // no limit for loopback
 				{Prefix: netip.MustParsePrefix("127.0.0.0/8")},
 				{Prefix: netip.MustParsePrefix("::1/128")},
 			},
@@ -137,13 +135,12 @@ func newResources(cfg *Config, o hostOptions, used *inUse) (network.ResourceMana
 	if err != nil {
 		return nil, fmt.Errorf("p2p: resource manager: %w", err)
 	}
-	return &gatedResources{ResourceManager: rm, gate: o.gate, refused: o.refused, hello: helloID(cfg.Network), used: used, uses: cfg.uses}, nil
+	return &gatedResources{ResourceManager: rm, gate: o.gate, refused: o.refused, hello: helloID(cfg.Network), used: used, uses: cfg.protectsPeer}, nil
 }
 
-// relayResources: one circuit is not limited in time and bytes, as the library's
-// 128 KiB in two minutes carry no SSH session; reservations, circuits, what a
-// member sends by all of its own (see relayMeter) and, by the resource manager,
-// streams are.
+// relayResources removes the time and byte limit of a circuit, because the library's 128 KiB in two
+// minutes cannot carry an SSH session. Reservations, circuits, streams (by the resource manager)
+// and each member's traffic (by relayMeter) remain limited.
 func relayResources() relay.Resources {
 	r := relay.DefaultResources()
 	r.Limit = nil
@@ -163,22 +160,21 @@ type relayACL struct {
 func (a relayACL) AllowReserve(p peer.ID, _ ma.Multiaddr) bool { return a.allowRequester(p) }
 
 func (a relayACL) AllowConnect(src peer.ID, _ ma.Multiaddr, dest peer.ID) bool {
-	return a.allowRequester(src) && a.gate.knows(dest)
+	return a.allowRequester(src) && a.gate.hasAdmitted(dest)
 }
 
-// allowRequester counts requests of strangers. The relay's own status cannot tell them from
-// those of members that look for a node which is down.
+// allowRequester counts refused strangers itself. The relay's status code is the same for a member
+// that asks for a node that is down.
 func (a relayACL) allowRequester(p peer.ID) bool {
-	known := a.gate.knows(p)
+	known := a.gate.hasAdmitted(p)
 	if !known {
 		a.meter.countRefusal("authority")
 	}
 	return known
 }
 
-// rankDials tries TCP first: measured, its bulk rate is about twice that of
-// QUIC here. QUIC follows soon, for hole punching and firewalls that pass UDP
-// only, and relays last.
+// rankDials tries TCP first, because its measured bulk rate is about twice that of QUIC. QUIC
+// follows soon, for hole punching and for firewalls that pass only UDP. Relays come last.
 func rankDials(addrs []ma.Multiaddr) []network.AddrDelay {
 	const quicDelay, relayDelay = 250 * time.Millisecond, time.Second
 	out := make([]network.AddrDelay, 0, len(addrs))
@@ -186,7 +182,7 @@ func rankDials(addrs []ma.Multiaddr) []network.AddrDelay {
 	for _, a := range addrs {
 		if !isRelayAddr(a) {
 			direct = true
-			hasTCP = hasTCP || has(a, ma.P_TCP)
+			hasTCP = hasTCP || hasProtocol(a, ma.P_TCP)
 		}
 	}
 	for _, a := range addrs {
@@ -194,7 +190,7 @@ func rankDials(addrs []ma.Multiaddr) []network.AddrDelay {
 		switch {
 		case isRelayAddr(a) && direct:
 			d = relayDelay
-		case has(a, ma.P_QUIC_V1) && hasTCP:
+		case hasProtocol(a, ma.P_QUIC_V1) && hasTCP:
 			d = quicDelay
 		}
 		out = append(out, network.AddrDelay{Addr: a, Delay: d})
@@ -202,51 +198,49 @@ func rankDials(addrs []ma.Multiaddr) []network.AddrDelay {
 	return out
 }
 
-func has(a ma.Multiaddr, code int) bool {
+func hasProtocol(a ma.Multiaddr, code int) bool {
 	_, err := a.ValueForProtocol(code)
 	return err == nil
 }
 
-func isRelayAddr(a ma.Multiaddr) bool { return has(a, ma.P_CIRCUIT) }
+func isRelayAddr(a ma.Multiaddr) bool { return hasProtocol(a, ma.P_CIRCUIT) }
 
 func isRelayed(c network.Conn) bool { return isRelayAddr(c.RemoteMultiaddr()) }
 
-// supportsRelay says whether a peer offers to relay.
 func supportsRelay(h host.Host, p peer.ID) bool {
 	got, err := h.Peerstore().SupportsProtocols(p, circuit.ProtoIDv2Hop)
 	return err == nil && len(got) > 0
 }
 
-// connGater keeps the host quiet before Run and after it, and shows tests each
-// address that is about to be dialled or has been accepted.
+// connGater blocks connections before and after Run, and those to unwanted peers and addresses.
 type connGater struct {
 	open    func() bool
-	refused func(p peer.ID) time.Duration                      // for how long; such a peer is not dialled
-	allowed func(p peer.ID, a ma.Multiaddr, inbound bool) bool // nil: all are
-	avoid   func(p peer.ID) bool                               // nil: nobody is
+	refused func(p peer.ID) time.Duration                      // remaining ban; a banned peer is not dialled
+	allowed func(p peer.ID, a ma.Multiaddr, inbound bool) bool // for tests; nil allows all
+	avoid   func(p peer.ID) bool                               // optional
 	inner   []netip.Prefix                                     // not dialled
 }
 
 func (g *connGater) InterceptPeerDial(p peer.ID) bool {
-	return g.open() && g.refused(p) == 0 && !g.avoids(p)
+	return g.open() && g.refused(p) == 0 && !g.shouldAvoid(p)
 }
 
-func (g *connGater) avoids(p peer.ID) bool { return g.avoid != nil && g.avoid(p) }
+func (g *connGater) shouldAvoid(p peer.ID) bool { return g.avoid != nil && g.avoid(p) }
 
 func (g *connGater) InterceptAddrDial(p peer.ID, a ma.Multiaddr) bool {
-	return !inside(g.inner, a) && (g.allowed == nil || g.allowed(p, a, false))
+	return !isInPrefixes(g.inner, a) && (g.allowed == nil || g.allowed(p, a, false))
 }
 
 func (g *connGater) InterceptAccept(network.ConnMultiaddrs) bool { return g.open() }
 
 func (g *connGater) InterceptSecured(dir network.Direction, p peer.ID, c network.ConnMultiaddrs) bool {
-	return dir == network.DirOutbound || !g.avoids(p) && (g.allowed == nil || g.allowed(p, c.RemoteMultiaddr(), true))
+	return dir == network.DirOutbound || !g.shouldAvoid(p) && (g.allowed == nil || g.allowed(p, c.RemoteMultiaddr(), true))
 }
 
 func (g *connGater) InterceptUpgraded(network.Conn) (bool, control.DisconnectReason) { return true, 0 }
 
-// clearDialBackoff makes the next dial real: the library's own back-off grows
-// to five minutes and would hide a healed partition.
+// clearDialBackoff resets the library's back-off, which grows to five minutes and would hide a
+// healed partition.
 func clearDialBackoff(h host.Host, p peer.ID) {
 	if s, ok := h.Network().(*swarm.Swarm); ok {
 		s.Backoff().Clear(p)

@@ -14,82 +14,82 @@ import (
 )
 
 const (
-	// connRoom is how many connections a node has room for. More than connHigh may
-	// come before the connection manager trims them.
+	// connRoom is the inbound connection limit. It exceeds connHigh because trimming is not
+	// instant.
 	connRoom = 2 * connHigh
 	// memoryEach is what an idle member reserves: the receive windows of four streams.
 	memoryEach = 4 * 256 << 10
 )
 
-// limitsFor raises the library's limits, which it scales to the machine, where they
-// are too low for a node. Those for connections follow from the connection manager's:
-// below about 12 GiB of memory the library refuses newcomers before the manager trims
-// anybody, so that nobody can join by this node.
+// limitsFor raises the library's limits, which scale with the host, where they are too low for a
+// node. The connection limits follow from the connection manager's. With less than about 12 GiB of
+// memory, the library would otherwise refuse new connections before any are trimmed, and nobody
+// could join through this node.
 func limitsFor(scaled rcmgr.ConcreteLimitConfig, network string) rcmgr.ConcreteLimitConfig {
 	has := scaled.ToPartialLimitConfig()
 	var out rcmgr.PartialLimitConfig
 	exchange.Limits(&out, network)
 
 	out.System.ConnsInbound = max(has.System.ConnsInbound, connRoom)
-	out.System.Conns = max(has.System.Conns, connRoom+connHigh) // room to dial beside a crowd that comes
+	out.System.Conns = max(has.System.Conns, connRoom+connHigh) // leaves room to dial out when inbound is full
 	out.System.ConnsOutbound = max(has.System.ConnsOutbound, connHigh)
 	out.System.FD = max(has.System.FD, connRoom+connHigh)
 	out.System.Memory = max(has.System.Memory, connRoom*memoryEach)
 
-	// After a restart all members come back at once.
+	// After a restart, all members reconnect at once.
 	out.Transient.ConnsInbound = max(has.Transient.ConnsInbound, connHigh)
 	out.Transient.Conns = max(has.Transient.Conns, 2*connHigh)
 	out.Transient.FD = max(has.Transient.FD, 2*connHigh)
 	return out.Build(scaled)
 }
 
-// room is for streams and their memory: a limit, or by how much it grows with each GiB
-// of the machine's.
-type room struct {
+// streamLimit limits streams and their memory, or is the increase of such a limit per GiB of
+// memory.
+type streamLimit struct {
 	in, out, all int
 	memory       int64
 }
 
-// roomOf is for a service or a protocol: in all, more with each GiB, and for one peer.
-type roomOf struct{ all, more, each room }
+// scopeLimits are the limits of a service or protocol: in total, added per GiB, and for each peer.
+type scopeLimits struct{ all, more, each streamLimit }
 
-// limitServices bounds libp2p's own services as its package libp2p does, which a test
-// compares. That package would bring all of its transports along.
+// limitServices sets the same limits for libp2p's own services as package libp2p, which a test
+// verifies. Importing that package would link all of its transports.
 func limitServices(c *rcmgr.ScalingLimitConfig) {
 	const mib = 1 << 20
-	const window = 32 * (256*mib + 16<<10) // no limit but that of streams
-	identifying, pinging, circuits := room{64, 64, 128, 4 * mib}, room{64, 64, 64, 4 * mib}, room{640, 640, 640, 16 * mib}
-	relaying, once := room{256, 256, 256, 16 * mib}, room{2, 2, 2, mib}
-	reaching := roomOf{pinging, room{4, 4, 4, 2 * mib}, once}
-	punching := roomOf{room{32, 32, 64, 4 * mib}, room{8, 8, 16, 4 * mib}, once}
-	pings := roomOf{pinging, pinging, room{2, 3, 4, window}}
+	const window = 32 * (256*mib + 16<<10) // so large that only the stream count limits it
+	identifying, pinging, circuits := streamLimit{64, 64, 128, 4 * mib}, streamLimit{64, 64, 64, 4 * mib}, streamLimit{640, 640, 640, 16 * mib}
+	relaying, once := streamLimit{256, 256, 256, 16 * mib}, streamLimit{2, 2, 2, mib}
+	reaching := scopeLimits{pinging, streamLimit{4, 4, 4, 2 * mib}, once}
+	punching := scopeLimits{streamLimit{32, 32, 64, 4 * mib}, streamLimit{8, 8, 16, 4 * mib}, once}
+	pings := scopeLimits{pinging, pinging, streamLimit{2, 3, 4, window}}
 	for _, s := range []struct {
 		name      string
-		service   roomOf
+		service   scopeLimits
 		protocols []protocol.ID
-		protocol  roomOf
+		protocol  scopeLimits
 	}{
-		{identify.ServiceName, roomOf{identifying, identifying, room{16, 16, 32, mib}},
-			[]protocol.ID{identify.ID, identify.IDPush}, roomOf{identifying, identifying, room{16, 16, 32, window}}},
+		{identify.ServiceName, scopeLimits{identifying, identifying, streamLimit{16, 16, 32, mib}},
+			[]protocol.ID{identify.ID, identify.IDPush}, scopeLimits{identifying, identifying, streamLimit{16, 16, 32, window}}},
 		{ping.ServiceName, pings, []protocol.ID{ping.ID}, pings},
 		{autonat.ServiceName, reaching, []protocol.ID{autonat.AutoNATProto}, reaching},
 		{holepunch.ServiceName, punching, []protocol.ID{holepunch.Protocol}, punching},
-		{relay.ServiceName, roomOf{relaying, relaying, room{64, 64, 64, mib}},
-			[]protocol.ID{circuit.ProtoIDv2Hop, circuit.ProtoIDv2Stop}, roomOf{circuits, circuits, room{128, 128, 128, 32 * mib}}},
+		{relay.ServiceName, scopeLimits{relaying, relaying, streamLimit{64, 64, 64, mib}},
+			[]protocol.ID{circuit.ProtoIDv2Hop, circuit.ProtoIDv2Stop}, scopeLimits{circuits, circuits, streamLimit{128, 128, 128, 32 * mib}}},
 	} {
-		c.AddServiceLimit(s.name, s.service.all.base(), s.service.more.increase())
-		c.AddServicePeerLimit(s.name, s.service.each.base(), rcmgr.BaseLimitIncrease{})
+		c.AddServiceLimit(s.name, s.service.all.toBaseLimit(), s.service.more.toIncrease())
+		c.AddServicePeerLimit(s.name, s.service.each.toBaseLimit(), rcmgr.BaseLimitIncrease{})
 		for _, id := range s.protocols {
-			c.AddProtocolLimit(id, s.protocol.all.base(), s.protocol.more.increase())
-			c.AddProtocolPeerLimit(id, s.protocol.each.base(), rcmgr.BaseLimitIncrease{})
+			c.AddProtocolLimit(id, s.protocol.all.toBaseLimit(), s.protocol.more.toIncrease())
+			c.AddProtocolPeerLimit(id, s.protocol.each.toBaseLimit(), rcmgr.BaseLimitIncrease{})
 		}
 	}
 }
 
-func (r room) base() rcmgr.BaseLimit {
+func (r streamLimit) toBaseLimit() rcmgr.BaseLimit {
 	return rcmgr.BaseLimit{StreamsInbound: r.in, StreamsOutbound: r.out, Streams: r.all, Memory: r.memory}
 }
 
-func (r room) increase() rcmgr.BaseLimitIncrease {
+func (r streamLimit) toIncrease() rcmgr.BaseLimitIncrease {
 	return rcmgr.BaseLimitIncrease{StreamsInbound: r.in, StreamsOutbound: r.out, Streams: r.all, Memory: r.memory}
 }

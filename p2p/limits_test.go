@@ -19,9 +19,9 @@ import (
 	ma "github.com/multiformats/go-multiaddr"
 )
 
-// On machines of any size a node takes as many connections as its connection manager
-// trims, and more: else newcomers would be refused for ever, and nobody trimmed.
-func TestSmallMachinesTakeACrowd(t *testing.T) {
+// On a host of any size, the connection limit exceeds the trimming threshold. Otherwise the node
+// would refuse new peers for ever and never trim.
+func TestSmallHostsAcceptManyConnections(t *testing.T) {
 	scaling := rcmgr.DefaultLimits
 	libp2p.SetDefaultServiceLimits(&scaling)
 	for _, gib := range []int64{1, 2, 4, 8} {
@@ -51,8 +51,7 @@ func TestSmallMachinesTakeACrowd(t *testing.T) {
 	}
 }
 
-// The library warns when its limit is below the connection manager's. It has to see the
-// limit for that.
+// The library warns if its limit is below the connection manager's, so it must see the limit.
 func TestLibrarySeesTheLimit(t *testing.T) {
 	cfg := &Config{Network: testNet}
 	conns, err := trimmer.NewConnManager(connLow, connHigh)
@@ -60,7 +59,7 @@ func TestLibrarySeesTheLimit(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer conns.Close()
-	rm, err := newResources(cfg, hostOptions{gate: newGate()}, newInUse(conns, 1))
+	rm, err := newResources(cfg, hostOptions{gate: newGate()}, newActivePeers(conns, 1))
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -82,8 +81,7 @@ func TestLibrarySeesTheLimit(t *testing.T) {
 	}
 }
 
-// A client that works over a stream stays when there are too many connections, and those
-// go that have streams in the background alone, however many.
+// Trimming keeps a client with an active stream, and drops peers that have only background streams.
 func TestPeersInUseAreNotTrimmed(t *testing.T) {
 	hub, _ := start(t, func(c *Config) {
 		c.Background = []string{"probe/1"}
@@ -91,7 +89,7 @@ func TestPeersInUseAreNotTrimmed(t *testing.T) {
 	})
 	echo := func(_ context.Context, _ peer.ID, c net.Conn) {
 		defer c.Close()
-		io.Copy(c, c) // the other side looks at what came back
+		io.Copy(c, c) // the other side checks the echo
 	}
 	hub.Handle("shell/1", echo)
 	hub.Handle("probe/1", echo)
@@ -142,18 +140,18 @@ func TestPeersInUseAreNotTrimmed(t *testing.T) {
 	eventually(t, "the end of the protection", func() bool { return !protected() })
 }
 
-// Strangers who keep streams open cannot fill a node with peers that are never trimmed.
+// Strangers that keep streams open cannot fill a node with protected peers.
 func TestFewPeersAreProtected(t *testing.T) {
 	conns, err := trimmer.NewConnManager(connLow, connHigh)
 	if err != nil {
 		t.Fatal(err)
 	}
 	defer conns.Close()
-	u := newInUse(conns, 3)
+	u := newActivePeers(conns, 3)
 	var held []peer.ID
 	for i := range 5 {
 		p := peer.ID(fmt.Sprintf("peer %d", i))
-		first, second := u.opened(p), u.opened(p) // of two streams of one peer
+		first, second := u.addStream(p), u.addStream(p) // of two streams of one peer
 		if first && second {
 			held = append(held, p)
 		}
@@ -165,19 +163,19 @@ func TestFewPeersAreProtected(t *testing.T) {
 		if !conns.IsProtected(p, inUseTag) {
 			t.Errorf("%s is not protected while it has a stream", p)
 		}
-		u.closed(p)
+		u.removeStream(p)
 	}
 	for _, p := range held {
 		if conns.IsProtected(p, "") {
 			t.Errorf("%s is protected without a stream", p)
 		}
 	}
-	if !u.opened("late") {
+	if !u.addStream("late") {
 		t.Error("no room after the others have gone")
 	}
 }
 
-// The library bounds its own services, and so do we without importing all of it.
+// limitServices matches the limits of package libp2p.
 func TestLimitsOfServicesAreTheLibrarys(t *testing.T) {
 	want, got := rcmgr.DefaultLimits, rcmgr.DefaultLimits
 	libp2p.SetDefaultServiceLimits(&want)

@@ -6,7 +6,7 @@ import (
 	"testing"
 )
 
-// counted is a UDP socket that counts what is read from it, and whether it is open.
+// counted is a UDP socket that counts its reads and tracks whether it is open.
 type counted struct {
 	net.PacketConn
 	reads, open *atomic.Int64
@@ -23,11 +23,11 @@ func (c counted) ReadFrom(b []byte) (int, net.Addr, error) {
 	return n, a, err
 }
 
-// Whoever opens QUIC's sockets sees all that it receives, dialled and listening, and
-// gets them closed when the node ends.
-func TestSocketsAreHandedIn(t *testing.T) {
+// The sockets from ListenUDP carry all QUIC traffic, in both directions, and are closed with the
+// node.
+func TestListenUDPSuppliesQUICSockets(t *testing.T) {
 	var reads, open [2]atomic.Int64
-	t.Cleanup(func() { // after the nodes' own
+	t.Cleanup(func() { // runs after the nodes' cleanup
 		for i := range open {
 			if n := open[i].Load(); n != 0 {
 				t.Errorf("node %d has ended and left %d sockets open", i, n)

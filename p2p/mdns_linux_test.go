@@ -8,8 +8,7 @@ import (
 	"time"
 )
 
-// Discovery on the LAN is tested in network namespaces of its own, so that no
-// packet leaves: the test runs itself there.
+// The test re-executes itself in private network namespaces, so that no packet leaves the host.
 func TestMDNS(t *testing.T) {
 	const inside = "FORMATION_MDNS_INSIDE"
 	if where := os.Getenv(inside); where != "" {
@@ -46,7 +45,7 @@ func mdnsInside(t *testing.T, where string) {
 	a, _ := start(t, lan)
 	other, _ := start(t, func(c *Config) { lan(c); c.Network = "othernetwork" })
 	if where == "loopback" {
-		b, _ := start(t, lan) // nobody to find by multicast: nothing fails
+		b, _ := start(t, lan) // multicast finds no peer, which is not an error
 		if _, err := a.Connect(ctxT(t), tcpAddr(t, b)); err != nil {
 			t.Errorf("connect beside a LAN that is not there: %v", err)
 		}

@@ -25,27 +25,26 @@ import (
 	"golang.org/x/sync/errgroup"
 )
 
-// Node is one member's presence on the network. Its methods may be called
-// concurrently.
+// Node is one member's endpoint in the network. Its methods are safe for concurrent use.
 type Node struct {
 	cfg    Config
 	tune   tuning
 	log    *slog.Logger
-	ctx    context.Context // ends when Run ends
+	ctx    context.Context // cancelled when Run ends
 	cancel context.CancelFunc
 	state  atomic.Int32 // idle, open, closed
 	ready  chan struct{}
-	tasks  *tasks
+	tasks  *taskGroup
 
 	gate           *gate
 	penalties      *penalties
-	near           *near
-	stalls         stalls
+	rtts           *rttTable
+	stalls         stalledAddrs
 	streamsRefused atomic.Uint64
 	refusals       refusals
-	tellMu         sync.Mutex
-	tellAt         map[peer.ID]time.Time // when the log last named a peer; guarded by tellMu
-	inner          host.Host             // used by libp2p itself, and for the hello only
+	loggedMu       sync.Mutex
+	loggedAt       map[peer.ID]time.Time // when each peer was last logged; guarded by loggedMu
+	inner          host.Host             // unguarded; only for libp2p itself and the hello
 	host           *guardedHost          // used for everything else
 	bytes          *metrics.BandwidthCounter
 	dht            *dht.IpfsDHT
@@ -53,12 +52,12 @@ type Node struct {
 	blocks         *exchange.Exchange // nil without Blocks
 	redial         *redialer
 	relay          *relay.Relay  // nil on a client
-	relayed        *relayMeter   // likewise
-	joined         chan struct{} // capacity 1: a peer was admitted
+	relayed        *relayMeter   // nil on a client
+	joined         chan struct{} // wake-up: a peer was admitted
 }
 
-// bucketSize is Kademlia's k: how many peers a node knows at each distance, keeps a
-// record at, and asks at the end of a search (docs/decisions/0025).
+// bucketSize is Kademlia's k: the number of peers that a node knows at each distance, stores a
+// record on, and asks at the end of a search (decision 25).
 const bucketSize = 8
 
 const (
@@ -79,10 +78,9 @@ type PeerInfo struct {
 	Since     time.Time     // when it was admitted
 }
 
-// New validates the configuration and binds the listeners, so Addrs is right
-// as soon as New returns. A port that is taken is a *ListenError naming it.
-// Nothing is dialled or accepted before Run; a Node that will not be used is
-// released by calling Run with a cancelled context.
+// New validates the configuration and binds the listeners, so Addrs is valid as soon as New
+// returns. A port that is in use causes a *ListenError. The node neither dials nor accepts before
+// Run. To release an unused Node, call Run with a cancelled context.
 func New(cfg Config) (*Node, error) {
 	parsed, err := cfg.validate()
 	if err != nil {
@@ -93,13 +91,13 @@ func New(cfg Config) (*Node, error) {
 	}
 	n := &Node{
 		cfg: cfg, tune: cfg.tune.withDefaults(), log: cfg.Logger,
-		ready: make(chan struct{}), joined: make(chan struct{}, 1), tasks: newTasks(), gate: newGate(), penalties: newPenalties(time.Now), near: newNear(), tellAt: make(map[peer.ID]time.Time), bytes: metrics.NewBandwidthCounter(),
+		ready: make(chan struct{}), joined: make(chan struct{}, 1), tasks: newTaskGroup(), gate: newGate(), penalties: newPenalties(time.Now), rtts: newRTTTable(), loggedAt: make(map[peer.ID]time.Time), bytes: metrics.NewBandwidthCounter(),
 	}
 	n.ctx, n.cancel = context.WithCancel(context.Background())
 	n.inner, err = newHost(&cfg, parsed, hostOptions{
 		gate:    n.gate,
-		rank:    n.stalls.rank,
-		gater:   &connGater{open: n.isOpen, refused: n.penalties.left, allowed: cfg.allowed, avoid: cfg.Avoid, inner: cfg.Inner},
+		rank:    n.stalls.rankDials,
+		gater:   &connGater{open: n.isOpen, refused: n.penalties.remainingBan, allowed: cfg.allowed, avoid: cfg.Avoid, inner: cfg.Inner},
 		bytes:   n.bytes,
 		relays:  n.relayCandidates,
 		refused: n.streamRefused,
@@ -108,22 +106,22 @@ func New(cfg Config) (*Node, error) {
 		n.cancel()
 		return nil, err
 	}
-	if err := n.assemble(parsed); err != nil {
-		return nil, errors.Join(err, n.shut())
+	if err := n.startServices(parsed); err != nil {
+		return nil, errors.Join(err, n.shutDown())
 	}
 	return n, nil
 }
 
-// assemble puts the services on the host, and binds the listeners last.
-func (n *Node) assemble(p parsed) (err error) {
+// startServices adds the services to the host, and binds the listeners last.
+func (n *Node) startServices(p parsedAddrs) (err error) {
 	n.host = &guardedHost{Host: n.inner, gate: n.gate, find: n.findPeer}
 	n.inner.SetStreamHandler(helloID(n.cfg.Network), func(s network.Stream) {
 		defer panics.Contain(panics.Stream, func(error) { s.Reset() })
-		if !n.tasks.enter() {
+		if !n.tasks.tryAdd() {
 			s.Reset()
 			return
 		}
-		defer n.tasks.leave()
+		defer n.tasks.done()
 		n.serveHello(s)
 	})
 	n.inner.Network().Notify(notifiee{n})
@@ -136,7 +134,7 @@ func (n *Node) assemble(p parsed) (err error) {
 		dht.ProtocolPrefix(protocol.ID("/formd/"+n.cfg.Network)),
 		dht.BootstrapPeers(p.bootstrap...),
 		dht.BucketSize(bucketSize),
-		dht.DisableValues(), // no record but who provides what
+		dht.DisableValues(), // provider records only
 	)...)
 	if err != nil {
 		return fmt.Errorf("p2p: start DHT: %w", err)
@@ -145,7 +143,7 @@ func (n *Node) assemble(p parsed) (err error) {
 		if err := n.startRelay(); err != nil {
 			return err
 		}
-		if n.gossip, err = newGossip(n.ctx, n.newGossipHost(), n.cfg.Network, time.Now, n.near, n.cfg.Trace, n.Offence); err != nil {
+		if n.gossip, err = newGossip(n.ctx, n.newGossipHost(), n.cfg.Network, time.Now, n.rtts, n.cfg.Trace, n.Offence); err != nil {
 			return err
 		}
 	}
@@ -160,24 +158,24 @@ func (n *Node) assemble(p parsed) (err error) {
 		}
 	}
 	rng := rand.New(rand.NewPCG(rand.Uint64(), rand.Uint64()))
-	n.redial = &redialer{n: n, book: newBook(n.ID(), n.tune, rng, p.bootstrap), poke: make(chan struct{}, 1)}
+	n.redial = &redialer{n: n, book: newAddressBook(n.ID(), n.tune, rng, p.bootstrap), changed: make(chan struct{}, 1)}
 	if n.cfg.Dir != "" && !n.cfg.ClientOnly {
 		peers, err := loadPeers(n.cfg.Dir, n.cfg.Network)
 		if err == nil {
-			err = n.redial.book.recall(peers)
+			err = n.redial.book.importPeers(peers)
 		}
-		if err != nil { // a convenience lost, not a reason to stay away
+		if err != nil { // the node works without them
 			n.log.Warn("remembered peers are not usable", "err", err)
 		}
 	}
 	if n.cfg.ClientOnly {
 		n.cfg.Dir = ""
 	}
-	return listen(n.inner, p.listen)
+	return listenOnAll(n.inner, p.listen)
 }
 
-// Run owns everything the node does until ctx ends, and then closes it and
-// waits for its handlers. It returns nil when ctx ended, and may be called once.
+// Run runs the node until ctx ends, then closes it, waits for its handlers and returns nil. It may
+// be called only once.
 func (n *Node) Run(ctx context.Context) error {
 	if !n.state.CompareAndSwap(stateIdle, stateOpen) {
 		return errors.New("p2p: Run called twice")
@@ -187,7 +185,7 @@ func (n *Node) Run(ctx context.Context) error {
 	g.Go(func() error { return n.watchIdentify(ctx) })
 	if !n.cfg.ClientOnly {
 		g.Go(func() error { return n.watchNAT(ctx) })
-		g.Go(func() error { return n.survey(ctx) })
+		g.Go(func() error { return n.remeasurePeers(ctx) })
 	}
 	if n.blocks != nil {
 		g.Go(func() error { return n.blocks.Run(ctx) })
@@ -197,11 +195,11 @@ func (n *Node) Run(ctx context.Context) error {
 	}
 	close(n.ready)
 	err := g.Wait()
-	return errors.Join(err, n.shut())
+	return errors.Join(err, n.shutDown())
 }
 
-// shut closes everything; handlers see their streams fail and their ctx end.
-func (n *Node) shut() error {
+// shutDown closes everything, which fails the handlers' streams and cancels their context.
+func (n *Node) shutDown() error {
 	n.state.Store(stateClosed)
 	n.cancel()
 	n.tasks.close()
@@ -222,16 +220,15 @@ func (n *Node) shut() error {
 
 func (n *Node) isOpen() bool { return n.state.Load() == stateOpen }
 
-// Ready is closed once the node accepts and dials.
+// Ready returns a channel that is closed once the node accepts and dials.
 func (n *Node) Ready() <-chan struct{} { return n.ready }
 
-// ID is the node's peer ID.
+// ID returns the node's peer ID.
 func (n *Node) ID() peer.ID { return n.inner.ID() }
 
-// Addrs returns the multiaddrs at which the node can be reached, as far as it
-// knows, each ending in /p2p/<ID>: at most MaxAddrs, the most widely reachable
-// first, in an order that does not depend on when they were learnt. The listening
-// ones are there from New on.
+// Addrs returns up to MaxAddrs known multiaddrs of the node, each ending in /p2p/<ID>. The most
+// widely reachable come first, regardless of when they were learnt. The listen addresses are
+// available as soon as New returns.
 func (n *Node) Addrs() []string {
 	addrs := n.inner.Addrs()
 	if len(n.cfg.Announce) == 0 {
@@ -239,7 +236,7 @@ func (n *Node) Addrs() []string {
 		if err != nil {
 			n.log.Debug("interface addresses", "err", err)
 		}
-		addrs = append(outside(n.cfg.Inner, bound), addrs...)
+		addrs = append(withoutPrefixes(n.cfg.Inner, bound), addrs...)
 	}
 	addrs = widestFirst(addrs)
 	out := make([]string, len(addrs))
@@ -249,8 +246,8 @@ func (n *Node) Addrs() []string {
 	return out
 }
 
-// Connect dials a multiaddr that ends in /p2p/<peer ID> and waits until both
-// sides admitted each other. A refusal is a *RefusedError.
+// Connect dials a multiaddr that ends in /p2p/<peer ID>, and waits until both sides have admitted
+// each other. A refusal is a *RefusedError.
 func (n *Node) Connect(ctx context.Context, addr string) (peer.ID, error) {
 	pi, err := peer.AddrInfoFromString(addr)
 	if err != nil {
@@ -266,8 +263,8 @@ func (n *Node) Connect(ctx context.Context, addr string) (peer.ID, error) {
 	return pi.ID, nil
 }
 
-// Drop closes all connections to a peer, for example after its membership was
-// revoked. Whether it may come back is Admission's to say.
+// Drop closes all connections to a peer, for example after its membership was revoked. Admission
+// decides whether it may reconnect.
 func (n *Node) Drop(p peer.ID, reason string) error {
 	n.log.Info("peer dropped", "peer", p, "reason", reason)
 	if err := n.inner.Network().ClosePeer(p); err != nil {
@@ -279,7 +276,7 @@ func (n *Node) Drop(p peer.ID, reason string) error {
 // Peers returns the admitted, connected peers that are not clients, sorted.
 func (n *Node) Peers() []peer.ID {
 	var out []peer.ID
-	for _, a := range n.gate.admitted() {
+	for _, a := range n.gate.admittedPeers() {
 		if !a.client {
 			out = append(out, a.id)
 		}
@@ -291,7 +288,7 @@ func (n *Node) Peers() []peer.ID {
 // PeerInfo returns all admitted, connected peers, sorted by ID.
 func (n *Node) PeerInfo() []PeerInfo {
 	var out []PeerInfo
-	for _, a := range n.gate.admitted() {
+	for _, a := range n.gate.admittedPeers() {
 		info := PeerInfo{
 			ID: a.id, Latency: n.inner.Peerstore().LatencyEWMA(a.id), Client: a.client, Since: a.since,
 			Transport: a.best.ConnState().Transport, Inbound: a.best.Stat().Direction == network.DirInbound,
@@ -310,25 +307,24 @@ func (n *Node) PeerInfo() []PeerInfo {
 	return out
 }
 
-// Publish sends msg, at most MaxGossip bytes, to a topic. Bytes equal to some
-// published in the last two minutes are not sent again.
+// Publish sends msg, at most MaxGossip bytes, to a topic. It does not resend a message that was
+// published in the last two minutes.
 func (n *Node) Publish(ctx context.Context, topic string, msg []byte) error {
 	if n.gossip == nil {
 		return ErrClientOnly
 	}
-	return n.gossip.publish(ctx, topic, msg)
+	return n.gossip.publishMessage(ctx, topic, msg)
 }
 
-// Subscribe joins a topic and returns. Until ctx ends every message of another
-// node is shown to validate, several at once and at most once in two minutes
-// for the same bytes; false drops it, and true passes it on. validate is how
-// messages are received: it must be quick and must not keep or change msg. One
-// subscription a topic at a time, else ErrSubscribed.
+// Subscribe joins a topic and returns. Until ctx ends, it calls validate concurrently for each
+// message from another node, at most once in two minutes for the same bytes. validate is how the
+// caller receives messages: true forwards the message, and false drops it. It must be quick, and
+// must not keep or change msg. A second subscription to the same topic fails with ErrSubscribed.
 func (n *Node) Subscribe(ctx context.Context, topic string, validate func(ctx context.Context, from peer.ID, msg []byte) bool) error {
 	if n.gossip == nil {
 		return ErrClientOnly
 	}
-	cancel, err := n.gossip.subscribe(topic, validate)
+	cancel, err := n.gossip.subscribeTopic(topic, validate)
 	if err != nil {
 		return err
 	}
@@ -336,17 +332,16 @@ func (n *Node) Subscribe(ctx context.Context, topic string, validate func(ctx co
 	return nil
 }
 
-// findPeer asks the DHT for the addresses of a peer.
 func (n *Node) findPeer(ctx context.Context, p peer.ID) (peer.AddrInfo, error) {
 	return n.dht.FindPeer(ctx, p)
 }
 
-// runMDNS announces and looks for nodes of this network on the LAN.
+// runMDNS announces this node and discovers others of its network on the LAN.
 func (n *Node) runMDNS(ctx context.Context) {
-	// A DNS label holds 63 bytes. That two networks share a prefix of 32 letters
-	// costs them a refused connection, no more.
+	// A DNS label has at most 63 bytes. If two networks share the first 32 characters, the only
+	// cost is a refused connection.
 	name := n.cfg.Network[:min(len(n.cfg.Network), 32)]
-	s := mdns.NewMdnsService(n.inner, "_formd-"+name+"._udp", found{n})
+	s := mdns.NewMdnsService(n.inner, "_formd-"+name+"._udp", mdnsNotifee{n})
 	if err := s.Start(); err != nil {
 		n.log.Debug("no discovery on the LAN", "err", err)
 		return
@@ -357,10 +352,10 @@ func (n *Node) runMDNS(ctx context.Context) {
 	}
 }
 
-// found takes what anyone on the LAN claims: a hint where to dial, no more.
-type found struct{ n *Node }
+// mdnsNotifee adds peers from the LAN to the address book, as unverified hints.
+type mdnsNotifee struct{ n *Node }
 
-func (f found) HandlePeerFound(pi peer.AddrInfo) {
-	pi.Addrs = worthKeeping(pi.Addrs)
-	f.n.redial.with(func(b *book, _ time.Time) { b.offer(pi) })
+func (f mdnsNotifee) HandlePeerFound(pi peer.AddrInfo) {
+	pi.Addrs = stableAddrs(pi.Addrs)
+	f.n.redial.updateBook(func(b *addressBook, _ time.Time) { b.offerPeer(pi) })
 }

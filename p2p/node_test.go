@@ -20,12 +20,14 @@ import (
 	"github.com/libp2p/go-libp2p/core/crypto"
 	"github.com/libp2p/go-libp2p/core/peer"
 	ma "github.com/multiformats/go-multiaddr"
+
+	"github.com/formthefog/formation/internal/testwait"
 )
 
 const testNet = "abcdefgh12345678"
 
-// club admits whoever presents the right word, and remembers what happened.
-type club struct {
+// fakeAdmission admits peers that present the right word, and records its calls.
+type fakeAdmission struct {
 	word    string // presented
 	want    string // asked of others
 	mu      sync.Mutex
@@ -35,13 +37,13 @@ type club struct {
 	clients bool // everyone is admitted as a client
 }
 
-func newClub(word string) *club {
-	return &club{word: word, want: word, inside: make(map[peer.ID]int)}
+func newFakeAdmission(word string) *fakeAdmission {
+	return &fakeAdmission{word: word, want: word, inside: make(map[peer.ID]int)}
 }
 
-func (c *club) Hello(peer.ID) ([]byte, error) { return []byte(c.word), nil }
+func (c *fakeAdmission) Hello(peer.ID) ([]byte, error) { return []byte(c.word), nil }
 
-func (c *club) Admit(_ context.Context, from peer.ID, hello []byte) (client bool, err error) {
+func (c *fakeAdmission) Admit(_ context.Context, from peer.ID, hello []byte) (client bool, err error) {
 	if c.onAdmit != nil {
 		c.onAdmit()
 	}
@@ -54,20 +56,20 @@ func (c *club) Admit(_ context.Context, from peer.ID, hello []byte) (client bool
 	return c.clients, nil
 }
 
-func (c *club) Gone(p peer.ID) {
+func (c *fakeAdmission) Gone(p peer.ID) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	delete(c.inside, p)
 	c.gone = append(c.gone, p)
 }
 
-func (c *club) has(p peer.ID) bool {
+func (c *fakeAdmission) has(p peer.ID) bool {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	return c.inside[p] > 0
 }
 
-func (c *club) left(p peer.ID) int {
+func (c *fakeAdmission) left(p peer.ID) int {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	n := 0
@@ -92,7 +94,7 @@ func newKey(t *testing.T) ed25519.PrivateKey {
 func start(t *testing.T, edit func(*Config)) (n *Node, stop func()) {
 	t.Helper()
 	cfg := Config{
-		Key: newKey(t), Network: testNet, Admission: newClub("sesame"),
+		Key: newKey(t), Network: testNet, Admission: newFakeAdmission("sesame"),
 		Listen: []string{"/ip4/127.0.0.1/tcp/0", "/ip4/127.0.0.1/udp/0/quic-v1"},
 		tune:   tuning{backoffMin: 20 * time.Millisecond, backoffMax: 300 * time.Millisecond, explore: 200 * time.Millisecond},
 	}
@@ -125,16 +127,10 @@ func start(t *testing.T, edit func(*Config)) (n *Node, stop func()) {
 	return n, stop
 }
 
-// eventually polls until ok, and fails the test after a generous while.
+// eventually polls ok for up to 20 s.
 func eventually(t *testing.T, what string, ok func() bool) {
 	t.Helper()
-	deadline := time.Now().Add(20 * time.Second)
-	for !ok() {
-		if time.Now().After(deadline) {
-			t.Fatalf("not within 20 s: %s", what)
-		}
-		time.Sleep(5 * time.Millisecond)
-	}
+	testwait.Until(t, 20*time.Second, what, ok)
 }
 
 func ctxT(t *testing.T) context.Context {
@@ -160,7 +156,7 @@ func addrWith(t *testing.T, n *Node, part string) string {
 
 func TestAddrsShareOneFreePort(t *testing.T) {
 	n, err := New(Config{
-		Key: newKey(t), Network: testNet, Admission: newClub(""),
+		Key: newKey(t), Network: testNet, Admission: newFakeAdmission(""),
 		Listen: []string{"/ip4/127.0.0.1/tcp/0", "/ip4/127.0.0.1/udp/0/quic-v1"},
 	})
 	if err != nil {
@@ -197,7 +193,7 @@ func TestAddrsShareOneFreePort(t *testing.T) {
 // Addrs0 is an address of the right form for a node that is closed.
 func (n *Node) Addrs0() string { return "/ip4/127.0.0.1/tcp/1/p2p/" + n.ID().String() }
 
-func TestTakenPortIsNamed(t *testing.T) {
+func TestListenErrorNamesBusyPort(t *testing.T) {
 	l, err := net.Listen("tcp4", "127.0.0.1:0")
 	if err != nil {
 		t.Fatal(err)
@@ -215,7 +211,7 @@ func TestTakenPortIsNamed(t *testing.T) {
 		strings.Split(tcpAddr(t, other), "/p2p/")[0],
 		strings.Split(quicAddr(t, other), "/p2p/")[0],
 	} {
-		_, err := New(Config{Key: newKey(t), Network: testNet, Admission: newClub(""), Listen: []string{addr}})
+		_, err := New(Config{Key: newKey(t), Network: testNet, Admission: newFakeAdmission(""), Listen: []string{addr}})
 		var le *ListenError
 		if !errors.As(err, &le) || le.Addr != addr {
 			t.Errorf("New(%s) = %v, want a ListenError naming it", addr, err)
@@ -228,7 +224,7 @@ func listenNothing(string, *net.UDPAddr) (net.PacketConn, error) {
 }
 
 func TestConfigIsValidated(t *testing.T) {
-	good := Config{Key: newKey(t), Network: testNet, Admission: newClub(""), Listen: []string{"/ip4/127.0.0.1/tcp/0"}}
+	good := Config{Key: newKey(t), Network: testNet, Admission: newFakeAdmission(""), Listen: []string{"/ip4/127.0.0.1/tcp/0"}}
 	for name, edit := range map[string]func(*Config){
 		"no key":              func(c *Config) { c.Key = nil },
 		"no network":          func(c *Config) { c.Network = "" },
@@ -334,8 +330,7 @@ func TestStreams(t *testing.T) {
 	}
 }
 
-// It is no failure to close a stream that the other side has closed: it may have said and
-// read all.
+// Closing a stream that the peer has closed is not an error: the exchange may be complete.
 func TestStreamsThatTheOtherSideCloses(t *testing.T) {
 	a, _ := start(t, nil)
 	b, _ := start(t, nil)
@@ -343,7 +338,7 @@ func TestStreamsThatTheOtherSideCloses(t *testing.T) {
 		_, _ = io.WriteString(c, "all of it") // read below
 		_ = c.Close()
 	})
-	if _, err := b.Connect(ctxT(t), quicAddr(t, a)); err != nil { // by TCP nobody is told of it
+	if _, err := b.Connect(ctxT(t), quicAddr(t, a)); err != nil { // TCP would not report the close
 		t.Fatal(err)
 	}
 	for _, end := range []struct {
@@ -407,9 +402,9 @@ func TestClientUsesStreamsButIsNoPeer(t *testing.T) {
 	}
 }
 
-// What Admission takes for a client is one, whatever it says of itself.
+// A peer that Admission declares a client is one, whatever its own flag says.
 func TestForcedClient(t *testing.T) {
-	club := newClub("sesame")
+	club := newFakeAdmission("sesame")
 	club.clients = true
 	a, _ := start(t, func(c *Config) { c.Admission = club })
 	b, _ := start(t, nil)

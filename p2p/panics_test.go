@@ -11,9 +11,8 @@ import (
 	"github.com/formthefog/formation/p2p/panics"
 )
 
-// TestFaultsEndOneRequest: a handler and a validator that panic cost the peer its
-// stream or its message, and the node goes on.
-func TestFaultsEndOneRequest(t *testing.T) {
+// A panic in a handler or validator drops one stream or message, and the node keeps running.
+func TestPanicEndsOneRequest(t *testing.T) {
 	before := panics.Counts()
 	a, _ := start(t, nil)
 	b, _ := start(t, func(c *Config) { c.Bootstrap = []string{quicAddr(t, a)} })
@@ -55,8 +54,8 @@ func TestFaultsEndOneRequest(t *testing.T) {
 		return true
 	})
 	listenTo(t, b, "news", nil)
-	tell(t, b, "news", "!", heard)
-	tell(t, b, "news", "?", heard)
+	publishUntilHeard(t, b, "news", "!", heard)
+	publishUntilHeard(t, b, "news", "?", heard)
 	after := panics.Counts()
 	if after[panics.Stream]-before[panics.Stream] != 1 || after[panics.Gossip] == before[panics.Gossip] {
 		t.Errorf("counted %v, then %v", before, after)

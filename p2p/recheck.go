@@ -13,41 +13,40 @@ import (
 	"github.com/libp2p/go-libp2p/p2p/protocol/ping"
 )
 
-// Recheck is to be called when this machine has slept: peers may have given up its
-// connections, or the network another address, and nothing tells. It returns at
-// once. Connections that do not answer a ping within seconds are closed, and all
-// peers that are not connected are redialled at once, however often that failed.
+// Recheck must be called after the host has slept, because peers may have dropped its connections,
+// or its address may have changed, without notice. It returns at once. In the background it closes
+// connections that do not answer a ping within seconds, and redials all disconnected peers without
+// back-off.
 func (n *Node) Recheck() {
-	n.redial.with(func(b *book, now time.Time) { b.hurry(now) })
+	n.redial.updateBook(func(b *addressBook, now time.Time) { b.resetBackoff(now) })
 	for _, c := range n.inner.Network().Conns() {
-		n.tasks.run(func() { n.recheck(c) })
+		n.tasks.run(func() { n.closeIfDead(c) })
 	}
 }
 
-func (n *Node) recheck(c network.Conn) {
-	ctx, cancel := context.WithTimeout(n.ctx, n.tune.answer)
+func (n *Node) closeIfDead(c network.Conn) {
+	ctx, cancel := context.WithTimeout(n.ctx, n.tune.pingTimeout)
 	defer cancel()
-	_, err := answers(ctx, c, 1)
+	_, err := pingConn(ctx, c, 1)
 	if err == nil || n.ctx.Err() != nil {
 		return
 	}
 	n.log.Info("connection is dead", "peer", c.RemotePeer(), "err", err)
-	_ = c.Close() // it is gone either way
-	n.redial.with(func(b *book, now time.Time) { b.hurry(now) })
+	_ = c.Close() // the connection is dead either way
+	n.redial.updateBook(func(b *addressBook, now time.Time) { b.resetBackoff(now) })
 }
 
-// answers pings the other side of a connection n times, and says how long the fastest
-// answer took.
-func answers(ctx context.Context, c network.Conn, n int) (least time.Duration, err error) {
+// pingConn pings a connection n times and returns the shortest round-trip time.
+func pingConn(ctx context.Context, c network.Conn, n int) (least time.Duration, err error) {
 	s, err := openOn(ctx, c, ping.ID)
 	if err != nil {
 		return 0, err
 	}
-	defer s.Reset() // nothing more is expected of it
+	defer s.Reset()
 	defer context.AfterFunc(ctx, func() { _ = s.Reset() })()
 	for i := range n {
 		var sent, got [ping.PingSize]byte
-		_, _ = rand.Read(sent[:]) // it never fails
+		_, _ = rand.Read(sent[:]) // never fails
 		began := time.Now()
 		if _, err := s.Write(sent[:]); err != nil {
 			return 0, fmt.Errorf("ping: %w", err)
@@ -56,7 +55,7 @@ func answers(ctx context.Context, c network.Conn, n int) (least time.Duration, e
 			return 0, fmt.Errorf("ping: %w", err)
 		}
 		if !bytes.Equal(sent[:], got[:]) {
-			return 0, errors.New("ping: another answer")
+			return 0, errors.New("ping: the reply differs from the request")
 		}
 		if took := time.Since(began); i == 0 || took < least {
 			least = took

@@ -12,20 +12,20 @@ import (
 	ma "github.com/multiformats/go-multiaddr"
 )
 
-// swallower forwards TCP connections, and once it swallows, nothing: neither side
-// hears of their end.
-type swallower struct {
+// droppingProxy forwards TCP connections until it is switched to dropping everything, even their
+// close.
+type droppingProxy struct {
 	net.Listener
 	swallows atomic.Bool
 }
 
-func newSwallower(t *testing.T, to string) *swallower {
+func newDroppingProxy(t *testing.T, to string) *droppingProxy {
 	t.Helper()
 	l, err := net.Listen("tcp", "127.0.0.1:0")
 	if err != nil {
 		t.Fatal(err)
 	}
-	s := &swallower{Listener: l}
+	s := &droppingProxy{Listener: l}
 	t.Cleanup(func() { _ = l.Close() })
 	go func() {
 		for {
@@ -45,7 +45,7 @@ func newSwallower(t *testing.T, to string) *swallower {
 	return s
 }
 
-func (s *swallower) carry(from, to net.Conn) {
+func (s *droppingProxy) carry(from, to net.Conn) {
 	defer func() { _, _ = from.Close(), to.Close() }()
 	buf := make([]byte, 4096)
 	for {
@@ -54,7 +54,7 @@ func (s *swallower) carry(from, to net.Conn) {
 			return
 		}
 		if s.swallows.Load() {
-			_, _ = io.Copy(io.Discard, from) // until its own side gives it up
+			_, _ = io.Copy(io.Discard, from) // until its own side closes
 			return
 		}
 		if _, err := to.Write(buf[:n]); err != nil {
@@ -63,8 +63,8 @@ func (s *swallower) carry(from, to net.Conn) {
 	}
 }
 
-// A node that slept finds out at once which of its connections are dead, and has
-// new ones long before they would time out; those that live stay.
+// After a sleep, a node replaces its dead connections long before they time out, and keeps live
+// ones.
 func TestRecheckReplacesDeadConnections(t *testing.T) {
 	a, _ := start(t, nil)
 	c, _ := start(t, nil)
@@ -76,18 +76,18 @@ func TestRecheckReplacesDeadConnections(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	road := newSwallower(t, "127.0.0.1:"+port)
+	road := newDroppingProxy(t, "127.0.0.1:"+port)
 	_, roadPort, err := net.SplitHostPort(road.Addr().String())
 	if err != nil {
 		t.Fatal(err)
 	}
 	b, _ := start(t, func(cfg *Config) {
-		cfg.tune.answer = 3 * time.Second
+		cfg.tune.pingTimeout = 3 * time.Second
 		cfg.Bootstrap = []string{"/ip4/127.0.0.1/tcp/" + roadPort + "/p2p/" + a.ID().String(), tcpAddr(t, c)}
 	})
 	eventually(t, "both peers", func() bool { return len(b.Peers()) == 2 })
 	over := func(p peer.ID) (conns []network.Conn) { return b.inner.Network().ConnsToPeer(p) }
-	dead := func(p peer.ID) bool { // all connections lead over the road
+	dead := func(p peer.ID) bool { // all connections go through the proxy
 		for _, c := range over(p) {
 			if port, err := c.RemoteMultiaddr().ValueForProtocol(ma.P_TCP); err != nil || port != roadPort {
 				return false
@@ -104,7 +104,7 @@ func TestRecheckReplacesDeadConnections(t *testing.T) {
 	b.Recheck()
 	eventually(t, "a connection that lives", func() bool {
 		for _, c := range over(a.ID()) {
-			if _, err := answers(ctxT(t), c, 1); err == nil {
+			if _, err := pingConn(ctxT(t), c, 1); err == nil {
 				return len(b.Peers()) == 2
 			}
 		}
@@ -118,17 +118,17 @@ func TestRecheckReplacesDeadConnections(t *testing.T) {
 	}
 }
 
-// However often a peer could not be reached, it is dialled at once after a sleep.
-func TestHurryForgetsBackoff(t *testing.T) {
-	b := testBook(someone(1))
+// After a sleep, a peer is dialled at once, however often it was unreachable.
+func TestRecheckResetsBackoff(t *testing.T) {
+	b := testBook(testPeerInfo(1))
 	for range 6 {
-		b.failed(someone(1).ID, t0, false)
+		b.markDialFailed(testPeerInfo(1).ID, t0, false)
 	}
-	if dial, _ := b.plan(t0); len(dial) != 0 {
+	if dial, _ := b.planDials(t0); len(dial) != 0 {
 		t.Fatalf("due after failures: %v", dial)
 	}
-	b.hurry(t0)
-	if dial, _ := b.plan(t0); len(dial) != 1 || dial[0].ID != someone(1).ID {
+	b.resetBackoff(t0)
+	if dial, _ := b.planDials(t0); len(dial) != 1 || dial[0].ID != testPeerInfo(1).ID {
 		t.Fatalf("due after a sleep: %v", dial)
 	}
 }

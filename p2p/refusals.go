@@ -8,13 +8,12 @@ import (
 	"github.com/libp2p/go-libp2p/core/peer"
 )
 
-// refusals are the reasons of peers that do not admit this node. The zero value is ready.
+// refusals stores the reasons of the peers that refused this node. The zero value is ready to use.
 type refusals struct {
 	mu sync.Mutex
 	by map[peer.ID]string
 }
 
-// maxRefusals bounds whose reasons are kept.
 const maxRefusals = 64
 
 func (r *refusals) add(p peer.ID, reason string) {
@@ -32,8 +31,8 @@ func (r *refusals) remove(p peer.ID) {
 	delete(r.by, p)
 }
 
-// RefusedBy returns the reasons for which peers did not admit this node when it last met
-// them. They are the peers' own words: at most MaxReason bytes each, in one line.
+// RefusedBy returns the reasons of the peers that refused this node at the last attempt. Each is
+// the peer's own text, on one line of at most MaxReason bytes.
 func (n *Node) RefusedBy() []string {
 	n.refusals.mu.Lock()
 	defer n.refusals.mu.Unlock()

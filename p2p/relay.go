@@ -16,17 +16,14 @@ import (
 	manet "github.com/multiformats/go-multiaddr/net"
 )
 
-// maxThrough is through how many members, to which there is a connection, a peer
-// is dialled beside its own addresses.
-const maxThrough = 3
+// maxCircuitAddrs is how many connected members a dial tries as relays, besides direct addresses.
+const maxCircuitAddrs = 3
 
-// findTimeout bounds the search for the addresses of a peer that may be reached
-// through a member in any case.
+// findTimeout limits the address lookup for a peer that may also be reachable through a relay.
 const findTimeout = 3 * time.Second
 
-// startRelay makes the node relay between members, from the start: the library's
-// own service waits until others have dialled back, which takes minutes, and in a
-// small network for ever.
+// startRelay starts relaying between members at once. The library's own service waits until peers
+// have dialled back, which takes minutes and never happens in a small network.
 func (n *Node) startRelay() (err error) {
 	n.relayed = newRelayMeter(n.tune.relayEach, n.tune.relayAll, time.Now)
 	metered := &meteredHost{Host: n.inner, ctx: n.ctx, meter: n.relayed}
@@ -36,21 +33,21 @@ func (n *Node) startRelay() (err error) {
 	return nil
 }
 
-// watchNAT has the node reserve a place at relays as soon as it seems to be behind
-// a NAT: it has no public address, and reached a member at one. Whether it is can
-// be found out later; reservations are cheap, and without one nobody reaches it.
+// watchNAT makes the node reserve relay slots as soon as it seems to be behind a NAT: it has no
+// public address, but has reached a member at one. It does not wait for proof, because reservations
+// are cheap and a node behind a NAT is unreachable without one.
 func (n *Node) watchNAT(ctx context.Context) error {
 	bus := n.inner.EventBus()
 	sub, err := bus.Subscribe([]any{new(event.EvtPeerIdentificationCompleted), new(event.EvtPeerProtocolsUpdated)})
 	if err != nil {
 		return err
 	}
-	defer sub.Close() // its error is that the bus has closed already
+	defer sub.Close() // fails only if the bus is already closed
 	tell, err := bus.Emitter(new(event.EvtLocalReachabilityChanged), eventbus.Stateful)
 	if err != nil {
 		return err
 	}
-	defer tell.Close() // likewise
+	defer tell.Close()
 	for {
 		select {
 		case <-ctx.Done():
@@ -72,19 +69,18 @@ func (n *Node) seemsBehindNAT() bool {
 	if err != nil || slices.ContainsFunc(bound, manet.IsPublicAddr) {
 		return false
 	}
-	return slices.ContainsFunc(n.gate.admitted(), func(a admittedPeer) bool {
+	return slices.ContainsFunc(n.gate.admittedPeers(), func(a admittedPeer) bool {
 		return !a.client && supportsRelay(n.inner, a.id) && slices.ContainsFunc(a.conns, func(c network.Conn) bool {
 			return c.Stat().Direction == network.DirOutbound && !isRelayed(c) && manet.IsPublicAddr(c.RemoteMultiaddr())
 		})
 	})
 }
 
-// Outside returns the admitted nodes that this one has reached without help, those
-// at public addresses first: whoever is behind a NAT is seen by them from outside,
-// and may be reached through them.
+// Outside returns the admitted nodes that this node has dialled directly, those with public
+// addresses first. They see a node behind a NAT from the outside, and can relay to it.
 func (n *Node) Outside() []peer.ID {
 	var far, near []peer.ID
-	for _, a := range n.gate.admitted() {
+	for _, a := range n.gate.admittedPeers() {
 		i := slices.IndexFunc(a.conns, func(c network.Conn) bool {
 			return c.Stat().Direction == network.DirOutbound && !isRelayed(c)
 		})
@@ -99,8 +95,7 @@ func (n *Node) Outside() []peer.ID {
 	return append(far, near...)
 }
 
-// relayCandidates offers those of Outside that relay, for a node that finds itself
-// behind a NAT.
+// relayCandidates returns the peers of Outside that offer relaying.
 func (n *Node) relayCandidates(ctx context.Context, want int) <-chan peer.AddrInfo {
 	out := make(chan peer.AddrInfo, max(want, 0))
 	defer close(out)
@@ -115,11 +110,11 @@ func (n *Node) relayCandidates(ctx context.Context, want int) <-chan peer.AddrIn
 	return out
 }
 
-// through returns circuits to a peer by members to which there is a connection.
-func through(h host.Host, g *gate, to peer.ID) []ma.Multiaddr {
+// circuitAddrs returns relay addresses for a peer through directly connected members.
+func circuitAddrs(h host.Host, g *gate, to peer.ID) []ma.Multiaddr {
 	var out []ma.Multiaddr
-	for _, a := range g.admitted() {
-		if len(out) == maxThrough {
+	for _, a := range g.admittedPeers() {
+		if len(out) == maxCircuitAddrs {
 			break
 		}
 		direct := slices.ContainsFunc(a.conns, func(c network.Conn) bool { return !isRelayed(c) })
@@ -134,6 +129,5 @@ func through(h host.Host, g *gate, to peer.ID) []ma.Multiaddr {
 	return out
 }
 
-// isWhole says whether an address says how to reach somebody, and not only through
-// whom.
-func isWhole(a ma.Multiaddr) bool { return len(a) > 0 && a[0].Protocol().Code != ma.P_P2P }
+// hasTransport reports whether a starts with a network address, rather than with a relay's peer ID.
+func hasTransport(a ma.Multiaddr) bool { return len(a) > 0 && a[0].Protocol().Code != ma.P_P2P }

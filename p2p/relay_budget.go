@@ -11,81 +11,73 @@ import (
 	"github.com/libp2p/go-libp2p/core/peer"
 	"github.com/libp2p/go-libp2p/core/protocol"
 	pb "github.com/libp2p/go-libp2p/p2p/protocol/circuitv2/pb"
+	"golang.org/x/time/rate"
 
 	"github.com/formthefog/formation/p2p/panics"
 )
 
-// What this node relays. Whoever sends pays, for a receiver cannot help it: a
-// member's bytes have a burst, which makes up for a fallen link for a while, and
-// then a rate, at which SSH and a mesh go on; and so have all members' together.
-// What is over waits: nothing is cut, and the sender is told by its own full
-// window.
+// Relay budgets are charged to the sender, because a receiver cannot control its traffic. Each
+// member has a burst, which bridges a failed link for a while, and then a rate that sustains SSH
+// and the mesh. All members together have a second budget. Traffic over budget is delayed, never
+// dropped, so flow control slows the sender.
 const (
-	relayRate     = 1 << 20 // bytes a second of one member
+	relayRate     = 1 << 20 // bytes per second for one member
 	relayBurst    = 1 << 30
 	relayAllRate  = 16 << 20
 	relayAllBurst = 8 << 30
-	// maxRelayAccounts is of how many members accounts are kept, each at most as
-	// long as its burst takes to be paid back; those that come beyond share one.
+	// maxRelayAccounts limits the members with their own bucket; further members share one. A
+	// bucket can be dropped once it has refilled.
 	maxRelayAccounts = 4096
 )
 
-// budget is how much may pass: a burst, and a rate in bytes a second at which it
-// is paid back.
+// budget configures a token bucket: a rate in bytes per second, and a burst in bytes.
 type budget struct{ rate, burst float64 }
 
-// account is what has passed and is not paid back. Its zero value is empty.
-type account struct {
-	owed float64
-	at   time.Time
+func (b budget) newBucket() *rate.Limiter { return rate.NewLimiter(rate.Limit(b.rate), int(b.burst)) }
+
+// reserveBytes takes n tokens, on credit if necessary, and returns how long to wait for them.
+func reserveBytes(bucket *rate.Limiter, n int, now time.Time) (wait time.Duration) {
+	for ; n > 0; n -= bucket.Burst() { // ReserveN refuses more than the burst
+		wait = bucket.ReserveN(now, min(n, bucket.Burst())).DelayFrom(now)
+	}
+	return wait
 }
 
-// take notes n bytes, and says how long they have to wait.
-func (a *account) take(b budget, n int, now time.Time) time.Duration {
-	a.owed = a.left(b, now) + float64(n)
-	a.at = now
-	return time.Duration(max(0, a.owed-b.burst) / b.rate * float64(time.Second))
-}
-
-func (a *account) left(b budget, now time.Time) float64 {
-	return max(0, a.owed-max(0, now.Sub(a.at).Seconds())*b.rate)
-}
-
-// relayMeter counts what members send through this node and says how long it
-// waits. Its methods may be called concurrently.
+// relayMeter counts and throttles the traffic that members relay through this node. Its methods are
+// safe for concurrent use.
 type relayMeter struct {
-	each, together budget
-	now            func() time.Time
+	each budget
+	now  func() time.Time
 
 	mu       sync.Mutex
-	all      account
-	of       map[peer.ID]*account
-	rest     account // of members beyond maxRelayAccounts
+	all      *rate.Limiter
+	of       map[peer.ID]*rate.Limiter
+	rest     *rate.Limiter // shared by members beyond maxRelayAccounts
 	stats    RelayStats
 	requests map[string]uint64
 }
 
-// RelayStats are what this node has relayed for members since it started.
+// RelayStats counts what this node has relayed since it started.
 type RelayStats struct {
-	Circuits int    // now
+	Circuits int    // currently open
 	Bytes    uint64 // sent by one end of a circuit
-	Waited   uint64 // of them, those over a budget
-	// Refused counts reservations and circuits by reason: "authority": no member,
-	// "reservations" and "circuits": a limit, "shape": no request.
+	Waited   uint64 // part of Bytes that was delayed by a budget
+	// Refused counts refused reservations and circuits by reason: "authority" (not a member),
+	// "reservations" and "circuits" (limit reached), and "shape" (malformed request).
 	Refused map[string]uint64
 }
 
 func newRelayMeter(each, together budget, now func() time.Time) *relayMeter {
-	return &relayMeter{each: each, together: together, now: now, of: map[peer.ID]*account{},
+	return &relayMeter{each: each, all: together.newBucket(), rest: each.newBucket(), now: now, of: map[peer.ID]*rate.Limiter{},
 		requests: map[string]uint64{"authority": 0, "reservations": 0, "circuits": 0, "shape": 0}}
 }
 
-// take notes n bytes that a member sent, and says how long they have to wait.
-func (m *relayMeter) take(p peer.ID, n int) time.Duration {
+// chargeSender counts n bytes from a member, and returns how long to delay them.
+func (m *relayMeter) chargeSender(p peer.ID, n int) time.Duration {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	now := m.now()
-	wait := max(m.account(p, now).take(m.each, n, now), m.all.take(m.together, n, now))
+	wait := max(reserveBytes(m.bucketOf(p, now), n, now), reserveBytes(m.all, n, now))
 	m.stats.Bytes += uint64(n)
 	if wait > 0 {
 		m.stats.Waited += uint64(n)
@@ -93,22 +85,22 @@ func (m *relayMeter) take(p peer.ID, n int) time.Duration {
 	return wait
 }
 
-// account finds or makes a member's; m.mu is held.
-func (m *relayMeter) account(p peer.ID, now time.Time) *account {
+// bucketOf finds or creates a member's bucket. The caller holds m.mu.
+func (m *relayMeter) bucketOf(p peer.ID, now time.Time) *rate.Limiter {
 	if a := m.of[p]; a != nil {
 		return a
 	}
 	if len(m.of) >= maxRelayAccounts {
 		for q, a := range m.of {
-			if a.left(m.each, now) == 0 {
+			if a.TokensAt(now) >= m.each.burst {
 				delete(m.of, q)
 			}
 		}
 	}
 	if len(m.of) >= maxRelayAccounts {
-		return &m.rest
+		return m.rest
 	}
-	a := &account{}
+	a := m.each.newBucket()
 	m.of[p] = a
 	return a
 }
@@ -121,8 +113,8 @@ func (m *relayMeter) snapshot() RelayStats {
 	return out
 }
 
-// refusedWith notes what became of a request.
-func (m *relayMeter) refusedWith(s pb.Status) {
+// countStatus counts the outcome of a request if it is a refusal.
+func (m *relayMeter) countStatus(s pb.Status) {
 	var reason string
 	switch s {
 	case pb.Status_RESERVATION_REFUSED:
@@ -132,7 +124,7 @@ func (m *relayMeter) refusedWith(s pb.Status) {
 	case pb.Status_MALFORMED_MESSAGE, pb.Status_UNEXPECTED_MESSAGE:
 		reason = "shape"
 	default:
-		return // granted, in vain, or counted by relayACL
+		return // granted, failed, or counted by relayACL
 	}
 	m.countRefusal(reason)
 }
@@ -143,48 +135,31 @@ func (m *relayMeter) countRefusal(reason string) {
 	m.requests[reason]++
 }
 
-func (m *relayMeter) circuits(by int) {
+func (m *relayMeter) addCircuits(by int) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	m.stats.Circuits += by
 }
 
-// relayMeter is the library's relay.MetricsTracer.
+// The following methods implement relay.MetricsTracer. chargeSender counts the bytes.
 
-// RelayStatus does nothing.
-func (m *relayMeter) RelayStatus(bool) {}
+func (m *relayMeter) RelayStatus(bool)                      {}
+func (m *relayMeter) ConnectionOpened()                     { m.addCircuits(1) }
+func (m *relayMeter) ConnectionClosed(time.Duration)        { m.addCircuits(-1) }
+func (m *relayMeter) ConnectionRequestHandled(s pb.Status)  { m.countStatus(s) }
+func (m *relayMeter) ReservationAllowed(bool)               {}
+func (m *relayMeter) ReservationClosed(int)                 {}
+func (m *relayMeter) ReservationRequestHandled(s pb.Status) { m.countStatus(s) }
+func (m *relayMeter) BytesTransferred(int)                  {}
 
-// ConnectionOpened counts a circuit.
-func (m *relayMeter) ConnectionOpened() { m.circuits(1) }
-
-// ConnectionClosed counts it as ended.
-func (m *relayMeter) ConnectionClosed(time.Duration) { m.circuits(-1) }
-
-// ConnectionRequestHandled counts a refusal.
-func (m *relayMeter) ConnectionRequestHandled(s pb.Status) { m.refusedWith(s) }
-
-// ReservationAllowed does nothing.
-func (m *relayMeter) ReservationAllowed(bool) {}
-
-// ReservationClosed does nothing.
-func (m *relayMeter) ReservationClosed(int) {}
-
-// ReservationRequestHandled counts a refusal.
-func (m *relayMeter) ReservationRequestHandled(s pb.Status) { m.refusedWith(s) }
-
-// BytesTransferred does nothing: take counts.
-func (m *relayMeter) BytesTransferred(int) {}
-
-// meteredHost is the relay's view of the host: what it reads from members is
-// counted, and waits. Requests are read by the same streams and count too, so that
-// they are no way around.
+// meteredHost is the relay's host. It counts and throttles all reads from members, including
+// requests, so that requests cannot bypass the budget.
 type meteredHost struct {
 	host.Host
-	ctx   context.Context // of what waits
+	ctx   context.Context // cancels the delays
 	meter *relayMeter
 }
 
-// SetStreamHandler hands metered streams to the handler.
 func (h *meteredHost) SetStreamHandler(p protocol.ID, serve network.StreamHandler) {
 	h.Host.SetStreamHandler(p, func(s network.Stream) {
 		defer panics.Contain(panics.Stream, func(error) { s.Reset() })
@@ -192,7 +167,6 @@ func (h *meteredHost) SetStreamHandler(p protocol.ID, serve network.StreamHandle
 	})
 }
 
-// NewStream opens a metered stream.
 func (h *meteredHost) NewStream(ctx context.Context, p peer.ID, ids ...protocol.ID) (network.Stream, error) {
 	s, err := h.Host.NewStream(ctx, p, ids...)
 	if err != nil {
@@ -206,13 +180,13 @@ type meteredStream struct {
 	host *meteredHost
 }
 
-// Read reads, and returns when what it read may go on.
+// Read delays its return until the budget allows the bytes to pass.
 func (s *meteredStream) Read(p []byte) (int, error) {
 	n, err := s.Stream.Read(p)
 	if n == 0 {
 		return n, err
 	}
-	if wait := s.host.meter.take(s.Conn().RemotePeer(), n); wait > 0 {
+	if wait := s.host.meter.chargeSender(s.Conn().RemotePeer(), n); wait > 0 {
 		timer := time.NewTimer(wait)
 		defer timer.Stop()
 		select {

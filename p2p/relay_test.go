@@ -19,8 +19,8 @@ import (
 	"pgregory.net/rapid"
 )
 
-// relayedEnds starts a relay and nodes that reach each other by it alone; the last
-// has a place there.
+// relayedEnds starts a relay, and nodes that reach each other only through it. The last node has a
+// reservation.
 func relayedEnds(t *testing.T, ends int, edit func(*Config)) (relay *Node, nodes []*Node) {
 	t.Helper()
 	return relayedUntil(t, ends, edit, new(atomic.Bool))
@@ -30,7 +30,7 @@ func relayedEnds(t *testing.T, ends int, edit func(*Config)) (relay *Node, nodes
 func relayedUntil(t *testing.T, ends int, edit func(*Config), met *atomic.Bool) (relay *Node, nodes []*Node) {
 	t.Helper()
 	relay, _ = start(t, edit)
-	apart := map[peer.ID]bool{} // filled before anybody runs
+	apart := map[peer.ID]bool{} // filled before any node runs
 	var keys []ed25519.PrivateKey
 	for range ends {
 		key := newKey(t)
@@ -60,8 +60,8 @@ func relayedUntil(t *testing.T, ends int, edit func(*Config), met *atomic.Bool) 
 	return relay, nodes
 }
 
-// opened is a stream to who cannot be dialled.
-func opened(t *testing.T, from *Node, to peer.ID, protocol string) net.Conn {
+// openRelayed opens a stream to a peer that cannot be dialled directly.
+func openRelayed(t *testing.T, from *Node, to peer.ID, protocol string) net.Conn {
 	t.Helper()
 	var c net.Conn
 	eventually(t, "a stream to who cannot be dialled", func() bool {
@@ -79,8 +79,7 @@ func opened(t *testing.T, from *Node, to peer.ID, protocol string) net.Conn {
 	return c
 }
 
-// Who can be dialled by nobody is reached through a member that both know, and by
-// a stranger to that member not.
+// A node that cannot be dialled is reachable through a common member, but not for a stranger.
 func TestReachedThroughAMember(t *testing.T) {
 	relay, ends := relayedEnds(t, 2, nil)
 	a, b := ends[0], ends[1]
@@ -88,7 +87,7 @@ func TestReachedThroughAMember(t *testing.T) {
 		defer c.Close()
 		_, _ = io.Copy(c, c) // the reader sees what is missing
 	})
-	c := opened(t, a, b.ID(), "echo")
+	c := openRelayed(t, a, b.ID(), "echo")
 	const much = 1 << 20 // the library's own limit is 128 KiB
 	go func() { _, _ = c.Write(make([]byte, much)) }()
 	if n, err := io.ReadFull(c, make([]byte, much)); err != nil {
@@ -107,8 +106,7 @@ func TestReachedThroughAMember(t *testing.T) {
 	}
 }
 
-// A member that sends more than its budget through a relay is slowed, and loses
-// nothing; another, to the same member, is not.
+// A member over its relay budget is slowed without losing data. Other senders are not slowed.
 func TestRelayBudget(t *testing.T) {
 	each := budget{rate: 512 << 10, burst: 1 << 20}
 	relay, ends := relayedEnds(t, 3, func(c *Config) { c.tune.relayEach = each })
@@ -121,7 +119,7 @@ func TestRelayBudget(t *testing.T) {
 		}
 	})
 	send := func(from *Node, much int) error {
-		c := opened(t, from, to.ID(), "count")
+		c := openRelayed(t, from, to.ID(), "count")
 		if _, err := c.Write(make([]byte, much)); err != nil {
 			return err
 		}
@@ -147,14 +145,13 @@ func TestRelayBudget(t *testing.T) {
 	if err := send(modest, 256<<10); err != nil {
 		t.Errorf("the modest: %v", err)
 	}
-	if s := relay.Stats().Relay; waited == 0 || s.Waited-waited > 64<<10 { // the greedy one's acknowledgements may
+	if s := relay.Stats().Relay; waited == 0 || s.Waited-waited > 64<<10 { // the greedy member's acknowledgements may wait
 		t.Errorf("%d bytes waited for the greedy one, then %+v", waited, s)
 	}
 }
 
-// Members' accounts against a dumb model: in no time does more of one pass than
-// its burst and its rate since, nobody waits for another's debts while all have
-// room together, and everybody's together are bounded too.
+// Checks the meter against a simple model: no member, nor all together, ever exceed burst plus
+// rate, and no member waits for another while the shared budget has room.
 func TestRelayMeter(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		each, all := budget{100, 1000}, budget{250, 2500}
@@ -164,13 +161,13 @@ func TestRelayMeter(t *testing.T) {
 		type piece struct {
 			of int
 			n  float64
-			at time.Time // it passes
+			at time.Time // when the bytes pass
 		}
 		var passed []piece
 		for range rapid.IntRange(1, 60).Draw(t, "pieces") {
 			now = now.Add(time.Duration(rapid.IntRange(0, 5000).Draw(t, "ms")) * time.Millisecond)
 			p, n := rapid.IntRange(0, 4).Draw(t, "member"), rapid.IntRange(1, 900).Draw(t, "bytes")
-			wait := m.take(peer.ID(fmt.Sprint(p)), n)
+			wait := m.chargeSender(peer.ID(fmt.Sprint(p)), n)
 			passed = append(passed, piece{p, float64(n), now.Add(wait)})
 			own, together := 0.0, 0.0
 			for _, x := range passed {
@@ -202,26 +199,25 @@ func TestRelayMeter(t *testing.T) {
 	})
 }
 
-// Who makes up many members does not make the relay remember them all, nor free
-// those that owe.
+// Many fake members neither grow the table beyond its limit nor evict a member that is over budget.
 func TestRelayAccountsAreBounded(t *testing.T) {
 	now := time.Unix(1e9, 0)
 	m := newRelayMeter(budget{1, 10}, budget{1e9, 1e9}, func() time.Time { return now })
-	m.take("greedy", 1e6)
+	m.chargeSender("greedy", 1e6)
 	for i := range 3 * maxRelayAccounts {
-		m.take(peer.ID(fmt.Sprint(i)), 5)
+		m.chargeSender(peer.ID(fmt.Sprint(i)), 5)
 	}
 	if len(m.of) > maxRelayAccounts {
 		t.Errorf("%d accounts", len(m.of))
 	}
-	if m.take("greedy", 1) == 0 {
+	if m.chargeSender("greedy", 1) == 0 {
 		t.Error("what the greedy one owes is forgotten")
 	}
-	if m.take("late", 1) == 0 {
+	if m.chargeSender("late", 1) == 0 {
 		t.Error("those beyond the bound owe nothing together")
 	}
 	now = now.Add(time.Minute)
-	if m.take("later", 5) > 0 || len(m.of) > 2 {
+	if m.chargeSender("later", 5) > 0 || len(m.of) > 2 {
 		t.Errorf("%d accounts when all but one have paid", len(m.of))
 	}
 }
@@ -243,7 +239,7 @@ func TestRelayCountsStrangersOnly(t *testing.T) {
 		t.Fatal(err)
 	}
 	member := ends[0]
-	if err := member.inner.Connect(ctxT(t), peer.AddrInfo{ID: absent, Addrs: through(member.inner, member.gate, absent)}); err == nil {
+	if err := member.inner.Connect(ctxT(t), peer.AddrInfo{ID: absent, Addrs: circuitAddrs(member.inner, member.gate, absent)}); err == nil {
 		t.Fatal("an absent node was reached")
 	}
 	if (relayACL{relay.gate, relay.relayed}).AllowConnect(absent, nil, member.ID()) {

@@ -19,9 +19,8 @@ import (
 	"github.com/libp2p/go-libp2p/p2p/transport/tcp"
 )
 
-// The certificate of a node is valid on machines whose clocks are decades off, and still
-// proves the node's key.
-func TestCertificateHasNoTime(t *testing.T) {
+// A node's certificate is valid on hosts whose clocks are decades off, and still proves its key.
+func TestCertificateIsAlwaysValid(t *testing.T) {
 	template, err := timelessCertificate()
 	if err != nil {
 		t.Fatal(err)
@@ -49,7 +48,7 @@ func TestCertificateHasNoTime(t *testing.T) {
 	}
 }
 
-// aheadBy is a host of an earlier version on a machine whose clock is ahead.
+// aheadBy returns a host of an earlier version whose clock is ahead by d.
 func aheadBy(t *testing.T, d time.Duration) host.Host {
 	t.Helper()
 	template, err := timelessCertificate()
@@ -90,8 +89,8 @@ func (s *safeBuffer) String() string {
 	return s.b.String()
 }
 
-// A peer whose clock is a day ahead is reached over TCP, whatever its version. Over QUIC
-// an earlier version is not, and the log names the clocks, once.
+// A peer whose clock is a day ahead is reachable over TCP in any version. An earlier version is not
+// reachable over QUIC, and the log reports the clock skew once.
 func TestPeerWithWrongClock(t *testing.T) {
 	var log safeBuffer
 	n, _ := start(t, func(c *Config) { c.Logger = slog.New(slog.NewTextHandler(&log, nil)) })
@@ -107,7 +106,7 @@ func TestPeerWithWrongClock(t *testing.T) {
 	}
 	for range 3 {
 		clearDialBackoff(n.inner, other.ID())
-		n.redial.dial(at("/quic-v1"))
+		n.redial.dialPeer(at("/quic-v1"))
 	}
 	if said := log.String(); strings.Count(said, "the clocks of two machines differ") != 1 || !strings.Contains(said, "is before") {
 		t.Errorf("the log does not name the clocks once:\n%s", said)

@@ -13,14 +13,15 @@ import (
 	"github.com/quic-go/quic-go"
 )
 
-// openQUIC makes what opens QUIC's sockets, or has Config.ListenUDP open them. Connections
-// count before their handshake, and a flood of them has to prove its address first.
+// openQUIC returns the manager of QUIC's sockets, which uses Config.ListenUDP if that is set.
+// Connections count against the limits before their handshake, and during a flood they must first
+// prove their source address.
 func openQUIC(cfg *Config, key crypto.PrivKey, resources network.ResourceManager) (*quicreuse.ConnManager, error) {
 	var reset quic.StatelessResetKey
 	var token quic.TokenGeneratorKey
 	if err := errors.Join(
-		derive(reset[:], key, "libp2p quic stateless reset key"),
-		derive(token[:], key, "libp2p quic token generator key"),
+		deriveKey(reset[:], key, "libp2p quic stateless reset key"),
+		deriveKey(token[:], key, "libp2p quic token generator key"),
 	); err != nil {
 		return nil, err
 	}
@@ -29,7 +30,7 @@ func openQUIC(cfg *Config, key crypto.PrivKey, resources network.ResourceManager
 		quicreuse.ConnContext(func(ctx context.Context, info *quic.ClientInfo) (context.Context, error) {
 			addr, err := quicreuse.ToQuicMultiaddr(info.RemoteAddr, quic.Version1)
 			if err != nil {
-				addr = nil // the resource manager judges it as it is
+				addr = nil // the resource manager accepts a nil address
 			}
 			scope, err := resources.OpenConnection(network.DirInbound, false, addr)
 			if err != nil {
@@ -43,15 +44,15 @@ func openQUIC(cfg *Config, key crypto.PrivKey, resources network.ResourceManager
 	if cfg.ListenUDP != nil {
 		opts = append(opts, quicreuse.OverrideListenUDP(cfg.ListenUDP))
 		if cfg.Simulated {
-			opts = append(opts, quicreuse.OverrideSourceIPSelector(func() (quicreuse.SourceIPSelector, error) { return listened(cfg.Listen), nil }))
+			opts = append(opts, quicreuse.OverrideSourceIPSelector(func() (quicreuse.SourceIPSelector, error) { return fixedSourceIPs(cfg.Listen), nil }))
 		}
 	}
 	return quicreuse.NewConnManager(reset, token, opts...)
 }
 
-// derive fills a key that the host's own gives for a purpose, the same after a restart:
-// a peer then learns at once that its old connection has ended.
-func derive(out []byte, from crypto.PrivKey, purpose string) error {
+// deriveKey fills out with a key derived from the host's key. It is the same after a restart, so a
+// peer learns at once that its old connection has ended.
+func deriveKey(out []byte, from crypto.PrivKey, purpose string) error {
 	secret, err := from.Raw()
 	if err != nil {
 		return err
@@ -61,11 +62,11 @@ func derive(out []byte, from crypto.PrivKey, purpose string) error {
 	return err
 }
 
-// listened are listen addresses, of which the first of a family is the source of
-// what is sent, whatever routes this machine has.
-type listened []string
+// fixedSourceIPs selects the first listen address of the destination's family, ignoring host
+// routes.
+type fixedSourceIPs []string
 
-func (l listened) PreferredSourceIPForDestination(dst *net.UDPAddr) (net.IP, error) {
+func (l fixedSourceIPs) PreferredSourceIPForDestination(dst *net.UDPAddr) (net.IP, error) {
 	for _, s := range l {
 		a, err := parseListen(s)
 		if err != nil {

@@ -10,23 +10,22 @@ import (
 	ma "github.com/multiformats/go-multiaddr"
 )
 
-// How long a stall is remembered, and of how many addresses.
+// How long, and for how many addresses, a stall is remembered.
 const (
 	stallMemory = time.Hour
 	maxStalls   = 256
 )
 
-// stalls are the TCP addresses where a connection opened and then carried no hello. A path
-// that silently drops large packets does that: the small packets of the handshake pass, so
-// TCP would win every dial. QUIC starts with small packets, and probes for larger ones.
-//
-// The zero value is ready, and safe for concurrent use.
-type stalls struct {
+// stalledAddrs lists the TCP addresses where a connection opened but then carried no hello. This
+// happens on a path that silently drops large packets: the small handshake packets pass, so TCP
+// would win every dial. QUIC works there, because it starts with small packets and probes for
+// larger ones. The zero value is ready, and safe for concurrent use.
+type stalledAddrs struct {
 	mu sync.Mutex
 	at map[string]time.Time
 }
 
-func (s *stalls) add(a ma.Multiaddr, now time.Time) {
+func (s *stalledAddrs) add(a ma.Multiaddr, now time.Time) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if s.at == nil {
@@ -38,8 +37,8 @@ func (s *stalls) add(a ma.Multiaddr, now time.Time) {
 	}
 }
 
-// containsAny says whether one of the addresses has stalled lately.
-func (s *stalls) containsAny(addrs []ma.Multiaddr, now time.Time) bool {
+// containsAny reports whether one of the addresses has stalled recently.
+func (s *stalledAddrs) containsAny(addrs []ma.Multiaddr, now time.Time) bool {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	return slices.ContainsFunc(addrs, func(a ma.Multiaddr) bool {
@@ -48,8 +47,8 @@ func (s *stalls) containsAny(addrs []ma.Multiaddr, now time.Time) bool {
 	})
 }
 
-// rank is rankDials, but with QUIC first for a peer whose TCP has stalled.
-func (s *stalls) rank(addrs []ma.Multiaddr) []network.AddrDelay {
+// rankDials prefers QUIC for a peer whose TCP has stalled, and otherwise keeps the default order.
+func (s *stalledAddrs) rankDials(addrs []ma.Multiaddr) []network.AddrDelay {
 	const tcpDelay = 750 * time.Millisecond // still before relays
 	out := rankDials(addrs)
 	if !s.containsAny(addrs, time.Now()) {
@@ -58,7 +57,7 @@ func (s *stalls) rank(addrs []ma.Multiaddr) []network.AddrDelay {
 	for i, d := range out {
 		switch {
 		case isRelayAddr(d.Addr):
-		case has(d.Addr, ma.P_TCP):
+		case hasProtocol(d.Addr, ma.P_TCP):
 			out[i].Delay = tcpDelay
 		default:
 			out[i].Delay = 0
@@ -67,11 +66,11 @@ func (s *stalls) rank(addrs []ma.Multiaddr) []network.AddrDelay {
 	return out
 }
 
-// noteStall remembers a TCP connection that this node dialled, if it failed its admission
-// by a timeout. The peer's timeout may come first, so half of ours counts.
-func (n *Node) noteStall(c network.Conn, waited time.Duration) {
+// recordStall remembers an outbound TCP connection whose admission timed out. The peer's timeout
+// may fire first, so half of this node's timeout is enough.
+func (n *Node) recordStall(c network.Conn, waited time.Duration) {
 	a := c.RemoteMultiaddr()
-	if waited < n.tune.hello/2 || n.ctx.Err() != nil || c.Stat().Direction != network.DirOutbound || isRelayAddr(a) || !has(a, ma.P_TCP) {
+	if waited < n.tune.hello/2 || n.ctx.Err() != nil || c.Stat().Direction != network.DirOutbound || isRelayAddr(a) || !hasProtocol(a, ma.P_TCP) {
 		return
 	}
 	n.stalls.add(a, time.Now())

@@ -13,7 +13,7 @@ import (
 func TestStalledTCPGivesWayToQUIC(t *testing.T) {
 	far, _ := start(t, nil)
 	far.inner.SetStreamHandler(helloID(testNet), func(s network.Stream) {
-		if !has(s.Conn().LocalMultiaddr(), ma.P_TCP) {
+		if !hasProtocol(s.Conn().LocalMultiaddr(), ma.P_TCP) {
 			far.serveHello(s)
 		}
 	})
@@ -26,7 +26,7 @@ func TestStalledTCPGivesWayToQUIC(t *testing.T) {
 
 func TestStallsAreBoundedAndExpire(t *testing.T) {
 	addr := func(port int) ma.Multiaddr { return ma.StringCast(fmt.Sprint("/ip4/192.0.2.1/tcp/", port)) }
-	var s stalls
+	var s stalledAddrs
 	now := time.Unix(1e9, 0)
 	for port := range 2 * maxStalls {
 		s.add(addr(port), now)

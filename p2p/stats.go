@@ -12,9 +12,9 @@ type Stats struct {
 	Peers          int               // admitted, without clients
 	Clients        int               // admitted clients
 	Known          int               // peers remembered or configured
-	Refused        int               // peers kept out for repeated offences
-	Offences       map[string]uint64 // what peers did that no honest one does
-	StreamsRefused uint64            // streams of peers over a limit of the host
+	Refused        int               // peers banned for repeated offences
+	Offences       map[string]uint64 // offences of peers, by kind
+	StreamsRefused uint64            // inbound streams that exceeded a resource limit
 	Total          Bytes             // of all protocols
 	Protocols      map[string]Bytes  // by full protocol ID; idle ones are forgotten after an hour
 	Exchange       exchange.Stats    // zero without Blocks
@@ -27,8 +27,8 @@ func (n *Node) Stats() Stats {
 	if n.relayed != nil {
 		st.Relay = n.relayed.snapshot()
 	}
-	st.Refused, st.Offences = n.penalties.count()
-	for _, a := range n.gate.admitted() {
+	st.Refused, st.Offences = n.penalties.banStats()
+	for _, a := range n.gate.admittedPeers() {
 		if a.client {
 			st.Clients++
 		} else {

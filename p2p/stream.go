@@ -10,14 +10,14 @@ import (
 	"github.com/libp2p/go-libp2p/core/protocol"
 )
 
-// protocolID is the full form of a bare protocol name.
+// protocolID returns the full ID for a bare protocol name.
 func protocolID(name, short string) protocol.ID {
 	return protocol.ID("/formd/" + name + "/" + short)
 }
 
-// Open opens a stream to a peer for a bare protocol name like "api/1". A peer
-// that is not connected is dialled, if need be at addresses the DHT knows. ctx
-// bounds the opening only. The connection has CloseWrite() error.
+// Open opens a stream to a peer for a bare protocol name such as "api/1". It dials the peer if
+// necessary, and looks up unknown addresses in the DHT. ctx limits only the opening. The connection
+// has a CloseWrite() error method.
 func (n *Node) Open(ctx context.Context, p peer.ID, proto string) (net.Conn, error) {
 	if !n.isOpen() {
 		return nil, ErrNotRunning
@@ -30,32 +30,31 @@ func (n *Node) Open(ctx context.Context, p peer.ID, proto string) (net.Conn, err
 	return streamConn{s}, nil
 }
 
-// Handle serves a bare protocol name to admitted peers. h runs in a goroutine
-// of its own and owns the connection; ctx ends with the node, and Run waits for
-// h to return.
+// Handle serves a bare protocol name to admitted peers. h runs in its own goroutine and owns the
+// connection. Its ctx ends when the node stops, and Run waits for h to return.
 func (n *Node) Handle(proto string, h func(ctx context.Context, from peer.ID, c net.Conn)) {
 	n.host.SetStreamHandler(protocolID(proto, n.cfg.Network), func(s network.Stream) {
-		if !n.tasks.enter() {
+		if !n.tasks.tryAdd() {
 			s.Reset()
 			return
 		}
-		defer n.tasks.leave()
+		defer n.tasks.done()
 		h(n.ctx, s.Conn().RemotePeer(), streamConn{s})
 	})
 }
 
-// streamConn is a stream as a net.Conn. Deadlines are those of the stream.
+// streamConn adapts a stream to net.Conn, including its deadlines.
 type streamConn struct{ network.Stream }
 
-// Close ends both directions. Data that was written before are still sent. Whether they arrive,
-// only an answer of the other side can tell, so Close returns no error: a stream has one
-// when the other side closed first, be it after it had read all.
+// Close closes both directions, and still sends data that was written. It always returns nil: the
+// stream reports an error whenever the peer closed first, even after reading everything. Only a
+// reply can confirm that data has arrived.
 func (c streamConn) Close() error {
 	_ = c.Stream.Close()
 	return nil
 }
 
-// CloseWrite ends this side's direction, as Close does.
+// CloseWrite closes the sending direction. Like Close, it always returns nil.
 func (c streamConn) CloseWrite() error {
 	_ = c.Stream.CloseWrite()
 	return nil
@@ -64,7 +63,7 @@ func (c streamConn) CloseWrite() error {
 func (c streamConn) LocalAddr() net.Addr  { return peerAddr{c.Conn().LocalPeer()} }
 func (c streamConn) RemoteAddr() net.Addr { return peerAddr{c.Conn().RemotePeer()} }
 
-// Relayed says whether the stream goes through another peer.
+// Relayed reports whether the stream goes through a relay.
 func (c streamConn) Relayed() bool { return isRelayed(c.Conn()) }
 
 // peerAddr is a peer ID as a net.Addr.

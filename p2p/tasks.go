@@ -2,18 +2,18 @@ package p2p
 
 import "sync"
 
-// tasks counts what must have ended before Run returns. Unlike a WaitGroup it
-// may be entered while somebody waits; it then refuses.
-type tasks struct {
+// taskGroup counts the goroutines that Run waits for. Unlike a WaitGroup, it may be entered during
+// the wait; it then refuses.
+type taskGroup struct {
 	mu     sync.Mutex
 	n      int
 	closed bool
-	idle   chan struct{} // closed when closed and n is 0
+	idle   chan struct{} // closed once closed is set and n is 0
 }
 
-func newTasks() *tasks { return &tasks{idle: make(chan struct{})} }
+func newTaskGroup() *taskGroup { return &taskGroup{idle: make(chan struct{})} }
 
-func (t *tasks) enter() bool {
+func (t *taskGroup) tryAdd() bool {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	if t.closed {
@@ -23,7 +23,7 @@ func (t *tasks) enter() bool {
 	return true
 }
 
-func (t *tasks) leave() {
+func (t *taskGroup) done() {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	if t.n--; t.n == 0 && t.closed {
@@ -31,18 +31,18 @@ func (t *tasks) leave() {
 	}
 }
 
-// run starts f in a goroutine, unless the tasks are closed.
-func (t *tasks) run(f func()) {
-	if t.enter() {
+// run starts f in a goroutine, unless the group is closed.
+func (t *taskGroup) run(f func()) {
+	if t.tryAdd() {
 		go func() {
-			defer t.leave()
+			defer t.done()
 			f()
 		}()
 	}
 }
 
 // close refuses new tasks. It may be called once.
-func (t *tasks) close() {
+func (t *taskGroup) close() {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	t.closed = true
@@ -51,5 +51,5 @@ func (t *tasks) close() {
 	}
 }
 
-// wait blocks until the tasks are closed and have all left.
-func (t *tasks) wait() { <-t.idle }
+// wait blocks until the group is closed and all tasks have finished.
+func (t *taskGroup) wait() { <-t.idle }

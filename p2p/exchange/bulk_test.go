@@ -64,8 +64,8 @@ func TestDescribeHaveRead(t *testing.T) {
 	}
 }
 
-// Fetchers of one entry learn of each other from whoever they ask.
-func TestFetchersAreToldOfEachOther(t *testing.T) {
+// Downloaders of one entry learn about each other from the peer that they ask.
+func TestDownloadersLearnOfEachOther(t *testing.T) {
 	server, a, b := newPeer(t), newPeer(t), newPeer(t)
 	connectTo(t, a, server)
 	connectTo(t, b, server)
@@ -88,7 +88,7 @@ func TestFetchersAreToldOfEachOther(t *testing.T) {
 	if o := ask(b); !slices.Equal(o, []peer.ID{a.host.ID()}) {
 		t.Errorf("the second is told of %v", o)
 	}
-	// And can reach it by the addresses that came along.
+	// The addresses in the response make the other downloader reachable.
 	st, err := b.Bulk(t.Context(), a.host.ID())
 	if err != nil {
 		t.Fatal(err)
@@ -142,7 +142,7 @@ func TestHostileAnswersEndTheStream(t *testing.T) {
 		"silence":             {func(s network.Stream) { _, _ = io.Copy(io.Discard, s) }, ErrStalled},
 		"stops in the middle": {func(s network.Stream) { _, _ = s.Write(frame(1000, leaf[:500])); _, _ = io.Copy(io.Discard, s) }, ErrStalled},
 		"reset":               {func(s network.Stream) { _ = s.Reset() }, network.ErrReset},
-		"endless":             {endless, nil}, // what was asked is read, the rest refused by closing
+		"endless":             {endless, nil}, // the client reads what it requested, then closes
 	} {
 		t.Run("read/"+name, func(t *testing.T) {
 			client, evil := hostile(t, tt.answer)
@@ -201,8 +201,7 @@ func TestHostileAnswersEndTheStream(t *testing.T) {
 	}
 }
 
-// A client that breaks the protocol, asks for too much or takes nothing costs the
-// server one stream.
+// A client that violates the protocol, requests too much or reads nothing costs only one stream.
 func TestHostileRequests(t *testing.T) {
 	server := newPeer(t)
 	entry := server.source.put(noiseLeaves(4, 3, 100))
@@ -240,9 +239,9 @@ func TestHostileRequests(t *testing.T) {
 	}
 }
 
-// A peer that breaks the protocol, as server or client, over the bulk stream or
-// bitswap, is named; one that is merely absent or slow is not.
-func TestWhoBreaksTheProtocolIsNamed(t *testing.T) {
+// A protocol violation by a server or client, over bulk or bitswap, is reported. An absent or slow
+// peer is not.
+func TestProtocolViolatorsAreReported(t *testing.T) {
 	broke := make(chan peer.ID, 16)
 	server, evil := newPeer(t, func(p peer.ID, err error) {
 		if !errors.Is(err, ErrProtocol) {
@@ -288,10 +287,10 @@ func TestWhoBreaksTheProtocolIsNamed(t *testing.T) {
 	}
 }
 
-// Wants that no honest peer has are told of; others are not.
+// Only wants that no honest peer sends are reported.
 func TestHostileWants(t *testing.T) {
 	named := 0
-	w := watcher{func(p peer.ID, err error) {
+	w := bitswapTracer{func(p peer.ID, err error) {
 		if p != "evil" || !errors.Is(err, ErrProtocol) {
 			t.Errorf("%s is named for %v", p, err)
 		}
@@ -329,27 +328,27 @@ func TestHostileWants(t *testing.T) {
 }
 
 func TestRecentIsBounded(t *testing.T) {
-	var r recent
+	var r recentPeers
 	now := time.Now()
-	for i := range 10 * recentEntries {
-		r.ask([]cid.Cid{testCID(binary.BigEndian.AppendUint32(nil, uint32(i)))}, "p", now, true)
+	for i := range 10 * maxRecentEntries {
+		r.recordRequest([]cid.Cid{testCID(binary.BigEndian.AppendUint32(nil, uint32(i)))}, "p", now, true)
 	}
-	if len(r.by) > recentEntries {
+	if len(r.by) > maxRecentEntries {
 		t.Errorf("%d entries remembered", len(r.by))
 	}
 	c := testCID(nil)
-	if r.ask([]cid.Cid{c}, "a", now, false); len(r.ask([]cid.Cid{c}, "b", now, false)) != 0 {
+	if r.recordRequest([]cid.Cid{c}, "a", now, false); len(r.recordRequest([]cid.Cid{c}, "b", now, false)) != 0 {
 		t.Error("an unknown entry was remembered")
 	}
 	later := now.Add(2 * recentTime)
-	r.ask([]cid.Cid{c}, "a", later, true)
-	for i := range 10 * recentPeers {
-		r.ask([]cid.Cid{c}, peer.ID(binary.BigEndian.AppendUint32(nil, uint32(i))), later, true)
+	r.recordRequest([]cid.Cid{c}, "a", later, true)
+	for i := range 10 * maxPeersPerEntry {
+		r.recordRequest([]cid.Cid{c}, peer.ID(binary.BigEndian.AppendUint32(nil, uint32(i))), later, true)
 	}
-	if o := r.ask([]cid.Cid{c}, "z", later, true); len(o) != maxOthers {
+	if o := r.recordRequest([]cid.Cid{c}, "z", later, true); len(o) != maxOthers {
 		t.Errorf("told of %d peers", len(o))
 	}
-	if o := r.ask([]cid.Cid{c}, "z", later.Add(2*recentTime), true); len(o) != 0 {
+	if o := r.recordRequest([]cid.Cid{c}, "z", later.Add(2*recentTime), true); len(o) != 0 {
 		t.Errorf("told of %d peers that have gone", len(o))
 	}
 }
@@ -416,7 +415,7 @@ func FuzzDecodeRequests(f *testing.F) {
 	})
 }
 
-// Whatever a client asks, reading it is bounded.
+// Reading any request uses limited memory.
 func FuzzReadRequest(f *testing.F) {
 	f.Add(appendRequest(nil, opRead, encodeRead(testCID([]byte("x")), 3, 7)))
 	f.Add([]byte{opHave, 0xff, 0xff, 0xff, 0xff})

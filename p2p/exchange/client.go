@@ -13,8 +13,8 @@ import (
 	"github.com/formthefog/formation/p2p/panics"
 )
 
-// Stream is an open bulk stream; see Bulk for what its methods promise. It is
-// an alias of an interface literal so that consumers can declare the same one.
+// Stream is an open bulk stream; Exchange.Bulk documents its methods. It is an alias of an
+// interface literal, so that consumers can declare an identical type.
 type Stream = interface {
 	Describe(ctx context.Context, root cid.Cid, recv func(data []byte) (last bool, err error)) (bitmaps [][]byte, others []peer.ID, err error)
 	Have(ctx context.Context, entries []cid.Cid) (bitmaps [][]byte, others []peer.ID, err error)
@@ -22,22 +22,21 @@ type Stream = interface {
 	Close() error
 }
 
-// Bulk opens a bulk stream to a peer, dialling it if need be. The methods of the
-// result are called one at a time, and any error, an ended ctx too, leaves it
-// fit only for Close.
+// Bulk opens a bulk stream to a peer, and dials it if necessary. Call the stream's methods one at a
+// time. After any error, including a cancelled ctx, only Close may be called.
 //
-// Describe hands over the blocks of a DAG that are not leaves, one at a time, in
-// the server's order, and then what Have would answer for its entries in the order
-// of the DAG: one round trip less. Have answers one bitmap an entry (nil: unknown there) and
-// peers that asked the same lately. Read pipelines runs of leaves: next is called
-// from a goroutine of Read and may block until its ctx ends; room gives a buffer
-// of exactly the size the next leaf must have, which recv gets back filled, or
-// nil when the peer does not have that leaf, in the order asked.
+//   - Describe passes each non-leaf block of a DAG to recv, in the server's order. It then returns
+//     the result of Have for the DAG's entries, which saves a round trip.
+//   - Have returns one bitmap for each entry, nil for an entry that the peer does not know. It also
+//     returns the peers that recently asked for the same entries.
+//   - Read pipelines requests for runs of leaves. It calls next from another goroutine; next may
+//     block until its ctx ends. room returns a buffer of exactly the next leaf's size. recv gets
+//     the filled buffers in request order, or nil for a leaf that the peer lacks.
 func (e *Exchange) Bulk(ctx context.Context, from peer.ID) (Stream, error) {
 	if !e.Running() {
 		return nil, ErrNotRunning
 	}
-	if err := e.connect(ctx, from); err != nil {
+	if err := e.ensureConnected(ctx, from); err != nil {
 		return nil, fmt.Errorf("bulk: connect %s: %w", from, err)
 	}
 	s, err := e.cfg.Host.NewStream(ctx, from, BulkProtocol(e.cfg.Network))
@@ -55,38 +54,37 @@ type stream struct {
 
 func (st *stream) Close() error { return st.s.Reset() }
 
-// judge tells of the peer when err is that it broke the protocol.
-func (st *stream) judge(err error) error {
+// reportIfViolation reports the peer if err is ErrProtocol. It returns err.
+func (st *stream) reportIfViolation(err error) error {
 	if errors.Is(err, ErrProtocol) {
 		st.e.cfg.Broke(st.s.Conn().RemotePeer(), err)
 	}
 	return err
 }
 
-// watch resets the stream when ctx ends, so that no read or write outlives it.
-func (st *stream) watch(ctx context.Context) (stop func() bool) {
-	return context.AfterFunc(ctx, func() { _ = st.s.Reset() }) // a reset stream has nothing left to fail
+// resetOnCancel resets the stream when ctx ends, so that no read or write outlives ctx.
+func (st *stream) resetOnCancel(ctx context.Context) (stop func() bool) {
+	return context.AfterFunc(ctx, func() { _ = st.s.Reset() })
 }
 
-func (st *stream) ask(op byte, payload []byte) error {
+func (st *stream) sendRequest(op byte, payload []byte) error {
 	_, err := st.s.Write(appendRequest(nil, op, payload))
 	return err
 }
 
-// Describe implements Stream.
 func (st *stream) Describe(ctx context.Context, root cid.Cid, recv func([]byte) (bool, error)) (bitmaps [][]byte, others []peer.ID, err error) {
-	defer st.watch(ctx)()
-	defer func() { err = st.judge(err) }()
-	if err := st.ask(opDescribe, appendCID(nil, root)); err != nil {
+	defer st.resetOnCancel(ctx)()
+	defer func() { err = st.reportIfViolation(err) }()
+	if err := st.sendRequest(opDescribe, appendCID(nil, root)); err != nil {
 		return nil, nil, fmt.Errorf("describe: %w", err)
 	}
 	var buf []byte
 	for range maxNodes {
-		n, err := st.r.size()
+		n, err := st.r.nextFrameSize()
 		if err != nil {
 			return nil, nil, fmt.Errorf("describe: %w", err)
 		}
-		if n == 0 { // that is all it has
+		if n == 0 { // the peer has no more blocks
 			return nil, nil, nil
 		}
 		if n > maxFrame {
@@ -95,7 +93,7 @@ func (st *stream) Describe(ctx context.Context, root cid.Cid, recv func([]byte) 
 		if uint32(cap(buf)) < n {
 			buf = make([]byte, n)
 		}
-		if err := st.r.full(buf[:n]); err != nil {
+		if err := st.r.fillBuffer(buf[:n]); err != nil {
 			return nil, nil, fmt.Errorf("describe: %w", err)
 		}
 		last, err := recv(buf[:n])
@@ -103,40 +101,38 @@ func (st *stream) Describe(ctx context.Context, root cid.Cid, recv func([]byte) 
 			return nil, nil, err
 		}
 		if last {
-			return st.end()
+			return st.finishDescribe()
 		}
 	}
-	return nil, nil, fmt.Errorf("%w: endless answer", ErrProtocol)
+	return nil, nil, fmt.Errorf("%w: too many blocks in one response", ErrProtocol)
 }
 
-// end reads what follows the last block: an empty frame, and what the server has
-// of the leaves.
-func (st *stream) end() ([][]byte, []peer.ID, error) {
-	n, err := st.r.size()
+// finishDescribe reads what follows the last block: an empty frame, then the server's bitmaps.
+func (st *stream) finishDescribe() ([][]byte, []peer.ID, error) {
+	n, err := st.r.nextFrameSize()
 	if err != nil {
 		return nil, nil, fmt.Errorf("describe: %w", err)
 	}
 	if n != 0 {
-		return nil, nil, fmt.Errorf("%w: block too many", ErrProtocol)
+		return nil, nil, fmt.Errorf("%w: unexpected block after the last node", ErrProtocol)
 	}
-	return st.haveAnswer(maxEntries)
+	return st.receiveHave(maxEntries)
 }
 
-// Have implements Stream.
 func (st *stream) Have(ctx context.Context, entries []cid.Cid) (bitmaps [][]byte, others []peer.ID, err error) {
 	if len(entries) == 0 || len(entries) > maxEntries {
 		return nil, nil, fmt.Errorf("have: %d entries, at most %d", len(entries), maxEntries)
 	}
-	defer st.watch(ctx)()
-	if err := st.ask(opHave, encodeEntries(entries)); err != nil {
+	defer st.resetOnCancel(ctx)()
+	if err := st.sendRequest(opHave, encodeEntries(entries)); err != nil {
 		return nil, nil, fmt.Errorf("have: %w", err)
 	}
-	bitmaps, others, err = st.haveAnswer(len(entries))
-	return bitmaps, others, st.judge(err)
+	bitmaps, others, err = st.receiveHave(len(entries))
+	return bitmaps, others, st.reportIfViolation(err)
 }
 
-func (st *stream) haveAnswer(entries int) ([][]byte, []peer.ID, error) {
-	n, err := st.r.size()
+func (st *stream) receiveHave(entries int) ([][]byte, []peer.ID, error) {
+	n, err := st.r.nextFrameSize()
 	if err != nil {
 		return nil, nil, fmt.Errorf("have: %w", err)
 	}
@@ -144,7 +140,7 @@ func (st *stream) haveAnswer(entries int) ([][]byte, []peer.ID, error) {
 		return nil, nil, fmt.Errorf("%w: have answer of %d bytes", ErrProtocol, n)
 	}
 	raw := make([]byte, n)
-	if err := st.r.full(raw); err != nil {
+	if err := st.r.fillBuffer(raw); err != nil {
 		return nil, nil, fmt.Errorf("have: %w", err)
 	}
 	bitmaps, infos, err := decodeHave(raw, entries)
@@ -156,16 +152,15 @@ func (st *stream) haveAnswer(entries int) ([][]byte, []peer.ID, error) {
 		if o.ID == st.e.cfg.Host.ID() {
 			continue
 		}
-		st.e.learn(o)
+		st.e.rememberAddrs(o)
 		others = append(others, o.ID)
 	}
 	return bitmaps, others, nil
 }
 
-// Read implements Stream.
 func (st *stream) Read(ctx context.Context, next func(context.Context) (cid.Cid, int, int, bool), room func() []byte, recv func([]byte) error) error {
 	group, ctx := errgroup.WithContext(ctx)
-	defer st.watch(ctx)()
+	defer st.resetOnCancel(ctx)()
 	pending := make(chan int, maxPending)
 	group.Go(panics.Contained(panics.Stream, func() error {
 		defer close(pending)
@@ -177,14 +172,14 @@ func (st *stream) Read(ctx context.Context, next func(context.Context) (cid.Cid,
 			if count < 1 || count > maxRun {
 				return fmt.Errorf("read: run of %d leaves, at most %d", count, maxRun)
 			}
-			// Counted before it is asked, so the reader expects no less than
-			// the server may send.
+			// Count the run before requesting it, so that the reader expects all that the server
+			// may send.
 			select {
 			case pending <- count:
 			case <-ctx.Done():
 				return ctx.Err()
 			}
-			if err := st.ask(opRead, encodeRead(entry, first, count)); err != nil {
+			if err := st.sendRequest(opRead, encodeRead(entry, first, count)); err != nil {
 				return fmt.Errorf("read: %w", err)
 			}
 		}
@@ -192,18 +187,18 @@ func (st *stream) Read(ctx context.Context, next func(context.Context) (cid.Cid,
 	group.Go(panics.Contained(panics.Stream, func() error {
 		for count := range pending {
 			for range count {
-				if err := st.leaf(room, recv); err != nil {
+				if err := st.receiveLeaf(room, recv); err != nil {
 					return err
 				}
 			}
 		}
 		return nil
 	}))
-	return st.judge(group.Wait())
+	return st.reportIfViolation(group.Wait())
 }
 
-func (st *stream) leaf(room func() []byte, recv func([]byte) error) error {
-	n, err := st.r.size()
+func (st *stream) receiveLeaf(room func() []byte, recv func([]byte) error) error {
+	n, err := st.r.nextFrameSize()
 	if err != nil {
 		return fmt.Errorf("read: %w", err)
 	}
@@ -214,7 +209,7 @@ func (st *stream) leaf(room func() []byte, recv func([]byte) error) error {
 	if int(n) != len(buf) {
 		return fmt.Errorf("%w: leaf of %d bytes where %d were declared", ErrProtocol, n, len(buf))
 	}
-	if err := st.r.full(buf); err != nil {
+	if err := st.r.fillBuffer(buf); err != nil {
 		return fmt.Errorf("read: %w", err)
 	}
 	return recv(buf)

@@ -1,19 +1,14 @@
-// Package exchange moves blocks between the peers of one network: tuned bitswap
-// for the general case, and a bulk stream that answers "send these leaves" for
-// peers that are known to have them. It runs on a libp2p host that it is given,
-// under protocol IDs that carry the network's ID.
+// Package exchange moves blocks between the peers of one network. It offers tuned bitswap for the
+// general case, and a bulk stream that requests runs of leaves from a peer that is known to have
+// them. It runs on the caller's libp2p host, under protocol IDs that contain the network's ID.
 //
 // Guarantees:
-//   - Frames are bounded by what the receiver said it expects, never by what
-//     the sender claims; counts of streams, requests and remembered peers are
-//     bounded.
-//   - A peer that is silent for Config.Stall in the middle of an answer ends
-//     that stream with ErrStalled.
-//   - Bitswap runs with limits under which the library loses no blocks: callers
-//     must plug Limits into the host's resource manager, whose defaults make
-//     bitswap hang (measured; a test keeps it so).
+//   - Frame sizes are limited by what the receiver expects, never by what the sender claims. The
+//     numbers of streams, requests and remembered peers are limited too.
+//   - If a peer is silent for Config.Stall within a response, the stream fails with ErrStalled.
+//   - Bitswap loses no blocks, provided that the caller applies Limits to the host's resource
+//     manager. With the default limits bitswap hangs, as a test shows.
 //
-// Not guaranteed: what the bulk stream hands over is not verified here. Its
-// caller knows the leaf's hash and size, and must check. Nor is anything said
-// about who may ask: the host it is given decides that.
+// The bulk stream does not verify leaves: the caller knows their hashes and sizes, and must check
+// them. The package has no access control either; the host decides which peers may connect.
 package exchange

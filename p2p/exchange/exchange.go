@@ -24,34 +24,34 @@ import (
 // Errors to be tested with errors.Is.
 var (
 	ErrNotRunning = errors.New("exchange is not running")
-	ErrStalled    = errors.New("peer sent nothing in the stall time")
+	ErrStalled    = errors.New("peer sent nothing within the stall timeout")
 	ErrProtocol   = errors.New("peer broke the bulk protocol")
 )
 
 const (
-	defaultStall   = 10 * time.Second // the findings' watchdog
-	dialTimeout    = 2 * time.Second  // dead providers cost Spegel's users 30 s each
-	findTimeout    = 10 * time.Second // a DHT walk on a small network takes far less
-	maxProviders   = 20               // kad-dht keeps as many replicas
+	defaultStall   = 10 * time.Second
+	dialTimeout    = 2 * time.Second  // short, so that a dead provider costs little
+	findTimeout    = 10 * time.Second // a DHT lookup in a small network takes far less
+	maxProviders   = 20               // kad-dht's default number of replicas
 	maxSessionFrom = 16
 )
 
-// Router finds and announces holders; every routing.ContentRouting is one.
+// Router finds and announces providers. Every routing.ContentRouting implements it.
 type Router interface {
 	FindProvidersAsync(ctx context.Context, c cid.Cid, count int) <-chan peer.AddrInfo
 	Provide(ctx context.Context, c cid.Cid, announce bool) error
 }
 
-// Config of an Exchange.
+// Config configures an Exchange.
 type Config struct {
 	Host    host.Host             // required; its resource manager must have Limits applied
-	Router  Router                // nil: nobody is found or told
+	Router  Router                // nil: no lookups or announcements
 	Network string                // short network ID, part of every protocol ID; required
 	Blocks  blockstore.Blockstore // served over bitswap; required, may be empty
 	Source  Source                // served over bulk streams; nil: none
 	Stall   time.Duration         // default 10 s
-	// Broke is told of a peer that broke the protocol, Full of one that wanted
-	// more streams than there are. nil: nobody is told.
+	// Broke is called for a peer that violated the protocol, and Full for a peer that exceeded the
+	// stream limit. Both are optional.
 	Broke, Full func(p peer.ID, err error)
 	Logger      *slog.Logger // nil: discard
 }
@@ -68,7 +68,7 @@ type Exchange struct {
 	cfg     Config
 	log     *slog.Logger
 	running atomic.Pointer[bitswap.Bitswap]
-	recent  recent
+	recent  recentPeers
 	streams limiter
 	sent    atomic.Uint64
 	leaves  atomic.Uint64
@@ -100,7 +100,7 @@ func (e *Exchange) Run(ctx context.Context) error {
 	if e.cfg.Router != nil {
 		find = e.cfg.Router
 	}
-	bs := bitswap.New(ctx, bsn, find, e.cfg.Blocks, append(bitswapOptions(), bitswap.WithTracer(watcher{e.cfg.Broke}))...)
+	bs := bitswap.New(ctx, bsn, find, e.cfg.Blocks, append(bitswapOptions(), bitswap.WithTracer(bitswapTracer{e.cfg.Broke}))...)
 	defer bsn.Stop()
 	defer func() {
 		for _, p := range bitswapProtocols(e.cfg.Network) {
@@ -112,7 +112,7 @@ func (e *Exchange) Run(ctx context.Context) error {
 	}
 	if e.cfg.Source != nil {
 		e.cfg.Host.SetStreamHandler(BulkProtocol(e.cfg.Network), func(s network.Stream) {
-			e.serve(ctx, s)
+			e.serveStream(ctx, s)
 		})
 	}
 	<-ctx.Done()
@@ -125,14 +125,13 @@ func (e *Exchange) Run(ctx context.Context) error {
 	return nil
 }
 
-// Running says whether Run is serving; tests and assemblers wait for it.
+// Running reports whether Run is serving.
 func (e *Exchange) Running() bool { return e.running.Load() != nil }
 
-// ID is this node's peer ID.
+// ID returns this node's peer ID.
 func (e *Exchange) ID() peer.ID { return e.cfg.Host.ID() }
 
-// Providers lists peers that the router says hold c, and adds their addresses
-// to the host's.
+// Providers asks the router for peers that have c, and adds their addresses to the peerstore.
 func (e *Exchange) Providers(ctx context.Context, c cid.Cid) ([]peer.ID, error) {
 	if e.cfg.Router == nil {
 		return nil, nil
@@ -144,13 +143,13 @@ func (e *Exchange) Providers(ctx context.Context, c cid.Cid) ([]peer.ID, error) 
 		if info.ID == e.cfg.Host.ID() {
 			continue
 		}
-		e.learn(info)
+		e.rememberAddrs(info)
 		out = append(out, info.ID)
 	}
 	return out, nil
 }
 
-// Provide announces that this node holds c.
+// Provide announces that this node has c.
 func (e *Exchange) Provide(ctx context.Context, c cid.Cid) error {
 	if e.cfg.Router == nil {
 		return nil
@@ -161,8 +160,8 @@ func (e *Exchange) Provide(ctx context.Context, c cid.Cid) error {
 	return nil
 }
 
-// Session is a bitswap session; the peers in from are connected to first, so
-// that its first broadcast reaches them. It ends with ctx.
+// Session starts a bitswap session that ends with ctx. It first connects to the peers in from, so
+// that the session's first broadcast reaches them.
 func (e *Exchange) Session(ctx context.Context, from []peer.ID) (exchange.Fetcher, error) {
 	bs := e.running.Load()
 	if bs == nil {
@@ -171,8 +170,8 @@ func (e *Exchange) Session(ctx context.Context, from []peer.ID) (exchange.Fetche
 	var dials errgroup.Group
 	for _, p := range from[:min(len(from), maxSessionFrom)] {
 		dials.Go(func() error {
-			if err := e.connect(ctx, p); err != nil {
-				e.log.Debug("bitswap peer is away", "peer", p, "err", err)
+			if err := e.ensureConnected(ctx, p); err != nil {
+				e.log.Debug("cannot connect to a bitswap peer", "peer", p, "err", err)
 			}
 			return nil // a session needs only one of them
 		})
@@ -198,7 +197,7 @@ func (e *Exchange) Stats() (Stats, error) {
 	return st, nil
 }
 
-func (e *Exchange) connect(ctx context.Context, p peer.ID) error {
+func (e *Exchange) ensureConnected(ctx context.Context, p peer.ID) error {
 	if e.cfg.Host.Network().Connectedness(p) == network.Connected {
 		return nil
 	}
@@ -207,16 +206,16 @@ func (e *Exchange) connect(ctx context.Context, p peer.ID) error {
 	return e.cfg.Host.Connect(ctx, peer.AddrInfo{ID: p})
 }
 
-// learn remembers addresses for long enough to dial them.
-func (e *Exchange) learn(info peer.AddrInfo) {
+// rememberAddrs stores a peer's addresses for long enough to dial them.
+func (e *Exchange) rememberAddrs(info peer.AddrInfo) {
 	if len(info.Addrs) > maxAddrs {
 		info.Addrs = info.Addrs[:maxAddrs]
 	}
 	e.cfg.Host.Peerstore().AddAddrs(info.ID, info.Addrs, addrTTL)
 }
 
-// Prefix is put before bitswap's protocol IDs.
+// Prefix returns the prefix of bitswap's protocol IDs.
 func Prefix(network string) protocol.ID { return protocol.ID("/formd/" + network) }
 
-// BulkProtocol is the ID of the bulk stream.
+// BulkProtocol returns the protocol ID of the bulk stream.
 func BulkProtocol(network string) protocol.ID { return protocol.ID("/formd/bulk/1/" + network) }

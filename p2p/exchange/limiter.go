@@ -9,32 +9,31 @@ import (
 	"github.com/formthefog/formation/p2p/fair"
 )
 
-// Streams at once, each with its goroutine and about 1 MiB of buffers.
+// Limits on concurrent streams. Each costs a goroutine and about 1 MiB of buffers.
 const (
 	maxStreams     = 64
 	maxPeerStreams = 8
 )
 
-// errFull: a peer wants more streams than there are for it.
 var errFull = errors.New("exchange: too many bulk streams")
 
-// limiter shares the streams between peers, and knows when none is left.
+// limiter shares the stream limit fairly between peers, and lets close wait for running streams.
 type limiter struct {
 	places *fair.Places
 
 	mu     sync.Mutex
-	busy   int // entered and not left
+	busy   int // running streams
 	closed bool
-	idle   chan struct{} // closed when the last one left after close
+	idle   chan struct{} // closed when the last stream ends after close
 }
 
 func newLimiter() limiter {
 	return limiter{places: fair.New(maxStreams, maxPeerStreams), idle: make(chan struct{})}
 }
 
-// enter takes a place, to be given back by leave. nil: there is none. drop ends
-// the stream when its place goes to another; it is called once at most.
-func (l *limiter) enter(p peer.ID, drop func()) *fair.Place {
+// acquirePlace returns a place, or nil if none is free. drop is called at most once, to end the
+// stream if another peer gets its place.
+func (l *limiter) acquirePlace(p peer.ID, drop func()) *fair.Place {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	if l.closed {
@@ -47,7 +46,7 @@ func (l *limiter) enter(p peer.ID, drop func()) *fair.Place {
 	return place
 }
 
-func (l *limiter) leave(p *fair.Place) {
+func (l *limiter) releasePlace(p *fair.Place) {
 	l.places.Leave(p)
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -56,7 +55,7 @@ func (l *limiter) leave(p *fair.Place) {
 	}
 }
 
-// close refuses further streams and waits for the ones there are.
+// close refuses new streams and waits for running ones.
 func (l *limiter) close() {
 	l.mu.Lock()
 	l.closed = true

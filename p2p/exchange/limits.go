@@ -7,26 +7,26 @@ import (
 	rcmgr "github.com/libp2p/go-libp2p/p2p/host/resource-manager"
 )
 
-// bitswapStreams is how many bitswap streams one peer may have open. Its server
-// opens one a message and counts a block as sent when the stream was reset, so
-// too low a limit loses blocks for ever (boxo's default host: about 75).
+// bitswapStreams is how many bitswap streams one peer may have open. The server opens one for each
+// message, and counts a block as sent even if the stream was reset. A low limit, such as the
+// default of about 75, therefore loses blocks permanently.
 const bitswapStreams = 4096
 
-// Wants outstanding to one peer beyond this are dropped silently by the server,
-// so nothing may ask for more. The library's default is 1,024.
+// maxQueuedWants is the most wants that a peer may have outstanding; the server silently drops
+// more. The library's default is 1,024.
 const maxQueuedWants = 4096
 
-// targetMessage is the size of messages the server aims at: of a few blocks, since
-// each costs a stream. workers is how many it sends at once. Together they bound
-// what lies between a slow peer and its next block (4 MiB: at 1 MB/s well below
-// the stall time), and the client's memory.
+// targetMessage is the server's preferred message size: a few blocks, since each message costs a
+// stream. workers is how many messages it sends at once. Their product, 4 MiB, limits the client's
+// memory and a slow peer's wait for its next block, which at 1 MB/s is well below the stall
+// timeout.
 const (
 	targetMessage = 1 << 20
 	workers       = 4
 )
 
-// bitswapOptions are measured: a third faster and 10 MiB smaller at the client
-// than 8 workers with messages of 512 KiB, on one machine.
+// bitswapOptions were measured on one host: a third faster, and 10 MiB smaller at the client, than
+// 8 workers with 512 KiB messages.
 func bitswapOptions() []bitswap.Option {
 	return []bitswap.Option{
 		bitswap.MaxOutstandingBytesPerPeer(16 << 20),
@@ -38,8 +38,7 @@ func bitswapOptions() []bitswap.Option {
 	}
 }
 
-// Limits raises what bitswap and bulk streams need in a resource manager's
-// configuration; the rest is left as it is. Use it as
+// Limits raises the resource limits that bitswap and bulk streams need, and leaves the others:
 //
 //	limits := rcmgr.PartialLimitConfig{}
 //	exchange.Limits(&limits, network)
@@ -52,11 +51,10 @@ func Limits(cfg *rcmgr.PartialLimitConfig, network string) {
 		cfg.ProtocolPeer = map[protocol.ID]rcmgr.ResourceLimits{}
 	}
 	for _, p := range bitswapProtocols(network) {
-		cfg.Protocol[p] = streams(4*bitswapStreams, 1<<30)
-		cfg.ProtocolPeer[p] = streams(bitswapStreams, 256<<20)
+		cfg.Protocol[p] = streamLimits(4*bitswapStreams, 1<<30)
+		cfg.ProtocolPeer[p] = streamLimits(bitswapStreams, 256<<20)
 	}
-	// A peer's streams and the whole system's are counted in scopes of their
-	// own, and the smallest limit decides.
+	// The peer and system scopes count streams too, and the smallest limit applies.
 	cfg.PeerDefault.Streams = 2 * bitswapStreams
 	cfg.PeerDefault.StreamsInbound = bitswapStreams + 512
 	cfg.PeerDefault.StreamsOutbound = bitswapStreams + 512
@@ -68,7 +66,7 @@ func Limits(cfg *rcmgr.PartialLimitConfig, network string) {
 	cfg.Transient.StreamsOutbound = bitswapStreams
 }
 
-func streams(n, memory int) rcmgr.ResourceLimits {
+func streamLimits(n, memory int) rcmgr.ResourceLimits {
 	return rcmgr.ResourceLimits{
 		Streams: rcmgr.LimitVal(n), StreamsInbound: rcmgr.LimitVal(n), StreamsOutbound: rcmgr.LimitVal(n),
 		Memory: rcmgr.LimitVal64(memory),

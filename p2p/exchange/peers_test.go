@@ -19,12 +19,13 @@ import (
 	rcmgr "github.com/libp2p/go-libp2p/p2p/host/resource-manager"
 	"github.com/libp2p/go-libp2p/p2p/transport/tcp"
 	"github.com/multiformats/go-multihash"
+
+	"github.com/formthefog/formation/internal/testwait"
 )
 
 const testNetwork = "testnet"
 
-// newHost is a TCP host on loopback with the default limits of this machine's
-// memory, raised as this package asks.
+// newHost returns a TCP host on loopback, with the default limits raised by Limits.
 func newHost(t testing.TB) host.Host {
 	t.Helper()
 	var limits rcmgr.PartialLimitConfig
@@ -53,7 +54,7 @@ type testPeer struct {
 	source *memSource
 }
 
-// newPeer serves. Peers that break the protocol are told to broke, if there is one.
+// newPeer starts a serving peer. It reports protocol violations to broke, if given.
 func newPeer(t testing.TB, broke ...func(peer.ID, error)) *testPeer {
 	t.Helper()
 	p := &testPeer{
@@ -85,11 +86,7 @@ func run(t testing.TB, e *Exchange) {
 			t.Errorf("run: %v", err)
 		}
 	})
-	for deadline := time.Now().Add(10 * time.Second); !e.Running(); time.Sleep(time.Millisecond) {
-		if time.Now().After(deadline) {
-			t.Fatal("exchange does not start")
-		}
-	}
+	testwait.Until(t, 10*time.Second, "the exchange starts", e.Running)
 }
 
 func connectTo(t testing.TB, a, b *testPeer) {

@@ -10,22 +10,22 @@ import (
 )
 
 const (
-	recentTime    = time.Minute // a fetcher asks again every second or so while it works
-	recentEntries = 256
-	recentPeers   = 32
+	recentTime       = time.Minute // an active downloader asks about once a second
+	maxRecentEntries = 256
+	maxPeersPerEntry = 32
 )
 
-// recent remembers who asked for which entry lately, so that fetchers of one
-// pack find each other without the DHT. Only entries this node knows are
-// remembered: a peer cannot fill it with inventions.
-type recent struct {
+// maxPeersPerEntry remembers which peers recently asked for each entry, so that downloaders of one pack
+// find each other without the DHT. It stores only entries that this node knows, so a peer cannot
+// fill it with made-up ones.
+type recentPeers struct {
 	mu sync.Mutex
 	by map[cid.Cid]map[peer.ID]time.Time
 }
 
-// ask notes that from asks for entries and returns the others that did, at most
-// maxOthers, latest first.
-func (r *recent) ask(entries []cid.Cid, from peer.ID, now time.Time, known bool) []peer.ID {
+// recordRequest records that from asked for entries. It returns up to maxOthers other peers that
+// did, latest first.
+func (r *recentPeers) recordRequest(entries []cid.Cid, from peer.ID, now time.Time, known bool) []peer.ID {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	if r.by == nil {
@@ -43,7 +43,7 @@ func (r *recent) ask(entries []cid.Cid, from peer.ID, now time.Time, known bool)
 			}
 		}
 		if known {
-			r.note(c, from, now)
+			r.addPeer(c, from, now)
 		}
 	}
 	out := make([]peer.ID, 0, len(seen))
@@ -59,23 +59,23 @@ func (r *recent) ask(entries []cid.Cid, from peer.ID, now time.Time, known bool)
 	return out[:min(len(out), maxOthers)]
 }
 
-func (r *recent) note(c cid.Cid, from peer.ID, now time.Time) {
+func (r *recentPeers) addPeer(c cid.Cid, from peer.ID, now time.Time) {
 	peers := r.by[c]
 	if peers == nil {
-		r.prune(now)
-		if len(r.by) >= recentEntries {
+		r.pruneExpired(now)
+		if len(r.by) >= maxRecentEntries {
 			return
 		}
 		peers = map[peer.ID]time.Time{}
 		r.by[c] = peers
 	}
-	if _, there := peers[from]; there || len(peers) < recentPeers {
+	if _, there := peers[from]; there || len(peers) < maxPeersPerEntry {
 		peers[from] = now
 	}
 }
 
-// prune drops entries nobody asked for lately.
-func (r *recent) prune(now time.Time) {
+// pruneExpired drops the entries that no peer has asked for recently.
+func (r *recentPeers) pruneExpired(now time.Time) {
 	for c, peers := range r.by {
 		live := false
 		for _, t := range peers {

@@ -14,39 +14,39 @@ import (
 	"github.com/libp2p/go-libp2p/core/peer"
 )
 
-// Source is where the bulk server's answers come from.
+// Source supplies the data that the bulk server sends.
 type Source interface {
-	// Describe sends the root's block, its signature, and so on down to the last
-	// interior node; what is missing ends the list early. Data passed to send is
-	// not kept. It returns the DAG's entries in order, nil if the list ended early.
+	// Describe sends the root block, its signature, and so on down to the last interior node. send
+	// does not keep data. Describe returns the DAG's entries in order, or nil if it stopped early
+	// at a missing block.
 	Describe(ctx context.Context, root cid.Cid, send func(data []byte) error) (entries []cid.Cid, err error)
-	// Have gives the bitmap of the leaves of an entry; nil if it is not known.
+	// Have returns the bitmap of an entry's leaves, or nil for an unknown entry.
 	Have(ctx context.Context, entry cid.Cid) ([]byte, error)
-	// Leaves sends count leaves of an entry from the first on, each once and in
-	// order; nil stands for one that is not here.
+	// Leaves sends count leaves of an entry in order, starting at first. It sends nil for a missing
+	// leaf.
 	Leaves(ctx context.Context, entry cid.Cid, first, count int, send func(data []byte) error) error
 }
 
-// serve answers the requests of one stream until the peer closes it.
-func (e *Exchange) serve(ctx context.Context, s network.Stream) {
+// serveStream answers the requests of one stream until the peer closes it.
+func (e *Exchange) serveStream(ctx context.Context, s network.Stream) {
 	from := s.Conn().RemotePeer()
-	place := e.streams.enter(from, func() { _ = s.Reset() })
+	place := e.streams.acquirePlace(from, func() { _ = s.Reset() })
 	if place == nil {
 		e.cfg.Full(from, errFull)
-		_ = s.ResetWithError(network.StreamResourceLimitExceeded) // nobody is left to tell
+		_ = s.ResetWithError(network.StreamResourceLimitExceeded)
 		return
 	}
-	defer e.streams.leave(place)
+	defer e.streams.releasePlace(place)
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
 	defer context.AfterFunc(ctx, func() { _ = s.Reset() })()
 
-	err := e.answer(ctx, s, from)
+	err := e.answerRequests(ctx, s, from)
 	switch {
 	case err == nil:
 		err = s.Close()
 	default:
-		_ = s.Reset() // after an error the stream has no more use
+		_ = s.Reset()
 	}
 	if errors.Is(err, ErrProtocol) {
 		e.cfg.Broke(from, err)
@@ -56,12 +56,12 @@ func (e *Exchange) serve(ctx context.Context, s network.Stream) {
 	}
 }
 
-func (e *Exchange) answer(ctx context.Context, s network.Stream, from peer.ID) error {
-	out := &frames{w: bufio.NewWriterSize(s, 64<<10), s: s}
+func (e *Exchange) answerRequests(ctx context.Context, s network.Stream, from peer.ID) error {
+	out := &frameWriter{w: bufio.NewWriterSize(s, 64<<10), s: s}
 	in := bufio.NewReaderSize(s, 4<<10)
 	buf := make([]byte, 0, 512)
 	for {
-		if in.Buffered() == 0 { // more requests may be waiting: answer in fewer writes
+		if in.Buffered() == 0 { // flush only when no request is waiting, to save writes
 			if err := out.flush(); err != nil {
 				return fmt.Errorf("write: %w", err)
 			}
@@ -92,22 +92,22 @@ func (e *Exchange) answer(ctx context.Context, s network.Stream, from peer.ID) e
 	}
 }
 
-func (e *Exchange) answerDescribe(ctx context.Context, payload []byte, from peer.ID, out *frames) error {
+func (e *Exchange) answerDescribe(ctx context.Context, payload []byte, from peer.ID, out *frameWriter) error {
 	root, rest, err := cutCID(payload)
 	if err != nil || len(rest) != 0 {
 		return errors.Join(ErrProtocol, err)
 	}
-	entries, err := e.cfg.Source.Describe(ctx, root, out.send)
+	entries, err := e.cfg.Source.Describe(ctx, root, out.writeFrame)
 	if err != nil {
 		return fmt.Errorf("describe %s: %w", root, err)
 	}
-	if err := out.send(nil); err != nil || entries == nil {
+	if err := out.writeFrame(nil); err != nil || entries == nil {
 		return err
 	}
 	return e.sendHave(ctx, entries[:min(len(entries), maxEntries)], from, out)
 }
 
-func (e *Exchange) answerHave(ctx context.Context, payload []byte, from peer.ID, out *frames) error {
+func (e *Exchange) answerHave(ctx context.Context, payload []byte, from peer.ID, out *frameWriter) error {
 	entries, err := decodeEntries(payload)
 	if err != nil {
 		return err
@@ -115,7 +115,7 @@ func (e *Exchange) answerHave(ctx context.Context, payload []byte, from peer.ID,
 	return e.sendHave(ctx, entries, from, out)
 }
 
-func (e *Exchange) sendHave(ctx context.Context, entries []cid.Cid, from peer.ID, out *frames) (err error) {
+func (e *Exchange) sendHave(ctx context.Context, entries []cid.Cid, from peer.ID, out *frameWriter) (err error) {
 	now := time.Now()
 	bitmaps := make([][]byte, len(entries))
 	size := 0
@@ -130,13 +130,13 @@ func (e *Exchange) sendHave(ctx context.Context, entries []cid.Cid, from peer.ID
 		known = known || bitmaps[i] != nil
 	}
 	var others []peer.AddrInfo
-	for _, p := range e.recent.ask(entries, from, now, known) {
+	for _, p := range e.recent.recordRequest(entries, from, now, known) {
 		others = append(others, peer.AddrInfo{ID: p, Addrs: e.cfg.Host.Peerstore().Addrs(p)})
 	}
-	return out.send(encodeHave(bitmaps, others))
+	return out.writeFrame(encodeHave(bitmaps, others))
 }
 
-func (e *Exchange) answerRead(ctx context.Context, payload []byte, out *frames) error {
+func (e *Exchange) answerRead(ctx context.Context, payload []byte, out *frameWriter) error {
 	entry, first, count, err := decodeRead(payload)
 	if err != nil {
 		return err
@@ -148,7 +148,7 @@ func (e *Exchange) answerRead(ctx context.Context, payload []byte, out *frames) 
 			e.leaves.Add(1)
 		}
 		sent++
-		return out.send(data)
+		return out.writeFrame(data)
 	})
 	if err != nil {
 		return fmt.Errorf("leaves of %s: %w", entry, err)
@@ -159,16 +159,15 @@ func (e *Exchange) answerRead(ctx context.Context, payload []byte, out *frames) 
 	return nil
 }
 
-// frames writes length-prefixed frames. A client that takes nothing for
-// writeTime is dropped.
-type frames struct {
+// frameWriter writes length-prefixed frames. It fails if the client reads nothing for writeTime.
+type frameWriter struct {
 	w     *bufio.Writer
 	s     network.Stream
 	until time.Time // the stream's deadline
 }
 
-// allow moves the deadline, when it is worth a timer.
-func (f *frames) allow() error {
+// extendDeadline skips small extensions, because each change of the deadline costs a timer.
+func (f *frameWriter) extendDeadline() error {
 	now := time.Now()
 	if f.until.Sub(now) > writeTime*7/8 {
 		return nil
@@ -180,11 +179,11 @@ func (f *frames) allow() error {
 	return nil
 }
 
-func (f *frames) send(data []byte) error {
+func (f *frameWriter) writeFrame(data []byte) error {
 	if len(data) > maxHave {
 		return fmt.Errorf("frame of %d bytes", len(data))
 	}
-	if err := f.allow(); err != nil {
+	if err := f.extendDeadline(); err != nil {
 		return err
 	}
 	var head [4]byte
@@ -196,8 +195,8 @@ func (f *frames) send(data []byte) error {
 	return err
 }
 
-func (f *frames) flush() error {
-	if err := f.allow(); err != nil {
+func (f *frameWriter) flush() error {
+	if err := f.extendDeadline(); err != nil {
 		return err
 	}
 	return f.w.Flush()

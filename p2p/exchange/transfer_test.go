@@ -11,11 +11,9 @@ import (
 	"github.com/libp2p/go-libp2p/core/peer"
 )
 
-// transfers says how many transfers are made, of how many blocks, and how long
-// they are. The libraries' defaults lose blocks when there are more messages than
-// streams (about 75) and more wants than the server queues (1,024). The quick tier
-// is just past that; the slow one, without the race detector, has the twenty
-// transfers of 64 KiB blocks that the project promises.
+// transfers returns the number of transfers, and the count and size of their blocks. The libraries'
+// defaults lose blocks beyond about 75 streams or 1,024 wants. The quick tier just exceeds both.
+// The slow tier, without the race detector, runs twenty transfers of 64 KiB blocks.
 func transfers() (rounds, count, size int) {
 	if os.Getenv("FORMATION_SLOW") != "" && !raced {
 		return 20, 4200, 64 << 10
@@ -23,8 +21,7 @@ func transfers() (rounds, count, size int) {
 	return 1, 1200, 16 << 10
 }
 
-// Twenty transfers of more than 4,096 blocks of 64 KiB at default host memory:
-// none incomplete.
+// Every transfer completes with the default limits for the host's memory.
 func TestTransfersAreComplete(t *testing.T) {
 	rounds, count, size := transfers()
 	leaves := noiseLeaves(1, count, size)

@@ -33,7 +33,7 @@ const (
 	opRead     = 3
 )
 
-// Bounds of the bulk protocol.
+// Limits of the bulk protocol.
 const (
 	maxRequest = 8 << 10  // a have request of maxEntries CIDs is about 3 KiB
 	maxEntries = 80       // entries of one have request: 64 layers and a base
@@ -41,18 +41,18 @@ const (
 	maxPending = 64       // read requests in flight on one stream
 	maxFrame   = 1 << 20  // a leaf or a node
 	maxHave    = 4 << 20  // bitmaps of 32 Mi leaves
-	maxOthers  = 16       // peers told of in one have answer
+	maxOthers  = 16       // peers named in one have response
 	maxAddrs   = 8        // addresses remembered of one peer
 	maxNodes   = 64 << 10 // frames of one describe answer
 	maxCID     = 64
 
 	addrTTL   = 10 * time.Minute
 	trickle   = 4 << 10          // bytes a second below which a frame counts as stalled
-	idleTime  = 2 * time.Minute  // a server drops a stream without a request for so long
-	writeTime = 30 * time.Second // a server waits so long for the client to take a frame
+	idleTime  = 2 * time.Minute  // the server drops a stream that is idle for this long
+	writeTime = 30 * time.Second // timeout for the client to read a frame
 )
 
-// absent is the length that stands for an entry the peer does not know.
+// absent is the bitmap length that marks an unknown entry.
 const absent = ^uint32(0)
 
 func appendCID(b []byte, c cid.Cid) []byte {
@@ -60,7 +60,7 @@ func appendCID(b []byte, c cid.Cid) []byte {
 	return append(append(b, byte(len(raw))), raw...)
 }
 
-// cutCID takes a CID off the front of b.
+// cutCID removes a CID from the front of b.
 func cutCID(b []byte) (cid.Cid, []byte, error) {
 	if len(b) < 1 || int(b[0]) > maxCID || len(b) < 1+int(b[0]) {
 		return cid.Undef, nil, fmt.Errorf("%w: short CID", ErrProtocol)
@@ -150,8 +150,8 @@ func decodeEntries(b []byte) ([]cid.Cid, error) {
 	return out, nil
 }
 
-// encodeHave: the count of entries uint16, per entry a bitmap with its length (absent: not known), then the
-// count of other peers, each with its ID and addresses.
+// encodeHave writes the number of entries (uint16), each entry's length and bitmap (or absent), the
+// number of other peers, and each peer's ID and addresses.
 func encodeHave(bitmaps [][]byte, others []peer.AddrInfo) []byte {
 	b := binary.BigEndian.AppendUint16(nil, uint16(len(bitmaps)))
 	for _, m := range bitmaps {
@@ -176,7 +176,7 @@ func encodeHave(bitmaps [][]byte, others []peer.AddrInfo) []byte {
 	return b
 }
 
-// decodeHave reads the answer for at most so many entries.
+// decodeHave decodes a have response, and rejects one with more than most entries.
 func decodeHave(b []byte, most int) ([][]byte, []peer.AddrInfo, error) {
 	r := bytes.NewReader(b)
 	take := func(n int) []byte {
@@ -184,7 +184,7 @@ func decodeHave(b []byte, most int) ([][]byte, []peer.AddrInfo, error) {
 			return nil
 		}
 		out := make([]byte, n)
-		_, _ = r.Read(out) // a bytes.Reader with n bytes left gives them
+		_, _ = r.Read(out) // cannot fail: n bytes are left
 		return out
 	}
 	bad := fmt.Errorf("%w: have answer", ErrProtocol)
@@ -250,17 +250,17 @@ func readOther(r *bytes.Reader, take func(int) []byte) (o peer.AddrInfo, err err
 	return o, nil
 }
 
-// stallReader reads with a deadline that moves with progress: no byte for stall,
-// or less than trickle on the average of one frame, ends it with ErrStalled.
+// stallReader reads with a deadline that advances with progress. It returns ErrStalled after stall
+// without a byte, or if a frame's average rate is below trickle.
 type stallReader struct {
 	s     network.Stream
 	stall time.Duration
 	until time.Time // the stream's deadline
 }
 
-// allow sets the deadline to at least stall from now, but not past end. Deadlines
-// cost a timer, so one that is a little early stands.
-func (r *stallReader) allow(now, end time.Time) error {
+// extendDeadline sets the deadline to stall from now, but not past end. It keeps a deadline that is
+// slightly early, because each change costs a timer.
+func (r *stallReader) extendDeadline(now, end time.Time) error {
 	slack := r.stall / 8
 	if left := r.until.Sub(now); left > r.stall-slack && left <= r.stall && !r.until.After(end) {
 		return nil
@@ -275,11 +275,11 @@ func (r *stallReader) allow(now, end time.Time) error {
 	return nil
 }
 
-func (r *stallReader) full(buf []byte) error {
+func (r *stallReader) fillBuffer(buf []byte) error {
 	now := time.Now()
 	end := now.Add(r.stall + time.Duration(len(buf)/trickle)*time.Second)
 	for done := 0; done < len(buf); now = time.Now() {
-		if err := r.allow(now, end); err != nil {
+		if err := r.extendDeadline(now, end); err != nil {
 			return err
 		}
 		n, err := r.s.Read(buf[done:])
@@ -303,10 +303,9 @@ func timedOut(err error) bool {
 	return errors.As(err, &t) && t.Timeout()
 }
 
-// size reads a frame's length.
-func (r *stallReader) size() (uint32, error) {
+func (r *stallReader) nextFrameSize() (uint32, error) {
 	var head [4]byte
-	if err := r.full(head[:]); err != nil {
+	if err := r.fillBuffer(head[:]); err != nil {
 		return 0, err
 	}
 	return binary.BigEndian.Uint32(head[:]), nil

@@ -1,10 +1,8 @@
-// Package fair shares a bounded number of places between peers.
+// Package fair is a semaphore that shares a limited number of places fairly between peers.
 //
-// Guarantees: no peer has more than its bound; when all places are taken, one of
-// the peer that has the most, its oldest, goes to a peer that has at least two
-// fewer. So some that hold theirs for nothing keep nobody out.
-//
-// Not guaranteed: that who has lost a place is done at once: it is told to end.
+// No peer gets more than its own limit. When all places are in use, the peer with the most loses
+// its oldest place to a peer with at least two fewer. A few peers that keep idle places therefore
+// cannot lock others out. The work that loses a place is asked to stop, but may not stop at once.
 package fair
 
 import (
@@ -14,7 +12,7 @@ import (
 	"github.com/libp2p/go-libp2p/core/peer"
 )
 
-// Places are what is shared. Its methods may be called by several goroutines.
+// Places is the semaphore. Its methods are safe for concurrent use.
 type Places struct {
 	total, each int
 
@@ -23,20 +21,19 @@ type Places struct {
 	taken int
 }
 
-// Place is one that a peer has.
+// Place is one place that a peer has acquired.
 type Place struct {
 	peer peer.ID
 	drop func()
 }
 
-// New makes total places, of which a peer has at most each.
+// New returns a semaphore with total places, of which one peer may have at most each.
 func New(total, each int) *Places {
 	return &Places{total: total, each: each, peers: map[peer.ID][]*Place{}}
 }
 
-// Enter takes a place, to be given back by Leave; nil: there is none. drop ends
-// what it is used for, in a goroutine of its own, when it goes to another peer; it
-// is called once at most.
+// Enter acquires a place for p, or returns nil if none is available. Release it with Leave. If
+// another peer gets the place, drop is called once, in its own goroutine, to stop the work.
 func (s *Places) Enter(p peer.ID, drop func()) *Place {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -44,13 +41,13 @@ func (s *Places) Enter(p peer.ID, drop func()) *Place {
 		return nil
 	}
 	if s.taken >= s.total {
-		greedy := s.greediest()
+		greedy := s.peerWithMost()
 		if len(s.peers[greedy]) < len(s.peers[p])+2 {
 			return nil
 		}
 		victim := s.peers[greedy][0]
-		s.remove(victim)
-		go victim.drop() // may wait for the network
+		s.removePlace(victim)
+		go victim.drop() // may block on the network
 	}
 	out := &Place{p, drop}
 	s.peers[p] = append(s.peers[p], out)
@@ -58,21 +55,21 @@ func (s *Places) Enter(p peer.ID, drop func()) *Place {
 	return out
 }
 
-// Leave gives a place back, if it has not gone to another.
+// Leave releases a place. It does nothing if another peer has got the place.
 func (s *Places) Leave(p *Place) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	s.remove(p)
+	s.removePlace(p)
 }
 
-// Taken is how many places peers have.
+// Taken returns the number of places in use.
 func (s *Places) Taken() int {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	return s.taken
 }
 
-func (s *Places) greediest() (out peer.ID) {
+func (s *Places) peerWithMost() (out peer.ID) {
 	for p, list := range s.peers {
 		if n := len(s.peers[out]); len(list) > n || len(list) == n && p < out {
 			out = p
@@ -81,11 +78,11 @@ func (s *Places) greediest() (out peer.ID) {
 	return out
 }
 
-func (s *Places) remove(p *Place) {
+func (s *Places) removePlace(p *Place) {
 	list := s.peers[p.peer]
 	i := slices.Index(list, p)
 	if i < 0 {
-		return // it went to another
+		return // another peer got the place
 	}
 	s.taken--
 	if s.peers[p.peer] = slices.Delete(list, i, i+1); len(list) == 1 {

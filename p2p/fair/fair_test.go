@@ -25,7 +25,7 @@ func TestPlacesAreShared(t *testing.T) {
 			t.Fatalf("stream %d refused", i)
 		}
 	}
-	// All are taken: who has the most gives way, until nobody has more.
+	// All places are in use. The peer with the most gives them up until the shares are equal.
 	for i := range maxPeerStreams - 1 {
 		if enter(peer.ID([]byte{'b', byte(i)})) == nil {
 			t.Fatal("a peer that holds many keeps another out")
@@ -37,7 +37,7 @@ func TestPlacesAreShared(t *testing.T) {
 	if enter("c") != nil || len(l.peers["a"]) != 1 || l.Taken() != maxStreams {
 		t.Errorf("one stream too many: %d of a, %d in all", len(l.peers["a"]), l.Taken())
 	}
-	l.Leave(places[0]) // which has lost its place
+	l.Leave(places[0]) // already lost to another peer
 	if l.Taken() != maxStreams || enter("c") != nil {
 		t.Error("a place is given back twice")
 	}

@@ -1,15 +1,13 @@
-// Package panics keeps a fault in the handling of one request from ending the
-// process: a node serves many people, and a member could otherwise end it from afar.
+// Package panics stops a panic in one request from ending the process. A node serves many users,
+// and a member could otherwise crash it remotely.
 //
-// The line is drawn by what is lost. A goroutine or call that serves one request,
-// stream, message, datagram or connection of somebody else defers [Contain]: after a
-// panic that one thing has failed, and everybody else is served on. The main loops of
-// a program (deciding what runs here, keeping the state log, accepting connections)
-// do not: a panic there leaves state of which nothing is known, so it ends the
-// process, whose supervisor starts it anew from what is on disk.
+// Every goroutine or call that serves one request, stream, message, datagram or connection of
+// another party defers [Contain]. After a panic only that request fails. A program's main loops
+// (deciding what runs here, keeping the state log, accepting connections) do not defer it. A panic
+// there leaves unknown state, so it ends the process, and the supervisor restarts it from disk.
 //
-// A contained function releases its locks by defer. Otherwise its panic would leave
-// them held, and the process would hang, which is worse than its end.
+// A contained function must release its locks with defer. Otherwise a panic would leave them
+// locked, and a hung process is worse than a crashed one.
 package panics
 
 import (
@@ -22,7 +20,7 @@ import (
 	"sync/atomic"
 )
 
-// Kind is what was being served.
+// Kind is the kind of request that was being served.
 type Kind string
 
 const (
@@ -41,21 +39,20 @@ var (
 	counts = map[Kind]uint64{}
 )
 
-// LogTo says where this process logs what was contained. Until then it is
-// slog.Default.
+// LogTo sets the logger for contained panics. The default is slog.Default.
 func LogTo(l *slog.Logger) { logger.Store(l) }
 
-// Counts is how many panics were contained since the process started.
+// Counts returns the number of contained panics since the process started, by kind.
 func Counts() map[Kind]uint64 {
 	mu.Lock()
 	defer mu.Unlock()
 	return maps.Clone(counts)
 }
 
-// Contain is to be deferred by a function that serves one request. It ends a panic
-// of that function, logs it with its stack and counts it. Then it calls after, if
-// that is not nil, with an error that says so, to close what the function had open
-// or to return the error. A panic in after is contained too.
+// Contain must be deferred by a function that serves one request. It recovers a panic, logs it with
+// its stack, and counts it. It then calls after, unless that is nil, with an error for the panic,
+// so that the function can close its resources or return the error. It also contains a panic in
+// after.
 //
 //	defer panics.Contain(panics.Stream, func(error) { stream.Reset() })
 func Contain(kind Kind, after func(error)) {
@@ -68,8 +65,8 @@ func Contain(kind Kind, after func(error)) {
 	}
 }
 
-// Report logs and counts what a function has recovered by itself, and returns the
-// error for whoever asked. It is for those that have to look at the value first.
+// Report logs and counts a panic that the caller has recovered in order to inspect its value. It
+// returns the error to send to the requester.
 func Report(kind Kind, recovered any) error {
 	mu.Lock()
 	counts[kind]++
@@ -82,8 +79,8 @@ func Report(kind Kind, recovered any) error {
 	return errors.New("a fault in the program that answers, which its log shows")
 }
 
-// Contained is f with its panics contained and returned as errors, for the
-// goroutines of an errgroup that work on one request together.
+// Contained wraps f so that it returns a panic as an error. Use it for the goroutines of an
+// errgroup that serve one request.
 func Contained(kind Kind, f func() error) func() error {
 	return func() (err error) {
 		defer Contain(kind, func(e error) { err = e })

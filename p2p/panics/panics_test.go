@@ -18,7 +18,7 @@ func breaksHere() { fill(nil) }
 
 func fill(none map[string]int) { none["a"] = 1 }
 
-// TestContain: the caller goes on, and the log says where it happened.
+// The caller continues after a panic, and the log shows where the panic happened.
 func TestContain(t *testing.T) {
 	log, before := logged(t), Counts()[Stream]
 	serve := func() (err error) {
@@ -37,7 +37,7 @@ func TestContain(t *testing.T) {
 	}
 }
 
-// TestContainedCleanup: closing what was broken may break again.
+// A second panic during the cleanup is contained too.
 func TestContainedCleanup(t *testing.T) {
 	log, before := logged(t), Counts()[Guest]
 	func() {

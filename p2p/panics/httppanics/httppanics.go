@@ -1,5 +1,5 @@
-// Package httppanics is package panics for handlers of HTTP. It is apart because a
-// guest's agent, which is in the memory of every machine, does without net/http.
+// Package httppanics contains panics in HTTP handlers. It is separate from package panics so that
+// the guest agent, which uses memory in every VM, need not link net/http.
 package httppanics
 
 import (
@@ -8,12 +8,12 @@ import (
 	"github.com/formthefog/formation/p2p/panics"
 )
 
-// Contain returns h with its panics contained. When h had not begun its answer, fail
-// gives one; otherwise the connection is cut, so that the client does not take a part
-// for the whole. http.ErrAbortHandler, by which a handler asks for that, is passed on.
+// Contain wraps h and recovers its panics. If h has not started its response, fail writes one.
+// Otherwise the connection is aborted, so that the client does not mistake a partial response for a
+// complete one. A panic with http.ErrAbortHandler, which requests that abort, is passed on.
 func Contain(h http.Handler, fail func(w http.ResponseWriter, err error)) http.Handler {
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
-		a := &answer{ResponseWriter: w}
+		a := &trackingWriter{ResponseWriter: w}
 		defer func() {
 			p := recover()
 			if p == nil {
@@ -33,21 +33,21 @@ func Contain(h http.Handler, fail func(w http.ResponseWriter, err error)) http.H
 	})
 }
 
-// answer notices whether an answer has begun.
-type answer struct {
+// trackingWriter records whether the response has started.
+type trackingWriter struct {
 	http.ResponseWriter
 	begun bool
 }
 
-func (a *answer) WriteHeader(code int) {
+func (a *trackingWriter) WriteHeader(code int) {
 	a.begun = a.begun || code >= http.StatusOK
 	a.ResponseWriter.WriteHeader(code)
 }
 
-func (a *answer) Write(p []byte) (int, error) {
+func (a *trackingWriter) Write(p []byte) (int, error) {
 	a.begun = true
 	return a.ResponseWriter.Write(p)
 }
 
-// Unwrap lets http.ResponseController find the methods of the writer below.
-func (a *answer) Unwrap() http.ResponseWriter { return a.ResponseWriter }
+// Unwrap lets http.ResponseController reach the underlying writer.
+func (a *trackingWriter) Unwrap() http.ResponseWriter { return a.ResponseWriter }

@@ -15,8 +15,8 @@ import (
 	ma "github.com/multiformats/go-multiaddr"
 )
 
-// Once somebody knows a path to a relayed member, streams take it, but for those that
-// stand in for datagrams: they would end with it.
+// Once a direct path to a relayed member is known, streams use it. Streams that replace datagrams
+// do not, because they would fail with that path.
 func TestStraighten(t *testing.T) {
 	var met atomic.Bool
 	_, ends := relayedUntil(t, 2, nil, &met)
@@ -25,7 +25,7 @@ func TestStraighten(t *testing.T) {
 		defer c.Close()
 		_, _ = io.Copy(c, c) // nothing is sent
 	})
-	opened(t, a, b.ID(), "echo")
+	openRelayed(t, a, b.ID(), "echo")
 	if got := a.Relayed(); !slices.Equal(got, []peer.ID{b.ID()}) {
 		t.Fatalf("relayed are %v, want %s", got, b.ID())
 	}
@@ -58,7 +58,7 @@ func TestStraighten(t *testing.T) {
 		t.Fatal(err)
 	}
 	// By now they may have met by TCP too.
-	if by := apart.(streamConn).Conn(); !isRelayed(by) && !has(by.RemoteMultiaddr(), ma.P_TCP) {
+	if by := apart.(streamConn).Conn(); !isRelayed(by) && !hasProtocol(by.RemoteMultiaddr(), ma.P_TCP) {
 		t.Errorf("what stands in for datagrams goes by %s", by.RemoteMultiaddr())
 	}
 	if err := errors.Join(s.Close(), apart.Close()); err != nil {

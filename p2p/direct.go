@@ -14,14 +14,14 @@ import (
 )
 
 const (
-	straightTimeout = 10 * time.Second // of a dial by Straighten
-	apartTimeout    = 5 * time.Second  // of the first attempt of OpenApart
+	straightTimeout = 10 * time.Second // for the dial in Straighten
+	apartTimeout    = 5 * time.Second  // for the first attempt in OpenApart
 )
 
-// Relayed returns the members to which every connection goes through another, sorted.
+// Relayed returns the members that are connected only through a relay, sorted.
 func (n *Node) Relayed() []peer.ID {
 	var out []peer.ID
-	for _, a := range n.gate.admitted() {
+	for _, a := range n.gate.admittedPeers() {
 		if !a.client && !slices.ContainsFunc(a.conns, func(c network.Conn) bool { return !isRelayed(c) }) {
 			out = append(out, a.id)
 		}
@@ -30,10 +30,9 @@ func (n *Node) Relayed() []peer.ID {
 	return out
 }
 
-// Straighten connects to a relayed member at a UDP address where its QUIC answers, such
-// as a hole in a NAT that somebody else has found on the same socket. libp2p's own hole
-// punching does not do it: it waits for an address of this node that others have seen on
-// a connection of a listening port, and TCP connections, which are dialled first, have
+// Straighten dials a relayed member directly at a UDP address where its QUIC answers, such as a NAT
+// hole that the mesh has opened on the same socket. libp2p's own hole punching cannot do this. It
+// waits until peers have observed this node on a listening port, but TCP is dialled first and uses
 // other ports.
 func (n *Node) Straighten(ctx context.Context, p peer.ID, at netip.AddrPort) error {
 	family := "ip6"
@@ -42,25 +41,25 @@ func (n *Node) Straighten(ctx context.Context, p peer.ID, at netip.AddrPort) err
 	}
 	addr, err := ma.NewMultiaddr(fmt.Sprintf("/%s/%s/udp/%d/quic-v1", family, at.Addr().WithZone(""), at.Port()))
 	if err != nil {
-		return fmt.Errorf("straighten the connection to %s: %w", p, err)
+		return fmt.Errorf("connect directly to %s: %w", p, err)
 	}
 	ctx, cancel := context.WithTimeout(network.WithForceDirectDial(ctx, "a path is known"), straightTimeout)
 	defer cancel()
 	clearDialBackoff(n.inner, p)
 	if err := n.host.Connect(ctx, peer.AddrInfo{ID: p, Addrs: []ma.Multiaddr{addr}}); err != nil {
-		return fmt.Errorf("straighten the connection to %s: %w", p, err)
+		return fmt.Errorf("connect directly to %s: %w", p, err)
 	}
 	return nil
 }
 
-// OpenApart is Open over a connection that does not end when UDP is cut, if there is one:
-// by TCP, or through another member. It is for what stands in for datagrams.
+// OpenApart is like Open, but prefers a TCP or relayed connection, which survives when UDP is
+// blocked. Use it for streams that replace datagrams.
 func (n *Node) OpenApart(ctx context.Context, p peer.ID, proto string) (net.Conn, error) {
-	for _, a := range n.gate.admitted() {
+	for _, a := range n.gate.admittedPeers() {
 		if a.id != p {
 			continue
 		}
-		i := slices.IndexFunc(a.conns, func(c network.Conn) bool { return isRelayed(c) || has(c.RemoteMultiaddr(), ma.P_TCP) })
+		i := slices.IndexFunc(a.conns, func(c network.Conn) bool { return isRelayed(c) || hasProtocol(c.RemoteMultiaddr(), ma.P_TCP) })
 		if i < 0 {
 			break
 		}

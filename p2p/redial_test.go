@@ -15,19 +15,18 @@ import (
 	ma "github.com/multiformats/go-multiaddr"
 )
 
-// cut forbids connections between chosen nodes, as a firewall between them
-// would, and records what was dialled.
-type cut struct {
+// firewall blocks connections between chosen nodes, and records all dials.
+type firewall struct {
 	mu      sync.Mutex
 	sides   map[peer.ID]map[peer.ID]bool
 	dialled map[string]bool
 }
 
-func newCut() *cut {
-	return &cut{sides: make(map[peer.ID]map[peer.ID]bool), dialled: make(map[string]bool)}
+func newFirewall() *firewall {
+	return &firewall{sides: make(map[peer.ID]map[peer.ID]bool), dialled: make(map[string]bool)}
 }
 
-func (c *cut) set(a, b *Node) {
+func (c *firewall) set(a, b *Node) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	for _, pair := range [][2]peer.ID{{a.ID(), b.ID()}, {b.ID(), a.ID()}} {
@@ -38,13 +37,13 @@ func (c *cut) set(a, b *Node) {
 	}
 }
 
-func (c *cut) heal() {
+func (c *firewall) heal() {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	clear(c.sides)
 }
 
-func (c *cut) of(self peer.ID) func(peer.ID, ma.Multiaddr, bool) bool {
+func (c *firewall) of(self peer.ID) func(peer.ID, ma.Multiaddr, bool) bool {
 	return func(p peer.ID, a ma.Multiaddr, inbound bool) bool {
 		c.mu.Lock()
 		defer c.mu.Unlock()
@@ -55,8 +54,8 @@ func (c *cut) of(self peer.ID) func(peer.ID, ma.Multiaddr, bool) bool {
 	}
 }
 
-// walled starts a node behind the firewall.
-func walled(t *testing.T, fw *cut, boot ...string) *Node {
+// startBehindFirewall starts a node behind the firewall.
+func startBehindFirewall(t *testing.T, fw *firewall, boot ...string) *Node {
 	t.Helper()
 	n, _ := start(t, func(c *Config) {
 		self, err := peer.IDFromPublicKey(pubOf(t, c.Key))
@@ -70,9 +69,9 @@ func walled(t *testing.T, fw *cut, boot ...string) *Node {
 }
 
 func TestPartitionHeals(t *testing.T) {
-	fw := newCut()
-	a := walled(t, fw)
-	b, c := walled(t, fw, tcpAddr(t, a)), walled(t, fw, tcpAddr(t, a))
+	fw := newFirewall()
+	a := startBehindFirewall(t, fw)
+	b, c := startBehindFirewall(t, fw, tcpAddr(t, a)), startBehindFirewall(t, fw, tcpAddr(t, a))
 	all := []*Node{a, b, c}
 	mesh := func(size int) func() bool {
 		return func() bool {
@@ -80,11 +79,11 @@ func TestPartitionHeals(t *testing.T) {
 		}
 	}
 	eventually(t, "full mesh", mesh(2))
-	var ears []*ear
+	var ears []*topicListener
 	for _, n := range all {
 		ears = append(ears, listenTo(t, n, "p/1", nil))
 	}
-	tell(t, c, "p/1", "before", ears[0], ears[1])
+	publishUntilHeard(t, c, "p/1", "before", ears[0], ears[1])
 
 	// c alone on one side.
 	fw.set(c, a)
@@ -98,7 +97,7 @@ func TestPartitionHeals(t *testing.T) {
 	if err := c.Publish(ctxT(t), "p/1", []byte("lost")); err != nil {
 		t.Fatal(err)
 	}
-	tell(t, a, "p/1", "meanwhile", ears[1])
+	publishUntilHeard(t, a, "p/1", "meanwhile", ears[1])
 	if ears[0].times("lost") != 0 {
 		t.Fatal("the partition leaks")
 	}
@@ -109,8 +108,8 @@ func TestPartitionHeals(t *testing.T) {
 	if took := time.Since(healed); took > 5*time.Second { // backoffMax is 0.3 s here
 		t.Errorf("re-peering took %v", took)
 	}
-	tell(t, c, "p/1", "after", ears[0], ears[1])
-	tell(t, a, "p/1", "back", ears[1], ears[2])
+	publishUntilHeard(t, c, "p/1", "after", ears[0], ears[1])
+	publishUntilHeard(t, a, "p/1", "back", ears[1], ears[2])
 }
 
 func TestRestartFindsRememberedPeers(t *testing.T) {
@@ -140,7 +139,7 @@ func TestRestartFindsRememberedPeers(t *testing.T) {
 	again, _ := start(t, func(cfg *Config) { cfg.Key, cfg.Dir = key, dir }) // no bootstrap
 	eventually(t, "remembered peers are found", func() bool { return len(again.Peers()) == 2 })
 
-	// Another network, and a damaged file, remember nobody and stop nothing.
+	// A file of another network, or a damaged file, yields no peers and does not stop the node.
 	for name, content := range map[string][]byte{"other network": raw, "damaged": raw[:len(raw)/2]} {
 		d := t.TempDir()
 		if err := os.WriteFile(filepath.Join(d, peersFile), content, 0o600); err != nil {
@@ -160,7 +159,7 @@ func TestRestartFindsRememberedPeers(t *testing.T) {
 }
 
 func TestOnlyGivenAddressesAreDialled(t *testing.T) {
-	fw := newCut()
+	fw := newFirewall()
 	rec := func(c *Config) { c.allowed = fw.of("") }
 	a, _ := start(t, rec)
 	edit := func(c *Config) { rec(c); c.Bootstrap = []string{tcpAddr(t, a)} }
@@ -173,7 +172,7 @@ func TestOnlyGivenAddressesAreDialled(t *testing.T) {
 			ours = append(ours, strings.Split(addr, "/p2p/")[0])
 		}
 	}
-	// Let the DHT look around: nothing else may come of it.
+	// Let the DHT search. It must not cause any other dial.
 	<-b.dht.ForceRefresh()
 	fw.mu.Lock()
 	defer fw.mu.Unlock()
@@ -196,7 +195,7 @@ func TestRunLeavesNoGoroutine(t *testing.T) {
 		stopB()
 		stopA()
 	}
-	once() // what libraries start once for all
+	once() // lets libraries start their permanent goroutines
 	before := runtime.NumGoroutine()
 	for quiet := 0; quiet < 20; quiet++ { // until none has ended for a second
 		time.Sleep(50 * time.Millisecond)

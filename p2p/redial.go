@@ -10,46 +10,40 @@ import (
 	"github.com/libp2p/go-libp2p/core/network"
 	"github.com/libp2p/go-libp2p/core/peer"
 	ma "github.com/multiformats/go-multiaddr"
+
+	"github.com/formthefog/formation/internal/wakeup"
 )
 
 const (
-	// dialTimeout bounds one dial of the book, admission included.
+	// dialTimeout limits one dial, including admission.
 	dialTimeout = 10 * time.Second
-	// fillDelay lets the peers of a fresh connection settle before the DHT is
-	// asked for more; fillEvery is the least time between two such questions.
+	// fillDelay lets a new connection settle before the DHT is asked for more peers. fillEvery is
+	// the pause after a lookup that ran less than fillDelay ago.
 	fillDelay = time.Second
 	fillEvery = time.Minute
 	fillTime  = 20 * time.Second
-	// trimEvery forgets traffic counters of peers and protocols long idle.
+	// trimEvery is how often the traffic counters of idle peers and protocols are dropped.
 	trimEvery = time.Hour
 )
 
-// redialer drives the book: it redials what was lost, remembers what was met,
-// and asks the DHT for more peers while there are few.
+// redialer drives the address book. It redials lost peers, saves known peers, and asks the DHT for
+// more while there are few.
 type redialer struct {
-	n    *Node
-	mu   sync.Mutex
-	book *book
-	poke chan struct{} // of capacity 1: something changed
+	n       *Node
+	mu      sync.Mutex
+	book    *addressBook
+	changed chan struct{} // wake-up: the book changed
 }
 
-func (r *redialer) wake() {
-	select {
-	case r.poke <- struct{}{}:
-	default:
-	}
-}
-
-// with runs f on the book and wakes the loop.
-func (r *redialer) with(f func(b *book, now time.Time)) {
+// updateBook runs f on the book and wakes the loop.
+func (r *redialer) updateBook(f func(b *addressBook, now time.Time)) {
 	r.mu.Lock()
 	f(r.book, time.Now())
 	r.mu.Unlock()
-	r.wake()
+	wakeup.Send(r.changed)
 }
 
-// run sleeps until something happens or is due; an idle, connected node is
-// woken by nothing but its own hourly trim.
+// run sleeps until an event or a deadline. An idle, connected node wakes only for the hourly trim.
 func (r *redialer) run(ctx context.Context) error {
 	var lastFill, lastTrim, dirtySince time.Time
 	filledFor := -1
@@ -59,9 +53,9 @@ func (r *redialer) run(ctx context.Context) error {
 	for {
 		select {
 		case <-ctx.Done():
-			r.save()
+			r.saveBook()
 			return nil
-		case <-r.poke:
+		case <-r.changed:
 		case <-timer.C:
 		}
 		if ctx.Err() != nil {
@@ -69,8 +63,8 @@ func (r *redialer) run(ctx context.Context) error {
 		}
 		r.mu.Lock()
 		now := time.Now()
-		dial, next := r.book.plan(now)
-		connected, dirty := r.book.connected(), r.book.dirty
+		dial, next := r.book.planDials(now)
+		connected, dirty := r.book.countConnected(), r.book.dirty
 		r.mu.Unlock()
 		soonest := func(t time.Time) {
 			if next.IsZero() || t.Before(next) {
@@ -78,7 +72,7 @@ func (r *redialer) run(ctx context.Context) error {
 			}
 		}
 		for _, pi := range dial {
-			r.n.tasks.run(func() { r.dial(pi) })
+			r.n.tasks.run(func() { r.dialPeer(pi) })
 		}
 		if dirty && r.n.cfg.Dir != "" {
 			if dirtySince.IsZero() {
@@ -87,11 +81,11 @@ func (r *redialer) run(ctx context.Context) error {
 			if due := dirtySince.Add(r.n.tune.save); now.Before(due) {
 				soonest(due)
 			} else {
-				r.save()
+				r.saveBook()
 				dirtySince = time.Time{}
 			}
 		}
-		// Ask for more peers when the number of peers has changed, not for ever.
+		// Look for more peers only after the number of peers has changed.
 		if !r.n.cfg.ClientOnly && connected > 0 && connected < wantPeers && connected != filledFor {
 			wait := fillDelay
 			if connected == filledFor || !lastFill.IsZero() && now.Sub(lastFill) < fillDelay {
@@ -105,7 +99,7 @@ func (r *redialer) run(ctx context.Context) error {
 				soonest(due)
 			default:
 				lastFill, filledFor = now, connected
-				r.n.tasks.run(func() { r.fill() })
+				r.n.tasks.run(func() { r.findMorePeers() })
 			}
 		}
 		if now.Sub(lastTrim) >= trimEvery {
@@ -117,26 +111,26 @@ func (r *redialer) run(ctx context.Context) error {
 	}
 }
 
-func (r *redialer) dial(pi peer.AddrInfo) {
+func (r *redialer) dialPeer(pi peer.AddrInfo) {
 	ctx, cancel := context.WithTimeout(r.n.ctx, dialTimeout)
 	defer cancel()
 	clearDialBackoff(r.n.inner, pi.ID)
 	err := r.n.host.Connect(ctx, pi)
 	if err != nil && r.n.ctx.Err() == nil {
 		r.n.log.Debug("dial failed", "peer", pi.ID, "err", err)
-		r.n.tellClocks(pi.ID, err)
+		r.n.warnIfClockSkew(pi.ID, err)
 	}
-	r.with(func(b *book, now time.Time) {
+	r.updateBook(func(b *addressBook, now time.Time) {
 		if err != nil {
-			b.failed(pi.ID, now, errors.Is(err, ErrRefused))
+			b.markDialFailed(pi.ID, now, errors.Is(err, ErrRefused))
 			return
 		}
-		b.dialed(pi.ID)
+		b.markDialSucceeded(pi.ID)
 	})
 }
 
-// fill walks the DHT towards ourselves; the walk connects to whom it finds.
-func (r *redialer) fill() {
+// findMorePeers looks up this node's own ID in the DHT, which connects to the peers on the way.
+func (r *redialer) findMorePeers() {
 	ctx, cancel := context.WithTimeout(r.n.ctx, fillTime)
 	defer cancel()
 	found, err := r.n.dht.GetClosestPeers(ctx, string(r.n.ID()))
@@ -145,17 +139,17 @@ func (r *redialer) fill() {
 	}
 	for _, p := range found {
 		if addrs := r.n.inner.Peerstore().Addrs(p); len(addrs) > 0 {
-			r.with(func(b *book, _ time.Time) { b.offer(peer.AddrInfo{ID: p, Addrs: addrs}) })
+			r.updateBook(func(b *addressBook, _ time.Time) { b.offerPeer(peer.AddrInfo{ID: p, Addrs: addrs}) })
 		}
 	}
 }
 
-func (r *redialer) save() {
+func (r *redialer) saveBook() {
 	if r.n.cfg.Dir == "" {
 		return
 	}
 	r.mu.Lock()
-	peers := r.book.remembered(time.Now())
+	peers := r.book.exportPeers(time.Now())
 	r.book.dirty = false
 	r.mu.Unlock()
 	if err := savePeers(r.n.cfg.Dir, r.n.cfg.Network, peers); err != nil {
@@ -163,7 +157,7 @@ func (r *redialer) save() {
 	}
 }
 
-// watchIdentify learns the addresses that connected peers say they listen on.
+// watchIdentify records the listen addresses that connected peers report.
 func (n *Node) watchIdentify(ctx context.Context) error {
 	sub, err := n.inner.EventBus().Subscribe([]any{
 		new(event.EvtPeerIdentificationCompleted),
@@ -171,7 +165,7 @@ func (n *Node) watchIdentify(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	defer sub.Close() // its error is that the bus has closed already
+	defer sub.Close() // fails only if the bus is already closed
 	for {
 		select {
 		case <-ctx.Done():
@@ -181,16 +175,16 @@ func (n *Node) watchIdentify(ctx context.Context) error {
 				return nil
 			}
 			if ev, ok := e.(event.EvtPeerIdentificationCompleted); ok {
-				pi := peer.AddrInfo{ID: ev.Peer, Addrs: worthKeeping(ev.ListenAddrs)}
-				n.redial.with(func(b *book, _ time.Time) { b.learn(pi) })
+				pi := peer.AddrInfo{ID: ev.Peer, Addrs: stableAddrs(ev.ListenAddrs)}
+				n.redial.updateBook(func(b *addressBook, _ time.Time) { b.updateAddrs(pi) })
 			}
 		}
 	}
 }
 
-// worthKeeping drops addresses through relays, which change with the relay, and
-// more than the book keeps.
-func worthKeeping(addrs []ma.Multiaddr) []ma.Multiaddr {
+// stableAddrs returns up to maxAddrs addresses. It drops relay addresses, which change with the
+// relay.
+func stableAddrs(addrs []ma.Multiaddr) []ma.Multiaddr {
 	out := make([]ma.Multiaddr, 0, maxAddrs)
 	for _, a := range addrs {
 		if len(out) < maxAddrs && !isRelayAddr(a) {
@@ -200,55 +194,51 @@ func worthKeeping(addrs []ma.Multiaddr) []ma.Multiaddr {
 	return out
 }
 
-// peerUp is told when a peer becomes admitted, peerDown when its last admitted
-// connection closed.
+// peerUp is called when a peer becomes admitted, peerDown when its last admitted connection closes.
 func (n *Node) peerUp(p peer.ID) {
 	client := n.gate.isClient(p)
 	n.log.Info("peer connected", "peer", p, "client", client)
 	if client || n.cfg.ClientOnly {
 		return
 	}
-	select {
-	case n.joined <- struct{}{}:
-	default:
-	}
-	pi := peer.AddrInfo{ID: p, Addrs: worthKeeping(n.inner.Peerstore().Addrs(p))}
-	n.redial.with(func(b *book, now time.Time) { b.up(pi, now) })
-	if c := n.gate.conn(p, true); c != nil {
-		n.tasks.run(func() { n.measure(p, c) })
-	} else { // it left before it was noted
-		n.redial.with(func(b *book, now time.Time) { b.down(p, now) })
+	wakeup.Send(n.joined)
+	pi := peer.AddrInfo{ID: p, Addrs: stableAddrs(n.inner.Peerstore().Addrs(p))}
+	n.redial.updateBook(func(b *addressBook, now time.Time) { b.markConnected(pi, now) })
+	if c := n.gate.admittedConn(p, true); c != nil {
+		n.tasks.run(func() { n.measureRTT(p, c) })
+	} else { // the peer disconnected before it was recorded
+		n.redial.updateBook(func(b *addressBook, now time.Time) { b.markDisconnected(p, now) })
 	}
 }
 
 func (n *Node) peerDown(p peer.ID) {
 	n.log.Info("peer disconnected", "peer", p)
-	n.near.forget(p)
-	n.redial.with(func(b *book, now time.Time) { b.down(p, now) })
+	n.rtts.forgetPeer(p)
+	n.redial.updateBook(func(b *addressBook, now time.Time) { b.markDisconnected(p, now) })
 }
 
-// notifiee follows the host's connections.
+// notifiee receives the host's connection events.
 type notifiee struct{ n *Node }
 
 func (notifiee) Listen(network.Network, ma.Multiaddr)      {}
 func (notifiee) ListenClose(network.Network, ma.Multiaddr) {}
 
 func (f notifiee) Connected(_ network.Network, c network.Conn) {
-	f.n.gate.add(c)
-	f.n.tasks.run(func() { f.n.watch(c) })
+	f.n.gate.addConn(c)
+	f.n.tasks.run(func() { f.n.runAdmission(c) })
 }
 
 func (f notifiee) Disconnected(_ network.Network, c network.Conn) {
-	down, wasIn := f.n.gate.remove(c)
+	down, wasIn := f.n.gate.removeConn(c)
 	p := c.RemotePeer()
 	if wasIn {
-		// Apart from this goroutine: Admit of another connection may be running.
-		if !f.n.tasks.enter() {
-			f.n.release(p)
+		// Release in another goroutine, because Admit may be running for another connection.
+		if !f.n.tasks.tryAdd() {
+			f.n.releaseAdmission(p)
 		} else {
 			go func() {
-				defer f.n.tasks.leave()
-				f.n.release(p)
+				defer f.n.tasks.done()
+				f.n.releaseAdmission(p)
 			}()
 		}
 	}

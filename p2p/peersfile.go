@@ -20,7 +20,7 @@ import (
 const (
 	peersFile    = "peers.json"
 	peersVersion = 1
-	// maxPeersFile is several times what maxBook peers take.
+	// maxPeersFile is several times the size of maxBook peers.
 	maxPeersFile = 1 << 20
 )
 
@@ -36,9 +36,9 @@ type peerJSON struct {
 	Seen  time.Time `json:"seen"`
 }
 
-// remembered lists what is worth keeping of the book, most recently seen first.
-func (b *book) remembered(now time.Time) []peerJSON {
-	var met []*entry
+// exportPeers returns the peers to save, most recently seen first.
+func (b *addressBook) exportPeers(now time.Time) []peerJSON {
+	var met []*bookEntry
 	for _, e := range b.entries {
 		if e.met && len(e.addrs) > 0 {
 			if e.connected {
@@ -47,7 +47,7 @@ func (b *book) remembered(now time.Time) []peerJSON {
 			met = append(met, e)
 		}
 	}
-	slices.SortFunc(met, func(x, y *entry) int { return -cmpWorth(x, y) })
+	slices.SortFunc(met, func(x, y *bookEntry) int { return -cmpWorth(x, y) })
 	out := make([]peerJSON, 0, len(met))
 	for _, e := range met {
 		p := peerJSON{ID: e.id, Seen: e.seen.UTC().Truncate(time.Second)}
@@ -59,8 +59,7 @@ func (b *book) remembered(now time.Time) []peerJSON {
 	return out
 }
 
-// recall puts remembered peers into the book.
-func (b *book) recall(peers []peerJSON) error {
+func (b *addressBook) importPeers(peers []peerJSON) error {
 	var errs []error
 	for i, p := range peers {
 		if i == maxBook {
@@ -79,15 +78,15 @@ func (b *book) recall(peers []peerJSON) error {
 		if len(pi.Addrs) == 0 || p.ID.Validate() != nil {
 			continue
 		}
-		if e := b.add(pi); e != nil {
+		if e := b.addPeer(pi); e != nil {
 			e.met, e.seen = true, p.Seen
 		}
 	}
 	return errors.Join(errs...)
 }
 
-// loadPeers reads the file of a folder. A file that is absent, or of another
-// network, holds nobody.
+// loadPeers reads dir's peers.json. It returns nil if the file is absent or belongs to another
+// network.
 func loadPeers(dir, network string) ([]peerJSON, error) {
 	f, err := os.Open(filepath.Join(dir, peersFile))
 	if errors.Is(err, fs.ErrNotExist) {
@@ -96,7 +95,7 @@ func loadPeers(dir, network string) ([]peerJSON, error) {
 	if err != nil {
 		return nil, fmt.Errorf("load remembered peers: %w", err)
 	}
-	defer f.Close() // only read
+	defer f.Close()
 	raw, err := io.ReadAll(io.LimitReader(f, maxPeersFile+1))
 	if err != nil {
 		return nil, fmt.Errorf("load remembered peers: %w", err)
@@ -114,7 +113,7 @@ func loadPeers(dir, network string) ([]peerJSON, error) {
 	return j.Peers, nil
 }
 
-// savePeers replaces the file in one step.
+// savePeers replaces the file atomically.
 func savePeers(dir, network string, peers []peerJSON) (err error) {
 	defer func() {
 		if err != nil {

@@ -19,34 +19,34 @@ func TestNearness(t *testing.T) {
 	for _, c := range []struct{ repute, nearness, want float64 }{
 		{0, 0.7, 0.7}, {0, 0, 0}, {-65, 1, -65},
 	} {
-		if got := worth(c.repute, c.nearness); got != c.want {
+		if got := peerScore(c.repute, c.nearness); got != c.want {
 			t.Errorf("who scores %v and is %v near is worth %v, want %v", c.repute, c.nearness, got, c.want)
 		}
 	}
 }
 
-// Who connects is measured, and forgotten when it leaves.
+// A peer is measured when it connects, and forgotten when it leaves.
 func TestPeersAreMeasured(t *testing.T) {
-	a, b, c := line(t)
+	a, b, c := startChain(t)
 	for _, p := range []*Node{a, c} {
-		eventually(t, "b knows how far a and c are", func() bool { return b.near.score(p.ID()) > 0 && p.near.score(b.ID()) > 0 })
+		eventually(t, "b knows how far a and c are", func() bool { return b.rtts.nearnessOf(p.ID()) > 0 && p.rtts.nearnessOf(b.ID()) > 0 })
 	}
-	if a.near.score(c.ID()) != 0 {
+	if a.rtts.nearnessOf(c.ID()) != 0 {
 		t.Error("a has measured a peer that it does not reach")
 	}
-	if b.near.stale(a.ID(), time.Now()) || !b.near.stale(a.ID(), time.Now().Add(surveyEvery)) {
+	if b.rtts.isStale(a.ID(), time.Now()) || !b.rtts.isStale(a.ID(), time.Now().Add(measureInterval)) {
 		t.Error("a measurement holds for another time than it should")
 	}
-	first := measured(b, a)
+	first := measuredAt(b, a)
 	if err := b.Drop(a.ID(), "test"); err != nil {
 		t.Fatal(err)
 	}
-	eventually(t, "a has come back, and is measured again", func() bool { return measured(b, a).After(first) })
+	eventually(t, "a has come back, and is measured again", func() bool { return measuredAt(b, a).After(first) })
 }
 
-// measured is when n last measured p.
-func measured(n, p *Node) time.Time {
-	n.near.mu.Lock()
-	defer n.near.mu.Unlock()
-	return n.near.peers[p.ID()].at
+// measuredAt returns when n last measured p.
+func measuredAt(n, p *Node) time.Time {
+	n.rtts.mu.Lock()
+	defer n.rtts.mu.Unlock()
+	return n.rtts.peers[p.ID()].at
 }
