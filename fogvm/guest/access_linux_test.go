@@ -37,7 +37,7 @@ func TestDeniedAccessIsExplained(t *testing.T) {
 func TestMissingWorkdirIsCreated(t *testing.T) {
 	dir := filepath.Join(t.TempDir(), "a", "b")
 	for range 2 {
-		if err := makeWorkdir(dir, me()); err != nil {
+		if err := makeWorkdir(dir, currentAccount()); err != nil {
 			t.Error(err)
 		}
 		if info, err := os.Stat(dir); err != nil || !info.IsDir() {
@@ -46,7 +46,7 @@ func TestMissingWorkdirIsCreated(t *testing.T) {
 	}
 	file := filepath.Join(dir, "file")
 	check(t, os.WriteFile(file, nil, 0o600))
-	if err := makeWorkdir(file, me()); err == nil {
+	if err := makeWorkdir(file, currentAccount()); err == nil {
 		t.Error("a file is taken for a folder")
 	}
 }

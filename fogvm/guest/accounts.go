@@ -129,7 +129,6 @@ func setShadow(shadow []string, u User) []string {
 	return append(shadow, line)
 }
 
-// lookupUser resolves a login name or a numeric UID.
 func (a accounts) lookupUser(name string) (account, error) {
 	for _, line := range splitLines(a.passwd) {
 		if entryField(line, 0) != name && entryField(line, 2) != name {

@@ -124,14 +124,18 @@ func (a *agent) run(ctx context.Context) (Power, error) {
 
 // sendHeartbeats repeats the status, so that the host knows that the agent is alive.
 func (a *agent) sendHeartbeats(ctx context.Context) {
-	tick := time.NewTicker(StatusInterval / 2)
+	repeatEvery(ctx, StatusInterval/2, a.refreshStatus)
+}
+
+func repeatEvery(ctx context.Context, interval time.Duration, do func()) {
+	tick := time.NewTicker(interval)
 	defer tick.Stop()
 	for {
 		select {
 		case <-ctx.Done():
 			return
 		case <-tick.C:
-			a.refreshStatus()
+			do()
 		}
 	}
 }
@@ -339,7 +343,6 @@ func (a *agent) stopPrograms(p Power) {
 	unix.Sync()
 }
 
-// openPort finds the control channel's device and opens it.
 func openPort(limit time.Duration) (io.ReadWriteCloser, error) {
 	deadline := time.Now().Add(limit)
 	for {

@@ -239,7 +239,7 @@ func TestDecideRestart(t *testing.T) {
 	} {
 		again, delay := decideRestart(c.policy, c.code, c.failures)
 		if again != c.again || delay != c.delay {
-			t.Errorf("afterExit(%q, %d, %d) = %v, %s", c.policy, c.code, c.failures, again, delay)
+			t.Errorf("decideRestart(%q, %d, %d) = %v, %s", c.policy, c.code, c.failures, again, delay)
 		}
 	}
 }

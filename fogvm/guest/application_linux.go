@@ -163,7 +163,6 @@ func openLog(cfg Config, name string) (*RotatingFile, error) {
 	return OpenRotatingFile(filepath.Join(dir, name), 1<<20)
 }
 
-// runCheck runs a HEALTHCHECK CMD until it exits or ctx ends.
 func (a *agent) runCheck(ctx context.Context, cmd command) error {
 	output, code, err := a.procs.runForOutput(ctx, cmd)
 	switch {

@@ -33,7 +33,6 @@ func (a *agent) joinBridge(cfg Config) {
 	}
 }
 
-// bridgeRetryDelay is the pause after a DHCP request that gave no address.
 const bridgeRetryDelay = 15 * time.Second
 
 // KeepBridgeAddress gets an address by DHCP on the named interface, and renews it until ctx ends.
@@ -64,7 +63,6 @@ func KeepBridgeAddress(ctx context.Context, name string, mesh netip.Prefix, log 
 	}
 }
 
-// bridgeAddress is the DHCP state of the bridge card.
 type bridgeAddress struct {
 	card netlink.Link
 	mesh netip.Prefix

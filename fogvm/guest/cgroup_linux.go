@@ -18,7 +18,6 @@ import (
 // leave their session. A nil cgroup is empty.
 type cgroup struct{ dir string }
 
-// newCgroup creates a control group below the root of a cgroup2 file system.
 func newCgroup(root, name string) (*cgroup, error) {
 	dir := filepath.Join(root, name)
 	if err := os.Mkdir(dir, 0o755); err != nil && !errors.Is(err, fs.ErrExist) {

@@ -9,8 +9,7 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// mountFor mounts a file system until the test has ended.
-func mountFor(t *testing.T, kind, at, options string) {
+func mountUntilCleanup(t *testing.T, kind, at, options string) {
 	t.Helper()
 	if err := unix.Mount("none", at, kind, 0, options); err != nil {
 		t.Skipf("mount %s: %v", kind, err)
@@ -22,14 +21,12 @@ func mountFor(t *testing.T, kind, at, options string) {
 	})
 }
 
-// guestLike makes the test inherit orphans like process 1, and returns a cgroup for an application.
-func guestLike(t *testing.T) *cgroup {
-	if os.Geteuid() != 0 {
-		t.Skip("needs root, as in the guest")
-	}
+// becomeGuestLike makes the test inherit orphans like process 1, and returns a cgroup for an application.
+func becomeGuestLike(t *testing.T) *cgroup {
+	skipUnlessRoot(t)
 	check(t, unix.Prctl(unix.PR_SET_CHILD_SUBREAPER, 1, 0, 0, 0))
 	root := t.TempDir()
-	mountFor(t, "cgroup2", root, "")
+	mountUntilCleanup(t, "cgroup2", root, "")
 	g, err := newCgroup(root, "formation-test-"+t.Name()[strings.LastIndexByte(t.Name(), '/')+1:])
 	if err != nil {
 		t.Skip(err)
@@ -45,7 +42,7 @@ func guestLike(t *testing.T) *cgroup {
 // A program that forks a daemon counts as one run, until the daemon ends.
 func TestDaemonsAreSupervised(t *testing.T) {
 	t.Run("it runs on, and is asked to end", func(t *testing.T) {
-		g := guestLike(t)
+		g := becomeGuestLike(t)
 		events, out := superviseIn(t, g, RestartAlways, []string{"sh", "-c", `setsid sh -c 'trap "echo bye; exit 0" TERM; echo up; while :; do sleep 0.1; done' & exit 0`},
 			func(_ appEvent, output string) bool { return strings.Contains(output, "went to the background") })
 		if len(events) != 1 || !events[0].running || !strings.HasSuffix(out, "bye\n") {
@@ -56,19 +53,19 @@ func TestDaemonsAreSupervised(t *testing.T) {
 		}
 	})
 	t.Run("it fails there", func(t *testing.T) {
-		events, _ := superviseIn(t, guestLike(t), RestartNever, []string{"sh", "-c", `setsid sh -c 'sleep 1.5; echo no database; exit 3' & exit 0`}, nil)
+		events, _ := superviseIn(t, becomeGuestLike(t), RestartNever, []string{"sh", "-c", `setsid sh -c 'sleep 1.5; echo no database; exit 3' & exit 0`}, nil)
 		if last := events[len(events)-1]; !last.failed || !strings.Contains(last.reason, "went to the background") || !strings.Contains(last.reason, "code 3): no database") {
 			t.Errorf("%+v", events)
 		}
 	})
 	t.Run("a child that ends soon is no daemon", func(t *testing.T) {
-		events, out := superviseIn(t, guestLike(t), RestartOnFailure, []string{"sh", "-c", "(sleep 0.2; echo last) & exit 0"}, nil)
+		events, out := superviseIn(t, becomeGuestLike(t), RestartOnFailure, []string{"sh", "-c", "(sleep 0.2; echo last) & exit 0"}, nil)
 		if last := events[len(events)-1]; !last.done || out != "last\n" {
 			t.Errorf("%+v, output %q", events, out)
 		}
 	})
 	t.Run("what a failed program has left does not outlive it", func(t *testing.T) {
-		g := guestLike(t)
+		g := becomeGuestLike(t)
 		begun := time.Now()
 		events, _ := superviseIn(t, g, RestartNever, []string{"sh", "-c", "setsid sleep 60 & exit 3"}, nil)
 		if last := events[len(events)-1]; !last.failed || len(g.listPIDs()) > 0 || time.Since(begun) > 10*time.Second {
@@ -80,7 +77,7 @@ func TestDaemonsAreSupervised(t *testing.T) {
 // An application is busy while it computes, and not while it waits.
 func TestIsBusy(t *testing.T) {
 	run := func(t *testing.T, line string) (v *diagnoser, took time.Duration) {
-		g := guestLike(t)
+		g := becomeGuestLike(t)
 		v = &diagnoser{group: g, cpu: g.cpuTime(), cpuAt: time.Now()}
 		superviseIn(t, g, RestartNever, []string{"sh", "-c", line}, nil)
 		return v, g.cpuTime() - v.cpu

@@ -17,13 +17,10 @@ import (
 // both directions. A random mark separates the sessions. The first agent announces the mark in its
 // hello. A new agent sends the mark, the host echoes it, and each side drops all bytes before it.
 
-// markSize is the length of that mark in bytes.
 const markSize = 32
 
-// errNewAgent ends a session whose agent has been replaced.
 var errNewAgent = errors.New("the guest has started another agent")
 
-// markFinder finds a mark in a stream that arrives in pieces.
 type markFinder struct {
 	mark []byte
 	seen []byte // the last bytes of the stream, fewer than len(mark)

@@ -22,7 +22,6 @@ import (
 // withdrawTime lets the swarm learn that this guest is not ready, before its programs are frozen.
 const withdrawTime = 2 * time.Second
 
-// serveExec runs a command over a stream of frames.
 func (a *agent) serveExec(ctx context.Context, req ExecRequest, stream net.Conn) {
 	out := &frameWriter{w: stream}
 	if slices.Equal(req.Argv, SyncVolumes()) { // faster than starting a program
@@ -78,7 +77,6 @@ func (a *agent) serveExec(ctx context.Context, req ExecRequest, stream net.Conn)
 	s.close()
 }
 
-// execSession is one running command.
 type execSession struct {
 	pid    int
 	exited <-chan syscall.WaitStatus

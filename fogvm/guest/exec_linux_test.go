@@ -9,7 +9,6 @@ import (
 	"io"
 	"log/slog"
 	"net"
-	"os"
 	"syscall"
 	"testing"
 	"time"
@@ -37,11 +36,9 @@ func (e *endless) Read(p []byte) (int, error) {
 // execOn runs a command as the agent does. ended closes when the command is completely gone.
 func execOn(t *testing.T, argv ...string) (client net.Conn, ended <-chan struct{}) {
 	t.Helper()
-	if os.Geteuid() != 0 {
-		t.Skip("children get credentials set, which needs root, as in the guest")
-	}
+	skipUnlessRoot(t)
 	a := newAgent(slog.New(slog.DiscardHandler), nil)
-	a.procs = reaping(t)
+	a.procs = startReaper(t)
 	ctx, cancel := context.WithCancel(context.Background())
 	done := make(chan struct{})
 	client, stream := net.Pipe()
@@ -58,7 +55,7 @@ func execOn(t *testing.T, argv ...string) (client net.Conn, ended <-chan struct{
 	return client, done
 }
 
-func within(t *testing.T, what string, c <-chan struct{}) {
+func awaitClosed(t *testing.T, what string, c <-chan struct{}) {
 	t.Helper()
 	select {
 	case <-c:
@@ -91,7 +88,7 @@ func TestExecThatDoesNotRead(t *testing.T) {
 		if err != nil || code != 128+int(syscall.SIGINT) {
 			t.Errorf("code %d, %v", code, err)
 		}
-		within(t, "the end", ended)
+		awaitClosed(t, "the end", ended)
 	})
 	t.Run("the client leaves", func(t *testing.T) {
 		client, ended := execOn(t, "sleep", "9999")
@@ -104,7 +101,7 @@ func TestExecThatDoesNotRead(t *testing.T) {
 		if _, err := RunExec(ctx, client, ExecIO{Stdin: input, Stdout: io.Discard, Stderr: io.Discard}); !errors.Is(err, context.Canceled) {
 			t.Errorf("got %v", err)
 		}
-		within(t, "the command's end", ended)
+		awaitClosed(t, "the command's end", ended)
 	})
 	t.Run("a client that keeps to no window", func(t *testing.T) {
 		client, ended := execOn(t, "sleep", "9999")
@@ -115,7 +112,7 @@ func TestExecThatDoesNotRead(t *testing.T) {
 				t.Fatal("the guest keeps all of it")
 			}
 		}
-		within(t, "the command's end", ended)
+		awaitClosed(t, "the command's end", ended)
 	})
 }
 

@@ -34,7 +34,6 @@ const (
 // ErrFrame is wrapped by every error about a malformed or oversized frame.
 var ErrFrame = errors.New("bad frame")
 
-// frameLimits returns the smallest and largest payload size of a frame type.
 func frameLimits(t FrameType) (low, high int, ok bool) {
 	switch t {
 	case FrameJSON:

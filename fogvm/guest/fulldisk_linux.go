@@ -19,7 +19,6 @@ import (
 //   - The agent does not rewrite a file that already has the right content.
 //   - A file that still cannot be written, for lack of inodes, is kept in memory for this boot.
 
-// ext4Reserve controls the space that ext4 reserves on the guest's disk.
 type ext4Reserve struct {
 	file string // in sysfs; empty unless the reserve is released
 	size []byte

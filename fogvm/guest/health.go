@@ -27,7 +27,6 @@ const (
 	defaultRetries  = 3
 )
 
-// healthCheck tests whether the application is serving.
 type healthCheck struct {
 	// probe returns nil if the application is healthy. Its error becomes the status reason.
 	probe    func(ctx context.Context) error

@@ -28,7 +28,6 @@ type layerMounts struct {
 
 func (l layerMounts) isImage() bool { return len(l.toolbox) > 0 }
 
-// sshPorts are the ports of the SSH server in the guest of an image.
 func (c *Config) sshPorts() []int {
 	if slices.Contains(c.exposedTCP(), 22) {
 		return []int{SpareSSHPort}

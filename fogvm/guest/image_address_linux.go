@@ -62,7 +62,6 @@ func (h *hostAddress) syncHostsAndRelays() error {
 	return h.relays.syncRelays(netip.MustParseAddr(Address), at, all)
 }
 
-// findMeshAddress returns the guest's IPv4 address on the mesh, if it has one.
 func findMeshAddress(reserved netip.Prefix) (netip.Addr, error) {
 	link, err := netlink.LinkByName(MeshInterface)
 	if errors.As(err, new(netlink.LinkNotFoundError)) {

@@ -21,7 +21,6 @@ import (
 // signal of a process 1 that does not handle it.
 const firstProcessVariable = "FORMATION_PID1"
 
-// adaptEntrypoint returns the command that starts an image's entrypoint.
 func adaptEntrypoint(c command) command {
 	if wantsFirstProcess("/", c) {
 		ids := strings.Trim(fmt.Sprint(append([]int{c.as.UID, c.as.GID}, c.as.Groups...)), "[]")
@@ -83,7 +82,6 @@ func lendShell(c command) command {
 	return c
 }
 
-// appendTools puts the toolbox at the end of an environment's PATH.
 func appendTools(env []string) []string {
 	env = slices.Clone(env)
 	for i, kv := range env {

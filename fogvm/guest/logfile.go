@@ -171,7 +171,6 @@ func (r *outputBuffer) copyTo(ctx context.Context, w io.Writer) error {
 	}
 }
 
-// takeTail returns the last tailBytes of the output, and clears them.
 func (r *outputBuffer) takeTail() string {
 	r.mu.Lock()
 	defer r.mu.Unlock()

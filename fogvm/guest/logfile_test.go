@@ -41,7 +41,6 @@ func TestLogOnAFullDisk(t *testing.T) {
 	}
 }
 
-// A log recovers after its folder was missing for a while.
 func TestLogAfterAFailedRotation(t *testing.T) {
 	dir := filepath.Join(t.TempDir(), "log")
 	move := func(from, to string) {

@@ -16,7 +16,6 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// memoryWatch reads the out-of-memory kills from the kernel log.
 type memoryWatch struct {
 	total      uint64                 // MEM, in bytes
 	countKills func() (uint64, error) // returns the number of kills so far

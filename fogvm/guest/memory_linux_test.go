@@ -82,14 +82,12 @@ func TestCountOOMKills(t *testing.T) {
 }
 
 func TestDescribeFullDisk(t *testing.T) {
-	if os.Geteuid() != 0 {
-		t.Skip("mounts a file system")
-	}
+	skipUnlessRoot(t)
 	dir := t.TempDir()
 	if got := describeFullDisk(dir, "disk", "DISK"); got != "" {
 		t.Errorf("with room: %q", got)
 	}
-	mountFor(t, "tmpfs", dir, "size=6m,nr_inodes=100")
+	mountUntilCleanup(t, "tmpfs", dir, "size=6m,nr_inodes=100")
 	if got := describeFullDisk(dir, "disk", "DISK"); got != "" {
 		t.Errorf("with 6 MiB left: %q", got)
 	}

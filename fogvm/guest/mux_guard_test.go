@@ -15,7 +15,6 @@ import (
 	"pgregory.net/rapid"
 )
 
-// muxFrame is one frame of the multiplexed stream.
 func muxFrame(kind byte, flags uint16, stream, length uint32, body []byte) []byte {
 	h := []byte{0, kind, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0}
 	binary.BigEndian.PutUint16(h[2:], flags)

@@ -64,7 +64,6 @@ func withoutColours(s string) string {
 	}
 }
 
-// keepStart cuts s to at most n bytes, and keeps its beginning.
 func keepStart(s string, n int) string {
 	if len(s) <= n {
 		return s

@@ -62,7 +62,6 @@ func (p *processes) reapChildren() {
 	}
 }
 
-// command describes a child process.
 type command struct {
 	argv []string
 	env  []string

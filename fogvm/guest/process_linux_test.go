@@ -12,9 +12,15 @@ import (
 	"time"
 )
 
-func me() account { return account{UID: os.Getuid(), GID: os.Getgid(), Home: "/"} }
+func skipUnlessRoot(t *testing.T) {
+	t.Helper()
+	if os.Geteuid() != 0 {
+		t.Skip("needs root, like the agent, to set credentials, change owners or mount")
+	}
+}
 
-// lockedBuffer is written by the supervisor and read by the test.
+func currentAccount() account { return account{UID: os.Getuid(), GID: os.Getgid(), Home: "/"} }
+
 type lockedBuffer struct {
 	mu sync.Mutex
 	b  bytes.Buffer
@@ -32,8 +38,8 @@ func (l *lockedBuffer) String() string {
 	return l.b.String()
 }
 
-// reaping runs a reaper until the test ends. Two reapers would steal each other's exit statuses.
-func reaping(t *testing.T) *processes {
+// startReaper runs a reaper until the test ends. Two reapers would steal each other's exit statuses.
+func startReaper(t *testing.T) *processes {
 	procs := newProcesses()
 	ctx, cancel := context.WithCancel(context.Background())
 	done := make(chan struct{})
@@ -55,18 +61,17 @@ func supervise(t *testing.T, policy string, argv []string, stop func(last appEve
 	return superviseIn(t, nil, policy, argv, stop)
 }
 
-// superviseIn is supervise in a control group.
 func superviseIn(t *testing.T, in *cgroup, policy string, argv []string, stop func(last appEvent, output string) bool, with ...func(*supervisor)) (events []appEvent, output string) {
 	t.Helper()
 	ctx, cancel := context.WithTimeout(t.Context(), 20*time.Second)
 	defer cancel()
-	procs := reaping(t)
+	procs := startReaper(t)
 	appCtx, end := context.WithCancel(ctx)
 	defer end()
 	var out lockedBuffer
 	var mu sync.Mutex
 	e := &supervisor{procs: procs, policy: policy, env: func() []string { return []string{"PATH=" + defaultPath} }, out: &out, tail: newOutputBuffer(tailBytes),
-		cmd: command{argv: argv, dir: "/", as: me(), group: in},
+		cmd: command{argv: argv, dir: "/", as: currentAccount(), group: in},
 		report: func(ev appEvent) {
 			mu.Lock()
 			defer mu.Unlock()
@@ -98,9 +103,7 @@ func superviseIn(t *testing.T, in *cgroup, policy string, argv []string, stop fu
 }
 
 func TestSupervise(t *testing.T) {
-	if os.Geteuid() != 0 {
-		t.Skip("children get credentials set, which needs root, as in the guest")
-	}
+	skipUnlessRoot(t)
 	t.Run("never, failing: the reason has the code and the output's end", func(t *testing.T) {
 		events, out := supervise(t, RestartNever, []string{"sh", "-c", "echo one; echo two >&2; exit 3"}, nil)
 		last := events[len(events)-1]
@@ -152,10 +155,8 @@ func TestSupervise(t *testing.T) {
 
 // Each exit status reaches its own receiver, while other children are reaped too.
 func TestReapsManyChildren(t *testing.T) {
-	if os.Geteuid() != 0 {
-		t.Skip("needs root, as in the guest")
-	}
-	procs := reaping(t)
+	skipUnlessRoot(t)
+	procs := startReaper(t)
 	null, err := os.Open(os.DevNull)
 	check(t, err)
 	defer null.Close()
@@ -163,7 +164,7 @@ func TestReapsManyChildren(t *testing.T) {
 	for i := range 30 {
 		all.Go(func() {
 			_, exited, err := procs.start(command{argv: []string{"sh", "-c", "exit " + string(rune('0'+i%10))},
-				env: []string{"PATH=" + defaultPath}, dir: "/", as: me(), files: []*os.File{null, null, null}})
+				env: []string{"PATH=" + defaultPath}, dir: "/", as: currentAccount(), files: []*os.File{null, null, null}})
 			if err != nil {
 				t.Error(err)
 				return
@@ -186,9 +187,9 @@ func TestReapsManyChildren(t *testing.T) {
 
 // runForOutput waits for the program, but not for the processes that it leaves behind.
 func TestOutputOfAProgram(t *testing.T) {
-	p := reaping(t)
+	p := startReaper(t)
 	sh := func(script string) command {
-		return command{argv: []string{"/bin/sh", "-c", script}, env: []string{"PATH=" + defaultPath}, dir: "/", as: me()}
+		return command{argv: []string{"/bin/sh", "-c", script}, env: []string{"PATH=" + defaultPath}, dir: "/", as: currentAccount()}
 	}
 	if said, code, err := p.runForOutput(t.Context(), sh("echo three; sleep 600 & exit 3")); strings.TrimSpace(said) != "three" || code != 3 || err != nil {
 		t.Errorf("%q, exit code %d, %v", said, code, err)
@@ -198,7 +199,7 @@ func TestOutputOfAProgram(t *testing.T) {
 	if _, _, err := p.runForOutput(short, sh("sleep 600")); !errors.Is(err, context.DeadlineExceeded) {
 		t.Errorf("one that does not end: %v", err)
 	}
-	if _, _, err := p.runForOutput(t.Context(), command{argv: []string{"/no/such"}, dir: "/", as: me()}); err == nil {
+	if _, _, err := p.runForOutput(t.Context(), command{argv: []string{"/no/such"}, dir: "/", as: currentAccount()}); err == nil {
 		t.Error("a program that is not there has run")
 	}
 }

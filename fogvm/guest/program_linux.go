@@ -41,7 +41,6 @@ func explainStartFailure(c command) string {
 	return explainBadProgram(path, c)
 }
 
-// installHint tells the user how to add a missing program.
 func installHint(name string, c command) string {
 	if c.image {
 		return "add it to the image, or give its full path"

@@ -70,7 +70,6 @@ func ClipReason(s string) string {
 	return strings.ToValidUTF8(keepEnd(s, MaxReason), "")
 }
 
-// keepEnd cuts s to at most n bytes, and keeps its end.
 func keepEnd(s string, n int) string {
 	if len(s) <= n {
 		return s

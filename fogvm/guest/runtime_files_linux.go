@@ -48,7 +48,6 @@ func vmSpecifiers() tmpfiles.Specifiers {
 	return s
 }
 
-// makeRuntimeFiles creates the items below root, and returns their errors.
 func makeRuntimeFiles(root string, users accounts, machine tmpfiles.Specifiers) []error {
 	items, bad := tmpfiles.Load(root, machine)
 	for _, item := range items {

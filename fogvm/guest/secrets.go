@@ -102,7 +102,6 @@ func (v *secretStore) receivedCount() int {
 	return v.received
 }
 
-// setReader sets the owner and mode of the files, and writes them.
 func (v *secretStore) setReader(reader account, mode fs.FileMode) error {
 	v.mu.Lock()
 	defer v.mu.Unlock()

@@ -13,8 +13,7 @@ import (
 	"github.com/formthefog/formation/store/run"
 )
 
-// folder formats the name, mode and content of each file in dir.
-func folder(t *testing.T, dir string) string {
+func formatFolder(t *testing.T, dir string) string {
 	t.Helper()
 	list, err := os.ReadDir(dir)
 	check(t, err)
@@ -39,7 +38,7 @@ func TestSecretStore(t *testing.T) {
 		t.Fatal("written before it is known for whom")
 	}
 	check(t, v.setReader(me, secretMode(Config{})))
-	if got, want := folder(t, dir), "A -r-------- \"1\\n\"\ntls.key -r-------- \"\\x00\\x01\"\n"; got != want {
+	if got, want := formatFolder(t, dir), "A -r-------- \"1\\n\"\ntls.key -r-------- \"\\x00\\x01\"\n"; got != want {
 		t.Errorf("holds\n%swant\n%s", got, want)
 	}
 	// A reader with an open file keeps the old value; a new reader gets the new one.
@@ -52,7 +51,7 @@ func TestSecretStore(t *testing.T) {
 	check(t, os.WriteFile(filepath.Join(dir, ".A.new"), []byte("part"), 0o600))
 	a.Value = []byte("2")
 	check(t, v.replaceAll([]Secret{a, b}))
-	if got, want := folder(t, dir), "A -r-------- \"2\"\ntls.key -r-------- \"\\x00\\x01\"\n"; got != want {
+	if got, want := formatFolder(t, dir), "A -r-------- \"2\"\ntls.key -r-------- \"\\x00\\x01\"\n"; got != want {
 		t.Errorf("holds\n%swant\n%s", got, want)
 	}
 	buf := make([]byte, 8)
@@ -62,12 +61,12 @@ func TestSecretStore(t *testing.T) {
 	if again, err := os.Stat(filepath.Join(dir, "tls.key")); err != nil || !os.SameFile(kept, again) {
 		t.Errorf("a secret that did not change was replaced: %v", err)
 	}
-	if err := v.replaceAll(nil); err != nil || folder(t, dir) != "" {
-		t.Errorf("after all were removed: %v, %s", err, folder(t, dir))
+	if err := v.replaceAll(nil); err != nil || formatFolder(t, dir) != "" {
+		t.Errorf("after all were removed: %v, %s", err, formatFolder(t, dir))
 	}
 	bad := []Secret{{Name: "../x"}, {Name: ".x"}, {Name: ""}, {Name: "ok", Value: []byte("v")}}
-	if err := v.replaceAll(bad); err == nil || !strings.Contains(err.Error(), `"../x"`) || folder(t, dir) != "ok -r-------- \"v\"\n" {
-		t.Errorf("bad names: %v, %s", err, folder(t, dir))
+	if err := v.replaceAll(bad); err == nil || !strings.Contains(err.Error(), `"../x"`) || formatFolder(t, dir) != "ok -r-------- \"v\"\n" {
+		t.Errorf("bad names: %v, %s", err, formatFolder(t, dir))
 	}
 }
 
@@ -138,7 +137,7 @@ func TestBundledVariablesChangeWhole(t *testing.T) {
 			t.Errorf("step %d: %q, %v", n, got, err)
 		}
 	}
-	if got := folder(t, v.dir); got != "A -r--r--r-- \"own\"\n" {
+	if got := formatFolder(t, v.dir); got != "A -r--r--r-- \"own\"\n" {
 		t.Errorf("the files of an image:\n%s", got)
 	}
 }

@@ -12,7 +12,6 @@ import (
 	"github.com/formthefog/formation/p2p/panics"
 )
 
-// handler serves the host's requests.
 type handler interface {
 	// handleControl handles one message; it must not block.
 	handleControl(toGuest)

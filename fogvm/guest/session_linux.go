@@ -11,7 +11,6 @@ import (
 	"strings"
 )
 
-// sessionCommand builds the command for an exec request.
 func (a *agent) sessionCommand(req ExecRequest) (command, error) {
 	a.mu.Lock()
 	cfg, env := a.config, a.environment

@@ -12,7 +12,6 @@ import (
 	"strings"
 )
 
-// listener is a TCP socket that waits for connections.
 type listener struct {
 	at    netip.AddrPort
 	inode uint64

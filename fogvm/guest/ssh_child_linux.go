@@ -45,7 +45,6 @@ func serveSSHClient(client, agent net.Conn) error {
 	return sshd.Serve(client, key, sshMachine{session})
 }
 
-// sshMachine implements sshd.Machine by requests to the agent.
 type sshMachine struct{ agent *yamux.Session }
 
 func (m sshMachine) CheckKey(user string, key ssh.PublicKey) error {

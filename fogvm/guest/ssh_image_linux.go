@@ -41,7 +41,6 @@ type sshRequest struct {
 	Run    *sshd.Program
 }
 
-// startImageSSH listens for SSH clients until the VM stops.
 func (a *agent) startImageSSH(cfg Config) error {
 	public, err := loadOrCreateHostKey()
 	if err != nil {
@@ -147,7 +146,6 @@ func (a *agent) serveSSHChild(child io.ReadWriteCloser, hostKey []byte, loggedIn
 	}
 }
 
-// sshLogin is the agent's state of one SSH connection.
 type sshLogin struct {
 	agent    *agent
 	loggedIn func()

@@ -8,7 +8,6 @@ import (
 	"io"
 	"log/slog"
 	"net"
-	"os"
 	"strconv"
 	"strings"
 	"syscall"
@@ -21,7 +20,6 @@ import (
 	"github.com/formthefog/formation/internal/testwait"
 )
 
-// orPanic keeps the set-up of a test short.
 func orPanic[T any](v T, err error) T {
 	if err != nil {
 		panic(err)
@@ -47,12 +45,10 @@ func dialAgent(t *testing.T, a *agent, user string, key ssh.Signer) (*ssh.Client
 }
 
 func TestImageSSH(t *testing.T) {
-	if os.Geteuid() != 0 {
-		t.Skip("children get credentials set, which needs root, as in the guest")
-	}
+	skipUnlessRoot(t)
 	_, public, owner := newTestKey(t)
 	a := newAgent(slog.New(slog.DiscardHandler), nil)
-	a.procs, a.config.Image, a.keys.owner = reaping(t), "web:1", []string{public}
+	a.procs, a.config.Image, a.keys.owner = startReaper(t), "web:1", []string{public}
 	t.Cleanup(a.stopApp)
 	client := orPanic(dialAgent(t, a, "nobody", owner))
 	defer client.Close()

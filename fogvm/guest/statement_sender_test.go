@@ -9,14 +9,14 @@ import (
 	"testing"
 )
 
-// script is a guest with scripted answers, which records what it receives.
-type script struct {
+// scriptedGuest is a guest with scripted answers, which records what it receives.
+type scriptedGuest struct {
 	heard  []string
 	answer func(told map[Name]bool) MeshReport
 }
 
 // run serves a stream until it ends; told is the set that an honest guest would acknowledge.
-func (s *script) run(stream net.Conn) {
+func (s *scriptedGuest) run(stream net.Conn) {
 	var told map[Name]bool
 	for line, next := "", map[Name]bool(nil); ; {
 		n, err := ReadNews(stream)
@@ -81,7 +81,7 @@ func TestSenderSendsOnlyChanges(t *testing.T) {
 			[]string{"all: +a +b +c", "all: +a +b +c", "all: +x +a +b +c", "all: +a +c", "all:"}},
 	} {
 		host, agent := net.Pipe()
-		s := &script{answer: tt.answer}
+		s := &scriptedGuest{answer: tt.answer}
 		ended := make(chan struct{})
 		go func() { defer close(ended); s.run(agent) }()
 		var teller Teller

@@ -13,7 +13,6 @@ import (
 // the command reads no input.
 const stdinWindow = 128 << 10
 
-// stdinCost returns how much of the window a frame of n bytes uses.
 func stdinCost(n int) int { return frameHeader + n }
 
 func encodeTaken(n int) []byte { return binary.BigEndian.AppendUint32(nil, uint32(n)) }
@@ -29,7 +28,6 @@ func newStdinCredit() *stdinCredit {
 	return &stdinCredit{left: stdinWindow, more: make(chan struct{}, 1)}
 }
 
-// addCredit adds n bytes, up to the size of the window.
 func (c *stdinCredit) addCredit(n uint32) {
 	c.mu.Lock()
 	c.left = int(min(int64(c.left)+int64(n), stdinWindow))

@@ -21,7 +21,6 @@ import (
 // When the agent beside systemd dies, systemd starts a successor. Services and the entrypoint keep
 // running. This file has the state that an agent saves for its successor.
 
-// rejoinTime is how long a successor waits for the host.
 const rejoinTime = time.Minute
 
 // BecomeSuccessor turns the process that systemd started into the agent, or returns an error.
@@ -69,7 +68,6 @@ const (
 	outputFile = "entrypoint.out"  // a named pipe
 )
 
-// savedRun is the latest event of the entrypoint, for a successor.
 type savedRun struct {
 	PID                   int
 	Since                 time.Time
@@ -78,7 +76,6 @@ type savedRun struct {
 	Reason                string
 }
 
-// saveRun saves an event of the run whose first process is pid.
 func (u *appUnit) saveRun(pid int, e appEvent) {
 	path := filepath.Join(u.dir, runFile)
 	text, err := json.Marshal(savedRun{pid, e.since, e.restarts, e.running, e.done, e.failed, e.reason})

@@ -189,7 +189,6 @@ func (e *supervisor) copyOutput(r *os.File) (finish func() string) {
 	}
 }
 
-// startProcess starts a command whose output goes to w.
 func (e *supervisor) startProcess(c command, w *os.File) (pid int, exited <-chan syscall.WaitStatus, err error) {
 	null, err := os.Open(os.DevNull)
 	if err != nil {

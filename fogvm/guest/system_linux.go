@@ -159,7 +159,6 @@ func applyHostname(cfg Config) error {
 	return writeFile("/etc/hosts", lines, 0o644)
 }
 
-// applyMachineID creates /etc/machine-id on a fresh disk.
 func applyMachineID() error {
 	const path = "/etc/machine-id"
 	if old, err := os.ReadFile(path); err == nil && len(strings.TrimSpace(string(old))) == 32 {
@@ -323,7 +322,6 @@ func applyEnvironment(cfg Config, env environment) error {
 	return nil
 }
 
-// applyKeys writes the authorised keys of every user who may log in.
 func applyKeys(users []User, owner []string) error {
 	if err := os.MkdirAll(keysDir, 0o755); err != nil {
 		return err

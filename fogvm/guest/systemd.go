@@ -94,7 +94,6 @@ func systemdFiles(cfg Config, env environment, generators []string) map[string]s
 	return files
 }
 
-// unitEnvironment formats variables as Environment= lines.
 func unitEnvironment(vars map[string]string) string {
 	var b strings.Builder
 	quote := strings.NewReplacer(`\`, `\\`, `"`, `\"`, "\n", `\n`, "%", "%%")

@@ -188,7 +188,6 @@ func (s *systemd) sendCommand(code byte) error {
 	return errors.Join(err, s.initPipe.Close())
 }
 
-// requestPower asks process 1 to power off or reboot.
 func (s *systemd) requestPower(p Power) error {
 	const firstRealTime = 34 // glibc's SIGRTMIN, which systemd counts from
 	signal, code := syscall.Signal(firstRealTime+4), byte(commandPowerOff)
@@ -236,18 +235,8 @@ func (s *systemd) runSystemctl(ctx context.Context, args ...string) (output stri
 
 const unitPollInterval = 30 * time.Second
 
-// watchUnits polls for failed units until ctx ends.
 func (s *systemd) watchUnits(ctx context.Context) {
-	tick := time.NewTicker(unitPollInterval)
-	defer tick.Stop()
-	for {
-		select {
-		case <-ctx.Done():
-			return
-		case <-tick.C:
-			s.pollFailedUnits(ctx)
-		}
-	}
+	repeatEvery(ctx, unitPollInterval, func() { s.pollFailedUnits(ctx) })
 }
 
 func (s *systemd) pollFailedUnits(ctx context.Context) {

@@ -14,7 +14,6 @@ const (
 	taskLinger = time.Minute
 )
 
-// awaitedTask is a Task that waits for its command.
 type awaitedTask struct {
 	id      string
 	cmd     command // without argv

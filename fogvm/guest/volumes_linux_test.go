@@ -67,9 +67,7 @@ func TestVolumesBeginWithThePacksFiles(t *testing.T) {
 
 // An empty volume goes to the application's user exactly once, even if the VM stopped in between.
 func TestEmptyVolumesBelongToTheAppUser(t *testing.T) {
-	if os.Geteuid() != 0 {
-		t.Skip("only root gives files away")
-	}
+	skipUnlessRoot(t)
 	v := volumesAt(t)
 	one := run.Volume{Path: "/srv/up"}
 	if _, err := v.ensureFolder(one); err != nil {

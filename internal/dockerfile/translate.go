@@ -27,7 +27,6 @@ func (t *translator) addWarning(line int, format string, args ...any) {
 	t.warnings = append(t.warnings, fmt.Sprintf("%s:%d:1: warning: %s", t.file, line, fmt.Sprintf(format, args...)))
 }
 
-// inputs are the nodes that one operation reads.
 type inputs []*buildplan.Node
 
 func (in inputs) at(index int64) *buildplan.Node {

@@ -47,7 +47,6 @@ type layerInput struct {
 	err     error
 }
 
-// layerOutput is a converted layer.
 type layerOutput struct {
 	key    string
 	source string // diff ID of its topmost source layer

@@ -106,7 +106,6 @@ func (im *Importer) readTree(ctx context.Context, layers []store.Entry) (*tree, 
 	return t, nil
 }
 
-// fileAdder applies local files to a tree.
 type fileAdder struct {
 	*tree
 	content       io.Writer

@@ -39,12 +39,12 @@ func TestAddFilesRefusals(t *testing.T) {
 	check(t, os.Truncate(writeFile(t, filepath.Join(dir, "large"), "", 0o600), MaxAddedBytes+1))
 	check(t, syscall.Mkfifo(filepath.Join(dir, "pipe"), 0o600))
 	for cause, f := range map[string]File{
-		"absolute":        {Target: "etc"},
+		"absolute":          {Target: "etc"},
 		`creates "/"`:       {Target: "/", Source: dir},
 		`creates "/proc/x"`: {Target: "/proc/x"},
-		"owner -1":        {Target: "/x", UID: -1},
-		"too large":       {Target: "/x", Source: dir},
-		"neither":         {Target: "/x", Source: filepath.Join(dir, "pipe")},
+		"owner -1":          {Target: "/x", UID: -1},
+		"too large":         {Target: "/x", Source: dir},
+		"neither":           {Target: "/x", Source: filepath.Join(dir, "pipe")},
 	} {
 		_, err := im.AddFiles(t.Context(), &Image{}, []File{f})
 		expectRefusal(t, im, err, ErrInvalid, cause)

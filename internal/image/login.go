@@ -33,7 +33,6 @@ func listLoginFiles() []string {
 	}
 }
 
-// login is this user's credential for a registry.
 type login struct {
 	auth authn.Authenticator
 	// problem is why a login could not be read. Public images need none, so it is only

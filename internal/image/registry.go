@@ -44,7 +44,6 @@ func (im *Importer) openRegistry(ctx context.Context, repo name.Repository) (r *
 	return r, err
 }
 
-// fetchManifest fetches by tag or by digest.
 func (r *registry) fetchManifest(ctx context.Context, id string) ([]byte, error) {
 	var ref name.Reference = r.repo.Tag(id)
 	if strings.Contains(id, ":") {

@@ -63,7 +63,6 @@ func (t *translation) addNote(format string, args ...any) {
 	t.notes = append(t.notes, fmt.Sprintf(format, args...))
 }
 
-// noteOmitted adds one note for any number of names.
 func (t *translation) noteOmitted(kind string, names []string, reason string) {
 	const shown = 5
 	if len(names) == 0 {

@@ -51,7 +51,6 @@ type writerFunc func([]byte) (int, error)
 
 func (f writerFunc) Write(p []byte) (int, error) { return f(p) }
 
-// contextReader ends a long copy when its context ends.
 type contextReader struct {
 	ctx context.Context
 	io.Reader

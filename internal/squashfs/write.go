@@ -107,7 +107,6 @@ func (onlyZeros) Write(p []byte) (int, error) {
 	return len(p), nil
 }
 
-// outputTail keeps the end of the tool's output.
 type outputTail struct{ text []byte }
 
 func (t *outputTail) Write(p []byte) (int, error) {

@@ -151,7 +151,6 @@ func parseLine(line string, machine Specifiers) (*Item, error) {
 	return item, nil
 }
 
-// resolveAliases cleans p and resolves rootAliases in it.
 func resolveAliases(p string) string {
 	p = path.Clean(p)
 	for _, a := range rootAliases {

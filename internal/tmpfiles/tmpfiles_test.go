@@ -10,8 +10,7 @@ import (
 	"testing"
 )
 
-// text formats an item as one line.
-func (i Item) text() string {
+func (i Item) formatItem() string {
 	mode := "-"
 	if i.Mode != nil {
 		mode = i.Mode.String()
@@ -60,7 +59,7 @@ func TestParse(t *testing.T) {
 				t.Errorf("%s: %v, want %q", line, bad, want)
 			}
 		case len(items) == 0 && want == "":
-		case len(items) != 1 || items[0].text() != want || items[0].Source != "x.conf:2":
+		case len(items) != 1 || items[0].formatItem() != want || items[0].Source != "x.conf:2":
 			t.Errorf("%s: %+v, want %q", line, items, want)
 		}
 	}

@@ -20,14 +20,12 @@ var unitFolders = []string{"etc/systemd/system", "run/systemd/system", "usr/loca
 // maxUnits limits the total size in bytes of the units and their drop-ins.
 const maxUnits = 4 << 20
 
-// A service is a unit with its drop-ins.
 type service struct {
 	name    string
 	file    string
 	dropIns map[string]string // name → path
 }
 
-// A unitReader reads the units below a root.
 type unitReader struct {
 	machine Specifiers
 	left    int // remaining bytes of maxUnits

@@ -35,7 +35,7 @@ func TestServiceFolders(t *testing.T) {
 		items, bad := parseService(c.name, []string{"[Unit]\nUser=x\n[Service]\n" + c.unit, "[Service]\n" + c.dropIn}, Specifiers{'H': "web"})
 		var got []string
 		for _, i := range items {
-			got = append(got, i.text())
+			got = append(got, i.formatItem())
 			if i.Source != c.name {
 				t.Errorf("%s: the source is %s", c.name, i.Source)
 			}
@@ -81,7 +81,7 @@ func TestLoadServices(t *testing.T) {
 	items, bad := Load(root, nil)
 	var got []string
 	for _, i := range items {
-		got = append(got, i.Source+": "+i.text())
+		got = append(got, i.Source+": "+i.formatItem())
 	}
 	want := []string{
 		"php.conf:1: d /run/php -rwxr-xr-x www-data:www-data replace=false",

@@ -90,7 +90,6 @@ func resolvText(zone string, at netip.Addr) string {
 	return "search " + zone + "\nnameserver " + at.String() + "\n"
 }
 
-// replaceIfUnchanged writes new to a file, but only if the file contains old.
 func replaceIfUnchanged(path, old, new string) error {
 	text, err := os.ReadFile(path)
 	if err != nil || string(text) != old {

@@ -299,7 +299,6 @@ func (m *Mesh) configurePeers() int {
 	return len(parties)
 }
 
-// loadStatements passes the saved statements to v.
 func (m *Mesh) loadStatements(v *Verifier) error {
 	f, err := os.Open(filepath.Join(m.cfg.Dir, statementsFile))
 	if errors.Is(err, fs.ErrNotExist) {

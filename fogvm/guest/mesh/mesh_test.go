@@ -24,7 +24,6 @@ import (
 	"github.com/formthefog/formation/wg"
 )
 
-// fakeInterface remembers its addresses.
 type fakeInterface struct {
 	wg.Fake
 	private wg.Key
@@ -54,7 +53,6 @@ func (f *fakeInterface) addresses() []netip.Addr {
 	return f.own
 }
 
-// guestBoot is one boot of a guest.
 type guestBoot struct {
 	*Mesh
 	t        *testing.T
@@ -99,15 +97,14 @@ func boot(t *testing.T, dir string, cfg guest.Config) *guestBoot {
 	return b
 }
 
-func (b *guestBoot) tell(statements [][]byte) guest.MeshReport {
+func (b *guestBoot) sendRound(statements [][]byte) guest.MeshReport {
 	b.t.Helper()
 	m, err := new(guest.Teller).Round(b.host, guest.Named(statements))
 	check(b.t, err)
 	return m
 }
 
-// device waits until the device's state equals want.
-func (b *guestBoot) device(want string) {
+func (b *guestBoot) awaitDeviceState(want string) {
 	b.t.Helper()
 	testwait.UntilNil(b.t, 5*time.Second, "the device's peers", func() error {
 		if got := b.dev.String(); got != want {
@@ -140,35 +137,35 @@ func TestJoin(t *testing.T) {
 		t.Errorf("before any news the guest has %v", got)
 	}
 	w.claim("one", crdt.Claim{Slot: 0, MeshKey: b.key, Address: space.Candidate4(me, 0).String()})
-	w.claim("two", crdt.Claim{Slot: 1, MeshKey: text(meshKey("guest-two")), Address: space.Candidate4(two, 1).String()})
+	w.claim("two", crdt.Claim{Slot: 1, MeshKey: encodeKey(meshKey("guest-two")), Address: space.Candidate4(two, 1).String()})
 	b.Locate([]guest.Location{
-		{Key: text(meshKey("guest-two")), At: netip.MustParseAddrPort("198.18.0.7:51820")},
-		{Key: text(meshKey("laptop")), At: netip.MustParseAddrPort("192.0.2.1:51820")}, // outside MeshVirtual, so it is ignored
+		{Key: encodeKey(meshKey("guest-two")), At: netip.MustParseAddrPort("198.18.0.7:51820")},
+		{Key: encodeKey(meshKey("laptop")), At: netip.MustParseAddrPort("192.0.2.1:51820")}, // outside MeshVirtual, so it is ignored
 		{Key: "no key", At: netip.MustParseAddrPort("198.18.0.8:51820")},
 	})
-	if m := b.tell(w.host.MeshStatements(pub("olga"))); m.Peers != 2 || m.Refused != 0 || m.Problem != "" {
+	if m := b.sendRound(w.host.MeshStatements(pub("olga"))); m.Peers != 2 || m.Refused != 0 || m.Problem != "" {
 		t.Fatalf("%+v", m)
 	}
 	lines := []string{
-		fmt.Sprintf("%s [%s %s] at 198.18.0.7:51820\n", text(meshKey("guest-two"))[:6], space.Candidate4(two, 1), space.Address6(two)),
-		fmt.Sprintf("%s [%s %s]\n", text(meshKey("laptop"))[:6], space.Candidate4(laptop, 0), space.Address6(laptop)),
+		fmt.Sprintf("%s [%s %s] at 198.18.0.7:51820\n", encodeKey(meshKey("guest-two"))[:6], space.Candidate4(two, 1), space.Address6(two)),
+		fmt.Sprintf("%s [%s %s]\n", encodeKey(meshKey("laptop"))[:6], space.Candidate4(laptop, 0), space.Address6(laptop)),
 	}
 	slices.Sort(lines)
-	b.device(strings.Join(lines, ""))
+	b.awaitDeviceState(strings.Join(lines, ""))
 	if got := b.dev.addresses(); len(got) != 2 || got[1] != space.Candidate4(me, 0) {
 		t.Errorf("the guest has %v", got)
 	}
 	// A claimed address that is not one of the replica's candidates is ignored.
-	w.claim("two", crdt.Claim{Slot: 1, MeshKey: text(meshKey("guest-two")), Address: space.Candidate4(me, 0).String()})
-	b.tell(w.host.MeshStatements(pub("olga")))
+	w.claim("two", crdt.Claim{Slot: 1, MeshKey: encodeKey(meshKey("guest-two")), Address: space.Candidate4(me, 0).String()})
+	b.sendRound(w.host.MeshStatements(pub("olga")))
 	lines[slices.IndexFunc(lines, func(l string) bool { return strings.Contains(l, "198.18") })] =
-		fmt.Sprintf("%s [%s] at 198.18.0.7:51820\n", text(meshKey("guest-two"))[:6], space.Address6(two))
-	b.device(strings.Join(lines, ""))
+		fmt.Sprintf("%s [%s] at 198.18.0.7:51820\n", encodeKey(meshKey("guest-two"))[:6], space.Address6(two))
+	b.awaitDeviceState(strings.Join(lines, ""))
 	if len(b.problems) > 0 {
 		t.Errorf("problems %q", b.problems)
 	}
-	w.claim("one", crdt.Claim{Slot: 0, MeshKey: text(meshKey("host"))})
-	b.tell(w.host.MeshStatements(pub("olga")))
+	w.claim("one", crdt.Claim{Slot: 0, MeshKey: encodeKey(meshKey("host"))})
+	b.sendRound(w.host.MeshStatements(pub("olga")))
 	if len(b.problems) != 1 || !strings.Contains(b.problems[0], "the wrong mesh key") {
 		t.Errorf("the node claims a key of its own: problems %q", b.problems)
 	}
@@ -185,16 +182,16 @@ func TestReboot(t *testing.T) {
 	dir := t.TempDir()
 	first := boot(t, dir, w.config())
 	old := w.host.MeshStatements(pub("olga"))
-	first.tell(old)
-	w.all(w.olga.RemoveDevice(pub("laptop")))
-	if m := first.tell(w.host.MeshStatements(pub("olga"))); m.Peers != 1 {
+	first.sendRound(old)
+	w.publishAll(w.olga.RemoveDevice(pub("laptop")))
+	if m := first.sendRound(w.host.MeshStatements(pub("olga"))); m.Peers != 1 {
 		t.Fatalf("%+v", m)
 	}
 	second := boot(t, dir, w.config())
 	if second.err != nil || second.key != first.key {
 		t.Fatalf("key %s, was %s; %v", second.key, first.key, second.err)
 	}
-	if m := second.tell(old); m.Peers != 1 || m.Refused == 0 || m.Problem == "" {
+	if m := second.sendRound(old); m.Peers != 1 || m.Refused == 0 || m.Problem == "" {
 		t.Errorf("a host that tells the past: %+v", m)
 	}
 	fresh := boot(t, t.TempDir(), w.config())
@@ -210,7 +207,7 @@ func TestIdentityIsPinned(t *testing.T) {
 		t.Fatal(b.err)
 	}
 	other, raws, err := w.olga.Create(crdt.Spec{Name: "db"})
-	w.all(raws, err)
+	w.publishAll(raws, err)
 	for _, tt := range []struct {
 		what   string
 		change func(*guest.Config)

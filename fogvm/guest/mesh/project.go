@@ -33,7 +33,6 @@ type project struct {
 
 func (p project) isSet() bool { return p.name != "" || len(p.aliases) > 0 }
 
-// hasInstance reports whether the named instance belongs to the project.
 func (p project) hasInstance(instance string) bool {
 	return p.name != "" && strings.HasPrefix(instance, p.name+"-") ||
 		slices.ContainsFunc(p.aliases, func(a run.Alias) bool { return a.Instance == instance })

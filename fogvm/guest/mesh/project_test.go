@@ -27,19 +27,19 @@ func TestNamesOfAProject(t *testing.T) {
 	var db string
 	for _, name := range []string{"my-db", "blog-my-db", "shop-my-db"} {
 		id, raws, err := w.olga.Create(crdt.Spec{Name: name, Replicas: 2})
-		w.all(raws, err)
+		w.publishAll(raws, err)
 		db = id
 	}
 	var where []guest.Location
 	claim := func(node string, slot int, phase crdt.ClaimPhase) string {
-		c := crdt.Claim{Instance: db, Owner: pub("olga"), Slot: slot, Phase: phase, Ready: phase == crdt.ClaimRunning, StartedAt: 1, MeshKey: text(meshKey(node)),
+		c := crdt.Claim{Instance: db, Owner: pub("olga"), Slot: slot, Phase: phase, Ready: phase == crdt.ClaimRunning, StartedAt: 1, MeshKey: encodeKey(meshKey(node)),
 			Address: b.space.Candidate4(Pin{Node: pub(node), Instance: db, Slot: slot}.identity(), 0).String()}
 		err := w.node[node].SetClaims(t.Context(), []crdt.Claim{c})
 		raws := w.node[node].ClaimStatements(db)
-		w.all(raws[len(raws)-1:], err)
+		w.publishAll(raws[len(raws)-1:], err)
 		where = append(where, guest.Location{Key: c.MeshKey, At: netip.MustParseAddrPort("198.18.0.7:51820")})
 		b.Locate(where)
-		b.tell(w.host.MeshStatements(pub("olga")))
+		b.sendRound(w.host.MeshStatements(pub("olga")))
 		return c.Address
 	}
 	is := func(name string, kind uint16, want ...string) {

@@ -20,23 +20,23 @@ import (
 func history(w *world) (states [][][]byte) {
 	then := func() { states = append(states, w.host.MeshStatements(pub("olga"))) }
 	then()
-	w.claim("two", crdt.Claim{Slot: 1, MeshKey: text(meshKey("again"))})
+	w.claim("two", crdt.Claim{Slot: 1, MeshKey: encodeKey(meshKey("again"))})
 	then()
-	w.all(w.olga.SetDevice(crdt.Device{Key: pub("phone"), Name: "phone", MeshKey: meshKey("phone")}))
+	w.publishAll(w.olga.SetDevice(crdt.Device{Key: pub("phone"), Name: "phone", MeshKey: meshKey("phone")}))
 	then()
-	w.claim("three", crdt.Claim{Slot: 1, Generation: 2, MeshKey: text(meshKey("guest-three"))})
+	w.claim("three", crdt.Claim{Slot: 1, Generation: 2, MeshKey: encodeKey(meshKey("guest-three"))})
 	then()
-	w.all(w.olga.RemoveDevice(pub("laptop")))
+	w.publishAll(w.olga.RemoveDevice(pub("laptop")))
 	then()
 	id, raws, err := w.olga.Create(crdt.Spec{Name: "db", Replicas: 1})
-	w.all(raws, err)
-	w.claim("two", crdt.Claim{Instance: id, MeshKey: text(meshKey("guest-db"))})
+	w.publishAll(raws, err)
+	w.claim("two", crdt.Claim{Instance: id, MeshKey: encodeKey(meshKey("guest-db"))})
 	then()
 	w.member(stmt.MemberBody{Key: pub("two"), Role: stmt.RoleNode, Revoked: true})
 	then()
-	w.all(w.olga.Set(w.id, func(s *crdt.Spec) { s.Replicas = 1 }))
+	w.publishAll(w.olga.Set(w.id, func(s *crdt.Spec) { s.Replicas = 1 }))
 	then()
-	w.all(w.olga.Delete(w.id))
+	w.publishAll(w.olga.Delete(w.id))
 	then()
 	return states
 }
@@ -121,7 +121,7 @@ func TestIncrementalRoundsEqualFullRounds(t *testing.T) {
 			if s.v.trackLimit < maxTracked {
 				continue // a full guest misses claims, so only removals are checked
 			}
-			if got, want := rendered(s.v.Parties()), rendered(dumb.Parties()); got != want {
+			if got, want := formatParties(s.v.Parties()), formatParties(dumb.Parties()); got != want {
 				t.Fatalf("round %d: peers %s, told all %s", i, got, want)
 			}
 		}
@@ -139,14 +139,13 @@ func sorted(raws [][]byte) (out []string) {
 	return out
 }
 
-// counted counts what is written and read.
-type counted struct {
+type countingConn struct {
 	net.Conn
 	n atomic.Int64
 }
 
-func (c *counted) Write(b []byte) (int, error) { c.n.Add(int64(len(b))); return c.Conn.Write(b) }
-func (c *counted) Read(b []byte) (int, error) {
+func (c *countingConn) Write(b []byte) (int, error) { c.n.Add(int64(len(b))); return c.Conn.Write(b) }
+func (c *countingConn) Read(b []byte) (int, error) {
 	n, err := c.Conn.Read(b)
 	c.n.Add(int64(n))
 	return n, err
@@ -162,18 +161,18 @@ func TestCostOfRounds(t *testing.T) {
 		var ids []string
 		for i := range instances {
 			id, raws, err := w.olga.Create(crdt.Spec{Name: fmt.Sprint("big", i), Replicas: 32})
-			w.all(raws, err)
+			w.publishAll(raws, err)
 			ids = append(ids, id)
 			for slot := range 32 {
-				claims = append(claims, crdt.Claim{Instance: id, Owner: pub("olga"), Slot: slot, Phase: crdt.ClaimRunning, MeshKey: text(meshKey(fmt.Sprint(i, "/", slot)))})
+				claims = append(claims, crdt.Claim{Instance: id, Owner: pub("olga"), Slot: slot, Phase: crdt.ClaimRunning, MeshKey: encodeKey(meshKey(fmt.Sprint(i, "/", slot)))})
 			}
 		}
 		check(t, w.node["three"].SetClaims(context.Background(), claims))
 		for _, id := range ids {
-			w.all(w.node["three"].ClaimStatements(id), nil)
+			w.publishAll(w.node["three"].ClaimStatements(id), nil)
 		}
 		b := boot(t, t.TempDir(), w.config())
-		c := &counted{Conn: b.host}
+		c := &countingConn{Conn: b.host}
 		var teller guest.Teller
 		peers := 0
 		round := func() int64 {
@@ -188,9 +187,9 @@ func TestCostOfRounds(t *testing.T) {
 		var got cost
 		got.all, got.same = round(), round()
 		was := peers
-		w.claim("two", crdt.Claim{Slot: 1, MeshKey: text(meshKey("again"))})
+		w.claim("two", crdt.Claim{Slot: 1, MeshKey: encodeKey(meshKey("again"))})
 		got.claim = round()
-		w.all(w.olga.RemoveDevice(pub("laptop")))
+		w.publishAll(w.olga.RemoveDevice(pub("laptop")))
 		got.device = round()
 		w.member(stmt.MemberBody{Key: pub("two"), Role: stmt.RoleNode, Revoked: true})
 		got.revoked = round()

@@ -46,7 +46,6 @@ type Verifier struct {
 	trackLimit             int                              // maxTracked, except in tests
 }
 
-// receivedStatement identifies a statement that the host has sent.
 type receivedStatement struct {
 	id    stmt.ID      // zero: not a valid statement
 	claim claimVersion // zero: not a claim

@@ -21,41 +21,41 @@ func TestPeersFollowTheSwarm(t *testing.T) {
 	}{
 		{"as it is", func(*world) {}, all},
 		{"a phone", func(w *world) {
-			w.all(w.olga.SetDevice(crdt.Device{Key: pub("phone"), Name: "phone", MeshKey: meshKey("phone")}))
+			w.publishAll(w.olga.SetDevice(crdt.Device{Key: pub("phone"), Name: "phone", MeshKey: meshKey("phone")}))
 		}, "laptop=laptop phone=phone app/1=guest-two"},
-		{"the laptop is lost", func(w *world) { w.all(w.olga.RemoveDevice(pub("laptop"))) }, "app/1=guest-two"},
+		{"the laptop is lost", func(w *world) { w.publishAll(w.olga.RemoveDevice(pub("laptop"))) }, "app/1=guest-two"},
 		{"another instance", func(w *world) {
 			id, raws, err := w.olga.Create(crdt.Spec{Name: "db", Replicas: 1})
-			w.all(raws, err)
-			w.claim("three", crdt.Claim{Instance: id, MeshKey: text(meshKey("guest-three"))})
+			w.publishAll(raws, err)
+			w.claim("three", crdt.Claim{Instance: id, MeshKey: encodeKey(meshKey("guest-three"))})
 		}, ""}, // order depends on the instance's ID: compared below
-		{"the other replica is begun anew", func(w *world) { w.claim("two", crdt.Claim{Slot: 1, MeshKey: text(meshKey("again"))}) }, "laptop=laptop app/1=again"},
+		{"the other replica is begun anew", func(w *world) { w.claim("two", crdt.Claim{Slot: 1, MeshKey: encodeKey(meshKey("again"))}) }, "laptop=laptop app/1=again"},
 		{"the other replica moves", func(w *world) {
-			w.claim("three", crdt.Claim{Slot: 1, Generation: 2, MeshKey: text(meshKey("guest-three"))})
+			w.claim("three", crdt.Claim{Slot: 1, Generation: 2, MeshKey: encodeKey(meshKey("guest-three"))})
 		}, "laptop=laptop app/1=guest-three app/1=guest-two"},
 		{"the other node drops it", func(w *world) {
-			w.says("two", crdt.Claim{Slot: 1})
+			w.signClaim("two", crdt.Claim{Slot: 1})
 			check(w.t, w.node["two"].SetClaims(context.Background(), nil))
-			w.all(w.node["two"].MeshStatements(pub("olga")), nil)
+			w.publishAll(w.node["two"].MeshStatements(pub("olga")), nil)
 			w.member(stmt.MemberBody{Key: pub("two"), Role: stmt.RoleNode, Revoked: true})
 		}, "laptop=laptop"},
 		{"the other node is taken out", func(w *world) { w.member(stmt.MemberBody{Key: pub("two"), Role: stmt.RoleNode, Revoked: true}) }, "laptop=laptop"},
 		{"only operators of the owner's", func(w *world) {
-			w.all(w.olga.Set(w.id, func(s *crdt.Spec) { s.Operators = []stmt.Key{pub("one")} }))
+			w.publishAll(w.olga.Set(w.id, func(s *crdt.Spec) { s.Operators = []stmt.Key{pub("one")} }))
 		}, "laptop=laptop"},
-		{"scaled down", func(w *world) { w.all(w.olga.Set(w.id, func(s *crdt.Spec) { s.Replicas = 1 })) }, "laptop=laptop"},
-		{"deleted", func(w *world) { w.all(w.olga.Delete(w.id)) }, ""},
+		{"scaled down", func(w *world) { w.publishAll(w.olga.Set(w.id, func(s *crdt.Spec) { s.Replicas = 1 })) }, "laptop=laptop"},
+		{"deleted", func(w *world) { w.publishAll(w.olga.Delete(w.id)) }, ""},
 	} {
 		t.Run(tt.name, func(t *testing.T) {
 			w := newWorld(t)
 			v := NewVerifier(w.pin())
-			if got := rendered(v.Parties()); got != "" {
+			if got := formatParties(v.Parties()); got != "" {
 				t.Fatalf("before the first round: %s", got)
 			}
 			if refused := w.round(v); len(refused) > 0 {
 				t.Fatal(refused)
 			}
-			if got := rendered(v.Parties()); got != all {
+			if got := formatParties(v.Parties()); got != all {
 				t.Fatalf("%s, want %s", got, all)
 			}
 			tt.change(w)
@@ -64,7 +64,7 @@ func TestPeersFollowTheSwarm(t *testing.T) {
 			}
 			fresh := NewVerifier(w.pin())
 			w.round(fresh)
-			got, anew := rendered(v.Parties()), rendered(fresh.Parties())
+			got, anew := formatParties(v.Parties()), formatParties(fresh.Parties())
 			if got != anew {
 				t.Errorf("%s; told at once %s", got, anew)
 			}
@@ -101,19 +101,19 @@ func TestHostsThatLie(t *testing.T) {
 			return [][]byte{forged(w.t, last(w.author("olga").SetDevice(d)), "")}
 		}, stmt.ErrSignature, ""},
 		{"another node's claim, in its name", func(w *world) [][]byte {
-			return [][]byte{forged(w.t, w.says("two", crdt.Claim{Slot: 1, MeshKey: text(meshKey("spy"))}), "")}
+			return [][]byte{forged(w.t, w.signClaim("two", crdt.Claim{Slot: 1, MeshKey: encodeKey(meshKey("spy"))}), "")}
 		}, stmt.ErrSignature, ""},
 		{"a slot that the owner does not want", func(w *world) [][]byte {
-			return [][]byte{w.says("three", crdt.Claim{Slot: 5, MeshKey: text(meshKey("spy"))})}
+			return [][]byte{w.signClaim("three", crdt.Claim{Slot: 5, MeshKey: encodeKey(meshKey("spy"))})}
 		}, nil, ""},
 		{"another slot for itself", func(w *world) [][]byte {
-			raw := w.says("one", crdt.Claim{Slot: 1, Generation: 9, MeshKey: text(meshKey("spy"))})
-			w.claim("one", crdt.Claim{Slot: 0, MeshKey: text(meshKey("guest-one"))})
+			raw := w.signClaim("one", crdt.Claim{Slot: 1, Generation: 9, MeshKey: encodeKey(meshKey("spy"))})
+			w.claim("one", crdt.Claim{Slot: 0, MeshKey: encodeKey(meshKey("guest-one"))})
 			return [][]byte{raw}
 		}, nil, ""},
 		{"a claim by a stranger", func(w *world) [][]byte {
 			w.node["stranger"] = open(w.t, crdt.ReplicaConfig{Key: keyOf("stranger")})
-			return [][]byte{w.says("stranger", crdt.Claim{Slot: 1, Generation: 9, MeshKey: text(meshKey("spy"))})}
+			return [][]byte{w.signClaim("stranger", crdt.Claim{Slot: 1, Generation: 9, MeshKey: encodeKey(meshKey("spy"))})}
 		}, crdt.ErrNotMember, ""},
 		{"a stranger's admission, in the root's name", func(w *world) [][]byte {
 			raw, err := stmt.SignMember(keyOf("one"), netID, stmt.MemberBody{Key: pub("stranger"), Role: stmt.RoleNode}, nil, 1, 1)
@@ -131,12 +131,12 @@ func TestHostsThatLie(t *testing.T) {
 		}, stmt.ErrNetwork, ""},
 		{"an older claim", func(w *world) [][]byte {
 			old := w.host.ClaimStatements(w.id)
-			w.claim("two", crdt.Claim{Slot: 1, MeshKey: text(meshKey("again"))})
+			w.claim("two", crdt.Claim{Slot: 1, MeshKey: encodeKey(meshKey("again"))})
 			return old
 		}, crdt.ErrStale, "laptop=laptop app/1=again"},
 		{"a device that was removed", func(w *world) [][]byte {
 			old := w.host.OwnerStatements(pub("olga"))
-			w.all(w.olga.RemoveDevice(pub("laptop")))
+			w.publishAll(w.olga.RemoveDevice(pub("laptop")))
 			return old
 		}, crdt.ErrStale, "app/1=guest-two"},
 		{"a node that was taken out", func(w *world) [][]byte {
@@ -158,7 +158,7 @@ func TestHostsThatLie(t *testing.T) {
 			if want == "" {
 				want = all
 			}
-			if got := rendered(v.Parties()); got != want {
+			if got := formatParties(v.Parties()); got != want {
 				t.Errorf("peers %s, want %s", got, want)
 			}
 		})
@@ -178,11 +178,11 @@ func TestHostsThatWithholdStatements(t *testing.T) {
 	v := NewVerifier(w.pin())
 	w.round(v)
 	v.End(false)
-	if got := rendered(v.Parties()); got != "" {
+	if got := formatParties(v.Parties()); got != "" {
 		t.Errorf("after a round of nothing: %s", got)
 	}
 	w.round(v)
-	if got := rendered(v.Parties()); got != all {
+	if got := formatParties(v.Parties()); got != all {
 		t.Errorf("%s, want %s", got, all)
 	}
 }
@@ -218,7 +218,7 @@ func TestStoredStatementsAreBounded(t *testing.T) {
 	if refused := w.round(v); len(refused) > 0 {
 		t.Errorf("what is held already: %v", refused)
 	}
-	if got := rendered(v.Parties()); got != all {
+	if got := formatParties(v.Parties()); got != all {
 		t.Errorf("%s, want %s", got, all)
 	}
 }
@@ -229,7 +229,7 @@ func TestPendingStatementsAreBounded(t *testing.T) {
 	w.round(v)
 	w.node["stranger"] = open(t, crdt.ReplicaConfig{Key: keyOf("stranger")})
 	for i := range 3 * maxPending {
-		if err := v.Tell(w.says("stranger", crdt.Claim{Slot: i % 64, Generation: uint64(i + 1)})); !errors.Is(err, crdt.ErrNotMember) {
+		if err := v.Tell(w.signClaim("stranger", crdt.Claim{Slot: i % 64, Generation: uint64(i + 1)})); !errors.Is(err, crdt.ErrNotMember) {
 			t.Fatal(err)
 		}
 		if n := v.state.Pending(); n > maxPending {
@@ -237,7 +237,7 @@ func TestPendingStatementsAreBounded(t *testing.T) {
 		}
 	}
 	w.round(v)
-	if got := rendered(v.Parties()); got != all {
+	if got := formatParties(v.Parties()); got != all {
 		t.Errorf("%s, want %s", got, all)
 	}
 }

@@ -22,9 +22,9 @@ func keyOf(name string) ed25519.PrivateKey {
 
 func pub(name string) stmt.Key { return stmt.KeyOf(keyOf(name)) }
 
-// meshKey returns a WireGuard public key; text encodes it for a claim.
+// meshKey returns a WireGuard public key; encodeKey encodes it for a claim.
 func meshKey(name string) stmt.Key { return stmt.Key([]byte(fmt.Sprintf("%-32.32s", name))) }
-func text(k stmt.Key) string       { return base64.StdEncoding.EncodeToString(k[:]) }
+func encodeKey(k stmt.Key) string  { return base64.StdEncoding.EncodeToString(k[:]) }
 
 // world is a swarm: the statements of its members, and a host that has them all.
 type world struct {
@@ -63,11 +63,11 @@ func newWorld(t *testing.T) *world {
 	}
 	w.olga = w.author("olga")
 	id, raws, err := w.olga.Create(crdt.Spec{Name: "app", Replicas: 2})
-	w.all(raws, err)
+	w.publishAll(raws, err)
 	w.id = id
-	w.all(w.olga.SetDevice(crdt.Device{Key: pub("laptop"), Name: "laptop", MeshKey: meshKey("laptop")}))
-	w.claim("one", crdt.Claim{Slot: 0, MeshKey: text(meshKey("guest-one"))})
-	w.claim("two", crdt.Claim{Slot: 1, MeshKey: text(meshKey("guest-two"))})
+	w.publishAll(w.olga.SetDevice(crdt.Device{Key: pub("laptop"), Name: "laptop", MeshKey: meshKey("laptop")}))
+	w.claim("one", crdt.Claim{Slot: 0, MeshKey: encodeKey(meshKey("guest-one"))})
+	w.claim("two", crdt.Claim{Slot: 1, MeshKey: encodeKey(meshKey("guest-two"))})
 	return w
 }
 
@@ -77,8 +77,7 @@ func (w *world) author(name string) *crdt.Author {
 	return a
 }
 
-// all publishes statements to the swarm.
-func (w *world) all(raws [][]byte, err error) [][]byte {
+func (w *world) publishAll(raws [][]byte, err error) [][]byte {
 	w.t.Helper()
 	if err == nil {
 		_, err = w.host.Submit(context.Background(), raws...)
@@ -91,11 +90,11 @@ func (w *world) member(m stmt.MemberBody) []byte {
 	w.t.Helper()
 	w.seq++
 	raw, err := stmt.SignMember(keyOf("root"), netID, m, nil, 1, w.seq)
-	return w.all([][]byte{raw}, err)[0]
+	return w.publishAll([][]byte{raw}, err)[0]
 }
 
-// says returns a node's new claim on olga's instance, without publishing it.
-func (w *world) says(node string, c crdt.Claim) []byte {
+// signClaim returns a node's new claim on olga's instance, without publishing it.
+func (w *world) signClaim(node string, c crdt.Claim) []byte {
 	w.t.Helper()
 	if c.Instance == "" {
 		c.Instance = w.id
@@ -107,8 +106,8 @@ func (w *world) says(node string, c crdt.Claim) []byte {
 }
 
 func (w *world) claim(node string, c crdt.Claim) []byte {
-	raw := w.says(node, c)
-	return w.all([][]byte{raw}, nil)[0]
+	raw := w.signClaim(node, c)
+	return w.publishAll([][]byte{raw}, nil)[0]
 }
 
 func (w *world) pin() Pin {
@@ -126,8 +125,7 @@ func (w *world) round(v *Verifier, more ...[]byte) (refused []error) {
 	return refused
 }
 
-// rendered formats parties as text.
-func rendered(ps []policy.Party) string {
+func formatParties(ps []policy.Party) string {
 	var out []string
 	for _, p := range ps {
 		n := p.Name

@@ -40,7 +40,6 @@ var (
 	fileExtensions = strings.Fields(".conf .cnf .cfg .ini .json .yml .yaml .toml .xml .sql .sh .env .pem .key .crt .php .py .js .txt .properties .template")
 )
 
-// fileCopy is a file or folder that enters the pack.
 type fileCopy struct {
 	image.File
 	at          key

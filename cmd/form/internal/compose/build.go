@@ -39,7 +39,6 @@ func (t *translator) translateImage(s *Service) {
 	}
 }
 
-// findBuilder returns the service that builds the image of c.
 func (t *translator) findBuilder(c types.ServiceConfig) (types.ServiceConfig, bool) {
 	if c.Build != nil {
 		return c, true

@@ -100,7 +100,6 @@ var keyRules = func() map[string]keyRule {
 	return all
 }()
 
-// yamlFields lists the fields of a struct by their keys.
 func yamlFields(t reflect.Type) map[string]reflect.StructField {
 	out := map[string]reflect.StructField{}
 	for _, f := range reflect.VisibleFields(t) {

@@ -237,7 +237,6 @@ func readAtMost(name string, r io.Reader, limit int) ([]byte, error) {
 	return raw, err
 }
 
-// showPath shortens a path below the working directory.
 func showPath(name string) string {
 	if dir, err := os.Getwd(); err == nil {
 		if rel, err := filepath.Rel(dir, name); err == nil && filepath.IsLocal(rel) {
@@ -261,7 +260,6 @@ func (w *warningLog) Format(e *logrus.Entry) ([]byte, error) {
 
 var logrusMu sync.Mutex
 
-// captureWarnings returns the warnings that compose-go logs during f.
 func captureWarnings(f func() error) ([]string, error) {
 	logrusMu.Lock()
 	defer logrusMu.Unlock()

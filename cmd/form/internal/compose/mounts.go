@@ -23,12 +23,10 @@ const (
 	maxSecretFiles = crdt.MaxSecrets / 2
 )
 
-// isWithin reports whether a path is one of dirs or lies below one.
 func isWithin(name string, dirs ...string) bool {
 	return slices.ContainsFunc(dirs, func(dir string) bool { return name == dir || strings.HasPrefix(name, dir+"/") })
 }
 
-// hashPath derives a short name from a mount path.
 func hashPath(target string) string {
 	sum := sha256.Sum256([]byte(target))
 	return hex.EncodeToString(sum[:6])

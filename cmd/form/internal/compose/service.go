@@ -47,7 +47,6 @@ func (t *translator) addFinding(level Level, at key, format string, args ...any)
 	t.out.Findings = append(t.out.Findings, t.sources.newFinding(level, at, format, args...))
 }
 
-// checkSettings refuses settings that are invalid in a pack.
 func (t *translator) checkSettings(at key, s run.Settings) bool {
 	err := s.Check()
 	if err != nil {

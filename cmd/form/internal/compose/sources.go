@@ -260,7 +260,6 @@ var plainWords = strings.NewReplacer(
 	"found character that cannot start any token", "a tab or another character is not allowed here; indent with spaces, or put the value in quotes",
 )
 
-// explainError turns an error of compose-go into refusals with file and line.
 func (s *sources) explainError(err error) (out []Finding) {
 	texts := []string{strings.Join(strings.Fields(err.Error()), " ")}
 	if strings.HasPrefix(err.Error(), "error while interpolating") {

@@ -75,7 +75,6 @@ func openTool(root, name string) (*os.File, error) {
 	return nil, errors.New("neither the image nor its base has this program; add it to the image, or run `form base build` and ship again")
 }
 
-// readLoader returns the path of the dynamic loader that a program asks for.
 func readLoader(f io.ReaderAt) (string, error) {
 	program, err := elf.NewFile(f)
 	if err != nil {
