@@ -31,7 +31,9 @@ func must[T any](v T, err error) T { return imagetest.Must(v, err) }
 
 func check(t testing.TB, err error) {
 	t.Helper()
-	check(t, err)
+	if err != nil {
+		t.Fatal(err)
+	}
 }
 
 func hardLink(name, target string) imagetest.Entry {
