@@ -43,15 +43,14 @@ type hostInfo struct {
 	voteWriteError func() string       // why lease votes cannot be written; empty if they can
 }
 
-// Self is this node. What depends on the state is filled in by the handler.
+// Self describes this node. Once the node record is published, the handler replaces Node with it.
 func (h *hostInfo) Self(api.Caller) api.Self {
-	total := h.offeredResources()
+	record := h.record
+	record.Addrs, record.Labels, record.Operators = h.node.Addrs(), nil, nil // the last two apply only once published
+	node := api.NodeFromRecord(record, h.id.networkID())
+	node.Live, node.Self = "alive", true
 	return api.Self{
-		Node: api.Node{
-			Key: h.id.nodeKey(), Name: h.record.Name, Addrs: h.node.Addrs(), CPUs: total.CPUs, Memory: total.Memory,
-			Disk: total.Disk, Labels: map[string]string{}, Region: h.record.Region,
-			Version: h.record.Version, Accel: h.record.Accel, Live: "alive", Self: true, Holds: []string{}, Operators: []stmt.Key{},
-		},
+		Node: node,
 		Network: api.Network{
 			Name: h.id.Name, ID: h.id.networkID().String(), Short: h.id.networkID().Short(), Root: h.id.Root, Open: h.id.isOpenNetwork(),
 			Prefix4: h.id.Full().Prefix4.String(), Zone: h.id.Full().Zone,
@@ -80,17 +79,12 @@ func (h *hostInfo) Peers() []api.Peer {
 	return out
 }
 
-// offeredResources returns the capacity that this node has published.
-func (h *hostInfo) offeredResources() crdt.Resources {
-	if n, ok := h.state.View().Node(h.id.nodeKey()); ok {
-		return n.Total
-	}
-	return h.record.Total // nothing is published yet
-}
-
 // Capacity returns what this node offers and how much of it is free.
 func (h *hostInfo) Capacity() api.Capacity {
-	t := h.offeredResources()
+	t := h.record.Total
+	if published, ok := h.state.View().Node(h.id.nodeKey()); ok {
+		t = published.Total
+	}
 	free := plan.World(h.rec.World()).Free(crdt.Node{Key: h.id.nodeKey(), Total: t})
 	return api.Capacity{
 		CPUs: t.CPUs, Memory: t.Memory, Disk: t.Disk, FreeCPUs: min(t.CPUs, free.CPUs), FreeMemory: free.Memory, FreeDisk: free.Disk,
@@ -122,23 +116,6 @@ func (d *formd) ageDeadNodes(ctx context.Context) {
 
 // lowDisk is the free space in bytes below which the disk check warns.
 const lowDisk = 2 << 30
-
-// resolveNodeName returns the configured name, or else the first label of the hostname. It returns
-// "" for localhost, because many hosts have that name.
-func resolveNodeName(given string) string {
-	if given != "" {
-		return given
-	}
-	host, err := os.Hostname()
-	if err != nil {
-		return "" // a node without a name is shown by its key
-	}
-	host, _, _ = strings.Cut(strings.ToLower(host), ".")
-	if host = strings.ReplaceAll(host, "_", "-"); host == "localhost" || !stmt.IsLabel(host) {
-		return ""
-	}
-	return host
-}
 
 // findGuestBinary looks for form-guest beside formd, and then in the PATH.
 func findGuestBinary() (string, error) {

@@ -6,7 +6,6 @@ import (
 	"fmt"
 	"io"
 	"log/slog"
-	"maps"
 	"math/rand/v2"
 	"net"
 	"net/http"
@@ -25,7 +24,6 @@ import (
 	"github.com/formthefog/formation/cmd/internal/api"
 	"github.com/formthefog/formation/cmd/internal/config"
 	"github.com/formthefog/formation/cmd/internal/history"
-	"github.com/formthefog/formation/cmd/internal/routes"
 	"github.com/formthefog/formation/cmd/internal/tools"
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/automerge"
@@ -331,24 +329,11 @@ func (d *formd) openVMs() error {
 	return nil
 }
 
-func (d *formd) openReconciler() error {
+func (d *formd) openReconciler() (err error) {
 	d.membership.peers = d.node
 	d.store.SetFetcher(fetcher{d.node})
 	d.state.SetTransport(d.node, d.node)
-	labels, err := config.ParseLabels(d.cfg.Label)
-	if err != nil {
-		return usageProblem(err)
-	}
-	total, err := resourceOffer(d.cfg)
-	if err != nil {
-		return err
-	}
-	accel, _ := d.vms.Accel()
-	d.record = crdt.Node{
-		Key: d.id.nodeKey(), Name: resolveNodeName(d.cfg.Name), Total: total, Labels: labels, Region: d.cfg.Region, Version: versionText(), Accel: accel,
-	}
-	maps.Copy(d.record.Labels, routes.Labels(d.cfg)) // labels of its own have another prefix
-	if d.record.Operators, err = d.id.signOperators(d.cfg.Operator); err != nil {
+	if d.record, err = d.buildNodeRecord(); err != nil {
 		return err
 	}
 	d.prober = reconcile.NewProber(reconcile.ProberConfig{
@@ -365,7 +350,7 @@ func (d *formd) openReconciler() error {
 		return err
 	}
 	d.disk = &diskOffer{cfg: d.cfg, isDiskWritable: d.isDiskWritable, log: d.log}
-	d.disk.bytes.Store(total.Disk)
+	d.disk.bytes.Store(d.record.Total.Disk)
 	d.secrets = reconcile.NewVault(reconcile.VaultConfig{
 		Key: d.id.Key, Streams: d.node, View: d.state.View, Dir: d.dataPath("secrets"),
 		World: func() plan.World {

@@ -124,54 +124,6 @@ type Replica struct {
 	Live string `json:"live"`
 }
 
-// Node describes one node of the swarm.
-type Node struct {
-	Key    stmt.Key `json:"key"`
-	Name   string   `json:"name"`  // a DNS label that the node chose; not unique, may be empty
-	Addrs  []string `json:"addrs"` // multiaddrs that end in /p2p/<key>
-	CPUs   int      `json:"cpus"`
-	Memory uint64   `json:"memory_bytes"`
-	Disk   uint64   `json:"disk_bytes"`
-	// FreeMemory and FreeDisk are the capacity that replicas leave. Older nodes omit them.
-	FreeMemory *uint64           `json:"free_memory_bytes,omitempty"`
-	FreeDisk   *uint64           `json:"free_disk_bytes,omitempty"`
-	Labels     map[string]string `json:"labels"`
-	Region     string            `json:"region"`
-	Version    string            `json:"version"`
-	Accel      string            `json:"accel"`
-	Draining   bool              `json:"draining"`
-	Restarts   uint64            `json:"restarts"`
-	Live       string            `json:"live"` // alive, suspect, dead, unknown; self is alive
-	Self       bool              `json:"self"`
-	Instances  int               `json:"instances"` // number of its claims
-	Holds      []string          `json:"holds"`     // CIDs that it stores completely
-	// Operator is the key that the root key assigned the node to, or zero.
-	Operator stmt.Key `json:"operator,omitzero"`
-	// Operators are the keys that may remove the node from the network. Operated is the raw
-	// statement in which the node names them.
-	Operators []stmt.Key `json:"operators"`
-	Operated  []byte     `json:"operated,omitempty"`
-	// Equivocations are the proven cases in which the node signed two different statements for one
-	// version. Either two hosts use its key, or the node is dishonest.
-	Equivocations []Equivocation `json:"equivocations"`
-	// Twin is the multiaddr of a second host with the node's key, or "?" if that is unknown.
-	Twin string `json:"twin,omitempty"`
-}
-
-// NodeName is one entry of GET /v1/nodes/names, which lists the nodes that have a name.
-type NodeName struct {
-	Key  stmt.Key `json:"key"`
-	Name string   `json:"name"`
-}
-
-// Equivocation identifies a version for which a key signed two different statements.
-type Equivocation struct {
-	Kind    string    `json:"kind"` // node or claim
-	Epoch   uint64    `json:"epoch"`
-	Seq     uint64    `json:"seq"`
-	FoundAt time.Time `json:"found_at"` // by the answering node's clock
-}
-
 // Network names the swarm a node belongs to.
 type Network struct {
 	Name  string   `json:"name"`

@@ -1,0 +1,47 @@
+package main
+
+import (
+	"maps"
+	"os"
+	"strings"
+
+	"github.com/formthefog/formation/cmd/internal/config"
+	"github.com/formthefog/formation/cmd/internal/routes"
+	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/stmt"
+)
+
+// buildNodeRecord returns the record that this node publishes. Fill in a new field of crdt.Node here.
+// The reconciler publishes the record, and updates the values that change at run time: addresses,
+// stored packs, draining, mesh identity, disk offer and its own labels.
+func (d *formd) buildNodeRecord() (crdt.Node, error) {
+	n := crdt.Node{Key: d.id.nodeKey(), Name: resolveNodeName(d.cfg.Name), Region: d.cfg.Region, Version: versionText()}
+	n.Accel, _ = d.vms.Accel()
+	var err error
+	if n.Labels, err = config.ParseLabels(d.cfg.Label); err != nil {
+		return n, usageProblem(err)
+	}
+	maps.Copy(n.Labels, routes.Labels(d.cfg)) // no conflict: these have the reserved prefix
+	if n.Total, err = resourceOffer(d.cfg); err != nil {
+		return n, err
+	}
+	n.Operators, err = d.id.signOperators(d.cfg.Operator)
+	return n, err
+}
+
+// resolveNodeName returns the configured name, or else the first label of the hostname. It returns
+// "" for localhost, because many hosts have that name.
+func resolveNodeName(given string) string {
+	if given != "" {
+		return given
+	}
+	host, err := os.Hostname()
+	if err != nil {
+		return "" // a node without a name is shown by its key
+	}
+	host, _, _ = strings.Cut(strings.ToLower(host), ".")
+	if host = strings.ReplaceAll(host, "_", "-"); host == "localhost" || !stmt.IsLabel(host) {
+		return ""
+	}
+	return host
+}

@@ -1,0 +1,140 @@
+package api
+
+import (
+	"maps"
+	"net/http"
+	"strings"
+	"time"
+
+	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/stmt"
+)
+
+// Node describes one node of the swarm.
+type Node struct {
+	Key    stmt.Key `json:"key"`
+	Name   string   `json:"name"`  // a DNS label that the node chose; not unique, may be empty
+	Addrs  []string `json:"addrs"` // multiaddrs that end in /p2p/<key>
+	CPUs   int      `json:"cpus"`
+	Memory uint64   `json:"memory_bytes"`
+	Disk   uint64   `json:"disk_bytes"`
+	// FreeMemory and FreeDisk are the capacity that replicas leave. Older nodes omit them.
+	FreeMemory *uint64           `json:"free_memory_bytes,omitempty"`
+	FreeDisk   *uint64           `json:"free_disk_bytes,omitempty"`
+	Labels     map[string]string `json:"labels"`
+	Region     string            `json:"region"`
+	Version    string            `json:"version"`
+	Accel      string            `json:"accel"`
+	Draining   bool              `json:"draining"`
+	Restarts   uint64            `json:"restarts"`
+	Live       string            `json:"live"` // alive, suspect, dead, unknown; self is alive
+	Self       bool              `json:"self"`
+	Instances  int               `json:"instances"` // number of its claims
+	Holds      []string          `json:"holds"`     // CIDs that it stores completely
+	// Operator is the key that the root key assigned the node to, or zero.
+	Operator stmt.Key `json:"operator,omitzero"`
+	// Operators are the keys that may remove the node from the network. Operated is the raw
+	// statement in which the node names them.
+	Operators []stmt.Key `json:"operators"`
+	Operated  []byte     `json:"operated,omitempty"`
+	// Equivocations are the proven cases in which the node signed two different statements for one
+	// version. Either two hosts use its key, or the node is dishonest.
+	Equivocations []Equivocation `json:"equivocations"`
+	// Twin is the multiaddr of a second host with the node's key, or "?" if that is unknown.
+	Twin string `json:"twin,omitempty"`
+}
+
+// NodeFromRecord is the only conversion from a node record to the API's type. To show a new field of
+// crdt.Node, add it to Node, copy it here, and describe it in docs/openapi.yaml.
+func NodeFromRecord(n crdt.Node, network stmt.NetworkID) Node {
+	out := Node{
+		Key: n.Key, Name: n.Name, Addrs: append([]string{}, n.Addrs...),
+		CPUs: n.Total.CPUs, Memory: n.Total.Memory, Disk: n.Total.Disk,
+		Labels: map[string]string{}, Region: n.Region, Version: n.Version, Accel: n.Accel,
+		Draining: n.Draining, Restarts: n.Restarts, Holds: append([]string{}, n.Holds...),
+		Operator: n.Operator, Operators: []stmt.Key{}, Twin: n.Twin,
+	}
+	maps.Copy(out.Labels, n.Labels)
+	if keys, err := stmt.OperatorsOf(n.Operators, network, n.Key); err == nil {
+		out.Operators, out.Operated = keys, n.Operators
+	}
+	return out
+}
+
+// describeNode adds to a node's record what the answering node, self, has observed about it.
+func (s *server) describeNode(v *crdt.View, n crdt.Node, self stmt.Key) Node {
+	out := NodeFromRecord(n, v.Network())
+	out.Live, out.Self, out.Instances = s.Placement.Live(n.Key), n.Key == self, len(v.ClaimsBy(n.Key))
+	if out.Self {
+		out.Live = "alive"
+	}
+	out.Equivocations = []Equivocation{}
+	for _, e := range s.Signed.Equivocations() {
+		if e.Author == n.Key && e.Kind != stmt.KindSpec {
+			out.Equivocations = append(out.Equivocations, Equivocation{Kind: string(e.Kind), Epoch: e.Epoch, Seq: e.Seq, FoundAt: e.FoundAt.UTC()})
+		}
+	}
+	if s.Free != nil {
+		free := s.Free(v, n)
+		out.FreeMemory, out.FreeDisk = &free.Memory, &free.Disk
+	}
+	return out
+}
+
+// NodeName is one entry of GET /v1/nodes/names, which lists the nodes that have a name.
+type NodeName struct {
+	Key  stmt.Key `json:"key"`
+	Name string   `json:"name"`
+}
+
+// Equivocation identifies a version for which a key signed two different statements.
+type Equivocation struct {
+	Kind    string    `json:"kind"` // node or claim
+	Epoch   uint64    `json:"epoch"`
+	Seq     uint64    `json:"seq"`
+	FoundAt time.Time `json:"found_at"` // by the answering node's clock
+}
+
+func (s *server) handleNode(w http.ResponseWriter, r *http.Request) error {
+	c := CallerOf(r.Context())
+	self := s.Host.Self(c)
+	if n, ok := s.State.View().Node(self.Node.Key); ok {
+		self.Node = s.describeNode(s.State.View(), n, self.Node.Key)
+	}
+	if !c.Local {
+		self.API, self.DataDir = "", ""
+	}
+	return replyJSON(w, self)
+}
+
+func (s *server) handleNodes(w http.ResponseWriter, r *http.Request) error {
+	v, self := s.State.View(), s.Host.Self(CallerOf(r.Context())).Node.Key
+	out := []Node{}
+	for _, n := range v.Nodes() {
+		out = append(out, s.describeNode(v, n, self))
+	}
+	return replyJSON(w, out)
+}
+
+func (s *server) handleNodeNames(w http.ResponseWriter, _ *http.Request) error {
+	out := []NodeName{}
+	for _, n := range s.State.View().Nodes() {
+		if n.Name != "" {
+			out = append(out, NodeName{n.Key, n.Name})
+		}
+	}
+	return replyJSON(w, out)
+}
+
+// AcceptText describes, from a node's accept label, whose instances the node runs. The label value
+// "any" means every owner that the network admits.
+func AcceptText(label string) string {
+	switch keys, listed := strings.CutPrefix(label, "keys:"); {
+	case !listed:
+		return "members"
+	case keys == "":
+		return "nobody"
+	default:
+		return "owners " + keys
+	}
+}
