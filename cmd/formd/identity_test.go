@@ -50,8 +50,8 @@ func TestSettingsAreFixed(t *testing.T) {
 	}{
 		{"again", made, func(*config.Config) {}, ""},
 		{"unsaid", made, func(c *config.Config) { c.MeshPrefix, c.MeshZone = "", "" }, ""},
-		{"another prefix", made, func(c *config.Config) { c.MeshPrefix = "10.128.0.0/9" }, `--mesh-prefix 10.128.0.0/9: network "private" says 100.64.0.0/10`},
-		{"another zone", made, func(c *config.Config) { c.MeshZone = "dev.formation.cloud" }, `--mesh-zone dev.formation.cloud: network "private" says fog.example.org`},
+		{"another prefix", made, func(c *config.Config) { c.MeshPrefix = "10.128.0.0/9" }, `--mesh-prefix 10.128.0.0/9: network "private" has 100.64.0.0/10`},
+		{"another zone", made, func(c *config.Config) { c.MeshZone = "dev.formation.cloud" }, `--mesh-zone dev.formation.cloud: network "private" has fog.example.org`},
 		{"joined again", joined, func(c *config.Config) { c.MeshZone = "fog.example.org" }, ""},
 		{"joined with another zone", joined, func(c *config.Config) { c.MeshZone = "a.b" }, "has fog.example.org"},
 		{"joining as the ticket says", joined, func(c *config.Config) { c.Data, c.MeshPrefix = t.TempDir(), "100.64.0.0/10" }, ""},
