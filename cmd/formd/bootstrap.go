@@ -3,6 +3,7 @@ package main
 import (
 	"cmp"
 	"context"
+	"math/rand/v2"
 	"slices"
 	"strings"
 	"time"
@@ -130,6 +131,30 @@ func usableAddrs(addrs []string) []string {
 	})
 	if wide := slices.DeleteFunc(slices.Clone(out), isLoopback); len(wide) > 0 {
 		return wide
+	}
+	return out
+}
+
+// Limits on the bootstrap addresses that are taken from the state.
+const (
+	maxKnownAddrs        = 32
+	maxKnownAddrsPerNode = 4
+)
+
+// knownAddrs returns addresses from the records of other nodes. A returning node finds the network
+// through them, even if the ticket's peers are gone.
+func knownAddrs(v *crdt.View, self stmt.Key) []string {
+	var out []string
+	nodes := slices.Clone(v.Nodes())
+	rand.Shuffle(len(nodes), func(i, j int) { nodes[i], nodes[j] = nodes[j], nodes[i] }) // some may be gone for good
+	for _, n := range nodes {
+		known := 0
+		for _, a := range n.Addrs {
+			if _, err := peer.AddrInfoFromString(a); err == nil && n.Key != self && known < maxKnownAddrsPerNode && len(out) < maxKnownAddrs {
+				out = append(out, a)
+				known++
+			}
+		}
 	}
 	return out
 }

@@ -335,3 +335,6 @@ func diskCheck(name, path, fix string, free uint64, err error) api.Check {
 
 // fullDisk is the free space in bytes below which the disk check fails.
 const fullDisk = 64 << 20
+
+// lowDisk is the free space in bytes below which the disk check warns.
+const lowDisk = 2 << 30

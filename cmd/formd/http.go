@@ -227,3 +227,13 @@ func readOnly(h http.Handler) http.Handler {
 		}
 	})
 }
+
+// server is one HTTP server and its listener.
+type server struct {
+	l     net.Listener
+	serve func(ctx context.Context) error
+}
+
+func (d *formd) addServer(s *http.Server, l net.Listener) {
+	d.servers = append(d.servers, server{l: l, serve: func(ctx context.Context) error { return serveHTTP(ctx, s, l) }})
+}

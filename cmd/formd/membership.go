@@ -13,7 +13,6 @@ import (
 	"github.com/coreos/go-systemd/v22/daemon"
 	"github.com/libp2p/go-libp2p/core/peer"
 
-	"github.com/formthefog/formation/cmd/internal/api"
 	"github.com/formthefog/formation/cmd/internal/history"
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/stmt"
@@ -173,16 +172,4 @@ func (d *formd) waitUntilAdmitted(ctx context.Context) bool {
 	}
 	d.notifySystemd("STATUS=")
 	return true
-}
-
-// checkNotRemoved returns a Problem if this node was removed from its network.
-func (o *operator) checkNotRemoved() error {
-	if o.state == nil || o.id.isOpenNetwork() {
-		return nil
-	}
-	if v := o.state.View(); v.IsMember(o.id.nodeKey(), stmt.RoleNode) || o.state.Revocation(o.id.nodeKey(), o.id.Admission) == nil {
-		return nil
-	}
-	return api.Problemf(api.ExitNotAllowed, "this node was removed from its network and cannot admit anybody").
-		WithHint("run form net invite on another node of the network")
 }

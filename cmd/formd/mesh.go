@@ -3,6 +3,7 @@ package main
 import (
 	"context"
 	"errors"
+	"fmt"
 	"io"
 	"log/slog"
 	"maps"
@@ -13,12 +14,14 @@ import (
 
 	"github.com/libp2p/go-libp2p/core/peer"
 
+	"github.com/formthefog/formation/cmd/internal/api"
 	meshview "github.com/formthefog/formation/cmd/internal/mesh"
 	"github.com/formthefog/formation/fogvm/boottime"
 	"github.com/formthefog/formation/p2p"
 	"github.com/formthefog/formation/p2p/fair"
 	"github.com/formthefog/formation/wg"
 	"github.com/formthefog/formation/wg/carrier"
+	"github.com/formthefog/formation/wg/keyfile"
 )
 
 // protoMesh carries WireGuard datagrams between hosts that have no direct path, and helps them to
@@ -155,4 +158,19 @@ func remoteUDPAddrs(peers []p2p.PeerInfo, host peer.ID) []netip.AddrPort {
 		}
 	}
 	return nil
+}
+
+// loadMeshKey reads this node's private WireGuard key, or creates it.
+func loadMeshKey(path string) (wg.Key, error) {
+	key, err := keyfile.Load(path)
+	switch {
+	case errors.Is(err, keyfile.ErrOpen):
+		return key, api.Problemf(api.ExitNotAllowed, "mesh key: %v", err).
+			WithHint("chmod 600 " + path + "; if somebody may have read the key, delete it, and the next start creates a new one")
+	case errors.Is(err, keyfile.ErrNoKey):
+		return key, api.Problemf(api.ExitFailed, "mesh key: %v", err).WithHint("delete the file, and the next start creates a new key")
+	case err != nil:
+		return key, fmt.Errorf("mesh key: %w", err)
+	}
+	return key, nil
 }

@@ -6,9 +6,6 @@ import (
 	"fmt"
 	"io"
 	"log/slog"
-	"math/rand/v2"
-	"net"
-	"net/http"
 	"os"
 	"path/filepath"
 	"runtime/debug"
@@ -29,13 +26,11 @@ import (
 	"github.com/formthefog/formation/crdt/automerge"
 	"github.com/formthefog/formation/crdt/policy"
 	"github.com/formthefog/formation/crdt/stmt"
-	"github.com/formthefog/formation/docs"
 	"github.com/formthefog/formation/fogvm"
 	"github.com/formthefog/formation/fogvm/boottime"
 	"github.com/formthefog/formation/fogvm/reconcile"
 	"github.com/formthefog/formation/fogvm/reconcile/plan"
 	"github.com/formthefog/formation/p2p"
-	"github.com/formthefog/formation/p2p/fair"
 	"github.com/formthefog/formation/p2p/panics"
 	"github.com/formthefog/formation/store"
 	"github.com/formthefog/formation/wg"
@@ -262,30 +257,6 @@ func (d *formd) openNetwork() (err error) {
 	return d.openDevice()
 }
 
-// Limits on the bootstrap addresses that are taken from the state.
-const (
-	maxKnownAddrs        = 32
-	maxKnownAddrsPerNode = 4
-)
-
-// knownAddrs returns addresses from the records of other nodes. A returning node finds the network
-// through them, even if the ticket's peers are gone.
-func knownAddrs(v *crdt.View, self stmt.Key) []string {
-	var out []string
-	nodes := slices.Clone(v.Nodes())
-	rand.Shuffle(len(nodes), func(i, j int) { nodes[i], nodes[j] = nodes[j], nodes[i] }) // some may be gone for good
-	for _, n := range nodes {
-		known := 0
-		for _, a := range n.Addrs {
-			if _, err := peer.AddrInfoFromString(a); err == nil && n.Key != self && known < maxKnownAddrsPerNode && len(out) < maxKnownAddrs {
-				out = append(out, a)
-				known++
-			}
-		}
-	}
-	return out
-}
-
 // warnAtStart prints a warning and saves it for doctor, which shows the part after "; " as the fix.
 func (d *formd) warnAtStart(text string) {
 	d.warnings = append(d.warnings, text)
@@ -386,90 +357,6 @@ func planHysteresis(c config.Config) time.Duration {
 	return time.Duration(c.RebalanceAfter)
 }
 
-// server is one HTTP server and its listener.
-type server struct {
-	l     net.Listener
-	serve func(ctx context.Context) error
-}
-
-func (d *formd) openAPI() error {
-	host := &hostInfo{
-		cfg: d.cfg, id: d.id, accept: d.accept, node: d.node, rec: d.rec, mesh: d.mesh, prober: d.prober, state: d.state, membership: d.membership,
-		owner: d.admission.sessionOwner, record: d.record, started: d.started, web: config.Off, metrics: config.Off,
-		sites: func() *publicSites { return d.sites }, now: d.now, voteWriteError: d.leases.Unkept,
-	}
-	d.clocks = &clockWatch{peers: d.node.PeerInfo, now: d.now, log: d.log, onChange: d.recorder.recordClockSkew, ask: func(ctx context.Context, p peer.ID) (time.Duration, error) {
-		w, err := host.askPeer(ctx, p, false)
-		return w.skew, err
-	}}
-	place := &placement{self: d.id.nodeKey(), rec: d.rec, prober: d.prober}
-	vms := guestService{d.vms}
-	refused := newRefusalLog(d.log.With("part", "api"), d.now)
-	d.metrics = newMetricsRegistry(newCollector(d.node, d.mesh, d.state, place, vms, d.leases.Stats, d.admission.refusalCounts, refused.counts))
-	d.metrics.MustRegister(twinMetric(d.state), nodeCollector{
-		self: d.id.nodeKey(), version: versionText(), data: d.cfg.Data, state: d.state, isDiskWritable: d.isDiskWritable, synchronised: d.isSynchronised,
-		capacity: host.Capacity, world: place.worldOf, recorder: d.recorder, clockOffset: d.clocks.lastOffset,
-	}.withDescs())
-	metrics := metricsHandler(d.metrics)
-	op := &operator{d.recorder, d.id, d.ticketAddrs, d.state, d.store, d.rec, d.now}
-	h := api.NewHandler(api.Config{
-		State:     &submitter{Replica: d.state, id: d.id, accept: d.accept, now: d.now, log: d.log},
-		Signed:    d.state,
-		Placement: place, Packs: &packService{d.store, d.rec, d.accept}, Host: host, Guests: vms,
-		Operator: op, Root: op, Memberships: d.state, Admissions: op, History: d.history,
-		Mesh: d.mesh.currentStatus, Public: publicURLs(d.id.Full().Zone), Free: place.Free,
-		Version: versionText(), OpenAPI: docs.OpenAPI, Metrics: metrics, Pprof: pprofHandler(), Now: d.now,
-		Publishers: d.id.trustedPublishers(), Logger: d.log.With("part", "api"),
-		Refused: func(ctx context.Context, err error) {
-			if p, reason := callingPeer(ctx), refusalReason(err); p != "" && reason != "" {
-				refused.recordRefusal(p, reason, err)
-			}
-		},
-	})
-	d.peers = newPeerListener(refused.recordRefusal)
-	d.addServer(httpServer(h, func(ctx context.Context) api.Caller {
-		p := callingPeer(ctx)
-		return api.Caller{Peer: p.String(), Owner: d.admission.sessionOwner(p)}
-	}, d.log), d.peers)
-	socket, err := listenSocket(d.cfg.Socket())
-	if err != nil {
-		return err
-	}
-	d.addServer(httpServer(h, func(context.Context) api.Caller { return api.Caller{Local: true} }, d.log), socket)
-	public := func(context.Context) api.Caller { return api.Caller{} }
-	web, moved, err := listenWeb(d.cfg.Web, config.DefaultWeb)
-	if err != nil {
-		return fmt.Errorf("--web: %w", err)
-	}
-	if web != nil {
-		host.web = web.Addr().String()
-		if moved {
-			d.warnAtStart(fmt.Sprintf("%s is in use, so the web address is %s; use --web to choose another address", config.DefaultWeb, host.web))
-		}
-		d.addServer(httpServer(readOnly(h), public, d.log), web)
-	}
-	if d.cfg.Metrics != config.Off {
-		l, _, err := listenWeb(d.cfg.Metrics, "")
-		if err != nil {
-			return fmt.Errorf("--metrics: %w", err)
-		}
-		host.metrics = l.Addr().String()
-		mux := http.NewServeMux()
-		mux.Handle("GET /metrics", metrics)
-		d.addServer(httpServer(mux, public, d.log), l)
-	}
-	host.warnings = append([]string{}, d.warnings...)
-	streams := &guestStreams{vms: d.vms, view: d.state.View, owner: d.admission.sessionOwner, refused: refused.recordRefusal, log: d.log.With("part", "streams")}
-	d.node.Handle(api.Proto, d.peers.handleStream)
-	d.node.Handle(api.ProtoProxy, streams.handleProxy)
-	d.node.Handle(api.ProtoExec, streams.handleExec)
-	d.node.Handle(api.ProtoVolumes, streams.handleVolumes)
-	d.public = &publicPorts{vms: d.vms, view: d.state.View, streams: streams, slots: fair.New(maxPublicStreams, maxPublicStreamsPerNode)}
-	d.node.Handle(api.ProtoPublic, d.public.handleStream)
-	d.node.Handle(protoMesh, d.mesh.streamHandler(func(p peer.ID) bool { return d.admission.mayStay(d.state.View(), p) }, refused.recordRefusal))
-	return nil
-}
-
 // serve runs every part until ctx ends. It then shuts down in order: requests and decisions, the
 // VMs (with --stop-vms), and last the state and the network.
 func (d *formd) serve(ctx context.Context) error {
@@ -554,3 +441,54 @@ func wrapPartError(part string, err error) error {
 	}
 	return nil
 }
+
+// close releases what open acquired, in reverse order. After serve, the running parts have already
+// closed themselves.
+func (d *formd) close() error {
+	var errs []error
+	if !d.serving {
+		for _, s := range d.servers {
+			errs = append(errs, s.l.Close())
+		}
+		if d.mesh.host != nil {
+			d.mesh.host.close()
+		}
+		if d.node != nil {
+			// A node that never ran is released by running it with a cancelled context.
+			ended, end := context.WithCancel(context.Background())
+			end()
+			errs = append(errs, d.node.Run(ended))
+		}
+		if d.state != nil {
+			errs = append(errs, d.state.Close())
+		}
+	}
+	errs = append(errs, d.sites.close())
+	if d.mesh.socket != nil {
+		errs = append(errs, d.mesh.socket.Close())
+	}
+	if d.store != nil {
+		errs = append(errs, d.store.Close())
+	}
+	if d.history != nil {
+		d.history.Close()
+	}
+	if d.lock != nil {
+		errs = append(errs, d.lock.Close())
+	}
+	return errors.Join(errs...)
+}
+
+// fetcher connects the store to the network. It embeds the node, because the store also looks for
+// optional methods that store.Fetcher does not list.
+type fetcher struct{ *p2p.Node }
+
+// Without ID, a node cannot distinguish its own share of a fetch from the shares of other nodes.
+var _ interface {
+	store.Fetcher
+	ID() peer.ID
+	Peers() []peer.ID
+} = fetcher{}
+
+// Broke reports a peer that sent other blocks than it was asked for.
+func (f fetcher) Broke(p peer.ID, err error) { f.Node.Broke(p, p2p.Blocks, err) }

@@ -4,8 +4,11 @@ import (
 	"net/netip"
 
 	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/names"
 	"github.com/formthefog/formation/crdt/policy"
+	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/wg"
+	"github.com/formthefog/formation/wg/dns"
 )
 
 // Swarm is the part of the shared state that a Book reads. *crdt.View implements it.
@@ -72,4 +75,23 @@ func (b *Book) Addresses(p policy.Party) (a4, a6 netip.Addr) {
 func (b *Book) Taken(at netip.Addr, identity []byte) bool {
 	has, ok := b.owner[at]
 	return ok && has != string(identity)
+}
+
+// Names returns the DNS names of all parties in the book, and the problems with invalid names.
+// alive reports whether a node is believed to be alive; if it is nil, all nodes are.
+func (b *Book) Names(alive func(node stmt.Key) bool) ([]dns.Name, []error) {
+	cfg := names.Config{Alive: alive}
+	all, problems := names.Of(b, cfg)
+	all = append(all, names.OfNodes(b, cfg, b.nodes)...)
+	out := make([]dns.Name, len(all))
+	for i, n := range all {
+		out[i].Name = n.Name
+		for _, t := range n.Targets {
+			out[i].Targets = append(out[i].Targets, dns.Target(t))
+		}
+		for _, p := range n.Ports {
+			out[i].Services = append(out[i].Services, dns.Service{Label: p.Service, Port: p.Port})
+		}
+	}
+	return out, problems
 }

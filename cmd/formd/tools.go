@@ -1,7 +1,9 @@
 package main
 
 import (
+	"os"
 	"os/exec"
+	"strings"
 
 	"github.com/formthefog/formation/cmd/internal/api"
 	"github.com/formthefog/formation/cmd/internal/tools"
@@ -26,4 +28,21 @@ func toolChecks() (out []api.Check) {
 		out = append(out, c)
 	}
 	return out
+}
+
+// findGuestBinary looks for form-guest beside formd, and then in the PATH.
+func findGuestBinary() (string, error) {
+	const name = "form-guest"
+	if self, err := os.Executable(); err == nil {
+		beside := self[:strings.LastIndexByte(self, '/')+1] + name
+		if _, err := os.Stat(beside); err == nil {
+			return beside, nil
+		}
+	}
+	path, err := exec.LookPath(name)
+	if err != nil {
+		return "", api.Problemf(api.ExitFailed, "%s is neither beside formd nor in the PATH", name).
+			WithHint("install it beside formd (make build puts both in bin/)")
+	}
+	return path, nil
 }

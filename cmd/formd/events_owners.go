@@ -244,4 +244,78 @@ func (b *limitCache) get(v *crdt.View, self stmt.Key, s inviteState) (over map[s
 	return b.over, b.tickets
 }
 
-var _ specView = (*crdt.View)(nil)
+// ownerView is the part of a view that eventRecorder reads to follow owners.
+type ownerView interface {
+	Members() []stmt.Key
+	IsMember(key stmt.Key, role stmt.Role) bool
+	Quota(owner stmt.Key) (stmt.Quota, bool)
+}
+
+// recordOwnerChanges records owners that joined, left, or got a different quota.
+func (c *eventRecorder) recordOwnerChanges(last, now map[stmt.Key]string) {
+	all := maps.Clone(last)
+	maps.Copy(all, now)
+	for _, k := range slices.SortedFunc(maps.Keys(all), stmt.Key.Compare) {
+		was, before := last[k]
+		is, after := now[k]
+		e := history.PastEvent{Operator: true}
+		switch {
+		case before && !after:
+			e.Kind, e.Text = kindOwnerLeft, fmt.Sprintf("learned that owner %s was removed from the network: its instances stop", k.Short())
+		case after && !before:
+			e.Kind, e.Text = kindOwnerJoined, fmt.Sprintf("learned that owner %s was admitted to the network", k.Short())
+		case was != is:
+			e.Kind, e.Text = kindQuota, fmt.Sprintf("learned that the quota of owner %s changed: %s (was %s)", k.Short(), is, was)
+		default:
+			continue
+		}
+		c.record(e)
+	}
+}
+
+// ownerQuotas returns the owners of a network, with their quotas as text.
+func ownerQuotas(v ownerView) map[stmt.Key]string {
+	out := map[stmt.Key]string{}
+	for _, k := range v.Members() {
+		if !v.IsMember(k, stmt.RoleOwner) {
+			continue
+		}
+		out[k] = "none"
+		if q, bounded := v.Quota(k); bounded {
+			out[k] = quotaText(q)
+		}
+	}
+	return out
+}
+
+// ownerCache caches ownerQuotas, because the view rarely changes between two observations.
+type ownerCache struct {
+	version uint64
+	owners  map[stmt.Key]string
+}
+
+func (o *ownerCache) get(v *crdt.View) map[stmt.Key]string {
+	if o.owners == nil || o.version != v.Version() {
+		o.version, o.owners = v.Version(), ownerQuotas(v)
+	}
+	return o.owners
+}
+
+func quotaText(q stmt.Quota) string {
+	var words []string
+	for _, w := range []struct {
+		n    int
+		what string
+	}{{q.Instances, "instance"}, {q.Replicas, "replica"}, {q.CPUs, "CPU"}} {
+		if w.n > 0 {
+			words = append(words, countNoun(w.n, w.what))
+		}
+	}
+	if q.Memory > 0 {
+		words = append(words, config.Size(q.Memory).String()+" of memory")
+	}
+	if q.Disk > 0 {
+		words = append(words, config.Size(q.Disk).String()+" of disk")
+	}
+	return strings.Join(words, ", ")
+}

@@ -2,14 +2,50 @@ package main
 
 import (
 	"context"
-	"crypto/ed25519"
 	"errors"
-	"slices"
+	"time"
 
 	"github.com/formthefog/formation/cmd/internal/api"
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/stmt"
+	"github.com/formthefog/formation/fogvm/reconcile"
+	"github.com/formthefog/formation/store"
 )
+
+// operator implements api.Operator, api.Root and api.Admissions.
+type operator struct {
+	recorder *eventRecorder
+	id       *identity
+	addrs    func() []string
+	state    *crdt.Replica
+	store    *store.Store
+	rec      *reconcile.Reconciler
+	now      func() time.Time
+}
+
+// Drain starts or ends a drain of this node.
+func (o *operator) Drain(_ context.Context, draining bool) error {
+	before := o.rec.Draining()
+	err := o.rec.SetDraining(draining)
+	if err == nil && draining != before {
+		o.recorder.recordDrain(draining)
+	}
+	return err
+}
+
+// NameOperator assigns a node to an operator with the root key.
+func (o *operator) NameOperator(ctx context.Context, node, owner stmt.Key) error {
+	switch v := o.state.View(); {
+	case o.id.isOpenNetwork():
+		return api.Problemf(api.ExitUsage, "the network %q is open: it has no root key that could assign an operator", o.id.Name)
+	case !v.IsMember(node, stmt.RoleNode):
+		return api.Problemf(api.ExitNotFound, "no node %s is a member of this network", node).WithHint("list the nodes: form node ls")
+	case o.id.RootKey == nil:
+		return api.Problemf(api.ExitNotAllowed, "this node does not hold the network's root key, so it cannot assign an operator").
+			WithHint("run the command on the node that created the network, or let the owner confirm the node: form node operator NODE; " + restoreRootHint)
+	}
+	return o.state.NameOperator(ctx, node, owner)
+}
 
 // restoreRootHint is the advice for an operator who has lost the node with the root key.
 const restoreRootHint = "if that node is gone for good, copy your backup of its root.key into this node's --data and restart formd"
@@ -110,20 +146,4 @@ func (o *operator) RevokeInvite(ctx context.Context, invite stmt.Key, members bo
 		return o.state.RevokeInvite(ctx, invite)
 	}
 	return o.state.StopInvite(ctx, invite)
-}
-
-// MadeInvites lists the invites that this node created.
-func (o *operator) MadeInvites() ([]stmt.InviteBody, error) { return o.id.createdInvites.listInvites() }
-
-// checkOwnInvite returns a Problem if the invite that this node joined with was revoked.
-func (o *operator) checkOwnInvite() error {
-	if len(o.id.InviteSeed) == 0 || o.state == nil {
-		return nil
-	}
-	key := stmt.KeyOf(ed25519.NewKeyFromSeed(o.id.InviteSeed))
-	if slices.ContainsFunc(o.state.Invites(), func(i crdt.InviteState) bool { return i.Invite == key && (i.Ended || len(i.Stopped) > 0) }) {
-		return api.Problemf(api.ExitNotAllowed, "the invite that this node joined with was revoked").
-			WithHint("run form net invite on a node that holds the network's root key")
-	}
-	return nil
 }

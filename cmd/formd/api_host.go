@@ -1,12 +1,6 @@
 package main
 
 import (
-	"context"
-	"maps"
-	"os"
-	"os/exec"
-	"slices"
-	"strings"
 	"time"
 
 	"github.com/libp2p/go-libp2p/core/peer"
@@ -15,7 +9,6 @@ import (
 	"github.com/formthefog/formation/cmd/internal/config"
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/stmt"
-	"github.com/formthefog/formation/fogvm/boottime"
 	"github.com/formthefog/formation/fogvm/reconcile"
 	"github.com/formthefog/formation/fogvm/reconcile/plan"
 	"github.com/formthefog/formation/p2p"
@@ -89,47 +82,4 @@ func (h *hostInfo) Capacity() api.Capacity {
 	return api.Capacity{
 		CPUs: t.CPUs, Memory: t.Memory, Disk: t.Disk, FreeCPUs: min(t.CPUs, free.CPUs), FreeMemory: free.Memory, FreeDisk: free.Disk,
 	}
-}
-
-const ageInterval = 10 * time.Minute
-
-// ageDeadNodes reports to the state how long nodes have been dead, until ctx ends. Time asleep
-// counts as at most one extra interval, because no node was probed then.
-func (d *formd) ageDeadNodes(ctx context.Context) {
-	tick := time.NewTicker(ageInterval)
-	defer tick.Stop()
-	last := boottime.Now()
-	for {
-		select {
-		case <-ctx.Done():
-			return
-		case <-tick.C:
-		}
-		now := boottime.Now()
-		dead := slices.SortedFunc(maps.Keys(d.prober.Dead()), stmt.Key.Compare)
-		if err := d.state.Age(dead, min(now-last, 2*ageInterval)); err != nil {
-			d.log.Warn("cannot save how long nodes have been dead; a restart would lose that time", "err", err)
-		}
-		last = now
-	}
-}
-
-// lowDisk is the free space in bytes below which the disk check warns.
-const lowDisk = 2 << 30
-
-// findGuestBinary looks for form-guest beside formd, and then in the PATH.
-func findGuestBinary() (string, error) {
-	const name = "form-guest"
-	if self, err := os.Executable(); err == nil {
-		beside := self[:strings.LastIndexByte(self, '/')+1] + name
-		if _, err := os.Stat(beside); err == nil {
-			return beside, nil
-		}
-	}
-	path, err := exec.LookPath(name)
-	if err != nil {
-		return "", api.Problemf(api.ExitFailed, "%s is neither beside formd nor in the PATH", name).
-			WithHint("install it beside formd (make build puts both in bin/)")
-	}
-	return path, nil
 }

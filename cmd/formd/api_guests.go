@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"context"
 	"errors"
+	"io"
 	"slices"
 	"strconv"
 	"strings"
@@ -13,6 +14,21 @@ import (
 	"github.com/formthefog/formation/fogvm"
 	"github.com/formthefog/formation/fogvm/reconcile/plan"
 )
+
+// guestService implements api.Guests with the VM manager.
+type guestService struct{ vms guestVMs }
+
+// Logs returns the entrypoint's output of one replica.
+func (g guestService) Logs(ctx context.Context, instance string, o api.LogOptions) (io.ReadCloser, error) {
+	r, err := g.vms.Logs(ctx, plan.VMID(instance, o.Slot), fogvm.LogOptions{Tail: o.Tail, Follow: o.Follow})
+	if errors.Is(err, fogvm.ErrNotFound) {
+		return nil, api.Problemf(api.ExitNotFound, "%v", err)
+	}
+	return r, err
+}
+
+// Count returns the number of VMs.
+func (g guestService) Count() int { return len(g.vms.List()) }
 
 // volumesName is the Name of a volumes disk, which needs none: a replica has only one.
 const volumesName = "-"

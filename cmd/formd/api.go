@@ -1,0 +1,93 @@
+package main
+
+import (
+	"context"
+	"fmt"
+	"net/http"
+	"time"
+
+	"github.com/libp2p/go-libp2p/core/peer"
+
+	"github.com/formthefog/formation/cmd/internal/api"
+	"github.com/formthefog/formation/cmd/internal/config"
+	"github.com/formthefog/formation/docs"
+	"github.com/formthefog/formation/p2p/fair"
+)
+
+func (d *formd) openAPI() error {
+	host := &hostInfo{
+		cfg: d.cfg, id: d.id, accept: d.accept, node: d.node, rec: d.rec, mesh: d.mesh, prober: d.prober, state: d.state, membership: d.membership,
+		owner: d.admission.sessionOwner, record: d.record, started: d.started, web: config.Off, metrics: config.Off,
+		sites: func() *publicSites { return d.sites }, now: d.now, voteWriteError: d.leases.Unkept,
+	}
+	d.clocks = &clockWatch{peers: d.node.PeerInfo, now: d.now, log: d.log, onChange: d.recorder.recordClockSkew, ask: func(ctx context.Context, p peer.ID) (time.Duration, error) {
+		w, err := host.askPeer(ctx, p, false)
+		return w.skew, err
+	}}
+	place := &placement{self: d.id.nodeKey(), rec: d.rec, prober: d.prober}
+	vms := guestService{d.vms}
+	refused := newRefusalLog(d.log.With("part", "api"), d.now)
+	d.metrics = newMetricsRegistry(newCollector(d.node, d.mesh, d.state, place, vms, d.leases.Stats, d.admission.refusalCounts, refused.counts))
+	d.metrics.MustRegister(twinMetric(d.state), nodeCollector{
+		self: d.id.nodeKey(), version: versionText(), data: d.cfg.Data, state: d.state, isDiskWritable: d.isDiskWritable, synchronised: d.isSynchronised,
+		capacity: host.Capacity, world: place.worldOf, recorder: d.recorder, clockOffset: d.clocks.lastOffset,
+	}.withDescs())
+	metrics := metricsHandler(d.metrics)
+	op := &operator{d.recorder, d.id, d.ticketAddrs, d.state, d.store, d.rec, d.now}
+	h := api.NewHandler(api.Config{
+		State:     &submitter{Replica: d.state, id: d.id, accept: d.accept, now: d.now, log: d.log},
+		Signed:    d.state,
+		Placement: place, Packs: &packService{d.store, d.rec, d.accept}, Host: host, Guests: vms,
+		Operator: op, Root: op, Memberships: d.state, Admissions: op, History: d.history,
+		Mesh: d.mesh.currentStatus, Public: publicURLs(d.id.Full().Zone), Free: place.Free,
+		Version: versionText(), OpenAPI: docs.OpenAPI, Metrics: metrics, Pprof: pprofHandler(), Now: d.now,
+		Publishers: d.id.trustedPublishers(), Logger: d.log.With("part", "api"),
+		Refused: func(ctx context.Context, err error) {
+			if p, reason := callingPeer(ctx), refusalReason(err); p != "" && reason != "" {
+				refused.recordRefusal(p, reason, err)
+			}
+		},
+	})
+	d.peers = newPeerListener(refused.recordRefusal)
+	d.addServer(httpServer(h, func(ctx context.Context) api.Caller {
+		p := callingPeer(ctx)
+		return api.Caller{Peer: p.String(), Owner: d.admission.sessionOwner(p)}
+	}, d.log), d.peers)
+	socket, err := listenSocket(d.cfg.Socket())
+	if err != nil {
+		return err
+	}
+	d.addServer(httpServer(h, func(context.Context) api.Caller { return api.Caller{Local: true} }, d.log), socket)
+	public := func(context.Context) api.Caller { return api.Caller{} }
+	web, moved, err := listenWeb(d.cfg.Web, config.DefaultWeb)
+	if err != nil {
+		return fmt.Errorf("--web: %w", err)
+	}
+	if web != nil {
+		host.web = web.Addr().String()
+		if moved {
+			d.warnAtStart(fmt.Sprintf("%s is in use, so the web address is %s; use --web to choose another address", config.DefaultWeb, host.web))
+		}
+		d.addServer(httpServer(readOnly(h), public, d.log), web)
+	}
+	if d.cfg.Metrics != config.Off {
+		l, _, err := listenWeb(d.cfg.Metrics, "")
+		if err != nil {
+			return fmt.Errorf("--metrics: %w", err)
+		}
+		host.metrics = l.Addr().String()
+		mux := http.NewServeMux()
+		mux.Handle("GET /metrics", metrics)
+		d.addServer(httpServer(mux, public, d.log), l)
+	}
+	host.warnings = append([]string{}, d.warnings...)
+	streams := &guestStreams{vms: d.vms, view: d.state.View, owner: d.admission.sessionOwner, refused: refused.recordRefusal, log: d.log.With("part", "streams")}
+	d.node.Handle(api.Proto, d.peers.handleStream)
+	d.node.Handle(api.ProtoProxy, streams.handleProxy)
+	d.node.Handle(api.ProtoExec, streams.handleExec)
+	d.node.Handle(api.ProtoVolumes, streams.handleVolumes)
+	d.public = &publicPorts{vms: d.vms, view: d.state.View, streams: streams, slots: fair.New(maxPublicStreams, maxPublicStreamsPerNode)}
+	d.node.Handle(api.ProtoPublic, d.public.handleStream)
+	d.node.Handle(protoMesh, d.mesh.streamHandler(func(p peer.ID) bool { return d.admission.mayStay(d.state.View(), p) }, refused.recordRefusal))
+	return nil
+}

@@ -1,0 +1,34 @@
+package main
+
+import (
+	"context"
+	"maps"
+	"slices"
+	"time"
+
+	"github.com/formthefog/formation/crdt/stmt"
+	"github.com/formthefog/formation/fogvm/boottime"
+)
+
+const ageInterval = 10 * time.Minute
+
+// ageDeadNodes reports to the state how long nodes have been dead, until ctx ends. Time asleep
+// counts as at most one extra interval, because no node was probed then.
+func (d *formd) ageDeadNodes(ctx context.Context) {
+	tick := time.NewTicker(ageInterval)
+	defer tick.Stop()
+	last := boottime.Now()
+	for {
+		select {
+		case <-ctx.Done():
+			return
+		case <-tick.C:
+		}
+		now := boottime.Now()
+		dead := slices.SortedFunc(maps.Keys(d.prober.Dead()), stmt.Key.Compare)
+		if err := d.state.Age(dead, min(now-last, 2*ageInterval)); err != nil {
+			d.log.Warn("cannot save how long nodes have been dead; a restart would lose that time", "err", err)
+		}
+		last = now
+	}
+}

@@ -1,0 +1,293 @@
+package main
+
+import (
+	"context"
+	"fmt"
+	"maps"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/formthefog/formation/cmd/internal/api"
+	"github.com/formthefog/formation/cmd/internal/config"
+	"github.com/formthefog/formation/cmd/internal/history"
+	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/stmt"
+	"github.com/formthefog/formation/fogvm/boottime"
+	"github.com/formthefog/formation/fogvm/reconcile/plan"
+)
+
+// observation is the state of the node at one moment. Events are differences between two of them.
+type observation struct {
+	deciding, stateUnwritable, gaveWay bool
+	removed                            bool                       // reportRemoval records this
+	voteWriteError                     string                     // why lease votes cannot be written; empty if they can
+	slept                              time.Duration              // how long the host or formd was suspended before this observation
+	peers                              int                        // number of connected nodes
+	dead                               map[stmt.Key]time.Duration // when each node died, as time since boot
+	hasAnswered                        func(stmt.Key) bool        // reports whether a node has answered; nil means that none has
+	nodes                              []stmt.Key                 // sorted
+	leasesHeld                         map[string]bool            // whether each requested lease is held, by instance
+	leaseRefusals                      map[string]string          // why a lease is not held
+	twins                              map[stmt.Key]string        // the address of each node's twin
+	owners                             map[stmt.Key]string        // each owner's quota, as text
+	revokedInvites                     map[stmt.Key]bool          // revoked invites
+	overQuota                          map[stmt.Key]plan.Overrun  // owners that exceed their quotas
+	specs                              specView                   // nil disables events about specs and node records
+	view                               claimView                  // nil disables events about replicas on other nodes
+	nodeName                           func(stmt.Key) string      // formats node names; nil selects eventRecorder.nodeName
+}
+
+func (d *formd) observeNode() observation {
+	v := d.state.View()
+	s := observation{
+		view: v, specs: v, owners: d.owners.get(v), nodeName: v.ShowNode,
+		deciding: d.rec.Deciding(), stateUnwritable: d.state.Lag().Behind, peers: len(d.node.Peers()), dead: d.prober.Dead(), hasAnswered: d.prober.Sees, voteWriteError: d.leases.Unkept(), leasesHeld: map[string]bool{}, leaseRefusals: map[string]string{}, twins: map[stmt.Key]string{},
+	}
+	s.overQuota, s.revokedInvites = d.limits.get(v, d.id.nodeKey(), d.state)
+	if at := d.state.Twin(); at != "" {
+		s.twins[d.id.nodeKey()] = at
+	}
+	s.gaveWay = isClosed(d.state.GaveWay()) // read after Twin, so that a node that gave way is never reported as still running
+	s.removed = isClosed(d.membership.removed)
+	nodes := v.Nodes()
+	for _, n := range nodes {
+		if n.Twin != "" && n.Key != d.id.nodeKey() && !hasOwnKey(nodes, n.Key, n.Twin, d.isAlive) {
+			s.twins[n.Key] = n.Twin
+		}
+		s.nodes = append(s.nodes, n.Key) // sorted by key
+	}
+	for id, l := range d.leases.Status() {
+		s.leasesHeld[id], s.leaseRefusals[id] = l.Held, l.Reason
+	}
+	return s
+}
+
+const observeInterval = time.Second
+
+// watchNode records changes of the node until ctx ends.
+func (c *eventRecorder) watchNode(ctx context.Context, look func() observation) {
+	tick := time.NewTicker(observeInterval)
+	defer tick.Stop()
+	c.openOutages = c.loadOpenOutages()
+	last, at := look(), boottime.Now()
+	ready := false // the node has synchronised at least once
+	for {
+		select {
+		case <-ctx.Done():
+			return
+		case <-tick.C:
+		}
+		woke := boottime.Now()
+		now := look()
+		if now.slept = woke - at; now.slept < boottime.Gap {
+			now.slept = 0
+		}
+		at = boottime.Now()
+		c.recordChanges(last, now, at, ready)
+		last, ready = now, ready || now.deciding
+	}
+}
+
+// recordChanges records the differences between two observations. Until ready is true the node is
+// still learning about existing nodes, so it does not record them as joining.
+func (c *eventRecorder) recordChanges(last, now observation, at time.Duration, ready bool) {
+	switch {
+	case now.gaveWay && !last.gaveWay:
+		c.record(history.PastEvent{Kind: kindGaveWay, Text: "stopped making decisions: another host runs with this node's key"})
+	case now.gaveWay, now.removed:
+	case now.slept > 0:
+		c.record(history.PastEvent{Kind: kindUnsynced, Text: fmt.Sprintf("was suspended for %s, as when a host sleeps: it makes no decisions until it has synchronised", plan.Lasting(now.slept))})
+	case now.deciding && !last.deciding && now.peers == 0:
+		c.record(history.PastEvent{Kind: kindSynced, Text: "is not connected to any other node, and makes decisions alone"})
+	case now.deciding && !last.deciding:
+		c.record(history.PastEvent{Kind: kindSynced, Text: "is synchronised with its peers, and makes decisions"})
+	case !now.deciding && last.deciding:
+		c.record(history.PastEvent{Kind: kindUnsynced, Text: "is no longer synchronised, and makes no decisions until it is again"})
+	}
+	for k, at := range now.twins {
+		e := history.PastEvent{Kind: kindKeyTwice, Node: k, Text: "keeps running, but another host runs with its key, at " + displayAddr(at)}
+		if last.twins[k] != at && !now.gaveWay && !c.isTwinRecorded(e) {
+			c.record(e)
+		}
+	}
+	switch {
+	case now.stateUnwritable && !last.stateUnwritable:
+		c.record(history.PastEvent{Kind: kindDiskFull, Text: "cannot write its state, and acknowledges no changes: the disk is full or broken"})
+	case !now.stateUnwritable && last.stateUnwritable:
+		c.record(history.PastEvent{Kind: kindDiskFree, Text: "can write its state again"})
+	}
+	switch {
+	case now.voteWriteError != "" && last.voteWriteError == "":
+		c.record(history.PastEvent{Kind: kindDiskFull, Text: "cannot write its lease votes, and grants no leases: " + now.voteWriteError})
+	case now.voteWriteError == "" && last.voteWriteError != "":
+		c.record(history.PastEvent{Kind: kindDiskFree, Text: "can write its lease votes again"})
+	}
+	if now.gaveWay || now.removed {
+		now.dead = nil // other nodes are not expected to answer this node
+	}
+	c.summariseFlaps()
+	for k := range now.dead {
+		if since, was := last.dead[k]; was {
+			now.dead[k] = min(since, now.dead[k]) // probing may have restarted
+			c.recordLongOutage(k, at-now.dead[k])
+			continue
+		}
+		if _, known := c.openOutages[k]; !known {
+			c.recordOutageStart(k)
+		}
+		c.trackOrphans(k, last.view)
+	}
+	gone := func(k stmt.Key, list []stmt.Key) bool {
+		_, there := slices.BinarySearchFunc(list, k, stmt.Key.Compare)
+		return !there
+	}
+	for k, since := range last.dead {
+		if _, still := now.dead[k]; !still && !gone(k, now.nodes) && !now.gaveWay && !now.removed {
+			if now.hasAnswered != nil && !now.hasAnswered(k) { // this host slept and has not probed it yet
+				c.carryOverOutage(k, at-since)
+				continue
+			}
+			c.recordOutageEnd(k, at-since)
+		}
+	}
+	for k := range c.openOutages {
+		if _, dead := now.dead[k]; !dead && now.hasAnswered != nil && now.hasAnswered(k) {
+			c.recordOutageEnd(k, 0)
+		}
+	}
+	if ready {
+		c.recordNodeChanges(last.specs, now.specs)
+		for _, k := range now.nodes {
+			if gone(k, last.nodes) && k != c.self {
+				c.record(history.PastEvent{Kind: kindNodeJoined, Node: k, Text: "joined the network"})
+			}
+		}
+		for _, k := range last.nodes {
+			if gone(k, now.nodes) && k != c.self {
+				show := last.nodeName
+				if show == nil {
+					show = c.nodeName
+				}
+				c.recordWithNames(history.PastEvent{Kind: kindNodeLeft, Node: k, Text: "was removed from the network"}, show)
+				c.trackVacatedSlots(last.view, k, show(k))
+			}
+		}
+		c.recordOwnerChanges(last.owners, now.owners)
+		c.recordRevokedTickets(last.revokedInvites, now.revokedInvites)
+		c.recordSpecChanges(last, now)
+		c.recordQuotaOverruns(last.overQuota, now.overQuota)
+	}
+	c.recordTakeovers(now, at)
+	c.mu.Lock()
+	c.lastView = now.view
+	c.mu.Unlock()
+	c.recordLeaseChanges(last.leasesHeld, now, at)
+}
+
+// recordLeaseChanges records the leases that this node has lost or regained.
+func (c *eventRecorder) recordLeaseChanges(last map[string]bool, now observation, at time.Duration) {
+	tell := func(id, kind, format string, args ...any) {
+		r := c.replica(plan.VMID(id, 0))
+		e := replicaEvent(r)
+		e.Kind, e.Text = kind, fmt.Sprintf(format, append([]any{replicaName(r)}, args...)...)
+		c.log.Warn("this node "+e.Text, "instance", r.Instance, "instance_name", r.Name)
+		c.record(e)
+	}
+	for id := range c.leaseLostAt {
+		if _, wanted := now.leasesHeld[id]; !wanted {
+			delete(c.leaseLostAt, id)
+		}
+	}
+	for id, held := range now.leasesHeld {
+		since, lost := c.leaseLostAt[id]
+		switch {
+		case held && lost:
+			delete(c.leaseLostAt, id)
+			tell(id, kindLeaseBack, "regained the lease of %s after %s: its VM resumes", plan.Lasting(at-since))
+		case !held && last[id]:
+			if c.leaseLostAt == nil {
+				c.leaseLostAt = map[string]time.Duration{}
+			}
+			c.leaseLostAt[id] = at
+			why := ""
+			if r := now.leaseRefusals[id]; r != "" {
+				why = " (" + r + ")"
+			}
+			tell(id, kindLeaseLost, "lost the lease of %s: its VM pauses until a majority of the voters grants the lease again%s", why)
+		}
+	}
+}
+
+// recordNodeChanges records changes in the records of other nodes, because their own history is
+// unavailable while they are down.
+func (c *eventRecorder) recordNodeChanges(last, now specView) {
+	if last == nil || now == nil || last.Version() == now.Version() {
+		return
+	}
+	before := map[stmt.Key]crdt.Node{}
+	for _, n := range last.Nodes() {
+		before[n.Key] = n
+	}
+	for _, n := range now.Nodes() {
+		was, known := before[n.Key]
+		if !known || n.Key == c.self || n.Twin != "" { // the records of twins contradict each other
+			continue
+		}
+		if was.Version != n.Version {
+			c.record(history.PastEvent{Kind: kindVersion, Node: n.Key, Text: fmt.Sprintf("runs formd %s (was %s)", n.Version, was.Version)})
+		}
+		if what := nodeChanges(was, n); what != "" {
+			c.record(history.PastEvent{Kind: kindConfig, Node: n.Key, Text: "changed its configuration: " + what})
+		}
+		switch {
+		case n.Draining && !was.Draining:
+			c.record(history.PastEvent{Kind: kindDraining, Node: n.Key, Text: drainingText})
+		case !n.Draining && was.Draining:
+			c.record(history.PastEvent{Kind: kindNotDraining, Node: n.Key, Text: notDrainingText})
+		}
+		switch full, before := plan.Unwritable(n.Labels), plan.Unwritable(was.Labels); {
+		case full && !before:
+			c.record(history.PastEvent{Kind: kindDiskFull, Node: n.Key, Text: "cannot write to its disk: it acknowledges no changes, or grants no leases"})
+		case !full && before:
+			c.record(history.PastEvent{Kind: kindDiskFree, Node: n.Key, Text: "can write to its disk again"})
+		}
+	}
+}
+
+// nodeChanges describes the configured fields that differ between two records of a node. It omits
+// the disk, because the offer follows the free space.
+func nodeChanges(was, is crdt.Node) string {
+	var out []string
+	changed := func(what, before, after string) {
+		if before != after {
+			out = append(out, fmt.Sprintf("%s %s (was %s)", what, orNone(after), orNone(before)))
+		}
+	}
+	changed("name", was.Name, is.Name)
+	changed("cpus", fmt.Sprint(was.Total.CPUs), fmt.Sprint(is.Total.CPUs))
+	changed("memory", config.Size(was.Total.Memory).String(), config.Size(is.Total.Memory).String())
+	changed("region", was.Region, is.Region)
+	changed("accel", was.Accel, is.Accel)
+	changed("label", labelText(was.Labels), labelText(is.Labels))
+	changed("accept", api.AcceptText(was.Labels[plan.AcceptLabel]), api.AcceptText(is.Labels[plan.AcceptLabel]))
+	return strings.Join(out, ", ")
+}
+
+func orNone(s string) string {
+	if s == "" {
+		return "none"
+	}
+	return s
+}
+
+// labelText formats the labels that the operator set, without formd's own.
+func labelText(labels map[string]string) string {
+	var out []string
+	for _, k := range slices.Sorted(maps.Keys(labels)) {
+		if !strings.HasPrefix(k, "formd.") {
+			out = append(out, k+"="+labels[k])
+		}
+	}
+	return strings.Join(out, " ")
+}
