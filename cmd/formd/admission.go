@@ -114,7 +114,7 @@ func (a *admission) attachRevocation(err error, key stmt.Key, member []byte) err
 }
 
 func (a *admission) checkPeer(ctx context.Context, from peer.ID, hello []byte) (client bool, err error) {
-	if done(a.gaveWay) {
+	if isClosed(a.gaveWay) {
 		return false, errKeyUsedTwice
 	}
 	state := a.state
@@ -129,7 +129,7 @@ func (a *admission) checkPeer(ctx context.Context, from peer.ID, hello []byte) (
 	if v := state.View(); len(h.Session) == 0 && v.Revoked(key) && !v.IsMember(key, stmt.RoleNode) {
 		return false, a.attachRevocation(fmt.Errorf("%s %s any more: it was removed; to join again it needs an empty --data and a new ticket", key, notMemberPhrase), key, nil)
 	}
-	if done(a.removed) && (len(h.Session) > 0 || !state.View().IsMember(key, stmt.RoleNode)) {
+	if isClosed(a.removed) && (len(h.Session) > 0 || !state.View().IsMember(key, stmt.RoleNode)) {
 		return false, errNodeRemoved // members may still connect and learn of the removal
 	}
 	if len(h.Member) > 0 {
@@ -197,7 +197,7 @@ func (a *admission) sessionOwner(p peer.ID) stmt.Key {
 // mayStay reports whether a connected peer is still a member node, or a client that may still act
 // for its owner.
 func (a *admission) mayStay(v *crdt.View, p peer.ID) bool {
-	if done(a.gaveWay) {
+	if isClosed(a.gaveWay) {
 		return false
 	}
 	a.mu.Lock()
@@ -246,7 +246,7 @@ func (a *admission) dropRevokedPeers(ctx context.Context, views <-chan *crdt.Vie
 				continue
 			}
 			why := "its membership was revoked, or its owner removed it as a device"
-			if done(a.gaveWay) {
+			if isClosed(a.gaveWay) {
 				if !a.answeredTwin.Load() {
 					continue // leaveToTwin drops the peer after it has sent the reply
 				}

@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"github.com/libp2p/go-libp2p/core/peer"
+	"github.com/prometheus/client_golang/prometheus/promhttp"
 
 	"github.com/formthefog/formation/cmd/internal/api"
 	"github.com/formthefog/formation/cmd/internal/config"
@@ -32,7 +33,7 @@ func (d *formd) openAPI() error {
 		self: d.id.nodeKey(), version: versionText(), data: d.cfg.Data, state: d.state, isDiskWritable: d.isDiskWritable, synchronised: d.isSynchronised,
 		capacity: host.Capacity, world: place.worldOf, recorder: d.recorder, clockOffset: d.clocks.lastOffset,
 	}.withDescs())
-	metrics := metricsHandler(d.metrics)
+	metrics := promhttp.HandlerFor(d.metrics, promhttp.HandlerOpts{})
 	op := &operator{d.recorder, d.id, d.ticketAddrs, d.state, d.store, d.rec, d.now}
 	h := api.NewHandler(api.Config{
 		State:     &submitter{Replica: d.state, id: d.id, accept: d.accept, now: d.now, log: d.log},

@@ -48,15 +48,8 @@ type peerClock struct {
 }
 
 func (c *clockWatch) run(ctx context.Context) {
-	tick := time.NewTicker(clockPollInterval)
-	defer tick.Stop()
-	for {
-		select {
-		case <-ctx.Done():
-			return
-		case <-tick.C:
-			c.pollPeers(ctx, time.Now())
-		}
+	for now := range everyTick(ctx, clockPollInterval) {
+		c.pollPeers(ctx, now)
 	}
 }
 

@@ -15,15 +15,8 @@ const ageInterval = 10 * time.Minute
 // ageDeadNodes reports to the state how long nodes have been dead, until ctx ends. Time asleep
 // counts as at most one extra interval, because no node was probed then.
 func (d *formd) ageDeadNodes(ctx context.Context) {
-	tick := time.NewTicker(ageInterval)
-	defer tick.Stop()
 	last := boottime.Now()
-	for {
-		select {
-		case <-ctx.Done():
-			return
-		case <-tick.C:
-		}
+	for range everyTick(ctx, ageInterval) {
 		now := boottime.Now()
 		dead := slices.SortedFunc(maps.Keys(d.prober.Dead()), stmt.Key.Compare)
 		if err := d.state.Age(dead, min(now-last, 2*ageInterval)); err != nil {

@@ -28,19 +28,11 @@ type pathSearch struct {
 // upgradeRelayedConns replaces relayed connections with direct ones until ctx ends. Otherwise
 // packs, form ssh and the ingress would use a relay for ever. The mesh's probes punch the holes in
 // NATs, on the socket that QUIC shares.
-func (d *formd) upgradeRelayedConns(ctx context.Context) error {
-	tick := time.NewTicker(relayCheckInterval)
-	defer tick.Stop()
+func (d *formd) upgradeRelayedConns(ctx context.Context) {
 	seeks := map[peer.ID]*pathSearch{}
-	for {
-		select {
-		case <-ctx.Done():
-			return nil
-		case <-tick.C:
-		}
+	for now := range everyTick(ctx, relayCheckInterval) {
 		relayed := d.node.Relayed()
 		maps.DeleteFunc(seeks, func(p peer.ID, _ *pathSearch) bool { return !slices.Contains(relayed, p) })
-		now := time.Now()
 		for _, p := range relayed {
 			s := seeks[p]
 			if s == nil {

@@ -28,7 +28,7 @@ import (
 
 // Doctor checks the node for common problems.
 func (h *hostInfo) Doctor(ctx context.Context) []api.Check {
-	if done(h.state.GaveWay()) {
+	if isClosed(h.state.GaveWay()) {
 		// This host is a twin that has left the network. The usual advice for a node without peers,
 		// to wait or to forget the node, would harm the original.
 		return twinChecks(h.state, h.id.nodeKey(), nil)
@@ -83,7 +83,7 @@ func (h *hostInfo) Doctor(ctx context.Context) []api.Check {
 	if h.mesh.names != nil {
 		out = append(out, h.mesh.names.doctorCheck())
 	}
-	if s := h.sites(); s != nil && s.certificates != nil && !done(s.ended) {
+	if s := h.sites(); s != nil && s.certificates != nil && !isClosed(s.ended) {
 		out = append(out, s.certificatesCheck())
 	}
 	if h.id.RootKey != nil {

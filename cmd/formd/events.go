@@ -1,6 +1,7 @@
 package main
 
 import (
+	"cmp"
 	"errors"
 	"fmt"
 	"io/fs"
@@ -132,11 +133,7 @@ func replicaEvent(r reconcile.Replica) history.PastEvent {
 }
 
 func replicaName(r reconcile.Replica) string {
-	name := r.Name
-	if name == "" {
-		name = r.Instance
-	}
-	return fmt.Sprintf("%s/%d", name, r.Slot)
+	return fmt.Sprintf("%s/%d", cmp.Or(r.Name, r.Instance), r.Slot)
 }
 
 // recordDecision records a decision of the planner.
@@ -189,11 +186,7 @@ func (c *eventRecorder) recordVMEvent(v fogvm.Event) {
 	case fogvm.NotOnBridge:
 		e.Kind, e.Text = kindUnbridged, fmt.Sprintf("has no address on its bridge for %s: %s", replicaName(r), v.Reason)
 	default:
-		reason := v.Reason
-		if reason == "" {
-			reason = "no reason is known"
-		}
-		e.Kind, e.Text = kindVMEnded, fmt.Sprintf("lost the VM of %s: %s%s", replicaName(r), reason, retry)
+		e.Kind, e.Text = kindVMEnded, fmt.Sprintf("lost the VM of %s: %s%s", replicaName(r), cmp.Or(v.Reason, "no reason is known"), retry)
 	}
 	missed, tell := 0, true
 	c.mu.Lock()
@@ -320,18 +313,9 @@ func changedSettings(cfg config.Config, path string) ([]string, error) {
 	var out []string
 	for key, v := range is {
 		if old, known := was[key]; known && fmt.Sprint(old) != fmt.Sprint(v) { // a new setting is not a change
-			out = append(out, fmt.Sprintf("%s %s (was %s)", key, orNone(fmt.Sprint(v)), orNone(fmt.Sprint(old))))
+			out = append(out, fmt.Sprintf("%s %s (was %s)", key, cmp.Or(fmt.Sprint(v), "none"), cmp.Or(fmt.Sprint(old), "none")))
 		}
 	}
 	slices.Sort(out)
 	return out, whole.Write(path, text, 0o600)
-}
-
-func isClosed(c <-chan struct{}) bool {
-	select {
-	case <-c:
-		return true
-	default:
-		return false
-	}
 }

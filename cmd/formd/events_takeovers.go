@@ -1,7 +1,9 @@
 package main
 
 import (
+	"cmp"
 	"fmt"
+	"maps"
 	"slices"
 	"time"
 
@@ -40,12 +42,8 @@ func (c *eventRecorder) trackOrphans(node stmt.Key, v claimView) {
 // recordTakeovers records which other nodes took over from a dead node. Every node records this, so
 // that the history of any node can explain the takeover.
 func (c *eventRecorder) recordTakeovers(now observation, at time.Duration) {
-	var order []plan.Slot
-	for s := range c.orphans {
-		order = append(order, s)
-	}
-	slices.SortFunc(order, func(a, b plan.Slot) int {
-		return slices.Compare([]byte(plan.VMID(a.Instance, a.Slot)), []byte(plan.VMID(b.Instance, b.Slot)))
+	order := slices.SortedFunc(maps.Keys(c.orphans), func(a, b plan.Slot) int {
+		return cmp.Compare(plan.VMID(a.Instance, a.Slot), plan.VMID(b.Instance, b.Slot))
 	})
 	for _, s := range order {
 		o := c.orphans[s]

@@ -313,7 +313,7 @@ func TestFailedStartIsKept(t *testing.T) {
 	p := newProc(t, "--metrics", taken.Addr().String())
 	p.launch()
 	testwait.UntilNil(t, time.Minute, "formd ends", func() error {
-		if !done(p.exited) {
+		if !isClosed(p.exited) {
 			return errors.New("it runs")
 		}
 		return nil

@@ -1,6 +1,7 @@
 package main
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"maps"
@@ -67,17 +68,10 @@ const observeInterval = time.Second
 
 // watchNode records changes of the node until ctx ends.
 func (c *eventRecorder) watchNode(ctx context.Context, look func() observation) {
-	tick := time.NewTicker(observeInterval)
-	defer tick.Stop()
 	c.openOutages = c.loadOpenOutages()
 	last, at := look(), boottime.Now()
 	ready := false // the node has synchronised at least once
-	for {
-		select {
-		case <-ctx.Done():
-			return
-		case <-tick.C:
-		}
+	for range everyTick(ctx, observeInterval) {
 		woke := boottime.Now()
 		now := look()
 		if now.slept = woke - at; now.slept < boottime.Gap {
@@ -261,7 +255,7 @@ func nodeChanges(was, is crdt.Node) string {
 	var out []string
 	changed := func(what, before, after string) {
 		if before != after {
-			out = append(out, fmt.Sprintf("%s %s (was %s)", what, orNone(after), orNone(before)))
+			out = append(out, fmt.Sprintf("%s %s (was %s)", what, cmp.Or(after, "none"), cmp.Or(before, "none")))
 		}
 	}
 	changed("name", was.Name, is.Name)
@@ -272,13 +266,6 @@ func nodeChanges(was, is crdt.Node) string {
 	changed("label", labelText(was.Labels), labelText(is.Labels))
 	changed("accept", api.AcceptText(was.Labels[plan.AcceptLabel]), api.AcceptText(is.Labels[plan.AcceptLabel]))
 	return strings.Join(out, ", ")
-}
-
-func orNone(s string) string {
-	if s == "" {
-		return "none"
-	}
-	return s
 }
 
 // labelText formats the labels that the operator set, without formd's own.

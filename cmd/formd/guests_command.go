@@ -32,7 +32,7 @@ func newGuestsCommand(stdout, stderr io.Writer) *cobra.Command {
 Their disks stay, and formd starts the VMs again at its next start.
 
 formd-guests.service runs this when the host is shut down or rebooted.`,
-		Args: func(_ *cobra.Command, args []string) error { return usageProblem(noArgs(args)) },
+		Args: noArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			c, _, err := config.Resolve(cmd.Flags(), file, config.HostEnv())
 			if err != nil {

@@ -303,11 +303,10 @@ func (i *identity) signMember(key stmt.Key, role stmt.Role, now time.Time) ([]by
 
 // buildTicket returns a ticket to this node's network with the invite that the node has.
 func (i *identity) buildTicket(addrs []string) stmt.Ticket {
-	t := stmt.Ticket{
+	return stmt.Ticket{
 		Name: i.Name, Root: i.Root, InviteSeed: i.InviteSeed, Invite: i.Invite,
 		Bootstrap: addrs, BasePublishers: i.trustedPublishers(), Settings: i.Settings,
 	}
-	return t
 }
 
 // trustedPublishers returns the keys whose base names this node trusts.

@@ -200,10 +200,8 @@ func (s *publicSites) syncRoutes(ctx context.Context, views <-chan *crdt.View) {
 			}
 			said = problems
 		}
-		select {
-		case <-ctx.Done():
+		if !sleepOrDone(ctx, routesPause) {
 			return
-		case <-time.After(routesPause):
 		}
 	}
 }

@@ -13,7 +13,6 @@ import (
 	"github.com/libp2p/go-libp2p/core/network"
 	"github.com/libp2p/go-libp2p/core/peer"
 	ma "github.com/multiformats/go-multiaddr"
-	manet "github.com/multiformats/go-multiaddr/net"
 
 	"github.com/formthefog/formation/cmd/internal/api"
 	"github.com/formthefog/formation/cmd/internal/routes"
@@ -125,15 +124,8 @@ func isAddrAmong(at []netip.Addr, address string) bool {
 }
 
 func isMultiaddrAmong(at []netip.Addr, m ma.Multiaddr) bool {
-	if _, circuit := m.ValueForProtocol(ma.P_CIRCUIT); circuit == nil {
-		return false
-	}
-	ip, err := manet.ToIP(m)
-	if err != nil {
-		return false
-	}
-	a, ok := netip.AddrFromSlice(ip)
-	return ok && slices.Contains(at, a.Unmap())
+	a, ok := routes.DirectIP(m)
+	return ok && slices.Contains(at, a)
 }
 
 // isConnAmong checks the actual remote address of a stream. A published address proves nothing.

@@ -12,8 +12,8 @@ import (
 	"time"
 
 	ma "github.com/multiformats/go-multiaddr"
-	manet "github.com/multiformats/go-multiaddr/net"
 
+	"github.com/formthefog/formation/cmd/internal/routes"
 	"github.com/formthefog/formation/wg/ingress"
 )
 
@@ -124,11 +124,8 @@ func ownAddresses(given []string, seen func() []string) []netip.Addr {
 		if err != nil {
 			continue
 		}
-		if _, circuit := m.ValueForProtocol(ma.P_CIRCUIT); circuit == nil {
-			continue // a relay's address
-		}
-		if ip, err := manet.ToIP(m); err == nil {
-			add(ip)
+		if a, ok := routes.DirectIP(m); ok {
+			add(a.AsSlice())
 		}
 	}
 	// After an error the other sources still apply.

@@ -116,9 +116,9 @@ Exit codes: 0 done, 1 failed, 2 usage or invalid configuration, 3 not found,
 	return root
 }
 
-func noArgs(args []string) error {
+func noArgs(_ *cobra.Command, args []string) error {
 	if len(args) > 0 {
-		return fmt.Errorf("unexpected argument %q", args[0])
+		return usageProblem(fmt.Errorf("unexpected argument %q", args[0]))
 	}
 	return nil
 }
@@ -135,7 +135,7 @@ When it is ready it prints one line on stdout:
 
 Flags override the configuration file, which is the first of --config,
 $SECRET_PATH, /etc/formd/formd.toml and $XDG_CONFIG_HOME/formd/formd.toml.`,
-		Args: func(_ *cobra.Command, args []string) error { return usageProblem(noArgs(args)) },
+		Args: noArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			c, file, err := config.Resolve(cmd.Flags(), file, config.HostEnv())
 			if err != nil {
@@ -198,7 +198,7 @@ func newVersionCommand(stdout io.Writer) *cobra.Command {
 	cmd := &cobra.Command{
 		Use:   "version",
 		Short: "Print the version",
-		Args:  func(_ *cobra.Command, args []string) error { return usageProblem(noArgs(args)) },
+		Args:  noArgs,
 		RunE: func(*cobra.Command, []string) error {
 			if asJSON {
 				return json.NewEncoder(stdout).Encode(map[string]string{

@@ -77,7 +77,7 @@ func (s *ownMembership) handleRefusalProof(by peer.ID, proof []byte) {
 
 // isBarred reports whether no peer has ever admitted this node, and some peer refuses it.
 func (s *ownMembership) isBarred() bool {
-	return s.awaitsAdmission.Load() && (done(s.removed) || len(s.peers.Peers()) == 0 && len(s.peers.RefusedBy()) > 0)
+	return s.awaitsAdmission.Load() && (isClosed(s.removed) || len(s.peers.Peers()) == 0 && len(s.peers.RefusedBy()) > 0)
 }
 
 // describeProblem returns why the node is not a member, and the remedy. Both are empty for a
@@ -87,7 +87,7 @@ func (s *ownMembership) describeProblem() (detail, fix string) {
 		stopped = "the node makes no decisions, and its VMs are shut down; their disks stay under --data"
 		renew   = "get a new ticket with form net invite on a node of the network, then restart: formd run --join TICKET"
 	)
-	out, refused := done(s.removed), s.peers.RefusedBy()
+	out, refused := isClosed(s.removed), s.peers.RefusedBy()
 	switch {
 	case out && s.state.View().Revoked(s.id.nodeKey()):
 		return "this node was removed from its network, and its key cannot rejoin: " + stopped,
@@ -150,24 +150,20 @@ func (d *formd) reportRemoval(ctx context.Context) {
 
 // waitUntilAdmitted waits while this node is removed or barred. It returns false if ctx ends first.
 func (d *formd) waitUntilAdmitted(ctx context.Context) bool {
-	excluded := func() bool { return d.membership.isBarred() || done(d.membership.removed) }
+	excluded := func() bool { return d.membership.isBarred() || isClosed(d.membership.removed) }
 	if !excluded() {
 		return true
 	}
 	detail, fix := d.membership.describeProblem()
-	if !done(d.membership.removed) { // otherwise reportRemoval logs it
+	if !isClosed(d.membership.removed) { // otherwise reportRemoval logs it
 		d.log.Error(detail, "fix", fix)
 	}
 	fmt.Fprintf(d.stderr, "formd: not ready: %s; %s\n", detail, fix)
 	// systemd would kill a service that never reports ready, and then doctor could not be asked.
 	d.notifySystemd("STATUS=not ready: " + detail + "\n" + daemon.SdNotifyReady)
-	tick := time.NewTicker(admissionPollInterval)
-	defer tick.Stop()
 	for excluded() {
-		select {
-		case <-ctx.Done():
+		if !sleepOrDone(ctx, admissionPollInterval) {
 			return false
-		case <-tick.C:
 		}
 	}
 	d.notifySystemd("STATUS=")

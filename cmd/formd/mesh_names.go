@@ -180,14 +180,7 @@ func (n *meshNames) syncNames(ctx context.Context, dead func() map[stmt.Key]time
 	var last *meshview.Book
 	var without map[stmt.Key]time.Duration
 	said := ""
-	for wait := time.Duration(0); ; {
-		timer := time.NewTimer(wait)
-		select {
-		case <-ctx.Done():
-			timer.Stop()
-			return
-		case <-timer.C:
-		}
+	for wait := time.Duration(0); sleepOrDone(ctx, wait); {
 		wait = namesInterval
 		n.mu.Lock()
 		book := n.book

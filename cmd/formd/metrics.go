@@ -6,7 +6,6 @@ import (
 
 	"github.com/prometheus/client_golang/prometheus"
 	"github.com/prometheus/client_golang/prometheus/collectors"
-	"github.com/prometheus/client_golang/prometheus/promhttp"
 
 	"github.com/formthefog/formation/cmd/internal/api"
 	"github.com/formthefog/formation/crdt"
@@ -27,15 +26,12 @@ type collector struct {
 	leases    func() reconcile.LeaseStats
 	refused   func() map[string]uint64 // refused connections, by reason
 	requests  func() map[string]uint64 // refused requests, by reason
-	descs     map[string]*prometheus.Desc
+	metricDescs
 }
 
 func newCollector(node *p2p.Node, m *mesh, state *crdt.Replica, placement api.Placement, g guestService, leases func() reconcile.LeaseStats, refused, requests func() map[string]uint64) *collector {
-	c := &collector{node: node, mesh: m, state: state, placement: placement, guests: g, leases: leases, refused: refused, requests: requests, descs: map[string]*prometheus.Desc{}}
-	for name, d := range map[string]struct {
-		help   string
-		labels []string
-	}{
+	c := &collector{node: node, mesh: m, state: state, placement: placement, guests: g, leases: leases, refused: refused, requests: requests}
+	c.metricDescs = newMetricDescs("formd_", map[string]metricHelp{
 		"peers":                        {"Nodes that this node is connected to.", nil},
 		"clients":                      {"Clients connected to this node.", nil},
 		"nodes":                        {"Nodes of the swarm, by their state according to this node's probes.", []string{"live"}},
@@ -67,26 +63,13 @@ func newCollector(node *p2p.Node, m *mesh, state *crdt.Replica, placement api.Pl
 		"mesh_hosts":                   {"Hosts and devices that recently exchanged mesh datagrams with this node, by path.", []string{"path"}},
 		"mesh_received_bytes":          {"Bytes that this host's own mesh interface received from its current peers.", nil},
 		"mesh_sent_bytes":              {"Bytes that this host's own mesh interface sent to its current peers.", nil},
-	} {
-		c.descs[name] = prometheus.NewDesc("formd_"+name, d.help, d.labels, nil)
-	}
+	})
 	return c
-}
-
-// Describe implements prometheus.Collector.
-func (c *collector) Describe(ch chan<- *prometheus.Desc) {
-	for _, d := range c.descs {
-		ch <- d
-	}
 }
 
 // Collect implements prometheus.Collector.
 func (c *collector) Collect(ch chan<- prometheus.Metric) {
-	send := func(name string, t prometheus.ValueType, v float64, labels ...string) {
-		ch <- prometheus.MustNewConstMetric(c.descs[name], t, v, labels...)
-	}
-	gauge := func(name string, v float64, labels ...string) { send(name, prometheus.GaugeValue, v, labels...) }
-	count := func(name string, v float64, labels ...string) { send(name, prometheus.CounterValue, v, labels...) }
+	gauge, count := c.sender(ch, prometheus.GaugeValue), c.sender(ch, prometheus.CounterValue)
 
 	net := c.node.Stats()
 	gauge("peers", float64(net.Peers))
@@ -182,10 +165,6 @@ func newMetricsRegistry(c *collector) *prometheus.Registry {
 	return r
 }
 
-func metricsHandler(r *prometheus.Registry) http.Handler {
-	return promhttp.HandlerFor(r, promhttp.HandlerOpts{})
-}
-
 // pprofHandler serves profiles. Only the unix socket can reach it.
 func pprofHandler() http.Handler {
 	mux := http.NewServeMux()
@@ -194,4 +173,34 @@ func pprofHandler() http.Handler {
 	mux.HandleFunc("/debug/pprof/symbol", pprof.Symbol)
 	mux.HandleFunc("/debug/pprof/trace", pprof.Trace)
 	return mux
+}
+
+// metricDescs describes the metrics of one collector, by their names without the prefix.
+type metricDescs map[string]*prometheus.Desc
+
+type metricHelp struct {
+	help   string
+	labels []string
+}
+
+func newMetricDescs(prefix string, metrics map[string]metricHelp) metricDescs {
+	descs := metricDescs{}
+	for name, m := range metrics {
+		descs[name] = prometheus.NewDesc(prefix+name, m.help, m.labels, nil)
+	}
+	return descs
+}
+
+// Describe implements prometheus.Collector.
+func (d metricDescs) Describe(ch chan<- *prometheus.Desc) {
+	for _, desc := range d {
+		ch <- desc
+	}
+}
+
+// sender returns a function that sends samples of type t to ch.
+func (d metricDescs) sender(ch chan<- prometheus.Metric, t prometheus.ValueType) func(name string, v float64, labels ...string) {
+	return func(name string, v float64, labels ...string) {
+		ch <- prometheus.MustNewConstMetric(d[name], t, v, labels...)
+	}
 }

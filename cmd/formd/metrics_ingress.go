@@ -10,15 +10,12 @@ import (
 // addresses, so owners and clients cannot add label values.
 type ingressCollector struct {
 	sites *publicSites
-	descs map[string]*prometheus.Desc
+	metricDescs
 }
 
 func newIngressCollector(s *publicSites) *ingressCollector {
-	c := &ingressCollector{sites: s, descs: map[string]*prometheus.Desc{}}
-	for name, d := range map[string]struct {
-		help   string
-		labels []string
-	}{
+	c := &ingressCollector{sites: s}
+	c.metricDescs = newMetricDescs("formd_ingress_", map[string]metricHelp{
 		"requests_total":                        {"HTTP requests to sites, by status class. With code=broken, the response ended early; with code=none, the client left before the response.", []string{"code"}},
 		"retries_total":                         {"Requests that were retried on another replica.", nil},
 		"failed_total":                          {"HTTP requests, TCP connections and UDP clients that no replica accepted.", []string{"kind"}},
@@ -31,35 +28,21 @@ func newIngressCollector(s *publicSites) *ingressCollector {
 		"certificates_expiry_timestamp_seconds": {"Unix time at which the first certificate expires.", nil},
 		"certificates_obtained_total":           {"Certificates obtained, including renewals.", nil},
 		"certificates_obtain_failures_total":    {"Failed attempts to obtain a certificate.", nil},
-	} {
-		c.descs[name] = prometheus.NewDesc("formd_ingress_"+name, d.help, d.labels, nil)
-	}
+	})
 	return c
-}
-
-// Describe implements prometheus.Collector.
-func (c *ingressCollector) Describe(ch chan<- *prometheus.Desc) {
-	for _, d := range c.descs {
-		ch <- d
-	}
 }
 
 // Collect implements prometheus.Collector.
 func (c *ingressCollector) Collect(ch chan<- prometheus.Metric) {
-	gauge := func(name string, v float64, labels ...string) {
-		ch <- prometheus.MustNewConstMetric(c.descs[name], prometheus.GaugeValue, v, labels...)
-	}
-	counts := func(name string, by map[string]uint64) {
-		for word, n := range by {
-			ch <- prometheus.MustNewConstMetric(c.descs[name], prometheus.CounterValue, float64(n), word)
+	gauge, count := c.sender(ch, prometheus.GaugeValue), c.sender(ch, prometheus.CounterValue)
+	counts := func(name string, byLabel map[string]uint64) {
+		for label, n := range byLabel {
+			count(name, float64(n), label)
 		}
-	}
-	count := func(name string, n uint64) {
-		ch <- prometheus.MustNewConstMetric(c.descs[name], prometheus.CounterValue, float64(n))
 	}
 	s := c.sites.Stats()
 	counts("requests_total", s.Requests)
-	count("retries_total", s.Repeated)
+	count("retries_total", float64(s.Repeated))
 	counts("failed_total", s.Failed)
 	for kind, n := range s.Open {
 		gauge("open", float64(n), kind)
@@ -70,8 +53,8 @@ func (c *ingressCollector) Collect(ch chan<- prometheus.Metric) {
 	if c.sites.certificates != nil {
 		held := c.sites.certificates.Stats(c.sites.Sites())
 		s.Refused[ingress.RefusedName] = held.Refused
-		count("certificates_obtained_total", held.Obtained)
-		count("certificates_obtain_failures_total", held.Failed)
+		count("certificates_obtained_total", float64(held.Obtained))
+		count("certificates_obtain_failures_total", float64(held.Failed))
 		gauge("certificates", float64(held.Held))
 		gauge("certificates_missing", float64(held.Elsewhere), "elsewhere")
 		gauge("certificates_missing", float64(held.Missing), "refused")

@@ -24,16 +24,11 @@ type nodeCollector struct {
 	capacity       func() api.Capacity
 	world          func(*crdt.View) plan.World
 	recorder       *eventRecorder
-	descs          map[string]*prometheus.Desc
+	metricDescs
 }
 
-// withDescs fills in what is measured.
 func (n nodeCollector) withDescs() *nodeCollector {
-	n.descs = map[string]*prometheus.Desc{}
-	for name, d := range map[string]struct {
-		help   string
-		labels []string
-	}{
+	n.metricDescs = newMetricDescs("formd_", map[string]metricHelp{
 		"build_info":            {"Always 1. The label is the version of formd.", []string{"version"}},
 		"synchronised":          {"1 if the node has compared its state with its peers and makes decisions. 0 if it makes no decisions (its VMs keep running), or if it reaches no other node of its network.", nil},
 		"clock_offset_seconds":  {"How far this host's clock is ahead of the clocks of most peers, to about a second. Negative if it is behind, and 0 without peers. Peers are asked when they connect and then every ten minutes.", nil},
@@ -52,25 +47,13 @@ func (n nodeCollector) withDescs() *nodeCollector {
 		"takeovers_total":       {"Replicas that this node has taken over from nodes that failed or left.", nil},
 		"vm_ends_total":         {"VMs that ended on this node, by cause. With cause=asked, the node decided to stop the VM.", []string{"cause"}},
 		"history_dropped_total": {"Events that were dropped before they could be written to the disk.", nil},
-	} {
-		n.descs[name] = prometheus.NewDesc("formd_"+name, d.help, d.labels, nil)
-	}
+	})
 	return &n
-}
-
-// Describe implements prometheus.Collector.
-func (n *nodeCollector) Describe(ch chan<- *prometheus.Desc) {
-	for _, d := range n.descs {
-		ch <- d
-	}
 }
 
 // Collect implements prometheus.Collector.
 func (n *nodeCollector) Collect(ch chan<- prometheus.Metric) {
-	send := func(name string, t prometheus.ValueType, v float64, labels ...string) {
-		ch <- prometheus.MustNewConstMetric(n.descs[name], t, v, labels...)
-	}
-	gauge := func(name string, v float64, labels ...string) { send(name, prometheus.GaugeValue, v, labels...) }
+	gauge, count := n.sender(ch, prometheus.GaugeValue), n.sender(ch, prometheus.CounterValue)
 	yes := func(name string, is bool) {
 		if is {
 			gauge(name, 1)
@@ -104,9 +87,9 @@ func (n *nodeCollector) Collect(ch chan<- prometheus.Metric) {
 	gauge("replicas_over_quota", float64(s.OverQuota))
 
 	takeovers, ends := n.recorder.counts()
-	send("takeovers_total", prometheus.CounterValue, float64(takeovers))
-	for cause, count := range ends {
-		send("vm_ends_total", prometheus.CounterValue, float64(count), string(cause))
+	count("takeovers_total", float64(takeovers))
+	for cause, ended := range ends {
+		count("vm_ends_total", float64(ended), string(cause))
 	}
-	send("history_dropped_total", prometheus.CounterValue, float64(n.recorder.history.Dropped()))
+	count("history_dropped_total", float64(n.recorder.history.Dropped()))
 }

@@ -1,6 +1,7 @@
 package main
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -177,10 +178,7 @@ func (d *formd) openData() (err error) {
 
 // openHistory opens the history and records the start of this run.
 func (d *formd) openHistory() {
-	version, file := versionText(), d.file
-	if file == "" {
-		file = "none"
-	}
+	version, file := versionText(), cmp.Or(d.file, "none")
 	d.log.Info("formd starts", "version", version, "network", d.id.Name, "config", file, "data", d.cfg.Data)
 	d.history = history.Open(d.dataPath("history"), history.DefaultBounds, d.log.With("part", "history"))
 	d.recorder = &eventRecorder{
@@ -398,7 +396,7 @@ func (d *formd) serve(ctx context.Context) error {
 	}
 	above.Go(func() error { d.recorder.watchNode(workCtx, d.observeNode); return nil })
 	above.Go(func() error { d.clocks.run(workCtx); return nil })
-	above.Go(func() error { return d.upgradeRelayedConns(workCtx) })
+	above.Go(func() error { d.upgradeRelayedConns(workCtx); return nil })
 	for _, s := range d.servers {
 		above.Go(func() error { return s.serve(workCtx) })
 	}

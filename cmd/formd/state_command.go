@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"io"
 	"io/fs"
+	"maps"
 	"os"
 	"path/filepath"
 	"slices"
@@ -40,7 +41,7 @@ func newVerifyCommand(stdout io.Writer, data *string) *cobra.Command {
 		Long: `Read the state log frame by frame, and check the checksum, canonical form, network and
 signature of every statement. Then replay the log and report the result. The exit code
 is 1 if the log is damaged or contains an invalid statement.`,
-		Args: func(_ *cobra.Command, args []string) error { return usageProblem(noArgs(args)) },
+		Args: noArgs,
 		RunE: func(*cobra.Command, []string) error { return verifyState(*data, asJSON, stdout) },
 	}
 	cmd.Flags().BoolVar(&asJSON, "json", false, "print the answer as JSON")
@@ -54,7 +55,7 @@ func newDumpCommand(stdout io.Writer, data *string) *cobra.Command {
 		Long: `Print one line of JSON for each statement of the state log, in order. A line has the
 offset of the frame; the statement's ID, kind, author, epoch, sequence number and body;
 and the result of replaying it (held, waits, superseded, refused or bad).`,
-		Args: func(_ *cobra.Command, args []string) error { return usageProblem(noArgs(args)) },
+		Args: noArgs,
 		RunE: func(*cobra.Command, []string) error { return dumpState(*data, f, stdout) },
 	}
 	cmd.Flags().StringVar(&f.kind, "kind", "", "only statements of this kind")
@@ -158,7 +159,7 @@ func verifyState(data string, asJSON bool, stdout io.Writer) error {
 func (r stateReport) writeText(w io.Writer) error {
 	p := &errWriter{w: w}
 	p.printf("%s: %d bytes, %d frames\n", r.Log, r.Bytes, r.Frames)
-	for _, k := range sortedNames(r.Kinds) {
+	for _, k := range slices.Sorted(maps.Keys(r.Kinds)) {
 		p.printf("  %-12s %d\n", k, r.Kinds[k])
 	}
 	for _, f := range []crdt.Fate{crdt.FateHeld, crdt.FateSuperseded, crdt.FateWaits, crdt.FateRefused, crdt.FateBad} {
@@ -192,15 +193,6 @@ func (l *errWriter) printf(format string, args ...any) {
 	if l.err == nil {
 		_, l.err = fmt.Fprintf(l.w, format, args...)
 	}
-}
-
-func sortedNames(m map[string]int) []string {
-	out := make([]string, 0, len(m))
-	for k := range m {
-		out = append(out, k)
-	}
-	slices.Sort(out)
-	return out
 }
 
 // dumpFilter selects the statements to print. An empty field matches all.

@@ -21,6 +21,7 @@ import (
 	"github.com/formthefog/formation/fogvm/guest"
 	"github.com/formthefog/formation/fogvm/reconcile"
 	"github.com/formthefog/formation/fogvm/reconcile/plan"
+	"github.com/formthefog/formation/internal/wakeup"
 	"github.com/formthefog/formation/wg/carrier"
 )
 
@@ -278,7 +279,7 @@ func (l *guestLink) setLocations(where []peerLocation) {
 	defer l.mu.Unlock()
 	if !slices.Equal(where, l.where) {
 		l.where = where
-		nudge(l.locationsChanged)
+		wakeup.Send(l.locationsChanged)
 	}
 }
 
@@ -287,14 +288,7 @@ func (l *guestLink) setStatements(told statementBundle) {
 	defer l.mu.Unlock()
 	if told.sum != l.bundle.sum {
 		l.bundle = told
-		nudge(l.bundleChanged)
-	}
-}
-
-func nudge(c chan struct{}) {
-	select {
-	case c <- struct{}{}:
-	default:
+		wakeup.Send(l.bundleChanged)
 	}
 }
 

@@ -52,15 +52,6 @@ func (l *guestLink) retryForever(ctx context.Context, what string, do func() err
 	}
 }
 
-func sleepOrDone(ctx context.Context, d time.Duration) {
-	t := time.NewTimer(d)
-	defer t.Stop()
-	select {
-	case <-t.C:
-	case <-ctx.Done():
-	}
-}
-
 // forwardDatagrams moves datagrams both ways until the port or ctx ends. It closes port.
 func (l *guestLink) forwardDatagrams(ctx context.Context, port *fogvm.MeshPort) error {
 	ctx, cancel := context.WithCancel(ctx)

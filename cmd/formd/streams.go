@@ -167,10 +167,7 @@ func abortConn(ctx context.Context, c net.Conn) error {
 	if !ok {
 		return c.Close()
 	}
-	select {
-	case <-time.After(resetDelay):
-	case <-ctx.Done():
-	}
+	sleepOrDone(ctx, resetDelay)
 	return stream.Reset()
 }
 

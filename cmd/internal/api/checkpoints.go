@@ -27,12 +27,9 @@ type CheckpointRequest struct {
 const maxCheckpointNote = 200 // bytes
 
 func (s *server) handleCheckpoint(w http.ResponseWriter, r *http.Request) error {
-	spec, err := s.findInstance(s.State.View(), r)
+	spec, err := s.findOwnInstance(s.State.View(), r)
 	if err != nil {
 		return err
-	}
-	if CallerOf(r.Context()).Owner != spec.Owner {
-		return Problemf(ExitNotAllowed, "instance %s is another owner's", spec.ID)
 	}
 	req, err := decodeBody[CheckpointRequest](r)
 	if err != nil {

@@ -299,15 +299,9 @@ func stream[T any](ctx context.Context, c *Client, method, path string, body any
 		}
 		return f(v)
 	})
-	if err == nil {
-		return nil
-	}
 	var p *Problem
 	var broken *streamError
-	switch {
-	case errors.As(err, &p):
-		return err
-	case errors.As(err, &broken):
+	if !errors.As(err, &p) && errors.As(err, &broken) {
 		return c.transportProblem(ctx, fmt.Errorf("%s %s: %w", method, path, err))
 	}
 	return err

@@ -35,12 +35,9 @@ type Disk struct {
 }
 
 func (s *server) handleDisks(w http.ResponseWriter, r *http.Request) error {
-	spec, err := s.findInstance(s.State.View(), r)
+	spec, err := s.findOwnInstance(s.State.View(), r)
 	if err != nil {
 		return err
-	}
-	if CallerOf(r.Context()).Owner != spec.Owner {
-		return Problemf(ExitNotAllowed, "instance %s is another owner's", spec.ID)
 	}
 	return replyJSON(w, append([]Disk{}, s.Guests.Disks(spec.ID)...))
 }

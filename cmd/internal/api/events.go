@@ -1,6 +1,8 @@
 package api
 
 import (
+	"cmp"
+	"maps"
 	"net/http"
 	"slices"
 	"time"
@@ -38,7 +40,9 @@ func takeSnapshot(v *crdt.View, owner stmt.Key, only string) snapshot {
 // diffSnapshots returns the events that lead from a to b, in a fixed order.
 func diffSnapshots(a, b snapshot, now time.Time) []Event {
 	var out []Event
-	for _, id := range sortedKeys(a.specs, b.specs) {
+	ids := maps.Clone(a.specs)
+	maps.Copy(ids, b.specs)
+	for _, id := range slices.Sorted(maps.Keys(ids)) {
 		old, was := a.specs[id]
 		spec, is := b.specs[id]
 		e := Event{Time: now, Instance: id, Phase: string(spec.Phase), Detail: spec.Name}
@@ -74,32 +78,9 @@ func diffSnapshots(a, b snapshot, now time.Time) []Event {
 		}
 	}
 	slices.SortStableFunc(out, func(x, y Event) int {
-		if x.Instance != y.Instance {
-			return compareStrings(x.Instance, y.Instance)
-		}
-		return x.Slot - y.Slot
+		return cmp.Or(cmp.Compare(x.Instance, y.Instance), x.Slot-y.Slot)
 	})
 	return out
-}
-
-func compareStrings(a, b string) int {
-	if a < b {
-		return -1
-	} else if a > b {
-		return 1
-	}
-	return 0
-}
-
-func sortedKeys(maps ...map[string]crdt.Spec) []string {
-	var keys []string
-	for _, m := range maps {
-		for k := range m {
-			keys = append(keys, k)
-		}
-	}
-	slices.Sort(keys)
-	return slices.Compact(keys)
 }
 
 func (s *server) handleEvents(w http.ResponseWriter, r *http.Request) error {

@@ -64,8 +64,11 @@ func Problemf(exit int, format string, args ...any) *Problem {
 
 // MethodProblem returns the Problem for an HTTP method that is not allowed.
 func MethodProblem(format string, args ...any) *Problem {
-	p := Problemf(ExitUsage, format, args...)
-	p.Status, p.Title = http.StatusMethodNotAllowed, http.StatusText(http.StatusMethodNotAllowed)
+	return Problemf(ExitUsage, format, args...).withStatus(http.StatusMethodNotAllowed)
+}
+
+func (p *Problem) withStatus(status int) *Problem {
+	p.Status, p.Title = status, http.StatusText(status)
 	return p
 }
 
@@ -95,15 +98,11 @@ func asProblem(err error) *Problem {
 	}
 	var tooBig *http.MaxBytesError
 	if errors.As(err, &tooBig) {
-		q := Problemf(ExitUsage, "the body is over %d bytes", tooBig.Limit)
-		q.Status, q.Title = http.StatusRequestEntityTooLarge, http.StatusText(http.StatusRequestEntityTooLarge)
-		return q
+		return Problemf(ExitUsage, "the body is over %d bytes", tooBig.Limit).withStatus(http.StatusRequestEntityTooLarge)
 	}
 	var slow net.Error
 	if errors.As(err, &slow) && slow.Timeout() && !errors.Is(err, context.DeadlineExceeded) {
-		q := Problemf(ExitTimeout, "the request did not arrive in time")
-		q.Status, q.Title = http.StatusRequestTimeout, http.StatusText(http.StatusRequestTimeout)
-		return q
+		return Problemf(ExitTimeout, "the request did not arrive in time").withStatus(http.StatusRequestTimeout)
 	}
 	return Problemf(ExitFailed, "%v", err)
 }

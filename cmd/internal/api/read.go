@@ -68,6 +68,15 @@ func (s *server) findInstance(v *crdt.View, r *http.Request) (crdt.Spec, error) 
 	return spec, nil
 }
 
+// findOwnInstance is findInstance for requests that only the instance's owner may make.
+func (s *server) findOwnInstance(v *crdt.View, r *http.Request) (crdt.Spec, error) {
+	spec, err := s.findInstance(v, r)
+	if err == nil && CallerOf(r.Context()).Owner != spec.Owner {
+		err = Problemf(ExitNotAllowed, "instance %s is another owner's", spec.ID)
+	}
+	return spec, err
+}
+
 func (s *server) handleInstance(w http.ResponseWriter, r *http.Request) error {
 	v := s.State.View()
 	spec, err := s.findInstance(v, r)
@@ -184,11 +193,7 @@ func replyWithStatements(w http.ResponseWriter, r *http.Request, of func(stmt.Ke
 	if err != nil {
 		return Problemf(ExitUsage, "%v", err)
 	}
-	out := Statements{Owner: k, Statements: of(k)}
-	if out.Statements == nil {
-		out.Statements = [][]byte{}
-	}
-	return replyJSON(w, out)
+	return replyJSON(w, Statements{Owner: k, Statements: append([][]byte{}, of(k)...)})
 }
 
 func (s *server) handleClaimStatements(w http.ResponseWriter, r *http.Request) error {
@@ -196,21 +201,14 @@ func (s *server) handleClaimStatements(w http.ResponseWriter, r *http.Request) e
 	if err != nil {
 		return err
 	}
-	out := Statements{Owner: spec.Owner, Statements: s.Signed.ClaimStatements(spec.ID)}
-	if out.Statements == nil {
-		out.Statements = [][]byte{}
-	}
-	return replyJSON(w, out)
+	return replyJSON(w, Statements{Owner: spec.Owner, Statements: append([][]byte{}, s.Signed.ClaimStatements(spec.ID)...)})
 }
 
 func (s *server) handleSecrets(w http.ResponseWriter, r *http.Request) error {
 	v := s.State.View()
-	spec, err := s.findInstance(v, r)
+	spec, err := s.findOwnInstance(v, r)
 	if err != nil {
 		return err
-	}
-	if CallerOf(r.Context()).Owner != spec.Owner {
-		return Problemf(ExitNotAllowed, "instance %s is another owner's", spec.ID)
 	}
 	return replyJSON(w, SecretsOf(v, spec.ID))
 }

@@ -44,10 +44,7 @@ func (s *server) handlePacks(w http.ResponseWriter, r *http.Request) error {
 	if err != nil {
 		return err
 	}
-	if out == nil {
-		out = []Pack{}
-	}
-	return replyJSON(w, out)
+	return replyJSON(w, append([]Pack{}, out...))
 }
 
 func (s *server) handlePack(w http.ResponseWriter, r *http.Request) error {
@@ -194,12 +191,9 @@ const maxLogLine = 16 << 10
 
 func (s *server) handleLogs(w http.ResponseWriter, r *http.Request) error {
 	v := s.State.View()
-	spec, err := s.findInstance(v, r)
+	spec, err := s.findOwnInstance(v, r)
 	if err != nil {
 		return err
-	}
-	if CallerOf(r.Context()).Owner != spec.Owner {
-		return Problemf(ExitNotAllowed, "instance %s is another owner's", spec.ID)
 	}
 	o := LogOptions{Follow: r.URL.Query().Get("follow") == "true"}
 	for key, to := range map[string]*int{"slot": &o.Slot, "tail": &o.Tail} {
@@ -211,8 +205,7 @@ func (s *server) handleLogs(w http.ResponseWriter, r *http.Request) error {
 	}
 	src, err := s.Guests.Logs(r.Context(), spec.ID, o)
 	if ExitOf(err) == ExitNotFound {
-		p := Problemf(ExitNotFound, "replica %d of %s does not run on this node", o.Slot, spec.Name)
-		p.Status, p.Title = http.StatusMisdirectedRequest, http.StatusText(http.StatusMisdirectedRequest)
+		p := Problemf(ExitNotFound, "replica %d of %s does not run on this node", o.Slot, spec.Name).withStatus(http.StatusMisdirectedRequest)
 		for _, c := range v.Claims(spec.ID) {
 			if c.Slot == o.Slot {
 				p.Nodes = append(p.Nodes, c.Node.String())

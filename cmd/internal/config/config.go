@@ -286,12 +286,9 @@ func (c Config) Validate() error {
 		errs = append(errs, &valueError{key, fmt.Errorf(format, args...)})
 	}
 	oneOf := func(key, v string, words ...string) {
-		for _, w := range words {
-			if v == w {
-				return
-			}
+		if !slices.Contains(words, v) {
+			bad(key, "%q is not one of %s", v, strings.Join(words, ", "))
 		}
-		bad(key, "%q is not one of %s", v, strings.Join(words, ", "))
 	}
 	if c.Name != "" && !stmt.IsLabel(c.Name) {
 		bad("name", "%q is not a DNS label: use at most 63 lower-case letters, digits and hyphens", c.Name)

@@ -39,7 +39,7 @@ func TestExampleFile(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	for _, k := range Keys() {
+	for _, k := range fileKeys() {
 		if !strings.Contains("\n"+string(b), "\n"+k+" = ") {
 			t.Errorf("the example does not show %q", k)
 		}
@@ -52,7 +52,7 @@ func TestEveryFlagIsAKeyAndTheReverse(t *testing.T) {
 	Bind(fs, &c)
 	var flags []string
 	fs.VisitAll(func(f *pflag.Flag) { flags = append(flags, f.Name) })
-	keys := Keys()
+	keys := fileKeys()
 	slices.Sort(keys)
 	slices.Sort(flags)
 	if !slices.Equal(keys, flags) {
@@ -158,7 +158,7 @@ func TestValidateNamesTheKey(t *testing.T) {
 		"mesh-prefix: prefix 192.168.0.0/16": func(c *Config) { c.MeshPrefix = "192.168.0.0/16" },
 		"mesh-zone":                          func(c *Config) { c.MeshZone = "cloud" },
 		"mesh-port":                          func(c *Config) { c.MeshPort = 70000 },
-		"mesh-port: 7 differs":                    func(c *Config) { c.Listen, c.MeshPort = []string{"/ip4/0.0.0.0/udp/8/quic-v1"}, 7 },
+		"mesh-port: 7 differs":               func(c *Config) { c.Listen, c.MeshPort = []string{"/ip4/0.0.0.0/udp/8/quic-v1"}, 7 },
 		"cpus":                               func(c *Config) { c.CPUs = -1 },
 		"memory":                             func(c *Config) { c.Memory = 1 },
 		"disk":                               func(c *Config) { c.Disk = 1 },
@@ -389,4 +389,16 @@ func FuzzParse(f *testing.F) {
 			t.Fatalf("what was read cannot be read again: %v\n%s", err, b)
 		}
 	})
+}
+
+// fileKeys lists the keys of the file, in the order of Config.
+func fileKeys() []string {
+	var keys []string
+	t := reflect.TypeFor[Config]()
+	for i := range t.NumField() {
+		if key := t.Field(i).Tag.Get("toml"); key != "" {
+			keys = append(keys, key)
+		}
+	}
+	return keys
 }

@@ -5,7 +5,6 @@ import (
 	"math"
 	"net"
 	"net/netip"
-	"reflect"
 	"regexp"
 	"slices"
 	"strconv"
@@ -184,9 +183,7 @@ func checkHostPort(s string) error {
 	if err != nil || host == "" {
 		return fmt.Errorf("%q is not HOST:PORT or off", s)
 	}
-	if p, err := strconv.ParseUint(port, 10, 16); err != nil {
-		return fmt.Errorf("%q has no port between 0 and 65535", s)
-	} else if p == 0 && port != "0" {
+	if p, err := strconv.ParseUint(port, 10, 16); err != nil || p == 0 && port != "0" {
 		return fmt.Errorf("%q has no port between 0 and 65535", s)
 	}
 	return nil
@@ -204,16 +201,4 @@ func isListenAddr(s string) bool {
 	}
 	ip := codes[0] == ma.P_IP4 || codes[0] == ma.P_IP6
 	return ip && (slices.Equal(codes[1:], []int{ma.P_TCP}) || slices.Equal(codes[1:], []int{ma.P_UDP, ma.P_QUIC_V1}))
-}
-
-// Keys lists the keys of the file, in the order of Config.
-func Keys() []string {
-	var keys []string
-	t := reflect.TypeFor[Config]()
-	for i := range t.NumField() {
-		if key := t.Field(i).Tag.Get("toml"); key != "" {
-			keys = append(keys, key)
-		}
-	}
-	return keys
 }

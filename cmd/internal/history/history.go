@@ -24,6 +24,7 @@ import (
 	"unicode"
 
 	"github.com/formthefog/formation/crdt/stmt"
+	"github.com/formthefog/formation/internal/wakeup"
 )
 
 // PastEvent is one entry of a node's history.
@@ -166,10 +167,7 @@ func (l *Log) Add(e PastEvent) {
 	close(l.changed)
 	l.changed = make(chan struct{})
 	l.mu.Unlock()
-	select {
-	case l.wake <- struct{}{}:
-	default:
-	}
+	wakeup.Send(l.wake)
 }
 
 // sanitizeText returns s as one printable line. Parts of s come from guests and other nodes.

@@ -99,19 +99,15 @@ func externalAddress(addrs []string) string {
 		if err != nil {
 			continue
 		}
-		ip, err := manet.ToIP(m)
-		if err != nil {
+		at, ok := DirectIP(m)
+		if !ok {
 			continue
 		}
-		at, ok := netip.AddrFromSlice(ip)
-		if _, circuit := m.ValueForProtocol(ma.P_CIRCUIT); !ok || circuit == nil {
-			continue // a relay's address
-		}
 		if manet.IsPublicAddr(m) {
-			return at.Unmap().String()
+			return at.String()
 		}
 		if !first.IsValid() {
-			first = at.Unmap()
+			first = at
 		}
 	}
 	if !first.IsValid() {
@@ -238,4 +234,12 @@ func hostPort(host string, port, own int) string {
 		return host
 	}
 	return net.JoinHostPort(host, strconv.Itoa(port))
+}
+
+// DirectIP returns the IP address in a multiaddr. It reports false for the address of a relay.
+func DirectIP(m ma.Multiaddr) (netip.Addr, bool) {
+	_, noCircuit := m.ValueForProtocol(ma.P_CIRCUIT)
+	ip, err := manet.ToIP(m)
+	a, ok := netip.AddrFromSlice(ip)
+	return a.Unmap(), ok && err == nil && noCircuit != nil
 }

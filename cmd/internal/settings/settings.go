@@ -16,6 +16,7 @@ import (
 	"encoding"
 	"errors"
 	"fmt"
+	"maps"
 	"reflect"
 	"slices"
 	"strconv"
@@ -77,15 +78,6 @@ func fieldsOf(t reflect.Type) map[string]field {
 			out[key] = field{t.Field(i).Type, tag.Get("settings") == "secret"}
 		}
 	}
-	return out
-}
-
-func (f *reader) knownKeys() []string {
-	var out []string
-	for k := range f.fields {
-		out = append(out, k)
-	}
-	slices.Sort(out)
 	return out
 }
 
@@ -227,7 +219,7 @@ func (f *reader) describeError(doc []byte, err error) error {
 			row, col := strict.Errors[i].Position()
 			key := strings.Join(strict.Errors[i].Key(), ".")
 			line := fmt.Sprintf("%s:%d:%d: unknown key %q", f.file, row, col, key)
-			if near := spell.Nearest(strings.ReplaceAll(key, "_", "-"), f.knownKeys()); near != "" {
+			if near := spell.Nearest(strings.ReplaceAll(key, "_", "-"), slices.Sorted(maps.Keys(f.fields))); near != "" {
 				line += fmt.Sprintf("; did you mean %q?", near)
 			}
 			errs = append(errs, errors.New(line))
