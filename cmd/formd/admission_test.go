@@ -3,7 +3,6 @@ package main
 import (
 	"context"
 	"crypto/ed25519"
-	"crypto/rand"
 	"errors"
 	"fmt"
 	"log/slog"
@@ -19,16 +18,7 @@ import (
 	"github.com/formthefog/formation/p2p"
 )
 
-func newTestKey(t *testing.T) ed25519.PrivateKey {
-	t.Helper()
-	_, key, err := ed25519.GenerateKey(rand.Reader)
-	if err != nil {
-		t.Fatal(err)
-	}
-	return key
-}
-
-// testTicket opens root's network until expires, by way of boot.
+// testTicket returns a ticket to root's network that names the bootstrap nodes boot.
 func testTicket(t *testing.T, root ed25519.PrivateKey, expires time.Time, boot ...stmt.Key) stmt.Ticket {
 	t.Helper()
 	ticket := stmt.Ticket{Name: "test", Root: stmt.KeyOf(root), InviteSeed: newSeed()}
@@ -43,8 +33,7 @@ func testTicket(t *testing.T, root ed25519.PrivateKey, expires time.Time, boot .
 	return ticket
 }
 
-// testNode is the identity, state and admission of a node that joined by a
-// ticket and has an empty state.
+// testNode returns the parts of a node that joined with a ticket and has an empty state.
 func testNode(t *testing.T, ticket stmt.Ticket, now time.Time) (*identity, *crdt.Replica, *admission) {
 	t.Helper()
 	c := config.Config{Data: t.TempDir(), Join: ticket.String()}
@@ -76,17 +65,13 @@ func memberHello(t *testing.T, ticket stmt.Ticket, key stmt.Key, now time.Time) 
 	if err != nil {
 		t.Fatal(err)
 	}
-	b, err := stmt.EncodeHello(stmt.Hello{Member: raw})
-	if err != nil {
-		t.Fatal(err)
-	}
+	b := encodeHello(t, stmt.Hello{Member: raw})
 	return b
 }
 
-// A newcomer lets in the peers that its ticket names though their own invites
-// have ended, and nobody else by an ended invite.
+// A new node accepts an expired invite only from the peers that its ticket names.
 func TestJoinThroughOldMember(t *testing.T) {
-	root, old, stranger := newTestKey(t), newTestKey(t), newTestKey(t)
+	root, old, stranger := newKey(t), newKey(t), newKey(t)
 	t0 := time.Unix(1_750_000_000, 0)
 	first := testTicket(t, root, t0.Add(time.Hour))
 	now := t0.Add(30 * 24 * time.Hour)
@@ -103,10 +88,9 @@ func TestJoinThroughOldMember(t *testing.T) {
 	}
 }
 
-// A new ticket renews the admission of a node that came by another; an ended one
-// does no harm.
-func TestRejoin(t *testing.T) {
-	root := newTestKey(t)
+// A new ticket renews a node's admission, and an expired one leaves it unchanged.
+func TestNewTicketRenewsAdmission(t *testing.T) {
+	root := newKey(t)
 	t0 := time.Unix(1_750_000_000, 0)
 	c := config.Config{Data: t.TempDir(), Join: testTicket(t, root, t0.Add(time.Hour)).String()}
 	load := func(now time.Time) (*identity, int64) {
@@ -139,9 +123,8 @@ func TestRejoin(t *testing.T) {
 	}
 }
 
-// A session makes a client, also of a key that is a member node.
-func TestSessionIsAClient(t *testing.T) {
-	root, other := newTestKey(t), newTestKey(t)
+func TestSessionMakesAClientEvenOfANodeKey(t *testing.T) {
+	root, other := newKey(t), newKey(t)
 	now := time.Unix(1_750_000_000, 0)
 	ticket := testTicket(t, root, now.Add(time.Hour))
 	id, _, a := testNode(t, ticket, now)
@@ -157,10 +140,7 @@ func TestSessionIsAClient(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	hello, err := stmt.EncodeHello(stmt.Hello{Member: owner, Session: session})
-	if err != nil {
-		t.Fatal(err)
-	}
+	hello := encodeHello(t, stmt.Hello{Member: owner, Session: session})
 	if client, err := a.Admit(context.Background(), peerOf(node), hello); err != nil || !client {
 		t.Fatalf("a session: client %v, %v", client, err)
 	}
@@ -180,19 +160,15 @@ func (f *fakeConns) Drop(p peer.ID, _ string) error {
 	return nil
 }
 
-// A revocation cuts the node it is about, and the client of an owner it is about.
-func TestRevocationCuts(t *testing.T) {
-	root, bad, good, owner, laptop := newTestKey(t), newTestKey(t), newTestKey(t), newTestKey(t), newTestKey(t)
+func TestRevocationDisconnectsNodesAndClients(t *testing.T) {
+	root, bad, good, owner, laptop := newKey(t), newKey(t), newKey(t), newKey(t), newKey(t)
 	now := time.Unix(1_750_000_000, 0)
 	ticket := testTicket(t, root, now.Add(time.Hour))
 	id, state, a := testNode(t, ticket, now)
 	ctx, cancel := context.WithCancel(context.Background())
 	admit := func(from ed25519.PrivateKey, h stmt.Hello) peer.ID {
 		t.Helper()
-		b, err := stmt.EncodeHello(h)
-		if err != nil {
-			t.Fatal(err)
-		}
+		b := encodeHello(t, h)
 		p := peerOf(stmt.KeyOf(from))
 		if _, err := a.Admit(ctx, p, b); err != nil {
 			t.Fatal(err)
@@ -211,12 +187,9 @@ func TestRevocationCuts(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	// A phone speaks for the owner once it is listed, and not after it was removed.
+	// A device acts for its owner after it is added, and no longer after it is removed.
 	phone, phoneID := newKey(t), peer.ID("")
-	pen, err := crdt.NewAuthor(owner, id.networkID(), nil)
-	if err != nil {
-		t.Fatal(err)
-	}
+	pen := newAuthor(t, owner, id.networkID())
 	say := func(raws [][]byte, err error) {
 		t.Helper()
 		if err == nil {
@@ -239,10 +212,7 @@ func TestRevocationCuts(t *testing.T) {
 	refused := func(when string) {
 		t.Helper()
 		client := newKey(t)
-		b, err := stmt.EncodeHello(phoneHello(client))
-		if err != nil {
-			t.Fatal(err)
-		}
+		b := encodeHello(t, phoneHello(client))
 		p := peerOf(stmt.KeyOf(client))
 		if _, err := a.Admit(ctx, p, b); err == nil || !a.sessionOwner(p).IsZero() {
 			t.Errorf("a device is let in %s", when)

@@ -9,7 +9,6 @@ import (
 	"github.com/formthefog/formation/crdt/stmt"
 )
 
-// What an invite admits to is what was asked for, or nothing is given.
 func TestInviteGivesNoMoreThanAskedFor(t *testing.T) {
 	now := time.Unix(1_800_000_000, 0)
 	small := stmt.Quota{Instances: 2, Memory: 1 << 30}
@@ -20,10 +19,7 @@ func TestInviteGivesNoMoreThanAskedFor(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		ticket, err := stmt.ParseTicket(inv.Ticket)
-		if err != nil {
-			t.Fatal(err)
-		}
+		ticket := parseTicket(t, inv.Ticket)
 		id := &identity{Key: newKey(t)}
 		id.Name, id.Root, id.InviteSeed, id.Invite = ticket.Name, ticket.Root, ticket.InviteSeed, ticket.Invite
 		return id
@@ -66,10 +62,7 @@ func TestInviteGivesNoMoreThanAskedFor(t *testing.T) {
 		if err != nil {
 			continue
 		}
-		ticket, err := stmt.ParseTicket(inv.Ticket)
-		if err != nil {
-			t.Fatal(err)
-		}
+		ticket := parseTicket(t, inv.Ticket)
 		var body stmt.InviteBody
 		if len(ticket.Invite) > 0 {
 			v, err := stmt.Verify(ticket.Invite, ticket.Network())

@@ -18,25 +18,18 @@ import (
 	"github.com/formthefog/formation/internal/testwait"
 )
 
-// The root takes an owner out: its instances end on all nodes, and the owner can neither
-// connect nor change anything. Admitted again it has its instances, with their disks.
+// A removed owner cannot connect or change anything, and its instances stop. Readmitting the owner
+// restores the instances with their disks.
 func TestOwnerLeavesAndComesBack(t *testing.T) {
 	procs := swarm(t, 2)
 	home, other := procs[0], procs[1]
 	ctx := t.Context()
-	self, err := home.local.Node(ctx)
-	if err != nil {
-		t.Fatal(err)
-	}
-	c := newClient(t, self.Network.NetworkID())
+	c := newClient(t, home.describe().Network.NetworkID())
 	key := stmt.KeyOf(c.owner)
 	if _, err := home.local.AdmitMember(ctx, key, api.AdmitRequest{Quota: api.Quota{Replicas: 3}}); err != nil {
 		t.Fatal(err)
 	}
-	au, err := crdt.NewAuthor(c.owner, c.net, nil)
-	if err != nil {
-		t.Fatal(err)
-	}
+	au := newAuthor(t, c.owner, c.net)
 	pack := c.pack("")
 	if err := c.to(home).FetchPack(ctx, pack.String(), api.FetchRequest{From: []string{c.node.ID().String()}}, nil); err != nil {
 		t.Fatal(err)
@@ -132,8 +125,7 @@ func TestOwnerLeavesAndComesBack(t *testing.T) {
 	}
 }
 
-// Nobody joins by a ticket that was revoked, and who came by it stays. It is listed from
-// the moment it is made.
+// A ticket is listed from its creation. Revoking it stops new joins and keeps its members.
 func TestRevokedTicket(t *testing.T) {
 	home := newProc(t).start()
 	ctx := t.Context()
@@ -141,10 +133,7 @@ func TestRevokedTicket(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	ticket, err := stmt.ParseTicket(inv.Ticket)
-	if err != nil {
-		t.Fatal(err)
-	}
+	ticket := parseTicket(t, inv.Ticket)
 	join := func() (stmt.Key, error) {
 		k := stmt.KeyOf(newKey(t))
 		raw, err := ticket.Join(k, stmt.RoleOwner, time.Now())

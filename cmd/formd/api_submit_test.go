@@ -10,9 +10,8 @@ import (
 	"github.com/formthefog/formation/crdt/stmt"
 )
 
-// A change that waits for what it builds on is no mistake of the owner's: the API says
-// that it is set aside, and what to do. It takes effect once the rest is there.
-func TestChangeIsSetAside(t *testing.T) {
+// The API reports a change with missing dependencies as pending. It applies when they arrive.
+func TestChangeWithMissingDependenciesIsPending(t *testing.T) {
 	id := &identity{Key: newKey(t)}
 	id.Name = "open"
 	r, err := crdt.Open(crdt.ReplicaConfig{Dir: t.TempDir(), Key: id.Key, Network: id.networkID(), Root: id.Root, Engine: crdt.NewModel()})
@@ -20,10 +19,7 @@ func TestChangeIsSetAside(t *testing.T) {
 		t.Fatal(err)
 	}
 	t.Cleanup(func() { _ = r.Close() })
-	au, err := crdt.NewAuthor(newKey(t), id.networkID(), nil)
-	if err != nil {
-		t.Fatal(err)
-	}
+	au := newAuthor(t, newKey(t), id.networkID())
 	instance, made, err := au.Create(crdt.Spec{Name: "web", Pack: "bafyreigdyrzt5sfp7udm7hu76uh7y26nf3efuylqabf3oclgtqy55fbzdi", Replicas: 1, Phase: crdt.PhaseRunning})
 	if err != nil {
 		t.Fatal(err)
@@ -46,8 +42,7 @@ func TestChangeIsSetAside(t *testing.T) {
 	}
 }
 
-// Whatever the state refuses, the API says what to do where that is not to correct
-// what was asked for.
+// Every refusal by the state has a hint, unless the request itself is invalid.
 func TestRefusalsSayWhatToDo(t *testing.T) {
 	for _, c := range []struct {
 		err  error

@@ -13,8 +13,7 @@ import (
 	"github.com/formthefog/formation/internal/testwait"
 )
 
-// A ticket leads to several nodes, the one that gives it first, and never to the reader's
-// own machine unless all of the network is there.
+// A ticket lists its own node first, then others. It has loopback addresses only as a last resort.
 func TestTicketAddresses(t *testing.T) {
 	id := map[string]string{}
 	addr := func(node, host string) string {
@@ -43,15 +42,14 @@ func TestTicketAddresses(t *testing.T) {
 	}
 }
 
-// A ticket still opens the network when the node that gave it is gone. A node that reaches
-// nobody by its ticket says so, and not that it has synchronised.
+// A ticket works after its node is gone. A node that reaches nobody reports that, not a sync.
 func TestTicketOutlivesItsNode(t *testing.T) {
 	procs := swarm(t, 2)
 	invite, err := procs[0].local.Invite(t.Context(), api.InviteRequest{})
 	if err != nil {
 		t.Fatal(err)
 	}
-	lonely := procs[0].ticket() // of a time when there was one node
+	lonely := procs[0].ticket() // created while the network had one node
 	procs[0].kill()
 	third := newProc(t, "--join", invite.Ticket).start()
 	if !strings.HasSuffix(third.ready, " members=2") {

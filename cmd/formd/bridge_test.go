@@ -10,9 +10,7 @@ import (
 	"github.com/formthefog/formation/crdt/stmt"
 )
 
-// TestBridgeIsForOperators: whoever else may run instances here has none of them in the
-// operator's own network.
-func TestBridgeIsForOperators(t *testing.T) {
+func TestOnlyOperatorsGuestsJoinTheBridge(t *testing.T) {
 	id := &identity{Key: newKey(t), RootKey: newKey(t)}
 	id.Name, id.Root = privateName, stmt.KeyOf(id.RootKey)
 	configured, met, named, stranger := stmt.KeyOf(newKey(t)), stmt.KeyOf(newKey(t)), stmt.KeyOf(newKey(t)), stmt.KeyOf(newKey(t))

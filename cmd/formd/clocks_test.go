@@ -17,8 +17,7 @@ import (
 	"github.com/formthefog/formation/p2p"
 )
 
-// A peer whose clock differs is named with both times, once a minute; the others are
-// asked when they come, and then rarely.
+// A peer with a wrong clock is logged once a minute, with both times. Others are asked rarely.
 func TestClockWatch(t *testing.T) {
 	wrong, right, client := peer.ID("wrong"), peer.ID("right"), peer.ID("client")
 	asked := map[peer.ID]int{}
@@ -64,8 +63,7 @@ func TestClockWatch(t *testing.T) {
 	}
 }
 
-// A machine whose clock is a day ahead joins and stays a member. Both sides' logs name
-// both times, and doctor fails there.
+// A host whose clock is a day ahead stays a member. Both logs show both times, and doctor fails.
 func TestNodeWithWrongClock(t *testing.T) {
 	first := newProc(t).start()
 	wrong := newProc(t, "--join", first.ticket())

@@ -10,8 +10,7 @@ import (
 	"github.com/formthefog/formation/internal/testwait"
 )
 
-// Two nodes behind NATs meet through a third. Their own connection becomes direct, so that
-// packs and sessions do not go through the third for ever.
+// Two nodes behind NATs meet through a relay and then connect directly.
 func TestRelayedConnectionsBecomeDirect(t *testing.T) {
 	in := newInternet(t, "")
 	for _, c := range []struct{ from, to *proc }{{in.a, in.b}, {in.b, in.a}} {

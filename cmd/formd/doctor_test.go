@@ -19,8 +19,7 @@ import (
 	"github.com/formthefog/formation/internal/testwait"
 )
 
-// What doctor finds, and the fix it names.
-func TestDoctorFinds(t *testing.T) {
+func TestDoctorFindingsAndFixes(t *testing.T) {
 	key := func(n byte) stmt.Key { return stmt.Key{n} }
 	clocks := func(skews ...time.Duration) (out []peerReport) {
 		for i, s := range skews {
@@ -134,9 +133,8 @@ func TestDoctorFinds(t *testing.T) {
 	golden.Check(t, "testdata/doctor.txt", all.String())
 }
 
-// What owners signed is told of only where there is something to tell, and never
-// fails a node.
-func TestDoctorLooksAtOwners(t *testing.T) {
+// The checks of owners' statements appear only when they apply, and never fail.
+func TestDoctorChecksOwners(t *testing.T) {
 	self, owner := stmt.Key{1}, stmt.Key{2}
 	quota := stmt.Quota{}
 	w := plan.World{Nodes: []crdt.Node{{Key: self}}, Quota: func(stmt.Key) (stmt.Quota, bool) { return quota, true }}
@@ -163,7 +161,7 @@ func TestDoctorLooksAtOwners(t *testing.T) {
 	is(names(owner), "voters warn", "quotas warn", "closed owners warn")
 }
 
-// Who signs two contents is named, this node before others.
+// The check prefers this node's equivocation over those of others.
 func TestDoctorNamesEquivocators(t *testing.T) {
 	self, other, owner := stmt.Key{1}, stmt.Key{2}, stmt.Key{3}
 	found := time.Unix(1e9, 0)
@@ -189,7 +187,7 @@ func TestDoctorNamesEquivocators(t *testing.T) {
 	}
 }
 
-// Doctor on one of two nodes hears the other's clock and compares states.
+// Doctor compares clock and state with the other node.
 func TestDoctorAsksPeers(t *testing.T) {
 	procs := swarm(t, 2)
 	testwait.UntilNil(t, 60*time.Second, "doctor has compared", func() error {

@@ -11,8 +11,8 @@ import (
 	"github.com/formthefog/formation/fogvm/reconcile/plan"
 )
 
-// wanted is a view of its own version for each value.
-type wanted struct {
+// fakeSpecView is a specView with fixed contents.
+type fakeSpecView struct {
 	version uint64
 	specs   []crdt.Spec
 	secrets []crdt.Secret
@@ -21,15 +21,15 @@ type wanted struct {
 	deleted bool
 }
 
-func (w wanted) Version() uint64                { return w.version }
-func (w wanted) Nodes() []crdt.Node             { return w.nodes }
-func (w wanted) Instances() []crdt.Spec         { return w.specs }
-func (w wanted) Secrets(string) []crdt.Secret   { return w.secrets }
-func (w wanted) Deleted(stmt.Key, string) bool  { return w.deleted }
-func (w wanted) Devices(stmt.Key) []crdt.Device { return w.devices }
+func (w fakeSpecView) Version() uint64                { return w.version }
+func (w fakeSpecView) Nodes() []crdt.Node             { return w.nodes }
+func (w fakeSpecView) Instances() []crdt.Spec         { return w.specs }
+func (w fakeSpecView) Secrets(string) []crdt.Secret   { return w.secrets }
+func (w fakeSpecView) Deleted(stmt.Key, string) bool  { return w.deleted }
+func (w fakeSpecView) Devices(stmt.Key) []crdt.Device { return w.devices }
 
-// Every node can be asked what owners have changed, also the one that runs nothing of it.
-func TestChangesByOwnersAreKept(t *testing.T) {
+// Every node records the changes by owners, even a node that runs none of their replicas.
+func TestChangesByOwnersAreRecorded(t *testing.T) {
 	owner, device := stmt.Key{2}, stmt.Key{3}
 	spec := func(generation uint64, change func(*crdt.Spec)) []crdt.Spec {
 		s := crdt.Spec{ID: "a", Name: "web", Owner: owner, Generation: generation, Replicas: 2, Phase: crdt.PhaseRunning, ChangedBy: owner, Pack: "p", MemoryBytes: 1 << 30}
@@ -42,34 +42,34 @@ func TestChangesByOwnersAreKept(t *testing.T) {
 	owners := map[stmt.Key]string{owner: "none"}
 	for _, tc := range []struct {
 		name      string
-		last, now wanted
+		last, now fakeSpecView
 		want      string
 	}{
-		{"nothing", wanted{specs: spec(1, nil)}, wanted{specs: spec(1, nil)}, ""},
-		{"shipped", wanted{}, wanted{specs: spec(1, nil)}, "SELF learned of the new instance web of owner OTHER: 2 replicas"},
-		{"scaled", wanted{specs: spec(1, nil)}, wanted{specs: spec(2, func(s *crdt.Spec) { s.Replicas = 1 })}, "SELF learned that the owner changed web: 1 replica (was 2)"},
+		{"nothing", fakeSpecView{specs: spec(1, nil)}, fakeSpecView{specs: spec(1, nil)}, ""},
+		{"shipped", fakeSpecView{}, fakeSpecView{specs: spec(1, nil)}, "SELF learned of the new instance web of owner OTHER: 2 replicas"},
+		{"scaled", fakeSpecView{specs: spec(1, nil)}, fakeSpecView{specs: spec(2, func(s *crdt.Spec) { s.Replicas = 1 })}, "SELF learned that the owner changed web: 1 replica (was 2)"},
 		{
-			"changed by a device", wanted{specs: spec(1, nil), devices: []crdt.Device{ci}},
-			wanted{specs: spec(2, func(s *crdt.Spec) { s.Pack, s.MemoryBytes, s.ChangedBy = "q", 2<<30, device }), devices: []crdt.Device{ci}},
+			"changed by a device", fakeSpecView{specs: spec(1, nil), devices: []crdt.Device{ci}},
+			fakeSpecView{specs: spec(2, func(s *crdt.Spec) { s.Pack, s.MemoryBytes, s.ChangedBy = "q", 2<<30, device }), devices: []crdt.Device{ci}},
 			"SELF learned that the owner's device ci changed web: new pack, 2G of memory (was 1G)",
 		},
-		{"stopped", wanted{specs: spec(1, nil)}, wanted{specs: spec(2, func(s *crdt.Spec) { s.Phase = crdt.PhaseStopped })}, "SELF learned that the owner changed web: stop requested"},
-		{"deleted", wanted{specs: spec(1, nil)}, wanted{deleted: true}, "SELF learned that the owner deleted web"},
-		{"gone with its owner", wanted{specs: spec(1, nil)}, wanted{}, ""},
-		{"a secret", wanted{specs: spec(1, nil)}, wanted{specs: spec(1, nil), secrets: []crdt.Secret{{Name: "PW"}}}, "SELF learned that the owner of web added the secret PW"},
+		{"stopped", fakeSpecView{specs: spec(1, nil)}, fakeSpecView{specs: spec(2, func(s *crdt.Spec) { s.Phase = crdt.PhaseStopped })}, "SELF learned that the owner changed web: stop requested"},
+		{"deleted", fakeSpecView{specs: spec(1, nil)}, fakeSpecView{deleted: true}, "SELF learned that the owner deleted web"},
+		{"gone with its owner", fakeSpecView{specs: spec(1, nil)}, fakeSpecView{}, ""},
+		{"a secret", fakeSpecView{specs: spec(1, nil)}, fakeSpecView{specs: spec(1, nil), secrets: []crdt.Secret{{Name: "PW"}}}, "SELF learned that the owner of web added the secret PW"},
 		{
-			"a secret with another value", wanted{specs: spec(1, nil), secrets: []crdt.Secret{{Name: "PW"}}},
-			wanted{specs: spec(1, nil), secrets: []crdt.Secret{{Name: "PW", Sum: [32]byte{1}}}}, "SELF learned that the owner of web changed the secret PW",
+			"a secret with another value", fakeSpecView{specs: spec(1, nil), secrets: []crdt.Secret{{Name: "PW"}}},
+			fakeSpecView{specs: spec(1, nil), secrets: []crdt.Secret{{Name: "PW", Sum: [32]byte{1}}}}, "SELF learned that the owner of web changed the secret PW",
 		},
 		{
-			"a secret encrypted to other nodes", wanted{specs: spec(1, nil), secrets: []crdt.Secret{{Name: "PW"}}},
-			wanted{specs: spec(1, nil), secrets: []crdt.Secret{{Name: "PW", SetAt: 5}}}, "",
+			"a secret encrypted to other nodes", fakeSpecView{specs: spec(1, nil), secrets: []crdt.Secret{{Name: "PW"}}},
+			fakeSpecView{specs: spec(1, nil), secrets: []crdt.Secret{{Name: "PW", SetAt: 5}}}, "",
 		},
-		{"a secret removed", wanted{specs: spec(1, nil), secrets: []crdt.Secret{{Name: "PW"}}}, wanted{specs: spec(1, nil)}, "SELF learned that the owner of web removed the secret PW"},
-		{"a device removed", wanted{devices: []crdt.Device{ci}}, wanted{}, "SELF learned that owner OTHER removed the device ci (" + device.Short() + "), which can no longer make changes"},
+		{"a secret removed", fakeSpecView{specs: spec(1, nil), secrets: []crdt.Secret{{Name: "PW"}}}, fakeSpecView{specs: spec(1, nil)}, "SELF learned that the owner of web removed the secret PW"},
+		{"a device removed", fakeSpecView{devices: []crdt.Device{ci}}, fakeSpecView{}, "SELF learned that owner OTHER removed the device ci (" + device.Short() + "), which can no longer make changes"},
 	} {
 		tc.now.version = 1
-		c, told := newChronicle(t, t.TempDir())
+		c, told := newTestRecorder(t, t.TempDir())
 		c.recordChanges(observation{specs: tc.last, owners: owners}, observation{specs: tc.now, owners: owners}, time.Hour, true)
 		if got := told(); got != tc.want {
 			t.Errorf("%s: got %q, want %q", tc.name, got, tc.want)
@@ -77,26 +77,24 @@ func TestChangesByOwnersAreKept(t *testing.T) {
 	}
 }
 
-// Many changes at once, as in a large network, take a few lines of the history.
-func TestManyChangesAtOnceAreCounted(t *testing.T) {
-	now := wanted{version: 1}
+func TestManyChangesAtOnceAreSummarised(t *testing.T) {
+	now := fakeSpecView{version: 1}
 	for i := range 100 {
 		now.specs = append(now.specs, crdt.Spec{ID: fmt.Sprintf("%03d", i), Name: "web"})
 	}
-	c, told := newChronicle(t, t.TempDir())
-	c.recordChanges(observation{specs: wanted{}}, observation{specs: now}, time.Hour, true)
+	c, told := newTestRecorder(t, t.TempDir())
+	c.recordChanges(observation{specs: fakeSpecView{}}, observation{specs: now}, time.Hour, true)
 	if got := told(); strings.Count(got, "\n") != maxSpecEvents || !strings.HasSuffix(got, "SELF learned of 80 more changes by owners") {
 		t.Errorf("got\n%s", got)
 	}
 }
 
-// The history keeps news of other nodes: their own histories may be out of reach.
-func TestChangesOfOtherNodesAreKept(t *testing.T) {
+func TestChangesOfOtherNodesAreRecorded(t *testing.T) {
 	other := stmt.Key{2}
-	node := func(change func(*crdt.Node)) wanted {
+	node := func(change func(*crdt.Node)) fakeSpecView {
 		n := crdt.Node{Key: other, Version: "v1", Total: crdt.Resources{CPUs: 4, Memory: 8 << 30, Disk: 1}, Labels: map[string]string{plan.AcceptLabel: "any"}}
 		change(&n)
-		return wanted{nodes: []crdt.Node{n}}
+		return fakeSpecView{nodes: []crdt.Node{n}}
 	}
 	same := func(*crdt.Node) {}
 	full := func(n *crdt.Node) { n.Labels[plan.WritesLabel] = plan.WritesNothing }
@@ -117,7 +115,7 @@ func TestChangesOfOtherNodesAreKept(t *testing.T) {
 	} {
 		last, now := node(tc.last), node(tc.now)
 		now.version = 1
-		c, told := newChronicle(t, t.TempDir())
+		c, told := newTestRecorder(t, t.TempDir())
 		c.recordChanges(observation{specs: last}, observation{specs: now}, time.Hour, true)
 		if got := told(); got != tc.want {
 			t.Errorf("%s: got %q, want %q", tc.name, got, tc.want)
@@ -125,10 +123,10 @@ func TestChangesOfOtherNodesAreKept(t *testing.T) {
 	}
 }
 
-func TestTicketsAndQuotasAreFollowed(t *testing.T) {
+func TestTicketsAndQuotasAreRecorded(t *testing.T) {
 	owner := stmt.Key{2}
 	over := map[stmt.Key]plan.Overrun{owner: {Owner: owner, Over: 1, All: 3, Why: "over its owner's quota: 2 replicas allowed"}}
-	c, told := newChronicle(t, t.TempDir())
+	c, told := newTestRecorder(t, t.TempDir())
 	looks := []observation{{}, {revokedInvites: map[stmt.Key]bool{owner: true}}, {revokedInvites: map[stmt.Key]bool{owner: true}, overQuota: over}, {revokedInvites: map[stmt.Key]bool{owner: true}}}
 	for i := range looks[1:] {
 		c.recordChanges(looks[i], looks[i+1], time.Hour, true)

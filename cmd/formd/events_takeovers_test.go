@@ -23,13 +23,13 @@ func (c claims) ClaimsBy(node stmt.Key) (out []crdt.Claim) {
 	return out
 }
 
-// A node that neither lost nor got the replica knows who took it over, and why.
-func TestTakeoversOfOthersAreKept(t *testing.T) {
+// A node that is not involved in a takeover still records the new holder and the reason.
+func TestTakeoversByOthersAreRecorded(t *testing.T) {
 	self, lost, heir := stmt.Key{1}, stmt.Key{2}, stmt.Key{3}
 	before := claims{{Node: lost, Instance: "web", Slot: 1, Generation: 1, Phase: crdt.ClaimRunning}, {Node: lost, Instance: "web", Slot: 2, Generation: 1, Phase: crdt.ClaimFailed}}
 	after := append(claims{{Node: heir, Instance: "web", Slot: 1, Generation: 2, Phase: crdt.ClaimFetching}, {Node: heir, Instance: "web", Slot: 2, Generation: 2}}, before...)
 	dead := map[stmt.Key]time.Duration{lost: time.Hour}
-	c, told := newChronicle(t, t.TempDir())
+	c, told := newTestRecorder(t, t.TempDir())
 	c.recordChanges(observation{view: before}, observation{view: before, dead: dead}, time.Hour, true)
 	for range 2 {
 		c.recordChanges(observation{view: before, dead: dead}, observation{view: after, dead: dead}, time.Hour+12*time.Second, true)
@@ -39,7 +39,7 @@ func TestTakeoversOfOthersAreKept(t *testing.T) {
 		t.Errorf("got\n%s\nwant\n%s", got, want)
 	}
 
-	c, told = newChronicle(t, t.TempDir())
+	c, told = newTestRecorder(t, t.TempDir())
 	after[0].Node = self
 	c.recordChanges(observation{view: before}, observation{view: before, dead: dead}, time.Hour, true)
 	c.recordChanges(observation{view: before, dead: dead}, observation{view: after, dead: dead}, time.Hour, true)
@@ -48,8 +48,7 @@ func TestTakeoversOfOthersAreKept(t *testing.T) {
 	}
 }
 
-// A node that starts what a node ran that was removed from the network says so, whether or not
-// it has seen that node leave.
+// A node that starts a removed node's replica records why, even before it observes the removal.
 func TestReplicasOfNodesThatLeft(t *testing.T) {
 	lost := stmt.Key{2}
 	before := claims{{Node: lost, Instance: "web", Slot: 1, Generation: 1, Phase: crdt.ClaimRunning}}
@@ -57,7 +56,7 @@ func TestReplicasOfNodesThatLeft(t *testing.T) {
 	web := reconcile.Replica{Instance: "web", Name: "web", Slot: 1}
 	const says = "SELF started web/1: OTHER, which ran it, was removed from the network"
 
-	c, told := newChronicle(t, t.TempDir())
+	c, told := newTestRecorder(t, t.TempDir())
 	c.recordChanges(observation{view: before, nodes: []stmt.Key{lost}}, observation{view: claims{}}, time.Hour, true)
 	c.recordDecision(start, web)
 	c.recordDecision(start, web) // again, after it had failed here
@@ -65,7 +64,7 @@ func TestReplicasOfNodesThatLeft(t *testing.T) {
 		t.Errorf("got\n%s\nwant\n%s", got, want)
 	}
 
-	c, told = newChronicle(t, t.TempDir())
+	c, told = newTestRecorder(t, t.TempDir())
 	c.recordChanges(observation{view: before, nodes: []stmt.Key{lost}}, observation{view: before, nodes: []stmt.Key{lost}}, time.Hour, true)
 	c.recordDecision(start, web)
 	if got := told(); got != says {
@@ -73,11 +72,10 @@ func TestReplicasOfNodesThatLeft(t *testing.T) {
 	}
 }
 
-// Operators read when an owner came, left or got another quota.
-func TestOwnersAreFollowed(t *testing.T) {
+func TestOwnerAdmissionsAndQuotasAreRecorded(t *testing.T) {
 	owner := stmt.Key{2}
 	few := quotaText(stmt.Quota{Replicas: 4, Memory: 2 << 30})
-	c, told := newChronicle(t, t.TempDir())
+	c, told := newTestRecorder(t, t.TempDir())
 	before := map[stmt.Key]string{}
 	for _, owners := range []map[stmt.Key]string{{owner: "none"}, {owner: few}, {owner: few}, {}} {
 		c.recordChanges(observation{owners: before}, observation{owners: owners}, time.Hour, true)

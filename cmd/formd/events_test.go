@@ -19,8 +19,8 @@ import (
 	"github.com/formthefog/formation/internal/testwait"
 )
 
-// newChronicle begins a run on a data directory. told gives what it has kept.
-func newChronicle(t *testing.T, dir string) (c *eventRecorder, told func() string) {
+// newTestRecorder starts a run in a data directory. told returns the recorded events.
+func newTestRecorder(t *testing.T, dir string) (c *eventRecorder, told func() string) {
 	t.Helper()
 	past := history.Open(filepath.Join(dir, "history"), history.DefaultBounds, slog.New(slog.DiscardHandler))
 	t.Cleanup(past.Close)
@@ -40,23 +40,23 @@ func newChronicle(t *testing.T, dir string) (c *eventRecorder, told func() strin
 	}
 }
 
-// The next start tells how the last run ended, and what is configured otherwise.
-func TestStartsAndStopsAreKept(t *testing.T) {
+// A start records how the last run ended and what changed in the configuration.
+func TestStartsAndStopsAreRecorded(t *testing.T) {
 	dir := t.TempDir()
 	settings := filepath.Join(dir, "last-config.toml")
 	cfg := config.Config{Memory: 4 << 30, Region: "north", Join: "form1secret"}
 
-	c, _ := newChronicle(t, dir)
+	c, _ := newTestRecorder(t, dir)
 	c.recordStart("v1", cfg, settings)
 	c.recordStop(&signalError{syscall.SIGHUP}, nil)
 	c.history.Close()
 
-	c, _ = newChronicle(t, dir)
+	c, _ = newTestRecorder(t, dir)
 	cfg.Memory, cfg.Region, cfg.Join = 8<<30, "", "form1other"
 	c.recordStart("v2", cfg, settings) // and crashes
 	c.history.Close()
 
-	c, told := newChronicle(t, dir)
+	c, told := newTestRecorder(t, dir)
 	c.recordStart("v2", cfg, settings)
 	want := `SELF started formd v1
 SELF stopped formd: it received SIGHUP
@@ -69,10 +69,9 @@ SELF started formd v2`
 	}
 }
 
-// The first event of a run names the machine, though the state that has the names is not
-// open yet.
-func TestTheStartNamesTheMachine(t *testing.T) {
-	c, told := newChronicle(t, t.TempDir())
+// The first event has the node's name, although the state is not open yet.
+func TestStartEventHasTheNodeName(t *testing.T) {
+	c, told := newTestRecorder(t, t.TempDir())
 	c.name = "web1"
 	c.recordStart("v1", config.Config{}, filepath.Join(t.TempDir(), "settings"))
 	if got, want := told(), "web1 started formd v1"; got != want {
@@ -80,9 +79,9 @@ func TestTheStartNamesTheMachine(t *testing.T) {
 	}
 }
 
-// A machine that is lost again and again is told a few times, and counted each time.
-func TestEndsOfMachinesHaveCauses(t *testing.T) {
-	c, told := newChronicle(t, t.TempDir())
+// A VM that keeps ending is recorded a few times, and counted every time.
+func TestVMEndsAreRecordedWithCauses(t *testing.T) {
+	c, told := newTestRecorder(t, t.TempDir())
 	for range 8 {
 		c.recordVMEvent(fogvm.Event{ID: "web-1", What: fogvm.Ended, Reason: "QEMU ended by SIGKILL", Cause: fogvm.CauseSignal, Retry: time.Second})
 		c.recordVMEvent(fogvm.Event{ID: "web-1", What: fogvm.Began})
@@ -105,8 +104,8 @@ SELF runs web/1 with the disk that it had here until 2026-12-24T17:32:00Z`
 	}
 }
 
-func TestAddressesOnABridgeAreTold(t *testing.T) {
-	c, told := newChronicle(t, t.TempDir())
+func TestBridgeAddressesAreRecorded(t *testing.T) {
+	c, told := newTestRecorder(t, t.TempDir())
 	c.recordVMEvent(fogvm.Event{ID: "web-1", What: fogvm.OnBridge, Reason: "192.168.1.20/24"})
 	c.recordVMEvent(fogvm.Event{ID: "web-1", What: fogvm.NotOnBridge, Reason: "no DHCP server answers on br0"})
 	want := `SELF connected web/1 to its bridge, at 192.168.1.20/24
@@ -116,7 +115,7 @@ SELF has no address on its bridge for web/1: no DHCP server answers on br0`
 	}
 }
 
-func TestChangesOfANodeAreKept(t *testing.T) {
+func TestChangesOfThisNodeAreRecorded(t *testing.T) {
 	self, other := stmt.Key{1}, stmt.Key{2}
 	alone := []stmt.Key{self}
 	both := []stmt.Key{self, other}
@@ -149,7 +148,7 @@ func TestChangesOfANodeAreKept(t *testing.T) {
 			"SELF lost the lease of web/1: its VM pauses until a majority of the voters grants the lease again"},
 		{"a lease is given up", observation{leasesHeld: map[string]bool{"i": true}}, observation{}, false, ""},
 	} {
-		c, told := newChronicle(t, t.TempDir())
+		c, told := newTestRecorder(t, t.TempDir())
 		c.recordChanges(tc.last, tc.now, time.Hour+5*time.Minute, !tc.fresh)
 		if got := told(); got != tc.want {
 			t.Errorf("%s: got %q, want %q", tc.name, got, tc.want)
@@ -157,9 +156,9 @@ func TestChangesOfANodeAreKept(t *testing.T) {
 	}
 }
 
-// After a split the history says for how long a fenced machine stood still.
-func TestLeaseThatComesBack(t *testing.T) {
-	c, told := newChronicle(t, t.TempDir())
+// After a partition the history shows how long a fenced VM was paused.
+func TestRegainedLeaseIsRecorded(t *testing.T) {
+	c, told := newTestRecorder(t, t.TempDir())
 	held := func(is bool) observation {
 		return observation{leasesHeld: map[string]bool{"i": is}, leaseRefusals: map[string]string{"i": "1 of 3 voters grant the lease"}}
 	}
@@ -172,10 +171,9 @@ func TestLeaseThatComesBack(t *testing.T) {
 	}
 }
 
-// A node that is asked anew while it is away has been away all the time.
-func TestSilenceCountsFromItsBeginning(t *testing.T) {
+func TestOutageLengthSurvivesRestartedProbes(t *testing.T) {
 	other := stmt.Key{2}
-	c, told := newChronicle(t, t.TempDir())
+	c, told := newTestRecorder(t, t.TempDir())
 	looks := []observation{{}, {dead: map[stmt.Key]time.Duration{other: time.Hour}}, {dead: map[stmt.Key]time.Duration{other: time.Hour + 50*time.Second}}, {}}
 	for i := range looks[1:] {
 		looks[i].nodes, looks[i+1].nodes = []stmt.Key{other}, []stmt.Key{other}
@@ -186,9 +184,8 @@ func TestSilenceCountsFromItsBeginning(t *testing.T) {
 	}
 }
 
-// A restart here makes no second incident of a node that was silent before it, and the
-// silence is as long as it was.
-func TestSilenceOutlastsARestart(t *testing.T) {
+// An outage that began before a restart is recorded once, with its full length.
+func TestOutageSurvivesARestart(t *testing.T) {
 	other := stmt.Key{2}
 	here := observation{nodes: []stmt.Key{other}}
 	away := func() observation {
@@ -200,11 +197,11 @@ func TestSilenceOutlastsARestart(t *testing.T) {
 		"it is back already":       {here, here, back},
 	} {
 		dir := t.TempDir()
-		c, _ := newChronicle(t, dir)
+		c, _ := newTestRecorder(t, dir)
 		c.recordChanges(here, away(), time.Hour, true)
 		c.history.Close()
 
-		c, told := newChronicle(t, dir)
+		c, told := newTestRecorder(t, dir)
 		before := c.now()
 		c.now = func() time.Time { return before.Add(12 * time.Minute) }
 		c.openOutages = c.loadOpenOutages()
@@ -217,11 +214,11 @@ func TestSilenceOutlastsARestart(t *testing.T) {
 	}
 }
 
-// A node that comes and goes does not fill the history, and is told when it stays away.
-func TestFlappingNodeIsToldAFewTimes(t *testing.T) {
+// A flapping node does not fill the history, but a long outage is still recorded.
+func TestFlappingNodeIsRecordedRarely(t *testing.T) {
 	other := stmt.Key{2}
 	here := observation{nodes: []stmt.Key{other}}
-	c, told := newChronicle(t, t.TempDir())
+	c, told := newTestRecorder(t, t.TempDir())
 	now := c.now()
 	c.now = func() time.Time { return now }
 	away := func(since time.Duration) observation {
@@ -248,15 +245,14 @@ OTHER has not answered for 2 min`
 	}
 }
 
-// A machine that wakes up has yet to ask who is there: a node that was dead is not back.
-func TestSleepBringsNobodyBack(t *testing.T) {
+func TestDeadNodeStaysDeadAfterHostSleeps(t *testing.T) {
 	other := stmt.Key{2}
 	hears := func(is bool) func(stmt.Key) bool { return func(stmt.Key) bool { return is } }
 	away := func() observation {
 		return observation{nodes: []stmt.Key{other}, dead: map[stmt.Key]time.Duration{other: time.Hour}, hasAnswered: hears(false)}
 	}
 	here := func(heard bool) observation { return observation{nodes: []stmt.Key{other}, hasAnswered: hears(heard)} }
-	c, told := newChronicle(t, t.TempDir())
+	c, told := newTestRecorder(t, t.TempDir())
 	looks := []observation{here(true), away(), here(false), away(), here(true)} // dead, asleep, still dead, back
 	for i := range looks[1:] {
 		c.recordChanges(looks[i], looks[i+1], time.Hour+10*time.Minute, true)
@@ -274,8 +270,8 @@ type oneClaim struct {
 func (v oneClaim) Claims(string) []crdt.Claim     { return []crdt.Claim{v.claim} }
 func (v oneClaim) ClaimsBy(stmt.Key) []crdt.Claim { return []crdt.Claim{v.claim} }
 
-// An outage soon after another reaches the history: at once if a replica moves, else later.
-func TestSecondOutageIsKept(t *testing.T) {
+// An outage soon after another is recorded: at once if a replica moves, and later otherwise.
+func TestSecondOutageIsRecorded(t *testing.T) {
 	self, other := stmt.Key{1}, stmt.Key{2}
 	const first = "OTHER does not answer\nOTHER answers again, after 30 s\n"
 	held := crdt.Claim{Instance: "web", Node: other, Generation: 1}
@@ -283,7 +279,7 @@ func TestSecondOutageIsKept(t *testing.T) {
 		"OTHER has not answered for 10 s\nOTHER answers again, after 30 s":                  {Instance: "web", Node: self, Generation: 2},
 		"OTHER answers steadily again, after 1 more short outage; the last began 6 min ago": held,
 	} {
-		c, told := newChronicle(t, t.TempDir())
+		c, told := newTestRecorder(t, t.TempDir())
 		here := observation{nodes: []stmt.Key{other}, view: oneClaim{claim: held}}
 		away := func(cl crdt.Claim) observation {
 			return observation{nodes: here.nodes, view: oneClaim{claim: cl}, dead: map[stmt.Key]time.Duration{other: 0}}
@@ -303,8 +299,8 @@ func TestSecondOutageIsKept(t *testing.T) {
 	}
 }
 
-// A start that fails is kept with its cause, and the next start does not call it a crash.
-func TestFailedStartIsKept(t *testing.T) {
+// A failed start is recorded with its cause, and the next start does not call it a crash.
+func TestFailedStartIsRecorded(t *testing.T) {
 	taken, err := net.Listen("tcp", "127.0.0.1:0")
 	if err != nil {
 		t.Fatal(err)
@@ -318,7 +314,7 @@ func TestFailedStartIsKept(t *testing.T) {
 		}
 		return nil
 	})
-	c, told := newChronicle(t, filepath.Join(p.dir, "data"))
+	c, told := newTestRecorder(t, filepath.Join(p.dir, "data"))
 	c.recordStart("v1", config.Config{}, filepath.Join(p.dir, "settings"))
 	if got := told(); !strings.Contains(got, "could not start formd: ") || !strings.Contains(got, taken.Addr().String()) || strings.Contains(got, "crashed") {
 		t.Error(got)

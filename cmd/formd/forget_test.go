@@ -31,10 +31,7 @@ func TestForgetNode(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	ticket, err := stmt.ParseTicket(inv.Ticket)
-	if err != nil {
-		t.Fatal(err)
-	}
+	ticket := parseTicket(t, inv.Ticket)
 	join, err := ticket.Join(key, stmt.RoleNode, time.Now())
 	if err != nil {
 		t.Fatal(err)
@@ -72,8 +69,7 @@ func TestForgetNode(t *testing.T) {
 	}
 }
 
-// Whom a node's ticket or its --operator names may take the node out, from any
-// other node; who is not named may not.
+// An operator from the ticket or --operator may remove the node from anywhere. Others may not.
 func TestOperatorForgetsItsNode(t *testing.T) {
 	root := &identity{Key: newKey(t), RootKey: newKey(t)}
 	root.Name, root.Root = privateName, stmt.KeyOf(root.RootKey)
@@ -99,10 +95,7 @@ func TestOperatorForgetsItsNode(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	ticket, err := stmt.ParseTicket(inv.Ticket)
-	if err != nil {
-		t.Fatal(err)
-	}
+	ticket := parseTicket(t, inv.Ticket)
 	node := &identity{Key: newKey(t)}
 	if err := node.joinWithTicket(ticket, time.Now()); err != nil {
 		t.Fatal(err)
@@ -130,7 +123,7 @@ func TestOperatorForgetsItsNode(t *testing.T) {
 		gone bool
 	}{
 		{"another key", others, n.Operators, false},
-		{"another's word", others, mustName(t, root, others), false},
+		{"another's word", others, mustSignOperator(t, root, others), false},
 		{"its operator", mine, n.Operators, true},
 	} {
 		raw, err := stmt.SignMember(tt.by, root.networkID(), stmt.MemberBody{Key: node.nodeKey(), Role: stmt.RoleNode, Revoked: true}, tt.via, 0, 0)
@@ -147,8 +140,8 @@ func TestOperatorForgetsItsNode(t *testing.T) {
 	}
 }
 
-// mustName is a node's word that key is its operator.
-func mustName(t *testing.T, id *identity, key ed25519.PrivateKey) []byte {
+// mustSignOperator returns the statement in which a node names key as its operator.
+func mustSignOperator(t *testing.T, id *identity, key ed25519.PrivateKey) []byte {
 	t.Helper()
 	raw, err := id.signOperators([]string{stmt.KeyOf(key).String()})
 	if err != nil {

@@ -15,12 +15,11 @@ import (
 	"github.com/formthefog/formation/internal/testwait"
 )
 
-// errTold ends the reading of a history.
-var errTold = errors.New("told")
+// errFound stops the reading of a history.
+var errFound = errors.New("told")
 
-// TestShipKillReturn is the product's main line on three real processes: a pack
-// is shipped to a peer, replicas run on two nodes and answer through proxy/1, a
-// killed node's replica comes back on the third, and the returned node trims.
+// The main path on three real processes: a pack is shipped, and replicas run on two nodes. A killed
+// node's replica returns on the third, and the restarted node stops its surplus.
 func TestShipKillReturn(t *testing.T) {
 	procs := swarm(t, 3)
 	byKey := map[stmt.Key]*proc{}
@@ -28,20 +27,13 @@ func TestShipKillReturn(t *testing.T) {
 		byKey[p.key] = p
 	}
 	ctx := context.Background()
-	self, err := procs[1].local.Node(ctx)
-	if err != nil {
-		t.Fatal(err)
-	}
-	c := newClient(t, stmt.NewNetworkID(self.Network.Name, self.Network.Root))
+	c := newClient(t, procs[1].describe().Network.NetworkID())
 	target := c.to(procs[1])
 	packID := c.pack("")
 	if err := target.FetchPack(ctx, packID.String(), api.FetchRequest{}, nil); err != nil {
 		t.Fatalf("fetch: %v", err)
 	}
-	author, err := crdt.NewAuthor(c.owner, c.net, nil)
-	if err != nil {
-		t.Fatal(err)
-	}
+	author := newAuthor(t, c.owner, c.net)
 	id, raws, err := author.Create(crdt.Spec{
 		Name: "web", Pack: packID.String(), Replicas: 2, Phase: crdt.PhaseRunning, VCPU: 1, MemoryBytes: 256 << 20, DiskBytes: 1 << 30,
 	})
@@ -119,7 +111,7 @@ func TestShipKillReturn(t *testing.T) {
 		return nil
 	})
 
-	// The nodes that were there tell what happened, and why; the owner sees it.
+	// The surviving nodes have recorded what happened and why, and the owner can read it.
 	for _, want := range []struct{ who, kind, text string }{
 		{"others", "took-over", victim.key.Short() + " had not answered for "},
 		{"others", "node-dead", victim.key.Short() + " does not answer"},
@@ -135,10 +127,10 @@ func TestShipKillReturn(t *testing.T) {
 				}
 				if err := c.to(p).History(ctx, api.HistoryOptions{}, func(e history.PastEvent) error {
 					if told = append(told, e.Text); e.Kind == want.kind && strings.Contains(e.Text, want.text) {
-						return errTold
+						return errFound
 					}
 					return nil
-				}); errors.Is(err, errTold) {
+				}); errors.Is(err, errFound) {
 					return nil
 				} else if err != nil {
 					return err

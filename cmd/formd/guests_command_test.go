@@ -9,8 +9,7 @@ import (
 	"github.com/formthefog/formation/cmd/internal/api"
 )
 
-// TestGuestsStop: only a stopped node's machines are ended, and a wrong folder is
-// no success.
+// formd guests stop works only on a stopped node, and fails for a wrong folder.
 func TestGuestsStop(t *testing.T) {
 	p := newProc(t).start()
 	data := filepath.Join(p.dir, "data")

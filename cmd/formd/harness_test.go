@@ -24,6 +24,7 @@ import (
 	"github.com/libp2p/go-libp2p/core/peer"
 
 	"github.com/formthefog/formation/cmd/internal/api"
+	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/internal/testwait"
 	"github.com/formthefog/formation/p2p"
@@ -31,8 +32,7 @@ import (
 	"github.com/formthefog/formation/wg/wgtest"
 )
 
-// TestMain lets this test binary be formd itself: the tests start real
-// processes, which can be killed.
+// TestMain lets the test binary act as formd, so that tests can start and kill real processes.
 func TestMain(m *testing.M) {
 	if os.Getenv("FORMD_TEST_MAIN") == "1" {
 		if ahead, err := time.ParseDuration(os.Getenv("FORMD_TEST_AHEAD")); err == nil {
@@ -48,17 +48,17 @@ type proc struct {
 	t      *testing.T
 	dir    string
 	args   []string
-	env    []string // beside the test's own
+	env    []string // added to the test's environment
 	cmd    *exec.Cmd
 	exited chan struct{}
-	lines  chan string // that it prints
+	lines  chan string // of its stdout
 	key    stmt.Key
 	addrs  []string
 	ready  string // the line that it printed
 	stderr *lockedBuffer
 	local  *api.Client       // over its unix socket
-	ns     *wgtest.Namespace // in which it runs; nil: this one
-	wrap   []string          // what starts it there
+	ns     *wgtest.Namespace // its network namespace; nil means the test's
+	wrap   []string          // a command prefix for starting it in ns
 }
 
 type lockedBuffer struct {
@@ -85,8 +85,7 @@ var quietArgs = []string{
 	"--memory", "4G", "--disk", "50G", "--cpus", "4",
 }
 
-// newProc prepares a node in a directory of its own, with a socket path that is
-// short enough.
+// newProc prepares a node in its own directory, whose path is short enough for a socket.
 func newProc(t *testing.T, args ...string) *proc {
 	t.Helper()
 	dir, err := os.MkdirTemp("", "formd-")
@@ -123,11 +122,11 @@ func (p *proc) start() *proc {
 	return p
 }
 
-// launch runs the process.
+// launch starts the process without waiting for it.
 func (p *proc) launch() {
 	p.t.Helper()
 	p.cmd = exec.Command(os.Args[0], p.args...)
-	if p.ns != nil { // ip becomes what it runs: the process is formd's
+	if p.ns != nil { // ip executes the command in place, so the process is formd itself
 		p.cmd = p.ns.Command(context.Background(), slices.Concat(p.wrap, []string{os.Args[0]}, p.args)...)
 	}
 	p.cmd.Env = append(os.Environ(), "FORMD_TEST_MAIN=1", "HOME="+p.dir, "XDG_CONFIG_HOME="+p.dir, "GOCOVERDIR="+p.dir)
@@ -187,7 +186,7 @@ func (p *proc) kill() {
 	}
 }
 
-// terminate ends it in order and returns its exit code.
+// terminate sends SIGTERM and returns the exit code.
 func (p *proc) terminate() int {
 	p.t.Helper()
 	if err := p.cmd.Process.Signal(syscall.SIGTERM); err != nil {
@@ -201,7 +200,7 @@ func (p *proc) terminate() int {
 	return p.cmd.ProcessState.ExitCode()
 }
 
-// ticket is what a first start printed.
+// ticket returns the ticket that the first start printed.
 func (p *proc) ticket() string {
 	p.t.Helper()
 	var ticket string
@@ -217,8 +216,7 @@ func (p *proc) ticket() string {
 	return ticket
 }
 
-// client is an owner at a terminal: an owner's key, a throw-away libp2p identity
-// and a store of its own.
+// client acts like form: it has an owner's key, a temporary libp2p identity and its own store.
 type client struct {
 	t     *testing.T
 	owner ed25519.PrivateKey
@@ -279,10 +277,9 @@ func (c *client) Hello(to peer.ID) ([]byte, error) {
 	return stmt.EncodeHello(stmt.Hello{Session: s})
 }
 
-// Admit trusts whom it dialled.
+// Admit accepts every peer.
 func (c *client) Admit(context.Context, peer.ID, []byte) (bool, error) { return false, nil }
 
-// Gone does nothing.
 func (c *client) Gone(peer.ID) {}
 
 // to connects to a node and returns its API.
@@ -299,7 +296,7 @@ func (c *client) to(p *proc) *api.Client {
 	return out
 }
 
-// get asks a guest's port over proxy/1 and returns all it answers.
+// get sends an HTTP request to a guest's port over proxy/1 and returns the whole response.
 func (c *client) get(p *proc, instance string, slot, port int) (string, error) {
 	ctx, cancel := context.WithTimeout(context.Background(), 10*time.Second)
 	defer cancel()
@@ -328,8 +325,7 @@ func (c *client) get(p *proc, instance string, slot, port int) (string, error) {
 	return string(b), err
 }
 
-// pack puts a tiny base and a pack on it into the client's store. The fake
-// driver never opens the images.
+// pack stores a tiny base and a pack on it. The fake driver never opens the images.
 func (c *client) pack(salt string) cid.Cid {
 	c.t.Helper()
 	ctx := context.Background()
@@ -362,8 +358,7 @@ func (c *client) pack(salt string) cid.Cid {
 	return id
 }
 
-// swarm starts a private network of n nodes that accept everybody and take over
-// quickly.
+// swarm starts a private network of n nodes that accept every owner and take over quickly.
 func swarm(t *testing.T, n int) []*proc {
 	t.Helper()
 	first := newProc(t, "--accept", "any", "--takeover-delay", "1s").start()
@@ -384,4 +379,40 @@ func swarm(t *testing.T, n int) []*proc {
 		})
 	}
 	return procs
+}
+
+func (p *proc) describe() api.Self {
+	p.t.Helper()
+	self, err := p.local.Node(p.t.Context())
+	if err != nil {
+		p.t.Fatal(err)
+	}
+	return self
+}
+
+func newAuthor(t *testing.T, owner ed25519.PrivateKey, network stmt.NetworkID) *crdt.Author {
+	t.Helper()
+	author, err := crdt.NewAuthor(owner, network, nil)
+	if err != nil {
+		t.Fatal(err)
+	}
+	return author
+}
+
+func parseTicket(t *testing.T, text string) stmt.Ticket {
+	t.Helper()
+	ticket, err := stmt.ParseTicket(text)
+	if err != nil {
+		t.Fatal(err)
+	}
+	return ticket
+}
+
+func encodeHello(t *testing.T, h stmt.Hello) []byte {
+	t.Helper()
+	raw, err := stmt.EncodeHello(h)
+	if err != nil {
+		t.Fatal(err)
+	}
+	return raw
 }

@@ -8,22 +8,16 @@ import (
 
 	"github.com/ipfs/go-cid"
 
-	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/internal/testwait"
 )
 
-// A node forgets the announcements of others when it restarts. After an upgrade of all
-// nodes the network still names those that have a pack.
+// A restart drops other nodes' announcements. Packs are still found after all nodes restart.
 func TestPacksAreFoundAfterARestart(t *testing.T) {
 	first := newProc(t, "--accept", "any").start()
 	second := newProc(t, "--join", first.ticket(), "--accept", "any").start()
-	self, err := first.local.Node(t.Context())
-	if err != nil {
-		t.Fatal(err)
-	}
-	c := newClient(t, stmt.NewNetworkID(self.Network.Name, self.Network.Root))
+	c := newClient(t, first.describe().Network.NetworkID())
 	id := ship(t, c, first, 2, "8080/tcp")
-	ready(t, first, id, 2)
+	waitReady(t, first, id, 2)
 	instance, err := first.local.Instance(t.Context(), id)
 	if err != nil {
 		t.Fatal(err)

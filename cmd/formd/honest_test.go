@@ -17,8 +17,8 @@ import (
 	"github.com/formthefog/formation/internal/testwait"
 )
 
-// honest is an owner whose instance runs on the nodes of a test and changes all
-// the time. Each change restarts its replicas, so it is not the past that works.
+// honest is an owner whose instance changes all the time. Each change restarts the replicas, so a
+// success never comes from an earlier state.
 type honest struct {
 	*client
 	procs    []*proc
@@ -45,10 +45,7 @@ func newHonest(t *testing.T, procs []*proc, network stmt.NetworkID) *honest {
 	if err := first.FetchPack(ctx, pack, api.FetchRequest{}, nil); err != nil {
 		t.Fatal(err)
 	}
-	a, err := crdt.NewAuthor(h.owner, h.net, nil)
-	if err != nil {
-		t.Fatal(err)
-	}
+	a := newAuthor(t, h.owner, h.net)
 	id, raws, err := a.Create(crdt.Spec{
 		Name: "honest", Pack: pack, Replicas: h.replicas, VCPU: 1, MemoryBytes: 256 << 20, DiskBytes: 1 << 30, Operators: operators,
 	})
@@ -60,13 +57,12 @@ func newHonest(t *testing.T, procs []*proc, network stmt.NetworkID) *honest {
 		_, err := c.Instance(ctx, id)
 		return err
 	})
-	h.runs()
+	h.waitRunning()
 	return h
 }
 
-// change says something new at one node, the next in turn, and waits until every
-// node has it, before any of them held too many sessions, and the replicas run by
-// it. Now and then it is one replica more, or one less.
+// change updates the instance at the next node in turn, sometimes scaling it by one. It waits until
+// every node has the change, within hostileRounds sessions, and the replicas run with it.
 func (h *honest) change() {
 	h.t.Helper()
 	h.turn++
@@ -74,7 +70,7 @@ func (h *honest) change() {
 		h.replicas = 2 + (h.replicas+1)%2
 	}
 	p := h.procs[h.turn%len(h.procs)]
-	h.spread(h.at(p, func(a *crdt.Author) ([][]byte, error) {
+	h.spread(h.signAt(p, func(a *crdt.Author) ([][]byte, error) {
 		return a.Set(h.id, func(s *crdt.Spec) { s.Restart, s.Replicas = uint64(h.turn), h.replicas })
 	}), p, func(c *api.Client) error {
 		i, err := c.Instance(context.Background(), h.id)
@@ -83,12 +79,11 @@ func (h *honest) change() {
 		}
 		return err
 	})
-	h.runs()
+	h.waitRunning()
 }
 
-// runs waits until every node says that the instance runs as it is wanted now, on
-// as many nodes of the test, and asks each replica.
-func (h *honest) runs() {
+// waitRunning waits until every node reports the requested replicas, and queries each replica.
+func (h *honest) waitRunning() {
 	h.t.Helper()
 	var last api.Instance
 	for _, p := range h.procs {
@@ -135,7 +130,7 @@ func (h *honest) remove() { h.delete(h.id) }
 func (h *honest) delete(id string) {
 	h.t.Helper()
 	p := h.procs[0]
-	h.spread(h.at(p, func(a *crdt.Author) ([][]byte, error) { return a.Delete(id) }), p, func(c *api.Client) error { return isGone(c, id) })
+	h.spread(h.signAt(p, func(a *crdt.Author) ([][]byte, error) { return a.Delete(id) }), p, func(c *api.Client) error { return isGone(c, id) })
 }
 
 func isGone(c *api.Client, id string) error {
@@ -145,16 +140,15 @@ func isGone(c *api.Client, id string) error {
 	return nil
 }
 
-// deleted makes an instance, deletes it everywhere, and returns what was said of it
-// before.
-func (h *honest) deleted() (id string, said [][]byte) {
+// createAndDelete deletes a new instance everywhere and returns its earlier statements.
+func (h *honest) createAndDelete() (id string, said [][]byte) {
 	h.t.Helper()
 	p := h.procs[0]
 	work := func(a *crdt.Author) (raws [][]byte, err error) {
 		id, raws, err = a.Create(crdt.Spec{Name: "deleted", Replicas: 0})
 		return raws, err
 	}
-	h.spread(h.at(p, work), p, func(c *api.Client) error {
+	h.spread(h.signAt(p, work), p, func(c *api.Client) error {
 		_, err := c.Instance(context.Background(), id)
 		return err
 	})
@@ -166,8 +160,8 @@ func (h *honest) deleted() (id string, said [][]byte) {
 	return id, said
 }
 
-// gone says whether an instance that was deleted is so still, everywhere.
-func (h *honest) gone(id string) {
+// checkStillDeleted checks that no node has brought a deleted instance back.
+func (h *honest) checkStillDeleted(id string) {
 	h.t.Helper()
 	for _, p := range h.procs {
 		if err := isGone(p.local, id); err != nil {
@@ -176,8 +170,8 @@ func (h *honest) gone(id string) {
 	}
 }
 
-// at makes statements from what a node knows of the owner.
-func (h *honest) at(p *proc, work func(a *crdt.Author) ([][]byte, error)) [][]byte {
+// signAt creates statements from a node's copy of the owner's state.
+func (h *honest) signAt(p *proc, work func(a *crdt.Author) ([][]byte, error)) [][]byte {
 	h.t.Helper()
 	known, err := p.local.OwnerStatements(context.Background(), stmt.KeyOf(h.owner))
 	if err != nil {
@@ -205,7 +199,7 @@ func (h *honest) spread(raws [][]byte, at *proc, arrived func(*api.Client) error
 		h.t.Fatal(err)
 	}
 	for i, p := range h.procs {
-		// The bound is one of rounds; the time is for a loaded machine.
+		// The real limit is the number of sessions. The timeout only allows for a loaded host.
 		testwait.UntilNil(h.t, 2*time.Minute, "an honest change arrives", func() error {
 			err := arrived(p.local)
 			if n := sessions(p) - began[i]; err != nil && n > hostileRounds {
@@ -216,8 +210,8 @@ func (h *honest) spread(raws [][]byte, at *proc, arrived func(*api.Client) error
 	}
 }
 
-// peak is the most memory that the process has had, in bytes.
-func (p *proc) peak() uint64 {
+// peakMemory returns the peak memory of the process, in bytes.
+func (p *proc) peakMemory() uint64 {
 	p.t.Helper()
 	b, err := os.ReadFile(fmt.Sprintf("/proc/%d/status", p.cmd.Process.Pid))
 	if err != nil {

@@ -22,15 +22,13 @@ import (
 	"github.com/formthefog/formation/internal/testwait"
 )
 
-// Bounds of what an attack may cost a node.
+// Limits on what an attack may cost a node.
 const (
-	// hostileHeap is how much the heap of a node may grow, garbage aside.
+	// hostileHeap is how much a node's live heap may grow.
 	hostileHeap = 48 << 20
-	// hostileHeld is how many statements an attack of some seconds may have a
-	// node hold: what the rates let through.
+	// hostileHeld is how many statements the rate limits let a short attack store.
 	hostileHeld = 20_000
-	// hostileRounds is how many sessions of anti-entropy a node may need before
-	// it has what an honest owner said meanwhile.
+	// hostileRounds is how many anti-entropy sessions an honest owner's change may need.
 	hostileRounds = 8
 )
 
@@ -48,7 +46,7 @@ type attackReport struct {
 	}
 }
 
-// metrics are the node's figures; garbage is collected first.
+// metrics returns the node's metrics after a garbage collection.
 func (p *proc) metrics() map[string]float64 {
 	p.t.Helper()
 	c := http.Client{Transport: &http.Transport{DialContext: func(ctx context.Context, _, _ string) (net.Conn, error) {
@@ -78,7 +76,6 @@ func (p *proc) metrics() map[string]float64 {
 	return out
 }
 
-// buildHostile builds scripts/hostile.
 func buildHostile(t *testing.T) string {
 	t.Helper()
 	path := filepath.Join(t.TempDir(), "hostile")
@@ -88,8 +85,8 @@ func buildHostile(t *testing.T) string {
 	return path
 }
 
-// Peers that attack by every rule of the wire format are refused, named, counted
-// and, where no honest peer acts so, kept out, while an honest owner goes on.
+// Attacking peers are refused, logged, counted and, for clear violations, blocked. An honest owner
+// keeps working meanwhile.
 func TestHostilePeers(t *testing.T) {
 	if testing.Short() {
 		t.Skip("attacks take half a minute")
@@ -97,16 +94,10 @@ func TestHostilePeers(t *testing.T) {
 	program := buildHostile(t)
 	procs := swarm(t, 3)
 	ctx := context.Background()
-	self, err := procs[0].local.Node(ctx)
-	if err != nil {
-		t.Fatal(err)
-	}
+	self := procs[0].describe()
 	// A member that the root revokes before the attack.
 	revoked := newKey(t)
-	ticket, err := stmt.ParseTicket(procs[0].ticket())
-	if err != nil {
-		t.Fatal(err)
-	}
+	ticket := parseTicket(t, procs[0].ticket())
 	member, err := ticket.Join(stmt.KeyOf(revoked), stmt.RoleNode, time.Now())
 	if err != nil {
 		t.Fatal(err)
@@ -124,7 +115,7 @@ func TestHostilePeers(t *testing.T) {
 		before[i] = p.metrics()
 	}
 
-	deleted, said := honest.deleted()
+	deleted, said := honest.createAndDelete()
 	var dump []string
 	for _, raw := range said {
 		dump = append(dump, hex.EncodeToString(raw))
@@ -165,7 +156,7 @@ func TestHostilePeers(t *testing.T) {
 				t.Fatalf("%q: %v", line, err)
 			}
 			checkAttack(t, procs, r)
-		default: // attacked or not, every node hears it, and acts on it
+		default: // every node receives it and acts on it, whether attacked or not
 			honest.change()
 		}
 	}
@@ -174,10 +165,10 @@ func TestHostilePeers(t *testing.T) {
 	}
 	t.Logf("the honest instance went through %d changes meanwhile", honest.turn)
 	honest.change()
-	honest.gone(deleted)
+	honest.checkStillDeleted(deleted)
 	honest.remove()
 
-	// Whoever was told what holds in the end need not hear of the rest.
+	// A node that received the final version need not see the earlier ones.
 	testwait.UntilNil(t, time.Minute, "a node that says two things is counted", func() error {
 		missing := 0
 		for i, p := range procs {
@@ -194,12 +185,12 @@ func TestHostilePeers(t *testing.T) {
 		after := p.metrics()
 		grown := func(name string) float64 { return after[name] - before[i][name] }
 		t.Logf("%s: heap %+.1f MiB, resident %.0f MiB, at most %d, %.0f statements held, %.0f wait, refused %.0f", p.key,
-			grown("go_memstats_heap_inuse_bytes")/(1<<20), after["process_resident_memory_bytes"]/(1<<20), p.peak()>>20,
+			grown("go_memstats_heap_inuse_bytes")/(1<<20), after["process_resident_memory_bytes"]/(1<<20), p.peakMemory()>>20,
 			after["formd_statements_held"], after["formd_statements_pending"], sum(after, "formd_statements_refused_total{"))
 		if g := grown("go_memstats_heap_inuse_bytes"); g > hostileHeap {
 			t.Errorf("%s: the heap grew by %.0f MiB", p.key, g/(1<<20))
 		}
-		if peak := p.peak(); peak > hostilePeak {
+		if peak := p.peakMemory(); peak > hostilePeak {
 			t.Errorf("%s: it had %d MiB", p.key, peak>>20)
 		}
 		if after["formd_statements_held"] > hostileHeld || after["formd_statements_pending"] > hostileHeld {
@@ -237,12 +228,12 @@ func TestHostilePeers(t *testing.T) {
 	}
 }
 
-// equivocations is what counts contents of which one key signed two.
+// equivocations returns the name of the metric for one kind of equivocation.
 func equivocations(kind string) string {
 	return fmt.Sprintf("formd_equivocations_total{kind=%q}", kind)
 }
 
-// nodePeers is how many of the other nodes of the test it is connected to.
+// nodePeers returns how many other nodes of the test p is connected to.
 func (p *proc) nodePeers() int {
 	p.t.Helper()
 	peers, err := p.local.Peers(context.Background())
@@ -267,7 +258,7 @@ func sum(metrics map[string]float64, prefix string) (all float64) {
 	return all
 }
 
-// checkAttack compares what became of an attack with what should have.
+// checkAttack compares the outcome of an attack with the expected one.
 func checkAttack(t *testing.T, procs []*proc, r attackReport) {
 	t.Helper()
 	for i, to := range r.Targets {
@@ -281,14 +272,14 @@ func checkAttack(t *testing.T, procs []*proc, r attackReport) {
 		}
 		word := "reason=" + r.Reason
 		switch {
-		case r.Reason == "" || r.Reason == "stale": // honest peers say stale things, too
+		case r.Reason == "" || r.Reason == "stale": // honest peers send stale statements too
 			continue
 		case r.Attack == "flood-registers" || r.Attack == "flood-claims":
-			continue // on a slow machine they do not come faster than they may
-		case !r.Admit: // the reason is a sentence there
+			continue // a slow host may not reach the rate limit
+		case !r.Admit: // an admission's reason is a sentence
 			word = "not admitted"
 		}
-		testwait.UntilNil(t, 5*time.Second, r.Attack+" is told in the log", func() error { return told(procs[i].stderr.String(), r.Peer, word) })
+		testwait.UntilNil(t, 5*time.Second, r.Attack+" is told in the log", func() error { return checkLogged(procs[i].stderr.String(), r.Peer, word) })
 	}
 	for _, p := range procs {
 		if r.Frozen == "" {
@@ -304,8 +295,8 @@ func checkAttack(t *testing.T, procs []*proc, r attackReport) {
 	}
 }
 
-// told says whether a line of the log names the peer with the word.
-func told(log, peer, word string) error {
+// checkLogged returns an error unless a log line has both the peer and the word.
+func checkLogged(log, peer, word string) error {
 	for line := range strings.Lines(log) {
 		if strings.Contains(line, "peer="+peer) && strings.Contains(line, word) {
 			return nil

@@ -10,7 +10,6 @@ import (
 	"github.com/formthefog/formation/cmd/internal/api"
 )
 
-// What is no socket is somebody's file, and stays.
 func TestListenSocketReplacesOnlySockets(t *testing.T) {
 	dir, err := os.MkdirTemp("", "formd-") // a socket's path must be short
 	if err != nil {

@@ -13,8 +13,7 @@ import (
 	"github.com/formthefog/formation/crdt/stmt"
 )
 
-// Prefix and zone are fixed at a network's birth, and whoever joins has them from the
-// ticket; who asks for others is told.
+// Prefix and zone are fixed when a network is created. Asking for others is an error.
 func TestSettingsAreFixed(t *testing.T) {
 	now := time.Now()
 	made := config.Config{Data: t.TempDir(), MeshPrefix: "100.64.0.0/10", MeshZone: "fog.example.org"}
@@ -46,7 +45,7 @@ func TestSettingsAreFixed(t *testing.T) {
 		name   string
 		base   config.Config
 		change func(*config.Config)
-		says   string // "": it is in order
+		says   string // the expected error; empty for none
 	}{
 		{"again", made, func(*config.Config) {}, ""},
 		{"unsaid", made, func(c *config.Config) { c.MeshPrefix, c.MeshZone = "", "" }, ""},
@@ -69,8 +68,7 @@ func TestSettingsAreFixed(t *testing.T) {
 	}
 }
 
-// A node writes its network's settings when they have changed: a start on a full disk
-// writes nothing.
+// A start with unchanged settings writes nothing, so it works on a full disk.
 func TestAnUnchangedNetworkIsNotWritten(t *testing.T) {
 	path := filepath.Join(t.TempDir(), "network.json")
 	save := func(m networkFile) os.FileInfo {
@@ -93,7 +91,6 @@ func TestAnUnchangedNetworkIsNotWritten(t *testing.T) {
 	}
 }
 
-// A damaged file or ticket stops the start with a hint that fits it.
 func TestDamagedIdentityHasAHint(t *testing.T) {
 	for file, want := range map[string]string{"node.key": "as a new node", "root.key": "without the root key", "network.json": "--join"} {
 		c := config.Config{Data: t.TempDir()}

@@ -23,8 +23,7 @@ import (
 	"github.com/formthefog/formation/wg/ingress"
 )
 
-// TestSiteNames: a certificate is ordered for a name that leads to this node, also by
-// way of what only its operator or its peers know; of a stranger's it is not.
+// A certificate is ordered only for a name that resolves to an address of this node.
 func TestSiteNames(t *testing.T) {
 	zone := map[string]string{
 		"here.apps.example": "203.0.113.7", "both.apps.example": "198.51.100.1 203.0.113.7", "mapped.apps.example": "::ffff:203.0.113.7",
@@ -87,8 +86,7 @@ func TestOwnAddresses(t *testing.T) {
 	}
 }
 
-// TestWhoProves: of what a node says of itself, only where it is reached counts.
-func TestWhoProves(t *testing.T) {
+func TestOnlyTheConnectedAddressOfANodeCounts(t *testing.T) {
 	at := []netip.Addr{netip.MustParseAddr("203.0.113.7")}
 	for address, want := range map[string]bool{
 		"/ip4/203.0.113.7/tcp/1": true, "/ip4/203.0.113.7/udp/1/quic-v1": true, "/ip4/203.0.113.8/tcp/1": false,
@@ -110,7 +108,7 @@ func TestWhoProves(t *testing.T) {
 	}
 }
 
-// ingressAt is a streamOpener to one other ingress, which is reached at an address.
+// ingressAt is a streamOpener to one other ingress at a given address.
 type ingressAt struct {
 	to    *challengeExchange
 	from  peer.ID
@@ -118,7 +116,6 @@ type ingressAt struct {
 	asked int
 }
 
-// Open implements streamOpener.
 func (i *ingressAt) Open(ctx context.Context, _ peer.ID, _ string) (net.Conn, error) {
 	i.asked++
 	near, far := net.Pipe()
@@ -127,10 +124,10 @@ func (i *ingressAt) Open(ctx context.Context, _ peer.ID, _ string) (net.Conn, er
 	return streamAt{near, at}, err
 }
 
-// pipe is a net.Conn under another name, beside which there can be a method Conn.
+// pipe renames net.Conn, so that a struct can embed it and also have a method Conn.
 type pipe net.Conn
 
-// streamAt is a stream whose connection says where it leads.
+// streamAt is a stream with a given remote address.
 type streamAt struct {
 	pipe
 	at ma.Multiaddr
@@ -145,10 +142,8 @@ type connAt struct {
 
 func (c connAt) RemoteMultiaddr() ma.Multiaddr { return c.at }
 
-// TestProofs: an ingress hears from another that the name leads to, or that belongs to
-// the same operator, what that has begun to prove; from nobody else, whatever they say
-// of themselves, because with a proof of theirs they would get the certificate.
-func TestProofs(t *testing.T) {
+// An ingress accepts proofs only from nodes that the name resolves to or that share its operator.
+func TestProofsComeOnlyFromTrustedIngresses(t *testing.T) {
 	me, other := stmt.KeyOf(newKey(t)), stmt.KeyOf(newKey(t))
 	label := routes.Labels(config.Config{Ingress: true})
 	node := func(key stmt.Key, operator byte, labels map[string]string) crdt.Node {
@@ -194,13 +189,13 @@ func TestProofs(t *testing.T) {
 	}
 }
 
-// TestCertificatesCheck: doctor names a site without a certificate, why, and what helps.
+// Doctor names a site without a certificate, the reason and the fix.
 func TestCertificatesCheck(t *testing.T) {
 	closed, err := net.Listen("tcp", "127.0.0.1:0")
 	if err != nil {
 		t.Fatal(err)
 	}
-	if err := closed.Close(); err != nil { // an authority that is away
+	if err := closed.Close(); err != nil { // an unreachable authority
 		t.Fatal(err)
 	}
 	for _, tt := range []struct {

@@ -24,7 +24,7 @@ import (
 	"github.com/formthefog/formation/internal/testwait"
 )
 
-// freePublicPort is one that was free a moment ago, for TCP and UDP.
+// freePublicPort returns a port that was free for TCP and UDP a moment ago.
 func freePublicPort(t *testing.T) int {
 	t.Helper()
 	for range 50 {
@@ -44,7 +44,7 @@ func freePublicPort(t *testing.T) int {
 	return 0
 }
 
-// ship submits an instance of a client's through a node.
+// ship creates an instance of the client's through a node.
 func ship(t *testing.T, c *client, p *proc, replicas int, expose ...string) (id string) {
 	t.Helper()
 	target := c.to(p)
@@ -52,10 +52,7 @@ func ship(t *testing.T, c *client, p *proc, replicas int, expose ...string) (id 
 	if err := target.FetchPack(t.Context(), pack.String(), api.FetchRequest{}, nil); err != nil {
 		t.Fatal(err)
 	}
-	author, err := crdt.NewAuthor(c.owner, c.net, nil)
-	if err != nil {
-		t.Fatal(err)
-	}
+	author := newAuthor(t, c.owner, c.net)
 	id, raws, err := author.Create(crdt.Spec{
 		Name: "web", Pack: pack.String(), Replicas: replicas, Phase: crdt.PhaseRunning, VCPU: 1, MemoryBytes: 256 << 20, DiskBytes: 1 << 30, Expose: expose,
 	})
@@ -68,8 +65,8 @@ func ship(t *testing.T, c *client, p *proc, replicas int, expose ...string) (id 
 	return id
 }
 
-// ready waits until so many replicas are, and returns them.
-func ready(t *testing.T, p *proc, id string, replicas int) []api.Replica {
+// waitReady waits until that many replicas are ready, and returns them.
+func waitReady(t *testing.T, p *proc, id string, replicas int) []api.Replica {
 	t.Helper()
 	var inst api.Instance
 	testwait.UntilNil(t, 60*time.Second, "ready replicas", func() (err error) {
@@ -84,8 +81,7 @@ func ready(t *testing.T, p *proc, id string, replicas int) []api.Replica {
 	return inst.Replicas
 }
 
-// TestIngress: what an instance offers to everybody is served by a node that runs
-// none of it, while the host of a replica is killed; nothing else is.
+// A node without a replica serves only an instance's public ports, even when a replica's host dies.
 func TestIngress(t *testing.T) {
 	port := freePublicPort(t)
 	first := newProc(t, "--accept", "any", "--takeover-delay", "1s").start()
@@ -93,13 +89,9 @@ func TestIngress(t *testing.T) {
 	web, secure := fmt.Sprintf("127.0.0.1:%d", freePublicPort(t)), fmt.Sprintf("127.0.0.1:%d", freePublicPort(t))
 	front := newProc(t, "--join", first.ticket(), "--accept", "operator", "--ingress", "--ingress-http", web, "--ingress-https", secure,
 		"--ingress-acme", "internal", "--ingress-domain", "example.org", "--ingress-ports", fmt.Sprint(port)).start()
-	self, err := first.local.Node(t.Context())
-	if err != nil {
-		t.Fatal(err)
-	}
-	c := newClient(t, stmt.NewNetworkID(self.Network.Name, self.Network.Root))
+	c := newClient(t, first.describe().Network.NetworkID())
 	id := ship(t, c, first, 2, "8080/tcp public", fmt.Sprintf("%d/tcp public", port), fmt.Sprintf("%d/udp public", port), "9000/tcp", "8080/tcp sticky")
-	replicas := ready(t, first, id, 2)
+	replicas := waitReady(t, first, id, 2)
 
 	site := "web." + names.Label(stmt.KeyOf(c.owner)) + "." + names.Zone
 	get := func(host string) (string, error) {
@@ -181,13 +173,13 @@ func TestIngress(t *testing.T) {
 	})
 	t.Run("plain ports", func(t *testing.T) {
 		for _, network := range []string{"tcp", "udp"} {
-			testwait.UntilNil(t, 20*time.Second, network, func() error { return echoes(network, fmt.Sprintf("127.0.0.1:%d", port)) })
+			testwait.UntilNil(t, 20*time.Second, network, func() error { return checkEcho(network, fmt.Sprintf("127.0.0.1:%d", port)) })
 		}
 	})
 	t.Run("to nodes only", func(t *testing.T) {
 		host := procOf(first, second, replicas[0].Node)
 		c.to(host)
-		err := c.public(host, api.PublicRequest{Instance: id, Slot: replicas[0].Slot, Port: 8080, Proto: "tcp"})
+		err := c.openPublic(host, api.PublicRequest{Instance: id, Slot: replicas[0].Slot, Port: 8080, Proto: "tcp"})
 		if api.ExitOf(err) != api.ExitNotAllowed {
 			t.Errorf("a client is given: %v", err)
 		}
@@ -262,8 +254,8 @@ func procOf(a, b *proc, k stmt.Key) *proc {
 	return b
 }
 
-// echoes says what is wrong with the echo behind a port.
-func echoes(network, address string) error {
+// checkEcho returns an error unless the port echoes.
+func checkEcho(network, address string) error {
 	c, err := net.DialTimeout(network, address, 5*time.Second)
 	if err != nil {
 		return err
@@ -282,8 +274,8 @@ func echoes(network, address string) error {
 	return nil
 }
 
-// public opens a public/1 stream and returns what the host says.
-func (c *client) public(p *proc, r api.PublicRequest) error {
+// openPublic opens a public/1 stream and returns the host's reply.
+func (c *client) openPublic(p *proc, r api.PublicRequest) error {
 	ctx, cancel := context.WithTimeout(c.t.Context(), 20*time.Second)
 	defer cancel()
 	s, err := c.node.Open(ctx, peer.ID(p.key.PeerID()), api.ProtoPublic)
@@ -294,16 +286,11 @@ func (c *client) public(p *proc, r api.PublicRequest) error {
 	return requestPublicPort(ctx, s, r)
 }
 
-// TestPublicPortsOnly: a host lets nodes reach what is public, and nothing else.
-func TestPublicPortsOnly(t *testing.T) {
+func TestNodesReachOnlyPublicPorts(t *testing.T) {
 	p := newProc(t, "--network", "test-public", "--accept", "any").start()
-	self, err := p.local.Node(t.Context())
-	if err != nil {
-		t.Fatal(err)
-	}
-	c := newClient(t, stmt.NewNetworkID(self.Network.Name, self.Network.Root)) // anybody is a node here
+	c := newClient(t, p.describe().Network.NetworkID()) // anybody is a node here
 	id := ship(t, c, p, 1, "8080/tcp public", "53/udp public", "9000/tcp")
-	ready(t, p, id, 1)
+	waitReady(t, p, id, 1)
 	for _, tt := range []struct {
 		req  api.PublicRequest
 		exit int
@@ -318,7 +305,7 @@ func TestPublicPortsOnly(t *testing.T) {
 		{api.PublicRequest{Instance: id, Slot: 1, Port: 8080, Proto: "tcp"}, api.ExitNotFound},
 		{api.PublicRequest{Instance: "no" + id[2:], Port: 8080, Proto: "tcp"}, api.ExitNotFound},
 	} {
-		if err := c.public(p, tt.req); api.ExitOf(err) != tt.exit {
+		if err := c.openPublic(p, tt.req); api.ExitOf(err) != tt.exit {
 			t.Errorf("%+v: %v, want exit %d", tt.req, err, tt.exit)
 		}
 	}

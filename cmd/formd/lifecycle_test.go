@@ -28,7 +28,7 @@ import (
 	"github.com/formthefog/formation/p2p"
 )
 
-// run is one command line in this process.
+// command runs one command line in this process.
 func command(args ...string) (code int, stdout, stderr string) {
 	var out, errs bytes.Buffer
 	code = Main(args, &out, &errs)
@@ -91,7 +91,7 @@ func TestCommandLine(t *testing.T) {
 	}
 }
 
-// Every error says what to do next.
+// Every error has a hint.
 func TestHint(t *testing.T) {
 	for _, tc := range []struct {
 		err  error
@@ -113,9 +113,8 @@ func TestHint(t *testing.T) {
 	}
 }
 
-// A node's directory, socket and ports belong to it alone, and its network is
-// chosen once.
-func TestWhatIsTakenIsRefused(t *testing.T) {
+// A node's directory, socket and ports cannot be shared, and its network cannot change.
+func TestPathsAndPortsInUseAreRefused(t *testing.T) {
 	p := newProc(t).start()
 	other := []string{"run", "--data", t.TempDir(), "--api", "unix://" + filepath.Join(p.dir, "other.sock")}
 	other = append(other, quietArgs...)
@@ -190,24 +189,16 @@ func TestOpenNetwork(t *testing.T) {
 	}
 }
 
-// Without --accept any, an owner is let in by the unix socket alone: it becomes
-// the operator, a member, and its instances are accepted.
+// An owner on the unix socket becomes an operator and a member, and its instances are accepted.
 func TestTheSocketAdmitsItsOwner(t *testing.T) {
 	p := newProc(t).start()
 	ctx := context.Background()
-	self, err := p.local.Node(ctx)
-	if err != nil {
-		t.Fatal(err)
-	}
-	c := newClient(t, stmt.NewNetworkID(self.Network.Name, self.Network.Root))
+	c := newClient(t, p.describe().Network.NetworkID())
 	var refused *p2p.RefusedError
 	if _, err := c.node.Connect(ctx, p.addrs[0]); !errors.As(err, &refused) || !strings.Contains(refused.Reason, "not a member") {
 		t.Fatalf("a stranger connects: %v", err)
 	}
-	author, err := crdt.NewAuthor(c.owner, c.net, nil)
-	if err != nil {
-		t.Fatal(err)
-	}
+	author := newAuthor(t, c.owner, c.net)
 	id, raws, err := author.Create(crdt.Spec{Name: "web", Pack: c.pack("").String(), Replicas: 1, VCPU: 1, MemoryBytes: 256 << 20, DiskBytes: 1 << 30})
 	if err != nil {
 		t.Fatal(err)
@@ -223,7 +214,7 @@ func TestTheSocketAdmitsItsOwner(t *testing.T) {
 		}
 		return nil
 	})
-	if err := owner.FetchPack(ctx, i2pack(t, owner, id), api.FetchRequest{}, nil); err != nil {
+	if err := owner.FetchPack(ctx, packOfInstance(t, owner, id), api.FetchRequest{}, nil); err != nil {
 		t.Fatal(err)
 	}
 	testwait.UntilNil(t, 60*time.Second, "it runs", func() error {
@@ -237,7 +228,7 @@ func TestTheSocketAdmitsItsOwner(t *testing.T) {
 	if err != nil || nodes[0].Labels[plan.AcceptLabel] != plan.AcceptLabelOf(false, []stmt.Key{stmt.KeyOf(c.owner)}) {
 		t.Errorf("accept label %q, %v", nodes[0].Labels, err)
 	}
-	// What only the owner may see is refused on the socket, and the reverse.
+	// The socket refuses the owner's routes, and the owner's session refuses the socket's.
 	if err := p.local.Logs(ctx, id, api.LogOptions{}, nil); api.ExitOf(err) != api.ExitNotAllowed {
 		t.Errorf("logs over the socket: %v", err)
 	}
@@ -249,7 +240,7 @@ func TestTheSocketAdmitsItsOwner(t *testing.T) {
 	}
 }
 
-func i2pack(t *testing.T, c *api.Client, id string) string {
+func packOfInstance(t *testing.T, c *api.Client, id string) string {
 	t.Helper()
 	i, err := c.Instance(context.Background(), id)
 	if err != nil {
@@ -258,7 +249,7 @@ func i2pack(t *testing.T, c *api.Client, id string) string {
 	return i.Pack
 }
 
-// A ticket admits a node while its invite lasts, and drained nodes say so.
+// A ticket admits a node while its invite lasts, and a draining node publishes that.
 func TestInviteAndDrain(t *testing.T) {
 	first := newProc(t).start()
 	ctx := context.Background()
@@ -282,7 +273,7 @@ func TestInviteAndDrain(t *testing.T) {
 		}
 		return fmt.Errorf("%+v", nodes)
 	})
-	// The second node holds the ticket it joined by, and can hand it on.
+	// The second node can pass on the ticket that it joined with.
 	if inv, err := second.local.Invite(ctx, api.InviteRequest{}); err != nil || !strings.HasPrefix(inv.Ticket, "form1") {
 		t.Errorf("%+v, %v", inv, err)
 	}
@@ -318,10 +309,7 @@ func TestShortDrainIsInTheHistoryOnce(t *testing.T) {
 // The web address answers reads of public state, under a local name only.
 func TestWebIsReadOnly(t *testing.T) {
 	p := newProc(t, "--web", "127.0.0.1:0", "--metrics", "127.0.0.1:0").start()
-	self, err := p.local.Node(context.Background())
-	if err != nil {
-		t.Fatal(err)
-	}
+	self := p.describe()
 	do := func(method, base, path, host string) (int, http.Header, string) {
 		t.Helper()
 		req, err := http.NewRequest(method, "http://"+base+path, nil)
@@ -373,7 +361,7 @@ func TestWebIsReadOnly(t *testing.T) {
 	}
 }
 
-func TestDefaultWebPortGivesWay(t *testing.T) {
+func TestBusyDefaultWebPortMovesToTheNext(t *testing.T) {
 	taken, err := net.Listen("tcp", "127.0.0.1:0")
 	if err != nil {
 		t.Fatal(err)
@@ -401,8 +389,7 @@ func TestDefaultWebPortGivesWay(t *testing.T) {
 	}
 }
 
-// A formd that was stopped notices, synchronises, and only then decides again; its
-// VMs and claims are as they were.
+// A suspended formd synchronises before it decides again. Its VMs and claims are unchanged.
 func TestStoppedProcessResynchronises(t *testing.T) {
 	procs := swarm(t, 2)
 	p := procs[1]
@@ -424,7 +411,7 @@ func TestStoppedProcessResynchronises(t *testing.T) {
 		}
 	}
 	signal(syscall.SIGSTOP)
-	<-time.After(boottime.Gap + 2*time.Second) // what is tested is this wait
+	<-time.After(boottime.Gap + 2*time.Second) // this wait is the suspension under test
 	signal(syscall.SIGCONT)
 	testwait.UntilNil(t, 60*time.Second, "synchronisation after the stop", func() error {
 		if said("this node slept") != 1 || said("synchronised=true") != before+1 {

@@ -13,7 +13,7 @@ import (
 	"github.com/formthefog/formation/crdt/stmt"
 )
 
-// A line about a node says its name too, once the state knows it.
+// A line about a node includes its name once the state knows the name.
 func TestLogNamesNodes(t *testing.T) {
 	web, other := stmt.KeyOf(newKey(t)), stmt.KeyOf(newKey(t))
 	var out bytes.Buffer
@@ -40,7 +40,7 @@ func TestLogNamesNodes(t *testing.T) {
 	}
 }
 
-// A line about an instance, or about one of its machines, has the instance's name once.
+// A line about an instance or one of its VMs has the instance's name once.
 func TestLogNamesInstances(t *testing.T) {
 	var out bytes.Buffer
 	lookup := func(id string) (crdt.Spec, bool) { return crdt.Spec{Name: "web"}, id == "abc" }

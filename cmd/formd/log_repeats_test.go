@@ -9,12 +9,12 @@ import (
 	"time"
 )
 
-// A warning that comes each second for an hour is told a few times, with a count.
+// A warning that repeats every second for an hour is logged a few times, with a count.
 func TestRepeatedWarningsAreCounted(t *testing.T) {
 	now := time.Unix(0, 0)
 	var out bytes.Buffer
 	log := slog.New(dedupHandler{Handler: slog.NewTextHandler(&out, nil), repeats: newRepeatLimiter(func() time.Time { return now })}).With("part", "reconcile")
-	for i := range 3600 { // the name of a temporary file is another each time
+	for i := range 3600 { // the name of a temporary file differs each time
 		log.Warn("reconcile", "err", fmt.Sprintf("write .vms.json-%d: the disk is full", 793011977+i*7919))
 		now = now.Add(time.Second)
 	}
@@ -24,9 +24,8 @@ func TestRepeatedWarningsAreCounted(t *testing.T) {
 	}
 }
 
-// A machine that was forgotten and still runs comes each second, from another port: its
-// refusal is told once, and then every some minutes with a count.
-func TestARefusedPeerIsToldNowAndThen(t *testing.T) {
+// A removed node reconnects every second from a new port. Its refusal is logged rarely.
+func TestRefusedPeerIsLoggedRarely(t *testing.T) {
 	now := time.Unix(0, 0)
 	var out bytes.Buffer
 	log := slog.New(dedupHandler{Handler: slog.NewTextHandler(&out, nil), repeats: newRepeatLimiter(func() time.Time { return now })})
@@ -45,7 +44,7 @@ func TestOnlyEqualWarningsAreRepeats(t *testing.T) {
 	var out bytes.Buffer
 	log := slog.New(dedupHandler{Handler: slog.NewTextHandler(&out, nil), repeats: newRepeatLimiter(time.Now)})
 	for range 2 {
-		log.Info("VM started") // each counts
+		log.Info("VM started") // each one is logged
 	}
 	log.Warn("fetch failed", "pack", "a")
 	log.Warn("fetch failed", "pack", "b")

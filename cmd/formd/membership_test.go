@@ -15,8 +15,8 @@ import (
 	"github.com/formthefog/formation/internal/testwait"
 )
 
-// fails waits until doctor fails on a node with these words.
-func (p *proc) fails(words ...string) {
+// waitDoctorFails waits until a doctor check fails with these words.
+func (p *proc) waitDoctorFails(words ...string) {
 	p.t.Helper()
 	testwait.UntilNil(p.t, 30*time.Second, fmt.Sprintf("doctor says %q", words), func() error {
 		checks, err := p.local.Doctor(p.t.Context())
@@ -36,8 +36,8 @@ func (p *proc) fails(words ...string) {
 	})
 }
 
-// A host that was taken out while it was down comes back: the others prove it to the
-// host, which then decides nothing, also after another start, and admits nobody.
+// A node that was removed while it was down gets the proof when it returns. It then makes no
+// decisions and admits nobody, even after a restart.
 func TestForgottenHostReturns(t *testing.T) {
 	first := newProc(t).start()
 	ticket := first.ticket()
@@ -63,7 +63,7 @@ func TestForgottenHostReturns(t *testing.T) {
 		if len(host.lines) > 0 {
 			t.Errorf("it says %q", <-host.lines)
 		}
-		host.fails("removed from its network", "makes no decisions", "disks stay", "empty --data")
+		host.waitDoctorFails("removed from its network", "makes no decisions", "disks stay", "empty --data")
 		if said := host.stderr.String(); !strings.Contains(said, "removed from its network") {
 			t.Errorf("the log does not say so:\n%s", said)
 		}
@@ -82,8 +82,7 @@ func TestForgottenHostReturns(t *testing.T) {
 	}
 }
 
-// An ingress whose node is taken out while it runs takes no client any more, and says so;
-// nor does it after another start.
+// A removed ingress stops serving and logs that. A restart does not change it.
 func TestForgottenHostServesNobody(t *testing.T) {
 	first := newProc(t).start()
 	web := fmt.Sprintf("127.0.0.1:%d", freePublicPort(t))
@@ -116,9 +115,8 @@ func TestForgottenHostServesNobody(t *testing.T) {
 	}
 }
 
-// A node whose ticket was revoked before it was ever admitted does not become ready, and
-// says why. A new ticket lets it in.
-func TestRevokedTicketIsNoWayIn(t *testing.T) {
+// A node with a revoked ticket does not become ready, and logs why. A new ticket admits it.
+func TestRevokedTicketAdmitsNobody(t *testing.T) {
 	for name, members := range map[string]bool{"the ticket": false, "the ticket with its members": true} {
 		t.Run(name, func(t *testing.T) {
 			first := newProc(t).start()
@@ -130,16 +128,13 @@ func TestRevokedTicketIsNoWayIn(t *testing.T) {
 				return inv.Ticket
 			}
 			text := invite()
-			ticket, err := stmt.ParseTicket(text)
-			if err != nil {
-				t.Fatal(err)
-			}
+			ticket := parseTicket(t, text)
 			if _, err := first.local.RevokeInvite(t.Context(), stmt.KeyOf(ed25519.NewKeyFromSeed(ticket.InviteSeed)), members); err != nil {
 				t.Fatal(err)
 			}
 			late := newProc(t, "--join", text)
 			late.launch()
-			late.fails("revoked", "form net invite")
+			late.waitDoctorFails("revoked", "form net invite")
 			testwait.UntilNil(t, 20*time.Second, "the log says why it is not ready", func() error {
 				if said := late.stderr.String(); !strings.Contains(said, "not ready: ") || !strings.Contains(said, "revoked") {
 					return errors.New(said)
@@ -164,8 +159,8 @@ func TestRevokedTicketIsNoWayIn(t *testing.T) {
 	}
 }
 
-// A ticket that has ended by the clock of the network admits nobody, and doctor says so.
-func TestEndedTicketIsNoWayIn(t *testing.T) {
+// A ticket that has expired by the network's clock admits nobody, and doctor reports that.
+func TestExpiredTicketAdmitsNobody(t *testing.T) {
 	first := newProc(t)
 	first.env = []string{"FORMD_TEST_AHEAD=48h"}
 	first.start()
@@ -179,5 +174,5 @@ func TestEndedTicketIsNoWayIn(t *testing.T) {
 	first.env = []string{"FORMD_TEST_AHEAD=96h"}
 	first.start()
 	second.launch()
-	second.fails("never admitted", "the invite", "ended", "form net invite")
+	second.waitDoctorFails("never admitted", "the invite", "ended", "form net invite")
 }

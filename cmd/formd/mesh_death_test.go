@@ -21,10 +21,10 @@ import (
 	"github.com/formthefog/formation/wg/wgtest"
 )
 
-// namesTTL is for how long an answer may be kept, in seconds.
+// namesTTL is how long an answer may be cached, in seconds.
 const namesTTL = 5
 
-// newLAN is machines that reach each other, by a router between them.
+// newLAN returns n hosts that reach each other through a router.
 func newLAN(t *testing.T, n int) (hosts []*wgtest.Namespace) {
 	t.Helper()
 	r := wgtest.NewNamespace(t, "r")
@@ -38,14 +38,14 @@ func newLAN(t *testing.T, n int) (hosts []*wgtest.Namespace) {
 	return hosts
 }
 
-// resolver is one node's, and a name to ask it for.
+// resolver queries one node for one name.
 type resolver struct {
 	*proc
 	name string
 }
 
-// ask is the addresses of the name, sorted; more than namesTTL is an error.
-func (r resolver) ask() (addresses []string, err error) {
+// lookup returns the name's addresses, sorted. A TTL above namesTTL is an error.
+func (r resolver) lookup() (addresses []string, err error) {
 	for _, kind := range []string{"A", "AAAA"} {
 		out, err := r.ns.Output(r.t.Context(), "dig", "@10.128.0.53", "+time=5", "+tries=1", "+noall", "+answer", kind, r.name)
 		if err != nil {
@@ -66,10 +66,9 @@ func (r resolver) ask() (addresses []string, err error) {
 	return addresses, nil
 }
 
-// forgotten waits until none of the resolvers answers with these addresses any more,
-// each soon after its node knows that they are nobody's: known is nil then. They must
-// stay away.
-func forgotten(t *testing.T, since time.Time, addresses []string, known func(*proc) error, all ...resolver) {
+// waitForgotten waits until no resolver returns these addresses, and checks that they stay away.
+// Each resolver must drop them soon after known returns nil for its node.
+func waitForgotten(t *testing.T, since time.Time, addresses []string, known func(*proc) error, all ...resolver) {
 	t.Helper()
 	type moments struct{ seen, knew, clean time.Time }
 	of := make([]moments, len(all))
@@ -78,7 +77,7 @@ func forgotten(t *testing.T, since time.Time, addresses []string, known func(*pr
 		if m.knew.IsZero() && known(all[i].proc) == nil {
 			m.knew = time.Now()
 		}
-		got, err := all[i].ask()
+		got, err := all[i].lookup()
 		if err != nil {
 			return err
 		}
@@ -117,9 +116,7 @@ func forgotten(t *testing.T, since time.Time, addresses []string, known func(*pr
 	}
 }
 
-// What replicas leave when they die is no answer: not that of one whose node is
-// killed, nor that of one which is stopped, once that is known and what was answered
-// before may no longer be kept.
+// DNS drops a replica that was stopped or whose node was killed, within the TTL of learning it.
 func TestNamesForgetDeadReplicas(t *testing.T) {
 	lan := newLAN(t, 4)
 	owner := newKey(t)
@@ -128,18 +125,11 @@ func TestNamesForgetDeadReplicas(t *testing.T) {
 	var pack string
 	for _, ns := range lan[1:] {
 		h := newProcIn(t, ns, "--join", asker.ticket(), "--accept", "any")
-		pack = h.holds(owner)
+		pack = h.storePack(owner)
 		hosts = append(hosts, h.start())
 	}
-	self, err := asker.local.Node(t.Context())
-	if err != nil {
-		t.Fatal(err)
-	}
-	network := stmt.NewNetworkID(self.Network.Name, self.Network.Root)
-	author, err := crdt.NewAuthor(owner, network, nil)
-	if err != nil {
-		t.Fatal(err)
-	}
+	network := asker.describe().Network.NetworkID()
+	author := newAuthor(t, owner, network)
 	submit := func(raws [][]byte, err error) {
 		t.Helper()
 		if err != nil {
@@ -153,7 +143,7 @@ func TestNamesForgetDeadReplicas(t *testing.T) {
 	submit(raws, err)
 	name := "web." + names.Label(author.Owner()) + "." + names.Zone
 	ask := resolver{asker, name}
-	// settled is the replicas by slot, once the name leads to them all.
+	// settled returns the replicas by slot, once the name resolves to all of them.
 	settled := func(replicas int) map[int]api.Replica {
 		t.Helper()
 		var by map[int]api.Replica
@@ -171,7 +161,7 @@ func TestNamesForgetDeadReplicas(t *testing.T) {
 				}
 			}
 			slices.Sort(all)
-			got, err := ask.ask()
+			got, err := ask.lookup()
 			if err == nil && (len(by) != replicas || !slices.Equal(got, all)) {
 				err = fmt.Errorf("it leads to %v; the replicas are %+v", got, i.Replicas)
 			}
@@ -184,11 +174,11 @@ func TestNamesForgetDeadReplicas(t *testing.T) {
 	i := slices.IndexFunc(hosts, func(p *proc) bool { return p.key == dead.Node })
 	victim, other := hosts[i], hosts[(i+1)%len(hosts)]
 	victim.kill()
-	forgotten(t, time.Now(), []string{*dead.Address, *dead.Address6}, func(p *proc) error { return p.says(dead.Node, "dead") }, ask, resolver{other, name})
+	waitForgotten(t, time.Now(), []string{*dead.Address, *dead.Address6}, func(p *proc) error { return p.checkLiveness(dead.Node, "dead") }, ask, resolver{other, name})
 
 	stopped := settled(2)[2]
 	submit(author.Set(id, func(s *crdt.Spec) { s.Replicas = 2 }))
-	forgotten(t, time.Now(), []string{*stopped.Address, *stopped.Address6}, func(p *proc) error {
+	waitForgotten(t, time.Now(), []string{*stopped.Address, *stopped.Address6}, func(p *proc) error {
 		i, err := p.local.Instance(t.Context(), id)
 		if err == nil && slices.ContainsFunc(i.Replicas, func(r api.Replica) bool { return r.Slot == 2 }) {
 			err = errors.New("it has three replicas")
@@ -197,8 +187,8 @@ func TestNamesForgetDeadReplicas(t *testing.T) {
 	}, ask, resolver{other, name})
 }
 
-// holds puts a pack of an owner's into the store of a node that does not run yet.
-func (p *proc) holds(owner ed25519.PrivateKey) (pack string) {
+// storePack puts an owner's pack into the store of a node that has not started yet.
+func (p *proc) storePack(owner ed25519.PrivateKey) (pack string) {
 	p.t.Helper()
 	dir := filepath.Join(p.dir, "data", "store")
 	if err := os.MkdirAll(dir, 0o700); err != nil {
@@ -215,8 +205,8 @@ func (p *proc) holds(owner ed25519.PrivateKey) (pack string) {
 	return pack
 }
 
-// says is nil when the node says that of another's life.
-func (p *proc) says(of stmt.Key, word string) error {
+// checkLiveness returns nil if p reports that liveness for the other node.
+func (p *proc) checkLiveness(of stmt.Key, word string) error {
 	nodes, err := p.local.Nodes(p.t.Context())
 	if err != nil {
 		return err

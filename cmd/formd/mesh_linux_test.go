@@ -36,13 +36,9 @@ func newProcIn(t *testing.T, ns *wgtest.Namespace, args ...string) *proc {
 	return p
 }
 
-// space is the address space of a node's network.
-func (p *proc) space() wg.Space {
+func (p *proc) meshSpace() wg.Space {
 	p.t.Helper()
-	self, err := p.local.Node(p.t.Context())
-	if err != nil {
-		p.t.Fatal(err)
-	}
+	self := p.describe()
 	s, err := wg.NewSpace(self.Network.NetworkID(), self.Network.Settings().Prefix4)
 	if err != nil {
 		p.t.Fatal(err)
@@ -53,10 +49,10 @@ func (p *proc) space() wg.Space {
 // mesh6 is the node's own address on the mesh.
 func (p *proc) mesh6() netip.Addr {
 	p.t.Helper()
-	return p.space().Address6(policy.Party{Node: p.key}.Identity())
+	return p.meshSpace().Address6(policy.Party{Node: p.key}.Identity())
 }
 
-// ping asks another node once over the mesh; it returns whether it answered.
+// ping pings another node once over the mesh.
 func (p *proc) ping(to netip.Addr) error {
 	out, err := p.ns.Output(p.t.Context(), "ping", "-n", "-c", "1", "-W", "1", to.String())
 	if err != nil {
@@ -65,13 +61,11 @@ func (p *proc) ping(to netip.Addr) error {
 	return nil
 }
 
-// Two nodes of a network have an interface each, with addresses and names that are
-// theirs, where the network has them; what a machine reaches otherwise stays as it is.
-// wg shows the interface, and nothing is left when they end.
+// Two nodes get an interface each, with their own addresses and names. The hosts' other routes
+// stay, wg shows the interface, and nothing is left after formd ends.
 func TestNodesOnTheMesh(t *testing.T) { nodesOnTheMesh(t, "userspace", "tun") }
 
-// The same with WireGuard of the kernel's, where there is one. Where not, who
-// insists on it is refused, and auto has the other kind.
+// The same with kernel WireGuard. Where that is missing, --mesh kernel fails and auto falls back.
 func TestNodesOnTheMeshOfTheKernel(t *testing.T) {
 	ns := wgtest.NewNamespace(t, "kernel")
 	private, err := wgtypes.GeneratePrivateKey()
@@ -96,7 +90,7 @@ func TestNodesOnTheMeshOfTheKernel(t *testing.T) {
 	p := newProcIn(t, ns, "--mesh", "kernel")
 	cmd := ns.Command(t.Context(), slices.Concat([]string{os.Args[0]}, p.args)...)
 	cmd.Env = append(os.Environ(), "FORMD_TEST_MAIN=1", "HOME="+p.dir)
-	out, _ := cmd.CombinedOutput() // the exit code is looked at
+	out, _ := cmd.CombinedOutput() // the exit code is checked below
 	if code := cmd.ProcessState.ExitCode(); code != api.ExitFailed || !strings.Contains(string(out), "the kernel has no") || !strings.Contains(string(out), "hint: modprobe wireguard") {
 		t.Errorf("exit %d: %s", code, out)
 	}
@@ -124,7 +118,7 @@ func nodesOnTheMesh(t *testing.T, kind, link string) {
 	testwait.UntilNil(t, 20*time.Second, "IPv4 addresses", func() error {
 		for _, p := range []*proc{one, two} {
 			for _, o := range []*proc{one, two} {
-				space := p.space()
+				space := p.meshSpace()
 				if space.Prefix4().String() != "172.16.0.0/12" {
 					return fmt.Errorf("the mesh is in %s", space.Prefix4())
 				}
@@ -174,8 +168,7 @@ func nodesOnTheMesh(t *testing.T, kind, link string) {
 	}
 }
 
-// Without the right to make an interface the machine has none, and says so once;
-// who insists on one is refused.
+// Without the right to create an interface, auto runs without one, and an explicit mode fails.
 func TestWithoutTheRightToAnInterface(t *testing.T) {
 	ns := wgtest.NewNamespace(t, "plain")
 	bare := []string{"setpriv", "--bounding-set=-net_admin", "--inh-caps=-net_admin"}
@@ -196,7 +189,7 @@ func TestWithoutTheRightToAnInterface(t *testing.T) {
 	q := newProcIn(t, ns)
 	cmd := ns.Command(t.Context(), slices.Concat(bare, []string{os.Args[0]}, q.args)...)
 	cmd.Env = append(os.Environ(), "FORMD_TEST_MAIN=1", "HOME="+q.dir)
-	out, _ := cmd.CombinedOutput() // the exit code is looked at
+	out, _ := cmd.CombinedOutput() // the exit code is checked below
 	if code := cmd.ProcessState.ExitCode(); code != api.ExitNotAllowed || !strings.Contains(string(out), "hint: run formd as root") {
 		t.Errorf("exit %d: %s", code, out)
 	}

@@ -23,7 +23,7 @@ import (
 	"github.com/formthefog/formation/wg/wgtest"
 )
 
-// A node's machine asks it about names; the dead are not among the answers.
+// A node serves DNS to its host, and omits dead nodes from the answers.
 func TestNamesOnTheMesh(t *testing.T) {
 	a, b := wgtest.NewNamespace(t, "a"), wgtest.NewNamespace(t, "b")
 	wire := wgtest.NewNamespace(t, "wire")
@@ -46,7 +46,7 @@ func TestNamesOnTheMesh(t *testing.T) {
 			return err
 		})
 	}
-	address4 := one.space().Candidate4(policy.Party{Node: one.key}.Identity(), 0).String()
+	address4 := one.meshSpace().Candidate4(policy.Party{Node: one.key}.Identity(), 0).String()
 	is("another node's address", a, two.mesh6().String(), "+short", "AAAA", of(two))
 	is("by IPv4", b, address4, "+short", "A", of(one))
 	is("back from IPv4", b, of(one)+".", "+short", "-x", address4)
@@ -54,11 +54,11 @@ func TestNamesOnTheMesh(t *testing.T) {
 	if got, err := dig(a, "example.com"); err != nil || !strings.Contains(got, "status: REFUSED") {
 		t.Errorf("dig of another zone: %v: %s", err, got)
 	}
-	// Who asks at the node's own address comes by the mesh.
+	// Queries to the node's own address arrive over the mesh.
 	if got, err := b.Output(t.Context(), "dig", "@"+one.mesh6().String(), "+short", "+time=5", "AAAA", of(one)); err != nil || strings.TrimSpace(got) != one.mesh6().String() {
 		t.Errorf("by the mesh: %v: %s", err, got)
 	}
-	// What a neighbour on the wire asks is not heard, though the machine has the address.
+	// Queries from the LAN are ignored, although the host has the address.
 	wire.Run("ip", "route", "add", "10.128.0.53/32", "via", "192.168.8.1")
 	wire.Run("ping", "-n", "-c", "1", "-W", "5", "10.128.0.53")
 	if got, err := dig(wire, "+short", "AAAA", of(one)); err == nil {
@@ -82,7 +82,6 @@ func TestNamesOnTheMesh(t *testing.T) {
 	}
 }
 
-// doctor is what the node finds of itself.
 func (p *proc) doctor() []api.Check {
 	p.t.Helper()
 	checks, err := p.local.Doctor(p.t.Context())
@@ -92,8 +91,7 @@ func (p *proc) doctor() []api.Check {
 	return checks
 }
 
-// The machine asks as long as formd runs, and no longer.
-func TestMachineAsks(t *testing.T) {
+func TestHostResolverIsSetOnlyWhileFormdRuns(t *testing.T) {
 	dir := t.TempDir()
 	calls := filepath.Join(dir, "calls")
 	script := fmt.Sprintf("#!/bin/sh\nwhile read -r l; do in=\"$in <$l>\"; done\necho \"$*$in\" >>%s\necho 'nameserver 10.128.0.53' >%s/resolv.conf\n", calls, dir)
@@ -134,7 +132,7 @@ func TestMachineAsks(t *testing.T) {
 	}
 }
 
-func TestWhereTheMachineAsks(t *testing.T) {
+func TestChoiceOfTheLocalDNSAddress(t *testing.T) {
 	space, err := wg.NewSpace([32]byte{1}, netip.Prefix{})
 	if err != nil {
 		t.Fatal(err)

@@ -15,8 +15,7 @@ import (
 	"github.com/formthefog/formation/wg/wgtest"
 )
 
-// internet is three formd in network namespaces: one at a public address, two
-// behind NATs of their own that cannot reach each other.
+// internet is three nodes in network namespaces: one public, and two behind separate NATs.
 type internet struct {
 	public, a, b *proc
 	natA         *wgtest.Namespace
@@ -26,8 +25,8 @@ type internet struct {
 // 44.128.0.0/16 is for experiments, and public as far as libp2p can tell.
 const wanNet = "44.128.0."
 
-// newInternet makes one whose NATs map ports as masquerade says: "" keeps them
-// where it can, "fully-random" is another for each destination.
+// newInternet sets up the NATs. With masquerade "" they keep ports where they can. With
+// "fully-random" they use a new port for each destination.
 func newInternet(t *testing.T, masquerade string) *internet {
 	t.Helper()
 	forwards := func(n *wgtest.Namespace) { n.Run("sh", "-c", "echo 1 > /proc/sys/net/ipv4/ip_forward") }
@@ -58,8 +57,8 @@ func newInternet(t *testing.T, masquerade string) *internet {
 	return in
 }
 
-// path is how p reaches o on the mesh.
-func (p *proc) path(o *proc) (api.MeshPeer, error) {
+// meshPeer returns p's view of its mesh peer o.
+func (p *proc) meshPeer(o *proc) (api.MeshPeer, error) {
 	m, err := p.local.Mesh(p.t.Context())
 	if err != nil {
 		return api.MeshPeer{}, err
@@ -72,12 +71,12 @@ func (p *proc) path(o *proc) (api.MeshPeer, error) {
 	return api.MeshPeer{}, fmt.Errorf("%s is no peer", o.key)
 }
 
-// reaches polls until p reaches o by such a path.
-func (p *proc) reaches(o *proc, d time.Duration, path string) api.MeshPeer {
+// waitForPath waits until p reaches o by that kind of path.
+func (p *proc) waitForPath(o *proc, d time.Duration, path string) api.MeshPeer {
 	p.t.Helper()
 	var v api.MeshPeer
 	testwait.UntilNil(p.t, d, "a path that is "+path, func() (err error) {
-		if v, err = p.path(o); err == nil && v.Path != path {
+		if v, err = p.meshPeer(o); err == nil && v.Path != path {
 			err = fmt.Errorf("it is %s", v.Path)
 		}
 		return err
@@ -85,16 +84,16 @@ func (p *proc) reaches(o *proc, d time.Duration, path string) api.MeshPeer {
 	return v
 }
 
-// talks waits until some thirty pings of [proc.pings] have been answered.
-func (p *proc) talks(o *proc) {
+// waitForPings waits until about thirty pings have been answered.
+func (p *proc) waitForPings(o *proc) {
 	p.t.Helper()
 	const bytes = 30 * 128
-	before, err := p.path(o)
+	before, err := p.meshPeer(o)
 	if err != nil {
 		p.t.Fatal(err)
 	}
 	testwait.UntilNil(p.t, 20*time.Second, "thirty pings", func() error {
-		v, err := p.path(o)
+		v, err := p.meshPeer(o)
 		if err == nil && v.Received < before.Received+bytes {
 			err = fmt.Errorf("%d bytes received", v.Received-before.Received)
 		}
@@ -102,10 +101,9 @@ func (p *proc) talks(o *proc) {
 	})
 }
 
-// pings asks o every 100 ms from p, until stop is called, which says how many were
-// sent before the last that was answered, how many answered, and the longest time
-// without an answer.
-func (p *proc) pings(o *proc) (stop func() (sent, answered int, longest time.Duration)) {
+// startPings pings o from p every 100 ms. stop returns the pings sent before the last answered one,
+// the answered pings, and the longest time without an answer.
+func (p *proc) startPings(o *proc) (stop func() (sent, answered int, longest time.Duration)) {
 	p.t.Helper()
 	ctx, cancel := context.WithCancel(p.t.Context())
 	var out lockedBuffer
@@ -136,22 +134,22 @@ func (p *proc) pings(o *proc) (stop func() (sent, answered int, longest time.Dur
 
 var pingLine = regexp.MustCompile(`(?m)^\[([0-9.]+)\] .*icmp_seq=(\d+)`)
 
-// Two nodes behind NATs that keep ports meet through the third, and punch; when UDP
-// is cut between them they fall back to it, and return without loss.
+// Two nodes punch through port-preserving NATs. They fall back to the relay while UDP is cut, and
+// return without loss.
 func TestNodesPunchThroughNATs(t *testing.T) {
 	in := newInternet(t, "")
 	testwait.UntilNil(t, 30*time.Second, "a ping over the mesh", func() error { return in.a.ping(in.b.mesh6()) })
 	t.Logf("join to first ping: %s", time.Since(in.joined).Round(time.Millisecond))
-	v := in.a.reaches(in.b, 30*time.Second, api.PathPunched)
+	v := in.a.waitForPath(in.b, 30*time.Second, api.PathPunched)
 	t.Logf("punched after %s: %s, latency %.2f ms", time.Since(in.joined).Round(time.Millisecond), v.Endpoint, v.Latency*1000)
-	in.b.reaches(in.a, 10*time.Second, api.PathPunched)
+	in.b.waitForPath(in.a, 10*time.Second, api.PathPunched)
 	if !strings.HasPrefix(v.Endpoint, wanNet) || v.Handshake == nil || v.Received == 0 || v.Sent == 0 {
 		t.Errorf("status says %+v", v)
 	}
 	testwait.UntilNil(t, 10*time.Second, "a ping to the public node", func() error { return in.a.ping(in.public.mesh6()) })
-	in.a.reaches(in.public, 10*time.Second, api.PathDirect)
+	in.a.waitForPath(in.public, 10*time.Second, api.PathDirect)
 
-	// A busy machine may lose time of its own: what is promised must hold once.
+	// A busy host adds delays, so one attempt within the limits is enough.
 	for try := 1; ; try++ {
 		longest, lost := in.cutUDP(t)
 		if longest <= 7*time.Second && lost == 0 {
@@ -163,46 +161,43 @@ func TestNodesPunchThroughNATs(t *testing.T) {
 	}
 }
 
-// cutUDP cuts UDP between a and b until they have fallen back, and lets it through
-// again until they have returned. It returns the longest time without an answer,
-// and how many pings the return cost.
+// cutUDP blocks UDP between a and b until they fall back, and unblocks it until they return. It
+// returns the longest time without an answer, and the pings lost during the return.
 func (in *internet) cutUDP(t *testing.T) (longest time.Duration, lost int) {
 	t.Helper()
-	stop := in.a.pings(in.b)
-	in.a.talks(in.b)
+	stop := in.a.startPings(in.b)
+	in.a.waitForPings(in.b)
 	in.natA.Run("nft", "insert rule ip filter forward meta l4proto udp drop")
-	in.a.reaches(in.b, 20*time.Second, api.PathRelayed)
-	in.b.reaches(in.a, 20*time.Second, api.PathRelayed)
-	in.a.talks(in.b)
+	in.a.waitForPath(in.b, 20*time.Second, api.PathRelayed)
+	in.b.waitForPath(in.a, 20*time.Second, api.PathRelayed)
+	in.a.waitForPings(in.b)
 	sent, answered, longest := stop()
 	t.Logf("UDP cut: of %d pings %d lost, %s without an answer", sent, sent-answered, longest.Round(time.Millisecond))
 
-	stop = in.a.pings(in.b)
+	stop = in.a.startPings(in.b)
 	in.natA.Run("nft", "flush chain ip filter forward")
 	in.natA.Run("nft", "add rule ip filter forward iifname wan0 ct state new drop")
-	in.a.reaches(in.b, 40*time.Second, api.PathPunched)
-	in.b.reaches(in.a, 40*time.Second, api.PathPunched)
-	in.a.talks(in.b)
+	in.a.waitForPath(in.b, 40*time.Second, api.PathPunched)
+	in.b.waitForPath(in.a, 40*time.Second, api.PathPunched)
+	in.a.waitForPings(in.b)
 	sent, answered, _ = stop()
 	t.Logf("back: of %d pings %d lost", sent, sent-answered)
 	return longest, sent - answered
 }
 
-// Behind NATs with a port for each destination there is nothing to punch: the
-// third node relays for as long as it takes.
 func TestNodesBehindSymmetricNATsAreRelayed(t *testing.T) {
 	in := newInternet(t, "fully-random")
 	testwait.UntilNil(t, 30*time.Second, "a ping over the mesh", func() error { return in.a.ping(in.b.mesh6()) })
 	t.Logf("join to first ping: %s", time.Since(in.joined).Round(time.Millisecond))
-	in.a.reaches(in.b, 10*time.Second, api.PathRelayed)
-	stop := in.a.pings(in.b)
+	in.a.waitForPath(in.b, 10*time.Second, api.PathRelayed)
+	stop := in.a.startPings(in.b)
 	testwait.UntilNil(t, 10*time.Second, "a ping to the public node", func() error { return in.a.ping(in.public.mesh6()) })
-	in.a.reaches(in.public, 10*time.Second, api.PathDirect)
-	in.a.talks(in.b)
+	in.a.waitForPath(in.public, 10*time.Second, api.PathDirect)
+	in.a.waitForPings(in.b)
 	sent, answered, _ := stop()
 	t.Logf("relayed: of %d pings %d lost", sent, sent-answered)
 	if sent > answered {
 		t.Errorf("%d of %d pings lost over the relay", sent-answered, sent)
 	}
-	in.a.reaches(in.b, 0, api.PathRelayed)
+	in.a.waitForPath(in.b, 0, api.PathRelayed)
 }

@@ -18,7 +18,7 @@ import (
 	"github.com/formthefog/formation/wg/wgtest"
 )
 
-// user is somebody with form and a key, in a network namespace.
+// user is a person with form and a key, in a network namespace.
 type user struct {
 	t     *testing.T
 	ns    *wgtest.Namespace
@@ -47,8 +47,8 @@ func newUser(t *testing.T, ns *wgtest.Namespace) *user {
 	return u
 }
 
-// asks has form ask a node.
-func (u *user) asks(p *proc, ip string) {
+// useNode points form to a node.
+func (u *user) useNode(p *proc, ip string) {
 	for _, a := range p.addrs {
 		if rest, ok := strings.CutPrefix(a, "/ip4/"+ip+"/tcp/"); ok {
 			u.env = append(u.env, "FORM_PEER=/ip4/"+ip+"/tcp/"+rest)
@@ -56,8 +56,8 @@ func (u *user) asks(p *proc, ip string) {
 	}
 }
 
-// must is what form answers.
-func (u *user) must(args ...string) string {
+// mustRun runs form and returns its output.
+func (u *user) mustRun(args ...string) string {
 	u.t.Helper()
 	cmd := u.ns.Command(context.Background(), append([]string{u.form}, args...)...)
 	cmd.Env = u.env
@@ -70,12 +70,12 @@ func (u *user) must(args ...string) string {
 	return string(out)
 }
 
-// joins gives the user's machine an interface on the mesh, until the test ends.
-func (u *user) joins() (iface string, address netip.Addr) {
+// joinMesh gives the user's host a mesh interface until the test ends.
+func (u *user) joinMesh() (iface string, address netip.Addr) {
 	u.t.Helper()
 	iface = fmt.Sprintf("fo%d", os.Getpid())
-	out := u.must("net", "join", "--interface", iface, "--no-dns", "--detach")
-	u.t.Cleanup(func() { u.must("net", "leave") })
+	out := u.mustRun("net", "join", "--interface", iface, "--no-dns", "--detach")
+	u.t.Cleanup(func() { u.mustRun("net", "leave") })
 	address, err := netip.ParseAddr(strings.TrimSpace(out[strings.LastIndex(out, " ")+1:]))
 	if err != nil {
 		u.t.Fatalf("join says %q", out)
@@ -83,8 +83,7 @@ func (u *user) joins() (iface string, address netip.Addr) {
 	return iface, address
 }
 
-// A node is a peer of its operator's devices, by address and by name, from when both
-// say so; one that says it alone is nobody's.
+// A node and its operator's devices become peers only after both sides have confirmed.
 func TestOperatorReachesItsNode(t *testing.T) {
 	a, b, c := wgtest.NewNamespace(t, "a"), wgtest.NewNamespace(t, "b"), wgtest.NewNamespace(t, "c")
 	wgtest.Link(a, "lan", "192.168.7.1/24", b, "lan", "192.168.7.2/24")
@@ -92,21 +91,21 @@ func TestOperatorReachesItsNode(t *testing.T) {
 	u := newUser(t, b)
 	mine := newProcIn(t, a, "--accept", "any", "--operator", u.owner.String()).start()
 	hostile := newProcIn(t, c, "--join", mine.ticket(), "--operator", u.owner.String()).start()
-	u.asks(mine, "192.168.7.1")
+	u.useNode(mine, "192.168.7.1")
 	testwait.UntilNil(t, 20*time.Second, "both nodes", func() error {
 		if nodes, err := mine.local.Nodes(t.Context()); err != nil || len(nodes) != 2 || len(nodes[0].Operators) != 1 || len(nodes[1].Operators) != 1 {
 			return fmt.Errorf("%+v, %v", nodes, err)
 		}
 		return nil
 	})
-	iface, address := u.joins()
+	iface, address := u.joinMesh()
 	peers := func(ns *wgtest.Namespace, iface string) int {
 		return len(strings.Fields(ns.Run("wg", "show", iface, "peers")))
 	}
 	if n := peers(b, iface); n != 0 {
 		t.Errorf("%d nodes are peers by their own word", n)
 	}
-	u.must("node", "operator", mine.key.String())
+	u.mustRun("node", "operator", mine.key.String())
 	began := time.Now()
 	ping := func(to netip.Addr) error {
 		out, err := b.Output(t.Context(), "ping", "-n", "-c", "1", "-W", "1", to.String())

@@ -16,7 +16,6 @@ import (
 	"github.com/libp2p/go-libp2p/core/peer"
 
 	"github.com/formthefog/formation/cmd/internal/api"
-	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/fogvm/boottime"
 	"github.com/formthefog/formation/internal/testwait"
 	"github.com/formthefog/formation/p2p/fair"
@@ -81,7 +80,7 @@ func TestUDPAddresses(t *testing.T) {
 	}
 }
 
-// Only who stays by right gets a stream of the mesh, and not without end.
+// Only admitted peers get mesh streams, and only a limited number.
 func TestMeshStreamsAreBounded(t *testing.T) {
 	m := &mesh{streamSlots: fair.New(1, 1)}
 	if m.streamSlots.Enter("a", func() {}) == nil {
@@ -101,7 +100,7 @@ func TestMeshStreamsAreBounded(t *testing.T) {
 	}
 }
 
-// meshed is a client that has a carrier, as the agent of form has.
+// meshed is a client with a carrier, like the mesh agent of form.
 type meshed struct {
 	*client
 	socket  *carrier.Socket
@@ -131,15 +130,10 @@ func newMeshed(t *testing.T, c *client) *meshed {
 	return out
 }
 
-// A client of an owner that the network admits finds a straight path to a node's
-// one port, which is QUIC's.
+// An admitted owner's client finds a direct path to the port that the node shares with QUIC.
 func TestClientReachesTheMeshPort(t *testing.T) {
 	p := newProc(t, "--accept", "any").start()
-	self, err := p.local.Node(t.Context())
-	if err != nil {
-		t.Fatal(err)
-	}
-	c := newClient(t, stmt.NewNetworkID(self.Network.Name, self.Network.Root))
+	c := newClient(t, p.describe().Network.NetworkID())
 	c.to(p)
 	m := newMeshed(t, c)
 	host := peer.ID(p.key.PeerID())

@@ -13,8 +13,8 @@ import (
 	"github.com/formthefog/formation/internal/golden"
 )
 
-// documentedFigures are the rows of docs/metrics.md, made of what is served.
-func documentedFigures(t *testing.T) []string {
+// metricRows returns the table rows of docs/metrics.md, generated from the collectors.
+func metricRows(t *testing.T) []string {
 	t.Helper()
 	descs := make(chan *prometheus.Desc, 1024)
 	for _, c := range []prometheus.Collector{newCollector(nil, nil, nil, nil, guestService{}, nil, nil, nil), nodeCollector{}.withDescs(), newIngressCollector(nil)} {
@@ -39,7 +39,6 @@ func documentedFigures(t *testing.T) []string {
 	return rows
 }
 
-// docs/metrics.md lists every metric, one line each.
 func TestMetricsAreDocumented(t *testing.T) {
 	const path, head = "../../docs/metrics.md", "| metric | meaning |\n|---|---|\n"
 	b, err := os.ReadFile(path)
@@ -51,7 +50,7 @@ func TestMetricsAreDocumented(t *testing.T) {
 		t.Fatalf("%s has no table that begins with\n%s", path, head)
 	}
 	_, after, _ := strings.Cut(rest, "\n\n")
-	golden.Check(t, path, before+head+strings.Join(documentedFigures(t), "")+"\n"+after)
+	golden.Check(t, path, before+head+strings.Join(metricRows(t), "")+"\n"+after)
 }
 
 // docs/metrics.md lists exactly the metrics that a running node serves.
@@ -67,7 +66,7 @@ func TestMetricsAreServed(t *testing.T) {
 			t.Errorf("%s is %v (served: %v), want %v", name, got, ok, want)
 		}
 	}
-	rows := strings.Join(documentedFigures(t), "")
+	rows := strings.Join(metricRows(t), "")
 	for name := range served {
 		if name, _, _ = strings.Cut(name, "{"); strings.HasPrefix(name, "formd_") && !strings.Contains(rows, "`"+name+"`") && !strings.Contains(rows, "`"+name+"{") {
 			t.Errorf("%s is served and not documented", name)

@@ -2,5 +2,5 @@
 
 package main
 
-// hostilePeak is the most memory that an attacked node may have at any time.
+// hostilePeak is the most memory that an attacked node may use.
 const hostilePeak = 192 << 20

@@ -19,7 +19,7 @@ import (
 	"github.com/formthefog/formation/internal/testwait"
 )
 
-// A node never offers more disk than there is, whatever is configured.
+// A node never offers more disk space than exists, whatever is configured.
 func TestOfferedDiskIsReal(t *testing.T) {
 	const gib = 1 << 30
 	for _, tc := range []struct {
@@ -56,7 +56,7 @@ func TestOfferCountsCheckpointsAndDisksSetAside(t *testing.T) {
 	}
 }
 
-// The host keeps a tenth for itself, or more of a disk that has little.
+// The host keeps a tenth of the disk, or more of a small one.
 func TestHostKeepsSomeDisk(t *testing.T) {
 	const mib = 1 << 20
 	for free, want := range map[uint64]uint64{0: 0, 64 * mib: 32 * mib, 2048 * mib: 1536 * mib, 10240 * mib: 9216 * mib} {
@@ -66,8 +66,7 @@ func TestHostKeepsSomeDisk(t *testing.T) {
 	}
 }
 
-// The offer follows the disk; small differences are no news, and a disk that takes nothing
-// has no room.
+// The offer follows the free space but ignores small changes. An unwritable disk offers nothing.
 func TestOfferFollowsTheDisk(t *testing.T) {
 	writes := true
 	o := &diskOffer{cfg: config.Config{Data: t.TempDir(), VMDriver: fogvm.DriverQEMU}, isDiskWritable: func() bool { return writes }, log: slog.New(slog.DiscardHandler)}
@@ -89,9 +88,8 @@ func TestOfferFollowsTheDisk(t *testing.T) {
 	}
 }
 
-// A node whose disk does not take its votes on leases says so wherever somebody looks, and
-// offers no disk, until it can write them again.
-func TestVotesThatAreNotWrittenAreTold(t *testing.T) {
+// A node that cannot write its lease votes reports that everywhere and offers no disk meanwhile.
+func TestUnwritableVotesAreReported(t *testing.T) {
 	p := newProc(t).start()
 	dir := filepath.Join(p.dir, "data", "leases")
 	told := func(writable float64, state, event string) error {

@@ -14,27 +14,18 @@ import (
 
 	"github.com/formthefog/formation/cmd/internal/api"
 	"github.com/formthefog/formation/crdt"
-	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/fogvm"
 	"github.com/formthefog/formation/internal/testwait"
 )
 
-// TestClosedPorts: five clients of one owner ask for a closed port a thousand times.
-// Each is told why and what to do, and the node serves on.
+// A thousand requests for a closed port each get a reason and a fix, and the node keeps serving.
 func TestClosedPorts(t *testing.T) {
 	p := newProc(t, "--accept", "any").start()
 	ctx := t.Context()
-	self, err := p.local.Node(ctx)
-	if err != nil {
-		t.Fatal(err)
-	}
-	network := stmt.NewNetworkID(self.Network.Name, self.Network.Root)
+	network := p.describe().Network.NetworkID()
 	first := newClient(t, network)
 	target, pack := first.to(p), first.pack("")
-	author, err := crdt.NewAuthor(first.owner, network, nil)
-	if err != nil {
-		t.Fatal(err)
-	}
+	author := newAuthor(t, first.owner, network)
 	id, raws, err := author.Create(crdt.Spec{
 		Name: "web", Pack: pack.String(), Replicas: 1, Phase: crdt.PhaseRunning, VCPU: 1, MemoryBytes: 256 << 20, DiskBytes: 1 << 30,
 	})
@@ -88,8 +79,7 @@ func TestClosedPorts(t *testing.T) {
 	}
 }
 
-// TestFaultInAHandler: whoever asked gets a Problem.
-func TestFaultInAHandler(t *testing.T) {
+func TestPanicInAHandlerBecomesAProblem(t *testing.T) {
 	s := httpServer(http.HandlerFunc(func(http.ResponseWriter, *http.Request) { panic("broken") }),
 		func(context.Context) api.Caller { return api.Caller{} }, slog.New(slog.DiscardHandler))
 	w := httptest.NewRecorder()

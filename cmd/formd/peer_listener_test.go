@@ -19,7 +19,7 @@ import (
 	"github.com/formthefog/formation/cmd/internal/api"
 )
 
-// refusedList notes whom a listener refuses, and why.
+// refusedList records the peers that a listener refuses, and why.
 type refusedList struct {
 	*refusalLog
 	log *bytes.Buffer
@@ -30,8 +30,8 @@ func newRefusedList() *refusedList {
 	return &refusedList{newRefusalLog(slog.New(slog.NewTextHandler(&b, nil)), time.Now), &b}
 }
 
-// served is an API server for streams, until the test ends. Call it in a bubble.
-func served(t *testing.T, refused *refusedList) (open func(from peer.ID) net.Conn) {
+// serveStreams runs an API server until the test ends. Call it in a synctest bubble.
+func serveStreams(t *testing.T, refused *refusedList) (open func(from peer.ID) net.Conn) {
 	t.Helper()
 	l := newPeerListener(refused.recordRefusal)
 	h := http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
@@ -75,8 +75,8 @@ func served(t *testing.T, refused *refusedList) (open func(from peer.ID) net.Con
 	}
 }
 
-// ended reads until the server closes the stream, and says what came and when.
-func ended(t *testing.T, c net.Conn) (text string, after time.Duration) {
+// readUntilClosed returns what the server sent, and when it closed the stream.
+func readUntilClosed(t *testing.T, c net.Conn) (text string, after time.Duration) {
 	t.Helper()
 	began := time.Now()
 	b, err := io.ReadAll(c)
@@ -96,8 +96,7 @@ func trickle(c net.Conn) {
 	}
 }
 
-// Who is slow to ask is cut off and named; who asks in time may wait long for the
-// answer.
+// A slow request is cut off and logged. A timely request may wait long for its response.
 func TestSlowRequestsEnd(t *testing.T) {
 	for name, tt := range map[string]struct {
 		first  string
@@ -118,7 +117,7 @@ func TestSlowRequestsEnd(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
 				refused := newRefusedList()
-				c := served(t, refused)(peer.ID(name))
+				c := serveStreams(t, refused)(peer.ID(name))
 				if _, err := io.WriteString(c, tt.first); err != nil {
 					t.Fatal(err)
 				}
@@ -126,7 +125,7 @@ func TestSlowRequestsEnd(t *testing.T) {
 				if tt.then != nil {
 					sending.Go(func() { tt.then(c) })
 				}
-				answer, after := ended(t, c)
+				answer, after := readUntilClosed(t, c)
 				if !strings.Contains(answer, tt.answer) || after > tt.after+time.Second {
 					t.Errorf("after %v: %q", after, answer)
 				}
@@ -144,10 +143,9 @@ func TestSlowRequestsEnd(t *testing.T) {
 	}
 }
 
-// Who takes nothing of a long answer ends it.
-func TestWhoTakesNothingIsCutOff(t *testing.T) {
+func TestPeerThatDoesNotReadIsCutOff(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		c := served(t, newRefusedList())("p")
+		c := serveStreams(t, newRefusedList())("p")
 		if _, err := io.WriteString(c, "GET /endless HTTP/1.1\r\nHost: x\r\n\r\n"); err != nil {
 			t.Fatal(err)
 		}
@@ -162,11 +160,11 @@ func TestWhoTakesNothingIsCutOff(t *testing.T) {
 	})
 }
 
-// One peer has its share of streams, and many that hold theirs keep nobody out.
+// Each peer has a limited share of streams, and busy peers cannot lock others out.
 func TestStreamsOfTheAPIAreShared(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		refused := newRefusedList()
-		open := served(t, refused)
+		open := serveStreams(t, refused)
 		var first net.Conn
 		for i := range maxAPIStreams / maxAPIStreamsPerPeer {
 			for range maxAPIStreamsPerPeer + 1 {
@@ -185,17 +183,17 @@ func TestStreamsOfTheAPIAreShared(t *testing.T) {
 		if _, err := io.WriteString(c, "GET / HTTP/1.1\r\nHost: x\r\nConnection: close\r\n\r\n"); err != nil {
 			t.Fatal(err)
 		}
-		if answer, after := ended(t, c); !strings.Contains(answer, "0 bytes of modest") || after != 0 {
+		if answer, after := readUntilClosed(t, c); !strings.Contains(answer, "0 bytes of modest") || after != 0 {
 			t.Errorf("after %v: %q", after, answer)
 		}
-		if _, after := ended(t, first); after != 0 {
+		if _, after := readUntilClosed(t, first); after != 0 {
 			t.Errorf("the oldest stream of the greediest lasts %v more", after)
 		}
 	})
 }
 
-// A peer is named once a minute for one reason, and so many peers at most.
-func TestRefusalsAreToldNowAndThen(t *testing.T) {
+// A peer is logged once a minute for each reason, and the number of logged peers is limited.
+func TestRefusalLogIsRateLimited(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		r := newRefusedList()
 		for range 100 {

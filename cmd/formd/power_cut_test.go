@@ -14,25 +14,17 @@ import (
 	"github.com/formthefog/formation/internal/testwait"
 )
 
-// A host loses its power and boots again. Neither it nor another node shows the replica that it
-// ran before as running, until it has started the replica anew.
+// After a power cut, no node shows the host's replica as running until it has started again.
 func TestStatusAfterAPowerCut(t *testing.T) {
 	procs := swarm(t, 2)
 	host, other := procs[1], procs[0]
-	self, err := host.local.Node(t.Context())
-	if err != nil {
-		t.Fatal(err)
-	}
-	c := newClient(t, stmt.NewNetworkID(self.Network.Name, self.Network.Root))
+	c := newClient(t, host.describe().Network.NetworkID())
 	to := c.to(host)
 	pack := c.pack("")
 	if err := to.FetchPack(t.Context(), pack.String(), api.FetchRequest{}, nil); err != nil {
 		t.Fatal(err)
 	}
-	author, err := crdt.NewAuthor(c.owner, c.net, nil)
-	if err != nil {
-		t.Fatal(err)
-	}
+	author := newAuthor(t, c.owner, c.net)
 	id, raws, err := author.Create(crdt.Spec{
 		Name: "web", Pack: pack.String(), Replicas: 1, Phase: crdt.PhaseRunning, VCPU: 1, MemoryBytes: 256 << 20, DiskBytes: 1 << 30,
 		Operators: []stmt.Key{host.key},

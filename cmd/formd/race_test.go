@@ -2,6 +2,5 @@
 
 package main
 
-// hostilePeak is the most memory that an attacked node may have at any time, the
-// race detector's shadow of it included.
+// hostilePeak is the most memory that an attacked node may use, with the race detector's overhead.
 const hostilePeak = 1 << 30

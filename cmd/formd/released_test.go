@@ -13,9 +13,8 @@ import (
 	"github.com/formthefog/formation/internal/testwait"
 )
 
-// What formd of a released version left on its host opens whole: the node is who it
-// was, the instance runs with the disk it had, and no guest is rebooted for it.
-// testdata/released/make.sh makes such a folder.
+// The data directory of a released formd (see testdata/released/make.sh) opens with the same
+// identity and disks, and no guest reboots.
 func TestReleasedVersionsData(t *testing.T) {
 	p := newProc(t, "--accept", "any") // as the fixture was made
 	if out, err := exec.Command("tar", "-C", p.dir, "-xzf", "testdata/released/data.tar.gz").CombinedOutput(); err != nil {

@@ -19,7 +19,7 @@ import (
 	"github.com/formthefog/formation/internal/golden"
 )
 
-// fixedLog is a log of every kind of statement, made from fixed keys.
+// fixedLog returns a log with every kind of statement, signed by fixed keys.
 func fixedLog(t *testing.T) (root stmt.Key, raws [][]byte) {
 	t.Helper()
 	root, err := stmt.ParseKey("12D3KooWQgUKgJxuRWzxjpfQr7JCfGgkFJ3tHyacvP3x1LftS14W")
@@ -38,7 +38,7 @@ func fixedLog(t *testing.T) (root stmt.Key, raws [][]byte) {
 	return root, raws
 }
 
-// logOf frames statements as docs/wire.md §5 says.
+// logOf frames statements as docs/wire.md describes.
 func logOf(raws ...[]byte) []byte {
 	b := []byte("formation/log/1\n")
 	for _, raw := range raws {
@@ -49,7 +49,7 @@ func logOf(raws ...[]byte) []byte {
 	return b
 }
 
-// stateDir is a data directory with this log.
+// stateDir returns a data directory with this log.
 func stateDir(t *testing.T, root stmt.Key, log []byte) string {
 	t.Helper()
 	dir := t.TempDir()
@@ -69,7 +69,7 @@ func stateDir(t *testing.T, root stmt.Key, log []byte) string {
 	return dir
 }
 
-// A log is told frame by frame, damaged or not, and stays as it is.
+// verify reports on intact and damaged logs, and changes neither.
 func TestStateVerify(t *testing.T) {
 	root, raws := fixedLog(t)
 	whole := logOf(raws...)
@@ -177,8 +177,7 @@ func TestStateDump(t *testing.T) {
 	}
 }
 
-// A running node's log is not looked at.
-func TestStateOfARunningNode(t *testing.T) {
+func TestStateCommandsRefuseARunningNode(t *testing.T) {
 	root, raws := fixedLog(t)
 	dir := stateDir(t, root, logOf(raws...))
 	f, err := os.Create(filepath.Join(dir, "state", "lock"))

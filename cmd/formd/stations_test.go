@@ -27,8 +27,7 @@ import (
 	"github.com/formthefog/formation/wg/wgtest"
 )
 
-// hosted is a node with fake guests, in which there is a real WireGuard each, and
-// the state that its stations look at.
+// hosted is a node with its state and with fake guests that each run a real WireGuard.
 type hosted struct {
 	t     *testing.T
 	vms   *fogvm.Manager
@@ -36,7 +35,7 @@ type hosted struct {
 	id    string // of olga's instance
 	wires map[string]*wgtest.Wire
 	guest map[string]*wgtest.Station // by VM
-	news  chan int                   // statements of each round
+	news  chan int                   // the number of statements in each round
 
 	mu       sync.Mutex
 	stations map[string]carrier.Station
@@ -57,10 +56,7 @@ func newHosted(t *testing.T) *hosted {
 		t.Fatal(err)
 	}
 	t.Cleanup(func() { h.state.Close() })
-	olga, err := crdt.NewAuthor(seedKey(9), network, nil)
-	if err != nil {
-		t.Fatal(err)
-	}
+	olga := newAuthor(t, seedKey(9), network)
 	id, raws, err := olga.Create(crdt.Spec{Name: "app", Replicas: 3})
 	if err != nil {
 		t.Fatal(err)
@@ -95,7 +91,7 @@ func (h *hosted) submit(raws ...[]byte) {
 	}
 }
 
-// boot gives a VM a WireGuard on a wire of its own, which ends at its port.
+// boot gives a VM a WireGuard device that is connected to its mesh port.
 func (h *hosted) boot(id string) ([32]byte, func(*fogvm.MeshPort)) {
 	var mu sync.Mutex
 	var port *fogvm.MeshPort
@@ -103,7 +99,7 @@ func (h *hosted) boot(id string) ([32]byte, func(*fogvm.MeshPort)) {
 		mu.Lock()
 		defer mu.Unlock()
 		if port != nil {
-			_ = port.Send(b, to) // lost, as by any network
+			_ = port.Send(b, to) // a failed send is a lost packet
 		}
 		return false
 	})
@@ -123,7 +119,7 @@ func (h *hosted) boot(id string) ([32]byte, func(*fogvm.MeshPort)) {
 	}
 }
 
-// claim has the node run those slots.
+// claim makes the node claim those slots.
 func (h *hosted) claim(slots ...int) {
 	h.t.Helper()
 	var vms []fogvm.VM
@@ -138,8 +134,8 @@ func (h *hosted) claim(slots ...int) {
 	}
 }
 
-// elsewhere has another node run a slot.
-func (h *hosted) elsewhere(n byte, slot int, key wgtypes.Key) stmt.Key {
+// claimElsewhere makes another node claim a slot.
+func (h *hosted) claimElsewhere(n byte, slot int, key wgtypes.Key) stmt.Key {
 	h.t.Helper()
 	r, err := crdt.Open(crdt.ReplicaConfig{Dir: h.t.TempDir(), Key: seedKey(n), Network: stmt.NewNetworkID("test", stmt.Key{}), Engine: crdt.NewModel()})
 	if err != nil {
@@ -194,7 +190,7 @@ func TestGuestsAreStations(t *testing.T) {
 		}
 		lan.Deliver(b, node, phone.At)
 	}
-	far := h.elsewhere(2, 1, wgtypes.Key{2})
+	far := h.claimElsewhere(2, 1, wgtypes.Key{2})
 	h.claim(0)
 	h.start()
 	testwait.UntilNil(t, 20*time.Second, "the guest is a station, and its peer's host is known", func() error {
@@ -207,7 +203,7 @@ func TestGuestsAreStations(t *testing.T) {
 	if n := <-h.news; n == 0 {
 		t.Error("the guest is told nothing")
 	}
-	// Once its own claim has its key it has the peers that the policy gives it.
+	// Once the guest's claim has its key, the guest gets the peers that the policy allows.
 	c := crdt.Claim{Instance: h.id, Owner: stmt.KeyOf(seedKey(9)), Slot: 0, Phase: crdt.ClaimRunning,
 		MeshKey: base64.StdEncoding.EncodeToString(h.guest[vm].Public[:])}
 	if err := h.state.SetClaims(context.Background(), []crdt.Claim{c}); err != nil {
@@ -237,12 +233,11 @@ func TestGuestsAreStations(t *testing.T) {
 	})
 }
 
-// A guest is told no way to a host that does not answer, so that it does not name
-// whom it cannot reach; the host's datagrams are taken as before.
+// A guest gets no location for a dead host, but still receives that host's datagrams.
 func TestDeadHostsAreNotLocated(t *testing.T) {
 	h := newHosted(t)
 	vm := plan.VMID(h.id, 0)
-	far := h.elsewhere(2, 1, wgtypes.Key{2})
+	far := h.claimElsewhere(2, 1, wgtypes.Key{2})
 	h.claim(0)
 	testwait.UntilNil(t, 20*time.Second, "the guest has a key", func() error {
 		for _, v := range h.vms.List() {

@@ -9,7 +9,7 @@ import (
 	"testing"
 )
 
-// fakeStream notes how it ended.
+// fakeStream records how it ended.
 type fakeStream struct {
 	net.Conn
 	mu   sync.Mutex
@@ -27,7 +27,7 @@ func (s *fakeStream) note(how string) {
 func (s *fakeStream) CloseWrite() error { s.note("end"); return s.Close() }
 func (s *fakeStream) Reset() error      { s.note("reset"); return s.Close() }
 
-// endingConn is a guest's connection that says a word and then ends with an error.
+// endingConn is a guest's connection that sends one word and then fails.
 type endingConn struct {
 	net.Conn
 	word string
@@ -43,8 +43,7 @@ func (c *endingConn) Read(p []byte) (int, error) {
 	return 0, c.err
 }
 
-// A stream ends as the connection into the guest did: in order, or by a reset, which comes
-// after the guest's last word.
+// A stream ends as the guest's connection did: cleanly, or with a reset after the last data.
 func TestStreamsBreakWithTheGuest(t *testing.T) {
 	for want, err := range map[string]error{"end": io.EOF, "reset": errors.New("the machine died")} {
 		near, client := net.Pipe()

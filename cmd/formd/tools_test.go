@@ -11,7 +11,7 @@ import (
 	"github.com/formthefog/formation/fogvm"
 )
 
-// A node that cannot format a disk offers nothing, and doctor names the package.
+// A node that cannot format a disk offers nothing, and doctor names the missing package.
 func TestANodeWithoutItsProgramsOffersNothing(t *testing.T) {
 	dir := t.TempDir()
 	t.Setenv("PATH", dir)

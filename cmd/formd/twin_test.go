@@ -21,10 +21,9 @@ import (
 	"github.com/formthefog/formation/p2p"
 )
 
-// A copy of a host's --data starts beside the host. The host goes on, the copy leaves the
-// network without having decided anything, and doctor says so on both and on every other
-// node. An older copy is from before formd was restarted on the host, and starts when the
-// host and its peers have nothing to tell each other any more.
+// A copy of a host's --data starts beside it. The copy leaves without deciding anything, and doctor
+// reports it on every node. An older copy dates from before a restart of the host, and starts when
+// the swarm is idle.
 func TestCopyOfDataIsNoticed(t *testing.T) {
 	for name, older := range map[string]bool{"a copy of now": false, "an older copy": true} {
 		t.Run(name, func(t *testing.T) {
@@ -64,7 +63,7 @@ func TestCopyOfDataIsNoticed(t *testing.T) {
 			}{
 				{copied, "this host has left the network and makes no decisions", kindGaveWay},
 				{host, "this host keeps running", kindKeyTwice},
-				{other, "…" + host.key.String()[44:] + ": at ", kindKeyTwice}, // the machines of this test have one name
+				{other, "…" + host.key.String()[44:] + ": at ", kindKeyTwice}, // all nodes of this test have the same name
 			} {
 				testwait.UntilNil(t, 40*time.Second, "doctor and the history say: "+c.says, func() error {
 					checks, err := c.who.local.Doctor(t.Context())
@@ -117,7 +116,7 @@ func TestCopyOfDataIsNoticed(t *testing.T) {
 	}
 }
 
-// twin is where another machine runs with the key of a node, as the node says.
+// twin returns the twin address that the node publishes.
 func (p *proc) twin() string {
 	p.t.Helper()
 	nodes, err := p.local.Nodes(p.t.Context())
@@ -128,7 +127,7 @@ func (p *proc) twin() string {
 	return nodes[i].Twin
 }
 
-// kindsSince are the kinds of the events in a node's history.
+// kindsSince returns the kinds of the events in a node's history.
 func kindsSince(t *testing.T, p *proc, since time.Time) (out []string) {
 	t.Helper()
 	err := p.local.History(t.Context(), api.HistoryOptions{Since: since}, func(e history.PastEvent) error {
@@ -141,8 +140,7 @@ func kindsSince(t *testing.T, p *proc, since time.Time) (out []string) {
 	return out
 }
 
-// The book says to empty the copy's --data and to join it anew. doctor must not say so again
-// of the healthy node that is there then.
+// Once the copy has joined with an empty --data, doctor must not advise emptying it again.
 func TestCopyThatGotItsOwnKey(t *testing.T) {
 	original, joined, at := stmt.Key{1}, stmt.Key{2}, "/ip4/10.0.0.7/tcp/51820"
 	nodes := []crdt.Node{{Key: original, Twin: at + "/p2p/a"}, {Key: joined, Addrs: []string{"/ip4/10.0.0.7/udp/51820/quic-v1/p2p/b", at + "/p2p/b"}}}
@@ -175,7 +173,7 @@ func (*oneConnection) View() *crdt.View             { return &crdt.View{} }
 func (*oneConnection) PeerInfo() []p2p.PeerInfo     { return []p2p.PeerInfo{{ID: "peer"}} }
 func (c *oneConnection) Drop(peer.ID, string) error { c.dropped = true; return nil }
 
-// A copy that gave way keeps its connections until it has sent its last answer over them.
+// A copy that yielded keeps its connections until it has sent its last reply.
 func TestCopyAnswersBeforeItDropsPeers(t *testing.T) {
 	gaveWay := make(chan struct{})
 	close(gaveWay)

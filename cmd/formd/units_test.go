@@ -9,8 +9,7 @@ import (
 	"time"
 )
 
-// TestUnits: under systemd the machines are shut down with the host, once formd has
-// ended, and neither by a restart of formd nor by hand.
+// Under systemd, only a host shutdown stops the VMs, and it does so after formd has ended.
 func TestUnits(t *testing.T) {
 	for _, needed := range []string{"/lib/systemd/systemd", "/sys/fs/cgroup/systemd"} {
 		if _, err := os.Stat(needed); err != nil || os.Geteuid() != 0 {

@@ -26,7 +26,7 @@ import (
 	"github.com/formthefog/formation/crdt/stmt"
 )
 
-// fake is every backend of the handler.
+// fake implements every dependency of the handler.
 type fake struct {
 	t *testing.T
 	*crdt.Replica
@@ -203,7 +203,7 @@ func TestOpenAPIHasEveryRoute(t *testing.T) {
 	}
 }
 
-// Who may use what: every route, for every kind of caller.
+// Every route is checked for every kind of caller.
 func TestAccess(t *testing.T) {
 	owner := stmt.KeyOf(key(1))
 	callers := map[string]Caller{
@@ -314,7 +314,7 @@ func (f *fake) claim(node ed25519.PrivateKey, c crdt.Claim) {
 	}
 }
 
-// bus is gossip without a network: whoever subscribed sees every message at once.
+// bus is gossip without a network: every subscriber gets each message at once.
 type bus struct {
 	mu         sync.Mutex
 	validators []func(ctx context.Context, from peer.ID, msg []byte) bool
@@ -464,7 +464,7 @@ func TestEvents(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer res.Body.Close()
-	// The answer has begun, so the handler knows what was there before.
+	// The response has begun, so the handler has taken its first snapshot.
 	f.claim(key(12), crdt.Claim{Instance: id, Slot: 1, Generation: 1, Phase: crdt.ClaimRunning})
 	var kinds []string
 	err = readEvents(res.Body, func(_ string, data []byte) error {
@@ -518,7 +518,7 @@ func FuzzReadEvents(f *testing.F) {
 	})
 }
 
-// A wrong method is told from a wrong path, and says what is right.
+// A wrong method gets a different error than a wrong path, and the error lists the right methods.
 func TestWrongMethod(t *testing.T) {
 	_, _, url := serve(t, Caller{Local: true})
 	for _, tc := range []struct{ method, path, allow string }{
@@ -546,8 +546,7 @@ func TestWrongMethod(t *testing.T) {
 	}
 }
 
-// Whatever a client sends first on a stream, reading it is bounded, ends, and
-// takes nothing of what follows.
+// Reading any header is bounded, terminates, and consumes nothing after the header.
 func FuzzReadHeader(f *testing.F) {
 	for _, seed := range []string{"", "{}\n", `{"instance":"a","slot":1,"port":80}` + "\nrest", `{"port":-1}` + "\n", `{"no":1}` + "\n", "[[[[\n"} {
 		f.Add([]byte(seed))
@@ -564,7 +563,7 @@ func FuzzReadHeader(f *testing.F) {
 	})
 }
 
-// FuzzBody: a body is refused as its sender's mistake, or is within bounds.
+// A body is either refused as the sender's mistake or within the limits.
 func FuzzBody(f *testing.F) {
 	for _, seed := range []string{"", "{}", `{"statements":["AAAA"]}`, `{"statements":null}{}`, `{"no":1}`, `{"statements":[[[[`, `{"seconds":-1,"roles":["king"]}`, `{"from":["x"],"pin":true}`} {
 		f.Add([]byte(seed))

@@ -9,8 +9,7 @@ import (
 	"github.com/formthefog/formation/crdt/stmt"
 )
 
-// What a node has of an instance's data is told to its owner alone.
-func TestDisksRoute(t *testing.T) {
+func TestOnlyTheOwnerListsDisks(t *testing.T) {
 	since := time.Unix(1e9, 0).UTC()
 	for name, tc := range map[string]struct {
 		caller Caller

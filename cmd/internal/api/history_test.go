@@ -12,8 +12,8 @@ import (
 	"github.com/formthefog/formation/crdt/stmt"
 )
 
-// An owner sees what is about its instances and about nodes; the unix socket sees all.
-func TestWhoSeesWhatOfTheHistory(t *testing.T) {
+// An owner sees events about its instances and about nodes. The unix socket sees all.
+func TestHistoryIsFilteredByCaller(t *testing.T) {
 	mine, other, node := stmt.KeyOf(key(1)), stmt.KeyOf(key(2)), stmt.KeyOf(key(3))
 	past := history.Open(t.TempDir(), history.DefaultBounds, slog.New(slog.DiscardHandler))
 	t.Cleanup(past.Close)

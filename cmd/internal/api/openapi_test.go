@@ -13,7 +13,7 @@ import (
 	"github.com/formthefog/formation/crdt/stmt"
 )
 
-// answers are the types of the routes' 200 answers; of a stream, of its events.
+// answers are the types of each route's 200 response, or of its events for a stream.
 var answers = map[string]reflect.Type{
 	"GET /v1/health": reflect.TypeFor[Health](), "GET /v1/status": reflect.TypeFor[Status](), "GET /v1/node": reflect.TypeFor[Self](),
 	"POST /v1/node/drain": reflect.TypeFor[DrainRequest](), "GET /v1/nodes": reflect.TypeFor[Node](), "GET /v1/nodes/names": reflect.TypeFor[NodeName](), "POST /v1/nodes/{key}/forget": reflect.TypeFor[Forgotten](), "POST /v1/nodes/{key}/operator": reflect.TypeFor[NodeOperator](), "GET /v1/peers": reflect.TypeFor[Peer](), "GET /v1/mesh": reflect.TypeFor[Mesh](),
@@ -30,9 +30,7 @@ var answers = map[string]reflect.Type{
 	"GET /v1/invites": reflect.TypeFor[InviteInfo](), "POST /v1/invites/{key}/revoke": reflect.TypeFor[InviteInfo](),
 }
 
-// TestOpenAPISchemas compares the document with the Go types: each route's
-// answer, and each schema's keys and their types. It reads the document by line:
-// one line is one property.
+// The document's responses and schemas match the Go types. Each property must be on one line.
 func TestOpenAPISchemas(t *testing.T) {
 	b, err := os.ReadFile("../../../docs/openapi.yaml")
 	if err != nil {
@@ -67,7 +65,7 @@ func TestOpenAPISchemas(t *testing.T) {
 	}
 }
 
-// documentedAnswers is the schema of each route's 200.
+// documentedAnswers returns the schema of each route's 200 response.
 func documentedAnswers(paths string) map[string]string {
 	out := map[string]string{}
 	path := regexp.MustCompile(`^  (/v1/\S+):`)
@@ -91,7 +89,7 @@ func documentedAnswers(paths string) map[string]string {
 	return out
 }
 
-// documentedSchemas is each schema's properties and the type of each.
+// documentedSchemas returns the properties of each schema, with their types.
 func documentedSchemas(text string) map[string]map[string]string {
 	out := map[string]map[string]string{}
 	schema := regexp.MustCompile(`^    (\w+):\s*$`)
@@ -128,7 +126,7 @@ func documentedType(s string) string {
 	return s
 }
 
-// shapes notes the keys and types that typ, and what is in it, has as JSON.
+// shapes records the JSON keys and types of typ and of the types that it contains.
 func shapes(typ reflect.Type, into map[string]map[string]string) {
 	if into[typ.Name()] != nil {
 		return

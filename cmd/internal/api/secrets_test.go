@@ -12,8 +12,7 @@ import (
 	"github.com/formthefog/formation/crdt/stmt"
 )
 
-// What may be told of secrets is for their owner's session alone, and no answer
-// holds a value.
+// Only the owner's session may list secrets, and no response contains a value.
 func TestSecretsRoute(t *testing.T) {
 	frame, err := seal.New([]byte("hunter2"))
 	if err != nil {
@@ -51,7 +50,7 @@ func TestSecretsRoute(t *testing.T) {
 		case tc.exit == ExitOK && (err != nil || len(list) != 1 || list[0].Name != "DB" || !list[0].Env || len(list[0].Nodes) != 1 || list[0].Nodes[0] != to[0]):
 			t.Errorf("%s: %+v, %v", name, list, err)
 		}
-		// Who runs it is public, and proven.
+		// The claims are public and verifiable.
 		proof, err := c.ClaimStatements(context.Background(), id)
 		if err != nil || len(proof) != 1 {
 			t.Errorf("%s: %d statements of claims, %v", name, len(proof), err)

@@ -108,7 +108,7 @@ func TestBadFilesSayWhere(t *testing.T) {
 	}
 }
 
-// Every key that is a list takes one text, and each value may be in quotes.
+// Every list key accepts a single string, and every value may be quoted.
 func TestSpellingsOfValues(t *testing.T) {
 	key := stmt.Key{1}.String()
 	c, err := Parse([]byte("\ufefflisten = \"/ip4/0.0.0.0/tcp/1\"\r\nbootstrap = ''\r\nallow-egress = '10.1.0.0/16'\r\ningress-domain = 'a.test'\r\n"+
@@ -125,7 +125,7 @@ func TestSpellingsOfValues(t *testing.T) {
 	}
 }
 
-// A value that cannot be is told with its line, unless a flag took its place.
+// An invalid value is reported with its line, unless a flag overrode it.
 func TestBadValuesSayWhere(t *testing.T) {
 	path := filepath.Join(t.TempDir(), "f.toml")
 	if err := os.WriteFile(path, []byte("# mine\naccel = \"xen\"\nlog-level = \"loud\"\n"), 0o600); err != nil {
@@ -357,8 +357,7 @@ func TestParseNetworks(t *testing.T) {
 	}
 }
 
-// Earlier versions took IPv6 networks without effect: a node with one in its file
-// starts after an upgrade.
+// Earlier versions accepted IPv6 networks, so a file with one must still load.
 func TestIPv6NetworksOfAFileAreLeftOut(t *testing.T) {
 	file := filepath.Join(t.TempDir(), "formd.toml")
 	if err := os.WriteFile(file, []byte("allow-egress = [\"10.1.0.0/16\", \"fd42:1::/64\"]\n"), 0o600); err != nil {

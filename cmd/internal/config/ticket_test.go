@@ -11,7 +11,7 @@ import (
 	"github.com/formthefog/formation/crdt/stmt"
 )
 
-// A ticket in a file joins like one on the command line, however it was saved.
+// A ticket in a file works like one on the command line, however the file was saved.
 func TestJoinFile(t *testing.T) {
 	ticket := stmt.Ticket{Name: "open"}.String()
 	for _, tt := range []struct{ name, text, join, want, err string }{
@@ -41,8 +41,7 @@ func TestJoinFile(t *testing.T) {
 	}
 }
 
-// With "-" before its path, a ticket counts only if it is there, and only where nothing
-// else says which network to join.
+// With a leading "-", the file is used only if it exists and nothing else names a network.
 func TestJoinFileThatMayBeMissing(t *testing.T) {
 	ticket, other := stmt.Ticket{Name: "open"}.String(), stmt.Ticket{Name: "other"}.String()
 	file := filepath.Join(t.TempDir(), "ticket")

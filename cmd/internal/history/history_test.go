@@ -18,7 +18,7 @@ func add(l *Log, texts ...string) {
 	}
 }
 
-// texts are the events of a log, in order.
+// texts returns the texts of a log's events, in order.
 func texts(l *Log) string {
 	found, _, _ := l.Select(0, func(*PastEvent) bool { return true })
 	var out []string
@@ -68,8 +68,8 @@ func TestATornLastLineIsLeftOut(t *testing.T) {
 	}
 }
 
-// The disk is full, and has room again: nothing is lost, and Add does not wait.
-func TestAFullDiskIsWaitedFor(t *testing.T) {
+// Add does not wait for a full disk, and no event is lost when there is room again.
+func TestEventsSurviveAFullDisk(t *testing.T) {
 	dir := t.TempDir()
 	path := filepath.Join(dir, newFile)
 	if err := os.Symlink("/dev/full", path); err != nil {
@@ -117,7 +117,6 @@ func TestTheOldestAreDropped(t *testing.T) {
 	}
 }
 
-// What was never written and had to go is counted.
 func TestDroppedEventsAreCounted(t *testing.T) {
 	dir := t.TempDir()
 	if err := os.Symlink("/dev/full", filepath.Join(dir, newFile)); err != nil {
@@ -131,7 +130,7 @@ func TestDroppedEventsAreCounted(t *testing.T) {
 	}
 }
 
-func TestSelectGoesOnWhereItWas(t *testing.T) {
+func TestSelectContinuesFromItsCursor(t *testing.T) {
 	l := open(t, t.TempDir(), DefaultBounds)
 	add(l, "a", "b")
 	all := func(*PastEvent) bool { return true }
@@ -148,7 +147,7 @@ func TestSelectGoesOnWhereItWas(t *testing.T) {
 	}
 }
 
-// Guests and other nodes have a part in the text; a terminal shows it.
+// Parts of the text come from guests and other nodes, and a terminal shows it.
 func TestTextIsOnePrintableLine(t *testing.T) {
 	l := open(t, t.TempDir(), DefaultBounds)
 	add(l, "a\x1b[2J\nb\xff"+strings.Repeat("x", 5000))

@@ -95,8 +95,8 @@ func TestWords(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	// What is on paper must give the same key for ever. Computed by another
-	// implementation (PBKDF2 and HMAC by hand, openssl).
+	// Words on paper must always give the same key. The expected key was computed independently,
+	// with PBKDF2, HMAC and openssl.
 	const want = "b74c709bf5ebc83105d31a4f71d1226c8f2d4dba92f964950b5bc1d226bc19c2"
 	if got := hex.EncodeToString(key.Public().(ed25519.PublicKey)); got != want {
 		t.Errorf("public key %s, want %s", got, want)
@@ -267,7 +267,7 @@ func TestLoadRefusesExposedFiles(t *testing.T) {
 	}
 }
 
-// FuzzDecode: a key file is refused, or is one key.
+// A key file is either refused or yields one key.
 func FuzzDecode(f *testing.F) {
 	b, err := encodeKey(ed25519.NewKeyFromSeed(make([]byte, ed25519.SeedSize)), nil, 0)
 	if err != nil {

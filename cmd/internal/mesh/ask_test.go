@@ -18,7 +18,7 @@ type writer struct {
 func (w *writer) RemoteAddr() net.Addr        { return &net.UDPAddr{IP: net.IPv4(127, 0, 0, 1), Port: 1} }
 func (w *writer) WriteMsg(m *miekg.Msg) error { w.m = m; return nil }
 
-// ask is the IPv6 addresses of a name.
+// ask returns the IPv6 addresses of a name.
 func ask(t *testing.T, s *dns.Server, name string) (out []string) {
 	t.Helper()
 	var w writer

@@ -55,8 +55,7 @@ func party(c *crdt.Claim) policy.Party {
 	return policy.Party{Instance: c.Instance, Slot: c.Slot, Node: c.Node, Owner: c.Owner}
 }
 
-// An IPv4 address counts only for who may claim it and was admitted first; an IPv6
-// address is what follows from who somebody is, whatever is claimed.
+// An IPv4 address goes to the first valid claimant. An IPv6 address follows from the identity.
 func TestAddressesInNames(t *testing.T) {
 	s := spaceOf(t)
 	w := &swarm{claims: map[string][]crdt.Claim{}, rank: map[stmt.Key]uint64{node(1): 2, node(2): 1}, specs: []crdt.Spec{{ID: "a", Name: "app", Owner: owner, Replicas: 2}}}
@@ -86,8 +85,7 @@ func TestAddressesInNames(t *testing.T) {
 	}
 }
 
-// From the moment that a node is known to be dead nobody is sent there; the
-// replica that takes its place is named when it is ready.
+// A dead node's replica leaves the answers at once. Its replacement appears when it is ready.
 func TestReplicaDies(t *testing.T) {
 	s := spaceOf(t)
 	w := &swarm{claims: map[string][]crdt.Claim{}, rank: map[stmt.Key]uint64{}, specs: []crdt.Spec{{ID: "a", Name: "app", Owner: owner, Replicas: 2}}}

@@ -52,7 +52,7 @@ func TestPeersOfANode(t *testing.T) {
 	for n := range 3 {
 		w.nodes = append(w.nodes, crdt.Node{Key: key(n), MeshKey: stmt.Key{'m', 1, byte(n)}, Address4: first(n), Operator: operator, Named: []stmt.Key{operator}})
 	}
-	w.nodes[2].Address4 = netip.MustParseAddr("10.128.1.1") // by no right
+	w.nodes[2].Address4 = netip.MustParseAddr("10.128.1.1") // not one of its candidates
 	if w.nodes[2].Address4 == first(2) {
 		t.Fatal("choose another address")
 	}
@@ -68,7 +68,7 @@ func TestPeersOfANode(t *testing.T) {
 		!slices.Equal(want[1].Addresses, []netip.Addr{space.Address6(got[1].Identity()), first(1)}) || len(want[2].Addresses) != 1 {
 		t.Errorf("as the device takes them: %+v", want)
 	}
-	// A replica that has more right to it takes the address from a node.
+	// A replica with a better claim takes the address from a node.
 	replica := crdt.Claim{Node: key(2), Instance: "app", Owner: stmt.Key{8}, MeshKey: wg.Key{5}.String()}
 	for slot := 0; ; slot++ {
 		replica.Slot = slot % 64
@@ -87,14 +87,13 @@ func TestPeersOfANode(t *testing.T) {
 	if got := NewBook(w, space).Claim4(key(1), first(1)); got == first(1) || !got.IsValid() {
 		t.Errorf("node 1 claims %s", got)
 	}
-	w.claims[0].Owner = stmt.Key{1} // in another's name
+	w.claims[0].Owner = stmt.Key{1} // the wrong owner
 	if got := NewBook(w, space).Claim4(key(1), first(1)); got != first(1) {
 		t.Errorf("node 1 moves to %s", got)
 	}
 }
 
-// Nodes that claim one after the other, in any order and however often, end with
-// an address each, and nobody moves any more.
+// Nodes that claim repeatedly, in any order, end with one stable address each.
 func TestClaimsSettle(t *testing.T) {
 	space := newSpace(t)
 	rapid.Check(t, func(t *rapid.T) {

@@ -12,7 +12,7 @@ import (
 	"github.com/formthefog/formation/crdt/stmt"
 )
 
-// urls renders what Public has, owners and nodes by their numbers.
+// urls formats the result of Public, with numbers for owners and nodes.
 func urls(by map[string][]URL) string {
 	var lines []string
 	for id, all := range by {
@@ -94,7 +94,7 @@ func TestPublic(t *testing.T) {
 	}
 }
 
-// Every node may say that it is an ingress: what is told of an instance is bounded.
+// Any node can declare itself an ingress, so the URLs of an instance are limited.
 func TestPublicIsBounded(t *testing.T) {
 	w := &world{}
 	w.add("a", "web", 1, "80/tcp public", 1)

@@ -35,7 +35,7 @@ func (w *world) add(id, name string, owner int, expose string, nodes ...int) {
 	}
 }
 
-// text renders what is served, owners and nodes by their numbers.
+// text formats the routes, with numbers for owners and nodes.
 func text(d ingress.Desired) string {
 	var lines []string
 	service := func(s ingress.Service) string {
@@ -114,7 +114,7 @@ func TestRoutes(t *testing.T) {
 		w.add("a", "web", 1, "22/tcp, 80/tcp public", 1, 2)
 		tt.change(w, &c)
 		got, problems := Of(w, c)
-		slices.Reverse(w.specs) // in whatever order they come
+		slices.Reverse(w.specs) // the order must not matter
 		again, _ := Of(w, c)
 		if text(got) != tt.want || strings.Join(problems, "; ") != tt.problems {
 			t.Errorf("%s: got\n%s\n%v\nwant\n%s", tt.name, text(got), problems, tt.want)
@@ -138,9 +138,8 @@ func TestReplicaID(t *testing.T) {
 	}
 }
 
-// A site whose port is sticky says so, and by which word clients know each replica:
-// one that tells nothing of its host. Nodes of the version before sticky ports read
-// the same spec and serve the same ports.
+// A sticky site tags each replica without revealing its host. Nodes of the version before sticky
+// ports read the same spec and serve the same ports.
 func TestStickySite(t *testing.T) {
 	w := &world{}
 	port := policy.Port{Number: 80, Proto: "tcp", Public: true}

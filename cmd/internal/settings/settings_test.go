@@ -80,7 +80,7 @@ func TestErrorsSayWhatToWrite(t *testing.T) {
 	}
 }
 
-// What TOML accepts as it stands means what the decoder says.
+// A file that is valid TOML as it stands decodes as it does with the plain decoder.
 func FuzzDecode(f *testing.F) {
 	for _, s := range []string{"hosts = \"x\"\n", "cpus = \"4\"\nname = 1\n", "name = “a”\n", "\u00a0on = 1\n", "a.b = 1\n[hosts]\n", "hosts = [1, [2]]\nmemory = {}", "\"hosts\" = '''\na'''\n"} {
 		f.Add(s)

@@ -13,12 +13,12 @@ import (
 	"github.com/formthefog/formation/crdt/stmt"
 )
 
-// A node that waits for the state it has lost says so, and what to do.
+// A node that waits for its lost state reports that, with a fix.
 func TestStateCheck(t *testing.T) {
 	for name, tc := range map[string]struct {
 		log   string // before the start
 		state string
-		word  string // of the detail
+		word  string // expected in the detail
 	}{
 		"first start, not synchronised": {"", "warn", "makes no decisions"},
 		"damaged":                       {"formation/log/1\n" + strings.Repeat("x", 64), "warn", "damaged"},
@@ -42,7 +42,7 @@ func TestStateCheck(t *testing.T) {
 	}
 }
 
-// What VMs here have written does not shrink what the node offers.
+// Data that local VMs have written does not shrink the node's offer.
 func TestOfferCountsOwnDisks(t *testing.T) {
 	const written = 64 << 20
 	c := config.Config{Data: t.TempDir(), CPUs: 2, Memory: 1 << 30}

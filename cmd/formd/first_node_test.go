@@ -8,17 +8,11 @@ import (
 	"github.com/formthefog/formation/crdt/stmt"
 )
 
-// On the first host of a network whoever opens the socket hands packs over at once: a
-// session for the node itself shows whose key it is. No ticket and no --operator is
-// needed, and nothing has to run before.
-func TestTheSocketTakesPacksOfItsOwner(t *testing.T) {
+// On a new network, an owner's session on the unix socket is enough to ship packs.
+func TestSocketAcceptsPacksOfItsOwner(t *testing.T) {
 	p := newProc(t).start()
 	ctx := t.Context()
-	self, err := p.local.Node(ctx)
-	if err != nil {
-		t.Fatal(err)
-	}
-	c := newClient(t, self.Network.NetworkID())
+	c := newClient(t, p.describe().Network.NetworkID())
 	owner, device := stmt.KeyOf(c.owner), newKey(t)
 	present := func(s stmt.SessionBody) error {
 		t.Helper()
@@ -56,9 +50,8 @@ func TestTheSocketTakesPacksOfItsOwner(t *testing.T) {
 	}
 }
 
-// A node that runs only the instances of others keeps the packs of its operators, who
-// ship by it.
-func TestOperatorsPacksAreTaken(t *testing.T) {
+// A node stores its operators' packs even if it runs only other owners' instances.
+func TestOperatorsPacksAreAccepted(t *testing.T) {
 	mine, other, stranger := stmt.KeyOf(newKey(t)), stmt.KeyOf(newKey(t)), stmt.KeyOf(newKey(t))
 	a := &acceptance{operators: []stmt.Key{mine}}
 	a.policy.Owners = []stmt.Key{other}
