@@ -14,14 +14,12 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// kvmDevice is what KVM is reached by.
 const kvmDevice = "/dev/kvm"
 
-// errKVMDenied: the device is there and not for QEMU's user.
-var errKVMDenied = errors.New("not open to QEMU's user")
+var errKVMDenied = errors.New("QEMU's user may not open it")
 
-// detectAccel resolves "auto" (or ""), "kvm" or "tcg"; try runs a machine on
-// KVM. The warning, if any, is for the operator.
+// detectAccel resolves "auto" (or ""), "kvm" or "tcg". It calls try to test KVM. The warning, if
+// any, is for the operator.
 func detectAccel(want string, try func() error) (accel, warning string, err error) {
 	switch want {
 	case "tcg":
@@ -35,7 +33,7 @@ func detectAccel(want string, try func() error) (accel, warning string, err erro
 	case err == nil:
 		return "kvm", "", nil
 	case want == "kvm":
-		return "", "", fmt.Errorf("accel kvm was asked for: %w", err)
+		return "", "", fmt.Errorf("cannot use --accel kvm: %w", err)
 	case errors.Is(err, fs.ErrNotExist):
 		return "tcg", "slow: TCG (no " + kvmDevice + " on this machine)", nil
 	case errors.Is(err, fs.ErrPermission):
@@ -46,12 +44,10 @@ func detectAccel(want string, try func() error) (accel, warning string, err erro
 	return "tcg", fmt.Sprintf("slow: TCG (%v)", err), nil
 }
 
-// kvmProbeTime is how long the smallest machine may take; with a working KVM it
-// takes 0.1 s.
-const kvmProbeTime = 10 * time.Second
+// kvmProbeTimeout limits the test VM. With a working KVM it runs for 0.1 s.
+const kvmProbeTimeout = 10 * time.Second
 
-// kvmProbeDone is QEMU's exit status when the probe's ROM ran: twice what it
-// writes to the exit device, plus one.
+// kvmProbeDone is QEMU's exit status once the probe's ROM has run.
 const kvmProbeDone = probeValue<<1 | 1
 
 const (
@@ -59,7 +55,7 @@ const (
 	probeValue = 0x10
 )
 
-// probeROM is firmware that does nothing but tell the exit device so.
+// probeROM returns firmware that only writes probeValue to QEMU's exit device.
 func probeROM() []byte {
 	const size, resetVector = 64 << 10, 0xfff0
 	rom := make([]byte, size)
@@ -72,9 +68,8 @@ func probeROM() []byte {
 	return rom
 }
 
-// tryKVM runs a machine on KVM, with the CPU that VMs get and as the user that
-// QEMU gets: a device that can be opened need not be of use (nested KVM that
-// lacks what QEMU's host CPU needs, a device for root alone).
+// tryKVM runs a tiny VM on KVM, with the CPU model and the user that real VMs get. Opening the
+// device is not enough: nested KVM may lack features, or the device may be for root only.
 func tryKVM(qemu string, uid, gid uint32) error {
 	f, err := os.OpenFile(kvmDevice, os.O_RDWR, 0)
 	if err != nil {
@@ -85,7 +80,7 @@ func tryKVM(qemu string, uid, gid uint32) error {
 	}
 	binary, err := exec.LookPath(qemu)
 	if err != nil {
-		return nil // nothing to try it with: launching will say so
+		return nil // launching a VM reports the missing QEMU
 	}
 	fd, err := unix.MemfdCreate("probe", unix.MFD_CLOEXEC)
 	if err != nil {
@@ -96,7 +91,7 @@ func tryKVM(qemu string, uid, gid uint32) error {
 	if _, err := rom.Write(probeROM()); err != nil {
 		return fmt.Errorf("probe: %w", err)
 	}
-	ctx, cancel := context.WithTimeout(context.Background(), kvmProbeTime)
+	ctx, cancel := context.WithTimeout(context.Background(), kvmProbeTimeout)
 	defer cancel()
 	cmd := exec.CommandContext(ctx, binary, "-nodefaults", "-no-user-config", "-no-reboot", "-display", "none",
 		"-machine", "q35", "-accel", "kvm", "-cpu", "host", "-m", "16M", "-bios", "/proc/self/fd/3",
@@ -108,14 +103,15 @@ func tryKVM(qemu string, uid, gid uint32) error {
 	case cmd.ProcessState != nil && cmd.ProcessState.ExitCode() == kvmProbeDone:
 		return nil
 	case ctx.Err() != nil:
-		return fmt.Errorf("%s runs no machine: no answer in %v", kvmDevice, kvmProbeTime)
+		return fmt.Errorf("%s cannot run a VM: no answer in %v", kvmDevice, kvmProbeTimeout)
 	case strings.Contains(string(out), "Permission denied"):
 		return errKVMDenied
 	}
-	return fmt.Errorf("%s runs no machine: %s", kvmDevice, lastLine(strings.TrimSpace(string(out)), fmt.Sprint(err)))
+	return fmt.Errorf("%s cannot run a VM: %s", kvmDevice, lastLine(strings.TrimSpace(string(out)), fmt.Sprint(err)))
 }
 
-// qemuUser drops QEMU's credentials; uid 0 keeps them.
+// qemuUser returns the attributes that run QEMU as uid and gid. With uid 0 it keeps our
+// credentials.
 func qemuUser(uid, gid uint32, accel string) *syscall.SysProcAttr {
 	attr := &syscall.SysProcAttr{}
 	if uid != 0 {
@@ -124,8 +120,8 @@ func qemuUser(uid, gid uint32, accel string) *syscall.SysProcAttr {
 	return attr
 }
 
-// kvmGroups is the group that owns the KVM device, which QEMU opens by path.
-// Root's group would give more than that.
+// kvmGroups returns the group that owns the KVM device, which QEMU opens by path. It never returns
+// root's group, which would grant much more.
 func kvmGroups(accel string) []uint32 {
 	if accel != "kvm" {
 		return nil

@@ -11,12 +11,11 @@ import (
 	"github.com/formthefog/formation/fogvm/boottime"
 )
 
-// hangFile, beside the VMs' folders, names the boot of this machine in which KVM hung a
-// guest's kernel. Some nested hosts run tryKVM's small machine and no real one.
+// hangFile, beside the run directories, contains the ID of the host boot in which KVM hung a
+// guest's kernel. Some nested hosts can run tryKVM's tiny VM but no real one.
 const hangFile = ".kvm-hangs"
 
-// rememberHang has VMs that start below dir from now on emulated, until the machine
-// boots anew.
+// rememberHang makes all later VMs below dir use emulation, until the host reboots.
 func rememberHang(dir string) error {
 	boot, err := boottime.ID()
 	if err == nil {
@@ -28,7 +27,7 @@ func rememberHang(dir string) error {
 	return nil
 }
 
-// kvmHung says whether KVM hung a guest's kernel since the machine's boot.
+// kvmHung reports whether KVM has hung a guest's kernel since the host booted.
 func kvmHung(dir string) (bool, error) {
 	b, err := os.ReadFile(filepath.Join(dir, hangFile))
 	if errors.Is(err, fs.ErrNotExist) {
@@ -41,16 +40,15 @@ func kvmHung(dir string) (bool, error) {
 	return strings.TrimSpace(string(b)) == boot, err
 }
 
-// emulate has the guest's next boot emulated, if KVM hung this one and the operator did
-// not insist on KVM.
-func (s *shim) emulate() {
+// fallBackToEmulation switches the next boot from KVM to TCG, unless the operator requires KVM.
+func (s *shim) fallBackToEmulation() {
 	if s.spec.Accel != "kvm" || !s.spec.MayEmulate {
 		return
 	}
-	s.log.Warn("KVM did not start the guest's kernel; it is emulated from now on")
+	s.log.Warn("KVM did not start the guest's kernel; switching to emulation")
 	if err := rememberHang(filepath.Dir(s.dir)); err != nil {
 		s.log.Warn("the next VM will try KVM again", "error", err)
 	}
 	s.spec.Accel = "tcg"
-	s.update(func(st *Status) { st.Accel = s.spec.Accel })
+	s.updateStatus(func(st *Status) { st.Accel = s.spec.Accel })
 }

@@ -12,8 +12,8 @@ import (
 func TestKVMThatHangsGuestsIsGivenUp(t *testing.T) {
 	for _, tt := range []struct{ asked, want string }{{"auto", "tcg"}, {"", "tcg"}, {"kvm", "kvm"}} {
 		vms := t.TempDir()
-		q := &qemuHypervisor{cfg: Config{Dir: vms, Accel: tt.asked}, log: slog.New(slog.DiscardHandler), accels: "kvm"}
-		if got, warning := q.accel(); got != "kvm" || warning != "" {
+		q := &qemuHypervisor{cfg: Config{Dir: vms, Accel: tt.asked}, log: slog.New(slog.DiscardHandler), accelName: "kvm"}
+		if got, warning := q.accelerator(); got != "kvm" || warning != "" {
 			t.Errorf("%q: at first %s, %q", tt.asked, got, warning)
 		}
 		s := &shim{dir: filepath.Join(vms, "web-0"), log: q.log, watchers: map[chan struct{}]struct{}{}}
@@ -21,11 +21,11 @@ func TestKVMThatHangsGuestsIsGivenUp(t *testing.T) {
 			t.Fatal(err)
 		}
 		s.spec.Accel, s.spec.MayEmulate = "kvm", q.mayEmulate()
-		s.emulate()
+		s.fallBackToEmulation()
 		if s.spec.Accel != tt.want {
 			t.Errorf("%q: this guest goes on with %s", tt.asked, s.spec.Accel)
 		}
-		if got, warning := q.accel(); got != tt.want || (warning != "") != (tt.want == "tcg") {
+		if got, warning := q.accelerator(); got != tt.want || (warning != "") != (tt.want == "tcg") {
 			t.Errorf("%q: the next has %s, %q", tt.asked, got, warning)
 		}
 		if tt.want != "tcg" {
@@ -34,7 +34,7 @@ func TestKVMThatHangsGuestsIsGivenUp(t *testing.T) {
 		if err := os.WriteFile(filepath.Join(vms, hangFile), []byte("another boot\n"), 0o600); err != nil {
 			t.Fatal(err)
 		}
-		if got, _ := q.accel(); got != "kvm" {
+		if got, _ := q.accelerator(); got != "kvm" {
 			t.Errorf("%q: after a reboot %s", tt.asked, got)
 		}
 	}

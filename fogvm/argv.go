@@ -11,18 +11,18 @@ import (
 	"github.com/formthefog/formation/fogvm/guest"
 )
 
-// descriptors are the file descriptors QEMU inherits. Nothing of a VM is
-// reached by path: so QEMU needs no rights on any folder, no socket can be
-// connected to by others, and no path length limits apply.
+// descriptors are the file descriptors that QEMU inherits. QEMU opens none of a VM's files by path.
+// It therefore needs no folder permissions, others cannot connect to its sockets, and no path
+// length limit applies.
 type descriptors struct {
 	qmp, console, agent, nic int
 	kernel, initrd, disk     int
 	lowers                   []int // as VM.Lowers
-	volumes                  int   // the disk that has them; 0: there are none
-	bridge                   int   // the card's on the operator's bridge; 0: there is none
+	volumes                  int   // the disk with the volumes; 0: none
+	bridge                   int   // the tap device on the operator's bridge; 0: none
 	bridgeMAC                string
-	// ram is a file that has the guest's memory; 0: it has fresh memory of its own. template
-	// says that the file is being made, and not only read.
+	// ram is the file that backs the guest's memory; 0: anonymous memory. If template is true, QEMU
+	// writes to that file to create a template.
 	ram      int
 	template bool
 }
@@ -30,33 +30,33 @@ type descriptors struct {
 // macAddress is the same for every guest: each shim's network has exactly one.
 const macAddress = "5a:94:ef:e4:0c:ee"
 
-// kernelArgs are what every guest's kernel is told.
+// kernelArgs are passed to every guest's kernel.
 //
-//   - quiet: each console line costs an exit, thousands of them seconds under
-//     emulation. Errors still show.
+//   - quiet: each console line costs a VM exit, which adds up to seconds under emulation. Errors
+//     still appear.
 //   - panic=-1 with -no-reboot ends QEMU when the kernel panics.
 //   - net.ifnames=0 needs no udev; 8250.nr_uarts=1 probes one port, not four.
-//   - no_timer_check, tsc=reliable: QEMU's timers need no proving.
+//   - no_timer_check, tsc=reliable: QEMU's timers need no test.
 //   - i8042.*: there is no keyboard controller to wait for.
-//   - cryptomgr.notests: the kernel's tests of its own ciphers are a fifth of a boot.
-//   - random.trust_cpu with virtio-rng: sshd's keys need no wait for entropy.
+//   - cryptomgr.notests: the kernel's cipher self-tests take a fifth of a boot.
+//   - random.trust_cpu with virtio-rng: sshd need not wait for entropy to generate its keys.
 const kernelArgs = "console=ttyS0 quiet panic=-1 rdinit=/init net.ifnames=0 " +
 	"8250.nr_uarts=1 no_timer_check tsc=reliable rcupdate.rcu_expedited=1 " +
 	"i8042.noaux i8042.nomux i8042.nopnp i8042.dumbkbd cryptomgr.notests random.trust_cpu=on"
 
-// commandLine is the kernel's, with the word by which process 1 learns who follows it.
-func commandLine(init string) string {
+// kernelCommandLine adds a variable to kernelArgs if process 1 must hand over to systemd.
+func kernelCommandLine(init string) string {
 	if init == guest.InitSystemd {
 		return kernelArgs + " " + guest.InitVariable + "=" + guest.InitSystemd
 	}
 	return kernelArgs
 }
 
-// sandbox is what QEMU denies itself. elevateprivileges=deny rules out -runas,
-// so credentials are dropped before QEMU starts.
+// sandbox is QEMU's seccomp policy. elevateprivileges=deny rules out -runas, so we drop credentials
+// before QEMU starts.
 const sandbox = "on,obsolete=deny,elevateprivileges=deny,spawn=deny,resourcecontrol=deny"
 
-// qemuArgv is the emulator's command line: a pure function of its arguments.
+// qemuArgv returns QEMU's command line. It is a pure function.
 func qemuArgv(spec shimSpec, fd descriptors) []string {
 	qemu, accel, vm := spec.QEMU, spec.Accel, spec.VM
 	cpu, acceleration := "host", "kvm"
@@ -65,9 +65,9 @@ func qemuArgv(spec shimSpec, fd descriptors) []string {
 		// QEMU has fsrm from version 8 on, and Linux hangs in its boot with fsrm and no erms.
 		cpu, acceleration = "max,erms=off,fsrm=off,la57=off", "tcg,thread=multi,tb-size="+strconv.Itoa(translationBuffer>>20)
 	}
-	machine, kernelLine := "q35,usb=off,vmport=off,smbus=off,sata=off,graphics=off,dump-guest-core=off", commandLine(vm.Guest.Init)
+	machine, kernelLine := "q35,usb=off,vmport=off,smbus=off,sata=off,graphics=off,dump-guest-core=off", kernelCommandLine(vm.Guest.Init)
 	if fd.ram != 0 {
-		machine += ",mem-merge=off,memory-backend=ram" // nobody tells by timing what another guest has
+		machine += ",mem-merge=off,memory-backend=ram" // page merging would leak other guests' data by timing
 		kernelLine = kernelArgs + " " + guest.TemplateVariable + "=1"
 	}
 	if accel == "tcg" && spec.CounterKHz != 0 {
@@ -94,7 +94,7 @@ func qemuArgv(spec shimSpec, fd descriptors) []string {
 	q.SetDisplay("none")
 	args := q.Build()
 	if vm.Fenced || fd.ram != 0 && !fd.template {
-		args = append(args, "-S") // its shim sets it going
+		args = append(args, "-S") // start paused; the shim resumes it
 	}
 	add := func(option string, parts ...string) { args = append(args, option, strings.Join(parts, ",")) }
 	if fd.ram != 0 {
@@ -117,7 +117,7 @@ func qemuArgv(spec shimSpec, fd descriptors) []string {
 	add("-device", "virtio-rng-pci")
 	add("-netdev", "socket", "id=nic", fmt.Sprintf("fd=%d", fd.nic))
 	add("-device", "virtio-net-pci", "netdev=nic", "mac="+macAddress, "romfile=")
-	if fd.bridge != 0 { // after the first card, which the guest finds by that
+	if fd.bridge != 0 { // must come second: the guest finds its first NIC by order
 		add("-netdev", "tap", "id=bridge", fmt.Sprintf("fd=%d", fd.bridge))
 		add("-device", "virtio-net-pci", "netdev=bridge", "mac="+fd.bridgeMAC, "romfile=", "addr=0xf") // the disks keep their slots
 	}
@@ -126,25 +126,25 @@ func qemuArgv(spec shimSpec, fd descriptors) []string {
 		if i >= len(vm.Lowers)-vm.Toolbox {
 			serial = guest.ToolboxSerialOf
 		}
-		args = append(args, drive(serial(i, filepath.Base(vm.Lowers[i])), f, i+1, true, layerAddress(i))...)
+		args = append(args, driveArgs(serial(i, filepath.Base(vm.Lowers[i])), f, i+1, true, layerAddress(i))...)
 	}
 	if fd.disk != 0 {
-		args = append(args, drive(guest.DiskSerial, fd.disk, len(fd.lowers)+1, false, "")...)
+		args = append(args, driveArgs(guest.DiskSerial, fd.disk, len(fd.lowers)+1, false, "")...)
 	}
 	if fd.volumes != 0 {
-		args = append(args, drive(guest.VolumesSerial, fd.volumes, len(fd.lowers)+2, false, "")...)
+		args = append(args, driveArgs(guest.VolumesSerial, fd.volumes, len(fd.lowers)+2, false, "")...)
 	}
 	if fd.template && len(fd.lowers) > 0 {
-		args = append(args, placeholder(guest.DiskSerial)...)
+		args = append(args, placeholderDiskArgs(guest.DiskSerial)...)
 		if vm.VolumeBytes > 0 {
-			args = append(args, placeholder(guest.VolumesSerial)...)
+			args = append(args, placeholderDiskArgs(guest.VolumesSerial)...)
 		}
 	}
 	return args
 }
 
-// placeholder is an empty disk of a pack's template, in the slot of a writable one.
-func placeholder(serial string) []string {
+// placeholderDiskArgs adds an empty disk to a pack's template, in the slot of a writable disk.
+func placeholderDiskArgs(serial string) []string {
 	return []string{"-blockdev", "driver=null-co,read-zeroes=on,node-name=" + serial, "-device", "virtio-blk-pci,drive=" + serial + ",serial=" + serial}
 }
 
@@ -155,10 +155,10 @@ func layerAddress(i int) string {
 	return fmt.Sprintf(",multifunction=on,addr=%#x.%d", firstSlot+i/8, i%8)
 }
 
-// drive is one virtio disk on an inherited descriptor.
-func drive(serial string, fd, set int, readonly bool, address string) []string {
-	// A disk that the host has no room for pauses the VM (see keepRunning): told
-	// of it, the guest would lose the write.
+// driveArgs adds one virtio disk on an inherited descriptor.
+func driveArgs(serial string, fd, set int, readonly bool, address string) []string {
+	// Pause the VM when the host's disk is full (see keepRunning). If the guest saw the error, it
+	// would lose the write.
 	options, onError := "discard=unmap", ",werror=enospc,rerror=report"
 	if readonly {
 		options, onError = "read-only=on", ""

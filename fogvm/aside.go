@@ -17,41 +17,38 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// A disk that holds data is never wiped because another one is wanted, or because its
-// VM is wanted no more. Its whole run directory is renamed into asideDir, which is on
-// the same file system: at every moment the disk is in one place or in the other,
-// with the definition that says what it is. The same rename brings it back.
+// A disk with data is not deleted when its VM gets another disk or leaves this host. Instead, its
+// whole run directory is renamed into asideDir, on the same file system. The disk and its
+// definition are therefore always together, in exactly one place. Another rename brings them back.
 
 const (
-	asideDir  = ".aside"
-	asideFile = "aside.json" // asideNote, in a run directory that was set aside
-	dataFile  = "data"       // in a run directory whose disk holds data, see holdsData
-	goneMark  = ".gone-"     // begins the name of what is being deleted
+	asideDir    = ".aside"
+	asideFile   = "aside.json" // asideNote, in a run directory that was set aside
+	dataFile    = "data"       // marks a disk that has data; see diskHasData
+	trashPrefix = ".gone-"     // of folders that are being deleted
 )
 
-// leftNode is why a disk is set aside whose VM is wanted here no more.
+// leftNode is the reason for setting a disk aside when Sync no longer lists its VM.
 const leftNode = "its replica left this node"
 
 const (
 	// AsideTime is how long a disk that was set aside is kept.
 	AsideTime = 7 * 24 * time.Hour
-	// asideReserve: disks set aside are deleted, the oldest first but the newest of each
-	// VM last, when less than one part in so many is left of the room that there would
-	// be without them.
-	asideReserve = 10
-	// asideInterval is how often that is looked at.
+	// asideReserve: disks that were set aside are deleted early when less than 1/asideReserve is
+	// free of the space that would be free without them. See sortForEviction for the order.
+	asideReserve  = 10
 	asideInterval = time.Minute
 )
 
-// AsideDisk is a disk that was set aside: Sync of a VM of the same ID with the same
-// Incarnation brings it back.
+// AsideDisk is a disk that was set aside. Sync restores it for a VM with the same ID and
+// Incarnation.
 type AsideDisk struct {
 	VM          string    `json:"vm"` // its ID
 	Incarnation string    `json:"incarnation"`
 	Owner       string    `json:"owner,omitempty"` // as VM.OwnerKey
-	Pack        string    `json:"pack,omitempty"`  // as VM.Pack: what it ran with last
+	Pack        string    `json:"pack,omitempty"`  // the last VM.Pack that it ran
 	Bytes       uint64    `json:"bytes"`           // its size
-	Used        uint64    `json:"used"`            // what it takes of the host's disk
+	Used        uint64    `json:"used"`            // bytes allocated on the host
 	Since       time.Time `json:"since"`
 	Until       time.Time `json:"until"` // when it is deleted at the latest
 	Why         string    `json:"why"`
@@ -59,18 +56,17 @@ type AsideDisk struct {
 	dir string
 }
 
-// asideNote is what the definition beside a disk does not say.
+// asideNote records when and why a disk was set aside.
 type asideNote struct {
 	Since time.Time `json:"since"`
 	Why   string    `json:"why"`
 	Owner string    `json:"owner,omitempty"`
 }
 
-// moment is called between any two steps that change what is on the disk. Tests look
-// at what an end of this process would leave there.
-var moment = func(what string) {}
+// crashPoint is called between any two steps that change files. Tests replace it to inspect what a
+// crash at that point would leave.
+var crashPoint = func(what string) {}
 
-// asidePath is where the disk of a VM is while it is set aside.
 func (m *Manager) asidePath(id, incarnation string) string {
 	if !idPattern.MatchString(incarnation) || len(incarnation) > 63 {
 		sum := sha256.Sum256([]byte(incarnation))
@@ -79,7 +75,7 @@ func (m *Manager) asidePath(id, incarnation string) string {
 	return filepath.Join(m.cfg.Dir, asideDir, id+"+"+incarnation)
 }
 
-// setAside moves a run directory whose VM has ended out of the way.
+// setAside moves the run directory of a stopped VM into asideDir.
 func (m *Manager) setAside(dir string, vm VM, why string) error {
 	m.asideMu.Lock()
 	defer m.asideMu.Unlock()
@@ -90,9 +86,9 @@ func (m *Manager) setAside(dir string, vm VM, why string) error {
 	if err := saveJSONFile(filepath.Join(dir, asideFile), asideNote{Since: m.now(), Why: why, Owner: vm.OwnerKey}); err != nil {
 		return fmt.Errorf("set disk aside: %w", err)
 	}
-	moment("noted why it is set aside")
-	// A folder with files in it is never replaced by a rename. Two disks of one name
-	// are possible only where the definition of both was lost.
+	crashPoint("noted why it is set aside")
+	// A rename never replaces a folder that contains files. Two disks can have the same name only
+	// if both lost their definition.
 	err := os.Rename(dir, to)
 	for n := 2; errors.Is(err, fs.ErrExist) && n < 100; n++ {
 		err = os.Rename(dir, fmt.Sprintf("%s+%d", to, n))
@@ -100,7 +96,7 @@ func (m *Manager) setAside(dir string, vm VM, why string) error {
 	if err != nil {
 		return fmt.Errorf("set disk aside: %w", err)
 	}
-	moment("set aside")
+	crashPoint("set aside")
 	if err := errors.Join(syncFolder(filepath.Dir(to)), syncFolder(m.cfg.Dir)); err != nil {
 		return fmt.Errorf("set disk aside: %w", err)
 	}
@@ -108,8 +104,8 @@ func (m *Manager) setAside(dir string, vm VM, why string) error {
 	return nil
 }
 
-// bringBack makes dir, which must not be there, of the disk that was set aside under
-// the VM's name. It returns nil when there is none.
+// bringBack renames the VM's set-aside run directory to dir, which must not exist. It returns nil
+// if no such disk was set aside.
 func (m *Manager) bringBack(dir string, vm VM) (*shimSpec, error) {
 	m.asideMu.Lock()
 	defer m.asideMu.Unlock()
@@ -120,12 +116,12 @@ func (m *Manager) bringBack(dir string, vm VM) (*shimSpec, error) {
 	spec := new(shimSpec)
 	err := readJSONFile(filepath.Join(from, specFile), spec)
 	if err == nil && (spec.VM.ID != vm.ID || spec.VM.Incarnation != vm.Incarnation) {
-		err = fmt.Errorf("it is disk %s of %s", spec.VM.Incarnation, spec.VM.ID)
+		err = fmt.Errorf("it is disk %s of VM %s", spec.VM.Incarnation, spec.VM.ID)
 	}
 	if err == nil {
 		err = os.Rename(from, dir)
 	}
-	moment("brought back")
+	crashPoint("brought back")
 	if err == nil {
 		err = errors.Join(syncFolder(m.cfg.Dir), syncFolder(filepath.Dir(from)))
 	}
@@ -136,10 +132,9 @@ func (m *Manager) bringBack(dir string, vm VM) (*shimSpec, error) {
 	return spec, nil
 }
 
-// remove deletes a run directory.
-func (m *Manager) remove(dir string) error {
+func (m *Manager) removeDir(dir string) error {
 	m.asideMu.Lock()
-	gone, err := m.unname(dir)
+	gone, err := m.moveToTrash(dir)
 	m.asideMu.Unlock()
 	if err != nil || gone == "" {
 		return err
@@ -147,32 +142,32 @@ func (m *Manager) remove(dir string) error {
 	return os.RemoveAll(gone)
 }
 
-// removeNow is remove for those who hold asideMu.
-func (m *Manager) removeNow(dir string) error {
-	gone, err := m.unname(dir)
+// removeDirLocked is removeDir for callers that hold asideMu.
+func (m *Manager) removeDirLocked(dir string) error {
+	gone, err := m.moveToTrash(dir)
 	if err != nil || gone == "" {
 		return err
 	}
 	return os.RemoveAll(gone)
 }
 
-// unname takes a run directory that is to be deleted away from its place, so that
-// nothing ever takes what is left of one for a whole one. It returns where it is, and
-// nothing when it was not there.
-func (m *Manager) unname(dir string) (gone string, err error) {
+// moveToTrash renames a folder before its deletion, so that a half-deleted folder is never mistaken
+// for a complete one. It returns the new path, or "" if dir does not exist.
+func (m *Manager) moveToTrash(dir string) (gone string, err error) {
 	if _, err := os.Lstat(dir); errors.Is(err, fs.ErrNotExist) {
 		return "", nil
 	}
-	// No folder is made for it: a full disk would refuse that.
-	gone = filepath.Join(m.cfg.Dir, goneMark+rand.Text())
+	// There is no trash folder, because a full disk could not create one.
+	gone = filepath.Join(m.cfg.Dir, trashPrefix+rand.Text())
 	if err := os.Rename(dir, gone); err != nil {
 		return "", err
 	}
-	moment("about to be deleted")
+	crashPoint("about to be deleted")
 	return gone, nil
 }
 
-// Aside lists the disks that are set aside here, by VM and age. It reads the disk.
+// Aside lists the disks that are set aside on this host, sorted by VM and age. It reads the file
+// system.
 func (m *Manager) Aside() []AsideDisk {
 	m.asideMu.Lock()
 	defer m.asideMu.Unlock()
@@ -183,7 +178,7 @@ func (m *Manager) listAside() []AsideDisk {
 	root := filepath.Join(m.cfg.Dir, asideDir)
 	entries, err := os.ReadDir(root)
 	if err != nil && !errors.Is(err, fs.ErrNotExist) {
-		m.log.Error("disks set aside", "error", err)
+		m.log.Error("cannot list the disks that are set aside", "error", err)
 	}
 	var out []AsideDisk
 	for _, e := range entries {
@@ -218,13 +213,13 @@ func (m *Manager) listAside() []AsideDisk {
 	return out
 }
 
-// Discard sets which VMs have disks that nobody wants back, because their owner
-// deleted the instance: gone is asked with a VM's ID and its VM.OwnerKey. Their disks
-// are deleted with them, and so are those that are set aside. A disk of any other VM
-// that Sync does not list is set aside. The last gone counts; none does at first.
+// Discard sets the function that reports, for a VM's ID and VM.OwnerKey, whether the owner has
+// deleted the instance. The disks of such VMs are deleted, including those already set aside. The
+// disk of any other VM that Sync does not list is set aside. Each call replaces the previous
+// function; before the first call no instance counts as deleted.
 func (m *Manager) Discard(gone func(id, owner string) bool) {
 	m.mu.Lock()
-	m.gone = gone
+	m.isDeleted = gone
 	m.mu.Unlock()
 	select {
 	case m.tidy <- struct{}{}:
@@ -232,20 +227,20 @@ func (m *Manager) Discard(gone func(id, owner string) bool) {
 	}
 }
 
-func (m *Manager) discarded(id, owner string) bool {
+func (m *Manager) isDiscarded(id, owner string) bool {
 	m.mu.Lock()
-	gone := m.gone
+	gone := m.isDeleted
 	m.mu.Unlock()
 	return gone != nil && gone(id, owner)
 }
 
-// tidyAside deletes disks that were set aside when their time has come.
+// tidyAside deletes expired disks and volumes until ctx ends.
 func (m *Manager) tidyAside(ctx context.Context) {
 	tick := time.NewTicker(asideInterval)
 	defer tick.Stop()
 	for {
 		if err := m.tidyOnce(); err != nil {
-			m.log.Warn("disks set aside", "error", err)
+			m.log.Warn("cannot clean up unused disks", "error", err)
 		}
 		select {
 		case <-ctx.Done():
@@ -261,7 +256,7 @@ func (m *Manager) tidyOnce() error {
 	defer m.asideMu.Unlock()
 	var errs []error
 	for _, in := range []string{".", asideDir} { // older versions used the latter
-		left, err := filepath.Glob(filepath.Join(m.cfg.Dir, in, goneMark+"*"))
+		left, err := filepath.Glob(filepath.Join(m.cfg.Dir, in, trashPrefix+"*"))
 		if err != nil {
 			return err
 		}
@@ -269,8 +264,8 @@ func (m *Manager) tidyOnce() error {
 			errs = append(errs, os.RemoveAll(dir))
 		}
 	}
-	errs = append(errs, m.tidyVolumes(), m.forgetReturns())
-	disks := dispensable(m.listAside())
+	errs = append(errs, m.tidyVolumes(), m.expireRestores())
+	disks := sortForEviction(m.listAside())
 	var sum uint64
 	for _, d := range disks {
 		sum += d.Used
@@ -278,10 +273,10 @@ func (m *Manager) tidyOnce() error {
 	for _, d := range disks {
 		why := ""
 		switch {
-		case m.discarded(d.VM, d.Owner):
+		case m.isDiscarded(d.VM, d.Owner):
 			why = "its instance was deleted"
 		case !m.now().Before(d.Until):
-			why = "its time is over"
+			why = "it has expired"
 		default:
 			free, err := m.free()
 			if err != nil {
@@ -293,15 +288,15 @@ func (m *Manager) tidyOnce() error {
 			why = "the host's disk is nearly full"
 		}
 		sum -= d.Used
-		m.log.Info("a disk that was set aside is deleted", "instance", d.VM, "incarnation", d.Incarnation, "since", d.Since, "why", why)
-		errs = append(errs, m.removeNow(d.dir))
+		m.log.Info("deleting a disk that was set aside", "instance", d.VM, "incarnation", d.Incarnation, "since", d.Since, "why", why)
+		errs = append(errs, m.removeDirLocked(d.dir))
 	}
 	return errors.Join(errs...)
 }
 
-// dispensable orders disks: the first is deleted first. The newest of each VM comes
-// last, so that nobody who replaces a disk again and again drives out those of others.
-func dispensable(disks []AsideDisk) []AsideDisk {
+// sortForEviction sorts disks in the order of deletion, oldest first. Each VM's newest disk goes to
+// the end, so an owner who replaces a disk repeatedly cannot evict the disks of others.
+func sortForEviction(disks []AsideDisk) []AsideDisk {
 	slices.SortFunc(disks, func(a, b AsideDisk) int { return a.Since.Compare(b.Since) })
 	newest := map[string]int{}
 	for i, d := range disks {
@@ -318,10 +313,8 @@ func dispensable(disks []AsideDisk) []AsideDisk {
 	return append(first, last...)
 }
 
-// diskFull says whether an error is for lack of room on the host's disk.
-func diskFull(err error) bool { return errors.Is(err, unix.ENOSPC) || errors.Is(err, unix.EDQUOT) }
+func isDiskFull(err error) bool { return errors.Is(err, unix.ENOSPC) || errors.Is(err, unix.EDQUOT) }
 
-// freeBytes is what the file system of dir has left.
 func freeBytes(dir string) (uint64, error) {
 	var st unix.Statfs_t
 	if err := unix.Statfs(dir, &st); err != nil {
@@ -330,9 +323,9 @@ func freeBytes(dir string) (uint64, error) {
 	return st.Bavail * uint64(st.Bsize), nil
 }
 
-// holdsData says whether a guest ran on the disk of a run directory for long enough
-// to leave something: it was ready, or up for a minute. What an error hides counts.
-func holdsData(dir string) bool {
+// diskHasData reports whether a guest ran long enough to leave data on a run directory's disk: it
+// became ready, or was up for a minute. If an error prevents the check, it returns true.
+func diskHasData(dir string) bool {
 	disk, err := os.Stat(filepath.Join(dir, diskFile))
 	if errors.Is(err, fs.ErrNotExist) {
 		return false
@@ -350,7 +343,7 @@ func holdsData(dir string) bool {
 	return !last.ReadyAt.IsZero() || !last.AgentAt.IsZero() && disk.ModTime().Sub(last.AgentAt) >= steadyRun
 }
 
-// markData has a run directory remember that its disk holds data.
+// markData durably records that the disk in dir has data.
 func markData(dir string) error {
 	f, err := os.OpenFile(filepath.Join(dir, dataFile), os.O_CREATE|os.O_WRONLY, 0o600)
 	if err != nil {

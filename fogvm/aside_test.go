@@ -216,7 +216,7 @@ func TestNewestOfEachVMGoesLast(t *testing.T) {
 	at := func(vm string, minute int) AsideDisk {
 		return AsideDisk{VM: vm, Since: time.Unix(int64(minute)*60, 0)}
 	}
-	got := dispensable([]AsideDisk{at("db", 1), at("busy", 2), at("busy", 3), at("busy", 4), at("web", 5)})
+	got := sortForEviction([]AsideDisk{at("db", 1), at("busy", 2), at("busy", 3), at("busy", 4), at("web", 5)})
 	if want := []AsideDisk{at("busy", 2), at("busy", 3), at("db", 1), at("busy", 4), at("web", 5)}; !slices.Equal(got, want) {
 		t.Errorf("deleted in the order %v", got)
 	}
@@ -291,7 +291,7 @@ func TestKilledAtAnyMoment(t *testing.T) {
 	type snapshot struct{ what, dir string }
 	var shots []snapshot
 	during := ""
-	moment = func(what string) {
+	crashPoint = func(what string) {
 		if during == "" {
 			return
 		}
@@ -299,7 +299,7 @@ func TestKilledAtAnyMoment(t *testing.T) {
 		copyVMs(t, dir, r.cfg.Dir)
 		shots = append(shots, snapshot{during + ": " + what, dir})
 	}
-	t.Cleanup(func() { moment = func(string) {} })
+	t.Cleanup(func() { crashPoint = func(string) {} })
 	step := func(name string, v VM, word string) {
 		t.Helper()
 		during = name
@@ -319,7 +319,7 @@ func TestKilledAtAnyMoment(t *testing.T) {
 	step("the first again", vm("first", MinDisk), "")
 	step("a larger one", vm("first", 2*MinDisk), "")
 	m.end(t)
-	moment = func(string) {}
+	crashPoint = func(string) {}
 	if len(shots) < 12 {
 		t.Errorf("only %d moments", len(shots))
 	}

@@ -17,36 +17,36 @@ import (
 	"github.com/formthefog/formation/fogvm/guest"
 )
 
-// Bridge is a bridge of the operator's. Guests have a second network card on it, and so
-// an address in the operator's own network. Their first card stays what it is.
+// Bridge is a network bridge of the operator. It gives guests a second NIC, and so an address in
+// the operator's own network. Their first NIC is unaffected.
 type Bridge struct {
 	Name string
-	// Node is this node in the MAC addresses of its guests: two nodes on one network
-	// have others.
+	// Node goes into the guests' MAC addresses, so that two nodes on one network use different
+	// ones.
 	Node string
 	// Mesh is the prefix of the mesh's IPv4 addresses; zero: there is none.
 	Mesh netip.Prefix
-	// Serves says whose VMs are on the bridge, by VM.OwnerKey. A VM keeps what it was
-	// launched with.
+	// Serves reports whether the VMs of a VM.OwnerKey join the bridge. It is consulted at launch
+	// only.
 	Serves func(owner string) bool
 }
 
-// BridgeError is why guests cannot be on a bridge, and what to do about it.
+// BridgeError explains why guests cannot use a bridge, and what to do about it.
 type BridgeError struct{ Problem, Next string }
 
 func (e *BridgeError) Error() string { return e.Problem }
 
-// Check says by a *BridgeError why guests cannot be on the bridge. It makes a network card
-// there with all its rules, and removes it.
+// Check returns a *BridgeError if guests cannot use the bridge. As a test it creates a NIC with all
+// its rules, and removes it again.
 func (b *Bridge) Check() error {
 	link, err := netlink.LinkByName(b.Name)
 	switch {
 	case errors.As(err, new(netlink.LinkNotFoundError)):
-		return &BridgeError{fmt.Sprintf("this machine has no bridge %s", b.Name), "name one that it has by --bridge, or set it up: sudo " + bridgeScript() + " " + b.Name + " --fix"}
+		return &BridgeError{fmt.Sprintf("this machine has no bridge %s", b.Name), "use --bridge to choose an existing bridge, or create this one: sudo " + bridgeScript() + " " + b.Name + " --fix"}
 	case err != nil:
 		return fmt.Errorf("find bridge %s: %w", b.Name, err)
 	case link.Type() != "bridge":
-		return &BridgeError{b.Name + " is no bridge", "name a bridge by --bridge; ip link show type bridge lists them"}
+		return &BridgeError{b.Name + " is not a bridge", "use --bridge to choose a bridge; ip link show type bridge lists them"}
 	case link.Attrs().Flags&net.FlagUp == 0:
 		return &BridgeError{"the bridge " + b.Name + " is down", "sudo ip link set " + b.Name + " up"}
 	}
@@ -58,25 +58,25 @@ func (b *Bridge) Check() error {
 		ip, _ := netip.AddrFromSlice(a.IP.To4())
 		bits, _ := a.Mask.Size()
 		if err := guest.CheckBridgeNetwork(netip.PrefixFrom(ip, bits), b.Mesh); err != nil {
-			return &BridgeError{fmt.Sprintf("the bridge %s cannot have guests: %v", b.Name, err), "give the bridge another network, or name another bridge by --bridge"}
+			return &BridgeError{fmt.Sprintf("guests cannot use the bridge %s: %v", b.Name, err), "give the bridge another network, or use --bridge to choose another bridge"}
 		}
 	}
 	if _, err := exec.LookPath("nft"); err != nil {
-		return &BridgeError{"nft is missing, which keeps guests on a bridge to their ports", "sudo apt-get install nftables"}
+		return &BridgeError{"nft is not installed; formd needs it to filter the traffic of guests on a bridge", "sudo apt-get install nftables"}
 	}
-	err = b.cardNamed("check " + strconv.Itoa(os.Getpid())).try()
+	err = b.cardNamed("check " + strconv.Itoa(os.Getpid())).tryOpen()
 	switch {
 	case errors.Is(err, fs.ErrPermission), errors.Is(err, fs.ErrNotExist):
-		return &BridgeError{fmt.Sprintf("formd may not make network cards on %s: %v", b.Name, err),
+		return &BridgeError{fmt.Sprintf("formd may not create network cards on %s: %v", b.Name, err),
 			"run formd as root, in a container with --network host --device /dev/net/tun --cap-add NET_ADMIN --cap-add NET_RAW; or leave out --vm-net bridge"}
 	case err != nil:
-		return &BridgeError{fmt.Sprintf("a network card on %s: %v", b.Name, err), "sudo " + bridgeScript() + " " + b.Name + " shows what the bridge lacks"}
+		return &BridgeError{fmt.Sprintf("cannot create a network card on %s: %v", b.Name, err), "sudo " + bridgeScript() + " " + b.Name + " shows what the bridge lacks"}
 	}
 	return nil
 }
 
-// try makes the card and all that a guest's has, and removes it.
-func (c *bridgeCard) try() error {
+// tryOpen sets the card up as for a guest, and removes it again.
+func (c *bridgeCard) tryOpen() error {
 	card, err := c.open(nil, nil)
 	if err != nil {
 		return err
@@ -88,7 +88,7 @@ func (c *bridgeCard) try() error {
 	return errors.Join(err, card.close())
 }
 
-// bridgeScript is the program that sets up a bridge, where this machine has it.
+// bridgeScript returns the path of the script that sets up a bridge.
 func bridgeScript() string {
 	const name = "validate_network_config.sh"
 	if _, err := os.Stat("/usr/lib/formation/" + name); err == nil {
@@ -97,8 +97,8 @@ func bridgeScript() string {
 	return "scripts/" + name
 }
 
-// card is the card of a VM; nil: it has none.
-func (b *Bridge) card(id, owner string) *bridgeCard {
+// cardFor returns a VM's card, or nil if the VM does not join the bridge.
+func (b *Bridge) cardFor(id, owner string) *bridgeCard {
 	if b == nil || !b.Serves(owner) {
 		return nil
 	}

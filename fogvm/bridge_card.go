@@ -18,19 +18,18 @@ import (
 // bridgeCard is a guest's network card on a bridge.
 type bridgeCard struct {
 	Bridge string       `json:"bridge"`
-	Number string       `json:"number"` // ten hexadecimal digits, of this guest alone
+	Number string       `json:"number"` // ten hexadecimal digits, unique to this guest
 	Mesh   netip.Prefix `json:"mesh,omitzero"`
 }
 
-// Two machines are at a card: the guest, and the host with its end of the wire.
+// A card has two MAC addresses, the guest's and the tap device's. These are their first bytes.
 const (
 	guestSide = "02"
-	// A bridge takes the lowest address of its ports for its own: this one is high.
+	// This one is high, because a bridge adopts the lowest address among its ports.
 	hostSide = "fe"
 )
 
-// mac is the card's address at one side.
-func (c *bridgeCard) mac(side string) string {
+func (c *bridgeCard) macAddress(side string) string {
 	all := side + c.Number
 	parts := make([]string, 0, 6)
 	for ; all != ""; all = all[2:] {
@@ -39,45 +38,45 @@ func (c *bridgeCard) mac(side string) string {
 	return strings.Join(parts, ":")
 }
 
-// tapName is the host's end of the wire, and names the card's rules.
+// tapName returns the name of the host's tap device, and of the card's nftables tables.
 func (c *bridgeCard) tapName() string { return "formd" + c.Number }
 
-// openCard is a card that is on its bridge.
+// openCard is a card that is attached to its bridge.
 type openCard struct {
 	*bridgeCard
-	tap *os.File // the device is gone once nobody has it open
+	tap *os.File // the device disappears when its last descriptor closes
 }
 
-// open makes the card and puts it on the bridge, with its rules: the ports that expose
-// names can be reached, and the guest opens connections to the networks allowed.
+// open creates the card and attaches it to the bridge. Its rules let the LAN reach the ports in
+// expose, and let the guest connect to the networks in allowed.
 func (c *bridgeCard) open(expose []guest.Port, allowed []netip.Prefix) (*openCard, error) {
 	tap, err := openTap(c.tapName())
 	if err != nil {
 		return nil, err
 	}
 	out := &openCard{c, tap}
-	if err := c.plug(expose, allowed); err != nil {
+	if err := c.attachToBridge(expose, allowed); err != nil {
 		return nil, errors.Join(err, out.close())
 	}
 	return out, nil
 }
 
-// plug puts the host's end on the bridge, where the rules hold from the first frame on.
-func (c *bridgeCard) plug(expose []guest.Port, allowed []netip.Prefix) error {
-	if err := nft(c.rules(expose, allowed)); err != nil {
+// attachToBridge installs the rules first, so that they apply from the first frame.
+func (c *bridgeCard) attachToBridge(expose []guest.Port, allowed []netip.Prefix) error {
+	if err := runNFT(c.rules(expose, allowed)); err != nil {
 		return err
 	}
 	bridge, err := netlink.LinkByName(c.Bridge)
 	if err != nil {
 		return fmt.Errorf("bridge %s: %w", c.Bridge, err)
 	}
-	if err := c.enslave(bridge); err != nil {
+	if err := c.makeBridgePort(bridge); err != nil {
 		return fmt.Errorf("put %s on %s: %w", c.tapName(), c.Bridge, err)
 	}
 	return nil
 }
 
-// openTap makes a tap device that lives as long as the file is open anywhere.
+// openTap creates a tap device that exists as long as any process has the file open.
 func openTap(name string) (*os.File, error) {
 	fd, err := unix.Open("/dev/net/tun", unix.O_RDWR|unix.O_CLOEXEC|unix.O_NONBLOCK, 0)
 	if err != nil {
@@ -90,29 +89,29 @@ func openTap(name string) (*os.File, error) {
 		err = unix.IoctlIfreq(fd, unix.TUNSETIFF, request)
 	}
 	if err != nil {
-		return nil, errors.Join(fmt.Errorf("make network card %s: %w", name, err), tap.Close())
+		return nil, errors.Join(fmt.Errorf("create network card %s: %w", name, err), tap.Close())
 	}
 	return tap, nil
 }
 
-// enslave makes the host's end a port of the bridge, which learns nothing from what the
-// guest sends there: the guest could take other machines' traffic by their addresses.
-func (c *bridgeCard) enslave(bridge netlink.Link) error {
+// makeBridgePort adds the tap device to the bridge. MAC learning is off, or the guest could attract
+// the traffic of other hosts by using their addresses.
+func (c *bridgeCard) makeBridgePort(bridge netlink.Link) error {
 	tap, err := netlink.LinkByName(c.tapName())
 	if err != nil {
 		return err
 	}
-	host, err := net.ParseMAC(c.mac(hostSide))
+	host, err := net.ParseMAC(c.macAddress(hostSide))
 	if err != nil {
 		return err
 	}
-	inside, err := net.ParseMAC(c.mac(guestSide))
+	inside, err := net.ParseMAC(c.macAddress(guestSide))
 	if err != nil {
 		return err
 	}
 	for _, step := range []func() error{
 		func() error { return netlink.LinkSetHardwareAddr(tap, host) },
-		// A port with less would have the bridge carry less.
+		// A port with a smaller MTU would lower the MTU of the whole bridge.
 		func() error { return netlink.LinkSetMTU(tap, bridge.Attrs().MTU) },
 		func() error { return netlink.LinkSetMaster(tap, bridge) },
 		func() error { return netlink.LinkSetIsolated(tap, true) },
@@ -135,15 +134,15 @@ func (c *bridgeCard) enslave(bridge netlink.Link) error {
 func (o *openCard) close() error {
 	err := o.tap.Close()
 	if errors.Is(err, os.ErrClosed) {
-		err = nil // QEMU had it
+		err = nil // it was handed to QEMU
 	}
 	return errors.Join(err, o.removeRules())
 }
 
-func (c *bridgeCard) removeRules() error { return nft(c.noRules()) }
+func (c *bridgeCard) removeRules() error { return runNFT(c.deleteRulesCommands()) }
 
-// nft carries out all commands, or none.
-func nft(commands string) error {
+// runNFT applies the commands atomically.
+func runNFT(commands string) error {
 	cmd := exec.Command("nft", "-f", "-")
 	cmd.Stdin = strings.NewReader(commands)
 	out, err := cmd.CombinedOutput()

@@ -18,15 +18,13 @@ import (
 	"github.com/formthefog/formation/fogvm/guest"
 )
 
-// leasePatience is how long a network's DHCP servers may take to answer a guest.
-const leasePatience = 20 * time.Second
+// dhcpTimeout is how long the network's DHCP servers may take to answer a guest.
+const dhcpTimeout = 20 * time.Second
 
-// Ports of DHCP.
 const dhcpServer, dhcpClient = 67, 68
 
-// dhcpFrames passes what goes to the guest at the port of DHCP clients, and what the
-// guest sends to that of servers. So the port tells who has sent a packet, also where a
-// guest makes up an answer.
+// dhcpFrames passes packets to the guest's DHCP client port, and packets from the guest to a DHCP
+// server port. The port therefore identifies the sender, even if the guest forges an answer.
 var dhcpFrames = []bpf.Instruction{
 	bpf.LoadAbsolute{Off: 9, Size: 1}, // the protocol of an IPv4 packet
 	bpf.JumpIf{Cond: bpf.JumpNotEqual, Val: unix.IPPROTO_UDP, SkipTrue: 9},
@@ -42,18 +40,18 @@ var dhcpFrames = []bpf.Instruction{
 	bpf.RetConstant{Val: 0},
 }
 
-// leaseWatch sees on the host's end of a card what address the network's DHCP server gives
-// the guest, whose own word would prove nothing. The guest can send by that address alone.
+// leaseWatch learns the guest's address by watching DHCP on the tap device, because the guest's own
+// report cannot be trusted. It allows the guest to send from that address only.
 type leaseWatch struct {
 	card *bridgeCard
 	conn *packet.Conn
 	mac  net.HardwareAddr
-	// tell is told the address or why there is none, whenever that changes.
-	tell func(address netip.Prefix, problem string)
+	// onChange receives each new address, or the reason why there is none.
+	onChange func(address netip.Prefix, problem string)
 
-	has     netip.Prefix
+	address netip.Prefix
 	problem string
-	asked   bool // and nobody has answered yet
+	asked   bool // the guest's request is still unanswered
 }
 
 func (c *bridgeCard) watchLease(tell func(netip.Prefix, string)) (*leaseWatch, error) {
@@ -61,7 +59,7 @@ func (c *bridgeCard) watchLease(tell func(netip.Prefix, string)) (*leaseWatch, e
 	if err != nil {
 		return nil, err
 	}
-	mac, err := net.ParseMAC(c.mac(guestSide))
+	mac, err := net.ParseMAC(c.macAddress(guestSide))
 	if err != nil {
 		return nil, err
 	}
@@ -73,7 +71,7 @@ func (c *bridgeCard) watchLease(tell func(netip.Prefix, string)) (*leaseWatch, e
 	if err != nil {
 		return nil, fmt.Errorf("watch DHCP on %s: %w", c.tapName(), err)
 	}
-	return &leaseWatch{card: c, conn: conn, mac: mac, tell: tell}, nil
+	return &leaseWatch{card: c, conn: conn, mac: mac, onChange: tell}, nil
 }
 
 // run works until ctx or the card ends.
@@ -86,11 +84,11 @@ func (w *leaseWatch) run(ctx context.Context) error {
 		n, _, err := w.conn.ReadFrom(buf)
 		switch {
 		case err == nil:
-			err = w.see(buf[:n])
+			err = w.handlePacket(buf[:n])
 		case errors.Is(err, os.ErrDeadlineExceeded):
-			err = w.late()
+			err = w.handleTimeout()
 		}
-		if ctx.Err() != nil || errors.Is(err, unix.ENETDOWN) { // the card ends with QEMU
+		if ctx.Err() != nil || errors.Is(err, unix.ENETDOWN) { // the card disappears with QEMU
 			return nil
 		}
 		if err != nil {
@@ -99,8 +97,8 @@ func (w *leaseWatch) run(ctx context.Context) error {
 	}
 }
 
-// see takes one packet, which may be anything.
-func (w *leaseWatch) see(frame []byte) error {
+// handlePacket handles one untrusted packet.
+func (w *leaseWatch) handlePacket(frame []byte) error {
 	payload, err := guest.DHCPPayload(frame)
 	if err != nil {
 		return nil
@@ -110,42 +108,42 @@ func (w *leaseWatch) see(frame []byte) error {
 		return nil
 	}
 	if header := int(frame[0]&15) * 4; binary.BigEndian.Uint16(frame[header+2:]) != dhcpClient {
-		if w.asked || w.has.IsValid() {
+		if w.asked || w.address.IsValid() {
 			return nil
 		}
 		w.asked = true
-		return w.conn.SetReadDeadline(time.Now().Add(leasePatience))
+		return w.conn.SetReadDeadline(time.Now().Add(dhcpTimeout))
 	}
 	switch m.MessageType() {
 	case dhcpv4.MessageTypeNak:
-		return w.set(netip.Prefix{}, "the DHCP server on "+w.card.Bridge+" took the guest's address back")
+		return w.setAddress(netip.Prefix{}, "the DHCP server on "+w.card.Bridge+" withdrew the guest's address")
 	case dhcpv4.MessageTypeAck:
 		lease, err := guest.ReadBridgeLease(m, w.card.Mesh)
 		if err != nil {
-			return w.set(netip.Prefix{}, err.Error())
+			return w.setAddress(netip.Prefix{}, err.Error())
 		}
 		w.asked = false
-		return errors.Join(w.set(lease.Address, ""), w.conn.SetReadDeadline(time.Now().Add(lease.For)))
+		return errors.Join(w.setAddress(lease.Address, ""), w.conn.SetReadDeadline(time.Now().Add(lease.For)))
 	}
 	return nil
 }
 
-// late: a server did not answer, or the guest has not asked for more time.
-func (w *leaseWatch) late() error {
+// handleTimeout withdraws the address: no server answered, or the guest did not renew its lease.
+func (w *leaseWatch) handleTimeout() error {
 	w.asked = false
 	return errors.Join(w.conn.SetReadDeadline(time.Time{}),
-		w.set(netip.Prefix{}, fmt.Sprintf("no DHCP server answers on %s, so the guest has no address there", w.card.Bridge)))
+		w.setAddress(netip.Prefix{}, fmt.Sprintf("no DHCP server answers on %s, so the guest has no address there", w.card.Bridge)))
 }
 
-func (w *leaseWatch) set(address netip.Prefix, problem string) error {
-	if address != w.has {
-		if err := nft(w.card.addressRules(address.Addr())); err != nil {
+func (w *leaseWatch) setAddress(address netip.Prefix, problem string) error {
+	if address != w.address {
+		if err := runNFT(w.card.addressRules(address.Addr())); err != nil {
 			return err
 		}
 	}
-	if address != w.has || problem != w.problem {
-		w.tell(address, problem)
+	if address != w.address || problem != w.problem {
+		w.onChange(address, problem)
 	}
-	w.has, w.problem = address, problem
+	w.address, w.problem = address, problem
 	return nil
 }

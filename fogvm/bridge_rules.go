@@ -10,14 +10,13 @@ import (
 	"github.com/formthefog/formation/fogvm/guest"
 )
 
-// bridgeRules are the nftables rules of one card: %[1]s is its interface on the host,
-// %[2]s the guest's MAC address, %[3]s that as a number. Each card has tables of its own,
-// which end whole.
+// bridgeRules are the nftables rules of one card: %[1]s is its interface on the host, %[2]s the
+// guest's MAC address, and %[3]s that address as a number. Each card has its own tables.
 //
-// They do without connection tracking: that would track all traffic of all of the
-// operator's bridges, and some kernels have none for bridges. By TCP, whoever does not
-// open connections answers them. By UDP, udp_flows has who may be answered: the other
-// machine's address and port, and the guest's port.
+// The rules avoid connection tracking, which would track all traffic on all of the operator's
+// bridges, and which some kernels lack for bridges. For TCP, the flags distinguish an answer from a
+// new connection. For UDP, udp_flows lists the flows that may be answered: the remote address and
+// port, and the guest's port.
 const bridgeRules = `table netdev %[1]s {
 	chain from_guest {
 		type filter hook ingress device "%[1]s" priority 0; policy accept;
@@ -66,21 +65,20 @@ table bridge %[1]s {
 }
 `
 
-// rules are the card's, from a clean start. The LAN reaches the ports that are exposed;
-// the guest opens connections to the networks allowed, and to no others: the public
-// internet is reached by its first card.
+// rules returns nft commands that replace the card's rules. The LAN can reach the exposed ports.
+// The guest can connect to the allowed networks only; it reaches the internet through its first
+// NIC.
 func (c *bridgeCard) rules(expose []guest.Port, allowed []netip.Prefix) string {
 	ports := map[string][]string{}
 	for _, p := range expose {
 		proto := orElse(p.Proto, "tcp")
 		ports[proto] = append(ports[proto], strconv.Itoa(p.Port))
 	}
-	return c.noRules() + fmt.Sprintf(bridgeRules, c.tapName(), c.mac(guestSide), "0x"+strings.ReplaceAll(c.mac(guestSide), ":", ""),
-		elements(ports["tcp"]), elements(ports["udp"]), elements(ipv4Texts(allowed)), strings.Join(ipv4Texts(nowhere), ", "))
+	return c.deleteRulesCommands() + fmt.Sprintf(bridgeRules, c.tapName(), c.macAddress(guestSide), "0x"+strings.ReplaceAll(c.macAddress(guestSide), ":", ""),
+		nftElements(ports["tcp"]), nftElements(ports["udp"]), nftElements(ipv4Texts(allowed)), strings.Join(ipv4Texts(neverRouted), ", "))
 }
 
-// noRules removes the rules, if there are any.
-func (c *bridgeCard) noRules() string {
+func (c *bridgeCard) deleteRulesCommands() string {
 	var b strings.Builder
 	for _, family := range []string{"netdev", "bridge"} {
 		fmt.Fprintf(&b, "add table %[1]s %[2]s\ndelete table %[1]s %[2]s\n", family, c.tapName())
@@ -88,7 +86,7 @@ func (c *bridgeCard) noRules() string {
 	return b.String()
 }
 
-// addressRules has the guest send by an address, and by no other; zero: by none.
+// addressRules allows the guest to send from address a only. A zero address allows none.
 func (c *bridgeCard) addressRules(a netip.Addr) string {
 	out := "flush set bridge " + c.tapName() + " leased_address\n"
 	if a.IsValid() {
@@ -97,8 +95,8 @@ func (c *bridgeCard) addressRules(a netip.Addr) string {
 	return out
 }
 
-// elements are a set's; without any, nft wants no word of them.
-func elements(all []string) string {
+// nftElements returns the elements clause of a set. nft rejects an empty clause.
+func nftElements(all []string) string {
 	if len(all) == 0 {
 		return ""
 	}

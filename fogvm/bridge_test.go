@@ -180,8 +180,8 @@ func (x *operatorLAN) wiredGuest(card *bridgeCard, expose []guest.Port, allowed 
 	ns := wgtest.NewNamespace(x.t, "guest")
 	wgtest.Link(x.host, card.tapName(), "192.0.2.1/32", ns, guest.BridgeInterface, "192.0.2.2/32")
 	ns.Run("ip", "address", "flush", "dev", guest.BridgeInterface)
-	ns.Run("ip", "link", "set", guest.BridgeInterface, "address", card.mac(guestSide))
-	x.do(x.host, func() error { return card.plug(expose, prefixes(allowed...)) })
+	ns.Run("ip", "link", "set", guest.BridgeInterface, "address", card.macAddress(guestSide))
+	x.do(x.host, func() error { return card.attachToBridge(expose, mustParsePrefixes(allowed...)) })
 	return ns
 }
 
@@ -279,7 +279,7 @@ func TestGuestOnABridge(t *testing.T) {
 		vm.Run("ip", "address", "del", "192.168.77.66/24", "dev", guest.BridgeInterface)
 	})
 	t.Run("the guest gives itself no address", func(t *testing.T) {
-		ack, err := dhcpv4.New(dhcpv4.WithHwAddr(net.HardwareAddr(hardware(t, card.mac(guestSide)))), dhcpv4.WithMessageType(dhcpv4.MessageTypeAck),
+		ack, err := dhcpv4.New(dhcpv4.WithHwAddr(net.HardwareAddr(hardware(t, card.macAddress(guestSide)))), dhcpv4.WithMessageType(dhcpv4.MessageTypeAck),
 			dhcpv4.WithYourIP(net.IPv4(192, 168, 77, 66).To4()), dhcpv4.WithNetmask(net.CIDRMask(24, 32)), dhcpv4.WithLeaseTime(3600))
 		if err != nil {
 			t.Fatal(err)
@@ -350,7 +350,7 @@ func hardware(t *testing.T, text string) tcpip.LinkAddress {
 // forgedFrames has the guest ask by ARP for .200, .201, …, each time but the last as
 // somebody else. A bridge keeps frames in order.
 func (x *operatorLAN) forgedFrames(t *testing.T, vm *wgtest.Namespace, card *bridgeCard) {
-	own, other := hardware(t, card.mac(guestSide)), hardware(t, "02:00:00:00:00:01")
+	own, other := hardware(t, card.macAddress(guestSide)), hardware(t, "02:00:00:00:00:01")
 	lan, out := x.raw(t, x.lan, "eth0", unix.ETH_P_ARP), x.raw(t, vm, guest.BridgeInterface, unix.ETH_P_ARP)
 	const first = 200
 	asks := []struct {
@@ -412,7 +412,7 @@ func (x *operatorLAN) reservedFrame(t *testing.T, vm *wgtest.Namespace, card *br
 	const text = "past"
 	frame := make([]byte, header.EthernetMinimumSize+header.IPv4MinimumSize+header.UDPMinimumSize+len(text))
 	reserved := hardware(t, "01:80:c2:00:00:0e")
-	header.Ethernet(frame).Encode(&header.EthernetFields{SrcAddr: hardware(t, card.mac(guestSide)), DstAddr: reserved, Type: header.IPv4ProtocolNumber})
+	header.Ethernet(frame).Encode(&header.EthernetFields{SrcAddr: hardware(t, card.macAddress(guestSide)), DstAddr: reserved, Type: header.IPv4ProtocolNumber})
 	ip := header.IPv4(frame[header.EthernetMinimumSize:])
 	src, dst := tcpip.AddrFrom4(netip.MustParseAddr(leasedToVM).As4()), tcpip.AddrFrom4(netip.MustParseAddr(bridgeHost).As4())
 	ip.Encode(&header.IPv4Fields{TotalLength: uint16(len(ip)), TTL: 64, Protocol: uint8(header.UDPProtocolNumber), SrcAddr: src, DstAddr: dst})
@@ -451,21 +451,21 @@ func TestCardsOnABridge(t *testing.T) {
 	seen := map[string]bool{}
 	for _, node := range []string{"a", "b"} {
 		for _, id := range []string{"web-0", "web-1", "db-0"} {
-			card := on(node).card(id, "operator")
-			mac, err := net.ParseMAC(card.mac(guestSide))
+			card := on(node).cardFor(id, "operator")
+			mac, err := net.ParseMAC(card.macAddress(guestSide))
 			if err != nil || seen[mac.String()] || len(card.tapName()) > 15 {
 				t.Errorf("%s on %s: address %s, interface %s, %v", id, node, mac, card.tapName(), err)
 			}
 			seen[mac.String()] = true
-			if again := on(node).card(id, "operator"); *again != *card {
+			if again := on(node).cardFor(id, "operator"); *again != *card {
 				t.Errorf("%s on %s has another card: %+v, was %+v", id, node, again, card)
 			}
 		}
 	}
-	if card := on("a").card("web-0", "stranger"); card != nil {
+	if card := on("a").cardFor("web-0", "stranger"); card != nil {
 		t.Errorf("a stranger's guest has %+v", card)
 	}
-	if card := (*Bridge)(nil).card("web-0", "operator"); card != nil {
+	if card := (*Bridge)(nil).cardFor("web-0", "operator"); card != nil {
 		t.Errorf("without a bridge a guest has %+v", card)
 	}
 }
@@ -510,7 +510,7 @@ func TestBridgesThatCannotHaveGuests(t *testing.T) {
 // TestBridgeRulesGolden: the rules of one guest, for review.
 func TestBridgeRulesGolden(t *testing.T) {
 	card := (&Bridge{Name: "br0", Node: "n"}).cardNamed("web-0")
-	got := card.rules([]guest.Port{{Port: 80}, {Port: 443, Proto: "tcp"}, {Port: 53, Proto: "udp"}}, prefixes("192.168.77.10/32", "10.1.0.0/16"))
+	got := card.rules([]guest.Port{{Port: 80}, {Port: 443, Proto: "tcp"}, {Port: 53, Proto: "udp"}}, mustParsePrefixes("192.168.77.10/32", "10.1.0.0/16"))
 	golden := filepath.Join("testdata", "bridge-rules.txt")
 	if *update {
 		if err := os.WriteFile(golden, []byte(got), 0o644); err != nil {

@@ -18,25 +18,22 @@ import (
 
 // cgroup confines one VM's QEMU. It is best effort: see newCgroup.
 type cgroup struct {
-	// folders that exist: one for cgroup v2, one per controller for v1.
+	// folders has one entry for cgroup v2, and one per controller for v1.
 	folders []string
 }
 
 const cgroupRoot = "/sys/fs/cgroup"
 
-// overhead is what QEMU may use beyond the guest's memory, before the kernel
-// reclaims and then kills: emulator, translation buffers, page tables.
-const overhead = 512 << 20
+// qemuOverhead is the memory that QEMU may use beyond the guest's, for the emulator, translation
+// buffers and page tables. Above it the kernel reclaims memory, and then kills QEMU.
+const qemuOverhead = 512 << 20
 
-// translationBuffer is the part of it that emulation may fill with translated
-// code; QEMU's own choice is up to 1 GiB.
+// translationBuffer is the part of qemuOverhead for translated code. QEMU's default is up to 1 GiB.
 const translationBuffer = 256 << 20
 
-// controllers are what the limits of a VM need.
-var controllers = []string{"memory", "cpu", "pids"}
+var requiredControllers = []string{"memory", "cpu", "pids"}
 
-// cgroupName is the same for a run directory each time and differs between the
-// nodes of one machine.
+// cgroupName is stable for a run directory, and differs between the nodes on one host.
 func cgroupName(dir string) string {
 	h := fnv.New64a()
 	h.Write([]byte(dir))
@@ -45,8 +42,8 @@ func cgroupName(dir string) string {
 
 const cgroupPrefix = "formation-"
 
-// newCgroup makes a cgroup of its own for a VM. The error says which part could
-// not be had; what could is still used.
+// newCgroup creates a VM's cgroup. The error lists the limits that could not be set; the returned
+// cgroup is usable anyway.
 func newCgroup(root, name string, vm VM) (*cgroup, error) {
 	limits := cgroupLimits(vm)
 	c := &cgroup{}
@@ -56,10 +53,10 @@ func newCgroup(root, name string, vm VM) (*cgroup, error) {
 		if controller == "" {
 			parent = unifiedParent(parent)
 		}
-		errs = append(errs, c.add(filepath.Join(parent, cgroupPrefix+name), limits[controller]))
+		errs = append(errs, c.addFolder(filepath.Join(parent, cgroupPrefix+name), limits[controller]))
 	}
 	if parents[""] == "" {
-		for _, controller := range controllers {
+		for _, controller := range requiredControllers {
 			if parents[controller] == "" {
 				errs = append(errs, fmt.Errorf("cgroup: no %s controller here", controller))
 			}
@@ -68,15 +65,15 @@ func newCgroup(root, name string, vm VM) (*cgroup, error) {
 	return c, errors.Join(errs...)
 }
 
-// unifiedParent is the cgroup (v2) whose children can be given limits: own,
-// which this process is in, or the nearest one above it that passes the
-// controllers on, else the nearest that can be made to. It is mostly one above:
-// with processes of its own, a cgroup passes nothing on. To move them away is no
-// way out, as a service manager could not start the next formd in own then. own
-// is also the answer when there is none; then the limits are missing.
+// unifiedParent returns a v2 cgroup whose children can have limits. It searches upwards from own,
+// this process's cgroup: first for one that delegates the controllers, then for one where it can
+// enable them. If there is none it returns own, and the VM has no limits.
+//
+// The result is usually above own, because a cgroup that contains processes cannot delegate. Moving
+// the processes out would prevent a service manager from starting the next formd in own.
 func unifiedParent(own string) string {
-	for _, passes := range []func(string) bool{passesOn, passOn} {
-		for _, dir := range ancestry(own) {
+	for _, passes := range []func(string) bool{delegatesControllers, enableControllers} {
+		for _, dir := range cgroupAncestors(own) {
 			if mayMoveInto(dir) && passes(dir) {
 				return dir
 			}
@@ -85,39 +82,37 @@ func unifiedParent(own string) string {
 	return own
 }
 
-// ancestry is a cgroup and those above it, nearest first.
-func ancestry(own string) (dirs []string) {
+// cgroupAncestors returns own and the cgroups above it, nearest first.
+func cgroupAncestors(own string) (dirs []string) {
 	for dir := own; isFile(filepath.Join(dir, "cgroup.procs")); dir = filepath.Dir(dir) {
 		dirs = append(dirs, dir)
 	}
 	return dirs
 }
 
-// mayMoveInto: cgroups can be made in dir, which is own or above it, and a
-// process of own be moved into them.
+// mayMoveInto reports whether we may create cgroups in dir and move our processes into them.
 func mayMoveInto(dir string) bool {
 	return unix.Access(dir, unix.W_OK) == nil && unix.Access(filepath.Join(dir, "cgroup.procs"), unix.W_OK) == nil
 }
 
 const subtreeControl = "cgroup.subtree_control"
 
-func passesOn(dir string) bool {
+func delegatesControllers(dir string) bool {
 	data, err := os.ReadFile(filepath.Join(dir, subtreeControl))
 	passed := strings.Fields(string(data))
-	return err == nil && !slices.ContainsFunc(controllers, func(c string) bool { return !slices.Contains(passed, c) })
+	return err == nil && !slices.ContainsFunc(requiredControllers, func(c string) bool { return !slices.Contains(passed, c) })
 }
 
-func passOn(dir string) bool {
+func enableControllers(dir string) bool {
 	f, err := os.OpenFile(filepath.Join(dir, subtreeControl), os.O_WRONLY, 0)
 	if err != nil {
 		return false
 	}
-	_, err = f.WriteString("+" + strings.Join(controllers, " +"))
+	_, err = f.WriteString("+" + strings.Join(requiredControllers, " +"))
 	return errors.Join(err, f.Close()) == nil
 }
 
-// cgroupParents are the folders this process is in, by the v1 controller that
-// cgroupLimits knows, or "" for v2.
+// cgroupParents returns this process's cgroup folders, keyed as in cgroupLimits.
 func cgroupParents(root string) (map[string]string, error) {
 	self, err := os.ReadFile("/proc/self/cgroup")
 	if err != nil {
@@ -137,7 +132,7 @@ func parentsOf(root, self string) map[string]string {
 		for controller := range strings.SplitSeq(parts[1], ",") {
 			base := filepath.Join(root, controller, parts[2])
 			if controller == "" && !isFile(filepath.Join(base, "cgroup.procs")) {
-				// Below a v1 layout, v2 is mounted as "unified".
+				// On a v1 host, v2 is mounted as "unified".
 				base = filepath.Join(root, "unified", parts[2])
 			}
 			if _, ok := known[controller]; ok && isFile(filepath.Join(base, "cgroup.procs")) {
@@ -146,22 +141,21 @@ func parentsOf(root, self string) map[string]string {
 		}
 	}
 	if len(parents) > 1 {
-		delete(parents, "") // beside a v1 layout, v2 has no controllers
+		delete(parents, "") // next to v1, v2 has no controllers
 	}
 	return parents
 }
 
-// sweepCgroups removes the empty cgroups of VMs that were killed together with
-// everything that could have cleaned up, and whose run directories are gone
-// too. The kernel refuses to remove one that is in use; one that was made just
-// now may still be waiting for its QEMU.
+// sweepCgroups removes the empty cgroups of VMs that were killed without any cleanup and whose run
+// directories are gone. The kernel refuses to remove a cgroup in use. New cgroups are skipped,
+// because they may still be waiting for their QEMU.
 func sweepCgroups(root string, now time.Time) error {
 	parents, err := cgroupParents(root)
 	errs := []error{err}
 	for controller, parent := range parents {
 		dirs := []string{parent}
 		if controller == "" {
-			dirs = ancestry(parent)
+			dirs = cgroupAncestors(parent)
 		}
 		for _, dir := range dirs {
 			found, err := filepath.Glob(filepath.Join(dir, cgroupPrefix+"*"))
@@ -185,11 +179,11 @@ func sweepCgroup(folder string, now time.Time) error {
 	return nil
 }
 
-// cgroupLimits are the files to write, per v1 controller and "" for v2. CPU
-// time is bounded to the vCPUs plus one for the emulator's own threads.
+// cgroupLimits returns the files to write, keyed by v1 controller or "" for v2. CPU time is limited
+// to the vCPUs plus one for QEMU's own threads.
 func cgroupLimits(vm VM) map[string]map[string]string {
 	const period = 100000 // µs
-	memory := strconv.FormatUint(vm.MemoryBytes+overhead, 10)
+	memory := strconv.FormatUint(vm.MemoryBytes+qemuOverhead, 10)
 	quota := strconv.Itoa((vm.VCPU + 1) * period)
 	return map[string]map[string]string{
 		"":       {"memory.max": memory, "cpu.max": quota + " " + strconv.Itoa(period), "pids.max": "512"},
@@ -199,7 +193,7 @@ func cgroupLimits(vm VM) map[string]map[string]string {
 	}
 }
 
-func (c *cgroup) add(folder string, files map[string]string) error {
+func (c *cgroup) addFolder(folder string, files map[string]string) error {
 	if err := os.Mkdir(folder, 0o755); err != nil && !errors.Is(err, fs.ErrExist) {
 		return fmt.Errorf("cgroup: %w", err)
 	}
@@ -208,7 +202,7 @@ func (c *cgroup) add(folder string, files map[string]string) error {
 	for name, value := range files {
 		path := filepath.Join(folder, name)
 		if !isFile(path) {
-			errs = append(errs, fmt.Errorf("cgroup limit: no %s: the controller is not passed on to %s", name, filepath.Dir(folder)))
+			errs = append(errs, fmt.Errorf("cgroup limit: no %s: the controller is not delegated to %s", name, filepath.Dir(folder)))
 			continue
 		}
 		if err := os.WriteFile(path, []byte(value), 0o644); err != nil {
@@ -218,8 +212,8 @@ func (c *cgroup) add(folder string, files map[string]string) error {
 	return errors.Join(errs...)
 }
 
-// giveWay leaves the cgroup a tenth of the usual share of busy processors.
-func (c *cgroup) giveWay() error {
+// lowerCPUWeight gives the cgroup a tenth of the usual CPU share.
+func (c *cgroup) lowerCPUWeight() error {
 	var errs []error
 	for _, f := range c.folders {
 		for name, value := range map[string]string{"cpu.weight": "10", "cpu.shares": "102"} { // v2, v1
@@ -231,8 +225,7 @@ func (c *cgroup) giveWay() error {
 	return errors.Join(errs...)
 }
 
-// enter puts a process in.
-func (c *cgroup) enter(pid int) error {
+func (c *cgroup) addProcess(pid int) error {
 	var errs []error
 	for _, f := range c.folders {
 		errs = append(errs, os.WriteFile(filepath.Join(f, "cgroup.procs"), []byte(strconv.Itoa(pid)), 0o644))
@@ -240,8 +233,7 @@ func (c *cgroup) enter(pid int) error {
 	return errors.Join(errs...)
 }
 
-// remove deletes the cgroup; a process that is just ending keeps it busy for a
-// moment.
+// remove deletes the cgroup. It retries, because an exiting process keeps the cgroup busy briefly.
 func (c *cgroup) remove() error {
 	var errs []error
 	for _, f := range c.folders {

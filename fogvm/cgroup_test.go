@@ -82,7 +82,7 @@ func TestCgroupLimits(t *testing.T) {
 	want := map[string]string{"memory.max": "1610612736", "cpu.max": "300000 100000", "pids.max": "512"}
 	folder := filepath.Join(t.TempDir(), "formation-x")
 	c := &cgroup{}
-	err := c.add(folder, cgroupLimits(vm)[""])
+	err := c.addFolder(folder, cgroupLimits(vm)[""])
 	for name := range want {
 		if err == nil || !strings.Contains(err.Error(), name) {
 			t.Errorf("%s is missing: %v", name, err)
@@ -91,7 +91,7 @@ func TestCgroupLimits(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
-	if err := c.add(folder, cgroupLimits(vm)[""]); err != nil {
+	if err := c.addFolder(folder, cgroupLimits(vm)[""]); err != nil {
 		t.Error(err)
 	}
 	for name, value := range want {
@@ -113,7 +113,7 @@ func TestCgroupParentsBesideV1(t *testing.T) {
 
 func TestTranslationBufferFitsTheOverhead(t *testing.T) {
 	argv := strings.Join(qemuArgv(shimSpec{QEMU: "qemu", Accel: "tcg", VM: VM{}}, descriptors{}), " ")
-	if !strings.Contains(argv, "tb-size=256") || translationBuffer > overhead/2 {
-		t.Errorf("buffer %d, overhead %d: %s", translationBuffer, overhead, argv)
+	if !strings.Contains(argv, "tb-size=256") || translationBuffer > qemuOverhead/2 {
+		t.Errorf("buffer %d, overhead %d: %s", translationBuffer, qemuOverhead, argv)
 	}
 }

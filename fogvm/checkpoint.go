@@ -18,57 +18,57 @@ import (
 	"github.com/formthefog/formation/fogvm/internal/blocks"
 )
 
-// A checkpoint is what a VM's volumes had at one moment. Each is a folder that has its name
-// once it is whole; see checkpoint_files.go for what is in it.
+// A checkpoint is the content of a VM's volumes at one moment. Each is a folder that gets its name
+// only when it is complete. checkpoint_files.go describes the files in it.
 
 const (
 	checkpointsDir = "checkpoints" // in the folder of a VM's volumes
 	checkpointFile = "checkpoint.json"
-	// MaxCheckpoints that were asked for are kept of one VM, beside those of what was
-	// replaced, whose names begin with before.
+	// MaxCheckpoints limits the requested checkpoints of one VM. Checkpoints of replaced volumes,
+	// whose names start with beforePrefix, do not count.
 	MaxCheckpoints = 16
-	before         = "before-"
+	beforePrefix   = "before-"
 )
 
 // Names of work in progress.
 const (
 	newCheckpoint = ".new"             // in checkpointsDir
-	copiedDisk    = ".copy"            // beside the disk: what QEMU copies of it
-	nextDisk      = diskFile + ".next" // beside the disk: what replaces it
+	copiedDisk    = ".copy"            // beside the disk: QEMU's copy of it
+	nextDisk      = diskFile + ".next" // beside the disk: its replacement
 )
 
 var checkpointName = regexp.MustCompile(`^[a-z0-9][a-z0-9.-]{0,39}$`)
 
-// Checkpoint is one of a VM's volumes.
+// Checkpoint describes the saved content of a VM's volumes.
 type Checkpoint struct {
 	VM   string    `json:"vm"` // its ID
 	Name string    `json:"name"`
 	Made time.Time `json:"made"`
 	Why  string    `json:"why,omitempty"`
-	// Auto is why this host made it by itself: AutoHour or AutoRelease. Empty: it was asked for.
+	// Auto is AutoHour or AutoRelease for an automatic checkpoint, and empty for a requested one.
 	Auto string `json:"auto,omitempty"`
-	// Pack is what ran then, as in VM.Pack; empty: not known.
+	// Pack is the VM.Pack that ran at the time; empty: unknown.
 	Pack string `json:"pack,omitempty"`
 
 	Bytes uint64 `json:"-"` // the size of the disk
-	Used  uint64 `json:"-"` // what it takes of the host's disk
+	Used  uint64 `json:"-"` // bytes allocated on the host
 }
 
 var (
-	// ErrNoCheckpoint: there is none of that name.
+	// ErrNoCheckpoint means that no checkpoint has the given name.
 	ErrNoCheckpoint = errors.New("no such checkpoint")
-	// ErrCheckpointName: no checkpoint can have that name, or one has it already.
+	// ErrCheckpointName means that the name is invalid or already in use.
 	ErrCheckpointName = errors.New("choose another name for the checkpoint")
 )
 
 func (m *Manager) volumesOf(id string) string { return volumeDir(filepath.Join(m.cfg.Dir, id)) }
 
-// TakeCheckpoint keeps what the volumes of a VM that runs have now. Its guest runs on.
+// TakeCheckpoint saves the current content of a VM's volumes. The guest keeps running.
 func (m *Manager) TakeCheckpoint(ctx context.Context, id, name, why string) error {
 	if !checkpointName.MatchString(name) {
-		return fmt.Errorf("%w: %q is not 1 to 40 of a-z, 0-9, . and -, with a letter or digit first", ErrCheckpointName, name)
+		return fmt.Errorf("%w: %q must be 1 to 40 of a-z, 0-9, . and -, starting with a letter or digit", ErrCheckpointName, name)
 	}
-	if err := m.awaitCopying(ctx); err != nil {
+	if err := m.lockCopying(ctx); err != nil {
 		return err
 	}
 	defer m.copying.Unlock()
@@ -76,8 +76,8 @@ func (m *Manager) TakeCheckpoint(ctx context.Context, id, name, why string) erro
 	return err
 }
 
-// awaitCopying locks copying, which another VM's volumes may hold for minutes.
-func (m *Manager) awaitCopying(ctx context.Context) error {
+// lockCopying locks m.copying or gives up when ctx ends. Another VM's copy may hold it for minutes.
+func (m *Manager) lockCopying(ctx context.Context) error {
 	tick := time.NewTicker(50 * time.Millisecond)
 	defer tick.Stop()
 	for !m.copying.TryLock() {
@@ -90,16 +90,16 @@ func (m *Manager) awaitCopying(ctx context.Context) error {
 	return nil
 }
 
-// takeCheckpoint is for who holds copying. With opStop in the place of opCopy it ends the VM,
-// for the VM's worker alone, and the checkpoint has what the volumes have then. An automatic
-// one is not made where the newest has it all.
+// takeCheckpoint needs m.copying. With opStop instead of opCopy it also stops the VM and saves the
+// final content; only the VM's worker may do that. It skips an automatic checkpoint if nothing has
+// changed since the newest one.
 func (m *Manager) takeCheckpoint(ctx context.Context, c Checkpoint, op string) (made bool, err error) {
-	w, err := m.find(c.VM)
+	w, err := m.findWorker(c.VM)
 	if err != nil {
 		return false, err
 	}
 	dir := m.volumesOf(c.VM)
-	if err := m.settleCheckpoints(dir); err != nil {
+	if err := m.compactCheckpoints(dir); err != nil {
 		return false, err
 	}
 	have, err := openCheckpoints(dir)
@@ -109,18 +109,18 @@ func (m *Manager) takeCheckpoint(ctx context.Context, c Checkpoint, op string) (
 	asked := 0
 	for _, old := range have {
 		if old.Name == c.Name {
-			return false, fmt.Errorf("%w: there is %s already", ErrCheckpointName, c.Name)
+			return false, fmt.Errorf("%w: %s already exists", ErrCheckpointName, c.Name)
 		}
-		if old.Auto == "" && !strings.HasPrefix(old.Name, before) {
+		if old.Auto == "" && !strings.HasPrefix(old.Name, beforePrefix) {
 			asked++
 		}
 	}
 	if c.Auto == "" && asked >= MaxCheckpoints {
-		return false, fmt.Errorf("there are %d checkpoints, and no more are kept: delete one", asked)
+		return false, fmt.Errorf("the limit of %d checkpoints is reached: delete one", asked)
 	}
 	info, err := os.Stat(filepath.Join(dir, diskFile))
 	if err != nil {
-		return false, fmt.Errorf("it has no volumes here: %w", err)
+		return false, fmt.Errorf("the VM has no volumes on this node: %w", err)
 	}
 	free, err := m.free()
 	if err != nil {
@@ -130,32 +130,32 @@ func (m *Manager) takeCheckpoint(ctx context.Context, c Checkpoint, op string) (
 	if err := errors.Join(os.RemoveAll(part), os.RemoveAll(image), os.MkdirAll(part, 0o700)); err != nil {
 		return false, err
 	}
-	defer func() { err = errors.Join(err, os.RemoveAll(part)) }() // what is whole has its name
+	defer func() { err = errors.Join(err, os.RemoveAll(part)) }() // a complete one has been renamed
 	next := checkpointNote{Checkpoint: c, Seq: 1, Mark: rand.Text()}
-	next.Made, next.Pack = m.now().UTC(), w.snapshot().Pack
+	next.Made, next.Pack = m.now().UTC(), w.currentStatus().Pack
 	ask := shimRequest{Op: op, Name: copiedDisk, Mark: next.Mark, Room: free - free/asideReserve}
-	if i := slices.IndexFunc(have, savedCheckpoint.chained); i >= 0 {
+	if i := slices.IndexFunc(have, savedCheckpoint.isChained); i >= 0 {
 		next.Seq, ask.Since = have[i].Seq+1, have[i].Mark
 	}
 	reply := shimReply{Whole: true}
-	if inst, before := w.running(), w.snapshot().Launches; inst == nil {
-		err = keepDisk(ctx, filepath.Join(part, changesFile), filepath.Join(dir, diskFile), have, ask.Room)
-		if w.snapshot().Launches != before {
-			err = errors.Join(err, errors.New("the machine has started meanwhile: try again"))
+	if inst, before := w.currentVM(), w.currentStatus().Launches; inst == nil {
+		err = changesFromDisk(ctx, filepath.Join(part, changesFile), filepath.Join(dir, diskFile), have, ask.Room)
+		if w.currentStatus().Launches != before {
+			err = errors.Join(err, errors.New("the VM started during the copy: try again"))
 		}
 	} else if reply, err = w.copyVolumes(ctx, inst, ask); err == nil {
-		err = keepCopy(ctx, filepath.Join(part, changesFile), image, info.Size(), reply, have)
+		err = changesFromCopy(ctx, filepath.Join(part, changesFile), image, info.Size(), reply, have)
 	}
 	if err != nil {
 		return false, fmt.Errorf("copy the volumes: %w", errors.Join(err, os.RemoveAll(image)))
 	}
-	moment("volumes copied")
+	crashPoint("volumes copied")
 	if c.Auto != "" && next.Seq > 1 {
 		_, changed, err := blocks.Look(filepath.Join(part, changesFile))
 		if err != nil {
 			return false, err
 		}
-		if !changed { // the newest one has it all, and the next copy goes on from there
+		if !changed { // the newest checkpoint is current, and becomes the base of the next copy
 			newest := have[0].checkpointNote
 			newest.Mark = next.Mark
 			return false, saveJSONFile(filepath.Join(have[0].dir, checkpointFile), newest)
@@ -165,7 +165,7 @@ func (m *Manager) takeCheckpoint(ctx context.Context, c Checkpoint, op string) (
 	if err == nil {
 		err = os.Rename(part, filepath.Join(dir, checkpointsDir, c.Name))
 	}
-	moment("checkpoint named")
+	crashPoint("checkpoint named")
 	if err == nil {
 		err = syncFolder(filepath.Join(dir, checkpointsDir))
 	}
@@ -175,8 +175,8 @@ func (m *Manager) takeCheckpoint(ctx context.Context, c Checkpoint, op string) (
 	return err == nil, err
 }
 
-// keepCopy makes a checkpoint's file of the copy of a disk, which it deletes.
-func keepCopy(ctx context.Context, path, image string, size int64, copied shimReply, have []savedCheckpoint) error {
+// changesFromCopy writes a changes file from a copy of the disk, and deletes the copy.
+func changesFromCopy(ctx context.Context, path, image string, size int64, copied shimReply, have []savedCheckpoint) error {
 	from, err := os.OpenFile(image, os.O_RDWR, 0)
 	if err != nil {
 		return err
@@ -195,10 +195,10 @@ func keepCopy(ctx context.Context, path, image string, size int64, copied shimRe
 	return errors.Join(err, below.Close(), from.Close(), os.Remove(image))
 }
 
-// keepDisk makes a checkpoint's file of a disk that nobody uses.
-func keepDisk(ctx context.Context, path, disk string, have []savedCheckpoint, room uint64) error {
-	if !slices.ContainsFunc(have, savedCheckpoint.chained) { // the first has all of the disk
-		if err := fits(disk, room); err != nil {
+// changesFromDisk writes a changes file from a disk that is not in use.
+func changesFromDisk(ctx context.Context, path, disk string, have []savedCheckpoint, room uint64) error {
+	if !slices.ContainsFunc(have, savedCheckpoint.isChained) { // the first checkpoint contains the whole disk
+		if err := checkCopyFits(disk, room); err != nil {
 			return err
 		}
 	}
@@ -213,18 +213,19 @@ func keepDisk(ctx context.Context, path, disk string, have []savedCheckpoint, ro
 	return errors.Join(err, below.Close(), from.Close())
 }
 
-// copyVolumes has a VM's keeper make a copy, and end the VM if ask is a stop.
-func (w *worker) copyVolumes(ctx context.Context, inst instance, ask shimRequest) (shimReply, error) {
+// copyVolumes asks the VM's shim for a copy. If ask is opStop, it also stops the VM.
+func (w *worker) copyVolumes(ctx context.Context, inst runningVM, ask shimRequest) (shimReply, error) {
 	if ask.Op != opStop {
 		return copyVolumes(ctx, inst, ask)
 	}
-	w.set(func(st *Status) { st.Phase, st.Ready = Stopping, false })
+	w.updateStatus(func(st *Status) { st.Phase, st.Ready = Stopping, false })
 	reply, err := copyVolumes(ctx, inst, ask)
-	return reply, errors.Join(err, w.stop(ctx))
+	return reply, errors.Join(err, w.stopVM(ctx))
 }
 
-// copyVolumes asks a VM's keeper for a copy and waits until it is there.
-func copyVolumes(ctx context.Context, inst instance, ask shimRequest) (done shimReply, err error) {
+// copyVolumes asks a shim for a copy and waits until the copy is complete. cmd/form matches on the
+// phrase "it ended meanwhile", also in other versions.
+func copyVolumes(ctx context.Context, inst runningVM, ask shimRequest) (done shimReply, err error) {
 	conn, err := inst.open(ctx, ask)
 	if err != nil {
 		return done, err
@@ -245,7 +246,7 @@ func copyVolumes(ctx context.Context, inst instance, ask shimRequest) (done shim
 	return done, nil
 }
 
-// Checkpoints are those of a VM, the oldest first.
+// Checkpoints lists a VM's checkpoints, oldest first.
 func (m *Manager) Checkpoints(id string) ([]Checkpoint, error) {
 	have, err := openCheckpoints(m.volumesOf(id))
 	if err != nil {
@@ -262,19 +263,19 @@ func (m *Manager) Checkpoints(id string) ([]Checkpoint, error) {
 	return out, nil
 }
 
-// DropCheckpoint deletes one. Later ones keep the blocks that they need of it.
+// DropCheckpoint deletes a checkpoint. Later checkpoints keep the blocks that they need from it.
 func (m *Manager) DropCheckpoint(id, name string) error {
 	m.copying.Lock()
 	defer m.copying.Unlock()
 	dir := m.volumesOf(id)
 	if note, err := readVolumesNote(dir); err == nil && name != "" && note.ReturnTo == name {
-		return fmt.Errorf("the volumes return to checkpoint %s at the next start", name)
+		return fmt.Errorf("checkpoint %s is needed for a restore at the next start", name)
 	}
 	return m.dropCheckpoint(dir, name)
 }
 
-// diskUse is what a file takes of the host's disk.
-func diskUse(path string) (uint64, error) {
+// allocatedBytes returns the space that a sparse file occupies on the host.
+func allocatedBytes(path string) (uint64, error) {
 	var st unix.Stat_t
 	if err := unix.Stat(path, &st); err != nil {
 		return 0, &fs.PathError{Op: "stat", Path: path, Err: err}

@@ -7,13 +7,12 @@ import (
 	"time"
 )
 
-// Checkpoints that this host makes by itself: of each VM with volumes one in every
-// Config.CheckpointEvery, and one before a release with other files. Of the former all of a
-// day stay, and then the last of each day for a week; of the latter the newest
-// autoReleases. All of them together take at most an autoShare of the room that the host's
-// disk would have without them; the oldest go first.
+// The host makes automatic checkpoints of each VM with volumes: one per Config.CheckpointEvery, and
+// one before each release of another pack. It keeps all periodic ones for a day, and each day's
+// last for autoDays. It keeps the newest autoReleases release checkpoints. Together they may use
+// 1/autoShare of the space that would be free without them; the oldest are deleted first.
 
-// Why a checkpoint was made that nobody asked for.
+// Values of Checkpoint.Auto.
 const (
 	AutoHour    = "hour"
 	AutoRelease = "release"
@@ -23,12 +22,11 @@ const (
 	autoReleases = 5
 	autoDays     = 7
 	autoShare    = 4
-	// autoInterval is how often this is looked at.
 	autoInterval = time.Minute
 )
 
-// keepCheckpoints makes and deletes them until ctx ends.
-func (m *Manager) keepCheckpoints(ctx context.Context) {
+// runAutoCheckpoints makes and deletes automatic checkpoints until ctx ends.
+func (m *Manager) runAutoCheckpoints(ctx context.Context) {
 	if m.cfg.CheckpointEvery <= 0 {
 		return
 	}
@@ -40,33 +38,33 @@ func (m *Manager) keepCheckpoints(ctx context.Context) {
 			return
 		case <-tick.C:
 		}
-		m.checkpointsByTheHour(ctx)
+		m.takeDueCheckpoints(ctx)
 	}
 }
 
-func (m *Manager) checkpointsByTheHour(ctx context.Context) {
+func (m *Manager) takeDueCheckpoints(ctx context.Context) {
 	for _, s := range m.List() {
 		if !s.HasVolumes || s.Phase != Running || ctx.Err() != nil {
 			continue
 		}
 		list, err := m.Checkpoints(s.ID)
-		if err == nil && !m.due(list, s) {
+		if err == nil && !m.isCheckpointDue(list, s) {
 			continue
 		}
 		if err == nil {
-			err = m.checkpointOfTheHour(ctx, s.ID)
+			err = m.takePeriodicCheckpoint(ctx, s.ID)
 		}
 		if err != nil && ctx.Err() == nil {
-			m.log.Warn("no checkpoint is made", "instance", s.ID, "error", err)
+			m.log.Warn("cannot make an automatic checkpoint", "instance", s.ID, "error", err)
 		}
 	}
-	if err := m.thinCheckpoints(); err != nil {
+	if err := m.pruneCheckpoints(); err != nil {
 		m.log.Warn("checkpoints", "error", err)
 	}
 }
 
-func (m *Manager) checkpointOfTheHour(ctx context.Context, id string) error {
-	if err := m.awaitCopying(ctx); err != nil {
+func (m *Manager) takePeriodicCheckpoint(ctx context.Context, id string) error {
+	if err := m.lockCopying(ctx); err != nil {
 		return err
 	}
 	defer m.copying.Unlock()
@@ -74,9 +72,9 @@ func (m *Manager) checkpointOfTheHour(ctx context.Context, id string) error {
 	return err
 }
 
-// due says whether a VM's volumes want a checkpoint: the VM, and the last try for one, are
-// old enough.
-func (m *Manager) due(list []Checkpoint, s Status) bool {
+// isCheckpointDue reports whether CheckpointEvery has passed since the VM's start, its last
+// periodic checkpoint and the last attempt.
+func (m *Manager) isCheckpointDue(list []Checkpoint, s Status) bool {
 	since := s.StartedAt
 	for _, c := range list {
 		if c.Auto == AutoHour && c.Made.After(since) {
@@ -85,26 +83,25 @@ func (m *Manager) due(list []Checkpoint, s Status) bool {
 	}
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	if m.tried[s.ID].After(since) {
-		since = m.tried[s.ID]
+	if m.lastAutoAttempt[s.ID].After(since) {
+		since = m.lastAutoAttempt[s.ID]
 	}
 	return m.now().Sub(since) >= m.cfg.CheckpointEvery
 }
 
-// autoCheckpoint makes one if the room for such checkpoints allows it, and returns its name;
-// empty: there is none, or none was needed. It is for who holds copying; see takeCheckpoint
-// for op.
+// autoCheckpoint makes an automatic checkpoint and returns its name. It returns "" if there is no
+// space or nothing has changed. It needs m.copying; see takeCheckpoint for op.
 func (m *Manager) autoCheckpoint(ctx context.Context, id, auto, why, op string) (name string, err error) {
 	now := m.now().UTC()
 	m.mu.Lock()
-	m.tried[id] = now
+	m.lastAutoAttempt[id] = now
 	m.mu.Unlock()
 	have, err := openCheckpoints(m.volumesOf(id))
 	if err != nil {
 		return "", err
 	}
-	if !slices.ContainsFunc(have, savedCheckpoint.chained) { // the first has all of the volumes
-		used, err := diskUse(filepath.Join(m.volumesOf(id), diskFile))
+	if !slices.ContainsFunc(have, savedCheckpoint.isChained) { // the first checkpoint contains the whole disk
+		used, err := allocatedBytes(filepath.Join(m.volumesOf(id), diskFile))
 		if err != nil {
 			return "", err
 		}
@@ -117,11 +114,11 @@ func (m *Manager) autoCheckpoint(ctx context.Context, id, auto, why, op string) 
 			return "", err
 		}
 		if sum+used > (free+sum)/autoShare {
-			m.log.Info("its volumes are too large for this host to make checkpoints by itself", "instance", id, "needs", used, "free", free)
+			m.log.Info("the volumes are too large for automatic checkpoints on this host", "instance", id, "needs", used, "free", free)
 			return "", nil
 		}
 	}
-	for { // two of one second
+	for { // two checkpoints may fall in the same second
 		name = auto + "-" + now.Format("20060102-150405")
 		if !slices.ContainsFunc(have, func(c savedCheckpoint) bool { return c.Name == name }) {
 			break
@@ -135,7 +132,7 @@ func (m *Manager) autoCheckpoint(ctx context.Context, id, auto, why, op string) 
 	return name, nil
 }
 
-// autoCheckpoints lists those of all VMs here, the oldest first, and what they take.
+// autoCheckpoints lists the automatic checkpoints of all VMs, oldest first, and sums their bytes.
 func (m *Manager) autoCheckpoints() (out []Checkpoint, sum uint64, err error) {
 	for _, s := range m.List() {
 		list, err := m.Checkpoints(s.ID)
@@ -152,14 +149,14 @@ func (m *Manager) autoCheckpoints() (out []Checkpoint, sum uint64, err error) {
 	return out, sum, nil
 }
 
-// thinCheckpoints deletes those whose time has come, and the oldest while all take too much.
-func (m *Manager) thinCheckpoints() error {
+// pruneCheckpoints deletes expired automatic checkpoints, then the oldest until the rest fit.
+func (m *Manager) pruneCheckpoints() error {
 	list, _, err := m.autoCheckpoints()
 	if err != nil {
 		return err
 	}
-	for _, c := range outlived(list, m.now()) {
-		if err := m.dropAuto(c, "its time is over"); err != nil {
+	for _, c := range expiredCheckpoints(list, m.now()) {
+		if err := m.dropAuto(c, "it has expired"); err != nil {
 			return err
 		}
 	}
@@ -172,19 +169,19 @@ func (m *Manager) thinCheckpoints() error {
 		if err != nil || sum <= (free+sum)/autoShare {
 			return err
 		}
-		if err := m.dropAuto(list[0], "such checkpoints take too much of the host's disk"); err != nil {
+		if err := m.dropAuto(list[0], "automatic checkpoints use too much of the host's disk"); err != nil {
 			return err
 		}
 	}
 }
 
 func (m *Manager) dropAuto(c Checkpoint, why string) error {
-	m.log.Info("a checkpoint is deleted", "instance", c.VM, "checkpoint", c.Name, "made", c.Made, "why", why)
+	m.log.Info("deleting a checkpoint", "instance", c.VM, "checkpoint", c.Name, "made", c.Made, "why", why)
 	return m.DropCheckpoint(c.VM, c.Name)
 }
 
-// outlived are those of a list, the oldest first, that are not to be kept any longer.
-func outlived(list []Checkpoint, now time.Time) (out []Checkpoint) {
+// expiredCheckpoints expects list to be sorted oldest first.
+func expiredCheckpoints(list []Checkpoint, now time.Time) (out []Checkpoint) {
 	type day struct{ vm, date string }
 	releases, days := map[string]int{}, map[day]bool{}
 	for _, c := range slices.Backward(list) {

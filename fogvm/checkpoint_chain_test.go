@@ -94,14 +94,14 @@ func TestCheckpointsLieUponEachOther(t *testing.T) {
 	}
 	var shots []shot
 	during := ""
-	moment = func(what string) {
+	crashPoint = func(what string) {
 		if during != "" {
 			dir := t.TempDir()
 			copySparse(t, dir, c.cfg.Dir)
 			shots = append(shots, shot{during + ": " + what, dir, maps.Clone(c.has)})
 		}
 	}
-	t.Cleanup(func() { moment = func(string) {} })
+	t.Cleanup(func() { crashPoint = func(string) {} })
 	for _, name := range []string{"one", "two", "three", "four"} {
 		during = "take " + name
 		c.take(t, name)
@@ -134,7 +134,7 @@ func TestCheckpointsLieUponEachOther(t *testing.T) {
 			t.Errorf("ended after %s: %s", s.what, got)
 		}
 		again := &Manager{cfg: Config{Dir: s.dir}, log: c.m.log, now: time.Now}
-		if err := again.settleCheckpoints(volumeDir(filepath.Join(s.dir, "web-0"))); err != nil {
+		if err := again.compactCheckpoints(volumeDir(filepath.Join(s.dir, "web-0"))); err != nil {
 			t.Errorf("ended after %s: %v", s.what, err)
 		}
 		if got := wrong(t, s.dir, s.want); got != "" {
@@ -183,23 +183,23 @@ func TestVolumesAreInherited(t *testing.T) {
 		t.Fatal(err)
 	}
 	var shots []string
-	moment = func(string) {
+	crashPoint = func(string) {
 		dir := t.TempDir()
 		copySparse(t, dir, c.cfg.Dir)
 		shots = append(shots, dir)
 	}
-	t.Cleanup(func() { moment = func(string) {} })
+	t.Cleanup(func() { crashPoint = func(string) {} })
 	heir.Restart++
 	c.m.sync(t, heir)
 	c.m.await(t, c.rig, "new-0", "ready again", func(s Status) bool { return ready(s) && s.Restart == heir.Restart })
 	c.m.end(t)
-	moment = func(string) {}
+	crashPoint = func(string) {}
 	if len(shots) < 3 {
 		t.Errorf("only %d moments", len(shots))
 	}
 	for i, dir := range append(shots, c.cfg.Dir) {
 		again := &Manager{cfg: Config{Dir: dir}, log: c.m.log, now: time.Now, free: func() (uint64, error) { return 1 << 40, nil }}
-		if _, err := again.takeVolumes(heir, "olga"); err != nil {
+		if _, err := again.prepareVolumes(heir, "olga"); err != nil {
 			t.Fatalf("moment %d: %v", i, err)
 		}
 		got, err := os.ReadFile(filepath.Join(again.volumesOf("new-0"), diskFile))
@@ -254,7 +254,7 @@ func TestInheritingDeletesNoCheckpoint(t *testing.T) {
 		t.Fatal(err)
 	}
 	c.take(t, "one")
-	if err := c.m.takeOver("web-0"); err != nil {
+	if err := c.m.takeOverVolumes("web-0"); err != nil {
 		t.Fatal(err)
 	}
 	if got := wrong(t, c.cfg.Dir, c.has); got != "" {
@@ -290,7 +290,7 @@ func TestCheckpointsByThemselves(t *testing.T) {
 	hour := func(n int) []string {
 		t.Helper()
 		m.Manager.now = func() time.Time { return time.Now().Add(time.Duration(n)*time.Hour + time.Minute) }
-		m.checkpointsByTheHour(t.Context())
+		m.takeDueCheckpoints(t.Context())
 		return names(t, m.Manager, "web-0")
 	}
 	c.write(t, "first")
@@ -338,13 +338,13 @@ func TestLargeVolumesAndLittleRoom(t *testing.T) {
 	}
 	m.Manager.now = func() time.Time { return time.Now().Add(2 * time.Hour) }
 	m.Manager.free = func() (uint64, error) { return 3 << 20, nil }
-	m.checkpointsByTheHour(context.Background())
+	m.takeDueCheckpoints(context.Background())
 	if got := names(t, m.Manager, "web-0"); len(got) != 0 {
 		t.Errorf("checkpoints: %v", got)
 	}
 	m.Manager.free = func() (uint64, error) { return 8 << 20, nil }
 	m.Manager.now = func() time.Time { return time.Now().Add(4 * time.Hour) }
-	m.checkpointsByTheHour(context.Background())
+	m.takeDueCheckpoints(context.Background())
 	if got := names(t, m.Manager, "web-0"); len(got) != 1 {
 		t.Errorf("checkpoints: %v", got)
 	}
@@ -361,7 +361,7 @@ func TestCheckpointsThatHaveServed(t *testing.T) {
 		list = append(list, Checkpoint{VM: "web-0", Auto: AutoRelease, Made: now.Add(time.Duration(i) * time.Minute)})
 	}
 	list = append(list, Checkpoint{VM: "web-1", Auto: AutoRelease, Made: now})
-	gone := outlived(list, now)
+	gone := expiredCheckpoints(list, now)
 	kept := slices.DeleteFunc(slices.Clone(list), func(c Checkpoint) bool { return slices.Contains(gone, c) })
 	perDay, releases := map[string]int{}, 0
 	for _, c := range kept {

@@ -13,36 +13,36 @@ import (
 	"github.com/formthefog/formation/fogvm/internal/blocks"
 )
 
-// The folder of a checkpoint has either a whole disk, diskFile, or what changed since the
-// checkpoint before it, changesFile. Those with changes lie upon each other in the order of
-// their Seq. When one is deleted, the next takes its files over as changesFile.1, .2 and so
-// on, the newest first, and then makes one file of them.
+// A checkpoint's folder contains either a whole disk (diskFile) or the blocks changed since the
+// previous checkpoint (changesFile). Checkpoints with changes form a chain, ordered by Seq. When
+// one is deleted, the next takes over its files as changesFile.1, .2 and so on, newest first, and
+// then merges them into one file.
 
 const (
 	changesFile = "changes"
-	// droppedFile is checkpointFile, renamed where the disk was too full to write Dropped.
+	// checkpointFile is renamed to droppedFile if the disk is too full to write Dropped.
 	droppedFile = "dropped.json"
 )
 
-// checkpointNote is what is written in a checkpoint's folder.
+// checkpointNote is the content of checkpointFile.
 type checkpointNote struct {
 	Checkpoint
 	Seq     int    `json:"seq,omitempty"`
-	Mark    string `json:"mark,omitempty"`    // of its copy, see shimRequest.Since
-	Dropped bool   `json:"dropped,omitempty"` // it is deleted as soon as nobody needs its files
+	Mark    string `json:"mark,omitempty"`    // identifies its copy; see shimRequest.Since
+	Dropped bool   `json:"dropped,omitempty"` // deleted, but later checkpoints may need its files
 }
 
-// savedCheckpoint is one as it lies on the disk.
+// savedCheckpoint is a checkpoint with its files.
 type savedCheckpoint struct {
 	checkpointNote
 	dir   string
-	files []string // with changes, the newest first; none: it has a whole disk
+	files []string // changes files, newest first; none: it has a whole disk
 }
 
-func (c savedCheckpoint) chained() bool { return len(c.files) > 0 }
+func (c savedCheckpoint) isChained() bool { return len(c.files) > 0 }
 
-// openCheckpoints finds all that are whole, deleted ones too that others need. Those with
-// changes come first, the newest of them before the others.
+// openCheckpoints lists all complete checkpoints, including dropped ones that others still need.
+// The chained ones come first, newest first.
 func openCheckpoints(volumes string) ([]savedCheckpoint, error) {
 	root := filepath.Join(volumes, checkpointsDir)
 	entries, err := os.ReadDir(root)
@@ -61,12 +61,12 @@ func openCheckpoints(volumes string) ([]savedCheckpoint, error) {
 		if c.files, err = changesIn(c.dir); err != nil {
 			return nil, fmt.Errorf("checkpoint %s: %w", e.Name(), err)
 		}
-		if c.checkpointNote, err = readCheckpointNote(c.dir); err != nil && c.chained() {
-			return nil, fmt.Errorf("checkpoint %s: %w", e.Name(), err) // others need it in its place
+		if c.checkpointNote, err = readCheckpointNote(c.dir); err != nil && c.isChained() {
+			return nil, fmt.Errorf("checkpoint %s: %w", e.Name(), err) // the chain needs its Seq
 		}
 		c.Name = e.Name()
 		of := c.files
-		if c.chained() {
+		if c.isChained() {
 			size, _, err := blocks.Look(c.files[0])
 			if err != nil {
 				return nil, fmt.Errorf("checkpoint %s: %w", c.Name, err)
@@ -76,12 +76,12 @@ func openCheckpoints(volumes string) ([]savedCheckpoint, error) {
 			of = []string{filepath.Join(c.dir, diskFile)}
 			info, err := os.Stat(of[0])
 			if err != nil {
-				continue // it is not whole
+				continue // incomplete
 			}
 			c.Bytes = uint64(info.Size())
 		}
 		for _, path := range of {
-			used, err := diskUse(path)
+			used, err := allocatedBytes(path)
 			if err != nil {
 				return nil, err
 			}
@@ -102,7 +102,7 @@ func readCheckpointNote(dir string) (note checkpointNote, err error) {
 	return note, err
 }
 
-// changesIn lists the files with changes in a checkpoint's folder, the newest first.
+// changesIn lists the changes files in a checkpoint's folder, newest first.
 func changesIn(dir string) ([]string, error) {
 	entries, err := os.ReadDir(dir)
 	if err != nil {
@@ -118,7 +118,7 @@ func changesIn(dir string) ([]string, error) {
 	return found, nil
 }
 
-// changesNumber reads the N of changesFile.N; the first has none.
+// changesNumber returns the N of changesFile.N, or 0 for changesFile itself.
 func changesNumber(path string) int {
 	n, err := strconv.Atoi(strings.TrimPrefix(filepath.Ext(path), "."))
 	if err != nil {
@@ -127,7 +127,7 @@ func changesNumber(path string) int {
 	return n
 }
 
-// findCheckpoint returns the one of that name, and all.
+// findCheckpoint returns the named checkpoint and the list of all checkpoints.
 func findCheckpoint(volumes, name string) (c savedCheckpoint, all []savedCheckpoint, err error) {
 	all, err = openCheckpoints(volumes)
 	if err != nil {
@@ -140,24 +140,24 @@ func findCheckpoint(volumes, name string) (c savedCheckpoint, all []savedCheckpo
 	return all[i], all, nil
 }
 
-// filesBelow are those that a checkpoint's content is made of, the newest first; nil: those
-// of the newest.
+// filesBelow returns the files that make up top, newest first. A nil top means the newest
+// checkpoint.
 func filesBelow(all []savedCheckpoint, top *savedCheckpoint) (out []string) {
 	for _, c := range all {
-		if c.chained() && (top == nil || c.Seq <= top.Seq) {
+		if c.isChained() && (top == nil || c.Seq <= top.Seq) {
 			out = append(out, c.files...)
 		}
 	}
 	return out
 }
 
-// writeCheckpoint writes the disk that a checkpoint has into a file.
+// writeCheckpoint writes a checkpoint's content to a new disk file.
 func writeCheckpoint(to, volumes, name string) error {
 	c, all, err := findCheckpoint(volumes, name)
 	if err != nil {
 		return err
 	}
-	if !c.chained() {
+	if !c.isChained() {
 		return copyFile(to, filepath.Join(c.dir, diskFile))
 	}
 	stack, err := blocks.OpenStack(filesBelow(all, &c))
@@ -172,30 +172,30 @@ func writeCheckpoint(to, volumes, name string) error {
 	return errors.Join(err, stack.Close())
 }
 
-// dropCheckpoint is for who holds copying.
+// dropCheckpoint needs m.copying.
 func (m *Manager) dropCheckpoint(volumes, name string) error {
 	c, _, err := findCheckpoint(volumes, name)
 	if err != nil {
 		return err
 	}
-	if !c.chained() {
-		return m.remove(c.dir)
+	if !c.isChained() {
+		return m.removeDir(c.dir)
 	}
 	c.Dropped = true
 	note := filepath.Join(c.dir, checkpointFile)
-	if err = saveJSONFile(note, c.checkpointNote); diskFull(err) {
+	if err = saveJSONFile(note, c.checkpointNote); isDiskFull(err) {
 		err = errors.Join(os.Rename(note, filepath.Join(c.dir, droppedFile)), syncFolder(c.dir))
 	}
 	if err != nil {
 		return err
 	}
-	moment("checkpoint given up")
-	return m.settleCheckpoints(volumes)
+	crashPoint("checkpoint given up")
+	return m.compactCheckpoints(volumes)
 }
 
-// settleCheckpoints deletes those that were dropped, and gives their files to the next ones.
-// At each moment all others have what they had.
-func (m *Manager) settleCheckpoints(volumes string) error {
+// compactCheckpoints deletes dropped checkpoints and passes their files to the next newer ones. The
+// content of all other checkpoints is intact after every step.
+func (m *Manager) compactCheckpoints(volumes string) error {
 	all, err := openCheckpoints(volumes)
 	if err != nil {
 		return err
@@ -203,7 +203,7 @@ func (m *Manager) settleCheckpoints(volumes string) error {
 	var above *savedCheckpoint // the next newer one that stays
 	for i := range all {
 		c := &all[i]
-		if !c.chained() {
+		if !c.isChained() {
 			continue
 		}
 		if !c.Dropped {
@@ -214,11 +214,11 @@ func (m *Manager) settleCheckpoints(volumes string) error {
 			continue
 		}
 		if above != nil {
-			if err := inherit(above.dir, c.dir); err != nil {
+			if err := inheritChanges(above.dir, c.dir); err != nil {
 				return fmt.Errorf("checkpoint %s: %w", c.Name, err)
 			}
 		}
-		if err := m.remove(c.dir); err != nil {
+		if err := m.removeDir(c.dir); err != nil {
 			return err
 		}
 	}
@@ -246,8 +246,8 @@ func removeEmptyCheckpoints(volumes string) error {
 	return errors.Join(errs...)
 }
 
-// inherit moves the files of an older checkpoint below those of the next one.
-func inherit(to, from string) error {
+// inheritChanges moves the files of an older checkpoint below those of the next one.
+func inheritChanges(to, from string) error {
 	files, err := changesIn(from)
 	if err != nil {
 		return err
@@ -261,12 +261,12 @@ func inherit(to, from string) error {
 		if err := os.Rename(path, filepath.Join(to, changesFile+"."+strconv.Itoa(n))); err != nil {
 			return err
 		}
-		moment("its file is the next one's")
+		crashPoint("its file is the next one's")
 	}
 	return mergeChanges(to)
 }
 
-// mergeChanges makes one file of those that a checkpoint has.
+// mergeChanges merges a checkpoint's changes files into one.
 func mergeChanges(dir string) error {
 	files, err := changesIn(dir)
 	if err != nil || len(files) < 2 {
@@ -274,13 +274,13 @@ func mergeChanges(dir string) error {
 	}
 	for _, lower := range files[1:] {
 		err := blocks.Merge(files[0], lower)
-		if errors.Is(err, blocks.ErrPinned) || diskFull(err) {
-			break // several files have the same content; the next settleCheckpoints merges them
+		if errors.Is(err, blocks.ErrPinned) || isDiskFull(err) {
+			break // the content is the same unmerged; the next compactCheckpoints retries
 		}
 		if err != nil {
 			return err
 		}
-		moment("files merged")
+		crashPoint("files merged")
 	}
 	return syncFolder(dir)
 }

@@ -8,30 +8,30 @@ import (
 	"time"
 )
 
-// The checkpoint of a release has what the old program wrote until its end. Most of it is
-// copied while the program runs. Then the machine ends, and its keeper copies the rest, see
-// shim_last.go. Where the keeper or its QEMU is too old for that, the Manager compares the
-// disk with the checkpoint, if the disk is small.
+// A release checkpoint contains everything that the old program wrote before it ended. Most data is
+// copied while the program runs. Then the VM stops and its shim copies the rest; see
+// shim_final_copy.go. If the shim or QEMU is too old for that and the disk is small, the Manager
+// compares the disk with the checkpoint instead.
 
 const (
-	// autoTime is how long a release waits for each of the two copies.
-	autoTime = 5 * time.Minute
-	// restBytes is how much a disk may have that is read while nothing runs.
-	restBytes = 2 << 30
+	// releaseCopyTimeout limits each of the two copies.
+	releaseCopyTimeout = 5 * time.Minute
+	// maxOfflineCopy is the most data that is read while the VM is down.
+	maxOfflineCopy = 2 << 30
 )
 
-// beforeRelease keeps what a VM's volumes have before a release with other files, and ends
-// the VM for it. The release does not depend on it.
-func (m *Manager) beforeRelease(ctx context.Context, w *worker, want VM) {
+// checkpointBeforeRelease saves a VM's volumes before it changes to another pack, and stops the VM
+// to do so. A failure does not prevent the release.
+func (m *Manager) checkpointBeforeRelease(ctx context.Context, w *worker, want VM) {
 	if m.cfg.CheckpointEvery <= 0 || w.have == nil || w.have.VM.VolumeBytes == 0 || w.have.VM.Pack == want.Pack ||
-		w.running() == nil && !holdsVolumes(m.volumesOf(w.id)) {
+		w.currentVM() == nil && !volumesHaveData(m.volumesOf(w.id)) {
 		return
 	}
 	if note, err := readVolumesNote(m.volumesOf(w.id)); err == nil && note.ReturnTo != "" {
-		return // the present content is kept all the same
+		return // the pending restore saves the current content anyway
 	}
 	if err := m.checkpointRelease(ctx, w); err != nil && ctx.Err() == nil {
-		m.log.Warn("the checkpoint before a release is not whole", "instance", w.id, "error", err)
+		m.log.Warn("the checkpoint before the release is incomplete", "instance", w.id, "error", err)
 	}
 }
 
@@ -41,44 +41,44 @@ func (m *Manager) checkpointRelease(ctx context.Context, w *worker) error {
 		defer cancel()
 		return m.autoCheckpoint(ctx, w.id, AutoRelease, "what there was before another pack", op)
 	}
-	waiting, cancel := context.WithTimeout(ctx, autoTime)
+	waiting, cancel := context.WithTimeout(ctx, releaseCopyTimeout)
 	defer cancel()
-	if err := m.awaitCopying(waiting); err != nil {
+	if err := m.lockCopying(waiting); err != nil {
 		return err
 	}
-	// Also while the guest ends: the last copy is of what changed since the first.
+	// Keep the lock while the guest stops: the final copy builds on the first.
 	defer m.copying.Unlock()
-	if w.running() == nil {
+	if w.currentVM() == nil {
 		_, err := m.checkpointAtRest(w, take)
 		return err
 	}
-	first, err := take(autoTime, opCopy)
+	first, err := take(releaseCopyTimeout, opCopy)
 	if err != nil {
 		return err
 	}
-	last, err := take(autoTime, opStop)
-	if err != nil && w.running() == nil && ctx.Err() == nil {
-		m.log.Info("no last copy of the volumes", "instance", w.id, "error", err)
+	last, err := take(releaseCopyTimeout, opStop)
+	if err != nil && w.currentVM() == nil && ctx.Err() == nil {
+		m.log.Info("cannot make the final copy of the volumes", "instance", w.id, "error", err)
 		last, err = m.checkpointAtRest(w, take)
 	}
 	if err != nil || first == "" || last == "" {
 		return err
 	}
-	return m.dropCheckpoint(m.volumesOf(w.id), first) // the last one has its blocks
+	return m.dropCheckpoint(m.volumesOf(w.id), first) // the final checkpoint inherits its blocks
 }
 
-// checkpointAtRest makes one of a disk that nobody uses, if that takes no long time.
+// checkpointAtRest makes a checkpoint of a stopped VM's volumes, if that is quick enough.
 func (m *Manager) checkpointAtRest(w *worker, take func(time.Duration, string) (string, error)) (string, error) {
-	used, err := diskUse(filepath.Join(m.volumesOf(w.id), diskFile))
+	used, err := allocatedBytes(filepath.Join(m.volumesOf(w.id), diskFile))
 	if err != nil {
 		return "", err
 	}
-	if used > restBytes {
-		return "", fmt.Errorf("its volumes have %d MiB: too much to read while nothing runs", used>>20)
+	if used > maxOfflineCopy {
+		return "", fmt.Errorf("the volumes contain %d MiB: too much to read while the VM is down", used>>20)
 	}
-	name, err := take(lastTime, opCopy)
+	name, err := take(finalCopyTimeout, opCopy)
 	if errors.Is(err, context.DeadlineExceeded) {
-		err = fmt.Errorf("reading the volumes took more than %s: %w", lastTime, err)
+		err = fmt.Errorf("reading the volumes took more than %s: %w", finalCopyTimeout, err)
 	}
 	return name, err
 }

@@ -156,7 +156,7 @@ func TestReturnMayEndAtAnyMoment(t *testing.T) {
 		if err := m.ReturnTo("web-0", "one"); err != nil {
 			t.Fatal(err)
 		}
-		if _, err := m.takeVolumes(r.vm, "olga"); err != nil {
+		if _, err := m.prepareVolumes(r.vm, "olga"); err != nil {
 			t.Fatalf("%s: %v", moment, err)
 		}
 		if got, err := os.ReadFile(filepath.Join(dir, diskFile)); err != nil || string(got) != "first" {
@@ -220,7 +220,7 @@ func TestQEMUCopiesADisk(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer errors.Join(mine.Close())
-	m := &machine{jobs: map[string]chan error{}}
+	m := &qemuProcess{jobs: map[string]chan error{}}
 	m.qmp = newQMP(conn, m.onEvent)
 	go m.qmp.run()
 	ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
@@ -272,7 +272,7 @@ func TestQEMUCopiesADisk(t *testing.T) {
 	// guest writes as a guest does: by QEMU.
 	guest := func(command string) {
 		t.Helper()
-		if err := m.qmp.with(ctx, "human-monitor-command", map[string]any{"command-line": "qemu-io volumes \"" + command + "\""}, nil); err != nil {
+		if err := m.qmp.executeWith(ctx, "human-monitor-command", map[string]any{"command-line": "qemu-io volumes \"" + command + "\""}, nil); err != nil {
 			t.Fatal(err)
 		}
 	}

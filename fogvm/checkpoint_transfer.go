@@ -13,8 +13,8 @@ import (
 	"github.com/formthefog/formation/fogvm/internal/blocks"
 )
 
-// SendCheckpoint writes the disk that a checkpoint has to w, for ReceiveCheckpoint. size is
-// called before with how many bytes that will be.
+// SendCheckpoint writes a checkpoint's disk to w, for ReceiveCheckpoint. It first calls size with
+// the number of bytes that it will write.
 func (m *Manager) SendCheckpoint(ctx context.Context, id, name string, w io.Writer, size func(int64) error) error {
 	from, err := m.openCheckpoint(ctx, id, name)
 	if err != nil {
@@ -23,10 +23,10 @@ func (m *Manager) SendCheckpoint(ctx context.Context, id, name string, w io.Writ
 	return errors.Join(blocks.Send(ctx, w, from, size), from.Close())
 }
 
-// openCheckpoint opens the disk that a checkpoint has. It stays whole, whatever becomes of
-// the checkpoint: deleted files are open, and no merge changes a pinned one.
+// openCheckpoint opens a checkpoint's disk. The result stays valid even if the checkpoint is
+// deleted: its files are open, and merges skip pinned files.
 func (m *Manager) openCheckpoint(ctx context.Context, id, name string) (blocks.Source, error) {
-	if err := m.awaitCopying(ctx); err != nil {
+	if err := m.lockCopying(ctx); err != nil {
 		return nil, err
 	}
 	defer m.copying.Unlock()
@@ -34,7 +34,7 @@ func (m *Manager) openCheckpoint(ctx context.Context, id, name string) (blocks.S
 	if err != nil {
 		return nil, err
 	}
-	if c.chained() {
+	if c.isChained() {
 		stack, err := blocks.OpenStack(filesBelow(all, &c))
 		if err != nil {
 			return nil, err
@@ -51,22 +51,22 @@ func (m *Manager) openCheckpoint(ctx context.Context, id, name string) (blocks.S
 	return disk, nil
 }
 
-// ReceiveCheckpoint makes a checkpoint of a disk that SendCheckpoint has written. A VM takes
-// none that is larger than its own.
+// ReceiveCheckpoint creates a checkpoint from the output of SendCheckpoint. It refuses a disk that
+// is larger than the VM's volumes.
 func (m *Manager) ReceiveCheckpoint(ctx context.Context, id, name, why string, r io.Reader) (err error) {
 	if !checkpointName.MatchString(name) {
 		return fmt.Errorf("%w: %q", ErrCheckpointName, name)
 	}
-	w, err := m.find(id)
+	w, err := m.findWorker(id)
 	if err != nil {
 		return err
 	}
-	size := w.snapshot().Size.VolumeBytes
+	size := w.currentStatus().Size.VolumeBytes
 	if size == 0 {
 		return fmt.Errorf("%s has no volumes", id)
 	}
-	if !m.receiving.TryLock() { // together they could need more room than there is
-		return errors.New("its node receives another backup: try again in a while")
+	if !m.receiving.TryLock() { // two at once could exceed the free space
+		return errors.New("the node is receiving another backup: try again later")
 	}
 	defer m.receiving.Unlock()
 	free, err := m.free()
@@ -77,7 +77,7 @@ func (m *Manager) ReceiveCheckpoint(ctx context.Context, id, name, why string, r
 	if err := os.MkdirAll(dir, 0o700); err != nil {
 		return err
 	}
-	part, err := os.MkdirTemp(dir, takenPrefix+"*")
+	part, err := os.MkdirTemp(dir, receivingPrefix+"*")
 	if err != nil {
 		return err
 	}
@@ -86,7 +86,7 @@ func (m *Manager) ReceiveCheckpoint(ctx context.Context, id, name, why string, r
 	if err != nil {
 		return err
 	}
-	// Returning to it writes it once more.
+	// Allow only half of the space, because a restore writes the disk a second time.
 	err = blocks.Receive(ctx, disk, r, int64(size), (free-free/asideReserve)/2)
 	if err == nil {
 		err = syncFile(disk)
@@ -98,13 +98,13 @@ func (m *Manager) ReceiveCheckpoint(ctx context.Context, id, name, why string, r
 	if err != nil {
 		return err
 	}
-	if err := m.awaitCopying(ctx); err != nil {
+	if err := m.lockCopying(ctx); err != nil {
 		return err
 	}
 	defer m.copying.Unlock()
 	at := filepath.Join(dir, name)
 	if _, err := os.Lstat(at); err == nil {
-		return fmt.Errorf("%w: there is %s already", ErrCheckpointName, name)
+		return fmt.Errorf("%w: %s already exists", ErrCheckpointName, name)
 	}
 	if err := os.Rename(part, at); err != nil {
 		return err
@@ -112,11 +112,11 @@ func (m *Manager) ReceiveCheckpoint(ctx context.Context, id, name, why string, r
 	return syncFolder(dir)
 }
 
-// takenPrefix begins the name of a folder in which a checkpoint arrives.
-const takenPrefix = ".taken-"
+// receivingPrefix starts the name of a folder into which a checkpoint is being received.
+const receivingPrefix = ".taken-"
 
-// dropTaken deletes what an earlier Manager has not received or copied to its end.
-func (m *Manager) dropTaken() error {
+// removePartialCopies deletes the unfinished copies and transfers of an earlier Manager.
+func (m *Manager) removePartialCopies() error {
 	root := filepath.Join(m.cfg.Dir, volumesDir)
 	entries, err := os.ReadDir(root)
 	if errors.Is(err, fs.ErrNotExist) {
@@ -134,7 +134,7 @@ func (m *Manager) dropTaken() error {
 		}
 		errs = append(errs, err)
 		for _, p := range parts {
-			if strings.HasPrefix(p.Name(), takenPrefix) || p.Name() == newCheckpoint {
+			if strings.HasPrefix(p.Name(), receivingPrefix) || p.Name() == newCheckpoint {
 				errs = append(errs, os.RemoveAll(filepath.Join(dir, p.Name())))
 			}
 		}

@@ -16,37 +16,37 @@ import (
 	"github.com/formthefog/formation/fogvm/internal/blocks"
 )
 
-// sinceBitmap is QEMU's note of what the guest has changed since the last copy.
+// sinceBitmap names QEMU's bitmap of the blocks that changed since the last copy.
 const sinceBitmap = "since"
 
-// makeJob begins the names of jobs that make an image.
-const makeJob = "make-"
+// createJobPrefix starts the names of QEMU jobs that create an image.
+const createJobPrefix = "make-"
 
-// copyDisk has QEMU write what a disk of the guest has now into an empty file, as an image
-// of its format qcow2. The guest runs on, and what it writes meanwhile is not in the copy.
+// copyDisk makes QEMU write a snapshot of a guest's disk into the empty file to, as qcow2. The
+// guest keeps running; its later writes are not in the copy.
 //
-// The copy has only what changed since another one if QEMU knows that: if it made that one
-// last, and gave it the mark since. Otherwise whole is true. next is this copy's mark.
-func (m *machine) copyDisk(ctx context.Context, disk string, size int64, to *os.File, since, next string) (_ bool, err error) {
+// If QEMU's last copy had the mark since, the new copy contains only the changes. Otherwise it
+// contains the whole disk, and copyDisk returns true. next is the new copy's mark.
+func (m *qemuProcess) copyDisk(ctx context.Context, disk string, size int64, to *os.File, since, next string) (_ bool, err error) {
 	m.mu.Lock()
 	m.copies++
 	name := fmt.Sprintf("copy-%d", m.copies)
-	const firstSet = 1000 // those below are of the disks
+	const firstSet = 1000 // lower fd sets belong to the disks
 	set := firstSet + m.copies
-	noted, whole := m.noted, m.copied == "" || m.copied != since
+	noted, whole := m.hasBitmap, m.bitmapMark == "" || m.bitmapMark != since
 	made, done := make(chan error, 1), make(chan error, 1)
-	m.jobs[makeJob+name], m.jobs[name] = made, done
+	m.jobs[createJobPrefix+name], m.jobs[name] = made, done
 	m.mu.Unlock()
 	defer func() {
 		m.mu.Lock()
-		delete(m.jobs, makeJob+name)
+		delete(m.jobs, createJobPrefix+name)
 		delete(m.jobs, name)
 		m.mu.Unlock()
 	}()
 	command := func(name string, arguments map[string]any, file *os.File) error {
-		ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), monitorTime)
+		ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), qmpTimeout)
 		defer cancel()
-		return m.qmp.with(ctx, name, arguments, file)
+		return m.qmp.executeWith(ctx, name, arguments, file)
 	}
 	drop := func(node string) {
 		err = errors.Join(err, command("blockdev-del", map[string]any{"node-name": node}, nil))
@@ -66,13 +66,13 @@ func (m *machine) copyDisk(ctx context.Context, disk string, size int64, to *os.
 	}
 	select {
 	case <-made:
-	case <-time.After(monitorTime):
-		return false, errors.New("QEMU makes no image")
+	case <-time.After(qmpTimeout):
+		return false, errors.New("QEMU did not create the image in time")
 	}
 	if err := command("job-dismiss", map[string]any{"id": "make-" + name}, nil); err != nil {
 		return false, err
 	}
-	// An image that could not be made cannot be opened.
+	// If the image could not be created, opening it fails here.
 	if err := command("blockdev-add", map[string]any{"driver": "qcow2", "node-name": name, "file": file}, nil); err != nil {
 		return false, err
 	}
@@ -91,9 +91,9 @@ func (m *machine) copyDisk(ctx context.Context, disk string, size int64, to *os.
 	remember := func(copied string) {
 		m.mu.Lock()
 		defer m.mu.Unlock()
-		m.copied, m.noted = copied, true
+		m.bitmapMark, m.hasBitmap = copied, true
 	}
-	// Until the copy has ended, nobody knows what the bitmap counts from.
+	// Until the copy ends, the starting point of the bitmap is unknown.
 	if err := command("transaction", map[string]any{"actions": actions}, nil); err != nil {
 		return false, err
 	}
@@ -105,25 +105,25 @@ func (m *machine) copyDisk(ctx context.Context, disk string, size int64, to *os.
 			return false, errors.Join(ctx.Err(), err)
 		}
 		select {
-		case err = <-done: // it may have been quicker
-		case <-time.After(monitorTime):
-			return false, errors.Join(ctx.Err(), errors.New("QEMU does not end a copy"))
+		case err = <-done: // it may have finished before the cancellation
+		case <-time.After(qmpTimeout):
+			return false, errors.Join(ctx.Err(), errors.New("QEMU did not cancel the copy in time"))
 		}
 	}
 	switch {
 	case err == nil:
 		remember(next)
 	case !whole:
-		remember(since) // a copy that failed leaves the bitmap as it was
+		remember(since) // a failed copy leaves the bitmap unchanged
 	}
 	return whole, errors.Join(ctx.Err(), err)
 }
 
-// monitorTime is how long QEMU may take to answer a command that does not wait for a disk.
-const monitorTime = 30 * time.Second
+// qmpTimeout limits QMP commands that do not wait for a disk.
+const qmpTimeout = 30 * time.Second
 
-// jobEnded takes QEMU's word for the end of a job. Under mu.
-func (m *machine) jobEnded(event string, data map[string]any) {
+// onCopyJobEnded needs mu.
+func (m *qemuProcess) onCopyJobEnded(event string, data map[string]any) {
 	name, _ := data["device"].(string)
 	done := m.jobs[name]
 	if done == nil {
@@ -141,17 +141,17 @@ func (m *machine) jobEnded(event string, data map[string]any) {
 	}
 }
 
-// knows says whether QEMU's bitmap counts from the copy with that mark.
-func (m *machine) knows(mark string) bool {
+// tracksChangesSince reports whether QEMU's bitmap starts at the copy with that mark.
+func (m *qemuProcess) tracksChangesSince(mark string) bool {
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	return mark != "" && m.copied == mark
+	return mark != "" && m.bitmapMark == mark
 }
 
-// jobConcluded takes QEMU's word for the end of a job that only makes an image. Under mu.
-func (m *machine) jobConcluded(data map[string]any) {
+// onJobStatusChange signals the end of a job that creates an image. It needs mu.
+func (m *qemuProcess) onJobStatusChange(data map[string]any) {
 	id, _ := data["id"].(string)
-	if made := m.jobs[id]; made != nil && data["status"] == "concluded" && strings.HasPrefix(id, makeJob) {
+	if made := m.jobs[id]; made != nil && data["status"] == "concluded" && strings.HasPrefix(id, createJobPrefix) {
 		select {
 		case made <- nil:
 		default:
@@ -159,42 +159,41 @@ func (m *machine) jobConcluded(data map[string]any) {
 	}
 }
 
-// copyVolumes writes what the guest's volumes have now into a new file beside them, as
-// copyDisk does.
+// copyVolumes asks the guest to flush its volumes, then copies them to a new file; see copyDisk.
 func (s *shim) copyVolumes(ctx context.Context, r shimRequest) (whole bool, err error) {
 	s.mu.Lock()
-	m := s.machine
+	m := s.qemu
 	s.mu.Unlock()
 	if m == nil {
 		return false, ErrNotRunning
 	}
 	select {
-	case <-m.greeted: // while QEMU reads a template, its disks are not its own yet
+	case <-m.monitorReady: // QEMU does not own its disks until it has loaded its template
 	case <-ctx.Done():
 		return false, ctx.Err()
 	}
-	if err := m.frozenHere(); err != nil {
+	if err := m.checkNotFrozen(); err != nil {
 		return false, err
 	}
 	if reason := m.pauseReason(); reason != "" {
-		s.log.Warn("what programs did not write to the volumes yet is not in the copy", "error", reason)
+		s.log.Warn("cannot flush the volumes; the copy lacks unwritten data", "error", reason)
 	} else if err := s.syncVolumes(ctx); err != nil {
-		s.log.Warn("what programs did not write to the volumes yet is not in the copy", "error", err)
+		s.log.Warn("cannot flush the volumes; the copy lacks unwritten data", "error", err)
 	}
 	return s.writeCopy(ctx, m, r)
 }
 
-// writeCopy is copyVolumes without the guest's part.
-func (s *shim) writeCopy(ctx context.Context, m *machine, r shimRequest) (whole bool, err error) {
+// writeCopy is copyVolumes without the flush.
+func (s *shim) writeCopy(ctx context.Context, m *qemuProcess, r shimRequest) (whole bool, err error) {
 	if s.spec.VM.VolumeBytes == 0 {
-		return false, errors.New("it has no volumes")
+		return false, errors.New("the VM has no volumes")
 	}
 	if filepath.Base(r.Name) != r.Name {
-		return false, fmt.Errorf("%q is no name of a file", r.Name)
+		return false, fmt.Errorf("%q is not a file name", r.Name)
 	}
 	disk := filepath.Join(volumeDir(s.dir), diskFile)
-	if !m.knows(r.Since) {
-		if err := fits(disk, r.Room); err != nil {
+	if !m.tracksChangesSince(r.Since) {
+		if err := checkCopyFits(disk, r.Room); err != nil {
 			return false, err
 		}
 	}
@@ -214,20 +213,20 @@ func (s *shim) writeCopy(ctx context.Context, m *machine, r shimRequest) (whole 
 	return whole, nil
 }
 
-// fits says whether a copy of all that a disk has may be made.
-func fits(disk string, room uint64) error {
-	used, err := diskUse(disk)
+// checkCopyFits returns an error if a full copy of disk needs more than room bytes.
+func checkCopyFits(disk string, room uint64) error {
+	used, err := allocatedBytes(disk)
 	if err == nil && used > room {
-		err = fmt.Errorf("a copy of all needs %d MiB, and the disk of its node has %d MiB to spare", used>>20, room>>20)
+		err = fmt.Errorf("a full copy needs %d MiB, and the disk of its node has %d MiB to spare", used>>20, room>>20)
 	}
 	return err
 }
 
-// syncVolumes has the guest bring its volumes to their disk.
+// syncVolumes asks the guest to flush its volumes to their disk.
 func (s *shim) syncVolumes(ctx context.Context) error {
-	ctx, cancel := context.WithTimeout(ctx, monitorTime)
+	ctx, cancel := context.WithTimeout(ctx, qmpTimeout)
 	defer cancel()
-	conn, err := s.exec(&guest.ExecRequest{Argv: guest.SyncVolumes()})
+	conn, err := s.openExec(&guest.ExecRequest{Argv: guest.SyncVolumes()})
 	if err != nil {
 		return err
 	}
@@ -238,8 +237,7 @@ func (s *shim) syncVolumes(ctx context.Context) error {
 	return err
 }
 
-// copyFile makes a copy of a file whose holes stay holes. It costs nothing where the file
-// system can share blocks.
+// copyFile copies a file and preserves its holes. It uses a reflink if the file system can.
 func copyFile(to, from string) error {
 	in, err := os.Open(from)
 	if err != nil {

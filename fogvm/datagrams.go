@@ -17,7 +17,7 @@ import (
 	"github.com/formthefog/formation/p2p/panics"
 )
 
-// maxUDP is the longest that UDP over IPv4 has.
+// maxUDP is the largest UDP payload over IPv4.
 const maxUDP = 1<<16 - 1 - 20 - 8
 
 // dialUDP opens a UDP flow to a port of the guest.
@@ -33,12 +33,11 @@ func (n *network) dialUDP(port int) (net.Conn, error) {
 	return c, nil
 }
 
-// datagramIdle is how long a UDP flow into the guest may be silent: who opened it
-// may be gone without a word.
+// datagramIdle ends a silent UDP flow into the guest, whose client may have disappeared.
 const datagramIdle = 5 * time.Minute
 
-// relayDatagrams moves datagrams between a stream, where each has its length in
-// two bytes before it, and a UDP flow, until either ends. It closes both.
+// relayDatagrams copies datagrams between a UDP flow and a stream, where each has a two-byte length
+// prefix. It closes both when either ends.
 func relayDatagrams(stream, flow net.Conn) {
 	var both sync.WaitGroup
 	move := func(next func() error) {
@@ -65,7 +64,7 @@ func relayDatagrams(stream, flow net.Conn) {
 				return errors.New("the datagram is too long")
 			}
 			if _, err := flow.Write(in[:n]); errors.Is(err, net.ErrClosed) {
-				return err // any other is about this datagram: it is lost
+				return err // any other error only loses this datagram
 			}
 			return flow.SetReadDeadline(time.Now().Add(datagramIdle))
 		})
@@ -84,12 +83,11 @@ func relayDatagrams(stream, flow net.Conn) {
 	both.Wait()
 }
 
-// DialUDP opens a UDP flow to a port of the guest, as a stream that carries each
-// datagram with its length in two bytes, big endian, before it. Whether anybody
-// listens there does not show. A flow in which nothing goes in for five minutes
-// ends.
+// DialUDP opens a UDP flow to a port of the guest. On the returned stream each datagram has a
+// two-byte big-endian length prefix. DialUDP cannot tell whether anything listens on the port. The
+// flow ends after five minutes without a datagram to the guest.
 func (m *Manager) DialUDP(ctx context.Context, id string, port int) (net.Conn, error) {
-	inst, err := m.live(id)
+	inst, err := m.findRunning(id)
 	if err != nil {
 		return nil, err
 	}

@@ -11,9 +11,9 @@ import (
 	"strings"
 )
 
-// makeDisk creates a sparse ext4 image of size bytes. It appears under its name only
-// when complete and synced. One that is there is enlarged if need be; the guest then
-// lets its file system grow, which the host never reads.
+// makeDisk creates a sparse ext4 image of size bytes, which gets its name only when it is complete
+// and synced. An existing image is enlarged if necessary. The guest then grows the file system,
+// which the host never reads.
 func makeDisk(ctx context.Context, path string, size uint64) error {
 	info, err := os.Stat(path)
 	if err == nil {
@@ -32,18 +32,17 @@ func makeDisk(ctx context.Context, path string, size uint64) error {
 	}
 	err = f.Truncate(int64(size))
 	if err == nil {
-		err = mkfs(ctx, tmp)
+		err = formatExt4(ctx, tmp)
 	}
-	// A crash of the machine must not leave the name on an image of zeros, which
-	// would count as made.
+	// Without the sync, a host crash could leave an image of zeros under the final name.
 	if err == nil {
 		err = syncFile(f)
 	}
 	err = errors.Join(err, f.Close())
 	if err == nil {
-		moment("new disk made")
+		crashPoint("new disk made")
 		err = os.Rename(tmp, path)
-		moment("new disk named")
+		crashPoint("new disk named")
 	}
 	if err != nil {
 		return errors.Join(fmt.Errorf("make disk: %w", err), os.Remove(tmp))
@@ -60,14 +59,14 @@ func growDisk(path string, size uint64) error {
 		return fmt.Errorf("grow disk: %w", err)
 	}
 	err = f.Truncate(int64(size))
-	moment("grown")
+	crashPoint("grown")
 	if err := errors.Join(err, syncFile(f), f.Close()); err != nil {
 		return fmt.Errorf("grow disk: %w", err)
 	}
 	return nil
 }
 
-func mkfs(ctx context.Context, path string) error {
+func formatExt4(ctx context.Context, path string) error {
 	cmd := exec.CommandContext(ctx, "mkfs.ext4", mkfsArgs(path)...)
 	cmd.Env = append(os.Environ(), "E2FSPROGS_FAKE_TIME=1", "SOURCE_DATE_EPOCH=1", "MKE2FS_CONFIG=/dev/null")
 	if out, err := cmd.CombinedOutput(); err != nil {
@@ -76,9 +75,9 @@ func mkfs(ctx context.Context, path string) error {
 	return nil
 }
 
-// mkfsArgs: everything named, so that the host's mke2fs.conf and clock do not
-// matter. The file is fresh and all zeros, so the inode tables need no writing,
-// now or later in the guest. No reserved blocks: the disk is the guest's own.
+// mkfsArgs sets every option, so that the host's mke2fs.conf and clock do not matter. The new file
+// is all zeros, so neither host nor guest has to write the inode tables. No blocks are reserved,
+// because the whole disk belongs to the guest.
 func mkfsArgs(path string) []string {
 	return []string{
 		"-q", "-F", "-t", "ext4", "-b", "4096", "-I", "256", "-i", "16384", "-m", "0", "-L", "formation",

@@ -1,32 +1,30 @@
-// Package fogvm runs virtual machines and keeps them as they are wanted.
+// Package fogvm runs virtual machines and keeps them in their desired state.
 //
-// A Manager is given the whole set of wanted VMs with Sync and closes the gap
-// in the background: it prepares disks and the initramfs, starts one shim
-// process per VM (RunShim, the body of `formd vm DIR`), follows it, relaunches
-// what dies, and stops what is not wanted any more. The shim owns
-// QEMU, the VM's user-mode network, its console and log files and the control
-// channel, and serves them on a unix socket in the VM's run directory.
+// Manager.Sync receives the complete set of desired VMs. In the background the Manager prepares
+// disks and the initramfs, starts one shim process per VM (RunShim, the body of `formd vm DIR`),
+// watches it, restarts VMs that die, and stops VMs that are no longer desired. The shim owns QEMU,
+// the VM's user-mode network, its console and log files and the control channel. It serves them on
+// a unix socket in the VM's run directory. A shim may be of an older version than the Manager, so
+// their protocol and files must stay compatible.
 //
 // Guarantees:
 //   - Sync is idempotent. Two VMs with different IDs never share a disk.
-//   - VMs outlive the Manager: a new one finds them by their run directories
-//     and adopts them without a reboot. A run directory whose shim is gone is
-//     cleaned before it is used again.
-//   - A shim that dies takes its QEMU with it (parent-death signal).
-//   - VCPU and MemoryBytes are what QEMU is given, DiskBytes is the size of the
-//     guest's block device, unless its disk is larger already.
-//   - A disk that holds data is deleted only when Discard says so, or a week after
-//     it was set aside (see Aside), or when the host has no room for it. An end of
-//     the Manager at any moment loses none.
-//   - Stop asks the guest's agent, then presses the ACPI power button, then
-//     sends SIGINT, then SIGKILL, each after a stated time. A shim that gets
-//     SIGTERM, as from a host that goes down, stops its VM in the same way.
-//   - After a VM is deleted no process, socket or cgroup of it is left, and no
-//     folder but for a disk that was set aside.
+//   - VMs outlive the Manager: a new Manager finds them by their run directories and adopts them
+//     without a reboot. A run directory whose shim is gone is cleaned before it is used again.
+//   - When a shim dies, its QEMU dies too (parent-death signal).
+//   - QEMU gets exactly VCPU and MemoryBytes. The guest's block device has DiskBytes, unless its
+//     disk is already larger.
+//   - A disk with data is deleted only if Discard selects it, a week after it was set aside (see
+//     Aside), or when the host runs out of space. A crash of the Manager never loses one.
+//   - A stop asks the guest's agent, then presses the ACPI power button, then sends SIGINT, then
+//     SIGKILL, each after a timeout. A shim that gets SIGTERM, for example when the host shuts
+//     down, stops its VM in the same way.
+//   - A deleted VM leaves no process, socket or cgroup, and no folder except a set-aside disk.
 //
-// Non-guarantees: cgroups are best effort (without a writable hierarchy whose
-// memory, cpu and pids controllers can be had the VM runs without those limits,
-// and the shim's log says so); VMs of the fake driver end with
-// the process; a guest is never trusted, but a hypervisor escape is bounded
-// only by QEMU's sandbox and its unprivileged user.
+// Non-guarantees:
+//   - Cgroups are best effort. Without a writable hierarchy with the memory, cpu and pids
+//     controllers, the VM runs without those limits, and the shim logs a warning.
+//   - VMs of the fake driver end with the process.
+//   - A guest is never trusted, but only QEMU's sandbox and its unprivileged user contain a
+//     hypervisor escape.
 package fogvm

@@ -25,7 +25,7 @@ import (
 )
 
 func TestMayReach(t *testing.T) {
-	host := prefixes("203.0.113.5/24", "198.51.100.7/32", "2001:db8::5/64")
+	host := mustParsePrefixes("203.0.113.5/24", "198.51.100.7/32", "2001:db8::5/64")
 	for _, tt := range []struct {
 		to       string
 		bare     bool // without allowance
@@ -76,11 +76,11 @@ func TestMayReach(t *testing.T) {
 		if got := mayReach(to, nil, host); got != tt.bare {
 			t.Errorf("%s: %v, want %v", to, got, tt.bare)
 		}
-		if got := mayReach(to, prefixes(tt.allowed), host); got != tt.allowing {
+		if got := mayReach(to, mustParsePrefixes(tt.allowed), host); got != tt.allowing {
 			t.Errorf("%s with %s allowed: %v, want %v", to, tt.allowed, got, tt.allowing)
 		}
 	}
-	if mayReach(netip.Addr{}, prefixes("0.0.0.0/0"), nil) {
+	if mayReach(netip.Addr{}, mustParsePrefixes("0.0.0.0/0"), nil) {
 		t.Error("no address at all is reached")
 	}
 }
@@ -108,7 +108,7 @@ func newTenant(t *testing.T, allowed ...string) *tenant {
 	listen(t, x.ns)
 	listen(t, lan)
 	var err error
-	if x.network, err = newNetwork(defaultLimits, prefixes(allowed...), slog.New(slog.NewTextHandler(&x.log, nil))); err != nil {
+	if x.network, err = newNetwork(defaultLimits, mustParsePrefixes(allowed...), slog.New(slog.NewTextHandler(&x.log, nil))); err != nil {
 		t.Fatal(err)
 	}
 	t.Cleanup(x.close)
@@ -307,7 +307,7 @@ func TestGuestReachesNoOtherGuest(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer l.Close()
-	if c, err := other.dial(t.Context(), echoPort); err != nil {
+	if c, err := other.dialTCP(t.Context(), echoPort); err != nil {
 		t.Fatalf("the other guest does not answer its own host: %v", err)
 	} else {
 		c.Close()
@@ -333,7 +333,7 @@ func TestGuestReachesNoLoopback(t *testing.T) {
 		t.Fatal("all is allowed, and not reached")
 	}
 	for _, a := range []string{"127.0.0.1", "127.3.2.1", "0.0.0.0"} {
-		n, err := newNetwork(defaultLimits, prefixes("0.0.0.0/0"), slog.New(slog.DiscardHandler))
+		n, err := newNetwork(defaultLimits, mustParsePrefixes("0.0.0.0/0"), slog.New(slog.DiscardHandler))
 		if err != nil {
 			t.Fatal(err)
 		}

@@ -10,18 +10,17 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// Event is what happened to a VM on this host.
+// Event describes something that happened to a VM on this host.
 type Event struct {
 	ID   string // of the VM
 	What EventKind
-	// Reason says why, in words; empty for Began and Rebooted, and where the end was asked for. For
-	// OnBridge it is the address, as 192.168.1.20/24, and for DiskBack since when the disk was
-	// set aside, by RFC 3339.
+	// Reason is a text for users. It is empty for Began, Rebooted and a requested stop. For
+	// OnBridge it is the address, such as 192.168.1.20/24. For DiskBack it is the RFC 3339 time at
+	// which the disk was set aside.
 	Reason string
-	// Cause is the kind of an end.
+	// Cause is set for Ended.
 	Cause Cause
-	// Retry is after how long the VM is started again, if it is wanted still; zero: it
-	// is not.
+	// Retry is the delay before the VM is started again, if it is still desired; zero: no retry.
 	Retry time.Duration
 }
 
@@ -34,33 +33,33 @@ const (
 	Ended      EventKind = "ended"       // it ran, and ended
 	NotStarted EventKind = "not-started" // it could not be started
 
-	Rebooted   EventKind = "rebooted"    // its guest booted again, by its own wish
-	NewSecrets EventKind = "new-secrets" // its guest got others while it ran
+	Rebooted   EventKind = "rebooted"    // the guest rebooted itself
+	NewSecrets EventKind = "new-secrets" // the running guest received changed secrets
 
-	DiskBack EventKind = "disk-back" // it goes on with a disk that was set aside here
+	DiskBack EventKind = "disk-back" // it uses a disk that was set aside here
 
 	OnBridge    EventKind = "on-bridge"     // the operator's network gave its guest an address
-	NotOnBridge EventKind = "not-on-bridge" // and gave none, or took it back
+	NotOnBridge EventKind = "not-on-bridge" // the network gave no address, or withdrew it
 )
 
-// Cause is why a VM ended, in one of few words.
+// Cause classifies why a VM ended.
 type Cause string
 
 // Causes of an end.
 const (
 	CauseAsked    Cause = "asked"    // its replica was stopped, changed, or left this node
 	CauseSignal   Cause = "signal"   // something killed QEMU
-	CauseQEMU     Cause = "qemu"     // QEMU ended by itself, or could not run
-	CausePanic    Cause = "panic"    // the guest's kernel
+	CauseQEMU     Cause = "qemu"     // QEMU exited, or could not run
+	CausePanic    Cause = "panic"    // the guest's kernel panicked
 	CausePowerOff Cause = "poweroff" // the guest powered itself off, or reset
 	CauseBoot     Cause = "boot"     // the guest did not come up
 	CauseOther    Cause = "other"
 )
 
-// Causes are all there are.
+// Causes lists every Cause.
 var Causes = []Cause{CauseAsked, CauseSignal, CauseQEMU, CausePanic, CausePowerOff, CauseBoot, CauseOther}
 
-// Words that begin a shim's reason for an end.
+// Prefixes of the reason that a shim gives when its VM ends. Other versions match on them.
 const (
 	endedBySignal = "QEMU ended by "
 	endedQEMU     = "QEMU ended"
@@ -71,8 +70,7 @@ const (
 	endedSecrets  = "its secrets did not come"
 )
 
-// causeOf is the cause by the reason that a shim gave. The shim may be of an earlier
-// version, which knew reasons alone.
+// causeOf derives the cause from a shim's reason, because older shims report only the text.
 func causeOf(reason string) Cause {
 	for _, c := range []struct {
 		begin string
@@ -88,8 +86,7 @@ func causeOf(reason string) Cause {
 	return CauseOther
 }
 
-// processEnd says how QEMU ended.
-func processEnd(exit error) string {
+func describeExit(exit error) string {
 	var e *exec.ExitError
 	if errors.As(exit, &e) {
 		if s, ok := e.Sys().(syscall.WaitStatus); ok && s.Signaled() {
@@ -99,7 +96,7 @@ func processEnd(exit error) string {
 	return endedQEMU + ": " + exit.Error()
 }
 
-func (m *Manager) tell(e Event) {
+func (m *Manager) emitEvent(e Event) {
 	if m.cfg.Told != nil {
 		m.cfg.Told(e)
 	}

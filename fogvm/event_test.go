@@ -17,8 +17,8 @@ func TestEndsHaveCauses(t *testing.T) {
 	killed := exec.Command("sh", "-c", "kill -9 $$").Run()
 	failed := exec.Command("sh", "-c", "exit 3").Run()
 	for reason, want := range map[string]Cause{
-		processEnd(killed):                            CauseSignal,
-		processEnd(failed):                            CauseQEMU,
+		describeExit(killed):                          CauseSignal,
+		describeExit(failed):                          CauseQEMU,
 		"QEMU ended: signal: killed":                  CauseSignal,
 		"QEMU ended":                                  CauseQEMU,
 		"the guest's kernel panicked: Kernel panic":   CausePanic,
@@ -30,7 +30,7 @@ func TestEndsHaveCauses(t *testing.T) {
 			t.Errorf("%q: cause %s, want %s", reason, got, want)
 		}
 	}
-	if got := processEnd(killed); got != "QEMU ended by SIGKILL" {
+	if got := describeExit(killed); got != "QEMU ended by SIGKILL" {
 		t.Errorf("killed: %q", got)
 	}
 }
@@ -120,7 +120,7 @@ func TestRebootsAreTold(t *testing.T) {
 		{ShimPID: 7, StartedAt: start(4), AgentAt: start(5), PID: 9},
 		{ShimPID: 10, StartedAt: start(6), PID: 11}, // its owner changed it
 	} {
-		w.follow(s)
+		w.applyStatus(s)
 	}
 	if len(told) != 1 || told[0] != Rebooted {
 		t.Errorf("told %v", told)

@@ -17,31 +17,28 @@ import (
 	"github.com/formthefog/formation/fogvm/guest"
 )
 
-// FakeClosedPort is the TCP port on which nothing listens in a fake VM, unless its
-// Fake has Serve.
+// FakeClosedPort is a TCP port that is closed in every fake VM, unless Fake.Serve is set.
 const FakeClosedPort = 9
 
-// Fake is the memory of a fake hypervisor: VMs that are only bookkeeping. Keep
-// one Fake over several Managers and VMs outlive a Manager as real ones do. The
-// zero value is ready.
+// Fake is the state of a fake hypervisor, whose VMs exist only in memory. If several Managers use
+// one Fake in turn, its VMs outlive each Manager, as real VMs do. The zero value is ready to use.
 type Fake struct {
-	// Script, if set, is asked at each start how the VM is to behave.
+	// Script, if set, is called at each start and returns how the VM behaves.
 	Script func(vm VM) FakeRun
 	// Serve, if set, is the server behind every port of every VM; the default
 	// answers HTTP requests with "hello from ID\n" and echoes anything else.
 	Serve func(id string, port int, conn net.Conn)
-	// Mesh, if set, is the guest of every VM that has a place on the mesh: its
-	// WireGuard public key, and what it does with its datagrams until port ends;
-	// it closes port. The default has a key that nobody knows the other half of,
-	// and answers nobody.
+	// Mesh, if set, simulates the guest of each VM on the mesh. It returns the guest's WireGuard
+	// public key, and a function that serves the port until it ends and then closes it. The default
+	// guest has a random public key and never answers.
 	Mesh func(id string) (public [32]byte, serve func(port *MeshPort))
-	// News, if set, is told the statements of each round that a guest is told.
+	// News, if set, receives the statements of each round that is sent to a guest.
 	News func(id string, statements [][]byte)
 
-	// fault, if set, is asked with the VM's ID before an operation ("adopt",
-	// "watch", "authorize", "secrets", "last-copy"), which fails if there is an error.
+	// fault, if set, is called with the VM's ID before an operation ("adopt", "watch", "authorize",
+	// "secrets", "last-copy"). An error makes the operation fail.
 	fault func(op, id string) error
-	// atEnd, if set, is what the program of a VM does when it is asked to end.
+	// atEnd, if set, simulates the last actions of a VM's program when it is asked to stop.
 	atEnd func(id string)
 
 	mu  sync.Mutex
@@ -60,7 +57,7 @@ type FakeRun struct {
 	StartError error         // the start fails
 	ReadyAfter time.Duration // time from start to ready
 	Unhealthy  string        // never ready; the reason
-	DieAfter   time.Duration // ends by itself, with DieReason; 0: never
+	DieAfter   time.Duration // crashes after this time, with DieReason; 0: never
 	DieReason  string
 	StopAfter  time.Duration // time a stop takes
 }
@@ -72,8 +69,8 @@ func newFake(f *Fake) (hypervisor, error) {
 	return &fakeHypervisor{f}, nil
 }
 
-// authorized are the SSH keys of a running VM; nil when it does not run.
-func (f *Fake) authorized(id string) []string {
+// authorizedKeys returns the SSH keys of a running VM, or nil.
+func (f *Fake) authorizedKeys(id string) []string {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	for _, vm := range f.vms {
@@ -86,7 +83,7 @@ func (f *Fake) authorized(id string) []string {
 	return nil
 }
 
-// Secrets are those of a running VM; nil when it does not run or has none.
+// Secrets returns the secrets of a running VM, or nil.
 func (f *Fake) Secrets(id string) []guest.Secret {
 	f.mu.Lock()
 	defer f.mu.Unlock()
@@ -100,12 +97,12 @@ func (f *Fake) Secrets(id string) []guest.Secret {
 	return nil
 }
 
-// Kill ends a running VM as a crash would; false when it does not run.
+// Kill ends a running VM as a crash would. It returns false if the VM is not running.
 func (f *Fake) Kill(id, reason string) bool {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	for _, vm := range f.vms {
-		if vm.vm.ID == id && vm.end(reason) {
+		if vm.vm.ID == id && vm.terminate(reason) {
 			return true
 		}
 	}
@@ -114,9 +111,9 @@ func (f *Fake) Kill(id, reason string) bool {
 
 type fakeHypervisor struct{ f *Fake }
 
-func (h *fakeHypervisor) accel() (string, string) { return "fake", "" }
+func (h *fakeHypervisor) accelerator() (string, string) { return "fake", "" }
 
-func (h *fakeHypervisor) start(_ context.Context, dir string, vm VM) (instance, error) {
+func (h *fakeHypervisor) start(_ context.Context, dir string, vm VM) (runningVM, error) {
 	var run FakeRun
 	if h.f.Script != nil {
 		run = h.f.Script(vm)
@@ -133,13 +130,13 @@ func (h *fakeHypervisor) start(_ context.Context, dir string, vm VM) (instance, 
 	if err != nil {
 		return nil, err
 	}
-	moment("disk there")
+	crashPoint("disk there")
 	if err := errors.Join(disk.Truncate(int64(vm.DiskBytes)), disk.Close(),
 		os.WriteFile(filepath.Join(dir, appLog), fmt.Appendf(nil, "%s started\n", vm.ID), 0o600),
 		writeJSONFile(filepath.Join(dir, specFile), shimSpec{VM: vm})); err != nil {
 		return nil, err
 	}
-	moment("defined")
+	crashPoint("defined")
 	key, err := guest.NewHostKey()
 	if err != nil {
 		return nil, err
@@ -154,7 +151,7 @@ func (h *fakeHypervisor) start(_ context.Context, dir string, vm VM) (instance, 
 	}
 	h.f.vms[dir] = v
 	h.f.mu.Unlock()
-	v.begin(func() {
+	v.playScript(func() {
 		h.f.mu.Lock()
 		defer h.f.mu.Unlock()
 		if h.f.vms[dir] == v {
@@ -172,7 +169,7 @@ func fakeDisk(path string, size uint64) error {
 	return errors.Join(f.Truncate(int64(size)), f.Close())
 }
 
-func (h *fakeHypervisor) adopt(_ context.Context, dir string) (instance, error) {
+func (h *fakeHypervisor) adopt(_ context.Context, dir string) (runningVM, error) {
 	if err := h.f.faultOf("adopt", filepath.Base(dir)); err != nil {
 		return nil, err
 	}
@@ -184,7 +181,7 @@ func (h *fakeHypervisor) adopt(_ context.Context, dir string) (instance, error) 
 	return nil, ErrNotRunning
 }
 
-// fakeVM implements instance.
+// fakeVM implements runningVM.
 type fakeVM struct {
 	dir   string
 	f     *Fake
@@ -196,32 +193,32 @@ type fakeVM struct {
 	mu      sync.Mutex
 	status  Status
 	secrets []guest.Secret
-	held    Status        // what it will be when it may run; Phase is empty while it does
+	held    Status        // the status to restore on resume; Phase is empty unless the VM is paused
 	changed chan struct{} // closed and renewed at each change
 	once    sync.Once
 	onEnd   func()
 }
 
-func (v *fakeVM) begin(onEnd func()) {
+func (v *fakeVM) playScript(onEnd func()) {
 	v.onEnd = onEnd
 	if v.vm.Fenced {
-		v.hold(0)
+		v.setLease(0)
 	}
 	switch {
 	case v.run.Unhealthy != "":
-		v.set(func(s *Status) { s.Phase, s.Reason = Unhealthy, v.run.Unhealthy })
+		v.updateStatus(func(s *Status) { s.Phase, s.Reason = Unhealthy, v.run.Unhealthy })
 	case v.run.ReadyAfter == 0:
-		v.ready()
+		v.becomeReady()
 	default:
-		time.AfterFunc(v.run.ReadyAfter, v.ready)
+		time.AfterFunc(v.run.ReadyAfter, v.becomeReady)
 	}
 	if v.run.DieAfter > 0 {
-		time.AfterFunc(v.run.DieAfter, func() { v.end(v.run.DieReason) })
+		time.AfterFunc(v.run.DieAfter, func() { v.terminate(v.run.DieReason) })
 	}
 }
 
-func (v *fakeVM) ready() {
-	v.set(func(s *Status) {
+func (v *fakeVM) becomeReady() {
+	v.updateStatus(func(s *Status) {
 		if v.held.Phase != "" {
 			s = &v.held
 		}
@@ -231,7 +228,7 @@ func (v *fakeVM) ready() {
 	})
 }
 
-func (v *fakeVM) set(change func(*Status)) {
+func (v *fakeVM) updateStatus(change func(*Status)) {
 	v.mu.Lock()
 	defer v.mu.Unlock()
 	change(&v.status)
@@ -239,14 +236,14 @@ func (v *fakeVM) set(change func(*Status)) {
 	v.changed = make(chan struct{})
 }
 
-// end says whether this was the end; an empty reason means it was asked for.
-func (v *fakeVM) end(reason string) (ended bool) {
+// terminate reports whether this call ended the VM. An empty reason means a requested stop.
+func (v *fakeVM) terminate(reason string) (ended bool) {
 	v.once.Do(func() {
 		ended = true
 		if v.f.atEnd != nil && reason == "" {
 			v.f.atEnd(v.vm.ID)
 		}
-		v.set(func(s *Status) {
+		v.updateStatus(func(s *Status) {
 			s.Phase, s.Ready, s.Reason, s.PID, s.ShimPID, s.HeldUntil = Stopped, false, reason, 0, 0, 0
 			if reason != "" {
 				s.Phase = Failed
@@ -296,11 +293,11 @@ func (v *fakeVM) stop(ctx context.Context, _ bool) error {
 			return ctx.Err()
 		}
 	}
-	v.end("")
+	v.terminate("")
 	return nil
 }
 
-func (v *fakeVM) tell(_ context.Context, req shimRequest) error {
+func (v *fakeVM) call(_ context.Context, req shimRequest) error {
 	if err := v.f.faultOf(req.Op, v.vm.ID); err != nil {
 		return err
 	}
@@ -308,7 +305,7 @@ func (v *fakeVM) tell(_ context.Context, req shimRequest) error {
 		return v.growDisks(req.Grow)
 	}
 	if req.Op == opHold {
-		v.hold(req.Until)
+		v.setLease(req.Until)
 		return nil
 	}
 	v.mu.Lock()
@@ -328,7 +325,7 @@ func (v *fakeVM) growDisks(to growth) error {
 		err = fakeDisk(filepath.Join(volumeDir(v.dir), diskFile), to.VolumeBytes)
 	}
 	if err == nil {
-		v.set(func(s *Status) { s.Restart = to.Restart })
+		v.updateStatus(func(s *Status) { s.Restart = to.Restart })
 	}
 	return err
 }
@@ -369,7 +366,7 @@ func (v *fakeVM) open(_ context.Context, req shimRequest) (net.Conn, error) {
 
 func (v *fakeVM) copyVolumes(req shimRequest) shimReply {
 	dir, reply := volumeDir(v.dir), shimReply{Whole: true, Raw: true}
-	err := fits(filepath.Join(dir, diskFile), req.Room)
+	err := checkCopyFits(filepath.Join(dir, diskFile), req.Room)
 	if err == nil {
 		err = copyFile(filepath.Join(dir, req.Name), filepath.Join(dir, diskFile))
 	}
@@ -379,7 +376,7 @@ func (v *fakeVM) copyVolumes(req shimRequest) shimReply {
 	return reply
 }
 
-// meshOf is the guest's part in the mesh; the key is empty when it has none.
+// meshOf returns the guest's mesh handler and key. The key is empty if the VM is not on the mesh.
 func (f *Fake) meshOf(vm VM) (serve func(*MeshPort), key string) {
 	var public [32]byte
 	serve = func(p *MeshPort) {
@@ -398,7 +395,7 @@ func (f *Fake) meshOf(vm VM) (serve func(*MeshPort), key string) {
 	return serve, keyText(public)
 }
 
-// serveNews takes rounds of statements and believes nothing of them.
+// serveNews receives rounds of statements without verifying them.
 func (v *fakeVM) serveNews(c net.Conn) {
 	var told [][]byte
 	for {
@@ -426,7 +423,7 @@ func (v *fakeVM) serveExec(req guest.ExecRequest, c net.Conn) {
 			return
 		}
 	}
-	// The client may have left; then nobody wants the code.
+	// The client may be gone.
 	_ = guest.WriteFrame(c, guest.FrameExit, make([]byte, 4))
 }
 

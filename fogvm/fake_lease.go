@@ -6,16 +6,16 @@ import (
 	"github.com/formthefog/formation/fogvm/boottime"
 )
 
-// hold lets the VM run until then, and pauses it at that time as a shim would.
-func (v *fakeVM) hold(until time.Duration) {
-	v.set(func(s *Status) {
-		s.Fenced, s.HeldUntil = true, heldUntil(s.HeldUntil, until)
-		v.fence(s)
+// setLease lets the VM run until the given time, and then pauses it as a shim would.
+func (v *fakeVM) setLease(until time.Duration) {
+	v.updateStatus(func(s *Status) {
+		s.Fenced, s.HeldUntil = true, newLeaseEnd(s.HeldUntil, until)
+		v.applyLease(s)
 	})
 }
 
-// fence brings the status in line with the lease.
-func (v *fakeVM) fence(s *Status) {
+// applyLease updates the status to match the lease.
+func (v *fakeVM) applyLease(s *Status) {
 	if s.ShimPID == 0 {
 		return // it has ended
 	}
@@ -29,6 +29,6 @@ func (v *fakeVM) fence(s *Status) {
 		*s, v.held = v.held, Status{}
 	}
 	if left > 0 {
-		time.AfterFunc(left, func() { v.set(v.fence) })
+		time.AfterFunc(left, func() { v.updateStatus(v.applyLease) })
 	}
 }

@@ -64,17 +64,17 @@ func (h *tableHost) converge() error {
 		w := h.workers[s.ID]
 		eventually(h.t, time.Minute, "the fake forgets a VM that has ended", func() bool {
 			_, err := h.hyp.adopt(h.t.Context(), w.dir)
-			return w.running() != nil || errors.Is(err, ErrNotRunning)
+			return w.currentVM() != nil || errors.Is(err, ErrNotRunning)
 		})
-		w.forgive()
-		gone, _, err := w.step(h.t.Context())
+		w.resetBackoff()
+		gone, _, err := w.reconcileStep(h.t.Context())
 		switch {
 		case err != nil:
 			return err
 		case gone:
-			h.retire(s.ID, w)
+			h.retireWorker(s.ID, w)
 		case h.vm.Run:
-			w.keepData()
+			w.markHasData()
 		}
 	}
 	return nil
@@ -141,7 +141,7 @@ func (h *tableHost) checkpointRows() map[string]int {
 func (h *tableHost) noLeftovers() {
 	h.t.Helper()
 	h.must(filepath.WalkDir(filepath.Join(h.cfg.Dir, volumesDir), func(path string, _ fs.DirEntry, err error) error {
-		for _, prefix := range []string{".copy", ".new", diskFile + ".next", takenPrefix} {
+		for _, prefix := range []string{".copy", ".new", diskFile + ".next", receivingPrefix} {
 			if strings.HasPrefix(filepath.Base(path), prefix) {
 				h.t.Errorf("%s is left", path)
 			}
@@ -182,7 +182,7 @@ func smallDisk(t *testing.T) (dir string, fill, empty func() error) {
 // eachStep calls at before flow, and at each moment and each sync of it.
 func eachStep(flow func() error, at func(n int, what string)) error {
 	n, inside, sync := 0, false, syncFile
-	moment = func(what string) {
+	crashPoint = func(what string) {
 		if !inside {
 			inside = true
 			at(n, what)
@@ -190,11 +190,11 @@ func eachStep(flow func() error, at func(n int, what string)) error {
 		}
 	}
 	syncFile = func(f *os.File) error {
-		moment("sync of " + strings.TrimRight(filepath.Base(f.Name()), "-0123456789"))
+		crashPoint("sync of " + strings.TrimRight(filepath.Base(f.Name()), "-0123456789"))
 		return sync(f)
 	}
-	defer func() { moment, syncFile = func(string) {}, sync }()
-	moment("the beginning")
+	defer func() { crashPoint, syncFile = func(string) {}, sync }()
+	crashPoint("the beginning")
 	return flow()
 }
 

@@ -73,10 +73,10 @@ func firstDiskIsBack(h *tableHost) {
 
 // makeGarbage leaves an expired disk, expired volumes and expired checkpoints below rows-11.
 func makeGarbage(h *tableHost) {
-	h.must(h.checkpointOfTheHour(h.t.Context(), h.vm.ID))
+	h.must(h.takePeriodicCheckpoint(h.t.Context(), h.vm.ID))
 	h.must(h.release("second", "2"))
 	h.insert(10)
-	h.must(h.checkpointOfTheHour(h.t.Context(), h.vm.ID))
+	h.must(h.takePeriodicCheckpoint(h.t.Context(), h.vm.ID))
 	h.insert(11)
 	h.must(h.TakeCheckpoint(h.t.Context(), h.vm.ID, "rows-11", ""))
 	h.must(saveVolumesNote(h.volumesOf("old-0"), volumesNote{VM: "old-0", Left: h.clock, Deleted: h.clock}))
@@ -84,7 +84,7 @@ func makeGarbage(h *tableHost) {
 }
 
 func noGarbage(h *tableHost) {
-	left, err := filepath.Glob(filepath.Join(h.cfg.Dir, goneMark+"*"))
+	left, err := filepath.Glob(filepath.Join(h.cfg.Dir, trashPrefix+"*"))
 	if err != nil || len(left) > 0 || len(h.Aside()) > 0 || len(h.UnusedVolumes()) > 0 {
 		h.t.Errorf("left: %v, %+v, %+v, %v", left, h.Aside(), h.UnusedVolumes(), err)
 	}
@@ -120,7 +120,7 @@ var flows = []flow{
 			return h.converge()
 		}},
 	{name: "garbage collection", prepare: makeGarbage, rows: 11, kept: []int{3, 4, 8, 11}, check: noGarbage,
-		run: func(h *tableHost) error { return errors.Join(h.thinCheckpoints(), h.tidyOnce()) }},
+		run: func(h *tableHost) error { return errors.Join(h.pruneCheckpoints(), h.tidyOnce()) }},
 }
 
 func (f flow) host(t *testing.T, dir string) *tableHost {

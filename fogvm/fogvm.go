@@ -10,82 +10,79 @@ import (
 	"github.com/formthefog/formation/fogvm/guest"
 )
 
-// VM is one wanted virtual machine. It is plain data: two equal VMs are the
-// same wish, and Sync of an unchanged VM does nothing.
+// VM is the desired state of one virtual machine. It is plain data: Sync of an unchanged VM does
+// nothing.
 type VM struct {
-	// ID names the machine and its run directory, unique on this host:
-	// "<instance>-<slot>". 1 to 128 characters of [A-Za-z0-9._-], not starting
-	// with a dot.
+	// ID names the VM and its run directory, and is unique on this host: "<instance>-<slot>". It
+	// has 1 to 128 characters of [A-Za-z0-9._-], and does not start with a dot.
 	ID string `json:"id"`
-	// Incarnation names the VM's disk. When it changes the disk is set aside, and the
-	// VM has the one of the new name: from among those set aside, or an empty one.
+	// Incarnation names the VM's disk. When it changes, the old disk is set aside. The VM then gets
+	// the set-aside disk with the new name, or an empty disk.
 	Incarnation string `json:"incarnation"`
-	// OwnerKey is whose VM it is. It is kept with the disk; see Manager.Discard.
+	// OwnerKey identifies the VM's owner. It is stored with the disk; see Manager.Discard.
 	OwnerKey string `json:"owner_key,omitempty"`
-	// Pack is the CID of the pack whose files Lowers are. It is kept with the disk, which
-	// fits no other pack's files; "": not known.
+	// Pack is the CID of the pack that Lowers belong to; "": unknown. It is stored with the disk,
+	// which works only with that pack's files.
 	Pack string `json:"pack,omitempty"`
 	// Run false stops the VM and keeps its disk.
 	Run bool `json:"run"`
-	// StopTimeout is how long the guest may take to shut down, half of it for its
-	// programs to end; zero: Config.StopTimeout. It counts from the next start on.
+	// StopTimeout is how long the guest may take to shut down; its programs get half of it. Zero
+	// means Config.StopTimeout. A change applies from the next start.
 	StopTimeout time.Duration `json:"stop_timeout,omitempty"`
-	// Restart: when it changes the VM is stopped and started as it is wanted by then,
-	// with its disk: other layers, more memory, a larger disk.
+	// Restart triggers a restart when it changes. The VM keeps its disk, and starts with the
+	// current values of the other fields: other layers, more memory, a larger disk.
 	Restart uint64 `json:"restart"`
-	// Settings is as Restart, but stays the same for another pack and for other sizes of
-	// disks. While it does, a ready VM gets larger disks without being stopped. 0: not known.
+	// Settings is like Restart, but does not change with the pack or the disk sizes. While it is
+	// unchanged, the disks of a ready VM grow without a restart. 0: unknown.
 	Settings uint64 `json:"settings,omitempty"`
 
-	// Kernel is a bzImage, Initrd the base's cpio of kernel modules with its
-	// load list (guest.ModuleList). Both are paths on this host, only read.
+	// Kernel is a bzImage. Initrd is the base's cpio archive of kernel modules, with their load
+	// list (guest.ModuleList). Both are paths on this host, and are only read.
 	Kernel string `json:"kernel"`
 	Initrd string `json:"initrd"`
-	// Lowers are squashfs images, topmost first, the root filesystem last;
-	// 1 to guest.MaxLowers.
+	// Lowers are 1 to guest.MaxLowers squashfs images, topmost first, the root file system last.
 	Lowers []string `json:"lowers"`
-	// Toolbox is how many of the last Lowers are no part of the root. They are the base of a
-	// container image, whose guest borrows kernel modules and tools from them.
+	// Toolbox is the number of trailing Lowers that are not part of the root. They are the base
+	// from which the guest of a container image borrows kernel modules and tools.
 	Toolbox int `json:"toolbox,omitempty"`
 
-	// VCPU is 1 to 128. MemoryBytes is 128 MiB to 256000 MiB and a multiple of
-	// 1 MiB. DiskBytes is the size of the guest's writable disk, a multiple of
-	// 4 KiB, at least 64 MiB; the file on the host is sparse. A disk that is there
-	// grows to it with the next Restart; one that is larger stays as it is.
+	// VCPU is 1 to 128. MemoryBytes is 128 MiB to 256000 MiB, in whole MiB. DiskBytes is the size
+	// of the guest's writable disk, a sparse file: at least 64 MiB, and a multiple of 4 KiB. An
+	// existing disk grows to that size at the next Restart, and never shrinks.
 	VCPU        int    `json:"vcpu"`
 	MemoryBytes uint64 `json:"memory_bytes"`
 	DiskBytes   uint64 `json:"disk_bytes"`
-	// VolumeBytes is the size of the disk that has the volumes of Guest, as DiskBytes; 0:
-	// there are none. It belongs to the VM's ID, whatever its Incarnation is.
+	// VolumeBytes is the size of the disk for Guest's volumes, with the rules of DiskBytes; 0: no
+	// volumes. That disk belongs to the VM's ID, regardless of Incarnation.
 	VolumeBytes uint64 `json:"volume_bytes,omitempty"`
 
-	// Fenced: it runs only while Manager.RunUntil lets it, and starts paused.
+	// Fenced makes the VM start paused, and run only as long as Manager.RunUntil allows.
 	Fenced bool `json:"fenced,omitempty"`
 
 	Guest guest.Config `json:"guest"`
 
-	// AwaitSecrets: the guest is not configured before it was given its secrets.
+	// AwaitSecrets delays the guest's configuration until it has received its secrets.
 	AwaitSecrets bool `json:"await_secrets,omitempty"`
-	// Secrets are what the guest finds in guest.SecretsDir before its entrypoint
-	// starts, by name, and whenever they change. They are held in memory only, here
-	// and in the shim. nil: not known, and a guest that runs keeps those it has.
+	// Secrets appear in guest.SecretsDir before the entrypoint starts, and are updated when they
+	// change. Manager and shim keep them in memory only. nil means unknown: a running guest keeps
+	// the secrets that it has.
 	Secrets []guest.Secret `json:"-"`
 }
 
-// Phase is where a VM is in its life on this host.
+// Phase is the stage of a VM's life on this host.
 type Phase string
 
 // Phases of a VM.
 const (
 	Launching Phase = "launching" // being prepared or booting; not ready yet
-	Running   Phase = "running"   // up; Ready says whether it serves
-	Unhealthy Phase = "unhealthy" // up but failing; Reason says how
+	Running   Phase = "running"   // up; see Ready for whether it serves
+	Unhealthy Phase = "unhealthy" // up but failing; see Reason
 	Stopping  Phase = "stopping"
 	Stopped   Phase = "stopped" // Run is false; the disk is kept
-	Failed    Phase = "failed"  // not up, or given up; Reason says why. Retried with back-off while wanted, unless the entrypoint's own restart policy gave up
+	Failed    Phase = "failed"  // see Reason; retried with back-off, unless the entrypoint's restart policy gave up
 )
 
-// Status is what is known of a VM.
+// Status is the observed state of a VM.
 type Status struct {
 	ID          string `json:"id"`
 	Incarnation string `json:"incarnation"`
@@ -93,11 +90,11 @@ type Status struct {
 	Restart uint64 `json:"restart"`
 	Phase   Phase  `json:"phase"`
 	Ready   bool   `json:"ready"`
-	// Reason is for a user to read: "entrypoint exited with code 2: …".
+	// Reason is a text for users: "entrypoint exited with code 2: …".
 	Reason string `json:"reason,omitempty"`
 	// Accel is "kvm", "tcg" or "fake"; empty before the first launch.
 	Accel string `json:"accel,omitempty"`
-	// Template is what this run started from; empty: it booted.
+	// Template is the kind of template that this run started from; empty: it booted.
 	Template Template `json:"template,omitempty"`
 	// PID is QEMU's and ShimPID the shim's process; 0 when not running.
 	PID     int `json:"pid,omitempty"`
@@ -112,40 +109,39 @@ type Status struct {
 	AgentAt time.Time `json:"agent_at,omitzero"`
 	ReadyAt time.Time `json:"ready_at,omitzero"`
 
-	// Fenced: the VM runs only before HeldUntil, which is counted from boot
-	// (package boottime) and 0 when nothing is held.
+	// If Fenced is true, the VM runs only until HeldUntil, a time since the host's boot (package
+	// boottime). HeldUntil is 0 without a lease.
 	Fenced    bool          `json:"fenced,omitempty"`
 	HeldUntil time.Duration `json:"held_until,omitempty"`
 
 	SSHHostKey string `json:"ssh_host_key,omitempty"`
 	MeshKey    string `json:"mesh_key,omitempty"`
-	// MeshProblem is why the guest is not on the mesh, or what of its host's word
-	// it does not believe.
+	// MeshProblem explains why the guest is not on the mesh, or which of its host's data it
+	// rejects.
 	MeshProblem string `json:"mesh_problem,omitempty"`
 
-	// BridgeAddress is the guest's on the operator's bridge, as 192.168.1.20/24, and
-	// BridgeProblem why it has none; neither: it is not on a bridge, or boots.
+	// BridgeAddress is the guest's address on the operator's bridge, such as 192.168.1.20/24.
+	// BridgeProblem explains why it has none. Both are empty without a bridge and during the boot.
 	BridgeAddress string `json:"bridge_address,omitempty"`
 	BridgeProblem string `json:"bridge_problem,omitempty"`
 
-	// Size is what the VM was last started with; its disk has it also while it is
-	// stopped. Zero: nothing was started yet, or it is not known.
+	// Size is the size at the VM's last start, and remains set while the VM is stopped. Zero: never
+	// started, or unknown.
 	Size Size `json:"size,omitzero"`
-	// HasData: a guest has run on its disk for long enough to leave something there.
+	// HasData is true once a guest has run long enough to leave data on the disk.
 	HasData bool `json:"has_data,omitempty"`
 	// Pack is the VM.Pack that its disk was last started with.
 	Pack string `json:"pack,omitempty"`
 	// Settings is the VM.Settings that it was last started with.
 	Settings uint64 `json:"settings,omitempty"`
-	// Disk is how full the guest says that its disk is, and Volumes that of its volumes.
-	// Zero: not known.
+	// Disk and Volumes are the disk usage that the guest reports. Zero: unknown.
 	Disk    guest.DiskUse `json:"disk,omitzero"`
 	Volumes guest.DiskUse `json:"volumes,omitzero"`
-	// HasVolumes: a guest has left something in its volumes here, as HasData.
+	// HasVolumes is like HasData, for the volumes on this host.
 	HasVolumes bool `json:"has_volumes,omitempty"`
 }
 
-// Size is what a VM takes of its host.
+// Size is the resources that a VM uses on its host.
 type Size struct {
 	VCPU        int    `json:"vcpu"`
 	MemoryBytes uint64 `json:"memory_bytes"`
@@ -170,15 +166,15 @@ const (
 	DriverFake = "fake"
 )
 
-// Config of a Manager.
+// Config configures a Manager.
 type Config struct {
-	// Dir holds one run directory per VM and the initramfs cache. It is made
-	// with mode 0711 and may be deep: no socket path limit applies.
+	// Dir contains one run directory per VM, and the initramfs cache. It is created with mode 0700.
+	// Its path may be long: no socket path limit applies.
 	Dir string
 	// Accel is "auto" (also when empty), "kvm" or "tcg".
 	Accel string
-	// Templates says whether VMs start from templates: "on", "off", or "auto" (also when
-	// empty) for emulated VMs alone.
+	// Templates selects the VMs that start from templates: "on" for all, "off" for none, and "auto"
+	// (also when empty) for emulated VMs.
 	Templates string
 	// Driver is DriverQEMU (also when empty) or DriverFake.
 	Driver string
@@ -197,30 +193,26 @@ type Config struct {
 	// Backoff is the first delay before a VM that died is relaunched; it doubles
 	// up to 64 times this. 0 means 1 s.
 	Backoff time.Duration
-	// StopTimeout is how long a guest may take to shut down before it is
-	// killed; 0 means 20 s.
+	// StopTimeout is how long a guest may take to shut down before it is killed; 0 means 20 s.
 	StopTimeout time.Duration
-	// Egress are networks that guests reach beside the public internet. Without
-	// them they reach no private, shared or link-local network, nothing of this
-	// machine and nothing that is on a wire with it; loopback never. A VM keeps
-	// what it was launched with.
+	// Egress lists the networks that guests may reach in addition to the public internet. By
+	// default they cannot reach private, shared or link-local networks, the host, or the host's
+	// LANs. They can never reach loopback. A running VM keeps the list that it was launched with.
 	Egress []netip.Prefix
-	// Bridge, if not nil, gives guests a second network card. New refuses one that they
-	// cannot be on by a *BridgeError.
+	// Bridge, if not nil, gives guests a second NIC. New returns a *BridgeError if it is unusable.
 	Bridge *Bridge
-	// CheckpointEvery is how often this host makes a checkpoint of a VM's volumes by itself.
-	// 0: never, nor before a release.
+	// CheckpointEvery is the interval of automatic checkpoints of a VM's volumes. 0 disables them,
+	// including those before a release.
 	CheckpointEvery time.Duration
-	// Told, if not nil, is told when a VM starts, ends or cannot be started. It must
-	// not block.
+	// Told, if not nil, is called for each Event. It must not block.
 	Told   func(Event)
 	Logger *slog.Logger
 }
 
 // Errors of Dial, Exec and Logs.
 var (
-	// ErrNotFound: no VM of that ID is known here.
+	// ErrNotFound means that this host has no VM with the given ID.
 	ErrNotFound = errors.New("no such VM on this host")
-	// ErrNotRunning: the VM is known and not up.
+	// ErrNotRunning means that the VM exists but is not up.
 	ErrNotRunning = errors.New("VM is not running")
 )

@@ -21,30 +21,29 @@ import (
 	"github.com/formthefog/formation/p2p/panics"
 )
 
-// forwardLimits bound what a guest can make its host keep for the connections
-// it opens: sockets, goroutines and buffers. What goes beyond is refused (TCP)
-// or dropped (UDP) until something else ends.
+// forwardLimits bound the sockets, goroutines and buffers that a guest's outgoing connections use
+// on the host. Above a limit, new TCP connections are refused and new UDP flows are dropped.
 type forwardLimits struct {
-	tcp, udp int           // at once
-	udpIdle  time.Duration // after which a UDP flow without datagrams ends
+	tcp, udp int           // concurrent connections
+	udpIdle  time.Duration // a UDP flow ends after this long without datagrams
 }
 
 var defaultLimits = forwardLimits{tcp: 512, udp: 1024, udpIdle: time.Minute}
 
-// forwarder carries the guest's outgoing connections: it opens each again from
-// the host, where that may be reached. Safe for several goroutines.
+// forwarder proxies the guest's outgoing connections through the host, if their destination is
+// allowed. It is safe for concurrent use.
 type forwarder struct {
 	limits  forwardLimits
-	allowed []netip.Prefix // beyond the public internet
+	allowed []netip.Prefix // in addition to the public internet
 	log     *slog.Logger
 	dial    func(ctx context.Context, network, address string) (net.Conn, error)
 	host    func() ([]netip.Prefix, error)
-	ctx     context.Context // ends everything
+	ctx     context.Context // ends all connections
 	end     context.CancelFunc
 
-	tcpSlots, udpSlots chan struct{} // one is taken for each connection's life
+	tcpSlots, udpSlots chan struct{} // semaphores: one slot per open connection
 
-	told atomic.Int64 // when a refusal was last logged, unix nanoseconds
+	lastLogged atomic.Int64 // when a refusal was last logged, unix nanoseconds
 }
 
 func newForwarder(limits forwardLimits, allowed []netip.Prefix, log *slog.Logger) *forwarder {
@@ -53,14 +52,14 @@ func newForwarder(limits forwardLimits, allowed []netip.Prefix, log *slog.Logger
 		tcpSlots: make(chan struct{}, limits.tcp), udpSlots: make(chan struct{}, limits.udp)}
 }
 
-// attach makes f the handler of every packet in s that has no endpoint yet.
-func (f *forwarder) attach(s *stack.Stack) {
-	const handshakes = 16 // under way at once; further SYNs are repeated by the guest
+// attachToStack makes f the handler of every packet in s that has no endpoint yet.
+func (f *forwarder) attachToStack(s *stack.Stack) {
+	const handshakes = 16 // concurrent; the guest retransmits further SYNs
 	s.SetTransportProtocolHandler(tcp.ProtocolNumber, tcp.NewForwarder(s, 0, handshakes, f.openTCP).HandlePacket)
 	s.SetTransportProtocolHandler(udp.ProtocolNumber, udp.NewForwarder(s, f.openUDP).HandlePacket)
 }
 
-// close ends every connection and waits for that. None opens afterwards.
+// close ends all connections and waits for them. No connection opens afterwards.
 func (f *forwarder) close() {
 	f.end()
 	for _, slots := range []chan struct{}{f.tcpSlots, f.udpSlots} {
@@ -70,7 +69,7 @@ func (f *forwarder) close() {
 	}
 }
 
-func take(slots chan struct{}) bool {
+func tryAcquire(slots chan struct{}) bool {
 	select {
 	case slots <- struct{}{}:
 		return true
@@ -79,25 +78,25 @@ func take(slots chan struct{}) bool {
 	}
 }
 
-// errNotAllowed: the guest named an address that it may not reach.
 var errNotAllowed = errors.New("not allowed")
 
-// open opens what a guest asks for, again from the host.
-func (f *forwarder) open(ctx context.Context, network string, id stack.TransportEndpointID) (net.Conn, error) {
+// dialForGuest connects from the host to the destination that the guest requested, if it is
+// allowed.
+func (f *forwarder) dialForGuest(ctx context.Context, network string, id stack.TransportEndpointID) (net.Conn, error) {
 	addr, ok := netip.AddrFromSlice(id.LocalAddress.AsSlice())
 	if !ok {
 		return nil, fmt.Errorf("address %v: %w", id.LocalAddress, errNotAllowed)
 	}
 	to := netip.AddrPortFrom(addr, id.LocalPort)
-	if err := f.allow(ctx, to); err != nil {
-		f.tell(network, to, err)
+	if err := f.checkDestination(ctx, to); err != nil {
+		f.logRefusal(network, to, err)
 		return nil, err
 	}
 	return f.dial(ctx, network, to.String())
 }
 
-// allow judges an address, anew for each connection: this machine's may change.
-func (f *forwarder) allow(ctx context.Context, to netip.AddrPort) error {
+// checkDestination runs for each connection, because the host's addresses may change.
+func (f *forwarder) checkDestination(ctx context.Context, to netip.AddrPort) error {
 	host, err := f.host()
 	if err != nil {
 		return err
@@ -105,11 +104,11 @@ func (f *forwarder) allow(ctx context.Context, to netip.AddrPort) error {
 	if !mayReach(to.Addr(), f.allowed, host) {
 		return errNotAllowed
 	}
-	if within(f.allowed, to.Addr()) {
+	if containsAddr(f.allowed, to.Addr()) {
 		return nil
 	}
-	// A route may make an address this machine's that no interface has. Opening
-	// this sends nothing.
+	// A local route can make an address the host's own although no interface has it. Dialling UDP
+	// sends no packet.
 	route, err := f.dial(ctx, "udp", to.String())
 	if err != nil {
 		return err
@@ -121,31 +120,31 @@ func (f *forwarder) allow(ctx context.Context, to netip.AddrPort) error {
 	return nil
 }
 
-// refusalPause is between two log lines of what a guest may not.
-const refusalPause = int64(10 * time.Second)
+// refusalLogInterval is the minimum time between two log lines about blocked connections.
+const refusalLogInterval = int64(10 * time.Second)
 
-// tell logs some of the refusals: for who wonders why a guest gets no answer.
-func (f *forwarder) tell(network string, to netip.AddrPort, err error) {
-	last, now := f.told.Load(), time.Now().UnixNano()
-	if !errors.Is(err, errNotAllowed) || now-last < refusalPause || !f.told.CompareAndSwap(last, now) {
+// logRefusal helps operators who wonder why a guest gets no answer.
+func (f *forwarder) logRefusal(network string, to netip.AddrPort, err error) {
+	last, now := f.lastLogged.Load(), time.Now().UnixNano()
+	if !errors.Is(err, errNotAllowed) || now-last < refusalLogInterval || !f.lastLogged.CompareAndSwap(last, now) {
 		return
 	}
-	f.log.Info("the guest may not reach this", "network", network, "to", to.String())
+	f.log.Info("blocked a connection from the guest", "network", network, "to", to.String())
 }
 
-// openTCP has a goroutine of its own.
+// openTCP runs in its own goroutine.
 func (f *forwarder) openTCP(r *tcp.ForwarderRequest) {
-	if !take(f.tcpSlots) {
+	if !tryAcquire(f.tcpSlots) {
 		r.Complete(true)
 		return
 	}
 	defer func() { <-f.tcpSlots }()
 	defer panics.Contain(panics.Stream, nil)
 	ctx, cancel := context.WithTimeout(f.ctx, time.Minute)
-	outside, err := f.open(ctx, "tcp", r.ID())
+	outside, err := f.dialForGuest(ctx, "tcp", r.ID())
 	cancel()
 	if err != nil {
-		r.Complete(true) // what the guest would hear from its own kernel
+		r.Complete(true) // the guest sees a refused connection
 		return
 	}
 	var queue waiter.Queue
@@ -166,7 +165,7 @@ func (f *forwarder) openTCP(r *tcp.ForwarderRequest) {
 
 // openUDP is called by the goroutine that reads the guest's frames.
 func (f *forwarder) openUDP(r *udp.ForwarderRequest) {
-	if !take(f.udpSlots) {
+	if !tryAcquire(f.udpSlots) {
 		return
 	}
 	var queue waiter.Queue
@@ -180,9 +179,9 @@ func (f *forwarder) openUDP(r *udp.ForwarderRequest) {
 		defer func() { <-f.udpSlots }()
 		defer panics.Contain(panics.Packet, nil)
 		defer ep.Close()
-		outside, err := f.open(f.ctx, "udp", id)
+		outside, err := f.dialForGuest(f.ctx, "udp", id)
 		if err != nil {
-			return // as a network that drops it
+			return // drop it, as a network would
 		}
 		f.relayUDP(gonet.NewUDPConn(&queue, ep), outside)
 	}()
@@ -213,7 +212,7 @@ func (f *forwarder) relayUDP(inside, outside net.Conn) {
 				last.Store(time.Now().UnixNano())
 				// As on any network, a datagram may be lost.
 				_, _ = to.Write(buf[:n])
-			case errors.Is(err, syscall.ECONNREFUSED): // about an earlier one
+			case errors.Is(err, syscall.ECONNREFUSED): // refers to an earlier datagram
 			case isTimeout(err) && time.Now().Before(time.Unix(0, last.Load()).Add(f.limits.udpIdle)):
 				// The other direction is not idle.
 			default:

@@ -14,25 +14,25 @@ import (
 	"github.com/formthefog/formation/fogvm/guest"
 )
 
-// Disks and volumes grow while the guest runs. Each step may be repeated, and if one fails,
-// the VM is started again, which enlarges them too.
+// Disks and volumes grow while the guest runs. Each step is idempotent. If one fails, the VM is
+// restarted, which also enlarges them.
 
-// growTime is how long a guest may take to enlarge its file systems.
-const growTime = 2 * time.Minute
+// growTimeout is how long a guest may take to enlarge its file systems.
+const growTimeout = 2 * time.Minute
 
-// growth is the argument of opGrow: fields of the VM as it is wanted.
+// growth is the argument of opGrow. Its fields are those of the desired VM.
 type growth struct {
 	DiskBytes   uint64 `json:"disk_bytes"`
 	VolumeBytes uint64 `json:"volume_bytes"`
 	Restart     uint64 `json:"restart"`
 }
 
-// onlyGrows says whether want is have with larger disks.
+// onlyGrows reports whether want differs from have only by larger disks.
 func onlyGrows(have, want VM) bool {
 	if want.Settings == 0 || want.DiskBytes <= have.DiskBytes && want.VolumeBytes <= have.VolumeBytes {
 		return false
 	}
-	rest := func(vm VM) ([]byte, error) { // as JSON, which have may have been read from
+	rest := func(vm VM) ([]byte, error) { // compare as JSON, because have may have been read from JSON
 		vm.Pack, vm.Restart, vm.DiskBytes, vm.VolumeBytes, vm.AwaitSecrets = "", 0, 0, 0, false
 		vm.Guest.Volumes = slices.Clone(vm.Guest.Volumes)
 		for i := range vm.Guest.Volumes {
@@ -45,10 +45,10 @@ func onlyGrows(have, want VM) bool {
 	return errA == nil && errB == nil && bytes.Equal(a, b)
 }
 
-// growOnline enlarges the disks of a ready VM if nothing else is to change. It returns false
-// when it has to wait for a copy of volumes, during which their size must not change.
+// growOnline enlarges the disks of a ready VM if nothing else changes. It returns false if it must
+// wait for a copy of volumes, during which their size must stay the same.
 func (w *worker) growOnline(ctx context.Context, want VM) bool {
-	if w.have.VM.Restart == want.Restart || !w.snapshot().Ready || !onlyGrows(w.have.VM, want) {
+	if w.have.VM.Restart == want.Restart || !w.currentStatus().Ready || !onlyGrows(w.have.VM, want) {
 		return true
 	}
 	if !w.m.copying.TryLock() {
@@ -56,14 +56,14 @@ func (w *worker) growOnline(ctx context.Context, want VM) bool {
 	}
 	defer w.m.copying.Unlock()
 	if err := w.growDisks(ctx, want); err != nil {
-		w.m.log.Warn("disks cannot grow while the VM runs; it starts again", "instance", w.id, "error", err)
+		w.m.log.Warn("cannot grow the disks of the running VM; restarting it", "instance", w.id, "error", err)
 	}
 	return ctx.Err() == nil
 }
 
 func (w *worker) growDisks(ctx context.Context, want VM) error {
 	want.DiskBytes, want.VolumeBytes = max(want.DiskBytes, w.have.VM.DiskBytes), max(want.VolumeBytes, w.have.VM.VolumeBytes)
-	if err := w.running().tell(ctx, shimRequest{Op: opGrow, Grow: growth{want.DiskBytes, want.VolumeBytes, want.Restart}}); err != nil {
+	if err := w.currentVM().call(ctx, shimRequest{Op: opGrow, Grow: growth{want.DiskBytes, want.VolumeBytes, want.Restart}}); err != nil {
 		return err
 	}
 	if want.VolumeBytes > 0 {
@@ -71,7 +71,7 @@ func (w *worker) growDisks(ctx context.Context, want VM) error {
 			return err
 		}
 	}
-	if err := w.redefine(func(vm *VM) { *vm = want }); err != nil {
+	if err := w.updateDefinition(func(vm *VM) { *vm = want }); err != nil {
 		return err
 	}
 	w.m.log.Info("disks grew while the VM ran", "instance", w.id, "disk", want.DiskBytes, "volumes", want.VolumeBytes)
@@ -90,41 +90,41 @@ func (m *Manager) noteVolumesPack(vm VM) error {
 	return saveVolumesNote(m.volumesOf(vm.ID), note)
 }
 
-// growDisks has QEMU enlarge the disks, and the guest its file systems on them.
+// growDisks makes QEMU enlarge the disks, and the guest enlarge its file systems.
 func (s *shim) growDisks(ctx context.Context, to growth) error {
-	ctx, cancel := context.WithTimeout(ctx, growTime)
+	ctx, cancel := context.WithTimeout(ctx, growTimeout)
 	defer cancel()
 	err := s.growDisk(ctx, s.dir, guest.DiskSerial, to.DiskBytes)
 	if err == nil && to.VolumeBytes > 0 {
 		err = s.growDisk(ctx, volumeDir(s.dir), guest.VolumesSerial, to.VolumeBytes)
 	}
 	if err == nil {
-		s.update(func(st *Status) { st.Restart = to.Restart })
+		s.updateStatus(func(st *Status) { st.Restart = to.Restart })
 	}
 	return err
 }
 
 func (s *shim) growDisk(ctx context.Context, dir, serial string, size uint64) error {
 	s.mu.Lock()
-	m := s.machine
+	m := s.qemu
 	s.mu.Unlock()
 	if m == nil {
 		return ErrNotRunning
 	}
-	// QEMU would cut a disk that an interrupted growth has left larger.
+	// An interrupted attempt may have left the disk larger, and QEMU would truncate it.
 	info, err := os.Stat(filepath.Join(dir, diskFile))
 	if err != nil {
 		return err
 	}
 	size = max(size, uint64(info.Size()))
-	// The new size is durable before a file system counts on it.
+	// The new size must be durable before a file system relies on it.
 	if err := growDisk(filepath.Join(dir, diskFile), size); err != nil {
 		return err
 	}
-	if err := m.qmp.with(ctx, "block_resize", map[string]any{"node-name": serial, "size": size}, nil); err != nil {
+	if err := m.qmp.executeWith(ctx, "block_resize", map[string]any{"node-name": serial, "size": size}, nil); err != nil {
 		return err
 	}
-	conn, err := s.exec(&guest.ExecRequest{Argv: guest.FillDisk(serial, size)})
+	conn, err := s.openExec(&guest.ExecRequest{Argv: guest.FillDisk(serial, size)})
 	if err != nil {
 		return err
 	}

@@ -6,31 +6,31 @@ import (
 	"net"
 )
 
-// ErrPortClosed: the guest answered that nothing listens on the port.
+// ErrPortClosed means that the guest refused the connection.
 var ErrPortClosed = errors.New("nothing listens on that port")
 
-// hypervisor starts VMs that outlive the caller. dir is the VM's run directory,
-// which exists; a hypervisor keeps nothing elsewhere but caches.
+// hypervisor starts VMs that outlive the caller. dir is the VM's existing run directory. A
+// hypervisor stores only caches outside it.
 type hypervisor interface {
-	// start prepares dir (a disk that is already there is kept) and launches.
-	start(ctx context.Context, dir string, vm VM) (instance, error)
-	// adopt finds the instance that runs in dir. ErrNotRunning: there is none,
-	// and nothing of an earlier one is left but files in dir.
-	adopt(ctx context.Context, dir string) (instance, error)
-	// accel is what VMs run on, and a warning for the operator or "".
-	accel() (name, warning string)
+	// start prepares dir, keeping an existing disk, and launches the VM.
+	start(ctx context.Context, dir string, vm VM) (runningVM, error)
+	// adopt finds the VM that runs in dir. ErrNotRunning means that there is none, and that only
+	// files in dir remain of an earlier one.
+	adopt(ctx context.Context, dir string) (runningVM, error)
+	// accelerator returns the accelerator's name, and a warning for the operator or "".
+	accelerator() (name, warning string)
 }
 
-// instance is one VM that runs.
-type instance interface {
-	// watch delivers the status now and at changes. The channel is closed when
-	// the VM has ended, after a last status whose Reason says why, or ctx is.
+// runningVM is the Manager's handle on a started VM.
+type runningVM interface {
+	// watch delivers the current status and each change. The channel closes when ctx ends, or when
+	// the VM has ended, after a last status with the Reason.
 	watch(ctx context.Context) <-chan Status
 	// open starts a dial or exec stream.
 	open(ctx context.Context, req shimRequest) (net.Conn, error)
-	// tell carries out a request that is answered by a word: authorize, secrets, hold.
-	tell(ctx context.Context, req shimRequest) error
-	// stop ends the VM in order, or at once when force is set, and returns when
-	// nothing of it runs.
+	// call sends a request whose reply is only success or an error: authorize, secrets, hold, grow.
+	call(ctx context.Context, req shimRequest) error
+	// stop shuts the VM down, or kills it if force is set. It returns when all its processes have
+	// ended.
 	stop(ctx context.Context, force bool) error
 }

@@ -13,12 +13,11 @@ import (
 	"github.com/u-root/u-root/pkg/cpio"
 )
 
-// initramfs builds, or finds in cacheDir, the guest's initramfs: a newc archive
-// with guestBinary as /init, followed by the base's modules archive (the kernel
-// unpacks concatenated archives in turn). The name is the hash of its parts, so
-// equal parts give the same file and a changed one never overwrites a file that
-// a VM may boot from. It returns the file's path.
-func initramfs(cacheDir, guestBinary, modules string) (string, error) {
+// ensureInitramfs returns the path of the guest's initramfs in cacheDir, and builds it if
+// necessary. The file is a newc archive with guestBinary as /init, followed by the base's modules
+// archive; the kernel unpacks both. Its name is the hash of its parts, so a changed part never
+// overwrites a file that a VM may boot from.
+func ensureInitramfs(cacheDir, guestBinary, modules string) (string, error) {
 	key := sha256.New()
 	for _, part := range []string{guestBinary, modules} {
 		f, err := os.Open(part)
@@ -50,8 +49,8 @@ func initramfs(cacheDir, guestBinary, modules string) (string, error) {
 	if err := writeInitramfs(tmp, guestBinary, modules); err != nil {
 		return "", fmt.Errorf("initramfs: %w", err)
 	}
-	// World-readable: QEMU opens it under a user of its own. Not synced: after a
-	// crash of the machine no VM runs, and the cache is emptied (see cleanCache).
+	// The file is world-readable, because QEMU opens it as another user. It is not synced: after a
+	// host crash no VM runs, so cleanCache empties the cache.
 	if err := errors.Join(tmp.Chmod(0o444), os.Rename(tmp.Name(), path)); err != nil {
 		return "", fmt.Errorf("initramfs: %w", err)
 	}
@@ -90,9 +89,8 @@ func writeInitramfs(w io.Writer, guestBinary, modules string) error {
 	return err
 }
 
-// cleanCache removes initramfs files that keep does not name. What is kept must
-// be in use by a VM that runs, as only that proves the machine has not crashed
-// since it was written.
+// cleanCache removes the initramfs files that are not in keep. Keep only files that a running VM
+// uses: only that proves that the host has not crashed since they were written.
 func cleanCache(cacheDir string, keep map[string]bool) error {
 	entries, err := os.ReadDir(cacheDir)
 	if errors.Is(err, fs.ErrNotExist) {

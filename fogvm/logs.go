@@ -11,17 +11,17 @@ import (
 	"time"
 )
 
-// followInterval is how often a followed log is looked at for new output.
+// followInterval is how often a followed log is polled.
 const followInterval = 200 * time.Millisecond
 
-// openLogs reads a rotating log: its predecessor, then the file itself, and on
-// with what is appended when following.
+// openLogs reads a rotating log: the previous file, the current file and, with o.Follow, new
+// output.
 func openLogs(ctx context.Context, path string, o LogOptions) (io.ReadCloser, error) {
-	kept, f, err := readKept(path)
+	kept, f, err := readExistingLog(path)
 	if err != nil {
 		return nil, fmt.Errorf("read log: %w", err)
 	}
-	kept = lastN(kept, o.Tail)
+	kept = lastLines(kept, o.Tail)
 	if !o.Follow {
 		if f != nil {
 			f.Close()
@@ -60,9 +60,9 @@ func (l *logReader) Close() error {
 	return l.PipeReader.Close()
 }
 
-// readKept returns what is there and the open current file, positioned after
-// it; nil when there is none yet.
-func readKept(path string) ([]byte, *os.File, error) {
+// readExistingLog returns the log's content and the current file, positioned after that content.
+// The file is nil if it does not exist yet.
+func readExistingLog(path string) ([]byte, *os.File, error) {
 	old, err := os.ReadFile(path + ".1")
 	if err != nil && !errors.Is(err, fs.ErrNotExist) {
 		return nil, nil, err
@@ -81,8 +81,8 @@ func readKept(path string) ([]byte, *os.File, error) {
 	return append(old, now...), f, nil
 }
 
-// lastN keeps the last n lines; all when n is 0, none when negative.
-func lastN(data []byte, n int) []byte {
+// lastLines keeps the last n lines; all when n is 0, none when negative.
+func lastLines(data []byte, n int) []byte {
 	if n == 0 {
 		return data
 	}
@@ -127,7 +127,7 @@ func (t *tailer) copyNew(w io.Writer) error {
 		if os.SameFile(mine, current) {
 			return nil
 		}
-		// Rotated: what was written to the old file after the copy above.
+		// The log was rotated. Copy what was written to the old file since the copy above.
 		if _, err := io.Copy(w, t.f); err != nil {
 			return err
 		}

@@ -19,8 +19,8 @@ import (
 	"github.com/formthefog/formation/fogvm/guest"
 )
 
-// Manager keeps this host's VMs as Sync wants them. Make it with New, then Run.
-// Its methods may be called from any goroutine.
+// Manager keeps this host's VMs in the state that Sync describes. Create it with New, then call
+// Run. It is safe for concurrent use.
 type Manager struct {
 	cfg     Config
 	log     *slog.Logger
@@ -28,21 +28,21 @@ type Manager struct {
 	changed chan struct{}
 	wake    chan struct{} // desired changed; buffered
 
-	mu       sync.Mutex
-	desired  map[string]VM     // nil until the next Sync: VMs are left alone
-	invalid  map[string]Status // wishes that cannot be carried out
-	expected []VM              // see Expect
-	draining bool              // Shutdown: stop everything, keep disks
-	workers  map[string]*worker
-	gone     func(id, owner string) bool // see Discard; nil: nothing was said yet
+	mu        sync.Mutex
+	desired   map[string]VM     // nil until the next Sync: VMs are left alone
+	invalid   map[string]Status // desired VMs that failed validation
+	expected  []VM              // see Expect
+	draining  bool              // Shutdown: stop everything, keep disks
+	workers   map[string]*worker
+	isDeleted func(id, owner string) bool // see Discard; nil before its first call
 
-	copying   sync.Mutex             // held while checkpoints are made, deleted or read
-	receiving sync.Mutex             // held while a checkpoint arrives
-	tried     map[string]time.Time   // by VM: when this host last made one by itself; under mu
-	asideMu   sync.Mutex             // held while disks are set aside, brought back or deleted there
-	tidy      chan struct{}          // asks for a look at them; buffered
-	now       func() time.Time       // time.Now, but in tests
-	free      func() (uint64, error) // of Config.Dir's file system
+	copying         sync.Mutex             // held while checkpoints are made, deleted or read
+	receiving       sync.Mutex             // held while a checkpoint arrives
+	lastAutoAttempt map[string]time.Time   // by VM: the last attempt at an automatic checkpoint; guarded by mu
+	asideMu         sync.Mutex             // held while disks move into or out of asideDir
+	tidy            chan struct{}          // wakes tidyAside; buffered
+	now             func() time.Time       // time.Now, except in tests
+	free            func() (uint64, error) // free bytes in Config.Dir's file system
 }
 
 // New checks the configuration, prepares Dir, and finds the VMs that an earlier
@@ -60,7 +60,7 @@ func New(cfg Config) (*Manager, error) {
 		cfg.Backoff = time.Second
 	}
 	m := &Manager{cfg: cfg, log: cfg.Logger, changed: make(chan struct{}, 1), wake: make(chan struct{}, 1),
-		invalid: map[string]Status{}, workers: map[string]*worker{}, tried: map[string]time.Time{}, tidy: make(chan struct{}, 1), now: time.Now,
+		invalid: map[string]Status{}, workers: map[string]*worker{}, lastAutoAttempt: map[string]time.Time{}, tidy: make(chan struct{}, 1), now: time.Now,
 		free: func() (uint64, error) { return freeBytes(dir) }}
 	switch cfg.Driver {
 	case "", DriverQEMU:
@@ -76,15 +76,14 @@ func New(cfg Config) (*Manager, error) {
 	if err := os.MkdirAll(dir, 0o700); err != nil {
 		return nil, fmt.Errorf("fogvm: %w", err)
 	}
-	return m, m.scan()
+	return m, m.adoptRunDirs()
 }
 
-// scanAtOnce is how many run directories are looked at together: one that does
-// not answer must not hold up the others, and each takes descriptors.
+// scanAtOnce limits how many run directories are scanned concurrently. An unresponsive shim must
+// not delay the others, but each scan needs descriptors.
 const scanAtOnce = 16
 
-// scan adopts what is in Dir.
-func (m *Manager) scan() error {
+func (m *Manager) adoptRunDirs() error {
 	entries, err := os.ReadDir(m.cfg.Dir)
 	if err != nil {
 		return fmt.Errorf("fogvm: %w", err)
@@ -95,35 +94,35 @@ func (m *Manager) scan() error {
 		if e.IsDir() && idPattern.MatchString(e.Name()) {
 			w := newWorker(m, e.Name())
 			m.workers[w.id] = w
-			loads.Go(func() error { w.load(); return nil })
+			loads.Go(func() error { w.loadStatus(); return nil })
 		}
 	}
-	if err := errors.Join(loads.Wait(), m.dropTaken()); err != nil {
+	if err := errors.Join(loads.Wait(), m.removePartialCopies()); err != nil {
 		return err
 	}
 	inUse := map[string]bool{}
 	for _, w := range m.workers {
 		if w.unsure && w.have == nil {
-			return nil // what it boots from is not known either: nothing is cleaned
+			return nil // its initramfs is unknown, so the cache must stay
 		}
 		if w.have != nil && (w.unsure || w.inst != nil) {
 			inUse[w.have.Initramfs] = true
 		}
 	}
 	if err := cleanCache(filepath.Join(m.cfg.Dir, cacheDir), inUse); err != nil {
-		m.log.Warn("initramfs cache is not cleaned", "error", err)
+		m.log.Warn("cannot clean the initramfs cache", "error", err)
 	}
 	return nil
 }
 
-// Run does the work until ctx ends, and returns nil then. VMs go on running;
-// call Shutdown first to stop them.
+// Run works until ctx ends, and then returns nil. VMs keep running; call Shutdown first to stop
+// them.
 func (m *Manager) Run(ctx context.Context) error {
 	group, ctx := errgroup.WithContext(ctx)
 	running := map[*worker]bool{}
 	group.Go(func() error { m.tidyAside(ctx); return nil })
-	group.Go(func() error { m.keepTemplates(ctx); return nil })
-	group.Go(func() error { m.keepCheckpoints(ctx); return nil })
+	group.Go(func() error { m.maintainTemplates(ctx); return nil })
+	group.Go(func() error { m.runAutoCheckpoints(ctx); return nil })
 	for {
 		m.mu.Lock()
 		for id, w := range m.workers {
@@ -133,7 +132,7 @@ func (m *Manager) Run(ctx context.Context) error {
 			running[w] = true
 			group.Go(func() error {
 				if w.run(ctx) {
-					m.retire(id, w)
+					m.retireWorker(id, w)
 				}
 				return nil
 			})
@@ -147,8 +146,8 @@ func (m *Manager) Run(ctx context.Context) error {
 	}
 }
 
-// retire drops a worker whose VM is deleted, unless the VM is wanted again.
-func (m *Manager) retire(id string, w *worker) {
+// retireWorker removes the worker of a deleted VM, and replaces it if the VM is desired again.
+func (m *Manager) retireWorker(id string, w *worker) {
 	m.mu.Lock()
 	if m.workers[id] == w {
 		delete(m.workers, id)
@@ -161,11 +160,12 @@ func (m *Manager) retire(id string, w *worker) {
 	m.notify()
 }
 
-// Sync sets what is wanted, whole: VMs that are not listed are stopped, and their
-// disks are set aside (see Aside and Discard). It returns at once; List and Changed tell what follows. A VM to run
-// that breaks VM's bounds does not hinder the others: one that is here already
-// stays as the last Sync without that fault wanted it, one that is not is shown
-// as Failed, both with the reason. An ID that is listed twice is an error.
+// Sync sets the complete list of desired VMs. Unlisted VMs are stopped, and their disks are set
+// aside (see Aside and Discard). Sync returns at once; List and Changed report the progress.
+//
+// An invalid VM does not affect the others. If it exists already, it keeps its last valid
+// definition; otherwise it is listed as Failed. Either way its Reason has the error. Sync returns
+// an error if an ID is listed twice.
 func (m *Manager) Sync(ctx context.Context, desired []VM) error {
 	if err := ctx.Err(); err != nil {
 		return err
@@ -173,7 +173,7 @@ func (m *Manager) Sync(ctx context.Context, desired []VM) error {
 	want := make(map[string]VM, len(desired))
 	invalid := map[string]Status{}
 	for _, vm := range desired {
-		if err := vm.checkWish(); err != nil {
+		if err := vm.validateDesired(); err != nil {
 			invalid[vm.ID] = Status{ID: vm.ID, Incarnation: vm.Incarnation, Restart: vm.Restart, Phase: Failed, Reason: err.Error()}
 			continue
 		}
@@ -207,42 +207,41 @@ func (m *Manager) Sync(ctx context.Context, desired []VM) error {
 	return nil
 }
 
-// Hold leaves every VM as it is until the next Sync: what was wanted so far may be
-// wanted no more, so none is started, stopped or deleted for it.
+// Hold forgets the desired VMs, which may be out of date. No VM is started, stopped or deleted
+// until the next Sync.
 func (m *Manager) Hold() {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	m.desired, m.invalid = nil, map[string]Status{}
 }
 
-// checkWish: what is only to be stopped, or kept so, needs no more than a name.
-func (v *VM) checkWish() error {
+// validateDesired is Validate, except that a VM that is not to run needs only a valid ID.
+func (v *VM) validateDesired() error {
 	if !v.Run && idPattern.MatchString(v.ID) {
 		return nil
 	}
 	return v.Validate()
 }
 
-// wants is a worker's view of what is desired of its VM. known is false while
-// nothing was said yet that can be carried out.
-func (m *Manager) wants(id string) (vm VM, listed, known bool) {
+// desiredVM returns the desired state for a worker. known is false until there is a valid one.
+func (m *Manager) desiredVM(id string) (vm VM, listed, known bool) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	vm, listed = m.desired[id]
 	if m.draining {
-		return VM{ID: id, Incarnation: m.workers[id].snapshot().Incarnation}, true, true
+		return VM{ID: id, Incarnation: m.workers[id].currentStatus().Incarnation}, true, true
 	}
 	_, faulty := m.invalid[id]
 	return vm, listed, m.desired != nil && (listed || !faulty)
 }
 
-// List is the status of every VM here, wanted or still going, by ID.
+// List returns the status of every desired or still existing VM, sorted by ID.
 func (m *Manager) List() []Status {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	out := make([]Status, 0, len(m.workers))
 	for id, w := range m.workers {
-		s := w.snapshot()
+		s := w.currentStatus()
 		if wish, faulty := m.invalid[id]; faulty {
 			if s.Reason != "" {
 				s.Reason += "; "
@@ -263,13 +262,12 @@ func (m *Manager) List() []Status {
 	return out
 }
 
-// Changed delivers a value after List has changed. Values are merged, so one
-// may stand for many changes; there is one channel, for one reader.
+// Changed delivers a value after the result of List has changed. One value may stand for several
+// changes. There is one channel, for one reader.
 func (m *Manager) Changed() <-chan struct{} { return m.changed }
 
-// Accel is what VMs run on ("kvm", "tcg" or "fake") and a warning for the
-// operator, or "".
-func (m *Manager) Accel() (name, warning string) { return m.hyp.accel() }
+// Accel returns the accelerator ("kvm", "tcg" or "fake"), and a warning for the operator or "".
+func (m *Manager) Accel() (name, warning string) { return m.hyp.accelerator() }
 
 func (m *Manager) notify() {
 	select {
@@ -285,9 +283,8 @@ func (m *Manager) poke() {
 	}
 }
 
-// Shutdown stops every VM in order and keeps the disks. It returns when all
-// have stopped or ctx ends, and needs Run to be running. Later Syncs only take
-// note.
+// Shutdown stops every VM gracefully and keeps the disks. It returns when all have stopped or ctx
+// ends. Run must be running. Later calls of Sync start no VM.
 func (m *Manager) Shutdown(ctx context.Context) error {
 	m.mu.Lock()
 	m.draining = true
@@ -301,7 +298,7 @@ func (m *Manager) Shutdown(ctx context.Context) error {
 		busy := 0
 		m.mu.Lock()
 		for _, w := range m.workers {
-			if w.running() != nil || w.snapshot().Phase != Stopped {
+			if w.currentVM() != nil || w.currentStatus().Phase != Stopped {
 				busy++
 			}
 		}
@@ -317,8 +314,7 @@ func (m *Manager) Shutdown(ctx context.Context) error {
 	}
 }
 
-// find returns the worker of a VM.
-func (m *Manager) find(id string) (*worker, error) {
+func (m *Manager) findWorker(id string) (*worker, error) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	if w := m.workers[id]; w != nil {
@@ -327,12 +323,12 @@ func (m *Manager) find(id string) (*worker, error) {
 	return nil, fmt.Errorf("%s: %w", id, ErrNotFound)
 }
 
-func (m *Manager) live(id string) (instance, error) {
-	w, err := m.find(id)
+func (m *Manager) findRunning(id string) (runningVM, error) {
+	w, err := m.findWorker(id)
 	if err != nil {
 		return nil, err
 	}
-	if inst := w.running(); inst != nil {
+	if inst := w.currentVM(); inst != nil {
 		return inst, nil
 	}
 	return nil, fmt.Errorf("%s: %w", id, ErrNotRunning)
@@ -341,16 +337,16 @@ func (m *Manager) live(id string) (instance, error) {
 // Dial opens a TCP connection to a port of the guest, EXPOSEd or not. The
 // connection supports CloseWrite.
 func (m *Manager) Dial(ctx context.Context, id string, port int) (net.Conn, error) {
-	inst, err := m.live(id)
+	inst, err := m.findRunning(id)
 	if err != nil {
 		return nil, err
 	}
 	return inst.open(ctx, shimRequest{Op: opDial, Port: port, Marks: true})
 }
 
-// Exec runs a command in the guest and relays its frames (guest.RunExec) over
-// conn until either end is done. It closes conn. An error means the command
-// was not started; nothing was written to conn then, and conn is still open.
+// Exec runs a command in the guest and relays its frames (guest.RunExec) over conn until either
+// side ends. It then closes conn. An error means that the command did not start; conn is then still
+// open and unused.
 func (m *Manager) Exec(ctx context.Context, id string, req guest.ExecRequest, conn net.Conn) error {
 	stream, err := m.OpenExec(ctx, id, req)
 	if err != nil {
@@ -371,45 +367,44 @@ func (m *Manager) OpenExec(ctx context.Context, id string, req guest.ExecRequest
 	if err := req.Validate(); err != nil {
 		return nil, err
 	}
-	inst, err := m.live(id)
+	inst, err := m.findRunning(id)
 	if err != nil {
 		return nil, err
 	}
 	return inst.open(ctx, shimRequest{Op: opExec, Exec: &req})
 }
 
-// RunUntil lets a fenced VM that is up run until then, counted from boot (package
-// boottime); an earlier time than it has changes nothing. What paused for want of
-// a lease goes on. The VM pauses by itself at that time, whether or not this
-// Manager is there.
+// RunUntil lets a started, fenced VM run until the given time since boot (package boottime), and
+// resumes the VM if it paused for lack of a lease. It never shortens a lease. The shim pauses the
+// VM at that time, even if the Manager is gone.
 func (m *Manager) RunUntil(ctx context.Context, id string, until time.Duration) error {
-	inst, err := m.live(id)
+	inst, err := m.findRunning(id)
 	if err != nil {
 		return err
 	}
-	if err := inst.tell(ctx, shimRequest{Op: opHold, Until: until}); err != nil {
+	if err := inst.call(ctx, shimRequest{Op: opHold, Until: until}); err != nil {
 		return fmt.Errorf("let %s run: %w", id, err)
 	}
 	return nil
 }
 
-// Pause takes the lease of a fenced VM that is up: it pauses at once, and goes on when
-// RunUntil lets it. A VM whose shim is of a released version pauses when its lease ends.
+// Pause ends the lease of a started, fenced VM. The VM pauses at once, until RunUntil resumes it.
+// Shims of released versions ignore the request, and pause the VM when its lease ends.
 func (m *Manager) Pause(ctx context.Context, id string) error {
-	inst, err := m.live(id)
+	inst, err := m.findRunning(id)
 	if err != nil {
 		return err
 	}
-	if err := inst.tell(ctx, shimRequest{Op: opHold, Until: endLease}); err != nil {
+	if err := inst.call(ctx, shimRequest{Op: opHold, Until: endLease}); err != nil {
 		return fmt.Errorf("pause %s: %w", id, err)
 	}
 	return nil
 }
 
-// Logs reads the entrypoint's output, or the console's, from the host's files:
-// also of a VM that is stopped. The caller closes the reader.
+// Logs reads the entrypoint's or the console's output from the host's files, so it also works for a
+// stopped VM. The caller closes the reader.
 func (m *Manager) Logs(ctx context.Context, id string, o LogOptions) (io.ReadCloser, error) {
-	w, err := m.find(id)
+	w, err := m.findWorker(id)
 	if err != nil {
 		return nil, err
 	}

@@ -15,14 +15,14 @@ import (
 // maxDatagram is the largest UDP datagram on the guest's network.
 const maxDatagram = mtu - header.IPv4MinimumSize - header.UDPMinimumSize
 
-// toMesh says whether a frame that passed the filter is for somebody on the mesh.
-func toMesh(frame []byte) bool {
+// isForMesh reports whether a filtered frame is addressed to a mesh peer.
+func isForMesh(frame []byte) bool {
 	return len(frame) >= header.EthernetMinimumSize+header.IPv4MinimumSize && binary.BigEndian.Uint16(frame[12:]) == 0x0800 &&
 		guest.MeshVirtual.Contains(netip.AddrFrom4([4]byte(frame[30:34])))
 }
 
-// meshDatagram takes the datagram out of such a frame. Only whole ones of the
-// guest's WireGuard count, in order to the last byte. b is part of frame.
+// meshDatagram extracts the datagram from a frame for the mesh. It accepts only valid, unfragmented
+// datagrams from the guest's WireGuard port. b aliases frame.
 func meshDatagram(frame []byte) (b []byte, to netip.AddrPort, ok bool) {
 	ip := header.IPv4(frame[header.EthernetMinimumSize:])
 	if !ip.IsValid(len(ip)) || !ip.IsChecksumValid() || ip.More() || ip.FragmentOffset() != 0 || ip.TransportProtocol() != header.UDPProtocolNumber {
@@ -39,8 +39,8 @@ func meshDatagram(frame []byte) (b []byte, to netip.AddrPort, ok bool) {
 	return b, netip.AddrPortFrom(netip.AddrFrom4(ip.DestinationAddress().As4()), udp.DestinationPort()), true
 }
 
-// appendMeshFrame appends the frame that brings the guest's WireGuard a datagram
-// of at most maxDatagram bytes, with its length before it as QEMU wants it.
+// appendMeshFrame appends a frame, with QEMU's length prefix, that delivers b to the guest's
+// WireGuard. b has at most maxDatagram bytes.
 func appendMeshFrame(buf, b []byte, from netip.AddrPort) []byte {
 	const headers = header.EthernetMinimumSize + header.IPv4MinimumSize + header.UDPMinimumSize
 	buf = binary.BigEndian.AppendUint32(buf, uint32(headers+len(b)))
@@ -68,7 +68,7 @@ func appendMeshFrame(buf, b []byte, from netip.AddrPort) []byte {
 var gatewayLink = func() tcpip.LinkAddress {
 	a, err := net.ParseMAC(gatewayMAC)
 	if err != nil {
-		panic(err) // a constant of ours
+		panic(err) // the input is a constant
 	}
 	return tcpip.LinkAddress(a)
 }()

@@ -15,9 +15,9 @@ import (
 	"github.com/formthefog/formation/fogvm/guest"
 )
 
-// MeshPort carries the datagrams of a guest's WireGuard. What it carries is the
-// guest's word or that of strangers: only its size is known. One goroutine at a
-// time may Receive; the rest is for several.
+// MeshPort carries the datagrams of a guest's WireGuard. They are untrusted; only their size is
+// checked. Only one goroutine at a time may call Receive; the other methods are safe for concurrent
+// use.
 type MeshPort struct {
 	conn net.Conn
 	r    *bufio.Reader
@@ -26,59 +26,58 @@ type MeshPort struct {
 	buf []byte
 }
 
-// MeshLocation is where a peer of the guest really is, by its WireGuard key.
+// MeshLocation is the real address of one of the guest's peers, identified by its WireGuard key.
 type MeshLocation struct {
 	Key [32]byte
 	At  netip.AddrPort
 }
 
-// What a frame between formd and a shim is, after its length (uint16, of what
-// follows).
+// Kinds of frames between formd and a shim. The kind follows a uint16 length of the rest.
 const (
 	meshFrameDatagram  = 1 // an address, then the datagram
-	meshFrameLocations = 2 // a key and an address each; all that is known
+	meshFrameLocations = 2 // pairs of key and address; the complete list
 )
 
 const (
-	meshAddress  = 18 // IPv6 or IPv4 in it, port
-	meshLocation = 32 + meshAddress
-	maxMeshFrame = 1 + guest.MaxLocations*meshLocation
+	meshAddressSize  = 18 // an IPv6 or IPv4-mapped address, and a port
+	meshLocationSize = 32 + meshAddressSize
+	maxMeshFrame     = 1 + guest.MaxLocations*meshLocationSize
 )
 
-var errMeshFrame = errors.New("bad frame of the mesh")
+var errMeshFrame = errors.New("invalid mesh frame")
 
-// NewMeshPort is the guest's end too: of a VM that is only bookkeeping.
+// NewMeshPort wraps either end of the connection. Fake VMs use it for the guest's end.
 func NewMeshPort(c net.Conn) *MeshPort { return &MeshPort{conn: c, r: bufio.NewReaderSize(c, 64<<10)} }
 
-// Close ends the port. The guest's WireGuard goes on; what it sends is lost.
+// Close closes the port. The guest's WireGuard keeps running, but its datagrams are lost.
 func (p *MeshPort) Close() error { return p.conn.Close() }
 
-// Send hands over a datagram. It waits until the other side takes it. One that is
-// too large for the guest's network is lost.
+// Send writes a datagram, and blocks until the other side accepts it. It drops a datagram that is
+// too large for the guest's network.
 func (p *MeshPort) Send(b []byte, addr netip.AddrPort) error {
 	if len(b) > maxDatagram {
 		return nil
 	}
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	p.buf = binary.BigEndian.AppendUint16(p.buf[:0], uint16(1+meshAddress+len(b)))
+	p.buf = binary.BigEndian.AppendUint16(p.buf[:0], uint16(1+meshAddressSize+len(b)))
 	p.buf = appendMeshAddress(append(p.buf, meshFrameDatagram), addr)
-	return p.write(append(p.buf, b...))
+	return p.writeFrame(append(p.buf, b...))
 }
 
-// Locate says where the guest's peers are, as far as is known.
+// Locate sends all known addresses of the guest's peers.
 func (p *MeshPort) Locate(where []MeshLocation) error {
 	where = where[:min(len(where), guest.MaxLocations)]
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	p.buf = append(binary.BigEndian.AppendUint16(p.buf[:0], uint16(1+len(where)*meshLocation)), meshFrameLocations)
+	p.buf = append(binary.BigEndian.AppendUint16(p.buf[:0], uint16(1+len(where)*meshLocationSize)), meshFrameLocations)
 	for _, l := range where {
 		p.buf = appendMeshAddress(append(p.buf, l.Key[:]...), l.At)
 	}
-	return p.write(p.buf)
+	return p.writeFrame(p.buf)
 }
 
-func (p *MeshPort) write(frame []byte) error {
+func (p *MeshPort) writeFrame(frame []byte) error {
 	p.buf = frame
 	if _, err := p.conn.Write(frame); err != nil {
 		return fmt.Errorf("mesh port: %w", err)
@@ -86,8 +85,8 @@ func (p *MeshPort) write(frame []byte) error {
 	return nil
 }
 
-// Receive returns the next datagram and whom it is for, or whom it is from. b is
-// valid until the next call. An error is the end.
+// Receive returns the next datagram and the address of its remote end. b is valid until the next
+// call. Any error is final.
 func (p *MeshPort) Receive() (b []byte, addr netip.AddrPort, err error) {
 	for {
 		b, addr, _, err := readMeshFrame(p.r)
@@ -113,13 +112,13 @@ func readMeshFrame(r io.Reader) (b []byte, addr netip.AddrPort, where []MeshLoca
 	}
 	kind, rest := frame[0], frame[1:]
 	switch {
-	case kind == meshFrameDatagram && len(rest) >= meshAddress && len(rest) <= meshAddress+maxDatagram:
+	case kind == meshFrameDatagram && len(rest) >= meshAddressSize && len(rest) <= meshAddressSize+maxDatagram:
 		if addr = meshAddressOf(rest); !addr.IsValid() || addr.Port() == 0 {
 			return nil, netip.AddrPort{}, nil, fmt.Errorf("%w: no address", errMeshFrame)
 		}
-		return rest[meshAddress:], addr, nil, nil
-	case kind == meshFrameLocations && len(rest)%meshLocation == 0:
-		for ; len(rest) > 0; rest = rest[meshLocation:] {
+		return rest[meshAddressSize:], addr, nil, nil
+	case kind == meshFrameLocations && len(rest)%meshLocationSize == 0:
+		for ; len(rest) > 0; rest = rest[meshLocationSize:] {
 			where = append(where, MeshLocation{[32]byte(rest[:32]), meshAddressOf(rest[32:])})
 		}
 		return nil, addr, where, nil
@@ -136,8 +135,8 @@ func meshAddressOf(b []byte) netip.AddrPort {
 	return netip.AddrPortFrom(netip.AddrFrom16([16]byte(b)).Unmap(), binary.BigEndian.Uint16(b[16:]))
 }
 
-// Mesh opens the port of a guest's WireGuard. There is one: opening it ends the
-// one before.
+// Mesh opens the port of a guest's WireGuard. A guest has one port, so this closes the previous
+// one.
 func (m *Manager) Mesh(ctx context.Context, id string) (*MeshPort, error) {
 	c, err := m.openFor(ctx, id, opMesh)
 	if err != nil {
@@ -146,19 +145,18 @@ func (m *Manager) Mesh(ctx context.Context, id string) (*MeshPort, error) {
 	return NewMeshPort(c), nil
 }
 
-// MeshNews opens a stream by which a guest is told statements: guest.Teller.
-// It ends when the guest reboots.
+// MeshNews opens the stream that sends statements to a guest. The stream ends when the guest
+// reboots.
 func (m *Manager) MeshNews(ctx context.Context, id string) (net.Conn, error) {
 	return m.openFor(ctx, id, opMeshNews)
 }
 
 func (m *Manager) openFor(ctx context.Context, id, op string) (net.Conn, error) {
-	inst, err := m.live(id)
+	inst, err := m.findRunning(id)
 	if err != nil {
 		return nil, err
 	}
 	return inst.open(ctx, shimRequest{Op: op})
 }
 
-// keyText is a WireGuard key as it is written.
 func keyText(key [32]byte) string { return base64.StdEncoding.EncodeToString(key[:]) }

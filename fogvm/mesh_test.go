@@ -33,7 +33,7 @@ func remoteN(n int) netip.AddrPort { return addrPort(fmt.Sprintf("[2001:db8::%x]
 // list of the latest with those that are told of never left out.
 func TestVirtualAddresses(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
-		v := virtuals{most: 4}
+		v := addressTable{limit: 4}
 		var told, recent []netip.AddrPort // recent: oldest first
 		use := func(a netip.AddrPort) {
 			recent = append(slices.DeleteFunc(recent, func(b netip.AddrPort) bool { return a == b }), a)
@@ -45,33 +45,33 @@ func TestVirtualAddresses(t *testing.T) {
 				for _, n := range rapid.SliceOfNDistinct(rapid.IntRange(0, 9), 0, 3, rapid.ID[int]).Draw(t, "told") {
 					told = append(told, remoteN(n))
 				}
-				v.tell(told)
+				v.pinOnly(told)
 				for _, a := range told {
 					use(a)
 				}
 			default:
 				a := remoteN(rapid.IntRange(0, 9).Draw(t, "remote"))
-				if _, ok := v.virtual(a); !ok {
+				if _, ok := v.virtualAddress(a); !ok {
 					t.Fatal("no room, with strangers in the table")
 				}
 				use(a)
 			}
-			if len(v.of) != len(v.at) || len(v.of) != v.order.Len() || len(v.of) > v.most {
-				t.Fatalf("%d, %d, %d entries", len(v.of), len(v.at), v.order.Len())
+			if len(v.byReal) != len(v.byVirtual) || len(v.byReal) != v.order.Len() || len(v.byReal) > v.limit {
+				t.Fatalf("%d, %d, %d entries", len(v.byReal), len(v.byVirtual), v.order.Len())
 			}
-			for real, e := range v.of {
-				at := e.Value.(*virtual).virtual
-				if got, ok := v.at[at]; !ok || got.Value.(*virtual).real != real || !guest.MeshVirtual.Contains(at.Addr()) {
+			for real, e := range v.byReal {
+				at := e.Value.(*addressMapping).virtual
+				if got, ok := v.byVirtual[at]; !ok || got.Value.(*addressMapping).real != real || !guest.MeshVirtual.Contains(at.Addr()) {
 					t.Fatalf("%s is %s, which is %v", real, at, got)
 				}
 			}
 			for _, a := range told {
-				if _, ok := v.of[a]; !ok {
+				if _, ok := v.byReal[a]; !ok {
 					t.Fatalf("%s, which the guest was told of, is gone", a)
 				}
 			}
 			if last := recent[max(0, len(recent)-1):]; len(last) == 1 {
-				if _, ok := v.of[last[0]]; !ok {
+				if _, ok := v.byReal[last[0]]; !ok {
 					t.Fatal("the latest is gone")
 				}
 			}
@@ -80,17 +80,17 @@ func TestVirtualAddresses(t *testing.T) {
 }
 
 func TestVirtualAddressesForStrangersEnd(t *testing.T) {
-	v := virtuals{most: 2}
-	v.tell([]netip.AddrPort{remoteN(0), remoteN(1)})
-	if _, ok := v.virtual(remoteN(2)); ok {
+	v := addressTable{limit: 2}
+	v.pinOnly([]netip.AddrPort{remoteN(0), remoteN(1)})
+	if _, ok := v.virtualAddress(remoteN(2)); ok {
 		t.Error("a stranger takes the place of somebody that the guest was told of")
 	}
-	v.tell([]netip.AddrPort{remoteN(0)})
-	at, ok := v.virtual(remoteN(2))
-	if real, known := v.real(at); !ok || !known || real != remoteN(2) {
+	v.pinOnly([]netip.AddrPort{remoteN(0)})
+	at, ok := v.virtualAddress(remoteN(2))
+	if real, known := v.realAddress(at); !ok || !known || real != remoteN(2) {
 		t.Errorf("the stranger is %s, %v", real, ok)
 	}
-	if _, known := v.of[remoteN(1)]; known {
+	if _, known := v.byReal[remoteN(1)]; known {
 		t.Error("who is no longer told of keeps the place")
 	}
 }
@@ -161,7 +161,7 @@ func TestOnlyWholeDatagramsOfTheMesh(t *testing.T) {
 		{"nothing", func([]byte) []byte { return nil }, false, false},
 	} {
 		f := tt.change(fromGuest("hello", to))
-		if got := toMesh(f); got != tt.mesh {
+		if got := isForMesh(f); got != tt.mesh {
 			t.Errorf("%s: for the mesh %v", tt.name, got)
 		}
 		if !tt.mesh {
@@ -189,7 +189,7 @@ func newMeshRig(t *testing.T) *meshRig {
 	t.Cleanup(n.close)
 	s := &shim{dir: t.TempDir(), log: testLogger(t)}
 	n.mesh = &s.mesh
-	s.mesh.plug(n.wire)
+	s.mesh.setWriter(n.wire)
 	at := tcpip.FullAddress{NIC: nicID, Addr: tcpip.AddrFrom4(guestAddress.As4()), Port: guest.MeshPort}
 	c, err := gonet.DialUDP(guestOn(t, n), &at, nil, ipv4.ProtocolNumber)
 	if err != nil {
@@ -263,14 +263,14 @@ func TestDatagramsOfTheMesh(t *testing.T) {
 	if err := port.Locate([]MeshLocation{{Key: [32]byte{1}, At: host}}); err != nil {
 		t.Fatal(err)
 	}
-	eventually(t, time.Minute, "a place for the peer", func() bool { return len(r.shim.mesh.located()) == 1 })
-	told := r.shim.mesh.located()[0]
+	eventually(t, time.Minute, "a place for the peer", func() bool { return len(r.shim.mesh.currentLocations()) == 1 })
+	told := r.shim.mesh.currentLocations()[0]
 	if _, err := r.guest.WriteTo([]byte("peer"), net.UDPAddrFromAddrPort(told.At)); err != nil || told.Key != keyText([32]byte{1}) {
 		t.Fatal(err, told)
 	}
 	receives(t, port, "peer", host)
 	// Nothing of this is for nobody, or from a port that is not WireGuard's.
-	if _, err := r.guest.WriteTo([]byte("lost"), net.UDPAddrFromAddrPort(numbered(100))); err != nil {
+	if _, err := r.guest.WriteTo([]byte("lost"), net.UDPAddrFromAddrPort(nthVirtualAddress(100))); err != nil {
 		t.Fatal(err)
 	}
 
@@ -303,15 +303,15 @@ func TestDatagramsOfTheMesh(t *testing.T) {
 func TestDatagramsOfTheMeshAreDropped(t *testing.T) {
 	r := newMeshRig(t)
 	r.formd()
-	at, _ := r.shim.mesh.table.virtual(addrPort("203.0.113.9:4242"))
+	at, _ := r.shim.mesh.table.virtualAddress(addrPort("203.0.113.9:4242"))
 	frame := fromGuest("x", at)
 	for range 3 * maxMeshQueue {
-		if !r.shim.mesh.take(slices.Clone(frame)) {
+		if !r.shim.mesh.interceptFrame(slices.Clone(frame)) {
 			t.Fatal("a frame goes elsewhere")
 		}
 	}
 	next := r.formd()
-	if !r.shim.mesh.take(slices.Clone(frame)) {
+	if !r.shim.mesh.interceptFrame(slices.Clone(frame)) {
 		t.Fatal("a frame goes elsewhere")
 	}
 	receives(t, next, "x", addrPort("203.0.113.9:4242"))
@@ -321,7 +321,7 @@ func FuzzMeshDatagram(f *testing.F) {
 	f.Add(fromGuest("hello", addrPort("198.18.0.7:51820")))
 	f.Add(make([]byte, 34))
 	f.Fuzz(func(t *testing.T, frame []byte) {
-		if !frameAllowed(frame) || !toMesh(frame) {
+		if !frameAllowed(frame) || !isForMesh(frame) {
 			return
 		}
 		b, to, ok := meshDatagram(frame)

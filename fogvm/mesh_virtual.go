@@ -9,89 +9,88 @@ import (
 	"github.com/formthefog/formation/fogvm/guest"
 )
 
-// maxVirtual is how many of the mesh a guest has addresses for at once: those whom
-// it was told of, and as many others as have come by themselves.
+// maxVirtual limits a guest's virtual addresses: for announced peers, and for peers that contact
+// it.
 const maxVirtual = 4 * guest.MaxLocations
 
-// virtuals gives whoever the guest's WireGuard talks with an address in
-// guest.MeshVirtual, and keeps it as long as there is room: the one not used for
-// longest goes first, those that the guest was told of never. The zero value is
-// ready.
-type virtuals struct {
-	most  int                              // 0: maxVirtual
-	of    map[netip.AddrPort]*list.Element // by real address
-	at    map[netip.AddrPort]*list.Element // by virtual one
-	order list.List                        // of *virtual, least recently used first
-	made  int                              // virtual addresses that were ever used
+// addressTable maps each peer of the guest's WireGuard to an address in guest.MeshVirtual. When the
+// table is full, it evicts the least recently used entry that is not pinned. The zero value is
+// ready to use.
+type addressTable struct {
+	limit     int                              // 0: maxVirtual
+	byReal    map[netip.AddrPort]*list.Element // by real address
+	byVirtual map[netip.AddrPort]*list.Element // by virtual address
+	order     list.List                        // of *addressMapping, least recently used first
+	allocated int                              // how many virtual addresses were ever allocated
 }
 
-type virtual struct {
+type addressMapping struct {
 	real, virtual netip.AddrPort
-	told          bool
+	pinned        bool
 }
 
-// virtual is the address of whoever is really there; false: there is no room.
-func (v *virtuals) virtual(real netip.AddrPort) (netip.AddrPort, bool) {
-	if e, ok := v.of[real]; ok {
+// virtualAddress returns or allocates the address for a peer. It returns false if the table is
+// full.
+func (v *addressTable) virtualAddress(real netip.AddrPort) (netip.AddrPort, bool) {
+	if e, ok := v.byReal[real]; ok {
 		v.order.MoveToBack(e)
-		return e.Value.(*virtual).virtual, true
+		return e.Value.(*addressMapping).virtual, true
 	}
-	if v.of == nil {
-		v.of, v.at = map[netip.AddrPort]*list.Element{}, map[netip.AddrPort]*list.Element{}
+	if v.byReal == nil {
+		v.byReal, v.byVirtual = map[netip.AddrPort]*list.Element{}, map[netip.AddrPort]*list.Element{}
 	}
-	at := numbered(v.made)
-	if v.made < cmp.Or(v.most, maxVirtual) {
-		v.made++
-	} else if e := v.oldest(); e != nil {
-		at = e.Value.(*virtual).virtual
+	at := nthVirtualAddress(v.allocated)
+	if v.allocated < cmp.Or(v.limit, maxVirtual) {
+		v.allocated++
+	} else if e := v.oldestUnpinned(); e != nil {
+		at = e.Value.(*addressMapping).virtual
 		v.remove(e)
 	} else {
 		return netip.AddrPort{}, false
 	}
-	e := v.order.PushBack(&virtual{real: real, virtual: at})
-	v.of[real], v.at[at] = e, e
+	e := v.order.PushBack(&addressMapping{real: real, virtual: at})
+	v.byReal[real], v.byVirtual[at] = e, e
 	return at, true
 }
 
-// real is who has a virtual address.
-func (v *virtuals) real(at netip.AddrPort) (netip.AddrPort, bool) {
-	e, ok := v.at[at]
+func (v *addressTable) realAddress(at netip.AddrPort) (netip.AddrPort, bool) {
+	e, ok := v.byVirtual[at]
 	if !ok {
 		return netip.AddrPort{}, false
 	}
 	v.order.MoveToBack(e)
-	return e.Value.(*virtual).real, true
+	return e.Value.(*addressMapping).real, true
 }
 
-// tell says whom the guest is told of, all of them.
-func (v *virtuals) tell(reals []netip.AddrPort) {
+// pinOnly pins the peers that are announced to the guest, and unpins all others.
+func (v *addressTable) pinOnly(reals []netip.AddrPort) {
 	for e := v.order.Front(); e != nil; e = e.Next() {
-		e.Value.(*virtual).told = false
+		e.Value.(*addressMapping).pinned = false
 	}
 	for _, real := range reals {
-		if _, ok := v.virtual(real); ok {
-			v.of[real].Value.(*virtual).told = true
+		if _, ok := v.virtualAddress(real); ok {
+			v.byReal[real].Value.(*addressMapping).pinned = true
 		}
 	}
 }
 
-func (v *virtuals) oldest() *list.Element {
+func (v *addressTable) oldestUnpinned() *list.Element {
 	for e := v.order.Front(); e != nil; e = e.Next() {
-		if !e.Value.(*virtual).told {
+		if !e.Value.(*addressMapping).pinned {
 			return e
 		}
 	}
 	return nil
 }
 
-func (v *virtuals) remove(e *list.Element) {
-	x := v.order.Remove(e).(*virtual)
-	delete(v.of, x.real)
-	delete(v.at, x.virtual)
+func (v *addressTable) remove(e *list.Element) {
+	x := v.order.Remove(e).(*addressMapping)
+	delete(v.byReal, x.real)
+	delete(v.byVirtual, x.virtual)
 }
 
-// numbered is the n-th address of the prefix, without the first.
-func numbered(n int) netip.AddrPort {
+// nthVirtualAddress counts from the second address of the prefix.
+func nthVirtualAddress(n int) netip.AddrPort {
 	base := guest.MeshVirtual.Addr().As4()
 	var a [4]byte
 	binary.BigEndian.PutUint32(a[:], binary.BigEndian.Uint32(base[:])+uint32(n)+1)

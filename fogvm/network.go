@@ -36,10 +36,10 @@ import (
 type network struct {
 	stack   *stack.Stack
 	link    *tap.LinkEndpoint
-	wire    *wire
+	wire    *frameWriter
 	forward *forwarder
 	names   *resolver
-	mesh    *shimMesh // takes what is for the mesh; nil: nobody does
+	mesh    *shimMesh // receives frames for the mesh; may be nil
 	servers sync.WaitGroup
 	serving sync.Mutex // held while frames may reach the stack
 }
@@ -47,13 +47,11 @@ type network struct {
 // nicID is the stack's one interface.
 const nicID = 1
 
-// gatewayMAC is the address of the stack's end of the wire.
 const gatewayMAC = "5a:94:ef:e4:0c:dd"
 
-// newNetwork assembles what virtualnetwork.New would, less its control API, its
-// switch, the addresses that lead to the host's loopback, and its forwarders,
-// which have no bounds; and unlike that it can be closed.
-// What the guest opens leads to the public internet, and to the networks allowed.
+// newNetwork builds a network that lets the guest reach the public internet and the allowed
+// networks. Unlike virtualnetwork.New, it can be closed, and has no control API, no switch, no
+// addresses that lead to the host's loopback, and no unbounded forwarders.
 func newNetwork(limits forwardLimits, allowed []netip.Prefix, log *slog.Logger) (*network, error) {
 	n, err := assembleNetwork(newForwarder(limits, allowed, log))
 	if err != nil {
@@ -69,13 +67,13 @@ func assembleNetwork(forward *forwarder) (*network, error) {
 	if err != nil {
 		return nil, err
 	}
-	n := &network{link: link, wire: &wire{}, forward: forward}
+	n := &network{link: link, wire: &frameWriter{}, forward: forward}
 	link.Connect(n.wire)
 	n.stack = stack.New(stack.Options{
 		NetworkProtocols:   []stack.NetworkProtocolFactory{ipv4.NewProtocol, arp.NewProtocol},
 		TransportProtocols: []stack.TransportProtocolFactory{tcp.NewProtocol, udp.NewProtocol, icmp.NewProtocol4},
 	})
-	if err := n.configure(link, gateway, subnet); err != nil {
+	if err := n.configureStack(link, gateway, subnet); err != nil {
 		n.close()
 		return nil, err
 	}
@@ -86,7 +84,7 @@ func assembleNetwork(forward *forwarder) (*network, error) {
 	return n, nil
 }
 
-func (n *network) configure(link stack.LinkEndpoint, gateway netip.Addr, subnet netip.Prefix) error {
+func (n *network) configureStack(link stack.LinkEndpoint, gateway netip.Addr, subnet netip.Prefix) error {
 	if err := n.stack.CreateNIC(nicID, link); err != nil {
 		return errors.New(err.String())
 	}
@@ -94,7 +92,7 @@ func (n *network) configure(link stack.LinkEndpoint, gateway netip.Addr, subnet 
 	if err := n.stack.AddProtocolAddress(nicID, address, stack.AddressProperties{}); err != nil {
 		return errors.New(err.String())
 	}
-	// It answers for every address there is.
+	// The stack answers for every address.
 	if err := n.stack.SetSpoofing(nicID, true); err != nil {
 		return errors.New(err.String())
 	}
@@ -106,7 +104,7 @@ func (n *network) configure(link stack.LinkEndpoint, gateway netip.Addr, subnet 
 		return err
 	}
 	n.stack.SetRouteTable([]tcpip.Route{{Destination: route, NIC: nicID}})
-	n.forward.attach(n.stack)
+	n.forward.attachToStack(n.stack)
 	return nil
 }
 
@@ -123,8 +121,8 @@ func (n *network) startServers(cfg *types.Configuration, gateway netip.Addr, sub
 	}
 	n.names = newResolver(n.forward.ctx)
 	names := []*dns.Server{
-		{PacketConn: questions{datagrams, n.names}, Handler: dns.HandlerFunc(n.names.datagrams)},
-		{Listener: boundedListener{listener, make(chan struct{}, maxQuestions)}, Handler: dns.HandlerFunc(n.names.streams)},
+		{PacketConn: throttledPacketConn{datagrams, n.names}, Handler: dns.HandlerFunc(n.names.serveUDP)},
+		{Listener: boundedListener{listener, make(chan struct{}, maxQueries)}, Handler: dns.HandlerFunc(n.names.serveTCP)},
 	}
 	pool := tap.NewIPPool(&net.IPNet{IP: subnet.Masked().Addr().AsSlice(), Mask: net.CIDRMask(subnet.Bits(), 32)})
 	pool.Reserve(gateway.AsSlice(), gatewayMAC)
@@ -134,7 +132,7 @@ func (n *network) startServers(cfg *types.Configuration, gateway netip.Addr, sub
 		return err
 	}
 	for _, serve := range []func() error{names[0].ActivateAndServe, names[1].ActivateAndServe, leases.Serve} {
-		// The one error is that the stack has been closed.
+		// serve fails only when the stack is closed.
 		n.servers.Go(func() { _ = serve() })
 	}
 	return nil
@@ -161,78 +159,76 @@ func (n *network) serve(ctx context.Context, nic net.Conn) error {
 		stop := context.AfterFunc(until, func() { nic.Close() })
 		defer stop()
 	}
-	n.wire.plug(nic)
-	defer n.wire.plug(nil)
+	n.wire.setNIC(nic)
+	defer n.wire.setNIC(nil)
 	gateway := n.link.LinkAddress()
 	frames := &filteredNIC{Conn: nic}
 	for {
-		frame, err := frames.next()
+		frame, err := frames.nextFrame()
 		if err != nil {
 			return err
 		}
-		n.receive(frame, gateway)
+		n.handleGuestFrame(frame, gateway)
 	}
 }
 
-// receive takes one frame of the guest's.
-func (n *network) receive(frame []byte, gateway tcpip.LinkAddress) {
+func (n *network) handleGuestFrame(frame []byte, gateway tcpip.LinkAddress) {
 	defer panics.Contain(panics.Packet, nil)
-	if n.mesh != nil && n.mesh.take(frame) {
+	if n.mesh != nil && n.mesh.interceptFrame(frame) {
 		return
 	}
 	to := header.Ethernet(frame)
 	if a := to.DestinationAddress(); a != gateway && a != header.EthernetBroadcastAddress {
-		return // nobody else is here
+		return // the network has no other hosts
 	}
 	pkt := stack.NewPacketBuffer(stack.PacketBufferOptions{Payload: buffer.MakeWithData(frame[header.EthernetMinimumSize:])})
 	defer pkt.DecRef()
 	n.link.DeliverNetworkPacket(to.Type(), pkt)
 }
 
-// wire carries the stack's frames to the NIC, with their length before them as
-// QEMU wants it. What is sent while none is plugged in is lost. It is ours
-// because gvisor-tap-vsock's switch crashes when a NIC ends under load.
-type wire struct {
+// frameWriter writes the stack's frames to the NIC, with QEMU's length prefix. It drops frames
+// while no NIC is attached. It replaces gvisor-tap-vsock's switch, which crashes when a NIC closes
+// under load.
+type frameWriter struct {
 	mu  sync.Mutex
 	nic io.Writer
 	buf []byte
 }
 
-func (w *wire) plug(nic io.Writer) {
+func (w *frameWriter) setNIC(nic io.Writer) {
 	w.mu.Lock()
 	w.nic = nic
 	w.mu.Unlock()
 }
 
 // DeliverNetworkPacket is called by the stack with a whole frame.
-func (w *wire) DeliverNetworkPacket(_ tcpip.NetworkProtocolNumber, pkt *stack.PacketBuffer) {
+func (w *frameWriter) DeliverNetworkPacket(_ tcpip.NetworkProtocolNumber, pkt *stack.PacketBuffer) {
 	frame := pkt.ToView()
 	defer frame.Release()
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	w.buf = append(binary.BigEndian.AppendUint32(w.buf[:0], uint32(frame.Size())), frame.AsSlice()...)
-	w.write(w.buf)
+	w.writeLocked(w.buf)
 }
 
-// send sends a frame that has its length before it.
-func (w *wire) send(frame []byte) {
+// sendFrame expects a frame that already has its length prefix.
+func (w *frameWriter) sendFrame(frame []byte) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	w.write(frame)
+	w.writeLocked(frame)
 }
 
-// write is with mu held.
-func (w *wire) write(frame []byte) {
+func (w *frameWriter) writeLocked(frame []byte) {
 	if w.nic == nil {
 		return
 	}
 	if _, err := w.nic.Write(frame); err != nil {
-		w.nic = nil // the reader says why
+		w.nic = nil // the reading side reports the error
 	}
 }
 
-// dial opens a TCP connection to a port of the guest.
-func (n *network) dial(ctx context.Context, port int) (net.Conn, error) {
+// dialTCP opens a TCP connection to a port of the guest.
+func (n *network) dialTCP(ctx context.Context, port int) (net.Conn, error) {
 	if port < 1 || port > 65535 {
 		return nil, fmt.Errorf("port %d: want 1 to 65535", port)
 	}
@@ -244,22 +240,20 @@ func (n *network) dial(ctx context.Context, port int) (net.Conn, error) {
 	return c, nil
 }
 
-// mtu of the guest's network.
 const mtu = 1500
 
 // maxNICFrame is more than any frame of a 1500-byte network, offloads included.
 const maxNICFrame = 128 << 10
 
-// filteredNIC is the frame stream from QEMU without the frames a hostile guest
-// could hurt the host with: malformed ones, and ones to addresses that mean
-// nobody else. Where the others may lead is judged by the forwarder.
+// filteredNIC reads QEMU's frames and drops those that a hostile guest could use against the host:
+// malformed frames, and frames to special addresses. The forwarder checks all other destinations.
 type filteredNIC struct {
 	net.Conn
 	r *bufio.Reader
 }
 
-// next is the next frame that may pass. The caller owns it.
-func (f *filteredNIC) next() ([]byte, error) {
+// nextFrame returns the next allowed frame. The caller owns it.
+func (f *filteredNIC) nextFrame() ([]byte, error) {
 	if f.r == nil {
 		f.r = bufio.NewReaderSize(f.Conn, 64<<10)
 	}
@@ -285,14 +279,13 @@ func (f *filteredNIC) next() ([]byte, error) {
 var guestMAC = func() [6]byte {
 	a, err := net.ParseMAC(macAddress)
 	if err != nil {
-		panic(err) // a constant of ours
+		panic(err) // the input is a constant
 	}
 	return [6]byte(a)
 }()
 
-// frameAllowed judges one Ethernet frame from the guest. Only ARP and IPv4
-// exist on this network, and only the guest's own addresses: the switch and the
-// stack remember every other they see.
+// frameAllowed checks one Ethernet frame from the guest. It allows only ARP and IPv4, and only the
+// guest's own source addresses, because the stack would remember every other address that it sees.
 func frameAllowed(frame []byte) bool {
 	const ethernet, ipv4Header, arp = 14, 20, 28
 	if len(frame) < ethernet || len(frame) > ethernet+mtu || [6]byte(frame[6:12]) != guestMAC {
@@ -311,7 +304,7 @@ func frameAllowed(frame []byte) bool {
 	return false
 }
 
-// sourceAllowed: the guest's address, or none yet (DHCP).
+// sourceAllowed accepts the guest's address, and the unspecified address for DHCP.
 func sourceAllowed(a netip.Addr) bool { return a == guestAddress || a.IsUnspecified() }
 
 var guestAddress = netip.MustParseAddr(guest.Address)

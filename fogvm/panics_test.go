@@ -25,7 +25,7 @@ func TestFaultInAShimEndsOneRequest(t *testing.T) {
 		s.serve(ctx, l)
 		close(served)
 	}()
-	inst := quickShims(t, 5*time.Second).instance(dir, shimSpec{})
+	inst := quickShims(t, 5*time.Second).newHandle(dir, shimSpec{})
 	if c, err := inst.open(t.Context(), shimRequest{Op: opDial, Port: 80}); err == nil || c != nil {
 		t.Errorf("connection %v, error %v", c, err)
 	}

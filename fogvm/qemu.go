@@ -17,8 +17,8 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// machine is one run of QEMU: from start to exit, one guest boot.
-type machine struct {
+// qemuProcess is one run of QEMU, which is one boot of the guest.
+type qemuProcess struct {
 	pid     int
 	agent   net.Conn // the host's end of the control channel
 	nic     net.Conn
@@ -27,32 +27,31 @@ type machine struct {
 	exited  <-chan error // delivers QEMU's exit once
 	stderr  *tailWriter
 
-	pauses  chan struct{} // buffered: a value after each STOP event
-	greeted chan struct{} // closed when the monitor takes commands, or will not
-	may     func() error  // nil while the machine may run
-	from    *template     // that it goes on from; nil: it boots
-	began   chan struct{} // closed when one from a template first runs; nil: it boots
-	moved   chan string   // buffered: how QEMU's last migration went
+	pauses       chan struct{} // buffered: a value after each STOP event
+	monitorReady chan struct{} // closed when the monitor accepts commands, or has failed
+	checkMayRun  func() error  // returns nil while the VM may run
+	from         *template     // the template that it resumes; nil: it boots
+	resumed      chan struct{} // closed when a VM from a template first runs; nil: it boots
+	migrated     chan string   // buffered: the result of QEMU's last migration
 
-	mu       sync.Mutex
-	shutdown string                // reason of QMP's SHUTDOWN event
-	paused   string                // why; empty while it runs
-	held     bool                  // started paused, and has not run yet
-	halted   chan struct{}         // closed when the guest has ended and QEMU stays; nil: QEMU ends too
-	frozen   bool                  // the guest does not run again
-	killed   string                // why it was killed here
-	ioError  string                // the last BLOCK_IO_ERROR event since it ran
-	copies   int                   // of disks, as they are counted
-	copied   string                // the mark of the copy that QEMU's bitmap counts from; empty: not known
-	noted    bool                  // there is a bitmap
-	jobs     map[string]chan error // copies that are being made; buffered
+	mu         sync.Mutex
+	shutdown   string        // reason of QMP's SHUTDOWN event
+	paused     string        // the reason; empty while it runs
+	held       bool          // started paused, and has not run yet
+	halted     chan struct{} // closed when the guest has shut down and QEMU stays; nil: QEMU exits too
+	frozen     bool          // the guest will never run again
+	killed     string        // why the shim killed it
+	ioError    string        // the last BLOCK_IO_ERROR event since the last resume
+	copies     int           // counts the disk copies
+	bitmapMark string        // the mark of the copy at which QEMU's bitmap starts; empty: unknown
+	hasBitmap  bool
+	jobs       map[string]chan error // running copy jobs; buffered
 }
 
-// startMachine launches QEMU. The calling process must stay alive: QEMU gets
-// SIGKILL when it ends. bridge is the card on the operator's bridge, whose file it takes
-// over; nil: there is none. from is what the machine goes on from; nil: it boots. Without a
-// disk in its spec the machine makes that template.
-func startMachine(dir string, spec shimSpec, bridge *openCard, from *template, stderr io.Writer) (*machine, error) {
+// startQEMU launches QEMU, which gets SIGKILL when the calling process ends. It takes ownership of
+// the tap file of bridge, which may be nil. The VM resumes the template from, or boots if from is
+// nil. If spec has no disk, the VM boots in order to fill that template.
+func startQEMU(dir string, spec shimSpec, bridge *openCard, from *template, stderr io.Writer) (*qemuProcess, error) {
 	var inherited, ours []*os.File
 	closeFiles := func(files []*os.File) {
 		for _, f := range files {
@@ -67,7 +66,7 @@ func startMachine(dir string, spec shimSpec, bridge *openCard, from *template, s
 	}
 	var fd descriptors
 	if bridge != nil {
-		fd.bridge, fd.bridgeMAC = inherit(bridge.tap), bridge.mac(guestSide)
+		fd.bridge, fd.bridgeMAC = inherit(bridge.tap), bridge.macAddress(guestSide)
 	}
 	for _, into := range []*int{&fd.qmp, &fd.console, &fd.agent, &fd.nic} {
 		mine, theirs, err := socketPair()
@@ -100,7 +99,7 @@ func startMachine(dir string, spec shimSpec, bridge *openCard, from *template, s
 	}
 	if from != nil && err == nil {
 		var ram *os.File
-		if ram, err = from.ram(); err == nil {
+		if ram, err = from.openMemory(); err == nil {
 			fd.ram = inherit(ram)
 		}
 	}
@@ -113,12 +112,12 @@ func startMachine(dir string, spec shimSpec, bridge *openCard, from *template, s
 	if err != nil {
 		return nil, err
 	}
-	m := &machine{
-		stderr: &tailWriter{to: stderr}, pauses: make(chan struct{}, 1), greeted: make(chan struct{}),
-		may: func() error { return nil }, held: spec.VM.Fenced, jobs: map[string]chan error{}, moved: make(chan string, 1),
+	m := &qemuProcess{
+		stderr: &tailWriter{to: stderr}, pauses: make(chan struct{}, 1), monitorReady: make(chan struct{}),
+		checkMayRun: func() error { return nil }, held: spec.VM.Fenced, jobs: map[string]chan error{}, migrated: make(chan string, 1),
 	}
 	if from != nil && !fd.template {
-		m.from, m.began = from, make(chan struct{})
+		m.from, m.resumed = from, make(chan struct{})
 	}
 	conns := make([]net.Conn, len(ours))
 	for i, f := range ours {
@@ -133,35 +132,35 @@ func startMachine(dir string, spec shimSpec, bridge *openCard, from *template, s
 		m.close()
 		return nil, err
 	}
-	go m.greet()
+	go m.initMonitor()
 	return m, nil
 }
 
-// greet opens the monitor for commands; QEMU runs whether or not it succeeds.
-func (m *machine) greet() {
-	defer close(m.greeted)
+// initMonitor enables QMP commands, and loads the template if there is one.
+func (m *qemuProcess) initMonitor() {
+	defer close(m.monitorReady)
 	go m.qmp.run()
 	ctx, cancel := context.WithTimeout(context.Background(), time.Minute)
 	defer cancel()
-	// A failure shows again at the first command that matters.
+	// A failure recurs at the first command that matters.
 	_ = m.qmp.execute(ctx, "qmp_capabilities")
 	if m.from == nil {
 		return
 	}
-	if err := m.restore(ctx, m.from); err != nil {
-		m.kill("the machine did not go on from its template: " + err.Error())
+	if err := m.resumeTemplate(ctx, m.from); err != nil {
+		m.kill("the VM did not resume from its template: " + err.Error())
 	}
 }
 
-// shutdownReason is QEMU's word for why it ended: "guest-reset",
-// "guest-shutdown", "host-signal", …; empty when it did not say.
-func (m *machine) shutdownReason() string {
+// shutdownReason returns QEMU's reason for ending, such as "guest-reset", "guest-shutdown" or
+// "host-signal". It is empty if QEMU gave none.
+func (m *qemuProcess) shutdownReason() string {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	return m.shutdown
 }
 
-func (m *machine) start(argv []string, files []*os.File, spec shimSpec) error {
+func (m *qemuProcess) start(argv []string, files []*os.File, spec shimSpec) error {
 	cmd := exec.Command(argv[0], argv[1:]...)
 	if spec.makesTemplate() {
 		cmd.Args[0] = templateProcess
@@ -178,7 +177,7 @@ func (m *machine) start(argv []string, files []*os.File, spec shimSpec) error {
 		// The parent-death signal follows the *thread* that forked, so that
 		// thread must live exactly as long as QEMU.
 		runtime.LockOSThread()
-		err := shieldQEMU()
+		err := blockShutdownSignals()
 		if err == nil {
 			err = cmd.Start()
 		}
@@ -196,7 +195,7 @@ func (m *machine) start(argv []string, files []*os.File, spec shimSpec) error {
 	return nil
 }
 
-func (m *machine) signal(sig syscall.Signal) error {
+func (m *qemuProcess) sendSignal(sig syscall.Signal) error {
 	err := syscall.Kill(m.pid, sig)
 	if errors.Is(err, syscall.ESRCH) {
 		return nil
@@ -204,7 +203,7 @@ func (m *machine) signal(sig syscall.Signal) error {
 	return err
 }
 
-func (m *machine) close() {
+func (m *qemuProcess) close() {
 	for _, c := range []net.Conn{m.agent, m.nic, m.console} {
 		c.Close()
 	}
@@ -219,9 +218,8 @@ func socketPair() (mine, theirs *os.File, err error) {
 	return os.NewFile(uintptr(fds[0]), "shim"), os.NewFile(uintptr(fds[1]), "qemu"), nil
 }
 
-// readableByAll returns f, or a copy of it in memory when other users may not
-// read it: QEMU opens the kernel and the initramfs anew through /proc, under
-// its own user. It takes f over.
+// readableByAll returns f, or an in-memory copy if other users may not read f. QEMU reopens the
+// kernel and the initramfs through /proc, as its own user. readableByAll takes ownership of f.
 func readableByAll(f *os.File) (*os.File, error) {
 	info, err := f.Stat()
 	if err != nil {
@@ -242,7 +240,7 @@ func readableByAll(f *os.File) (*os.File, error) {
 	return out, nil
 }
 
-// tailWriter passes everything on and remembers the end of it.
+// tailWriter forwards all writes and remembers the last tailSize bytes.
 type tailWriter struct {
 	mu   sync.Mutex
 	to   io.Writer

@@ -15,16 +15,15 @@ import (
 	"github.com/formthefog/formation/p2p/panics"
 )
 
-// qmpEvent is a message that QEMU sends unasked.
+// qmpEvent is an asynchronous message from QEMU.
 type qmpEvent struct {
 	Event string         `json:"event"`
 	Data  map[string]any `json:"data"`
 }
 
-// qmpClient speaks QMP over an inherited socket. go-qemu's SocketMonitor is not
-// used: it can only dial a path (a socket on disk
-// that others could drive, under the path length limit), it waits for replies
-// without a context, and it stops reading replies while an event is unread.
+// qmpClient speaks QMP over an inherited socket. go-qemu's SocketMonitor does not fit: it needs a
+// socket path, which has a length limit and which others could connect to. It also waits for
+// replies without a context, and stops reading replies while an event is unread.
 type qmpClient struct {
 	conn   net.Conn
 	events func(qmpEvent) // called from the reading goroutine; must not block
@@ -43,13 +42,13 @@ type qmpReply struct {
 	} `json:"error"`
 }
 
-// maxQMPLine bounds one message; no reply we ask for comes near.
+// maxQMPLine limits one message. The replies that we need are far smaller.
 const maxQMPLine = 1 << 20
 
 // run reads messages until the connection ends: QEMU is gone.
 func (q *qmpClient) run() (err error) {
 	defer panics.Contain(panics.Guest, func(e error) { err = e })
-	defer q.forget()
+	defer q.failPending()
 	scanner := bufio.NewScanner(q.conn)
 	scanner.Buffer(make([]byte, 4096), maxQMPLine)
 	for scanner.Scan() {
@@ -70,7 +69,7 @@ func (q *qmpClient) run() (err error) {
 			}
 			q.events(e)
 		default:
-			q.answer(m.qmpReply)
+			q.deliverReply(m.qmpReply)
 		}
 	}
 	return scanner.Err()
@@ -80,9 +79,8 @@ func newQMP(conn net.Conn, events func(qmpEvent)) *qmpClient {
 	return &qmpClient{conn: conn, events: events, waiting: map[int]chan qmpReply{}}
 }
 
-// answer hands a reply to its command; one that nobody waits for any more is
-// dropped.
-func (q *qmpClient) answer(r qmpReply) {
+// deliverReply passes a reply to its command, or drops it if the command no longer waits.
+func (q *qmpClient) deliverReply(r qmpReply) {
 	q.mu.Lock()
 	defer q.mu.Unlock()
 	if ch, ok := q.waiting[r.ID]; ok {
@@ -91,7 +89,7 @@ func (q *qmpClient) answer(r qmpReply) {
 	}
 }
 
-func (q *qmpClient) forget() {
+func (q *qmpClient) failPending() {
 	q.mu.Lock()
 	defer q.mu.Unlock()
 	for _, ch := range q.waiting {
@@ -100,7 +98,8 @@ func (q *qmpClient) forget() {
 	q.waiting = nil
 }
 
-// errQMPGone: QEMU closed the monitor.
+// errQMPGone means that QEMU closed the monitor. cmd/form matches on its text, also in other
+// versions.
 var errQMPGone = errors.New("qmp: QEMU is gone")
 
 // execute runs one command without arguments.
@@ -108,18 +107,18 @@ func (q *qmpClient) execute(ctx context.Context, name string) error {
 	return q.executeIf(ctx, name, func() error { return nil })
 }
 
-// executeIf runs a command unless check, which is asked at the moment of sending,
-// has an error. QEMU carries commands out in the order in which they are sent.
+// executeIf runs a command unless check returns an error. It calls check at the moment of sending,
+// and QEMU executes commands in the order in which they are sent.
 func (q *qmpClient) executeIf(ctx context.Context, name string, check func() error) error {
-	return q.send(ctx, name, nil, nil, check)
+	return q.sendCommand(ctx, name, nil, nil, check)
 }
 
-// with runs a command with arguments. file goes with it, if not nil.
-func (q *qmpClient) with(ctx context.Context, name string, arguments map[string]any, file *os.File) error {
-	return q.send(ctx, name, arguments, file, func() error { return nil })
+// executeWith runs a command with arguments, and passes file to QEMU if it is not nil.
+func (q *qmpClient) executeWith(ctx context.Context, name string, arguments map[string]any, file *os.File) error {
+	return q.sendCommand(ctx, name, arguments, file, func() error { return nil })
 }
 
-func (q *qmpClient) send(ctx context.Context, name string, arguments map[string]any, file *os.File, check func() error) error {
+func (q *qmpClient) sendCommand(ctx context.Context, name string, arguments map[string]any, file *os.File, check func() error) error {
 	q.mu.Lock()
 	if err := check(); err != nil {
 		q.mu.Unlock()
@@ -139,11 +138,11 @@ func (q *qmpClient) send(ctx context.Context, name string, arguments map[string]
 	}{name, id, arguments}
 	line, err := json.Marshal(command)
 	if err == nil {
-		deadline, _ := ctx.Deadline() // none is the zero time
+		deadline, _ := ctx.Deadline() // zero without a deadline
 		err = q.conn.SetWriteDeadline(deadline)
 	}
 	if err == nil {
-		err = writeWith(q.conn, append(line, '\n'), file)
+		err = writeWithFile(q.conn, append(line, '\n'), file)
 	}
 	q.mu.Unlock()
 	if err != nil {
@@ -163,15 +162,15 @@ func (q *qmpClient) send(ctx context.Context, name string, arguments map[string]
 	}
 }
 
-// writeWith writes a line, and gives the other end file with it, if not nil.
-func writeWith(c net.Conn, line []byte, file *os.File) error {
+// writeWithFile writes a line, and passes file with it if file is not nil.
+func writeWithFile(c net.Conn, line []byte, file *os.File) error {
 	if file == nil {
 		_, err := c.Write(line)
 		return err
 	}
 	socket, ok := c.(*net.UnixConn)
 	if !ok {
-		return errors.New("this monitor takes no files")
+		return errors.New("cannot pass a file over this monitor connection")
 	}
 	n, _, err := socket.WriteMsgUnix(line, unix.UnixRights(int(file.Fd())), nil)
 	if err == nil && n < len(line) {

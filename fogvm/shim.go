@@ -20,70 +20,67 @@ import (
 	"github.com/formthefog/formation/p2p/panics"
 )
 
-// shimReadyFD is the descriptor on which a starting shim tells its parent one
-// line: "ok", or why not.
+// shimReadyFD is where a starting shim writes one line for its parent: "ok", or an error.
 const shimReadyFD = 3
 
-// shimMemoryFD and shimDevicesFD are the template that the shim's machine goes on from,
-// where its definition says that there is one.
+// shimMemoryFD and shimDevicesFD pass the template to a shim whose shimSpec.Template is true.
 const (
 	shimMemoryFD  = 4
 	shimDevicesFD = 5
 )
 
-// shim is one VM's keeper.
+// shim is the process that owns one VM.
 type shim struct {
-	dir      string
-	spec     shimSpec
-	log      *slog.Logger
-	console  *guest.RotatingFile
-	app      *guest.RotatingFile
-	stop     chan bool // asks for the end; true skips the guest's part
-	ended    chan struct{}
-	patience time.Duration // with a guest that boots, all its boots together
-	turn     time.Duration // how long the first of them may take; the next has twice that
-	waited   time.Duration // for boots that did not come up, one after another
+	dir          string
+	spec         shimSpec
+	log          *slog.Logger
+	console      *guest.RotatingFile
+	app          *guest.RotatingFile
+	stop         chan bool // requests a stop; true skips the guest's shutdown
+	ended        chan struct{}
+	totalTimeout time.Duration // for all boot attempts together
+	firstTimeout time.Duration // for the first attempt; each further one gets twice as long
+	waited       time.Duration // spent on consecutive failed boots
 
-	mu       sync.Mutex
-	status   Status
-	watchers map[chan struct{}]struct{}
-	agent    *guest.Conn // nil while no agent is connected
-	net      *network    // nil while no machine runs
-	machine  *machine    // as net
-	keys     []string    // the owner's, as last authorised
-	rebooted bool        // this run's end was asked for as a reboot
-	last     *lastCopy   // of the volumes, when the guest has ended; nil: nobody wants one
+	mu        sync.Mutex
+	status    Status
+	watchers  map[chan struct{}]struct{}
+	agent     *guest.Conn  // nil while no agent is connected
+	net       *network     // nil while QEMU is not running
+	qemu      *qemuProcess // nil while QEMU is not running
+	keys      []string     // the owner's latest SSH keys
+	rebooted  bool         // a client requested a reboot of this run
+	finalCopy *finalCopy   // the copy of the volumes to make after the shutdown; nil: none
 
-	from *template // what the machine goes on from; nil: it boots
+	from *template // the template to resume; nil: boot
 
 	fence fence
 	mesh  shimMesh
 
-	giving  sync.Mutex     // orders what is sent of secrets; before mu
-	secrets []guest.Secret // as last given; never written down
-	given   chan struct{}  // closed when they were given; nil: they are not waited for
+	secretsMu      sync.Mutex     // orders the sending of secrets; lock before mu
+	secrets        []guest.Secret // the latest; never written to disk
+	secretsArrived chan struct{}  // closed when the secrets have arrived; nil: the guest does not wait for them
 }
 
-// RunShim keeps the VM of the run directory dir until it is stopped, ends by
-// itself or ctx ends; a guest's reboot is a new QEMU under the same shim. It is
-// the whole body of `formd vm DIR` and expects a process of its own: it changes
-// the umask, takes the signals, and QEMU lives only as long as the process. SIGTERM
-// and SIGHUP shut the guest down in order, SIGINT ends it at once.
+// RunShim runs the VM of the run directory dir until it is stopped, it exits, or ctx ends. When the
+// guest reboots, the same shim starts a new QEMU. RunShim is the body of `formd vm DIR` and needs
+// its own process: it changes the umask and handles signals, and QEMU dies with the process.
+// SIGTERM and SIGHUP shut the guest down gracefully; SIGINT ends it at once.
 func RunShim(ctx context.Context, dir string) error {
 	s, closeAll, err := openShimFiles(dir)
 	if err == nil {
 		err = errors.Join(NoCore(), raiseOpenFiles())
 	}
 	if err != nil {
-		tellParent(err)
+		reportStartup(err)
 		return err
 	}
 	defer closeAll()
 	panics.LogTo(s.log)
-	defer s.obeySignals()()
+	defer s.stopOnSignals()()
 	listener, err := listenIn(dir, shimSocket)
 	if err != nil {
-		tellParent(err)
+		reportStartup(err)
 		return fmt.Errorf("shim: %w", err)
 	}
 	ctx, cancel := context.WithCancel(ctx)
@@ -91,9 +88,9 @@ func RunShim(ctx context.Context, dir string) error {
 	var serving sync.WaitGroup
 	serving.Go(func() { s.serve(ctx, listener) })
 	serving.Go(func() { s.watchFolder(ctx) })
-	tellParent(nil)
+	reportStartup(nil)
 	reason := s.run(ctx)
-	s.update(func(st *Status) {
+	s.updateStatus(func(st *Status) {
 		st.Phase, st.Ready, st.Reason, st.PID, st.ShimPID, st.HeldUntil = Stopped, false, reason, 0, 0, 0
 		if reason != "" {
 			st.Phase = Failed
@@ -109,27 +106,26 @@ func RunShim(ctx context.Context, dir string) error {
 	return nil
 }
 
-// qemuFiles is how many files QEMU may have open. Each disk has two for each vCPU.
+// qemuFiles is QEMU's limit of open files. Each disk needs two per vCPU.
 const qemuFiles = 64 << 10
 
-// raiseOpenFiles raises the limit of open files as far as this process may. QEMU
-// inherits it: beyond the usual 1024, which 27 vCPUs and 15 layers reach, QEMU
-// serves disks by a slower way.
+// raiseOpenFiles raises the limit of open files, which QEMU inherits. 27 vCPUs and 15 layers
+// already reach the usual 1024, and QEMU then falls back to slower disk I/O.
 func raiseOpenFiles() error {
 	var limit syscall.Rlimit
 	if err := syscall.Getrlimit(syscall.RLIMIT_NOFILE, &limit); err != nil {
 		return fmt.Errorf("limit of open files: %w", err)
 	}
 	limit.Cur = min(limit.Max, qemuFiles)
-	// Go raises the limit for itself, and gives it to children only once it was set.
+	// Go raises the limit for itself, but children inherit it only after an explicit Setrlimit.
 	if err := syscall.Setrlimit(syscall.RLIMIT_NOFILE, &limit); err != nil {
 		return fmt.Errorf("limit of open files: %w", err)
 	}
 	return nil
 }
 
-// tellParent reports the start-up's result, where a parent waits for it.
-func tellParent(problem error) {
+// reportStartup sends the result of the start-up to the parent, if one is waiting.
+func reportStartup(problem error) {
 	var st unix.Stat_t
 	if err := unix.Fstat(shimReadyFD, &st); err != nil || st.Mode&unix.S_IFMT != unix.S_IFIFO {
 		return
@@ -140,15 +136,14 @@ func tellParent(problem error) {
 	if problem != nil {
 		line = problem.Error() + "\n"
 	}
-	// A parent that died meanwhile will find the shim by its socket.
+	// If the parent has died, the next Manager finds the shim by its socket.
 	_, _ = f.WriteString(line)
 }
 
 func openShimFiles(dir string) (*shim, func(), error) {
 	syscall.Umask(0o077)
-	s := &shim{dir: dir, patience: bootPatience, turn: bootTurn, stop: make(chan bool, 1), ended: make(chan struct{}), watchers: map[chan struct{}]struct{}{}}
-	// A bare descriptor that nothing closes: the lock is free when, and only
-	// when, the process is gone, so that who waits for it sees nothing left.
+	s := &shim{dir: dir, totalTimeout: totalBootTimeout, firstTimeout: firstBootTimeout, stop: make(chan bool, 1), ended: make(chan struct{}), watchers: map[chan struct{}]struct{}{}}
+	// Nothing closes this raw descriptor, so the lock is released exactly when the process is gone.
 	lock, err := unix.Open(filepath.Join(dir, lockFile), unix.O_CREAT|unix.O_RDWR|unix.O_CLOEXEC, 0o600)
 	if err != nil {
 		return nil, nil, fmt.Errorf("shim: lock: %w", err)
@@ -177,9 +172,9 @@ func openShimFiles(dir string) (*shim, func(), error) {
 		s.from = inheritedTemplate(s.spec.TemplateOf, shimMemoryFD, shimDevicesFD)
 	}
 	s.keys = s.spec.VM.Guest.SSHKeys
-	s.fence.on, s.fence.news = s.spec.VM.Fenced, make(chan struct{}, 1)
+	s.fence.on, s.fence.changed = s.spec.VM.Fenced, make(chan struct{}, 1)
 	if s.spec.VM.AwaitSecrets {
-		s.given = make(chan struct{})
+		s.secretsArrived = make(chan struct{})
 	}
 	s.status = Status{ID: s.spec.VM.ID, Incarnation: s.spec.VM.Incarnation, Restart: s.spec.VM.Restart,
 		Phase: Launching, Accel: s.spec.Accel, ShimPID: os.Getpid()}
@@ -190,11 +185,11 @@ func openShimFiles(dir string) (*shim, func(), error) {
 	}, nil
 }
 
-// run boots the VM, again after each reboot, and returns why it ended: empty
-// when it was asked to.
+// run boots the VM, again after each reboot. It returns why the VM ended, or "" after a requested
+// stop.
 func (s *shim) run(ctx context.Context) (reason string) {
 	for {
-		s.update(func(st *Status) {
+		s.updateStatus(func(st *Status) {
 			*st = Status{ID: st.ID, Incarnation: st.Incarnation, Restart: st.Restart, Accel: st.Accel, ShimPID: st.ShimPID,
 				Phase: Launching, StartedAt: time.Now()}
 			if s.from != nil {
@@ -202,17 +197,17 @@ func (s *shim) run(ctx context.Context) (reason string) {
 			}
 			s.showFence(st)
 		})
-		again, reason := s.boot(ctx)
+		again, reason := s.bootOnce(ctx)
 		if !again {
-			s.log.Info("vm ended", "reason", reason)
+			s.log.Info("VM ended", "reason", reason)
 			return reason
 		}
-		s.log.Info("vm reboots")
+		s.log.Info("VM reboots")
 	}
 }
 
-// boot runs one QEMU to its end.
-func (s *shim) boot(ctx context.Context) (again bool, reason string) {
+// bootOnce runs one QEMU until it exits.
+func (s *shim) bootOnce(ctx context.Context) (again bool, reason string) {
 	vn, err := newNetwork(defaultLimits, s.spec.Egress, s.log)
 	if err != nil {
 		return false, err.Error()
@@ -223,28 +218,28 @@ func (s *shim) boot(ctx context.Context) (again bool, reason string) {
 		vn.names.meshZone.Store(&zone)
 	}
 	vn.mesh = &s.mesh
-	s.mesh.plug(vn.wire)
-	defer s.mesh.plug(nil)
+	s.mesh.setWriter(vn.wire)
+	defer s.mesh.setWriter(nil)
 	group := s.makeCgroup()
 	defer func() {
 		if err := group.remove(); err != nil {
-			s.log.Warn("cgroup is left behind", "error", err)
+			s.log.Warn("cannot remove the cgroup", "error", err)
 		}
 	}()
 	bridge := s.openBridge()
 	defer s.closeBridge(bridge)
-	m, err := startMachine(s.dir, s.spec, bridge, s.from, &logLines{log: s.log, source: "qemu"})
+	m, err := startQEMU(s.dir, s.spec, bridge, s.from, &logLines{log: s.log, source: "qemu"})
 	if err != nil {
 		return false, err.Error()
 	}
-	if err := group.enter(m.pid); err != nil {
+	if err := group.addProcess(m.pid); err != nil {
 		s.log.Warn("VM runs outside its cgroup", "error", err)
 	}
-	m.may = func() error { return cmp.Or(m.frozenHere(), s.fence.check()) }
+	m.checkMayRun = func() error { return cmp.Or(m.checkNotFrozen(), s.fence.checkLease()) }
 	s.mu.Lock()
-	s.net, s.machine, s.rebooted = vn, m, false
+	s.net, s.qemu, s.rebooted = vn, m, false
 	s.mu.Unlock()
-	s.update(func(st *Status) { st.PID = m.pid })
+	s.updateStatus(func(st *Status) { st.PID = m.pid })
 
 	runCtx, cancel := context.WithCancel(ctx)
 	consoleTail := &tailWriter{to: s.console}
@@ -256,27 +251,27 @@ func (s *shim) boot(ctx context.Context) (again bool, reason string) {
 		}
 	})
 	parts.Go(func() {
-		if err := s.wake(runCtx, m); err != nil {
-			m.kill("the machine cannot be woken: " + err.Error())
+		if err := s.wakeFromTemplate(runCtx, m); err != nil {
+			m.kill("cannot wake the VM from its template: " + err.Error())
 			return
 		}
-		s.talk(runCtx, m.agent)
+		s.followAgents(runCtx, m.agent)
 	})
-	parts.Go(func() { s.followLease(runCtx, bridge) })
+	parts.Go(func() { s.watchBridgeAddress(runCtx, bridge) })
 	parts.Go(func() { m.keepRunning(runCtx, resumeInterval, s.showPause) })
-	parts.Go(func() { s.guard(runCtx, m) })
-	asked, hung, exit := s.await(ctx, m)
-	agentSeen := !s.snapshot().AgentAt.IsZero()
+	parts.Go(func() { s.watchLease(runCtx, m) })
+	asked, hung, exit := s.awaitExit(ctx, m)
+	agentSeen := !s.currentStatus().AgentAt.IsZero()
 	if agentSeen {
 		s.waited = 0
 	}
 	s.mu.Lock()
-	s.net, s.machine = nil, nil
+	s.net, s.qemu = nil, nil
 	rebooted := s.rebooted
 	s.mu.Unlock()
 	cancel()
-	// The console's last words are still in the socket: QEMU has closed its
-	// end, so the copy ends by itself; the others are told.
+	// Leave the console open to read its last output; that copy ends because QEMU has closed its
+	// end.
 	m.nic.Close()
 	m.agent.Close()
 	parts.Wait()
@@ -284,55 +279,55 @@ func (s *shim) boot(ctx context.Context) (again bool, reason string) {
 	switch {
 	case asked:
 		return false, ""
-	case m.from != nil && !agentSeen && (!hung || !s.spec.VM.Fenced || m.hasBegun()): // else it never had a lease
+	case m.from != nil && !agentSeen && (!hung || !s.spec.VM.Fenced || m.hasResumed()): // a fenced VM may never have had a lease
 		why := exitReason(m, exit, consoleTail.String())
 		if hung {
-			why = fmt.Sprintf("%s within %v", endedNoBoot, wakeTurn)
+			why = fmt.Sprintf("%s within %v", endedNoBoot, templateWakeTimeout)
 		}
-		s.log.Warn("the machine did not start from its template; it boots", "reason", why)
+		s.log.Warn("the VM did not start from its template; booting it", "reason", why)
 		if err := s.from.close(); err != nil {
-			s.log.Warn("close the template", "error", err)
+			s.log.Warn("cannot close the template", "error", err)
 		}
 		s.from, s.waited = nil, 0
 		return true, ""
-	case hung && !agentSeen && s.waited < s.patience:
-		s.log.Warn("the guest did not come up; it is booted again", "after", s.waited)
-		s.emulate()
+	case hung && !agentSeen && s.waited < s.totalTimeout:
+		s.log.Warn("the guest did not come up; booting it again", "after", s.waited)
+		s.fallBackToEmulation()
 		return true, ""
 	case hung && !s.hasSecrets():
-		return false, fmt.Sprintf("%s within %v", endedSecrets, s.patience)
+		return false, fmt.Sprintf("%s within %v", endedSecrets, s.totalTimeout)
 	case hung:
-		return false, fmt.Sprintf("%s within %v", endedNoBoot, s.patience)
-	case rebooted, m.shutdownReason() == "guest-reset" && agentSeen && !panicked(consoleTail.String()):
+		return false, fmt.Sprintf("%s within %v", endedNoBoot, s.totalTimeout)
+	case rebooted, m.shutdownReason() == "guest-reset" && agentSeen && !showsKernelPanic(consoleTail.String()):
 		return true, ""
 	}
 	return false, exitReason(m, exit, consoleTail.String())
 }
 
-// bootPatience is how long a guest may take until its agent answers, and bootTurn
-// how long it has until it is booted again. A kernel that hangs in its boot does so
-// for good, and mostly comes up when it is tried again (seen once in some thousand
-// emulated boots); emulated and on a busy machine a healthy one takes a minute.
+// totalBootTimeout limits the time until a guest's agent answers. After firstBootTimeout the guest
+// is booted again: a kernel that hangs during boot never recovers, but usually boots at the next
+// attempt (seen once in several thousand emulated boots). A healthy emulated boot can take a minute
+// on a busy host.
 const (
-	bootPatience = 10 * time.Minute
-	bootTurn     = 90 * time.Second
-	// wakeTurn is how long a machine may take that goes on from a template.
-	wakeTurn = 30 * time.Second
+	totalBootTimeout = 10 * time.Minute
+	firstBootTimeout = 90 * time.Second
+	// templateWakeTimeout limits a start from a template.
+	templateWakeTimeout = 30 * time.Second
 )
 
-// await waits for QEMU's exit and carries out a stop that is asked for
-// meanwhile. asked: the end was wanted; hung: the guest has not come up.
-func (s *shim) await(ctx context.Context, m *machine) (asked, hung bool, exit error) {
-	left := s.patience - s.waited
-	turn := min(left, s.turn+s.waited)
+// awaitExit waits for QEMU to exit, and handles stop requests meanwhile. asked is true after a
+// requested stop; hung is true if the guest did not come up.
+func (s *shim) awaitExit(ctx context.Context, m *qemuProcess) (asked, hung bool, exit error) {
+	left := s.totalTimeout - s.waited
+	turn := min(left, s.firstTimeout+s.waited)
 	if s.spec.VM.Fenced {
-		turn = left // it boots when it may run
+		turn = left // it boots only once it has a lease
 	} else if m.from != nil {
-		turn = wakeTurn
+		turn = templateWakeTimeout
 	}
 	boot := time.NewTimer(turn)
 	defer boot.Stop()
-	force, began := false, m.began
+	force, began := false, m.resumed
 	for waiting := true; waiting; {
 		select {
 		case exit = <-m.exited:
@@ -342,37 +337,36 @@ func (s *shim) await(ctx context.Context, m *machine) (asked, hung bool, exit er
 		case <-ctx.Done():
 			waiting = false
 		case <-began:
-			began, turn = nil, min(left, wakeTurn)
+			began, turn = nil, min(left, templateWakeTimeout)
 			boot.Reset(turn)
 		case <-boot.C:
-			switch up := !s.snapshot().AgentAt.IsZero(); {
+			switch up := !s.currentStatus().AgentAt.IsZero(); {
 			case !up || turn == left && !s.hasSecrets():
 				s.waited += turn
-				return false, true, s.stopMachine(m, true)
+				return false, true, s.stopQEMU(m, true)
 			case !s.hasSecrets():
 				boot.Reset(left - turn)
 				turn = left
 			}
 		}
 	}
-	s.update(func(st *Status) { st.Phase, st.Ready = Stopping, false })
-	return true, false, s.stopMachine(m, force)
+	s.updateStatus(func(st *Status) { st.Phase, st.Ready = Stopping, false })
+	return true, false, s.stopQEMU(m, force)
 }
 
-// update changes the status, saves it and wakes the watchers; nothing happens
-// when nothing changed.
-func (s *shim) update(change func(*Status)) {
+// updateStatus applies change. If the status differs, it saves the status and wakes the watchers.
+func (s *shim) updateStatus(change func(*Status)) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	before := s.status
 	change(&s.status)
-	// The console's words are the guest's too.
+	// The reason may quote the console, which the guest controls.
 	s.status.Reason = guest.ClipReason(s.status.Reason)
 	if s.status == before {
 		return
 	}
 	if err := writeJSONFile(filepath.Join(s.dir, stateFile), s.status); err != nil {
-		s.log.Error("state is not saved", "error", err)
+		s.log.Error("cannot save the state", "error", err)
 	}
 	for w := range s.watchers {
 		select {
@@ -382,11 +376,11 @@ func (s *shim) update(change func(*Status)) {
 	}
 }
 
-// folderInterval is how often a shim makes sure it still has a run directory.
+// folderInterval is how often a shim checks that its run directory still exists.
 const folderInterval = 5 * time.Second
 
-// watchFolder ends a VM whose run directory was deleted under it: nobody could
-// ever find that VM again, and its disk is gone.
+// watchFolder stops a VM whose run directory was deleted. No Manager could find that VM again, and
+// its disk is gone.
 func (s *shim) watchFolder(ctx context.Context) {
 	tick := time.NewTicker(folderInterval)
 	defer tick.Stop()
@@ -398,13 +392,13 @@ func (s *shim) watchFolder(ctx context.Context) {
 		}
 		if _, err := os.Lstat(filepath.Join(s.dir, lockFile)); errors.Is(err, os.ErrNotExist) {
 			s.log.Error("the run directory is gone; ending the VM")
-			s.askToStop(true)
+			s.requestStop(true)
 			return
 		}
 	}
 }
 
-func (s *shim) snapshot() Status {
+func (s *shim) currentStatus() Status {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	return s.status
@@ -413,23 +407,23 @@ func (s *shim) snapshot() Status {
 func (s *shim) makeCgroup() *cgroup {
 	vm := s.spec.VM
 	if s.from != nil {
-		vm.MemoryBytes *= 2 // it is also charged for the holes that it fills: see template
+		vm.MemoryBytes *= 2 // it is also charged for the template's holes that it fills
 	}
 	group, err := newCgroup(cgroupRoot, cgroupName(s.dir), vm)
 	if err != nil {
-		s.log.Warn("VM is not confined as it should be", "error", err)
+		s.log.Warn("cannot set all cgroup limits of the VM", "error", err)
 	}
 	return group
 }
 
-func panicked(console string) bool { return strings.Contains(console, "Kernel panic") }
+func showsKernelPanic(console string) bool { return strings.Contains(console, "Kernel panic") }
 
-// exitReason puts into words why a VM ended that was not asked to.
-func exitReason(m *machine, exit error, console string) string {
+// exitReason describes why a VM ended unexpectedly.
+func exitReason(m *qemuProcess, exit error, console string) string {
 	switch reason := m.shutdownReason(); {
 	case m.killReason() != "":
 		return m.killReason()
-	case panicked(console):
+	case showsKernelPanic(console):
 		return endedPanic + ": " + lastLine(console, "Kernel panic")
 	case reason == "guest-shutdown":
 		if line := lastLine(console, "level=ERROR"); line != "" {
@@ -441,7 +435,7 @@ func exitReason(m *machine, exit error, console string) string {
 	case exit == nil:
 		return endedQEMU
 	default:
-		out := processEnd(exit)
+		out := describeExit(exit)
 		if line := lastLine(m.stderr.String(), ""); line != "" {
 			out += ": " + line
 		}
@@ -449,7 +443,7 @@ func exitReason(m *machine, exit error, console string) string {
 	}
 }
 
-// lastLine is the last line of s that contains want and is not empty.
+// lastLine returns the last non-empty line of s that contains want.
 func lastLine(s, want string) string {
 	all := strings.Split(s, "\n")
 	for i := len(all) - 1; i >= 0; i-- {
@@ -460,7 +454,7 @@ func lastLine(s, want string) string {
 	return ""
 }
 
-// logLines writes what a child says into the log.
+// logLines writes a child's output to the log.
 type logLines struct {
 	log    *slog.Logger
 	source string

@@ -16,32 +16,32 @@ import (
 	"github.com/formthefog/formation/p2p/panics"
 )
 
-// successorTime is how long a guest with systemd may take to replace an agent that died.
-const successorTime = time.Minute
+// agentRestartTimeout is how long a guest with systemd may take to replace an agent that died.
+const agentRestartTimeout = time.Minute
 
-// talk follows the guest's agent, and its successors, until ctx ends.
-func (s *shim) talk(ctx context.Context, port net.Conn) {
-	defer panics.Contain(panics.Guest, nil) // the machine runs on, as one that is silent
+// followAgents runs a session with the guest's agent, and with each replacement, until ctx ends.
+func (s *shim) followAgents(ctx context.Context, port net.Conn) {
+	defer panics.Contain(panics.Guest, nil) // the VM keeps running, and counts as silent
 	defer context.AfterFunc(ctx, func() { port.Close() })()
-	silence := time.AfterFunc(3*guest.StatusInterval, s.agentSilent)
+	silence := time.AfterFunc(3*guest.StatusInterval, s.onAgentSilent)
 	defer silence.Stop()
 	channel := guest.NewChannel(port)
-	pace := time.NewTicker(time.Second) // of sessions, which cost the guest nothing
+	pace := time.NewTicker(time.Second) // limits the rate of sessions, which cost the guest nothing
 	defer pace.Stop()
 	for {
 		if err := s.runSession(ctx, channel, silence); err != nil && ctx.Err() == nil {
 			s.log.Warn("agent channel ended", "error", err)
 		}
-		if err := channel.AwaitAgent(successorTime); err != nil {
+		if err := channel.AwaitAgent(agentRestartTimeout); err != nil {
 			if errors.Is(err, os.ErrDeadlineExceeded) {
-				s.log.Warn("the guest has started no other agent", "within", successorTime)
+				s.log.Warn("the guest did not restart its agent", "within", agentRestartTimeout)
 			}
 			break
 		}
 		<-pace.C
 	}
 	port.Close()
-	<-ctx.Done() // a guest that broke its channel may run on, and is silent
+	<-ctx.Done() // a guest that broke its channel may keep running, and counts as silent
 }
 
 // runSession connects to one agent, configures it and follows its reports.
@@ -60,16 +60,16 @@ func (s *shim) runSession(ctx context.Context, channel *guest.Channel, silence *
 		defer s.mu.Unlock()
 		s.agent = nil
 	}()
-	return s.follow(ctx, conn, cfg, silence)
+	return s.configureAndFollow(ctx, conn, cfg, silence)
 }
 
-// wake tells a machine that goes on from a template what is different now.
-func (s *shim) wake(ctx context.Context, m *machine) error {
+// wakeFromTemplate sends the time, a random seed and its setup to a guest that resumes a template.
+func (s *shim) wakeFromTemplate(ctx context.Context, m *qemuProcess) error {
 	if m.from == nil {
 		return nil
 	}
 	select {
-	case <-m.began: // a fenced one may wait long, and is told the time of then
+	case <-m.resumed: // a fenced VM may wait long, and needs the time at which it resumes
 	case <-ctx.Done():
 		return nil
 	}
@@ -88,17 +88,17 @@ func (s *shim) wake(ctx context.Context, m *machine) error {
 	return err
 }
 
-// follow configures the guest and passes its reports on until the channel,
-// which it closes, or ctx ends.
-func (s *shim) follow(ctx context.Context, conn *guest.Conn, cfg guest.Config, silence *time.Timer) error {
+// configureAndFollow configures the guest and handles its reports until conn or ctx ends. It closes
+// conn.
+func (s *shim) configureAndFollow(ctx context.Context, conn *guest.Conn, cfg guest.Config, silence *time.Timer) error {
 	var parts sync.WaitGroup
 	defer parts.Wait()
 	defer conn.Close()
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
-	before := s.snapshot()
+	before := s.currentStatus()
 	if before.AgentAt.IsZero() {
-		s.update(func(st *Status) { st.AgentAt = time.Now() })
+		s.updateStatus(func(st *Status) { st.AgentAt = time.Now() })
 	}
 	s.log.Info("agent up", "kernel", conn.Info().Kernel, "guest_uptime_ms", conn.Info().UptimeMillis)
 	if !s.awaitSecrets(ctx) {
@@ -107,28 +107,28 @@ func (s *shim) follow(ctx context.Context, conn *guest.Conn, cfg guest.Config, s
 	if err := errors.Join(conn.SetTime(time.Now()), s.sendSecrets(conn), conn.Configure(cfg)); err != nil {
 		return fmt.Errorf("configure guest: %w", err)
 	}
-	if where := s.mesh.located(); len(where) > 0 {
+	if where := s.mesh.currentLocations(); len(where) > 0 {
 		if err := conn.Locate(where); err != nil {
 			return err
 		}
 	}
 	parts.Go(func() { s.copyLogs(ctx, conn) })
-	parts.Go(func() { s.minuteByMinute(ctx, conn) })
+	parts.Go(func() { s.syncClock(ctx, conn) })
 	return conn.Run(ctx, func(g guest.Status, refused error) {
 		silence.Reset(3 * guest.StatusInterval)
 		if refused != nil {
-			s.log.Warn("the guest's report is not believed", "error", refused)
+			s.log.Warn("rejected the guest's report", "error", refused)
 		}
-		// A successor has the same keys, and reports before it has read them.
+		// A replacement agent has the same keys, but reports before it has read them.
 		g.SSHHostKey, g.MeshKey = cmp.Or(g.SSHHostKey, before.SSHHostKey), cmp.Or(g.MeshKey, before.MeshKey)
-		s.onGuest(g)
+		s.applyGuestStatus(g)
 	})
 }
 
-// agentSilent marks a guest whose agent has stopped reporting: hung, or starved
-// of CPU. Its next report puts it right.
-func (s *shim) agentSilent() {
-	s.update(func(st *Status) {
+// onAgentSilent marks a guest as unhealthy when its agent stops reporting, because it hangs or gets
+// no CPU. The next report clears the mark.
+func (s *shim) onAgentSilent() {
+	s.updateStatus(func(st *Status) {
 		if st.Phase == Running {
 			st.Phase, st.Ready, st.Reason = Unhealthy, false, fmt.Sprintf("the guest's agent has been silent for %s", 3*guest.StatusInterval)
 		}
@@ -149,8 +149,8 @@ func (s *shim) copyLogs(ctx context.Context, conn *guest.Conn) {
 	}
 }
 
-// minuteByMinute keeps the guest's clock: it may have slept with the host.
-func (s *shim) minuteByMinute(ctx context.Context, conn *guest.Conn) {
+// syncClock sets the guest's clock every minute, because the host may have been suspended.
+func (s *shim) syncClock(ctx context.Context, conn *guest.Conn) {
 	tick := time.NewTicker(time.Minute)
 	defer tick.Stop()
 	for {
@@ -160,7 +160,7 @@ func (s *shim) minuteByMinute(ctx context.Context, conn *guest.Conn) {
 		case <-tick.C:
 			if err := conn.SetTime(time.Now()); err != nil {
 				if ctx.Err() == nil {
-					s.log.Warn("the guest's clock is not kept any more", "error", err)
+					s.log.Warn("cannot set the guest's clock; giving up", "error", err)
 				}
 				return
 			}
@@ -168,9 +168,8 @@ func (s *shim) minuteByMinute(ctx context.Context, conn *guest.Conn) {
 	}
 }
 
-// onGuest turns the agent's report into the VM's status.
-func (s *shim) onGuest(g guest.Status) {
-	s.update(func(st *Status) {
+func (s *shim) applyGuestStatus(g guest.Status) {
+	s.updateStatus(func(st *Status) {
 		st.SSHHostKey, st.MeshKey, st.MeshProblem, st.Restarts = g.SSHHostKey, g.MeshKey, g.MeshProblem, g.Restarts
 		st.Disk, st.Volumes = g.Disk, g.Volumes
 		if st.Phase == Stopping {

@@ -7,8 +7,8 @@ import (
 	"github.com/formthefog/formation/p2p/panics"
 )
 
-// openBridge makes the guest's card on the operator's bridge; nil: it has none. Without
-// the bridge the guest starts all the same.
+// openBridge creates the guest's card on the operator's bridge, or returns nil. The guest starts
+// even if this fails.
 func (s *shim) openBridge() *openCard {
 	if s.spec.Bridge == nil {
 		return nil
@@ -16,7 +16,7 @@ func (s *shim) openBridge() *openCard {
 	card, err := s.spec.Bridge.open(s.spec.VM.Guest.Expose, s.spec.Egress)
 	if err != nil {
 		s.log.Warn("the guest is not on the bridge", "error", err)
-		s.update(func(st *Status) { st.BridgeProblem = "the guest is not on the bridge: " + err.Error() })
+		s.updateStatus(func(st *Status) { st.BridgeProblem = "the guest is not on the bridge: " + err.Error() })
 		return nil
 	}
 	return card
@@ -27,18 +27,18 @@ func (s *shim) closeBridge(card *openCard) {
 		return
 	}
 	if err := card.close(); err != nil {
-		s.log.Warn("the guest's card on the bridge is left behind", "error", err)
+		s.log.Warn("cannot remove the guest's card from the bridge", "error", err)
 	}
 }
 
-// followLease shows what address the guest has on the bridge, until ctx ends.
-func (s *shim) followLease(ctx context.Context, card *openCard) {
+// watchBridgeAddress keeps the guest's bridge address in the status up to date, until ctx ends.
+func (s *shim) watchBridgeAddress(ctx context.Context, card *openCard) {
 	if card == nil {
 		return
 	}
 	defer panics.Contain(panics.Packet, nil)
 	watch, err := card.watchLease(func(address netip.Prefix, problem string) {
-		s.update(func(st *Status) {
+		s.updateStatus(func(st *Status) {
 			st.BridgeProblem, st.BridgeAddress = problem, ""
 			if address.IsValid() {
 				st.BridgeAddress = address.String()
@@ -49,7 +49,7 @@ func (s *shim) followLease(ctx context.Context, card *openCard) {
 		err = watch.run(ctx)
 	}
 	if err != nil && ctx.Err() == nil {
-		s.log.Warn("the guest's address on the bridge is not known any more", "error", err)
-		s.update(func(st *Status) { st.BridgeProblem, st.BridgeAddress = err.Error(), "" })
+		s.log.Warn("cannot watch the guest's address on the bridge", "error", err)
+		s.updateStatus(func(st *Status) { st.BridgeProblem, st.BridgeAddress = err.Error(), "" })
 	}
 }

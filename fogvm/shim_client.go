@@ -28,7 +28,7 @@ import (
 type qemuHypervisor struct {
 	cfg        Config
 	log        *slog.Logger
-	accels     string
+	accelName  string
 	warning    string
 	templates  *templatePool
 	counterKHz uint64 // of this host
@@ -48,7 +48,7 @@ func newQEMU(cfg Config) (hypervisor, error) {
 		cfg.StopTimeout = 20 * time.Second
 	}
 	if err := sweepCgroups(cgroupRoot, time.Now()); err != nil {
-		cfg.Logger.Warn("cgroups are left behind", "error", err)
+		cfg.Logger.Warn("cannot remove stale cgroups", "error", err)
 	}
 	q := &qemuHypervisor{cfg: cfg, log: cfg.Logger, counterKHz: tsc.KHz()}
 	q.templates = newTemplatePool(cfg.Logger, q)
@@ -57,34 +57,34 @@ func newQEMU(cfg Config) (hypervisor, error) {
 			return nil, err
 		}
 	}
-	uid, gid, err := q.credentials(cfg.Dir)
+	uid, gid, err := q.qemuCredentials(cfg.Dir)
 	if err != nil {
 		return nil, err
 	}
-	if q.accels, q.warning, err = detectAccel(cfg.Accel, func() error { return tryKVM(cfg.QEMU, uid, gid) }); err != nil {
+	if q.accelName, q.warning, err = detectAccel(cfg.Accel, func() error { return tryKVM(cfg.QEMU, uid, gid) }); err != nil {
 		return nil, err
 	}
 	return q, nil
 }
 
-func (q *qemuHypervisor) accel() (name, warning string) {
-	if q.accels != "kvm" || !q.mayEmulate() {
-		return q.accels, q.warning
+func (q *qemuHypervisor) accelerator() (name, warning string) {
+	if q.accelName != "kvm" || !q.mayEmulate() {
+		return q.accelName, q.warning
 	}
 	hung, err := kvmHung(q.cfg.Dir)
 	if err != nil {
-		q.log.Warn("whether KVM runs guests", "error", err)
+		q.log.Warn("cannot check whether KVM has hung a guest", "error", err)
 	}
 	if hung {
-		return "tcg", "slow: TCG (" + kvmDevice + " runs a small machine, and hung a guest's kernel)"
+		return "tcg", "slow: TCG (" + kvmDevice + " runs a test VM, but hung a guest's kernel)"
 	}
-	return q.accels, q.warning
+	return q.accelName, q.warning
 }
 
-// mayEmulate: the operator does not insist on KVM.
+// mayEmulate reports whether the operator allows a fallback from KVM to TCG.
 func (q *qemuHypervisor) mayEmulate() bool { return q.cfg.Accel != "kvm" }
 
-func (q *qemuHypervisor) start(ctx context.Context, dir string, vm VM) (instance, error) {
+func (q *qemuHypervisor) start(ctx context.Context, dir string, vm VM) (runningVM, error) {
 	binary, err := exec.LookPath(q.cfg.QEMU)
 	if err != nil {
 		return nil, fmt.Errorf("%w (hint: install qemu-system-x86)", err)
@@ -96,22 +96,22 @@ func (q *qemuHypervisor) start(ctx context.Context, dir string, vm VM) (instance
 		prepare.Go(func() error { return makeDisk(prepareCtx, filepath.Join(volumeDir(dir), diskFile), vm.VolumeBytes) })
 	}
 	prepare.Go(func() (err error) {
-		image, err = initramfs(filepath.Join(filepath.Dir(dir), cacheDir), q.cfg.GuestBinary, vm.Initrd)
+		image, err = ensureInitramfs(filepath.Join(filepath.Dir(dir), cacheDir), q.cfg.GuestBinary, vm.Initrd)
 		return err
 	})
 	if err := prepare.Wait(); err != nil {
 		return nil, err
 	}
-	uid, gid, err := q.credentials(dir)
+	uid, gid, err := q.qemuCredentials(dir)
 	if err != nil {
 		return nil, err
 	}
-	accel, _ := q.accel()
+	accel, _ := q.accelerator()
 	spec := shimSpec{VM: vm, QEMU: binary, Accel: accel, MayEmulate: q.mayEmulate(), CounterKHz: q.counterKHz, Initramfs: image, UID: uid, GID: gid,
-		StopTimeout: cmp.Or(vm.StopTimeout, q.cfg.StopTimeout), Egress: q.cfg.Egress, Bridge: q.cfg.Bridge.card(vm.ID, vm.OwnerKey)}
-	from, err := q.takeTemplate(vm, accel)
+		StopTimeout: cmp.Or(vm.StopTimeout, q.cfg.StopTimeout), Egress: q.cfg.Egress, Bridge: q.cfg.Bridge.cardFor(vm.ID, vm.OwnerKey)}
+	from, err := q.openTemplate(vm, accel)
 	if err != nil {
-		q.log.Warn("the VM boots: its template cannot be looked for", "instance", vm.ID, "error", err)
+		q.log.Warn("cannot look up the VM's template; booting it", "instance", vm.ID, "error", err)
 	}
 	if from != nil {
 		defer from.close()
@@ -121,15 +121,14 @@ func (q *qemuHypervisor) start(ctx context.Context, dir string, vm VM) (instance
 	if err := saveJSONFile(filepath.Join(dir, specFile), spec); err != nil {
 		return nil, err
 	}
-	if err := q.launch(ctx, dir, from); err != nil {
+	if err := q.launchShim(ctx, dir, from); err != nil {
 		return nil, err
 	}
-	return q.instance(dir, spec), nil
+	return q.newHandle(dir, spec), nil
 }
 
-// launch starts a shim of its own session and waits until it listens. from is the template
-// that its machine goes on from, or nil.
-func (q *qemuHypervisor) launch(ctx context.Context, dir string, from *template) error {
+// launchShim starts a shim in its own session and waits until it listens. from may be nil.
+func (q *qemuHypervisor) launchShim(ctx context.Context, dir string, from *template) error {
 	r, w, err := os.Pipe()
 	if err != nil {
 		return fmt.Errorf("launch shim: %w", err)
@@ -156,7 +155,7 @@ func (q *qemuHypervisor) launch(ctx context.Context, dir string, from *template)
 		return fmt.Errorf("launch shim: %w", err)
 	}
 	go func() {
-		// How it ended is in its state file; this only reaps it.
+		// This only reaps the shim. Its state file records how it ended.
 		_ = cmd.Wait()
 	}()
 	stop := context.AfterFunc(ctx, func() { r.SetReadDeadline(time.Unix(1, 0)) })
@@ -181,32 +180,31 @@ func (q *qemuHypervisor) launch(ctx context.Context, dir string, from *template)
 	return errors.Join(fmt.Errorf("launch shim: it did not start: %s", text), err, killErr)
 }
 
-func (q *qemuHypervisor) adopt(ctx context.Context, dir string) (instance, error) {
-	c, err := askShim(ctx, dir, shimRequest{Op: opStatus})
+func (q *qemuHypervisor) adopt(ctx context.Context, dir string) (runningVM, error) {
+	c, err := openShimWithRetry(ctx, dir, shimRequest{Op: opStatus})
 	if err == nil {
 		c.Close()
 		var spec shimSpec
 		if err := readJSONFile(filepath.Join(dir, specFile), &spec); err != nil {
-			q.log.Warn("a running VM's definition", "dir", dir, "error", err)
+			q.log.Warn("cannot read the definition of a running VM", "dir", dir, "error", err)
 		}
-		return q.instance(dir, spec), nil
+		return q.newHandle(dir, spec), nil
 	}
 	if ctx.Err() != nil {
 		return nil, ctx.Err()
 	}
-	if err := q.bury(ctx, dir, err); err != nil {
+	if err := q.removeUnresponsiveShim(ctx, dir, err); err != nil {
 		return nil, err
 	}
 	return nil, ErrNotRunning
 }
 
-// askShim is openShim with patience: a shim that lives is asked again, since it
-// may be starting, or starved. One that lets two questions wait is given up, and
-// so is one that refuses for longer than a question may wait.
-func askShim(ctx context.Context, dir string, req shimRequest) (*lineConn, error) {
-	for last := time.Now().Add(req.timeout() * 3 / 2); ; {
+// openShimWithRetry retries while the shim is alive, because it may be starting or short of CPU. It
+// gives up after 1.5 times the request's timeout, which allows two attempts that time out.
+func openShimWithRetry(ctx context.Context, dir string, req shimRequest) (*lineConn, error) {
+	for last := time.Now().Add(req.replyTimeout() * 3 / 2); ; {
 		c, err := openShim(ctx, dir, req)
-		if err == nil || time.Now().After(last) || shimGone(dir) {
+		if err == nil || time.Now().After(last) || isShimGone(dir) {
 			return c, err
 		}
 		select {
@@ -217,18 +215,17 @@ func askShim(ctx context.Context, dir string, req shimRequest) (*lineConn, error
 	}
 }
 
-// bury removes what is left of a shim that gave no answer because of cause. The
-// lock tells one that is dead from one that is mute; that one is of no use to
-// anybody, and its VM ends with it.
-func (q *qemuHypervisor) bury(ctx context.Context, dir string, cause error) error {
-	alive, err := shimAlive(dir)
+// removeUnresponsiveShim cleans up after a shim whose request failed with cause. If the lock shows
+// that the shim is still alive, it is of no use, and is killed together with its VM.
+func (q *qemuHypervisor) removeUnresponsiveShim(ctx context.Context, dir string, cause error) error {
+	alive, err := isShimAlive(dir)
 	if err != nil {
 		return errors.Join(cause, err)
 	}
 	if alive {
 		for _, ours := range []error{syscall.EMFILE, syscall.ENFILE, syscall.ENOMEM, syscall.ENOBUFS} {
 			if errors.Is(cause, ours) {
-				return cause // it was not even asked
+				return cause // our own failure: the request never reached the shim
 			}
 		}
 		if err := killShim(ctx, dir); err != nil {
@@ -236,13 +233,12 @@ func (q *qemuHypervisor) bury(ctx context.Context, dir string, cause error) erro
 		}
 		q.log.Warn("killed a shim that did not answer", "dir", dir, "error", cause)
 	}
-	return q.forget(dir)
+	return q.cleanUpDeadShim(dir)
 }
 
-// killTimeout is how long a killed shim may take to be gone.
 const killTimeout = 10 * time.Second
 
-// killShim ends the shim that holds dir and waits until it is gone.
+// killShim kills the shim that has locked dir, and waits until it is gone.
 func killShim(ctx context.Context, dir string) error {
 	var last Status
 	if err := readJSONFile(filepath.Join(dir, stateFile), &last); err != nil {
@@ -260,9 +256,8 @@ func killShim(ctx context.Context, dir string) error {
 	return waitShimGone(ctx, dir)
 }
 
-// waitShimGone waits for the end of a shim that is about to end.
 func waitShimGone(ctx context.Context, dir string) error {
-	for !shimGone(dir) {
+	for !isShimGone(dir) {
 		select {
 		case <-ctx.Done():
 			return ctx.Err()
@@ -272,9 +267,9 @@ func waitShimGone(ctx context.Context, dir string) error {
 	return nil
 }
 
-// shimAlive: the lock is held by a live process. Only a lock that is free, or
-// not there, says that it is not; an error says nothing.
-func shimAlive(dir string) (bool, error) {
+// isShimAlive reports whether a process holds the shim's lock. After an error the answer is
+// unknown.
+func isShimAlive(dir string) (bool, error) {
 	f, err := os.Open(filepath.Join(dir, lockFile))
 	if errors.Is(err, os.ErrNotExist) {
 		return false, nil
@@ -290,21 +285,20 @@ func shimAlive(dir string) (bool, error) {
 	return false, fmt.Errorf("look for a shim: %w", err)
 }
 
-// shimGone: it is certain that no shim holds dir.
-func shimGone(dir string) bool {
-	alive, err := shimAlive(dir)
+// isShimGone reports whether it is certain that no shim runs in dir.
+func isShimGone(dir string) bool {
+	alive, err := isShimAlive(dir)
 	return err == nil && !alive
 }
 
-// forget cleans up after a shim that is dead, however it died.
-func (q *qemuHypervisor) forget(dir string) error {
+func (q *qemuHypervisor) cleanUpDeadShim(dir string) error {
 	var errs []error
 	var last Status
 	if err := readJSONFile(filepath.Join(dir, stateFile), &last); err == nil && last.PID != 0 {
-		if childOf(last.PID) == last.ShimPID {
-			return nil // dir is a copy, and this machine also runs the VM of the original
+		if parentPID(last.PID) == last.ShimPID {
+			return nil // dir is a copy, and the original's VM runs on this host
 		}
-		errs = append(errs, endStray(last.PID, last.ID))
+		errs = append(errs, killStrayQEMU(last.PID, last.ID))
 	}
 	for _, name := range []string{shimSocket} {
 		if err := os.Remove(filepath.Join(dir, name)); err != nil && !errors.Is(err, os.ErrNotExist) {
@@ -313,7 +307,7 @@ func (q *qemuHypervisor) forget(dir string) error {
 	}
 	var spec shimSpec
 	if err := readJSONFile(filepath.Join(dir, specFile), &spec); err == nil {
-		// Re-made with the same name, the cgroup of a dead shim can be removed.
+		// Creating the cgroup again under the same name gives us a handle to remove it.
 		group, err := newCgroup(cgroupRoot, cgroupName(dir), spec.VM)
 		if err == nil || len(group.folders) > 0 {
 			errs = append(errs, group.remove())
@@ -325,13 +319,13 @@ func (q *qemuHypervisor) forget(dir string) error {
 	return errors.Join(errs...)
 }
 
-// childOf is the parent of a process; 0: it is not known. A dead shim is nobody's parent.
-func childOf(pid int) int {
+// parentPID returns the parent of a process, or 0 if it is unknown.
+func parentPID(pid int) int {
 	stat, err := os.ReadFile(fmt.Sprintf("/proc/%d/stat", pid))
 	if err != nil {
 		return 0
 	}
-	// "PID (NAME) STATE PPID …", where the name may hold anything.
+	// "PID (NAME) STATE PPID …", where NAME may contain any character.
 	fields := strings.Fields(string(stat[bytes.LastIndexByte(stat, ')')+1:]))
 	if len(fields) < 2 {
 		return 0
@@ -343,9 +337,9 @@ func childOf(pid int) int {
 	return parent
 }
 
-// endStray kills a QEMU that outlived its shim: the parent-death signal makes
-// that all but impossible, so the process is identified with care.
-func endStray(pid int, id string) error {
+// killStrayQEMU kills a QEMU that outlived its shim. The parent-death signal makes that very
+// unlikely, so it first verifies the process's identity.
+func killStrayQEMU(pid int, id string) error {
 	cmdline, err := os.ReadFile(fmt.Sprintf("/proc/%d/cmdline", pid))
 	if err != nil || !bytes.Contains(cmdline, []byte("\x00guest="+id+"\x00")) {
 		return nil
@@ -356,17 +350,17 @@ func endStray(pid int, id string) error {
 	return nil
 }
 
-// firstVMUser is the lowest numeric user of VMs: above what people and
-// containers use. No passwd entry is needed.
+// firstVMUser is the lowest UID for VMs, above those of people and containers. It needs no passwd
+// entry.
 const firstVMUser = 1_900_000_000
 
-// credentials are QEMU's user and group; zero without root.
-func (q *qemuHypervisor) credentials(dir string) (uid, gid uint32, err error) {
+// qemuCredentials returns QEMU's user and group, or zeros if we are not root.
+func (q *qemuHypervisor) qemuCredentials(dir string) (uid, gid uint32, err error) {
 	if os.Geteuid() != 0 {
 		return 0, 0, nil
 	}
 	if q.cfg.User == "" {
-		// One number per run directory: a VM that breaks out cannot touch the next.
+		// Each run directory gets its own UID, so a guest that escapes cannot touch other VMs.
 		sum, err := strconv.ParseUint(cgroupName(dir)[:7], 16, 32)
 		if err != nil {
 			return 0, 0, err
@@ -386,32 +380,32 @@ func (q *qemuHypervisor) credentials(dir string) (uid, gid uint32, err error) {
 	return uint32(un), uint32(gn), nil
 }
 
-// shimInstance is the Manager's handle of a VM under a shim.
-type shimInstance struct {
+// shimHandle implements runningVM for a VM under a shim.
+type shimHandle struct {
 	q         *qemuHypervisor
 	dir       string
 	stopLimit time.Duration
-	template  string // the ID of the one that its shim was given; "": none
+	template  string // the ID of the template that its shim received; "": none
 }
 
-// stopSlack is what a stop may take beyond the guest's time: the shim's other
-// means of ending QEMU, each with a wait of its own.
+// stopSlack is the time that a stop may take beyond the guest's timeout, for the shim's later stop
+// steps.
 const stopSlack = 15 * time.Second
 
-func (q *qemuHypervisor) instance(dir string, spec shimSpec) *shimInstance {
-	return &shimInstance{q: q, dir: dir, template: spec.TemplateID, stopLimit: max(q.cfg.StopTimeout, spec.StopTimeout) + stopSlack}
+func (q *qemuHypervisor) newHandle(dir string, spec shimSpec) *shimHandle {
+	return &shimHandle{q: q, dir: dir, template: spec.TemplateID, stopLimit: max(q.cfg.StopTimeout, spec.StopTimeout) + stopSlack}
 }
 
-func (i *shimInstance) watch(ctx context.Context) <-chan Status {
+func (i *shimHandle) watch(ctx context.Context) <-chan Status {
 	out := make(chan Status)
 	go func() {
 		defer close(out)
-		// Only the lock tells that a shim is gone: a connection may break, or
-		// be refused, while it lives.
-		for !shimGone(i.dir) {
+		// Only the lock proves that a shim is gone. A connection to a live shim may break or be
+		// refused.
+		for !isShimGone(i.dir) {
 			if c, err := openShim(ctx, i.dir, shimRequest{Op: opStatus}); err == nil {
 				stop := context.AfterFunc(ctx, func() { c.Close() })
-				i.follow(ctx, c, out)
+				i.relayStatus(ctx, c, out)
 				stop()
 				c.Close()
 			}
@@ -421,7 +415,7 @@ func (i *shimInstance) watch(ctx context.Context) <-chan Status {
 			case <-time.After(20 * time.Millisecond):
 			}
 		}
-		// The shim is gone. If it ended in order its last word is on disk.
+		// The shim is gone. If it exited normally, its final status is on disk.
 		last := Status{Phase: Failed, Reason: "the VM's shim died"}
 		var saved Status
 		if err := readJSONFile(filepath.Join(i.dir, stateFile), &saved); err == nil {
@@ -440,17 +434,17 @@ func (i *shimInstance) watch(ctx context.Context) <-chan Status {
 	return out
 }
 
-func (i *shimInstance) follow(ctx context.Context, c *lineConn, out chan<- Status) {
+func (i *shimHandle) relayStatus(ctx context.Context, c *lineConn, out chan<- Status) {
 	for {
 		var s Status
 		if err := c.readLine(&s); err != nil {
 			return
 		}
 		if s.ShimPID == 0 {
-			return // the end; read from disk by the caller
+			return // the final status; the caller reads it from disk
 		}
 		if i.template != "" && s.Template == "" && !s.AgentAt.IsZero() {
-			i.q.templates.distrust(i.template)
+			i.q.templates.dropBroken(i.template)
 		}
 		select {
 		case out <- s:
@@ -460,15 +454,15 @@ func (i *shimInstance) follow(ctx context.Context, c *lineConn, out chan<- Statu
 	}
 }
 
-func (i *shimInstance) open(ctx context.Context, req shimRequest) (net.Conn, error) {
+func (i *shimHandle) open(ctx context.Context, req shimRequest) (net.Conn, error) {
 	c, err := openShim(ctx, i.dir, req)
 	if err != nil {
-		return nil, err // c is a nil *lineConn, which is no nil net.Conn
+		return nil, err // returning c would give a non-nil net.Conn
 	}
 	return c, nil
 }
 
-func (i *shimInstance) tell(ctx context.Context, req shimRequest) error {
+func (i *shimHandle) call(ctx context.Context, req shimRequest) error {
 	c, err := openShim(ctx, i.dir, req)
 	if err != nil {
 		return err
@@ -476,19 +470,19 @@ func (i *shimInstance) tell(ctx context.Context, req shimRequest) error {
 	return c.Close()
 }
 
-// stop gives the shim its time; then it is killed, and its QEMU with it.
-func (i *shimInstance) stop(ctx context.Context, force bool) error {
+// stop asks the shim to stop. After stopLimit it kills the shim, and with it QEMU.
+func (i *shimHandle) stop(ctx context.Context, force bool) error {
 	limited, cancel := context.WithTimeout(ctx, i.stopLimit)
 	defer cancel()
 	err := i.askToStop(limited, force)
 	if err == nil || ctx.Err() != nil {
 		return err
 	}
-	return i.q.bury(ctx, i.dir, err)
+	return i.q.removeUnresponsiveShim(ctx, i.dir, err)
 }
 
-func (i *shimInstance) askToStop(ctx context.Context, force bool) error {
-	c, err := askShim(ctx, i.dir, shimRequest{Op: opStop, Force: force})
+func (i *shimHandle) askToStop(ctx context.Context, force bool) error {
+	c, err := openShimWithRetry(ctx, i.dir, shimRequest{Op: opStop, Force: force})
 	if err != nil {
 		return err
 	}

@@ -116,8 +116,8 @@ func TestMuteShimIsKilled(t *testing.T) {
 		dir, exited := startBadShim(t, "mute")
 		ctx, cancel := context.WithTimeout(t.Context(), 100*time.Millisecond)
 		defer cancel()
-		if _, err := q.adopt(ctx, dir); !errors.Is(err, context.DeadlineExceeded) || shimGone(dir) {
-			t.Errorf("in a hurry: %v; gone %v", err, shimGone(dir))
+		if _, err := q.adopt(ctx, dir); !errors.Is(err, context.DeadlineExceeded) || isShimGone(dir) {
+			t.Errorf("in a hurry: %v; gone %v", err, isShimGone(dir))
 		}
 		start := time.Now()
 		if _, err := q.adopt(t.Context(), dir); !errors.Is(err, ErrNotRunning) {
@@ -130,7 +130,7 @@ func TestMuteShimIsKilled(t *testing.T) {
 	})
 	t.Run("stop", func(t *testing.T) {
 		dir, exited := startBadShim(t, "mute")
-		if err := q.instance(dir, shimSpec{}).stop(t.Context(), false); err != nil {
+		if err := q.newHandle(dir, shimSpec{}).stop(t.Context(), false); err != nil {
 			t.Error(err)
 		}
 		killed(t, dir, exited)
@@ -144,7 +144,7 @@ func TestStubbornShimIsKilledAfterItsTime(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	shim := inst.(*shimInstance)
+	shim := inst.(*shimHandle)
 	if shim.stopLimit <= stopSlack-time.Second {
 		t.Errorf("limit %s", shim.stopLimit)
 	}
@@ -194,16 +194,16 @@ func TestUncertainShim(t *testing.T) {
 	if err := os.WriteFile(file, nil, 0o600); err != nil {
 		t.Fatal(err)
 	}
-	if _, err := shimAlive(file); err == nil || shimGone(file) {
-		t.Errorf("got %v; gone %v", err, shimGone(file))
+	if _, err := isShimAlive(file); err == nil || isShimGone(file) {
+		t.Errorf("got %v; gone %v", err, isShimGone(file))
 	}
-	if !shimGone(filepath.Join(filepath.Dir(file), "nothing")) {
+	if !isShimGone(filepath.Join(filepath.Dir(file), "nothing")) {
 		t.Error("a shim in no folder")
 	}
 	q := quickShims(t, time.Second)
 	dir, _ := startBadShim(t, "stubborn")
-	if err := q.bury(t.Context(), dir, fmt.Errorf("dial: %w", syscall.EMFILE)); !errors.Is(err, syscall.EMFILE) || shimGone(dir) {
-		t.Errorf("got %v; gone %v", err, shimGone(dir))
+	if err := q.removeUnresponsiveShim(t.Context(), dir, fmt.Errorf("dial: %w", syscall.EMFILE)); !errors.Is(err, syscall.EMFILE) || isShimGone(dir) {
+		t.Errorf("got %v; gone %v", err, isShimGone(dir))
 	}
 }
 
@@ -261,7 +261,7 @@ func TestRefusedStreamIsNoConnection(t *testing.T) {
 		s.serve(ctx, l)
 		close(served)
 	}()
-	inst := quickShims(t, 5*time.Second).instance(dir, shimSpec{})
+	inst := quickShims(t, 5*time.Second).newHandle(dir, shimSpec{})
 	for _, req := range []shimRequest{{Op: opDial, Port: 9}, {Op: opDialUDP, Port: 9}, {Op: opExec}, {Op: opMeshNews}} {
 		if c, err := inst.open(t.Context(), req); err == nil || c != nil {
 			t.Errorf("%s: connection %#v, error %v", req.Op, c, err)
@@ -294,7 +294,7 @@ func TestCopyLeavesTheOriginalRunning(t *testing.T) {
 		if err := writeJSONFile(filepath.Join(dir, stateFile), Status{ID: "web-0", PID: qemu.Process.Pid, ShimPID: c.shim}); err != nil {
 			t.Fatal(err)
 		}
-		if err := new(qemuHypervisor).forget(dir); err != nil {
+		if err := new(qemuHypervisor).cleanUpDeadShim(dir); err != nil {
 			t.Error(err)
 		}
 		if _, err := in.Write([]byte("\n")); err != nil && !c.ends {

@@ -25,12 +25,12 @@ const shortLease = 700 * time.Millisecond
 func runRenewer(dir string) error {
 	ctx := context.Background()
 	q := &qemuHypervisor{cfg: Config{ShimCommand: []string{os.Args[0], shimVerb}}}
-	if err := q.launch(ctx, dir, nil); err != nil {
+	if err := q.launchShim(ctx, dir, nil); err != nil {
 		return err
 	}
-	inst := q.instance(dir, shimSpec{})
+	inst := q.newHandle(dir, shimSpec{})
 	for tick := time.Tick(shortLease / 3); ; <-tick {
-		if err := inst.tell(ctx, shimRequest{Op: opHold, Until: boottime.Now() + shortLease}); err != nil {
+		if err := inst.call(ctx, shimRequest{Op: opHold, Until: boottime.Now() + shortLease}); err != nil {
 			return err
 		}
 	}
@@ -57,7 +57,7 @@ func tickingROM() []byte {
 type ticker struct {
 	t    *testing.T
 	dir  string
-	inst *shimInstance
+	inst *shimHandle
 }
 
 // newTicker prepares the VM's directory. Its QEMU is a script that takes from the
@@ -87,7 +87,7 @@ exec qemu-system-x86_64 -name guest=web-0 -nodefaults -no-user-config -display n
 		t.Fatal(err)
 	}
 	q := &qemuHypervisor{cfg: Config{ShimCommand: []string{os.Args[0], shimVerb}}, log: testLogger(t)}
-	k := &ticker{t: t, dir: dir, inst: q.instance(dir, shimSpec{})}
+	k := &ticker{t: t, dir: dir, inst: q.newHandle(dir, shimSpec{})}
 	t.Cleanup(func() {
 		if t.Failed() {
 			log, _ := os.ReadFile(filepath.Join(dir, shimLog)) // may not be there
@@ -139,7 +139,7 @@ func (k *ticker) endsBy(until time.Duration) {
 		return now > until && now-last > time.Second
 	})
 	k.t.Logf("the last tick was seen %v after the lease's end", last-until)
-	if last > until+pauseLimit {
+	if last > until+pauseTimeout {
 		k.t.Errorf("the VM ran until %v, its lease until %v", last, until)
 	}
 	if s := k.status(); s.Phase != Unhealthy || s.Ready || s.Reason != pausedReason || !s.Fenced {
@@ -153,13 +153,13 @@ func (k *ticker) endsBy(until time.Duration) {
 func TestLeaseIsEnforced(t *testing.T) {
 	k := newTicker(t)
 	ctx := context.Background()
-	if err := k.inst.q.launch(ctx, k.dir, nil); err != nil {
+	if err := k.inst.q.launchShim(ctx, k.dir, nil); err != nil {
 		t.Fatal(err)
 	}
 	hold := func(d time.Duration) time.Duration {
 		t.Helper()
 		until := boottime.Now() + d
-		if err := k.inst.tell(ctx, shimRequest{Op: opHold, Until: until}); err != nil {
+		if err := k.inst.call(ctx, shimRequest{Op: opHold, Until: until}); err != nil {
 			t.Fatal(err)
 		}
 		return until
@@ -224,7 +224,7 @@ func TestLeaseOutlivesTheDaemon(t *testing.T) {
 	}
 	_ = daemon.Wait() // killed, as it was meant to be
 	k.endsBy(k.status().HeldUntil)
-	if err := k.inst.tell(context.Background(), shimRequest{Op: opHold, Until: boottime.Now() + 10*time.Second}); err != nil {
+	if err := k.inst.call(context.Background(), shimRequest{Op: opHold, Until: boottime.Now() + 10*time.Second}); err != nil {
 		t.Fatal(err)
 	}
 	k.goesOn()
@@ -239,18 +239,18 @@ func TestUnpausableMachineIsKilled(t *testing.T) {
 	ours, theirs := net.Pipe() // a monitor that reads nothing
 	defer theirs.Close()
 	s := &shim{dir: t.TempDir(), log: testLogger(t)}
-	s.fence.news = make(chan struct{}, 1)
-	m := &machine{pid: cmd.Process.Pid, greeted: make(chan struct{}), may: s.fence.check}
+	s.fence.changed = make(chan struct{}, 1)
+	m := &qemuProcess{pid: cmd.Process.Pid, monitorReady: make(chan struct{}), checkMayRun: s.fence.checkLease}
 	m.qmp = newQMP(ours, m.onEvent)
-	close(m.greeted)
+	close(m.monitorReady)
 	ctx, cancel := context.WithCancel(t.Context())
 	ended := make(chan struct{})
 	go func() {
 		defer close(ended)
-		s.guard(ctx, m)
+		s.watchLease(ctx, m)
 	}()
 	start := time.Now()
-	if err := s.hold(boottime.Now() + 100*time.Millisecond); err != nil {
+	if err := s.setLease(boottime.Now() + 100*time.Millisecond); err != nil {
 		t.Fatal(err)
 	}
 	if err := cmd.Wait(); err == nil || !strings.Contains(err.Error(), "killed") {
@@ -259,7 +259,7 @@ func TestUnpausableMachineIsKilled(t *testing.T) {
 	if why := m.killReason(); !strings.Contains(why, "could not be paused") {
 		t.Errorf("reason %q", why)
 	}
-	if took := time.Since(start); took < pauseLimit {
+	if took := time.Since(start); took < pauseTimeout {
 		t.Errorf("killed after %v", took)
 	}
 	cancel()

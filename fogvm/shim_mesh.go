@@ -10,22 +10,20 @@ import (
 	"github.com/formthefog/formation/p2p/panics"
 )
 
-// maxMeshQueue is how many of the guest's datagrams wait for formd; more are
-// dropped, as by any network.
+// maxMeshQueue limits the guest's datagrams that wait for formd. Further ones are dropped.
 const maxMeshQueue = 512
 
-// shimMesh is the shim's part in the guest's mesh: datagrams go from its NIC to
-// formd and back. It outlives both the machine and formd; what either sends while
-// the other is away is lost. The zero value is ready.
+// shimMesh relays mesh datagrams between the guest's NIC and formd. It outlives both QEMU and
+// formd, and drops datagrams for a side that is absent. The zero value is ready to use.
 type shimMesh struct {
 	mu    sync.Mutex
-	table virtuals
-	wire  *wire            // of the machine that runs; nil: none
-	port  *meshQueue       // formd's; nil: it is away
-	where []guest.Location // as last told
+	table addressTable
+	wire  *frameWriter     // nil while QEMU is not running
+	port  *meshQueue       // nil while formd is not connected
+	where []guest.Location // the latest locations of the guest's peers
 }
 
-// meshQueue is one connection of formd.
+// meshQueue is one connection from formd.
 type meshQueue struct {
 	c     net.Conn
 	queue chan meshOut
@@ -36,17 +34,16 @@ type meshOut struct {
 	to netip.AddrPort
 }
 
-// plug says by what wire the guest is reached.
-func (m *shimMesh) plug(w *wire) {
+func (m *shimMesh) setWriter(w *frameWriter) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	m.wire = w
 }
 
-// take takes a frame that is for the mesh; false: it is not. The frame is the
-// callee's then. It never waits.
-func (m *shimMesh) take(frame []byte) bool {
-	if !toMesh(frame) {
+// interceptFrame reports whether a frame is for the mesh, and if so takes ownership. It never
+// blocks.
+func (m *shimMesh) interceptFrame(frame []byte) bool {
+	if !isForMesh(frame) {
 		return false
 	}
 	b, at, ok := meshDatagram(frame)
@@ -55,7 +52,7 @@ func (m *shimMesh) take(frame []byte) bool {
 	}
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	to, known := m.table.real(at)
+	to, known := m.table.realAddress(at)
 	if !known || m.port == nil {
 		return true
 	}
@@ -66,46 +63,45 @@ func (m *shimMesh) take(frame []byte) bool {
 	return true
 }
 
-// deliver brings the guest a datagram.
-func (m *shimMesh) deliver(buf, b []byte, from netip.AddrPort) []byte {
+func (m *shimMesh) deliverToGuest(buf, b []byte, from netip.AddrPort) []byte {
 	m.mu.Lock()
-	at, ok := m.table.virtual(from)
+	at, ok := m.table.virtualAddress(from)
 	w := m.wire
 	m.mu.Unlock()
 	if !ok || w == nil {
 		return buf
 	}
 	buf = appendMeshFrame(buf[:0], b, at)
-	w.send(buf)
+	w.sendFrame(buf)
 	return buf
 }
 
-// locate takes where peers are, and returns it as the guest sees it.
-func (m *shimMesh) locate(where []MeshLocation) []guest.Location {
+// setLocations stores the addresses of peers, and returns them translated to virtual addresses.
+func (m *shimMesh) setLocations(where []MeshLocation) []guest.Location {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	reals := make([]netip.AddrPort, len(where))
 	for i, l := range where {
 		reals[i] = l.At
 	}
-	m.table.tell(reals)
+	m.table.pinOnly(reals)
 	m.where = nil
 	for _, l := range where {
-		if at, ok := m.table.virtual(l.At); ok {
+		if at, ok := m.table.virtualAddress(l.At); ok {
 			m.where = append(m.where, guest.Location{Key: keyText(l.Key), At: at})
 		}
 	}
 	return m.where
 }
 
-func (m *shimMesh) located() []guest.Location {
+func (m *shimMesh) currentLocations() []guest.Location {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	return m.where
 }
 
-// connect makes c the one connection of formd.
-func (m *shimMesh) connect(c net.Conn) *meshQueue {
+// attachFormd makes c the only connection from formd.
+func (m *shimMesh) attachFormd(c net.Conn) *meshQueue {
 	q := &meshQueue{c, make(chan meshOut, maxMeshQueue)}
 	m.mu.Lock()
 	defer m.mu.Unlock()
@@ -116,7 +112,7 @@ func (m *shimMesh) connect(c net.Conn) *meshQueue {
 	return q
 }
 
-func (m *shimMesh) disconnect(q *meshQueue) {
+func (m *shimMesh) detachFormd(q *meshQueue) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	if m.port == q {
@@ -124,11 +120,11 @@ func (m *shimMesh) disconnect(q *meshQueue) {
 	}
 }
 
-// serveMesh carries datagrams until formd leaves or ctx ends.
+// serveMesh relays datagrams until formd disconnects or ctx ends.
 func (s *shim) serveMesh(ctx context.Context, c *lineConn) {
-	q := s.mesh.connect(c) // before the reply, after which nothing is lost
-	defer s.mesh.disconnect(q)
-	if !s.reply(c, nil) {
+	q := s.mesh.attachFormd(c) // before the reply, so that no datagram after it is lost
+	defer s.mesh.detachFormd(q)
+	if !s.sendReply(c, nil) {
 		return
 	}
 	ctx, cancel := context.WithCancel(ctx)
@@ -145,7 +141,7 @@ func (s *shim) serveMesh(ctx context.Context, c *lineConn) {
 				return
 			case out := <-q.queue:
 				if port.Send(out.b, out.to) != nil {
-					return // formd has left
+					return // formd has disconnected
 				}
 			}
 		}
@@ -157,28 +153,27 @@ func (s *shim) serveMesh(ctx context.Context, c *lineConn) {
 		case err != nil:
 			return
 		case from.IsValid():
-			buf = s.mesh.deliver(buf, b, from)
+			buf = s.mesh.deliverToGuest(buf, b, from)
 		default:
-			s.tellLocations(s.mesh.locate(where))
+			s.sendLocations(s.mesh.setLocations(where))
 		}
 	}
 }
 
-// tellLocations tells the guest where its peers are, if it has an agent; else it
-// is told when that comes up.
-func (s *shim) tellLocations(where []guest.Location) {
-	agent, err := s.connected()
+// sendLocations sends the addresses of peers to the agent. An agent that connects later gets them
+// then.
+func (s *shim) sendLocations(where []guest.Location) {
+	agent, err := s.connectedAgent()
 	if err != nil {
 		return
 	}
 	if err := agent.Locate(where); err != nil {
-		s.log.Warn("the guest does not hear where its peers are", "error", err)
+		s.log.Warn("cannot send the addresses of peers to the guest", "error", err)
 	}
 }
 
-// meshNews opens the stream by which the guest hears of statements.
-func (s *shim) meshNews() (net.Conn, error) {
-	agent, err := s.connected()
+func (s *shim) openStatementStream() (net.Conn, error) {
+	agent, err := s.connectedAgent()
 	if err != nil {
 		return nil, err
 	}

@@ -6,30 +6,30 @@ import (
 	"time"
 )
 
-// QEMU pauses a VM whose write the host's disk has no room for, and the guest
-// knows nothing of it. Nobody else will set it going again, so its shim does.
+// QEMU pauses a VM when the host's disk has no space for a write, and the guest does not notice.
+// The shim is responsible for resuming it.
 
-// resumeInterval is how often a paused machine is tried again.
+// resumeInterval is how often the shim tries to resume a paused VM.
 const resumeInterval = 5 * time.Second
 
-func (m *machine) onEvent(e qmpEvent) {
+func (m *qemuProcess) onEvent(e qmpEvent) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	switch e.Event {
 	case "SHUTDOWN":
 		m.shutdown, _ = e.Data["reason"].(string)
 	case "BLOCK_JOB_COMPLETED", "BLOCK_JOB_CANCELLED":
-		m.jobEnded(e.Event, e.Data)
+		m.onCopyJobEnded(e.Event, e.Data)
 	case "MIGRATION":
 		switch status, _ := e.Data["status"].(string); status {
 		case "completed", "failed", "cancelled":
 			select {
-			case m.moved <- status:
+			case m.migrated <- status:
 			default:
 			}
 		}
 	case "JOB_STATUS_CHANGE":
-		m.jobConcluded(e.Data)
+		m.onJobStatusChange(e.Data)
 	case "BLOCK_IO_ERROR": // comes before the STOP it causes
 		m.ioError = fmt.Sprintf("cannot %v its %v on the host: %v", e.Data["operation"], e.Data["node-name"], e.Data["reason"])
 	case "STOP":
@@ -38,7 +38,7 @@ func (m *machine) onEvent(e qmpEvent) {
 			m.halted, m.frozen = nil, true
 		}
 		if m.frozen {
-			return // for good
+			return // it stays paused
 		}
 		m.paused = "the VM is paused"
 		if m.ioError != "" {
@@ -50,33 +50,33 @@ func (m *machine) onEvent(e qmpEvent) {
 		}
 	case "RESUME":
 		m.paused, m.ioError, m.held = "", "", false
-		if m.began != nil && !m.hasBegun() {
-			close(m.began)
+		if m.resumed != nil && !m.hasResumed() {
+			close(m.resumed)
 		}
 	}
 }
 
-// hasBegun says whether a machine from a template has been set going.
-func (m *machine) hasBegun() bool {
+// hasResumed reports whether a VM from a template has started to run.
+func (m *qemuProcess) hasResumed() bool {
 	select {
-	case <-m.began:
+	case <-m.resumed:
 		return true
 	default:
 		return false
 	}
 }
 
-// pauseReason is empty while the machine runs.
-func (m *machine) pauseReason() string {
+// pauseReason is empty while the VM runs.
+func (m *qemuProcess) pauseReason() string {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	return m.paused
 }
 
-// keepRunning sets the machine going again whenever it is paused, until ctx
-// ends. It tells why the machine is paused, and "" once it has run on for a
-// whole interval: where there is still no room it stops again at once.
-func (m *machine) keepRunning(ctx context.Context, every time.Duration, tell func(reason string)) {
+// keepRunning resumes the VM whenever it pauses, until ctx ends. It reports the reason for a pause,
+// and "" only after the VM has run for a whole interval: on a disk that is still full, the VM
+// pauses again at once.
+func (m *qemuProcess) keepRunning(ctx context.Context, every time.Duration, tell func(reason string)) {
 	tick := time.NewTicker(every)
 	defer tick.Stop()
 	told := false
@@ -90,13 +90,13 @@ func (m *machine) keepRunning(ctx context.Context, every time.Duration, tell fun
 			due = true
 		}
 		reason := m.pauseReason()
-		may := m.may() == nil
+		may := m.checkMayRun() == nil
 		if reason != "" && !may {
 			reason = pausedReason
 		}
 		switch {
 		case reason != "" && due && may:
-			if err := m.resume(ctx, every); err != nil {
+			if err := m.tryResume(ctx, every); err != nil {
 				reason += "; " + err.Error()
 			}
 			fallthrough
@@ -110,20 +110,19 @@ func (m *machine) keepRunning(ctx context.Context, every time.Duration, tell fun
 	}
 }
 
-func (m *machine) resume(ctx context.Context, limit time.Duration) error {
+func (m *qemuProcess) tryResume(ctx context.Context, limit time.Duration) error {
 	ctx, cancel := context.WithTimeout(ctx, limit)
 	defer cancel()
-	return m.qmp.executeIf(ctx, "cont", m.may)
+	return m.qmp.executeIf(ctx, "cont", m.checkMayRun)
 }
 
-// showPause shows why the machine is paused. How it does when it is not is the
-// word of its agent, which speaks within guest.StatusInterval; before there is
-// one, it boots.
+// showPause puts the reason for a pause in the status. After a resume, the agent's next report
+// updates the status within guest.StatusInterval. Without an agent the VM is still booting.
 func (s *shim) showPause(reason string) {
 	if reason != "" {
 		s.log.Warn("paused", "reason", reason)
 	}
-	s.update(func(st *Status) {
+	s.updateStatus(func(st *Status) {
 		switch {
 		case st.Phase == Stopping:
 		case reason != "":

@@ -28,7 +28,7 @@ const (
 func TestPausedMachineIsResumed(t *testing.T) {
 	ours, theirs := net.Pipe()
 	defer theirs.Close()
-	m := &machine{pauses: make(chan struct{}, 1), may: func() error { return nil }}
+	m := &qemuProcess{pauses: make(chan struct{}, 1), checkMayRun: func() error { return nil }}
 	m.qmp = newQMP(ours, m.onEvent)
 	go m.qmp.run()
 	say := func(line string) {
@@ -79,7 +79,7 @@ func TestPausedMachineIsResumed(t *testing.T) {
 			t.Fatalf("told only %q", all)
 		}
 		all = append(all, reason)
-		st := s.snapshot()
+		st := s.currentStatus()
 		if reason == "" {
 			if st.Phase != Launching || st.Reason != "" {
 				t.Errorf("running again: %+v", st)
@@ -111,8 +111,8 @@ func TestPauseIsShown(t *testing.T) {
 		{"it is stopping", Status{Phase: Stopping}, "full", Status{Phase: Stopping}},
 	} {
 		s := &shim{dir: t.TempDir(), log: slog.New(slog.DiscardHandler), status: c.before}
-		if s.showPause(c.reason); s.snapshot() != c.want {
-			t.Errorf("%s: got %+v", c.name, s.snapshot())
+		if s.showPause(c.reason); s.currentStatus() != c.want {
+			t.Errorf("%s: got %+v", c.name, s.currentStatus())
 		}
 	}
 }

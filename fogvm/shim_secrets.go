@@ -10,62 +10,60 @@ import (
 	"github.com/formthefog/formation/fogvm/guest"
 )
 
-// hasSecrets: the secrets of the guest were given, or it has none to wait for.
+// hasSecrets reports whether the secrets have arrived, or the guest does not wait for any.
 func (s *shim) hasSecrets() bool {
-	if s.given == nil {
+	if s.secretsArrived == nil {
 		return true
 	}
 	select {
-	case <-s.given:
+	case <-s.secretsArrived:
 		return true
 	default:
 		return false
 	}
 }
 
-// awaitSecrets waits until the guest may be configured; false when ctx ended.
-// What bounds it is the patience with a boot.
+// awaitSecrets returns true once hasSecrets, or false when ctx ends. The boot timeout limits the
+// wait.
 func (s *shim) awaitSecrets(ctx context.Context) bool {
 	if s.hasSecrets() {
 		return true
 	}
-	s.update(func(st *Status) { st.Reason = "waits for its secrets" })
+	s.updateStatus(func(st *Status) { st.Reason = "waits for its secrets" })
 	select {
-	case <-s.given:
+	case <-s.secretsArrived:
 		return true
 	case <-ctx.Done():
 		return false
 	}
 }
 
-// takeSecrets keeps the secrets, in memory, for this boot and the next ones.
-func (s *shim) takeSecrets(secrets []guest.Secret) error {
+// setSecrets keeps the secrets in memory, for this boot and later ones.
+func (s *shim) setSecrets(secrets []guest.Secret) error {
 	s.mu.Lock()
 	s.secrets = secrets
 	if !s.hasSecrets() {
-		close(s.given)
+		close(s.secretsArrived)
 	}
 	s.mu.Unlock()
-	agent, err := s.connected()
+	agent, err := s.connectedAgent()
 	if err != nil {
-		return nil // they are given to the agent when it comes up
+		return nil // the agent gets them when it connects
 	}
 	return s.sendSecrets(agent)
 }
 
-// sendSecrets gives the agent what there is now: whoever sends last sends the
-// latest.
+// sendSecrets sends the current secrets. The lock ensures that the last send has the latest ones.
 func (s *shim) sendSecrets(agent *guest.Conn) error {
-	s.giving.Lock()
-	defer s.giving.Unlock()
+	s.secretsMu.Lock()
+	defer s.secretsMu.Unlock()
 	s.mu.Lock()
 	secrets := s.secrets
 	s.mu.Unlock()
 	return agent.SetSecrets(secrets)
 }
 
-// NoCore keeps the memory of this process and its children, which holds secrets,
-// out of core files.
+// NoCore disables core files for this process and its children, whose memory contains secrets.
 func NoCore() error {
 	if err := unix.Setrlimit(unix.RLIMIT_CORE, &unix.Rlimit{}); err != nil {
 		return fmt.Errorf("forbid core files: %w", os.NewSyscallError("setrlimit", err))

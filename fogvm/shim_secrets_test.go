@@ -60,7 +60,7 @@ func toldGuest(t *testing.T, s *shim) (told <-chan string) {
 	done := make(chan struct{})
 	go func() {
 		defer close(done)
-		s.talk(ctx, ours)
+		s.followAgents(ctx, ours)
 	}()
 	t.Cleanup(func() {
 		cancel()
@@ -96,19 +96,19 @@ const hunter = "aHVudGVyMg==" // "hunter2", as it would be in a file of JSON
 // A guest that is to have secrets is not configured before it has them, gets them
 // again when it boots again, and they are in no file of the run directory.
 func TestSecretsComeBeforeTheConfiguration(t *testing.T) {
-	s := &shim{dir: t.TempDir(), log: testLogger(t), given: make(chan struct{})}
+	s := &shim{dir: t.TempDir(), log: testLogger(t), secretsArrived: make(chan struct{})}
 	s.spec = shimSpec{VM: VM{ID: "web-0", AwaitSecrets: true, Secrets: []guest.Secret{{Name: "DB", Value: []byte("hunter2")}}}}
 	if err := saveJSONFile(filepath.Join(s.dir, specFile), s.spec); err != nil {
 		t.Fatal(err)
 	}
 	told := toldGuest(t, s)
-	eventually(t, 20*time.Second, "the reason", func() bool { return s.snapshot().Reason == "waits for its secrets" })
+	eventually(t, 20*time.Second, "the reason", func() bool { return s.currentStatus().Reason == "waits for its secrets" })
 	select {
 	case m := <-told:
 		t.Fatalf("told before there are secrets: %s", m)
 	default:
 	}
-	if err := s.takeSecrets([]guest.Secret{{Name: "DB", Value: []byte("hunter2"), Env: true}}); err != nil {
+	if err := s.setSecrets([]guest.Secret{{Name: "DB", Value: []byte("hunter2"), Env: true}}); err != nil {
 		t.Fatal(err)
 	}
 	want := `{"secrets":[{"name":"DB","value":"` + hunter + `","env":true}]}`
@@ -127,10 +127,10 @@ func TestSecretsComeBeforeTheConfiguration(t *testing.T) {
 	}
 	nextOf(t, again, "config")
 	eventually(t, 20*time.Second, "the new agent", func() bool {
-		_, err := s.connected()
+		_, err := s.connectedAgent()
 		return err == nil
 	})
-	if err := s.takeSecrets(nil); err != nil {
+	if err := s.setSecrets(nil); err != nil {
 		t.Fatal(err)
 	}
 	if got := nextOf(t, again, "secrets"); got != `{"secrets":[]}` {
@@ -159,10 +159,10 @@ func TestSecretsThatNeverCome(t *testing.T) {
 	}
 	exited := make(chan error, 1)
 	go func() { exited <- cmd.Wait() }()
-	s := &shim{dir: t.TempDir(), patience: 10 * time.Millisecond, turn: time.Millisecond, stop: make(chan bool, 1), given: make(chan struct{}), log: testLogger(t)}
+	s := &shim{dir: t.TempDir(), totalTimeout: 10 * time.Millisecond, firstTimeout: time.Millisecond, stop: make(chan bool, 1), secretsArrived: make(chan struct{}), log: testLogger(t)}
 	s.spec.StopTimeout = time.Second
 	s.status.AgentAt = time.Now()
-	if asked, hung, _ := s.await(t.Context(), &machine{pid: cmd.Process.Pid, exited: exited}); asked || !hung {
+	if asked, hung, _ := s.awaitExit(t.Context(), &qemuProcess{pid: cmd.Process.Pid, exited: exited}); asked || !hung {
 		t.Errorf("asked %v, hung %v", asked, hung)
 	}
 }

@@ -15,8 +15,8 @@ import (
 // dialTimeout bounds a connection attempt into the guest.
 const dialTimeout = 10 * time.Second
 
-// serve answers on the shim's socket until ctx ends. Whoever can open the
-// socket (mode 0600, in a folder of mode 0700) may do everything.
+// serve handles requests on the shim's socket until ctx ends. There is no access control beyond the
+// socket's mode 0600, in a folder of mode 0700.
 func (s *shim) serve(ctx context.Context, l net.Listener) {
 	stop := context.AfterFunc(ctx, func() { l.Close() })
 	defer stop()
@@ -29,8 +29,8 @@ func (s *shim) serve(ctx context.Context, l net.Listener) {
 			return
 		}
 		if err != nil {
-			// Out of descriptors, say. It passes, and until then nobody else can
-			// stop this VM.
+			// The error may be temporary, such as a lack of descriptors. Keep trying, because this
+			// socket is the only way to stop the VM.
 			pause = min(max(2*pause, 5*time.Millisecond), time.Second)
 			s.log.Error("accept", "error", err, "pause", pause)
 			select {
@@ -44,14 +44,14 @@ func (s *shim) serve(ctx context.Context, l net.Listener) {
 			defer panics.Contain(panics.Stream, nil)
 			defer c.Close()
 			line := newLineConn(c)
-			stop := context.AfterFunc(ctx, func() { breakOff(line) })
+			stop := context.AfterFunc(ctx, func() { abortConn(line) })
 			defer stop()
-			s.answer(ctx, line)
+			s.handleRequest(ctx, line)
 		})
 	}
 }
 
-func (s *shim) answer(ctx context.Context, c *lineConn) {
+func (s *shim) handleRequest(ctx context.Context, c *lineConn) {
 	var req shimRequest
 	if err := c.readLine(&req); err != nil {
 		return
@@ -60,45 +60,45 @@ func (s *shim) answer(ctx context.Context, c *lineConn) {
 	case opStatus:
 		s.serveStatus(ctx, c)
 	case opDial:
-		s.serveRelay(c, func() (net.Conn, error) { return s.dial(ctx, req.Port) }, func(client, guest net.Conn) {
+		s.serveRelay(c, func() (net.Conn, error) { return s.dialTCP(ctx, req.Port) }, func(client, guest net.Conn) {
 			c.marks.Store(req.Marks)
 			relay(client, guest)
 		})
 	case opDialUDP:
 		s.serveRelay(c, func() (net.Conn, error) { return s.dialUDP(req.Port) }, relayDatagrams)
 	case opExec:
-		s.serveRelay(c, func() (net.Conn, error) { return s.exec(req.Exec) }, relayExec)
+		s.serveRelay(c, func() (net.Conn, error) { return s.openExec(req.Exec) }, relayExec)
 	case opStop:
 		s.serveStop(ctx, c, req)
 	case opReboot:
-		s.reply(c, s.reboot())
+		s.sendReply(c, s.rebootGuest())
 	case opAuthorize:
-		s.reply(c, s.authorize(req.Keys))
+		s.sendReply(c, s.setSSHKeys(req.Keys))
 	case opSecrets:
-		s.reply(c, s.takeSecrets(req.Secrets))
+		s.sendReply(c, s.setSecrets(req.Secrets))
 	case opMesh:
 		s.serveMesh(ctx, c)
 	case opMeshNews:
-		s.serveRelay(c, s.meshNews, relay)
+		s.serveRelay(c, s.openStatementStream, relay)
 	case opCopy:
-		if s.reply(c, nil) {
+		if s.sendReply(c, nil) {
 			reply, err := shimReply{}, error(nil)
 			if reply.Whole, err = s.copyVolumes(ctx, req); err != nil {
 				reply.Error = err.Error()
 			}
-			_ = c.writeLine(reply) // who asked may be gone
+			_ = c.writeLine(reply) // the client may be gone
 		}
 	case opGrow:
-		s.reply(c, s.growDisks(ctx, req.Grow))
+		s.sendReply(c, s.growDisks(ctx, req.Grow))
 	case opHold:
-		s.reply(c, s.hold(req.Until))
+		s.sendReply(c, s.setLease(req.Until))
 	default:
-		s.reply(c, fmt.Errorf("unknown operation %q", req.Op))
+		s.sendReply(c, fmt.Errorf("unknown operation %q", req.Op))
 	}
 }
 
-// reply answers a request; false when the connection ends with that.
-func (s *shim) reply(c *lineConn, err error) bool {
+// sendReply answers a request, and reports whether the connection stays in use.
+func (s *shim) sendReply(c *lineConn, err error) bool {
 	var r shimReply
 	if err != nil {
 		r.Error = err.Error()
@@ -108,7 +108,7 @@ func (s *shim) reply(c *lineConn, err error) bool {
 
 func (s *shim) serveRelay(c *lineConn, open func() (net.Conn, error), relay func(a, b net.Conn)) {
 	to, err := open()
-	if !s.reply(c, err) {
+	if !s.sendReply(c, err) {
 		if to != nil {
 			to.Close()
 		}
@@ -117,8 +117,8 @@ func (s *shim) serveRelay(c *lineConn, open func() (net.Conn, error), relay func
 	relay(c, to)
 }
 
-// relayExec differs from relay in that the client's end of input is a frame,
-// so a client that closes is gone, and an exit frame ends everything.
+// relayExec is like relay without half closes. The end of input is a frame, so a client that closes
+// is gone, and an exit frame ends the stream.
 func relayExec(client, command net.Conn) {
 	go func() {
 		defer panics.Contain(panics.Stream, nil)
@@ -130,7 +130,7 @@ func relayExec(client, command net.Conn) {
 	command.Close()
 }
 
-func (s *shim) dial(ctx context.Context, port int) (net.Conn, error) {
+func (s *shim) dialTCP(ctx context.Context, port int) (net.Conn, error) {
 	s.mu.Lock()
 	n := s.net
 	s.mu.Unlock()
@@ -139,7 +139,7 @@ func (s *shim) dial(ctx context.Context, port int) (net.Conn, error) {
 	}
 	ctx, cancel := context.WithTimeout(ctx, dialTimeout)
 	defer cancel()
-	return n.dial(ctx, port)
+	return n.dialTCP(ctx, port)
 }
 
 func (s *shim) dialUDP(port int) (net.Conn, error) {
@@ -152,7 +152,7 @@ func (s *shim) dialUDP(port int) (net.Conn, error) {
 	return n.dialUDP(port)
 }
 
-func (s *shim) connected() (*guest.Conn, error) {
+func (s *shim) connectedAgent() (*guest.Conn, error) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if s.agent == nil {
@@ -161,30 +161,30 @@ func (s *shim) connected() (*guest.Conn, error) {
 	return s.agent, nil
 }
 
-func (s *shim) exec(req *guest.ExecRequest) (net.Conn, error) {
+func (s *shim) openExec(req *guest.ExecRequest) (net.Conn, error) {
 	if req == nil {
 		return nil, errors.New("exec: no command")
 	}
-	agent, err := s.connected()
+	agent, err := s.connectedAgent()
 	if err != nil {
 		return nil, err
 	}
 	return agent.Exec(*req)
 }
 
-func (s *shim) authorize(keys []string) error {
+func (s *shim) setSSHKeys(keys []string) error {
 	s.mu.Lock()
 	s.keys = keys // also for the next boot
 	s.mu.Unlock()
-	agent, err := s.connected()
+	agent, err := s.connectedAgent()
 	if err != nil {
-		return nil // the keys are given to the agent when it comes up
+		return nil // the agent gets them when it connects
 	}
 	return agent.Authorize(keys)
 }
 
-func (s *shim) reboot() error {
-	agent, err := s.connected()
+func (s *shim) rebootGuest() error {
+	agent, err := s.connectedAgent()
 	if err != nil {
 		return err
 	}
@@ -194,14 +194,14 @@ func (s *shim) reboot() error {
 	return agent.Power(guest.Power{Reboot: true, GraceSeconds: max(1, int(s.spec.StopTimeout.Seconds()/2))})
 }
 
-// serveStop asks for the end and holds the connection until it has come.
+// serveStop requests a stop, and keeps the connection open until the VM has ended.
 func (s *shim) serveStop(ctx context.Context, c *lineConn, req shimRequest) {
 	var copied <-chan shimReply
 	if req.Mark != "" {
-		copied = s.wantLastCopy(req)
+		copied = s.requestFinalCopy(req)
 	}
-	s.askToStop(req.Force)
-	if !s.reply(c, nil) {
+	s.requestStop(req.Force)
+	if !s.sendReply(c, nil) {
 		return
 	}
 	select {
@@ -218,8 +218,7 @@ func (s *shim) serveStop(ctx context.Context, c *lineConn, req shimRequest) {
 	}
 }
 
-// serveStatus sends the status now and whenever it changes; a slow reader gets
-// the latest, not every one.
+// serveStatus sends the current status and each change. A slow reader skips to the latest status.
 func (s *shim) serveStatus(ctx context.Context, c *lineConn) {
 	wake := make(chan struct{}, 1)
 	s.mu.Lock()
@@ -230,18 +229,18 @@ func (s *shim) serveStatus(ctx context.Context, c *lineConn) {
 		delete(s.watchers, wake)
 		s.mu.Unlock()
 	}()
-	if !s.reply(c, nil) {
+	if !s.sendReply(c, nil) {
 		return
 	}
 	for {
-		if err := c.writeLine(s.snapshot()); err != nil {
+		if err := c.writeLine(s.currentStatus()); err != nil {
 			return
 		}
 		select {
 		case <-wake:
 		case <-s.ended:
 			// The final status was set before ended was closed.
-			_ = c.writeLine(s.snapshot())
+			_ = c.writeLine(s.currentStatus())
 			return
 		case <-ctx.Done():
 			return

@@ -31,10 +31,10 @@ func hostGoesDown(t *testing.T, s Status) {
 // shim goes through its means of ending it. This machine has no agent.
 func TestShimEndsItsMachineOnSIGTERM(t *testing.T) {
 	k := newTicker(t)
-	if err := k.inst.q.launch(t.Context(), k.dir, nil); err != nil {
+	if err := k.inst.q.launchShim(t.Context(), k.dir, nil); err != nil {
 		t.Fatal(err)
 	}
-	if err := k.inst.tell(t.Context(), shimRequest{Op: opHold, Until: boottime.Now() + time.Hour}); err != nil {
+	if err := k.inst.call(t.Context(), shimRequest{Op: opHold, Until: boottime.Now() + time.Hour}); err != nil {
 		t.Fatal(err)
 	}
 	k.goesOn()
@@ -44,7 +44,7 @@ func TestShimEndsItsMachineOnSIGTERM(t *testing.T) {
 	}
 	k.goesOn()
 	hostGoesDown(t, s)
-	eventually(t, 30*time.Second, "the shim is gone", func() bool { return shimGone(k.dir) })
+	eventually(t, 30*time.Second, "the shim is gone", func() bool { return isShimGone(k.dir) })
 	if s := k.status(); s.Phase != Stopped || s.Reason != "" {
 		t.Errorf("the VM did not end in order: %+v", s)
 	}
@@ -99,7 +99,7 @@ func TestGuestEndsInOrderWithItsHost(t *testing.T) {
 			m.end(t) // formd ends first, or at the same moment
 			c.end(t, s)
 			dir := filepath.Join(r.cfg.Dir, "web-0")
-			eventually(t, 2*time.Minute, "the shim is gone", func() bool { return shimGone(dir) })
+			eventually(t, 2*time.Minute, "the shim is gone", func() bool { return isShimGone(dir) })
 
 			m = r.manage(t)
 			m.sync(t, r.vm)

@@ -13,17 +13,16 @@ import (
 	"github.com/formthefog/formation/fogvm/guest"
 )
 
-// obeySignals turns signals into stops until the result is called. A host that goes
-// down sends SIGTERM to every process at once: the guest then ends in order, which
-// takes the shim and QEMU, so QEMU does not get that signal (shieldQEMU). SIGINT
-// ends the VM without asking the guest.
-func (s *shim) obeySignals() (end func()) {
+// stopOnSignals turns signals into stop requests until end is called. A host that shuts down sends
+// SIGTERM to every process. The shim then stops the guest gracefully, which needs QEMU, so
+// blockShutdownSignals protects QEMU. SIGINT ends the VM without asking the guest.
+func (s *shim) stopOnSignals() (end func()) {
 	got := make(chan os.Signal, 4)
 	signal.Notify(got, syscall.SIGTERM, syscall.SIGHUP, syscall.SIGINT)
 	go func() {
 		for sig := range got {
 			s.log.Info("stopping", "signal", sig.String())
-			s.askToStop(sig == syscall.SIGINT)
+			s.requestStop(sig == syscall.SIGINT)
 		}
 	}()
 	return func() {
@@ -32,19 +31,19 @@ func (s *shim) obeySignals() (end func()) {
 	}
 }
 
-// askToStop asks for the VM's end; force skips the guest's part. A stop that is
-// under way goes on as it began.
-func (s *shim) askToStop(force bool) {
+// requestStop stops the VM; force skips the guest's shutdown. It does not affect a stop in
+// progress.
+func (s *shim) requestStop(force bool) {
 	select {
 	case s.stop <- force:
 	default:
 	}
 }
 
-// shieldQEMU blocks, in the calling thread and so in what it starts, the signals
-// that a host sends to all processes when it goes down. QEMU would end at once, and
-// its guest as in a power cut. The shim ends QEMU by SIGINT and SIGKILL.
-func shieldQEMU() error {
+// blockShutdownSignals blocks SIGTERM and SIGHUP in the calling thread and the processes that it
+// starts. Otherwise QEMU would exit at once when the host shuts down, which for the guest is a
+// power cut. The shim ends QEMU with SIGINT and SIGKILL.
+func blockShutdownSignals() error {
 	var set unix.Sigset_t
 	for _, sig := range []syscall.Signal{syscall.SIGTERM, syscall.SIGHUP} {
 		set.Val[0] |= 1 << (uint(sig) - 1)
@@ -52,39 +51,39 @@ func shieldQEMU() error {
 	return unix.PthreadSigmask(unix.SIG_BLOCK, &set, nil)
 }
 
-// rung is one way to end a machine and how long to wait for its effect.
-type rung struct {
+// stopStep is one way to end a VM, with the time to wait for its effect.
+type stopStep struct {
 	name string
 	act  func() error
 	wait time.Duration
-	over <-chan struct{} // closed when the rung has nothing more to do; nil: never
+	over <-chan struct{} // closed when the step has nothing more to do; nil: never
 }
 
-// stopMachine is the ladder: the agent, the power button, SIGINT, SIGKILL. Before SIGINT
-// comes the last copy of the volumes, if the Manager wants one.
-func (s *shim) stopMachine(m *machine, force bool) error {
+// stopQEMU escalates from the agent to the power button, SIGINT and SIGKILL. If the Manager has
+// requested a final copy of the volumes, that comes before SIGINT.
+func (s *shim) stopQEMU(m *qemuProcess, force bool) error {
 	limit := s.spec.StopTimeout
 	s.mu.Lock()
-	agent, last := s.agent, s.last
+	agent, last := s.agent, s.finalCopy
 	s.mu.Unlock()
 	if force {
 		last = nil
 	}
-	if s.fence.check() != nil {
-		force = true // a guest that is paused does nothing for its end
+	if s.fence.checkLease() != nil {
+		force = true // a paused guest cannot shut down
 	}
-	var ladder []rung
+	var ladder []stopStep
 	var halted <-chan struct{}
 	if last != nil && !force {
 		var err error
-		if halted, err = m.stayAtEnd(); err != nil {
-			last.refuse(err)
+		if halted, err = m.pauseOnShutdown(); err != nil {
+			last.replyError(err)
 			last = nil
 		}
 	}
 	if !force && agent != nil {
 		grace := guest.Power{GraceSeconds: max(1, int(limit.Seconds()/2))}
-		ladder = append(ladder, rung{"agent", func() error { return agent.Power(grace) }, limit * 3 / 4, halted})
+		ladder = append(ladder, stopStep{"agent", func() error { return agent.Power(grace) }, limit * 3 / 4, halted})
 	}
 	if !force {
 		press := func() error {
@@ -92,22 +91,21 @@ func (s *shim) stopMachine(m *machine, force bool) error {
 			defer cancel()
 			return m.qmp.execute(ctx, "system_powerdown")
 		}
-		// A guest without an agent has not got far enough to lose anything.
-		ladder = append(ladder, rung{"power button", press, min(limit/4, 2*time.Second), halted})
+		// A guest without an agent has not booted far enough to lose data.
+		ladder = append(ladder, stopStep{"power button", press, min(limit/4, 2*time.Second), halted})
 	}
 	if last != nil {
-		ladder = append(ladder, s.copyLast(m, last))
+		ladder = append(ladder, s.finalCopyStep(m, last))
 	}
 	ladder = append(ladder,
-		rung{"SIGINT", func() error { return m.signal(syscall.SIGINT) }, 5 * time.Second, nil},
-		rung{"SIGKILL", func() error { return m.signal(syscall.SIGKILL) }, time.Hour, nil})
-	return s.climb(ladder, m.exited)
+		stopStep{"SIGINT", func() error { return m.sendSignal(syscall.SIGINT) }, 5 * time.Second, nil},
+		stopStep{"SIGKILL", func() error { return m.sendSignal(syscall.SIGKILL) }, time.Hour, nil})
+	return s.runStopSteps(ladder, m.exited)
 }
 
-// climb tries each rung for its time, until the machine has exited. An act may
-// depend on the guest, which need not answer: nothing waits for one, and those
-// that hang end with the machine's channels.
-func (s *shim) climb(ladder []rung, exited <-chan error) error {
+// runStopSteps tries each step in turn until QEMU exits. Actions run in goroutines, because the
+// guest may never answer. An action that hangs ends when the VM's channels close.
+func (s *shim) runStopSteps(ladder []stopStep, exited <-chan error) error {
 	for _, r := range ladder {
 		select {
 		case <-r.over:
@@ -127,5 +125,5 @@ func (s *shim) climb(ladder []rung, exited <-chan error) error {
 		case <-time.After(r.wait):
 		}
 	}
-	return errors.New("QEMU survives SIGKILL")
+	return errors.New("QEMU is still running after SIGKILL")
 }

@@ -24,7 +24,7 @@ import (
 // says becomes a reason in a signed statement of bounded size.
 func TestReasonsAreBounded(t *testing.T) {
 	s := &shim{dir: t.TempDir(), log: testLogger(t)}
-	s.update(func(st *Status) { st.Reason = "the guest's kernel panicked: " + strings.Repeat("\x1b[31m", 4000) })
+	s.updateStatus(func(st *Status) { st.Reason = "the guest's kernel panicked: " + strings.Repeat("\x1b[31m", 4000) })
 	var saved Status
 	if err := readJSONFile(filepath.Join(s.dir, stateFile), &saved); err != nil {
 		t.Fatal(err)
@@ -71,7 +71,7 @@ func TestClimb(t *testing.T) {
 			fail := func() error { return errors.New("no such device") }
 			s := &shim{log: testLogger(t)}
 			start := time.Now()
-			err := s.climb([]rung{
+			err := s.runStopSteps([]stopStep{
 				{"agent", act("agent", hang), 15 * time.Second, nil}, {"power button", act("power button", fail), 2 * time.Second, nil},
 				{"SIGINT", act("SIGINT", hang), 5 * time.Second, nil}, {"SIGKILL", act("SIGKILL", hang), time.Hour, nil},
 			}, exited)
@@ -116,11 +116,11 @@ func TestBrokenChannel(t *testing.T) {
 	done := make(chan struct{})
 	go func() {
 		defer close(done)
-		s.talk(ctx, ours)
+		s.followAgents(ctx, ours)
 	}()
 	eventually(t, 10*time.Second, "the guest let go of", func() bool {
-		_, err := s.connected()
-		return err != nil && !s.snapshot().AgentAt.IsZero()
+		_, err := s.connectedAgent()
+		return err != nil && !s.currentStatus().AgentAt.IsZero()
 	})
 	select {
 	case <-done:
@@ -141,15 +141,15 @@ func TestHungBootIsEnded(t *testing.T) {
 		exited := make(chan error, 1)
 		go func() { exited <- cmd.Wait() }()
 		s := &shim{
-			dir: t.TempDir(), patience: 10 * time.Millisecond, turn: time.Millisecond, stop: make(chan bool, 1),
+			dir: t.TempDir(), totalTimeout: 10 * time.Millisecond, firstTimeout: time.Millisecond, stop: make(chan bool, 1),
 			log: slog.New(slog.DiscardHandler), watchers: map[chan struct{}]struct{}{},
 		}
 		s.spec.StopTimeout = time.Second
 		if up {
 			s.status.AgentAt = time.Now()
-			time.AfterFunc(10*s.patience, func() { s.stop <- true })
+			time.AfterFunc(10*s.totalTimeout, func() { s.stop <- true })
 		}
-		asked, hung, _ := s.await(t.Context(), &machine{pid: cmd.Process.Pid, exited: exited})
+		asked, hung, _ := s.awaitExit(t.Context(), &qemuProcess{pid: cmd.Process.Pid, exited: exited})
 		if asked != up || hung == up {
 			t.Errorf("up %v: asked %v, hung %v", up, asked, hung)
 		}
@@ -167,7 +167,7 @@ func TestAHungBootIsTriedAgain(t *testing.T) {
 		{true, []time.Duration{10}},
 	} {
 		s := &shim{
-			dir: t.TempDir(), patience: 10 * time.Millisecond, turn: 2 * time.Millisecond, stop: make(chan bool, 1),
+			dir: t.TempDir(), totalTimeout: 10 * time.Millisecond, firstTimeout: 2 * time.Millisecond, stop: make(chan bool, 1),
 			log: slog.New(slog.DiscardHandler), watchers: map[chan struct{}]struct{}{},
 		}
 		s.spec.StopTimeout, s.spec.VM.Fenced = time.Second, c.fenced
@@ -178,7 +178,7 @@ func TestAHungBootIsTriedAgain(t *testing.T) {
 			}
 			exited := make(chan error, 1)
 			go func() { exited <- cmd.Wait() }()
-			if _, hung, _ := s.await(t.Context(), &machine{pid: cmd.Process.Pid, exited: exited}); !hung || s.waited != want*time.Millisecond {
+			if _, hung, _ := s.awaitExit(t.Context(), &qemuProcess{pid: cmd.Process.Pid, exited: exited}); !hung || s.waited != want*time.Millisecond {
 				t.Errorf("fenced %v: hung %v after %v in all, want %v ms", c.fenced, hung, s.waited, int(want))
 			}
 		}

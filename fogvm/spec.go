@@ -22,39 +22,38 @@ const (
 	cacheDir   = ".cache"
 )
 
-// shimSpec is all a shim needs.
+// shimSpec is a VM's definition: everything that its shim needs.
 type shimSpec struct {
 	VM          VM            `json:"vm"`
 	QEMU        string        `json:"qemu"`
 	Accel       string        `json:"accel"`
-	MayEmulate  bool          `json:"may_emulate,omitempty"` // where KVM hangs the guest
+	MayEmulate  bool          `json:"may_emulate,omitempty"` // if KVM hangs the guest
 	Initramfs   string        `json:"initramfs"`
-	UID         uint32        `json:"uid,omitempty"` // QEMU's; 0: as the shim
+	UID         uint32        `json:"uid,omitempty"` // QEMU's; 0: the shim's own
 	GID         uint32        `json:"gid,omitempty"`
 	StopTimeout time.Duration `json:"stop_timeout"`
-	// CounterKHz is what an emulated guest is told of its clock, see package tsc; 0: nothing.
+	// CounterKHz is the TSC rate for an emulated guest (see package tsc); 0: unknown.
 	CounterKHz uint64 `json:"counter_khz,omitempty"`
-	// Egress are Config.Egress.
+	// Egress is Config.Egress.
 	Egress []netip.Prefix `json:"egress,omitempty"`
 	// Bridge is the guest's second network card; nil: it has none.
 	Bridge *bridgeCard `json:"bridge,omitempty"`
-	// Template says that the shim was given one, see shimMemoryFD.
+	// Template is true if the shim inherits a template; see shimMemoryFD.
 	Template   bool     `json:"template,omitempty"`
 	TemplateID string   `json:"template_id,omitempty"`
 	TemplateOf Template `json:"template_of,omitempty"`
 }
 
-// makesTemplate says whether the machine runs only to be saved.
+// makesTemplate reports whether the VM runs only to be saved as a template.
 func (s shimSpec) makesTemplate() bool { return s.VM.DiskBytes == 0 }
 
-// writeJSONFile replaces a file atomically for who reads it. It is not durable:
-// what a shim says of processes means nothing after a crash of the machine.
+// writeJSONFile replaces a file atomically, but not durably. That suits the shim's state, which is
+// meaningless after a host crash.
 func writeJSONFile(path string, v any) error {
 	return replaceJSONFile(path, v, func(*os.File) error { return nil })
 }
 
-// saveJSONFile also makes the file outlive a crash of the machine: whole, either
-// the old or the new.
+// saveJSONFile replaces a file durably: after a host crash it has the old or the new content.
 func saveJSONFile(path string, v any) error {
 	if err := replaceJSONFile(path, v, syncFile); err != nil {
 		return err
@@ -85,11 +84,9 @@ func replaceJSONFile(path string, v any, complete func(*os.File) error) error {
 	return nil
 }
 
-// syncFile brings a file's content to the disk. A variable for tests, which
-// look at what is there at that moment.
+// syncFile is a variable so that tests can inspect the files at each sync.
 var syncFile = (*os.File).Sync
 
-// syncFolder brings the names in a folder to the disk.
 func syncFolder(dir string) error {
 	f, err := os.Open(dir)
 	if err != nil {

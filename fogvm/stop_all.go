@@ -13,10 +13,9 @@ import (
 	"golang.org/x/sync/errgroup"
 )
 
-// StopAll shuts down, in order, every VM whose run directory is in dir (a
-// Manager's Config.Dir), and returns the IDs of those that ran. It needs no
-// Manager, and none may run, as it would start them again: StopAll is for a host
-// that goes down. A guest that does not end within its time is ended. Disks stay.
+// StopAll gracefully shuts down every VM in dir, a Manager's Config.Dir, and returns the IDs of
+// those that were running. It is meant for a host's shutdown. No Manager may be running, because it
+// would restart the VMs. A guest that exceeds its stop timeout is killed. Disks are kept.
 func StopAll(ctx context.Context, dir string, log *slog.Logger) ([]string, error) {
 	entries, err := os.ReadDir(dir)
 	if errors.Is(err, os.ErrNotExist) {
@@ -29,7 +28,7 @@ func StopAll(ctx context.Context, dir string, log *slog.Logger) ([]string, error
 	var mu sync.Mutex
 	var stopped []string
 	var failed []error
-	// Emulated guests that end all at once on few cores would not end in time.
+	// If all emulated guests shut down at once on a few cores, they would time out.
 	var group errgroup.Group
 	group.SetLimit(max(4, 2*runtime.NumCPU()))
 	for _, e := range entries {
@@ -48,19 +47,19 @@ func StopAll(ctx context.Context, dir string, log *slog.Logger) ([]string, error
 			return nil
 		})
 	}
-	// Each error is in failed: one VM that does not end must not hinder the others.
+	// Errors are collected in failed, so that one VM does not hinder the others.
 	_ = group.Wait()
 	return stopped, errors.Join(failed...)
 }
 
 // stopFolder stops the VM of one run directory; ran is false when there was none.
 func (q *qemuHypervisor) stopFolder(ctx context.Context, dir string) (ran bool, err error) {
-	if alive, err := shimAlive(dir); err != nil || !alive {
+	if alive, err := isShimAlive(dir); err != nil || !alive {
 		return false, err
 	}
 	var spec shimSpec
 	if err := readJSONFile(filepath.Join(dir, specFile), &spec); err != nil {
-		q.log.Warn("a running VM's definition", "dir", dir, "error", err)
+		q.log.Warn("cannot read the definition of a running VM", "dir", dir, "error", err)
 	}
-	return true, q.instance(dir, spec).stop(ctx, false)
+	return true, q.newHandle(dir, spec).stop(ctx, false)
 }

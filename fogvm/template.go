@@ -9,52 +9,50 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// A template is a machine that has booted as far as needs no writable disk: its memory, and
-// the state of its devices. Both are files in memory that nobody can change any more, so a
-// guest that breaks out of QEMU changes nothing of what later machines start from. Machines
-// share the pages of the memory that they do not write to.
+// A template is a VM that has booted as far as it can without a writable disk. It consists of two
+// sealed in-memory files: the VM's memory and its device state. A guest that escapes from QEMU
+// therefore cannot alter the start of later VMs. VMs share the pages that they do not write to.
 //
-// The memory's file has holes. Linux fills one with zeros when a machine first touches it,
-// and charges that machine's cgroup. So a template grows up to its machine's whole memory.
+// The memory file is sparse. When a VM first touches a hole, Linux fills it with zeros and charges
+// that VM's cgroup. A template can therefore grow to the VM's full memory size.
 type template struct {
 	id              string
 	of              Template
 	memory, devices *os.File
 }
 
-// open gives a hold on the template that lasts when t is closed.
-func (t *template) open() (*template, error) {
-	memory, err := t.ram()
+// duplicate returns a second handle on the template, which stays valid after t is closed.
+func (t *template) duplicate() (*template, error) {
+	memory, err := t.openMemory()
 	if err != nil {
 		return nil, err
 	}
-	devices, err := again(t.devices, os.O_RDONLY)
+	devices, err := reopenFile(t.devices, os.O_RDONLY)
 	if err != nil {
 		return nil, errors.Join(err, memory.Close())
 	}
 	return &template{id: t.id, of: t.of, memory: memory, devices: devices}, nil
 }
 
-// ram opens the memory anew, as each QEMU needs it.
-func (t *template) ram() (*os.File, error) { return again(t.memory, os.O_RDWR) }
+// openMemory reopens the memory file, because each QEMU needs its own descriptor.
+func (t *template) openMemory() (*os.File, error) { return reopenFile(t.memory, os.O_RDWR) }
 
-// again opens a file anew, with a place of its own to read from.
-func again(f *os.File, flag int) (*os.File, error) {
+// reopenFile opens f again, with its own offset.
+func reopenFile(f *os.File, flag int) (*os.File, error) {
 	return os.OpenFile(fmt.Sprintf("/proc/self/fd/%d", f.Fd()), flag, 0)
 }
 
 func (t *template) close() error { return errors.Join(t.memory.Close(), t.devices.Close()) }
 
-// inheritedTemplate is what a shim was given on these descriptors.
 func inheritedTemplate(of Template, memory, devices int) *template {
 	unix.CloseOnExec(memory)
 	unix.CloseOnExec(devices)
 	return &template{of: of, memory: os.NewFile(uintptr(memory), "memory"), devices: os.NewFile(uintptr(devices), "devices")}
 }
 
-// migrate moves the state of the devices by QEMU's command name. The memory stays where it
-// is. QEMU writes to, or reads from, the file.
-func (m *machine) migrate(ctx context.Context, name string, state *os.File) error {
+// migrateDevices saves or loads the device state with the QMP command name. It does not copy the
+// memory. It closes state.
+func (m *qemuProcess) migrateDevices(ctx context.Context, name string, state *os.File) error {
 	defer state.Close()
 	type capability = map[string]any
 	steps := []struct {
@@ -70,12 +68,12 @@ func (m *machine) migrate(ctx context.Context, name string, state *os.File) erro
 		{name, map[string]any{"uri": "fd:state"}, nil},
 	}
 	for _, s := range steps {
-		if err := m.qmp.with(ctx, s.command, s.arguments, s.file); err != nil {
+		if err := m.qmp.executeWith(ctx, s.command, s.arguments, s.file); err != nil {
 			return err
 		}
 	}
 	select {
-	case how := <-m.moved:
+	case how := <-m.migrated:
 		if how != "completed" {
 			return fmt.Errorf("qmp %s: %s", name, how)
 		}
@@ -85,13 +83,13 @@ func (m *machine) migrate(ctx context.Context, name string, state *os.File) erro
 	}
 }
 
-// restore has a new machine go on from a template. A fenced one waits for its lease.
-func (m *machine) restore(ctx context.Context, t *template) error {
-	state, err := again(t.devices, os.O_RDONLY)
+// resumeTemplate loads a template and starts the VM. A fenced VM stays paused until it has a lease.
+func (m *qemuProcess) resumeTemplate(ctx context.Context, t *template) error {
+	state, err := reopenFile(t.devices, os.O_RDONLY)
 	if err != nil {
 		return err
 	}
-	if err := m.migrate(ctx, "migrate-incoming", state); err != nil {
+	if err := m.migrateDevices(ctx, "migrate-incoming", state); err != nil {
 		return err
 	}
 	m.mu.Lock()

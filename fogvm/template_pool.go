@@ -8,99 +8,99 @@ import (
 )
 
 const (
-	// templateShare: all templates together may take one part in so many of the host's memory.
-	// Each counts with its machine's whole memory: see template.
+	// All templates together may use 1/templateShare of the host's memory. Each counts with its
+	// VM's full memory size; see template.
 	templateShare = 8
-	// templateRest is what must stay available of the host's memory when a template is made.
-	// Below half of it, the templates that no machine uses are dropped.
-	templateRest = 1 << 30
-	// templateDelay is how long a kind is wanted before its template is made. The machine that
-	// asks for it starts meanwhile, and one that is gone by then costs nothing.
+	// templateReserve is the host memory that must stay available when a template is made. Below
+	// half of it, unused templates are dropped.
+	templateReserve = 1 << 30
+	// templateDelay is how long a template must be needed before it is made. The VM that needs it
+	// starts meanwhile, and a short-lived VM costs nothing.
 	templateDelay = 20 * time.Second
-	// templateRetry is the wait after a kind's first failure; it doubles with each.
+	// templateRetry is the delay after a template's first failure. It doubles with each failure.
 	templateRetry = time.Minute
 )
 
-// templateLinger is how long a template outlasts the last machine that may need it. Between a
-// node's claim of a replica and its start, the machine is neither expected nor wanted.
+// templateLinger is how long a template is kept after it was last needed. It covers the time
+// between a node's claim and the replica's start, when the VM is neither expected nor desired.
 var templateLinger = map[Template]time.Duration{BaseTemplate: time.Hour, PackTemplate: 2 * time.Minute}
 
-// templateHost is what a templatePool needs of its machine.
+// templateHost is the interface that a templatePool needs from its host.
 type templateHost interface {
-	makeTemplate(ctx context.Context, r recipe) (*template, error)
+	makeTemplate(ctx context.Context, r templateRecipe) (*template, error)
 	// hostMemory is in bytes.
 	hostMemory() (total, available uint64, err error)
-	// templatesInUse gives the size of each template that a running machine holds, by ID.
-	// That includes templates that the pool has dropped, and those of an earlier pool.
+	// templatesInUse returns the size of each template that a running VM uses, by ID. It includes
+	// templates that the pool has dropped, and those of an earlier pool.
 	templatesInUse() (map[string]uint64, error)
 }
 
-// templatePool decides which templates a host has. They end with formd: the next one may run
-// on another processor, and QEMU accepts some such differences without an error.
+// templatePool decides which templates a host keeps. They end with formd, because the next formd
+// may run on another CPU, and QEMU does not detect all such differences.
 type templatePool struct {
 	log  *slog.Logger
 	host templateHost
 
-	mu    sync.Mutex
-	kinds map[string]*pooled
+	mu      sync.Mutex
+	entries map[string]*poolEntry
 }
 
-// pooled is what the pool knows of one kind.
-type pooled struct {
-	recipe
+// poolEntry is the pool's state for one recipe.
+type poolEntry struct {
+	templateRecipe
 	made     *template // nil: there is none
 	due      time.Time // the earliest time to make it
-	wanted   time.Time // when a machine last needed it
+	wanted   time.Time // when a VM last needed it
 	failures int
-	refused  bool // the log has said that there is no memory for it
+	refused  bool // the lack of memory has been logged
 }
 
 func newTemplatePool(log *slog.Logger, host templateHost) *templatePool {
-	return &templatePool{log: log, host: host, kinds: map[string]*pooled{}}
+	return &templatePool{log: log, host: host, entries: map[string]*poolEntry{}}
 }
 
-// take opens the first of these templates that is there; nil: none is. The caller closes it.
-func (p *templatePool) take(recipes []recipe) (*template, error) {
+// openFirst opens the first of these templates that exists, or returns nil. The caller closes it.
+func (p *templatePool) openFirst(recipes []templateRecipe) (*template, error) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	for _, r := range recipes {
-		if k := p.kinds[r.kind]; k != nil && k.made != nil {
-			return k.made.open()
+		if k := p.entries[r.key]; k != nil && k.made != nil {
+			return k.made.duplicate()
 		}
 	}
 	return nil, nil
 }
 
-// distrust drops a template from which a machine did not start.
-func (p *templatePool) distrust(id string) {
+// dropBroken drops a template from which a VM failed to start.
+func (p *templatePool) dropBroken(id string) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	for _, k := range p.kinds {
+	for _, k := range p.entries {
 		if k.made != nil && k.made.id == id {
-			p.drop(k, "a machine did not start from it, and booted")
-			k.failed()
+			p.dropTemplate(k, "a VM failed to start from it, and booted instead")
+			k.recordFailure()
 		}
 	}
 }
 
-func (k *pooled) failed() {
+func (k *poolEntry) recordFailure() {
 	k.due = time.Now().Add(templateRetry << min(k.failures, 10))
 	k.failures++
 }
 
-// drop needs mu. Machines that started from the template keep their own hold on it.
-func (p *templatePool) drop(k *pooled, reason string) {
+// dropTemplate needs mu. VMs that started from the template keep their own handles on it.
+func (p *templatePool) dropTemplate(k *poolEntry, reason string) {
 	if k.made == nil {
 		return
 	}
-	p.log.Info("template dropped", append(k.attributes(), "reason", reason)...)
+	p.log.Info("template dropped", append(k.logAttrs(), "reason", reason)...)
 	if err := k.made.close(); err != nil {
-		p.log.Warn("close a template", "error", err)
+		p.log.Warn("cannot close a template", "error", err)
 	}
 	k.made = nil
 }
 
-func (r recipe) attributes() []any {
+func (r templateRecipe) logAttrs() []any {
 	out := []any{"of", r.of, "vcpu", r.vm.VCPU, "memory", r.vm.MemoryBytes}
 	if r.vm.Pack != "" {
 		out = append(out, "pack", r.vm.Pack)
@@ -111,15 +111,15 @@ func (r recipe) attributes() []any {
 func (p *templatePool) close() {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	for _, k := range p.kinds {
-		p.drop(k, "the node stops")
+	for _, k := range p.entries {
+		p.dropTemplate(k, "the node stops")
 	}
 }
 
-// tend drops the templates that are not wanted any more, and makes the first wanted one that
-// is due and fits. It gives that one up when isWanted says no. One goroutine calls it.
-func (p *templatePool) tend(ctx context.Context, wanted []recipe, isWanted func(kind string) bool) error {
-	k, err := p.next(wanted)
+// updateTemplates drops unneeded templates, and makes the first wanted one that is due and fits. It
+// abandons that one when isWanted returns false. Only one goroutine may call it.
+func (p *templatePool) updateTemplates(ctx context.Context, wanted []templateRecipe, isWanted func(kind string) bool) error {
+	k, err := p.nextToMake(wanted)
 	if k == nil {
 		return err
 	}
@@ -127,7 +127,7 @@ func (p *templatePool) tend(ctx context.Context, wanted []recipe, isWanted func(
 	defer cancel()
 	go func() {
 		defer cancel()
-		for isWanted(k.kind) {
+		for isWanted(k.key) {
 			select {
 			case <-ctx.Done():
 				return
@@ -136,24 +136,24 @@ func (p *templatePool) tend(ctx context.Context, wanted []recipe, isWanted func(
 		}
 	}()
 	begin := time.Now()
-	made, err := p.host.makeTemplate(ctx, k.recipe)
+	made, err := p.host.makeTemplate(ctx, k.templateRecipe)
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	switch {
 	case err == nil:
 		k.made, k.refused = made, false
-		p.log.Info("template made", append(k.attributes(), "took", time.Since(begin).Round(time.Millisecond))...)
+		p.log.Info("template made", append(k.logAttrs(), "took", time.Since(begin).Round(time.Millisecond))...)
 	case ctx.Err() == nil:
-		k.failed()
-		p.log.Warn("a template cannot be made; machines start without it", append(k.attributes(), "error", err)...)
+		k.recordFailure()
+		p.log.Warn("cannot make a template; VMs start without it", append(k.logAttrs(), "error", err)...)
 	}
 	return nil
 }
 
-// next is the kind whose template is to be made now, or nil.
-func (p *templatePool) next(wanted []recipe) (*pooled, error) {
+// nextToMake returns the entry whose template should be made now, or nil.
+func (p *templatePool) nextToMake(wanted []templateRecipe) (*poolEntry, error) {
 	p.mu.Lock()
-	idle := len(wanted) == 0 && len(p.kinds) == 0
+	idle := len(wanted) == 0 && len(p.entries) == 0
 	p.mu.Unlock()
 	if idle {
 		return nil, nil
@@ -169,61 +169,62 @@ func (p *templatePool) next(wanted []recipe) (*pooled, error) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	now := time.Now()
-	p.want(wanted, now)
-	if available < templateRest/2 {
-		p.dropUnused(used, "the host is short of memory", func(*pooled) bool { return true })
+	p.setWanted(wanted, now)
+	if available < templateReserve/2 {
+		p.dropUnused(used, "the host is short of memory", func(*poolEntry) bool { return true })
 	}
 	for _, r := range wanted {
-		k, size, limit := p.kinds[r.kind], r.vm.MemoryBytes, total/templateShare
+		k, size, limit := p.entries[r.key], r.vm.MemoryBytes, total/templateShare
 		if k.made != nil || now.Before(k.due) {
 			continue
 		}
-		if size <= limit && p.bytes(used)+size > limit {
-			p.dropUnused(used, "another template needs its memory", func(o *pooled) bool { return o.wanted.Before(now) })
+		if size <= limit && p.reservedBytes(used)+size > limit {
+			p.dropUnused(used, "another template needs its memory", func(o *poolEntry) bool { return o.wanted.Before(now) })
 		}
-		if p.bytes(used)+size <= limit && available >= templateRest+size {
+		if p.reservedBytes(used)+size <= limit && available >= templateReserve+size {
 			return k, nil
 		}
 		if !k.refused {
 			k.refused = true
-			p.log.Info("no memory for a template; machines start without it", append(k.attributes(), "limit", limit, "taken", p.bytes(used), "available", available)...)
+			p.log.Info("no memory for a template; VMs start without it", append(k.logAttrs(), "limit", limit, "taken", p.reservedBytes(used), "available", available)...)
 		}
 	}
 	return nil, nil
 }
 
-// want takes note of the wanted kinds, and forgets the others. It needs mu.
-func (p *templatePool) want(wanted []recipe, now time.Time) {
+// setWanted records the wanted recipes, and forgets the others once they have lingered. It needs
+// mu.
+func (p *templatePool) setWanted(wanted []templateRecipe, now time.Time) {
 	for _, r := range wanted {
-		if p.kinds[r.kind] == nil {
-			p.kinds[r.kind] = &pooled{recipe: r, due: now.Add(templateDelay)}
+		if p.entries[r.key] == nil {
+			p.entries[r.key] = &poolEntry{templateRecipe: r, due: now.Add(templateDelay)}
 		}
-		p.kinds[r.kind].wanted = now
+		p.entries[r.key].wanted = now
 	}
-	for name, k := range p.kinds {
+	for name, k := range p.entries {
 		lingers := k.made != nil && now.Sub(k.wanted) < templateLinger[k.of]
 		if k.wanted.Before(now) && !lingers {
-			p.drop(k, "no machine here needs it")
-			delete(p.kinds, name)
+			p.dropTemplate(k, "no VM here needs it")
+			delete(p.entries, name)
 		}
 	}
 }
 
-// dropUnused drops those chosen templates whose memory no machine holds. It needs mu.
-func (p *templatePool) dropUnused(used map[string]uint64, reason string, chosen func(*pooled) bool) {
-	for _, k := range p.kinds {
+// dropUnused drops the chosen templates that no VM uses. It needs mu.
+func (p *templatePool) dropUnused(used map[string]uint64, reason string, chosen func(*poolEntry) bool) {
+	for _, k := range p.entries {
 		if k.made != nil && used[k.made.id] == 0 && chosen(k) {
-			p.drop(k, reason)
+			p.dropTemplate(k, reason)
 		}
 	}
 }
 
-// bytes is how large all templates on the host can become together. It needs mu.
-func (p *templatePool) bytes(used map[string]uint64) (sum uint64) {
+// reservedBytes returns the size to which all templates on the host can grow. It needs mu.
+func (p *templatePool) reservedBytes(used map[string]uint64) (sum uint64) {
 	for _, size := range used {
 		sum += size
 	}
-	for _, k := range p.kinds {
+	for _, k := range p.entries {
 		if k.made != nil && used[k.made.id] == 0 {
 			sum += k.vm.MemoryBytes
 		}

@@ -25,7 +25,7 @@ type poolRig struct {
 	endless   bool // a template is never done
 }
 
-func (r *poolRig) makeTemplate(ctx context.Context, of recipe) (*template, error) {
+func (r *poolRig) makeTemplate(ctx context.Context, of templateRecipe) (*template, error) {
 	if r.endless {
 		<-ctx.Done()
 		return nil, ctx.Err()
@@ -35,7 +35,7 @@ func (r *poolRig) makeTemplate(ctx context.Context, of recipe) (*template, error
 	}
 	memory, err1 := sealableFile()
 	devices, err2 := sealableFile()
-	return &template{id: of.kind, of: of.of, memory: memory, devices: devices}, errors.Join(err1, err2)
+	return &template{id: of.key, of: of.of, memory: memory, devices: devices}, errors.Join(err1, err2)
 }
 
 func (r *poolRig) hostMemory() (total, available uint64, err error) {
@@ -45,9 +45,9 @@ func (r *poolRig) hostMemory() (total, available uint64, err error) {
 func (r *poolRig) templatesInUse() (map[string]uint64, error) { return r.used, nil }
 
 // recipesNamed makes a recipe of each word. "base" is a base's, all others are of packs.
-func recipesNamed(kinds string) (out []recipe) {
+func recipesNamed(kinds string) (out []templateRecipe) {
 	for _, kind := range strings.Fields(kinds) {
-		r := recipe{kind: kind, of: PackTemplate, vm: VM{MemoryBytes: 1 << 30}}
+		r := templateRecipe{key: kind, of: PackTemplate, vm: VM{MemoryBytes: 1 << 30}}
 		if kind == "base" {
 			r.of = BaseTemplate
 		}
@@ -59,14 +59,14 @@ func recipesNamed(kinds string) (out []recipe) {
 // after wants those kinds for that long, and checks which templates are there then.
 func (r *poolRig) after(d time.Duration, wanted, want string) {
 	r.t.Helper()
-	for end := time.Now().Add(d); time.Now().Before(end); time.Sleep(templateLook) {
-		if err := r.tend(r.t.Context(), recipesNamed(wanted), func(string) bool { return time.Now().Before(end) }); err != nil {
+	for end := time.Now().Add(d); time.Now().Before(end); time.Sleep(templateInterval) {
+		if err := r.updateTemplates(r.t.Context(), recipesNamed(wanted), func(string) bool { return time.Now().Before(end) }); err != nil {
 			r.t.Fatal(err)
 		}
 	}
 	var there []string
 	for _, kind := range strings.Fields("base a b c d") {
-		if k := r.kinds[kind]; k != nil && k.made != nil {
+		if k := r.entries[kind]; k != nil && k.made != nil {
 			there = append(there, kind)
 		}
 	}
@@ -91,7 +91,7 @@ func TestTemplatePool(t *testing.T) {
 			r.endless = true
 			r.after(time.Minute, "a", "")
 			r.endless = false
-			r.after(templateLook, "a", "a")
+			r.after(templateInterval, "a", "a")
 		},
 		"wanted ones do not push each other out": func(t *testing.T, r *poolRig) {
 			r.after(time.Minute, "base a b c", "base a b")
@@ -128,11 +128,11 @@ func TestTemplatePool(t *testing.T) {
 		},
 		"a distrusted one is made anew, and who took it keeps it": func(t *testing.T, r *poolRig) {
 			r.after(time.Minute, "base a", "base a")
-			taken, err := r.take(recipesNamed("b a base"))
+			taken, err := r.openFirst(recipesNamed("b a base"))
 			if err != nil || taken.id != "a" {
 				t.Fatalf("took %+v, %v", taken, err)
 			}
-			r.distrust("a")
+			r.dropBroken("a")
 			r.after(templateRetry/2, "base a", "base")
 			r.after(templateRetry, "base a", "base a")
 			if err := taken.close(); err != nil {
@@ -181,12 +181,12 @@ func TestWhichMachinesShareATemplate(t *testing.T) {
 		{"agent", func(*VM) { file("agent", "upgraded") }, "[]"},
 	} {
 		second := first
-		before, err1 := q.recipes(first, "tcg")
+		before, err1 := q.templateRecipes(first, "tcg")
 		c.change(&second)
-		after, err2 := q.recipes(second, "tcg")
+		after, err2 := q.templateRecipes(second, "tcg")
 		var shared []Template
 		for i := range after {
-			if before[i].kind == after[i].kind {
+			if before[i].key == after[i].key {
 				shared = append(shared, after[i].of)
 			}
 		}
@@ -196,7 +196,7 @@ func TestWhichMachinesShareATemplate(t *testing.T) {
 	}
 	for setting, want := range map[[2]string]int{{"auto", "tcg"}: 2, {"auto", "kvm"}: 0, {"on", "kvm"}: 2, {"off", "tcg"}: 0} {
 		q.cfg.Templates = setting[0]
-		if got, err := q.recipes(first, setting[1]); err != nil || len(got) != want {
+		if got, err := q.templateRecipes(first, setting[1]); err != nil || len(got) != want {
 			t.Errorf("%v: %d templates, want %d; %v", setting, len(got), want, err)
 		}
 	}

@@ -17,21 +17,21 @@ import (
 )
 
 // makeTemplateNow gives the Manager a template for a VM without the wait of its pool.
-func (x *managed) makeTemplateNow(t *testing.T, vm VM, of Template) *pooled {
+func (x *managed) makeTemplateNow(t *testing.T, vm VM, of Template) *poolEntry {
 	t.Helper()
 	q := x.hyp.(*qemuHypervisor)
-	accel, _ := q.accel()
-	recipes, err := q.recipes(vm, accel)
+	accel, _ := q.accelerator()
+	recipes, err := q.templateRecipes(vm, accel)
 	if err != nil {
 		t.Fatal(err)
 	}
-	k := &pooled{recipe: recipes[slices.IndexFunc(recipes, func(r recipe) bool { return r.of == of })]}
-	if k.made, err = q.makeTemplate(t.Context(), k.recipe); err != nil {
+	k := &poolEntry{templateRecipe: recipes[slices.IndexFunc(recipes, func(r templateRecipe) bool { return r.of == of })]}
+	if k.made, err = q.makeTemplate(t.Context(), k.templateRecipe); err != nil {
 		t.Fatal(err)
 	}
 	q.templates.mu.Lock()
 	defer q.templates.mu.Unlock()
-	k.wanted, q.templates.kinds[k.kind] = time.Now(), k
+	k.wanted, q.templates.entries[k.key] = time.Now(), k
 	return k
 }
 
@@ -86,9 +86,9 @@ func TestMachinesFromATemplate(t *testing.T) {
 		if got := m.shellIn(t, "b-0", "cat /etc/debian_version"); got == "mine" {
 			t.Error("one clone reads what another wrote")
 		}
-		inst, err := m.live("a-0")
+		inst, err := m.findRunning("a-0")
 		if err == nil {
-			err = inst.tell(t.Context(), shimRequest{Op: opReboot})
+			err = inst.call(t.Context(), shimRequest{Op: opReboot})
 		}
 		if err != nil {
 			t.Fatal(err)
@@ -175,7 +175,7 @@ func TestAFailedTemplateLeavesNoMemoryBehind(t *testing.T) {
 		return count
 	}
 	before := open()
-	if _, err := q.makeTemplate(t.Context(), recipe{}); err == nil || open() > before {
+	if _, err := q.makeTemplate(t.Context(), templateRecipe{}); err == nil || open() > before {
 		t.Errorf("%v; %d files of templates are open, and %d were", err, open(), before)
 	}
 }

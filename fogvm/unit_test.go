@@ -108,7 +108,7 @@ func TestInitramfs(t *testing.T) {
 	write(binary, "ELF one")
 	write(modules, "MODULES")
 	cache := filepath.Join(dir, "cache")
-	first, err := initramfs(cache, binary, modules)
+	first, err := ensureInitramfs(cache, binary, modules)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -143,11 +143,11 @@ func TestInitramfs(t *testing.T) {
 	if !bytes.Equal(again.Bytes(), data) {
 		t.Error("two archives of the same parts differ")
 	}
-	if cached, err := initramfs(cache, binary, modules); err != nil || cached != first {
+	if cached, err := ensureInitramfs(cache, binary, modules); err != nil || cached != first {
 		t.Errorf("not cached: %s, %v", cached, err)
 	}
 	write(binary, "ELF two")
-	second, err := initramfs(cache, binary, modules)
+	second, err := ensureInitramfs(cache, binary, modules)
 	if err != nil || second == first {
 		t.Fatalf("a changed part has the same file: %v", err)
 	}
@@ -235,7 +235,7 @@ func TestFilteredNIC(t *testing.T) {
 	nic := &filteredNIC{Conn: host}
 	var got []byte
 	for {
-		frame, err := nic.next()
+		frame, err := nic.nextFrame()
 		if err == nil {
 			got = append(got, framed(frame)...)
 		} else {
@@ -271,7 +271,7 @@ func TestLastN(t *testing.T) {
 		{"a\nb\nc\n", 2, "b\nc\n"}, {"a\nb\nc", 2, "b\nc"}, {"a\nb\n", 5, "a\nb\n"},
 		{"a\nb\n", 0, "a\nb\n"}, {"a\nb\n", -1, ""}, {"", 3, ""}, {"\n\n\n", 1, "\n"},
 	} {
-		if got := string(lastN([]byte(c.data), c.n)); got != c.want {
+		if got := string(lastLines([]byte(c.data), c.n)); got != c.want {
 			t.Errorf("lastN(%q, %d) = %q, want %q", c.data, c.n, got, c.want)
 		}
 	}

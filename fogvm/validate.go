@@ -29,9 +29,9 @@ func (v *VM) Validate() error {
 	case v.MemoryBytes < MinMemory || v.MemoryBytes > MaxMemory || v.MemoryBytes%(1<<20) != 0:
 		return fmt.Errorf("%d bytes of memory: want whole MiB from 128 MiB to 256000 MiB", v.MemoryBytes)
 	case v.DiskBytes < MinDisk || v.DiskBytes%4096 != 0 || v.DiskBytes > 1<<47:
-		return fmt.Errorf("%d bytes of disk: want a multiple of 4096 from 64 MiB on", v.DiskBytes)
+		return fmt.Errorf("%d bytes of disk: want a multiple of 4096, at least 64 MiB", v.DiskBytes)
 	case v.VolumeBytes%4096 != 0 || v.VolumeBytes > 1<<47 || v.VolumeBytes > 0 && v.VolumeBytes < MinDisk:
-		return fmt.Errorf("%d bytes of volumes: want a multiple of 4096 from 64 MiB on", v.VolumeBytes)
+		return fmt.Errorf("%d bytes of volumes: want a multiple of 4096, at least 64 MiB", v.VolumeBytes)
 	case (v.VolumeBytes > 0) != (len(v.Guest.Volumes) > 0):
 		return fmt.Errorf("%d bytes for %d volumes", v.VolumeBytes, len(v.Guest.Volumes))
 	case len(v.Lowers) < 1 || len(v.Lowers) > guest.MaxLowers:

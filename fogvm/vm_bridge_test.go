@@ -27,7 +27,7 @@ func vmOnABridge(t *testing.T, from Template) {
 	x.serve(x.lan, lanMachine, 9000)
 	x.serve(x.lan, allowedByLAN, 9000)
 	r.cfg.ShimCommand = append(x.host.Command(t.Context()).Args, os.Args[0], shimVerb)
-	r.cfg.Egress = prefixes(allowedByLAN + "/32")
+	r.cfg.Egress = mustParsePrefixes(allowedByLAN + "/32")
 	r.cfg.Bridge = &Bridge{Name: "br0", Node: "n", Serves: func(owner string) bool { return owner == "operator" }}
 	r.vm.OwnerKey = "operator"
 	r.vm.Guest.Entrypoint = []string{"python3", "-c", `import signal, socket

@@ -71,12 +71,12 @@ func TestReleaseOfAWriter(t *testing.T) {
 			}
 			// The first copy is made while the program runs; the log is gone with the old disk.
 			var last []string
-			moment = func(what string) {
+			crashPoint = func(what string) {
 				if what == "stopped" && last == nil {
 					last = confirmed()
 				}
 			}
-			t.Cleanup(func() { moment = func(string) {} })
+			t.Cleanup(func() { crashPoint = func(string) {} })
 			second := r.vm
 			second.Pack, second.Incarnation, second.Fenced, second.Restart = "second", "second", false, r.vm.Restart+1
 			second.Guest.Entrypoint = []string{"sleep", "infinity"}

@@ -12,17 +12,16 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// The disk that has a VM's volumes lies beside the run directories, in a folder that is
-// named for the VM. So it stays where it is when another disk is wanted, and when the VM
-// leaves this host: it may be the only copy. It is deleted once its owner has deleted the
-// instance, and then after AsideTime.
+// The disk with a VM's volumes is outside its run directory, in a folder named after the VM. It
+// stays there when the VM gets another disk or leaves this host, because it may be the only copy.
+// It is deleted AsideTime after the owner deletes the instance.
 
 const (
 	volumesDir  = ".volumes"
 	volumesFile = "volumes.json" // volumesNote
 )
 
-// volumesNote says whose volumes are in a folder, and since when nobody uses them.
+// volumesNote records the owner and the state of the volumes in a folder.
 type volumesNote struct {
 	VM      string    `json:"vm"`
 	Owner   string    `json:"owner,omitempty"`  // as VM.OwnerKey
@@ -30,12 +29,12 @@ type volumesNote struct {
 	Pack    string    `json:"pack,omitempty"`   // as VM.Pack
 	Left    time.Time `json:"left,omitzero"`    // when the VM left this host
 	Deleted time.Time `json:"deleted,omitzero"` // when the instance was seen to be deleted
-	// ReturnTo is the checkpoint that the VM is to find in its volumes at the next start that
-	// its owner wants, Asked is since when, and Unlike the wish of then, see wishOf.
+	// ReturnTo is the checkpoint to restore at the next start that the owner requests. Asked is the
+	// time of the request, and Unlike the VM's startID at that time.
 	ReturnTo string    `json:"return_to,omitempty"`
 	Asked    time.Time `json:"asked,omitzero"`
 	Unlike   string    `json:"unlike,omitempty"`
-	// For is the VM that is to have these volumes from its next start on.
+	// For is the VM that takes over these volumes at its next start.
 	For string `json:"for,omitempty"`
 	// From is the VM that had these volumes before.
 	From string `json:"from,omitempty"`
@@ -46,11 +45,11 @@ type UnusedVolumes struct {
 	VM    string    // its ID
 	Owner string    // as VM.OwnerKey
 	Name  string    // the VM's host name; empty: not known
-	Pack  string    // what it ran, as VM.Pack; empty: not known
+	Pack  string    // the last VM.Pack that it ran; empty: unknown
 	Bytes uint64    // the size of their disk
-	Used  uint64    // what it takes of the host's disk
+	Used  uint64    // bytes allocated on the host
 	Since time.Time // when the VM left this host
-	// Until is when they are deleted at the latest; zero: not before the instance is.
+	// Until is the latest time of their deletion. It is zero while the instance exists.
 	Until time.Time
 	Gone  bool // the instance was deleted
 	Here  bool // the VM is here, and its pack has no volumes
@@ -58,16 +57,15 @@ type UnusedVolumes struct {
 	dir string
 }
 
-// volumeDir is where the volumes are of the VM whose run directory is dir.
+// volumeDir returns the volumes folder of the VM whose run directory is dir.
 func volumeDir(dir string) string {
 	return filepath.Join(filepath.Dir(dir), volumesDir, filepath.Base(dir))
 }
 
-// takeVolumes prepares the folder for a VM that is about to start, and returns the size
-// of the disk that is there.
-func (m *Manager) takeVolumes(vm VM, owner string) (size uint64, err error) {
+// prepareVolumes prepares the folder for a VM's start, and returns the size of its existing disk.
+func (m *Manager) prepareVolumes(vm VM, owner string) (size uint64, err error) {
 	dir := m.volumesOf(vm.ID)
-	if err := m.takeOver(vm.ID); err != nil {
+	if err := m.takeOverVolumes(vm.ID); err != nil {
 		return 0, err
 	}
 	note, err := readVolumesNote(dir)
@@ -75,7 +73,7 @@ func (m *Manager) takeVolumes(vm VM, owner string) (size uint64, err error) {
 		return 0, err
 	}
 	if note.Owner != "" && owner != "" && note.Owner != owner {
-		return 0, fmt.Errorf("the volumes of %s are another owner's", vm.ID)
+		return 0, fmt.Errorf("the volumes of %s belong to another owner", vm.ID)
 	}
 	want := volumesNote{VM: vm.ID, Owner: orElse(owner, note.Owner), Name: vm.Guest.Hostname, Pack: vm.Pack, From: note.From}
 	if note.For == vm.ID {
@@ -83,10 +81,10 @@ func (m *Manager) takeVolumes(vm VM, owner string) (size uint64, err error) {
 	}
 	switch {
 	case note.ReturnTo == "":
-	case note.Unlike == wishOf(vm): // the machine starts again by itself
+	case note.Unlike == startID(vm): // a restart that the owner did not request
 		want.ReturnTo, want.Asked, want.Unlike = note.ReturnTo, note.Asked, note.Unlike
 	default:
-		if err := m.returnTo(dir, note); err != nil {
+		if err := m.restoreVolumes(dir, note); err != nil {
 			return 0, err
 		}
 	}
@@ -107,8 +105,8 @@ func (m *Manager) takeVolumes(vm VM, owner string) (size uint64, err error) {
 	return uint64(info.Size()), nil
 }
 
-// leaveVolumes notes that a VM left this host, if it has volumes here.
-func (m *Manager) leaveVolumes(id string) error {
+// markVolumesLeft records that a VM has left this host, if it has volumes here.
+func (m *Manager) markVolumesLeft(id string) error {
 	m.asideMu.Lock()
 	defer m.asideMu.Unlock()
 	dir := volumeDir(filepath.Join(m.cfg.Dir, id))
@@ -148,22 +146,22 @@ func saveVolumesNote(dir string, note volumesNote) error {
 	return nil
 }
 
-// holdsVolumes says whether a guest has left something in volumes. What an error hides
-// counts.
-func holdsVolumes(dir string) bool {
+// volumesHaveData reports whether a guest has left data in the volumes. After an error it returns
+// true.
+func volumesHaveData(dir string) bool {
 	_, err := os.Stat(filepath.Join(dir, dataFile))
 	return !errors.Is(err, fs.ErrNotExist)
 }
 
-// UnusedVolumes lists them by VM. It reads the disk.
+// UnusedVolumes lists the unused volumes on this host, by VM. It reads the file system.
 func (m *Manager) UnusedVolumes() []UnusedVolumes {
 	m.asideMu.Lock()
 	defer m.asideMu.Unlock()
 	out, err := m.unusedVolumes()
 	if err != nil {
-		m.log.Error("unused volumes", "error", err)
+		m.log.Error("cannot list unused volumes", "error", err)
 	}
-	for _, s := range m.List() { // whose present pack has none
+	for _, s := range m.List() { // VMs whose current pack has no volumes
 		if !s.HasVolumes || s.Size.VolumeBytes > 0 || s.Size.DiskBytes == 0 {
 			continue
 		}
@@ -189,23 +187,23 @@ func (m *Manager) unusedVolumes() ([]UnusedVolumes, error) {
 	var out []UnusedVolumes
 	var errs []error
 	for _, e := range entries {
-		if _, err := m.find(e.Name()); err == nil || !e.IsDir() {
+		if _, err := m.findWorker(e.Name()); err == nil || !e.IsDir() {
 			continue // its VM is here
 		}
 		v := UnusedVolumes{VM: e.Name(), dir: filepath.Join(root, e.Name())}
 		note, err := readVolumesNote(v.dir)
 		if err != nil {
-			errs = append(errs, err) // whose it is, is not known: it stays
+			errs = append(errs, err) // the owner is unknown, so keep them
 			continue
 		}
 		v.Owner, v.Since, v.Name, v.Pack = note.Owner, note.Left, note.Name, note.Pack
-		if note.For != "" && !m.discarded(note.For, note.Owner) {
-			continue // another VM is about to have them
+		if note.For != "" && !m.isDiscarded(note.For, note.Owner) {
+			continue // another VM is about to take them over
 		}
 		if !note.Deleted.IsZero() {
 			v.Until = note.Deleted.Add(AsideTime)
 		}
-		v.Gone = !note.Deleted.IsZero() || m.discarded(v.VM, v.Owner)
+		v.Gone = !note.Deleted.IsZero() || m.isDiscarded(v.VM, v.Owner)
 		var st unix.Stat_t
 		if unix.Stat(filepath.Join(v.dir, diskFile), &st) == nil {
 			v.Bytes, v.Used = uint64(st.Size), uint64(st.Blocks)*512
@@ -215,15 +213,15 @@ func (m *Manager) unusedVolumes() ([]UnusedVolumes, error) {
 	return out, errors.Join(errs...)
 }
 
-// tidyVolumes deletes volumes whose instance was deleted when their time has come, or
-// earlier when the host's disk is nearly full, the oldest first.
+// tidyVolumes deletes the expired volumes of deleted instances. If the host's disk is nearly full,
+// it deletes them earlier, oldest first.
 func (m *Manager) tidyVolumes() error {
 	all, err := m.unusedVolumes()
 	errs := []error{err}
 	var sum uint64
 	var gone []UnusedVolumes
 	for _, v := range all {
-		if !m.discarded(v.VM, v.Owner) {
+		if !m.isDiscarded(v.VM, v.Owner) {
 			continue
 		}
 		if v.Until.IsZero() {
@@ -232,7 +230,7 @@ func (m *Manager) tidyVolumes() error {
 				note.Deleted = m.now()
 				err = saveVolumesNote(v.dir, note)
 			}
-			if err != nil && !diskFull(err) { // a full disk needs their room most
+			if err != nil && !isDiskFull(err) { // on a full disk, go on and free their space
 				errs = append(errs, err)
 				continue
 			}
@@ -244,7 +242,7 @@ func (m *Manager) tidyVolumes() error {
 	}
 	slices.SortFunc(gone, func(a, b UnusedVolumes) int { return a.Until.Compare(b.Until) })
 	for _, v := range gone {
-		why := "their time is over"
+		why := "they have expired"
 		if m.now().Before(v.Until) {
 			free, err := m.free()
 			if err != nil {
@@ -256,8 +254,8 @@ func (m *Manager) tidyVolumes() error {
 			why = "the host's disk is nearly full"
 		}
 		sum -= v.Used
-		m.log.Info("volumes of a deleted instance are deleted", "instance", v.VM, "since", v.Since, "why", why)
-		errs = append(errs, m.removeNow(v.dir))
+		m.log.Info("deleting the volumes of a deleted instance", "instance", v.VM, "since", v.Since, "why", why)
+		errs = append(errs, m.removeDirLocked(v.dir))
 	}
 	return errors.Join(errs...)
 }

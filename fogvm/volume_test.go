@@ -113,10 +113,10 @@ func TestVolumesOfADeletedInstance(t *testing.T) {
 func TestVolumesAreTheirOwners(t *testing.T) {
 	r, _ := volumeRig(t)
 	m := r.manage(t)
-	if _, err := m.takeVolumes(r.vm, "olga"); err != nil {
+	if _, err := m.prepareVolumes(r.vm, "olga"); err != nil {
 		t.Fatal(err)
 	}
-	if _, err := m.takeVolumes(r.vm, "otto"); err == nil {
+	if _, err := m.prepareVolumes(r.vm, "otto"); err == nil {
 		t.Error("otto gets olga's")
 	}
 }

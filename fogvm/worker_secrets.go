@@ -9,20 +9,20 @@ import (
 	"github.com/formthefog/formation/fogvm/guest"
 )
 
-// authorize brings the owner's keys into the running guest, unless it is known to
-// have them: what an earlier Manager gave it is not written down.
-func (w *worker) authorize(ctx context.Context, keys []string) error {
+// syncSSHKeys sends the owner's keys to the running guest, unless it is known to have them. The
+// keys that an earlier Manager sent are not recorded.
+func (w *worker) syncSSHKeys(ctx context.Context, keys []string) error {
 	if w.keys != nil && slices.Equal(*w.keys, keys) {
 		return nil
 	}
-	if err := w.running().tell(ctx, shimRequest{Op: opAuthorize, Keys: keys}); err != nil {
+	if err := w.currentVM().call(ctx, shimRequest{Op: opAuthorize, Keys: keys}); err != nil {
 		return fmt.Errorf("authorize keys: %w", err)
 	}
 	w.keys = &keys
 	return nil
 }
 
-// changedSecrets names those that differ; their values are nobody's business.
+// changedSecrets returns the names of the secrets that differ, and never their values.
 func changedSecrets(before, after []guest.Secret) string {
 	var names []string
 	for _, list := range [][2][]guest.Secret{{after, before}, {before, after}} {
@@ -37,17 +37,17 @@ func changedSecrets(before, after []guest.Secret) string {
 	return strings.Join(names, ", ")
 }
 
-// giveSecrets brings the secrets into the running guest, unless it is known to
-// have them, or they are not known.
-func (w *worker) giveSecrets(ctx context.Context, secrets []guest.Secret) error {
+// syncSecrets sends the secrets to the running guest, unless they are nil or it is known to have
+// them.
+func (w *worker) syncSecrets(ctx context.Context, secrets []guest.Secret) error {
 	if secrets == nil || w.secrets != nil && guest.EqualSecrets(*w.secrets, secrets) {
 		return nil
 	}
-	if err := w.running().tell(ctx, shimRequest{Op: opSecrets, Secrets: secrets}); err != nil {
-		return fmt.Errorf("give secrets: %w", err)
+	if err := w.currentVM().call(ctx, shimRequest{Op: opSecrets, Secrets: secrets}); err != nil {
+		return fmt.Errorf("send secrets: %w", err)
 	}
 	if w.secrets != nil {
-		w.m.tell(Event{ID: w.id, What: NewSecrets, Reason: changedSecrets(*w.secrets, secrets)})
+		w.m.emitEvent(Event{ID: w.id, What: NewSecrets, Reason: changedSecrets(*w.secrets, secrets)})
 	}
 	w.secrets = &secrets
 	return nil

@@ -65,7 +65,7 @@ func TestSlowShimIsNotRebooted(t *testing.T) {
 		s := m.await(t, r, "web-0", "seen again", func(s Status) bool {
 			restarts++
 			for _, vm := range r.cfg.Fake.vms {
-				vm.set(func(s *Status) { s.Restarts = restarts })
+				vm.updateStatus(func(s *Status) { s.Restarts = restarts })
 			}
 			return ready(s) && s.Restarts > 0 && adopts.Load() > 3
 		})
@@ -190,7 +190,7 @@ func TestRevokedKeyDoesNotComeBack(t *testing.T) {
 		r.vm.Guest.SSHKeys = []string{key}
 		m.sync(t, r.vm)
 		m.await(t, r, "web-0", "ready", ready)
-		eventually(t, r.patience, key+" authorised", func() bool { return slices.Equal(r.cfg.Fake.authorized("web-0"), r.vm.Guest.SSHKeys) })
+		eventually(t, r.patience, key+" authorised", func() bool { return slices.Equal(r.cfg.Fake.authorizedKeys("web-0"), r.vm.Guest.SSHKeys) })
 	}
 	wish("A")
 	wish("B")
@@ -217,8 +217,8 @@ func TestEndOfTheManagerIsNotTheVMs(t *testing.T) {
 	ctx, cancel := context.WithCancel(t.Context())
 	cancel()
 	w := m.workers["web-0"]
-	w.ended(ctx)
-	if w.running() == nil || w.unsure || w.snapshot() != before {
-		t.Errorf("unsure %v, %+v, was %+v", w.unsure, w.snapshot(), before)
+	w.onWatchEnded(ctx)
+	if w.currentVM() == nil || w.unsure || w.currentStatus() != before {
+		t.Errorf("unsure %v, %+v, was %+v", w.unsure, w.currentStatus(), before)
 	}
 }

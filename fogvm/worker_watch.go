@@ -6,43 +6,42 @@ import (
 	"time"
 )
 
-// watched is the event stream of one instance.
-type watched struct {
-	inst   instance
+// statusWatch is the status stream of one running VM.
+type statusWatch struct {
+	inst   runningVM
 	events <-chan Status
 	cancel context.CancelFunc
 }
 
-// follow switches to inst, which may be nil.
-func (x *watched) follow(ctx context.Context, inst instance) {
+// switchTo starts watching inst, which may be nil.
+func (x *statusWatch) switchTo(ctx context.Context, inst runningVM) {
 	if x.inst == inst {
 		return
 	}
-	x.end()
+	x.stop()
 	if inst != nil {
 		watchCtx, cancel := context.WithCancel(ctx)
-		*x = watched{inst: inst, events: inst.watch(watchCtx), cancel: cancel}
+		*x = statusWatch{inst: inst, events: inst.watch(watchCtx), cancel: cancel}
 	}
 }
 
-func (x *watched) end() {
+func (x *statusWatch) stop() {
 	if x.cancel != nil {
 		x.cancel()
 	}
-	*x = watched{}
+	*x = statusWatch{}
 }
 
-// follow takes the instance's report over.
-func (w *worker) follow(s Status) {
+func (w *worker) applyStatus(s Status) {
 	if s.Ready || !s.AgentAt.IsZero() && s.Phase != Failed && time.Since(s.AgentAt) >= steadyRun {
-		w.keepData()
+		w.markHasData()
 	}
-	w.tellBridge(s)
-	before := w.snapshot()
+	w.emitBridgeEvents(s)
+	before := w.currentStatus()
 	if s.ShimPID != 0 && s.ShimPID == before.ShimPID && !before.AgentAt.IsZero() && s.StartedAt.After(before.StartedAt) {
-		w.m.tell(Event{ID: w.id, What: Rebooted})
+		w.m.emitEvent(Event{ID: w.id, What: Rebooted})
 	}
-	w.set(func(st *Status) {
+	w.updateStatus(func(st *Status) {
 		s.ID, s.Launches = w.id, st.Launches
 		if s.Incarnation == "" {
 			s.Incarnation, s.Restart = st.Incarnation, st.Restart
@@ -54,25 +53,25 @@ func (w *worker) follow(s Status) {
 	})
 }
 
-// tellBridge tells what is new about the guest's address on the operator's bridge.
-func (w *worker) tellBridge(s Status) {
+// emitBridgeEvents reports changes of the guest's address on the operator's bridge.
+func (w *worker) emitBridgeEvents(s Status) {
 	w.mu.Lock()
 	before := w.status
 	w.mu.Unlock()
 	if s.BridgeAddress != "" && s.BridgeAddress != before.BridgeAddress {
-		w.m.tell(Event{ID: w.id, What: OnBridge, Reason: s.BridgeAddress})
+		w.m.emitEvent(Event{ID: w.id, What: OnBridge, Reason: s.BridgeAddress})
 	}
 	if s.BridgeProblem != "" && s.BridgeProblem != before.BridgeProblem {
-		w.m.tell(Event{ID: w.id, What: NotOnBridge, Reason: s.BridgeProblem})
+		w.m.emitEvent(Event{ID: w.id, What: NotOnBridge, Reason: s.BridgeProblem})
 	}
 }
 
-// keepData notes that the disk holds data from here on.
-func (w *worker) keepData() {
+// markHasData records that the disk and the volumes have data.
+func (w *worker) markHasData() {
 	w.mu.Lock()
 	volumes := w.size.VolumeBytes > 0
-	known := w.data && (w.kept || !volumes)
-	w.data, w.kept = true, w.kept || volumes
+	known := w.hasData && (w.hasVolumes || !volumes)
+	w.hasData, w.hasVolumes = true, w.hasVolumes || volumes
 	w.mu.Unlock()
 	if known {
 		return
@@ -87,18 +86,18 @@ func (w *worker) keepData() {
 	w.m.notify()
 }
 
-// ended: the VM's events have ended, though nobody asked here for its end.
-func (w *worker) ended(ctx context.Context) {
+// onWatchEnded handles a status stream that ended although the worker did not stop the VM.
+func (w *worker) onWatchEnded(ctx context.Context) {
 	if ctx.Err() != nil {
-		return // events end with the Manager too
+		return // the stream also ends with the Manager
 	}
-	w.setInstance(nil)
+	w.setCurrentVM(nil)
 	w.unsure = true
-	if err := w.adopt(ctx); err != nil {
-		w.m.log.Error("VM lost sight of", "instance", w.id, "error", err)
+	if err := w.adoptVM(ctx); err != nil {
+		w.m.log.Error("lost contact with the VM", "instance", w.id, "error", err)
 		return
 	}
-	if w.running() != nil {
+	if w.currentVM() != nil {
 		return // only the connection was lost
 	}
 	w.mu.Lock()
@@ -107,32 +106,32 @@ func (w *worker) ended(ctx context.Context) {
 	if !s.StartedAt.IsZero() && time.Since(s.StartedAt) > steadyRun {
 		w.failures = 0
 	}
-	w.m.tell(Event{ID: w.id, What: Ended, Reason: s.Reason, Cause: causeOf(s.Reason), Retry: w.failed(s.Reason)})
+	w.m.emitEvent(Event{ID: w.id, What: Ended, Reason: s.Reason, Cause: causeOf(s.Reason), Retry: w.recordFailure(s.Reason)})
 }
 
 // backOff counts a failure and returns how long to wait after it.
 func (w *worker) backOff() time.Duration {
 	w.failures++
 	delay := w.m.cfg.Backoff << min(w.failures-1, 6)
-	w.notUntil = time.Now().Add(delay)
+	w.retryAt = time.Now().Add(delay)
 	return delay
 }
 
-// forgive forgets the failures of what its owner has changed or stopped.
-func (w *worker) forgive() {
-	w.failures, w.notUntil = 0, time.Time{}
+// resetBackoff forgets the failures of a VM that its owner has changed or stopped.
+func (w *worker) resetBackoff() {
+	w.failures, w.retryAt = 0, time.Time{}
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	w.cause = ""
 }
 
-// failed shows a failure and sets the back-off.
-func (w *worker) failed(reason string) time.Duration {
+// recordFailure puts a failure in the status, and returns the back-off delay.
+func (w *worker) recordFailure(reason string) time.Duration {
 	delay := w.backOff()
 	if reason == "" {
 		reason = "the VM ended"
 	}
-	w.set(func(st *Status) {
+	w.updateStatus(func(st *Status) {
 		st.Phase, st.Ready, st.PID, st.ShimPID, st.HeldUntil = Failed, false, 0, 0, 0
 		st.Reason, w.cause = reason, reason
 	})

@@ -9,21 +9,20 @@ import (
 	"syscall"
 )
 
-// DiskUsage is what lies below a Manager's Dir, in bytes. Volumes of deleted instances are not
-// part of it: deleting an instance makes room, and restoring it needs no more than it had.
+// DiskUsage is the space used below a Manager's Dir, in bytes. It excludes the volumes of deleted
+// instances: deleting an instance frees its space, and restoring it needs no more than it had.
 type DiskUsage struct {
-	// Retained is what no VM can have: checkpoints that were asked for, and volumes whose VM
-	// is not here, with all their checkpoints.
+	// Retained is unavailable to VMs: requested checkpoints, and the volumes and checkpoints of VMs
+	// that have left this host.
 	Retained uint64
-	// Reclaimable is deleted once a VM needs the room: disks that are set aside, and
-	// automatic checkpoints.
+	// Reclaimable is deleted when a VM needs the space: set-aside disks and automatic checkpoints.
 	Reclaimable uint64
-	// Promised is the full size of one disk and of the volumes of each VM. A disk that is set
-	// aside stands for its VM, which has no other for a moment of each release.
+	// Promised is the full size of one disk and of the volumes of each VM. A set-aside disk counts
+	// for its VM, because during a release the VM briefly has no other disk.
 	Promised uint64
 }
 
-// Retained is DiskUsage.Retained of a Manager's Dir.
+// Retained returns DiskUsage.Retained for a Manager's Dir.
 func Retained(dir string) (sum uint64, err error) {
 	u, err := MeasureDisk(dir)
 	return u.Retained, err
@@ -34,40 +33,40 @@ func Retained(dir string) (sum uint64, err error) {
 func MeasureDisk(dir string) (DiskUsage, error) {
 	var m diskMeter
 	disks := map[string]uint64{} // the largest of each VM
-	for _, run := range m.list(dir) {
+	for _, run := range m.listDir(dir) {
 		if id := filepath.Base(run); idPattern.MatchString(id) {
 			disks[id] = m.diskSize(run)
 		}
 	}
-	for _, run := range m.list(filepath.Join(dir, asideDir)) {
+	for _, run := range m.listDir(filepath.Join(dir, asideDir)) {
 		id, _, _ := strings.Cut(filepath.Base(run), "+")
 		disks[id] = max(disks[id], m.diskSize(run))
-		m.Reclaimable += m.used(filepath.Join(run, diskFile))
+		m.Reclaimable += m.sumAllocated(filepath.Join(run, diskFile))
 	}
 	for _, size := range disks {
 		m.Promised += size
 	}
-	for _, volumes := range m.list(filepath.Join(dir, volumesDir)) {
+	for _, volumes := range m.listDir(filepath.Join(dir, volumesDir)) {
 		m.addVolumes(volumes)
 	}
 	return m.DiskUsage, m.err
 }
 
-// diskMeter sums sizes and collects errors. A file that goes away meanwhile takes no room.
+// diskMeter sums sizes and collects errors. A file that disappears meanwhile counts as zero.
 type diskMeter struct {
 	DiskUsage
 	err error
 }
 
-func (m *diskMeter) ok(err error) bool {
+func (m *diskMeter) checkErr(err error) bool {
 	if !errors.Is(err, fs.ErrNotExist) && !errors.Is(err, syscall.ENOTDIR) {
 		m.err = errors.Join(m.err, err)
 	}
 	return err == nil
 }
 
-func (m *diskMeter) list(dir string) (paths []string) {
-	if entries, err := os.ReadDir(dir); m.ok(err) {
+func (m *diskMeter) listDir(dir string) (paths []string) {
+	if entries, err := os.ReadDir(dir); m.checkErr(err) {
 		for _, e := range entries {
 			paths = append(paths, filepath.Join(dir, e.Name()))
 		}
@@ -76,15 +75,15 @@ func (m *diskMeter) list(dir string) (paths []string) {
 }
 
 func (m *diskMeter) diskSize(dir string) uint64 {
-	if info, err := os.Stat(filepath.Join(dir, diskFile)); m.ok(err) {
+	if info, err := os.Stat(filepath.Join(dir, diskFile)); m.checkErr(err) {
 		return uint64(info.Size())
 	}
 	return 0
 }
 
-func (m *diskMeter) used(paths ...string) (sum uint64) {
+func (m *diskMeter) sumAllocated(paths ...string) (sum uint64) {
 	for _, path := range paths {
-		if n, err := diskUse(path); m.ok(err) {
+		if n, err := allocatedBytes(path); m.checkErr(err) {
 			sum += n
 		}
 	}
@@ -100,10 +99,10 @@ func (m *diskMeter) addVolumes(dir string) {
 	case inUse:
 		m.Promised += m.diskSize(dir)
 	default:
-		m.Retained += m.used(filepath.Join(dir, diskFile))
+		m.Retained += m.sumAllocated(filepath.Join(dir, diskFile))
 	}
-	for _, checkpoint := range m.list(filepath.Join(dir, checkpointsDir)) {
-		used := m.used(m.list(checkpoint)...)
+	for _, checkpoint := range m.listDir(filepath.Join(dir, checkpointsDir)) {
+		used := m.sumAllocated(m.listDir(checkpoint)...)
 		partial := !checkpointName.MatchString(filepath.Base(checkpoint))
 		if c, err := readCheckpointNote(checkpoint); partial || err == nil && inUse && c.Auto != "" {
 			m.Reclaimable += used

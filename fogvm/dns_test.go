@@ -44,9 +44,9 @@ func TestQuestionsAreBounded(t *testing.T) {
 		}
 		runtime.Gosched()
 	}
-	eventually(t, 10*time.Second, "as many questions as may be", func() bool { return len(n.names.slots) == maxQuestions && asked.Load() > 0 })
+	eventually(t, 10*time.Second, "as many questions as may be", func() bool { return len(n.names.slots) == maxQueries && asked.Load() > 0 })
 	// Each is a few goroutines in Go's resolver; those of the refused go soon.
-	eventually(t, 10*time.Second, "only the goroutines of those", func() bool { return runtime.NumGoroutine()-before <= 8*maxQuestions })
+	eventually(t, 10*time.Second, "only the goroutines of those", func() bool { return runtime.NumGoroutine()-before <= 8*maxQueries })
 	start := time.Now()
 	n.close()
 	if took := time.Since(start); took > 3*time.Second {

@@ -11,15 +11,16 @@ import (
 
 const (
 	resolvConf = "/etc/resolv.conf"
-	// serverTime is how long one name server may take before the next is asked.
-	serverTime = 3 * time.Second
+	// nameServerTimeout is how long to wait for one name server before asking the next.
+	nameServerTimeout = 3 * time.Second
 )
 
-// nameServers are those of this machine, read anew for each question: networks change.
+// nameServers returns the host's name servers. It rereads them for each query, because networks
+// change.
 func nameServers() []string {
 	c, err := dns.ClientConfigFromFile(resolvConf)
 	if err != nil || len(c.Servers) == 0 {
-		return []string{"127.0.0.1:53"} // what resolv.conf(5) says then
+		return []string{"127.0.0.1:53"} // the default in resolv.conf(5)
 	}
 	out := make([]string, len(c.Servers))
 	for i, s := range c.Servers {
@@ -28,9 +29,9 @@ func nameServers() []string {
 	return out
 }
 
-// forward asks the host's name servers what the guest asked, one after the other until
-// one knows whether the name exists, and all once more.
-func (r *resolver) forward(ctx context.Context, q *dns.Msg) (*dns.Msg, error) {
+// forwardQuery asks the host's name servers in turn, each up to twice, until one answers with
+// success or NXDOMAIN.
+func (r *resolver) forwardQuery(ctx context.Context, q *dns.Msg) (*dns.Msg, error) {
 	ask := new(dns.Msg)
 	ask.SetQuestion(q.Question[0].Name, q.Question[0].Qtype)
 	ask.CheckingDisabled = q.CheckingDisabled
@@ -40,9 +41,9 @@ func (r *resolver) forward(ctx context.Context, q *dns.Msg) (*dns.Msg, error) {
 	err := errors.New("no name server")
 	for _, s := range append(servers, servers...) {
 		var got *dns.Msg
-		got, err = r.exchange(ctx, "udp", s, ask)
+		got, err = r.queryServer(ctx, "udp", s, ask)
 		if err == nil && got.Truncated {
-			got, err = r.exchange(ctx, "tcp", s, ask)
+			got, err = r.queryServer(ctx, "tcp", s, ask)
 		}
 		if err == nil && (got.Rcode == dns.RcodeSuccess || got.Rcode == dns.RcodeNameError) {
 			return got, nil
@@ -57,8 +58,8 @@ func (r *resolver) forward(ctx context.Context, q *dns.Msg) (*dns.Msg, error) {
 	return nil, err
 }
 
-func (r *resolver) exchange(ctx context.Context, network, server string, m *dns.Msg) (*dns.Msg, error) {
-	ctx, cancel := context.WithTimeout(ctx, serverTime)
+func (r *resolver) queryServer(ctx context.Context, network, server string, m *dns.Msg) (*dns.Msg, error) {
+	ctx, cancel := context.WithTimeout(ctx, nameServerTimeout)
 	defer cancel()
 	dial := r.host.Dial
 	if dial == nil {
@@ -70,7 +71,7 @@ func (r *resolver) exchange(ctx context.Context, network, server string, m *dns.
 	}
 	defer c.Close()
 	defer context.AfterFunc(ctx, func() { c.Close() })()
-	client := dns.Client{Net: network, UDPSize: maxAnswer, Timeout: serverTime}
+	client := dns.Client{Net: network, UDPSize: maxAnswer, Timeout: nameServerTimeout}
 	got, _, err := client.ExchangeWithConnContext(ctx, m, &dns.Conn{Conn: c, UDPSize: maxAnswer})
 	return got, err
 }

@@ -10,27 +10,27 @@ import (
 	"github.com/formthefog/formation/fogvm/guest"
 )
 
-// Template says what a machine started from. It is empty for a machine that booted.
+// Template is the kind of template that a VM started from. It is empty for a VM that booted.
 type Template string
 
-// The two sorts of templates.
+// The two kinds of templates.
 const (
 	BaseTemplate Template = "base" // the kernel and the agent have started
 	PackTemplate Template = "pack" // the pack's layers are mounted too, and its files read
 )
 
-// recipe is all that a template is made from.
-type recipe struct {
-	// kind is equal for two recipes exactly when one template serves both.
-	kind  string
+// templateRecipe contains all inputs of a template.
+type templateRecipe struct {
+	// key is equal for two recipes exactly when one template serves both.
+	key   string
 	of    Template
 	accel string
 	vm    VM             // without writable disks, settings and secrets
 	load  *guest.Preload // nil for a template of the base
 }
 
-// recipes lists the templates that a VM can start from, the fastest first.
-func (q *qemuHypervisor) recipes(vm VM, accel string) ([]recipe, error) {
+// templateRecipes lists the templates that a VM can start from, fastest first.
+func (q *qemuHypervisor) templateRecipes(vm VM, accel string) ([]templateRecipe, error) {
 	if q.cfg.Templates == "off" || q.cfg.Templates != "on" && accel != "tcg" {
 		return nil, nil
 	}
@@ -38,26 +38,26 @@ func (q *qemuHypervisor) recipes(vm VM, accel string) ([]recipe, error) {
 	if err != nil {
 		return nil, err
 	}
-	base := recipe{of: BaseTemplate, accel: accel,
+	base := templateRecipe{of: BaseTemplate, accel: accel,
 		vm: VM{ID: "template", VCPU: vm.VCPU, MemoryBytes: vm.MemoryBytes, Kernel: vm.Kernel, Initrd: vm.Initrd}}
-	// Guests of one template share pages and their kernel's addresses, so owners share none.
-	base.kind, err = kindOf([]string{qemu, q.cfg.GuestBinary, vm.Kernel, vm.Initrd}, accel, vm.VCPU, vm.MemoryBytes, vm.OwnerKey)
+	// Guests of one template share pages and kernel addresses, so owners never share a template.
+	base.key, err = recipeKey([]string{qemu, q.cfg.GuestBinary, vm.Kernel, vm.Initrd}, accel, vm.VCPU, vm.MemoryBytes, vm.OwnerKey)
 	if err != nil {
 		return nil, err
 	}
 	pack := base
 	load := guest.PreloadFor(vm.Guest, vm.MemoryBytes)
 	pack.of, pack.vm.Lowers, pack.vm.Pack, pack.load = PackTemplate, vm.Lowers, vm.Pack, &load
-	pack.vm.VolumeBytes = min(vm.VolumeBytes, MinDisk) // it has a placeholder for them, or none
+	pack.vm.VolumeBytes = min(vm.VolumeBytes, MinDisk) // only the presence of a placeholder disk matters
 	pack.vm.Toolbox = vm.Toolbox
-	if pack.kind, err = kindOf(vm.Lowers, base.kind, load, pack.vm.VolumeBytes, vm.Toolbox); err != nil {
+	if pack.key, err = recipeKey(vm.Lowers, base.key, load, pack.vm.VolumeBytes, vm.Toolbox); err != nil {
 		return nil, err
 	}
-	return []recipe{pack, base}, nil
+	return []templateRecipe{pack, base}, nil
 }
 
-// kindOf is a name that changes with each of the files and values.
-func kindOf(files []string, values ...any) (string, error) {
+// recipeKey returns a hash that changes with any of the files and values.
+func recipeKey(files []string, values ...any) (string, error) {
 	for _, path := range files {
 		info, err := os.Stat(path)
 		if err != nil {

@@ -54,14 +54,14 @@ func TestDiskUsageCountsCheckpointsAndDisksSetAside(t *testing.T) {
 	grows("checkpoints that were asked for", true)
 	h.insert(20)
 	grows("rows of a VM that runs", false)
-	h.must(h.checkpointOfTheHour(t.Context(), "web-0"))
+	h.must(h.takePeriodicCheckpoint(t.Context(), "web-0"))
 	grows("an automatic checkpoint", true)
 	h.must(h.release("second", "2"))
 	grows("a disk set aside", true)
 	if u, err := MeasureDisk(h.cfg.Dir); err != nil || u.Promised != 2*MinDisk || u.Retained == 0 || u.Reclaimable == 0 {
 		t.Errorf("%+v, %v", u, err)
 	}
-	h.must(h.leaveVolumes("web-0"))
+	h.must(h.markVolumesLeft("web-0"))
 	grows("volumes whose replica left", true)
 	h.must(os.Truncate(filepath.Join(h.volumesOf("web-0"), checkpointsDir, "rows-3", changesFile), 1))
 	grows("a damaged checkpoint", false)

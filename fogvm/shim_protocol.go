@@ -25,9 +25,9 @@ import (
 // shimSocket is the name of the shim's unix socket in the run directory.
 const shimSocket = "shim.sock"
 
-// inFolder calls use with a short path that means dir/name, whatever dir's
-// length: a unix socket's path may have 107 bytes, a data directory has more.
-func inFolder(dir, name string, use func(path string) error) error {
+// withShortPath calls use with a short alias of dir/name. A unix socket's path is limited to 107
+// bytes, and the data folder's path may be longer.
+func withShortPath(dir, name string, use func(path string) error) error {
 	fd, err := unix.Open(dir, unix.O_PATH|unix.O_DIRECTORY|unix.O_CLOEXEC, 0)
 	if err != nil {
 		return &os.PathError{Op: "open", Path: dir, Err: err}
@@ -41,12 +41,12 @@ func listenIn(dir, name string) (net.Listener, error) {
 		return nil, err
 	}
 	var l *net.UnixListener
-	err := inFolder(dir, name, func(path string) (err error) {
+	err := withShortPath(dir, name, func(path string) (err error) {
 		l, err = net.ListenUnix("unix", &net.UnixAddr{Name: path, Net: "unix"})
 		if err != nil {
 			return err
 		}
-		// The path is only valid now; the shim removes the file itself.
+		// The path is valid only during this call, so the shim removes the file itself.
 		l.SetUnlinkOnClose(false)
 		return os.Chmod(path, 0o600)
 	})
@@ -58,7 +58,7 @@ func listenIn(dir, name string) (net.Listener, error) {
 
 func dialIn(ctx context.Context, dir, name string) (net.Conn, error) {
 	var c net.Conn
-	err := inFolder(dir, name, func(path string) (err error) {
+	err := withShortPath(dir, name, func(path string) (err error) {
 		var d net.Dialer
 		c, err = d.DialContext(ctx, "unix", path)
 		return err
@@ -66,13 +66,13 @@ func dialIn(ctx context.Context, dir, name string) (net.Conn, error) {
 	return c, err
 }
 
-// shimRequest opens every connection to a shim, as one line of JSON; the shim
-// answers with a shimReply line. What follows depends on Op.
+// shimRequest is the first line on every connection to a shim, in JSON. The shim answers with a
+// shimReply line. The rest of the stream depends on Op.
 type shimRequest struct {
 	// Op is one of the op constants.
 	Op   string `json:"op"`
 	Port int    `json:"port,omitempty"`
-	// Marks says that the client of a dial knows the mark of connections that broke.
+	// Marks is true if the client of a dial understands markBroken.
 	Marks bool               `json:"marks,omitempty"`
 	Exec  *guest.ExecRequest `json:"exec,omitempty"`
 	Keys  []string           `json:"keys,omitempty"`
@@ -80,15 +80,15 @@ type shimRequest struct {
 	Secrets []guest.Secret `json:"secrets,omitempty"`
 	// Until is when the VM must be paused unless its lease is renewed.
 	Until time.Duration `json:"until,omitempty"`
-	// Force skips the guest's part of a stop.
+	// Force skips the guest's shutdown.
 	Force bool `json:"force,omitempty"`
-	// Name is that of a file to make.
+	// Name is the file to create for a copy.
 	Name string `json:"name,omitempty"`
-	// Since is the mark of an earlier copy: what changed since then is enough. Mark is
-	// this one's.
+	// Since identifies an earlier copy; only later changes are needed. Mark identifies the new
+	// copy.
 	Since string `json:"since,omitempty"`
 	Mark  string `json:"mark,omitempty"`
-	// Room is how many bytes a copy may take.
+	// Room is the maximum size of a copy, in bytes.
 	Room uint64 `json:"room,omitempty"`
 	Grow growth `json:"grow,omitzero"`
 }
@@ -98,24 +98,24 @@ const (
 	opDial    = "dial"   // the bytes of a TCP connection to guest port Port
 	opDialUDP = "udp"    // datagrams to and from guest port Port, see relayDatagrams
 	opExec    = "exec"   // exec frames
-	// opStop ends the VM; the connection closes when the shim has ended. With a Mark, the shim
-	// first makes a copy as opCopy does, of what changed since Since until the guest's end.
-	// Shims of released versions make none, and send no second reply.
+	// opStop ends the VM; the connection closes when the shim exits. With a Mark, the shim first
+	// copies the changes between Since and the guest's shutdown, like opCopy. Shims of released
+	// versions make no copy, and send no second reply.
 	opStop      = "stop"
-	opReboot    = "reboot"    // as stop, for the guest; the shim boots it again
+	opReboot    = "reboot"    // shuts the guest down and boots it again
 	opAuthorize = "authorize" // replaces the owner's SSH keys in the guest
 	opSecrets   = "secrets"   // replaces the guest's secrets
-	opHold      = "hold"      // lets a fenced VM run until Until, or no longer when that is endLease
-	opCopy      = "copy"      // has QEMU copy the volumes into a new file Name beside them; a second reply tells the end
+	opHold      = "hold"      // lets a fenced VM run until Until; endLease pauses it
+	opCopy      = "copy"      // copies the volumes to the file Name beside them; a second reply has the result
 	opGrow      = "grow"      // enlarges the disks of the running guest to Grow
-	opMesh      = "mesh"      // frames of the guest's mesh, as a MeshPort has them
-	opMeshNews  = "mesh-news" // a stream of guest.News
+	opMesh      = "mesh"      // the frames of a MeshPort
+	opMeshNews  = "mesh-news" // statements for the guest; see Manager.MeshNews
 )
 
 type shimReply struct {
 	Error string `json:"error,omitempty"`
-	Whole bool   `json:"whole,omitempty"` // the copy has all, not what changed
-	Raw   bool   `json:"raw,omitempty"`   // it is a disk, not an image of QEMU's
+	Whole bool   `json:"whole,omitempty"` // a full copy, not only the changes
+	Raw   bool   `json:"raw,omitempty"`   // a raw disk, not a qcow2 image
 }
 
 // maxShimLine bounds a request and a status line.
@@ -125,7 +125,7 @@ const maxShimLine = guest.MaxConfigBytes
 type lineConn struct {
 	net.Conn
 	r     *bufio.Reader
-	marks atomic.Bool // its other side knows the mark of a connection that broke
+	marks atomic.Bool // the other side understands markBroken
 }
 
 func newLineConn(c net.Conn) *lineConn { return &lineConn{Conn: c, r: bufio.NewReader(c)} }
@@ -161,29 +161,28 @@ func (l *lineConn) writeLine(v any) error {
 	return err
 }
 
-// shimTimeout is how long a shim may take to answer what it answers by itself.
-// A variable for tests.
+// shimTimeout limits requests that the shim answers without the guest. Tests change it.
 var shimTimeout = 5 * time.Second
 
-// timeout bounds the wait for the reply; what follows it takes its time.
-func (r shimRequest) timeout() time.Duration {
+// replyTimeout limits the wait for the reply, but not the stream after it.
+func (r shimRequest) replyTimeout() time.Duration {
 	switch r.Op {
 	case opGrow:
-		return growTime
+		return growTimeout
 	case opDial, opDialUDP, opExec, opReboot, opAuthorize, opSecrets, opMeshNews:
-		return shimTimeout + 25*time.Second // the guest's part
+		return shimTimeout + 25*time.Second // the guest must answer too
 	}
 	return shimTimeout
 }
 
-// refusedByGuest is how the shim's network stack says that the guest refused a
-// connection. Shims of older versions say it with no more than this.
+// refusedByGuest is the network stack's text for a refused connection. Older shims report nothing
+// else.
 var refusedByGuest = (&tcpip.ErrConnectionRefused{}).String()
 
-// openShim sends a request to the shim of dir and returns the connection after
-// a good reply. No live shim: ErrNotRunning.
+// openShim sends a request to the shim of dir, and returns the connection after a successful reply.
+// It returns ErrNotRunning if it cannot reach a shim.
 func openShim(ctx context.Context, dir string, req shimRequest) (*lineConn, error) {
-	asked, cancel := context.WithTimeout(ctx, req.timeout())
+	asked, cancel := context.WithTimeout(ctx, req.replyTimeout())
 	defer cancel()
 	raw, err := dialIn(asked, dir, shimSocket)
 	if err != nil {
@@ -232,9 +231,9 @@ func relay(a, b net.Conn) {
 		})
 		_, err := io.Copy(to, from)
 		if err != nil {
-			// A broken direction leaves nothing to wait for in the other.
-			breakOff(a)
-			breakOff(b)
+			// If one direction breaks, end the other too.
+			abortConn(a)
+			abortConn(b)
 			return
 		}
 		// The peer may be gone already, which the other direction notices.

@@ -37,7 +37,7 @@ func TestStopWithALastCopy(t *testing.T) {
 			}
 			exited := make(chan error, 1)
 			go func() { exited <- cmd.Wait() }()
-			m := &machine{pid: cmd.Process.Pid, exited: exited, pauses: make(chan struct{}, 1), copied: "first"}
+			m := &qemuProcess{pid: cmd.Process.Pid, exited: exited, pauses: make(chan struct{}, 1), bitmapMark: "first"}
 			m.qmp = newQMP(ours, m.onEvent)
 			go m.qmp.run()
 			var sent []string
@@ -66,8 +66,8 @@ func TestStopWithALastCopy(t *testing.T) {
 				}
 			}()
 			s := &shim{dir: t.TempDir(), log: testLogger(t), spec: shimSpec{StopTimeout: 400 * time.Millisecond}}
-			copied := s.wantLastCopy(shimRequest{Op: opStop, Name: "copy", Since: "first", Mark: "last"})
-			if err := s.stopMachine(m, false); err == nil || !strings.Contains(err.Error(), "interrupt") {
+			copied := s.requestFinalCopy(shimRequest{Op: opStop, Name: "copy", Since: "first", Mark: "last"})
+			if err := s.stopQEMU(m, false); err == nil || !strings.Contains(err.Error(), "interrupt") {
 				t.Errorf("QEMU ended by %v", err)
 			}
 			if reply := <-copied; !strings.Contains(reply.Error, c.problem) {

@@ -12,62 +12,60 @@ import (
 	"github.com/formthefog/formation/p2p/panics"
 )
 
-// resolver answers the guest's DNS questions with the host's means, a bounded
-// number at once and each for a bounded time. The guest chooses neither the server
-// that is asked nor what leads to it, so the rules of egress have no part in it; they
-// judge what the guest does with an answer.
+// resolver answers the guest's DNS queries through the host, with limits on their number and
+// duration. The guest cannot choose the name server, so the egress rules do not apply to queries.
+// They apply when the guest connects to an address from an answer.
 type resolver struct {
 	host    *net.Resolver
 	servers func() []string // the host's name servers, with ports
-	ctx     context.Context // ends every question
+	ctx     context.Context // ends all queries
 	slots   chan struct{}
-	// meshZone is refused, as the guest answers it itself. musl asks all its servers at once and
-	// believes the first denial, but ignores a refusal. nil: the guest is on no mesh.
+	// Queries for meshZone are refused, because the guest answers them itself. musl asks all its
+	// servers at once and accepts the first NXDOMAIN, but ignores REFUSED. nil: no mesh.
 	meshZone atomic.Pointer[string]
 }
 
 const (
-	maxQuestions = 64 // at once
-	questionTime = 10 * time.Second
-	// maxAnswer is the longest answer in a datagram; longer ones are asked for by TCP.
+	maxQueries   = 64 // concurrent
+	queryTimeout = 10 * time.Second
+	// maxAnswer is the longest answer over UDP. Longer ones need TCP.
 	maxAnswer = 1232
 )
 
 func newResolver(ctx context.Context) *resolver {
-	return &resolver{host: &net.Resolver{}, servers: nameServers, ctx: ctx, slots: make(chan struct{}, maxQuestions)}
+	return &resolver{host: &net.Resolver{}, servers: nameServers, ctx: ctx, slots: make(chan struct{}, maxQueries)}
 }
 
-// datagrams and streams answer what came by UDP and by TCP.
-func (r *resolver) datagrams(w dns.ResponseWriter, q *dns.Msg) {
+func (r *resolver) serveUDP(w dns.ResponseWriter, q *dns.Msg) {
 	size := dns.MinMsgSize
 	if opt := q.IsEdns0(); opt != nil {
 		size = min(max(size, int(opt.UDPSize())), maxAnswer)
 	}
-	r.serve(w, q, size)
+	r.serveQuery(w, q, size)
 }
 
-func (r *resolver) streams(w dns.ResponseWriter, q *dns.Msg) { r.serve(w, q, dns.MaxMsgSize) }
+func (r *resolver) serveTCP(w dns.ResponseWriter, q *dns.Msg) { r.serveQuery(w, q, dns.MaxMsgSize) }
 
-func (r *resolver) serve(w dns.ResponseWriter, q *dns.Msg, size int) {
+func (r *resolver) serveQuery(w dns.ResponseWriter, q *dns.Msg, size int) {
 	defer panics.Contain(panics.DNS, func(error) {
-		_ = w.WriteMsg(new(dns.Msg).SetRcode(q, dns.RcodeServerFailure)) // as below
+		_ = w.WriteMsg(new(dns.Msg).SetRcode(q, dns.RcodeServerFailure)) // see the WriteMsg below
 	})
 	r.slots <- struct{}{}
 	defer func() { <-r.slots }()
-	ctx, cancel := context.WithTimeout(r.ctx, questionTime)
+	ctx, cancel := context.WithTimeout(r.ctx, queryTimeout)
 	defer cancel()
-	m := r.answer(ctx, q)
+	m := r.answerQuery(ctx, q)
 	m.RecursionAvailable = true
 	if opt := q.IsEdns0(); opt != nil {
 		m.SetEdns0(maxAnswer, opt.Do())
 	}
 	m.Truncate(size)
-	_ = w.WriteMsg(m) // the guest has gone, or asks again
+	_ = w.WriteMsg(m) // the guest is gone, or will retry
 }
 
-// answer tells apart a name that does not exist, a name without such records, and
-// trouble: a mail server bounces what it takes for the first, and keeps what is the last.
-func (r *resolver) answer(ctx context.Context, q *dns.Msg) *dns.Msg {
+// answerQuery distinguishes a missing name, a name without such records, and a failure. A mail
+// server, for example, bounces mail in the first case and retries in the last.
+func (r *resolver) answerQuery(ctx context.Context, q *dns.Msg) *dns.Msg {
 	m := new(dns.Msg)
 	if q.Opcode != dns.OpcodeQuery || len(q.Question) != 1 {
 		return m.SetRcode(q, dns.RcodeNotImplemented)
@@ -81,10 +79,10 @@ func (r *resolver) answer(ctx context.Context, q *dns.Msg) *dns.Msg {
 	checks := opt != nil && opt.Do()
 	switch {
 	case asked.Qclass != dns.ClassINET || asked.Qtype == dns.TypeAXFR || asked.Qtype == dns.TypeIXFR:
-		return m.SetRcode(q, dns.RcodeRefused) // whole zones are not the guest's to have
+		return m.SetRcode(q, dns.RcodeRefused) // no zone transfers
 	case asked.Qtype == dns.TypeA && !checks:
-		// The host may know the name by other means than DNS, such as /etc/hosts. If it
-		// does not, it cannot say whether the name has records of other types.
+		// The host may know the name from other sources, such as /etc/hosts. If this lookup fails,
+		// only a name server can tell whether the name has other records.
 		found, err := r.host.LookupIPAddr(ctx, asked.Name)
 		if err != nil {
 			break
@@ -97,27 +95,26 @@ func (r *resolver) answer(ctx context.Context, q *dns.Msg) *dns.Msg {
 		}
 		return m
 	}
-	found, err := r.forward(ctx, q)
+	found, err := r.forwardQuery(ctx, q)
 	if err != nil {
 		return m.SetRcode(q, dns.RcodeServerFailure)
 	}
 	m.SetRcode(q, found.Rcode)
-	if asked.Qtype != dns.TypeAAAA || checks { // the guest has no way to IPv6 addresses outside
+	if asked.Qtype != dns.TypeAAAA || checks { // the guest has no IPv6 route to the outside
 		m.Answer = found.Answer
 	}
 	m.Ns = found.Ns
 	return m
 }
 
-// questions is the socket they come in on. Each that is read becomes a
-// goroutine, so none is read while as many are being answered as may be; the
-// socket's buffer holds some, and the guest asks again.
-type questions struct {
+// throttledPacketConn stops reading while all query slots are in use, because each query read
+// starts a goroutine. The socket buffers some queries, and the guest retries the others.
+type throttledPacketConn struct {
 	net.PacketConn
 	r *resolver
 }
 
-func (q questions) ReadFrom(p []byte) (int, net.Addr, error) {
+func (q throttledPacketConn) ReadFrom(p []byte) (int, net.Addr, error) {
 	q.r.slots <- struct{}{}
 	<-q.r.slots
 	return q.PacketConn.ReadFrom(p)
@@ -139,7 +136,6 @@ func (l boundedListener) Accept() (net.Conn, error) {
 	return &slotConn{Conn: c, release: sync.OnceFunc(func() { <-l.slots })}, nil
 }
 
-// slotConn gives its slot back when it is closed.
 type slotConn struct {
 	net.Conn
 	release func()

@@ -45,7 +45,7 @@ func TestTwoRestoresAtOnce(t *testing.T) {
 	if err := c.m.ReturnTo("web-0", "two"); err != nil {
 		t.Errorf("after the first: %v", err)
 	}
-	c.m.Manager.now = func() time.Time { return time.Now().Add(signTime) }
+	c.m.Manager.now = func() time.Time { return time.Now().Add(restoreSignTimeout) }
 	if err := c.m.ReturnTo("web-0", "one"); err != nil {
 		t.Errorf("after one that was interrupted: %v", err)
 	}
@@ -63,7 +63,7 @@ func TestRestoreWithoutItsRestart(t *testing.T) {
 	}
 	c.m.await(t, c.rig, "web-0", "up again", func(s Status) bool { return ready(s) && s.Launches == 2 })
 	c.expect(t, "now")
-	c.m.Manager.now = func() time.Time { return time.Now().Add(wishTime) }
+	c.m.Manager.now = func() time.Time { return time.Now().Add(restoreExpiry) }
 	if err := c.m.tidyOnce(); err != nil {
 		t.Fatal(err)
 	}

@@ -14,53 +14,53 @@ import (
 	"github.com/prometheus/procfs"
 )
 
-// templateLook is how often a Manager looks which templates it should have.
-const templateLook = 5 * time.Second
+// templateInterval is how often a Manager checks which templates it needs.
+const templateInterval = 5 * time.Second
 
-// Expect names all VMs that do not run here and may have to at short notice. The Manager
-// makes templates for them in the background, as it does for the VMs of Sync.
+// Expect sets the list of VMs that do not run here but may have to start at short notice. The
+// Manager makes templates for them in the background, as it does for the VMs of Sync.
 func (m *Manager) Expect(vms []VM) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	m.expected = slices.Clone(vms)
 }
 
-// TemplateFor says what a VM would start from now.
+// TemplateFor returns the kind of template that a VM would start from now.
 func (m *Manager) TemplateFor(vm VM) (Template, error) {
 	q, real := m.hyp.(*qemuHypervisor)
 	if !real {
 		return "", nil
 	}
-	accel, _ := q.accel()
-	t, err := q.takeTemplate(vm, accel)
+	accel, _ := q.accelerator()
+	t, err := q.openTemplate(vm, accel)
 	if t == nil {
 		return "", err
 	}
 	return t.of, t.close()
 }
 
-// takeTemplate opens the best template for a VM; nil: it boots. The caller closes it.
-func (q *qemuHypervisor) takeTemplate(vm VM, accel string) (*template, error) {
-	recipes, err := q.recipes(vm, accel)
+// openTemplate opens the best template for a VM, or returns nil. The caller closes it.
+func (q *qemuHypervisor) openTemplate(vm VM, accel string) (*template, error) {
+	recipes, err := q.templateRecipes(vm, accel)
 	if err != nil {
 		return nil, err
 	}
-	return q.templates.take(recipes)
+	return q.templates.openFirst(recipes)
 }
 
-// keepTemplates tends the templates until ctx ends, and drops them then.
-func (m *Manager) keepTemplates(ctx context.Context) {
+// maintainTemplates makes and drops templates until ctx ends, and then drops them all.
+func (m *Manager) maintainTemplates(ctx context.Context) {
 	q, real := m.hyp.(*qemuHypervisor)
 	if !real {
 		return
 	}
 	defer q.templates.close()
-	tick := time.NewTicker(templateLook)
+	tick := time.NewTicker(templateInterval)
 	defer tick.Stop()
 	isWanted := func(kind string) bool {
-		vms, _ := m.mayStart()
-		wanted, _ := q.recipesOfAll(vms) // the next look tells of the error
-		return slices.ContainsFunc(wanted, func(r recipe) bool { return r.kind == kind })
+		vms, _ := m.startableVMs()
+		wanted, _ := q.recipesOfAll(vms) // the next round reports the error
+		return slices.ContainsFunc(wanted, func(r templateRecipe) bool { return r.key == kind })
 	}
 	told := ""
 	for {
@@ -69,20 +69,20 @@ func (m *Manager) keepTemplates(ctx context.Context) {
 			return
 		case <-tick.C:
 		}
-		vms, known := m.mayStart()
+		vms, known := m.startableVMs()
 		if !known {
 			continue
 		}
 		wanted, err := q.recipesOfAll(vms)
-		if err = errors.Join(err, q.templates.tend(ctx, wanted, isWanted)); err != nil && err.Error() != told {
+		if err = errors.Join(err, q.templates.updateTemplates(ctx, wanted, isWanted)); err != nil && err.Error() != told {
 			told = err.Error()
-			m.log.Warn("some machines will start without a template", "error", err)
+			m.log.Warn("some VMs will start without a template", "error", err)
 		}
 	}
 }
 
-// mayStart lists the VMs that may be started here, the most urgent first.
-func (m *Manager) mayStart() (vms []VM, known bool) {
+// startableVMs lists the VMs that may be started here, most urgent first.
+func (m *Manager) startableVMs() (vms []VM, known bool) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	vms = slices.Clone(m.expected)
@@ -92,14 +92,14 @@ func (m *Manager) mayStart() (vms []VM, known bool) {
 	return slices.DeleteFunc(vms, func(vm VM) bool { return vm.Validate() != nil }), m.desired != nil && !m.draining
 }
 
-// recipesOfAll lists the templates of these VMs. Those of bases come first, as they serve
-// more machines. The error is of the VMs that are left out.
-func (q *qemuHypervisor) recipesOfAll(vms []VM) ([]recipe, error) {
-	accel, _ := q.accel()
-	by := map[Template][]recipe{}
+// recipesOfAll lists the templates for these VMs. Base templates come first, because they serve
+// more VMs. The error lists the VMs that were skipped.
+func (q *qemuHypervisor) recipesOfAll(vms []VM) ([]templateRecipe, error) {
+	accel, _ := q.accelerator()
+	by := map[Template][]templateRecipe{}
 	var errs []error
 	for _, vm := range vms {
-		recipes, err := q.recipes(vm, accel)
+		recipes, err := q.templateRecipes(vm, accel)
 		if err != nil {
 			errs = append(errs, fmt.Errorf("%s: %w", vm.ID, err))
 		}
@@ -120,12 +120,13 @@ func (*qemuHypervisor) hostMemory() (total, available uint64, err error) {
 		return 0, 0, err
 	}
 	if info.MemTotalBytes == nil || info.MemAvailableBytes == nil {
-		return 0, 0, errors.New("the kernel does not say how much memory is available")
+		return 0, 0, errors.New("the kernel does not report the available memory")
 	}
 	return *info.MemTotalBytes, *info.MemAvailableBytes, nil
 }
 
-// templatesInUse goes by the shims' sockets: a look at its lock could hinder a shim's start.
+// templatesInUse finds live shims by their sockets, because testing a lock could make a starting
+// shim fail.
 func (q *qemuHypervisor) templatesInUse() (map[string]uint64, error) {
 	entries, err := os.ReadDir(q.cfg.Dir)
 	if err != nil {

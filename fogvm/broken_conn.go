@@ -1,0 +1,76 @@
+package fogvm
+
+import (
+	"errors"
+	"io"
+	"net"
+	"os"
+	"sync"
+	"syscall"
+	"time"
+
+	"golang.org/x/sys/unix"
+)
+
+// A connection into a guest passes through a unix socket between the shim and the Manager. Such a
+// socket cannot signal a reset, so a client could mistake a VM's death for the end of a response.
+// The shim therefore marks a broken connection with one extra byte that carries a file descriptor.
+// It does so only if the Manager's version understands the mark.
+
+// markTimeout limits the wait for a client that does not read.
+const markTimeout = time.Second
+
+// anyFile provides the descriptor for the mark.
+var anyFile = sync.OnceValues(func() (*os.File, error) { return os.Open(os.DevNull) })
+
+// markBroken sends the mark. If that fails, the client sees a normal end of stream.
+func markBroken(c *net.UnixConn) {
+	file, err := anyFile()
+	if err != nil || c.SetWriteDeadline(time.Now().Add(markTimeout)) != nil {
+		return
+	}
+	_, _, _ = c.WriteMsgUnix([]byte{0}, unix.UnixRights(int(file.Fd())), nil) // the client may be gone
+}
+
+// markedConn is the Manager's end. After the mark, Read returns ECONNRESET.
+type markedConn struct {
+	*net.UnixConn
+	broken bool
+}
+
+// Read is not safe for concurrent use.
+func (c *markedConn) Read(p []byte) (int, error) {
+	if c.broken {
+		return 0, syscall.ECONNRESET
+	}
+	var with [64]byte
+	n, m, _, _, err := c.ReadMsgUnix(p, with[:])
+	if errors.Is(err, io.EOF) {
+		return 0, io.EOF // readers compare with ==
+	}
+	if m == 0 {
+		return max(n, 0), err // unlike Read, ReadMsgUnix may return -1 with an error
+	}
+	c.broken = true
+	messages, err := unix.ParseSocketControlMessage(with[:m])
+	for i := range messages {
+		files, _ := unix.ParseUnixRights(&messages[i]) // none for other message types
+		for _, fd := range files {
+			unix.Close(fd)
+		}
+	}
+	if n--; n > 0 && err == nil {
+		return n, nil
+	}
+	return max(n, 0), syscall.ECONNRESET
+}
+
+// abortConn closes a connection, and marks it as broken if the other side understands the mark.
+func abortConn(c net.Conn) {
+	if l, ok := c.(*lineConn); ok && l.marks.CompareAndSwap(true, false) {
+		if u, ok := l.Conn.(*net.UnixConn); ok {
+			markBroken(u)
+		}
+	}
+	c.Close()
+}

@@ -1,0 +1,84 @@
+package fogvm
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"time"
+)
+
+// Before a release the volumes are copied while the old program runs. The final copy captures the
+// program's later writes: QEMU stays paused after the guest's shutdown, and copies the changed
+// blocks.
+
+// finalCopyTimeout limits the final copy, during which the app is down.
+const finalCopyTimeout = 10 * time.Second
+
+// finalCopy is a request for a final copy.
+type finalCopy struct {
+	ask  shimRequest
+	done chan shimReply // buffered
+}
+
+func (l *finalCopy) replyError(err error) { l.done <- shimReply{Error: err.Error()} }
+
+// requestFinalCopy makes the next stop take a final copy. The channel delivers the result. It
+// delivers nothing if a stop is already under way, or if the VM exits on its own.
+func (s *shim) requestFinalCopy(r shimRequest) <-chan shimReply {
+	last := &finalCopy{ask: r, done: make(chan shimReply, 1)}
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	s.finalCopy = last
+	return last.done
+}
+
+// pauseOnShutdown makes QEMU (6.0 or later) stay after the guest's shutdown, which closes halted.
+func (m *qemuProcess) pauseOnShutdown() (halted <-chan struct{}, err error) {
+	there := make(chan struct{})
+	m.mu.Lock()
+	m.halted = there
+	m.mu.Unlock()
+	ctx, cancel := context.WithTimeout(context.Background(), pauseTimeout)
+	defer cancel()
+	return there, m.qmp.executeWith(ctx, "set-action", map[string]any{"shutdown": "pause"}, nil)
+}
+
+var errFrozen = errors.New("the VM is about to end")
+
+// checkNotFrozen returns nil while the guest may still run.
+func (m *qemuProcess) checkNotFrozen() error {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	if m.frozen {
+		return errFrozen
+	}
+	return nil
+}
+
+// finalCopyStep returns the stop step that makes the final copy. It pauses a guest that has not
+// shut down in time, so the copy has the final content in that case too.
+func (s *shim) finalCopyStep(m *qemuProcess, last *finalCopy) stopStep {
+	over := make(chan struct{})
+	return stopStep{"last copy", func() error {
+		defer close(over)
+		ctx, cancel := context.WithTimeout(context.Background(), finalCopyTimeout)
+		defer cancel()
+		m.mu.Lock()
+		m.frozen = true
+		m.mu.Unlock()
+		err := m.qmp.execute(ctx, "stop")
+		if err == nil && !m.tracksChangesSince(last.ask.Since) {
+			err = errors.New("QEMU has no record of the changes since the previous copy")
+		}
+		var reply shimReply
+		if err == nil {
+			reply.Whole, err = s.writeCopy(ctx, m, last.ask)
+		}
+		if err != nil {
+			err = fmt.Errorf("the last copy of the volumes: %w", err)
+			reply.Error = err.Error()
+		}
+		last.done <- reply
+		return err
+	}, finalCopyTimeout + time.Second, over}
+}
