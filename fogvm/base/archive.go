@@ -11,17 +11,17 @@ import (
 	"strings"
 )
 
-// archiveKeys are the public keys of Debian's archive. They come along because
-// the keyrings of some releases lack those of newer ones.
+// archiveKeys are the public keys of Debian's archive. They are embedded because the keyrings of
+// some releases lack the keys of newer ones.
 //
 //go:embed keys/debian-archive-keyring.gpg
 var archiveKeys []byte
 
-// writeKeys puts the archive's keys where apt reads them, also as another user. As
-// root that is in dir, which apt reads as root.
+// writeKeys writes the archive's keys where apt can read them: below dir if we are root, otherwise
+// in the system's temporary folder.
 func writeKeys(dir string, root bool) (path string, remove func() error, err error) {
 	if !root {
-		dir = "" // the user's own folders may be closed to the users of a namespace
+		dir = "" // the users of a namespace may be unable to enter our folders
 	}
 	dir, err = os.MkdirTemp(dir, "formation-keys-")
 	if err != nil {
@@ -38,17 +38,16 @@ func writeKeys(dir string, root bool) (path string, remove func() error, err err
 	return path, func() error { return os.RemoveAll(dir) }, nil
 }
 
-// snapshot is the time in the address of an archive as it was then, which
-// snapshot.debian.org and its copies have.
-var snapshot = regexp.MustCompile(`/[0-9]{8}T[0-9]{6}Z(/|$)`)
+// snapshotTime matches the timestamp in a URL of snapshot.debian.org or one of its mirrors.
+var snapshotTime = regexp.MustCompile(`/[0-9]{8}T[0-9]{6}Z(/|$)`)
 
-// sources are the lines of sources.list that the base is made from. Signed-By
-// makes apt believe the given keys alone, whatever this machine trusts.
-func sources(o Options, keys string) []string {
+// aptSources returns the lines of sources.list for the base. With signed-by, apt trusts only the
+// given keys, regardless of the host's keys.
+func aptSources(o Options, keys string) []string {
 	line := func(mirror, suite string) string {
 		options := "signed-by=" + keys
-		if snapshot.MatchString(mirror) {
-			// The statements of an old archive have expired.
+		if snapshotTime.MatchString(mirror) {
+			// The Release files of an old snapshot have expired.
 			options += " check-valid-until=no"
 		}
 		return "deb [" + options + "] " + mirror + " " + suite + " main"
@@ -59,13 +58,13 @@ func sources(o Options, keys string) []string {
 // DefaultSecurityMirror serves the security updates of every suite.
 const DefaultSecurityMirror = "http://deb.debian.org/debian-security"
 
-// securityMirror finds the security archive that belongs to a mirror. A snapshot
-// has one of the same time; other mirrors may have one beside them.
+// securityMirror returns the security archive that belongs to a mirror. A snapshot has one with the
+// same timestamp; other mirrors may have one at MIRROR-security.
 func securityMirror(ctx context.Context, mirror, suite string) string {
 	if mirror == DefaultMirror {
 		return DefaultSecurityMirror
 	}
-	if at := snapshot.FindStringIndex(mirror); at != nil && strings.HasSuffix(mirror[:at[0]], "/debian") {
+	if at := snapshotTime.FindStringIndex(mirror); at != nil && strings.HasSuffix(mirror[:at[0]], "/debian") {
 		return mirror[:at[0]] + "-security" + mirror[at[0]:]
 	}
 	beside := mirror + "-security"

@@ -34,7 +34,7 @@ func TestSecurityMirror(t *testing.T) {
 }
 
 func TestSources(t *testing.T) {
-	got := sources(Options{
+	got := aptSources(Options{
 		Suite:  "bookworm",
 		Mirror: "http://snapshot.debian.org/archive/debian/20250520T000000Z", SecurityMirror: "http://mirror.example/sec",
 	}, "/k.gpg")
@@ -104,7 +104,7 @@ func TestAptBelievesDebiansKeysAlone(t *testing.T) {
 				-o Dir::Etc::TrustedParts="$0/apt/trusted.gpg.d" -o Dir::State="$0/apt" -o Dir::State::Lists="$0/apt/lists" \
 				-o Dir::Cache="$0/apt/cache" -o APT::Architecture=amd64 -o APT::Sandbox::User=root -o Acquire::Languages=none -o Acquire::Check-Valid-Until=true -o Acquire::Check-Date=true \
 				-o APT::Update::Error-Mode=any -o Acquire::http::Proxy=DIRECT`,
-			sources(Options{Suite: "bookworm", Mirror: server.URL + "/" + tt.place}, tt.keys)[0])
+			aptSources(Options{Suite: "bookworm", Mirror: server.URL + "/" + tt.place}, tt.keys)[0])
 		if (err == nil) != (tt.want == "") || !strings.Contains(out, tt.want) {
 			t.Errorf("%s: %v, want %q:\n%s", tt.name, err, tt.want, out)
 		}

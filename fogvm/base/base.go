@@ -1,20 +1,17 @@
-// Package base makes the base that packs build on: a Debian root file system
-// with OpenSSH, a kernel, its modules, and the few of them that a guest must
-// load before it can see its disks.
+// Package base makes the base that packs build on: a Debian root file system with OpenSSH, a
+// kernel, its modules, and the few modules that a guest must load before it can see its disks.
 //
-// Guaranteed: what is installed was verified by apt against the archive's keys,
-// which are in the folder keys, whatever else this machine trusts; two builds with the same Epoch, key and archive content give the same CID;
-// nothing of the building machine (names, addresses, host keys, logs, caches,
-// device nodes) is in the images. A cancelled build ends mmdebstrap and lets it
-// undo its mounts; so does a killed one, and the next build with the same WorkDir
-// removes its files.
+// Guarantees:
+//   - apt verifies everything against the archive's keys in the folder keys, and no others.
+//   - Two builds with the same Epoch, key and archive content give the same CID.
+//   - The images contain no names, addresses, host keys, logs, caches or device nodes of the host.
+//   - If a build is cancelled or killed, mmdebstrap ends and undoes its mounts. The next build with
+//     the same WorkDir removes the files of a killed one.
 //
-// Not guaranteed: that the archive still serves tomorrow what it serves today.
-// A base rebuilt after a security update is another base with another CID, and
-// its package list says what differs.
+// Not guaranteed: that the archive's content stays the same. A base rebuilt after a security update
+// has another CID, and its package list shows the differences.
 //
-// It needs mmdebstrap and squashfs-tools 4.5, as root or as a user who may make
-// user namespaces.
+// Building needs mmdebstrap, squashfs-tools 4.5, and root or the right to create user namespaces.
 package base
 
 import (
@@ -44,34 +41,32 @@ const (
 
 // Store is where a finished base goes. *store.Store satisfies it.
 type Store interface {
-	// AddImage chunks the file at path and takes it over.
+	// AddImage chunks the file at path and takes ownership of it.
 	AddImage(ctx context.Context, path, kind, format string) (store.Entry, error)
 	PutBase(ctx context.Context, b store.Base, key ed25519.PrivateKey) (cid.Cid, error)
 }
 
-// Options say what to build. Only WorkDir, and Store and Key for Build, are
-// required.
+// Options configure a build. Only WorkDir is required, and for Build also Store and Key.
 type Options struct {
 	Name   string // "debian:12"
 	Suite  string // "bookworm"
-	Arch   string // Debian architecture, this machine's by default
+	Arch   string // Debian architecture; default: the host's
 	Mirror string // of the main archive; the guest's own sources always name the public one
 
 	// SecurityMirror serves SUITE-security. By default it is the one that belongs to
 	// Mirror, where there is one, else DefaultSecurityMirror.
 	SecurityMirror string
 
-	// Epoch is every file's time. Zero means SOURCE_DATE_EPOCH of the
-	// environment, else the date of the suite's last point release, asked from
-	// the mirror, so that it does not move from day to day.
+	// Epoch is the time of every file. Zero means the environment's SOURCE_DATE_EPOCH or, without
+	// that, the mirror's date for the suite's last point release, which is stable from day to day.
 	Epoch time.Time
 
-	// WorkDir is scratch on a disk with 1 GiB free. It must exist; Build makes a
-	// folder base-* there and removes it, and those of builds that were killed.
+	// WorkDir is an existing scratch folder with 1 GiB free. Build works in a subfolder base-*, and
+	// removes it afterwards, as well as those of killed builds.
 	WorkDir string
 	Store   Store
 	Key     ed25519.PrivateKey // signs the base
-	Out     io.Writer          // progress lines; nil is silence
+	Out     io.Writer          // progress lines; may be nil
 
 	lock *os.File // of the work folder, for mmdebstrap to hold; may be nil
 }
@@ -91,7 +86,7 @@ func Build(ctx context.Context, o Options) (_ cid.Cid, _ *store.Base, err error)
 	if o.Store == nil || len(o.Key) != ed25519.PrivateKeySize {
 		return cid.Undef, nil, errors.New("base: a store and a signing key are needed")
 	}
-	if err := o.fill(); err != nil {
+	if err := o.fillDefaults(); err != nil {
 		return cid.Undef, nil, err
 	}
 	work, err := newWorkDir(ctx, o.WorkDir)
@@ -100,11 +95,11 @@ func Build(ctx context.Context, o Options) (_ cid.Cid, _ *store.Base, err error)
 	}
 	defer func() { err = errors.Join(err, work.remove()) }()
 	o.lock = work.lock
-	a, err := assemble(ctx, o, work.path)
+	a, err := assembleArtefacts(ctx, o, work.path)
 	if err != nil {
 		return cid.Undef, nil, err
 	}
-	return put(ctx, o, a)
+	return storeArtefacts(ctx, o, a)
 }
 
 // Assemble makes the files of a base in dir, which must exist, and stores
@@ -113,13 +108,13 @@ func Assemble(ctx context.Context, o Options, dir string) (*Artefacts, error) {
 	if o.WorkDir == "" {
 		o.WorkDir = dir
 	}
-	if err := o.fill(); err != nil {
+	if err := o.fillDefaults(); err != nil {
 		return nil, err
 	}
-	return assemble(ctx, o, dir)
+	return assembleArtefacts(ctx, o, dir)
 }
 
-func put(ctx context.Context, o Options, a *Artefacts) (cid.Cid, *store.Base, error) {
+func storeArtefacts(ctx context.Context, o Options, a *Artefacts) (cid.Cid, *store.Base, error) {
 	b := store.Base{
 		Name: o.Name, Arch: o.Arch,
 		KernelVersion: a.KernelVersion, Packages: a.Packages, Provenance: a.Provenance,
@@ -133,7 +128,7 @@ func put(ctx context.Context, o Options, a *Artefacts) (cid.Cid, *store.Base, er
 		{&b.Modules, a.Modules, "modules", "squashfs"},
 		{&b.Rootfs, a.Rootfs, "rootfs", "squashfs"},
 	} {
-		o.say("storing %s", part.kind)
+		o.printProgress("storing %s", part.kind)
 		entry, err := o.Store.AddImage(ctx, part.path, part.kind, part.format)
 		if err != nil {
 			return cid.Undef, nil, fmt.Errorf("base: store %s: %w", part.kind, err)
@@ -148,7 +143,7 @@ func put(ctx context.Context, o Options, a *Artefacts) (cid.Cid, *store.Base, er
 	return c, &b, nil
 }
 
-func (o *Options) fill() error {
+func (o *Options) fillDefaults() error {
 	if o.WorkDir == "" {
 		return errors.New("base: no work folder")
 	}
@@ -180,12 +175,12 @@ func (o *Options) fill() error {
 	return nil
 }
 
-func (o *Options) say(format string, args ...any) {
-	// A progress line that cannot be shown is no reason to give up the build.
+func (o *Options) printProgress(format string, args ...any) {
+	// A failed progress line must not fail the build.
 	_, _ = fmt.Fprintf(o.Out, "base: "+format+"\n", args...)
 }
 
-func assemble(ctx context.Context, o Options, dir string) (*Artefacts, error) {
+func assembleArtefacts(ctx context.Context, o Options, dir string) (*Artefacts, error) {
 	if o.Epoch.IsZero() {
 		epoch, err := releaseDate(ctx, o.Mirror, o.Suite)
 		if err != nil {
@@ -202,16 +197,16 @@ func assemble(ctx context.Context, o Options, dir string) (*Artefacts, error) {
 		Modules: filepath.Join(dir, "modules.sqfs"),
 		Rootfs:  filepath.Join(dir, "rootfs.sqfs"),
 	}
-	o.say("bootstrapping %s (%s) from %s: a minute or two", o.Suite, o.Arch, o.Mirror)
-	side, err := bootstrap(ctx, o, dir, a.Rootfs)
+	o.printProgress("bootstrapping %s (%s) from %s: a minute or two", o.Suite, o.Arch, o.Mirror)
+	side, err := runBootstrap(ctx, o, dir, a.Rootfs)
 	if err != nil {
 		return nil, err
 	}
 	defer os.RemoveAll(side.dir)
-	if err := a.describe(o, side); err != nil {
+	if err := a.fillFromNotes(o, side); err != nil {
 		return nil, err
 	}
-	o.say("kernel %s", a.KernelVersion)
+	o.printProgress("kernel %s", a.KernelVersion)
 	if err := os.Rename(filepath.Join(side.dir, "tree/boot/vmlinuz-"+a.KernelVersion), a.Kernel); err != nil {
 		return nil, fmt.Errorf("base: kernel image: %w", err)
 	}
@@ -222,15 +217,15 @@ func assemble(ctx context.Context, o Options, dir string) (*Artefacts, error) {
 	if err := writeInitrd(a.Initrd, modules); err != nil {
 		return nil, err
 	}
-	o.say("packing the kernel's modules")
+	o.printProgress("packing the kernel's modules")
 	if err := packModules(ctx, o.Epoch, side.dir, a.KernelVersion, a.Modules); err != nil {
 		return nil, err
 	}
 	return a, nil
 }
 
-// describe fills in what the customize step wrote down.
-func (a *Artefacts) describe(o Options, side *sideTree) error {
+// fillFromNotes copies the notes of the customize hook into a.
+func (a *Artefacts) fillFromNotes(o Options, side *sideTree) error {
 	read := func(name string) string { return strings.TrimSpace(side.notes[name]) }
 	a.KernelVersion, a.RootfsFiles = read("release"), side.files
 	if a.KernelVersion == "" || filepath.Base(a.KernelVersion) != a.KernelVersion {

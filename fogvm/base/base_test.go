@@ -80,7 +80,7 @@ func TestSplit(t *testing.T) {
 	})
 	side := &sideTree{dir: t.TempDir(), notes: map[string]string{}}
 	var out bytes.Buffer
-	if err := split(bytes.NewReader(in), epoch, &out, side); err != nil {
+	if err := splitTree(bytes.NewReader(in), epoch, &out, side); err != nil {
 		t.Fatal(err)
 	}
 	var names []string
@@ -118,13 +118,13 @@ func TestSplitRefuses(t *testing.T) {
 		{name: "./.formation/tree/link", kind: tar.TypeLink, link: "/etc/shadow"},
 	} {
 		side := &sideTree{dir: t.TempDir(), notes: map[string]string{}}
-		if err := split(bytes.NewReader(makeTar(t, []entry{e})), epoch, io.Discard, side); !errors.Is(err, errBadTree) {
+		if err := splitTree(bytes.NewReader(makeTar(t, []entry{e})), epoch, io.Discard, side); !errors.Is(err, errBadTree) {
 			t.Errorf("%s: %v, want errBadTree", e.name, err)
 		}
 	}
 	whole := makeTar(t, []entry{{name: "./a", kind: tar.TypeReg, body: strings.Repeat("x", 4096)}})
 	side := &sideTree{dir: t.TempDir(), notes: map[string]string{}}
-	if err := split(bytes.NewReader(whole[:2000]), epoch, io.Discard, side); err == nil {
+	if err := splitTree(bytes.NewReader(whole[:2000]), epoch, io.Discard, side); err == nil {
 		t.Error("a tree cut short passed")
 	}
 }
@@ -253,7 +253,7 @@ func TestTail(t *testing.T) {
 	}
 	_, _ = io.WriteString(log, "E: the real")
 	_, _ = io.WriteString(log, " reason\nlast")
-	if !log.failed() || !strings.HasSuffix(log.String(), "E: the real reason\nlast") {
+	if !log.hasError() || !strings.HasSuffix(log.String(), "E: the real reason\nlast") {
 		t.Errorf("tail:\n%s", log)
 	}
 	if n := strings.Count(log.String(), "\n"); n > tailLines {

@@ -24,17 +24,16 @@ var setupHook string
 //go:embed customize.sh
 var customizeHook string
 
-// packages beyond minbase: what a guest's first minute needs. sshd and its
-// keys, the agent's network set-up, sudo for USER, TLS roots for apt and git,
-// module loading on demand, ping to see what is wrong, and systemd for INIT systemd.
-// rsync is also lent to container images that have none.
-// udev, logind and D-Bus come with the packages that need them: no guest's hardware
-// changes, and going through it takes longer than the rest of the boot.
+// packages are installed in addition to minbase: sshd, iproute2 for the agent's network set-up,
+// sudo for USER, TLS roots for apt and git, kmod to load modules on demand, ping for debugging, and
+// systemd for INIT systemd. rsync is also lent to container images that lack it.
+//
+// udev, logind and D-Bus are installed only with packages that need them. A guest's hardware never
+// changes, and scanning it takes longer than the rest of the boot.
 const packages = "openssh-server,iproute2,sudo,ca-certificates,kmod,iputils-ping,rsync,systemd,systemd-sysv"
 
-// mmdebstrapArgs is the command line that writes the tree as a tar to stdout.
-// The hooks are passed by content: in unshare mode the files of the calling
-// user need not be readable.
+// mmdebstrapArgs returns the arguments that write the tree to stdout as a tar stream. The hooks are
+// passed as text, because in unshare mode the caller's files may be unreadable.
 func mmdebstrapArgs(o Options, root bool, keys string) []string {
 	mode := "unshare"
 	if root {
@@ -54,12 +53,12 @@ func mmdebstrapArgs(o Options, root bool, keys string) []string {
 		"--customize-hook=" + customizeHook,
 		o.Suite, "-",
 	}
-	return append(args, sources(o, keys)...)
+	return append(args, aptSources(o, keys)...)
 }
 
-// bootstrap runs mmdebstrap, streams its tree through the splitter, and leaves
-// the root file system as a squashfs image at rootfs.
-func bootstrap(ctx context.Context, o Options, dir, rootfs string) (_ *sideTree, err error) {
+// runBootstrap runs mmdebstrap, splits its tree, and writes the root file system to rootfs as a
+// squashfs image.
+func runBootstrap(ctx context.Context, o Options, dir, rootfs string) (_ *sideTree, err error) {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
 	root := os.Geteuid() == 0
@@ -74,17 +73,17 @@ func bootstrap(ctx context.Context, o Options, dir, rootfs string) (_ *sideTree,
 	if root {
 		cmd.Env = append(cmd.Env, "TMPDIR="+dir)
 	}
-	gently(cmd)
+	cancelWithSIGTERM(cmd)
 	runtime.LockOSThread()
 	defer runtime.UnlockOSThread()
-	cmd.SysProcAttr = dieWith()
+	cmd.SysProcAttr = parentDeathAttr()
 	if o.lock != nil {
 		cmd.ExtraFiles = []*os.File{o.lock}
 	}
 	log := &tail{progress: func(line string) {
 		// "I: installing essential packages...": the steps that take time.
 		if step, ok := strings.CutPrefix(line, "I: "); ok && strings.HasSuffix(step, "...") && !strings.Contains(step, "/") {
-			o.say("%s", strings.TrimSuffix(step, "..."))
+			o.printProgress("%s", strings.TrimSuffix(step, "..."))
 		}
 	}}
 	cmd.Stderr = log
@@ -101,17 +100,17 @@ func bootstrap(ctx context.Context, o Options, dir, rootfs string) (_ *sideTree,
 	}
 	err = cmd.Wait()
 	switch {
-	case splitErr != nil && (errors.Is(splitErr, errBadTree) || err == nil || ctx.Err() != nil && !log.failed()):
+	case splitErr != nil && (errors.Is(splitErr, errBadTree) || err == nil || ctx.Err() != nil && !log.hasError()):
 		return nil, fmt.Errorf("base: %w", splitErr)
 	case err != nil:
-		return nil, fmt.Errorf("base: mmdebstrap: %w; it said:\n%s", err, log)
+		return nil, fmt.Errorf("base: mmdebstrap: %w; its output:\n%s", err, log)
 	}
 	return side, nil
 }
 
-// gently makes cancellation a SIGTERM, so that the command removes its mounts
-// and files, with a SIGKILL half a minute later.
-func gently(cmd *exec.Cmd) {
+// cancelWithSIGTERM lets a cancelled command remove its mounts and files. SIGKILL follows after 30
+// s.
+func cancelWithSIGTERM(cmd *exec.Cmd) {
 	cmd.Cancel = func() error { return cmd.Process.Signal(syscall.SIGTERM) }
 	cmd.WaitDelay = 30 * time.Second
 }
@@ -147,8 +146,8 @@ func (t *tail) String() string {
 	return strings.TrimRight(strings.Join(t.lines, "\n")+"\n"+string(t.partial), "\n")
 }
 
-// failed says whether mmdebstrap itself reported an error.
-func (t *tail) failed() bool {
+// hasError reports whether mmdebstrap itself reported an error.
+func (t *tail) hasError() bool {
 	for _, line := range t.lines {
 		if strings.HasPrefix(line, "E: ") {
 			return true
@@ -161,8 +160,8 @@ func (t *tail) failed() bool {
 // first few hundred bytes.
 const maxRelease = 64 << 10
 
-// releaseDate asks the mirror when the suite was last published. The answer only
-// becomes file times: what is installed is verified by apt.
+// releaseDate asks the mirror when the suite was last published. The answer is not verified,
+// because it is used only for file times.
 func releaseDate(ctx context.Context, mirror, suite string) (time.Time, error) {
 	ctx, cancel := context.WithTimeout(ctx, 30*time.Second)
 	defer cancel()

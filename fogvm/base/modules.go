@@ -13,10 +13,9 @@ import (
 	"github.com/u-root/u-root/pkg/cpio"
 )
 
-// drivers are loaded by the guest before its root is mounted: the bus, disk,
-// network, control channel and entropy of the machine fogvm describes, the file
-// systems of the root, and the power button. All else is loaded on demand from
-// the mounted modules.
+// drivers are the modules that the guest loads before it mounts its root: the VM's bus, disk,
+// network, control channel, entropy source and power button, and the root's file systems. Other
+// modules are loaded on demand.
 var drivers = []string{
 	"virtio_ring", "virtio", "virtio_pci", "virtio_blk", "virtio_net",
 	"virtio_console", "virtio_rng", "squashfs", "overlay", "button", "evdev",
@@ -43,8 +42,8 @@ func checkConfig(file string) error {
 	return nil
 }
 
-// moduleIndex is a kernel's modules.dep and modules.builtin. Names are as
-// modprobe sees them: "-" and "_" are one.
+// moduleIndex is a kernel's modules.dep and modules.builtin. As in modprobe, "-" in a name equals
+// "_".
 type moduleIndex struct {
 	file    map[string]string   // name → path below the release's folder
 	needs   map[string][]string // name → names, in no useful order
@@ -85,9 +84,8 @@ func parseModules(dep, builtin io.Reader) (*moduleIndex, error) {
 	return ix, nil
 }
 
-// loadOrder gives the files of wanted and all they need, each after what it
-// needs. modules.dep lists a module's whole closure, but in no order that can be
-// relied on, so the order is found here.
+// loadOrder returns the files of wanted and their dependencies, dependencies first. modules.dep
+// lists all of a module's dependencies, but in no reliable order.
 func (ix *moduleIndex) loadOrder(wanted []string) ([]string, error) {
 	var order []string
 	const visiting, done = 1, 2
@@ -122,9 +120,9 @@ func (ix *moduleIndex) loadOrder(wanted []string) ([]string, error) {
 	return order, nil
 }
 
-// writeInitrd writes the newc archive that follows the guest's own in an
-// initramfs: /lib/modules/NAME.ko, and /lib/modules/load with one absolute path
-// a line in load order. Its bytes depend on the modules alone.
+// writeInitrd writes the newc archive that follows the agent's archive in an initramfs. It contains
+// /lib/modules/NAME.ko, and /lib/modules/load with one absolute path per line, in load order. Its
+// bytes depend only on the modules.
 func writeInitrd(image, release string) error {
 	dep, err := os.Open(filepath.Join(release, "modules.dep"))
 	if err != nil {

@@ -20,17 +20,17 @@ import (
 	"github.com/formthefog/formation/store"
 )
 
-// errBadTree marks what the splitter itself refuses, as opposed to a stream that
-// broke because the bootstrap failed.
+// errBadTree marks a tree that splitTree rejects, as opposed to a stream that a failed bootstrap
+// cut off.
 var errBadTree = errors.New("unexpected bootstrap tree")
 
-// sideDir is where the customize hook puts what is not root file system.
+// sideDir is where the customize hook puts the files that do not belong in the root file system.
 const sideDir = ".formation"
 
 // maxNote bounds one of the hook's notes.
 const maxNote = 1 << 20
 
-// sideTree is what left the tree beside the root file system.
+// sideTree is the content of sideDir.
 type sideTree struct {
 	dir   string            // holds tree/boot and tree/lib/modules
 	notes map[string]string // small files of sideDir: release, packages, …
@@ -45,7 +45,7 @@ func squashRootfs(ctx context.Context, epoch time.Time, tree io.Reader, dir, ima
 		return nil, err
 	}
 	cmd := exec.CommandContext(ctx, "mksquashfs", append([]string{"-", image, "-tar", "-noappend", "-exports"}, squashArgs(epoch)...)...)
-	gently(cmd)
+	cancelWithSIGTERM(cmd)
 	log := &tail{}
 	cmd.Stdout, cmd.Stderr = log, log
 	in, err := cmd.StdinPipe()
@@ -56,25 +56,24 @@ func squashRootfs(ctx context.Context, epoch time.Time, tree io.Reader, dir, ima
 		return nil, fmt.Errorf("mksquashfs: %w (install squashfs-tools 4.5 or newer)", err)
 	}
 	files := sha256.New()
-	splitErr := split(tree, epoch, io.MultiWriter(files, in), side)
+	splitErr := splitTree(tree, epoch, io.MultiWriter(files, in), side)
 	side.files = files.Sum(nil)
 	closeErr := in.Close()
 	if err := cmd.Wait(); err != nil {
-		return nil, errors.Join(splitErr, fmt.Errorf("mksquashfs: %w; it said:\n%s", err, log))
+		return nil, errors.Join(splitErr, fmt.Errorf("mksquashfs: %w; its output:\n%s", err, log))
 	}
 	return side, errors.Join(splitErr, closeErr)
 }
 
-// squashArgs are the options of every image here: zstd at the level of layers,
-// no fragments so that a changed file changes only its own blocks, one time for all.
+// squashArgs returns the options for every image: zstd at the same level as layers, one time for
+// all files, and no fragments, so that a changed file changes only its own blocks.
 func squashArgs(epoch time.Time) []string {
 	at := strconv.FormatInt(epoch.Unix(), 10)
 	return []string{"-comp", "zstd", "-Xcompression-level", "9", "-no-fragments", "-all-time", at, "-mkfs-time", at, "-no-progress", "-quiet"}
 }
 
-// split copies the root file system's entries from r to w, without what would
-// differ from build to build, and the rest into side.
-func split(r io.Reader, epoch time.Time, w io.Writer, side *sideTree) error {
+// splitTree copies the root file system's reproducible entries from r to w, and sideDir into side.
+func splitTree(r io.Reader, epoch time.Time, w io.Writer, side *sideTree) error {
 	in, out := tar.NewReader(r), tar.NewWriter(w)
 	for {
 		hdr, err := in.Next()
@@ -87,10 +86,10 @@ func split(r io.Reader, epoch time.Time, w io.Writer, side *sideTree) error {
 		name := path.Clean("/" + hdr.Name)[1:]
 		switch {
 		case name == sideDir || strings.HasPrefix(name, sideDir+"/"):
-			if err := side.add(strings.TrimPrefix(name, sideDir), hdr, in); err != nil {
+			if err := side.addEntry(strings.TrimPrefix(name, sideDir), hdr, in); err != nil {
 				return err
 			}
-		case leftOut(name, hdr):
+		case isLeftOut(name, hdr):
 		default:
 			if err := copyEntry(out, hdr, in, name, epoch); err != nil {
 				return fmt.Errorf("root file system: %s: %w", name, err)
@@ -110,7 +109,7 @@ func copyEntry(out *tar.Writer, hdr *tar.Header, in io.Reader, name string, epoc
 	h.PAXRecords = nil
 	h.Format = tar.FormatUnknown
 	for key, value := range hdr.PAXRecords {
-		if strings.HasPrefix(key, "SCHILY.xattr.") { // file capabilities, as ping's
+		if strings.HasPrefix(key, "SCHILY.xattr.") { // file capabilities, for example ping's
 			if h.PAXRecords == nil {
 				h.PAXRecords = map[string]string{}
 			}
@@ -125,9 +124,8 @@ func copyEntry(out *tar.Writer, hdr *tar.Header, in io.Reader, name string, epoc
 	return err
 }
 
-// leftOut says what of the bootstrap is state of the build, or is made anew at
-// every boot, and so has no place in an image.
-func leftOut(name string, hdr *tar.Header) bool {
+// isLeftOut reports whether an entry is build state, or is recreated at every boot.
+func isLeftOut(name string, hdr *tar.Header) bool {
 	for _, dir := range []string{"dev", "run", "tmp", "proc", "sys"} {
 		if strings.HasPrefix(name, dir+"/") {
 			return true
@@ -135,7 +133,7 @@ func leftOut(name string, hdr *tar.Header) bool {
 	}
 	for _, dir := range []string{"var/log", "var/tmp", "var/cache/apt", "var/lib/apt/lists", "var/cache/ldconfig"} {
 		if strings.HasPrefix(name, dir+"/") {
-			// Folders, and empty files such as wtmp, wait for their writers.
+			// Keep folders and empty files such as wtmp, which programs expect.
 			return hdr.Typeflag != tar.TypeDir && hdr.Size > 0
 		}
 	}
@@ -149,10 +147,9 @@ func leftOut(name string, hdr *tar.Header) bool {
 	return path.Dir(name) == "var/cache/debconf" && strings.HasSuffix(name, "-old")
 }
 
-// add files one entry under sideDir: small files at its top are notes, the
-// kernel's tree goes to disk. The tree comes from a .deb and is not trusted to
-// stay inside its folder.
-func (s *sideTree) add(rel string, hdr *tar.Header, r io.Reader) error {
+// addEntry stores one entry of sideDir. Files at its top become notes; the kernel's tree goes to
+// disk. That tree comes from a .deb, so its paths are checked.
+func (s *sideTree) addEntry(rel string, hdr *tar.Header, r io.Reader) error {
 	rel = strings.TrimPrefix(rel, "/")
 	if rel == "" {
 		return nil
@@ -207,9 +204,9 @@ func packModules(ctx context.Context, epoch time.Time, side, release, image stri
 	}
 	args := append([]string{top, image, "-noappend", "-all-root"}, squashArgs(epoch)...)
 	cmd := exec.CommandContext(ctx, "mksquashfs", args...)
-	gently(cmd)
+	cancelWithSIGTERM(cmd)
 	if out, err := cmd.CombinedOutput(); err != nil {
-		return fmt.Errorf("base: mksquashfs: %w; it said:\n%s", err, out)
+		return fmt.Errorf("base: mksquashfs: %w; its output:\n%s", err, out)
 	}
 	return nil
 }

@@ -1,10 +1,9 @@
-// Package boottime is the clock by which a node waits: time since the machine
-// started, suspension included (CLOCK_BOOTTIME). Leases, timeouts and delays are
-// durations of it. The wall clock, which people and time servers set, decides
-// none of them; and Go's monotonic clock stands still while a machine sleeps.
+// Package boottime provides the time since the host booted, including suspension (CLOCK_BOOTTIME).
+// Leases, timeouts and delays use this clock. The wall clock is unsuitable because people and time
+// servers set it, and Go's monotonic clock stops while the host is suspended.
 //
-// Not guaranteed: that times of two boots, or of two machines, compare; and that
-// a virtual machine's clock runs on while its host holds it.
+// Times from different boots or hosts are not comparable. If the host is itself a VM, the clock may
+// stop while that VM is paused.
 package boottime
 
 import (
@@ -13,7 +12,7 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// Now is the time since boot. It never goes back.
+// Now returns the time since boot. It never decreases.
 func Now() time.Duration {
 	var ts unix.Timespec
 	if err := unix.ClockGettime(unix.CLOCK_BOOTTIME, &ts); err != nil {

@@ -8,16 +8,16 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// Timer fires at a time since boot. One that passed while the machine slept fires
-// as soon as it wakes, which Go's own timers do not.
+// Timer fires at a given time since boot. Unlike Go's timers, it fires immediately on resume if
+// that time passed while the host was suspended.
 type Timer struct {
-	C <-chan struct{} // has an element after the timer has fired
+	C <-chan struct{} // receives a value when the timer fires
 
 	fd int
 	f  *os.File
 }
 
-// NewTimer makes a timer that is not set. Close it.
+// NewTimer returns a timer that is not set. The caller must close it.
 func NewTimer() (*Timer, error) {
 	fd, err := unix.TimerfdCreate(unix.CLOCK_BOOTTIME, unix.TFD_CLOEXEC|unix.TFD_NONBLOCK)
 	if err != nil {
@@ -40,9 +40,9 @@ func NewTimer() (*Timer, error) {
 	return t, nil
 }
 
-// Set has the timer fire once at a time, at once when that has passed.
+// Set makes the timer fire once at the given time, or immediately if that time has passed.
 func (t *Timer) Set(at time.Duration) error {
-	at = max(at, 1) // zero would take the timer back
+	at = max(at, 1) // zero would disarm the timer
 	spec := unix.ItimerSpec{Value: unix.NsecToTimespec(int64(at))}
 	if err := unix.TimerfdSettime(t.fd, unix.TFD_TIMER_ABSTIME, &spec, nil); err != nil {
 		return fmt.Errorf("boottime: timer: %w", err)
@@ -50,5 +50,5 @@ func (t *Timer) Set(at time.Duration) error {
 	return nil
 }
 
-// Close ends the timer.
+// Close releases the timer.
 func (t *Timer) Close() error { return t.f.Close() }

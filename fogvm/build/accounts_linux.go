@@ -16,9 +16,9 @@ import (
 	"github.com/formthefog/formation/store/formfile"
 )
 
-// number gives a step the numbers of the Formfile's users, and remembers those
-// that it may write into the image.
-func (b *builder) number(s *planned) error {
+// assignStepUsers gives a step the IDs of the Formfile's users, and pins the IDs that the step may
+// write into the image.
+func (b *builder) assignStepUsers(s *plannedStep) error {
 	if len(b.File.Users) == 0 && s.runsAs() == "" || s.step.Op == formfile.OpInstall {
 		return nil
 	}
@@ -27,12 +27,12 @@ func (b *builder) number(s *planned) error {
 		return b.atStep(s, err)
 	}
 	s.users = b.usersIn(img)
-	b.count(s.users.Users, s.mayOwn)
+	b.pinIDs(s.users.Users, s.mayOwn)
 	if s.runsAs() == "" {
 		return nil
 	}
 	name, group, grouped := strings.Cut(s.step.User, ":")
-	s.borrows = toCome(name, s.users.Users, img.Users) || toCome(group, s.users.Groups, img.Groups)
+	s.borrows = isCreatedByGuest(name, s.users.Users, img.Users) || isCreatedByGuest(group, s.users.Groups, img.Groups)
 	for _, u := range b.File.Users {
 		if u.Username == name && !grouped {
 			s.groups = u.Groups
@@ -41,37 +41,37 @@ func (b *builder) number(s *planned) error {
 	return b.checkUser(s.step.User, s.step.UserPos, img, s.users)
 }
 
-// toCome says whether the guest will make a name that the image lacks.
-func toCome[T any](name string, later, now map[string]T) bool {
+// isCreatedByGuest reports whether the guest will create a name that the image lacks.
+func isCreatedByGuest[T any](name string, later, now map[string]T) bool {
 	_, is := now[name]
 	_, will := later[name]
 	return will && !is
 }
 
-// checkUser refuses a USER that names nobody in an image, to which the guest will add
-// others.
+// checkUser returns an error if a USER is neither in img nor among the accounts that the guest will
+// add.
 func (b *builder) checkUser(user string, pos formfile.Pos, img, add accounts) error {
-	_, _, err := img.owner("USER ", user, add)
+	_, _, err := img.resolveOwner("USER ", user, add)
 	unknown := (*unknownOwner)(nil)
 	if !errors.As(err, &unknown) || unknown.group && slices.ContainsFunc(b.File.Users, func(u formfile.User) bool { return slices.Contains(u.Groups, unknown.name) }) {
 		return nil
 	}
-	return &ContextError{b.File.Source, pos, err.Error() + b.makerOf(user, unknown.group, pos.Line, "USER")}
+	return &ContextError{b.File.Source, pos, err.Error() + b.missingOwnerHint(user, unknown.group, pos.Line, "USER")}
 }
 
-// count remembers the numbers of users who may own files from here on.
-func (b *builder) count(users map[string]account, mayOwn func(name string) bool) {
+// pinIDs records the IDs of users who may own files from this step on.
+func (b *builder) pinIDs(users map[string]account, mayOwn func(name string) bool) {
 	for name, a := range users {
-		if _, ok := b.counted[name]; !ok && mayOwn(name) {
-			b.counted[name] = a
+		if _, ok := b.pinned[name]; !ok && mayOwn(name) {
+			b.pinned[name] = a
 		}
 	}
 }
 
-// mayOwn says whether the step may make something that is the user's.
-func (s *planned) mayOwn(user string) bool {
+// mayOwn reports whether the step may create files that belong to user.
+func (s *plannedStep) mayOwn(user string) bool {
 	home := "/home/" + user
-	inHome := func(p string) bool { return inside(p, home) }
+	inHome := func(p string) bool { return isInside(p, home) }
 	c := s.step.Copy
 	if name, _, _ := strings.Cut(s.runsAs(), ":"); name == user {
 		return true
@@ -82,39 +82,39 @@ func (s *planned) mayOwn(user string) bool {
 	if slices.Contains(strings.Split(c.Chown, ":"), user) || inHome(c.Dest) {
 		return true
 	}
-	return inside(home, c.Dest) && slices.ContainsFunc(s.set.entries, func(e copyEntry) bool {
+	return isInside(home, c.Dest) && slices.ContainsFunc(s.set.entries, func(e copyEntry) bool {
 		return inHome(path.Join(c.Dest, e.To))
 	})
 }
 
-// changesAccounts says whether a step may bring users or groups into the image.
-func (s *planned) changesAccounts() bool {
+// changesAccounts reports whether a step may add users or groups to the image.
+func (s *plannedStep) changesAccounts() bool {
 	c := s.step.Copy
 	if c == nil {
 		return s.step.Op != formfile.OpWorkdir
 	}
-	return inside(c.Dest, "/etc") || inside("/etc", c.Dest) && slices.ContainsFunc(s.set.entries, func(e copyEntry) bool {
-		return inside(path.Join(c.Dest, e.To), "/etc")
+	return isInside(c.Dest, "/etc") || isInside("/etc", c.Dest) && slices.ContainsFunc(s.set.entries, func(e copyEntry) bool {
+		return isInside(path.Join(c.Dest, e.To), "/etc")
 	})
 }
 
-// inside says whether the cleaned absolute path p is dir or below it.
-func inside(p, dir string) bool {
+// isInside reports whether the clean absolute path p is dir or below it.
+func isInside(p, dir string) bool {
 	return p == dir || dir == "/" || strings.HasPrefix(p, dir+"/")
 }
 
-// usersIn are the Formfile's users as the guest numbers them on an image: a name
-// that is there keeps its number, the others have those of the base. One whose number a
-// step gave to somebody else gets another, unless it owns files already.
+// usersIn returns the IDs that the guest gives the Formfile's users on an image. A user who exists
+// in the image keeps that ID; the others keep the IDs assigned for the base. If a step has given
+// such an ID to another account, the user gets a new one, unless the user already owns files.
 func (b *builder) usersIn(img accounts) accounts {
 	out := accounts{Users: maps.Clone(b.users.Users), Groups: maps.Clone(b.users.Groups)}
-	maps.Copy(out.Users, b.counted)
+	maps.Copy(out.Users, b.pinned)
 	for _, u := range b.File.Users {
 		name := u.Username
 		a := out.Users[name]
-		_, owns := b.counted[name]
-		if n := a.UID; !owns && out.taken(n, name, img) {
-			for n = firstUID; out.taken(n, name, img); n++ {
+		_, owns := b.pinned[name]
+		if n := a.UID; !owns && out.isIDTaken(n, name, img) {
+			for n = firstUID; out.isIDTaken(n, name, img); n++ {
 			}
 			if a.UID = n; out.Groups[name] != 0 {
 				a.GID, out.Groups[name] = n, n
@@ -131,16 +131,15 @@ func (b *builder) usersIn(img accounts) accounts {
 	return out
 }
 
-// taken says whether a number is that of another user than name, or of another group, in
-// an image or among those that the guest will make.
-func (add accounts) taken(number int, name string, img accounts) bool {
+// isIDTaken reports whether a user or group other than name has the ID, in img or in add.
+func (add accounts) isIDTaken(number int, name string, img accounts) bool {
 	for _, all := range []accounts{add, img} {
-		for other, a := range all.Users { // any order: one is enough
+		for other, a := range all.Users { // any order: one match is enough
 			if other != name && a.UID == number {
 				return true
 			}
 		}
-		for other, gid := range all.Groups { // any order: one is enough
+		for other, gid := range all.Groups { // any order: one match is enough
 			if other != name && gid == number {
 				return true
 			}
@@ -149,8 +148,7 @@ func (add accounts) taken(number int, name string, img accounts) bool {
 	return false
 }
 
-// checkScopes refuses variables for users that nobody will have made. Services
-// have no such list: any name may be one.
+// checkScopes rejects ENV variables for users that will not exist. Service names cannot be checked.
 func (b *builder) checkScopes(img accounts) error {
 	users := []string{"root"}
 	for _, u := range b.File.Users {
@@ -167,9 +165,9 @@ func (b *builder) checkScopes(img accounts) error {
 	return joinErrors(errs)
 }
 
-// makerOf ends the error of a COPY or USER, in a line, for a user or a group that is not
-// there: with the step after it that seems to make it, or else with what would.
-func (b *builder) makerOf(owner string, group bool, line int, what string) string {
+// missingOwnerHint returns a suffix for the error of a COPY or USER that names an unknown user or
+// group. It points to a later step that seems to create the account, or explains how to create it.
+func (b *builder) missingOwnerHint(owner string, group bool, line int, what string) string {
 	name, of, _ := strings.Cut(owner, ":")
 	if group {
 		name = of
@@ -181,19 +179,19 @@ func (b *builder) makerOf(owner string, group bool, line int, what string) strin
 		}
 		command := strings.Join(later.step.Run, " ")
 		if slices.ContainsFunc(later.step.Install, word.MatchString) || makesAccount.MatchString(command) && word.MatchString(command) {
-			return fmt.Sprintf("; line %d seems to make it (%s): put this %s after that", later.step.Pos.Line, firstLine(later.step.Text), what)
+			return fmt.Sprintf("; line %d seems to create it (%s): move this %s below that line", later.step.Pos.Line, firstLine(later.step.Text), what)
 		}
 	}
 	if group {
-		return fmt.Sprintf("; RUN groupadd --system %s before this %s makes it", name, what)
+		return fmt.Sprintf("; to create it, write RUN groupadd --system %s before this %s", name, what)
 	}
 	if !userName.MatchString(name) {
 		return ""
 	}
 	if what == "USER" {
-		return fmt.Sprintf("; INSTALL its package or RUN useradd --system %s before this USER, or write USER username:%s for one to log in with", name, name)
+		return fmt.Sprintf("; INSTALL its package or RUN useradd --system %s before this USER, or write USER username:%s for a login account", name, name)
 	}
-	return fmt.Sprintf("; USER username:%s makes it, or an INSTALL or RUN before this COPY", name)
+	return fmt.Sprintf("; create it with USER username:%s, or with an INSTALL or RUN before this COPY", name)
 }
 
 var (
@@ -201,7 +199,7 @@ var (
 	userName     = regexp.MustCompile(`^[a-z_][a-z0-9_-]{0,31}$`)
 )
 
-// joinErrors keeps a single error as it is.
+// joinErrors returns a single error unwrapped.
 func joinErrors(errs []error) error {
 	if len(errs) == 1 {
 		return errs[0]
@@ -209,9 +207,9 @@ func joinErrors(errs []error) error {
 	return errors.Join(errs...)
 }
 
-// settleUsers gives the users their final numbers. It refuses an image in which
-// a step took one of them, or moved a user whose files are there already.
-func (b *builder) settleUsers() error {
+// finalizeUsers gives the users their final IDs. It fails if a step has taken one of those IDs, or
+// has changed the ID of a user who already owns files.
+func (b *builder) finalizeUsers() error {
 	img, err := b.imageAccounts()
 	if err != nil {
 		return err
@@ -225,25 +223,25 @@ func (b *builder) settleUsers() error {
 			return &ContextError{b.File.Source, u.Pos, fmt.Sprintf(format, args...)}
 		}
 		a := final.Users[u.Username]
-		if before, ok := b.counted[u.Username]; ok && before != a {
-			return refuse("user %s got the numbers %d:%d from a step, after files were made for %d:%d: make the user in an earlier step, or not at all", u.Username, a.UID, a.GID, before.UID, before.GID)
+		if before, ok := b.pinned[u.Username]; ok && before != a {
+			return refuse("a step gave user %s the IDs %d:%d after files were created for %d:%d: create the user in an earlier step, or not at all", u.Username, a.UID, a.GID, before.UID, before.GID)
 		}
 		if _, there := img.Users[u.Username]; there {
 			continue
 		}
 		for _, name := range slices.Sorted(maps.Keys(img.Users)) {
 			if img.Users[name].UID == a.UID {
-				return refuse("user %s needs the number %d, which a step gave to %s: give that one another, with useradd --uid", u.Username, a.UID, name)
+				return refuse("user %s needs UID %d, which a step gave to %s: choose another with useradd --uid", u.Username, a.UID, name)
 			}
 		}
 		for _, name := range slices.Sorted(maps.Keys(img.Groups)) {
 			if img.Groups[name] == a.GID && name != u.Username {
-				return refuse("user %s needs the number %d for a group, which a step gave to group %s: give that one another, with groupadd --gid", u.Username, a.GID, name)
+				return refuse("user %s needs GID %d, which a step gave to group %s: choose another with groupadd --gid", u.Username, a.GID, name)
 			}
 		}
 	}
-	// An account that a package made has a number that the guest gives nobody. It finds
-	// the account by its name, as it does without a number.
+	// A package's system account has an ID that the guest never assigns. With UID 0 the guest looks
+	// the account up by name.
 	for name, a := range final.Users {
 		if have, ok := img.Users[name]; ok && have.UID < firstUID {
 			final.Users[name] = account{0, a.GID}
@@ -256,7 +254,7 @@ func (b *builder) settleUsers() error {
 	return b.checkUser(b.File.User, b.File.UserPos, img, final)
 }
 
-// imageAccounts are the names of the image as the steps so far left it.
+// imageAccounts returns the users and groups of the image after the steps so far.
 func (b *builder) imageAccounts() (accounts, error) {
 	passwd, changed, err := readLowers(b.stack.Lowers, "etc/passwd")
 	if err != nil {
@@ -276,8 +274,8 @@ func (b *builder) imageAccounts() (accounts, error) {
 	return a, err
 }
 
-// readLowers reads a file from the topmost difference that says something about
-// it: nil if that deletes it, or has no file there. There is false if none does.
+// readLowers reads a file from the topmost diff that affects it. text is nil if that diff deletes
+// the file or replaces it with a non-file. there is false if no diff affects it.
 func readLowers(lowers []string, name string) (text []byte, there bool, err error) {
 	for _, upper := range lowers {
 		if text, there, err = readLower(upper, name); there || err != nil {
@@ -301,7 +299,7 @@ func readLower(upper, name string) (text []byte, there bool, err error) {
 	switch {
 	case errors.Is(err, fs.ErrNotExist):
 		return nil, false, nil
-	case err != nil || !st.IsDir(): // a whiteout, say
+	case err != nil || !st.IsDir(): // for example a whiteout
 		return nil, err == nil, err
 	}
 	hides, err := isOpaque(filepath.Join(upper, dir), os.Geteuid() != 0)

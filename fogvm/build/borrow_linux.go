@@ -14,20 +14,20 @@ import (
 	"github.com/formthefog/formation/internal/tmpfiles"
 )
 
-// noAccount is what tools say of a name that is none. USER's accounts are made when the
-// instance starts: a step that fails for want of one runs again and borrows them. All
-// others see the image as it is, and may make an account of that name themselves.
+// noAccount matches the errors of tools about an unknown user or group. USER's accounts are created
+// when the instance starts. Only a step that fails without one is retried with temporary accounts;
+// other steps see the image as it is, and may create an account of that name themselves.
 var noAccount = regexp.MustCompile(`(?i)(invalid|illegal|unknown|no such) (user|group)|(user|group) .*does not exist|getpwnam|getgrnam|failed to (find|resolve) (user|group)`)
 
-// noFolder is what tools say of a file below /run whose folder is missing.
+// noFolder matches the errors of tools about a missing folder below /run.
 var noFolder = regexp.MustCompile(`/run/[^\n]*: (No such file or directory|Directory nonexistent)`)
 
-// borrow has a step that failed run once more with what the instance will have and the image
-// has not: the accounts of USER, and the folders that packages want in /run. It says so; ""
-// is a step that missed nothing of it, or had it.
-func (s *planned) borrow(err error) string {
+// prepareRetry checks whether a failed step needs something that only the running instance has: the
+// accounts of USER, or the packages' folders in /run. If so, it enables that for a retry and
+// returns a message for the user. Otherwise it returns "".
+func (s *plannedStep) prepareRetry(err error) string {
 	var failed *StepError
-	names := s.lacks(err)
+	names := s.missingUsers(err)
 	switch {
 	case len(names) > 0 && !s.borrows:
 		s.borrows = true
@@ -39,9 +39,9 @@ func (s *planned) borrow(err error) string {
 	return ""
 }
 
-// makeFolders makes what packages want in the folders that are empty at each start. What
-// cannot be made is missing in the step, as it was before.
-func makeFolders(add accounts) error {
+// makeRuntimeFolders creates the folders that packages expect at each start. It skips those that it
+// cannot create.
+func makeRuntimeFolders(add accounts) error {
 	img, err := accountsIn("/")
 	if err != nil {
 		return err
@@ -52,15 +52,15 @@ func makeFolders(add accounts) error {
 		if item.Group != "" || !item.LoginGroup {
 			owner += ":" + cmp.Or(item.Group, "0")
 		}
-		if uid, gid, err := img.owner("", owner, add); err == nil && !strings.HasPrefix(item.Path, lendDir) {
+		if uid, gid, err := img.resolveOwner("", owner, add); err == nil && !strings.HasPrefix(item.Path, lendDir) {
 			_ = tmpfiles.Make("/", item, uid, gid)
 		}
 	}
 	return nil
 }
 
-// lacks are the Formfile's users that a failed step misses.
-func (s *planned) lacks(err error) []string {
+// missingUsers returns the Formfile's users that a failed step's output reports as unknown.
+func (s *plannedStep) missingUsers(err error) []string {
 	var failed *StepError
 	if !errors.As(err, &failed) || len(s.users.Users) == 0 {
 		return nil
@@ -82,8 +82,8 @@ func (s *planned) lacks(err error) []string {
 
 const userChars = "abcdefghijklmnopqrstuvwxyz0123456789_-"
 
-// lendAccounts adds the users that the image lacks to its files, for the time of a step.
-// What the step itself changes of them stays.
+// lendAccounts adds the missing users to the image's account files for the duration of a step. The
+// step's own changes to those files are kept.
 func (l *loans) lendAccounts(users accounts) error {
 	shell := "/bin/sh"
 	if _, err := os.Stat("/bin/bash"); err == nil {
@@ -100,7 +100,7 @@ func (l *loans) lendAccounts(users accounts) error {
 		{"/etc/shadow", func(u string, _ account) string { return u + ":*:19000:0:99999:7:::" }},
 		{"/etc/gshadow", func(u string, _ account) string { return u + ":!::" }},
 	} {
-		before, err := readPlain(f.name)
+		before, err := readRegularFile(f.name)
 		if errors.Is(err, fs.ErrNotExist) && f.name != "/etc/passwd" && f.name != "/etc/group" {
 			continue // an image without passwords
 		}
@@ -118,7 +118,7 @@ func (l *loans) lendAccounts(users accounts) error {
 			during += "\n"
 		}
 		during += strings.Join(lent, "")
-		l.undo = append(l.undo, func() error { return giveBack(f.name, before, during, lent) })
+		l.undo = append(l.undo, func() error { return removeLentLines(f.name, before, during, lent) })
 		if err := os.WriteFile(f.name, []byte(during), 0o644); err != nil {
 			return err
 		}
@@ -126,9 +126,8 @@ func (l *loans) lendAccounts(users accounts) error {
 	return nil
 }
 
-// giveBack takes lent lines out of a file.
-func giveBack(name, before, during string, lent []string) error {
-	now, err := readPlain(name)
+func removeLentLines(name, before, during string, lent []string) error {
+	now, err := readRegularFile(name)
 	if errors.Is(err, fs.ErrNotExist) {
 		return nil // the step deleted it
 	}
@@ -147,14 +146,14 @@ func giveBack(name, before, during string, lent []string) error {
 	return os.WriteFile(name, []byte(after), 0o644)
 }
 
-// readPlain reads a file that a step may have replaced by anything.
-func readPlain(name string) (string, error) {
+// readRegularFile reads a file that a step may have replaced with something else.
+func readRegularFile(name string) (string, error) {
 	st, err := os.Lstat(name)
 	if err != nil {
 		return "", err
 	}
 	if !st.Mode().IsRegular() {
-		return "", fmt.Errorf("%s of the image is no file", name)
+		return "", fmt.Errorf("%s of the image is not a regular file", name)
 	}
 	text, err := os.ReadFile(name)
 	return string(text), err

@@ -72,7 +72,7 @@ func TestUnknownNamesFail(t *testing.T) {
 }
 
 func TestLacks(t *testing.T) {
-	s := &planned{users: accounts{Users: map[string]account{"app": {1000, 1000}, "web-1": {1001, 1001}}}}
+	s := &plannedStep{users: accounts{Users: map[string]account{"app": {1000, 1000}, "web-1": {1001, 1001}}}}
 	for said, want := range map[string]string{
 		"chown: invalid user: ‘app’": "app", "chown: invalid group: ‘root:web-1’": "web-1", "chown: unknown user/group app:app": "app",
 		"install: invalid user ‘app’": "app", "id: ‘app’: no such user": "app", "usermod: user 'app' does not exist": "app",
@@ -80,11 +80,11 @@ func TestLacks(t *testing.T) {
 		"KeyError: \"getpwnam(): name not found: 'app'\"":                                             "app",
 		"chown: invalid user: ‘apps’":                                                                 "", "sh: 1: app: not found": "", "ls: app: No such file or directory": "", "the file app does not exist": "",
 	} {
-		if got := strings.Join(s.lacks(&StepError{Tail: "building\n" + said + "\n"}), " "); got != want {
+		if got := strings.Join(s.missingUsers(&StepError{Tail: "building\n" + said + "\n"}), " "); got != want {
 			t.Errorf("%s: %q, want %q", said, got, want)
 		}
 	}
-	if got := s.lacks(errors.New("invalid user: app")); got != nil {
+	if got := s.missingUsers(errors.New("invalid user: app")); got != nil {
 		t.Errorf("another error: %q", got)
 	}
 }

@@ -1,39 +1,35 @@
-// Package build executes a Formfile on a base, in a sandbox, and gives a pack.
-// BuildImage executes a compiled Dockerfile in the same sandbox, with the same cache.
+// Package build executes a Formfile on a base, in a sandbox, and produces a pack. BuildImage
+// executes a compiled Dockerfile in the same sandbox, with the same cache.
 //
-// Each COPY, INSTALL and RUN is a step: an overlay on the base and the steps
-// before it, whose difference becomes one squashfs layer. Steps are cached by
-// content, so an unchanged prefix of a Formfile is not run again.
+// Each COPY, INSTALL and RUN is a step. It runs in an overlay on the base and the earlier steps,
+// and its diff becomes one squashfs layer. Steps are cached by content, so an unchanged prefix of a
+// Formfile does not run again.
 //
 // Guarantees:
-//   - The same base, Formfile, context and author key give the same CID,
-//     as long as INSTALL gets the same packages and RUN does the same thing:
-//     times, order, owners and overlay marks are normalised here, and what
-//     package managers leave behind (logs, caches, backups) is removed.
-//   - Accounts are made by the guest, so no layer holds one; password hashes
-//     are in the run configuration, salted from the author's key.
-//   - COPY reads nothing outside the context, through symlinks or globs either.
-//   - A step sees its own root file system, processes, IPC, host name and,
-//     unless it is INSTALL or RUN, an empty network. No host path is mounted.
-//   - A build that fails or is cancelled leaves no mount, loop device, process
-//     or temporary directory; what a killed build left is removed by the next.
+//   - The same base, Formfile, context and author key give the same CID, as long as INSTALL gets
+//     the same packages and RUN does the same thing. The builder normalises times, order, owners
+//     and overlay marks, and removes the logs, caches and backups of package managers.
+//   - The guest creates the accounts, so no layer contains one. Password hashes are in the run
+//     configuration, with a salt derived from the author's key.
+//   - COPY reads nothing outside the context, not even through symlinks or globs.
+//   - A step has its own root file system, processes, IPC and host name. Except for INSTALL and
+//     RUN, it has an empty network. No host path is mounted.
+//   - A failed or cancelled build leaves no mount, loop device, process or temporary directory. The
+//     next build cleans up after a killed one.
 //
-// Not guaranteed: protection from a hostile kernel exploit in RUN (a container
-// is no virtual machine), or from what INSTALL and RUN do on the network: they
-// share the host's, loopback included. Build is for Formfiles one chose to run.
+// Not guaranteed: protection from a kernel exploit in RUN, because a container is not a VM. INSTALL
+// and RUN also share the host's network, including loopback. Build only Formfiles that you trust.
 //
-// COPY of a directory or a glob leaves out what .formignore lists (its language
-// is .gitignore's), the Formfile, .formignore and any .git; naming one of the
-// last three copies it. Symlinks below a directory are copied as they are; one
-// that is itself a source is followed, inside the context. Permissions become
-// 0755 (directories, and files that their owner may run) or 0644, times [Epoch],
-// and the owner root, or in a home the user of it.
-// formfile.Copy says when the destination is a directory.
+// COPY of a directory or a glob skips the paths in .formignore (which has .gitignore's syntax), the
+// Formfile, .formignore and any .git. The last three are copied if COPY names them. Symlinks below
+// a directory are copied as symlinks; a symlink that is itself a source is followed within the
+// context. Permissions become 0755 (directories, and files that their owner may execute) or 0644.
+// Times become [Epoch]. Files belong to root, or in a home directory to its user. formfile.Copy
+// defines when the destination is a directory.
 //
-// The program that calls Build must call [SandboxMain] first thing in main: the
-// sandbox is the same binary, started again. Building needs Linux 5.11, mksquashfs
-// (squashfs-tools 4.5), and root or a user with a range in /etc/subuid and the
-// uidmap package.
+// A program that calls Build must call [SandboxMain] at the start of main, because the sandbox
+// re-executes the same binary. Building needs Linux 5.11, mksquashfs (squashfs-tools 4.5), and
+// either root or a user with a range in /etc/subuid and the uidmap package.
 package build
 
 import (
@@ -50,11 +46,11 @@ import (
 	"github.com/formthefog/formation/store/formfile"
 )
 
-// MaxLayers is the number of layers of a pack; the steps past it are merged
-// into the last.
+// MaxLayers is the maximum number of layers that a build adds. Further steps are merged into the
+// last.
 const MaxLayers = 16
 
-// Store is what the builder needs of *store.Store.
+// Store is the part of *store.Store that the builder uses.
 type Store interface {
 	Base(ctx context.Context, c cid.Cid) (*store.Base, error)
 	Path(e store.Entry) (string, error)
@@ -62,70 +58,70 @@ type Store interface {
 	PutPack(ctx context.Context, r store.Root, key ed25519.PrivateKey) (cid.Cid, error)
 }
 
-// Options of a build.
+// Options configure a build.
 type Options struct {
 	Context string         // directory that COPY reads; required
 	File    *formfile.File // parsed, valid; required
-	// Formfile is the path of the Formfile relative to Context, which COPY of a
-	// directory leaves out, as it does a "Formfile" there. Default "Formfile"; one
-	// outside the context is harmless.
+	// Formfile is the Formfile's path relative to Context; default "Formfile". COPY of a directory
+	// skips that file, and any "Formfile" at the context's root. The path may be outside the
+	// context.
 	Formfile string
 	Store    Store              // required
-	Base     cid.Cid            // what File.From resolved to; complete in Store; required
-	CacheDir string             // made with mode 0700; may be shared by builds at the same time; required
+	Base     cid.Cid            // the resolved File.From; must be complete in Store; required
+	CacheDir string             // created with mode 0700; concurrent builds may share it; required
 	NoCache  bool               // run every step; the results are still cached
 	Key      ed25519.PrivateKey // the author; signs the pack and salts passwords; required
 	Reporter Reporter           // default: silent
 	Logger   *slog.Logger       // default: discard
 
-	// Image has the layers of a container image, topmost first, complete in Store. If
-	// File.Image is set, the steps run on these layers in place of the base's files.
+	// Image lists the layers of a container image, topmost first; they must be complete in Store.
+	// If File.Image is set, the steps run on these layers instead of the base's files.
 	Image []store.Entry
 	// Secrets are the values that RUN --mount=type=secret asks for, by ID.
 	Secrets map[string][]byte
 
-	// CacheBytes bounds the cached steps; the least recently used go first when
-	// a build ends. Default 10 GiB. Bases and the package cache do not count.
+	// CacheBytes limits the cached steps; default 10 GiB. When a build ends, it evicts the least
+	// recently used steps. Bases and the package cache do not count.
 	CacheBytes int64
 
 	maxLayers int // MaxLayers, or fewer in tests
 }
 
-// Result of a build.
+// Result describes a finished build.
 type Result struct {
 	CID         cid.Cid
 	Root        store.Root    // as given to Store.PutPack
 	Layers      []store.Entry // topmost first, as in Root
 	Steps       int           // steps of the Formfile
-	CachedSteps int           // of them, those that did not run
+	CachedSteps int           // steps that came from the cache
 	Duration    time.Duration
-	Warnings    []string // one line each, with a place where there is one
+	Warnings    []string // one line each, with a position if there is one
 }
 
-// ErrUnsupported says that this machine cannot build: not Linux, or the kernel,
-// a tool or a privilege is missing. The text of the error says which.
+// ErrUnsupported means that this host cannot build: it does not run Linux, or lacks a kernel
+// feature, a tool or a privilege. The wrapping error has the details.
 var ErrUnsupported = errors.New("this machine cannot build packs")
 
-// ErrDownload says that an ADD of a Dockerfile could not fetch its URL or repository.
+// ErrDownload means that an ADD of a Dockerfile could not fetch its URL or repository.
 var ErrDownload = errors.New("ADD cannot download")
 
-// ErrNoChanges says that a machine is as its pack made it.
-var ErrNoChanges = errors.New("the machine has changed nothing")
+// ErrNoChanges means that a VM has changed none of its pack's files.
+var ErrNoChanges = errors.New("the VM has changed nothing")
 
-// CommitOptions of a Commit; all are required but Message.
+// CommitOptions configure Commit. All except Message are required.
 type CommitOptions struct {
 	Changes  Changes
 	Parent   cid.Cid
 	Root     store.Root // of Parent
 	Message  string
 	Store    Store
-	CacheDir string // as of a build
+	CacheDir string // as in Options
 	Key      ed25519.PrivateKey
 }
 
-// ContextError is something wrong with what a Formfile names, or a .formignore
-// says: a source that is missing or leaves the context, an unreadable file, a
-// --chown name or --scope user that nobody has. Several come as one error.
+// ContextError is a problem with something that a Formfile or .formignore refers to: a source that
+// is missing or outside the context, an unreadable file, or an unknown user in --chown or --scope.
+// Several are joined into one error.
 type ContextError struct {
 	File string       // the Formfile or .formignore
 	Pos  formfile.Pos // of the word
@@ -142,7 +138,7 @@ type StepError struct {
 	Total    int
 	Step     formfile.Step
 	File     string
-	Pos      formfile.Pos // of the step, or the word of it that cannot be
+	Pos      formfile.Pos // of the step, or of the word that caused the failure
 	ExitCode int          // 128+n for signal n
 	Tail     string       // the last lines of its output
 }
@@ -152,24 +148,24 @@ func (e *StepError) Error() string {
 		e.File, e.Pos.Line, e.Pos.Col, e.Index, e.Total, e.ExitCode, firstLine(e.Step.Text))
 }
 
-// StepInfo says which step a report is about.
+// StepInfo identifies the step that a report is about.
 type StepInfo struct {
 	Index, Total int    // "[2/5]"
 	Text         string // one line
 }
 
-// StepOutcome says how a step ended well.
+// StepOutcome describes a successful step.
 type StepOutcome struct {
 	Cached    bool
 	LayerSize int64 // bytes of its layer, 0 without one
 	Duration  time.Duration
 }
 
-// Reporter hears about progress, from one goroutine at a time.
+// Reporter receives progress. It is called from one goroutine at a time.
 type Reporter interface {
 	StepStarted(StepInfo)
-	// Output is a piece of a step's stdout and stderr as it comes, not
-	// necessarily whole lines; p is only valid during the call.
+	// Output receives a step's stdout and stderr as they arrive, not always in whole lines. p is
+	// valid only during the call.
 	Output(p []byte)
 	StepDone(StepInfo, StepOutcome)
 }

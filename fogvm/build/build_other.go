@@ -13,5 +13,5 @@ func Build(context.Context, Options) (*Result, error) {
 	return nil, fmt.Errorf("%w: it runs %s, not Linux", ErrUnsupported, runtime.GOOS)
 }
 
-// SandboxMain does nothing where nothing is built.
+// SandboxMain does nothing on systems that cannot build.
 func SandboxMain() {}

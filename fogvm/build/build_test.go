@@ -40,11 +40,11 @@ func TestIgnore(t *testing.T) {
 		{"#hash", false, true}, {"# comment", false, false},
 		{"sp ", false, true}, {"tail/a/b", false, true}, {"tail", true, false},
 	} {
-		if got := rules.match(c.path, c.dir); got != c.want {
+		if got := rules.matchPath(c.path, c.dir); got != c.want {
 			t.Errorf("%q (dir %v): ignored %v, want %v", c.path, c.dir, got, c.want)
 		}
 	}
-	if !rules.matchAny("build/x/y", false) {
+	if !rules.matchPathOrParent("build/x/y", false) {
 		t.Error("what is below an ignored directory is not ignored")
 	}
 	for bad, want := range map[string]string{
@@ -57,7 +57,7 @@ func TestIgnore(t *testing.T) {
 			t.Errorf("%.20q: got %v, want %s…", bad, err, want)
 		}
 	}
-	if rules, err := parseIgnore("\ufeffsecret\n"); err != nil || !rules.match("secret", false) {
+	if rules, err := parseIgnore("\ufeffsecret\n"); err != nil || !rules.matchPath("secret", false) {
 		t.Errorf("the first pattern after a byte order mark does not count: %v", err)
 	}
 }
@@ -77,7 +77,7 @@ func TestLargeCopiesNameWhatIsLarge(t *testing.T) {
 			many("b/data", 1, 30<<20), many("a", 1, 10<<20), many("b", 1, 5)),
 	} {
 		c := &buildContext{warned: map[string]bool{}, ignoreName: ignoreFile}
-		c.tellLarge(&formfile.Copy{Sources: []string{"."}}, &copySet{entries: entries})
+		c.warnIfLarge(&formfile.Copy{Sources: []string{"."}}, &copySet{entries: entries})
 		if got := strings.Join(c.warnings, "\n"); got != want {
 			t.Errorf("got  %s\nwant %s", got, want)
 		}
@@ -140,11 +140,11 @@ func FuzzIgnore(f *testing.F) {
 	f.Fuzz(func(t *testing.T, src, path string) {
 		rules, err := parseIgnore(src)
 		if err == nil {
-			rules.matchAny(path, true)
+			rules.matchPathOrParent(path, true)
 		}
 		if docker, err := parseDockerIgnore(src); err == nil {
-			docker.matchAny(path, true)
-			docker.mayHold(path)
+			docker.matchPathOrParent(path, true)
+			docker.mayReinclude(path)
 		}
 	})
 }
@@ -166,7 +166,7 @@ func TestAccounts(t *testing.T) {
 		{"bob:users", 1000, 100, false}, {"eve:bob", 1003, 1000, false}, {"5:6", 5, 6, false}, {"5", 5, 5, false}, {"root:7", 0, 7, false},
 		{"mallory", 0, 0, true}, {"bob:mallory", 0, 0, true},
 	} {
-		uid, gid, err := base.owner("--chown=", c.chown, add)
+		uid, gid, err := base.resolveOwner("--chown=", c.chown, add)
 		if uid != c.uid || gid != c.gid || (err != nil) != c.bad {
 			t.Errorf("%s: %d:%d, %v; want %d:%d", c.chown, uid, gid, err, c.uid, c.gid)
 		}
@@ -175,14 +175,14 @@ func TestAccounts(t *testing.T) {
 
 func TestMissing(t *testing.T) {
 	words := []string{"tre.", "tree", "tree=1.0", "tree:amd64", "libc+:amd64", "g++", "tre"}
-	got, err := missing(words, strings.NewReader("tree\ng++\nlibc\ntrek\n"))
+	got, err := missingPackages(words, strings.NewReader("tree\ng++\nlibc\ntrek\n"))
 	if want := []int{0, 4, 6}; err != nil || !slices.Equal(got, want) {
 		t.Errorf("got %v, %v; want %v", got, err, want)
 	}
 }
 
 func TestEnviron(t *testing.T) {
-	got := environ([]string{"A=1", "B=x=y"}, []string{"C=", "A=2"}, nil)
+	got := mergeEnv([]string{"A=1", "B=x=y"}, []string{"C=", "A=2"}, nil)
 	if want := []string{"A=2", "B=x=y", "C="}; !slices.Equal(got, want) {
 		t.Errorf("got %q, want %q", got, want)
 	}
@@ -218,7 +218,7 @@ func TestHashPassword(t *testing.T) {
 }
 
 func TestTail(t *testing.T) {
-	var all tail
+	var all tailBuffer
 	for i := range 3000 {
 		if _, err := all.Write([]byte(strings.Repeat("x", i%50) + "\n")); err != nil {
 			t.Fatal(err)
@@ -258,7 +258,7 @@ func TestKeys(t *testing.T) {
 			t.Fatal(err)
 		}
 		plan := planSteps(f)
-		return plan[len(plan)-1].key(base, "prev", accounts{})
+		return plan[len(plan)-1].cacheKey(base, "prev", accounts{})
 	}
 	ref := key("RUN make all")
 	for _, same := range []string{"ENV --scope=user:bob A=1\nRUN make all", "RUN   make all", "VCPU 2\nRUN make all\nENTRYPOINT x"} {
@@ -281,7 +281,7 @@ func TestKeys(t *testing.T) {
 	s := planSteps(copies)[0]
 	s.set = &copySet{}
 	bob := func(uid, gid int) accounts { return accounts{Users: map[string]account{"bob": {uid, gid}}} }
-	if ref := s.key(base, "prev", bob(1, 1)); ref == s.key(base, "prev", bob(2, 1)) || ref == s.key(base, "prev", bob(1, 2)) {
+	if ref := s.cacheKey(base, "prev", bob(1, 1)); ref == s.cacheKey(base, "prev", bob(2, 1)) || ref == s.cacheKey(base, "prev", bob(1, 2)) {
 		t.Error("who owns the homes that COPY may make does not change its key")
 	}
 	layers := []store.Entry{{SHA256: []byte("x")}, {SHA256: []byte("y")}}

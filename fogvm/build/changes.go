@@ -13,41 +13,43 @@ import (
 	"github.com/formthefog/formation/internal/squashfs"
 )
 
-// maxAccountFile bounds /etc/passwd and its kin, which are read whole.
+// maxAccountFile limits /etc/passwd and related files, which are read into memory.
 const maxAccountFile = 4 << 20
 
-// Changes says what of a machine's changes becomes a layer.
+// Changes selects which of a VM's changes become a layer.
 type Changes struct {
-	// Logins are accounts that the machine makes at each start: no layer holds one.
+	// Logins are accounts that the guest creates at each start. They are left out of the layer.
 	Logins []string
-	// Own says which files the machine writes by itself at each start.
+	// Own reports whether the guest itself writes a file at each start. Such files are left out.
 	Own func(name string) bool
-	// Tell hears of each file that becomes part of the layer; nil: nobody does.
+	// Tell, if not nil, is called for each file that becomes part of the layer.
 	Tell func(name string, size int64, deleted bool)
 }
 
-// ChangedFiles is what became of a machine's changes.
+// ChangedFiles summarises the changes that went into a layer.
 type ChangedFiles struct {
 	Files, Deleted int
 	Bytes          int64
 	Warnings       []string
 }
 
-// accountFiles are those whose lines begin with a name.
+// accountFiles are the files whose lines begin with an account name.
 var accountFiles = []string{"etc/passwd", "etc/shadow", "etc/group", "etc/gshadow", "etc/passwd-", "etc/shadow-", "etc/group-", "etc/gshadow-", "etc/subuid", "etc/subgid"}
 
-// Look reads the changes, and makes nothing of them.
-func (c Changes) Look(changes io.Reader) (ChangedFiles, error) { return c.copy(io.Discard, changes) }
+// Look summarises the changes without writing a layer.
+func (c Changes) Look(changes io.Reader) (ChangedFiles, error) {
+	return c.writeLayerTar(io.Discard, changes)
+}
 
-// copy writes, as the tar stream of a layer, what another one holds of an overlay's
-// changes. The names in it are a machine's word: none leads out of the layer.
-func (c Changes) copy(w io.Writer, r io.Reader) (out ChangedFiles, err error) {
+// writeLayerTar converts a tar stream of an overlay's changes to the tar stream of a layer. The
+// names come from the guest, so it rejects any that lead outside the layer.
+func (c Changes) writeLayerTar(w io.Writer, r io.Reader) (out ChangedFiles, err error) {
 	in, to := tar.NewReader(r), tar.NewWriter(w)
-	left := map[string]bool{} // out, and perhaps the target of a hard link
+	left := map[string]bool{} // skipped files, which hard links may refer to
 	for {
 		h, err := in.Next()
 		if errors.Is(err, io.EOF) {
-			_, err := io.Copy(io.Discard, r) // the padding, so that its writer ends well
+			_, err := io.Copy(io.Discard, r) // drain the padding, so that the writer succeeds
 			return out, errors.Join(err, to.Close())
 		}
 		if err != nil {
@@ -58,7 +60,7 @@ func (c Changes) copy(w io.Writer, r io.Reader) (out ChangedFiles, err error) {
 			continue
 		}
 		if path.IsAbs(name) || name == ".." || strings.HasPrefix(name, "../") {
-			return out, fmt.Errorf("the changes name %q, which is outside the machine", h.Name)
+			return out, fmt.Errorf("the changes name %q, which is outside the VM", h.Name)
 		}
 		if h.Typeflag != tar.TypeDir && (c.Own != nil && c.Own("/"+name)) {
 			left[name] = true
@@ -73,14 +75,14 @@ func (c Changes) copy(w io.Writer, r io.Reader) (out ChangedFiles, err error) {
 			}
 		}
 		if acl := h.PAXRecords["SCHILY.acl.access"] + h.PAXRecords["SCHILY.acl.default"]; acl != "" {
-			// A layer cannot hold one, and the mode has its mask where the group's rights are.
+			// A layer cannot store an ACL, and the mode's group bits contain the ACL's mask.
 			n.Mode = withoutACL(n.Mode, acl)
-			out.warn("/%s loses its access control list (setfacl), which a pack cannot hold", name)
+			out.addWarning("/%s loses its access control list (setfacl), which a pack cannot hold", name)
 		}
 		switch h.Typeflag {
 		case tar.TypeReg:
 			if slices.Contains(accountFiles, name) {
-				text, err := c.accounts(name, h.Size, in, &out)
+				text, err := c.filterAccountFile(name, h.Size, in, &out)
 				if err != nil {
 					return out, err
 				}
@@ -97,18 +99,18 @@ func (c Changes) copy(w io.Writer, r io.Reader) (out ChangedFiles, err error) {
 		case tar.TypeLink:
 			n.Linkname, n.PAXRecords = path.Clean(h.Linkname), nil
 			if left[n.Linkname] {
-				out.warn("/%s is another name of /%s and is left out with it", name, n.Linkname)
+				out.addWarning("/%s is a hard link to /%s and is left out with it", name, n.Linkname)
 				continue
 			}
 		case tar.TypeFifo:
 		case tar.TypeChar:
 			if h.Devmajor != 0 || h.Devminor != 0 {
-				out.warn("/%s is a device and is left out", name)
+				out.addWarning("/%s is a device and is left out", name)
 				continue
 			}
-			out.Deleted++ // an overlay's word for it
+			out.Deleted++ // an overlay whiteout
 		default:
-			out.warn("/%s is neither a file nor a folder and is left out", name)
+			out.addWarning("/%s is neither a file nor a folder and is left out", name)
 			continue
 		}
 		if c.Tell != nil && h.Typeflag != tar.TypeDir {
@@ -125,13 +127,12 @@ func (c Changes) copy(w io.Writer, r io.Reader) (out ChangedFiles, err error) {
 	}
 }
 
-// keepXattr: what belongs to the files, and the mark of a folder that hides the one below.
+// keepXattr accepts the attributes of the files themselves, and the mark of an opaque folder.
 func keepXattr(name string) bool {
 	return name == "security.capability" || name == "trusted.overlay.opaque" || strings.HasPrefix(name, "user.") && !strings.HasPrefix(name, "user.overlay.")
 }
 
-// withoutACL is a file's mode with the rights that its group has by an access control
-// list in text form. Rights that the list does not name are not given.
+// withoutACL replaces the group bits of mode with the group's permissions in a textual ACL.
 func withoutACL(mode int64, acl string) int64 {
 	mode &^= 0o070
 	for entry := range strings.FieldsFuncSeq(acl, func(r rune) bool { return r == ',' || r == '\n' }) {
@@ -144,14 +145,13 @@ func withoutACL(mode int64, acl string) int64 {
 				mode |= 0o040 >> i
 			}
 		}
-		break // what follows is for new files in a folder
+		break // later entries are the defaults for new files
 	}
 	return mode
 }
 
-// accounts leaves the logins out, and the passwords of all others: everybody in the
-// swarm can read a pack.
-func (c Changes) accounts(name string, size int64, r io.Reader, out *ChangedFiles) ([]byte, error) {
+// filterAccountFile removes c.Logins and all password hashes, because every member can read a pack.
+func (c Changes) filterAccountFile(name string, size int64, r io.Reader, out *ChangedFiles) ([]byte, error) {
 	if size > maxAccountFile {
 		return nil, fmt.Errorf("/%s has %d bytes, more than %d", name, size, maxAccountFile)
 	}
@@ -168,7 +168,7 @@ func (c Changes) accounts(name string, size int64, r io.Reader, out *ChangedFile
 		if strings.HasPrefix(name, "etc/shadow") && len(fields) > 1 && strings.HasPrefix(fields[1], "$") {
 			fields[1] = "!"
 			if name == "etc/shadow" {
-				out.warn("the password of %s is left out: everybody in the swarm can read a pack", fields[0])
+				out.addWarning("the password of %s is left out: everybody in the swarm can read a pack", fields[0])
 			}
 		}
 		kept.WriteString(strings.Join(fields, ":") + "\n")
@@ -176,7 +176,7 @@ func (c Changes) accounts(name string, size int64, r io.Reader, out *ChangedFile
 	return kept.Bytes(), nil
 }
 
-func (o *ChangedFiles) warn(format string, args ...any) {
+func (o *ChangedFiles) addWarning(format string, args ...any) {
 	switch {
 	case len(o.Warnings) < maxWarnings:
 		o.Warnings = append(o.Warnings, fmt.Sprintf(format, args...))

@@ -52,7 +52,7 @@ func TestChangesBecomeALayer(t *testing.T) {
 	)
 	var out bytes.Buffer
 	c := Changes{Logins: []string{"bigdog"}, Own: func(name string) bool { return name == "/etc/hostname" }}
-	files, err := c.copy(&out, in)
+	files, err := c.writeLayerTar(&out, in)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -117,7 +117,7 @@ func FuzzChanges(f *testing.F) {
 	f.Add([]byte("x"))
 	f.Fuzz(func(t *testing.T, in []byte) {
 		var out bytes.Buffer
-		if _, err := (Changes{Logins: []string{"a"}}).copy(&out, bytes.NewReader(in)); err != nil {
+		if _, err := (Changes{Logins: []string{"a"}}).writeLayerTar(&out, bytes.NewReader(in)); err != nil {
 			return
 		}
 		for r := tar.NewReader(&out); ; {
@@ -148,7 +148,7 @@ func TestAccessControlListsEnd(t *testing.T) {
 			mode = 0o774
 		}
 		var out bytes.Buffer
-		files, err := (Changes{}).copy(&out, changesOf(t, changed{tar.Header{Name: "a", Mode: mode, PAXRecords: map[string]string{"SCHILY.acl.access": acl}}, "x"}))
+		files, err := (Changes{}).writeLayerTar(&out, changesOf(t, changed{tar.Header{Name: "a", Mode: mode, PAXRecords: map[string]string{"SCHILY.acl.access": acl}}, "x"}))
 		if err != nil || len(files.Warnings) != 1 {
 			t.Fatalf("%+v, %v", files, err)
 		}

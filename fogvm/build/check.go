@@ -6,9 +6,9 @@ import (
 	"github.com/formthefog/formation/store/formfile"
 )
 
-// CheckContext gives what Build would find wrong with the folder that COPY reads, each
-// at its word: sources that are missing, left out or outside. It needs no base, and
-// reads no file, so it does not judge what depends on them.
+// CheckContext returns the problems that Build would find in the context, each with its position:
+// sources that are missing, ignored or outside. It needs no base and reads no file content, so it
+// skips the checks that depend on those.
 func CheckContext(dir, formfileRel string, file *formfile.File) (bad []*ContextError, err error) {
 	c, err := openContext(dir, formfileRel)
 	if ce := (*ContextError)(nil); errors.As(err, &ce) {
@@ -16,7 +16,7 @@ func CheckContext(dir, formfileRel string, file *formfile.File) (bad []*ContextE
 	} else if err != nil {
 		return nil, err
 	}
-	c.unread = true
+	c.skipContent = true
 	for _, s := range file.Steps {
 		if s.Copy != nil {
 			_, wrong := c.resolveStep(file.Source, s)
@@ -26,9 +26,8 @@ func CheckContext(dir, formfileRel string, file *formfile.File) (bad []*ContextE
 	return bad, c.close()
 }
 
-// resolveStep is resolve for a step of a Formfile.
 func (c *buildContext) resolveStep(source string, s formfile.Step) (*copySet, []*ContextError) {
-	set, wrong := c.resolve(s.Copy)
+	set, wrong := c.resolveCopy(s.Copy)
 	var bad []*ContextError
 	for _, e := range wrong {
 		bad = append(bad, &ContextError{source, s.Words[e.word], e.Error()})

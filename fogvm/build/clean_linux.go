@@ -9,9 +9,8 @@ import (
 	"strings"
 )
 
-// leftovers are what package managers and library tools leave behind and what
-// differs from run to run. What they replaced in a layer below shows again.
-// (Host keys and machine IDs are born in the guest.)
+// leftovers are files of package managers and library tools that differ from run to run. Removing
+// one uncovers the version in a lower layer, if any. The guest generates host keys and machine IDs.
 var leftovers = []string{
 	"etc/.pwd.lock",
 	"etc/*-", // passwd-, shadow-, group-, gshadow-, subuid-, subgid-
@@ -43,9 +42,8 @@ var leftovers = []string{
 	"var/log/wtmp",
 }
 
-// cleanUpper removes leftovers from a step's difference, and after INSTALL
-// every log and package cache. Upper is what untrusted commands wrote, so it is
-// only walked through an os.Root.
+// cleanUpper removes leftovers from a step's diff and, after INSTALL, all logs and package caches.
+// Untrusted commands wrote upper, so all access goes through an os.Root.
 func cleanUpper(upper string, install bool) error {
 	root, err := os.OpenRoot(upper)
 	if err != nil {
@@ -68,10 +66,10 @@ func cleanUpper(upper string, install bool) error {
 	return nil
 }
 
-// removeGlob removes regular files that match; a glob is only in the last part.
+// removeGlob removes the regular files that match. Only the last path element may be a glob.
 func removeGlob(root *os.Root, pattern string) error {
 	dir, last := path.Split(pattern)
-	names, err := list(root, strings.TrimSuffix(dir, "/"))
+	names, err := readDirNoFollow(root, strings.TrimSuffix(dir, "/"))
 	if err != nil {
 		return err
 	}
@@ -89,7 +87,7 @@ func removeGlob(root *os.Root, pattern string) error {
 
 // removeFiles removes every regular file below dir.
 func removeFiles(root *os.Root, dir string) error {
-	names, err := list(root, dir)
+	names, err := readDirNoFollow(root, dir)
 	if err != nil {
 		return err
 	}
@@ -108,9 +106,8 @@ func removeFiles(root *os.Root, dir string) error {
 	return nil
 }
 
-// list reads a directory that must be reached without symlinks; if it is not
-// there, or not so, there is nothing of ours to remove.
-func list(root *os.Root, dir string) ([]fs.DirEntry, error) {
+// readDirNoFollow reads a directory. It returns nothing if dir is missing or a symlink leads to it.
+func readDirNoFollow(root *os.Root, dir string) ([]fs.DirEntry, error) {
 	for i := 0; i <= len(dir); i++ {
 		if i < len(dir) && dir[i] != '/' {
 			continue

@@ -15,8 +15,8 @@ import (
 	"github.com/formthefog/formation/store"
 )
 
-// Commit makes a pack of another one and of what a machine that runs it has changed.
-// changes is a tar stream of the machine's overlay, with its marks.
+// Commit creates a pack from a parent pack and the changes of a VM that runs it. changes is a tar
+// stream of the VM's overlay, including whiteouts and opaque marks.
 func Commit(ctx context.Context, o CommitOptions, changes io.Reader) (_ cid.Cid, files ChangedFiles, err error) {
 	spawn, err := newSpawner()
 	if err != nil {
@@ -41,12 +41,12 @@ func Commit(ctx context.Context, o CommitOptions, changes io.Reader) (_ cid.Cid,
 	}
 	done := make(chan copied, 1)
 	go func() {
-		files, err := o.Changes.copy(to, changes)
+		files, err := o.Changes.writeLayerTar(to, changes)
 		done <- copied{files, errors.Join(err, to.Close())}
 	}()
 	image := filepath.Join(dir, "layer.squashfs")
-	rep, err := spawn.do(ctx, call{stdin: r, req: request{Mode: modeSquash, Pack: &packRequest{Image: image, Latest: time.Now().Unix()}}})
-	r.Close() // a helper that failed reads no more: end the copy
+	rep, err := spawn.runHelper(ctx, helperCall{stdin: r, req: request{Mode: modeSquash, Pack: &packRequest{Image: image, Latest: time.Now().Unix()}}})
+	r.Close() // unblock the copy if the helper has failed
 	c := <-done
 	if files = c.files; errors.Join(c.err, err) != nil {
 		return cid.Undef, files, errors.Join(c.err, err)

@@ -24,18 +24,17 @@ const (
 	gitDir       = ".git"
 )
 
-// A buildContext is the directory that COPY reads, through an os.Root: no path
-// and no symlink leads out of it.
+// A buildContext is the directory that COPY reads. An os.Root keeps paths and symlinks inside it.
 type buildContext struct {
-	root       *os.Root
-	ignore     excluder
-	ignoreName string       // the file that ignore is from, or would be
-	docker     *dockerRules // the same as ignore, if it is from a .dockerignore
-	formfile   string       // slash path in the context, "" if outside
-	unread     bool         // files are found, and not hashed
+	root        *os.Root
+	ignore      excluder
+	ignoreName  string       // the ignore file in use, or the default name
+	docker      *dockerRules // the same as ignore, if it is from a .dockerignore
+	formfile    string       // slash path in the context, "" if outside
+	skipContent bool         // only find the files; do not hash them
 
-	left      map[string]bool // what the .dockerignore left out
-	leftFirst []string
+	excluded      map[string]bool // paths that the .dockerignore excluded
+	firstExcluded []string
 
 	warned   map[string]bool
 	warnings []string
@@ -46,7 +45,7 @@ func openContext(dir, formfileRel string) (*buildContext, error) {
 	if err != nil {
 		return nil, fmt.Errorf("open context: %w", err)
 	}
-	c := &buildContext{root: root, warned: map[string]bool{}, left: map[string]bool{}}
+	c := &buildContext{root: root, warned: map[string]bool{}, excluded: map[string]bool{}}
 	if rel := path.Clean(filepath.ToSlash(formfileRel)); fs.ValidPath(rel) {
 		c.formfile = rel
 	}
@@ -58,7 +57,7 @@ func openContext(dir, formfileRel string) (*buildContext, error) {
 
 func (c *buildContext) close() error { return c.root.Close() }
 
-// A copyEntry is one thing that COPY brings along.
+// A copyEntry is one file, directory or symlink of a COPY.
 type copyEntry struct {
 	From string      // slash path in the context
 	To   string      // slash path below the destination; "" for the single file itself
@@ -67,10 +66,10 @@ type copyEntry struct {
 	Size int64
 	Sum  [32]byte // of a regular file
 	Link string   // of a symlink
-	word int      // of the COPY: the index of the source that brought it
+	word int      // the index of its source in the COPY
 }
 
-// A copySet is all of one COPY, in a fixed order, parents first.
+// A copySet lists the entries of one COPY in a fixed order, parents first.
 type copySet struct {
 	entries []copyEntry
 	// single is set if there is one regular file, which may take the name of
@@ -78,29 +77,29 @@ type copySet struct {
 	single bool
 }
 
-// swept says whether COPY of a directory or a glob takes the path along. The
-// Formfile that is built, the one at the root, .formignore and .git are left out unless a COPY names them: what
-// they change is no content, and it would undo caching and repeatability.
-func (c *buildContext) swept(p string, isDir bool) bool {
-	return p != c.formfile && p != formfileName && p != ignoreFile && path.Base(p) != gitDir && !c.ignore.match(p, isDir)
+// isIncluded reports whether COPY of a directory or a glob includes the path. It skips the Formfile
+// being built, the root's Formfile, .formignore and .git. They are not content, and their changes
+// would defeat caching and reproducibility.
+func (c *buildContext) isIncluded(p string, isDir bool) bool {
+	return p != c.formfile && p != formfileName && p != ignoreFile && path.Base(p) != gitDir && !c.ignore.matchPath(p, isDir)
 }
 
-// A wordError is what is wrong with one word of a COPY: a source, or after them
-// the destination.
+// A wordError is a problem with one word of a COPY. The sources are counted first, then the
+// destination.
 type wordError struct {
 	word int
 	error
 }
 
-// resolve finds what the sources of a COPY are, and hashes it.
-func (c *buildContext) resolve(cp *formfile.Copy) (set *copySet, bad []wordError) {
+// resolveCopy finds and hashes the sources of a COPY.
+func (c *buildContext) resolveCopy(cp *formfile.Copy) (set *copySet, bad []wordError) {
 	set = &copySet{}
 	files := 0
 	for i, src := range cp.Sources {
 		before := len(set.entries)
-		names, err := c.expand(src)
+		names, err := c.expandSource(src)
 		for _, name := range names {
-			isFile, aerr := c.add(set, name)
+			isFile, aerr := c.addSource(set, name)
 			if err = errors.Join(err, aerr); isFile {
 				files++
 			}
@@ -113,17 +112,17 @@ func (c *buildContext) resolve(cp *formfile.Copy) (set *copySet, bad []wordError
 		}
 	}
 	set.single = files == 1 && len(set.entries) == 1
-	if err := set.settle(); err != nil {
+	if err := set.sortAndDedupe(); err != nil {
 		bad = append(bad, *err)
 	}
-	c.tellLarge(cp, set)
+	c.warnIfLarge(cp, set)
 	if err := set.checkRoot(cp.Dest, c.ignoreName); err != nil {
 		bad = append(bad, wordError{len(cp.Sources), err})
 	}
 	return set, bad
 }
 
-// checkRoot refuses what a COPY to / would lose.
+// checkRoot rejects files that a COPY to / would put in a folder that is emptied at each start.
 func (s *copySet) checkRoot(dest, ignoreName string) error {
 	if dest != "/" {
 		return nil // formfile.Parse has refused the rest
@@ -137,9 +136,9 @@ func (s *copySet) checkRoot(dest, ignoreName string) error {
 	return nil
 }
 
-// settle sorts the entries, drops what a later source replaces, and refuses
-// what cannot be: a file where another source has a directory.
-func (s *copySet) settle() *wordError {
+// sortAndDedupe sorts the entries and drops those that a later source replaces. It rejects a file
+// at a path where another source has a directory.
+func (s *copySet) sortAndDedupe() *wordError {
 	slices.SortStableFunc(s.entries, func(a, b copyEntry) int { return strings.Compare(a.To, b.To) })
 	out := s.entries[:0]
 	for _, e := range s.entries {
@@ -156,8 +155,8 @@ func (s *copySet) settle() *wordError {
 	return nil
 }
 
-// expand gives the paths that a source names, sorted.
-func (c *buildContext) expand(src string) ([]string, error) {
+// expandSource returns the sorted paths that a source names.
+func (c *buildContext) expandSource(src string) ([]string, error) {
 	if !strings.ContainsAny(src, `*?[\`) {
 		return []string{src}, c.checkNamed(src)
 	}
@@ -166,7 +165,7 @@ func (c *buildContext) expand(src string) ([]string, error) {
 		return nil, fmt.Errorf("COPY %s: %w", src, err)
 	}
 	names := slices.DeleteFunc(all, func(n string) bool {
-		return (!c.swept(n, false) || c.ignore.matchAny(n, c.isDir(n))) && !c.partly(n) || sweepsGit(src, n)
+		return (!c.isIncluded(n, false) || c.ignore.matchPathOrParent(n, c.isDir(n))) && !c.isPartlyIncluded(n) || globEntersGit(src, n)
 	})
 	if _, err := c.root.Lstat(src); err == nil && len(names) == 0 {
 		return []string{src}, c.checkNamed(src) // a name such as [id].js
@@ -177,20 +176,19 @@ func (c *buildContext) expand(src string) ([]string, error) {
 	return names, nil
 }
 
-// checkNamed refuses a source that a COPY names and an ignore file leaves out.
+// checkNamed rejects a source that a COPY names but an ignore file excludes.
 func (c *buildContext) checkNamed(src string) error {
-	if src == "." || !c.ignore.matchAny(src, c.isDir(src)) || c.partly(src) {
+	if src == "." || !c.ignore.matchPathOrParent(src, c.isDir(src)) || c.isPartlyIncluded(src) {
 		return nil
 	}
 	if c.docker != nil {
-		return fmt.Errorf("COPY %s: it is excluded by %s, which counts as there is no %s", src, dockerIgnoreFile, ignoreFile)
+		return fmt.Errorf("COPY %s: it is excluded by %s, which applies because there is no %s", src, dockerIgnoreFile, ignoreFile)
 	}
 	return fmt.Errorf("COPY %s: it is excluded by %s", src, ignoreFile)
 }
 
-// sweepsGit says whether the glob reached the path through a .git that it does
-// not name.
-func sweepsGit(glob, name string) bool {
+// globEntersGit reports whether the glob reached the path through a .git that it does not name.
+func globEntersGit(glob, name string) bool {
 	pattern := strings.Split(glob, "/")
 	for i, part := range strings.Split(name, "/") {
 		if part == gitDir && pattern[i] != gitDir {
@@ -205,9 +203,8 @@ func (c *buildContext) isDir(name string) bool {
 	return err == nil && st.IsDir()
 }
 
-// add adds what one path names. A symlink named directly is followed, as long
-// as it stays inside.
-func (c *buildContext) add(set *copySet, name string) (isFile bool, err error) {
+// addSource adds one path. It follows a directly named symlink, if that stays inside the context.
+func (c *buildContext) addSource(set *copySet, name string) (isFile bool, err error) {
 	st, err := c.root.Stat(name)
 	switch {
 	case errors.Is(err, fs.ErrNotExist):
@@ -218,15 +215,15 @@ func (c *buildContext) add(set *copySet, name string) (isFile bool, err error) {
 		}
 		return false, fmt.Errorf("COPY %s: %w", name, err)
 	case st.IsDir():
-		return false, c.walk(set, name, "")
+		return false, c.addTree(set, name, "")
 	case !st.Mode().IsRegular():
 		return false, fmt.Errorf("COPY %s: neither a file nor a directory", name)
 	}
 	return true, c.addFile(set, name, path.Base(name), st)
 }
 
-// walk adds what is below the directory dir, at to below the destination.
-func (c *buildContext) walk(set *copySet, dir, to string) error {
+// addTree adds the content of dir, at the path to below the destination.
+func (c *buildContext) addTree(set *copySet, dir, to string) error {
 	d, err := c.root.Open(dir)
 	if err != nil {
 		return fmt.Errorf("COPY %s: %w", dir, err)
@@ -238,9 +235,9 @@ func (c *buildContext) walk(set *copySet, dir, to string) error {
 	slices.SortFunc(list, func(a, b fs.DirEntry) int { return strings.Compare(a.Name(), b.Name()) })
 	for _, e := range list {
 		from, dest := path.Join(dir, e.Name()), path.Join(to, e.Name())
-		out := !c.swept(from, e.IsDir())
-		if out && !(e.IsDir() && c.partly(from)) {
-			c.leaveOut(from)
+		out := !c.isIncluded(from, e.IsDir())
+		if out && !(e.IsDir() && c.isPartlyIncluded(from)) {
+			c.recordExcluded(from)
 			continue
 		}
 		if len(set.entries) >= maxContextFiles {
@@ -254,9 +251,9 @@ func (c *buildContext) walk(set *copySet, dir, to string) error {
 		case mode.IsDir():
 			at := len(set.entries)
 			set.entries = append(set.entries, copyEntry{From: from, To: dest, Type: fs.ModeDir, Perm: normalPerm(mode)})
-			err = c.walk(set, from, dest)
+			err = c.addTree(set, from, dest)
 			if out && len(set.entries) == at+1 {
-				set.entries = set.entries[:at] // nothing in it was taken back
+				set.entries = set.entries[:at] // no ! pattern matched inside it
 			}
 		case mode.IsRegular():
 			err = c.addFile(set, from, dest, st)
@@ -265,7 +262,7 @@ func (c *buildContext) walk(set *copySet, dir, to string) error {
 			set.entries = append(set.entries, copyEntry{From: from, To: dest, Type: fs.ModeSymlink, Perm: 0o777, Link: link})
 			err = lerr
 		default:
-			c.warn("COPY leaves %s out: neither a file, a directory nor a symlink", from)
+			c.addWarning("COPY leaves %s out: neither a file, a directory nor a symlink", from)
 		}
 		if err != nil {
 			return err
@@ -274,8 +271,8 @@ func (c *buildContext) walk(set *copySet, dir, to string) error {
 	return nil
 }
 
-// normalPerm is what git keeps of a mode: whether a file is a program. All else
-// differs between checkouts of one tree with different umasks; it takes a --chmod.
+// normalPerm keeps only the executable bit, as git does. The other bits depend on the umask of the
+// checkout; --chmod sets them explicitly.
 func normalPerm(m fs.FileMode) fs.FileMode {
 	if m.IsDir() || m&0o100 != 0 {
 		return 0o755
@@ -285,7 +282,7 @@ func normalPerm(m fs.FileMode) fs.FileMode {
 
 func (c *buildContext) addFile(set *copySet, from, to string, st fs.FileInfo) error {
 	e := copyEntry{From: from, To: to, Perm: normalPerm(st.Mode())}
-	if c.unread {
+	if c.skipContent {
 		f, err := c.root.Open(from)
 		if err == nil {
 			err = f.Close()
@@ -298,14 +295,14 @@ func (c *buildContext) addFile(set *copySet, from, to string, st fs.FileInfo) er
 	}
 	head := &headWriter{}
 	h := sha256.New()
-	n, err := c.read(from, io.MultiWriter(h, head))
+	n, err := c.copyContent(from, io.MultiWriter(h, head))
 	if err != nil {
 		return fmt.Errorf("COPY %s: %w", from, err)
 	}
 	e.Size = n
 	h.Sum(e.Sum[:0])
 	set.entries = append(set.entries, e)
-	c.tellSavedLink(from, n, head.buf.String())
+	c.warnIfSavedLink(from, n, head.buf.String())
 	if looksLikeCredential(from, head.buf.Bytes()) {
 		c.warnCredential(from)
 	}
@@ -313,21 +310,21 @@ func (c *buildContext) addFile(set *copySet, from, to string, st fs.FileInfo) er
 }
 
 func (c *buildContext) warnCredential(name string) {
-	c.warn("%s looks like a credential, and every member can read a pack: use form secret set, or list it in %s", name, c.ignoreName)
+	c.addWarning("%s looks like a credential, and every member can read a pack: use form secret set, or list it in %s", name, c.ignoreName)
 }
 
-// tellSavedLink warns of a link that git on Windows, an archive or a copy saved as a
-// text with the path that it leads to.
-func (c *buildContext) tellSavedLink(name string, size int64, text string) {
+// warnIfSavedLink warns about a symlink that was saved as a text file containing its target, as git
+// on Windows and some archivers do.
+func (c *buildContext) warnIfSavedLink(name string, size int64, text string) {
 	if size > 255 || !strings.HasPrefix(text, "../") && !strings.HasPrefix(text, "./") || strings.ContainsAny(text, "\r\n") {
 		return
 	}
 	if _, err := c.root.Lstat(path.Join(path.Dir(name), text)); err == nil {
-		c.warn("%s leads to %s, and is no link: it was saved as a text, so what it leads to is not in the pack there; make it a link again, and COPY both", name, text)
+		c.addWarning("%s looks like a link to %s that was saved as a text file: make it a link again, and COPY both", name, text)
 	}
 }
 
-func (c *buildContext) read(name string, w io.Writer) (n int64, err error) {
+func (c *buildContext) copyContent(name string, w io.Writer) (n int64, err error) {
 	f, err := c.root.Open(name)
 	if err != nil {
 		return 0, err
@@ -336,7 +333,7 @@ func (c *buildContext) read(name string, w io.Writer) (n int64, err error) {
 	return io.Copy(w, f)
 }
 
-func (c *buildContext) warn(format string, args ...any) {
+func (c *buildContext) addWarning(format string, args ...any) {
 	s := fmt.Sprintf(format, args...)
 	if !c.warned[s] && len(c.warnings) < 100 {
 		c.warned[s] = true
@@ -363,7 +360,7 @@ var (
 	notCredentials = []string{".env.example", ".env.sample", ".env.template"}
 )
 
-// looksLikeCredential judges by name, and by the start of the content.
+// looksLikeCredential checks the name and the start of the content.
 func looksLikeCredential(name string, head []byte) bool {
 	base := strings.ToLower(path.Base(name))
 	if slices.Contains(notCredentials, base) {

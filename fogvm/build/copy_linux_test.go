@@ -269,13 +269,13 @@ func TestCopyChangedDuringBuild(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer c.close()
-	set, bad := c.resolve(p.opts.File.Steps[1].Copy)
+	set, bad := c.resolveCopy(p.opts.File.Steps[1].Copy)
 	if len(bad) > 0 {
 		t.Fatal(bad)
 	}
 	for _, text := range []string{"behind", "longer than before", ""} {
 		p.write(map[string]string{"f": text})
-		if err := c.stream(discard{}, set); err == nil || !strings.Contains(err.Error(), "changed during the build") && text != "" {
+		if err := c.writeTar(discard{}, set); err == nil || !strings.Contains(err.Error(), "changed during the build") && text != "" {
 			t.Errorf("%q: got %v", text, err)
 		}
 	}

@@ -15,22 +15,22 @@ import (
 	"github.com/formthefog/formation/store/formfile"
 )
 
-// dockerIgnoreFile counts where there is no .formignore.
+// dockerIgnoreFile applies if there is no .formignore.
 const dockerIgnoreFile = ".dockerignore"
 
-// An excluder says what COPY of a directory or a glob leaves out.
+// An excluder decides which paths COPY of a directory or a glob skips.
 type excluder interface {
-	match(path string, isDir bool) bool
-	matchAny(path string, isDir bool) bool
+	matchPath(path string, isDir bool) bool
+	matchPathOrParent(path string, isDir bool) bool
 }
 
-// dockerRules are the patterns of a .dockerignore, matched by Docker's own code: they
-// begin at the context's root, and ! takes back what is below an excluded directory.
+// dockerRules are the patterns of a .dockerignore, matched by Docker's own code. They are anchored
+// at the context's root, and ! can re-include a path below an excluded directory.
 type dockerRules struct {
 	pm       *patternmatcher.PatternMatcher
 	patterns []string
-	// back are the patterns with !, as far as they are plain text.
-	back []string
+	// reincluded has the literal prefixes of the patterns with !.
+	reincluded []string
 }
 
 func parseDockerIgnore(text string) (*dockerRules, error) {
@@ -49,7 +49,7 @@ func parseDockerIgnore(text string) (*dockerRules, error) {
 	}
 	r := &dockerRules{patterns: patterns}
 	for _, p := range patterns {
-		// One by one first: the matcher does not say which pattern is wrong.
+		// Check each pattern alone, because the matcher does not report which one is malformed.
 		if pm, err := patternmatcher.New([]string{p}); err != nil {
 			return nil, bad(lineOf(text, p), "malformed pattern %q", p)
 		} else if _, err := pm.MatchesOrParentMatches("x"); err != nil {
@@ -59,7 +59,7 @@ func parseDockerIgnore(text string) (*dockerRules, error) {
 			if i := strings.IndexAny(b, `*?[\`); i >= 0 {
 				b = b[:i]
 			}
-			r.back = append(r.back, b)
+			r.reincluded = append(r.reincluded, b)
 		}
 	}
 	r.pm, err = patternmatcher.New(patterns)
@@ -75,17 +75,17 @@ func lineOf(text, pattern string) int {
 	return 1
 }
 
-// match says whether the path is excluded, by a pattern for it or a directory above.
-func (r *dockerRules) match(p string, _ bool) bool {
+// matchPath reports whether a pattern excludes the path or a directory above it.
+func (r *dockerRules) matchPath(p string, _ bool) bool {
 	out, err := r.pm.MatchesOrParentMatches(p)
-	return err == nil && out // each pattern has matched something before
+	return err == nil && out // parseDockerIgnore has checked each pattern
 }
 
-func (r *dockerRules) matchAny(p string, isDir bool) bool { return r.match(p, isDir) }
+func (r *dockerRules) matchPathOrParent(p string, isDir bool) bool { return r.matchPath(p, isDir) }
 
-// mayHold says whether something below the excluded directory may be taken back.
-func (r *dockerRules) mayHold(dir string) bool {
-	return slices.ContainsFunc(r.back, func(b string) bool {
+// mayReinclude reports whether a ! pattern may match below the excluded directory.
+func (r *dockerRules) mayReinclude(dir string) bool {
+	return slices.ContainsFunc(r.reincluded, func(b string) bool {
 		return strings.HasPrefix(b, dir+"/") || strings.HasPrefix(dir+"/", b)
 	})
 }
@@ -121,39 +121,42 @@ func (c *buildContext) readIgnore() error {
 	return nil
 }
 
-// partly says whether a directory that is left out has something that is not.
-func (c *buildContext) partly(dir string) bool {
-	return c.docker != nil && path.Base(dir) != gitDir && c.docker.match(dir, true) && c.docker.mayHold(dir)
+// isPartlyIncluded reports whether an excluded directory may contain re-included paths.
+func (c *buildContext) isPartlyIncluded(dir string) bool {
+	return c.docker != nil && path.Base(dir) != gitDir && c.docker.matchPath(dir, true) && c.docker.mayReinclude(dir)
 }
 
-// Excluder says, of a context, which paths COPY of a folder or a glob leaves out.
+// Excluder returns a function that reports which paths of a context COPY of a folder or a glob
+// skips.
 func Excluder(dir string) (func(path string, isDir bool) bool, error) {
 	c, err := openContext(dir, formfileName)
 	if err != nil {
 		return nil, err
 	}
-	out := func(p string, isDir bool) bool { return c.ignore.matchAny(p, isDir) && !(isDir && c.partly(p)) }
+	out := func(p string, isDir bool) bool {
+		return c.ignore.matchPathOrParent(p, isDir) && !(isDir && c.isPartlyIncluded(p))
+	}
 	return out, c.close()
 }
 
-// leaveOut notes what the .dockerignore leaves out.
-func (c *buildContext) leaveOut(p string) {
-	if c.docker == nil || c.left[p] || path.Base(p) == gitDir || !c.docker.match(p, false) {
+// recordExcluded records a path that the .dockerignore excludes.
+func (c *buildContext) recordExcluded(p string) {
+	if c.docker == nil || c.excluded[p] || path.Base(p) == gitDir || !c.docker.matchPath(p, false) {
 		return
 	}
-	if c.left[p] = true; len(c.left) <= 3 {
-		c.leftFirst = append(c.leftFirst, p)
+	if c.excluded[p] = true; len(c.excluded) <= 3 {
+		c.firstExcluded = append(c.firstExcluded, p)
 	}
 }
 
-// tellIgnored says that a file counts that was written for another tool.
-func (c *buildContext) tellIgnored() {
-	if len(c.left) == 0 {
+// warnDockerIgnore warns that a .dockerignore, written for another tool, has excluded files.
+func (c *buildContext) warnDockerIgnore() {
+	if len(c.excluded) == 0 {
 		return
 	}
-	what := strings.Join(c.leftFirst, ", ")
-	if n := len(c.left) - len(c.leftFirst); n > 0 {
+	what := strings.Join(c.firstExcluded, ", ")
+	if n := len(c.excluded) - len(c.firstExcluded); n > 0 {
 		what += fmt.Sprintf(" and %d more", n)
 	}
-	c.warn("%s leaves out %s, as there is no %s", dockerIgnoreFile, what, ignoreFile)
+	c.addWarning("%s leaves out %s, as there is no %s", dockerIgnoreFile, what, ignoreFile)
 }

@@ -24,11 +24,11 @@ import (
 // Bounds of ADD from a web server.
 const (
 	maxDownload     = 16 << 30
-	downloadTimeout = time.Minute // without a byte
+	downloadTimeout = time.Minute // without receiving a byte
 )
 
-// downloadTree fetches the file of an ADD to learn its content. With a checksum the content
-// is known, and a cached step needs no network.
+// downloadTree downloads the file of an ADD to hash it. With a checksum the download is deferred,
+// so a cached step needs no network.
 func (s *sources) downloadTree(ctx context.Context, d *buildplan.Download) (*tree, error) {
 	sum := digest.Digest(d.Checksum)
 	fill := func(ctx context.Context, dir string) (err error) {
@@ -104,7 +104,7 @@ func (r timerResetter) Write(p []byte) (int, error) {
 	return len(p), nil
 }
 
-// checkoutTree fetches one commit with this machine's git, and so with the user's logins.
+// checkoutTree fetches one commit with the host's git, and so with the user's credentials.
 func (s *sources) checkoutTree(ctx context.Context, g *buildplan.Git) (*tree, error) {
 	dir, err := s.newFolder()
 	if err != nil {
@@ -126,7 +126,7 @@ func (s *sources) checkoutTree(ctx context.Context, g *buildplan.Git) (*tree, er
 		}
 	}
 	if !strings.HasPrefix(commit, g.Commit) {
-		return nil, refuse("ADD %s: the commit is %s, and --checksum expects %s", hidePassword(g.URL), commit, g.Commit)
+		return nil, inputErrorf("ADD %s: the commit is %s, and --checksum expects %s", hidePassword(g.URL), commit, g.Commit)
 	}
 	if !g.KeepGitDir {
 		if err := os.RemoveAll(filepath.Join(dir, gitDir)); err != nil {
@@ -137,14 +137,14 @@ func (s *sources) checkoutTree(ctx context.Context, g *buildplan.Git) (*tree, er
 		return nil, err
 	}
 	if st, err := os.Lstat(dir); err != nil || !st.IsDir() {
-		return nil, refuse("ADD %s: the repository has no folder %s", hidePassword(g.URL), g.Folder)
+		return nil, inputErrorf("ADD %s: the repository has no folder %s", hidePassword(g.URL), g.Folder)
 	}
-	return &tree{id: newKey("git", commit, fmt.Sprint(*g)).sum(), dir: dir}, nil
+	return &tree{id: newKey("git", commit, fmt.Sprint(*g)).hexSum(), dir: dir}, nil
 }
 
 // runGit returns the last line that git prints.
 func runGit(ctx context.Context, dir string, args []string) (string, error) {
-	// A git hook that ships has variables that name the user's own repository.
+	// If form runs in a git hook, the environment points at the user's own repository.
 	const script = `unset $(git rev-parse --local-env-vars); umask 022; exec git -c core.autocrlf=false -c core.hooksPath=/dev/null "$@"`
 	cmd := exec.CommandContext(ctx, "sh", append([]string{"-c", script, "git"}, args...)...)
 	cmd.Dir, cmd.WaitDelay = dir, killDelay

@@ -18,12 +18,11 @@ import (
 	"github.com/formthefog/formation/store/whole"
 )
 
-// Build executes opts.File and writes the pack to opts.Store. Errors to tell
-// apart: *StepError, *ContextError, ErrUnsupported, the store's, and ctx's when
-// it was cancelled. Builds may run at the same time, with one cache directory,
-// too.
+// Build executes opts.File and writes the pack to opts.Store. Callers can distinguish *StepError,
+// *ContextError, ErrUnsupported, the store's errors and ctx's error. Concurrent builds may share a
+// cache directory.
 func Build(ctx context.Context, opts Options) (_ *Result, err error) {
-	if err := opts.check(); err != nil {
+	if err := opts.validateAndFill(); err != nil {
 		return nil, err
 	}
 	begin := time.Now()
@@ -45,11 +44,11 @@ func Build(ctx context.Context, opts Options) (_ *Result, err error) {
 		return nil, err
 	}
 	defer closeWith(w.close, &err)
-	b := &builder{Options: opts, sources: newSources(w, bctx, opts.Store, opts.Secrets), plan: planSteps(opts.File), counted: map[string]account{}}
+	b := &builder{Options: opts, sources: newSources(w, bctx, opts.Store, opts.Secrets), plan: planSteps(opts.File), pinned: map[string]account{}}
 	if err := b.openBase(ctx, base); err != nil {
 		return nil, err
 	}
-	if err := b.resolve(); err != nil {
+	if err := b.resolveSteps(); err != nil {
 		return nil, err
 	}
 	if err := b.runSteps(ctx); err != nil {
@@ -58,26 +57,25 @@ func Build(ctx context.Context, opts Options) (_ *Result, err error) {
 	if err := b.mergeTail(ctx); err != nil {
 		return nil, err
 	}
-	res, err := b.finish(ctx)
+	res, err := b.writePack(ctx)
 	if err != nil {
 		return nil, err
 	}
-	if _, err := w.evict(ctx, opts.CacheBytes, time.Time{}); err != nil {
+	if _, err := w.evictSteps(ctx, opts.CacheBytes, time.Time{}); err != nil {
 		return nil, fmt.Errorf("trim the cache: %w", err)
 	}
 	res.Duration = time.Since(begin)
 	return res, nil
 }
 
-// closeWith adds the error of a deferred close to *err, which stays as it is
-// without one.
+// closeWith joins the error of a deferred close, if any, to *err.
 func closeWith(close func() error, err *error) {
 	if cerr := close(); cerr != nil {
 		*err = errors.Join(*err, cerr)
 	}
 }
 
-func (o *Options) check() error {
+func (o *Options) validateAndFill() error {
 	switch {
 	case o.Context == "" || o.File == nil || o.Store == nil || o.CacheDir == "":
 		return errors.New("build: Context, File, Store and CacheDir are required")
@@ -90,7 +88,7 @@ func (o *Options) check() error {
 		o.Formfile = formfileName
 	}
 	if o.Reporter == nil {
-		o.Reporter = silent{}
+		o.Reporter = silentReporter{}
 	}
 	if o.Logger == nil {
 		o.Logger = slog.New(slog.DiscardHandler)
@@ -104,34 +102,34 @@ func (o *Options) check() error {
 	return nil
 }
 
-// A builder is one Build.
+// A builder is the state of one Build.
 type builder struct {
 	Options
 	*sources
 
-	stack  stack         // base and what the steps so far made
+	stack  stack         // the base and the steps so far
 	layers []store.Entry // of stack.Lowers, topmost first
 	digest string        // of the base's root file system, in hex
 	base   baseInfo
-	users  accounts // those the guest will make, as the base leaves room for them
+	users  accounts // the accounts that the guest will create
 
-	// counted are the numbers that steps so far used for users of the Formfile.
-	counted map[string]account
+	// pinned has the IDs that earlier steps used for the Formfile's users.
+	pinned map[string]account
 
-	plan        []planned
-	mountInputs []*tree // of the step under way
+	plan        []plannedStep
+	mountInputs []*tree // of the current step
 	cached      int
 	warnings    []string
 }
 
-// baseInfo is what the builder knows of a base without mounting it.
+// baseInfo is cached, so that the builder need not mount a base to learn it.
 type baseInfo struct {
 	Accounts accounts `json:"accounts"`
 	HasCA    bool     `json:"has_ca"`
 	Systemd  bool     `json:"systemd,omitempty"`
 }
 
-// openBase finds out how to use the base's file system here, and its names.
+// openBase mounts or unpacks the base's file system, and reads its accounts.
 func (b *builder) openBase(ctx context.Context, base *store.Base) error {
 	if b.File.Image != "" {
 		return b.openImage(ctx)
@@ -156,16 +154,16 @@ func (b *builder) openBase(ctx context.Context, base *store.Base) error {
 		b.users = assignUIDs(b.File.Users, b.base.Accounts)
 		return nil
 	}
-	rep, err := b.inspect(ctx)
+	rep, err := b.inspectStack(ctx)
 	if errors.Is(err, ErrUnsupported) && b.stack.IsImage {
-		b.Logger.Warn("the base cannot be mounted by loop, so it is unpacked", "err", err)
+		b.Logger.Warn("cannot mount the base on a loop device; unpacking it", "err", err)
 		if err := b.unpackBase(ctx, unpacked); err != nil {
 			return err
 		}
-		rep, err = b.inspect(ctx)
+		rep, err = b.inspectStack(ctx)
 	}
 	if err != nil {
-		return fmt.Errorf("look into the base: %w", err)
+		return fmt.Errorf("inspect the base: %w", err)
 	}
 	b.base = baseInfo{*rep.Accounts, rep.HasCA, rep.Systemd}
 	b.users = assignUIDs(b.File.Users, b.base.Accounts)
@@ -182,24 +180,24 @@ func (b *builder) openImage(ctx context.Context) (err error) {
 	if b.stack, err = b.openTree(ctx, image); err != nil {
 		return err
 	}
-	rep, err := b.inspect(ctx)
+	rep, err := b.inspectStack(ctx)
 	if err != nil {
-		return fmt.Errorf("look into the image: %w", err)
+		return fmt.Errorf("inspect the image: %w", err)
 	}
 	b.digest, b.base = image.id, baseInfo{*rep.Accounts, rep.HasCA, rep.Systemd}
 	b.users = assignUIDs(b.File.Users, b.base.Accounts)
 	return nil
 }
 
-func (b *builder) inspect(ctx context.Context) (reply, error) {
+func (b *builder) inspectStack(ctx context.Context) (reply, error) {
 	dir, err := b.ws.stepDir()
 	if err != nil {
 		return reply{}, err
 	}
-	return b.ws.spawn.do(ctx, call{req: request{Mode: modeInspect, Stack: b.stackIn(dir)}})
+	return b.ws.spawn.runHelper(ctx, helperCall{req: request{Mode: modeInspect, Stack: b.stackIn(dir)}})
 }
 
-// stackIn is the stack with a scratch directory to mount it on.
+// stackIn returns a copy of the stack with a scratch directory in dir.
 func (b *builder) stackIn(dir string) stack {
 	s := b.stack
 	s.Lowers = slices.Clone(s.Lowers)
@@ -215,7 +213,7 @@ func (b *builder) unpackBase(ctx context.Context, to string) error {
 		}
 		tmp = filepath.Join(tmp, "unpacked")
 		b.Logger.Info("unpacking the base", "to", to)
-		if _, err := b.ws.spawn.do(ctx, call{req: request{Mode: modeExtract, Target: tmp, Stack: stack{Base: b.stack.Base}}}); err != nil {
+		if _, err := b.ws.spawn.runHelper(ctx, helperCall{req: request{Mode: modeExtract, Target: tmp, Stack: stack{Base: b.stack.Base}}}); err != nil {
 			return fmt.Errorf("unpack the base: %w", err)
 		}
 		if err := os.Rename(tmp, to); err != nil && !errors.Is(err, fs.ErrExist) {
@@ -228,11 +226,11 @@ func (b *builder) unpackBase(ctx context.Context, to string) error {
 	return nil
 }
 
-// resolve finds what every COPY brings, before the first step takes its time,
-// and gives all errors at once, each at its word.
-func (b *builder) resolve() error {
+// resolveSteps resolves every COPY and checks users before the first slow step. It returns all
+// errors at once, each with its position.
+func (b *builder) resolveSteps() error {
 	var errs []error
-	known := true // the image's accounts: no step so far can have changed them
+	known := true // no step so far can have changed the image's accounts
 	for i := range b.plan {
 		s := &b.plan[i]
 		if c := s.step.Copy; c != nil {
@@ -242,10 +240,10 @@ func (b *builder) resolve() error {
 				errs = append(errs, e)
 			}
 			if known && c.Chown != "" {
-				if _, _, err := b.base.Accounts.owner("--chown=", c.Chown, b.users); err != nil {
+				if _, _, err := b.base.Accounts.resolveOwner("--chown=", c.Chown, b.users); err != nil {
 					unknown := (*unknownOwner)(nil)
 					isGroup := errors.As(err, &unknown) && unknown.group
-					errs = append(errs, &ContextError{b.File.Source, c.ChownPos, err.Error() + b.makerOf(c.Chown, isGroup, s.step.Pos.Line, "COPY")})
+					errs = append(errs, &ContextError{b.File.Source, c.ChownPos, err.Error() + b.missingOwnerHint(c.Chown, isGroup, s.step.Pos.Line, "COPY")})
 				}
 			}
 		}
@@ -255,7 +253,7 @@ func (b *builder) resolve() error {
 		if known && s.runsAs() != "" {
 			if err := b.checkUser(s.step.User, s.step.UserPos, b.base.Accounts, b.users); err != nil {
 				errs = append(errs, err)
-				break // the steps after it have the same one
+				break // later steps would repeat the error
 			}
 		}
 		known = known && !s.changesAccounts()
@@ -276,12 +274,12 @@ func (b *builder) runSteps(ctx context.Context) error {
 		info := StepInfo{Index: i + 1, Total: len(b.plan), Text: firstLine(s.step.Text)}
 		b.Reporter.StepStarted(info)
 		begin := time.Now()
-		if err := b.number(s); err != nil {
+		if err := b.assignStepUsers(s); err != nil {
 			return err
 		}
-		key, err := b.addMounts(ctx, s, s.key(b.Base, prev, s.users))
+		key, err := b.addMounts(ctx, s, s.cacheKey(b.Base, prev, s.users))
 		if err != nil {
-			return b.blame(s, info, err)
+			return b.addPosition(s, info, err)
 		}
 		c, err := b.cachedStep(ctx, key)
 		if err != nil {
@@ -291,16 +289,16 @@ func (b *builder) runSteps(ctx context.Context) error {
 		if hit {
 			b.cached++
 			b.warnings = append(b.warnings, c.Warnings...)
-		} else if c, err = b.execute(ctx, s, info, key); err != nil {
+		} else if c, err = b.executeStep(ctx, s, info, key); err != nil {
 			return err
 		}
 		if c.Borrowed {
-			b.count(s.users.Users, func(string) bool { return true })
+			b.pinIDs(s.users.Users, func(string) bool { return true })
 		}
 		prev = resultKey(key, c.Digest)
 		out := StepOutcome{Cached: hit, Duration: time.Since(begin)}
 		if c.Entry != nil {
-			b.push(c)
+			b.pushStep(c)
 			out.LayerSize = c.Entry.Size
 		}
 		b.Reporter.StepDone(info, out)
@@ -308,8 +306,8 @@ func (b *builder) runSteps(ctx context.Context) error {
 	return nil
 }
 
-// addMounts finds the content of a step's mounts, and returns its key with them.
-func (b *builder) addMounts(ctx context.Context, s *planned, key string) (_ string, err error) {
+// addMounts resolves a step's mounts, and returns a cache key that includes their content.
+func (b *builder) addMounts(ctx context.Context, s *plannedStep, key string) (_ string, err error) {
 	if len(s.step.Mounts) == 0 {
 		return key, nil
 	}
@@ -320,25 +318,24 @@ func (b *builder) addMounts(ctx context.Context, s *planned, key string) (_ stri
 	return stepKey(key, node, b.mountInputs)
 }
 
-// cachedStep gives a step that need not run, or nil.
+// cachedStep returns the cached result of a step, or nil.
 func (b *builder) cachedStep(ctx context.Context, key string) (*cachedStep, error) {
 	if b.NoCache {
 		return nil, nil
 	}
-	c, ok := b.ws.lookup(key, b.Store)
+	c, ok := b.ws.lookupStep(key, b.Store)
 	if !ok {
 		return nil, nil
 	}
-	whole, err := b.intact(ctx, c)
+	whole, err := b.isIntact(ctx, c)
 	if err != nil || whole {
 		return c, err
 	}
-	return nil, b.ws.forget() // so that it can be replaced
+	return nil, b.ws.releaseLastStep() // so that it can be replaced
 }
 
-// intact says whether a cached difference is still what was packed. Only a
-// reboot can have changed it.
-func (b *builder) intact(ctx context.Context, c *cachedStep) (bool, error) {
+// isIntact reports whether a cached diff still matches its digest. It checks only after a reboot.
+func (b *builder) isIntact(ctx context.Context, c *cachedStep) (bool, error) {
 	boot, err := bootID()
 	if err != nil || c.Boot == boot || c.Entry == nil {
 		return true, err
@@ -347,7 +344,7 @@ func (b *builder) intact(ctx context.Context, c *cachedStep) (bool, error) {
 	if err != nil {
 		return false, err
 	}
-	rep, err := b.ws.spawn.do(ctx, call{req: request{Mode: modePack, Stack: b.stackIn(dir), Pack: &packRequest{Uppers: []string{c.upper()}, Started: c.Started}}})
+	rep, err := b.ws.spawn.runHelper(ctx, helperCall{req: request{Mode: modePack, Stack: b.stackIn(dir), Pack: &packRequest{Uppers: []string{c.upperDir()}, Started: c.Started}}})
 	if err != nil || rep.Digest != c.Digest {
 		if err == nil {
 			b.Logger.Warn("a cached step is damaged and runs again", "step", c.Text)
@@ -357,16 +354,15 @@ func (b *builder) intact(ctx context.Context, c *cachedStep) (bool, error) {
 	return true, writeMeta(c.dir, c)
 }
 
-// push puts a step's difference on top of the stack.
-func (b *builder) push(c *cachedStep) {
-	b.stack.Lowers = slices.Insert(b.stack.Lowers, 0, c.upper())
+func (b *builder) pushStep(c *cachedStep) {
+	b.stack.Lowers = slices.Insert(b.stack.Lowers, 0, c.upperDir())
 	b.layers = slices.Insert(b.layers, 0, *c.Entry)
 }
 
-// layer packs differences and gives the image to the store.
-func (b *builder) layer(ctx context.Context, dir string, st stack, p *packRequest) (*cachedStep, error) {
+// storeLayer packs diffs into a layer and adds it to the store.
+func (b *builder) storeLayer(ctx context.Context, dir string, st stack, p *packRequest) (*cachedStep, error) {
 	p.Image = filepath.Join(dir, "layer.squashfs")
-	rep, err := b.ws.spawn.do(ctx, call{req: request{Mode: modePack, Stack: st, Pack: p}})
+	rep, err := b.ws.spawn.runHelper(ctx, helperCall{req: request{Mode: modePack, Stack: st, Pack: p}})
 	if err != nil {
 		return nil, err
 	}
@@ -384,14 +380,14 @@ func (b *builder) layer(ctx context.Context, dir string, st stack, p *packReques
 	return &cachedStep{Entry: &e, Bytes: rep.Bytes, Digest: rep.Digest, Started: p.Started}, nil
 }
 
-// mergeTail makes the layers past maxLayers one.
+// mergeTail merges the topmost layers into one if there are more than maxLayers.
 func (b *builder) mergeTail(ctx context.Context) error {
 	n := len(b.layers) - b.maxLayers + 1 // layers to merge, from the top
 	if n < 2 {
 		return nil
 	}
 	key := mergeKey(b.Base, slices.Concat(b.layers, b.Image), n)
-	c, ok := b.ws.lookup(key, b.Store)
+	c, ok := b.ws.lookupStep(key, b.Store)
 	if !ok {
 		dir, err := b.ws.stepDir()
 		if err != nil {
@@ -400,12 +396,12 @@ func (b *builder) mergeTail(ctx context.Context) error {
 		st := b.stackIn(dir)
 		uppers := st.Lowers[:n]
 		st.Lowers = st.Lowers[n:]
-		// Times are normal already: everything is as old as Epoch says.
-		if c, err = b.layer(ctx, dir, st, &packRequest{Uppers: uppers, Started: time.Now().Unix()}); err != nil {
+		// The times are already normalised to Epoch.
+		if c, err = b.storeLayer(ctx, dir, st, &packRequest{Uppers: uppers, Started: time.Now().Unix()}); err != nil {
 			return fmt.Errorf("merge layers: %w", err)
 		}
 		c.Text = fmt.Sprintf("the last %d layers of %s", n, b.File.Name)
-		if err := b.ws.commit(ctx, dir, key, c); err != nil {
+		if err := b.ws.commitStep(ctx, dir, key, c); err != nil {
 			return fmt.Errorf("cache merged layers: %w", err)
 		}
 	}

@@ -6,24 +6,24 @@ import (
 )
 
 var (
-	// wantsSecret is a command that reads a credential from its environment.
+	// wantsSecret matches a command that reads a credential from its environment.
 	wantsSecret = regexp.MustCompile(`(?i)\$\{?[A-Z0-9_]*(TOKEN|PASSWORD|PASSWD|SECRET|API_?KEY|CREDENTIAL)`)
-	// enablesNow is a command that starts a service.
+	// enablesNow matches a command that starts a service.
 	enablesNow = regexp.MustCompile(`\bsystemctl\b.*--now\b`)
-	// noRight is what tools say that need root.
-	noRight = regexp.MustCompile(`(?i)(permission denied|operation not permitted|are you root|must be (run as )?root)`)
-	// refused is what tools say that got none.
-	refused = regexp.MustCompile(`(?i)(could not read (username|password)|permission denied \(publickey|authentication (failed|required)|\b(401 unauthorized|403 forbidden|E401|E403)\b|invalid credentials|host key verification failed)`)
+	// needsRoot matches the errors of tools that need root.
+	needsRoot = regexp.MustCompile(`(?i)(permission denied|operation not permitted|are you root|must be (run as )?root)`)
+	// authFailed matches the errors of tools that lack a credential.
+	authFailed = regexp.MustCompile(`(?i)(could not read (username|password)|permission denied \(publickey|authentication (failed|required)|\b(401 unauthorized|403 forbidden|E401|E403)\b|invalid credentials|host key verification failed)`)
 )
 
 // missingSecret starts the message about a secret that a step requires.
 const missingSecret = "RUN needs the secret "
 
-// Hint says what to do next.
+// Hint returns the next step for the user.
 func (e *ContextError) Hint() string {
 	if rest, ok := strings.CutPrefix(e.Msg, missingSecret); ok {
 		id, _, _ := strings.Cut(rest, ",")
-		return "give it from a file with --build-secret id=" + id + ",src=FILE, or from a variable with --build-secret id=" + id + ",env=NAME"
+		return "pass it from a file with --build-secret id=" + id + ",src=FILE, or from a variable with --build-secret id=" + id + ",env=NAME"
 	}
 	if strings.HasPrefix(e.Msg, "COPY ") {
 		return "paths are relative to the folder that is built, and cannot leave it"
@@ -31,15 +31,15 @@ func (e *ContextError) Hint() string {
 	return "correct the line and build again"
 }
 
-// Hint says what to do about the failure.
+// Hint returns the next step for the user.
 func (e *StepError) Hint() string {
-	if wantsSecret.MatchString(strings.Join(e.Step.Run, " ")) || refused.MatchString(e.Tail) {
+	if wantsSecret.MatchString(strings.Join(e.Step.Run, " ")) || authFailed.MatchString(e.Tail) {
 		return "if the step needs a credential, write RUN --mount=type=secret,id=token,env=TOKEN and build with --build-secret id=token,src=FILE; do not use ENV or COPY for it, as every member can read a pack"
 	}
 	if enablesNow.MatchString(strings.Join(e.Step.Run, " ")) {
-		return "no service runs while a pack is built: write systemctl enable without --now, and it starts with the machine"
+		return "no service runs while a pack is built: write systemctl enable without --now, and it starts with the VM"
 	}
-	if e.Step.User != "" && noRight.MatchString(e.Tail) {
+	if e.Step.User != "" && needsRoot.MatchString(e.Tail) {
 		return "the step runs as " + e.Step.User + ": write USER root above it, and USER " + e.Step.User + " below"
 	}
 	return "the steps before it are cached: correct it and build again"

@@ -18,10 +18,9 @@ const (
 	maxIgnoreRules = 2000
 )
 
-// ignoreRules decide what COPY of a directory or a glob leaves out. The
-// language is that of .gitignore: a later line wins, ! takes back, a trailing
-// slash means directories only, a slash elsewhere anchors the pattern to the
-// context, and nothing below an ignored directory can be taken back.
+// ignoreRules decide which paths COPY of a directory or a glob skips. The syntax is .gitignore's: a
+// later line wins, ! re-includes, a trailing slash matches directories only, and any other slash
+// anchors the pattern to the context. Nothing below an ignored directory can be re-included.
 type ignoreRules []ignoreRule
 
 type ignoreRule struct {
@@ -69,9 +68,8 @@ func parseIgnore(src string) (ignoreRules, error) {
 	return rules, nil
 }
 
-// match says whether the slash-separated path itself is ignored; the caller
-// does not ask about what is below an ignored directory.
-func (rs ignoreRules) match(path string, isDir bool) bool {
+// matchPath reports whether the slash-separated path itself is ignored. It does not check parents.
+func (rs ignoreRules) matchPath(path string, isDir bool) bool {
 	ignored := false
 	for _, r := range rs {
 		if (!r.dirOnly || isDir) && r.re.MatchString(path) {
@@ -81,18 +79,18 @@ func (rs ignoreRules) match(path string, isDir bool) bool {
 	return ignored
 }
 
-// matchAny says whether path or a directory above it is ignored.
-func (rs ignoreRules) matchAny(path string, isDir bool) bool {
+// matchPathOrParent reports whether path or a directory above it is ignored.
+func (rs ignoreRules) matchPathOrParent(path string, isDir bool) bool {
 	for i, c := range path {
-		if c == '/' && rs.match(path[:i], true) {
+		if c == '/' && rs.matchPath(path[:i], true) {
 			return true
 		}
 	}
-	return rs.match(path, isDir)
+	return rs.matchPath(path, isDir)
 }
 
-// globRegexp translates one pattern. RE2 makes it linear in the path. Bad is the
-// byte at which the error is.
+// globRegexp translates one pattern to RE2, which matches in linear time. bad is the byte offset of
+// an error.
 func globRegexp(pattern string, anchored bool) (re *regexp.Regexp, bad int, err error) {
 	var b strings.Builder
 	b.WriteString("^")
@@ -128,7 +126,7 @@ func globRegexp(pattern string, anchored bool) (re *regexp.Regexp, bad int, err 
 			}
 			set := "[" + neg + strings.NewReplacer(`\`, `\\`, "[", `\[`, "^", `\^`).Replace(class) + "]"
 			if _, err := regexp.Compile(set); err != nil {
-				return nil, i, fmt.Errorf("%q is no set of characters", rest[:2+end])
+				return nil, i, fmt.Errorf("%q is not a valid character class", rest[:2+end])
 			}
 			b.WriteString(set)
 			i += 1 + end

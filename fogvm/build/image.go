@@ -4,8 +4,8 @@ import (
 	"github.com/formthefog/formation/internal/buildplan"
 )
 
-// Bounds of the layers of a pack that is made of an image. A guest stacks 62, and the rest is
-// left for commits.
+// Limits on the layers of a pack that is built from an image. A guest can stack 62; the rest are
+// reserved for commits.
 const (
 	maxDockerfileLayers = 58
 	maxImagePackLayers  = 60
@@ -14,7 +14,7 @@ const (
 // defaultCacheBytes is the default of Options.CacheBytes.
 const defaultCacheBytes = 10 << 30
 
-// ImageOptions of BuildImage. Fields that Options has too mean the same.
+// ImageOptions configure BuildImage. Fields that are also in Options have the same meaning.
 type ImageOptions struct {
 	Plan       *buildplan.Node // its images are complete in Store
 	Dockerfile string          // its path, for messages and to find its own .dockerignore

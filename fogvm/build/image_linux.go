@@ -28,7 +28,7 @@ func BuildImage(ctx context.Context, opts ImageOptions) (_ *Result, err error) {
 		return nil, errors.New("build: Context, Store and CacheDir are required")
 	}
 	if opts.Reporter == nil {
-		opts.Reporter = silent{}
+		opts.Reporter = silentReporter{}
 	}
 	begin := time.Now()
 	spawn, err := newSpawner()
@@ -52,7 +52,7 @@ func BuildImage(ctx context.Context, opts ImageOptions) (_ *Result, err error) {
 	if b.result.Layers, err = b.collectLayers(ctx); err != nil {
 		return nil, err
 	}
-	if _, err := w.evict(ctx, defaultCacheBytes, time.Time{}); err != nil {
+	if _, err := w.evictSteps(ctx, defaultCacheBytes, time.Time{}); err != nil {
 		return nil, fmt.Errorf("trim the cache: %w", err)
 	}
 	b.result.Warnings = append(dir.warnings, b.result.Warnings...)
@@ -60,7 +60,7 @@ func BuildImage(ctx context.Context, opts ImageOptions) (_ *Result, err error) {
 	return &b.result, nil
 }
 
-// An imageBuilder is one BuildImage.
+// An imageBuilder is the state of one BuildImage.
 type imageBuilder struct {
 	ImageOptions
 	*sources
@@ -87,7 +87,7 @@ func (b *imageBuilder) runSteps(ctx context.Context) error {
 	}
 	info := StepInfo{Total: b.result.Steps}
 	for _, n := range steps {
-		var reporter Reporter = silent{}
+		var reporter Reporter = silentReporter{}
 		if n.Text != "" {
 			reporter, info.Text = b.Reporter, firstLine(n.Text)
 			info.Index++
@@ -105,7 +105,7 @@ func (b *imageBuilder) runSteps(ctx context.Context) error {
 	return nil
 }
 
-// addLine gives an error of a step its place in the Dockerfile.
+// addLine adds the step's position in the Dockerfile to an error.
 func (b *imageBuilder) addLine(n *buildplan.Node, err error) error {
 	var input *inputError
 	var step *StepError
@@ -141,12 +141,12 @@ func (b *imageBuilder) runStep(ctx context.Context, n *buildplan.Node, info Step
 	}
 	if b.shipped[n] {
 		b.result.Warnings = append(b.result.Warnings, step.Warnings...)
-		if err := b.storeLayer(ctx, step, parent, []string{step.upper()}); err != nil {
+		if err := b.storeLayer(ctx, step, parent, []string{step.upperDir()}); err != nil {
 			return out, err
 		}
 	}
-	// A COPY that gives the same files leaves the steps after it cached. A command also
-	// counts by itself, as it may change only times, which no digest shows.
+	// A COPY that gives the same files keeps later steps cached. A command is also part of the key,
+	// because it may change only times, which the digest ignores.
 	if n.Run == nil {
 		key = parent.id
 	}
@@ -159,24 +159,24 @@ func (b *imageBuilder) runStep(ctx context.Context, n *buildplan.Node, info Step
 	return out, nil
 }
 
-// findCached returns a step that need not run, or nil.
+// findCached returns the cached result of a step, or nil.
 func (b *imageBuilder) findCached(ctx context.Context, key string, parent *tree) (*cachedStep, error) {
 	if b.NoCache {
 		return nil, nil
 	}
-	step, ok := b.ws.lookup(key, b.Store)
+	step, ok := b.ws.lookupStep(key, b.Store)
 	if !ok {
 		return nil, nil
 	}
 	if boot, err := bootID(); err != nil || step.Boot == boot {
 		return step, err
 	}
-	rep, err := b.packChanges(ctx, parent, &packRequest{Uppers: []string{step.upper()}, Started: step.Started})
+	rep, err := b.packChanges(ctx, parent, &packRequest{Uppers: []string{step.upperDir()}, Started: step.Started})
 	if err != nil {
 		return nil, err
 	}
 	if rep.Digest != step.Digest { // a crash has damaged it
-		return nil, b.ws.forget()
+		return nil, b.ws.releaseLastStep()
 	}
 	return step, writeMeta(step.dir, step)
 }
@@ -204,10 +204,10 @@ func (b *imageBuilder) executeStep(ctx context.Context, n *buildplan.Node, info 
 		return nil, err
 	}
 	step := &cachedStep{Bytes: rep.Bytes, Digest: rep.Digest, Started: started, Text: firstLine(n.Text), Warnings: rep.Warnings, Kept: true}
-	return step, b.ws.commit(ctx, dir, key, step)
+	return step, b.ws.commitStep(ctx, dir, key, step)
 }
 
-// imageHosts is /etc/hosts for the time of a step.
+// imageHosts is /etc/hosts during a step.
 const imageHosts = "127.0.0.1\tlocalhost build\n::1\tlocalhost ip6-localhost ip6-loopback\n"
 
 func (b *imageBuilder) runCommand(ctx context.Context, n *buildplan.Node, info StepInfo, req request, inputs []*tree) error {
@@ -217,15 +217,15 @@ func (b *imageBuilder) runCommand(ctx context.Context, n *buildplan.Node, info S
 	}
 	req.Mode, req.Run = modeRun, &runRequest{
 		Docker: true, Commands: [][]string{n.Run.Args}, Dir: n.Run.Dir, User: cmp.Or(n.Run.User, "0"), NoNetwork: n.Run.NoNetwork,
-		Env: environ(hostProxies(), n.Run.Proxies, []string{"SOURCE_DATE_EPOCH=" + strconv.Itoa(Epoch)}), OwnEnv: n.Run.Env,
+		Env: mergeEnv(hostProxies(), n.Run.Proxies, []string{"SOURCE_DATE_EPOCH=" + strconv.Itoa(Epoch)}), OwnEnv: n.Run.Env,
 		Mounts: []mountRequest{
 			{Mount: buildplan.Mount{Type: formfile.MountSecret, Target: resolv, Mode: 0o644}, Content: servers},
 			{Mount: buildplan.Mount{Type: formfile.MountSecret, Target: "/etc/hosts", Mode: 0o644}, Content: []byte(imageHosts)},
 		},
 	}
-	last := &tail{}
+	last := &tailBuffer{}
 	out := io.MultiWriter(last, reporterWriter{b.Reporter})
-	rep, err := b.runWithMounts(ctx, call{req: req, network: !n.Run.NoNetwork, stdout: out, stderr: out}, n.Run.Mounts, inputs)
+	rep, err := b.runWithMounts(ctx, helperCall{req: req, network: !n.Run.NoNetwork, stdout: out, stderr: out}, n.Run.Mounts, inputs)
 	if err != nil || rep.ExitCode == 0 {
 		return err
 	}
@@ -242,17 +242,17 @@ func (b *imageBuilder) packChanges(ctx context.Context, parent *tree, p *packReq
 		return reply{}, err
 	}
 	p.Docker = true
-	return b.ws.spawn.do(ctx, call{req: request{Mode: modePack, Stack: below, Pack: p}})
+	return b.ws.spawn.runHelper(ctx, helperCall{req: request{Mode: modePack, Stack: below, Pack: p}})
 }
 
-// layerTime is the time of the new files of a layer. It depends on the layer's content alone,
-// so builds repeat. It changes with the content, because web servers answer "not modified" by
-// a file's time. It grows with the depth, so that no output is older than its source.
+// layerTime returns the time for the new files of a layer. It is deterministic, so builds are
+// reproducible. It changes with the content, because web servers answer "not modified" based on a
+// file's time. It grows with the depth, so that no output is older than its source.
 func layerTime(depth int, digest []byte) int64 {
 	return Epoch + int64(depth)<<16 + int64(binary.BigEndian.Uint16(digest))
 }
 
-// storeLayer compresses the changes of a step, unless it has none or has its layer already.
+// storeLayer compresses a step's changes, unless there are none or the layer exists.
 func (b *imageBuilder) storeLayer(ctx context.Context, step *cachedStep, parent *tree, uppers []string) error {
 	if step.Entry != nil || step.Digest == "" {
 		return nil
@@ -278,7 +278,7 @@ func (b *imageBuilder) storeLayer(ctx context.Context, step *cachedStep, parent 
 	return writeMeta(step.dir, step)
 }
 
-// collectLayers lists the layers of the result. If they are too many, the last steps become one.
+// collectLayers lists the layers of the result. If there are too many, it merges the last steps.
 func (b *imageBuilder) collectLayers(ctx context.Context) ([]store.Entry, error) {
 	whole, most := b.treeOf(b.Plan), cmp.Or(b.maxLayers, maxDockerfileLayers)
 	if layers := whole.layers(); len(layers) <= most {
@@ -287,10 +287,10 @@ func (b *imageBuilder) collectLayers(ctx context.Context) ([]store.Entry, error)
 	rest := *whole
 	var uppers []string
 	for len(rest.steps) > 0 && len(rest.layers()) >= most {
-		uppers, rest.steps = append(uppers, rest.steps[0].upper()), rest.steps[1:]
+		uppers, rest.steps = append(uppers, rest.steps[0].upperDir()), rest.steps[1:]
 	}
-	key := newKey("merge", whole.id, strconv.Itoa(len(uppers))).sum()
-	merged, ok := b.ws.lookup(key, b.Store)
+	key := newKey("merge", whole.id, strconv.Itoa(len(uppers))).hexSum()
+	merged, ok := b.ws.lookupStep(key, b.Store)
 	if !ok {
 		dir, err := b.ws.stepDir()
 		if err != nil {
@@ -302,7 +302,7 @@ func (b *imageBuilder) collectLayers(ctx context.Context) ([]store.Entry, error)
 			return nil, fmt.Errorf("merge layers: %w", err)
 		}
 		merged.Digest = rep.Digest
-		if err := b.ws.commit(ctx, dir, key, merged); err != nil {
+		if err := b.ws.commitStep(ctx, dir, key, merged); err != nil {
 			return nil, fmt.Errorf("cache merged layers: %w", err)
 		}
 	}

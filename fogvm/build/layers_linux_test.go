@@ -159,7 +159,7 @@ func TestManySockets(t *testing.T) {
 // TestSquashError: what broke the stream is told, not how mksquashfs took it.
 func TestSquashError(t *testing.T) {
 	needSandbox(t)
-	err := squash(filepath.Join(t.TempDir(), "image"), 0, func(w io.Writer) error {
+	err := writeSquashfs(filepath.Join(t.TempDir(), "image"), 0, func(w io.Writer) error {
 		return errors.Join(tar.NewWriter(w).WriteHeader(&tar.Header{Name: "x", Format: tar.FormatPAX, PAXRecords: map[string]string{"SCHILY.xattr.user.a=b": "c"}}))
 	})
 	if err == nil || strings.Contains(err.Error(), "mksquashfs") {

@@ -10,7 +10,7 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// Where things lent to a step are; /run is a tmpfs, so they reach no layer.
+// Paths of the files that are lent to a step. /run is a tmpfs, so its files reach no layer.
 const (
 	lendDir  = "/run/formation"
 	caBundle = "/etc/ssl/certs/ca-certificates.crt"
@@ -20,8 +20,7 @@ const (
 	resolv   = "/etc/resolv.conf"
 )
 
-// aptConfig makes apt quiet, strict about stale indexes, and write nothing
-// that differs from one run to the next.
+// aptConfig makes apt quiet, strict about stale indexes, and reproducible.
 const aptConfig = `APT::Install-Recommends "false";
 APT::Install-Suggests "false";
 APT::Get::Assume-Yes "true";
@@ -36,10 +35,10 @@ Dpkg::Use-Pty "false";
 Dpkg::Options { "--force-confdef"; "--force-confold"; "--force-unsafe-io"; };
 `
 
-// Loans are things a step needs and a layer must not hold.
+// loans are temporary files and mounts that a step needs but that must not reach its layer.
 type loans struct{ undo []func() error }
 
-func (l *loans) takeBack() error {
+func (l *loans) undoAll() error {
 	var errs []error
 	for i := len(l.undo) - 1; i >= 0; i-- {
 		errs = append(errs, l.undo[i]())
@@ -48,9 +47,9 @@ func (l *loans) takeBack() error {
 	return errors.Join(errs...)
 }
 
-// lend gives the image the host's name servers, CA certificates if it has
-// none, and for INSTALL the package cache and a ban on starting services.
-func lend(r *runRequest) (*loans, error) {
+// lendToStep gives the image the host's name servers, and CA certificates if it has none. For
+// INSTALL it also mounts the package cache and prevents services from starting.
+func lendToStep(r *runRequest) (*loans, error) {
 	l := &loans{}
 	if r.Docker {
 		return l, nil
@@ -74,7 +73,7 @@ func lend(r *runRequest) (*loans, error) {
 		}
 	}
 	if r.Folders {
-		if err := makeFolders(r.Users); err != nil {
+		if err := makeRuntimeFolders(r.Users); err != nil {
 			return l, fmt.Errorf("lend folders: %w", err)
 		}
 	}
@@ -88,7 +87,7 @@ func lend(r *runRequest) (*loans, error) {
 		if _, err := os.Stat(at); errors.Is(err, fs.ErrNotExist) {
 			continue // not Debian; apt-get will be missing, too
 		}
-		if err := l.bind(filepath.Join(lendDir, name), at); err != nil {
+		if err := l.bindMount(filepath.Join(lendDir, name), at); err != nil {
 			return l, fmt.Errorf("lend %s: %w", at, err)
 		}
 	}
@@ -101,8 +100,8 @@ const (
 	lentDebs  = "apt-debs"
 )
 
-// hostDirs are the host's directories that a step is lent, by name below
-// lendDir; they are bound there while the host is still in sight.
+// hostDirs returns the host directories that a step borrows, by name below lendDir. They are bound
+// before the root changes.
 func (r *runRequest) hostDirs() map[string]string {
 	if r == nil || !r.Install {
 		return nil
@@ -110,8 +109,8 @@ func (r *runRequest) hostDirs() map[string]string {
 	return map[string]string{lentLists: r.AptLists, lentDebs: r.AptDebs}
 }
 
-// lendResolv puts the text in front of /etc/resolv.conf. An image whose file
-// is a symlink usually means something below /run, which is empty here.
+// lendResolv mounts text over /etc/resolv.conf. If that is a symlink, it usually points below /run,
+// which is empty here.
 func (l *loans) lendResolv(text []byte) error {
 	lent := lendDir + "/resolv.conf"
 	if err := os.WriteFile(lent, text, 0o644); err != nil {
@@ -144,10 +143,10 @@ func (l *loans) lendResolv(text []byte) error {
 			}
 		}
 	}
-	return l.bind(lent, target)
+	return l.bindMount(lent, target)
 }
 
-// lendPolicy makes invoke-rc.d start nothing.
+// lendPolicy prevents invoke-rc.d from starting services.
 func (l *loans) lendPolicy() error {
 	const script = "#!/bin/sh\nexit 101\n"
 	lent := lendDir + "/policy-rc.d"
@@ -155,7 +154,7 @@ func (l *loans) lendPolicy() error {
 		return err
 	}
 	if _, err := os.Lstat(policyRC); err == nil {
-		return l.bind(lent, policyRC)
+		return l.bindMount(lent, policyRC)
 	}
 	if _, err := os.Stat(filepath.Dir(policyRC)); errors.Is(err, fs.ErrNotExist) {
 		return nil // no /usr/sbin, so no invoke-rc.d
@@ -163,8 +162,7 @@ func (l *loans) lendPolicy() error {
 	return l.makeFile(policyRC, []byte(script), 0o755)
 }
 
-// makeFile makes a file that is taken back afterwards, unless a step replaced
-// it by something else.
+// makeFile creates a file that is removed after the step, unless the step has replaced it.
 func (l *loans) makeFile(name string, content []byte, perm fs.FileMode) error {
 	if err := os.WriteFile(name, content, perm); err != nil {
 		return err
@@ -186,9 +184,9 @@ func (l *loans) makeFile(name string, content []byte, perm fs.FileMode) error {
 	return nil
 }
 
-func (l *loans) bind(from, at string) error {
+func (l *loans) bindMount(from, at string) error {
 	if err := unix.Mount(from, at, "", unix.MS_BIND, ""); err != nil {
-		return fmt.Errorf("%w: %w", errMachine, err)
+		return fmt.Errorf("%w: %w", errHost, err)
 	}
 	l.undo = append(l.undo, func() error { return unix.Unmount(at, unix.MNT_DETACH) })
 	return nil

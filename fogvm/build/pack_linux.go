@@ -23,13 +23,11 @@ import (
 	"github.com/formthefog/formation/store/formfile"
 )
 
-// A packer turns what steps changed into a layer, the same bytes every time:
-// entries sorted, times fixed, overlay marks normalised, and what is the same
-// as below left out.
+// A packer turns the diffs of steps into a reproducible layer: it sorts entries, fixes times,
+// normalises overlay marks, and omits entries that equal those below.
 //
-// It walks directories that untrusted commands wrote. It never follows a
-// symlink: it only descends into what lstat says is a directory, and nothing
-// else runs in them any more.
+// Untrusted commands wrote the directories that it walks. It never follows a symlink: it descends
+// only where lstat reports a directory, and no process runs in them any more.
 type packer struct {
 	low     string // the file system below, "" when an opaque directory hides it
 	started int64
@@ -39,17 +37,17 @@ type packer struct {
 	entries []packEntry
 	inodes  map[[2]uint64]string // first path of each inode with several links
 	bytes   int64
-	skipped []string // at most maxSkipped
-	more    int      // and so many that are not told
+	skipped []string // warnings; at most maxSkipped
+	more    int      // the number of further skipped entries
 }
 
-// maxSkipped bounds what a reply says about things that are left out.
+// maxSkipped limits the warnings in a reply.
 const maxSkipped = 20
 
-// A packEntry is one line of the layer.
+// A packEntry is one entry of the layer.
 type packEntry struct {
 	rel      string
-	src      string // where its content is
+	src      string // the path of its content
 	st       unix.Stat_t
 	xattrs   map[string]string
 	opaque   bool
@@ -59,7 +57,7 @@ type packEntry struct {
 
 func packLayer(req *packRequest, low string, userns bool) (reply, error) {
 	p := &packer{low: low, started: req.Started, latest: cmp.Or(req.Latest, Epoch), docker: req.Docker, userns: userns, inodes: map[[2]uint64]string{}}
-	if err := p.dir("", req.Uppers, low); err != nil {
+	if err := p.packChildren("", req.Uppers, low); err != nil {
 		return reply{}, fmt.Errorf("pack layer: %w", err)
 	}
 	rep := reply{Entries: len(p.entries), Bytes: p.bytes, Warnings: p.skipped}
@@ -72,35 +70,34 @@ func packLayer(req *packRequest, low string, userns bool) (reply, error) {
 	sum := sha256.New()
 	var err error
 	if req.Image == "" {
-		err = p.stream(sum)
+		err = p.writeTar(sum)
 	} else {
-		err = squash(req.Image, req.Latest, func(w io.Writer) error { return p.stream(io.MultiWriter(sum, w)) })
+		err = writeSquashfs(req.Image, req.Latest, func(w io.Writer) error { return p.writeTar(io.MultiWriter(sum, w)) })
 	}
 	rep.Digest = hex.EncodeToString(sum.Sum(nil))
 	return rep, err
 }
 
-func (p *packer) stream(w io.Writer) error {
+func (p *packer) writeTar(w io.Writer) error {
 	tw := tar.NewWriter(w)
 	for i := range p.entries {
-		if err := p.write(tw, &p.entries[i]); err != nil {
+		if err := p.writeEntry(tw, &p.entries[i]); err != nil {
 			return fmt.Errorf("pack %s: %w", p.entries[i].rel, err)
 		}
 	}
 	if err := tw.Flush(); err != nil {
 		return err
 	}
-	// The reader may be content with the first of the two zero blocks that end
-	// an archive, and gone when the second comes.
+	// An archive ends with two zero blocks, and the reader may exit after the first.
 	if err := tw.Close(); err != nil && !errors.Is(err, unix.EPIPE) {
 		return err
 	}
 	return nil
 }
 
-// dir packs the children of rel. Tops are the directories that make it up, the
-// topmost first; low is the same directory below them, or "".
-func (p *packer) dir(rel string, tops []string, low string) error {
+// packChildren packs the children of rel. tops are the directories that are merged into it, topmost
+// first. low is the same directory below them, or "".
+func (p *packer) packChildren(rel string, tops []string, low string) error {
 	names := map[string]bool{}
 	for _, t := range tops {
 		list, err := os.ReadDir(t)
@@ -119,7 +116,7 @@ func (p *packer) dir(rel string, tops []string, low string) error {
 	}
 	slices.Sort(sorted)
 	for _, n := range sorted {
-		if err := p.child(path.Join(rel, n), n, tops, low); err != nil {
+		if err := p.packChild(path.Join(rel, n), n, tops, low); err != nil {
 			return err
 		}
 	}
@@ -140,9 +137,9 @@ func (p *packer) leavesOut(dir, name string) bool {
 	return dir == "" && slices.Contains(formfile.VolatileDirs, name)
 }
 
-// child packs one name: the topmost of tops that has it decides what it is,
-// and a directory goes on below until something hides the rest.
-func (p *packer) child(rel, name string, tops []string, low string) error {
+// packChild packs one name. The topmost entry in tops decides its type. A directory is merged with
+// those below, down to the first that hides the rest.
+func (p *packer) packChild(rel, name string, tops []string, low string) error {
 	var first packEntry
 	var dirs []string
 	hidden := low == ""
@@ -169,7 +166,7 @@ func (p *packer) child(rel, name string, tops []string, low string) error {
 			break
 		}
 	}
-	below, err := p.below(low, name)
+	below, err := p.statBelow(low, name)
 	if err != nil {
 		return err
 	}
@@ -185,14 +182,14 @@ func (p *packer) child(rel, name string, tops []string, low string) error {
 	return p.packFile(first, below)
 }
 
-// lowEntry is what is below a name.
+// lowEntry is the entry of the same name in the file system below.
 type lowEntry struct {
 	path   string
 	exists bool
 	st     unix.Stat_t
 }
 
-func (p *packer) below(low, name string) (lowEntry, error) {
+func (p *packer) statBelow(low, name string) (lowEntry, error) {
 	if low == "" {
 		return lowEntry{}, nil
 	}
@@ -207,8 +204,7 @@ func (p *packer) below(low, name string) (lowEntry, error) {
 
 func (l lowEntry) isDir() bool { return l.exists && l.st.Mode&unix.S_IFMT == unix.S_IFDIR }
 
-// packDir packs a directory, without a line of its own if only its times
-// changed and nothing in it did.
+// packDir packs a directory. It omits the directory if nothing but its times has changed.
 func (p *packer) packDir(e packEntry, dirs []string, below lowEntry, hidden bool) (err error) {
 	if e.xattrs, err = readXattrs(e.src); err != nil {
 		return err
@@ -228,7 +224,7 @@ func (p *packer) packDir(e packEntry, dirs []string, below lowEntry, hidden bool
 	}
 	at := len(p.entries)
 	p.entries = append(p.entries, e)
-	if err := p.dir(e.rel, dirs, low); err != nil {
+	if err := p.packChildren(e.rel, dirs, low); err != nil {
 		return err
 	}
 	if same && len(p.entries) == at+1 {
@@ -270,8 +266,8 @@ func isWhiteout(st *unix.Stat_t) bool {
 	return st.Mode&unix.S_IFMT == unix.S_IFCHR && st.Rdev == 0
 }
 
-// isOpaque reads the mark that this build's overlay writes. The other spelling means nothing:
-// as root, the overlay copies it up from the layers of an image like any attribute.
+// isOpaque reads only the mark that this build's overlay writes. The other spelling is meaningless:
+// as root, the overlay copies it up from an image's layers like any attribute.
 func isOpaque(dir string, userns bool) (bool, error) {
 	name := "trusted.overlay.opaque"
 	if userns {
@@ -285,8 +281,8 @@ func isOpaque(dir string, userns bool) (bool, error) {
 	return err == nil && string(buf[:n]) == "y", nil
 }
 
-// readXattrs gives the attributes that belong to an image: file capabilities
-// and the user's own. Overlay marks, labels and the like belong to this host.
+// readXattrs returns the attributes that belong in an image: file capabilities and user attributes.
+// Overlay marks and security labels belong to this host.
 func readXattrs(name string) (map[string]string, error) {
 	n, err := unix.Llistxattr(name, nil)
 	if errors.Is(err, unix.EOPNOTSUPP) || err == nil && n == 0 {
@@ -333,7 +329,7 @@ func sameMeta(a, b *unix.Stat_t) bool {
 	return a.Mode == b.Mode && a.Uid == b.Uid && a.Gid == b.Gid
 }
 
-// sameFile says whether what is below is the same but for its time.
+// sameFile reports whether the entry below is identical except for its time.
 func sameFile(e *packEntry, below lowEntry) (bool, error) {
 	if !below.exists || !sameMeta(&e.st, &below.st) || e.st.Size != below.st.Size {
 		return false, nil
@@ -382,14 +378,14 @@ func sameContent(a, b string) (same bool, err error) {
 	}
 }
 
-// openFile opens a regular file and nothing else.
+// openFile opens a file without following a symlink or blocking on a FIFO.
 func openFile(name string) (*os.File, error) {
 	return os.OpenFile(name, os.O_RDONLY|unix.O_NOFOLLOW|unix.O_NONBLOCK, 0)
 }
 
-// mtime is the time of an entry: files that came with older times (those of
-// packages) keep them, and whatever this step made gets one fixed time.
-func (p *packer) mtime(st *unix.Stat_t) time.Time {
+// entryTime keeps old times, such as those of packages' files. Files that this step made get one
+// fixed time.
+func (p *packer) entryTime(st *unix.Stat_t) time.Time {
 	t := st.Mtim.Sec
 	if t > Epoch || t >= p.started || t < 0 {
 		t = p.latest
@@ -397,14 +393,14 @@ func (p *packer) mtime(st *unix.Stat_t) time.Time {
 	return time.Unix(t, 0).UTC()
 }
 
-func (p *packer) write(tw *tar.Writer, e *packEntry) (err error) {
+func (p *packer) writeEntry(tw *tar.Writer, e *packEntry) (err error) {
 	h := &tar.Header{Name: e.rel, Format: tar.FormatPAX}
 	if e.whiteout {
 		h.Typeflag, h.ModTime = tar.TypeChar, time.Unix(Epoch, 0).UTC()
 		return tw.WriteHeader(h)
 	}
 	h.Uid, h.Gid, h.Mode = int(e.st.Uid), int(e.st.Gid), int64(e.st.Mode&0o7777)
-	h.ModTime = p.mtime(&e.st)
+	h.ModTime = p.entryTime(&e.st)
 	h.PAXRecords = map[string]string{}
 	for k, v := range e.xattrs {
 		h.PAXRecords["SCHILY.xattr."+k] = v

@@ -9,11 +9,11 @@ import (
 	"strings"
 )
 
-// aptFails is the exit code of an apt-get that failed.
+// aptFails is the exit code of a failed apt-get.
 const aptFails = 100
 
-// findPackages says which packages do not exist. What apt-get does not know as a
-// name it takes for a pattern, or for an order to remove something.
+// findPackages reports the packages that do not exist. apt-get would treat an unknown name as a
+// pattern, or as a request to remove a package.
 func findPackages(r *runRequest, rep *reply) (err error) {
 	f, err := os.Create(lendDir + "/packages")
 	if err != nil {
@@ -27,7 +27,7 @@ func findPackages(r *runRequest, rep *reply) (err error) {
 	if _, err := f.Seek(0, io.SeekStart); err != nil {
 		return err
 	}
-	if rep.Missing, err = missing(r.Packages, f); err != nil {
+	if rep.Missing, err = missingPackages(r.Packages, f); err != nil {
 		return fmt.Errorf("read the names of packages: %w", err)
 	}
 	for _, i := range rep.Missing {
@@ -37,8 +37,9 @@ func findPackages(r *runRequest, rep *reply) (err error) {
 	return nil
 }
 
-// missing gives the indexes of the packages that are not among names, one a line.
-func missing(packages []string, names io.Reader) ([]int, error) {
+// missingPackages returns the indexes of the packages that are not in names, which has one per
+// line.
+func missingPackages(packages []string, names io.Reader) ([]int, error) {
 	known := map[string]bool{}
 	for _, p := range packages {
 		known[packageName(p)] = false
@@ -58,7 +59,7 @@ func missing(packages []string, names io.Reader) ([]int, error) {
 	return out, sc.Err()
 }
 
-// packageName is a word of INSTALL without its architecture, version or release.
+// packageName strips the architecture, version or release from a word of INSTALL.
 func packageName(word string) string {
 	if i := strings.IndexAny(word, ":=/"); i >= 0 {
 		return word[:i]

@@ -24,47 +24,46 @@ import (
 // cacheVersion changes whenever the same step may give another layer.
 const cacheVersion = "formation/step/2"
 
-// A planned step is one that executes.
-type planned struct {
+// A plannedStep is a step that needs execution.
+type plannedStep struct {
 	step formfile.Step
 	set  *copySet // of a COPY, once resolved
 	dirs []string // of the final WORKDIR step
 
 	users    accounts                // of the Formfile, as the step sees them
-	borrows  bool                    // it runs with those accounts in the image
-	folders  bool                    // and with the folders that packages want in /run
-	groups   []string                // of its USER, if the Formfile makes that account
+	borrows  bool                    // run with those accounts in the image
+	folders  bool                    // run with the packages' folders in /run
+	groups   []string                // of its USER, if the Formfile creates that account
 	workdirs map[string]formfile.Pos // of the Formfile
 }
 
-// planSteps leaves out what needs no execution. ENV is state of the steps after
-// it; RUN makes its working directory. One step at the end makes the
-// directories that WORKDIR names and nothing else made; only those of a USER are made
-// at their place.
-func planSteps(f *formfile.File) []planned {
-	var out []planned
-	var dirs []string // that are still to be made
+// planSteps returns the steps that need execution. ENV only affects later steps, and RUN creates
+// its own working directory. One final step creates the remaining WORKDIR directories. Only a
+// WORKDIR that belongs to a USER is created in its place in the file.
+func planSteps(f *formfile.File) []plannedStep {
+	var out []plannedStep
+	var dirs []string // still to be created
 	workdirs := map[string]formfile.Pos{}
 	var last formfile.Step
 	makeDirs := func() {
 		if len(dirs) > 0 {
 			s := formfile.Step{Pos: last.Pos, Op: formfile.OpWorkdir, Text: "WORKDIR " + last.Workdir, Workdir: "/"}
-			out, dirs = append(out, planned{step: s, dirs: dirs, workdirs: workdirs}), nil
+			out, dirs = append(out, plannedStep{step: s, dirs: dirs, workdirs: workdirs}), nil
 		}
 	}
 	for _, s := range f.Steps {
 		switch s.Op {
 		case formfile.OpCopy, formfile.OpInstall, formfile.OpRun:
-			out = append(out, planned{step: s, workdirs: workdirs})
+			out = append(out, plannedStep{step: s, workdirs: workdirs})
 		case formfile.OpWorkdir:
 			workdirs[s.Workdir] = s.Words[0]
 			switch {
 			case s.Workdir == "/" || slices.Contains(dirs, s.Workdir):
 			case s.User != "":
 				if slices.ContainsFunc(dirs, func(d string) bool { return strings.HasPrefix(s.Workdir, d+"/") }) {
-					makeDirs() // what is above it is not the user's
+					makeDirs() // the parents must not belong to the user
 				}
-				out = append(out, planned{step: s, dirs: []string{s.Workdir}, workdirs: workdirs})
+				out = append(out, plannedStep{step: s, dirs: []string{s.Workdir}, workdirs: workdirs})
 			default:
 				dirs = append(dirs, s.Workdir)
 			}
@@ -75,42 +74,41 @@ func planSteps(f *formfile.File) []planned {
 	return out
 }
 
-// runsAs is the USER whose program or folder a step makes; "" is root.
-func (s *planned) runsAs() string {
+// runsAs returns the USER that runs the step's command or owns its folder; "" is root.
+func (s *plannedStep) runsAs() string {
 	if s.step.Op == formfile.OpRun || s.step.Op == formfile.OpWorkdir {
 		return s.step.User
 	}
 	return ""
 }
 
-// proxyVars and caVars are given to a step without being part of its key: they
-// say how to reach the network from here, not what to fetch.
+// proxyVars and caVars are passed to a step but are not part of its cache key. They affect how it
+// reaches the network, not what it fetches.
 var (
 	proxyVars = []string{"http_proxy", "https_proxy", "ftp_proxy", "no_proxy", "HTTP_PROXY", "HTTPS_PROXY", "FTP_PROXY", "NO_PROXY"}
 	caVars    = []string{"SSL_CERT_FILE", "CURL_CA_BUNDLE", "GIT_SSL_CAINFO", "REQUESTS_CA_BUNDLE", "PIP_CERT", "NODE_EXTRA_CA_CERTS"}
 )
 
-// stepEnv is the environment of a command before ENV. SOURCE_DATE_EPOCH makes
-// well-behaved tools repeat: account databases and Python's byte code among
-// them.
+// stepEnv is a command's environment before ENV. SOURCE_DATE_EPOCH makes many tools reproducible,
+// including those that write account databases and Python byte code.
 var stepEnv = []string{
 	"PATH=/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin",
 	"HOME=/root",
 	"LC_ALL=C.UTF-8",
 	"TZ=UTC",
 	"DEBIAN_FRONTEND=noninteractive",
-	"SYSTEMD_OFFLINE=1", // systemctl restart and daemon-reload wait for the machine
+	"SYSTEMD_OFFLINE=1", // systemctl restart and daemon-reload do nothing in a build
 	"SOURCE_DATE_EPOCH=" + strconv.Itoa(Epoch),
 }
 
-// request is what the sandbox runs for INSTALL, RUN or the final WORKDIR.
-func (s *planned) request() *runRequest {
+// newRunRequest returns the sandbox's request for INSTALL, RUN or the final WORKDIR.
+func (s *plannedStep) newRunRequest() *runRequest {
 	r := &runRequest{Dir: "/", Mkdirs: s.dirs, Users: s.users, Borrow: s.borrows, Folders: s.folders, User: s.runsAs(), Groups: s.groups}
 	var own []string
 	switch s.step.Op {
 	case formfile.OpInstall:
 		r.Install, r.Packages = true, s.step.Install
-		// Byte code that is compiled by the way differs by who was first.
+		// Byte code that is compiled as a side effect depends on the order of imports.
 		own = []string{"APT_CONFIG=" + aptConf, "PYTHONDONTWRITEBYTECODE=1"}
 		r.Commands = [][]string{
 			{"apt-get", "-q", "update"},
@@ -124,14 +122,14 @@ func (s *planned) request() *runRequest {
 		}
 	}
 	if r.User != "" {
-		r.OwnEnv = own // wins over HOME of the account, which the sandbox knows
+		r.OwnEnv = own // overrides the account's HOME, which only the sandbox knows
 	}
-	r.Env = environ(stepEnv, own)
+	r.Env = mergeEnv(stepEnv, own)
 	return r
 }
 
-// environ joins lists of K=V, sorted; of a key given twice the later wins.
-func environ(lists ...[]string) []string {
+// mergeEnv merges lists of K=V and sorts the result. The last value of a key wins.
+func mergeEnv(lists ...[]string) []string {
 	values := map[string]string{}
 	for _, l := range lists {
 		for _, kv := range l {
@@ -147,60 +145,60 @@ func environ(lists ...[]string) []string {
 	return out
 }
 
-// key names what a step gives by all that decides it: the base, the steps
-// before, the instruction with the state in effect, and what COPY brings.
-func (s *planned) key(base cid.Cid, prev string, users accounts) string {
+// cacheKey hashes all inputs of a step: the base, the earlier steps, the instruction with its
+// state, and the files of a COPY.
+func (s *plannedStep) cacheKey(base cid.Cid, prev string, users accounts) string {
 	k := newKey("step", base.String(), prev, string(s.step.Op))
 	switch s.step.Op {
 	case formfile.OpCopy:
 		s.copyKey(k, users)
 	default:
-		r := s.request()
+		r := s.newRunRequest()
 		if !r.Install {
-			k.users(users) // whose homes it may make
+			k.addUsers(users) // the step may create their homes
 		}
 		if r.User != "" {
 			k.add("user", r.User)
-			k.list(r.Groups)
+			k.addList(r.Groups)
 		}
-		k.list(r.Env)
-		k.list(r.Mkdirs)
+		k.addList(r.Env)
+		k.addList(r.Mkdirs)
 		k.add(r.Dir)
 		for _, c := range r.Commands {
-			k.list(c)
+			k.addList(c)
 		}
 	}
-	return k.sum()
+	return k.hexSum()
 }
 
-func (s *planned) copyKey(k *keyHash, users accounts) {
+func (s *plannedStep) copyKey(k *keyHash, users accounts) {
 	c := s.step.Copy
 	k.add(c.Dest, strconv.FormatBool(c.DestIsDir), strconv.FormatBool(s.set.single), c.Chown)
 	if c.Chmod != nil {
 		k.add(strconv.FormatUint(uint64(*c.Chmod), 8))
 	}
-	k.users(users)
+	k.addUsers(users)
 	k.add("files")
 	for _, e := range s.set.entries {
 		k.add(e.To, e.Type.String(), strconv.FormatUint(uint64(e.Perm), 8), e.Link, string(e.Sum[:]))
 	}
 }
 
-// resultKey names what a step gave, for the keys of the steps after it: the same
-// step may give something else when it runs again, and then so must they.
-func resultKey(key, digest string) string { return newKey("result", key, digest).sum() }
+// resultKey identifies a step's output, for the keys of later steps. If the step runs again with a
+// different result, the later steps must run again too.
+func resultKey(key, digest string) string { return newKey("result", key, digest).hexSum() }
 
-// mergeKey names the merge of the first n of layers, all of them on base: what
-// is the same there, or hidden there, is no part of a layer.
+// mergeKey identifies the merge of the first n layers. It covers all layers and the base, because a
+// layer omits entries that are unchanged from those below.
 func mergeKey(base cid.Cid, layers []store.Entry, n int) string {
 	k := newKey("merge", base.String(), strconv.Itoa(n))
 	for _, e := range layers {
 		k.add(string(e.SHA256))
 	}
-	return k.sum()
+	return k.hexSum()
 }
 
-// A keyHash hashes strings with their lengths, so that no two lists are alike.
+// A keyHash hashes strings with their lengths, so that different lists never give the same input.
 type keyHash struct{ h hash.Hash }
 
 func newKey(first ...string) *keyHash {
@@ -219,25 +217,24 @@ func (k *keyHash) add(parts ...string) {
 	}
 }
 
-func (k *keyHash) users(a accounts) {
+func (k *keyHash) addUsers(a accounts) {
 	k.add("users", strconv.Itoa(len(a.Users)))
 	for _, n := range slices.Sorted(maps.Keys(a.Users)) {
 		k.add(n, strconv.Itoa(a.Users[n].UID), strconv.Itoa(a.Users[n].GID))
 	}
 }
 
-func (k *keyHash) list(parts []string) {
+func (k *keyHash) addList(parts []string) {
 	k.add(strconv.Itoa(len(parts)))
 	k.add(parts...)
 }
 
-// sum is 128 bits in hex: enough against accidents, which is all a private
-// cache has to fear, and short in paths.
-func (k *keyHash) sum() string { return hex.EncodeToString(k.h.Sum(nil)[:16]) }
+// hexSum returns 128 bits. That is short in paths, and a private cache need only resist accidents.
+func (k *keyHash) hexSum() string { return hex.EncodeToString(k.h.Sum(nil)[:16]) }
 
-// stream writes the files of a COPY as a tar stream, and fails if one is not
-// any more what was hashed.
-func (c *buildContext) stream(w io.Writer, set *copySet) error {
+// writeTar writes the files of a COPY as a tar stream. It fails if a file has changed since it was
+// hashed.
+func (c *buildContext) writeTar(w io.Writer, set *copySet) error {
 	tw := tar.NewWriter(w)
 	for i := range set.entries {
 		e := &set.entries[i]
@@ -255,7 +252,7 @@ func (c *buildContext) stream(w io.Writer, set *copySet) error {
 			continue
 		}
 		sum := sha256.New()
-		_, err := c.read(e.From, io.MultiWriter(tw, sum))
+		_, err := c.copyContent(e.From, io.MultiWriter(tw, sum))
 		if errors.Is(err, tar.ErrWriteTooLong) || err == nil && [32]byte(sum.Sum(nil)) != e.Sum {
 			err = errors.New("the file changed during the build")
 		}

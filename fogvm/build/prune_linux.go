@@ -10,8 +10,8 @@ import (
 	"time"
 )
 
-// PruneCache removes the cached steps of dir that no build has used since a time,
-// and returns the bytes that they took. It leaves the steps of a build under way.
+// PruneCache removes the cached steps in dir that no build has used since the given time, and
+// returns the bytes freed. It keeps the steps of running builds.
 func PruneCache(ctx context.Context, dir string, since time.Time) (freed int64, err error) {
 	if _, err := os.Stat(dir); errors.Is(err, fs.ErrNotExist) {
 		return 0, nil
@@ -25,7 +25,7 @@ func PruneCache(ctx context.Context, dir string, since time.Time) (freed int64, 
 		return 0, err
 	}
 	defer closeWith(w.close, &err)
-	if freed, err = w.evict(ctx, math.MaxInt64, since); err != nil {
+	if freed, err = w.evictSteps(ctx, math.MaxInt64, since); err != nil {
 		return freed, fmt.Errorf("prune the build cache: %w", err)
 	}
 	return freed, nil

@@ -8,9 +8,8 @@ import (
 	"time"
 )
 
-// TextReporter writes a header line "[2/5] INSTALL python3" per step, its
-// output as it comes, and how it ended. Errors of w are ignored: a terminal
-// that went away must not fail a build.
+// TextReporter writes each step's header, such as "[2/5] INSTALL python3", its output and its
+// outcome. It ignores write errors, because a closed terminal must not fail a build.
 func TextReporter(w io.Writer) Reporter { return &textReporter{w: w} }
 
 type textReporter struct {
@@ -18,7 +17,7 @@ type textReporter struct {
 	midLine bool
 }
 
-func (r *textReporter) StepStarted(s StepInfo) { r.line("[%d/%d] %s", s.Index, s.Total, s.Text) }
+func (r *textReporter) StepStarted(s StepInfo) { r.printLine("[%d/%d] %s", s.Index, s.Total, s.Text) }
 
 func (r *textReporter) Output(p []byte) {
 	if len(p) > 0 {
@@ -37,10 +36,10 @@ func (r *textReporter) StepDone(s StepInfo, o StepOutcome) {
 	} else {
 		what += ", " + o.Duration.Round(100*time.Millisecond).String()
 	}
-	r.line("[%d/%d] done: %s", s.Index, s.Total, what)
+	r.printLine("[%d/%d] done: %s", s.Index, s.Total, what)
 }
 
-func (r *textReporter) line(format string, args ...any) {
+func (r *textReporter) printLine(format string, args ...any) {
 	if r.midLine {
 		format = "\n" + format
 		r.midLine = false
@@ -60,18 +59,18 @@ func humanSize(n int64) string {
 	return fmt.Sprintf("%.1f GiB", float64(n)/(1<<30))
 }
 
-type silent struct{}
+type silentReporter struct{}
 
-func (silent) StepStarted(StepInfo)           {}
-func (silent) Output([]byte)                  {}
-func (silent) StepDone(StepInfo, StepOutcome) {}
+func (silentReporter) StepStarted(StepInfo)           {}
+func (silentReporter) Output([]byte)                  {}
+func (silentReporter) StepDone(StepInfo, StepOutcome) {}
 
-// tail keeps the last bytes written to it, cut at a line.
-type tail struct{ buf []byte }
+// tailBuffer keeps the last bytes written to it, cut at a line.
+type tailBuffer struct{ buf []byte }
 
 const maxTail = 4 << 10
 
-func (t *tail) Write(p []byte) (int, error) {
+func (t *tailBuffer) Write(p []byte) (int, error) {
 	t.buf = append(t.buf, p...)
 	if len(t.buf) > 2*maxTail {
 		t.buf = append(t.buf[:0], t.buf[len(t.buf)-maxTail:]...)
@@ -79,7 +78,7 @@ func (t *tail) Write(p []byte) (int, error) {
 	return len(p), nil
 }
 
-func (t *tail) String() string {
+func (t *tailBuffer) String() string {
 	b := t.buf
 	if len(b) > maxTail {
 		b = b[len(b)-maxTail:]
@@ -90,7 +89,7 @@ func (t *tail) String() string {
 	return strings.ToValidUTF8(string(b), "\ufffd")
 }
 
-// firstLine is s cut for a header.
+// firstLine shortens s for a header.
 func firstLine(s string) string {
 	s, _, _ = strings.Cut(s, "\n")
 	s = strings.Join(strings.Fields(s), " ")

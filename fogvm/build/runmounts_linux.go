@@ -11,7 +11,7 @@ import (
 	"github.com/formthefog/formation/store/formfile"
 )
 
-// mountsNode is the mounts of a Formfile's step as a plan has them.
+// mountsNode converts the mounts of a Formfile's step to a plan node.
 func mountsNode(step formfile.Step) *buildplan.Node {
 	run := &buildplan.Run{}
 	for _, m := range step.Mounts {
@@ -27,8 +27,8 @@ func mountsNode(step formfile.Step) *buildplan.Node {
 	return &buildplan.Node{Run: run}
 }
 
-// runWithMounts runs a command with its mounts. Inputs are those of findInputs.
-func (s *sources) runWithMounts(ctx context.Context, c call, mounts []buildplan.Mount, inputs []*tree) (_ reply, err error) {
+// runWithMounts runs a command with its mounts. inputs comes from findInputs.
+func (s *sources) runWithMounts(ctx context.Context, c helperCall, mounts []buildplan.Mount, inputs []*tree) (_ reply, err error) {
 	run := c.req.Run
 	for i, m := range mounts {
 		req := mountRequest{Mount: m}
@@ -36,7 +36,7 @@ func (s *sources) runWithMounts(ctx context.Context, c call, mounts []buildplan.
 		case formfile.MountSecret:
 			value, given := s.secrets[m.ID]
 			if !given {
-				s.ctxDir.warn("RUN mounts the secret %s, and the build was not given it", m.ID)
+				s.ctxDir.addWarning("RUN mounts the secret %s, and the build was not given it", m.ID)
 				continue
 			}
 			if m.Env != "" {
@@ -64,23 +64,23 @@ func (s *sources) runWithMounts(ctx context.Context, c call, mounts []buildplan.
 		}
 		run.Mounts = append(run.Mounts, req)
 	}
-	return s.ws.spawn.do(ctx, c)
+	return s.ws.spawn.runHelper(ctx, c)
 }
 
 // cacheFolder is the content of a cache mount, in the folder of its step.
 const cacheFolder = "/cache"
 
-// lockCache returns the folder of a cache mount, or a private one while another build uses it.
-// A cache is stored like a step, so it is evicted and pruned like one. Release must be called.
+// lockCache returns the folder of a cache mount, or a private one while another build uses it. A
+// cache is stored, evicted and pruned like a step. The caller must call release.
 func (s *sources) lockCache(ctx context.Context, m buildplan.Mount, first *tree) (dir string, release func() error, err error) {
-	key := newKey("cache", m.ID, first.id, m.Source, fmt.Sprint(m.UID, m.GID, m.Mode)).sum()
-	cache, ok := s.ws.lookup(key, s.store)
+	key := newKey("cache", m.ID, first.id, m.Source, fmt.Sprint(m.UID, m.GID, m.Mode)).hexSum()
+	cache, ok := s.ws.lookupStep(key, s.store)
 	if !ok {
 		if dir, err = s.makeCache(ctx, m, first); err != nil {
 			return "", nil, err
 		}
 		cache = &cachedStep{Text: "cache mount " + m.ID, Kept: true}
-		if err := s.ws.commit(ctx, dir, key, cache); err != nil {
+		if err := s.ws.commitStep(ctx, dir, key, cache); err != nil {
 			return "", nil, err
 		}
 	}
@@ -91,10 +91,10 @@ func (s *sources) lockCache(ctx context.Context, m buildplan.Mount, first *tree)
 	} else if err != nil {
 		return "", nil, err
 	}
-	return cache.upper() + cacheFolder, func() error { return s.releaseCache(ctx, cache, lock) }, nil
+	return cache.upperDir() + cacheFolder, func() error { return s.releaseCache(ctx, cache, lock) }, nil
 }
 
-// makeCache gives a new cache its owner or its first content, in a folder of stepDir.
+// makeCache creates a cache with its owner or initial content, in a new stepDir.
 func (s *sources) makeCache(ctx context.Context, m buildplan.Mount, first *tree) (string, error) {
 	dir, err := s.ws.stepDir()
 	if err != nil {
@@ -117,7 +117,7 @@ func (s *sources) releaseCache(ctx context.Context, cache *cachedStep, lock *os.
 	if ctx.Err() != nil {
 		return nil // the next build measures it
 	}
-	rep, err := s.ws.spawn.do(ctx, call{req: request{Mode: modeMeasure, Target: cache.upper()}})
+	rep, err := s.ws.spawn.runHelper(ctx, helperCall{req: request{Mode: modeMeasure, Target: cache.upperDir()}})
 	if err != nil {
 		return err
 	}

@@ -27,7 +27,7 @@ import (
 	"github.com/formthefog/formation/internal/buildplan"
 )
 
-// Where a helper that applies actions sees its file systems. It sees nothing else.
+// The only paths that a helper sees while it applies actions.
 const (
 	actionsDest   = "/.image"
 	actionsSource = "/.source" // followed by the action's index
@@ -39,7 +39,7 @@ func serveActions(req *request) error {
 	if err != nil {
 		return err
 	}
-	if err := m.overlay(req.Work, req.Userns); err != nil {
+	if err := m.mountWritable(req.Work, req.Userns); err != nil {
 		return err
 	}
 	jail := m.path("jail")
@@ -62,7 +62,7 @@ func serveActions(req *request) error {
 			return err
 		}
 	}
-	if err := pivot(jail); err != nil {
+	if err := pivotRoot(jail); err != nil {
 		return err
 	}
 	unix.Umask(0)
@@ -71,7 +71,7 @@ func serveActions(req *request) error {
 		if err := applyAction(a.Action, from); errors.Is(err, unix.ENOSPC) {
 			return errors.New("the disk of the build cache is full")
 		} else if err != nil {
-			return refuse("%s", strings.NewReplacer(from, "", actionsDest, "").Replace(err.Error()))
+			return inputErrorf("%s", strings.NewReplacer(from, "", actionsDest, "").Replace(err.Error()))
 		}
 	}
 	return nil
@@ -142,12 +142,12 @@ func findSource(root, name string) (string, fs.FileInfo, error) {
 	}
 	st, err := os.Lstat(file)
 	if errors.Is(err, fs.ErrNotExist) {
-		err = fmt.Errorf("there is no %s in the stage, image or folder that this line copies from", name)
+		err = fmt.Errorf("%s does not exist in the stage, image or folder that this line copies from", name)
 	}
 	return file, st, err
 }
 
-// findOwner looks "user:group" up in the image; nil for "".
+// findOwner looks up "user:group" in the image. It returns nil for "".
 func findOwner(spec string) (*archive.ChownOpts, error) {
 	if spec == "" {
 		return nil, nil
@@ -173,8 +173,8 @@ func findOwner(spec string) (*archive.ChownOpts, error) {
 	return &archive.ChownOpts{UID: user.UID, GID: user.GID}, nil
 }
 
-// readArchive calls use with the uncompressed content of a file. The library's decompression
-// is not used: it starts programs, which here would be the image's.
+// readArchive calls use with the decompressed content of a file. It avoids the library's
+// decompression, which starts programs, and here would start those of the image.
 func readArchive(file string, use func(io.Reader) error) error {
 	f, err := os.Open(file)
 	if err != nil {
@@ -202,7 +202,7 @@ func readArchive(file string, use func(io.Reader) error) error {
 	return use(r)
 }
 
-// isArchive judges by content, as Docker does. ADD copies any other file as it is.
+// isArchive checks the content, as Docker does. ADD copies any other file unchanged.
 func isArchive(file string) bool {
 	return readArchive(file, func(r io.Reader) error {
 		_, err := tar.NewReader(r).Next()
@@ -210,13 +210,13 @@ func isArchive(file string) bool {
 	}) == nil
 }
 
-// unpackArchive makes dest the root folder meanwhile, so no link of the archive leads out.
+// unpackArchive chroots to dest while it unpacks, so that no link in the archive leads outside.
 func unpackArchive(file, dest string, owner *archive.ChownOpts) error {
 	return readArchive(file, func(r io.Reader) error {
 		if err := unix.Chroot(dest); err != nil {
 			return err
 		}
-		// InUserNS leaves devices out. The working folder stays the old root, to return to.
+		// InUserNS skips devices. The working directory stays at the old root, for the way back.
 		err := archive.UntarUncompressed(r, "/", &archive.TarOptions{ChownOpts: owner, BestEffortXattrs: true, InUserNS: true})
 		return errors.Join(err, unix.Chroot("."))
 	})

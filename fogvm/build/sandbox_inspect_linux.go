@@ -30,7 +30,7 @@ func serveInspect(req *request) (reply, error) {
 	return reply{Accounts: &a, HasCA: noCA == nil, Systemd: noSystemd == nil}, nil
 }
 
-// accountsIn reads the names of an image; one without /etc/passwd has none.
+// accountsIn reads the users and groups of an image. An image without /etc/passwd has none.
 func accountsIn(root string) (accounts, error) {
 	passwd, group, err := readAccountFiles(root)
 	if err != nil {
@@ -70,15 +70,15 @@ func readImageFile(root, name string) ([]byte, error) {
 	return text, err
 }
 
-// extract unpacks an image where it cannot be mounted.
-func extract(req *request) error {
+// extractImage unpacks a squashfs image, for hosts that cannot mount it.
+func extractImage(req *request) error {
 	args := []string{"-no-progress", "-quiet", "-force", "-dest", req.Target}
 	if req.Mode == modeExtractLayer && req.Userns {
 		args = append(args, "-user-xattrs") // a user namespace cannot write trusted.overlay.opaque
 	}
 	out, err := exec.Command("unsquashfs", append(args, req.Stack.Base)...).CombinedOutput()
 	if err != nil {
-		return fmt.Errorf("%w: unsquashfs: %w: %s", errMachine, err, lastLine(out))
+		return fmt.Errorf("%w: unsquashfs: %w: %s", errHost, err, lastLine(out))
 	}
 	return nil
 }

@@ -34,13 +34,12 @@ func SandboxMain() {
 	}
 }
 
-// helperMain does one request and answers on fd 4. Its exit status only says
-// whether there is an answer.
+// helperMain handles one request and replies on fd 4. It exits with 0 if it has sent a reply.
 func helperMain() int {
-	// Capabilities, keyring and no_new_privs belong to a thread; what runs in
-	// the sandbox inherits them from this one.
+	// Capabilities, keyring and no_new_privs are per thread, and commands inherit them from this
+	// one.
 	runtime.LockOSThread()
-	// What runs in the sandbox inherits none of this process's files.
+	// Commands in the sandbox must not inherit this process's files.
 	if err := unix.CloseRange(3, math.MaxUint32, unix.CLOSE_RANGE_CLOEXEC); err != nil {
 		fmt.Fprintln(os.Stderr, "sandbox: close inherited files:", err)
 		return 1
@@ -51,13 +50,13 @@ func helperMain() int {
 		fmt.Fprintln(os.Stderr, "sandbox: read request:", err)
 		return 1
 	}
-	rep, err := serve(&req)
+	rep, err := serveRequest(&req)
 	if err != nil {
 		var input *inputError
 		rep.Error = err.Error()
 		switch {
-		case errors.Is(err, errMachine):
-			rep.Kind = kindMachine
+		case errors.Is(err, errHost):
+			rep.Kind = kindHost
 		case errors.As(err, &input):
 			rep.Kind, rep.At, rep.Error = kindContext, input.at, input.msg
 		}
@@ -69,12 +68,12 @@ func helperMain() int {
 	return 0
 }
 
-func serve(req *request) (reply, error) {
-	// No core dumps of a half-privileged process, a fixed umask, and nothing
-	// that runs inside may look into this process.
+func serveRequest(req *request) (reply, error) {
+	// Fix the umask, and keep core dumps and sandboxed commands from reading this privileged
+	// process.
 	unix.Umask(0o022)
 	if err := unix.Prctl(unix.PR_SET_DUMPABLE, 0, 0, 0, 0); err != nil {
-		return reply{}, fmt.Errorf("%w: %w", errMachine, err)
+		return reply{}, fmt.Errorf("%w: %w", errHost, err)
 	}
 	switch req.Mode {
 	case modeRun, modeCopy:
@@ -84,14 +83,14 @@ func serve(req *request) (reply, error) {
 	case modeInspect:
 		return serveInspect(req)
 	case modeExtract:
-		return reply{}, extract(req)
+		return reply{}, extractImage(req)
 	case modeActions:
 		return reply{}, serveActions(req)
 	case modeProbe:
 		_, err := mountStack(req.Stack)
 		return reply{}, err
 	case modeExtractLayer:
-		if err := extract(req); err != nil {
+		if err := extractImage(req); err != nil {
 			return reply{}, err
 		}
 		return measureTree(req.Target)
@@ -105,21 +104,21 @@ func serve(req *request) (reply, error) {
 	return reply{}, fmt.Errorf("unknown mode %q", req.Mode)
 }
 
-// serveInRoot runs or copies in the image as this process's root.
+// serveInRoot runs commands or copies files, with the image as this process's root.
 func serveInRoot(req *request) (reply, error) {
 	m, err := mountStack(req.Stack)
 	if err != nil {
 		return reply{}, err
 	}
-	if err := m.overlay(req.Work, req.Userns); err != nil {
+	if err := m.mountWritable(req.Work, req.Userns); err != nil {
 		return reply{}, err
 	}
 	if err := unix.Sethostname([]byte("build")); err != nil {
-		return reply{}, fmt.Errorf("%w: set host name: %w", errMachine, err)
+		return reply{}, fmt.Errorf("%w: set host name: %w", errHost, err)
 	}
 	// A fresh session keyring; not every kernel has keyrings.
 	if _, err := unix.KeyctlJoinSessionKeyring("formation-build"); err != nil && !errors.Is(err, unix.ENOSYS) && !errors.Is(err, unix.EPERM) {
-		return reply{}, fmt.Errorf("%w: join keyring: %w", errMachine, err)
+		return reply{}, fmt.Errorf("%w: join keyring: %w", errHost, err)
 	}
 	if req.Mode == modeCopy {
 		if err := m.enterForCopy(); err != nil {
@@ -129,7 +128,7 @@ func serveInRoot(req *request) (reply, error) {
 	}
 	if req.Run.NoNetwork {
 		if err := startLoopback(); err != nil {
-			return reply{}, fmt.Errorf("%w: start the loopback interface: %w", errMachine, err)
+			return reply{}, fmt.Errorf("%w: start the loopback interface: %w", errHost, err)
 		}
 	}
 	if err := m.openMounts(req.Run.Mounts, req.Userns); err != nil {
@@ -142,7 +141,7 @@ func serveInRoot(req *request) (reply, error) {
 }
 
 func servePack(req *request) (reply, error) {
-	signal.Ignore(syscall.SIGPIPE) // writing to mksquashfs says EPIPE instead
+	signal.Ignore(syscall.SIGPIPE) // get EPIPE from writes to mksquashfs instead
 	if req.Pack.Clean {
 		if err := cleanUpper(req.Pack.Uppers[0], req.Pack.Install); err != nil {
 			return reply{}, err
@@ -159,11 +158,11 @@ func servePack(req *request) (reply, error) {
 	return packLayer(req.Pack, low, req.Userns)
 }
 
-// serveSquash makes a tar stream an image, as root of the sandbox: see squash.
+// serveSquash converts a tar stream to a squashfs image, as root of the sandbox.
 func serveSquash(req *packRequest) (reply, error) {
 	signal.Ignore(syscall.SIGPIPE)
 	sum := sha256.New()
-	err := squash(req.Image, req.Latest, func(w io.Writer) error {
+	err := writeSquashfs(req.Image, req.Latest, func(w io.Writer) error {
 		_, err := io.Copy(io.MultiWriter(sum, w), os.Stdin)
 		return err
 	})
@@ -175,8 +174,8 @@ func lastLine(b []byte) string {
 	return s[strings.LastIndexByte(s, '\n')+1:]
 }
 
-// usernsMain waits for its mapping (a byte on stdin's stead, fd 5) and starts
-// over: only an exec as mapped root gives the namespace's capabilities.
+// usernsMain waits for a byte on fd 5, which signals that its IDs are mapped, and then re-executes.
+// Only an exec as the mapped root grants the namespace's capabilities.
 func usernsMain() int {
 	gate := os.NewFile(5, "gate")
 	if _, err := gate.Read(make([]byte, 1)); err != nil {
@@ -188,11 +187,10 @@ func usernsMain() int {
 		return 1
 	}
 	err := syscall.Exec("/proc/self/exe", append([]string{brokerName}, os.Args[1:]...), os.Environ())
-	return answerFor(fmt.Errorf("start the sandbox again as root of its namespace: %w", err))
+	return replyForHelper(fmt.Errorf("start the sandbox again as root of its namespace: %w", err))
 }
 
-// brokerMain starts one helper as root of the user namespace, and takes it
-// along when it is told to end.
+// brokerMain starts one helper as root of the user namespace, and kills the helper on SIGTERM.
 func brokerMain() int {
 	ctx, stop := signal.NotifyContext(context.Background(), syscall.SIGTERM)
 	defer stop()
@@ -202,8 +200,8 @@ func brokerMain() int {
 	cmd.ExtraFiles = []*os.File{os.NewFile(3, "request"), os.NewFile(4, "reply")}
 	err := runLocked(cmd)
 	if err != nil && cmd.Process == nil && ctx.Err() == nil {
-		// Ubuntu 24.04 allows a user namespace, and then nothing in it.
-		return answerFor(fmt.Errorf("make the sandbox's namespaces: %w", err))
+		// Ubuntu 24.04 allows creating a user namespace, but nothing inside it.
+		return replyForHelper(fmt.Errorf("make the sandbox's namespaces: %w", err))
 	}
 	if err != nil {
 		fmt.Fprintln(os.Stderr, "sandbox:", err)
@@ -212,9 +210,9 @@ func brokerMain() int {
 	return 0
 }
 
-// answerFor answers in the place of a helper that this machine does not let start.
-func answerFor(err error) int {
-	if eerr := json.NewEncoder(os.NewFile(4, "reply")).Encode(reply{Kind: kindMachine, Error: err.Error()}); eerr != nil {
+// replyForHelper sends the reply for a helper that cannot start on this host.
+func replyForHelper(err error) int {
+	if eerr := json.NewEncoder(os.NewFile(4, "reply")).Encode(reply{Kind: kindHost, Error: err.Error()}); eerr != nil {
 		fmt.Fprintln(os.Stderr, "sandbox:", errors.Join(err, eerr))
 		return 1
 	}
@@ -223,12 +221,12 @@ func answerFor(err error) int {
 
 const networkArg = "network"
 
-// helperCommand is the helper in its own namespaces.
+// helperCommand returns the command that starts a helper, in new namespaces if privileged.
 func helperCommand(ctx context.Context, network, privileged bool) *exec.Cmd {
 	cmd := exec.CommandContext(ctx, "/proc/self/exe")
 	cmd.Args = []string{helperName}
 	cmd.Env = []string{"PATH=/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin", "GOTRACEBACK=none"}
-	if v, ok := os.LookupEnv("GORACE"); ok { // a test with the race detector sets how its helpers end
+	if v, ok := os.LookupEnv("GORACE"); ok { // tests with the race detector configure how helpers exit
 		cmd.Env = append(cmd.Env, "GORACE="+v)
 	}
 	cmd.SysProcAttr = &syscall.SysProcAttr{Setsid: true, Pdeathsig: syscall.SIGKILL}
@@ -241,42 +239,42 @@ func helperCommand(ctx context.Context, network, privileged bool) *exec.Cmd {
 	return cmd
 }
 
-// runLocked runs cmd from one OS thread, because the death signal comes when
-// the thread that started the child ends, not the process.
+// runLocked runs cmd from one OS thread. The parent-death signal follows that thread, not the
+// process.
 func runLocked(cmd *exec.Cmd) error {
 	runtime.LockOSThread()
 	defer runtime.UnlockOSThread()
 	return cmd.Run()
 }
 
-// runCommands is PID 1 of a step: it runs the commands with few capabilities,
-// then ends what they left running and takes away what was lent.
+// runCommands is PID 1 of a step. It runs the commands with few capabilities, then kills remaining
+// processes and undoes the loans.
 func runCommands(r *runRequest) (rep reply, err error) {
-	loans, err := lend(r)
+	loans, err := lendToStep(r)
 	if err != nil {
-		return rep, errors.Join(err, loans.takeBack())
+		return rep, errors.Join(err, loans.undoAll())
 	}
 	homes := homesOf(r.Users)
 	who, err := enterAccount(r, homes)
 	if err != nil {
-		return rep, errors.Join(err, loans.takeBack())
+		return rep, errors.Join(err, loans.undoAll())
 	}
-	r.Env = environ(r.Env, r.SecretEnv)
+	r.Env = mergeEnv(r.Env, r.SecretEnv)
 	for _, d := range append(r.Mkdirs, r.Dir) {
-		if err := mkdirs(d, homes); err != nil {
-			return rep, errors.Join(&inputError{d, "WORKDIR " + d + ": " + err.Error()}, loans.takeBack())
+		if err := mkdirAllOwned(d, homes); err != nil {
+			return rep, errors.Join(&inputError{d, "WORKDIR " + d + ": " + err.Error()}, loans.undoAll())
 		}
 	}
 	if err := loans.attachMounts(r.Mounts, r.Dir); err != nil {
-		return rep, errors.Join(err, loans.takeBack())
+		return rep, errors.Join(err, loans.undoAll())
 	}
 	if err := dropPrivileges(r.Docker); err != nil {
-		return rep, errors.Join(err, loans.takeBack())
+		return rep, errors.Join(err, loans.undoAll())
 	}
 	if err = runAll(r, who, &rep); err == nil && rep.ExitCode == 0 && !r.Install && !r.Docker {
 		rep.Warnings = lostFiles(r)
 	}
-	return rep, errors.Join(err, killRest(), loans.takeBack())
+	return rep, errors.Join(err, killRest(), loans.undoAll())
 }
 
 func runAll(r *runRequest, who *syscall.Credential, rep *reply) (err error) {
@@ -316,12 +314,12 @@ func dropPrivileges(allowSetUID bool) error {
 			break // past the kernel's last capability
 		}
 		if err != nil {
-			return fmt.Errorf("%w: drop capability %d: %w", errMachine, c, err)
+			return fmt.Errorf("%w: drop capability %d: %w", errHost, c, err)
 		}
 	}
 	if !allowSetUID {
 		if err := unix.Prctl(unix.PR_SET_NO_NEW_PRIVS, 1, 0, 0, 0); err != nil {
-			return fmt.Errorf("%w: no_new_privs: %w", errMachine, err)
+			return fmt.Errorf("%w: no_new_privs: %w", errHost, err)
 		}
 	}
 	for which, n := range map[int]uint64{unix.RLIMIT_CORE: 0, unix.RLIMIT_NOFILE: 65536} {
@@ -337,7 +335,7 @@ func dropPrivileges(allowSetUID bool) error {
 	return nil
 }
 
-// runOne runs one command, as root if who is nil, and reaps everything, as PID 1 must.
+// runOne runs one command, as root if who is nil. As PID 1 it also reaps orphans.
 func runOne(argv, env []string, dir string, stdout *os.File, who *syscall.Credential) (exit int, err error) {
 	path, err := lookPath(argv[0], env, dir)
 	if err != nil {
@@ -380,7 +378,7 @@ func runOne(argv, env []string, dir string, stdout *os.File, who *syscall.Creden
 	}
 }
 
-// killRest ends what the commands left in the background.
+// killRest kills the processes that the commands left in the background.
 func killRest() error {
 	if err := unix.Kill(-1, unix.SIGKILL); errors.Is(err, unix.ESRCH) {
 		return nil

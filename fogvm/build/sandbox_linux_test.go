@@ -219,7 +219,7 @@ func TestLongReply(t *testing.T) {
 	}
 	ctx, cancel := context.WithTimeout(t.Context(), 30*time.Second)
 	defer cancel()
-	if _, err := s.do(ctx, call{req: request{Mode: strings.Repeat("x", 2*maxReply)}}); err == nil || ctx.Err() != nil {
+	if _, err := s.runHelper(ctx, helperCall{req: request{Mode: strings.Repeat("x", 2*maxReply)}}); err == nil || ctx.Err() != nil {
 		t.Errorf("got %v, %v", err, ctx.Err())
 	}
 }

@@ -16,9 +16,9 @@ import (
 	"github.com/formthefog/formation/store/formfile"
 )
 
-// openMounts makes the mounts of a command while the host is in sight, attached to no path.
-// They are attached after the change of root, where links of the image cannot lead out.
-func (m *mounted) openMounts(mounts []mountRequest, userns bool) error {
+// openMounts creates a command's mounts, detached, while the host's files are still visible. They
+// are attached after the root changes, when the image's links cannot lead outside.
+func (m *mountedStack) openMounts(mounts []mountRequest, userns bool) error {
 	for i := range mounts {
 		req := &mounts[i]
 		source, err := makeMountSource(req, m.path("mount"+strconv.Itoa(i)), userns)
@@ -27,15 +27,15 @@ func (m *mounted) openMounts(mounts []mountRequest, userns bool) error {
 		}
 		req.fd, err = unix.OpenTree(unix.AT_FDCWD, source, unix.OPEN_TREE_CLONE|unix.OPEN_TREE_CLOEXEC|unix.AT_SYMLINK_NOFOLLOW)
 		if errors.Is(err, unix.ENOENT) {
-			return refuse("RUN --mount of %s: the source has no such file", req.Source)
+			return inputErrorf("RUN --mount of %s: the source has no such file", req.Source)
 		} else if err != nil {
-			return fmt.Errorf("%w: mount %s: %w", errMachine, req.Target, err)
+			return fmt.Errorf("%w: mount %s: %w", errHost, req.Target, err)
 		}
 	}
 	return nil
 }
 
-// makeMountSource returns the path of a mount's content. Free is an unused path in memory.
+// makeMountSource returns the path of a mount's content. free is an unused path on a tmpfs.
 func makeMountSource(req *mountRequest, free string, userns bool) (string, error) {
 	switch req.Type {
 	case formfile.MountCache:
@@ -55,7 +55,7 @@ func makeMountSource(req *mountRequest, free string, userns bool) (string, error
 	if err != nil {
 		return "", err
 	}
-	if err := view.overlay(req.Dir, userns); err != nil { // writes go to a folder that is thrown away
+	if err := view.mountWritable(req.Dir, userns); err != nil { // writes go to a folder that is thrown away
 		return "", err
 	}
 	return contfs.RootPath(view.path("root"), "/"+req.Source)
@@ -71,13 +71,13 @@ func (l *loans) attachMounts(mounts []mountRequest, dir string) error {
 	slices.SortStableFunc(mounts, func(a, b mountRequest) int { return strings.Compare(a.Target, b.Target) })
 	for _, m := range mounts {
 		if err := l.attachMount(m); err != nil {
-			return refuse("RUN cannot mount %s: %v", m.Target, err)
+			return inputErrorf("RUN cannot mount %s: %v", m.Target, err)
 		}
 	}
-	for _, m := range mounts { // last, as a read-only mount may hold the place of another
+	for _, m := range mounts { // last, because a read-only mount may contain another's mount point
 		if m.ReadOnly {
 			if err := makeReadOnly(m.Target); err != nil {
-				return fmt.Errorf("%w: make %s read-only: %w", errMachine, m.Target, err)
+				return fmt.Errorf("%w: make %s read-only: %w", errHost, m.Target, err)
 			}
 		}
 	}
@@ -90,7 +90,7 @@ func (l *loans) attachMount(m mountRequest) error {
 	if err := unix.Fstat(m.fd, &st); err != nil {
 		return err
 	}
-	target, err := contfs.RootPath("/", m.Target) // follows links that lead nowhere, too
+	target, err := contfs.RootPath("/", m.Target) // also follows dangling links
 	if err != nil {
 		return err
 	}
@@ -108,8 +108,8 @@ func (l *loans) attachMount(m mountRequest) error {
 	return nil
 }
 
-// makeMountPoint makes a missing file or folder with its parents. They are removed after the
-// step, unless it has put files into them.
+// makeMountPoint creates a missing file or folder with its parents. They are removed after the
+// step, unless the step has put files into them.
 func (l *loans) makeMountPoint(name string, isDir bool) error {
 	_, err := os.Lstat(name)
 	if !errors.Is(err, fs.ErrNotExist) {
@@ -142,7 +142,6 @@ func makeReadOnly(target string) error {
 	return unix.Mount("", target, "", unix.MS_BIND|unix.MS_REMOUNT|unix.MS_RDONLY|kept, "")
 }
 
-// startLoopback gives an empty network its 127.0.0.1.
 func startLoopback() error {
 	fd, err := unix.Socket(unix.AF_INET, unix.SOCK_DGRAM|unix.SOCK_CLOEXEC, 0)
 	if err != nil {

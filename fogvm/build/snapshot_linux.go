@@ -21,8 +21,8 @@ import (
 	"github.com/formthefog/formation/store/formfile"
 )
 
-// openDockerContext opens the context of a Dockerfile. Its own ignore file, such as
-// Dockerfile.dockerignore, counts before the context's.
+// openDockerContext opens the context of a Dockerfile. The Dockerfile's own ignore file, such as
+// Dockerfile.dockerignore, takes precedence over the context's.
 func openDockerContext(dir, dockerfile string) (*buildContext, error) {
 	c := &buildContext{warned: map[string]bool{}, ignore: ignoreRules(nil), ignoreName: dockerIgnoreFile}
 	for _, name := range []string{dockerfile + dockerIgnoreFile, filepath.Join(dir, dockerIgnoreFile), filepath.Join(dir, ".containerignore"), filepath.Join(dir, ignoreFile)} {
@@ -60,7 +60,7 @@ func openDockerContext(dir, dockerfile string) (*buildContext, error) {
 // relativeSource is a path of the context without its leading slash; "" is the whole context.
 func relativeSource(source string) string { return path.Clean("/" + source)[1:] }
 
-// checkSource refuses a path that the context lacks or leaves out.
+// checkSource rejects a path that is missing from the context or excluded.
 func (c *buildContext) checkSource(source string) error {
 	name := relativeSource(source)
 	if name == "" {
@@ -76,7 +76,7 @@ func (c *buildContext) checkSource(source string) error {
 		return fmt.Errorf("%s: no such file in the context", name)
 	case err != nil:
 		return fmt.Errorf("%s: %w", name, err)
-	case c.ignore.matchAny(name, st.IsDir()) && !(c.docker != nil && st.IsDir() && c.docker.mayHold(name)):
+	case c.ignore.matchPathOrParent(name, st.IsDir()) && !(c.docker != nil && st.IsDir() && c.docker.mayReinclude(name)):
 		return fmt.Errorf("%s: it is excluded by %s", name, c.ignoreName)
 	}
 	return nil
@@ -101,7 +101,7 @@ func (c *buildContext) selectFiles(ctx context.Context, pattern string, shipped 
 			return err
 		case len(entries) == maxContextFiles:
 			return fmt.Errorf("more than %d files; list in %s what the build does not need", maxContextFiles, c.ignoreName)
-		case c.docker == nil && c.ignore.matchAny(name, d.IsDir()):
+		case c.docker == nil && c.ignore.matchPathOrParent(name, d.IsDir()):
 			if d.IsDir() {
 				return fs.SkipDir
 			}
@@ -109,12 +109,12 @@ func (c *buildContext) selectFiles(ctx context.Context, pattern string, shipped 
 		case name == formfileName && pattern != formfileName && !d.IsDir():
 			return nil // a change of MEM must not change the files
 		case d.Type().Type()&^(fs.ModeDir|fs.ModeSymlink) != 0: // the library's Type has permissions too
-			c.warn("COPY leaves %s out: neither a file, a directory nor a symlink", name)
+			c.addWarning("COPY leaves %s out: neither a file, a directory nor a symlink", name)
 			return nil
 		}
 		e, err := c.hashEntry(name, shipped)
 		if err != nil {
-			return refuse("%v", err) // not wrapped: the walk skips the rest of a folder on ErrNotExist
+			return inputErrorf("%v", err) // not wrapped: the walk skips the rest of a folder on ErrNotExist
 		}
 		key.add(name, (e.Type | e.Perm).String(), e.Link, string(e.Sum[:]))
 		entries = append(entries, e)
@@ -123,12 +123,12 @@ func (c *buildContext) selectFiles(ctx context.Context, pattern string, shipped 
 	if ctx.Err() != nil {
 		return nil, ctx.Err()
 	} else if err != nil {
-		return nil, refuse("COPY cannot read the context: %v", err)
+		return nil, inputErrorf("COPY cannot read the context: %v", err)
 	}
 	if shipped {
-		c.tellLarge(&formfile.Copy{Sources: []string{path.Clean(pattern)}}, &copySet{entries: entries})
+		c.warnIfLarge(&formfile.Copy{Sources: []string{path.Clean(pattern)}}, &copySet{entries: entries})
 	}
-	return &tree{id: key.sum(), fill: func(ctx context.Context, dir string) error { return c.writeSnapshot(ctx, dir, entries) }}, nil
+	return &tree{id: key.hexSum(), fill: func(ctx context.Context, dir string) error { return c.writeSnapshot(ctx, dir, entries) }}, nil
 }
 
 func (c *buildContext) hashEntry(name string, shipped bool) (copyEntry, error) {
@@ -142,17 +142,17 @@ func (c *buildContext) hashEntry(name string, shipped bool) (copyEntry, error) {
 		e.Link, err = c.root.Readlink(name)
 	case fs.ModeDir:
 		if shipped && name == gitDir {
-			c.warn("COPY brings the history in %s, and every member can read a pack: list it in %s", gitDir, c.ignoreName)
+			c.addWarning("COPY includes the history in %s, and every member can read a pack: list it in %s", gitDir, c.ignoreName)
 		}
 	default:
 		head, sum := &headWriter{}, sha256.New()
-		e.Size, err = c.read(name, io.MultiWriter(sum, head))
+		e.Size, err = c.copyContent(name, io.MultiWriter(sum, head))
 		sum.Sum(e.Sum[:0])
 		if shipped && looksLikeCredential(name, head.buf.Bytes()) {
 			c.warnCredential(name)
 		}
 		if first, _, _ := strings.Cut(head.buf.String(), "\n"); shipped && strings.HasPrefix(first, "#!") && strings.HasSuffix(first, "sh\r") {
-			c.warn("%s has Windows line ends, so its interpreter is not found: save it with LF ends", name)
+			c.addWarning("%s has Windows line ends, so its interpreter is not found: save it with LF ends", name)
 		}
 	}
 	return e, err
@@ -200,7 +200,7 @@ func (c *buildContext) copyEntry(e copyEntry, to string) error {
 		return err
 	}
 	sum := sha256.New()
-	_, err = c.read(e.From, io.MultiWriter(f, sum))
+	_, err = c.copyContent(e.From, io.MultiWriter(f, sum))
 	if err := errors.Join(err, f.Close()); err != nil {
 		return err
 	}

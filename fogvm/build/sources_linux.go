@@ -15,9 +15,9 @@ import (
 	"github.com/formthefog/formation/store/formfile"
 )
 
-// A tree is a file system that steps read: changes on the layers of an image, or a folder.
+// A tree is a file system that steps read: either diffs on an image's layers, or a folder.
 type tree struct {
-	id     string        // names its content
+	id     string        // identifies its content
 	images []store.Entry // topmost first
 	steps  []*cachedStep // topmost first
 
@@ -31,7 +31,7 @@ func imageTree(layers []store.Entry) *tree {
 	for _, e := range layers {
 		k.add(string(e.SHA256))
 	}
-	return &tree{id: k.sum(), images: layers}
+	return &tree{id: k.hexSum(), images: layers}
 }
 
 func (t *tree) layers() []store.Entry {
@@ -70,30 +70,30 @@ func (s *sources) treeOf(n *buildplan.Node) *tree {
 	return imageTree(n.Image)
 }
 
-// checkInputs finds missing files and secrets, before the first step takes its time.
+// checkInputs finds missing files and secrets before the first slow step.
 func (s *sources) checkInputs(n *buildplan.Node) error {
 	for _, a := range n.Actions {
 		if a.From != nil && a.From.Context && !strings.ContainsAny(a.Source, `*?[\`) {
 			if err := s.ctxDir.checkSource(a.Source); err != nil {
-				return refuse("COPY %v", err)
+				return inputErrorf("COPY %v", err)
 			}
 		}
 	}
 	for _, m := range n.Mounts() {
 		if _, given := s.secrets[m.ID]; m.Type == formfile.MountSecret && m.Required && !given {
-			return refuse("%s%s, and the build was not given it", missingSecret, m.ID)
+			return inputErrorf("%s%s, and the build was not given it", missingSecret, m.ID)
 		}
 		if m.From != nil && m.From.Context {
 			if err := s.ctxDir.checkSource(m.Source); err != nil {
-				return refuse("RUN --mount of %v", err)
+				return inputErrorf("RUN --mount of %v", err)
 			}
 		}
 	}
 	return nil
 }
 
-// findInputs returns the tree that each action or mount of a step reads. Shipped says that
-// the step's files go into the pack.
+// findInputs returns the tree that each action or mount of a step reads. shipped is true if the
+// step's files go into the pack.
 func (s *sources) findInputs(ctx context.Context, n *buildplan.Node, shipped bool) ([]*tree, error) {
 	var trees []*tree
 	for _, a := range n.Actions {
@@ -121,7 +121,7 @@ func (s *sources) findInputs(ctx context.Context, n *buildplan.Node, shipped boo
 	return trees, nil
 }
 
-// findTree returns a node's tree. Of the context it has only what the pattern matches.
+// findTree returns a node's tree. For the context, the tree contains only the matches of pattern.
 func (s *sources) findTree(ctx context.Context, n *buildplan.Node, pattern string, shipped bool) (*tree, error) {
 	switch {
 	case n != nil && n.Context:
@@ -134,8 +134,8 @@ func (s *sources) findTree(ctx context.Context, n *buildplan.Node, pattern strin
 	return s.treeOf(n), nil
 }
 
-// stepKey names a step by its parent, its instruction and the content of its inputs. The
-// values of secrets and the content of caches are no part of it.
+// stepKey hashes a step's parent, its instruction and the content of its inputs. It excludes the
+// values of secrets and the content of caches.
 func stepKey(parent string, n *buildplan.Node, inputs []*tree) (string, error) {
 	text, err := json.Marshal([]any{n.Run, n.Actions})
 	if err != nil {
@@ -145,7 +145,7 @@ func stepKey(parent string, n *buildplan.Node, inputs []*tree) (string, error) {
 	for _, t := range inputs {
 		k.add(t.id)
 	}
-	return k.sum(), nil
+	return k.hexSum(), nil
 }
 
 // newFolder makes an empty folder that lasts until the build ends.
@@ -169,7 +169,7 @@ func (s *sources) openTree(ctx context.Context, t *tree) (st stack, err error) {
 		}
 	}
 	for _, step := range t.steps {
-		st.Lowers = append(st.Lowers, step.upper())
+		st.Lowers = append(st.Lowers, step.upperDir())
 	}
 	for _, e := range t.images {
 		layer, err := s.openLayer(ctx, e)
@@ -183,7 +183,7 @@ func (s *sources) openTree(ctx context.Context, t *tree) (st stack, err error) {
 	return st, nil
 }
 
-// openLayer returns the squashfs file of a layer, or a folder where such files cannot be mounted.
+// openLayer returns a layer's squashfs file, or an unpacked folder if the host cannot mount it.
 func (s *sources) openLayer(ctx context.Context, e store.Entry) (string, error) {
 	file, err := s.store.Path(e)
 	if err != nil {
@@ -197,7 +197,7 @@ func (s *sources) openLayer(ctx context.Context, e store.Entry) (string, error) 
 		if err != nil {
 			return "", err
 		}
-		_, err = s.ws.spawn.do(ctx, call{req: request{Mode: modeProbe, Stack: stack{Base: file, IsImage: true, Scratch: scratch}}})
+		_, err = s.ws.spawn.runHelper(ctx, helperCall{req: request{Mode: modeProbe, Stack: stack{Base: file, IsImage: true, Scratch: scratch}}})
 		if err != nil && !errors.Is(err, ErrUnsupported) {
 			return "", err
 		}
@@ -215,26 +215,26 @@ func (s *sources) unpackLayer(ctx context.Context, e store.Entry, file string) (
 	if err != nil {
 		return "", err
 	}
-	key := newKey("unpacked", boot, string(e.SHA256)).sum()
-	if step, ok := s.ws.lookup(key, s.store); ok {
-		return step.upper(), nil
+	key := newKey("unpacked", boot, string(e.SHA256)).hexSum()
+	if step, ok := s.ws.lookupStep(key, s.store); ok {
+		return step.upperDir(), nil
 	}
 	dir, err := s.ws.stepDir()
 	if err != nil {
 		return "", err
 	}
-	rep, err := s.ws.spawn.do(ctx, call{req: request{Mode: modeExtractLayer, Target: filepath.Join(dir, "fs", "upper"), Stack: stack{Base: file}}})
+	rep, err := s.ws.spawn.runHelper(ctx, helperCall{req: request{Mode: modeExtractLayer, Target: filepath.Join(dir, "fs", "upper"), Stack: stack{Base: file}}})
 	if err != nil {
 		return "", err
 	}
 	step := &cachedStep{Bytes: rep.Bytes, Text: "a layer of an image", Kept: true}
-	if err := s.ws.commit(ctx, dir, key, step); err != nil {
+	if err := s.ws.commitStep(ctx, dir, key, step); err != nil {
 		return "", err
 	}
-	return step.upper(), nil
+	return step.upperDir(), nil
 }
 
-// applyActions has a helper carry out COPY, ADD or WORKDIR in the stack of req.
+// applyActions runs a helper that executes COPY, ADD or WORKDIR on the stack of req.
 func (s *sources) applyActions(ctx context.Context, req request, actions []buildplan.Action, inputs []*tree) error {
 	req.Mode = modeActions
 	for i, a := range actions {
@@ -244,6 +244,6 @@ func (s *sources) applyActions(ctx context.Context, req request, actions []build
 		}
 		req.Actions = append(req.Actions, actionRequest{a, from})
 	}
-	_, err := s.ws.spawn.do(ctx, call{req: req})
+	_, err := s.ws.spawn.runHelper(ctx, helperCall{req: req})
 	return err
 }

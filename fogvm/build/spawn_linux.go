@@ -20,8 +20,8 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// An inputError is what the author of a Formfile can mend. At is the word that it
-// is about: atChown, atChownGroup, the path of a WORKDIR, or "" for the instruction's last.
+// An inputError is a mistake that the Formfile's author can fix. at identifies the word: atChown,
+// atChownGroup, the path of a WORKDIR, or "" for the instruction's last word.
 type inputError struct{ at, msg string }
 
 func (e *inputError) Error() string { return e.msg }
@@ -31,9 +31,11 @@ const (
 	atChownGroup = "--chown of a group"
 )
 
-func refuse(format string, args ...any) error { return &inputError{msg: fmt.Sprintf(format, args...)} }
+func inputErrorf(format string, args ...any) error {
+	return &inputError{msg: fmt.Sprintf(format, args...)}
+}
 
-// A spawner starts helpers, as root directly, else as root of a user namespace.
+// A spawner starts helpers: directly if we are root, otherwise as root of a user namespace.
 type spawner struct {
 	userns bool
 	uids   idRange
@@ -44,8 +46,8 @@ type spawner struct {
 type idRange struct{ start, count int }
 
 func newSpawner() (*spawner, error) {
-	// The program that builds may have been given files by whoever started it:
-	// a directory of the host, once open, is a way out of any sandbox.
+	// This process may have inherited descriptors. An open directory of the host would be a way out
+	// of the sandbox.
 	if err := unix.CloseRange(3, math.MaxUint32, unix.CLOSE_RANGE_CLOEXEC); err != nil {
 		return nil, fmt.Errorf("%w: mark inherited files: %w", ErrUnsupported, err)
 	}
@@ -91,25 +93,23 @@ func subRange(file string, me *user.User) (idRange, error) {
 	return idRange{}, fmt.Errorf("%s has no range of 65535 for %s", file, me.Username)
 }
 
-// A call is one helper process: its request and its standard streams, any of
-// which may be nil.
-type call struct {
+// A helperCall is one helper's request and its standard streams, any of which may be nil.
+type helperCall struct {
 	req     request
-	network bool // share the host's
+	network bool // share the host's network
 	stdin   *os.File
 	stdout  io.Writer
 	stderr  io.Writer
 }
 
-// maxReply bounds what a helper answers, which nobody but the helper writes.
+// maxReply limits a helper's reply. Only the helper can write it.
 const maxReply = 1 << 20
 
 // killDelay is how long a cancelled broker may take to end its helper.
 const killDelay = 10 * time.Second
 
-// do runs a helper to its end. When it returns, every process of it is gone,
-// and with them their mounts.
-func (s *spawner) do(ctx context.Context, c call) (reply, error) {
+// runHelper runs a helper until it exits. By then all its processes and mounts are gone.
+func (s *spawner) runHelper(ctx context.Context, c helperCall) (reply, error) {
 	// The helper gets its death signal when this thread ends.
 	runtime.LockOSThread()
 	defer runtime.UnlockOSThread()
@@ -131,11 +131,11 @@ func (s *spawner) do(ctx context.Context, c call) (reply, error) {
 	defer repR.Close()
 	defer repW.Close()
 
-	cmd, gate, err := s.command(ctx, c.network)
+	cmd, gate, err := s.newCommand(ctx, c.network)
 	if err != nil {
 		return reply{}, err
 	}
-	said := &tail{}
+	said := &tailBuffer{}
 	cmd.ExtraFiles = append([]*os.File{reqR, repW}, cmd.ExtraFiles...)
 	if c.stdin != nil {
 		cmd.Stdin = c.stdin
@@ -154,14 +154,14 @@ func (s *spawner) do(ctx context.Context, c call) (reply, error) {
 	if err := gate.open(ctx, s, cmd.Process.Pid); err != nil {
 		return reply{}, errors.Join(err, cmd.Process.Kill(), ignoreExit(cmd.Wait()))
 	}
-	// A helper that dies early makes this fail; its end says why.
+	// This fails if the helper dies early, which Wait reports.
 	go func() {
 		_, _ = reqW.Write(body)
 		_ = reqW.Close()
 	}()
 	var rep reply
 	decodeErr := json.NewDecoder(io.LimitReader(repR, maxReply)).Decode(&rep)
-	repR.Close() // a helper that says more must not wait for a reader
+	repR.Close() // a helper that writes more must not block
 	waitErr := cmd.Wait()
 	if ctx.Err() != nil {
 		return reply{}, ctx.Err()
@@ -186,9 +186,9 @@ func (s *spawner) replyError(rep reply) error {
 		return nil
 	case rep.Kind == kindContext:
 		return &inputError{rep.At, rep.Error}
-	case rep.Kind == kindMachine && s.userns:
+	case rep.Kind == kindHost && s.userns:
 		return fmt.Errorf("%w: %s: %s", ErrUnsupported, rep.Error, usernsRemedy(apparmorSwitch))
-	case rep.Kind == kindMachine:
+	case rep.Kind == kindHost:
 		return fmt.Errorf("%w: %s", ErrUnsupported, rep.Error)
 	}
 	return errors.New(rep.Error)
@@ -198,7 +198,7 @@ func (s *spawner) replyError(rep reply) error {
 // a user namespace, as on Ubuntu 24.04.
 const apparmorSwitch = "/proc/sys/kernel/apparmor_restrict_unprivileged_userns"
 
-// usernsRemedy says what to do about a user namespace that is of no use.
+// usernsRemedy returns advice for a host that restricts user namespaces.
 func usernsRemedy(file string) string {
 	if b, err := os.ReadFile(file); err == nil && strings.TrimSpace(string(b)) == "1" {
 		return "AppArmor restricts user namespaces here (kernel.apparmor_restrict_unprivileged_userns); " +
@@ -207,18 +207,17 @@ func usernsRemedy(file string) string {
 	return "this system restricts user namespaces; build as root"
 }
 
-// A gate holds a process back until its user IDs are mapped. As root there is
-// none.
-type gate struct{ r, w *os.File }
+// An idMapGate blocks a process until its user IDs are mapped. As root it is the zero value.
+type idMapGate struct{ r, w *os.File }
 
-func (g gate) close() {
+func (g idMapGate) close() {
 	if g.r != nil {
 		g.r.Close()
 		g.w.Close()
 	}
 }
 
-func (g gate) open(ctx context.Context, s *spawner, pid int) error {
+func (g idMapGate) open(ctx context.Context, s *spawner, pid int) error {
 	if g.r == nil {
 		return nil
 	}
@@ -238,9 +237,9 @@ func (g gate) open(ctx context.Context, s *spawner, pid int) error {
 	return err
 }
 
-func (s *spawner) command(ctx context.Context, network bool) (*exec.Cmd, gate, error) {
+func (s *spawner) newCommand(ctx context.Context, network bool) (*exec.Cmd, idMapGate, error) {
 	if !s.userns {
-		return helperCommand(ctx, network, true), gate{}, nil
+		return helperCommand(ctx, network, true), idMapGate{}, nil
 	}
 	cmd := helperCommand(ctx, network, false)
 	cmd.Args = []string{usernsName}
@@ -251,8 +250,8 @@ func (s *spawner) command(ctx context.Context, network bool) (*exec.Cmd, gate, e
 	cmd.Cancel = func() error { return cmd.Process.Signal(syscall.SIGTERM) }
 	r, w, err := os.Pipe()
 	if err != nil {
-		return nil, gate{}, err
+		return nil, idMapGate{}, err
 	}
 	cmd.ExtraFiles = []*os.File{r}
-	return cmd, gate{r, w}, nil
+	return cmd, idMapGate{r, w}, nil
 }

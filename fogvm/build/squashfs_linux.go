@@ -10,16 +10,16 @@ import (
 	"github.com/formthefog/formation/internal/squashfs"
 )
 
-// squash makes a layer of the tar stream that write makes. Files that are younger than
-// latest get that time; 0 means Epoch.
-func squash(image string, latest int64, write func(io.Writer) error) error {
+// writeSquashfs converts the tar stream from write to a layer. Files newer than latest get that
+// time; 0 means Epoch.
+func writeSquashfs(image string, latest int64, write func(io.Writer) error) error {
 	f, err := os.OpenFile(image, os.O_RDWR|os.O_CREATE|os.O_TRUNC, 0o644)
 	if err != nil {
 		return err
 	}
 	err = errors.Join(squashfs.Write(f, cmp.Or(latest, Epoch), write), f.Close())
 	if errors.Is(err, squashfs.ErrNoTool) {
-		return fmt.Errorf("%w: %w", errMachine, err)
+		return fmt.Errorf("%w: %w", errHost, err)
 	}
 	return err
 }

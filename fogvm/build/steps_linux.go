@@ -15,8 +15,8 @@ import (
 	"github.com/formthefog/formation/store/formfile"
 )
 
-// execute runs one step and caches what it gave.
-func (b *builder) execute(ctx context.Context, s *planned, info StepInfo, key string) (*cachedStep, error) {
+// executeStep runs one step and caches its result.
+func (b *builder) executeStep(ctx context.Context, s *plannedStep, info StepInfo, key string) (*cachedStep, error) {
 	dir, err := b.ws.stepDir()
 	if err != nil {
 		return nil, err
@@ -26,7 +26,7 @@ func (b *builder) execute(ctx context.Context, s *planned, info StepInfo, key st
 		err = b.copyFiles(ctx, s, info, dir)
 	} else {
 		err = b.runCommand(ctx, s, info, dir)
-		for why := s.borrow(err); why != ""; why = s.borrow(err) {
+		for why := s.prepareRetry(err); why != ""; why = s.prepareRetry(err) {
 			b.Reporter.Output(fmt.Appendf(nil, "[%s]\n", why))
 			if dir, err = b.ws.stepDir(); err != nil {
 				return nil, err
@@ -39,36 +39,36 @@ func (b *builder) execute(ctx context.Context, s *planned, info StepInfo, key st
 	}
 	upper := filepath.Join(dir, "fs", "upper")
 	pack := &packRequest{Uppers: []string{upper}, Clean: s.step.Op != formfile.OpCopy, Install: s.step.Op == formfile.OpInstall, Started: started}
-	c, err := b.layer(ctx, dir, b.stackIn(dir), pack)
+	c, err := b.storeLayer(ctx, dir, b.stackIn(dir), pack)
 	if err != nil {
-		return nil, b.blame(s, info, err)
+		return nil, b.addPosition(s, info, err)
 	}
 	c.Text, c.Warnings, c.Borrowed = s.step.Text, slices.Clone(b.warnings[told:]), s.borrows
-	if err := b.ws.commit(ctx, dir, key, c); err != nil {
+	if err := b.ws.commitStep(ctx, dir, key, c); err != nil {
 		return nil, fmt.Errorf("cache step %d: %w", info.Index, err)
 	}
 	return c, nil
 }
 
 // copyFiles streams a COPY into the image.
-func (b *builder) copyFiles(ctx context.Context, s *planned, info StepInfo, dir string) (err error) {
+func (b *builder) copyFiles(ctx context.Context, s *plannedStep, info StepInfo, dir string) (err error) {
 	r, wr, err := os.Pipe()
 	if err != nil {
 		return err
 	}
 	defer r.Close()
 	sent := make(chan error, 1)
-	go func() { sent <- errors.Join(b.ctxDir.stream(wr, s.set), wr.Close()) }()
+	go func() { sent <- errors.Join(b.ctxDir.writeTar(wr, s.set), wr.Close()) }()
 	cp := s.step.Copy
-	_, err = b.ws.spawn.do(ctx, call{stdin: r, req: request{
+	_, err = b.ws.spawn.runHelper(ctx, helperCall{stdin: r, req: request{
 		Mode: modeCopy, Stack: b.stackIn(dir), Work: filepath.Join(dir, "fs"),
 		Copy: &copyRequest{Dest: cp.Dest, DestIsDir: cp.DestIsDir, Single: s.set.single, Chown: cp.Chown, Chmod: cp.Chmod, Users: s.users},
 	}})
-	r.Close() // a helper that failed reads no more: end the sender
+	r.Close() // unblock the sender if the helper has failed
 	sendErr := <-sent
 	switch {
 	case err != nil:
-		return b.blame(s, info, err)
+		return b.addPosition(s, info, err)
 	case sendErr != nil:
 		return &ContextError{b.File.Source, s.step.Pos, sendErr.Error()}
 	}
@@ -76,8 +76,8 @@ func (b *builder) copyFiles(ctx context.Context, s *planned, info StepInfo, dir 
 }
 
 // runCommand executes INSTALL, RUN or the final WORKDIR.
-func (b *builder) runCommand(ctx context.Context, s *planned, info StepInfo, dir string) (err error) {
-	run := s.request()
+func (b *builder) runCommand(ctx context.Context, s *plannedStep, info StepInfo, dir string) (err error) {
+	run := s.newRunRequest()
 	run.Start = shellForm(b.File.Entrypoint)
 	run.Owner, _, _ = strings.Cut(b.File.User, ":")
 	network := s.step.Op == formfile.OpInstall || s.step.Op == formfile.OpRun
@@ -94,15 +94,15 @@ func (b *builder) runCommand(ctx context.Context, s *planned, info StepInfo, dir
 		defer closeWith(release, &err)
 		run.AptLists, run.AptDebs = lists, debs
 	}
-	last := &tail{}
+	last := &tailBuffer{}
 	out := io.MultiWriter(last, reporterWriter{b.Reporter})
-	rep, err := b.runWithMounts(ctx, call{network: network, stdout: out, stderr: out, req: request{
+	rep, err := b.runWithMounts(ctx, helperCall{network: network, stdout: out, stderr: out, req: request{
 		Mode: modeRun, Stack: b.stackIn(dir), Work: filepath.Join(dir, "fs"), Run: run,
 	}}, mountsNode(s.step).Mounts(), b.mountInputs)
 	b.warnings = append(b.warnings, rep.Warnings...)
 	switch {
 	case err != nil:
-		return b.blame(s, info, err)
+		return b.addPosition(s, info, err)
 	case rep.ExitCode != 0:
 		e := &StepError{Index: info.Index, Total: info.Total, Step: s.step, Pos: s.step.Pos, File: b.File.Source, ExitCode: rep.ExitCode, Tail: last.String()}
 		if len(rep.Missing) > 0 {
@@ -113,28 +113,28 @@ func (b *builder) runCommand(ctx context.Context, s *planned, info StepInfo, dir
 	return nil
 }
 
-// blame gives an error of a step its place: the word, if the helper knows it.
-func (b *builder) blame(s *planned, info StepInfo, err error) error {
+// addPosition adds a position to a step's error: the offending word, if the helper reported it.
+func (b *builder) addPosition(s *plannedStep, info StepInfo, err error) error {
 	var input *inputError
 	switch {
 	case errors.As(err, &input):
 		msg := input.msg
 		if input.at == atChown || input.at == atChownGroup {
-			msg += b.makerOf(s.step.Copy.Chown, input.at == atChownGroup, s.step.Pos.Line, "COPY")
+			msg += b.missingOwnerHint(s.step.Copy.Chown, input.at == atChownGroup, s.step.Pos.Line, "COPY")
 		}
-		return &ContextError{b.File.Source, s.place(input.at), msg}
+		return &ContextError{b.File.Source, s.positionOf(input.at), msg}
 	case errors.Is(err, ErrUnsupported), errors.Is(err, context.Canceled), errors.Is(err, context.DeadlineExceeded):
 		return err
 	}
 	return b.atStep(s, fmt.Errorf("step %d of %d: %w", info.Index, info.Total, err))
 }
 
-func (b *builder) atStep(s *planned, err error) error {
+func (b *builder) atStep(s *plannedStep, err error) error {
 	return fmt.Errorf("%s:%d:%d: %w", b.File.Source, s.step.Pos.Line, s.step.Pos.Col, err)
 }
 
-// place is where a word of the step is; see inputError.
-func (s *planned) place(at string) formfile.Pos {
+// positionOf returns the position of a word of the step; see inputError.
+func (s *plannedStep) positionOf(at string) formfile.Pos {
 	if pos, ok := s.workdirs[at]; ok {
 		return pos
 	}
@@ -161,7 +161,7 @@ func (b *builder) lendHost(run *runRequest) (err error) {
 		return err
 	}
 	host := hostProxies()
-	defer func() { run.Env = environ(host, run.Env) }()
+	defer func() { run.Env = mergeEnv(host, run.Env) }()
 	if b.base.HasCA {
 		return nil
 	}

@@ -319,7 +319,7 @@ func cacheDir(t *testing.T) string {
 		}
 		s, err := newSpawner()
 		if err == nil {
-			_, err = s.do(context.Background(), call{req: request{Mode: modeRemove, Target: dir}})
+			_, err = s.runHelper(context.Background(), helperCall{req: request{Mode: modeRemove, Target: dir}})
 		}
 		if err != nil {
 			t.Errorf("remove %s: %v", dir, err)

@@ -12,16 +12,16 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// An unpacker puts the files of one COPY into the image. It runs with the image
-// as its root, so that symlinks of the image lead where they lead in the guest.
+// An unpacker writes the files of one COPY into the image. The image is its root, so the image's
+// symlinks resolve as they do in the guest.
 type unpacker struct {
 	req   *copyRequest
 	chown *account // of --chown
 	homes homes
 }
 
-// homes are the home directories of the users that the guest will make. What is
-// made at or below one is its user's.
+// homes maps the home directories of the Formfile's users to the accounts that own new files in
+// them.
 type homes map[string]account
 
 func homesOf(users accounts) homes {
@@ -32,8 +32,9 @@ func homesOf(users accounts) homes {
 	return h
 }
 
-// owner is whose the path is: that of "/", root if nobody is, outside all homes.
-func (h homes) owner(name string) account {
+// ownerOf returns the owner for a path. Outside all homes that is the entry for "/", by default
+// root.
+func (h homes) ownerOf(name string) account {
 	for ; name != "/" && name != "."; name = path.Dir(name) {
 		if a, ok := h[name]; ok {
 			return a
@@ -43,21 +44,21 @@ func (h homes) owner(name string) account {
 }
 
 func unpackCopy(req *copyRequest, from io.Reader) error {
-	err := unpack(req, from)
+	err := unpackStream(req, from)
 	if errors.Is(err, unix.EROFS) {
-		return refuse("COPY to %s leads to a folder that is empty whenever the instance starts: %v", req.Dest, err)
+		return inputErrorf("COPY to %s leads to a folder that is empty whenever the instance starts: %v", req.Dest, err)
 	}
 	return err
 }
 
-func unpack(req *copyRequest, from io.Reader) error {
+func unpackStream(req *copyRequest, from io.Reader) error {
 	u := &unpacker{req: req, homes: homesOf(req.Users)}
 	if req.Chown != "" {
 		img, err := accountsIn("/")
 		if err != nil {
 			return err
 		}
-		uid, gid, err := img.owner("--chown=", req.Chown, req.Users)
+		uid, gid, err := img.resolveOwner("--chown=", req.Chown, req.Users)
 		if unknown := (*unknownOwner)(nil); errors.As(err, &unknown) && unknown.group {
 			return &inputError{atChownGroup, err.Error()}
 		} else if err != nil {
@@ -67,11 +68,11 @@ func unpack(req *copyRequest, from io.Reader) error {
 	}
 	st, err := os.Stat(req.Dest)
 	asDir := req.DestIsDir || !req.Single || err == nil && st.IsDir()
-	if err := mkdirs(path.Dir(req.Dest), u.homes); err != nil {
+	if err := mkdirAllOwned(path.Dir(req.Dest), u.homes); err != nil {
 		return err
 	}
 	if asDir {
-		if err := u.dir(req.Dest, 0o755); err != nil {
+		if err := u.createDir(req.Dest, 0o755); err != nil {
 			return err
 		}
 	}
@@ -88,38 +89,37 @@ func unpack(req *copyRequest, from io.Reader) error {
 		if asDir {
 			to = path.Join(req.Dest, h.Name)
 		}
-		if err := u.entry(to, h, tr); err != nil {
+		if err := u.createEntry(to, h, tr); err != nil {
 			return err
 		}
 	}
 }
 
-func (u *unpacker) entry(to string, h *tar.Header, r io.Reader) error {
+func (u *unpacker) createEntry(to string, h *tar.Header, r io.Reader) error {
 	perm := fs.FileMode(h.Mode).Perm()
 	switch h.Typeflag {
 	case tar.TypeDir:
-		return u.dir(to, perm)
+		return u.createDir(to, perm)
 	case tar.TypeSymlink:
-		if err := clear(to); err != nil {
+		if err := unlinkExisting(to); err != nil {
 			return err
 		}
 		if err := os.Symlink(h.Linkname, to); err != nil {
 			return err
 		}
-		a := u.owner(to)
+		a := u.ownerOf(to)
 		return os.Lchown(to, a.UID, a.GID)
 	case tar.TypeReg:
-		if err := clear(to); err != nil {
+		if err := unlinkExisting(to); err != nil {
 			return err
 		}
-		return u.file(to, perm, r)
+		return u.createFile(to, perm, r)
 	}
-	return fmt.Errorf("COPY stream holds type %q", h.Typeflag)
+	return fmt.Errorf("COPY stream has an entry of type %q", h.Typeflag)
 }
 
-// clear makes way for a file: what is replaced is unlinked, never written
-// through.
-func clear(to string) error {
+// unlinkExisting makes room for a file, so that a write never goes through an existing link.
+func unlinkExisting(to string) error {
 	st, err := os.Lstat(to)
 	switch {
 	case errors.Is(err, fs.ErrNotExist):
@@ -127,12 +127,12 @@ func clear(to string) error {
 	case err != nil:
 		return err
 	case st.IsDir():
-		return refuse("COPY cannot replace the directory %s by a file", to)
+		return inputErrorf("COPY cannot replace the directory %s by a file", to)
 	}
 	return os.Remove(to)
 }
 
-func (u *unpacker) file(to string, perm fs.FileMode, r io.Reader) (err error) {
+func (u *unpacker) createFile(to string, perm fs.FileMode, r io.Reader) (err error) {
 	f, err := os.OpenFile(to, os.O_WRONLY|os.O_CREATE|os.O_EXCL|unix.O_NOFOLLOW, 0o600)
 	if err != nil {
 		return err
@@ -141,7 +141,7 @@ func (u *unpacker) file(to string, perm fs.FileMode, r io.Reader) (err error) {
 	if _, err := io.Copy(f, r); err != nil {
 		return err
 	}
-	a := u.owner(to)
+	a := u.ownerOf(to)
 	if err := f.Chown(a.UID, a.GID); err != nil {
 		return err
 	}
@@ -152,60 +152,59 @@ func (u *unpacker) file(to string, perm fs.FileMode, r io.Reader) (err error) {
 	return unix.Fchmod(int(f.Fd()), mode) // after chown, which clears set-id bits
 }
 
-func (u *unpacker) owner(name string) account {
+func (u *unpacker) ownerOf(name string) account {
 	if u.chown != nil {
 		return *u.chown
 	}
-	return u.homes.owner(name)
+	return u.homes.ownerOf(name)
 }
 
-// dir makes a directory below the destination. One that is there stays as it
-// is. With --chmod a directory gets search permission where it gets read.
-func (u *unpacker) dir(name string, perm fs.FileMode) error {
-	if made, err := mkdir(name); !made || err != nil {
+// createDir creates a directory below the destination, unless it exists. With --chmod, read
+// permission on a directory implies search permission.
+func (u *unpacker) createDir(name string, perm fs.FileMode) error {
+	if made, err := mkdirIfMissing(name); !made || err != nil {
 		return err
 	}
 	mode := uint32(perm)
 	if c := u.req.Chmod; c != nil {
 		mode = *c&0o777 | *c&0o444>>2
 	}
-	a := u.owner(name)
+	a := u.ownerOf(name)
 	if err := os.Chown(name, a.UID, a.GID); err != nil {
 		return err
 	}
 	return unix.Chmod(name, mode)
 }
 
-// mkdirs makes a directory and those above it, where they are missing: root's,
-// or of the user whose home they are in.
-func mkdirs(name string, h homes) error {
+// mkdirAllOwned creates a directory and its missing parents, with owners from h.
+func mkdirAllOwned(name string, h homes) error {
 	if name == "/" {
 		return nil
 	}
-	if err := mkdirs(path.Dir(name), h); err != nil {
+	if err := mkdirAllOwned(path.Dir(name), h); err != nil {
 		return err
 	}
-	if made, err := mkdir(name); !made || err != nil {
+	if made, err := mkdirIfMissing(name); !made || err != nil {
 		return err
 	}
-	a := h.owner(name)
+	a := h.ownerOf(name)
 	return os.Chown(name, a.UID, a.GID)
 }
 
-func mkdir(name string) (made bool, err error) {
+func mkdirIfMissing(name string) (made bool, err error) {
 	st, err := os.Stat(name)
 	switch {
 	case err == nil && st.IsDir():
 		return false, nil
 	case err == nil, errors.Is(err, unix.ENOTDIR):
-		return false, refuse("%s cannot be a directory: the image has a file there", name)
+		return false, inputErrorf("%s cannot be a directory: the image has a file there", name)
 	case errors.Is(err, unix.ELOOP):
-		return false, refuse("%s cannot be a directory: the image has a symlink to itself there", name)
+		return false, inputErrorf("%s cannot be a directory: the image has a symlink to itself there", name)
 	case !errors.Is(err, fs.ErrNotExist):
 		return false, err
 	}
 	if err := os.Mkdir(name, 0o755); errors.Is(err, fs.ErrExist) {
-		return false, refuse("%s cannot be a directory: the image has a symlink there that leads nowhere", name)
+		return false, inputErrorf("%s cannot be a directory: the image has a symlink there that leads nowhere", name)
 	} else if err != nil {
 		return false, err
 	}

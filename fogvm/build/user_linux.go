@@ -10,8 +10,8 @@ import (
 	"github.com/formthefog/formation/store/run"
 )
 
-// enterAccount finds the USER of a step in the image, gives it the step's variables,
-// output and new folders, and returns what its processes need; nil: they are root's.
+// enterAccount looks up a step's USER in the image, and sets up its variables, output and new
+// folders. It returns the credentials for the step's processes; nil means root.
 func enterAccount(r *runRequest, homes homes) (*syscall.Credential, error) {
 	if r.User == "" {
 		return nil, nil
@@ -22,20 +22,20 @@ func enterAccount(r *runRequest, homes homes) (*syscall.Credential, error) {
 	}
 	a, err := run.FindAccount(r.User, string(passwd), string(group))
 	if err != nil {
-		return nil, refuse("USER %s: the image has no such user or group; make it in an earlier step, or write a number", r.User)
+		return nil, inputErrorf("USER %s: the image has no such user or group; make it in an earlier step, or write a number", r.User)
 	}
-	r.Env = environ(r.Env, a.Environ(), r.OwnEnv)
-	if _, ours := homes[a.Home]; ours { // the guest would make it, which is too late here
-		if err := mkdirs(a.Home, homes); err != nil {
+	r.Env = mergeEnv(r.Env, a.Environ(), r.OwnEnv)
+	if _, ours := homes[a.Home]; ours { // the step cannot wait for the guest to create it
+		if err := mkdirAllOwned(a.Home, homes); err != nil {
 			return nil, err
 		}
 	}
 	if len(r.Mkdirs) > 0 {
 		homes["/"] = account{a.UID, a.GID}
 	}
-	for _, f := range []*os.File{os.Stdout, os.Stderr} { // programs open /dev/stdout anew
+	for _, f := range []*os.File{os.Stdout, os.Stderr} { // programs reopen /dev/stdout
 		if err := f.Chown(a.UID, a.GID); err != nil {
-			return nil, refuse("USER %s: this build cannot run programs as the user %d: %v; a build as root can", r.User, a.UID, err)
+			return nil, inputErrorf("USER %s: this build cannot run programs as the user %d: %v; a build as root can", r.User, a.UID, err)
 		}
 	}
 	who := &syscall.Credential{Uid: uint32(a.UID), Gid: uint32(a.GID)}

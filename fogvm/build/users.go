@@ -17,10 +17,10 @@ import (
 	"github.com/formthefog/formation/store/formfile"
 )
 
-// firstUID is where Debian starts to number people.
+// firstUID is Debian's first UID for people.
 const firstUID = 1000
 
-// accounts are the names of an image, for COPY --chown.
+// accounts are the users and groups of an image.
 type accounts struct {
 	Users  map[string]account `json:"users"`
 	Groups map[string]int     `json:"groups"`
@@ -31,8 +31,7 @@ type account struct {
 	GID int `json:"gid"`
 }
 
-// readAccounts parses passwd(5) and group(5) texts; lines that are not of
-// their form are skipped, as the C library does.
+// readAccounts parses passwd(5) and group(5). Like the C library, it skips malformed lines.
 func readAccounts(passwd, group io.Reader) (accounts, error) {
 	a := accounts{Users: map[string]account{}, Groups: map[string]int{}}
 	err := eachRecord(passwd, func(f []string) {
@@ -68,10 +67,10 @@ func eachRecord(r io.Reader, f func(fields []string)) error {
 	return s.Err()
 }
 
-// assignUIDs numbers the Formfile's users, and the guest does as the pack says:
-// those the base knows keep their number, the others get the free ones from
-// firstUID in the file's order, before any group of theirs. A new user's own
-// group is that of its name, if there is one, else has its number.
+// assignUIDs chooses the IDs of the Formfile's users, which the guest reads from the pack. Users in
+// the base keep their IDs. The others get free IDs from firstUID on, in file order, before any of
+// their groups. A new user's primary group is the existing group of that name, or a new one with
+// GID = UID.
 func assignUIDs(users []formfile.User, base accounts) accounts {
 	taken := map[int]bool{}
 	for _, u := range base.Users {
@@ -101,9 +100,9 @@ func assignUIDs(users []formfile.User, base accounts) accounts {
 	return out
 }
 
-// owner resolves "user[:group]" in an image whose names are img, to which the
-// guest will add those of add. of is the instruction, for the error.
-func (img accounts) owner(of, text string, add accounts) (uid, gid int, err error) {
+// resolveOwner resolves "user[:group]" among the accounts of img and those that the guest will add.
+// of is the instruction, for the error.
+func (img accounts) resolveOwner(of, text string, add accounts) (uid, gid int, err error) {
 	name, group, hasGroup := strings.Cut(text, ":")
 	if n, nerr := strconv.Atoi(name); nerr == nil {
 		uid, gid = n, n
@@ -129,7 +128,7 @@ func (img accounts) owner(of, text string, add accounts) (uid, gid int, err erro
 	return 0, 0, &unknownOwner{of + text, group, true}
 }
 
-// unknownOwner is a name of a --chown or USER that nobody has.
+// unknownOwner is the error for an unknown name in --chown or USER.
 type unknownOwner struct {
 	of, name string
 	group    bool
@@ -143,13 +142,11 @@ func (e *unknownOwner) Error() string {
 	return fmt.Sprintf("%s: neither the image nor a USER of the Formfile has the %s %s", e.of, what, e.name)
 }
 
-// hashRounds makes guessing a password from a pack, which members can read,
-// cost about 50 ms a try.
+// hashRounds makes each guess at a password cost about 50 ms. Members can read a pack's hashes.
 const hashRounds = 50_000
 
-// hashPassword gives the sha512-crypt hash of a user's password. Its salt is
-// derived from the author's key, so that builds repeat and nobody else can
-// prepare tables for it.
+// hashPassword returns the sha512-crypt hash of a user's password. The salt is derived from the
+// author's key, so builds are reproducible and nobody else can precompute tables.
 func hashPassword(key ed25519.PrivateKey, pack string, u formfile.User) (string, error) {
 	secret, err := hkdf.Key(sha256.New, key.Seed(), nil, "formation/passwd-salt/1", 32)
 	if err != nil {

@@ -37,7 +37,7 @@ type workspace struct {
 	kind  string // "" or "-user"
 	tmp   string
 	lock  *os.File
-	steps []*os.File // the locks of the steps that this build uses
+	steps []*os.File // locks on the steps that this build uses
 	spawn *spawner
 }
 
@@ -55,15 +55,15 @@ func openWorkspace(ctx context.Context, dir string, s *spawner) (_ *workspace, e
 			return nil, fmt.Errorf("cache: %w", err)
 		}
 	}
-	if err := w.sweep(ctx); err != nil {
-		return nil, fmt.Errorf("cache: remove what a killed build left: %w", err)
+	if err := w.removeStaleBuilds(ctx); err != nil {
+		return nil, fmt.Errorf("cache: clean up after a killed build: %w", err)
 	}
 	for {
-		// The lock comes first, so that nobody sweeps what is not locked yet.
+		// Lock first, so that no other build removes the new directory as stale.
 		w.tmp = filepath.Join(dir, "tmp", rand.Text())
 		w.lock, err = tryLock(w.tmp + ".lock")
 		if errors.Is(err, errLocked) || errors.Is(err, fs.ErrNotExist) {
-			continue // a sweep came between the file and its lock
+			continue // another build removed the file before we locked it
 		}
 		if err == nil {
 			err = os.Mkdir(w.tmp, 0o700)
@@ -75,11 +75,11 @@ func openWorkspace(ctx context.Context, dir string, s *spawner) (_ *workspace, e
 	}
 }
 
-// close removes the temporary directory, also when ctx of the build has ended.
+// close removes the temporary directory, even after the build's context has ended.
 func (w *workspace) close() error {
 	ctx, cancel := context.WithTimeout(context.Background(), time.Minute)
 	defer cancel()
-	errs := []error{w.remove(ctx, w.tmp), os.Remove(w.lock.Name()), w.lock.Close()}
+	errs := []error{w.removeTree(ctx, w.tmp), os.Remove(w.lock.Name()), w.lock.Close()}
 	for _, f := range w.steps {
 		errs = append(errs, f.Close())
 	}
@@ -88,27 +88,27 @@ func (w *workspace) close() error {
 
 var errLocked = errors.New("locked by another build")
 
-// tryLock locks a file, which it makes, without waiting.
+// tryLock creates and locks a file without waiting.
 func tryLock(name string) (*os.File, error) {
 	f, err := os.OpenFile(name, os.O_RDWR|os.O_CREATE, 0o600)
 	if err != nil {
 		return nil, err
 	}
-	return f, flock(f, unix.LOCK_EX)
+	return f, flockOrClose(f, unix.LOCK_EX)
 }
 
-// lockStep locks the directory that is a step, without waiting.
+// lockStep locks a step's directory without waiting.
 func lockStep(dir string, how int) (*os.File, error) {
 	f, err := os.Open(dir)
 	if err != nil {
 		return nil, err
 	}
-	return f, flock(f, how)
+	return f, flockOrClose(f, how)
 }
 
-// flock locks f without waiting; if it cannot, f is closed. ErrNotExist says that
-// the name is gone, or another file's: who removes or renames one has its lock.
-func flock(f *os.File, how int) error {
+// flockOrClose locks f without waiting, and closes f on failure. ErrNotExist means that the name is
+// gone or refers to another file; a build holds the lock while it removes or renames one.
+func flockOrClose(f *os.File, how int) error {
 	err := unix.Flock(int(f.Fd()), how|unix.LOCK_NB)
 	if errors.Is(err, unix.EWOULDBLOCK) {
 		err = errLocked
@@ -134,9 +134,9 @@ func stillNamed(f *os.File) error {
 	return err
 }
 
-// sweep removes the temporary directories of builds that are no more. One
-// without a lock file was made this instant, or is very old.
-func (w *workspace) sweep(ctx context.Context) error {
+// removeStaleBuilds removes the temporary directories of dead builds. A directory without a lock
+// file is either brand new or very old.
+func (w *workspace) removeStaleBuilds(ctx context.Context) error {
 	list, err := os.ReadDir(filepath.Join(w.dir, "tmp"))
 	if err != nil {
 		return err
@@ -154,12 +154,12 @@ func (w *workspace) sweep(ctx context.Context) error {
 		}
 		lock, err := tryLock(strings.TrimSuffix(name, ".lock") + ".lock")
 		if errors.Is(err, errLocked) || errors.Is(err, fs.ErrNotExist) {
-			continue // that build lives, or has just ended by itself
+			continue // that build is running, or has just ended
 		}
 		if err != nil {
 			return err
 		}
-		err = w.remove(ctx, strings.TrimSuffix(name, ".lock"))
+		err = w.removeTree(ctx, strings.TrimSuffix(name, ".lock"))
 		if err := errors.Join(err, os.Remove(lock.Name()), lock.Close()); err != nil {
 			return err
 		}
@@ -167,13 +167,13 @@ func (w *workspace) sweep(ctx context.Context) error {
 	return nil
 }
 
-// remove deletes a tree, in the user namespace if its owners are from there.
-func (w *workspace) remove(ctx context.Context, dir string) error {
+// removeTree deletes a tree, inside the user namespace if its owners require that.
+func (w *workspace) removeTree(ctx context.Context, dir string) error {
 	err := os.RemoveAll(dir)
 	if err == nil || !w.spawn.userns {
 		return err
 	}
-	_, err = w.spawn.do(ctx, call{req: request{Mode: modeRemove, Target: dir}})
+	_, err = w.spawn.runHelper(ctx, helperCall{req: request{Mode: modeRemove, Target: dir}})
 	return err
 }
 
@@ -190,36 +190,34 @@ func (w *workspace) stepDir() (string, error) {
 			return "", err
 		}
 	}
-	return dir, os.Chmod(filepath.Join(dir, "fs/upper"), 0o755) // whatever the umask is
+	return dir, os.Chmod(filepath.Join(dir, "fs/upper"), 0o755) // regardless of the umask
 }
 
-// A cachedStep is meta.json.
+// A cachedStep is the content of meta.json.
 //
-// Nothing here is synced to disk: on a busy machine that would cost more than
-// most steps. Within one boot the cache is what was written; the first use
-// after another boot compares the difference with Digest, so what a crash tore
-// is a miss and not a wrong layer.
+// The cache is never synced to disk, which on a busy host would take longer than most steps.
+// Instead, the first use after a reboot compares the diff with Digest. Damage from a crash is
+// therefore a cache miss and not a wrong layer.
 type cachedStep struct {
 	Entry   *store.Entry `json:"entry"`   // nil if nothing changed
-	Bytes   int64        `json:"bytes"`   // of the difference
-	Digest  string       `json:"digest"`  // of the difference, as it was packed
-	Started int64        `json:"started"` // as it was packed
+	Bytes   int64        `json:"bytes"`   // of the diff
+	Digest  string       `json:"digest"`  // of the diff, when it was packed
+	Started int64        `json:"started"` // packRequest.Started when it was packed
 	Boot    string       `json:"boot"`    // the boot that wrote or last checked it
-	Text    string       `json:"text"`    // for people who look
-	// Warnings are told again by each build that uses the step.
+	Text    string       `json:"text"`    // for debugging
+	// Warnings are repeated by each build that uses the step.
 	Warnings []string `json:"warnings,omitempty"`
-	// Borrowed says that the Formfile's users were in the image, and may own files.
+	// Borrowed is true if the Formfile's users were in the image, and so may own files.
 	Borrowed bool `json:"borrowed,omitempty"`
-	// Kept says that "upper" is needed even without a layer: a step of a Dockerfile, a cache
+	// Kept is true if "upper" is needed even without a layer: for a step of a Dockerfile, a cache
 	// mount, or an unpacked layer of an image.
 	Kept bool `json:"kept,omitempty"`
 
 	dir string // holds "upper"; stays until the build ends
 }
 
-func (c *cachedStep) upper() string { return filepath.Join(c.dir, "upper") }
+func (c *cachedStep) upperDir() string { return filepath.Join(c.dir, "upper") }
 
-// bootID names this boot of the machine.
 func bootID() (string, error) {
 	b, err := os.ReadFile("/proc/sys/kernel/random/boot_id")
 	return strings.TrimSpace(string(b)), err
@@ -229,9 +227,9 @@ func (w *workspace) stepPath(key string) string {
 	return filepath.Join(w.dir, "steps"+w.kind, key)
 }
 
-// lookup finds a cached step whose layer the store still has, and keeps it from
-// being evicted until the build ends.
-func (w *workspace) lookup(key string, st Store) (*cachedStep, bool) {
+// lookupStep finds a cached step whose layer is still in the store. It protects the step from
+// eviction until the build ends.
+func (w *workspace) lookupStep(key string, st Store) (*cachedStep, bool) {
 	dir := w.stepPath(key)
 	lock, err := lockStep(dir, unix.LOCK_SH)
 	if err != nil {
@@ -269,7 +267,7 @@ func readStep(dir string, st Store) (*cachedStep, bool) {
 			return nil, false
 		}
 	}
-	if _, err := os.Stat(c.upper()); err != nil && (c.Entry != nil || c.Kept) {
+	if _, err := os.Stat(c.upperDir()); err != nil && (c.Entry != nil || c.Kept) {
 		return nil, false
 	}
 	now := time.Now()
@@ -277,23 +275,23 @@ func readStep(dir string, st Store) (*cachedStep, bool) {
 	return &c, true
 }
 
-// forget lets go of the step that lookup gave last.
-func (w *workspace) forget() error {
+// releaseLastStep unlocks the step that lookupStep returned last.
+func (w *workspace) releaseLastStep() error {
 	last := len(w.steps) - 1
 	lock := w.steps[last]
 	w.steps = w.steps[:last]
 	return lock.Close()
 }
 
-// commit makes the step in dir (from stepDir) the one cached under key. What
-// another build uses stays: then the result is this build's own, in dir.
-func (w *workspace) commit(ctx context.Context, dir, key string, c *cachedStep) error {
+// commitStep caches the step in dir, a stepDir, under key. If another build is using that key, its
+// entry stays, and this build keeps its result in dir.
+func (w *workspace) commitStep(ctx context.Context, dir, key string, c *cachedStep) error {
 	c.dir = filepath.Join(dir, "fs")
-	if err := w.remove(ctx, filepath.Join(c.dir, "work")); err != nil {
+	if err := w.removeTree(ctx, filepath.Join(c.dir, "work")); err != nil {
 		return err
 	}
 	if c.Entry == nil && !c.Kept {
-		if err := w.remove(ctx, c.upper()); err != nil {
+		if err := w.removeTree(ctx, c.upperDir()); err != nil {
 			return err
 		}
 	}
@@ -306,7 +304,7 @@ func (w *workspace) commit(ctx context.Context, dir, key string, c *cachedStep) 
 	}
 	w.steps = append(w.steps, lock)
 	to := w.stepPath(key)
-	if err := w.withdraw(to, filepath.Join(dir, "old")); err != nil && !errors.Is(err, errLocked) {
+	if err := w.withdrawStep(to, filepath.Join(dir, "old")); err != nil && !errors.Is(err, errLocked) {
 		return err
 	}
 	if err := os.Rename(c.dir, to); errors.Is(err, fs.ErrExist) {
@@ -318,9 +316,9 @@ func (w *workspace) commit(ctx context.Context, dir, key string, c *cachedStep) 
 	return nil
 }
 
-// withdraw takes a step that nobody uses out of the cache, to a directory of
-// this build; errLocked says that somebody does.
-func (w *workspace) withdraw(step, to string) error {
+// withdrawStep moves a step out of the cache, to the path to. It returns errLocked if the step is
+// in use.
+func (w *workspace) withdrawStep(step, to string) error {
 	lock, err := lockStep(step, unix.LOCK_EX)
 	if errors.Is(err, fs.ErrNotExist) {
 		return nil
@@ -330,8 +328,7 @@ func (w *workspace) withdraw(step, to string) error {
 	return errors.Join(os.Rename(step, to), lock.Close())
 }
 
-// writeMeta writes meta.json into dir, marked with this boot. Others may read
-// it at the same time.
+// writeMeta atomically writes meta.json into dir, with the current boot ID.
 func writeMeta(dir string, c *cachedStep) (err error) {
 	if c.Boot, err = bootID(); err != nil {
 		return err
@@ -347,9 +344,9 @@ func writeMeta(dir string, c *cachedStep) (err error) {
 	return os.Rename(tmp, filepath.Join(dir, "meta.json"))
 }
 
-// evict removes the steps that no build has used since a time (zero: of any age),
-// and then the least recently used ones until the rest fits. It leaves steps in use.
-func (w *workspace) evict(ctx context.Context, most int64, since time.Time) (freed int64, err error) {
+// evictSteps removes the steps that were last used before since, if that is not zero. It then
+// removes the least recently used steps until at most most bytes remain. It skips steps in use.
+func (w *workspace) evictSteps(ctx context.Context, most int64, since time.Time) (freed int64, err error) {
 	list, err := os.ReadDir(filepath.Join(w.dir, "steps"+w.kind))
 	if err != nil {
 		return 0, err
@@ -385,12 +382,12 @@ func (w *workspace) evict(ctx context.Context, most int64, since time.Time) (fre
 			break
 		}
 		to := filepath.Join(w.tmp, rand.Text())
-		if err := w.withdraw(it.dir, to); errors.Is(err, errLocked) {
+		if err := w.withdrawStep(it.dir, to); errors.Is(err, errLocked) {
 			continue
 		} else if err != nil {
 			return freed, err
 		}
-		if err := w.remove(ctx, to); err != nil {
+		if err := w.removeTree(ctx, to); err != nil {
 			return freed, err
 		}
 		total -= it.bytes
@@ -399,8 +396,8 @@ func (w *workspace) evict(ctx context.Context, most int64, since time.Time) (fre
 	return freed, nil
 }
 
-// aptDirs gives the package cache of a base, or a private one while another
-// build uses that. Release must be called.
+// aptDirs returns the package cache of a base, or a private one while another build uses it. The
+// caller must call release.
 func (w *workspace) aptDirs(digest string) (lists, debs string, release func() error, err error) {
 	dir := filepath.Join(w.dir, "apt"+w.kind, digest)
 	if err := os.MkdirAll(dir, 0o700); err != nil {

@@ -115,7 +115,7 @@ func (h *history) check(what string) {
 // imageOf writes an image as QEMU does, of the clusters that has names.
 func imageOf(disk []byte, has func(i int64) bool) []byte {
 	size := int64(len(disk))
-	tables := (count(size) + perTable - 1) / perTable
+	tables := (blockCount(size) + perTable - 1) / perTable
 	out := make([]byte, (2+tables)*Size)
 	put := binary.BigEndian.PutUint64
 	copy(out, []byte{'Q', 'F', 'I', 0xfb, 0, 0, 0, 3})
@@ -126,7 +126,7 @@ func imageOf(disk []byte, has func(i int64) bool) []byte {
 	for i := range tables {
 		put(out[Size+i*8:], uint64((2+i)*Size)|1<<63)
 	}
-	for i := range count(size) {
+	for i := range blockCount(size) {
 		if !has(i) {
 			continue
 		}
@@ -203,7 +203,7 @@ func TestSmallChangesAndBrokenMerges(t *testing.T) {
 		if err := errors.Join(err1, err2); err != nil {
 			t.Fatal(err)
 		}
-		if err := errors.Join(into.put(half.block, from.f, half.block*Size), into.Sync(), into.Close(), from.Close()); err != nil {
+		if err := errors.Join(into.copyBlock(half.block, from.f, half.block*Size), into.Sync(), into.Close(), from.Close()); err != nil {
 			t.Fatal(err)
 		}
 		h.check("after half a merge")
@@ -262,8 +262,8 @@ func FuzzImage(f *testing.F) {
 		if binary.BigEndian.Uint64(data[8:]) != 0 {
 			t.Fatal("there is a file below it")
 		}
-		for _, i := range []int64{0, count(size) / 2, count(size) - 1} {
-			if at, there, err := m.find(i); err == nil && at < 0 && at != nowhere || err != nil && there {
+		for _, i := range []int64{0, blockCount(size) / 2, blockCount(size) - 1} {
+			if at, there, err := m.findBlock(i); err == nil && at < 0 && at != zeroBlock || err != nil && there {
 				t.Fatalf("block %d at %d: %v", i, at, err)
 			}
 		}

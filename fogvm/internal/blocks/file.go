@@ -1,5 +1,5 @@
-// Package blocks keeps what changed on a disk between two moments, in files that are as
-// large as the change.
+// Package blocks stores the blocks of a disk that changed between two moments, in files that use
+// only as much space as the change.
 package blocks
 
 import (
@@ -12,92 +12,92 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// Size of a block. The bitmaps by which QEMU knows what a guest has changed have the same.
+// Size is the size of a block in bytes. QEMU's dirty bitmaps use the same granularity.
 const Size = 64 << 10
 
-// A File has some blocks of a disk. Each lies at its own place in a sparse file, so that a
-// block of zeros takes no room. Behind the disk's end is a map with a bit for each block
-// that the file has, and then the end: a mark, and the size of the disk.
+// A File contains some blocks of a disk. Each is at its own offset in a sparse file, so a block of
+// zeros needs no space. After the disk's end comes a bitmap of the blocks that the file contains,
+// and then a trailer: fileMagic and the disk's size.
 type File struct {
-	f    *os.File
-	size int64 // of the disk
-	has  []byte
+	f      *os.File
+	size   int64 // of the disk
+	bitmap []byte
 }
 
 const (
-	mark    = "fogblks1"
-	endSize = int64(len(mark)) + 8
+	fileMagic   = "fogblks1"
+	trailerSize = int64(len(fileMagic)) + 8
 )
 
-func count(size int64) int64    { return (size + Size - 1) / Size }
-func mapSize(size int64) int64  { return (count(size) + 7) / 8 }
-func mapStart(size int64) int64 { return count(size) * Size }
+func blockCount(size int64) int64 { return (size + Size - 1) / Size }
+func mapSize(size int64) int64    { return (blockCount(size) + 7) / 8 }
+func mapStart(size int64) int64   { return blockCount(size) * Size }
 
-// Create makes a file that has no block yet. There must be none of that name.
+// Create creates a File without blocks. The path must not exist.
 func Create(path string, size int64) (*File, error) {
 	if size <= 0 {
-		return nil, fmt.Errorf("a disk of %d bytes", size)
+		return nil, fmt.Errorf("invalid disk size: %d bytes", size)
 	}
 	f, err := os.OpenFile(path, os.O_CREATE|os.O_EXCL|os.O_RDWR, 0o600)
 	if err != nil {
 		return nil, err
 	}
-	b := &File{f: f, size: size, has: make([]byte, mapSize(size))}
+	b := &File{f: f, size: size, bitmap: make([]byte, mapSize(size))}
 	if err := b.Sync(); err != nil {
 		return nil, errors.Join(err, f.Close(), os.Remove(path))
 	}
 	return b, nil
 }
 
-// Open opens one that Create made.
+// Open opens a File that Create made.
 func Open(path string) (*File, error) {
 	f, err := os.OpenFile(path, os.O_RDWR, 0)
 	if err != nil {
 		return nil, err
 	}
-	b, err := read(f)
+	b, err := readTrailer(f)
 	if err != nil {
 		return nil, errors.Join(fmt.Errorf("%s: %w", path, err), f.Close())
 	}
 	return b, nil
 }
 
-func read(f *os.File) (*File, error) {
+func readTrailer(f *os.File) (*File, error) {
 	info, err := f.Stat()
 	if err != nil {
 		return nil, err
 	}
-	var end [endSize]byte
-	if _, err := f.ReadAt(end[:], max(0, info.Size()-endSize)); err != nil {
+	var end [trailerSize]byte
+	if _, err := f.ReadAt(end[:], max(0, info.Size()-trailerSize)); err != nil {
 		return nil, fmt.Errorf("it is cut off: %w", err)
 	}
-	size := int64(binary.BigEndian.Uint64(end[len(mark):]))
-	if string(end[:len(mark)]) != mark || size <= 0 || size > info.Size() || mapStart(size)+mapSize(size)+endSize != info.Size() {
+	size := int64(binary.BigEndian.Uint64(end[len(fileMagic):]))
+	if string(end[:len(fileMagic)]) != fileMagic || size <= 0 || size > info.Size() || mapStart(size)+mapSize(size)+trailerSize != info.Size() {
 		return nil, errors.New("it has no map of its blocks")
 	}
-	b := &File{f: f, size: size, has: make([]byte, mapSize(size))}
-	_, err = f.ReadAt(b.has, mapStart(size))
+	b := &File{f: f, size: size, bitmap: make([]byte, mapSize(size))}
+	_, err = f.ReadAt(b.bitmap, mapStart(size))
 	return b, err
 }
 
-// Close leaves what Sync has not written out of the map.
+// Close closes the file. Blocks added since the last Sync are lost.
 func (b *File) Close() error { return b.f.Close() }
 
-// Sync writes the map. Blocks are on the disk before it names them.
+// Sync writes the bitmap, after flushing the blocks that it lists.
 func (b *File) Sync() error {
 	if err := unix.Fdatasync(int(b.f.Fd())); err != nil {
 		return fmt.Errorf("sync: %w", err)
 	}
-	end := binary.BigEndian.AppendUint64([]byte(mark), uint64(b.size))
-	if _, err := b.f.WriteAt(append(b.has[:len(b.has):len(b.has)], end...), mapStart(b.size)); err != nil {
+	end := binary.BigEndian.AppendUint64([]byte(fileMagic), uint64(b.size))
+	if _, err := b.f.WriteAt(append(b.bitmap[:len(b.bitmap):len(b.bitmap)], end...), mapStart(b.size)); err != nil {
 		return err
 	}
 	return b.f.Sync()
 }
 
-// Blocks is how many it has.
+// Blocks returns the number of blocks in the file.
 func (b *File) Blocks() (n int64) {
-	for i := range count(b.size) {
+	for i := range blockCount(b.size) {
 		if b.Has(i) {
 			n++
 		}
@@ -105,7 +105,7 @@ func (b *File) Blocks() (n int64) {
 	return n
 }
 
-// Look says how large the disk of a file is, and whether the file has any blocks of it.
+// Look returns the disk size recorded in a file, and whether the file contains any blocks.
 func Look(path string) (size int64, any bool, err error) {
 	b, err := Open(path)
 	if err != nil {
@@ -114,40 +114,40 @@ func Look(path string) (size int64, any bool, err error) {
 	return b.size, b.Blocks() > 0, b.Close()
 }
 
-// Has says whether it has block i.
-func (b *File) Has(i int64) bool { return i < count(b.size) && b.has[i/8]&(1<<(i%8)) != 0 }
+// Has reports whether the file contains block i.
+func (b *File) Has(i int64) bool { return i < blockCount(b.size) && b.bitmap[i/8]&(1<<(i%8)) != 0 }
 
-func (b *File) note(i int64) { b.has[i/8] |= 1 << (i % 8) }
+func (b *File) markPresent(i int64) { b.bitmap[i/8] |= 1 << (i % 8) }
 
-// put takes a block over from another file.
-func (b *File) put(i int64, from *os.File, at int64) error {
+// copyBlock copies block i from another file, where it is at offset at.
+func (b *File) copyBlock(i int64, from *os.File, at int64) error {
 	if err := copyRange(b.f, i*Size, from, at, Size); err != nil {
 		return err
 	}
-	b.note(i)
+	b.markPresent(i)
 	return nil
 }
 
 func (b *File) putZeros(i int64) error {
-	if err := punch(b.f, i*Size, Size); err != nil {
+	if err := punchHole(b.f, i*Size, Size); err != nil {
 		return err
 	}
-	b.note(i)
+	b.markPresent(i)
 	return nil
 }
 
-// copyRange copies a part of a file. Holes stay holes.
+// copyRange copies part of a file and preserves holes.
 func copyRange(to *os.File, toAt int64, from *os.File, fromAt, n int64) error {
 	for n > 0 {
 		data, err := unix.Seek(int(from.Fd()), fromAt, unix.SEEK_DATA)
 		if errors.Is(err, unix.ENXIO) || err == nil && data >= fromAt+n {
-			return punch(to, toAt, n)
+			return punchHole(to, toAt, n)
 		}
 		if err != nil {
 			return fmt.Errorf("find data: %w", err)
 		}
 		if hole := data - fromAt; hole > 0 {
-			if err := punch(to, toAt, hole); err != nil {
+			if err := punchHole(to, toAt, hole); err != nil {
 				return err
 			}
 			fromAt, toAt, n = data, toAt+hole, n-hole
@@ -165,8 +165,8 @@ func copyRange(to *os.File, toAt int64, from *os.File, fromAt, n int64) error {
 	return nil
 }
 
-// punch has a part of a file read as zeros.
-func punch(f *os.File, at, n int64) error {
+// punchHole makes part of a file read as zeros.
+func punchHole(f *os.File, at, n int64) error {
 	err := unix.Fallocate(int(f.Fd()), unix.FALLOC_FL_PUNCH_HOLE|unix.FALLOC_FL_KEEP_SIZE, at, n)
 	if errors.Is(err, unix.EOPNOTSUPP) {
 		_, err = io.Copy(io.NewOffsetWriter(f, at), io.LimitReader(zeros{}, n))

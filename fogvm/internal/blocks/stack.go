@@ -8,7 +8,7 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// Stack is the files of a disk, the newest first. A block that none of them has is zeros.
+// Stack is the Files of one disk, newest first. A block that none of them contains is zeros.
 type Stack []*File
 
 // OpenStack opens files, the newest first.
@@ -33,20 +33,20 @@ func (s Stack) Close() error {
 	return errors.Join(errs...)
 }
 
-// ErrPinned: Merge would change a file that somebody reads. Nothing was changed.
+// ErrPinned means that Merge did nothing, because it would change a file that is being read.
 var ErrPinned = errors.New("the file is being read")
 
-// Pin keeps Merge from changing what s reads, until Close. No Merge may run during the call.
+// Pin prevents Merge from changing the content of s, until Close. No Merge may run during the call.
 func (s Stack) Pin() error {
 	for _, b := range s {
-		if err := b.flock(unix.LOCK_SH); err != nil {
+		if err := b.tryLock(unix.LOCK_SH); err != nil {
 			return err
 		}
 	}
 	return nil
 }
 
-func (b *File) flock(how int) error {
+func (b *File) tryLock(how int) error {
 	err := unix.Flock(int(b.f.Fd()), how|unix.LOCK_NB)
 	if errors.Is(err, unix.EWOULDBLOCK) {
 		return ErrPinned
@@ -57,8 +57,8 @@ func (b *File) flock(how int) error {
 	return nil
 }
 
-// with is the file that has the newest content of a block, or nil.
-func (s Stack) with(i int64) *File {
+// fileWith returns the newest file that contains block i, or nil.
+func (s Stack) fileWith(i int64) *File {
 	for _, b := range s {
 		if b.Has(i) {
 			return b
@@ -67,9 +67,8 @@ func (s Stack) with(i int64) *File {
 	return nil
 }
 
-// read fills p with block i.
-func (s Stack) read(i int64, p []byte) error {
-	b := s.with(i)
+func (s Stack) readBlock(i int64, p []byte) error {
+	b := s.fileWith(i)
 	if b == nil {
 		clear(p)
 		return nil
@@ -77,11 +76,11 @@ func (s Stack) read(i int64, p []byte) error {
 	return readBlock(b.f, i*Size, p)
 }
 
-// Room is how many bytes Write takes of the host's disk at most.
+// Room returns the most bytes that Write allocates on the host's disk.
 func (s Stack) Room() (sum uint64, err error) {
 	visible := map[*File]int64{}
-	for i := range count(s.length()) {
-		if b := s.with(i); b != nil {
+	for i := range blockCount(s.diskSize()) {
+		if b := s.fileWith(i); b != nil {
 			visible[b] += Size
 		}
 	}
@@ -95,7 +94,7 @@ func (s Stack) Room() (sum uint64, err error) {
 	return sum, nil
 }
 
-// Write makes a disk of what the files have. to is empty. The newest file knows the size.
+// Write writes the stack's content to the empty file to. The newest file determines the size.
 func (s Stack) Write(to *os.File) error {
 	if len(s) == 0 {
 		return errors.New("there is no file")
@@ -104,10 +103,10 @@ func (s Stack) Write(to *os.File) error {
 	if err := to.Truncate(size); err != nil {
 		return err
 	}
-	n := count(size)
+	n := blockCount(size)
 	for i := int64(0); i < n; {
-		b, end := s.with(i), i+1
-		for end < n && s.with(end) == b {
+		b, end := s.fileWith(i), i+1
+		for end < n && s.fileWith(end) == b {
 			end++
 		}
 		if b != nil {
@@ -120,9 +119,9 @@ func (s Stack) Write(to *os.File) error {
 	return nil
 }
 
-// Merge makes one file of two that lie upon each other, under the name of the upper one.
-// It copies what is less. It may end at any moment: both together have the same content
-// then as before, and it can be done again.
+// Merge combines two adjacent files of a stack into one, named upper. It copies the smaller into
+// the larger. After a crash the two files still have the same combined content, and Merge can be
+// repeated.
 func Merge(upper, lower string) error {
 	s, err := OpenStack([]string{upper, lower})
 	if err != nil {
@@ -132,12 +131,12 @@ func Merge(upper, lower string) error {
 	up := s[0].Blocks() < s[1].Blocks() && s[0].size <= s[1].size
 	if up {
 		into, from, hidden = s[1], s[0], nil
-		// Only this direction replaces blocks that the file has.
-		err = errors.Join(into.flock(unix.LOCK_EX), into.flock(unix.LOCK_UN))
+		// Only this direction overwrites existing blocks.
+		err = errors.Join(into.tryLock(unix.LOCK_EX), into.tryLock(unix.LOCK_UN))
 	}
-	for i := range count(from.size) {
-		if err == nil && from.Has(i) && i < count(into.size) && (hidden == nil || !hidden.Has(i)) {
-			err = into.put(i, from.f, i*Size)
+	for i := range blockCount(from.size) {
+		if err == nil && from.Has(i) && i < blockCount(into.size) && (hidden == nil || !hidden.Has(i)) {
+			err = into.copyBlock(i, from.f, i*Size)
 		}
 	}
 	if err == nil {

@@ -78,7 +78,7 @@ func TestDisksTravel(t *testing.T) {
 
 // An owner may send anything. No disk becomes larger than it may be.
 func FuzzReceive(f *testing.F) {
-	head := []byte(travelMark + "\x00\x00\x00\x00\x00\x02\x00\x00\x00\x00\x00\x00\x00\x00\x00\x01")
+	head := []byte(transferMagic + "\x00\x00\x00\x00\x00\x02\x00\x00\x00\x00\x00\x00\x00\x00\x00\x01")
 	f.Add(head)
 	f.Add(slices.Concat(head, make([]byte, numberSize+Size)))
 	f.Fuzz(func(t *testing.T, data []byte) {

@@ -1,26 +1,26 @@
 // Package tsc measures the frequency of the processor's time stamp counter.
 //
-// An emulated guest reads its host's counter, and its kernel measures the frequency during the
-// boot. On a busy host that result can be wrong by any factor: the guest's clock then races,
-// or the boot hangs. So the host measures, and tells the guest.
+// An emulated guest reads its host's counter, and its kernel calibrates the frequency during boot.
+// On a busy host the result can be wrong by any factor: the guest's clock then races, or the boot
+// hangs. The host therefore measures the frequency and passes it to the guest.
 package tsc
 
 import "time"
 
-// KHz is the counter's frequency; 0 where the processor has none. It takes some 20 ms.
+// KHz returns the counter's frequency, or 0 if the processor has none. It takes about 20 ms.
 func KHz() uint64 {
-	first, begin := sample()
+	first, begin := sampleCounter()
 	time.Sleep(20 * time.Millisecond)
-	last, end := sample()
+	last, end := sampleCounter()
 	if last <= first {
 		return 0
 	}
 	return uint64(float64(last-first) / end.Sub(begin).Seconds() / 1000)
 }
 
-// sample reads the counter and the clock at one moment. The process may be interrupted
-// between the two, so the quickest of many tries counts.
-func sample() (ticks uint64, at time.Time) {
+// sampleCounter reads the counter and the clock together. The process may be interrupted between
+// the two, so it keeps the fastest of many attempts.
+func sampleCounter() (ticks uint64, at time.Time) {
 	quickest := ^uint64(0)
 	for range 100 {
 		before, now, after := read(), time.Now(), read()

@@ -14,25 +14,25 @@ import (
 	"github.com/formthefog/formation/store"
 )
 
-// describedBy is the file that says what is in a folder of artefacts. It is written
-// last, so a folder that has it is complete.
-const describedBy = "base.json"
+// manifestFile describes a folder of artefacts. It is written last, so it marks the folder as
+// complete.
+const manifestFile = "base.json"
 
-// Save describes the artefacts, which must be in dir, for BuildFrom.
+// Save writes the manifest that BuildFrom reads. The artefacts must be in dir.
 func (a *Artefacts) Save(dir string) error {
 	b, err := json.Marshal(a)
 	if err != nil {
 		return fmt.Errorf("base: %w", err)
 	}
-	file := filepath.Join(dir, describedBy)
+	file := filepath.Join(dir, manifestFile)
 	if err := os.WriteFile(file+".new", b, 0o600); err != nil {
 		return fmt.Errorf("base: %w", err)
 	}
 	return os.Rename(file+".new", file)
 }
 
-// BuildFrom puts what Assemble made in dir, and Save described, into o.Store, which
-// takes the files over. The result is that of Build.
+// BuildFrom moves the artefacts that Assemble and Save wrote in dir into o.Store. It returns the
+// same results as Build.
 func BuildFrom(ctx context.Context, o Options, dir string) (cid.Cid, *store.Base, error) {
 	if o.Store == nil || len(o.Key) != ed25519.PrivateKeySize {
 		return cid.Undef, nil, errors.New("base: a store and a signing key are needed")
@@ -40,16 +40,16 @@ func BuildFrom(ctx context.Context, o Options, dir string) (cid.Cid, *store.Base
 	if o.WorkDir == "" {
 		o.WorkDir = dir
 	}
-	if err := o.fill(); err != nil {
+	if err := o.fillDefaults(); err != nil {
 		return cid.Undef, nil, err
 	}
-	b, err := os.ReadFile(filepath.Join(dir, describedBy))
+	b, err := os.ReadFile(filepath.Join(dir, manifestFile))
 	if err != nil {
-		return cid.Undef, nil, fmt.Errorf("base: %s holds no whole base: %w", dir, err)
+		return cid.Undef, nil, fmt.Errorf("base: %s does not contain a complete base: %w", dir, err)
 	}
 	var a Artefacts
 	if err := json.Unmarshal(b, &a); err != nil {
 		return cid.Undef, nil, fmt.Errorf("base: %s: %w", dir, err)
 	}
-	return put(ctx, o, &a)
+	return storeArtefacts(ctx, o, &a)
 }

@@ -8,9 +8,8 @@ import (
 	"github.com/formthefog/formation/store/formfile"
 )
 
-// finish writes the pack's root.
-func (b *builder) finish(ctx context.Context) (*Result, error) {
-	if err := b.settleUsers(); err != nil {
+func (b *builder) writePack(ctx context.Context) (*Result, error) {
+	if err := b.finalizeUsers(); err != nil {
 		return nil, err
 	}
 	if err := b.checkInit(); err != nil {
@@ -26,7 +25,7 @@ func (b *builder) finish(ctx context.Context) (*Result, error) {
 	if res.CID, err = b.Store.PutPack(ctx, res.Root, b.Key); err != nil {
 		return nil, fmt.Errorf("write the pack: %w", err)
 	}
-	b.lookOver()
+	b.lintPack()
 	for _, w := range b.File.Warnings {
 		res.Warnings = append(res.Warnings, w.String())
 	}
@@ -34,26 +33,25 @@ func (b *builder) finish(ctx context.Context) (*Result, error) {
 	return res, nil
 }
 
-// systemdPath is where a root with systemd has it.
 const systemdPath = "/usr/lib/systemd/systemd"
 
-// checkInit finds out whether the pack has the process 1 that its author wrote.
+// checkInit checks that the pack contains the init system that the Formfile asks for.
 func (b *builder) checkInit() error {
 	if b.File.Init != formfile.Systemd {
 		return nil
 	}
-	if st, _, unsure := b.made(systemdPath); st != nil || unsure && b.base.Systemd {
+	if st, _, unsure := b.statInSteps(systemdPath); st != nil || unsure && b.base.Systemd {
 		return nil
 	}
 	if !b.File.InitWritten {
 		b.File.Init = formfile.DefaultInit
 		return nil
 	}
-	return fmt.Errorf("%s: INIT systemd: neither the base %s nor a step brings systemd: write INSTALL systemd-sysv, or INIT agent", b.File.Source, b.File.From)
+	return fmt.Errorf("%s: INIT systemd: neither the base %s nor a step installs systemd: write INSTALL systemd-sysv, or INIT agent", b.File.Source, b.File.From)
 }
 
-// runConfig is the Formfile's part of the root. It holds nothing of this
-// machine and no time, so the same Formfile gives the same bytes.
+// runConfig returns the Formfile's part of the root. It contains no host details and no times, so
+// the same Formfile gives the same bytes.
 func (b *builder) runConfig() (store.RunConfig, error) {
 	f := b.File
 	run := store.RunConfig{
@@ -81,7 +79,7 @@ func (b *builder) runConfig() (store.RunConfig, error) {
 		}
 	}
 	for _, u := range f.Users {
-		su, err := b.user(u)
+		su, err := b.packUser(u)
 		if err != nil {
 			return store.RunConfig{}, err
 		}
@@ -90,7 +88,7 @@ func (b *builder) runConfig() (store.RunConfig, error) {
 	return run, nil
 }
 
-func (b *builder) user(u formfile.User) (store.User, error) {
+func (b *builder) packUser(u formfile.User) (store.User, error) {
 	hash := string(u.PasswordHash)
 	if u.Password != "" {
 		var err error

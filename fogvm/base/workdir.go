@@ -16,17 +16,17 @@ import (
 // workPrefix begins the names of the work folders in Options.WorkDir.
 const workPrefix = "base-"
 
-// A workDir is the folder of one build. It is locked while the build or a
-// command of it lives, so that what a killed build left can be told and removed.
+// A workDir is the folder of one build. It is locked while the build or one of its commands runs,
+// so an unlocked folder belongs to a killed build.
 type workDir struct {
 	path string
 	lock *os.File // the folder itself; inherited by mmdebstrap
 }
 
-// newWorkDir removes what killed builds left in parent, and makes a folder there.
+// newWorkDir removes the folders of killed builds from parent, and creates a new one.
 func newWorkDir(ctx context.Context, parent string) (*workDir, error) {
-	if err := sweep(parent); err != nil {
-		return nil, fmt.Errorf("remove what a killed build left: %w", err)
+	if err := removeStaleWorkDirs(parent); err != nil {
+		return nil, fmt.Errorf("clean up after a killed build: %w", err)
 	}
 	for ctx.Err() == nil {
 		path, err := os.MkdirTemp(parent, workPrefix)
@@ -35,7 +35,7 @@ func newWorkDir(ctx context.Context, parent string) (*workDir, error) {
 		}
 		lock, err := lockDir(path)
 		if errors.Is(err, fs.ErrNotExist) {
-			continue // a sweep of another build was faster than the lock
+			continue // another build removed it before we locked it
 		}
 		return &workDir{path, lock}, err
 	}
@@ -44,8 +44,7 @@ func newWorkDir(ctx context.Context, parent string) (*workDir, error) {
 
 func (w *workDir) remove() error { return errors.Join(os.RemoveAll(w.path), w.lock.Close()) }
 
-// lockDir locks a directory without waiting. ErrNotExist says that somebody else
-// has it, or removed it.
+// lockDir locks a directory without waiting. ErrNotExist means that it is locked or was removed.
 func lockDir(path string) (*os.File, error) {
 	f, err := os.Open(path)
 	if err != nil {
@@ -56,7 +55,7 @@ func lockDir(path string) (*os.File, error) {
 		err = fs.ErrNotExist
 	}
 	if err == nil {
-		_, err = os.Stat(path) // the names are random, so it is this one
+		_, err = os.Stat(path) // names are random, so this is still the same directory
 	}
 	if err != nil {
 		return nil, errors.Join(err, f.Close())
@@ -64,7 +63,7 @@ func lockDir(path string) (*os.File, error) {
 	return f, nil
 }
 
-func sweep(parent string) error {
+func removeStaleWorkDirs(parent string) error {
 	list, err := os.ReadDir(parent)
 	if err != nil {
 		return err
@@ -88,9 +87,8 @@ func sweep(parent string) error {
 	return nil
 }
 
-// dieWith makes a command end, and clean up, when this process is killed. The
-// caller must stay on one thread until the command has ended: the signal comes
-// when the thread that started it does.
-func dieWith() *syscall.SysProcAttr {
+// parentDeathAttr sends a command SIGTERM when this process is killed. The signal follows the
+// thread that started the command, so the caller must stay on that thread until the command ends.
+func parentDeathAttr() *syscall.SysProcAttr {
 	return &syscall.SysProcAttr{Pdeathsig: syscall.SIGTERM}
 }

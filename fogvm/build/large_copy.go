@@ -9,14 +9,14 @@ import (
 	"github.com/formthefog/formation/store/formfile"
 )
 
-// What makes a COPY large.
+// A COPY is large from either of these limits on.
 const (
 	largeBytes = 32 << 20
 	largeFiles = 5000
 )
 
-// tellLarge names what is biggest in a large COPY.
-func (c *buildContext) tellLarge(cp *formfile.Copy, set *copySet) {
+// warnIfLarge names the biggest folders of a large COPY.
+func (c *buildContext) warnIfLarge(cp *formfile.Copy, set *copySet) {
 	var total int64
 	size, files := map[string]int64{}, map[string]int{}
 	n := 0
@@ -37,10 +37,10 @@ func (c *buildContext) tellLarge(cp *formfile.Copy, set *copySet) {
 	share := func(d string) float64 {
 		return max(float64(size[d])/float64(max(total, largeBytes)), float64(files[d])/float64(max(n, largeFiles)))
 	}
-	// A folder of which one below has nearly all, in bytes and in files, says less
-	// than that one.
+	// Skip a folder if one subfolder has nearly all of its bytes and files: the subfolder is the
+	// more useful answer.
 	hollow := map[string]bool{}
-	for d := range size { // any order: each is judged by itself
+	for d := range size { // any order: the checks are independent
 		up := path.Dir(d)
 		if size[up]-size[d] < max(total, largeBytes)/10 && files[up]-files[d] < max(n, largeFiles)/10 {
 			hollow[up] = true
@@ -62,16 +62,16 @@ func (c *buildContext) tellLarge(cp *formfile.Copy, set *copySet) {
 	})
 	var names []string
 	for _, d := range big {
-		if !slices.ContainsFunc(names, func(have string) bool { return inside(d, have) || inside(have, d) }) && len(names) < 3 {
+		if !slices.ContainsFunc(names, func(have string) bool { return isInside(d, have) || isInside(have, d) }) && len(names) < 3 {
 			names = append(names, d)
 		}
 	}
-	text := fmt.Sprintf("COPY %s brings %s in %d files", strings.Join(cp.Sources, " "), humanSize(total), n)
+	text := fmt.Sprintf("COPY %s adds %s in %d files", strings.Join(cp.Sources, " "), humanSize(total), n)
 	for i, d := range names {
 		names[i] = fmt.Sprintf("%s (%s, %d files)", d, humanSize(size[d]), files[d])
 	}
 	if len(names) > 0 {
 		text += ", most of it in " + strings.Join(names, ", ")
 	}
-	c.warn("%s; list in %s what the app does not need", text, c.ignoreName)
+	c.addWarning("%s; list in %s what the app does not need", text, c.ignoreName)
 }

@@ -14,31 +14,31 @@ import (
 
 var volatilePath = regexp.MustCompile(`/(?:run|tmp|dev/shm)/[A-Za-z0-9._+-][A-Za-z0-9._/+-]*`)
 
-// lostFiles warns of files that a RUN names and leaves in a folder that is empty whenever
-// the instance starts. It ignores mounts, and the temporary files that tools leave without
-// being told to. Only root can make a folder in /run, so the advice depends on r.Owner.
+// lostFiles warns about files that a RUN names and leaves in a folder that is emptied at each
+// start. It ignores mounts, and temporary files that the command does not name. Only root can
+// create a folder in /run, so the advice depends on r.Owner.
 func lostFiles(r *runRequest) (warnings []string) {
 	commands, start, owner := r.Commands, r.Start, r.Owner
 	var seen []string
 	packages := sync.OnceValue(func() []tmpfiles.Item {
-		items, _ := tmpfiles.Load("/", nil) // what is wrong there is no fault of the step
+		items, _ := tmpfiles.Load("/", nil) // errors there are not the step's fault
 		return items
 	})
 	for _, argv := range commands {
 		for _, p := range volatilePath.FindAllString(strings.Join(argv, " "), 1000) {
 			p = path.Clean(p)
-			mounted := slices.ContainsFunc(r.Mounts, func(m mountRequest) bool { return inside(p, m.Target) || inside(m.Target, p) })
+			mounted := slices.ContainsFunc(r.Mounts, func(m mountRequest) bool { return isInside(p, m.Target) || isInside(m.Target, p) })
 			if mounted || slices.Contains(seen, p) || len(warnings) == maxSkipped {
 				continue
 			}
 			seen = append(seen, p)
 			st, err := os.Lstat(p)
-			if err != nil || st.IsDir() && wanted(p, packages()) {
+			if err != nil || st.IsDir() && isCreatedAtStart(p, packages()) {
 				continue
 			}
-			text := "RUN makes " + p + ", which is lost: " + top(p) + " is empty whenever the instance starts; "
+			text := "RUN makes " + p + ", which is lost: " + volatileRoot(p) + " is empty whenever the instance starts; "
 			switch {
-			case st.IsDir() && owner != "" && top(p) == "/run":
+			case st.IsDir() && owner != "" && volatileRoot(p) == "/run":
 				text += fmt.Sprintf("the line \"d %s 0755 %s -\" in a file /etc/tmpfiles.d/%s.conf makes it there", p, owner, path.Base(p))
 			case st.IsDir():
 				text += "make it there: ENTRYPOINT mkdir -p " + p + " && exec " + start
@@ -51,21 +51,21 @@ func lostFiles(r *runRequest) (warnings []string) {
 	return warnings
 }
 
-// wanted says whether one of the items wants a folder, so that each start makes it.
-func wanted(dir string, items []tmpfiles.Item) bool {
+// isCreatedAtStart reports whether one of the items creates dir at each start.
+func isCreatedAtStart(dir string, items []tmpfiles.Item) bool {
 	return slices.ContainsFunc(items, func(i tmpfiles.Item) bool {
 		return i.Path == dir && i.Kind == tmpfiles.Dir || strings.HasPrefix(i.Path, dir+"/")
 	})
 }
 
-func top(p string) string {
+func volatileRoot(p string) string {
 	if strings.HasPrefix(p, "/dev/shm/") {
 		return "/dev/shm"
 	}
 	return "/" + strings.SplitN(p, "/", 3)[1]
 }
 
-// shellForm is an entrypoint as one writes it behind "exec".
+// shellForm quotes an entrypoint for use after "exec".
 func shellForm(argv []string) string {
 	if len(argv) == 0 {
 		return "…"

@@ -15,28 +15,28 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// lookOver warns of what is in the pack as written, and will not work: each of these
-// builds well, and the instance then fails with a message that names another cause.
-func (b *builder) lookOver() {
-	b.ctxDir.tellIgnored()
-	b.lookAtEntrypoint()
+// lintPack warns about mistakes that build well but make the instance fail with a misleading
+// message.
+func (b *builder) lintPack() {
+	b.ctxDir.warnDockerIgnore()
+	b.lintEntrypoint()
 	for i := range b.plan {
 		if s := &b.plan[i]; s.set != nil {
-			b.lookAtLinks(s)
+			b.lintLinks(s)
 		}
 	}
 }
 
-// made finds what the steps left at an absolute path. Unsure says that the base, or a
-// file that cannot be read here, decides.
-func (b *builder) made(name string) (st fs.FileInfo, head []byte, unsure bool) {
+// statInSteps returns the file that the steps left at an absolute path. unsure is true if the
+// answer depends on the base or on an unreadable file.
+func (b *builder) statInSteps(name string) (st fs.FileInfo, head []byte, unsure bool) {
 	rel := strings.TrimPrefix(name, "/")
 	for _, upper := range b.stack.Lowers {
 		root, err := os.OpenRoot(upper)
 		if err != nil {
 			return nil, nil, true
 		}
-		st, head, err = startOf(root, rel)
+		st, head, err = readHead(root, rel)
 		if err := errors.Join(err, root.Close()); errors.Is(err, fs.ErrNotExist) {
 			continue
 		} else if err != nil {
@@ -50,8 +50,8 @@ func (b *builder) made(name string) (st fs.FileInfo, head []byte, unsure bool) {
 	return nil, nil, true
 }
 
-// startOf gives the start of a file.
-func startOf(root *os.Root, name string) (fs.FileInfo, []byte, error) {
+// readHead returns a file's status and first 4 KiB.
+func readHead(root *os.Root, name string) (fs.FileInfo, []byte, error) {
 	st, err := root.Stat(name)
 	if err != nil || !st.Mode().IsRegular() {
 		return st, nil, err
@@ -66,9 +66,9 @@ func startOf(root *os.Root, name string) (fs.FileInfo, []byte, error) {
 
 var shells = []string{"sh", "bash", "dash", "ash", "zsh", "ksh"}
 
-// program is the file that an entrypoint starts, if it names one by a path. A shell
-// that is told to read the file minds neither its mode nor its first line.
-func program(argv []string, workdir string) (name string, byShell, exec bool) {
+// entrypointFile returns the file that an entrypoint starts, if it names one by path. byShell means
+// that a shell reads the file, so its mode and first line do not matter.
+func entrypointFile(argv []string, workdir string) (name string, byShell, exec bool) {
 	exec = true
 	if len(argv) == 3 && argv[0] == "/bin/sh" && argv[1] == "-c" {
 		exec = false
@@ -86,12 +86,12 @@ func program(argv []string, workdir string) (name string, byShell, exec bool) {
 	return path.Clean(name), byShell, exec
 }
 
-func (b *builder) lookAtEntrypoint() {
-	name, byShell, exec := program(b.File.Entrypoint, b.File.Workdir)
+func (b *builder) lintEntrypoint() {
+	name, byShell, exec := entrypointFile(b.File.Entrypoint, b.File.Workdir)
 	if name == "" {
 		return
 	}
-	st, head, unsure := b.made(name)
+	st, head, unsure := b.statInSteps(name)
 	if st == nil || unsure || !st.Mode().IsRegular() {
 		return
 	}
@@ -99,44 +99,44 @@ func (b *builder) lookAtEntrypoint() {
 	script := bytes.HasPrefix(head, []byte("#!"))
 	switch {
 	case byShell && bytes.HasSuffix(first, []byte("\r")):
-		b.ctxDir.warn("ENTRYPOINT starts %s, which has Windows line ends, so the shell takes a CR for a part of each command: save it with LF ends", name)
+		b.ctxDir.addWarning("ENTRYPOINT starts %s, which has Windows line ends, so the shell reads a CR as part of each command: save it with LF ends", name)
 	case script && bytes.HasSuffix(first, []byte("\r")):
-		b.ctxDir.warn("ENTRYPOINT starts %s, which has Windows line ends, so its interpreter is not found: save it with LF ends", name)
+		b.ctxDir.addWarning("ENTRYPOINT starts %s, which has Windows line ends, so its interpreter is not found: save it with LF ends", name)
 	case byShell:
 	case st.Mode()&0o111 == 0:
-		b.ctxDir.warn("ENTRYPOINT starts %s, which nobody may execute: write COPY --chmod=755, or chmod +x it before the build", name)
+		b.ctxDir.addWarning("ENTRYPOINT starts %s, which is not executable: write COPY --chmod=755, or chmod +x it before the build", name)
 	case bytes.HasPrefix(head, []byte("\ufeff#!")):
-		b.ctxDir.warn("ENTRYPOINT starts %s, which begins with a byte-order mark, so its interpreter is not found: save it without", name)
+		b.ctxDir.addWarning("ENTRYPOINT starts %s, which begins with a byte-order mark, so its interpreter is not found: save it without", name)
 	case exec && !script && !bytes.HasPrefix(head, []byte("\x7fELF")):
-		b.ctxDir.warn("ENTRYPOINT starts %s, which is no program and names no interpreter: begin it with a line such as #!/bin/sh", name)
+		b.ctxDir.addWarning("ENTRYPOINT starts %s, which is not a program and names no interpreter: begin it with a line such as #!/bin/sh", name)
 	}
 }
 
-// systemDirs are where a base has files, so that a link may lead to one of them.
+// systemDirs contain files of the base, so a link into them may be valid.
 var systemDirs = []string{"usr", "etc", "var", "bin", "sbin", "lib", "lib64", "root", "home"}
 
-// lookAtLinks warns of links that a COPY took along without what they lead to.
-func (b *builder) lookAtLinks(s *planned) {
+// lintLinks warns about copied symlinks whose targets are not in the pack.
+func (b *builder) lintLinks(s *plannedStep) {
 	dest := s.step.Copy.Dest
 	for _, e := range s.set.entries {
 		if e.Type != fs.ModeSymlink {
 			continue
 		}
 		if path.IsAbs(e.Link) {
-			if here, err := filepath.Abs(b.Context); err == nil && here != "/" && inside(path.Clean(e.Link), here) {
-				b.ctxDir.warn("%s leads to %s, a folder of this machine: make the link relative", e.From, e.Link)
+			if here, err := filepath.Abs(b.Context); err == nil && here != "/" && isInside(path.Clean(e.Link), here) {
+				b.ctxDir.addWarning("%s leads to %s, a folder of this machine: make the link relative", e.From, e.Link)
 			}
 			continue
 		}
 		target := path.Join(path.Dir(path.Join(dest, e.To)), e.Link)
-		st, _, unsure := b.made(target)
+		st, _, unsure := b.statInSteps(target)
 		if st != nil {
 			continue
 		}
 		_, err := b.ctxDir.root.Lstat(path.Join(path.Dir(e.From), e.Link))
 		top, _, _ := strings.Cut(strings.TrimPrefix(target, "/"), "/")
-		if err == nil || !unsure || inside(target, dest) && !slices.Contains(systemDirs, top) {
-			b.ctxDir.warn("%s leads to %s, which is not in the pack: COPY that to %s, or copy the folder above both", e.From, e.Link, target)
+		if err == nil || !unsure || isInside(target, dest) && !slices.Contains(systemDirs, top) {
+			b.ctxDir.addWarning("%s leads to %s, which is not in the pack: COPY that to %s, or copy the folder above both", e.From, e.Link, target)
 		}
 	}
 }

@@ -1,0 +1,68 @@
+package boottime
+
+import (
+	"context"
+	"sync"
+	"time"
+)
+
+// Gap is the shortest interruption that a Vigil reports as sleep. It is longer than the scheduling
+// delays of a busy host, and about as long as other nodes take to consider a silent node dead.
+const Gap = 5 * time.Second
+
+// pollInterval is how often Run reads the clock.
+const pollInterval = time.Second
+
+// Vigil detects that the process did not run for more than Gap, because the host was suspended or
+// the process was stopped or starved. Call [Vigil.Woke] before acting on possibly stale state: the
+// first goroutine to run after a sleep already gets the new answer. It is safe for concurrent use.
+type Vigil struct {
+	now     func() time.Duration
+	changed chan struct{}
+
+	mu         sync.Mutex
+	last, woke time.Duration
+}
+
+// NewVigil returns a detector that reads the clock now; nil means Now.
+func NewVigil(now func() time.Duration) *Vigil {
+	if now == nil {
+		now = Now
+	}
+	return &Vigil{now: now, changed: make(chan struct{}, 1), last: now()}
+}
+
+// Woke returns the time at which the process resumed after its last sleep, or 0 if it has not
+// slept.
+func (v *Vigil) Woke() time.Duration {
+	v.mu.Lock()
+	defer v.mu.Unlock()
+	now := v.now()
+	if now-v.last > Gap {
+		v.woke = now
+		select {
+		case v.changed <- struct{}{}:
+		default:
+		}
+	}
+	v.last = max(v.last, now)
+	return v.woke
+}
+
+// Changed receives a value after the result of Woke has changed.
+func (v *Vigil) Changed() <-chan struct{} { return v.changed }
+
+// Run polls the clock until ctx ends. Without it, a long pause between calls of Woke would count as
+// sleep.
+func (v *Vigil) Run(ctx context.Context) {
+	tick := time.NewTicker(pollInterval)
+	defer tick.Stop()
+	for {
+		select {
+		case <-ctx.Done():
+			return
+		case <-tick.C:
+			v.Woke()
+		}
+	}
+}
