@@ -7,9 +7,8 @@ import (
 	"testing"
 )
 
-// Where KVM hangs a guest's kernel, that guest and those after it are emulated until the
-// machine boots anew, unless the operator insists on KVM.
-func TestKVMThatHangsGuestsIsGivenUp(t *testing.T) {
+// The fallback lasts until the host reboots, and does not apply if the operator requires KVM.
+func TestFallsBackToEmulationAfterKVMHangsAGuest(t *testing.T) {
 	for _, tt := range []struct{ asked, want string }{{"auto", "tcg"}, {"", "tcg"}, {"kvm", "kvm"}} {
 		vms := t.TempDir()
 		q := &qemuHypervisor{cfg: Config{Dir: vms, Accel: tt.asked}, log: slog.New(slog.DiscardHandler), accelName: "kvm"}

@@ -12,7 +12,7 @@ import (
 
 var update = flag.Bool("update", false, "rewrite the golden files")
 
-// TestArgvGolden: the whole command line, one argument a line, for review.
+// The golden files have one argument per line, for review.
 func TestArgvGolden(t *testing.T) {
 	vm := VM{ID: "web-0", VCPU: 4, MemoryBytes: 640 << 20, DiskBytes: 5 << 30, Lowers: []string{"/s/layer", "/s/modules", "/s/rootfs"}}
 	fd := descriptors{qmp: 3, console: 4, agent: 5, nic: 6, kernel: 7, initrd: 8, disk: 9, lowers: []int{10, 11, 12}}
@@ -34,9 +34,8 @@ func TestArgvGolden(t *testing.T) {
 	}
 }
 
-// TestArgvOfBridge: the card on an operator's bridge comes after the first one, by which
-// the guest finds the mesh.
-func TestArgvOfBridge(t *testing.T) {
+// The guest finds the mesh through its first NIC.
+func TestArgvPutsTheBridgeNICSecond(t *testing.T) {
 	all := strings.Join(qemuArgv(shimSpec{QEMU: "qemu", Accel: "tcg", VM: VM{ID: "web-0"}}, descriptors{nic: 6, bridge: 13, bridgeMAC: "02:00:00:00:00:01"}), " ")
 	first := strings.Index(all, "mac="+macAddress)
 	second := strings.Index(all, "-netdev tap,id=bridge,fd=13 -device virtio-net-pci,netdev=bridge,mac=02:00:00:00:00:01,romfile=")
@@ -45,8 +44,7 @@ func TestArgvOfBridge(t *testing.T) {
 	}
 }
 
-// TestArgvHasNoPaths: QEMU is given descriptors only, so it needs rights on no
-// folder of the host.
+// QEMU gets only descriptors, so it needs no permissions on the host's folders.
 func TestArgvHasNoPaths(t *testing.T) {
 	vm := VM{ID: "web-0", VCPU: 1, MemoryBytes: 128 << 20, Kernel: "/secret/k", Initrd: "/secret/i", Lowers: []string{"/secret/l"}}
 	for _, arg := range qemuArgv(shimSpec{QEMU: "qemu", Accel: "tcg", VM: vm}, descriptors{lowers: []int{9}}) {
@@ -56,8 +54,7 @@ func TestArgvHasNoPaths(t *testing.T) {
 	}
 }
 
-// The kernel tells process 1 that systemd is to follow it.
-func TestArgvNamesTheInit(t *testing.T) {
+func TestKernelCommandLineSelectsSystemd(t *testing.T) {
 	for init, want := range map[string]bool{"": false, guest.InitAgent: false, guest.InitSystemd: true} {
 		vm := VM{Guest: guest.Config{Init: init}}
 		if got := strings.Contains(strings.Join(qemuArgv(shimSpec{QEMU: "qemu", Accel: "tcg", VM: vm}, descriptors{}), " "), " FORMATION_INIT=systemd"); got != want {
@@ -66,8 +63,8 @@ func TestArgvNamesTheInit(t *testing.T) {
 	}
 }
 
-// With KVM the guest learns it from kvmclock.
-func TestAnEmulatedGuestIsToldTheRateOfItsClock(t *testing.T) {
+// With KVM the guest reads the rate from kvmclock.
+func TestEmulatedGuestGetsTheTSCRate(t *testing.T) {
 	for accel, want := range map[string]bool{"tcg": true, "kvm": false} {
 		argv := strings.Join(qemuArgv(shimSpec{Accel: accel, CounterKHz: 2400000}, descriptors{}), " ")
 		if strings.Contains(argv, " tsc_early_khz=2400000 ") != want {

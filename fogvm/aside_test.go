@@ -12,7 +12,7 @@ import (
 	"time"
 )
 
-// write puts a word on the disk of a VM, as its guest would; read finds it again.
+// write puts a word on a VM's disk, as its guest would; read returns it.
 func (r rig) write(t testing.TB, id, word string) {
 	t.Helper()
 	f, err := os.OpenFile(filepath.Join(r.cfg.Dir, id, diskFile), os.O_WRONLY, 0)
@@ -56,8 +56,6 @@ func small(t testing.TB) rig {
 	return r
 }
 
-// Another disk is wanted: the first one is set aside, and comes back when it is wanted
-// again.
 func TestDiskIsSetAsideAndComesBack(t *testing.T) {
 	r := small(t)
 	r.vm.OwnerKey = "olga"
@@ -105,8 +103,7 @@ func TestDiskIsSetAsideAndComesBack(t *testing.T) {
 	}
 }
 
-// A disk remembers the pack that it ran with last, also one that an older version
-// defined without it.
+// This includes a disk whose definition an older version wrote without the pack.
 func TestDiskRemembersItsPack(t *testing.T) {
 	r := small(t)
 	m := r.manage(t)
@@ -131,8 +128,7 @@ func TestDiskRemembersItsPack(t *testing.T) {
 	}
 }
 
-// What its owner deleted is deleted, also the disks that were set aside. Nobody else's
-// word does that.
+// That includes the disks that were set aside. Only the owner's deletion counts.
 func TestDeletedInstanceLeavesNoDisk(t *testing.T) {
 	r := small(t)
 	m := r.manage(t)
@@ -156,7 +152,6 @@ func TestDeletedInstanceLeavesNoDisk(t *testing.T) {
 	}
 }
 
-// A VM that was never up leaves nothing behind: there is nothing on its disk.
 func TestEmptyDiskIsNotSetAside(t *testing.T) {
 	r := small(t)
 	r.cfg.Fake.Script = func(VM) FakeRun { return FakeRun{ReadyAfter: time.Hour} }
@@ -170,8 +165,8 @@ func TestEmptyDiskIsNotSetAside(t *testing.T) {
 	}
 }
 
-// Disks are kept for a week, and give way, the oldest first, when the host needs room.
-func TestSetAsideForAWeek(t *testing.T) {
+// The oldest disks are deleted earlier if the host needs the space.
+func TestSetAsideDisksExpireAfterAWeek(t *testing.T) {
 	r := small(t)
 	m := r.manage(t)
 	for _, incarnation := range []string{"1", "2", "3", "4"} {
@@ -201,7 +196,7 @@ func TestSetAsideForAWeek(t *testing.T) {
 	if got := left(plenty, AsideTime-time.Hour); len(got) != 3 {
 		t.Errorf("before the week is over: %v", got)
 	}
-	// Without disks aside there would be room of 20 of them: 2 must stay free.
+	// Without set-aside disks there would be space for 20, so space for 2 must stay free.
 	room := 20 * all[0].Used
 	if got := left(func(aside uint64) uint64 { return room - 18*all[0].Used - aside + all[0].Used }, 0); !slices.Equal(got, []string{"web-0 2", "web-0 3"}) {
 		t.Errorf("on a disk that is nearly full: %v", got)
@@ -211,8 +206,8 @@ func TestSetAsideForAWeek(t *testing.T) {
 	}
 }
 
-// Who replaces a disk again and again drives out no other VM's.
-func TestNewestOfEachVMGoesLast(t *testing.T) {
+// An owner who replaces a disk repeatedly cannot evict the disks of other VMs.
+func TestNewestDiskOfEachVMIsEvictedLast(t *testing.T) {
 	at := func(vm string, minute int) AsideDisk {
 		return AsideDisk{VM: vm, Since: time.Unix(int64(minute)*60, 0)}
 	}
@@ -222,8 +217,7 @@ func TestNewestOfEachVMGoesLast(t *testing.T) {
 	}
 }
 
-// A disk grows with the wish for a larger one, and never shrinks.
-func TestDiskGrowsInPlace(t *testing.T) {
+func TestDiskGrowsAndNeverShrinks(t *testing.T) {
 	r := small(t)
 	m := r.manage(t)
 	m.sync(t, r.vm)
@@ -244,7 +238,7 @@ func TestDiskGrowsInPlace(t *testing.T) {
 	}
 }
 
-// copyVMs copies a Manager's folder. Of disks only the beginning has anything.
+// copyVMs copies a Manager's folder. Only the start of each disk has data.
 func copyVMs(t testing.TB, to, from string) {
 	err := filepath.WalkDir(from, func(path string, d fs.DirEntry, err error) error {
 		if err != nil {
@@ -278,9 +272,8 @@ func copyVMs(t testing.TB, to, from string) {
 	}
 }
 
-// formd is killed between any two steps of what replaces, grows and brings back a disk:
-// the next one finds every disk with its data.
-func TestKilledAtAnyMoment(t *testing.T) {
+// formd is killed between any two steps of replacing, growing and restoring a disk.
+func TestDisksSurviveACrashAtEachStep(t *testing.T) {
 	r := small(t)
 	m := r.manage(t)
 	vm := func(incarnation string, size uint64) VM {
@@ -307,7 +300,7 @@ func TestKilledAtAnyMoment(t *testing.T) {
 		m.await(t, r, "web-0", "ready", func(s Status) bool {
 			return ready(s) && s.Incarnation == v.Incarnation && s.Restart == v.Restart && s.HasData
 		})
-		m.end(t) // nothing works any more, so the hook is not in use
+		m.end(t) // the Manager has stopped, so the hook is not in use
 		during = ""
 		if word != "" {
 			r.write(t, "web-0", word)
@@ -325,7 +318,7 @@ func TestKilledAtAnyMoment(t *testing.T) {
 	}
 	for _, shot := range shots {
 		t.Run(shot.what, func(t *testing.T) {
-			// Whichever of the two wishes the next formd finds.
+			// The next formd may find either of the two desired states.
 			for _, wishes := range [][]string{{"first"}, {"second", "first"}} {
 				again := small(t)
 				again.cfg.Dir = filepath.Join(t.TempDir(), "vms")

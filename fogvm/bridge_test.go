@@ -26,10 +26,10 @@ import (
 	"github.com/formthefog/formation/wg/wgtest"
 )
 
-// Machines of an operator's network.
+// Hosts on the operator's network.
 const (
-	bridgeHost   = "192.168.77.1" // that has the bridge
-	lanMachine   = "192.168.77.9" // and is the DHCP server
+	bridgeHost   = "192.168.77.1" // has the bridge
+	lanMachine   = "192.168.77.9" // also the DHCP server
 	allowedByLAN = "192.168.77.10"
 	leasedToVM   = "192.168.77.50"
 )
@@ -42,11 +42,10 @@ type operatorLAN struct {
 
 	mu    sync.Mutex
 	lease time.Duration
-	asked int // for leases
+	asked int // DHCP requests so far
 }
 
-// renewAfter is when clients of the operator's network ask for more time, however long
-// their leases are.
+// renewAfter is when DHCP clients renew, regardless of the length of their lease.
 const renewAfter = time.Second
 
 func newOperatorLAN(t testing.TB, lease time.Duration) *operatorLAN {
@@ -82,7 +81,7 @@ func (x *operatorLAN) do(ns *wgtest.Namespace, f func() error) {
 	}
 }
 
-// answer gives everybody one address, with all that servers usually say.
+// answer offers every client the same address, with the usual options.
 func (x *operatorLAN) answer(conn net.PacketConn, peer net.Addr, m *dhcpv4.DHCPv4) {
 	kind := dhcpv4.MessageTypeOffer
 	x.mu.Lock()
@@ -110,7 +109,7 @@ func (x *operatorLAN) requests() int {
 	return x.asked
 }
 
-// leaseFor changes for how long leases are, and waits until the guest has one of those.
+// leaseFor changes the lease time, and waits until the guest has renewed.
 func (x *operatorLAN) leaseFor(lease time.Duration) {
 	x.t.Helper()
 	x.mu.Lock()
@@ -154,7 +153,7 @@ func (x *operatorLAN) serve(ns *wgtest.Namespace, address string, ports ...int) 
 	})
 }
 
-// reaches says whether an address of the LAN answers, as "tcp" or "udp", within the time.
+// reaches reports whether an address of the LAN answers in time, over "tcp" or "udp".
 func reaches(ns *wgtest.Namespace, network, address string, port int, within time.Duration) bool {
 	return ns.Do(func() error {
 		c, err := net.DialTimeout(network+"4", fmt.Sprintf("%s:%d", address, port), within)
@@ -171,10 +170,10 @@ func reaches(ns *wgtest.Namespace, network, address string, port int, within tim
 
 const (
 	soon   = time.Minute
-	silent = 300 * time.Millisecond // how long nobody answers whom the rules keep out
+	silent = 300 * time.Millisecond // how long to wait for an answer that the rules should block
 )
 
-// wiredGuest is a namespace at the place of a VM: a cable leads to where its tap device is.
+// wiredGuest returns a namespace that stands in for a VM, linked to the card's tap device.
 func (x *operatorLAN) wiredGuest(card *bridgeCard, expose []guest.Port, allowed ...string) *wgtest.Namespace {
 	x.t.Helper()
 	ns := wgtest.NewNamespace(x.t, "guest")
@@ -347,8 +346,8 @@ func hardware(t *testing.T, text string) tcpip.LinkAddress {
 	return tcpip.LinkAddress(a)
 }
 
-// forgedFrames has the guest ask by ARP for .200, .201, …, each time but the last as
-// somebody else. A bridge keeps frames in order.
+// forgedFrames makes the guest send ARP requests for .200, .201, …, all but the last with a forged
+// sender. A bridge keeps frames in order.
 func (x *operatorLAN) forgedFrames(t *testing.T, vm *wgtest.Namespace, card *bridgeCard) {
 	own, other := hardware(t, card.macAddress(guestSide)), hardware(t, "02:00:00:00:00:01")
 	lan, out := x.raw(t, x.lan, "eth0", unix.ETH_P_ARP), x.raw(t, vm, guest.BridgeInterface, unix.ETH_P_ARP)
@@ -400,8 +399,8 @@ func (x *operatorLAN) forgedFrames(t *testing.T, vm *wgtest.Namespace, card *bri
 	}
 }
 
-// reservedFrame sends the host a datagram in a frame that bridges hand to their host at
-// once, whatever their rules are. Then the guest answers the host as it may.
+// reservedFrame sends the host a datagram to a reserved MAC address, which bypasses a bridge's
+// rules. Then the guest sends the host a permitted answer.
 func (x *operatorLAN) reservedFrame(t *testing.T, vm *wgtest.Namespace, card *bridgeCard) {
 	var host net.PacketConn
 	x.do(x.host, func() (err error) {
@@ -442,8 +441,7 @@ func (x *operatorLAN) reservedFrame(t *testing.T, vm *wgtest.Namespace, card *br
 	t.Error("the guest does not answer the host")
 }
 
-// TestCardsOnABridge: each guest of an operator has one of its own, the same after a
-// restart, and other guests have none.
+// Each served guest has its own card, which survives a restart. Other guests have none.
 func TestCardsOnABridge(t *testing.T) {
 	on := func(node string) *Bridge {
 		return &Bridge{Name: "br0", Node: node, Serves: func(owner string) bool { return owner == "operator" }}
@@ -470,10 +468,10 @@ func TestCardsOnABridge(t *testing.T) {
 	}
 }
 
-// checkerVerb makes this test binary say what is wrong with a bridge.
+// checkerVerb makes this test binary print the result of Bridge.Check.
 const checkerVerb = "fogvm-test-checker"
 
-func TestBridgesThatCannotHaveGuests(t *testing.T) {
+func TestCheckRejectsUnusableBridges(t *testing.T) {
 	ns := wgtest.NewNamespace(t, "host")
 	for _, setup := range []string{"link add br0 type bridge", "link set br0 up", "link add port0 type veth peer name port1", "link add br1 type bridge"} {
 		ns.Run(append([]string{"ip"}, strings.Fields(setup)...)...)
@@ -507,7 +505,6 @@ func TestBridgesThatCannotHaveGuests(t *testing.T) {
 	}
 }
 
-// TestBridgeRulesGolden: the rules of one guest, for review.
 func TestBridgeRulesGolden(t *testing.T) {
 	card := (&Bridge{Name: "br0", Node: "n"}).cardNamed("web-0")
 	got := card.rules([]guest.Port{{Port: 80}, {Port: 443, Proto: "tcp"}, {Port: 53, Proto: "udp"}}, mustParsePrefixes("192.168.77.10/32", "10.1.0.0/16"))

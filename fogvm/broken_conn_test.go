@@ -10,9 +10,9 @@ import (
 	"time"
 )
 
-// A client hears all that a guest has said, and then whether the guest ended its connection or
-// the connection broke. A client of an older version hears of an end, and no other byte.
-func TestBrokenConnectionsAreNoEnds(t *testing.T) {
+// A client reads all of the guest's data, and then sees either EOF or a reset. A client of an older
+// version sees EOF, without an extra byte.
+func TestBrokenConnectionDiffersFromEOF(t *testing.T) {
 	const said = "half an answer"
 	for _, c := range []struct {
 		name        string

@@ -8,8 +8,8 @@ import (
 	"testing"
 )
 
-// fakeCgroups makes a cgroup v2 hierarchy: what each folder passes on, by path.
-// "busy" is one that cannot be made to pass anything on.
+// fakeCgroups makes a cgroup v2 hierarchy from the delegated controllers of each path. A "busy"
+// cgroup cannot enable any.
 func fakeCgroups(t *testing.T, passes map[string]string) (root string) {
 	t.Helper()
 	root = t.TempDir()
@@ -35,8 +35,8 @@ func fakeCgroups(t *testing.T, passes map[string]string) (root string) {
 	return root
 }
 
-// TestUnifiedParent: below the first cgroup that gives its children every limit,
-// and the host is changed only where there is none.
+// The parent is the first cgroup that delegates all controllers. Only without one is the host
+// changed.
 func TestUnifiedParent(t *testing.T) {
 	const own = "system.slice/formd.service"
 	for _, c := range []struct {
@@ -76,8 +76,7 @@ func TestUnifiedParent(t *testing.T) {
 	}
 }
 
-// TestCgroupLimits: each is written, and each that cannot be is reported.
-func TestCgroupLimits(t *testing.T) {
+func TestCgroupLimitsAreWrittenOrReported(t *testing.T) {
 	vm := VM{VCPU: 2, MemoryBytes: 1 << 30}
 	want := map[string]string{"memory.max": "1610612736", "cpu.max": "300000 100000", "pids.max": "512"}
 	folder := filepath.Join(t.TempDir(), "formation-x")
@@ -101,8 +100,7 @@ func TestCgroupLimits(t *testing.T) {
 	}
 }
 
-// TestCgroupParentsBesideV1: a v2 hierarchy beside a v1 layout has no limits to
-// give, and a controller that is nowhere is reported.
+// Next to v1, a v2 hierarchy has no controllers. A missing controller is reported.
 func TestCgroupParentsBesideV1(t *testing.T) {
 	root := fakeCgroups(t, map[string]string{"memory/a": "", "pids/b": "", "unified/c": ""})
 	want := map[string]string{"memory": filepath.Join(root, "memory/a"), "pids": filepath.Join(root, "pids/b")}

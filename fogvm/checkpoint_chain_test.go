@@ -16,15 +16,15 @@ import (
 	"github.com/formthefog/formation/fogvm/internal/blocks"
 )
 
-// chain is a VM with checkpoints that lie upon each other.
+// chain is a VM with chained checkpoints.
 type chain struct {
 	rig
 	m    *managed
 	file string            // its volumes
-	has  map[string]string // what each checkpoint has at its place
+	has  map[string]string // the expected content of each checkpoint
 }
 
-// place is where word i is written: each has a block of its own, and all share the first.
+// place returns the offset of word i. Each word has its own block.
 func place(i int) int64 { return int64(i) * blocks.Size }
 
 func newChain(t *testing.T) *chain {
@@ -48,7 +48,7 @@ func (c *chain) write(t *testing.T, words ...string) {
 	}
 }
 
-// take makes a checkpoint whose first block has its name, and another block too.
+// take makes a checkpoint with its name in the first block and in one other.
 func (c *chain) take(t *testing.T, name string) {
 	t.Helper()
 	words := []string{name}
@@ -62,7 +62,7 @@ func (c *chain) take(t *testing.T, name string) {
 	c.has[name] = name
 }
 
-// wrong says what is not as it should be in the checkpoints of a Manager's folder.
+// wrong describes how the checkpoints in a Manager's folder differ from want.
 func wrong(t *testing.T, vms string, want map[string]string) string {
 	t.Helper()
 	volumes := volumeDir(filepath.Join(vms, "web-0"))
@@ -84,9 +84,9 @@ func wrong(t *testing.T, vms string, want map[string]string) string {
 	return ""
 }
 
-// Each checkpoint takes what changed since the one before it, and deleting one takes
-// nothing from the others. That holds when formd ends at any moment of it.
-func TestCheckpointsLieUponEachOther(t *testing.T) {
+// Each checkpoint stores only its changes, and deleting one leaves the others intact, even if formd
+// crashes at any step.
+func TestCheckpointChainSurvivesDeletions(t *testing.T) {
 	c := newChain(t)
 	type shot struct {
 		what, dir string
@@ -143,7 +143,7 @@ func TestCheckpointsLieUponEachOther(t *testing.T) {
 	}
 }
 
-// copySparse copies a Manager's folder, and of its disks what they have.
+// copySparse copies a Manager's folder and preserves the holes in disks.
 func copySparse(t *testing.T, to, from string) {
 	t.Helper()
 	err := filepath.WalkDir(from, func(path string, d fs.DirEntry, err error) error {
@@ -163,9 +163,8 @@ func copySparse(t *testing.T, to, from string) {
 	}
 }
 
-// The volumes of a machine that left come to a new one of the same owner, whenever formd
-// ends meanwhile.
-func TestVolumesAreInherited(t *testing.T) {
+// The transfer also survives a crash of formd at any step.
+func TestVolumesTransferToANewVMOfTheSameOwner(t *testing.T) {
 	c := newChain(t)
 	c.take(t, "one")
 	c.write(t, "precious")
@@ -212,8 +211,8 @@ func TestVolumesAreInherited(t *testing.T) {
 	}
 }
 
-// The disk of a checkpoint can be sent and received, also of a machine that does not run.
-func TestCheckpointsTravel(t *testing.T) {
+// This also works for a stopped VM.
+func TestSendAndReceiveCheckpoint(t *testing.T) {
 	c := newChain(t)
 	c.take(t, "one")
 	c.write(t, "later")
@@ -246,8 +245,7 @@ func TestCheckpointsTravel(t *testing.T) {
 	}
 }
 
-// Checkpoints that were made after the wish for other volumes are not deleted for it.
-func TestInheritingDeletesNoCheckpoint(t *testing.T) {
+func TestVolumeTransferKeepsNewerCheckpoints(t *testing.T) {
 	c := newChain(t)
 	old := filepath.Join(c.cfg.Dir, volumesDir, "old-0")
 	if err := saveVolumesNote(old, volumesNote{VM: "old-0", Owner: "olga", For: "web-0"}); err != nil {
@@ -265,8 +263,7 @@ func TestInheritingDeletesNoCheckpoint(t *testing.T) {
 	}
 }
 
-// The checkpoint to which volumes are about to return is not deleted.
-func TestCheckpointInUseIsNotDeleted(t *testing.T) {
+func TestCheckpointOfAPendingRestoreIsNotDeleted(t *testing.T) {
 	c := newChain(t)
 	c.take(t, "one")
 	if err := c.m.ReturnTo("web-0", "one"); err != nil {
@@ -277,9 +274,8 @@ func TestCheckpointInUseIsNotDeleted(t *testing.T) {
 	}
 }
 
-// This host makes checkpoints by itself: by the hour when something has changed, and before
-// a release with other files.
-func TestCheckpointsByThemselves(t *testing.T) {
+// The host makes them hourly if something has changed, and before a release of another pack.
+func TestAutomaticCheckpoints(t *testing.T) {
 	r, file := volumeRig(t)
 	r.cfg.CheckpointEvery = time.Hour
 	r.vm.Pack = "first"
@@ -326,8 +322,7 @@ func TestCheckpointsByThemselves(t *testing.T) {
 	}
 }
 
-// On a host with little room large volumes get no checkpoint that nobody asked for.
-func TestLargeVolumesAndLittleRoom(t *testing.T) {
+func TestNoAutomaticCheckpointWithoutSpace(t *testing.T) {
 	r, file := volumeRig(t)
 	r.cfg.CheckpointEvery = time.Hour
 	m := r.manage(t)
@@ -350,8 +345,9 @@ func TestLargeVolumesAndLittleRoom(t *testing.T) {
 	}
 }
 
-// All of a day stay, then one for each day of a week; of those before releases the newest.
-func TestCheckpointsThatHaveServed(t *testing.T) {
+// All checkpoints of a day are kept, then one per day for a week, and the newest release
+// checkpoints.
+func TestExpiredCheckpoints(t *testing.T) {
 	now := time.Date(2026, 12, 24, 12, 0, 0, 0, time.UTC)
 	var list []Checkpoint
 	for at := now.Add(-10 * 24 * time.Hour); !at.After(now); at = at.Add(time.Hour) {

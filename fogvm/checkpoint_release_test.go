@@ -7,9 +7,8 @@ import (
 	"time"
 )
 
-// The checkpoint of a release has what the old program writes when it is asked to end: where
-// the machine's keeper makes the last copy, where it is of an older version, and where the
-// machine was stopped before the release.
+// The release checkpoint contains the old program's last writes: if the shim makes the final copy,
+// if the shim is too old for that, and if the VM was already stopped.
 func TestReleaseKeepsTheLastWrites(t *testing.T) {
 	for name, prepare := range map[string]func(t *testing.T, r *rig, m *managed){
 		"by its keeper":           func(*testing.T, *rig, *managed) {},

@@ -8,7 +8,7 @@ import (
 	"time"
 )
 
-// returnRig has two checkpoints, and other volumes than either.
+// returnRig has two checkpoints, and volumes that differ from both.
 func returnRig(t *testing.T) *chain {
 	c := newChain(t)
 	c.take(t, "one")
@@ -31,8 +31,8 @@ func (c *chain) expect(t *testing.T, word string) {
 	}
 }
 
-// Of two restores at once the later one is refused, until the first has ended or was given up.
-func TestTwoRestoresAtOnce(t *testing.T) {
+// The refusal lasts until the first restore has finished or expired.
+func TestSecondConcurrentRestoreIsRefused(t *testing.T) {
 	c := returnRig(t)
 	if err := errors.Join(c.m.ReturnTo("web-0", "one"), c.m.ReturnTo("web-0", "one")); err != nil {
 		t.Fatalf("the same command again: %v", err)
@@ -51,9 +51,8 @@ func TestTwoRestoresAtOnce(t *testing.T) {
 	}
 }
 
-// A restore that was interrupted before the restart changes nothing: neither when the machine
-// starts again by itself nor at a restart that comes some day.
-func TestRestoreWithoutItsRestart(t *testing.T) {
+// Neither a restart after a crash nor a much later restart carries out the restore.
+func TestRestoreWithoutRestartChangesNothing(t *testing.T) {
 	c := returnRig(t)
 	if err := c.m.ReturnTo("web-0", "one"); err != nil {
 		t.Fatal(err)
@@ -71,8 +70,7 @@ func TestRestoreWithoutItsRestart(t *testing.T) {
 	c.expect(t, "now")
 }
 
-// A command that is run again finds the volumes of a machine that is gone where they are now.
-func TestInheritingTwice(t *testing.T) {
+func TestVolumeTransferIsIdempotent(t *testing.T) {
 	c := newChain(t)
 	c.write(t, "precious")
 	heir := c.vm

@@ -30,7 +30,7 @@ func names(t *testing.T, m *Manager, id string) (out []string) {
 	return out
 }
 
-// Volumes return to a checkpoint at the next start, and what they had until then becomes one.
+// The restore happens at the next start, and the replaced content becomes a checkpoint.
 func TestCheckpoints(t *testing.T) {
 	r, file := volumeRig(t)
 	m := r.manage(t)
@@ -68,11 +68,11 @@ func TestCheckpoints(t *testing.T) {
 		m.await(t, r, "web-0", "ready again", func(s Status) bool { return ready(s) && s.Restart == r.vm.Restart })
 	}
 	restart()
-	has("later") // nobody has asked for it
+	has("later") // no restore was requested
 	if err := m.ReturnTo("web-0", "one"); err != nil {
 		t.Fatal(err)
 	}
-	has("later") // the machine runs
+	has("later") // the VM is still running
 	if err := errors.Join(m.ReturnTo("web-0", ""), m.ReturnTo("web-0", "one")); err != nil {
 		t.Fatal(err)
 	}
@@ -84,7 +84,7 @@ func TestCheckpoints(t *testing.T) {
 	}
 	write("other")
 	restart()
-	has("other") // it returns once
+	has("other") // the restore happens only once
 	if err := m.ReturnTo("web-0", all[1]); err != nil {
 		t.Fatal(err)
 	}
@@ -95,7 +95,7 @@ func TestCheckpoints(t *testing.T) {
 	}
 }
 
-func TestCheckpointsThatCannotBe(t *testing.T) {
+func TestInvalidCheckpointRequestsAreRefused(t *testing.T) {
 	r, file := volumeRig(t)
 	m := r.manage(t)
 	m.sync(t, r.vm)
@@ -129,8 +129,7 @@ func TestCheckpointsThatCannotBe(t *testing.T) {
 	}
 }
 
-// Formd ends at any moment while volumes return to a checkpoint: the next start finds all.
-func TestReturnMayEndAtAnyMoment(t *testing.T) {
+func TestRestoreSurvivesACrashAtEachStep(t *testing.T) {
 	for _, moment := range []string{"before anything", "the copy is there", "the present ones are a checkpoint"} {
 		r, _ := volumeRig(t)
 		m := r.manage(t)
@@ -173,8 +172,7 @@ func TestReturnMayEndAtAnyMoment(t *testing.T) {
 	}
 }
 
-// QEMU copies a disk that a machine uses, and after that what changes on it. Each copy
-// gives the disk of its moment, byte for byte.
+// QEMU copies a disk in use, and later only its changes. Each copy reproduces the disk exactly.
 func TestQEMUCopiesADisk(t *testing.T) {
 	binary, err := exec.LookPath("qemu-system-x86_64")
 	if err != nil {
@@ -269,7 +267,7 @@ func TestQEMUCopiesADisk(t *testing.T) {
 			t.Errorf("%s: the disk that comes of it differs: %v", name, err)
 		}
 	}
-	// guest writes as a guest does: by QEMU.
+	// guest writes through QEMU, as a guest does.
 	guest := func(command string) {
 		t.Helper()
 		if err := m.qmp.executeWith(ctx, "human-monitor-command", map[string]any{"command-line": "qemu-io volumes \"" + command + "\""}, nil); err != nil {

@@ -19,7 +19,7 @@ func TestConformanceFake(t *testing.T) { conformance(t, fakeRig) }
 
 func TestConformanceQEMU(t *testing.T) { conformance(t, qemuRig) }
 
-// conformance is what every driver must do.
+// conformance is the suite that every driver must pass.
 func conformance(t *testing.T, newRig func(testing.TB) rig) {
 	t.Run("a VM's life", func(t *testing.T) { testLife(t, newRig(t)) })
 	t.Run("a new Manager adopts without a reboot", func(t *testing.T) { testAdopt(t, newRig(t)) })

@@ -13,8 +13,7 @@ import (
 	"gvisor.dev/gvisor/pkg/tcpip/network/ipv4"
 )
 
-// TestDatagramsIntoGuest: whole datagrams go to a guest's port and back, and the
-// flow ends with the stream, and with what is no datagram.
+// Datagrams reach a guest's port and return. The flow ends with the stream, or on invalid framing.
 func TestDatagramsIntoGuest(t *testing.T) {
 	n, s := guestStack(t, defaultLimits, nil)
 	defer n.close()

@@ -7,8 +7,8 @@ import (
 	"testing"
 )
 
-// Work that cannot fit is refused before a VM is stopped or the disk is filled for it.
-func TestLittleRoomRefusesWorkEarly(t *testing.T) {
+// The refusal comes before a VM is stopped or the disk is filled.
+func TestWorkThatDoesNotFitIsRefusedEarly(t *testing.T) {
 	h := newTableHost(t, t.TempDir())
 	h.backUp("rows-4")
 	h.free = func() (uint64, error) { return 8 << 10, nil }

@@ -21,9 +21,8 @@ func question(id uint16, label string) []byte {
 	return append(append(q, label...), 4, 't', 'e', 's', 't', 0, 0, 1, 0, 1)
 }
 
-// TestQuestionsAreBounded: a guest that asks more than the host's resolver
-// answers costs no more than some questions, and closing does not wait for them.
-func TestQuestionsAreBounded(t *testing.T) {
+// A flood of queries has a bounded cost, and closing does not wait for them.
+func TestDNSQueriesAreBounded(t *testing.T) {
 	n, s := guestStack(t, forwardLimits{tcp: 1, udp: 1, udpIdle: time.Second}, nil)
 	var asked atomic.Int32
 	n.names.host = &net.Resolver{PreferGo: true, Dial: func(ctx context.Context, _, _ string) (net.Conn, error) {
@@ -45,7 +44,7 @@ func TestQuestionsAreBounded(t *testing.T) {
 		runtime.Gosched()
 	}
 	eventually(t, 10*time.Second, "as many questions as may be", func() bool { return len(n.names.slots) == maxQueries && asked.Load() > 0 })
-	// Each is a few goroutines in Go's resolver; those of the refused go soon.
+	// Each query is a few goroutines in Go's resolver. Those of refused queries end soon.
 	eventually(t, 10*time.Second, "only the goroutines of those", func() bool { return runtime.NumGoroutine()-before <= 8*maxQueries })
 	start := time.Now()
 	n.close()
@@ -54,8 +53,8 @@ func TestQuestionsAreBounded(t *testing.T) {
 	}
 }
 
-// hostResolver makes the host's name server one of this test, which knows shop.test with
-// an address and mail.test with a mail server alone, and has trouble with broken.test.
+// hostResolver installs a test name server. shop.test has an address, mail.test has only a mail
+// server, and broken.test fails.
 func hostResolver(t *testing.T, n *network) {
 	t.Helper()
 	pc, err := net.ListenPacket("udp", "127.0.0.1:0")
@@ -82,7 +81,7 @@ func hostResolver(t *testing.T, n *network) {
 			}
 			m.Answer = []dns.RR{r}
 		}
-		_ = w.WriteMsg(m) // who asked has gone
+		_ = w.WriteMsg(m) // the client is gone
 	})}
 	served := make(chan error, 1)
 	go func() { served <- srv.ActivateAndServe() }()
@@ -93,9 +92,9 @@ func hostResolver(t *testing.T, n *network) {
 	}}
 }
 
-// A guest hears that a name does not exist only if it does not. Mail servers bounce mail
-// for such names.
-func TestGuestsHearWhatTheNameServerSays(t *testing.T) {
+// A guest gets NXDOMAIN only for names that do not exist, because mail servers bounce mail for
+// those.
+func TestGuestsGetTheNameServersAnswer(t *testing.T) {
 	n, s := guestStack(t, forwardLimits{tcp: 1, udp: 1, udpIdle: time.Second}, nil)
 	defer n.close()
 	hostResolver(t, n)
@@ -107,7 +106,7 @@ func TestGuestsHearWhatTheNameServerSays(t *testing.T) {
 		kind   uint16
 		code   int
 		answer string // of the first record
-		checks bool   // signatures
+		checks bool   // the client validates signatures
 	}{
 		{"shop.test.", dns.TypeA, dns.RcodeSuccess, "192.0.2.1", false},
 		{"shop.test.", dns.TypeTXT, dns.RcodeSuccess, `"hello"`, false},
@@ -119,7 +118,7 @@ func TestGuestsHearWhatTheNameServerSays(t *testing.T) {
 		{"none.test.", dns.TypeA, dns.RcodeNameError, "", false},
 		{"none.test.", dns.TypeAAAA, dns.RcodeNameError, "", false},
 		{"none.test.", dns.TypeMX, dns.RcodeNameError, "", false},
-		{"db.Mesh.test.", dns.TypeA, dns.RcodeRefused, "", false}, // musl would believe a denial
+		{"db.Mesh.test.", dns.TypeA, dns.RcodeRefused, "", false}, // musl would accept NXDOMAIN
 		{"broken.test.", dns.TypeA, dns.RcodeServerFailure, "", false},
 		{"broken.test.", dns.TypeMX, dns.RcodeServerFailure, "", false},
 		{"shop.test.", dns.TypeAXFR, dns.RcodeRefused, "", false},

@@ -8,9 +8,7 @@ import (
 	"testing"
 )
 
-// TestDurable: a file that decides over a disk, and the disk itself, are on the
-// disk whole before they have their names, and the names after.
-func TestDurable(t *testing.T) {
+func TestFilesAreSyncedBeforeAndAfterRename(t *testing.T) {
 	ext4 := func(data []byte) bool {
 		return len(data) == MinDisk && bytes.Equal(data[0x438:0x43a], []byte{0x53, 0xef})
 	}
@@ -58,8 +56,7 @@ func TestDurable(t *testing.T) {
 	}
 }
 
-// TestFailedSyncLeavesNothing: what is not on the disk does not get its name.
-func TestFailedSyncLeavesNothing(t *testing.T) {
+func TestFailedSyncLeavesNoFile(t *testing.T) {
 	syncFile = func(*os.File) error { return os.ErrDeadlineExceeded }
 	defer func() { syncFile = (*os.File).Sync }()
 	dir := t.TempDir()

@@ -28,7 +28,7 @@ func TestMayReach(t *testing.T) {
 	host := mustParsePrefixes("203.0.113.5/24", "198.51.100.7/32", "2001:db8::5/64")
 	for _, tt := range []struct {
 		to       string
-		bare     bool // without allowance
+		bare     bool // without an allowed network
 		allowed  string
 		allowing bool // with it
 	}{
@@ -68,7 +68,7 @@ func TestMayReach(t *testing.T) {
 		{"::ffff:127.0.0.1", false, "0.0.0.0/0", false},
 		{"::1", false, "::/0", false},
 		{"0.0.0.0", false, "0.0.0.0/0", false},
-		{"198.18.0.1", false, "0.0.0.0/0", false}, // what WireGuard in the guest sends to
+		{"198.18.0.1", false, "0.0.0.0/0", false}, // the guest's virtual mesh addresses
 		{"224.0.0.251", false, "0.0.0.0/0", false},
 		{"255.255.255.255", false, "0.0.0.0/0", false},
 	} {
@@ -85,8 +85,8 @@ func TestMayReach(t *testing.T) {
 	}
 }
 
-// tenant is a guest of a host that is at 203.0.113.5/24, in a network namespace
-// with a machine on the same wire. Whatever there is at an address echoes.
+// tenant is a guest of a host at 203.0.113.5/24, in a network namespace with one LAN neighbour.
+// Every address echoes.
 type tenant struct {
 	*network
 	t     *testing.T
@@ -101,9 +101,9 @@ func newTenant(t *testing.T, allowed ...string) *tenant {
 	lan := wgtest.NewNamespace(t, "lan")
 	wgtest.Link(x.ns, "eth0", "203.0.113.5/24", lan, "eth0", "203.0.113.9/24")
 	x.ns.Run("ip", "route", "add", "default", "via", "203.0.113.9")
-	// The machine on the wire is every address beyond it, too.
+	// The neighbour also answers for every address beyond the LAN.
 	lan.Run("ip", "route", "add", "local", "default", "dev", "lo")
-	// An address that is the host's by a route alone.
+	// An address that belongs to the host only through a route.
 	x.ns.Run("ip", "route", "add", "local", "93.184.216.0/24", "dev", "lo")
 	listen(t, x.ns)
 	listen(t, lan)
@@ -160,8 +160,7 @@ func listen(t *testing.T, ns *wgtest.Namespace) {
 	}
 }
 
-// reaches says whether the guest gets an answer at an address. What it may not
-// reach is refused at once.
+// reaches reports whether the guest gets an answer from an address. Blocked addresses fail at once.
 func (x *tenant) reaches(address string) bool {
 	x.t.Helper()
 	ctx, cancel := context.WithTimeout(x.t.Context(), 20*time.Second)
@@ -193,8 +192,7 @@ func (x *tenant) mustNotReach(addresses ...string) {
 	}
 }
 
-// TestGuestReachesNoHost: the host's addresses, and so its API, metrics and all
-// else that listens there.
+// This protects the API, the metrics and everything else that listens on the host.
 func TestGuestReachesNoHost(t *testing.T) {
 	x := newTenant(t)
 	x.mustNotReach("203.0.113.5", "93.184.216.34")
@@ -215,8 +213,7 @@ func TestGuestReachesNoMesh(t *testing.T) {
 	newTenant(t).mustNotReach("10.128.0.53", "10.200.3.4", "198.18.0.1")
 }
 
-// TestOperatorAllows: what is allowed is reached, and nothing beside it.
-func TestOperatorAllows(t *testing.T) {
+func TestGuestReachesOnlyAllowedNetworks(t *testing.T) {
 	x := newTenant(t, "203.0.113.9/32", "169.254.169.254/32")
 	if !x.reaches("203.0.113.9") || !x.reaches("169.254.169.254") {
 		t.Error("what is allowed is not reached")
@@ -224,8 +221,8 @@ func TestOperatorAllows(t *testing.T) {
 	x.mustNotReach("203.0.113.5", "192.168.1.1", "169.254.169.253")
 }
 
-// syn sends the guest's first packet to an address by hand: a kernel would not
-// send one to itself. It returns the flags of the answer.
+// syn sends a handmade SYN, because a kernel would not send one to its own address. It returns the
+// flags of the answer.
 func syn(t *testing.T, n *network, to string) header.TCPFlags {
 	t.Helper()
 	host, nic := net.Pipe()
@@ -274,7 +271,7 @@ func syn(t *testing.T, n *network, to string) header.TCPFlags {
 	}
 }
 
-// answerARP says that the guest is who is asked for.
+// answerARP answers an ARP request as the guest.
 func answerARP(nic net.Conn, question header.ARP) error {
 	reply := make([]byte, 14+28)
 	header.Ethernet(reply).Encode(&header.EthernetFields{SrcAddr: tcpip.LinkAddress(guestMAC[:]), DstAddr: tcpip.LinkAddress(question.HardwareAddressSender()), Type: header.ARPProtocolNumber})
@@ -289,8 +286,7 @@ func answerARP(nic net.Conn, question header.ARP) error {
 	return err
 }
 
-// TestGuestReachesNoOtherGuest: every guest has the same address, on a network of
-// its own; to name another's leads nowhere, whatever the host has there.
+// Every guest has the same address, on its own network.
 func TestGuestReachesNoOtherGuest(t *testing.T) {
 	x := newTenant(t)
 	x.ns.Run("ip", "address", "add", guest.Address+"/32", "dev", "lo")
@@ -326,7 +322,7 @@ func TestGuestReachesNoOtherGuest(t *testing.T) {
 	}
 }
 
-// TestGuestReachesNoLoopback: neither with a packet made by hand, nor allowed.
+// Neither a handmade packet nor an allowed network reaches it.
 func TestGuestReachesNoLoopback(t *testing.T) {
 	x := newTenant(t, "0.0.0.0/0")
 	if !x.reaches("203.0.113.9") {
@@ -345,8 +341,7 @@ func TestGuestReachesNoLoopback(t *testing.T) {
 	}
 }
 
-// TestGuestDatagramsAreJudged: UDP as TCP.
-func TestGuestDatagramsAreJudged(t *testing.T) {
+func TestEgressRulesApplyToUDP(t *testing.T) {
 	n, s := guestStack(t, forwardLimits{tcp: 1, udp: 8, udpIdle: time.Minute}, echoes(t))
 	defer n.close()
 	for address, want := range map[string]bool{"8.8.8.8": true, "192.168.1.1": false, "169.254.169.254": false, "198.18.0.1": false} {

@@ -12,8 +12,8 @@ import (
 	"github.com/formthefog/formation/fogvm/guest"
 )
 
-// The reasons that shims give, of this version and of earlier ones, have causes.
-func TestEndsHaveCauses(t *testing.T) {
+// This covers the reasons of this version's shims and of older ones.
+func TestShimReasonsMapToCauses(t *testing.T) {
 	killed := exec.Command("sh", "-c", "kill -9 $$").Run()
 	failed := exec.Command("sh", "-c", "exit 3").Run()
 	for reason, want := range map[string]Cause{
@@ -35,8 +35,7 @@ func TestEndsHaveCauses(t *testing.T) {
 	}
 }
 
-// Whoever asks is told when a VM starts, ends by itself and is started again.
-func TestEventsAreTold(t *testing.T) {
+func TestStartsAndFailuresEmitEvents(t *testing.T) {
 	events, fake := make(chan Event, 16), &Fake{}
 	m, err := New(Config{Dir: t.TempDir(), Driver: DriverFake, Fake: fake, Backoff: time.Millisecond, Logger: slog.New(slog.DiscardHandler),
 		Told: func(e Event) { events <- e }})
@@ -102,8 +101,8 @@ func TestEventsAreTold(t *testing.T) {
 	next(Began, "")
 }
 
-// A guest that was up and boots again by its own wish does so under the same shim.
-func TestRebootsAreTold(t *testing.T) {
+// A guest that reboots itself stays under the same shim.
+func TestRebootsEmitEvents(t *testing.T) {
 	var told []EventKind
 	m, err := New(Config{Dir: t.TempDir(), Driver: DriverFake, Fake: &Fake{}, Logger: slog.New(slog.DiscardHandler),
 		Told: func(e Event) { told = append(told, e.What) }})

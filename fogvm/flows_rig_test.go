@@ -14,8 +14,8 @@ import (
 	"time"
 )
 
-// tableHost is a Manager whose VM keeps a table in its volumes. The Manager does not Run: the
-// test takes its steps, so they have the same order each time.
+// tableHost is a Manager whose VM keeps a table in its volumes. Instead of calling Run, the test
+// drives the steps, so their order is deterministic.
 type tableHost struct {
 	*Manager
 	t       *testing.T
@@ -33,7 +33,7 @@ func newTableHost(t *testing.T, dir string) *tableHost {
 	h.boot(dir)
 	h.must(h.converge())
 	h.must(writeRows(filepath.Join(dir, h.vm.ID, diskFile), 2))
-	for _, n := range []int{3, 4, 8} { // a small change upon a large one, and the reverse
+	for _, n := range []int{3, 4, 8} { // a small change after a large one, and the reverse
 		h.insert(n)
 		h.must(h.TakeCheckpoint(t.Context(), h.vm.ID, "rows-"+strconv.Itoa(n), ""))
 	}
@@ -57,7 +57,7 @@ func (h *tableHost) boot(dir string) {
 	h.Manager = m
 }
 
-// converge has h.vm run, and no other VM.
+// converge makes h.vm the only running VM.
 func (h *tableHost) converge() error {
 	h.must(h.Sync(h.t.Context(), []VM{h.vm}))
 	for _, s := range h.List() {
@@ -103,7 +103,7 @@ func writeRows(disk string, n int) error {
 	return errors.Join(err, f.Close())
 }
 
-// rows counts those of a disk. It fails for a table that mixes two moments.
+// rows counts the rows on a disk. It fails if the table is inconsistent.
 func (h *tableHost) rows(disk string) (n int) {
 	h.t.Helper()
 	f, err := os.Open(disk)
@@ -137,7 +137,7 @@ func (h *tableHost) checkpointRows() map[string]int {
 	return out
 }
 
-// noLeftovers fails for a partial copy of a disk.
+// noLeftovers fails if a partial copy of a disk remains.
 func (h *tableHost) noLeftovers() {
 	h.t.Helper()
 	h.must(filepath.WalkDir(filepath.Join(h.cfg.Dir, volumesDir), func(path string, _ fs.DirEntry, err error) error {
@@ -150,8 +150,8 @@ func (h *tableHost) noLeftovers() {
 	}))
 }
 
-// smallDisk mounts a file system. fill takes all its blocks and inodes, so that no folder can be
-// made either, as on a full ext4. empty gives them back.
+// smallDisk mounts a file system. fill uses up all blocks and inodes, so that even mkdir fails, as
+// on a full ext4. empty frees them.
 func smallDisk(t *testing.T) (dir string, fill, empty func() error) {
 	root := t.TempDir()
 	if err := syscall.Mount("tmpfs", root, "tmpfs", 0, "size=2m,nr_inodes=80,mode=0700"); err != nil {
@@ -179,7 +179,7 @@ func smallDisk(t *testing.T) (dir string, fill, empty func() error) {
 	return filepath.Join(root, "vms"), fill, func() error { return os.RemoveAll(ballast) }
 }
 
-// eachStep calls at before flow, and at each moment and each sync of it.
+// eachStep calls at before flow, and at each of its crash points and syncs.
 func eachStep(flow func() error, at func(n int, what string)) error {
 	n, inside, sync := 0, false, syncFile
 	crashPoint = func(what string) {
@@ -198,7 +198,7 @@ func eachStep(flow func() error, at func(n int, what string)) error {
 	return flow()
 }
 
-// tempInMemory has the folders of subtests made where thousands of syncs cost nothing.
+// tempInMemory puts the folders of subtests in memory, where thousands of syncs cost nothing.
 func tempInMemory(t *testing.T) {
 	if free, err := freeBytes("/dev/shm"); err == nil && free > 32<<20 {
 		t.Setenv("TMPDIR", "/dev/shm")

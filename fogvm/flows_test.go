@@ -22,7 +22,7 @@ type flow struct {
 	name    string
 	prepare func(*tableHost)
 	run     func(*tableHost) error
-	done    error            // what run may answer the second time
+	done    error            // an error that run may return the second time
 	rows    int              // of the volumes afterwards
 	kept    []int            // the different numbers of rows that checkpoints have afterwards
 	check   func(*tableHost) // anything else
@@ -96,7 +96,7 @@ var flows = []flow{
 		prepare: func(h *tableHost) { h.vm.Run = false; h.must(h.converge()) }},
 	removal("rows-3", 4, 8), removal("rows-4", 3, 8), removal("rows-8", 3, 4),
 	{name: "checkpoint restore", run: func(h *tableHost) error { return h.restore("rows-4") }, rows: 4, kept: []int{3, 4, 8, 9}},
-	// A release goes on without its checkpoint on a full disk, so rows-9 is made before.
+	// On a full disk a release proceeds without its checkpoint, so make rows-9 first.
 	{name: "release or commit", rows: 9, kept: []int{3, 4, 8, 9}, check: firstDiskIsBack,
 		prepare: func(h *tableHost) {
 			h.must(takeNine(h))
@@ -131,8 +131,8 @@ func (f flow) host(t *testing.T, dir string) *tableHost {
 	return h
 }
 
-// recovers: after a fault the VM starts with the rows that it had or was to have, and the flow
-// can be finished.
+// recovers checks that after a fault the VM starts with its old or new rows, and the flow can
+// finish.
 func (f flow) recovers(h *tableHost, had int) {
 	h.noLeftovers()
 	h.must(h.converge())
@@ -189,7 +189,7 @@ func TestFlowsSurviveAKillAtEachStep(t *testing.T) {
 	}
 }
 
-// The host's disk becomes full at one step. The flow succeeds, or says that room is missing.
+// The flow succeeds, or reports the lack of space.
 func TestFlowsSurviveAFullDiskAtEachStep(t *testing.T) {
 	tempInMemory(t)
 	for _, f := range flows {
@@ -246,7 +246,7 @@ func TestBackupOfACheckpointThatIsDeletedMeanwhile(t *testing.T) {
 }
 
 // The owner deletes the instance of an interrupted form restore --deleted, and tries again.
-func TestVolumesOutliveADeletedHeir(t *testing.T) {
+func TestVolumesSurviveDeletionOfTheTransferTarget(t *testing.T) {
 	h := newTableHost(t, t.TempDir())
 	for _, heir := range []string{"new-0", "newer-0"} {
 		h.replace(heir)

@@ -37,7 +37,7 @@ func (n *nicWriter) DeliverNetworkPacket(_ tcpip.NetworkProtocolNumber, pkt *sta
 	frame := pkt.ToView().AsSlice()
 	n.mu.Lock()
 	defer n.mu.Unlock()
-	// The wire's end is the test's.
+	// The test closes the connection when it ends.
 	_, _ = n.w.Write(append(binary.BigEndian.AppendUint32(nil, uint32(len(frame))), frame...))
 }
 
@@ -59,7 +59,7 @@ func guestStack(t *testing.T, limits forwardLimits, outside map[string]string) (
 	return n, guestOn(t, n)
 }
 
-// noHost: the tests' machine may have any address.
+// noHost hides the host's addresses, which could be anything.
 func noHost() ([]netip.Prefix, error) { return nil, nil }
 
 // guestOn is the TCP/IP stack of a guest on n.
@@ -98,7 +98,7 @@ func guestOn(t *testing.T, n *network) *stack.Stack {
 		for {
 			select {
 			case p := <-queue:
-				// The stack goes on when its wire is cut.
+				// The stack keeps running when its connection closes.
 				_, _ = nic.Write(p)
 			case <-over:
 				return
@@ -178,8 +178,7 @@ func echoes(t *testing.T) map[string]string {
 	return map[string]string{"udp": datagrams.LocalAddr().String(), "tcp": listener.Addr().String()}
 }
 
-// somewhere is an address of the documentation's network: nothing leaves the
-// host for it.
+// somewhere returns an address in the documentation range, so no packet leaves the host.
 func somewhere(port uint16) tcpip.FullAddress {
 	return tcpip.FullAddress{NIC: nicID, Addr: tcpip.AddrFrom4([4]byte{192, 0, 2, 7}), Port: port}
 }
@@ -196,8 +195,7 @@ func echoed(c net.Conn, wait time.Duration) bool {
 	return err == nil && string(buf) == "ping"
 }
 
-// TestUDPFlowsAreBounded: what goes beyond the limit is dropped until an older
-// flow has been idle, and those that are in use stay.
+// Flows above the limit are dropped until an older flow is idle. Active flows stay.
 func TestUDPFlowsAreBounded(t *testing.T) {
 	n, s := guestStack(t, forwardLimits{tcp: 1, udp: 3, udpIdle: time.Second}, echoes(t))
 	defer n.close()
@@ -227,7 +225,6 @@ func TestUDPFlowsAreBounded(t *testing.T) {
 	})
 }
 
-// TestTCPConnectionsAreBounded: one over the limit is refused until another ends.
 func TestTCPConnectionsAreBounded(t *testing.T) {
 	n, s := guestStack(t, forwardLimits{tcp: 2, udp: 1, udpIdle: time.Second}, echoes(t))
 	defer n.close()
@@ -269,8 +266,7 @@ func TestTCPConnectionsAreBounded(t *testing.T) {
 	})
 }
 
-// TestNetworkCloses: nothing of a network is left after it, whatever is open.
-func TestNetworkCloses(t *testing.T) {
+func TestClosingTheNetworkLeavesNothing(t *testing.T) {
 	outside := echoes(t)
 	before := runtime.NumGoroutine()
 	for range 3 {
@@ -305,9 +301,7 @@ func TestNetworkCloses(t *testing.T) {
 	eventually(t, 10*time.Second, "no goroutine left", func() bool { return runtime.NumGoroutine() <= before })
 }
 
-// TestHalfOpenCloses: a guest that opens a connection and says nothing more does
-// not keep its network.
-func TestHalfOpenCloses(t *testing.T) {
+func TestHalfOpenConnectionDoesNotBlockClose(t *testing.T) {
 	n, err := newNetwork(forwardLimits{tcp: 2, udp: 1, udpIdle: time.Hour}, nil, slog.New(slog.DiscardHandler))
 	if err != nil {
 		t.Fatal(err)

@@ -45,8 +45,7 @@ func TestOnlyLargerDisksNeedNoRestart(t *testing.T) {
 	}
 }
 
-// TestDisksGrowWhileTheGuestRuns: the guest can use the room at once, and checkpoints from
-// before and after the growth are whole.
+// The guest can use the space at once, and checkpoints from before and after are intact.
 func TestDisksGrowWhileTheGuestRuns(t *testing.T) {
 	r := qemuRig(t)
 	vm := withVolume(r.vm, 64<<20)

@@ -75,7 +75,7 @@ func eventually(t testing.TB, limit time.Duration, what string, cond func() bool
 type rig struct {
 	cfg Config
 	vm  VM // a VM that becomes ready, listening on port 8080
-	// patience is how long a boot may take.
+	// patience limits a boot.
 	patience time.Duration
 	real     bool
 }
@@ -178,7 +178,7 @@ func runManager(t testing.TB, m *Manager) *managed {
 	return x
 }
 
-// end stops the Manager as a crash or upgrade of formd would: VMs go on.
+// end stops the Manager as a crash or upgrade of formd would: VMs keep running.
 func (x *managed) end(t testing.TB) {
 	x.stop()
 	if x.done == nil {

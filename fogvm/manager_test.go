@@ -26,8 +26,7 @@ func TestDeadVMIsRelaunchedWithBackoff(t *testing.T) {
 	}
 }
 
-// Why a VM ended is shown until it has come up again, and not beyond.
-func TestCauseIsShownWhileItStartsAgain(t *testing.T) {
+func TestFailureIsShownUntilTheVMRunsAgain(t *testing.T) {
 	r := fakeRig(t)
 	starts := 0
 	r.cfg.Fake.Script = func(VM) FakeRun {
@@ -82,9 +81,9 @@ func TestInvalidVMDoesNotHinderOthers(t *testing.T) {
 	}
 }
 
-// TestFaultyWishLeavesTheVMAlone: an owner's slip must not cost the disk, in this
-// Manager or the next, and must not stand in the way of stopping or deleting.
-func TestFaultyWishLeavesTheVMAlone(t *testing.T) {
+// An owner's mistake must not lose the disk, in this Manager or the next, nor prevent a stop or
+// deletion.
+func TestInvalidUpdateLeavesTheVMAlone(t *testing.T) {
 	r := fakeRig(t)
 	m := r.manage(t)
 	m.sync(t, r.vm)
@@ -132,8 +131,7 @@ func TestUnhealthyVMStaysUp(t *testing.T) {
 	}
 }
 
-// TestAdoptedVMsAreLeftAloneUntilTheFirstSync: a formd that has not yet loaded
-// its state must not stop what runs.
+// A formd that has not loaded its state yet must not stop running VMs.
 func TestAdoptedVMsAreLeftAloneUntilTheFirstSync(t *testing.T) {
 	r := fakeRig(t)
 	m := r.manage(t)
@@ -181,8 +179,7 @@ func TestNewRefuses(t *testing.T) {
 	}
 }
 
-// TestConverges: after any sequence of wishes, crashes and Manager restarts, the
-// last wish is what runs.
+// After any sequence of Syncs, crashes and Manager restarts, the VMs match the last Sync.
 func TestConverges(t *testing.T) {
 	rapid.Check(t, func(rt *rapid.T) {
 		dir, err := os.MkdirTemp(t.TempDir(), "")

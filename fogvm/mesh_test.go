@@ -26,11 +26,11 @@ import (
 
 func addrPort(s string) netip.AddrPort { return netip.MustParseAddrPort(s) }
 
-// remoteN is the n-th of some real addresses.
+// remoteN returns the n-th real address.
 func remoteN(n int) netip.AddrPort { return addrPort(fmt.Sprintf("[2001:db8::%x]:7", n+1)) }
 
-// A virtual address means one real one as long as it is in use; the table is a
-// list of the latest with those that are told of never left out.
+// A virtual address keeps its peer while it is in use. The table has the pinned peers and the most
+// recent others.
 func TestVirtualAddresses(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		v := addressTable{limit: 4}
@@ -79,7 +79,7 @@ func TestVirtualAddresses(t *testing.T) {
 	})
 }
 
-func TestVirtualAddressesForStrangersEnd(t *testing.T) {
+func TestVirtualAddressesOfUnknownSendersAreEvicted(t *testing.T) {
 	v := addressTable{limit: 2}
 	v.pinOnly([]netip.AddrPort{remoteN(0), remoteN(1)})
 	if _, ok := v.virtualAddress(remoteN(2)); ok {
@@ -109,7 +109,7 @@ func fromGuest(payload string, to netip.AddrPort) []byte {
 	return resum(frame)
 }
 
-// resum makes the checksums of a frame right.
+// resum corrects the checksums of a frame.
 func resum(frame []byte) []byte {
 	ip := header.IPv4(frame[header.EthernetMinimumSize:])
 	ip.SetChecksum(0)
@@ -128,7 +128,7 @@ func TestOnlyWholeDatagramsOfTheMesh(t *testing.T) {
 	for _, tt := range []struct {
 		name   string
 		change func(f []byte) []byte
-		mesh   bool // it is kept from the network's stack
+		mesh   bool // the mesh intercepts it
 		ok     bool
 	}{
 		{"as it is", func(f []byte) []byte { return f }, true, true},
@@ -199,7 +199,6 @@ func newMeshRig(t *testing.T) *meshRig {
 	return &meshRig{t, s, c}
 }
 
-// formd connects as formd does.
 func (r *meshRig) formd() *MeshPort {
 	r.t.Helper()
 	ours, theirs := net.Pipe()
@@ -221,7 +220,7 @@ func (r *meshRig) formd() *MeshPort {
 	return NewMeshPort(c)
 }
 
-// hears expects a datagram at the guest and returns from where it comes.
+// hears expects a datagram at the guest and returns its sender.
 func (r *meshRig) hears(want string) net.Addr {
 	r.t.Helper()
 	if err := r.guest.SetReadDeadline(time.Now().Add(time.Minute)); err != nil {
@@ -243,8 +242,8 @@ func receives(t *testing.T, p *MeshPort, want string, to netip.AddrPort) {
 	}
 }
 
-// A stranger's datagram gives it an address, at which the guest answers; peers
-// have one before. The shim outlives formd, and so do the addresses.
+// An unknown sender gets a virtual address at which the guest can answer; announced peers have one
+// already. The addresses outlive formd.
 func TestDatagramsOfTheMesh(t *testing.T) {
 	r := newMeshRig(t)
 	port := r.formd()
@@ -269,12 +268,12 @@ func TestDatagramsOfTheMesh(t *testing.T) {
 		t.Fatal(err, told)
 	}
 	receives(t, port, "peer", host)
-	// Nothing of this is for nobody, or from a port that is not WireGuard's.
+	// Datagrams to an unknown address, or from another port than WireGuard's, are dropped.
 	if _, err := r.guest.WriteTo([]byte("lost"), net.UDPAddrFromAddrPort(nthVirtualAddress(100))); err != nil {
 		t.Fatal(err)
 	}
 
-	next := r.formd() // an upgrade; the one before hears its end
+	next := r.formd() // an upgrade, which closes the previous connection
 	if _, _, err := port.Receive(); err == nil {
 		t.Error("two have the guest's datagrams")
 	}
@@ -298,8 +297,7 @@ func TestDatagramsOfTheMesh(t *testing.T) {
 	r.hears(largest)
 }
 
-// A formd that takes nothing holds up nobody: neither the guest, nor who is there
-// after it.
+// A formd that does not read blocks neither the guest nor the next formd.
 func TestDatagramsOfTheMeshAreDropped(t *testing.T) {
 	r := newMeshRig(t)
 	r.formd()
@@ -331,7 +329,7 @@ func FuzzMeshDatagram(f *testing.F) {
 	})
 }
 
-// FuzzMeshFrame: whatever arrives is refused, or is what a MeshPort writes.
+// Every accepted frame is one that a MeshPort would write.
 func FuzzMeshFrame(f *testing.F) {
 	var b bytes.Buffer
 	p := NewMeshPort(pipeTo{&b})

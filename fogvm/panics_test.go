@@ -9,15 +9,15 @@ import (
 	"github.com/formthefog/formation/p2p/panics"
 )
 
-// TestFaultInAShimEndsOneRequest: the shim owns a machine, which would end with it.
-func TestFaultInAShimEndsOneRequest(t *testing.T) {
+// If the shim crashed, its VM would end too.
+func TestPanicInAShimEndsOnlyOneRequest(t *testing.T) {
 	before := panics.Counts()[panics.Stream]
 	dir := t.TempDir()
 	l, err := listenIn(dir, shimSocket)
 	if err != nil {
 		t.Fatal(err)
 	}
-	// A network without a stack panics when somebody dials.
+	// A network without a stack panics on a dial.
 	s := &shim{log: slog.New(slog.DiscardHandler), watchers: map[chan struct{}]struct{}{}, ended: make(chan struct{}), net: &network{}}
 	ctx, cancel := context.WithCancel(t.Context())
 	served := make(chan struct{})

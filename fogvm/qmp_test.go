@@ -12,8 +12,8 @@ import (
 	"time"
 )
 
-// TestQMP: events between replies, an error, a late reply to a command that was
-// given up, and the end of QEMU.
+// This covers events between replies, an error, a late reply to a cancelled command, and QEMU's
+// exit.
 func TestQMP(t *testing.T) {
 	ours, theirs := net.Pipe()
 	heard := make(chan string, 4)
@@ -77,7 +77,7 @@ func TestQMP(t *testing.T) {
 	}
 }
 
-// said is a connection on which a hostile QEMU, or guest in it, has said all it says.
+// said is a connection with the complete output of a hostile QEMU.
 type said struct {
 	net.Conn
 	r *bytes.Reader
@@ -85,7 +85,7 @@ type said struct {
 
 func (s said) Read(b []byte) (int, error) { return s.r.Read(b) }
 
-// FuzzQMP: whatever QEMU says, reading it ends, and so does every command that waits.
+// For any output of QEMU, the reader ends, and so does every waiting command.
 func FuzzQMP(f *testing.F) {
 	f.Add([]byte("{\"QMP\":{}}\n{\"return\":{},\"id\":1}\n{\"event\":\"SHUTDOWN\",\"data\":{\"reason\":\"guest-reset\"},\"timestamp\":{\"seconds\":1}}\n"))
 	f.Add([]byte("{\"error\":{\"class\":\"GenericError\",\"desc\":\"no\"},\"id\":1}\n{\"return\":{},\"id\":1}\n"))

@@ -20,8 +20,8 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// badShimVerb makes this test binary a shim that holds its run directory and is
-// of no use: "mute" takes no connection, "stubborn" answers and does not stop.
+// badShimVerb makes this test binary a broken shim: "mute" accepts no connection, and "stubborn"
+// answers but does not stop.
 const badShimVerb = "fogvm-test-bad-shim"
 
 func runBadShim(kind, dir string) error {
@@ -53,7 +53,7 @@ func holdFolder(dir string) (net.Listener, error) {
 	return listenIn(dir, shimSocket)
 }
 
-// answerAll says yes to every request and does nothing.
+// answerAll acknowledges every request and does nothing.
 func answerAll(l net.Listener) {
 	for {
 		c, err := l.Accept()
@@ -109,7 +109,7 @@ func killed(t *testing.T, dir string, exited <-chan error) {
 	}
 }
 
-// TestMuteShimIsKilled: in the end, and not by who has no time to ask twice.
+// A caller without the time for two attempts does not kill it.
 func TestMuteShimIsKilled(t *testing.T) {
 	q := quickShims(t, 200*time.Millisecond)
 	t.Run("adopt", func(t *testing.T) {
@@ -159,8 +159,7 @@ func TestStubbornShimIsKilledAfterItsTime(t *testing.T) {
 	killed(t, dir, exited)
 }
 
-// TestLateShimIsAdopted: a shim that listens only a while after it took its lock
-// is asked again.
+// The shim starts listening some time after it has taken its lock.
 func TestLateShimIsAdopted(t *testing.T) {
 	q := quickShims(t, 5*time.Second)
 	dir := t.TempDir()
@@ -187,9 +186,8 @@ func TestLateShimIsAdopted(t *testing.T) {
 	(<-late).Close()
 }
 
-// TestUncertainShim: what cannot be looked at is not taken for dead, and nothing
-// is killed or cleaned for this process's own lack of descriptors.
-func TestUncertainShim(t *testing.T) {
+// A shim that cannot be checked does not count as dead. Our own lack of descriptors kills nothing.
+func TestUncheckableShimIsNotKilled(t *testing.T) {
 	file := filepath.Join(t.TempDir(), "file")
 	if err := os.WriteFile(file, nil, 0o600); err != nil {
 		t.Fatal(err)
@@ -244,16 +242,14 @@ func TestShimServesAfterAcceptFailed(t *testing.T) {
 	<-served
 }
 
-// TestRefusedStreamIsNoConnection: whoever opens a stream closes what he got, if
-// it is not nil. A nil pointer inside the interface is not nil, and closing it
-// ended formd.
-func TestRefusedStreamIsNoConnection(t *testing.T) {
+// Callers close any non-nil connection. A nil pointer inside the interface would crash formd.
+func TestRefusedStreamReturnsNilConn(t *testing.T) {
 	dir := t.TempDir()
 	l, err := listenIn(dir, shimSocket)
 	if err != nil {
 		t.Fatal(err)
 	}
-	// A shim whose machine does not run refuses all that leads into the guest.
+	// Without a running VM, a shim refuses every stream into the guest.
 	s := &shim{log: slog.New(slog.DiscardHandler), watchers: map[chan struct{}]struct{}{}, ended: make(chan struct{})}
 	ctx, cancel := context.WithCancel(t.Context())
 	served := make(chan struct{})
@@ -274,12 +270,11 @@ func TestRefusedStreamIsNoConnection(t *testing.T) {
 	}
 }
 
-// A copy of a VM's folder, as a backup that is started beside the original, names the
-// processes of the original. They live on.
+// A copy of a run directory, such as a restored backup, names the processes of the original.
 func TestCopyLeavesTheOriginalRunning(t *testing.T) {
 	for _, c := range []struct {
 		what string
-		shim int // whom the state file names
+		shim int // the PID in the state file
 		ends bool
 	}{{"its shim lives", os.Getpid(), false}, {"its shim is dead", os.Getpid() + 1, true}} {
 		dir := t.TempDir()

@@ -12,13 +12,13 @@ import (
 	"time"
 )
 
-// A stop with a last copy pauses the guest before QEMU ends, whether or not the guest ends by
-// itself. A QEMU that cannot stay after its guest ends as it always did.
-func TestStopWithALastCopy(t *testing.T) {
+// The shim pauses the guest before QEMU ends, whether or not the guest shuts down. A QEMU that
+// cannot stay after the shutdown exits as usual.
+func TestStopWithAFinalCopy(t *testing.T) {
 	const ended = `{"event":"SHUTDOWN","data":{"guest":true,"reason":"guest-shutdown"},"timestamp":{"seconds":1,"microseconds":2}}`
 	for _, c := range []struct {
 		name    string
-		replies map[string][]string // what QEMU says beside its reply; no reply: an error
+		replies map[string][]string // QEMU's events besides its reply; a missing command fails
 		want    []string            // commands
 		problem string              // of the copy
 	}{

@@ -19,7 +19,7 @@ import (
 // VM's lease until it is killed.
 const renewerVerb = "fogvm-test-renewer"
 
-// shortLease is what it renews.
+// shortLease is the length of each renewal.
 const shortLease = 700 * time.Millisecond
 
 func runRenewer(dir string) error {
@@ -60,8 +60,8 @@ type ticker struct {
 	inst *shimHandle
 }
 
-// newTicker prepares the VM's directory. Its QEMU is a script that takes from the
-// real command line what the shim needs: the monitor, the console and -S.
+// newTicker prepares the VM's directory. Its QEMU is a script that keeps only the monitor, the
+// console and -S from the real command line.
 func newTicker(t *testing.T) *ticker {
 	if _, err := exec.LookPath("qemu-system-x86_64"); err != nil {
 		t.Skip("no qemu-system-x86_64 on this machine")
@@ -102,7 +102,6 @@ exec qemu-system-x86_64 -name guest=web-0 -nodefaults -no-user-config -display n
 	return k
 }
 
-// ticks is how often the VM has ticked.
 func (k *ticker) ticks() int {
 	b, err := os.ReadFile(filepath.Join(k.dir, consoleLog))
 	if err != nil && !os.IsNotExist(err) {
@@ -126,8 +125,8 @@ func (k *ticker) goesOn() {
 	eventually(k.t, 20*time.Second, "the VM runs", func() bool { return k.ticks() > n })
 }
 
-// endsBy waits until the VM has not ticked for a while, and demands that its last
-// tick came by then, give or take what pausing may take.
+// endsBy waits until the VM stops ticking, and checks that its last tick came by until, plus the
+// time that a pause may take.
 func (k *ticker) endsBy(until time.Duration) {
 	k.t.Helper()
 	n, last := k.ticks(), boottime.Now()
@@ -147,9 +146,8 @@ func (k *ticker) endsBy(until time.Duration) {
 	}
 }
 
-// TestLeaseIsEnforced: a real VM starts paused, runs while its lease lasts, pauses
-// at its end, goes on when it is renewed, and pauses also when the host has slept
-// past it.
+// A real VM starts paused, runs while its lease lasts, pauses at its end, and resumes after a
+// renewal. It also pauses if the host has slept past the end.
 func TestLeaseIsEnforced(t *testing.T) {
 	k := newTicker(t)
 	ctx := context.Background()
@@ -182,7 +180,7 @@ func TestLeaseIsEnforced(t *testing.T) {
 	until = hold(2 * time.Second)
 	k.goesOn()
 
-	// Asleep: nothing of it executes, and time passes.
+	// Simulate sleep: nothing executes, and time passes.
 	s := k.status()
 	for _, pid := range []int{s.ShimPID, s.PID} {
 		if err := syscall.Kill(pid, syscall.SIGSTOP); err != nil {
@@ -205,8 +203,7 @@ func TestLeaseIsEnforced(t *testing.T) {
 	}
 }
 
-// TestLeaseOutlivesTheDaemon: the daemon that renews the lease is killed, and its
-// VM pauses all the same.
+// The daemon that renews the lease is killed, and the VM still pauses.
 func TestLeaseOutlivesTheDaemon(t *testing.T) {
 	k := newTicker(t)
 	daemon := exec.Command(os.Args[0], renewerVerb, k.dir)
@@ -222,7 +219,7 @@ func TestLeaseOutlivesTheDaemon(t *testing.T) {
 	if err := daemon.Process.Kill(); err != nil {
 		t.Fatal(err)
 	}
-	_ = daemon.Wait() // killed, as it was meant to be
+	_ = daemon.Wait() // killed on purpose
 	k.endsBy(k.status().HeldUntil)
 	if err := k.inst.call(context.Background(), shimRequest{Op: opHold, Until: boottime.Now() + 10*time.Second}); err != nil {
 		t.Fatal(err)
@@ -230,8 +227,7 @@ func TestLeaseOutlivesTheDaemon(t *testing.T) {
 	k.goesOn()
 }
 
-// A machine that QEMU does not pause is killed.
-func TestUnpausableMachineIsKilled(t *testing.T) {
+func TestVMThatCannotPauseIsKilled(t *testing.T) {
 	cmd := exec.Command("sleep", "1000")
 	if err := cmd.Start(); err != nil {
 		t.Fatal(err)
@@ -266,8 +262,7 @@ func TestUnpausableMachineIsKilled(t *testing.T) {
 	<-ended
 }
 
-// The fake driver keeps leases as the real one does.
-func TestFakeKeepsLeases(t *testing.T) {
+func TestFakeEnforcesLeases(t *testing.T) {
 	r := fakeRig(t)
 	r.vm.Fenced = true
 	m := r.manage(t)

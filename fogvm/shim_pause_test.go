@@ -16,16 +16,15 @@ import (
 	"github.com/formthefog/formation/fogvm/guest"
 )
 
-// What QEMU 7.2 says when a write finds no room.
+// The events of QEMU 7.2 when a write finds no space.
 const (
 	noSpace = `{"timestamp":{"seconds":1,"microseconds":2},"event":"BLOCK_IO_ERROR","data":{"device":"","nospace":true,"node-name":"disk","reason":"No space left on device","operation":"write","action":"stop"}}`
 	stopped = `{"timestamp":{"seconds":1,"microseconds":3},"event":"STOP"}`
 	resumed = `{"timestamp":{"seconds":1,"microseconds":4},"event":"RESUME"}`
 )
 
-// TestPausedMachineIsResumed: a paused machine is tried again and again, and
-// shows why it is paused until it has run on.
-func TestPausedMachineIsResumed(t *testing.T) {
+// The shim keeps retrying, and shows the reason for the pause until the VM stays running.
+func TestPausedVMIsResumed(t *testing.T) {
 	ours, theirs := net.Pipe()
 	defer theirs.Close()
 	m := &qemuProcess{pauses: make(chan struct{}, 1), checkMayRun: func() error { return nil }}
@@ -117,8 +116,7 @@ func TestPauseIsShown(t *testing.T) {
 	}
 }
 
-// TestVMOnAFullHost: a real VM whose disk the host has no room for waits until
-// there is some, and loses nothing.
+// A real VM waits until the host has space again, and loses nothing.
 func TestVMOnAFullHost(t *testing.T) {
 	r := qemuRig(t)
 	if err := os.MkdirAll(r.cfg.Dir, 0o711); err != nil {
@@ -136,7 +134,7 @@ func TestVMOnAFullHost(t *testing.T) {
 			t.Error(err)
 		}
 	}()
-	// The folder must be of this VM, or the mount point would be deleted.
+	// The folder must belong to this VM, or the Manager would delete the mount point.
 	if err := saveJSONFile(filepath.Join(small, specFile), shimSpec{VM: r.vm}); err != nil {
 		t.Fatal(err)
 	}

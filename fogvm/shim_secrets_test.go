@@ -17,8 +17,8 @@ import (
 	"github.com/formthefog/formation/fogvm/guest"
 )
 
-// toldGuest connects a shim to an agent that says nothing but hello, and returns
-// what the shim tells it, as JSON.
+// toldGuest connects a shim to an agent that only sends hello. It returns the shim's messages as
+// JSON.
 func toldGuest(t *testing.T, s *shim) (told <-chan string) {
 	t.Helper()
 	ours, theirs := net.Pipe()
@@ -93,8 +93,7 @@ func nextOf(t *testing.T, told <-chan string, key string) string {
 
 const hunter = "aHVudGVyMg==" // "hunter2", as it would be in a file of JSON
 
-// A guest that is to have secrets is not configured before it has them, gets them
-// again when it boots again, and they are in no file of the run directory.
+// The guest also gets them again after a reboot, and they are in no file of the run directory.
 func TestSecretsComeBeforeTheConfiguration(t *testing.T) {
 	s := &shim{dir: t.TempDir(), log: testLogger(t), secretsArrived: make(chan struct{})}
 	s.spec = shimSpec{VM: VM{ID: "web-0", AwaitSecrets: true, Secrets: []guest.Secret{{Name: "DB", Value: []byte("hunter2")}}}}
@@ -151,8 +150,7 @@ func TestSecretsComeBeforeTheConfiguration(t *testing.T) {
 	}
 }
 
-// A guest whose secrets never come is ended as one that hangs.
-func TestSecretsThatNeverCome(t *testing.T) {
+func TestBootTimesOutWithoutSecrets(t *testing.T) {
 	cmd := exec.Command("sleep", "1000")
 	if err := cmd.Start(); err != nil {
 		t.Fatal(err)
@@ -167,8 +165,8 @@ func TestSecretsThatNeverCome(t *testing.T) {
 	}
 }
 
-// A VM has the secrets of the last wish that knew them, also when giving them
-// fails or another Manager gave others; a wish that knows none takes none away.
+// A VM has the secrets of the last Sync that included them, even after a failed send or a change of
+// Manager. A Sync with nil secrets removes none.
 func TestSecretsReachTheVM(t *testing.T) {
 	r := fakeRig(t)
 	m := r.manage(t)

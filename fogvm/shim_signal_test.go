@@ -14,7 +14,7 @@ import (
 	"github.com/formthefog/formation/fogvm/guest"
 )
 
-// hostGoesDown does what a host does that shuts down: SIGTERM to everything.
+// hostGoesDown sends SIGTERM to every process, like a host that shuts down.
 func hostGoesDown(t *testing.T, s Status) {
 	t.Helper()
 	if s.PID == 0 || s.ShimPID == 0 {
@@ -27,9 +27,8 @@ func hostGoesDown(t *testing.T, s Status) {
 	}
 }
 
-// TestShimEndsItsMachineOnSIGTERM: QEMU itself does not hear the signal, and the
-// shim goes through its means of ending it. This machine has no agent.
-func TestShimEndsItsMachineOnSIGTERM(t *testing.T) {
+// QEMU ignores the signal, and the shim runs its stop steps. This VM has no agent.
+func TestShimStopsItsVMOnSIGTERM(t *testing.T) {
 	k := newTicker(t)
 	if err := k.inst.q.launchShim(t.Context(), k.dir, nil); err != nil {
 		t.Fatal(err)
@@ -54,7 +53,7 @@ func TestShimEndsItsMachineOnSIGTERM(t *testing.T) {
 	}
 }
 
-// orderlyScript says on the disk that it was told to end.
+// orderlyScript records on the disk that it was asked to stop.
 const orderlyScript = `
 import signal, socket, sys, time
 def end(*_):
@@ -66,10 +65,9 @@ while True:
     time.sleep(1)
 `
 
-// TestGuestEndsInOrderWithItsHost: what the guest has written and not synced is
-// there after, and its application was told. It does not matter whether the host
-// signals every process or asks StopAll first.
-func TestGuestEndsInOrderWithItsHost(t *testing.T) {
+// The app is asked to stop, and unsynced writes survive. This holds whether the host signals every
+// process or calls StopAll first.
+func TestGuestShutsDownGracefullyWithItsHost(t *testing.T) {
 	r := qemuRig(t)
 	r.vm.Guest.Entrypoint = []string{"python3", "-c", orderlyScript}
 	for _, c := range []struct {
@@ -114,9 +112,8 @@ func TestGuestEndsInOrderWithItsHost(t *testing.T) {
 	eventually(t, time.Minute, "the VM is deleted", func() bool { return len(m.List()) == 0 })
 }
 
-// TestStopAllOfNothing: a host without VMs has nothing to stop, and a folder of a
-// VM that has ended is left as it is.
-func TestStopAllOfNothing(t *testing.T) {
+// The folder of a VM that has ended stays unchanged.
+func TestStopAllWithoutRunningVMs(t *testing.T) {
 	dir := t.TempDir()
 	if stopped, err := StopAll(t.Context(), filepath.Join(dir, "nothing"), testLogger(t)); err != nil || stopped != nil {
 		t.Errorf("stopped %q: %v", stopped, err)

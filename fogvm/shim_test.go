@@ -20,8 +20,8 @@ import (
 	"github.com/formthefog/formation/fogvm/guest"
 )
 
-// TestReasonsAreBounded: the guest writes its console, and what the console
-// says becomes a reason in a signed statement of bounded size.
+// The guest controls its console, whose text becomes a reason in a signed statement of limited
+// size.
 func TestReasonsAreBounded(t *testing.T) {
 	s := &shim{dir: t.TempDir(), log: testLogger(t)}
 	s.updateStatus(func(st *Status) { st.Reason = "the guest's kernel panicked: " + strings.Repeat("\x1b[31m", 4000) })
@@ -34,13 +34,12 @@ func TestReasonsAreBounded(t *testing.T) {
 	}
 }
 
-// TestClimb: a rung whose act hangs, as a guest's may, or fails costs its time
-// and no more.
-func TestClimb(t *testing.T) {
+// A stop step that hangs or fails costs no more than its timeout.
+func TestStopStepsEscalate(t *testing.T) {
 	killed := errors.New("killed")
 	for _, c := range []struct {
 		name  string
-		works string // the rung that ends the machine
+		works string // the step that ends the VM
 		want  []string
 		took  time.Duration
 		err   error
@@ -84,8 +83,7 @@ func TestClimb(t *testing.T) {
 	}
 }
 
-// TestBrokenChannel: a guest that breaks its channel and runs on is let go of,
-// and its silence is still waited for while it runs.
+// The shim disconnects from a guest that breaks its channel, and still detects its silence.
 func TestBrokenChannel(t *testing.T) {
 	ours, theirs := net.Pipe()
 	defer theirs.Close()
@@ -107,7 +105,7 @@ func TestBrokenChannel(t *testing.T) {
 		}
 		if _, _, err := guest.ReadFrame(control); err == nil {
 			_ = guest.WriteFrame(control, guest.FrameJSON, []byte(`{"hello":{"version":1}}`))
-			_, _, _ = guest.ReadFrame(control) // what the host sends to whom it has heard
+			_, _, _ = guest.ReadFrame(control) // the host's first message after the hello
 			_, _ = session.Ping()
 		}
 	}()
@@ -131,8 +129,7 @@ func TestBrokenChannel(t *testing.T) {
 	<-done
 }
 
-// A guest that hangs in its boot is ended, one that came up is not.
-func TestHungBootIsEnded(t *testing.T) {
+func TestOnlyAHungBootIsEnded(t *testing.T) {
 	for _, up := range []bool{false, true} {
 		cmd := exec.Command("sleep", "1000")
 		if err := cmd.Start(); err != nil {
@@ -156,12 +153,12 @@ func TestHungBootIsEnded(t *testing.T) {
 	}
 }
 
-// A guest that did not come up is booted again with more time, until the patience is
-// spent; a fenced one, which may be paused, has all of it at once.
+// Each attempt gets more time, up to the total. A fenced VM, which may be paused, gets the total at
+// once.
 func TestAHungBootIsTriedAgain(t *testing.T) {
 	for _, c := range []struct {
 		fenced bool
-		want   []time.Duration // waited for, after each boot
+		want   []time.Duration // the total wait after each boot
 	}{
 		{false, []time.Duration{2, 6, 10}},
 		{true, []time.Duration{10}},

@@ -22,7 +22,7 @@ type poolRig struct {
 	used      map[string]uint64
 	failure   error
 	tries     int
-	endless   bool // a template is never done
+	endless   bool // making a template never finishes
 }
 
 func (r *poolRig) makeTemplate(ctx context.Context, of templateRecipe) (*template, error) {
@@ -44,7 +44,8 @@ func (r *poolRig) hostMemory() (total, available uint64, err error) {
 
 func (r *poolRig) templatesInUse() (map[string]uint64, error) { return r.used, nil }
 
-// recipesNamed makes a recipe of each word. "base" is a base's, all others are of packs.
+// recipesNamed makes a recipe for each word. "base" is a base template; the others are pack
+// templates.
 func recipesNamed(kinds string) (out []templateRecipe) {
 	for _, kind := range strings.Fields(kinds) {
 		r := templateRecipe{key: kind, of: PackTemplate, vm: VM{MemoryBytes: 1 << 30}}
@@ -56,7 +57,7 @@ func recipesNamed(kinds string) (out []templateRecipe) {
 	return out
 }
 
-// after wants those kinds for that long, and checks which templates are there then.
+// after requests the wanted templates for d, and then checks which exist.
 func (r *poolRig) after(d time.Duration, wanted, want string) {
 	r.t.Helper()
 	for end := time.Now().Add(d); time.Now().Before(end); time.Sleep(templateInterval) {
@@ -151,7 +152,7 @@ func TestTemplatePool(t *testing.T) {
 	}
 }
 
-func TestWhichMachinesShareATemplate(t *testing.T) {
+func TestWhichVMsShareATemplate(t *testing.T) {
 	dir := t.TempDir()
 	file := func(name, text string) string {
 		path := filepath.Join(dir, name)

@@ -16,7 +16,7 @@ import (
 	"github.com/formthefog/formation/store/run"
 )
 
-// makeTemplateNow gives the Manager a template for a VM without the wait of its pool.
+// makeTemplateNow gives the Manager a template for a VM without the pool's delay.
 func (x *managed) makeTemplateNow(t *testing.T, vm VM, of Template) *poolEntry {
 	t.Helper()
 	q := x.hyp.(*qemuHypervisor)
@@ -35,7 +35,7 @@ func (x *managed) makeTemplateNow(t *testing.T, vm VM, of Template) *poolEntry {
 	return k
 }
 
-func TestMachinesFromATemplate(t *testing.T) {
+func TestVMsStartFromATemplate(t *testing.T) {
 	r := qemuRig(t)
 	r.cfg.Templates, r.vm.VCPU = "on", 1
 	r.vm.Lowers = slices.Insert(r.vm.Lowers, len(r.vm.Lowers)-1, filepath.Join(filepath.Dir(r.vm.Kernel), "modules.sqfs"))
@@ -52,7 +52,8 @@ func TestMachinesFromATemplate(t *testing.T) {
 		return vm
 	}
 	seen := map[string]string{}
-	// up waits for a machine, and checks that it has the time and nothing of another's.
+	// up waits for a VM, and checks that it has the current time and shares no identity with
+	// another.
 	up := func(t *testing.T, id string, from Template) Status {
 		t.Helper()
 		s := m.await(t, r, id, "ready on the mesh", func(s Status) bool { return ready(s) && s.MeshKey != "" })
@@ -143,7 +144,7 @@ func TestAGuestFromATemplateUsesAllItsMemory(t *testing.T) {
 	m.shellIn(t, "web-0", "dd if=/dev/zero of=/dev/null bs=850M count=1")
 }
 
-func TestAMachineBootsWhenItsTemplateFails(t *testing.T) {
+func TestVMBootsWhenItsTemplateFails(t *testing.T) {
 	r := qemuRig(t)
 	r.cfg.Templates, r.vm.VCPU, r.vm.Guest.Entrypoint, r.vm.Guest.Expose = "on", 1, nil, nil
 	m := r.manage(t)

@@ -58,7 +58,7 @@ func TestDetectAccel(t *testing.T) {
 		want    string
 		try     error
 		accel   string
-		warning string // part of it
+		warning string // a substring
 		fails   bool
 	}{
 		{"auto", nil, "kvm", "", false},
@@ -80,7 +80,7 @@ func TestDetectAccel(t *testing.T) {
 	}
 }
 
-// The probe's ROM runs: here on TCG, which every machine has.
+// The test uses TCG, which every host has.
 func TestProbeROM(t *testing.T) {
 	if _, err := exec.LookPath("qemu-system-x86_64"); err != nil {
 		t.Skip("no QEMU here: scripts/setup.sh installs it")
@@ -214,9 +214,7 @@ func TestFrameFilter(t *testing.T) {
 	}
 }
 
-// TestFilteredNIC: refused frames vanish from the stream and the others arrive
-// whole.
-func TestFilteredNIC(t *testing.T) {
+func TestFilteredNICDropsOnlyRefusedFrames(t *testing.T) {
 	host, guestEnd := net.Pipe()
 	arp := make([]byte, 14+28)
 	copy(arp[6:], guestMAC[:])
@@ -262,7 +260,7 @@ func FuzzFrameAllowed(f *testing.F) {
 	})
 }
 
-func TestLastN(t *testing.T) {
+func TestLastLines(t *testing.T) {
 	for _, c := range []struct {
 		data string
 		n    int
@@ -277,7 +275,7 @@ func TestLastN(t *testing.T) {
 	}
 }
 
-// TestFollowLogsAcrossRotation: a follower sees every byte once, in order.
+// A follower sees every byte once, in order.
 func TestFollowLogsAcrossRotation(t *testing.T) {
 	path := filepath.Join(t.TempDir(), "app.log")
 	f, err := guest.OpenRotatingFile(path, 64)
@@ -328,7 +326,7 @@ func TestDiskIsExactAndReproducible(t *testing.T) {
 	if len(disks[0]) != 64<<20 || !bytes.Equal(disks[0], disks[1]) {
 		t.Errorf("sizes %d, %d; equal %v", len(disks[0]), len(disks[1]), bytes.Equal(disks[0], disks[1]))
 	}
-	// A disk that is there keeps its content, whatever size is wanted.
+	// An existing disk keeps its content, regardless of the requested size.
 	for _, c := range []struct{ wish, size int }{{128 << 20, 128 << 20}, {64 << 20, 128 << 20}} {
 		err := makeDisk(t.Context(), filepath.Join(dir, "disk", "a"), uint64(c.wish))
 		data, readErr := os.ReadFile(filepath.Join(dir, "disk", "a"))
@@ -338,7 +336,7 @@ func TestDiskIsExactAndReproducible(t *testing.T) {
 	}
 }
 
-// TestShimSocketInADeepFolder: no path length limit, mode 0600.
+// The socket has mode 0600, and no path length limit.
 func TestShimSocketInADeepFolder(t *testing.T) {
 	dir := filepath.Join(t.TempDir(), strings.Repeat("deep/", 40))
 	if err := os.MkdirAll(dir, 0o700); err != nil {

@@ -14,7 +14,6 @@ import (
 	"github.com/formthefog/formation/fogvm/guest"
 )
 
-// TestVMOnABridge has a real guest on the network of an operator.
 func TestVMOnABridge(t *testing.T) {
 	t.Run("booted", func(t *testing.T) { vmOnABridge(t, "") })
 	t.Run("from a template", func(t *testing.T) { vmOnABridge(t, PackTemplate) })
@@ -85,7 +84,7 @@ signal.pause()`}
 	}
 }
 
-// dialScript says in a guest whether a machine of the LAN lets it connect.
+// dialScript prints, in a guest, whether it can connect to a host on the LAN.
 func dialScript(address string, seconds int) string {
 	return fmt.Sprintf(`python3 -c 'import socket
 s = socket.socket(); s.settimeout(%d)
@@ -101,7 +100,7 @@ func runSweeper(dir string) error {
 	return err
 }
 
-// TestBridgeRulesAreSwept: a shim that was killed has left its guest's rules.
+// A killed shim has left its guest's rules behind.
 func TestBridgeRulesAreSwept(t *testing.T) {
 	x := newOperatorLAN(t, time.Hour)
 	card := (&Bridge{Name: "br0", Node: "n"}).cardNamed("web-0")

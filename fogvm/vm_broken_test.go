@@ -9,7 +9,7 @@ import (
 	"time"
 )
 
-// halfAnswer is a server that says one word, and means to say more.
+// halfAnswer is a server that sends one word and keeps the connection open.
 const halfAnswer = `
 import socket
 s = socket.create_server(("0.0.0.0", 8080))
@@ -20,9 +20,8 @@ while True:
     held.append(c)
 `
 
-// TestDeadMachineBreaksItsConnections: a client of a machine that dies hears what the machine
-// has said, and no orderly end.
-func TestDeadMachineBreaksItsConnections(t *testing.T) {
+// The client reads the data sent so far, and then gets a reset instead of EOF.
+func TestDeadVMBreaksItsConnections(t *testing.T) {
 	r := qemuRig(t)
 	r.vm.Guest.Entrypoint = []string{"python3", "-c", halfAnswer}
 	m := r.manage(t)

@@ -14,8 +14,8 @@ import (
 	"github.com/formthefog/formation/store/run"
 )
 
-// QEMU, and then the shim, is killed while QEMU copies the volumes. The machine boots again with
-// each confirmed row, and a later checkpoint has them all.
+// QEMU, and then the shim, is killed during a copy of the volumes. The VM boots again with every
+// confirmed row, and a later checkpoint has them all.
 func TestKillDuringACopyLosesNoRow(t *testing.T) {
 	r := qemuRig(t)
 	r.vm.VolumeBytes, r.vm.Guest.Volumes = 256<<20, []run.Volume{{Path: "/data", Bytes: 256 << 20}}

@@ -12,8 +12,8 @@ import (
 	"github.com/formthefog/formation/fogvm/guest"
 )
 
-// TestGuestDisk: what a guest wrote is there after its disk is full, after it grew, and
-// after the guest boots from other layers. What Debian empties at a start is empty.
+// A guest's files survive a full disk, a larger disk and a change of layers. Debian's temporary
+// folders are empty after a start.
 func TestGuestDisk(t *testing.T) {
 	r := qemuRig(t)
 	r.vm.DiskBytes = 256 << 20
@@ -83,7 +83,7 @@ func TestProgramsRunWhileChangesAreTransferred(t *testing.T) {
 	m := r.manage(t)
 	m.sync(t, r.vm)
 	m.await(t, r, "web-0", "ready", ready)
-	const size = 8 << 20 // more than the buffers on the way hold
+	const size = 8 << 20 // more than all buffers on the way
 	m.shell(t, "fallocate -l 8M /root/large")
 	for _, c := range []struct{ disk, prepare, frozen string }{
 		{"empty", "true", "0"},

@@ -82,7 +82,7 @@ func TestImageFindsWhatContainersHave(t *testing.T) {
 		r.awaitLog(t, text)
 	}
 
-	// The next release has no layer at all, and wants to be process 1.
+	// The next release has no layer, and runs as process 1.
 	r.vm.Lowers, r.vm.Incarnation, r.vm.Restart = r.vm.Lowers[guest.MaxLowers-2:], "2", 1
 	g.Env = []guest.EnvVar{{Key: "FORMATION_PID1", Value: "1"}}
 	g.Entrypoint = []string{"/bin/sh", "-c", `trap exit USR2; sleep 1000 & : >/tmp/x

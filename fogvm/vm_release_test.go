@@ -15,8 +15,8 @@ import (
 	"github.com/formthefog/formation/store/run"
 )
 
-// countingScript confirms numbers that it has written to a volume. Its last one, once it is asked
-// to end, is above 1000.
+// countingScript confirms the numbers that it has written to a volume. When it is asked to stop, it
+// writes a last one above 1000.
 const countingScript = `
 import os, signal, sys, time
 ended = []
@@ -37,9 +37,8 @@ while True:
     time.sleep(0.1)
 `
 
-// TestReleaseOfAWriter: the checkpoint of a release has the last number that the old program
-// has confirmed. Of a machine that no lease lets run, it has what there was at its pause.
-func TestReleaseOfAWriter(t *testing.T) {
+// For a fenced VM without a lease, the checkpoint has the content at its pause.
+func TestReleaseCheckpointHasTheLastConfirmedWrite(t *testing.T) {
 	for _, fenced := range []bool{false, true} {
 		t.Run(fmt.Sprintf("fenced=%v", fenced), func(t *testing.T) {
 			r := qemuRig(t)

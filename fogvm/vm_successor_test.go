@@ -25,8 +25,7 @@ func (x *managed) shellIn(t testing.TB, id, script string) string {
 	return strings.TrimSpace(out)
 }
 
-// TestAgentDiesBesideSystemd: the machine and its entrypoint run on, and a successor does all
-// that the first agent did.
+// The VM and its entrypoint keep running, and a new agent takes over all functions.
 func TestAgentDiesBesideSystemd(t *testing.T) {
 	r := qemuRig(t)
 	r.cfg.StopTimeout = r.patience

@@ -22,7 +22,6 @@ import (
 	"github.com/formthefog/formation/fogvm/guest"
 )
 
-// TestInsideTheGuest asks a real guest what it sees.
 func TestInsideTheGuest(t *testing.T) {
 	r := qemuRig(t)
 	_, private, err := ed25519.GenerateKey(rand.Reader)
@@ -58,7 +57,7 @@ func TestInsideTheGuest(t *testing.T) {
 		{"secret in no other environment", `su -l nobody -s /bin/sh -c 'env; cat /etc/environment /run/formation/sessions/*' 2>&1 | grep -c DB=; true`, "0"},
 		{"secret on no disk", "sync; grep -rl " + hunterValue[:8] + " /run/formation/disk/upper /etc /var | wc -l", "0"},
 		{"dns server", "cat /etc/resolv.conf", "nameserver 192.168.127.1"},
-		// What lies beyond the gateway is judged in egress_test.go, over hosts of its own.
+		// egress_test.go tests the destinations beyond the gateway, with its own hosts.
 		{"the gateway has no open port", `python3 -c 'import socket
 s = socket.socket(); s.settimeout(30); print(s.connect_ex(("192.168.127.1", 3002)))'`, "111"}, // ECONNREFUSED
 		{"no zombies", "sh -c '(sleep 0.1 &) ; true'; sleep 0.5; grep -l '^State:.Z' /proc/[0-9]*/status 2>/dev/null | wc -l", "0"},
@@ -173,7 +172,7 @@ s = socket.socket(); s.settimeout(30); print(s.connect_ex(("192.168.127.1", 3002
 	t.Run("reboot from inside", func(t *testing.T) {
 		m.exec(t, "web-0", guest.ExecRequest{Argv: []string{"sh", "-c", "touch /kept && sync"}})
 		for _, how := range []string{
-			"kill -INT 1",                       // what ctrl-alt-del does: in order
+			"kill -INT 1",                       // as ctrl-alt-del does: gracefully
 			"sync; echo b >/proc/sysrq-trigger", // at once
 		} {
 			before, _ := m.status("web-0")
@@ -194,7 +193,7 @@ s = socket.socket(); s.settimeout(30); print(s.connect_ex(("192.168.127.1", 3002
 	eventually(t, r.patience, "VM gone", func() bool { return len(m.List()) == 0 })
 }
 
-// hunterValue is a secret that is looked for where it must not be.
+// hunterValue is a secret that the tests search for in places where it must not appear.
 const hunterValue = "hunter2-9f1c-4e77"
 
 func discardConn(t testing.TB) net.Conn {
@@ -231,7 +230,7 @@ func sshRun(m *managed, id, user string, key ssh.Signer, hostKey, command string
 	return string(out), err
 }
 
-// TestKill9 kills each process of a real VM and looks at what follows.
+// The test kills each process of a real VM in turn.
 func TestKill9(t *testing.T) {
 	r := qemuRig(t)
 	m := r.manage(t)
@@ -319,8 +318,7 @@ func kill(t testing.TB, pid int) {
 	}
 }
 
-// TestReasons: what a user reads when a real guest does not work.
-func TestReasons(t *testing.T) {
+func TestFailureReasonsOfRealGuests(t *testing.T) {
 	r := qemuRig(t)
 	m := r.manage(t)
 	broken := func(id string, change func(*VM)) VM {
@@ -349,7 +347,7 @@ func TestReasons(t *testing.T) {
 		{broken("loopback-0", runs("", 8080, "python3", "-m", "http.server", "--bind", "127.0.0.1", "8080")), Unhealthy, "^port 8080 is open on 127.0.0.1 only, .* 0.0.0.0$"},
 		{broken("ssh-0", runs(guest.RestartNever, 22, "python3", "-c", "import socket, time; time.sleep(5); socket.create_server(('', 22))")), Failed, "^port 22 is the machine's own SSH server; "},
 	}
-	for len(cases) > 0 { // two at a time: a machine that emulates them has few processors
+	for len(cases) > 0 { // two at a time, because an emulating host has few CPUs
 		now := cases[:min(2, len(cases))]
 		cases = cases[len(now):]
 		var vms []VM

@@ -9,7 +9,7 @@ import (
 	"github.com/formthefog/formation/store/run"
 )
 
-// volumeRig has a VM with a volume, and a way to its disk.
+// volumeRig returns a rig with a volume, and the path of its disk.
 func volumeRig(t *testing.T) (rig, string) {
 	r := small(t)
 	r.vm.OwnerKey, r.vm.VolumeBytes = "olga", MinDisk
@@ -17,8 +17,8 @@ func volumeRig(t *testing.T) (rig, string) {
 	return r, filepath.Join(r.cfg.Dir, volumesDir, "web-0", diskFile)
 }
 
-// Volumes stay when another disk is wanted, when the replica leaves the node and returns,
-// and while its pack has none. They grow, and never shrink.
+// Volumes survive a new disk, the replica leaving and returning, and a pack without volumes. They
+// never shrink.
 func TestVolumesOutliveDisks(t *testing.T) {
 	r, file := volumeRig(t)
 	m := r.manage(t)
@@ -67,8 +67,8 @@ func TestVolumesOutliveDisks(t *testing.T) {
 	}
 }
 
-// Volumes of a deleted instance are kept for a week, unless the host needs the room.
-func TestVolumesOfADeletedInstance(t *testing.T) {
+// They are deleted earlier if the host needs the space.
+func TestVolumesOfADeletedInstanceExpireAfterAWeek(t *testing.T) {
 	for _, c := range []struct {
 		what  string
 		after time.Duration
@@ -109,8 +109,7 @@ func TestVolumesOfADeletedInstance(t *testing.T) {
 	}
 }
 
-// Nobody gets the volumes of another owner by the name of his instance.
-func TestVolumesAreTheirOwners(t *testing.T) {
+func TestVolumesAreRefusedToAnotherOwner(t *testing.T) {
 	r, _ := volumeRig(t)
 	m := r.manage(t)
 	if _, err := m.prepareVolumes(r.vm, "olga"); err != nil {

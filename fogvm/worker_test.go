@@ -26,8 +26,7 @@ func failing(op string, n int32) func(string, string) error {
 	}
 }
 
-// TestSlowShimIsNotRebooted: a VM that was not found at the first look, or lost
-// sight of, is the wanted one and is taken over as it runs.
+// If the Manager misses a VM at first, or loses contact, it adopts the VM without a reboot.
 func TestSlowShimIsNotRebooted(t *testing.T) {
 	t.Run("when a Manager starts", func(t *testing.T) {
 		r := fakeRig(t)
@@ -90,8 +89,7 @@ func TestSlowShimIsNotRebooted(t *testing.T) {
 	})
 }
 
-// TestUnreadableDefinitionKeepsTheDisk: only a definition that is not there says
-// that nobody knows what the disk is of.
+// Only a missing definition means that the disk's identity is unknown.
 func TestUnreadableDefinitionKeepsTheDisk(t *testing.T) {
 	for name, spoil := range map[string]func(path string) error{
 		"torn":         func(path string) error { return os.WriteFile(path, []byte(`{"vm":{"id":`), 0o600) },
@@ -138,8 +136,7 @@ func TestUnreadableDefinitionKeepsTheDisk(t *testing.T) {
 	}
 }
 
-// TestScanLooksAtManyAtOnce: VMs whose shims are slow do not add up.
-func TestScanLooksAtManyAtOnce(t *testing.T) {
+func TestSlowShimsAreAdoptedConcurrently(t *testing.T) {
 	const n = 4
 	r := fakeRig(t)
 	m := r.manage(t)
@@ -180,8 +177,7 @@ func TestScanLooksAtManyAtOnce(t *testing.T) {
 	}
 }
 
-// TestRevokedKeyDoesNotComeBack: a guest has the keys of the last wish, whoever
-// gave it others meanwhile, and in the end also when giving fails.
+// A guest ends up with the keys of the last Sync, even after a failed send or a change of Manager.
 func TestRevokedKeyDoesNotComeBack(t *testing.T) {
 	r := fakeRig(t)
 	m := r.manage(t)
@@ -206,8 +202,8 @@ func TestRevokedKeyDoesNotComeBack(t *testing.T) {
 	}
 }
 
-// TestEndOfTheManagerIsNotTheVMs: the events of a VM end with its Manager, too.
-func TestEndOfTheManagerIsNotTheVMs(t *testing.T) {
+// A VM's status stream also ends when its Manager does.
+func TestManagerExitIsNotAVMFailure(t *testing.T) {
 	r := fakeRig(t)
 	m := r.manage(t)
 	m.sync(t, r.vm)

@@ -48,9 +48,9 @@ func TestSources(t *testing.T) {
 	}
 }
 
-// An archive signed by a key that this machine trusts, and Debian's do not include,
-// is refused, and so is an old archive unless it is a snapshot. apt itself says so.
-func TestAptBelievesDebiansKeysAlone(t *testing.T) {
+// apt rejects an archive signed by a key that only the host trusts, and an expired archive unless
+// it is a snapshot.
+func TestAptTrustsOnlyDebiansKeys(t *testing.T) {
 	for _, tool := range []string{"apt-get", "gpg"} {
 		if _, err := exec.LookPath(tool); err != nil {
 			t.Skipf("needs %s", tool)
@@ -94,7 +94,7 @@ func TestAptBelievesDebiansKeysAlone(t *testing.T) {
 		{"an archive that is too old", "now", filepath.Join(top, "theirs.gpg"), "is expired"},
 		{"a snapshot", "old/20250520T000000Z", filepath.Join(top, "theirs.gpg"), ""},
 	} {
-		// The machine's own keyring has the stranger's key in all of them.
+		// In every case the host's own keyring contains the foreign key.
 		out, err := sh(`
 			rm -rf "$0/apt"
 			mkdir -p "$0/apt/lists/partial" "$0/apt/cache/archives/partial" "$0/apt/trusted.gpg.d" "$0/apt/parts"

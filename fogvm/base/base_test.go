@@ -279,7 +279,7 @@ func TestCheckConfig(t *testing.T) {
 	}
 }
 
-// A bootstrap that fails must say why, in mmdebstrap's own words.
+// A failed bootstrap must quote mmdebstrap's output.
 func TestErrorsShowTheTail(t *testing.T) {
 	if _, err := exec.LookPath("mmdebstrap"); err != nil {
 		t.Skip("mmdebstrap is not installed")
@@ -317,7 +317,7 @@ func (f *fakeStore) PutBase(_ context.Context, b store.Base, _ ed25519.PrivateKe
 	return b.Rootfs.Root, nil
 }
 
-// The real thing, twice, from the archive: the promise of the package comment.
+// The test builds twice from the real archive, to check the package's guarantee.
 func TestTwoBuildsAreOne(t *testing.T) {
 	if os.Getenv("FORMATION_SLOW") == "" {
 		t.Skip("FORMATION_SLOW=1 runs it: two bootstraps from the network, minutes")

@@ -9,8 +9,8 @@ import (
 	"time"
 )
 
-// A build that is killed takes mmdebstrap along, and the next removes its files;
-// those of a build that runs it leaves alone.
+// mmdebstrap dies with a killed build. The next build removes its files, but not those of a running
+// build.
 func TestKilled(t *testing.T) {
 	const workEnv = "FORMATION_TEST_KILLED"
 	if work := os.Getenv(workEnv); work != "" {

@@ -24,7 +24,7 @@ func TestVigil(t *testing.T) {
 		pass time.Duration
 		woke time.Duration // after the hour
 	}{
-		{0, 0}, {time.Second, 0}, {Gap, 0}, // as long as a stall may be
+		{0, 0}, {time.Second, 0}, {Gap, 0}, // the longest stall that is not a sleep
 		{Gap + 1, time.Second + 2*Gap + 1}, // a sleep
 		{time.Second, time.Second + 2*Gap + 1},
 		{8 * time.Hour, 8*time.Hour + 2*time.Second + 2*Gap + 1}, // another

@@ -5,8 +5,8 @@ import (
 	"time"
 )
 
-// A timer never fires early, fires at once for what has passed, and can be set
-// anew before and after.
+// A timer never fires early, fires at once for a past time, and can be reset before and after it
+// fires.
 func TestTimer(t *testing.T) {
 	timer, err := NewTimer()
 	if err != nil {

@@ -6,8 +6,8 @@ import (
 	"testing"
 )
 
-// A step may name the accounts of USER, which are made when the instance starts, and
-// the layer has none of them.
+// A step may use the accounts of USER, which exist only once the instance starts. The layer
+// contains none of them.
 func TestStepsBorrowAccounts(t *testing.T) {
 	cache := cacheDir(t)
 	for _, c := range []struct{ name, lines, want string }{
@@ -36,8 +36,8 @@ func TestStepsBorrowAccounts(t *testing.T) {
 	}
 }
 
-// The number that a step's files have is the user's for good, from the cache too.
-func TestBorrowedNumbersStay(t *testing.T) {
+// Once a step's files use an ID, the user keeps it, also with a cached step.
+func TestBorrowedIDsArePinned(t *testing.T) {
 	p := newProject(t, map[string]string{"Formfile": "NAME a\nNOCOPY\nUSER username:bob\nRUN touch /x && chown bob /x\nRUN echo bob:x:1700:50::/:/bin/sh >>/etc/passwd\n"})
 	for range 2 {
 		if _, err := p.build(); err == nil || !strings.Contains(err.Error(), "user bob got the numbers 1700:50 from a step, after files were made for 1001:1001") {
@@ -46,7 +46,7 @@ func TestBorrowedNumbersStay(t *testing.T) {
 	}
 }
 
-// A database that a RUN starts to fill wants its folder in /run, which the instance will have.
+// For example, a database that a RUN starts needs its folder in /run.
 func TestStepsBorrowFolders(t *testing.T) {
 	p := newProject(t, map[string]string{"app.conf": "d /run/app 0750 www-data staff -\n",
 		"Formfile": "NAME a\nCOPY app.conf /usr/lib/tmpfiles.d/\nRUN echo try; echo 1 >/run/app/pid && stat -c %a:%u:%g /run/app\n"})
@@ -61,8 +61,7 @@ func TestStepsBorrowFolders(t *testing.T) {
 	}
 }
 
-// A name that no USER has fails as it is, at once.
-func TestUnknownNamesFail(t *testing.T) {
+func TestUnknownUserFailsWithoutRetry(t *testing.T) {
 	p := newProject(t, map[string]string{"Formfile": "NAME a\nNOCOPY\nUSER username:bob\nRUN echo try; touch /x; chown bobby /x\n"})
 	_, err := p.build()
 	var failed *StepError
@@ -71,7 +70,7 @@ func TestUnknownNamesFail(t *testing.T) {
 	}
 }
 
-func TestLacks(t *testing.T) {
+func TestMissingUsers(t *testing.T) {
 	s := &plannedStep{users: accounts{Users: map[string]account{"app": {1000, 1000}, "web-1": {1001, 1001}}}}
 	for said, want := range map[string]string{
 		"chown: invalid user: ‘app’": "app", "chown: invalid group: ‘root:web-1’": "web-1", "chown: unknown user/group app:app": "app",

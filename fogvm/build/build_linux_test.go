@@ -54,8 +54,8 @@ WORKDIR /app
 ENTRYPOINT ["python3", "/app/hello.py"]
 `
 
-// TestSeed builds the README's Formfile and shows each layer.
-func TestSeed(t *testing.T) {
+// TestExampleFormfileLayers builds the README's Formfile and shows each layer.
+func TestExampleFormfileLayers(t *testing.T) {
 	p := newProject(t, map[string]string{"Formfile": seedFormfile, "hello.py": "print('hello')\n", "other": "not copied"})
 	res := p.mustBuild()
 	if got, want := strings.Join(p.out.started, "\n"), "[1/3] COPY ./hello.py /app\n[2/3] INSTALL python3\n[3/3] WORKDIR /app"; got != want {
@@ -139,8 +139,7 @@ func TestEntrypointReusesLayers(t *testing.T) {
 	}
 }
 
-// TestChangedCopy: what COPY brings changes its layer only, though the steps
-// after it run again.
+// Only the COPY's layer changes, although the later steps run again.
 func TestChangedCopy(t *testing.T) {
 	p := newProject(t, map[string]string{"Formfile": seedFormfile, "hello.py": "x"})
 	first := p.mustBuild()

@@ -84,8 +84,7 @@ func TestLargeCopiesNameWhatIsLarge(t *testing.T) {
 	}
 }
 
-// An ignore file means the same as people save it.
-func TestIgnoreFilesAsPeopleSaveThem(t *testing.T) {
+func TestIgnoreFilesInOtherEncodings(t *testing.T) {
 	const clean = "# mine\nnode_modules\n*.log\n!keep.log\nZoë/\n"
 	utf16 := []byte{0xff, 0xfe}
 	for _, r := range clean {
@@ -173,7 +172,7 @@ func TestAccounts(t *testing.T) {
 	}
 }
 
-func TestMissing(t *testing.T) {
+func TestMissingPackages(t *testing.T) {
 	words := []string{"tre.", "tree", "tree=1.0", "tree:amd64", "libc+:amd64", "g++", "tre"}
 	got, err := missingPackages(words, strings.NewReader("tree\ng++\nlibc\ntrek\n"))
 	if want := []int{0, 4, 6}; err != nil || !slices.Equal(got, want) {
@@ -181,7 +180,7 @@ func TestMissing(t *testing.T) {
 	}
 }
 
-func TestEnviron(t *testing.T) {
+func TestMergeEnv(t *testing.T) {
 	got := mergeEnv([]string{"A=1", "B=x=y"}, []string{"C=", "A=2"}, nil)
 	if want := []string{"A=2", "B=x=y", "C="}; !slices.Equal(got, want) {
 		t.Errorf("got %q, want %q", got, want)
@@ -247,9 +246,8 @@ func TestTextReporter(t *testing.T) {
 	}
 }
 
-// TestKeys: two steps that can differ in what they give have different keys,
-// and what cannot matter does not change a key.
-func TestKeys(t *testing.T) {
+// Steps with different results have different keys, and irrelevant inputs do not change a key.
+func TestCacheKeys(t *testing.T) {
 	base := cidOf([]byte("base"))
 	key := func(text string) string {
 		t.Helper()
@@ -290,8 +288,7 @@ func TestKeys(t *testing.T) {
 	}
 }
 
-// FuzzAccounts: whatever an image's passwd and group say, what is read has names,
-// and no more of them than there are lines.
+// For any passwd and group files, the result has no empty names, and no more names than lines.
 func FuzzAccounts(f *testing.F) {
 	f.Add("root:x:0:0:root:/root:/bin/sh\nbad\n:::\n", "root:x:0:\nadm:x:4:root\n")
 	f.Add("a:x:99999999999999999999:0:", "a:x:-1:")

@@ -11,10 +11,10 @@ import (
 	"github.com/formthefog/formation/store"
 )
 
-// random gives another first layer each time, which the second repeats.
+// random gives a different first layer each time, which the second layer copies.
 const random = "NAME a\nNOCOPY\nRUN cat /proc/sys/kernel/random/uuid > /a\nRUN cp /a /b\n"
 
-// checkRandom says whether the second layer was made on the first.
+// checkRandom checks that the second layer was built on the first.
 func (p *project) checkRandom(res *Result) {
 	p.t.Helper()
 	text := func(e store.Entry, name string) string {
@@ -29,9 +29,7 @@ func (p *project) checkRandom(res *Result) {
 	}
 }
 
-// TestSharedCache: while one build has a step in its stack, what another does
-// to the cache leaves that step alone.
-func TestSharedCache(t *testing.T) {
+func TestOtherBuildsLeaveAStepInUseAlone(t *testing.T) {
 	for _, c := range []struct {
 		name, formfile string
 		cached         bool // the step in use came from the cache
@@ -64,9 +62,7 @@ func TestSharedCache(t *testing.T) {
 	}
 }
 
-// TestStepAgain: a step that gives something else when it runs again takes the
-// steps after it along.
-func TestStepAgain(t *testing.T) {
+func TestChangedResultRerunsLaterSteps(t *testing.T) {
 	p := newProject(t, map[string]string{"Formfile": random})
 	p.mustBuild()
 	steps, err := filepath.Glob(filepath.Join(p.opts.CacheDir, "steps*", "*", "upper", "a"))
@@ -79,8 +75,7 @@ func TestStepAgain(t *testing.T) {
 	p.checkRandom(p.mustBuild())
 }
 
-// TestLockAndSweep: builds that come and go at the same time neither lose their
-// locks nor trip over those of others.
+// Concurrent builds neither lose their locks nor fail on those of others.
 func TestLockAndSweep(t *testing.T) {
 	dir, s := t.TempDir(), &spawner{}
 	var g errgroup.Group

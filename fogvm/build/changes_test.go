@@ -37,7 +37,7 @@ func changesOf(t *testing.T, list ...changed) io.Reader {
 	return &b
 }
 
-// A layer has a machine's changes, without what is its own, its logins or anybody's password.
+// The layer omits the files that the guest writes itself, its logins and all passwords.
 func TestChangesBecomeALayer(t *testing.T) {
 	in := changesOf(t,
 		changed{tar.Header{Name: "./etc/", Typeflag: tar.TypeDir, Mode: 0o755, PAXRecords: map[string]string{
@@ -135,9 +135,8 @@ func FuzzChanges(f *testing.F) {
 	})
 }
 
-// A file's group has the rights that its access control list gives it, and not the mask
-// that stands in their place while there is a list.
-func TestAccessControlListsEnd(t *testing.T) {
+// While a file has an ACL, its mode contains the mask instead of the group's permissions.
+func TestACLIsReplacedByGroupPermissions(t *testing.T) {
 	for acl, want := range map[string]int64{
 		"user::rw-,user:dev:rwx,group::r--,mask::rwx,other::r--": 0o644,
 		"user::rwx\nuser:dev:rwx\ngroup::---\nmask::rwx\n":       0o704,

@@ -73,7 +73,7 @@ func TestCopy(t *testing.T) {
 	}
 }
 
-// TestCopyEverything: no COPY takes the context, without what is not content.
+// Without a COPY, the whole context is copied, except for the Formfile and similar files.
 func TestCopyEverything(t *testing.T) {
 	got, res := copied(t, cacheDir(t), map[string]string{
 		".git/HEAD": "x", ".formignore": "*.log\nbuild/\n!keep.log\n", "main.py": "x", "a.log": "x", "keep.log": "x",
@@ -153,15 +153,14 @@ func TestCopyRefused(t *testing.T) {
 	}
 }
 
-// TestCopyNamed: what is left out comes along when a COPY names it.
-func TestCopyNamed(t *testing.T) {
+func TestCopyIncludesExplicitlyNamedFiles(t *testing.T) {
 	got, _ := copied(t, cacheDir(t), map[string]string{".git/config": "x", ".git/HEAD": "x"}, "COPY .git/conf* /x\nCOPY .git /y\nCOPY Formfile /z")
 	if want := "-0644 x\nd0755 y\n-0644 y/HEAD\n-0644 y/config\n-0644 z\n"; got != want {
 		t.Errorf("got:\n%s\nwant:\n%s", got, want)
 	}
 }
 
-// TestOtherFormfile: neither the file that is built nor the folder's own goes in.
+// Neither the Formfile being built nor the folder's own is copied.
 func TestOtherFormfile(t *testing.T) {
 	p := newProject(t, map[string]string{"Formfile": "NAME a\nCOPY . /x\n", "other.form": "x", "sub/Formfile": "x"})
 	p.opts.Formfile = "other.form"
@@ -170,8 +169,7 @@ func TestOtherFormfile(t *testing.T) {
 	}
 }
 
-// TestCopyUmask: checkouts with any umask give the same.
-func TestCopyUmask(t *testing.T) {
+func TestCopyIgnoresTheUmask(t *testing.T) {
 	p := newProject(t, map[string]string{"Formfile": "NAME a\nCOPY d /x\nCOPY --chmod=4750 d/prog /y\n", "d/sub/f": "f", "d/prog": "p"})
 	var cids []string
 	for _, mask := range []os.FileMode{0o077, 0o027, 0o022, 0o002, 0} {
@@ -191,7 +189,7 @@ func TestCopyUmask(t *testing.T) {
 	}
 }
 
-// TestCopyErrors: all of them, each at its word, before a step runs.
+// All errors are reported before a step runs, each with its position.
 func TestCopyErrors(t *testing.T) {
 	p := newProject(t, map[string]string{"f": "f", "Formfile": "NAME a\nRUN echo first\nCOPY missing f \\\n  nothing* /x/\nCOPY --chmod=644 gone /y\n"})
 	_, err := p.build()
@@ -218,8 +216,7 @@ func TestCopyErrors(t *testing.T) {
 	}
 }
 
-// TestCopyStaysInside: a directory that the builder's caller left open is no way
-// out of the image.
+// A directory that the caller left open is no way out of the image.
 func TestCopyStaysInside(t *testing.T) {
 	host := t.TempDir()
 	fd, err := unix.Open(host, unix.O_RDONLY|unix.O_DIRECTORY, 0) // inherited by children
@@ -245,8 +242,7 @@ func TestCopyStaysInside(t *testing.T) {
 	}
 }
 
-// TestCopySpecialFiles: a pipe in the context neither blocks nor is copied.
-func TestCopySpecialFiles(t *testing.T) {
+func TestCopySkipsFIFOs(t *testing.T) {
 	p := newProject(t, map[string]string{"Formfile": "NAME a\nCOPY . /x\n", "f": "f"})
 	if err := unix.Mkfifo(filepath.Join(p.opts.Context, "pipe"), 0o644); err != nil {
 		t.Fatal(err)
@@ -260,9 +256,7 @@ func TestCopySpecialFiles(t *testing.T) {
 	}
 }
 
-// TestCopyChangedDuringBuild: bytes that are not those of the cache key are
-// refused.
-func TestCopyChangedDuringBuild(t *testing.T) {
+func TestCopyRejectsFilesChangedDuringTheBuild(t *testing.T) {
 	p := newProject(t, map[string]string{"Formfile": "NAME a\nRUN echo go\nCOPY f /x\n", "f": "before"})
 	c, err := openContext(p.opts.Context, "Formfile")
 	if err != nil {
@@ -318,8 +312,7 @@ func TestTwoBuildsAtOnce(t *testing.T) {
 	}
 }
 
-// agrees compares what is found before a build with what the build said: of the errors
-// of its context all, and no others.
+// agrees checks that CheckContext finds exactly the context errors of the build.
 func (p *project) agrees(err error) {
 	p.t.Helper()
 	early, cerr := CheckContext(p.opts.Context, p.opts.Formfile, p.opts.File)

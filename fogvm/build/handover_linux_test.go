@@ -9,7 +9,7 @@ import (
 	"github.com/formthefog/formation/store/formfile"
 )
 
-// Two Formfiles that use all of the language.
+// Two Formfiles that together use the whole language.
 var wholeLanguage = []string{`NAME web
 DESCRIPTION text
 FROM other:1
@@ -43,8 +43,7 @@ INIT agent
 HEALTHCHECK CMD true
 `}
 
-// The settings of a Formfile arrive in the pack. A new field of either must be handed on, or
-// stand here with the reason why not.
+// A new field of either type must be copied, or listed here with the reason why not.
 func TestFormfileArrivesInThePack(t *testing.T) {
 	var files []formfile.File
 	var packs []store.RunConfig

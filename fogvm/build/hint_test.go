@@ -17,7 +17,7 @@ func TestHintOfAWrongWord(t *testing.T) {
 	}
 }
 
-func TestHintsOfStepsThatServicesOrRightsFail(t *testing.T) {
+func TestHintsForServiceAndPermissionFailures(t *testing.T) {
 	for want, e := range map[string]StepError{
 		"without --now":   {Step: formfile.Step{Run: []string{"/bin/sh", "-c", "systemctl enable --now cron"}}},
 		"write USER root": {Step: formfile.Step{User: "www-data", Run: []string{"/bin/sh", "-c", "apt-get update"}}, Tail: "E: Could not open lock file - open (13: Permission denied)"},

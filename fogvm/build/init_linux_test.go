@@ -5,7 +5,6 @@ import (
 	"testing"
 )
 
-// INIT systemd needs systemd, of the base or of a step.
 func TestInitNeedsSystemd(t *testing.T) {
 	p := newProject(t, map[string]string{"Formfile": "NAME web\nINIT systemd\n", "systemd": "#!/bin/sh\n"})
 	if _, err := p.build(); err == nil || !strings.Contains(err.Error(), "INSTALL systemd-sysv") {
@@ -17,7 +16,7 @@ func TestInitNeedsSystemd(t *testing.T) {
 	}
 }
 
-// A machine without an entrypoint runs services, where there is something that starts them.
+// A VM without an entrypoint runs services, if it has systemd.
 func TestInitWithoutEntrypoint(t *testing.T) {
 	p := newProject(t, map[string]string{"systemd": "#!/bin/sh\n"})
 	for file, want := range map[string]string{

@@ -8,8 +8,6 @@ import (
 	"time"
 )
 
-// TestKilled: when the builder itself is killed, its sandbox dies with it, and
-// the next build removes what it left.
 func TestKilled(t *testing.T) {
 	const marker = "16180339"
 	files := map[string]string{"Formfile": "NAME a\nNOCOPY\nRUN sleep " + marker + "\n"}
@@ -41,7 +39,7 @@ func TestKilled(t *testing.T) {
 	checkClean(t, before, p.opts.CacheDir, p.store.file(p.store.base.Rootfs), marker)
 }
 
-// sleepers are the processes of the step, not the test that carries the marker.
+// sleepers returns the step's processes, without the test, which also carries the marker.
 func sleepers(t *testing.T, marker string) []string {
 	t.Helper()
 	var out []string

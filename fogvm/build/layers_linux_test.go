@@ -15,8 +15,7 @@ import (
 	"github.com/formthefog/formation/store"
 )
 
-// TestDeletions: whiteouts, opaque directories, owners, modes, links and
-// attributes become part of a layer in one spelling.
+// Whiteouts, opaque directories, owners, modes, links and attributes are normalised in a layer.
 func TestDeletions(t *testing.T) {
 	p := newProject(t, map[string]string{"Formfile": `NAME a
 NOCOPY
@@ -55,8 +54,7 @@ l0777 0:50 2025-01-01 srv/c -> ../etc
 	}
 }
 
-// TestManyLayers: past maxLayers the tail is merged, and means the same.
-func TestManyLayers(t *testing.T) {
+func TestExcessLayersAreMerged(t *testing.T) {
 	const most = 4
 	var b strings.Builder
 	b.WriteString("NAME a\nNOCOPY\n")
@@ -91,8 +89,7 @@ func TestManyLayers(t *testing.T) {
 	}
 }
 
-// TestInstallFails shows apt's own words.
-func TestInstallFails(t *testing.T) {
+func TestFailedInstallShowsAptOutput(t *testing.T) {
 	p := newProject(t, map[string]string{"Formfile": "NAME a\nNOCOPY\nINSTALL nosuch-package\n"})
 	_, err := p.build()
 	var step *StepError
@@ -101,8 +98,7 @@ func TestInstallFails(t *testing.T) {
 	}
 }
 
-// TestInstallNames: a word that is no package's name reaches no apt-get.
-func TestInstallNames(t *testing.T) {
+func TestUnknownPackagesNeverReachAptGet(t *testing.T) {
 	p := newProject(t, map[string]string{"Formfile": "NAME a\nNOCOPY\nINSTALL python3 \\\n  g++ tre. gone\n"})
 	_, err := p.build()
 	var step *StepError
@@ -116,9 +112,8 @@ func TestInstallNames(t *testing.T) {
 	p.mustBuild()
 }
 
-// TestScopes: a variable for a user that nobody makes is refused, at its word,
-// and at once where no step can make one.
-func TestScopes(t *testing.T) {
+// The error has the word's position, and comes at once if no step can create the user.
+func TestEnvScopeOfUnknownUserIsRejected(t *testing.T) {
 	cache := cacheDir(t)
 	for _, c := range []struct{ lines, want string }{
 		{"USER username:bob\nENV --scope=user:bob A=1 B=2\nENV --scope=user:root A=1\nENV --scope=user:www-data A=1\nENV --scope=service:web A=1", ""},
@@ -140,8 +135,7 @@ func TestScopes(t *testing.T) {
 	}
 }
 
-// TestManySockets: what is left out is told, but not a million times.
-func TestManySockets(t *testing.T) {
+func TestSocketWarningsAreBounded(t *testing.T) {
 	dir := t.TempDir()
 	for i := range maxSkipped + 5 {
 		l, err := net.Listen("unix", filepath.Join(dir, fmt.Sprint(i)))
@@ -156,7 +150,7 @@ func TestManySockets(t *testing.T) {
 	}
 }
 
-// TestSquashError: what broke the stream is told, not how mksquashfs took it.
+// The error names the cause of the broken stream, not the reaction of mksquashfs.
 func TestSquashError(t *testing.T) {
 	needSandbox(t)
 	err := writeSquashfs(filepath.Join(t.TempDir(), "image"), 0, func(w io.Writer) error {
@@ -167,8 +161,7 @@ func TestSquashError(t *testing.T) {
 	}
 }
 
-// TestLostLayer: a layer that the store no longer has is made again.
-func TestLostLayer(t *testing.T) {
+func TestLayerMissingFromTheStoreIsRebuilt(t *testing.T) {
 	p := newProject(t, map[string]string{"Formfile": "NAME a\nNOCOPY\nRUN echo x > /x\n"})
 	first := p.mustBuild()
 	if err := os.Remove(p.store.file(first.Layers[0])); err != nil {
@@ -183,8 +176,7 @@ func TestLostLayer(t *testing.T) {
 	}
 }
 
-// TestTornCache: after a reboot, a difference that lost bytes is made again; a
-// whole one is used.
+// After a reboot, a damaged diff is rebuilt and an intact one is used.
 func TestTornCache(t *testing.T) {
 	p := newProject(t, map[string]string{"Formfile": "NAME a\nNOCOPY\nRUN mkdir /d && echo 1234567890 > /d/x\nRUN rm /etc/removeme && cat /d/x > /y\n"})
 	first := p.mustBuild()
@@ -228,7 +220,7 @@ func TestTornCache(t *testing.T) {
 	}
 }
 
-// TestEvict: the cache keeps its bound, and what the last build used.
+// The cache stays within its limit, and keeps the steps of the last build.
 func TestEvict(t *testing.T) {
 	p := newProject(t, map[string]string{"Formfile": "NAME a\nNOCOPY\nRUN echo 1234567890 > /x\n"})
 	p.mustBuild()
@@ -244,8 +236,7 @@ func TestEvict(t *testing.T) {
 	}
 }
 
-// TestUIDConflict: an account that a step makes must not get the number of a USER who
-// owns files already.
+// A step must not give another account the ID of a USER who already owns files.
 func TestUIDConflict(t *testing.T) {
 	cache := cacheDir(t)
 	for _, c := range []struct{ run, want string }{
@@ -265,9 +256,8 @@ func TestUIDConflict(t *testing.T) {
 	}
 }
 
-// TestUsersOfImage: the pack says which numbers the guest gives, also when a
-// step made the user, or took the account files away. Packages give their accounts
-// numbers below 1000, which the guest gives nobody: there it goes by the name.
+// The pack records the IDs that the guest assigns, also if a step created the user or deleted the
+// account files. The guest finds the system accounts of packages, below 1000, by name.
 func TestUsersOfImage(t *testing.T) {
 	cache := cacheDir(t)
 	for _, c := range []struct {

@@ -12,8 +12,7 @@ import (
 	"time"
 )
 
-// othersMount says whether a line of mountinfo is what tests of other packages make,
-// which run at the same time: below their own folders, or a network namespace.
+// othersMount reports whether a line of mountinfo belongs to concurrent tests of other packages.
 func othersMount(t *testing.T, line string) bool {
 	f := strings.Fields(line)
 	if len(f) < 5 {
@@ -24,7 +23,7 @@ func othersMount(t *testing.T, line string) bool {
 	return strings.HasPrefix(f[4], tests) && !strings.HasPrefix(f[4], filepath.Join(os.TempDir(), mine)) || strings.HasPrefix(f[4], "/run/netns")
 }
 
-// hostState is what a build must leave as it was.
+// hostState returns the state that a build must leave unchanged.
 func hostState(t *testing.T, cache string) string {
 	t.Helper()
 	mounts, err := os.ReadFile("/proc/self/mountinfo")
@@ -127,9 +126,7 @@ func TestCancel(t *testing.T) {
 	checkClean(t, before, p.opts.CacheDir, p.store.file(p.store.base.Rootfs), "27182818")
 }
 
-// TestSweep: what a killed build left is removed by the next one, what a
-// running one uses is not.
-func TestSweep(t *testing.T) {
+func TestOnlyFoldersOfDeadBuildsAreRemoved(t *testing.T) {
 	p := newProject(t, map[string]string{"Formfile": "NAME a\nNOCOPY\n"})
 	tmp := filepath.Join(p.opts.CacheDir, "tmp")
 	for _, d := range []string{"dead/x", "alive/x"} {
@@ -210,8 +207,7 @@ func TestSandbox(t *testing.T) {
 	}
 }
 
-// TestLongReply: a helper that says more than is read ends all the same.
-func TestLongReply(t *testing.T) {
+func TestHelperWithOversizedReplyExits(t *testing.T) {
 	needSandbox(t)
 	s, err := newSpawner()
 	if err != nil {
@@ -224,9 +220,8 @@ func TestLongReply(t *testing.T) {
 	}
 }
 
-// TestEnvWins: of the host's, the builder's and the Formfile's variables a command
-// sees the last, and each once.
-func TestEnvWins(t *testing.T) {
+// The Formfile's variables override the builder's, which override the host's.
+func TestEnvPrecedence(t *testing.T) {
 	t.Setenv("http_proxy", "http://proxy.test:3128")
 	p := newProject(t, map[string]string{"Formfile": "NAME a\nNOCOPY\nENV http_proxy=mine TZ=Mars A=1\nENV A=2 PATH=/bin\nRUN [\"env\"]\n"})
 	p.mustBuild()
@@ -240,8 +235,7 @@ func TestEnvWins(t *testing.T) {
 	}
 }
 
-// TestNetworks: only INSTALL and RUN share the host's network.
-func TestNetworks(t *testing.T) {
+func TestOnlyInstallAndRunShareTheHostNetwork(t *testing.T) {
 	p := newProject(t, map[string]string{"Formfile": "NAME a\nNOCOPY\nRUN readlink /proc/self/ns/net\n"})
 	p.mustBuild()
 	host, err := os.Readlink("/proc/self/ns/net")

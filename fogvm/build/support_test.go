@@ -42,8 +42,8 @@ func TestMain(m *testing.M) {
 	os.Exit(code)
 }
 
-// fakeStore keeps images as files and packs in memory; what it names it names
-// by content, as the real one does.
+// fakeStore keeps images as files and packs in memory. Like the real store, it names them by
+// content.
 type fakeStore struct {
 	dir   string
 	base  store.Base
@@ -143,7 +143,7 @@ func tinyBase(t *testing.T) string {
 	return tiny.image
 }
 
-// needSandbox skips where no sandbox can be made, and says so.
+// needSandbox skips the test if this host cannot create a sandbox.
 func needSandbox(t *testing.T) {
 	t.Helper()
 	if runtime.GOOS != "linux" {

@@ -26,8 +26,7 @@ RUN id && touch /x
 USER web
 `
 
-// A USER runs the steps after it: with its numbers, groups, home and folders, also where
-// form builds without root.
+// Later steps get the user's IDs, groups, home and folders, also in a build without root.
 func TestStepsRunAsUser(t *testing.T) {
 	p := newProject(t, map[string]string{"Formfile": asUser})
 	res := p.mustBuild()
@@ -46,7 +45,7 @@ func TestStepsRunAsUser(t *testing.T) {
 		t.Errorf("the pack runs as %q", res.Root.Run.User)
 	}
 	mine := strings.Join(roots(res.Layers), " ")
-	if os.Geteuid() != 0 { // nor can it see whose files are in a layer
+	if os.Geteuid() != 0 { // without root the test cannot see the owners in a layer
 		t.Log("layers:", mine)
 		return
 	}
@@ -67,7 +66,7 @@ func TestStepsRunAsUser(t *testing.T) {
 	}
 }
 
-// A USER without an account fails at its own word, and with what makes the account.
+// The error has the word's position, and explains how to create the account.
 func TestUserWithoutAccount(t *testing.T) {
 	for lines, want := range map[string]string{
 		"USER app\nRUN true":          "Formfile:3:6: USER app: neither the image nor a USER of the Formfile has the name app; INSTALL its package or RUN useradd --system app before this USER, or write USER username:app for one to log in with",
@@ -84,8 +83,7 @@ func TestUserWithoutAccount(t *testing.T) {
 	}
 }
 
-// A USER that may not enter the WORKDIR is told so.
-func TestUserOutsideWorkdir(t *testing.T) {
+func TestUserWithoutAccessToWorkdirIsReported(t *testing.T) {
 	_, err := newProject(t, map[string]string{"Formfile": "NAME a\nNOCOPY\nRUN mkdir -m 700 /closed\nWORKDIR /closed\nUSER www-data\nRUN true\n"}).build()
 	var failed *StepError
 	if !errors.As(err, &failed) || !strings.Contains(failed.Tail, "USER may not run /bin/sh in /closed: permission denied") {

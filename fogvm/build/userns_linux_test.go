@@ -21,8 +21,8 @@ INSTALL pkg
 RUN rm /etc/removeme && rm -r /opt/old && mkdir -m 2775 /opt/old && chown 33:50 /opt/old && ln /srv/f /srv/g
 `
 
-// TestUserNamespace: a build without root gives the bytes of one as root. Run
-// as root it starts itself as nobody.
+// A build without root gives the same bytes as one with root. As root, the test restarts itself as
+// nobody.
 func TestUserNamespace(t *testing.T) {
 	p := newProject(t, map[string]string{"Formfile": usernsFormfile, "f": "f"})
 	mine := strings.Join(roots(p.mustBuild().Layers), " ")
@@ -37,8 +37,8 @@ func TestUserNamespace(t *testing.T) {
 	}
 }
 
-// TestRestrictedUserNamespace: where a user may make a user namespace and do nothing
-// in it, as Ubuntu 24.04's AppArmor has it, the build says so and what helps.
+// Ubuntu 24.04's AppArmor allows a user namespace, but nothing inside it. The build explains the
+// remedy.
 func TestRestrictedUserNamespace(t *testing.T) {
 	if os.Geteuid() != 0 {
 		p := newProject(t, map[string]string{"Formfile": usernsFormfile, "f": "f"})
@@ -68,9 +68,8 @@ func TestUsernsRemedyNamesAppArmor(t *testing.T) {
 	}
 }
 
-// asNobody runs one test as nobody, whom a private mount namespace shows a line in
-// /etc/subuid. The words of wrap, an environment and a command line as root, come
-// before it.
+// asNobody runs one test as nobody, with a line in /etc/subuid in a private mount namespace. wrap
+// is an environment and a command line that precede it, as root.
 func asNobody(t *testing.T, test string, wrap ...string) string {
 	t.Helper()
 	for _, tool := range []string{"newuidmap", "unshare", "setpriv"} {
@@ -113,8 +112,8 @@ func asNobody(t *testing.T, test string, wrap ...string) string {
 
 const restrictEnv = "FORMATION_TEST_RESTRICT"
 
-// restrictNamespaces becomes the command on its command line, which can make user
-// namespaces and no mount namespace. A seccomp filter stands in for AppArmor.
+// restrictNamespaces execs its arguments, which can then create user namespaces but no mount
+// namespace. A seccomp filter stands in for AppArmor.
 func restrictNamespaces(t *testing.T) {
 	runtime.LockOSThread()
 	const (

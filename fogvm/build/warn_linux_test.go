@@ -24,8 +24,7 @@ func warned(t *testing.T, cache string, tree map[string]string, lines string, pr
 	return strings.Join(p.mustBuild().Warnings, "\n")
 }
 
-// What builds well and then does not work is told by the build.
-func TestWarnings(t *testing.T) {
+func TestWarnsOfMistakesThatFailAtRunTime(t *testing.T) {
 	cache := cacheDir(t)
 	const start = "#!/bin/sh\necho\n"
 	executable := func(dir string) error { return os.Chmod(filepath.Join(dir, "start.sh"), 0o755) }
@@ -82,8 +81,7 @@ func TestWarnings(t *testing.T) {
 	}
 }
 
-// A step that is cached is told of like one that runs.
-func TestWarningsOfCachedSteps(t *testing.T) {
+func TestCachedStepsRepeatTheirWarnings(t *testing.T) {
 	p := newProject(t, map[string]string{"Formfile": "NAME a\nNOCOPY\nRUN mkdir /run/x\n"})
 	first, again := p.mustBuild(), p.mustBuild()
 	if again.CachedSteps != 1 || len(again.Warnings) != 1 || again.Warnings[0] != first.Warnings[0] {
@@ -91,8 +89,7 @@ func TestWarningsOfCachedSteps(t *testing.T) {
 	}
 }
 
-// A .dockerignore counts as for Docker where there is no .formignore.
-func TestDockerIgnoreCounts(t *testing.T) {
+func TestDockerIgnoreAppliesWithoutFormignore(t *testing.T) {
 	tree := map[string]string{
 		".dockerignore": "\ufeff# mine\r\nnode_modules\r\n/.env\r\n*.log\r\n!keep.log\r\ndata/*\r\n!data/seed\r\n",
 		"main.js":       "x", "node_modules/a/b.js": "x", "sub/node_modules/c.js": "x", ".env": "S=1", "a.log": "x", "keep.log": "x", "sub/b.log": "x",
@@ -113,8 +110,7 @@ func TestDockerIgnoreCounts(t *testing.T) {
 	}
 }
 
-// A large COPY names what makes it large.
-func TestLargeContext(t *testing.T) {
+func TestLargeCopyNamesItsBiggestFolders(t *testing.T) {
 	got := warned(t, cacheDir(t), map[string]string{"main.js": "x", "web/node_modules/a/big": "x", "web/node_modules/b/big": "x", "web/x": "x"}, "WORKDIR /app", func(dir string) error {
 		for _, f := range []string{"a", "b"} {
 			if err := os.Truncate(filepath.Join(dir, "web/node_modules", f, "big"), 20<<20); err != nil {

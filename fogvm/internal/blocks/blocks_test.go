@@ -20,13 +20,13 @@ type history struct {
 	t     *testing.T
 	dir   string
 	disk  []byte
-	was   [][]byte // the disk at each step; nil: it is given up
+	was   [][]byte // the disk at each step; nil: the step was deleted
 	files []string // of each step
 }
 
 func (h *history) path(name string) string { return filepath.Join(h.dir, name) }
 
-// below are the files from a step down to the first.
+// below returns the files from a step down to the first.
 func (h *history) below(step int) []string {
 	paths := slices.Clone(h.files[:step])
 	slices.Reverse(paths)
@@ -59,7 +59,7 @@ func (h *history) write(name string, data []byte) *os.File {
 	return f
 }
 
-// keep makes a file of the present disk, by the way that how names.
+// keep makes a file of the current disk, by the method that how names.
 func (h *history) keep(how string) {
 	h.t.Helper()
 	step := len(h.files)
@@ -142,8 +142,8 @@ func imageOf(disk []byte, has func(i int64) bool) []byte {
 	return out
 }
 
-// A disk changes and grows. The files of each step give its disk, whatever
-// way the blocks came, and also after files between them became one.
+// A disk changes and grows. Each step's files reproduce its disk, for every import method and after
+// merges.
 func TestDisksOfEarlierSteps(t *testing.T) {
 	hows := []string{"the whole disk", "an image of all", "an image of the changes"}
 	for seed := range uint64(6) {
@@ -182,7 +182,7 @@ func TestDisksOfEarlierSteps(t *testing.T) {
 	}
 }
 
-// A step in which little changes takes little room, and a merge may end at any moment.
+// A small change needs little space, and a merge survives an interruption.
 func TestSmallChangesAndBrokenMerges(t *testing.T) {
 	h := &history{t: t, dir: t.TempDir(), disk: bytes.Repeat([]byte("data"), 64*Size/4)}
 	h.keep("the whole disk")
@@ -192,7 +192,7 @@ func TestSmallChangesAndBrokenMerges(t *testing.T) {
 	if err := unix.Stat(h.files[1], &st); err != nil || st.Blocks*512 > 3*Size {
 		t.Errorf("a change of 7 bytes takes %d KiB: %v", st.Blocks/2, err)
 	}
-	// The first step is given up, and a merge began, in either direction.
+	// The first step is deleted and a merge has begun, in either direction.
 	h.was[0] = nil
 	for _, half := range []struct {
 		into, from int
@@ -215,7 +215,7 @@ func TestSmallChangesAndBrokenMerges(t *testing.T) {
 	h.check("after the whole of it")
 }
 
-func TestFilesThatAreNone(t *testing.T) {
+func TestOpenRejectsInvalidFiles(t *testing.T) {
 	dir := t.TempDir()
 	good := filepath.Join(dir, "good")
 	b, err := Create(good, 3*Size)
@@ -243,7 +243,7 @@ func TestFilesThatAreNone(t *testing.T) {
 	}
 }
 
-// QEMU is not to be believed: its image may name no other file, and any place.
+// QEMU is untrusted: its image may contain any offsets, and must not refer to another file.
 func FuzzImage(f *testing.F) {
 	disk := append(bytes.Repeat([]byte("x"), Size), make([]byte, 2*Size)...)
 	good := imageOf(disk, func(int64) bool { return true })

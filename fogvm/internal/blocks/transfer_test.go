@@ -23,8 +23,8 @@ func received(t testing.TB, data []byte, most int64, room uint64) ([]byte, error
 	return os.ReadFile(path)
 }
 
-// A disk arrives as it is, from a file or from what changed step by step.
-func TestDisksTravel(t *testing.T) {
+// A disk arrives unchanged, from a raw file or from a stack.
+func TestSendAndReceive(t *testing.T) {
 	h := &history{t: t, dir: t.TempDir(), disk: make([]byte, 9*Size+77)}
 	copy(h.disk[2*Size:], "two")
 	copy(h.disk[9*Size:], "end")
@@ -76,7 +76,7 @@ func TestDisksTravel(t *testing.T) {
 	}
 }
 
-// An owner may send anything. No disk becomes larger than it may be.
+// An owner may send any bytes, but no disk exceeds its limit.
 func FuzzReceive(f *testing.F) {
 	head := []byte(transferMagic + "\x00\x00\x00\x00\x00\x02\x00\x00\x00\x00\x00\x00\x00\x00\x00\x01")
 	f.Add(head)
