@@ -82,11 +82,10 @@ func tryKVM(qemu string, uid, gid uint32) error {
 	if err != nil {
 		return nil // launching a VM reports the missing QEMU
 	}
-	fd, err := unix.MemfdCreate("probe", unix.MFD_CLOEXEC)
+	rom, err := newMemoryFile("probe", 0)
 	if err != nil {
-		return fmt.Errorf("memfd: %w", err)
+		return err
 	}
-	rom := os.NewFile(uintptr(fd), "probe")
 	defer rom.Close()
 	if _, err := rom.Write(probeROM()); err != nil {
 		return fmt.Errorf("probe: %w", err)

@@ -47,7 +47,7 @@ func (s *shim) fallBackToEmulation() {
 	}
 	s.log.Warn("KVM did not start the guest's kernel; switching to emulation")
 	if err := rememberHang(filepath.Dir(s.dir)); err != nil {
-		s.log.Warn("the next VM will try KVM again", "error", err)
+		s.log.Warn("the next VM will try KVM again", "err", err)
 	}
 	s.spec.Accel = "tcg"
 	s.updateStatus(func(st *Status) { st.Accel = s.spec.Accel })

@@ -1,16 +1,12 @@
 package fogvm
 
 import (
-	"flag"
-	"os"
-	"path/filepath"
 	"strings"
 	"testing"
 
 	"github.com/formthefog/formation/fogvm/guest"
+	"github.com/formthefog/formation/internal/golden"
 )
-
-var update = flag.Bool("update", false, "rewrite the golden files")
 
 // The golden files have one argument per line, for review.
 func TestArgvGolden(t *testing.T) {
@@ -18,19 +14,7 @@ func TestArgvGolden(t *testing.T) {
 	fd := descriptors{qmp: 3, console: 4, agent: 5, nic: 6, kernel: 7, initrd: 8, disk: 9, lowers: []int{10, 11, 12}}
 	for _, accel := range []string{"kvm", "tcg"} {
 		got := strings.Join(qemuArgv(shimSpec{QEMU: "/usr/bin/qemu-system-x86_64", Accel: accel, VM: vm}, fd), "\n") + "\n"
-		golden := filepath.Join("testdata", "argv-"+accel+".txt")
-		if *update {
-			if err := os.WriteFile(golden, []byte(got), 0o644); err != nil {
-				t.Fatal(err)
-			}
-		}
-		want, err := os.ReadFile(golden)
-		if err != nil {
-			t.Fatal(err)
-		}
-		if got != string(want) {
-			t.Errorf("%s: got\n%s\nwant\n%s", golden, got, want)
-		}
+		golden.Check(t, "testdata/argv-"+accel+".txt", got)
 	}
 }
 

@@ -1,6 +1,7 @@
 package fogvm
 
 import (
+	"cmp"
 	"context"
 	"crypto/rand"
 	"crypto/sha256"
@@ -15,6 +16,8 @@ import (
 	"time"
 
 	"golang.org/x/sys/unix"
+
+	"github.com/formthefog/formation/internal/wakeup"
 )
 
 // A disk with data is not deleted when its VM gets another disk or leaves this host. Instead, its
@@ -176,9 +179,9 @@ func (m *Manager) Aside() []AsideDisk {
 
 func (m *Manager) listAside() []AsideDisk {
 	root := filepath.Join(m.cfg.Dir, asideDir)
-	entries, err := os.ReadDir(root)
-	if err != nil && !errors.Is(err, fs.ErrNotExist) {
-		m.log.Error("cannot list the disks that are set aside", "error", err)
+	entries, err := readDirIfExists(root)
+	if err != nil {
+		m.log.Error("cannot list the disks that are set aside", "err", err)
 	}
 	var out []AsideDisk
 	for _, e := range entries {
@@ -198,17 +201,11 @@ func (m *Manager) listAside() []AsideDisk {
 			}
 		}
 		d.Owner, d.Why, d.Since, d.Until = note.Owner, note.Why, note.Since, note.Since.Add(AsideTime)
-		var st unix.Stat_t
-		if unix.Stat(filepath.Join(d.dir, diskFile), &st) == nil {
-			d.Bytes, d.Used = uint64(st.Size), uint64(st.Blocks)*512
-		}
+		d.Bytes, d.Used = diskSizes(filepath.Join(d.dir, diskFile))
 		out = append(out, d)
 	}
 	slices.SortFunc(out, func(a, b AsideDisk) int {
-		if c := strings.Compare(a.VM, b.VM); c != 0 {
-			return c
-		}
-		return a.Since.Compare(b.Since)
+		return cmp.Or(strings.Compare(a.VM, b.VM), a.Since.Compare(b.Since))
 	})
 	return out
 }
@@ -221,10 +218,7 @@ func (m *Manager) Discard(gone func(id, owner string) bool) {
 	m.mu.Lock()
 	m.isDeleted = gone
 	m.mu.Unlock()
-	select {
-	case m.tidy <- struct{}{}:
-	default:
-	}
+	wakeup.Send(m.tidy)
 }
 
 func (m *Manager) isDiscarded(id, owner string) bool {
@@ -240,7 +234,7 @@ func (m *Manager) tidyAside(ctx context.Context) {
 	defer tick.Stop()
 	for {
 		if err := m.tidyOnce(); err != nil {
-			m.log.Warn("cannot clean up unused disks", "error", err)
+			m.log.Warn("cannot clean up unused disks", "err", err)
 		}
 		select {
 		case <-ctx.Done():
@@ -314,6 +308,15 @@ func sortForEviction(disks []AsideDisk) []AsideDisk {
 }
 
 func isDiskFull(err error) bool { return errors.Is(err, unix.ENOSPC) || errors.Is(err, unix.EDQUOT) }
+
+// diskSizes returns the size and the allocated bytes of a sparse file, or zeros after an error.
+func diskSizes(path string) (size, allocated uint64) {
+	var st unix.Stat_t
+	if unix.Stat(path, &st) != nil {
+		return 0, 0
+	}
+	return uint64(st.Size), uint64(st.Blocks) * 512
+}
 
 func freeBytes(dir string) (uint64, error) {
 	var st unix.Statfs_t

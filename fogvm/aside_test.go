@@ -10,6 +10,8 @@ import (
 	"strings"
 	"testing"
 	"time"
+
+	"github.com/formthefog/formation/internal/testwait"
 )
 
 // write puts a word on a VM's disk, as its guest would; read returns it.
@@ -93,7 +95,7 @@ func TestDiskIsSetAsideAndComesBack(t *testing.T) {
 
 	// The replica leaves this node, and returns.
 	m.sync(t)
-	eventually(t, r.patience, "VM gone", func() bool { return len(m.List()) == 0 })
+	testwait.Until(t, r.patience, "VM gone", func() bool { return len(m.List()) == 0 })
 	if got := asideNames(m.Manager); !slices.Equal(got, []string{"web-0 second", "web-0 first"}) {
 		t.Errorf("set aside: %v", got)
 	}
@@ -144,7 +146,7 @@ func TestDeletedInstanceLeavesNoDisk(t *testing.T) {
 	m.Discard(func(id, owner string) bool { return id == "web-0" && owner == "olga" })
 	m.sync(t)
 	want := []string{"app-0 1", "app-0 2"}
-	eventually(t, r.patience, "the disks of web gone, those of app kept", func() bool {
+	testwait.Until(t, r.patience, "the disks of web gone, those of app kept", func() bool {
 		return len(m.List()) == 0 && slices.Equal(asideNames(m.Manager), want)
 	})
 	if left, err := filepath.Glob(filepath.Join(r.cfg.Dir, "*", "*web*")); err != nil || len(left) > 0 {
@@ -159,7 +161,7 @@ func TestEmptyDiskIsNotSetAside(t *testing.T) {
 	m.sync(t, r.vm)
 	m.await(t, r, "web-0", "launching", func(s Status) bool { return s.PID != 0 })
 	m.sync(t)
-	eventually(t, r.patience, "VM gone", func() bool { return len(m.List()) == 0 })
+	testwait.Until(t, r.patience, "VM gone", func() bool { return len(m.List()) == 0 })
 	if got := m.Aside(); len(got) != 0 {
 		t.Errorf("set aside: %+v", got)
 	}

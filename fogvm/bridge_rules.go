@@ -1,6 +1,7 @@
 package fogvm
 
 import (
+	"cmp"
 	"fmt"
 	"net/netip"
 	"slices"
@@ -71,7 +72,7 @@ table bridge %[1]s {
 func (c *bridgeCard) rules(expose []guest.Port, allowed []netip.Prefix) string {
 	ports := map[string][]string{}
 	for _, p := range expose {
-		proto := orElse(p.Proto, "tcp")
+		proto := cmp.Or(p.Proto, "tcp")
 		ports[proto] = append(ports[proto], strconv.Itoa(p.Port))
 	}
 	return c.deleteRulesCommands() + fmt.Sprintf(bridgeRules, c.tapName(), c.macAddress(guestSide), "0x"+strings.ReplaceAll(c.macAddress(guestSide), ":", ""),

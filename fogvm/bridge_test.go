@@ -8,7 +8,6 @@ import (
 	"net"
 	"net/netip"
 	"os"
-	"path/filepath"
 	"slices"
 	"strings"
 	"sync"
@@ -23,6 +22,8 @@ import (
 	"gvisor.dev/gvisor/pkg/tcpip/header"
 
 	"github.com/formthefog/formation/fogvm/guest"
+	"github.com/formthefog/formation/internal/golden"
+	"github.com/formthefog/formation/internal/testwait"
 	"github.com/formthefog/formation/wg/wgtest"
 )
 
@@ -116,7 +117,7 @@ func (x *operatorLAN) leaseFor(lease time.Duration) {
 	x.lease = lease
 	before := x.asked
 	x.mu.Unlock()
-	eventually(x.t, soon, "a renewal", func() bool { return x.requests() > before })
+	testwait.Until(x.t, soon, "a renewal", func() bool { return x.requests() > before })
 }
 
 // serve echoes at ports of an address in a namespace, by TCP and UDP.
@@ -260,7 +261,7 @@ func TestGuestOnABridge(t *testing.T) {
 
 	t.Run("the address is renewed", func(t *testing.T) {
 		before := x.requests()
-		eventually(t, soon, "two more leases", func() bool { return x.requests() >= before+2 })
+		testwait.Until(t, soon, "two more leases", func() bool { return x.requests() >= before+2 })
 		if !reaches(x.lan, "tcp", leasedToVM, 80, soon) {
 			t.Error("the guest does not answer after that")
 		}
@@ -295,7 +296,7 @@ func TestGuestOnABridge(t *testing.T) {
 			})
 		}
 		before := x.requests()
-		eventually(t, soon, "two more leases", func() bool { return x.requests() >= before+2 })
+		testwait.Until(t, soon, "two more leases", func() bool { return x.requests() >= before+2 })
 		if len(words) > 0 {
 			t.Errorf("the host believes %+v", <-words)
 		}
@@ -313,7 +314,7 @@ func TestGuestOnABridge(t *testing.T) {
 				break
 			}
 		}
-		eventually(t, soon, "the guest gives the address back", func() bool { return !strings.Contains(vm.Run("ip", "address"), leasedToVM) })
+		testwait.Until(t, soon, "the guest gives the address back", func() bool { return !strings.Contains(vm.Run("ip", "address"), leasedToVM) })
 	})
 	x.do(x.host, card.removeRules)
 	if left := x.host.Run("nft", "list", "ruleset"); left != "" {
@@ -484,13 +485,13 @@ func TestCheckRejectsUnusableBridges(t *testing.T) {
 	}{
 		{"", check("br0"), "<nil>"},
 		{"192.168.7.1/24", check("br0"), "<nil>"},
-		{"192.168.127.1/25", check("br0"), "the bridge br0 cannot have guests: the network 192.168.127.0/25 overlaps with 192.168.127.0/24, which every guest has on its first network card"},
-		{"10.200.0.1/16", check("br0"), "the bridge br0 cannot have guests: the network 10.200.0.0/16 overlaps with 10.128.0.0/9, the addresses of the mesh"},
+		{"192.168.127.1/25", check("br0"), "guests cannot use the bridge br0: the network 192.168.127.0/25 overlaps with 192.168.127.0/24, which every guest has on its first network card"},
+		{"10.200.0.1/16", check("br0"), "guests cannot use the bridge br0: the network 10.200.0.0/16 overlaps with 10.128.0.0/9, the addresses of the mesh"},
 		{"", check("br1"), "the bridge br1 is down"},
 		{"", check("br2"), "this machine has no bridge br2"},
-		{"", check("port0"), "port0 is no bridge"},
-		{"", append([]string{"setpriv", "--bounding-set=-net_admin"}, check("br0")...), "formd may not make network cards on br0: "},
-		{"", append([]string{"setpriv", "--bounding-set=-net_raw"}, check("br0")...), "formd may not make network cards on br0: "},
+		{"", check("port0"), "port0 is not a bridge"},
+		{"", append([]string{"setpriv", "--bounding-set=-net_admin"}, check("br0")...), "formd may not create network cards on br0: "},
+		{"", append([]string{"setpriv", "--bounding-set=-net_raw"}, check("br0")...), "formd may not create network cards on br0: "},
 	} {
 		ns.Run("ip", "address", "flush", "dev", "br0")
 		if c.address != "" {
@@ -508,17 +509,5 @@ func TestCheckRejectsUnusableBridges(t *testing.T) {
 func TestBridgeRulesGolden(t *testing.T) {
 	card := (&Bridge{Name: "br0", Node: "n"}).cardNamed("web-0")
 	got := card.rules([]guest.Port{{Port: 80}, {Port: 443, Proto: "tcp"}, {Port: 53, Proto: "udp"}}, mustParsePrefixes("192.168.77.10/32", "10.1.0.0/16"))
-	golden := filepath.Join("testdata", "bridge-rules.txt")
-	if *update {
-		if err := os.WriteFile(golden, []byte(got), 0o644); err != nil {
-			t.Fatal(err)
-		}
-	}
-	want, err := os.ReadFile(golden)
-	if err != nil {
-		t.Fatal(err)
-	}
-	if got != string(want) {
-		t.Errorf("%s: got\n%s\nwant\n%s", golden, got, want)
-	}
+	golden.Check(t, "testdata/bridge-rules.txt", got)
 }

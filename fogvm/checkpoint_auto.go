@@ -55,11 +55,11 @@ func (m *Manager) takeDueCheckpoints(ctx context.Context) {
 			err = m.takePeriodicCheckpoint(ctx, s.ID)
 		}
 		if err != nil && ctx.Err() == nil {
-			m.log.Warn("cannot make an automatic checkpoint", "instance", s.ID, "error", err)
+			m.log.Warn("cannot make an automatic checkpoint", "instance", s.ID, "err", err)
 		}
 	}
 	if err := m.pruneCheckpoints(); err != nil {
-		m.log.Warn("checkpoints", "error", err)
+		m.log.Warn("checkpoints", "err", err)
 	}
 }
 

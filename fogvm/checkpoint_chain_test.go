@@ -14,6 +14,7 @@ import (
 	"time"
 
 	"github.com/formthefog/formation/fogvm/internal/blocks"
+	"github.com/formthefog/formation/internal/testwait"
 )
 
 // chain is a VM with chained checkpoints.
@@ -171,7 +172,7 @@ func TestVolumesTransferToANewVMOfTheSameOwner(t *testing.T) {
 	heir := c.vm
 	heir.ID, heir.Guest.Hostname = "new-0", "new"
 	c.m.sync(t, heir)
-	eventually(t, c.patience, "the old one gone, the new one there", func() bool {
+	testwait.Until(t, c.patience, "the old one gone, the new one there", func() bool {
 		list := c.m.List()
 		return len(list) == 1 && list[0].ID == "new-0" && ready(list[0])
 	})

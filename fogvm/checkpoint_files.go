@@ -45,10 +45,7 @@ func (c savedCheckpoint) isChained() bool { return len(c.files) > 0 }
 // The chained ones come first, newest first.
 func openCheckpoints(volumes string) ([]savedCheckpoint, error) {
 	root := filepath.Join(volumes, checkpointsDir)
-	entries, err := os.ReadDir(root)
-	if errors.Is(err, fs.ErrNotExist) {
-		return nil, nil
-	}
+	entries, err := readDirIfExists(root)
 	if err != nil {
 		return nil, fmt.Errorf("checkpoints: %w", err)
 	}
@@ -227,10 +224,7 @@ func (m *Manager) compactCheckpoints(volumes string) error {
 
 // removeEmptyCheckpoints frees the names of folders that an interruption left without data.
 func removeEmptyCheckpoints(volumes string) error {
-	entries, err := os.ReadDir(filepath.Join(volumes, checkpointsDir))
-	if errors.Is(err, fs.ErrNotExist) {
-		return nil
-	}
+	entries, err := readDirIfExists(filepath.Join(volumes, checkpointsDir))
 	errs := []error{err}
 	for _, e := range entries {
 		if !checkpointName.MatchString(e.Name()) {

@@ -31,7 +31,7 @@ func (m *Manager) checkpointBeforeRelease(ctx context.Context, w *worker, want V
 		return // the pending restore saves the current content anyway
 	}
 	if err := m.checkpointRelease(ctx, w); err != nil && ctx.Err() == nil {
-		m.log.Warn("the checkpoint before the release is incomplete", "instance", w.id, "error", err)
+		m.log.Warn("the checkpoint before the release is incomplete", "instance", w.id, "err", err)
 	}
 }
 
@@ -58,7 +58,7 @@ func (m *Manager) checkpointRelease(ctx context.Context, w *worker) error {
 	}
 	last, err := take(releaseCopyTimeout, opStop)
 	if err != nil && w.currentVM() == nil && ctx.Err() == nil {
-		m.log.Info("cannot make the final copy of the volumes", "instance", w.id, "error", err)
+		m.log.Info("cannot make the final copy of the volumes", "instance", w.id, "err", err)
 		last, err = m.checkpointAtRest(w, take)
 	}
 	if err != nil || first == "" || last == "" {

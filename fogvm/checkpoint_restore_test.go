@@ -6,6 +6,8 @@ import (
 	"strings"
 	"testing"
 	"time"
+
+	"github.com/formthefog/formation/internal/testwait"
 )
 
 // returnRig has two checkpoints, and volumes that differ from both.
@@ -76,7 +78,7 @@ func TestVolumeTransferIsIdempotent(t *testing.T) {
 	heir := c.vm
 	heir.ID = "new-0"
 	c.m.sync(t, heir)
-	eventually(t, c.patience, "the old one gone, the new one there", func() bool {
+	testwait.Until(t, c.patience, "the old one gone, the new one there", func() bool {
 		list := c.m.List()
 		return len(list) == 1 && list[0].ID == "new-0" && ready(list[0])
 	})

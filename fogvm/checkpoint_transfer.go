@@ -5,7 +5,6 @@ import (
 	"errors"
 	"fmt"
 	"io"
-	"io/fs"
 	"os"
 	"path/filepath"
 	"strings"
@@ -118,20 +117,14 @@ const receivingPrefix = ".taken-"
 // removePartialCopies deletes the unfinished copies and transfers of an earlier Manager.
 func (m *Manager) removePartialCopies() error {
 	root := filepath.Join(m.cfg.Dir, volumesDir)
-	entries, err := os.ReadDir(root)
-	if errors.Is(err, fs.ErrNotExist) {
-		return nil
-	}
+	entries, err := readDirIfExists(root)
 	errs := []error{err}
 	for _, e := range entries {
 		for _, name := range []string{copiedDisk, nextDisk} {
 			errs = append(errs, os.RemoveAll(filepath.Join(root, e.Name(), name)))
 		}
 		dir := filepath.Join(root, e.Name(), checkpointsDir)
-		parts, err := os.ReadDir(dir)
-		if errors.Is(err, fs.ErrNotExist) {
-			continue
-		}
+		parts, err := readDirIfExists(dir)
 		errs = append(errs, err)
 		for _, p := range parts {
 			if strings.HasPrefix(p.Name(), receivingPrefix) || p.Name() == newCheckpoint {

@@ -13,6 +13,7 @@ import (
 	"time"
 
 	"github.com/formthefog/formation/fogvm/guest"
+	"github.com/formthefog/formation/internal/testwait"
 )
 
 func TestConformanceFake(t *testing.T) { conformance(t, fakeRig) }
@@ -52,7 +53,7 @@ func testLife(t *testing.T, r rig) {
 		}
 	})
 	t.Run("logs", func(t *testing.T) {
-		eventually(t, 20*time.Second, "entrypoint output in the log", func() bool {
+		testwait.Until(t, 20*time.Second, "entrypoint output in the log", func() bool {
 			rc, err := m.Logs(context.Background(), "web-0", LogOptions{Tail: 5})
 			if err != nil {
 				t.Fatal(err)
@@ -100,7 +101,7 @@ func testLife(t *testing.T, r rig) {
 	})
 	t.Run("delete leaves nothing", func(t *testing.T) {
 		m.sync(t)
-		eventually(t, r.patience, "VM gone", func() bool { _, ok := m.status("web-0"); return !ok })
+		testwait.Until(t, r.patience, "VM gone", func() bool { _, ok := m.status("web-0"); return !ok })
 		if _, err := os.Stat(filepath.Join(r.cfg.Dir, "web-0")); !os.IsNotExist(err) {
 			t.Errorf("run directory: %v", err)
 		}
@@ -148,7 +149,7 @@ func testIncarnation(t *testing.T, r rig) {
 		t.Error("same host key: the disk was not made anew")
 	}
 	m.sync(t)
-	eventually(t, r.patience, "VM gone", func() bool { return len(m.List()) == 0 })
+	testwait.Until(t, r.patience, "VM gone", func() bool { return len(m.List()) == 0 })
 }
 
 // get asks a guest by HTTP through Dial.

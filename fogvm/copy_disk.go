@@ -176,9 +176,9 @@ func (s *shim) copyVolumes(ctx context.Context, r shimRequest) (whole bool, err 
 		return false, err
 	}
 	if reason := m.pauseReason(); reason != "" {
-		s.log.Warn("cannot flush the volumes; the copy lacks unwritten data", "error", reason)
+		s.log.Warn("cannot flush the volumes; the copy lacks unwritten data", "err", reason)
 	} else if err := s.syncVolumes(ctx); err != nil {
-		s.log.Warn("cannot flush the volumes; the copy lacks unwritten data", "error", err)
+		s.log.Warn("cannot flush the volumes; the copy lacks unwritten data", "err", err)
 	}
 	return s.writeCopy(ctx, m, r)
 }
@@ -226,7 +226,12 @@ func checkCopyFits(disk string, room uint64) error {
 func (s *shim) syncVolumes(ctx context.Context) error {
 	ctx, cancel := context.WithTimeout(ctx, qmpTimeout)
 	defer cancel()
-	conn, err := s.openExec(&guest.ExecRequest{Argv: guest.SyncVolumes()})
+	return s.runInGuest(ctx, guest.SyncVolumes())
+}
+
+// runInGuest runs a command without output, and returns an error unless it exits with 0.
+func (s *shim) runInGuest(ctx context.Context, argv []string) error {
+	conn, err := s.openExec(&guest.ExecRequest{Argv: argv})
 	if err != nil {
 		return err
 	}

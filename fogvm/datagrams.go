@@ -87,9 +87,5 @@ func relayDatagrams(stream, flow net.Conn) {
 // two-byte big-endian length prefix. DialUDP cannot tell whether anything listens on the port. The
 // flow ends after five minutes without a datagram to the guest.
 func (m *Manager) DialUDP(ctx context.Context, id string, port int) (net.Conn, error) {
-	inst, err := m.findRunning(id)
-	if err != nil {
-		return nil, err
-	}
-	return inst.open(ctx, shimRequest{Op: opDialUDP, Port: port})
+	return m.openStream(ctx, id, shimRequest{Op: opDialUDP, Port: port})
 }

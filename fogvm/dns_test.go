@@ -13,6 +13,8 @@ import (
 	"gvisor.dev/gvisor/pkg/tcpip"
 	"gvisor.dev/gvisor/pkg/tcpip/adapters/gonet"
 	"gvisor.dev/gvisor/pkg/tcpip/network/ipv4"
+
+	"github.com/formthefog/formation/internal/testwait"
 )
 
 // question is a DNS query for the A record of a name of one label.
@@ -43,9 +45,9 @@ func TestDNSQueriesAreBounded(t *testing.T) {
 		}
 		runtime.Gosched()
 	}
-	eventually(t, 10*time.Second, "as many questions as may be", func() bool { return len(n.names.slots) == maxQueries && asked.Load() > 0 })
+	testwait.Until(t, 10*time.Second, "as many questions as may be", func() bool { return len(n.names.slots) == maxQueries && asked.Load() > 0 })
 	// Each query is a few goroutines in Go's resolver. Those of refused queries end soon.
-	eventually(t, 10*time.Second, "only the goroutines of those", func() bool { return runtime.NumGoroutine()-before <= 8*maxQueries })
+	testwait.Until(t, 10*time.Second, "only the goroutines of those", func() bool { return runtime.NumGoroutine()-before <= 8*maxQueries })
 	start := time.Now()
 	n.close()
 	if took := time.Since(start); took > 3*time.Second {

@@ -196,7 +196,7 @@ func (x *tenant) mustNotReach(addresses ...string) {
 func TestGuestReachesNoHost(t *testing.T) {
 	x := newTenant(t)
 	x.mustNotReach("203.0.113.5", "93.184.216.34")
-	if !strings.Contains(x.log.String(), "may not reach this") {
+	if !strings.Contains(x.log.String(), "blocked a connection from the guest") {
 		t.Errorf("the log does not say so: %q", x.log.String())
 	}
 }

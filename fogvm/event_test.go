@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"github.com/formthefog/formation/fogvm/guest"
+	"github.com/formthefog/formation/internal/testwait"
 )
 
 // This covers the reasons of this version's shims and of older ones.
@@ -90,7 +91,7 @@ func TestStartsAndFailuresEmitEvents(t *testing.T) {
 	if err := errors.Join(markData(filepath.Join(m.cfg.Dir, "web-0")), m.Sync(ctx, nil)); err != nil {
 		t.Fatal(err)
 	}
-	eventually(t, time.Minute, "disk set aside", func() bool { return len(m.Aside()) == 1 })
+	testwait.Until(t, time.Minute, "disk set aside", func() bool { return len(m.Aside()) == 1 })
 	vm.Run = true
 	if err := m.Sync(ctx, []VM{vm}); err != nil {
 		t.Fatal(err)

@@ -12,6 +12,8 @@ import (
 	"syscall"
 	"testing"
 	"time"
+
+	"github.com/formthefog/formation/internal/testwait"
 )
 
 // tableHost is a Manager whose VM keeps a table in its volumes. Instead of calling Run, the test
@@ -62,7 +64,7 @@ func (h *tableHost) converge() error {
 	h.must(h.Sync(h.t.Context(), []VM{h.vm}))
 	for _, s := range h.List() {
 		w := h.workers[s.ID]
-		eventually(h.t, time.Minute, "the fake forgets a VM that has ended", func() bool {
+		testwait.Until(h.t, time.Minute, "the fake forgets a VM that has ended", func() bool {
 			_, err := h.hyp.adopt(h.t.Context(), w.dir)
 			return w.currentVM() != nil || errors.Is(err, ErrNotRunning)
 		})

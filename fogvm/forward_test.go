@@ -25,6 +25,7 @@ import (
 	"gvisor.dev/gvisor/pkg/tcpip/transport/udp"
 
 	"github.com/formthefog/formation/fogvm/guest"
+	"github.com/formthefog/formation/internal/testwait"
 )
 
 // nicWriter is a guest's end of the wire: frames as QEMU sends them.
@@ -217,7 +218,7 @@ func TestUDPFlowsAreBounded(t *testing.T) {
 	if echoed(flows[3], 100*time.Millisecond) {
 		t.Error("a flow over the limit")
 	}
-	eventually(t, 10*time.Second, "room for another flow", func() bool {
+	testwait.Until(t, 10*time.Second, "room for another flow", func() bool {
 		if !echoed(flows[0], time.Second) {
 			t.Fatal("a flow in use has ended")
 		}
@@ -256,7 +257,7 @@ func TestTCPConnectionsAreBounded(t *testing.T) {
 		t.Error("the refusal hurt another connection")
 	}
 	conns[0].Close()
-	eventually(t, 10*time.Second, "room for another connection", func() bool {
+	testwait.Until(t, 10*time.Second, "room for another connection", func() bool {
 		c, err := open()
 		if err != nil {
 			return false
@@ -298,7 +299,7 @@ func TestClosingTheNetworkLeavesNothing(t *testing.T) {
 			}
 		})
 	}
-	eventually(t, 10*time.Second, "no goroutine left", func() bool { return runtime.NumGoroutine() <= before })
+	testwait.Until(t, 10*time.Second, "no goroutine left", func() bool { return runtime.NumGoroutine() <= before })
 }
 
 func TestHalfOpenConnectionDoesNotBlockClose(t *testing.T) {
@@ -328,7 +329,7 @@ func TestHalfOpenConnectionDoesNotBlockClose(t *testing.T) {
 	if _, err := nic.Write(append(binary.BigEndian.AppendUint32(nil, uint32(len(frame))), frame...)); err != nil {
 		t.Fatal(err)
 	}
-	eventually(t, 5*time.Second, "the connection opening", func() bool { return len(n.stack.RegisteredEndpoints()) > before })
+	testwait.Until(t, 5*time.Second, "the connection opening", func() bool { return len(n.stack.RegisteredEndpoints()) > before })
 	nic.Close()
 	<-served
 	closed := make(chan struct{})

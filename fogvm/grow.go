@@ -5,7 +5,6 @@ import (
 	"context"
 	"encoding/json"
 	"fmt"
-	"io"
 	"os"
 	"path/filepath"
 	"slices"
@@ -56,7 +55,7 @@ func (w *worker) growOnline(ctx context.Context, want VM) bool {
 	}
 	defer w.m.copying.Unlock()
 	if err := w.growDisks(ctx, want); err != nil {
-		w.m.log.Warn("cannot grow the disks of the running VM; restarting it", "instance", w.id, "error", err)
+		w.m.log.Warn("cannot grow the disks of the running VM; restarting it", "instance", w.id, "err", err)
 	}
 	return ctx.Err() == nil
 }
@@ -124,13 +123,8 @@ func (s *shim) growDisk(ctx context.Context, dir, serial string, size uint64) er
 	if err := m.qmp.executeWith(ctx, "block_resize", map[string]any{"node-name": serial, "size": size}, nil); err != nil {
 		return err
 	}
-	conn, err := s.openExec(&guest.ExecRequest{Argv: guest.FillDisk(serial, size)})
-	if err != nil {
-		return err
+	if err := s.runInGuest(ctx, guest.FillDisk(serial, size)); err != nil {
+		return fmt.Errorf("enlarge the file system of %s: %w", serial, err)
 	}
-	code, err := guest.RunExec(ctx, conn, guest.ExecIO{Stdout: io.Discard, Stderr: io.Discard})
-	if err == nil && code != 0 {
-		err = fmt.Errorf("enlarge the file system of %s: exit code %d", serial, code)
-	}
-	return err
+	return nil
 }

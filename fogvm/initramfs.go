@@ -92,10 +92,7 @@ func writeInitramfs(w io.Writer, guestBinary, modules string) error {
 // cleanCache removes the initramfs files that are not in keep. Keep only files that a running VM
 // uses: only that proves that the host has not crashed since they were written.
 func cleanCache(cacheDir string, keep map[string]bool) error {
-	entries, err := os.ReadDir(cacheDir)
-	if errors.Is(err, fs.ErrNotExist) {
-		return nil
-	}
+	entries, err := readDirIfExists(cacheDir)
 	if err != nil {
 		return err
 	}

@@ -14,6 +14,7 @@ import (
 	"time"
 
 	"github.com/formthefog/formation/fogvm/guest"
+	"github.com/formthefog/formation/internal/testwait"
 )
 
 // shimVerb makes this test binary the shim of the VMs it starts.
@@ -57,18 +58,6 @@ func testLogger(t testing.TB) *slog.Logger {
 		return slog.New(slog.NewTextHandler(t.Output(), &slog.HandlerOptions{Level: slog.LevelDebug}))
 	}
 	return slog.New(slog.NewTextHandler(io.Discard, nil))
-}
-
-// eventually polls until cond is true; what is shown when it never is.
-func eventually(t testing.TB, limit time.Duration, what string, cond func() bool) {
-	t.Helper()
-	deadline := time.Now().Add(limit)
-	for !cond() {
-		if time.Now().After(deadline) {
-			t.Fatalf("not within %s: %s", limit, what)
-		}
-		time.Sleep(10 * time.Millisecond)
-	}
 }
 
 // rig is one driver under test: the same suite runs on all of them.
@@ -206,21 +195,22 @@ func (x *managed) status(id string) (Status, bool) {
 	return Status{}, false
 }
 
-func (x *managed) await(t testing.TB, r rig, id, what string, cond func(Status) bool) Status {
+func (x *managed) await(t testing.TB, r rig, id, what string, cond func(Status) bool) (s Status) {
 	t.Helper()
-	deadline := time.Now().Add(r.patience)
-	for {
-		s, ok := x.status(id)
-		if ok && cond(s) {
-			return s
-		}
-		if time.Now().After(deadline) {
+	done := false
+	defer func() {
+		if !done {
 			console, _ := os.ReadFile(filepath.Join(r.cfg.Dir, id, consoleLog))
 			shim, _ := os.ReadFile(filepath.Join(r.cfg.Dir, id, shimLog))
-			t.Fatalf("%s is not %s within %s: %+v\nconsole:\n%s\nshim:\n%s", id, what, r.patience, s, console, shim)
+			t.Logf("%+v\nconsole:\n%s\nshim:\n%s", s, console, shim)
 		}
-		time.Sleep(10 * time.Millisecond)
-	}
+	}()
+	testwait.Until(t, r.patience, id+" is "+what, func() bool {
+		s, done = x.status(id)
+		done = done && cond(s)
+		return done
+	})
+	return s
 }
 
 func ready(s Status) bool { return s.Phase == Running && s.Ready }

@@ -17,6 +17,7 @@ import (
 	"golang.org/x/sync/errgroup"
 
 	"github.com/formthefog/formation/fogvm/guest"
+	"github.com/formthefog/formation/internal/wakeup"
 )
 
 // Manager keeps this host's VMs in the state that Sync describes. Create it with New, then call
@@ -110,7 +111,7 @@ func (m *Manager) adoptRunDirs() error {
 		}
 	}
 	if err := cleanCache(filepath.Join(m.cfg.Dir, cacheDir), inUse); err != nil {
-		m.log.Warn("cannot clean the initramfs cache", "error", err)
+		m.log.Warn("cannot clean the initramfs cache", "err", err)
 	}
 	return nil
 }
@@ -156,8 +157,8 @@ func (m *Manager) retireWorker(id string, w *worker) {
 		m.workers[id] = newWorker(m, id)
 	}
 	m.mu.Unlock()
-	m.poke()
-	m.notify()
+	wakeup.Send(m.wake)
+	wakeup.Send(m.changed)
 }
 
 // Sync sets the complete list of desired VMs. Unlisted VMs are stopped, and their disks are set
@@ -197,12 +198,12 @@ func (m *Manager) Sync(ctx context.Context, desired []VM) error {
 		}
 	}
 	for _, w := range m.workers {
-		w.poke()
+		wakeup.Send(w.wake)
 	}
 	m.mu.Unlock()
-	m.poke()
+	wakeup.Send(m.wake)
 	if shown {
-		m.notify()
+		wakeup.Send(m.changed)
 	}
 	return nil
 }
@@ -269,27 +270,13 @@ func (m *Manager) Changed() <-chan struct{} { return m.changed }
 // Accel returns the accelerator ("kvm", "tcg" or "fake"), and a warning for the operator or "".
 func (m *Manager) Accel() (name, warning string) { return m.hyp.accelerator() }
 
-func (m *Manager) notify() {
-	select {
-	case m.changed <- struct{}{}:
-	default:
-	}
-}
-
-func (m *Manager) poke() {
-	select {
-	case m.wake <- struct{}{}:
-	default:
-	}
-}
-
 // Shutdown stops every VM gracefully and keeps the disks. It returns when all have stopped or ctx
 // ends. Run must be running. Later calls of Sync start no VM.
 func (m *Manager) Shutdown(ctx context.Context) error {
 	m.mu.Lock()
 	m.draining = true
 	for _, w := range m.workers {
-		w.poke()
+		wakeup.Send(w.wake)
 	}
 	m.mu.Unlock()
 	tick := time.NewTicker(20 * time.Millisecond)
@@ -334,14 +321,18 @@ func (m *Manager) findRunning(id string) (runningVM, error) {
 	return nil, fmt.Errorf("%s: %w", id, ErrNotRunning)
 }
 
-// Dial opens a TCP connection to a port of the guest, EXPOSEd or not. The
-// connection supports CloseWrite.
-func (m *Manager) Dial(ctx context.Context, id string, port int) (net.Conn, error) {
+func (m *Manager) openStream(ctx context.Context, id string, req shimRequest) (net.Conn, error) {
 	inst, err := m.findRunning(id)
 	if err != nil {
 		return nil, err
 	}
-	return inst.open(ctx, shimRequest{Op: opDial, Port: port, Marks: true})
+	return inst.open(ctx, req)
+}
+
+// Dial opens a TCP connection to a port of the guest, EXPOSEd or not. The
+// connection supports CloseWrite.
+func (m *Manager) Dial(ctx context.Context, id string, port int) (net.Conn, error) {
+	return m.openStream(ctx, id, shimRequest{Op: opDial, Port: port, Marks: true})
 }
 
 // Exec runs a command in the guest and relays its frames (guest.RunExec) over conn until either
@@ -367,11 +358,7 @@ func (m *Manager) OpenExec(ctx context.Context, id string, req guest.ExecRequest
 	if err := req.Validate(); err != nil {
 		return nil, err
 	}
-	inst, err := m.findRunning(id)
-	if err != nil {
-		return nil, err
-	}
-	return inst.open(ctx, shimRequest{Op: opExec, Exec: &req})
+	return m.openStream(ctx, id, shimRequest{Op: opExec, Exec: &req})
 }
 
 // RunUntil lets a started, fenced VM run until the given time since boot (package boottime), and

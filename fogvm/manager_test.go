@@ -11,6 +11,8 @@ import (
 	"time"
 
 	"pgregory.net/rapid"
+
+	"github.com/formthefog/formation/internal/testwait"
 )
 
 func TestDeadVMIsRelaunchedWithBackoff(t *testing.T) {
@@ -117,7 +119,7 @@ func TestInvalidUpdateLeavesTheVMAlone(t *testing.T) {
 	m.sync(t, faulty)
 	m.await(t, r, "web-0", "failed", func(s Status) bool { return s.Phase == Failed && strings.Contains(s.Reason, "memory") })
 	m.sync(t)
-	eventually(t, r.patience, "unlisted VM gone", func() bool { return len(m.List()) == 0 })
+	testwait.Until(t, r.patience, "unlisted VM gone", func() bool { return len(m.List()) == 0 })
 }
 
 func TestUnhealthyVMStaysUp(t *testing.T) {
@@ -143,7 +145,7 @@ func TestAdoptedVMsAreLeftAloneUntilTheFirstSync(t *testing.T) {
 		t.Errorf("got %+v", s)
 	}
 	again.sync(t)
-	eventually(t, r.patience, "unlisted VM gone", func() bool { return len(again.List()) == 0 })
+	testwait.Until(t, r.patience, "unlisted VM gone", func() bool { return len(again.List()) == 0 })
 }
 
 func TestUnknownLeftoversAreNotReused(t *testing.T) {

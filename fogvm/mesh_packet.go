@@ -2,7 +2,6 @@ package fogvm
 
 import (
 	"encoding/binary"
-	"net"
 	"net/netip"
 
 	"gvisor.dev/gvisor/pkg/tcpip"
@@ -65,10 +64,4 @@ func appendMeshFrame(buf, b []byte, from netip.AddrPort) []byte {
 	return buf
 }
 
-var gatewayLink = func() tcpip.LinkAddress {
-	a, err := net.ParseMAC(gatewayMAC)
-	if err != nil {
-		panic(err) // the input is a constant
-	}
-	return tcpip.LinkAddress(a)
-}()
+var gatewayLink = tcpip.LinkAddress(mustParseMAC(gatewayMAC))

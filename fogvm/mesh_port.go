@@ -138,7 +138,7 @@ func meshAddressOf(b []byte) netip.AddrPort {
 // Mesh opens the port of a guest's WireGuard. A guest has one port, so this closes the previous
 // one.
 func (m *Manager) Mesh(ctx context.Context, id string) (*MeshPort, error) {
-	c, err := m.openFor(ctx, id, opMesh)
+	c, err := m.openStream(ctx, id, shimRequest{Op: opMesh})
 	if err != nil {
 		return nil, err
 	}
@@ -148,15 +148,7 @@ func (m *Manager) Mesh(ctx context.Context, id string) (*MeshPort, error) {
 // MeshNews opens the stream that sends statements to a guest. The stream ends when the guest
 // reboots.
 func (m *Manager) MeshNews(ctx context.Context, id string) (net.Conn, error) {
-	return m.openFor(ctx, id, opMeshNews)
-}
-
-func (m *Manager) openFor(ctx context.Context, id, op string) (net.Conn, error) {
-	inst, err := m.findRunning(id)
-	if err != nil {
-		return nil, err
-	}
-	return inst.open(ctx, shimRequest{Op: op})
+	return m.openStream(ctx, id, shimRequest{Op: opMeshNews})
 }
 
 func keyText(key [32]byte) string { return base64.StdEncoding.EncodeToString(key[:]) }

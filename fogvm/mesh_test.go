@@ -22,6 +22,7 @@ import (
 	"pgregory.net/rapid"
 
 	"github.com/formthefog/formation/fogvm/guest"
+	"github.com/formthefog/formation/internal/testwait"
 )
 
 func addrPort(s string) netip.AddrPort { return netip.MustParseAddrPort(s) }
@@ -262,7 +263,7 @@ func TestDatagramsOfTheMesh(t *testing.T) {
 	if err := port.Locate([]MeshLocation{{Key: [32]byte{1}, At: host}}); err != nil {
 		t.Fatal(err)
 	}
-	eventually(t, time.Minute, "a place for the peer", func() bool { return len(r.shim.mesh.currentLocations()) == 1 })
+	testwait.Until(t, time.Minute, "a place for the peer", func() bool { return len(r.shim.mesh.currentLocations()) == 1 })
 	told := r.shim.mesh.currentLocations()[0]
 	if _, err := r.guest.WriteTo([]byte("peer"), net.UDPAddrFromAddrPort(told.At)); err != nil || told.Key != keyText([32]byte{1}) {
 		t.Fatal(err, told)

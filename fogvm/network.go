@@ -276,13 +276,15 @@ func (f *filteredNIC) nextFrame() ([]byte, error) {
 	}
 }
 
-var guestMAC = func() [6]byte {
-	a, err := net.ParseMAC(macAddress)
+var guestMAC = [6]byte(mustParseMAC(macAddress))
+
+func mustParseMAC(text string) net.HardwareAddr {
+	a, err := net.ParseMAC(text)
 	if err != nil {
-		panic(err) // the input is a constant
+		panic(err)
 	}
-	return [6]byte(a)
-}()
+	return a
+}
 
 // frameAllowed checks one Ethernet frame from the guest. It allows only ARP and IPv4, and only the
 // guest's own source addresses, because the stack would remember every other address that it sees.

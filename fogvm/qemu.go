@@ -229,11 +229,10 @@ func readableByAll(f *os.File) (*os.File, error) {
 		return f, nil
 	}
 	defer f.Close()
-	fd, err := unix.MemfdCreate("boot", unix.MFD_CLOEXEC)
+	out, err := newMemoryFile("boot", 0)
 	if err != nil {
-		return nil, fmt.Errorf("memfd: %w", err)
+		return nil, err
 	}
-	out := os.NewFile(uintptr(fd), "boot")
 	if _, err := io.Copy(out, f); err != nil {
 		return nil, errors.Join(err, out.Close())
 	}

@@ -17,6 +17,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/formthefog/formation/fogvm/guest"
+	"github.com/formthefog/formation/internal/wakeup"
 	"github.com/formthefog/formation/p2p/panics"
 )
 
@@ -223,7 +224,7 @@ func (s *shim) bootOnce(ctx context.Context) (again bool, reason string) {
 	group := s.makeCgroup()
 	defer func() {
 		if err := group.remove(); err != nil {
-			s.log.Warn("cannot remove the cgroup", "error", err)
+			s.log.Warn("cannot remove the cgroup", "err", err)
 		}
 	}()
 	bridge := s.openBridge()
@@ -233,7 +234,7 @@ func (s *shim) bootOnce(ctx context.Context) (again bool, reason string) {
 		return false, err.Error()
 	}
 	if err := group.addProcess(m.pid); err != nil {
-		s.log.Warn("VM runs outside its cgroup", "error", err)
+		s.log.Warn("VM runs outside its cgroup", "err", err)
 	}
 	m.checkMayRun = func() error { return cmp.Or(m.checkNotFrozen(), s.fence.checkLease()) }
 	s.mu.Lock()
@@ -247,7 +248,7 @@ func (s *shim) bootOnce(ctx context.Context) (again bool, reason string) {
 	parts.Go(func() { _, _ = io.Copy(consoleTail, m.console) }) // ends with QEMU
 	parts.Go(func() {
 		if err := vn.serve(runCtx, m.nic); err != nil && runCtx.Err() == nil {
-			s.log.Info("network ended", "error", err)
+			s.log.Info("network ended", "err", err)
 		}
 	})
 	parts.Go(func() {
@@ -286,7 +287,7 @@ func (s *shim) bootOnce(ctx context.Context) (again bool, reason string) {
 		}
 		s.log.Warn("the VM did not start from its template; booting it", "reason", why)
 		if err := s.from.close(); err != nil {
-			s.log.Warn("cannot close the template", "error", err)
+			s.log.Warn("cannot close the template", "err", err)
 		}
 		s.from, s.waited = nil, 0
 		return true, ""
@@ -366,13 +367,10 @@ func (s *shim) updateStatus(change func(*Status)) {
 		return
 	}
 	if err := writeJSONFile(filepath.Join(s.dir, stateFile), s.status); err != nil {
-		s.log.Error("cannot save the state", "error", err)
+		s.log.Error("cannot save the state", "err", err)
 	}
 	for w := range s.watchers {
-		select {
-		case w <- struct{}{}:
-		default:
-		}
+		wakeup.Send(w)
 	}
 }
 
@@ -411,7 +409,7 @@ func (s *shim) makeCgroup() *cgroup {
 	}
 	group, err := newCgroup(cgroupRoot, cgroupName(s.dir), vm)
 	if err != nil {
-		s.log.Warn("cannot set all cgroup limits of the VM", "error", err)
+		s.log.Warn("cannot set all cgroup limits of the VM", "err", err)
 	}
 	return group
 }

@@ -30,7 +30,7 @@ func (s *shim) followAgents(ctx context.Context, port net.Conn) {
 	defer pace.Stop()
 	for {
 		if err := s.runSession(ctx, channel, silence); err != nil && ctx.Err() == nil {
-			s.log.Warn("agent channel ended", "error", err)
+			s.log.Warn("agent channel ended", "err", err)
 		}
 		if err := channel.AwaitAgent(agentRestartTimeout); err != nil {
 			if errors.Is(err, os.ErrDeadlineExceeded) {
@@ -117,7 +117,7 @@ func (s *shim) configureAndFollow(ctx context.Context, conn *guest.Conn, cfg gue
 	return conn.Run(ctx, func(g guest.Status, refused error) {
 		silence.Reset(3 * guest.StatusInterval)
 		if refused != nil {
-			s.log.Warn("rejected the guest's report", "error", refused)
+			s.log.Warn("rejected the guest's report", "err", refused)
 		}
 		// A replacement agent has the same keys, but reports before it has read them.
 		g.SSHHostKey, g.MeshKey = cmp.Or(g.SSHHostKey, before.SSHHostKey), cmp.Or(g.MeshKey, before.MeshKey)
@@ -139,13 +139,13 @@ func (s *shim) copyLogs(ctx context.Context, conn *guest.Conn) {
 	defer panics.Contain(panics.Guest, nil)
 	stream, err := conn.Logs()
 	if err != nil {
-		s.log.Warn("logs", "error", err)
+		s.log.Warn("logs", "err", err)
 		return
 	}
 	stop := context.AfterFunc(ctx, func() { stream.Close() })
 	defer stop()
 	if _, err := io.Copy(s.app, stream); err != nil && ctx.Err() == nil {
-		s.log.Warn("logs", "error", err)
+		s.log.Warn("logs", "err", err)
 	}
 }
 
@@ -160,7 +160,7 @@ func (s *shim) syncClock(ctx context.Context, conn *guest.Conn) {
 		case <-tick.C:
 			if err := conn.SetTime(time.Now()); err != nil {
 				if ctx.Err() == nil {
-					s.log.Warn("cannot set the guest's clock; giving up", "error", err)
+					s.log.Warn("cannot set the guest's clock; giving up", "err", err)
 				}
 				return
 			}

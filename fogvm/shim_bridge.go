@@ -15,7 +15,7 @@ func (s *shim) openBridge() *openCard {
 	}
 	card, err := s.spec.Bridge.open(s.spec.VM.Guest.Expose, s.spec.Egress)
 	if err != nil {
-		s.log.Warn("the guest is not on the bridge", "error", err)
+		s.log.Warn("the guest is not on the bridge", "err", err)
 		s.updateStatus(func(st *Status) { st.BridgeProblem = "the guest is not on the bridge: " + err.Error() })
 		return nil
 	}
@@ -27,7 +27,7 @@ func (s *shim) closeBridge(card *openCard) {
 		return
 	}
 	if err := card.close(); err != nil {
-		s.log.Warn("cannot remove the guest's card from the bridge", "error", err)
+		s.log.Warn("cannot remove the guest's card from the bridge", "err", err)
 	}
 }
 
@@ -49,7 +49,7 @@ func (s *shim) watchBridgeAddress(ctx context.Context, card *openCard) {
 		err = watch.run(ctx)
 	}
 	if err != nil && ctx.Err() == nil {
-		s.log.Warn("cannot watch the guest's address on the bridge", "error", err)
+		s.log.Warn("cannot watch the guest's address on the bridge", "err", err)
 		s.updateStatus(func(st *Status) { st.BridgeProblem, st.BridgeAddress = err.Error(), "" })
 	}
 }

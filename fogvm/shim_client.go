@@ -41,14 +41,12 @@ func newQEMU(cfg Config) (hypervisor, error) {
 	if !slices.Contains([]string{"", "auto", "on", "off"}, cfg.Templates) {
 		return nil, fmt.Errorf("fogvm: templates %q: want auto, on or off", cfg.Templates)
 	}
-	if cfg.QEMU == "" {
-		cfg.QEMU = "qemu-system-x86_64"
-	}
+	cfg.QEMU = cmp.Or(cfg.QEMU, "qemu-system-x86_64")
 	if cfg.StopTimeout <= 0 {
 		cfg.StopTimeout = 20 * time.Second
 	}
 	if err := sweepCgroups(cgroupRoot, time.Now()); err != nil {
-		cfg.Logger.Warn("cannot remove stale cgroups", "error", err)
+		cfg.Logger.Warn("cannot remove stale cgroups", "err", err)
 	}
 	q := &qemuHypervisor{cfg: cfg, log: cfg.Logger, counterKHz: tsc.KHz()}
 	q.templates = newTemplatePool(cfg.Logger, q)
@@ -73,7 +71,7 @@ func (q *qemuHypervisor) accelerator() (name, warning string) {
 	}
 	hung, err := kvmHung(q.cfg.Dir)
 	if err != nil {
-		q.log.Warn("cannot check whether KVM has hung a guest", "error", err)
+		q.log.Warn("cannot check whether KVM has hung a guest", "err", err)
 	}
 	if hung {
 		return "tcg", "slow: TCG (" + kvmDevice + " runs a test VM, but hung a guest's kernel)"
@@ -111,7 +109,7 @@ func (q *qemuHypervisor) start(ctx context.Context, dir string, vm VM) (runningV
 		StopTimeout: cmp.Or(vm.StopTimeout, q.cfg.StopTimeout), Egress: q.cfg.Egress, Bridge: q.cfg.Bridge.cardFor(vm.ID, vm.OwnerKey)}
 	from, err := q.openTemplate(vm, accel)
 	if err != nil {
-		q.log.Warn("cannot look up the VM's template; booting it", "instance", vm.ID, "error", err)
+		q.log.Warn("cannot look up the VM's template; booting it", "instance", vm.ID, "err", err)
 	}
 	if from != nil {
 		defer from.close()
@@ -186,7 +184,7 @@ func (q *qemuHypervisor) adopt(ctx context.Context, dir string) (runningVM, erro
 		c.Close()
 		var spec shimSpec
 		if err := readJSONFile(filepath.Join(dir, specFile), &spec); err != nil {
-			q.log.Warn("cannot read the definition of a running VM", "dir", dir, "error", err)
+			q.log.Warn("cannot read the definition of a running VM", "dir", dir, "err", err)
 		}
 		return q.newHandle(dir, spec), nil
 	}
@@ -231,7 +229,7 @@ func (q *qemuHypervisor) removeUnresponsiveShim(ctx context.Context, dir string,
 		if err := killShim(ctx, dir); err != nil {
 			return errors.Join(fmt.Errorf("a shim holds %s and does not answer: %w", dir, cause), err)
 		}
-		q.log.Warn("killed a shim that did not answer", "dir", dir, "error", cause)
+		q.log.Warn("killed a shim that did not answer", "dir", dir, "err", cause)
 	}
 	return q.cleanUpDeadShim(dir)
 }
@@ -300,10 +298,8 @@ func (q *qemuHypervisor) cleanUpDeadShim(dir string) error {
 		}
 		errs = append(errs, killStrayQEMU(last.PID, last.ID))
 	}
-	for _, name := range []string{shimSocket} {
-		if err := os.Remove(filepath.Join(dir, name)); err != nil && !errors.Is(err, os.ErrNotExist) {
-			errs = append(errs, err)
-		}
+	if err := os.Remove(filepath.Join(dir, shimSocket)); err != nil && !errors.Is(err, os.ErrNotExist) {
+		errs = append(errs, err)
 	}
 	var spec shimSpec
 	if err := readJSONFile(filepath.Join(dir, specFile), &spec); err == nil {
@@ -330,10 +326,7 @@ func parentPID(pid int) int {
 	if len(fields) < 2 {
 		return 0
 	}
-	parent, err := strconv.Atoi(fields[1])
-	if err != nil {
-		return 0
-	}
+	parent, _ := strconv.Atoi(fields[1]) // 0 after an error
 	return parent
 }
 

@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/formthefog/formation/fogvm/boottime"
+	"github.com/formthefog/formation/internal/wakeup"
 )
 
 // A fenced VM runs only while its lease lasts. The shim enforces that, because formd, which renews
@@ -46,10 +47,7 @@ func (f *fence) setLease(until time.Duration) {
 	f.mu.Lock()
 	f.on, f.until = true, newLeaseEnd(f.until, until)
 	f.mu.Unlock()
-	select {
-	case f.changed <- struct{}{}:
-	default:
-	}
+	wakeup.Send(f.changed)
 }
 
 func (f *fence) leaseEnd() (until time.Duration, on bool) {
@@ -79,7 +77,7 @@ func (s *shim) showFence(st *Status) { st.HeldUntil, st.Fenced = s.fence.leaseEn
 func (s *shim) watchLease(ctx context.Context, m *qemuProcess) {
 	timer, err := boottime.NewTimer()
 	if err != nil {
-		s.log.Error("cannot create the lease timer", "error", err)
+		s.log.Error("cannot create the lease timer", "err", err)
 		timer = nil
 	} else {
 		defer timer.Close()
@@ -119,7 +117,7 @@ func (s *shim) enforceLease(run context.Context, m *qemuProcess) {
 			return
 		}
 		if err := m.qmp.executeIf(ctx, "cont", m.checkMayRun); err != nil {
-			s.log.Warn("cannot resume the VM", "error", err)
+			s.log.Warn("cannot resume the VM", "err", err)
 			return
 		}
 		s.showPause("")
@@ -133,7 +131,7 @@ func (s *shim) enforceLease(run context.Context, m *qemuProcess) {
 	if errors.Is(err, errQMPGone) || run.Err() != nil {
 		return // QEMU has exited, or is being stopped
 	}
-	s.log.Error("the VM cannot be paused", "error", err)
+	s.log.Error("the VM cannot be paused", "err", err)
 	m.kill("the VM was killed: its lease ran out, and it could not be paused")
 }
 

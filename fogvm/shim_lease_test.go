@@ -13,6 +13,7 @@ import (
 	"time"
 
 	"github.com/formthefog/formation/fogvm/boottime"
+	"github.com/formthefog/formation/internal/testwait"
 )
 
 // renewerVerb makes this test binary a daemon that starts a shim and renews its
@@ -122,7 +123,7 @@ func (k *ticker) status() Status {
 func (k *ticker) goesOn() {
 	k.t.Helper()
 	n := k.ticks()
-	eventually(k.t, 20*time.Second, "the VM runs", func() bool { return k.ticks() > n })
+	testwait.Until(k.t, 20*time.Second, "the VM runs", func() bool { return k.ticks() > n })
 }
 
 // endsBy waits until the VM stops ticking, and checks that its last tick came by until, plus the
@@ -130,7 +131,7 @@ func (k *ticker) goesOn() {
 func (k *ticker) endsBy(until time.Duration) {
 	k.t.Helper()
 	n, last := k.ticks(), boottime.Now()
-	eventually(k.t, 30*time.Second, "the VM pauses", func() bool {
+	testwait.Until(k.t, 30*time.Second, "the VM pauses", func() bool {
 		now := boottime.Now()
 		if m := k.ticks(); m > n {
 			n, last = m, now
@@ -162,13 +163,13 @@ func TestLeaseIsEnforced(t *testing.T) {
 		}
 		return until
 	}
-	eventually(t, 20*time.Second, "a reason", func() bool { return k.status().Reason == pausedReason })
+	testwait.Until(t, 20*time.Second, "a reason", func() bool { return k.status().Reason == pausedReason })
 	if n := k.ticks(); n != 0 {
 		t.Errorf("it ticked %d times without a lease", n)
 	}
 	until := hold(4 * time.Second)
 	k.goesOn()
-	eventually(t, 20*time.Second, "the status of a VM that runs", func() bool {
+	testwait.Until(t, 20*time.Second, "the status of a VM that runs", func() bool {
 		s := k.status()
 		return s.HeldUntil == until && s.Reason == ""
 	})
@@ -187,7 +188,7 @@ func TestLeaseIsEnforced(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
-	eventually(t, time.Minute, "time", func() bool { return boottime.Now() > until+time.Second })
+	testwait.Until(t, time.Minute, "time", func() bool { return boottime.Now() > until+time.Second })
 	woke := boottime.Now()
 	for _, pid := range []int{s.PID, s.ShimPID} {
 		if err := syscall.Kill(pid, syscall.SIGCONT); err != nil {
@@ -212,9 +213,9 @@ func TestLeaseOutlivesTheDaemon(t *testing.T) {
 	if err := daemon.Start(); err != nil {
 		t.Fatal(err)
 	}
-	eventually(t, 30*time.Second, fmt.Sprint("the VM runs ", &said), func() bool { return k.ticks() > 5 })
+	testwait.Until(t, 30*time.Second, fmt.Sprint("the VM runs ", &said), func() bool { return k.ticks() > 5 })
 	before := k.status().HeldUntil
-	eventually(t, 30*time.Second, "the lease is renewed", func() bool { return k.status().HeldUntil > before })
+	testwait.Until(t, 30*time.Second, "the lease is renewed", func() bool { return k.status().HeldUntil > before })
 	k.goesOn()
 	if err := daemon.Process.Kill(); err != nil {
 		t.Fatal(err)

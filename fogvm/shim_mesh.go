@@ -168,7 +168,7 @@ func (s *shim) sendLocations(where []guest.Location) {
 		return
 	}
 	if err := agent.Locate(where); err != nil {
-		s.log.Warn("cannot send the addresses of peers to the guest", "error", err)
+		s.log.Warn("cannot send the addresses of peers to the guest", "err", err)
 	}
 }
 

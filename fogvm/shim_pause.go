@@ -4,6 +4,8 @@ import (
 	"context"
 	"fmt"
 	"time"
+
+	"github.com/formthefog/formation/internal/wakeup"
 )
 
 // QEMU pauses a VM when the host's disk has no space for a write, and the guest does not notice.
@@ -44,10 +46,7 @@ func (m *qemuProcess) onEvent(e qmpEvent) {
 		if m.ioError != "" {
 			m.paused += ": " + m.ioError
 		}
-		select {
-		case m.pauses <- struct{}{}:
-		default:
-		}
+		wakeup.Send(m.pauses)
 	case "RESUME":
 		m.paused, m.ioError, m.held = "", "", false
 		if m.resumed != nil && !m.hasResumed() {

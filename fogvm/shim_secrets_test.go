@@ -15,6 +15,7 @@ import (
 	"github.com/hashicorp/yamux"
 
 	"github.com/formthefog/formation/fogvm/guest"
+	"github.com/formthefog/formation/internal/testwait"
 )
 
 // toldGuest connects a shim to an agent that only sends hello. It returns the shim's messages as
@@ -101,7 +102,7 @@ func TestSecretsComeBeforeTheConfiguration(t *testing.T) {
 		t.Fatal(err)
 	}
 	told := toldGuest(t, s)
-	eventually(t, 20*time.Second, "the reason", func() bool { return s.currentStatus().Reason == "waits for its secrets" })
+	testwait.Until(t, 20*time.Second, "the reason", func() bool { return s.currentStatus().Reason == "waits for its secrets" })
 	select {
 	case m := <-told:
 		t.Fatalf("told before there are secrets: %s", m)
@@ -125,7 +126,7 @@ func TestSecretsComeBeforeTheConfiguration(t *testing.T) {
 		t.Errorf("the next boot is told %s", got)
 	}
 	nextOf(t, again, "config")
-	eventually(t, 20*time.Second, "the new agent", func() bool {
+	testwait.Until(t, 20*time.Second, "the new agent", func() bool {
 		_, err := s.connectedAgent()
 		return err == nil
 	})
@@ -175,7 +176,7 @@ func TestSecretsReachTheVM(t *testing.T) {
 		r.vm.Secrets = secrets
 		m.sync(t, r.vm)
 		m.await(t, r, "web-0", "ready", ready)
-		eventually(t, r.patience, "secret "+want, func() bool {
+		testwait.Until(t, r.patience, "secret "+want, func() bool {
 			got := r.cfg.Fake.Secrets("web-0")
 			return want == "" && len(got) == 0 || len(got) == 1 && string(got[0].Value) == want
 		})

@@ -32,7 +32,7 @@ func (s *shim) serve(ctx context.Context, l net.Listener) {
 			// The error may be temporary, such as a lack of descriptors. Keep trying, because this
 			// socket is the only way to stop the VM.
 			pause = min(max(2*pause, 5*time.Millisecond), time.Second)
-			s.log.Error("accept", "error", err, "pause", pause)
+			s.log.Error("accept", "err", err, "pause", pause)
 			select {
 			case <-time.After(pause):
 			case <-ctx.Done():

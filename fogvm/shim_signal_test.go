@@ -12,6 +12,7 @@ import (
 
 	"github.com/formthefog/formation/fogvm/boottime"
 	"github.com/formthefog/formation/fogvm/guest"
+	"github.com/formthefog/formation/internal/testwait"
 )
 
 // hostGoesDown sends SIGTERM to every process, like a host that shuts down.
@@ -43,7 +44,7 @@ func TestShimStopsItsVMOnSIGTERM(t *testing.T) {
 	}
 	k.goesOn()
 	hostGoesDown(t, s)
-	eventually(t, 30*time.Second, "the shim is gone", func() bool { return isShimGone(k.dir) })
+	testwait.Until(t, 30*time.Second, "the shim is gone", func() bool { return isShimGone(k.dir) })
 	if s := k.status(); s.Phase != Stopped || s.Reason != "" {
 		t.Errorf("the VM did not end in order: %+v", s)
 	}
@@ -97,7 +98,7 @@ func TestGuestShutsDownGracefullyWithItsHost(t *testing.T) {
 			m.end(t) // formd ends first, or at the same moment
 			c.end(t, s)
 			dir := filepath.Join(r.cfg.Dir, "web-0")
-			eventually(t, 2*time.Minute, "the shim is gone", func() bool { return isShimGone(dir) })
+			testwait.Until(t, 2*time.Minute, "the shim is gone", func() bool { return isShimGone(dir) })
 
 			m = r.manage(t)
 			m.sync(t, r.vm)
@@ -109,7 +110,7 @@ func TestGuestShutsDownGracefullyWithItsHost(t *testing.T) {
 	}
 	m := r.manage(t)
 	m.sync(t)
-	eventually(t, time.Minute, "the VM is deleted", func() bool { return len(m.List()) == 0 })
+	testwait.Until(t, time.Minute, "the VM is deleted", func() bool { return len(m.List()) == 0 })
 }
 
 // The folder of a VM that has ended stays unchanged.

@@ -115,7 +115,7 @@ func (s *shim) runStopSteps(ladder []stopStep, exited <-chan error) error {
 		s.log.Info("stopping", "by", r.name, "wait", r.wait)
 		go func() {
 			if err := r.act(); err != nil {
-				s.log.Warn("stopping", "by", r.name, "error", err)
+				s.log.Warn("stopping", "by", r.name, "err", err)
 			}
 		}()
 		select {

@@ -18,6 +18,7 @@ import (
 	"github.com/hashicorp/yamux"
 
 	"github.com/formthefog/formation/fogvm/guest"
+	"github.com/formthefog/formation/internal/testwait"
 )
 
 // The guest controls its console, whose text becomes a reason in a signed statement of limited
@@ -116,7 +117,7 @@ func TestBrokenChannel(t *testing.T) {
 		defer close(done)
 		s.followAgents(ctx, ours)
 	}()
-	eventually(t, 10*time.Second, "the guest let go of", func() bool {
+	testwait.Until(t, 10*time.Second, "the guest let go of", func() bool {
 		_, err := s.connectedAgent()
 		return err != nil && !s.currentStatus().AgentAt.IsZero()
 	})

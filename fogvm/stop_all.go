@@ -5,7 +5,6 @@ import (
 	"errors"
 	"fmt"
 	"log/slog"
-	"os"
 	"path/filepath"
 	"runtime"
 	"sync"
@@ -17,10 +16,7 @@ import (
 // those that were running. It is meant for a host's shutdown. No Manager may be running, because it
 // would restart the VMs. A guest that exceeds its stop timeout is killed. Disks are kept.
 func StopAll(ctx context.Context, dir string, log *slog.Logger) ([]string, error) {
-	entries, err := os.ReadDir(dir)
-	if errors.Is(err, os.ErrNotExist) {
-		return nil, nil
-	}
+	entries, err := readDirIfExists(dir)
 	if err != nil {
 		return nil, fmt.Errorf("stop VMs: %w", err)
 	}
@@ -59,7 +55,7 @@ func (q *qemuHypervisor) stopFolder(ctx context.Context, dir string) (ran bool, 
 	}
 	var spec shimSpec
 	if err := readJSONFile(filepath.Join(dir, specFile), &spec); err != nil {
-		q.log.Warn("cannot read the definition of a running VM", "dir", dir, "error", err)
+		q.log.Warn("cannot read the definition of a running VM", "dir", dir, "err", err)
 	}
 	return true, q.newHandle(dir, spec).stop(ctx, false)
 }

@@ -1,6 +1,7 @@
 package fogvm
 
 import (
+	"cmp"
 	"context"
 	"crypto/rand"
 	"errors"
@@ -51,12 +52,14 @@ func (q *qemuHypervisor) makeTemplate(ctx context.Context, r templateRecipe) (*t
 	return t, nil
 }
 
-func sealableFile() (*os.File, error) {
-	fd, err := unix.MemfdCreate("template", unix.MFD_CLOEXEC|unix.MFD_ALLOW_SEALING)
+func sealableFile() (*os.File, error) { return newMemoryFile("template", unix.MFD_ALLOW_SEALING) }
+
+func newMemoryFile(name string, flags int) (*os.File, error) {
+	fd, err := unix.MemfdCreate(name, unix.MFD_CLOEXEC|flags)
 	if err != nil {
 		return nil, fmt.Errorf("memfd: %w", err)
 	}
-	return os.NewFile(uintptr(fd), "template"), nil
+	return os.NewFile(uintptr(fd), name), nil
 }
 
 func sealFile(f *os.File) error {
@@ -88,7 +91,7 @@ func (q *qemuHypervisor) fillTemplate(ctx context.Context, r templateRecipe, t *
 	}
 	defer m.close()
 	if err := errors.Join(unconfined, group.addProcess(m.pid)); err != nil {
-		q.log.Debug("a template is made outside its cgroup", "error", err) // each shim warns about the same problem
+		q.log.Debug("a template is made outside its cgroup", "err", err) // each shim warns about the same problem
 	}
 	console := &tailWriter{to: io.Discard}
 	var reading sync.WaitGroup
@@ -103,7 +106,7 @@ func (q *qemuHypervisor) fillTemplate(ctx context.Context, r templateRecipe, t *
 	<-m.exited
 	reading.Wait()
 	if err != nil {
-		said := orElse(lastLine(console.String(), "level=ERROR"), lastLine(m.stderr.String(), ""))
+		said := cmp.Or(lastLine(console.String(), "level=ERROR"), lastLine(m.stderr.String(), ""))
 		return errors.Join(fmt.Errorf("%w; the VM printed %q", err, guest.ClipReason(said)), ctx.Err())
 	}
 	return nil
@@ -124,7 +127,7 @@ func (q *qemuHypervisor) prepareTemplate(m *qemuProcess, group *cgroup, load *gu
 		return err
 	}
 	if err := errors.Join(group.lowerCPUWeight(), unix.Setpriority(unix.PRIO_PGRP, m.pid, templateNice)); err != nil {
-		q.log.Debug("a template is made at the usual priority", "error", err)
+		q.log.Debug("a template is made at the usual priority", "err", err)
 	}
 	return agent.Preload(*load)
 }

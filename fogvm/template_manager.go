@@ -76,7 +76,7 @@ func (m *Manager) maintainTemplates(ctx context.Context) {
 		wanted, err := q.recipesOfAll(vms)
 		if err = errors.Join(err, q.templates.updateTemplates(ctx, wanted, isWanted)); err != nil && err.Error() != told {
 			told = err.Error()
-			m.log.Warn("some VMs will start without a template", "error", err)
+			m.log.Warn("some VMs will start without a template", "err", err)
 		}
 	}
 }

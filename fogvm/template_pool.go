@@ -95,7 +95,7 @@ func (p *templatePool) dropTemplate(k *poolEntry, reason string) {
 	}
 	p.log.Info("template dropped", append(k.logAttrs(), "reason", reason)...)
 	if err := k.made.close(); err != nil {
-		p.log.Warn("cannot close a template", "error", err)
+		p.log.Warn("cannot close a template", "err", err)
 	}
 	k.made = nil
 }
@@ -145,7 +145,7 @@ func (p *templatePool) updateTemplates(ctx context.Context, wanted []templateRec
 		p.log.Info("template made", append(k.logAttrs(), "took", time.Since(begin).Round(time.Millisecond))...)
 	case ctx.Err() == nil:
 		k.recordFailure()
-		p.log.Warn("cannot make a template; VMs start without it", append(k.logAttrs(), "error", err)...)
+		p.log.Warn("cannot make a template; VMs start without it", append(k.logAttrs(), "err", err)...)
 	}
 	return nil
 }

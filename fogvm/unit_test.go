@@ -53,7 +53,7 @@ func TestValidate(t *testing.T) {
 }
 
 func TestDetectAccel(t *testing.T) {
-	broken := errors.New("/dev/kvm runs no machine: MSR")
+	broken := errors.New("/dev/kvm cannot run a VM: MSR")
 	for _, c := range []struct {
 		want    string
 		try     error

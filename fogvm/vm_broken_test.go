@@ -7,6 +7,8 @@ import (
 	"syscall"
 	"testing"
 	"time"
+
+	"github.com/formthefog/formation/internal/testwait"
 )
 
 // halfAnswer is a server that sends one word and keeps the connection open.
@@ -28,7 +30,7 @@ func TestDeadVMBreaksItsConnections(t *testing.T) {
 	m.sync(t, r.vm)
 	s := m.await(t, r, "web-0", "ready", ready)
 	var c net.Conn
-	eventually(t, time.Minute, "a connection", func() (up bool) {
+	testwait.Until(t, time.Minute, "a connection", func() (up bool) {
 		var err error
 		c, err = m.Dial(t.Context(), "web-0", 8080)
 		return err == nil

@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"github.com/formthefog/formation/fogvm/guest"
+	"github.com/formthefog/formation/internal/testwait"
 	"github.com/formthefog/formation/store/run"
 )
 
@@ -22,7 +23,7 @@ func TestKillDuringACopyLosesNoRow(t *testing.T) {
 	m := r.manage(t)
 	t.Cleanup(func() {
 		m.sync(t)
-		eventually(t, r.patience, "the VM has ended", func() bool { return len(m.List()) == 0 })
+		testwait.Until(t, r.patience, "the VM has ended", func() bool { return len(m.List()) == 0 })
 	})
 	m.sync(t, r.vm)
 	s := m.await(t, r, "web-0", "ready", ready)
@@ -57,7 +58,7 @@ func TestKillDuringACopyLosesNoRow(t *testing.T) {
 			}
 		}
 		kill(t, []int{s.PID, s.ShimPID}[n])
-		eventually(t, r.patience, "an answer to the request for a checkpoint", func() bool { return len(taken) > 0 })
+		testwait.Until(t, r.patience, "an answer to the request for a checkpoint", func() bool { return len(taken) > 0 })
 		err := <-taken // on a busy host the copy may have been quicker than the kill
 		t.Logf("%s is killed: %v", victim, err)
 		if listed := slices.Contains(names(t, m.Manager, "web-0"), victim); listed != (err == nil) {

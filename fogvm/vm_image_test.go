@@ -9,6 +9,7 @@ import (
 	"testing"
 
 	"github.com/formthefog/formation/fogvm/guest"
+	"github.com/formthefog/formation/internal/testwait"
 	"github.com/formthefog/formation/store/run"
 )
 
@@ -38,7 +39,7 @@ func makeLayer(t *testing.T, files ...string) string {
 
 func (r rig) awaitLog(t *testing.T, text string) {
 	t.Helper()
-	eventually(t, r.patience, "the log has "+text, func() bool {
+	testwait.Until(t, r.patience, "the log has "+text, func() bool {
 		log, err := os.ReadFile(filepath.Join(r.cfg.Dir, "web-0", appLog))
 		return err == nil && strings.Contains(string(log), text)
 	})

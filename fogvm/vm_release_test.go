@@ -12,6 +12,7 @@ import (
 
 	"github.com/formthefog/formation/fogvm/boottime"
 	"github.com/formthefog/formation/fogvm/guest"
+	"github.com/formthefog/formation/internal/testwait"
 	"github.com/formthefog/formation/store/run"
 )
 
@@ -62,7 +63,7 @@ func TestReleaseCheckpointHasTheLastConfirmedWrite(t *testing.T) {
 				}
 				return strings.Fields(strings.ReplaceAll(string(log), "confirmed", ""))
 			}
-			eventually(t, time.Minute, "some numbers", func() bool { return len(confirmed()) > 20 })
+			testwait.Until(t, time.Minute, "some numbers", func() bool { return len(confirmed()) > 20 })
 			if fenced {
 				if err := m.Pause(t.Context(), "web-0"); err != nil {
 					t.Fatal(err)

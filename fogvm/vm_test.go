@@ -20,6 +20,7 @@ import (
 	"golang.org/x/crypto/ssh"
 
 	"github.com/formthefog/formation/fogvm/guest"
+	"github.com/formthefog/formation/internal/testwait"
 )
 
 func TestInsideTheGuest(t *testing.T) {
@@ -131,7 +132,7 @@ s = socket.socket(); s.settimeout(30); print(s.connect_ex(("192.168.127.1", 3002
 		}
 		r.vm.Guest.SSHKeys = []string{string(ssh.MarshalAuthorizedKey(second.PublicKey()))}
 		m.sync(t, r.vm)
-		eventually(t, time.Minute, "login with the new key", func() bool {
+		testwait.Until(t, time.Minute, "login with the new key", func() bool {
 			_, err := sshRun(m, "web-0", "bigdog", second, status.SSHHostKey, "true")
 			return err == nil
 		})
@@ -142,7 +143,7 @@ s = socket.socket(); s.settimeout(30); print(s.connect_ex(("192.168.127.1", 3002
 	t.Run("another secret, without a reboot", func(t *testing.T) {
 		r.vm.Secrets = []guest.Secret{{Name: "DB", Value: []byte("new"), Env: true}}
 		m.sync(t, r.vm)
-		eventually(t, time.Minute, "the new secret", func() bool {
+		testwait.Until(t, time.Minute, "the new secret", func() bool {
 			out, _ := m.exec(t, "web-0", guest.ExecRequest{Argv: []string{"sh", "-c", "cat /run/secrets/DB; ls -A /run/secrets"}})
 			return out == "newDB\n"
 		})
@@ -190,7 +191,7 @@ s = socket.socket(); s.settimeout(30); print(s.connect_ex(("192.168.127.1", 3002
 		}
 	})
 	m.sync(t)
-	eventually(t, r.patience, "VM gone", func() bool { return len(m.List()) == 0 })
+	testwait.Until(t, r.patience, "VM gone", func() bool { return len(m.List()) == 0 })
 }
 
 // hunterValue is a secret that the tests search for in places where it must not appear.
@@ -264,7 +265,7 @@ func TestKill9(t *testing.T) {
 	})
 	t.Run("the shim: QEMU dies with it, the VM comes back", func(t *testing.T) {
 		kill(t, first.ShimPID)
-		eventually(t, 10*time.Second, "QEMU gone", func() bool { return gone(first.PID) })
+		testwait.Until(t, 10*time.Second, "QEMU gone", func() bool { return gone(first.PID) })
 		m.await(t, r, "web-0", "seen as failed or relaunched", func(s Status) bool { return s.PID != first.PID })
 		m.await(t, r, "web-0", "ready again", func(s Status) bool { return ready(s) && s.PID != first.PID })
 	})
@@ -282,7 +283,7 @@ func TestKill9(t *testing.T) {
 		m.end(t)
 		kill(t, before.ShimPID)
 		kill(t, before.PID)
-		eventually(t, 10*time.Second, "both gone", func() bool { return gone(before.PID) && gone(before.ShimPID) })
+		testwait.Until(t, 10*time.Second, "both gone", func() bool { return gone(before.PID) && gone(before.ShimPID) })
 		again := r.manage(t)
 		if s, _ := again.status("web-0"); s.Phase != Stopped || s.PID != 0 {
 			t.Errorf("stale status: %+v", s)
@@ -301,7 +302,7 @@ func TestKill9(t *testing.T) {
 		if err := os.RemoveAll(filepath.Join(r.cfg.Dir, "web-0")); err != nil {
 			t.Fatal(err)
 		}
-		eventually(t, time.Minute, "no process left", func() bool { return len(processesNaming(t, r.cfg.Dir)) == 0 })
+		testwait.Until(t, time.Minute, "no process left", func() bool { return len(processesNaming(t, r.cfg.Dir)) == 0 })
 	})
 	if left, _ := filepath.Glob("/sys/fs/cgroup/*/formation-" + cgroupName(filepath.Join(r.cfg.Dir, "web-0"))); len(left) > 0 {
 		t.Errorf("cgroups left: %v", left)
@@ -366,5 +367,5 @@ func TestFailureReasonsOfRealGuests(t *testing.T) {
 		}
 	}
 	m.sync(t)
-	eventually(t, r.patience, "VMs gone", func() bool { return len(m.List()) == 0 })
+	testwait.Until(t, r.patience, "VMs gone", func() bool { return len(m.List()) == 0 })
 }

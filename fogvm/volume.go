@@ -1,6 +1,7 @@
 package fogvm
 
 import (
+	"cmp"
 	"errors"
 	"fmt"
 	"io/fs"
@@ -8,8 +9,6 @@ import (
 	"path/filepath"
 	"slices"
 	"time"
-
-	"golang.org/x/sys/unix"
 )
 
 // The disk with a VM's volumes is outside its run directory, in a folder named after the VM. It
@@ -75,7 +74,7 @@ func (m *Manager) prepareVolumes(vm VM, owner string) (size uint64, err error) {
 	if note.Owner != "" && owner != "" && note.Owner != owner {
 		return 0, fmt.Errorf("the volumes of %s belong to another owner", vm.ID)
 	}
-	want := volumesNote{VM: vm.ID, Owner: orElse(owner, note.Owner), Name: vm.Guest.Hostname, Pack: vm.Pack, From: note.From}
+	want := volumesNote{VM: vm.ID, Owner: cmp.Or(owner, note.Owner), Name: vm.Guest.Hostname, Pack: vm.Pack, From: note.From}
 	if note.For == vm.ID {
 		want.From = note.VM
 	}
@@ -159,17 +158,14 @@ func (m *Manager) UnusedVolumes() []UnusedVolumes {
 	defer m.asideMu.Unlock()
 	out, err := m.unusedVolumes()
 	if err != nil {
-		m.log.Error("cannot list unused volumes", "error", err)
+		m.log.Error("cannot list unused volumes", "err", err)
 	}
 	for _, s := range m.List() { // VMs whose current pack has no volumes
 		if !s.HasVolumes || s.Size.VolumeBytes > 0 || s.Size.DiskBytes == 0 {
 			continue
 		}
 		v := UnusedVolumes{VM: s.ID, Here: true}
-		var st unix.Stat_t
-		if unix.Stat(filepath.Join(m.volumesOf(s.ID), diskFile), &st) == nil {
-			v.Bytes, v.Used = uint64(st.Size), uint64(st.Blocks)*512
-		}
+		v.Bytes, v.Used = diskSizes(filepath.Join(m.volumesOf(s.ID), diskFile))
 		out = append(out, v)
 	}
 	return out
@@ -177,10 +173,7 @@ func (m *Manager) UnusedVolumes() []UnusedVolumes {
 
 func (m *Manager) unusedVolumes() ([]UnusedVolumes, error) {
 	root := filepath.Join(m.cfg.Dir, volumesDir)
-	entries, err := os.ReadDir(root)
-	if errors.Is(err, fs.ErrNotExist) {
-		return nil, nil
-	}
+	entries, err := readDirIfExists(root)
 	if err != nil {
 		return nil, fmt.Errorf("volumes: %w", err)
 	}
@@ -204,10 +197,7 @@ func (m *Manager) unusedVolumes() ([]UnusedVolumes, error) {
 			v.Until = note.Deleted.Add(AsideTime)
 		}
 		v.Gone = !note.Deleted.IsZero() || m.isDiscarded(v.VM, v.Owner)
-		var st unix.Stat_t
-		if unix.Stat(filepath.Join(v.dir, diskFile), &st) == nil {
-			v.Bytes, v.Used = uint64(st.Size), uint64(st.Blocks)*512
-		}
+		v.Bytes, v.Used = diskSizes(filepath.Join(v.dir, diskFile))
 		out = append(out, v)
 	}
 	return out, errors.Join(errs...)

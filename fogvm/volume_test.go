@@ -6,6 +6,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/formthefog/formation/internal/testwait"
 	"github.com/formthefog/formation/store/run"
 )
 
@@ -51,7 +52,7 @@ func TestVolumesOutliveDisks(t *testing.T) {
 		}
 	}
 	m.sync(t)
-	eventually(t, r.patience, "unused volumes", func() bool {
+	testwait.Until(t, r.patience, "unused volumes", func() bool {
 		v := m.UnusedVolumes()
 		return len(m.List()) == 0 && len(v) == 1 && v[0].VM == "web-0" && v[0].Owner == "olga" && v[0].Bytes == 2*MinDisk && !v[0].Since.IsZero() && v[0].Until.IsZero()
 	})
@@ -89,7 +90,7 @@ func TestVolumesOfADeletedInstanceExpireAfterAWeek(t *testing.T) {
 			}
 			m.Discard(func(id, owner string) bool { return id == "web-0" && owner == "olga" })
 			m.sync(t)
-			eventually(t, r.patience, "the VM gone", func() bool { return len(m.List()) == 0 })
+			testwait.Until(t, r.patience, "the VM gone", func() bool { return len(m.List()) == 0 })
 			if err := m.tidyOnce(); err != nil {
 				t.Fatal(err)
 			}

@@ -54,7 +54,7 @@ func (m *Manager) takeOverVolumes(id string) error {
 	// The VM's folder is about to be deleted. If it has gained checkpoints since the request, keep
 	// them and cancel the transfer, which can be requested again.
 	if have, err := openCheckpoints(dir); err != nil || len(have) > 0 {
-		m.log.Warn("volumes are not taken over: the VM has its own checkpoints", "instance", id, "from", note.VM, "error", err)
+		m.log.Warn("volumes are not taken over: the VM has its own checkpoints", "instance", id, "from", note.VM, "err", err)
 		note.For = ""
 		return errors.Join(err, saveVolumesNote(from, note))
 	}
@@ -76,10 +76,7 @@ func (m *Manager) takeOverVolumes(id string) error {
 // findPendingTransfer returns the folder of the volumes that a VM is to take over, or "".
 func (m *Manager) findPendingTransfer(id string) (dir string, note volumesNote, err error) {
 	root := filepath.Join(m.cfg.Dir, volumesDir)
-	entries, err := os.ReadDir(root)
-	if errors.Is(err, fs.ErrNotExist) {
-		return "", note, nil
-	}
+	entries, err := readDirIfExists(root)
 	if err != nil {
 		return "", note, fmt.Errorf("volumes: %w", err)
 	}

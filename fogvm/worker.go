@@ -1,6 +1,7 @@
 package fogvm
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -11,6 +12,7 @@ import (
 	"time"
 
 	"github.com/formthefog/formation/fogvm/guest"
+	"github.com/formthefog/formation/internal/wakeup"
 )
 
 // worker brings one VM to its desired state and keeps it there. Only its run loop starts, stops and
@@ -63,7 +65,7 @@ func (w *worker) loadStatus() {
 		w.status.Incarnation, w.status.Restart = w.have.VM.Incarnation, w.have.VM.Restart
 	}
 	if err != nil {
-		w.m.log.Error("cannot inspect the run directory", "instance", w.id, "error", err)
+		w.m.log.Error("cannot inspect the run directory", "instance", w.id, "err", err)
 		w.status.Phase, w.status.Reason = Launching, err.Error()
 	}
 	if w.inst == nil {
@@ -111,13 +113,6 @@ func (w *worker) adoptVM(ctx context.Context) error {
 	return nil
 }
 
-func (w *worker) poke() {
-	select {
-	case w.wake <- struct{}{}:
-	default:
-	}
-}
-
 func (w *worker) currentVM() runningVM {
 	w.mu.Lock()
 	defer w.mu.Unlock()
@@ -146,7 +141,7 @@ func (w *worker) setDefinition(spec *shimSpec) {
 	pack, settings := "", uint64(0)
 	if spec != nil {
 		settings = spec.VM.Settings
-		size, pack, w.owner = sizeOf(spec.VM), spec.VM.Pack, orElse(spec.VM.OwnerKey, w.owner)
+		size, pack, w.owner = sizeOf(spec.VM), spec.VM.Pack, cmp.Or(spec.VM.OwnerKey, w.owner)
 	}
 	data := spec != nil && diskHasData(w.dir)
 	kept := volumesHaveData(volumeDir(w.dir))
@@ -155,7 +150,7 @@ func (w *worker) setDefinition(spec *shimSpec) {
 	w.size, w.hasData, w.hasVolumes, w.pack, w.settings = size, data, kept, pack, settings
 	w.mu.Unlock()
 	if differs {
-		w.m.notify()
+		wakeup.Send(w.m.changed)
 	}
 }
 
@@ -166,7 +161,7 @@ func (w *worker) updateStatus(change func(*Status)) {
 	differs := w.status != before
 	w.mu.Unlock()
 	if differs {
-		w.m.notify()
+		wakeup.Send(w.m.changed)
 	}
 }
 
@@ -190,7 +185,7 @@ func (w *worker) run(ctx context.Context) (deleted bool) {
 			return true
 		}
 		if err != nil {
-			w.m.log.Warn("VM", "instance", w.id, "error", err)
+			w.m.log.Warn("VM", "instance", w.id, "err", err)
 		}
 		// Ignore further events from a VM that this worker has stopped.
 		watch.switchTo(ctx, w.currentVM())
@@ -262,7 +257,7 @@ func (w *worker) reconcileStep(ctx context.Context) (gone bool, retry time.Durat
 		}
 		return false, w.recordFailure(err.Error()), err
 	}
-	w.owner = orElse(want.OwnerKey, w.owner)
+	w.owner = cmp.Or(want.OwnerKey, w.owner)
 	if !want.Run {
 		if err := w.stopVM(ctx); err != nil {
 			return false, w.m.cfg.Backoff, err
@@ -413,11 +408,4 @@ func (w *worker) clearRunDir(ctx context.Context, why string) error {
 	w.setDefinition(nil)
 	w.unsure = false
 	return nil
-}
-
-func orElse(s, t string) string {
-	if s != "" {
-		return s
-	}
-	return t
 }

@@ -12,6 +12,8 @@ import (
 	"sync/atomic"
 	"testing"
 	"time"
+
+	"github.com/formthefog/formation/internal/testwait"
 )
 
 // failing returns a fault that fails op the first n times.
@@ -131,7 +133,7 @@ func TestUnreadableDefinitionKeepsTheDisk(t *testing.T) {
 			}
 			m = r.manage(t)
 			m.sync(t)
-			eventually(t, r.patience, "unlisted VM gone", func() bool { return len(m.List()) == 0 })
+			testwait.Until(t, r.patience, "unlisted VM gone", func() bool { return len(m.List()) == 0 })
 		})
 	}
 }
@@ -186,7 +188,7 @@ func TestRevokedKeyDoesNotComeBack(t *testing.T) {
 		r.vm.Guest.SSHKeys = []string{key}
 		m.sync(t, r.vm)
 		m.await(t, r, "web-0", "ready", ready)
-		eventually(t, r.patience, key+" authorised", func() bool { return slices.Equal(r.cfg.Fake.authorizedKeys("web-0"), r.vm.Guest.SSHKeys) })
+		testwait.Until(t, r.patience, key+" authorised", func() bool { return slices.Equal(r.cfg.Fake.authorizedKeys("web-0"), r.vm.Guest.SSHKeys) })
 	}
 	wish("A")
 	wish("B")

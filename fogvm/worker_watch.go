@@ -1,9 +1,12 @@
 package fogvm
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"time"
+
+	"github.com/formthefog/formation/internal/wakeup"
 )
 
 // statusWatch is the status stream of one running VM.
@@ -81,9 +84,9 @@ func (w *worker) markHasData() {
 		err = errors.Join(err, markData(volumeDir(w.dir)))
 	}
 	if err != nil {
-		w.m.log.Error("disk", "instance", w.id, "error", err)
+		w.m.log.Error("disk", "instance", w.id, "err", err)
 	}
-	w.m.notify()
+	wakeup.Send(w.m.changed)
 }
 
 // onWatchEnded handles a status stream that ended although the worker did not stop the VM.
@@ -94,7 +97,7 @@ func (w *worker) onWatchEnded(ctx context.Context) {
 	w.setCurrentVM(nil)
 	w.unsure = true
 	if err := w.adoptVM(ctx); err != nil {
-		w.m.log.Error("lost contact with the VM", "instance", w.id, "error", err)
+		w.m.log.Error("lost contact with the VM", "instance", w.id, "err", err)
 		return
 	}
 	if w.currentVM() != nil {
@@ -128,9 +131,7 @@ func (w *worker) resetBackoff() {
 // recordFailure puts a failure in the status, and returns the back-off delay.
 func (w *worker) recordFailure(reason string) time.Duration {
 	delay := w.backOff()
-	if reason == "" {
-		reason = "the VM ended"
-	}
+	reason = cmp.Or(reason, "the VM ended")
 	w.updateStatus(func(st *Status) {
 		st.Phase, st.Ready, st.PID, st.ShimPID, st.HeldUntil = Failed, false, 0, 0, 0
 		st.Reason, w.cause = reason, reason

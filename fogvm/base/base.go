@@ -15,6 +15,7 @@
 package base
 
 import (
+	"cmp"
 	"context"
 	"crypto/ed25519"
 	"errors"
@@ -105,9 +106,7 @@ func Build(ctx context.Context, o Options) (_ cid.Cid, _ *store.Base, err error)
 // Assemble makes the files of a base in dir, which must exist, and stores
 // nothing.
 func Assemble(ctx context.Context, o Options, dir string) (*Artefacts, error) {
-	if o.WorkDir == "" {
-		o.WorkDir = dir
-	}
+	o.WorkDir = cmp.Or(o.WorkDir, dir)
 	if err := o.fillDefaults(); err != nil {
 		return nil, err
 	}
@@ -147,17 +146,8 @@ func (o *Options) fillDefaults() error {
 	if o.WorkDir == "" {
 		return errors.New("base: no work folder")
 	}
-	for _, field := range []struct {
-		value *string
-		or    string
-	}{
-		{&o.Name, DefaultName}, {&o.Suite, DefaultSuite}, {&o.Mirror, DefaultMirror}, {&o.Arch, runtime.GOARCH},
-	} {
-		if *field.value == "" {
-			*field.value = field.or
-		}
-	}
-	o.Mirror = strings.TrimSuffix(o.Mirror, "/")
+	o.Name, o.Suite, o.Arch = cmp.Or(o.Name, DefaultName), cmp.Or(o.Suite, DefaultSuite), cmp.Or(o.Arch, runtime.GOARCH)
+	o.Mirror = strings.TrimSuffix(cmp.Or(o.Mirror, DefaultMirror), "/")
 	o.SecurityMirror = strings.TrimSuffix(o.SecurityMirror, "/")
 	if o.Out == nil {
 		o.Out = io.Discard

@@ -7,6 +7,8 @@ import (
 	"path/filepath"
 	"testing"
 	"time"
+
+	"github.com/formthefog/formation/internal/testwait"
 )
 
 // mmdebstrap dies with a killed build. The next build removes its files, but not those of a running
@@ -32,7 +34,7 @@ func TestKilled(t *testing.T) {
 	exists := func(name string) func() bool {
 		return func() bool { _, err := os.Stat(name); return err == nil }
 	}
-	within(t, "mmdebstrap runs", exists(runs))
+	testwait.Until(t, 30*time.Second, "mmdebstrap runs", exists(runs))
 	mine := func() int {
 		w, err := newWorkDir(t.Context(), work)
 		if err != nil {
@@ -56,18 +58,6 @@ func TestKilled(t *testing.T) {
 	if err := cmd.Wait(); err == nil {
 		t.Fatal("the killed build ended well")
 	}
-	within(t, "mmdebstrap has cleaned up", exists(ended))
-	within(t, "the folder of the killed build is gone", func() bool { return mine() == 1 })
-}
-
-// within polls a condition until a deadline that is generous for a busy machine.
-func within(t *testing.T, what string, ok func() bool) {
-	t.Helper()
-	deadline := time.Now().Add(30 * time.Second)
-	for !ok() {
-		if time.Now().After(deadline) {
-			t.Fatalf("not within 30 s: %s", what)
-		}
-		time.Sleep(10 * time.Millisecond)
-	}
+	testwait.Until(t, 30*time.Second, "mmdebstrap has cleaned up", exists(ended))
+	testwait.Until(t, 30*time.Second, "the folder of the killed build is gone", func() bool { return mine() == 1 })
 }

@@ -1,6 +1,7 @@
 package base
 
 import (
+	"cmp"
 	"context"
 	"crypto/ed25519"
 	"encoding/json"
@@ -37,9 +38,7 @@ func BuildFrom(ctx context.Context, o Options, dir string) (cid.Cid, *store.Base
 	if o.Store == nil || len(o.Key) != ed25519.PrivateKeySize {
 		return cid.Undef, nil, errors.New("base: a store and a signing key are needed")
 	}
-	if o.WorkDir == "" {
-		o.WorkDir = dir
-	}
+	o.WorkDir = cmp.Or(o.WorkDir, dir)
 	if err := o.fillDefaults(); err != nil {
 		return cid.Undef, nil, err
 	}

@@ -4,6 +4,8 @@ import (
 	"context"
 	"sync"
 	"time"
+
+	"github.com/formthefog/formation/internal/wakeup"
 )
 
 // Gap is the shortest interruption that a Vigil reports as sleep. It is longer than the scheduling
@@ -40,10 +42,7 @@ func (v *Vigil) Woke() time.Duration {
 	now := v.now()
 	if now-v.last > Gap {
 		v.woke = now
-		select {
-		case v.changed <- struct{}{}:
-		default:
-		}
+		wakeup.Send(v.changed)
 	}
 	v.last = max(v.last, now)
 	return v.woke

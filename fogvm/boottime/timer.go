@@ -6,6 +6,8 @@ import (
 	"time"
 
 	"golang.org/x/sys/unix"
+
+	"github.com/formthefog/formation/internal/wakeup"
 )
 
 // Timer fires at a given time since boot. Unlike Go's timers, it fires immediately on resume if
@@ -31,10 +33,7 @@ func NewTimer() (*Timer, error) {
 			if _, err := t.f.Read(count[:]); err != nil {
 				return // closed
 			}
-			select {
-			case c <- struct{}{}:
-			default:
-			}
+			wakeup.Send(c)
 		}
 	}()
 	return t, nil

@@ -40,7 +40,7 @@ func TestStepsBorrowAccounts(t *testing.T) {
 func TestBorrowedIDsArePinned(t *testing.T) {
 	p := newProject(t, map[string]string{"Formfile": "NAME a\nNOCOPY\nUSER username:bob\nRUN touch /x && chown bob /x\nRUN echo bob:x:1700:50::/:/bin/sh >>/etc/passwd\n"})
 	for range 2 {
-		if _, err := p.build(); err == nil || !strings.Contains(err.Error(), "user bob got the numbers 1700:50 from a step, after files were made for 1001:1001") {
+		if _, err := p.build(); err == nil || !strings.Contains(err.Error(), "a step gave user bob the IDs 1700:50 after files were created for 1001:1001") {
 			t.Errorf("%v", err)
 		}
 	}

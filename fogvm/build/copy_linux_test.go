@@ -118,8 +118,8 @@ func TestCopyRefused(t *testing.T) {
 		{"COPY a /x/etc/\nCOPY dir/f /x/etc/a/f/", "the image has a file there"},
 		{"COPY --chown=nobody-here a /x", "has the name nobody-here"},
 		{"COPY --chown=root:nogroup-here a /x", "has the group nogroup-here; RUN groupadd --system nogroup-here before"},
-		{"RUN true\nCOPY --chown=redis a /x\nINSTALL redis-server", "has the name redis; line 4 seems to make it (INSTALL redis-server): put"},
-		{"RUN true\nCOPY --chown=redis a /x", "has the name redis; USER username:redis makes it, or"},
+		{"RUN true\nCOPY --chown=redis a /x\nINSTALL redis-server", "has the name redis; line 4 seems to create it (INSTALL redis-server): move"},
+		{"RUN true\nCOPY --chown=redis a /x", "has the name redis; create it with USER username:redis, or"},
 		{"RUN true\nCOPY --chown=0:redis a /x", "has the group redis; RUN groupadd --system redis"},
 		{"COPY a /opt/old/sub/file/x", "the image has a file there"},
 		{"RUN ln -s nowhere /gone\nCOPY a /gone/", "Formfile:3:8: /gone cannot be a directory: the image has a symlink there that leads nowhere"},
@@ -208,7 +208,7 @@ func TestCopyErrors(t *testing.T) {
 	}
 	p.write(map[string]string{"Formfile": "NAME a\nCOPY --chown=ghost f /x\nCOPY --chown=root:ghosts gone /y\nRUN useradd ghost\nCOPY --chown=ghost f /z\n"})
 	_, err = p.build()
-	want = "Formfile:2:14: --chown=ghost: neither the image nor a USER of the Formfile has the name ghost; line 4 seems to make it (RUN useradd ghost): put this COPY after that\n" +
+	want = "Formfile:2:14: --chown=ghost: neither the image nor a USER of the Formfile has the name ghost; line 4 seems to create it (RUN useradd ghost): move this COPY below that line\n" +
 		"Formfile:3:26: COPY gone: no such file in the context\n" +
 		"Formfile:3:14: --chown=root:ghosts: neither the image nor a USER of the Formfile has the group ghosts; RUN groupadd --system ghosts before this COPY makes it"
 	if fmt.Sprint(err) != want {

@@ -1,6 +1,7 @@
 package build
 
 import (
+	"cmp"
 	"context"
 	"crypto/ed25519"
 	"encoding/hex"
@@ -84,21 +85,15 @@ func (o *Options) validateAndFill() error {
 	case len(o.Key) != ed25519.PrivateKeySize:
 		return errors.New("build: Key is required")
 	}
-	if o.Formfile == "" {
-		o.Formfile = formfileName
-	}
+	o.Formfile = cmp.Or(o.Formfile, formfileName)
 	if o.Reporter == nil {
 		o.Reporter = silentReporter{}
 	}
 	if o.Logger == nil {
 		o.Logger = slog.New(slog.DiscardHandler)
 	}
-	if o.maxLayers == 0 {
-		o.maxLayers = max(1, min(MaxLayers, maxImagePackLayers-len(o.Image)))
-	}
-	if o.CacheBytes == 0 {
-		o.CacheBytes = defaultCacheBytes
-	}
+	o.maxLayers = cmp.Or(o.maxLayers, max(1, min(MaxLayers, maxImagePackLayers-len(o.Image))))
+	o.CacheBytes = cmp.Or(o.CacheBytes, defaultCacheBytes)
 	return nil
 }
 

@@ -6,6 +6,8 @@ import (
 	"strings"
 	"testing"
 	"time"
+
+	"github.com/formthefog/formation/internal/testwait"
 )
 
 func TestKilled(t *testing.T) {
@@ -26,12 +28,12 @@ func TestKilled(t *testing.T) {
 	}
 	ended := make(chan error, 1)
 	go func() { ended <- cmd.Wait() }()
-	within(t, "the step runs", func() bool { return len(sleepers(t, marker)) > 0 })
+	testwait.Until(t, 30*time.Second, "the step runs", func() bool { return len(sleepers(t, marker)) > 0 })
 	if err := cmd.Process.Kill(); err != nil {
 		t.Fatal(err)
 	}
 	<-ended
-	within(t, "the step is dead", func() bool { return len(sleepers(t, marker)) == 0 })
+	testwait.Until(t, 30*time.Second, "the step is dead", func() bool { return len(sleepers(t, marker)) == 0 })
 	if hostState(t, p.opts.CacheDir) == before {
 		t.Error("nothing was left, so this test proves nothing")
 	}
@@ -49,16 +51,4 @@ func sleepers(t *testing.T, marker string) []string {
 		}
 	}
 	return out
-}
-
-// within polls a condition until a deadline that is generous for a busy machine.
-func within(t *testing.T, what string, ok func() bool) {
-	t.Helper()
-	deadline := time.Now().Add(30 * time.Second)
-	for !ok() {
-		if time.Now().After(deadline) {
-			t.Fatalf("not within 30 s: %s", what)
-		}
-		time.Sleep(10 * time.Millisecond)
-	}
 }

@@ -1,6 +1,7 @@
 package build
 
 import (
+	"cmp"
 	"fmt"
 	"path"
 	"slices"
@@ -52,14 +53,7 @@ func (c *buildContext) warnIfLarge(cp *formfile.Copy, set *copySet) {
 			big = append(big, d)
 		}
 	}
-	slices.SortFunc(big, func(a, b string) int {
-		if d := share(b) - share(a); d > 0 {
-			return 1
-		} else if d < 0 {
-			return -1
-		}
-		return strings.Compare(a, b)
-	})
+	slices.SortFunc(big, func(a, b string) int { return cmp.Or(cmp.Compare(share(b), share(a)), strings.Compare(a, b)) })
 	var names []string
 	for _, d := range big {
 		if !slices.ContainsFunc(names, func(have string) bool { return isInside(d, have) || isInside(have, d) }) && len(names) < 3 {

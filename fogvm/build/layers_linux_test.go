@@ -240,9 +240,9 @@ func TestEvict(t *testing.T) {
 func TestUIDConflict(t *testing.T) {
 	cache := cacheDir(t)
 	for _, c := range []struct{ run, want string }{
-		{"WORKDIR /home/bob\nRUN echo eve:x:1001:1001::/:/bin/sh >> /etc/passwd", "Formfile:3:1: user bob needs the number 1001"},
-		{"WORKDIR /home/bob\nRUN echo wheel:x:1001: >> /etc/group", "Formfile:3:1: user bob needs the number 1001 for a group"},
-		{"WORKDIR /home/bob\nRUN echo bob:x:7:7::/:/bin/sh >> /etc/passwd", "Formfile:3:1: user bob got the numbers 7:7 from a step, after files were made for 1001:1001"},
+		{"WORKDIR /home/bob\nRUN echo eve:x:1001:1001::/:/bin/sh >> /etc/passwd", "Formfile:3:1: user bob needs UID 1001"},
+		{"WORKDIR /home/bob\nRUN echo wheel:x:1001: >> /etc/group", "Formfile:3:1: user bob needs GID 1001"},
+		{"WORKDIR /home/bob\nRUN echo bob:x:7:7::/:/bin/sh >> /etc/passwd", "Formfile:3:1: a step gave user bob the IDs 7:7 after files were created for 1001:1001"},
 	} {
 		p := newProject(t, map[string]string{"Formfile": "NAME a\nNOCOPY\nUSER username:bob\n" + c.run + "\n"})
 		p.opts.CacheDir = cache

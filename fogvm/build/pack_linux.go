@@ -10,6 +10,7 @@ import (
 	"fmt"
 	"io"
 	"io/fs"
+	"maps"
 	"os"
 	"path"
 	"path/filepath"
@@ -108,14 +109,10 @@ func (p *packer) packChildren(rel string, tops []string, low string) error {
 			names[e.Name()] = true
 		}
 	}
-	sorted := make([]string, 0, len(names))
-	for n := range names {
-		if !p.leavesOut(rel, n) {
-			sorted = append(sorted, n)
+	for _, n := range slices.Sorted(maps.Keys(names)) {
+		if p.leavesOut(rel, n) {
+			continue
 		}
-	}
-	slices.Sort(sorted)
-	for _, n := range sorted {
 		if err := p.packChild(path.Join(rel, n), n, tops, low); err != nil {
 			return err
 		}
@@ -220,7 +217,7 @@ func (p *packer) packDir(e packEntry, dirs []string, below lowEntry, hidden bool
 		if err != nil {
 			return err
 		}
-		same = equalXattrs(e.xattrs, x)
+		same = maps.Equal(e.xattrs, x)
 	}
 	at := len(p.entries)
 	p.entries = append(p.entries, e)
@@ -313,18 +310,6 @@ func readXattrs(name string) (map[string]string, error) {
 	return out, nil
 }
 
-func equalXattrs(a, b map[string]string) bool {
-	if len(a) != len(b) {
-		return false
-	}
-	for k, v := range a {
-		if w, ok := b[k]; !ok || v != w {
-			return false
-		}
-	}
-	return true
-}
-
 func sameMeta(a, b *unix.Stat_t) bool {
 	return a.Mode == b.Mode && a.Uid == b.Uid && a.Gid == b.Gid
 }
@@ -335,7 +320,7 @@ func sameFile(e *packEntry, below lowEntry) (bool, error) {
 		return false, nil
 	}
 	x, err := readXattrs(below.path)
-	if err != nil || !equalXattrs(e.xattrs, x) {
+	if err != nil || !maps.Equal(e.xattrs, x) {
 		return false, err
 	}
 	switch e.st.Mode & unix.S_IFMT {

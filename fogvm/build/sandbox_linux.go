@@ -15,6 +15,7 @@ import (
 	"os/signal"
 	"path/filepath"
 	"runtime"
+	"slices"
 	"strings"
 	"syscall"
 
@@ -301,12 +302,8 @@ var keptCaps = []uintptr{
 // dropPrivileges bounds the capabilities of all commands. If set-uid programs such as sudo are
 // allowed, they gain no more than a step that runs as root has.
 func dropPrivileges(allowSetUID bool) error {
-	keep := map[uintptr]bool{}
-	for _, c := range keptCaps {
-		keep[c] = true
-	}
 	for c := uintptr(0); c <= 63; c++ {
-		if keep[c] {
+		if slices.Contains(keptCaps, c) {
 			continue
 		}
 		err := unix.Prctl(unix.PR_CAPBSET_DROP, c, 0, 0, 0)

@@ -10,6 +10,8 @@ import (
 	"syscall"
 	"testing"
 	"time"
+
+	"github.com/formthefog/formation/internal/testwait"
 )
 
 // othersMount reports whether a line of mountinfo belongs to concurrent tests of other packages.
@@ -54,7 +56,7 @@ func checkClean(t *testing.T, before, cache, image, marker string) {
 			t.Errorf("processes left: %v", pids)
 		}
 	}
-	within(t, "the loop devices are free", func() bool { return len(loopsOf(t, image)) == 0 })
+	testwait.Until(t, 30*time.Second, "the loop devices are free", func() bool { return len(loopsOf(t, image)) == 0 })
 }
 
 func processes(t *testing.T, marker string) []string {

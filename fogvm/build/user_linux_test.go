@@ -70,7 +70,7 @@ func TestStepsRunAsUser(t *testing.T) {
 func TestUserWithoutAccount(t *testing.T) {
 	for lines, want := range map[string]string{
 		"USER app\nRUN true":          "Formfile:3:6: USER app: neither the image nor a USER of the Formfile has the name app; INSTALL its package or RUN useradd --system app before this USER, or write USER username:app for one to log in with",
-		"USER app\nRUN useradd app":   "Formfile:3:6: USER app: neither the image nor a USER of the Formfile has the name app; line 4 seems to make it (RUN useradd app): put this USER after that",
+		"USER app\nRUN useradd app":   "Formfile:3:6: USER app: neither the image nor a USER of the Formfile has the name app; line 4 seems to create it (RUN useradd app): move this USER below that line",
 		"RUN true\nUSER app":          "Formfile:4:6: USER app: ",
 		"USER www-data:web\nRUN true": "Formfile:3:6: USER www-data:web: neither the image nor a USER of the Formfile has the group web; RUN groupadd --system web before this USER makes it",
 		"RUN echo b:x:7:7::/:/bin/sh >/etc/passwd\nUSER root\nUSER www-data\nRUN true": "Formfile:5:6: USER www-data: ",

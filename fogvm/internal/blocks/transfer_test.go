@@ -64,7 +64,7 @@ func TestSendAndReceive(t *testing.T) {
 			{"cut off", b.Bytes()[:b.Len()-1], 1 << 20, 1 << 20, "cut off"},
 			{"larger than the disk", b.Bytes(), 9 * Size, 1 << 20, "a disk of"},
 			{"too much for the node", b.Bytes(), 1 << 20, Size, "to spare"},
-			{"in another order", swapped, 1 << 20, 1 << 20, "out of its place"},
+			{"in another order", swapped, 1 << 20, 1 << 20, "out of order"},
 		} {
 			if _, err := received(t, c.data, c.most, c.room); err == nil || !strings.Contains(err.Error(), c.says) {
 				t.Errorf("%s, %s: %v", what, c.what, err)
