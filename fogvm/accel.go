@@ -109,8 +109,7 @@ func tryKVM(qemu string, uid, gid uint32) error {
 	return fmt.Errorf("%s cannot run a VM: %s", kvmDevice, lastLine(strings.TrimSpace(string(out)), fmt.Sprint(err)))
 }
 
-// qemuUser returns the attributes that run QEMU as uid and gid. With uid 0 it keeps our
-// credentials.
+// qemuUser returns the attributes that run QEMU as uid and gid; uid 0 keeps our credentials.
 func qemuUser(uid, gid uint32, accel string) *syscall.SysProcAttr {
 	attr := &syscall.SysProcAttr{}
 	if uid != 0 {

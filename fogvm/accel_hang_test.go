@@ -16,9 +16,7 @@ func TestFallsBackToEmulationAfterKVMHangsAGuest(t *testing.T) {
 			t.Errorf("%q: at first %s, %q", tt.asked, got, warning)
 		}
 		s := &shim{dir: filepath.Join(vms, "web-0"), log: q.log, watchers: map[chan struct{}]struct{}{}}
-		if err := os.Mkdir(s.dir, 0o700); err != nil {
-			t.Fatal(err)
-		}
+		must(t, os.Mkdir(s.dir, 0o700))
 		s.spec.Accel, s.spec.MayEmulate = "kvm", q.mayEmulate()
 		s.fallBackToEmulation()
 		if s.spec.Accel != tt.want {
@@ -30,9 +28,7 @@ func TestFallsBackToEmulationAfterKVMHangsAGuest(t *testing.T) {
 		if tt.want != "tcg" {
 			continue
 		}
-		if err := os.WriteFile(filepath.Join(vms, hangFile), []byte("another boot\n"), 0o600); err != nil {
-			t.Fatal(err)
-		}
+		must(t, os.WriteFile(filepath.Join(vms, hangFile), []byte("another boot\n"), 0o600))
 		if got, _ := q.accelerator(); got != "kvm" {
 			t.Errorf("%q: after a reboot %s", tt.asked, got)
 		}

@@ -155,7 +155,6 @@ func layerAddress(i int) string {
 	return fmt.Sprintf(",multifunction=on,addr=%#x.%d", firstSlot+i/8, i%8)
 }
 
-// driveArgs adds one virtio disk on an inherited descriptor.
 func driveArgs(serial string, fd, set int, readonly bool, address string) []string {
 	// Pause the VM when the host's disk is full (see keepRunning). If the guest saw the error, it
 	// would lose the write.

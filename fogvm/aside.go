@@ -43,8 +43,7 @@ const (
 	asideInterval = time.Minute
 )
 
-// AsideDisk is a disk that was set aside. Sync restores it for a VM with the same ID and
-// Incarnation.
+// AsideDisk is a set-aside disk. Sync restores it for a VM with the same ID and Incarnation.
 type AsideDisk struct {
 	VM          string    `json:"vm"` // its ID
 	Incarnation string    `json:"incarnation"`
@@ -59,7 +58,6 @@ type AsideDisk struct {
 	dir string
 }
 
-// asideNote records when and why a disk was set aside.
 type asideNote struct {
 	Since time.Time `json:"since"`
 	Why   string    `json:"why"`
@@ -78,7 +76,6 @@ func (m *Manager) asidePath(id, incarnation string) string {
 	return filepath.Join(m.cfg.Dir, asideDir, id+"+"+incarnation)
 }
 
-// setAside moves the run directory of a stopped VM into asideDir.
 func (m *Manager) setAside(dir string, vm VM, why string) error {
 	m.asideMu.Lock()
 	defer m.asideMu.Unlock()
@@ -145,7 +142,6 @@ func (m *Manager) removeDir(dir string) error {
 	return os.RemoveAll(gone)
 }
 
-// removeDirLocked is removeDir for callers that hold asideMu.
 func (m *Manager) removeDirLocked(dir string) error {
 	gone, err := m.moveToTrash(dir)
 	if err != nil || gone == "" {
@@ -169,8 +165,7 @@ func (m *Manager) moveToTrash(dir string) (gone string, err error) {
 	return gone, nil
 }
 
-// Aside lists the disks that are set aside on this host, sorted by VM and age. It reads the file
-// system.
+// Aside lists the set-aside disks of this host, by VM and age. It reads the file system.
 func (m *Manager) Aside() []AsideDisk {
 	m.asideMu.Lock()
 	defer m.asideMu.Unlock()
@@ -228,7 +223,6 @@ func (m *Manager) isDiscarded(id, owner string) bool {
 	return gone != nil && gone(id, owner)
 }
 
-// tidyAside deletes expired disks and volumes until ctx ends.
 func (m *Manager) tidyAside(ctx context.Context) {
 	tick := time.NewTicker(asideInterval)
 	defer tick.Stop()
@@ -346,7 +340,6 @@ func diskHasData(dir string) bool {
 	return !last.ReadyAt.IsZero() || !last.AgentAt.IsZero() && disk.ModTime().Sub(last.AgentAt) >= steadyRun
 }
 
-// markData durably records that the disk in dir has data.
 func markData(dir string) error {
 	f, err := os.OpenFile(filepath.Join(dir, dataFile), os.O_CREATE|os.O_WRONLY, 0o600)
 	if err != nil {

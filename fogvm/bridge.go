@@ -21,13 +21,11 @@ import (
 // the operator's own network. Their first NIC is unaffected.
 type Bridge struct {
 	Name string
-	// Node goes into the guests' MAC addresses, so that two nodes on one network use different
-	// ones.
+	// Node makes the guests' MAC addresses differ from those of other nodes on the network.
 	Node string
 	// Mesh is the prefix of the mesh's IPv4 addresses; zero: there is none.
 	Mesh netip.Prefix
-	// Serves reports whether the VMs of a VM.OwnerKey join the bridge. It is consulted at launch
-	// only.
+	// Serves reports whether the VMs of a VM.OwnerKey join the bridge. It applies at launch.
 	Serves func(owner string) bool
 }
 
@@ -88,7 +86,6 @@ func (c *bridgeCard) tryOpen() error {
 	return errors.Join(err, card.close())
 }
 
-// bridgeScript returns the path of the script that sets up a bridge.
 func bridgeScript() string {
 	const name = "validate_network_config.sh"
 	if _, err := os.Stat("/usr/lib/formation/" + name); err == nil {

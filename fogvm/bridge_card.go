@@ -15,7 +15,6 @@ import (
 	"github.com/formthefog/formation/fogvm/guest"
 )
 
-// bridgeCard is a guest's network card on a bridge.
 type bridgeCard struct {
 	Bridge string       `json:"bridge"`
 	Number string       `json:"number"` // ten hexadecimal digits, unique to this guest
@@ -41,7 +40,6 @@ func (c *bridgeCard) macAddress(side string) string {
 // tapName returns the name of the host's tap device, and of the card's nftables tables.
 func (c *bridgeCard) tapName() string { return "formd" + c.Number }
 
-// openCard is a card that is attached to its bridge.
 type openCard struct {
 	*bridgeCard
 	tap *os.File // the device disappears when its last descriptor closes
@@ -130,7 +128,6 @@ func (c *bridgeCard) makeBridgePort(bridge netlink.Link) error {
 	return nil
 }
 
-// close removes the card and its rules.
 func (o *openCard) close() error {
 	err := o.tap.Close()
 	if errors.Is(err, os.ErrClosed) {

@@ -18,7 +18,6 @@ import (
 	"github.com/formthefog/formation/fogvm/guest"
 )
 
-// dhcpTimeout is how long the network's DHCP servers may take to answer a guest.
 const dhcpTimeout = 20 * time.Second
 
 const dhcpServer, dhcpClient = 67, 68
@@ -54,7 +53,7 @@ type leaseWatch struct {
 	asked   bool // the guest's request is still unanswered
 }
 
-func (c *bridgeCard) watchLease(tell func(netip.Prefix, string)) (*leaseWatch, error) {
+func (c *bridgeCard) watchLease(onChange func(netip.Prefix, string)) (*leaseWatch, error) {
 	filter, err := bpf.Assemble(dhcpFrames)
 	if err != nil {
 		return nil, err
@@ -71,10 +70,9 @@ func (c *bridgeCard) watchLease(tell func(netip.Prefix, string)) (*leaseWatch, e
 	if err != nil {
 		return nil, fmt.Errorf("watch DHCP on %s: %w", c.tapName(), err)
 	}
-	return &leaseWatch{card: c, conn: conn, mac: mac, onChange: tell}, nil
+	return &leaseWatch{card: c, conn: conn, mac: mac, onChange: onChange}, nil
 }
 
-// run works until ctx or the card ends.
 func (w *leaseWatch) run(ctx context.Context) error {
 	stop := context.AfterFunc(ctx, func() { w.conn.Close() })
 	defer stop()

@@ -56,9 +56,7 @@ func TestBrokenConnectionDiffersFromEOF(t *testing.T) {
 			}
 			for i, f := range []*os.File{mine, theirs} {
 				conn, err := net.FileConn(f)
-				if err := errors.Join(err, f.Close()); err != nil {
-					t.Fatal(err)
-				}
+				must(t, errors.Join(err, f.Close()))
 				ends[i] = conn.(*net.UnixConn)
 			}
 			shim := newLineConn(ends[0])

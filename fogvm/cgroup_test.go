@@ -16,27 +16,18 @@ func fakeCgroups(t *testing.T, passes map[string]string) (root string) {
 	for path, passed := range passes {
 		dir := filepath.Join(root, path)
 		control := filepath.Join(dir, subtreeControl)
-		if err := os.MkdirAll(dir, 0o755); err != nil {
-			t.Fatal(err)
-		}
-		if err := os.WriteFile(filepath.Join(dir, "cgroup.procs"), nil, 0o644); err != nil {
-			t.Fatal(err)
-		}
+		must(t, os.MkdirAll(dir, 0o755))
+		must(t, os.WriteFile(filepath.Join(dir, "cgroup.procs"), nil, 0o644))
 		if passed == "busy" {
-			if err := os.Mkdir(control, 0o755); err != nil {
-				t.Fatal(err)
-			}
+			must(t, os.Mkdir(control, 0o755))
 			continue
 		}
-		if err := os.WriteFile(control, []byte(passed+"\n"), 0o644); err != nil {
-			t.Fatal(err)
-		}
+		must(t, os.WriteFile(control, []byte(passed+"\n"), 0o644))
 	}
 	return root
 }
 
-// The parent is the first cgroup that delegates all controllers. Only without one is the host
-// changed.
+// The first cgroup that delegates all controllers wins. The host is changed only without one.
 func TestUnifiedParent(t *testing.T) {
 	const own = "system.slice/formd.service"
 	for _, c := range []struct {
@@ -86,9 +77,7 @@ func TestCgroupLimitsAreWrittenOrReported(t *testing.T) {
 		if err == nil || !strings.Contains(err.Error(), name) {
 			t.Errorf("%s is missing: %v", name, err)
 		}
-		if err := os.WriteFile(filepath.Join(folder, name), nil, 0o644); err != nil {
-			t.Fatal(err)
-		}
+		must(t, os.WriteFile(filepath.Join(folder, name), nil, 0o644))
 	}
 	if err := c.addFolder(folder, cgroupLimits(vm)[""]); err != nil {
 		t.Error(err)

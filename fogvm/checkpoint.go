@@ -274,7 +274,6 @@ func (m *Manager) DropCheckpoint(id, name string) error {
 	return m.dropCheckpoint(dir, name)
 }
 
-// allocatedBytes returns the space that a sparse file occupies on the host.
 func allocatedBytes(path string) (uint64, error) {
 	var st unix.Stat_t
 	if err := unix.Stat(path, &st); err != nil {

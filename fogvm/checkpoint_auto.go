@@ -25,7 +25,6 @@ const (
 	autoInterval = time.Minute
 )
 
-// runAutoCheckpoints makes and deletes automatic checkpoints until ctx ends.
 func (m *Manager) runAutoCheckpoints(ctx context.Context) {
 	if m.cfg.CheckpointEvery <= 0 {
 		return

@@ -44,9 +44,7 @@ func (c *chain) write(t *testing.T, words ...string) {
 			_, err = f.WriteAt([]byte(word), place(i))
 		}
 	}
-	if err := errors.Join(err, f.Close()); err != nil {
-		t.Fatal(err)
-	}
+	must(t, errors.Join(err, f.Close()))
 }
 
 // take makes a checkpoint with its name in the first block and in one other.
@@ -329,9 +327,7 @@ func TestNoAutomaticCheckpointWithoutSpace(t *testing.T) {
 	m := r.manage(t)
 	m.sync(t, r.vm)
 	m.await(t, r, "web-0", "ready", func(s Status) bool { return ready(s) && s.HasVolumes })
-	if err := os.WriteFile(file, make([]byte, 1<<20), 0o600); err != nil {
-		t.Fatal(err)
-	}
+	must(t, os.WriteFile(file, make([]byte, 1<<20), 0o600))
 	m.Manager.now = func() time.Time { return time.Now().Add(2 * time.Hour) }
 	m.Manager.free = func() (uint64, error) { return 3 << 20, nil }
 	m.takeDueCheckpoints(context.Background())
@@ -346,8 +342,7 @@ func TestNoAutomaticCheckpointWithoutSpace(t *testing.T) {
 	}
 }
 
-// All checkpoints of a day are kept, then one per day for a week, and the newest release
-// checkpoints.
+// Kept: all of the last day, one per day for a week, and the newest release checkpoints.
 func TestExpiredCheckpoints(t *testing.T) {
 	now := time.Date(2026, 12, 24, 12, 0, 0, 0, time.UTC)
 	var list []Checkpoint

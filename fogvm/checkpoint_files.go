@@ -24,7 +24,6 @@ const (
 	droppedFile = "dropped.json"
 )
 
-// checkpointNote is the content of checkpointFile.
 type checkpointNote struct {
 	Checkpoint
 	Seq     int    `json:"seq,omitempty"`
@@ -32,7 +31,6 @@ type checkpointNote struct {
 	Dropped bool   `json:"dropped,omitempty"` // deleted, but later checkpoints may need its files
 }
 
-// savedCheckpoint is a checkpoint with its files.
 type savedCheckpoint struct {
 	checkpointNote
 	dir   string
@@ -124,7 +122,6 @@ func changesNumber(path string) int {
 	return n
 }
 
-// findCheckpoint returns the named checkpoint and the list of all checkpoints.
 func findCheckpoint(volumes, name string) (c savedCheckpoint, all []savedCheckpoint, err error) {
 	all, err = openCheckpoints(volumes)
 	if err != nil {
@@ -137,8 +134,7 @@ func findCheckpoint(volumes, name string) (c savedCheckpoint, all []savedCheckpo
 	return all[i], all, nil
 }
 
-// filesBelow returns the files that make up top, newest first. A nil top means the newest
-// checkpoint.
+// filesBelow returns the files that make up top (nil: the newest checkpoint), newest first.
 func filesBelow(all []savedCheckpoint, top *savedCheckpoint) (out []string) {
 	for _, c := range all {
 		if c.isChained() && (top == nil || c.Seq <= top.Seq) {
@@ -148,7 +144,6 @@ func filesBelow(all []savedCheckpoint, top *savedCheckpoint) (out []string) {
 	return out
 }
 
-// writeCheckpoint writes a checkpoint's content to a new disk file.
 func writeCheckpoint(to, volumes, name string) error {
 	c, all, err := findCheckpoint(volumes, name)
 	if err != nil {
@@ -260,7 +255,6 @@ func inheritChanges(to, from string) error {
 	return mergeChanges(to)
 }
 
-// mergeChanges merges a checkpoint's changes files into one.
 func mergeChanges(dir string) error {
 	files, err := changesIn(dir)
 	if err != nil || len(files) < 2 {

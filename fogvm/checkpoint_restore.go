@@ -15,11 +15,9 @@ import (
 // second step may never happen, so the request applies only to a restart, and it expires.
 
 const (
-	// restoreSignTimeout is how long a request blocks other restores while it waits for its
-	// restart.
+	// restoreSignTimeout is how long a request without its restart blocks other restores.
 	restoreSignTimeout = 30 * time.Second
-	// restoreExpiry is how long a request stays valid without a restart.
-	restoreExpiry = 5 * time.Minute
+	restoreExpiry      = 5 * time.Minute
 )
 
 // ErrReturning means that another restore of the same volumes is under way.
@@ -46,7 +44,7 @@ func (m *Manager) ReturnTo(id, name string) error {
 	}
 	if name != "" && note.ReturnTo != "" && note.ReturnTo != name {
 		ago := m.now().Sub(note.Asked)
-		if wish := m.desiredStartID(id); ago < restoreExpiry && note.Unlike != "" && wish != "" && wish != note.Unlike {
+		if start := m.desiredStartID(id); ago < restoreExpiry && note.Unlike != "" && start != "" && start != note.Unlike {
 			return fmt.Errorf("%w: the restart that has begun restores checkpoint %s", ErrReturning, note.ReturnTo)
 		}
 		if ago < restoreSignTimeout {
@@ -116,8 +114,7 @@ func (m *Manager) expireRestores() error {
 	return errors.Join(errs...)
 }
 
-// restoreVolumes replaces a stopped VM's volumes with a checkpoint. It can be repeated after a
-// crash.
+// restoreVolumes replaces a stopped VM's volumes with a checkpoint. It can rerun after a crash.
 func (m *Manager) restoreVolumes(dir string, note volumesNote) error {
 	m.copying.Lock()
 	defer m.copying.Unlock()

@@ -42,9 +42,7 @@ func TestCheckpoints(t *testing.T) {
 		if err == nil {
 			_, err = f.WriteAt([]byte(word), 0)
 		}
-		if err := errors.Join(err, f.Close()); err != nil {
-			t.Fatal(err)
-		}
+		must(t, errors.Join(err, f.Close()))
 	}
 	has := func(word string) {
 		t.Helper()
@@ -73,9 +71,7 @@ func TestCheckpoints(t *testing.T) {
 		t.Fatal(err)
 	}
 	has("later") // the VM is still running
-	if err := errors.Join(m.ReturnTo("web-0", ""), m.ReturnTo("web-0", "one")); err != nil {
-		t.Fatal(err)
-	}
+	must(t, errors.Join(m.ReturnTo("web-0", ""), m.ReturnTo("web-0", "one")))
 	restart()
 	has("first")
 	all := names(t, m.Manager, "web-0")
@@ -100,9 +96,7 @@ func TestInvalidCheckpointRequestsAreRefused(t *testing.T) {
 	m := r.manage(t)
 	m.sync(t, r.vm)
 	m.await(t, r, "web-0", "ready", ready)
-	if err := os.WriteFile(file, []byte("data"), 0o600); err != nil {
-		t.Fatal(err)
-	}
+	must(t, os.WriteFile(file, []byte("data"), 0o600))
 	for _, name := range []string{"", "../x", "A", ".new", strings.Repeat("a", 41)} {
 		if err := m.TakeCheckpoint(t.Context(), "web-0", name, ""); err == nil {
 			t.Errorf("%q is a name", name)
@@ -136,9 +130,7 @@ func TestRestoreSurvivesACrashAtEachStep(t *testing.T) {
 		dir := m.volumesOf("web-0")
 		file := func(path string, text string) {
 			t.Helper()
-			if err := errors.Join(os.MkdirAll(filepath.Dir(path), 0o700), os.WriteFile(path, []byte(text), 0o600)); err != nil {
-				t.Fatal(err)
-			}
+			must(t, errors.Join(os.MkdirAll(filepath.Dir(path), 0o700), os.WriteFile(path, []byte(text), 0o600)))
 		}
 		file(filepath.Join(dir, checkpointsDir, "one", diskFile), "first")
 		file(filepath.Join(dir, diskFile), "later")
@@ -148,9 +140,7 @@ func TestRestoreSurvivesACrashAtEachStep(t *testing.T) {
 		if moment == "the present ones are a checkpoint" {
 			kept := filepath.Join(dir, checkpointsDir, "before-1", diskFile)
 			file(kept, "")
-			if err := os.Rename(filepath.Join(dir, diskFile), kept); err != nil {
-				t.Fatal(err)
-			}
+			must(t, os.Rename(filepath.Join(dir, diskFile), kept))
 		}
 		if err := m.ReturnTo("web-0", "one"); err != nil {
 			t.Fatal(err)
@@ -203,9 +193,7 @@ func TestQEMUCopiesADisk(t *testing.T) {
 	cmd.ExtraFiles = []*os.File{theirs, disk}
 	var said bytes.Buffer
 	cmd.Stdout, cmd.Stderr = &said, &said
-	if err := cmd.Start(); err != nil {
-		t.Fatal(err)
-	}
+	must(t, cmd.Start())
 	theirs.Close()
 	defer func() {
 		if err := errors.Join(cmd.Process.Kill()); err != nil {
@@ -246,9 +234,7 @@ func TestQEMUCopiesADisk(t *testing.T) {
 		if err == nil {
 			err = blocks.TakeImage(ctx, to.Name()+".changes", to, 64<<20, whole, below)
 		}
-		if err := errors.Join(err, below.Close()); err != nil {
-			t.Fatal(err)
-		}
+		must(t, errors.Join(err, below.Close()))
 		files = append([]string{to.Name() + ".changes"}, files...)
 		stack, err := blocks.OpenStack(files)
 		if err != nil {
@@ -258,9 +244,7 @@ func TestQEMUCopiesADisk(t *testing.T) {
 		if err == nil {
 			err = stack.Write(out)
 		}
-		if err := errors.Join(err, out.Close(), stack.Close()); err != nil {
-			t.Fatal(err)
-		}
+		must(t, errors.Join(err, out.Close(), stack.Close()))
 		want, err1 := os.ReadFile(disk.Name())
 		have, err2 := os.ReadFile(out.Name())
 		if err := errors.Join(err1, err2); err != nil || !bytes.Equal(have, want) {

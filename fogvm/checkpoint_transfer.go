@@ -111,7 +111,6 @@ func (m *Manager) ReceiveCheckpoint(ctx context.Context, id, name, why string, r
 	return syncFolder(dir)
 }
 
-// receivingPrefix starts the name of a folder into which a checkpoint is being received.
 const receivingPrefix = ".taken-"
 
 // removePartialCopies deletes the unfinished copies and transfers of an earlier Manager.

@@ -19,7 +19,6 @@ import (
 // sinceBitmap names QEMU's bitmap of the blocks that changed since the last copy.
 const sinceBitmap = "since"
 
-// createJobPrefix starts the names of QEMU jobs that create an image.
 const createJobPrefix = "make-"
 
 // copyDisk makes QEMU write a snapshot of a guest's disk into the empty file to, as qcow2. The
@@ -213,7 +212,6 @@ func (s *shim) writeCopy(ctx context.Context, m *qemuProcess, r shimRequest) (wh
 	return whole, nil
 }
 
-// checkCopyFits returns an error if a full copy of disk needs more than room bytes.
 func checkCopyFits(disk string, room uint64) error {
 	used, err := allocatedBytes(disk)
 	if err == nil && used > room {
@@ -222,7 +220,6 @@ func checkCopyFits(disk string, room uint64) error {
 	return err
 }
 
-// syncVolumes asks the guest to flush its volumes to their disk.
 func (s *shim) syncVolumes(ctx context.Context) error {
 	ctx, cancel := context.WithTimeout(ctx, qmpTimeout)
 	defer cancel()

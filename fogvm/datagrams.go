@@ -20,7 +20,6 @@ import (
 // maxUDP is the largest UDP payload over IPv4.
 const maxUDP = 1<<16 - 1 - 20 - 8
 
-// dialUDP opens a UDP flow to a port of the guest.
 func (n *network) dialUDP(port int) (net.Conn, error) {
 	if port < 1 || port > 65535 {
 		return nil, fmt.Errorf("port %d: want 1 to 65535", port)

@@ -21,9 +21,9 @@ func TestWorkThatDoesNotFitIsRefusedEarly(t *testing.T) {
 	refused("checkpoint restore", h.ReturnTo("web-0", "rows-4"))
 	refused("restore", restoreBackup(h))
 	h.vm.Run = false
-	h.must(h.converge())
+	must(h.t, h.converge())
 	for name := range h.checkpointRows() {
-		h.must(h.DropCheckpoint("web-0", name))
+		must(h.t, h.DropCheckpoint("web-0", name))
 	}
 	refused("the first checkpoint of a stopped VM", takeNine(h))
 }
@@ -33,8 +33,8 @@ func TestFullDiskDeletesVolumesOfDeletedInstances(t *testing.T) {
 	h := newTableHost(t, dir)
 	h.replace("new-0")
 	h.insert(5)
-	h.must(fill())
-	h.must(h.tidyOnce())
+	must(h.t, fill())
+	must(h.t, h.tidyOnce())
 	noGarbage(h)
 	flow{rows: 5}.finished(h)
 }
@@ -54,19 +54,19 @@ func TestDiskUsageCountsCheckpointsAndDisksSetAside(t *testing.T) {
 	grows("checkpoints that were asked for", true)
 	h.insert(20)
 	grows("rows of a VM that runs", false)
-	h.must(h.takePeriodicCheckpoint(t.Context(), "web-0"))
+	must(h.t, h.takePeriodicCheckpoint(t.Context(), "web-0"))
 	grows("an automatic checkpoint", true)
-	h.must(h.release("second", "2"))
+	must(h.t, h.release("second", "2"))
 	grows("a disk set aside", true)
 	if u, err := MeasureDisk(h.cfg.Dir); err != nil || u.Promised != 2*MinDisk || u.Retained == 0 || u.Reclaimable == 0 {
 		t.Errorf("%+v, %v", u, err)
 	}
-	h.must(h.markVolumesLeft("web-0"))
+	must(h.t, h.markVolumesLeft("web-0"))
 	grows("volumes whose replica left", true)
-	h.must(os.Truncate(filepath.Join(h.volumesOf("web-0"), checkpointsDir, "rows-3", changesFile), 1))
+	must(h.t, os.Truncate(filepath.Join(h.volumesOf("web-0"), checkpointsDir, "rows-3", changesFile), 1))
 	grows("a damaged checkpoint", false)
 	h.replace("new-0")
-	h.must(h.tidyOnce())
+	must(h.t, h.tidyOnce())
 	if grows("a deleted instance", false); last != 0 {
 		t.Errorf("a deleted instance keeps %d bytes from others", last)
 	}

@@ -22,12 +22,6 @@ type DiskUsage struct {
 	Promised uint64
 }
 
-// Retained returns DiskUsage.Retained for a Manager's Dir.
-func Retained(dir string) (sum uint64, err error) {
-	u, err := MeasureDisk(dir)
-	return u.Retained, err
-}
-
 // MeasureDisk reads the sizes of the files below a Manager's Dir, which may be in use. A
 // damaged checkpoint counts like any other.
 func MeasureDisk(dir string) (DiskUsage, error) {

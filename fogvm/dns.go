@@ -120,7 +120,6 @@ func (q throttledPacketConn) ReadFrom(p []byte) (int, net.Addr, error) {
 	return q.PacketConn.ReadFrom(p)
 }
 
-// boundedListener accepts no more connections than it has slots.
 type boundedListener struct {
 	net.Listener
 	slots chan struct{}

@@ -10,13 +10,11 @@ import (
 )
 
 const (
-	resolvConf = "/etc/resolv.conf"
-	// nameServerTimeout is how long to wait for one name server before asking the next.
+	resolvConf        = "/etc/resolv.conf"
 	nameServerTimeout = 3 * time.Second
 )
 
-// nameServers returns the host's name servers. It rereads them for each query, because networks
-// change.
+// nameServers rereads the host's name servers for each query, because networks change.
 func nameServers() []string {
 	c, err := dns.ClientConfigFromFile(resolvConf)
 	if err != nil || len(c.Servers) == 0 {
@@ -29,8 +27,7 @@ func nameServers() []string {
 	return out
 }
 
-// forwardQuery asks the host's name servers in turn, each up to twice, until one answers with
-// success or NXDOMAIN.
+// forwardQuery tries each of the host's name servers up to twice, until NOERROR or NXDOMAIN.
 func (r *resolver) forwardQuery(ctx context.Context, q *dns.Msg) (*dns.Msg, error) {
 	ask := new(dns.Msg)
 	ask.SetQuestion(q.Question[0].Name, q.Question[0].Qtype)

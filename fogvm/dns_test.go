@@ -94,8 +94,7 @@ func hostResolver(t *testing.T, n *network) {
 	}}
 }
 
-// A guest gets NXDOMAIN only for names that do not exist, because mail servers bounce mail for
-// those.
+// Only a name that does not exist gives NXDOMAIN, because mail servers bounce mail for those.
 func TestGuestsGetTheNameServersAnswer(t *testing.T) {
 	n, s := guestStack(t, forwardLimits{tcp: 1, udp: 1, udpIdle: time.Second}, nil)
 	defer n.close()

@@ -45,7 +45,6 @@ func mayReach(to netip.Addr, allowed, host []netip.Prefix) bool {
 	return !containsAddr(nonPublic, to) && !containsAddr(host, to)
 }
 
-// hostNetworks lists the host's current addresses.
 func hostNetworks() ([]netip.Prefix, error) {
 	all, err := net.InterfaceAddrs()
 	if err != nil {

@@ -221,8 +221,7 @@ func TestGuestReachesOnlyAllowedNetworks(t *testing.T) {
 	x.mustNotReach("203.0.113.5", "192.168.1.1", "169.254.169.253")
 }
 
-// syn sends a handmade SYN, because a kernel would not send one to its own address. It returns the
-// flags of the answer.
+// syn returns the flags that answer a handmade SYN; a kernel sends none to its own address.
 func syn(t *testing.T, n *network, to string) header.TCPFlags {
 	t.Helper()
 	host, nic := net.Pipe()

@@ -88,9 +88,7 @@ func TestStartsAndFailuresEmitEvents(t *testing.T) {
 	next(Ended, CauseAsked)
 
 	// The replica leaves this node, and returns to the disk that it left.
-	if err := errors.Join(markData(filepath.Join(m.cfg.Dir, "web-0")), m.Sync(ctx, nil)); err != nil {
-		t.Fatal(err)
-	}
+	must(t, errors.Join(markData(filepath.Join(m.cfg.Dir, "web-0")), m.Sync(ctx, nil)))
 	testwait.Until(t, time.Minute, "disk set aside", func() bool { return len(m.Aside()) == 1 })
 	vm.Run = true
 	if err := m.Sync(ctx, []VM{vm}); err != nil {

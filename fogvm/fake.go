@@ -69,7 +69,6 @@ func newFake(f *Fake) (hypervisor, error) {
 	return &fakeHypervisor{f}, nil
 }
 
-// authorizedKeys returns the SSH keys of a running VM, or nil.
 func (f *Fake) authorizedKeys(id string) []string {
 	f.mu.Lock()
 	defer f.mu.Unlock()
@@ -181,7 +180,6 @@ func (h *fakeHypervisor) adopt(_ context.Context, dir string) (runningVM, error)
 	return nil, ErrNotRunning
 }
 
-// fakeVM implements runningVM.
 type fakeVM struct {
 	dir   string
 	f     *Fake
@@ -397,22 +395,22 @@ func (f *Fake) meshOf(vm VM) (serve func(*MeshPort), key string) {
 
 // serveNews receives rounds of statements without verifying them.
 func (v *fakeVM) serveNews(c net.Conn) {
-	var told [][]byte
+	var received [][]byte
 	for {
 		n, err := guest.ReadNews(c)
 		if err != nil {
 			return
 		}
-		if told = append(told, n.Statements...); !n.End {
+		if received = append(received, n.Statements...); !n.End {
 			continue
 		}
 		if v.f.News != nil {
-			v.f.News(v.vm.ID, told)
+			v.f.News(v.vm.ID, received)
 		}
-		if guest.WriteMeshReport(c, guest.MeshReport{Held: len(told)}) != nil {
+		if guest.WriteMeshReport(c, guest.MeshReport{Held: len(received)}) != nil {
 			return
 		}
-		told = nil
+		received = nil
 	}
 }
 

@@ -14,7 +14,6 @@ func (v *fakeVM) setLease(until time.Duration) {
 	})
 }
 
-// applyLease updates the status to match the lease.
 func (v *fakeVM) applyLease(s *Status) {
 	if s.ShimPID == 0 {
 		return // it has ended

@@ -33,27 +33,20 @@ func newTableHost(t *testing.T, dir string) *tableHost {
 	r.vm.Pack = "first"
 	h := &tableHost{t: t, vm: r.vm, clock: time.Date(2026, 1, 1, 12, 0, 0, 0, time.UTC), deleted: map[string]bool{}}
 	h.boot(dir)
-	h.must(h.converge())
-	h.must(writeRows(filepath.Join(dir, h.vm.ID, diskFile), 2))
+	must(h.t, h.converge())
+	must(h.t, writeRows(filepath.Join(dir, h.vm.ID, diskFile), 2))
 	for _, n := range []int{3, 4, 8} { // a small change after a large one, and the reverse
 		h.insert(n)
-		h.must(h.TakeCheckpoint(t.Context(), h.vm.ID, "rows-"+strconv.Itoa(n), ""))
+		must(h.t, h.TakeCheckpoint(t.Context(), h.vm.ID, "rows-"+strconv.Itoa(n), ""))
 	}
 	h.insert(9)
 	return h
 }
 
-func (h *tableHost) must(err error) {
-	h.t.Helper()
-	if err != nil {
-		h.t.Fatal(err)
-	}
-}
-
 // boot replaces the Manager by a new one that finds no VM running.
 func (h *tableHost) boot(dir string) {
 	m, err := New(Config{Dir: dir, Driver: DriverFake, Fake: &Fake{}, CheckpointEvery: time.Hour, Logger: testLogger(h.t)})
-	h.must(err)
+	must(h.t, err)
 	m.now = func() time.Time { return h.clock }
 	m.Discard(func(id, _ string) bool { return h.deleted[id] })
 	h.Manager = m
@@ -61,7 +54,7 @@ func (h *tableHost) boot(dir string) {
 
 // converge makes h.vm the only running VM.
 func (h *tableHost) converge() error {
-	h.must(h.Sync(h.t.Context(), []VM{h.vm}))
+	must(h.t, h.Sync(h.t.Context(), []VM{h.vm}))
 	for _, s := range h.List() {
 		w := h.workers[s.ID]
 		testwait.Until(h.t, time.Minute, "the fake forgets a VM that has ended", func() bool {
@@ -85,12 +78,12 @@ func (h *tableHost) converge() error {
 // replace deletes the instance and runs another one.
 func (h *tableHost) replace(id string) {
 	h.deleted[h.vm.ID], h.vm.ID = true, id
-	h.must(h.converge())
+	must(h.t, h.converge())
 }
 
 func (h *tableHost) volumes() string { return filepath.Join(h.volumesOf(h.vm.ID), diskFile) }
 
-func (h *tableHost) insert(upTo int) { h.must(writeRows(h.volumes(), upTo)) }
+func (h *tableHost) insert(upTo int) { must(h.t, writeRows(h.volumes(), upTo)) }
 
 // writeRows writes a table: its first block has the number of rows, and each row has a block.
 func writeRows(disk string, n int) error {
@@ -109,12 +102,12 @@ func writeRows(disk string, n int) error {
 func (h *tableHost) rows(disk string) (n int) {
 	h.t.Helper()
 	f, err := os.Open(disk)
-	h.must(err)
+	must(h.t, err)
 	defer f.Close()
 	var table [32]byte
 	for i := range table {
 		_, err := f.ReadAt(table[i:i+1], place(i))
-		h.must(err)
+		must(h.t, err)
 		if i > 0 && int(table[i]) == i {
 			n++
 		}
@@ -130,7 +123,7 @@ func (h *tableHost) checkpointRows() map[string]int {
 	h.t.Helper()
 	out, disk := map[string]int{}, filepath.Join(h.t.TempDir(), "disk")
 	for _, name := range names(h.t, h.Manager, h.vm.ID) {
-		h.must(writeCheckpoint(disk, h.volumesOf(h.vm.ID), name))
+		must(h.t, writeCheckpoint(disk, h.volumesOf(h.vm.ID), name))
 		out[name] = h.rows(disk)
 		if n, ok := strings.CutPrefix(name, "rows-"); ok && n != strconv.Itoa(out[name]) {
 			h.t.Errorf("checkpoint %s has %d rows", name, out[name])
@@ -142,7 +135,7 @@ func (h *tableHost) checkpointRows() map[string]int {
 // noLeftovers fails if a partial copy of a disk remains.
 func (h *tableHost) noLeftovers() {
 	h.t.Helper()
-	h.must(filepath.WalkDir(filepath.Join(h.cfg.Dir, volumesDir), func(path string, _ fs.DirEntry, err error) error {
+	must(h.t, filepath.WalkDir(filepath.Join(h.cfg.Dir, volumesDir), func(path string, _ fs.DirEntry, err error) error {
 		for _, prefix := range []string{".copy", ".new", diskFile + ".next", receivingPrefix} {
 			if strings.HasPrefix(filepath.Base(path), prefix) {
 				h.t.Errorf("%s is left", path)

@@ -32,8 +32,10 @@ func takeNine(h *tableHost) error { return h.TakeCheckpoint(h.t.Context(), h.vm.
 
 func removal(name string, kept ...int) flow {
 	return flow{name: "checkpoint rm " + name, done: ErrNoCheckpoint, rows: 9, kept: kept,
-		run:   func(h *tableHost) error { return h.DropCheckpoint(h.vm.ID, name) },
-		check: func(h *tableHost) { h.must(h.TakeCheckpoint(h.t.Context(), h.vm.ID, name, "the name is free again")) }}
+		run: func(h *tableHost) error { return h.DropCheckpoint(h.vm.ID, name) },
+		check: func(h *tableHost) {
+			must(h.t, h.TakeCheckpoint(h.t.Context(), h.vm.ID, name, "the name is free again"))
+		}}
 }
 
 func (h *tableHost) restore(name string) error {
@@ -50,7 +52,7 @@ func (h *tableHost) release(pack, disk string) error {
 }
 
 func (h *tableHost) backUp(name string) {
-	h.must(h.SendCheckpoint(h.t.Context(), h.vm.ID, name, &h.backup, func(int64) error { return nil }))
+	must(h.t, h.SendCheckpoint(h.t.Context(), h.vm.ID, name, &h.backup, func(int64) error { return nil }))
 }
 
 func restoreBackup(h *tableHost) error {
@@ -65,7 +67,7 @@ func restoreBackup(h *tableHost) error {
 }
 
 func firstDiskIsBack(h *tableHost) {
-	h.must(h.release("first", "1"))
+	must(h.t, h.release("first", "1"))
 	if n := h.rows(filepath.Join(h.cfg.Dir, h.vm.ID, diskFile)); n != 2 {
 		h.t.Errorf("the first disk has %d rows", n)
 	}
@@ -73,13 +75,13 @@ func firstDiskIsBack(h *tableHost) {
 
 // makeGarbage leaves an expired disk, expired volumes and expired checkpoints below rows-11.
 func makeGarbage(h *tableHost) {
-	h.must(h.takePeriodicCheckpoint(h.t.Context(), h.vm.ID))
-	h.must(h.release("second", "2"))
+	must(h.t, h.takePeriodicCheckpoint(h.t.Context(), h.vm.ID))
+	must(h.t, h.release("second", "2"))
 	h.insert(10)
-	h.must(h.takePeriodicCheckpoint(h.t.Context(), h.vm.ID))
+	must(h.t, h.takePeriodicCheckpoint(h.t.Context(), h.vm.ID))
 	h.insert(11)
-	h.must(h.TakeCheckpoint(h.t.Context(), h.vm.ID, "rows-11", ""))
-	h.must(saveVolumesNote(h.volumesOf("old-0"), volumesNote{VM: "old-0", Left: h.clock, Deleted: h.clock}))
+	must(h.t, h.TakeCheckpoint(h.t.Context(), h.vm.ID, "rows-11", ""))
+	must(h.t, saveVolumesNote(h.volumesOf("old-0"), volumesNote{VM: "old-0", Left: h.clock, Deleted: h.clock}))
 	h.deleted["old-0"], h.clock = true, h.clock.Add(AsideTime+time.Hour)
 }
 
@@ -93,21 +95,21 @@ func noGarbage(h *tableHost) {
 var flows = []flow{
 	{name: "checkpoint create", run: takeNine, done: ErrCheckpointName, rows: 9, kept: []int{3, 4, 8, 9}},
 	{name: "checkpoint create while stopped", run: takeNine, done: ErrCheckpointName, rows: 9, kept: []int{3, 4, 8, 9},
-		prepare: func(h *tableHost) { h.vm.Run = false; h.must(h.converge()) }},
+		prepare: func(h *tableHost) { h.vm.Run = false; must(h.t, h.converge()) }},
 	removal("rows-3", 4, 8), removal("rows-4", 3, 8), removal("rows-8", 3, 4),
 	{name: "checkpoint restore", run: func(h *tableHost) error { return h.restore("rows-4") }, rows: 4, kept: []int{3, 4, 8, 9}},
 	// On a full disk a release proceeds without its checkpoint, so make rows-9 first.
 	{name: "release or commit", rows: 9, kept: []int{3, 4, 8, 9}, check: firstDiskIsBack,
 		prepare: func(h *tableHost) {
-			h.must(takeNine(h))
+			must(h.t, takeNine(h))
 			f, err := os.OpenFile(h.volumes(), os.O_WRONLY, 0)
-			h.must(err)
+			must(h.t, err)
 			_, err = f.WriteAt([]byte("a change beside the table"), place(40))
-			h.must(errors.Join(err, f.Close()))
+			must(h.t, errors.Join(err, f.Close()))
 		},
 		run: func(h *tableHost) error { return h.release("second", "2") }},
 	{name: "rollback", rows: 9, kept: []int{3, 4, 8, 9}, check: firstDiskIsBack,
-		prepare: func(h *tableHost) { h.must(h.release("second", "2")) },
+		prepare: func(h *tableHost) { must(h.t, h.release("second", "2")) },
 		run:     func(h *tableHost) error { return h.release("first", "1") }},
 	{name: "restore", prepare: func(h *tableHost) { h.backUp("rows-4") }, run: restoreBackup, rows: 4, kept: []int{3, 4, 8, 9}},
 	{name: "restore --deleted", rows: 9, kept: []int{0, 3, 4, 8},
@@ -131,11 +133,10 @@ func (f flow) host(t *testing.T, dir string) *tableHost {
 	return h
 }
 
-// recovers checks that after a fault the VM starts with its old or new rows, and the flow can
-// finish.
+// recovers checks that after a fault the VM has its old or new rows, and the flow can finish.
 func (f flow) recovers(h *tableHost, had int) {
 	h.noLeftovers()
-	h.must(h.converge())
+	must(h.t, h.converge())
 	if n := h.rows(h.volumes()); n != had && n != f.rows {
 		h.t.Errorf("the VM starts with %d rows, want %d or %d", n, had, f.rows)
 	}
@@ -170,7 +171,7 @@ func TestFlowsSurviveAKillAtEachStep(t *testing.T) {
 			var steps []step
 			h := f.host(t, t.TempDir())
 			had := h.rows(h.volumes())
-			h.must(eachStep(func() error { return f.run(h) }, func(n int, what string) {
+			must(h.t, eachStep(func() error { return f.run(h) }, func(n int, what string) {
 				steps = append(steps, step{fmt.Sprint(n, " ", what), t.TempDir(), h.vm})
 				copySparse(t, steps[n].dir, h.cfg.Dir)
 			}))
@@ -206,7 +207,7 @@ func TestFlowsSurviveAFullDiskAtEachStep(t *testing.T) {
 						reached, filled = true, fill()
 					}
 				})
-				h.must(errors.Join(filled, empty()))
+				must(h.t, errors.Join(filled, empty()))
 				switch {
 				case err == nil:
 					f.finished(h)
@@ -233,15 +234,15 @@ func TestRestoreSurvivesACutAtEachBlock(t *testing.T) {
 			h.noLeftovers()
 		}
 	}
-	h.must(restoreBackup(h))
+	must(h.t, restoreBackup(h))
 	flow{rows: 4, kept: []int{3, 4, 8, 9}}.finished(h)
 }
 
 // A second backup deletes the checkpoint that the first still reads.
 func TestBackupOfACheckpointThatIsDeletedMeanwhile(t *testing.T) {
 	h := newTableHost(t, t.TempDir())
-	h.must(h.SendCheckpoint(t.Context(), "web-0", "rows-3", &h.backup, func(int64) error { return h.DropCheckpoint("web-0", "rows-3") }))
-	h.must(restoreBackup(h))
+	must(h.t, h.SendCheckpoint(t.Context(), "web-0", "rows-3", &h.backup, func(int64) error { return h.DropCheckpoint("web-0", "rows-3") }))
+	must(h.t, restoreBackup(h))
 	flow{rows: 3, kept: []int{4, 8, 9}}.finished(h)
 }
 
@@ -250,9 +251,9 @@ func TestVolumesSurviveDeletionOfTheTransferTarget(t *testing.T) {
 	h := newTableHost(t, t.TempDir())
 	for _, heir := range []string{"new-0", "newer-0"} {
 		h.replace(heir)
-		h.must(h.Bequeath("web-0", heir, "olga"))
+		must(h.t, h.Bequeath("web-0", heir, "olga"))
 	}
 	h.vm.Restart++
-	h.must(h.converge())
+	must(h.t, h.converge())
 	flow{rows: 9, kept: []int{0, 3, 4, 8}}.finished(h)
 }

@@ -10,8 +10,7 @@ import (
 	"github.com/formthefog/formation/fogvm/guest"
 )
 
-// VM is the desired state of one virtual machine. It is plain data: Sync of an unchanged VM does
-// nothing.
+// VM is the desired state of one virtual machine. Sync of an unchanged VM does nothing.
 type VM struct {
 	// ID names the VM and its run directory, and is unique on this host: "<instance>-<slot>". It
 	// has 1 to 128 characters of [A-Za-z0-9._-], and does not start with a dot.
@@ -116,8 +115,7 @@ type Status struct {
 
 	SSHHostKey string `json:"ssh_host_key,omitempty"`
 	MeshKey    string `json:"mesh_key,omitempty"`
-	// MeshProblem explains why the guest is not on the mesh, or which of its host's data it
-	// rejects.
+	// MeshProblem explains why the guest is not on the mesh, or rejects data from its host.
 	MeshProblem string `json:"mesh_problem,omitempty"`
 
 	// BridgeAddress is the guest's address on the operator's bridge, such as 192.168.1.20/24.
@@ -125,8 +123,7 @@ type Status struct {
 	BridgeAddress string `json:"bridge_address,omitempty"`
 	BridgeProblem string `json:"bridge_problem,omitempty"`
 
-	// Size is the size at the VM's last start, and remains set while the VM is stopped. Zero: never
-	// started, or unknown.
+	// Size is from the last start, and stays while the VM is stopped. Zero: none, or unknown.
 	Size Size `json:"size,omitzero"`
 	// HasData is true once a guest has run long enough to leave data on the disk.
 	HasData bool `json:"has_data,omitempty"`

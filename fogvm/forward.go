@@ -80,8 +80,7 @@ func tryAcquire(slots chan struct{}) bool {
 
 var errNotAllowed = errors.New("not allowed")
 
-// dialForGuest connects from the host to the destination that the guest requested, if it is
-// allowed.
+// dialForGuest connects from the host to the guest's destination, if that is allowed.
 func (f *forwarder) dialForGuest(ctx context.Context, network string, id stack.TransportEndpointID) (net.Conn, error) {
 	addr, ok := netip.AddrFromSlice(id.LocalAddress.AsSlice())
 	if !ok {
@@ -107,8 +106,7 @@ func (f *forwarder) checkDestination(ctx context.Context, to netip.AddrPort) err
 	if containsAddr(f.allowed, to.Addr()) {
 		return nil
 	}
-	// A local route can make an address the host's own although no interface has it. Dialling UDP
-	// sends no packet.
+	// A local route can give the host an address that no interface has. A UDP dial sends nothing.
 	route, err := f.dial(ctx, "udp", to.String())
 	if err != nil {
 		return err
@@ -120,7 +118,6 @@ func (f *forwarder) checkDestination(ctx context.Context, to netip.AddrPort) err
 	return nil
 }
 
-// refusalLogInterval is the minimum time between two log lines about blocked connections.
 const refusalLogInterval = int64(10 * time.Second)
 
 // logRefusal helps operators who wonder why a guest gets no answer.

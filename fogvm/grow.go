@@ -16,7 +16,6 @@ import (
 // Disks and volumes grow while the guest runs. Each step is idempotent. If one fails, the VM is
 // restarted, which also enlarges them.
 
-// growTimeout is how long a guest may take to enlarge its file systems.
 const growTimeout = 2 * time.Minute
 
 // growth is the argument of opGrow. Its fields are those of the desired VM.
@@ -26,7 +25,6 @@ type growth struct {
 	Restart     uint64 `json:"restart"`
 }
 
-// onlyGrows reports whether want differs from have only by larger disks.
 func onlyGrows(have, want VM) bool {
 	if want.Settings == 0 || want.DiskBytes <= have.DiskBytes && want.VolumeBytes <= have.VolumeBytes {
 		return false

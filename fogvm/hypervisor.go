@@ -30,7 +30,6 @@ type runningVM interface {
 	open(ctx context.Context, req shimRequest) (net.Conn, error)
 	// call sends a request whose reply is only success or an error: authorize, secrets, hold, grow.
 	call(ctx context.Context, req shimRequest) error
-	// stop shuts the VM down, or kills it if force is set. It returns when all its processes have
-	// ended.
+	// stop shuts the VM down, or kills it if force is set, and waits for its processes to end.
 	stop(ctx context.Context, force bool) error
 }

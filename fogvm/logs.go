@@ -11,11 +11,9 @@ import (
 	"time"
 )
 
-// followInterval is how often a followed log is polled.
 const followInterval = 200 * time.Millisecond
 
-// openLogs reads a rotating log: the previous file, the current file and, with o.Follow, new
-// output.
+// openLogs reads the previous log file, the current one and, with o.Follow, new output.
 func openLogs(ctx context.Context, path string, o LogOptions) (io.ReadCloser, error) {
 	kept, f, err := readExistingLog(path)
 	if err != nil {

@@ -128,8 +128,7 @@ func qemuRig(t testing.TB) rig {
 	}
 }
 
-// serverScript answers HTTP on 8080 with its environment, like the fake does
-// with its ID.
+// serverScript answers HTTP on 8080 with its environment, as the fake does with its ID.
 const serverScript = `
 import os, socket
 s = socket.create_server(("0.0.0.0", 8080))
@@ -214,3 +213,11 @@ func (x *managed) await(t testing.TB, r rig, id, what string, cond func(Status) 
 }
 
 func ready(s Status) bool { return s.Phase == Running && s.Ready }
+
+// must ends the test if a step of its set-up has failed.
+func must(t testing.TB, err error) {
+	t.Helper()
+	if err != nil {
+		t.Fatal(err)
+	}
+}

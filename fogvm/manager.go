@@ -116,8 +116,7 @@ func (m *Manager) adoptRunDirs() error {
 	return nil
 }
 
-// Run works until ctx ends, and then returns nil. VMs keep running; call Shutdown first to stop
-// them.
+// Run works until ctx ends, then returns nil. VMs keep running unless Shutdown was called first.
 func (m *Manager) Run(ctx context.Context) error {
 	group, ctx := errgroup.WithContext(ctx)
 	running := map[*worker]bool{}
@@ -190,7 +189,7 @@ func (m *Manager) Sync(ctx context.Context, desired []VM) error {
 			want[id] = before
 		}
 	}
-	shown := !maps.Equal(m.invalid, invalid)
+	invalidChanged := !maps.Equal(m.invalid, invalid)
 	m.desired, m.invalid = want, invalid
 	for id := range want {
 		if m.workers[id] == nil {
@@ -202,14 +201,13 @@ func (m *Manager) Sync(ctx context.Context, desired []VM) error {
 	}
 	m.mu.Unlock()
 	wakeup.Send(m.wake)
-	if shown {
+	if invalidChanged {
 		wakeup.Send(m.changed)
 	}
 	return nil
 }
 
-// Hold forgets the desired VMs, which may be out of date. No VM is started, stopped or deleted
-// until the next Sync.
+// Hold forgets the desired VMs, so that none is started, stopped or deleted until the next Sync.
 func (m *Manager) Hold() {
 	m.mu.Lock()
 	defer m.mu.Unlock()
@@ -243,11 +241,11 @@ func (m *Manager) List() []Status {
 	out := make([]Status, 0, len(m.workers))
 	for id, w := range m.workers {
 		s := w.currentStatus()
-		if wish, faulty := m.invalid[id]; faulty {
+		if rejected, faulty := m.invalid[id]; faulty {
 			if s.Reason != "" {
 				s.Reason += "; "
 			}
-			s.Reason += "left as it was: " + wish.Reason
+			s.Reason += "left as it was: " + rejected.Reason
 			if s.Phase == Stopped {
 				s.Phase = Failed
 			}

@@ -83,8 +83,7 @@ func TestInvalidVMDoesNotHinderOthers(t *testing.T) {
 	}
 }
 
-// An owner's mistake must not lose the disk, in this Manager or the next, nor prevent a stop or
-// deletion.
+// A mistake must not lose the disk, in this Manager or the next, nor block a stop or deletion.
 func TestInvalidUpdateLeavesTheVMAlone(t *testing.T) {
 	r := fakeRig(t)
 	m := r.manage(t)
@@ -151,9 +150,7 @@ func TestAdoptedVMsAreLeftAloneUntilTheFirstSync(t *testing.T) {
 func TestUnknownLeftoversAreNotReused(t *testing.T) {
 	r := fakeRig(t)
 	stray := filepath.Join(r.cfg.Dir, "web-0", "upper")
-	if err := os.MkdirAll(stray, 0o700); err != nil {
-		t.Fatal(err)
-	}
+	must(t, os.MkdirAll(stray, 0o700))
 	m := r.manage(t)
 	m.sync(t, r.vm)
 	m.await(t, r, "web-0", "ready", ready)

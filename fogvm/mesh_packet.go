@@ -14,7 +14,6 @@ import (
 // maxDatagram is the largest UDP datagram on the guest's network.
 const maxDatagram = mtu - header.IPv4MinimumSize - header.UDPMinimumSize
 
-// isForMesh reports whether a filtered frame is addressed to a mesh peer.
 func isForMesh(frame []byte) bool {
 	return len(frame) >= header.EthernetMinimumSize+header.IPv4MinimumSize && binary.BigEndian.Uint16(frame[12:]) == 0x0800 &&
 		guest.MeshVirtual.Contains(netip.AddrFrom4([4]byte(frame[30:34])))

@@ -135,8 +135,7 @@ func meshAddressOf(b []byte) netip.AddrPort {
 	return netip.AddrPortFrom(netip.AddrFrom16([16]byte(b)).Unmap(), binary.BigEndian.Uint16(b[16:]))
 }
 
-// Mesh opens the port of a guest's WireGuard. A guest has one port, so this closes the previous
-// one.
+// Mesh opens the port of a guest's WireGuard, and closes the previous one.
 func (m *Manager) Mesh(ctx context.Context, id string) (*MeshPort, error) {
 	c, err := m.openStream(ctx, id, shimRequest{Op: opMesh})
 	if err != nil {
@@ -145,8 +144,7 @@ func (m *Manager) Mesh(ctx context.Context, id string) (*MeshPort, error) {
 	return NewMeshPort(c), nil
 }
 
-// MeshNews opens the stream that sends statements to a guest. The stream ends when the guest
-// reboots.
+// MeshNews opens the stream that sends statements to a guest. It ends when the guest reboots.
 func (m *Manager) MeshNews(ctx context.Context, id string) (net.Conn, error) {
 	return m.openStream(ctx, id, shimRequest{Op: opMeshNews})
 }

@@ -197,6 +197,11 @@ func newMeshRig(t *testing.T) *meshRig {
 		t.Fatal(err)
 	}
 	t.Cleanup(func() { c.Close() })
+	testwait.Until(t, time.Minute, "the NIC is attached", func() bool {
+		n.wire.mu.Lock()
+		defer n.wire.mu.Unlock()
+		return n.wire.nic != nil
+	})
 	return &meshRig{t, s, c}
 }
 

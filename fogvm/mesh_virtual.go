@@ -9,8 +9,7 @@ import (
 	"github.com/formthefog/formation/fogvm/guest"
 )
 
-// maxVirtual limits a guest's virtual addresses: for announced peers, and for peers that contact
-// it.
+// maxVirtual limits a guest's virtual addresses, for announced and unannounced peers together.
 const maxVirtual = 4 * guest.MaxLocations
 
 // addressTable maps each peer of the guest's WireGuard to an address in guest.MeshVirtual. When the
@@ -29,8 +28,7 @@ type addressMapping struct {
 	pinned        bool
 }
 
-// virtualAddress returns or allocates the address for a peer. It returns false if the table is
-// full.
+// virtualAddress returns or allocates a peer's address; false means that the table is full.
 func (v *addressTable) virtualAddress(real netip.AddrPort) (netip.AddrPort, bool) {
 	if e, ok := v.byReal[real]; ok {
 		v.order.MoveToBack(e)

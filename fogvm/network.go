@@ -44,7 +44,6 @@ type network struct {
 	serving sync.Mutex // held while frames may reach the stack
 }
 
-// nicID is the stack's one interface.
 const nicID = 1
 
 const gatewayMAC = "5a:94:ef:e4:0c:dd"
@@ -227,7 +226,6 @@ func (w *frameWriter) writeLocked(frame []byte) {
 	}
 }
 
-// dialTCP opens a TCP connection to a port of the guest.
 func (n *network) dialTCP(ctx context.Context, port int) (net.Conn, error) {
 	if port < 1 || port > 65535 {
 		return nil, fmt.Errorf("port %d: want 1 to 65535", port)

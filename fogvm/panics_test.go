@@ -1,8 +1,6 @@
 package fogvm
 
 import (
-	"context"
-	"log/slog"
 	"testing"
 	"time"
 
@@ -18,13 +16,7 @@ func TestPanicInAShimEndsOnlyOneRequest(t *testing.T) {
 		t.Fatal(err)
 	}
 	// A network without a stack panics on a dial.
-	s := &shim{log: slog.New(slog.DiscardHandler), watchers: map[chan struct{}]struct{}{}, ended: make(chan struct{}), net: &network{}}
-	ctx, cancel := context.WithCancel(t.Context())
-	served := make(chan struct{})
-	go func() {
-		s.serve(ctx, l)
-		close(served)
-	}()
+	stop := serveShim(t, l, &network{})
 	inst := quickShims(t, 5*time.Second).newHandle(dir, shimSpec{})
 	if c, err := inst.open(t.Context(), shimRequest{Op: opDial, Port: 80}); err == nil || c != nil {
 		t.Errorf("connection %v, error %v", c, err)
@@ -34,8 +26,7 @@ func TestPanicInAShimEndsOnlyOneRequest(t *testing.T) {
 		t.Fatalf("the next request: %v", err)
 	}
 	c.Close()
-	cancel()
-	<-served
+	stop()
 	if n := panics.Counts()[panics.Stream] - before; n != 1 {
 		t.Errorf("counted %d", n)
 	}

@@ -239,7 +239,6 @@ func readableByAll(f *os.File) (*os.File, error) {
 	return out, nil
 }
 
-// tailWriter forwards all writes and remembers the last tailSize bytes.
 type tailWriter struct {
 	mu   sync.Mutex
 	to   io.Writer

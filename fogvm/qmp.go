@@ -15,7 +15,6 @@ import (
 	"github.com/formthefog/formation/p2p/panics"
 )
 
-// qmpEvent is an asynchronous message from QEMU.
 type qmpEvent struct {
 	Event string         `json:"event"`
 	Data  map[string]any `json:"data"`
@@ -98,11 +97,9 @@ func (q *qmpClient) failPending() {
 	q.waiting = nil
 }
 
-// errQMPGone means that QEMU closed the monitor. cmd/form matches on its text, also in other
-// versions.
+// errQMPGone means that QEMU closed the monitor. All versions of cmd/form match on its text.
 var errQMPGone = errors.New("qmp: QEMU is gone")
 
-// execute runs one command without arguments.
 func (q *qmpClient) execute(ctx context.Context, name string) error {
 	return q.executeIf(ctx, name, func() error { return nil })
 }
@@ -113,7 +110,6 @@ func (q *qmpClient) executeIf(ctx context.Context, name string, check func() err
 	return q.sendCommand(ctx, name, nil, nil, check)
 }
 
-// executeWith runs a command with arguments, and passes file to QEMU if it is not nil.
 func (q *qmpClient) executeWith(ctx context.Context, name string, arguments map[string]any, file *os.File) error {
 	return q.sendCommand(ctx, name, arguments, file, func() error { return nil })
 }
@@ -162,7 +158,6 @@ func (q *qmpClient) sendCommand(ctx context.Context, name string, arguments map[
 	}
 }
 
-// writeWithFile writes a line, and passes file with it if file is not nil.
 func writeWithFile(c net.Conn, line []byte, file *os.File) error {
 	if file == nil {
 		_, err := c.Write(line)

@@ -12,8 +12,7 @@ import (
 	"time"
 )
 
-// This covers events between replies, an error, a late reply to a cancelled command, and QEMU's
-// exit.
+// Cases: events between replies, an error, a late reply to a cancelled command, and QEMU's exit.
 func TestQMP(t *testing.T) {
 	ours, theirs := net.Pipe()
 	heard := make(chan string, 4)

@@ -186,8 +186,7 @@ func openShimFiles(dir string) (*shim, func(), error) {
 	}, nil
 }
 
-// run boots the VM, again after each reboot. It returns why the VM ended, or "" after a requested
-// stop.
+// run boots the VM, also after each reboot. It returns why the VM ended; "": a requested stop.
 func (s *shim) run(ctx context.Context) (reason string) {
 	for {
 		s.updateStatus(func(st *Status) {
@@ -207,7 +206,6 @@ func (s *shim) run(ctx context.Context) (reason string) {
 	}
 }
 
-// bootOnce runs one QEMU until it exits.
 func (s *shim) bootOnce(ctx context.Context) (again bool, reason string) {
 	vn, err := newNetwork(defaultLimits, s.spec.Egress, s.log)
 	if err != nil {
@@ -271,8 +269,7 @@ func (s *shim) bootOnce(ctx context.Context) (again bool, reason string) {
 	rebooted := s.rebooted
 	s.mu.Unlock()
 	cancel()
-	// Leave the console open to read its last output; that copy ends because QEMU has closed its
-	// end.
+	// Leave the console open for its last output. That copy ends, as QEMU has closed its end.
 	m.nic.Close()
 	m.agent.Close()
 	parts.Wait()
@@ -310,9 +307,8 @@ func (s *shim) bootOnce(ctx context.Context) (again bool, reason string) {
 // attempt (seen once in several thousand emulated boots). A healthy emulated boot can take a minute
 // on a busy host.
 const (
-	totalBootTimeout = 10 * time.Minute
-	firstBootTimeout = 90 * time.Second
-	// templateWakeTimeout limits a start from a template.
+	totalBootTimeout    = 10 * time.Minute
+	firstBootTimeout    = 90 * time.Second
 	templateWakeTimeout = 30 * time.Second
 )
 
@@ -320,13 +316,13 @@ const (
 // requested stop; hung is true if the guest did not come up.
 func (s *shim) awaitExit(ctx context.Context, m *qemuProcess) (asked, hung bool, exit error) {
 	left := s.totalTimeout - s.waited
-	turn := min(left, s.firstTimeout+s.waited)
+	timeout := min(left, s.firstTimeout+s.waited)
 	if s.spec.VM.Fenced {
-		turn = left // it boots only once it has a lease
+		timeout = left // it boots only once it has a lease
 	} else if m.from != nil {
-		turn = templateWakeTimeout
+		timeout = templateWakeTimeout
 	}
-	boot := time.NewTimer(turn)
+	boot := time.NewTimer(timeout)
 	defer boot.Stop()
 	force, began := false, m.resumed
 	for waiting := true; waiting; {
@@ -338,16 +334,16 @@ func (s *shim) awaitExit(ctx context.Context, m *qemuProcess) (asked, hung bool,
 		case <-ctx.Done():
 			waiting = false
 		case <-began:
-			began, turn = nil, min(left, templateWakeTimeout)
-			boot.Reset(turn)
+			began, timeout = nil, min(left, templateWakeTimeout)
+			boot.Reset(timeout)
 		case <-boot.C:
 			switch up := !s.currentStatus().AgentAt.IsZero(); {
-			case !up || turn == left && !s.hasSecrets():
-				s.waited += turn
+			case !up || timeout == left && !s.hasSecrets():
+				s.waited += timeout
 				return false, true, s.stopQEMU(m, true)
 			case !s.hasSecrets():
-				boot.Reset(left - turn)
-				turn = left
+				boot.Reset(left - timeout)
+				timeout = left
 			}
 		}
 	}
@@ -374,7 +370,6 @@ func (s *shim) updateStatus(change func(*Status)) {
 	}
 }
 
-// folderInterval is how often a shim checks that its run directory still exists.
 const folderInterval = 5 * time.Second
 
 // watchFolder stops a VM whose run directory was deleted. No Manager could find that VM again, and
@@ -416,7 +411,6 @@ func (s *shim) makeCgroup() *cgroup {
 
 func showsKernelPanic(console string) bool { return strings.Contains(console, "Kernel panic") }
 
-// exitReason describes why a VM ended unexpectedly.
 func exitReason(m *qemuProcess, exit error, console string) string {
 	switch reason := m.shutdownReason(); {
 	case m.killReason() != "":
@@ -452,7 +446,6 @@ func lastLine(s, want string) string {
 	return ""
 }
 
-// logLines writes a child's output to the log.
 type logLines struct {
 	log    *slog.Logger
 	source string

@@ -88,8 +88,7 @@ func (s *shim) wakeFromTemplate(ctx context.Context, m *qemuProcess) error {
 	return err
 }
 
-// configureAndFollow configures the guest and handles its reports until conn or ctx ends. It closes
-// conn.
+// configureAndFollow handles the guest's reports until conn or ctx ends. It closes conn.
 func (s *shim) configureAndFollow(ctx context.Context, conn *guest.Conn, cfg guest.Config, silence *time.Timer) error {
 	var parts sync.WaitGroup
 	defer parts.Wait()

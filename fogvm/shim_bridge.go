@@ -7,8 +7,7 @@ import (
 	"github.com/formthefog/formation/p2p/panics"
 )
 
-// openBridge creates the guest's card on the operator's bridge, or returns nil. The guest starts
-// even if this fails.
+// openBridge creates the guest's card on the bridge, or returns nil. A failure is not fatal.
 func (s *shim) openBridge() *openCard {
 	if s.spec.Bridge == nil {
 		return nil

@@ -24,7 +24,6 @@ import (
 	"github.com/formthefog/formation/fogvm/internal/tsc"
 )
 
-// qemuHypervisor runs each VM under a shim process.
 type qemuHypervisor struct {
 	cfg        Config
 	log        *slog.Logger
@@ -79,7 +78,6 @@ func (q *qemuHypervisor) accelerator() (name, warning string) {
 	return q.accelName, q.warning
 }
 
-// mayEmulate reports whether the operator allows a fallback from KVM to TCG.
 func (q *qemuHypervisor) mayEmulate() bool { return q.cfg.Accel != "kvm" }
 
 func (q *qemuHypervisor) start(ctx context.Context, dir string, vm VM) (runningVM, error) {
@@ -171,8 +169,8 @@ func (q *qemuHypervisor) launchShim(ctx context.Context, dir string, from *templ
 	}
 	text := strings.TrimSpace(string(line))
 	if text == "" {
-		said, readErr := os.ReadFile(out.Name())
-		text = lastLine(string(bytes.TrimSpace(said)), "")
+		output, readErr := os.ReadFile(out.Name())
+		text = lastLine(string(bytes.TrimSpace(output)), "")
 		err = errors.Join(err, readErr)
 	}
 	return errors.Join(fmt.Errorf("launch shim: it did not start: %s", text), err, killErr)
@@ -265,8 +263,7 @@ func waitShimGone(ctx context.Context, dir string) error {
 	return nil
 }
 
-// isShimAlive reports whether a process holds the shim's lock. After an error the answer is
-// unknown.
+// isShimAlive reports whether a process holds the shim's lock. An error means: unknown.
 func isShimAlive(dir string) (bool, error) {
 	f, err := os.Open(filepath.Join(dir, lockFile))
 	if errors.Is(err, os.ErrNotExist) {
@@ -315,7 +312,6 @@ func (q *qemuHypervisor) cleanUpDeadShim(dir string) error {
 	return errors.Join(errs...)
 }
 
-// parentPID returns the parent of a process, or 0 if it is unknown.
 func parentPID(pid int) int {
 	stat, err := os.ReadFile(fmt.Sprintf("/proc/%d/stat", pid))
 	if err != nil {
@@ -343,8 +339,7 @@ func killStrayQEMU(pid int, id string) error {
 	return nil
 }
 
-// firstVMUser is the lowest UID for VMs, above those of people and containers. It needs no passwd
-// entry.
+// firstVMUser is above the UIDs of people and containers. VM users need no passwd entry.
 const firstVMUser = 1_900_000_000
 
 // qemuCredentials returns QEMU's user and group, or zeros if we are not root.
@@ -373,7 +368,6 @@ func (q *qemuHypervisor) qemuCredentials(dir string) (uid, gid uint32, err error
 	return uint32(un), uint32(gn), nil
 }
 
-// shimHandle implements runningVM for a VM under a shim.
 type shimHandle struct {
 	q         *qemuHypervisor
 	dir       string
@@ -381,8 +375,7 @@ type shimHandle struct {
 	template  string // the ID of the template that its shim received; "": none
 }
 
-// stopSlack is the time that a stop may take beyond the guest's timeout, for the shim's later stop
-// steps.
+// stopSlack is the time for the shim's later stop steps, after the guest's timeout.
 const stopSlack = 15 * time.Second
 
 func (q *qemuHypervisor) newHandle(dir string, spec shimSpec) *shimHandle {
@@ -393,8 +386,7 @@ func (i *shimHandle) watch(ctx context.Context) <-chan Status {
 	out := make(chan Status)
 	go func() {
 		defer close(out)
-		// Only the lock proves that a shim is gone. A connection to a live shim may break or be
-		// refused.
+		// Only the lock proves that a shim is gone: connections to a live shim can fail too.
 		for !isShimGone(i.dir) {
 			if c, err := openShim(ctx, i.dir, shimRequest{Op: opStatus}); err == nil {
 				stop := context.AfterFunc(ctx, func() { c.Close() })

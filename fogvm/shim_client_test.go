@@ -75,9 +75,7 @@ func startBadShim(t *testing.T, kind string) (dir string, exited <-chan error) {
 	stdin, err1 := cmd.StdinPipe()
 	stdout, err2 := cmd.StdoutPipe()
 	cmd.Stderr = os.Stderr
-	if err := errors.Join(err1, err2, cmd.Start()); err != nil {
-		t.Fatal(err)
-	}
+	must(t, errors.Join(err1, err2, cmd.Start()))
 	if line, err := bufio.NewReader(stdout).ReadString('\n'); line != "up\n" {
 		t.Fatalf("%q, %v", line, err)
 	}
@@ -167,9 +165,7 @@ func TestLateShimIsAdopted(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	if err := errors.Join(l.Close(), os.Remove(filepath.Join(dir, shimSocket))); err != nil {
-		t.Fatal(err)
-	}
+	must(t, errors.Join(l.Close(), os.Remove(filepath.Join(dir, shimSocket))))
 	late := make(chan net.Listener, 1)
 	time.AfterFunc(200*time.Millisecond, func() {
 		l, err := listenIn(dir, shimSocket)
@@ -189,9 +185,7 @@ func TestLateShimIsAdopted(t *testing.T) {
 // A shim that cannot be checked does not count as dead. Our own lack of descriptors kills nothing.
 func TestUncheckableShimIsNotKilled(t *testing.T) {
 	file := filepath.Join(t.TempDir(), "file")
-	if err := os.WriteFile(file, nil, 0o600); err != nil {
-		t.Fatal(err)
-	}
+	must(t, os.WriteFile(file, nil, 0o600))
 	if _, err := isShimAlive(file); err == nil || isShimGone(file) {
 		t.Errorf("got %v; gone %v", err, isShimGone(file))
 	}
@@ -226,20 +220,13 @@ func TestShimServesAfterAcceptFailed(t *testing.T) {
 	}
 	l := &failingListener{Listener: inner}
 	l.left.Store(3)
-	s := &shim{log: slog.New(slog.DiscardHandler), watchers: map[chan struct{}]struct{}{}, ended: make(chan struct{})}
-	ctx, cancel := context.WithCancel(t.Context())
-	served := make(chan struct{})
-	go func() {
-		s.serve(ctx, l)
-		close(served)
-	}()
+	stop := serveShim(t, l, nil)
 	c, err := openShim(t.Context(), dir, shimRequest{Op: opStatus})
 	if err != nil {
 		t.Fatal(err)
 	}
 	c.Close()
-	cancel()
-	<-served
+	stop()
 }
 
 // Callers close any non-nil connection. A nil pointer inside the interface would crash formd.
@@ -250,21 +237,14 @@ func TestRefusedStreamReturnsNilConn(t *testing.T) {
 		t.Fatal(err)
 	}
 	// Without a running VM, a shim refuses every stream into the guest.
-	s := &shim{log: slog.New(slog.DiscardHandler), watchers: map[chan struct{}]struct{}{}, ended: make(chan struct{})}
-	ctx, cancel := context.WithCancel(t.Context())
-	served := make(chan struct{})
-	go func() {
-		s.serve(ctx, l)
-		close(served)
-	}()
+	stop := serveShim(t, l, nil)
 	inst := quickShims(t, 5*time.Second).newHandle(dir, shimSpec{})
 	for _, req := range []shimRequest{{Op: opDial, Port: 9}, {Op: opDialUDP, Port: 9}, {Op: opExec}, {Op: opMeshNews}} {
 		if c, err := inst.open(t.Context(), req); err == nil || c != nil {
 			t.Errorf("%s: connection %#v, error %v", req.Op, c, err)
 		}
 	}
-	cancel()
-	<-served
+	stop()
 	if c, err := inst.open(t.Context(), shimRequest{Op: opDial, Port: 9}); !errors.Is(err, ErrNotRunning) || c != nil {
 		t.Errorf("without a shim: connection %#v, error %v", c, err)
 	}
@@ -286,9 +266,7 @@ func TestCopyLeavesTheOriginalRunning(t *testing.T) {
 		if err := qemu.Start(); err != nil {
 			t.Fatal(err)
 		}
-		if err := writeJSONFile(filepath.Join(dir, stateFile), Status{ID: "web-0", PID: qemu.Process.Pid, ShimPID: c.shim}); err != nil {
-			t.Fatal(err)
-		}
+		must(t, writeJSONFile(filepath.Join(dir, stateFile), Status{ID: "web-0", PID: qemu.Process.Pid, ShimPID: c.shim}))
 		if err := new(qemuHypervisor).cleanUpDeadShim(dir); err != nil {
 			t.Error(err)
 		}
@@ -299,5 +277,20 @@ func TestCopyLeavesTheOriginalRunning(t *testing.T) {
 		if ended := err != nil && strings.Contains(err.Error(), "killed"); ended != c.ends {
 			t.Errorf("%s: it was killed: %v (%v)", c.what, ended, err)
 		}
+	}
+}
+
+// serveShim runs a shim without a VM on l, until stop is called. n may be nil.
+func serveShim(t *testing.T, l net.Listener, n *network) (stop func()) {
+	s := &shim{log: slog.New(slog.DiscardHandler), watchers: map[chan struct{}]struct{}{}, ended: make(chan struct{}), net: n}
+	ctx, cancel := context.WithCancel(t.Context())
+	served := make(chan struct{})
+	go func() {
+		s.serve(ctx, l)
+		close(served)
+	}()
+	return func() {
+		cancel()
+		<-served
 	}
 }

@@ -14,7 +14,6 @@ import (
 // finalCopyTimeout limits the final copy, during which the app is down.
 const finalCopyTimeout = 10 * time.Second
 
-// finalCopy is a request for a final copy.
 type finalCopy struct {
 	ask  shimRequest
 	done chan shimReply // buffered
@@ -45,7 +44,6 @@ func (m *qemuProcess) pauseOnShutdown() (halted <-chan struct{}, err error) {
 
 var errFrozen = errors.New("the VM is about to end")
 
-// checkNotFrozen returns nil while the guest may still run.
 func (m *qemuProcess) checkNotFrozen() error {
 	m.mu.Lock()
 	defer m.mu.Unlock()

@@ -32,9 +32,7 @@ func TestStopWithAFinalCopy(t *testing.T) {
 			ours, theirs := net.Pipe()
 			defer theirs.Close()
 			cmd := exec.Command("sleep", "1000")
-			if err := cmd.Start(); err != nil {
-				t.Fatal(err)
-			}
+			must(t, cmd.Start())
 			exited := make(chan error, 1)
 			go func() { exited <- cmd.Wait() }()
 			m := &qemuProcess{pid: cmd.Process.Pid, exited: exited, pauses: make(chan struct{}, 1), bitmapMark: "first"}

@@ -56,7 +56,6 @@ func (f *fence) leaseEnd() (until time.Duration, on bool) {
 	return f.until, f.on
 }
 
-// checkLease returns nil while the VM may run.
 func (f *fence) checkLease() error {
 	if until, on := f.leaseEnd(); on && boottime.Now() >= until {
 		return errNoLease
@@ -64,10 +63,9 @@ func (f *fence) checkLease() error {
 	return nil
 }
 
-func (s *shim) setLease(until time.Duration) error {
+func (s *shim) setLease(until time.Duration) {
 	s.fence.setLease(until)
 	s.updateStatus(s.showFence)
-	return nil
 }
 
 func (s *shim) showFence(st *Status) { st.HeldUntil, st.Fenced = s.fence.leaseEnd() }
@@ -108,7 +106,6 @@ func (s *shim) watchLease(ctx context.Context, m *qemuProcess) {
 	}
 }
 
-// enforceLease pauses or resumes the VM to match its lease.
 func (s *shim) enforceLease(run context.Context, m *qemuProcess) {
 	ctx, cancel := context.WithTimeout(run, pauseTimeout)
 	defer cancel()
@@ -143,7 +140,6 @@ func (m *qemuProcess) waitsOnlyForLease() bool {
 	return (m.paused != "" || m.held) && m.ioError == "" && !m.frozen
 }
 
-// kill ends QEMU at once and records the reason.
 func (m *qemuProcess) kill(reason string) {
 	m.mu.Lock()
 	m.killed = reason

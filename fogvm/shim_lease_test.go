@@ -16,8 +16,7 @@ import (
 	"github.com/formthefog/formation/internal/testwait"
 )
 
-// renewerVerb makes this test binary a daemon that starts a shim and renews its
-// VM's lease until it is killed.
+// renewerVerb makes this test binary start a shim and renew its VM's lease until it is killed.
 const renewerVerb = "fogvm-test-renewer"
 
 // shortLease is the length of each renewal.
@@ -70,9 +69,7 @@ func newTicker(t *testing.T) *ticker {
 	dir := t.TempDir()
 	file := func(name, content string) string {
 		path := filepath.Join(dir, name)
-		if err := os.WriteFile(path, []byte(content), 0o755); err != nil {
-			t.Fatal(err)
-		}
+		must(t, os.WriteFile(path, []byte(content), 0o755))
 		return path
 	}
 	rom := file("rom", string(tickingROM()))
@@ -84,9 +81,7 @@ exec qemu-system-x86_64 -name guest=web-0 -nodefaults -no-user-config -display n
 `)
 	vm := VM{ID: "web-0", Incarnation: "1", Run: true, Fenced: true, Kernel: rom, Lowers: []string{rom}, VCPU: 1, MemoryBytes: MinMemory, DiskBytes: MinDisk}
 	file(diskFile, "")
-	if err := saveJSONFile(filepath.Join(dir, specFile), shimSpec{VM: vm, QEMU: script, Accel: "tcg", Initramfs: rom, StopTimeout: time.Second}); err != nil {
-		t.Fatal(err)
-	}
+	must(t, saveJSONFile(filepath.Join(dir, specFile), shimSpec{VM: vm, QEMU: script, Accel: "tcg", Initramfs: rom, StopTimeout: time.Second}))
 	q := &qemuHypervisor{cfg: Config{ShimCommand: []string{os.Args[0], shimVerb}}, log: testLogger(t)}
 	k := &ticker{t: t, dir: dir, inst: q.newHandle(dir, shimSpec{})}
 	t.Cleanup(func() {
@@ -184,16 +179,12 @@ func TestLeaseIsEnforced(t *testing.T) {
 	// Simulate sleep: nothing executes, and time passes.
 	s := k.status()
 	for _, pid := range []int{s.ShimPID, s.PID} {
-		if err := syscall.Kill(pid, syscall.SIGSTOP); err != nil {
-			t.Fatal(err)
-		}
+		must(t, syscall.Kill(pid, syscall.SIGSTOP))
 	}
 	testwait.Until(t, time.Minute, "time", func() bool { return boottime.Now() > until+time.Second })
 	woke := boottime.Now()
 	for _, pid := range []int{s.PID, s.ShimPID} {
-		if err := syscall.Kill(pid, syscall.SIGCONT); err != nil {
-			t.Fatal(err)
-		}
+		must(t, syscall.Kill(pid, syscall.SIGCONT))
 	}
 	k.endsBy(woke)
 	hold(10 * time.Second)
@@ -230,9 +221,7 @@ func TestLeaseOutlivesTheDaemon(t *testing.T) {
 
 func TestVMThatCannotPauseIsKilled(t *testing.T) {
 	cmd := exec.Command("sleep", "1000")
-	if err := cmd.Start(); err != nil {
-		t.Fatal(err)
-	}
+	must(t, cmd.Start())
 	ours, theirs := net.Pipe() // a monitor that reads nothing
 	defer theirs.Close()
 	s := &shim{dir: t.TempDir(), log: testLogger(t)}
@@ -247,9 +236,7 @@ func TestVMThatCannotPauseIsKilled(t *testing.T) {
 		s.watchLease(ctx, m)
 	}()
 	start := time.Now()
-	if err := s.setLease(boottime.Now() + 100*time.Millisecond); err != nil {
-		t.Fatal(err)
-	}
+	s.setLease(boottime.Now() + 100*time.Millisecond)
 	if err := cmd.Wait(); err == nil || !strings.Contains(err.Error(), "killed") {
 		t.Errorf("ended: %v", err)
 	}

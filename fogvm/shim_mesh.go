@@ -23,7 +23,6 @@ type shimMesh struct {
 	where []guest.Location // the latest locations of the guest's peers
 }
 
-// meshQueue is one connection from formd.
 type meshQueue struct {
 	c     net.Conn
 	queue chan meshOut
@@ -40,8 +39,7 @@ func (m *shimMesh) setWriter(w *frameWriter) {
 	m.wire = w
 }
 
-// interceptFrame reports whether a frame is for the mesh, and if so takes ownership. It never
-// blocks.
+// interceptFrame takes ownership of a frame for the mesh, and then returns true. It never blocks.
 func (m *shimMesh) interceptFrame(frame []byte) bool {
 	if !isForMesh(frame) {
 		return false
@@ -120,7 +118,6 @@ func (m *shimMesh) detachFormd(q *meshQueue) {
 	}
 }
 
-// serveMesh relays datagrams until formd disconnects or ctx ends.
 func (s *shim) serveMesh(ctx context.Context, c *lineConn) {
 	q := s.mesh.attachFormd(c) // before the reply, so that no datagram after it is lost
 	defer s.mesh.detachFormd(q)
@@ -160,8 +157,7 @@ func (s *shim) serveMesh(ctx context.Context, c *lineConn) {
 	}
 }
 
-// sendLocations sends the addresses of peers to the agent. An agent that connects later gets them
-// then.
+// sendLocations does nothing without an agent, which gets the locations when it connects.
 func (s *shim) sendLocations(where []guest.Location) {
 	agent, err := s.connectedAgent()
 	if err != nil {

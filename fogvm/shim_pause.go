@@ -11,7 +11,6 @@ import (
 // QEMU pauses a VM when the host's disk has no space for a write, and the guest does not notice.
 // The shim is responsible for resuming it.
 
-// resumeInterval is how often the shim tries to resume a paused VM.
 const resumeInterval = 5 * time.Second
 
 func (m *qemuProcess) onEvent(e qmpEvent) {
@@ -75,10 +74,10 @@ func (m *qemuProcess) pauseReason() string {
 // keepRunning resumes the VM whenever it pauses, until ctx ends. It reports the reason for a pause,
 // and "" only after the VM has run for a whole interval: on a disk that is still full, the VM
 // pauses again at once.
-func (m *qemuProcess) keepRunning(ctx context.Context, every time.Duration, tell func(reason string)) {
+func (m *qemuProcess) keepRunning(ctx context.Context, every time.Duration, report func(reason string)) {
 	tick := time.NewTicker(every)
 	defer tick.Stop()
-	told := false
+	reported := false
 	for {
 		due := false
 		select {
@@ -100,11 +99,11 @@ func (m *qemuProcess) keepRunning(ctx context.Context, every time.Duration, tell
 			}
 			fallthrough
 		case reason != "":
-			tell(reason)
-			told = true
-		case due && told:
-			tell("")
-			told = false
+			report(reason)
+			reported = true
+		case due && reported:
+			report("")
+			reported = false
 		}
 	}
 }

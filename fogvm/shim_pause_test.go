@@ -119,13 +119,9 @@ func TestPauseIsShown(t *testing.T) {
 // A real VM waits until the host has space again, and loses nothing.
 func TestVMOnAFullHost(t *testing.T) {
 	r := qemuRig(t)
-	if err := os.MkdirAll(r.cfg.Dir, 0o711); err != nil {
-		t.Fatal(err)
-	}
+	must(t, os.MkdirAll(r.cfg.Dir, 0o711))
 	small := filepath.Join(r.cfg.Dir, "web-0")
-	if err := os.Mkdir(small, 0o700); err != nil {
-		t.Fatal(err)
-	}
+	must(t, os.Mkdir(small, 0o700))
 	if err := syscall.Mount("tmpfs", small, "tmpfs", 0, "size=48m,mode=0700"); err != nil {
 		t.Skipf("no small file system: %v", err)
 	}
@@ -135,9 +131,7 @@ func TestVMOnAFullHost(t *testing.T) {
 		}
 	}()
 	// The folder must belong to this VM, or the Manager would delete the mount point.
-	if err := saveJSONFile(filepath.Join(small, specFile), shimSpec{VM: r.vm}); err != nil {
-		t.Fatal(err)
-	}
+	must(t, saveJSONFile(filepath.Join(small, specFile), shimSpec{VM: r.vm}))
 	m := r.manage(t)
 	m.sync(t, r.vm)
 	before := m.await(t, r, "web-0", "ready", ready)

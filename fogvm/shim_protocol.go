@@ -22,7 +22,6 @@ import (
 	"github.com/formthefog/formation/p2p/panics"
 )
 
-// shimSocket is the name of the shim's unix socket in the run directory.
 const shimSocket = "shim.sock"
 
 // withShortPath calls use with a short alias of dir/name. A unix socket's path is limited to 107
@@ -84,8 +83,7 @@ type shimRequest struct {
 	Force bool `json:"force,omitempty"`
 	// Name is the file to create for a copy.
 	Name string `json:"name,omitempty"`
-	// Since identifies an earlier copy; only later changes are needed. Mark identifies the new
-	// copy.
+	// Since identifies an earlier copy, to copy only later changes. Mark identifies this copy.
 	Since string `json:"since,omitempty"`
 	Mark  string `json:"mark,omitempty"`
 	// Room is the maximum size of a copy, in bytes.
@@ -118,7 +116,6 @@ type shimReply struct {
 	Raw   bool   `json:"raw,omitempty"`   // a raw disk, not a qcow2 image
 }
 
-// maxShimLine bounds a request and a status line.
 const maxShimLine = guest.MaxConfigBytes
 
 // lineConn reads lines and then raw bytes from one connection.
@@ -175,8 +172,7 @@ func (r shimRequest) replyTimeout() time.Duration {
 	return shimTimeout
 }
 
-// refusedByGuest is the network stack's text for a refused connection. Older shims report nothing
-// else.
+// refusedByGuest is the network stack's error text, which is all that older shims report.
 var refusedByGuest = (&tcpip.ErrConnectionRefused{}).String()
 
 // openShim sends a request to the shim of dir, and returns the connection after a successful reply.

@@ -23,8 +23,7 @@ func (s *shim) hasSecrets() bool {
 	}
 }
 
-// awaitSecrets returns true once hasSecrets, or false when ctx ends. The boot timeout limits the
-// wait.
+// awaitSecrets returns false if ctx ends first. The boot timeout limits the wait.
 func (s *shim) awaitSecrets(ctx context.Context) bool {
 	if s.hasSecrets() {
 		return true

@@ -18,8 +18,7 @@ import (
 	"github.com/formthefog/formation/internal/testwait"
 )
 
-// toldGuest connects a shim to an agent that only sends hello. It returns the shim's messages as
-// JSON.
+// toldGuest connects a shim to an agent that only sends hello, and returns the shim's messages.
 func toldGuest(t *testing.T, s *shim) (told <-chan string) {
 	t.Helper()
 	ours, theirs := net.Pipe()
@@ -98,9 +97,7 @@ const hunter = "aHVudGVyMg==" // "hunter2", as it would be in a file of JSON
 func TestSecretsComeBeforeTheConfiguration(t *testing.T) {
 	s := &shim{dir: t.TempDir(), log: testLogger(t), secretsArrived: make(chan struct{})}
 	s.spec = shimSpec{VM: VM{ID: "web-0", AwaitSecrets: true, Secrets: []guest.Secret{{Name: "DB", Value: []byte("hunter2")}}}}
-	if err := saveJSONFile(filepath.Join(s.dir, specFile), s.spec); err != nil {
-		t.Fatal(err)
-	}
+	must(t, saveJSONFile(filepath.Join(s.dir, specFile), s.spec))
 	told := toldGuest(t, s)
 	testwait.Until(t, 20*time.Second, "the reason", func() bool { return s.currentStatus().Reason == "waits for its secrets" })
 	select {
@@ -153,9 +150,7 @@ func TestSecretsComeBeforeTheConfiguration(t *testing.T) {
 
 func TestBootTimesOutWithoutSecrets(t *testing.T) {
 	cmd := exec.Command("sleep", "1000")
-	if err := cmd.Start(); err != nil {
-		t.Fatal(err)
-	}
+	must(t, cmd.Start())
 	exited := make(chan error, 1)
 	go func() { exited <- cmd.Wait() }()
 	s := &shim{dir: t.TempDir(), totalTimeout: 10 * time.Millisecond, firstTimeout: time.Millisecond, stop: make(chan bool, 1), secretsArrived: make(chan struct{}), log: testLogger(t)}

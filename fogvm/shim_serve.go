@@ -12,7 +12,6 @@ import (
 	"github.com/formthefog/formation/p2p/panics"
 )
 
-// dialTimeout bounds a connection attempt into the guest.
 const dialTimeout = 10 * time.Second
 
 // serve handles requests on the shim's socket until ctx ends. There is no access control beyond the
@@ -91,7 +90,8 @@ func (s *shim) handleRequest(ctx context.Context, c *lineConn) {
 	case opGrow:
 		s.sendReply(c, s.growDisks(ctx, req.Grow))
 	case opHold:
-		s.sendReply(c, s.setLease(req.Until))
+		s.setLease(req.Until)
+		s.sendReply(c, nil)
 	default:
 		s.sendReply(c, fmt.Errorf("unknown operation %q", req.Op))
 	}

@@ -22,9 +22,7 @@ func hostGoesDown(t *testing.T, s Status) {
 		t.Fatalf("no VM to signal: %+v", s)
 	}
 	for _, pid := range []int{s.PID, s.ShimPID} {
-		if err := syscall.Kill(pid, syscall.SIGTERM); err != nil {
-			t.Fatal(err)
-		}
+		must(t, syscall.Kill(pid, syscall.SIGTERM))
 	}
 }
 
@@ -39,9 +37,7 @@ func TestShimStopsItsVMOnSIGTERM(t *testing.T) {
 	}
 	k.goesOn()
 	s := k.status()
-	if err := syscall.Kill(s.PID, syscall.SIGTERM); err != nil {
-		t.Fatal(err)
-	}
+	must(t, syscall.Kill(s.PID, syscall.SIGTERM))
 	k.goesOn()
 	hostGoesDown(t, s)
 	testwait.Until(t, 30*time.Second, "the shim is gone", func() bool { return isShimGone(k.dir) })

@@ -31,8 +31,7 @@ func (s *shim) stopOnSignals() (end func()) {
 	}
 }
 
-// requestStop stops the VM; force skips the guest's shutdown. It does not affect a stop in
-// progress.
+// requestStop has no effect on a stop in progress. force skips the guest's shutdown.
 func (s *shim) requestStop(force bool) {
 	select {
 	case s.stop <- force:
@@ -51,7 +50,6 @@ func blockShutdownSignals() error {
 	return unix.PthreadSigmask(unix.SIG_BLOCK, &set, nil)
 }
 
-// stopStep is one way to end a VM, with the time to wait for its effect.
 type stopStep struct {
 	name string
 	act  func() error
@@ -72,7 +70,7 @@ func (s *shim) stopQEMU(m *qemuProcess, force bool) error {
 	if s.fence.checkLease() != nil {
 		force = true // a paused guest cannot shut down
 	}
-	var ladder []stopStep
+	var steps []stopStep
 	var halted <-chan struct{}
 	if last != nil && !force {
 		var err error
@@ -83,7 +81,7 @@ func (s *shim) stopQEMU(m *qemuProcess, force bool) error {
 	}
 	if !force && agent != nil {
 		grace := guest.Power{GraceSeconds: max(1, int(limit.Seconds()/2))}
-		ladder = append(ladder, stopStep{"agent", func() error { return agent.Power(grace) }, limit * 3 / 4, halted})
+		steps = append(steps, stopStep{"agent", func() error { return agent.Power(grace) }, limit * 3 / 4, halted})
 	}
 	if !force {
 		press := func() error {
@@ -92,21 +90,21 @@ func (s *shim) stopQEMU(m *qemuProcess, force bool) error {
 			return m.qmp.execute(ctx, "system_powerdown")
 		}
 		// A guest without an agent has not booted far enough to lose data.
-		ladder = append(ladder, stopStep{"power button", press, min(limit/4, 2*time.Second), halted})
+		steps = append(steps, stopStep{"power button", press, min(limit/4, 2*time.Second), halted})
 	}
 	if last != nil {
-		ladder = append(ladder, s.finalCopyStep(m, last))
+		steps = append(steps, s.finalCopyStep(m, last))
 	}
-	ladder = append(ladder,
+	steps = append(steps,
 		stopStep{"SIGINT", func() error { return m.sendSignal(syscall.SIGINT) }, 5 * time.Second, nil},
 		stopStep{"SIGKILL", func() error { return m.sendSignal(syscall.SIGKILL) }, time.Hour, nil})
-	return s.runStopSteps(ladder, m.exited)
+	return s.runStopSteps(steps, m.exited)
 }
 
 // runStopSteps tries each step in turn until QEMU exits. Actions run in goroutines, because the
 // guest may never answer. An action that hangs ends when the VM's channels close.
-func (s *shim) runStopSteps(ladder []stopStep, exited <-chan error) error {
-	for _, r := range ladder {
+func (s *shim) runStopSteps(steps []stopStep, exited <-chan error) error {
+	for _, r := range steps {
 		select {
 		case <-r.over:
 			continue

@@ -21,8 +21,7 @@ import (
 	"github.com/formthefog/formation/internal/testwait"
 )
 
-// The guest controls its console, whose text becomes a reason in a signed statement of limited
-// size.
+// The guest controls its console, whose text ends up in a signed statement of limited size.
 func TestReasonsAreBounded(t *testing.T) {
 	s := &shim{dir: t.TempDir(), log: testLogger(t)}
 	s.updateStatus(func(st *Status) { st.Reason = "the guest's kernel panicked: " + strings.Repeat("\x1b[31m", 4000) })
@@ -133,9 +132,7 @@ func TestBrokenChannel(t *testing.T) {
 func TestOnlyAHungBootIsEnded(t *testing.T) {
 	for _, up := range []bool{false, true} {
 		cmd := exec.Command("sleep", "1000")
-		if err := cmd.Start(); err != nil {
-			t.Fatal(err)
-		}
+		must(t, cmd.Start())
 		exited := make(chan error, 1)
 		go func() { exited <- cmd.Wait() }()
 		s := &shim{
@@ -171,9 +168,7 @@ func TestAHungBootIsTriedAgain(t *testing.T) {
 		s.spec.StopTimeout, s.spec.VM.Fenced = time.Second, c.fenced
 		for _, want := range c.want {
 			cmd := exec.Command("sleep", "1000")
-			if err := cmd.Start(); err != nil {
-				t.Fatal(err)
-			}
+			must(t, cmd.Start())
 			exited := make(chan error, 1)
 			go func() { exited <- cmd.Wait() }()
 			if _, hung, _ := s.awaitExit(t.Context(), &qemuProcess{pid: cmd.Process.Pid, exited: exited}); !hung || s.waited != want*time.Millisecond {

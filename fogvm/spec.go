@@ -110,7 +110,6 @@ func readJSONFile(path string, v any) error {
 	return nil
 }
 
-// readDirIfExists is os.ReadDir, except that a missing folder is empty.
 func readDirIfExists(dir string) ([]os.DirEntry, error) {
 	entries, err := os.ReadDir(dir)
 	if errors.Is(err, fs.ErrNotExist) {

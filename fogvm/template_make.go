@@ -19,7 +19,6 @@ import (
 )
 
 const (
-	// templateTimeout limits the time to make a template.
 	templateTimeout = 10 * time.Minute
 	// templateNice gives the template's VM a tenth of a guest's CPU time while it reads a pack.
 	templateNice = 10
@@ -106,8 +105,8 @@ func (q *qemuHypervisor) fillTemplate(ctx context.Context, r templateRecipe, t *
 	<-m.exited
 	reading.Wait()
 	if err != nil {
-		said := cmp.Or(lastLine(console.String(), "level=ERROR"), lastLine(m.stderr.String(), ""))
-		return errors.Join(fmt.Errorf("%w; the VM printed %q", err, guest.ClipReason(said)), ctx.Err())
+		output := cmp.Or(lastLine(console.String(), "level=ERROR"), lastLine(m.stderr.String(), ""))
+		return errors.Join(fmt.Errorf("%w; the VM printed %q", err, guest.ClipReason(output)), ctx.Err())
 	}
 	return nil
 }

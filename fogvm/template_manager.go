@@ -14,7 +14,6 @@ import (
 	"github.com/prometheus/procfs"
 )
 
-// templateInterval is how often a Manager checks which templates it needs.
 const templateInterval = 5 * time.Second
 
 // Expect sets the list of VMs that do not run here but may have to start at short notice. The
@@ -27,8 +26,8 @@ func (m *Manager) Expect(vms []VM) {
 
 // TemplateFor returns the kind of template that a VM would start from now.
 func (m *Manager) TemplateFor(vm VM) (Template, error) {
-	q, real := m.hyp.(*qemuHypervisor)
-	if !real {
+	q, isQEMU := m.hyp.(*qemuHypervisor)
+	if !isQEMU {
 		return "", nil
 	}
 	accel, _ := q.accelerator()
@@ -50,8 +49,8 @@ func (q *qemuHypervisor) openTemplate(vm VM, accel string) (*template, error) {
 
 // maintainTemplates makes and drops templates until ctx ends, and then drops them all.
 func (m *Manager) maintainTemplates(ctx context.Context) {
-	q, real := m.hyp.(*qemuHypervisor)
-	if !real {
+	q, isQEMU := m.hyp.(*qemuHypervisor)
+	if !isQEMU {
 		return
 	}
 	defer q.templates.close()
@@ -62,7 +61,7 @@ func (m *Manager) maintainTemplates(ctx context.Context) {
 		wanted, _ := q.recipesOfAll(vms) // the next round reports the error
 		return slices.ContainsFunc(wanted, func(r templateRecipe) bool { return r.key == kind })
 	}
-	told := ""
+	lastLogged := ""
 	for {
 		select {
 		case <-ctx.Done():
@@ -74,8 +73,8 @@ func (m *Manager) maintainTemplates(ctx context.Context) {
 			continue
 		}
 		wanted, err := q.recipesOfAll(vms)
-		if err = errors.Join(err, q.templates.updateTemplates(ctx, wanted, isWanted)); err != nil && err.Error() != told {
-			told = err.Error()
+		if err = errors.Join(err, q.templates.updateTemplates(ctx, wanted, isWanted)); err != nil && err.Error() != lastLogged {
+			lastLogged = err.Error()
 			m.log.Warn("some VMs will start without a template", "err", err)
 		}
 	}
@@ -125,8 +124,7 @@ func (*qemuHypervisor) hostMemory() (total, available uint64, err error) {
 	return *info.MemTotalBytes, *info.MemAvailableBytes, nil
 }
 
-// templatesInUse finds live shims by their sockets, because testing a lock could make a starting
-// shim fail.
+// templatesInUse finds shims by their sockets, because testing a lock can break a shim's start.
 func (q *qemuHypervisor) templatesInUse() (map[string]uint64, error) {
 	entries, err := os.ReadDir(q.cfg.Dir)
 	if err != nil {

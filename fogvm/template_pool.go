@@ -25,7 +25,6 @@ const (
 // between a node's claim and the replica's start, when the VM is neither expected nor desired.
 var templateLinger = map[Template]time.Duration{BaseTemplate: time.Hour, PackTemplate: 2 * time.Minute}
 
-// templateHost is the interface that a templatePool needs from its host.
 type templateHost interface {
 	makeTemplate(ctx context.Context, r templateRecipe) (*template, error)
 	// hostMemory is in bytes.
@@ -45,7 +44,6 @@ type templatePool struct {
 	entries map[string]*poolEntry
 }
 
-// poolEntry is the pool's state for one recipe.
 type poolEntry struct {
 	templateRecipe
 	made     *template // nil: there is none
@@ -71,7 +69,6 @@ func (p *templatePool) openFirst(recipes []templateRecipe) (*template, error) {
 	return nil, nil
 }
 
-// dropBroken drops a template from which a VM failed to start.
 func (p *templatePool) dropBroken(id string) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -192,8 +189,7 @@ func (p *templatePool) nextToMake(wanted []templateRecipe) (*poolEntry, error) {
 	return nil, nil
 }
 
-// setWanted records the wanted recipes, and forgets the others once they have lingered. It needs
-// mu.
+// setWanted records the wanted recipes, and forgets others after templateLinger. It needs mu.
 func (p *templatePool) setWanted(wanted []templateRecipe, now time.Time) {
 	for _, r := range wanted {
 		if p.entries[r.key] == nil {

@@ -44,8 +44,7 @@ func (r *poolRig) hostMemory() (total, available uint64, err error) {
 
 func (r *poolRig) templatesInUse() (map[string]uint64, error) { return r.used, nil }
 
-// recipesNamed makes a recipe for each word. "base" is a base template; the others are pack
-// templates.
+// recipesNamed makes a recipe for each word: a base template for "base", else a pack template.
 func recipesNamed(kinds string) (out []templateRecipe) {
 	for _, kind := range strings.Fields(kinds) {
 		r := templateRecipe{key: kind, of: PackTemplate, vm: VM{MemoryBytes: 1 << 30}}
@@ -156,9 +155,7 @@ func TestWhichVMsShareATemplate(t *testing.T) {
 	dir := t.TempDir()
 	file := func(name, text string) string {
 		path := filepath.Join(dir, name)
-		if err := os.WriteFile(path, []byte(text), 0o700); err != nil {
-			t.Fatal(err)
-		}
+		must(t, os.WriteFile(path, []byte(text), 0o700))
 		return path
 	}
 	q := &qemuHypervisor{cfg: Config{QEMU: file("qemu", ""), GuestBinary: file("agent", "")}}

@@ -19,7 +19,6 @@ const (
 	PackTemplate Template = "pack" // the pack's layers are mounted too, and its files read
 )
 
-// templateRecipe contains all inputs of a template.
 type templateRecipe struct {
 	// key is equal for two recipes exactly when one template serves both.
 	key   string
@@ -56,7 +55,6 @@ func (q *qemuHypervisor) templateRecipes(vm VM, accel string) ([]templateRecipe,
 	return []templateRecipe{pack, base}, nil
 }
 
-// recipeKey returns a hash that changes with any of the files and values.
 func recipeKey(files []string, values ...any) (string, error) {
 	for _, path := range files {
 		info, err := os.Stat(path)

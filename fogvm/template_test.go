@@ -52,8 +52,7 @@ func TestVMsStartFromATemplate(t *testing.T) {
 		return vm
 	}
 	seen := map[string]string{}
-	// up waits for a VM, and checks that it has the current time and shares no identity with
-	// another.
+	// up waits for a VM, and checks that it has the current time and its own identity.
 	up := func(t *testing.T, id string, from Template) Status {
 		t.Helper()
 		s := m.await(t, r, id, "ready on the mesh", func(s Status) bool { return ready(s) && s.MeshKey != "" })

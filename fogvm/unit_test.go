@@ -86,9 +86,7 @@ func TestProbeROM(t *testing.T) {
 		t.Skip("no QEMU here: scripts/setup.sh installs it")
 	}
 	rom := filepath.Join(t.TempDir(), "rom")
-	if err := os.WriteFile(rom, probeROM(), 0o600); err != nil {
-		t.Fatal(err)
-	}
+	must(t, os.WriteFile(rom, probeROM(), 0o600))
 	cmd := exec.Command("qemu-system-x86_64", "-nodefaults", "-no-reboot", "-display", "none", "-machine", "q35",
 		"-accel", "tcg", "-m", "16M", "-bios", rom, "-device", fmt.Sprintf("isa-debug-exit,iobase=%#x,iosize=1", probePort))
 	out, err := cmd.CombinedOutput()
@@ -101,9 +99,7 @@ func TestInitramfs(t *testing.T) {
 	dir := t.TempDir()
 	binary, modules := filepath.Join(dir, "form-guest"), filepath.Join(dir, "modules.cpio")
 	write := func(path, content string) {
-		if err := os.WriteFile(path, []byte(content), 0o600); err != nil {
-			t.Fatal(err)
-		}
+		must(t, os.WriteFile(path, []byte(content), 0o600))
 	}
 	write(binary, "ELF one")
 	write(modules, "MODULES")
@@ -311,9 +307,7 @@ func TestDiskIsExactAndReproducible(t *testing.T) {
 	var disks [2][]byte
 	for i := range disks {
 		path := filepath.Join(dir, "disk", string(rune('a'+i)))
-		if err := os.MkdirAll(filepath.Dir(path), 0o700); err != nil {
-			t.Fatal(err)
-		}
+		must(t, os.MkdirAll(filepath.Dir(path), 0o700))
 		if err := makeDisk(t.Context(), path, 64<<20); err != nil {
 			t.Fatal(err)
 		}
@@ -339,9 +333,7 @@ func TestDiskIsExactAndReproducible(t *testing.T) {
 // The socket has mode 0600, and no path length limit.
 func TestShimSocketInADeepFolder(t *testing.T) {
 	dir := filepath.Join(t.TempDir(), strings.Repeat("deep/", 40))
-	if err := os.MkdirAll(dir, 0o700); err != nil {
-		t.Fatal(err)
-	}
+	must(t, os.MkdirAll(dir, 0o700))
 	l, err := listenIn(dir, shimSocket)
 	if err != nil {
 		t.Fatal(err)

@@ -106,12 +106,8 @@ func TestBridgeRulesAreSwept(t *testing.T) {
 	card := (&Bridge{Name: "br0", Node: "n"}).cardNamed("web-0")
 	x.wiredGuest(card, nil)
 	dir := t.TempDir()
-	if err := os.Mkdir(filepath.Join(dir, "web-0"), 0o700); err != nil {
-		t.Fatal(err)
-	}
-	if err := writeJSONFile(filepath.Join(dir, "web-0", specFile), shimSpec{VM: VM{ID: "web-0"}, Bridge: card}); err != nil {
-		t.Fatal(err)
-	}
+	must(t, os.Mkdir(filepath.Join(dir, "web-0"), 0o700))
+	must(t, writeJSONFile(filepath.Join(dir, "web-0", specFile), shimSpec{VM: VM{ID: "web-0"}, Bridge: card}))
 	if rules := x.host.Run("nft", "list", "ruleset"); !strings.Contains(rules, card.tapName()) {
 		t.Fatalf("no rules to begin with: %q", rules)
 	}

@@ -40,9 +40,7 @@ func TestDeadVMBreaksItsConnections(t *testing.T) {
 	if _, err := io.ReadFull(c, word[:]); err != nil || string(word[:]) != "half" {
 		t.Fatalf("%q, %v", word, err)
 	}
-	if err := syscall.Kill(s.PID, syscall.SIGKILL); err != nil {
-		t.Fatal(err)
-	}
+	must(t, syscall.Kill(s.PID, syscall.SIGKILL))
 	if rest, err := io.ReadAll(c); !errors.Is(err, syscall.ECONNRESET) || len(rest) > 0 {
 		t.Errorf("after its death the client hears %q, %v", rest, err)
 	}

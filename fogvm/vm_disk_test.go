@@ -67,9 +67,7 @@ func TestGuestDisk(t *testing.T) {
 
 	copied := filepath.Join(t.TempDir(), "another-layer.sqfs")
 	layer, err := os.ReadFile(r.vm.Lowers[0])
-	if err := errors.Join(err, os.WriteFile(copied, layer, 0o600)); err != nil {
-		t.Fatal(err)
-	}
+	must(t, errors.Join(err, os.WriteFile(copied, layer, 0o600)))
 	r.vm.Lowers = append([]string{copied}, r.vm.Lowers[1:]...)
 	restart("with other layers")
 	if got := sh(look); got != "precious\n/tmp:  /var/tmp: kept 1777" {

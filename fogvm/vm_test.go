@@ -299,9 +299,7 @@ func TestKill9(t *testing.T) {
 		again.end(t)
 	})
 	t.Run("the run directory: the VM ends by itself", func(t *testing.T) {
-		if err := os.RemoveAll(filepath.Join(r.cfg.Dir, "web-0")); err != nil {
-			t.Fatal(err)
-		}
+		must(t, os.RemoveAll(filepath.Join(r.cfg.Dir, "web-0")))
 		testwait.Until(t, time.Minute, "no process left", func() bool { return len(processesNaming(t, r.cfg.Dir)) == 0 })
 	})
 	if left, _ := filepath.Glob("/sys/fs/cgroup/*/formation-" + cgroupName(filepath.Join(r.cfg.Dir, "web-0"))); len(left) > 0 {

@@ -20,7 +20,6 @@ const (
 	volumesFile = "volumes.json" // volumesNote
 )
 
-// volumesNote records the owner and the state of the volumes in a folder.
 type volumesNote struct {
 	VM      string    `json:"vm"`
 	Owner   string    `json:"owner,omitempty"`  // as VM.OwnerKey
@@ -104,7 +103,6 @@ func (m *Manager) prepareVolumes(vm VM, owner string) (size uint64, err error) {
 	return uint64(info.Size()), nil
 }
 
-// markVolumesLeft records that a VM has left this host, if it has volumes here.
 func (m *Manager) markVolumesLeft(id string) error {
 	m.asideMu.Lock()
 	defer m.asideMu.Unlock()
@@ -145,8 +143,7 @@ func saveVolumesNote(dir string, note volumesNote) error {
 	return nil
 }
 
-// volumesHaveData reports whether a guest has left data in the volumes. After an error it returns
-// true.
+// volumesHaveData reports whether a guest has left data there. An error counts as true.
 func volumesHaveData(dir string) bool {
 	_, err := os.Stat(filepath.Join(dir, dataFile))
 	return !errors.Is(err, fs.ErrNotExist)

@@ -85,9 +85,7 @@ func TestVolumesOfADeletedInstanceExpireAfterAWeek(t *testing.T) {
 			m := r.manage(t)
 			m.sync(t, r.vm)
 			m.await(t, r, "web-0", "ready", func(s Status) bool { return ready(s) && s.HasVolumes })
-			if err := os.WriteFile(file, make([]byte, 8192), 0o600); err != nil {
-				t.Fatal(err)
-			}
+			must(t, os.WriteFile(file, make([]byte, 8192), 0o600))
 			m.Discard(func(id, owner string) bool { return id == "web-0" && owner == "olga" })
 			m.sync(t)
 			testwait.Until(t, r.patience, "the VM gone", func() bool { return len(m.List()) == 0 })

@@ -12,8 +12,8 @@ import (
 // ErrNoVolumes means that the requested volumes are not available for another VM.
 var ErrNoVolumes = errors.New("no volumes of that VM are left on this node")
 
-// Bequeath gives the VM to the volumes of the VM from, at its next start. Both must have the same
-// owner, and from must have left this host. The replaced volumes become a checkpoint.
+// Bequeath moves another VM's volumes to a VM at its next start. Both must have the same owner, and
+// the source VM must have left this host. The replaced volumes become a checkpoint.
 func (m *Manager) Bequeath(from, to, owner string) error {
 	m.asideMu.Lock()
 	defer m.asideMu.Unlock()
@@ -41,8 +41,7 @@ func (m *Manager) Bequeath(from, to, owner string) error {
 	return errors.Join(fmt.Errorf("%s: %w", from, ErrNoVolumes), err)
 }
 
-// takeOverVolumes carries out a pending transfer before a VM starts. After a crash, the next start
-// completes it.
+// takeOverVolumes carries out a pending transfer before a VM starts. It can rerun after a crash.
 func (m *Manager) takeOverVolumes(id string) error {
 	dir := m.volumesOf(id)
 	from, note, err := m.findPendingTransfer(id)

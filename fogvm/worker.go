@@ -15,8 +15,7 @@ import (
 	"github.com/formthefog/formation/internal/wakeup"
 )
 
-// worker brings one VM to its desired state and keeps it there. Only its run loop starts, stops and
-// deletes the VM.
+// worker keeps one VM in its desired state. Only its run loop starts, stops and deletes the VM.
 type worker struct {
 	m    *Manager
 	id   string
@@ -51,8 +50,7 @@ func newWorker(m *Manager, id string) *worker {
 		status: Status{ID: id, Phase: Launching}}
 }
 
-// loadTimeout limits how long one VM may delay a Manager's start. The first step adopts a slower
-// VM.
+// loadTimeout limits how long a VM delays a Manager's start. reconcileStep adopts a slower VM.
 const loadTimeout = 5 * time.Second
 
 // loadStatus sets the initial status from the run directory that an earlier Manager left.
@@ -217,7 +215,6 @@ func (w *worker) notePack(pack string) error {
 	return w.updateDefinition(func(vm *VM) { vm.Pack = pack })
 }
 
-// updateDefinition changes the saved definition of a running VM.
 func (w *worker) updateDefinition(change func(*VM)) error {
 	file, spec := filepath.Join(w.dir, specFile), new(shimSpec)
 	err := readJSONFile(file, spec)
@@ -232,8 +229,7 @@ func (w *worker) updateDefinition(change func(*VM)) error {
 	return nil
 }
 
-// reconcileStep takes one step towards the desired state. If retry > 0, call it again within that
-// time.
+// reconcileStep takes one step towards the desired state. retry > 0 is the deadline for the next.
 func (w *worker) reconcileStep(ctx context.Context) (gone bool, retry time.Duration, err error) {
 	want, listed, known := w.m.desiredVM(w.id)
 	if !known {
@@ -349,8 +345,7 @@ func (w *worker) startVM(ctx context.Context, want VM) error {
 	return nil
 }
 
-// findDisk clears a run directory without a definition, and restores the VM's set-aside disk, if
-// any.
+// findDisk clears a run directory without a definition, and restores any set-aside disk.
 func (w *worker) findDisk(ctx context.Context, want VM) error {
 	if err := w.clearRunDir(ctx, "its definition was lost"); err != nil {
 		return err

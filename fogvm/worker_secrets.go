@@ -37,8 +37,7 @@ func changedSecrets(before, after []guest.Secret) string {
 	return strings.Join(names, ", ")
 }
 
-// syncSecrets sends the secrets to the running guest, unless they are nil or it is known to have
-// them.
+// syncSecrets sends secrets to the running guest, unless they are nil or it already has them.
 func (w *worker) syncSecrets(ctx context.Context, secrets []guest.Secret) error {
 	if secrets == nil || w.secrets != nil && guest.EqualSecrets(*w.secrets, secrets) {
 		return nil

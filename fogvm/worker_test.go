@@ -107,9 +107,7 @@ func TestUnreadableDefinitionKeepsTheDisk(t *testing.T) {
 			m.end(t)
 			definition, disk := filepath.Join(r.cfg.Dir, "web-0", specFile), filepath.Join(r.cfg.Dir, "web-0", diskFile)
 			saved, err := os.ReadFile(definition)
-			if err := errors.Join(err, spoil(definition), os.WriteFile(disk, []byte("precious"), 0o600)); err != nil {
-				t.Fatal(err)
-			}
+			must(t, errors.Join(err, spoil(definition), os.WriteFile(disk, []byte("precious"), 0o600)))
 			m = r.manage(t)
 			m.sync(t, r.vm)
 			if s, _ := m.status("web-0"); !ready(s) {
@@ -120,9 +118,7 @@ func TestUnreadableDefinitionKeepsTheDisk(t *testing.T) {
 			if data, err := os.ReadFile(disk); string(data) != "precious" {
 				t.Fatalf("disk: %q, %v", data, err)
 			}
-			if err := errors.Join(os.RemoveAll(definition), os.WriteFile(definition, saved, 0o600)); err != nil {
-				t.Fatal(err)
-			}
+			must(t, errors.Join(os.RemoveAll(definition), os.WriteFile(definition, saved, 0o600)))
 			m.await(t, r, "web-0", "ready", ready)
 			if data, err := os.ReadFile(disk); !strings.HasPrefix(string(data), "precious") {
 				t.Errorf("disk: %.20q, %v", data, err)

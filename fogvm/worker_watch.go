@@ -9,14 +9,12 @@ import (
 	"github.com/formthefog/formation/internal/wakeup"
 )
 
-// statusWatch is the status stream of one running VM.
 type statusWatch struct {
 	inst   runningVM
 	events <-chan Status
 	cancel context.CancelFunc
 }
 
-// switchTo starts watching inst, which may be nil.
 func (x *statusWatch) switchTo(ctx context.Context, inst runningVM) {
 	if x.inst == inst {
 		return
@@ -56,7 +54,6 @@ func (w *worker) applyStatus(s Status) {
 	})
 }
 
-// emitBridgeEvents reports changes of the guest's address on the operator's bridge.
 func (w *worker) emitBridgeEvents(s Status) {
 	w.mu.Lock()
 	before := w.status
@@ -69,7 +66,6 @@ func (w *worker) emitBridgeEvents(s Status) {
 	}
 }
 
-// markHasData records that the disk and the volumes have data.
 func (w *worker) markHasData() {
 	w.mu.Lock()
 	volumes := w.size.VolumeBytes > 0
@@ -128,7 +124,6 @@ func (w *worker) resetBackoff() {
 	w.cause = ""
 }
 
-// recordFailure puts a failure in the status, and returns the back-off delay.
 func (w *worker) recordFailure(reason string) time.Duration {
 	delay := w.backOff()
 	reason = cmp.Or(reason, "the VM ended")

@@ -103,8 +103,7 @@ func Build(ctx context.Context, o Options) (_ cid.Cid, _ *store.Base, err error)
 	return storeArtefacts(ctx, o, a)
 }
 
-// Assemble makes the files of a base in dir, which must exist, and stores
-// nothing.
+// Assemble makes the files of a base in dir, which must exist, and stores nothing.
 func Assemble(ctx context.Context, o Options, dir string) (*Artefacts, error) {
 	o.WorkDir = cmp.Or(o.WorkDir, dir)
 	if err := o.fillDefaults(); err != nil {
@@ -214,7 +213,6 @@ func assembleArtefacts(ctx context.Context, o Options, dir string) (*Artefacts, 
 	return a, nil
 }
 
-// fillFromNotes copies the notes of the customize hook into a.
 func (a *Artefacts) fillFromNotes(o Options, side *sideTree) error {
 	read := func(name string) string { return strings.TrimSpace(side.notes[name]) }
 	a.KernelVersion, a.RootfsFiles = read("release"), side.files

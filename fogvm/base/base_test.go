@@ -44,9 +44,7 @@ func makeTar(t *testing.T, entries []entry) []byte {
 			h.PAXRecords = map[string]string{"SCHILY.xattr.security.capability": e.xattr}
 			h.Format = tar.FormatPAX
 		}
-		if err := w.WriteHeader(h); err != nil {
-			t.Fatal(err)
-		}
+		must(t, w.WriteHeader(h))
 		if _, err := io.WriteString(w, e.body); err != nil {
 			t.Fatal(err)
 		}
@@ -175,14 +173,10 @@ func TestInitrd(t *testing.T) {
 	for _, name := range drivers {
 		file := strings.ReplaceAll(name, "virtio_rng", "virtio-rng") + ".ko"
 		lines.WriteString(file + ":\n")
-		if err := os.WriteFile(filepath.Join(release, file), []byte("code of "+name), 0o600); err != nil {
-			t.Fatal(err)
-		}
+		must(t, os.WriteFile(filepath.Join(release, file), []byte("code of "+name), 0o600))
 	}
 	for name, text := range map[string]string{"modules.dep": lines.String(), "modules.builtin": ""} {
-		if err := os.WriteFile(filepath.Join(release, name), []byte(text), 0o600); err != nil {
-			t.Fatal(err)
-		}
+		must(t, os.WriteFile(filepath.Join(release, name), []byte(text), 0o600))
 	}
 	var images [2][]byte
 	for i := range images {
@@ -196,9 +190,7 @@ func TestInitrd(t *testing.T) {
 		}
 		images[i] = data
 		later := time.Now().Add(time.Hour)
-		if err := os.Chtimes(filepath.Join(release, "overlay.ko"), later, later); err != nil {
-			t.Fatal(err)
-		}
+		must(t, os.Chtimes(filepath.Join(release, "overlay.ko"), later, later))
 	}
 	if !bytes.Equal(images[0], images[1]) {
 		t.Error("two archives of the same modules differ")
@@ -270,9 +262,7 @@ func TestCheckConfig(t *testing.T) {
 		{strings.Join(builtIn, "=y\n") + "=y\n", true},
 		{strings.Join(builtIn[1:], "=y\n") + "=y\n" + builtIn[0] + "=m\n", false},
 	} {
-		if err := os.WriteFile(file, []byte(c.text), 0o600); err != nil {
-			t.Fatal(err)
-		}
+		must(t, os.WriteFile(file, []byte(c.text), 0o600))
 		if err := checkConfig(file); (err == nil) != c.ok {
 			t.Errorf("%v, want ok = %v", err, c.ok)
 		}
@@ -344,5 +334,13 @@ func TestTwoBuildsAreOne(t *testing.T) {
 	}
 	if !slices.Equal(bases[0].Packages, bases[1].Packages) || bases[0].Provenance != bases[1].Provenance {
 		t.Error("packages or provenance differ")
+	}
+}
+
+// must ends the test if a step of its set-up has failed.
+func must(t testing.TB, err error) {
+	t.Helper()
+	if err != nil {
+		t.Fatal(err)
 	}
 }

@@ -108,8 +108,7 @@ func runBootstrap(ctx context.Context, o Options, dir, rootfs string) (_ *sideTr
 	return side, nil
 }
 
-// cancelWithSIGTERM lets a cancelled command remove its mounts and files. SIGKILL follows after 30
-// s.
+// cancelWithSIGTERM gives a command 30 s before SIGKILL to remove its mounts and files.
 func cancelWithSIGTERM(cmd *exec.Cmd) {
 	cmd.Cancel = func() error { return cmd.Process.Signal(syscall.SIGTERM) }
 	cmd.WaitDelay = 30 * time.Second
@@ -146,7 +145,6 @@ func (t *tail) String() string {
 	return strings.TrimRight(strings.Join(t.lines, "\n")+"\n"+string(t.partial), "\n")
 }
 
-// hasError reports whether mmdebstrap itself reported an error.
 func (t *tail) hasError() bool {
 	for _, line := range t.lines {
 		if strings.HasPrefix(line, "E: ") {

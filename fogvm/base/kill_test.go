@@ -11,8 +11,7 @@ import (
 	"github.com/formthefog/formation/internal/testwait"
 )
 
-// mmdebstrap dies with a killed build. The next build removes its files, but not those of a running
-// build.
+// mmdebstrap dies with a killed build. The next build removes only the dead build's files.
 func TestKilled(t *testing.T) {
 	const workEnv = "FORMATION_TEST_KILLED"
 	if work := os.Getenv(workEnv); work != "" {
@@ -23,14 +22,10 @@ func TestKilled(t *testing.T) {
 	work, bin := t.TempDir(), t.TempDir()
 	runs, ended := filepath.Join(bin, "runs"), filepath.Join(bin, "ended")
 	script := "#!/bin/sh\ntrap 'touch " + ended + "; exit 1' TERM\ntouch " + runs + "\nwhile :; do sleep 0.1; done\n"
-	if err := os.WriteFile(filepath.Join(bin, "mmdebstrap"), []byte(script), 0o755); err != nil {
-		t.Fatal(err)
-	}
+	must(t, os.WriteFile(filepath.Join(bin, "mmdebstrap"), []byte(script), 0o755))
 	cmd := exec.Command(os.Args[0], "-test.run=^TestKilled$", "-test.count=1")
 	cmd.Env = append(os.Environ(), workEnv+"="+work, "PATH="+bin+":"+os.Getenv("PATH"), "TMPDIR="+t.TempDir())
-	if err := cmd.Start(); err != nil {
-		t.Fatal(err)
-	}
+	must(t, cmd.Start())
 	exists := func(name string) func() bool {
 		return func() bool { _, err := os.Stat(name); return err == nil }
 	}

@@ -15,8 +15,7 @@ import (
 	"github.com/formthefog/formation/store"
 )
 
-// manifestFile describes a folder of artefacts. It is written last, so it marks the folder as
-// complete.
+// manifestFile describes a folder of artefacts. It is written last, to mark it as complete.
 const manifestFile = "base.json"
 
 // Save writes the manifest that BuildFrom reads. The artefacts must be in dir.

@@ -9,8 +9,7 @@ import (
 	"testing"
 )
 
-// One process assembles a base and another stores it. An unfinished folder is
-// refused.
+// One process assembles a base and another stores it. An unfinished folder is refused.
 func TestBuildFrom(t *testing.T) {
 	dir := t.TempDir()
 	a := &Artefacts{
@@ -18,9 +17,7 @@ func TestBuildFrom(t *testing.T) {
 		KernelVersion: "6.1", Packages: []string{"a 1 amd64"}, Provenance: "here",
 	}
 	for _, f := range []string{a.Kernel, a.Initrd, a.Modules, a.Rootfs} {
-		if err := os.WriteFile(f, []byte(f), 0o600); err != nil {
-			t.Fatal(err)
-		}
+		must(t, os.WriteFile(f, []byte(f), 0o600))
 	}
 	into := &fakeStore{}
 	o := Options{Store: into, Key: ed25519.NewKeyFromSeed(make([]byte, ed25519.SeedSize))}

@@ -2,6 +2,7 @@ package base
 
 import (
 	"bufio"
+	"cmp"
 	"fmt"
 	"io"
 	"os"
@@ -42,8 +43,7 @@ func checkConfig(file string) error {
 	return nil
 }
 
-// moduleIndex is a kernel's modules.dep and modules.builtin. As in modprobe, "-" in a name equals
-// "_".
+// moduleIndex is a kernel's modules.dep and modules.builtin. As in modprobe, "-" equals "_".
 type moduleIndex struct {
 	file    map[string]string   // name → path below the release's folder
 	needs   map[string][]string // name → names, in no useful order
@@ -54,8 +54,7 @@ func moduleName(file string) string {
 	return strings.ReplaceAll(strings.TrimSuffix(path.Base(file), ".ko"), "-", "_")
 }
 
-// parseModules reads modules.dep ("path: dep dep") and modules.builtin (a path a
-// line).
+// parseModules reads modules.dep ("path: dep dep") and modules.builtin (one path per line).
 func parseModules(dep, builtin io.Reader) (*moduleIndex, error) {
 	ix := &moduleIndex{file: map[string]string{}, needs: map[string][]string{}, builtin: map[string]bool{}}
 	lines := bufio.NewScanner(dep)
@@ -155,10 +154,7 @@ func writeInitrd(image, release string) error {
 	if err == nil {
 		err = cpio.WriteTrailer(w)
 	}
-	if closeErr := f.Close(); err == nil {
-		err = closeErr
-	}
-	if err != nil {
+	if err := cmp.Or(err, f.Close()); err != nil {
 		return fmt.Errorf("base: initrd: %w", err)
 	}
 	return nil

@@ -20,17 +20,14 @@ import (
 	"github.com/formthefog/formation/store"
 )
 
-// errBadTree marks a tree that splitTree rejects, as opposed to a stream that a failed bootstrap
-// cut off.
+// errBadTree marks a tree that splitTree rejects, not one that a failed bootstrap cut off.
 var errBadTree = errors.New("unexpected bootstrap tree")
 
 // sideDir is where the customize hook puts the files that do not belong in the root file system.
 const sideDir = ".formation"
 
-// maxNote bounds one of the hook's notes.
 const maxNote = 1 << 20
 
-// sideTree is the content of sideDir.
 type sideTree struct {
 	dir   string            // holds tree/boot and tree/lib/modules
 	notes map[string]string // small files of sideDir: release, packages, …
@@ -186,8 +183,7 @@ func writeFile(name string, r io.Reader) error {
 	return errors.Join(err, f.Chmod(0o644), f.Close())
 }
 
-// packModules makes the image whose usr/lib/modules a guest mounts over the root
-// file system.
+// packModules makes the image whose usr/lib/modules a guest mounts over its root file system.
 func packModules(ctx context.Context, epoch time.Time, side, release, image string) error {
 	top := filepath.Join(side, "modules")
 	into := filepath.Join(top, "usr/lib/modules")

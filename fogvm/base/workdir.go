@@ -13,7 +13,6 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// workPrefix begins the names of the work folders in Options.WorkDir.
 const workPrefix = "base-"
 
 // A workDir is the folder of one build. It is locked while the build or one of its commands runs,

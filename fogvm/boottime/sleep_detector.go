@@ -12,7 +12,6 @@ import (
 // delays of a busy host, and about as long as other nodes take to consider a silent node dead.
 const Gap = 5 * time.Second
 
-// pollInterval is how often Run reads the clock.
 const pollInterval = time.Second
 
 // Vigil detects that the process did not run for more than Gap, because the host was suspended or
@@ -34,8 +33,7 @@ func NewVigil(now func() time.Duration) *Vigil {
 	return &Vigil{now: now, changed: make(chan struct{}, 1), last: now()}
 }
 
-// Woke returns the time at which the process resumed after its last sleep, or 0 if it has not
-// slept.
+// Woke returns the time at which the process last resumed, or 0 if it has never slept.
 func (v *Vigil) Woke() time.Duration {
 	v.mu.Lock()
 	defer v.mu.Unlock()
@@ -51,8 +49,7 @@ func (v *Vigil) Woke() time.Duration {
 // Changed receives a value after the result of Woke has changed.
 func (v *Vigil) Changed() <-chan struct{} { return v.changed }
 
-// Run polls the clock until ctx ends. Without it, a long pause between calls of Woke would count as
-// sleep.
+// Run polls until ctx ends. Without it, a long pause between calls of Woke counts as sleep.
 func (v *Vigil) Run(ctx context.Context) {
 	tick := time.NewTicker(pollInterval)
 	defer tick.Stop()

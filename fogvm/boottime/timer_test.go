@@ -5,8 +5,7 @@ import (
 	"time"
 )
 
-// A timer never fires early, fires at once for a past time, and can be reset before and after it
-// fires.
+// A timer never fires early, fires at once for a past time, and can be reset at any time.
 func TestTimer(t *testing.T) {
 	timer, err := NewTimer()
 	if err != nil {

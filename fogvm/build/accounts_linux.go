@@ -41,15 +41,13 @@ func (b *builder) assignStepUsers(s *plannedStep) error {
 	return b.checkUser(s.step.User, s.step.UserPos, img, s.users)
 }
 
-// isCreatedByGuest reports whether the guest will create a name that the image lacks.
 func isCreatedByGuest[T any](name string, later, now map[string]T) bool {
 	_, is := now[name]
 	_, will := later[name]
 	return will && !is
 }
 
-// checkUser returns an error if a USER is neither in img nor among the accounts that the guest will
-// add.
+// checkUser rejects a USER that is neither in img nor among the accounts in add.
 func (b *builder) checkUser(user string, pos formfile.Pos, img, add accounts) error {
 	_, _, err := img.resolveOwner("USER ", user, add)
 	unknown := (*unknownOwner)(nil)
@@ -68,7 +66,6 @@ func (b *builder) pinIDs(users map[string]account, mayOwn func(name string) bool
 	}
 }
 
-// mayOwn reports whether the step may create files that belong to user.
 func (s *plannedStep) mayOwn(user string) bool {
 	home := "/home/" + user
 	inHome := func(p string) bool { return isInside(p, home) }
@@ -87,7 +84,6 @@ func (s *plannedStep) mayOwn(user string) bool {
 	})
 }
 
-// changesAccounts reports whether a step may add users or groups to the image.
 func (s *plannedStep) changesAccounts() bool {
 	c := s.step.Copy
 	if c == nil {

@@ -19,7 +19,6 @@ import (
 // other steps see the image as it is, and may create an account of that name themselves.
 var noAccount = regexp.MustCompile(`(?i)(invalid|illegal|unknown|no such) (user|group)|(user|group) .*does not exist|getpwnam|getgrnam|failed to (find|resolve) (user|group)`)
 
-// noFolder matches the errors of tools about a missing folder below /run.
 var noFolder = regexp.MustCompile(`/run/[^\n]*: (No such file or directory|Directory nonexistent)`)
 
 // prepareRetry checks whether a failed step needs something that only the running instance has: the
@@ -39,8 +38,7 @@ func (s *plannedStep) prepareRetry(err error) string {
 	return ""
 }
 
-// makeRuntimeFolders creates the folders that packages expect at each start. It skips those that it
-// cannot create.
+// makeRuntimeFolders creates the folders that packages expect at each start, ignoring failures.
 func makeRuntimeFolders(add accounts) error {
 	img, err := accountsIn("/")
 	if err != nil {

@@ -46,8 +46,7 @@ import (
 	"github.com/formthefog/formation/store/formfile"
 )
 
-// MaxLayers is the maximum number of layers that a build adds. Further steps are merged into the
-// last.
+// MaxLayers limits the layers that a build adds. Further steps are merged into the last.
 const MaxLayers = 16
 
 // Store is the part of *store.Store that the builder uses.

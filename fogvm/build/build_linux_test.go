@@ -16,9 +16,7 @@ import (
 func describe(t *testing.T, dir, path string) string {
 	t.Helper()
 	var st unix.Stat_t
-	if err := unix.Lstat(path, &st); err != nil {
-		t.Fatal(err)
-	}
+	must(t, unix.Lstat(path, &st))
 	rel, err := filepath.Rel(dir, path)
 	if err != nil {
 		t.Fatal(err)

@@ -71,9 +71,9 @@ func TestLargeCopiesNameWhatIsLarge(t *testing.T) {
 	}
 	for want, entries := range map[string][]copyEntry{
 		"": many("a", 100, 1000),
-		"COPY . brings 47.7 MiB in 6001 files, most of it in node_modules (47.7 MiB, 6000 files); list in .formignore what the app does not need": slices.Concat(
+		"COPY . adds 47.7 MiB in 6001 files, most of it in node_modules (47.7 MiB, 6000 files); list in .formignore what the app does not need": slices.Concat(
 			many("node_modules/a/lib", 3000, 0), many("node_modules/b", 2999, 0), many("node_modules/c/build", 1, 50_000_000), many("src", 1, 10)),
-		"COPY . brings 40.0 MiB in 3 files, most of it in b/data (30.0 MiB, 1 files), a (10.0 MiB, 1 files); list in .formignore what the app does not need": slices.Concat(
+		"COPY . adds 40.0 MiB in 3 files, most of it in b/data (30.0 MiB, 1 files), a (10.0 MiB, 1 files); list in .formignore what the app does not need": slices.Concat(
 			many("b/data", 1, 30<<20), many("a", 1, 10<<20), many("b", 1, 5)),
 	} {
 		c := &buildContext{warned: map[string]bool{}, ignoreName: ignoreFile}
@@ -96,9 +96,7 @@ func TestIgnoreFilesInOtherEncodings(t *testing.T) {
 			"UTF-16": string(utf16), "trailing blanks": strings.ReplaceAll(clean, "\n", " \t\u00a0\n"),
 		} {
 			dir := t.TempDir()
-			if err := os.WriteFile(filepath.Join(dir, name), []byte(text), 0o644); err != nil {
-				t.Fatal(err)
-			}
+			must(t, os.WriteFile(filepath.Join(dir, name), []byte(text), 0o644))
 			out, err := Excluder(dir)
 			if err != nil {
 				t.Fatalf("%s, %s: %v", name, form, err)
@@ -110,9 +108,7 @@ func TestIgnoreFilesInOtherEncodings(t *testing.T) {
 			}
 		}
 		dir := t.TempDir()
-		if err := os.WriteFile(filepath.Join(dir, name), []byte("a\nGr\xfcn\n"), 0o644); err != nil {
-			t.Fatal(err)
-		}
+		must(t, os.WriteFile(filepath.Join(dir, name), []byte("a\nGr\xfcn\n"), 0o644))
 		if _, err := Excluder(dir); err == nil || err.Error() != name+":2:3: not UTF-8: byte 0xfc: save the file as UTF-8 text" {
 			t.Errorf("%s in a code page: %v", name, err)
 		}

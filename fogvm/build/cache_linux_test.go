@@ -69,9 +69,7 @@ func TestChangedResultRerunsLaterSteps(t *testing.T) {
 	if err != nil || len(steps) != 1 {
 		t.Fatalf("%v, %v", steps, err)
 	}
-	if err := os.RemoveAll(filepath.Dir(filepath.Dir(steps[0]))); err != nil {
-		t.Fatal(err)
-	}
+	must(t, os.RemoveAll(filepath.Dir(filepath.Dir(steps[0]))))
 	p.checkRandom(p.mustBuild())
 }
 

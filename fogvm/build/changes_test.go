@@ -24,9 +24,7 @@ func changesOf(t *testing.T, list ...changed) io.Reader {
 		if h.Typeflag == 0 {
 			h.Typeflag = tar.TypeReg
 		}
-		if err := w.WriteHeader(&h); err != nil {
-			t.Fatal(err)
-		}
+		must(t, w.WriteHeader(&h))
 		if _, err := io.WriteString(w, c.text); err != nil {
 			t.Fatal(err)
 		}

@@ -16,7 +16,6 @@ import (
 	"github.com/formthefog/formation/store/formfile"
 )
 
-// maxContextFiles bounds one COPY.
 const maxContextFiles = 500_000
 
 const (
@@ -57,7 +56,6 @@ func openContext(dir, formfileRel string) (*buildContext, error) {
 
 func (c *buildContext) close() error { return c.root.Close() }
 
-// A copyEntry is one file, directory or symlink of a COPY.
 type copyEntry struct {
 	From string      // slash path in the context
 	To   string      // slash path below the destination; "" for the single file itself
@@ -84,14 +82,12 @@ func (c *buildContext) isIncluded(p string, isDir bool) bool {
 	return p != c.formfile && p != formfileName && p != ignoreFile && path.Base(p) != gitDir && !c.ignore.matchPath(p, isDir)
 }
 
-// A wordError is a problem with one word of a COPY. The sources are counted first, then the
-// destination.
+// A wordError is a problem with one word of a COPY: a source or, after those, the destination.
 type wordError struct {
 	word int
 	error
 }
 
-// resolveCopy finds and hashes the sources of a COPY.
 func (c *buildContext) resolveCopy(cp *formfile.Copy) (set *copySet, bad []wordError) {
 	set = &copySet{}
 	files := 0
@@ -155,7 +151,6 @@ func (s *copySet) sortAndDedupe() *wordError {
 	return nil
 }
 
-// expandSource returns the sorted paths that a source names.
 func (c *buildContext) expandSource(src string) ([]string, error) {
 	if !strings.ContainsAny(src, `*?[\`) {
 		return []string{src}, c.checkNamed(src)
@@ -176,7 +171,6 @@ func (c *buildContext) expandSource(src string) ([]string, error) {
 	return names, nil
 }
 
-// checkNamed rejects a source that a COPY names but an ignore file excludes.
 func (c *buildContext) checkNamed(src string) error {
 	if src == "." || !c.ignore.matchPathOrParent(src, c.isDir(src)) || c.isPartlyIncluded(src) {
 		return nil

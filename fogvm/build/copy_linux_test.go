@@ -13,8 +13,7 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// copied builds "NAME a" and the lines, and gives the layers as text, the
-// lowest first.
+// copied builds "NAME a" and the lines, and returns the layers as text, lowest first.
 func copied(t *testing.T, cache string, files map[string]string, lines string) (string, *Result) {
 	t.Helper()
 	all := map[string]string{"Formfile": "NAME a\n" + lines}
@@ -93,9 +92,7 @@ func TestCopyEverything(t *testing.T) {
 
 func TestCopyRefused(t *testing.T) {
 	outside := filepath.Join(t.TempDir(), "outside")
-	if err := os.WriteFile(outside, []byte("the host's"), 0o644); err != nil {
-		t.Fatal(err)
-	}
+	must(t, os.WriteFile(outside, []byte("the host's"), 0o644))
 	tree := map[string]string{
 		"a": "a", "dir/f": "f", ".formignore": "\ufeffsecret\nbuild/\n", "secret": "s", "build/f": "f", ".git/config": "x", "tmp/f": "f",
 		"abs@": outside, "up@": "../../../../../../../../etc/hostname", "updir@": "..", "dangling@": "nowhere", "loop@": "loop",
@@ -117,10 +114,10 @@ func TestCopyRefused(t *testing.T) {
 		{"COPY dir /etc/removeme", "the image has a file there"},
 		{"COPY a /x/etc/\nCOPY dir/f /x/etc/a/f/", "the image has a file there"},
 		{"COPY --chown=nobody-here a /x", "has the name nobody-here"},
-		{"COPY --chown=root:nogroup-here a /x", "has the group nogroup-here; RUN groupadd --system nogroup-here before"},
+		{"COPY --chown=root:nogroup-here a /x", "has the group nogroup-here; to create it, write RUN groupadd --system nogroup-here before"},
 		{"RUN true\nCOPY --chown=redis a /x\nINSTALL redis-server", "has the name redis; line 4 seems to create it (INSTALL redis-server): move"},
 		{"RUN true\nCOPY --chown=redis a /x", "has the name redis; create it with USER username:redis, or"},
-		{"RUN true\nCOPY --chown=0:redis a /x", "has the group redis; RUN groupadd --system redis"},
+		{"RUN true\nCOPY --chown=0:redis a /x", "has the group redis; to create it, write RUN groupadd --system redis"},
 		{"COPY a /opt/old/sub/file/x", "the image has a file there"},
 		{"RUN ln -s nowhere /gone\nCOPY a /gone/", "Formfile:3:8: /gone cannot be a directory: the image has a symlink there that leads nowhere"},
 		{"RUN ln -s loop /loop\nCOPY a /loop/x", "Formfile:3:8: /loop cannot be a directory: the image has a symlink to itself there"},
@@ -174,9 +171,7 @@ func TestCopyIgnoresTheUmask(t *testing.T) {
 	var cids []string
 	for _, mask := range []os.FileMode{0o077, 0o027, 0o022, 0o002, 0} {
 		for name, perm := range map[string]os.FileMode{"d": 0o777, "d/sub": 0o777, "d/sub/f": 0o666, "d/prog": 0o777} {
-			if err := os.Chmod(filepath.Join(p.opts.Context, name), perm&^mask); err != nil {
-				t.Fatal(err)
-			}
+			must(t, os.Chmod(filepath.Join(p.opts.Context, name), perm&^mask))
 		}
 		res := p.mustBuild()
 		cids = append(cids, res.CID.String())
@@ -210,7 +205,7 @@ func TestCopyErrors(t *testing.T) {
 	_, err = p.build()
 	want = "Formfile:2:14: --chown=ghost: neither the image nor a USER of the Formfile has the name ghost; line 4 seems to create it (RUN useradd ghost): move this COPY below that line\n" +
 		"Formfile:3:26: COPY gone: no such file in the context\n" +
-		"Formfile:3:14: --chown=root:ghosts: neither the image nor a USER of the Formfile has the group ghosts; RUN groupadd --system ghosts before this COPY makes it"
+		"Formfile:3:14: --chown=root:ghosts: neither the image nor a USER of the Formfile has the group ghosts; to create it, write RUN groupadd --system ghosts before this COPY"
 	if fmt.Sprint(err) != want {
 		t.Errorf("got:\n%v\nwant:\n%s", err, want)
 	}
@@ -244,9 +239,7 @@ func TestCopyStaysInside(t *testing.T) {
 
 func TestCopySkipsFIFOs(t *testing.T) {
 	p := newProject(t, map[string]string{"Formfile": "NAME a\nCOPY . /x\n", "f": "f"})
-	if err := unix.Mkfifo(filepath.Join(p.opts.Context, "pipe"), 0o644); err != nil {
-		t.Fatal(err)
-	}
+	must(t, unix.Mkfifo(filepath.Join(p.opts.Context, "pipe"), 0o644))
 	res := p.mustBuild()
 	if got := p.list(res.Layers[0]); strings.Contains(got, "pipe") {
 		t.Errorf("got:\n%s", got)

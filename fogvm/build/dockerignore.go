@@ -90,7 +90,6 @@ func (r *dockerRules) mayReinclude(dir string) bool {
 	})
 }
 
-// readIgnore reads the .formignore, else the .dockerignore.
 func (c *buildContext) readIgnore() error {
 	c.ignore = ignoreRules(nil)
 	c.ignoreName = ignoreFile
@@ -121,13 +120,11 @@ func (c *buildContext) readIgnore() error {
 	return nil
 }
 
-// isPartlyIncluded reports whether an excluded directory may contain re-included paths.
 func (c *buildContext) isPartlyIncluded(dir string) bool {
 	return c.docker != nil && path.Base(dir) != gitDir && c.docker.matchPath(dir, true) && c.docker.mayReinclude(dir)
 }
 
-// Excluder returns a function that reports which paths of a context COPY of a folder or a glob
-// skips.
+// Excluder returns a test for the paths of a context that COPY of a folder or a glob skips.
 func Excluder(dir string) (func(path string, isDir bool) bool, error) {
 	c, err := openContext(dir, formfileName)
 	if err != nil {
@@ -139,7 +136,6 @@ func Excluder(dir string) (func(path string, isDir bool) bool, error) {
 	return out, c.close()
 }
 
-// recordExcluded records a path that the .dockerignore excludes.
 func (c *buildContext) recordExcluded(p string) {
 	if c.docker == nil || c.excluded[p] || path.Base(p) == gitDir || !c.docker.matchPath(p, false) {
 		return

@@ -97,7 +97,6 @@ func (o *Options) validateAndFill() error {
 	return nil
 }
 
-// A builder is the state of one Build.
 type builder struct {
 	Options
 	*sources
@@ -261,7 +260,6 @@ func (b *builder) resolveSteps() error {
 	return joinErrors(errs)
 }
 
-// runSteps executes or re-uses each step in turn.
 func (b *builder) runSteps(ctx context.Context) error {
 	prev := b.digest
 	for i := range b.plan {
@@ -313,7 +311,6 @@ func (b *builder) addMounts(ctx context.Context, s *plannedStep, key string) (_ 
 	return stepKey(key, node, b.mountInputs)
 }
 
-// cachedStep returns the cached result of a step, or nil.
 func (b *builder) cachedStep(ctx context.Context, key string) (*cachedStep, error) {
 	if b.NoCache {
 		return nil, nil
@@ -354,7 +351,6 @@ func (b *builder) pushStep(c *cachedStep) {
 	b.layers = slices.Insert(b.layers, 0, *c.Entry)
 }
 
-// storeLayer packs diffs into a layer and adds it to the store.
 func (b *builder) storeLayer(ctx context.Context, dir string, st stack, p *packRequest) (*cachedStep, error) {
 	p.Image = filepath.Join(dir, "layer.squashfs")
 	rep, err := b.ws.spawn.runHelper(ctx, helperCall{req: request{Mode: modePack, Stack: st, Pack: p}})

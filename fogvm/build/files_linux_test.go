@@ -40,9 +40,7 @@ func TestOtherCompressor(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		if err := os.WriteFile(to, text, 0o600); err != nil {
-			t.Fatal(err)
-		}
+		must(t, os.WriteFile(to, text, 0o600))
 		return
 	}
 	if changed := newProject(t, files("print('hallo')\n")).mustBuild(); store.SameFiles(here.Layers, changed.Layers) {
@@ -68,9 +66,7 @@ func layersOfOther(t *testing.T) (layers []store.Entry) {
 	if real := os.Getenv("FORMATION_MKSQUASHFS"); real != "" {
 		script = "#!/bin/sh\nexec " + real + " \"$@\"\n"
 	}
-	if err := os.WriteFile(filepath.Join(tools, "mksquashfs"), []byte(script), 0o755); err != nil {
-		t.Fatal(err)
-	}
+	must(t, os.WriteFile(filepath.Join(tools, "mksquashfs"), []byte(script), 0o755))
 	// The helper looks for its tools in /usr/local/sbin first.
 	cmd := exec.CommandContext(t.Context(), "unshare", "--mount", "--propagation=private", "sh", "-c",
 		`mount --bind "$0" /usr/local/sbin && exec /proc/$PPID/exe -test.run='^TestOtherCompressor$' -test.v`, tools)

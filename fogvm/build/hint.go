@@ -6,17 +6,12 @@ import (
 )
 
 var (
-	// wantsSecret matches a command that reads a credential from its environment.
 	wantsSecret = regexp.MustCompile(`(?i)\$\{?[A-Z0-9_]*(TOKEN|PASSWORD|PASSWD|SECRET|API_?KEY|CREDENTIAL)`)
-	// enablesNow matches a command that starts a service.
-	enablesNow = regexp.MustCompile(`\bsystemctl\b.*--now\b`)
-	// needsRoot matches the errors of tools that need root.
-	needsRoot = regexp.MustCompile(`(?i)(permission denied|operation not permitted|are you root|must be (run as )?root)`)
-	// authFailed matches the errors of tools that lack a credential.
-	authFailed = regexp.MustCompile(`(?i)(could not read (username|password)|permission denied \(publickey|authentication (failed|required)|\b(401 unauthorized|403 forbidden|E401|E403)\b|invalid credentials|host key verification failed)`)
+	enablesNow  = regexp.MustCompile(`\bsystemctl\b.*--now\b`)
+	needsRoot   = regexp.MustCompile(`(?i)(permission denied|operation not permitted|are you root|must be (run as )?root)`)
+	authFailed  = regexp.MustCompile(`(?i)(could not read (username|password)|permission denied \(publickey|authentication (failed|required)|\b(401 unauthorized|403 forbidden|E401|E403)\b|invalid credentials|host key verification failed)`)
 )
 
-// missingSecret starts the message about a secret that a step requires.
 const missingSecret = "RUN needs the secret "
 
 // Hint returns the next step for the user.

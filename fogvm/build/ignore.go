@@ -79,7 +79,6 @@ func (rs ignoreRules) matchPath(path string, isDir bool) bool {
 	return ignored
 }
 
-// matchPathOrParent reports whether path or a directory above it is ignored.
 func (rs ignoreRules) matchPathOrParent(path string, isDir bool) bool {
 	for i, c := range path {
 		if c == '/' && rs.matchPath(path[:i], true) {
@@ -89,8 +88,7 @@ func (rs ignoreRules) matchPathOrParent(path string, isDir bool) bool {
 	return rs.matchPath(path, isDir)
 }
 
-// globRegexp translates one pattern to RE2, which matches in linear time. bad is the byte offset of
-// an error.
+// globRegexp translates a pattern to RE2, which matches in linear time. bad is an error's offset.
 func globRegexp(pattern string, anchored bool) (re *regexp.Regexp, bad int, err error) {
 	var b strings.Builder
 	b.WriteString("^")

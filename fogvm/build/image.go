@@ -11,7 +11,6 @@ const (
 	maxImagePackLayers  = 60
 )
 
-// defaultCacheBytes is the default of Options.CacheBytes.
 const defaultCacheBytes = 10 << 30
 
 // ImageOptions configure BuildImage. Fields that are also in Options have the same meaning.

@@ -60,7 +60,6 @@ func BuildImage(ctx context.Context, opts ImageOptions) (_ *Result, err error) {
 	return &b.result, nil
 }
 
-// An imageBuilder is the state of one BuildImage.
 type imageBuilder struct {
 	ImageOptions
 	*sources
@@ -105,7 +104,6 @@ func (b *imageBuilder) runSteps(ctx context.Context) error {
 	return nil
 }
 
-// addLine adds the step's position in the Dockerfile to an error.
 func (b *imageBuilder) addLine(n *buildplan.Node, err error) error {
 	var input *inputError
 	var step *StepError
@@ -159,7 +157,6 @@ func (b *imageBuilder) runStep(ctx context.Context, n *buildplan.Node, info Step
 	return out, nil
 }
 
-// findCached returns the cached result of a step, or nil.
 func (b *imageBuilder) findCached(ctx context.Context, key string, parent *tree) (*cachedStep, error) {
 	if b.NoCache {
 		return nil, nil

@@ -210,14 +210,10 @@ func archiveOf[W io.WriteCloser](t *testing.T, compress func(io.Writer) W, heade
 	z := compress(&buf)
 	w := tar.NewWriter(z)
 	for _, h := range headers {
-		if err := w.WriteHeader(&h); err != nil {
-			t.Fatal(err)
-		}
+		must(t, w.WriteHeader(&h))
 	}
 	_, err := w.Write([]byte("tar\n"))
-	if err := errors.Join(err, w.Close(), z.Close()); err != nil {
-		t.Fatal(err)
-	}
+	must(t, errors.Join(err, w.Close(), z.Close()))
 	return buf.String()
 }
 
@@ -227,7 +223,7 @@ func TestMistakesOfADockerfileNameTheirLine(t *testing.T) {
 		"RUN exit 1\nCOPY missing /x":                              ":3:1: COPY missing: no such file",
 		"RUN exit 1\nCOPY hidden /x":                               ":3:1: COPY hidden: it is excluded by .dockerignore",
 		"RUN exit 1\nRUN --mount=type=secret,id=npm,required true": ":3:1: RUN needs the secret npm",
-		"COPY --from=tiny /missing /x":                             ":2:1: there is no /missing",
+		"COPY --from=tiny /missing /x":                             ":2:1: /missing does not exist",
 		"COPY --chown=nemo f /x":                                   ":2:1: the image has no user nemo",
 		"USER nemo\nRUN true":                                      ":3:1: USER nemo: the image has no such user",
 		"RUN --mount=source=f,target=/opt true":                    ":2:1: RUN cannot mount /opt",
@@ -241,9 +237,7 @@ func TestMistakesOfADockerfileNameTheirLine(t *testing.T) {
 
 func TestLinksOfADockerfileNeverLeadToTheHost(t *testing.T) {
 	host := t.TempDir()
-	if err := os.WriteFile(filepath.Join(host, "private"), []byte("private"), 0o644); err != nil {
-		t.Fatal(err)
-	}
+	must(t, os.WriteFile(filepath.Join(host, "private"), []byte("private"), 0o644))
 	p := newProject(t, map[string]string{"f": "", "out@": host, "x.tgz": archiveOf(t, gzip.NewWriter,
 		tar.Header{Name: "out", Typeflag: tar.TypeSymlink, Linkname: host}, tar.Header{Name: "out/written", Size: 4})})
 	linked := "FROM tiny\nRUN ln -s " + host + " /out\n"

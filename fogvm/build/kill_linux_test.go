@@ -23,9 +23,7 @@ func TestKilled(t *testing.T) {
 	before := hostState(t, p.opts.CacheDir)
 	cmd := exec.Command(os.Args[0], "-test.run=^TestKilled$", "-test.count=1")
 	cmd.Env = append(os.Environ(), "FORMATION_TEST_KILLED="+p.opts.CacheDir, "TMPDIR="+t.TempDir())
-	if err := cmd.Start(); err != nil {
-		t.Fatal(err)
-	}
+	must(t, cmd.Start())
 	ended := make(chan error, 1)
 	go func() { ended <- cmd.Wait() }()
 	testwait.Until(t, 30*time.Second, "the step runs", func() bool { return len(sleepers(t, marker)) > 0 })

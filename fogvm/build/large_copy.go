@@ -16,7 +16,6 @@ const (
 	largeFiles = 5000
 )
 
-// warnIfLarge names the biggest folders of a large COPY.
 func (c *buildContext) warnIfLarge(cp *formfile.Copy, set *copySet) {
 	var total int64
 	size, files := map[string]int64{}, map[string]int{}
@@ -38,18 +37,17 @@ func (c *buildContext) warnIfLarge(cp *formfile.Copy, set *copySet) {
 	share := func(d string) float64 {
 		return max(float64(size[d])/float64(max(total, largeBytes)), float64(files[d])/float64(max(n, largeFiles)))
 	}
-	// Skip a folder if one subfolder has nearly all of its bytes and files: the subfolder is the
-	// more useful answer.
-	hollow := map[string]bool{}
+	// If one subfolder has nearly all of a folder's bytes and files, name the subfolder instead.
+	hasDominantChild := map[string]bool{}
 	for d := range size { // any order: the checks are independent
 		up := path.Dir(d)
 		if size[up]-size[d] < max(total, largeBytes)/10 && files[up]-files[d] < max(n, largeFiles)/10 {
-			hollow[up] = true
+			hasDominantChild[up] = true
 		}
 	}
 	var big []string
 	for d := range size { // any order: sorted below
-		if share(d) >= 0.2 && !hollow[d] && !slices.Contains(cp.Sources, d) {
+		if share(d) >= 0.2 && !hasDominantChild[d] && !slices.Contains(cp.Sources, d) {
 			big = append(big, d)
 		}
 	}

@@ -164,9 +164,7 @@ func TestSquashError(t *testing.T) {
 func TestLayerMissingFromTheStoreIsRebuilt(t *testing.T) {
 	p := newProject(t, map[string]string{"Formfile": "NAME a\nNOCOPY\nRUN echo x > /x\n"})
 	first := p.mustBuild()
-	if err := os.Remove(p.store.file(first.Layers[0])); err != nil {
-		t.Fatal(err)
-	}
+	must(t, os.Remove(p.store.file(first.Layers[0])))
 	second := p.mustBuild()
 	if second.CachedSteps != 0 || second.CID != first.CID {
 		t.Errorf("%d steps cached, %s instead of %s", second.CachedSteps, second.CID, first.CID)
@@ -198,9 +196,7 @@ func TestTornCache(t *testing.T) {
 			if b, err = json.Marshal(c); err != nil {
 				t.Fatal(err)
 			}
-			if err := os.WriteFile(m, b, 0o600); err != nil {
-				t.Fatal(err)
-			}
+			must(t, os.WriteFile(m, b, 0o600))
 		}
 	}
 	reboot()
@@ -212,9 +208,7 @@ func TestTornCache(t *testing.T) {
 	if err != nil || len(torn) != 1 {
 		t.Fatalf("%v, %v", torn, err)
 	}
-	if err := os.Truncate(torn[0], 0); err != nil {
-		t.Fatal(err)
-	}
+	must(t, os.Truncate(torn[0], 0))
 	if res := p.mustBuild(); res.CachedSteps != 1 || res.CID != first.CID {
 		t.Errorf("after a crash %d steps are cached, and the pack is %s, want 1 and %s", res.CachedSteps, res.CID, first.CID)
 	}

@@ -109,8 +109,7 @@ func (r *runRequest) hostDirs() map[string]string {
 	return map[string]string{lentLists: r.AptLists, lentDebs: r.AptDebs}
 }
 
-// lendResolv mounts text over /etc/resolv.conf. If that is a symlink, it usually points below /run,
-// which is empty here.
+// lendResolv mounts text over /etc/resolv.conf, which is often a symlink into the empty /run.
 func (l *loans) lendResolv(text []byte) error {
 	lent := lendDir + "/resolv.conf"
 	if err := os.WriteFile(lent, text, 0o644); err != nil {

@@ -15,8 +15,7 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// lintPack warns about mistakes that build well but make the instance fail with a misleading
-// message.
+// lintPack warns about mistakes that would fail only at run time, with a misleading message.
 func (b *builder) lintPack() {
 	b.ctxDir.warnDockerIgnore()
 	b.lintEntrypoint()
@@ -50,7 +49,6 @@ func (b *builder) statInSteps(name string) (st fs.FileInfo, head []byte, unsure 
 	return nil, nil, true
 }
 
-// readHead returns a file's status and first 4 KiB.
 func readHead(root *os.Root, name string) (fs.FileInfo, []byte, error) {
 	st, err := root.Stat(name)
 	if err != nil || !st.Mode().IsRegular() {
@@ -115,7 +113,6 @@ func (b *builder) lintEntrypoint() {
 // systemDirs contain files of the base, so a link into them may be valid.
 var systemDirs = []string{"usr", "etc", "var", "bin", "sbin", "lib", "lib64", "root", "home"}
 
-// lintLinks warns about copied symlinks whose targets are not in the pack.
 func (b *builder) lintLinks(s *plannedStep) {
 	dest := s.step.Copy.Dest
 	for _, e := range s.set.entries {

@@ -51,7 +51,6 @@ func lostFiles(r *runRequest) (warnings []string) {
 	return warnings
 }
 
-// isCreatedAtStart reports whether one of the items creates dir at each start.
 func isCreatedAtStart(dir string, items []tmpfiles.Item) bool {
 	return slices.ContainsFunc(items, func(i tmpfiles.Item) bool {
 		return i.Path == dir && i.Kind == tmpfiles.Dir || strings.HasPrefix(i.Path, dir+"/")

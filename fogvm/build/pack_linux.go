@@ -42,10 +42,8 @@ type packer struct {
 	more    int      // the number of further skipped entries
 }
 
-// maxSkipped limits the warnings in a reply.
 const maxSkipped = 20
 
-// A packEntry is one entry of the layer.
 type packEntry struct {
 	rel      string
 	src      string // the path of its content
@@ -368,8 +366,7 @@ func openFile(name string) (*os.File, error) {
 	return os.OpenFile(name, os.O_RDONLY|unix.O_NOFOLLOW|unix.O_NONBLOCK, 0)
 }
 
-// entryTime keeps old times, such as those of packages' files. Files that this step made get one
-// fixed time.
+// entryTime keeps old times, as of packages' files. The step's own files get one fixed time.
 func (p *packer) entryTime(st *unix.Stat_t) time.Time {
 	t := st.Mtim.Sec
 	if t > Epoch || t >= p.started || t < 0 {

@@ -35,7 +35,6 @@ func (b *builder) writePack(ctx context.Context) (*Result, error) {
 
 const systemdPath = "/usr/lib/systemd/systemd"
 
-// checkInit checks that the pack contains the init system that the Formfile asks for.
 func (b *builder) checkInit() error {
 	if b.File.Init != formfile.Systemd {
 		return nil

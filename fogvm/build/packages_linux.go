@@ -9,7 +9,6 @@ import (
 	"strings"
 )
 
-// aptFails is the exit code of a failed apt-get.
 const aptFails = 100
 
 // findPackages reports the packages that do not exist. apt-get would treat an unknown name as a
@@ -37,8 +36,7 @@ func findPackages(r *runRequest, rep *reply) (err error) {
 	return nil
 }
 
-// missingPackages returns the indexes of the packages that are not in names, which has one per
-// line.
+// missingPackages returns the indexes of the packages that are not among the lines of names.
 func missingPackages(packages []string, names io.Reader) ([]int, error) {
 	known := map[string]bool{}
 	for _, p := range packages {

@@ -24,7 +24,6 @@ import (
 // cacheVersion changes whenever the same step may give another layer.
 const cacheVersion = "formation/step/2"
 
-// A plannedStep is a step that needs execution.
 type plannedStep struct {
 	step formfile.Step
 	set  *copySet // of a COPY, once resolved
@@ -101,7 +100,6 @@ var stepEnv = []string{
 	"SOURCE_DATE_EPOCH=" + strconv.Itoa(Epoch),
 }
 
-// newRunRequest returns the sandbox's request for INSTALL, RUN or the final WORKDIR.
 func (s *plannedStep) newRunRequest() *runRequest {
 	r := &runRequest{Dir: "/", Mkdirs: s.dirs, Users: s.users, Borrow: s.borrows, Folders: s.folders, User: s.runsAs(), Groups: s.groups}
 	var own []string
@@ -232,8 +230,7 @@ func (k *keyHash) addList(parts []string) {
 // hexSum returns 128 bits. That is short in paths, and a private cache need only resist accidents.
 func (k *keyHash) hexSum() string { return hex.EncodeToString(k.h.Sum(nil)[:16]) }
 
-// writeTar writes the files of a COPY as a tar stream. It fails if a file has changed since it was
-// hashed.
+// writeTar streams the files of a COPY. It fails if a file has changed since it was hashed.
 func (c *buildContext) writeTar(w io.Writer, set *copySet) error {
 	tw := tar.NewWriter(w)
 	for i := range set.entries {

@@ -89,7 +89,6 @@ func (t *tailBuffer) String() string {
 	return strings.ToValidUTF8(string(b), "\ufffd")
 }
 
-// firstLine shortens s for a header.
 func firstLine(s string) string {
 	s, _, _ = strings.Cut(s, "\n")
 	s = strings.Join(strings.Fields(s), " ")

@@ -11,7 +11,6 @@ import (
 	"github.com/formthefog/formation/store/formfile"
 )
 
-// mountsNode converts the mounts of a Formfile's step to a plan node.
 func mountsNode(step formfile.Step) *buildplan.Node {
 	run := &buildplan.Run{}
 	for _, m := range step.Mounts {
@@ -111,7 +110,6 @@ func (s *sources) makeCache(ctx context.Context, m buildplan.Mount, first *tree)
 	return dir, s.applyActions(ctx, req, []buildplan.Action{action}, []*tree{first})
 }
 
-// releaseCache records how large a cache has grown, and unlocks it.
 func (s *sources) releaseCache(ctx context.Context, cache *cachedStep, lock *os.File) (err error) {
 	defer closeWith(lock.Close, &err)
 	if ctx.Err() != nil {

@@ -37,8 +37,7 @@ func SandboxMain() {
 
 // helperMain handles one request and replies on fd 4. It exits with 0 if it has sent a reply.
 func helperMain() int {
-	// Capabilities, keyring and no_new_privs are per thread, and commands inherit them from this
-	// one.
+	// Capabilities, keyring and no_new_privs are per thread; commands inherit them from this one.
 	runtime.LockOSThread()
 	// Commands in the sandbox must not inherit this process's files.
 	if err := unix.CloseRange(3, math.MaxUint32, unix.CLOSE_RANGE_CLOEXEC); err != nil {
@@ -70,8 +69,7 @@ func helperMain() int {
 }
 
 func serveRequest(req *request) (reply, error) {
-	// Fix the umask, and keep core dumps and sandboxed commands from reading this privileged
-	// process.
+	// Fix the umask, and forbid core dumps and any inspection of this process by commands.
 	unix.Umask(0o022)
 	if err := unix.Prctl(unix.PR_SET_DUMPABLE, 0, 0, 0, 0); err != nil {
 		return reply{}, fmt.Errorf("%w: %w", errHost, err)
@@ -211,7 +209,6 @@ func brokerMain() int {
 	return 0
 }
 
-// replyForHelper sends the reply for a helper that cannot start on this host.
 func replyForHelper(err error) int {
 	if eerr := json.NewEncoder(os.NewFile(4, "reply")).Encode(reply{Kind: kindHost, Error: err.Error()}); eerr != nil {
 		fmt.Fprintln(os.Stderr, "sandbox:", errors.Join(err, eerr))
@@ -240,8 +237,7 @@ func helperCommand(ctx context.Context, network, privileged bool) *exec.Cmd {
 	return cmd
 }
 
-// runLocked runs cmd from one OS thread. The parent-death signal follows that thread, not the
-// process.
+// runLocked stays on one OS thread, because the parent-death signal follows the thread.
 func runLocked(cmd *exec.Cmd) error {
 	runtime.LockOSThread()
 	defer runtime.UnlockOSThread()
@@ -375,7 +371,6 @@ func runOne(argv, env []string, dir string, stdout *os.File, who *syscall.Creden
 	}
 }
 
-// killRest kills the processes that the commands left in the background.
 func killRest() error {
 	if err := unix.Kill(-1, unix.SIGKILL); errors.Is(err, unix.ESRCH) {
 		return nil

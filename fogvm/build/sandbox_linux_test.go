@@ -44,8 +44,7 @@ func hostState(t *testing.T, cache string) string {
 	return s
 }
 
-// checkClean waits for what the kernel frees in the background (loop devices),
-// then compares.
+// checkClean compares the host's state, and waits for the kernel to free the loop devices.
 func checkClean(t *testing.T, before, cache, image, marker string) {
 	t.Helper()
 	if after := hostState(t, cache); after != before {
@@ -132,13 +131,9 @@ func TestOnlyFoldersOfDeadBuildsAreRemoved(t *testing.T) {
 	p := newProject(t, map[string]string{"Formfile": "NAME a\nNOCOPY\n"})
 	tmp := filepath.Join(p.opts.CacheDir, "tmp")
 	for _, d := range []string{"dead/x", "alive/x"} {
-		if err := os.MkdirAll(filepath.Join(tmp, d), 0o700); err != nil {
-			t.Fatal(err)
-		}
+		must(t, os.MkdirAll(filepath.Join(tmp, d), 0o700))
 	}
-	if err := os.WriteFile(filepath.Join(tmp, "dead.lock"), nil, 0o600); err != nil {
-		t.Fatal(err)
-	}
+	must(t, os.WriteFile(filepath.Join(tmp, "dead.lock"), nil, 0o600))
 	lock, err := tryLock(filepath.Join(tmp, "alive.lock"))
 	if err != nil {
 		t.Fatal(err)
@@ -162,9 +157,7 @@ func TestOnlyFoldersOfDeadBuildsAreRemoved(t *testing.T) {
 func TestSandbox(t *testing.T) {
 	t.Setenv("http_proxy", "http://proxy.test:3128")
 	secret := filepath.Join(t.TempDir(), "host-secret")
-	if err := os.WriteFile(secret, []byte("x"), 0o644); err != nil {
-		t.Fatal(err)
-	}
+	must(t, os.WriteFile(secret, []byte("x"), 0o644))
 	p := newProject(t, nil)
 	checks := map[string]string{
 		"no host path is visible":         `test ! -e ` + secret + ` && test ! -e /work && test ! -e /.dockerenv`,

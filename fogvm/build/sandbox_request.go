@@ -50,13 +50,11 @@ type request struct {
 	Actions []actionRequest `json:"actions,omitempty"`
 }
 
-// An actionRequest is an action with the file system that it reads.
 type actionRequest struct {
 	buildplan.Action
 	Stack stack
 }
 
-// A mountRequest is a mount with its content.
 type mountRequest struct {
 	buildplan.Mount
 	Stack   stack  // of a bind
@@ -93,7 +91,6 @@ type runRequest struct {
 	NoNetwork bool           `json:"no_network"`
 }
 
-// A copyRequest describes where the files of the tar stream go.
 type copyRequest struct {
 	Dest      string   `json:"dest"`
 	DestIsDir bool     `json:"dest_is_dir"`
@@ -103,7 +100,6 @@ type copyRequest struct {
 	Users     accounts `json:"users"` // the accounts that the guest will create
 }
 
-// A packRequest lists the diffs that become one layer.
 type packRequest struct {
 	Uppers  []string `json:"uppers"` // topmost first; more than one are merged
 	Clean   bool     `json:"clean"`  // remove the package managers' leftovers from the only upper
@@ -114,7 +110,6 @@ type packRequest struct {
 	Docker  bool     `json:"docker"`  // of a Dockerfile: /tmp and /run belong to the layer
 }
 
-// A reply is a helper's answer.
 type reply struct {
 	Error    string    `json:"error,omitempty"`
 	Kind     string    `json:"kind,omitempty"`    // of the error: kindContext, kindHost

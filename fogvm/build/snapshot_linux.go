@@ -60,7 +60,6 @@ func openDockerContext(dir, dockerfile string) (*buildContext, error) {
 // relativeSource is a path of the context without its leading slash; "" is the whole context.
 func relativeSource(source string) string { return path.Clean("/" + source)[1:] }
 
-// checkSource rejects a path that is missing from the context or excluded.
 func (c *buildContext) checkSource(source string) error {
 	name := relativeSource(source)
 	if name == "" {

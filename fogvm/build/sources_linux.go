@@ -154,7 +154,6 @@ func (s *sources) newFolder() (string, error) {
 	return filepath.Join(dir, "fs", "upper"), err
 }
 
-// openTree returns the stack that a helper mounts to see the tree.
 func (s *sources) openTree(ctx context.Context, t *tree) (st stack, err error) {
 	dir, err := s.ws.stepDir()
 	if err != nil {

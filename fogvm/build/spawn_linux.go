@@ -46,8 +46,7 @@ type spawner struct {
 type idRange struct{ start, count int }
 
 func newSpawner() (*spawner, error) {
-	// This process may have inherited descriptors. An open directory of the host would be a way out
-	// of the sandbox.
+	// An inherited descriptor of a host directory would be a way out of the sandbox.
 	if err := unix.CloseRange(3, math.MaxUint32, unix.CLOSE_RANGE_CLOEXEC); err != nil {
 		return nil, fmt.Errorf("%w: mark inherited files: %w", ErrUnsupported, err)
 	}
@@ -135,14 +134,14 @@ func (s *spawner) runHelper(ctx context.Context, c helperCall) (reply, error) {
 	if err != nil {
 		return reply{}, err
 	}
-	said := &tailBuffer{}
+	stderr := &tailBuffer{}
 	cmd.ExtraFiles = append([]*os.File{reqR, repW}, cmd.ExtraFiles...)
 	if c.stdin != nil {
 		cmd.Stdin = c.stdin
 	}
 	cmd.Stdout, cmd.Stderr = c.stdout, c.stderr
 	if c.stderr == nil {
-		cmd.Stderr = said
+		cmd.Stderr = stderr
 	}
 	cmd.WaitDelay = killDelay
 	if err := cmd.Start(); err != nil {
@@ -167,7 +166,7 @@ func (s *spawner) runHelper(ctx context.Context, c helperCall) (reply, error) {
 		return reply{}, ctx.Err()
 	}
 	if decodeErr != nil || waitErr != nil {
-		return reply{}, fmt.Errorf("the sandbox died: %w: %s", errors.Join(waitErr, decodeErr), lastLine([]byte(said.String())))
+		return reply{}, fmt.Errorf("the sandbox died: %w: %s", errors.Join(waitErr, decodeErr), lastLine([]byte(stderr.String())))
 	}
 	return rep, s.replyError(rep)
 }
@@ -198,7 +197,6 @@ func (s *spawner) replyError(rep reply) error {
 // a user namespace, as on Ubuntu 24.04.
 const apparmorSwitch = "/proc/sys/kernel/apparmor_restrict_unprivileged_userns"
 
-// usernsRemedy returns advice for a host that restricts user namespaces.
 func usernsRemedy(file string) string {
 	if b, err := os.ReadFile(file); err == nil && strings.TrimSpace(string(b)) == "1" {
 		return "AppArmor restricts user namespaces here (kernel.apparmor_restrict_unprivileged_userns); " +

@@ -10,8 +10,7 @@ import (
 	"github.com/formthefog/formation/internal/squashfs"
 )
 
-// writeSquashfs converts the tar stream from write to a layer. Files newer than latest get that
-// time; 0 means Epoch.
+// writeSquashfs makes a layer of write's tar stream. It caps file times at latest; 0: Epoch.
 func writeSquashfs(image string, latest int64, write func(io.Writer) error) error {
 	f, err := os.OpenFile(image, os.O_RDWR|os.O_CREATE|os.O_TRUNC, 0o644)
 	if err != nil {

@@ -15,13 +15,12 @@ import (
 	"github.com/formthefog/formation/store/formfile"
 )
 
-// executeStep runs one step and caches its result.
 func (b *builder) executeStep(ctx context.Context, s *plannedStep, info StepInfo, key string) (*cachedStep, error) {
 	dir, err := b.ws.stepDir()
 	if err != nil {
 		return nil, err
 	}
-	started, told := time.Now().Unix(), len(b.warnings)
+	started, oldWarnings := time.Now().Unix(), len(b.warnings)
 	if s.step.Op == formfile.OpCopy {
 		err = b.copyFiles(ctx, s, info, dir)
 	} else {
@@ -43,14 +42,13 @@ func (b *builder) executeStep(ctx context.Context, s *plannedStep, info StepInfo
 	if err != nil {
 		return nil, b.addPosition(s, info, err)
 	}
-	c.Text, c.Warnings, c.Borrowed = s.step.Text, slices.Clone(b.warnings[told:]), s.borrows
+	c.Text, c.Warnings, c.Borrowed = s.step.Text, slices.Clone(b.warnings[oldWarnings:]), s.borrows
 	if err := b.ws.commitStep(ctx, dir, key, c); err != nil {
 		return nil, fmt.Errorf("cache step %d: %w", info.Index, err)
 	}
 	return c, nil
 }
 
-// copyFiles streams a COPY into the image.
 func (b *builder) copyFiles(ctx context.Context, s *plannedStep, info StepInfo, dir string) (err error) {
 	r, wr, err := os.Pipe()
 	if err != nil {

@@ -27,8 +27,7 @@ import (
 // TestMain lets the test binary be its own sandbox, as every user of Build must.
 func TestMain(m *testing.M) {
 	SandboxMain()
-	// The race detector makes a process linger for a second at its end, and
-	// these tests start hundreds.
+	// The race detector delays each exit by a second, and these tests start hundreds of processes.
 	if err := os.Setenv("GORACE", "atexit_sleep_ms=0"); err != nil {
 		panic(err)
 	}
@@ -42,8 +41,7 @@ func TestMain(m *testing.M) {
 	os.Exit(code)
 }
 
-// fakeStore keeps images as files and packs in memory. Like the real store, it names them by
-// content.
+// fakeStore keeps images as files and packs in memory, named by content as in the real store.
 type fakeStore struct {
 	dir   string
 	base  store.Base
@@ -441,3 +439,11 @@ func roots(es []store.Entry) []string {
 }
 
 func sameLayers(a, b *Result) bool { return slices.Equal(roots(a.Layers), roots(b.Layers)) }
+
+// must ends the test if a step of its set-up has failed.
+func must(t testing.TB, err error) {
+	t.Helper()
+	if err != nil {
+		t.Fatal(err)
+	}
+}

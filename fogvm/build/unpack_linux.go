@@ -20,8 +20,7 @@ type unpacker struct {
 	homes homes
 }
 
-// homes maps the home directories of the Formfile's users to the accounts that own new files in
-// them.
+// homes maps the home directories of the Formfile's users to the owners of new files there.
 type homes map[string]account
 
 func homesOf(users accounts) homes {
@@ -32,8 +31,7 @@ func homesOf(users accounts) homes {
 	return h
 }
 
-// ownerOf returns the owner for a path. Outside all homes that is the entry for "/", by default
-// root.
+// ownerOf returns the owner for a path. Outside all homes that is h["/"], by default root.
 func (h homes) ownerOf(name string) account {
 	for ; name != "/" && name != "."; name = path.Dir(name) {
 		if a, ok := h[name]; ok {
@@ -176,7 +174,6 @@ func (u *unpacker) createDir(name string, perm fs.FileMode) error {
 	return unix.Chmod(name, mode)
 }
 
-// mkdirAllOwned creates a directory and its missing parents, with owners from h.
 func mkdirAllOwned(name string, h homes) error {
 	if name == "/" {
 		return nil

@@ -69,10 +69,10 @@ func TestStepsRunAsUser(t *testing.T) {
 // The error has the word's position, and explains how to create the account.
 func TestUserWithoutAccount(t *testing.T) {
 	for lines, want := range map[string]string{
-		"USER app\nRUN true":          "Formfile:3:6: USER app: neither the image nor a USER of the Formfile has the name app; INSTALL its package or RUN useradd --system app before this USER, or write USER username:app for one to log in with",
+		"USER app\nRUN true":          "Formfile:3:6: USER app: neither the image nor a USER of the Formfile has the name app; INSTALL its package or RUN useradd --system app before this USER, or write USER username:app for a login account",
 		"USER app\nRUN useradd app":   "Formfile:3:6: USER app: neither the image nor a USER of the Formfile has the name app; line 4 seems to create it (RUN useradd app): move this USER below that line",
 		"RUN true\nUSER app":          "Formfile:4:6: USER app: ",
-		"USER www-data:web\nRUN true": "Formfile:3:6: USER www-data:web: neither the image nor a USER of the Formfile has the group web; RUN groupadd --system web before this USER makes it",
+		"USER www-data:web\nRUN true": "Formfile:3:6: USER www-data:web: neither the image nor a USER of the Formfile has the group web; to create it, write RUN groupadd --system web before this USER",
 		"RUN echo b:x:7:7::/:/bin/sh >/etc/passwd\nUSER root\nUSER www-data\nRUN true": "Formfile:5:6: USER www-data: ",
 	} {
 		_, err := newProject(t, map[string]string{"Formfile": "NAME a\nNOCOPY\n" + lines + "\n"}).build()

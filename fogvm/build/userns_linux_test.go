@@ -21,8 +21,7 @@ INSTALL pkg
 RUN rm /etc/removeme && rm -r /opt/old && mkdir -m 2775 /opt/old && chown 33:50 /opt/old && ln /srv/f /srv/g
 `
 
-// A build without root gives the same bytes as one with root. As root, the test restarts itself as
-// nobody.
+// A build gives the same bytes with and without root. As root, the test reruns as nobody.
 func TestUserNamespace(t *testing.T) {
 	p := newProject(t, map[string]string{"Formfile": usernsFormfile, "f": "f"})
 	mine := strings.Join(roots(p.mustBuild().Layers), " ")
@@ -37,8 +36,7 @@ func TestUserNamespace(t *testing.T) {
 	}
 }
 
-// Ubuntu 24.04's AppArmor allows a user namespace, but nothing inside it. The build explains the
-// remedy.
+// Ubuntu 24.04's AppArmor allows a user namespace but nothing in it. The error has the remedy.
 func TestRestrictedUserNamespace(t *testing.T) {
 	if os.Geteuid() != 0 {
 		p := newProject(t, map[string]string{"Formfile": usernsFormfile, "f": "f"})
@@ -59,9 +57,7 @@ func TestRestrictedUserNamespace(t *testing.T) {
 func TestUsernsRemedyNamesAppArmor(t *testing.T) {
 	file := filepath.Join(t.TempDir(), "switch")
 	for text, named := range map[string]bool{"1\n": true, "0\n": false} {
-		if err := os.WriteFile(file, []byte(text), 0o600); err != nil {
-			t.Fatal(err)
-		}
+		must(t, os.WriteFile(file, []byte(text), 0o600))
 		if got := usernsRemedy(file); strings.Contains(got, "install the profile") != named {
 			t.Errorf("%q: %s", text, got)
 		}
@@ -91,9 +87,7 @@ func asNobody(t *testing.T, test string, wrap ...string) string {
 		t.Fatal(err)
 	}
 	for name, content := range map[string][]byte{"test": self, "subid": []byte("nobody:300000:65536\n")} {
-		if err := os.WriteFile(filepath.Join(dir, name), content, 0o755); err != nil {
-			t.Fatal(err)
-		}
+		must(t, os.WriteFile(filepath.Join(dir, name), content, 0o755))
 	}
 	script := `mount --bind "$0/subid" /etc/subuid && mount --bind "$0/subid" /etc/subgid &&
 		chown nobody "$0" && cd "$0" && exec env HOME="$0" TMPDIR="$0" "$@"`

@@ -20,7 +20,6 @@ import (
 // firstUID is Debian's first UID for people.
 const firstUID = 1000
 
-// accounts are the users and groups of an image.
 type accounts struct {
 	Users  map[string]account `json:"users"`
 	Groups map[string]int     `json:"groups"`
@@ -128,7 +127,6 @@ func (img accounts) resolveOwner(of, text string, add accounts) (uid, gid int, e
 	return 0, 0, &unknownOwner{of + text, group, true}
 }
 
-// unknownOwner is the error for an unknown name in --chown or USER.
 type unknownOwner struct {
 	of, name string
 	group    bool

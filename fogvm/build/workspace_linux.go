@@ -22,7 +22,7 @@ import (
 // A workspace is the cache directory and this build's temporary directory in
 // it:
 //
-//	tmp/ID, tmp/ID.lock      one build; whoever can lock it may remove it
+//	tmp/ID, tmp/ID.lock      one build; stale if it is not locked
 //	steps/KEY                locked, shared, by each build that has it in its stack
 //	steps/KEY/meta.json      what a step gave
 //	steps/KEY/upper          its difference, as the steps after it see it
@@ -316,8 +316,7 @@ func (w *workspace) commitStep(ctx context.Context, dir, key string, c *cachedSt
 	return nil
 }
 
-// withdrawStep moves a step out of the cache, to the path to. It returns errLocked if the step is
-// in use.
+// withdrawStep moves a step out of the cache. It returns errLocked if the step is in use.
 func (w *workspace) withdrawStep(step, to string) error {
 	lock, err := lockStep(step, unix.LOCK_EX)
 	if errors.Is(err, fs.ErrNotExist) {

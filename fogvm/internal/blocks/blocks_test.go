@@ -142,8 +142,7 @@ func imageOf(disk []byte, has func(i int64) bool) []byte {
 	return out
 }
 
-// A disk changes and grows. Each step's files reproduce its disk, for every import method and after
-// merges.
+// Each step's files reproduce a changing, growing disk, with every import method and after merges.
 func TestDisksOfEarlierSteps(t *testing.T) {
 	hows := []string{"the whole disk", "an image of all", "an image of the changes"}
 	for seed := range uint64(6) {

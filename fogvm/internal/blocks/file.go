@@ -165,7 +165,6 @@ func copyRange(to *os.File, toAt int64, from *os.File, fromAt, n int64) error {
 	return nil
 }
 
-// punchHole makes part of a file read as zeros.
 func punchHole(f *os.File, at, n int64) error {
 	err := unix.Fallocate(int(f.Fd()), unix.FALLOC_FL_PUNCH_HOLE|unix.FALLOC_FL_KEEP_SIZE, at, n)
 	if errors.Is(err, unix.EOPNOTSUPP) {

@@ -59,10 +59,8 @@ func openImage(r io.ReaderAt, size int64) (*qcow2Image, error) {
 	return m, nil
 }
 
-// zeroBlock is the offset reported for a block of zeros.
 const zeroBlock = -1
 
-// findBlock returns the offset of a block, and whether the image contains it.
 func (m *qcow2Image) findBlock(i int64) (at int64, there bool, err error) {
 	table := int64(m.tables[i/perTable])
 	if table == 0 {
@@ -99,8 +97,7 @@ func TakeImage(ctx context.Context, path string, from *os.File, size int64, whol
 	})
 }
 
-// TakeDisk creates a File of the blocks in which a disk differs from below. The disk must not be in
-// use.
+// TakeDisk creates a File of the blocks in which an idle disk differs from below.
 func TakeDisk(ctx context.Context, path string, from *os.File, below Stack) error {
 	info, err := from.Stat()
 	if err != nil {
@@ -132,8 +129,7 @@ func createAndFill(path string, size int64, fill func(*File) error) error {
 	return nil
 }
 
-// importBlocks copies blocks into b. place returns each block's offset in from, and whether from
-// has it.
+// importBlocks copies blocks into b. place returns a block's offset in from, if it is there.
 func (b *File) importBlocks(ctx context.Context, from *os.File, place func(int64) (at int64, there bool, err error), whole bool, below Stack, taken func(at int64) error) error {
 	old, now := make([]byte, Size), make([]byte, Size)
 	for i := range blockCount(b.size) {
