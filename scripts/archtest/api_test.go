@@ -1,0 +1,184 @@
+package archtest
+
+import (
+	"bytes"
+	"compress/gzip"
+	"flag"
+	"go/ast"
+	"go/parser"
+	"go/token"
+	"go/types"
+	"os"
+	"path/filepath"
+	"regexp"
+	"slices"
+	"strings"
+	"testing"
+
+	"golang.org/x/exp/apidiff"
+	"golang.org/x/tools/go/gcexportdata"
+	gopackages "golang.org/x/tools/go/packages"
+)
+
+// Each testdata/COMMIT.api.gz has the exported names of one release, as Go export data. To add one:
+//
+//	go test ./scripts/archtest -run TestReleasedNames -args -release /path/to/checkout/COMMIT
+var release = flag.String("release", "", "record the exported names of the checkout in this folder")
+
+func TestReleasedNamesStillWork(t *testing.T) {
+	if *release != "" {
+		recordRelease(t, *release)
+	}
+	files, err := filepath.Glob("testdata/*.api.gz")
+	if err != nil || len(files) == 0 {
+		t.Fatalf("no release is recorded in testdata (%v)", err)
+	}
+	current := loadPublicPackages(t, "../..")
+	for _, file := range files {
+		for _, change := range breakingChanges(readRelease(t, file), current) {
+			t.Errorf("breaks %s: %s; keep the old name in the package's deprecated.go", file, change)
+		}
+	}
+}
+
+func TestBreakingChangesAreFound(t *testing.T) {
+	const released = "type View struct{ N int }; func (View) Rank() int; func Open(View); const Max = 1"
+	for name, c := range map[string]struct{ inner, outer, want string }{
+		"unchanged":        {"", released, ""},
+		"removed function": {"", strings.Replace(released, "Open", "Load", 1), "Open: removed"},
+		"changed constant": {"", strings.Replace(released, "1", "2", 1), "Max: value changed"},
+		"renamed with alias": {"", "type State struct{ N int }; type View = State; func (State) Rank() int;" +
+			"func Open(State); const Max = 1", ""},
+		"moved with alias":       {released, "type View = inner.View; func Open(View); const Max = 1", ""},
+		"moved, and method lost": {"type View struct{ N int }", "type View = inner.View; func Open(View); const Max = 1", "View.Rank: removed"},
+		"moved, and other type":  {released, "type View = inner.View; func Open(*View); const Max = 1", "Open: changed"},
+	} {
+		inner := compileSource(t, "p/inner", "package inner;"+c.inner, nil)
+		if c.inner != "" {
+			c.outer = `import "p/inner";` + c.outer
+		}
+		before, after := compileSource(t, "p", "package p;"+released, nil), compileSource(t, "p", "package p;"+c.outer, inner)
+		got := strings.Join(breakingChanges([]*types.Package{before}, []*types.Package{after}), "\n")
+		if (got == "") != (c.want == "") || !strings.Contains(got, c.want) {
+			t.Errorf("%s: got %q, want %q", name, got, c.want)
+		}
+	}
+}
+
+var (
+	qualifier   = regexp.MustCompile(`[\w./-]+\.`)
+	identifier  = regexp.MustCompile(`\w+`)
+	typeChange  = regexp.MustCompile(`: changed from (.*) to (.*)`)
+	nameRemoved = regexp.MustCompile(`^\w+: removed$`)
+)
+
+// breakingChanges returns what apidiff finds incompatible. apidiff does not follow an alias into
+// another package, so this function does: it compares the released package with that package too,
+// and it accepts a changed type if only aliases lie between the two spellings.
+func breakingChanges(released, current []*types.Package) (found []string) {
+	renamed := map[string]string{}
+	homes := map[string][]*types.Package{} // for each package: itself, and those that its aliases lead to
+	for _, p := range current {
+		homes[p.Path()] = []*types.Package{p}
+		for _, name := range p.Scope().Names() {
+			alias, ok := p.Scope().Lookup(name).(*types.TypeName)
+			if !ok || !alias.IsAlias() || !alias.Exported() {
+				continue
+			}
+			if target, ok := types.Unalias(alias.Type()).(*types.Named); ok {
+				renamed[name] = target.Obj().Name()
+				if home := target.Obj().Pkg(); strings.HasPrefix(home.Path(), p.Path()+"/") && !slices.Contains(homes[p.Path()], home) {
+					homes[p.Path()] = append(homes[p.Path()], home)
+				}
+			}
+		}
+	}
+	resolve := func(typ string) string {
+		return identifier.ReplaceAllStringFunc(qualifier.ReplaceAllString(typ, ""), func(name string) string {
+			if target, ok := renamed[name]; ok {
+				return target
+			}
+			return name
+		})
+	}
+	for _, old := range released {
+		if homes[old.Path()] == nil {
+			found = append(found, old.Path()+": removed")
+		}
+		for i, home := range homes[old.Path()] {
+			for _, c := range apidiff.Changes(old, home).Changes {
+				m := typeChange.FindStringSubmatch(c.Message)
+				if !c.Compatible && (m == nil || resolve(m[1]) != resolve(m[2])) && (i == 0 || !nameRemoved.MatchString(c.Message)) {
+					found = append(found, old.Path()+": "+c.Message)
+				}
+			}
+		}
+	}
+	return found
+}
+
+// loadPublicPackages returns the packages of a checkout that another module can import.
+func loadPublicPackages(t *testing.T, dir string) (public []*types.Package) {
+	t.Helper()
+	mode := gopackages.NeedName | gopackages.NeedTypes
+	all, err := gopackages.Load(&gopackages.Config{Dir: dir, Mode: mode}, "./...")
+	if err != nil || gopackages.PrintErrors(all) > 0 {
+		t.Fatalf("%s does not compile (%v)", dir, err)
+	}
+	for _, p := range all {
+		if p.Name != "main" && !strings.Contains(p.PkgPath+"/", "/internal/") {
+			public = append(public, p.Types)
+		}
+	}
+	return public
+}
+
+func recordRelease(t *testing.T, dir string) {
+	var b bytes.Buffer
+	z := gzip.NewWriter(&b)
+	if err := gcexportdata.WriteBundle(z, token.NewFileSet(), loadPublicPackages(t, dir)); err != nil {
+		t.Fatal(err)
+	}
+	if err := z.Close(); err != nil {
+		t.Fatal(err)
+	}
+	if err := os.WriteFile("testdata/"+filepath.Base(dir)+".api.gz", b.Bytes(), 0o644); err != nil {
+		t.Fatal(err)
+	}
+}
+
+func readRelease(t *testing.T, file string) []*types.Package {
+	b, err := os.ReadFile(file)
+	if err != nil {
+		t.Fatal(err)
+	}
+	z, err := gzip.NewReader(bytes.NewReader(b))
+	if err != nil {
+		t.Fatal(err)
+	}
+	released, err := gcexportdata.ReadBundle(z, token.NewFileSet(), map[string]*types.Package{})
+	if err != nil {
+		t.Fatal(err)
+	}
+	return released
+}
+
+// onePackage is an importer that knows a single package.
+type onePackage struct{ *types.Package }
+
+func (p onePackage) Import(string) (*types.Package, error) { return p.Package, nil }
+
+func compileSource(t *testing.T, path, source string, imported *types.Package) *types.Package {
+	t.Helper()
+	fset := token.NewFileSet()
+	f, err := parser.ParseFile(fset, "p.go", source, 0)
+	if err != nil {
+		t.Fatal(err)
+	}
+	conf := types.Config{Importer: onePackage{imported}, IgnoreFuncBodies: true}
+	p, err := conf.Check(path, fset, []*ast.File{f}, nil)
+	if err != nil {
+		t.Fatal(err)
+	}
+	return p
+}
