@@ -23,8 +23,7 @@ type Settings struct {
 	Volumes []Volume `json:"volumes,omitempty" cbor:"volumes,omitempty"`
 	// StopSignal asks the entrypoint to exit, in the form of SignalName. Empty: SIGTERM.
 	StopSignal string `json:"stop_signal,omitempty" cbor:"stop_signal,omitempty"`
-	// StartPeriod is the number of seconds after a start in which failed health checks do not
-	// count.
+	// StartPeriod is the time after a start, in seconds, in which failed health checks do not count.
 	StartPeriod int `json:"start_period_s,omitempty" cbor:"start_period_s,omitempty"`
 	// Image is the display name of the container image or Dockerfile that the pack was made from.
 	// If it is set, the pack's layers are the entire root file system. The base then supplies only
@@ -80,7 +79,7 @@ func (s Settings) Pairs() [][2]string {
 	for i := range out {
 		out[i][0], _, _ = strings.Cut(v.Type().Field(i).Tag.Get("json"), ",")
 		if f := v.Field(i); !f.IsZero() {
-			out[i][1] = fmt.Sprint(f.Interface())
+			out[i][1] = fmt.Sprint(reflect.Indirect(f).Interface())
 		}
 	}
 	return out
