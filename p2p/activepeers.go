@@ -52,8 +52,7 @@ func (u *activePeers) removeStream(p peer.ID) {
 	}
 }
 
-// protectsPeer reports whether pid belongs to Open, Handle or the bulk stream, and is not in
-// Background.
+// protectsPeer reports whether pid is a protocol of Open, Handle or Bulk, and not in Background.
 func (c *Config) protectsPeer(pid protocol.ID) bool {
 	name, ours := strings.CutPrefix(string(pid), "/formd/")
 	if !ours {

@@ -13,8 +13,7 @@ import (
 	manet "github.com/multiformats/go-multiaddr/net"
 )
 
-// ipPort returns the IP and port of a TCP or QUIC listen address. ok is false for any other
-// address.
+// ipPort returns the IP and port of a TCP or QUIC listen address. ok is false for other kinds.
 func ipPort(a ma.Multiaddr) (ip netip.Addr, port int, ok bool) {
 	if len(a) != 2 && len(a) != 3 {
 		return ip, 0, false
@@ -105,8 +104,7 @@ func closeListeners(h host.Host) {
 	}
 }
 
-// widestFirst returns up to MaxAddrs distinct addresses in a stable order, the most widely
-// reachable first.
+// widestFirst returns up to MaxAddrs distinct addresses in a stable order, sorted by reachRank.
 func widestFirst(addrs []ma.Multiaddr) []ma.Multiaddr {
 	out := slices.DeleteFunc(slices.Clone(addrs), func(a ma.Multiaddr) bool {
 		return len(a) == 0 || a[0].Protocol().Code == ma.P_CIRCUIT // a circuit address without a relay
@@ -118,8 +116,7 @@ func widestFirst(addrs []ma.Multiaddr) []ma.Multiaddr {
 	return out[:min(len(out), MaxAddrs)]
 }
 
-// reachRank is 0 for a public address, 1 for relayed, 2 for LAN, 3 for link-local and 4 for
-// loopback.
+// reachRank is 0 for public, 1 for relayed, 2 for LAN, 3 for link-local and 4 for loopback.
 func reachRank(a ma.Multiaddr) int {
 	switch {
 	case manet.IsIPLoopback(a):

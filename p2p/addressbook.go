@@ -11,8 +11,7 @@ import (
 )
 
 const (
-	// wantPeers is the target number of connected peers. A swarm up to that size is fully
-	// connected.
+	// wantPeers is the target number of connected peers. A swarm up to that size is a full mesh.
 	wantPeers = 16
 	// maxBook limits the remembered peers, and maxAddrs the addresses of each.
 	maxBook  = 256
@@ -79,8 +78,7 @@ func (b *addressBook) addPeer(pi peer.AddrInfo) *bookEntry {
 	return e
 }
 
-// mergeAddrs puts new addresses first, keeps at most maxAddrs, and reports whether the list
-// changed.
+// mergeAddrs puts new addresses first and keeps at most maxAddrs. It reports any change.
 func (e *bookEntry) mergeAddrs(addrs []ma.Multiaddr) bool {
 	if len(addrs) > maxAddrs {
 		addrs = addrs[:maxAddrs]
@@ -158,8 +156,7 @@ func (b *addressBook) updateAddrs(pi peer.AddrInfo) {
 	}
 }
 
-// markDisconnected schedules a redial almost at once, because the network may have failed rather
-// than the peer.
+// markDisconnected schedules a prompt redial, since the network may have failed and not the peer.
 func (b *addressBook) markDisconnected(p peer.ID, now time.Time) {
 	if e := b.entries[p]; e != nil && e.connected {
 		e.connected, e.seen, e.fails = false, now, 0

@@ -29,9 +29,7 @@ func rawHost(t *testing.T, opt libp2p.Option) host.Host {
 		opts = append(opts, opt)
 	}
 	h, err := libp2p.New(opts...)
-	if err != nil {
-		t.Fatal(err)
-	}
+	check(t, err)
 	t.Cleanup(func() {
 		if err := h.Close(); err != nil {
 			t.Errorf("close raw host: %v", err)
@@ -43,9 +41,7 @@ func rawHost(t *testing.T, opt libp2p.Option) host.Host {
 func info(t *testing.T, addr string) peer.AddrInfo {
 	t.Helper()
 	pi, err := peer.AddrInfoFromString(addr)
-	if err != nil {
-		t.Fatal(err)
-	}
+	check(t, err)
 	return *pi
 }
 
@@ -116,9 +112,7 @@ func TestStrangerCanUseNothing(t *testing.T) {
 		t.Fatal(err)
 	}
 	h := rawHost(t, nil)
-	if err := h.Connect(ctxT(t), info(t, tcpAddr(t, a))); err != nil {
-		t.Fatal(err)
-	}
+	check(t, h.Connect(ctxT(t), info(t, tcpAddr(t, a))))
 	if res := <-ping.Ping(ctxT(t), h, a.ID()); res.Error != nil {
 		t.Errorf("ping before admission: %v", res.Error)
 	}
@@ -134,9 +128,7 @@ func TestStrangerCanUseNothing(t *testing.T) {
 		}
 		tried++
 		if s, err := h.NewStream(ctxT(t), a.ID(), p); err == nil {
-			if err := s.SetDeadline(time.Now().Add(5 * time.Second)); err != nil {
-				t.Fatal(err)
-			}
+			check(t, s.SetDeadline(time.Now().Add(5*time.Second)))
 			s.Write([]byte{1, 0}) // may fail already: the stream is being reset
 			if n, err := s.Read(make([]byte, 1)); n > 0 || err == nil || errors.Is(err, io.EOF) {
 				t.Errorf("%s answered a stranger: %d bytes, %v", p, n, err)
@@ -148,28 +140,18 @@ func TestStrangerCanUseNothing(t *testing.T) {
 	}
 	// Gossip that a stranger publishes on the network's topic does not arrive.
 	ps, err := pubsub.NewGossipSub(ctxT(t), h, pubsub.WithMessageSignaturePolicy(pubsub.StrictNoSign), pubsub.WithNoAuthor())
-	if err != nil {
-		t.Fatal(err)
-	}
+	check(t, err)
 	topic, err := ps.Join("/formd/t/" + testNet)
-	if err != nil {
-		t.Fatal(err)
-	}
-	if err := topic.Publish(ctxT(t), []byte("forged")); err != nil {
-		t.Fatal(err)
-	}
+	check(t, err)
+	check(t, topic.Publish(ctxT(t), []byte("forged")))
 	// A hello that is invalid, too long or repeated does not admit the stranger.
 	for name, bad := range map[string][]byte{
 		"garbage": {9, 9, 9, 9}, "too long": {1, 0, 0xff, 0xff}, "wrong word": {1, 0, 0, 1, 'x'},
 	} {
 		h := rawHost(t, nil)
-		if err := h.Connect(ctxT(t), info(t, tcpAddr(t, a))); err != nil {
-			t.Fatal(err)
-		}
+		check(t, h.Connect(ctxT(t), info(t, tcpAddr(t, a))))
 		s, err := h.NewStream(ctxT(t), a.ID(), helloID(testNet))
-		if err != nil {
-			t.Fatal(err)
-		}
+		check(t, err)
 		if _, err := s.Write(bad); err != nil {
 			t.Fatal(err)
 		}
@@ -203,16 +185,10 @@ func TestWeHoldOurStreamsUntilThePeerAdmitsUs(t *testing.T) {
 	})
 	h.SetStreamHandler(protocolID("api/1", testNet), func(s network.Stream) { opened.Add(1); s.Close() })
 	h.SetStreamHandler("/meshsub/1.1.0", func(s network.Stream) { opened.Add(1); s.Close() })
-	if err := h.Connect(ctxT(t), info(t, tcpAddr(t, a))); err != nil {
-		t.Fatal(err)
-	}
+	check(t, h.Connect(ctxT(t), info(t, tcpAddr(t, a))))
 	s, err := h.NewStream(ctxT(t), a.ID(), helloID(testNet))
-	if err != nil {
-		t.Fatal(err)
-	}
-	if err := writeHello(s, []byte("sesame"), false); err != nil {
-		t.Fatal(err)
-	}
+	check(t, err)
+	check(t, writeHello(s, []byte("sesame"), false))
 	if _, refused, err := readVerdict(s); err != nil || refused {
 		t.Fatalf("good word refused: %v %v", refused, err)
 	}
@@ -239,9 +215,7 @@ func TestGoneComesOnceWithTheLastConnection(t *testing.T) {
 		defer ac.mu.Unlock()
 		return ac.inside[b.ID()] == 2
 	})
-	if err := c2.Close(); err != nil {
-		t.Fatal(err)
-	}
+	check(t, c2.Close())
 	eventually(t, "one connection left", func() bool { return len(a.inner.Network().ConnsToPeer(b.ID())) == 1 })
 	if ac.left(b.ID()) != 0 || len(a.Peers()) != 1 {
 		t.Error("Gone, or not a peer, with a connection left")
@@ -260,9 +234,7 @@ func TestGoneComesOnceWithTheLastConnection(t *testing.T) {
 func secondConn(t *testing.T, b *Node, pi peer.AddrInfo) io.Closer {
 	t.Helper()
 	c, err := b.inner.Network().(*swarm.Swarm).TransportForDialing(pi.Addrs[0]).Dial(ctxT(t), pi.Addrs[0], pi.ID)
-	if err != nil {
-		t.Fatal(err)
-	}
+	check(t, err)
 	mux := msmux.NewMultistreamMuxer[protocol.ID]()
 	mux.AddHandler(helloID(testNet), func(_ protocol.ID, s io.ReadWriteCloser) error {
 		defer s.Close()
@@ -285,15 +257,9 @@ func secondConn(t *testing.T, b *Node, pi peer.AddrInfo) io.Closer {
 		}
 	}()
 	s, err := c.OpenStream(ctxT(t))
-	if err != nil {
-		t.Fatal(err)
-	}
-	if err := msmux.SelectProtoOrFail(helloID(testNet), io.ReadWriteCloser(s)); err != nil {
-		t.Fatal(err)
-	}
-	if err := writeHello(s, []byte("sesame"), false); err != nil {
-		t.Fatal(err)
-	}
+	check(t, err)
+	check(t, msmux.SelectProtoOrFail(helloID(testNet), io.ReadWriteCloser(s)))
+	check(t, writeHello(s, []byte("sesame"), false))
 	if _, refused, err := readVerdict(s); err != nil || refused {
 		t.Fatalf("second connection refused: %v %v", refused, err)
 	}

@@ -57,9 +57,7 @@ func TestLostPeersDoNotStopDialling(t *testing.T) {
 func peerOf(t *testing.T) peer.ID {
 	t.Helper()
 	id, err := peer.IDFromPublicKey(pubOf(t, newKey(t)))
-	if err != nil {
-		t.Fatal(err)
-	}
+	check(t, err)
 	return id
 }
 

@@ -33,9 +33,7 @@ func (s oneLeaf) Leaves(_ context.Context, _ cid.Cid, _, _ int, send func([]byte
 func TestBlocksAreFoundAndExchanged(t *testing.T) {
 	b := blocks.NewBlock([]byte("a block of a pack"))
 	full := newBlocks()
-	if err := full.Put(ctxT(t), b); err != nil {
-		t.Fatal(err)
-	}
+	check(t, full.Put(ctxT(t), b))
 	a, _ := start(t, func(c *Config) { c.Blocks, c.Source = full, oneLeaf{data: b.RawData()} })
 	boot := func(c *Config) { c.Bootstrap, c.Blocks = []string{tcpAddr(t, a)}, newBlocks() }
 	hub, _ := start(t, boot)
@@ -50,17 +48,13 @@ func TestBlocksAreFoundAndExchanged(t *testing.T) {
 	})
 	eventually(t, "exchange runs", func() bool { return far.blocks.Running() && a.blocks.Running() })
 	s, err := far.Session(ctxT(t), []peer.ID{a.ID()})
-	if err != nil {
-		t.Fatal(err)
-	}
+	check(t, err)
 	got, err := s.GetBlock(ctxT(t), b.Cid())
 	if err != nil || !bytes.Equal(got.RawData(), b.RawData()) {
 		t.Fatalf("block by bitswap: %v", err)
 	}
 	bulk, err := far.Bulk(ctxT(t), a.ID())
-	if err != nil {
-		t.Fatal(err)
-	}
+	check(t, err)
 	defer bulk.Close()
 	maps, _, err := bulk.Have(ctxT(t), []cid.Cid{b.Cid()})
 	if err != nil || len(maps) != 1 || !bytes.Equal(maps[0], []byte{1}) {

@@ -38,8 +38,7 @@ const (
 var (
 	// ErrRefused means that one side did not admit the other. The error is a *RefusedError.
 	ErrRefused = errors.New("connection refused by membership check")
-	// ErrClientOnly means that the operation, such as gossip, is not available to a ClientOnly
-	// node.
+	// ErrClientOnly means that a ClientOnly node lacks the feature, such as gossip.
 	ErrClientOnly = errors.New("not available on a client-only node")
 	// ErrNotRunning means that Run has not started yet or has returned.
 	ErrNotRunning = errors.New("p2p node is not running")

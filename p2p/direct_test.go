@@ -30,33 +30,23 @@ func TestStraighten(t *testing.T) {
 		t.Fatalf("relayed are %v, want %s", got, b.ID())
 	}
 	port, err := ma.StringCast(quicAddr(t, b)).ValueForProtocol(ma.P_UDP)
-	if err != nil {
-		t.Fatal(err)
-	}
+	check(t, err)
 	n, err := strconv.ParseUint(port, 10, 16)
-	if err != nil {
-		t.Fatal(err)
-	}
+	check(t, err)
 	at := netip.AddrPortFrom(netip.MustParseAddr("127.0.0.1"), uint16(n))
 	if err := a.Straighten(ctxT(t), b.ID(), at); err == nil {
 		t.Error("straightened while no path is there")
 	}
 	met.Store(true)
-	if err := a.Straighten(ctxT(t), b.ID(), at); err != nil {
-		t.Fatal(err)
-	}
+	check(t, a.Straighten(ctxT(t), b.ID(), at))
 	eventually(t, "nobody is relayed", func() bool { return len(a.Relayed()) == 0 && len(b.Relayed()) == 0 })
 	s, err := a.Open(ctxT(t), b.ID(), "echo")
-	if err != nil {
-		t.Fatal(err)
-	}
+	check(t, err)
 	if s.(streamConn).Relayed() {
 		t.Error("a stream goes through the relay, and there is a path")
 	}
 	apart, err := a.OpenApart(ctxT(t), b.ID(), "echo")
-	if err != nil {
-		t.Fatal(err)
-	}
+	check(t, err)
 	// By now they may have met by TCP too.
 	if by := apart.(streamConn).Conn(); !isRelayed(by) && !hasProtocol(by.RemoteMultiaddr(), ma.P_TCP) {
 		t.Errorf("what stands in for datagrams goes by %s", by.RemoteMultiaddr())

@@ -32,9 +32,7 @@ func listenTo(t *testing.T, n *Node, topic string, ok func(msg string) bool) *to
 		e.from[string(msg)] = from
 		return ok == nil || ok(string(msg))
 	})
-	if err != nil {
-		t.Fatal(err)
-	}
+	check(t, err)
 	return e
 }
 
@@ -58,9 +56,7 @@ func publishUntilHeard(t *testing.T, n *Node, topic, prefix string, ears ...*top
 	eventually(t, prefix+" is heard by all", func() bool {
 		msg := fmt.Sprintf("%s %d", prefix, i)
 		i++
-		if err := n.Publish(ctxT(t), topic, []byte(msg)); err != nil {
-			t.Fatal(err)
-		}
+		check(t, n.Publish(ctxT(t), topic, []byte(msg)))
 		for end := time.Now().Add(500 * time.Millisecond); time.Now().Before(end); time.Sleep(5 * time.Millisecond) {
 			all := true
 			for _, e := range ears {
@@ -104,9 +100,7 @@ func TestRejectedMessagesAreNotForwarded(t *testing.T) {
 	}
 	ec.mu.Unlock()
 	// Junk reaches b and is not forwarded, although c subscribes to the topic.
-	if err := a.Publish(ctxT(t), "news/1", []byte("junk")); err != nil {
-		t.Fatal(err)
-	}
+	check(t, a.Publish(ctxT(t), "news/1", []byte("junk")))
 	eventually(t, "b hears the junk", func() bool { return eb.times("junk") > 0 })
 	publishUntilHeard(t, a, "news/1", "more", eb, ec) // all earlier messages have arrived by now
 	if ec.times("junk") != 0 {
@@ -132,9 +126,7 @@ func TestOversizeGossip(t *testing.T) {
 		t.Errorf("Publish over the limit: %v, want ErrTooLarge", err)
 	}
 	most := bytes.Repeat([]byte{7}, MaxGossip)
-	if err := a.Publish(ctxT(t), "big/1", most); err != nil {
-		t.Fatal(err)
-	}
+	check(t, a.Publish(ctxT(t), "big/1", most))
 	eventually(t, "the largest message arrives", func() bool { return eb.times(string(most)) == 1 })
 
 	// A message over the limit is dropped. The sender is a client, so that it has no pubsub that
@@ -142,16 +134,12 @@ func TestOversizeGossip(t *testing.T) {
 	cl, _ := start(t, func(c *Config) { c.ClientOnly, c.Listen = true, nil })
 	connect(t, cl, b)
 	s, err := cl.host.NewStream(ctxT(t), b.ID(), "/meshsub/1.1.0")
-	if err != nil {
-		t.Fatal(err)
-	}
+	check(t, err)
 	over := bytes.Repeat([]byte{8}, MaxGossip+1)
 	for _, data := range [][]byte{[]byte("by hand"), over, []byte("by hand, too")} {
 		topic := a.gossip.fullTopicName("big/1")
 		raw, err := proto.Marshal(&pb.RPC{Publish: []*pb.Message{{Topic: &topic, Data: data}}})
-		if err != nil {
-			t.Fatal(err)
-		}
+		check(t, err)
 		if _, err := s.Write(append(binary.AppendUvarint(nil, uint64(len(raw))), raw...)); err != nil {
 			t.Fatal(err)
 		}
@@ -164,8 +152,7 @@ func TestOversizeGossip(t *testing.T) {
 	}
 }
 
-// One stream of a pair fails repeatedly. Plain pubsub would lose that direction at the first
-// failure.
+// One stream of a pair fails repeatedly. Plain pubsub would lose that direction the first time.
 func TestGossipSurvivesLostStreams(t *testing.T) {
 	a, b, _ := startChain(t)
 	ea, eb := listenTo(t, a, "x/1", nil), listenTo(t, b, "x/1", nil)
@@ -178,9 +165,7 @@ func TestGossipSurvivesLostStreams(t *testing.T) {
 		if s == nil {
 			t.Fatal("no gossip stream")
 		}
-		if err := s.Stream.Reset(); err != nil {
-			t.Fatal(err)
-		}
+		check(t, s.Stream.Reset())
 		eventually(t, "another stream", func() bool {
 			h.mu.Lock()
 			defer h.mu.Unlock()

@@ -33,8 +33,7 @@ type guardedHost struct {
 	gate *gate
 	// find looks up a peer without known addresses. It is nil for the DHT, which would recurse.
 	find func(context.Context, peer.ID) (peer.AddrInfo, error)
-	// nodesOnly blocks streams to clients, so that the DHT and gossip never treat a client as a
-	// node.
+	// nodesOnly blocks streams to clients, so that the DHT and gossip never treat them as nodes.
 	nodesOnly bool
 }
 

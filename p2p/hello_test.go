@@ -13,9 +13,7 @@ func TestHelloRoundTrip(t *testing.T) {
 		for _, client := range []bool{false, true} {
 			var b bytes.Buffer
 			want := bytes.Repeat([]byte{0xa5}, size)
-			if err := writeHello(&b, want, client); err != nil {
-				t.Fatal(err)
-			}
+			check(t, writeHello(&b, want, client))
 			got, c, err := readHello(&b)
 			if err != nil || !bytes.Equal(got, want) || c != client || b.Len() != 0 {
 				t.Errorf("%d bytes, client %v: %d bytes, %v, %v", size, client, len(got), c, err)
@@ -35,9 +33,7 @@ func TestReasonIsMadeSafe(t *testing.T) {
 		strings.Repeat("é", 200): strings.Repeat("é", MaxReason/2),
 	} {
 		var b bytes.Buffer
-		if err := writeVerdict(&b, errors.New(in)); err != nil {
-			t.Fatal(err)
-		}
+		check(t, writeVerdict(&b, errors.New(in)))
 		got, refused, err := readVerdict(&b)
 		if err != nil || !refused || got != want {
 			t.Errorf("%q arrives as %q, %v, %v", in, got, refused, err)
@@ -49,9 +45,7 @@ func TestReasonIsMadeSafe(t *testing.T) {
 func TestProofOfARefusal(t *testing.T) {
 	for _, want := range [][]byte{nil, []byte("signed"), make([]byte, MaxProof)} {
 		var b bytes.Buffer
-		if err := writeVerdict(&b, &ProvenError{Err: errors.New("out"), Proof: want}); err != nil {
-			t.Fatal(err)
-		}
+		check(t, writeVerdict(&b, &ProvenError{Err: errors.New("out"), Proof: want}))
 		reason, refused, err := readVerdict(&b)
 		if err != nil || !refused || reason != "out" {
 			t.Errorf("%q, %v, %v", reason, refused, err)
@@ -73,9 +67,7 @@ func FuzzHello(f *testing.F) {
 				t.Fatalf("a hello of %d bytes", len(hello))
 			}
 			var again bytes.Buffer
-			if err := writeHello(&again, hello, client); err != nil {
-				t.Fatal(err)
-			}
+			check(t, writeHello(&again, hello, client))
 			if back, c, err := readHello(&again); err != nil || c != client || !bytes.Equal(back, hello) {
 				t.Fatalf("does not come back: %v", err)
 			}

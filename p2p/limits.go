@@ -14,8 +14,7 @@ import (
 )
 
 const (
-	// connRoom is the inbound connection limit. It exceeds connHigh because trimming is not
-	// instant.
+	// connRoom limits inbound connections. It exceeds connHigh because trimming is not instant.
 	connRoom = 2 * connHigh
 	// memoryEach is what an idle member reserves: the receive windows of four streams.
 	memoryEach = 4 * 256 << 10
@@ -43,8 +42,7 @@ func limitsFor(scaled rcmgr.ConcreteLimitConfig, network string) rcmgr.ConcreteL
 	return out.Build(scaled)
 }
 
-// streamLimit limits streams and their memory, or is the increase of such a limit per GiB of
-// memory.
+// streamLimit is a limit on streams and their memory, or its increase per GiB of host memory.
 type streamLimit struct {
 	in, out, all int
 	memory       int64

@@ -27,9 +27,7 @@ func TestSmallHostsAcceptManyConnections(t *testing.T) {
 	for _, gib := range []int64{1, 2, 4, 8} {
 		t.Run(fmt.Sprintf("%d GiB", gib), func(t *testing.T) {
 			rm, err := rcmgr.NewResourceManager(rcmgr.NewFixedLimiter(limitsFor(scaling.Scale(gib<<30/8, 512), testNet)), rcmgr.WithMetricsDisabled())
-			if err != nil {
-				t.Fatal(err)
-			}
+			check(t, err)
 			defer rm.Close()
 			for i := range connHigh + connHigh/2 {
 				at := ma.StringCast(fmt.Sprintf("/ip4/11.0.%d.1/tcp/4001", i))
@@ -55,14 +53,10 @@ func TestSmallHostsAcceptManyConnections(t *testing.T) {
 func TestLibrarySeesTheLimit(t *testing.T) {
 	cfg := &Config{Network: testNet}
 	conns, err := trimmer.NewConnManager(connLow, connHigh)
-	if err != nil {
-		t.Fatal(err)
-	}
+	check(t, err)
 	defer conns.Close()
 	rm, err := newResources(cfg, hostOptions{gate: newGate()}, newActivePeers(conns, 1))
-	if err != nil {
-		t.Fatal(err)
-	}
+	check(t, err)
 	defer rm.Close()
 	l, ok := rm.(connmgr.GetConnLimiter)
 	if !ok {
@@ -72,9 +66,7 @@ func TestLibrarySeesTheLimit(t *testing.T) {
 		t.Errorf("of this machine: %v", err)
 	}
 	small, err := trimmer.NewConnManager(1, l.GetConnLimit()+1)
-	if err != nil {
-		t.Fatal(err)
-	}
+	check(t, err)
 	defer small.Close()
 	if small.CheckLimit(l) == nil {
 		t.Error("no warning for a connection manager that is above the limit")
@@ -114,9 +106,7 @@ func TestPeersInUseAreNotTrimmed(t *testing.T) {
 			if err == nil {
 				err = works(c)
 			}
-			if err != nil {
-				t.Fatal(err)
-			}
+			check(t, err)
 			last = c
 		}
 		return n, last
@@ -143,9 +133,7 @@ func TestPeersInUseAreNotTrimmed(t *testing.T) {
 // Strangers that keep streams open cannot fill a node with protected peers.
 func TestFewPeersAreProtected(t *testing.T) {
 	conns, err := trimmer.NewConnManager(connLow, connHigh)
-	if err != nil {
-		t.Fatal(err)
-	}
+	check(t, err)
 	defer conns.Close()
 	u := newActivePeers(conns, 3)
 	var held []peer.ID

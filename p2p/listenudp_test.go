@@ -23,8 +23,7 @@ func (c counted) ReadFrom(b []byte) (int, net.Addr, error) {
 	return n, a, err
 }
 
-// The sockets from ListenUDP carry all QUIC traffic, in both directions, and are closed with the
-// node.
+// The sockets from ListenUDP carry inbound and outbound QUIC, and are closed with the node.
 func TestListenUDPSuppliesQUICSockets(t *testing.T) {
 	var reads, open [2]atomic.Int64
 	t.Cleanup(func() { // runs after the nodes' cleanup

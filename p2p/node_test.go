@@ -84,9 +84,7 @@ func (c *fakeAdmission) left(p peer.ID) int {
 func newKey(t *testing.T) ed25519.PrivateKey {
 	t.Helper()
 	_, k, err := ed25519.GenerateKey(rand.Reader)
-	if err != nil {
-		t.Fatal(err)
-	}
+	check(t, err)
 	return k
 }
 
@@ -102,9 +100,7 @@ func start(t *testing.T, edit func(*Config)) (n *Node, stop func()) {
 		edit(&cfg)
 	}
 	n, err := New(cfg)
-	if err != nil {
-		t.Fatal(err)
-	}
+	check(t, err)
 	ctx, cancel := context.WithCancel(context.Background())
 	done := make(chan error, 1)
 	go func() { done <- n.Run(ctx) }()
@@ -159,9 +155,7 @@ func TestAddrsShareOneFreePort(t *testing.T) {
 		Key: newKey(t), Network: testNet, Admission: newFakeAdmission(""),
 		Listen: []string{"/ip4/127.0.0.1/tcp/0", "/ip4/127.0.0.1/udp/0/quic-v1"},
 	})
-	if err != nil {
-		t.Fatal(err)
-	}
+	check(t, err)
 	ended, cancel := context.WithCancel(context.Background())
 	cancel()
 	var ports []string
@@ -195,14 +189,10 @@ func (n *Node) Addrs0() string { return "/ip4/127.0.0.1/tcp/1/p2p/" + n.ID().Str
 
 func TestListenErrorNamesBusyPort(t *testing.T) {
 	l, err := net.Listen("tcp4", "127.0.0.1:0")
-	if err != nil {
-		t.Fatal(err)
-	}
+	check(t, err)
 	defer l.Close()
 	u, err := net.ListenPacket("udp4", "127.0.0.1:0")
-	if err != nil {
-		t.Fatal(err)
-	}
+	check(t, err)
 	defer u.Close()
 	other, _ := start(t, nil)
 	for _, addr := range []string{
@@ -287,9 +277,7 @@ func TestStreams(t *testing.T) {
 			}
 			for range 3 { // the first negotiates, the others are lazy
 				c, err := b.Open(ctxT(t), a.ID(), "echo/1")
-				if err != nil {
-					t.Fatal(err)
-				}
+				check(t, err)
 				msg := bytes.Repeat([]byte("fog"), 100_000)
 				go func() {
 					if _, err := c.Write(msg); err != nil {
@@ -312,13 +300,9 @@ func TestStreams(t *testing.T) {
 			}
 			// A deadline ends a read.
 			c, err := b.Open(ctxT(t), a.ID(), "echo/1")
-			if err != nil {
-				t.Fatal(err)
-			}
+			check(t, err)
 			defer c.Close()
-			if err := c.SetReadDeadline(time.Now().Add(50 * time.Millisecond)); err != nil {
-				t.Fatal(err)
-			}
+			check(t, c.SetReadDeadline(time.Now().Add(50*time.Millisecond)))
 			var ne net.Error
 			if _, err := c.Read(make([]byte, 1)); !errors.As(err, &ne) || !ne.Timeout() {
 				t.Errorf("read past the deadline: %v, want a timeout", err)
@@ -349,9 +333,7 @@ func TestStreamsThatTheOtherSideCloses(t *testing.T) {
 		{"CloseWrite", func(c net.Conn) error { return c.(interface{ CloseWrite() error }).CloseWrite() }},
 	} {
 		c, err := b.Open(ctxT(t), a.ID(), "answer/1")
-		if err != nil {
-			t.Fatal(err)
-		}
+		check(t, err)
 		if got, err := io.ReadAll(c); string(got) != "all of it" || err != nil {
 			t.Fatalf("read %q, %v", got, err)
 		}
@@ -380,9 +362,7 @@ func TestClientUsesStreamsButIsNoPeer(t *testing.T) {
 		t.Fatal(err)
 	}
 	c, err := cl.Open(ctxT(t), a.ID(), "hi/1")
-	if err != nil {
-		t.Fatal(err)
-	}
+	check(t, err)
 	got, err := io.ReadAll(c)
 	if err != nil || string(got) != "hi" {
 		t.Fatalf("read %q, %v", got, err)
@@ -415,9 +395,7 @@ func TestForcedClient(t *testing.T) {
 	}
 	eventually(t, "the peer is a client", func() bool { return a.Stats().Clients == 1 })
 	eventually(t, "the other side takes part", func() bool { return len(b.Peers()) == 1 && b.dht.RoutingTable().Find(a.ID()) != "" })
-	if err := a.Publish(ctxT(t), "x/1", []byte("from a")); err != nil {
-		t.Fatal(err)
-	}
+	check(t, a.Publish(ctxT(t), "x/1", []byte("from a")))
 	if len(a.Peers()) != 0 || a.dht.RoutingTable().Find(b.ID()) != "" {
 		t.Errorf("the client counts as a peer: %v", a.Peers())
 	}
@@ -455,8 +433,14 @@ func TestDiscoverWaitsOutIdentify(t *testing.T) {
 func pubOf(t *testing.T, k ed25519.PrivateKey) crypto.PubKey {
 	t.Helper()
 	p, err := crypto.UnmarshalEd25519PublicKey(k.Public().(ed25519.PublicKey))
+	check(t, err)
+	return p
+}
+
+// check ends the test if a step that must succeed has failed.
+func check(t testing.TB, err error) {
+	t.Helper()
 	if err != nil {
 		t.Fatal(err)
 	}
-	return p
 }

@@ -30,9 +30,7 @@ func TestPanicEndsOneRequest(t *testing.T) {
 	ask := func(question string) string {
 		t.Helper()
 		c, err := b.Open(t.Context(), a.ID(), "answer/1")
-		if err != nil {
-			t.Fatal(err)
-		}
+		check(t, err)
 		defer c.Close()
 		if _, err := io.WriteString(c, question); err != nil {
 			t.Fatal(err)

@@ -85,8 +85,7 @@ func (b *addressBook) importPeers(peers []peerJSON) error {
 	return errors.Join(errs...)
 }
 
-// loadPeers reads dir's peers.json. It returns nil if the file is absent or belongs to another
-// network.
+// loadPeers reads peers.json. It returns nil if the file is absent or from another network.
 func loadPeers(dir, network string) ([]peerJSON, error) {
 	f, err := os.Open(filepath.Join(dir, peersFile))
 	if errors.Is(err, fs.ErrNotExist) {

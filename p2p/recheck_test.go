@@ -22,9 +22,7 @@ type droppingProxy struct {
 func newDroppingProxy(t *testing.T, to string) *droppingProxy {
 	t.Helper()
 	l, err := net.Listen("tcp", "127.0.0.1:0")
-	if err != nil {
-		t.Fatal(err)
-	}
+	check(t, err)
 	s := &droppingProxy{Listener: l}
 	t.Cleanup(func() { _ = l.Close() })
 	go func() {
@@ -63,24 +61,17 @@ func (s *droppingProxy) carry(from, to net.Conn) {
 	}
 }
 
-// After a sleep, a node replaces its dead connections long before they time out, and keeps live
-// ones.
+// After a sleep, a node replaces dead connections long before they time out, and keeps live ones.
 func TestRecheckReplacesDeadConnections(t *testing.T) {
 	a, _ := start(t, nil)
 	c, _ := start(t, nil)
 	real, err := ma.NewMultiaddr(tcpAddr(t, a))
-	if err != nil {
-		t.Fatal(err)
-	}
+	check(t, err)
 	port, err := real.ValueForProtocol(ma.P_TCP)
-	if err != nil {
-		t.Fatal(err)
-	}
+	check(t, err)
 	road := newDroppingProxy(t, "127.0.0.1:"+port)
 	_, roadPort, err := net.SplitHostPort(road.Addr().String())
-	if err != nil {
-		t.Fatal(err)
-	}
+	check(t, err)
 	b, _ := start(t, func(cfg *Config) {
 		cfg.tune.pingTimeout = 3 * time.Second
 		cfg.Bootstrap = []string{"/ip4/127.0.0.1/tcp/" + roadPort + "/p2p/" + a.ID().String(), tcpAddr(t, c)}

@@ -182,8 +182,7 @@ func (n *Node) watchIdentify(ctx context.Context) error {
 	}
 }
 
-// stableAddrs returns up to maxAddrs addresses. It drops relay addresses, which change with the
-// relay.
+// stableAddrs returns up to maxAddrs addresses. It omits relay addresses, which change often.
 func stableAddrs(addrs []ma.Multiaddr) []ma.Multiaddr {
 	out := make([]ma.Multiaddr, 0, maxAddrs)
 	for _, a := range addrs {

@@ -59,9 +59,7 @@ func startBehindFirewall(t *testing.T, fw *firewall, boot ...string) *Node {
 	t.Helper()
 	n, _ := start(t, func(c *Config) {
 		self, err := peer.IDFromPublicKey(pubOf(t, c.Key))
-		if err != nil {
-			t.Fatal(err)
-		}
+		check(t, err)
 		c.allowed = fw.of(self)
 		c.Bootstrap = boot
 	})
@@ -89,14 +87,10 @@ func TestPartitionHeals(t *testing.T) {
 	fw.set(c, a)
 	fw.set(c, b)
 	for _, n := range []*Node{a, b} {
-		if err := n.Drop(c.ID(), "partition"); err != nil {
-			t.Fatal(err)
-		}
+		check(t, n.Drop(c.ID(), "partition"))
 	}
 	eventually(t, "cut", func() bool { return len(c.Peers()) == 0 && len(a.Peers()) == 1 && len(b.Peers()) == 1 })
-	if err := c.Publish(ctxT(t), "p/1", []byte("lost")); err != nil {
-		t.Fatal(err)
-	}
+	check(t, c.Publish(ctxT(t), "p/1", []byte("lost")))
 	publishUntilHeard(t, a, "p/1", "meanwhile", ears[1])
 	if ears[0].times("lost") != 0 {
 		t.Fatal("the partition leaks")
@@ -142,9 +136,7 @@ func TestRestartFindsRememberedPeers(t *testing.T) {
 	// A file of another network, or a damaged file, yields no peers and does not stop the node.
 	for name, content := range map[string][]byte{"other network": raw, "damaged": raw[:len(raw)/2]} {
 		d := t.TempDir()
-		if err := os.WriteFile(filepath.Join(d, peersFile), content, 0o600); err != nil {
-			t.Fatal(err)
-		}
+		check(t, os.WriteFile(filepath.Join(d, peersFile), content, 0o600))
 		n, stop := start(t, func(cfg *Config) {
 			cfg.Dir = d
 			if name == "other network" {

@@ -35,9 +35,7 @@ func relayedUntil(t *testing.T, ends int, edit func(*Config), met *atomic.Bool) 
 	for range ends {
 		key := newKey(t)
 		id, err := peer.IDFromPublicKey(pubKey(t, key))
-		if err != nil {
-			t.Fatal(err)
-		}
+		check(t, err)
 		apart[id] = true
 		keys = append(keys, key)
 	}
@@ -50,13 +48,9 @@ func relayedUntil(t *testing.T, ends int, edit func(*Config), met *atomic.Bool) 
 		nodes = append(nodes, n)
 	}
 	tell, err := nodes[ends-1].inner.EventBus().Emitter(new(event.EvtLocalReachabilityChanged), eventbus.Stateful)
-	if err != nil {
-		t.Fatal(err)
-	}
+	check(t, err)
 	t.Cleanup(func() { _ = tell.Close() })
-	if err := tell.Emit(event.EvtLocalReachabilityChanged{Reachability: network.ReachabilityPrivate}); err != nil {
-		t.Fatal(err)
-	}
+	check(t, tell.Emit(event.EvtLocalReachabilityChanged{Reachability: network.ReachabilityPrivate}))
 	return relay, nodes
 }
 
@@ -225,9 +219,7 @@ func TestRelayAccountsAreBounded(t *testing.T) {
 func pubKey(t *testing.T, key ed25519.PrivateKey) crypto.PubKey {
 	t.Helper()
 	k, err := crypto.UnmarshalEd25519PublicKey(key.Public().(ed25519.PublicKey))
-	if err != nil {
-		t.Fatal(err)
-	}
+	check(t, err)
 	return k
 }
 
@@ -235,9 +227,7 @@ func pubKey(t *testing.T, key ed25519.PrivateKey) crypto.PubKey {
 func TestRelayCountsStrangersOnly(t *testing.T) {
 	relay, ends := relayedEnds(t, 1, nil)
 	absent, err := peer.IDFromPublicKey(pubKey(t, newKey(t)))
-	if err != nil {
-		t.Fatal(err)
-	}
+	check(t, err)
 	member := ends[0]
 	if err := member.inner.Connect(ctxT(t), peer.AddrInfo{ID: absent, Addrs: circuitAddrs(member.inner, member.gate, absent)}); err == nil {
 		t.Fatal("an absent node was reached")

@@ -38,9 +38,7 @@ func TestPeersAreMeasured(t *testing.T) {
 		t.Error("a measurement holds for another time than it should")
 	}
 	first := measuredAt(b, a)
-	if err := b.Drop(a.ID(), "test"); err != nil {
-		t.Fatal(err)
-	}
+	check(t, b.Drop(a.ID(), "test"))
 	eventually(t, "a has come back, and is measured again", func() bool { return measuredAt(b, a).After(first) })
 }
 

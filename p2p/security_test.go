@@ -22,22 +22,14 @@ import (
 // A node's certificate is valid on hosts whose clocks are decades off, and still proves its key.
 func TestCertificateIsAlwaysValid(t *testing.T) {
 	template, err := timelessCertificate()
-	if err != nil {
-		t.Fatal(err)
-	}
+	check(t, err)
 	key, err := crypto.UnmarshalEd25519PrivateKey(newKey(t))
-	if err != nil {
-		t.Fatal(err)
-	}
+	check(t, err)
 	identity, err := libp2ptls.NewIdentity(key, libp2ptls.WithCertTemplate(template))
-	if err != nil {
-		t.Fatal(err)
-	}
+	check(t, err)
 	config, _ := identity.ConfigForPeer("")
 	cert, err := x509.ParseCertificate(config.Certificates[0].Certificate[0])
-	if err != nil {
-		t.Fatal(err)
-	}
+	check(t, err)
 	for _, year := range []int{1971, 2026, 2300} {
 		if at := time.Date(year, 1, 1, 0, 0, 0, 0, time.UTC); at.Before(cert.NotBefore) || at.After(cert.NotAfter) {
 			t.Errorf("not valid in %d: from %s to %s", year, cert.NotBefore, cert.NotAfter)
@@ -52,18 +44,14 @@ func TestCertificateIsAlwaysValid(t *testing.T) {
 func aheadBy(t *testing.T, d time.Duration) host.Host {
 	t.Helper()
 	template, err := timelessCertificate()
-	if err != nil {
-		t.Fatal(err)
-	}
+	check(t, err)
 	template.NotBefore = time.Now().Add(d)
 	h, err := libp2p.New(
 		libp2p.Transport(tcp.NewTCPTransport),
 		libp2p.Transport(quic.NewTransport, quic.WithTLSIdentityOption(libp2ptls.WithCertTemplate(template))),
 		libp2p.ListenAddrStrings("/ip4/127.0.0.1/tcp/0", "/ip4/127.0.0.1/udp/0/quic-v1"), libp2p.DisableMetrics(),
 	)
-	if err != nil {
-		t.Fatal(err)
-	}
+	check(t, err)
 	t.Cleanup(func() {
 		if err := h.Close(); err != nil {
 			t.Error(err)

@@ -62,8 +62,7 @@ func deriveKey(out []byte, from crypto.PrivKey, purpose string) error {
 	return err
 }
 
-// fixedSourceIPs selects the first listen address of the destination's family, ignoring host
-// routes.
+// fixedSourceIPs selects the first listen address of the destination's family, ignoring routes.
 type fixedSourceIPs []string
 
 func (l fixedSourceIPs) PreferredSourceIPForDestination(dst *net.UDPAddr) (net.IP, error) {

@@ -99,8 +99,7 @@ func (v blockView) AllKeysChan(ctx context.Context) (<-chan cid.Cid, error) {
 	return out, nil
 }
 
-// keysAfter copies up to 1,024 keys with distinct digests, so that a slow reader keeps no
-// transaction open.
+// keysAfter copies up to 1,024 keys with distinct digests, so slow readers hold no transaction.
 func (s *Store) keysAfter(bucket, after []byte) [][]byte {
 	var out [][]byte
 	err := s.db.View(func(tx *bolt.Tx) error {

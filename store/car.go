@@ -294,8 +294,7 @@ type carReader struct {
 	buf []byte
 }
 
-// nextSection returns data that is valid until the next call. It returns io.EOF only between
-// sections.
+// nextSection's result is valid until the next call. It returns io.EOF only between sections.
 func (c *carReader) nextSection(limit int) ([]byte, error) {
 	n, size, err := c.readUvarint()
 	if err != nil {

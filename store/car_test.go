@@ -20,9 +20,7 @@ import (
 func exportBytes(t testing.TB, s *Store, c cid.Cid, opts ...ExportOption) []byte {
 	t.Helper()
 	var out bytes.Buffer
-	if err := s.Export(t.Context(), c, &out, opts...); err != nil {
-		t.Fatal(err)
-	}
+	check(t, s.Export(t.Context(), c, &out, opts...))
 	return out.Bytes()
 }
 
@@ -93,9 +91,7 @@ func checkStoreEmpty(t *testing.T, s *Store) {
 		t.Errorf("files: %v, %v", files, err)
 	}
 	keys, err := s.Blocks().AllKeysChan(t.Context())
-	if err != nil {
-		t.Fatal(err)
-	}
+	check(t, err)
 	for k := range keys {
 		t.Errorf("block %s is there", k)
 	}
@@ -152,9 +148,7 @@ func TestGoCarReadsExports(t *testing.T) {
 	s := openStore(t, t.TempDir())
 	c := packOf(t, s, "hello", randomBytes(105, 1<<20))
 	r, err := carv2.NewBlockReader(bytes.NewReader(exportBytes(t, s, c)))
-	if err != nil {
-		t.Fatal(err)
-	}
+	check(t, err)
 	if r.Version != 1 || len(r.Roots) != 1 || r.Roots[0] != c {
 		t.Errorf("version %d, roots %v", r.Version, r.Roots)
 	}
@@ -164,9 +158,7 @@ func TestGoCarReadsExports(t *testing.T) {
 		if errors.Is(err, io.EOF) {
 			break
 		}
-		if err != nil {
-			t.Fatal(err)
-		}
+		check(t, err)
 		if n == 0 && b.Cid() != c {
 			t.Errorf("first block is %s", b.Cid())
 		}
@@ -190,13 +182,9 @@ func TestJavaScriptReadsExports(t *testing.T) {
 	layer := randomBytes(106, 3<<20)
 	c := packOf(t, s, "hello", layer)
 	file := filepath.Join(t.TempDir(), "x.car")
-	if err := os.WriteFile(file, exportBytes(t, s, c), 0o600); err != nil {
-		t.Fatal(err)
-	}
+	check(t, os.WriteFile(file, exportBytes(t, s, c), 0o600))
 	r, err := s.Pack(t.Context(), c)
-	if err != nil {
-		t.Fatal(err)
-	}
+	check(t, err)
 	out := filepath.Join(t.TempDir(), "layer")
 	cmd := exec.CommandContext(t.Context(), "node", "read.mjs", file, r.Layers[0].Root.String(), out)
 	cmd.Dir = dir

@@ -16,9 +16,7 @@ func oddCIDs(t testing.TB) map[string]cid.Cid {
 	t.Helper()
 	sum := func(kind uint64, length int) multihash.Multihash {
 		h, err := multihash.Sum([]byte("odd"), kind, length)
-		if err != nil {
-			t.Fatal(err)
-		}
+		check(t, err)
 		return h
 	}
 	whole := sum(multihash.SHA2_256, -1)

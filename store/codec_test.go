@@ -22,9 +22,7 @@ func sampleRoot(t testing.TB) Root {
 	t.Helper()
 	parent := cidOf(cid.DagCBOR, []byte("parent"))
 	pub, err := publicKey(testKey("owner"))
-	if err != nil {
-		t.Fatal(err)
-	}
+	check(t, err)
 	return Root{
 		Version: Version, Name: "hello-server", Description: "says hello", Base: cidOf(cid.DagCBOR, []byte("base")),
 		Layers: []Entry{{
@@ -47,14 +45,10 @@ func sampleRoot(t testing.TB) Root {
 func TestRootNodeGolden(t *testing.T) {
 	r := sampleRoot(t)
 	data, c, err := encodeNode(r.toWire(), MaxRoot)
-	if err != nil {
-		t.Fatal(err)
-	}
+	check(t, err)
 	golden.Check(t, filepath.Join("testdata", "root.golden"), c.String()+"\n"+hex.EncodeToString(data)+"\n")
 	n, err := decodeRoot(data)
-	if err != nil {
-		t.Fatal(err)
-	}
+	check(t, err)
 	again, _, err := encodeNode(n.pack.toWire(), MaxRoot)
 	if err != nil || !bytes.Equal(again, data) {
 		t.Errorf("decoding and encoding gives other bytes, %v", err)
@@ -66,13 +60,9 @@ func editRoot(t testing.TB, edit func(m map[string]any)) []byte {
 	t.Helper()
 	r := sampleRoot(t)
 	data, _, err := encodeNode(r.toWire(), MaxRoot)
-	if err != nil {
-		t.Fatal(err)
-	}
+	check(t, err)
 	var m map[string]any
-	if err := cbor.Unmarshal(data, &m); err != nil {
-		t.Fatal(err)
-	}
+	check(t, cbor.Unmarshal(data, &m))
 	edit(m)
 	if data, err = encoder.Marshal(m); err != nil {
 		t.Fatal(err)
@@ -95,9 +85,7 @@ func TestDigestOfFiles(t *testing.T) {
 	r.Layers = slices.Clone(plain.Layers)
 	r.Layers[0].Files = Digest(bytes.Repeat([]byte{7}, 32))
 	data, c, err := encodeNode(r.toWire(), MaxRoot)
-	if err != nil {
-		t.Fatal(err)
-	}
+	check(t, err)
 	got, base, err := ReadRoot(c, data)
 	if err != nil || base != nil || !bytes.Equal(got.Layers[0].Files, r.Layers[0].Files) {
 		t.Fatalf("read %+v, %v", got, err)
@@ -193,22 +181,16 @@ func TestSignatures(t *testing.T) {
 	key := testKey("owner")
 	pub := key.Public().(ed25519.PublicKey)
 	block, _, err := signRoot(root, key)
-	if err != nil {
-		t.Fatal(err)
-	}
+	check(t, err)
 	if err := checkSignature(block, root, pub); err != nil {
 		t.Errorf("good signature: %v", err)
 	}
 	resign := func(edit func(w *wireSig)) []byte {
 		var w wireSig
-		if err := decoder.Unmarshal(block, &w); err != nil {
-			t.Fatal(err)
-		}
+		check(t, decoder.Unmarshal(block, &w))
 		edit(&w)
 		data, _, err := encodeNode(w, MaxSignature)
-		if err != nil {
-			t.Fatal(err)
-		}
+		check(t, err)
 		return data
 	}
 	for name, b := range map[string][]byte{
@@ -233,9 +215,7 @@ func must2(b []byte, _ cid.Cid, err error) []byte { return must(b, err) }
 func FuzzDecodeRoot(f *testing.F) {
 	r := sampleRoot(f)
 	data, _, err := encodeNode(r.toWire(), MaxRoot)
-	if err != nil {
-		f.Fatal(err)
-	}
+	check(f, err)
 	f.Add(data)
 	f.Fuzz(func(t *testing.T, data []byte) {
 		pack, _, err := ReadRoot(cidOf(cid.DagCBOR, data), data)

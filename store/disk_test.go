@@ -18,9 +18,7 @@ import (
 func onDisk(t testing.TB, s *Store) []string {
 	t.Helper()
 	files, err := filepath.Glob(filepath.Join(s.cfg.Dir, "images", "*"))
-	if err != nil {
-		t.Fatal(err)
-	}
+	check(t, err)
 	return files
 }
 
@@ -44,10 +42,7 @@ func TestFetchLeavesTheReserve(t *testing.T) {
 		"only the layer fits": {layer + 1<<20, 20 << 20, false},
 	} {
 		t.Run(name, func(t *testing.T) {
-			net := newFakeNet()
-			origin, node := openStore(t, t.TempDir()), openStore(t, t.TempDir())
-			net.join("origin", origin)
-			net.join("node", node)
+			net, origin, node := newOriginAndNode(t)
 			c := packOf(t, origin, "big", randomBytes(160, layer))
 			spaceOf(node, tc.free, tc.size)
 			err := node.Fetch(t.Context(), c, FetchOptions{From: []peer.ID{"origin"}})
@@ -100,10 +95,7 @@ func TestFullDiskFreesPartialImages(t *testing.T) {
 	} {
 		for _, after := range []int64{0, 1, 3} {
 			t.Run(name, func(t *testing.T) {
-				net := newFakeNet()
-				origin, node := openStore(t, t.TempDir()), openStore(t, t.TempDir())
-				net.join("origin", origin)
-				net.join("node", node)
+				_, origin, node := newOriginAndNode(t)
 				layer := randomBytes(161, 4<<20)
 				c := packOf(t, origin, "big", layer)
 				fail(node, after)
@@ -127,10 +119,7 @@ func TestFullDiskFreesPartialImages(t *testing.T) {
 // A fetch that received nothing leaves no file. A fetch that received some data keeps it.
 func TestEmptyPartsAreDeleted(t *testing.T) {
 	for _, leaves := range []int{0, 6} {
-		net := newFakeNet()
-		origin, node := openStore(t, t.TempDir()), openStore(t, t.TempDir())
-		net.join("origin", origin)
-		net.join("node", node)
+		net, origin, node := newOriginAndNode(t)
 		c := packOf(t, origin, "big", randomBytes(162, 6<<20))
 		ctx, cancel := context.WithCancel(t.Context())
 		var n atomic.Int64

@@ -19,10 +19,7 @@ import (
 )
 
 func TestFetchBringsAPackWithItsBase(t *testing.T) {
-	net := newFakeNet()
-	origin, node := openStore(t, t.TempDir()), openStore(t, t.TempDir())
-	net.join("origin", origin)
-	net.join("node", node)
+	net, origin, node := newOriginAndNode(t)
 	layer := randomBytes(10, 5<<20)
 	c := packOf(t, origin, "hello", layer)
 
@@ -40,13 +37,9 @@ func TestFetchBringsAPackWithItsBase(t *testing.T) {
 		t.Errorf("pins = %v, %v", pins, err)
 	}
 	r, err := node.Pack(t.Context(), c)
-	if err != nil {
-		t.Fatal(err)
-	}
+	check(t, err)
 	path, err := node.Path(r.Layers[0])
-	if err != nil {
-		t.Fatal(err)
-	}
+	check(t, err)
 	if st, err := os.Stat(path); err != nil || st.Mode().Perm() != 0o444 {
 		t.Errorf("image file: %v, %v", st.Mode(), err)
 	}
@@ -91,10 +84,7 @@ func TestFetchAsksConnectedMembers(t *testing.T) {
 
 // Leaves that any local image has are copied, not fetched.
 func TestFetchCopiesLocalChunks(t *testing.T) {
-	net := newFakeNet()
-	origin, node := openStore(t, t.TempDir()), openStore(t, t.TempDir())
-	net.join("origin", origin)
-	net.join("node", node)
+	_, origin, node := newOriginAndNode(t)
 	old := randomBytes(20, 6<<20)
 	updated := append([]byte("changed"), old...)
 	mustFetch(t, node, packOf(t, origin, "app", old), "origin")
@@ -114,11 +104,8 @@ func TestFetchResumesAfterAbort(t *testing.T) {
 			c := packOf(t, origin, "big", layer)
 			dir := t.TempDir()
 			node, err := Open(Config{Dir: dir, Stall: time.Second})
-			if err != nil {
-				t.Fatal(err)
-			}
-			m := net.join("node", node)
-			_ = m
+			check(t, err)
+			net.join("node", node)
 			ctx, cancel := context.WithCancel(t.Context())
 			var sent atomic.Int64
 			net.get("origin").tamper = func(_ cid.Cid, _ int, data []byte) ([]byte, error) {
@@ -132,16 +119,12 @@ func TestFetchResumesAfterAbort(t *testing.T) {
 			}
 			net.get("origin").tamper = nil
 			r, err := origin.Pack(t.Context(), c)
-			if err != nil {
-				t.Fatal(err)
-			}
+			check(t, err)
 			if _, err := node.Path(r.Layers[0]); !errors.Is(err, ErrIncomplete) {
 				t.Errorf("path of half an image: %v", err)
 			}
 			if reopen {
-				if err := node.Close(); err != nil {
-					t.Fatal(err)
-				}
+				check(t, node.Close())
 				node = openStore(t, dir)
 				net.join("node", node)
 			} else {
@@ -158,16 +141,11 @@ func TestFetchResumesAfterAbort(t *testing.T) {
 
 // A leaf that the journal does not list must be verified before it counts.
 func TestResumeDistrustsWhatFollowsTheCheckpoint(t *testing.T) {
-	net := newFakeNet()
-	origin, node := openStore(t, t.TempDir()), openStore(t, t.TempDir())
-	net.join("origin", origin)
-	net.join("node", node)
+	_, origin, node := newOriginAndNode(t)
 	layer := randomBytes(31, 4<<20)
 	c := packOf(t, origin, "torn", layer)
 	r, err := origin.Pack(t.Context(), c)
-	if err != nil {
-		t.Fatal(err)
-	}
+	check(t, err)
 	e := r.Layers[0]
 	// Simulate a power cut: the file has its full size and some valid and some invalid data, and
 	// the journal is empty.
@@ -175,12 +153,8 @@ func TestResumeDistrustsWhatFollowsTheCheckpoint(t *testing.T) {
 	copy(torn, layer[:2<<20])
 	copy(torn[3<<20:], "garbage")
 	record := newImageRecord(e, 0)
-	if err := node.db.Update(func(tx *bolt.Tx) error { return putImage(tx, &record) }); err != nil {
-		t.Fatal(err)
-	}
-	if err := os.WriteFile(node.partPath(e.Root), torn, 0o600); err != nil {
-		t.Fatal(err)
-	}
+	check(t, node.db.Update(func(tx *bolt.Tx) error { return putImage(tx, &record) }))
+	check(t, os.WriteFile(node.partPath(e.Root), torn, 0o600))
 	p := mustFetch(t, node, c, "origin")
 	if p.Fetched < 2<<20 || p.Fetched > p.Total-(1<<20) {
 		t.Errorf("fetched %d of %d", p.Fetched, p.Total)
@@ -189,10 +163,7 @@ func TestResumeDistrustsWhatFollowsTheCheckpoint(t *testing.T) {
 }
 
 func TestFetchesOfOnePackCoalesce(t *testing.T) {
-	net := newFakeNet()
-	origin, node := openStore(t, t.TempDir()), openStore(t, t.TempDir())
-	net.join("origin", origin)
-	net.join("node", node)
+	net, origin, node := newOriginAndNode(t)
 	layer := randomBytes(40, 8<<20)
 	c := packOf(t, origin, "one", layer)
 	var wg sync.WaitGroup
@@ -205,41 +176,23 @@ func TestFetchesOfOnePackCoalesce(t *testing.T) {
 	}
 	wg.Wait()
 	r, err := node.Pack(t.Context(), c)
-	if err != nil {
-		t.Fatal(err)
-	}
-	whole := 0
-	entries, err := node.allEntries(node1(t, node, c))
-	if err != nil {
-		t.Fatal(err)
-	}
-	for _, e := range entries {
-		tr, err := readTree(e, node.readNode)
-		if err != nil {
-			t.Fatal(err)
-		}
-		whole += tr.NumLeaves()
-	}
+	check(t, err)
+	whole := countLeaves(t, node, c)
 	if n := net.leavesSent("origin"); n != whole {
 		t.Errorf("origin sent %d leaves for %d (%d layers)", n, whole, len(r.Layers))
 	}
 }
 
-func node1(t *testing.T, s *Store, c cid.Cid) rootNode {
+func mustLoadRoot(t *testing.T, s *Store, c cid.Cid) rootNode {
 	t.Helper()
 	n, err := s.loadRoot(c)
-	if err != nil {
-		t.Fatal(err)
-	}
+	check(t, err)
 	return n
 }
 
 // Two packs that share a base and are fetched concurrently download and store it once.
 func TestPacksShareTheirBase(t *testing.T) {
-	net := newFakeNet()
-	origin, node := openStore(t, t.TempDir()), openStore(t, t.TempDir())
-	net.join("origin", origin)
-	net.join("node", node)
+	_, origin, node := newOriginAndNode(t)
 	a, b := packOf(t, origin, "a", randomBytes(50, 1<<20)), packOf(t, origin, "b", randomBytes(51, 1<<20))
 	var wg sync.WaitGroup
 	var fetched atomic.Int64
@@ -258,10 +211,7 @@ func TestPacksShareTheirBase(t *testing.T) {
 
 // A chunk that repeats within an image is downloaded once.
 func TestRepeatedChunksAreFetchedOnce(t *testing.T) {
-	net := newFakeNet()
-	origin, node := openStore(t, t.TempDir()), openStore(t, t.TempDir())
-	net.join("origin", origin)
-	net.join("node", node)
+	_, origin, node := newOriginAndNode(t)
 	layer := []byte(strings.Repeat(string(randomBytes(60, 1<<20)), 8))
 	c := packOf(t, origin, "zeros", layer, make([]byte, 9<<20))
 	p := mustFetch(t, node, c, "origin")
@@ -345,26 +295,17 @@ func TestHostileDescriptionsAreRefused(t *testing.T) {
 
 // A signed pack declares a file hash that does not match its chunks.
 func TestWrongDeclaredHashLeavesNothing(t *testing.T) {
-	net := newFakeNet()
-	origin, node := openStore(t, t.TempDir()), openStore(t, t.TempDir())
-	net.join("origin", origin)
-	net.join("node", node)
+	net, origin, node := newOriginAndNode(t)
 	e := addBytes(t, origin, randomBytes(90, 1<<20), "layer")
 	r := Root{Version: Version, Name: "bad", Base: smallBase(t, origin), Layers: []Entry{e}}
 	lie := sha256.Sum256([]byte("another file"))
 	r.Layers[0].SHA256 = lie[:]
 	r.Author, _ = publicKey(testKey("owner"))
 	data, c, err := encodeNode(r.toWire(), MaxRoot)
-	if err != nil {
-		t.Fatal(err)
-	}
+	check(t, err)
 	seal, sig, err := signRoot(c, testKey("owner"))
-	if err != nil {
-		t.Fatal(err)
-	}
-	if err := origin.putDescription(&description{roots: []signedNode{{c, kindPack, data, sig, seal}}}, true); err != nil {
-		t.Fatal(err)
-	}
+	check(t, err)
+	check(t, origin.putDescription(&description{roots: []signedNode{{c, kindPack, data, sig, seal}}}, true))
 	if err := node.Fetch(t.Context(), c, FetchOptions{From: []peer.ID{"origin"}}); !errors.Is(err, ErrCorrupt) {
 		t.Fatalf("fetch: %v", err)
 	}
@@ -381,10 +322,7 @@ func TestWrongDeclaredHashLeavesNothing(t *testing.T) {
 
 // Once the nodes are local, peers without the bulk protocol serve leaves over bitswap.
 func TestBitswapIsTheFallback(t *testing.T) {
-	net := newFakeNet()
-	origin, node := openStore(t, t.TempDir()), openStore(t, t.TempDir())
-	net.join("origin", origin)
-	net.join("node", node)
+	net, origin, node := newOriginAndNode(t)
 	layer := randomBytes(95, 6<<20)
 	c := packOf(t, origin, "hello", layer)
 	ctx, cancel := context.WithCancel(t.Context())
@@ -423,21 +361,23 @@ func TestFiveFetchersShare(t *testing.T) {
 		})
 	}
 	wg.Wait()
-	whole := 0
-	entries, err := origin.allEntries(node1(t, origin, c))
-	if err != nil {
-		t.Fatal(err)
-	}
-	for _, e := range entries {
-		tr, err := readTree(e, origin.readNode)
-		if err != nil {
-			t.Fatal(err)
-		}
-		whole += tr.NumLeaves()
-	}
+	whole := countLeaves(t, origin, c)
 	copies := float64(net.leavesSent("origin")) / float64(whole)
 	t.Logf("the origin sent %.2f copies", copies)
 	if copies > 2.5 {
 		t.Errorf("the origin sent %.2f copies", copies)
 	}
+}
+
+// countLeaves returns the number of leaves in all images of a pack.
+func countLeaves(t *testing.T, s *Store, c cid.Cid) (n int) {
+	t.Helper()
+	entries, err := s.allEntries(mustLoadRoot(t, s, c))
+	check(t, err)
+	for _, e := range entries {
+		tr, err := readTree(e, s.readNode)
+		check(t, err)
+		n += tr.NumLeaves()
+	}
+	return n
 }

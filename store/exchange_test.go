@@ -37,22 +37,14 @@ func newNetPeer(t *testing.T) *netPeer {
 	var limits rcmgr.PartialLimitConfig
 	exchange.Limits(&limits, network)
 	rm, err := rcmgr.NewResourceManager(rcmgr.NewFixedLimiter(limits.Build(rcmgr.DefaultLimits.AutoScale())))
-	if err != nil {
-		t.Fatal(err)
-	}
+	check(t, err)
 	h, err := libp2p.New(libp2p.ListenAddrStrings("/ip4/127.0.0.1/tcp/0"), libp2p.Transport(tcp.NewTCPTransport),
 		libp2p.ResourceManager(rm), libp2p.DisableRelay(), libp2p.DisableMetrics())
-	if err != nil {
-		t.Fatal(err)
-	}
+	check(t, err)
 	s, err := store.Open(store.Config{Dir: t.TempDir()})
-	if err != nil {
-		t.Fatal(err)
-	}
+	check(t, err)
 	x, err := exchange.New(exchange.Config{Host: h, Network: network, Blocks: s.Blocks(), Source: s.Source()})
-	if err != nil {
-		t.Fatal(err)
-	}
+	check(t, err)
 	ctx, cancel := context.WithCancel(context.Background())
 	ended := make(chan error, 1)
 	go func() { ended <- x.Run(ctx) }()
@@ -71,9 +63,7 @@ func newNetPeer(t *testing.T) *netPeer {
 
 func (p *netPeer) connect(t *testing.T, to *netPeer) {
 	t.Helper()
-	if err := p.host.Connect(t.Context(), peer.AddrInfo{ID: to.host.ID(), Addrs: to.host.Addrs()}); err != nil {
-		t.Fatal(err)
-	}
+	check(t, p.host.Connect(t.Context(), peer.AddrInfo{ID: to.host.ID(), Addrs: to.host.Addrs()}))
 }
 
 // pack stores a pack with one layer of size bytes.
@@ -84,23 +74,15 @@ func (p *netPeer) pack(t *testing.T, size int) cid.Cid {
 		data := make([]byte, size)
 		_, _ = rand.NewChaCha8([32]byte{seed}).Read(data) // never fails
 		path := filepath.Join(t.TempDir(), kind)
-		if err := os.WriteFile(path, data, 0o600); err != nil {
-			t.Fatal(err)
-		}
+		check(t, os.WriteFile(path, data, 0o600))
 		e, err := p.AddImage(t.Context(), path, kind, "raw")
-		if err != nil {
-			t.Fatal(err)
-		}
+		check(t, err)
 		return e
 	}
 	base, err := p.PutBase(t.Context(), store.Base{Name: "debian:12", Kernel: add(1, "kernel", 1000), Rootfs: add(2, "rootfs", 100<<10)}, key)
-	if err != nil {
-		t.Fatal(err)
-	}
+	check(t, err)
 	c, err := p.PutPack(t.Context(), store.Root{Name: "hello", Base: base, Layers: []store.Entry{add(3, "layer", size)}}, key)
-	if err != nil {
-		t.Fatal(err)
-	}
+	check(t, err)
 	return c
 }
 
@@ -115,19 +97,13 @@ func TestFetchOverLibp2p(t *testing.T) {
 			node := newNetPeer(t)
 			node.connect(t, origin)
 			before, err := origin.x.Stats()
-			if err != nil {
-				t.Fatal(err)
-			}
-			if err := node.Fetch(t.Context(), c, store.FetchOptions{From: []peer.ID{origin.host.ID()}, Bitswap: how.bitswap}); err != nil {
-				t.Fatal(err)
-			}
+			check(t, err)
+			check(t, node.Fetch(t.Context(), c, store.FetchOptions{From: []peer.ID{origin.host.ID()}, Bitswap: how.bitswap}))
 			if err := node.Verify(t.Context(), c); err != nil {
 				t.Error(err)
 			}
 			after, err := origin.x.Stats()
-			if err != nil {
-				t.Fatal(err)
-			}
+			check(t, err)
 			bulk, bitswap := after.BulkSent-before.BulkSent, after.BitswapSent-before.BitswapSent
 			if how.bitswap && (bulk != 0 || bitswap < 8<<20) || !how.bitswap && (bulk < 8<<20 || bitswap != 0) {
 				t.Errorf("origin sent %d bytes in bulk and %d by bitswap", bulk, bitswap)
@@ -161,13 +137,18 @@ func TestFiveNodesShareOverLibp2p(t *testing.T) {
 		}
 		all.Wait()
 		st, err := origin.x.Stats()
-		if err != nil {
-			t.Fatal(err)
-		}
+		check(t, err)
 		copies := float64(st.BulkSent+st.BitswapSent) / float64(size+100<<10+1000)
 		t.Logf("%d MiB: the origin sent %.2f copies", size>>20, copies)
 		if copies > 2.5 {
 			t.Errorf("%d MiB: the origin sent %.2f copies", size>>20, copies)
 		}
+	}
+}
+
+func check(t testing.TB, err error) {
+	t.Helper()
+	if err != nil {
+		t.Fatal(err)
 	}
 }

@@ -229,9 +229,7 @@ func (s fakeSession) GetBlocks(ctx context.Context, cs []cid.Cid) (<-chan blocks
 func openStore(t testing.TB, dir string) *Store {
 	t.Helper()
 	s, err := Open(Config{Dir: dir, Stall: 500 * time.Millisecond, LockWait: 100 * time.Millisecond})
-	if err != nil {
-		t.Fatal(err)
-	}
+	check(t, err)
 	t.Cleanup(func() {
 		if err := s.Close(); err != nil {
 			t.Errorf("close store: %v", err)
@@ -263,13 +261,9 @@ func randomBytes(seed uint64, size int) []byte {
 func addBytes(t testing.TB, s *Store, data []byte, kind string) Entry {
 	t.Helper()
 	path := filepath.Join(t.TempDir(), "image")
-	if err := os.WriteFile(path, data, 0o600); err != nil {
-		t.Fatal(err)
-	}
+	check(t, os.WriteFile(path, data, 0o600))
 	e, err := s.AddImage(t.Context(), path, kind, "raw")
-	if err != nil {
-		t.Fatal(err)
-	}
+	check(t, err)
 	return e
 }
 
@@ -280,9 +274,7 @@ func smallBase(t testing.TB, s *Store) cid.Cid {
 		Name: "debian:12", Kernel: addBytes(t, s, randomBytes(1, 5000), "kernel"), Initrd: addBytes(t, s, randomBytes(2, 700), "initrd"),
 		Rootfs: addBytes(t, s, randomBytes(3, 600<<10), "rootfs"), Packages: []string{"bash 5"}, Arch: "amd64",
 	}, testKey("publisher"))
-	if err != nil {
-		t.Fatal(err)
-	}
+	check(t, err)
 	return c
 }
 
@@ -294,9 +286,7 @@ func packOf(t testing.TB, s *Store, name string, layers ...[]byte) cid.Cid {
 		r.Layers = append(r.Layers, addBytes(t, s, data, "layer"))
 	}
 	c, err := s.PutPack(t.Context(), r, testKey("owner"))
-	if err != nil {
-		t.Fatal(err)
-	}
+	check(t, err)
 	return c
 }
 
@@ -313,23 +303,33 @@ func mustFetch(t testing.TB, s *Store, c cid.Cid, from ...peer.ID) Progress {
 func checkPack(t testing.TB, s *Store, c cid.Cid, layers ...[]byte) {
 	t.Helper()
 	r, err := s.Pack(t.Context(), c)
-	if err != nil {
-		t.Fatal(err)
-	}
+	check(t, err)
 	for i, want := range layers {
 		path, err := s.Path(r.Layers[i])
-		if err != nil {
-			t.Fatal(err)
-		}
+		check(t, err)
 		got, err := os.ReadFile(path)
-		if err != nil {
-			t.Fatal(err)
-		}
+		check(t, err)
 		if string(got) != string(want) {
 			t.Errorf("layer %d has other bytes than were put in", i)
 		}
 	}
 	if err := s.Verify(t.Context(), c); err != nil {
 		t.Error(err)
+	}
+}
+
+// newOriginAndNode returns two empty stores that are the peers "origin" and "node" of one network.
+func newOriginAndNode(t testing.TB) (net *fakeNet, origin, node *Store) {
+	net, origin, node = newFakeNet(), openStore(t, t.TempDir()), openStore(t, t.TempDir())
+	net.join("origin", origin)
+	net.join("node", node)
+	return net, origin, node
+}
+
+// check ends the test if a step that must succeed has failed.
+func check(t testing.TB, err error) {
+	t.Helper()
+	if err != nil {
+		t.Fatal(err)
 	}
 }

@@ -11,8 +11,7 @@ import (
 // may delete files without a record, because another process may still be writing them.
 type folderLock struct{ file *os.File }
 
-// openFolderLock takes the shared lock. If no other process has the store open, it first calls
-// alone.
+// openFolderLock takes the shared lock. It first calls alone if no other process has the store open.
 func openFolderLock(dir string, alone func() error) (*folderLock, error) {
 	f, err := os.OpenFile(filepath.Join(dir, "store.use"), os.O_CREATE|os.O_RDWR, 0o600)
 	if err != nil {

@@ -36,8 +36,7 @@ func (s *Store) GC(_ context.Context, keep func() []cid.Cid) (freed int64, err e
 }
 
 func (s *Store) markAndSweep(keep func() []cid.Cid) (freed int64, err error) {
-	// Use one write transaction, so that no image is added, touched or pinned between mark and
-	// sweep.
+	// One write transaction stops images being added, touched or pinned between mark and sweep.
 	err = s.db.Update(func(tx *bolt.Tx) error {
 		var roots []cid.Cid
 		if keep != nil {

@@ -19,18 +19,14 @@ import (
 func imageFiles(t testing.TB, s *Store) int {
 	t.Helper()
 	files, err := filepath.Glob(filepath.Join(s.cfg.Dir, "images", "*.img"))
-	if err != nil {
-		t.Fatal(err)
-	}
+	check(t, err)
 	return len(files)
 }
 
 func collect(t testing.TB, s *Store, keep ...cid.Cid) int64 {
 	t.Helper()
 	freed, err := s.GC(t.Context(), func() []cid.Cid { return keep })
-	if err != nil {
-		t.Fatal(err)
-	}
+	check(t, err)
 	return freed
 }
 
@@ -41,9 +37,7 @@ func TestGCKeepsWhatIsReferredTo(t *testing.T) {
 	if freed := collect(t, s); freed != 0 {
 		t.Errorf("freed %d bytes of pinned packs", freed)
 	}
-	if err := s.Unpin(t.Context(), b); err != nil {
-		t.Fatal(err)
-	}
+	check(t, s.Unpin(t.Context(), b))
 	if freed := collect(t, s, b); freed != 0 {
 		t.Errorf("freed %d bytes of a pack that is in use", freed)
 	}
@@ -55,9 +49,7 @@ func TestGCKeepsWhatIsReferredTo(t *testing.T) {
 	}
 	checkPack(t, s, a, randomBytes(110, 100<<10))
 
-	if err := s.Remove(t.Context(), a); err != nil {
-		t.Fatal(err)
-	}
+	check(t, s.Remove(t.Context(), a))
 	if err := s.Remove(t.Context(), a); !errors.Is(err, ErrNotFound) {
 		t.Errorf("removed twice: %v", err)
 	}
@@ -68,18 +60,12 @@ func TestGCKeepsWhatIsReferredTo(t *testing.T) {
 	if err != nil || len(infos) != 1 || infos[0].Kind != "base" {
 		t.Fatalf("%v, %v", infos, err)
 	}
-	if err := s.SetName("debian:12", infos[0].CID, nil); err != nil {
-		t.Fatal(err)
-	}
-	if err := s.Unpin(t.Context(), infos[0].CID); err != nil {
-		t.Fatal(err)
-	}
+	check(t, s.SetName("debian:12", infos[0].CID, nil))
+	check(t, s.Unpin(t.Context(), infos[0].CID))
 	if freed := collect(t, s); freed != 0 {
 		t.Errorf("freed %d bytes of a named base", freed)
 	}
-	if err := s.Remove(t.Context(), infos[0].CID); err != nil {
-		t.Fatal(err)
-	}
+	check(t, s.Remove(t.Context(), infos[0].CID))
 	if _, err := s.Resolve("debian:12"); !errors.Is(err, ErrNotFound) {
 		t.Errorf("name of a removed base: %v", err)
 	}
@@ -95,15 +81,11 @@ func TestGCKeepsRecentImages(t *testing.T) {
 		t.Errorf("freed %d bytes of a young image", freed)
 	}
 	s.cfg.Grace = -time.Hour
-	if err := s.Pin(t.Context(), e.Root); err != nil {
-		t.Fatal(err)
-	}
+	check(t, s.Pin(t.Context(), e.Root))
 	if freed := collect(t, s); freed != 0 {
 		t.Errorf("freed %d bytes of a pinned image", freed)
 	}
-	if err := s.Unpin(t.Context(), e.Root); err != nil {
-		t.Fatal(err)
-	}
+	check(t, s.Unpin(t.Context(), e.Root))
 	if freed := collect(t, s); freed != 50<<10 {
 		t.Errorf("freed %d bytes", freed)
 	}
@@ -112,13 +94,12 @@ func TestGCKeepsRecentImages(t *testing.T) {
 	}
 }
 
-// GC collects the rest even if a spec names an invalid CID or a node is damaged. Unreadable data
-// stays.
+// GC continues past an invalid CID in a spec or a damaged node, and keeps the unreadable data.
 func TestGCContinuesPastUnreadableNodes(t *testing.T) {
 	for name, spoil := range map[string]func(s *Store, pack signedNode) cid.Cid{
 		"a signature block": func(_ *Store, pack signedNode) cid.Cid { return pack.sig },
 		"an interior node's hash": func(s *Store, pack signedNode) cid.Cid {
-			n := node1(t, s, pack.cid)
+			n := mustLoadRoot(t, s, pack.cid)
 			return cidOfDigest(cid.DagCBOR, digestOf(n.entries()[0].Root))
 		},
 		"a damaged root": func(s *Store, pack signedNode) cid.Cid {
@@ -135,7 +116,7 @@ func TestGCContinuesPastUnreadableNodes(t *testing.T) {
 			return pack.cid
 		},
 		"a damaged interior node": func(s *Store, pack signedNode) cid.Cid {
-			n := node1(t, s, pack.cid)
+			n := mustLoadRoot(t, s, pack.cid)
 			putRaw(t, s, bNodes, n.entries()[0].Root.Hash()[2:], []byte("x"))
 			return pack.cid
 		},
@@ -145,12 +126,8 @@ func TestGCContinuesPastUnreadableNodes(t *testing.T) {
 			s.cfg.Grace = -time.Hour
 			kept, old := packOf(t, s, "kept", randomBytes(114, 1<<20)), packOf(t, s, "old", randomBytes(115, 50<<10))
 			pack, _, err := s.loadSignedRoot(kept)
-			if err != nil {
-				t.Fatal(err)
-			}
-			if err := s.Unpin(t.Context(), old); err != nil {
-				t.Fatal(err)
-			}
+			check(t, err)
+			check(t, s.Unpin(t.Context(), old))
 			c := spoil(s, pack)
 			if freed := collect(t, s, c); freed < 50<<10 {
 				t.Errorf("freed %d bytes", freed)
@@ -167,17 +144,12 @@ func TestGCContinuesPastUnreadableNodes(t *testing.T) {
 
 func putRaw(t testing.TB, s *Store, bucket, key, value []byte) {
 	t.Helper()
-	if err := s.db.Update(func(tx *bolt.Tx) error { return tx.Bucket(bucket).Put(key, value) }); err != nil {
-		t.Fatal(err)
-	}
+	check(t, s.db.Update(func(tx *bolt.Tx) error { return tx.Bucket(bucket).Put(key, value) }))
 }
 
 func TestGCSparesFetchesInFlight(t *testing.T) {
-	net := newFakeNet()
-	origin, node := openStore(t, t.TempDir()), openStore(t, t.TempDir())
+	net, origin, node := newOriginAndNode(t)
 	node.cfg.Grace = -time.Hour
-	net.join("origin", origin)
-	net.join("node", node)
 	layer := randomBytes(113, 6<<20)
 	c := packOf(t, origin, "hello", layer)
 	net.get("origin").tamper = func(_ cid.Cid, leaf int, d []byte) ([]byte, error) {
@@ -213,13 +185,9 @@ func TestGCAgainstModel(t *testing.T) {
 				root.Layers = append(root.Layers, addBytes(t, s, layers[i], "layer"))
 			}
 			c, err := s.PutPack(t.Context(), root, testKey("owner"))
-			if err != nil {
-				t.Fatal(err)
-			}
+			check(t, err)
 			if kept[c] = kept[c] || r.IntN(2) == 0; !kept[c] {
-				if err := s.Unpin(t.Context(), c); err != nil {
-					t.Fatal(err)
-				}
+				check(t, s.Unpin(t.Context(), c))
 				continue
 			}
 			for _, i := range use {
@@ -234,9 +202,7 @@ func TestGCAgainstModel(t *testing.T) {
 			if whole, err := s.Complete(t.Context(), c); err != nil || whole != kept[c] {
 				t.Fatalf("round %d: complete %v, %v; kept %v", round, whole, err, kept[c])
 			}
-			if err := s.Unpin(t.Context(), c); err != nil {
-				t.Fatal(err)
-			}
+			check(t, s.Unpin(t.Context(), c))
 		}
 	}
 }
@@ -248,14 +214,10 @@ func TestBlocksAreVerifiedOnRead(t *testing.T) {
 	e := addBytes(t, s, data, "layer")
 	n := 0
 	keys, err := s.Blocks().AllKeysChan(t.Context())
-	if err != nil {
-		t.Fatal(err)
-	}
+	check(t, err)
 	for c := range keys {
 		b, err := s.Blocks().Get(t.Context(), c)
-		if err != nil {
-			t.Fatal(err)
-		}
+		check(t, err)
 		size, err := s.Blocks().GetSize(t.Context(), c)
 		if err != nil || size != len(b.RawData()) {
 			t.Errorf("size %d of %d bytes, %v", size, len(b.RawData()), err)
@@ -263,25 +225,17 @@ func TestBlocksAreVerifiedOnRead(t *testing.T) {
 		n++
 	}
 	tr, err := readTree(e, s.readNode)
-	if err != nil {
-		t.Fatal(err)
-	}
+	check(t, err)
 	if n != tr.NumLeaves()+len(tr.Nodes) {
 		t.Errorf("%d keys for %d leaves and %d nodes", n, tr.NumLeaves(), len(tr.Nodes))
 	}
 	path, err := s.Path(e)
-	if err != nil {
-		t.Fatal(err)
-	}
+	check(t, err)
 	rot := bytes.Clone(data)
 	off, _ := tr.Span(1)
 	rot[off] ^= 1
-	if err := os.Chmod(path, 0o600); err != nil {
-		t.Fatal(err)
-	}
-	if err := os.WriteFile(path, rot, 0o600); err != nil {
-		t.Fatal(err)
-	}
+	check(t, os.Chmod(path, 0o600))
+	check(t, os.WriteFile(path, rot, 0o600))
 	if _, err := s.Blocks().Get(t.Context(), cidOfDigest(cid.Raw, tr.Digest(1))); err == nil {
 		t.Error("a rotten chunk was served")
 	}
@@ -296,39 +250,25 @@ func TestBlocksAreVerifiedOnRead(t *testing.T) {
 func TestOpenRecoversFromCrash(t *testing.T) {
 	dir := t.TempDir()
 	s, err := Open(Config{Dir: dir})
-	if err != nil {
-		t.Fatal(err)
-	}
+	check(t, err)
 	layer := randomBytes(140, 300<<10)
 	c := packOf(t, s, "hello", layer)
 	lost := addBytes(t, s, randomBytes(141, 10<<10), "layer")
 	half := addBytes(t, s, randomBytes(142, 10<<10), "layer")
 	path, err := s.Path(lost)
-	if err != nil {
-		t.Fatal(err)
-	}
+	check(t, err)
 	if _, err := Open(Config{Dir: dir, LockWait: 10 * time.Millisecond}); !errors.Is(err, ErrLocked) {
 		t.Errorf("opened twice: %v", err)
 	}
 	// Simulate a kill between the rename and the update of the record.
 	r, err := s.loadImageRecord(half.Root)
-	if err != nil {
-		t.Fatal(err)
-	}
+	check(t, err)
 	r.Whole = false
-	if err := s.indexImage(&r, &chunks.Tree{}, nil); err != nil {
-		t.Fatal(err)
-	}
-	if err := s.Close(); err != nil {
-		t.Fatal(err)
-	}
-	if err := os.Remove(path); err != nil {
-		t.Fatal(err)
-	}
+	check(t, s.indexImage(&r, &chunks.Tree{}, nil))
+	check(t, s.Close())
+	check(t, os.Remove(path))
 	stray := filepath.Join(dir, "images", "stray.img")
-	if err := os.WriteFile(stray, []byte("x"), 0o600); err != nil {
-		t.Fatal(err)
-	}
+	check(t, os.WriteFile(stray, []byte("x"), 0o600))
 	s = openStore(t, dir)
 	checkPack(t, s, c, layer)
 	if _, err := s.Path(lost); !errors.Is(err, ErrNotFound) {

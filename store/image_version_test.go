@@ -12,9 +12,7 @@ func TestOnlyImagePacksGetVersionTwo(t *testing.T) {
 	base := smallBase(t, s)
 	for image, want := range map[string]int{"": 1, "node:22": 2} {
 		id, err := s.PutPack(t.Context(), Root{Name: "web", Base: base, Run: RunConfig{Settings: run.Settings{Image: image}}}, testKey("author"))
-		if err != nil {
-			t.Fatal(err)
-		}
+		check(t, err)
 		if root, err := s.Pack(t.Context(), id); err != nil || root.Version != want || root.Run.Image != image {
 			t.Errorf("image %q: %+v, %v", image, root, err)
 		}

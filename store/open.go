@@ -36,8 +36,7 @@ type Store struct {
 	cancel     context.CancelFunc
 	work       sync.WaitGroup // fetches and announcements
 
-	// Never start a database transaction or a transfer while holding mu. Locking mu inside one is
-	// allowed.
+	// Never hold mu while starting a transaction or a transfer. Locking mu inside one is allowed.
 	mu         sync.Mutex
 	closed     bool
 	fetcher    Fetcher

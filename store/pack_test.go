@@ -10,9 +10,7 @@ import (
 func TestBasesThatDifferInCompressionHaveTheSameFiles(t *testing.T) {
 	base := func(compressed, files, libc string) *Base {
 		root, err := cid.V1Builder{Codec: cid.Raw, MhType: multihash.SHA2_256}.Sum([]byte(compressed))
-		if err != nil {
-			t.Fatal(err)
-		}
+		check(t, err)
 		return &Base{Rootfs: Entry{Root: root, Files: Digest(files)}, Packages: []string{"libc6 " + libc}, Provenance: "bookworm"}
 	}
 	for name, c := range map[string]struct {

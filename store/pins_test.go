@@ -30,15 +30,10 @@ func TestFetchPinsOnlyOnRequest(t *testing.T) {
 		"one left, one did not": {false, []caller{{leaves: true}, {}, {noPin: true}}, true},
 	} {
 		t.Run(name, func(t *testing.T) {
-			net := newFakeNet()
-			origin, node := openStore(t, t.TempDir()), openStore(t, t.TempDir())
-			net.join("origin", origin)
-			net.join("node", node)
+			net, origin, node := newOriginAndNode(t)
 			c := packOf(t, origin, "one", randomBytes(41, 100<<10))
 			if tc.before {
-				if err := node.Pin(t.Context(), c); err != nil {
-					t.Fatal(err)
-				}
+				check(t, node.Pin(t.Context(), c))
 			}
 			goOn := make(chan struct{}) // blocks all data until every caller has joined and some have left
 			net.get("origin").tamper = func(_ cid.Cid, _ int, data []byte) ([]byte, error) {
@@ -50,9 +45,7 @@ func TestFetchPinsOnlyOnRequest(t *testing.T) {
 			for _, who := range tc.callers {
 				opts := FetchOptions{From: []peer.ID{"origin"}, NoPin: who.noPin}
 				j, err := node.joinFetch(c, opts)
-				if err != nil {
-					t.Fatal(err)
-				}
+				check(t, err)
 				ctx, cancel := context.WithCancel(t.Context())
 				defer cancel()
 				if who.leaves {

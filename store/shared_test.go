@@ -12,9 +12,7 @@ import (
 func openShared(t *testing.T, dir string) *Store {
 	t.Helper()
 	s, err := Open(Config{Dir: dir, Shared: true, LockWait: 10 * time.Second})
-	if err != nil {
-		t.Fatal(err)
-	}
+	check(t, err)
 	t.Cleanup(func() {
 		if err := s.Close(); err != nil {
 			t.Errorf("close store: %v", err)
@@ -30,9 +28,7 @@ func TestSharedStoresTakeTurns(t *testing.T) {
 	if list, err := reader.List(t.Context()); err != nil || len(list) != 2 { // the pack and its base
 		t.Fatalf("the reader sees %v, %v", list, err)
 	}
-	if err := reader.Remove(t.Context(), first); err != nil {
-		t.Fatal(err)
-	}
+	check(t, reader.Remove(t.Context(), first))
 	if _, err := builder.Pack(t.Context(), first); !errors.Is(err, ErrNotFound) {
 		t.Errorf("the builder still sees a pack that was removed: %v", err)
 	}
@@ -75,32 +71,22 @@ func TestBusySharedStoreLetsOthersIn(t *testing.T) {
 func TestOnlyAProcessAloneCleansUp(t *testing.T) {
 	dir := t.TempDir()
 	builder, err := Open(Config{Dir: dir, Shared: true})
-	if err != nil {
-		t.Fatal(err)
-	}
+	check(t, err)
 	onItsWay := filepath.Join(dir, "images", "x.tmp")
-	if err := os.WriteFile(onItsWay, []byte("x"), 0o600); err != nil {
-		t.Fatal(err)
-	}
+	check(t, os.WriteFile(onItsWay, []byte("x"), 0o600))
 	other, err := Open(Config{Dir: dir, Shared: true})
-	if err != nil {
-		t.Fatal(err)
-	}
+	check(t, err)
 	if _, err := os.Stat(onItsWay); err != nil {
 		t.Errorf("opening the store took another process's file: %v", err)
 	}
 	if _, err := other.GC(t.Context(), nil); !errors.Is(err, ErrInUse) {
 		t.Errorf("GC beside another process: %v", err)
 	}
-	if err := other.Close(); err != nil {
-		t.Fatal(err)
-	}
+	check(t, other.Close())
 	if _, err := builder.GC(t.Context(), nil); err != nil {
 		t.Errorf("GC alone: %v", err)
 	}
-	if err := builder.Close(); err != nil {
-		t.Fatal(err)
-	}
+	check(t, builder.Close())
 	openShared(t, dir)
 	if _, err := os.Stat(onItsWay); !errors.Is(err, os.ErrNotExist) {
 		t.Errorf("what a crash left is still there: %v", err)

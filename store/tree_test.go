@@ -22,18 +22,12 @@ func interiorNode(t testing.TB, nodes interiorNodes, children ...sizedLink) cid.
 	nd.SetCidBuilder(cid.V1Builder{Codec: cid.DagProtobuf, MhType: 0x12})
 	for _, c := range children {
 		fs.AddBlockSize(uint64(c.size))
-		if err := nd.AddRawLink("", &ipld.Link{Cid: c.cid, Size: uint64(c.size)}); err != nil {
-			t.Fatal(err)
-		}
+		check(t, nd.AddRawLink("", &ipld.Link{Cid: c.cid, Size: uint64(c.size)}))
 	}
 	data, err := fs.GetBytes()
-	if err != nil {
-		t.Fatal(err)
-	}
+	check(t, err)
 	nd.SetData(data)
-	if err := nodes.Add(context.Background(), nd); err != nil {
-		t.Fatal(err)
-	}
+	check(t, nodes.Add(context.Background(), nd))
 	return nd.Cid()
 }
 
@@ -148,9 +142,7 @@ func TestAddImage(t *testing.T) {
 	}
 	dir := t.TempDir()
 	empty := filepath.Join(dir, "empty")
-	if err := os.WriteFile(empty, nil, 0o600); err != nil {
-		t.Fatal(err)
-	}
+	check(t, os.WriteFile(empty, nil, 0o600))
 	for name, path := range map[string]string{"empty": empty, "folder": dir, "absent": filepath.Join(dir, "absent")} {
 		if _, err := s.AddImage(t.Context(), path, "layer", "raw"); err == nil {
 			t.Errorf("%s file was added", name)
@@ -162,9 +154,7 @@ func TestAddImage(t *testing.T) {
 	ctx, cancel := context.WithCancel(t.Context())
 	cancel()
 	path := filepath.Join(dir, "f")
-	if err := os.WriteFile(path, data, 0o600); err != nil {
-		t.Fatal(err)
-	}
+	check(t, os.WriteFile(path, data, 0o600))
 	if _, err := s.AddImage(ctx, path, "layer", "raw"); !errors.Is(err, context.Canceled) {
 		t.Errorf("ended context: %v", err)
 	}
@@ -191,9 +181,7 @@ func TestPutRejectsIncompletePacks(t *testing.T) {
 		t.Errorf("bad name: %v", err)
 	}
 	a, err := s.PutPack(t.Context(), Root{Name: "x", Base: base, Layers: []Entry{e}}, testKey("o"))
-	if err != nil {
-		t.Fatal(err)
-	}
+	check(t, err)
 	b, err := s.PutPack(t.Context(), Root{Name: "x", Base: base, Layers: []Entry{e}}, testKey("o"))
 	if err != nil || a != b {
 		t.Errorf("the same pack twice: %v and %v, %v", a, b, err)
@@ -209,9 +197,7 @@ func TestNames(t *testing.T) {
 	if _, err := s.Resolve("debian:12"); !errors.Is(err, ErrNotFound) {
 		t.Errorf("unknown name: %v", err)
 	}
-	if err := s.SetName("debian:12", c, testKey("p").Public().(ed25519.PublicKey)); err != nil {
-		t.Fatal(err)
-	}
+	check(t, s.SetName("debian:12", c, testKey("p").Public().(ed25519.PublicKey)))
 	if got, err := s.Resolve("debian:12"); err != nil || got != c {
 		t.Errorf("%v, %v", got, err)
 	}

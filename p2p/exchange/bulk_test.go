@@ -28,9 +28,7 @@ func TestDescribeHaveRead(t *testing.T) {
 	leaves[7] = nil
 	entry := server.source.put(leaves)
 	st, err := client.Bulk(t.Context(), server.host.ID())
-	if err != nil {
-		t.Fatal(err)
-	}
+	check(t, err)
 	defer st.Close()
 
 	var got []string
@@ -38,9 +36,7 @@ func TestDescribeHaveRead(t *testing.T) {
 		got = append(got, string(data))
 		return len(got) == 3, nil
 	})
-	if err != nil {
-		t.Fatal(err)
-	}
+	check(t, err)
 	if !slices.Equal(got, []string{"root", "signature", "node"}) {
 		t.Errorf("described as %q", got)
 	}
@@ -49,9 +45,7 @@ func TestDescribeHaveRead(t *testing.T) {
 		t.Errorf("have after describe: %x, %v", maps, others)
 	}
 	maps, _, err = st.Have(t.Context(), []cid.Cid{testCID([]byte("unknown")), entry})
-	if err != nil {
-		t.Fatal(err)
-	}
+	check(t, err)
 	if len(maps) != 2 || maps[0] != nil || !bytes.Equal(maps[1], want) {
 		t.Errorf("have: %x", maps)
 	}
@@ -72,14 +66,10 @@ func TestDownloadersLearnOfEachOther(t *testing.T) {
 	entry := server.source.put(noiseLeaves(3, 4, 10))
 	ask := func(p *testPeer) []peer.ID {
 		st, err := p.Bulk(t.Context(), server.host.ID())
-		if err != nil {
-			t.Fatal(err)
-		}
+		check(t, err)
 		defer st.Close()
 		_, others, err := st.Have(t.Context(), []cid.Cid{entry})
-		if err != nil {
-			t.Fatal(err)
-		}
+		check(t, err)
 		return others
 	}
 	if o := ask(a); len(o) != 0 {
@@ -90,9 +80,7 @@ func TestDownloadersLearnOfEachOther(t *testing.T) {
 	}
 	// The addresses in the response make the other downloader reachable.
 	st, err := b.Bulk(t.Context(), a.host.ID())
-	if err != nil {
-		t.Fatal(err)
-	}
+	check(t, err)
 	st.Close()
 	if o := ask(a); !slices.Equal(o, []peer.ID{b.host.ID()}) {
 		t.Errorf("asking again, the first is told of %v", o)
@@ -111,9 +99,7 @@ func hostile(t *testing.T, answer func(s network.Stream)) (client *testPeer, evi
 		answer(s)
 	})
 	client = newPeer(t)
-	if err := client.host.Connect(t.Context(), peer.AddrInfo{ID: h.ID(), Addrs: h.Addrs()}); err != nil {
-		t.Fatal(err)
-	}
+	check(t, client.host.Connect(t.Context(), peer.AddrInfo{ID: h.ID(), Addrs: h.Addrs()}))
 	return client, h.ID()
 }
 
@@ -147,9 +133,7 @@ func TestHostileAnswersEndTheStream(t *testing.T) {
 		t.Run("read/"+name, func(t *testing.T) {
 			client, evil := hostile(t, tt.answer)
 			st, err := client.Bulk(t.Context(), evil)
-			if err != nil {
-				t.Fatal(err)
-			}
+			check(t, err)
 			defer st.Close()
 			asked, got := false, 0
 			err = st.Read(t.Context(), func(context.Context) (cid.Cid, int, int, bool) {
@@ -188,9 +172,7 @@ func TestHostileAnswersEndTheStream(t *testing.T) {
 		t.Run("describe/"+name, func(t *testing.T) {
 			client, evil := hostile(t, answer)
 			st, err := client.Bulk(t.Context(), evil)
-			if err != nil {
-				t.Fatal(err)
-			}
+			check(t, err)
 			defer st.Close()
 			got := 0
 			_, _, err = st.Describe(t.Context(), testCID(leaf), func([]byte) (bool, error) { got++; return got == 2, nil })
@@ -219,16 +201,10 @@ func TestHostileRequests(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			h := newHost(t)
-			if err := h.Connect(t.Context(), peer.AddrInfo{ID: server.host.ID(), Addrs: server.host.Addrs()}); err != nil {
-				t.Fatal(err)
-			}
+			check(t, h.Connect(t.Context(), peer.AddrInfo{ID: server.host.ID(), Addrs: server.host.Addrs()}))
 			s, err := h.NewStream(t.Context(), server.host.ID(), BulkProtocol(testNetwork))
-			if err != nil {
-				t.Fatal(err)
-			}
-			if err := s.SetDeadline(time.Now().Add(10 * time.Second)); err != nil {
-				t.Fatal(err)
-			}
+			check(t, err)
+			check(t, s.SetDeadline(time.Now().Add(10*time.Second)))
 			if _, err := s.Write(request); err != nil {
 				t.Fatal(err)
 			}
@@ -249,18 +225,14 @@ func TestProtocolViolatorsAreReported(t *testing.T) {
 		}
 		broke <- p
 	}), newHost(t)
-	if err := evil.Connect(t.Context(), peer.AddrInfo{ID: server.host.ID(), Addrs: server.host.Addrs()}); err != nil {
-		t.Fatal(err)
-	}
+	check(t, evil.Connect(t.Context(), peer.AddrInfo{ID: server.host.ID(), Addrs: server.host.Addrs()}))
 	send := func(pid protocol.ID, b []byte) {
 		t.Helper()
 		s, err := evil.NewStream(t.Context(), server.host.ID(), pid)
 		if err == nil {
 			_, err = s.Write(b)
 		}
-		if err != nil {
-			t.Fatal(err)
-		}
+		check(t, err)
 		if p := <-broke; p != evil.ID() {
 			t.Errorf("%s is named", p)
 		}
@@ -272,9 +244,7 @@ func TestProtocolViolatorsAreReported(t *testing.T) {
 		_, _ = s.Write(frame(maxFrame+1, nil))
 	})
 	st, err := server.Bulk(t.Context(), evil.ID())
-	if err != nil {
-		t.Fatal(err)
-	}
+	check(t, err)
 	defer st.Close()
 	if _, _, err := st.Describe(t.Context(), testCID(nil), nil); !errors.Is(err, ErrProtocol) {
 		t.Error(err)
@@ -310,9 +280,7 @@ func TestHostileWants(t *testing.T) {
 		return out
 	}
 	identity, err := multihash.Sum([]byte("its own block"), multihash.IDENTITY, -1)
-	if err != nil {
-		t.Fatal(err)
-	}
+	check(t, err)
 	for _, tt := range []struct {
 		m    message.BitSwapMessage
 		want int

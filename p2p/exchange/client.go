@@ -172,8 +172,7 @@ func (st *stream) Read(ctx context.Context, next func(context.Context) (cid.Cid,
 			if count < 1 || count > maxRun {
 				return fmt.Errorf("read: run of %d leaves, at most %d", count, maxRun)
 			}
-			// Count the run before requesting it, so that the reader expects all that the server
-			// may send.
+			// Count the run first, so that the reader expects all that the server may send.
 			select {
 			case pending <- count:
 			case <-ctx.Done():

@@ -31,14 +31,10 @@ func newHost(t testing.TB) host.Host {
 	var limits rcmgr.PartialLimitConfig
 	Limits(&limits, testNetwork)
 	rm, err := rcmgr.NewResourceManager(rcmgr.NewFixedLimiter(limits.Build(rcmgr.DefaultLimits.AutoScale())))
-	if err != nil {
-		t.Fatal(err)
-	}
+	check(t, err)
 	h, err := libp2p.New(libp2p.ListenAddrStrings("/ip4/127.0.0.1/tcp/0"), libp2p.Transport(tcp.NewTCPTransport),
 		libp2p.ResourceManager(rm), libp2p.DisableRelay(), libp2p.DisableMetrics())
-	if err != nil {
-		t.Fatal(err)
-	}
+	check(t, err)
 	t.Cleanup(func() {
 		if err := h.Close(); err != nil {
 			t.Errorf("close host: %v", err)
@@ -67,9 +63,7 @@ func newPeer(t testing.TB, broke ...func(peer.ID, error)) *testPeer {
 	}
 	var err error
 	p.Exchange, err = New(cfg)
-	if err != nil {
-		t.Fatal(err)
-	}
+	check(t, err)
 	run(t, p.Exchange)
 	return p
 }
@@ -91,9 +85,7 @@ func run(t testing.TB, e *Exchange) {
 
 func connectTo(t testing.TB, a, b *testPeer) {
 	t.Helper()
-	if err := a.host.Connect(t.Context(), peer.AddrInfo{ID: b.host.ID(), Addrs: b.host.Addrs()}); err != nil {
-		t.Fatal(err)
-	}
+	check(t, a.host.Connect(t.Context(), peer.AddrInfo{ID: b.host.ID(), Addrs: b.host.Addrs()}))
 }
 
 // memSource serves entries from memory.
@@ -184,10 +176,16 @@ func rawBlocks(t testing.TB, leaves [][]byte) ([]blocks.Block, []cid.Cid) {
 	bs, cs := make([]blocks.Block, len(leaves)), make([]cid.Cid, len(leaves))
 	for i, l := range leaves {
 		b, err := blocks.NewBlockWithCid(l, testCID(l))
-		if err != nil {
-			t.Fatal(err)
-		}
+		check(t, err)
 		bs[i], cs[i] = b, b.Cid()
 	}
 	return bs, cs
+}
+
+// check ends the test if a step that must succeed has failed.
+func check(t testing.TB, err error) {
+	t.Helper()
+	if err != nil {
+		t.Fatal(err)
+	}
 }

@@ -22,8 +22,7 @@ type Source interface {
 	Describe(ctx context.Context, root cid.Cid, send func(data []byte) error) (entries []cid.Cid, err error)
 	// Have returns the bitmap of an entry's leaves, or nil for an unknown entry.
 	Have(ctx context.Context, entry cid.Cid) ([]byte, error)
-	// Leaves sends count leaves of an entry in order, starting at first. It sends nil for a missing
-	// leaf.
+	// Leaves sends count leaves of an entry in order, from first on. A missing leaf is sent as nil.
 	Leaves(ctx context.Context, entry cid.Cid, first, count int, send func(data []byte) error) error
 }
 

@@ -27,9 +27,7 @@ func TestTransfersAreComplete(t *testing.T) {
 	leaves := noiseLeaves(1, count, size)
 	bs, cs := rawBlocks(t, leaves)
 	server := newPeer(t)
-	if err := server.blocks.PutMany(t.Context(), bs); err != nil {
-		t.Fatal(err)
-	}
+	check(t, server.blocks.PutMany(t.Context(), bs))
 	entry := server.source.put(leaves)
 	for range rounds {
 		t.Run("bitswap window", func(t *testing.T) { bitswapTransfer(t, server, cs, 128) })
@@ -44,16 +42,12 @@ func bitswapTransfer(t *testing.T, server *testPeer, cs []cid.Cid, window int) {
 	ctx, cancel := context.WithTimeout(t.Context(), 5*time.Minute)
 	defer cancel()
 	ses, err := client.Session(ctx, []peer.ID{server.host.ID()})
-	if err != nil {
-		t.Fatal(err)
-	}
+	check(t, err)
 	start, got := time.Now(), 0
 	for from := 0; from < len(cs); from += window {
 		want := cs[from:min(from+window, len(cs))]
 		in, err := ses.GetBlocks(ctx, want)
-		if err != nil {
-			t.Fatal(err)
-		}
+		check(t, err)
 		stall := time.NewTimer(time.Minute)
 		for n := range want {
 			select {
@@ -75,9 +69,7 @@ func bulkTransfer(t *testing.T, server *testPeer, entry cid.Cid, leaves [][]byte
 	client := newPeer(t)
 	connectTo(t, client, server)
 	st, err := client.Bulk(t.Context(), server.host.ID())
-	if err != nil {
-		t.Fatal(err)
-	}
+	check(t, err)
 	defer st.Close()
 	start := time.Now()
 	got := readAll(t, st, entry, leaves, 32)
@@ -105,8 +97,6 @@ func readAll(t testing.TB, st Stream, entry cid.Cid, leaves [][]byte, run int) (
 		got++
 		return nil
 	})
-	if err != nil {
-		t.Fatal(err)
-	}
+	check(t, err)
 	return got
 }

@@ -18,8 +18,7 @@ type runAs struct {
 	steps int // number of steps before it
 }
 
-// parseRunAsUser handles USER name, USER name:group and numeric IDs. It returns false for
-// key:value.
+// parseRunAsUser handles USER name[:group], by name or number. It returns false for key:value.
 func (p *parser) parseRunAsUser(in *instr, w word) bool {
 	name, group, grouped := strings.Cut(w.text, ":")
 	if slices.Contains(userKeys, name) || grouped && name != group && keySynonyms[name] != "" {
@@ -69,8 +68,7 @@ func (p *parser) checkRunAs() {
 	}
 }
 
-// formatExecForm formats argv as a JSON array for a hint, or returns a placeholder if it is too
-// long.
+// formatExecForm formats argv as a JSON array for a hint. A long argv yields a placeholder.
 func formatExecForm(argv []string) string {
 	var b strings.Builder
 	enc := json.NewEncoder(&b)
@@ -120,8 +118,7 @@ func splitLooseList(text string) []string {
 	return out
 }
 
-// suggestEnvPair rewrites a Dockerfile's ENV KEY some words as KEY="some words". It returns "" for
-// any other line.
+// suggestEnvPair rewrites a Dockerfile's ENV KEY some words as KEY="some words", or returns "".
 func suggestEnvPair(in *instr, ws []word) string {
 	if len(ws) < 2 || !envKey.MatchString(ws[0].text) {
 		return ""

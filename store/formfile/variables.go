@@ -22,8 +22,7 @@ func (p *parser) variablesIn(scope string) func(string) (string, bool) {
 	}
 }
 
-// expandVariable reads $NAME, ${NAME}, ${NAME:-word} and the other Dockerfile forms. Any other $ is
-// literal.
+// expandVariable reads $NAME, ${NAME} and the other Dockerfile forms. Any other $ is literal.
 func (x *lexer) expandVariable() bool {
 	s, at := x.l.text, x.i
 	x.i++
@@ -57,8 +56,7 @@ func (x *lexer) expandVariable() bool {
 	return x.expandConditional(name, op, at)
 }
 
-// expandConditional reads the word of a form such as ${NAME:-word}, and keeps the word or the
-// value.
+// expandConditional reads a form such as ${NAME:-word}, and keeps either the word or the value.
 func (x *lexer) expandConditional(name, op string, at int) bool {
 	const deepest = 16
 	if x.depth++; x.depth > deepest {

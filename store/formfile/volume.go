@@ -61,8 +61,7 @@ func (p *parser) addVolume(in *instr, pos Pos, at string) {
 	p.file.Volumes = append(slices.Clip(p.file.Volumes), run.Volume{Path: path.Clean(at), Bytes: DefaultVolumeBytes})
 }
 
-// containerVolumes lists software whose container image and Debian package use different data
-// paths.
+// containerVolumes lists software whose image and Debian package use different data paths.
 var containerVolumes = []struct{ software, image, debian string }{
 	{"postgresql", "/var/lib/postgresql/data", "/var/lib/postgresql"},
 	{"redis", "/data", "/var/lib/redis"},

@@ -170,8 +170,7 @@ func (p *Part) Progress() (missing int, inPlace int64) {
 	return p.missing, p.bytes
 }
 
-// markWritten records a leaf and reports whether it was new. A fresh leaf is not yet in the
-// journal.
+// markWritten records a leaf and reports whether it was new. A fresh leaf is not in the journal.
 func (p *Part) markWritten(i int, fresh bool) bool {
 	p.mu.Lock()
 	defer p.mu.Unlock()
