@@ -41,11 +41,7 @@ func withPort(a ma.Multiaddr, port int) (ma.Multiaddr, error) {
 	if err != nil {
 		return nil, fmt.Errorf("p2p: port %d: %w", port, err)
 	}
-	out := ma.Join(a[0].Multiaddr(), c.Multiaddr())
-	for _, rest := range a[2:] {
-		out = ma.Join(out, rest.Multiaddr())
-	}
-	return out, nil
+	return slices.Concat(a[:1], c.Multiaddr(), a[2:]), nil
 }
 
 // listenOnAll binds the addresses one by one, so that an error names its address. Addresses with

@@ -8,13 +8,15 @@ import (
 	"log/slog"
 	"net"
 	"net/netip"
+	"regexp"
 	"time"
 
-	"github.com/formthefog/formation/p2p/exchange"
 	"github.com/ipfs/boxo/blockstore"
 	pubsub "github.com/libp2p/go-libp2p-pubsub"
 	"github.com/libp2p/go-libp2p/core/peer"
 	ma "github.com/multiformats/go-multiaddr"
+
+	"github.com/formthefog/formation/p2p/exchange"
 )
 
 // Limits on what peers may send, in bytes unless stated otherwise.
@@ -214,7 +216,7 @@ func (c *Config) validate() (parsedAddrs, error) {
 	if len(c.Key) != ed25519.PrivateKeySize {
 		return p, fmt.Errorf("p2p: key has %d bytes, want %d", len(c.Key), ed25519.PrivateKeySize)
 	}
-	if !validNetwork(c.Network) {
+	if !networkName.MatchString(c.Network) {
 		return p, fmt.Errorf("p2p: network %q: want 1 to 64 lower-case letters and digits", c.Network)
 	}
 	if c.Admission == nil {
@@ -255,17 +257,7 @@ func (c *Config) validate() (parsedAddrs, error) {
 	return p, nil
 }
 
-func validNetwork(s string) bool {
-	if len(s) == 0 || len(s) > 64 {
-		return false
-	}
-	for _, r := range s {
-		if (r < 'a' || r > 'z') && (r < '0' || r > '9') {
-			return false
-		}
-	}
-	return true
-}
+var networkName = regexp.MustCompile(`^[a-z0-9]{1,64}$`)
 
 func parseListen(s string) (ma.Multiaddr, error) {
 	a, err := ma.NewMultiaddr(s)

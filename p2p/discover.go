@@ -46,7 +46,7 @@ func Discover(ctx context.Context, addr string) (network string, id peer.ID, err
 	}
 	for _, p := range protocols {
 		name, ok := strings.CutPrefix(string(p), helloPrefix)
-		if !ok || !validNetwork(name) {
+		if !ok || !networkName.MatchString(name) {
 			continue
 		}
 		if network != "" {

@@ -34,7 +34,7 @@ type Node struct {
 	cancel context.CancelFunc
 	state  atomic.Int32 // idle, open, closed
 	ready  chan struct{}
-	tasks  *taskGroup
+	tasks  taskGroup
 
 	gate           *gate
 	penalties      *penalties
@@ -91,7 +91,7 @@ func New(cfg Config) (*Node, error) {
 	}
 	n := &Node{
 		cfg: cfg, tune: cfg.tune.withDefaults(), log: cfg.Logger,
-		ready: make(chan struct{}), joined: make(chan struct{}, 1), tasks: newTaskGroup(), gate: newGate(), penalties: newPenalties(time.Now), rtts: newRTTTable(), loggedAt: make(map[peer.ID]time.Time), bytes: metrics.NewBandwidthCounter(),
+		ready: make(chan struct{}), joined: make(chan struct{}, 1), gate: newGate(), penalties: newPenalties(time.Now), rtts: newRTTTable(), loggedAt: make(map[peer.ID]time.Time), bytes: metrics.NewBandwidthCounter(),
 	}
 	n.ctx, n.cancel = context.WithCancel(context.Background())
 	n.inner, err = newHost(&cfg, parsed, hostOptions{

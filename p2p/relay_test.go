@@ -10,7 +10,6 @@ import (
 	"testing"
 	"time"
 
-	"github.com/libp2p/go-libp2p/core/crypto"
 	"github.com/libp2p/go-libp2p/core/event"
 	"github.com/libp2p/go-libp2p/core/network"
 	"github.com/libp2p/go-libp2p/core/peer"
@@ -34,7 +33,7 @@ func relayedUntil(t *testing.T, ends int, edit func(*Config), met *atomic.Bool) 
 	var keys []ed25519.PrivateKey
 	for range ends {
 		key := newKey(t)
-		id, err := peer.IDFromPublicKey(pubKey(t, key))
+		id, err := peer.IDFromPublicKey(pubOf(t, key))
 		check(t, err)
 		apart[id] = true
 		keys = append(keys, key)
@@ -216,17 +215,10 @@ func TestRelayAccountsAreBounded(t *testing.T) {
 	}
 }
 
-func pubKey(t *testing.T, key ed25519.PrivateKey) crypto.PubKey {
-	t.Helper()
-	k, err := crypto.UnmarshalEd25519PublicKey(key.Public().(ed25519.PublicKey))
-	check(t, err)
-	return k
-}
-
 // A member that asks for a circuit to an absent node is not counted as a stranger.
 func TestRelayCountsStrangersOnly(t *testing.T) {
 	relay, ends := relayedEnds(t, 1, nil)
-	absent, err := peer.IDFromPublicKey(pubKey(t, newKey(t)))
+	absent, err := peer.IDFromPublicKey(pubOf(t, newKey(t)))
 	check(t, err)
 	member := ends[0]
 	if err := member.inner.Connect(ctxT(t), peer.AddrInfo{ID: absent, Addrs: circuitAddrs(member.inner, member.gate, absent)}); err == nil {

@@ -3,33 +3,23 @@ package p2p
 import "sync"
 
 // taskGroup counts the goroutines that Run waits for. Unlike a WaitGroup, it may be entered during
-// the wait; it then refuses.
+// the wait; it then refuses. The zero value is ready to use.
 type taskGroup struct {
-	mu     sync.Mutex
-	n      int
-	closed bool
-	idle   chan struct{} // closed once closed is set and n is 0
+	mu      sync.Mutex
+	closed  bool
+	running sync.WaitGroup
 }
-
-func newTaskGroup() *taskGroup { return &taskGroup{idle: make(chan struct{})} }
 
 func (t *taskGroup) tryAdd() bool {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	if t.closed {
-		return false
+	if !t.closed {
+		t.running.Add(1)
 	}
-	t.n++
-	return true
+	return !t.closed
 }
 
-func (t *taskGroup) done() {
-	t.mu.Lock()
-	defer t.mu.Unlock()
-	if t.n--; t.n == 0 && t.closed {
-		close(t.idle)
-	}
-}
+func (t *taskGroup) done() { t.running.Done() }
 
 // run starts f in a goroutine, unless the group is closed.
 func (t *taskGroup) run(f func()) {
@@ -41,15 +31,12 @@ func (t *taskGroup) run(f func()) {
 	}
 }
 
-// close refuses new tasks. It may be called once.
+// close refuses new tasks.
 func (t *taskGroup) close() {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	t.closed = true
-	if t.n == 0 {
-		close(t.idle)
-	}
 }
 
-// wait blocks until the group is closed and all tasks have finished.
-func (t *taskGroup) wait() { <-t.idle }
+// wait blocks until all tasks have finished. Call close first.
+func (t *taskGroup) wait() { t.running.Wait() }

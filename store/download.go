@@ -153,7 +153,7 @@ func (j *fetchJob) namedPeers() []peer.ID {
 // run fetches the root, records it as complete, and pins it if a caller wants that. The job stays
 // in Store.jobs until then, which protects the root from GC and lets late callers join.
 func (j *fetchJob) run(ctx context.Context) error {
-	err := j.fetchIfIncomplete(ctx)
+	err := j.fetchMissing(ctx)
 	for noted, pinned := false, false; ; noted = true {
 		j.s.mu.Lock()
 		pin := j.wantsPin()
@@ -177,18 +177,10 @@ func (j *fetchJob) wantsPin() bool {
 	return j.pins > 0
 }
 
-func (j *fetchJob) fetchIfIncomplete(ctx context.Context) error {
-	whole, err := j.s.Complete(ctx, j.Root)
-	if err != nil && !errors.Is(err, ErrCorrupt) {
+func (j *fetchJob) fetchMissing(ctx context.Context) error {
+	if whole, err := j.s.Complete(ctx, j.Root); whole || err != nil && !errors.Is(err, ErrCorrupt) {
 		return err
 	}
-	if whole {
-		return nil
-	}
-	return j.fetchMissing(ctx)
-}
-
-func (j *fetchJob) fetchMissing(ctx context.Context) error {
 	d, first, err := j.loadDescription(ctx)
 	if err != nil {
 		return err

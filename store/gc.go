@@ -218,6 +218,7 @@ func (s *Store) sweepUnmarked(tx *bolt.Tx, m gcMarker) (freed int64, err error) 
 	return freed, nil
 }
 
+// sweepKeys deletes the keys of a bucket that are not live.
 func sweepKeys(tx *bolt.Tx, bucket []byte, live func(k []byte) bool) error {
 	var dead [][]byte
 	err := tx.Bucket(bucket).ForEach(func(k, _ []byte) error {

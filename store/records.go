@@ -156,19 +156,7 @@ func findLeafInImage(tx *bolt.Tx, d digest, image uint32) (l location, ok bool) 
 
 // dropLeaves deletes the images' chunks from the index. Keys sort by digest, so it scans them all.
 func dropLeaves(tx *bolt.Tx, images map[uint32]bool) error {
-	c := tx.Bucket(bLeaves).Cursor()
-	var dead [][]byte
-	for k, _ := c.First(); k != nil; k, _ = c.Next() {
-		if len(k) == 36 && images[binary.BigEndian.Uint32(k[32:])] {
-			dead = append(dead, bytes.Clone(k))
-		}
-	}
-	for _, k := range dead {
-		if err := tx.Bucket(bLeaves).Delete(k); err != nil {
-			return err
-		}
-	}
-	return nil
+	return sweepKeys(tx, bLeaves, func(k []byte) bool { return len(k) != 36 || !images[binary.BigEndian.Uint32(k[32:])] })
 }
 
 // readNode returns a verified copy of a block that is not a leaf, or ErrNotFound or ErrCorrupt.

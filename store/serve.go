@@ -29,11 +29,7 @@ func (src *Source) Describe(ctx context.Context, root cid.Cid, send func(data []
 		return nil, nil
 	}
 	d := newDescription(root, src.s.cfg.MaxPack)
-	for {
-		want, ok := d.nextWanted()
-		if !ok {
-			return d.EntryRoots(), nil
-		}
+	for want, ok := d.nextWanted(); ok; want, ok = d.nextWanted() {
 		if err := ctx.Err(); err != nil {
 			return nil, err
 		}
@@ -51,6 +47,7 @@ func (src *Source) Describe(ctx context.Context, root cid.Cid, send func(data []
 			return nil, err
 		}
 	}
+	return d.EntryRoots(), nil
 }
 
 func (s *Store) readWanted(w wantedBlock) ([]byte, error) {

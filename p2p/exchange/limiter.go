@@ -21,14 +21,13 @@ var errFull = errors.New("exchange: too many bulk streams")
 type limiter struct {
 	places *fair.Places
 
-	mu     sync.Mutex
-	busy   int // running streams
-	closed bool
-	idle   chan struct{} // closed when the last stream ends after close
+	mu      sync.Mutex
+	closed  bool
+	running sync.WaitGroup
 }
 
 func newLimiter() limiter {
-	return limiter{places: fair.New(maxStreams, maxPeerStreams), idle: make(chan struct{})}
+	return limiter{places: fair.New(maxStreams, maxPeerStreams)}
 }
 
 // acquirePlace returns a place, or nil if none is free. drop is called at most once, to end the
@@ -41,27 +40,20 @@ func (l *limiter) acquirePlace(p peer.ID, drop func()) *fair.Place {
 	}
 	place := l.places.Enter(p, drop)
 	if place != nil {
-		l.busy++
+		l.running.Add(1)
 	}
 	return place
 }
 
 func (l *limiter) releasePlace(p *fair.Place) {
 	l.places.Leave(p)
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	if l.busy--; l.closed && l.busy == 0 {
-		close(l.idle)
-	}
+	l.running.Done()
 }
 
 // close refuses new streams and waits for running ones.
 func (l *limiter) close() {
 	l.mu.Lock()
 	l.closed = true
-	if l.busy == 0 {
-		close(l.idle)
-	}
 	l.mu.Unlock()
-	<-l.idle
+	l.running.Wait()
 }

@@ -1,7 +1,9 @@
 package exchange
 
 import (
-	"sort"
+	"cmp"
+	"maps"
+	"slices"
 	"sync"
 	"time"
 
@@ -46,15 +48,8 @@ func (r *recentPeers) recordRequest(entries []cid.Cid, from peer.ID, now time.Ti
 			r.addPeer(c, from, now)
 		}
 	}
-	out := make([]peer.ID, 0, len(seen))
-	for p := range seen {
-		out = append(out, p)
-	}
-	sort.Slice(out, func(i, j int) bool {
-		if !seen[out[i]].Equal(seen[out[j]]) {
-			return seen[out[i]].After(seen[out[j]])
-		}
-		return out[i] < out[j]
+	out := slices.SortedFunc(maps.Keys(seen), func(a, b peer.ID) int {
+		return cmp.Or(seen[b].Compare(seen[a]), cmp.Compare(a, b))
 	})
 	return out[:min(len(out), maxOthers)]
 }

@@ -41,10 +41,9 @@ func (e *Exchange) serveStream(ctx context.Context, s network.Stream) {
 	defer context.AfterFunc(ctx, func() { _ = s.Reset() })()
 
 	err := e.answerRequests(ctx, s, from)
-	switch {
-	case err == nil:
+	if err == nil {
 		err = s.Close()
-	default:
+	} else {
 		_ = s.Reset()
 	}
 	if errors.Is(err, ErrProtocol) {

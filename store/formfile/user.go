@@ -3,6 +3,7 @@ package formfile
 import (
 	"encoding/base64"
 	"encoding/binary"
+	"maps"
 	"path"
 	"regexp"
 	"slices"
@@ -30,10 +31,7 @@ var keySynonyms = map[string]string{
 
 // suggestUserKey is DidYouMean for a USER key.
 func suggestUserKey(key string) string {
-	names := slices.Clone(userKeys)
-	for n := range keySynonyms {
-		names = append(names, n)
-	}
+	names := slices.AppendSeq(slices.Clone(userKeys), maps.Keys(keySynonyms))
 	slices.Sort(names)
 	s := closestMatch(key, names)
 	if k, ok := keySynonyms[s]; ok {

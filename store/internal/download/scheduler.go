@@ -4,6 +4,7 @@ import (
 	"encoding/binary"
 	"hash/fnv"
 	"math/rand/v2"
+	"slices"
 	"time"
 
 	"github.com/libp2p/go-libp2p/core/peer"
@@ -51,7 +52,7 @@ type segment struct {
 type remotePeer struct {
 	id         peer.ID
 	have       []chunks.Bitmap // by part; nil if the peer has none of it
-	isOrigin   bool            // the peer is an origin
+	isOrigin   bool            // has every missing leaf
 	polls      int             // number of bitmap reports
 	progressAt time.Time       // when have last grew
 	inFlight   int64           // bytes requested and not yet received
@@ -314,12 +315,7 @@ func (sc *scheduler) pickOwnShare(others []*remotePeer, now time.Time) (int, boo
 }
 
 func (sc *scheduler) anyHasSegment(peers []*remotePeer, seg int) bool {
-	for _, p := range peers {
-		if sc.hasSegment(p, seg) {
-			return true
-		}
-	}
-	return false
+	return slices.ContainsFunc(peers, func(p *remotePeer) bool { return sc.hasSegment(p, seg) })
 }
 
 func (sc *scheduler) assignedPeer(others []*remotePeer, seg int) peer.ID {

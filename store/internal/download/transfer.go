@@ -157,24 +157,16 @@ func (t *transfer) finishParts(ctx context.Context, finish func(part int) error)
 
 // writeLeaves verifies and writes received leaves. When ctx ends, it first empties the queue.
 func (t *transfer) writeLeaves(ctx context.Context) error {
-	for {
-		select {
-		case a := <-t.received:
-			if err := t.writeLeaf(a); err != nil {
-				return err
-			}
-			continue
-		default:
-		}
+	for ctx.Err() == nil || len(t.received) > 0 {
 		select {
 		case a := <-t.received:
 			if err := t.writeLeaf(a); err != nil {
 				return err
 			}
 		case <-ctx.Done():
-			return nil
 		}
 	}
+	return nil
 }
 
 func (t *transfer) writeLeaf(a receivedLeaf) error {
