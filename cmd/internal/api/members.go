@@ -79,26 +79,26 @@ func (s *server) handleMembers(w http.ResponseWriter, _ *http.Request) error {
 // admission: in an open network, and where anybody may be an owner.
 func (s *server) listMembers(v *crdt.View) []Member {
 	all := map[stmt.Key]*Member{}
-	of := func(key stmt.Key) *Member {
+	member := func(key stmt.Key) *Member {
 		if all[key] == nil {
 			q, _ := v.Quota(key)
 			all[key] = &Member{Key: key, Roles: []string{}, Admissions: []MemberAdmission{}, Quota: Quota(q), Removed: v.Revoked(key)}
 		}
 		return all[key]
 	}
-	is := func(m *Member, role string) {
+	addRole := func(m *Member, role string) {
 		if !slices.Contains(m.Roles, role) {
 			m.Roles = append(m.Roles, role)
 		}
 	}
 	if !v.Root().IsZero() {
-		is(of(v.Root()), RoleRoot)
+		addRole(member(v.Root()), RoleRoot)
 	}
 	for _, m := range s.Memberships.Memberships() {
-		out := of(m.Key)
+		out := member(m.Key)
 		out.Returns = m.Returns
 		for _, r := range m.Roles {
-			is(out, string(r))
+			addRole(out, string(r))
 		}
 		for _, a := range m.Admissions {
 			ad := MemberAdmission{Role: string(a.Role)}
@@ -109,12 +109,12 @@ func (s *server) listMembers(v *crdt.View) []Member {
 		}
 	}
 	for _, n := range v.Nodes() {
-		is(of(n.Key), string(stmt.RoleNode))
+		addRole(member(n.Key), string(stmt.RoleNode))
 	}
 	for _, spec := range v.Instances() {
-		m := of(spec.Owner)
+		m := member(spec.Owner)
 		if spec.Owner != v.Root() && !slices.Contains(m.Roles, string(stmt.RoleOperator)) {
-			is(m, string(stmt.RoleOwner))
+			addRole(m, string(stmt.RoleOwner))
 		}
 		m.Uses.addUsage(spec, v.Claims(spec.ID))
 	}
@@ -156,11 +156,7 @@ func (s *server) replyWithMember(w http.ResponseWriter, key stmt.Key) error {
 	return Problemf(ExitNotFound, "%s is not a member of this network", key).WithHint("list the members: form member ls")
 }
 
-func (s *server) handleAdmitMember(w http.ResponseWriter, r *http.Request) error {
-	key, err := stmt.ParseKey(r.PathValue("key"))
-	if err != nil {
-		return Problemf(ExitUsage, "%v", err)
-	}
+func (s *server) handleAdmitMember(w http.ResponseWriter, r *http.Request, key stmt.Key) error {
 	req, err := decodeBody[AdmitRequest](r)
 	if err != nil {
 		return err
@@ -171,11 +167,7 @@ func (s *server) handleAdmitMember(w http.ResponseWriter, r *http.Request) error
 	return s.replyWithMember(w, key)
 }
 
-func (s *server) handleRemoveMember(w http.ResponseWriter, r *http.Request) error {
-	key, err := stmt.ParseKey(r.PathValue("key"))
-	if err != nil {
-		return Problemf(ExitUsage, "%v", err)
-	}
+func (s *server) handleRemoveMember(w http.ResponseWriter, r *http.Request, key stmt.Key) error {
 	if err := s.Admissions.RemoveMember(r.Context(), key); err != nil {
 		return err
 	}
@@ -219,11 +211,7 @@ func (s *server) listInvites() ([]InviteInfo, error) {
 	return out, nil
 }
 
-func (s *server) handleRevokeInvite(w http.ResponseWriter, r *http.Request) error {
-	key, err := stmt.ParseKey(r.PathValue("key"))
-	if err != nil {
-		return Problemf(ExitUsage, "%v", err)
-	}
+func (s *server) handleRevokeInvite(w http.ResponseWriter, r *http.Request, key stmt.Key) error {
 	req, err := decodeBody[RevokeRequest](r)
 	if err != nil {
 		return err

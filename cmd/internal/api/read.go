@@ -179,23 +179,6 @@ func unixTimeOrNil(sec int64) *time.Time {
 	return &t
 }
 
-func (s *server) handleOwnerStatements(w http.ResponseWriter, r *http.Request) error {
-	return replyWithStatements(w, r, s.Signed.OwnerStatements)
-}
-
-func (s *server) handleMeshStatements(w http.ResponseWriter, r *http.Request) error {
-	return replyWithStatements(w, r, s.Signed.DeviceStatements)
-}
-
-// replyWithStatements responds with the raw statements that of returns for the owner in the path.
-func replyWithStatements(w http.ResponseWriter, r *http.Request, of func(stmt.Key) [][]byte) error {
-	k, err := stmt.ParseKey(r.PathValue("key"))
-	if err != nil {
-		return Problemf(ExitUsage, "%v", err)
-	}
-	return replyJSON(w, Statements{Owner: k, Statements: append([][]byte{}, of(k)...)})
-}
-
 func (s *server) handleClaimStatements(w http.ResponseWriter, r *http.Request) error {
 	spec, err := s.findInstance(s.State.View(), r)
 	if err != nil {
@@ -220,4 +203,12 @@ func SecretsOf(v *crdt.View, instance string) []Secret {
 		out = append(out, Secret{Name: c.Name, SetAt: time.Unix(c.SetAt, 0).UTC(), Env: c.Env, Nodes: append([]stmt.Key{}, c.To...)})
 	}
 	return out
+}
+
+func (s *server) handleOwnerStatements(w http.ResponseWriter, _ *http.Request, owner stmt.Key) error {
+	return replyJSON(w, Statements{Owner: owner, Statements: append([][]byte{}, s.Signed.OwnerStatements(owner)...)})
+}
+
+func (s *server) handleMeshStatements(w http.ResponseWriter, _ *http.Request, owner stmt.Key) error {
+	return replyJSON(w, Statements{Owner: owner, Statements: append([][]byte{}, s.Signed.DeviceStatements(owner)...)})
 }

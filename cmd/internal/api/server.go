@@ -125,8 +125,7 @@ type Config struct {
 
 type server struct{ Config }
 
-// NewHandler returns the API's handler, which is safe for concurrent use. It identifies the caller
-// by CallerOf alone.
+// NewHandler returns the API's handler. It is safe for concurrent use and trusts only CallerOf.
 func NewHandler(c Config) http.Handler {
 	if c.Logger == nil {
 		c.Logger = slog.New(slog.DiscardHandler)
@@ -185,8 +184,7 @@ func methodNotAllowedHandler(methods []string) http.HandlerFunc {
 	}
 }
 
-// route is one endpoint. serve either writes the response and returns nil, or writes nothing and
-// returns an error.
+// route is one endpoint. serve either writes the response or returns an error, never both.
 type route struct {
 	method, path string
 	access       access
@@ -202,11 +200,11 @@ func (s *server) routes() []route {
 		{"POST", "/v1/node/drain", local, s.handleDrain},
 		{"GET", "/v1/nodes", public, s.handleNodes},
 		{"GET", "/v1/nodes/names", public, s.handleNodeNames},
-		{"POST", "/v1/nodes/{key}/forget", local, s.handleForget},
-		{"POST", "/v1/nodes/{key}/operator", local, s.handleNameOperator},
+		{"POST", "/v1/nodes/{key}/forget", local, withPathKey(s.handleForget)},
+		{"POST", "/v1/nodes/{key}/operator", local, withPathKey(s.handleNameOperator)},
 		{"GET", "/v1/members", public, s.handleMembers},
-		{"POST", "/v1/members/{key}/admit", local, s.handleAdmitMember},
-		{"POST", "/v1/members/{key}/remove", local, s.handleRemoveMember},
+		{"POST", "/v1/members/{key}/admit", local, withPathKey(s.handleAdmitMember)},
+		{"POST", "/v1/members/{key}/remove", local, withPathKey(s.handleRemoveMember)},
 		{"GET", "/v1/peers", member, s.handlePeers},
 		{"GET", "/v1/mesh", member, s.handleMesh},
 		{"GET", "/v1/doctor", member, s.handleDoctor},
@@ -221,8 +219,8 @@ func (s *server) routes() []route {
 		{"GET", "/v1/instances/{id}/logs", owner, s.handleLogs},
 		{"GET", "/v1/events", owner, s.handleEvents},
 		{"GET", "/v1/history", localOrOwner, s.handleHistory},
-		{"GET", "/v1/owners/{key}/statements", public, s.handleOwnerStatements},
-		{"GET", "/v1/owners/{key}/mesh", public, s.handleMeshStatements},
+		{"GET", "/v1/owners/{key}/statements", public, withPathKey(s.handleOwnerStatements)},
+		{"GET", "/v1/owners/{key}/mesh", public, withPathKey(s.handleMeshStatements)},
 		{"POST", "/v1/statements", member, s.handleSubmit},
 		{"GET", "/v1/packs", public, s.handlePacks},
 		{"GET", "/v1/packs/{cid}", public, s.handlePack},
@@ -232,7 +230,18 @@ func (s *server) routes() []route {
 		{"POST", "/v1/bases", local, s.handleNameBase},
 		{"GET", "/v1/invites", member, s.handleInvites},
 		{"POST", "/v1/invites", local, s.handleInvite},
-		{"POST", "/v1/invites/{key}/revoke", local, s.handleRevokeInvite},
+		{"POST", "/v1/invites/{key}/revoke", local, withPathKey(s.handleRevokeInvite)},
+	}
+}
+
+// withPathKey passes the {key} of the request's path to a handler.
+func withPathKey(handle func(http.ResponseWriter, *http.Request, stmt.Key) error) func(http.ResponseWriter, *http.Request) error {
+	return func(w http.ResponseWriter, r *http.Request) error {
+		key, err := stmt.ParseKey(r.PathValue("key"))
+		if err != nil {
+			return Problemf(ExitUsage, "%v", err)
+		}
+		return handle(w, r, key)
 	}
 }
 

@@ -156,11 +156,7 @@ func (s *server) handleDrain(w http.ResponseWriter, r *http.Request) error {
 	return replyJSON(w, req)
 }
 
-func (s *server) handleForget(w http.ResponseWriter, r *http.Request) error {
-	key, err := stmt.ParseKey(r.PathValue("key"))
-	if err != nil {
-		return Problemf(ExitUsage, "%v", err)
-	}
+func (s *server) handleForget(w http.ResponseWriter, r *http.Request, key stmt.Key) error {
 	req, err := decodeForgetRequest(r)
 	if err != nil {
 		return err
@@ -171,11 +167,7 @@ func (s *server) handleForget(w http.ResponseWriter, r *http.Request) error {
 	return replyJSON(w, Forgotten{Node: key})
 }
 
-func (s *server) handleNameOperator(w http.ResponseWriter, r *http.Request) error {
-	key, err := stmt.ParseKey(r.PathValue("key"))
-	if err != nil {
-		return Problemf(ExitUsage, "%v", err)
-	}
+func (s *server) handleNameOperator(w http.ResponseWriter, r *http.Request, key stmt.Key) error {
 	req, err := decodeBody[NodeOperator](r)
 	if err != nil {
 		return err
