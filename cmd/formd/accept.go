@@ -15,9 +15,8 @@ import (
 	"github.com/formthefog/formation/store/whole"
 )
 
-// acceptance decides whose instances may run here, from the --accept policy and the node's
-// operators. An owner who submits through the unix socket is an operator: the socket proves the
-// uid.
+// acceptance decides whose instances may run here, from --accept and the node's operators. An owner
+// who submits through the unix socket is an operator: the socket proves the uid.
 type acceptance struct {
 	policy   config.Accept
 	path     string // file of the operators that addOperator added

@@ -194,8 +194,7 @@ func (a *admission) sessionOwner(p peer.ID) stmt.Key {
 	return s.owner
 }
 
-// mayStay reports whether a connected peer is still a member node, or a client that may still act
-// for its owner.
+// mayStay reports whether a peer is still a member node, or a client that may act for its owner.
 func (a *admission) mayStay(v *crdt.View, p peer.ID) bool {
 	if isClosed(a.gaveWay) {
 		return false
@@ -216,8 +215,7 @@ type connections interface {
 	Drop(p peer.ID, reason string) error
 }
 
-// recheckInterval bounds how long a revoked peer can stay connected if its admission raced with the
-// revocation.
+// recheckInterval bounds the time to drop a peer whose admission raced with its revocation.
 const recheckInterval = 30 * time.Second
 
 // dropRevokedPeers disconnects peers that are no longer members, until ctx ends. If a connection

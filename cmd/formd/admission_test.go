@@ -61,12 +61,8 @@ func peerOf(k stmt.Key) peer.ID { return peer.ID(k.PeerID()) }
 
 func memberHello(t *testing.T, ticket stmt.Ticket, key stmt.Key, now time.Time) []byte {
 	t.Helper()
-	raw, err := ticket.Join(key, stmt.RoleNode, now)
-	if err != nil {
-		t.Fatal(err)
-	}
-	b := encodeHello(t, stmt.Hello{Member: raw})
-	return b
+	raw := signJoin(t, ticket, key, stmt.RoleNode, now)
+	return encodeHello(t, stmt.Hello{Member: raw})
 }
 
 // A new node accepts an expired invite only from the peers that its ticket names.
@@ -132,10 +128,7 @@ func TestSessionMakesAClientEvenOfANodeKey(t *testing.T) {
 	if client, err := a.Admit(context.Background(), peerOf(node), memberHello(t, ticket, node, now)); err != nil || client {
 		t.Fatalf("a node: client %v, %v", client, err)
 	}
-	owner, err := ticket.Join(node, stmt.RoleOwner, now)
-	if err != nil {
-		t.Fatal(err)
-	}
+	owner := signJoin(t, ticket, node, stmt.RoleOwner, now)
 	session, err := stmt.SignSession(other, id.networkID(), stmt.SessionBody{Client: node, Server: id.nodeKey(), Expires: now.Add(time.Hour).Unix()})
 	if err != nil {
 		t.Fatal(err)
@@ -177,11 +170,7 @@ func TestRevocationDisconnectsNodesAndClients(t *testing.T) {
 	}
 	join := func(key ed25519.PrivateKey, role stmt.Role) []byte {
 		t.Helper()
-		raw, err := ticket.Join(stmt.KeyOf(key), role, now)
-		if err != nil {
-			t.Fatal(err)
-		}
-		return raw
+		return signJoin(t, ticket, stmt.KeyOf(key), role, now)
 	}
 	session, err := stmt.SignSession(owner, id.networkID(), stmt.SessionBody{Client: stmt.KeyOf(laptop), Server: id.nodeKey(), Expires: now.Add(time.Hour).Unix()})
 	if err != nil {

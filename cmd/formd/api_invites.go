@@ -13,7 +13,6 @@ import (
 	"time"
 
 	"github.com/formthefog/formation/cmd/internal/api"
-	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/store/whole"
 )
@@ -71,7 +70,7 @@ func (o *operator) checkTicketOperators(keys []stmt.Key, roles []stmt.Role) erro
 }
 
 func (o *operator) createTicket(r api.InviteRequest, roles []stmt.Role) (api.Invite, error) {
-	life, quota := time.Duration(r.Seconds)*time.Second, stmt.Quota(r.Quota)
+	ttl, quota := time.Duration(r.Seconds)*time.Second, stmt.Quota(r.Quota)
 	bounded := quota != stmt.Quota{}
 	if err := o.checkNotRemoved(); err != nil {
 		return api.Invite{}, err
@@ -81,7 +80,7 @@ func (o *operator) createTicket(r api.InviteRequest, roles []stmt.Role) (api.Inv
 		return api.Invite{}, api.Problemf(api.ExitUsage, "a quota cannot be negative")
 	case bounded && len(roles) > 0 && !slices.ContainsFunc(roles, func(r stmt.Role) bool { return r != stmt.RoleNode }):
 		return api.Invite{}, api.Problemf(api.ExitUsage, "a quota limits owners, but this invite admits no owners").WithHint("add --role owner, or omit the quota")
-	case o.id.isOpenNetwork() && (len(roles) > 0 || life > 0 || bounded):
+	case o.id.isOpenNetwork() && (len(roles) > 0 || ttl > 0 || bounded):
 		return api.Invite{}, api.Problemf(api.ExitUsage, "the network %q is open: anyone who knows its name is a member, in every role and without expiry", o.id.Name).
 			WithHint("ask for its ticket without --role, --ttl and --max-…")
 	case o.id.isOpenNetwork():
@@ -90,15 +89,15 @@ func (o *operator) createTicket(r api.InviteRequest, roles []stmt.Role) (api.Inv
 		if err := o.checkOwnInvite(); err != nil {
 			return api.Invite{}, err
 		}
-		return o.id.passOnInvite(o.addrs(), roles, life, quota, o.now())
+		return o.id.passOnInvite(o.addrs(), roles, ttl, quota, o.now())
 	}
 	if len(roles) == 0 {
 		roles = []stmt.Role{stmt.RoleNode, stmt.RoleOwner}
 	}
-	if life == 0 {
-		life = defaultInviteTTL
+	if ttl == 0 {
+		ttl = defaultInviteTTL
 	}
-	return o.id.signInvite(o.addrs(), stmt.InviteBody{Roles: roles, Expires: o.now().Add(life).Unix(), Quota: quota})
+	return o.id.signInvite(o.addrs(), stmt.InviteBody{Roles: roles, Expires: o.now().Add(ttl).Unix(), Quota: quota})
 }
 
 // signInvite signs a new invite with the root key and returns its ticket.
@@ -117,9 +116,9 @@ func (i *identity) signInvite(addrs []string, body stmt.InviteBody) (api.Invite,
 }
 
 // passOnInvite returns the ticket that this node joined with. Only the root key can narrow an
-// invite, so passOnInvite fails if the invite has other roles, lasts longer than life, or exceeds
-// quota. Empty roles and a zero life match any invite.
-func (i *identity) passOnInvite(addrs []string, roles []stmt.Role, life time.Duration, quota stmt.Quota, now time.Time) (api.Invite, error) {
+// invite, so passOnInvite fails if the invite has other roles, lasts longer than ttl, or exceeds
+// quota. Empty roles and a zero ttl match any invite.
+func (i *identity) passOnInvite(addrs []string, roles []stmt.Role, ttl time.Duration, quota stmt.Quota, now time.Time) (api.Invite, error) {
 	refuse := func(format string, args ...any) (api.Invite, error) {
 		return api.Invite{}, api.Problemf(api.ExitNotAllowed, format, args...).
 			WithHint("run form net invite on a node that holds the network's root key")
@@ -131,29 +130,27 @@ func (i *identity) passOnInvite(addrs []string, roles []stmt.Role, life time.Dur
 	if err != nil {
 		return api.Invite{}, err
 	}
-	var has stmt.InviteBody
-	if err := stmt.Unmarshal(v.Body, &has); err != nil {
+	var invite stmt.InviteBody
+	if err := stmt.Unmarshal(v.Body, &invite); err != nil {
 		return api.Invite{}, err
 	}
-	expires := time.Unix(has.Expires, 0).UTC()
+	expires := time.Unix(invite.Expires, 0).UTC()
 	switch {
 	case !expires.After(now):
 		return refuse("the invite that this node joined with expired at %s", expires.Format(time.RFC3339))
-	case len(roles) > 0 && !sameRoles(roles, has.Roles):
-		return refuse("this node can only pass on the invite that it joined with, which has the roles %s", has.Roles)
-	case life > 0 && expires.After(now.Add(life)):
+	case len(roles) > 0 && !sameRoles(roles, invite.Roles):
+		return refuse("this node can only pass on the invite that it joined with, which has the roles %s", invite.Roles)
+	case ttl > 0 && expires.After(now.Add(ttl)):
 		return refuse("this node can only pass on the invite that it joined with, which lasts until %s", expires.Format(time.RFC3339))
-	case !has.Quota.Within(quota):
+	case !invite.Quota.Within(quota):
 		return refuse("this node can only pass on the invite that it joined with, which has a larger quota than requested")
 	}
 	return api.Invite{Ticket: i.buildTicket(addrs).String(), Expires: expires}, nil
 }
 
 func sameRoles(a, b []stmt.Role) bool {
-	in := func(list []stmt.Role) func(stmt.Role) bool {
-		return func(r stmt.Role) bool { return !slices.Contains(list, r) }
-	}
-	return !slices.ContainsFunc(a, in(b)) && !slices.ContainsFunc(b, in(a))
+	set := func(roles []stmt.Role) []stmt.Role { return slices.Compact(slices.Sorted(slices.Values(roles))) }
+	return slices.Equal(set(a), set(b))
 }
 
 // MadeInvites lists the invites that this node created.
@@ -164,8 +161,7 @@ func (o *operator) checkOwnInvite() error {
 	if len(o.id.InviteSeed) == 0 || o.state == nil {
 		return nil
 	}
-	key := stmt.KeyOf(ed25519.NewKeyFromSeed(o.id.InviteSeed))
-	if slices.ContainsFunc(o.state.Invites(), func(i crdt.InviteState) bool { return i.Invite == key && (i.Ended || len(i.Stopped) > 0) }) {
+	if revokedInvites(o.state)[stmt.KeyOf(ed25519.NewKeyFromSeed(o.id.InviteSeed))] {
 		return api.Problemf(api.ExitNotAllowed, "the invite that this node joined with was revoked").
 			WithHint("run form net invite on a node that holds the network's root key")
 	}

@@ -129,18 +129,12 @@ func TestOwnerLeavesAndComesBack(t *testing.T) {
 func TestRevokedTicket(t *testing.T) {
 	home := newProc(t).start()
 	ctx := t.Context()
-	inv, err := home.local.Invite(ctx, api.InviteRequest{Roles: []string{"owner"}})
-	if err != nil {
-		t.Fatal(err)
-	}
+	inv := home.createInvite(api.InviteRequest{Roles: []string{"owner"}})
 	ticket := parseTicket(t, inv.Ticket)
 	join := func() (stmt.Key, error) {
 		k := stmt.KeyOf(newKey(t))
-		raw, err := ticket.Join(k, stmt.RoleOwner, time.Now())
-		if err != nil {
-			t.Fatal(err)
-		}
-		_, err = home.local.Submit(ctx, [][]byte{raw})
+		raw := signJoin(t, ticket, k, stmt.RoleOwner, time.Now())
+		_, err := home.local.Submit(ctx, [][]byte{raw})
 		return k, err
 	}
 	first, err := join()

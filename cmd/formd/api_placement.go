@@ -37,17 +37,14 @@ func (p *placement) worldOf(v *crdt.View) plan.World {
 	return p.world
 }
 
-// Status implements api.Placement.
 func (p *placement) Status(v *crdt.View, s crdt.Spec) (word, reason string) {
 	return plan.Status(p.worldOf(v), &s)
 }
 
-// Claims implements api.Placement.
 func (p *placement) Claims(v *crdt.View, instance string) []crdt.Claim {
 	return p.worldOf(v).Present(v.Claims(instance))
 }
 
-// Live implements api.Placement.
 func (p *placement) Live(k stmt.Key) string {
 	if k == p.self {
 		return "alive"
@@ -55,7 +52,6 @@ func (p *placement) Live(k stmt.Key) string {
 	return p.prober.Live(k)
 }
 
-// Wanted implements api.Placement.
 func (p *placement) Wanted(v *crdt.View, c string) int { return p.worldOf(v).WantedHolders(c) }
 
 // Free returns the capacity that a node's replicas leave.

@@ -14,11 +14,7 @@ import (
 func TestChangeWithMissingDependenciesIsPending(t *testing.T) {
 	id := &identity{Key: newKey(t)}
 	id.Name = "open"
-	r, err := crdt.Open(crdt.ReplicaConfig{Dir: t.TempDir(), Key: id.Key, Network: id.networkID(), Root: id.Root, Engine: crdt.NewModel()})
-	if err != nil {
-		t.Fatal(err)
-	}
-	t.Cleanup(func() { _ = r.Close() })
+	r := openTestState(t, id)
 	au := newAuthor(t, newKey(t), id.networkID())
 	instance, made, err := au.Create(crdt.Spec{Name: "web", Pack: "bafyreigdyrzt5sfp7udm7hu76uh7y26nf3efuylqabf3oclgtqy55fbzdi", Replicas: 1, Phase: crdt.PhaseRunning})
 	if err != nil {

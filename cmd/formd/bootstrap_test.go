@@ -45,10 +45,7 @@ func TestTicketAddresses(t *testing.T) {
 // A ticket works after its node is gone. A node that reaches nobody reports that, not a sync.
 func TestTicketOutlivesItsNode(t *testing.T) {
 	procs := swarm(t, 2)
-	invite, err := procs[0].local.Invite(t.Context(), api.InviteRequest{})
-	if err != nil {
-		t.Fatal(err)
-	}
+	invite := procs[0].createInvite(api.InviteRequest{})
 	lonely := procs[0].ticket() // created while the network had one node
 	procs[0].kill()
 	third := newProc(t, "--join", invite.Ticket).start()

@@ -3,10 +3,8 @@ package main
 import (
 	"path/filepath"
 	"testing"
-	"time"
 
 	"github.com/formthefog/formation/cmd/internal/config"
-	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/stmt"
 )
 
@@ -22,10 +20,7 @@ func TestOnlyOperatorsGuestsJoinTheBridge(t *testing.T) {
 	if err := d.accept.addOperator(met); err != nil {
 		t.Fatal(err)
 	}
-	if d.state, err = crdt.Open(crdt.ReplicaConfig{Dir: t.TempDir(), Key: id.Key, Network: id.networkID(), Root: id.Root, RootKey: id.RootKey, Engine: crdt.NewModel(), Now: time.Now}); err != nil {
-		t.Fatal(err)
-	}
-	t.Cleanup(func() { _ = d.state.Close() })
+	d.state = openTestState(t, id)
 	if err := d.state.NameOperator(t.Context(), id.nodeKey(), named); err != nil {
 		t.Fatal(err)
 	}

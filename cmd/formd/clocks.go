@@ -22,9 +22,8 @@ const (
 	wrongClockRecheckInterval = time.Minute
 )
 
-// clockWatch compares this host's clock with those of connected nodes, and logs differences.
-// Invites, sessions and certificates expire by the clock, and nothing else would show an operator
-// why they expire early.
+// clockWatch logs differences between this host's clock and those of connected nodes. Nothing else
+// would show an operator why invites, sessions and certificates expire early.
 type clockWatch struct {
 	peers func() []p2p.PeerInfo
 	ask   func(ctx context.Context, p peer.ID) (skew time.Duration, err error)
@@ -101,9 +100,8 @@ func (c *clockWatch) pollPeers(ctx context.Context, now time.Time) {
 // lastOffset returns the majorityOffset of the last poll. Any goroutine may call it.
 func (c *clockWatch) lastOffset() time.Duration { return time.Duration(c.offset.Load()) }
 
-// majorityOffset returns how far this host's clock is ahead of more than half of the peers that
-// answered; it is negative if the clock is behind. Wrong clocks on up to half of them do not move
-// it.
+// majorityOffset returns how far this host's clock is ahead of most peers that answered, or a
+// negative value if it is behind. Wrong clocks on up to half of the peers do not move it.
 func majorityOffset(turns map[peer.ID]peerClock) time.Duration {
 	var offsets []time.Duration
 	for _, t := range turns {

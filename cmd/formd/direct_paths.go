@@ -29,16 +29,16 @@ type pathSearch struct {
 // packs, form ssh and the ingress would use a relay for ever. The mesh's probes punch the holes in
 // NATs, on the socket that QUIC shares.
 func (d *formd) upgradeRelayedConns(ctx context.Context) {
-	seeks := map[peer.ID]*pathSearch{}
+	searches := map[peer.ID]*pathSearch{}
 	for now := range everyTick(ctx, relayCheckInterval) {
 		relayed := d.node.Relayed()
-		maps.DeleteFunc(seeks, func(p peer.ID, _ *pathSearch) bool { return !slices.Contains(relayed, p) })
+		maps.DeleteFunc(searches, func(p peer.ID, _ *pathSearch) bool { return !slices.Contains(relayed, p) })
 		for _, p := range relayed {
-			s := seeks[p]
+			s := searches[p]
 			if s == nil {
 				s = &pathSearch{until: now.Add(pathSearchTime), pause: firstPathSearchPause}
 				s.next = s.until.Add(s.pause)
-				seeks[p] = s
+				searches[p] = s
 			}
 			if now.After(s.next) {
 				s.pause = min(2*s.pause, maxPathSearchPause)

@@ -96,8 +96,7 @@ func (h *hostInfo) Doctor(ctx context.Context) []api.Check {
 // A twin that is still running keeps failing the node key check.
 const equivocationFailPeriod = 15 * time.Minute
 
-// equivocationCheck reports one equivocation: preferably this node's, then another node's, then an
-// owner's.
+// equivocationCheck reports one case: this node's, else another node's, else an owner's.
 func equivocationCheck(list []crdt.Equivocation, self stmt.Key, now time.Time, show func(stmt.Key) string) api.Check {
 	rank := func(e crdt.Equivocation) int {
 		switch {
@@ -129,8 +128,7 @@ func equivocationCheck(list []crdt.Equivocation, self stmt.Key, now time.Time, s
 	return c
 }
 
-// syncWarnAfter is how long without an anti-entropy session doctor tolerates. Sessions run about
-// every twenty seconds.
+// syncWarnAfter is the tolerated gap between anti-entropy sessions, which run every 20 s or so.
 const syncWarnAfter = 3 * time.Minute
 
 // syncCheck reports whether this node has the same statements as its peers.

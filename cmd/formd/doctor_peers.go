@@ -12,8 +12,7 @@ import (
 	"github.com/formthefog/formation/crdt/stmt"
 )
 
-// startupGrace is how long a node may take to find its peers and synchronise. Until then doctor
-// only advises waiting.
+// For startupGrace, doctor only advises waiting while a node finds its peers and synchronises.
 const startupGrace = 45 * time.Second
 
 // connectivity summarises a node's contact with its network.
@@ -71,9 +70,8 @@ func peersCheck(r connectivity) api.Check {
 	return c
 }
 
-// stateCheck reports whether the node makes decisions yet, and whether its log was damaged. waiting
-// is how long it has made none, or 0. lost means that state is missing which only a peer can
-// restore.
+// stateCheck reports whether the node makes decisions, and whether its log was damaged. waiting is
+// how long it has made none, or 0. lost means that only a peer can restore missing state.
 func stateCheck(how crdt.Recovery, lost bool, waiting time.Duration, peers int) api.Check {
 	c := api.Check{Name: "state", State: "ok", Detail: "synchronised"}
 	switch {
@@ -97,8 +95,7 @@ func stateCheck(how crdt.Recovery, lost bool, waiting time.Duration, peers int) 
 	return c
 }
 
-// clockFailSkew is the skew at which the check fails: sessions and invites then expire noticeably
-// early or late.
+// From clockFailSkew on the check fails, because sessions and invites expire too early or late.
 const clockFailSkew = 5 * time.Minute
 
 // clockCheck compares wall clocks. If most peers differ, it blames this node.

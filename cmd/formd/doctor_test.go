@@ -2,6 +2,7 @@ package main
 
 import (
 	"context"
+	"crypto/ed25519"
 	"errors"
 	"fmt"
 	"path/filepath"
@@ -215,5 +216,32 @@ func TestDoctorMissesTheDataDirectory(t *testing.T) {
 	got := diskChecks(filepath.Join(t.TempDir(), "deleted"))
 	if len(got) != 1 || got[0].State != "fail" || !strings.Contains(got[0].Detail, "is gone") {
 		t.Errorf("%+v", got)
+	}
+}
+
+// A node that waits for its lost state reports that, with a fix.
+func TestStateCheck(t *testing.T) {
+	for name, tc := range map[string]struct {
+		log   string // before the start
+		state string
+		word  string // expected in the detail
+	}{
+		"first start, not synchronised": {"", "warn", "makes no decisions"},
+		"damaged":                       {"formation/log/1\n" + strings.Repeat("x", 64), "warn", "damaged"},
+	} {
+		dir := t.TempDir()
+		if tc.log != "" {
+			writeFile(t, filepath.Join(dir, "state.log"), []byte(tc.log), 0o600)
+		}
+		r, err := crdt.Open(crdt.ReplicaConfig{Dir: dir, Key: ed25519.NewKeyFromSeed(make([]byte, 32)), Network: stmt.NewNetworkID("t", stmt.Key{}), Engine: crdt.NewModel()})
+		if err != nil {
+			t.Fatalf("%s: %v", name, err)
+		}
+		if c := stateCheck(r.Recovered(), r.Lost(), time.Hour, 1); c.State != tc.state || !strings.Contains(c.Detail, tc.word) || c.Fix == "" {
+			t.Errorf("%s: %+v", name, c)
+		}
+		if err := r.Close(); err != nil {
+			t.Error(err)
+		}
 	}
 }

@@ -188,22 +188,22 @@ func (c *eventRecorder) recordVMEvent(v fogvm.Event) {
 	default:
 		e.Kind, e.Text = kindVMEnded, fmt.Sprintf("lost the VM of %s: %s%s", replicaName(r), cmp.Or(v.Reason, "no reason is known"), retry)
 	}
-	missed, tell := 0, true
+	missed, report := 0, true
 	c.mu.Lock()
-	hushed := c.suppressedVMs[v.ID]
+	suppressed := c.suppressedVMs[v.ID]
 	c.mu.Unlock()
 	if v.What == fogvm.Began {
-		tell = !hushed
+		report = !suppressed
 	} else {
-		missed, tell = c.repeats.shouldReportBurst(e.Kind + v.ID + v.Reason)
+		missed, report = c.repeats.shouldReportBurst(e.Kind + v.ID + v.Reason)
 	}
 	c.mu.Lock()
 	delete(c.suppressedVMs, v.ID)
-	if !tell && v.What != fogvm.Began {
+	if !report && v.What != fogvm.Began {
 		c.suppressedVMs[v.ID] = true
 	}
 	c.mu.Unlock()
-	if !tell {
+	if !report {
 		return
 	}
 	if missed > 1 {

@@ -105,8 +105,7 @@ func (c *eventRecorder) carryOverOutage(k stmt.Key, silent time.Duration) {
 	}
 }
 
-// recordOutageEnd records that a node answers again. silent is the part of the outage that this run
-// of formd observed.
+// recordOutageEnd records that a node answers again. silent counts only this run of formd.
 func (c *eventRecorder) recordOutageEnd(k stmt.Key, silent time.Duration) {
 	if since, earlier := c.openOutages[k]; earlier {
 		silent = max(silent, c.now().Sub(since))

@@ -54,43 +54,43 @@ func (c *eventRecorder) recordSpecChanges(before, after observation) {
 		return
 	}
 	// form events merges equal texts from different nodes, so they must not depend on the node.
-	var told []history.PastEvent
-	of := func(s crdt.Spec, kind, text string) {
-		told = append(told, history.PastEvent{Kind: kind, Instance: s.ID, Name: s.Name, Owner: s.Owner, Slot: wholeInstance, Text: text})
+	var events []history.PastEvent
+	addEvent := func(s crdt.Spec, kind, text string) {
+		events = append(events, history.PastEvent{Kind: kind, Instance: s.ID, Name: s.Name, Owner: s.Owner, Slot: wholeInstance, Text: text})
 	}
 	was, is := last.Instances(), now.Instances()
 	for len(was)+len(is) > 0 {
 		switch {
 		case len(was) == 0 || len(is) > 0 && is[0].ID < was[0].ID:
 			s := is[0]
-			of(s, kindCreated, fmt.Sprintf("learned of the new instance %s of owner %s: %s", s.Name, s.Owner.Short(), countNoun(s.Replicas, "replica")))
+			addEvent(s, kindCreated, fmt.Sprintf("learned of the new instance %s of owner %s: %s", s.Name, s.Owner.Short(), countNoun(s.Replicas, "replica")))
 			is = is[1:]
 		case len(is) == 0 || was[0].ID < is[0].ID:
 			if s := was[0]; now.Deleted(s.Owner, s.ID) {
-				of(s, kindDeleted, fmt.Sprintf("learned that the owner deleted %s", s.Name))
+				addEvent(s, kindDeleted, fmt.Sprintf("learned that the owner deleted %s", s.Name))
 			}
 			was = was[1:]
 		default:
 			s := is[0]
 			if was[0].Generation != s.Generation || was[0].Epoch != s.Epoch {
 				if what := specChanges(was[0], s); what != "" {
-					of(s, kindChanged, fmt.Sprintf("learned that %s changed %s: %s", changeAuthor(now, s), s.Name, what))
+					addEvent(s, kindChanged, fmt.Sprintf("learned that %s changed %s: %s", changeAuthor(now, s), s.Name, what))
 				}
 			}
 			for _, e := range secretChanges(last.Secrets(s.ID), now.Secrets(s.ID), s.Name) {
-				of(s, e.Kind, e.Text)
+				addEvent(s, e.Kind, e.Text)
 			}
 			was, is = was[1:], is[1:]
 		}
 	}
 	for _, owner := range slices.SortedFunc(maps.Keys(after.owners), stmt.Key.Compare) {
 		if _, known := before.owners[owner]; known {
-			told = append(told, deviceChanges(owner, last.Devices(owner), now.Devices(owner))...)
+			events = append(events, deviceChanges(owner, last.Devices(owner), now.Devices(owner))...)
 		}
 	}
-	for i, e := range told {
+	for i, e := range events {
 		if i == maxSpecEvents {
-			c.record(history.PastEvent{Kind: kindChanged, Text: fmt.Sprintf("learned of %d more changes by owners", len(told)-i)})
+			c.record(history.PastEvent{Kind: kindChanged, Text: fmt.Sprintf("learned of %d more changes by owners", len(events)-i)})
 			return
 		}
 		c.record(e)
@@ -180,9 +180,8 @@ func deviceChanges(owner stmt.Key, was, is []crdt.Device) (out []history.PastEve
 }
 
 // inviteState lists the network's invites.
-type inviteState interface{ Invites() []crdt.InviteState }
 
-func revokedInvites(s inviteState) map[stmt.Key]bool {
+func revokedInvites(s *crdt.Replica) map[stmt.Key]bool {
 	out := map[stmt.Key]bool{}
 	for _, i := range s.Invites() {
 		if i.Ended || len(i.Stopped) > 0 {
@@ -234,7 +233,7 @@ type limitCache struct {
 	tickets    map[stmt.Key]bool
 }
 
-func (b *limitCache) get(v *crdt.View, self stmt.Key, s inviteState) (over map[stmt.Key]plan.Overrun, tickets map[stmt.Key]bool) {
+func (b *limitCache) get(v *crdt.View, self stmt.Key, s *crdt.Replica) (over map[stmt.Key]plan.Overrun, tickets map[stmt.Key]bool) {
 	if now := boottime.Now(); b.over == nil || b.version != v.Version() && now-b.at >= overrunsInterval {
 		b.version, b.at, b.over = v.Version(), now, quotaOverruns(v, self)
 	}

@@ -69,9 +69,9 @@ func TestChangesByOwnersAreRecorded(t *testing.T) {
 		{"a device removed", fakeSpecView{devices: []crdt.Device{ci}}, fakeSpecView{}, "SELF learned that owner OTHER removed the device ci (" + device.Short() + "), which can no longer make changes"},
 	} {
 		tc.now.version = 1
-		c, told := newTestRecorder(t, t.TempDir())
+		c, recorded := newTestRecorder(t, t.TempDir())
 		c.recordChanges(observation{specs: tc.last, owners: owners}, observation{specs: tc.now, owners: owners}, time.Hour, true)
-		if got := told(); got != tc.want {
+		if got := recorded(); got != tc.want {
 			t.Errorf("%s: got %q, want %q", tc.name, got, tc.want)
 		}
 	}
@@ -82,9 +82,9 @@ func TestManyChangesAtOnceAreSummarised(t *testing.T) {
 	for i := range 100 {
 		now.specs = append(now.specs, crdt.Spec{ID: fmt.Sprintf("%03d", i), Name: "web"})
 	}
-	c, told := newTestRecorder(t, t.TempDir())
+	c, recorded := newTestRecorder(t, t.TempDir())
 	c.recordChanges(observation{specs: fakeSpecView{}}, observation{specs: now}, time.Hour, true)
-	if got := told(); strings.Count(got, "\n") != maxSpecEvents || !strings.HasSuffix(got, "SELF learned of 80 more changes by owners") {
+	if got := recorded(); strings.Count(got, "\n") != maxSpecEvents || !strings.HasSuffix(got, "SELF learned of 80 more changes by owners") {
 		t.Errorf("got\n%s", got)
 	}
 }
@@ -115,9 +115,9 @@ func TestChangesOfOtherNodesAreRecorded(t *testing.T) {
 	} {
 		last, now := node(tc.last), node(tc.now)
 		now.version = 1
-		c, told := newTestRecorder(t, t.TempDir())
+		c, recorded := newTestRecorder(t, t.TempDir())
 		c.recordChanges(observation{specs: last}, observation{specs: now}, time.Hour, true)
-		if got := told(); got != tc.want {
+		if got := recorded(); got != tc.want {
 			t.Errorf("%s: got %q, want %q", tc.name, got, tc.want)
 		}
 	}
@@ -126,7 +126,7 @@ func TestChangesOfOtherNodesAreRecorded(t *testing.T) {
 func TestTicketsAndQuotasAreRecorded(t *testing.T) {
 	owner := stmt.Key{2}
 	over := map[stmt.Key]plan.Overrun{owner: {Owner: owner, Over: 1, All: 3, Why: "over its owner's quota: 2 replicas allowed"}}
-	c, told := newTestRecorder(t, t.TempDir())
+	c, recorded := newTestRecorder(t, t.TempDir())
 	looks := []observation{{}, {revokedInvites: map[stmt.Key]bool{owner: true}}, {revokedInvites: map[stmt.Key]bool{owner: true}, overQuota: over}, {revokedInvites: map[stmt.Key]bool{owner: true}}}
 	for i := range looks[1:] {
 		c.recordChanges(looks[i], looks[i+1], time.Hour, true)
@@ -134,7 +134,5 @@ func TestTicketsAndQuotasAreRecorded(t *testing.T) {
 	want := `SELF learned that the ticket OTHER was revoked: nobody can join with it any more
 SELF learned that 1 of 3 replicas of owner OTHER may not run: over its owner's quota: 2 replicas allowed
 SELF learned that owner OTHER is within its quota again`
-	if got := told(); got != want {
-		t.Errorf("got\n%s\nwant\n%s", got, want)
-	}
+	checkEvents(t, recorded(), want)
 }

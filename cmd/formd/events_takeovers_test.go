@@ -29,21 +29,19 @@ func TestTakeoversByOthersAreRecorded(t *testing.T) {
 	before := claims{{Node: lost, Instance: "web", Slot: 1, Generation: 1, Phase: crdt.ClaimRunning}, {Node: lost, Instance: "web", Slot: 2, Generation: 1, Phase: crdt.ClaimFailed}}
 	after := append(claims{{Node: heir, Instance: "web", Slot: 1, Generation: 2, Phase: crdt.ClaimFetching}, {Node: heir, Instance: "web", Slot: 2, Generation: 2}}, before...)
 	dead := map[stmt.Key]time.Duration{lost: time.Hour}
-	c, told := newTestRecorder(t, t.TempDir())
+	c, recorded := newTestRecorder(t, t.TempDir())
 	c.recordChanges(observation{view: before}, observation{view: before, dead: dead}, time.Hour, true)
 	for range 2 {
 		c.recordChanges(observation{view: before, dead: dead}, observation{view: after, dead: dead}, time.Hour+12*time.Second, true)
 	}
 	want := "OTHER does not answer\n" + heir.Short() + " took over web/1: OTHER had not answered for 12 s"
-	if got := told(); got != want {
-		t.Errorf("got\n%s\nwant\n%s", got, want)
-	}
+	checkEvents(t, recorded(), want)
 
-	c, told = newTestRecorder(t, t.TempDir())
+	c, recorded = newTestRecorder(t, t.TempDir())
 	after[0].Node = self
 	c.recordChanges(observation{view: before}, observation{view: before, dead: dead}, time.Hour, true)
 	c.recordChanges(observation{view: before, dead: dead}, observation{view: after, dead: dead}, time.Hour, true)
-	if got := told(); got != "OTHER does not answer" {
+	if got := recorded(); got != "OTHER does not answer" {
 		t.Errorf("this node took over, which its planner tells, and the history has\n%s", got)
 	}
 }
@@ -56,18 +54,18 @@ func TestReplicasOfNodesThatLeft(t *testing.T) {
 	web := reconcile.Replica{Instance: "web", Name: "web", Slot: 1}
 	const says = "SELF started web/1: OTHER, which ran it, was removed from the network"
 
-	c, told := newTestRecorder(t, t.TempDir())
+	c, recorded := newTestRecorder(t, t.TempDir())
 	c.recordChanges(observation{view: before, nodes: []stmt.Key{lost}}, observation{view: claims{}}, time.Hour, true)
 	c.recordDecision(start, web)
 	c.recordDecision(start, web) // again, after it had failed here
-	if got, want := told(), "OTHER was removed from the network\n"+says+"\nSELF started web/1"; got != want {
+	if got, want := recorded(), "OTHER was removed from the network\n"+says+"\nSELF started web/1"; got != want {
 		t.Errorf("got\n%s\nwant\n%s", got, want)
 	}
 
-	c, told = newTestRecorder(t, t.TempDir())
+	c, recorded = newTestRecorder(t, t.TempDir())
 	c.recordChanges(observation{view: before, nodes: []stmt.Key{lost}}, observation{view: before, nodes: []stmt.Key{lost}}, time.Hour, true)
 	c.recordDecision(start, web)
-	if got := told(); got != says {
+	if got := recorded(); got != says {
 		t.Errorf("before it has seen that: %s", got)
 	}
 }
@@ -75,7 +73,7 @@ func TestReplicasOfNodesThatLeft(t *testing.T) {
 func TestOwnerAdmissionsAndQuotasAreRecorded(t *testing.T) {
 	owner := stmt.Key{2}
 	few := quotaText(stmt.Quota{Replicas: 4, Memory: 2 << 30})
-	c, told := newTestRecorder(t, t.TempDir())
+	c, recorded := newTestRecorder(t, t.TempDir())
 	before := map[stmt.Key]string{}
 	for _, owners := range []map[stmt.Key]string{{owner: "none"}, {owner: few}, {owner: few}, {}} {
 		c.recordChanges(observation{owners: before}, observation{owners: owners}, time.Hour, true)
@@ -84,7 +82,5 @@ func TestOwnerAdmissionsAndQuotasAreRecorded(t *testing.T) {
 	want := `SELF learned that owner OTHER was admitted to the network
 SELF learned that the quota of owner OTHER changed: 4 replicas, 2G of memory (was none)
 SELF learned that owner OTHER was removed from the network: its instances stop`
-	if got := told(); got != want {
-		t.Errorf("got\n%s\nwant\n%s", got, want)
-	}
+	checkEvents(t, recorded(), want)
 }

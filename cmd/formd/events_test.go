@@ -3,7 +3,6 @@ package main
 import (
 	"errors"
 	"log/slog"
-	"net"
 	"path/filepath"
 	"strings"
 	"syscall"
@@ -19,8 +18,8 @@ import (
 	"github.com/formthefog/formation/internal/testwait"
 )
 
-// newTestRecorder starts a run in a data directory. told returns the recorded events.
-func newTestRecorder(t *testing.T, dir string) (c *eventRecorder, told func() string) {
+// newTestRecorder starts a run in a data directory. recorded returns the recorded events.
+func newTestRecorder(t *testing.T, dir string) (c *eventRecorder, recorded func() string) {
 	t.Helper()
 	past := history.Open(filepath.Join(dir, "history"), history.DefaultBounds, slog.New(slog.DiscardHandler))
 	t.Cleanup(past.Close)
@@ -56,7 +55,7 @@ func TestStartsAndStopsAreRecorded(t *testing.T) {
 	c.recordStart("v2", cfg, settings) // and crashes
 	c.history.Close()
 
-	c, told := newTestRecorder(t, dir)
+	c, recorded := newTestRecorder(t, dir)
 	c.recordStart("v2", cfg, settings)
 	want := `SELF started formd v1
 SELF stopped formd: it received SIGHUP
@@ -64,24 +63,22 @@ SELF started formd v2
 SELF changed its configuration since the last start: memory 8G (was 4G), region none (was north)
 SELF did not shut down cleanly: formd crashed or was killed, or the host lost power
 SELF started formd v2`
-	if got := told(); got != want {
-		t.Errorf("got\n%s\nwant\n%s", got, want)
-	}
+	checkEvents(t, recorded(), want)
 }
 
 // The first event has the node's name, although the state is not open yet.
 func TestStartEventHasTheNodeName(t *testing.T) {
-	c, told := newTestRecorder(t, t.TempDir())
+	c, recorded := newTestRecorder(t, t.TempDir())
 	c.name = "web1"
 	c.recordStart("v1", config.Config{}, filepath.Join(t.TempDir(), "settings"))
-	if got, want := told(), "web1 started formd v1"; got != want {
+	if got, want := recorded(), "web1 started formd v1"; got != want {
 		t.Errorf("got %q, want %q", got, want)
 	}
 }
 
 // A VM that keeps ending is recorded a few times, and counted every time.
 func TestVMEndsAreRecordedWithCauses(t *testing.T) {
-	c, told := newTestRecorder(t, t.TempDir())
+	c, recorded := newTestRecorder(t, t.TempDir())
 	for range 8 {
 		c.recordVMEvent(fogvm.Event{ID: "web-1", What: fogvm.Ended, Reason: "QEMU ended by SIGKILL", Cause: fogvm.CauseSignal, Retry: time.Second})
 		c.recordVMEvent(fogvm.Event{ID: "web-1", What: fogvm.Began})
@@ -96,23 +93,19 @@ func TestVMEndsAreRecordedWithCauses(t *testing.T) {
 SELF saw web/1 reboot itself
 SELF gave web/1 its changed secrets: DB_PASSWORD
 SELF runs web/1 with the disk that it had here until 2026-12-24T17:32:00Z`
-	if got := told(); got != want {
-		t.Errorf("got\n%s\nwant\n%s", got, want)
-	}
+	checkEvents(t, recorded(), want)
 	if _, ends := c.counts(); ends[fogvm.CauseSignal] != 8 || ends[fogvm.CauseAsked] != 1 || ends[fogvm.CausePanic] != 0 {
 		t.Errorf("counted %v", ends)
 	}
 }
 
 func TestBridgeAddressesAreRecorded(t *testing.T) {
-	c, told := newTestRecorder(t, t.TempDir())
+	c, recorded := newTestRecorder(t, t.TempDir())
 	c.recordVMEvent(fogvm.Event{ID: "web-1", What: fogvm.OnBridge, Reason: "192.168.1.20/24"})
 	c.recordVMEvent(fogvm.Event{ID: "web-1", What: fogvm.NotOnBridge, Reason: "no DHCP server answers on br0"})
 	want := `SELF connected web/1 to its bridge, at 192.168.1.20/24
 SELF has no address on its bridge for web/1: no DHCP server answers on br0`
-	if got := told(); got != want {
-		t.Errorf("got\n%s\nwant\n%s", got, want)
-	}
+	checkEvents(t, recorded(), want)
 }
 
 func TestChangesOfThisNodeAreRecorded(t *testing.T) {
@@ -148,9 +141,9 @@ func TestChangesOfThisNodeAreRecorded(t *testing.T) {
 			"SELF lost the lease of web/1: its VM pauses until a majority of the voters grants the lease again"},
 		{"a lease is given up", observation{leasesHeld: map[string]bool{"i": true}}, observation{}, false, ""},
 	} {
-		c, told := newTestRecorder(t, t.TempDir())
+		c, recorded := newTestRecorder(t, t.TempDir())
 		c.recordChanges(tc.last, tc.now, time.Hour+5*time.Minute, !tc.fresh)
-		if got := told(); got != tc.want {
+		if got := recorded(); got != tc.want {
 			t.Errorf("%s: got %q, want %q", tc.name, got, tc.want)
 		}
 	}
@@ -158,7 +151,7 @@ func TestChangesOfThisNodeAreRecorded(t *testing.T) {
 
 // After a partition the history shows how long a fenced VM was paused.
 func TestRegainedLeaseIsRecorded(t *testing.T) {
-	c, told := newTestRecorder(t, t.TempDir())
+	c, recorded := newTestRecorder(t, t.TempDir())
 	held := func(is bool) observation {
 		return observation{leasesHeld: map[string]bool{"i": is}, leaseRefusals: map[string]string{"i": "1 of 3 voters grant the lease"}}
 	}
@@ -166,20 +159,20 @@ func TestRegainedLeaseIsRecorded(t *testing.T) {
 		c.recordChanges(looks[0], looks[1], time.Duration(i)*20*time.Second, true)
 	}
 	want := "SELF lost the lease of web/1: its VM pauses until a majority of the voters grants the lease again (1 of 3 voters grant the lease)\nSELF regained the lease of web/1 after 40 s: its VM resumes"
-	if got := told(); got != want {
+	if got := recorded(); got != want {
 		t.Errorf("got %q, want %q", got, want)
 	}
 }
 
 func TestOutageLengthSurvivesRestartedProbes(t *testing.T) {
 	other := stmt.Key{2}
-	c, told := newTestRecorder(t, t.TempDir())
+	c, recorded := newTestRecorder(t, t.TempDir())
 	looks := []observation{{}, {dead: map[stmt.Key]time.Duration{other: time.Hour}}, {dead: map[stmt.Key]time.Duration{other: time.Hour + 50*time.Second}}, {}}
 	for i := range looks[1:] {
 		looks[i].nodes, looks[i+1].nodes = []stmt.Key{other}, []stmt.Key{other}
 		c.recordChanges(looks[i], looks[i+1], time.Hour+time.Minute, true)
 	}
-	if got, want := told(), "OTHER does not answer\nOTHER answers again, after 60 s"; got != want {
+	if got, want := recorded(), "OTHER does not answer\nOTHER answers again, after 60 s"; got != want {
 		t.Errorf("got\n%s\nwant\n%s", got, want)
 	}
 }
@@ -201,14 +194,14 @@ func TestOutageSurvivesARestart(t *testing.T) {
 		c.recordChanges(here, away(), time.Hour, true)
 		c.history.Close()
 
-		c, told := newTestRecorder(t, dir)
+		c, recorded := newTestRecorder(t, dir)
 		before := c.now()
 		c.now = func() time.Time { return before.Add(12 * time.Minute) }
 		c.openOutages = c.loadOpenOutages()
 		for i := range looks[1:] {
 			c.recordChanges(looks[i], looks[i+1], time.Hour+time.Minute, true)
 		}
-		if got, want := told(), "OTHER does not answer\nOTHER answers again, after 12 min"; got != want {
+		if got, want := recorded(), "OTHER does not answer\nOTHER answers again, after 12 min"; got != want {
 			t.Errorf("%s: got\n%s\nwant\n%s", name, got, want)
 		}
 	}
@@ -218,7 +211,7 @@ func TestOutageSurvivesARestart(t *testing.T) {
 func TestFlappingNodeIsRecordedRarely(t *testing.T) {
 	other := stmt.Key{2}
 	here := observation{nodes: []stmt.Key{other}}
-	c, told := newTestRecorder(t, t.TempDir())
+	c, recorded := newTestRecorder(t, t.TempDir())
 	now := c.now()
 	c.now = func() time.Time { return now }
 	away := func(since time.Duration) observation {
@@ -240,9 +233,7 @@ OTHER answers again, after 10 s
 OTHER does not answer: it is flapping, with 15 outages in 5 min
 OTHER answers again, after 10 s
 OTHER has not answered for 2 min`
-	if got := told(); got != want {
-		t.Errorf("got\n%s\nwant\n%s", got, want)
-	}
+	checkEvents(t, recorded(), want)
 }
 
 func TestDeadNodeStaysDeadAfterHostSleeps(t *testing.T) {
@@ -252,12 +243,12 @@ func TestDeadNodeStaysDeadAfterHostSleeps(t *testing.T) {
 		return observation{nodes: []stmt.Key{other}, dead: map[stmt.Key]time.Duration{other: time.Hour}, hasAnswered: hears(false)}
 	}
 	here := func(heard bool) observation { return observation{nodes: []stmt.Key{other}, hasAnswered: hears(heard)} }
-	c, told := newTestRecorder(t, t.TempDir())
+	c, recorded := newTestRecorder(t, t.TempDir())
 	looks := []observation{here(true), away(), here(false), away(), here(true)} // dead, asleep, still dead, back
 	for i := range looks[1:] {
 		c.recordChanges(looks[i], looks[i+1], time.Hour+10*time.Minute, true)
 	}
-	if got, want := told(), "OTHER does not answer\nOTHER answers again, after 10 min"; got != want {
+	if got, want := recorded(), "OTHER does not answer\nOTHER answers again, after 10 min"; got != want {
 		t.Errorf("got\n%s\nwant\n%s", got, want)
 	}
 }
@@ -279,7 +270,7 @@ func TestSecondOutageIsRecorded(t *testing.T) {
 		"OTHER has not answered for 10 s\nOTHER answers again, after 30 s":                  {Instance: "web", Node: self, Generation: 2},
 		"OTHER answers steadily again, after 1 more short outage; the last began 6 min ago": held,
 	} {
-		c, told := newTestRecorder(t, t.TempDir())
+		c, recorded := newTestRecorder(t, t.TempDir())
 		here := observation{nodes: []stmt.Key{other}, view: oneClaim{claim: held}}
 		away := func(cl crdt.Claim) observation {
 			return observation{nodes: here.nodes, view: oneClaim{claim: cl}, dead: map[stmt.Key]time.Duration{other: 0}}
@@ -293,7 +284,7 @@ func TestSecondOutageIsRecorded(t *testing.T) {
 		c.now = func() time.Time { return later }
 		c.recordChanges(here, here, 6*time.Minute, true)
 		c.recordChanges(here, here, 6*time.Minute, true)
-		if got := told(); got != first+want {
+		if got := recorded(); got != first+want {
 			t.Errorf("got\n%s\nwant\n%s", got, first+want)
 		}
 	}
@@ -301,11 +292,7 @@ func TestSecondOutageIsRecorded(t *testing.T) {
 
 // A failed start is recorded with its cause, and the next start does not call it a crash.
 func TestFailedStartIsRecorded(t *testing.T) {
-	taken, err := net.Listen("tcp", "127.0.0.1:0")
-	if err != nil {
-		t.Fatal(err)
-	}
-	defer taken.Close()
+	taken := occupyPort(t)
 	p := newProc(t, "--metrics", taken.Addr().String())
 	p.launch()
 	testwait.UntilNil(t, time.Minute, "formd ends", func() error {
@@ -314,9 +301,16 @@ func TestFailedStartIsRecorded(t *testing.T) {
 		}
 		return nil
 	})
-	c, told := newTestRecorder(t, filepath.Join(p.dir, "data"))
+	c, recorded := newTestRecorder(t, filepath.Join(p.dir, "data"))
 	c.recordStart("v1", config.Config{}, filepath.Join(p.dir, "settings"))
-	if got := told(); !strings.Contains(got, "could not start formd: ") || !strings.Contains(got, taken.Addr().String()) || strings.Contains(got, "crashed") {
+	if got := recorded(); !strings.Contains(got, "could not start formd: ") || !strings.Contains(got, taken.Addr().String()) || strings.Contains(got, "crashed") {
 		t.Error(got)
+	}
+}
+
+func checkEvents(t *testing.T, got, want string) {
+	t.Helper()
+	if got != want {
+		t.Errorf("got\n%s\nwant\n%s", got, want)
 	}
 }

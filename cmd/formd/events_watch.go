@@ -67,13 +67,13 @@ func (d *formd) observeNode() observation {
 const observeInterval = time.Second
 
 // watchNode records changes of the node until ctx ends.
-func (c *eventRecorder) watchNode(ctx context.Context, look func() observation) {
+func (c *eventRecorder) watchNode(ctx context.Context, observe func() observation) {
 	c.openOutages = c.loadOpenOutages()
-	last, at := look(), boottime.Now()
+	last, at := observe(), boottime.Now()
 	ready := false // the node has synchronised at least once
 	for range everyTick(ctx, observeInterval) {
 		woke := boottime.Now()
-		now := look()
+		now := observe()
 		if now.slept = woke - at; now.slept < boottime.Gap {
 			now.slept = 0
 		}
@@ -132,12 +132,12 @@ func (c *eventRecorder) recordChanges(last, now observation, at time.Duration, r
 		}
 		c.trackOrphans(k, last.view)
 	}
-	gone := func(k stmt.Key, list []stmt.Key) bool {
+	isMissing := func(k stmt.Key, list []stmt.Key) bool {
 		_, there := slices.BinarySearchFunc(list, k, stmt.Key.Compare)
 		return !there
 	}
 	for k, since := range last.dead {
-		if _, still := now.dead[k]; !still && !gone(k, now.nodes) && !now.gaveWay && !now.removed {
+		if _, still := now.dead[k]; !still && !isMissing(k, now.nodes) && !now.gaveWay && !now.removed {
 			if now.hasAnswered != nil && !now.hasAnswered(k) { // this host slept and has not probed it yet
 				c.carryOverOutage(k, at-since)
 				continue
@@ -153,12 +153,12 @@ func (c *eventRecorder) recordChanges(last, now observation, at time.Duration, r
 	if ready {
 		c.recordNodeChanges(last.specs, now.specs)
 		for _, k := range now.nodes {
-			if gone(k, last.nodes) && k != c.self {
+			if isMissing(k, last.nodes) && k != c.self {
 				c.record(history.PastEvent{Kind: kindNodeJoined, Node: k, Text: "joined the network"})
 			}
 		}
 		for _, k := range last.nodes {
-			if gone(k, now.nodes) && k != c.self {
+			if isMissing(k, now.nodes) && k != c.self {
 				show := last.nodeName
 				if show == nil {
 					show = c.nodeName
@@ -181,7 +181,7 @@ func (c *eventRecorder) recordChanges(last, now observation, at time.Duration, r
 
 // recordLeaseChanges records the leases that this node has lost or regained.
 func (c *eventRecorder) recordLeaseChanges(last map[string]bool, now observation, at time.Duration) {
-	tell := func(id, kind, format string, args ...any) {
+	report := func(id, kind, format string, args ...any) {
 		r := c.replica(plan.VMID(id, 0))
 		e := replicaEvent(r)
 		e.Kind, e.Text = kind, fmt.Sprintf(format, append([]any{replicaName(r)}, args...)...)
@@ -198,7 +198,7 @@ func (c *eventRecorder) recordLeaseChanges(last map[string]bool, now observation
 		switch {
 		case held && lost:
 			delete(c.leaseLostAt, id)
-			tell(id, kindLeaseBack, "regained the lease of %s after %s: its VM resumes", plan.Lasting(at-since))
+			report(id, kindLeaseBack, "regained the lease of %s after %s: its VM resumes", plan.Lasting(at-since))
 		case !held && last[id]:
 			if c.leaseLostAt == nil {
 				c.leaseLostAt = map[string]time.Duration{}
@@ -208,7 +208,7 @@ func (c *eventRecorder) recordLeaseChanges(last map[string]bool, now observation
 			if r := now.leaseRefusals[id]; r != "" {
 				why = " (" + r + ")"
 			}
-			tell(id, kindLeaseLost, "lost the lease of %s: its VM pauses until a majority of the voters grants the lease again%s", why)
+			report(id, kindLeaseLost, "lost the lease of %s: its VM pauses until a majority of the voters grants the lease again%s", why)
 		}
 	}
 }

@@ -18,11 +18,7 @@ func TestForgetNode(t *testing.T) {
 	joined := &identity{Key: newKey(t), networkFile: root.networkFile}
 	open := &identity{Key: newKey(t), networkFile: networkFile{Name: "fog"}}
 	operate := func(id *identity) *operator {
-		r, err := crdt.Open(crdt.ReplicaConfig{Dir: t.TempDir(), Key: id.Key, Network: id.networkID(), Root: id.Root, RootKey: id.RootKey, Engine: crdt.NewModel()})
-		if err != nil {
-			t.Fatal(err)
-		}
-		t.Cleanup(func() { _ = r.Close() })
+		r := openTestState(t, id)
 		return &operator{id: id, state: r, addrs: func() []string { return nil }, now: time.Now}
 	}
 	ctx, o, other, strange := context.Background(), operate(root), newKey(t), stmt.KeyOf(newKey(t))
@@ -32,10 +28,7 @@ func TestForgetNode(t *testing.T) {
 		t.Fatal(err)
 	}
 	ticket := parseTicket(t, inv.Ticket)
-	join, err := ticket.Join(key, stmt.RoleNode, time.Now())
-	if err != nil {
-		t.Fatal(err)
-	}
+	join := signJoin(t, ticket, key, stmt.RoleNode, time.Now())
 	register, err := crdt.NewRegisters(other, root.networkID(), 0).Node(crdt.NewState(root.networkID(), root.Root, crdt.NewModel()), crdt.Node{})
 	if err != nil {
 		t.Fatal(err)
@@ -74,12 +67,7 @@ func TestOperatorForgetsItsNode(t *testing.T) {
 	root := &identity{Key: newKey(t), RootKey: newKey(t)}
 	root.Name, root.Root = privateName, stmt.KeyOf(root.RootKey)
 	state := func(id *identity) *crdt.Replica {
-		r, err := crdt.Open(crdt.ReplicaConfig{Dir: t.TempDir(), Key: id.Key, Network: id.networkID(), Root: id.Root, RootKey: id.RootKey, Engine: crdt.NewModel()})
-		if err != nil {
-			t.Fatal(err)
-		}
-		t.Cleanup(func() { _ = r.Close() })
-		return r
+		return openTestState(t, id)
 	}
 	ctx, mine, others := context.Background(), newKey(t), newKey(t)
 	at := &operator{id: root, state: state(root), addrs: func() []string { return nil }, now: time.Now}

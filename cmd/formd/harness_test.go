@@ -367,16 +367,7 @@ func swarm(t *testing.T, n int) []*proc {
 		procs = append(procs, newProc(t, "--join", first.ticket(), "--takeover-delay", "1s").start())
 	}
 	for _, p := range procs {
-		testwait.UntilNil(t, 30*time.Second, "nodes meet", func() error {
-			nodes, err := p.local.Nodes(context.Background())
-			if err != nil {
-				return err
-			}
-			if len(nodes) != n {
-				return fmt.Errorf("%s knows %d nodes, want %d", p.key, len(nodes), n)
-			}
-			return nil
-		})
+		p.waitForNodes(30*time.Second, n)
 	}
 	return procs
 }
@@ -415,4 +406,60 @@ func encodeHello(t *testing.T, h stmt.Hello) []byte {
 		t.Fatal(err)
 	}
 	return raw
+}
+
+func openTestState(t *testing.T, id *identity) *crdt.Replica {
+	t.Helper()
+	r, err := crdt.Open(crdt.ReplicaConfig{Dir: t.TempDir(), Key: id.Key, Network: id.networkID(), Root: id.Root, RootKey: id.RootKey, Engine: crdt.NewModel()})
+	if err != nil {
+		t.Fatal(err)
+	}
+	t.Cleanup(func() { _ = r.Close() })
+	return r
+}
+
+func signJoin(t *testing.T, ticket stmt.Ticket, key stmt.Key, role stmt.Role, now time.Time) []byte {
+	t.Helper()
+	raw, err := ticket.Join(key, role, now)
+	if err != nil {
+		t.Fatal(err)
+	}
+	return raw
+}
+
+func occupyPort(t *testing.T) net.Listener {
+	t.Helper()
+	l, err := net.Listen("tcp", "127.0.0.1:0")
+	if err != nil {
+		t.Fatal(err)
+	}
+	t.Cleanup(func() { l.Close() })
+	return l
+}
+
+func (p *proc) createInvite(r api.InviteRequest) api.Invite {
+	p.t.Helper()
+	invite, err := p.local.Invite(p.t.Context(), r)
+	if err != nil {
+		p.t.Fatal(err)
+	}
+	return invite
+}
+
+func writeFile(t *testing.T, path string, data []byte, mode os.FileMode) {
+	t.Helper()
+	if err := os.WriteFile(path, data, mode); err != nil {
+		t.Fatal(err)
+	}
+}
+
+// waitForNodes waits until p knows exactly n nodes.
+func (p *proc) waitForNodes(limit time.Duration, n int) {
+	p.t.Helper()
+	testwait.UntilNil(p.t, limit, "nodes meet", func() error {
+		if nodes, err := p.local.Nodes(p.t.Context()); err != nil || len(nodes) != n {
+			return fmt.Errorf("%s knows %d nodes, want %d (%v)", p.key, len(nodes), n, err)
+		}
+		return nil
+	})
 }

@@ -98,10 +98,7 @@ func TestHostilePeers(t *testing.T) {
 	// A member that the root revokes before the attack.
 	revoked := newKey(t)
 	ticket := parseTicket(t, procs[0].ticket())
-	member, err := ticket.Join(stmt.KeyOf(revoked), stmt.RoleNode, time.Now())
-	if err != nil {
-		t.Fatal(err)
-	}
+	member := signJoin(t, ticket, stmt.KeyOf(revoked), stmt.RoleNode, time.Now())
 	if _, err := procs[0].local.Submit(ctx, [][]byte{member}); err != nil {
 		t.Fatal(err)
 	}

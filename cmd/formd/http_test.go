@@ -17,9 +17,7 @@ func TestListenSocketReplacesOnlySockets(t *testing.T) {
 	}
 	defer os.RemoveAll(dir)
 	at := func(name string) string { return filepath.Join(dir, name) }
-	if err := os.WriteFile(at("file"), []byte("precious"), 0o600); err != nil {
-		t.Fatal(err)
-	}
+	writeFile(t, at("file"), []byte("precious"), 0o600)
 	if err := errors.Join(os.Mkdir(at("folder"), 0o700), os.Symlink(at("file"), at("link"))); err != nil {
 		t.Fatal(err)
 	}

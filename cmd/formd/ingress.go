@@ -171,7 +171,7 @@ func (s *publicSites) syncRoutes(ctx context.Context, views <-chan *crdt.View) {
 	tick := time.NewTicker(routesInterval)
 	defer tick.Stop()
 	var view *crdt.View
-	var said []string
+	var logged []string
 	gone := map[stmt.Key]bool{}
 	for {
 		changed := false
@@ -195,10 +195,10 @@ func (s *publicSites) syncRoutes(ctx context.Context, views <-chan *crdt.View) {
 			desired, problems := routes.Of(view, c)
 			s.Set(desired)
 			s.requestCertificates(desired, c.First)
-			if !slices.Equal(problems, said) && len(problems) > 0 {
+			if !slices.Equal(problems, logged) && len(problems) > 0 {
 				s.log.Warn("cannot serve some public sites or ports", "problems", strings.Join(problems, "; "))
 			}
-			said = problems
+			logged = problems
 		}
 		if !sleepOrDone(ctx, routesPause) {
 			return
@@ -212,14 +212,14 @@ func (s *publicSites) requestCertificates(d ingress.Desired, operators []stmt.Ke
 	if s.certificates == nil {
 		return
 	}
-	whose := make(map[string]string, len(d.Sites))
+	ownerByName := make(map[string]string, len(d.Sites))
 	for name, site := range d.Sites {
-		whose[name] = site.Owner
+		ownerByName[name] = site.Owner
 		if slices.ContainsFunc(operators, func(k stmt.Key) bool { return k.String() == site.Owner }) {
-			whose[name] = ""
+			ownerByName[name] = ""
 		}
 	}
-	s.certificates.Want(whose)
+	s.certificates.Want(ownerByName)
 }
 
 // certificatesCheck reports which sites have no certificate, and why.
@@ -232,8 +232,7 @@ func (s *publicSites) certificatesCheck() api.Check {
 	}
 	for _, m := range s.certificates.Missing() {
 		if errors.Is(m.Err, ingress.ErrElsewhere) {
-			// Names in the network's zone need not resolve, but names in the operator's domains
-			// should.
+			// The operator's domains should resolve; the network's zone need not.
 			if c.State == "ok" && counts.Held == 0 && s.challenges.names.isInOperatorDomain(m.Name) {
 				c.State = "warn"
 				c.Detail += fmt.Sprintf("; %s: %v", m.Name, m.Err)

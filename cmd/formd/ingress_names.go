@@ -42,26 +42,26 @@ type cachedLookup struct {
 
 func (n *siteResolver) resolveName(ctx context.Context, name string) ([]netip.Addr, error) {
 	n.mu.Lock()
-	led, ok := n.cache[name]
+	entry, ok := n.cache[name]
 	n.mu.Unlock()
-	if ok && time.Now().Before(led.until) {
-		return led.at, led.err
+	if ok && time.Now().Before(entry.until) {
+		return entry.at, entry.err
 	}
-	led = cachedLookup{until: time.Now().Add(foreignNameTTL)}
-	led.at, led.err = n.lookup(ctx, name)
-	for i, a := range led.at {
-		led.at[i] = a.Unmap().WithZone("")
+	entry = cachedLookup{until: time.Now().Add(foreignNameTTL)}
+	entry.at, entry.err = n.lookup(ctx, name)
+	for i, a := range entry.at {
+		entry.at[i] = a.Unmap().WithZone("")
 	}
-	if n.includesOwnAddress(led.at) {
-		led.until = time.Now().Add(ownNameTTL)
+	if n.includesOwnAddress(entry.at) {
+		entry.until = time.Now().Add(ownNameTTL)
 	}
 	n.mu.Lock()
 	defer n.mu.Unlock()
 	if n.cache == nil || len(n.cache) >= maxCachedNames {
 		n.cache = map[string]cachedLookup{}
 	}
-	n.cache[name] = led
-	return led.at, led.err
+	n.cache[name] = entry
+	return entry.at, entry.err
 }
 
 func (n *siteResolver) includesOwnAddress(at []netip.Addr) bool {

@@ -41,9 +41,7 @@ func TestCommandLine(t *testing.T) {
 	for path, text := range map[string]string{
 		good: "region = \"x\"\n", bad: "colour = 1\n", refused: "vm-net = \"tap\"\nbootstrap = [\"/ip4/192.0.2.1/tcp/1\"]\n",
 	} {
-		if err := os.WriteFile(path, []byte(text), 0o600); err != nil {
-			t.Fatal(err)
-		}
+		writeFile(t, path, []byte(text), 0o600)
 	}
 	for _, tc := range []struct {
 		args           []string
@@ -121,11 +119,7 @@ func TestPathsAndPortsInUseAreRefused(t *testing.T) {
 	with := func(extra ...string) []string { return append(slices.Clone(other), extra...) }
 	_, tcp, _ := strings.Cut(p.addrs[slices.IndexFunc(p.addrs, func(a string) bool { return strings.Contains(a, "/tcp/") })], "/tcp/")
 	tcp, _, _ = strings.Cut(tcp, "/")
-	web, err := net.Listen("tcp", "127.0.0.1:0")
-	if err != nil {
-		t.Fatal(err)
-	}
-	defer web.Close()
+	web := occupyPort(t)
 	for name, tc := range map[string]struct {
 		args []string
 		code int
@@ -176,13 +170,7 @@ func TestSecretsAreOnlyForTheUser(t *testing.T) {
 func TestOpenNetwork(t *testing.T) {
 	a := newProc(t, "--network", "fog").start()
 	b := newProc(t, "--network", "fog", "--bootstrap", a.addrs[0]).start()
-	testwait.UntilNil(t, 20*time.Second, "they meet", func() error {
-		n, err := a.local.Nodes(context.Background())
-		if err != nil || len(n) != 2 {
-			return fmt.Errorf("%d nodes, %v", len(n), err)
-		}
-		return nil
-	})
+	a.waitForNodes(20*time.Second, 2)
 	self, err := b.local.Node(context.Background())
 	if err != nil || !self.Network.Open || self.Network.Name != "fog" || self.HasRoot {
 		t.Errorf("%+v, %v", self, err)
@@ -362,11 +350,7 @@ func TestWebIsReadOnly(t *testing.T) {
 }
 
 func TestBusyDefaultWebPortMovesToTheNext(t *testing.T) {
-	taken, err := net.Listen("tcp", "127.0.0.1:0")
-	if err != nil {
-		t.Fatal(err)
-	}
-	defer taken.Close()
+	taken := occupyPort(t)
 	l, moved, err := listenWeb("", taken.Addr().String())
 	if err != nil || !moved || l.Addr().String() == taken.Addr().String() {
 		t.Fatalf("%v, moved %v, %v", l, moved, err)

@@ -46,12 +46,10 @@ func (h nodeNamer) Handle(ctx context.Context, r slog.Record) error {
 	return h.Handler.Handle(ctx, out)
 }
 
-// WithAttrs implements slog.Handler.
 func (h nodeNamer) WithAttrs(a []slog.Attr) slog.Handler {
 	return nodeNamer{h.Handler.WithAttrs(a), h.show}
 }
 
-// WithGroup implements slog.Handler.
 func (h nodeNamer) WithGroup(name string) slog.Handler {
 	return nodeNamer{h.Handler.WithGroup(name), h.show}
 }
@@ -101,7 +99,6 @@ func (h instanceNamer) Handle(ctx context.Context, r slog.Record) error {
 	return h.Handler.Handle(ctx, r)
 }
 
-// WithAttrs implements slog.Handler.
 func (h instanceNamer) WithAttrs(attrs []slog.Attr) slog.Handler {
 	for _, a := range attrs {
 		if a.Key == "instance" {
@@ -112,7 +109,6 @@ func (h instanceNamer) WithAttrs(attrs []slog.Attr) slog.Handler {
 	return h
 }
 
-// WithGroup implements slog.Handler.
 func (h instanceNamer) WithGroup(name string) slog.Handler {
 	h.Handler = h.Handler.WithGroup(name)
 	return h

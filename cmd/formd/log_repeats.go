@@ -40,32 +40,32 @@ func newRepeatLimiter(now func() time.Time) *repeatLimiter {
 }
 
 // shouldReport reports whether to show a message now, and how often it occurred since it was shown.
-func (r *repeatLimiter) shouldReport(what string) (missed int, tell bool) {
-	return r.shouldReportAfter(firstRepeatInterval, what)
+func (r *repeatLimiter) shouldReport(key string) (missed int, report bool) {
+	return r.shouldReportAfter(firstRepeatInterval, key)
 }
 
 // shouldReportBurst is shouldReport, but lets the first five occurrences through.
-func (r *repeatLimiter) shouldReportBurst(what string) (missed int, tell bool) {
+func (r *repeatLimiter) shouldReportBurst(key string) (missed int, report bool) {
 	for i := range 5 {
-		if missed, tell = r.shouldReport(fmt.Sprintf("%s #%d", what, i)); tell {
+		if missed, report = r.shouldReport(fmt.Sprintf("%s #%d", key, i)); report {
 			break
 		}
 	}
-	return missed, tell
+	return missed, report
 }
 
 // shouldReportAfter is shouldReport with a different first interval.
-func (r *repeatLimiter) shouldReportAfter(first time.Duration, what string) (missed int, tell bool) {
+func (r *repeatLimiter) shouldReportAfter(first time.Duration, key string) (missed int, report bool) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	now := r.now()
-	x := r.messages[what]
+	x := r.messages[key]
 	if x == nil || now.Sub(x.seenAt) > maxRepeatInterval {
 		if len(r.messages) >= maxTrackedRepeats {
 			maps.DeleteFunc(r.messages, func(_ string, x *repeatedMessage) bool { return now.Sub(x.seenAt) > firstRepeatInterval })
 		}
 		if len(r.messages) < maxTrackedRepeats {
-			r.messages[what] = &repeatedMessage{reportedAt: now, seenAt: now, wait: first}
+			r.messages[key] = &repeatedMessage{reportedAt: now, seenAt: now, wait: first}
 		}
 		return 0, true
 	}
@@ -78,9 +78,8 @@ func (r *repeatLimiter) shouldReportAfter(first time.Duration, what string) (mis
 	return missed, true
 }
 
-// dedupHandler logs a warning or an error once, and then occasionally with a count. It treats
-// refusals of a peer the same way, because a removed node that keeps running reconnects every
-// second.
+// dedupHandler logs a warning or an error once, and then occasionally with a count. It does the
+// same for refusals of a peer, because a removed node that still runs reconnects every second.
 type dedupHandler struct {
 	slog.Handler
 	repeats *repeatLimiter
@@ -89,16 +88,16 @@ type dedupHandler struct {
 
 // Handle implements slog.Handler.
 func (h dedupHandler) Handle(ctx context.Context, r slog.Record) error {
-	what, first := h.context+r.Message, firstRepeatInterval
+	key, first := h.context+r.Message, firstRepeatInterval
 	if refused := refusedPeer(r); refused != "" && r.Level >= slog.LevelInfo {
-		what, first = what+refused, peerRepeatInterval
+		key, first = key+refused, peerRepeatInterval
 	} else if r.Level < slog.LevelWarn {
 		return h.Handler.Handle(ctx, r)
 	} else {
-		r.Attrs(func(a slog.Attr) bool { what += " " + longNumber.ReplaceAllString(a.String(), "#"); return true })
+		r.Attrs(func(a slog.Attr) bool { key += " " + longNumber.ReplaceAllString(a.String(), "#"); return true })
 	}
-	missed, tell := h.repeats.shouldReportAfter(first, what)
-	if !tell {
+	missed, report := h.repeats.shouldReportAfter(first, key)
+	if !report {
 		return nil
 	}
 	if missed > 0 {
@@ -127,12 +126,10 @@ func refusedPeer(r slog.Record) string {
 	return " " + peer + " " + reason
 }
 
-// WithAttrs implements slog.Handler.
 func (h dedupHandler) WithAttrs(attrs []slog.Attr) slog.Handler {
 	return dedupHandler{h.Handler.WithAttrs(attrs), h.repeats, fmt.Sprint(h.context, attrs)}
 }
 
-// WithGroup implements slog.Handler.
 func (h dedupHandler) WithGroup(name string) slog.Handler {
 	return dedupHandler{h.Handler.WithGroup(name), h.repeats, h.context + name + "."}
 }

@@ -80,8 +80,7 @@ func (s *ownMembership) isBarred() bool {
 	return s.awaitsAdmission.Load() && (isClosed(s.removed) || len(s.peers.Peers()) == 0 && len(s.peers.RefusedBy()) > 0)
 }
 
-// describeProblem returns why the node is not a member, and the remedy. Both are empty for a
-// member.
+// describeProblem returns why the node is not a member and the remedy, or two empty strings.
 func (s *ownMembership) describeProblem() (detail, fix string) {
 	const (
 		stopped = "the node makes no decisions, and its VMs are shut down; their disks stay under --data"

@@ -42,12 +42,7 @@ func TestForgottenHostReturns(t *testing.T) {
 	first := newProc(t).start()
 	ticket := first.ticket()
 	host := newProc(t, "--join", ticket).start()
-	testwait.UntilNil(t, 30*time.Second, "the host is known", func() error {
-		if nodes, err := first.local.Nodes(t.Context()); err != nil || len(nodes) != 2 {
-			return fmt.Errorf("%d nodes, %v", len(nodes), err)
-		}
-		return nil
-	})
+	first.waitForNodes(30*time.Second, 2)
 	host.kill()
 	if _, err := first.local.Forget(t.Context(), host.key, api.ForgetRequest{}); err != nil {
 		t.Fatal(err)
@@ -121,10 +116,7 @@ func TestRevokedTicketAdmitsNobody(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			first := newProc(t).start()
 			invite := func() string {
-				inv, err := first.local.Invite(t.Context(), api.InviteRequest{})
-				if err != nil {
-					t.Fatal(err)
-				}
+				inv := first.createInvite(api.InviteRequest{})
 				return inv.Ticket
 			}
 			text := invite()
@@ -149,12 +141,7 @@ func TestRevokedTicketAdmitsNobody(t *testing.T) {
 			late.kill()
 			late.args = append(late.args, "--join", invite())
 			late.start()
-			testwait.UntilNil(t, 30*time.Second, "a new ticket lets it in", func() error {
-				if nodes, err := first.local.Nodes(t.Context()); err != nil || len(nodes) != 2 {
-					return fmt.Errorf("%d nodes, %v", len(nodes), err)
-				}
-				return nil
-			})
+			first.waitForNodes(30*time.Second, 2)
 		})
 	}
 }
@@ -164,10 +151,7 @@ func TestExpiredTicketAdmitsNobody(t *testing.T) {
 	first := newProc(t)
 	first.env = []string{"FORMD_TEST_AHEAD=48h"}
 	first.start()
-	inv, err := first.local.Invite(t.Context(), api.InviteRequest{Seconds: 60})
-	if err != nil {
-		t.Fatal(err)
-	}
+	inv := first.createInvite(api.InviteRequest{Seconds: 60})
 	second := newProc(t, "--join", inv.Ticket)
 	first.kill()
 	first.args = append(first.args, "--listen", strings.Split(first.addrs[0], "/p2p/")[0])

@@ -111,19 +111,19 @@ func (m *mesh) updateCarrier() {
 	m.carrier.Stations(device, stations)
 }
 
-// streamHandler serves protoMesh to the peers for which stays returns true.
-func (m *mesh) streamHandler(stays func(peer.ID) bool, refused func(from peer.ID, reason string, err error)) func(context.Context, peer.ID, net.Conn) {
+// streamHandler serves protoMesh to the peers for which mayStay returns true.
+func (m *mesh) streamHandler(mayStay func(peer.ID) bool, refused func(from peer.ID, reason string, err error)) func(context.Context, peer.ID, net.Conn) {
 	return func(_ context.Context, from peer.ID, c net.Conn) {
 		defer c.Close()
-		if !stays(from) {
+		if !mayStay(from) {
 			return // its connection is about to be dropped
 		}
-		place := m.streamSlots.Enter(from, func() { c.Close() })
-		if place == nil {
+		slot := m.streamSlots.Enter(from, func() { c.Close() })
+		if slot == nil {
 			refused(from, refusedRate, errTooManyMeshStreams)
 			return
 		}
-		defer m.streamSlots.Leave(place)
+		defer m.streamSlots.Leave(slot)
 		m.carrier.Accept(from, c)
 	}
 }

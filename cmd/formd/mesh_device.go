@@ -30,8 +30,7 @@ import (
 // meshMTU fits every path that QUIC works on, including WireGuard's overhead (docs/wire.md).
 const meshMTU = 1280
 
-// Views are applied at most once per meshSyncPause. The host's routes are also checked
-// periodically.
+// The least pause between applying two views, and how often the host's routes are checked.
 const (
 	meshSyncPause      = time.Second
 	routeCheckInterval = 30 * time.Second
@@ -195,7 +194,7 @@ func (m *mesh) runDevice(ctx context.Context, views <-chan *crdt.View, self stmt
 func (m *mesh) followViews(ctx context.Context, views <-chan *crdt.View, self stmt.Key, changed func()) error {
 	routes := time.NewTicker(routeCheckInterval)
 	defer routes.Stop()
-	next, rested := views, (<-chan time.Time)(nil)
+	next, pauseOver := views, (<-chan time.Time)(nil)
 	for {
 		select {
 		case <-ctx.Done():
@@ -214,9 +213,9 @@ func (m *mesh) followViews(ctx context.Context, views <-chan *crdt.View, self st
 				return nil
 			}
 			m.applyView(v, self, changed)
-			next, rested = nil, time.After(meshSyncPause)
-		case <-rested:
-			next, rested = views, nil
+			next, pauseOver = nil, time.After(meshSyncPause)
+		case <-pauseOver:
+			next, pauseOver = views, nil
 		case <-routes.C:
 			m.configureLink()
 		}
@@ -265,29 +264,29 @@ func (m *mesh) configureLink() {
 			c.Peers = append(c.Peers, p.Address4)
 		}
 	}
-	told := m.sawFirstView
+	sawView := m.sawFirstView
 	m.mu.Unlock()
-	if !told {
+	if !sawView {
 		return
 	}
 	own := slices.Clip(c.Addresses)
 	c.Addresses = append(own, m.names.extraAddresses()...)
-	inTheWay, err := link.Set(c)
-	if err == nil && m.names.chooseLocalAddress(inTheWay) {
+	overlaps, err := link.Set(c)
+	if err == nil && m.names.chooseLocalAddress(overlaps) {
 		c.Addresses = append(own, m.names.extraAddresses()...)
-		inTheWay, err = link.Set(c)
+		overlaps, err = link.Set(c)
 	}
 	err = errors.Join(err, m.host.setAddresses(own))
 	m.mu.Lock()
 	before := m.linkErr
-	fresh := !slices.Equal(m.overlaps, inTheWay)
-	m.overlaps, m.linkErr = inTheWay, err
+	fresh := !slices.Equal(m.overlaps, overlaps)
+	m.overlaps, m.linkErr = overlaps, err
 	m.mu.Unlock()
 	if err != nil && (before == nil || before.Error() != err.Error()) {
 		m.log.Warn("cannot configure the mesh interface", "err", err)
 	}
-	if fresh && len(inTheWay) > 0 {
-		m.log.Warn("this host already routes some mesh addresses elsewhere, so it cannot reach peers at those addresses", "prefixes", inTheWay)
+	if fresh && len(overlaps) > 0 {
+		m.log.Warn("this host already routes some mesh addresses elsewhere, so it cannot reach peers at those addresses", "prefixes", overlaps)
 	}
 }
 

@@ -19,8 +19,7 @@ func (d *formd) openKernelDevice() (*hostDevice, error) {
 		return nil, err
 	}
 	m := d.mesh
-	// The device listens in its own network namespace, on the port that peers know, so wg shows
-	// that port.
+	// The device has the public port in its own network namespace, so wg shows that port.
 	dev, err := kernel.OpenApart(kernel.Config{Name: name, Key: m.key, Port: int(m.socket.Port()), Mark: d.meshMark()})
 	if err != nil {
 		return nil, err

@@ -29,8 +29,7 @@ import (
 	"github.com/formthefog/formation/wg/splitdns"
 )
 
-// The names are rebuilt at most once per namesInterval, and in at most 1/namesTimeShare of the
-// time.
+// Names are rebuilt at most once per namesInterval, and in at most 1/namesTimeShare of the time.
 const (
 	namesInterval  = time.Second
 	namesTimeShare = 10
@@ -72,14 +71,14 @@ func newMeshNames(zone string, space wg.Space, iface string, address6 netip.Addr
 
 // chooseLocalAddress picks the address that the host queries, given the mesh prefixes that the host
 // routes elsewhere. It picks only once, and reports whether this call did.
-func (n *meshNames) chooseLocalAddress(inTheWay []netip.Prefix) bool {
+func (n *meshNames) chooseLocalAddress(overlaps []netip.Prefix) bool {
 	n.mu.Lock()
 	defer n.mu.Unlock()
 	if n.local.IsValid() {
 		return false
 	}
 	n.local = n.space.DNS4()
-	if slices.ContainsFunc(inTheWay, func(p netip.Prefix) bool { return p.Contains(n.local) }) {
+	if slices.ContainsFunc(overlaps, func(p netip.Prefix) bool { return p.Contains(n.local) }) {
 		n.local = n.address6
 	}
 	close(n.linked)
@@ -178,15 +177,15 @@ func (n *meshNames) reportAndWait(ctx context.Context, err error) error {
 // syncNames keeps the served names in line with the book and with the dead nodes.
 func (n *meshNames) syncNames(ctx context.Context, dead func() map[stmt.Key]time.Duration) {
 	var last *meshview.Book
-	var without map[stmt.Key]time.Duration
-	said := ""
+	var lastDead map[stmt.Key]time.Duration
+	logged := ""
 	for wait := time.Duration(0); sleepOrDone(ctx, wait); {
 		wait = namesInterval
 		n.mu.Lock()
 		book := n.book
 		n.mu.Unlock()
 		gone := dead()
-		if book == nil || book == last && maps.Equal(gone, without) {
+		if book == nil || book == last && maps.Equal(gone, lastDead) {
 			continue
 		}
 		began := time.Now()
@@ -194,9 +193,9 @@ func (n *meshNames) syncNames(ctx context.Context, dead func() map[stmt.Key]time
 		if err := n.server.Set(all); err != nil {
 			problems = append(problems, err)
 		}
-		last, without = book, gone
-		if text := fmt.Sprint(errors.Join(problems...)); text != said && len(problems) > 0 {
-			said = text
+		last, lastDead = book, gone
+		if text := fmt.Sprint(errors.Join(problems...)); text != logged && len(problems) > 0 {
+			logged = text
 			n.log.Warn("some mesh names are not served", "err", text)
 		}
 		wait = max(wait, namesTimeShare*time.Since(began))

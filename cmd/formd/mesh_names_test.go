@@ -95,18 +95,13 @@ func TestHostResolverIsSetOnlyWhileFormdRuns(t *testing.T) {
 	dir := t.TempDir()
 	calls := filepath.Join(dir, "calls")
 	script := fmt.Sprintf("#!/bin/sh\nwhile read -r l; do in=\"$in <$l>\"; done\necho \"$*$in\" >>%s\necho 'nameserver 10.128.0.53' >%s/resolv.conf\n", calls, dir)
-	if err := os.WriteFile(filepath.Join(dir, "resolvconf"), []byte(script), 0o755); err != nil {
-		t.Fatal(err)
-	}
+	writeFile(t, filepath.Join(dir, "resolvconf"), []byte(script), 0o755)
 	t.Setenv("PATH", dir)
 	resolver, err := splitdns.New(splitdns.Config{State: filepath.Join(dir, "set"), Etc: dir})
 	if err != nil {
 		t.Fatal(err)
 	}
-	space, err := wg.NewSpace([32]byte{1}, netip.Prefix{})
-	if err != nil {
-		t.Fatal(err)
-	}
+	space := newTestSpace(t)
 	n, err := newMeshNames(names.Zone, space, "form0", space.Address6(nil), resolver, slog.New(slog.DiscardHandler))
 	if err != nil {
 		t.Fatal(err)
@@ -133,10 +128,7 @@ func TestHostResolverIsSetOnlyWhileFormdRuns(t *testing.T) {
 }
 
 func TestChoiceOfTheLocalDNSAddress(t *testing.T) {
-	space, err := wg.NewSpace([32]byte{1}, netip.Prefix{})
-	if err != nil {
-		t.Fatal(err)
-	}
+	space := newTestSpace(t)
 	own := space.Address6([]byte("n"))
 	for _, tt := range []struct {
 		inTheWay string
@@ -158,10 +150,7 @@ func TestChoiceOfTheLocalDNSAddress(t *testing.T) {
 }
 
 func TestScopes(t *testing.T) {
-	space, err := wg.NewSpace([32]byte{1}, netip.Prefix{})
-	if err != nil {
-		t.Fatal(err)
-	}
+	space := newTestSpace(t)
 	n, err := newMeshNames(names.Zone, space, "form0", space.Address6(nil), nil, slog.New(slog.DiscardHandler))
 	if err != nil {
 		t.Fatal(err)
@@ -182,4 +171,13 @@ func TestScopes(t *testing.T) {
 			t.Errorf("%+v is run by %v", c.node, got)
 		}
 	}
+}
+
+func newTestSpace(t *testing.T) wg.Space {
+	t.Helper()
+	space, err := wg.NewSpace([32]byte{1}, netip.Prefix{})
+	if err != nil {
+		t.Fatal(err)
+	}
+	return space
 }

@@ -13,7 +13,7 @@ import (
 
 func (m *mesh) currentStatus() api.Mesh {
 	m.mu.Lock()
-	peers, inTheWay := m.peers, m.overlaps
+	peers, overlaps := m.peers, m.overlaps
 	out := api.Mesh{
 		Key: m.key.PublicKey().String(), Address6: m.address6.String(), Port: int(m.socket.Port()), Guests: len(m.stations),
 		InTheWay: []string{}, Peers: []api.MeshPeer{}, Hosts: []api.MeshHost{}, Reason: m.interfaceProblem(),
@@ -25,7 +25,7 @@ func (m *mesh) currentStatus() api.Mesh {
 		out.Address = m.address4.String()
 	}
 	m.mu.Unlock()
-	for _, p := range inTheWay {
+	for _, p := range overlaps {
 		out.InTheWay = append(out.InTheWay, p.String())
 	}
 	paths := map[netip.AddrPort]carrier.Path{}
@@ -36,16 +36,16 @@ func (m *mesh) currentStatus() api.Mesh {
 	if out.Interface == "" {
 		return out
 	}
-	told := map[wg.Key]wg.Status{}
+	statusByKey := map[wg.Key]wg.Status{}
 	have, err := m.host.Peers()
 	if err != nil {
 		out.Reason = err.Error()
 	}
 	for _, s := range have {
-		told[s.Key] = s
+		statusByKey[s.Key] = s
 	}
 	for _, p := range peers {
-		s := told[wg.Key(p.Key)]
+		s := statusByKey[wg.Key(p.Key)]
 		w := api.MeshPeer{
 			Name: p.Name, Kind: "device", Owner: p.Owner, Key: wg.Key(p.Key).String(), Address6: p.Address6.String(),
 			Path: api.PathNone, Received: s.Received, Sent: s.Sent,

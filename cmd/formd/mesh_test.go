@@ -34,9 +34,7 @@ func TestMeshKey(t *testing.T) {
 		t.Errorf("a key that the group may read: %v", err)
 	}
 	path = filepath.Join(t.TempDir(), "mesh.key")
-	if err := os.WriteFile(path, []byte("AAAA"), 0o600); err != nil {
-		t.Fatal(err)
-	}
+	writeFile(t, path, []byte("AAAA"), 0o600)
 	if _, err := loadMeshKey(path); api.ExitOf(err) != api.ExitFailed {
 		t.Errorf("what is no key: %v", err)
 	}

@@ -125,3 +125,29 @@ func TestUnwritableVotesAreReported(t *testing.T) {
 	}
 	testwait.UntilNil(t, 2*time.Minute, "the end is told", func() error { return told(1, "ok", "can write its lease votes again") })
 }
+
+// Data that local VMs have written does not shrink the node's offer.
+func TestOfferCountsOwnDisks(t *testing.T) {
+	const written = 64 << 20
+	c := config.Config{Data: t.TempDir(), CPUs: 2, Memory: 1 << 30}
+	dir := filepath.Join(c.Data, "vms", "web-0")
+	if err := os.MkdirAll(dir, 0o700); err != nil {
+		t.Fatal(err)
+	}
+	disk := filepath.Join(dir, "disk.raw")
+	writeFile(t, disk, make([]byte, written), 0o600)
+	if err := os.Truncate(disk, 1<<40); err != nil { // sparse: only what is written counts
+		t.Fatal(err)
+	}
+	got, err := allocatedBytes(filepath.Join(c.Data, "vms"))
+	if err != nil || got < written || got > written+1<<20 {
+		t.Errorf("occupied: %d bytes, %v; want %d", got, err, written)
+	}
+	if got, err := allocatedBytes(filepath.Join(c.Data, "absent")); got != 0 || err != nil {
+		t.Errorf("occupied by nothing: %d, %v", got, err)
+	}
+	r, err := resourceOffer(c)
+	if err != nil || r.CPUs != 2 || r.Memory != 1<<30 || r.Disk == 0 || r.Disk > 1<<50 {
+		t.Errorf("offer: %+v, %v", r, err)
+	}
+}

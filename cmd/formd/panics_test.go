@@ -13,7 +13,6 @@ import (
 	"time"
 
 	"github.com/formthefog/formation/cmd/internal/api"
-	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/fogvm"
 	"github.com/formthefog/formation/internal/testwait"
 )
@@ -24,20 +23,7 @@ func TestClosedPorts(t *testing.T) {
 	ctx := t.Context()
 	network := p.describe().Network.NetworkID()
 	first := newClient(t, network)
-	target, pack := first.to(p), first.pack("")
-	author := newAuthor(t, first.owner, network)
-	id, raws, err := author.Create(crdt.Spec{
-		Name: "web", Pack: pack.String(), Replicas: 1, Phase: crdt.PhaseRunning, VCPU: 1, MemoryBytes: 256 << 20, DiskBytes: 1 << 30,
-	})
-	if err != nil {
-		t.Fatal(err)
-	}
-	if err := target.FetchPack(ctx, pack.String(), api.FetchRequest{}, nil); err != nil {
-		t.Fatal(err)
-	}
-	if _, err := target.Submit(ctx, raws); err != nil {
-		t.Fatal(err)
-	}
+	id := ship(t, first, p, 1)
 	testwait.UntilNil(t, time.Minute, "a replica", func() error {
 		if i, err := p.local.Instance(ctx, id); err != nil || i.Status != api.StatusSuccess {
 			return fmt.Errorf("%s (%s), %v", i.Status, i.Reason, err)

@@ -76,15 +76,15 @@ func (c *servedConn) Write(b []byte) (int, error) {
 func (l *peerListener) handleStream(ctx context.Context, from peer.ID, c net.Conn) {
 	s := &servedConn{Conn: c, from: from, began: time.Now(), closed: make(chan struct{})}
 	defer s.Close()
-	place := l.slots.Enter(from, func() {
+	slot := l.slots.Enter(from, func() {
 		s.evicted.Store(true)
 		s.Close()
 	})
-	if place == nil {
+	if slot == nil {
 		l.refused(from, refusedRate, errTooManyAPIStreams)
 		return
 	}
-	defer l.slots.Leave(place)
+	defer l.slots.Leave(slot)
 	select {
 	case l.conns <- s:
 	case <-l.done:

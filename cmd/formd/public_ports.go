@@ -73,12 +73,12 @@ func (p *publicPorts) dialPort(ctx context.Context, r api.PublicRequest) (net.Co
 // handleStream serves api.ProtoPublic to nodes of the network.
 func (p *publicPorts) handleStream(ctx context.Context, from peer.ID, c net.Conn) {
 	defer c.Close()
-	place := p.slots.Enter(from, func() { c.Close() })
-	if place == nil {
+	slot := p.slots.Enter(from, func() { c.Close() })
+	if slot == nil {
 		p.streams.refused(from, refusedRate, errTooManyPublicStreams)
 		return
 	}
-	defer p.slots.Leave(place)
+	defer p.slots.Leave(slot)
 	var req api.PublicRequest
 	var inner net.Conn
 	ok := p.streams.acceptStream(from, c, &req, func() (err error) {

@@ -45,8 +45,7 @@ func refusalReason(err error) string {
 	return ""
 }
 
-// refusalLog counts refused requests and logs them with a rate limit. It is safe for concurrent
-// use.
+// refusalLog counts refused requests and logs some of them. It is safe for concurrent use.
 type refusalLog struct {
 	log *slog.Logger
 	now func() time.Time

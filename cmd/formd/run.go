@@ -440,8 +440,7 @@ func wrapPartError(part string, err error) error {
 	return nil
 }
 
-// close releases what open acquired, in reverse order. After serve, the running parts have already
-// closed themselves.
+// close releases what open acquired, in reverse order. Parts that serve ran have closed themselves.
 func (d *formd) close() error {
 	var errs []error
 	if !d.serving {

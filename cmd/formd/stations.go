@@ -168,9 +168,9 @@ func (s *guestStations) syncGuests(ctx context.Context, v *crdt.View, links map[
 			delete(links, id)
 		}
 	}
-	behind := make(map[string]carrier.Station, len(guests))
+	stations := make(map[string]carrier.Station, len(guests))
 	hosts := map[stmt.Key]bool{}
-	told := map[stmt.Key]statementBundle{}
+	bundles := map[stmt.Key]statementBundle{}
 	dead := s.dead()
 	for _, id := range slices.Sorted(maps.Keys(guests)) {
 		g := guests[id]
@@ -179,10 +179,10 @@ func (s *guestStations) syncGuests(ctx context.Context, v *crdt.View, links map[
 			l = newGuestLink(id, g.key, s)
 			links[id] = l
 		}
-		if _, ok := told[g.claim.Owner]; !ok {
-			told[g.claim.Owner] = newStatementBundle(s.statements(g.claim.Owner))
+		if _, ok := bundles[g.claim.Owner]; !ok {
+			bundles[g.claim.Owner] = newStatementBundle(s.statements(g.claim.Owner))
 		}
-		l.setStatements(told[g.claim.Owner])
+		l.setStatements(bundles[g.claim.Owner])
 		where := peerLocations(v, g.claim)
 		for _, p := range where {
 			hosts[p.host] = true
@@ -195,13 +195,13 @@ func (s *guestStations) syncGuests(ctx context.Context, v *crdt.View, links map[
 			l.end = end
 			running.Go(func() { l.run(linked) })
 		}
-		behind[id] = carrier.Station{Public: g.key, Deliver: l.deliverDatagram}
+		stations[id] = carrier.Station{Public: g.key, Deliver: l.deliverDatagram}
 	}
 	var ids []peer.ID
 	for _, k := range slices.SortedFunc(maps.Keys(hosts), stmt.Key.Compare) {
 		ids = append(ids, peer.ID(k.PeerID()))
 	}
-	s.set(behind, ids)
+	s.set(stations, ids)
 }
 
 // peerLocation is the host of one of a guest's peers.
@@ -283,11 +283,11 @@ func (l *guestLink) setLocations(where []peerLocation) {
 	}
 }
 
-func (l *guestLink) setStatements(told statementBundle) {
+func (l *guestLink) setStatements(bundle statementBundle) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	if told.sum != l.bundle.sum {
-		l.bundle = told
+	if bundle.sum != l.bundle.sum {
+		l.bundle = bundle
 		wakeup.Send(l.bundleChanged)
 	}
 }

@@ -96,8 +96,7 @@ func (l *guestLink) sendStatements(ctx context.Context, stream net.Conn) error {
 			return err
 		}
 		if report.Problem != problem {
-			// This text comes from the guest, which has the last word on the statements that it
-			// accepts.
+			// The guest decides which statements it accepts, and this text is its own.
 			problem = report.Problem
 			l.s.log.Info("mesh: a guest refuses a statement", "vm", l.id, "refused", report.Refused, "reason", problem)
 		}

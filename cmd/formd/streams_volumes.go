@@ -33,27 +33,27 @@ func (g *guestStreams) handleVolumes(ctx context.Context, from peer.ID, c net.Co
 	}) {
 		return
 	}
-	told := false
-	tell := func(r api.VolumesReply) error {
-		told = true
+	replied := false
+	sendReply := func(r api.VolumesReply) error {
+		replied = true
 		return api.WriteHeader(c, r)
 	}
 	var err error
 	if req.Receive {
 		err = disks.ReceiveCheckpoint(ctx, id, req.Checkpoint, req.Why, c)
 		if err == nil {
-			err = tell(api.VolumesReply{})
+			err = sendReply(api.VolumesReply{})
 		}
 	} else {
-		err = disks.SendCheckpoint(ctx, id, req.Checkpoint, c, func(size int64) error { return tell(api.VolumesReply{Size: size}) })
+		err = disks.SendCheckpoint(ctx, id, req.Checkpoint, c, func(size int64) error { return sendReply(api.VolumesReply{Size: size}) })
 	}
 	if err == nil {
 		return
 	}
 	g.log.Info("cannot transfer volumes", "instance", id, "checkpoint", req.Checkpoint, "err", err)
-	if !told {
+	if !replied {
 		problem := checkpointProblem(err)
 		// The write fails if the other side is gone.
-		_ = tell(api.VolumesReply{Error: problem.Error(), Exit: api.ExitOf(problem)})
+		_ = sendReply(api.VolumesReply{Error: problem.Error(), Exit: api.ExitOf(problem)})
 	}
 }

@@ -1,7 +1,6 @@
 package main
 
 import (
-	"os"
 	"path/filepath"
 	"strings"
 	"testing"
@@ -16,9 +15,7 @@ func TestANodeWithoutItsProgramsOffersNothing(t *testing.T) {
 	dir := t.TempDir()
 	t.Setenv("PATH", dir)
 	install := func(name string) {
-		if err := os.WriteFile(filepath.Join(dir, name), []byte("#!/bin/sh\n"), 0o755); err != nil {
-			t.Fatal(err)
-		}
+		writeFile(t, filepath.Join(dir, name), []byte("#!/bin/sh\n"), 0o755)
 	}
 	c := config.Config{Data: dir, VMDriver: fogvm.DriverQEMU, CPUs: 2, Memory: 1 << 30, Disk: 10 << 30}
 	want := crdt.Resources{CPUs: 2, Memory: 1 << 30, Disk: 10 << 30}

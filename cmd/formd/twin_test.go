@@ -30,12 +30,7 @@ func TestCopyOfDataIsNoticed(t *testing.T) {
 			t.Parallel()
 			other := newProc(t).start()
 			host := newProc(t, "--join", other.ticket()).start()
-			testwait.UntilNil(t, 30*time.Second, "the host is known", func() error {
-				if nodes, err := other.local.Nodes(t.Context()); err != nil || len(nodes) != 2 {
-					return fmt.Errorf("%d nodes, %v", len(nodes), err)
-				}
-				return nil
-			})
+			other.waitForNodes(30*time.Second, 2)
 			if older {
 				host.terminate()
 			}

@@ -118,8 +118,7 @@ type LogOptions struct {
 }
 
 // Logs calls line for each log line of a replica on the answering node. It needs the owner's
-// session. If the replica runs elsewhere, Logs returns a Problem whose Nodes lists the nodes to
-// ask.
+// session. If the replica runs elsewhere, the Problem's Nodes lists the nodes to ask.
 func (c *Client) Logs(ctx context.Context, id string, o LogOptions, line func(LogLine) error) error {
 	q := url.Values{"slot": {strconv.Itoa(o.Slot)}}
 	if o.Follow {

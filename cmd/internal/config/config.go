@@ -41,9 +41,8 @@ type Config struct {
 	Listen    []string `toml:"listen"`                 // multiaddrs; empty means TCP and QUIC on DefaultPort or the next free port
 	Bootstrap []string `toml:"bootstrap"`              // multiaddrs with /p2p/…
 	Join      string   `toml:"join" settings:"secret"` // ticket
-	// JoinFile names a file that contains the ticket, as an alternative to Join. InviteFile
-	// receives the first ticket of a new network; if it is empty, the ticket goes to standard
-	// error.
+	// JoinFile names a file with the ticket, in place of Join. InviteFile receives the first ticket
+	// of a new network; if it is empty, the ticket goes to standard error.
 	JoinFile    string `toml:"join-file"`
 	InviteFile  string `toml:"invite-file"`
 	Network     string `toml:"network"`      // name of an open network; empty means a private network

@@ -97,9 +97,7 @@ func TestBadFilesSayWhere(t *testing.T) {
 	} {
 		t.Run(tc.name, func(t *testing.T) {
 			path := filepath.Join(t.TempDir(), "f.toml")
-			if err := os.WriteFile(path, []byte(tc.text), 0o600); err != nil {
-				t.Fatal(err)
-			}
+			writeFile(t, path, []byte(tc.text), 0o600)
 			_, err := Load(path, Default(env(true)))
 			if err == nil || !strings.Contains(err.Error(), tc.want) {
 				t.Errorf("got %v, want it to contain %q", err, tc.want)
@@ -128,9 +126,7 @@ func TestSpellingsOfValues(t *testing.T) {
 // An invalid value is reported with its line, unless a flag overrode it.
 func TestBadValuesSayWhere(t *testing.T) {
 	path := filepath.Join(t.TempDir(), "f.toml")
-	if err := os.WriteFile(path, []byte("# mine\naccel = \"xen\"\nlog-level = \"loud\"\n"), 0o600); err != nil {
-		t.Fatal(err)
-	}
+	writeFile(t, path, []byte("# mine\naccel = \"xen\"\nlog-level = \"loud\"\n"), 0o600)
 	fs := pflag.NewFlagSet("", pflag.ContinueOnError)
 	var ignored Config
 	Bind(fs, &ignored)
@@ -208,9 +204,7 @@ func TestValidateNamesTheKey(t *testing.T) {
 func TestFlagsWinOverTheFileOverDefaults(t *testing.T) {
 	path := filepath.Join(t.TempDir(), "f.toml")
 	text := "memory = \"2G\"\nlabel = [\"a=1\", \"b=2\"]\nregion = \"file\"\naccept = [\"any\"]\nstop-vms = true\n"
-	if err := os.WriteFile(path, []byte(text), 0o600); err != nil {
-		t.Fatal(err)
-	}
+	writeFile(t, path, []byte(text), 0o600)
 	fs := pflag.NewFlagSet("", pflag.ContinueOnError)
 	var ignored Config
 	Bind(fs, &ignored)
@@ -236,9 +230,7 @@ func TestFind(t *testing.T) {
 	if err := os.MkdirAll(filepath.Dir(file), 0o755); err != nil {
 		t.Fatal(err)
 	}
-	if err := os.WriteFile(file, nil, 0o600); err != nil {
-		t.Fatal(err)
-	}
+	writeFile(t, file, nil, 0o600)
 	for _, tc := range []struct {
 		explicit string
 		env      Env
@@ -360,9 +352,7 @@ func TestParseNetworks(t *testing.T) {
 // Earlier versions accepted IPv6 networks, so a file with one must still load.
 func TestIPv6NetworksOfAFileAreLeftOut(t *testing.T) {
 	file := filepath.Join(t.TempDir(), "formd.toml")
-	if err := os.WriteFile(file, []byte("allow-egress = [\"10.1.0.0/16\", \"fd42:1::/64\"]\n"), 0o600); err != nil {
-		t.Fatal(err)
-	}
+	writeFile(t, file, []byte("allow-egress = [\"10.1.0.0/16\", \"fd42:1::/64\"]\n"), 0o600)
 	c, err := Load(file, Config{})
 	if err != nil || !slices.Equal(c.AllowEgress, []string{"10.1.0.0/16"}) || len(c.Warnings()) != 1 || !strings.Contains(c.Warnings()[0], "fd42:1::/64 has no effect") {
 		t.Errorf("%v, %v, %v", c.AllowEgress, c.Warnings(), err)
@@ -400,4 +390,11 @@ func fileKeys() []string {
 		}
 	}
 	return keys
+}
+
+func writeFile(t *testing.T, path string, data []byte, mode os.FileMode) {
+	t.Helper()
+	if err := os.WriteFile(path, data, mode); err != nil {
+		t.Fatal(err)
+	}
 }

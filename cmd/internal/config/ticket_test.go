@@ -1,7 +1,6 @@
 package config
 
 import (
-	"os"
 	"path/filepath"
 	"strings"
 	"testing"
@@ -23,9 +22,7 @@ func TestJoinFile(t *testing.T) {
 		{name: "two tickets", text: ticket, join: ticket, err: "set only one of them"},
 	} {
 		file := filepath.Join(t.TempDir(), "ticket")
-		if err := os.WriteFile(file, []byte(tt.text), 0o600); err != nil {
-			t.Fatal(err)
-		}
+		writeFile(t, file, []byte(tt.text), 0o600)
 		c, err := resolveWith(t, "--join-file", file, "--join", tt.join)
 		if tt.err != "" {
 			if err == nil || !strings.Contains(err.Error(), tt.err) {
@@ -55,9 +52,7 @@ func TestJoinFileThatMayBeMissing(t *testing.T) {
 		{name: "beside an open network", there: true, network: "home"},
 	} {
 		if tt.there {
-			if err := os.WriteFile(file, []byte(ticket), 0o600); err != nil {
-				t.Fatal(err)
-			}
+			writeFile(t, file, []byte(ticket), 0o600)
 		}
 		c, err := resolveWith(t, "--join-file", "-"+file, "--join", tt.join, "--network", tt.network)
 		if err != nil || c.Join != tt.want || (c.JoinFile != "") != (tt.want == ticket) {
@@ -76,9 +71,7 @@ func resolveWith(t *testing.T, args ...string) (Config, error) {
 		t.Fatal(err)
 	}
 	empty := filepath.Join(t.TempDir(), "formd.toml")
-	if err := os.WriteFile(empty, nil, 0o600); err != nil {
-		t.Fatal(err)
-	}
+	writeFile(t, empty, nil, 0o600)
 	c, _, err := Resolve(fs, empty, e)
 	return c, err
 }

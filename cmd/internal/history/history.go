@@ -114,8 +114,7 @@ func Open(dir string, b Bounds, log *slog.Logger) *Log {
 	return l
 }
 
-// loadFile adds the events of a file. It skips invalid lines, because a crash may tear the last
-// one.
+// loadFile adds the events of a file. It skips invalid lines: a crash may tear the last one.
 func (l *Log) loadFile(path string) error {
 	f, err := os.Open(path)
 	if err != nil {

@@ -139,10 +139,7 @@ func give(password string) func() ([]byte, error) {
 }
 
 func TestSaveLoad(t *testing.T) {
-	_, key, err := ed25519.GenerateKey(nil)
-	if err != nil {
-		t.Fatal(err)
-	}
+	key := newKey(t)
 	for _, password := range []string{"", "correct horse"} {
 		file := filepath.Join(t.TempDir(), "key")
 		if err := os.WriteFile(file, []byte("old"), 0o644); err != nil {
@@ -177,10 +174,7 @@ func TestSaveLoad(t *testing.T) {
 }
 
 func TestLoadErrors(t *testing.T) {
-	_, key, err := ed25519.GenerateKey(nil)
-	if err != nil {
-		t.Fatal(err)
-	}
+	key := newKey(t)
 	good, err := encodeKey(key, []byte("right"), 10) // cheap: it is opened often here
 	if err != nil {
 		t.Fatal(err)
@@ -242,10 +236,7 @@ func TestImport(t *testing.T) {
 }
 
 func TestLoadRefusesExposedFiles(t *testing.T) {
-	_, key, err := ed25519.GenerateKey(nil)
-	if err != nil {
-		t.Fatal(err)
-	}
+	key := newKey(t)
 	file := filepath.Join(t.TempDir(), "key")
 	if err := Save(file, key, nil); err != nil {
 		t.Fatal(err)
@@ -292,4 +283,13 @@ func FuzzDecode(f *testing.F) {
 			t.Fatalf("it is another key after writing: %v", err)
 		}
 	})
+}
+
+func newKey(t *testing.T) ed25519.PrivateKey {
+	t.Helper()
+	_, key, err := ed25519.GenerateKey(nil)
+	if err != nil {
+		t.Fatal(err)
+	}
+	return key
 }
