@@ -485,7 +485,7 @@ func TestCheckRejectsUnusableBridges(t *testing.T) {
 	}{
 		{"", check("br0"), "<nil>"},
 		{"192.168.7.1/24", check("br0"), "<nil>"},
-		{"192.168.127.1/25", check("br0"), "guests cannot use the bridge br0: the network 192.168.127.0/25 overlaps with 192.168.127.0/24, which every guest has on its first network card"},
+		{"192.168.127.1/25", check("br0"), "guests cannot use the bridge br0: the network 192.168.127.0/25 overlaps with 192.168.127.0/24, which every guest uses on its first network card"},
 		{"10.200.0.1/16", check("br0"), "guests cannot use the bridge br0: the network 10.200.0.0/16 overlaps with 10.128.0.0/9, the addresses of the mesh"},
 		{"", check("br1"), "the bridge br1 is down"},
 		{"", check("br2"), "this machine has no bridge br2"},
