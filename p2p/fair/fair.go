@@ -12,7 +12,7 @@ import (
 	"github.com/libp2p/go-libp2p/core/peer"
 )
 
-// Places is the semaphore. Its methods are safe for concurrent use.
+// Places hands out places to peers. Its methods are safe for concurrent use.
 type Places struct {
 	total, each int
 
