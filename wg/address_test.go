@@ -25,7 +25,7 @@ func testSpace(t testing.TB, prefix string) Space {
 
 func identity(n int) []byte { return binary.BigEndian.AppendUint32([]byte("n"), uint32(n)) }
 
-// These are on the wire: another implementation must come to the same.
+// These addresses are part of the wire format, so other implementations must compute the same.
 func TestAddressesOfAnIdentity(t *testing.T) {
 	p := testSpace(t, "")
 	var b bytes.Buffer
@@ -43,7 +43,7 @@ fd5b:995c:5fb7:89b5:33c1:3721:2c7a:4fbb 10.183.224.133 10.169.74.52
 	}
 }
 
-func TestPrefixesThatNoMeshCanHave(t *testing.T) {
+func TestInvalidPrefixesAreRejected(t *testing.T) {
 	for _, prefix := range []string{"fd00::/48", "10.128.0.1/9", "10.0.0.0/7", "0.0.0.0/0", "10.1.2.0/24", "10.1.0.0/23"} {
 		if p, err := NewSpace([32]byte{}, netip.MustParsePrefix(prefix)); err == nil {
 			t.Errorf("%s made %v", prefix, p)
@@ -53,7 +53,7 @@ func TestPrefixesThatNoMeshCanHave(t *testing.T) {
 
 func TestCandidatesAreHostAddressesInThePrefix(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
-		bits := rapid.IntRange(shortest4, longest4).Draw(t, "bits")
+		bits := rapid.IntRange(minPrefixBits4, maxPrefixBits4).Draw(t, "bits")
 		p, err := NewSpace([32]byte{9}, netip.PrefixFrom(netip.AddrFrom4([4]byte{10}), bits).Masked())
 		if err != nil {
 			t.Fatal(err)
@@ -74,9 +74,9 @@ func TestCandidatesAreHostAddressesInThePrefix(t *testing.T) {
 	})
 }
 
-// Everybody claims, looks at who won, and moves on: everybody ends with an
-// address of his own, whatever the order in which claims are seen.
-func TestEverybodyFindsAnAddress(t *testing.T) {
+// If every identity claims, checks who won and moves on, each ends with its own address, in any
+// order of claims.
+func TestEveryIdentityGetsAnAddress(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		p, err := NewSpace([32]byte{7}, netip.MustParsePrefix("10.7.0.0/22")) // 762 addresses
 		if err != nil {

@@ -12,43 +12,42 @@ import (
 	"golang.zx2c4.com/wireguard/wgctrl/wgtypes"
 )
 
-// How often to look again whether a new key has had its handshake, and whether
-// somebody who was alive still is. Asking a device costs half a second at ten
-// thousand peers.
+// Intervals for checking whether a new key has completed a handshake, and whether a live peer is
+// still alive. Reading a device with ten thousand peers costs half a second.
 const (
-	settleEvery = time.Second
-	staleEvery  = 30 * time.Second
+	handshakeCheckInterval = time.Second
+	livenessCheckInterval  = 30 * time.Second
 )
 
-// patience is for how long a key that replaces another may take to show that it
-// works before its addresses move to it all the same.
-const patience = 15 * time.Second
+// handoverTimeout is how long a replacement key has for its first handshake. After that, the
+// addresses move to it anyway.
+const handoverTimeout = 15 * time.Second
 
-// programmed is a peer of the device as this package has made it.
-type programmed struct {
+// programmedPeer is a peer as this package last configured it on the device.
+type programmedPeer struct {
 	addresses []netip.Addr   // sorted
-	endpoint  netip.AddrPort // that was asked for last; packets may have moved it since
+	endpoint  netip.AddrPort // last configured; the peer may have roamed since
 	keepalive time.Duration
-	since     time.Time // when it was added
+	addedAt   time.Time // when it was added
 }
 
-// step is one pass from what is programmed to what is wanted.
-type step struct {
-	changes  []wgtypes.PeerConfig // in this order: what takes an address away comes before what gives it
-	next     map[Key]programmed   // what is programmed after them
-	again    time.Duration        // when to look again at what waits for a handshake or for its end; 0: never
-	problems []error              // what of it cannot be had
+// updatePlan leads from the programmed peers to the wanted ones.
+type updatePlan struct {
+	changes      []wgtypes.PeerConfig   // in order: an address is removed before it is added
+	next         map[Key]programmedPeer // the peers after the changes
+	recheckAfter time.Duration          // delay until handshakes are checked again; 0: never
+	problems     []error                // wanted addresses that cannot be assigned
 }
 
-func (s *step) lookIn(d time.Duration) {
-	if s.again == 0 || d < s.again {
-		s.again = d
+func (s *updatePlan) scheduleRecheck(d time.Duration) {
+	if s.recheckAfter == 0 || d < s.recheckAfter {
+		s.recheckAfter = d
 	}
 }
 
-// owners gives every wanted address to one peer: the one that has it and is
-// alive, else the first in the order of want.
-func owners(want []Peer, have map[Key]programmed, seen map[Key]Status, now time.Time) (map[netip.Addr]Key, []error) {
+// assignAddresses gives every wanted address to one peer: its current holder if that peer is alive,
+// otherwise the first in want.
+func assignAddresses(want []Peer, have map[Key]programmedPeer, seen map[Key]Status, now time.Time) (map[netip.Addr]Key, []error) {
 	owner, problems := map[netip.Addr]Key{}, []error(nil)
 	for _, p := range want {
 		for _, a := range p.Addresses {
@@ -57,7 +56,7 @@ func owners(want []Peer, have map[Key]programmed, seen map[Key]Status, now time.
 			case !taken:
 				owner[a] = p.Key
 			case first == p.Key:
-			case slices.Contains(have[p.Key].addresses, a) && seen[p.Key].alive(now):
+			case slices.Contains(have[p.Key].addresses, a) && seen[p.Key].isAlive(now):
 				owner[a] = p.Key
 				problems = append(problems, fmt.Errorf("address %s of peer %s is held by %s", a, first, p.Key))
 			default:
@@ -68,54 +67,53 @@ func owners(want []Peer, have map[Key]programmed, seen map[Key]Status, now time.
 	return owner, problems
 }
 
-// diff is pure: what to change so that the device, which has and has seen this,
-// becomes what is wanted. Two peers of want never have one key.
-func diff(want []Peer, have map[Key]programmed, seen map[Key]Status, now time.Time) step {
-	owner, problems := owners(want, have, seen, now)
-	s := step{next: make(map[Key]programmed, len(want)), problems: problems}
+// diff plans the changes that turn have into want. seen is the status that the device reports. The
+// keys in want must be unique. diff is pure.
+func diff(want []Peer, have map[Key]programmedPeer, seen map[Key]Status, now time.Time) updatePlan {
+	owner, problems := assignAddresses(want, have, seen, now)
+	s := updatePlan{next: make(map[Key]programmedPeer, len(want)), problems: problems}
 	if len(problems) > 0 {
-		s.lookIn(staleEvery)
+		s.scheduleRecheck(livenessCheckInterval)
 	}
 	wanted := make(map[Key]bool, len(want))
 	for _, p := range want {
 		wanted[p.Key] = true
 	}
-	kept := s.retire(have, wanted, owner, seen, now)
+	kept := s.retirePeers(have, wanted, owner, seen, now)
 
 	var losses, gains []wgtypes.PeerConfig
 	for _, p := range want {
 		old, known := have[p.Key]
-		will := programmed{endpoint: p.Endpoint, keepalive: p.Keepalive, since: old.since}
+		next := programmedPeer{endpoint: p.Endpoint, keepalive: p.Keepalive, addedAt: old.addedAt}
 		for _, a := range p.Addresses {
 			if owner[a] == p.Key && kept[a] == (Key{}) {
-				will.addresses = append(will.addresses, a)
+				next.addresses = append(next.addresses, a)
 			}
 		}
-		slices.SortFunc(will.addresses, netip.Addr.Compare)
-		will.addresses = slices.Compact(will.addresses)
+		slices.SortFunc(next.addresses, netip.Addr.Compare)
+		next.addresses = slices.Compact(next.addresses)
 		if !known {
-			will.since = now
-		} else if at, looked := seen[p.Key]; p.Fixed {
-			if looked {
+			next.addedAt = now
+		} else if at, reported := seen[p.Key]; p.Fixed {
+			if reported {
 				old.endpoint = at.Endpoint
 			}
-		} else if p.Endpoint != old.endpoint && seen[p.Key].alive(now) && p.Endpoint != seen[p.Key].Endpoint {
-			// Its packets say better where it is than anybody's hint.
-			will.endpoint = old.endpoint
-			s.lookIn(staleEvery)
+		} else if p.Endpoint != old.endpoint && seen[p.Key].isAlive(now) && p.Endpoint != seen[p.Key].Endpoint {
+			// The source of a live peer's packets is more reliable than the wanted endpoint.
+			next.endpoint = old.endpoint
+			s.scheduleRecheck(livenessCheckInterval)
 		}
-		s.next[p.Key] = will
-		loss, gain := change(p.Key, old, will, known)
+		s.next[p.Key] = next
+		loss, gain := peerChanges(p.Key, old, next, known)
 		losses, gains = append(losses, loss...), append(gains, gain...)
 	}
 	s.changes = slices.Concat(s.changes, losses, gains)
 	return s
 }
 
-// retire removes the peers that are no longer wanted, but for those whose
-// addresses go to a key that has not shown yet that it works. It returns which
-// addresses stay, and with whom.
-func (s *step) retire(have map[Key]programmed, wanted map[Key]bool, owner map[netip.Addr]Key, seen map[Key]Status, now time.Time) map[netip.Addr]Key {
+// retirePeers removes the peers that are no longer wanted. It keeps a live peer whose addresses go
+// to a key that still awaits its first handshake. It returns the kept addresses and their holders.
+func (s *updatePlan) retirePeers(have map[Key]programmedPeer, wanted map[Key]bool, owner map[netip.Addr]Key, seen map[Key]Status, now time.Time) map[netip.Addr]Key {
 	kept := map[netip.Addr]Key{}
 	for _, key := range slices.SortedFunc(maps.Keys(have), compareKeys) {
 		if wanted[key] {
@@ -123,13 +121,13 @@ func (s *step) retire(have map[Key]programmed, wanted map[Key]bool, owner map[ne
 		}
 		waits := false
 		for _, a := range have[key].addresses {
-			if heir, ok := owner[a]; ok && seen[key].alive(now) && untried(have, heir, seen, now) {
+			if successor, ok := owner[a]; ok && seen[key].isAlive(now) && awaitsHandshake(have, successor, seen, now) {
 				kept[a], waits = key, true
 			}
 		}
 		if waits {
 			s.next[key] = have[key]
-			s.lookIn(settleEvery)
+			s.scheduleRecheck(handshakeCheckInterval)
 			continue
 		}
 		s.changes = append(s.changes, wgtypes.PeerConfig{PublicKey: key, Remove: true})
@@ -137,29 +135,29 @@ func (s *step) retire(have map[Key]programmed, wanted map[Key]bool, owner map[ne
 	return kept
 }
 
-// untried says whether a key is to be given more time for its first handshake.
-func untried(have map[Key]programmed, key Key, seen map[Key]Status, now time.Time) bool {
+// awaitsHandshake reports whether key still has time for its first handshake.
+func awaitsHandshake(have map[Key]programmedPeer, key Key, seen map[Key]Status, now time.Time) bool {
 	p, known := have[key]
-	return !known || seen[key].Handshake.IsZero() && now.Sub(p.since) < patience
+	return !known || seen[key].Handshake.IsZero() && now.Sub(p.addedAt) < handoverTimeout
 }
 
-// change is what makes old into will: first what takes addresses away.
-func change(key Key, old, will programmed, known bool) (loss, gain []wgtypes.PeerConfig) {
-	// A peer that is gone by now must not come back as half of itself.
+// peerChanges returns the changes that turn old into next. Those in loss remove addresses.
+func peerChanges(key Key, old, next programmedPeer, known bool) (loss, gain []wgtypes.PeerConfig) {
+	// UpdateOnly keeps a peer that was removed meanwhile from returning half configured.
 	c := wgtypes.PeerConfig{PublicKey: key, UpdateOnly: known}
-	left := slices.DeleteFunc(slices.Clone(old.addresses), func(a netip.Addr) bool { return !slices.Contains(will.addresses, a) })
+	left := slices.DeleteFunc(slices.Clone(old.addresses), func(a netip.Addr) bool { return !slices.Contains(next.addresses, a) })
 	if len(left) < len(old.addresses) {
-		loss = append(loss, wgtypes.PeerConfig{PublicKey: key, UpdateOnly: true, ReplaceAllowedIPs: true, AllowedIPs: routes(left)})
+		loss = append(loss, wgtypes.PeerConfig{PublicKey: key, UpdateOnly: true, ReplaceAllowedIPs: true, AllowedIPs: toAllowedIPs(left)})
 	}
-	gains := slices.DeleteFunc(slices.Clone(will.addresses), func(a netip.Addr) bool { return slices.Contains(left, a) })
-	if c.AllowedIPs = routes(gains); len(gains) == 0 {
+	gains := slices.DeleteFunc(slices.Clone(next.addresses), func(a netip.Addr) bool { return slices.Contains(left, a) })
+	if c.AllowedIPs = toAllowedIPs(gains); len(gains) == 0 {
 		c.AllowedIPs = nil
 	}
-	if will.endpoint != old.endpoint && will.endpoint.IsValid() {
-		c.Endpoint = &net.UDPAddr{IP: will.endpoint.Addr().AsSlice(), Port: int(will.endpoint.Port())}
+	if next.endpoint != old.endpoint && next.endpoint.IsValid() {
+		c.Endpoint = &net.UDPAddr{IP: next.endpoint.Addr().AsSlice(), Port: int(next.endpoint.Port())}
 	}
-	if will.keepalive != old.keepalive {
-		c.PersistentKeepaliveInterval = &will.keepalive
+	if next.keepalive != old.keepalive {
+		c.PersistentKeepaliveInterval = &next.keepalive
 	}
 	if !known || len(gains) > 0 || c.Endpoint != nil || c.PersistentKeepaliveInterval != nil {
 		gain = append(gain, c)

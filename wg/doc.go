@@ -1,19 +1,18 @@
-// Package wg keeps a WireGuard device in step with the peers that somebody
-// wants it to have, and knows the addresses of a mesh.
+// Package wg keeps the peers of a WireGuard device in sync with a wanted list, and computes the
+// addresses of a mesh.
 //
 // Guarantees:
-//   - [Mesh.Set] says all that is wanted; what is programmed follows by
-//     differences. A peer that stays is not touched, so its session lives on.
-//   - An address belongs to one peer before anything is programmed: WireGuard
-//     itself would take it from one peer silently and give it to the last that
-//     asks. A peer has host addresses inside the mesh's own prefixes only.
-//   - A peer whose key changes keeps the old one until the new one has shown
-//     that it works, within bounds.
-//   - An IPv6 address follows from an identity ([Space.Address6]); nobody has to
-//     be asked, and nobody can claim another's. IPv4 addresses are few and have
-//     to be claimed ([Resolve]).
+//   - [Mesh.Set] receives the complete list, and the device receives only the differences. An
+//     unchanged peer is not touched, so its session survives.
+//   - Each address is assigned to one peer before the device is programmed. WireGuard itself would
+//     silently move it to the last peer that lists it. A peer has only single addresses, inside the
+//     mesh's prefixes.
+//   - When a peer's key changes, the old key stays until the new one completes a handshake or a
+//     timeout expires.
+//   - An IPv6 address is derived from an identity ([Space.Address6]), so it needs no coordination
+//     and no other identity can claim it. IPv4 addresses are scarce and must be claimed
+//     ([Space.Resolve]).
 //
-// Not guaranteed: that a peer can be reached, that it is who the caller took it
-// for, or that it may talk to this machine at all: wg is given keys by somebody
-// who knows.
+// Not guaranteed: that a peer is reachable, authentic or authorized. The caller must check the keys
+// that it passes.
 package wg

@@ -13,14 +13,13 @@ import (
 	"golang.zx2c4.com/wireguard/wgctrl/wgtypes"
 )
 
-// Fake is a [Device] in memory that treats changes as a real one does: an
-// address that is given to a peer is taken from whoever had it. The zero Fake is
-// ready for use, by several goroutines.
+// Fake is an in-memory [Device] that behaves like a real one: adding an address to a peer removes
+// it from its previous holder. The zero Fake is ready to use, and safe for concurrent use.
 type Fake struct {
 	mu      sync.Mutex
 	peers   map[Key]*Status
 	holder  map[netip.Addr]Key
-	touched []string // names of the peers of each change
+	touched []string // short key of the peer of each change
 	err     error
 }
 
@@ -32,17 +31,17 @@ func (f *Fake) Configure(changes []wgtypes.PeerConfig) error {
 		return f.err
 	}
 	for _, c := range changes {
-		f.touched = append(f.touched, short(c.PublicKey))
-		f.configure(c)
+		f.touched = append(f.touched, shortKey(c.PublicKey))
+		f.applyChange(c)
 	}
 	return nil
 }
 
-func (f *Fake) configure(c wgtypes.PeerConfig) {
+func (f *Fake) applyChange(c wgtypes.PeerConfig) {
 	p := f.peers[c.PublicKey]
 	if c.Remove {
 		if p != nil {
-			f.release(p)
+			f.releaseAddresses(p)
 			delete(f.peers, c.PublicKey)
 		}
 		return
@@ -64,21 +63,21 @@ func (f *Fake) configure(c wgtypes.PeerConfig) {
 		p.Keepalive = *c.PersistentKeepaliveInterval
 	}
 	if c.ReplaceAllowedIPs {
-		f.release(p)
+		f.releaseAddresses(p)
 	}
 	for _, n := range c.AllowedIPs {
-		f.move(n, p)
+		f.moveAddress(n, p)
 	}
 }
 
-func (f *Fake) release(p *Status) {
+func (f *Fake) releaseAddresses(p *Status) {
 	for _, a := range p.Addresses {
 		delete(f.holder, a)
 	}
 	p.Addresses = nil
 }
 
-func (f *Fake) move(n net.IPNet, to *Status) {
+func (f *Fake) moveAddress(n net.IPNet, to *Status) {
 	a, _ := netip.AddrFromSlice(n.IP)
 	if p := f.peers[f.holder[a]]; p != nil {
 		p.Addresses = slices.DeleteFunc(p.Addresses, func(b netip.Addr) bool { return a == b })
@@ -104,15 +103,14 @@ func (f *Fake) Peers() ([]Status, error) {
 	return out, nil
 }
 
-// Fail makes every call fail with err, until it is nil.
+// Fail makes every later call return err. Fail(nil) ends the failures.
 func (f *Fake) Fail(err error) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	f.err = err
 }
 
-// Shake makes the peer have had a handshake at that time, from that endpoint
-// when it is valid.
+// Shake records a handshake of the peer at the given time. A valid from becomes its endpoint.
 func (f *Fake) Shake(key Key, at time.Time, from netip.AddrPort) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
@@ -124,8 +122,7 @@ func (f *Fake) Shake(key Key, at time.Time, from netip.AddrPort) {
 	}
 }
 
-// Touched returns, and forgets, the first characters of the key of each change
-// so far.
+// Touched returns the short key of the peer of each change since the previous call.
 func (f *Fake) Touched() []string {
 	f.mu.Lock()
 	defer f.mu.Unlock()
@@ -134,14 +131,14 @@ func (f *Fake) Touched() []string {
 	return t
 }
 
-// String is a line for each peer, in the order of keys.
+// String returns one line for each peer, sorted by key.
 func (f *Fake) String() string {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	var b strings.Builder
 	for _, key := range slices.SortedFunc(maps.Keys(f.peers), compareKeys) {
 		p := f.peers[key]
-		fmt.Fprintf(&b, "%s %v", short(key), p.Addresses)
+		fmt.Fprintf(&b, "%s %v", shortKey(key), p.Addresses)
 		if p.Endpoint.IsValid() {
 			fmt.Fprintf(&b, " at %s", p.Endpoint)
 		}
@@ -153,4 +150,4 @@ func (f *Fake) String() string {
 	return b.String()
 }
 
-func short(k Key) string { return k.String()[:6] }
+func shortKey(k Key) string { return k.String()[:6] }

@@ -13,49 +13,46 @@ import (
 	"golang.zx2c4.com/wireguard/wgctrl/wgtypes"
 )
 
-// Device is a WireGuard device, real or not. Methods may be called by several
-// goroutines.
+// Device is a real or fake WireGuard device. It must be safe for concurrent use.
 type Device interface {
-	// Configure changes peers, in this order. It may fail half-way.
+	// Configure applies the changes in order. It may fail half-way.
 	Configure(changes []wgtypes.PeerConfig) error
 	// Peers lists the device's peers, in any order.
 	Peers() ([]Status, error)
 }
 
-// Config is what a [Mesh] needs; all but Now and Log must be set.
+// Config configures a [Mesh]. Device and Space are required.
 type Config struct {
 	Device Device
 	Space  Space
-	Now    func() time.Time // wall clock, as the device's; nil: time.Now
+	Now    func() time.Time // the wall clock that the device uses; nil: time.Now
 	Log    *slog.Logger     // nil: slog.Default()
 }
 
-// Mesh makes a device's peers be those wanted. Its methods may be called by
-// several goroutines.
+// Mesh keeps a device's peers in sync with a wanted list. It is safe for concurrent use.
 type Mesh struct {
 	cfg  Config
 	wake chan struct{} // capacity 1
 
 	mu       sync.Mutex
-	want     []Peer // valid, one of a key
+	want     []Peer // validated, with unique keys
 	problems []error
 
-	// Of Run alone:
-	have    map[Key]programmed // nil: not known
-	audited time.Time
-	said    map[string]bool // problems that the log knows
+	// Only Run uses these fields.
+	have      map[Key]programmedPeer // nil: unknown
+	auditedAt time.Time
+	logged    map[string]bool // problems that are already logged
 }
 
-// When to try again after a failure, how often to see whether somebody else has
-// changed the device, and how many changes it gets in one call: a call holds its
-// lock.
+// Run retries after a failure, and audits the device for changes by other programs. It sends
+// changes in batches, because each call locks the device.
 const (
-	retryEvery = 5 * time.Second
-	auditEvery = 5 * time.Minute
-	batch      = 200
+	retryInterval = 5 * time.Second
+	auditInterval = 5 * time.Minute
+	maxBatchSize  = 200
 )
 
-// New makes a Mesh that does nothing before [Mesh.Run].
+// New returns a Mesh that does nothing until [Mesh.Run] is called.
 func New(cfg Config) (*Mesh, error) {
 	if cfg.Device == nil || cfg.Space == (Space{}) {
 		return nil, errors.New("wg: a mesh needs a device and an address space")
@@ -69,14 +66,14 @@ func New(cfg Config) (*Mesh, error) {
 	return &Mesh{cfg: cfg, wake: make(chan struct{}, 1)}, nil
 }
 
-// Set says who is wanted, all of them; an earlier peer wins an address over a
-// later one, unless the later one holds it and is alive. It returns at once. A
-// peer that is not valid is left out and told in the error; the others count.
+// Set replaces the list of wanted peers, and does not block. If two peers list one address, the
+// earlier one gets it, unless the later one has it and is alive. Invalid peers are skipped and
+// reported in the error; the others take effect.
 func (m *Mesh) Set(peers []Peer) error {
 	var problems []error
 	want, seen := make([]Peer, 0, len(peers)), make(map[Key]bool, len(peers))
 	for _, p := range peers {
-		err := p.check(m.cfg.Space)
+		err := p.validate(m.cfg.Space)
 		if err == nil && seen[p.Key] {
 			err = fmt.Errorf("peer %s is given twice", p.Key)
 		}
@@ -105,24 +102,22 @@ func (m *Mesh) nudge() {
 	}
 }
 
-// Problems is what of the wanted could not be had when the device was last
-// looked at: addresses that two peers want, or the device's own error.
+// Problems returns the errors of the last sync: address conflicts, or the device's own error.
 func (m *Mesh) Problems() []error {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	return slices.Clone(m.problems)
 }
 
-// Run programs the device until ctx ends. What the device has when Run begins
-// is taken for what an earlier Run has made: it stays as far as it is wanted. So
-// does everything when Run ends. An error of the device is no end: it is logged,
-// told by [Mesh.Problems], and tried again. It always returns nil.
+// Run programs the device until ctx ends, and always returns nil. It adopts the peers that the
+// device already has and keeps the wanted ones. It leaves the peers in place when it returns. After
+// an error of the device it logs the error, reports it in [Mesh.Problems] and retries.
 func (m *Mesh) Run(ctx context.Context) error {
 	for {
-		wait, err := m.settle()
+		wait, err := m.syncDevice()
 		if err != nil {
-			m.have, wait = nil, retryEvery // it may have failed half-way
-			m.report([]error{fmt.Errorf("cannot program the device: %w", err)})
+			m.have, wait = nil, retryInterval // the sync may have failed half-way
+			m.reportProblems([]error{fmt.Errorf("cannot program the device: %w", err)})
 		}
 		timer := time.NewTimer(wait)
 		select {
@@ -136,34 +131,34 @@ func (m *Mesh) Run(ctx context.Context) error {
 	}
 }
 
-// settle brings the device to what is wanted, and says when to look again.
-func (m *Mesh) settle() (time.Duration, error) {
+// syncDevice programs the wanted peers, and returns the delay until the next sync.
+func (m *Mesh) syncDevice() (time.Duration, error) {
 	m.mu.Lock()
 	want := m.want
 	m.mu.Unlock()
 	now := m.cfg.Now()
-	seen, err := m.look(want, now)
+	seen, err := m.readStatus(want, now)
 	if err != nil {
 		return 0, err
 	}
 	s := diff(want, m.have, seen, now)
-	for part := range slices.Chunk(s.changes, batch) {
+	for part := range slices.Chunk(s.changes, maxBatchSize) {
 		if err := m.cfg.Device.Configure(part); err != nil {
 			return 0, err
 		}
 	}
 	m.have = s.next
-	m.report(s.problems)
-	if s.again > 0 {
-		return s.again, nil
+	m.reportProblems(s.problems)
+	if s.recheckAfter > 0 {
+		return s.recheckAfter, nil
 	}
-	return auditEvery, nil
+	return auditInterval, nil
 }
 
-// look asks the device for its peers where the answer matters.
-func (m *Mesh) look(want []Peer, now time.Time) (map[Key]Status, error) {
-	due := m.have == nil || now.Sub(m.audited) >= auditEvery
-	if !due && !unsettled(want, m.have) {
+// readStatus reads the device's peers if an audit is due or the plan depends on them.
+func (m *Mesh) readStatus(want []Peer, now time.Time) (map[Key]Status, error) {
+	due := m.have == nil || now.Sub(m.auditedAt) >= auditInterval
+	if !due && !needsStatus(want, m.have) {
 		return nil, nil
 	}
 	peers, err := m.cfg.Device.Peers()
@@ -175,28 +170,28 @@ func (m *Mesh) look(want []Peer, now time.Time) (map[Key]Status, error) {
 		seen[p.Key] = p
 	}
 	if due {
-		m.have, m.audited = adopt(m.have, peers), now
+		m.have, m.auditedAt = adoptPeers(m.have, peers), now
 	}
 	return seen, nil
 }
 
-// adopt is what is programmed as the device says it. It does not say what
-// endpoint was asked for, and since when a peer is there.
-func adopt(have map[Key]programmed, peers []Status) map[Key]programmed {
-	found := make(map[Key]programmed, len(peers))
+// adoptPeers converts the device's peers to programmed ones. The device does not report the
+// configured endpoint or when a peer was added, so those come from have.
+func adoptPeers(have map[Key]programmedPeer, peers []Status) map[Key]programmedPeer {
+	found := make(map[Key]programmedPeer, len(peers))
 	for _, p := range peers {
-		now := programmed{addresses: p.Addresses, endpoint: p.Endpoint, keepalive: p.Keepalive}
+		now := programmedPeer{addresses: p.Addresses, endpoint: p.Endpoint, keepalive: p.Keepalive}
 		if old, ok := have[p.Key]; ok {
-			now.endpoint, now.since = old.endpoint, old.since
+			now.endpoint, now.addedAt = old.endpoint, old.addedAt
 		}
 		found[p.Key] = now
 	}
 	return found
 }
 
-// unsettled says whether it matters who is alive: an address changes hands, two
-// want one, or somebody is said to be elsewhere.
-func unsettled(want []Peer, have map[Key]programmed) bool {
+// needsStatus reports whether the plan depends on which peers are alive: an address changes its
+// holder, two peers want one address, or a wanted endpoint has changed.
+func needsStatus(want []Peer, have map[Key]programmedPeer) bool {
 	holder := map[netip.Addr]Key{}
 	for key, p := range have {
 		for _, a := range p.addresses {
@@ -219,17 +214,17 @@ func unsettled(want []Peer, have map[Key]programmed) bool {
 	return false
 }
 
-// report keeps the problems, and logs those that are new.
-func (m *Mesh) report(problems []error) {
-	said := make(map[string]bool, len(problems))
+// reportProblems stores the problems and logs the new ones.
+func (m *Mesh) reportProblems(problems []error) {
+	logged := make(map[string]bool, len(problems))
 	for _, p := range problems {
 		text := p.Error()
-		if !m.said[text] {
+		if !m.logged[text] {
 			m.cfg.Log.Warn("mesh: " + text)
 		}
-		said[text] = true
+		logged[text] = true
 	}
-	m.said = said
+	m.logged = logged
 	m.mu.Lock()
 	m.problems = problems
 	m.mu.Unlock()

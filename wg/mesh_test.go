@@ -19,7 +19,7 @@ import (
 
 func key(n byte) Key { return Key{n} }
 
-// peer n has the addresses of the identities in of, or of n itself.
+// peer returns peer n, with the addresses of the identities in of, or else its own.
 func peer(s Space, n int, of ...int) Peer {
 	if of == nil {
 		of = []int{n}
@@ -35,7 +35,7 @@ func at(port uint16) netip.AddrPort {
 	return netip.AddrPortFrom(netip.MustParseAddr("192.0.2.1"), port)
 }
 
-// story is a mesh over a fake device, with a transcript of what it becomes.
+// story is a mesh over a fake device, with a transcript of the device's states.
 type story struct {
 	t     *testing.T
 	mesh  *Mesh
@@ -44,7 +44,7 @@ type story struct {
 	log   bytes.Buffer
 }
 
-func tell(t *testing.T, chapters func(*story), want string) {
+func runStory(t *testing.T, chapters func(*story), want string) {
 	t.Helper()
 	synctest.Test(t, func(t *testing.T) {
 		s := &story{t: t, dev: &Fake{}, space: testSpace(t, "")}
@@ -74,7 +74,7 @@ func (s *story) set(peers ...Peer) {
 	s.wait(0)
 }
 
-// wait lets time pass and writes down what the device is then.
+// wait lets time pass and records the device's state.
 func (s *story) wait(d time.Duration) {
 	time.Sleep(d)
 	synctest.Wait()
@@ -85,7 +85,7 @@ func (s *story) wait(d time.Duration) {
 }
 
 func TestSet(t *testing.T) {
-	tell(t, func(s *story) {
+	runStory(t, func(s *story) {
 		one, two, three := peer(s.space, 1), peer(s.space, 2), peer(s.space, 3)
 		two.Endpoint, two.Keepalive = at(1), 25*time.Second
 		s.set(one, two)
@@ -106,14 +106,14 @@ AwAAAA [10.185.217.139 e49e:851e:dcec:98a8:9c7]
 `)
 }
 
-// WireGuard would give the address to the last that asks.
-func TestTwoWantOneAddress(t *testing.T) {
-	tell(t, func(s *story) {
+// WireGuard itself would give the address to the last peer that lists it.
+func TestTwoPeersWantOneAddress(t *testing.T) {
+	runStory(t, func(s *story) {
 		s.set(peer(s.space, 1), peer(s.space, 2, 1))
 		s.set(peer(s.space, 2, 1), peer(s.space, 1)) // neither is alive: the first wins
 		s.dev.Shake(key(2), time.Now(), netip.AddrPort{})
-		s.set(peer(s.space, 1), peer(s.space, 2, 1)) // 2 is talking
-		s.wait(sessionLife)                          // and no longer is
+		s.set(peer(s.space, 1), peer(s.space, 2, 1)) // 2 is alive
+		s.wait(sessionLifetime)                      // 2 is no longer alive
 	}, `
 touched [AQAAAA AgAAAA]
 AQAAAA [10.179.83.245 b20e:d10f:2056:e2f8:ec01]
@@ -139,13 +139,13 @@ problem: address 10.179.83.245 of peer AgAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAA
 }
 
 func TestKeyIsReplacedOnceTheNewOneWorks(t *testing.T) {
-	tell(t, func(s *story) {
+	runStory(t, func(s *story) {
 		s.set(peer(s.space, 1))
 		s.dev.Shake(key(1), time.Now(), netip.AddrPort{})
 		s.set(peer(s.space, 9, 1))
 		s.wait(3 * time.Second)
 		s.dev.Shake(key(9), time.Now(), netip.AddrPort{})
-		s.wait(settleEvery)
+		s.wait(handshakeCheckInterval)
 	}, `
 touched [AQAAAA]
 AQAAAA [10.179.83.245 b20e:d10f:2056:e2f8:ec01]
@@ -160,13 +160,13 @@ CQAAAA [10.179.83.245 b20e:d10f:2056:e2f8:ec01]
 `)
 }
 
-func TestKeyThatNeverWorksReplacesAllTheSame(t *testing.T) {
-	tell(t, func(s *story) {
+func TestKeyWithoutHandshakeTakesOverAfterTimeout(t *testing.T) {
+	runStory(t, func(s *story) {
 		s.set(peer(s.space, 1))
 		s.set(peer(s.space, 8, 1)) // the old one was silent anyway
 		s.dev.Shake(key(8), time.Now(), netip.AddrPort{})
 		s.set(peer(s.space, 9, 1))
-		s.wait(patience)
+		s.wait(handoverTimeout)
 	}, `
 touched [AQAAAA]
 AQAAAA [10.179.83.245 b20e:d10f:2056:e2f8:ec01]
@@ -180,15 +180,15 @@ CQAAAA [10.179.83.245 b20e:d10f:2056:e2f8:ec01]
 `)
 }
 
-func TestWhereAPeerIsItsPacketsSayBest(t *testing.T) {
-	tell(t, func(s *story) {
+func TestLivePeerKeepsItsRoamedEndpoint(t *testing.T) {
+	runStory(t, func(s *story) {
 		p := peer(s.space, 1)
 		p.Endpoint = at(1)
 		s.set(p)
 		s.dev.Shake(p.Key, time.Now(), at(7))
 		p.Endpoint = at(2)
 		s.set(p)
-		s.wait(sessionLife + staleEvery)
+		s.wait(sessionLifetime + livenessCheckInterval)
 	}, `
 touched [AQAAAA]
 AQAAAA [10.179.83.245 b20e:d10f:2056:e2f8:ec01] at 192.0.2.1:1
@@ -199,17 +199,16 @@ AQAAAA [10.179.83.245 b20e:d10f:2056:e2f8:ec01] at 192.0.2.1:2
 `)
 }
 
-// What has one place whatever its packets say has it again, alive or not, with the
-// next look at the device.
-func TestWhatIsFixedIsPutBack(t *testing.T) {
-	tell(t, func(s *story) {
+// The next audit restores a fixed endpoint, whether or not the peer is alive.
+func TestFixedEndpointIsRestored(t *testing.T) {
+	runStory(t, func(s *story) {
 		p, roams := peer(s.space, 1), peer(s.space, 2)
 		p.Endpoint, p.Fixed, roams.Endpoint = at(1), true, at(1)
 		s.set(p, roams)
 		for range 4 {
 			s.dev.Shake(p.Key, time.Now(), at(7))
 			s.dev.Shake(roams.Key, time.Now(), at(7))
-			s.wait(auditEvery / 4)
+			s.wait(auditInterval / 4)
 		}
 	}, `
 touched [AQAAAA AgAAAA]
@@ -231,12 +230,12 @@ AgAAAA [10.183.224.133 89b5:33c1:3721:2c7a:4fbb] at 192.0.2.1:7
 }
 
 func TestDeviceThatFailsIsTriedAgain(t *testing.T) {
-	tell(t, func(s *story) {
+	runStory(t, func(s *story) {
 		s.set(peer(s.space, 1))
 		s.dev.Fail(errors.New("no such device"))
 		s.set(peer(s.space, 2))
 		s.dev.Fail(nil)
-		s.wait(retryEvery)
+		s.wait(retryInterval)
 	}, `
 touched [AQAAAA]
 AQAAAA [10.179.83.245 b20e:d10f:2056:e2f8:ec01]
@@ -248,14 +247,14 @@ AgAAAA [10.183.224.133 89b5:33c1:3721:2c7a:4fbb]
 `)
 }
 
-func TestWhatSomebodyElseChangesIsPutRight(t *testing.T) {
-	tell(t, func(s *story) {
+func TestAuditRevertsForeignChanges(t *testing.T) {
+	runStory(t, func(s *story) {
 		s.set(peer(s.space, 1), peer(s.space, 2))
 		if err := s.dev.Configure([]wgtypes.PeerConfig{{PublicKey: key(1), Remove: true}, {PublicKey: key(3)},
 			{PublicKey: key(2), ReplaceAllowedIPs: true}}); err != nil {
 			s.t.Fatal(err)
 		}
-		s.wait(auditEvery)
+		s.wait(auditInterval)
 	}, `
 touched [AQAAAA AgAAAA]
 AQAAAA [10.179.83.245 b20e:d10f:2056:e2f8:ec01]
@@ -266,8 +265,8 @@ AgAAAA [10.183.224.133 89b5:33c1:3721:2c7a:4fbb]
 `)
 }
 
-func TestPeersThatNoMeshHas(t *testing.T) {
-	tell(t, func(s *story) {
+func TestInvalidPeersAreSkipped(t *testing.T) {
+	runStory(t, func(s *story) {
 		far, dns, slow := peer(s.space, 1), peer(s.space, 2), peer(s.space, 3)
 		far.Addresses[0] = netip.MustParseAddr("192.168.0.1")
 		dns.Addresses[0] = s.space.DNS4()
@@ -277,9 +276,9 @@ func TestPeersThatNoMeshHas(t *testing.T) {
 		s.set(Peer{}, far, dns, slow, many, peer(s.space, 5), peer(s.space, 5))
 	}, `
 wg: peer without a key
-peer AQAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAA=: 192.168.0.1 is no address in :/48 or 10.128.0.0/9
-peer AgAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAA=: 10.128.0.53 is no address in :/48 or 10.128.0.0/9
-peer AwAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAA=: keepalive 1ms
+peer AQAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAA=: 192.168.0.1 is not a peer address in :/48 or 10.128.0.0/9
+peer AgAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAA=: 10.128.0.53 is not a peer address in :/48 or 10.128.0.0/9
+peer AwAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAA=: invalid keepalive interval 1ms
 peer BAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAA=: 17 addresses, the limit is 16
 peer BQAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAA= is given twice
 touched [BQAAAA]
@@ -287,12 +286,11 @@ BQAAAA [10.166.18.104 439f:ce52:d7cf:e550:5d86]
 `)
 }
 
-// What a device becomes does not depend on what it was, and nobody is touched
-// who stays as he is.
-func TestAnySetBecomesWhatIsWanted(t *testing.T) {
+// The result does not depend on the device's earlier state, and unchanged peers are not touched.
+func TestSetConvergesFromAnyState(t *testing.T) {
 	space := testSpace(t, "")
 	rapid.Check(t, func(t *rapid.T) {
-		dev, have := &Fake{}, map[Key]programmed{}
+		dev, have := &Fake{}, map[Key]programmedPeer{}
 		for range rapid.IntRange(1, 6).Draw(t, "sets") {
 			var want []Peer
 			for _, n := range rapid.Permutation([]int{1, 2, 3, 4, 5, 6, 7, 8}).Draw(t, "peers")[:rapid.IntRange(0, 8).Draw(t, "n")] {
@@ -334,16 +332,15 @@ func TestAnySetBecomesWhatIsWanted(t *testing.T) {
 				}
 				old, known := before[p.Key]
 				same := known && slices.Equal(old.addresses, have[p.Key].addresses) && old.endpoint == want[i].Endpoint && old.keepalive == want[i].Keepalive
-				if same && slices.Contains(touched, short(p.Key)) {
-					t.Fatalf("peer %s was touched for nothing", short(p.Key))
+				if same && slices.Contains(touched, shortKey(p.Key)) {
+					t.Fatalf("peer %s was touched for nothing", shortKey(p.Key))
 				}
 			}
 		}
 	})
 }
 
-// A change to one of ten thousand peers touches one.
-func TestOneOfTenThousand(t *testing.T) {
+func TestChangingOnePeerOfTenThousandTouchesOne(t *testing.T) {
 	space, dev := testSpace(t, ""), &Fake{}
 	want := make([]Peer, 10_000)
 	for i := range want {

@@ -9,16 +9,16 @@ import (
 	"golang.zx2c4.com/wireguard/conn"
 )
 
-// maxInjected is how many datagrams that came over streams wait for the device.
+// maxInjected limits the datagrams from streams that wait for the device.
 const maxInjected = 512
 
-// Bind is how the WireGuard device in this process travels: by the carrier. The
-// port is the socket's, whatever port the device is given.
+// Bind connects the WireGuard device in this process to the carrier. It always uses the socket's
+// port, and ignores the port configured on the device.
 type Bind struct {
 	c *Carrier
 
 	mu    sync.Mutex
-	ended chan struct{} // of the time that it is open; nil: it is closed
+	ended chan struct{} // closed by Close; nil while the Bind is closed
 }
 
 // Bind returns the carrier's Bind. Only one device can have it open.
@@ -29,22 +29,23 @@ func (b *Bind) Open(uint16) ([]conn.ReceiveFunc, uint16, error) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	s := b.c.cfg.Socket
-	if err := s.setOpen(true); err != nil {
+	if err := s.setBindOpen(true); err != nil {
 		return nil, 0, err
 	}
 	ended := make(chan struct{})
 	b.ended = ended
 	var fns []conn.ReceiveFunc
-	for _, l := range s.lines {
+	for _, l := range s.ipSockets {
 		fns = append(fns, func(packets [][]byte, sizes []int, eps []conn.Endpoint) (int, error) {
-			return s.readFor(ended, l, packets, sizes, eps)
+			return s.readForDevice(ended, l, packets, sizes, eps)
 		})
 	}
 	return append(fns, b.c.receiveInjected(ended)), s.port, nil
 }
 
-// readFor reads a line for a device until ended.
-func (s *Socket) readFor(ended <-chan struct{}, l *line, packets [][]byte, sizes []int, eps []conn.Endpoint) (int, error) {
+// readForDevice returns the next batch that contains a datagram for the device. It fails once ended
+// is closed.
+func (s *Socket) readForDevice(ended <-chan struct{}, l *ipSocket, packets [][]byte, sizes []int, eps []conn.Endpoint) (int, error) {
 	select {
 	case <-ended:
 		return 0, net.ErrClosed
@@ -57,7 +58,7 @@ func (s *Socket) readFor(ended <-chan struct{}, l *line, packets [][]byte, sizes
 			return 0, net.ErrClosed
 		default:
 		}
-		n, err := s.read(l, packets, sizes, eps)
+		n, err := s.readBatch(l, packets, sizes, eps)
 		if err != nil {
 			return 0, err
 		}
@@ -74,7 +75,7 @@ func (s *Socket) readFor(ended <-chan struct{}, l *line, packets [][]byte, sizes
 	}
 }
 
-// receiveInjected hands the device what came over streams.
+// receiveInjected returns the function by which the device reads the injected datagrams.
 func (c *Carrier) receiveInjected(ended <-chan struct{}) conn.ReceiveFunc {
 	return func(packets [][]byte, sizes []int, eps []conn.Endpoint) (int, error) {
 		select {
@@ -87,15 +88,15 @@ func (c *Carrier) receiveInjected(ended <-chan struct{}) conn.ReceiveFunc {
 	}
 }
 
-type injected struct {
+type injectedDatagram struct {
 	b    []byte
 	from netip.AddrPort
 }
 
-// inject queues a datagram for the device, or drops it.
-func (c *Carrier) inject(b []byte, from netip.AddrPort) {
+// injectDatagram queues a datagram for the device, or drops it if the queue is full.
+func (c *Carrier) injectDatagram(b []byte, from netip.AddrPort) {
 	select {
-	case c.injected <- injected{append([]byte(nil), b...), from}:
+	case c.injected <- injectedDatagram{append([]byte(nil), b...), from}:
 	default:
 	}
 }
@@ -109,10 +110,10 @@ func (b *Bind) Close() error {
 	}
 	close(b.ended)
 	b.ended = nil
-	if err := b.c.cfg.Socket.setOpen(false); !errors.Is(err, net.ErrClosed) {
+	if err := b.c.cfg.Socket.setBindOpen(false); !errors.Is(err, net.ErrClosed) {
 		return err
 	}
-	return nil // it has ended before
+	return nil // the socket is already closed
 }
 
 // SetMark implements conn.Bind.
@@ -120,9 +121,9 @@ func (b *Bind) SetMark(mark uint32) error { return b.c.cfg.Socket.udp.SetMark(ma
 
 // Send implements conn.Bind.
 func (b *Bind) Send(bufs [][]byte, to conn.Endpoint) error {
-	e := b.c.known(to.(*endpoint))
+	e := b.c.resolveHost(to.(*endpoint))
 	for _, p := range bufs {
-		b.c.table.Out(p, own, e.to)
+		b.c.table.Out(p, ownDevice, e.to)
 	}
 	return b.c.send(bufs, e)
 }
@@ -131,7 +132,7 @@ func (b *Bind) Send(bufs [][]byte, to conn.Endpoint) error {
 func (b *Bind) ParseEndpoint(s string) (conn.Endpoint, error) {
 	e, err := parseEndpoint(s)
 	if err != nil {
-		return nil, err // a nil *endpoint would be no nil Endpoint
+		return nil, err // a nil *endpoint would be a non-nil Endpoint
 	}
 	return e, nil
 }

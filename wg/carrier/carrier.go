@@ -21,76 +21,75 @@ import (
 	"github.com/formthefog/formation/wg/forward"
 )
 
-// Streams opens streams to hosts, for members alone, relayed where need be.
+// Streams opens streams to hosts that are members, through a relay if necessary.
 type Streams interface {
 	OpenStream(ctx context.Context, host peer.ID) (io.ReadWriteCloser, error)
 }
 
-// Config is what a [Carrier] needs; all but Self, Addresses, Seen, Inner, Witnesses and Log must be set.
+// Config configures a [Carrier]. Socket, Streams and Now are required.
 type Config struct {
 	Socket *Socket
-	// Self is this host: what stations send there is for each other.
+	// Self is this host. Datagrams that local stations send to it are delivered locally.
 	Self    peer.ID
 	Streams Streams
-	// Addresses returns this node's own, best first; where a NAT has it, the
-	// carrier finds out.
+	// Addresses returns this node's own addresses, best first. The carrier discovers addresses on
+	// the outside of a NAT itself.
 	Addresses func() []netip.AddrPort
-	// Seen returns from where a host's connections come, or at which it is known
-	// to be beside what it says itself.
+	// Seen returns addresses of a host beyond those that it announces, such as the source addresses
+	// of its connections.
 	Seen func(host peer.ID) []netip.AddrPort
-	// Inner are the prefixes of the mesh itself: no path goes through what it carries.
+	// Inner lists the prefixes of the mesh itself. No path may lead through them.
 	Inner []netip.Prefix
-	// Witnesses returns hosts that are reached straight and may see this node from
-	// outside, best first: they are asked where that is while another host has no
-	// straight path.
+	// Witnesses returns directly reachable hosts that may see this node's external address, best
+	// first. The carrier probes them to learn that address while another host has no direct path.
 	Witnesses func() []peer.ID
-	Now       func() time.Duration // since boot, suspension included
+	Now       func() time.Duration // time since boot, including suspension
 	Log       *slog.Logger         // nil: slog.Default()
 }
 
-// Bounds of a carrier.
+// Limits and timeouts of a carrier.
 const (
-	maxHosts    = 4096 // with a session
-	maxOthers   = 1024 // of them, who came by themselves and may not be sent to
-	maxObserved = 4    // addresses at which others have seen us
-	maxTunnels  = 2    // with one host: both sides may have opened one
-	tickEvery   = 250 * time.Millisecond
-	openTimeout = 20 * time.Second
-	openRetry   = 2 * time.Second // after a failure, doubled up to openLimit
-	openLimit   = time.Minute
+	maxHosts         = 4096 // hosts with a session
+	maxUnlistedHosts = 1024 // of these, hosts that are not listed in Carrier.Hosts
+	maxObserved      = 4    // external addresses that other hosts have reported
+	maxTunnels       = 2    // per host: both sides may have opened one
+	tickInterval     = 250 * time.Millisecond
+	openTimeout      = 20 * time.Second
+	minOpenBackoff   = 2 * time.Second // first backoff; doubles up to maxOpenBackoff
+	maxOpenBackoff   = time.Minute
 )
 
-// Carrier moves datagrams. Its methods may be called by several goroutines.
+// Carrier transports datagrams between hosts. It is safe for concurrent use.
 type Carrier struct {
 	cfg   Config
 	table *forward.Table
 	wake  chan struct{} // capacity 1
 
-	self     netip.AddrPort // the address of Config.Self; zero: none
-	injected chan injected
+	self     netip.AddrPort // virtual address of Config.Self; zero: none
+	injected chan injectedDatagram
 	stations atomic.Pointer[map[string]Station] // never nil
 	sources  atomic.Pointer[map[netip.AddrPort]netip.AddrPort]
 
 	mu       sync.RWMutex
-	names    map[netip.AddrPort]peer.ID // hosts that may be sent to
-	hosts    map[netip.AddrPort]*host   // with a session, by their address
-	sessions map[uint64]*host           // by our session number
-	observed []netip.AddrPort           // where others have seen us, latest first
-	ctx      context.Context            // of Run; nil before and after
+	names    map[netip.AddrPort]peer.ID // hosts that stations may send to
+	hosts    map[netip.AddrPort]*host   // hosts with a session, by virtual address
+	sessions map[uint64]*host           // the same hosts, by our session number
+	observed []netip.AddrPort           // our external addresses, latest first
+	ctx      context.Context            // nil unless Run is running
 	tasks    sync.WaitGroup
 }
 
-// Station is a WireGuard instance behind the port: a guest, or a device in the
-// kernel. Its function gets the datagrams that are for it, and may not keep b.
+// Station is a WireGuard endpoint behind the port: a guest, or a kernel device. Deliver receives
+// the datagrams addressed to it, and must not retain b.
 type Station struct {
 	Public  [32]byte
 	Deliver func(b []byte, from netip.AddrPort)
 }
 
-// own is the name of the device whose Bind is the carrier's.
-const own = ""
+// ownDevice is the station name of the device that uses the carrier's Bind.
+const ownDevice = ""
 
-// New makes a Carrier that does nothing before [Carrier.Run].
+// New returns a Carrier that does nothing until [Carrier.Run] is called.
 func New(cfg Config) (*Carrier, error) {
 	if cfg.Socket == nil || cfg.Streams == nil || cfg.Now == nil {
 		return nil, errors.New("carrier: Socket, Streams and Now must be set")
@@ -107,18 +106,18 @@ func New(cfg Config) (*Carrier, error) {
 	if cfg.Log == nil {
 		cfg.Log = slog.Default()
 	}
-	c := &Carrier{cfg: cfg, table: forward.New(cfg.Now), wake: make(chan struct{}, 1), injected: make(chan injected, maxInjected),
+	c := &Carrier{cfg: cfg, table: forward.New(cfg.Now), wake: make(chan struct{}, 1), injected: make(chan injectedDatagram, maxInjected),
 		names: map[netip.AddrPort]peer.ID{}, hosts: map[netip.AddrPort]*host{}, sessions: map[uint64]*host{}}
 	if cfg.Self != "" {
 		c.self = Address(cfg.Self)
 	}
 	c.stations.Store(&map[string]Station{})
 	c.sources.Store(&map[netip.AddrPort]netip.AddrPort{})
-	cfg.Socket.handler.Store(&handler{probe: c.probed, datagram: c.arrived})
+	cfg.Socket.handler.Store(&handler{probe: c.handleProbe, datagram: c.handleDatagram})
 	return c, nil
 }
 
-// Hosts says which hosts may be sent to, all of them. Others may still come.
+// Hosts replaces the set of hosts that stations may send to. Other hosts may still connect.
 func (c *Carrier) Hosts(ids []peer.ID) {
 	names := make(map[netip.AddrPort]peer.ID, len(ids))
 	for _, id := range ids {
@@ -129,44 +128,44 @@ func (c *Carrier) Hosts(ids []peer.ID) {
 	c.names = names
 }
 
-// Stations says who is behind the port beside the device of [Carrier.Bind], all
-// of them by name, and what the public key of that device is (zero: there is
-// none).
+// Stations replaces the stations behind the port, keyed by name. device is the public key of the
+// device that uses [Carrier.Bind], or zero if there is no such device.
 func (c *Carrier) Stations(device [32]byte, stations map[string]Station) {
 	keys := make(map[string][32]byte, len(stations)+1)
 	kept := make(map[string]Station, len(stations))
 	for name, s := range stations {
-		if name != own {
+		if name != ownDevice {
 			keys[name], kept[name] = s.Public, s
 		}
 	}
 	if device != ([32]byte{}) {
-		keys[own] = device
+		keys[ownDevice] = device
 	}
 	c.stations.Store(&kept)
 	c.table.Set(keys)
 }
 
-// Send sends a datagram of the named station to a host or an address of the
-// network. What cannot be sent is lost.
+// Send sends a datagram from the named station to a host's virtual address or to a real address. It
+// drops a datagram that it cannot send.
 func (c *Carrier) Send(station string, b []byte, to netip.AddrPort) {
-	e := c.known(&endpoint{to: to})
-	if station == own || !c.table.Out(b, station, e.to) {
+	e := c.resolveHost(&endpoint{to: to})
+	if station == ownDevice || !c.table.Out(b, station, e.to) {
 		return
 	}
 	c.send([][]byte{b}, e)
 }
 
-// known is the host of an address of the network that is known to be one's: who heard
-// a host before it had proved the address sends there, and is to reach it by any path.
-func (c *Carrier) known(to *endpoint) *endpoint {
+// resolveHost maps a real address of a known host to its virtual address. A station that heard from
+// the host before the address was verified replies to the real address, and the reply must reach
+// the host by any path.
+func (c *Carrier) resolveHost(to *endpoint) *endpoint {
 	if h, ok := (*c.sources.Load())[to.to]; ok {
 		return &endpoint{to: h}
 	}
 	return to
 }
 
-// send sends datagrams that may be sent.
+// send sends datagrams that the forwarding table has allowed.
 func (c *Carrier) send(bufs [][]byte, to *endpoint) error {
 	if !IsHost(to.to) {
 		std := to.std
@@ -177,8 +176,8 @@ func (c *Carrier) send(bufs [][]byte, to *endpoint) error {
 	}
 	if to.to == c.self {
 		for _, b := range bufs {
-			if c.deliver(b, c.self) {
-				c.inject(b, c.self)
+			if c.deliverToStation(b, c.self) {
+				c.injectDatagram(b, c.self)
 			}
 		}
 		return nil
@@ -187,38 +186,40 @@ func (c *Carrier) send(bufs [][]byte, to *endpoint) error {
 	if h == nil {
 		return fmt.Errorf("carrier: no host has the address %s", to.to)
 	}
-	h.touch(c.cfg.Now())
+	h.markUsed(c.cfg.Now())
 	r := h.route.Load()
-	if r.straight.IsValid() {
-		// The stream makes good what cannot go straight.
-		if err := c.cfg.Socket.send(bufs, &conn.StdNetEndpoint{AddrPort: r.straight}); err == nil && !r.stream {
+	if r.direct.IsValid() {
+		// If the direct send fails, fall back to the stream.
+		if err := c.cfg.Socket.send(bufs, &conn.StdNetEndpoint{AddrPort: r.direct}); err == nil && !r.stream {
 			return nil
 		}
 	}
-	if !h.queue(bufs) {
-		c.nudge() // a stream is to be opened
+	if !h.queueForStream(bufs) {
+		c.nudge() // Run must open a stream
 	}
 	return nil
 }
 
-// arrived takes a datagram off the socket; own: it is for the device.
-func (c *Carrier) arrived(b []byte, from netip.AddrPort) (netip.AddrPort, bool) {
+// handleDatagram delivers a datagram from the socket. It returns the source, as a virtual address
+// if the host is known, and whether the datagram is for the own device.
+func (c *Carrier) handleDatagram(b []byte, from netip.AddrPort) (netip.AddrPort, bool) {
 	if h, ok := (*c.sources.Load())[from]; ok {
 		from = h
-		if h := c.existing(from); h != nil {
-			h.touch(c.cfg.Now())
+		if h := c.existingHost(from); h != nil {
+			h.markUsed(c.cfg.Now())
 		}
 	}
-	return from, c.deliver(b, from)
+	return from, c.deliverToStation(b, from)
 }
 
-// deliver hands a datagram to its station; true: it is for the device.
-func (c *Carrier) deliver(b []byte, from netip.AddrPort) bool {
+// deliverToStation passes a datagram to its station. If the datagram is for the own device, it
+// returns true instead.
+func (c *Carrier) deliverToStation(b []byte, from netip.AddrPort) bool {
 	name, ok := c.table.In(b, from)
 	if !ok {
 		return false
 	}
-	if name == own {
+	if name == ownDevice {
 		return true
 	}
 	if s, ok := (*c.stations.Load())[name]; ok {
@@ -227,9 +228,8 @@ func (c *Carrier) deliver(b []byte, from netip.AddrPort) bool {
 	return false
 }
 
-// probed takes a probe off the socket.
-func (c *Carrier) probed(b []byte, from netip.AddrPort) {
-	if c.inner(from) {
+func (c *Carrier) handleProbe(b []byte, from netip.AddrPort) {
+	if c.isMeshAddress(from) {
 		return
 	}
 	c.mu.RLock()
@@ -238,27 +238,27 @@ func (c *Carrier) probed(b []byte, from netip.AddrPort) {
 	if h == nil {
 		return
 	}
-	echo, seen, ok := h.receive(c.cfg.Now(), b, from)
+	echo, seen, ok := h.receiveProbe(c.cfg.Now(), b, from)
 	if !ok {
 		return
 	}
 	if echo != nil {
-		// A lost echo is a lost probe: the next comes.
+		// A lost echo counts as a lost probe, and another probe follows.
 		_ = c.cfg.Socket.send([][]byte{echo}, &conn.StdNetEndpoint{AddrPort: from})
 	}
-	c.remap()
-	if seen.IsValid() && !c.inner(seen) {
-		c.observe(seen)
+	c.publishSources()
+	if seen.IsValid() && !c.isMeshAddress(seen) {
+		c.recordObservedAddress(seen)
 	}
 }
 
-// inner says whether an address is one of the mesh.
-func (c *Carrier) inner(a netip.AddrPort) bool {
+func (c *Carrier) isMeshAddress(a netip.AddrPort) bool {
 	return slices.ContainsFunc(c.cfg.Inner, func(p netip.Prefix) bool { return p.Contains(a.Addr()) })
 }
 
-// observe notes where a host has seen us, and tells the others.
-func (c *Carrier) observe(at netip.AddrPort) {
+// recordObservedAddress stores an external address of this node, and announces a new one to all
+// hosts.
+func (c *Carrier) recordObservedAddress(at netip.AddrPort) {
 	c.mu.Lock()
 	known := slices.Contains(c.observed, at)
 	if !known {
@@ -271,14 +271,13 @@ func (c *Carrier) observe(at netip.AddrPort) {
 	c.mu.Unlock()
 	if !known {
 		for _, h := range hosts {
-			h.greet(c.addresses())
+			h.sendGreeting(c.localAddresses())
 		}
 	}
 }
 
-// addresses is where we may be: what others see comes after the own addresses that
-// we know.
-func (c *Carrier) addresses() whereabouts {
+// localAddresses returns this node's own addresses, followed by its observed external ones.
+func (c *Carrier) localAddresses() addressList {
 	out := slices.Clone(c.cfg.Addresses())
 	own := min(len(out), maxCandidates-maxObserved)
 	out = out[:own]
@@ -289,18 +288,17 @@ func (c *Carrier) addresses() whereabouts {
 			out = append(out, a)
 		}
 	}
-	return whereabouts{out, own}
+	return addressList{out, own}
 }
 
-// remap publishes from where the datagrams of hosts come. Who has proved an address
-// has it, whoever else was seen there: what comes over UDP can say that it is from
-// anywhere.
-func (c *Carrier) remap() {
+// publishSources rebuilds the map from real source addresses to hosts. A verified address wins over
+// one that was only seen, because the source of a UDP datagram can be forged.
+func (c *Carrier) publishSources() {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	sources, proved := map[netip.AddrPort]netip.AddrPort{}, map[netip.AddrPort]netip.AddrPort{}
-	for at, h := range c.hosts { // any order: an address of two hosts is theirs by chance
-		p, seen := h.sources()
+	for at, h := range c.hosts { // any order: an address shared by two hosts goes to either
+		p, seen := h.sourceAddresses()
 		for _, a := range p {
 			proved[a] = at
 		}
@@ -312,16 +310,16 @@ func (c *Carrier) remap() {
 	c.sources.Store(&sources)
 }
 
-func (c *Carrier) existing(at netip.AddrPort) *host {
+func (c *Carrier) existingHost(at netip.AddrPort) *host {
 	c.mu.RLock()
 	defer c.mu.RUnlock()
 	return c.hosts[at]
 }
 
-// hostAt is the host of an address, with a session from now on; nil: there is
-// none, or there are too many.
+// hostAt returns the host with a virtual address, and starts a session if needed. It returns nil if
+// the host is unknown or there are too many sessions.
 func (c *Carrier) hostAt(at netip.AddrPort) *host {
-	if h := c.existing(at); h != nil {
+	if h := c.existingHost(at); h != nil {
 		return h
 	}
 	c.mu.Lock()
@@ -333,18 +331,18 @@ func (c *Carrier) hostAt(at netip.AddrPort) *host {
 	if !ok {
 		return nil
 	}
-	return c.begin(id, at)
+	return c.startSession(id, at)
 }
 
-// begin makes a session; c.mu is held.
-func (c *Carrier) begin(id peer.ID, at netip.AddrPort) *host {
+// startSession returns nil if there are too many sessions. The caller holds c.mu.
+func (c *Carrier) startSession(id peer.ID, at netip.AddrPort) *host {
 	if len(c.hosts) >= maxHosts {
 		return nil
 	}
-	if _, wanted := c.names[at]; !wanted && c.others() >= maxOthers {
+	if _, wanted := c.names[at]; !wanted && c.countUnlisted() >= maxUnlistedHosts {
 		return nil
 	}
-	var s secret
+	var s probeSecret
 	rand.Read(s.key[:])
 	var n [8]byte
 	rand.Read(n[:])
@@ -355,12 +353,12 @@ func (c *Carrier) begin(id peer.ID, at netip.AddrPort) *host {
 	return h
 }
 
-// others counts the sessions with hosts that may not be sent to; c.mu is held.
-func (c *Carrier) others() (n int) {
-	if len(c.hosts) < maxOthers {
+// countUnlisted counts sessions with hosts that are not in c.names. The caller holds c.mu.
+func (c *Carrier) countUnlisted() (n int) {
+	if len(c.hosts) < maxUnlistedHosts {
 		return 0
 	}
-	for at := range c.hosts { // any order: it is counted
+	for at := range c.hosts { // any order: only the count matters
 		if _, wanted := c.names[at]; !wanted {
 			n++
 		}
@@ -375,7 +373,7 @@ func (c *Carrier) nudge() {
 	}
 }
 
-// Run keeps paths until ctx ends; then every stream is closed.
+// Run maintains paths until ctx ends, and then closes every stream.
 func (c *Carrier) Run(ctx context.Context) error {
 	ctx, cancel := context.WithCancel(ctx)
 	c.mu.Lock()
@@ -391,7 +389,7 @@ func (c *Carrier) Run(ctx context.Context) error {
 	for {
 		var timer <-chan time.Time
 		if c.tick(ctx) {
-			timer = time.After(tickEvery)
+			timer = time.After(tickInterval)
 		}
 		select {
 		case <-ctx.Done():
@@ -402,14 +400,14 @@ func (c *Carrier) Run(ctx context.Context) error {
 	}
 }
 
-// tick sends the probes that are due, opens the streams that are needed and
-// forgets hosts that are idle. It returns whether any host is left.
+// tick sends due probes, opens needed streams and forgets idle hosts. It reports whether any host
+// remains.
 func (c *Carrier) tick(ctx context.Context) bool {
 	now := c.cfg.Now()
 	c.mu.Lock()
 	hosts := make(map[netip.AddrPort]*host, len(c.hosts))
 	for at, h := range c.hosts {
-		if h.idle(now) {
+		if h.isIdle(now) {
 			delete(c.hosts, at)
 			delete(c.sessions, h.sess.ours.session)
 			h.close()
@@ -421,26 +419,26 @@ func (c *Carrier) tick(ctx context.Context) bool {
 	c.askWitnesses(now, hosts)
 	for at, h := range hosts {
 		for _, o := range h.tick(now) {
-			// What cannot be reached is what probes are to find out.
+			// A failed send counts as a lost probe.
 			_ = c.cfg.Socket.send([][]byte{o.b}, &conn.StdNetEndpoint{AddrPort: o.to})
 		}
-		if h.wantsStream(now) {
-			c.tasks.Go(func() { c.open(ctx, h, at) })
+		if h.beginOpening(now) {
+			c.tasks.Go(func() { c.openStream(ctx, h, at) })
 		}
 	}
 	return len(hosts) > 0
 }
 
-// maxWitnesses is how many hosts are asked at once where this node is.
+// maxWitnesses limits the hosts that are asked for our external address at one time.
 const maxWitnesses = 2
 
-// askWitnesses keeps sessions with hosts that see this node from outside while
-// another is in use and has no straight path: their echoes tell it where it is.
+// askWitnesses keeps sessions with witnesses active while a busy host has no direct path. Their
+// echoes contain this node's external address.
 func (c *Carrier) askWitnesses(now time.Duration, hosts map[netip.AddrPort]*host) {
 	var ids []peer.ID
 	asked := map[netip.AddrPort]bool{}
 	for at, h := range hosts {
-		if !h.lost(now) {
+		if !h.lacksDirectPath(now) {
 			continue
 		}
 		if ids == nil {
@@ -453,24 +451,25 @@ func (c *Carrier) askWitnesses(now time.Duration, hosts map[netip.AddrPort]*host
 			}
 		}
 		if asked[at] {
-			continue // it is asked already, or there is nobody else to ask
+			continue // this host is itself a witness
 		}
 		for _, id := range ids {
-			if w := c.session(id); w != nil {
-				w.touch(now)
+			if w := c.ensureSession(id); w != nil {
+				w.markUsed(now)
 			}
 		}
 		return
 	}
 }
 
-// session is the session with a host, from now on; nil: there are too many.
-func (c *Carrier) session(id peer.ID) *host {
+// ensureSession returns the host, and starts a session if needed. It returns nil if there are too
+// many sessions.
+func (c *Carrier) ensureSession(id peer.ID) *host {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	at := Address(id)
 	if h := c.hosts[at]; h != nil {
 		return h
 	}
-	return c.begin(id, at)
+	return c.startSession(id, at)
 }

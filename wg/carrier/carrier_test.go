@@ -28,35 +28,35 @@ import (
 	"github.com/formthefog/formation/wg/wgtest"
 )
 
-// world is some nodes on this machine's loopback, each with a carrier, a device
-// over a stack of its own, and streams to all others.
+// world is a set of nodes on loopback. Each has a carrier, a device with a user-space stack, and
+// streams to all others.
 type world struct {
 	t     *testing.T
 	began time.Time
 
 	mu      sync.Mutex
 	nodes   map[peer.ID]*node
-	refused bool // streams
+	refused bool // streams are refused
 	witness []peer.ID
 }
 
 type node struct {
-	id      peer.ID
-	world   *world
-	socket  *Socket
-	carrier *Carrier
-	device  *embedded.Device
-	net     *netstack.Net
-	public  wg.Key
-	address netip.Addr
-	tells   []netip.AddrPort // where it says that it is
+	id        peer.ID
+	world     *world
+	socket    *Socket
+	carrier   *Carrier
+	device    *embedded.Device
+	net       *netstack.Net
+	public    wg.Key
+	address   netip.Addr
+	announced []netip.AddrPort // the addresses that it announces
 }
 
 func newWorld(t *testing.T) *world {
 	return &world{t: t, began: time.Now(), nodes: map[peer.ID]*node{}}
 }
 
-// add makes node n; reachable says whether it tells its UDP address.
+// add creates node n, which announces its UDP address if reachable is true.
 func (w *world) add(n byte, reachable bool) *node {
 	w.t.Helper()
 	home := netip.AddrFrom4([4]byte{127, 0, 0, 1})
@@ -70,16 +70,16 @@ func (w *world) add(n byte, reachable bool) *node {
 	return w.join(n, socket, home)
 }
 
-// join makes node n with that socket, which tells that it is at home.
+// join creates node n on socket, which announces the address home.
 func (w *world) join(n byte, socket *Socket, home netip.Addr) *node {
 	t := w.t
 	t.Helper()
 	v := &node{id: peer.ID(rune('a' + n)), world: w, socket: socket, address: netip.AddrFrom16([16]byte{0: 0xfd, 15: n + 1})}
 	if home.IsValid() {
-		v.tells = []netip.AddrPort{netip.AddrPortFrom(home, v.socket.Port())}
+		v.announced = []netip.AddrPort{netip.AddrPortFrom(home, v.socket.Port())}
 	}
 	var err error
-	if v.carrier, err = New(Config{Self: v.id, Socket: v.socket, Streams: v, Addresses: func() []netip.AddrPort { return v.tells }, Witnesses: w.witnesses,
+	if v.carrier, err = New(Config{Self: v.id, Socket: v.socket, Streams: v, Addresses: func() []netip.AddrPort { return v.announced }, Witnesses: w.witnesses,
 		Now: func() time.Duration { return time.Since(w.began) }}); err != nil {
 		t.Fatal(err)
 	}
@@ -127,7 +127,6 @@ func (w *world) witnesses() []peer.ID {
 	return w.witness
 }
 
-// OpenStream implements Streams.
 func (v *node) OpenStream(_ context.Context, host peer.ID) (io.ReadWriteCloser, error) {
 	v.world.mu.Lock()
 	defer v.world.mu.Unlock()
@@ -160,13 +159,12 @@ func (w *world) knowEachOther() {
 	}
 }
 
-// echo sends size bytes to the other and back; it returns when they are there.
+// echo sends size bytes to o, and waits until they come back.
 func (v *node) echo(o *node, size int) {
 	v.world.t.Helper()
 	wgtest.Echo(v.world.t, v.net, o.net, o.address, slices.Repeat([]byte("0123456789abcdef"), size/16))
 }
 
-// until asks again and again.
 func (w *world) until(what string, ok func() bool) {
 	w.t.Helper()
 	deadline := time.After(30 * time.Second)
@@ -179,39 +177,38 @@ func (w *world) until(what string, ok func() bool) {
 	}
 }
 
-func (v *node) straight(o *node) bool {
-	h := v.carrier.existing(Address(o.id))
-	return h != nil && h.route.Load().straight.IsValid() && !h.route.Load().stream
+func (v *node) hasDirectPath(o *node) bool {
+	h := v.carrier.existingHost(Address(o.id))
+	return h != nil && h.route.Load().direct.IsValid() && !h.route.Load().stream
 }
 
-func TestStreamFirstThenStraight(t *testing.T) {
+func TestStreamFirstThenDirectPath(t *testing.T) {
 	w := newWorld(t)
 	a, b := w.add(0, true), w.add(1, false) // b is found by its probes
 	w.knowEachOther()
 	a.echo(b, 16)
-	w.until("both send straight", func() bool { return a.straight(b) && b.straight(a) })
+	w.until("both send straight", func() bool { return a.hasDirectPath(b) && b.hasDirectPath(a) })
 	w.mu.Lock()
 	w.refused = true
 	for _, v := range w.nodes {
 		for _, h := range v.carrier.hosts {
-			h.close() // the streams alone
+			h.close() // closes only the streams
 		}
 	}
 	w.mu.Unlock()
 	a.echo(b, 1<<18)
 	b.echo(a, 1<<18)
-	if !a.straight(b) || !b.straight(a) {
+	if !a.hasDirectPath(b) || !b.hasDirectPath(a) {
 		t.Error("they no longer send straight")
 	}
 }
 
-// Where UDP does not pass, all goes by the stream.
-func TestStreamAlone(t *testing.T) {
+func TestStreamCarriesEverythingWithoutUDP(t *testing.T) {
 	w := newWorld(t)
 	a, b := w.add(0, false), w.add(1, false)
 	w.knowEachOther()
 	a.echo(b, 1<<18)
-	if a.straight(b) || b.straight(a) {
+	if a.hasDirectPath(b) || b.hasDirectPath(a) {
 		t.Error("they send straight to where nobody is known to be")
 	}
 	if peers, err := a.device.Peers(); err != nil || peers[0].Endpoint != Address(b.id) {
@@ -219,8 +216,8 @@ func TestStreamAlone(t *testing.T) {
 	}
 }
 
-// A plain WireGuard client, which knows the port alone, is answered by the node,
-// and by a guest of it; the guest's packets pass the node by.
+// A plain WireGuard client that knows only the port reaches the node and its guest. The guest's
+// packets bypass the node's device.
 func TestPlainClientAndGuest(t *testing.T) {
 	w := newWorld(t)
 	a := w.add(0, true)
@@ -267,8 +264,7 @@ func TestPlainClientAndGuest(t *testing.T) {
 	phone.Echo(t, node)
 }
 
-// Guests of one host, and the host's device, reach each other by its address, and
-// without a socket.
+// A host's guests and its own device reach each other at the host's address, without the socket.
 func TestStationsOfOneHost(t *testing.T) {
 	w := newWorld(t)
 	a := w.add(0, true)
@@ -298,9 +294,8 @@ func TestStationsOfOneHost(t *testing.T) {
 	}
 }
 
-// A device that is closed leaves the socket to QUIC and the guests; another one
-// takes it up again.
-func TestDeviceComesAndGoes(t *testing.T) {
+// After a device is closed, QUIC and the guests keep using the socket, and a new device can too.
+func TestSocketOutlivesDevice(t *testing.T) {
 	w := newWorld(t)
 	a, b := w.add(0, true), w.add(1, true)
 	share := a.quic()
@@ -372,12 +367,12 @@ func TestDeviceComesAndGoes(t *testing.T) {
 	if _, _, err := share.ReadFrom(buf); !errors.Is(err, net.ErrClosed) {
 		t.Errorf("a read after Close: %v", err)
 	}
-	share = a.quic() // who closed it may have it again
+	share = a.quic() // it can be opened again after Close
 	hear()
 	b.echo(a, 16)
 }
 
-// quic is the node's share of its socket for QUIC.
+// quic returns the node's QUIC connection on its socket.
 func (v *node) quic() net.PacketConn {
 	v.world.t.Helper()
 	c, err := v.socket.ListenUDP("udp4", &net.UDPAddr{IP: net.IPv4(127, 0, 0, 1), Port: int(v.socket.Port())})
@@ -403,7 +398,7 @@ func TestQUICBesideWireGuard(t *testing.T) {
 		t.Cleanup(func() { hosts[i].Close() })
 	}
 	hosts[1].SetStreamHandler("/echo", func(s network.Stream) {
-		_, _ = io.Copy(s, s) // the other end judges
+		_, _ = io.Copy(s, s) // the client checks the result
 		s.Close()
 	})
 	if err := hosts[0].Connect(t.Context(), peer.AddrInfo{ID: hosts[1].ID(), Addrs: hosts[1].Addrs()}); err != nil {
@@ -446,13 +441,12 @@ func mustTUN(t *testing.T) tun.Device {
 	return dev
 }
 
-// Those who come by themselves leave room for those who are wanted.
-func TestStrangersLeaveRoom(t *testing.T) {
+func TestUnlistedHostsLeaveRoomForListedOnes(t *testing.T) {
 	w := newWorld(t)
 	a := w.add(0, true)
 	a.carrier.Hosts([]peer.ID{"wanted"})
-	for i := range maxOthers + 1 {
-		if h := a.carrier.session(peer.ID(fmt.Sprint("stranger", i))); (h != nil) != (i < maxOthers) {
+	for i := range maxUnlistedHosts + 1 {
+		if h := a.carrier.ensureSession(peer.ID(fmt.Sprint("stranger", i))); (h != nil) != (i < maxUnlistedHosts) {
 			t.Fatalf("stranger %d has a session: %v", i, h != nil)
 		}
 	}
@@ -461,45 +455,44 @@ func TestStrangersLeaveRoom(t *testing.T) {
 	}
 }
 
-// An address is a host's that proved it, else one's whose probes come from there. Who
-// only says that it is somewhere gets nothing of what goes there.
-func TestWhoseAddress(t *testing.T) {
+// An address belongs to the host that verified it, or else to one whose probes come from it. A host
+// that only announces an address gets none of its traffic.
+func TestSourceAddressMapsToVerifiedHost(t *testing.T) {
 	w := newWorld(t)
 	c := w.add(0, false).carrier
 	at := func(port uint16) netip.AddrPort { return netip.AddrPortFrom(netip.MustParseAddr("192.0.2.1"), port) }
 	begin := func(id peer.ID, candidates ...*candidate) netip.AddrPort {
 		c.mu.Lock()
 		defer c.mu.Unlock()
-		h := c.begin(id, Address(id))
+		h := c.startSession(id, Address(id))
 		h.sess.candidates = candidates
 		return Address(id)
 	}
-	x := begin("x", &candidate{at: at(1), ok: true}, &candidate{at: at(2)}, &candidate{at: at(3), named: true}, &candidate{at: at(4), named: true})
-	y := begin("y", &candidate{at: at(1)}, &candidate{at: at(4), ok: true, named: true})
-	c.remap()
+	x := begin("x", &candidate{at: at(1), verified: true}, &candidate{at: at(2)}, &candidate{at: at(3), announced: true}, &candidate{at: at(4), announced: true})
+	y := begin("y", &candidate{at: at(1)}, &candidate{at: at(4), verified: true, announced: true})
+	c.publishSources()
 	for port, want := range map[uint16]netip.AddrPort{1: x, 2: x, 3: at(3), 4: y, 5: at(5)} {
-		if got := c.known(&endpoint{to: at(port)}).to; got != want {
+		if got := c.resolveHost(&endpoint{to: at(port)}).to; got != want {
 			t.Errorf("what is sent to %s goes to %s, not %s", at(port), got, want)
 		}
 	}
 }
 
-// Devices that go by bare addresses of hosts reach them by a stream all the same where
-// UDP has ended.
-func TestBareAddressIsTheHost(t *testing.T) {
+// If UDP fails, a device that sends to a host's real address still reaches it by a stream.
+func TestRealAddressFallsBackToStream(t *testing.T) {
 	w := newWorld(t)
 	a, b := w.add(0, true), w.add(1, true)
 	w.knowEachOther()
 	a.echo(b, 16)
-	w.until("both send straight", func() bool { return a.straight(b) && b.straight(a) })
+	w.until("both send straight", func() bool { return a.hasDirectPath(b) && b.hasDirectPath(a) })
 	for v, o := range map[*node]*node{a: b, b: a} {
-		if err := v.device.Configure([]wgtypes.PeerConfig{{PublicKey: o.public, Endpoint: net.UDPAddrFromAddrPort(o.tells[0])}}); err != nil {
+		if err := v.device.Configure([]wgtypes.PeerConfig{{PublicKey: o.public, Endpoint: net.UDPAddrFromAddrPort(o.announced[0])}}); err != nil {
 			t.Fatal(err)
 		}
 	}
-	for _, v := range w.nodes { // no probe arrives, nor anything else by UDP
+	for _, v := range w.nodes { // block all UDP, including probes
 		v.socket.handler.Store(&handler{probe: func([]byte, netip.AddrPort) {}, datagram: func(_ []byte, from netip.AddrPort) (netip.AddrPort, bool) { return from, false }})
 	}
-	w.until("none sends straight", func() bool { return !a.straight(b) && !b.straight(a) })
+	w.until("none sends straight", func() bool { return !a.hasDirectPath(b) && !b.hasDirectPath(a) })
 	a.echo(b, 1<<10)
 }

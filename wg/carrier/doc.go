@@ -1,25 +1,22 @@
-// Package carrier moves WireGuard datagrams between hosts: straight through one
-// UDP socket that QUIC shares, where a hole in a NAT serves both, and over
-// streams that somebody else opens, relayed ones too, where no straight path is.
+// Package carrier transports WireGuard datagrams between hosts. It sends them directly through one
+// UDP socket that it shares with QUIC, so that one hole in a NAT serves both. Without a direct path
+// it uses streams that the caller opens, which may be relayed.
 //
-// A host is known by its peer ID, and gets an address of its own that is no
-// address of any network ([Address]). Whoever sends to it sends to the host, by
-// whatever path; whatever comes from the host by whatever path comes from it. So
-// WireGuard sees one endpoint that never moves, but for what comes straight from where
-// the host says that it is and has not proved it yet: that comes from there, and what
-// is sent there goes to the host once it has.
+// A host is identified by its peer ID and has a virtual address that exists on no network
+// ([Address]). Datagrams sent to that address reach the host by the best path, and datagrams from
+// the host appear to come from it. WireGuard therefore sees an endpoint that never changes. There
+// is one exception: a datagram from an address that the host has announced but not yet verified
+// keeps its real source. Once the address is verified, datagrams sent to it go to the host by any
+// path.
 //
 // Guarantees:
-//   - A straight path is used only while the host has proved within the last
-//     [Trust] that what is sent there reaches it; the proof is a MAC under a key
-//     that was told over an authenticated stream.
-//   - A path is used before the other is left: no datagram is lost by a change
-//     for the better, and at most those of [Trust] when a path dies.
-//   - Memory and traffic are bounded for each host and in all; a queue that is
-//     full drops.
-//   - A host that nobody talks with costs nothing.
+//   - A direct path is used alone only if the host has answered a probe on it within the last
+//     [Trust]. The answer carries a MAC under a key that was sent over an authenticated stream.
+//   - A new path is in use before the old one is dropped. Switching to a better path loses no
+//     datagram, and a failing path loses at most those of one [Trust] period.
+//   - Memory and traffic are limited for each host and in total. A full queue drops datagrams.
+//   - A host without traffic costs nothing.
 //
-// Not guaranteed: that a datagram arrives, or arrives once, or that it is what it
-// seems: that is WireGuard's affair. Who sees a host's packets can tell who talks
-// with whom.
+// Not guaranteed: that a datagram arrives, arrives only once, or is authentic; WireGuard handles
+// that. An observer of a host's packets can tell which hosts communicate.
 package carrier

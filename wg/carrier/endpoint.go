@@ -7,10 +7,10 @@ import (
 	"golang.zx2c4.com/wireguard/conn"
 )
 
-// endpoint is where a device's peer is: a host's address, or one of the network.
+// endpoint is the address of a device's peer: a host's virtual address, or a real one.
 type endpoint struct {
 	to  netip.AddrPort
-	std *conn.StdNetEndpoint // with the local address by which to answer; nil for hosts
+	std *conn.StdNetEndpoint // includes the local source address; nil for hosts
 }
 
 func parseEndpoint(s string) (*endpoint, error) {
@@ -48,11 +48,11 @@ func (e *endpoint) SrcIP() netip.Addr {
 func (e *endpoint) DstToString() string { return e.to.String() }
 func (e *endpoint) DstIP() netip.Addr   { return e.to.Addr() }
 
-// DstToBytes is under what WireGuard's cookies and limits know the endpoint.
+// DstToBytes identifies the endpoint for WireGuard's cookies and rate limits.
 func (e *endpoint) DstToBytes() []byte {
 	b, err := e.to.MarshalBinary()
 	if err != nil {
-		return nil // it has no error to give
+		return nil // MarshalBinary never fails
 	}
 	return b
 }

@@ -10,42 +10,41 @@ import (
 	"github.com/libp2p/go-libp2p/core/peer"
 )
 
-// host is a session and its streams. Its methods may be called by several
-// goroutines.
+// host is the session and the streams with one remote host. It is safe for concurrent use.
 type host struct {
-	id    peer.ID
-	route atomic.Pointer[route] // never nil
-	used  atomic.Int64          // time.Duration
+	id       peer.ID
+	route    atomic.Pointer[route] // never nil
+	lastUsed atomic.Int64          // time.Duration of the last datagram
 
-	mu      sync.Mutex
-	sess    session
-	tunnels []*tunnel // latest last
-	waiting [][]byte  // for the first tunnel
-	opening bool
-	failed  int           // openings in a row
-	next    time.Duration // no opening before
+	mu           sync.Mutex
+	sess         session
+	tunnels      []*tunnel // latest last
+	waiting      [][]byte  // datagrams that wait for the first tunnel
+	opening      bool
+	openFailures int           // consecutive failures to open a stream
+	nextOpenAt   time.Duration // earliest time of the next attempt
 }
 
-// maxWaiting is how many datagrams wait for a stream to be opened.
+// maxWaiting limits the datagrams that wait for a stream to open.
 const maxWaiting = 64
 
-func newHost(id peer.ID, ours secret, now time.Duration) *host {
-	h := &host{id: id, sess: session{ours: ours, used: now}}
-	h.used.Store(int64(now))
+func newHost(id peer.ID, ours probeSecret, now time.Duration) *host {
+	h := &host{id: id, sess: session{ours: ours, lastUsed: now}}
+	h.lastUsed.Store(int64(now))
 	h.route.Store(&route{stream: true})
 	return h
 }
 
-func (h *host) touch(now time.Duration) { h.used.Store(int64(now)) }
+func (h *host) markUsed(now time.Duration) { h.lastUsed.Store(int64(now)) }
 
-// queue gives datagrams to the stream; false: there is none yet.
-func (h *host) queue(bufs [][]byte) bool {
+// queueForStream queues datagrams for the stream, and reports whether a stream exists yet.
+func (h *host) queueForStream(bufs [][]byte) bool {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	for _, b := range bufs {
 		b = slices.Clone(b)
 		if n := len(h.tunnels); n > 0 {
-			h.tunnels[n-1].offer(b)
+			h.tunnels[n-1].tryQueue(b)
 			continue
 		}
 		if len(h.waiting) >= maxWaiting {
@@ -56,14 +55,13 @@ func (h *host) queue(bufs [][]byte) bool {
 	return len(h.tunnels) > 0
 }
 
-// attach makes t the tunnel that is used: it begins with a greeting, and what has
-// waited follows.
-func (h *host) attach(t *tunnel, at whereabouts) {
+// attachTunnel makes t the active tunnel, and queues a greeting and then the waiting datagrams.
+func (h *host) attachTunnel(t *tunnel, at addressList) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
-	t.offer(greeting{h.sess.ours, at}.marshal())
+	t.tryQueue(greeting{h.sess.ours, at}.marshal())
 	for _, b := range h.waiting {
-		t.offer(b)
+		t.tryQueue(b)
 	}
 	h.waiting = nil
 	if h.tunnels = append(h.tunnels, t); len(h.tunnels) > maxTunnels {
@@ -71,104 +69,104 @@ func (h *host) attach(t *tunnel, at whereabouts) {
 	}
 }
 
-func (h *host) detach(t *tunnel) {
+func (h *host) detachTunnel(t *tunnel) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	h.tunnels = slices.DeleteFunc(h.tunnels, func(o *tunnel) bool { return o == t })
 }
 
-// greet tells the host where we are now.
-func (h *host) greet(at whereabouts) {
+// sendGreeting announces our current addresses to the host.
+func (h *host) sendGreeting(at addressList) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	if n := len(h.tunnels); n > 0 {
-		h.tunnels[n-1].offer(greeting{h.sess.ours, at}.marshal())
+		h.tunnels[n-1].tryQueue(greeting{h.sess.ours, at}.marshal())
 	}
 }
 
-// hear takes what the host says of itself, and what is known of it beside.
-func (h *host) hear(g greeting, seen []netip.AddrPort, inner func(netip.AddrPort) bool) {
+// handleGreeting adds the addresses from the host's greeting and from seen as candidates.
+func (h *host) handleGreeting(g greeting, seen []netip.AddrPort, inner func(netip.AddrPort) bool) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
-	if h.sess.theirs != g.secret { // it has begun anew
-		h.sess.theirs, h.sess.heard = g.secret, 0
+	if h.sess.theirs != g.probeSecret { // the host has started a new session
+		h.sess.theirs, h.sess.highestReceived = g.probeSecret, 0
 	}
 	own := g.addrs[:g.own]
 	addrs := slices.DeleteFunc(slices.Concat(g.addrs, seen), func(a netip.AddrPort) bool {
 		return inner(netip.AddrPortFrom(a.Addr().Unmap(), a.Port()))
 	})
-	h.sess.learn(addrs, true)
-	h.sess.own(own)
+	h.sess.addCandidates(addrs, true)
+	h.sess.markOwnAddresses(own)
 }
 
-// receive is [session.receive].
-func (h *host) receive(now time.Duration, b []byte, from netip.AddrPort) ([]byte, netip.AddrPort, bool) {
+// receiveProbe calls [session.receiveProbe] under the lock, and updates the route.
+func (h *host) receiveProbe(now time.Duration, b []byte, from netip.AddrPort) ([]byte, netip.AddrPort, bool) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
-	echo, seen, ok := h.sess.receive(now, b, from)
+	echo, seen, ok := h.sess.receiveProbe(now, b, from)
 	if ok {
-		h.reroute(now)
+		h.updateRoute(now)
 	}
 	return echo, seen, ok
 }
 
-func (h *host) sources() (proved, seen []netip.AddrPort) {
+func (h *host) sourceAddresses() (proved, seen []netip.AddrPort) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
-	return h.sess.sources()
+	return h.sess.sourceAddresses()
 }
 
 // tick returns the probes that are due.
-func (h *host) tick(now time.Duration) []outgoing {
+func (h *host) tick(now time.Duration) []outgoingDatagram {
 	h.mu.Lock()
 	defer h.mu.Unlock()
-	h.sess.used = time.Duration(h.used.Load())
+	h.sess.lastUsed = time.Duration(h.lastUsed.Load())
 	out := h.sess.tick(now)
-	h.reroute(now)
+	h.updateRoute(now)
 	return out
 }
 
-func (h *host) reroute(now time.Duration) {
-	if r := h.sess.route(now); r != *h.route.Load() {
+func (h *host) updateRoute(now time.Duration) {
+	if r := h.sess.currentRoute(now); r != *h.route.Load() {
 		h.route.Store(&r)
 	}
 }
 
-// wantsStream says whether a stream should be opened now, and takes it that it
-// will be.
-func (h *host) wantsStream(now time.Duration) bool {
+// beginOpening reports whether the caller should open a stream. If so, the caller must call
+// finishOpening with the result.
+func (h *host) beginOpening(now time.Duration) bool {
 	h.mu.Lock()
 	defer h.mu.Unlock()
-	busy := now-time.Duration(h.used.Load()) < busyFor
-	if !busy || h.opening || len(h.tunnels) > 0 || now < h.next {
+	busy := now-time.Duration(h.lastUsed.Load()) < busyPeriod
+	if !busy || h.opening || len(h.tunnels) > 0 || now < h.nextOpenAt {
 		return false
 	}
 	h.opening = true
 	return true
 }
 
-// opened says how an opening ended.
-func (h *host) opened(now time.Duration, err error) {
+func (h *host) finishOpening(now time.Duration, err error) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	h.opening = false
 	if err == nil {
-		h.failed = 0
+		h.openFailures = 0
 		return
 	}
-	h.next = now + min(openRetry<<min(h.failed, 10), openLimit)
-	h.failed++
+	h.nextOpenAt = now + min(minOpenBackoff<<min(h.openFailures, 10), maxOpenBackoff)
+	h.openFailures++
 }
 
-// lost says whether the host is in use and has no straight path.
-func (h *host) lost(now time.Duration) bool {
-	return now-time.Duration(h.used.Load()) < busyFor && !h.route.Load().straight.IsValid()
+// lacksDirectPath reports whether the host is in use and has no direct path.
+func (h *host) lacksDirectPath(now time.Duration) bool {
+	return now-time.Duration(h.lastUsed.Load()) < busyPeriod && !h.route.Load().direct.IsValid()
 }
 
-// idle says whether the host can be forgotten.
-func (h *host) idle(now time.Duration) bool { return now-time.Duration(h.used.Load()) >= idleFor }
+func (h *host) isIdle(now time.Duration) bool {
+	return now-time.Duration(h.lastUsed.Load()) >= idleTimeout
+}
 
-// close ends the host's streams.
+// close closes the host's streams.
 func (h *host) close() {
 	h.mu.Lock()
 	defer h.mu.Unlock()

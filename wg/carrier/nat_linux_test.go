@@ -11,16 +11,14 @@ import (
 	"github.com/formthefog/formation/wg/wgtest"
 )
 
-// internet is a public node and two behind NATs of their own; all of it in
-// network namespaces of this machine.
+// internet is a public node and two nodes behind separate NATs, in network namespaces.
 type internet struct {
 	*world
 	public, a, b *node
 	natA, natB   *wgtest.Namespace
 }
 
-// newInternet makes one whose NATs map ports as masquerade says:  "" keeps them
-// where it can, "fully-random" is another for each destination.
+// newInternet passes masquerade to [wgtest.Namespace.NAT].
 func newInternet(t *testing.T, masquerade string) *internet {
 	wan := wgtest.NewNamespace(t, "wan")
 	routes(wan)
@@ -49,7 +47,7 @@ func newInternet(t *testing.T, masquerade string) *internet {
 
 func routes(n *wgtest.Namespace) { n.Run("sh", "-c", "echo 1 > /proc/sys/net/ipv4/ip_forward") }
 
-// at makes node n in a namespace.
+// at creates node n in a namespace.
 func (in *internet) at(n byte, ns *wgtest.Namespace, home string) *node {
 	in.t.Helper()
 	var socket *Socket
@@ -62,46 +60,44 @@ func (in *internet) at(n byte, ns *wgtest.Namespace, home string) *node {
 	return in.join(n, socket, netip.MustParseAddr(home))
 }
 
-// Two behind NATs that keep ports punch through: as they need it they ask the
-// public node where they are. When UDP is cut they go by the stream, and come back.
+// Two nodes behind port-preserving NATs learn their addresses from the public node and punch a
+// path. When UDP is cut they use the stream, and they return to the path afterwards.
 func TestPunchedPath(t *testing.T) {
 	in := newInternet(t, "")
 	in.mu.Lock()
 	in.witness = []peer.ID{in.public.id}
 	in.mu.Unlock()
 	in.a.echo(in.b, 16)
-	in.until("both ends send straight", func() bool { return in.a.straight(in.b) && in.b.straight(in.a) })
+	in.until("both ends send straight", func() bool { return in.a.hasDirectPath(in.b) && in.b.hasDirectPath(in.a) })
 	for _, p := range in.a.carrier.Paths() {
 		if want := p.Host == in.b.id; p.Punched != want || !p.Straight.IsValid() {
 			t.Errorf("a reaches %s by %+v", p.Host, p)
 		}
 	}
 	in.a.echo(in.b, 1<<18)
-	if !in.a.straight(in.b) {
+	if !in.a.hasDirectPath(in.b) {
 		t.Error("a bulk transfer left the punched path")
 	}
 	stop := in.keepBusy(in.a, in.b)
 	in.natA.Run("nft", "insert rule ip filter forward meta l4proto udp drop")
 	cut := time.Now()
-	in.until("both ends have left the path", func() bool { return !in.a.straight(in.b) && !in.b.straight(in.a) })
+	in.until("both ends have left the path", func() bool { return !in.a.hasDirectPath(in.b) && !in.b.hasDirectPath(in.a) })
 	t.Logf("left the path after %s", time.Since(cut))
 	in.a.echo(in.b, 1<<16)
 	in.natA.Run("nft", "flush chain ip filter forward")
 	in.natA.Run("nft", "add rule ip filter forward iifname wan0 ct state new drop")
-	in.until("both ends are back", func() bool { return in.a.straight(in.b) && in.b.straight(in.a) })
+	in.until("both ends are back", func() bool { return in.a.hasDirectPath(in.b) && in.b.hasDirectPath(in.a) })
 	in.a.echo(in.b, 1<<16)
 	stop()
 }
 
-// Behind NATs with a port for each destination there is no path: the stream
-// carries all.
 func TestNoPathBetweenSymmetricNATs(t *testing.T) {
 	in := newInternet(t, "fully-random")
 	in.a.echo(in.public, 16)
 	in.b.echo(in.public, 16)
 	in.a.echo(in.b, 1<<16)
-	in.until("the public node is reached straight", func() bool { return in.a.straight(in.public) && in.b.straight(in.public) })
-	if in.a.straight(in.b) || in.b.straight(in.a) {
+	in.until("the public node is reached straight", func() bool { return in.a.hasDirectPath(in.public) && in.b.hasDirectPath(in.public) })
+	if in.a.hasDirectPath(in.b) || in.b.hasDirectPath(in.a) {
 		t.Error("a path was found through NATs that have none")
 	}
 }
@@ -117,7 +113,7 @@ func (in *internet) keepBusy(a, b *node) (stop func()) {
 	go func() {
 		defer close(done)
 		for {
-			_, _ = c.Write([]byte("busy")) // that nobody listens is told here
+			_, _ = c.Write([]byte("busy")) // fails because nothing listens
 			select {
 			case <-ended:
 				return

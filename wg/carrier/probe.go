@@ -9,15 +9,15 @@ import (
 	"net/netip"
 )
 
-// A probe asks whether its path works, an echo answers. Both are
+// A probe tests a path, and an echo answers it. Both have the format
 //
-//	0f ‖ kind ‖ session of the reader (8) ‖ number (8) ‖ address seen (18) ‖ MAC (16)
+//	0f ‖ kind ‖ receiver's session (8) ‖ number (8) ‖ observed address (18) ‖ MAC (16)
 //
-// and equally long, so that an echo amplifies nothing. The address is where the
-// echo's sender saw the probe come from, zero in a probe. The MAC is the first
-// half of HMAC-SHA-256 under the reader's key.
+// and the same length, so echoes cannot amplify traffic. In an echo, the address is the source of
+// the probe; in a probe it is zero. The MAC is the first half of HMAC-SHA-256 under the receiver's
+// key.
 const (
-	probeByte = 0x0f // WireGuard's are 1 to 4, QUIC's have 0x40 set
+	probeByte = 0x0f // WireGuard starts with 1 to 4; QUIC has 0x40 set
 	probeSize = 2 + 8 + 8 + addrSize + macSize
 	addrSize  = 16 + 2
 	macSize   = 16
@@ -30,8 +30,8 @@ const (
 	kindEcho  probeKind = 2
 )
 
-// secret is what a host tells another so that the other's probes can be known.
-type secret struct {
+// probeSecret is sent to another host, which authenticates its probes with it.
+type probeSecret struct {
 	session uint64
 	key     [32]byte
 }
@@ -39,49 +39,49 @@ type secret struct {
 type probe struct {
 	kind   probeKind
 	number uint64
-	seen   netip.AddrPort // of an echo
+	seen   netip.AddrPort // set in echoes only
 }
 
-// isProbe says whether b may be a probe; nothing else on the socket begins so.
+// isProbe reports whether b looks like a probe. No other protocol on the socket starts like one.
 func isProbe(b []byte) bool { return len(b) == probeSize && b[0] == probeByte }
 
-// sessionOf is to whom a probe is.
+// sessionOf returns the receiver's session number in a probe.
 func sessionOf(b []byte) uint64 { return binary.BigEndian.Uint64(b[2:]) }
 
-// seal makes p a datagram for the holder of s.
-func (s secret) seal(p probe) []byte {
+// sealProbe encodes and authenticates p for the host that created s.
+func (s probeSecret) sealProbe(p probe) []byte {
 	b := append(make([]byte, 0, probeSize), probeByte, byte(p.kind))
 	b = binary.BigEndian.AppendUint64(b, s.session)
 	b = binary.BigEndian.AppendUint64(b, p.number)
 	b = appendAddr(b, p.seen)
-	return append(b, s.mac(b)...)
+	return append(b, s.computeMAC(b)...)
 }
 
 var errForged = errors.New("carrier: the MAC is wrong")
 
-// open reads a probe made for s.
-func (s secret) open(b []byte) (probe, error) {
+// openProbe verifies and decodes a probe that was sealed with s.
+func (s probeSecret) openProbe(b []byte) (probe, error) {
 	if !isProbe(b) || sessionOf(b) != s.session {
-		return probe{}, errors.New("carrier: no probe for this session")
+		return probe{}, errors.New("carrier: not a probe for this session")
 	}
 	body := b[:probeSize-macSize]
-	if !hmac.Equal(b[probeSize-macSize:], s.mac(body)) {
+	if !hmac.Equal(b[probeSize-macSize:], s.computeMAC(body)) {
 		return probe{}, errForged
 	}
 	p := probe{kind: probeKind(b[1]), number: binary.BigEndian.Uint64(b[10:]), seen: readAddr(b[18:])}
 	if p.kind != kindProbe && p.kind != kindEcho {
-		return probe{}, fmt.Errorf("carrier: probe of kind %d", p.kind)
+		return probe{}, fmt.Errorf("carrier: unknown probe kind %d", p.kind)
 	}
 	return p, nil
 }
 
-func (s secret) mac(b []byte) []byte {
+func (s probeSecret) computeMAC(b []byte) []byte {
 	h := hmac.New(sha256.New, s.key[:])
 	h.Write(b)
 	return h.Sum(nil)[:macSize]
 }
 
-// appendAddr and readAddr know an address as 16 bytes and a port; none is zeros.
+// appendAddr encodes an address as 16 bytes and a port, or as zeros if it is invalid.
 func appendAddr(b []byte, a netip.AddrPort) []byte {
 	if !a.IsValid() {
 		return append(b, make([]byte, addrSize)...)

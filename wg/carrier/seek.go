@@ -6,16 +6,15 @@ import (
 	"github.com/libp2p/go-libp2p/core/peer"
 )
 
-// Seek looks for a straight path to a host as if datagrams were sent there, and returns
-// where it leads once it is proved. The host need not be one of [Carrier.Hosts]. Whoever
-// wants the path found calls it again and again.
+// Seek starts looking for a direct path to a host, as sending a datagram would. It does not block:
+// call it repeatedly until proved is true. The host need not be listed in [Carrier.Hosts].
 func (c *Carrier) Seek(id peer.ID) (at netip.AddrPort, proved bool) {
-	h := c.session(id)
+	h := c.ensureSession(id)
 	if h == nil {
 		return netip.AddrPort{}, false
 	}
-	h.touch(c.cfg.Now())
+	h.markUsed(c.cfg.Now())
 	c.nudge()
 	r := h.route.Load()
-	return r.straight, r.straight.IsValid() && !r.stream
+	return r.direct, r.direct.IsValid() && !r.stream
 }

@@ -5,8 +5,7 @@ import (
 	"testing"
 )
 
-// The path to a host is found before any datagram is sent there, for QUIC on the same
-// socket.
+// Seek finds a path before any datagram is sent, so that QUIC can use it on the same socket.
 func TestSeek(t *testing.T) {
 	w := newWorld(t)
 	a, b := w.add(0, true), w.add(1, true)
@@ -15,8 +14,8 @@ func TestSeek(t *testing.T) {
 		at, proved = a.carrier.Seek(b.id)
 		return proved
 	})
-	if at != b.tells[0] {
-		t.Errorf("the path leads to %s, want %s", at, b.tells[0])
+	if at != b.announced[0] {
+		t.Errorf("the path leads to %s, want %s", at, b.announced[0])
 	}
 	if at, proved := a.carrier.Seek("nobody"); proved {
 		t.Errorf("a path to nobody leads to %s", at)

@@ -7,82 +7,80 @@ import (
 	"time"
 )
 
-// How paths are proved and trusted. Three lost probes in a row are no reason to
-// leave a path; with Tailscale's 2 s and 6.5 s the stream took over 7.0 s after UDP
-// was cut (measured in TestPunchedPath, both ends), which is the most allowed.
+// Timing of probes. A path survives three lost probes in a row. With Tailscale's values of 2 s and
+// 6.5 s, traffic moved to the stream 7.0 s after UDP was cut, which is the most allowed (measured
+// at both ends in TestPunchedPath).
 const (
-	// Trust is for how long after its last proof a straight path is used.
+	// Trust is how long a direct path is used after its last echo.
 	Trust = 5500 * time.Millisecond
 
-	beat     = 1500 * time.Millisecond // between probes of the path in use, while it is used
-	firstTry = 250 * time.Millisecond  // between the first probes of a candidate: holes need both sides
-	tries    = 8                       // so many of them
-	retry    = 10 * time.Second        // between later probes of what does not answer
-	idleBeat = 20 * time.Second        // keeps a NAT's hole, whose life is 30 s at least (RFC 4787)
+	busyProbeInterval = 1500 * time.Millisecond // between probes of the active path to a busy host
+	punchInterval     = 250 * time.Millisecond  // between the first probes of a candidate, to punch a hole
+	punchProbes       = 8                       // number of these first probes
+	slowProbeInterval = 10 * time.Second        // between later probes of a silent candidate
+	idleProbeInterval = 20 * time.Second        // keeps a NAT mapping, which lasts at least 30 s (RFC 4787)
 
-	busyFor = 10 * time.Second // a host counts as in use after a datagram
-	idleFor = 5 * time.Minute  // after which a host is forgotten
+	busyPeriod  = 10 * time.Second // a host is busy for this long after a datagram
+	idleTimeout = 5 * time.Minute  // an idle host is forgotten after this
 
-	maxCandidates = 16 // addresses of a host
-	maxFlying     = 8  // probes of a candidate without an echo yet
+	maxCandidates    = 16 // addresses per host
+	maxPendingProbes = 8  // unanswered probes remembered per candidate
 )
 
-// session is what is known of the paths to one host. It is pure: time is given,
-// what is to be sent is returned. Not safe for concurrent use.
+// session tracks the paths to one host. It is pure: its methods receive the time and return the
+// datagrams to send. It is not safe for concurrent use.
 type session struct {
-	ours, theirs secret // theirs is zero until the host has told it
-	number       uint64 // of the last probe
-	heard        uint64 // the highest number of a probe by the host
-	candidates   []*candidate
-	current      *candidate    // the straight path used last
-	used         time.Duration // the last datagram, either way
+	ours, theirs    probeSecret // theirs is zero until the host's greeting arrives
+	number          uint64      // of our last probe
+	highestReceived uint64      // highest probe number received from the host
+	candidates      []*candidate
+	current         *candidate    // the direct path used last
+	lastUsed        time.Duration // time of the last datagram in either direction
 }
 
-// candidate is an address at which the host may be.
+// candidate is an address at which the host may be reachable.
 type candidate struct {
-	at     netip.AddrPort
-	named  bool // by the host or by whoever knows; else it was seen only
-	own    bool // an address of the host itself, not of a NAT before it
-	sent   time.Duration
-	count  int // probes sent since the last echo
-	proved time.Duration
-	ok     bool // proved at least once
-	rtt    time.Duration
-	flying []flight
+	at         netip.AddrPort
+	announced  bool // from a greeting or Config.Seen, not only a probe's source
+	own        bool // the host's own address, not that of a NAT
+	sentAt     time.Duration
+	unanswered int // probes sent since the last echo
+	verifiedAt time.Duration
+	verified   bool // has answered at least once
+	rtt        time.Duration
+	pending    []pendingProbe
 }
 
-type flight struct {
+type pendingProbe struct {
 	number uint64
 	at     time.Duration
 }
 
-// outgoing is a datagram to be sent.
-type outgoing struct {
+type outgoingDatagram struct {
 	to netip.AddrPort
 	b  []byte
 }
 
-// learn adds addresses at which the host may be. What it has is kept; beyond the
-// bound those go that have proved nothing.
-func (s *session) learn(addrs []netip.AddrPort, named bool) {
+// addCandidates adds possible addresses of the host. At the limit, a new address can only replace a
+// candidate that has never answered.
+func (s *session) addCandidates(addrs []netip.AddrPort, announced bool) {
 	for _, a := range addrs {
 		if !a.IsValid() || a.Port() == 0 || a.Addr().IsUnspecified() || a.Addr().IsMulticast() || IsHost(a) {
 			continue
 		}
 		a = netip.AddrPortFrom(a.Addr().Unmap(), a.Port())
-		if c := s.candidate(a); c != nil {
-			c.named = c.named || named
+		if c := s.findCandidate(a); c != nil {
+			c.announced = c.announced || announced
 			continue
 		}
 		if len(s.candidates) >= maxCandidates && !s.dropWorst() {
 			return
 		}
-		s.candidates = append(s.candidates, &candidate{at: a, named: named})
+		s.candidates = append(s.candidates, &candidate{at: a, announced: announced})
 	}
 }
 
-// own says which addresses are the host's own.
-func (s *session) own(addrs []netip.AddrPort) {
+func (s *session) markOwnAddresses(addrs []netip.AddrPort) {
 	for _, c := range s.candidates {
 		c.own = slices.ContainsFunc(addrs, func(a netip.AddrPort) bool {
 			return netip.AddrPortFrom(a.Addr().Unmap(), a.Port()) == c.at
@@ -90,7 +88,7 @@ func (s *session) own(addrs []netip.AddrPort) {
 	}
 }
 
-func (s *session) candidate(a netip.AddrPort) *candidate {
+func (s *session) findCandidate(a netip.AddrPort) *candidate {
 	i := slices.IndexFunc(s.candidates, func(c *candidate) bool { return c.at == a })
 	if i < 0 {
 		return nil
@@ -98,26 +96,26 @@ func (s *session) candidate(a netip.AddrPort) *candidate {
 	return s.candidates[i]
 }
 
-// dropWorst makes room: of those that never answered the one tried most, seen
-// ones before named ones.
+// dropWorst removes one candidate that has never answered, and reports whether it did. It picks an
+// unannounced one first, then the most probed, and only after that one's first probes.
 func (s *session) dropWorst() bool {
 	worst := -1
 	for i, c := range s.candidates {
-		if c.ok {
+		if c.verified {
 			continue
 		}
-		if worst < 0 || cmp.Or(cmp.Compare(b2i(!c.named), b2i(!s.candidates[worst].named)), cmp.Compare(c.count, s.candidates[worst].count)) > 0 {
+		if worst < 0 || cmp.Or(cmp.Compare(boolToInt(!c.announced), boolToInt(!s.candidates[worst].announced)), cmp.Compare(c.unanswered, s.candidates[worst].unanswered)) > 0 {
 			worst = i
 		}
 	}
-	if worst < 0 || s.candidates[worst].count < tries {
+	if worst < 0 || s.candidates[worst].unanswered < punchProbes {
 		return false
 	}
 	s.candidates = slices.Delete(s.candidates, worst, worst+1)
 	return true
 }
 
-func b2i(b bool) int {
+func boolToInt(b bool) int {
 	if b {
 		return 1
 	}
@@ -125,128 +123,126 @@ func b2i(b bool) int {
 }
 
 // tick returns the probes that are due.
-func (s *session) tick(now time.Duration) []outgoing {
-	if s.theirs == (secret{}) {
+func (s *session) tick(now time.Duration) []outgoingDatagram {
+	if s.theirs == (probeSecret{}) {
 		return nil
 	}
-	var out []outgoing
-	best := s.best(now)
+	var out []outgoingDatagram
+	best := s.bestPath(now)
 	for _, c := range s.candidates {
-		if c.count > 0 || c.sent > 0 || c.ok {
-			if now-c.sent < s.interval(now, c, c == best) {
+		if c.unanswered > 0 || c.sentAt > 0 || c.verified {
+			if now-c.sentAt < s.probeInterval(now, c, c == best) {
 				continue
 			}
 		}
 		s.number++
-		c.sent = now
-		c.count++
-		if c.flying = append(c.flying, flight{s.number, now}); len(c.flying) > maxFlying {
-			c.flying = slices.Delete(c.flying, 0, 1)
+		c.sentAt = now
+		c.unanswered++
+		if c.pending = append(c.pending, pendingProbe{s.number, now}); len(c.pending) > maxPendingProbes {
+			c.pending = slices.Delete(c.pending, 0, 1)
 		}
-		out = append(out, outgoing{c.at, s.theirs.seal(probe{kind: kindProbe, number: s.number})})
+		out = append(out, outgoingDatagram{c.at, s.theirs.sealProbe(probe{kind: kindProbe, number: s.number})})
 	}
 	return out
 }
 
-func (s *session) interval(now time.Duration, c *candidate, best bool) time.Duration {
-	busy := now-s.used < busyFor
+func (s *session) probeInterval(now time.Duration, c *candidate, best bool) time.Duration {
+	busy := now-s.lastUsed < busyPeriod
 	switch {
-	case c.ok && best && busy:
-		return beat
-	case c.ok && now-c.proved < idleFor && !busy:
-		return idleBeat
-	case !c.ok && c.count < tries:
-		return firstTry
-	case c.ok && c.count < tries && busy:
-		return beat // it may come back
+	case c.verified && best && busy:
+		return busyProbeInterval
+	case c.verified && now-c.verifiedAt < idleTimeout && !busy:
+		return idleProbeInterval
+	case !c.verified && c.unanswered < punchProbes:
+		return punchInterval
+	case c.verified && c.unanswered < punchProbes && busy:
+		return busyProbeInterval // the path may recover
 	default:
-		return retry
+		return slowProbeInterval
 	}
 }
 
-// receive judges a probe or echo that came from an address. It returns an echo to
-// be sent, the address at which the host sees us when it says so, and whether
-// the datagram was the host's.
-func (s *session) receive(now time.Duration, b []byte, from netip.AddrPort) (echo []byte, seen netip.AddrPort, ok bool) {
-	p, err := s.ours.open(b)
+// receiveProbe handles a probe or an echo. For a probe it returns the echo to send. For an echo it
+// returns our address as the host sees it. ok reports whether the datagram was accepted.
+func (s *session) receiveProbe(now time.Duration, b []byte, from netip.AddrPort) (echo []byte, seen netip.AddrPort, ok bool) {
+	p, err := s.ours.openProbe(b)
 	if err != nil {
 		return nil, netip.AddrPort{}, false
 	}
 	if p.kind == kindProbe {
-		if p.number <= s.heard || s.theirs == (secret{}) {
-			return nil, netip.AddrPort{}, false // a repetition, or too early to answer
+		if p.number <= s.highestReceived || s.theirs == (probeSecret{}) {
+			return nil, netip.AddrPort{}, false // a replay, or the host's key is not known yet
 		}
-		s.heard = p.number
-		s.learn([]netip.AddrPort{from}, false)
-		return s.theirs.seal(probe{kind: kindEcho, number: p.number, seen: from}), netip.AddrPort{}, true
+		s.highestReceived = p.number
+		s.addCandidates([]netip.AddrPort{from}, false)
+		return s.theirs.sealProbe(probe{kind: kindEcho, number: p.number, seen: from}), netip.AddrPort{}, true
 	}
 	for _, c := range s.candidates {
-		i := slices.IndexFunc(c.flying, func(f flight) bool { return f.number == p.number })
+		i := slices.IndexFunc(c.pending, func(f pendingProbe) bool { return f.number == p.number })
 		if i < 0 {
 			continue
 		}
-		// That the echo came shows that the probe arrived, wherever it came from.
-		c.rtt, c.proved, c.ok, c.count = now-c.flying[i].at, now, true, 0
-		c.flying = slices.Delete(c.flying, 0, i+1)
+		// The echo proves that the probe arrived, whatever the echo's source address.
+		c.rtt, c.verifiedAt, c.verified, c.unanswered = now-c.pending[i].at, now, true, 0
+		c.pending = slices.Delete(c.pending, 0, i+1)
 		return nil, p.seen, true
 	}
 	return nil, netip.AddrPort{}, false
 }
 
-// best is the straight path to use, nil when none is trusted. The one in use is
-// left only for one that is much quicker.
-func (s *session) best(now time.Duration) *candidate {
-	if s.current != nil && !s.current.trusted(now) {
+// bestPath returns the direct path to use, or nil if none is trusted. It switches paths only if the
+// round-trip time falls by more than a quarter.
+func (s *session) bestPath(now time.Duration) *candidate {
+	if s.current != nil && !s.current.isTrusted(now) {
 		s.current = nil
 	}
 	for _, c := range s.candidates {
-		if c.trusted(now) && (s.current == nil || c.rtt < s.current.rtt*3/4) {
+		if c.isTrusted(now) && (s.current == nil || c.rtt < s.current.rtt*3/4) {
 			s.current = c
 		}
 	}
 	return s.current
 }
 
-func (c *candidate) trusted(now time.Duration) bool { return c.ok && now-c.proved <= Trust }
+func (c *candidate) isTrusted(now time.Duration) bool { return c.verified && now-c.verifiedAt <= Trust }
 
-// stale is a straight path that worked and has not been asked lately: as good a
-// guess as any, but not alone.
-func (s *session) stale(now time.Duration) *candidate {
+// stalePath returns a direct path that worked but has not been probed lately, or nil. Such a path
+// is only used together with the stream.
+func (s *session) stalePath(now time.Duration) *candidate {
 	var best *candidate
 	for _, c := range s.candidates {
-		if c.ok && c.count <= 1 && now-c.proved <= idleBeat+Trust && (best == nil || c.proved > best.proved) {
+		if c.verified && c.unanswered <= 1 && now-c.verifiedAt <= idleProbeInterval+Trust && (best == nil || c.verifiedAt > best.verifiedAt) {
 			best = c
 		}
 	}
 	return best
 }
 
-// route is where datagrams for a host go.
+// route tells where to send the datagrams for a host.
 type route struct {
-	straight netip.AddrPort // invalid: none
-	stream   bool           // over the stream, also or only
-	rtt      time.Duration  // of the straight path
+	direct netip.AddrPort // invalid: none
+	stream bool           // use the stream, in addition or alone
+	rtt    time.Duration  // of the direct path
 }
 
-// route says how to send at this moment.
-func (s *session) route(now time.Duration) route {
-	if c := s.best(now); c != nil {
-		return route{straight: c.at, rtt: c.rtt}
+func (s *session) currentRoute(now time.Duration) route {
+	if c := s.bestPath(now); c != nil {
+		return route{direct: c.at, rtt: c.rtt}
 	}
-	if c := s.stale(now); c != nil {
-		return route{straight: c.at, stream: true, rtt: c.rtt}
+	if c := s.stalePath(now); c != nil {
+		return route{direct: c.at, stream: true, rtt: c.rtt}
 	}
 	return route{stream: true}
 }
 
-// sources are the addresses from which the host's datagrams may come: where it has
-// proved to be, and where its probes seem to be from.
-func (s *session) sources() (proved, seen []netip.AddrPort) {
+// sourceAddresses returns the addresses that the host's datagrams may come from: the verified ones,
+// and the unverified sources of its probes.
+func (s *session) sourceAddresses() (proved, seen []netip.AddrPort) {
 	for _, c := range s.candidates {
 		switch {
-		case c.ok:
+		case c.verified:
 			proved = append(proved, c.at)
-		case !c.named:
+		case !c.announced:
 			seen = append(seen, c.at)
 		}
 	}

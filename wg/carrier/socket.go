@@ -14,43 +14,42 @@ import (
 	"github.com/formthefog/formation/wg/forward"
 )
 
-// Socket is the one UDP port of a node, for WireGuard, probes and QUIC. Somebody
-// has to read it: the [Bind] of a device in this process does while it is open,
-// into the device's own buffers, and else the Socket itself.
+// Socket is a node's single UDP port, shared by WireGuard, probes and QUIC. While the [Bind] of a
+// device in this process is open, the Bind reads the socket into the device's own buffers. At other
+// times the Socket reads it.
 type Socket struct {
-	udp   conn.Bind
-	port  uint16
-	lines []*line
-	quic  [2]atomic.Pointer[virtual] // IPv4, IPv6; nil: nobody listens
-	ended chan struct{}
-	reads sync.WaitGroup
+	udp       conn.Bind
+	port      uint16
+	ipSockets []*ipSocket
+	quic      [2]atomic.Pointer[quicConn] // IPv4, IPv6; nil: no listener
+	ended     chan struct{}
+	reads     sync.WaitGroup
 
 	handler atomic.Pointer[handler]
 
-	mu     sync.Mutex
-	open   bool // a Bind reads
-	done   bool
-	turned chan struct{} // closed when open changes
+	mu          sync.Mutex
+	bindOpen    bool // a Bind is reading
+	closed      bool
+	bindChanged chan struct{} // closed when bindOpen changes
 }
 
-// handler takes what is no QUIC; both functions may keep no part of b. datagram
-// says from whom it is for the device of the open Bind, and false when it is not
-// for that.
+// handler receives everything except QUIC. Neither function may retain b. datagram returns the
+// source, and whether the datagram is for the device of the open Bind.
 type handler struct {
 	probe    func(b []byte, from netip.AddrPort)
 	datagram func(b []byte, from netip.AddrPort) (netip.AddrPort, bool)
 }
 
-// line is one of the sockets below, IPv4 or IPv6.
-type line struct {
+// ipSocket is one of the underlying sockets, IPv4 or IPv6.
+type ipSocket struct {
 	receive conn.ReceiveFunc
-	reader  chan struct{} // capacity 1, full while somebody reads
+	reader  chan struct{} // a lock of capacity 1, held by the goroutine that reads
 }
 
-// Listen opens the port, 0 for any, on all addresses of the machine or, where at
-// is valid, on that one alone.
+// Listen opens a UDP port; 0 picks a free one. It listens on at if that is valid, and otherwise on
+// all local addresses.
 func Listen(port uint16, at netip.Addr) (*Socket, error) {
-	s := &Socket{ended: make(chan struct{}), turned: make(chan struct{})}
+	s := &Socket{ended: make(chan struct{}), bindChanged: make(chan struct{})}
 	if at.IsValid() && !at.IsUnspecified() {
 		s.udp = &plainBind{at: at}
 	} else {
@@ -62,26 +61,26 @@ func Listen(port uint16, at netip.Addr) (*Socket, error) {
 	}
 	s.port = port
 	for _, r := range receivers {
-		l := &line{receive: r, reader: make(chan struct{}, 1)}
-		s.lines = append(s.lines, l)
-		s.reads.Go(func() { s.pump(l) })
+		l := &ipSocket{receive: r, reader: make(chan struct{}, 1)}
+		s.ipSockets = append(s.ipSockets, l)
+		s.reads.Go(func() { s.readLoop(l) })
 	}
 	return s, nil
 }
 
-// Port is the port that is open.
+// Port returns the local port.
 func (s *Socket) Port() uint16 { return s.port }
 
-// ListenUDP gives QUIC its share of the socket, what is no WireGuard and no probe,
-// over "udp4" or "udp6". Closing it leaves the socket alone. Another address than
-// the socket's, and a share that somebody has, is a socket of the kernel's.
+// ListenUDP returns a connection that receives the socket's QUIC datagrams, for "udp4" or "udp6".
+// Closing it leaves the socket open. If at is not the socket's address, or such a connection is
+// already open, ListenUDP opens an ordinary UDP socket instead.
 func (s *Socket) ListenUDP(network string, at *net.UDPAddr) (net.PacketConn, error) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	share := &s.quic[b2i(network == "udp6")]
-	v := newVirtual(s, network == "udp6")
+	share := &s.quic[boolToInt(network == "udp6")]
+	v := newQUICConn(s, network == "udp6")
 	ours := v.local.IP.Equal(at.IP) && (at.Port == 0 || at.Port == int(s.port))
-	if old := share.Load(); !ours || s.done || old != nil && !old.over() {
+	if old := share.Load(); !ours || s.closed || old != nil && !old.wasClosed() {
 		c, err := net.ListenUDP(network, at)
 		if err != nil {
 			return nil, err
@@ -92,14 +91,14 @@ func (s *Socket) ListenUDP(network string, at *net.UDPAddr) (net.PacketConn, err
 	return v, nil
 }
 
-// Close ends the socket and everything that reads it.
+// Close closes the socket and stops its readers.
 func (s *Socket) Close() error {
 	s.mu.Lock()
-	if s.done {
+	if s.closed {
 		s.mu.Unlock()
 		return nil
 	}
-	s.done = true
+	s.closed = true
 	close(s.ended)
 	s.mu.Unlock()
 	err := s.udp.Close()
@@ -107,28 +106,28 @@ func (s *Socket) Close() error {
 	return err
 }
 
-// setOpen says whether a Bind reads from now on, and wakes who reads now.
-func (s *Socket) setOpen(open bool) error {
+// setBindOpen records whether a Bind reads the socket, and wakes the current readers.
+func (s *Socket) setBindOpen(open bool) error {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	switch {
-	case s.done:
+	case s.closed:
 		return net.ErrClosed
-	case open && s.open:
+	case open && s.bindOpen:
 		return conn.ErrBindAlreadyOpen
 	}
-	s.open = open
-	close(s.turned)
-	s.turned = make(chan struct{})
-	for _, to := range s.selves() {
-		// A lost one is made good by the next datagram from anywhere.
+	s.bindOpen = open
+	close(s.bindChanged)
+	s.bindChanged = make(chan struct{})
+	for _, to := range s.loopbackAddresses() {
+		// If this wake-up is lost, the next datagram from any source wakes the reader.
 		_ = s.udp.Send([][]byte{{0}}, &conn.StdNetEndpoint{AddrPort: to})
 	}
 	return nil
 }
 
-// selves is where the socket reaches itself, once for each line.
-func (s *Socket) selves() []netip.AddrPort {
+// loopbackAddresses returns an address for each ipSocket at which it can reach itself.
+func (s *Socket) loopbackAddresses() []netip.AddrPort {
 	if p, ok := s.udp.(*plainBind); ok {
 		return []netip.AddrPort{netip.AddrPortFrom(p.at, s.port)}
 	}
@@ -138,17 +137,17 @@ func (s *Socket) selves() []netip.AddrPort {
 	}
 }
 
-// turn returns whether a Bind reads, and what is closed when that changes.
-func (s *Socket) turn() (bindReads bool, changed <-chan struct{}) {
+// bindState reports whether a Bind reads, and returns a channel that is closed on a change.
+func (s *Socket) bindState() (bindReads bool, changed <-chan struct{}) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	return s.open, s.turned
+	return s.bindOpen, s.bindChanged
 }
 
-// pump reads a line as long as no Bind does.
-func (s *Socket) pump(l *line) {
+// readLoop reads l whenever no Bind is open.
+func (s *Socket) readLoop(l *ipSocket) {
 	for {
-		bindReads, changed := s.turn()
+		bindReads, changed := s.bindState()
 		if bindReads {
 			select {
 			case <-s.ended:
@@ -157,14 +156,14 @@ func (s *Socket) pump(l *line) {
 			}
 			continue
 		}
-		if s.drain(l) {
+		if s.readUntilBindOpens(l) {
 			return
 		}
 	}
 }
 
-// drain reads a line until a Bind does; it returns true when the socket has ended.
-func (s *Socket) drain(l *line) bool {
+// readUntilBindOpens returns true if the socket was closed instead.
+func (s *Socket) readUntilBindOpens(l *ipSocket) bool {
 	select {
 	case <-s.ended:
 		return true
@@ -177,22 +176,21 @@ func (s *Socket) drain(l *line) bool {
 		packets[i] = make([]byte, maxDatagram)
 	}
 	for {
-		if bindReads, _ := s.turn(); bindReads {
+		if bindReads, _ := s.bindState(); bindReads {
 			return false
 		}
-		if _, err := s.read(l, packets, sizes, eps); errors.Is(err, net.ErrClosed) {
+		if _, err := s.readBatch(l, packets, sizes, eps); errors.Is(err, net.ErrClosed) {
 			return true
 		}
 	}
 }
 
-// maxDatagram is what a buffer must hold: the kernel hands over several datagrams
-// at once.
+// maxDatagram is the size of a read buffer. The kernel may coalesce several datagrams into one.
 const maxDatagram = 1<<16 - 1
 
-// read takes a batch off a line and hands out what is not the device's; of that
-// the sizes are 0 afterwards.
-func (s *Socket) read(l *line, packets [][]byte, sizes []int, eps []conn.Endpoint) (int, error) {
+// readBatch reads and dispatches a batch. It zeroes the sizes of the datagrams that are not for the
+// device.
+func (s *Socket) readBatch(l *ipSocket, packets [][]byte, sizes []int, eps []conn.Endpoint) (int, error) {
 	n, err := l.receive(packets, sizes, eps)
 	if err != nil {
 		return 0, err
@@ -207,7 +205,7 @@ func (s *Socket) read(l *line, packets [][]byte, sizes []int, eps []conn.Endpoin
 			continue
 		}
 		from := netip.AddrPortFrom(at.Addr().Unmap(), at.Port())
-		if remote, own := s.dispatch(packets[i][:sizes[i]], from); own {
+		if remote, own := s.dispatchDatagram(packets[i][:sizes[i]], from); own {
 			eps[i] = &endpoint{to: remote, std: at}
 		} else {
 			sizes[i] = 0
@@ -216,8 +214,9 @@ func (s *Socket) read(l *line, packets [][]byte, sizes []int, eps []conn.Endpoin
 	return n, nil
 }
 
-// dispatch hands out one datagram; own says that it is the device's, and from whom.
-func (s *Socket) dispatch(b []byte, from netip.AddrPort) (remote netip.AddrPort, own bool) {
+// dispatchDatagram routes one datagram by protocol. If own is true, the datagram is for the device,
+// and remote is its source.
+func (s *Socket) dispatchDatagram(b []byte, from netip.AddrPort) (remote netip.AddrPort, own bool) {
 	defer panics.Contain(panics.Packet, func(error) { own = false })
 	h := s.handler.Load()
 	switch {
@@ -230,14 +229,14 @@ func (s *Socket) dispatch(b []byte, from netip.AddrPort) (remote netip.AddrPort,
 			h.probe(b, from)
 		}
 	case b[0]&0x40 != 0:
-		if v := s.quic[b2i(from.Addr().Is6())].Load(); v != nil {
-			v.push(b, from)
+		if v := s.quic[boolToInt(from.Addr().Is6())].Load(); v != nil {
+			v.queueDatagram(b, from)
 		}
 	}
 	return netip.AddrPort{}, false
 }
 
-// send sends datagrams straight to an address of the network.
+// send sends datagrams directly to a real address.
 func (s *Socket) send(bufs [][]byte, to *conn.StdNetEndpoint) error {
 	err := s.udp.Send(bufs, to)
 	var offload conn.ErrUDPGSODisabled

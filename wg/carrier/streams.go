@@ -11,8 +11,8 @@ import (
 	"github.com/formthefog/formation/p2p/panics"
 )
 
-// Accept serves a stream that a host, who is a member, has opened. It returns
-// when the stream has ended.
+// Accept serves a stream that a host has opened, and returns when the stream ends. The caller must
+// have checked that the host is a member.
 func (c *Carrier) Accept(id peer.ID, stream io.ReadWriteCloser) {
 	at := Address(id)
 	c.mu.Lock()
@@ -23,7 +23,7 @@ func (c *Carrier) Accept(id peer.ID, stream io.ReadWriteCloser) {
 		return
 	}
 	if h == nil {
-		h = c.begin(id, at)
+		h = c.startSession(id, at)
 	}
 	if h == nil {
 		c.mu.Unlock()
@@ -33,47 +33,46 @@ func (c *Carrier) Accept(id peer.ID, stream io.ReadWriteCloser) {
 	c.tasks.Add(1)
 	c.mu.Unlock()
 	defer c.tasks.Done()
-	c.serve(ctx, h, at, stream)
+	c.serveTunnel(ctx, h, at, stream)
 }
 
-// serve runs a tunnel until it ends.
-func (c *Carrier) serve(ctx context.Context, h *host, at netip.AddrPort, stream io.ReadWriteCloser) {
+func (c *Carrier) serveTunnel(ctx context.Context, h *host, at netip.AddrPort, stream io.ReadWriteCloser) {
 	t := newTunnel(stream)
 	stop := context.AfterFunc(ctx, t.close)
 	defer stop()
-	h.attach(t, c.addresses())
-	defer h.detach(t)
+	h.attachTunnel(t, c.localAddresses())
+	defer h.detachTunnel(t)
 	var writing sync.WaitGroup
 	writing.Go(func() {
 		defer panics.Contain(panics.Packet, func(error) { t.close() })
-		if err := t.write(); err != nil {
+		if err := t.writeLoop(); err != nil {
 			t.close()
 		}
 	})
-	err := t.read(func(g greeting) {
-		h.hear(g, c.cfg.Seen(h.id), c.inner)
+	err := t.readLoop(func(g greeting) {
+		h.handleGreeting(g, c.cfg.Seen(h.id), c.isMeshAddress)
 		c.nudge()
 	}, func(b []byte) {
-		h.touch(c.cfg.Now())
-		if c.deliver(b, at) {
-			c.inject(b, at)
+		h.markUsed(c.cfg.Now())
+		if c.deliverToStation(b, at) {
+			c.injectDatagram(b, at)
 		}
 	})
 	t.close()
 	writing.Wait()
-	c.cfg.Log.Debug("mesh: a stream has ended", "host", h.id, "err", err)
+	c.cfg.Log.Debug("mesh: stream ended", "host", h.id, "err", err)
 }
 
-// open opens a stream and serves it.
-func (c *Carrier) open(ctx context.Context, h *host, at netip.AddrPort) {
+// openStream opens a stream to h and serves it until it ends.
+func (c *Carrier) openStream(ctx context.Context, h *host, at netip.AddrPort) {
 	defer panics.Contain(panics.Stream, nil)
 	opening, cancel := context.WithTimeout(ctx, openTimeout)
 	stream, err := c.cfg.Streams.OpenStream(opening, h.id)
 	cancel()
-	h.opened(c.cfg.Now(), err)
+	h.finishOpening(c.cfg.Now(), err)
 	if err != nil {
 		c.cfg.Log.Debug("mesh: cannot open a stream", "host", h.id, "err", err)
 		return
 	}
-	c.serve(ctx, h, at, stream)
+	c.serveTunnel(ctx, h, at, stream)
 }

@@ -12,14 +12,14 @@ import (
 	"github.com/formthefog/formation/wg/forward"
 )
 
-// A stream carries frames: length (uint16, big endian, not 0) ‖ bytes. Bytes are a
-// WireGuard datagram or a greeting,
+// A stream carries frames: length (uint16, big endian, not 0) ‖ payload. The payload is a WireGuard
+// datagram or a greeting:
 //
-//	10 ‖ session (8) ‖ key (32) ‖ number of addresses (1) ‖ of these its own (1) ‖ address (18) each
+//	10 ‖ session (8) ‖ key (32) ‖ number of addresses (1) ‖ number of own addresses (1) ‖ address (18) each
 //
-// by which a side tells under what its probes are known and where it may be: first
-// its own addresses, then those at which others have seen it. A side begins with
-// one, and repeats it when its addresses change.
+// A greeting contains the secret for probes to its sender, and the sender's addresses: first its
+// own, then those that other hosts have observed. Each side starts with a greeting, and sends
+// another when its addresses change.
 const (
 	greetingByte = 0x10
 	greetingSize = 43 // without addresses
@@ -27,20 +27,19 @@ const (
 	streamBuffer = 64 << 10
 )
 
-// queued is how many datagrams wait for a stream; more are dropped, as TCP inside
-// takes loss for what it is, and delay for nothing.
-const queued = 256
+// maxStreamQueue limits the datagrams that wait for a stream. Further ones are dropped, because TCP
+// inside the tunnel slows down on loss but not on delay.
+const maxStreamQueue = 256
 
-// greeting is what a side says of itself.
 type greeting struct {
-	secret
-	whereabouts
+	probeSecret
+	addressList
 }
 
-// whereabouts is where a side may be.
-type whereabouts struct {
+// addressList lists the addresses at which a host may be reachable.
+type addressList struct {
 	addrs []netip.AddrPort
-	own   int // so many of addrs, the first, are the side's own
+	own   int // number of leading addrs that are the host's own
 }
 
 func (g greeting) marshal() []byte {
@@ -59,7 +58,7 @@ func parseGreeting(b []byte) (greeting, error) {
 	if len(b) < greetingSize || b[0] != greetingByte || b[41] > maxCandidates || b[42] > b[41] || len(b) != greetingSize+int(b[41])*addrSize {
 		return greeting{}, fmt.Errorf("carrier: greeting of %d bytes is malformed", len(b))
 	}
-	g := greeting{secret: secret{session: binary.BigEndian.Uint64(b[1:]), key: [32]byte(b[9:41])}}
+	g := greeting{probeSecret: probeSecret{session: binary.BigEndian.Uint64(b[1:]), key: [32]byte(b[9:41])}}
 	for i := range int(b[41]) {
 		a := readAddr(b[greetingSize+i*addrSize:])
 		if !a.IsValid() {
@@ -69,34 +68,33 @@ func parseGreeting(b []byte) (greeting, error) {
 			g.own++
 		}
 	}
-	if g.secret == (secret{}) {
+	if g.probeSecret == (probeSecret{}) {
 		return greeting{}, errors.New("carrier: greeting without a key")
 	}
 	return g, nil
 }
 
-// tunnel is a stream to a host.
+// tunnel is a stream to a host, with its send queue.
 type tunnel struct {
-	stream io.ReadWriteCloser
-	queue  chan []byte // of frames' bytes
-	ended  chan struct{}
-	end    sync.Once
+	stream    io.ReadWriteCloser
+	queue     chan []byte // frame payloads
+	ended     chan struct{}
+	closeOnce sync.Once
 }
 
 func newTunnel(stream io.ReadWriteCloser) *tunnel {
-	return &tunnel{stream: stream, queue: make(chan []byte, queued), ended: make(chan struct{})}
+	return &tunnel{stream: stream, queue: make(chan []byte, maxStreamQueue), ended: make(chan struct{})}
 }
 
-// close ends both directions.
 func (t *tunnel) close() {
-	t.end.Do(func() {
+	t.closeOnce.Do(func() {
 		close(t.ended)
-		t.stream.Close() // what is lost by it is datagrams
+		t.stream.Close() // a failure loses only datagrams
 	})
 }
 
-// offer queues bytes to be sent, which belong to the tunnel then; false: dropped.
-func (t *tunnel) offer(b []byte) bool {
+// tryQueue takes ownership of b and queues it. It returns false if the queue is full.
+func (t *tunnel) tryQueue(b []byte) bool {
 	select {
 	case t.queue <- b:
 		return true
@@ -105,8 +103,8 @@ func (t *tunnel) offer(b []byte) bool {
 	}
 }
 
-// write sends what is queued until the tunnel ends.
-func (t *tunnel) write() error {
+// writeLoop sends queued frames until the tunnel is closed.
+func (t *tunnel) writeLoop() error {
 	w := bufio.NewWriterSize(t.stream, streamBuffer)
 	for {
 		var b []byte
@@ -138,9 +136,9 @@ func writeFrame(w io.Writer, b []byte) error {
 	return err
 }
 
-// read hands out what the host sends until the stream ends. Neither function may
-// keep its argument.
-func (t *tunnel) read(greet func(greeting), datagram func([]byte)) error {
+// readLoop passes each frame to greet or datagram until the stream ends. Neither function may
+// retain its argument.
+func (t *tunnel) readLoop(greet func(greeting), datagram func([]byte)) error {
 	r := bufio.NewReaderSize(t.stream, streamBuffer)
 	buf := make([]byte, maxFrame)
 	for {
@@ -160,7 +158,7 @@ func (t *tunnel) read(greet func(greeting), datagram func([]byte)) error {
 	}
 }
 
-// readFrame reads a frame into buf, which holds the longest.
+// readFrame reads a frame into buf, which must have room for maxFrame bytes.
 func readFrame(r io.Reader, buf []byte) ([]byte, error) {
 	var size [2]byte
 	if _, err := io.ReadFull(r, size[:]); err != nil {

@@ -7,23 +7,23 @@ import (
 	"github.com/miekg/dns"
 )
 
-// HasAliases says whether the server was made with Config.Aliases.
+// HasAliases reports whether Config.Aliases is set.
 func (s *Server) HasAliases() bool { return s.cfg.Aliases != nil }
 
-// answerAlias answers a question about a name of Config.Aliases; nil: the name is none.
+// answerAlias answers a query for an alias. It returns nil if the name is not an alias.
 func (s *Server) answerAlias(q *dns.Msg, scope string) *dns.Msg {
 	if len(q.Question) != 1 || q.Question[0].Qclass != dns.ClassINET {
 		return nil
 	}
 	asked := q.Question[0]
 	targets, certain := s.cfg.Aliases(strings.TrimSuffix(dns.CanonicalName(asked.Name), "."))
-	records, exists := s.zone.Load().merge(targets, scope)
+	records, exists := s.zone.Load().mergeAddresses(targets, scope)
 	if !exists && !certain {
 		return nil
 	}
-	for end := time.Now().Add(patience); len(records.a)+len(records.aaaa) == 0 && time.Now().Before(end) && time.Now().Before(s.learnt); {
-		time.Sleep(lookPace)
-		records, _ = s.zone.Load().merge(targets, scope)
+	for end := time.Now().Add(maxNameWait); len(records.a)+len(records.aaaa) == 0 && time.Now().Before(end) && time.Now().Before(s.warmUpEnd); {
+		time.Sleep(namePollInterval)
+		records, _ = s.zone.Load().mergeAddresses(targets, scope)
 	}
 	m := new(dns.Msg).SetReply(q)
 	m.Authoritative, m.RecursionAvailable = true, true
@@ -32,15 +32,15 @@ func (s *Server) answerAlias(q *dns.Msg, scope string) *dns.Msg {
 	}
 	switch {
 	case asked.Qtype == dns.TypeA:
-		m.Answer = named(rotate(records.a, s.turn.Add(1)), asked.Name)
+		m.Answer = copyWithName(rotateRecords(records.a, s.turn.Add(1)), asked.Name)
 	case asked.Qtype == dns.TypeAAAA && len(records.a) == 0:
-		m.Answer = named(rotate(records.aaaa, s.turn.Add(1)), asked.Name)
+		m.Answer = copyWithName(rotateRecords(records.aaaa, s.turn.Add(1)), asked.Name)
 	}
 	return m
 }
 
-// merge collects the addresses of names in a scope, and says whether any of the names exists.
-func (z *zone) merge(names []string, scope string) (all node, exists bool) {
+// mergeAddresses collects the addresses of names in a scope, and reports whether any name exists.
+func (z *zone) mergeAddresses(names []string, scope string) (all node, exists bool) {
 	for _, name := range names {
 		if scope != "" {
 			name += "." + scope

@@ -9,36 +9,36 @@ import (
 	"github.com/miekg/dns"
 )
 
-// lookBack answers what name an address has, for addresses of the mesh.
-func (z *zone) lookBack(m *dns.Msg, name string, kind uint16, scope string) {
+// answerReverse answers a reverse lookup of a mesh address.
+func (z *zone) answerReverse(m *dns.Msg, name string, kind uint16, scope string) {
 	apex, between, ok := z.reverseZone(name)
 	if !ok {
 		m.Rcode = dns.RcodeRefused
 		return
 	}
 	m.Authoritative = true
-	rrs := z.back.get(name)
+	rrs := z.pointers.get(name)
 	switch {
 	case name == apex && kind == dns.TypeSOA:
-		m.Answer = z.soaOf(apex)
+		m.Answer = z.soaRecords(apex)
 	case name == apex && kind == dns.TypeNS:
-		m.Answer, m.Extra = z.nsOf(apex), z.glue()
+		m.Answer, m.Extra = z.nsRecords(apex), z.glueRecords()
 	case rrs != nil && kind == dns.TypePTR:
 		m.Answer = rrs
 		host := rrs[0].(*dns.PTR).Ptr
 		if short, ok := strings.CutSuffix(host, dns.CanonicalName(scope)+z.apex); ok && scope != "" {
-			m.Answer = []dns.RR{&dns.PTR{Hdr: header(name, dns.TypePTR), Ptr: short + z.apex}}
+			m.Answer = []dns.RR{&dns.PTR{Hdr: recordHeader(name, dns.TypePTR), Ptr: short + z.apex}}
 		}
 	default:
 		if rrs == nil && !between {
 			m.Rcode = dns.RcodeNameError
 		}
-		m.Ns = z.soaOf(apex)
+		m.Ns = z.soaRecords(apex)
 	}
 }
 
-// families are how addresses are written backwards: in labels of so many bits.
-var families = []struct {
+// reverseFamilies describes reverse names. width is the number of address bits per label.
+var reverseFamilies = []struct {
 	suffix string
 	width  int
 	zero   netip.Addr
@@ -47,12 +47,11 @@ var families = []struct {
 	{"ip6.arpa.", 4, netip.IPv6Unspecified()},
 }
 
-// reverseZone is the zone that a reverse name is in, where that is one of the mesh's:
-// a prefix that ends within a label is several zones. between says that the name is
-// the zone's, or one between it and those of addresses; such a name is not denied,
-// because a denial would be one of all that is below.
+// reverseZone finds the mesh's reverse zone that contains name. A prefix that ends within a label
+// spans several zones. between is true for the apex and for names between the apex and a full
+// address. Such a name must not be denied, because the denial would cover all names below it.
 func (z *zone) reverseZone(name string) (apex string, between, ok bool) {
-	for _, f := range families {
+	for _, f := range reverseFamilies {
 		above, is := strings.CutSuffix("."+name, "."+f.suffix)
 		if !is {
 			continue
@@ -61,7 +60,7 @@ func (z *zone) reverseZone(name string) (apex string, between, ok bool) {
 		slices.Reverse(labels)
 		bits := f.zero.AsSlice()
 		good := 0
-		for good < len(labels) && good < 8*len(bits)/f.width && put(bits, f.width, good, labels[good]) {
+		for good < len(labels) && good < 8*len(bits)/f.width && putLabel(bits, f.width, good, labels[good]) {
 			good++
 		}
 		at, _ := netip.AddrFromSlice(bits)
@@ -78,9 +77,9 @@ func (z *zone) reverseZone(name string) (apex string, between, ok bool) {
 	return "", false, false
 }
 
-// put writes a label of so many bits into an address, as the nth from the left;
-// false: it is none.
-func put(address []byte, width, n int, label string) bool {
+// putLabel parses a label of width bits into position n of address, counted from the left. It
+// reports whether the label is valid.
+func putLabel(address []byte, width, n int, label string) bool {
 	base := 10
 	if width == 4 {
 		base = 16

@@ -1,17 +1,17 @@
-// Package dns answers for the names of a mesh from a snapshot.
+// Package dns answers DNS queries for the names of a mesh, from a snapshot.
 //
-// Guarantees: an answer is in an order that changes with every question; a name
-// that is not there is denied with the SOA of the zone that it would be in, so that
-// the denial is kept, and no longer than an answer; what is outside the zone and its
-// reverse zones is refused, whoever asks, unless [Server.PassOn] says who is asked
-// then; a change costs what has changed.
+// Guarantees:
+//   - The order of the records in an answer changes with every query.
+//   - The denial of a name includes the SOA of its zone, so clients cache the denial as long as an
+//     answer and no longer.
+//   - Queries outside the zone and its reverse zones are refused, unless [Server.PassOn] is used.
+//   - The cost of an update is proportional to what changed.
 //
-// Whoever has a scope need not say it: with the scope "owner", "hello" is
-// "hello.owner" unless there is a "hello" for everybody. Answers then are as the
-// question was.
+// A client may omit its scope. With the scope "owner", "hello" means "hello.owner", unless a global
+// "hello" exists. The answer uses the name as it was queried.
 //
-// Not guaranteed: that an answer is still true when it is used: it may be [TTL]
-// seconds old. There is no DNSSEC: who can answer in this machine's name can lie.
+// Not guaranteed: that an answer is current; it may be [TTL] seconds old. There is no DNSSEC, so an
+// attacker who can impersonate this machine can forge answers.
 package dns
 
 import (
@@ -31,16 +31,15 @@ import (
 	"github.com/formthefog/formation/p2p/panics"
 )
 
-// Config is what a [Server] needs.
+// Config configures a [Server].
 type Config struct {
 	Zone    string         // "dev.formation.cloud"
-	Reverse []netip.Prefix // addresses whose names are asked here
-	// Servers are where this server is asked: what "ns" in the zone leads to, unless
-	// the asker has something else of that name.
+	Reverse []netip.Prefix // prefixes for which reverse lookups are answered
+	// Servers lists the addresses of this server. "ns" in the zone resolves to them, unless the
+	// client sees another name "ns".
 	Servers []netip.Addr
-	// Scope is what an asker with that address may leave out at the end of names,
-	// relative to the zone; "": nothing. nil: nobody may. It is called by several
-	// goroutines.
+	// Scope returns the suffix, relative to the zone, that the client at this address may omit, or
+	// "". If Scope is nil, no client has a scope. It is called concurrently.
 	Scope func(asker netip.Addr) string
 	// Aliases replaces the short names of [Server.PassOn]. It maps a lower-case host name
 	// outside the zone to names in the asker's scope. If none of these exists, the question is
@@ -49,48 +48,48 @@ type Config struct {
 	Aliases func(host string) (names []string, certain bool)
 }
 
-// Server answers questions. Its methods may be called by several goroutines.
+// Server answers DNS queries. It is safe for concurrent use.
 type Server struct {
-	cfg  Config
-	next *next
-	// learnt is when all names are known; see Learn.
-	learnt  time.Time
-	zone    atomic.Pointer[zone] // never nil
-	turn    atomic.Uint32
-	started atomic.Bool
+	cfg      Config
+	upstream *upstream
+	// warmUpEnd is set by Learn.
+	warmUpEnd time.Time
+	zone      atomic.Pointer[zone] // never nil
+	turn      atomic.Uint32
+	started   atomic.Bool
 
-	setting sync.Mutex
-	have    map[string]*held // in zone, by name as given
-	byName  map[string]*held // the same, and those of an ongoing Set, by canonical name
-	sets    int
+	setMu    sync.Mutex
+	have     map[string]*nameEntry // names in the zone, keyed as given to Set
+	byName   map[string]*nameEntry // the same plus those of a running Set, by canonical name
+	setCount int
 }
 
-// New makes a server of a zone without names.
+// New returns a server with an empty zone.
 func New(cfg Config) (*Server, error) {
 	apex := dns.CanonicalName(cfg.Zone)
 	if _, ok := dns.IsDomainName(apex); !ok || apex == "." {
-		return nil, fmt.Errorf("dns: %.80q is no zone", cfg.Zone)
+		return nil, fmt.Errorf("dns: %.80q is not a valid zone", cfg.Zone)
 	}
-	s := &Server{cfg: cfg, have: map[string]*held{}, byName: map[string]*held{}}
+	s := &Server{cfg: cfg, have: map[string]*nameEntry{}, byName: map[string]*nameEntry{}}
 	s.zone.Store(newZone(apex, cfg.Reverse, cfg.Servers))
 	return s, nil
 }
 
-// Set says what names there are, all of them. What cannot be a name is left out
-// and told in the error; the others count.
+// Set replaces all names. Invalid names are skipped and reported in the error; the others take
+// effect.
 func (s *Server) Set(names []Name) error {
-	s.setting.Lock()
-	defer s.setting.Unlock()
-	c := s.zone.Load().change()
+	s.setMu.Lock()
+	defer s.setMu.Unlock()
+	c := s.zone.Load().newBuilder()
 	var problems []string
 	if len(names) > maxNames {
 		problems = append(problems, fmt.Sprintf("%d names, the limit is %d", len(names), maxNames))
 		names = names[:maxNames]
 	}
-	s.sets++
-	var changed []*held
+	s.setCount++
+	var changed []*nameEntry
 	for _, n := range names {
-		h, err := s.hold(&c.zone, n)
+		h, err := s.entryFor(&c.zone, n)
 		if err != nil {
 			if len(problems) < maxProblems {
 				problems = append(problems, err.Error())
@@ -101,48 +100,48 @@ func (s *Server) Set(names []Name) error {
 			changed = append(changed, h)
 		}
 	}
-	s.apply(c, changed)
+	s.applyChanges(c, changed)
 	if len(problems) > 0 {
 		return fmt.Errorf("dns: %s", strings.Join(problems, "; "))
 	}
 	return nil
 }
 
-// held is a name that is in the zone, or will be.
-type held struct {
+// nameEntry is a name that is in the zone, or is being added.
+type nameEntry struct {
 	Name
-	name string // canonical
-	in   int    // the number of the last Set that gave it
+	name    string // canonical
+	lastSet int    // number of the last Set that contained the name
 }
 
-// hold returns the name that is in the zone when it is the same, or checks it.
-func (s *Server) hold(z *zone, n Name) (*held, error) {
+// entryFor returns the existing entry if n is unchanged, and otherwise a new, validated one.
+func (s *Server) entryFor(z *zone, n Name) (*nameEntry, error) {
 	h := s.have[n.Name]
 	if h == nil || !h.equal(n) {
-		name, err := z.check(n)
+		name, err := z.validateName(n)
 		if err != nil {
 			return nil, err
 		}
 		n.Targets, n.Services = slices.Clone(n.Targets), slices.Clone(n.Services)
-		h = &held{Name: n, name: name}
+		h = &nameEntry{Name: n, name: name}
 	}
-	if other := s.byName[h.name]; other != nil && other.in == s.sets {
+	if other := s.byName[h.name]; other != nil && other.lastSet == s.setCount {
 		return nil, fmt.Errorf("%q is given twice", n.Name)
 	}
-	h.in = s.sets
+	h.lastSet = s.setCount
 	s.byName[h.name] = h
 	return h, nil
 }
 
-// maxProblems is how many names' errors are told.
+// maxProblems limits the invalid names that Set reports.
 const maxProblems = 10
 
-// apply makes the zone be what the last Set gave, of which changed is new or
-// different. All that goes, goes first: an address may change hands.
-func (s *Server) apply(c *change, changed []*held) {
+// applyChanges publishes the names of the last Set; changed lists the new and modified ones.
+// Removals come first, because an address may move to another name.
+func (s *Server) applyChanges(c *zoneBuilder, changed []*nameEntry) {
 	for given, old := range s.have {
-		if old.in != s.sets {
-			c.remove(old.Name, old.name)
+		if old.lastSet != s.setCount {
+			c.removeName(old.Name, old.name)
 			delete(s.have, given)
 			if s.byName[old.name] == old {
 				delete(s.byName, old.name)
@@ -150,23 +149,23 @@ func (s *Server) apply(c *change, changed []*held) {
 		}
 	}
 	for _, h := range changed {
-		c.add(h.Name, h.name)
+		c.addName(h.Name, h.name)
 		s.have[h.Name.Name] = h
 	}
 	s.zone.Store(&c.zone)
 }
 
-// Timeouts and bounds of TCP.
+// Limits on TCP connections.
 const (
 	tcpTimeout = 5 * time.Second
-	tcpQueries = 128 // on a connection
+	tcpQueries = 128 // per connection
 )
 
-// Started says whether Run has been called, so that questions get answers.
+// Started reports whether Run has been called.
 func (s *Server) Started() bool { return s.started.Load() }
 
-// Run answers on a socket and a listener, either of which may be nil, until ctx
-// ends or one of them does. Both are closed then.
+// Run serves queries on udp and tcp, either of which may be nil. It returns when ctx ends or one of
+// them fails, and closes both.
 func (s *Server) Run(ctx context.Context, udp net.PacketConn, tcp net.Listener) error {
 	s.started.Store(true)
 	var servers []*dns.Server
@@ -197,7 +196,7 @@ func (s *Server) Run(ctx context.Context, udp net.PacketConn, tcp net.Listener) 
 				return
 			}
 			<-ctx.Done()
-			// It fails when the server has ended by itself, and then says why.
+			// Shutdown fails only if the server has stopped already; errs has the cause.
 			_ = d.Shutdown()
 		})
 	}
@@ -219,17 +218,17 @@ func (s *Server) Run(ctx context.Context, udp net.PacketConn, tcp net.Listener) 
 // ServeDNS implements dns.Handler.
 func (s *Server) ServeDNS(w dns.ResponseWriter, q *dns.Msg) {
 	defer panics.Contain(panics.DNS, func(error) {
-		_ = w.WriteMsg(new(dns.Msg).SetRcode(q, dns.RcodeServerFailure)) // as below
+		_ = w.WriteMsg(new(dns.Msg).SetRcode(q, dns.RcodeServerFailure)) // the client retries
 	})
 	from := addressOf(w.RemoteAddr())
 	scope := ""
 	if s.cfg.Scope != nil && from.IsValid() {
 		scope = s.cfg.Scope(from)
 	}
-	s.await(q, scope)
-	m := s.answer(q, scope)
-	if m.Rcode == dns.RcodeRefused && s.mayAsk(from) {
-		m = s.elsewhere(q, scope, w.RemoteAddr().Network())
+	s.awaitName(q, scope)
+	m := s.answerQuery(q, scope)
+	if m.Rcode == dns.RcodeRefused && s.mayForward(from) {
+		m = s.answerOutsideZone(q, scope, w.RemoteAddr().Network())
 	}
 	size := dns.MaxMsgSize
 	if _, udp := w.RemoteAddr().(*net.UDPAddr); udp {
@@ -239,11 +238,11 @@ func (s *Server) ServeDNS(w dns.ResponseWriter, q *dns.Msg) {
 		}
 	}
 	m.Truncate(size)
-	// Whoever asked is gone, or asks again.
+	// If the write fails, the client has left or will retry.
 	_ = w.WriteMsg(m)
 }
 
-// addressOf is who asks; the zero Addr: nobody knows.
+// addressOf returns the client's IP address, or the zero Addr if it is unknown.
 func addressOf(asker net.Addr) netip.Addr {
 	var at netip.AddrPort
 	switch a := asker.(type) {
@@ -255,11 +254,11 @@ func addressOf(asker net.Addr) netip.Addr {
 	return at.Addr().Unmap().WithZone("")
 }
 
-// maxUDP is what passes everywhere without fragments (DNS flag day 2020).
+// maxUDP is the largest answer that avoids fragmentation on any path (DNS flag day 2020).
 const maxUDP = 1232
 
-// answer is the answer to a message of somebody with that scope.
-func (s *Server) answer(q *dns.Msg, scope string) *dns.Msg {
+// answerQuery answers q from the zone, for a client with the given scope.
+func (s *Server) answerQuery(q *dns.Msg, scope string) *dns.Msg {
 	m := new(dns.Msg)
 	m.SetReply(q)
 	if opt := q.IsEdns0(); opt != nil {
@@ -277,16 +276,16 @@ func (s *Server) answer(q *dns.Msg, scope string) *dns.Msg {
 	case q.Question[0].Qclass != dns.ClassINET:
 		m.Rcode = dns.RcodeRefused
 	default:
-		s.zone.Load().look(m, q.Question[0], scope, s.turn.Add(1))
+		s.zone.Load().fillAnswer(m, q.Question[0], scope, s.turn.Add(1))
 	}
 	return m
 }
 
-// look fills in the answer to a question; turn picks who comes first.
-func (z *zone) look(m *dns.Msg, q dns.Question, scope string, turn uint32) {
+// fillAnswer adds the answer for q to m. turn selects the first record.
+func (z *zone) fillAnswer(m *dns.Msg, q dns.Question, scope string, turn uint32) {
 	name := dns.CanonicalName(q.Name)
 	if !z.contains(name) {
-		z.lookBack(m, name, q.Qtype, scope)
+		z.answerReverse(m, name, q.Qtype, scope)
 		return
 	}
 	m.Authoritative = true
@@ -304,37 +303,35 @@ func (z *zone) look(m *dns.Msg, q dns.Question, scope string, turn uint32) {
 	}
 	switch {
 	case q.Qtype == dns.TypeA:
-		m.Answer = rotate(n.a, turn)
+		m.Answer = rotateRecords(n.a, turn)
 	case q.Qtype == dns.TypeAAAA:
-		m.Answer = rotate(n.aaaa, turn)
+		m.Answer = rotateRecords(n.aaaa, turn)
 	case q.Qtype == dns.TypeSRV:
-		m.Answer = rotate(n.srv, turn)
+		m.Answer = rotateRecords(n.srv, turn)
 		for _, rr := range m.Answer {
 			m.Extra = append(m.Extra, n.extra[rr.(*dns.SRV).Target]...)
 		}
 	case q.Qtype == dns.TypeSOA && name == z.apex:
 		m.Answer = z.soa
 	case q.Qtype == dns.TypeNS && name == z.apex:
-		m.Answer, m.Extra = z.ns, z.glue()
+		m.Answer, m.Extra = z.ns, z.glueRecords()
 	}
 	if scoped {
-		m.Answer = named(m.Answer, name)
+		m.Answer = copyWithName(m.Answer, name)
 	}
 	if len(m.Answer) == 0 {
 		m.Ns = z.soa
 	}
 }
 
-// contains says whether a canonical name is the zone's. A dot that is part of a
-// label ends none.
+// contains reports whether a canonical name is in the zone. An escaped dot does not end a label.
 func (z *zone) contains(name string) bool {
 	above, ok := strings.CutSuffix(name, z.apex)
 	return ok && (above == "" || strings.HasSuffix(above, ".") && !strings.HasSuffix(above, `\.`))
 }
 
-// named is copies of a name's records as those of another name; they share their
-// addresses.
-func named(rrs []dns.RR, name string) []dns.RR {
+// copyWithName copies records under another name. The copies share their address bytes.
+func copyWithName(rrs []dns.RR, name string) []dns.RR {
 	out := make([]dns.RR, len(rrs))
 	for i, rr := range rrs {
 		switch r := rr.(type) {
@@ -352,8 +349,8 @@ func named(rrs []dns.RR, name string) []dns.RR {
 	return out
 }
 
-// rotate returns rrs beginning with another one each turn.
-func rotate(rrs []dns.RR, turn uint32) []dns.RR {
+// rotateRecords returns rrs rotated by turn.
+func rotateRecords(rrs []dns.RR, turn uint32) []dns.RR {
 	n := len(rrs)
 	if n < 2 {
 		return rrs

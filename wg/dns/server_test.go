@@ -44,7 +44,7 @@ func hello(healthy ...bool) []Name {
 	return append(all, n, Name{Name: "hello.owner", Targets: n.Targets})
 }
 
-// text is an answer in one line.
+// text formats an answer as one line.
 func text(m *dns.Msg) string {
 	var b strings.Builder
 	b.WriteString(dns.RcodeToString[m.Rcode])
@@ -70,7 +70,7 @@ func text(m *dns.Msg) string {
 }
 
 func ask(s *Server, name string, kind uint16) string {
-	return text(s.answer(new(dns.Msg).SetQuestion(name, kind), ""))
+	return text(s.answerQuery(new(dns.Msg).SetQuestion(name, kind), ""))
 }
 
 func TestAnswers(t *testing.T) {
@@ -141,22 +141,22 @@ func TestOddQuestions(t *testing.T) {
 		{"two", func(m *dns.Msg) { m.Question = append(m.Question, m.Question[0]) }, "FORMERR"},
 		{"chaos", func(m *dns.Msg) { m.Question[0].Qclass = dns.ClassCHAOS }, "REFUSED"},
 		{"update", func(m *dns.Msg) { m.Opcode = dns.OpcodeUpdate }, "NOTIMP"},
-		{"a later EDNS", func(m *dns.Msg) { m.SetEdns0(4096, false); m.IsEdns0().SetVersion(1) }, "BADSIG"}, // as the library calls BADVERS, of the same number
+		{"a later EDNS", func(m *dns.Msg) { m.SetEdns0(4096, false); m.IsEdns0().SetVersion(1) }, "BADSIG"}, // the library's name for BADVERS, which has the same number
 	} {
 		m := question.Copy()
 		tt.change(m)
-		if got := text(s.answer(m, "")); !strings.HasPrefix(got, tt.want) {
+		if got := text(s.answerQuery(m, "")); !strings.HasPrefix(got, tt.want) {
 			t.Errorf("%s: %s, want %s", tt.name, got, tt.want)
 		}
 	}
 }
 
-// The dead are not named, and the others come first in turn.
+// Answers omit unhealthy targets and rotate the others.
 func TestRotationAndHealth(t *testing.T) {
 	s := newServer(t, hello(true, true, true)...)
 	first := map[string]int{}
 	for range 9 {
-		m := s.answer(new(dns.Msg).SetQuestion("hello.dev.formation.cloud.", dns.TypeA), "")
+		m := s.answerQuery(new(dns.Msg).SetQuestion("hello.dev.formation.cloud.", dns.TypeA), "")
 		if len(m.Answer) != 3 {
 			t.Fatal(text(m))
 		}
@@ -178,12 +178,12 @@ func TestRotationAndHealth(t *testing.T) {
 	}
 }
 
-func TestNamesThatNoZoneHas(t *testing.T) {
+func TestInvalidNamesAreSkipped(t *testing.T) {
 	s := newServer(t)
 	good := hello(true)
 	err := s.Set(append([]Name{{Name: ""}, {Name: "a..b"}, {Name: "a."}, {Name: strings.Repeat("a", 64)}, {Name: "sp ace"}, {Name: `back\slash`},
 		{Name: "web", Services: []Service{{"ssh", 22}}}, good[0], good[0]}, good[1:]...))
-	const want = `dns: "" is no name; "a..b" is no name; "a." is no name; "aaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaa" is no name; "sp ace" is no name; "back\\slash" is no name; "ssh" is no service; "0.hello" is given twice`
+	const want = `dns: "" is not a valid name; "a..b" is not a valid name; "a." is not a valid name; "aaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaa" is not a valid name; "sp ace" is not a valid name; "back\\slash" is not a valid name; "ssh" is not a valid service label; "0.hello" is given twice`
 	if err == nil || err.Error() != want {
 		t.Errorf("got  %v\nwant %s", err, want)
 	}
@@ -221,7 +221,6 @@ func listen(t testing.TB, s dns.Handler) int {
 	return port
 }
 
-// dig is the client.
 func TestDig(t *testing.T) {
 	if _, err := exec.LookPath("dig"); err != nil {
 		t.Skip("dig is not installed")
@@ -278,7 +277,7 @@ func FuzzQuestion(f *testing.F) {
 		if q.Unpack(b) != nil {
 			return
 		}
-		m := s.answer(&q, "")
+		m := s.answerQuery(&q, "")
 		m.Truncate(maxUDP)
 		if _, err := m.Pack(); err != nil && len(q.Question) == 1 {
 			t.Errorf("the answer to %v cannot be sent: %v", q.Question, err)

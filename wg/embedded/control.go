@@ -11,16 +11,16 @@ import (
 	"sync"
 )
 
-// ControlDir is where wg and wgctrl look for the sockets of devices, by name. It
-// is one for a whole mount namespace: devices of one name in two network
-// namespaces are in each other's way.
+// ControlDir is the folder in which wg and wgctrl look for a device's socket by name. It is shared
+// by a whole mount namespace, so devices of the same name conflict even if their network namespaces
+// differ.
 const ControlDir = "/var/run/wireguard"
 
-// maxControls is how many clients the control socket serves at once.
-const maxControls = 16
+// maxControlClients limits the concurrent clients of the control socket.
+const maxControlClients = 16
 
-// Serve answers wg and wgctrl on the socket of the device's name until ctx or
-// the device ends. It needs root.
+// Serve answers wg and wgctrl on the device's control socket until ctx ends or the device closes.
+// It needs root.
 func (d *Device) Serve(ctx context.Context) error {
 	serve, err := d.ListenControl()
 	if err != nil {
@@ -47,11 +47,11 @@ func (d *Device) serveControl(ctx context.Context, l net.Listener) error {
 		case <-d.dev.Wait():
 		case <-ctx.Done():
 		}
-		l.Close() // whatever it says, Accept below ends
+		l.Close() // makes Accept below return
 	}()
 	var clients sync.WaitGroup
 	defer clients.Wait()
-	slots := make(chan struct{}, maxControls)
+	slots := make(chan struct{}, maxControlClients)
 	for {
 		c, err := l.Accept()
 		if errors.Is(err, net.ErrClosed) {
@@ -75,7 +75,7 @@ func (d *Device) serveControl(ctx context.Context, l net.Listener) error {
 	}
 }
 
-// listenControl makes the socket, instead of one that nobody answers any more.
+// listenControl creates the control socket, and replaces a stale one.
 func listenControl(name string) (net.Listener, error) {
 	if err := os.MkdirAll(ControlDir, 0o755); err != nil {
 		return nil, err
@@ -100,7 +100,7 @@ func listenControl(name string) (net.Listener, error) {
 	return renamedListener{l, path}, nil
 }
 
-// renamedListener removes its socket under the name that the socket has now.
+// renamedListener removes its socket under the new name when it is closed.
 type renamedListener struct {
 	net.Listener
 	path string

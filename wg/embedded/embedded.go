@@ -1,13 +1,11 @@
-// Package embedded is WireGuard in this process: wireguard-go over a TUN
-// interface of the kernel's, or over a network stack of its own that needs no
-// rights at all.
+// Package embedded runs WireGuard in this process. It uses wireguard-go over a kernel TUN
+// interface, or over a user-space network stack that needs no privileges.
 //
-// Guarantees: a [Device] is configured by differences and never loses the
-// sessions of peers that stay; over a TUN it answers the same socket as every
-// WireGuard device, so `wg show` and wgctrl see it; [Device.Close] returns when
-// nothing of it runs any more.
+// Guarantees: a [Device] is configured by differences and keeps the sessions of unchanged peers.
+// Over a TUN it serves the standard control socket, so `wg show` and wgctrl see it. [Device.Close]
+// returns only after all of the device's goroutines have stopped.
 //
-// Not guaranteed: that datagrams arrive: that is the Bind's affair.
+// Not guaranteed: that datagrams arrive. That depends on the Bind.
 package embedded
 
 import (
@@ -23,16 +21,16 @@ import (
 	"github.com/formthefog/formation/wg"
 )
 
-// Device implements [wg.Device]. Its methods may be called by several goroutines.
+// Device implements [wg.Device]. It is safe for concurrent use.
 type Device struct {
 	dev  *device.Device
 	name string
 }
 
-// Config is what a device is made of.
+// Config configures a [Device].
 type Config struct {
-	TUN  tun.Device // owned by the Device from now on, also when Open fails
-	Bind conn.Bind  // how datagrams travel
+	TUN  tun.Device // Open takes ownership, even if it fails
+	Bind conn.Bind  // transports the datagrams
 	Key  wg.Key     // private
 	Port int        // for the Bind; 0: any
 	Log  *slog.Logger
@@ -51,7 +49,7 @@ func Open(cfg Config) (*Device, error) {
 	d := &Device{name: name}
 	d.dev = device.NewDevice(cfg.TUN, cfg.Bind, &device.Logger{
 		Verbosef: device.DiscardLogf,
-		// Unreachable peers are no errors of the device.
+		// Unreachable peers are reported here too, and are not errors of the device.
 		Errorf: func(format string, args ...any) { log.Debug("wireguard: " + fmt.Sprintf(format, args...)) },
 	})
 	err = d.dev.IpcSet(fmt.Sprintf("private_key=%x\nlisten_port=%d\n", cfg.Key[:], cfg.Port))
@@ -65,12 +63,12 @@ func Open(cfg Config) (*Device, error) {
 	return d, nil
 }
 
-// Name is the interface's name.
+// Name returns the name of the interface.
 func (d *Device) Name() string { return d.name }
 
 // Configure implements [wg.Device].
 func (d *Device) Configure(changes []wgtypes.PeerConfig) error {
-	if err := d.dev.IpcSet(encode(changes)); err != nil {
+	if err := d.dev.IpcSet(encodeChanges(changes)); err != nil {
 		return fmt.Errorf("wg: configure %s: %w", d.name, err)
 	}
 	return nil
@@ -82,15 +80,15 @@ func (d *Device) Peers() ([]wg.Status, error) {
 	if err != nil {
 		return nil, fmt.Errorf("wg: read %s: %w", d.name, err)
 	}
-	peers, err := decode(text)
+	peers, err := decodePeers(text)
 	if err != nil {
 		return nil, fmt.Errorf("wg: read %s: %w", d.name, err)
 	}
 	return peers, nil
 }
 
-// SetKey changes the device's private key. Sessions end, and begin anew with the
-// next datagram; a peer that does not know the new key yet is lost until it does.
+// SetKey changes the device's private key. All sessions end, and restart with the next datagram. A
+// peer is unreachable until it learns the new public key.
 func (d *Device) SetKey(key wg.Key) error {
 	if err := d.dev.IpcSet(fmt.Sprintf("private_key=%x\n", key[:])); err != nil {
 		return fmt.Errorf("wg: set key of %s: %w", d.name, err)
@@ -98,9 +96,9 @@ func (d *Device) SetKey(key wg.Key) error {
 	return nil
 }
 
-// Done is closed when the device has ended by itself, as when its TUN interface
-// was deleted, or by Close.
+// Done returns a channel that is closed when the device stops, through Close or for example because
+// its TUN interface was deleted.
 func (d *Device) Done() <-chan struct{} { return d.dev.Wait() }
 
-// Close ends the device, its TUN interface and its Bind.
+// Close closes the device, its TUN interface and its Bind.
 func (d *Device) Close() { d.dev.Close() }

@@ -32,7 +32,7 @@ func TestTwoDevicesTalk(t *testing.T) {
 	}
 }
 
-// wg is the judge of what it sees on the control socket.
+// The real wg tool must understand the control socket.
 func TestControlSocket(t *testing.T) {
 	if os.Getuid() != 0 {
 		t.Skip("control sockets need root")

@@ -14,9 +14,8 @@ import (
 	"github.com/formthefog/formation/wg"
 )
 
-// encode is changes in the configuration protocol of WireGuard in user space
-// (wireguard.com/xplatform).
-func encode(changes []wgtypes.PeerConfig) string {
+// encodeChanges uses WireGuard's user-space configuration protocol (wireguard.com/xplatform).
+func encodeChanges(changes []wgtypes.PeerConfig) string {
 	var b strings.Builder
 	line := func(key string, value any) { fmt.Fprintf(&b, "%s=%v\n", key, value) }
 	for _, c := range changes {
@@ -47,24 +46,24 @@ func encode(changes []wgtypes.PeerConfig) string {
 	return b.String()
 }
 
-// decode reads the peers of what a device says of itself.
-func decode(text string) ([]wg.Status, error) {
+// decodePeers parses the peers in a device's answer to a get request.
+func decodePeers(text string) ([]wg.Status, error) {
 	var peers []wg.Status
 	for line := range strings.Lines(text) {
 		key, value, ok := strings.Cut(strings.TrimSuffix(line, "\n"), "=")
 		if !ok {
-			return nil, fmt.Errorf("line %q", line)
+			return nil, fmt.Errorf("malformed line %q", line)
 		}
 		if key == "public_key" {
 			var k wg.Key
 			if n, err := hex.Decode(k[:], []byte(value)); err != nil || n != len(k) {
-				return nil, fmt.Errorf("public key %q", value)
+				return nil, fmt.Errorf("malformed public key %q", value)
 			}
 			peers = append(peers, wg.Status{Peer: wg.Peer{Key: k}})
 			continue
 		}
 		if len(peers) == 0 {
-			continue // of the device itself
+			continue // a setting of the device itself
 		}
 		if err := decodeField(&peers[len(peers)-1], key, value); err != nil {
 			return nil, fmt.Errorf("%s=%s: %w", key, value, err)

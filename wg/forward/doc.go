@@ -1,17 +1,17 @@
-// Package forward lets several WireGuard stations, a node's own device and the
-// guests that it hosts, share one UDP port, and cannot read a word of theirs.
+// Package forward lets several WireGuard stations share one UDP port: a node's own device and its
+// guests. It routes their datagrams without being able to decrypt them.
 //
-// An initiation names its addressee by a MAC under the addressee's public key;
-// everything after it carries an index that the addressee has chosen, and told
-// in a handshake that went out here.
+// A handshake initiation identifies its receiver by a MAC under the receiver's public key. Every
+// later message carries an index that the receiver chose and sent in an outgoing handshake message.
 //
-// Guarantees: what a station sends can only bring datagrams to itself, never
-// away from another station; memory is bounded for each station; a flood of
-// initiations for nobody costs a bounded number of hashes a second, and those
-// who have shaken hands before are not held up by it.
+// Guarantees:
+//   - A station's outgoing datagrams can only route traffic to that station, never away from
+//     another.
+//   - Memory is limited for each station.
+//   - A flood of initiations for unknown keys costs a limited number of hashes per second, and does
+//     not delay remotes that have made a handshake before.
 //
-// Not guaranteed: that a datagram reaches the right one of two stations that
-// happen to choose one index for the same remote at the same time (a chance of
-// 2⁻³² for each pair of sessions): the later session finds nobody, and its next
-// handshake has another index.
+// Not guaranteed: correct routing if two stations choose the same index for the same remote at the
+// same time (a chance of 2⁻³² for each pair of sessions). The later session then receives nothing
+// until its next handshake, which uses another index.
 package forward

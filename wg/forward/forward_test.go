@@ -12,8 +12,8 @@ import (
 
 func clock() time.Duration { return 0 }
 
-// Two tenants' guests and the node's own device share one port; a laptop and
-// another host's guest talk with them, both ways, and roam.
+// Two owners' guests and the node's device share one port. A laptop and another host's guest talk
+// with them in both directions, and roam.
 func TestOnePortForManyStations(t *testing.T) {
 	port := netip.MustParseAddrPort("203.0.113.1:51820")
 	table := New(clock)
@@ -56,7 +56,7 @@ func TestOnePortForManyStations(t *testing.T) {
 	}
 	laptop.Bind.Move(netip.MustParseAddrPort("198.51.100.77:1234"))
 	for _, s := range stations {
-		laptop.Echo(t, s) // which takes the answers to the new address
+		laptop.Echo(t, s) // the replies go to the new address
 		s.Echo(t, laptop)
 		s.Echo(t, far)
 	}
@@ -73,7 +73,7 @@ func message(kind byte, size int, fields ...uint32) []byte {
 
 var remotes = []netip.AddrPort{netip.MustParseAddrPort("192.0.2.1:1"), netip.MustParseAddrPort("192.0.2.2:1"), netip.MustParseAddrPort("192.0.2.3:1")}
 
-func TestWhoGetsADatagram(t *testing.T) {
+func TestDatagramsReachTheirStation(t *testing.T) {
 	table := New(clock)
 	table.Set(map[string][32]byte{"a": {1}, "b": {2}})
 	data := func(index uint32) []byte { return message(transport, 32, index) }
@@ -105,14 +105,14 @@ func TestWhoGetsADatagram(t *testing.T) {
 	}
 }
 
-// initiationFor is what the first MAC makes of random bytes.
+// initiationFor returns random bytes with a valid first MAC for public.
 func initiationFor(public [32]byte, r *rand.Rand) []byte {
 	b := message(initiation, initiationSize, r.Uint32())
 	for i := 8; i < len(b); i++ {
 		b[i] = byte(r.Uint32())
 	}
 	key := macKey(public)
-	copy(b[initiationSize-2*macSize:], mac(b, &key))
+	copy(b[initiationSize-2*macSize:], firstMAC(b, &key))
 	return b
 }
 
@@ -149,7 +149,7 @@ func TestFloodOfInitiations(t *testing.T) {
 	}
 }
 
-// A station that makes up indices loses its own.
+// A station that invents indices evicts only its own.
 func TestIndicesAreBounded(t *testing.T) {
 	now := time.Duration(0)
 	table := New(func() time.Duration { return now })
@@ -164,7 +164,7 @@ func TestIndicesAreBounded(t *testing.T) {
 	if name, _ := table.In(message(transport, 32, 1<<31), remotes[0]); name != "b" {
 		t.Error("another station's index is gone")
 	}
-	now = 3 * indexLife
+	now = 3 * indexLifetime
 	table.Out(message(initiation, initiationSize, 5), "a", remotes[0])
 	if n := len(table.indices); n != 2 {
 		t.Errorf("%d indices are held after their life", n)

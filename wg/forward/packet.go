@@ -21,11 +21,11 @@ const (
 	cookieReplySize = 64
 	transportMin    = 32
 
-	macSize = 16 // of each of the two MACs that end a handshake message
+	macSize = 16 // size of each of the two MACs that end a handshake message
 )
 
-// Is says whether b can be a WireGuard datagram: nothing else that shares its
-// port begins so. QUIC's first byte has 0x40 set (RFC 9443).
+// Is reports whether b looks like a WireGuard datagram. No other protocol on the port starts like
+// one: QUIC's first byte has 0x40 set (RFC 9443).
 func Is(b []byte) bool {
 	if len(b) < transportMin || b[1]|b[2]|b[3] != 0 {
 		return false
@@ -43,30 +43,29 @@ func Is(b []byte) bool {
 	return false
 }
 
-// sender is the index that a handshake message tells its reader to use.
-func sender(b []byte) uint32 { return binary.LittleEndian.Uint32(b[4:]) }
+// senderIndex returns the index that the sender of a handshake message has chosen.
+func senderIndex(b []byte) uint32 { return binary.LittleEndian.Uint32(b[4:]) }
 
-// receiver is the index by which a message finds its reader.
-func receiver(b []byte) uint32 {
+// receiverIndex returns the index that identifies the receiver's session.
+func receiverIndex(b []byte) uint32 {
 	if b[0] == response {
 		return binary.LittleEndian.Uint32(b[8:])
 	}
 	return binary.LittleEndian.Uint32(b[4:])
 }
 
-// macKey is under what the first MAC of messages to the holder of a public key is.
+// macKey returns the key for the first MAC of messages to the given public key.
 func macKey(public [32]byte) [blake2s.Size]byte {
 	return blake2s.Sum256(append([]byte("mac1----"), public[:]...))
 }
 
-// addressed says whether a handshake message is for the one with that macKey.
-func addressed(b []byte, key *[blake2s.Size]byte) bool {
+// isAddressedTo reports whether the first MAC of a handshake message matches key.
+func isAddressedTo(b []byte, key *[blake2s.Size]byte) bool {
 	at := len(b) - 2*macSize
-	return subtle.ConstantTimeCompare(mac(b, key), b[at:at+macSize]) == 1
+	return subtle.ConstantTimeCompare(firstMAC(b, key), b[at:at+macSize]) == 1
 }
 
-// mac is the first MAC of a handshake message.
-func mac(b []byte, key *[blake2s.Size]byte) []byte {
+func firstMAC(b []byte, key *[blake2s.Size]byte) []byte {
 	h, err := blake2s.New128(key[:])
 	if err != nil {
 		panic(fmt.Sprint("blake2s with a key of 32 bytes: ", err))

@@ -10,57 +10,56 @@ import (
 	"golang.org/x/crypto/blake2s"
 )
 
-// Bounds of a [Table].
+// Limits of a [Table].
 const (
-	// indexLife is for how long an index is remembered at least after it was
-	// chosen or last used: no session's keys live longer (REJECT_AFTER_TIME).
-	indexLife = 180 * time.Second
-	// maxIndices is how many a station may have; the oldest go.
+	// indexLifetime is the protocol's REJECT_AFTER_TIME, after which a session's keys expire. An
+	// index is remembered for twice as long after it was chosen.
+	indexLifetime = 180 * time.Second
+	// maxIndices limits the indices of one station. The oldest are dropped.
 	maxIndices = 8192
-	// trialRate and trialBurst bound how many initiations by strangers are looked
-	// at, in a second and at once: each costs a hash a station.
+	// trialRate (per second) and trialBurst limit the initiations from unknown remotes that are
+	// examined. Each costs one hash per station.
 	trialRate  = 1000
 	trialBurst = 1000
-	// maxKnown is how many remotes count as no strangers.
+	// maxKnown is the number of recent remotes that bypass that limit.
 	maxKnown = 8192
 )
 
-// Table knows to whom behind the port a datagram is addressed. Its methods may
-// be called by several goroutines.
+// Table finds the station to which a datagram is addressed. It is safe for concurrent use.
 type Table struct {
-	now func() time.Duration // since any fixed moment
+	now func() time.Duration // time since any fixed moment
 
 	mu       sync.RWMutex
 	stations map[string]*station
-	order    []string // of stations, by name: trials are the same for all
+	order    []string // sorted station names, so trials are deterministic
 	indices  map[uint32][]*session
-	known    recent // remotes whose initiations were for somebody
+	known    recentRemotes // remotes that have sent a valid initiation
 	trials   bucket
 }
 
-// station is one WireGuard instance.
+// station is one WireGuard endpoint behind the port.
 type station struct {
-	key      [blake2s.Size]byte // its macKey
+	key      [blake2s.Size]byte // macKey(public)
 	public   [32]byte
 	sessions []*session // oldest first
 }
 
 // session is an index in use.
 type session struct {
-	station string
-	index   uint32
-	remote  netip.AddrPort
-	born    time.Duration
+	station   string
+	index     uint32
+	remote    netip.AddrPort
+	createdAt time.Duration
 }
 
-// New makes an empty table. now never goes back.
+// New returns an empty table. now must be monotonic.
 func New(now func() time.Duration) *Table {
 	return &Table{now: now, stations: map[string]*station{}, indices: map[uint32][]*session{},
-		known: newRecent(maxKnown), trials: bucket{rate: trialRate, burst: trialBurst, left: trialBurst}}
+		known: newRecentRemotes(maxKnown), trials: bucket{rate: trialRate, burst: trialBurst, left: trialBurst}}
 }
 
-// Set says who is behind the port, all of them, by name and public key. Sessions
-// of those who stay with their key stay.
+// Set replaces the stations, given as public keys by name. A station whose key is unchanged keeps
+// its sessions.
 func (t *Table) Set(publicKeys map[string][32]byte) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -68,7 +67,7 @@ func (t *Table) Set(publicKeys map[string][32]byte) {
 		s := t.stations[name]
 		if key, ok := publicKeys[name]; !ok || key != s.public {
 			for _, x := range s.sessions {
-				t.forget(x)
+				t.forgetSession(x)
 			}
 			delete(t.stations, name)
 		}
@@ -81,26 +80,26 @@ func (t *Table) Set(publicKeys map[string][32]byte) {
 	}
 }
 
-// In returns to whom a datagram from a remote goes; false: to nobody.
+// In returns the station for an incoming datagram, or false if there is none.
 func (t *Table) In(b []byte, from netip.AddrPort) (string, bool) {
 	if !Is(b) {
 		return "", false
 	}
 	if b[0] == initiation {
-		return t.addressee(b, from)
+		return t.stationByMAC(b, from)
 	}
 	t.mu.RLock()
 	defer t.mu.RUnlock()
-	return t.holder(b, from)
+	return t.stationByIndex(b, from)
 }
 
-// holder finds who has chosen the index in b: for this remote, else, as remotes
-// change their address, for any.
-func (t *Table) holder(b []byte, from netip.AddrPort) (string, bool) {
-	all := t.indices[receiver(b)]
+// stationByIndex finds the station that chose the index in b. It prefers a session with this
+// remote. Remotes can roam, so it also accepts the only session with that index.
+func (t *Table) stationByIndex(b []byte, from netip.AddrPort) (string, bool) {
+	all := t.indices[receiverIndex(b)]
 	if b[0] == response {
 		for _, x := range all {
-			if s := t.stations[x.station]; s != nil && addressed(b, &s.key) {
+			if s := t.stations[x.station]; s != nil && isAddressedTo(b, &s.key) {
 				return x.station, true
 			}
 		}
@@ -117,13 +116,13 @@ func (t *Table) holder(b []byte, from netip.AddrPort) (string, bool) {
 	return "", false
 }
 
-// addressee finds whose key an initiation is made for.
-func (t *Table) addressee(b []byte, from netip.AddrPort) (string, bool) {
+// stationByMAC finds the station to whose key an initiation is addressed.
+func (t *Table) stationByMAC(b []byte, from netip.AddrPort) (string, bool) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	now := t.now()
 	if name, ok := t.known.get(from); ok {
-		if s := t.stations[name]; s != nil && addressed(b, &s.key) {
+		if s := t.stations[name]; s != nil && isAddressedTo(b, &s.key) {
 			return name, true
 		}
 	}
@@ -131,7 +130,7 @@ func (t *Table) addressee(b []byte, from netip.AddrPort) (string, bool) {
 		return "", false
 	}
 	for _, name := range t.order {
-		if addressed(b, &t.stations[name].key) {
+		if isAddressedTo(b, &t.stations[name].key) {
 			t.known.put(from, name)
 			return name, true
 		}
@@ -139,8 +138,8 @@ func (t *Table) addressee(b []byte, from netip.AddrPort) (string, bool) {
 	return "", false
 }
 
-// Out notes what a station sends to a remote. It returns whether the datagram may
-// go: what is no WireGuard may not, as a guest could use the port for anything.
+// Out records an outgoing datagram of a station, and reports whether it may be sent. Only WireGuard
+// datagrams may, so that a guest cannot use the port for other traffic.
 func (t *Table) Out(b []byte, name string, to netip.AddrPort) bool {
 	if !Is(b) {
 		return false
@@ -154,33 +153,33 @@ func (t *Table) Out(b []byte, name string, to netip.AddrPort) bool {
 	if s == nil {
 		return false
 	}
-	now, index := t.now(), sender(b)
-	t.expire(s, now)
+	now, index := t.now(), senderIndex(b)
+	t.expireSessions(s, now)
 	for _, x := range t.indices[index] {
 		if x.remote == to && x.station != name {
-			return true // somebody else's; this session will find nobody
+			return true // another station has the index; this session gets no replies
 		}
 		if x.remote == to {
-			return true // a repetition
+			return true // a retransmission
 		}
 	}
-	x := &session{station: name, index: index, remote: to, born: now}
+	x := &session{station: name, index: index, remote: to, createdAt: now}
 	t.indices[index] = append(t.indices[index], x)
 	s.sessions = append(s.sessions, x)
 	return true
 }
 
-// expire drops a station's sessions that are too old, and the oldest of too many.
-func (t *Table) expire(s *station, now time.Duration) {
+// expireSessions drops a station's expired sessions, and the oldest ones over the limit.
+func (t *Table) expireSessions(s *station, now time.Duration) {
 	n := 0
-	for n < len(s.sessions) && (len(s.sessions)-n >= maxIndices || now-s.sessions[n].born > 2*indexLife) {
-		t.forget(s.sessions[n])
+	for n < len(s.sessions) && (len(s.sessions)-n >= maxIndices || now-s.sessions[n].createdAt > 2*indexLifetime) {
+		t.forgetSession(s.sessions[n])
 		n++
 	}
 	s.sessions = slices.Delete(s.sessions, 0, n)
 }
 
-func (t *Table) forget(x *session) {
+func (t *Table) forgetSession(x *session) {
 	left := slices.DeleteFunc(t.indices[x.index], func(y *session) bool { return x == y })
 	if len(left) == 0 {
 		delete(t.indices, x.index)

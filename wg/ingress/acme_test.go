@@ -26,13 +26,12 @@ import (
 	"time"
 )
 
-// acmeServer is an ACME authority (RFC 8555) on loopback, for one account and one
-// order at a time. It checks every signature and nonce, asks by HTTP-01 or
-// TLS-ALPN-01 at the addresses given whether the name is the client's, and signs
-// what the order was for.
+// acmeServer is an ACME authority (RFC 8555) on loopback, for one account and one order at a time.
+// It checks every signature and nonce, validates the name by HTTP-01 or TLS-ALPN-01 at the given
+// addresses, and signs the ordered certificate.
 type acmeServer struct {
 	t         *testing.T
-	at, tlsAt string // where names lead
+	at, tlsAt string // the addresses that every name resolves to
 	ca        *authority
 	http      *httptest.Server
 
@@ -43,16 +42,16 @@ type acmeServer struct {
 	name    string // of the one order
 	proven  bool
 	issued  []byte         // PEM
-	asked   map[string]int // questions by kind
+	asked   map[string]int // validations by challenge type
 	down    bool
-	limited bool          // it takes no order
-	slow    time.Duration // an order takes that long
+	limited bool          // reject every order
+	slow    time.Duration // delay of each order
 	orders  map[string]int
-	before  func()        // a question
-	age     time.Duration // of what it signs: it was good before, and ends so much sooner
+	before  func()        // called before a validation
+	age     time.Duration // backdates certificates, so that they expire sooner
 }
 
-// acmeLife is how long it signs for.
+// acmeLife is the lifetime of its certificates.
 const acmeLife = 90 * 24 * time.Hour
 
 const acmeToken = "dGhlIHRva2VuIG9mIHRoaXMgdGVzdA"
@@ -71,10 +70,9 @@ func newACME(t *testing.T, at, tlsAt string) *acmeServer {
 
 func (s *acmeServer) url(path string) string { return s.http.URL + path }
 
-// jwk is an account's key as its statements name it.
+// jwk is an account's public key in a signed request.
 type jwk struct{ Crv, Kty, X, Y string }
 
-// ServeHTTP implements http.Handler.
 func (s *acmeServer) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -155,7 +153,7 @@ func (s *acmeServer) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 
 func (s *acmeServer) say(w http.ResponseWriter, status int, v any) {
 	w.WriteHeader(status)
-	// The client sees it when it is cut off.
+	// The client notices a failed write.
 	_ = json.NewEncoder(w).Encode(v)
 }
 
@@ -179,7 +177,7 @@ func (s *acmeServer) order() map[string]any {
 	return out
 }
 
-// proveHTTP asks the name's site for the answer that only the account can give.
+// proveHTTP validates the HTTP-01 challenge.
 func (s *acmeServer) proveHTTP() error {
 	r, err := http.NewRequestWithContext(s.t.Context(), "GET", "http://"+s.at+"/.well-known/acme-challenge/"+acmeToken, nil)
 	if err != nil {
@@ -198,11 +196,11 @@ func (s *acmeServer) proveHTTP() error {
 	return err
 }
 
-// proveTLS asks for it by RFC 8737: a certificate for the name alone that has the
-// answer's hash in it, shown to who speaks nothing but acme-tls/1.
+// proveTLS validates the TLS-ALPN-01 challenge (RFC 8737): a client that offers only acme-tls/1
+// must get a certificate for the name that contains the hash of the answer.
 func (s *acmeServer) proveTLS() error {
 	d := tls.Dialer{NetDialer: &net.Dialer{Timeout: 20 * time.Second},
-		Config: &tls.Config{ServerName: s.name, NextProtos: []string{"acme-tls/1"}, InsecureSkipVerify: true}} // it signs itself
+		Config: &tls.Config{ServerName: s.name, NextProtos: []string{"acme-tls/1"}, InsecureSkipVerify: true}} // it is self-signed
 	raw, err := d.DialContext(s.t.Context(), "tcp", s.tlsAt)
 	if err != nil {
 		return err
@@ -245,7 +243,7 @@ func (s *acmeServer) finalize(payload []byte) {
 		return
 	}
 	begin := time.Now().Add(-time.Minute - s.age)
-	template := &x509.Certificate{SerialNumber: serial(), DNSNames: csr.DNSNames, NotBefore: begin, NotAfter: begin.Add(acmeLife),
+	template := &x509.Certificate{SerialNumber: randomSerial(), DNSNames: csr.DNSNames, NotBefore: begin, NotAfter: begin.Add(acmeLife),
 		KeyUsage: x509.KeyUsageDigitalSignature, ExtKeyUsage: []x509.ExtKeyUsage{x509.ExtKeyUsageServerAuth}}
 	leaf, err := x509.CreateCertificate(rand.Reader, template, s.ca.cert, csr.PublicKey, s.ca.key)
 	if err != nil {
@@ -255,7 +253,7 @@ func (s *acmeServer) finalize(payload []byte) {
 	s.issued = append(pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: leaf}), pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: s.ca.cert.Raw})...)
 }
 
-// verify checks a signed request and returns what it says.
+// verify checks a signed request and returns its payload.
 func (s *acmeServer) verify(r *http.Request) ([]byte, error) {
 	var j struct{ Protected, Payload, Signature string }
 	if err := json.NewDecoder(io.LimitReader(r.Body, 64<<10)).Decode(&j); err != nil {
@@ -321,7 +319,7 @@ type acmeSites struct {
 	roots        *x509.CertPool
 }
 
-// startACME makes one; with alpn, questions come by TLS alone.
+// startACME starts the sites and the authority. With alpn, only the TLS challenge is enabled.
 func startACME(t *testing.T, alpn bool, changes ...func(*Config, *CertConfig)) *acmeSites {
 	t.Helper()
 	https, err := net.Listen("tcp", "127.0.0.1:0")
@@ -329,7 +327,7 @@ func startACME(t *testing.T, alpn bool, changes ...func(*Config, *CertConfig)) *
 		t.Fatal(err)
 	}
 	s := &acmeSites{t: t, https: https.Addr().String(), roots: x509.NewCertPool()}
-	s.front = run(t, replicas{"a": serveReplica(t, "a", says("a"))}, func(c *Config) {
+	s.front = run(t, replicas{"a": serveReplica(t, "a", echoHandler("a"))}, func(c *Config) {
 		s.ca = newACME(t, c.HTTP.Addr().String(), s.https)
 		trust := x509.NewCertPool()
 		trust.AddCert(s.ca.http.Certificate())
@@ -350,7 +348,7 @@ func startACME(t *testing.T, alpn bool, changes ...func(*Config, *CertConfig)) *
 		c.HTTPS, c.TLS, c.Challenge = https, s.certificates.TLS(), s.certificates.Challenge
 	})
 	s.roots.AddCert(s.ca.ca.cert)
-	s.Set(Desired{Sites: map[string]Service{"x.example": of(80, "a"), "w.example": of(80, "a")}})
+	s.Set(Desired{Sites: map[string]Service{"x.example": serviceOf(80, "a"), "w.example": serviceOf(80, "a")}})
 	return s
 }
 
@@ -361,7 +359,7 @@ func (s *acmeSites) with(change func(ca *acmeServer)) {
 	change(s.ca)
 }
 
-// shown is the certificate of a site.
+// shown returns the certificate that a client gets for a site.
 func (s *acmeSites) shown(name string) *x509.Certificate {
 	s.t.Helper()
 	c, err := dialTLS(s.https, name, s.roots)
@@ -371,9 +369,8 @@ func (s *acmeSites) shown(name string) *x509.Certificate {
 	return c
 }
 
-// TestACME: the first client that asks for a site gets a certificate of the
-// authority, which is proven to by the port that serves sites, by HTTP or by TLS;
-// the second gets the same.
+// A site's first client triggers an order, which is validated by HTTP or TLS on the sites' port.
+// The second client gets the same certificate.
 func TestACME(t *testing.T) {
 	for _, kind := range []string{"http-01", "tls-alpn-01"} {
 		t.Run(kind, func(t *testing.T) {
@@ -401,11 +398,10 @@ func TestACME(t *testing.T) {
 	}
 }
 
-// TestRenewal: a certificate that ends soon is shown until there is another; when
-// the authority is away it still is.
+// An expiring certificate is served until it is replaced, even if the authority is down.
 func TestRenewal(t *testing.T) {
 	s := startACME(t, true)
-	s.certificates.retry = 2 * time.Second
+	s.certificates.minBackoff = 2 * time.Second
 	s.with(func(ca *acmeServer) { ca.age = acmeLife * 9 / 10 })
 	old := s.shown("x.example")
 	other := s.shown("w.example")

@@ -11,47 +11,45 @@ import (
 	"github.com/formthefog/formation/p2p/panics"
 )
 
-// key is a port of a replica.
-type key struct {
+type backendKey struct {
 	replica, network string
 	port             int
 }
 
-// backend is a port of a replica, how it does, and what runs through it.
+// backend is one port of a replica, with its health and its open connections.
 type backend struct {
-	key
-	name   string // its host in the URLs of a transport, never used again
+	backendKey
+	name   string // unique host name in the URLs passed to a transport
 	dialer Dialer
 
-	mu      sync.Mutex
-	conns   map[*conn]struct{}
-	using   int       // requests and connections under way
-	fails   int       // in a row
-	out     time.Time // not before; zero: it is well
-	unfit   bool      // gone, or not listed any more
-	closing bool      // everything through it is cut, or will not begin
-	overdue bool      // because it was given its time
-	timer   *time.Timer
-	drained func()
+	mu            sync.Mutex
+	conns         map[*backendConn]struct{}
+	inUse         int       // requests and connections in progress
+	failures      int       // consecutive failures
+	retryAt       time.Time // time of the next probe; zero: healthy
+	retired       bool      // the replica is gone or no longer listed
+	closing       bool      // connections are closed and new ones refused
+	drainTimedOut bool      // the drain timeout has expired
+	timer         *time.Timer
+	drained       func()
 }
 
-func newBackend(k key, name string, d Dialer) *backend {
-	return &backend{key: k, name: name, dialer: d, conns: map[*conn]struct{}{}}
+func newBackend(k backendKey, name string, d Dialer) *backend {
+	return &backend{backendKey: k, name: name, dialer: d, conns: map[*backendConn]struct{}{}}
 }
 
-// errCut: the replica is gone, or was given its time.
-var errCut = errors.New("the replica is gone")
+// errBackendClosed means that the replica is gone or its drain timeout has expired.
+var errBackendClosed = errors.New("the replica is gone")
 
-// dialError says that nothing was sent to a replica.
+// dialError is a failure to connect, so the replica has received nothing.
 type dialError struct{ err error }
 
 func (e *dialError) Error() string { return "open a connection to the replica: " + e.err.Error() }
 func (e *dialError) Unwrap() error { return e.err }
 
-// dialTimeout bounds an attempt to reach a replica.
 const dialTimeout = 10 * time.Second
 
-// dial opens a connection that ends with the backend. Errors are dialErrors.
+// dial opens a connection that closes with the backend. Every error is a *dialError.
 func (b *backend) dial(ctx context.Context) (net.Conn, error) {
 	ctx, cancel := context.WithTimeout(ctx, dialTimeout)
 	defer cancel()
@@ -59,86 +57,85 @@ func (b *backend) dial(ctx context.Context) (net.Conn, error) {
 	if err != nil {
 		return nil, &dialError{err}
 	}
-	c := &conn{Conn: raw, of: b}
+	c := &backendConn{Conn: raw, backend: b}
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	if b.closing {
-		return nil, &dialError{errors.Join(errCut, raw.Close())}
+		return nil, &dialError{errors.Join(errBackendClosed, raw.Close())}
 	}
 	b.conns[c] = struct{}{}
 	return c, nil
 }
 
-// conn is a connection to a replica; its backend can end it.
-type conn struct {
+// backendConn is a connection to a replica that its backend can close.
+type backendConn struct {
 	net.Conn
-	of *backend
+	backend *backend
 }
 
-// Close closes it for its user.
-func (c *conn) Close() error {
-	c.of.mu.Lock()
-	delete(c.of.conns, c)
-	c.of.mu.Unlock()
+func (c *backendConn) Close() error {
+	c.backend.mu.Lock()
+	delete(c.backend.conns, c)
+	c.backend.mu.Unlock()
 	return c.Conn.Close()
 }
 
-// CloseWrite passes a half-close on, where there is such a thing.
-func (c *conn) CloseWrite() error {
+// CloseWrite half-closes the connection if it supports that, and otherwise closes it.
+func (c *backendConn) CloseWrite() error {
 	if w, ok := c.Conn.(interface{ CloseWrite() error }); ok {
 		return w.CloseWrite()
 	}
 	return c.Close()
 }
 
-// begin takes note of a use, which end ends.
-func (b *backend) begin() {
+// acquire counts one use of the backend, until release is called.
+func (b *backend) acquire() {
 	b.mu.Lock()
-	b.using++
+	b.inUse++
 	b.mu.Unlock()
 }
 
-func (b *backend) end() {
+func (b *backend) release() {
 	b.mu.Lock()
-	b.using--
-	idle := b.unfit && b.using == 0
+	b.inUse--
+	idle := b.retired && b.inUse == 0
 	b.mu.Unlock()
 	if idle {
-		b.cut()
+		b.closeAll()
 	}
 }
 
-// drain gives what runs through the backend a time to end; done is called then.
-func (b *backend) drain(within time.Duration, done func()) {
+// startDrain closes the backend when it is idle, or at the latest after the given time. Then it
+// calls done.
+func (b *backend) startDrain(within time.Duration, done func()) {
 	b.mu.Lock()
-	b.unfit, b.drained = true, done
+	b.retired, b.drained = true, done
 	if b.timer == nil {
 		b.timer = time.AfterFunc(within, func() {
 			b.mu.Lock()
-			b.overdue = true
+			b.drainTimedOut = true
 			b.mu.Unlock()
-			b.cut()
+			b.closeAll()
 		})
 	}
-	idle := b.using == 0
+	idle := b.inUse == 0
 	b.mu.Unlock()
 	if idle {
-		go b.cut() // the caller may hold what done needs
+		go b.closeAll() // the caller may hold a lock that done needs
 	}
 }
 
-// cut ends everything through the backend.
-func (b *backend) cut() {
+func (b *backend) closeAll() {
 	b.mu.Lock()
-	b.unfit, b.closing = true, true
+	b.retired, b.closing = true, true
 	if b.timer != nil {
 		b.timer.Stop()
 	}
 	all, done := b.conns, b.drained
-	b.conns, b.drained = map[*conn]struct{}{}, nil
+	b.conns, b.drained = map[*backendConn]struct{}{}, nil
 	b.mu.Unlock()
 	for c := range all {
-		// Whoever uses it hears of it.
+		// The connection's user sees the error.
 		_ = c.Conn.Close()
 	}
 	if done != nil {
@@ -146,78 +143,74 @@ func (b *backend) cut() {
 	}
 }
 
-// Pauses of a replica that fails.
+// Limits of the backoff for a failing replica.
 const (
-	firstPause = time.Second
-	longPause  = 30 * time.Second
+	minBackoff = time.Second
+	maxBackoff = 30 * time.Second
 )
 
-// failed leaves the replica out for a while.
-func (b *backend) failed() {
+// markFailed makes pickBackend avoid the replica until it accepts a connection again.
+func (b *backend) markFailed() {
 	b.mu.Lock()
 	defer b.mu.Unlock()
-	pause := min(firstPause<<min(b.fails, 6), longPause)
-	b.fails++
-	b.out = time.Now().Add(pause)
+	pause := min(minBackoff<<min(b.failures, 6), maxBackoff)
+	b.failures++
+	b.retryAt = time.Now().Add(pause)
 }
 
-// works takes it in again.
-func (b *backend) works() {
+func (b *backend) markHealthy() {
 	b.mu.Lock()
 	defer b.mu.Unlock()
-	b.fails, b.out = 0, time.Time{}
+	b.failures, b.retryAt = 0, time.Time{}
 }
 
-// due says whether a replica that is left out should be asked again.
-func (b *backend) due(now time.Time) bool {
+// isProbeDue reports whether the backoff of a failed replica has expired.
+func (b *backend) isProbeDue(now time.Time) bool {
 	b.mu.Lock()
 	defer b.mu.Unlock()
-	return !b.unfit && !b.out.IsZero() && now.After(b.out)
+	return !b.retired && !b.retryAt.IsZero() && now.After(b.retryAt)
 }
 
-// load is what the choice between replicas goes by.
-func (b *backend) load() (using int, out, unfit bool) {
+func (b *backend) currentLoad() (inUse int, failing, retired bool) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
-	return b.using, !b.out.IsZero(), b.unfit
+	return b.inUse, !b.retryAt.IsZero(), b.retired
 }
 
-// wasOverdue says whether what ran through it was cut because its time was over.
-func (b *backend) wasOverdue() bool {
+func (b *backend) hasDrainTimedOut() bool {
 	b.mu.Lock()
 	defer b.mu.Unlock()
-	return b.overdue
+	return b.drainTimedOut
 }
 
-// service is the backends of one Service.
+// service contains the backends of one Service.
 type service struct {
 	backends []*backend
 	sticky   bool
-	tags     map[string]*backend // by what clients come back
+	tags     map[string]*backend // by Replica.Tag
 }
 
-// pick chooses a backend that was not tried: the one with the tag if it is well,
-// then one that is well before one that is left out, then the one that has the least
-// to do; nil: there is none.
-func (s *service) pick(tried map[*backend]bool, tag string) *backend {
+// pickBackend returns a backend that has not been tried, or nil. It prefers the healthy backend
+// with the given tag, then any healthy backend, then the least busy.
+func (s *service) pickBackend(tried map[*backend]bool, tag string) *backend {
 	if b := s.tags[tag]; b != nil && !tried[b] {
-		if _, out, unfit := b.load(); !out && !unfit {
+		if _, failing, retired := b.currentLoad(); !failing && !retired {
 			return b
 		}
 	}
 	var best *backend
-	var bestUsing, same int
-	var bestOut bool
+	var bestInUse, same int
+	var bestFailing bool
 	for _, b := range s.backends {
-		using, out, unfit := b.load()
-		if tried[b] || unfit {
+		inUse, failing, retired := b.currentLoad()
+		if tried[b] || retired {
 			continue
 		}
 		switch {
-		case best == nil, bestOut && !out, bestOut == out && using < bestUsing:
-			best, bestUsing, bestOut, same = b, using, out, 1
-		case bestOut == out && using == bestUsing:
-			// One of those that are equal, each as often.
+		case best == nil, bestFailing && !failing, bestFailing == failing && inUse < bestInUse:
+			best, bestInUse, bestFailing, same = b, inUse, failing, 1
+		case bestFailing == failing && inUse == bestInUse:
+			// Choose uniformly among equally good backends.
 			if same++; rand.IntN(same) == 0 {
 				best = b
 			}
@@ -226,41 +219,40 @@ func (s *service) pick(tried map[*backend]bool, tag string) *backend {
 	return best
 }
 
-// attempts is on how many replicas something is tried.
-const attempts = 3
+// maxAttempts limits the replicas that are tried for one request or connection.
+const maxAttempts = 3
 
-// connect opens a connection to one of the replicas. What it returns is in use
-// until release is called.
-func (s *service) connect(ctx context.Context) (c net.Conn, release func(), err error) {
-	err = errNone
+// dialAnyReplica connects to one of the replicas. Its backend is in use until release is called.
+func (s *service) dialAnyReplica(ctx context.Context) (c net.Conn, release func(), err error) {
+	err = errNoReplica
 	tried := map[*backend]bool{}
-	for range attempts {
-		b := s.pick(tried, "")
+	for range maxAttempts {
+		b := s.pickBackend(tried, "")
 		if b == nil {
 			break
 		}
 		tried[b] = true
-		b.begin()
+		b.acquire()
 		if c, err = b.dial(ctx); err == nil {
-			b.works()
-			return c, b.end, nil
+			b.markHealthy()
+			return c, b.release, nil
 		}
-		b.end()
+		b.release()
 		if ctx.Err() != nil {
 			break
 		}
-		b.failed()
+		b.markFailed()
 	}
 	return nil, nil, err
 }
 
-var errNone = errors.New("no replica is there")
+var errNoReplica = errors.New("no replica is available")
 
-// probeInterval is how often replicas that are left out are looked at.
+// probeInterval is the interval at which failed replicas are checked for an expired backoff.
 const probeInterval = 250 * time.Millisecond
 
-// probe asks replicas that have failed whether they accept connections again.
-func (g *Ingress) probe(ctx context.Context) {
+// probeFailedBackends tests whether failed replicas accept connections again, until ctx ends.
+func (g *Ingress) probeFailedBackends(ctx context.Context) {
 	tick := time.NewTicker(probeInterval)
 	defer tick.Stop()
 	var running sync.WaitGroup
@@ -273,8 +265,8 @@ func (g *Ingress) probe(ctx context.Context) {
 			return
 		case <-tick.C:
 		}
-		for _, b := range g.all() {
-			if !b.due(time.Now()) {
+		for _, b := range g.allBackends() {
+			if !b.isProbeDue(time.Now()) {
 				continue
 			}
 			if _, busy := asking.LoadOrStore(b, true); busy {
@@ -289,13 +281,13 @@ func (g *Ingress) probe(ctx context.Context) {
 					return
 				}
 				defer func() { <-slots }()
-				b.ask(ctx)
+				b.probeOnce(ctx)
 			})
 		}
 	}
 }
 
-func (g *Ingress) all() []*backend {
+func (g *Ingress) allBackends() []*backend {
 	g.mu.Lock()
 	defer g.mu.Unlock()
 	out := make([]*backend, 0, len(g.backends))
@@ -305,15 +297,14 @@ func (g *Ingress) all() []*backend {
 	return out
 }
 
-// ask opens a connection to see whether that works.
-func (b *backend) ask(ctx context.Context) {
+func (b *backend) probeOnce(ctx context.Context) {
 	c, err := b.dial(ctx)
 	switch {
 	case err == nil:
-		b.works()
-		// It was there for this alone.
+		b.markHealthy()
+		// The connection was only a probe.
 		_ = c.Close()
 	case ctx.Err() == nil:
-		b.failed()
+		b.markFailed()
 	}
 }

@@ -12,25 +12,25 @@ import (
 	"github.com/formthefog/formation/store/whole"
 )
 
-// An authority signs for a bounded number of new names of a domain in a week,
-// whoever asks: 50, with Let's Encrypt. NamesOfOne is how many of them one owner may
-// have, and unaskedNames how many are ordered before a client asks: each app has
-// several names, of which people use one.
+// A certificate authority limits the new names per domain and week, across all accounts; Let's
+// Encrypt allows 50. NamesOfOne is the weekly limit for one owner. After maxEagerNames new names, a
+// certificate is ordered only when a client needs it: each app has several names, and people
+// usually use one.
 const (
-	NamesOfOne   = 20
-	unaskedNames = 25
-	nameWeek     = 7 * 24 * time.Hour
+	NamesOfOne    = 20
+	maxEagerNames = 25
+	budgetPeriod  = 7 * 24 * time.Hour
 )
 
-// budgetFile remembers which new names were ordered, for whom and when.
+// budgetFile stores the nameBudget.
 const budgetFile = "orders.json"
 
-// budget is when each owner's new names were ordered.
-type budget map[string]map[string]time.Time
+// nameBudget records when each new name was ordered, by owner and name.
+type nameBudget map[string]map[string]time.Time
 
-// openBudget reads that of a folder; without a file nothing was ordered.
-func openBudget(dir string) (budget, error) {
-	b := budget{}
+// openBudget loads the budget from dir. A missing file means an empty budget.
+func openBudget(dir string) (nameBudget, error) {
+	b := nameBudget{}
 	text, err := os.ReadFile(filepath.Join(dir, budgetFile))
 	if errors.Is(err, fs.ErrNotExist) {
 		return b, nil
@@ -44,10 +44,10 @@ func openBudget(dir string) (budget, error) {
 	return b, nil
 }
 
-// take counts a name of an owner's; false: there are as many as may be. Of "" there
-// may be any number.
-func (b budget) take(owner, name string, now time.Time) bool {
-	b.size(now)
+// trySpend records a new name, or returns false if its owner has reached the limit. The owner ""
+// has no limit.
+func (b nameBudget) trySpend(owner, name string, now time.Time) bool {
+	b.pruneAndCount(now)
 	names := b[owner]
 	if _, again := names[name]; !again && owner != "" && len(names) >= NamesOfOne {
 		return false
@@ -60,11 +60,11 @@ func (b budget) take(owner, name string, now time.Time) bool {
 	return true
 }
 
-// size is how many names there are; those of more than a week ago are forgotten.
-func (b budget) size(now time.Time) (n int) {
+// pruneAndCount removes names older than a week, and counts the rest.
+func (b nameBudget) pruneAndCount(now time.Time) (n int) {
 	for _, names := range b {
 		for name, at := range names {
-			if now.Sub(at) >= nameWeek {
+			if now.Sub(at) >= budgetPeriod {
 				delete(names, name)
 			}
 		}
@@ -73,14 +73,14 @@ func (b budget) size(now time.Time) (n int) {
 	return n
 }
 
-// count takes note of a new name before it is ordered.
-func (c *Certificates) count(name string, asked bool) error {
+// spendBudget records a new name on disk before its certificate is ordered.
+func (c *Certificates) spendBudget(name string, asked bool) error {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	if !asked && c.budget.size(time.Now()) >= unaskedNames {
-		return errUnasked
+	if !asked && c.budget.pruneAndCount(time.Now()) >= maxEagerNames {
+		return errOrderDeferred
 	}
-	if !c.budget.take(c.wanted[name], name, time.Now()) {
+	if !c.budget.trySpend(c.wanted[name], name, time.Now()) {
 		return fmt.Errorf("%w: %d are allowed", ErrManyNames, NamesOfOne)
 	}
 	text, err := json.Marshal(c.budget)
@@ -88,7 +88,7 @@ func (c *Certificates) count(name string, asked bool) error {
 		err = whole.Write(filepath.Join(c.cfg.Dir, budgetFile), text, 0o600)
 	}
 	if err != nil {
-		return fmt.Errorf("remember what was ordered: %w", err)
+		return fmt.Errorf("record the certificate order: %w", err)
 	}
 	return nil
 }

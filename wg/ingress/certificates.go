@@ -19,71 +19,70 @@ import (
 	"go.uber.org/zap"
 )
 
-// Internal, for CertConfig.Directory, makes certificates of an authority of this
-// machine's own.
+// Internal is the value of CertConfig.Directory that selects a local certificate authority.
 const Internal = "internal"
 
-// CertConfig says where certificates come from.
+// CertConfig configures [Certificates].
 type CertConfig struct {
-	// Dir keeps keys and certificates. With Internal there is ca.crt in it, which
-	// clients must trust.
+	// Dir stores keys and certificates. With Internal it contains ca.crt, which clients must trust.
 	Dir string
-	// Directory is that of an ACME authority, as a URL, or Internal.
+	// Directory is the URL of an ACME directory, or Internal.
 	Directory string
-	Email     string // for the authority, when something is wrong; may be empty
-	// Roots are what the authority's own server is judged by; nil: the system's.
+	Email     string // optional contact address for the authority
+	// Roots verifies the ACME server's own certificate; nil means the system's roots.
 	Roots *x509.CertPool
-	// Allowed says for what names certificates are got, when a client asks for one.
+	// Allowed reports whether a client's handshake may trigger an order for the name.
 	Allowed func(name string) bool
-	// Leads says whether a name's DNS leads to this node, before its first certificate is
-	// ordered; the error is [ErrElsewhere] when it does not. nil: all do.
+	// Leads checks that a name resolves to this node, before its first certificate is ordered. It
+	// returns [ErrElsewhere] if not. A nil Leads accepts every name.
 	Leads func(ctx context.Context, name string) error
-	// Ask asks the other nodes that a name leads to for what [Certificates.Begun] says
-	// there; nil: there are none.
+	// Ask collects the results of [Certificates.Begun] from the other nodes that the name resolves
+	// to. It is nil if there are no other nodes.
 	Ask func(ctx context.Context, name string) [][]byte
-	// HTTP and HTTPS are where an authority's questions come in; nil: they do not.
+	// HTTP and HTTPS receive the authority's challenges. A nil listener disables its challenge
+	// type.
 	HTTP, HTTPS net.Listener
 	Logger      *slog.Logger
 }
 
-// Certificates gets the certificates of sites, and renews them. What an authority has
-// refused is left alone for a growing while.
+// Certificates obtains and renews the certificates of sites. It retries failed orders with a
+// growing backoff.
 type Certificates struct {
 	cfg    CertConfig
-	files  *sharedFiles
+	files  *challengeStorage
 	cache  *certmagic.Cache
 	config *certmagic.Config
-	acme   *certmagic.ACMEIssuer // nil: Internal
+	acme   *certmagic.ACMEIssuer // nil with Internal
 
 	obtained, failed, refused atomic.Uint64
 
-	ctx    context.Context // ends with Close
-	end    context.CancelFunc
-	tasks  sync.WaitGroup
-	wake   chan struct{}
-	places chan struct{} // one for each order
-	retry  time.Duration
+	ctx        context.Context // cancelled by Close
+	cancel     context.CancelFunc
+	tasks      sync.WaitGroup
+	wake       chan struct{}
+	orderSlots chan struct{} // limits concurrent orders
+	minBackoff time.Duration
 
 	mu     sync.Mutex
-	wanted map[string]string // whose each site is
+	wanted map[string]string // owner of each site
 	orders map[string]*order
-	budget budget
+	budget nameBudget
 }
 
-// CertStats are counts since the start, and what is held for sites now.
+// CertStats contains counters since the start, and the current state of the certificates.
 type CertStats struct {
-	Obtained uint64 // renewals too
-	Failed   uint64 // attempts that the authority, or the way to it, let down
-	Refused  uint64 // clients who asked for a name that is not served
+	Obtained uint64 // including renewals
+	Failed   uint64 // orders that failed at the authority or on the way to it
+	Refused  uint64 // handshakes for a name that is not served
 	Held     int
-	// Elsewhere and Missing are sites without a certificate: those whose names do not
-	// lead here, and the others.
+	// Elsewhere counts sites without a certificate whose names do not resolve to this node. Missing
+	// counts the other sites without one.
 	Elsewhere, Missing int
-	Expires            time.Time // when the first of them does; zero: none is held
+	Expires            time.Time // earliest expiry; zero if Held is 0
 }
 
-// Stats returns what was counted, and what is held for the names of sites; a
-// certificate is held from when it was got or read.
+// Stats returns the counters, and the state of the certificates for the given sites. Held counts
+// the sites whose certificate has been obtained or loaded.
 func (c *Certificates) Stats(sites []string) CertStats {
 	out := CertStats{Obtained: c.obtained.Load(), Failed: c.failed.Load(), Refused: c.refused.Load()}
 	for _, m := range c.Missing() {
@@ -94,7 +93,7 @@ func (c *Certificates) Stats(sites []string) CertStats {
 		}
 	}
 	for _, name := range sites {
-		var last time.Time // the one that is shown
+		var last time.Time // expiry of the certificate that clients get
 		for _, held := range c.cache.AllMatchingCertificates(name) {
 			if held.Leaf != nil && held.Leaf.NotAfter.After(last) {
 				last = held.Leaf.NotAfter
@@ -111,39 +110,39 @@ func (c *Certificates) Stats(sites []string) CertStats {
 	return out
 }
 
-// NewCertificates opens Dir. Close ends what it begins.
+// NewCertificates opens c.Dir and starts the background work. Close stops it.
 func NewCertificates(c CertConfig) (*Certificates, error) {
 	if c.Dir == "" || c.Allowed == nil || c.Logger == nil {
 		return nil, errors.New("ingress: certificates: Dir, Allowed and Logger are needed")
 	}
-	out := &Certificates{cfg: c, retry: firstRetry, orders: map[string]*order{}, wake: make(chan struct{}, 1), places: make(chan struct{}, ordersAtOnce)}
+	out := &Certificates{cfg: c, minBackoff: minOrderBackoff, orders: map[string]*order{}, wake: make(chan struct{}, 1), orderSlots: make(chan struct{}, maxConcurrentOrders)}
 	err := os.MkdirAll(c.Dir, 0o700)
 	if err != nil {
 		return nil, fmt.Errorf("ingress: certificates: %w", err)
 	}
 	if out.budget, err = openBudget(c.Dir); err != nil {
-		// Sites matter more than a count that begins anew.
-		c.Logger.Warn("it is not known for which new names certificates were ordered this week", "err", err)
-		out.budget = budget{}
+		// Serving the sites matters more than an exact budget.
+		c.Logger.Warn("cannot read this week's certificate orders; counting from zero", "err", err)
+		out.budget = nameBudget{}
 	}
 	var own *authority
 	if c.Directory == Internal {
 		if own, err = openAuthority(c.Dir); err != nil {
-			return nil, fmt.Errorf("ingress: own authority: %w", err)
+			return nil, fmt.Errorf("ingress: internal authority: %w", err)
 		}
 	}
 	out.cache = certmagic.NewCache(certmagic.CacheOptions{
 		GetConfigForCert: func(certmagic.Certificate) (*certmagic.Config, error) { return out.config, nil },
 		Logger:           zap.NewNop(),
 	})
-	out.files = &sharedFiles{FileStorage: &certmagic.FileStorage{Path: filepath.Join(c.Dir, "certificates")},
-		others: &others{allowed: c.Allowed, ask: c.Ask, places: make(chan struct{}, 4*ordersAtOnce)}}
+	out.files = &challengeStorage{FileStorage: &certmagic.FileStorage{Path: filepath.Join(c.Dir, "certificates")},
+		peers: &peerChallenges{allowed: c.Allowed, ask: c.Ask, slots: make(chan struct{}, 4*maxConcurrentOrders)}}
 	out.config = certmagic.New(out.cache, certmagic.Config{
 		Storage: out.files,
-		// What is got, and when, is decided here: certmagic would hold a client for
-		// minutes, and ask for whatever it names.
+		// Disable certmagic's on-demand orders: they would block a client for minutes, and order
+		// any name that the client sends.
 		OnDemand: &certmagic.OnDemandConfig{DecisionFunc: func(_ context.Context, name string) error {
-			return fmt.Errorf("the certificate of %q is got elsewhere", name)
+			return fmt.Errorf("the certificate of %q is not ordered on demand", name)
 		}},
 		OnEvent: func(ctx context.Context, event string, data map[string]any) error {
 			switch event {
@@ -154,16 +153,16 @@ func NewCertificates(c CertConfig) (*Certificates, error) {
 				out.failed.Add(1)
 				c.Logger.Warn("no certificate", "domain", data["identifier"], "err", data["error"])
 				err, _ := data["error"].(error)
-				failed(ctx, cmp.Or(err, errNoCertificate))
+				failAttempt(ctx, cmp.Or(err, errNoCertificate))
 			}
 			return nil
 		},
-		Logger: zap.NewNop(), // its events are logged
+		Logger: zap.NewNop(), // OnEvent does the logging
 	})
-	out.ctx, out.end = context.WithCancel(context.Background())
+	out.ctx, out.cancel = context.WithCancel(context.Background())
 	if own != nil {
 		out.config.Issuers = []certmagic.Issuer{own}
-		out.tasks.Go(out.keep)
+		out.tasks.Go(out.renewLoop)
 		return out, nil
 	}
 	template := certmagic.ACMEIssuer{CA: c.Directory, Email: c.Email, Agreed: true, TrustedRoots: c.Roots, Logger: zap.NewNop(),
@@ -172,7 +171,7 @@ func NewCertificates(c CertConfig) (*Certificates, error) {
 	_, template.AltTLSALPNPort = hostPort(c.HTTPS)
 	out.acme = certmagic.NewACMEIssuer(out.config, template)
 	out.config.Issuers = []certmagic.Issuer{out.acme}
-	out.tasks.Go(out.keep)
+	out.tasks.Go(out.renewLoop)
 	return out, nil
 }
 
@@ -186,22 +185,22 @@ func hostPort(l net.Listener) (host string, port int) {
 	return "", 0
 }
 
-// TLS is for Config.TLS.
+// TLS returns the value for Config.TLS.
 func (c *Certificates) TLS() *tls.Config {
 	out := c.config.TLSConfig()
-	out.GetCertificate = c.show
+	out.GetCertificate = c.getCertificate
 	out.MinVersion = tls.VersionTLS12
 	out.NextProtos = append([]string{"h2", "http/1.1"}, out.NextProtos...)
 	return out
 }
 
-// errNoCertificate is for a failure without a reason.
+// errNoCertificate stands in for a failure without an error.
 var errNoCertificate = errors.New("the authority gave no certificate")
 
-// Close ends all that is under way.
+// Close cancels all orders and waits for them.
 func (c *Certificates) Close() {
 	c.mu.Lock()
-	c.end()
+	c.cancel()
 	c.mu.Unlock()
 	c.tasks.Wait()
 	c.cache.Stop()

@@ -13,8 +13,7 @@ import (
 	"time"
 )
 
-// secure runs an Ingress with HTTPS beside HTTP, and certificates of an authority
-// of its own.
+// secure runs an Ingress with HTTP and HTTPS, using the internal authority.
 func secure(t *testing.T, rs replicas, dir string) (f *front, https string) {
 	t.Helper()
 	l, err := net.Listen("tcp", "127.0.0.1:0")
@@ -33,7 +32,7 @@ func secure(t *testing.T, rs replicas, dir string) (f *front, https string) {
 	return f, l.Addr().String()
 }
 
-// curl asks for a URL of x.example, and for others, where the front is.
+// curl runs curl with the test's host names mapped to the ingress.
 func curl(t *testing.T, f *front, https string, args ...string) (string, error) {
 	t.Helper()
 	tool, err := exec.LookPath("curl")
@@ -50,12 +49,12 @@ func curl(t *testing.T, f *front, https string, args ...string) (string, error) 
 	return string(out), err
 }
 
-// TestCurl: HTTP, HTTPS of the own authority, and HTTP/2 in both.
+// curl works over HTTP and over HTTPS with the internal authority, and with HTTP/2 over both.
 func TestCurl(t *testing.T) {
 	dir := t.TempDir()
-	f, https := secure(t, replicas{"a": serveReplica(t, "a", says("a"))}, dir)
+	f, https := secure(t, replicas{"a": serveReplica(t, "a", echoHandler("a"))}, dir)
 	f.serves("x.example", 80, "a")
-	ca := filepath.Join(dir, authorityCert)
+	ca := filepath.Join(dir, authorityCertFile)
 	for _, tt := range []struct {
 		args string
 		want string
@@ -80,8 +79,8 @@ func TestCurl(t *testing.T) {
 	}
 }
 
-// TestAuthority: what it signs is good for the names asked for and nothing else;
-// the folder keeps it, and what does not belong together is refused.
+// A certificate is valid only for the requested names. The authority persists in its folder, and a
+// key that does not match its certificate is rejected.
 func TestAuthority(t *testing.T) {
 	dir := filepath.Join(t.TempDir(), "ingress")
 	a, err := openAuthority(dir)
@@ -92,12 +91,12 @@ func TestAuthority(t *testing.T) {
 	if err != nil || b.id != a.id {
 		t.Fatalf("another authority after a restart: %v", err)
 	}
-	if info, err := os.Stat(filepath.Join(dir, authorityKey)); err != nil || info.Mode() != 0o600 {
+	if info, err := os.Stat(filepath.Join(dir, authorityKeyFile)); err != nil || info.Mode() != 0o600 {
 		t.Errorf("%v, %v", info.Mode(), err)
 	}
 	roots := x509.NewCertPool()
 	roots.AddCert(a.cert)
-	f, https := secure(t, replicas{"a": serveReplica(t, "a", says("a"))}, dir)
+	f, https := secure(t, replicas{"a": serveReplica(t, "a", echoHandler("a"))}, dir)
 	f.serves("x.example", 80, "a")
 	leaf, err := dialTLS(https, "x.example", roots)
 	if err != nil {
@@ -113,14 +112,14 @@ func TestAuthority(t *testing.T) {
 	if other.id == a.id {
 		t.Error("two authorities are one")
 	}
-	if err := os.Remove(filepath.Join(dir, authorityKey)); err != nil {
+	if err := os.Remove(filepath.Join(dir, authorityKeyFile)); err != nil {
 		t.Fatal(err)
 	}
 	if again, err := openAuthority(dir); err != nil || again.id == a.id {
 		t.Errorf("without its key: %v, %v", again, err)
 	}
 	for _, bad := range []string{"", "nonsense", "-----BEGIN EC PRIVATE KEY-----\nAAAA\n-----END EC PRIVATE KEY-----\n"} {
-		if err := os.WriteFile(filepath.Join(dir, authorityKey), []byte(bad), 0o600); err != nil {
+		if err := os.WriteFile(filepath.Join(dir, authorityKeyFile), []byte(bad), 0o600); err != nil {
 			t.Fatal(err)
 		}
 		if _, err := openAuthority(dir); err == nil {

@@ -1,22 +1,22 @@
-// Package ingress serves to strangers what replicas offer: HTTP sites by their
-// names, and plain TCP and UDP ports.
+// Package ingress serves replicas to the public: HTTP sites by name, and plain TCP and UDP ports.
 //
-// It is told by [Ingress.Set] what to serve, whole and as often as one likes, and
-// reaches replicas through a [Dialer]; what they are replicas of it does not know.
+// [Ingress.Set] replaces everything that is served, and may be called at any time. The package
+// reaches replicas through a [Dialer], and knows nothing about instances.
 //
-// Guarantees: a request whose repetition does no harm (RFC 9110, 9.2.2: no body,
-// or none of it was sent) is tried on up to three replicas before it fails, also
-// when the first breaks off an answer of at most [repeatable] bytes that told its
-// length; any other when nothing of it was sent. One that a replica has begun to work
-// on is never sent again because a time is over: its client is told which ([Limits]).
-// A replica that fails is left out until it accepts a connection again. One that is
-// not ready gets nothing new, and what runs through it goes on; one that is not listed
-// any more has [Limits.Drain] to end that; one that is gone is cut at once. A replica is
-// told who the client was by X-Forwarded-For, and never what the client says of that.
-// Connections are bounded, in all and of one client (of IPv6 a /64), and so is
-// everything that one can make wait.
+// Guarantees:
+//   - A request is tried on up to three replicas if nothing of it was sent yet, or if it is
+//     idempotent (RFC 9110, 9.2.2) and none of its body was sent. An idempotent request is also
+//     retried if a replica breaks off a response whose Content-Length is at most 64 KiB.
+//   - A request that times out on a replica is never retried. The client's error names the limit
+//     ([Limits]).
+//   - A failed replica is avoided until it accepts a connection again.
+//   - A replica that is not ready gets no new traffic and keeps its open connections. A replica
+//     that is no longer listed keeps them for [Limits.Drain]. A replica that is gone loses them at
+//     once.
+//   - X-Forwarded-For contains the client's address, and never a value that the client sent.
+//   - Connections are limited in total and per client (for IPv6, per /64). Every wait that a client
+//     can cause is limited too.
 //
-// Not guaranteed: that an answer is whole which was begun before its replica
-// died, when it is longer or does not tell its length; such a one breaks off.
-// That datagrams arrive.
+// Not guaranteed: that datagrams arrive, or that a longer response, or one without a length, is
+// complete if its replica dies. Such a response breaks off.
 package ingress

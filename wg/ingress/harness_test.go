@@ -17,8 +17,7 @@ import (
 	"time"
 )
 
-// replica is a server that can be killed: then its connections break, and none
-// opens.
+// replica is a server that can be killed, which breaks its connections and refuses new ones.
 type replica struct {
 	id string
 	l  net.Listener
@@ -32,7 +31,6 @@ type replica struct {
 // replicas is a Dialer to servers on loopback.
 type replicas map[string]*replica
 
-// Dial implements Dialer.
 func (rs replicas) Dial(ctx context.Context, id, network string, port int) (net.Conn, error) {
 	r := rs[id]
 	if r == nil {
@@ -54,8 +52,7 @@ func (rs replicas) Dial(ctx context.Context, id, network string, port int) (net.
 	return c, err
 }
 
-// echoDatagrams is a stream to a replica that answers each with its own name and
-// the datagram.
+// echoDatagrams returns a stream that answers each datagram with id and the datagram.
 func echoDatagrams(id string) net.Conn {
 	near, far := net.Pipe()
 	go func() {
@@ -79,7 +76,7 @@ func (r *replica) kill() {
 	defer r.mu.Unlock()
 	r.dead = true
 	for c := range r.conns {
-		// As when a machine dies: nothing is said.
+		// As when a host dies, the replica sends no goodbye.
 		if t, ok := c.(*net.TCPConn); ok {
 			_ = t.SetLinger(0)
 		}
@@ -99,7 +96,7 @@ func (r *replica) dialled() int {
 	return r.dials
 }
 
-// serveReplica is a replica that serves HTTP, of both versions without TLS.
+// serveReplica starts a replica that serves HTTP/1 and HTTP/2 without TLS.
 func serveReplica(t testing.TB, id string, h http.Handler) *replica {
 	t.Helper()
 	var protocols http.Protocols
@@ -129,7 +126,7 @@ func listenReplica(t testing.TB, id string) *replica {
 	return &replica{id: id, l: l, conns: map[net.Conn]bool{}}
 }
 
-// echoReplica is a replica that says its name, and then what it hears.
+// echoReplica starts a replica that sends its name and then echoes.
 func echoReplica(t testing.TB, id string) *replica {
 	t.Helper()
 	r := listenReplica(t, id)
@@ -150,13 +147,13 @@ func echoReplica(t testing.TB, id string) *replica {
 	return r
 }
 
-// front is an Ingress that runs.
+// front is a running Ingress.
 type front struct {
 	*Ingress
 	t       testing.TB
 	address string
 	client  *http.Client
-	stop    func() error // ends it
+	stop    func() error // stops it
 }
 
 // run starts an Ingress over replicas, with HTTP on loopback.
@@ -191,10 +188,10 @@ func run(t testing.TB, rs replicas, change func(*Config)) *front {
 
 // serves sets what is served under one name.
 func (f *front) serves(name string, port int, ids ...string) {
-	f.Set(Desired{Sites: map[string]Service{name: of(port, ids...)}})
+	f.Set(Desired{Sites: map[string]Service{name: serviceOf(port, ids...)}})
 }
 
-func of(port int, ids ...string) Service {
+func serviceOf(port int, ids ...string) Service {
 	s := Service{Port: port}
 	for _, id := range ids {
 		s.Replicas = append(s.Replicas, Replica{ID: id})
@@ -202,24 +199,24 @@ func of(port int, ids ...string) Service {
 	return s
 }
 
-// sink is a site whose replica waits for a body; outlast needs it.
+// sink is a site whose replica waits for a request body; outlast needs it.
 const sink = "sink.example"
 
 func sinkReplica(t testing.TB) *replica {
 	return serveReplica(t, "sink", http.HandlerFunc(func(_ http.ResponseWriter, r *http.Request) {
-		_, _ = io.Copy(io.Discard, r.Body) // it ends as the ingress ends it
+		_, _ = io.Copy(io.Discard, r.Body) // until the ingress ends it
 	}))
 }
 
-// outlast returns when a client that began after it was called has been cut for
-// stalling: so long, at least, everybody else has been silent.
+// outlast starts a stalling client and returns when the ingress has disconnected it. At least one
+// stall timeout has passed by then.
 func (f *front) outlast() {
 	f.t.Helper()
 	c, err := net.Dial("tcp", f.address)
 	if err != nil {
 		f.t.Fatal(err)
 	}
-	defer func() { _ = c.Close() }() // of no use any more
+	defer func() { _ = c.Close() }() // no longer needed
 	if err := c.SetDeadline(time.Now().Add(20 * time.Second)); err != nil {
 		f.t.Fatal(err)
 	}
@@ -232,7 +229,7 @@ func (f *front) outlast() {
 	}
 }
 
-// request sends one to the front, for a host.
+// request sends a request for host to the ingress.
 func (f *front) request(client *http.Client, method, host, path, body string) (*http.Response, string, error) {
 	r, err := http.NewRequestWithContext(f.t.Context(), method, "http://"+f.address+path, strings.NewReader(body))
 	if err != nil {
@@ -259,7 +256,7 @@ func (f *front) get(host, path string) (int, string) {
 	return res.StatusCode, body
 }
 
-// client keeps nothing of other tests.
+// client returns a client that shares no connections with other tests.
 func client(t testing.TB) *http.Client {
 	tr := &http.Transport{}
 	t.Cleanup(tr.CloseIdleConnections)
@@ -275,8 +272,8 @@ func errorsJoin(errs ...error) error {
 	return nil
 }
 
-// says answers with a name, and says what it was asked.
-func says(id string) http.Handler {
+// echoHandler answers with id and a summary of the request.
+func echoHandler(id string) http.Handler {
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		body, err := io.ReadAll(r.Body)
 		if err != nil {
@@ -314,7 +311,7 @@ func dialTCP(t testing.TB, address string) (net.Conn, *bufio.Reader, string) {
 	return c, r, strings.TrimSpace(line)
 }
 
-// freePort is one that was free a moment ago, for TCP and UDP.
+// freePort returns a port that was just free for both TCP and UDP.
 func freePort(t testing.TB) int {
 	t.Helper()
 	for range 50 {
@@ -334,7 +331,7 @@ func freePort(t testing.TB) int {
 	return 0
 }
 
-// dialTLS returns the certificate that a server shows.
+// dialTLS returns the certificate that a server presents.
 func dialTLS(address, name string, roots *x509.CertPool) (*x509.Certificate, error) {
 	c, err := tls.DialWithDialer(&net.Dialer{Timeout: 20 * time.Second}, "tcp", address, &tls.Config{ServerName: name, RootCAs: roots})
 	if err != nil {

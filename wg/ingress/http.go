@@ -18,69 +18,67 @@ import (
 
 const (
 	maxHeader = 32 << 10 // bytes of a request's header
-	// repeatable is how long an answer may be that is taken whole before any of it
-	// is passed on, so that another replica can give it.
-	repeatable = 64 << 10
+	// maxBufferedResponse is the largest response that is read completely before it is forwarded,
+	// so that the request can still be retried on another replica.
+	maxBufferedResponse = 64 << 10
 )
 
-// target is the host that a request is for, in its context.
-type target struct{}
+// hostKey is the context key of a request's host name.
+type hostKey struct{}
 
-// serveHTTP answers one request.
 func (g *Ingress) serveHTTP(w http.ResponseWriter, r *http.Request) {
-	if g.site(r.Host) == nil {
-		g.stats.refuse(refusedSite)
+	if g.siteService(r.Host) == nil {
+		g.stats.countRefusal(refusedSite)
 		http.Error(w, "no such site here", http.StatusNotFound)
 		return
 	}
 	select {
-	case g.places <- struct{}{}:
-		defer func() { <-g.places }()
+	case g.requestSlots <- struct{}{}:
+		defer func() { <-g.requestSlots }()
 	default:
-		g.stats.refuse(refusedRequests)
-		unavailable(w)
+		g.stats.countRefusal(refusedRequests)
+		writeUnavailable(w)
 		return
 	}
 	noted := &statusWriter{ResponseWriter: w}
-	whole := false // a proxy that breaks off panics
-	defer func() { g.stats.answered(noted.status, whole) }()
-	paced := &pacedWriter{ResponseWriter: noted, rc: http.NewResponseController(w), stall: g.cfg.Limits.Stall}
+	whole := false // stays false if the proxy aborts, which it does by panicking
+	defer func() { g.stats.countResponse(noted.status, whole) }()
+	paced := &stallLimitedWriter{ResponseWriter: noted, rc: http.NewResponseController(w), stall: g.cfg.Limits.Stall}
 	if r.Body != nil && r.Body != http.NoBody {
-		body := &pacedBody{ReadCloser: r.Body, rc: paced.rc, stall: g.cfg.Limits.Stall}
-		defer body.end()
+		body := &stallLimitedBody{ReadCloser: r.Body, rc: paced.rc, stall: g.cfg.Limits.Stall}
+		defer body.finish()
 		r.Body = body
 	}
-	g.proxy.ServeHTTP(paced, r.WithContext(context.WithValue(r.Context(), target{}, r.Host)))
+	g.proxy.ServeHTTP(paced, r.WithContext(context.WithValue(r.Context(), hostKey{}, r.Host)))
 	whole = true
 }
 
-func unavailable(w http.ResponseWriter) {
+func writeUnavailable(w http.ResponseWriter) {
 	w.Header().Set("Retry-After", "1")
 	http.Error(w, "no replica answers", http.StatusServiceUnavailable)
 }
 
-// newProxy is what carries requests to replicas.
 func (g *Ingress) newProxy() http.Handler {
 	return &httputil.ReverseProxy{
-		Rewrite:    rewrite,
-		Transport:  roundTripper{g},
-		BufferPool: &buffers{},
+		Rewrite:    rewriteRequest,
+		Transport:  retryingTransport{g},
+		BufferPool: &bufferPool{},
 		ErrorLog:   slog.NewLogLogger(g.log.Handler(), slog.LevelDebug),
 		ErrorHandler: func(w http.ResponseWriter, r *http.Request, err error) {
 			if r.Context().Err() != nil {
 				return // the client is gone
 			}
-			g.stats.fail(kindHTTP)
+			g.stats.countFailure(kindHTTP)
 			g.log.Debug("request failed", "host", r.Host, "err", err)
 			var undialled *dialError
 			var late *limitError
 			switch {
 			case errors.As(err, &late):
-				g.log.Warn("a request took too long", "host", r.Host, "limit", late.name, "after", late.after)
+				g.log.Warn("request timed out", "host", r.Host, "limit", late.name, "after", late.after)
 				http.Error(w, late.Error(), http.StatusGatewayTimeout)
 				return
-			case errors.Is(err, errNone) || errors.As(err, &undialled):
-				unavailable(w)
+			case errors.Is(err, errNoReplica) || errors.As(err, &undialled):
+				writeUnavailable(w)
 				return
 			}
 			http.Error(w, "the replica did not answer", http.StatusBadGateway)
@@ -88,30 +86,27 @@ func (g *Ingress) newProxy() http.Handler {
 	}
 }
 
-// buffers are what answers are copied through.
-type buffers struct{ pool sync.Pool }
+type bufferPool struct{ pool sync.Pool }
 
 const bufferSize = 32 << 10
 
-// Get implements httputil.BufferPool.
-func (b *buffers) Get() []byte {
+func (b *bufferPool) Get() []byte {
 	if p, ok := b.pool.Get().(*[bufferSize]byte); ok {
 		return p[:]
 	}
 	return make([]byte, bufferSize)
 }
 
-// Put implements httputil.BufferPool.
-func (b *buffers) Put(p []byte) { b.pool.Put((*[bufferSize]byte)(p)) }
+func (b *bufferPool) Put(p []byte) { b.pool.Put((*[bufferSize]byte)(p)) }
 
-// rewrite makes the request that a replica gets. ReverseProxy has taken out what
-// concerns one hop only, and what the client says of Forwarded and X-Forwarded.
-func rewrite(p *httputil.ProxyRequest) {
+// rewriteRequest builds the request for a replica. ReverseProxy has already removed the hop-by-hop
+// headers and the client's Forwarded and X-Forwarded headers.
+func rewriteRequest(p *httputil.ProxyRequest) {
 	p.Out.URL.Scheme = "http"
-	p.Out.URL.RawQuery = p.In.URL.RawQuery // whatever it is: nothing is decided by it here
+	p.Out.URL.RawQuery = p.In.URL.RawQuery // unchanged: the ingress does not interpret it
 	p.Out.Host = p.In.Host
 	for name := range p.Out.Header {
-		// Many programs read Under_Score as Under-Score: it would be a way around.
+		// Many programs treat Under_Score as Under-Score, so a client could forge headers.
 		if strings.ContainsFunc(name, func(c rune) bool { return c == '_' }) {
 			delete(p.Out.Header, name)
 		}
@@ -124,9 +119,9 @@ func rewrite(p *httputil.ProxyRequest) {
 	}
 }
 
-// transport carries requests to backends: gRPC needs HTTP/2, all else has HTTP/1,
-// which every program speaks.
-func (g *Ingress) transport(http2 bool) http.RoundTripper {
+// newTransport returns a transport to backends. gRPC needs HTTP/2; other requests use HTTP/1, which
+// every app supports.
+func (g *Ingress) newTransport(http2 bool) http.RoundTripper {
 	var protocols http.Protocols
 	protocols.SetHTTP1(!http2)
 	protocols.SetUnencryptedHTTP2(http2)
@@ -141,7 +136,7 @@ func (g *Ingress) transport(http2 bool) http.RoundTripper {
 			b := g.byName[name]
 			g.mu.Unlock()
 			if b == nil {
-				return nil, &dialError{errCut}
+				return nil, &dialError{errBackendClosed}
 			}
 			return b.dial(ctx)
 		},
@@ -155,33 +150,32 @@ func (g *Ingress) transport(http2 bool) http.RoundTripper {
 	}
 }
 
-// roundTripper sends a request to a replica, and to another when that does no
-// harm.
-type roundTripper struct{ *Ingress }
+// retryingTransport sends a request to a replica, and retries on another if that is safe.
+type retryingTransport struct{ *Ingress }
 
 // RoundTrip implements http.RoundTripper.
-func (g roundTripper) RoundTrip(r *http.Request) (*http.Response, error) {
-	host, ok := r.Context().Value(target{}).(string)
+func (g retryingTransport) RoundTrip(r *http.Request) (*http.Response, error) {
+	host, ok := r.Context().Value(hostKey{}).(string)
 	if !ok {
-		return nil, errNone
+		return nil, errNoReplica
 	}
 	body := &onceBody{ReadCloser: r.Body}
 	via := g.plain
 	if r.ProtoMajor == 2 && strings.HasPrefix(r.Header.Get("Content-Type"), "application/grpc") {
 		via = g.grpc
 	}
-	err := error(errNone)
+	err := error(errNoReplica)
 	tried := map[*backend]bool{}
-	tag := tagOf(r)
-	for n := range attempts {
-		s := g.site(host) // its replicas may be others by now
+	tag := stickyTag(r)
+	for n := range maxAttempts {
+		s := g.siteService(host) // the replicas may have changed since the last attempt
 		if s == nil {
 			break
 		}
 		if !s.sticky {
 			tag = ""
 		}
-		b := s.pick(tried, tag)
+		b := s.pickBackend(tried, tag)
 		if b == nil {
 			break
 		}
@@ -190,32 +184,30 @@ func (g roundTripper) RoundTrip(r *http.Request) (*http.Response, error) {
 			g.stats.repeated.Add(1)
 		}
 		var res *http.Response
-		if res, err = g.try(r, b, via, body); err == nil {
-			s.stick(res, b, tag)
+		if res, err = g.sendToBackend(r, b, via, body); err == nil {
+			s.setStickyCookie(res, b, tag)
 			return res, nil
 		}
-		if r.Context().Err() != nil || !mayRepeat(r, body, err) {
+		if r.Context().Err() != nil || !mayRetry(r, body, err) {
 			break
 		}
 	}
 	return nil, err
 }
 
-// mayRepeat says whether a request may be sent again: nothing of it was, or it
-// does the same twice and there is nothing that cannot be sent twice. What a replica
-// was still working on when its time was over is not begun anew elsewhere: there it
-// would take as long, and cost as much.
-func mayRepeat(r *http.Request, body *onceBody, err error) bool {
+// mayRetry reports whether a failed request may be sent again. Its body must be unread, and it must
+// be unsent or idempotent. A request that timed out on a replica is not retried, because it would
+// take as long and cost as much on the next one.
+func mayRetry(r *http.Request, body *onceBody, err error) bool {
 	var undialled *dialError
 	var late *limitError
-	if body.touched.Load() || errors.As(err, &late) {
+	if body.wasRead.Load() || errors.As(err, &late) {
 		return false
 	}
-	return errors.As(err, &undialled) || harmless(r)
+	return errors.As(err, &undialled) || isIdempotent(r)
 }
 
-// harmless says whether a request has the same effect when it comes twice.
-func harmless(r *http.Request) bool {
+func isIdempotent(r *http.Request) bool {
 	switch r.Method {
 	case http.MethodGet, http.MethodHead, http.MethodOptions, http.MethodTrace, http.MethodPut, http.MethodDelete:
 		return r.Header.Get("Upgrade") == ""
@@ -223,104 +215,98 @@ func harmless(r *http.Request) bool {
 	return false
 }
 
-// try sends a request to one replica. The backend is in use until the answer's
-// body is closed.
-func (g roundTripper) try(r *http.Request, b *backend, via http.RoundTripper, body *onceBody) (*http.Response, error) {
-	b.begin()
-	var begun atomic.Bool // the replica has the request
+// sendToBackend makes one attempt. The backend is in use until the response body is closed.
+func (g retryingTransport) sendToBackend(r *http.Request, b *backend, via http.RoundTripper, body *onceBody) (*http.Response, error) {
+	b.acquire()
+	var begun atomic.Bool // the replica has received the request
 	trace := &httptrace.ClientTrace{WroteHeaders: func() { begun.Store(true) }}
-	out, at := r.WithContext(httptrace.WithClientTrace(r.Context(), trace)), *r.URL // what a transport changes is not its header
+	out, at := r.WithContext(httptrace.WithClientTrace(r.Context(), trace)), *r.URL // the copy shares the header, which transports do not change
 	at.Host, out.URL = b.name, &at
 	if r.Body != nil {
 		out.Body = body
 	}
 	res, err := via.RoundTrip(out)
-	if err == nil && harmless(r) && r.Method != http.MethodHead && res.ContentLength > 0 && res.ContentLength <= repeatable {
+	if err == nil && isIdempotent(r) && r.Method != http.MethodHead && res.ContentLength > 0 && res.ContentLength <= maxBufferedResponse {
 		whole := make([]byte, res.ContentLength)
 		_, err = io.ReadFull(res.Body, whole)
 		err = errors.Join(err, res.Body.Close())
 		res.Body = io.NopCloser(bytes.NewReader(whole))
 	}
 	if err != nil {
-		b.end()
-		if r.Context().Err() != nil || body.broke.Load() {
+		b.release()
+		if r.Context().Err() != nil || body.readFailed.Load() {
 			return nil, err
 		}
 		if begun.Load() {
-			if late := g.late(b, err); late != nil {
-				return nil, late // it is slow, and has not failed
+			if late := g.timeoutError(b, err); late != nil {
+				return nil, late // the replica is slow, not failed
 			}
 		}
-		b.failed()
+		b.markFailed()
 		return nil, err
 	}
-	b.works()
-	if both, ok := res.Body.(io.ReadWriteCloser); ok { // of an upgrade, which stays one
-		res.Body = &usedStream{both, usedBody{both, b, atomic.Bool{}}}
+	b.markHealthy()
+	if both, ok := res.Body.(io.ReadWriteCloser); ok { // after an upgrade the body must stay writable
+		res.Body = &backendStream{both, backendBody{both, b, atomic.Bool{}}}
 	} else {
-		res.Body = &usedBody{ReadCloser: res.Body, of: b}
+		res.Body = &backendBody{ReadCloser: res.Body, backend: b}
 	}
 	return res, nil
 }
 
-// onceBody is a request's body, which can be sent once: it notes whether any of it
-// was asked for. A transport's Close leaves it open, for the next attempt: the
-// server that it is of closes it.
+// onceBody is a request body that records whether it was read. Close does nothing, so that the body
+// stays open for a retry; the HTTP server closes it.
 type onceBody struct {
 	io.ReadCloser
-	touched atomic.Bool
-	broke   atomic.Bool // the client did not give it
+	wasRead    atomic.Bool
+	readFailed atomic.Bool // reading from the client failed
 }
 
-// Read reads.
 func (b *onceBody) Read(p []byte) (int, error) {
-	b.touched.Store(true)
+	b.wasRead.Store(true)
 	n, err := b.ReadCloser.Read(p)
 	if err != nil && !errors.Is(err, io.EOF) {
-		b.broke.Store(true)
+		b.readFailed.Store(true)
 	}
 	return n, err
 }
 
-// Close does nothing.
 func (b *onceBody) Close() error { return nil }
 
-// usedBody is an answer's body; while it is open, its backend is in use.
-type usedBody struct {
+// backendBody is a response body that keeps its backend in use until it is closed.
+type backendBody struct {
 	io.ReadCloser
-	of     *backend
-	closed atomic.Bool
+	backend *backend
+	closed  atomic.Bool
 }
 
-// Close closes the body once.
-func (b *usedBody) Close() error {
+func (b *backendBody) Close() error {
 	err := b.ReadCloser.Close()
 	if b.closed.CompareAndSwap(false, true) {
-		b.of.end()
+		b.backend.release()
 	}
 	return err
 }
 
-// usedStream is the connection of an upgrade.
-type usedStream struct {
+// backendStream is a backendBody for an upgraded connection.
+type backendStream struct {
 	io.ReadWriteCloser
-	used usedBody
+	used backendBody
 }
 
-// Close closes the connection once.
-func (s *usedStream) Close() error { return s.used.Close() }
+func (s *backendStream) Close() error { return s.used.Close() }
 
-// pacedBody is a request's body, of which some must come in time.
-type pacedBody struct {
+// stallLimitedBody is a request body with a timeout for each read.
+type stallLimitedBody struct {
 	io.ReadCloser
 	rc    *http.ResponseController
 	stall time.Duration
 
 	mu    sync.Mutex
-	ended bool // the handler has returned, while a transport may still read
+	ended bool // the handler has returned; a transport may still read
 }
 
-func (b *pacedBody) deadline(t time.Time) error {
+func (b *stallLimitedBody) setDeadline(t time.Time) error {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	if b.ended {
@@ -329,37 +315,36 @@ func (b *pacedBody) deadline(t time.Time) error {
 	return b.rc.SetReadDeadline(t)
 }
 
-// end is for when the handler returns. The server reads what is left of the body,
-// and has as long for it as for the next piece.
-func (b *pacedBody) end() {
-	// A connection that takes no deadline is broken.
-	_ = b.deadline(time.Now().Add(b.stall))
+// finish must be called when the handler returns. The server then reads the rest of the body,
+// within one stall timeout.
+func (b *stallLimitedBody) finish() {
+	// Setting the deadline fails only on a broken connection.
+	_ = b.setDeadline(time.Now().Add(b.stall))
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	b.ended = true
 }
 
-// Read reads.
-func (b *pacedBody) Read(p []byte) (int, error) {
-	if err := b.deadline(time.Now().Add(b.stall)); err != nil {
+func (b *stallLimitedBody) Read(p []byte) (int, error) {
+	if err := b.setDeadline(time.Now().Add(b.stall)); err != nil {
 		return 0, err
 	}
 	n, err := b.ReadCloser.Read(p)
-	// Between two reads nobody waits for the client.
-	if over := b.deadline(time.Time{}); err == nil {
+	// The timeout does not run between reads.
+	if over := b.setDeadline(time.Time{}); err == nil {
 		err = over
 	}
 	return n, err
 }
 
-// pacedWriter is an answer, of which the client must take some in time.
-type pacedWriter struct {
+// stallLimitedWriter is a response writer with a timeout for each write.
+type stallLimitedWriter struct {
 	http.ResponseWriter
 	rc    *http.ResponseController
 	stall time.Duration
 }
 
-func (w *pacedWriter) pace(write func() error) error {
+func (w *stallLimitedWriter) withDeadline(write func() error) error {
 	if err := w.rc.SetWriteDeadline(time.Now().Add(w.stall)); err != nil {
 		return err
 	}
@@ -370,17 +355,16 @@ func (w *pacedWriter) pace(write func() error) error {
 	return err
 }
 
-// Write writes.
-func (w *pacedWriter) Write(p []byte) (n int, err error) {
-	err = w.pace(func() (err error) {
+func (w *stallLimitedWriter) Write(p []byte) (n int, err error) {
+	err = w.withDeadline(func() (err error) {
 		n, err = w.ResponseWriter.Write(p)
 		return err
 	})
 	return n, err
 }
 
-// FlushError implements what http.ResponseController asks for.
-func (w *pacedWriter) FlushError() error { return w.pace(w.rc.Flush) }
+// FlushError is called by http.ResponseController.
+func (w *stallLimitedWriter) FlushError() error { return w.withDeadline(w.rc.Flush) }
 
-// Unwrap shows the writer below, for all else.
-func (w *pacedWriter) Unwrap() http.ResponseWriter { return w.ResponseWriter }
+// Unwrap is called by http.ResponseController.
+func (w *stallLimitedWriter) Unwrap() http.ResponseWriter { return w.ResponseWriter }

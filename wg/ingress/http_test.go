@@ -16,8 +16,8 @@ import (
 )
 
 func TestSites(t *testing.T) {
-	f := run(t, replicas{"a": serveReplica(t, "a", says("a")), "b": serveReplica(t, "b", says("b"))}, nil)
-	f.Set(Desired{Sites: map[string]Service{"a.example": of(80, "a"), "b.example": of(80, "b"), "none.example": of(80), "lost.example": of(80, "nobody")}})
+	f := run(t, replicas{"a": serveReplica(t, "a", echoHandler("a")), "b": serveReplica(t, "b", echoHandler("b"))}, nil)
+	f.Set(Desired{Sites: map[string]Service{"a.example": serviceOf(80, "a"), "b.example": serviceOf(80, "b"), "none.example": serviceOf(80), "lost.example": serviceOf(80, "nobody")}})
 	for _, tt := range []struct {
 		method, host, path, body string
 		status                   int
@@ -48,8 +48,7 @@ func TestSites(t *testing.T) {
 	}
 }
 
-// TestHeaders: a replica hears who the client is from us alone, and nothing that
-// was meant for us alone.
+// Only the ingress sets the client's address in headers, and it removes hop-by-hop headers.
 func TestHeaders(t *testing.T) {
 	got := make(chan http.Header, 1)
 	f := run(t, replicas{"a": serveReplica(t, "a", http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
@@ -88,8 +87,7 @@ func TestHeaders(t *testing.T) {
 	}
 }
 
-// TestKilledReplica: while clients ask for what may be repeated, a replica dies,
-// and none of them sees it; nor when it comes back.
+// Clients that send idempotent requests notice neither a replica's death nor its return.
 func TestKilledReplica(t *testing.T) {
 	var slow atomic.Int32
 	handler := func(id string) http.Handler {
@@ -155,14 +153,14 @@ func TestKilledReplica(t *testing.T) {
 	}
 }
 
-// TestNotRepeated: what has an effect goes out once, unless nothing of it did.
-func TestNotRepeated(t *testing.T) {
+// A request with side effects is retried only if nothing of it was sent.
+func TestUnsafeRequestsAreNotRetried(t *testing.T) {
 	var came atomic.Int32
 	breaks := http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		came.Add(1)
 		panic(http.ErrAbortHandler)
 	})
-	rs := replicas{"a": serveReplica(t, "a", breaks), "b": serveReplica(t, "b", breaks), "c": serveReplica(t, "c", breaks), "well": serveReplica(t, "well", says("well")), "dead": listenReplica(t, "dead")}
+	rs := replicas{"a": serveReplica(t, "a", breaks), "b": serveReplica(t, "b", breaks), "c": serveReplica(t, "c", breaks), "well": serveReplica(t, "well", echoHandler("well")), "dead": listenReplica(t, "dead")}
 	rs["dead"].kill()
 	f := run(t, rs, nil)
 	for _, tt := range []struct {
@@ -180,7 +178,7 @@ func TestNotRepeated(t *testing.T) {
 		}
 	}
 	f.serves("x.example", 80, "dead", "well")
-	for range 20 { // whichever is asked first
+	for range 20 { // so that each replica is tried first
 		f.Set(Desired{})
 		f.serves("x.example", 80, "dead", "well")
 		res, body, err := f.request(client(t), "POST", "x.example", "/", "once")
@@ -193,10 +191,9 @@ func TestNotRepeated(t *testing.T) {
 	}
 }
 
-// TestLeftOut: a replica that fails gets nothing until it accepts again, but for a
-// question now and then.
-func TestLeftOut(t *testing.T) {
-	rs := replicas{"a": serveReplica(t, "a", says("a")), "b": serveReplica(t, "b", says("b"))}
+// A failed replica gets only probes until it accepts connections again.
+func TestFailedReplicaIsAvoided(t *testing.T) {
+	rs := replicas{"a": serveReplica(t, "a", echoHandler("a")), "b": serveReplica(t, "b", echoHandler("b"))}
 	f := run(t, rs, nil)
 	f.serves("x.example", 80, "a", "b")
 	rs["a"].kill()
@@ -220,8 +217,7 @@ func TestLeftOut(t *testing.T) {
 	})
 }
 
-// TestBalance: requests go where the least is under way.
-func TestBalance(t *testing.T) {
+func TestRequestsGoToLeastBusyReplica(t *testing.T) {
 	var busy [3]atomic.Int32
 	release := make(chan struct{})
 	rs := replicas{}
@@ -247,8 +243,8 @@ func TestBalance(t *testing.T) {
 	}
 }
 
-// TestDrain: a replica that is not listed any more gets nothing new and finishes
-// what it has; one that is gone is cut, and what may be is repeated elsewhere.
+// An unlisted replica gets no new requests and finishes its open ones. A replica that is gone is
+// disconnected, and its idempotent requests are retried elsewhere.
 func TestDrain(t *testing.T) {
 	arrived, release := make(chan string, 10), make(chan struct{})
 	slow := func(id string) http.Handler {
@@ -316,7 +312,7 @@ func TestDrain(t *testing.T) {
 		if _, body := f.get("x.example", "/"); body != "b" {
 			t.Errorf("a new request: %s", body)
 		}
-		f.serves("x.example", 80, "a") // and back
+		f.serves("x.example", 80, "a") // listed again
 		for range len(arrived) {
 		}
 		if _, body := f.get("x.example", "/"); body != "a" {
@@ -334,8 +330,7 @@ func TestDrain(t *testing.T) {
 	})
 }
 
-// TestShutdown: what is under way ends, nothing new begins, and nothing is waited
-// for longer than the grace.
+// On shutdown, open requests finish within the grace period and new ones are refused.
 func TestShutdown(t *testing.T) {
 	arrived, release := make(chan struct{}, 2), make(chan struct{})
 	rs := replicas{"a": serveReplica(t, "a", http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
@@ -393,7 +388,7 @@ func TestShutdown(t *testing.T) {
 	}
 }
 
-// TestLimits: connections of one client, headers, and clients that wait.
+// The limits on a client's connections, on headers and on stalling clients apply.
 func TestLimits(t *testing.T) {
 	rs := replicas{"a": serveReplica(t, "a", http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		n, _ := io.Copy(io.Discard, r.Body)
@@ -433,7 +428,7 @@ func TestLimits(t *testing.T) {
 	ends("a body that does not come", open("POST / HTTP/1.1\r\nHost: x.example\r\nContent-Length: 10\r\n\r\nabc"))
 	stalled := open("GET /big HTTP/1.1\r\nHost: x.example\r\n\r\n")
 	eventually(t, 20*time.Second, "the client that takes nothing to be cut", func() bool {
-		_, err := stalled.Write([]byte("x")) // what has been cut says so
+		_, err := stalled.Write([]byte("x")) // fails once the ingress has disconnected
 		return err != nil
 	})
 	_ = stalled.Close()
@@ -445,9 +440,9 @@ func TestLimits(t *testing.T) {
 	}
 	_ = r.Close()
 	eventually(t, 10*time.Second, "places to be free again", func() bool {
-		f.guard.mu.Lock()
-		defer f.guard.mu.Unlock()
-		return f.guard.taken == 0
+		f.limiter.mu.Lock()
+		defer f.limiter.mu.Unlock()
+		return f.limiter.taken == 0
 	})
 	kept := client(t)
 	var hold []net.Conn

@@ -20,63 +20,61 @@ import (
 	"github.com/formthefog/formation/p2p/panics/httppanics"
 )
 
-// Dialer reaches replicas. Dial opens a connection to a port of one; network is
-// "tcp" or "udp". That for UDP carries datagrams as [WriteDatagram] writes them.
-// Connections may support CloseWrite.
+// Dialer connects to a port of a replica. network is "tcp" or "udp". A UDP connection carries
+// datagrams in the format of [WriteDatagram]. Connections may support CloseWrite.
 type Dialer interface {
 	Dial(ctx context.Context, replica, network string, port int) (net.Conn, error)
 }
 
-// Replica is one place where a service runs.
+// Replica is one running copy of a service.
 type Replica struct {
 	ID string
-	// Gone: its machine is known to be dead. It is left out, and what waits for it
-	// is cut.
+	// Gone means that the replica's host is dead. The ingress closes all connections to it.
 	Gone bool
-	// Resting: it is not ready. It gets nothing new, and what runs through it goes on.
+	// Resting means that the replica is not ready. It gets no new traffic, and keeps its open
+	// connections.
 	Resting bool
-	// Tag is by what a client comes back to it, where [Service.Sticky] is set: a short
-	// word of letters and digits, which the client sees. Of several with one tag the
-	// first has it.
+	// Tag identifies the replica in the cookie of a [Service.Sticky] site, so clients see it. It is
+	// a short word of letters and digits. If replicas share a tag, the first one gets it.
 	Tag string
 }
 
-// Service is a port of some replicas that do the same.
+// Service is one port on a set of interchangeable replicas.
 type Service struct {
 	Port     int
 	Replicas []Replica
-	// Sticky keeps a client of a site on one replica for as long as that is there, by
-	// a cookie.
+	// Sticky uses a cookie to keep each client of a site on one replica while that replica is
+	// available.
 	Sticky bool
-	// Owner is whose it is, for [Certificates.Want].
+	// Owner identifies the service's owner for [Certificates.Want].
 	Owner string
 }
 
-// Port is a plain port of this machine.
+// Port is a plain TCP or UDP port of this machine.
 type Port struct {
 	Network string // "tcp" or "udp"
 	Number  int
 }
 
-// Desired is all that is to be served.
+// Desired is everything that an Ingress should serve.
 type Desired struct {
 	Sites map[string]Service // HTTP, by host name in lower case
 	Ports map[Port]Service
 }
 
-// Limits bound what clients can take. Zero fields mean the defaults.
+// Limits restricts the resources that clients can use. A zero field means its default.
 type Limits struct {
-	Conns, ConnsOfOne int           // client connections at once
-	Requests          int           // HTTP requests at once
-	Flows, FlowsOfOne int           // UDP clients at once; of one address
-	Header            time.Duration // until a request's header is there
-	Stall             time.Duration // until a client, or a replica, takes or gives the next bytes
-	Answer            time.Duration // until a replica begins its answer; operators know it as [AnswerLimit]
-	Idle              time.Duration // between requests
-	Silence           time.Duration // of a TCP connection, both ways
+	Conns, ConnsOfOne int           // concurrent connections: in total, and per client
+	Requests          int           // concurrent HTTP requests
+	Flows, FlowsOfOne int           // concurrent UDP flows: in total, and per client
+	Header            time.Duration // to receive a request's header
+	Stall             time.Duration // for a client or replica to read or write its next bytes
+	Answer            time.Duration // for a replica to start its response; see [AnswerLimit]
+	Idle              time.Duration // between the requests of a connection
+	Silence           time.Duration // without data in either direction of a TCP connection
 	FlowIdle          time.Duration
-	Drain             time.Duration // for what runs through a replica that is not listed any more
-	Grace             time.Duration // for what runs when Run ends
+	Drain             time.Duration // to finish the traffic of a replica that is no longer listed
+	Grace             time.Duration // to finish all traffic when Run ends
 }
 
 func (l *Limits) setDefaults() {
@@ -105,45 +103,45 @@ func (l *Limits) setDefaults() {
 	span(&l.Grace, 5*time.Second)
 }
 
-// Config of an Ingress.
+// Config configures an [Ingress].
 type Config struct {
 	Dialer Dialer
-	// HTTP and HTTPS are where sites are served; nil: not. Run closes them.
+	// HTTP and HTTPS are the listeners for sites; either may be nil. Run closes them.
 	HTTP, HTTPS net.Listener
-	// TLS is for HTTPS: where certificates come from.
+	// TLS provides the certificates for HTTPS.
 	TLS *tls.Config
-	// Challenge answers what certificate authorities ask on HTTP, and leaves the
-	// rest to next; nil: nothing is asked.
+	// Challenge answers ACME challenges on HTTP and passes other requests to next. It may be nil.
 	Challenge func(next http.Handler) http.Handler
-	// Host is the address of this machine that plain ports are on; empty: every.
+	// Host is the local address for plain ports. Empty means all addresses.
 	Host   string
 	Limits Limits
 	Logger *slog.Logger
 }
 
-// Ingress serves. Make it with New, then Run; Set may be called at any time.
+// Ingress forwards public traffic to replicas. Create it with New and call Run. Set may be called
+// at any time.
 type Ingress struct {
-	cfg    Config
-	log    *slog.Logger
-	proxy  http.Handler
-	guard  *guard
-	wake   chan struct{}
-	places chan struct{} // one for each HTTP request
+	cfg          Config
+	log          *slog.Logger
+	proxy        http.Handler
+	limiter      *clientLimiter
+	wake         chan struct{}
+	requestSlots chan struct{} // limits concurrent HTTP requests
 
 	plain, grpc http.RoundTripper
 
-	mu       sync.Mutex
-	desired  Desired
-	sites    map[string]*service
-	ports    map[Port]*service
-	backends map[key]*backend
-	byName   map[string]*backend
-	made     int
+	mu              sync.Mutex
+	desired         Desired
+	sites           map[string]*service
+	ports           map[Port]*service
+	backends        map[backendKey]*backend
+	byName          map[string]*backend
+	backendsCreated int
 
 	stats *counters
 }
 
-// New checks the configuration.
+// New checks the configuration and returns an Ingress that serves nothing yet.
 func New(c Config) (*Ingress, error) {
 	switch {
 	case c.Dialer == nil || c.Logger == nil:
@@ -152,10 +150,10 @@ func New(c Config) (*Ingress, error) {
 		return nil, errors.New("ingress: HTTPS without certificates")
 	}
 	c.Limits.setDefaults()
-	g := &Ingress{cfg: c, log: c.Logger, wake: make(chan struct{}, 1), places: make(chan struct{}, c.Limits.Requests),
-		stats: newCounters(), guard: newGuard(c.Limits.Conns, c.Limits.ConnsOfOne), backends: map[key]*backend{}, byName: map[string]*backend{},
+	g := &Ingress{cfg: c, log: c.Logger, wake: make(chan struct{}, 1), requestSlots: make(chan struct{}, c.Limits.Requests),
+		stats: newCounters(), limiter: newClientLimiter(c.Limits.Conns, c.Limits.ConnsOfOne), backends: map[backendKey]*backend{}, byName: map[string]*backend{},
 		sites: map[string]*service{}, ports: map[Port]*service{}}
-	g.plain, g.grpc = g.transport(false), g.transport(true)
+	g.plain, g.grpc = g.newTransport(false), g.newTransport(true)
 	g.proxy = g.newProxy()
 	return g, nil
 }
@@ -165,18 +163,18 @@ func (g *Ingress) Set(d Desired) {
 	g.mu.Lock()
 	defer g.mu.Unlock()
 	g.desired = d
-	kept := map[key]bool{}
+	kept := map[backendKey]bool{}
 	g.sites, g.ports = map[string]*service{}, map[Port]*service{}
 	for name, s := range d.Sites {
-		g.sites[name] = g.service(s, "tcp", kept)
+		g.sites[name] = g.buildService(s, "tcp", kept)
 	}
 	for p, s := range d.Ports {
-		g.ports[p] = g.service(s, p.Network, kept)
+		g.ports[p] = g.buildService(s, p.Network, kept)
 	}
 	for k, b := range g.backends {
 		if !kept[k] {
 			delete(g.backends, k)
-			b.drain(g.cfg.Limits.Drain, func() { g.forget(b) })
+			b.startDrain(g.cfg.Limits.Drain, func() { g.forgetBackend(b) })
 		}
 	}
 	select {
@@ -185,15 +183,15 @@ func (g *Ingress) Set(d Desired) {
 	}
 }
 
-// service finds or makes the backends of one; g.mu is held.
-func (g *Ingress) service(s Service, network string, kept map[key]bool) *service {
+// buildService finds or creates the backends of s, and marks them in kept. The caller holds g.mu.
+func (g *Ingress) buildService(s Service, network string, kept map[backendKey]bool) *service {
 	out := &service{sticky: s.Sticky && network == "tcp", tags: map[string]*backend{}}
 	for _, r := range s.Replicas {
-		k := key{r.ID, network, s.Port}
+		k := backendKey{r.ID, network, s.Port}
 		b := g.backends[k]
 		if r.Gone {
 			if b != nil {
-				b.cut()
+				b.closeAll()
 			}
 			continue
 		}
@@ -202,8 +200,8 @@ func (g *Ingress) service(s Service, network string, kept map[key]bool) *service
 			continue
 		}
 		if b == nil {
-			g.made++
-			b = newBackend(k, "r"+strconv.Itoa(g.made), g.cfg.Dialer)
+			g.backendsCreated++
+			b = newBackend(k, "r"+strconv.Itoa(g.backendsCreated), g.cfg.Dialer)
 			g.backends[k], g.byName[b.name] = b, b
 		}
 		if !slices.Contains(out.backends, b) {
@@ -217,21 +215,20 @@ func (g *Ingress) service(s Service, network string, kept map[key]bool) *service
 	return out
 }
 
-// forget lets go of a backend that has drained.
-func (g *Ingress) forget(b *backend) {
+func (g *Ingress) forgetBackend(b *backend) {
 	g.mu.Lock()
 	defer g.mu.Unlock()
 	delete(g.byName, b.name)
 }
 
-func (g *Ingress) site(host string) *service {
+func (g *Ingress) siteService(host string) *service {
 	name := siteName(host)
 	g.mu.Lock()
 	defer g.mu.Unlock()
 	return g.sites[name]
 }
 
-// siteName is a host as a client names it, as sites are called.
+// siteName normalizes a Host header: lower case, without port or trailing dot.
 func siteName(host string) string {
 	if name, _, err := net.SplitHostPort(host); err == nil {
 		host = name
@@ -239,21 +236,21 @@ func siteName(host string) string {
 	return strings.TrimSuffix(strings.ToLower(host), ".")
 }
 
-// Serves says whether a site of that name is served.
-func (g *Ingress) Serves(name string) bool { return g.site(name) != nil }
+// Serves reports whether a site of that name is served.
+func (g *Ingress) Serves(name string) bool { return g.siteService(name) != nil }
 
-func (g *Ingress) port(p Port) *service {
+func (g *Ingress) portService(p Port) *service {
 	g.mu.Lock()
 	defer g.mu.Unlock()
 	return g.ports[p]
 }
 
-// Run serves until ctx ends. Then nothing new is taken, and what is under way has
-// Limits.Grace to end.
+// Run serves until ctx ends. It then accepts nothing new, and gives open requests and connections
+// Limits.Grace to finish.
 func (g *Ingress) Run(ctx context.Context) error {
 	base, cut := context.WithCancel(context.WithoutCancel(ctx))
 	defer cut()
-	// What is under way is cut when the grace is over.
+	// Cancel the remaining work when the grace period ends.
 	defer context.AfterFunc(ctx, func() {
 		timer := time.AfterFunc(g.cfg.Limits.Grace, cut)
 		context.AfterFunc(base, func() { timer.Stop() })
@@ -264,13 +261,15 @@ func (g *Ingress) Run(ctx context.Context) error {
 		if g.cfg.Challenge != nil {
 			handler = g.cfg.Challenge(handler)
 		}
-		group.Go(func() error { return g.serve(work, base, g.cfg.HTTP, handler, nil) })
+		group.Go(func() error { return g.runHTTPServer(work, base, g.cfg.HTTP, handler, nil) })
 	}
 	if g.cfg.HTTPS != nil {
-		group.Go(func() error { return g.serve(work, base, g.cfg.HTTPS, http.HandlerFunc(g.serveHTTP), g.cfg.TLS) })
+		group.Go(func() error {
+			return g.runHTTPServer(work, base, g.cfg.HTTPS, http.HandlerFunc(g.serveHTTP), g.cfg.TLS)
+		})
 	}
-	group.Go(func() error { g.keepPorts(work, base); return nil })
-	group.Go(func() error { g.probe(work); return nil })
+	group.Go(func() error { g.maintainPorts(work, base); return nil })
+	group.Go(func() error { g.probeFailedBackends(work); return nil })
 	err := group.Wait()
 	g.closeBackends()
 	return err
@@ -281,12 +280,12 @@ func (g *Ingress) closeBackends() {
 	all := slices.Collect(maps.Values(g.byName))
 	g.mu.Unlock()
 	for _, b := range all {
-		b.cut()
+		b.closeAll()
 	}
 }
 
-// serve serves HTTP on l until ctx ends; requests under way live as long as base.
-func (g *Ingress) serve(ctx, base context.Context, l net.Listener, h http.Handler, certificates *tls.Config) error {
+// runHTTPServer serves l until ctx ends. Open requests continue until base ends.
+func (g *Ingress) runHTTPServer(ctx, base context.Context, l net.Listener, h http.Handler, certificates *tls.Config) error {
 	limits := g.cfg.Limits
 	var protocols http.Protocols
 	protocols.SetHTTP1(true)
@@ -305,12 +304,12 @@ func (g *Ingress) serve(ctx, base context.Context, l net.Listener, h http.Handle
 	go func() {
 		defer close(stopped)
 		<-ctx.Done()
-		// It ends when all has, or when base has; what is left is cut then.
+		// Shutdown waits for open requests until base ends. Close aborts the rest.
 		if s.Shutdown(base) != nil {
 			_ = s.Close()
 		}
 	}()
-	guarded := g.guard.listener(l, kindHTTP, g.stats)
+	guarded := g.limiter.limitListener(l, kindHTTP, g.stats)
 	var err error
 	if certificates != nil {
 		err = s.ServeTLS(guarded, "", "")

@@ -15,43 +15,43 @@ import (
 	"github.com/caddyserver/certmagic"
 )
 
-// How certificates are ordered.
+// Limits and timing of certificate orders.
 const (
-	ordersAtOnce = 4
-	orderTime    = 3 * time.Minute
-	ordersEvery  = time.Minute // how often it is seen what is missing or ends soon
-	// handshakeWait is how long a client waits for one that is being got.
+	maxConcurrentOrders = 4
+	orderTimeout        = 3 * time.Minute
+	renewInterval       = time.Minute // between checks for missing and expiring certificates
+	// handshakeWait is how long a client waits for a certificate that is being ordered.
 	handshakeWait = 30 * time.Second
-	// firstRetry is how long a name is left alone after a failure, and after each
-	// further one three times as long, up to lastRetry. An authority takes five
-	// failures of one name in an hour.
-	firstRetry = 5 * time.Minute
-	lastRetry  = 24 * time.Hour
-	// leadRetry is for names that do not lead here: nobody was asked for anything.
-	leadRetry = time.Minute
+	// minOrderBackoff is the pause after a failed order. It triples with each further failure, up
+	// to maxOrderBackoff. An authority allows five failures per name and hour.
+	minOrderBackoff = 5 * time.Minute
+	maxOrderBackoff = 24 * time.Hour
+	// dnsRetryInterval applies to names that do not resolve to this node. It is short, because the
+	// authority was not contacted.
+	dnsRetryInterval = time.Minute
 )
 
-// Why a site has no certificate, but for what an authority says.
+// Reasons why a site has no certificate, besides the authority's errors.
 var (
-	// ErrElsewhere: the DNS of the name leads to other machines, or nowhere.
+	// ErrElsewhere means that the name resolves to other machines, or not at all.
 	ErrElsewhere = errors.New("the name does not lead to this node")
-	// ErrManyNames: its owner has had certificates for as many new names as one may.
+	// ErrManyNames means that the site's owner has reached [NamesOfOne].
 	ErrManyNames = errors.New("its owner has got certificates for too many new names this week")
-	// errUnasked: there are few new names left this week, and nobody has asked for it.
-	errUnasked = errors.New("it is got when a client asks for it")
+	// errOrderDeferred means that few new names are left this week, and no client needs this one
+	// yet.
+	errOrderDeferred = errors.New("the certificate is ordered when a client first needs it")
 )
 
-// order is how it is with a name's certificate.
+// order tracks the attempts to obtain one name's certificate.
 type order struct {
-	done  chan struct{} // closed when the attempt that runs has ended; nil: none runs
-	err   error         // of the last attempt
-	fails int           // in a row
-	next  time.Time     // not before
+	done     chan struct{} // closed when the running attempt ends; nil: none is running
+	err      error         // of the last attempt
+	failures int           // consecutive failures
+	next     time.Time     // earliest time of the next attempt
 }
 
-// Want says which sites there are, and whose each is: their certificates are got and
-// renewed from now on, before anybody asks for them. Of an owner "" there may be any
-// number.
+// Want replaces the sites, given as a map from name to owner. Their certificates are obtained and
+// renewed in the background, before clients need them. The owner "" has no limit on names.
 func (c *Certificates) Want(sites map[string]string) {
 	c.mu.Lock()
 	same := maps.Equal(c.wanted, sites)
@@ -66,9 +66,9 @@ func (c *Certificates) Want(sites map[string]string) {
 	}
 }
 
-// keep gets and renews what is wanted until c.ctx ends.
-func (c *Certificates) keep() {
-	tick := time.NewTicker(ordersEvery)
+// renewLoop obtains and renews the wanted certificates until c.ctx ends.
+func (c *Certificates) renewLoop() {
+	tick := time.NewTicker(renewInterval)
 	defer tick.Stop()
 	for {
 		select {
@@ -86,17 +86,16 @@ func (c *Certificates) keep() {
 		}
 		c.mu.Unlock()
 		for _, name := range wanted {
-			if cert := c.held(name); cert == nil || cert.NeedsRenewal(c.config) {
-				// Why it may not be tried yet is kept with the name.
-				_, _ = c.begin(name, false)
+			if cert := c.validCertificate(name); cert == nil || cert.NeedsRenewal(c.config) {
+				// The error of a name in backoff is already stored in its order.
+				_, _ = c.startOrder(name, false)
 			}
 		}
 	}
 }
 
-// held is the certificate that a name's clients are shown; nil: there is none that is
-// valid.
-func (c *Certificates) held(name string) *certmagic.Certificate {
+// validCertificate returns the name's certificate with the latest expiry, or nil if none is valid.
+func (c *Certificates) validCertificate(name string) *certmagic.Certificate {
 	var best *certmagic.Certificate
 	for _, cert := range c.cache.AllMatchingCertificates(name) {
 		if cert.Leaf != nil && time.Now().Before(cert.Leaf.NotAfter) && (best == nil || cert.Leaf.NotAfter.After(best.Leaf.NotAfter)) {
@@ -106,10 +105,9 @@ func (c *Certificates) held(name string) *certmagic.Certificate {
 	return best
 }
 
-// show is for tls.Config.GetCertificate. A client whose site has no certificate waits
-// while one is being got, and no longer than handshakeWait; when there is none to
-// wait for it hears so at once.
-func (c *Certificates) show(hello *tls.ClientHelloInfo) (*tls.Certificate, error) {
+// getCertificate implements tls.Config.GetCertificate. If the site has no certificate, the client
+// waits up to handshakeWait for an order. If no order may start, the handshake fails at once.
+func (c *Certificates) getCertificate(hello *tls.ClientHelloInfo) (*tls.Certificate, error) {
 	if slices.Equal(hello.SupportedProtos, []string{alpnChallenge}) {
 		return c.config.GetCertificate(hello)
 	}
@@ -118,14 +116,14 @@ func (c *Certificates) show(hello *tls.ClientHelloInfo) (*tls.Certificate, error
 		c.refused.Add(1)
 		return nil, fmt.Errorf("no site %q here", name)
 	}
-	if cert := c.held(name); cert != nil {
+	if cert := c.validCertificate(name); cert != nil {
 		if cert.NeedsRenewal(c.config) {
-			_, _ = c.begin(name, true) // nobody waits for it
+			_, _ = c.startOrder(name, true) // renew in the background
 		}
 		return &cert.Certificate, nil
 	}
-	// The server gives a handshake as long as a header: that is for clients that
-	// stall, and here the client waits.
+	// The server limits a handshake to Limits.Header, which is meant for stalling clients. Extend
+	// the deadline, because here the server causes the wait.
 	if hello.Conn != nil {
 		if err := hello.Conn.SetDeadline(time.Now().Add(handshakeWait + 10*time.Second)); err != nil {
 			return nil, err
@@ -134,28 +132,27 @@ func (c *Certificates) show(hello *tls.ClientHelloInfo) (*tls.Certificate, error
 	late := time.NewTimer(handshakeWait)
 	defer late.Stop()
 	for {
-		done, err := c.begin(name, true)
+		done, err := c.startOrder(name, true)
 		if err != nil {
 			return nil, err
 		}
 		select {
 		case <-done:
 		case <-late.C:
-			return nil, fmt.Errorf("the certificate of %s is being got and not there yet", name)
+			return nil, fmt.Errorf("the certificate of %s is still being ordered", name)
 		case <-c.ctx.Done():
 			return nil, c.ctx.Err()
 		}
-		if cert := c.held(name); cert != nil {
+		if cert := c.validCertificate(name); cert != nil {
 			return &cert.Certificate, nil
 		}
-		if err := c.why(name); !errors.Is(err, errUnasked) { // which that attempt was
+		if err := c.missingError(name); !errors.Is(err, errOrderDeferred) { // a deferred order is retried for this client
 			return nil, err
 		}
 	}
 }
 
-// why says why a name has no certificate.
-func (c *Certificates) why(name string) error {
+func (c *Certificates) missingError(name string) error {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	if o := c.orders[name]; o != nil && o.err != nil {
@@ -164,10 +161,10 @@ func (c *Certificates) why(name string) error {
 	return fmt.Errorf("no certificate for %s", name)
 }
 
-// begin has a name's certificate got or renewed, and returns what is closed when that
-// has ended, well or not. The error is that of the last attempt when it is too early
-// for the next. asked says whether a client wants it.
-func (c *Certificates) begin(name string, asked bool) (<-chan struct{}, error) {
+// startOrder starts obtaining or renewing a certificate, and returns a channel that is closed when
+// the attempt ends. During a backoff it returns the last attempt's error. asked is true if a client
+// needs the certificate.
+func (c *Certificates) startOrder(name string, asked bool) (<-chan struct{}, error) {
 	c.mu.Lock()
 	o := c.orders[name]
 	if o == nil {
@@ -180,54 +177,54 @@ func (c *Certificates) begin(name string, asked bool) (<-chan struct{}, error) {
 	}
 	if c.ctx.Err() != nil || time.Now().Before(o.next) {
 		c.mu.Unlock()
-		return nil, c.why(name)
+		return nil, c.missingError(name)
 	}
 	done := make(chan struct{})
 	o.done = done
-	c.tasks.Add(1) // mu is held: Close has not begun to wait
+	c.tasks.Add(1) // under mu, so Close is not waiting yet
 	c.mu.Unlock()
 	go func() {
 		defer c.tasks.Done()
-		err := c.get(name, asked)
+		err := c.ensureCertificate(name, asked)
 		c.mu.Lock()
 		defer c.mu.Unlock()
 		o.done, o.err = nil, err
 		switch {
 		case err == nil:
-			o.fails, o.next = 0, time.Now().Add(c.retry)
-		case errors.Is(err, errUnasked):
-			o.next = time.Time{} // a client may come
+			o.failures, o.next = 0, time.Now().Add(c.minBackoff)
+		case errors.Is(err, errOrderDeferred):
+			o.next = time.Time{} // a client may start an order at any time
 		case errors.Is(err, ErrElsewhere):
-			o.next = time.Now().Add(min(leadRetry, c.retry))
+			o.next = time.Now().Add(min(dnsRetryInterval, c.minBackoff))
 		default:
-			// Nodes behind one name that were in each other's way are not again.
-			pause := c.pause(o.fails)
+			// The jitter keeps nodes that share a name from colliding again.
+			pause := c.backoffAfter(o.failures)
 			o.next = time.Now().Add(pause + rand.N(pause/4+1))
-			o.fails++
+			o.failures++
 		}
 		close(done)
 	}()
 	return done, nil
 }
 
-// pause is for how long a name is left alone that has failed so often before.
-func (c *Certificates) pause(fails int) time.Duration {
-	pause := c.retry
+// backoffAfter returns the pause for a name with the given number of earlier failures.
+func (c *Certificates) backoffAfter(fails int) time.Duration {
+	pause := c.minBackoff
 	for range fails {
-		pause = min(3*pause, lastRetry)
+		pause = min(3*pause, maxOrderBackoff)
 	}
 	return pause
 }
 
-// get makes the certificate of a name be there, from the disk or the authority.
-func (c *Certificates) get(name string, asked bool) error {
+// ensureCertificate loads the name's certificate from disk, or orders it from the authority.
+func (c *Certificates) ensureCertificate(name string, asked bool) error {
 	select {
-	case c.places <- struct{}{}:
-		defer func() { <-c.places }()
+	case c.orderSlots <- struct{}{}:
+		defer func() { <-c.orderSlots }()
 	case <-c.ctx.Done():
 		return c.ctx.Err()
 	}
-	ctx, cancel := context.WithTimeout(c.ctx, orderTime)
+	ctx, cancel := context.WithTimeout(c.ctx, orderTimeout)
 	defer cancel()
 	old, err := c.config.CacheManagedCertificate(ctx, name)
 	if err == nil && !old.NeedsRenewal(c.config) && !old.Expired() {
@@ -236,54 +233,54 @@ func (c *Certificates) get(name string, asked bool) error {
 	if err != nil && !errors.Is(err, fs.ErrNotExist) {
 		return err
 	}
-	// What an authority has signed once led here, whatever this node knows of it.
-	how := func(ctx context.Context, name string) error { return c.config.RenewCertAsync(ctx, name, false) }
+	// A renewal skips the DNS check: the authority has validated the name before.
+	request := func(ctx context.Context, name string) error { return c.config.RenewCertAsync(ctx, name, false) }
 	if err != nil {
-		how = c.config.ObtainCertAsync
-		if err := c.mayOrder(ctx, name, asked); err != nil {
+		request = c.config.ObtainCertAsync
+		if err := c.checkFirstOrder(ctx, name, asked); err != nil {
 			return err
 		}
 	}
-	c.yield(ctx, name)
-	if err := once(ctx, func(ctx context.Context) error { return how(ctx, name) }); err != nil {
+	c.awaitOtherNodes(ctx, name)
+	if err := runOneAttempt(ctx, func(ctx context.Context) error { return request(ctx, name) }); err != nil {
 		return err
 	}
 	if _, err := c.config.CacheManagedCertificate(ctx, name); err != nil {
 		return err
 	}
-	if next := c.held(name); next != nil && !old.Empty() && next.Hash() != old.Hash() {
+	if next := c.validCertificate(name); next != nil && !old.Empty() && next.Hash() != old.Hash() {
 		c.cache.Remove([]string{old.Hash()})
 	}
 	return nil
 }
 
-// mayOrder says what stands against a first certificate.
-func (c *Certificates) mayOrder(ctx context.Context, name string, asked bool) error {
+// checkFirstOrder returns an error if the name's first certificate may not be ordered.
+func (c *Certificates) checkFirstOrder(ctx context.Context, name string, asked bool) error {
 	if c.cfg.Leads != nil {
 		if err := c.cfg.Leads(ctx, name); err != nil {
 			return err
 		}
 	}
 	if c.acme == nil {
-		return nil // the own authority has no limits
+		return nil // the internal authority has no limits
 	}
-	return c.count(name, asked)
+	return c.spendBudget(name, asked)
 }
 
-// attempt is one try, in its context: certmagic makes further ones itself, as often
-// as it likes, and here it is known when the next is due.
+// attempt is stored in the context of an order, to stop certmagic's own retries. This package
+// schedules the retries instead.
 type attempt struct {
-	end context.CancelFunc
-	err error
+	cancel context.CancelFunc
+	err    error
 }
 
 type attemptKey struct{}
 
-// once runs what certmagic does until its first try has ended.
-func once(ctx context.Context, f func(context.Context) error) error {
+// runOneAttempt calls f, and cancels it after certmagic's first failure.
+func runOneAttempt(ctx context.Context, f func(context.Context) error) error {
 	ctx, end := context.WithCancel(ctx)
 	defer end()
-	a := &attempt{end: end}
+	a := &attempt{cancel: end}
 	err := f(context.WithValue(ctx, attemptKey{}, a))
 	if a.err != nil {
 		return a.err
@@ -291,11 +288,11 @@ func once(ctx context.Context, f func(context.Context) error) error {
 	return err
 }
 
-// failed ends the attempt that a context is of.
-func failed(ctx context.Context, err error) {
+// failAttempt records err in the attempt of ctx, and cancels the attempt.
+func failAttempt(ctx context.Context, err error) {
 	if a, ok := ctx.Value(attemptKey{}).(*attempt); ok {
 		a.err = err
-		a.end()
+		a.cancel()
 	}
 }
 
@@ -303,17 +300,16 @@ func failed(ctx context.Context, err error) {
 type Missing struct {
 	Name string
 	Err  error
-	Next time.Time // the next attempt
+	Next time.Time // time of the next attempt
 }
 
-// Missing returns the wanted sites that have no certificate since an attempt has
-// failed, by name.
+// Missing returns the wanted sites that have no certificate after a failed attempt, sorted by name.
 func (c *Certificates) Missing() []Missing {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	var out []Missing
 	for _, name := range slices.Sorted(maps.Keys(c.wanted)) {
-		if o := c.orders[name]; o != nil && o.err != nil && !errors.Is(o.err, errUnasked) && c.held(name) == nil {
+		if o := c.orders[name]; o != nil && o.err != nil && !errors.Is(o.err, errOrderDeferred) && c.validCertificate(name) == nil {
 			out = append(out, Missing{name, o.err, o.next})
 		}
 	}

@@ -14,8 +14,7 @@ import (
 	"time"
 )
 
-// TestSlowAuthority: a client whose site has no certificate yet is served when the
-// authority has signed it, though that takes longer than a client may.
+// A client waits for its site's first certificate, even beyond the usual handshake timeout.
 func TestSlowAuthority(t *testing.T) {
 	s := startACME(t, false, func(c *Config, _ *CertConfig) { c.Limits.Header = 300 * time.Millisecond })
 	s.with(func(ca *acmeServer) { ca.slow = time.Second })
@@ -23,7 +22,7 @@ func TestSlowAuthority(t *testing.T) {
 	if got := s.shown("x.example"); fmt.Sprint(got.DNSNames) != "[x.example]" || time.Since(began) < time.Second {
 		t.Errorf("%v after %v", got.DNSNames, time.Since(began))
 	}
-	// Who stalls is cut as ever.
+	// A stalling client is still disconnected.
 	c, err := net.Dial("tcp", s.https)
 	if err != nil {
 		t.Fatal(err)
@@ -38,8 +37,7 @@ func TestSlowAuthority(t *testing.T) {
 	}
 }
 
-// TestRefusedOrder: when the authority refuses, clients hear so at once; it is asked
-// again after a while that grows.
+// If the authority refuses an order, clients fail at once, and retries back off.
 func TestRefusedOrder(t *testing.T) {
 	s := startACME(t, false)
 	s.with(func(ca *acmeServer) { ca.limited = true })
@@ -59,21 +57,21 @@ func TestRefusedOrder(t *testing.T) {
 	})
 	s.certificates.Want(map[string]string{"x.example": ""})
 	missing := s.certificates.Missing()
-	if len(missing) != 1 || !strings.Contains(fmt.Sprint(missing[0].Err), "too many of them") || time.Until(missing[0].Next) < firstRetry/2 {
+	if len(missing) != 1 || !strings.Contains(fmt.Sprint(missing[0].Err), "too many of them") || time.Until(missing[0].Next) < minOrderBackoff/2 {
 		t.Errorf("missing %+v", missing)
 	}
 	var pauses []time.Duration
 	for fails := range 7 {
-		pauses = append(pauses, s.certificates.pause(fails))
+		pauses = append(pauses, s.certificates.backoffAfter(fails))
 	}
 	if got := fmt.Sprint(pauses); got != "[5m0s 15m0s 45m0s 2h15m0s 6h45m0s 20h15m0s 24h0m0s]" {
 		t.Errorf("pauses %v", got)
 	}
 }
 
-// TestElsewhere: nothing is ordered for a name that leads to another machine, whoever
-// asks for it; and what is wanted is got before anybody does.
-func TestElsewhere(t *testing.T) {
+// No client can trigger an order for a name that resolves to another machine. Wanted names are
+// ordered before any client asks.
+func TestNoOrderForNameThatResolvesElsewhere(t *testing.T) {
 	s := startACME(t, false, func(_ *Config, cc *CertConfig) {
 		cc.Leads = func(_ context.Context, name string) error {
 			if name == "w.example" {
@@ -97,8 +95,8 @@ func TestElsewhere(t *testing.T) {
 	}
 }
 
-// TestBudget: an owner has certificates for so many new names in a week, and for the
-// same as often as need be; a restart forgets none.
+// An owner's new names per week are limited, but repeated names are not. The budget survives a
+// restart.
 func TestBudget(t *testing.T) {
 	dir := filepath.Join(t.TempDir(), "ingress")
 	now := time.Now()
@@ -107,7 +105,7 @@ func TestBudget(t *testing.T) {
 		t.Fatal(err)
 	}
 	for i := range NamesOfOne {
-		if !b.take("olga", fmt.Sprint(i), now) {
+		if !b.trySpend("olga", fmt.Sprint(i), now) {
 			t.Fatalf("name %d is refused", i)
 		}
 	}
@@ -117,9 +115,9 @@ func TestBudget(t *testing.T) {
 		want        bool
 	}{
 		{"olga", "0", now, true}, {"olga", "new", now, false}, {"otto", "new", now, true},
-		{"olga", "new", now.Add(nameWeek), true},
+		{"olga", "new", now.Add(budgetPeriod), true},
 	} {
-		if got := b.take(tt.owner, tt.name, tt.at); got != tt.want {
+		if got := b.trySpend(tt.owner, tt.name, tt.at); got != tt.want {
 			t.Errorf("%s %s: %v", tt.owner, tt.name, got)
 		}
 	}
@@ -135,19 +133,19 @@ func TestBudget(t *testing.T) {
 	}
 	c.mu.Unlock()
 	for i := range NamesOfOne + 1 {
-		if err := c.count(fmt.Sprint(i), true); (err != nil) != (i == NamesOfOne) || err != nil && !errors.Is(err, ErrManyNames) {
+		if err := c.spendBudget(fmt.Sprint(i), true); (err != nil) != (i == NamesOfOne) || err != nil && !errors.Is(err, ErrManyNames) {
 			t.Errorf("name %d: %v", i, err)
 		}
 	}
-	for i := range unaskedNames - NamesOfOne {
-		if err := c.count(fmt.Sprint("free", i), false); err != nil {
+	for i := range maxEagerNames - NamesOfOne {
+		if err := c.spendBudget(fmt.Sprint("free", i), false); err != nil {
 			t.Error(err)
 		}
 	}
-	if err := c.count("free", false); !errors.Is(err, errUnasked) {
+	if err := c.spendBudget("free", false); !errors.Is(err, errOrderDeferred) {
 		t.Errorf("a name that nobody asked for, with few left: %v", err)
 	}
-	if err := c.count("free", true); err != nil {
+	if err := c.spendBudget("free", true); err != nil {
 		t.Error(err)
 	}
 	c.Close()
@@ -163,16 +161,15 @@ func TestBudget(t *testing.T) {
 	c.Close()
 }
 
-// TestChallengeOfAnother: one of two nodes behind a name has begun a proof; the other
-// gives the authority the same answer, by HTTP and by TLS. What is no proof for that
-// name is none.
-func TestChallengeOfAnother(t *testing.T) {
+// If two nodes serve a name, each answers the other's challenge, by HTTP and by TLS. Invalid
+// challenges and those for other names are ignored.
+func TestNodeAnswersAnotherNodesChallenge(t *testing.T) {
 	const token, thumb = "dG9rZW4tb2YtdGhlLW90aGVyLW9uZQ", "47DEQpj8HBSa-_TImW-5JCeuQeRkm5NMpJWZG3hSuFU"
 	of := func(kind, name string) string {
 		return fmt.Sprintf(`{"type":%q,"token":%q,"keyAuthorization":%q,"identifier":{"type":"dns","value":%q}}`, kind, token, token+"."+thumb, name)
 	}
-	// Of those that are asked one has begun nothing, one talks nonsense, and one proves
-	// the name by another token at the same time.
+	// Of the other nodes, one has no challenge, one sends garbage, and one has a concurrent
+	// challenge with another token.
 	answers := map[string]string{"x.example": of("http-01", "x.example"), "w.example": of("http-01", "x.example")}
 	asked := map[string]int{}
 	ask := func(_ context.Context, name string) [][]byte {
@@ -185,7 +182,7 @@ func TestChallengeOfAnother(t *testing.T) {
 	if status, body := s.get("x.example", path); status != 200 || body != token+"."+thumb {
 		t.Errorf("%d %q", status, body)
 	}
-	for _, host := range []string{"w.example", "x.example"} { // not its own proof; not that token
+	for _, host := range []string{"w.example", "x.example"} { // a challenge for another name; a wrong token
 		if status, body := s.get(host, "/.well-known/acme-challenge/"+strings.Repeat("A", len(host)-1)+"w"); !strings.HasPrefix(body, "a: ") {
 			t.Errorf("%s: %d %q", host, status, body)
 		}
@@ -196,7 +193,7 @@ func TestChallengeOfAnother(t *testing.T) {
 
 	s = startACME(t, true, func(_ *Config, cc *CertConfig) { cc.Ask = ask })
 	answers["x.example"] = of("tls-alpn-01", "x.example")
-	c, err := tls.Dial("tcp", s.https, &tls.Config{ServerName: "x.example", NextProtos: []string{alpnChallenge}, InsecureSkipVerify: true}) // it proves by an extension
+	c, err := tls.Dial("tcp", s.https, &tls.Config{ServerName: "x.example", NextProtos: []string{alpnChallenge}, InsecureSkipVerify: true}) // the proof is in an extension
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -206,8 +203,8 @@ func TestChallengeOfAnother(t *testing.T) {
 	}
 }
 
-// TestBegun: while a node orders a certificate, others can hear what it will be asked.
-func TestBegun(t *testing.T) {
+// While a node orders a certificate, other nodes can fetch its challenge.
+func TestPendingChallengeIsShared(t *testing.T) {
 	s := startACME(t, false)
 	var heard []byte
 	s.with(func(ca *acmeServer) {
@@ -222,18 +219,17 @@ func TestBegun(t *testing.T) {
 	}
 }
 
-// TestFewNamesLeft: when few new names are left in a week, a certificate is got for
-// the first client who asks and not before.
+// When few new names are left in a week, a certificate is ordered only for its first client.
 func TestFewNamesLeft(t *testing.T) {
 	s := startACME(t, false)
 	s.certificates.mu.Lock()
-	for i := range unaskedNames {
-		s.certificates.budget.take("", fmt.Sprint(i), time.Now())
+	for i := range maxEagerNames {
+		s.certificates.budget.trySpend("", fmt.Sprint(i), time.Now())
 	}
 	s.certificates.mu.Unlock()
 	s.certificates.Want(map[string]string{"x.example": ""})
 	eventually(t, 20*time.Second, "the name to be looked at", func() bool {
-		return errors.Is(s.certificates.why("x.example"), errUnasked)
+		return errors.Is(s.certificates.missingError("x.example"), errOrderDeferred)
 	})
 	if got := s.certificates.Missing(); got != nil {
 		t.Errorf("missing %v", got)

@@ -13,29 +13,28 @@ import (
 	"github.com/formthefog/formation/p2p/panics"
 )
 
-// portRetry is how long a port that could not be opened is left alone.
-const portRetry = 5 * time.Second
+// portRetryInterval is the pause before another attempt to open a port.
+const portRetryInterval = 5 * time.Second
 
-// openPort is a plain port that is served.
 type openPort struct {
 	close func()
 	ended chan struct{}
 }
 
-// keepPorts opens and closes plain ports as they are wanted, until ctx ends; what
-// came in by them lives as long as base. It returns when all of it has ended.
-func (g *Ingress) keepPorts(ctx, base context.Context) {
+// maintainPorts opens and closes plain ports to match the wanted set, until ctx ends. Accepted
+// connections continue until base ends, and maintainPorts waits for them.
+func (g *Ingress) maintainPorts(ctx, base context.Context) {
 	open := map[Port]*openPort{}
-	said := map[Port]bool{}
+	warned := map[Port]bool{}
 	var serving sync.WaitGroup
 	defer serving.Wait()
 	for {
-		var again <-chan time.Time
+		var retry <-chan time.Time
 		want := g.wantedPorts()
 		for p, o := range open {
 			if !want[p] {
 				o.close()
-				<-o.ended // before another may have it
+				<-o.ended // before the port is opened again
 				delete(open, p)
 			}
 		}
@@ -45,14 +44,14 @@ func (g *Ingress) keepPorts(ctx, base context.Context) {
 			}
 			o, err := g.openPort(base, p, &serving)
 			if err != nil {
-				if !said[p] {
-					g.log.Warn("a public port is not served", "port", p.Number, "network", p.Network, "err", err)
+				if !warned[p] {
+					g.log.Warn("cannot open a public port", "port", p.Number, "network", p.Network, "err", err)
 				}
-				said[p] = true
-				again = time.After(portRetry)
+				warned[p] = true
+				retry = time.After(portRetryInterval)
 				continue
 			}
-			delete(said, p)
+			delete(warned, p)
 			open[p] = o
 		}
 		g.stats.ports.Store(int64(len(open)))
@@ -63,7 +62,7 @@ func (g *Ingress) keepPorts(ctx, base context.Context) {
 			}
 			return
 		case <-g.wake:
-		case <-again:
+		case <-retry:
 		}
 	}
 }
@@ -86,8 +85,8 @@ func (g *Ingress) openPort(base context.Context, p Port, serving *sync.WaitGroup
 		if err != nil {
 			return nil, err
 		}
-		flows := g.newFlows(pc, p)
-		// Answers go out by the socket that is closed, so flows end with it.
+		flows := g.newUDPProxy(pc, p)
+		// Replies leave through this socket, so closing it ends the flows.
 		o.close = func() { _ = pc.Close() }
 		serving.Go(func() {
 			defer close(o.ended)
@@ -99,7 +98,7 @@ func (g *Ingress) openPort(base context.Context, p Port, serving *sync.WaitGroup
 	if err != nil {
 		return nil, err
 	}
-	guarded := g.guard.listener(l, kindTCP, g.stats)
+	guarded := g.limiter.limitListener(l, kindTCP, g.stats)
 	o.close = func() { _ = l.Close() }
 	serving.Go(func() {
 		defer close(o.ended)
@@ -108,7 +107,7 @@ func (g *Ingress) openPort(base context.Context, p Port, serving *sync.WaitGroup
 	return o, nil
 }
 
-// acceptAll serves what comes by a port until its listener is closed.
+// acceptAll serves the connections of a port until its listener is closed.
 func (g *Ingress) acceptAll(base context.Context, l net.Listener, p Port, serving *sync.WaitGroup) {
 	var pause time.Duration
 	for {
@@ -116,7 +115,7 @@ func (g *Ingress) acceptAll(base context.Context, l net.Listener, p Port, servin
 		if errors.Is(err, net.ErrClosed) {
 			return
 		}
-		if err != nil { // out of descriptors, say
+		if err != nil { // for example, out of file descriptors
 			pause = min(max(2*pause, 5*time.Millisecond), time.Second)
 			select {
 			case <-time.After(pause):
@@ -130,18 +129,18 @@ func (g *Ingress) acceptAll(base context.Context, l net.Listener, p Port, servin
 	}
 }
 
-// serveConn carries one TCP connection to a replica.
+// serveConn forwards one TCP connection to a replica.
 func (g *Ingress) serveConn(base context.Context, client net.Conn, p Port) {
 	defer panics.Contain(panics.Stream, nil)
 	defer client.Close()
-	s := g.port(p)
+	s := g.portService(p)
 	if s == nil {
 		return
 	}
-	replica, release, err := s.connect(base)
+	replica, release, err := s.dialAnyReplica(base)
 	if err != nil {
 		if base.Err() == nil {
-			g.stats.fail(kindTCP)
+			g.stats.countFailure(kindTCP)
 		}
 		g.log.Debug("connection failed", "port", p.Number, "err", err)
 		return
@@ -153,13 +152,16 @@ func (g *Ingress) serveConn(base context.Context, client net.Conn, p Port) {
 		_ = replica.Close()
 	})
 	defer stop()
-	splice(client, replica, g.cfg.Limits.Silence, g.cfg.Limits.Stall)
+	spliceConns(client, replica, g.cfg.Limits.Silence, g.cfg.Limits.Stall)
 }
 
-// splice carries bytes both ways until both directions have ended, one is broken,
-// nothing has moved for silence, or one side takes nothing for stall. The end of
-// one direction is passed on as a half-close.
-func splice(a, b net.Conn, silence, stall time.Duration) {
+// spliceConns copies bytes both ways, and forwards the end of one direction as a half-close. It
+// returns when:
+//
+//   - both directions have ended, or one fails;
+//   - no data has moved for silence;
+//   - a write has blocked for stall.
+func spliceConns(a, b net.Conn, silence, stall time.Duration) {
 	var last atomic.Int64 // unix nanoseconds
 	last.Store(time.Now().UnixNano())
 	ends := func() time.Time { return time.Unix(0, last.Load()).Add(silence) }
@@ -196,9 +198,9 @@ func splice(a, b net.Conn, silence, stall time.Duration) {
 			a.Close()
 		})
 		if err := move(to, from); err != nil {
-			// A broken direction leaves nothing to wait for in the other.
-			breakOff(a, err)
-			breakOff(b, err)
+			// If one direction fails, end the other too.
+			abortConn(a, err)
+			abortConn(b, err)
 		}
 	}
 	both.Go(func() { carry(a, b) })
@@ -206,9 +208,9 @@ func splice(a, b net.Conn, silence, stall time.Duration) {
 	both.Wait()
 }
 
-// breakOff closes a connection whose other half is broken, and tells its peer that. One that
-// was silent for too long just ends.
-func breakOff(c net.Conn, why error) {
+// abortConn resets a connection, so that its peer sees the failure. After a timeout it closes the
+// connection normally.
+func abortConn(c net.Conn, why error) {
 	var timeout net.Error
 	if r, ok := c.(interface{ Reset() error }); ok && !(errors.As(why, &timeout) && timeout.Timeout()) {
 		_ = r.Reset()

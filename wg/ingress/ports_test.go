@@ -22,7 +22,7 @@ func TestTCPPort(t *testing.T) {
 	port := freePort(t)
 	address := fmt.Sprintf("127.0.0.1:%d", port)
 	set := func(ids ...string) {
-		f.Set(Desired{Ports: map[Port]Service{{"tcp", port}: of(9000, ids...)}})
+		f.Set(Desired{Ports: map[Port]Service{{"tcp", port}: serviceOf(9000, ids...)}})
 	}
 	set("dead", "a")
 	eventually(t, 10*time.Second, "the port to open", func() bool {
@@ -68,12 +68,12 @@ func TestTCPPort(t *testing.T) {
 	})
 }
 
-// The connection to a replica that dies breaks at the client too: what came is not all.
+// If a replica dies, its client gets a reset, and so knows that the data is incomplete.
 func TestDeadReplicaResetsItsClients(t *testing.T) {
 	rs := replicas{"a": echoReplica(t, "a")}
 	f := run(t, rs, nil)
 	port := freePort(t)
-	f.Set(Desired{Ports: map[Port]Service{{"tcp", port}: of(9000, "a")}})
+	f.Set(Desired{Ports: map[Port]Service{{"tcp", port}: serviceOf(9000, "a")}})
 	address := fmt.Sprintf("127.0.0.1:%d", port)
 	eventually(t, 10*time.Second, "the port to open", func() bool {
 		c, err := net.Dial("tcp", address)
@@ -89,7 +89,7 @@ func TestDeadReplicaResetsItsClients(t *testing.T) {
 	}
 }
 
-// TestPortTaken: a port that another program has is served as soon as it is free.
+// A port that another program uses is served as soon as it is free.
 func TestPortTaken(t *testing.T) {
 	l, err := net.Listen("tcp", "127.0.0.1:0")
 	if err != nil {
@@ -97,12 +97,12 @@ func TestPortTaken(t *testing.T) {
 	}
 	port := l.Addr().(*net.TCPAddr).Port
 	f := run(t, replicas{"a": echoReplica(t, "a")}, nil)
-	want := Desired{Ports: map[Port]Service{{"tcp", port}: of(9000, "a")}}
+	want := Desired{Ports: map[Port]Service{{"tcp", port}: serviceOf(9000, "a")}}
 	f.Set(want)
 	if err := l.Close(); err != nil {
 		t.Fatal(err)
 	}
-	eventually(t, 2*portRetry, "the port", func() bool {
+	eventually(t, 2*portRetryInterval, "the port", func() bool {
 		f.Set(want)
 		c, err := net.Dial("tcp", l.Addr().String())
 		if err != nil {
@@ -117,7 +117,7 @@ func TestPortTaken(t *testing.T) {
 func TestSilentConnectionEnds(t *testing.T) {
 	f := run(t, replicas{"a": echoReplica(t, "a")}, func(c *Config) { c.Limits.Silence = 100 * time.Millisecond })
 	port := freePort(t)
-	f.Set(Desired{Ports: map[Port]Service{{"tcp", port}: of(9000, "a")}})
+	f.Set(Desired{Ports: map[Port]Service{{"tcp", port}: serviceOf(9000, "a")}})
 	eventually(t, 20*time.Second, "a connection, and its end", func() bool {
 		c, err := net.Dial("tcp", fmt.Sprintf("127.0.0.1:%d", port))
 		if err != nil {
@@ -129,13 +129,13 @@ func TestSilentConnectionEnds(t *testing.T) {
 	})
 }
 
-// asks sends a datagram until an answer comes, for a while.
-func asks(t *testing.T, c net.Conn, text string, wait time.Duration) string {
+// sendUntilAnswered repeats a datagram until an answer comes or wait has passed.
+func sendUntilAnswered(t *testing.T, c net.Conn, text string, wait time.Duration) string {
 	t.Helper()
 	buf := make([]byte, MaxDatagram)
 	for end := time.Now().Add(wait); time.Now().Before(end); {
 		if _, err := io.WriteString(c, text); err != nil {
-			continue // about an earlier one
+			continue // an error caused by an earlier datagram
 		}
 		if err := c.SetReadDeadline(time.Now().Add(100 * time.Millisecond)); err != nil {
 			t.Fatal(err)
@@ -152,7 +152,7 @@ func TestUDPPort(t *testing.T) {
 	f := run(t, rs, func(c *Config) { c.Limits.FlowsOfOne, c.Limits.FlowIdle = 2, time.Second })
 	port := freePort(t)
 	set := func(ids ...string) {
-		f.Set(Desired{Ports: map[Port]Service{{"udp", port}: of(53, ids...)}})
+		f.Set(Desired{Ports: map[Port]Service{{"udp", port}: serviceOf(53, ids...)}})
 	}
 	open := func() net.Conn {
 		c, err := net.Dial("udp", fmt.Sprintf("127.0.0.1:%d", port))
@@ -164,32 +164,32 @@ func TestUDPPort(t *testing.T) {
 	}
 	set("a")
 	one := open()
-	if got := asks(t, one, "ping", 20*time.Second); got != "a ping" {
+	if got := sendUntilAnswered(t, one, "ping", 20*time.Second); got != "a ping" {
 		t.Fatalf("%q", got)
 	}
-	if got := asks(t, one, strings.Repeat("x", 1400), 20*time.Second); len(got) != 1402 {
+	if got := sendUntilAnswered(t, one, strings.Repeat("x", 1400), 20*time.Second); len(got) != 1402 {
 		t.Errorf("%d bytes of 1402", len(got))
 	}
 	f.Set(Desired{Ports: map[Port]Service{{"udp", port}: {Port: 53, Replicas: []Replica{{ID: "a", Gone: true}, {ID: "b"}}}}})
-	if got := asks(t, one, "pong", 20*time.Second); got != "b pong" {
+	if got := sendUntilAnswered(t, one, "pong", 20*time.Second); got != "b pong" {
 		t.Errorf("after a is gone: %q", got)
 	}
 	two, three := open(), open()
-	if got := asks(t, two, "two", 20*time.Second); got != "b two" {
+	if got := sendUntilAnswered(t, two, "two", 20*time.Second); got != "b two" {
 		t.Errorf("%q", got)
 	}
 	eventually(t, 20*time.Second, "a flow over the limit to be refused", func() bool {
-		return asks(t, one, "1", time.Second) != "" && asks(t, two, "2", time.Second) != "" && asks(t, three, "3", 100*time.Millisecond) == ""
+		return sendUntilAnswered(t, one, "1", time.Second) != "" && sendUntilAnswered(t, two, "2", time.Second) != "" && sendUntilAnswered(t, three, "3", 100*time.Millisecond) == ""
 	})
 	if f.Stats().Refused["flows_of_one"] == 0 {
 		t.Error("no refusal is counted")
 	}
-	if got := asks(t, three, "three", 20*time.Second); got != "b three" { // the others are idle
+	if got := sendUntilAnswered(t, three, "three", 20*time.Second); got != "b three" { // the others are idle
 		t.Errorf("%q", got)
 	}
 }
 
-// TestDatagrams: what was written is read, and nothing else is.
+// ReadDatagram returns exactly what WriteDatagram wrote.
 func TestDatagrams(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		want := rapid.SliceOfN(rapid.SliceOfN(rapid.Byte(), 0, 300), 0, 20).Draw(t, "datagrams")
@@ -221,7 +221,7 @@ func TestDatagrams(t *testing.T) {
 	}
 }
 
-// Whatever comes is datagrams that are written as they came, and then an end.
+// Any input decodes to datagrams that encode to the same bytes, followed by an error or EOF.
 func FuzzDatagrams(f *testing.F) {
 	f.Add([]byte("\x00\x01a\x00\x00\x00\x02bc"))
 	f.Add([]byte("\xff\xffabc"))

@@ -11,49 +11,48 @@ import (
 	"sync/atomic"
 )
 
-// Why a client is refused: few words, as metrics have them.
+// Reasons for refusing a client, as used in metric labels.
 const (
-	refusedConns      = "connections"        // as many are open as there may be
-	refusedConnsOfOne = "connections_of_one" // or as this client may have
+	refusedConns      = "connections"        // the total limit is reached
+	refusedConnsOfOne = "connections_of_one" // the client's limit is reached
 	refusedRequests   = "requests"
 	refusedFlows      = "flows"
 	refusedFlowsOfOne = "flows_of_one"
-	refusedSite       = "site" // not one that is served here
+	refusedSite       = "site" // unknown site
 )
 
-// RefusedName is the word for what [CertStats] counts as refused.
+// RefusedName is the metric label for [CertStats.Refused].
 const RefusedName = "name"
 
-// What clients come by.
+// Protocols of clients, as used in metric labels.
 const (
 	kindHTTP = "http"
 	kindTCP  = "tcp"
 	kindUDP  = "udp"
 )
 
-// Classes of requests that had no answer.
+// Classes of requests without a complete response.
 const (
-	classNone   = "none"   // before it began, its client left
-	classBroken = "broken" // its replica or its client ended it half-way
+	classNone   = "none"   // the client left before the response began
+	classBroken = "broken" // the replica or the client ended it half-way
 )
 
-// Stats are counts since the start, and what is open now. No key is a client's or
-// a tenant's choice.
+// Stats contains counters since the start, and what is currently open. Clients and owners cannot
+// influence the map keys.
 type Stats struct {
-	// Requests are those of HTTP, of known sites, by the class of their answer, as
-	// "2xx"; "broken" are those whose answer ended half-way, "none" those whose
-	// client did not wait for one.
+	// Requests counts HTTP requests for known sites by status class, such as "2xx". "broken" counts
+	// responses that ended half-way, and "none" requests whose client left before the response.
 	Requests map[string]uint64
-	Repeated uint64            // further attempts of them, on another replica
-	Failed   map[string]uint64 // what no replica took: requests "http", connections "tcp", clients "udp"
+	Repeated uint64            // retries of requests on another replica
+	Failed   map[string]uint64 // not served by any replica: "http" requests, "tcp" connections, "udp" flows
 	Refused  map[string]uint64 // by reason
-	Sites    int               // served by name
-	Ports    int               // plain ones that are open
-	Shut     int               // and that should be
-	Open     map[string]int    // connections of clients: "http", "tcp"; clients of "udp"
+	Sites    int               // sites that are served
+	Ports    int               // plain ports that are open
+	Shut     int               // wanted plain ports that are not open
+	Open     map[string]int    // "http" and "tcp" connections, "udp" flows
 }
 
-// counters are what Stats come from. Safe for concurrent use.
+// counters is the source of Stats. It is safe for concurrent use.
 type counters struct {
 	repeated atomic.Uint64
 	ports    atomic.Int64
@@ -65,7 +64,7 @@ type counters struct {
 	open     map[string]int
 }
 
-// newCounters has every word there is, so that none appears late.
+// newCounters starts every label at zero, so that no metric appears late.
 func newCounters() *counters {
 	zero := func(words ...string) map[string]uint64 {
 		out := map[string]uint64{}
@@ -82,40 +81,40 @@ func newCounters() *counters {
 	}
 }
 
-func (c *counters) refuse(reason string) {
+func (c *counters) countRefusal(reason string) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	c.refused[reason]++
 }
 
-func (c *counters) fail(kind string) {
+func (c *counters) countFailure(kind string) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	c.failed[kind]++
 }
 
-func (c *counters) opened(kind string, by int) {
+func (c *counters) addOpen(kind string, by int) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	c.open[kind] += by
 }
 
-// answered counts a request by the status of its answer, 0: it had none, and
-// whether that was whole.
-func (c *counters) answered(status int, whole bool) {
+// countResponse counts a request by its status (0: no response), and by whether the response was
+// complete.
+func (c *counters) countResponse(status int, whole bool) {
 	class := classNone
 	switch {
 	case !whole:
 		class = classBroken
 	case status != 0:
-		class = strconv.Itoa(min(status/100, 5)) + "xx" // a replica may say up to 999
+		class = strconv.Itoa(min(status/100, 5)) + "xx" // a replica may send a status up to 999
 	}
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	c.requests[class]++
 }
 
-// Stats returns what was counted.
+// Stats returns a snapshot of the counters.
 func (g *Ingress) Stats() Stats {
 	g.mu.Lock()
 	sites, wanted := len(g.sites), len(g.ports)
@@ -128,21 +127,20 @@ func (g *Ingress) Stats() Stats {
 		Sites: sites, Ports: open, Shut: max(wanted-open, 0), Open: maps.Clone(c.open)}
 }
 
-// Sites returns the names that are served, in order.
+// Sites returns the sorted names of the served sites.
 func (g *Ingress) Sites() []string {
 	g.mu.Lock()
 	defer g.mu.Unlock()
 	return slices.Sorted(maps.Keys(g.sites))
 }
 
-// statusWriter notes which status an answer has.
+// statusWriter records the status of a response.
 type statusWriter struct {
 	http.ResponseWriter
 	status int // 0: none yet
 }
 
-// WriteHeader implements http.ResponseWriter. What is only informative is followed
-// by another.
+// WriteHeader does not record a 1xx status, because the final status follows it.
 func (w *statusWriter) WriteHeader(status int) {
 	if w.status == 0 && status >= 200 {
 		w.status = status
@@ -150,7 +148,6 @@ func (w *statusWriter) WriteHeader(status int) {
 	w.ResponseWriter.WriteHeader(status)
 }
 
-// Write implements http.ResponseWriter.
 func (w *statusWriter) Write(p []byte) (int, error) {
 	if w.status == 0 {
 		w.status = http.StatusOK
@@ -158,8 +155,7 @@ func (w *statusWriter) Write(p []byte) (int, error) {
 	return w.ResponseWriter.Write(p)
 }
 
-// Hijack implements what http.ResponseController asks for: a connection is taken
-// when protocols are switched.
+// Hijack is called by http.ResponseController when the protocol is switched.
 func (w *statusWriter) Hijack() (net.Conn, *bufio.ReadWriter, error) {
 	c, rw, err := http.NewResponseController(w.ResponseWriter).Hijack()
 	if err == nil {
@@ -168,5 +164,5 @@ func (w *statusWriter) Hijack() (net.Conn, *bufio.ReadWriter, error) {
 	return c, rw, err
 }
 
-// Unwrap shows the writer below, for all else.
+// Unwrap is called by http.ResponseController.
 func (w *statusWriter) Unwrap() http.ResponseWriter { return w.ResponseWriter }

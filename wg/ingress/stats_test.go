@@ -14,7 +14,7 @@ import (
 	"time"
 )
 
-// text renders what is not zero.
+// text formats the counters that are not zero.
 func (s Stats) text() string {
 	var out []string
 	for _, of := range []struct {
@@ -28,14 +28,14 @@ func (s Stats) text() string {
 		}
 	}
 	for _, kind := range slices.Sorted(maps.Keys(s.Open)) {
-		if kind != kindHTTP && s.Open[kind] != 0 { // clients of the tests keep some
+		if kind != kindHTTP && s.Open[kind] != 0 { // the tests' clients keep idle HTTP connections
 			out = append(out, fmt.Sprintf("open %s %d", kind, s.Open[kind]))
 		}
 	}
 	return strings.Join(out, ", ")
 }
 
-// counts waits until the counts since before are as wanted.
+// counts waits until the difference from before matches want.
 func (f *front) counts(what string, before Stats, want string) {
 	f.t.Helper()
 	less := func(a, b map[string]uint64) map[string]uint64 {
@@ -58,8 +58,7 @@ func (f *front) counts(what string, before Stats, want string) {
 	})
 }
 
-// TestStats: each thing that happens is counted once, under the word that it has;
-// what a client or a replica says makes no word.
+// Each event is counted once under its label, and clients and replicas cannot create labels.
 func TestStats(t *testing.T) {
 	hold := make(chan struct{})
 	replica := serveReplica(t, "a", http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
@@ -75,7 +74,7 @@ func TestStats(t *testing.T) {
 			}
 			defer c.Close()
 			_, _ = rw.WriteString("HTTP/1.1 101 Switching Protocols\r\nConnection: Upgrade\r\nUpgrade: echo\r\n\r\n")
-			_ = rw.Flush() // the client sees whether it came
+			_ = rw.Flush() // the client notices a failure
 		case "/hold":
 			<-hold
 		case "/cut":
@@ -97,8 +96,8 @@ func TestStats(t *testing.T) {
 	})
 	tcp, udp, dead := freePort(t), freePort(t), freePort(t)
 	f.Set(Desired{
-		Sites: map[string]Service{"x.example": of(80, "a"), "none.example": of(80)},
-		Ports: map[Port]Service{{"tcp", tcp}: of(1, "e"), {"udp", udp}: of(1, "e"), {"tcp", dead}: of(1), {"udp", dead}: of(1)},
+		Sites: map[string]Service{"x.example": serviceOf(80, "a"), "none.example": serviceOf(80)},
+		Ports: map[Port]Service{{"tcp", tcp}: serviceOf(1, "e"), {"udp", udp}: serviceOf(1, "e"), {"tcp", dead}: serviceOf(1), {"udp", dead}: serviceOf(1)},
 	})
 	eventually(t, 20*time.Second, "the ports to be open", func() bool { return f.Stats().Ports == 4 })
 	dial := func(network string, port int) net.Conn {
@@ -134,7 +133,7 @@ func TestStats(t *testing.T) {
 		}
 		return c
 	}
-	answer := func(c net.Conn) { // waits for what is more than a hint
+	answer := func(c net.Conn) { // waits for a status other than 1xx
 		defer c.Close()
 		for in, final := bufio.NewReader(c), false; !final; {
 			said, err := in.ReadString('\n')
@@ -163,7 +162,7 @@ func TestStats(t *testing.T) {
 		{"no site", func() { answer(ask("GET", "y.example", "/200")) }, "refused site 1"},
 		{"no place", func() {
 			held = ask("GET", "x.example", "/hold")
-			eventually(t, 20*time.Second, "the place to be taken", func() bool { return len(f.places) == 1 })
+			eventually(t, 20*time.Second, "the place to be taken", func() bool { return len(f.requestSlots) == 1 })
 			answer(ask("GET", "x.example", "/200"))
 		}, "refused requests 1"},
 		{"the client leaves", func() { _ = held.Close() }, "requests none 1"},

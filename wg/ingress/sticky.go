@@ -2,12 +2,11 @@ package ingress
 
 import "net/http"
 
-// StickyCookie is what keeps a client on its replica. Its value is the replica's
-// [Replica.Tag]; one that no replica of the site has means nothing.
+// StickyCookie is the name of the cookie that keeps a client on its replica. Its value is a
+// [Replica.Tag]; an unknown tag is ignored.
 const StickyCookie = "formation-replica"
 
-// tagOf is what a client says of where it was.
-func tagOf(r *http.Request) string {
+func stickyTag(r *http.Request) string {
 	c, err := r.Cookie(StickyCookie)
 	if err != nil {
 		return ""
@@ -15,17 +14,16 @@ func tagOf(r *http.Request) string {
 	return c.Value
 }
 
-// stick has the client of an answer come back to the backend that gave it, unless it
-// does so already: by tag.
-func (s *service) stick(res *http.Response, b *backend, tag string) {
+// setStickyCookie sets the cookie to b's tag, unless the client already sent that tag.
+func (s *service) setStickyCookie(res *http.Response, b *backend, tag string) {
 	if !s.sticky || s.tags[tag] == b {
 		return
 	}
-	for mine, of := range s.tags { // any order: a backend has one
+	for mine, of := range s.tags { // any order: a backend has one tag
 		if of == b {
 			c := http.Cookie{Name: StickyCookie, Value: mine, Path: "/", HttpOnly: true}
 			if res.Request.Header.Get("X-Forwarded-Proto") == "https" {
-				// As an app's own cookie may be, it comes along when another site's page asks.
+				// Send the cookie on cross-site requests too, as the app's own cookies may be.
 				c.Secure, c.SameSite = true, http.SameSiteNoneMode
 			}
 			res.Header.Add("Set-Cookie", c.String())

@@ -14,7 +14,7 @@ import (
 
 // stickTo serves x.example from replicas whose tags are "0", "1", ….
 func (f *front) stickTo(sticky bool, ids ...string) {
-	s := of(80, ids...)
+	s := serviceOf(80, ids...)
 	s.Sticky = sticky
 	for i := range s.Replicas {
 		s.Replicas[i].Tag = fmt.Sprint(strings.Index("abc", ids[i]))
@@ -22,10 +22,10 @@ func (f *front) stickTo(sticky bool, ids ...string) {
 	f.Set(Desired{Sites: map[string]Service{"x.example": s}})
 }
 
-// TestSticky: a client stays on one replica while that is there, and on the next
-// when it is not; clients are spread all the same.
+// A client stays on one replica while that is available, and then on the next. Different clients
+// are still spread over the replicas.
 func TestSticky(t *testing.T) {
-	rs := replicas{"a": serveReplica(t, "a", says("a")), "b": serveReplica(t, "b", says("b")), "c": serveReplica(t, "c", says("c"))}
+	rs := replicas{"a": serveReplica(t, "a", echoHandler("a")), "b": serveReplica(t, "b", echoHandler("b")), "c": serveReplica(t, "c", echoHandler("c"))}
 	f := run(t, rs, nil)
 	f.stickTo(true, "a", "b", "c")
 	visitor := func() *http.Client {
@@ -68,8 +68,8 @@ func TestSticky(t *testing.T) {
 		t.Fatal("a dead replica answers")
 	}
 	rs[first].revive()
-	for _, b := range f.all() {
-		b.works()
+	for _, b := range f.allBackends() {
+		b.markHealthy()
 	}
 	for range 10 {
 		if now := where(c); now != second {
@@ -82,10 +82,10 @@ func TestSticky(t *testing.T) {
 	}
 }
 
-// TestStickyCookie: it says which replica and not where; one that is not ours, or of
-// a replica that is not the site's, chooses nothing; and nobody gets one unasked.
+// The cookie contains a tag and no address. An invalid or foreign tag is ignored, and only sticky
+// sites set the cookie.
 func TestStickyCookie(t *testing.T) {
-	rs := replicas{"a": serveReplica(t, "a", says("a")), "b": serveReplica(t, "b", says("b")), "other": serveReplica(t, "other", says("other"))}
+	rs := replicas{"a": serveReplica(t, "a", echoHandler("a")), "b": serveReplica(t, "b", echoHandler("b")), "other": serveReplica(t, "other", echoHandler("other"))}
 	f := run(t, rs, nil)
 	ask := func(cookie string) (body, set string) {
 		t.Helper()
@@ -126,7 +126,7 @@ func TestStickyCookie(t *testing.T) {
 	}
 }
 
-// TestStickyUpgrade: a WebSocket goes where its client's requests went.
+// A WebSocket goes to the same replica as its client's requests.
 func TestStickyUpgrade(t *testing.T) {
 	upgrade := func(id string) http.Handler {
 		return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {

@@ -51,9 +51,9 @@ func TestWebSocket(t *testing.T) {
 	}
 	old := dial()
 	says(old, "one", "a one")
-	f.Set(Desired{Sites: map[string]Service{"x.example": of(80, "b"), sink: of(80, "sink")}}) // the old one goes on
+	f.Set(Desired{Sites: map[string]Service{"x.example": serviceOf(80, "b"), sink: serviceOf(80, "sink")}}) // the open connection continues
 	says(dial(), "two", "b two")
-	f.outlast() // silence is no stall: nothing waits for it
+	f.outlast() // an idle connection is not stalling
 	says(old, "three", "a three")
 	if err := f.stop(); err != nil {
 		t.Error(err)
@@ -63,8 +63,8 @@ func TestWebSocket(t *testing.T) {
 	}
 }
 
-// TestHTTP2: with TLS and without, streams of one connection, and the trailers of
-// gRPC, which the replica gets by HTTP/2.
+// HTTP/2 works with and without TLS, with several streams per connection. gRPC reaches the replica
+// over HTTP/2, with trailers.
 func TestHTTP2(t *testing.T) {
 	rs := replicas{"a": serveReplica(t, "a", http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		if r.Header.Get("Content-Type") != "application/grpc" {
@@ -105,7 +105,7 @@ func TestHTTP2(t *testing.T) {
 	}
 	r.Host, r.Header = "x.example", http.Header{"Content-Type": {"application/grpc"}, "Te": {"trailers"}}
 	say := func(text string) {
-		// A pipe that is broken is seen by who reads.
+		// The reader notices a broken pipe.
 		go func() { _, _ = io.WriteString(out, text) }()
 	}
 	say("ping")
@@ -127,8 +127,7 @@ func TestHTTP2(t *testing.T) {
 	}
 }
 
-// TestStreams: what a replica says comes through as it is said, in both versions,
-// and silence between is no fault.
+// A streamed response is forwarded as it is written, over HTTP/1 and HTTP/2, and may pause.
 func TestStreams(t *testing.T) {
 	next := make(chan struct{})
 	rs := replicas{"a": serveReplica(t, "a", http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
@@ -139,7 +138,7 @@ func TestStreams(t *testing.T) {
 		}
 	})), "sink": sinkReplica(t)}
 	f := run(t, rs, func(c *Config) { c.Limits.Stall = 50 * time.Millisecond })
-	f.Set(Desired{Sites: map[string]Service{"x.example": of(80, "a"), sink: of(80, "sink")}})
+	f.Set(Desired{Sites: map[string]Service{"x.example": serviceOf(80, "a"), sink: serviceOf(80, "sink")}})
 	for _, http2 := range []bool{false, true} {
 		var protocols http.Protocols
 		protocols.SetHTTP1(!http2)

@@ -1,16 +1,14 @@
 //go:build linux
 
-// Package kernel is WireGuard of the kernel's.
+// Package kernel controls the Linux kernel's WireGuard.
 //
-// Guarantees: [Open] makes an interface, or takes over one that it made before
-// and that nobody has closed, with the sessions of its peers; it never touches an
-// interface that somebody else made. A [Device] is configured by differences.
-// [Device.Close] removes the interface. The datagrams of an [Apart] are carried by
-// this process alone.
+// Guarantees: [Open] creates an interface, or adopts one that it created earlier, with the sessions
+// of its peers. It never touches another program's interface. A [Device] is configured by
+// differences. [Device.Close] removes the interface. Only this process transports the datagrams of
+// an [Apart].
 //
-// Not guaranteed: that the interface is still there, as whoever may make one may
-// remove it; every call then fails. A device has a UDP port for itself: it cannot
-// share a socket with QUIC.
+// Not guaranteed: that the interface keeps existing. Any privileged process can remove it, and
+// every call then fails. A device needs its own UDP port, and cannot share a socket with QUIC.
 package kernel
 
 import (
@@ -27,59 +25,57 @@ import (
 	"github.com/formthefog/formation/wg"
 )
 
-// ErrUnsupported says that the kernel has no WireGuard, and no module to load.
+// ErrUnsupported means that the kernel has no WireGuard, built in or as a module.
 var ErrUnsupported = errors.New("the kernel has no WireGuard")
 
-// Config is what a device is made of.
+// Config configures a device.
 type Config struct {
 	Name string // of the interface
 	Key  wg.Key // private
 	Port int    // UDP; 0: any
-	// Mark is by what an interface of this maker is known later, at most maxMark
-	// bytes; "": all makers that say nothing are one.
+	// Mark identifies the creator's interfaces later. It has at most 240 bytes. All callers with an
+	// empty Mark count as one creator.
 	Mark string
 }
 
-// mine is the alias of the interfaces made here, and begins it where there is a
-// mark; the kernel keeps so much of it.
+// aliasPrefix starts the alias of every interface that this package creates; other versions match
+// on it. The kernel limits an alias to 255 bytes.
 const (
-	mine    = "formation mesh"
-	maxMark = 255 - len(mine) - 1
+	aliasPrefix = "formation mesh"
+	maxMark     = 255 - len(aliasPrefix) - 1
 )
 
-// alias is the alias of interfaces with a mark.
-func alias(mark string) string {
+func aliasFor(mark string) string {
 	if mark == "" {
-		return mine
+		return aliasPrefix
 	}
-	return mine + " " + mark
+	return aliasPrefix + " " + mark
 }
 
-// Device implements [wg.Device]. It works in the network namespace in which it
-// was opened, whatever thread calls. Its methods may be called by several
-// goroutines.
+// Device implements [wg.Device]. It works in the network namespace in which it was opened,
+// whichever thread calls it. It is safe for concurrent use.
 type Device struct {
 	name  string
 	alias string
 	links *netlink.Handle
-	ctrl  control
+	ctrl  controlClient
 }
 
-// control configures devices by name; *wgctrl.Client is one.
-type control interface {
+// controlClient is the part of *wgctrl.Client that configures devices by name.
+type controlClient interface {
 	Device(name string) (*wgtypes.Device, error)
 	ConfigureDevice(name string, cfg wgtypes.Config) error
 	Close() error
 }
 
-// Open makes the interface and brings it up. The error is [ErrUnsupported] where
-// the kernel cannot have it. A new device has no peers.
+// Open creates the interface and brings it up. A new device has no peers. The error is
+// [ErrUnsupported] if the kernel has no WireGuard.
 func Open(cfg Config) (*Device, error) {
 	links, err := netlink.NewHandle(unix.NETLINK_ROUTE)
 	if err != nil {
 		return nil, fmt.Errorf("wg: netlink: %w", err)
 	}
-	d := &Device{name: cfg.Name, alias: alias(cfg.Mark), links: links}
+	d := &Device{name: cfg.Name, alias: aliasFor(cfg.Mark), links: links}
 	made, err := d.open(cfg)
 	if err == nil {
 		return d, nil
@@ -87,25 +83,24 @@ func Open(cfg Config) (*Device, error) {
 	if made != nil {
 		err = errors.Join(err, d.links.LinkDel(made))
 	}
-	return nil, errors.Join(fmt.Errorf("wg: kernel device %s: %w", cfg.Name, err), d.release())
+	return nil, errors.Join(fmt.Errorf("wg: kernel device %s: %w", cfg.Name, err), d.closeHandles())
 }
 
-// open returns the interface as soon as it is there, also with an error.
+// open returns the interface once it exists, even together with an error.
 func (d *Device) open(cfg Config) (netlink.Link, error) {
-	link, err := d.link()
+	link, err := d.ensureLink()
 	if err != nil {
 		return nil, err
 	}
-	if err := d.equip(cfg); err != nil {
+	if err := d.setKeyAndPort(cfg); err != nil {
 		return link, err
 	}
-	return link, d.up(link)
+	return link, d.bringUp(link)
 }
 
-// equip gives the interface that is there its key and port.
-func (d *Device) equip(cfg Config) error {
-	// Not before there is an interface, which loads the module: wgctrl looks for
-	// the kernel's WireGuard once.
+func (d *Device) setKeyAndPort(cfg Config) error {
+	// Create the client after the interface, which loads the module: wgctrl looks for the kernel's
+	// WireGuard only once.
 	client, err := wgctrl.New()
 	if err != nil {
 		return err
@@ -117,24 +112,23 @@ func (d *Device) equip(cfg Config) error {
 	return nil
 }
 
-func (d *Device) up(link netlink.Link) error {
+func (d *Device) bringUp(link netlink.Link) error {
 	if err := d.links.LinkSetUp(link); err != nil {
-		return fmt.Errorf("bring up: %w", err) // a port that is taken shows here
+		return fmt.Errorf("bring up: %w", err) // fails here if the port is in use
 	}
 	return nil
 }
 
-// link makes the interface, or finds the one that was made here before.
-func (d *Device) link() (netlink.Link, error) {
-	link, err := add(d.links, d.name, d.alias)
+// ensureLink creates the interface, or finds the one that this package created earlier.
+func (d *Device) ensureLink() (netlink.Link, error) {
+	link, err := addLink(d.links, d.name, d.alias)
 	if errors.Is(err, unix.EEXIST) {
-		return d.again()
+		return d.findOwnLink()
 	}
 	return link, err
 }
 
-// add makes an interface with an alias.
-func add(links *netlink.Handle, name, alias string) (netlink.Link, error) {
+func addLink(links *netlink.Handle, name, alias string) (netlink.Link, error) {
 	attrs := netlink.NewLinkAttrs()
 	attrs.Name = name
 	link := &netlink.Wireguard{LinkAttrs: attrs}
@@ -143,34 +137,34 @@ func add(links *netlink.Handle, name, alias string) (netlink.Link, error) {
 	case errors.Is(err, unix.EOPNOTSUPP):
 		return nil, ErrUnsupported
 	case err != nil:
-		return nil, fmt.Errorf("make interface: %w", err)
+		return nil, fmt.Errorf("create interface: %w", err)
 	}
-	// A new interface does not take an alias.
+	// The kernel ignores the alias when it creates an interface.
 	if err := links.LinkSetAlias(link, alias); err != nil {
 		return nil, errors.Join(fmt.Errorf("mark interface: %w", err), links.LinkDel(link))
 	}
 	return link, nil
 }
 
-func (d *Device) again() (netlink.Link, error) {
+func (d *Device) findOwnLink() (netlink.Link, error) {
 	old, err := d.links.LinkByName(d.name)
 	if err != nil {
 		return nil, err
 	}
-	if !marked(old, d.alias) {
-		return nil, fmt.Errorf("somebody else has made an interface of that name: %w", unix.EEXIST)
+	if !isWireGuardWithAlias(old, d.alias) {
+		return nil, fmt.Errorf("another program has created an interface of that name: %w", unix.EEXIST)
 	}
 	return old, nil
 }
 
-func marked(l netlink.Link, alias string) bool {
+func isWireGuardWithAlias(l netlink.Link, alias string) bool {
 	return l.Type() == (&netlink.Wireguard{}).Type() && l.Attrs().Alias == alias
 }
 
-// Name is the interface's name.
+// Name returns the name of the interface.
 func (d *Device) Name() string { return d.name }
 
-// Port is the UDP port at which the device listens.
+// Port returns the UDP port on which the device listens.
 func (d *Device) Port() (int, error) {
 	dev, err := d.ctrl.Device(d.name)
 	if err != nil {
@@ -181,14 +175,14 @@ func (d *Device) Port() (int, error) {
 
 // Configure implements [wg.Device].
 func (d *Device) Configure(changes []wgtypes.PeerConfig) error {
-	return d.set(wgtypes.Config{Peers: changes})
+	return d.applyConfig(wgtypes.Config{Peers: changes})
 }
 
-// SetKey changes the device's private key. Sessions end, and begin anew with the
-// next datagram; a peer that does not know the new key yet is lost until it does.
-func (d *Device) SetKey(key wg.Key) error { return d.set(wgtypes.Config{PrivateKey: &key}) }
+// SetKey changes the device's private key. All sessions end, and restart with the next datagram. A
+// peer is unreachable until it learns the new public key.
+func (d *Device) SetKey(key wg.Key) error { return d.applyConfig(wgtypes.Config{PrivateKey: &key}) }
 
-func (d *Device) set(c wgtypes.Config) error {
+func (d *Device) applyConfig(c wgtypes.Config) error {
 	if err := d.ctrl.ConfigureDevice(d.name, c); err != nil {
 		return fmt.Errorf("wg: configure %s: %w", d.name, err)
 	}
@@ -203,12 +197,12 @@ func (d *Device) Peers() ([]wg.Status, error) {
 	}
 	peers := make([]wg.Status, len(dev.Peers))
 	for i, p := range dev.Peers {
-		peers[i] = status(p)
+		peers[i] = toStatus(p)
 	}
 	return peers, nil
 }
 
-func status(p wgtypes.Peer) wg.Status {
+func toStatus(p wgtypes.Peer) wg.Status {
 	s := wg.Status{Handshake: p.LastHandshakeTime, Received: p.ReceiveBytes, Sent: p.TransmitBytes}
 	s.Key, s.Keepalive = p.PublicKey, p.PersistentKeepaliveInterval
 	if p.Endpoint != nil {
@@ -225,22 +219,22 @@ func status(p wgtypes.Peer) wg.Status {
 	return s
 }
 
-// Close removes the interface. The Device must not be used any more.
+// Close removes the interface. The Device must not be used afterwards.
 func (d *Device) Close() error {
-	link, err := d.again()
+	link, err := d.findOwnLink()
 	if err == nil {
 		err = d.links.LinkDel(link)
 	}
 	if errors.As(err, &netlink.LinkNotFoundError{}) || errors.Is(err, unix.ENODEV) {
-		err = nil // somebody else was quicker
+		err = nil // already removed
 	}
-	if err = errors.Join(err, d.release()); err != nil {
+	if err = errors.Join(err, d.closeHandles()); err != nil {
 		return fmt.Errorf("wg: remove %s: %w", d.name, err)
 	}
 	return nil
 }
 
-func (d *Device) release() error {
+func (d *Device) closeHandles() error {
 	d.links.Close()
 	if d.ctrl == nil {
 		return nil

@@ -27,10 +27,10 @@ func key(t *testing.T) wg.Key {
 	return k
 }
 
-// place is where a test makes interfaces.
+// place is where a test creates interfaces.
 type place interface{ Do(func() error) error }
 
-// here is a machine that is the test's own.
+// here is the current namespace, for a test that has a VM to itself.
 type here struct{}
 
 func (here) Do(f func() error) error { return f() }
@@ -42,9 +42,9 @@ func newPlace(t *testing.T, name string) place {
 	return wgtest.NewNamespace(t, name)
 }
 
-// opened is a device in the namespace; the test is skipped, once that has been
-// shown to leave nothing, where the kernel has no WireGuard.
-func opened(t *testing.T, ns place, cfg Config) *Device {
+// mustOpen opens a device in the namespace. If the kernel has no WireGuard, it checks that nothing
+// is left behind and skips the test.
+func mustOpen(t *testing.T, ns place, cfg Config) *Device {
 	t.Helper()
 	var d *Device
 	err := ns.Do(func() (err error) { d, err = Open(cfg); return err })
@@ -60,7 +60,7 @@ func opened(t *testing.T, ns place, cfg Config) *Device {
 	return d
 }
 
-// linkOf is the kind of an interface; "": there is none.
+// linkOf returns the type of an interface, or "" if it does not exist.
 func linkOf(t *testing.T, ns place, name string) (kind string) {
 	t.Helper()
 	err := ns.Do(func() error {
@@ -81,7 +81,7 @@ func linkOf(t *testing.T, ns place, name string) (kind string) {
 
 func TestDeviceConforms(t *testing.T) {
 	ns := newPlace(t, "kernel")
-	d := opened(t, ns, Config{Name: "form0", Key: key(t)})
+	d := mustOpen(t, ns, Config{Name: "form0", Key: key(t)})
 	wgtest.Conform(t, d)
 	if port, err := d.Port(); err != nil || port == 0 {
 		t.Errorf("port %d, %v", port, err)
@@ -94,15 +94,15 @@ func TestDeviceConforms(t *testing.T) {
 	}
 }
 
-// What a process left that was killed, its peers too, is the next one's.
+// Open adopts the interface and the peers that a killed process has left.
 func TestOpenAgain(t *testing.T) {
 	ns := newPlace(t, "again")
 	cfg := Config{Name: "form0", Key: key(t)}
-	first := opened(t, ns, cfg)
+	first := mustOpen(t, ns, cfg)
 	if err := first.Configure([]wgtypes.PeerConfig{{PublicKey: wg.Key{1}}}); err != nil {
 		t.Fatal(err)
 	}
-	second := opened(t, ns, cfg)
+	second := mustOpen(t, ns, cfg)
 	if peers, err := second.Peers(); err != nil || len(peers) != 1 {
 		t.Errorf("peers %v, %v", peers, err)
 	}
@@ -117,7 +117,7 @@ func TestOpenAgain(t *testing.T) {
 	}
 }
 
-func TestNamesOfOthersStay(t *testing.T) {
+func TestForeignInterfaceIsNotTouched(t *testing.T) {
 	ns := newPlace(t, "others")
 	attrs := netlink.NewLinkAttrs()
 	attrs.Name = "form0"
@@ -127,7 +127,7 @@ func TestNamesOfOthersStay(t *testing.T) {
 	var d *Device
 	err := ns.Do(func() (err error) { d, err = Open(Config{Name: "form0", Key: key(t)}); return err })
 	switch {
-	case errors.Is(err, ErrUnsupported): // is said before names matter
+	case errors.Is(err, ErrUnsupported): // reported before the name is checked
 	case !errors.Is(err, unix.EEXIST):
 		t.Errorf("opened %v: %v", d, err)
 	}
@@ -136,7 +136,7 @@ func TestNamesOfOthersStay(t *testing.T) {
 	}
 }
 
-// broken is a kernel whose device is gone.
+// broken is a control client whose device is gone.
 type broken struct{}
 
 func (broken) Device(string) (*wgtypes.Device, error)       { return nil, os.ErrNotExist }
@@ -156,7 +156,7 @@ func TestDeviceThatIsGoneIsAnError(t *testing.T) {
 
 func TestStatus(t *testing.T) {
 	when := time.Unix(1, 0)
-	got := status(wgtypes.Peer{PublicKey: wg.Key{1}, Endpoint: &net.UDPAddr{IP: net.IPv4(192, 0, 2, 1), Port: 7},
+	got := toStatus(wgtypes.Peer{PublicKey: wg.Key{1}, Endpoint: &net.UDPAddr{IP: net.IPv4(192, 0, 2, 1), Port: 7},
 		PersistentKeepaliveInterval: time.Second, LastHandshakeTime: when, ReceiveBytes: 3, TransmitBytes: 4,
 		AllowedIPs: append(wgtest.Routes(netip.MustParseAddr("fd00::1"), netip.MustParseAddr("10.128.1.1")),
 			net.IPNet{IP: net.IPv4(10, 0, 0, 0), Mask: net.CIDRMask(8, 32)})})

@@ -9,80 +9,78 @@ import (
 	"net/netip"
 )
 
-// maxRemotes is how many of the network the device has addresses for at once:
-// half of them for those to whom it has sent something.
+// maxRemotes limits the mapped remotes. Half of the entries are reserved for remotes to which the
+// device has sent a session message.
 const maxRemotes = 4096
 
-// numbers is where the device sees what is at an address of the network: on no
-// network itself (RFC 6666).
-var numbers = netip.MustParsePrefix("100::/64")
+// virtualPrefix contains the virtual addresses of remotes. It is the discard prefix (RFC 6666),
+// which no network uses.
+var virtualPrefix = netip.MustParsePrefix("100::/64")
 
-// remotes gives everybody an address, of port remotePort, in the namespace of an
-// [Apart]. Who has an IPv6 address and that port keeps it: so do the hosts of a
-// carrier. Others are numbered, and keep their number as long as there is room: of
-// those whom the device has never sent anything, and of the others, the one that
-// was silent for longest goes. So no stranger takes the place of a peer. The zero
-// value is ready.
-type remotes struct {
-	most    int // 0: maxRemotes
-	byReal  map[netip.AddrPort]*list.Element
-	byPlace map[netip.AddrPort]*list.Element
-	order   [2]list.List // of *remote, silent for longest first; met ones in the second
-	made    uint64       // numbers that were ever used
+// remoteMap gives each remote an address with port remotePort in the private namespace of an
+// [Apart]. A remote that already has an IPv6 address and that port, such as a carrier's host, keeps
+// its address. Other remotes get numbered addresses. Unknown remotes and peers are in separate
+// least-recently-used lists, so an unknown remote never evicts a peer. The zero value is ready to
+// use.
+type remoteMap struct {
+	limit     int // 0: maxRemotes
+	byReal    map[netip.AddrPort]*list.Element
+	byVirtual map[netip.AddrPort]*list.Element
+	order     [2]list.List // of *remote, least recent first: unknown remotes, peers
+	allocated uint64       // virtual addresses allocated so far
 }
 
 type remote struct {
-	real, place netip.AddrPort
-	met         int // 1: the device has sent it something
+	real, virtual netip.AddrPort
+	met           int // 1 once the device has sent it a session message, else 0
 }
 
-// fixed says whether somebody is in the namespace at the same address as on the
-// network.
-func fixed(a netip.AddrPort) bool {
-	return a.Port() == remotePort && a.Addr().Is6() && !a.Addr().Is4In6() && a.Addr().Zone() == "" && !numbers.Contains(a.Addr())
+// isIdentityMapped reports whether a remote keeps its real address in the private namespace.
+func isIdentityMapped(a netip.AddrPort) bool {
+	return a.Port() == remotePort && a.Addr().Is6() && !a.Addr().Is4In6() && a.Addr().Zone() == "" && !virtualPrefix.Contains(a.Addr())
 }
 
-// virtual is where the device finds somebody; false: nowhere.
-func (r *remotes) virtual(real netip.AddrPort) (netip.AddrPort, bool) {
-	if fixed(real) {
+// toVirtual returns a remote's address in the private namespace, and allocates one if needed. It
+// returns false for an address that cannot be mapped.
+func (r *remoteMap) toVirtual(real netip.AddrPort) (netip.AddrPort, bool) {
+	if isIdentityMapped(real) {
 		return real, true
 	}
 	if e, ok := r.byReal[real]; ok {
 		r.order[e.Value.(*remote).met].MoveToBack(e)
-		return e.Value.(*remote).place, true
+		return e.Value.(*remote).virtual, true
 	}
-	if !real.IsValid() || numbers.Contains(real.Addr()) {
+	if !real.IsValid() || virtualPrefix.Contains(real.Addr()) {
 		return netip.AddrPort{}, false
 	}
 	if r.byReal == nil {
-		r.byReal, r.byPlace = map[netip.AddrPort]*list.Element{}, map[netip.AddrPort]*list.Element{}
+		r.byReal, r.byVirtual = map[netip.AddrPort]*list.Element{}, map[netip.AddrPort]*list.Element{}
 	}
-	r.made++ // no number is anybody else's later: what is sent to it is lost
-	place := numbered(r.made)
-	r.put(&remote{real: real, place: place})
-	return place, true
+	r.allocated++ // never reused, so datagrams to an evicted remote are dropped
+	virtual := virtualAddress(r.allocated)
+	r.insertRemote(&remote{real: real, virtual: virtual})
+	return virtual, true
 }
 
-// put remembers somebody in the place of who was silent for longest, if his half is
-// full.
-func (r *remotes) put(x *remote) {
+// insertRemote adds x to its list. If the list is full, it evicts the least recently used remote.
+func (r *remoteMap) insertRemote(x *remote) {
 	half := &r.order[x.met]
-	if half.Len() >= cmp.Or(r.most, maxRemotes)/2 {
+	if half.Len() >= cmp.Or(r.limit, maxRemotes)/2 {
 		old := half.Remove(half.Front()).(*remote)
 		delete(r.byReal, old.real)
-		delete(r.byPlace, old.place)
+		delete(r.byVirtual, old.virtual)
 	}
 	e := half.PushBack(x)
-	r.byReal[x.real], r.byPlace[x.place] = e, e
+	r.byReal[x.real], r.byVirtual[x.virtual] = e, e
 }
 
-// real is who is at an address, to whom the device sends something; met says that
-// this makes it no stranger.
-func (r *remotes) real(place netip.AddrPort, met bool) (netip.AddrPort, bool) {
-	if fixed(place) {
-		return place, true
+// toReal returns the real destination of an outgoing datagram. If met is true, it moves the remote
+// to the list of peers.
+func (r *remoteMap) toReal(virtual netip.AddrPort, met bool) (netip.AddrPort, bool) {
+	if isIdentityMapped(virtual) {
+		return virtual, true
 	}
-	e, ok := r.byPlace[place]
+	e, ok := r.byVirtual[virtual]
 	if !ok {
 		return netip.AddrPort{}, false
 	}
@@ -93,23 +91,23 @@ func (r *remotes) real(place netip.AddrPort, met bool) (netip.AddrPort, bool) {
 	}
 	r.order[0].Remove(e)
 	x.met = 1
-	r.put(x)
+	r.insertRemote(x)
 	return x.real, true
 }
 
-// of is who is at an address; the zero AddrPort: nobody known.
-func (r *remotes) of(place netip.AddrPort) netip.AddrPort {
-	if fixed(place) {
-		return place
+// lookupReal returns the real address without changing the lists, or zero if there is none.
+func (r *remoteMap) lookupReal(virtual netip.AddrPort) netip.AddrPort {
+	if isIdentityMapped(virtual) {
+		return virtual
 	}
-	if e, ok := r.byPlace[place]; ok {
+	if e, ok := r.byVirtual[virtual]; ok {
 		return e.Value.(*remote).real
 	}
 	return netip.AddrPort{}
 }
 
-func numbered(n uint64) netip.AddrPort {
-	a := numbers.Addr().As16()
+func virtualAddress(n uint64) netip.AddrPort {
+	a := virtualPrefix.Addr().As16()
 	binary.BigEndian.PutUint64(a[8:], n)
 	return netip.AddrPortFrom(netip.AddrFrom16(a), remotePort)
 }

@@ -1,6 +1,6 @@
-// Package keyfile keeps a WireGuard private key in a file.
+// Package keyfile stores a WireGuard private key in a file.
 //
-// Not guaranteed: that of two who make one at once both have the same.
+// Not guaranteed: that two callers who create the file at the same time get the same key.
 package keyfile
 
 import (
@@ -17,29 +17,29 @@ import (
 )
 
 var (
-	// ErrOpen: others than its owner may read or write a key's file.
+	// ErrOpen means that users other than the owner may read or write the key file.
 	ErrOpen = errors.New("others may read the key's file")
-	// ErrNoKey: a file holds something else.
+	// ErrNoKey means that the file does not contain a key.
 	ErrNoKey = errors.New("no WireGuard key")
 )
 
-// maxKeyFile bounds a file with a key, in bytes: base64 and a newline.
+// maxKeyFile limits the size of a key file, in bytes: base64 and a newline.
 const maxKeyFile = 64
 
-// Load reads a private key from a file as wg genkey writes it, or makes one
-// where there is no file. Errors wrap ErrOpen, ErrNoKey or the system's.
+// Load reads a private key in the format of wg genkey. If the file does not exist, Load creates it
+// with a new key. Errors wrap ErrOpen, ErrNoKey or a system error.
 func Load(path string) (wgtypes.Key, error) {
-	key, err := read(path)
+	key, err := readKey(path)
 	if errors.Is(err, fs.ErrNotExist) {
 		if key, err = wgtypes.GeneratePrivateKey(); err != nil {
-			return wgtypes.Key{}, fmt.Errorf("make a key: %w", err)
+			return wgtypes.Key{}, fmt.Errorf("generate a key: %w", err)
 		}
 		return key, whole.Write(path, []byte(key.String()+"\n"), 0o600)
 	}
 	return key, err
 }
 
-func read(path string) (wgtypes.Key, error) {
+func readKey(path string) (wgtypes.Key, error) {
 	f, err := os.Open(path)
 	if err != nil {
 		return wgtypes.Key{}, err

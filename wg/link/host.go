@@ -11,20 +11,18 @@ import (
 	"github.com/miekg/dns"
 )
 
-// privateNetworks are those of which an organisation often has the whole, most of it
-// behind a router.
+// privateNetworks are ranges that an organisation often uses whole, mostly behind a router.
 var privateNetworks = []netip.Prefix{
 	netip.MustParsePrefix("10.0.0.0/8"), netip.MustParsePrefix("100.64.0.0/10"), netip.MustParsePrefix("172.16.0.0/12"),
 }
 
-// resolvConfs have the machine's name servers; the second has those that
-// systemd-resolved asks.
+// resolvConfs list the host's name servers. The second lists those that systemd-resolved uses.
 var resolvConfs = []string{"/etc/resolv.conf", "/run/systemd/resolve/resolv.conf"}
 
-// hostNeeds is what a host reaches, or may reach, through its default route: its name
-// servers, and the private networks of which it has a part. Own addresses of the mesh's
-// interface, which may answer about names, are not among them.
-func hostNeeds(foreign []netip.Prefix, own []netip.Addr) (servers, private []netip.Prefix, err error) {
+// hostDestinations returns what a host may reach through its default route: its name servers, and
+// the private networks in which it has an address or route. It omits name servers at the mesh
+// interface's own addresses.
+func hostDestinations(foreign []netip.Prefix, own []netip.Addr) (servers, private []netip.Prefix, err error) {
 	for _, file := range resolvConfs {
 		c, err := dns.ClientConfigFromFile(file)
 		if errors.Is(err, fs.ErrNotExist) {
@@ -36,7 +34,7 @@ func hostNeeds(foreign []netip.Prefix, own []netip.Addr) (servers, private []net
 		for _, text := range c.Servers {
 			a, err := netip.ParseAddr(text)
 			if err != nil {
-				continue // the resolver cannot ask it either
+				continue // the resolver cannot use it either
 			}
 			if a = a.Unmap().WithZone(""); !slices.Contains(own, a) {
 				servers = append(servers, netip.PrefixFrom(a, a.BitLen()))

@@ -13,8 +13,8 @@ import (
 	"github.com/formthefog/formation/wg/wgtest"
 )
 
-// A host goes on to reach what is behind its router: its name servers, and the rest of a
-// private network of which it has a part.
+// A host still reaches what is behind its router: its name servers, and the rest of its private
+// network.
 func TestHostKeepsWhatIsBehindItsRouter(t *testing.T) {
 	conf := filepath.Join(t.TempDir(), "resolv.conf")
 	usual := resolvConfs
@@ -28,7 +28,7 @@ func TestHostKeepsWhatIsBehindItsRouter(t *testing.T) {
 	c := Config{Name: "form0", MTU: 1280, Addresses: addrs("10.128.9.9"), Prefixes: prefixes("10.128.0.0/9"), Peers: addrs("10.128.1.1 10.255.255.53"), Host: true}
 	for _, tt := range []struct {
 		name, lan, servers string
-		elsewhere, mesh    string // an address that stays on the LAN, and one that is the mesh's
+		elsewhere, mesh    string // an address that stays on the LAN, and one of the mesh
 	}{
 		{"a name server among the mesh's addresses", "192.0.2.2/24", "nameserver 10.255.255.53\n", "10.255.255.53", "10.128.1.1"},
 		{"the company's network", "10.1.2.3/24", "nameserver 192.0.2.1\n", "10.200.0.5", "10.128.1.1"},
@@ -44,7 +44,7 @@ func TestHostKeepsWhatIsBehindItsRouter(t *testing.T) {
 		if err := n.Do(func() (err error) { got, err = Set(c); return err }); err != nil {
 			t.Fatal(err)
 		}
-		if len(got) != 0 { // doctor would warn of it
+		if len(got) != 0 { // doctor would warn about it
 			t.Errorf("%s: in the way is %v", tt.name, got)
 		}
 		for to, dev := range map[string]string{tt.elsewhere: "lan", tt.mesh: "form0"} {

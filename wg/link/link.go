@@ -1,16 +1,15 @@
 //go:build linux
 
-// Package link gives a mesh's interface its addresses and routes, and finds out
-// where they would be in the way of what this machine has already.
+// Package link sets the addresses and routes of a mesh interface, and detects conflicts with the
+// machine's other networks.
 //
-// Guarantees: [Set] changes only the interface it is given, by differences, and
-// may be repeated; a route never covers addresses that this machine reaches, or
-// is, by another interface: where the mesh's prefix does, the peers' own addresses
-// are routed one by one, and those in the way not at all. On a host ([Config.Host])
-// the same holds for its name servers, and for private networks behind its router.
+// Guarantees: [Set] changes only the given interface, applies only differences, and may be
+// repeated. A route never covers an address that the machine has or reaches on another interface.
+// If a mesh prefix would, each peer gets its own route instead, and conflicting peers get none. On
+// a host ([Config.Host]) the same protects its name servers and the private networks behind its
+// router.
 //
-// Not guaranteed: that a route that somebody adds later is respected before the
-// next Set.
+// Not guaranteed: that a route added later is respected before the next Set.
 package link
 
 import (
@@ -24,26 +23,25 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// Config is what an interface should have.
+// Config is the wanted state of an interface.
 type Config struct {
 	Name      string
 	MTU       int
-	Addresses []netip.Addr   // its own; what is sent has the first of its kind as its source
-	Prefixes  []netip.Prefix // where peers are
-	Peers     []netip.Addr   // known ones, for where a prefix cannot be routed whole
+	Addresses []netip.Addr   // own addresses; the first of each family is the source address
+	Prefixes  []netip.Prefix // the prefixes of the mesh
+	Peers     []netip.Addr   // routed one by one if their prefix has a conflict
 
-	// Host says that this is a machine with networks of its own, and no guest: what it may
-	// reach through its default route is not covered, see hostNeeds.
+	// Host is true on a machine with networks of its own, and false in a guest. On a host, routes
+	// also avoid the name servers and private networks behind the default route.
 	Host bool
 
-	// NoIPv6 is called, if not nil, when this machine has IPv6 switched off: the interface
-	// has its IPv4 addresses and routes alone then.
+	// NoIPv6, if not nil, is called when IPv6 is disabled on this machine. The interface then gets
+	// only its IPv4 addresses and routes.
 	NoIPv6 func()
 }
 
-// Set makes the interface have what c says, and brings it up. It returns the
-// prefixes that this machine reaches otherwise and that are in the way, also
-// when all else is in order.
+// Set applies c to the interface and brings it up. It returns the machine's other prefixes that
+// conflict with the mesh; a conflict is not an error.
 func Set(c Config) (inTheWay []netip.Prefix, err error) {
 	dev, err := netlink.LinkByName(c.Name)
 	if err != nil {
@@ -55,11 +53,11 @@ func Set(c Config) (inTheWay []netip.Prefix, err error) {
 	}
 	var servers, private []netip.Prefix
 	if c.Host {
-		if servers, private, err = hostNeeds(foreign, c.Addresses); err != nil {
+		if servers, private, err = hostDestinations(foreign, c.Addresses); err != nil {
 			return nil, fmt.Errorf("link: name servers of this machine: %w", err)
 		}
 	}
-	routes, inTheWay := routesBeside(c.Prefixes, c.Peers, foreign, append(private, servers...))
+	routes, inTheWay := routesAvoiding(c.Prefixes, c.Peers, foreign, append(private, servers...))
 	routes = slices.DeleteFunc(routes, func(p netip.Prefix) bool { return slices.Contains(servers, p) })
 	if err := netlink.LinkSetMTU(dev, c.MTU); err != nil {
 		return inTheWay, fmt.Errorf("link: MTU of %s: %w", c.Name, err)
@@ -86,7 +84,7 @@ func Set(c Config) (inTheWay []netip.Prefix, err error) {
 	return inTheWay, nil
 }
 
-// errNoIPv6: the kernel takes no IPv6 address, by sysctl or because it has no IPv6.
+// errNoIPv6 means that IPv6 is disabled by sysctl or missing from the kernel.
 var errNoIPv6 = errors.New("IPv6 is switched off")
 
 func setAddresses(dev netlink.Link, want []netip.Addr) error {
@@ -108,10 +106,10 @@ func setAddresses(dev netlink.Link, want []netip.Addr) error {
 		}
 	}
 	for _, a := range missing {
-		// Nobody else is on this link: there is nothing to wait for before it is used.
-		err := netlink.AddrAdd(dev, &netlink.Addr{IPNet: ipnet(netip.PrefixFrom(a, a.BitLen())), Flags: unix.IFA_F_NODAD})
+		// Skip duplicate address detection: no other machine is on this link.
+		err := netlink.AddrAdd(dev, &netlink.Addr{IPNet: toIPNet(netip.PrefixFrom(a, a.BitLen())), Flags: unix.IFA_F_NODAD})
 		if a.Is6() && (errors.Is(err, unix.EACCES) || errors.Is(err, unix.EOPNOTSUPP) || errors.Is(err, unix.EAFNOSUPPORT)) {
-			return fmt.Errorf("%w: %w", errNoIPv6, err) // who lacks the right gets EPERM
+			return fmt.Errorf("%w: %w", errNoIPv6, err) // missing privileges give EPERM instead
 		}
 		if err != nil {
 			return err
@@ -121,7 +119,7 @@ func setAddresses(dev netlink.Link, want []netip.Addr) error {
 }
 
 func setRoutes(dev netlink.Link, want []netip.Prefix, own []netip.Addr) error {
-	have, err := netlink.RouteListFiltered(netlink.FAMILY_ALL, &netlink.Route{LinkIndex: dev.Attrs().Index, Protocol: protocol},
+	have, err := netlink.RouteListFiltered(netlink.FAMILY_ALL, &netlink.Route{LinkIndex: dev.Attrs().Index, Protocol: routeProtocol},
 		netlink.RT_FILTER_OIF|netlink.RT_FILTER_PROTOCOL)
 	if err != nil {
 		return err
@@ -136,15 +134,15 @@ func setRoutes(dev netlink.Link, want []netip.Prefix, own []netip.Addr) error {
 		}
 	}
 	for _, p := range missing {
-		if err := netlink.RouteReplace(&netlink.Route{LinkIndex: dev.Attrs().Index, Dst: ipnet(p), Protocol: protocol, Scope: netlink.SCOPE_LINK, Src: sourceOf(p, own)}); err != nil {
+		if err := netlink.RouteReplace(&netlink.Route{LinkIndex: dev.Attrs().Index, Dst: toIPNet(p), Protocol: routeProtocol, Scope: netlink.SCOPE_LINK, Src: sourceOf(p, own)}); err != nil {
 			return fmt.Errorf("%s: %w", p, err)
 		}
 	}
 	return nil
 }
 
-// sourceOf is what packets to p have as their source: of several addresses the
-// kernel would choose one by when each was added.
+// sourceOf returns the source address for packets to p. Without one, the kernel's choice would
+// depend on the order in which the addresses were added.
 func sourceOf(p netip.Prefix, own []netip.Addr) net.IP {
 	for _, a := range own {
 		if a.BitLen() == p.Addr().BitLen() {
@@ -154,11 +152,11 @@ func sourceOf(p netip.Prefix, own []netip.Addr) net.IP {
 	return nil
 }
 
-// protocol marks the routes made here (rtnetlink(7): above 4 it is the user's).
-const protocol = 0xf0
+// routeProtocol marks this package's routes. Values above 4 are free to use; see rtnetlink(7).
+const routeProtocol = 0xf0
 
-// foreignRoutes is where this machine reaches what is not on dev: routes of the
-// main table and addresses of its own, without the default route.
+// foreignRoutes returns the addresses and the main table's routes of all interfaces except dev,
+// without the default route.
 func foreignRoutes(dev netlink.Link) ([]netip.Prefix, error) {
 	routes, err := netlink.RouteList(nil, netlink.FAMILY_ALL)
 	if err != nil {
@@ -198,6 +196,6 @@ func prefixOf(n *net.IPNet) (netip.Prefix, bool) {
 	return netip.PrefixFrom(a, ones), true
 }
 
-func ipnet(p netip.Prefix) *net.IPNet {
+func toIPNet(p netip.Prefix) *net.IPNet {
 	return &net.IPNet{IP: p.Addr().AsSlice(), Mask: net.CIDRMask(p.Bits(), p.Addr().BitLen())}
 }

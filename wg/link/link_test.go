@@ -42,7 +42,7 @@ func TestRoutes(t *testing.T) {
 	}
 }
 
-// An interface becomes what is said, again and again, and nothing else is touched.
+// Repeated calls of Set each reach the wanted state, and touch no other interface.
 func TestSet(t *testing.T) {
 	n := wgtest.NewNamespace(t, "link")
 	n.Run("ip", "link", "add", "lan", "type", "veth", "peer", "name", "far")
@@ -54,7 +54,7 @@ func TestSet(t *testing.T) {
 	look := func() string {
 		var b strings.Builder
 		for _, args := range [][]string{{"-4", "-o", "address", "show", "dev", "form0"}, {"-6", "-o", "address", "show", "dev", "form0", "scope", "global"},
-			{"route", "show", "dev", "form0"}, {"-6", "route", "show", "dev", "form0", "proto", fmt.Sprint(protocol)}, {"route", "show", "dev", "lan"}} {
+			{"route", "show", "dev", "form0"}, {"-6", "route", "show", "dev", "form0", "proto", fmt.Sprint(routeProtocol)}, {"route", "show", "dev", "lan"}} {
 			for line := range strings.Lines(n.Run(append([]string{"ip"}, args...)...)) {
 				f := strings.Fields(line)
 				if f[0] != "" && strings.HasSuffix(f[0], ":") {
@@ -83,7 +83,7 @@ func TestSet(t *testing.T) {
 	}
 	source := func(want string) {
 		t.Helper()
-		for range 2 { // the order in which they were added says nothing
+		for range 2 { // the order in which they were added does not matter
 			set()
 			if got := n.Run("ip", "route", "get", "10.128.1.1"); !strings.Contains(got, " src "+want+" ") {
 				t.Errorf("the source is %s, want %s", got, want)

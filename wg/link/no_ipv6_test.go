@@ -9,8 +9,7 @@ import (
 	"github.com/formthefog/formation/wg/wgtest"
 )
 
-// Many servers have IPv6 switched off by sysctl. The interface has IPv4 there, and says
-// why it has no more.
+// Many servers disable IPv6 by sysctl. The interface then gets IPv4 only, and Set reports that.
 func TestSetWithoutIPv6(t *testing.T) {
 	n := wgtest.NewNamespace(t, "linkno6")
 	n.Run("sysctl", "-w", "net.ipv6.conf.all.disable_ipv6=1", "net.ipv6.conf.default.disable_ipv6=1")

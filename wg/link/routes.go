@@ -5,15 +5,15 @@ import (
 	"slices"
 )
 
-// Routes is pure: the routes to a mesh with those prefixes and peers on a machine
-// that reaches foreign otherwise, and which of foreign are in the way. A prefix
-// that overlaps with none is routed whole.
+// Routes computes the routes to a mesh on a machine that reaches foreign through other interfaces.
+// It also returns the foreign prefixes that conflict. A mesh prefix without a conflict is routed
+// whole. Routes is pure.
 func Routes(prefixes []netip.Prefix, peers []netip.Addr, foreign []netip.Prefix) (routes, inTheWay []netip.Prefix) {
-	return routesBeside(prefixes, peers, foreign, nil)
+	return routesAvoiding(prefixes, peers, foreign, nil)
 }
 
-// routesBeside is Routes where nothing within private is routed but the peers.
-func routesBeside(prefixes []netip.Prefix, peers []netip.Addr, foreign, private []netip.Prefix) (routes, inTheWay []netip.Prefix) {
+// routesAvoiding is like Routes, but also routes peer by peer in a prefix that overlaps private.
+func routesAvoiding(prefixes []netip.Prefix, peers []netip.Addr, foreign, private []netip.Prefix) (routes, inTheWay []netip.Prefix) {
 	for _, p := range prefixes {
 		clashes := slices.ContainsFunc(private, p.Overlaps)
 		for _, f := range foreign {
@@ -32,10 +32,10 @@ func routesBeside(prefixes []netip.Prefix, peers []netip.Addr, foreign, private 
 			}
 		}
 	}
-	return sorted(routes), sorted(inTheWay)
+	return sortedUnique(routes), sortedUnique(inTheWay)
 }
 
-func sorted(ps []netip.Prefix) []netip.Prefix {
+func sortedUnique(ps []netip.Prefix) []netip.Prefix {
 	slices.SortFunc(ps, func(a, b netip.Prefix) int {
 		if c := a.Addr().Compare(b.Addr()); c != 0 {
 			return c

@@ -9,42 +9,41 @@ import (
 	"strings"
 )
 
-// method is somebody who looks after a machine's resolver.
-type method struct {
-	name  string
-	there func(ctx context.Context, etc string) bool
-	set   func(ctx context.Context, etc string, w Want) error
-	undo  func(ctx context.Context, etc, iface string) error
+// resolverMethod is a way to configure the machine's resolver.
+type resolverMethod struct {
+	name        string
+	isAvailable func(ctx context.Context, etc string) bool
+	set         func(ctx context.Context, etc string, w Want) error
+	undo        func(ctx context.Context, etc, iface string) error
 }
 
 // methods are tried in this order.
-var methods = []method{
-	{"systemd-resolved", resolvedThere, resolvedSet, resolvedUndo},
-	{"resolvconf", func(context.Context, string) bool { return has("resolvconf") }, resolvconfSet, resolvconfUndo},
+var methods = []resolverMethod{
+	{"systemd-resolved", usesResolved, resolvedSet, resolvedUndo},
+	{"resolvconf", func(context.Context, string) bool { return hasCommand("resolvconf") }, resolvconfSet, resolvconfUndo},
 }
 
-// resolvedThere says whether programs ask systemd-resolved: it runs, and the C
-// library is sent to it.
-func resolvedThere(ctx context.Context, etc string) bool {
-	if !has("resolvectl") || run(ctx, "", "resolvectl", "dns") != nil {
+// usesResolved reports whether systemd-resolved runs and the C library sends queries to it.
+func usesResolved(ctx context.Context, etc string) bool {
+	if !hasCommand("resolvectl") || runCommand(ctx, "", "resolvectl", "dns") != nil {
 		return false
 	}
-	for _, s := range nameservers(etc) {
+	for _, s := range readNameservers(etc) {
 		if s == "127.0.0.53" || s == "127.0.0.54" {
 			return true
 		}
 	}
-	// What cannot be read sends nobody there.
+	// Treat an unreadable file as empty.
 	b, _ := os.ReadFile(filepath.Join(etc, "nsswitch.conf"))
 	return nssResolve.Match(b)
 }
 
 var nssResolve = regexp.MustCompile(`(?m)^hosts:.*\bresolve\b`)
 
-// resolvedCommands are how systemd-resolved is told. "~" makes a domain one to
-// route by and not to search in. The mesh's server speaks plain DNS, and a link does
-// what resolved.conf says unless told otherwise: DNSSEC and DNS-over-TLS are off on
-// this link before anybody is sent there.
+// resolvedCommands returns the commands that configure systemd-resolved. "~" marks a routing
+// domain, as opposed to a search domain. The mesh's server supports only plain DNS, and a link
+// inherits the settings of resolved.conf. The commands therefore disable DNSSEC and DNS-over-TLS on
+// the link before they route queries to it.
 func resolvedCommands(w Want) [][]string {
 	dns := []string{"resolvectl", "dns", w.Interface}
 	for _, s := range w.Servers {
@@ -62,7 +61,7 @@ func resolvedCommands(w Want) [][]string {
 
 func resolvedSet(ctx context.Context, _ string, w Want) error {
 	for _, c := range resolvedCommands(w) {
-		if err := run(ctx, "", c...); err != nil {
+		if err := runCommand(ctx, "", c...); err != nil {
 			return err
 		}
 	}
@@ -70,10 +69,10 @@ func resolvedSet(ctx context.Context, _ string, w Want) error {
 }
 
 func resolvedUndo(ctx context.Context, _, iface string) error {
-	if gone(iface) {
+	if isInterfaceGone(iface) {
 		return nil
 	}
-	return run(ctx, "", "resolvectl", "revert", iface)
+	return runCommand(ctx, "", "resolvectl", "revert", iface)
 }
 
 func resolvconfSet(ctx context.Context, etc string, w Want) error {
@@ -81,20 +80,20 @@ func resolvconfSet(ctx context.Context, etc string, w Want) error {
 	for _, s := range w.Servers {
 		fmt.Fprintf(&text, "nameserver %s\n", s)
 	}
-	if err := run(ctx, text.String(), "resolvconf", "-a", resolvconfName(w.Interface)); err != nil {
+	if err := runCommand(ctx, text.String(), "resolvconf", "-a", resolvconfName(w.Interface)); err != nil {
 		return err
 	}
-	if now := nameservers(etc); len(now) == 0 || now[0] != w.Servers[0].String() {
+	if now := readNameservers(etc); len(now) == 0 || now[0] != w.Servers[0].String() {
 		return fmt.Errorf("it puts other servers before %s: %s", w.Servers[0], strings.Join(now, " "))
 	}
 	return nil
 }
 
 func resolvconfUndo(ctx context.Context, _, iface string) error {
-	return run(ctx, "", "resolvconf", "-d", resolvconfName(iface))
+	return runCommand(ctx, "", "resolvconf", "-d", resolvconfName(iface))
 }
 
-// resolvconfName is by what a record is known. Both kinds of resolvconf sort by
-// name, and put tunnels before networks; openresolv puts what has a metric, be it
-// 0, last.
+// resolvconfName returns the name of the interface's record. Both implementations of resolvconf
+// sort by name and put tunnels first. The record has no metric, because openresolv puts records
+// with any metric last.
 func resolvconfName(iface string) string { return "tun0." + iface }

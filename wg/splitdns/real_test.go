@@ -11,8 +11,7 @@ import (
 	"testing"
 )
 
-// mounts makes a machine of a package that is unpacked at $1: its files over this
-// machine's, in mount namespace of its own.
+// mounts overlays the package unpacked at $1 on this machine's files, in a private mount namespace.
 const mounts = `set -e
 mount --make-rprivate /
 mount -t tmpfs tmpfs /run
@@ -34,8 +33,8 @@ shift
 exec "$@"
 `
 
-// The real resolvconf, Debian's and openresolv. FORMATION_RESOLVCONF is a folder
-// of packages of theirs, each unpacked by dpkg -x.
+// Tests Debian's resolvconf and openresolv. FORMATION_RESOLVCONF is a folder with their packages,
+// each unpacked by dpkg -x.
 func TestRealResolvconf(t *testing.T) {
 	dir := os.Getenv("FORMATION_RESOLVCONF")
 	if dir == "" || os.Getuid() != 0 {
@@ -71,7 +70,7 @@ func TestInsideResolvconf(t *testing.T) {
 		return string(b)
 	}
 	before := read()
-	if got := nameservers("/etc"); len(got) != 1 || got[0] != "192.0.2.1" {
+	if got := readNameservers("/etc"); len(got) != 1 || got[0] != "192.0.2.1" {
 		t.Fatalf("to begin with, %q", before)
 	}
 	state := filepath.Join(t.TempDir(), "set")
@@ -83,7 +82,7 @@ func TestInsideResolvconf(t *testing.T) {
 	if err != nil || by != "resolvconf" {
 		t.Fatalf("by %q: %v", by, err)
 	}
-	if got := nameservers("/etc"); len(got) != 2 || got[0] != "10.128.0.53" || got[1] != "192.0.2.1" {
+	if got := readNameservers("/etc"); len(got) != 2 || got[0] != "10.128.0.53" || got[1] != "192.0.2.1" {
 		t.Errorf("set:\n%s", read())
 	}
 	next, err := New(Config{State: state}) // as after a crash

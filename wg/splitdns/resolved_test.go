@@ -25,9 +25,9 @@ import (
 	meshdns "github.com/formthefog/formation/wg/dns"
 )
 
-// resolvedMachine makes a machine whose resolver is systemd-resolved, of packages that
-// are unpacked at $1 or else its own: in mount, network and process namespaces of its
-// own, with a network eth0 and an interface form0, and a bus without rules.
+// resolvedMachine starts systemd-resolved from the packages unpacked at $1, or else the installed
+// one. It uses private mount, network and process namespaces, with the interfaces eth0 and form0
+// and an unrestricted bus.
 const resolvedMachine = `set -e
 root=$1
 shift
@@ -75,10 +75,9 @@ resolvectl domain eth0 '~.'
 "$@"
 `
 
-// The real systemd-resolved asks the mesh about the mesh's names, and nobody else
-// about them, until that is taken back: also what a process that was killed has set, and
-// whatever resolved.conf asks of servers.
-// FORMATION_RESOLVED is a folder of scripts/resolved.sh.
+// The real systemd-resolved sends mesh names only to the mesh, regardless of resolved.conf. Undo
+// ends that, even for a killed process's settings. scripts/resolved.sh prepares the folder
+// FORMATION_RESOLVED.
 func TestRealResolved(t *testing.T) {
 	dir := os.Getenv("FORMATION_RESOLVED")
 	if dir == "" || os.Getuid() != 0 {
@@ -123,7 +122,7 @@ const (
 	elsewhere4 = "192.0.2.99"
 )
 
-// questions are which names a server was asked for.
+// questions records the names that a server was asked for.
 type questions struct {
 	mu    sync.Mutex
 	names map[string]bool
@@ -137,7 +136,7 @@ func (a *questions) add(m *dns.Msg) {
 	}
 }
 
-// take returns which names were asked for since it was called last.
+// take returns the names that were queried since its last call.
 func (a *questions) take() map[string]bool {
 	a.mu.Lock()
 	defer a.mu.Unlock()
@@ -146,13 +145,13 @@ func (a *questions) take() map[string]bool {
 	return names
 }
 
-// nosy takes note of the questions that come in.
-type nosy struct {
+// recordingConn records incoming queries.
+type recordingConn struct {
 	net.PacketConn
 	asked *questions
 }
 
-func (n nosy) ReadFrom(b []byte) (int, net.Addr, error) {
+func (n recordingConn) ReadFrom(b []byte) (int, net.Addr, error) {
 	size, from, err := n.PacketConn.ReadFrom(b)
 	var m dns.Msg
 	if err == nil && m.Unpack(b[:size]) == nil {
@@ -172,11 +171,11 @@ func serveMesh(t *testing.T) *questions {
 	}
 	a := &questions{names: map[string]bool{}}
 	udp, tcp := listenDNS(t, "10.128.0.53:53")
-	serve(t, func(ctx context.Context) error { return s.Run(ctx, nosy{udp, a}, tcp) })
+	serve(t, func(ctx context.Context) error { return s.Run(ctx, recordingConn{udp, a}, tcp) })
 	return a
 }
 
-// serveElsewhere answers as a provider does, who knows nothing of the mesh.
+// serveElsewhere answers like a provider's server, which does not know the mesh.
 func serveElsewhere(t *testing.T) *questions {
 	a := &questions{names: map[string]bool{}}
 	udp, tcp := listenDNS(t, "192.0.2.1:53")
@@ -190,7 +189,7 @@ func serveElsewhere(t *testing.T) *questions {
 				m.Answer = []dns.RR{&dns.A{Hdr: dns.RR_Header{Name: elses + ".", Rrtype: dns.TypeA, Class: dns.ClassINET, Ttl: 60}, A: net.ParseIP(elsewhere4)}}
 			}
 		}
-		_ = w.WriteMsg(m) // who asked is gone
+		_ = w.WriteMsg(m) // the client may have left
 	})
 	for _, s := range []*dns.Server{{PacketConn: udp, Handler: h}, {Listener: tcp, Handler: h}} {
 		serve(t, func(ctx context.Context) error {
@@ -231,7 +230,7 @@ func serve(t *testing.T, f func(context.Context) error) {
 	})
 }
 
-// lookup is an IPv4 address by the C library; "" is none.
+// lookup resolves an IPv4 address through the C library, or returns "".
 func lookup(t *testing.T, name string) string {
 	t.Helper()
 	out, err := exec.CommandContext(t.Context(), "getent", "ahostsv4", name).Output()
@@ -267,7 +266,7 @@ func TestInsideResolved(t *testing.T) {
 		select {} // until it is killed
 	}
 	mesh, elsewhere := serveMesh(t), serveElsewhere(t)
-	// asks says whom the machine asks about what.
+	// asks checks which server receives which query.
 	asks := func(when string, set bool) {
 		t.Helper()
 		mesh.take()

@@ -1,19 +1,19 @@
-// Package splitdns has this machine ask the mesh about the mesh's names, and
-// everybody else about all others.
+// Package splitdns configures this machine's resolver to send queries for the mesh's names to the
+// mesh, and all other queries to its usual servers.
 //
-// It is done by whoever looks after the machine's resolver: systemd-resolved, else
-// resolvconf (openresolv or Debian's). Where there is neither nothing is done, and
-// [Resolver.Manual] says what somebody can do.
+// It uses systemd-resolved, or else resolvconf (openresolv or Debian's). Without either it changes
+// nothing, and [Resolver.Manual] returns instructions for the user.
 //
-// Guarantees: /etc/resolv.conf is never written here; the machine's resolver is
-// left alone by a process in a network namespace that is not init's; what is set is in a file
-// before it is set, so that [Resolver.Undo] takes it back, also what a process set
-// that was killed; what turns out to have no effect is taken back at once.
+// Guarantees:
+//   - The package never writes /etc/resolv.conf.
+//   - A process outside init's network namespace does not change the resolver.
+//   - Each change is recorded in a file first, so [Resolver.Undo] can revert it even after the
+//     process was killed.
+//   - A change that turns out to have no effect is reverted at once.
 //
-// Not guaranteed: that a program asks the machine's resolver at all, as browsers
-// with a DNS of their own do not. With resolvconf the mesh is asked first about
-// every name and refuses those that are not its own, whereupon the C library of
-// GNU asks the next; that of Alpine asks all at once and believes the first.
+// Not guaranteed: that a program uses the machine's resolver; browsers with their own DNS do not.
+// With resolvconf, the mesh receives every query first and refuses foreign names. The GNU C library
+// then asks the next server, but Alpine's asks all at once and accepts the first answer.
 package splitdns
 
 import (
@@ -34,20 +34,20 @@ import (
 	"github.com/formthefog/formation/store/whole"
 )
 
-// Config says where things are.
+// Config contains the paths that a [Resolver] uses.
 type Config struct {
-	State string // the file that remembers what is set
-	Etc   string // "" is /etc
+	State string // the file that records the current change
+	Etc   string // "" means /etc
 }
 
-// Want is which questions go where.
+// Want describes which domains to send to which servers.
 type Want struct {
-	Interface string       // whose they are
-	Servers   []netip.Addr // who answers, at port 53
-	Domains   []string     // "dev.formation.cloud", without a dot at its end
+	Interface string       // the mesh's interface
+	Servers   []netip.Addr // name servers, on port 53
+	Domains   []string     // such as "dev.formation.cloud", without a trailing dot
 }
 
-func (w Want) check() error {
+func (w Want) validate() error {
 	if err := checkInterface(w.Interface); err != nil {
 		return err
 	}
@@ -56,33 +56,33 @@ func (w Want) check() error {
 	}
 	for _, s := range w.Servers {
 		if !s.IsValid() || s.Zone() != "" {
-			return fmt.Errorf("server %s", s)
+			return fmt.Errorf("invalid server %s", s)
 		}
 	}
 	for _, d := range w.Domains {
 		if d == "" || strings.ContainsAny(d, " \t\n") || d[0] == '-' || d[0] == '~' {
-			return fmt.Errorf("domain %.80q", d)
+			return fmt.Errorf("invalid domain %.80q", d)
 		}
 	}
 	return nil
 }
 
-// checkInterface refuses what a command would take for something else.
+// checkInterface rejects invalid names, and names that a command could misread as an option or
+// path.
 func checkInterface(name string) error {
 	if name == "" || len(name) > 15 || strings.ContainsAny(name, "/ \t\n") || name[0] == '-' || name[0] == '.' || name[0] == '~' {
-		return fmt.Errorf("%.40q is no interface", name)
+		return fmt.Errorf("%.40q is not a valid interface name", name)
 	}
 	return nil
 }
 
-// Resolver is this machine's. Its methods must be called by one goroutine at a
-// time.
+// Resolver configures this machine's resolver. It is not safe for concurrent use.
 type Resolver struct{ cfg Config }
 
-// New makes a Resolver and touches nothing.
+// New returns a Resolver, and changes nothing yet.
 func New(cfg Config) (*Resolver, error) {
 	if cfg.State == "" {
-		return nil, errors.New("splitdns: no file to remember in")
+		return nil, errors.New("splitdns: Config.State must be set")
 	}
 	if cfg.Etc == "" {
 		cfg.Etc = "/etc"
@@ -90,60 +90,59 @@ func New(cfg Config) (*Resolver, error) {
 	return &Resolver{cfg}, nil
 }
 
-// ErrUnsupported says that nobody here can be told to ask two servers about two
-// kinds of names, or nobody of this network.
-var ErrUnsupported = errors.New("this machine's resolver cannot be told")
+// ErrUnsupported means that the machine has no supported resolver service, or that the service
+// belongs to another network namespace.
+var ErrUnsupported = errors.New("cannot configure this machine's resolver")
 
 var (
-	errNobody    = fmt.Errorf("%w: neither systemd-resolved nor resolvconf looks after it", ErrUnsupported)
-	errElsewhere = fmt.Errorf("%w: it serves another network namespace than this process's", ErrUnsupported)
+	errNoService      = fmt.Errorf("%w: neither systemd-resolved nor resolvconf manages it", ErrUnsupported)
+	errOtherNamespace = fmt.Errorf("%w: it serves another network namespace than this process's", ErrUnsupported)
 )
 
-// Manual is what somebody can do where [ErrUnsupported] is the answer.
+// Manual returns instructions for the user, for when Set returns [ErrUnsupported].
 func (r *Resolver) Manual(w Want) string {
 	servers := make([]string, len(w.Servers))
 	for i, s := range w.Servers {
 		servers[i] = fmt.Sprintf("server=/%s/%s", w.Domains[0], s)
 	}
 	const inForm = "names work in form itself; for other programs install systemd-resolved"
-	if networkManager(r.cfg.Etc) {
-		return inForm + ", to which NetworkManager then leaves it, or have NetworkManager run dnsmasq (dns=dnsmasq in [main] of NetworkManager.conf) and put into /etc/NetworkManager/dnsmasq.d/form.conf: " + strings.Join(servers, " ")
+	if usesNetworkManager(r.cfg.Etc) {
+		return inForm + ", which NetworkManager then uses, or have NetworkManager run dnsmasq (dns=dnsmasq in [main] of NetworkManager.conf) and put into /etc/NetworkManager/dnsmasq.d/form.conf: " + strings.Join(servers, " ")
 	}
 	return inForm + " or resolvconf, or tell dnsmasq: " + strings.Join(servers, " ")
 }
 
-// Set has questions go where w says, instead of where an earlier Set said. It
-// returns who looks after that. The error is [ErrUnsupported] when nobody does;
-// nothing is set then.
+// Set routes queries as w describes, and replaces any earlier setting. It returns the name of the
+// service that it configured. If there is none, it sets nothing and returns [ErrUnsupported].
 func (r *Resolver) Set(ctx context.Context, w Want) (by string, err error) {
-	if err := w.check(); err != nil {
+	if err := w.validate(); err != nil {
 		return "", fmt.Errorf("splitdns: %w", err)
 	}
 	if err := r.Undo(ctx); err != nil {
 		return "", err
 	}
 	if !sameNetworkAsInit() {
-		return "", fmt.Errorf("splitdns: %w", errElsewhere)
+		return "", fmt.Errorf("splitdns: %w", errOtherNamespace)
 	}
 	var failed []error
 	for _, m := range methods {
-		if !m.there(ctx, r.cfg.Etc) {
+		if !m.isAvailable(ctx, r.cfg.Etc) {
 			continue
 		}
-		err := r.set(ctx, m, w)
+		err := r.applyMethod(ctx, m, w)
 		if err == nil {
 			return m.name, nil
 		}
 		failed = append(failed, fmt.Errorf("splitdns: %s: %w", m.name, err))
 	}
 	if len(failed) == 0 {
-		failed = append(failed, fmt.Errorf("splitdns: %w", errNobody))
+		failed = append(failed, fmt.Errorf("splitdns: %w", errNoService))
 	}
 	return "", errors.Join(failed...)
 }
 
-func (r *Resolver) set(ctx context.Context, m method, w Want) error {
-	if err := r.remember(record{Method: m.name, Interface: w.Interface}); err != nil {
+func (r *Resolver) applyMethod(ctx context.Context, m resolverMethod, w Want) error {
+	if err := r.writeState(stateRecord{Method: m.name, Interface: w.Interface}); err != nil {
 		return err
 	}
 	err := m.set(ctx, r.cfg.Etc, w)
@@ -153,19 +152,19 @@ func (r *Resolver) set(ctx context.Context, m method, w Want) error {
 	return nil
 }
 
-// Undo takes back what was set last, whoever set it; when it cannot, it can be
-// called again. Nothing set is no error.
+// Undo reverts the last Set, even one by another process. It does nothing if nothing is set, and
+// may be called again after a failure.
 func (r *Resolver) Undo(ctx context.Context) error {
-	rec, err := r.recall()
-	if err != nil || rec == (record{}) {
+	rec, err := r.readState()
+	if err != nil || rec == (stateRecord{}) {
 		return err
 	}
-	i := slices.IndexFunc(methods, func(m method) bool { return m.name == rec.Method })
+	i := slices.IndexFunc(methods, func(m resolverMethod) bool { return m.name == rec.Method })
 	if i < 0 {
-		return fmt.Errorf("splitdns: %s was written by another version: cannot take back %q of %q", r.cfg.State, rec.Method, rec.Interface)
+		return fmt.Errorf("splitdns: %s was written by another version: cannot undo method %q on interface %q", r.cfg.State, rec.Method, rec.Interface)
 	}
 	if err := methods[i].undo(ctx, r.cfg.Etc, rec.Interface); err != nil {
-		return fmt.Errorf("splitdns: take back what %s was told: %w", rec.Method, err)
+		return fmt.Errorf("splitdns: undo the settings of %s: %w", rec.Method, err)
 	}
 	if err := os.Remove(r.cfg.State); err != nil {
 		return fmt.Errorf("splitdns: %w", err)
@@ -173,34 +172,34 @@ func (r *Resolver) Undo(ctx context.Context) error {
 	return nil
 }
 
-// record is what the file says.
-type record struct {
+// stateRecord is the content of the state file.
+type stateRecord struct {
 	Method    string `json:"method"`
 	Interface string `json:"interface"`
 }
 
-// maxRecord bounds the file.
-const maxRecord = 4096
+// maxStateSize limits the state file, in bytes.
+const maxStateSize = 4096
 
-func (r *Resolver) remember(rec record) error {
+func (r *Resolver) writeState(rec stateRecord) error {
 	b, err := json.Marshal(rec)
 	if err != nil {
 		return err
 	}
 	err = whole.Write(r.cfg.State, b, 0o600)
 	if err != nil {
-		return fmt.Errorf("remember what is set: %w", err)
+		return fmt.Errorf("write the state file: %w", err)
 	}
 	return nil
 }
 
-func (r *Resolver) recall() (rec record, err error) {
+func (r *Resolver) readState() (rec stateRecord, err error) {
 	info, err := os.Stat(r.cfg.State)
 	if errors.Is(err, fs.ErrNotExist) {
-		return record{}, nil
+		return stateRecord{}, nil
 	}
-	if err == nil && info.Size() > maxRecord {
-		err = fmt.Errorf("%d bytes", info.Size())
+	if err == nil && info.Size() > maxStateSize {
+		err = fmt.Errorf("the file is too large: %d bytes", info.Size())
 	}
 	var b []byte
 	if err == nil {
@@ -213,17 +212,16 @@ func (r *Resolver) recall() (rec record, err error) {
 		err = checkInterface(rec.Interface)
 	}
 	if err != nil {
-		return record{}, fmt.Errorf("splitdns: read %s: %w", r.cfg.State, err)
+		return stateRecord{}, fmt.Errorf("splitdns: read %s: %w", r.cfg.State, err)
 	}
 	return rec, nil
 }
 
-// commandTime is for how long a command may run.
-const commandTime = 10 * time.Second
+const commandTimeout = 10 * time.Second
 
-// run runs a command; what it said is in the error.
-func run(ctx context.Context, stdin string, argv ...string) error {
-	ctx, cancel := context.WithTimeout(ctx, commandTime)
+// runCommand includes the command's output in the error.
+func runCommand(ctx context.Context, stdin string, argv ...string) error {
+	ctx, cancel := context.WithTimeout(ctx, commandTimeout)
 	defer cancel()
 	cmd := exec.CommandContext(ctx, argv[0], argv[1:]...)
 	cmd.WaitDelay = time.Second
@@ -234,28 +232,28 @@ func run(ctx context.Context, stdin string, argv ...string) error {
 	return nil
 }
 
-func has(command string) bool {
+func hasCommand(command string) bool {
 	_, err := exec.LookPath(command)
 	return err == nil
 }
 
-// gone says whether an interface is no longer there, and with it what
-// systemd-resolved knew of it.
-func gone(name string) bool {
+// isInterfaceGone reports whether the interface was removed. systemd-resolved then drops its
+// settings.
+func isInterfaceGone(name string) bool {
 	_, err := net.InterfaceByName(name)
 	return err != nil
 }
 
-// networkManager says whether resolv.conf is NetworkManager's own work.
-func networkManager(etc string) bool {
-	// What cannot be read says nothing.
+// usesNetworkManager reports whether NetworkManager wrote resolv.conf.
+func usesNetworkManager(etc string) bool {
+	// Treat an unreadable file as empty.
 	b, _ := os.ReadFile(filepath.Join(etc, "resolv.conf"))
 	return strings.Contains(string(b), "# Generated by NetworkManager")
 }
 
-// nameservers are those that resolv.conf names, in order.
-func nameservers(etc string) []string {
-	// What cannot be read names none.
+// readNameservers returns the servers in resolv.conf, in order.
+func readNameservers(etc string) []string {
+	// Treat an unreadable file as empty.
 	b, _ := os.ReadFile(filepath.Join(etc, "resolv.conf"))
 	var out []string
 	for line := range strings.Lines(string(b)) {
@@ -266,8 +264,8 @@ func nameservers(etc string) []string {
 	return out
 }
 
-// sameNetworkAsInit says whether the machine's resolver serves the network that
-// this process is in: init's, or where that cannot be seen none that has a name.
+// sameNetworkAsInit reports whether this thread is in init's network namespace, which the machine's
+// resolver serves. If init's namespace is unreadable, any unnamed namespace counts.
 func sameNetworkAsInit() bool {
 	const own = "/proc/thread-self/ns/net"
 	mine, err1 := os.Readlink(own)
@@ -277,9 +275,9 @@ func sameNetworkAsInit() bool {
 	}
 	self, err := os.Stat(own)
 	if err != nil {
-		return true // there are no namespaces
+		return true // the system has no namespaces
 	}
-	// What cannot be listed names none.
+	// Treat an unreadable folder as empty.
 	named, _ := filepath.Glob("/run/netns/*")
 	return !slices.ContainsFunc(named, func(path string) bool {
 		other, err := os.Stat(path)

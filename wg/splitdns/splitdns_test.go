@@ -13,8 +13,7 @@ import (
 	"github.com/formthefog/formation/wg/wgtest"
 )
 
-// machine is a folder of fake commands that write down how they are called, and
-// an /etc.
+// machine is a folder with an /etc and fake commands that record their calls.
 type machine struct {
 	t        *testing.T
 	dir      string
@@ -22,8 +21,8 @@ type machine struct {
 	want     Want
 }
 
-// newMachine has those commands and nothing else; what each does after it has
-// written itself down is a line of shell.
+// newMachine provides only the given commands. Each records its call and then runs its line of
+// shell.
 func newMachine(t *testing.T, commands map[string]string) *machine {
 	t.Helper()
 	m := &machine{t: t, dir: t.TempDir(), want: Want{Interface: "lo", Servers: []netip.Addr{netip.MustParseAddr("10.128.0.53"), netip.MustParseAddr("fd5b::35")},
@@ -34,7 +33,7 @@ func newMachine(t *testing.T, commands map[string]string) *machine {
 		}
 	}
 	for name, does := range commands {
-		// PATH has no more than the fakes: only what the shell itself can do.
+		// PATH contains only the fakes, so use shell builtins.
 		m.write("bin/"+name, fmt.Sprintf("#!/bin/sh\nin=\nwhile read -r l; do in=\"$in <$l>\"; done\necho \"%s $*$in\" >>%s\n%s\n", name, m.at("calls"), strings.ReplaceAll(does, "ETC", m.at("etc"))), 0o755)
 	}
 	t.Setenv("PATH", m.at("bin"))
@@ -51,7 +50,7 @@ func (m *machine) write(name, text string, mode os.FileMode) {
 	}
 }
 
-// again is the next process.
+// again simulates a new process.
 func (m *machine) again() {
 	m.t.Helper()
 	var err error
@@ -60,7 +59,7 @@ func (m *machine) again() {
 	}
 }
 
-// calls returns, and forgets, how the commands were called.
+// calls returns the recorded calls and clears them.
 func (m *machine) calls() string {
 	m.t.Helper()
 	b, err := os.ReadFile(m.at("calls"))
@@ -76,7 +75,7 @@ func (m *machine) calls() string {
 	return strings.TrimSpace(string(b))
 }
 
-// remembers says whether something is to be taken back.
+// remembers reports whether the state file exists.
 func (m *machine) remembers() bool {
 	_, err := os.Stat(m.at("set"))
 	return err == nil
@@ -91,7 +90,7 @@ const (
 	added    = "resolvconf -a tun0.lo <nameserver 10.128.0.53> <nameserver fd5b::35>"
 )
 
-// first makes a resolvconf put what it is told first.
+// first makes the fake resolvconf put the given server first.
 const first = `echo "nameserver 10.128.0.53" >ETC/resolv.conf`
 
 func TestSet(t *testing.T) {
@@ -99,10 +98,10 @@ func TestSet(t *testing.T) {
 		name     string
 		commands map[string]string
 		etc      map[string]string
-		by       string // "": the error is err
+		by       string // "": expect err
 		err      string
 		calls    string
-		undo     string // calls of Undo after that
+		undo     string // the calls that Undo then makes
 	}{
 		{name: "resolved, by its own file", commands: map[string]string{"resolvectl": ""}, etc: map[string]string{"resolv.conf": "search x\nnameserver 127.0.0.53\n"},
 			by: "systemd-resolved", calls: resolved, undo: "resolvectl revert lo"},
@@ -111,7 +110,7 @@ func TestSet(t *testing.T) {
 		{name: "resolved before resolvconf", commands: map[string]string{"resolvectl": "", "resolvconf": first}, etc: map[string]string{"resolv.conf": "nameserver 127.0.0.53\n"},
 			by: "systemd-resolved", calls: resolved, undo: "resolvectl revert lo"},
 		{name: "resolved that nobody asks", commands: map[string]string{"resolvectl": ""}, etc: map[string]string{"resolv.conf": "nameserver 192.0.2.1\n", "nsswitch.conf": "hosts: files dns\n#hosts: resolve\n"},
-			err: "splitdns: " + errNobody.Error(), calls: strings.TrimSpace(asked)},
+			err: "splitdns: " + errNoService.Error(), calls: strings.TrimSpace(asked)},
 		{name: "resolved that does not run", commands: map[string]string{"resolvectl": "exit 1", "resolvconf": first}, etc: map[string]string{"resolv.conf": "nameserver 127.0.0.53\n"},
 			by: "resolvconf", calls: asked + added, undo: "resolvconf -d tun0.lo"},
 		{name: "resolved that refuses", commands: map[string]string{"resolvectl": `case "$1" in domain) echo denied; exit 1;; esac`, "resolvconf": first}, etc: map[string]string{"resolv.conf": "nameserver 127.0.0.53\n"},
@@ -121,7 +120,7 @@ func TestSet(t *testing.T) {
 			err: "splitdns: resolvconf: it puts other servers before 10.128.0.53: 192.0.2.1", calls: added + "\nresolvconf -d tun0.lo"},
 		{name: "resolvconf that fails", commands: map[string]string{"resolvconf": `case "$1" in -a) echo broken; exit 3;; esac`},
 			err: "splitdns: resolvconf: resolvconf -a tun0.lo: exit status 3: broken", calls: added + "\nresolvconf -d tun0.lo"},
-		{name: "nobody", err: "splitdns: " + errNobody.Error()},
+		{name: "nobody", err: "splitdns: " + errNoService.Error()},
 	} {
 		t.Run(tt.name, func(t *testing.T) {
 			m := newMachine(t, tt.commands)
@@ -149,7 +148,7 @@ func TestSet(t *testing.T) {
 	}
 }
 
-// What cannot be taken back is tried again, and nothing else is set until then.
+// A failed Undo can be retried, and Set changes nothing until it succeeds.
 func TestUndoThatFails(t *testing.T) {
 	m := newMachine(t, map[string]string{"resolvconf": first + "\n" + `case "$1" in -d) [ -e ETC/free ];; esac`})
 	if _, err := m.set(); err != nil {
@@ -177,9 +176,9 @@ func TestResolvedForgetsAnInterfaceThatIsGone(t *testing.T) {
 	}
 }
 
-func TestRecordsThatCannotBe(t *testing.T) {
+func TestInvalidStateFiles(t *testing.T) {
 	for _, text := range []string{"", "{", `{"method":"magic","interface":"lo"}`, `{"method":"resolvconf","interface":"-a"}`, `{"method":"resolvconf"}`,
-		`{"method":"resolvconf","interface":"lo"}` + strings.Repeat(" ", maxRecord)} {
+		`{"method":"resolvconf","interface":"lo"}` + strings.Repeat(" ", maxStateSize)} {
 		m := newMachine(t, map[string]string{"resolvconf": first})
 		m.write("set", text, 0o600)
 		if _, err := m.set(); err == nil || m.calls() != "" || !m.remembers() {
@@ -188,7 +187,7 @@ func TestRecordsThatCannotBe(t *testing.T) {
 	}
 }
 
-// A process in a network of its own leaves the machine's resolver alone.
+// A process in another network namespace does not change the machine's resolver.
 func TestInANamespace(t *testing.T) {
 	if os.Getenv("FORMATION_SPLITDNS_INSIDE") != "" {
 		m := newMachine(t, map[string]string{"resolvconf": first})
@@ -205,7 +204,7 @@ func TestInANamespace(t *testing.T) {
 	}
 }
 
-func TestWantsThatCannotBe(t *testing.T) {
+func TestInvalidWantIsRejected(t *testing.T) {
 	m := newMachine(t, map[string]string{"resolvconf": first})
 	for _, change := range []func(*Want){
 		func(w *Want) { w.Interface = "" }, func(w *Want) { w.Interface = "-x" }, func(w *Want) { w.Interface = "a b" }, func(w *Want) { w.Interface = "a/../b" },
@@ -223,8 +222,7 @@ func TestWantsThatCannotBe(t *testing.T) {
 	}
 }
 
-// A disk that does not keep the record keeps anything from being set.
-func TestNothingIsSetThatIsNotRemembered(t *testing.T) {
+func TestNothingIsSetIfStateCannotBeWritten(t *testing.T) {
 	m := newMachine(t, map[string]string{"resolvconf": first})
 	r, err := New(Config{State: m.at("no/such/folder"), Etc: m.at("etc")})
 	if err != nil {
@@ -235,13 +233,13 @@ func TestNothingIsSetThatIsNotRemembered(t *testing.T) {
 	}
 }
 
-func TestWhatSomebodyCanDo(t *testing.T) {
+func TestManualInstructions(t *testing.T) {
 	const servers = "server=/dev.formation.cloud/10.128.0.53 server=/dev.formation.cloud/fd5b::35"
 	m := newMachine(t, nil)
 	for resolvConf, want := range map[string]string{
 		"nameserver 192.0.2.1\n":                                    "or resolvconf, or tell dnsmasq: " + servers,
 		"# Generated by NetworkManager\nnameserver 192.0.2.1\n":     "dnsmasq.d/form.conf: " + servers,
-		"# Generated by NetworkManager\nsearch x\nnameserver ::1\n": "to which NetworkManager then leaves it",
+		"# Generated by NetworkManager\nsearch x\nnameserver ::1\n": "which NetworkManager then uses",
 	} {
 		m.write("etc/resolv.conf", resolvConf, 0o644)
 		if by, err := m.set(); !errors.Is(err, ErrUnsupported) || by != "" || m.remembers() {

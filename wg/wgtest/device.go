@@ -1,5 +1,5 @@
-// Package wgtest tests WireGuard devices: what each has to do, and a network in
-// memory between them.
+// Package wgtest helps to test WireGuard devices. It has a conformance test, an in-memory network
+// and network namespaces.
 package wgtest
 
 import (
@@ -17,8 +17,8 @@ import (
 	"github.com/formthefog/formation/wg"
 )
 
-// Conform holds a device without peers against [wg.Fake]: after any changes both
-// have the same peers.
+// Conform applies random changes to dev and to a [wg.Fake], and checks that both have the same
+// peers. dev must start without peers.
 func Conform(t *testing.T, dev wg.Device) {
 	t.Helper()
 	var fake wg.Fake
@@ -72,7 +72,7 @@ func peersOf(t *rapid.T, d wg.Device) string {
 	return strings.Join(lines, "")
 }
 
-// Routes is addresses as changes of a device name them.
+// Routes converts addresses to the AllowedIPs of a peer.
 func Routes(addresses ...netip.Addr) []net.IPNet {
 	var out []net.IPNet
 	for _, a := range addresses {

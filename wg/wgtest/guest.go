@@ -11,8 +11,7 @@ import (
 	"github.com/formthefog/formation/wg/embedded"
 )
 
-// Guest is a device over a network stack of its own whose datagrams go by its host,
-// as a guest's do.
+// Guest is a device with a user-space stack that sends through its host, as a guest does.
 type Guest struct {
 	*embedded.Device
 	Net    *netstack.Net
@@ -22,8 +21,8 @@ type Guest struct {
 	at   netip.AddrPort
 }
 
-// NewGuest makes a guest with that private key and those addresses, which ends with
-// the test. send is given what it sends, and may not keep b.
+// NewGuest creates a guest that is closed when the test ends. key is its private key. send receives
+// its outgoing datagrams, and must not retain b.
 func NewGuest(t *testing.T, key wg.Key, addresses []netip.Addr, send func(b []byte, to netip.AddrPort)) *Guest {
 	t.Helper()
 	g := &Guest{Public: key.PublicKey(), at: netip.MustParseAddrPort("192.0.2.1:51820")}
@@ -43,5 +42,5 @@ func NewGuest(t *testing.T, key wg.Key, addresses []netip.Addr, send func(b []by
 	return g
 }
 
-// Deliver hands the guest a datagram from somebody.
+// Deliver passes the guest a datagram with the source from.
 func (g *Guest) Deliver(b []byte, from netip.AddrPort) { g.wire.Deliver(slices.Clone(b), from, g.at) }

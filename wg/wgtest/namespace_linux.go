@@ -6,13 +6,14 @@ import (
 	"testing"
 )
 
-// Namespace is a network namespace of a test; what fails, fails the test.
+// Namespace is a network namespace whose methods fail the test on any error.
 type Namespace struct {
 	*NetNS
 	tb testing.TB
 }
 
-// NewNamespace makes one, which ends with the test. It skips the test without root.
+// NewNamespace creates a namespace that is removed when the test ends. Without root it skips the
+// test.
 func NewNamespace(tb testing.TB, name string) *Namespace {
 	tb.Helper()
 	if os.Getuid() != 0 {
@@ -30,7 +31,7 @@ func NewNamespace(tb testing.TB, name string) *Namespace {
 	return &Namespace{n, tb}
 }
 
-// Run runs a command in the namespace and returns what it says.
+// Run runs a command in the namespace and returns its output.
 func (n *Namespace) Run(args ...string) string {
 	n.tb.Helper()
 	out, err := n.Output(n.tb.Context(), args...)
@@ -40,7 +41,7 @@ func (n *Namespace) Run(args ...string) string {
 	return out
 }
 
-// Link is [Connect].
+// Link calls [Connect], and fails the test on an error.
 func Link(a *Namespace, nameA, addressA string, b *Namespace, nameB, addressB string) {
 	a.tb.Helper()
 	if err := Connect(a.tb.Context(), a.NetNS, nameA, addressA, b.NetNS, nameB, addressB); err != nil {
@@ -48,9 +49,9 @@ func Link(a *Namespace, nameA, addressA string, b *Namespace, nameB, addressB st
 	}
 }
 
-// NAT has the namespace translate what leaves by an interface, as masquerade says
-// ("" keeps ports where it can, "fully-random" gives each destination another), and let
-// nothing in there that nobody has asked for.
+// NAT masquerades packets that leave through the interface out, and drops unsolicited packets that
+// arrive there. masquerade is an nftables flag: "" keeps ports where possible, and "fully-random"
+// uses another port for each destination.
 func (n *Namespace) NAT(out, masquerade string) {
 	n.tb.Helper()
 	n.Run("nft", fmt.Sprintf(`

@@ -15,19 +15,19 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// NetNS is a network namespace of this process's making.
+// NetNS is a network namespace that this process has created.
 type NetNS struct{ name string }
 
-const namespaces = "/run/netns"
+const namespaceDir = "/run/netns"
 
-// AddNetNS makes a network namespace, with loopback up, and first removes those
-// whose process is gone. It needs root.
+// AddNetNS creates a network namespace with loopback up. It first removes the namespaces of dead
+// processes. It needs root.
 func AddNetNS(ctx context.Context, name string) (*NetNS, error) {
-	if err := sweep(); err != nil {
+	if err := removeStaleNamespaces(); err != nil {
 		return nil, err
 	}
 	n := &NetNS{name: fmt.Sprintf("formtest-%d-%s", os.Getpid(), name)}
-	if _, err := output(ctx, "ip", "netns", "add", n.name); err != nil {
+	if _, err := commandOutput(ctx, "ip", "netns", "add", n.name); err != nil {
 		return nil, err
 	}
 	if _, err := n.Output(ctx, "ip", "link", "set", "lo", "up"); err != nil {
@@ -36,17 +36,16 @@ func AddNetNS(ctx context.Context, name string) (*NetNS, error) {
 	return n, nil
 }
 
-// Remove ends the namespace; what is in use of it lives on, unreachable.
+// Remove deletes the namespace's name. The namespace exists until its last user ends.
 func (n *NetNS) Remove() error {
-	_, err := output(context.Background(), "ip", "netns", "del", n.name)
+	_, err := commandOutput(context.Background(), "ip", "netns", "del", n.name)
 	return err
 }
 
-var ours = regexp.MustCompile(`^formtest-(\d+)-`)
+var testNamespacePattern = regexp.MustCompile(`^formtest-(\d+)-`)
 
-// sweep removes the namespaces of processes that were killed.
-func sweep() error {
-	entries, err := os.ReadDir(namespaces)
+func removeStaleNamespaces() error {
+	entries, err := os.ReadDir(namespaceDir)
 	if os.IsNotExist(err) {
 		return nil
 	}
@@ -54,19 +53,19 @@ func sweep() error {
 		return err
 	}
 	for _, e := range entries {
-		m := ours.FindStringSubmatch(e.Name())
+		m := testNamespacePattern.FindStringSubmatch(e.Name())
 		if m == nil {
 			continue
 		}
 		if pid, err := strconv.Atoi(m[1]); err == nil && syscall.Kill(pid, 0) == syscall.ESRCH {
-			// Another test may have been quicker.
+			// Another test may have removed it already.
 			_ = (&NetNS{e.Name()}).Remove()
 		}
 	}
 	return nil
 }
 
-func output(ctx context.Context, args ...string) (string, error) {
+func commandOutput(ctx context.Context, args ...string) (string, error) {
 	out, err := exec.CommandContext(ctx, args[0], args[1:]...).CombinedOutput()
 	if err != nil {
 		return "", fmt.Errorf("%s: %w: %s", strings.Join(args, " "), err, out)
@@ -74,31 +73,31 @@ func output(ctx context.Context, args ...string) (string, error) {
 	return string(out), nil
 }
 
-// Command is a command that will run in the namespace.
+// Command returns a command that will run in the namespace.
 func (n *NetNS) Command(ctx context.Context, args ...string) *exec.Cmd {
 	return exec.CommandContext(ctx, "ip", append([]string{"netns", "exec", n.name}, args...)...)
 }
 
-// Output runs a command in the namespace and returns what it says.
+// Output runs a command in the namespace and returns its output.
 func (n *NetNS) Output(ctx context.Context, args ...string) (string, error) {
-	return output(ctx, append([]string{"ip", "netns", "exec", n.name}, args...)...)
+	return commandOutput(ctx, append([]string{"ip", "netns", "exec", n.name}, args...)...)
 }
 
-// Do calls f on a thread that is in the namespace: sockets and interfaces that f
-// itself makes are there, also later. Goroutines that f starts are not.
+// Do calls f on a thread in the namespace. Sockets and interfaces that f creates stay in the
+// namespace. Goroutines that f starts run outside it.
 func (n *NetNS) Do(f func() error) error {
 	done := make(chan error)
 	go func() {
-		// The thread is not unlocked: it ends with the goroutine, and no other
-		// comes to run in the namespace.
+		// The thread stays locked and exits with this goroutine, so that no other goroutine runs in
+		// the namespace.
 		runtime.LockOSThread()
-		done <- n.enter(f)
+		done <- n.enterAndCall(f)
 	}()
 	return <-done
 }
 
-func (n *NetNS) enter(f func() error) error {
-	fd, err := unix.Open(filepath.Join(namespaces, n.name), unix.O_RDONLY|unix.O_CLOEXEC, 0)
+func (n *NetNS) enterAndCall(f func() error) error {
+	fd, err := unix.Open(filepath.Join(namespaceDir, n.name), unix.O_RDONLY|unix.O_CLOEXEC, 0)
 	if err != nil {
 		return fmt.Errorf("open namespace: %w", err)
 	}
@@ -109,8 +108,8 @@ func (n *NetNS) enter(f func() error) error {
 	return f()
 }
 
-// Connect joins two namespaces by a cable, whose ends have those names and
-// addresses ("192.0.2.1/24").
+// Connect joins two namespaces with a veth pair, whose ends get the given names and addresses (such
+// as "192.0.2.1/24").
 func Connect(ctx context.Context, a *NetNS, nameA, addressA string, b *NetNS, nameB, addressB string) error {
 	for _, c := range []struct {
 		n    *NetNS

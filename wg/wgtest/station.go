@@ -17,7 +17,7 @@ import (
 	"github.com/formthefog/formation/wg/embedded"
 )
 
-// Station is a device over a network stack of its own, on a [Wire].
+// Station is a device with a user-space network stack, on a [Wire].
 type Station struct {
 	*embedded.Device
 	Net     *netstack.Net
@@ -27,8 +27,7 @@ type Station struct {
 	Bind    *Bind
 }
 
-// NewStation makes station n, which ends with the test. Its interface has that
-// name.
+// NewStation creates station n with the given interface name. It is closed when the test ends.
 func NewStation(t *testing.T, wire *Wire, n byte, name string) *Station {
 	t.Helper()
 	s := &Station{
@@ -45,22 +44,22 @@ func NewStation(t *testing.T, wire *Wire, n byte, name string) *Station {
 		t.Fatal(err)
 	}
 	s.Net, s.Bind = stack, wire.Bind(s.At)
-	if s.Device, err = embedded.Open(embedded.Config{TUN: named{device, name}, Bind: s.Bind, Key: private}); err != nil {
+	if s.Device, err = embedded.Open(embedded.Config{TUN: namedTUN{device, name}, Bind: s.Bind, Key: private}); err != nil {
 		t.Fatal(err)
 	}
 	t.Cleanup(s.Close)
 	return s
 }
 
-type named struct {
+type namedTUN struct {
 	tun.Device
 	name string
 }
 
-func (n named) Name() (string, error) { return n.name, nil }
+func (n namedTUN) Name() (string, error) { return n.name, nil }
 
-// Knows makes others peers of s, at those addresses of the wire or, with none,
-// to come by themselves.
+// Knows adds other as a peer of s, with the endpoint at. Without an endpoint, s waits for other to
+// make contact.
 func (s *Station) Knows(t *testing.T, other *Station, at ...netip.AddrPort) {
 	t.Helper()
 	c := wgtypes.PeerConfig{PublicKey: other.Public, ReplaceAllowedIPs: true, AllowedIPs: Routes(other.Address)}
@@ -72,14 +71,13 @@ func (s *Station) Knows(t *testing.T, other *Station, at ...netip.AddrPort) {
 	}
 }
 
-// Echo sends a line to the other and back, over TCP.
+// Echo sends a line to other over TCP, and checks that it comes back.
 func (s *Station) Echo(t *testing.T, other *Station) {
 	t.Helper()
 	Echo(t, s.Net, other.Net, other.Address, []byte("over the mesh"))
 }
 
-// Echo sends text from one stack to an address of another and back, over TCP; it
-// returns when it is there.
+// Echo sends text over TCP from one stack to an address of another, and waits until it comes back.
 func Echo(t *testing.T, from, to *netstack.Net, address netip.Addr, text []byte) {
 	t.Helper()
 	l, err := to.ListenTCPAddrPort(netip.AddrPortFrom(address, 0))
@@ -89,7 +87,7 @@ func Echo(t *testing.T, from, to *netstack.Net, address netip.Addr, text []byte)
 	defer l.Close()
 	go func() {
 		if c, err := l.Accept(); err == nil {
-			_, _ = io.Copy(c, c) // the other end judges
+			_, _ = io.Copy(c, c) // the client checks the result
 			c.Close()
 		}
 	}()
@@ -100,7 +98,7 @@ func Echo(t *testing.T, from, to *netstack.Net, address netip.Addr, text []byte)
 		t.Fatal("dial over the mesh: ", err)
 	}
 	defer c.Close()
-	go func() { _, _ = c.Write(text) }() // what comes back shows it
+	go func() { _, _ = c.Write(text) }() // a failure shows in the read below
 	got := make([]byte, len(text))
 	if _, err := io.ReadFull(c, got); err != nil || !bytes.Equal(got, text) {
 		t.Fatalf("echo of %d bytes: %v", len(text), err)

@@ -9,21 +9,21 @@ import (
 	"golang.zx2c4.com/wireguard/conn"
 )
 
-// Wire is a network in memory: what is sent to an address is received by the
-// Bind that has it. Like a network it drops what nobody takes in time.
+// Wire is an in-memory network that delivers a datagram to the Bind with its destination address.
+// Like a real network, it drops datagrams that are not read in time.
 type Wire struct {
 	mu    sync.Mutex
 	binds map[netip.AddrPort]*Bind
 	tap   func(b []byte, from, to netip.AddrPort) (pass bool)
 }
 
-// NewWire makes a network with nobody on it. tap sees every datagram, and says
-// whether it arrives; nil: all do.
+// NewWire returns an empty network. tap sees every datagram and decides whether it arrives. With a
+// nil tap, all arrive.
 func NewWire(tap func(b []byte, from, to netip.AddrPort) (pass bool)) *Wire {
 	return &Wire{binds: map[netip.AddrPort]*Bind{}, tap: tap}
 }
 
-// Bind makes a Bind with that address.
+// Bind returns a new Bind with the given address.
 func (w *Wire) Bind(at netip.AddrPort) *Bind {
 	b := &Bind{wire: w, at: at}
 	w.mu.Lock()
@@ -32,20 +32,20 @@ func (w *Wire) Bind(at netip.AddrPort) *Bind {
 	return b
 }
 
-// Send carries a datagram.
+// Send delivers a datagram if the tap lets it pass.
 func (w *Wire) Send(b []byte, from, to netip.AddrPort) {
 	if w.tap == nil || w.tap(b, from, to) {
 		w.Deliver(b, from, to)
 	}
 }
 
-// Deliver hands a datagram to who has the address, past the tap.
+// Deliver delivers a datagram without calling the tap.
 func (w *Wire) Deliver(b []byte, from, to netip.AddrPort) {
 	w.mu.Lock()
 	dst := w.binds[to]
 	w.mu.Unlock()
 	if dst != nil {
-		dst.receive(b, from)
+		dst.queueDatagram(b, from)
 	}
 }
 
@@ -64,7 +64,7 @@ type Bind struct {
 	ended chan struct{}
 }
 
-// Move gives the Bind another address, as a machine that roams.
+// Move changes the Bind's address, as when a machine roams.
 func (b *Bind) Move(to netip.AddrPort) {
 	b.wire.mu.Lock()
 	defer b.wire.mu.Unlock()
@@ -75,7 +75,7 @@ func (b *Bind) Move(to netip.AddrPort) {
 	b.wire.binds[to] = b
 }
 
-func (b *Bind) receive(p []byte, from netip.AddrPort) {
+func (b *Bind) queueDatagram(p []byte, from netip.AddrPort) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	select {

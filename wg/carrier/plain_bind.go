@@ -8,8 +8,8 @@ import (
 	"golang.zx2c4.com/wireguard/conn"
 )
 
-// plainBind is a conn.Bind on one address of the machine, which wireguard-go's
-// own cannot be confined to. It does without batches.
+// plainBind is a conn.Bind on a single local address, which wireguard-go's own Bind does not
+// support. It does not batch.
 type plainBind struct {
 	at netip.Addr
 

@@ -21,8 +21,8 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// TestMain is also the first process of a virtual machine, which has the kernel
-// that this machine may lack; the tests run there as they do here.
+// TestMain also serves as the first process of a VM, whose kernel has the WireGuard that the host
+// may lack. The same tests run there.
 func TestMain(m *testing.M) {
 	if _, ok := os.LookupEnv(victim); ok {
 		beVictim()
@@ -42,11 +42,11 @@ func TestMain(m *testing.M) {
 		code = m.Run()
 	}
 	fmt.Printf("%s%d\n", endMark, code)
-	_ = unix.Reboot(unix.LINUX_REBOOT_CMD_POWER_OFF) // or QEMU is killed
+	_ = unix.Reboot(unix.LINUX_REBOOT_CMD_POWER_OFF) // if this fails, QEMU is killed
 }
 
 const (
-	inMachine = "^(TestDeviceConforms|TestOpenAgain|TestNamesOfOthersStay|TestApart|TestApartIsSwept)$"
+	inMachine = "^(TestDeviceConforms|TestOpenAgain|TestForeignInterfaceIsNotTouched|TestApart|TestApartIsSwept)$"
 	endMark   = "the tests ended with "
 	modules   = "/modules"
 )
@@ -72,15 +72,15 @@ func prepare() error {
 		}
 		err = unix.FinitModule(int(f.Fd()), "", 0)
 		f.Close()
-		if err != nil && !errors.Is(err, unix.ENODEV) { // of a processor without some instruction
+		if err != nil && !errors.Is(err, unix.ENODEV) { // the processor lacks an instruction for this module
 			return fmt.Errorf("%s: %w", e.Name(), err)
 		}
 	}
 	return nil
 }
 
-// The tests on Debian's kernel, which has WireGuard. FORMATION_VM_BASE is as for
-// the tests of fogvm, with modules.sqfs.
+// Runs the tests on Debian's kernel, which has WireGuard. FORMATION_VM_BASE is the same as for the
+// tests of fogvm, plus modules.sqfs.
 func TestInAVirtualMachine(t *testing.T) {
 	base := os.Getenv("FORMATION_VM_BASE")
 	if base == "" {
@@ -101,7 +101,7 @@ func TestInAVirtualMachine(t *testing.T) {
 	}
 }
 
-// initramfs has this test as its first process, and the modules that it needs.
+// initramfs builds an archive with this test binary as the first process, and its modules.
 func initramfs(t *testing.T, base, dir string) []byte {
 	t.Helper()
 	binary := filepath.Join(dir, "init")
@@ -115,7 +115,7 @@ func initramfs(t *testing.T, base, dir string) []byte {
 		t.Fatal(err)
 	}
 	records := []cpio.Record{cpio.Directory("dev", 0o755), cpio.CharDev("dev/console", 0o600, 5, 1), cpio.Directory(modules[1:], 0o755), cpio.StaticFile("init", string(code), 0o755)}
-	for i, m := range needed(t, base, dir) {
+	for i, m := range unpackModules(t, base, dir) {
 		code, err := os.ReadFile(m)
 		if err != nil {
 			t.Fatal(err)
@@ -133,12 +133,11 @@ func initramfs(t *testing.T, base, dir string) []byte {
 	return b.Bytes()
 }
 
-// loaded are the modules that tests need, beside those that these need.
+// loaded lists the modules that the tests need, without their dependencies.
 var loaded = []string{"wireguard.ko", "veth.ko", "sch_ingress.ko", "cls_u32.ko", "act_gact.ko"}
 
-// needed unpacks those of the base's modules that are needed, and lists them in the
-// order in which they load.
-func needed(t *testing.T, base, dir string) (out []string) {
+// unpackModules unpacks the needed modules from the base, and returns them in load order.
+func unpackModules(t *testing.T, base, dir string) (out []string) {
 	t.Helper()
 	image, tree := filepath.Join(base, "modules.sqfs"), filepath.Join(dir, "tree")
 	unsquash := func(args ...string) string {
@@ -162,7 +161,7 @@ func needed(t *testing.T, base, dir string) (out []string) {
 			continue
 		}
 		all := append([]string{name}, strings.Fields(deps)...)
-		slices.Reverse(all) // what is listed last needs nothing
+		slices.Reverse(all) // the last module has no dependencies
 		for _, m := range all {
 			if m = path.Join(release, m); !slices.Contains(files, m) {
 				files = append(files, m)

@@ -12,7 +12,7 @@ import (
 	"github.com/formthefog/formation/wg/embedded"
 )
 
-// pipe is a TUN device: what is sent comes out of Read, what is written is counted.
+// pipe is a TUN device that returns sent packets from Read, and counts written ones.
 type pipe struct {
 	tun.Device
 	sends [][]byte
@@ -38,7 +38,7 @@ const (
 	us4, peer = "10.129.0.1", "10.129.0.2"
 )
 
-// ip is a packet with ports and, for TCP, flags.
+// ip builds a packet with ports and, for TCP, flags.
 func ip(protocol byte, from, to string, fromPort, toPort uint16, flags byte) []byte {
 	a, b := netip.MustParseAddr(from), netip.MustParseAddr(to)
 	payload := make([]byte, 20)
@@ -61,12 +61,12 @@ func ip(protocol byte, from, to string, fromPort, toPort uint16, flags byte) []b
 
 func fragment(p []byte) []byte { p[6], p[7] = 0x20, 0; return p }
 
-func TestPeersAnswerAndDoNotAsk(t *testing.T) {
+func TestPeersCanOnlyReply(t *testing.T) {
 	const tcp, udp, icmp, icmp6, syn, synAck, ack, rst = 6, 17, 1, 58, 0x02, 0x12, 0x10, 0x04
 	dns, dns4 := ip(udp, us, them, 4000, 53, 0), ip(udp, us4, peer, 4000, 53, 0)
 	for _, c := range []struct {
 		name   string
-		sent   []byte // by us before
+		sent   []byte // an earlier outgoing packet
 		passed time.Duration
 		packet []byte
 		passes bool
@@ -105,7 +105,6 @@ func TestPeersAnswerAndDoNotAsk(t *testing.T) {
 	}
 }
 
-// send has the machine send a packet.
 func send(t *testing.T, a *embedded.Answers, p *pipe, packet []byte) {
 	t.Helper()
 	if packet == nil {
@@ -118,8 +117,8 @@ func send(t *testing.T, a *embedded.Answers, p *pipe, packet []byte) {
 	}
 }
 
-// Who asks very many is answered by the latest.
-func TestAnswersAreBounded(t *testing.T) {
+// Above the limit, the most recent flows are kept.
+func TestFlowsAreLimited(t *testing.T) {
 	now := time.Hour
 	p := &pipe{}
 	a := embedded.NewAnswers(p, func() time.Duration { return now })

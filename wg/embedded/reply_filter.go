@@ -9,34 +9,32 @@ import (
 	"golang.zx2c4.com/wireguard/tun"
 )
 
-// Answers is a TUN device by which peers answer, and do not ask: they open no TCP
-// connection to this machine, and send UDP only to where something was sent to them
-// from in the last AnswerWithin. ICMP passes. What is neither, fragments and packets
-// with extension headers too, does not.
+// Answers is a TUN device that lets peers reply but not start a conversation. Peers cannot open TCP
+// connections to this machine. They can send UDP only to a port that has sent to them within
+// [AnswerWithin]. ICMP passes. Other protocols, fragments and packets with extension headers are
+// dropped.
 type Answers struct {
 	tun.Device
 	now func() time.Duration
 
 	mu    sync.Mutex
-	asked map[flow]time.Duration // when last
+	flows map[udpFlow]time.Duration // time of the last outgoing datagram
 }
 
-// AnswerWithin is for how long UDP may be answered.
+// AnswerWithin is how long a peer may reply to a UDP datagram.
 const AnswerWithin = 3 * time.Minute
 
-// maxAsked bounds how many conversations over UDP are remembered.
-const maxAsked = 4096
+// maxFlows limits the UDP flows that are remembered.
+const maxFlows = 4096
 
-// flow is a conversation over UDP.
-type flow struct {
+type udpFlow struct {
 	peer netip.AddrPort
-	port uint16 // ours
+	port uint16 // local port
 }
 
-// NewAnswers makes one of a TUN device, which is its own from now on. now never goes
-// back.
+// NewAnswers wraps d and takes ownership of it. now must be monotonic.
 func NewAnswers(d tun.Device, now func() time.Duration) *Answers {
-	return &Answers{Device: d, now: now, asked: map[flow]time.Duration{}}
+	return &Answers{Device: d, now: now, flows: map[udpFlow]time.Duration{}}
 }
 
 // Read implements tun.Device.
@@ -44,44 +42,43 @@ func (a *Answers) Read(bufs [][]byte, sizes []int, offset int) (int, error) {
 	n, err := a.Device.Read(bufs, sizes, offset)
 	for i := range n {
 		if s, ok := parseSegment(bufs[i][offset : offset+sizes[i]]); ok && s.protocol == protocolUDP {
-			a.note(flow{netip.AddrPortFrom(s.to, s.toPort), s.fromPort})
+			a.recordFlow(udpFlow{netip.AddrPortFrom(s.to, s.toPort), s.fromPort})
 		}
 	}
 	return n, err
 }
 
-func (a *Answers) note(f flow) {
+func (a *Answers) recordFlow(f udpFlow) {
 	a.mu.Lock()
 	defer a.mu.Unlock()
 	now := a.now()
-	if _, known := a.asked[f]; !known && len(a.asked) >= maxAsked {
+	if _, known := a.flows[f]; !known && len(a.flows) >= maxFlows {
 		a.makeRoom(now)
 	}
-	a.asked[f] = now
+	a.flows[f] = now
 }
 
-// makeRoom forgets what is over, and the oldest when nothing is; a.mu is held.
+// makeRoom removes expired flows, or the oldest if none has expired. The caller holds a.mu.
 func (a *Answers) makeRoom(now time.Duration) {
-	oldest, at := flow{}, now
-	for f, t := range a.asked {
+	oldest, at := udpFlow{}, now
+	for f, t := range a.flows {
 		if now-t > AnswerWithin {
-			delete(a.asked, f)
+			delete(a.flows, f)
 		} else if t <= at {
 			oldest, at = f, t
 		}
 	}
-	if len(a.asked) >= maxAsked {
-		delete(a.asked, oldest)
+	if len(a.flows) >= maxFlows {
+		delete(a.flows, oldest)
 	}
 }
 
 // Write implements tun.Device.
 func (a *Answers) Write(bufs [][]byte, offset int) (int, error) {
-	return writeKept(a.Device, bufs, offset, a.answers)
+	return writeFiltered(a.Device, bufs, offset, a.isReply)
 }
 
-// answers says whether a packet may come in.
-func (a *Answers) answers(b []byte) bool {
+func (a *Answers) isReply(b []byte) bool {
 	s, ok := parseSegment(b)
 	if !ok {
 		return false
@@ -92,7 +89,7 @@ func (a *Answers) answers(b []byte) bool {
 	case protocolUDP:
 		a.mu.Lock()
 		defer a.mu.Unlock()
-		t, asked := a.asked[flow{netip.AddrPortFrom(s.from, s.fromPort), s.toPort}]
+		t, asked := a.flows[udpFlow{netip.AddrPortFrom(s.from, s.fromPort), s.toPort}]
 		return asked && a.now()-t <= AnswerWithin
 	}
 	return true
@@ -105,15 +102,15 @@ const (
 	protocolICMP6 = 58
 )
 
-// segment is what is looked at of a packet.
+// segment has the header fields that the filter inspects.
 type segment struct {
 	protocol         byte
 	from, to         netip.Addr
 	fromPort, toPort uint16
-	opens            bool // TCP: it asks for a connection
+	opens            bool // a TCP SYN that opens a connection
 }
 
-// parseSegment reads an IP packet of a protocol that is known here, whole.
+// parseSegment parses an unfragmented TCP, UDP or ICMP packet.
 func parseSegment(b []byte) (s segment, ok bool) {
 	var payload []byte
 	switch {

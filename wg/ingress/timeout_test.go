@@ -12,27 +12,26 @@ import (
 	"time"
 )
 
-// text is a log that can be read while it is written.
-type text struct {
+// syncLog is a log buffer that is safe for concurrent use.
+type syncLog struct {
 	mu sync.Mutex
 	b  bytes.Buffer
 }
 
-func (t *text) Write(p []byte) (int, error) {
+func (t *syncLog) Write(p []byte) (int, error) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	return t.b.Write(p)
 }
 
-func (t *text) String() string {
+func (t *syncLog) String() string {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	return t.b.String()
 }
 
-// TestSlowAnswer: what a replica has begun to work on is not begun on another
-// because a time is over. The client reads which limit that was, and so does who
-// reads the log; the replica counts as well as before.
+// A request that times out is not retried. The response and the log name the limit, and the replica
+// still counts as healthy.
 func TestSlowAnswer(t *testing.T) {
 	var begun atomic.Int32
 	release := make(chan struct{})
@@ -49,13 +48,13 @@ func TestSlowAnswer(t *testing.T) {
 		fmt.Fprint(w, "ok")
 	})
 	rs := replicas{"a": serveReplica(t, "a", slow), "b": serveReplica(t, "b", slow)}
-	var log text
+	var log syncLog
 	f := run(t, rs, func(c *Config) {
 		c.Limits.Answer = 300 * time.Millisecond
 		c.Logger = slog.New(slog.NewTextHandler(&log, nil))
 	})
 	f.serves("x.example", 80, "a", "b")
-	// Twice: the second time by a connection that was used before.
+	// The second round uses a kept-alive connection.
 	for n := range int32(2) {
 		for range 4 {
 			f.get("x.example", "/") // both have connections
@@ -71,8 +70,8 @@ func TestSlowAnswer(t *testing.T) {
 	if !strings.Contains(log.String(), "limit="+AnswerLimit) || !strings.Contains(log.String(), "host=x.example") {
 		t.Errorf("the log says %s", log.String())
 	}
-	for _, b := range f.all() {
-		if _, out, _ := b.load(); out {
+	for _, b := range f.allBackends() {
+		if _, out, _ := b.currentLoad(); out {
 			t.Errorf("%s is left out for being slow", b.replica)
 		}
 	}
@@ -81,8 +80,8 @@ func TestSlowAnswer(t *testing.T) {
 	}
 }
 
-// TestBusyReplica: a replica that is not ready for all that it has to do gets nothing
-// new, and ends what it works on, however long that takes.
+// A replica that is too busy to be ready gets no new requests, and may finish its open ones without
+// a time limit.
 func TestBusyReplica(t *testing.T) {
 	came, release := make(chan struct{}), make(chan struct{})
 	report := http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) {
@@ -90,7 +89,7 @@ func TestBusyReplica(t *testing.T) {
 		<-release
 		fmt.Fprint(w, "report")
 	})
-	f := run(t, replicas{"busy": serveReplica(t, "busy", report), "other": serveReplica(t, "other", says("other"))},
+	f := run(t, replicas{"busy": serveReplica(t, "busy", report), "other": serveReplica(t, "other", echoHandler("other"))},
 		func(c *Config) { c.Limits.Drain = time.Millisecond })
 	f.serves("x.example", 80, "busy")
 	answer := make(chan string)
@@ -99,10 +98,10 @@ func TestBusyReplica(t *testing.T) {
 		answer <- body
 	}()
 	<-came
-	service := of(80, "other", "busy")
+	service := serviceOf(80, "other", "busy")
 	service.Replicas[1].Resting = true
 	f.Set(Desired{Sites: map[string]Service{"x.example": service}})
-	for range 20 { // it is not chosen, and outlives the time of one that is replaced
+	for range 20 { // it is never chosen, and outlives the drain timeout
 		if _, body := f.get("x.example", "/"); !strings.HasPrefix(body, "other: ") {
 			t.Fatalf("%q answers", body)
 		}
@@ -113,8 +112,8 @@ func TestBusyReplica(t *testing.T) {
 	}
 }
 
-// TestReplacedWhileItWorks: a replica that is replaced has its time to end what it
-// works on; that is not begun anew by its successor.
+// A replaced replica has the drain timeout to finish a request, which is not retried on its
+// successor.
 func TestReplacedWhileItWorks(t *testing.T) {
 	var begun atomic.Int32
 	came := make(chan struct{}, 8)

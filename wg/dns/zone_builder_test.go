@@ -10,8 +10,8 @@ import (
 	"pgregory.net/rapid"
 )
 
-// What a zone becomes does not depend on what it was.
-func TestAnySetBecomesWhatIsWanted(t *testing.T) {
+// The result does not depend on the zone's earlier state.
+func TestSetConvergesFromAnyState(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		cfg := Config{Zone: "dev.formation.cloud", Reverse: []netip.Prefix{netip.MustParsePrefix("10.128.0.0/9")}}
 		s, err := New(cfg)
@@ -41,7 +41,7 @@ func TestAnySetBecomesWhatIsWanted(t *testing.T) {
 func drawName(t *rapid.T) Name {
 	n := Name{Name: strings.Join(rapid.SliceOfN(rapid.SampledFrom([]string{"a", "b", "0"}), 1, 3).Draw(t, "labels"), ".")}
 	for _, i := range rapid.SliceOfNDistinct(rapid.IntRange(1, 3), 0, 2, rapid.ID[int]).Draw(t, "targets") {
-		// Nobody else has a machine's own address.
+		// A target's own address is unique.
 		host := rapid.SampledFrom([]string{n.Name, "elsewhere", ""}).Draw(t, "host")
 		n.Targets = append(n.Targets, Target{Host: host, Addr4: netip.AddrFrom4([4]byte{10, 128, byte(len(n.Name)*16 + strings.Count(n.Name, "a")*4 + strings.Count(n.Name, "b")), byte(i)})})
 		if host == n.Name {
@@ -54,7 +54,7 @@ func drawName(t *rapid.T) Name {
 	return n
 }
 
-// ownAddress is one that no other name of drawName has.
+// ownAddress returns an address that no other name from drawName has.
 func ownAddress(name string, i int) netip.Addr {
 	n := 0
 	for _, c := range name {
@@ -63,15 +63,15 @@ func ownAddress(name string, i int) netip.Addr {
 	return netip.AddrFrom4([4]byte{10, 129 + byte(n>>8), byte(n), byte(i)})
 }
 
-// dump is a zone as text by name.
+// dump returns a zone's records as text, by name.
 func dump(z *zone) map[string]string {
 	out := map[string]string{}
 	for _, part := range z.names {
 		for name, n := range part {
-			out[name] = fmt.Sprint(n.own, n.below, n.a, n.aaaa, n.srv, n.extra)
+			out[name] = fmt.Sprint(n.explicit, n.children, n.a, n.aaaa, n.srv, n.extra)
 		}
 	}
-	for _, part := range z.back {
+	for _, part := range z.pointers {
 		for name, rrs := range part {
 			out[name] = fmt.Sprint(rrs)
 		}
@@ -79,8 +79,7 @@ func dump(z *zone) map[string]string {
 	return out
 }
 
-// A change to one of ten thousand makes the records of one.
-func TestOneOfTenThousand(t *testing.T) {
+func TestChangingOneNameOfTenThousandRebuildsOne(t *testing.T) {
 	s := newServer(t)
 	names := make([]Name, 10_000)
 	for i := range names {
@@ -108,7 +107,7 @@ func TestOneOfTenThousand(t *testing.T) {
 		}
 	}
 	for _, name := range made {
-		// The name, its service, and the counts of what is below their parents.
+		// The name, its service, and the child counts of their parents.
 		if !dns.IsSubDomain("app777.owner.dev.formation.cloud.", name) && name != "owner.dev.formation.cloud." {
 			t.Errorf("%s was made anew", name)
 		}
@@ -121,7 +120,7 @@ func TestOneOfTenThousand(t *testing.T) {
 	}
 }
 
-// Who has a scope leaves it out, and takes nobody else's names for its own.
+// A client may omit its own scope, and never gets another scope's names that way.
 func TestScope(t *testing.T) {
 	s := newServer(t, Name{Name: "hello.one", Targets: []Target{{Host: "0.hello.one", Addr4: netip.MustParseAddr("10.128.1.1")}}, Services: []Service{{"_ssh._tcp", 22}}},
 		Name{Name: "0.hello.one", Targets: []Target{{Host: "0.hello.one", Addr4: netip.MustParseAddr("10.128.1.1")}}},
@@ -146,7 +145,7 @@ func TestScope(t *testing.T) {
 		{"three", "hello", dns.TypeA, "NXDOMAIN aa"},
 		{"one", "nobody", dns.TypeA, "NXDOMAIN aa"},
 	} {
-		m := s.answer(new(dns.Msg).SetQuestion(tt.name+".dev.formation.cloud.", tt.kind), tt.scope)
+		m := s.answerQuery(new(dns.Msg).SetQuestion(tt.name+".dev.formation.cloud.", tt.kind), tt.scope)
 		got := dns.RcodeToString[m.Rcode] + " aa"
 		for _, rr := range m.Answer {
 			f := strings.Fields(rr.String())
@@ -157,7 +156,7 @@ func TestScope(t *testing.T) {
 		}
 	}
 	for scope, want := range map[string]string{"": "0.hello.one.", "one": "0.hello.", "two": "0.hello.one."} {
-		m := s.answer(new(dns.Msg).SetQuestion("1.1.128.10.in-addr.arpa.", dns.TypePTR), scope)
+		m := s.answerQuery(new(dns.Msg).SetQuestion("1.1.128.10.in-addr.arpa.", dns.TypePTR), scope)
 		if got := m.Answer[0].(*dns.PTR).Ptr; got != want+"dev.formation.cloud." {
 			t.Errorf("in the scope of %q the address is %s", scope, got)
 		}

@@ -27,16 +27,16 @@ import (
 	"github.com/formthefog/formation/wg/wgtest"
 )
 
-// room is a network namespace of a test's, without any command's help.
-type room struct{ fd int }
+// netns is a network namespace that a test creates without external commands.
+type netns struct{ fd int }
 
-func newRoom(t *testing.T) room {
+func newNetns(t *testing.T) netns {
 	t.Helper()
 	if os.Getuid() != 0 {
 		t.Skip("network namespaces need root")
 	}
-	var r room
-	err := inNamespace(func(int) (err error) {
+	var r netns
+	err := inNewNamespace(func(int) (err error) {
 		r.fd, err = unix.Open("/proc/thread-self/ns/net", unix.O_RDONLY|unix.O_CLOEXEC, 0)
 		if err != nil {
 			return err
@@ -54,11 +54,11 @@ func newRoom(t *testing.T) room {
 	return r
 }
 
-// Do calls f on a thread that is in the room.
-func (r room) Do(f func() error) error {
+// Do calls f on a thread in the namespace.
+func (r netns) Do(f func() error) error {
 	done := make(chan error)
 	go func() {
-		runtime.LockOSThread() // for good: the thread ends with the goroutine
+		runtime.LockOSThread() // never unlocked: the thread ends with the goroutine
 		err := unix.Setns(r.fd, unix.CLONE_NEWNET)
 		if err == nil {
 			err = f()
@@ -68,7 +68,7 @@ func (r room) Do(f func() error) error {
 	return <-done
 }
 
-func (r room) must(t *testing.T, f func() error) {
+func (r netns) must(t *testing.T, f func() error) {
 	t.Helper()
 	if err := r.Do(f); err != nil {
 		t.Fatal(err)
@@ -89,9 +89,9 @@ func address(name, addr string) error {
 	return errors.Join(netlink.AddrAdd(link, a), netlink.LinkSetUp(link))
 }
 
-// station is a node as far as its device and its carrier go.
+// station is a node's device and carrier.
 type station struct {
-	room
+	netns
 	t       *testing.T
 	id      peer.ID
 	key     wg.Key
@@ -113,7 +113,7 @@ func (s *station) OpenStream(_ context.Context, host peer.ID) (io.ReadWriteClose
 
 func newStation(t *testing.T, n byte) *station {
 	t.Helper()
-	s := &station{room: newRoom(t), t: t, id: peer.ID(fmt.Sprint("node ", n)), key: key(t), inner: netip.AddrFrom16([16]byte{0: 0xfd, 15: n})}
+	s := &station{netns: newNetns(t), t: t, id: peer.ID(fmt.Sprint("node ", n)), key: key(t), inner: netip.AddrFrom16([16]byte{0: 0xfd, 15: n})}
 	s.must(t, func() (err error) {
 		s.dev, err = OpenApart(Config{Name: "form0", Key: s.key, Port: 51820, Mark: string(s.id)})
 		return err
@@ -121,7 +121,7 @@ func newStation(t *testing.T, n byte) *station {
 	return s
 }
 
-// begin has the station carry.
+// begin creates the station's carrier.
 func (s *station) begin(other *station) {
 	s.other = other
 	var socket *carrier.Socket
@@ -143,7 +143,7 @@ func (s *station) begin(other *station) {
 	})
 }
 
-// run works until the test ends.
+// run runs the station until the test ends.
 func (s *station) run() {
 	ctx, cancel := context.WithCancel(context.Background())
 	done := make(chan error)
@@ -156,13 +156,13 @@ func (s *station) run() {
 		if err := errors.Join(<-done, <-done, s.dev.Close()); err != nil {
 			s.t.Error(err)
 		}
-		if kind := linkOf(s.t, s.room, "form0"); kind != "" {
+		if kind := linkOf(s.t, s.netns, "form0"); kind != "" {
 			s.t.Errorf("after Close the %s interface is there", kind)
 		}
 	})
 }
 
-// knows makes somebody a peer.
+// knows adds a peer.
 func (s *station) knows(public wg.Key, at netip.AddrPort, inner ...netip.Addr) {
 	s.t.Helper()
 	c := wgtypes.PeerConfig{PublicKey: public, AllowedIPs: wgtest.Routes(inner...)}
@@ -174,7 +174,7 @@ func (s *station) knows(public wg.Key, at netip.AddrPort, inner ...netip.Addr) {
 	}
 }
 
-// endpoint is where the device says that a peer is.
+// endpoint returns a peer's endpoint as the device reports it.
 func (s *station) endpoint(public wg.Key) netip.AddrPort {
 	s.t.Helper()
 	peers, err := s.dev.Peers()
@@ -189,7 +189,7 @@ func (s *station) endpoint(public wg.Key) netip.AddrPort {
 	return netip.AddrPort{}
 }
 
-func (s *station) straight() bool {
+func (s *station) hasDirectPath() bool {
 	for _, p := range s.carrier.Paths() {
 		if p.Host == s.other.id {
 			return p.Straight.IsValid()
@@ -198,7 +198,6 @@ func (s *station) straight() bool {
 	return false
 }
 
-// until waits for something that traffic brings about.
 func until(t *testing.T, what string, ok func() bool) {
 	t.Helper()
 	look := time.NewTicker(20 * time.Millisecond)
@@ -212,15 +211,15 @@ func until(t *testing.T, what string, ok func() bool) {
 	}
 }
 
-// listening answers what it is sent at an address.
-type listening struct {
+// echoServer echoes the datagrams sent to an address.
+type echoServer struct {
 	*net.UDPConn
 	heard chan string
 }
 
-func (r room) listen(t *testing.T, at netip.Addr) *listening {
+func (r netns) listen(t *testing.T, at netip.Addr) *echoServer {
 	t.Helper()
-	l := &listening{heard: make(chan string, 1024)}
+	l := &echoServer{heard: make(chan string, 1024)}
 	r.must(t, func() (err error) {
 		l.UDPConn, err = net.ListenUDP("udp6", net.UDPAddrFromAddrPort(netip.AddrPortFrom(at, 7)))
 		return err
@@ -233,14 +232,14 @@ func (r room) listen(t *testing.T, at netip.Addr) *listening {
 				return
 			}
 			l.heard <- string(b[:n])
-			_, _ = l.WriteToUDPAddrPort(b[:n], from) // who waits for it says so
+			_, _ = l.WriteToUDPAddrPort(b[:n], from) // the sender notices a failure
 		}
 	}()
 	return l
 }
 
-// dial is a socket in the room that sends to an address.
-func (r room) dial(t *testing.T, to netip.Addr) (c *net.UDPConn) {
+// dial returns a socket in the namespace that sends to an address.
+func (r netns) dial(t *testing.T, to netip.Addr) (c *net.UDPConn) {
 	t.Helper()
 	r.must(t, func() (err error) {
 		c, err = net.DialUDP("udp6", nil, net.UDPAddrFromAddrPort(netip.AddrPortFrom(to, 7)))
@@ -250,12 +249,12 @@ func (r room) dial(t *testing.T, to netip.Addr) (c *net.UDPConn) {
 	return c
 }
 
-// echo has a text answered, however often that has to be asked for.
-func (r room) echo(t *testing.T, to netip.Addr, text string) {
+// echo repeats text until it is echoed.
+func (r netns) echo(t *testing.T, to netip.Addr, text string) {
 	t.Helper()
 	c := r.dial(t, to)
 	until(t, text, func() bool {
-		_, _ = c.Write([]byte(text)) // what does not arrive is asked for again
+		_, _ = c.Write([]byte(text)) // a lost datagram is sent again
 		if err := c.SetReadDeadline(time.Now().Add(500 * time.Millisecond)); err != nil {
 			t.Fatal(err)
 		}
@@ -265,10 +264,10 @@ func (r room) echo(t *testing.T, to netip.Addr, text string) {
 	})
 }
 
-// supported skips the test where the kernel cannot have such a device.
+// supported skips the test if the kernel does not support such a device.
 func supported(t *testing.T) {
 	t.Helper()
-	r := newRoom(t)
+	r := newNetns(t)
 	var d *Apart
 	err := r.Do(func() (err error) {
 		d, err = OpenApart(Config{Name: "form0", Key: key(t), Port: 51820})
@@ -288,9 +287,9 @@ func supported(t *testing.T) {
 	}
 }
 
-// Two nodes' devices talk by their carriers: by the stream first, then straight,
-// by the stream while the cable is out, and straight again; and with a device that
-// has no carrier. Neither lets anything in that is not for its own addresses.
+// Two nodes' devices talk through their carriers: first by the stream, then directly, by the stream
+// while the link is down, and directly again. They also talk with a device without a carrier. Both
+// drop packets that are not for their own addresses.
 func TestApart(t *testing.T) {
 	supported(t)
 	a, b := newStation(t, 1), newStation(t, 2)
@@ -310,7 +309,7 @@ func TestApart(t *testing.T) {
 	}
 	a.begin(b)
 	b.begin(a)
-	hidden := netip.MustParseAddr("fd00::99") // of the machine, not of its mesh
+	hidden := netip.MustParseAddr("fd00::99") // an address of the machine outside the mesh
 	a.knows(b.key.PublicKey(), carrier.Address(b.id), b.inner)
 	b.knows(a.key.PublicKey(), carrier.Address(a.id), a.inner, hidden)
 	a.run()
@@ -318,9 +317,9 @@ func TestApart(t *testing.T) {
 	b.listen(t, b.inner)
 	own := a.listen(t, a.inner)
 
-	a.room.echo(t, b.inner, "by whatever path")
-	until(t, "both send straight", func() bool { return a.straight() && b.straight() })
-	a.room.echo(t, b.inner, "straight")
+	a.netns.echo(t, b.inner, "by whatever path")
+	until(t, "both send straight", func() bool { return a.hasDirectPath() && b.hasDirectPath() })
+	a.netns.echo(t, b.inner, "straight")
 	if at := a.endpoint(b.key.PublicKey()); at != carrier.Address(b.id) {
 		t.Errorf("the peer is at %s", at)
 	}
@@ -337,26 +336,26 @@ func TestApart(t *testing.T) {
 		})
 	}
 	cable(false)
-	a.room.echo(t, b.inner, "by the stream")
-	if a.straight() {
+	a.netns.echo(t, b.inner, "by the stream")
+	if a.hasDirectPath() {
 		t.Error("straight without a cable")
 	}
 	cable(true)
-	until(t, "straight again", func() bool { a.room.echo(t, b.inner, "any"); return a.straight() && b.straight() })
+	until(t, "straight again", func() bool { a.netns.echo(t, b.inner, "any"); return a.hasDirectPath() && b.hasDirectPath() })
 
-	phone := newPhone(t, b.room, a)
+	phone := newPhone(t, b.netns, a)
 	a.knows(phone, netip.AddrPort{}, phoneInner)
-	b.room.echo(t, a.inner, "by the host")
-	phoneRoute(t, b.room, a.inner)
-	b.room.echo(t, a.inner, "by the phone")
+	b.netns.echo(t, a.inner, "by the host")
+	phoneRoute(t, b.netns, a.inner)
+	b.netns.echo(t, a.inner, "by the phone")
 	if at := a.endpoint(phone); at != netip.AddrPortFrom(b.at.Addr(), phonePort) {
 		t.Errorf("the phone is at %s", at)
 	}
-	phoneRoute(t, b.room, netip.Addr{})
+	phoneRoute(t, b.netns, netip.Addr{})
 
 	a.must(t, func() error { return address("lo", hidden.String()+"/128") })
 	inside := a.listen(t, hidden)
-	a.room.echo(t, hidden, "from inside")
+	a.netns.echo(t, hidden, "from inside")
 	<-inside.heard
 	c := b.dial(t, hidden)
 	for range 20 {
@@ -367,7 +366,7 @@ func TestApart(t *testing.T) {
 	for len(own.heard) > 0 {
 		<-own.heard
 	}
-	b.room.echo(t, a.inner, "after what must not come") // on the same way
+	b.netns.echo(t, a.inner, "after what must not come") // takes the same path
 	select {
 	case text := <-inside.heard:
 		t.Errorf("heard %q at an address that is not the mesh's", text)
@@ -376,15 +375,15 @@ func TestApart(t *testing.T) {
 	if err := a.dev.Own([]netip.Addr{hidden}); err != nil {
 		t.Fatal(err)
 	}
-	b.room.echo(t, hidden, "to what is its own now")
+	b.netns.echo(t, hidden, "to what is its own now")
 }
 
-// phone is a device by itself, at a port of its own.
+// newPhone creates a standalone device with its own port.
 const phonePort = 40000
 
 var phoneInner = netip.MustParseAddr("fd00::77")
 
-func newPhone(t *testing.T, r room, node *station) wg.Key {
+func newPhone(t *testing.T, r netns, node *station) wg.Key {
 	t.Helper()
 	private := key(t)
 	var d *Device
@@ -406,8 +405,8 @@ func newPhone(t *testing.T, r room, node *station) wg.Key {
 	return private.PublicKey()
 }
 
-// phoneRoute has the room reach an address by the phone alone; the zero Addr: none.
-func phoneRoute(t *testing.T, r room, to netip.Addr) {
+// phoneRoute routes an address through the phone only. The zero Addr removes the route.
+func phoneRoute(t *testing.T, r netns, to netip.Addr) {
 	t.Helper()
 	r.must(t, func() error {
 		link, err := netlink.LinkByName("phone")
@@ -421,8 +420,7 @@ func phoneRoute(t *testing.T, r room, to netip.Addr) {
 	})
 }
 
-// victim, in the environment, makes this program one that opens a device and waits
-// to be killed.
+// If the environment variable victim is set, this program opens a device and waits to be killed.
 const victim = "KERNEL_TEST_VICTIM"
 
 func beVictim() {
@@ -436,11 +434,11 @@ func beVictim() {
 	}
 }
 
-// What a process leaves that was killed is found and removed, by its own next start
-// alone; an interface that somebody removes is missed.
+// Sweep removes a killed process's interface only for the same mark. Done reports an interface that
+// another program removes.
 func TestApartIsSwept(t *testing.T) {
 	supported(t)
-	r := newRoom(t)
+	r := newNetns(t)
 	cmd := exec.CommandContext(t.Context(), "/proc/self/exe")
 	cmd.Env = append(os.Environ(), victim+"=me")
 	in, err := cmd.StdinPipe()
@@ -494,7 +492,7 @@ func TestApartIsSwept(t *testing.T) {
 	}
 }
 
-func swept(t *testing.T, r room, mark string) string {
+func swept(t *testing.T, r netns, mark string) string {
 	t.Helper()
 	var names []string
 	r.must(t, func() (err error) { names, err = Sweep(mark); return err })

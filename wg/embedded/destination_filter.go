@@ -7,15 +7,15 @@ import (
 	"golang.zx2c4.com/wireguard/tun"
 )
 
-// Only is a TUN device to which peers send nothing but what is for the addresses
-// of [Only.Set]: a machine that forwards packets is no way into its networks. It
-// drops the rest, and everything before the first Set.
+// Only is a TUN device that drops packets from peers unless they are for an address given to
+// [Only.Set]. Peers therefore cannot reach the networks behind a machine that forwards packets.
+// Before the first Set it drops everything.
 type Only struct {
 	tun.Device
 	own atomic.Pointer[map[netip.Addr]bool]
 }
 
-// Set says which addresses are the device's own.
+// Set replaces the addresses to which peers may send.
 func (o *Only) Set(addrs []netip.Addr) {
 	own := make(map[netip.Addr]bool, len(addrs))
 	for _, a := range addrs {
@@ -30,11 +30,11 @@ func (o *Only) Write(bufs [][]byte, offset int) (int, error) {
 	if p := o.own.Load(); p != nil {
 		own = *p
 	}
-	return writeKept(o.Device, bufs, offset, func(b []byte) bool { return own[destination(b)] })
+	return writeFiltered(o.Device, bufs, offset, func(b []byte) bool { return own[destinationOf(b)] })
 }
 
-// writeKept writes the packets that are to be kept, and says that all are written.
-func writeKept(to tun.Device, bufs [][]byte, offset int, keep func(packet []byte) bool) (int, error) {
+// writeFiltered writes the packets that keep accepts, and reports all packets as written.
+func writeFiltered(to tun.Device, bufs [][]byte, offset int, keep func(packet []byte) bool) (int, error) {
 	for i, b := range bufs {
 		if keep(b[offset:]) {
 			continue
@@ -54,8 +54,8 @@ func writeKept(to tun.Device, bufs [][]byte, offset int, keep func(packet []byte
 	return to.Write(bufs, offset)
 }
 
-// destination is where an IP packet goes; the zero Addr: it is none.
-func destination(b []byte) netip.Addr {
+// destinationOf returns the destination of an IP packet, or the zero Addr if b is not one.
+func destinationOf(b []byte) netip.Addr {
 	switch {
 	case len(b) >= 20 && b[0]>>4 == 4:
 		return netip.AddrFrom4([4]byte(b[16:20]))

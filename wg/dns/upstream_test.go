@@ -34,9 +34,9 @@ func serveOn(t *testing.T, run func(ctx context.Context, udp net.PacketConn, tcp
 	return tcp.Addr().(*net.TCPAddr).AddrPort()
 }
 
-// TestPassedOn: one server is enough for a machine. It knows the mesh's names, short
-// and long, and asks another about all else; of whom others on the mesh get nothing.
-func TestPassedOn(t *testing.T) {
+// One server is enough for a machine: it answers short and long mesh names and forwards the rest,
+// except for other peers on the mesh.
+func TestForwardingToUpstream(t *testing.T) {
 	elsewhere, err := New(Config{Zone: "example.org"})
 	if err != nil {
 		t.Fatal(err)
@@ -62,11 +62,11 @@ func TestPassedOn(t *testing.T) {
 			{"db.", "NOERROR aa 5 IN A 10.128.1.1"},
 			{"DB.", "NOERROR aa 5 IN A 10.128.1.1"},
 			{"db.dev.formation.cloud.", "NOERROR aa 5 IN A 10.128.1.1"},
-			{"idle.", "NOERROR aa"}, // it is there, and has no replica
+			{"idle.", "NOERROR aa"}, // it exists, but has no replica
 			{"none.dev.formation.cloud.", "NXDOMAIN aa (SOA)"},
 			{"www.example.org.", "NOERROR aa 5 IN A 192.0.2.7"},
 			{"none.example.org.", "NXDOMAIN aa (SOA example.org.)"},
-			{"none.", "REFUSED"}, // as the other says
+			{"none.", "REFUSED"}, // the upstream's answer
 		} {
 			c := dns.Client{Net: network}
 			q := new(dns.Msg).SetQuestion(tt.name, dns.TypeA)
@@ -83,15 +83,15 @@ func TestPassedOn(t *testing.T) {
 		}
 	}
 	for asker, want := range map[string]bool{"10.128.0.53": true, "127.0.0.1": true, "172.17.0.2": true, "10.128.1.1": false} {
-		if got := s.mayAsk(netip.MustParseAddr(asker)); got != want {
+		if got := s.mayForward(netip.MustParseAddr(asker)); got != want {
 			t.Errorf("questions of %s are passed on: %v", asker, got)
 		}
 	}
 }
 
-// TestLearning: while a server learns its names, who asks for one waits for it; other
-// names are answered as ever, and a denial comes in time.
-func TestLearning(t *testing.T) {
+// During the warm-up, a query for an unknown mesh name waits. Other queries do not, and a denial
+// comes in time.
+func TestQueriesWaitDuringWarmUp(t *testing.T) {
 	s, err := New(Config{Zone: "dev.formation.cloud", Scope: func(netip.Addr) string { return "owner" }})
 	if err != nil {
 		t.Fatal(err)
@@ -110,23 +110,23 @@ func TestLearning(t *testing.T) {
 		}
 		return text(r), time.Since(began)
 	}
-	if got, took := ask("me.dev.formation.cloud."); got != "NOERROR aa 5 IN A 10.128.1.1" || took >= patience {
+	if got, took := ask("me.dev.formation.cloud."); got != "NOERROR aa 5 IN A 10.128.1.1" || took >= maxNameWait {
 		t.Errorf("a known name: %s after %v", got, took)
 	}
-	if got, took := ask("example.org."); got != "REFUSED" || took >= patience {
+	if got, took := ask("example.org."); got != "REFUSED" || took >= maxNameWait {
 		t.Errorf("another zone: %s after %v", got, took)
 	}
 	learnt := make(chan error, 1)
-	time.AfterFunc(4*lookPace, func() {
+	time.AfterFunc(4*namePollInterval, func() {
 		learnt <- s.Set([]Name{{Name: "db.owner", Targets: []Target{{Addr4: netip.MustParseAddr("10.128.1.2")}}}})
 	})
-	if got, took := ask("db.dev.formation.cloud."); got != "NOERROR aa 5 IN A 10.128.1.2" || took < 4*lookPace {
+	if got, took := ask("db.dev.formation.cloud."); got != "NOERROR aa 5 IN A 10.128.1.2" || took < 4*namePollInterval {
 		t.Errorf("a name that is learnt: %s after %v", got, took)
 	}
 	if err := <-learnt; err != nil {
 		t.Error(err)
 	}
-	if got, took := ask("none.dev.formation.cloud."); got != "NXDOMAIN aa (SOA)" || took < patience {
+	if got, took := ask("none.dev.formation.cloud."); got != "NXDOMAIN aa (SOA)" || took < maxNameWait {
 		t.Errorf("no name: %s after %v", got, took)
 	}
 }

@@ -15,11 +15,11 @@ import (
 	"github.com/formthefog/formation/p2p/panics"
 )
 
-// MaxDatagram is the longest datagram that a stream carries.
+// MaxDatagram is the size in bytes of the longest datagram that a stream carries.
 const MaxDatagram = 1<<16 - 1
 
-// WriteDatagram writes a datagram to a stream: its length in two bytes, big
-// endian, and itself. A longer one than MaxDatagram is an error.
+// WriteDatagram writes a datagram to a stream, after its length as two big-endian bytes. It fails
+// if p is longer than MaxDatagram.
 func WriteDatagram(w io.Writer, p []byte) error {
 	if len(p) > MaxDatagram {
 		return errors.New("ingress: the datagram is too long")
@@ -28,8 +28,8 @@ func WriteDatagram(w io.Writer, p []byte) error {
 	return err
 }
 
-// ReadDatagram reads what WriteDatagram wrote into buf, which has room for
-// MaxDatagram bytes. At the end of the stream, between datagrams, it is io.EOF.
+// ReadDatagram reads a datagram written by WriteDatagram. buf must have room for MaxDatagram bytes.
+// The error is io.EOF if the stream ends between datagrams.
 func ReadDatagram(r io.Reader, buf []byte) (int, error) {
 	var size [2]byte
 	if _, err := io.ReadFull(r, size[:]); err != nil {
@@ -42,32 +42,31 @@ func ReadDatagram(r io.Reader, buf []byte) (int, error) {
 	return n, nil
 }
 
-// flowQueue is how many datagrams of a client wait for its replica; further ones
-// are lost.
-const flowQueue = 64
+// flowQueueSize limits a client's datagrams that wait for its replica. Further ones are dropped.
+const flowQueueSize = 64
 
-// flows are the clients of a UDP port, each with a stream to a replica.
-type flows struct {
+// udpProxy serves one UDP port. Each client has a flow with a stream to a replica.
+type udpProxy struct {
 	*Ingress
-	pc    net.PacketConn
-	port  Port
-	guard *guard
+	pc      net.PacketConn
+	port    Port
+	limiter *clientLimiter
 
-	mu sync.Mutex
-	of map[netip.AddrPort]*flow
+	mu       sync.Mutex
+	byClient map[netip.AddrPort]*flow
 }
 
 type flow struct {
 	queue chan []byte
-	last  atomic.Int64 // when a datagram passed, unix nanoseconds
+	last  atomic.Int64 // time of the last datagram, in Unix nanoseconds
 }
 
-func (g *Ingress) newFlows(pc net.PacketConn, p Port) *flows {
-	return &flows{Ingress: g, pc: pc, port: p, guard: newGuard(g.cfg.Limits.Flows, g.cfg.Limits.FlowsOfOne), of: map[netip.AddrPort]*flow{}}
+func (g *Ingress) newUDPProxy(pc net.PacketConn, p Port) *udpProxy {
+	return &udpProxy{Ingress: g, pc: pc, port: p, limiter: newClientLimiter(g.cfg.Limits.Flows, g.cfg.Limits.FlowsOfOne), byClient: map[netip.AddrPort]*flow{}}
 }
 
 // serve reads datagrams until the socket is closed or ctx ends.
-func (f *flows) serve(ctx context.Context) {
+func (f *udpProxy) serve(ctx context.Context) {
 	ctx, cancel := context.WithCancel(ctx)
 	var running sync.WaitGroup
 	defer running.Wait()
@@ -81,69 +80,69 @@ func (f *flows) serve(ctx context.Context) {
 			return
 		}
 		if err != nil {
-			continue // about a datagram that was sent
+			continue // an error caused by an earlier outgoing datagram
 		}
 		udp, ok := from.(*net.UDPAddr)
 		if !ok {
 			continue
 		}
-		fl := f.flow(ctx, udp.AddrPort(), &running)
+		fl := f.flowFor(ctx, udp.AddrPort(), &running)
 		if fl == nil {
 			continue
 		}
 		fl.last.Store(time.Now().UnixNano())
 		select {
 		case fl.queue <- append([]byte(nil), buf[:n]...):
-		default: // lost
+		default: // the queue is full
 		}
 	}
 }
 
-// flow finds or begins a client's; nil: it may have none.
-func (f *flows) flow(ctx context.Context, client netip.AddrPort, running *sync.WaitGroup) *flow {
+// flowFor returns the client's flow, and starts one if needed. It returns nil at a limit.
+func (f *udpProxy) flowFor(ctx context.Context, client netip.AddrPort, running *sync.WaitGroup) *flow {
 	f.mu.Lock()
 	defer f.mu.Unlock()
-	if fl := f.of[client]; fl != nil {
+	if fl := f.byClient[client]; fl != nil {
 		return fl
 	}
 	who := clientOf(net.UDPAddrFromAddrPort(client))
-	switch f.guard.enter(who) {
-	case overAll:
-		f.stats.refuse(refusedFlows)
+	switch f.limiter.tryAcquire(who) {
+	case overTotalLimit:
+		f.stats.countRefusal(refusedFlows)
 		return nil
-	case overOne:
-		f.stats.refuse(refusedFlowsOfOne)
+	case overClientLimit:
+		f.stats.countRefusal(refusedFlowsOfOne)
 		return nil
 	}
-	fl := &flow{queue: make(chan []byte, flowQueue)}
-	f.of[client] = fl
-	f.stats.opened(kindUDP, 1)
+	fl := &flow{queue: make(chan []byte, flowQueueSize)}
+	f.byClient[client] = fl
+	f.stats.addOpen(kindUDP, 1)
 	running.Go(func() {
 		defer func() {
 			f.mu.Lock()
-			delete(f.of, client)
+			delete(f.byClient, client)
 			f.mu.Unlock()
-			f.guard.leave(who)
-			f.stats.opened(kindUDP, -1)
+			f.limiter.release(who)
+			f.stats.addOpen(kindUDP, -1)
 		}()
 		defer panics.Contain(panics.Packet, nil)
-		f.carry(ctx, client, fl)
+		f.runFlow(ctx, client, fl)
 	})
 	return fl
 }
 
-// carry moves a client's datagrams both ways until it is idle or its replica gone.
-func (f *flows) carry(ctx context.Context, client netip.AddrPort, fl *flow) {
-	s := f.Ingress.port(f.port)
+// runFlow forwards datagrams both ways until the client is idle or the replica is gone.
+func (f *udpProxy) runFlow(ctx context.Context, client netip.AddrPort, fl *flow) {
+	s := f.Ingress.portService(f.port)
 	if s == nil {
 		return
 	}
-	c, release, err := s.connect(ctx)
+	c, release, err := s.dialAnyReplica(ctx)
 	if err != nil {
 		if ctx.Err() == nil {
-			f.stats.fail(kindUDP)
+			f.stats.countFailure(kindUDP)
 		}
-		f.log.Debug("datagrams lost", "port", f.port.Number, "err", err)
+		f.log.Debug("cannot forward datagrams", "port", f.port.Number, "err", err)
 		return
 	}
 	defer release()
@@ -156,7 +155,7 @@ func (f *flows) carry(ctx context.Context, client netip.AddrPort, fl *flow) {
 	answers.Go(func() {
 		defer panics.Contain(panics.Packet, nil)
 		defer cancel()
-		f.answer(c, client, fl)
+		f.forwardReplies(c, client, fl)
 	})
 	idle := f.cfg.Limits.FlowIdle
 	timer := time.NewTimer(idle)
@@ -179,8 +178,7 @@ func (f *flows) carry(ctx context.Context, client netip.AddrPort, fl *flow) {
 	}
 }
 
-// answer sends a replica's datagrams to the client.
-func (f *flows) answer(c net.Conn, client netip.AddrPort, fl *flow) {
+func (f *udpProxy) forwardReplies(c net.Conn, client netip.AddrPort, fl *flow) {
 	r, buf, to := bufio.NewReader(c), make([]byte, MaxDatagram), net.UDPAddrFromAddrPort(client)
 	for {
 		n, err := ReadDatagram(r, buf)

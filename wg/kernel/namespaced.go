@@ -22,39 +22,38 @@ import (
 	"github.com/formthefog/formation/wg"
 )
 
-// Apart is a device whose datagrams this process carries. The interface is where
-// [OpenApart] was called; its UDP port is in a network namespace where nobody else
-// is, so nothing on any network reaches it, and it is in the way of no port. The
-// namespace, and with it the port, ends with the process, however that ends; the
-// interface stays, cut off, until [Sweep].
+// Apart is a kernel device whose datagrams this process transports. The interface is in the
+// caller's network namespace. Its UDP port is in a private namespace, so no network reaches the
+// port and it conflicts with no other. The private namespace ends with the process, even after a
+// crash. The disconnected interface then remains until [Sweep] removes it.
 //
-// Peers may send to the device's own addresses alone ([Apart.Own]): a machine that
-// forwards packets is no way into its networks.
+// Peers may send only to the device's own addresses ([Apart.Own]), so they cannot reach the
+// networks behind a machine that forwards packets.
 type Apart struct {
 	*Device
-	in     *filter
-	conn   *net.UDPConn
-	device netip.AddrPort // where the device listens, in the namespace
-	gone   chan struct{}
-	unseen chan struct{} // closed when nobody looks for gone any more
-	watch  sync.WaitGroup
+	filter       *filter
+	conn         *net.UDPConn
+	device       netip.AddrPort // the device's UDP address in the private namespace
+	gone         chan struct{}
+	stopWatching chan struct{} // closed to stop watchRemoval
+	watch        sync.WaitGroup
 
 	mu      sync.Mutex
-	remotes remotes
+	remotes remoteMap
 }
 
-// OpenApart makes a device with an interface of that name, and sees that it sends.
-// It needs the right to make interfaces and network namespaces; the error is
-// [ErrUnsupported] or [ErrNoFilter] where the kernel cannot have it. The port is
-// what others are told that the device has; nobody shares it.
+// OpenApart creates a device and checks that it can send. It needs the privileges to create
+// interfaces and network namespaces. The error is [ErrUnsupported] or [ErrNoFilter] if the kernel
+// lacks a feature. cfg.Port is the port that the device reports; it is not bound in the caller's
+// namespace.
 func OpenApart(cfg Config) (*Apart, error) {
 	if cfg.Port == remotePort {
 		cfg.Port++
 	}
-	a := &Apart{Device: &Device{name: cfg.Name, alias: alias(cfg.Mark)}, gone: make(chan struct{}), unseen: make(chan struct{}),
+	a := &Apart{Device: &Device{name: cfg.Name, alias: aliasFor(cfg.Mark)}, gone: make(chan struct{}), stopWatching: make(chan struct{}),
 		device: netip.AddrPortFrom(netip.IPv6Loopback(), uint16(cfg.Port))}
 	if cfg.Port <= 0 || cfg.Port > 65535 || len(cfg.Mark) > maxMark {
-		return nil, fmt.Errorf("wg: kernel device %s: port %d, mark of %d bytes", cfg.Name, cfg.Port, len(cfg.Mark))
+		return nil, fmt.Errorf("wg: kernel device %s: invalid port (%d) or mark length (%d bytes)", cfg.Name, cfg.Port, len(cfg.Mark))
 	}
 	links, err := netlink.NewHandle(unix.NETLINK_ROUTE)
 	if err != nil {
@@ -63,17 +62,17 @@ func OpenApart(cfg Config) (*Apart, error) {
 	a.links = links
 	if err := a.open(cfg); err != nil {
 		err = fmt.Errorf("wg: kernel device %s: %w", cfg.Name, err)
-		if made, none := a.again(); none == nil {
+		if made, none := a.findOwnLink(); none == nil {
 			err = errors.Join(err, a.links.LinkDel(made))
 		}
-		return nil, errors.Join(err, a.release(), a.end())
+		return nil, errors.Join(err, a.closeHandles(), a.stopForwarding())
 	}
 	return a, nil
 }
 
 func (a *Apart) open(cfg Config) (err error) {
-	err = inNamespace(func(home int) error {
-		if a.conn, err = hollow(); err != nil {
+	err = inNewNamespace(func(home int) error {
+		if a.conn, err = openCatchAllSocket(); err != nil {
 			return err
 		}
 		links, err := netlink.NewHandle(unix.NETLINK_ROUTE)
@@ -81,73 +80,72 @@ func (a *Apart) open(cfg Config) (err error) {
 			return err
 		}
 		defer links.Close()
-		made, err := add(links, cfg.Name, a.alias)
+		made, err := addLink(links, cfg.Name, a.alias)
 		if err != nil {
 			return err
 		}
 		if err := links.LinkSetNsFd(made, home); err != nil {
-			return fmt.Errorf("bring the interface to its place: %w", err) // it ends with the namespace
+			return fmt.Errorf("move the interface out of the private namespace: %w", err) // the namespace's end removes it
 		}
 		return nil
 	})
 	if err != nil {
 		return err
 	}
-	link, err := a.again()
+	link, err := a.findOwnLink()
 	if err != nil {
 		return err
 	}
-	if a.in, err = newFilter(a.links, link); err != nil {
+	if a.filter, err = newFilter(a.links, link); err != nil {
 		return err
 	}
-	if err := a.equip(cfg); err != nil {
+	if err := a.setKeyAndPort(cfg); err != nil {
 		return err
 	}
-	if err := a.see(link.Attrs().Index); err != nil {
+	if err := a.watchRemoval(link.Attrs().Index); err != nil {
 		return err
 	}
-	if err := a.up(link); err != nil {
+	if err := a.bringUp(link); err != nil {
 		return err
 	}
-	return a.try()
+	return a.runSelfTest()
 }
 
-// tryFor is how long a device may take to send its first datagram, initiation what
-// that is long.
+// The timeout for the device's first datagram, and the size of that datagram in bytes.
 const (
-	tryFor     = 5 * time.Second
-	initiation = 148
+	selfTestTimeout = 5 * time.Second
+	initiationSize  = 148
 )
 
-// try has the device greet a peer that there is not.
-func (a *Apart) try() error {
-	nobody, err := wgtypes.GeneratePrivateKey()
+// runSelfTest checks that the device sends a handshake initiation to a temporary peer.
+func (a *Apart) runSelfTest() error {
+	peerKey, err := wgtypes.GeneratePrivateKey()
 	if err != nil {
 		return err
 	}
-	at, keepalive := numbered(0), time.Second
-	peer := wgtypes.PeerConfig{PublicKey: nobody.PublicKey(), Endpoint: net.UDPAddrFromAddrPort(at), PersistentKeepaliveInterval: &keepalive}
+	at, keepalive := virtualAddress(0), time.Second
+	peer := wgtypes.PeerConfig{PublicKey: peerKey.PublicKey(), Endpoint: net.UDPAddrFromAddrPort(at), PersistentKeepaliveInterval: &keepalive}
 	if err := a.Device.Configure([]wgtypes.PeerConfig{peer}); err != nil {
 		return err
 	}
-	if err := a.conn.SetReadDeadline(time.Now().Add(tryFor)); err != nil {
+	if err := a.conn.SetReadDeadline(time.Now().Add(selfTestTimeout)); err != nil {
 		return err
 	}
-	b, oob := make([]byte, initiation+1), make([]byte, 128)
+	b, oob := make([]byte, initiationSize+1), make([]byte, 128)
 	n, m, _, _, err := a.conn.ReadMsgUDPAddrPort(b, oob)
 	if err != nil {
 		return fmt.Errorf("the device sends nothing: %w", err)
 	}
-	if to, ok := sentTo(oob[:m]); !ok || to != at || n != initiation {
-		return fmt.Errorf("the device sends %d bytes to %s instead of %d to %s", n, to, initiation, at)
+	if to, ok := parseDestination(oob[:m]); !ok || to != at || n != initiationSize {
+		return fmt.Errorf("the device sends %d bytes to %s instead of %d to %s", n, to, initiationSize, at)
 	}
-	err = a.Device.Configure([]wgtypes.PeerConfig{{PublicKey: nobody.PublicKey(), Remove: true}})
+	err = a.Device.Configure([]wgtypes.PeerConfig{{PublicKey: peerKey.PublicKey(), Remove: true}})
 	return errors.Join(err, a.conn.SetReadDeadline(time.Time{}))
 }
 
-// inNamespace calls f on a thread that is in a new network namespace; home is the
-// one it comes from, and goes back to.
-func inNamespace(f func(home int) error) error {
+// inNewNamespace calls f on a thread in a new network namespace. home is a descriptor of the
+// original namespace, to which the thread returns afterwards.
+func inNewNamespace(f func(home int) error) error {
 	runtime.LockOSThread()
 	home, err := unix.Open("/proc/thread-self/ns/net", unix.O_RDONLY|unix.O_CLOEXEC, 0)
 	if err != nil {
@@ -161,19 +159,19 @@ func inNamespace(f func(home int) error) error {
 	}
 	err = f(home)
 	if back := unix.Setns(home, unix.CLONE_NEWNET); back != nil {
-		// The thread stays this goroutine's, and nobody else's.
+		// Keep the thread locked, so that no other goroutine runs in the wrong namespace.
 		return errors.Join(err, fmt.Errorf("leave a network namespace: %w", back))
 	}
 	runtime.UnlockOSThread()
 	return err
 }
 
-// remotePort is the port of everybody whom the device knows.
+// remotePort is the port of every remote inside the private namespace.
 const remotePort = 1
 
-// hollow makes the calling thread's namespace one in which every IPv6 address is
-// this machine's, and returns the socket that has them all.
-func hollow() (*net.UDPConn, error) {
+// openCatchAllSocket makes every IPv6 address local in the calling thread's namespace, and returns
+// a socket that receives on all of them.
+func openCatchAllSocket() (*net.UDPConn, error) {
 	links, err := netlink.NewHandle(unix.NETLINK_ROUTE)
 	if err != nil {
 		return nil, err
@@ -208,13 +206,13 @@ func hollow() (*net.UDPConn, error) {
 	return c.(*net.UDPConn), nil
 }
 
-// socketBuffer is how much waits for either side, in bytes, as with wireguard-go.
+// socketBuffer is the size of the send and receive buffers in bytes, as in wireguard-go.
 const socketBuffer = 7 << 20
 
-// see closes gone when the interface is.
-func (a *Apart) see(index int) error {
+// watchRemoval closes a.gone when the interface is removed.
+func (a *Apart) watchRemoval(index int) error {
 	changes := make(chan netlink.LinkUpdate, 16)
-	if err := netlink.LinkSubscribe(changes, a.unseen); err != nil {
+	if err := netlink.LinkSubscribe(changes, a.stopWatching); err != nil {
 		return fmt.Errorf("watch interfaces: %w", err)
 	}
 	a.watch.Go(func() {
@@ -223,33 +221,32 @@ func (a *Apart) see(index int) error {
 				break
 			}
 		}
-		close(a.gone) // or it is closed, or not to be seen any more
+		close(a.gone) // also when the subscription ends or fails
 		for range changes {
 		}
 	})
 	return nil
 }
 
-// Done is closed when the interface was removed, or the device closed.
+// Done returns a channel that is closed when the interface is removed or the device is closed.
 func (a *Apart) Done() <-chan struct{} { return a.gone }
 
-// Deliver hands the device a datagram as coming from somebody; what it has no room
-// for is lost. It does not keep b.
+// Deliver passes the device a datagram with the source from. It drops the datagram if the buffer is
+// full, and does not retain b.
 func (a *Apart) Deliver(b []byte, from netip.AddrPort) {
 	a.mu.Lock()
-	at, ok := a.remotes.virtual(from)
+	at, ok := a.remotes.toVirtual(from)
 	a.mu.Unlock()
 	if !ok {
 		return
 	}
-	// What is lost here is as what is lost on a network; the interface that is gone
-	// is told by Done.
+	// A failed write is ordinary packet loss. Done reports a removed interface.
 	_, _, _ = a.conn.WriteMsgUDPAddrPort(b, unix.PktInfo6(&unix.Inet6Pktinfo{Addr: at.Addr().As16()}), a.device)
 }
 
-// Run hands send what the device sends, until ctx ends; send may not keep b.
+// Run passes the device's outgoing datagrams to send until ctx ends. send must not retain b.
 func (a *Apart) Run(ctx context.Context, send func(b []byte, to netip.AddrPort)) error {
-	stop := context.AfterFunc(ctx, func() { _ = a.conn.SetReadDeadline(time.Unix(1, 0)) }) // of a closed one: it has ended
+	stop := context.AfterFunc(ctx, func() { _ = a.conn.SetReadDeadline(time.Unix(1, 0)) }) // fails only if closed
 	defer stop()
 	b, oob := make([]byte, 1<<16), make([]byte, 128)
 	for {
@@ -262,12 +259,12 @@ func (a *Apart) Run(ctx context.Context, send func(b []byte, to netip.AddrPort))
 		case err != nil:
 			return fmt.Errorf("wg: read from %s: %w", a.name, err)
 		}
-		at, ok := sentTo(oob[:m])
+		at, ok := parseDestination(oob[:m])
 		if !ok {
 			continue
 		}
 		a.mu.Lock()
-		to, ok := a.remotes.real(at, isSession(b[:n]))
+		to, ok := a.remotes.toReal(at, isSessionMessage(b[:n]))
 		a.mu.Unlock()
 		if ok {
 			send(b[:n], to)
@@ -275,8 +272,8 @@ func (a *Apart) Run(ctx context.Context, send func(b []byte, to netip.AddrPort))
 	}
 }
 
-// sentTo is the address to which a datagram went that came with oob.
-func sentTo(oob []byte) (netip.AddrPort, bool) {
+// parseDestination returns the destination in a datagram's control message.
+func parseDestination(oob []byte) (netip.AddrPort, bool) {
 	h, data, _, err := unix.ParseOneSocketControlMessage(oob)
 	if err != nil || h.Level != unix.IPPROTO_IPV6 || h.Type != unix.IPV6_PKTINFO || len(data) < 16 {
 		return netip.AddrPort{}, false
@@ -284,9 +281,9 @@ func sentTo(oob []byte) (netip.AddrPort, bool) {
 	return netip.AddrPortFrom(netip.AddrFrom16([16]byte(data[:16])), remotePort), true
 }
 
-// isSession says whether b, which the device sends, is no mere answer to a
-// stranger: of its messages that is the cookie reply.
-func isSession(b []byte) bool { return len(b) > 0 && b[0] != 3 }
+// isSessionMessage reports whether the outgoing datagram b is for a known peer. Unknown remotes
+// only get cookie replies (type 3).
+func isSessionMessage(b []byte) bool { return len(b) > 0 && b[0] != 3 }
 
 // Configure implements [wg.Device].
 func (a *Apart) Configure(changes []wgtypes.PeerConfig) error {
@@ -297,8 +294,8 @@ func (a *Apart) Configure(changes []wgtypes.PeerConfig) error {
 			continue
 		}
 		real := c.Endpoint.AddrPort()
-		out[i].Endpoint = nil // where there is no room it comes by itself
-		if at, ok := a.remotes.virtual(netip.AddrPortFrom(real.Addr().Unmap(), real.Port())); ok {
+		out[i].Endpoint = nil // without a mapping, wait for the peer to make contact
+		if at, ok := a.remotes.toVirtual(netip.AddrPortFrom(real.Addr().Unmap(), real.Port())); ok {
 			out[i].Endpoint = net.UDPAddrFromAddrPort(at)
 		}
 	}
@@ -312,36 +309,35 @@ func (a *Apart) Peers() ([]wg.Status, error) {
 	a.mu.Lock()
 	defer a.mu.Unlock()
 	for i, p := range peers {
-		peers[i].Endpoint = a.remotes.of(p.Endpoint)
+		peers[i].Endpoint = a.remotes.lookupReal(p.Endpoint)
 	}
 	return peers, err
 }
 
-// Close removes the interface and ends Run. The Apart must not be used any more.
-func (a *Apart) Close() error { return errors.Join(a.Device.Close(), a.end()) }
+// Close removes the interface and stops Run. The device must not be used afterwards.
+func (a *Apart) Close() error { return errors.Join(a.Device.Close(), a.stopForwarding()) }
 
-// end ends what works for the device.
-func (a *Apart) end() (err error) {
+func (a *Apart) stopForwarding() (err error) {
 	if a.conn != nil {
 		err = a.conn.Close()
 	}
-	close(a.unseen)
+	close(a.stopWatching)
 	a.watch.Wait()
 	return err
 }
 
-// Own says to which addresses peers may send, at most 16; to none before.
-func (a *Apart) Own(addrs []netip.Addr) error { return a.in.set(addrs) }
+// Own replaces the addresses to which peers may send, at most 16. Initially there are none.
+func (a *Apart) Own(addrs []netip.Addr) error { return a.filter.setAllowed(addrs) }
 
-// Sweep removes the interfaces with a mark that a process made apart, and left
-// when it was killed; it returns their names. That process must be gone.
+// Sweep removes the interfaces with the given mark that a killed process has left behind, and
+// returns their names. That process must no longer be running.
 func Sweep(mark string) (names []string, err error) {
 	links, err := netlink.LinkList()
 	if err != nil {
 		return nil, fmt.Errorf("wg: list interfaces: %w", err)
 	}
 	for _, l := range links {
-		if !marked(l, alias(mark)) {
+		if !isWireGuardWithAlias(l, aliasFor(mark)) {
 			continue
 		}
 		if gone := netlink.LinkDel(l); gone != nil {

@@ -10,7 +10,7 @@ import (
 	"github.com/formthefog/formation/wg/embedded"
 )
 
-// sink is a TUN device that keeps what is written, by its last byte.
+// sink is a TUN device that records the last byte of each written packet.
 type sink struct {
 	tun.Device
 	got string

@@ -1,0 +1,132 @@
+package ingress
+
+import (
+	"net"
+	"net/netip"
+	"sync"
+)
+
+// clientLimiter limits connections or flows, in total and per client.
+type clientLimiter struct {
+	total, perClient int
+
+	mu       sync.Mutex
+	taken    int
+	byClient map[netip.Prefix]int
+}
+
+func newClientLimiter(total, each int) *clientLimiter {
+	return &clientLimiter{total: total, perClient: each, byClient: map[netip.Prefix]int{}}
+}
+
+// clientOf returns the prefix that counts as one client: an IPv4 address, or an IPv6 /64, because a
+// client can use any address in its /64.
+func clientOf(a net.Addr) netip.Prefix {
+	ap, err := netip.ParseAddrPort(a.String())
+	if err != nil {
+		return netip.Prefix{} // all clients without an IP address count as one
+	}
+	ip := ap.Addr().Unmap().WithZone("")
+	bits := 64
+	if ip.Is4() {
+		bits = 32
+	}
+	return netip.PrefixFrom(ip, bits).Masked()
+}
+
+// limitResult tells which limit refused a client, if any.
+type limitResult int
+
+const (
+	withinLimits limitResult = iota
+	overTotalLimit
+	overClientLimit
+)
+
+// tryAcquire reserves a slot for a client, unless a limit is reached.
+func (g *clientLimiter) tryAcquire(c netip.Prefix) limitResult {
+	g.mu.Lock()
+	defer g.mu.Unlock()
+	switch {
+	case g.byClient[c] >= g.perClient:
+		return overClientLimit
+	case g.taken >= g.total:
+		return overTotalLimit
+	}
+	g.taken++
+	g.byClient[c]++
+	return withinLimits
+}
+
+func (g *clientLimiter) release(c netip.Prefix) {
+	g.mu.Lock()
+	defer g.mu.Unlock()
+	g.taken--
+	if g.byClient[c]--; g.byClient[c] == 0 {
+		delete(g.byClient, c)
+	}
+}
+
+// limitListener closes new connections that exceed a limit, and counts the others under kind.
+func (g *clientLimiter) limitListener(l net.Listener, kind string, stats *counters) net.Listener {
+	return &limitedListener{l, g, kind, stats}
+}
+
+type limitedListener struct {
+	net.Listener
+	limiter *clientLimiter
+	kind    string
+	stats   *counters
+}
+
+// Accept returns the next connection that is within the limits.
+func (l *limitedListener) Accept() (net.Conn, error) {
+	for {
+		c, err := l.Listener.Accept()
+		if err != nil {
+			return nil, err
+		}
+		who := clientOf(c.RemoteAddr())
+		switch l.limiter.tryAcquire(who) {
+		case withinLimits:
+			l.stats.addOpen(l.kind, 1)
+			return &limitedConn{Conn: c, release: sync.OnceFunc(func() {
+				l.limiter.release(who)
+				l.stats.addOpen(l.kind, -1)
+			})}, nil
+		case overClientLimit:
+			l.stats.countRefusal(refusedConnsOfOne)
+		case overTotalLimit:
+			l.stats.countRefusal(refusedConns)
+		}
+		// The client is refused anyway.
+		_ = c.Close()
+	}
+}
+
+// limitedConn releases its slot when it is closed.
+type limitedConn struct {
+	net.Conn
+	release func()
+}
+
+func (c *limitedConn) Close() error {
+	defer c.release()
+	return c.Conn.Close()
+}
+
+// Reset aborts the connection, so that the client does not mistake partial data for all of it.
+func (c *limitedConn) Reset() error {
+	if tcp, ok := c.Conn.(*net.TCPConn); ok {
+		_ = tcp.SetLinger(0) // fails only if the connection has ended already
+	}
+	return c.Close()
+}
+
+// CloseWrite half-closes the connection if it supports that, and otherwise closes it.
+func (c *limitedConn) CloseWrite() error {
+	if w, ok := c.Conn.(interface{ CloseWrite() error }); ok {
+		return w.CloseWrite()
+	}
+	return c.Close()
+}
