@@ -20,7 +20,7 @@ import (
 	"github.com/formthefog/formation/crdt/stmt"
 )
 
-// shortDir is a folder with a path that a socket's may begin with.
+// shortDir returns a folder whose path is short enough for a socket.
 func shortDir(t *testing.T) string {
 	dir, err := os.MkdirTemp("", "agent-")
 	if err != nil {
@@ -30,7 +30,7 @@ func shortDir(t *testing.T) string {
 	return dir
 }
 
-// forged is a statement with another's signature.
+// forged returns a statement signed by the wrong key.
 func forged(t *testing.T, raw []byte, by string) []byte {
 	t.Helper()
 	st, err := stmt.Verify(raw, netID)
@@ -45,14 +45,14 @@ func forged(t *testing.T, raw []byte, by string) []byte {
 	return out
 }
 
-// broken is a statement with a signature that is none.
+// broken returns a statement with an invalid signature.
 func broken(raw []byte) []byte {
 	out := slices.Clone(raw)
 	out[len(out)-1] ^= 1
 	return out
 }
 
-// A node can be silent, and cannot make anybody a peer.
+// A node can withhold statements, but cannot add a peer.
 func TestJudge(t *testing.T) {
 	for _, c := range []struct {
 		name   string
@@ -66,20 +66,20 @@ func TestJudge(t *testing.T) {
 		{"an open network", func(_ *testing.T, _ *world, s *Testimony) { s.Root = stmt.Key{} }, "", ErrRoot},
 		{"a network of the same root", func(_ *testing.T, _ *world, s *Testimony) { s.Name = "another" }, "", ErrRoot},
 		{"a stranger's claim", func(_ *testing.T, w *world, s *Testimony) {
-			s.Statements = append(s.Statements, w.says("three", 0, func(c *crdt.Claim) { c.Generation = 9 }))
+			s.Statements = append(s.Statements, w.signClaim("three", 0, func(c *crdt.Claim) { c.Generation = 9 }))
 		}, "app/0@one app/1@two", nil},
 		{"a stranger admitted by itself", func(t *testing.T, w *world, s *Testimony) {
 			raw, err := stmt.SignMember(keyOf("three"), netID, stmt.MemberBody{Key: pub("three"), Role: stmt.RoleNode}, nil, 1, 99)
 			if err != nil {
 				t.Fatal(err)
 			}
-			s.Statements = append(s.Statements, raw, w.says("three", 0, func(c *crdt.Claim) { c.Generation = 9 }))
+			s.Statements = append(s.Statements, raw, w.signClaim("three", 0, func(c *crdt.Claim) { c.Generation = 9 }))
 		}, "app/0@one app/1@two", nil},
 		{"a claim in another node's name", func(t *testing.T, w *world, s *Testimony) {
-			s.Statements = append(s.Statements, broken(w.says("two", 0, func(c *crdt.Claim) { c.Generation = 9 })))
+			s.Statements = append(s.Statements, broken(w.signClaim("two", 0, func(c *crdt.Claim) { c.Generation = 9 })))
 		}, "app/0@one app/1@two", nil},
 		{"a claim signed by another", func(t *testing.T, w *world, s *Testimony) {
-			s.Statements = append(s.Statements, forged(t, w.says("two", 0, func(c *crdt.Claim) { c.Generation = 9 }), "mallory"))
+			s.Statements = append(s.Statements, forged(t, w.signClaim("two", 0, func(c *crdt.Claim) { c.Generation = 9 }), "mallory"))
 		}, "app/0@one app/1@two", nil},
 		{"no statement at all", func(_ *testing.T, _ *world, s *Testimony) {
 			s.Statements = append(s.Statements, nil, []byte("{}"), make([]byte, stmt.MaxStatement+1))
@@ -94,11 +94,11 @@ func TestJudge(t *testing.T) {
 			})
 		}, "app/0@one", nil},
 		{"the laptop is removed", func(_ *testing.T, w *world, s *Testimony) {
-			w.all(w.author().RemoveDevice(pub("laptop")))
+			w.submit(w.author().RemoveDevice(pub("laptop")))
 			*s = w.testimony()
 		}, "", ErrUnlisted},
 		{"the laptop has another key", func(_ *testing.T, w *world, s *Testimony) {
-			w.all(w.author().SetDevice(crdt.Device{Key: pub("laptop"), MeshKey: stmt.Key{5}}))
+			w.submit(w.author().SetDevice(crdt.Device{Key: pub("laptop"), MeshKey: stmt.Key{5}}))
 			*s = w.testimony()
 		}, "", ErrUnlisted},
 		{"a node is taken out", func(_ *testing.T, w *world, s *Testimony) {
@@ -106,7 +106,7 @@ func TestJudge(t *testing.T) {
 			*s = w.testimony()
 		}, "app/0@one", nil},
 		{"the instance is deleted", func(_ *testing.T, w *world, s *Testimony) {
-			w.all(w.author().Delete(w.id))
+			w.submit(w.author().Delete(w.id))
 			*s = w.testimony()
 		}, "", nil},
 	} {
@@ -130,8 +130,8 @@ func TestJudge(t *testing.T) {
 	}
 }
 
-// A node that says it is the owner's is a peer when the owner or the root says so
-// too, and not by its own word, whatever a host adds.
+// A node that names the owner as its operator is a peer only if the owner or the root confirms it,
+// whatever a host adds.
 func TestNodesOfTheOwner(t *testing.T) {
 	w := newWorld(t)
 	w.admit("three", stmt.RoleNode)
@@ -141,7 +141,7 @@ func TestNodesOfTheOwner(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		key := w.guests["two"].PublicKey() // three's is that of two's guest
+		key := w.guests["two"].PublicKey() // node three uses the key of two's guest
 		if n != "three" {
 			key = privateKey(t).PublicKey()
 		}
@@ -152,13 +152,13 @@ func TestNodesOfTheOwner(t *testing.T) {
 			t.Fatal(err)
 		}
 		registers[n] = out[0].Statement().Raw
-		w.all([][]byte{registers[n]}, nil)
+		w.submit([][]byte{registers[n]}, nil)
 	}
 	names := map[stmt.Key]string{pub("one"): "one", pub("two"): "two", pub("three"): "three"}
 	is := func(when, want string) {
 		t.Helper()
 		s := w.testimony()
-		for _, raw := range registers { // a hostile host tells more than it should
+		for _, raw := range registers { // a hostile host sends more than it should
 			s.Statements = append(s.Statements, raw)
 		}
 		known, err := Judge(w.identity(), w.laptop.PublicKey(), w.space, s)
@@ -170,7 +170,7 @@ func TestNodesOfTheOwner(t *testing.T) {
 			text := p.String()
 			if p.IsNode() {
 				text = "node " + names[p.Node]
-				if found, ok := find(known.Peers, Target{Node: p.Node}); !ok || found.Key != p.Key || p.Host != peer.ID(p.Node.PeerID()) {
+				if found, ok := findPeer(known.Peers, Target{Node: p.Node}); !ok || found.Key != p.Key || p.Host != peer.ID(p.Node.PeerID()) {
 					t.Errorf("%s: %s is found as %v, %v", when, text, found, ok)
 				}
 			}
@@ -182,20 +182,20 @@ func TestNodesOfTheOwner(t *testing.T) {
 		}
 	}
 	is("by their own word", "app/0, app/1")
-	w.all(w.author().SetDevice(crdt.Device{Key: pub("one"), Node: true}))
+	w.submit(w.author().SetDevice(crdt.Device{Key: pub("one"), Node: true}))
 	is("one by the owner's", "app/0, app/1, node one")
 	w.member(stmt.MemberBody{Key: pub("two"), Role: stmt.RoleNode, Operator: pub("olga")})
 	is("two by the root's", "app/0, app/1, node one, node two")
-	w.all(w.author().SetDevice(crdt.Device{Key: pub("three"), Node: true}))
+	w.submit(w.author().SetDevice(crdt.Device{Key: pub("three"), Node: true}))
 	is("of two with one key the node has it", "app/0, node one, node three, node two")
-	w.all(w.author().RemoveDevice(pub("one")))
-	w.all(w.author().RemoveDevice(pub("three")))
+	w.submit(w.author().RemoveDevice(pub("one")))
+	w.submit(w.author().RemoveDevice(pub("three")))
 	is("with the owner's word taken back", "app/0, app/1, node two")
 	w.member(stmt.MemberBody{Key: pub("two"), Role: stmt.RoleNode, Operator: pub("otto")})
 	is("with the root's word for another", "app/0, app/1")
 }
 
-// Settings of the network that a node makes up are not those of its ID.
+// Settings that a node invents do not match the network ID.
 func TestJudgeSettings(t *testing.T) {
 	w := newWorld(t)
 	id := w.identity()
@@ -207,8 +207,7 @@ func TestJudgeSettings(t *testing.T) {
 	}
 }
 
-// Who tells the past brings nobody back.
-func TestTheOldTestimony(t *testing.T) {
+func TestOldStatementsCannotUndoRemoval(t *testing.T) {
 	w := newWorld(t)
 	judge := func(s Testimony) (Roster, error) { return Judge(w.identity(), w.laptop.PublicKey(), w.space, s) }
 	old := w.testimony()
@@ -222,7 +221,7 @@ func TestTheOldTestimony(t *testing.T) {
 			t.Fatalf("with a node taken out: %v, %v", known.Peers, err)
 		}
 	}
-	w.all(w.author().RemoveDevice(pub("laptop")))
+	w.submit(w.author().RemoveDevice(pub("laptop")))
 	for _, s := range []Testimony{w.testimony(), old} {
 		if known, err = judge(s.After(known)); !errors.Is(err, ErrUnlisted) || len(known.Peers) > 0 {
 			t.Fatalf("with the laptop removed: %v, %v", known.Peers, err)
@@ -232,10 +231,10 @@ func TestTheOldTestimony(t *testing.T) {
 
 var errAny = errors.New("any error")
 
-// A peer's address is what its identity makes it, whatever a claim says of it.
+// A peer's address is derived from its identity, whatever its claim says.
 func TestAddresses(t *testing.T) {
 	w := newWorld(t)
-	w.all([][]byte{w.says("two", 1, func(c *crdt.Claim) {
+	w.submit([][]byte{w.signClaim("two", 1, func(c *crdt.Claim) {
 		c.Generation, c.Address6 = 2, w.address("one", 0).String()
 		c.Address = w.space.Candidate4(identity("one", w.id, 0), 0).String()
 	})}, nil)
@@ -253,7 +252,7 @@ func TestAddresses(t *testing.T) {
 	}
 	for _, c := range []struct {
 		t    Target
-		want int // -1: nobody
+		want int // -1: no peer
 	}{
 		{Target{Instance: w.id}, 0}, {Target{Instance: w.id, Slot: 1}, 1}, {Target{Instance: w.id, Slot: 2}, -1},
 		{Target{Instance: w.id, Slot: 1, Node: pub("two")}, 1}, {Target{Instance: w.id, Slot: 1, Node: pub("one")}, -1},
@@ -261,15 +260,15 @@ func TestAddresses(t *testing.T) {
 		{Target{Instance: w.id, Slot: 1, Address: w.address("two", 1)}, 1}, {Target{Instance: w.id, Slot: 1, Address: a4}, -1},
 		{Target{}, -1}, {Target{Instance: "x"}, -1},
 	} {
-		p, ok := find(peers, c.t)
+		p, ok := findPeer(peers, c.t)
 		if ok != (c.want >= 0) || ok && p.Key != peers[c.want].Key {
 			t.Errorf("%+v is %s/%d, %v", c.t, p.Name, p.Slot, ok)
 		}
 	}
 }
 
-// The whole way: a form's bytes go by the agent's socket, WireGuard, the carrier
-// and a host to a guest and back, for several forms at once.
+// Several clients at once send bytes through the agent's socket, WireGuard, the carrier and a host
+// to a guest and back.
 func TestReachAndDial(t *testing.T) {
 	w := newWorld(t)
 	host := w.machine("one", 0)
@@ -292,7 +291,7 @@ func TestReachAndDial(t *testing.T) {
 		}
 	}
 	t.Logf("%d connections and 1.6 MB by a fresh agent in %s", forms, time.Since(begun))
-	// What listens on IPv4 alone is reached too.
+	// A port that is open only on IPv4 is reached too.
 	host.serve(t, 8084, w.address4("one", 0), " by IPv4")
 	if err := echo(ctx, socket, Target{Instance: w.id}, 8084, "hello", " by IPv4"); err != nil {
 		t.Error(err)
@@ -311,13 +310,13 @@ func TestReachAndDial(t *testing.T) {
 	if p, err := Reach(ctx, socket, Target{Instance: "nobody"}, false); !errors.Is(err, ErrNoPeer) {
 		t.Errorf("nobody is reached: %v, %v", p, err)
 	}
-	// A host that cannot be reached costs its form the time that it has.
+	// For an unreachable host, the client waits until its own timeout.
 	short, stop := context.WithTimeout(ctx, time.Second)
 	defer stop()
 	if p, err := Reach(short, socket, Target{Instance: w.id, Slot: 1}, false); !errors.Is(err, context.DeadlineExceeded) {
 		t.Errorf("a dead host is reached: %v, %v", p, err)
 	}
-	// What a node says that proves nothing changes nothing.
+	// An invalid report changes nothing.
 	s.set(nil, Testimony{Name: "mallory's", Root: pub("mallory")})
 	if err := echo(ctx, socket, Target{Instance: w.id}, 8080, "still", " from one"); err != nil {
 		t.Error(err)
@@ -353,7 +352,7 @@ func echo(ctx context.Context, socket string, to Target, port uint16, text, word
 	return nil
 }
 
-// An agent that nobody asks ends by itself, one that is told to at once.
+// An agent exits when it is idle, and at once on a stop request.
 func TestAgentEnds(t *testing.T) {
 	w := newWorld(t)
 	s := &swarm{w: w}
@@ -378,14 +377,14 @@ func TestAgentEnds(t *testing.T) {
 	}
 }
 
-// The socket is hostile territory to whoever gets it wrong, and to nobody else.
+// A malformed request affects only its own connection.
 func TestWrongRequests(t *testing.T) {
 	w := newWorld(t)
 	socket, _ := w.agent(&swarm{w: w}, time.Hour)
 	for name, c := range map[string]struct{ say, want string }{
 		"another version": {`{"version":2,"op":"status"}`, "another version"},
-		"no such request": {`{"version":1,"op":"sing"}`, "no such request"},
-		"dial at once":    {`{"version":1,"op":"dial","port":22}`, "no such request"},
+		"unknown request": {`{"version":1,"op":"sing"}`, "unknown request"},
+		"dial at once":    {`{"version":1,"op":"dial","port":22}`, "unknown request"},
 		"no JSON":         {`hello`, ""},
 		"too long":        {strings.Repeat("x", maxLine+2), ""},
 	} {
@@ -396,7 +395,7 @@ func TestWrongRequests(t *testing.T) {
 		if _, err := io.WriteString(conn, c.say+"\n"); err != nil {
 			t.Fatal(name, err)
 		}
-		got, _ := io.ReadAll(conn) // a line that is too long is cut by a reset
+		got, _ := io.ReadAll(conn) // a line that is too long causes a reset
 		if err := conn.Close(); err != nil {
 			t.Error(err)
 		}
@@ -410,7 +409,7 @@ func TestWrongRequests(t *testing.T) {
 	}
 }
 
-// There is one agent of a device; who finds a dead one's socket takes its place.
+// A device has one agent. A new agent replaces a dead one's socket.
 func TestPlace(t *testing.T) {
 	w := newWorld(t)
 	dir := shortDir(t)
@@ -449,14 +448,14 @@ func TestPlace(t *testing.T) {
 	if p, err := PlaceOf(w.identity(), env); err == nil {
 		t.Errorf("a folder that others may write: %s", p.Socket())
 	}
-	deep := filepath.Join(dir, strings.Repeat("x", maxSocket))
-	if p, err := PlaceOf(w.identity(), func(string) string { return deep }); err != nil || len(p.Socket()) > maxSocket || strings.HasPrefix(p.Socket(), deep) {
+	deep := filepath.Join(dir, strings.Repeat("x", maxSocketPath))
+	if p, err := PlaceOf(w.identity(), func(string) string { return deep }); err != nil || len(p.Socket()) > maxSocketPath || strings.HasPrefix(p.Socket(), deep) {
 		t.Errorf("a long path: %s, %v", p.Socket(), err)
 	}
 }
 
-// Of many forms that find no agent one starts it, and all use it.
-func TestEnsureStartsOne(t *testing.T) {
+// Of many clients that find no agent, one starts it and all use it.
+func TestEnsureStartsOnlyOneAgent(t *testing.T) {
 	w := newWorld(t)
 	p := w.place()
 	ctx, cancel := context.WithCancel(context.Background())
@@ -490,7 +489,7 @@ func TestEnsureStartsOne(t *testing.T) {
 	}
 }
 
-// Start tells a program what to do, and what it says on its way.
+// Start passes the launch parameters, and returns the program's report.
 func TestStart(t *testing.T) {
 	ctx, cancel := context.WithTimeout(context.Background(), time.Minute)
 	defer cancel()
@@ -500,7 +499,7 @@ func TestStart(t *testing.T) {
 		return Start(ctx, []string{"/bin/sh", "-c", script}, map[string]string{"a": "b"}, log)
 	}
 	if err := sh(`read -r x <&0; echo "$x" > ` + filepath.Join(dir, "told") + `; echo ready; echo hello >&2`); err != nil {
-		// read fails without a newline, and has read all the same.
+		// Without a newline, read fails but still sets the variable.
 		t.Error(err)
 	}
 	if b, err := os.ReadFile(filepath.Join(dir, "told")); err != nil || strings.TrimSpace(string(b)) != `{"a":"b"}` {

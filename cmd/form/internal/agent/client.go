@@ -8,53 +8,53 @@ import (
 	"time"
 )
 
-// maxReply bounds a reply, in bytes: MaxPeers peers of a status.
+// maxReply limits a reply, in bytes. It has room for a status with policy.MaxPeers peers.
 const maxReply = 1 << 20
 
-// Path is a replica that an agent has reached over the mesh, for a form. One
-// connection can be made over it, or it is closed.
+// Path is a replica that the agent has reached over the mesh. The caller must call either Dial,
+// once, or Close.
 type Path struct{ conn net.Conn }
 
-// Reach asks the agent on a socket for a replica, and returns when that has
-// answered over the mesh. When hasty, the error is at once ErrSilent for one that did
-// not answer lately.
+// Reach asks the agent at socket to reach a replica, and returns when the replica has answered over
+// the mesh. If hasty is true and the replica recently did not answer, Reach returns ErrSilent at
+// once.
 func Reach(ctx context.Context, socket string, t Target, hasty bool) (*Path, error) {
-	c, err := call(ctx, socket, request{Version: Version, Op: opReach, Target: t, Hasty: hasty}, nil)
+	c, err := callAgent(ctx, socket, request{Version: Version, Op: opReach, Target: t, Hasty: hasty}, nil)
 	if err != nil {
 		return nil, err
 	}
 	return &Path{c}, nil
 }
 
-// Close gives the path up.
+// Close releases the path.
 func (p *Path) Close() error { return p.conn.Close() }
 
-// Dial connects to a TCP port of the replica; the path is used up by it. The
-// connection has CloseWrite. The error is ErrRefused when nothing listens there.
+// Dial connects to a TCP port of the replica, and consumes the path. The connection supports
+// CloseWrite. The error is ErrRefused if nothing listens on the port.
 func (p *Path) Dial(ctx context.Context, port uint16) (net.Conn, error) {
-	if err := exchange(ctx, p.conn, request{Version: Version, Op: opDial, Port: port}, &reply{}); err != nil {
+	if err := exchangeMessage(ctx, p.conn, request{Version: Version, Op: opDial, Port: port}, &reply{}); err != nil {
 		return nil, errors.Join(err, p.conn.Close())
 	}
 	return p.conn, nil
 }
 
-// StatusOf asks an agent how it is.
+// StatusOf returns the status of the agent at socket.
 func StatusOf(ctx context.Context, socket string) (Status, error) {
 	var r reply
-	c, err := call(ctx, socket, request{Version: Version, Op: opStatus}, &r)
+	c, err := callAgent(ctx, socket, request{Version: Version, Op: opStatus}, &r)
 	if err != nil {
 		return Status{}, err
 	}
 	if r.Status == nil {
-		return Status{}, errors.Join(errors.New("agent: no status"), c.Close())
+		return Status{}, errors.Join(errors.New("agent: the reply contains no status"), c.Close())
 	}
 	return *r.Status, c.Close()
 }
 
-// Stop makes an agent of any version end; its connections end with it. It returns
-// when the agent has closed the connection.
+// Stop stops an agent of any version, with all its connections. It returns when the agent has
+// closed the control connection.
 func Stop(ctx context.Context, socket string) error {
-	c, err := call(ctx, socket, request{Version: Version, Op: opStop}, nil)
+	c, err := callAgent(ctx, socket, request{Version: Version, Op: opStop}, nil)
 	if err != nil {
 		return err
 	}
@@ -67,8 +67,8 @@ func Stop(ctx context.Context, socket string) error {
 	return nil
 }
 
-// call connects and asks one thing.
-func call(ctx context.Context, socket string, r request, into *reply) (net.Conn, error) {
+// callAgent connects, sends one request and reads the reply.
+func callAgent(ctx context.Context, socket string, r request, into *reply) (net.Conn, error) {
 	var d net.Dialer
 	c, err := d.DialContext(ctx, "unix", socket)
 	if err != nil {
@@ -77,14 +77,14 @@ func call(ctx context.Context, socket string, r request, into *reply) (net.Conn,
 	if into == nil {
 		into = &reply{}
 	}
-	if err := exchange(ctx, c, r, into); err != nil {
+	if err := exchangeMessage(ctx, c, r, into); err != nil {
 		return nil, errors.Join(err, c.Close())
 	}
 	return c, nil
 }
 
-// exchange sends a request and reads its reply, as long as ctx lasts.
-func exchange(ctx context.Context, c net.Conn, r request, into *reply) error {
+// exchangeMessage sends a request and reads its reply, unless ctx ends first.
+func exchangeMessage(ctx context.Context, c net.Conn, r request, into *reply) error {
 	stop := context.AfterFunc(ctx, func() { _ = c.SetDeadline(time.Unix(1, 0)) })
 	err := writeLine(c, r)
 	if err == nil {
@@ -96,5 +96,5 @@ func exchange(ctx context.Context, c net.Conn, r request, into *reply) error {
 	if err != nil {
 		return fmt.Errorf("agent: %w", err)
 	}
-	return into.err()
+	return into.toError()
 }

@@ -6,5 +6,5 @@ import (
 	"github.com/formthefog/formation/fogvm/boottime"
 )
 
-// Boottime is the time since boot, suspension included.
+// Boottime returns the time since boot, including suspension.
 func Boottime() time.Duration { return boottime.Now() }

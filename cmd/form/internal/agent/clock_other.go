@@ -4,8 +4,8 @@ package agent
 
 import "time"
 
-var begun = time.Now()
+var startedAt = time.Now()
 
-// Boottime is the time since this program began. Where the system's clock stands
-// still while it sleeps, paths are proved anew a little later after that.
-func Boottime() time.Duration { return time.Since(begun) }
+// Boottime returns the time since this program started. If the system's clock stops during sleep,
+// paths are verified again a little late after waking.
+func Boottime() time.Duration { return time.Since(startedAt) }

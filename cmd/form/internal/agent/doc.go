@@ -1,15 +1,12 @@
-// Package agent is a developer's device on the mesh: WireGuard in user space, which
-// needs no rights, for all of a user's forms at once. Two processes with one
-// WireGuard key cut each other off, so one process, the agent, has it; a form starts
-// it, asks it for connections over a unix socket, and it ends by itself when nobody
-// has asked for a while.
+// Package agent puts an owner's device on the mesh, with user-space WireGuard that needs no
+// privileges. Two processes with the same WireGuard key would disconnect each other, so one
+// process, the agent, serves all of a user's form commands. A command starts the agent and requests
+// connections over a unix socket. The agent exits when it has been idle for a while.
 //
-// Guarantees: nobody becomes a peer but who the owner's and the nodes' own signed
-// statements say is one; they are verified here, and what a node answers beside
-// them is not believed. The agent has the device's key and never the owner's. Its
-// socket is its user's alone.
+// Guarantees: only the signed statements of the owner and the nodes can add a peer. The agent
+// verifies them itself, and trusts nothing else in a node's answer. It has the device's key and
+// never the owner's. Only its user can access its socket.
 //
-// Not guaranteed: that a node tells all it knows: it can withhold a replica, or that
-// one is gone. In an open network, where anybody is a node, anybody can claim to run
-// a replica whose spec names no operators.
+// Not guaranteed: that a node reports everything; it can hide a replica, or the removal of one. In
+// an open network any key can be a node, and can claim a replica whose spec names no operators.
 package agent

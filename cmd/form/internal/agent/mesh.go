@@ -23,75 +23,74 @@ import (
 	"github.com/formthefog/formation/wg/embedded"
 )
 
-// Swarm is the device's way to the nodes.
+// Swarm connects the device to the nodes.
 type Swarm interface {
-	// Testimony asks a node for what it knows of the owner's mesh.
+	// Testimony asks a node for the statements about the owner's mesh.
 	Testimony(ctx context.Context) (Testimony, error)
-	// OpenStream opens a stream of the mesh to a host.
+	// OpenStream opens a stream to a host, for WireGuard datagrams.
 	OpenStream(ctx context.Context, host peer.ID) (io.ReadWriteCloser, error)
-	// Seen is at which UDP addresses a host is connected.
+	// Seen returns the UDP addresses of the connections with a host.
 	Seen(host peer.ID) []netip.AddrPort
-	// Outside are nodes that see the device from outside of its NAT, best first.
+	// Outside returns nodes that see the device from outside its NAT, best first.
 	Outside() []peer.ID
 }
 
-// Config is what a [Mesh] needs; all but TUN and Log must be set.
+// Config configures a [Mesh]. Only TUN and Log are optional.
 type Config struct {
 	Identity
 	Key   wg.Key // private
 	Swarm Swarm
-	// TUN makes the interface for a device with those addresses. nil: a network stack
-	// in this process, over which Dial and Reach go.
+	// TUN creates the interface for a device with the given addresses. If it is nil, the Mesh uses
+	// a network stack in this process, which Reach and Dial require.
 	TUN func(addresses []netip.Addr) (tun.Device, error)
-	Now func() time.Duration // since boot
+	Now func() time.Duration // time since boot
 	Log *slog.Logger
 }
 
 const (
-	// MTU is what every path carries (design §8).
+	// MTU is the packet size that every path supports.
 	MTU = 1280
-	// refresh is how often the nodes are asked for news, and retryMost for how long
-	// at most they are not after failures.
-	refresh   = 10 * time.Second
-	retryMost = 30 * time.Second
-	// askTimeout bounds one question.
-	askTimeout = 20 * time.Second
-	// keepalive holds the path of a connection that says nothing: hosts forget one
-	// after minutes, NATs sooner.
-	keepalive = 25 * time.Second
-	// pingEvery is between the first two echoes, pingMost between later ones at most.
-	pingEvery = 200 * time.Millisecond
-	pingMost  = 2 * time.Second
-	// dial4Timeout bounds an attempt by IPv4.
+	// The intervals at which peers are fetched from a node: normally, and after a failure.
+	refreshInterval      = 10 * time.Second
+	refreshRetryInterval = 30 * time.Second
+	// fetchTimeout limits one such request.
+	fetchTimeout = 20 * time.Second
+	// keepaliveInterval keeps the path of a silent connection open. Hosts forget an idle path after
+	// minutes, and NATs sooner.
+	keepaliveInterval = 25 * time.Second
+	// The interval between pings grows from minPingInterval to maxPingInterval.
+	minPingInterval = 200 * time.Millisecond
+	maxPingInterval = 2 * time.Second
+	// dial4Timeout limits an attempt over IPv4.
 	dial4Timeout = 5 * time.Second
 )
 
-// ErrNoPeer: no replica or node of that kind is the device's peer.
+// ErrNoPeer means that no peer of the device matches the target.
 var ErrNoPeer = errors.New("no such replica or node is on the mesh")
 
-// Mesh is a device and its peers. Its methods may be called by several goroutines.
+// Mesh is a device and its peers. It is safe for concurrent use.
 type Mesh struct {
-	cfg     Config
-	space   wg.Space
-	address netip.Addr // IPv6
-	socket  *carrier.Socket
-	carrier *carrier.Carrier
-	device  *embedded.Device
-	mesh    *wg.Mesh
-	stack   *userStack // nil with a TUN
-	ask     chan chan struct{}
-	told    chan struct{} // capacity 1: news for News
-	retry   chan Peer     // that are silent
+	cfg             Config
+	space           wg.Space
+	address         netip.Addr // IPv6
+	socket          *carrier.Socket
+	carrier         *carrier.Carrier
+	device          *embedded.Device
+	mesh            *wg.Mesh
+	stack           *userStack // nil with a TUN
+	refreshRequests chan chan struct{}
+	peersChanged    chan struct{} // capacity 1; see News
+	retry           chan Peer     // silent peers to ping again
 
 	mu      sync.Mutex
 	known   Roster
-	uses    map[wg.Key]int // connections and attempts
-	err     error          // of the last question
-	silence silence
+	uses    map[wg.Key]int // open connections and attempts, per peer
+	err     error          // of the last fetch
+	silence silenceTracker
 }
 
-// New opens the device and its UDP port; nothing happens before [Mesh.Run], which
-// also releases them.
+// New opens the device and its UDP port. The caller must call [Mesh.Run], which starts them and
+// finally releases them.
 func New(cfg Config) (*Mesh, error) {
 	if cfg.Log == nil {
 		cfg.Log = slog.New(slog.DiscardHandler)
@@ -102,31 +101,32 @@ func New(cfg Config) (*Mesh, error) {
 	}
 	m := &Mesh{
 		cfg: cfg, space: space, address: cfg.Identity.Address(space),
-		ask: make(chan chan struct{}), told: make(chan struct{}, 1), retry: make(chan Peer, maxTries), uses: map[wg.Key]int{},
+		refreshRequests: make(chan chan struct{}), peersChanged: make(chan struct{}, 1), retry: make(chan Peer, maxRetries), uses: map[wg.Key]int{},
 	}
 	if m.socket, err = carrier.Listen(0, netip.Addr{}); err != nil {
 		return nil, err
 	}
-	if err := m.open(); err != nil {
+	if err := m.openDevice(); err != nil {
 		return nil, errors.Join(err, m.socket.Close())
 	}
 	return m, nil
 }
 
-// bytes is the identity from which the device's address follows (docs/wire.md).
-func (i Identity) bytes() []byte {
+// addressSeed returns the bytes from which the device's address is derived (docs/wire.md).
+func (i Identity) addressSeed() []byte {
 	return append(append([]byte("d"), i.Owner[:]...), i.Device[:]...)
 }
 
-// Address is the device's in a mesh.
-func (i Identity) Address(space wg.Space) netip.Addr { return space.Address6(i.bytes()) }
+// Address returns the device's IPv6 address in a mesh.
+func (i Identity) Address(space wg.Space) netip.Addr { return space.Address6(i.addressSeed()) }
 
-// Address4 is the device's IPv4 address in a mesh, unless a replica has it.
-func (i Identity) Address4(space wg.Space) netip.Addr { return space.Candidate4(i.bytes(), 0) }
+// Address4 returns the device's IPv4 address in a mesh. A replica that has the same address takes
+// precedence.
+func (i Identity) Address4(space wg.Space) netip.Addr { return space.Candidate4(i.addressSeed(), 0) }
 
-func (m *Mesh) open() (err error) {
+func (m *Mesh) openDevice() (err error) {
 	m.carrier, err = carrier.New(carrier.Config{
-		Socket: m.socket, Streams: m.cfg.Swarm, Addresses: m.own, Seen: m.cfg.Swarm.Seen, Witnesses: m.cfg.Swarm.Outside, Now: m.cfg.Now, Log: m.cfg.Log,
+		Socket: m.socket, Streams: m.cfg.Swarm, Addresses: m.localAddresses, Seen: m.cfg.Swarm.Seen, Witnesses: m.cfg.Swarm.Outside, Now: m.cfg.Now, Log: m.cfg.Log,
 	})
 	if err != nil {
 		return err
@@ -151,11 +151,11 @@ func (m *Mesh) open() (err error) {
 	return err
 }
 
-// own is where this machine may be reached: its addresses, at the mesh's port.
-func (m *Mesh) own() []netip.AddrPort {
+// localAddresses returns this machine's addresses, with the mesh's port.
+func (m *Mesh) localAddresses() []netip.AddrPort {
 	addrs, err := net.InterfaceAddrs()
 	if err != nil {
-		m.cfg.Log.Debug("addresses of this machine", "err", err)
+		m.cfg.Log.Debug("cannot list this machine's addresses", "err", err)
 		return nil
 	}
 	var out []netip.AddrPort
@@ -169,29 +169,29 @@ func (m *Mesh) own() []netip.AddrPort {
 	return out
 }
 
-// Address is the device's own; it is IPv6.
+// Address returns the device's IPv6 address.
 func (m *Mesh) Address() netip.Addr { return m.address }
 
-// Addresses are Address and the IPv4 address.
+// Addresses returns the device's IPv6 and IPv4 addresses.
 func (m *Mesh) Addresses() []netip.Addr {
 	return []netip.Addr{m.address, m.cfg.Identity.Address4(m.space)}
 }
 
-// Space is the addresses of the mesh.
+// Space returns the address space of the mesh.
 func (m *Mesh) Space() wg.Space { return m.space }
 
-// Device is the WireGuard device.
+// Device returns the WireGuard device.
 func (m *Mesh) Device() *embedded.Device { return m.device }
 
-// Run keeps the device's peers those that the nodes prove, until ctx ends or the
-// device does.
+// Run keeps the device's peers in sync with the verified statements, until ctx ends or the device
+// stops.
 func (m *Mesh) Run(ctx context.Context) error {
 	g, ctx := errgroup.WithContext(ctx)
 	g.Go(func() error { return m.carrier.Run(ctx) })
 	g.Go(func() error { return m.mesh.Run(ctx) })
-	g.Go(func() error { m.follow(ctx); return nil })
+	g.Go(func() error { m.refreshLoop(ctx); return nil })
 	if m.stack != nil {
-		g.Go(func() error { m.tryAgain(ctx); return nil })
+		g.Go(func() error { m.retrySilentPeers(ctx); return nil })
 	}
 	g.Go(func() error {
 		select {
@@ -206,32 +206,31 @@ func (m *Mesh) Run(ctx context.Context) error {
 	return errors.Join(err, m.socket.Close())
 }
 
-// follow asks for news, regularly and whenever somebody wants to know.
-func (m *Mesh) follow(ctx context.Context) {
-	wait := refresh
+// refreshLoop updates the peers periodically and whenever Refresh asks.
+func (m *Mesh) refreshLoop(ctx context.Context) {
+	wait := refreshInterval
 	for {
-		err := m.update(ctx)
+		err := m.updatePeers(ctx)
 		if ctx.Err() != nil {
 			return
 		}
-		if wait = refresh; err != nil {
-			m.cfg.Log.Warn("mesh: no news of the peers", "err", err)
-			wait = retryMost
+		if wait = refreshInterval; err != nil {
+			m.cfg.Log.Warn("mesh: cannot update the peers", "err", err)
+			wait = refreshRetryInterval
 		}
 		select {
 		case <-ctx.Done():
 			return
 		case <-time.After(wait):
-		case done := <-m.ask:
+		case done := <-m.refreshRequests:
 			close(done)
 		}
 	}
 }
 
-// update asks once, and makes those peers that are proved. Without an answer the
-// peers stay.
-func (m *Mesh) update(ctx context.Context) error {
-	actx, cancel := context.WithTimeout(ctx, askTimeout)
+// updatePeers fetches and verifies the statements once. If no node answers, the peers stay.
+func (m *Mesh) updatePeers(ctx context.Context) error {
+	actx, cancel := context.WithTimeout(ctx, fetchTimeout)
 	defer cancel()
 	t, err := m.cfg.Swarm.Testimony(actx)
 	m.mu.Lock()
@@ -246,16 +245,16 @@ func (m *Mesh) update(ctx context.Context) error {
 		return err
 	}
 	m.known = known
-	m.apply()
+	m.programPeers()
 	select {
-	case m.told <- struct{}{}:
+	case m.peersChanged <- struct{}{}:
 	default:
 	}
 	return err
 }
 
-// apply programs the peers; m.mu is held.
-func (m *Mesh) apply() {
+// programPeers passes the peers to the device. The caller holds m.mu.
+func (m *Mesh) programPeers() {
 	peers := make([]mesh.Peer, len(m.known.Peers))
 	for i, p := range m.known.Peers {
 		peers[i] = p.Peer
@@ -263,26 +262,26 @@ func (m *Mesh) apply() {
 	want := mesh.Wanted(peers)
 	for i, w := range want {
 		if m.uses[w.Key] > 0 {
-			want[i].Keepalive = keepalive
+			want[i].Keepalive = keepaliveInterval
 		}
 	}
 	m.carrier.Hosts(mesh.Hosts(peers))
 	if err := m.mesh.Set(want); err != nil {
-		m.cfg.Log.Warn("mesh: peers left out", "err", err)
+		m.cfg.Log.Warn("mesh: skipped invalid peers", "err", err)
 	}
 }
 
-// News yields when the peers may have changed.
-func (m *Mesh) News() <-chan struct{} { return m.told }
+// News returns a channel that receives a value when the peers may have changed.
+func (m *Mesh) News() <-chan struct{} { return m.peersChanged }
 
-// Peers are the device's peers, and what was wrong with the last question for them.
+// Peers returns the device's peers, and the error of the last attempt to update them.
 func (m *Mesh) Peers() ([]Peer, error) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	return m.known.Peers, m.err
 }
 
-// Names are those of the owner's replicas on the mesh, and what is wrong with some.
+// Names returns the mesh names of the owner's replicas, and the errors of invalid ones.
 func (m *Mesh) Names() ([]dns.Name, []error) {
 	m.mu.Lock()
 	book := m.known.Book
@@ -293,8 +292,8 @@ func (m *Mesh) Names() ([]dns.Name, []error) {
 	return book.Names(nil)
 }
 
-// use counts who needs the peer's path, until the function it returns is called.
-func (m *Mesh) use(key wg.Key) (done func()) {
+// holdPath keeps the peer's path alive until done is called.
+func (m *Mesh) holdPath(key wg.Key) (done func()) {
 	count := func(by int) {
 		m.mu.Lock()
 		defer m.mu.Unlock()
@@ -303,18 +302,18 @@ func (m *Mesh) use(key wg.Key) (done func()) {
 			delete(m.uses, key)
 		}
 		if before == 0 || m.uses[key] == 0 {
-			m.apply()
+			m.programPeers()
 		}
 	}
 	count(1)
 	return sync.OnceFunc(func() { count(-1) })
 }
 
-// lookup is the peer that is meant; one that is not known is asked for.
-func (m *Mesh) lookup(ctx context.Context, t Target) (Peer, error) {
+// lookupPeer finds the target among the peers, and refreshes them once if it is missing.
+func (m *Mesh) lookupPeer(ctx context.Context, t Target) (Peer, error) {
 	for asked := false; ; asked = true {
 		peers, err := m.Peers()
-		if p, ok := find(peers, t); ok {
+		if p, ok := findPeer(peers, t); ok {
 			return p, nil
 		}
 		if asked {
@@ -326,13 +325,13 @@ func (m *Mesh) lookup(ctx context.Context, t Target) (Peer, error) {
 	}
 }
 
-// Refresh asks for news now, and returns when the answer has been judged.
+// Refresh updates the peers now, and returns when the answer has been verified.
 func (m *Mesh) Refresh(ctx context.Context) error {
-	// The first of the two rounds may have begun before.
+	// The first of the two rounds may have started before this call.
 	for range 2 {
 		done := make(chan struct{})
 		select {
-		case m.ask <- done:
+		case m.refreshRequests <- done:
 		case <-ctx.Done():
 			return ctx.Err()
 		}
@@ -347,39 +346,38 @@ type Reached struct {
 	done func()
 }
 
-// Reach finds the peer that is meant and waits until it answers. When hasty, the
-// error is at once ErrSilent for one that did not answer lately.
+// Reach finds the target and waits until it answers a ping. If hasty is true and the peer recently
+// did not answer, Reach returns ErrSilent at once.
 func (m *Mesh) Reach(ctx context.Context, t Target, hasty bool) (*Reached, error) {
 	if m.stack == nil {
-		return nil, errors.New("mesh: the device is an interface of the system's")
+		return nil, errors.New("mesh: the device uses a system interface, so it cannot dial")
 	}
-	p, err := m.lookup(ctx, t)
+	p, err := m.lookupPeer(ctx, t)
 	if err != nil {
 		return nil, err
 	}
 	if hasty && m.isSilent(p) {
 		return nil, ErrSilent
 	}
-	r := &Reached{m: m, peer: p, done: m.use(wg.Key(p.Key))}
-	echoes, err := m.ping(ctx, p.Address6)
-	m.answered(wg.Key(p.Key), echoes, err)
+	r := &Reached{m: m, peer: p, done: m.holdPath(wg.Key(p.Key))}
+	echoes, err := m.pingUntilAnswered(ctx, p.Address6)
+	m.recordPingResult(wg.Key(p.Key), echoes, err)
 	if err != nil {
 		r.Close()
-		m.again(p)
+		m.scheduleRetry(p)
 		return nil, fmt.Errorf("%s does not answer on the mesh: %w", p, err)
 	}
 	return r, nil
 }
 
-// Close gives the path up; connections that Dial has made keep it.
+// Close releases the path. Connections from Dial keep it alive on their own.
 func (r *Reached) Close() { r.done() }
 
-// Peer is who was reached.
+// Peer returns the peer that was reached.
 func (r *Reached) Peer() Peer { return r.peer }
 
-// Dial connects to a TCP port of the peer, by IPv6, and where nothing listens on
-// that by IPv4. The connection has CloseWrite. The error is ErrRefused when nothing
-// listens.
+// Dial connects to a TCP port of the peer over IPv6, or over IPv4 if that is refused. The
+// connection supports CloseWrite. The error is ErrRefused if nothing listens.
 func (r *Reached) Dial(ctx context.Context, port uint16) (net.Conn, error) {
 	c, err := r.m.stack.dial(ctx, netip.AddrPortFrom(r.peer.Address6, port))
 	if isRefused(err) {
@@ -391,11 +389,11 @@ func (r *Reached) Dial(ctx context.Context, port uint16) (net.Conn, error) {
 	if err != nil {
 		return nil, fmt.Errorf("port %d of %s: %w", port, r.peer, err)
 	}
-	return &using{halfCloser: c, done: r.m.use(wg.Key(r.peer.Key))}, nil
+	return &pathConn{halfCloser: c, done: r.m.holdPath(wg.Key(r.peer.Key))}, nil
 }
 
-// dial4 connects by IPv4. It is not waited for long: a peer that has given the
-// address to somebody else does not answer.
+// dial4 connects over IPv4. The timeout is short, because a peer that has assigned the address to
+// another key does not answer.
 func (r *Reached) dial4(ctx context.Context, port uint16) (*gonet.TCPConn, error) {
 	if !r.peer.Address4.IsValid() {
 		return nil, ErrRefused
@@ -410,32 +408,32 @@ type halfCloser interface {
 	CloseWrite() error
 }
 
-// using is a connection whose peer's path is kept.
-type using struct {
+// pathConn is a connection that keeps its peer's path alive.
+type pathConn struct {
 	halfCloser
 	done func()
 }
 
-func (u *using) Close() error {
+func (u *pathConn) Close() error {
 	u.done()
 	return u.halfCloser.Close()
 }
 
-// ping returns when the address has answered an ICMPv6 echo, and how many there
-// were. Each has a socket of its own.
-func (m *Mesh) ping(ctx context.Context, at netip.Addr) (echoes int, err error) {
+// pingUntilAnswered sends ICMPv6 echo requests until one is answered, and returns how many it sent.
+// Each request has its own socket.
+func (m *Mesh) pingUntilAnswered(ctx context.Context, at netip.Addr) (echoes int, err error) {
 	var asking sync.WaitGroup
 	defer asking.Wait()
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
 	answered := make(chan error, 1)
-	for wait := pingEvery; ; wait = min(wait+wait/4, pingMost) {
+	for wait := minPingInterval; ; wait = min(wait+wait/4, maxPingInterval) {
 		echoes++
 		asking.Go(func() {
-			err := m.echo(ctx, at)
+			err := m.pingOnce(ctx, at)
 			select {
 			case answered <- err:
-			default: // one is enough
+			default: // one result is enough
 			}
 		})
 		select {
@@ -448,14 +446,14 @@ func (m *Mesh) ping(ctx context.Context, at netip.Addr) (echoes int, err error) 
 	}
 }
 
-// echo asks once, and waits for the answer as long as ctx lasts.
-func (m *Mesh) echo(ctx context.Context, at netip.Addr) error {
-	c, err := m.stack.ping(m.address, at)
+// pingOnce sends one request, and waits for the reply until ctx ends.
+func (m *Mesh) pingOnce(ctx context.Context, at netip.Addr) error {
+	c, err := m.stack.dialICMP(m.address, at)
 	if err != nil {
 		return err
 	}
 	defer c.Close()
-	defer context.AfterFunc(ctx, func() { c.Close() })() // which ends Read
+	defer context.AfterFunc(ctx, func() { c.Close() })() // unblocks Read
 	if _, err := c.Write([]byte{icmp6Echo, 0, 0, 0, 0, 0, 0, 1, 'f', 'o', 'r', 'm'}); err != nil {
 		return err
 	}

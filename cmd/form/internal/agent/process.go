@@ -18,45 +18,43 @@ import (
 	"syscall"
 )
 
-// maxSocket bounds the path of a unix socket, in bytes: 104 on some systems, with a
-// zero at its end.
-const maxSocket = 103
+// maxSocketPath limits a socket's path, in bytes. Some systems allow 104 with the final zero.
+const maxSocketPath = 103
 
-// Place is where the agent of a device is found: a folder that is its user's alone.
+// Place is the location of a device's agent: its files in a folder that only the user can access.
 type Place struct {
 	dir  string
 	name string
 }
 
-// PlaceOf is the place of a device's agent: under $XDG_RUNTIME_DIR, else under the
-// system's temporary folder. It makes the folder, and refuses one that others can
-// write.
+// PlaceOf returns the location of a device's agent, under $XDG_RUNTIME_DIR or else the temporary
+// folder. It creates the folder, and rejects one that other users can access.
 func PlaceOf(id Identity, getenv func(string) string) (Place, error) {
-	p := Place{name: id.name()}
+	p := Place{name: id.fileStem()}
 	private := fmt.Sprintf("form-%d", os.Getuid())
 	for _, dir := range []string{filepath.Join(getenv("XDG_RUNTIME_DIR"), "form"), filepath.Join(os.TempDir(), private), filepath.Join("/tmp", private)} {
 		p.dir = dir
-		if filepath.IsAbs(dir) && len(p.Socket()) <= maxSocket {
-			return p, p.prepare()
+		if filepath.IsAbs(dir) && len(p.Socket()) <= maxSocketPath {
+			return p, p.ensurePrivateDir()
 		}
 	}
 	return p, fmt.Errorf("agent: the path of its socket would be too long: %s", p.Socket())
 }
 
-// PlaceIn is the place of a device's agent in that folder.
+// PlaceIn returns the location of a device's agent in dir.
 func PlaceIn(dir string, id Identity) (Place, error) {
-	p := Place{dir: dir, name: id.name()}
-	return p, p.prepare()
+	p := Place{dir: dir, name: id.fileStem()}
+	return p, p.ensurePrivateDir()
 }
 
-// name tells devices apart.
-func (i Identity) name() string {
-	sum := sha256.Sum256(append(append([]byte("formation/agent/1"), i.Network[:]...), i.bytes()...))
+// fileStem returns a file name that is unique to the device.
+func (i Identity) fileStem() string {
+	sum := sha256.Sum256(append(append([]byte("formation/agent/1"), i.Network[:]...), i.addressSeed()...))
 	return hex.EncodeToString(sum[:8])
 }
 
-// prepare makes sure that the folder is this user's alone.
-func (p Place) prepare() error {
+// ensurePrivateDir creates the folder, and checks that only this user can access it.
+func (p Place) ensurePrivateDir() error {
 	if err := os.MkdirAll(p.dir, 0o700); err != nil {
 		return fmt.Errorf("agent: %w", err)
 	}
@@ -66,19 +64,19 @@ func (p Place) prepare() error {
 	}
 	owner, ok := info.Sys().(*syscall.Stat_t)
 	if !info.IsDir() || info.Mode().Perm()&0o077 != 0 || ok && int(owner.Uid) != os.Getuid() {
-		return fmt.Errorf("agent: %s is not a folder of this user's alone (mode %v)", p.dir, info.Mode())
+		return fmt.Errorf("agent: %s must be a folder that only this user can access (mode %v)", p.dir, info.Mode())
 	}
 	return nil
 }
 
-// Socket is where the agent answers.
+// Socket returns the path of the agent's socket.
 func (p Place) Socket() string { return p.File("sock") }
 
-// File is a file of the agent's, by what its name ends in.
+// File returns the path of the agent's file with the extension end.
 func (p Place) File(end string) string { return filepath.Join(p.dir, p.name+"."+end) }
 
-// Listen makes this process the device's agent: nobody else is until it ends. The
-// error wraps ErrTaken when somebody is.
+// Listen locks the location for this process and opens the socket. The error wraps ErrTaken if
+// another process is the device's agent.
 func (p Place) Listen() (net.Listener, error) {
 	lock, err := os.OpenFile(p.File("lock"), os.O_CREATE|os.O_RDWR, 0o600)
 	if err != nil {
@@ -87,7 +85,7 @@ func (p Place) Listen() (net.Listener, error) {
 	if err := syscall.Flock(int(lock.Fd()), syscall.LOCK_EX|syscall.LOCK_NB); err != nil {
 		return nil, errors.Join(fmt.Errorf("%w: %w", ErrTaken, err), lock.Close())
 	}
-	// With the lock held, a socket that is there is a dead agent's.
+	// With the lock held, an existing socket belongs to a dead agent.
 	if err := os.Remove(p.Socket()); err != nil && !errors.Is(err, fs.ErrNotExist) {
 		return nil, errors.Join(fmt.Errorf("agent: %w", err), lock.Close())
 	}
@@ -98,10 +96,10 @@ func (p Place) Listen() (net.Listener, error) {
 	if err := os.Chmod(p.Socket(), 0o600); err != nil {
 		return nil, errors.Join(fmt.Errorf("agent: %w", err), l.Close(), lock.Close())
 	}
-	return locked{l, lock}, nil
+	return lockedListener{l, lock}, nil
 }
 
-// Gone returns when no process is the device's agent.
+// Gone waits until no process is the device's agent.
 func (p Place) Gone(ctx context.Context) error {
 	unlock, err := lockFile(ctx, p.File("lock"))
 	if err != nil {
@@ -111,25 +109,24 @@ func (p Place) Gone(ctx context.Context) error {
 	return nil
 }
 
-// ErrTaken: another process is the device's agent.
-var ErrTaken = errors.New("agent: another one runs")
+// ErrTaken means that another process is the device's agent.
+var ErrTaken = errors.New("agent: another agent is already running")
 
-// locked is a listener with the lock that goes with it.
-type locked struct {
+// lockedListener releases the agent's lock when it is closed.
+type lockedListener struct {
 	net.Listener
 	lock *os.File
 }
 
-func (l locked) Close() error { return errors.Join(l.Listener.Close(), l.lock.Close()) }
+func (l lockedListener) Close() error { return errors.Join(l.Listener.Close(), l.lock.Close()) }
 
-// Ensure makes sure that an agent of this version answers, by start where none
-// does. Of several forms that find none, one starts it. When it returns nil the
-// agent answers.
+// Ensure returns nil once an agent of this version answers. It stops an agent of another version,
+// and calls start if needed. Of several concurrent callers, only one calls start.
 func (p Place) Ensure(ctx context.Context, start func(context.Context) error) error {
 	if _, err := StatusOf(ctx, p.Socket()); err == nil {
 		return nil
 	}
-	unlock, err := p.turn(ctx)
+	unlock, err := p.lockStart(ctx)
 	if err != nil {
 		return err
 	}
@@ -148,12 +145,12 @@ func (p Place) Ensure(ctx context.Context, start func(context.Context) error) er
 	return start(ctx)
 }
 
-// turn waits until no other form starts an agent.
-func (p Place) turn(ctx context.Context) (unlock func(), err error) {
+// lockStart waits until no other process is starting an agent.
+func (p Place) lockStart(ctx context.Context) (unlock func(), err error) {
 	return lockFile(ctx, p.File("start"))
 }
 
-// lockFile waits until nobody else has the lock of a file, which it makes.
+// lockFile creates a file and waits for an exclusive lock on it.
 func lockFile(ctx context.Context, path string) (unlock func(), err error) {
 	f, err := os.OpenFile(path, os.O_CREATE|os.O_RDWR, 0o600)
 	if err != nil {
@@ -168,17 +165,16 @@ func lockFile(ctx context.Context, path string) (unlock func(), err error) {
 		}
 		return func() { f.Close() }, nil
 	case <-ctx.Done():
-		go func() { <-got; f.Close() }() // it ends with this process at the latest
+		go func() { <-got; f.Close() }() // Flock cannot be cancelled; process exit ends it at the latest
 		return nil, ctx.Err()
 	}
 }
 
-// maxLaunch bounds what an agent is told at its start, in bytes.
+// maxLaunch limits an agent's launch parameters, in bytes.
 const maxLaunch = 256 << 10
 
-// Start runs a program as an agent, detached from this process and its terminal: it
-// finds launch on its standard input, as JSON, and its log is the file. Start
-// returns when the program has said by [Ready] that it answers.
+// Start runs argv as an agent, detached from this process and its terminal. The agent reads launch
+// as JSON on stdin, and logs to logFile. Start returns when the agent has called [Ready].
 func Start(ctx context.Context, argv []string, launch any, logFile string) error {
 	b, err := json.Marshal(launch)
 	if err != nil {
@@ -210,16 +206,16 @@ func Start(ctx context.Context, argv []string, launch any, logFile string) error
 	if err != nil {
 		return errors.Join(fmt.Errorf("agent: start: %w", err), tell.Close())
 	}
-	go func() { _ = cmd.Wait() }() // while this process lives: no zombie
+	go func() { _ = cmd.Wait() }() // reap the child while this process lives
 	_, err = tell.Write(b)
 	if errors.Is(err, syscall.EPIPE) {
-		err = nil // it has ended: what it said tells why
+		err = nil // the agent has exited; its output gives the reason
 	}
 	if err = errors.Join(err, tell.Close()); err != nil {
 		return fmt.Errorf("agent: start: %w", err)
 	}
 	said := make(chan error, 1)
-	go func() { said <- ready(r, logFile) }()
+	go func() { said <- readReadiness(r, logFile) }()
 	select {
 	case err := <-said:
 		return err
@@ -228,8 +224,8 @@ func Start(ctx context.Context, argv []string, launch any, logFile string) error
 	}
 }
 
-// ready reads what a program said by Ready.
-func ready(r io.Reader, logFile string) error {
+// readReadiness parses the line that Ready wrote.
+func readReadiness(r io.Reader, logFile string) error {
 	line, err := bufio.NewReader(io.LimitReader(r, maxLine)).ReadString('\n')
 	switch word := strings.TrimSpace(line); {
 	case word == "ready":
@@ -243,14 +239,14 @@ func ready(r io.Reader, logFile string) error {
 	}
 }
 
-// Launched reads what [Start] has told this program.
+// Launched decodes the launch parameters that [Start] has sent to this program.
 func Launched(in io.Reader, launch any) error {
 	b, err := io.ReadAll(io.LimitReader(in, maxLaunch+1))
 	if err != nil {
 		return fmt.Errorf("agent: %w", err)
 	}
 	if len(b) > maxLaunch {
-		return fmt.Errorf("agent: told more than %d bytes", maxLaunch)
+		return fmt.Errorf("agent: the launch parameters are over %d bytes", maxLaunch)
 	}
 	if err := json.Unmarshal(b, launch); err != nil {
 		return fmt.Errorf("agent: %w", err)
@@ -258,7 +254,7 @@ func Launched(in io.Reader, launch any) error {
 	return nil
 }
 
-// Ready tells [Start] that this program answers, or why it cannot.
+// Ready reports to [Start] that this program is serving, or the error that prevents it.
 func Ready(out io.Writer, err error) error {
 	word := "ready"
 	if err != nil {

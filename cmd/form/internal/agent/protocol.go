@@ -11,19 +11,19 @@ import (
 	"github.com/formthefog/formation/crdt/stmt"
 )
 
-// Version is that of the protocol on the agent's socket. A form that finds another
-// makes that agent stop, and starts its own.
+// Version is the version of the protocol on the agent's socket. A form that finds another version
+// stops that agent and starts its own.
 const Version = 1
 
-// maxLine bounds a line on the socket, in bytes.
+// maxLine limits a line on the socket, in bytes.
 const maxLine = 16 << 10
 
-// The socket carries JSON lines. A form begins with a request; the agent answers
-// each line with a reply. After a reply to "reach" the form may say "dial" on the
-// same connection, and after a reply to that both sides are the guest's raw bytes.
+// The socket carries JSON lines: the client sends a request, and the agent sends one reply. After
+// "reach" the client may send "dial" on the same connection. After the reply to "dial", the
+// connection carries the raw bytes to and from the guest.
 const (
 	opStatus = "status"
-	opStop   = "stop" // in every version
+	opStop   = "stop" // supported by every version
 	opReach  = "reach"
 	opDial   = "dial"
 )
@@ -33,8 +33,8 @@ type request struct {
 	Op      string `json:"op"`
 	Target  Target `json:"target,omitzero"`
 	Port    uint16 `json:"port,omitempty"`
-	// Hasty is of "reach": who asks has another way, and waits for nobody of whom it
-	// is known that it would be in vain.
+	// Hasty applies to "reach". The client has a fallback, and does not want to wait for a peer
+	// that is known to be silent.
 	Hasty bool `json:"hasty,omitempty"`
 }
 
@@ -45,22 +45,22 @@ type reply struct {
 	Status  *Status `json:"status,omitempty"`
 }
 
-// The kinds of errors that a form tells apart.
+// The kinds of errors that a client distinguishes.
 const (
 	kindVersion  = "version"  // [ErrVersion]
 	kindNoPeer   = "no-peer"  // [ErrNoPeer]
 	kindUnlisted = "unlisted" // [ErrUnlisted]
-	kindRefused  = "refused"  // the guest answered, and nothing listens there
+	kindRefused  = "refused"  // [ErrRefused]
 	kindSilent   = "silent"   // [ErrSilent]
 )
 
-// ErrVersion: the agent is another version's.
+// ErrVersion means that the agent uses another protocol version.
 var ErrVersion = errors.New("the agent is of another version")
 
-// ErrRefused: the guest was reached and has nothing on that port.
+// ErrRefused means that the guest was reached and nothing listens on the port.
 var ErrRefused = errors.New("connection refused")
 
-// Status is what an agent says of itself.
+// Status is the state of an agent.
 type Status struct {
 	PID         int          `json:"pid"`
 	Since       time.Time    `json:"since"`
@@ -69,13 +69,13 @@ type Status struct {
 	MeshKey     string       `json:"mesh_key"`
 	Address     string       `json:"address"`
 	Connections int          `json:"connections"`
-	Error       string       `json:"error,omitempty"` // of the last question to the nodes
+	Error       string       `json:"error,omitempty"` // of the last attempt to update the peers
 	Peers       []PeerStatus `json:"peers"`           // never null
 }
 
 // PeerStatus is one replica or node in a [Status].
 type PeerStatus struct {
-	Instance  string     `json:"instance"` // "": a node
+	Instance  string     `json:"instance"` // "" for a node
 	Name      string     `json:"name"`
 	Slot      int        `json:"slot"`
 	Node      stmt.Key   `json:"node"`
@@ -83,12 +83,12 @@ type PeerStatus struct {
 	Address   string     `json:"address"`
 	Address6  string     `json:"address6"`
 	Handshake *time.Time `json:"handshake"` // null: none
-	Silent    bool       `json:"silent"`    // it did not answer lately: nobody in a haste waits for it
+	Silent    bool       `json:"silent"`    // recently did not answer, so hasty clients do not wait
 	Received  int64      `json:"received_bytes"`
 	Sent      int64      `json:"sent_bytes"`
 }
 
-func (r reply) err() error {
+func (r reply) toError() error {
 	if r.Error == "" {
 		return nil
 	}
@@ -100,7 +100,7 @@ func (r reply) err() error {
 	return errors.New(r.Error)
 }
 
-func replyOf(err error) reply {
+func errorReply(err error) reply {
 	r := reply{Version: Version, Error: err.Error()}
 	switch {
 	case errors.Is(err, ErrVersion):
@@ -126,7 +126,8 @@ func writeLine(w io.Writer, v any) error {
 	return err
 }
 
-// readLine reads one line into v, a byte at a time: what follows is not its own.
+// readLine decodes one line into v. It reads byte by byte, so that it consumes nothing after the
+// line.
 func readLine(r io.Reader, most int, v any) error {
 	var line bytes.Buffer
 	var b [1]byte

@@ -19,49 +19,50 @@ import (
 )
 
 const (
-	// IdleAfter is for how long an agent waits for somebody to ask something.
+	// IdleAfter is how long an agent runs without a connection.
 	IdleAfter = 10 * time.Minute
-	// requestTimeout bounds each line of a form, and dialTimeout the guest's answer.
+	// requestTimeout limits the wait for a client's request, and dialTimeout the wait for a guest.
 	requestTimeout = 10 * time.Second
 	dialTimeout    = 30 * time.Second
-	// maxConns bounds what forms have open at once.
+	// maxConns limits the concurrent client connections.
 	maxConns = 512
 )
 
-// Serve answers forms on l, which it owns, and runs m, until ctx ends, somebody
-// says stop, or nobody has asked for idle, if that is not 0. It returns nil then.
+// Serve runs m and answers clients on l, which it closes. It returns nil when ctx ends, when a
+// client sends a stop request, or after idle without a connection. An idle of 0 disables the
+// timeout.
 func Serve(ctx context.Context, m *Mesh, l net.Listener, idle time.Duration) error {
 	ctx, stop := context.WithCancel(ctx)
 	defer stop()
 	panics.LogTo(m.cfg.Log)
-	s := &server{m: m, stop: stop, since: time.Now(), busy: make(chan struct{}, 1)}
+	s := &server{m: m, stop: stop, since: time.Now(), connsChanged: make(chan struct{}, 1)}
 	g, ctx := errgroup.WithContext(ctx)
 	g.Go(func() error { return m.Run(ctx) })
 	if idle > 0 {
-		g.Go(func() error { s.watch(ctx, idle); return nil })
+		g.Go(func() error { s.stopWhenIdle(ctx, idle); return nil })
 	}
 	g.Go(func() error {
 		<-ctx.Done()
 		return l.Close()
 	})
-	g.Go(func() error { return s.accept(ctx, l) })
+	g.Go(func() error { return s.acceptLoop(ctx, l) })
 	err := g.Wait()
 	s.open.Wait()
 	return err
 }
 
 type server struct {
-	m     *Mesh
-	stop  func()
-	since time.Time
-	busy  chan struct{} // capacity 1: the number of connections has changed
-	open  sync.WaitGroup
+	m            *Mesh
+	stop         func()
+	since        time.Time
+	connsChanged chan struct{} // capacity 1: the number of connections has changed
+	open         sync.WaitGroup
 
 	mu    sync.Mutex
 	conns int
 }
 
-func (s *server) accept(ctx context.Context, l net.Listener) error {
+func (s *server) acceptLoop(ctx context.Context, l net.Listener) error {
 	for {
 		c, err := l.Accept()
 		if ctx.Err() != nil {
@@ -73,59 +74,58 @@ func (s *server) accept(ctx context.Context, l net.Listener) error {
 		if err != nil {
 			return fmt.Errorf("agent: accept: %w", err)
 		}
-		if !s.enter() {
-			c.Close() // a form that gets no reply takes the stream
+		if !s.tryAddConn() {
+			c.Close() // without a reply, form falls back to a stream
 			continue
 		}
 		s.open.Go(func() {
 			defer panics.Contain(panics.Stream, nil)
-			defer s.leave()
+			defer s.removeConn()
 			defer c.Close()
 			defer context.AfterFunc(ctx, func() { c.Close() })()
-			if err := s.serve(ctx, c); err != nil && ctx.Err() == nil {
+			if err := s.serveConn(ctx, c); err != nil && ctx.Err() == nil {
 				s.m.cfg.Log.Info("mesh: a connection has failed", "err", err)
 			}
 		})
 	}
 }
 
-func (s *server) enter() bool {
-	if s.count(1) <= maxConns {
+func (s *server) tryAddConn() bool {
+	if s.addConns(1) <= maxConns {
 		return true
 	}
-	s.leave()
+	s.removeConn()
 	return false
 }
 
-func (s *server) leave() { s.count(-1) }
+func (s *server) removeConn() { s.addConns(-1) }
 
-func (s *server) count(by int) int {
+func (s *server) addConns(by int) int {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	s.conns += by
 	select {
-	case s.busy <- struct{}{}:
+	case s.connsChanged <- struct{}{}:
 	default:
 	}
 	return s.conns
 }
 
-func (s *server) idle() bool {
+func (s *server) isIdle() bool {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	return s.conns == 0
 }
 
-// watch stops the agent when it has had no connection for idle.
-func (s *server) watch(ctx context.Context, idle time.Duration) {
+func (s *server) stopWhenIdle(ctx context.Context, idle time.Duration) {
 	timer := time.NewTimer(idle)
 	defer timer.Stop()
 	for {
 		select {
 		case <-ctx.Done():
 			return
-		case <-s.busy:
-			if timer.Stop(); s.idle() {
+		case <-s.connsChanged:
+			if timer.Stop(); s.isIdle() {
 				timer.Reset(idle)
 			}
 		case <-timer.C:
@@ -134,9 +134,9 @@ func (s *server) watch(ctx context.Context, idle time.Duration) {
 	}
 }
 
-func (s *server) serve(ctx context.Context, c net.Conn) error {
+func (s *server) serveConn(ctx context.Context, c net.Conn) error {
 	var r request
-	if err := s.read(c, &r); err != nil {
+	if err := s.readRequest(c, &r); err != nil {
 		return ignoreEOF(err)
 	}
 	switch {
@@ -145,20 +145,20 @@ func (s *server) serve(ctx context.Context, c net.Conn) error {
 		s.stop()
 		return err
 	case r.Version != Version:
-		return writeLine(c, replyOf(fmt.Errorf("%w: it speaks %d", ErrVersion, Version)))
+		return writeLine(c, errorReply(fmt.Errorf("%w: it uses protocol version %d", ErrVersion, Version)))
 	case r.Op == opStatus:
-		status, err := s.status()
+		status, err := s.buildStatus()
 		if err != nil {
-			return writeLine(c, replyOf(err))
+			return writeLine(c, errorReply(err))
 		}
 		return writeLine(c, reply{Version: Version, Status: &status})
 	case r.Op == opReach:
-		return s.reach(ctx, c, r)
+		return s.serveReach(ctx, c, r)
 	}
-	return writeLine(c, replyOf(fmt.Errorf("no such request: %.40q", r.Op)))
+	return writeLine(c, errorReply(fmt.Errorf("unknown request %.40q", r.Op)))
 }
 
-func (s *server) read(c net.Conn, r *request) error {
+func (s *server) readRequest(c net.Conn, r *request) error {
 	if err := c.SetReadDeadline(time.Now().Add(requestTimeout)); err != nil {
 		return err
 	}
@@ -175,10 +175,10 @@ func ignoreEOF(err error) error {
 	return err
 }
 
-// reach finds a peer and, when the form says so, connects to it.
-func (s *server) reach(ctx context.Context, c net.Conn, r request) error {
-	// The form waits as long as it likes, and hangs up. What it says meanwhile is
-	// what it says after the reply: it has to wait for that.
+// serveReach reaches a peer, and connects to it if the client then sends "dial".
+func (s *server) serveReach(ctx context.Context, c net.Conn, r request) error {
+	// The client may hang up at any time, so read its next line in the background. A "dial" that
+	// arrives early is handled only after the reply.
 	ctx, gone := context.WithTimeout(ctx, dialTimeout)
 	defer gone()
 	next := make(chan error, 1)
@@ -196,21 +196,21 @@ func (s *server) reach(ctx context.Context, c net.Conn, r request) error {
 	}()
 	to, err := s.m.Reach(ctx, r.Target, r.Hasty)
 	if err != nil {
-		return errors.Join(writeLine(c, replyOf(err)), c.Close(), ignoreEOF(<-next))
+		return errors.Join(writeLine(c, errorReply(err)), c.Close(), ignoreEOF(<-next))
 	}
 	defer to.Close()
 	if err := writeLine(c, reply{Version: Version}); err != nil {
 		return errors.Join(err, c.Close(), ignoreEOF(<-next))
 	}
 	if err := <-next; err != nil {
-		return ignoreEOF(err) // the stream was quicker
+		return ignoreEOF(err) // the client's stream was faster than the mesh
 	}
 	if dial.Op != opDial || dial.Port == 0 {
-		return writeLine(c, replyOf(errors.New("after reach comes dial, with a port")))
+		return writeLine(c, errorReply(errors.New("expected a dial request with a port")))
 	}
 	guest, err := to.Dial(ctx, dial.Port)
 	if err != nil {
-		return writeLine(c, replyOf(err))
+		return writeLine(c, errorReply(err))
 	}
 	if err := writeLine(c, reply{Version: Version}); err != nil {
 		return errors.Join(err, guest.Close())
@@ -218,29 +218,28 @@ func (s *server) reach(ctx context.Context, c net.Conn, r request) error {
 	return Splice(c, guest)
 }
 
-// isRefused: the stack in this process has no error number for it.
+// isRefused compares texts, because the user-space stack returns no errno.
 func isRefused(err error) bool {
 	var op *net.OpError
 	return errors.As(err, &op) && op.Err != nil && op.Err.Error() == (&tcpip.ErrConnectionRefused{}).String()
 }
 
-// quietHalf is for how long a connection of which one side has ended may be silent. Its
-// client may have died, and then nobody waits for the rest.
-const quietHalf = 10 * time.Minute
+// halfCloseTimeout limits the silence on a half-closed connection, whose client may have died.
+const halfCloseTimeout = 10 * time.Minute
 
-// Splice copies both ways, passing half-closes on, until both sides have ended, and
-// closes both. A broken side ends both: the other direction would wait for ever. When
-// one side has ended, the other ends after ten minutes without a byte. A side that hangs
-// up before it is told that the other has ended is no error.
-func Splice(a, b net.Conn) error { return splice(a, b, quietHalf) }
+// Splice copies both ways and forwards half-closes until both directions have ended, and then
+// closes both connections. An error in one direction ends both, because the other could wait
+// forever. After one direction has ended, ten minutes without data end the other. A failure to
+// forward a half-close is not an error.
+func Splice(a, b net.Conn) error { return spliceWithTimeout(a, b, halfCloseTimeout) }
 
-func splice(a, b net.Conn, quiet time.Duration) error {
+func spliceWithTimeout(a, b net.Conn, quiet time.Duration) error {
 	defer b.Close()
 	defer a.Close()
-	fromA, fromB := &ending{Conn: a, quiet: quiet}, &ending{Conn: b, quiet: quiet}
+	fromA, fromB := &idleTimeoutConn{Conn: a, timeout: quiet}, &idleTimeoutConn{Conn: b, timeout: quiet}
 	errs := make(chan error, 1)
-	go func() { errs <- oneWay(b, fromA, fromB) }()
-	err := oneWay(a, fromB, fromA)
+	go func() { errs <- copyOneWay(b, fromA, fromB) }()
+	err := copyOneWay(a, fromB, fromA)
 	if err != nil {
 		a.Close()
 		b.Close()
@@ -254,8 +253,8 @@ func splice(a, b net.Conn, quiet time.Duration) error {
 	return err
 }
 
-// oneWay copies from one side to the other, and then bounds the way back.
-func oneWay(to net.Conn, from, back *ending) (err error) {
+// copyOneWay copies until EOF, and then starts the idle timeout of the opposite direction.
+func copyOneWay(to net.Conn, from, back *idleTimeoutConn) (err error) {
 	defer panics.Contain(panics.Stream, func(e error) {
 		err = e
 		defer from.Close()
@@ -267,59 +266,59 @@ func oneWay(to net.Conn, from, back *ending) (err error) {
 		return err
 	}
 	if half, ok := to.(interface{ CloseWrite() error }); ok {
-		_ = half.CloseWrite() // it fails where nobody reads any more, and nothing is lost by that
+		_ = half.CloseWrite() // fails only if the other side has left; no data is lost
 	}
-	return back.bound()
+	return back.startTimeout()
 }
 
-// Abort ends a connection in the middle. Where the system can say that, as by TCP, the
-// other side does not take what it got for all there is.
+// Abort closes a connection, with a reset if it is TCP. The other side then does not mistake
+// partial data for all of it.
 func Abort(c net.Conn) {
 	if tcp, ok := c.(*net.TCPConn); ok {
-		_ = tcp.SetLinger(0) // it fails when the connection has ended already
+		_ = tcp.SetLinger(0) // fails only if the connection has ended already
 	}
 	c.Close()
 }
 
-// ending is a connection of which Read fails after a silence, once it is bounded.
-type ending struct {
+// idleTimeoutConn is a connection whose reads time out once startTimeout was called.
+type idleTimeoutConn struct {
 	net.Conn
-	quiet time.Duration
+	timeout time.Duration
 
 	mu      sync.Mutex
-	bounded bool
+	started bool
 }
 
-func (e *ending) bound() error {
+func (e *idleTimeoutConn) startTimeout() error {
 	e.mu.Lock()
 	defer e.mu.Unlock()
-	e.bounded = true
-	return e.wait()
+	e.started = true
+	return e.extendDeadline()
 }
 
-// wait is called with mu held. It fails when the connection has ended, which Read says.
-func (e *ending) wait() error {
-	err := e.SetReadDeadline(time.Now().Add(e.quiet))
+// extendDeadline needs mu. It ignores a closed connection, which Read reports.
+func (e *idleTimeoutConn) extendDeadline() error {
+	err := e.SetReadDeadline(time.Now().Add(e.timeout))
 	if errors.Is(err, net.ErrClosed) {
 		return nil
 	}
 	return err
 }
 
-func (e *ending) Read(b []byte) (int, error) {
+func (e *idleTimeoutConn) Read(b []byte) (int, error) {
 	n, err := e.Conn.Read(b)
 	e.mu.Lock()
 	defer e.mu.Unlock()
-	if err == nil && e.bounded {
-		err = e.wait()
+	if err == nil && e.started {
+		err = e.extendDeadline()
 	}
 	return n, err
 }
 
-func (s *server) status() (Status, error) {
+func (s *server) buildStatus() (Status, error) {
 	out := Status{
 		PID: os.Getpid(), Since: s.since.UTC(), Owner: s.m.cfg.Owner, Device: s.m.cfg.Identity.Device,
-		MeshKey: s.m.cfg.Key.PublicKey().String(), Address: s.m.address.String(), Connections: s.count(0) - 1, Peers: []PeerStatus{},
+		MeshKey: s.m.cfg.Key.PublicKey().String(), Address: s.m.address.String(), Connections: s.addConns(0) - 1, Peers: []PeerStatus{},
 	}
 	peers, err := s.m.Peers()
 	if err != nil {

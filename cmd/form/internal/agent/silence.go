@@ -9,68 +9,66 @@ import (
 	"github.com/formthefog/formation/wg"
 )
 
-// ErrSilent: the replica did not answer on the mesh lately, and is being tried.
+// ErrSilent means that the replica recently did not answer on the mesh. The agent keeps trying it.
 var ErrSilent = errors.New("it did not answer on the mesh lately")
 
 const (
-	// silentFor is for how long it is remembered that a peer did not answer.
-	silentFor = time.Minute
-	// enoughEchoes is how many have to be without an answer.
-	enoughEchoes = 4
-	// maxSilent is of how many peers it is remembered, and maxTries how many of them
-	// are tried at once, each for tryFor.
-	maxSilent = 256
-	maxTries  = 16
-	tryFor    = 30 * time.Second
+	// silenceMemory is how long a peer counts as silent.
+	silenceMemory = time.Minute
+	// minUnansweredPings is the number of unanswered pings that makes a peer silent.
+	minUnansweredPings = 4
+	// At most maxSilent silent peers are remembered. At most maxRetries of them are pinged at once,
+	// each for retryTimeout.
+	maxSilent    = 256
+	maxRetries   = 16
+	retryTimeout = 30 * time.Second
 )
 
-// silence is which peers did not answer, so that nobody waits for them again. It is
-// pure, and for one goroutine. The zero value is ready.
-type silence struct {
-	of map[wg.Key]silent
+// silenceTracker remembers peers that did not answer, so that clients do not wait for them again.
+// It is pure and not safe for concurrent use. The zero value is ready to use.
+type silenceTracker struct {
+	peers map[wg.Key]silentPeer
 }
 
-type silent struct {
+type silentPeer struct {
 	since     time.Duration
-	handshake time.Time // the last one at that time
+	handshake time.Time // the peer's latest handshake when it became silent
 }
 
-// note notes that a peer does not answer.
-func (s *silence) note(key wg.Key, now time.Duration, handshake time.Time) {
-	if s.of == nil {
-		s.of = map[wg.Key]silent{}
+func (s *silenceTracker) markSilent(key wg.Key, now time.Duration, handshake time.Time) {
+	if s.peers == nil {
+		s.peers = map[wg.Key]silentPeer{}
 	}
-	if _, known := s.of[key]; !known && len(s.of) >= maxSilent {
+	if _, known := s.peers[key]; !known && len(s.peers) >= maxSilent {
 		oldest, first := wg.Key{}, true
-		for k, o := range s.of { // any order: of equal ones any may go
-			if first || o.since < s.of[oldest].since {
+		for k, o := range s.peers { // any order: any of the equally old entries may go
+			if first || o.since < s.peers[oldest].since {
 				oldest, first = k, false
 			}
 		}
-		delete(s.of, oldest)
+		delete(s.peers, oldest)
 	}
-	s.of[key] = silent{now, handshake}
+	s.peers[key] = silentPeer{now, handshake}
 }
 
-// is says whether a peer is not to be waited for, and forgets it when that is long
-// ago or there was a handshake since.
-func (s *silence) is(key wg.Key, now time.Duration, handshake time.Time) bool {
-	o, ok := s.of[key]
-	if ok && now-o.since < silentFor && handshake.Equal(o.handshake) {
+// isSilent reports whether a peer counts as silent. It removes an entry that has expired, or whose
+// peer has made a handshake since.
+func (s *silenceTracker) isSilent(key wg.Key, now time.Duration, handshake time.Time) bool {
+	o, ok := s.peers[key]
+	if ok && now-o.since < silenceMemory && handshake.Equal(o.handshake) {
 		return true
 	}
-	delete(s.of, key)
+	delete(s.peers, key)
 	return false
 }
 
-func (s *silence) forget(key wg.Key) { delete(s.of, key) }
+func (s *silenceTracker) markAnswering(key wg.Key) { delete(s.peers, key) }
 
-// handshake is when the device last had one with a peer; zero: never, as far as it
-// says.
-func (m *Mesh) handshake(key wg.Key) time.Time {
+// lastHandshake returns the time of the peer's latest handshake, or zero if none is known.
+func (m *Mesh) lastHandshake(key wg.Key) time.Time {
 	peers, err := m.device.Peers()
 	if err != nil {
-		m.cfg.Log.Debug("mesh: handshakes", "err", err)
+		m.cfg.Log.Debug("mesh: cannot read handshakes", "err", err)
 	}
 	for _, p := range peers {
 		if p.Key == key {
@@ -80,70 +78,68 @@ func (m *Mesh) handshake(key wg.Key) time.Time {
 	return time.Time{}
 }
 
-// isSilent says whether a peer did not answer lately; one that did not is tried.
+// isSilent reports whether a peer recently did not answer, and if so schedules a retry.
 func (m *Mesh) isSilent(p Peer) bool {
 	key := wg.Key(p.Key)
 	m.mu.Lock()
-	_, noted := m.silence.of[key]
+	_, noted := m.silence.peers[key]
 	m.mu.Unlock()
 	if !noted {
 		return false
 	}
-	handshake := m.handshake(key)
+	handshake := m.lastHandshake(key)
 	m.mu.Lock()
-	is := m.silence.is(key, m.cfg.Now(), handshake)
+	is := m.silence.isSilent(key, m.cfg.Now(), handshake)
 	m.mu.Unlock()
 	if is {
-		m.again(p)
+		m.scheduleRetry(p)
 	}
 	return is
 }
 
-// silentPeers are those, of which the device says this, that did not answer lately.
+// silentPeers reports for each of the device's peers whether it is silent.
 func (m *Mesh) silentPeers(have []wg.Status) map[wg.Key]bool {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	out := map[wg.Key]bool{}
 	for _, p := range have {
-		out[p.Key] = m.silence.is(p.Key, m.cfg.Now(), p.Handshake)
+		out[p.Key] = m.silence.isSilent(p.Key, m.cfg.Now(), p.Handshake)
 	}
 	return out
 }
 
-// again has a peer tried.
-func (m *Mesh) again(p Peer) {
+func (m *Mesh) scheduleRetry(p Peer) {
 	select {
 	case m.retry <- p:
-	default: // enough are
+	default: // enough retries are queued
 	}
 }
 
-// answered notes how an attempt at a peer has ended, of so many echoes.
-func (m *Mesh) answered(key wg.Key, echoes int, err error) {
+// recordPingResult updates the peer's silence after an attempt with the given number of pings.
+func (m *Mesh) recordPingResult(key wg.Key, echoes int, err error) {
 	var handshake time.Time
 	if err != nil {
-		handshake = m.handshake(key)
+		handshake = m.lastHandshake(key)
 	}
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	switch {
 	case err == nil:
-		m.silence.forget(key)
-	case echoes >= enoughEchoes:
-		m.silence.note(key, m.cfg.Now(), handshake)
+		m.silence.markAnswering(key)
+	case echoes >= minUnansweredPings:
+		m.silence.markSilent(key, m.cfg.Now(), handshake)
 	}
 }
 
-// tryAgain tries silent peers until ctx ends: one that answers is not silent from
-// then on.
-func (m *Mesh) tryAgain(ctx context.Context) {
+// retrySilentPeers pings silent peers until ctx ends. A peer that answers is no longer silent.
+func (m *Mesh) retrySilentPeers(ctx context.Context) {
 	var tries sync.WaitGroup
 	defer tries.Wait()
 	tried := map[wg.Key]bool{}
-	done := make(chan wg.Key, maxTries)
+	done := make(chan wg.Key, maxRetries)
 	for {
 		retry := m.retry
-		if len(tried) >= maxTries {
+		if len(tried) >= maxRetries {
 			retry = nil
 		}
 		select {
@@ -158,11 +154,11 @@ func (m *Mesh) tryAgain(ctx context.Context) {
 			}
 			tried[key] = true
 			tries.Go(func() {
-				ctx, cancel := context.WithTimeout(ctx, tryFor)
+				ctx, cancel := context.WithTimeout(ctx, retryTimeout)
 				defer cancel()
-				echoes, err := m.ping(ctx, p.Address6)
-				m.answered(key, echoes, err)
-				done <- key // there is room for all
+				echoes, err := m.pingUntilAnswered(ctx, p.Address6)
+				m.recordPingResult(key, echoes, err)
+				done <- key // the buffer has room for every retry
 			})
 		}
 	}

@@ -16,45 +16,45 @@ func TestSilence(t *testing.T) {
 	then := time.Unix(1000, 0)
 	for _, c := range []struct {
 		name string
-		do   func(s *silence)
+		do   func(s *silenceTracker)
 		at   time.Duration
 		seen time.Time
 		want bool
 	}{
-		{"nobody", func(*silence) {}, 0, time.Time{}, false},
-		{"another", func(s *silence) { s.note(b, 0, time.Time{}) }, 0, time.Time{}, false},
-		{"just now", func(s *silence) { s.note(a, 0, time.Time{}) }, 0, time.Time{}, true},
-		{"as before", func(s *silence) { s.note(a, 0, then) }, silentFor - 1, then, true},
-		{"long ago", func(s *silence) { s.note(a, 0, then) }, silentFor, then, false},
-		{"again since", func(s *silence) { s.note(a, 0, then); s.note(a, silentFor, then) }, silentFor, then, true},
-		{"a handshake", func(s *silence) { s.note(a, 0, time.Time{}) }, 0, then, false},
-		{"another handshake", func(s *silence) { s.note(a, 0, then) }, 0, then.Add(time.Second), false},
-		{"an answer", func(s *silence) { s.note(a, 0, then); s.forget(a) }, 0, then, false},
-		{"the oldest of too many", func(s *silence) {
+		{"nobody", func(*silenceTracker) {}, 0, time.Time{}, false},
+		{"another", func(s *silenceTracker) { s.markSilent(b, 0, time.Time{}) }, 0, time.Time{}, false},
+		{"just now", func(s *silenceTracker) { s.markSilent(a, 0, time.Time{}) }, 0, time.Time{}, true},
+		{"as before", func(s *silenceTracker) { s.markSilent(a, 0, then) }, silenceMemory - 1, then, true},
+		{"long ago", func(s *silenceTracker) { s.markSilent(a, 0, then) }, silenceMemory, then, false},
+		{"again since", func(s *silenceTracker) { s.markSilent(a, 0, then); s.markSilent(a, silenceMemory, then) }, silenceMemory, then, true},
+		{"a handshake", func(s *silenceTracker) { s.markSilent(a, 0, time.Time{}) }, 0, then, false},
+		{"another handshake", func(s *silenceTracker) { s.markSilent(a, 0, then) }, 0, then.Add(time.Second), false},
+		{"an answer", func(s *silenceTracker) { s.markSilent(a, 0, then); s.markAnswering(a) }, 0, then, false},
+		{"the oldest of too many", func(s *silenceTracker) {
 			for i := range maxSilent + 1 {
-				s.note(wg.Key{1, byte(i), byte(i >> 8)}, time.Duration(i), then)
+				s.markSilent(wg.Key{1, byte(i), byte(i >> 8)}, time.Duration(i), then)
 			}
 		}, 0, then, false},
-		{"the next of too many", func(s *silence) {
-			s.note(a, 1, then)
+		{"the next of too many", func(s *silenceTracker) {
+			s.markSilent(a, 1, then)
 			for i := range maxSilent {
-				s.note(wg.Key{3, byte(i), byte(i >> 8)}, time.Duration(2*i), then)
+				s.markSilent(wg.Key{3, byte(i), byte(i >> 8)}, time.Duration(2*i), then)
 			}
 		}, 1, then, true},
 	} {
-		var s silence
+		var s silenceTracker
 		c.do(&s)
-		if got := s.is(a, c.at, c.seen); got != c.want {
+		if got := s.isSilent(a, c.at, c.seen); got != c.want {
 			t.Errorf("%s: %v", c.name, got)
 		}
-		if _, held := s.of[a]; held != c.want || len(s.of) > maxSilent {
-			t.Errorf("%s: it is remembered: %v, with %d", c.name, held, len(s.of))
+		if _, held := s.peers[a]; held != c.want || len(s.peers) > maxSilent {
+			t.Errorf("%s: it is remembered: %v, with %d", c.name, held, len(s.peers))
 		}
 	}
 }
 
-// Nobody in a haste waits a second time for a peer that does not answer. It is tried
-// meanwhile: when it answers nobody is told otherwise.
+// A hasty client does not wait twice for a silent peer. The agent retries in the background, and
+// reports the peer as reachable once it answers.
 func TestSilentPeerIsNotWaitedFor(t *testing.T) {
 	w := newWorld(t)
 	s := &swarm{w: w, machines: map[peer.ID]*machine{}}
@@ -75,7 +75,7 @@ func TestSilentPeerIsNotWaitedFor(t *testing.T) {
 		t.Fatalf("of a peer that was never tried: %v", err)
 	}
 	err := asks(true)
-	for errors.Is(err, context.DeadlineExceeded) && ctx.Err() == nil { // a slow machine has not asked often enough
+	for errors.Is(err, context.DeadlineExceeded) && ctx.Err() == nil { // a slow machine may not have sent enough pings
 		err = asks(true)
 	}
 	if !errors.Is(err, ErrSilent) {
@@ -89,11 +89,11 @@ func TestSilentPeerIsNotWaitedFor(t *testing.T) {
 	s.mu.Lock()
 	s.machines[peer.ID(pub("one").PeerID())] = host
 	s.mu.Unlock()
-	// Nobody who insists asks: the agent's own tries bring it back.
+	// No client asks now, so only the agent's own retries can restore the peer.
 	for err = asks(true); errors.Is(err, ErrSilent) && ctx.Err() == nil; err = asks(true) {
 		select {
 		case <-ctx.Done():
-		case <-time.After(pingEvery):
+		case <-time.After(minPingInterval):
 		}
 	}
 	if err != nil && !errors.Is(err, context.DeadlineExceeded) {

@@ -25,33 +25,32 @@ import (
 	"gvisor.dev/gvisor/pkg/waiter"
 )
 
-// userStack is a TCP/IP stack in this process, and the interface through which a
-// WireGuard device carries its packets. It is ours because wireguard-go's gives no access
-// to the options of a connection: without keepalive one to a guest that is gone never ends.
+// userStack is a TCP/IP stack in this process, and the tun.Device that connects it to WireGuard.
+// The stack in wireguard-go does not expose socket options, and without TCP keepalives a connection
+// to a vanished guest never ends.
 type userStack struct {
-	stack  *stack.Stack
-	link   *channel.Endpoint
-	events chan tun.Event
-	mtu    int
-	alive  keepAlive
-	ctx    context.Context // ends with Close
-	end    context.CancelFunc
-	closed sync.Once
+	stack     *stack.Stack
+	link      *channel.Endpoint
+	events    chan tun.Event
+	mtu       int
+	keepAlive keepAlive
+	ctx       context.Context // cancelled by Close
+	cancel    context.CancelFunc
+	closeOnce sync.Once
 }
 
-// keepAlive is when a connection without an answer ends: after idle without data the
-// other side is asked, up to count times, interval apart.
+// keepAlive configures TCP keepalives: after idle without data, up to count probes, interval apart.
 type keepAlive struct {
 	idle, interval time.Duration
 	count          int
 }
 
-// defaultKeepAlive outlasts a laptop's change of networks: five minutes.
+// defaultKeepAlive waits five minutes in total, so that a laptop can change networks.
 var defaultKeepAlive = keepAlive{idle: time.Minute, interval: 30 * time.Second, count: 8}
 
 const (
 	stackNIC   = 1
-	stackQueue = 1024 // packets on their way to the device
+	stackQueue = 1024 // packets that wait for the device
 )
 
 func newStack(addresses []netip.Addr, mtu int) (*userStack, error) {
@@ -61,17 +60,17 @@ func newStack(addresses []netip.Addr, mtu int) (*userStack, error) {
 			TransportProtocols: []stack.TransportProtocolFactory{tcp.NewProtocol, icmp.NewProtocol6, icmp.NewProtocol4},
 			HandleLocal:        true,
 		}),
-		link: channel.New(stackQueue, uint32(mtu), ""), events: make(chan tun.Event, 1), mtu: mtu, alive: defaultKeepAlive,
+		link: channel.New(stackQueue, uint32(mtu), ""), events: make(chan tun.Event, 1), mtu: mtu, keepAlive: defaultKeepAlive,
 	}
-	s.ctx, s.end = context.WithCancel(context.Background())
-	if err := s.configure(addresses); err != nil {
+	s.ctx, s.cancel = context.WithCancel(context.Background())
+	if err := s.configureNIC(addresses); err != nil {
 		return nil, errors.Join(fmt.Errorf("network stack: %s", err), s.Close())
 	}
 	s.events <- tun.EventUp
 	return s, nil
 }
 
-func (s *userStack) configure(addresses []netip.Addr) tcpip.Error {
+func (s *userStack) configureNIC(addresses []netip.Addr) tcpip.Error {
 	sack := tcpip.TCPSACKEnabled(true)
 	if err := s.stack.SetTransportProtocolOption(tcp.ProtocolNumber, &sack); err != nil {
 		return err
@@ -97,7 +96,7 @@ func fullAddress(a netip.AddrPort) (tcpip.FullAddress, tcpip.NetworkProtocolNumb
 	return tcpip.FullAddress{NIC: stackNIC, Addr: tcpip.AddrFromSlice(a.Addr().AsSlice()), Port: a.Port()}, protocol
 }
 
-// dial opens a TCP connection. It ends by itself when the other side is gone.
+// dial opens a TCP connection with keepalives.
 func (s *userStack) dial(ctx context.Context, to netip.AddrPort) (*gonet.TCPConn, error) {
 	at, protocol := fullAddress(to)
 	queue := new(waiter.Queue)
@@ -105,16 +104,16 @@ func (s *userStack) dial(ctx context.Context, to netip.AddrPort) (*gonet.TCPConn
 	if failed != nil {
 		return nil, dialError(to, failed)
 	}
-	idle, interval := tcpip.KeepaliveIdleOption(s.alive.idle), tcpip.KeepaliveIntervalOption(s.alive.interval)
-	// Data without an acknowledgement ends the connection after the same time.
-	unanswered := tcpip.TCPUserTimeoutOption(s.alive.idle + time.Duration(s.alive.count)*s.alive.interval)
+	idle, interval := tcpip.KeepaliveIdleOption(s.keepAlive.idle), tcpip.KeepaliveIntervalOption(s.keepAlive.interval)
+	// Unacknowledged data ends the connection after the same time.
+	unanswered := tcpip.TCPUserTimeoutOption(s.keepAlive.idle + time.Duration(s.keepAlive.count)*s.keepAlive.interval)
 	for _, o := range []tcpip.SettableSocketOption{&idle, &interval, &unanswered} {
 		if failed := ep.SetSockOpt(o); failed != nil {
 			ep.Close()
 			return nil, dialError(to, failed)
 		}
 	}
-	if failed := ep.SetSockOptInt(tcpip.KeepaliveCountOption, s.alive.count); failed != nil {
+	if failed := ep.SetSockOptInt(tcpip.KeepaliveCountOption, s.keepAlive.count); failed != nil {
 		ep.Close()
 		return nil, dialError(to, failed)
 	}
@@ -144,8 +143,8 @@ func dialError(to netip.AddrPort, err tcpip.Error) error {
 	return &net.OpError{Op: "connect", Net: "tcp", Addr: net.TCPAddrFromAddrPort(to), Err: errors.New(err.String())}
 }
 
-// ping opens a socket for ICMPv6 echoes to one address.
-func (s *userStack) ping(from, to netip.Addr) (net.Conn, error) {
+// dialICMP opens a socket for ICMPv6 echoes to one address.
+func (s *userStack) dialICMP(from, to netip.Addr) (net.Conn, error) {
 	queue := new(waiter.Queue)
 	ep, failed := s.stack.NewEndpoint(icmp.ProtocolNumber6, ipv6.ProtocolNumber, queue)
 	if failed != nil {
@@ -160,10 +159,10 @@ func (s *userStack) ping(from, to netip.Addr) (net.Conn, error) {
 		ep.Close()
 		return nil, fmt.Errorf("ping %s: %s", to, failed)
 	}
-	return gonet.NewUDPConn(queue, ep), nil // it is any socket of datagrams
+	return gonet.NewUDPConn(queue, ep), nil // UDPConn works for any datagram socket
 }
 
-// Read gives the device a packet that the stack sends.
+// Read returns the next packet that the stack sends.
 func (s *userStack) Read(packets [][]byte, sizes []int, offset int) (int, error) {
 	p := s.link.ReadContext(s.ctx)
 	if p == nil {
@@ -176,7 +175,7 @@ func (s *userStack) Read(packets [][]byte, sizes []int, offset int) (int, error)
 	return 1, nil
 }
 
-// Write takes packets from the device.
+// Write passes packets from the WireGuard device to the stack.
 func (s *userStack) Write(packets [][]byte, offset int) (int, error) {
 	for i, b := range packets {
 		b = b[offset:]
@@ -198,10 +197,10 @@ func (s *userStack) Write(packets [][]byte, offset int) (int, error) {
 	return len(packets), nil
 }
 
-// Close ends the stack and all its connections.
+// Close closes the stack and all its connections.
 func (s *userStack) Close() error {
-	s.closed.Do(func() {
-		s.end()
+	s.closeOnce.Do(func() {
+		s.cancel()
 		s.stack.Destroy()
 		s.link.Close()
 		close(s.events)

@@ -14,8 +14,8 @@ import (
 	"gvisor.dev/gvisor/pkg/tcpip/adapters/gonet"
 )
 
-// joined are two stacks with a cable between them, which loses everything once cut.
-func joined(t *testing.T) (a, b *userStack, cut func()) {
+// linkedStacks returns two connected stacks. After cut, the link drops everything.
+func linkedStacks(t *testing.T) (a, b *userStack, cut func()) {
 	t.Helper()
 	var isCut atomic.Bool
 	open := func(address string) *userStack {
@@ -23,7 +23,7 @@ func joined(t *testing.T) (a, b *userStack, cut func()) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		t.Cleanup(func() { _ = s.Close() }) // it returns nil
+		t.Cleanup(func() { _ = s.Close() }) // always returns nil
 		return s
 	}
 	a, b = open("fd00::1"), open("fd00::2")
@@ -46,10 +46,10 @@ func joined(t *testing.T) (a, b *userStack, cut func()) {
 	return a, b, func() { isCut.Store(true) }
 }
 
-// A connection to a guest that has vanished ends by itself, also if nobody sends anything.
-func TestConnectionsToTheVanishedEnd(t *testing.T) {
-	a, b, cut := joined(t)
-	a.alive = keepAlive{idle: 50 * time.Millisecond, interval: 50 * time.Millisecond, count: 3}
+// A connection to a vanished guest times out, even without traffic.
+func TestConnectionToVanishedGuestTimesOut(t *testing.T) {
+	a, b, cut := linkedStacks(t)
+	a.keepAlive = keepAlive{idle: 50 * time.Millisecond, interval: 50 * time.Millisecond, count: 3}
 	at, protocol := fullAddress(netip.MustParseAddrPort("[fd00::2]:22"))
 	l, err := gonet.ListenTCP(b.stack, at, protocol)
 	if err != nil {
@@ -74,7 +74,7 @@ func TestConnectionsToTheVanishedEnd(t *testing.T) {
 	guest := <-accepted
 	defer guest.Close()
 
-	// Longer than the other side may be silent: it answers, so the connection stays.
+	// Wait longer than the keepalive limit. The guest answers probes, so the connection stays.
 	hello := time.AfterFunc(time.Second, func() { _, _ = guest.Write([]byte("x")) }) // Read below sees it
 	defer hello.Stop()
 	if _, err := io.ReadFull(c, make([]byte, 1)); err != nil {
@@ -93,20 +93,20 @@ func TestConnectionsToTheVanishedEnd(t *testing.T) {
 	}
 }
 
-// A client has gone, and the guest says nothing and does not hang up.
+// The client has left, and the guest neither sends nor closes.
 func TestHalfClosedConnectionsEnd(t *testing.T) {
 	client, near := tcpPair(t)
 	far, guest := tcpPair(t)
 	ended := make(chan error, 1)
 	const quiet = 300 * time.Millisecond
-	go func() { ended <- splice(near, far, quiet) }()
+	go func() { ended <- spliceWithTimeout(near, far, quiet) }()
 	if err := client.CloseWrite(); err != nil {
 		t.Fatal(err)
 	}
 	if _, err := guest.Read(make([]byte, 1)); err != io.EOF {
 		t.Fatalf("the guest reads %v, want EOF", err)
 	}
-	for range 6 { // a guest that still answers is heard to the end
+	for range 6 { // a guest that keeps sending is read to the end
 		time.Sleep(quiet / 3)
 		if _, err := guest.Write([]byte("x")); err != nil {
 			t.Fatal(err)
@@ -122,20 +122,20 @@ func TestHalfClosedConnectionsEnd(t *testing.T) {
 	}
 }
 
-// hungUp is a connection whose client has gone, so that its system cannot tell it anything.
+// hungUp is a connection whose client has left, so a half-close fails.
 type hungUp struct{ *net.TCPConn }
 
 func (hungUp) CloseWrite() error {
 	return &net.OpError{Op: "close", Net: "tcp", Err: os.NewSyscallError("shutdown", syscall.ENOTCONN)}
 }
 
-// A client that says goodbye and hangs up does not wait for the guest to do so too. Many
-// protocols end like that, and it is no failure.
+// A client may say goodbye and close without waiting for the guest. Many protocols end that way, so
+// it is not an error.
 func TestClientsThatHangUpFirst(t *testing.T) {
 	client, near := tcpPair(t)
 	far, guest := tcpPair(t)
 	ended := make(chan error, 1)
-	go func() { ended <- splice(hungUp{near}, far, time.Minute) }()
+	go func() { ended <- spliceWithTimeout(hungUp{near}, far, time.Minute) }()
 	if err := client.Close(); err != nil {
 		t.Fatal(err)
 	}

@@ -14,7 +14,7 @@ import (
 	"github.com/formthefog/formation/wg"
 )
 
-// Identity is who the device is.
+// Identity identifies a device, its owner and its network.
 type Identity struct {
 	Network stmt.NetworkID
 	stmt.Settings
@@ -22,33 +22,33 @@ type Identity struct {
 	Device stmt.Key
 }
 
-// Testimony is what a node says of an owner's mesh. Statements prove themselves,
-// and Name and Root are those whose hash, with the network's settings, is its ID.
+// Testimony is a node's report about an owner's mesh. It needs no trust: the statements are signed,
+// and Name and Root must hash, with the network's settings, to the network ID.
 type Testimony struct {
 	Name       string
 	Root       stmt.Key
 	Statements [][]byte
 }
 
-// Errors of a device that has no place on the mesh.
+// Errors that keep a device off the mesh.
 var (
-	// ErrRoot: who answers names another network's root.
-	ErrRoot = errors.New("the peer names another root than the network's")
-	// ErrUnlisted: the owner does not list the device with its mesh key.
+	// ErrRoot means that the node reported a root that does not match the network ID.
+	ErrRoot = errors.New("the peer reports a root key that does not match the network ID")
+	// ErrUnlisted means that the owner does not list the device with its mesh key.
 	ErrUnlisted = errors.New("the owner does not list this device")
 )
 
-// maxStatements bounds a testimony: MaxPeers replicas, each on an instance of its
-// own with an epoch's changes.
+// maxStatements limits a report. It allows policy.MaxPeers replicas, each of its own instance with
+// a full epoch of changes.
 const maxStatements = 1 << 16
 
-// Peer is a replica or a node that the device may talk to.
+// Peer is a replica or a node that the device may connect to.
 type Peer struct {
 	mesh.Peer
-	Endpoint string // where its host says that it is; "": as the node
+	Endpoint string // as announced by its host; "": the node's endpoint
 }
 
-// String is its name for people.
+// String returns a name for messages.
 func (p Peer) String() string {
 	if p.IsNode() {
 		return "node " + p.Node.String()
@@ -56,36 +56,36 @@ func (p Peer) String() string {
 	return fmt.Sprintf("%s/%d", p.Name, p.Slot)
 }
 
-// Roster is what statements prove of an owner's mesh.
+// Roster contains the peers and names of an owner's mesh that signed statements prove.
 type Roster struct {
 	Peers []Peer
 	Book  *mesh.Book
 
-	lasting [][]byte
+	permanent [][]byte
 }
 
-// After is t after what an earlier testimony has proved for good: whom owner or
-// network have taken out does not come back because somebody tells the past.
+// After adds the permanent statements of an earlier result to t. A node therefore cannot bring back
+// a removed device or member by sending old statements.
 func (t Testimony) After(r Roster) Testimony {
-	t.Statements = slices.Concat(r.lasting, t.Statements)
+	t.Statements = slices.Concat(r.permanent, t.Statements)
 	return t
 }
 
-// Judge is pure: the nodes and replicas that statements prove to be the device's
-// peers. Of two with one key a node has it, as the owner runs that.
-// Statements that prove nothing are ignored.
+// Judge returns the nodes and replicas that the statements prove to be the device's peers. It
+// ignores invalid statements. If a node and a replica have the same key, the node wins, because the
+// owner operates it. Judge is pure.
 func Judge(id Identity, key wg.Key, space wg.Space, t Testimony) (Roster, error) {
 	if id.NetworkID(t.Name, t.Root) != id.Network {
 		return Roster{}, ErrRoot
 	}
 	if len(t.Statements) > maxStatements {
-		return Roster{}, fmt.Errorf("%d statements; at most %d are looked at", len(t.Statements), maxStatements)
+		return Roster{}, fmt.Errorf("%d statements, the limit is %d", len(t.Statements), maxStatements)
 	}
 	s := crdt.NewState(id.Network, t.Root, crdt.NewModel())
 	for _, raw := range t.Statements {
-		_, _ = s.Apply(raw, time.Time{}) // what is forged, stale or of no use says nothing
+		_, _ = s.Apply(raw, time.Time{}) // ignore forged, stale and irrelevant statements
 	}
-	r, v := Roster{lasting: s.Lasting()}, s.View()
+	r, v := Roster{permanent: s.Lasting()}, s.View()
 	listed := func(d crdt.Device) bool { return d.Key == id.Device && wg.Key(d.MeshKey) == key }
 	if !slices.ContainsFunc(v.Devices(id.Owner), listed) {
 		return r, ErrUnlisted
@@ -115,17 +115,15 @@ func endpointOf(v *crdt.View, p policy.Party) string {
 	return ""
 }
 
-// Target is what of the mesh is meant: a replica, a node when Node alone is set, or
-// who has an address.
+// Target selects a peer: a replica, a node if only Node is set, or the holder of an address.
 type Target struct {
 	Instance string     `json:"instance,omitempty"`
 	Slot     int        `json:"slot"`
-	Node     stmt.Key   `json:"node,omitzero"`    // zero: wherever the replica is
-	Address  netip.Addr `json:"address,omitzero"` // zero: whatever it has
+	Node     stmt.Key   `json:"node,omitzero"`    // zero: any node
+	Address  netip.Addr `json:"address,omitzero"` // zero: any address
 }
 
-// find is the peer that is meant.
-func find(peers []Peer, t Target) (Peer, bool) {
+func findPeer(peers []Peer, t Target) (Peer, bool) {
 	i := slices.IndexFunc(peers, func(p Peer) bool {
 		switch {
 		case t.Instance != "" && (p.Instance != t.Instance || p.Slot != t.Slot):

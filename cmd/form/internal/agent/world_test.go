@@ -36,13 +36,13 @@ const netName = "test"
 
 var netID = stmt.NewNetworkID(netName, pub("root"))
 
-// world is olga, who runs an instance of two replicas on the nodes one and two,
-// her laptop, and a node that knows it all.
+// world has the owner olga, her instance with replicas on the nodes one and two, her laptop, and a
+// node that has all statements.
 type world struct {
 	t      *testing.T
 	seq    uint64
 	host   *crdt.Replica
-	nodes  map[string]*crdt.Replica // by name, each with what it says itself
+	nodes  map[string]*crdt.Replica // by name; each has only its own statements
 	laptop wg.Key                   // private
 	guests map[string]wg.Key        // private, by the name of the host
 	space  wg.Space
@@ -64,9 +64,9 @@ func newWorld(t *testing.T) *world {
 	w.admit("olga", stmt.RoleOwner)
 	olga := w.author()
 	id, raws, err := olga.Create(crdt.Spec{Name: "app", Replicas: 2, Pack: "bafyreigdyrzt5sfp7udm7hu76uh7y26nf3efuylqabf3oclgtqy55fbzdi"})
-	w.all(raws, err)
+	w.submit(raws, err)
 	w.id = id
-	w.all(olga.SetDevice(crdt.Device{Key: pub("laptop"), Name: "laptop", MeshKey: stmt.Key(w.laptop.PublicKey())}))
+	w.submit(olga.SetDevice(crdt.Device{Key: pub("laptop"), Name: "laptop", MeshKey: stmt.Key(w.laptop.PublicKey())}))
 	w.claim("one", 0)
 	w.claim("two", 1)
 	return w
@@ -102,8 +102,8 @@ func (w *world) author() *crdt.Author {
 	return a
 }
 
-// all has the node hear what somebody says.
-func (w *world) all(raws [][]byte, err error) {
+// submit passes statements to the node that has all of them.
+func (w *world) submit(raws [][]byte, err error) {
 	w.t.Helper()
 	if err == nil {
 		_, err = w.host.Submit(context.Background(), raws...)
@@ -117,15 +117,15 @@ func (w *world) member(m stmt.MemberBody) {
 	w.t.Helper()
 	w.seq++
 	raw, err := stmt.SignMember(keyOf("root"), netID, m, nil, 1, w.seq)
-	w.all([][]byte{raw}, err)
+	w.submit([][]byte{raw}, err)
 }
 
 func (w *world) admit(name string, role stmt.Role) {
 	w.member(stmt.MemberBody{Key: pub(name), Role: role})
 }
 
-// says is a node's claim on a slot of the instance, unpublished.
-func (w *world) says(node string, slot int, change func(*crdt.Claim)) []byte {
+// signClaim returns a node's unpublished claim on a slot of the instance.
+func (w *world) signClaim(node string, slot int, change func(*crdt.Claim)) []byte {
 	w.t.Helper()
 	public := w.guests[node].PublicKey()
 	i := identity(node, w.id, slot)
@@ -143,7 +143,7 @@ func (w *world) says(node string, slot int, change func(*crdt.Claim)) []byte {
 	return raws[len(raws)-1]
 }
 
-func (w *world) claim(node string, slot int) { w.all([][]byte{w.says(node, slot, nil)}, nil) }
+func (w *world) claim(node string, slot int) { w.submit([][]byte{w.signClaim(node, slot, nil)}, nil) }
 
 func identity(node, instance string, slot int) []byte {
 	n := pub(node)
@@ -172,7 +172,7 @@ type machine struct {
 	guest   *netstack.Net
 }
 
-// machine starts the host of a node whose guest has those addresses.
+// machine starts a node's host and guest.
 func (w *world) machine(node string, slot int) *machine {
 	t := w.t
 	t.Helper()
@@ -213,7 +213,7 @@ func (noStreams) OpenStream(context.Context, peer.ID) (io.ReadWriteCloser, error
 	return nil, errors.New("a host opens none to a device")
 }
 
-// serve has the guest answer what is sent to a port with the same and a word.
+// serve has the guest echo data on a port, followed by word.
 func (m *machine) serve(t *testing.T, port uint16, at netip.Addr, word string) {
 	t.Helper()
 	l, err := m.guest.ListenTCPAddrPort(netip.AddrPortFrom(at, port))
@@ -230,7 +230,7 @@ func (m *machine) serve(t *testing.T, port uint16, at netip.Addr, word string) {
 			open.Go(func() {
 				defer c.Close()
 				if b, err := io.ReadAll(c); err == nil {
-					_, _ = c.Write(append(b, word...)) // the other end judges
+					_, _ = c.Write(append(b, word...)) // the client checks the result
 				}
 			})
 		}
@@ -238,27 +238,27 @@ func (m *machine) serve(t *testing.T, port uint16, at netip.Addr, word string) {
 	t.Cleanup(func() { l.Close(); open.Wait() })
 }
 
-// swarm is a [Swarm] of machines of this process.
+// swarm is a [Swarm] of hosts in this process.
 type swarm struct {
 	w *world
 
 	mu       sync.Mutex
 	machines map[peer.ID]*machine
-	says     Testimony // instead of the world's, when it has a name
+	report   Testimony // replaces the world's report if it has a name
 	fail     error
 }
 
 func (s *swarm) set(fail error, says Testimony) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	s.fail, s.says = fail, says
+	s.fail, s.report = fail, says
 }
 
 func (s *swarm) Testimony(context.Context) (Testimony, error) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if s.fail != nil || s.says.Name != "" {
-		return s.says, s.fail
+	if s.fail != nil || s.report.Name != "" {
+		return s.report, s.fail
 	}
 	return s.w.testimony(), nil
 }
@@ -288,8 +288,7 @@ func (w *world) mesh(s Swarm) *Mesh {
 	return m
 }
 
-// agent starts the laptop's agent, and returns its socket and what ends when it
-// does.
+// agent starts the laptop's agent. It returns the socket and a channel for the agent's result.
 func (w *world) agent(s Swarm, idle time.Duration) (socket string, ended <-chan error) {
 	w.t.Helper()
 	p := w.place()

@@ -1,14 +1,14 @@
-// Package backup is the format of a file that has what an instance cannot be built again
-// from: the content of its volumes, beside the pack that it ran.
+// Package backup reads and writes backup files. A backup contains an instance's volumes, which
+// cannot be rebuilt, and the pack that the instance ran.
 //
-// The file is encrypted to the instance's owner. Inside is a gzip'd tar stream:
+// The file is encrypted to the instance's owner. It contains a gzipped tar stream:
 //
-//	backup.json   Manifest
+//	backup.json   the Manifest
 //	pack.car      the pack, as form pack export writes it
-//	volumes.disk  the disk that has the volumes, as a node sends it
+//	volumes.disk  the disk with the volumes, as a node sends it
 //
-// Version 1 had files in the place of the disk: volumes/..., with a folder for each volume by
-// run.Volume.Folder. It is still read.
+// Version 1 has files instead of the disk: volumes/..., with one folder per volume, named by
+// run.Volume.Folder. This package can still read it.
 package backup
 
 import (
@@ -34,7 +34,7 @@ const (
 	VersionDisk  = 2
 )
 
-// Manifest says what a backup is of.
+// Manifest describes the instance in a backup.
 type Manifest struct {
 	Version  int               `json:"version"` // set by Write
 	Name     string            `json:"name"`    // of the instance
@@ -54,18 +54,18 @@ const (
 	maxManifest = 1 << 20
 )
 
-// Errors of Open and what it returns.
+// Errors of [Open] and of the methods of [File].
 var (
 	ErrForeign = errors.New("it was made for another owner's key")
-	ErrDamaged = errors.New("it is no whole backup")
+	ErrDamaged = errors.New("it is not a complete backup")
 )
 
-// Write writes a backup to w. pack writes the pack, the same bytes each time that it is
-// called. disk is the disk of the volumes as a node sends it, with size bytes.
+// Write writes a backup to w. pack is called twice, and must write the same bytes each time. disk
+// supplies the size bytes of the volumes' disk, as a node sends it.
 func Write(w io.Writer, owner stmt.Key, m Manifest, pack func(io.Writer) error, size int64, disk io.Reader) error {
 	m.Version = VersionDisk
 	return writeParts(w, owner, m, pack, func(to *tar.Writer) error {
-		if err := to.WriteHeader(header(m, diskName, size)); err != nil {
+		if err := to.WriteHeader(tarHeader(m, diskName, size)); err != nil {
 			return err
 		}
 		_, err := io.CopyN(to, disk, size)
@@ -73,7 +73,7 @@ func Write(w io.Writer, owner stmt.Key, m Manifest, pack func(io.Writer) error, 
 	})
 }
 
-func header(m Manifest, name string, size int64) *tar.Header {
+func tarHeader(m Manifest, name string, size int64) *tar.Header {
 	return &tar.Header{Name: name, Mode: 0o600, Size: size, ModTime: m.Made}
 }
 
@@ -91,7 +91,7 @@ func writeParts(w io.Writer, owner stmt.Key, m Manifest, pack func(io.Writer) er
 	if err != nil {
 		return err
 	}
-	var size counter
+	var size byteCounter
 	if err := pack(&size); err != nil {
 		return err
 	}
@@ -103,7 +103,7 @@ func writeParts(w io.Writer, owner stmt.Key, m Manifest, pack func(io.Writer) er
 		{manifestName, int64(len(text)), func(w io.Writer) error { _, err := w.Write(text); return err }},
 		{packName, int64(size), pack},
 	} {
-		if err := to.WriteHeader(header(m, part.name, part.size)); err != nil {
+		if err := to.WriteHeader(tarHeader(m, part.name, part.size)); err != nil {
 			return err
 		}
 		if err := part.write(to); err != nil {
@@ -116,18 +116,18 @@ func writeParts(w io.Writer, owner stmt.Key, m Manifest, pack func(io.Writer) er
 	return errors.Join(to.Close(), packed.Close(), sealed.Close())
 }
 
-type counter int64
+type byteCounter int64
 
-func (c *counter) Write(p []byte) (int, error) {
-	*c += counter(len(p))
+func (c *byteCounter) Write(p []byte) (int, error) {
+	*c += byteCounter(len(p))
 	return len(p), nil
 }
 
-// File is a backup that is being read, in this order: Manifest, Pack, Volumes.
+// File is an open backup. Call Pack first, and then Disk or Volumes, depending on the version.
 type File struct {
 	Manifest Manifest
 	in       *tar.Reader
-	all      io.Reader // what is read to its end to know that it is whole
+	all      io.Reader // read to its end, to verify that the file is complete
 }
 
 // Open reads a backup's manifest.
@@ -144,7 +144,7 @@ func Open(r io.Reader, key ed25519.PrivateKey) (*File, error) {
 		return nil, fmt.Errorf("%w: %w", ErrDamaged, err)
 	}
 	f := &File{in: tar.NewReader(packed), all: packed}
-	if err := f.next(manifestName); err != nil {
+	if err := f.expectEntry(manifestName); err != nil {
 		return nil, err
 	}
 	text, err := io.ReadAll(io.LimitReader(f.in, maxManifest))
@@ -160,13 +160,13 @@ func Open(r io.Reader, key ed25519.PrivateKey) (*File, error) {
 	return f, nil
 }
 
-// Disk writes the disk of a backup of VersionDisk to w. Only without an error was it whole.
-// An error of w is no damage of the backup.
+// Disk writes the disk of a VersionDisk backup to w. The disk is complete only if Disk returns nil.
+// An error from w is not reported as ErrDamaged.
 func (f *File) Disk(w io.Writer) error {
-	if err := f.next(diskName); err != nil {
+	if err := f.expectEntry(diskName); err != nil {
 		return err
 	}
-	to := &target{w: w}
+	to := &errorRecorder{w: w}
 	if _, err := io.Copy(to, f.in); to.err != nil {
 		return to.err
 	} else if err != nil {
@@ -178,18 +178,18 @@ func (f *File) Disk(w io.Writer) error {
 	return nil
 }
 
-// target keeps the error of a writer apart from those of what is read.
-type target struct {
+// errorRecorder separates a writer's errors from those of the reader.
+type errorRecorder struct {
 	w   io.Writer
 	err error
 }
 
-func (t *target) Write(p []byte) (n int, err error) {
+func (t *errorRecorder) Write(p []byte) (n int, err error) {
 	n, t.err = t.w.Write(p)
 	return n, t.err
 }
 
-// Check reads a backup to its end. Without an error it is whole.
+// Check reads a backup to its end, and returns an error unless it is complete.
 func Check(r io.Reader, key ed25519.PrivateKey) (Manifest, error) {
 	f, err := Open(r, key)
 	if err != nil {
@@ -208,25 +208,25 @@ func Check(r io.Reader, key ed25519.PrivateKey) (Manifest, error) {
 	return f.Manifest, f.Volumes(io.Discard)
 }
 
-func (f *File) next(name string) error {
+func (f *File) expectEntry(name string) error {
 	h, err := f.in.Next()
 	if err != nil {
 		return fmt.Errorf("%w: %w", ErrDamaged, err)
 	}
 	if h.Name != name {
-		return fmt.Errorf("%w: %q is where %s should be", ErrDamaged, h.Name, name)
+		return fmt.Errorf("%w: found %q instead of %s", ErrDamaged, h.Name, name)
 	}
 	return nil
 }
 
-// Pack is the pack's CAR.
-func (f *File) Pack() (io.Reader, error) { return f.in, f.next(packName) }
+// Pack returns the pack as a CAR stream.
+func (f *File) Pack() (io.Reader, error) { return f.in, f.expectEntry(packName) }
 
-// Volumes writes the volumes to w as Write got them. Only without an error was the backup
-// whole.
+// Volumes writes the volumes of a VersionFiles backup to w, as a tar stream. They are complete only
+// if Volumes returns nil.
 func (f *File) Volumes(w io.Writer) error {
 	to := tar.NewWriter(w)
-	_, err := move(to, f.in, func(name string) (string, bool) { return strings.CutPrefix(name, volumesName+"/") })
+	_, err := copyRenamed(to, f.in, func(name string) (string, bool) { return strings.CutPrefix(name, volumesName+"/") })
 	if err != nil {
 		return err
 	}
@@ -236,8 +236,8 @@ func (f *File) Volumes(w io.Writer) error {
 	return to.Close()
 }
 
-// move copies entries under other names. None leads out of the folder that it is for.
-func move(to *tar.Writer, from io.Reader, rename func(name string) (string, bool)) (sum int64, err error) {
+// copyRenamed copies tar entries under new names, and rejects names that leave their folder.
+func copyRenamed(to *tar.Writer, from io.Reader, rename func(name string) (string, bool)) (sum int64, err error) {
 	in, own := from.(*tar.Reader)
 	if !own {
 		in = tar.NewReader(from)
@@ -246,7 +246,7 @@ func move(to *tar.Writer, from io.Reader, rename func(name string) (string, bool
 		h, err := in.Next()
 		if errors.Is(err, io.EOF) {
 			if !own {
-				_, err = io.Copy(io.Discard, from) // the padding, so that its writer ends well
+				_, err = io.Copy(io.Discard, from) // read the padding, so that the writer does not fail
 				return sum, err
 			}
 			return sum, nil
@@ -259,14 +259,14 @@ func move(to *tar.Writer, from io.Reader, rename func(name string) (string, bool
 		place := func(name string) (string, bool) {
 			name = path.Clean(name)
 			to, ok := rename(name)
-			return to, ok && inside(name) && inside(to)
+			return to, ok && isLocalPath(name) && isLocalPath(to)
 		}
 		n.Name, ok = place(h.Name)
-		if ok && h.Typeflag == tar.TypeLink { // to another file of the stream
+		if ok && h.Typeflag == tar.TypeLink { // a hard link to another entry
 			n.Linkname, ok = place(h.Linkname)
 		}
 		if !ok {
-			return sum, fmt.Errorf("%w: %q does not belong there", ErrDamaged, h.Name)
+			return sum, fmt.Errorf("%w: %q is outside the volumes", ErrDamaged, h.Name)
 		}
 		if h.Typeflag == tar.TypeDir {
 			n.Name += "/"
@@ -282,6 +282,6 @@ func move(to *tar.Writer, from io.Reader, rename func(name string) (string, bool
 	}
 }
 
-func inside(name string) bool {
+func isLocalPath(name string) bool {
 	return name != "" && !path.IsAbs(name) && name != ".." && !strings.HasPrefix(name, "../")
 }

@@ -45,13 +45,13 @@ func thePack(w io.Writer) error {
 	return err
 }
 
-// write makes a backup of version 1.
+// write returns a backup of version 1.
 func write(t testing.TB, m Manifest, volumes []byte) []byte {
 	t.Helper()
 	var b bytes.Buffer
 	m.Version = VersionFiles
 	if err := writeParts(&b, stmt.KeyOf(owner), m, thePack, func(to *tar.Writer) error {
-		_, err := move(to, bytes.NewReader(volumes), func(name string) (string, bool) { return volumesName + "/" + name, true })
+		_, err := copyRenamed(to, bytes.NewReader(volumes), func(name string) (string, bool) { return volumesName + "/" + name, true })
 		return err
 	}); err != nil {
 		t.Fatal(err)
@@ -59,7 +59,7 @@ func write(t testing.TB, m Manifest, volumes []byte) []byte {
 	return b.Bytes()
 }
 
-// read gives all that is in a backup.
+// read returns all parts of a backup.
 func read(file []byte) (m Manifest, pack string, volumes []byte, err error) {
 	f, err := Open(bytes.NewReader(file), owner)
 	if err != nil {
@@ -85,7 +85,7 @@ var files = []entry{
 	{tar.Header{Name: "./%2Fdata/link", Typeflag: tar.TypeSymlink, Linkname: "../elsewhere"}, ""},
 }
 
-func TestBackupHasAllOfIt(t *testing.T) {
+func TestVersion1RoundTrip(t *testing.T) {
 	m := Manifest{Name: "db", Slot: 1, Made: time.Unix(1e9, 0).UTC(), Pack: "bafy", Env: map[string]string{"A": "b"}, Replicas: 2}
 	file := write(t, m, stream(t, files...))
 	if bytes.Contains(file, []byte("rows")) {
@@ -118,7 +118,7 @@ func TestBackupHasAllOfIt(t *testing.T) {
 	}
 }
 
-// writeDisk makes a backup as it is made today.
+// writeDisk returns a backup of the current version.
 func writeDisk(t testing.TB, m Manifest, disk string) []byte {
 	t.Helper()
 	var b bytes.Buffer
@@ -128,7 +128,7 @@ func writeDisk(t testing.TB, m Manifest, disk string) []byte {
 	return b.Bytes()
 }
 
-func TestDiskComesBack(t *testing.T) {
+func TestDiskRoundTrip(t *testing.T) {
 	m := Manifest{Name: "db", Slot: 1, Made: time.Date(2026, 1, 2, 3, 4, 5, 0, time.UTC), Pack: "bafy", Replicas: 1}
 	file := writeDisk(t, m, "the disk")
 	m.Version = VersionDisk
@@ -161,8 +161,8 @@ func TestDiskComesBack(t *testing.T) {
 	}
 }
 
-// A backup that was cut off or changed anywhere is never taken for a whole one.
-func TestDamageIsSeen(t *testing.T) {
+// A truncated or modified backup is never accepted.
+func TestDamageIsDetected(t *testing.T) {
 	file := write(t, Manifest{Name: "db"}, stream(t, files...))
 	for n := range file {
 		if _, _, _, err := read(file[:n]); err == nil {
@@ -187,7 +187,7 @@ func TestVolumesStayInside(t *testing.T) {
 		{tar.Header{Name: "a", Typeflag: tar.TypeLink, Linkname: "../../etc/passwd"}, ""},
 	} {
 		to := tar.NewWriter(io.Discard)
-		if _, err := move(to, bytes.NewReader(stream(t, e)), func(name string) (string, bool) { return volumesName + "/" + name, true }); err == nil {
+		if _, err := copyRenamed(to, bytes.NewReader(stream(t, e)), func(name string) (string, bool) { return volumesName + "/" + name, true }); err == nil {
 			t.Errorf("%s -> %s is taken", e.header.Name, e.header.Linkname)
 		}
 	}
@@ -202,7 +202,7 @@ func FuzzOpen(f *testing.F) {
 				if err != nil {
 					return
 				}
-				if !inside(h.Name) {
+				if !isLocalPath(h.Name) {
 					t.Fatalf("%q leads out", h.Name)
 				}
 			}

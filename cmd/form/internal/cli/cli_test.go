@@ -55,7 +55,7 @@ func TestAnswerThatCannotBeWritten(t *testing.T) {
 	}
 }
 
-func TestTalk(t *testing.T) {
+func TestMessagesGoToStderr(t *testing.T) {
 	var out, talk bytes.Buffer
 	p := NewPrinter(&out, &talk)
 	p.Note("one")
@@ -86,18 +86,18 @@ func TestNoProgressWithoutTerminal(t *testing.T) {
 	}
 }
 
-// On a terminal a task draws, makes room for talk, and clears up.
+// On a terminal a task draws its bar, and clears it for messages and at the end.
 func TestProgress(t *testing.T) {
 	var talk bytes.Buffer
 	p := NewPrinter(io.Discard, &talk)
 	p.tty = true
 	task := p.Start("fetching")
-	task.draw()
+	task.createBar()
 	task.Progress(512, 1024)
 	p.Note("note")
 	task.Progress(1024, 1024)
 	task.Done()
-	task.draw() // the timer may fire late
+	task.createBar() // the timer may fire late
 	p.Note("end")
 	for _, want := range []string{"fetching", "note\n", "end\n"} {
 		if !strings.Contains(talk.String(), want) {

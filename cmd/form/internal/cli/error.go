@@ -1,16 +1,18 @@
-// Package cli is how form speaks: one printer for answers and talk, and one
-// error type that carries text, exit code and hints.
+// Package cli writes form's output. It has one printer for results and messages, and one error type
+// with a text, an exit code and hints.
 //
-// Rules: stdout is the answer and nothing else; stderr is the talk; progress is
-// drawn only on a terminal; --json changes the form of the answer, never its
-// content; an error says what to do next.
+// Rules:
+//   - stdout carries only the result, and stderr all messages.
+//   - Progress is drawn only on a terminal.
+//   - --json changes the format of a result, never its content.
+//   - An error tells the user what to do next.
 package cli
 
 import (
 	"fmt"
 )
 
-// Error is an error made for the person at the keyboard.
+// Error is an error for the user to read.
 type Error struct {
 	Code  int      // exit code, one of api.Exit*
 	Text  string   // one sentence without a final stop; may have several lines
@@ -20,10 +22,10 @@ type Error struct {
 
 func (e *Error) Error() string { return e.Text }
 
-// Unwrap is the cause.
+// Unwrap returns the cause.
 func (e *Error) Unwrap() error { return e.Err }
 
-// Errorf makes an Error with an exit code. A %w verb sets the cause.
+// Errorf returns an Error with an exit code. A %w verb sets the cause.
 func Errorf(code int, format string, args ...any) *Error {
 	err := fmt.Errorf(format, args...)
 	e := &Error{Code: code, Text: err.Error()}
@@ -39,8 +41,8 @@ func (e *Error) Hint(format string, args ...any) *Error {
 	return e
 }
 
-// ExitStatus ends the program with a status and prints nothing: the program it
-// stands for (ssh, a command in a guest) has said all there is to say.
+// ExitStatus ends the program with a status and prints nothing. It passes on the status of a
+// program that has printed its own errors, such as ssh or a command in a guest.
 type ExitStatus int
 
 func (s ExitStatus) Error() string { return fmt.Sprintf("exit status %d", int(s)) }

@@ -12,10 +12,10 @@ import (
 	"golang.org/x/term"
 )
 
-// Printer writes answers and talk. It is safe for concurrent use.
+// Printer writes results and messages. It is safe for concurrent use.
 type Printer struct {
-	JSON  bool // answers are JSON
-	Quiet bool // no talk but warnings and errors
+	JSON  bool // print results as JSON
+	Quiet bool // print no messages except warnings and errors
 
 	mu   sync.Mutex
 	out  io.Writer
@@ -24,19 +24,19 @@ type Printer struct {
 	task *Task
 }
 
-// NewPrinter writes answers to out and talk to err.
+// NewPrinter returns a Printer that writes results to out and messages to err.
 func NewPrinter(out, err io.Writer) *Printer {
 	return &Printer{out: out, err: err, tty: IsTerminal(err)}
 }
 
-// IsTerminal says whether v is a file that is a terminal.
+// IsTerminal reports whether v is an *os.File for a terminal.
 func IsTerminal(v any) bool {
 	f, ok := v.(*os.File)
 	return ok && term.IsTerminal(int(f.Fd()))
 }
 
-// Answer prints a command's result: v as JSON with --json, else what text
-// writes. Lists must not be nil.
+// Answer prints a command's result: v with --json, and otherwise the output of text. Lists in v
+// must not be nil.
 func (p *Printer) Answer(v any, text func(w io.Writer)) error {
 	var b strings.Builder
 	if p.JSON {
@@ -49,42 +49,41 @@ func (p *Printer) Answer(v any, text func(w io.Writer)) error {
 	} else {
 		text(&b)
 	}
-	return p.write(b.String())
+	return p.writeResult(b.String())
 }
 
-// Event prints one item of an endless answer: one JSON object a line with
-// --json, else one line of text.
+// Event prints one item of a streamed result on one line: v with --json, and otherwise text.
 func (p *Printer) Event(v any, text string) error {
 	if !p.JSON {
-		return p.write(text + "\n")
+		return p.writeResult(text + "\n")
 	}
 	b, err := json.Marshal(v)
 	if err != nil {
 		return fmt.Errorf("encode the answer: %w", err)
 	}
-	return p.write(string(b) + "\n")
+	return p.writeResult(string(b) + "\n")
 }
 
-func (p *Printer) write(s string) error {
+func (p *Printer) writeResult(s string) error {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	p.clear()
+	p.clearProgress()
 	if _, err := io.WriteString(p.out, s); err != nil {
 		return fmt.Errorf("write the answer: %w", err)
 	}
 	return nil
 }
 
-// Note says something about what is going on.
+// Note prints a progress message, unless Quiet is set.
 func (p *Printer) Note(format string, args ...any) {
 	if !p.Quiet {
-		p.talk(fmt.Sprintf(format, args...))
+		p.printMessage(fmt.Sprintf(format, args...))
 	}
 }
 
-// Warn says something the user should not miss.
+// Warn prints a warning, even if Quiet is set.
 func (p *Printer) Warn(format string, args ...any) {
-	p.talk("warning: " + fmt.Sprintf(format, args...))
+	p.printMessage("warning: " + fmt.Sprintf(format, args...))
 }
 
 // Fail prints an error and its hints.
@@ -94,36 +93,36 @@ func (p *Printer) Fail(text string, hints []string) {
 	for _, h := range hints {
 		b.WriteString("\nhint: " + h)
 	}
-	p.talk(b.String())
+	p.printMessage(b.String())
 }
 
-// Raw prints lines that carry their own form, such as FILE:LINE:COL: message.
-func (p *Printer) Raw(text string) { p.talk(text) }
+// Raw prints preformatted messages, such as FILE:LINE:COL: message.
+func (p *Printer) Raw(text string) { p.printMessage(text) }
 
-func (p *Printer) talk(s string) {
+func (p *Printer) printMessage(s string) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	p.clear()
-	// With stderr gone there is nobody to tell.
+	p.clearProgress()
+	// A failure to write to stderr cannot be reported.
 	_, _ = fmt.Fprintln(p.err, s)
 }
 
-// Talk is where streamed talk (build output) goes.
-func (p *Printer) Talk() io.Writer { return talkWriter{p} }
+// Talk returns a writer for streamed messages, such as build output.
+func (p *Printer) Talk() io.Writer { return messageWriter{p} }
 
-type talkWriter struct{ p *Printer }
+type messageWriter struct{ p *Printer }
 
-func (t talkWriter) Write(b []byte) (int, error) {
+func (t messageWriter) Write(b []byte) (int, error) {
 	t.p.mu.Lock()
 	defer t.p.mu.Unlock()
-	t.p.clear()
+	t.p.clearProgress()
 	if t.p.Quiet {
 		return len(b), nil
 	}
 	return t.p.err.Write(b)
 }
 
-// Terminal says whether the talk goes to a terminal.
+// Terminal reports whether messages go to a terminal.
 func (p *Printer) Terminal() bool { return p.tty }
 
 // Table writes rows under a header in aligned columns.
@@ -138,7 +137,7 @@ func Table(w io.Writer, header []string, rows [][]string) {
 		}
 		fmt.Fprintln(t, strings.Join(r, "\t"))
 	}
-	// w is a memory buffer: it does not fail.
+	// Callers pass a memory buffer, which cannot fail.
 	_ = t.Flush()
 }
 
@@ -158,7 +157,7 @@ func Pairs(w io.Writer, pairs ...[2]string) {
 	}
 }
 
-// Bytes is a size for people, in binary units.
+// Bytes formats a size in binary units, such as "1.5 MiB".
 func Bytes(n uint64) string {
 	const units = "KMGTPE"
 	if n < 1024 {

@@ -7,8 +7,8 @@ import (
 	"github.com/schollz/progressbar/v3"
 )
 
-// quietStart is how long something may take before a spinner or bar is drawn.
-const quietStart = time.Second
+// drawDelay is how long a task runs before its spinner or bar appears.
+const drawDelay = time.Second
 
 // Task is one running piece of work, shown as a spinner, or as a bar once its
 // size is known. Nothing is drawn unless stderr is a terminal and the work
@@ -20,13 +20,12 @@ type Task struct {
 	mu    sync.Mutex
 	title string
 	done  int64
-	total int64 // bytes; 0 is not known
+	total int64 // bytes; 0: unknown
 	bar   *progressbar.ProgressBar
 	ended bool
 }
 
-// Start begins a task; the caller must call Done. A task that is running
-// already is ended.
+// Start begins a task and ends the previous one. The caller must call Done.
 func (p *Printer) Start(title string) *Task {
 	if !p.tty || p.Quiet {
 		return nil
@@ -37,11 +36,11 @@ func (p *Printer) Start(title string) *Task {
 	p.task = t
 	p.mu.Unlock()
 	old.Done()
-	t.timer = time.AfterFunc(quietStart, t.draw)
+	t.timer = time.AfterFunc(drawDelay, t.createBar)
 	return t
 }
 
-func (t *Task) draw() {
+func (t *Task) createBar() {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	if t.ended {
@@ -62,17 +61,17 @@ func (t *Task) draw() {
 		progressbar.OptionSetElapsedTime(true),
 		progressbar.OptionClearOnFinish(),
 	)
-	t.set()
+	t.updateBar()
 }
 
-// set is called with t.mu held. Drawing errors mean that the terminal is gone.
-func (t *Task) set() {
+// updateBar needs t.mu. It ignores drawing errors, which mean that the terminal is gone.
+func (t *Task) updateBar() {
 	if t.bar != nil && t.total > 0 {
 		_ = t.bar.Set64(min(t.done, t.total-1))
 	}
 }
 
-// Title changes what is being done.
+// Title changes the task's title.
 func (t *Task) Title(title string) {
 	if t == nil {
 		return
@@ -85,7 +84,7 @@ func (t *Task) Title(title string) {
 	}
 }
 
-// Progress sets how many of how many bytes are done; total 0 is not known.
+// Progress sets the finished and the total number of bytes. A total of 0 means unknown.
 func (t *Task) Progress(done, total int64) {
 	if t == nil {
 		return
@@ -99,10 +98,10 @@ func (t *Task) Progress(done, total int64) {
 		_ = t.bar.Clear()
 		t.bar = nil
 	}
-	t.set()
+	t.updateBar()
 	t.mu.Unlock()
 	if drawn && resized {
-		t.draw()
+		t.createBar()
 	}
 }
 
@@ -127,9 +126,8 @@ func (t *Task) Done() {
 	t.p.mu.Unlock()
 }
 
-// clear makes room for a line of talk; the bar draws itself again. Called with
-// p.mu held.
-func (p *Printer) clear() {
+// clearProgress erases the bar before other output; the bar redraws itself. It needs p.mu.
+func (p *Printer) clearProgress() {
 	if p.task == nil {
 		return
 	}

@@ -19,18 +19,17 @@ import (
 // meshInfo separates a device's WireGuard key from every other use of its key.
 const meshInfo = "formation/mesh-device/1"
 
-// Device is where this machine's own key lives, by which it takes part in the mesh.
-// It belongs to the machine: a copy of it on another is the same device, and the
-// two cut each other off.
+// Device returns the path of this machine's device key, which identifies it on the mesh. Do not
+// copy the key: two machines with one key disconnect each other.
 func (d Dir) Device() string { return filepath.Join(d.Config, "device.pem") }
 
-// Interface is where the key of this machine's permanent interface lives, which is
-// another device.
+// Interface returns the path of the key for this machine's permanent interface, which counts as a
+// separate device.
 func (d Dir) Interface() string { return filepath.Join(d.Config, "interface.pem") }
 
-// LoadDevice reads a device's key; the error wraps fs.ErrNotExist when there is
-// none. Like the SSH key it is not encrypted: it opens connections in the owner's
-// name, until the owner removes the device, and signs nothing for the owner.
+// LoadDevice reads a device key. The error wraps fs.ErrNotExist if the file is missing. Like the
+// SSH key, a device key is not encrypted. It opens connections for the owner until the owner
+// removes the device, but it cannot sign for the owner.
 func LoadDevice(path string) (ed25519.PrivateKey, error) {
 	key, err := keystore.Load(path, func() ([]byte, error) { return nil, errors.New("a device's key has no password") })
 	if err != nil {
@@ -39,8 +38,7 @@ func LoadDevice(path string) (ed25519.PrivateKey, error) {
 	return key, nil
 }
 
-// MakeDevice is LoadDevice that makes the key where there is none. made says that
-// it did.
+// MakeDevice is like LoadDevice, but creates a missing key. made reports whether it did.
 func MakeDevice(path string) (key ed25519.PrivateKey, made bool, err error) {
 	key, err = LoadDevice(path)
 	if !errors.Is(err, fs.ErrNotExist) {
@@ -58,15 +56,15 @@ func MakeDevice(path string) (key ed25519.PrivateKey, made bool, err error) {
 	return key, true, nil
 }
 
-// MeshKey derives a device's private WireGuard key by HKDF-SHA256, so that a device
-// is one file, and whoever has a delegated device's key can be on the mesh.
+// MeshKey derives a device's private WireGuard key by HKDF-SHA256. A device therefore needs only
+// one file, and a delegated device key is enough to join the mesh.
 func MeshKey(device ed25519.PrivateKey) (wgtypes.Key, error) {
 	seed, err := hkdf.Key(sha256.New, device.Seed(), nil, meshInfo, wgtypes.KeyLen)
 	if err != nil {
 		return wgtypes.Key{}, fmt.Errorf("derive the mesh key: %w", err)
 	}
 	key := wgtypes.Key(seed)
-	key[0] &= 248 // clamped, as `wg genkey` does and standard clients want it
+	key[0] &= 248 // clamp, as `wg genkey` does and standard clients expect
 	key[31] = key[31]&127 | 64
 	return key, nil
 }

@@ -12,8 +12,8 @@ import (
 	"github.com/formthefog/formation/cmd/internal/keystore"
 )
 
-// A device's WireGuard key follows from its own for ever: it is in the owner's
-// statements.
+// The derivation of a device's WireGuard key must never change, because the owner's statements
+// contain the key.
 func TestMeshKey(t *testing.T) {
 	key, err := MeshKey(ed25519.NewKeyFromSeed(bytes.Repeat([]byte{1}, ed25519.SeedSize)))
 	if err != nil {

@@ -1,13 +1,11 @@
-// Package kit is the developer's kit: the folder with form's configuration, the
-// owner's encrypted key and the SSH key made from it.
+// Package kit manages the kit: the folder with form's configuration, the owner's encrypted key and
+// the SSH key derived from it.
 //
-// Guarantees: files are written whole or not at all, mode 0600 in a folder of
-// mode 0700; unknown keys in the configuration are errors; nothing here asks a
-// question.
+// Guarantees: files are written atomically, with mode 0600 in a folder of mode 0700. Unknown keys
+// in the configuration are errors. The package never prompts the user.
 //
-// Not guaranteed: that the SSH private key is secret from whoever reads the
-// user's files. OpenSSH reads it, so it is not encrypted; it opens logins, and
-// cannot sign for the owner.
+// Not guaranteed: that the SSH private key is safe from a reader of the user's files. It is not
+// encrypted, because OpenSSH must read it. It allows logins, but cannot sign for the owner.
 package kit
 
 import (
@@ -24,21 +22,21 @@ import (
 	"github.com/formthefog/formation/store/whole"
 )
 
-// ErrNone says that there is no kit yet.
+// ErrNone means that the kit does not exist yet.
 var ErrNone = errors.New("there is no kit here yet")
 
-// maxFile bounds the configuration file, in bytes.
-const maxFile = 1 << 20
+// maxConfigSize limits the configuration file, in bytes.
+const maxConfigSize = 1 << 20
 
-// Dir is the kit's folder and the folders that go with it.
+// Dir contains the paths of the kit's folder and of form's data and cache folders.
 type Dir struct {
 	Config string // $XDG_CONFIG_HOME/form
 	Data   string // $XDG_DATA_HOME/form
 	Cache  string // $XDG_CACHE_HOME/form
 }
 
-// DefaultDir follows the XDG base directories. config, when not empty, replaces
-// the first of them.
+// DefaultDir returns the folders according to the XDG base directories. A non-empty config replaces
+// the configuration folder.
 func DefaultDir(config string, getenv func(string) string) Dir {
 	under := func(env, home string) string {
 		if d := getenv(env); filepath.IsAbs(d) {
@@ -57,16 +55,16 @@ func DefaultDir(config string, getenv func(string) string) Dir {
 	return d
 }
 
-// Key is where the owner's key lives.
+// Key returns the default path of the owner's key.
 func (d Dir) Key() string { return filepath.Join(d.Config, "key.age") }
 
-// File is the configuration's path.
+// File returns the path of the configuration.
 func (d Dir) File() string { return filepath.Join(d.Config, "config.toml") }
 
-// SSHKey is the path of the SSH private key; the public one ends in ".pub".
+// SSHKey returns the path of the SSH private key. The public key's path adds ".pub".
 func (d Dir) SSHKey() string { return filepath.Join(d.Config, "ssh", "id_ed25519") }
 
-// Store is the folder of form's own packs.
+// Store returns the folder of form's local packs.
 func (d Dir) Store() string { return filepath.Join(d.Data, "store") }
 
 // Config is config.toml. The zero value of every field is usable.
@@ -74,15 +72,15 @@ type Config struct {
 	API            string   `toml:"api" json:"api"`                         // unix:///path of a local formd; empty: the default socket
 	Hosts          []string `toml:"hosts" json:"hosts"`                     // multiaddrs with /p2p/… to ask when no formd runs here
 	Ticket         string   `toml:"ticket" json:"-" settings:"secret"`      // the swarm's ticket: as secret as a password
-	Owner          string   `toml:"owner" json:"owner"`                     // the public key of key-file: reading needs no password
+	Owner          string   `toml:"owner" json:"owner"`                     // public key of key-file, so that reading needs no password
 	KeyFile        string   `toml:"key-file" json:"key_file"`               // the owner's key; relative to the kit's folder
 	PasswordFile   string   `toml:"password-file" json:"password_file"`     // a file with the key's password; optional
 	SSHKeys        []string `toml:"ssh-keys" json:"ssh_keys"`               // further public keys to authorise at every ship
-	BasePublishers []string `toml:"base-publishers" json:"base_publishers"` // keys whose base names are trusted, beside the ticket's
-	JoinFormnet    bool     `toml:"join-formnet" json:"join_formnet"`       // an interface on the mesh is wanted on this machine
+	BasePublishers []string `toml:"base-publishers" json:"base_publishers"` // trusted publishers of bases, besides the ticket's
+	JoinFormnet    bool     `toml:"join-formnet" json:"join_formnet"`       // this machine should have a mesh interface
 }
 
-const header = `# form's configuration, written by "form kit init". Every key may be left out.
+const configHeader = `# form's configuration, written by "form kit init". Every key may be left out.
 #   api              unix:///path of a local formd
 #   hosts            multiaddrs (ending in /p2p/...) to ask when no formd runs here
 #   ticket           the swarm's ticket, from "form net invite"; keep it secret
@@ -96,7 +94,7 @@ const header = `# form's configuration, written by "form kit init". Every key ma
 
 `
 
-// Load reads config.toml. Without one the error is ErrNone.
+// Load reads config.toml. The error wraps ErrNone if the file is missing.
 func Load(d Dir) (Config, error) {
 	var c Config
 	f, err := os.Open(d.File())
@@ -107,23 +105,22 @@ func Load(d Dir) (Config, error) {
 		return c, fmt.Errorf("read the kit: %w", err)
 	}
 	defer f.Close()
-	b, err := io.ReadAll(io.LimitReader(f, maxFile+1))
+	b, err := io.ReadAll(io.LimitReader(f, maxConfigSize+1))
 	if err != nil {
 		return c, fmt.Errorf("read %s: %w", d.File(), err)
 	}
-	if len(b) > maxFile {
-		return c, &ConfigError{fmt.Sprintf("%s is over %d bytes", d.File(), maxFile)}
+	if len(b) > maxConfigSize {
+		return c, &ConfigError{fmt.Sprintf("%s is over %d bytes", d.File(), maxConfigSize)}
 	}
 	return Parse(d.File(), b)
 }
 
-// ConfigError is a config.toml that cannot be used, one FILE:LINE:COL: message
-// a line.
+// ConfigError describes an invalid config.toml, with one FILE:LINE:COL: message per line.
 type ConfigError struct{ Text string }
 
 func (e *ConfigError) Error() string { return e.Text }
 
-// Parse reads a configuration; name is for messages. Errors are *ConfigError.
+// Parse decodes a configuration. name is the file name for messages. Errors are *ConfigError.
 func Parse(name string, b []byte) (Config, error) {
 	var c Config
 	if err := settings.Decode(name, b, &c); err != nil {
@@ -138,16 +135,16 @@ func Save(d Dir, c Config) error {
 	if err != nil {
 		return fmt.Errorf("encode the kit: %w", err)
 	}
-	return WriteFile(d.File(), append([]byte(header), b...))
+	return WriteFile(d.File(), append([]byte(configHeader), b...))
 }
 
-// KeyPath is where the owner's key of this configuration lives.
-func (c Config) KeyPath(d Dir) string { return d.resolve(c.KeyFile, d.Key()) }
+// KeyPath returns the path of the owner's key.
+func (c Config) KeyPath(d Dir) string { return d.resolvePath(c.KeyFile, d.Key()) }
 
-// PasswordPath is the configured password file, or "".
-func (c Config) PasswordPath(d Dir) string { return d.resolve(c.PasswordFile, "") }
+// PasswordPath returns the path of the configured password file, or "".
+func (c Config) PasswordPath(d Dir) string { return d.resolvePath(c.PasswordFile, "") }
 
-func (d Dir) resolve(p, none string) string {
+func (d Dir) resolvePath(p, none string) string {
 	switch {
 	case p == "":
 		return none
@@ -157,8 +154,8 @@ func (d Dir) resolve(p, none string) string {
 	return filepath.Join(d.Config, p)
 }
 
-// WriteFile writes a private file durably: a reader sees the old content or the
-// new, also after a crash. Its folder is made, mode 0700.
+// WriteFile writes a private file atomically and durably: a reader sees the old or the new content,
+// even after a crash. It creates the folder with mode 0700.
 func WriteFile(path string, b []byte) error {
 	if err := os.MkdirAll(filepath.Dir(path), 0o700); err != nil {
 		return fmt.Errorf("write %s: %w", path, err)

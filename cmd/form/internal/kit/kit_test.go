@@ -65,7 +65,7 @@ func TestSaveLoad(t *testing.T) {
 	}
 }
 
-func TestParseAsPeopleSave(t *testing.T) {
+func TestParseAcceptsEditorEncodings(t *testing.T) {
 	for name, text := range map[string]string{
 		"one text for a list": "hosts = 'h'\nssh-keys = 'k'\nbase-publishers = 'p'\njoin-formnet = 'true'\n",
 		"Windows":             "\ufeffhosts = [\"h\"]\r\nssh-keys = [\"k\"]\r\nbase-publishers = \"p\"\r\njoin-formnet = true\r\n",
@@ -77,7 +77,7 @@ func TestParseAsPeopleSave(t *testing.T) {
 	}
 }
 
-// A ticket is as secret as a password, also where it is written wrong.
+// A ticket is as secret as a password, even in a malformed line.
 func TestErrorsHideTheTicket(t *testing.T) {
 	for _, text := range []string{"ticket = form1abc\n", "ticket = “form1abc”\n", "ticket = [\"form1abc\"]\n", "ticket: \"form1abc\"\n", "ticket = \"form1abc\n", "ticket = \"form1abc\" form1abc\n"} {
 		if _, err := Parse("f", []byte(text)); err == nil || strings.Contains(err.Error(), "form1abc") {
@@ -100,8 +100,8 @@ func TestParseErrors(t *testing.T) {
 	}
 }
 
-// A write that cannot be finished leaves the old file and nothing else.
-func TestWriteFileKeepsTheOld(t *testing.T) {
+// A failed write leaves the old file and no temporary one.
+func TestFailedWriteKeepsOldFile(t *testing.T) {
 	dir := t.TempDir()
 	target := filepath.Join(dir, "taken")
 	if err := os.Mkdir(target, 0o755); err != nil {
@@ -146,9 +146,8 @@ func TestSSHKey(t *testing.T) {
 	if err != nil || string(parsed.Marshal()) != string(signer.PublicKey().Marshal()) {
 		t.Errorf("the halves do not fit: %v", err)
 	}
-	// Computed by another implementation (HMAC by hand, openssl). The same owner
-	// has the same logins on every device: this value may never
-	// change.
+	// This value was computed independently, with openssl's HMAC. It must never change, so that an
+	// owner has the same SSH key on every device.
 	const want = "SHA256:o7MN+T3CP34JiQNtpS6m42fjIoG3X+tSFoUvKJ5vWgc"
 	if got := ssh.FingerprintSHA256(parsed); got != want {
 		t.Errorf("fingerprint %s, want %s: derived keys must not change", got, want)
@@ -185,7 +184,7 @@ func TestParseAuthorizedKey(t *testing.T) {
 	}
 }
 
-// FuzzParse: a configuration is refused with a place, or read.
+// Any input is either parsed, or rejected with a position.
 func FuzzParse(f *testing.F) {
 	f.Add([]byte("ticket = \"form1\"\n"))
 	f.Add([]byte("[[[[\n"))

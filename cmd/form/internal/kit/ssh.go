@@ -18,9 +18,8 @@ import (
 // sshInfo separates the SSH key from every other use of the owner's key.
 const sshInfo = "formation/ssh-login/1"
 
-// SSHKey derives the owner's SSH key by HKDF-SHA256, so that the words that
-// restore the owner restore the logins too, on every device. The owner's key
-// cannot be computed from it.
+// SSHKey derives the owner's SSH key by HKDF-SHA256, so that the recovery words also restore SSH
+// logins on every device. The owner's key cannot be computed from the result.
 func SSHKey(owner ed25519.PrivateKey) (ed25519.PrivateKey, error) {
 	seed, err := hkdf.Key(sha256.New, owner.Seed(), nil, sshInfo, ed25519.SeedSize)
 	if err != nil {
@@ -29,7 +28,7 @@ func SSHKey(owner ed25519.PrivateKey) (ed25519.PrivateKey, error) {
 	return ed25519.NewKeyFromSeed(seed), nil
 }
 
-// AuthorizedKey is the public half in authorized_keys form, without a line end.
+// AuthorizedKey returns the public key as an authorized_keys line, without a newline.
 func AuthorizedKey(key ed25519.PrivateKey) (string, error) {
 	pub, err := ssh.NewPublicKey(key.Public())
 	if err != nil {
@@ -38,8 +37,8 @@ func AuthorizedKey(key ed25519.PrivateKey) (string, error) {
 	return string(bytes.TrimSpace(ssh.MarshalAuthorizedKey(pub))) + " form-kit", nil
 }
 
-// WriteSSHKey makes sure that path holds the owner's SSH key, and path.pub its
-// public half. An up-to-date pair is left alone.
+// WriteSSHKey writes the owner's SSH key to path and its public key to path.pub, unless both are up
+// to date.
 func WriteSSHKey(path string, owner ed25519.PrivateKey) error {
 	key, err := SSHKey(owner)
 	if err != nil {
@@ -81,6 +80,6 @@ func ParseAuthorizedKey(line string) (string, error) {
 	return out, nil
 }
 
-// RandomPassword is a password of at least 128 random bits, for a kit whose
-// password nobody will type.
+// RandomPassword returns a password with at least 128 random bits, for a kit whose password is
+// never typed.
 func RandomPassword() string { return rand.Text() }

@@ -13,18 +13,17 @@ import (
 	"github.com/formthefog/formation/crdt/stmt"
 )
 
-// admission presents the owner to every peer that form dials.
+// admission authenticates the owner to every peer that form dials.
 type admission struct {
 	key    ed25519.PrivateKey
-	owner  stmt.Key // for whom a device's key speaks; zero: the key is the owner's
+	owner  stmt.Key // the owner that a device key acts for; zero: key is the owner's
 	client stmt.Key
 	net    stmt.NetworkID
-	ticket *stmt.Ticket // nil: the owner is a member already, or anyone may be
+	ticket *stmt.Ticket // nil: the owner is a member already, or the network is open
 }
 
-// Hello signs a session for this one pair of peers and, when a ticket holds an
-// invite that is still good, the owner's membership. An ended invite is no
-// error: the swarm remembers whom it admitted.
+// Hello signs a session for this pair of peers. If the ticket has a valid invite, it also signs the
+// owner's membership. An expired invite is not an error, because the swarm remembers its members.
 func (a *admission) Hello(to peer.ID) ([]byte, error) {
 	server, err := stmt.KeyOfPeerID(string(to))
 	if err != nil {
@@ -32,22 +31,22 @@ func (a *admission) Hello(to peer.ID) ([]byte, error) {
 	}
 	now := time.Now()
 	session, err := stmt.SignSession(a.key, a.net, stmt.SessionBody{
-		Client: a.client, Server: server, Expires: now.Add(sessionLife).Unix(), Owner: a.owner,
+		Client: a.client, Server: server, Expires: now.Add(sessionLifetime).Unix(), Owner: a.owner,
 	})
 	if err != nil {
 		return nil, fmt.Errorf("sign session: %w", err)
 	}
-	member, err := a.member(now)
+	member, err := a.signMembership(now)
 	if err != nil {
 		return nil, err
 	}
 	return stmt.EncodeHello(stmt.Hello{Member: member, Session: session})
 }
 
-func (a *admission) member(now time.Time) ([]byte, error) {
+func (a *admission) signMembership(now time.Time) ([]byte, error) {
 	key := stmt.KeyOf(a.key)
 	if a.ticket == nil || len(a.ticket.InviteSeed) == 0 || !a.owner.IsZero() && a.owner != key {
-		return nil, nil // a device is no member: its owner is
+		return nil, nil // only the owner is a member, not its devices
 	}
 	raw, err := a.ticket.Join(key, stmt.RoleOwner, now)
 	if errors.Is(err, stmt.ErrExpired) {
@@ -56,23 +55,23 @@ func (a *admission) member(now time.Time) ([]byte, error) {
 	return raw, err
 }
 
-// Admit lets every peer in: a client listens on nothing, so whoever is there
-// was dialled by its peer ID, which the transport has proven.
+// Admit accepts every peer. A client does not listen, so it has dialled each peer by a peer ID that
+// the transport has verified.
 func (a *admission) Admit(context.Context, peer.ID, []byte) (bool, error) { return false, nil }
 
-// Gone has nothing to forget.
+// Gone does nothing, because admission keeps no state about peers.
 func (a *admission) Gone(peer.ID) {}
 
-// KeyError says that the owner's key could not be opened.
+// KeyError means that the owner's key could not be opened.
 type KeyError struct{ Err error }
 
 func (e *KeyError) Error() string { return e.Err.Error() }
 
-// Unwrap is the keystore's error.
+// Unwrap returns the keystore's error.
 func (e *KeyError) Unwrap() error { return e.Err }
 
-// UnreachableError says that nobody answered. Socket or Peers is what was
-// tried; both may be empty.
+// UnreachableError means that no node answered. Socket or Peers lists what was tried; both may be
+// empty.
 type UnreachableError struct {
 	Socket string
 	Peers  []string
@@ -93,7 +92,7 @@ func (e *UnreachableError) Error() string {
 	return "there is no formd here and no peer to ask"
 }
 
-// Unwrap is what the attempts said.
+// Unwrap returns the errors of the attempts.
 func (e *UnreachableError) Unwrap() error { return e.Err }
 
 func firstLine(err error) string {

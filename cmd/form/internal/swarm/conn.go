@@ -1,12 +1,12 @@
-// Package swarm is form's way to a swarm: a local formd's unix socket, or
-// libp2p straight to peers, and from there to the node that runs a replica.
+// Package swarm connects form to a swarm, through a local formd's unix socket or directly to peers
+// over libp2p. From there it reaches the node that runs a replica.
 //
-// Guarantees: the libp2p identity is made for one run of form and thrown away;
-// every connection presents a session that the owner's key signed for exactly
-// this pair of peers; the key is asked for only when a connection needs it.
+// Guarantees: each run of form has a temporary libp2p identity. Every connection presents a session
+// that the owner's key has signed for exactly this pair of peers. The key is opened only when a
+// connection needs it.
 //
-// Not guaranteed: that a peer tells the truth about the swarm. What it reports
-// is the state it holds; only statements are proof, and form signs those itself.
+// Not guaranteed: that a peer reports the swarm's state truthfully. Only signed statements are
+// proof, and form signs its own.
 package swarm
 
 import (
@@ -32,47 +32,47 @@ import (
 )
 
 const (
-	// sessionLife is how long a connection may be opened with one session.
-	sessionLife = time.Hour
-	// dialTimeout bounds one attempt to reach one peer.
+	// sessionLifetime is how long a signed session can open connections.
+	sessionLifetime = time.Hour
+	// dialTimeout limits one attempt to reach one peer.
 	dialTimeout = 12 * time.Second
-	// localTimeout bounds the first answer of a local daemon.
+	// localTimeout limits the wait for a local daemon's first answer.
 	localTimeout = 5 * time.Second
 )
 
-// Config says which swarm, by which way, and as whom.
+// Config selects a swarm, the route to it and the key to use.
 type Config struct {
-	API    string       // unix socket of a formd; empty: go by Peers
+	API    string       // unix socket of a formd; empty: use Peers
 	Peers  []string     // multiaddrs ending in /p2p/…, tried in order
 	Ticket *stmt.Ticket // may be nil
 	// Key opens the owner's key. It is called at most once.
 	Key func() (ed25519.PrivateKey, error)
-	// Owner is for whom a device's key speaks; zero: the key is the owner's.
+	// Owner is the owner that a device key acts for. It is zero if Key is the owner's key.
 	Owner stmt.Key
-	// Blocks and Source are what the peers of this Conn may fetch. Without them
-	// it cannot fetch either.
+	// Blocks and Source provide the blocks that peers may fetch from this Conn. Without them, the
+	// Conn cannot fetch blocks either.
 	Blocks blockstore.Blockstore
 	Source exchange.Source
 	Logger *slog.Logger
 }
 
-// Conn is a way into a swarm. It is safe for concurrent use.
+// Conn is a connection to a swarm. It is safe for concurrent use.
 type Conn struct {
 	cfg   Config
 	key   func() (ed25519.PrivateKey, error)
 	local *api.Client // nil without a local daemon
 
-	start sync.Mutex // held while node is started
-	mu    sync.Mutex
-	node  *p2p.Node // nil until libp2p is needed
-	stop  func() error
-	net   stmt.NetworkID
-	entry peer.ID // the peer that stands for the swarm
-	apis  map[peer.ID]*api.Client
-	addrs map[stmt.Key][]string // of nodes, as the swarm reports them
+	startMu sync.Mutex // held while node starts
+	mu      sync.Mutex
+	node    *p2p.Node // nil until libp2p is needed
+	stop    func() error
+	net     stmt.NetworkID
+	entry   peer.ID // the peer that answers requests about the swarm
+	apis    map[peer.ID]*api.Client
+	addrs   map[stmt.Key][]string // of nodes, as the swarm reports them
 }
 
-// Dial finds an entry into the swarm. The error is an *UnreachableError when
+// Dial connects to the local daemon or to one of the peers. The error is an *UnreachableError if
 // none answers.
 func Dial(ctx context.Context, cfg Config) (*Conn, error) {
 	c := &Conn{cfg: cfg, key: sync.OnceValues(cfg.Key), apis: map[peer.ID]*api.Client{}}
@@ -97,31 +97,31 @@ func Dial(ctx context.Context, cfg Config) (*Conn, error) {
 	return c, nil
 }
 
-// Local says whether a daemon on this machine answers.
+// Local reports whether the Conn uses a daemon on this machine.
 func (c *Conn) Local() bool { return c.local != nil }
 
-// API asks the local daemon, or the entry peer.
+// API returns a client for the local daemon, or else for the entry peer.
 func (c *Conn) API() *api.Client {
 	if c.local != nil {
 		return c.local
 	}
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	return c.client(c.entry)
+	return c.apiClient(c.entry)
 }
 
-// Owner asks the entry by libp2p, as the owner: what only an owner may see.
+// Owner returns a client that is authenticated as the owner, over libp2p to the entry peer.
 func (c *Conn) Owner(ctx context.Context) (*api.Client, error) {
-	if err := c.connect(ctx); err != nil {
+	if err := c.connectEntry(ctx); err != nil {
 		return nil, err
 	}
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	return c.client(c.entry), nil
+	return c.apiClient(c.entry), nil
 }
 
-// Settled is Network with the settings that are part of it. A node that names others
-// is refused with [ErrNetwork].
+// Settled returns the network's ID and settings. The error wraps [ErrNetwork] if the settings that
+// the node reports do not match the ID.
 func (c *Conn) Settled(ctx context.Context) (stmt.NetworkID, stmt.Settings, error) {
 	id, err := c.Network(ctx)
 	if err != nil {
@@ -133,12 +133,12 @@ func (c *Conn) Settled(ctx context.Context) (stmt.NetworkID, stmt.Settings, erro
 	}
 	settings := self.Network.Settings()
 	if err = settings.Check(); err == nil && self.Network.NetworkID() != id {
-		err = fmt.Errorf("%w: the peer names another name, root, prefix or zone than that of network %s", ErrNetwork, id.Short())
+		err = fmt.Errorf("%w: the peer reports a name, root, prefix or zone that does not match network %s", ErrNetwork, id.Short())
 	}
 	return id, settings, err
 }
 
-// Network is the ID of the swarm's network.
+// Network returns the ID of the swarm's network.
 func (c *Conn) Network(ctx context.Context) (stmt.NetworkID, error) {
 	c.mu.Lock()
 	id := c.net
@@ -159,9 +159,9 @@ func (c *Conn) Network(ctx context.Context) (stmt.NetworkID, error) {
 	return id, nil
 }
 
-// Peer is the running libp2p node and the entry peer, connected.
+// Peer connects to the entry peer, and returns the libp2p node and that peer's ID.
 func (c *Conn) Peer(ctx context.Context) (*p2p.Node, peer.ID, error) {
-	if err := c.connect(ctx); err != nil {
+	if err := c.connectEntry(ctx); err != nil {
 		return nil, "", err
 	}
 	c.mu.Lock()
@@ -169,7 +169,7 @@ func (c *Conn) Peer(ctx context.Context) (*p2p.Node, peer.ID, error) {
 	return c.node, c.entry, nil
 }
 
-// Close ends all connections.
+// Close closes all connections.
 func (c *Conn) Close() error {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -187,10 +187,10 @@ func (c *Conn) Close() error {
 	return stop()
 }
 
-// connect makes sure that the libp2p connection to the entry stands.
-func (c *Conn) connect(ctx context.Context) error {
-	c.start.Lock()
-	defer c.start.Unlock()
+// connectEntry connects to the entry peer over libp2p, unless that is already done.
+func (c *Conn) connectEntry(ctx context.Context) error {
+	c.startMu.Lock()
+	defer c.startMu.Unlock()
 	c.mu.Lock()
 	up := c.entry != ""
 	c.mu.Unlock()
@@ -208,7 +208,7 @@ func (c *Conn) connect(ctx context.Context) error {
 	if err := c.startNode(ctx, id); err != nil {
 		return err
 	}
-	if err := c.introduce(ctx, id, self.Node.Key); err != nil {
+	if err := c.introduceOwner(ctx, id, self.Node.Key); err != nil {
 		return err
 	}
 	p, err := c.dialAny(ctx, self.Node.Addrs)
@@ -231,7 +231,7 @@ func (c *Conn) dialPeers(ctx context.Context) error {
 			return nil
 		case ctx.Err() != nil:
 			return ctx.Err()
-		case final(err):
+		case isFinalError(err):
 			return err
 		}
 		tried.Peers = append(tried.Peers, addr)
@@ -240,8 +240,8 @@ func (c *Conn) dialPeers(ctx context.Context) error {
 	return tried
 }
 
-// final errors would be the same with every other peer.
-func final(err error) bool {
+// isFinalError reports whether every other peer would fail with err too.
+func isFinalError(err error) bool {
 	var key *KeyError
 	return errors.Is(err, p2p.ErrRefused) || errors.As(err, &key) || errors.Is(err, ErrNetwork)
 }
@@ -277,14 +277,13 @@ func (c *Conn) dialPeer(ctx context.Context, addr string) error {
 	return nil
 }
 
-// ErrNetwork: the peer takes part in another network than the one asked for, or in
-// one of which too little is known.
+// ErrNetwork means that the peer is in another network, or does not identify its network fully.
 var ErrNetwork = errors.New("another network")
 
 func parseNetwork(s string) (stmt.NetworkID, error) {
 	b, err := hex.DecodeString(s)
 	if err != nil || len(b) != len(stmt.NetworkID{}) {
-		return stmt.NetworkID{}, fmt.Errorf("%w: the peer says only %q of it; its ticket says the rest", ErrNetwork, s)
+		return stmt.NetworkID{}, fmt.Errorf("%w: the peer identifies its network only as %q; use the network's ticket", ErrNetwork, s)
 	}
 	return stmt.NetworkID(b), nil
 }
@@ -332,12 +331,12 @@ func (c *Conn) startNode(ctx context.Context, id stmt.NetworkID) error {
 	return nil
 }
 
-// protocolName is how the network is named in protocol IDs: in full, so that
-// whoever knows only an address learns what a session must be signed for.
+// protocolName returns the network's name in protocol IDs. It is the full ID, so that a client with
+// only an address learns which network to sign its session for.
 func protocolName(id stmt.NetworkID) string { return id.String() }
 
-// client is the API client of one peer. c.mu is held.
-func (c *Conn) client(p peer.ID) *api.Client {
+// apiClient returns the cached API client for a peer. The caller holds c.mu.
+func (c *Conn) apiClient(p peer.ID) *api.Client {
 	if a := c.apis[p]; a != nil {
 		return a
 	}

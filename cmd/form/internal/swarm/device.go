@@ -19,35 +19,34 @@ import (
 	"github.com/formthefog/formation/p2p"
 )
 
-// protoMesh carries WireGuard datagrams where no straight path does (docs/wire.md).
+// protoMesh carries WireGuard datagrams when there is no direct path (docs/wire.md).
 const protoMesh = "wg/1"
 
-// giveUp is after how many answers in a row that did not come a [Device] looks for
-// another way to the swarm.
-const giveUp = 3
+// maxFailures is the number of consecutive failed requests after which a [Device] reconnects.
+const maxFailures = 3
 
-// Device is the way of an owner's device to the nodes, for as long as it lasts: it
-// finds a new one when the old one ends. It is an [agent.Swarm].
+// Device connects an owner's device to the nodes, and reconnects when the connection fails. It
+// implements [agent.Swarm].
 type Device struct {
 	owner stmt.Key
 	dial  func(context.Context) (*Conn, error)
 
-	finding sync.Mutex // held while a way is looked for
-	mu      sync.Mutex
-	conn    *Conn // nil: there is none
-	failed  int   // answers in a row
+	dialMu   sync.Mutex // held while dialling
+	mu       sync.Mutex
+	conn     *Conn // nil: not connected
+	failures int   // consecutive failed requests
 }
 
-// NewDevice makes a Device of an owner that finds its ways by dial.
+// NewDevice returns a Device that connects by calling dial.
 func NewDevice(owner stmt.Key, dial func(context.Context) (*Conn, error)) *Device {
 	return &Device{owner: owner, dial: dial}
 }
 
-// Close ends the present way.
+// Close closes the current connection.
 func (d *Device) Close() error {
 	d.mu.Lock()
 	c := d.conn
-	d.conn, d.failed = nil, 0
+	d.conn, d.failures = nil, 0
 	d.mu.Unlock()
 	if c == nil {
 		return nil
@@ -55,17 +54,16 @@ func (d *Device) Close() error {
 	return c.Close()
 }
 
-func (d *Device) now() *Conn {
+func (d *Device) currentConn() *Conn {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	return d.conn
 }
 
-// way is the present way, found if there is none.
-func (d *Device) way(ctx context.Context) (*Conn, error) {
-	d.finding.Lock()
-	defer d.finding.Unlock()
-	if c := d.now(); c != nil {
+func (d *Device) ensureConn(ctx context.Context) (*Conn, error) {
+	d.dialMu.Lock()
+	defer d.dialMu.Unlock()
+	if c := d.currentConn(); c != nil {
 		return c, nil
 	}
 	c, err := d.dial(ctx)
@@ -78,13 +76,13 @@ func (d *Device) way(ctx context.Context) (*Conn, error) {
 	return c, nil
 }
 
-// judge counts answers, and gives up a way that has none.
-func (d *Device) judge(c *Conn, err error) error {
+// recordResult counts failed requests, and closes the connection after maxFailures.
+func (d *Device) recordResult(c *Conn, err error) error {
 	d.mu.Lock()
-	if d.failed++; err == nil || d.conn != c {
-		d.failed = 0
+	if d.failures++; err == nil || d.conn != c {
+		d.failures = 0
 	}
-	over := d.failed >= giveUp
+	over := d.failures >= maxFailures
 	d.mu.Unlock()
 	if over {
 		err = errors.Join(err, d.Close())
@@ -94,15 +92,15 @@ func (d *Device) judge(c *Conn, err error) error {
 
 // Testimony implements [agent.Swarm].
 func (d *Device) Testimony(ctx context.Context) (agent.Testimony, error) {
-	c, err := d.way(ctx)
+	c, err := d.ensureConn(ctx)
 	if err != nil {
 		return agent.Testimony{}, err
 	}
 	t, err := Testimony(ctx, c.API(), d.owner)
-	return t, d.judge(c, err)
+	return t, d.recordResult(c, err)
 }
 
-// Testimony is what a node says of an owner's mesh.
+// Testimony fetches a node's report about an owner's mesh.
 func Testimony(ctx context.Context, node *api.Client, owner stmt.Key) (t agent.Testimony, err error) {
 	self, err := node.Node(ctx)
 	if err != nil {
@@ -119,17 +117,17 @@ func (d *Device) OpenStream(ctx context.Context, host peer.ID) (io.ReadWriteClos
 	if err != nil {
 		return nil, err
 	}
-	c, err := d.way(ctx)
+	c, err := d.ensureConn(ctx)
 	if err != nil {
 		return nil, err
 	}
-	p, err := c.reach(ctx, node)
+	p, err := c.connectNode(ctx, node)
 	if err != nil {
 		return nil, err
 	}
 	s, err := c.node.Open(ctx, p, protoMesh)
 	if err != nil {
-		c.forget(node)
+		c.forgetAddrs(node)
 		return nil, fmt.Errorf("open a stream of the mesh to node %s: %w", node, err)
 	}
 	return s, nil
@@ -137,7 +135,7 @@ func (d *Device) OpenStream(ctx context.Context, host peer.ID) (io.ReadWriteClos
 
 // Seen implements [agent.Swarm].
 func (d *Device) Seen(host peer.ID) []netip.AddrPort {
-	n := d.node()
+	n := d.currentNode()
 	if n == nil {
 		return nil
 	}
@@ -151,15 +149,15 @@ func (d *Device) Seen(host peer.ID) []netip.AddrPort {
 
 // Outside implements [agent.Swarm].
 func (d *Device) Outside() []peer.ID {
-	if n := d.node(); n != nil {
+	if n := d.currentNode(); n != nil {
 		return n.Outside()
 	}
 	return nil
 }
 
-// node is the present way's libp2p node; nil: there is none.
-func (d *Device) node() *p2p.Node {
-	c := d.now()
+// currentNode returns the libp2p node of the current connection, or nil.
+func (d *Device) currentNode() *p2p.Node {
+	c := d.currentConn()
 	if c == nil {
 		return nil
 	}
@@ -168,8 +166,7 @@ func (d *Device) node() *p2p.Node {
 	return c.node
 }
 
-// UDPAddrs are the UDP addresses among multiaddrs at which QUIC listens with no relay
-// between, in their order.
+// UDPAddrs returns the UDP addresses of the direct QUIC multiaddrs in addrs, in order.
 func UDPAddrs(addrs []string) []netip.AddrPort {
 	var out []netip.AddrPort
 	for _, text := range addrs {

@@ -15,44 +15,44 @@ import (
 	"github.com/formthefog/formation/p2p"
 )
 
-// replyTimeout bounds how long a replica's host may take to reach its guest.
+// replyTimeout limits how long a replica's host may take to reach its guest.
 const replyTimeout = 30 * time.Second
 
-// Proxy opens a connection to a guest's TCP port, by the node that runs the
-// replica. The connection has CloseWrite.
+// Proxy connects to a guest's TCP port through the node that runs the replica. The connection
+// supports CloseWrite.
 func (c *Conn) Proxy(ctx context.Context, node stmt.Key, r api.ProxyRequest) (net.Conn, error) {
-	return c.guest(ctx, node, api.ProtoProxy, r)
+	return c.openGuestStream(ctx, node, api.ProtoProxy, r)
 }
 
 // Exec opens the framed standard streams of a command in a guest.
 func (c *Conn) Exec(ctx context.Context, node stmt.Key, r api.ExecRequest) (net.Conn, error) {
-	return c.guest(ctx, node, api.ProtoExec, r)
+	return c.openGuestStream(ctx, node, api.ProtoExec, r)
 }
 
-// Volumes moves the disk of a checkpoint from or to the node that runs the replica.
+// Volumes opens a stream that transfers a checkpoint's disk from or to the replica's node.
 func (c *Conn) Volumes(ctx context.Context, node stmt.Key, r api.VolumesRequest) (net.Conn, error) {
-	return c.guest(ctx, node, api.ProtoVolumes, r)
+	return c.openGuestStream(ctx, node, api.ProtoVolumes, r)
 }
 
-// APIOf asks one node of the swarm, as the owner.
+// APIOf returns a client for one node, authenticated as the owner.
 func (c *Conn) APIOf(ctx context.Context, node stmt.Key) (*api.Client, error) {
-	p, err := c.reach(ctx, node)
+	p, err := c.connectNode(ctx, node)
 	if err != nil {
 		return nil, err
 	}
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	return c.client(p), nil
+	return c.apiClient(p), nil
 }
 
 // Reach connects to a node of the swarm.
 func (c *Conn) Reach(ctx context.Context, node stmt.Key) error {
-	_, err := c.reach(ctx, node)
+	_, err := c.connectNode(ctx, node)
 	return err
 }
 
-func (c *Conn) guest(ctx context.Context, node stmt.Key, proto string, request any) (_ net.Conn, err error) {
-	p, err := c.reach(ctx, node)
+func (c *Conn) openGuestStream(ctx context.Context, node stmt.Key, proto string, request any) (_ net.Conn, err error) {
+	p, err := c.connectNode(ctx, node)
 	if err != nil {
 		return nil, err
 	}
@@ -97,9 +97,9 @@ func (c *Conn) streamErr(ctx context.Context, node stmt.Key, err error) error {
 	return &UnreachableError{Err: fmt.Errorf("node %s: %w", node, err)}
 }
 
-// reach connects to a node of the swarm, wherever it is.
-func (c *Conn) reach(ctx context.Context, node stmt.Key) (peer.ID, error) {
-	if err := c.connect(ctx); err != nil {
+// connectNode connects to a node of the swarm, and looks up its addresses if needed.
+func (c *Conn) connectNode(ctx context.Context, node stmt.Key) (peer.ID, error) {
+	if err := c.connectEntry(ctx); err != nil {
 		return "", err
 	}
 	want := peer.ID(node.PeerID())
@@ -114,20 +114,20 @@ func (c *Conn) reach(ctx context.Context, node stmt.Key) (peer.ID, error) {
 		return "", err
 	}
 	if _, err := c.dialAny(ctx, addrs); err != nil {
-		c.forget(node)
+		c.forgetAddrs(node)
 		return "", fmt.Errorf("node %s: %w", node, err)
 	}
 	return want, nil
 }
 
-// forget makes the next attempt to reach a node ask where it is.
-func (c *Conn) forget(node stmt.Key) {
+// forgetAddrs makes the next connection to a node look up its addresses again.
+func (c *Conn) forgetAddrs(node stmt.Key) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	delete(c.addrs, node)
 }
 
-// addrsOf is where a node says it listens.
+// addrsOf returns the addresses that a node has published.
 func (c *Conn) addrsOf(ctx context.Context, node stmt.Key) ([]string, error) {
 	c.mu.Lock()
 	known := c.addrs[node]

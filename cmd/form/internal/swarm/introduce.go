@@ -9,19 +9,18 @@ import (
 	"github.com/formthefog/formation/crdt/stmt"
 )
 
-// introduce shows the local daemon by its socket that this user has the owner's key.
-// The daemon then takes the owner for its operator and admits it where it can, so the
-// connection by libp2p that follows is an owner's whom the daemon knows. Older daemons
-// refuse the statement, and so does one that cannot admit the owner. That is no error
-// here: whether the owner may connect is judged when it does.
-func (c *Conn) introduce(ctx context.Context, id stmt.NetworkID, node stmt.Key) error {
+// introduceOwner proves to the local daemon, over its socket, that this user has the owner's key.
+// The daemon then treats the owner as its operator and admits it if it can, so that the following
+// libp2p connection is accepted. Older daemons reject the statement, as does one that cannot admit
+// the owner. That is not an error here: the daemon decides when the owner connects.
+func (c *Conn) introduceOwner(ctx context.Context, id stmt.NetworkID, node stmt.Key) error {
 	key, err := c.key()
 	if err != nil {
 		return &KeyError{err}
 	}
 	owner := stmt.KeyOf(key)
 	if !c.cfg.Owner.IsZero() && c.cfg.Owner != owner {
-		return nil // a device operates nothing
+		return nil // a device cannot be an operator
 	}
 	raw, err := stmt.SignSession(key, id, stmt.SessionBody{Client: owner, Server: node, Expires: time.Now().Add(time.Minute).Unix()})
 	if err != nil {

@@ -29,7 +29,7 @@ func newKey(t *testing.T, n byte) ed25519.PrivateKey {
 	return ed25519.NewKeyFromSeed(seed)
 }
 
-// ticketFor is a ticket of a private network, whose invite lasts until end.
+// ticketFor returns a ticket for a private network, with an invite that expires at end.
 func ticketFor(t *testing.T, root ed25519.PrivateKey, end time.Time) *stmt.Ticket {
 	t.Helper()
 	id := stmt.NewNetworkID("test", stmt.KeyOf(root))
@@ -85,7 +85,7 @@ func TestHello(t *testing.T) {
 	}
 }
 
-// gatekeeper is a node's admission that only lets sessions in.
+// gatekeeper is a node's admission that accepts only sessions.
 type gatekeeper struct {
 	self   stmt.Key
 	net    stmt.NetworkID
@@ -197,8 +197,8 @@ func serve(t *testing.T, id stmt.NetworkID) (*p2p.Node, *gatekeeper) {
 	return n, gate
 }
 
-// A client that knows nothing but an address reaches the API and a guest, as
-// its owner, and has opened the key once.
+// A client that knows only an address reaches the API and a guest as the owner, and opens the key
+// once.
 func TestDialPeer(t *testing.T) {
 	id := stmt.NewNetworkID("test", stmt.Key{})
 	n, gate := serve(t, id)
