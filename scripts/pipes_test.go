@@ -9,8 +9,8 @@ import (
 	"testing"
 )
 
-// In a script with pipefail, no answer depends on who ends first: a command that is still
-// writing when grep -q has found its line dies of SIGPIPE, and the pipe says "not found".
+// With pipefail, a pipe into grep -q is a race: if the writer is still running when grep exits, it
+// dies of SIGPIPE and the pipe reports "not found".
 func TestNoPipeEndsEarly(t *testing.T) {
 	early := regexp.MustCompile(`\|\s*grep\s+(-\w+\s+)*-\w*[qm]`)
 	read := 0

@@ -18,8 +18,8 @@ import (
 	"github.com/formthefog/formation/wg/wgtest"
 )
 
-// machine is a host that a test makes: a network namespace with settings, state and
-// processes of its own. Nothing that runs in it changes the machine below.
+// machine is a simulated host: a network namespace with its own settings, state and processes.
+// Nothing that runs in it changes the real machine.
 type machine struct {
 	*wgtest.Namespace
 	t    *testing.T
@@ -27,8 +27,8 @@ type machine struct {
 	init string // its first process
 }
 
-// boot starts a machine on the settings in dir. start are commands that run before it is
-// up, and daemons that end with it.
+// boot starts a machine with the settings in dir. start contains boot commands and daemons, which
+// end with the machine.
 func boot(t *testing.T, name, dir, start string, prepare func(*wgtest.Namespace)) *machine {
 	t.Helper()
 	m := &machine{Namespace: wgtest.NewNamespace(t, name), t: t, dir: dir}
@@ -46,7 +46,7 @@ mount --bind "$0/$1run" /run
 mount --bind "$0/state" /var/lib
 mount -o remount,ro,bind /sys
 `
-	// It ends when its standard input does.
+	// The first process exits when its stdin is closed.
 	cmd := m.Command(t.Context(), "unshare", "--mount", "--pid", "--fork", "--kill-child", "--mount-proc", "sh", "-c",
 		mounts+start+"\necho up\nexec cat", dir, name)
 	cmd.Stderr = &strings.Builder{}
@@ -63,7 +63,7 @@ mount -o remount,ro,bind /sys
 	}
 	t.Cleanup(func() {
 		in.Close()
-		// Its daemons are killed, which is no failure.
+		// Its daemons are killed, which is not a failure.
 		_ = cmd.Wait()
 	})
 	if line, err := bufio.NewReader(out).ReadString('\n'); err != nil || line != "up\n" {
@@ -77,7 +77,7 @@ mount -o remount,ro,bind /sys
 	return m
 }
 
-// settings makes the folder of a machine's settings and state.
+// settings creates the folder for a machine's settings and state.
 func settings(t *testing.T) string {
 	t.Helper()
 	dir := t.TempDir()
@@ -110,7 +110,7 @@ func (m *machine) sh(script string, args ...string) (string, int) {
 	return string(out), cmd.ProcessState.ExitCode()
 }
 
-// validate runs the script; want is its exit code and what its output has, as patterns.
+// validate runs the script, and checks its exit code and that its output matches the patterns.
 func (m *machine) validate(args string, code int, want ...string) string {
 	m.t.Helper()
 	script, err := filepath.Abs("validate_network_config.sh")
@@ -129,7 +129,7 @@ func (m *machine) validate(args string, code int, want ...string) string {
 	return out
 }
 
-// state is all that a change of the network could show in.
+// state returns a dump of everything that a network change could affect.
 func (m *machine) state() string {
 	m.t.Helper()
 	out, code := m.sh(`ip -o link | sed 's/ qdisc .*//'; ip -4 -o addr; ip -4 route show table all; nft list ruleset | sed '/^table ip6* io.systemd.nat/,/^}/d'
@@ -140,8 +140,8 @@ func (m *machine) state() string {
 	return out
 }
 
-// onLAN returns what gives a machine network cards with those addresses; "" is one that
-// is down and has none. Their cables end in another namespace.
+// onLAN returns a function that adds network cards with the given addresses; "" gives a card that
+// is down. Their links end in another namespace.
 func onLAN(t *testing.T, addresses map[string]string) func(*wgtest.Namespace) {
 	return func(n *wgtest.Namespace) {
 		t.Helper()
@@ -178,7 +178,7 @@ func TestUsage(t *testing.T) {
 		"--address=10.0.0.1/24":       "--address is for --fix",
 	} {
 		cmd := exec.CommandContext(t.Context(), "./validate_network_config.sh", strings.Fields(args)...)
-		out, _ := cmd.CombinedOutput() // the exit code is looked at
+		out, _ := cmd.CombinedOutput() // the exit code is checked below
 		if code := cmd.ProcessState.ExitCode(); code != 2 || !strings.Contains(string(out), want) || !strings.Contains(string(out), "--help") {
 			t.Errorf("%s: exit %d: %s", args, code, out)
 		}
@@ -189,7 +189,7 @@ func TestUsage(t *testing.T) {
 	}
 }
 
-// A check says what is missing and changes nothing.
+// A check reports what is missing and changes nothing.
 func TestCheck(t *testing.T) {
 	m := boot(t, "check", settings(t), "", onLAN(t, map[string]string{"lan0": "192.168.5.2/24"}))
 	before := m.state()
@@ -244,7 +244,7 @@ END`)
 			t.Fatalf("with the rules %q", c.name)
 		}
 	}
-	// A machine that has iptables alone.
+	// A machine that has only iptables.
 	m.must(`mkdir /run/bin; for c in bash ip ss awk sed grep id cat head tail dirname readlink; do cp -L "$(command -v $c)" /run/bin/; done
 		printf '#!/bin/sh\ncat /run/rules\n' >/run/bin/iptables; chmod +x /run/bin/iptables`)
 	for rules, want := range map[string]string{
@@ -258,7 +258,7 @@ END`)
 		if err != nil {
 			t.Fatal(err)
 		}
-		// The script adds the administrators' folders, which are hidden here.
+		// The script adds the sbin folders to PATH, so hide them.
 		out, _ := m.sh(`mount -t tmpfs none /usr/sbin; mount -t tmpfs none /usr/local/sbin; PATH=/run/bin /run/bin/bash "$1"; umount /usr/sbin /usr/local/sbin`, script)
 		if !regexp.MustCompile("(?m)" + want).MatchString(out) {
 			t.Errorf("with the rules\n%s\nwant %q in\n%s", rules, want, out)
@@ -266,7 +266,7 @@ END`)
 	}
 }
 
-// networkd starts a bus and systemd-networkd, as a machine does.
+// networkd starts a bus and systemd-networkd, as a real machine does.
 const networkd = `mkdir -p /run/dbus /run/systemd/netif /run/systemd/system
 chown -R systemd-network /run/systemd/netif
 dbus-daemon --system --fork --nopidfile
@@ -297,8 +297,8 @@ func within(t *testing.T, what string, done func() bool) {
 	}
 }
 
-// What --fix sets up gives a guest an address and a way out, is there after a reboot,
-// and --undo leaves nothing of it.
+// After --fix a guest has an address and internet access, even after a reboot. --undo removes every
+// change.
 func TestFix(t *testing.T) {
 	needNetworkd(t)
 	dir := settings(t)
@@ -314,7 +314,7 @@ func TestFix(t *testing.T) {
 	m.validate("echo y | validate --fix", 0, "^ok       address     192.168.201.1/24", "^ok       firewall", "^ok       guests .*DHCP", "--undo")
 	m.validate("validate --fix --yes", 0)
 
-	// A reboot: the settings alone are left.
+	// Simulate a reboot, which keeps only the settings.
 	again := boot(t, "again", dir, "mkdir -p /run/systemd\n"+networkd, nil)
 	again.must(`nft 'add table ip filter; add chain ip filter FORWARD { type filter hook forward priority 0; policy drop; }'
 		cat /etc/sysctl.d/*.conf | sysctl -q -p -
@@ -340,9 +340,9 @@ func TestFix(t *testing.T) {
 	m.validate("validate --undo", 1, "taken back already")
 }
 
-// A bridge that is there without an address gets one, and stays when that is taken back. A
-// bridge that has settings of somebody else's is left to them.
-func TestFixOfABridgeThatIsThere(t *testing.T) {
+// An existing bridge without an address gets one, and survives --undo. A bridge that another tool
+// configures is left alone.
+func TestFixOfAnExistingBridge(t *testing.T) {
 	needNetworkd(t)
 	m := boot(t, "there", settings(t), networkd, nil)
 	m.must("ip link add br0 type bridge")
@@ -360,7 +360,7 @@ func TestFixOfABridgeThatIsThere(t *testing.T) {
 	}
 }
 
-// An interface that the machine is reached by never becomes a port of the bridge.
+// The interface through which the machine is reached never becomes a port of the bridge.
 func TestUplink(t *testing.T) {
 	needNetworkd(t)
 	m := boot(t, "uplink", settings(t), networkd, onLAN(t, map[string]string{"wan": "192.0.2.7/24", "ssh": "198.51.100.7/24", "free": ""}))
@@ -385,7 +385,6 @@ func TestUplink(t *testing.T) {
 	}
 }
 
-// The same by ifupdown, where that looks after the network.
 func TestFixWithIfupdown(t *testing.T) {
 	for _, tool := range []string{"ifup", "dnsmasq"} {
 		if _, err := exec.LookPath(tool); err != nil {

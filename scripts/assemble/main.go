@@ -1,5 +1,5 @@
-// Command assemble makes the files of the default base in a folder. It is small, so
-// set-up has them made while form itself is compiled, which then stores them:
+// Command assemble builds the files of the default base in a folder. It compiles quickly, so set-up
+// runs it while form is still compiling. form then stores the files:
 //
 //	assemble DIR && form base build --assembled DIR
 package main

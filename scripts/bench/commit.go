@@ -27,8 +27,7 @@ func init() {
 	})
 }
 
-// benchCommit changes one file of a machine with a disk of 1 GiB, and makes a pack of it, as
-// form commit does.
+// benchCommit changes one file in a VM with a 1 GiB disk and commits it, as form commit does.
 func benchCommit(ctx context.Context, e *env) (map[string]float64, error) {
 	ctx, cancel := context.WithTimeout(ctx, 5*time.Minute)
 	defer cancel()

@@ -22,12 +22,11 @@ func init() {
 	})
 }
 
-// example is the README's; the bench runs in the repository's root.
+// exampleFolder is the README's example, relative to the repository's root.
 const example = "docs/examples/hello-server"
 
-// measureEdit builds the example, changes one line of hello.py, builds it again,
-// and counts the bytes of the second pack's layers that somebody who has the
-// first would have to fetch.
+// measureEdit builds the example before and after a one-line change to hello.py. It counts the
+// layer bytes that a node with the first pack must fetch for the second.
 func measureEdit(ctx context.Context, e *env) (map[string]float64, error) {
 	if e.BaseCAR == "" {
 		return nil, errors.New("no base image: set FORMATION_BASE to its CAR")
@@ -58,7 +57,7 @@ func measureEdit(ctx context.Context, e *env) (map[string]float64, error) {
 		if _, err := form("pack", "export", "--no-base", "-o", file, id); err != nil {
 			return nil, err
 		}
-		if packs[i], err = leaves(file); err != nil {
+		if packs[i], err = readLeafSizes(file); err != nil {
 			return nil, err
 		}
 	}
@@ -88,8 +87,8 @@ func editLine(file string) error {
 	return os.WriteFile(file, edited, 0o644)
 }
 
-// leaves are the raw blocks of a CAR and their sizes: the images' chunks.
-func leaves(file string) (map[cid.Cid]int, error) {
+// readLeafSizes returns the sizes of a CAR's raw blocks, which are the chunks of its images.
+func readLeafSizes(file string) (map[cid.Cid]int, error) {
 	f, err := os.Open(file)
 	if err != nil {
 		return nil, err
@@ -114,8 +113,7 @@ func leaves(file string) (map[cid.Cid]int, error) {
 	}
 }
 
-// runForm runs form with a kit of its own in e.Dir and gives the last line of its
-// answer.
+// runForm runs form with its own kit in e.Dir, and returns the last line of stdout.
 func runForm(ctx context.Context, e *env, args ...string) (string, error) {
 	cmd := exec.CommandContext(ctx, filepath.Join(e.Bin, "form"), args...)
 	cmd.Env = append(os.Environ(),

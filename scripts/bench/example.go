@@ -15,7 +15,7 @@ import (
 
 const examplePort = 8080
 
-// exampleVM is benchVM with the README's example, a web server in Python. It builds the
+// exampleVM returns benchVM with the README's example, a web server in Python. It builds the
 // example, so the working folder must be the checkout.
 func exampleVM(ctx context.Context, e *env) (fogvm.VM, error) {
 	vm, err := benchVM(ctx, e)
@@ -45,7 +45,7 @@ func timeFirstAnswer(ctx context.Context, m *fogvm.Manager, vm fogvm.VM) (fogvm.
 		if refused == nil {
 			return s, time.Since(start), nil
 		}
-		if err := pause(ctx, 100*time.Millisecond); err != nil {
+		if err := sleepContext(ctx, 100*time.Millisecond); err != nil {
 			return s, 0, fmt.Errorf("%w; the last request: %w", err, refused)
 		}
 	}

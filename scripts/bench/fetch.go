@@ -53,29 +53,28 @@ func init() {
 }
 
 const (
-	fetchBytes = 256 << 20
-	farTime    = 80 * time.Millisecond // round trip
+	fetchBytes   = 256 << 20
+	farRoundTrip = 80 * time.Millisecond // round trip
 )
 
-// measureFetch compares, each in its own process and between the same two peers
-// over loopback TCP: a libp2p stream copied to a file, a fetch of a pack with an
-// image of that size (verified, synced), and the same by bitswap. The stream is
-// compared twice: as it ends, and synced too, since a disk slower than the
-// stream bounds whatever must be durable.
+// measureFetch compares three transfers between two processes over loopback TCP: a raw libp2p
+// stream into a file, a verified and synced fetch of a pack of the same size, and that fetch by
+// bitswap. The raw stream is timed with and without fsync, because a slow disk limits every durable
+// transfer.
 func measureFetch(ctx context.Context, e *env) (map[string]float64, error) {
 	s, err := startServer(ctx, e, fetchBytes)
 	if err != nil {
 		return nil, err
 	}
-	raw, err := s.give(ctx, e, peerTask{Role: "raw", Dir: e.Dir})
+	raw, err := s.runClient(ctx, e, peerTask{Role: "raw", Dir: e.Dir})
 	if err != nil {
 		return nil, errors.Join(err, s.stop())
 	}
-	fast, err := s.give(ctx, e, peerTask{Role: "fetch", Dir: filepath.Join(e.Dir, "bulk")})
+	fast, err := s.runClient(ctx, e, peerTask{Role: "fetch", Dir: filepath.Join(e.Dir, "bulk")})
 	if err != nil {
 		return nil, errors.Join(err, s.stop())
 	}
-	slow, err := s.give(ctx, e, peerTask{Role: "fetch", Dir: filepath.Join(e.Dir, "bitswap"), How: "bitswap"})
+	slow, err := s.runClient(ctx, e, peerTask{Role: "fetch", Dir: filepath.Join(e.Dir, "bitswap"), How: "bitswap"})
 	if err != nil {
 		return nil, errors.Join(err, s.stop())
 	}
@@ -92,14 +91,13 @@ func measureFetch(ctx context.Context, e *env) (map[string]float64, error) {
 	}, s.stop()
 }
 
-// measureFarFetch does the same with a proxy between the peers that holds every
-// byte back for half the round trip.
+// measureFarFetch compares stream and fetch through a proxy that adds farRoundTrip.
 func measureFarFetch(ctx context.Context, e *env) (map[string]float64, error) {
 	s, err := startServer(ctx, e, fetchBytes)
 	if err != nil {
 		return nil, err
 	}
-	far, closeProxy, err := delayProxy(ctx, s.Addr, farTime/2)
+	far, closeProxy, err := delayProxy(ctx, s.Addr, farRoundTrip/2)
 	if err != nil {
 		return nil, errors.Join(err, s.stop())
 	}
@@ -111,19 +109,19 @@ func measureFarFetch(ctx context.Context, e *env) (map[string]float64, error) {
 	if err != nil {
 		return nil, errors.Join(err, closeProxy(), s.stop())
 	}
-	e.logf("at %v: raw stream %.2f s, fetch %.2f s", farTime, raw.Seconds, fast.Seconds)
+	e.logf("at %v: raw stream %.2f s, fetch %.2f s", farRoundTrip, raw.Seconds, fast.Seconds)
 	return map[string]float64{"fetch-80ms-ratio": raw.Seconds / fast.Seconds}, errors.Join(closeProxy(), s.stop())
 }
 
-// measureResume kills a fetch with SIGKILL at half of its bytes, counts what the
-// next one moves, and what a third one moves when all is there.
+// measureResume kills a fetch with SIGKILL at half of its bytes. It counts what a second fetch
+// transfers, and what a third transfers when nothing is missing.
 func measureResume(ctx context.Context, e *env) (map[string]float64, error) {
 	s, err := startServer(ctx, e, fetchBytes)
 	if err != nil {
 		return nil, err
 	}
-	// The proxy slows the link, so that "half" is not over before it is noticed.
-	slow, closeProxy, err := delayProxy(ctx, s.Addr, farTime/2)
+	// The proxy slows the link, so that the fetch cannot finish before the kill.
+	slow, closeProxy, err := delayProxy(ctx, s.Addr, farRoundTrip/2)
 	if err != nil {
 		return nil, errors.Join(err, s.stop())
 	}
@@ -156,15 +154,14 @@ func measureBigFetch(ctx context.Context, e *env) (map[string]float64, error) {
 	return map[string]float64{"fetch-client-rss-1gib": a.RSSMiB}, s.stop()
 }
 
-// server is the peer that holds the pack.
-type server struct {
-	*child
+// packServer is the peer that has the pack.
+type packServer struct {
+	*peerProcess
 	peerAnswer
 }
 
-// give lets a client do its task with the server's pack. CPU of the answer counts
-// both sides.
-func (s *server) give(ctx context.Context, e *env, t peerTask) (peerAnswer, error) {
+// runClient runs a client against the server. The answer's CPU includes both sides.
+func (s *packServer) runClient(ctx context.Context, e *env, t peerTask) (peerAnswer, error) {
 	before, err := cpuTime(s.cmd.Process.Pid)
 	if err != nil {
 		return peerAnswer{}, err
@@ -179,7 +176,7 @@ func (s *server) give(ctx context.Context, e *env, t peerTask) (peerAnswer, erro
 	return a, err
 }
 
-func startServer(ctx context.Context, e *env, size int64) (*server, error) {
+func startServer(ctx context.Context, e *env, size int64) (*packServer, error) {
 	layer := filepath.Join(e.Dir, "layer")
 	if err := writeNoise(layer, size); err != nil {
 		return nil, err
@@ -188,11 +185,11 @@ func startServer(ctx context.Context, e *env, size int64) (*server, error) {
 	if err != nil {
 		return nil, err
 	}
-	a, err := c.answer()
-	return &server{c, a}, err
+	a, err := c.readAnswer()
+	return &packServer{c, a}, err
 }
 
-// writeNoise makes a file that no compression or deduplication shortens.
+// writeNoise writes a file that compression and deduplication cannot shrink.
 func writeNoise(path string, size int64) (err error) {
 	f, err := os.Create(path)
 	if err != nil {
@@ -203,7 +200,7 @@ func writeNoise(path string, size int64) (err error) {
 	return err
 }
 
-// benchPack makes a pack whose one layer is the file; its base is a few bytes.
+// benchPack creates a pack with the file as its only layer, on a tiny base.
 func benchPack(ctx context.Context, s *store.Store, layer string) (pack cid.Cid, image string, err error) {
 	key := ed25519.NewKeyFromSeed(make([]byte, ed25519.SeedSize))
 	tiny := func(kind string) (store.Entry, error) {
@@ -236,11 +233,11 @@ func benchPack(ctx context.Context, s *store.Store, layer string) (pack cid.Cid,
 	return pack, image, err
 }
 
-// proxyBuffer is what the link holds in flight in one direction.
+// proxyBuffer limits the data in flight in one direction.
 const proxyBuffer = 1024 // reads of up to 64 KiB
 
-// delayProxy stands in for a far link: the kernel here has no netem. It returns
-// the server's address with the proxy's in its place.
+// delayProxy simulates a distant link without netem, which the kernel may lack. It returns addr
+// with the proxy's port.
 func delayProxy(ctx context.Context, addr string, delay time.Duration) (through string, closeAll func() error, err error) {
 	parts := strings.Split(addr, "/") // /ip4/IP/tcp/PORT/p2p/ID
 	if len(parts) != 7 {
@@ -255,23 +252,22 @@ func delayProxy(ctx context.Context, addr string, delay time.Duration) (through 
 		for {
 			in, err := l.Accept()
 			if err != nil {
-				return // closed
+				return // the listener is closed
 			}
 			out, err := (&net.Dialer{}).DialContext(ctx, "tcp", target)
 			if err != nil {
 				in.Close()
 				return
 			}
-			go delayed(in, out, delay)
-			go delayed(out, in, delay)
+			go copyDelayed(in, out, delay)
+			go copyDelayed(out, in, delay)
 		}
 	}()
 	parts[4] = strconv.Itoa(l.Addr().(*net.TCPAddr).Port)
 	return strings.Join(parts, "/"), l.Close, nil
 }
 
-// delayed copies from one connection to the other, every byte delay later.
-func delayed(from, to net.Conn, delay time.Duration) {
+func copyDelayed(from, to net.Conn, delay time.Duration) {
 	type late struct {
 		data []byte
 		due  time.Time
@@ -280,12 +276,12 @@ func delayed(from, to net.Conn, delay time.Duration) {
 	go func() {
 		defer to.Close()
 		for l := range flight {
-			time.Sleep(time.Until(l.due)) // the measured quantity, not a wait for something
+			time.Sleep(time.Until(l.due)) // the simulated latency
 			if _, err := to.Write(l.data); err != nil {
 				break
 			}
 		}
-		for range flight { // let the reader end
+		for range flight { // drain, so that the reader can end
 		}
 	}()
 	defer close(flight)

@@ -29,7 +29,7 @@ import (
 	"github.com/formthefog/formation/store"
 )
 
-// peerEnv tells a child process of bench that it is a peer, and which.
+// peerEnv is the environment variable that passes a peerTask to a child process.
 const peerEnv = "FORMATION_BENCH_PEER"
 
 const (
@@ -37,31 +37,30 @@ const (
 	rawProtocol  = "/formd/bench-raw/1"
 )
 
-// peerTask is what a child process is to do.
 type peerTask struct {
 	Role  string // serve | raw | fetch
-	Dir   string // the store's folder; for raw, where the file goes
-	Layer string // serve: file that becomes the pack's only big layer (moved)
+	Dir   string // the store's folder; for raw, the folder of the file
+	Layer string // serve: the file that is moved into the pack as its layer
 	From  string // multiaddr of the server, with /p2p/
 	Pack  string
 	How   string  // fetch: "" or "bitswap"
-	Abort float64 // fetch: kill this process at that part of the bytes
+	Abort float64 // fetch: kill this process at this fraction of the bytes
 }
 
-// peerAnswer is the one line a child prints; a server prints it when ready.
+// peerAnswer is the one line that a child prints. A server prints it when it is ready.
 type peerAnswer struct {
 	Addr    string
 	Pack    string
 	Seconds float64
-	Synced  float64 // raw: seconds until the file was on disk as well
-	Bytes   int64   // moved over the network
+	Synced  float64 // raw: seconds including fsync
+	Bytes   int64   // transferred over the network
 	Leaves  int64
 	Total   int64
 	RSSMiB  float64 // peak
-	CPU     float64 // seconds this process worked for it
+	CPU     float64 // CPU seconds of the transfer
 }
 
-// peerMain runs a child's task, if this process is one.
+// peerMain runs the peerTask if this process is such a child.
 func peerMain() (isPeer bool) {
 	raw := os.Getenv(peerEnv)
 	if raw == "" {
@@ -89,16 +88,16 @@ func (t peerTask) run(ctx context.Context) error {
 	defer h.Close()
 	switch t.Role {
 	case "serve":
-		return t.serve(ctx, h)
+		return t.servePack(ctx, h)
 	case "raw":
-		return t.raw(ctx, h)
+		return t.copyRawStream(ctx, h)
 	case "fetch":
-		return t.fetch(ctx, h)
+		return t.fetchPack(ctx, h)
 	}
 	return fmt.Errorf("role %q", t.Role)
 }
 
-// benchHost is a host as formd has it: default limits, and exchange's on top.
+// benchHost returns a host with formd's limits: libp2p's defaults plus those of exchange.
 func benchHost() (host.Host, error) {
 	var limits rcmgr.PartialLimitConfig
 	exchange.Limits(&limits, benchNetwork)
@@ -110,7 +109,7 @@ func benchHost() (host.Host, error) {
 		libp2p.ResourceManager(rm), libp2p.DisableRelay(), libp2p.DisableMetrics())
 }
 
-// openPeer opens a store and an exchange over it; both end with ctx.
+// openPeer opens a store with an exchange. The returned function closes both.
 func openPeer(ctx context.Context, h host.Host, dir string) (*store.Store, func() error, error) {
 	s, err := store.Open(store.Config{Dir: dir})
 	if err != nil {
@@ -138,7 +137,7 @@ func openPeer(ctx context.Context, h host.Host, dir string) (*store.Store, func(
 	}, nil
 }
 
-func (t peerTask) serve(ctx context.Context, h host.Host) error {
+func (t peerTask) servePack(ctx context.Context, h host.Host) error {
 	s, closePeer, err := openPeer(ctx, h, t.Dir)
 	if err != nil {
 		return err
@@ -152,7 +151,7 @@ func (t peerTask) serve(ctx context.Context, h host.Host) error {
 			fmt.Fprintln(os.Stderr, "bench peer: raw:", err)
 		}
 	})
-	if err := answer(peerAnswer{Addr: fmt.Sprintf("%s/p2p/%s", h.Addrs()[0], h.ID()), Pack: pack.String()}); err != nil {
+	if err := printAnswer(peerAnswer{Addr: fmt.Sprintf("%s/p2p/%s", h.Addrs()[0], h.ID()), Pack: pack.String()}); err != nil {
 		return errors.Join(err, closePeer())
 	}
 	<-ctx.Done()
@@ -171,9 +170,9 @@ func sendFile(st network.Stream, path string) error {
 	return st.Close()
 }
 
-// raw copies the server's image over one libp2p stream into a file.
-func (t peerTask) raw(ctx context.Context, h host.Host) error {
-	from, err := connect(ctx, h, t.From)
+// copyRawStream copies the server's image over one libp2p stream into a file.
+func (t peerTask) copyRawStream(ctx context.Context, h host.Host) error {
+	from, err := connectPeer(ctx, h, t.From)
 	if err != nil {
 		return err
 	}
@@ -195,17 +194,17 @@ func (t peerTask) raw(ctx context.Context, h host.Host) error {
 	if err := f.Sync(); err != nil {
 		return err
 	}
-	return answer(peerAnswer{
+	return printAnswer(peerAnswer{
 		Seconds: took.Seconds(), Synced: time.Since(start).Seconds(), Bytes: n, Total: n, CPU: worked,
 	})
 }
 
-func (t peerTask) fetch(ctx context.Context, h host.Host) error {
+func (t peerTask) fetchPack(ctx context.Context, h host.Host) error {
 	s, closePeer, err := openPeer(ctx, h, t.Dir)
 	if err != nil {
 		return err
 	}
-	from, err := connect(ctx, h, t.From)
+	from, err := connectPeer(ctx, h, t.From)
 	if err != nil {
 		return errors.Join(err, closePeer())
 	}
@@ -218,8 +217,8 @@ func (t peerTask) fetch(ctx context.Context, h host.Host) error {
 	err = s.Fetch(ctx, c, store.FetchOptions{From: []peer.ID{from}, Bitswap: t.How == "bitswap", Progress: func(p store.Progress) {
 		last = p
 		if t.Abort > 0 && float64(p.Fetched) >= t.Abort*float64(p.Total) && p.Total > 0 {
-			_ = answer(peerAnswer{Bytes: p.Fetched, Total: p.Total})
-			_ = syscall.Kill(os.Getpid(), syscall.SIGKILL) // as rude as it gets
+			_ = printAnswer(peerAnswer{Bytes: p.Fetched, Total: p.Total})
+			_ = syscall.Kill(os.Getpid(), syscall.SIGKILL) // simulate a crash
 		}
 	}})
 	took, worked := time.Since(start), ownCPU()-cpu
@@ -231,10 +230,10 @@ func (t peerTask) fetch(ctx context.Context, h host.Host) error {
 		return errors.Join(err, closePeer())
 	}
 	a := peerAnswer{Seconds: took.Seconds(), Bytes: last.Fetched, Leaves: last.Blocks, Total: last.Total, RSSMiB: rss, CPU: worked}
-	return errors.Join(answer(a), closePeer())
+	return errors.Join(printAnswer(a), closePeer())
 }
 
-func connect(ctx context.Context, h host.Host, addr string) (peer.ID, error) {
+func connectPeer(ctx context.Context, h host.Host, addr string) (peer.ID, error) {
 	m, err := ma.NewMultiaddr(addr)
 	if err != nil {
 		return "", err
@@ -246,9 +245,9 @@ func connect(ctx context.Context, h host.Host, addr string) (peer.ID, error) {
 	return info.ID, h.Connect(ctx, *info)
 }
 
-func answer(a peerAnswer) error { return json.NewEncoder(os.Stdout).Encode(a) }
+func printAnswer(a peerAnswer) error { return json.NewEncoder(os.Stdout).Encode(a) }
 
-// ownCPU is the time this process has worked, in seconds.
+// ownCPU returns this process's CPU time in seconds.
 func ownCPU() float64 {
 	var u syscall.Rusage
 	if err := syscall.Getrusage(syscall.RUSAGE_SELF, &u); err != nil {
@@ -257,7 +256,7 @@ func ownCPU() float64 {
 	return time.Duration(u.Utime.Nano() + u.Stime.Nano()).Seconds()
 }
 
-// peakRSS is this process's highest resident set in MiB.
+// peakRSS returns this process's peak resident memory in MiB.
 func peakRSS() (float64, error) {
 	status, err := os.ReadFile("/proc/self/status")
 	if err != nil {
@@ -272,13 +271,12 @@ func peakRSS() (float64, error) {
 	return 0, errors.New("no VmHWM in /proc/self/status")
 }
 
-// child is a running peer process.
-type child struct {
+type peerProcess struct {
 	cmd *exec.Cmd
 	out *bufio.Reader
 }
 
-func startPeer(ctx context.Context, e *env, t peerTask) (*child, error) {
+func startPeer(ctx context.Context, e *env, t peerTask) (*peerProcess, error) {
 	exe, err := os.Executable()
 	if err != nil {
 		return nil, err
@@ -294,11 +292,10 @@ func startPeer(ctx context.Context, e *env, t peerTask) (*child, error) {
 	if err != nil {
 		return nil, err
 	}
-	return &child{cmd: cmd, out: bufio.NewReader(out)}, cmd.Start()
+	return &peerProcess{cmd: cmd, out: bufio.NewReader(out)}, cmd.Start()
 }
 
-// answer waits for the child's line.
-func (c *child) answer() (a peerAnswer, err error) {
+func (c *peerProcess) readAnswer() (a peerAnswer, err error) {
 	line, err := c.out.ReadBytes('\n')
 	if err != nil {
 		return a, fmt.Errorf("peer ended without an answer: %w", errors.Join(err, c.cmd.Wait()))
@@ -306,20 +303,20 @@ func (c *child) answer() (a peerAnswer, err error) {
 	return a, json.Unmarshal(line, &a)
 }
 
-func (c *child) stop() error {
+func (c *peerProcess) stop() error {
 	if err := c.cmd.Process.Signal(syscall.SIGTERM); err != nil && !errors.Is(err, os.ErrProcessDone) {
 		return err
 	}
 	return c.cmd.Wait()
 }
 
-// runPeer runs a client to its end.
+// runPeer runs a client until it exits.
 func runPeer(ctx context.Context, e *env, t peerTask) (peerAnswer, error) {
 	c, err := startPeer(ctx, e, t)
 	if err != nil {
 		return peerAnswer{}, err
 	}
-	a, err := c.answer()
+	a, err := c.readAnswer()
 	if err != nil {
 		return a, err
 	}

@@ -26,11 +26,11 @@ func init() {
 }
 
 const (
-	idleSettle = 10 * time.Second // after the ready line: first DHT walks are not idleness
+	idleSettle = 10 * time.Second // after the ready line, for the first DHT walks to end
 	idleWindow = 30 * time.Second
 )
 
-// measureIdle watches a formd that has nothing to do.
+// measureIdle measures the memory and CPU use of an idle formd.
 func measureIdle(ctx context.Context, e *env) (map[string]float64, error) {
 	e.logf("watching an idle formd for %s", idleSettle+idleWindow)
 	d, err := startFormd(ctx, e, filepath.Join(e.Dir, "node"))
@@ -42,7 +42,7 @@ func measureIdle(ctx context.Context, e *env) (map[string]float64, error) {
 }
 
 func idleValues(ctx context.Context, pid int) (map[string]float64, error) {
-	if err := pause(ctx, idleSettle); err != nil {
+	if err := sleepContext(ctx, idleSettle); err != nil {
 		return nil, err
 	}
 	before, err := cpuTime(pid)
@@ -50,7 +50,7 @@ func idleValues(ctx context.Context, pid int) (map[string]float64, error) {
 		return nil, err
 	}
 	start := time.Now()
-	if err := pause(ctx, idleWindow); err != nil {
+	if err := sleepContext(ctx, idleWindow); err != nil {
 		return nil, err
 	}
 	after, err := cpuTime(pid)
@@ -67,8 +67,7 @@ func idleValues(ctx context.Context, pid int) (map[string]float64, error) {
 	}, nil
 }
 
-// pause is a measuring window, not a wait for something to have happened.
-func pause(ctx context.Context, d time.Duration) error {
+func sleepContext(ctx context.Context, d time.Duration) error {
 	select {
 	case <-ctx.Done():
 		return ctx.Err()
@@ -77,15 +76,14 @@ func pause(ctx context.Context, d time.Duration) error {
 	}
 }
 
-// formd is a daemon of a measurement.
+// formd is a daemon that a measurement has started.
 type formd struct {
 	cmd    *exec.Cmd
 	socket string
 	log    *os.File
 }
 
-// startFormd runs formd on loopback with dir as its data and waits for its ready
-// line.
+// startFormd runs formd on loopback with the data folder dir, and waits for its ready line.
 func startFormd(ctx context.Context, e *env, dir string, args ...string) (*formd, error) {
 	if err := os.MkdirAll(dir, 0o700); err != nil {
 		return nil, err
@@ -131,7 +129,7 @@ func startFormd(ctx context.Context, e *env, dir string, args ...string) (*formd
 	return d, nil
 }
 
-// stop ends it and waits. A formd that was told to end has not failed.
+// stop sends SIGTERM and waits. It ignores formd's exit status.
 func (d *formd) stop() error {
 	err := d.cmd.Process.Signal(syscall.SIGTERM)
 	if waitErr := d.cmd.Wait(); waitErr != nil && d.cmd.ProcessState == nil {
@@ -140,17 +138,16 @@ func (d *formd) stop() error {
 	return errors.Join(err, d.log.Close())
 }
 
-// clockTicks is USER_HZ, the unit of /proc/PID/stat: 100 on every Linux that Go
-// runs on.
+// clockTicks is USER_HZ, the unit of /proc/PID/stat. It is 100 on every Linux that Go supports.
 const clockTicks = 100
 
-// cpuTime is what a process has used so far, user and system.
+// cpuTime returns a process's user and system time so far.
 func cpuTime(pid int) (time.Duration, error) {
 	data, err := os.ReadFile(fmt.Sprintf("/proc/%d/stat", pid))
 	if err != nil {
 		return 0, err
 	}
-	// The name in parentheses may hold anything; fields are counted behind it.
+	// The name in parentheses may contain spaces, so count the fields after it.
 	_, rest, _ := strings.Cut(string(data), ") ")
 	fields := strings.Fields(rest)
 	if len(fields) < 13 {

@@ -24,7 +24,7 @@ func init() {
 	register(measurement{Figures: []figure{{Name: "form-size", Unit: "MB", Target: 65, AtMost: true}}, Run: benchFormSize})
 }
 
-// benchFormSize measures form as make builds it, which is stripped.
+// benchFormSize measures the stripped form binary that make builds.
 func benchFormSize(_ context.Context, e *env) (map[string]float64, error) {
 	info, err := os.Stat(filepath.Join(e.Bin, "form"))
 	if err != nil {
@@ -33,7 +33,7 @@ func benchFormSize(_ context.Context, e *env) (map[string]float64, error) {
 	return map[string]float64{"form-size": float64(info.Size()) / 1e6}, nil
 }
 
-// makeDebianImage makes a container image of the base's files and a web server.
+// makeDebianImage builds a container image from the base's files and a web server.
 func makeDebianImage(ctx context.Context, e *env) (v1.Image, error) {
 	vm, err := benchVM(ctx, e)
 	if err != nil {
@@ -127,10 +127,10 @@ func benchImageSharing(ctx context.Context, e *env) (_ map[string]float64, err e
 		if err != nil {
 			return nil, err
 		}
-		if _, err := o.form(ctx, "ship", ref, "--replicas", "1", "--wait"); err != nil {
+		if _, err := o.runForm(ctx, "ship", ref, "--replicas", "1", "--wait"); err != nil {
 			return nil, err
 		}
-		if total[i], err = received(ctx, metrics); err != nil {
+		if total[i], err = receivedBytes(ctx, metrics); err != nil {
 			return nil, err
 		}
 	}
@@ -138,8 +138,8 @@ func benchImageSharing(ctx context.Context, e *env) (_ map[string]float64, err e
 	return map[string]float64{"image-moved-ratio": (total[1] - total[0]) / float64(len(own))}, nil
 }
 
-// benchImageShip ships the same server on the same Debian in turns as an image, by its name
-// in a registry, and as a built Formfile pack, by its CID. Every machine boots without a template.
+// benchImageShip ships the same server alternately as an image from a registry and as a built pack
+// by CID. Both use the same Debian, and every VM boots without a template.
 func benchImageShip(ctx context.Context, e *env) (_ map[string]float64, err error) {
 	ctx, cancel := context.WithTimeout(ctx, 10*time.Minute)
 	defer cancel()
@@ -157,7 +157,7 @@ func benchImageShip(ctx context.Context, e *env) (_ map[string]float64, err erro
 	if err != nil {
 		return nil, err
 	}
-	defer func() { err = errors.Join(err, node.end()) }()
+	defer func() { err = errors.Join(err, node.stopWithVMs()) }()
 	o, err := newOwner(ctx, e, node.formd)
 	if err != nil {
 		return nil, err
@@ -167,7 +167,7 @@ func benchImageShip(ctx context.Context, e *env) (_ map[string]float64, err erro
 		return nil, err
 	}
 	defer func() { // form proxy starts the mesh agent
-		_, stopErr := o.form(context.WithoutCancel(ctx), "net", "agent", "stop")
+		_, stopErr := o.runForm(context.WithoutCancel(ctx), "net", "agent", "stop")
 		err = errors.Join(err, stopErr)
 	}()
 	var ratios []float64
@@ -203,13 +203,13 @@ ENTRYPOINT ["/httpd", "-f", "-p", "%[1]d", "-h", "/www"]
 	if err != nil {
 		return "", err
 	}
-	return o.word(ctx, "pack", "build", dir)
+	return o.lastLine(ctx, "pack", "build", dir)
 }
 
 // timeShipToAnswer returns the seconds until a new instance serves its page, and deletes it.
 func (o *owner) timeShipToAnswer(ctx context.Context, source, name string) (float64, error) {
 	begin := time.Now()
-	id, err := o.word(ctx, "ship", source, "--name", name, "--replicas", "1", "--wait")
+	id, err := o.lastLine(ctx, "ship", source, "--name", name, "--replicas", "1", "--wait")
 	if err != nil {
 		return 0, err
 	}
@@ -218,10 +218,10 @@ func (o *owner) timeShipToAnswer(ctx context.Context, source, name string) (floa
 	if err != nil || !strings.HasSuffix(string(page), "debian\n") {
 		return 0, errors.Join(err, fmt.Errorf("%s answers %q", name, page))
 	}
-	if _, err := o.form(ctx, "rm", name, "--yes"); err != nil {
+	if _, err := o.runForm(ctx, "rm", name, "--yes"); err != nil {
 		return 0, err
 	}
-	return took, poll(ctx, "the end of "+name, func() (bool, error) {
+	return took, pollUntil(ctx, "the end of "+name, func() (bool, error) {
 		left, err := filepath.Glob(filepath.Join(o.e.Dir, "node", "vms", id+"-0", "state.json"))
 		return len(left) == 0, err
 	})

@@ -33,20 +33,19 @@ const (
 	ingressBody    = 1 << 10
 )
 
-// straight dials a replica that is a server on loopback.
-type straight string
+// loopbackDialer dials one server on loopback for every replica.
+type loopbackDialer string
 
-// Dial implements ingress.Dialer.
-func (s straight) Dial(ctx context.Context, _, network string, _ int) (net.Conn, error) {
+func (s loopbackDialer) Dial(ctx context.Context, _, network string, _ int) (net.Conn, error) {
 	return (&net.Dialer{}).DialContext(ctx, network, string(s))
 }
 
-// measureIngress asks one small server by way of an ingress, and by way of the
-// standard library's reverse proxy alone, in turns.
+// measureIngress alternates between an ingress and a plain httputil.ReverseProxy in front of one
+// small server, and compares their request rates.
 func measureIngress(ctx context.Context, e *env) (map[string]float64, error) {
 	body := make([]byte, ingressBody)
 	server, endServer, err := serveLocal(http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) {
-		// The client counts what it gets.
+		// The client checks the length.
 		_, _ = w.Write(body)
 	}))
 	if err != nil {
@@ -60,7 +59,7 @@ func measureIngress(ctx context.Context, e *env) (map[string]float64, error) {
 		return nil, err
 	}
 	defer endBare()
-	ours, endOurs, err := serveIngress(ctx, straight(server))
+	ours, endOurs, err := serveIngress(ctx, loopbackDialer(server))
 	if err != nil {
 		return nil, err
 	}
@@ -79,7 +78,7 @@ func measureIngress(ctx context.Context, e *env) (map[string]float64, error) {
 	return map[string]float64{"ingress-ratio": rates[0] / rates[1]}, nil
 }
 
-// serveLocal serves on loopback until end.
+// serveLocal serves on loopback until end is called.
 func serveLocal(h http.Handler) (address string, end func(), err error) {
 	l, err := net.Listen("tcp", "127.0.0.1:0")
 	if err != nil {
@@ -116,8 +115,8 @@ func serveIngress(ctx context.Context, d ingress.Dialer) (address string, end fu
 	}, nil
 }
 
-// requestsPerSecond is how many requests clients get answered, on connections
-// that they keep. One that is not answered well is an error.
+// requestsPerSecond measures the request rate over kept-alive connections. Any bad response is an
+// error.
 func requestsPerSecond(ctx context.Context, address string) (float64, error) {
 	var answered atomic.Int64
 	var clients errgroup.Group
@@ -127,7 +126,7 @@ func requestsPerSecond(ctx context.Context, address string) (float64, error) {
 			t := &http.Transport{DisableCompression: true}
 			defer t.CloseIdleConnections()
 			for time.Since(began) < ingressWindow {
-				if err := askOnce(ctx, t, address); err != nil {
+				if err := requestOnce(ctx, t, address); err != nil {
 					return err
 				}
 				answered.Add(1)
@@ -139,7 +138,7 @@ func requestsPerSecond(ctx context.Context, address string) (float64, error) {
 	return float64(answered.Load()) / time.Since(began).Seconds(), err
 }
 
-func askOnce(ctx context.Context, t http.RoundTripper, address string) error {
+func requestOnce(ctx context.Context, t http.RoundTripper, address string) error {
 	r, err := http.NewRequestWithContext(ctx, http.MethodGet, "http://"+address+"/", nil)
 	if err != nil {
 		return err

@@ -1,14 +1,12 @@
-// Command bench measures what the project promises about cost and prints one
-// line a figure:
+// Command bench measures Formation's performance targets and prints one line per figure:
 //
 //	bench: NAME VALUE UNIT (target TARGET) ok|short
 //
-// It exits 0 whatever falls short: it informs, it does not judge. Ratios are
-// taken within one run, so that a slow machine does not look like slow code;
-// what is repeated is given as its median. A figure that could not be measured
-// says "failed" for its value, and why on stderr.
+// It exits 0 even if figures miss their targets. Ratios compare measurements within one run, so
+// that a slow machine does not look like slow code. A repeated measurement reports its median. If a
+// figure cannot be measured, its value is "failed" and the reason is on stderr.
 //
-// vm*.go, fetch*.go and the others each register the measurements of one part.
+// Each of the other files registers the measurements of one area.
 package main
 
 import (
@@ -32,51 +30,50 @@ import (
 
 // figure is one line of output.
 type figure struct {
-	Name   string // "fetch-ratio": what BENCH=regexp matches
+	Name   string // such as "fetch-ratio"; matched by BENCH=regexp
 	Unit   string // "x", "MiB", "%", "s"
 	Target float64
 	AtMost bool // the target is an upper bound; otherwise a lower one
 }
 
-func (f figure) target() string {
+func (f figure) targetText() string {
 	sign := ">="
 	if f.AtMost {
 		sign = "<="
 	}
-	return sign + " " + format(f.Target)
+	return sign + " " + formatValue(f.Target)
 }
 
-func (f figure) met(value float64) bool {
+func (f figure) isMet(value float64) bool {
 	if f.AtMost {
 		return value <= f.Target
 	}
 	return value >= f.Target
 }
 
-// measurement yields the values of its figures by name. It runs Rounds times
-// (1 when 0); each figure's median counts. A figure that a round leaves out is
-// taken from the other rounds.
+// measurement produces the values of its figures by name. It runs Rounds times (0 means once), and
+// each figure is the median of the rounds that reported it.
 type measurement struct {
 	Figures []figure
 	Rounds  int
 	Run     func(ctx context.Context, e *env) (map[string]float64, error)
 }
 
-// env is what a measurement may use.
+// env contains the resources that a measurement may use.
 type env struct {
-	Dir     string   // scratch, removed afterwards; every round gets its own
+	Dir     string   // temporary folder, new for every round
 	Bin     string   // folder with form, formd and form-guest
 	BaseCAR string   // the debian:12 base; may be absent
-	Environ []string // what a formd has beside this program's environment
+	Environ []string // extra environment variables for formd
 	Log     io.Writer
 }
 
 func (e *env) logf(format string, args ...any) {
-	// Talk on stderr; nothing is lost if it cannot be shown.
+	// Progress output is optional.
 	_, _ = fmt.Fprintf(e.Log, "bench: "+format+"\n", args...)
 }
 
-// measurements is filled by the files' init functions and not changed later.
+// measurements is filled by init functions and not changed later.
 var measurements []measurement
 
 func register(m measurement) { measurements = append(measurements, m) }
@@ -99,7 +96,7 @@ func run(ctx context.Context, args []string, out, log io.Writer) error {
 	flags := flag.NewFlagSet("bench", flag.ContinueOnError)
 	flags.SetOutput(log)
 	pattern := flags.String("run", ".", "regexp of figures to measure")
-	list := flags.Bool("list", false, "name the figures and measure nothing")
+	list := flags.Bool("list", false, "list the figures without measuring")
 	bin := flags.String("bin", os.Getenv("FORMATION_BIN"), "folder of the binaries")
 	base := flags.String("base", os.Getenv("FORMATION_BASE"), "CAR of the base image")
 	if err := flags.Parse(args); err != nil {
@@ -123,17 +120,17 @@ func run(ctx context.Context, args []string, out, log io.Writer) error {
 		matched = true
 		if *list {
 			for _, f := range m.Figures {
-				fmt.Fprintf(out, "%s %s (target %s)\n", f.Name, f.Unit, f.target())
+				fmt.Fprintf(out, "%s %s (target %s)\n", f.Name, f.Unit, f.targetText())
 			}
 			continue
 		}
-		values, err := m.measure(ctx, env{Bin: *bin, BaseCAR: *base, Log: log})
+		values, err := m.runRounds(ctx, env{Bin: *bin, BaseCAR: *base, Log: log})
 		if err != nil {
 			fmt.Fprintf(log, "bench: %s: %v\n", m.Figures[0].Name, err)
 		}
 		for _, f := range m.Figures {
 			if wanted.MatchString(f.Name) {
-				fmt.Fprintln(out, line(f, values[f.Name]))
+				fmt.Fprintln(out, formatLine(f, values[f.Name]))
 			}
 		}
 		if ctx.Err() != nil {
@@ -146,8 +143,8 @@ func run(ctx context.Context, args []string, out, log io.Writer) error {
 	return nil
 }
 
-// measure runs the rounds. Values of the rounds before an error count.
-func (m measurement) measure(ctx context.Context, e env) (map[string][]float64, error) {
+// runRounds also returns the values of the rounds before an error.
+func (m measurement) runRounds(ctx context.Context, e env) (map[string][]float64, error) {
 	values := map[string][]float64{}
 	for range max(m.Rounds, 1) {
 		dir, err := os.MkdirTemp("", "formation-bench-*")
@@ -167,19 +164,19 @@ func (m measurement) measure(ctx context.Context, e env) (map[string][]float64, 
 	return values, nil
 }
 
-func line(f figure, values []float64) string {
+func formatLine(f figure, values []float64) string {
 	value, verdict := "failed", "short"
 	if len(values) > 0 {
 		m := median(values)
-		value = format(m)
-		if f.met(m) {
+		value = formatValue(m)
+		if f.isMet(m) {
 			verdict = "ok"
 		}
 	}
-	return fmt.Sprintf("bench: %s %s %s (target %s) %s", f.Name, value, f.Unit, f.target(), verdict)
+	return fmt.Sprintf("bench: %s %s %s (target %s) %s", f.Name, value, f.Unit, f.targetText(), verdict)
 }
 
-// median of a non-empty list; of two middles, their mean.
+// median returns the median of a non-empty list.
 func median(values []float64) float64 {
 	s := slices.Sorted(slices.Values(values))
 	mid := len(s) / 2
@@ -189,8 +186,8 @@ func median(values []float64) float64 {
 	return (s[mid-1] + s[mid]) / 2
 }
 
-// format gives three significant digits and no exponent.
-func format(v float64) string {
+// formatValue prints three significant digits, without an exponent.
+func formatValue(v float64) string {
 	if v == 0 || math.IsNaN(v) || math.IsInf(v, 0) {
 		return strconv.FormatFloat(v, 'f', -1, 64)
 	}

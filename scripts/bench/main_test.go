@@ -22,13 +22,13 @@ func TestLines(t *testing.T) {
 		{memory, []float64{0}, "bench: m 0 MiB (target <= 80) ok"},
 		{memory, nil, "bench: m failed MiB (target <= 80) short"},
 	} {
-		if got := line(c.f, c.values); got != c.want {
+		if got := formatLine(c.f, c.values); got != c.want {
 			t.Errorf("got %q, want %q", got, c.want)
 		}
 	}
 }
 
-func TestRunPicksAndSurvives(t *testing.T) {
+func TestRunFiltersFiguresAndSurvivesFailures(t *testing.T) {
 	saved := measurements
 	defer func() { measurements = saved }()
 	measurements = nil

@@ -29,18 +29,18 @@ const (
 	dnsWindow  = 2 * time.Second
 )
 
-// fixed answers everything with one address, as the library's examples do.
-type fixed struct{ rr dns.RR }
+// fixedHandler answers every query with one address, like the DNS library's examples.
+type fixedHandler struct{ rr dns.RR }
 
-func (f fixed) ServeDNS(w dns.ResponseWriter, q *dns.Msg) {
+func (f fixedHandler) ServeDNS(w dns.ResponseWriter, q *dns.Msg) {
 	m := new(dns.Msg)
 	m.SetReply(q)
 	m.Answer = []dns.RR{f.rr}
 	_ = w.WriteMsg(m)
 }
 
-// measureDNS asks a zone of 10,000 names, in a scope, and a handler with a fixed answer, in
-// turns.
+// measureDNS alternates between scoped queries to a zone of 10,000 names and queries to a
+// fixedHandler, and compares their rates.
 func measureDNS(ctx context.Context, e *env) (map[string]float64, error) {
 	ours, err := meshdns.New(meshdns.Config{Zone: "dev.formation.cloud", Scope: func(netip.Addr) string { return "owner" }})
 	if err != nil {
@@ -62,9 +62,9 @@ func measureDNS(ctx context.Context, e *env) (map[string]float64, error) {
 	for range 2 {
 		for i, serve := range []func(context.Context, net.PacketConn) error{
 			func(ctx context.Context, c net.PacketConn) error { return ours.Run(ctx, c, nil) },
-			func(ctx context.Context, c net.PacketConn) error { return runFixed(ctx, c, fixed{rr}) },
+			func(ctx context.Context, c net.PacketConn) error { return runFixed(ctx, c, fixedHandler{rr}) },
 		} {
-			n, err := questionsPerSecond(ctx, serve)
+			n, err := queriesPerSecond(ctx, serve)
 			if err != nil {
 				return nil, err
 			}
@@ -90,9 +90,8 @@ func runFixed(ctx context.Context, c net.PacketConn, h dns.Handler) error {
 	return errors.Join(s.Shutdown(), <-done)
 }
 
-// questionsPerSecond is how many questions some clients get answered, each one
-// after the other.
-func questionsPerSecond(ctx context.Context, serve func(context.Context, net.PacketConn) error) (float64, error) {
+// queriesPerSecond measures the rate of dnsClients clients that each send one query at a time.
+func queriesPerSecond(ctx context.Context, serve func(context.Context, net.PacketConn) error) (float64, error) {
 	c, err := net.ListenPacket("udp4", "127.0.0.1:0")
 	if err != nil {
 		return 0, err
@@ -107,7 +106,7 @@ func questionsPerSecond(ctx context.Context, serve func(context.Context, net.Pac
 	errs := make(chan error, dnsClients)
 	start := time.Now()
 	for i := range dnsClients {
-		clients.Go(func() { errs <- askOnAndOn(asking, c.LocalAddr().String(), i, &answered) })
+		clients.Go(func() { errs <- queryInLoop(asking, c.LocalAddr().String(), i, &answered) })
 	}
 	clients.Wait()
 	took := time.Since(start)
@@ -120,7 +119,7 @@ func questionsPerSecond(ctx context.Context, serve func(context.Context, net.Pac
 	return float64(answered.Load()) / took.Seconds(), errors.Join(all...)
 }
 
-func askOnAndOn(ctx context.Context, at string, n int, answered *atomic.Int64) error {
+func queryInLoop(ctx context.Context, at string, n int, answered *atomic.Int64) error {
 	c, err := dns.Dial("udp", at)
 	if err != nil {
 		return err

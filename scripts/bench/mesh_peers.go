@@ -28,8 +28,7 @@ func init() {
 
 const meshPeers = 1000
 
-// measurePeers is how much memory a thousand peers add to a device in this
-// process, which has nobody to talk with.
+// measurePeers measures the memory that a thousand idle peers add to a device in this process.
 func measurePeers(ctx context.Context, e *env) (_ map[string]float64, err error) {
 	space, err := wg.NewSpace([32]byte{1}, netip.Prefix{})
 	if err != nil {
@@ -63,7 +62,7 @@ func measurePeers(ctx context.Context, e *env) (_ map[string]float64, err error)
 	if err != nil {
 		return nil, err
 	}
-	if err := mesh.Set(strangers(space)); err != nil {
+	if err := mesh.Set(idlePeers(space)); err != nil {
 		return nil, err
 	}
 	for until := time.Now().Add(time.Minute); ; {
@@ -77,7 +76,7 @@ func measurePeers(ctx context.Context, e *env) (_ map[string]float64, err error)
 		if time.Now().After(until) {
 			return nil, fmt.Errorf("%d peers after a minute", len(peers))
 		}
-		if err := pause(ctx, 50*time.Millisecond); err != nil {
+		if err := sleepContext(ctx, 50*time.Millisecond); err != nil {
 			return nil, err
 		}
 	}
@@ -86,8 +85,8 @@ func measurePeers(ctx context.Context, e *env) (_ map[string]float64, err error)
 	return map[string]float64{"mesh-peers-rss": after - before}, err
 }
 
-// strangers are peers with the two addresses that everybody has.
-func strangers(space wg.Space) []wg.Peer {
+// idlePeers returns peers with one IPv4 and one IPv6 address each.
+func idlePeers(space wg.Space) []wg.Peer {
 	out := make([]wg.Peer, meshPeers)
 	for i := range out {
 		id := binary.BigEndian.AppendUint32(nil, uint32(i))
@@ -97,7 +96,7 @@ func strangers(space wg.Space) []wg.Peer {
 	return out
 }
 
-// settledMiB is this process's memory without what it has let go.
+// restingMiB returns this process's resident memory after freeing what is unused.
 func settledMiB() (float64, error) {
 	debug.FreeOSMemory()
 	return residentMiB(os.Getpid())

@@ -36,33 +36,32 @@ func init() {
 
 const (
 	meshWindow = 3 * time.Second
-	meshWarm   = 500 * time.Millisecond // handshake, paths, TCP's start
+	meshWarmUp = 500 * time.Millisecond // for the handshake, path probes and TCP slow start
 )
 
-// Ways to carry a mesh.
+// The variants of the mesh that are measured.
 const (
-	meshProgram = "program" // wireguard-go, a process at each end
-	meshOurs    = "ours"    // our device, a process at each end
+	meshProgram = "program" // wireguard-go, one process per end
+	meshOurs    = "ours"    // our device, one process per end
 	meshAlone   = "alone"   // our devices, both in this process
-	meshShared  = "shared"  // they with the socket that QUIC shares
-	meshStream  = "stream"  // they over a stream of TCP
-	meshRelay   = "relay"   // they over a stream of libp2p through a third host
+	meshShared  = "shared"  // meshAlone on the socket that QUIC shares
+	meshStream  = "stream"  // meshAlone over a TCP stream
+	meshRelay   = "relay"   // meshAlone over a libp2p stream through a relay
 )
 
-// measureMesh sends over WireGuard between two network namespaces, with one TCP
-// connection, in each way.
+// measureMesh measures one TCP connection between two network namespaces, for each variant.
 func measureMesh(ctx context.Context, e *env) (map[string]float64, error) {
 	if os.Getuid() != 0 {
 		return nil, errors.New("network namespaces need root")
 	}
 	rates := map[string]float64{}
-	for _, way := range []string{meshProgram, meshOurs, meshAlone, meshShared, meshStream, meshRelay} {
-		r, err := meshRate(ctx, e, way)
+	for _, variant := range []string{meshProgram, meshOurs, meshAlone, meshShared, meshStream, meshRelay} {
+		r, err := meshRate(ctx, e, variant)
 		if err != nil {
-			return nil, fmt.Errorf("%s: %w", way, err)
+			return nil, fmt.Errorf("%s: %w", variant, err)
 		}
-		e.logf("mesh %s: %.0f Mbit/s", way, r/1e6)
-		rates[way] = r
+		e.logf("mesh %s: %.0f Mbit/s", variant, r/1e6)
+		rates[variant] = r
 	}
 	return map[string]float64{
 		"mesh-userspace-ratio": rates[meshOurs] / rates[meshProgram], "mesh-shared-ratio": rates[meshShared] / rates[meshAlone],
@@ -70,27 +69,26 @@ func measureMesh(ctx context.Context, e *env) (map[string]float64, error) {
 	}, nil
 }
 
-// meshEnd is a node of the measurement.
+// meshEnd is one of the two nodes.
 type meshEnd struct {
-	ns      *wgtest.NetNS
-	home    netip.Addr // on the cable
-	address netip.Addr // in the mesh
-	key     wgtypes.Key
-	device  peered
-	carrier *carrier.Carrier
-	socket  *carrier.Socket
-	relayed *relayedHost // in meshRelay
-	end     []func()
+	ns       *wgtest.NetNS
+	home     netip.Addr // on the veth pair
+	address  netip.Addr // in the mesh
+	key      wgtypes.Key
+	device   configurableDevice
+	carrier  *carrier.Carrier
+	socket   *carrier.Socket
+	relayed  *relayedHost // only for meshRelay
+	cleanups []func()
 }
 
-// peered is a device that can be given peers.
-type peered interface {
+type configurableDevice interface {
 	Configure([]wgtypes.PeerConfig) error
 }
 
 const meshPort = 51820
 
-func meshRate(ctx context.Context, e *env, way string) (rate float64, err error) {
+func meshRate(ctx context.Context, e *env, variant string) (rate float64, err error) {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
 	var ends [2]*meshEnd
@@ -108,7 +106,7 @@ func meshRate(ctx context.Context, e *env, way string) (rate float64, err error)
 	if err := wgtest.Connect(ctx, ends[0].ns, "eth0", "192.0.2.1/24", ends[1].ns, "eth0", "192.0.2.2/24"); err != nil {
 		return 0, err
 	}
-	if way == meshRelay {
+	if variant == meshRelay {
 		end, err := relayBetween(ctx, ends)
 		if err != nil {
 			return 0, err
@@ -117,9 +115,9 @@ func meshRate(ctx context.Context, e *env, way string) (rate float64, err error)
 	}
 	for i, v := range ends {
 		defer v.close()
-		open := func() error { return v.open(ctx, way, ends[1-i]) }
-		if way == meshProgram || way == meshOurs {
-			open = func() error { return v.openProcess(ctx, e, way, fmt.Sprint("formb", i)) }
+		open := func() error { return v.openDevice(ctx, variant, ends[1-i]) }
+		if variant == meshProgram || variant == meshOurs {
+			open = func() error { return v.openProcess(ctx, e, variant, fmt.Sprint("formb", i)) }
 		}
 		if err := v.ns.Do(open); err != nil {
 			return 0, err
@@ -128,8 +126,8 @@ func meshRate(ctx context.Context, e *env, way string) (rate float64, err error)
 	for i, v := range ends {
 		o := ends[1-i]
 		at := netip.AddrPortFrom(o.home, meshPort)
-		if way != meshAlone && way != meshProgram && way != meshOurs {
-			at = carrier.Address(o.id())
+		if variant != meshAlone && variant != meshProgram && variant != meshOurs {
+			at = carrier.Address(o.peerID())
 		}
 		if err := v.device.Configure([]wgtypes.PeerConfig{{PublicKey: o.key.PublicKey(), Endpoint: net.UDPAddrFromAddrPort(at), AllowedIPs: wgtest.Routes(o.address)}}); err != nil {
 			return 0, err
@@ -138,17 +136,17 @@ func meshRate(ctx context.Context, e *env, way string) (rate float64, err error)
 	return transferRate(ctx, ends[0], ends[1])
 }
 
-func (v *meshEnd) id() peer.ID { return peer.ID(v.home.String()) }
+func (v *meshEnd) peerID() peer.ID { return peer.ID(v.home.String()) }
 
-// open makes the end's device; it is called in the end's namespace.
-func (v *meshEnd) open(ctx context.Context, way string, other *meshEnd) error {
+// openDevice must be called in the end's namespace.
+func (v *meshEnd) openDevice(ctx context.Context, variant string, other *meshEnd) error {
 	dev, err := tun.CreateTUN("form0", 1420)
 	if err != nil {
 		return err
 	}
 	bind := conn.NewStdNetBind()
-	if way != meshAlone {
-		if err := v.openCarrier(ctx, way, other); err != nil {
+	if variant != meshAlone {
+		if err := v.openCarrier(ctx, variant, other); err != nil {
 			return errors.Join(err, dev.Close())
 		}
 		bind = v.carrier.Bind()
@@ -157,16 +155,16 @@ func (v *meshEnd) open(ctx context.Context, way string, other *meshEnd) error {
 	if err != nil {
 		return err
 	}
-	v.device, v.end = d, append(v.end, d.Close)
-	return v.link("form0")
+	v.device, v.cleanups = d, append(v.cleanups, d.Close)
+	return v.configureLink("form0")
 }
 
-func (v *meshEnd) link(name string) error {
+func (v *meshEnd) configureLink(name string) error {
 	_, err := link.Set(link.Config{Name: name, MTU: 1280, Addresses: []netip.Addr{v.address}, Prefixes: []netip.Prefix{netip.MustParsePrefix("fd00::/64")}})
 	return err
 }
 
-func (v *meshEnd) openCarrier(ctx context.Context, way string, other *meshEnd) (err error) {
+func (v *meshEnd) openCarrier(ctx context.Context, variant string, other *meshEnd) (err error) {
 	if v.socket, err = carrier.Listen(meshPort, netip.Addr{}); err != nil {
 		return err
 	}
@@ -175,25 +173,25 @@ func (v *meshEnd) openCarrier(ctx context.Context, way string, other *meshEnd) (
 		return err
 	}
 	context.AfterFunc(ctx, func() { l.Close() })
-	tells := []netip.AddrPort{netip.AddrPortFrom(v.home, meshPort)}
-	if way != meshShared {
-		tells = nil
+	announced := []netip.AddrPort{netip.AddrPortFrom(v.home, meshPort)}
+	if variant != meshShared {
+		announced = nil
 	}
-	var streams carrier.Streams = dialer{v.ns, other}
+	var streams carrier.Streams = tcpStreams{v.ns, other}
 	if v.relayed != nil {
 		streams = v.relayed
 	}
 	began := time.Now()
 	v.carrier, err = carrier.New(carrier.Config{Socket: v.socket, Streams: streams,
-		Addresses: func() []netip.AddrPort { return tells }, Now: func() time.Duration { return time.Since(began) }})
+		Addresses: func() []netip.AddrPort { return announced }, Now: func() time.Duration { return time.Since(began) }})
 	if err != nil {
 		return err
 	}
 	v.carrier.Stations(v.key.PublicKey(), nil)
-	v.carrier.Hosts([]peer.ID{other.id()})
-	go func() { _ = v.carrier.Run(ctx) }() // it returns nil
+	v.carrier.Hosts([]peer.ID{other.peerID()})
+	go func() { _ = v.carrier.Run(ctx) }() // always returns nil
 	if v.relayed != nil {
-		v.relayed.serve(func(c io.ReadWriteCloser) { v.carrier.Accept(other.id(), c) })
+		v.relayed.handleStreams(func(c io.ReadWriteCloser) { v.carrier.Accept(other.peerID(), c) })
 	}
 	go func() {
 		for {
@@ -201,19 +199,19 @@ func (v *meshEnd) openCarrier(ctx context.Context, way string, other *meshEnd) (
 			if err != nil {
 				return // the measurement is over
 			}
-			go v.carrier.Accept(other.id(), c)
+			go v.carrier.Accept(other.peerID(), c)
 		}
 	}()
 	return nil
 }
 
-// dialer opens streams of plain TCP.
-type dialer struct {
+// tcpStreams opens plain TCP streams.
+type tcpStreams struct {
 	ns *wgtest.NetNS
 	to *meshEnd
 }
 
-func (d dialer) OpenStream(ctx context.Context, _ peer.ID) (c io.ReadWriteCloser, err error) {
+func (d tcpStreams) OpenStream(ctx context.Context, _ peer.ID) (c io.ReadWriteCloser, err error) {
 	err = d.ns.Do(func() (err error) {
 		c, err = new(net.Dialer).DialContext(ctx, "tcp", netip.AddrPortFrom(d.to.home, meshPort).String())
 		return err
@@ -222,7 +220,7 @@ func (d dialer) OpenStream(ctx context.Context, _ peer.ID) (c io.ReadWriteCloser
 }
 
 func (v *meshEnd) close() {
-	for _, end := range v.end {
+	for _, end := range v.cleanups {
 		end()
 	}
 	if v.socket != nil {
@@ -230,7 +228,7 @@ func (v *meshEnd) close() {
 	}
 }
 
-// transferRate is how many bits a second one TCP connection carries from a to b.
+// transferRate returns the bits per second of one TCP connection from a to b.
 func transferRate(ctx context.Context, a, b *meshEnd) (float64, error) {
 	var l net.Listener
 	if err := b.ns.Do(func() (err error) {
@@ -257,9 +255,9 @@ func transferRate(ctx context.Context, a, b *meshEnd) (float64, error) {
 		return 0, err
 	}
 	buf := make([]byte, 128<<10)
-	for end := time.Now().Add(meshWarm + meshWindow + meshWarm); time.Now().Before(end); {
+	for end := time.Now().Add(meshWarmUp + meshWindow + meshWarmUp); time.Now().Before(end); {
 		if _, err := c.Write(buf); err != nil {
-			break // the other end has seen enough
+			break // the receiver has finished measuring
 		}
 	}
 	c.Close()
@@ -273,7 +271,7 @@ func transferRate(ctx context.Context, a, b *meshEnd) (float64, error) {
 	}
 }
 
-// countBits reads for a while, past the start, and returns bits a second.
+// countBits reads for meshWindow after the warm-up, and returns bits per second.
 func countBits(c net.Conn) float64 {
 	buf := make([]byte, 128<<10)
 	first := time.Now()
@@ -282,7 +280,7 @@ func countBits(c net.Conn) float64 {
 	for {
 		n, err := c.Read(buf)
 		now := time.Now()
-		if start.IsZero() && now.Sub(first) > meshWarm {
+		if start.IsZero() && now.Sub(first) > meshWarmUp {
 			start = now
 		} else if !start.IsZero() {
 			total += n

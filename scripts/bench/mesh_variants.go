@@ -28,11 +28,11 @@ import (
 	"github.com/formthefog/formation/wg/embedded"
 )
 
-// meshEnv tells a child process of bench that it is a device, and of what name.
+// meshEnv is the environment variable that makes a child process a device of that name.
 const meshEnv = "FORMATION_BENCH_MESH"
 
-// meshMain is the child: our device with wireguard-go's own socket, configured by
-// the socket of every WireGuard device.
+// meshMain runs our device if this process is such a child. The device uses wireguard-go's own
+// Bind, and is configured through the standard control socket.
 func meshMain() bool {
 	name := os.Getenv(meshEnv)
 	if name == "" {
@@ -64,10 +64,9 @@ func serveDevice(ctx context.Context, name string) error {
 	return d.Serve(ctx)
 }
 
-// command is a device of that name as a process: wireguard-go as its authors
-// build it, or ours.
-func (v *meshEnd) command(ctx context.Context, e *env, way, name string) (*exec.Cmd, error) {
-	if way == meshOurs {
+// deviceCommand returns the process of a device: upstream wireguard-go, or ours.
+func (v *meshEnd) deviceCommand(ctx context.Context, e *env, variant, name string) (*exec.Cmd, error) {
+	if variant == meshOurs {
 		self, err := os.Executable()
 		if err != nil {
 			return nil, err
@@ -85,25 +84,25 @@ func (v *meshEnd) command(ctx context.Context, e *env, way, name string) (*exec.
 	return v.ns.Command(context.WithoutCancel(ctx), program, "--foreground", name), nil
 }
 
-// openProcess runs a device in the end's namespace; it is called there. A name is
-// one device's in all namespaces, because of the socket by which it is configured.
-func (v *meshEnd) openProcess(ctx context.Context, e *env, way, name string) error {
-	cmd, err := v.command(ctx, e, way, name)
+// openProcess starts a device, and must be called in the end's namespace. The name must be unique
+// across namespaces, because they share the folder of control sockets.
+func (v *meshEnd) openProcess(ctx context.Context, e *env, variant, name string) error {
+	cmd, err := v.deviceCommand(ctx, e, variant, name)
 	if err != nil {
 		return err
 	}
 	if err := cmd.Start(); err != nil {
 		return err
 	}
-	v.end = append(v.end, func() {
-		_ = cmd.Process.Signal(syscall.SIGTERM) // it may have ended
-		_ = cmd.Wait()                          // by the signal
+	v.cleanups = append(v.cleanups, func() {
+		_ = cmd.Process.Signal(syscall.SIGTERM) // it may have exited
+		_ = cmd.Wait()                          // the signal causes an error
 	})
 	client, err := wgctrl.New()
 	if err != nil {
 		return err
 	}
-	v.end = append(v.end, func() { client.Close() })
+	v.cleanups = append(v.cleanups, func() { client.Close() })
 	port := meshPort
 	for until := time.Now().Add(20 * time.Second); ; {
 		err := client.ConfigureDevice(name, wgtypes.Config{PrivateKey: &v.key, ListenPort: &port})
@@ -113,12 +112,12 @@ func (v *meshEnd) openProcess(ctx context.Context, e *env, way, name string) err
 		if time.Now().After(until) {
 			return fmt.Errorf("the device does not answer: %w", err)
 		}
-		if err := pause(ctx, 20*time.Millisecond); err != nil {
+		if err := sleepContext(ctx, 20*time.Millisecond); err != nil {
 			return err
 		}
 	}
 	v.device = programDevice{client, name}
-	return v.link(name)
+	return v.configureLink(name)
 }
 
 type programDevice struct {
@@ -138,9 +137,9 @@ type relayedHost struct {
 
 const meshProtocol protocol.ID = "/formation/bench/wg"
 
-// relayBetween gives both ends libp2p hosts that reach each other through a third
-// alone, which relays without limits, as a node does for members. All are on
-// loopback: a goroutine of libp2p's cannot be in a namespace of its own.
+// relayBetween gives both ends libp2p hosts that can reach each other only through a relay. The
+// relay has no limits, as a node has none for members. All hosts use loopback, because libp2p's
+// goroutines cannot be confined to a namespace.
 func relayBetween(ctx context.Context, ends [2]*meshEnd) (end func(), err error) {
 	var hosts []host.Host
 	end = func() {
@@ -198,6 +197,6 @@ func (h *relayedHost) OpenStream(ctx context.Context, _ peer.ID) (io.ReadWriteCl
 	return s, nil
 }
 
-func (h *relayedHost) serve(accept func(io.ReadWriteCloser)) {
+func (h *relayedHost) handleStreams(accept func(io.ReadWriteCloser)) {
 	h.SetStreamHandler(meshProtocol, func(s network.Stream) { accept(s) })
 }

@@ -27,14 +27,14 @@ func newOwner(ctx context.Context, e *env, node *formd) (*owner, error) {
 		return nil, err
 	}
 	for _, args := range [][]string{{"kit", "init", "--yes", "--no-password"}, {"base", "import", e.BaseCAR}} {
-		if _, err := o.form(ctx, args...); err != nil {
+		if _, err := o.runForm(ctx, args...); err != nil {
 			return nil, err
 		}
 	}
 	return o, nil
 }
 
-func (o *owner) form(ctx context.Context, args ...string) ([]byte, error) {
+func (o *owner) runForm(ctx context.Context, args ...string) ([]byte, error) {
 	return o.formWithInput(ctx, nil, args...)
 }
 
@@ -50,9 +50,9 @@ func (o *owner) formWithInput(ctx context.Context, stdin io.Reader, args ...stri
 	return out, err
 }
 
-// word is the last line that a command prints: an ID, a CID or a ticket.
-func (o *owner) word(ctx context.Context, args ...string) (string, error) {
-	out, err := o.form(ctx, append([]string{"--quiet"}, args...)...)
+// lastLine runs form and returns its last line: an ID, a CID or a ticket.
+func (o *owner) lastLine(ctx context.Context, args ...string) (string, error) {
+	out, err := o.runForm(ctx, append([]string{"--quiet"}, args...)...)
 	text := strings.TrimSpace(string(out))
 	return text[strings.LastIndexByte(text, '\n')+1:], err
 }

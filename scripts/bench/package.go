@@ -22,8 +22,8 @@ func init() {
 	})
 }
 
-// benchPackage ships an app, and then the same app with one Debian package more: what the
-// node receives for that, all protocols included, against the package's own layer.
+// benchPackage ships an app, and then the same app with one more Debian package. It compares the
+// bytes that the node receives over all protocols with the size of the package's layer.
 func benchPackage(ctx context.Context, e *env) (map[string]float64, error) {
 	ctx, cancel := context.WithTimeout(ctx, 10*time.Minute)
 	defer cancel()
@@ -59,7 +59,7 @@ func packageRatio(ctx context.Context, e *env, d *formd, metrics string) (float6
 		if err := os.WriteFile(filepath.Join(app, "Formfile"), []byte(text+"ENTRYPOINT sleep infinity\n"), 0o600); err != nil {
 			return "", err
 		}
-		out, err := o.form(ctx, "--json", "ship", app, "--wait")
+		out, err := o.runForm(ctx, "--json", "ship", app, "--wait")
 		if err != nil {
 			return "", err
 		}
@@ -71,7 +71,7 @@ func packageRatio(ctx context.Context, e *env, d *formd, metrics string) (float6
 	if _, err := ship("tree"); err != nil {
 		return 0, err
 	}
-	before, err := received(ctx, metrics)
+	before, err := receivedBytes(ctx, metrics)
 	if err != nil {
 		return 0, err
 	}
@@ -79,11 +79,11 @@ func packageRatio(ctx context.Context, e *env, d *formd, metrics string) (float6
 	if err != nil {
 		return 0, err
 	}
-	after, err := received(ctx, metrics)
+	after, err := receivedBytes(ctx, metrics)
 	if err != nil {
 		return 0, err
 	}
-	out, err := o.form(ctx, "--json", "pack", "inspect", id)
+	out, err := o.runForm(ctx, "--json", "pack", "inspect", id)
 	if err != nil {
 		return 0, err
 	}
@@ -102,9 +102,9 @@ func packageRatio(ctx context.Context, e *env, d *formd, metrics string) (float6
 	return (after - before) / pack.Layers[0].Size, nil
 }
 
-// received is how many bytes a formd has received from peers.
-func received(ctx context.Context, metrics string) (float64, error) {
-	if err := pause(ctx, 3*time.Second); err != nil { // they are counted once a second
+// receivedBytes returns the bytes that a formd has received from peers.
+func receivedBytes(ctx context.Context, metrics string) (float64, error) {
+	if err := sleepContext(ctx, 3*time.Second); err != nil { // the metric is updated once a second
 		return 0, err
 	}
 	req, err := http.NewRequestWithContext(ctx, http.MethodGet, "http://"+metrics+"/metrics", nil)
@@ -122,10 +122,10 @@ func received(ctx context.Context, metrics string) (float64, error) {
 			return strconv.ParseFloat(value, 64)
 		}
 	}
-	return 0, errors.Join(lines.Err(), errors.New("formd does not say what it received"))
+	return 0, errors.Join(lines.Err(), errors.New("formd has no metric formd_network_received_bytes_total"))
 }
 
-// freePort is an address on loopback that nobody listens on.
+// freePort returns an unused address on loopback.
 func freePort() (string, error) {
 	l, err := net.Listen("tcp", "127.0.0.1:0")
 	if err != nil {

@@ -30,8 +30,8 @@ func init() {
 
 const exampleFolder = "docs/examples/hello-server"
 
-// benchShip ships a pack that the node runs already under other names. It compares the whole
-// command with the time from the machine's start until it is ready.
+// benchShip ships a pack that the node already runs under other names. It compares the whole
+// command with the time from the VM's start until it is ready.
 func benchShip(ctx context.Context, e *env) (_ map[string]float64, err error) {
 	ctx, cancel := context.WithTimeout(ctx, 10*time.Minute)
 	defer cancel()
@@ -39,42 +39,43 @@ func benchShip(ctx context.Context, e *env) (_ map[string]float64, err error) {
 	if err != nil {
 		return nil, err
 	}
-	defer func() { err = errors.Join(err, node.end()) }()
+	defer func() { err = errors.Join(err, node.stopWithVMs()) }()
 	o, err := newOwner(ctx, e, node.formd)
 	if err != nil {
 		return nil, err
 	}
-	pack, err := o.word(ctx, "pack", "build", exampleFolder)
+	pack, err := o.lastLine(ctx, "pack", "build", exampleFolder)
 	if err != nil {
 		return nil, err
 	}
-	if _, err := o.form(ctx, "ship", pack, "--replicas", "1", "--wait"); err != nil {
+	if _, err := o.runForm(ctx, "ship", pack, "--replicas", "1", "--wait"); err != nil {
 		return nil, err
 	}
-	if _, err := node.logged(ctx, "template made", "of=pack"); err != nil {
+	if _, err := node.awaitLogLine(ctx, "template made", "of=pack"); err != nil {
 		return nil, err
 	}
 	var ratios []float64
 	for i := range 5 {
 		begin := time.Now()
-		id, err := o.word(ctx, "ship", pack, "--name", fmt.Sprint("again", i), "--replicas", "1", "--wait")
+		id, err := o.lastLine(ctx, "ship", pack, "--name", fmt.Sprint("again", i), "--replicas", "1", "--wait")
 		if err != nil {
 			return nil, err
 		}
 		end := time.Now()
-		s, err := node.ready(ctx, id, fogvm.PackTemplate)
+		s, err := node.awaitReady(ctx, id, fogvm.PackTemplate)
 		if err != nil {
 			return nil, err
 		}
 		own := s.ReadyAt.Sub(s.StartedAt).Seconds()
-		e.logf("ship: %.2f s before the machine's start, %.2f s until it is ready, %.2f s after", s.StartedAt.Sub(begin).Seconds(), own, end.Sub(s.ReadyAt).Seconds())
+		e.logf("ship: %.2f s before the VM's start, %.2f s until it is ready, %.2f s after", s.StartedAt.Sub(begin).Seconds(), own, end.Sub(s.ReadyAt).Seconds())
 		ratios = append(ratios, end.Sub(begin).Seconds()/own)
 	}
 	return map[string]float64{"ship-ratio": median(ratios)}, nil
 }
 
-// benchTakeover boots the example on one node with untunedQEMU, and kills that node. It counts
-// from the end of the other node's delay until the replica is ready there, against that boot.
+// benchTakeover boots the example on one node with untunedQEMU, and kills that node. It compares
+// that boot with the time from the end of the takeover delay until the replica is ready on the
+// other node.
 func benchTakeover(ctx context.Context, e *env) (_ map[string]float64, err error) {
 	ctx, cancel := context.WithTimeout(ctx, 10*time.Minute)
 	defer cancel()
@@ -88,20 +89,20 @@ func benchTakeover(ctx context.Context, e *env) (_ map[string]float64, err error
 	if err != nil {
 		return nil, err
 	}
-	defer func() { err = errors.Join(err, first.end()) }()
+	defer func() { err = errors.Join(err, first.stopWithVMs()) }()
 	o, err := newOwner(ctx, e, first.formd)
 	if err != nil {
 		return nil, err
 	}
-	id, err := o.word(ctx, "ship", exampleFolder, "--replicas", "1", "--wait")
+	id, err := o.lastLine(ctx, "ship", exampleFolder, "--replicas", "1", "--wait")
 	if err != nil {
 		return nil, err
 	}
-	booted, err := first.ready(ctx, id, "")
+	booted, err := first.awaitReady(ctx, id, "")
 	if err != nil {
 		return nil, err
 	}
-	ticket, err := o.word(ctx, "net", "invite")
+	ticket, err := o.lastLine(ctx, "net", "invite")
 	if err != nil {
 		return nil, err
 	}
@@ -110,19 +111,19 @@ func benchTakeover(ctx context.Context, e *env) (_ map[string]float64, err error
 	if err != nil {
 		return nil, err
 	}
-	defer func() { err = errors.Join(err, second.end()) }()
-	if _, err := second.logged(ctx, "template made", "of=pack"); err != nil {
+	defer func() { err = errors.Join(err, second.stopWithVMs()) }()
+	if _, err := second.awaitLogLine(ctx, "template made", "of=pack"); err != nil {
 		return nil, err
 	}
 	killed := time.Now()
 	if err := errors.Join(first.cmd.Process.Kill(), syscall.Kill(booted.ShimPID, syscall.SIGKILL)); err != nil {
 		return nil, err
 	}
-	found, err := second.logged(ctx, "does not answer")
+	found, err := second.awaitLogLine(ctx, "does not answer")
 	if err != nil {
 		return nil, err
 	}
-	s, err := second.ready(ctx, id, fogvm.PackTemplate)
+	s, err := second.awaitReady(ctx, id, fogvm.PackTemplate)
 	if err != nil {
 		return nil, err
 	}
@@ -131,7 +132,7 @@ func benchTakeover(ctx context.Context, e *env) (_ map[string]float64, err error
 	return map[string]float64{"takeover-ratio": rest / boot}, nil
 }
 
-// vmHost is a formd with real machines.
+// vmHost is a formd that runs real VMs.
 type vmHost struct {
 	*formd
 	dir string
@@ -143,8 +144,7 @@ func startHost(ctx context.Context, e *env, name string, args ...string) (*vmHos
 	return &vmHost{d, dir}, err
 }
 
-// end stops formd and its machines.
-func (h *vmHost) end() error {
+func (h *vmHost) stopWithVMs() error {
 	err := h.stop()
 	if out, failed := exec.Command(h.cmd.Path, "guests", "stop", "--data", h.dir).CombinedOutput(); failed != nil {
 		err = errors.Join(err, fmt.Errorf("formd guests stop: %w: %s", failed, out))
@@ -152,9 +152,9 @@ func (h *vmHost) end() error {
 	return err
 }
 
-// logged waits for a line of the log that has all these words, and returns its time.
-func (h *vmHost) logged(ctx context.Context, words ...string) (at time.Time, err error) {
-	err = poll(ctx, fmt.Sprintf("%q in the log", words), func() (bool, error) {
+// awaitLogLine waits for a log line that contains all the words, and returns its time.
+func (h *vmHost) awaitLogLine(ctx context.Context, words ...string) (at time.Time, err error) {
+	err = pollUntil(ctx, fmt.Sprintf("%q in the log", words), func() (bool, error) {
 		text, err := os.ReadFile(h.log.Name())
 	lines:
 		for line := range strings.Lines(string(text)) {
@@ -171,9 +171,9 @@ func (h *vmHost) logged(ctx context.Context, words ...string) (at time.Time, err
 	return at, err
 }
 
-// ready waits until the first replica of an instance is ready here, as its shim says.
-func (h *vmHost) ready(ctx context.Context, instance string, from fogvm.Template) (s fogvm.Status, err error) {
-	err = poll(ctx, "a replica of "+instance, func() (bool, error) {
+// awaitReady waits until the shim reports the instance's first replica as ready.
+func (h *vmHost) awaitReady(ctx context.Context, instance string, from fogvm.Template) (s fogvm.Status, err error) {
+	err = pollUntil(ctx, "a replica of "+instance, func() (bool, error) {
 		text, err := os.ReadFile(filepath.Join(h.dir, "vms", instance+"-0", "state.json"))
 		if errors.Is(err, fs.ErrNotExist) {
 			return false, nil

@@ -23,12 +23,11 @@ func init() {
 	})
 }
 
-// stateRounds is how often what is made once is measured; the median counts.
+// stateRounds is the number of times that one state log is loaded; the median counts.
 const stateRounds = 3
 
-// freeSync is a scratch folder where fsync costs nothing, if there is one: what is
-// measured there is not the disk.
-func freeSync(e *env) (dir string, remove func() error, err error) {
+// tmpfsDir returns a temporary folder in memory if possible, so that fsync is free.
+func tmpfsDir(e *env) (dir string, remove func() error, err error) {
 	dir, err = os.MkdirTemp("/dev/shm", "formation-bench-*")
 	if err != nil {
 		e.logf("no /dev/shm: figures of the state include the disk")
@@ -37,21 +36,21 @@ func freeSync(e *env) (dir string, remove func() error, err error) {
 	return dir, func() error { return os.RemoveAll(dir) }, err
 }
 
-// stateLog writes the log of a replica that holds stateInstances instances, and
-// with claims also those of stateNodes nodes on them.
-func stateLog(ctx context.Context, dir string, claims int) error {
+// writeStateLog writes a log with stateInstances instances and the given number of claims, spread
+// over stateNodes nodes.
+func writeStateLog(ctx context.Context, dir string, claims int) error {
 	w := newStateWorld()
 	members, err := w.admitAll(stateInstances/statePerOwner, stateNodes)
 	if err != nil {
 		return err
 	}
-	raws, ids, err := w.instances(stateInstances)
+	raws, ids, err := w.createInstances(stateInstances)
 	if err != nil {
 		return err
 	}
 	raws = append(members, raws...)
 	if claims > 0 {
-		more, err := w.claims(ctx, dir, members, ids, claims/stateNodes)
+		more, err := w.createClaims(ctx, dir, members, ids, claims/stateNodes)
 		if err != nil {
 			return err
 		}
@@ -61,13 +60,13 @@ func stateLog(ctx context.Context, dir string, claims int) error {
 }
 
 func measureStateLoad(ctx context.Context, e *env) (_ map[string]float64, err error) {
-	dir, remove, err := freeSync(e)
+	dir, remove, err := tmpfsDir(e)
 	if err != nil {
 		return nil, err
 	}
 	defer func() { err = errors.Join(err, remove()) }()
 	e.logf("loading the state of %d instances", stateInstances)
-	if err := stateLog(ctx, dir, 0); err != nil {
+	if err := writeStateLog(ctx, dir, 0); err != nil {
 		return nil, err
 	}
 	var ratios, rss []float64
@@ -78,7 +77,7 @@ func measureStateLoad(ctx context.Context, e *env) (_ map[string]float64, err er
 		}
 		ratios, rss = append(ratios, load["ratio"]), append(rss, load["rss"])
 	}
-	// Last, as it changes what is on disk; it has a median of its own.
+	// The update runs last, because it changes the log. It computes its own median.
 	update, err := runState(ctx, e, stateTask{Role: "update", Dir: dir})
 	if err != nil {
 		return nil, err
@@ -94,14 +93,14 @@ func measureStateLoad(ctx context.Context, e *env) (_ map[string]float64, err er
 }
 
 func measureStateClaims(ctx context.Context, e *env) (_ map[string]float64, err error) {
-	dir, remove, err := freeSync(e)
+	dir, remove, err := tmpfsDir(e)
 	if err != nil {
 		return nil, err
 	}
 	defer func() { err = errors.Join(err, remove()) }()
 	const claims = 100_000
 	e.logf("loading the state of %d instances and %d claims", stateInstances, claims)
-	if err := stateLog(ctx, dir, claims); err != nil {
+	if err := writeStateLog(ctx, dir, claims); err != nil {
 		return nil, err
 	}
 	load, err := runState(ctx, e, stateTask{Role: "load", Dir: dir})

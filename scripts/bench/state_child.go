@@ -25,17 +25,16 @@ import (
 	"github.com/formthefog/formation/crdt/stmt"
 )
 
-// stateEnv tells a child process of bench what to measure of the state: memory
-// is that of a process, so each measurement has one of its own.
+// stateEnv is the environment variable that passes a stateTask to a child process. Each measurement
+// has its own process, because memory is measured per process.
 const stateEnv = "FORMATION_BENCH_STATE"
 
-// stateTask is what a child process is to do.
 type stateTask struct {
-	Role string // load | update | claim | rest | history
-	Dir  string // scratch; its folder "state" is that of a replica
+	Role string // load | update | claim | rest | history | burst
+	Dir  string // temporary folder; the state replica is in Dir/state
 }
 
-// stateMain runs a child's task, if this process is one.
+// stateMain runs the stateTask if this process is such a child.
 func stateMain() (isChild bool) {
 	raw := os.Getenv(stateEnv)
 	if raw == "" {
@@ -48,7 +47,7 @@ func stateMain() (isChild bool) {
 	var values map[string]float64
 	if err == nil {
 		roles := map[string]func(context.Context, *stateWorld) (map[string]float64, error){
-			"load": t.load, "update": t.update, "claim": t.claim, "rest": t.rest, "history": t.history, "burst": t.burst,
+			"load": t.measureLoad, "update": t.measureUpdate, "claim": t.measureClaim, "rest": t.measureAtRest, "history": t.measureHourlyUpdates, "burst": t.measureBurst,
 		}
 		values, err = roles[t.Role](ctx, newStateWorld())
 	}
@@ -62,7 +61,7 @@ func stateMain() (isChild bool) {
 	return true
 }
 
-// runState runs a child and returns what it measured.
+// runState runs a child and returns its measurements.
 func runState(ctx context.Context, e *env, t stateTask) (map[string]float64, error) {
 	self, err := os.Executable()
 	if err != nil {
@@ -93,10 +92,10 @@ func restingMiB() (float64, error) {
 	return residentMiB(os.Getpid())
 }
 
-// load opens a replica of the log in Dir/state, and compares the time with that of
-// verifying the same signatures, spread over the cores as well.
-func (t stateTask) load(ctx context.Context, w *stateWorld) (map[string]float64, error) {
-	empty, err := crdt.Open(w.config(0, filepath.Join(t.Dir, fmt.Sprint("empty-", os.Getpid()))))
+// measureLoad opens the log in Dir/state. It compares the time with that of verifying the same
+// signatures on all cores.
+func (t stateTask) measureLoad(ctx context.Context, w *stateWorld) (map[string]float64, error) {
+	empty, err := crdt.Open(w.replicaConfig(0, filepath.Join(t.Dir, fmt.Sprint("empty-", os.Getpid()))))
 	if err != nil {
 		return nil, err
 	}
@@ -105,14 +104,14 @@ func (t stateTask) load(ctx context.Context, w *stateWorld) (map[string]float64,
 		return nil, err
 	}
 	start := time.Now()
-	r, err := crdt.Open(w.config(0, filepath.Join(t.Dir, "state")))
+	r, err := crdt.Open(w.replicaConfig(0, filepath.Join(t.Dir, "state")))
 	if err != nil {
 		return nil, err
 	}
 	instances := len(r.View().Instances())
 	took := time.Since(start)
 	held := r.Stats().Held
-	after, err := askedMiB(ctx, r)
+	after, err := mibAfterSync(ctx, r)
 	if err := errors.Join(err, r.Close(), empty.Close()); err != nil {
 		return nil, err
 	}
@@ -130,12 +129,11 @@ func (t stateTask) load(ctx context.Context, w *stateWorld) (map[string]float64,
 	return map[string]float64{"ratio": took.Seconds() / verify.Seconds(), "rss": after - before, "seconds": took.Seconds()}, nil
 }
 
-// askedMiB runs r and has a peer ask it what it holds, and returns this process's
-// memory after that: what anti-entropy is answered from is made when it is asked
-// for, and then kept.
-func askedMiB(ctx context.Context, r *crdt.Replica) (float64, error) {
+// mibAfterSync starts an anti-entropy session with r, and returns this process's memory afterwards.
+// The replica builds its anti-entropy index on the first request and then keeps it.
+func mibAfterSync(ctx context.Context, r *crdt.Replica) (float64, error) {
 	ctx, cancel := context.WithCancel(ctx)
-	s := answering{handler: make(chan func(context.Context, peer.ID, net.Conn), 1)}
+	s := inboundOnly{handler: make(chan func(context.Context, peer.ID, net.Conn), 1)}
 	r.SetTransport(nil, s)
 	done := make(chan error, 1)
 	go func() { done <- r.Run(ctx) }()
@@ -154,21 +152,20 @@ func askedMiB(ctx context.Context, r *crdt.Replica) (float64, error) {
 	return restingMiB()
 }
 
-// answering is streams on which nobody can be reached.
-type answering struct {
+// inboundOnly is a stream transport without peers, which exposes the replica's handler.
+type inboundOnly struct {
 	handler chan func(context.Context, peer.ID, net.Conn)
 }
 
-func (answering) Peers() []peer.ID { return nil }
+func (inboundOnly) Peers() []peer.ID { return nil }
 
-func (answering) Open(context.Context, peer.ID, string) (net.Conn, error) {
-	return nil, errors.New("nobody is there")
+func (inboundOnly) Open(context.Context, peer.ID, string) (net.Conn, error) {
+	return nil, errors.New("there are no peers")
 }
 
-func (s answering) Handle(_ string, h func(context.Context, peer.ID, net.Conn)) { s.handler <- h }
+func (s inboundOnly) Handle(_ string, h func(context.Context, peer.ID, net.Conn)) { s.handler <- h }
 
-// verifyAll is how long it takes to verify just the signatures of statements, all
-// cores at work.
+// verifyAll returns the time to verify only the statements' signatures, on all cores.
 func verifyAll(w *stateWorld, raws [][]byte) (time.Duration, error) {
 	type signed struct{ key, msg, sig []byte }
 	all := make([]signed, 0, len(raws))
@@ -177,7 +174,7 @@ func verifyAll(w *stateWorld, raws [][]byte) (time.Duration, error) {
 		if err != nil {
 			return 0, err
 		}
-		// 82, then two byte strings; the second has 64 bytes (docs/wire.md §3).
+		// The encoding is 0x82 and two byte strings; the second has 64 bytes (docs/wire.md).
 		payload := raw[1 : len(raw)-ed25519.SignatureSize-2]
 		payload = payload[map[byte]int{0x58: 2, 0x59: 3}[payload[0]]:]
 		msg := append([]byte("formation/stmt/1\x00"+string(st.Kind)+"\x00"), payload...)
@@ -204,12 +201,11 @@ func verifyAll(w *stateWorld, raws [][]byte) (time.Duration, error) {
 	return took, nil
 }
 
-// update measures one change of an instance by its owner, from the Author to the
-// next View, beside stateInstances instances, for all instances of some owners; Dir
-// is on a disk whose fsync is free.
-func (t stateTask) update(ctx context.Context, w *stateWorld) (map[string]float64, error) {
+// measureUpdate times an owner's change to an instance, from the Author to the next View, in a
+// state with stateInstances instances. It changes every instance of some owners.
+func (t stateTask) measureUpdate(ctx context.Context, w *stateWorld) (map[string]float64, error) {
 	const owners = 20
-	r, err := crdt.Open(w.config(0, filepath.Join(t.Dir, "state")))
+	r, err := crdt.Open(w.replicaConfig(0, filepath.Join(t.Dir, "state")))
 	if err != nil {
 		return nil, err
 	}
@@ -222,7 +218,7 @@ func (t stateTask) update(ctx context.Context, w *stateWorld) (map[string]float6
 		if err != nil {
 			return nil, err
 		}
-		a.Now = func() time.Time { return time.Now().Add(time.Hour) } // what was made for this has been at rest
+		a.Now = func() time.Time { return time.Now().Add(time.Hour) } // an hour after the instances were created
 		for _, spec := range a.Instances() {
 			sign, update, err := updateOne(ctx, r, a, key, spec)
 			if err != nil {
@@ -234,7 +230,7 @@ func (t stateTask) update(ctx context.Context, w *stateWorld) (map[string]float6
 	return map[string]float64{"ratio": median(updates) / median(signs)}, nil
 }
 
-// updateOne returns the seconds that a signature and a change of spec take.
+// updateOne returns the seconds for one signature and for one change of spec.
 func updateOne(ctx context.Context, r *crdt.Replica, a *crdt.Author, key ed25519.PrivateKey, spec crdt.Spec) (sign, update float64, err error) {
 	msg := make([]byte, 400)
 	copy(msg, spec.ID)
@@ -257,11 +253,11 @@ func updateOne(ctx context.Context, r *crdt.Replica, a *crdt.Author, key ed25519
 	return sign, update, nil
 }
 
-// claim measures one change that a node makes of its own claims, to the next View,
-// with stateInstances instances held and claimsOfOne of them on the node.
-func (t stateTask) claim(ctx context.Context, w *stateWorld) (map[string]float64, error) {
+// measureClaim times a node's change to one of its claimsOfOne claims, up to the next View, in a
+// state with stateInstances instances.
+func (t stateTask) measureClaim(ctx context.Context, w *stateWorld) (map[string]float64, error) {
 	const claimsOfOne = 30
-	c := w.config(0, filepath.Join(t.Dir, "state"))
+	c := w.replicaConfig(0, filepath.Join(t.Dir, "state"))
 	r, err := crdt.Open(c)
 	if err != nil {
 		return nil, err

@@ -5,5 +5,5 @@ import (
 	"github.com/formthefog/formation/crdt/automerge"
 )
 
-// newSpecEngine is the engine formd has.
+// newSpecEngine returns the engine that formd uses.
 func newSpecEngine() crdt.SpecEngine { return automerge.New() }

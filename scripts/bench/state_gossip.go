@@ -32,36 +32,36 @@ func init() {
 }
 
 const (
-	gossipSettle = 20 * time.Second // for the hosts to find one another and mesh
-	gossipTurns  = 40               // seconds of statements, and as many of the bare bytes, in turns
-	gossipQuiet  = 3 * time.Second
-	gossipLate   = 30 * time.Second // after which what has not arrived is lost
-	bareTopic    = "bare"
+	gossipSettle  = 20 * time.Second // for the hosts to discover each other
+	gossipTurns   = 40               // one-second turns of statements and of the same bytes
+	gossipQuiet   = 3 * time.Second
+	gossipTimeout = 30 * time.Second // a message that takes longer counts as lost
+	bareTopic     = "bare"
 )
 
-// benchSwarm is some nodes with replicas in this process.
+// benchSwarm is a set of nodes with state replicas in this process.
 type benchSwarm struct {
 	world *stateWorld
 	hosts []*benchNode
 	stop  func() error
 
 	mu      sync.Mutex
-	sent    map[message]time.Time // when it was published
-	arrived map[message]map[int]time.Duration
-	msgs    [][]byte // what the replicas published, to be replayed bare
+	sent    map[messageID]time.Time // time of publication
+	arrived map[messageID]map[int]time.Duration
+	msgs    [][]byte // published by the replicas, to be replayed on bareTopic
 }
 
-// message is one that was published: bare, or by a replica, and its hash.
-type message struct {
+// messageID identifies a message that was published by a replica or on bareTopic.
+type messageID struct {
 	bare bool
 	hash [32]byte
 }
 
-func messageOf(topic string, msg []byte) message {
-	return message{topic == bareTopic, sha256.Sum256(msg)}
+func messageOf(topic string, msg []byte) messageID {
+	return messageID{topic == bareTopic, sha256.Sum256(msg)}
 }
 
-// benchNode is a p2p.Node as a replica's Gossip that notes what passes.
+// benchNode wraps a p2p.Node as a replica's Gossip, and records when messages pass.
 type benchNode struct {
 	*p2p.Node
 	swarm *benchSwarm
@@ -83,13 +83,13 @@ func (h *benchNode) Subscribe(ctx context.Context, topic string, validate func(c
 	return h.Node.Subscribe(ctx, topic, func(ctx context.Context, from peer.ID, msg []byte) bool {
 		ok := validate(ctx, from, msg)
 		if ok {
-			h.swarm.note(h.n, messageOf(topic, msg))
+			h.swarm.recordArrival(h.n, messageOf(topic, msg))
 		}
 		return ok
 	})
 }
 
-func (s *benchSwarm) note(node int, id message) {
+func (s *benchSwarm) recordArrival(node int, id messageID) {
 	now := time.Now()
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -105,10 +105,10 @@ func (s *benchSwarm) note(node int, id message) {
 	}
 }
 
-// settle waits until everything has arrived everywhere, or is lost.
-func (s *benchSwarm) settle(ctx context.Context) error {
-	for end := time.Now().Add(gossipLate); time.Now().Before(end); {
-		if err := pause(ctx, 100*time.Millisecond); err != nil {
+// awaitDelivery waits until every message has reached every host, at most gossipTimeout.
+func (s *benchSwarm) awaitDelivery(ctx context.Context) error {
+	for end := time.Now().Add(gossipTimeout); time.Now().Before(end); {
+		if err := sleepContext(ctx, 100*time.Millisecond); err != nil {
 			return err
 		}
 		s.mu.Lock()
@@ -124,15 +124,14 @@ func (s *benchSwarm) settle(ctx context.Context) error {
 	return nil
 }
 
-// deliveries are the delays in seconds with which messages arrived at the others,
-// and how many did not.
+// deliveries lists the delays of delivered messages in seconds, and counts the missing ones.
 type deliveries struct {
 	delays  []float64
 	missing int
 }
 
-// take returns what has arrived since the last call.
-func (s *benchSwarm) take() (merged, bare deliveries) {
+// takeDeliveries returns the deliveries since its last call.
+func (s *benchSwarm) takeDeliveries() (merged, bare deliveries) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	for id := range s.sent {
@@ -145,13 +144,12 @@ func (s *benchSwarm) take() (merged, bare deliveries) {
 		}
 		d.missing += len(s.hosts) - 1 - len(s.arrived[id])
 	}
-	s.sent, s.arrived = map[message]time.Time{}, map[message]map[int]time.Duration{}
+	s.sent, s.arrived = map[messageID]time.Time{}, map[messageID]map[int]time.Duration{}
 	return merged, bare
 }
 
-// lacking is, for each host, of how many nodes it does not have the last register,
-// by gossip or by anti-entropy.
-func (s *benchSwarm) lacking() []int {
+// staleRecordCounts returns, for each host, the number of nodes whose latest record it lacks.
+func (s *benchSwarm) staleRecordCounts() []int {
 	out := make([]int, len(s.hosts))
 	for i, h := range s.hosts {
 		v := h.r.View()
@@ -167,21 +165,21 @@ func (s *benchSwarm) lacking() []int {
 	return out
 }
 
-// everybody admits every connection: membership is in the statements.
-type everybody struct{}
+// admitEveryone admits every connection; the statements decide membership.
+type admitEveryone struct{}
 
-func (everybody) Hello(peer.ID) ([]byte, error)                        { return nil, nil }
-func (everybody) Admit(context.Context, peer.ID, []byte) (bool, error) { return false, nil }
-func (everybody) Gone(peer.ID)                                         {}
+func (admitEveryone) Hello(peer.ID) ([]byte, error)                        { return nil, nil }
+func (admitEveryone) Admit(context.Context, peer.ID, []byte) (bool, error) { return false, nil }
+func (admitEveryone) Gone(peer.ID)                                         {}
 
-// startSwarm runs n nodes on loopback that know one another's membership.
+// startSwarm runs n nodes on loopback that know each other as members.
 func startSwarm(ctx context.Context, dir string, n int, interval time.Duration) (_ *benchSwarm, err error) {
 	w := newStateWorld()
 	members, err := w.admitAll(0, n)
 	if err != nil {
 		return nil, err
 	}
-	s := &benchSwarm{world: w, sent: map[message]time.Time{}, arrived: map[message]map[int]time.Duration{}}
+	s := &benchSwarm{world: w, sent: map[messageID]time.Time{}, arrived: map[messageID]map[int]time.Duration{}}
 	ctx, cancel := context.WithCancel(ctx)
 	var running sync.WaitGroup
 	var mu sync.Mutex
@@ -203,7 +201,7 @@ func startSwarm(ctx context.Context, dir string, n int, interval time.Duration) 
 	var bootstrap []string
 	for i := range n {
 		node, err := p2p.New(p2p.Config{
-			Key: stateKey("node", i), Network: "bench", Listen: []string{"/ip4/127.0.0.1/tcp/0"}, Bootstrap: bootstrap, Admission: everybody{},
+			Key: stateKey("node", i), Network: "bench", Listen: []string{"/ip4/127.0.0.1/tcp/0"}, Bootstrap: bootstrap, Admission: admitEveryone{},
 		})
 		if err != nil {
 			return nil, errors.Join(err, s.stop())
@@ -218,7 +216,7 @@ func startSwarm(ctx context.Context, dir string, n int, interval time.Duration) 
 		if len(bootstrap) < 8 {
 			bootstrap = append(bootstrap, node.Addrs()[0])
 		}
-		cfg := w.config(i, filepath.Join(dir, fmt.Sprint("replica-", i)))
+		cfg := w.replicaConfig(i, filepath.Join(dir, fmt.Sprint("replica-", i)))
 		cfg.Gossip, cfg.Streams, cfg.SyncInterval = h, node, interval
 		if h.r, err = crdt.Open(cfg); err != nil {
 			return nil, errors.Join(err, s.stop())
@@ -235,8 +233,8 @@ func startSwarm(ctx context.Context, dir string, n int, interval time.Duration) 
 	return s, nil
 }
 
-// say has the nodes in turn publish a new register, rate a second in all.
-func (s *benchSwarm) say(ctx context.Context, rate int, window time.Duration) error {
+// publishRecords has the nodes publish new records in turn, at a total rate per second.
+func (s *benchSwarm) publishRecords(ctx context.Context, rate int, window time.Duration) error {
 	tick := time.NewTicker(time.Second / time.Duration(rate))
 	defer tick.Stop()
 	for i := range rate * int(window/time.Second) {
@@ -255,8 +253,8 @@ func (s *benchSwarm) say(ctx context.Context, rate int, window time.Duration) er
 	return nil
 }
 
-// replay publishes, at the same rate, the bytes that the replicas published.
-func (s *benchSwarm) replay(ctx context.Context, rate int) error {
+// replayBare publishes the replicas' messages again on bareTopic, at the given rate.
+func (s *benchSwarm) replayBare(ctx context.Context, rate int) error {
 	s.mu.Lock()
 	msgs := s.msgs
 	s.msgs = nil
@@ -276,10 +274,10 @@ func (s *benchSwarm) replay(ctx context.Context, rate int) error {
 	return nil
 }
 
-// measureGossip compares how long a statement takes to be merged everywhere with
-// how long the same bytes take to arrive by the same gossip, in turns.
+// measureGossip alternately times statements until they are merged everywhere, and the same bytes
+// until plain gossip has delivered them.
 func measureGossip(ctx context.Context, e *env) (_ map[string]float64, err error) {
-	dir, remove, err := freeSync(e)
+	dir, remove, err := tmpfsDir(e)
 	if err != nil {
 		return nil, err
 	}
@@ -291,32 +289,32 @@ func measureGossip(ctx context.Context, e *env) (_ map[string]float64, err error
 		return nil, err
 	}
 	defer func() { err = errors.Join(err, s.stop()) }()
-	if err := pause(ctx, gossipSettle); err != nil {
+	if err := sleepContext(ctx, gossipSettle); err != nil {
 		return nil, err
 	}
-	if err := s.say(ctx, rate, 2*time.Second); err != nil { // the nodes' first registers
+	if err := s.publishRecords(ctx, rate, 2*time.Second); err != nil { // the nodes' first registers
 		return nil, err
 	}
-	if err := errors.Join(s.settle(ctx), s.replay(ctx, rate), s.settle(ctx)); err != nil {
+	if err := errors.Join(s.awaitDelivery(ctx), s.replayBare(ctx, rate), s.awaitDelivery(ctx)); err != nil {
 		return nil, err
 	}
-	s.take()
-	// Second by second, and all deliveries of a kind together: a stall of the
-	// machine, of which a window of one kind may have one or none, hits both.
+	s.takeDeliveries()
+	// Alternate every second and pool the deliveries of each kind, so that a stall of the machine
+	// affects both kinds.
 	for range gossipTurns {
-		if err := errors.Join(s.say(ctx, rate, time.Second), s.replay(ctx, rate)); err != nil {
+		if err := errors.Join(s.publishRecords(ctx, rate, time.Second), s.replayBare(ctx, rate)); err != nil {
 			return nil, err
 		}
 	}
-	if err := s.settle(ctx); err != nil {
+	if err := s.awaitDelivery(ctx); err != nil {
 		return nil, err
 	}
-	merged, bare := s.take()
+	merged, bare := s.takeDeliveries()
 	if len(merged.delays) == 0 || len(bare.delays) == 0 {
 		return nil, errors.New("nothing was delivered")
 	}
 	lost := 0
-	for _, lacks := range s.lacking() {
+	for _, lacks := range s.staleRecordCounts() {
 		lost += lacks
 	}
 	for _, d := range []struct {
@@ -332,10 +330,10 @@ func measureGossip(ctx context.Context, e *env) (_ map[string]float64, err error
 	}, nil
 }
 
-// measureStale counts the stores that lack something one anti-entropy round after
-// more statements than two cores can carry.
+// measureStale publishes more statements than two cores can handle, and counts the stores that
+// still lack one after a round of anti-entropy.
 func measureStale(ctx context.Context, e *env) (_ map[string]float64, err error) {
-	dir, remove, err := freeSync(e)
+	dir, remove, err := tmpfsDir(e)
 	if err != nil {
 		return nil, err
 	}
@@ -347,16 +345,16 @@ func measureStale(ctx context.Context, e *env) (_ map[string]float64, err error)
 		return nil, err
 	}
 	defer func() { err = errors.Join(err, s.stop()) }()
-	if err := errors.Join(pause(ctx, gossipSettle), s.say(ctx, rate, 10*time.Second)); err != nil {
+	if err := errors.Join(sleepContext(ctx, gossipSettle), s.publishRecords(ctx, rate, 10*time.Second)); err != nil {
 		return nil, err
 	}
-	// A round: every node has begun a session, which it does within 1.5 intervals.
-	if err := pause(ctx, interval*3/2+gossipQuiet); err != nil {
+	// Every node starts a session within 1.5 intervals.
+	if err := sleepContext(ctx, interval*3/2+gossipQuiet); err != nil {
 		return nil, err
 	}
-	merged, _ := s.take()
+	merged, _ := s.takeDeliveries()
 	stale := 0
-	for _, lacks := range s.lacking() {
+	for _, lacks := range s.staleRecordCounts() {
 		if lacks > 0 {
 			stale++
 		}

@@ -39,14 +39,13 @@ const (
 	historyUpdates   = 100
 )
 
-// measureHistory compares a node's log and memory before and after
-// historyUpdates updates of each of historyInstances instances, as the role spaces
-// them by their owner's clock. Memory is that of a process that has opened the log
-// before and after; and, running, of the process that takes the updates, after all
-// against after the first of each: what a process has changed once, it holds less
-// densely than what it has opened.
+// measureHistory compares a node's log size and memory before and after historyUpdates updates to
+// each of historyInstances instances. role selects the interval between updates on the owner's
+// clock. "rss" compares processes that have just opened the log. "running-rss" measures the
+// updating process, after all updates against after the first of each instance, because changed
+// state is stored less densely than freshly loaded state.
 func measureHistory(ctx context.Context, e *env, role, figure string) (_ map[string]float64, err error) {
-	dir, remove, err := freeSync(e)
+	dir, remove, err := tmpfsDir(e)
 	if err != nil {
 		return nil, err
 	}
@@ -57,7 +56,7 @@ func measureHistory(ctx context.Context, e *env, role, figure string) (_ map[str
 	if err != nil {
 		return nil, err
 	}
-	raws, _, err := w.instances(historyInstances)
+	raws, _, err := w.createInstances(historyInstances)
 	if err != nil {
 		return nil, err
 	}
@@ -79,10 +78,10 @@ func measureHistory(ctx context.Context, e *env, role, figure string) (_ map[str
 	}, nil
 }
 
-// running opens and runs the replica in Dir/state; stop ends it. before is the
-// memory of the process with an empty one.
-func (t stateTask) running(ctx context.Context, w *stateWorld) (r *crdt.Replica, before float64, stop func() error, err error) {
-	empty, err := crdt.Open(w.config(0, filepath.Join(t.Dir, "empty")))
+// startReplica runs the replica in Dir/state until stop is called. before is the memory of the
+// process with an empty replica.
+func (t stateTask) startReplica(ctx context.Context, w *stateWorld) (r *crdt.Replica, before float64, stop func() error, err error) {
+	empty, err := crdt.Open(w.replicaConfig(0, filepath.Join(t.Dir, "empty")))
 	if err != nil {
 		return nil, 0, nil, err
 	}
@@ -90,7 +89,7 @@ func (t stateTask) running(ctx context.Context, w *stateWorld) (r *crdt.Replica,
 	if err = errors.Join(err, empty.Close()); err != nil {
 		return nil, 0, nil, err
 	}
-	if r, err = crdt.Open(w.config(0, filepath.Join(t.Dir, "state"))); err != nil {
+	if r, err = crdt.Open(w.replicaConfig(0, filepath.Join(t.Dir, "state"))); err != nil {
 		return nil, 0, nil, err
 	}
 	r.View()
@@ -103,33 +102,32 @@ func (t stateTask) running(ctx context.Context, w *stateWorld) (r *crdt.Replica,
 	}, nil
 }
 
-// rest measures a node that has nothing to do.
-func (t stateTask) rest(ctx context.Context, w *stateWorld) (_ map[string]float64, err error) {
-	r, before, stop, err := t.running(ctx, w)
+// measureAtRest measures an idle node.
+func (t stateTask) measureAtRest(ctx context.Context, w *stateWorld) (_ map[string]float64, err error) {
+	r, before, stop, err := t.startReplica(ctx, w)
 	if err != nil {
 		return nil, err
 	}
 	defer func() { err = errors.Join(err, stop()) }()
-	if err := pause(ctx, 2*time.Second); err != nil { // a window: the log is tidied in it
+	if err := sleepContext(ctx, 2*time.Second); err != nil { // time for the log to be compacted
 		return nil, err
 	}
 	after, err := restingMiB()
 	return map[string]float64{"rss": after - before, "bytes": float64(r.Stats().LogBytes)}, err
 }
 
-// history takes the updates, an hour apart.
-func (t stateTask) history(ctx context.Context, w *stateWorld) (map[string]float64, error) {
-	return t.updates(ctx, w, time.Hour)
+func (t stateTask) measureHourlyUpdates(ctx context.Context, w *stateWorld) (map[string]float64, error) {
+	return t.measureUpdates(ctx, w, time.Hour)
 }
 
-// burst takes them within two minutes.
-func (t stateTask) burst(ctx context.Context, w *stateWorld) (map[string]float64, error) {
-	return t.updates(ctx, w, time.Second)
+// measureBurst applies all updates within two minutes of the owner's clock.
+func (t stateTask) measureBurst(ctx context.Context, w *stateWorld) (map[string]float64, error) {
+	return t.measureUpdates(ctx, w, time.Second)
 }
 
-// updates takes them pause apart by their owner's clock.
-func (t stateTask) updates(ctx context.Context, w *stateWorld, pause time.Duration) (_ map[string]float64, err error) {
-	r, before, stop, err := t.running(ctx, w)
+// measureUpdates applies the updates, pause apart on the owner's clock.
+func (t stateTask) measureUpdates(ctx context.Context, w *stateWorld, pause time.Duration) (_ map[string]float64, err error) {
+	r, before, stop, err := t.startReplica(ctx, w)
 	if err != nil {
 		return nil, err
 	}

@@ -22,9 +22,9 @@ func init() {
 	})
 }
 
-// measureStateSync counts the bytes of an anti-entropy session, both ways: of a
-// node that missed one change in a hundred, relative to what has changed, and of
-// one that holds only its own admission, relative to all there is.
+// measureStateSync counts the bytes of anti-entropy in both directions. For a node that missed one
+// change in a hundred, it divides by the size of the changes. For a node that has only its own
+// admission, it divides by the size of the whole state.
 func measureStateSync(_ context.Context, e *env) (map[string]float64, error) {
 	w := newStateWorld()
 	e.logf("synchronising the state of %d instances", stateInstances)
@@ -32,7 +32,7 @@ func measureStateSync(_ context.Context, e *env) (map[string]float64, error) {
 	if err != nil {
 		return nil, err
 	}
-	raws, ids, err := w.instances(stateInstances)
+	raws, ids, err := w.createInstances(stateInstances)
 	if err != nil {
 		return nil, err
 	}
@@ -89,7 +89,7 @@ func (w *stateWorld) newState() *crdt.State {
 	return crdt.NewState(w.net, stmt.KeyOf(w.root), crdt.NewModel())
 }
 
-// sessionBytes holds the sessions that a asks b for until they are equal.
+// sessionBytes runs sessions from a to b until their states are equal, and counts the bytes.
 func sessionBytes(a, b *crdt.State) (int64, error) {
 	var moved atomic.Int64
 	for again := true; again; {

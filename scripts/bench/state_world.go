@@ -16,8 +16,8 @@ import (
 	"github.com/formthefog/formation/crdt/stmt"
 )
 
-// stateWorld makes the statements of a private network. Keys come from numbers,
-// so that a child process has the same ones.
+// stateWorld creates the statements of a private network. Its keys are deterministic, so that child
+// processes have the same ones.
 type stateWorld struct {
 	net  stmt.NetworkID
 	root ed25519.PrivateKey
@@ -41,27 +41,27 @@ func stateKey(what string, n int) ed25519.PrivateKey {
 	return ed25519.NewKeyFromSeed(seed)
 }
 
-// config is that of a replica of node n in dir, as formd has it.
-func (w *stateWorld) config(n int, dir string) crdt.ReplicaConfig {
+// replicaConfig returns the configuration that formd would use for node n in dir.
+func (w *stateWorld) replicaConfig(n int, dir string) crdt.ReplicaConfig {
 	return crdt.ReplicaConfig{
 		Dir: dir, Key: stateKey("node", n), Network: w.net, Root: stmt.KeyOf(w.root), RootKey: w.root, Engine: newSpecEngine(),
 	}
 }
 
-func (w *stateWorld) admit(key ed25519.PrivateKey, role stmt.Role) ([]byte, error) {
+func (w *stateWorld) signMember(key ed25519.PrivateKey, role stmt.Role) ([]byte, error) {
 	return stmt.SignMember(w.root, w.net, stmt.MemberBody{Key: stmt.KeyOf(key), Role: role}, nil, 0, 0)
 }
 
 func (w *stateWorld) admitAll(owners, nodes int) (raws [][]byte, err error) {
 	for i := range owners {
-		raw, err := w.admit(stateKey("owner", i), stmt.RoleOwner)
+		raw, err := w.signMember(stateKey("owner", i), stmt.RoleOwner)
 		if err != nil {
 			return nil, err
 		}
 		raws = append(raws, raw)
 	}
 	for i := range nodes {
-		raw, err := w.admit(stateKey("node", i), stmt.RoleNode)
+		raw, err := w.signMember(stateKey("node", i), stmt.RoleNode)
 		if err != nil {
 			return nil, err
 		}
@@ -70,9 +70,8 @@ func (w *stateWorld) admitAll(owners, nodes int) (raws [][]byte, err error) {
 	return raws, nil
 }
 
-// instances makes n instances of n/statePerOwner owners and returns the
-// statements that a replica holds of them.
-func (w *stateWorld) instances(n int) (raws [][]byte, ids []string, err error) {
+// createInstances returns the statements and IDs of n instances, statePerOwner per owner.
+func (w *stateWorld) createInstances(n int) (raws [][]byte, ids []string, err error) {
 	for o := range n / statePerOwner {
 		key := stateKey("owner", o)
 		a, err := crdt.NewAuthor(key, w.net, nil)
@@ -100,15 +99,14 @@ func (w *stateWorld) instances(n int) (raws [][]byte, ids []string, err error) {
 	return raws, ids, nil
 }
 
-// benchPackCID is a CID of nothing.
+// benchPackCID is a valid CID of no real pack.
 const benchPackCID = "bafyreigh2akiscaildcqabsyg3dfr6chu3fgpregiymsck7e7aqa4s52zy"
 
-// claims has stateNodes nodes publish their registers and each of them perNode
-// claims on the instances, and returns the statements.
-func (w *stateWorld) claims(ctx context.Context, scratch string, members [][]byte, ids []string, perNode int) (raws [][]byte, err error) {
+// createClaims returns the node records of stateNodes nodes, and perNode claims of each.
+func (w *stateWorld) createClaims(ctx context.Context, scratch string, members [][]byte, ids []string, perNode int) (raws [][]byte, err error) {
 	for n := range stateNodes {
 		dir := filepath.Join(scratch, fmt.Sprint("claims-", n))
-		r, err := crdt.Open(w.config(n, dir))
+		r, err := crdt.Open(w.replicaConfig(n, dir))
 		if err != nil {
 			return nil, err
 		}
@@ -154,7 +152,7 @@ const (
 	stateLogMagic = "formation/log/1\n"
 )
 
-// writeLog writes a log of these statements.
+// writeLog writes a state log with the given statements.
 func writeLog(dir string, raws [][]byte) error {
 	if err := os.MkdirAll(dir, 0o700); err != nil {
 		return err
@@ -182,7 +180,7 @@ func logStatements(dir string) (raws [][]byte, err error) {
 		}
 	}
 	if !ok || len(b) > 0 {
-		return nil, fmt.Errorf("%s is no whole log", dir)
+		return nil, fmt.Errorf("the state log in %s is incomplete", dir)
 	}
 	return raws, nil
 }

@@ -17,7 +17,7 @@ func init() {
 	})
 }
 
-// benchSystemd boots the example with systemd and with the agent as process 1, in turns, and
+// benchSystemd boots the example alternately with systemd and with the agent as process 1, and
 // compares the times to the first answer.
 func benchSystemd(ctx context.Context, e *env) (map[string]float64, error) {
 	ctx, cancel := context.WithTimeout(ctx, 10*time.Minute)

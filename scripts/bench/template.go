@@ -24,8 +24,8 @@ func init() {
 	})
 }
 
-// benchTemplate starts the example in four ways, in turns, each time with a new disk. It times
-// each from the wish for it to the agent's hello and to the first answer.
+// benchTemplate starts the example in four modes in turn, each time with a new disk. It measures
+// the time from the request to the agent's hello and to the first answer.
 func benchTemplate(ctx context.Context, e *env) (map[string]float64, error) {
 	ctx, cancel := context.WithTimeout(ctx, 20*time.Minute)
 	defer cancel()
@@ -39,15 +39,15 @@ func benchTemplate(ctx context.Context, e *env) (map[string]float64, error) {
 	}
 	other := vm // another pack on the same base
 	other.Lowers = vm.Lowers[len(vm.Lowers)-1:]
-	before := &startWay{name: "untuned boot", cfg: fogvm.Config{Templates: "off", QEMU: untuned}}
-	base := &startWay{name: "base template", cfg: fogvm.Config{Templates: "on"}, known: other, from: fogvm.BaseTemplate}
-	pack := &startWay{name: "pack template", cfg: fogvm.Config{Templates: "on"}, known: vm, from: fogvm.PackTemplate}
-	ways := []*startWay{before, {name: "boot", cfg: fogvm.Config{Templates: "off"}}, base, pack}
-	err = withWays(ctx, e, ways, func() error {
+	before := &startMode{name: "untuned boot", cfg: fogvm.Config{Templates: "off", QEMU: untuned}}
+	base := &startMode{name: "base template", cfg: fogvm.Config{Templates: "on"}, known: other, from: fogvm.BaseTemplate}
+	pack := &startMode{name: "pack template", cfg: fogvm.Config{Templates: "on"}, known: vm, from: fogvm.PackTemplate}
+	modes := []*startMode{before, {name: "boot", cfg: fogvm.Config{Templates: "off"}}, base, pack}
+	err = withModes(ctx, e, modes, func() error {
 		for round := range 5 {
 			vm.ID = fmt.Sprint("bench-", round)
-			for _, w := range ways {
-				if err := w.start(ctx, vm); err != nil {
+			for _, w := range modes {
+				if err := w.timeStart(ctx, vm); err != nil {
 					return fmt.Errorf("%s: %w", w.name, err)
 				}
 			}
@@ -57,7 +57,7 @@ func benchTemplate(ctx context.Context, e *env) (map[string]float64, error) {
 	if err != nil {
 		return nil, err
 	}
-	for _, w := range ways {
+	for _, w := range modes {
 		e.logf("vm-template: %s: agent after %.2f s, first answer after %.2f s", w.name, w.agent, w.answer)
 	}
 	return map[string]float64{
@@ -67,23 +67,23 @@ func benchTemplate(ctx context.Context, e *env) (map[string]float64, error) {
 	}, nil
 }
 
-// startWay is a manager that starts machines in one way, and the seconds that they took.
-type startWay struct {
+// startMode is a manager that starts VMs in one way, with the start times in seconds.
+type startMode struct {
 	name  string
 	cfg   fogvm.Config
-	known fogvm.VM // what it has made templates for
+	known fogvm.VM // the VM for which templates are prepared
 	from  fogvm.Template
 
 	manager       *fogvm.Manager
 	agent, answer []float64
 }
 
-// withWays calls f while the managers of all ways run and have their templates.
-func withWays(ctx context.Context, e *env, ways []*startWay, f func() error) error {
-	if len(ways) == 0 {
+// withModes calls f while the managers of all modes run and have their templates.
+func withModes(ctx context.Context, e *env, modes []*startMode, f func() error) error {
+	if len(modes) == 0 {
 		return f()
 	}
-	w := ways[0]
+	w := modes[0]
 	w.cfg.Dir = filepath.Join(e.Dir, w.name)
 	return withManagerOf(ctx, e, w.cfg, func(ctx context.Context, m *fogvm.Manager) error {
 		if w.manager = m; w.from != "" {
@@ -91,11 +91,11 @@ func withWays(ctx context.Context, e *env, ways []*startWay, f func() error) err
 				return err
 			}
 		}
-		return withWays(ctx, e, ways[1:], f)
+		return withModes(ctx, e, modes[1:], f)
 	})
 }
 
-func (w *startWay) start(ctx context.Context, vm fogvm.VM) error {
+func (w *startMode) timeStart(ctx context.Context, vm fogvm.VM) error {
 	begin := time.Now()
 	s, answer, err := timeFirstAnswer(ctx, w.manager, vm)
 	if err != nil {
@@ -112,31 +112,31 @@ func startedFrom(s fogvm.Status, want fogvm.Template) error {
 	return nil
 }
 
-// awaitTemplates has a manager without VMs make the templates of one.
+// awaitTemplates has a manager without VMs create the templates for vm.
 func awaitTemplates(ctx context.Context, m *fogvm.Manager, vm fogvm.VM) error {
 	m.Expect([]fogvm.VM{vm})
 	if err := m.Sync(ctx, nil); err != nil {
 		return err
 	}
-	return poll(ctx, "the template of the pack", func() (bool, error) {
+	return pollUntil(ctx, "the template of the pack", func() (bool, error) {
 		from, err := m.TemplateFor(vm)
 		return from == fogvm.PackTemplate, err
 	})
 }
 
-// poll asks until done says yes or fails.
-func poll(ctx context.Context, what string, done func() (bool, error)) error {
+// pollUntil calls done until it returns true or an error.
+func pollUntil(ctx context.Context, what string, done func() (bool, error)) error {
 	for {
 		if ok, err := done(); ok || err != nil {
 			return err
 		}
-		if err := pause(ctx, 100*time.Millisecond); err != nil {
+		if err := sleepContext(ctx, 100*time.Millisecond); err != nil {
 			return fmt.Errorf("wait for %s: %w", what, err)
 		}
 	}
 }
 
-// syncAll wants these VMs alone, and waits until cond holds for each.
+// syncAll makes vms the only VMs, and waits until cond is true for each.
 func syncAll(ctx context.Context, m *fogvm.Manager, vms []fogvm.VM, cond func(fogvm.Status) bool) ([]fogvm.Status, error) {
 	if err := m.Sync(ctx, vms); err != nil {
 		return nil, err
@@ -156,8 +156,8 @@ func syncAll(ctx context.Context, m *fogvm.Manager, vms []fogvm.VM, cond func(fo
 	}
 }
 
-// untunedQEMU writes a program that starts QEMU with the kernel arguments and the processor of
-// release ca4f58d, which the targets of starts are stated against.
+// untunedQEMU writes a wrapper that starts QEMU with the kernel arguments and processor model of
+// release ca4f58d. The targets for start times are relative to that release.
 func untunedQEMU(e *env) (string, error) {
 	qemu, err := exec.LookPath("qemu-system-x86_64")
 	if err != nil {
@@ -166,6 +166,6 @@ func untunedQEMU(e *env) (string, error) {
 	dir := filepath.Join(e.Dir, "untuned")
 	path := filepath.Join(dir, filepath.Base(qemu))
 	script := fmt.Sprintf("#!/bin/bash\nset -- \"${@/ cryptomgr.notests/}\"\nset -- \"${@/ tsc_early_khz=*/}\"\nexec %q \"${@/#max,*/max}\"\n", qemu)
-	// QEMU's user is not this program's.
+	// QEMU runs as another user.
 	return path, errors.Join(os.Mkdir(dir, 0o755), os.WriteFile(path, []byte(script), 0o755), os.Chmod(e.Dir, 0o711))
 }

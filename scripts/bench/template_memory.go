@@ -21,8 +21,8 @@ func init() {
 	})
 }
 
-// benchTemplateMemory compares the guest RAM of four machines from the example's template
-// with that of four that booted, once each has served a page.
+// benchTemplateMemory compares the guest RAM of four VMs from the example's template with that of
+// four booted VMs, after each has served a page.
 func benchTemplateMemory(ctx context.Context, e *env) (map[string]float64, error) {
 	ctx, cancel := context.WithTimeout(ctx, 10*time.Minute)
 	defer cancel()
@@ -30,10 +30,10 @@ func benchTemplateMemory(ctx context.Context, e *env) (map[string]float64, error
 	if err != nil {
 		return nil, err
 	}
-	boot := &startWay{name: "boot", cfg: fogvm.Config{Templates: "off"}}
-	pack := &startWay{name: "pack", cfg: fogvm.Config{Templates: "on"}, known: vm, from: fogvm.PackTemplate}
+	boot := &startMode{name: "boot", cfg: fogvm.Config{Templates: "off"}}
+	pack := &startMode{name: "pack", cfg: fogvm.Config{Templates: "on"}, known: vm, from: fogvm.PackTemplate}
 	var booted, clones guestRAM
-	err = withWays(ctx, e, []*startWay{boot, pack}, func() (err error) {
+	err = withModes(ctx, e, []*startMode{boot, pack}, func() (err error) {
 		if booted, err = ramOfFour(ctx, boot, vm); err == nil {
 			clones, err = ramOfFour(ctx, pack, vm)
 		}
@@ -47,14 +47,14 @@ func benchTemplateMemory(ctx context.Context, e *env) (map[string]float64, error
 	return map[string]float64{"vm-template-memory-ratio": clones.share / booted.share}, nil
 }
 
-// guestRAM is what the memory of guests takes of their host, in MiB.
+// guestRAM is the host memory that guests use, in MiB.
 type guestRAM struct {
-	share    float64 // all pages that they have touched; a shared one counts once
-	own      float64 // those that they have written to
+	share    float64 // all touched pages; a shared page counts once
+	own      float64 // written pages
 	template float64 // all pages of their template, touched or not
 }
 
-func ramOfFour(ctx context.Context, w *startWay, vm fogvm.VM) (ram guestRAM, err error) {
+func ramOfFour(ctx context.Context, w *startMode, vm fogvm.VM) (ram guestRAM, err error) {
 	var four []fogvm.VM
 	for i := range 4 {
 		vm.ID = fmt.Sprint("bench-", i)
@@ -65,13 +65,13 @@ func ramOfFour(ctx context.Context, w *startWay, vm fogvm.VM) (ram guestRAM, err
 		err = errors.Join(err, startedFrom(s, w.from), getPage(ctx, w.manager, s.ID))
 	}
 	for _, s := range list {
-		err = errors.Join(err, ram.add(s.PID, vm.MemoryBytes))
+		err = errors.Join(err, ram.addProcess(s.PID, vm.MemoryBytes))
 	}
 	return ram, errors.Join(err, endVMs(ctx, w.manager))
 }
 
-// add counts the mapping of a QEMU that has the size of its guest's memory.
-func (r *guestRAM) add(pid int, size uint64) error {
+// addProcess adds the one mapping of a QEMU process that has the size of the guest's memory.
+func (r *guestRAM) addProcess(pid int, size uint64) error {
 	text, err := os.ReadFile(fmt.Sprintf("/proc/%d/smaps", pid))
 	if err != nil {
 		return err
@@ -105,7 +105,7 @@ func (r *guestRAM) addTemplate(pid int) error {
 	files, err := filepath.Glob(fmt.Sprintf("/proc/%d/fd/*", pid))
 	for _, file := range files {
 		if name, err := os.Readlink(file); err != nil || !strings.HasPrefix(name, "/memfd:template") {
-			continue // closed since, or another file
+			continue // already closed, or another file
 		}
 		var info syscall.Stat_t
 		if err := syscall.Stat(file, &info); err != nil {

@@ -23,17 +23,17 @@ func init() {
 	})
 }
 
-// benchStarts starts a thousand machines with new disks, from one template of a pack and, one
-// in ten, from one of the base. A machine that had to boot after all counts as hung.
+// benchStarts starts a thousand VMs with new disks: nine in ten from a pack's template, the rest
+// from the base's. A VM that falls back to booting counts as hung.
 func benchStarts(ctx context.Context, e *env) (map[string]float64, error) {
 	vm, err := benchVM(ctx, e)
 	if err != nil {
 		return nil, err
 	}
 	vm.DiskBytes = fogvm.MinDisk
-	w := &startWay{name: "starts", cfg: fogvm.Config{Templates: "on"}, known: vm, from: fogvm.PackTemplate}
+	w := &startMode{name: "starts", cfg: fogvm.Config{Templates: "on"}, known: vm, from: fogvm.PackTemplate}
 	tally := startTally{seen: map[string]bool{}}
-	err = withWays(ctx, e, []*startWay{w}, func() error {
+	err = withModes(ctx, e, []*startMode{w}, func() error {
 		w.manager.Discard(func(string, string) bool { return true })
 		const starts = 1000
 		var batch []fogvm.VM
@@ -45,7 +45,7 @@ func benchStarts(ctx context.Context, e *env) (map[string]float64, error) {
 			if batch = append(batch, next); len(batch) < min(runtime.NumCPU(), 4) && i%100 != 0 {
 				continue
 			}
-			if err := tally.start(ctx, w.manager, batch); err != nil {
+			if err := tally.startBatch(ctx, w.manager, batch); err != nil {
 				return err
 			}
 			if batch = nil; i%100 == 0 {
@@ -66,8 +66,8 @@ type startTally struct {
 	slowest             time.Duration
 }
 
-// start replaces the machines that run by these, and counts them.
-func (t *startTally) start(ctx context.Context, m *fogvm.Manager, vms []fogvm.VM) error {
+// startBatch replaces the running VMs with vms, and counts the results.
+func (t *startTally) startBatch(ctx context.Context, m *fogvm.Manager, vms []fogvm.VM) error {
 	ctx, cancel := context.WithTimeout(ctx, 3*time.Minute)
 	defer cancel()
 	list, err := syncAll(ctx, m, vms, func(s fogvm.Status) bool { return s.SSHHostKey != "" })
@@ -95,8 +95,8 @@ func (t *startTally) start(ctx context.Context, m *fogvm.Manager, vms []fogvm.VM
 	return nil
 }
 
-// identityOf reads a guest's machine ID, which is the first random bytes that its agent draws,
-// its boot ID, and the first random bytes of a program.
+// identityOf reads a guest's machine ID (the agent's first random bytes), its boot ID, and a
+// program's first random bytes.
 func identityOf(ctx context.Context, m *fogvm.Manager, id string) ([]string, error) {
 	const each = 32
 	conn, err := m.OpenExec(ctx, id, guest.ExecRequest{Argv: []string{"head", "-q", "-c", fmt.Sprint(each), "/etc/machine-id", "/proc/sys/kernel/random/boot_id", "/dev/urandom"}})

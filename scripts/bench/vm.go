@@ -29,9 +29,8 @@ func init() {
 	})
 }
 
-// benchBoot times a VM from the wish for it (disk, initramfs, shim and all) to
-// its agent's hello, and the same kernel and initramfs under a QEMU command as
-// one would type it.
+// benchBoot times a VM from the request to its agent's hello, including disk, initramfs and shim.
+// It compares that with the same kernel and initramfs under a plain QEMU command.
 func benchBoot(ctx context.Context, e *env) (map[string]float64, error) {
 	ctx, cancel := context.WithTimeout(ctx, 5*time.Minute)
 	defer cancel()
@@ -56,8 +55,8 @@ func benchBoot(ctx context.Context, e *env) (map[string]float64, error) {
 	return map[string]float64{"vm-boot-ratio": managed.Seconds() / bare.Seconds(), "vm-boot": managed.Seconds()}, nil
 }
 
-// benchVM is a small VM of the base: of the folder FORMATION_VM_BASE (vmlinuz,
-// modules.cpio, rootfs.sqfs) or of the base's CAR.
+// benchVM returns a small VM of the base. It uses the folder FORMATION_VM_BASE (vmlinuz,
+// modules.cpio, rootfs.sqfs) if that is set, and otherwise the base's CAR.
 func benchVM(ctx context.Context, e *env) (fogvm.VM, error) {
 	vm := fogvm.VM{ID: "bench-0", Incarnation: "1", Run: true, VCPU: 1, MemoryBytes: 512 << 20, DiskBytes: 1 << 30,
 		Guest: guest.Config{Hostname: "bench"}}
@@ -113,7 +112,7 @@ func bootManaged(ctx context.Context, e *env, dir string, vm fogvm.VM) (took tim
 	return took, accel, nil
 }
 
-// withManager calls f while a manager runs whose VMs boot, and ends them.
+// withManager calls f with a running manager that uses no templates, and then stops its VMs.
 func withManager(ctx context.Context, e *env, dir string, f func(context.Context, *fogvm.Manager) error) error {
 	return withManagerOf(ctx, e, fogvm.Config{Dir: dir, Templates: "off"}, f)
 }
@@ -143,7 +142,7 @@ func endVMs(ctx context.Context, m *fogvm.Manager) error {
 	return err
 }
 
-// syncVM wants a VM, and waits until cond holds for it as it is wanted.
+// syncVM makes vm the only VM, and waits until cond is true for its current restart.
 func syncVM(ctx context.Context, m *fogvm.Manager, vm fogvm.VM, cond func(fogvm.Status) bool) (fogvm.Status, error) {
 	if err := m.Sync(ctx, []fogvm.VM{vm}); err != nil {
 		return fogvm.Status{}, err
@@ -157,7 +156,7 @@ func syncVM(ctx context.Context, m *fogvm.Manager, vm fogvm.VM, cond func(fogvm.
 	return s, err
 }
 
-// awaitVM waits until cond holds for the only VM; nil when there is none.
+// awaitVM waits until cond is true for the only VM. cond receives nil if there is no VM.
 func awaitVM(ctx context.Context, m *fogvm.Manager, cond func(*fogvm.Status) bool) (fogvm.Status, error) {
 	for {
 		var s *fogvm.Status
@@ -178,8 +177,8 @@ func awaitVM(ctx context.Context, m *fogvm.Manager, cond func(*fogvm.Status) boo
 	}
 }
 
-// bootBare times the plain command. Its writable disk is made beforehand: a
-// person has one lying ready.
+// bootBare times the plain QEMU command. It does not count creating the disk, because a user would
+// have one ready.
 func bootBare(ctx context.Context, e *env, vm fogvm.VM, initramfs, accel string) (time.Duration, error) {
 	disk := filepath.Join(e.Dir, "bare.raw")
 	if err := os.WriteFile(disk, nil, 0o600); err != nil {
@@ -215,7 +214,7 @@ func bootBare(ctx context.Context, e *env, vm fogvm.VM, initramfs, accel string)
 		return 0, err
 	}
 	defer func() {
-		// Killed on purpose: how it ended is not news.
+		// QEMU is killed on purpose, so its exit status does not matter.
 		_ = cmd.Process.Kill()
 		_ = cmd.Wait()
 	}()

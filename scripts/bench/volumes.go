@@ -41,8 +41,8 @@ while True:
     print((time.monotonic_ns() - start) // 1000, flush=True)
 `
 
-// commits is what a guest that commits all the time says.
-type commits struct {
+// commitLog records the commit times that commitScript prints.
+type commitLog struct {
 	mu   sync.Mutex
 	took []commit
 	err  error
@@ -53,7 +53,7 @@ type commit struct {
 	took time.Duration
 }
 
-func (c *commits) read(r io.Reader) {
+func (c *commitLog) readLines(r io.Reader) {
 	lines := bufio.NewScanner(r)
 	for lines.Scan() {
 		us, err := strconv.Atoi(lines.Text())
@@ -63,8 +63,8 @@ func (c *commits) read(r io.Reader) {
 	}
 }
 
-// within are the times of the commits that were under way between two moments.
-func (c *commits) within(from, to time.Time) (out []time.Duration) {
+// durationsBetween returns the sorted durations of the commits that overlap an interval.
+func (c *commitLog) durationsBetween(from, to time.Time) (out []time.Duration) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	for _, x := range c.took {
@@ -90,13 +90,13 @@ func inGuest(ctx context.Context, m *fogvm.Manager, id string, out io.Writer, ar
 }
 
 const (
-	checkpoints = 10 // that are timed
-	beforeFirst = 15 * time.Second
-	between     = 2 * time.Second
+	checkpoints        = 10 // number of timed checkpoints
+	loadWarmUp         = 15 * time.Second
+	checkpointInterval = 2 * time.Second
 )
 
-// benchCheckpoint takes checkpoints of volumes with 100 MiB in them, while SQLite commits
-// all the time, and returns to one.
+// benchCheckpoint takes checkpoints of a volume with 100 MiB of data while SQLite commits
+// continuously, and then restores one.
 func benchCheckpoint(ctx context.Context, e *env) (map[string]float64, error) {
 	ctx, cancel := context.WithTimeout(ctx, 10*time.Minute)
 	defer cancel()
@@ -126,7 +126,7 @@ func benchCheckpoint(ctx context.Context, e *env) (map[string]float64, error) {
 		if err := checkpointsUnderLoad(ctx, e, m, vm.ID, take, out); err != nil {
 			return err
 		}
-		if _, err := take("after-the-load"); err != nil { // its last commits are no part of the mebibyte
+		if _, err := take("after-the-load"); err != nil { // keeps the last commits out of the next checkpoint
 			return err
 		}
 		if err := sh("head -c 1M /dev/urandom | dd of=/data/rows bs=1M seek=50 conv=notrunc,fsync status=none"); err != nil {
@@ -146,8 +146,8 @@ func benchCheckpoint(ctx context.Context, e *env) (map[string]float64, error) {
 	return out, err
 }
 
-// restoreCost is the median of the seconds that the return to a checkpoint adds to a restart,
-// up to the first answer. Both kinds of restart take turns.
+// restoreCost returns the median seconds that restoring a checkpoint adds to a restart, up to the
+// first answer. It alternates between both kinds of restart.
 func restoreCost(ctx context.Context, e *env, m *fogvm.Manager, vm fogvm.VM, checkpoint string) (float64, error) {
 	var added []float64
 	for range 5 {
@@ -174,9 +174,9 @@ func restoreCost(ctx context.Context, e *env, m *fogvm.Manager, vm fogvm.VM, che
 func checkpointsUnderLoad(ctx context.Context, e *env, m *fogvm.Manager, id string, take func(string) (time.Duration, error), out map[string]float64) error {
 	loadCtx, stop := context.WithCancel(ctx)
 	defer stop()
-	var all commits
+	var all commitLog
 	r, w := io.Pipe()
-	go all.read(r)
+	go all.readLines(r)
 	ended := make(chan error, 1)
 	go func() {
 		err := inGuest(loadCtx, m, id, w, "python3", "-c", commitScript)
@@ -190,13 +190,13 @@ func checkpointsUnderLoad(ctx context.Context, e *env, m *fogvm.Manager, id stri
 			return nil
 		}
 	}
-	if err := pause(beforeFirst); err != nil {
+	if err := pause(loadWarmUp); err != nil {
 		return err
 	}
 	begin := time.Now()
-	usual := all.within(time.Time{}, begin)
+	usual := all.durationsBetween(time.Time{}, begin)
 	if len(usual) < 100 {
-		return fmt.Errorf("only %d commits in %s", len(usual), beforeFirst)
+		return fmt.Errorf("only %d commits in %s", len(usual), loadWarmUp)
 	}
 	var times, slowest []time.Duration
 	for i := range checkpoints {
@@ -205,11 +205,11 @@ func checkpointsUnderLoad(ctx context.Context, e *env, m *fogvm.Manager, id stri
 		if err != nil {
 			return err
 		}
-		if err := pause(between); err != nil {
+		if err := pause(checkpointInterval); err != nil {
 			return err
 		}
 		times = append(times, took)
-		if meanwhile := all.within(start, start.Add(took)); len(meanwhile) > 0 {
+		if meanwhile := all.durationsBetween(start, start.Add(took)); len(meanwhile) > 0 {
 			slowest = append(slowest, meanwhile[len(meanwhile)-1])
 		}
 	}

@@ -16,42 +16,42 @@ import (
 	"github.com/formthefog/formation/crdt/stmt"
 )
 
-// answerAttacks are on nodes that ask.
+// answerAttacks send hostile answers to a node's requests.
 var answerAttacks = []attack{
-	{name: "ae-endless-wants", idle: true, reason: "protocol", strike: answering(aeLies, func(l *liar, s network.Stream) {
+	{name: "ae-endless-wants", idle: true, reason: "protocol", execute: answerSessions(aeInflatedSummary, func(l *attacker, s network.Stream) {
 		want := make([][]byte, 3000)
 		for i := range want {
 			want[i] = make([]byte, 16)
 		}
-		endless(s, aeFrame(map[string]any{"w": want, "m": true}))
+		writeForever(s, aeFrame(map[string]any{"w": want, "m": true}))
 	})},
-	{name: "ae-endless-nothing", idle: true, reason: "protocol", strike: answering(aeLies, func(_ *liar, s network.Stream) {
-		endless(s, aeFrame(map[string]any{"m": true}))
+	{name: "ae-endless-nothing", idle: true, reason: "protocol", execute: answerSessions(aeInflatedSummary, func(_ *attacker, s network.Stream) {
+		writeForever(s, aeFrame(map[string]any{"m": true}))
 	})},
-	{name: "ae-forged-snapshot", idle: true, reason: "protocol", strike: answering(aeLies, func(l *liar, s network.Stream) {
+	{name: "ae-forged-snapshot", idle: true, reason: "protocol", execute: answerSessions(aeInflatedSummary, func(l *attacker, s network.Stream) {
 		var raws [][]byte
 		for i := range 64 {
-			raws = append(raws, flip(l.node(1, i)))
+			raws = append(raws, corruptSignature(l.nodeRecord(1, i)))
 		}
-		endless(s, aeFrame(map[string]any{"r": raws, "m": true}))
+		writeForever(s, aeFrame(map[string]any{"r": raws, "m": true}))
 	})},
-	{name: "ae-silent", idle: true, strike: answering(aeLies, func(_ *liar, s network.Stream) { _, _ = io.Copy(io.Discard, s) })},
-	{name: "ae-trickle", idle: true, strike: answering(nil, slowly)},
+	{name: "ae-silent", idle: true, execute: answerSessions(aeInflatedSummary, func(_ *attacker, s network.Stream) { _, _ = io.Copy(io.Discard, s) })},
+	{name: "ae-trickle", idle: true, execute: answerSessions(nil, writeSlowly)},
 
-	{name: "fetch-other-bytes", role: asClient, reason: "blocks", offence: true, strike: fetched(func(_ *liar, s network.Stream) {
-		b := random(200)
-		_, _ = s.Write(append(binary.BigEndian.AppendUint32(nil, uint32(len(b))), b...)) // the node goes away at once
+	{name: "fetch-other-bytes", role: asClient, reason: "blocks", offence: true, execute: answerFetches(func(_ *attacker, s network.Stream) {
+		b := randomBytes(200)
+		_, _ = s.Write(append(binary.BigEndian.AppendUint32(nil, uint32(len(b))), b...)) // the node disconnects at once
 	})},
-	{name: "fetch-length", role: asClient, reason: "blocks", offence: true, strike: fetched(func(_ *liar, s network.Stream) {
+	{name: "fetch-length", role: asClient, reason: "blocks", offence: true, execute: answerFetches(func(_ *attacker, s network.Stream) {
 		_, _ = s.Write([]byte{0xff, 0xff, 0xff, 0xff}) // as above
 	})},
-	{name: "fetch-nothing", role: asClient, idle: true, strike: fetched(func(_ *liar, s network.Stream) {
+	{name: "fetch-nothing", role: asClient, idle: true, execute: answerFetches(func(_ *attacker, s network.Stream) {
 		_, _ = s.Write(make([]byte, 4)) // as above
 	})},
-	{name: "fetch-trickle", role: asClient, idle: true, strike: fetched(slowly)},
+	{name: "fetch-trickle", role: asClient, idle: true, execute: answerFetches(writeSlowly)},
 }
 
-// aeFrame is a frame of anti-entropy.
+// aeFrame encodes an anti-entropy frame.
 func aeFrame(fields map[string]any) []byte {
 	b, err := stmt.Marshal(fields)
 	if err != nil {
@@ -60,11 +60,11 @@ func aeFrame(fields map[string]any) []byte {
 	return append(binary.BigEndian.AppendUint32(nil, uint32(len(b))), b...)
 }
 
-// aeLies opens an answer: so much is held here that all of it should be asked for.
-var aeLies = aeFrame(map[string]any{"n": math.MaxInt64, "h": make([]byte, 32)})
+// aeInflatedSummary claims so many statements that the node asks for all of them.
+var aeInflatedSummary = aeFrame(map[string]any{"n": math.MaxInt64, "h": make([]byte, 32)})
 
-// endless writes the same until nobody takes it any more.
-func endless(s network.Stream, b []byte) {
+// writeForever repeats b until a write fails.
+func writeForever(s network.Stream, b []byte) {
 	for {
 		if _, err := s.Write(b); err != nil {
 			return
@@ -72,8 +72,8 @@ func endless(s network.Stream, b []byte) {
 	}
 }
 
-// slowly writes a space now and then.
-func slowly(_ *liar, s network.Stream) {
+// writeSlowly writes five spaces a second until a write fails.
+func writeSlowly(_ *attacker, s network.Stream) {
 	for {
 		if _, err := s.Write([]byte(" ")); err != nil {
 			return
@@ -82,23 +82,23 @@ func slowly(_ *liar, s network.Stream) {
 	}
 }
 
-// answering waits until a node begins sessions, and answers them so.
-func answering(first []byte, then func(*liar, network.Stream)) func(context.Context, *liar, int, peer.ID) int {
-	return func(ctx context.Context, l *liar, _ int, to peer.ID) int {
-		return l.answer(ctx, "ae/1", to, func(s network.Stream) {
+// answerSessions waits for a node's anti-entropy sessions, and answers with first and then.
+func answerSessions(first []byte, then func(*attacker, network.Stream)) func(context.Context, *attacker, int, peer.ID) int {
+	return func(ctx context.Context, l *attacker, _ int, to peer.ID) int {
+		return l.serveWhile(ctx, "ae/1", to, func(s network.Stream) {
 			if _, err := s.Write(first); err == nil {
 				then(l, s)
 			}
-		}, func(n *atomic.Int64) { // who is new is asked three times in some seconds
+		}, func(n *atomic.Int64) { // a node opens three sessions to a new peer within seconds
 			for ctx.Err() == nil && n.Load() < 3 {
-				wait(ctx, 50*time.Millisecond)
+				sleepContext(ctx, 50*time.Millisecond)
 			}
 		})
 	}
 }
 
-// answer serves streams of one peer while work lasts, and counts them.
-func (l *liar) answer(ctx context.Context, name string, to peer.ID, serve func(network.Stream), work func(n *atomic.Int64)) int {
+// serveWhile serves one peer's streams while work runs, and counts them.
+func (l *attacker) serveWhile(ctx context.Context, name string, to peer.ID, serve func(network.Stream), work func(n *atomic.Int64)) int {
 	var n atomic.Int64
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
@@ -109,7 +109,7 @@ func (l *liar) answer(ctx context.Context, name string, to peer.ID, serve func(n
 		serve(s)
 	}
 	l.mu.Unlock()
-	l.host.SetStreamHandler(l.proto(name), func(s network.Stream) {
+	l.host.SetStreamHandler(l.protocolID(name), func(s network.Stream) {
 		defer s.Close()
 		l.mu.Lock()
 		serve := l.serve[s.Conn().RemotePeer()]
@@ -125,20 +125,20 @@ func (l *liar) answer(ctx context.Context, name string, to peer.ID, serve func(n
 	return int(n.Load())
 }
 
-// fetched has a node fetch packs from the liar, and answers what it asks so.
-func fetched(then func(*liar, network.Stream)) func(context.Context, *liar, int, peer.ID) int {
-	return func(ctx context.Context, l *liar, _ int, to peer.ID) int {
+// answerFetches has a node fetch packs from the attacker, and answers its requests with then.
+func answerFetches(then func(*attacker, network.Stream)) func(context.Context, *attacker, int, peer.ID) int {
+	return func(ctx context.Context, l *attacker, _ int, to peer.ID) int {
 		serve := func(s network.Stream) {
 			var head [5]byte
 			if _, err := io.ReadFull(s, head[:]); err == nil {
 				then(l, s)
 			}
 		}
-		return l.answer(ctx, "bulk/1", to, serve, func(*atomic.Int64) {
+		return l.serveWhile(ctx, "bulk/1", to, serve, func(*atomic.Int64) {
 			ctx, cancel := context.WithTimeout(ctx, 12*time.Second)
 			defer cancel()
-			for range enough {
-				if _, err := l.call(ctx, to, http.MethodPost, fmt.Sprintf("/v1/packs/%s/fetch", aCID()), "{}"); err != nil {
+			for range offenceRepeats {
+				if _, err := l.callAPI(ctx, to, http.MethodPost, fmt.Sprintf("/v1/packs/%s/fetch", randomCID()), "{}"); err != nil {
 					return
 				}
 			}

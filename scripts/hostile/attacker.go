@@ -24,46 +24,46 @@ import (
 	"github.com/formthefog/formation/crdt/stmt"
 )
 
-// role is as whom an attack comes.
+// role is the identity that an attacker presents.
 type role int
 
 const (
 	asMember    role = iota
-	asStranger       // presents nothing
-	asForger         // presents a member statement with a broken signature
-	asImpostor       // presents another node's admission
-	asBabbler        // presents what is no hello
-	asRevoked        // was a member
+	asStranger       // no credentials
+	asForger         // a member statement with a broken signature
+	asImpostor       // another node's admission
+	asBabbler        // a malformed hello
+	asRevoked        // a revoked member's key
 	asClient         // an owner's session
 	asThief          // another client's session
 	asElsewhere      // a session for another node
-	asLate           // a session that is over
-	asEternal        // a session without end
-	asDevice         // a session of a key that is no device of the owner
+	asLate           // an expired session
+	asEternal        // a session that lasts too long
+	asDevice         // a session of a key that is not the owner's device
 )
 
-// admitted says whether one of the role is let in.
-func (r role) admitted() bool { return r == asMember || r == asClient }
+// isAdmitted reports whether a node should admit the role.
+func (r role) isAdmitted() bool { return r == asMember || r == asClient }
 
-// liar is a bare libp2p host with this network's hello and no rule.
-type liar struct {
+// attacker is a bare libp2p host that sends the network's hello and follows no other rule.
+type attacker struct {
 	ticket stmt.Ticket
 	net    stmt.NetworkID
 	key    ed25519.PrivateKey
-	owner  ed25519.PrivateKey // whom it speaks for, or who is in its pay
+	owner  ed25519.PrivateKey // the owner that it acts for or colludes with
 	self   stmt.Key
 	hello  func(to peer.ID) ([]byte, error)
 	host   host.Host
-	prey   prey
+	inputs attackInputs
 
 	began time.Time
 
 	mu     sync.Mutex
 	gossip map[peer.ID]network.Stream
-	serve  map[peer.ID]func(network.Stream) // answers what a node asks
+	serve  map[peer.ID]func(network.Stream) // handlers for each node's requests
 }
 
-func newLiar(t stmt.Ticket, as role, p prey) (*liar, error) {
+func newAttacker(t stmt.Ticket, as role, p attackInputs) (*attacker, error) {
 	key := newKey()
 	if as == asRevoked {
 		seed, err := hex.DecodeString(p.revoked)
@@ -72,8 +72,8 @@ func newLiar(t stmt.Ticket, as role, p prey) (*liar, error) {
 		}
 		key = ed25519.NewKeyFromSeed(seed)
 	}
-	l := &liar{ticket: t, net: t.Network(), key: key, owner: newKey(), self: stmt.KeyOf(key), prey: p, began: time.Now(), gossip: map[peer.ID]network.Stream{}, serve: map[peer.ID]func(network.Stream){}}
-	if l.hello = l.helloTo(as); as < asClient {
+	l := &attacker{ticket: t, net: t.Network(), key: key, owner: newKey(), self: stmt.KeyOf(key), inputs: p, began: time.Now(), gossip: map[peer.ID]network.Stream{}, serve: map[peer.ID]func(network.Stream){}}
+	if l.hello = l.clientHello(as); as < asClient {
 		b, err := l.makeHello(as)
 		if err != nil {
 			return nil, err
@@ -89,7 +89,7 @@ func newLiar(t stmt.Ticket, as role, p prey) (*liar, error) {
 	if err != nil {
 		return nil, err
 	}
-	l.host.SetStreamHandler(l.proto("hello/1"), func(s network.Stream) {
+	l.host.SetStreamHandler(l.protocolID("hello/1"), func(s network.Stream) {
 		defer s.Close()
 		var head [4]byte
 		if _, err := io.ReadFull(s, head[:]); err != nil {
@@ -98,12 +98,12 @@ func newLiar(t stmt.Ticket, as role, p prey) (*liar, error) {
 		if _, err := io.CopyN(io.Discard, s, int64(binary.BigEndian.Uint16(head[2:]))); err != nil {
 			return
 		}
-		_, _ = s.Write([]byte{1, 0, 0}) // everybody is welcome; who has left does not hear it
+		_, _ = s.Write([]byte{1, 0, 0}) // admit every peer; it may have left already
 	})
 	return l, nil
 }
 
-func (l *liar) makeHello(as role) ([]byte, error) {
+func (l *attacker) makeHello(as role) ([]byte, error) {
 	key := l.self
 	switch as {
 	case asStranger:
@@ -118,14 +118,13 @@ func (l *liar) makeHello(as role) ([]byte, error) {
 		return nil, err
 	}
 	if as == asForger {
-		raw = flip(raw)
+		raw = corruptSignature(raw)
 	}
 	return stmt.EncodeHello(stmt.Hello{Member: raw})
 }
 
-// helloTo is the hello of those who come as clients: the owner's admission by the
-// ticket, and a session.
-func (l *liar) helloTo(as role) func(to peer.ID) ([]byte, error) {
+// clientHello returns the hello for client roles: the owner's admission and a session.
+func (l *attacker) clientHello(as role) func(to peer.ID) ([]byte, error) {
 	return func(to peer.ID) ([]byte, error) {
 		server, err := stmt.KeyOfPeerID(string(to))
 		if err != nil {
@@ -159,22 +158,21 @@ func (l *liar) helloTo(as role) func(to peer.ID) ([]byte, error) {
 func newKey() ed25519.PrivateKey {
 	_, key, err := ed25519.GenerateKey(rand.Reader)
 	if err != nil {
-		panic(err) // there is no randomness
+		panic(err) // no randomness is available
 	}
 	return key
 }
 
-func (l *liar) proto(name string) protocol.ID {
+func (l *attacker) protocolID(name string) protocol.ID {
 	return protocol.ID("/formd/" + name + "/" + l.net.String())
 }
 
-// join connects and presents the hello. refusal is what the node said when it
-// did not let us in.
-func (l *liar) join(ctx context.Context, to peer.AddrInfo) (refusal string, err error) {
+// joinNode connects and sends the hello. refusal is the node's reason if it refuses.
+func (l *attacker) joinNode(ctx context.Context, to peer.AddrInfo) (refusal string, err error) {
 	if err := l.host.Connect(ctx, to); err != nil {
 		return "", fmt.Errorf("connect: %w", err)
 	}
-	s, err := l.host.NewStream(ctx, to.ID, l.proto("hello/1"))
+	s, err := l.host.NewStream(ctx, to.ID, l.protocolID("hello/1"))
 	if err != nil {
 		return "", fmt.Errorf("hello: %w", err)
 	}
@@ -202,8 +200,8 @@ func (l *liar) join(ctx context.Context, to peer.AddrInfo) (refusal string, err 
 	return "", nil
 }
 
-// wentAway says whether the node closes the connection.
-func (l *liar) wentAway(ctx context.Context, p peer.ID) bool {
+// awaitDisconnect reports whether the node closes the connection before ctx ends.
+func (l *attacker) awaitDisconnect(ctx context.Context, p peer.ID) bool {
 	tick := time.NewTicker(20 * time.Millisecond)
 	defer tick.Stop()
 	for l.host.Network().Connectedness(p) == network.Connected {
@@ -216,37 +214,36 @@ func (l *liar) wentAway(ctx context.Context, p peer.ID) bool {
 	return true
 }
 
-// stream opens a protocol of the network.
-func (l *liar) stream(ctx context.Context, p peer.ID, name string) (network.Stream, error) {
-	return l.open(ctx, p, l.proto(name))
+// openStream opens a stream of one of the network's protocols.
+func (l *attacker) openStream(ctx context.Context, p peer.ID, name string) (network.Stream, error) {
+	return l.openProtocol(ctx, p, l.protocolID(name))
 }
 
-func (l *liar) open(ctx context.Context, p peer.ID, pid protocol.ID) (network.Stream, error) {
-	s, err := l.host.NewStream(network.WithNoDial(ctx, "who is cut off stays so"), p, pid)
+func (l *attacker) openProtocol(ctx context.Context, p peer.ID, pid protocol.ID) (network.Stream, error) {
+	s, err := l.host.NewStream(network.WithNoDial(ctx, "do not reconnect"), p, pid)
 	if err == nil {
 		context.AfterFunc(ctx, func() { _ = s.Reset() })
 	}
 	return s, err
 }
 
-// say publishes a gossip message of these statements to one node.
-func (l *liar) say(ctx context.Context, p peer.ID, raws ...[]byte) error {
+// publishStatements sends the statements to one node in a gossip message.
+func (l *attacker) publishStatements(ctx context.Context, p peer.ID, raws ...[]byte) error {
 	msg, err := stmt.Marshal(map[string][][]byte{"r": raws})
 	if err != nil {
 		return err
 	}
-	return l.publish(ctx, p, msg)
+	return l.publishRaw(ctx, p, msg)
 }
 
-// publish sends any bytes as a gossip message to one node, on a stream of
-// pubsub's protocol without pubsub.
-func (l *liar) publish(ctx context.Context, p peer.ID, msg []byte) error {
+// publishRaw sends msg to one node as a gossip message, bypassing the pubsub library.
+func (l *attacker) publishRaw(ctx context.Context, p peer.ID, msg []byte) error {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	s := l.gossip[p]
 	if s == nil {
 		var err error
-		if s, err = l.host.NewStream(network.WithNoDial(ctx, "who is cut off stays so"), p, "/meshsub/1.1.0"); err != nil {
+		if s, err = l.host.NewStream(network.WithNoDial(ctx, "do not reconnect"), p, "/meshsub/1.1.0"); err != nil {
 			return err
 		}
 		context.AfterFunc(ctx, func() { _ = s.Reset() })
@@ -261,8 +258,8 @@ func (l *liar) publish(ctx context.Context, p peer.ID, msg []byte) error {
 	return err
 }
 
-// finish waits until a node has read all that was published to it.
-func (l *liar) finish(ctx context.Context, p peer.ID) {
+// flushGossip waits until a node has read everything that was published to it.
+func (l *attacker) flushGossip(ctx context.Context, p peer.ID) {
 	l.mu.Lock()
 	s := l.gossip[p]
 	delete(l.gossip, p)
@@ -271,12 +268,11 @@ func (l *liar) finish(ctx context.Context, p peer.ID) {
 		return
 	}
 	defer context.AfterFunc(ctx, func() { _ = s.Reset() })()
-	// The node closes its side when it has come to the end of ours.
+	// The node closes its side after it has read all of ours.
 	_, _ = io.Copy(io.Discard, s)
 }
 
-// sign makes a statement of this liar's own.
-func (l *liar) sign(s stmt.Statement) []byte { return signBy(l.key, l.net, s) }
+func (l *attacker) signStatement(s stmt.Statement) []byte { return signBy(l.key, l.net, s) }
 
 func signBy(key ed25519.PrivateKey, net stmt.NetworkID, s stmt.Statement) []byte {
 	if s.Network == (stmt.NetworkID{}) {
@@ -284,13 +280,13 @@ func signBy(key ed25519.PrivateKey, net stmt.NetworkID, s stmt.Statement) []byte
 	}
 	raw, err := stmt.Sign(key, s)
 	if err != nil {
-		panic(err) // a mistake in this program
+		panic(err) // a bug in this program
 	}
 	return raw
 }
 
-// flip breaks the signature, which ends a statement.
-func flip(raw []byte) []byte {
+// corruptSignature flips a bit of the signature at the end of a statement.
+func corruptSignature(raw []byte) []byte {
 	raw = append([]byte{}, raw...)
 	raw[len(raw)-1] ^= 1
 	return raw

@@ -16,21 +16,21 @@ import (
 	"github.com/formthefog/formation/crdt/stmt"
 )
 
-// enough is how often an offence is repeated: no node puts up with so many.
-const enough = 20
+// offenceRepeats is more repetitions of an offence than any node tolerates.
+const offenceRepeats = 20
 
-// attack is one way to do harm.
+// attack is one kind of hostile behaviour.
 type attack struct {
 	name    string
 	role    role
 	reason  string
 	offence bool
-	idle    bool            // it takes time and little else, and is made beside the others
-	freezes bool            // the liar's own instance
-	needs   func(prey) bool // what must be known of the network; nil: nothing
-	// strike attacks the n-th node until that cuts it off or there is no more to
-	// do, and returns how much it got rid of. nil: the hello is the attack.
-	strike func(ctx context.Context, l *liar, n int, to peer.ID) (sent int)
+	idle    bool                    // it mostly waits, so it runs in parallel with the others
+	freezes bool                    // it freezes the attacker's own instance
+	needs   func(attackInputs) bool // whether the required inputs are given; nil: none
+	// execute attacks the n-th node until it is disconnected or done, and returns how much it sent.
+	// If execute is nil, the hello is the attack.
+	execute func(ctx context.Context, l *attacker, n int, to peer.ID) (sent int)
 }
 
 var stateAttacks = []attack{
@@ -45,74 +45,74 @@ var stateAttacks = []attack{
 	{name: "session-without-end", role: asEternal, reason: "authority"},
 	{name: "no-device", role: asDevice, reason: "stranger"},
 
-	{name: "forged", reason: "signature", offence: true, strike: each(func(l *liar, i int) []byte { return flip(l.node(1, i)) })},
-	{name: "anothers-register", reason: "signature", offence: true, strike: anothersRegister},
-	{name: "other-network", reason: "network", offence: true, strike: each(func(l *liar, i int) []byte {
-		return l.sign(stmt.Statement{Kind: stmt.KindNode, Network: stmt.NewNetworkID("elsewhere", l.ticket.Root), Seq: uint64(i), Body: empty})
+	{name: "forged", reason: "signature", offence: true, execute: repeatStatement(func(l *attacker, i int) []byte { return corruptSignature(l.nodeRecord(1, i)) })},
+	{name: "anothers-register", reason: "signature", offence: true, execute: anothersRegister},
+	{name: "other-network", reason: "network", offence: true, execute: repeatStatement(func(l *attacker, i int) []byte {
+		return l.signStatement(stmt.Statement{Kind: stmt.KindNode, Network: stmt.NewNetworkID("elsewhere", l.ticket.Root), Seq: uint64(i), Body: emptyBody})
 	})},
-	{name: "large-statement", reason: "size", offence: true, strike: each(func(_ *liar, i int) []byte { return bytes.Repeat([]byte{byte(i)}, stmt.MaxStatement+1) })},
-	{name: "large-message", reason: "size", offence: true, strike: messages(func(_ *liar, i int) []byte { return bytes.Repeat([]byte{byte(i)}, 64<<10+1) })},
-	{name: "deflated", reason: "shape", offence: true, strike: each(deflated)},
-	{name: "nested", reason: "shape", offence: true, strike: each(func(_ *liar, i int) []byte { return append(bytes.Repeat([]byte{0x81}, 4000), byte(i)) })},
-	{name: "not-canonical", reason: "shape", offence: true, strike: messages(notCanonical)},
-	{name: "no-message", reason: "shape", offence: true, strike: messages(func(_ *liar, i int) []byte { return []byte{0x80, byte(i)} })},
-	{name: "self-made-root", reason: "authority", strike: each(selfMadeRoot)},
-	{name: "ae-length", reason: "protocol", offence: true, strike: opening("ae/1", binary.BigEndian.AppendUint32(nil, math.MaxUint32))},
-	{name: "ae-garbage", reason: "protocol", offence: true, strike: opening("ae/1", append(binary.BigEndian.AppendUint32(nil, 4), "\xff\xff\xff\xff"...))},
+	{name: "large-statement", reason: "size", offence: true, execute: repeatStatement(func(_ *attacker, i int) []byte { return bytes.Repeat([]byte{byte(i)}, stmt.MaxStatement+1) })},
+	{name: "large-message", reason: "size", offence: true, execute: repeatMessage(func(_ *attacker, i int) []byte { return bytes.Repeat([]byte{byte(i)}, 64<<10+1) })},
+	{name: "deflated", reason: "shape", offence: true, execute: repeatStatement(compressionBomb)},
+	{name: "nested", reason: "shape", offence: true, execute: repeatStatement(func(_ *attacker, i int) []byte { return append(bytes.Repeat([]byte{0x81}, 4000), byte(i)) })},
+	{name: "not-canonical", reason: "shape", offence: true, execute: repeatMessage(notCanonical)},
+	{name: "no-message", reason: "shape", offence: true, execute: repeatMessage(func(_ *attacker, i int) []byte { return []byte{0x80, byte(i)} })},
+	{name: "self-made-root", reason: "authority", execute: repeatStatement(selfMadeRoot)},
+	{name: "ae-length", reason: "protocol", offence: true, execute: repeatStream("ae/1", binary.BigEndian.AppendUint32(nil, math.MaxUint32))},
+	{name: "ae-garbage", reason: "protocol", offence: true, execute: repeatStream("ae/1", append(binary.BigEndian.AppendUint32(nil, 4), "\xff\xff\xff\xff"...))},
 
-	{name: "future", strike: future},
-	{name: "equivocation", strike: equivocation},
-	{name: "replay", reason: "stale", strike: replay},
-	{name: "flood-registers", reason: "rate", strike: floodRegisters},
-	{name: "flood-claims", reason: "rate", strike: floodClaims},
-	{name: "flood-owners", strike: floodOwners},
-	{name: "flood-sessions", reason: "rate", strike: floodSessions},
-	{name: "slow-sessions", strike: slowSessions},
-	{name: "flood-streams", reason: "rate", strike: floodStreams},
+	{name: "future", execute: sendMaxValues},
+	{name: "equivocation", execute: sendEquivocation},
+	{name: "replay", reason: "stale", execute: replayOldVersions},
+	{name: "flood-registers", reason: "rate", execute: floodRegisters},
+	{name: "flood-claims", reason: "rate", execute: floodClaims},
+	{name: "flood-owners", execute: floodOwners},
+	{name: "flood-sessions", reason: "rate", execute: floodSessions},
+	{name: "slow-sessions", execute: slowSessions},
+	{name: "flood-streams", reason: "rate", execute: floodStreams},
 }
 
-var empty = []byte{0xa0}
+var emptyBody = []byte{0xa0}
 
-// each repeats an offence, one statement a message.
-func each(make func(l *liar, i int) []byte) func(context.Context, *liar, int, peer.ID) int {
-	return func(ctx context.Context, l *liar, _ int, to peer.ID) int {
-		for i := range enough {
-			if l.say(ctx, to, make(l, i+1)) != nil {
+// repeatStatement repeats an offence with one statement per message.
+func repeatStatement(make func(l *attacker, i int) []byte) func(context.Context, *attacker, int, peer.ID) int {
+	return func(ctx context.Context, l *attacker, _ int, to peer.ID) int {
+		for i := range offenceRepeats {
+			if l.publishStatements(ctx, to, make(l, i+1)) != nil {
 				return i
 			}
 		}
-		return enough
+		return offenceRepeats
 	}
 }
 
-// messages repeats an offence that is the message itself.
-func messages(make func(l *liar, i int) []byte) func(context.Context, *liar, int, peer.ID) int {
-	return func(ctx context.Context, l *liar, _ int, to peer.ID) int {
-		for i := range enough {
-			if l.publish(ctx, to, make(l, i)) != nil {
+// repeatMessage repeats an offence that is in the message itself.
+func repeatMessage(make func(l *attacker, i int) []byte) func(context.Context, *attacker, int, peer.ID) int {
+	return func(ctx context.Context, l *attacker, _ int, to peer.ID) int {
+		for i := range offenceRepeats {
+			if l.publishRaw(ctx, to, make(l, i)) != nil {
 				return i
 			}
 		}
-		return enough
+		return offenceRepeats
 	}
 }
 
-// node is a register of the liar's own.
-func (l *liar) node(epoch uint64, seq int) []byte {
+// nodeRecord returns a signed node record of the attacker.
+func (l *attacker) nodeRecord(epoch uint64, seq int) []byte {
 	body, err := stmt.Marshal(map[string]any{"version": "hostile", "cpus": 1})
 	if err != nil {
 		panic(err)
 	}
-	return l.sign(stmt.Statement{Kind: stmt.KindNode, Epoch: epoch, Seq: uint64(seq), Body: body})
+	return l.signStatement(stmt.Statement{Kind: stmt.KindNode, Epoch: epoch, Seq: uint64(seq), Body: body})
 }
 
-// anothersRegister writes in the name of the node it talks to.
-func anothersRegister(ctx context.Context, l *liar, n int, to peer.ID) int {
+// anothersRegister forges the node record of the target node.
+func anothersRegister(ctx context.Context, l *attacker, n int, to peer.ID) int {
 	victim, err := stmt.KeyOfPeerID(string(to))
 	if err != nil {
 		return 0
 	}
-	return each(func(l *liar, i int) []byte {
+	return repeatStatement(func(l *attacker, i int) []byte {
 		p, err := stmt.Marshal(map[string]any{
 			"k": "node", "n": l.net[:], "a": victim[:], "e": uint64(math.MaxUint64), "s": uint64(i), "b": map[string]any{"draining": true},
 		})
@@ -128,8 +128,8 @@ func anothersRegister(ctx context.Context, l *liar, n int, to peer.ID) int {
 	})(ctx, l, n, to)
 }
 
-// deflated hides megabytes in a statement's size, should anybody inflate it.
-func deflated(_ *liar, i int) []byte {
+// compressionBomb fits megabytes into the size of a statement, in case a node inflates it.
+func compressionBomb(_ *attacker, i int) []byte {
 	var b bytes.Buffer
 	w, err := flate.NewWriter(&b, flate.BestCompression)
 	if err == nil {
@@ -144,9 +144,9 @@ func deflated(_ *liar, i int) []byte {
 	return b.Bytes()
 }
 
-// notCanonical is a message in which a decoder may see more than was signed.
-func notCanonical(l *liar, i int) []byte {
-	raw := l.node(1, i+1)
+// notCanonical returns a message in which a decoder may see more than was signed.
+func notCanonical(l *attacker, i int) []byte {
+	raw := l.nodeRecord(1, i+1)
 	bstr := append(binary.BigEndian.AppendUint16([]byte{0x59}, uint16(len(raw))), raw...)
 	list := append([]byte{0x81}, bstr...)
 	switch i % 5 {
@@ -156,15 +156,15 @@ func notCanonical(l *liar, i int) []byte {
 		return append([]byte("\xa1\x61r\xd8\x18"), list...)
 	case 2: // the same key twice
 		return append(append([]byte("\xa2\x61r"), list...), append([]byte("\x61r"), list...)...)
-	case 3: // a length that is longer than need be
+	case 3: // a length with too many bytes
 		return append([]byte("\xb8\x01\x61r"), list...)
-	default: // more than the value
+	default: // trailing data
 		return append(append([]byte("\xa1\x61r"), list...), 0x00)
 	}
 }
 
-// selfMadeRoot admits and revokes by a key that may not.
-func selfMadeRoot(l *liar, i int) []byte {
+// selfMadeRoot admits and revokes members with a key that has no authority.
+func selfMadeRoot(l *attacker, i int) []byte {
 	m := stmt.MemberBody{Key: l.self, Role: stmt.RoleOperator}
 	if i%2 == 0 {
 		m = stmt.MemberBody{Role: stmt.RoleOwner, AnyOwner: true, Revoked: true}
@@ -176,50 +176,50 @@ func selfMadeRoot(l *liar, i int) []byte {
 	return raw
 }
 
-// future writes the highest numbers there are, all of its own.
-func future(ctx context.Context, l *liar, _ int, to peer.ID) int {
+// sendMaxValues sends the attacker's own statements with the highest possible numbers.
+func sendMaxValues(ctx context.Context, l *attacker, _ int, to peer.ID) int {
 	body, err := stmt.Marshal(map[string]any{"version": "hostile", "mem": uint64(math.MaxUint64), "disk": uint64(math.MaxUint64), "cpus": math.MaxInt64})
 	if err != nil {
 		panic(err)
 	}
-	if l.say(ctx, to, l.sign(stmt.Statement{Kind: stmt.KindNode, Epoch: math.MaxUint64, Seq: math.MaxUint64, Time: stmt.MaxTime, Body: body})) != nil {
+	if l.publishStatements(ctx, to, l.signStatement(stmt.Statement{Kind: stmt.KindNode, Epoch: math.MaxUint64, Seq: math.MaxUint64, Time: stmt.MaxTime, Body: body})) != nil {
 		return 0
 	}
-	claims := l.claims(math.MaxUint64, 16)
-	if l.say(ctx, to, claims...) != nil {
+	claims := l.bogusClaims(math.MaxUint64, 16)
+	if l.publishStatements(ctx, to, claims...) != nil {
 		return 1
 	}
 	return 1 + len(claims)
 }
 
-// equivocation says one thing to one node and another to the next.
-func equivocation(ctx context.Context, l *liar, n int, to peer.ID) int {
-	for i := range enough {
+// sendEquivocation sends each node a different statement for the same version.
+func sendEquivocation(ctx context.Context, l *attacker, n int, to peer.ID) int {
+	for i := range offenceRepeats {
 		body, err := stmt.Marshal(map[string]any{"version": "hostile", "region": strings.Repeat("x", n+1)})
 		if err != nil {
 			panic(err)
 		}
-		if l.say(ctx, to, l.sign(stmt.Statement{Kind: stmt.KindNode, Epoch: 1, Seq: uint64(i + 1), Body: body})) != nil {
+		if l.publishStatements(ctx, to, l.signStatement(stmt.Statement{Kind: stmt.KindNode, Epoch: 1, Seq: uint64(i + 1), Body: body})) != nil {
 			return i
 		}
 	}
-	return enough
+	return offenceRepeats
 }
 
-// replay says old things again.
-func replay(ctx context.Context, l *liar, _ int, to peer.ID) int {
-	if l.say(ctx, to, l.node(9, 9)) != nil {
+// replayOldVersions sends old versions after a newer one.
+func replayOldVersions(ctx context.Context, l *attacker, _ int, to peer.ID) int {
+	if l.publishStatements(ctx, to, l.nodeRecord(9, 9)) != nil {
 		return 0
 	}
 	for i := range 200 {
-		if l.say(ctx, to, l.node(uint64(i%9), i)) != nil {
+		if l.publishStatements(ctx, to, l.nodeRecord(uint64(i%9), i)) != nil {
 			return i
 		}
 	}
 	return 200
 }
 
-// instanceID is that of docs/wire.md §4.
+// instanceID computes an instance's ID as docs/wire.md specifies.
 func instanceID(owner, device stmt.Key, ctr uint64) [20]byte {
 	h := sha256.New()
 	h.Write([]byte("formation/instance/1\x00"))
@@ -229,8 +229,8 @@ func instanceID(owner, device stmt.Key, ctr uint64) [20]byte {
 	return [20]byte(h.Sum(nil)[:20])
 }
 
-// claims are n claims on instances that do not exist.
-func (l *liar) claims(seq uint64, n int) (out [][]byte) {
+// bogusClaims returns n claims on instances that do not exist.
+func (l *attacker) bogusClaims(seq uint64, n int) (out [][]byte) {
 	for i := range n {
 		var inst [20]byte
 		rand.Read(inst[:]) // never fails (crypto/rand)
@@ -240,7 +240,7 @@ func (l *liar) claims(seq uint64, n int) (out [][]byte) {
 		if err != nil {
 			panic(err)
 		}
-		out = append(out, l.sign(stmt.Statement{Kind: stmt.KindClaim, Epoch: 1, Seq: seq, Body: body}))
+		out = append(out, l.signStatement(stmt.Statement{Kind: stmt.KindClaim, Epoch: 1, Seq: seq, Body: body}))
 	}
 	return out
 }

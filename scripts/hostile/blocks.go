@@ -18,58 +18,56 @@ import (
 	"github.com/multiformats/go-multihash"
 )
 
-// blockAttacks are on the exchange of blocks, by who asks.
+// blockAttacks send hostile requests for blocks.
 var blockAttacks = []attack{
-	{name: "bulk-no-operation", reason: "blocks", offence: true, strike: opening("bulk/1", bulk(99, nil))},
-	{name: "bulk-length", reason: "blocks", offence: true, strike: opening("bulk/1", binary.BigEndian.AppendUint32([]byte{1}, math.MaxUint32))},
-	{name: "bulk-no-cid", reason: "blocks", offence: true, strike: opening("bulk/1", bulk(1, nil))},
-	{name: "bulk-many-leaves", reason: "blocks", offence: true, strike: opening("bulk/1", bulk(3, append(named(aCID()), bytes.Repeat([]byte{0x7f}, 8)...)))},
-	{name: "bulk-many-entries", reason: "blocks", offence: true, strike: opening("bulk/1", bulk(2, []byte{0xff, 0xff}))},
-	{name: "bulk-identity", strike: bulkIdentity},
-	{name: "bulk-trickle", reason: "rate", strike: bulkTrickle},
-	{name: "bitswap-wants", reason: "blocks", offence: true, strike: wanting(manyWants)},
-	{name: "bitswap-identity", reason: "blocks", strike: wanting(func(m message.BitSwapMessage) {
+	{name: "bulk-no-operation", reason: "blocks", offence: true, execute: repeatStream("bulk/1", bulkRequest(99, nil))},
+	{name: "bulk-length", reason: "blocks", offence: true, execute: repeatStream("bulk/1", binary.BigEndian.AppendUint32([]byte{1}, math.MaxUint32))},
+	{name: "bulk-no-cid", reason: "blocks", offence: true, execute: repeatStream("bulk/1", bulkRequest(1, nil))},
+	{name: "bulk-many-leaves", reason: "blocks", offence: true, execute: repeatStream("bulk/1", bulkRequest(3, append(encodeCID(randomCID()), bytes.Repeat([]byte{0x7f}, 8)...)))},
+	{name: "bulk-many-entries", reason: "blocks", offence: true, execute: repeatStream("bulk/1", bulkRequest(2, []byte{0xff, 0xff}))},
+	{name: "bulk-identity", execute: bulkIdentity},
+	{name: "bulk-trickle", reason: "rate", execute: bulkTrickle},
+	{name: "bitswap-wants", reason: "blocks", offence: true, execute: repeatBitswap(manyWants)},
+	{name: "bitswap-identity", reason: "blocks", execute: repeatBitswap(func(m message.BitSwapMessage) {
 		m.AddEntry(identityCID(), 1, pb.Message_Wantlist_Block, true)
 	})},
-	{name: "bitswap-unasked", strike: wanting(func(m message.BitSwapMessage) {
+	{name: "bitswap-unasked", execute: repeatBitswap(func(m message.BitSwapMessage) {
 		for i := range 8 {
 			m.AddBlock(blocks.NewBlock(bytes.Repeat([]byte{byte(i)}, 128<<10)))
 		}
 	})},
 }
 
-// bulk is one request of the bulk stream.
-func bulk(op byte, payload []byte) []byte {
+func bulkRequest(op byte, payload []byte) []byte {
 	return append(binary.BigEndian.AppendUint32([]byte{op}, uint32(len(payload))), payload...)
 }
 
-// named is a CID as the bulk stream has it.
-func named(c cid.Cid) []byte { return append([]byte{byte(c.ByteLen())}, c.Bytes()...) }
+// encodeCID uses the format of the bulk stream.
+func encodeCID(c cid.Cid) []byte { return append([]byte{byte(c.ByteLen())}, c.Bytes()...) }
 
-// aCID names what nobody has.
-func aCID() cid.Cid { return hashed(multihash.SHA2_256, random(32)) }
+func randomCID() cid.Cid { return cidOf(multihash.SHA2_256, randomBytes(32)) }
 
-func identityCID() cid.Cid { return hashed(multihash.IDENTITY, random(32)) }
+func identityCID() cid.Cid { return cidOf(multihash.IDENTITY, randomBytes(32)) }
 
-func hashed(kind uint64, data []byte) cid.Cid {
+func cidOf(kind uint64, data []byte) cid.Cid {
 	h, err := multihash.Sum(data, kind, -1)
 	if err != nil {
-		panic(err) // a mistake in this program
+		panic(err) // a bug in this program
 	}
 	return cid.NewCidV1(cid.Raw, h)
 }
 
-func random(n int) []byte {
+func randomBytes(n int) []byte {
 	b := make([]byte, n)
 	rand.Read(b) // never fails (crypto/rand)
 	return b
 }
 
-// opening opens streams of a protocol with these bytes, one after the other.
-func opening(name string, first []byte) func(context.Context, *liar, int, peer.ID) int {
-	return func(ctx context.Context, l *liar, _ int, to peer.ID) (sent int) {
-		for range enough {
-			s, err := l.stream(ctx, to, name)
+// repeatStream opens streams of a protocol one after another, and sends first on each.
+func repeatStream(name string, first []byte) func(context.Context, *attacker, int, peer.ID) int {
+	return func(ctx context.Context, l *attacker, _ int, to peer.ID) (sent int) {
+		for range offenceRepeats {
+			s, err := l.openStream(ctx, to, name)
 			if err == nil {
 				_, err = s.Write(first)
 			}
@@ -77,7 +75,7 @@ func opening(name string, first []byte) func(context.Context, *liar, int, peer.I
 				return sent
 			}
 			sent++
-			// A node may take one stream of a peer at a time.
+			// Wait for the end, because a node may accept only one stream of a peer at a time.
 			for b := make([]byte, 4096); err == nil; {
 				_, err = s.Read(b)
 			}
@@ -86,14 +84,14 @@ func opening(name string, first []byte) func(context.Context, *liar, int, peer.I
 	}
 }
 
-// bulkIdentity asks for what CIDs hold themselves: nobody has it.
-func bulkIdentity(ctx context.Context, l *liar, _ int, to peer.ID) (sent int) {
-	s, err := l.stream(ctx, to, "bulk/1")
+// bulkIdentity requests identity CIDs, which contain their data and which no node stores.
+func bulkIdentity(ctx context.Context, l *attacker, _ int, to peer.ID) (sent int) {
+	s, err := l.openStream(ctx, to, "bulk/1")
 	if err != nil {
 		return 0
 	}
 	for range 200 {
-		if _, err := s.Write(bulk(1, named(identityCID()))); err != nil {
+		if _, err := s.Write(bulkRequest(1, encodeCID(identityCID()))); err != nil {
 			return sent
 		}
 		sent++
@@ -104,11 +102,10 @@ func bulkIdentity(ctx context.Context, l *liar, _ int, to peer.ID) (sent int) {
 	return sent
 }
 
-// bulkTrickle holds more streams than there are for one peer, each with a request
-// that does not end.
-func bulkTrickle(ctx context.Context, l *liar, _ int, to peer.ID) (sent int) {
+// bulkTrickle opens more streams than one peer may have, each with an unfinished request.
+func bulkTrickle(ctx context.Context, l *attacker, _ int, to peer.ID) (sent int) {
 	for range 64 {
-		s, err := l.stream(ctx, to, "bulk/1")
+		s, err := l.openStream(ctx, to, "bulk/1")
 		if err != nil {
 			return sent
 		}
@@ -116,16 +113,16 @@ func bulkTrickle(ctx context.Context, l *liar, _ int, to peer.ID) (sent int) {
 			sent++
 		}
 	}
-	wait(ctx, time.Second) // meanwhile others want streams
+	sleepContext(ctx, time.Second) // meanwhile honest peers need streams
 	return sent
 }
 
-// wanting sends bitswap messages.
-func wanting(fill func(message.BitSwapMessage)) func(context.Context, *liar, int, peer.ID) int {
-	return func(ctx context.Context, l *liar, _ int, to peer.ID) (sent int) {
+// repeatBitswap sends bitswap messages that fill builds.
+func repeatBitswap(fill func(message.BitSwapMessage)) func(context.Context, *attacker, int, peer.ID) int {
+	return func(ctx context.Context, l *attacker, _ int, to peer.ID) (sent int) {
 		pid := protocol.ID("/formd/" + l.net.String() + "/ipfs/bitswap/1.2.0")
-		for range enough {
-			s, err := l.open(ctx, to, pid)
+		for range offenceRepeats {
+			s, err := l.openProtocol(ctx, to, pid)
 			if err != nil {
 				return sent
 			}
@@ -145,6 +142,6 @@ func wanting(fill func(message.BitSwapMessage)) func(context.Context, *liar, int
 
 func manyWants(m message.BitSwapMessage) {
 	for range 5000 {
-		m.AddEntry(aCID(), 1, pb.Message_Wantlist_Block, true)
+		m.AddEntry(randomCID(), 1, pb.Message_Wantlist_Block, true)
 	}
 }

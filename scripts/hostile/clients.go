@@ -13,52 +13,51 @@ import (
 	"github.com/libp2p/go-libp2p/core/peer"
 )
 
-// clientAttacks are on the HTTP API and the streams to guests, by an owner that is
-// a member.
+// clientAttacks target the HTTP API and the streams to guests, as an admitted owner.
 var clientAttacks = []attack{
-	{name: "http-slow-headers", idle: true, role: asClient, reason: "time", strike: slowRequests("GET /v1/health HTTP/1.1\r\nHost: x\r\nX: ")},
-	{name: "http-slow-body", idle: true, role: asClient, reason: "time", strike: slowRequests("POST /v1/statements HTTP/1.1\r\nHost: x\r\nContent-Length: 1000000\r\n\r\n")},
-	{name: "http-large-headers", role: asClient, reason: "shape", strike: requests(http.StatusRequestHeaderFieldsTooLarge,
+	{name: "http-slow-headers", idle: true, role: asClient, reason: "time", execute: slowRequests("GET /v1/health HTTP/1.1\r\nHost: x\r\nX: ")},
+	{name: "http-slow-body", idle: true, role: asClient, reason: "time", execute: slowRequests("POST /v1/statements HTTP/1.1\r\nHost: x\r\nContent-Length: 1000000\r\n\r\n")},
+	{name: "http-large-headers", role: asClient, reason: "shape", execute: expectStatus(http.StatusRequestHeaderFieldsTooLarge,
 		"GET /v1/health HTTP/1.1\r\nHost: x\r\nX: "+strings.Repeat("x", 1<<20)+"\r\n\r\n")},
-	{name: "http-large-body", role: asClient, reason: "size", strike: requests(http.StatusRequestEntityTooLarge, post("/v1/statements", `{"statements":["`+strings.Repeat("A", 4<<20)+`"]}`))},
-	{name: "http-nested", role: asClient, reason: "shape", strike: requests(http.StatusBadRequest, post("/v1/statements", `{"statements":`+strings.Repeat("[", 900_000)))},
-	{name: "http-no-http", role: asClient, reason: "shape", strike: requests(http.StatusBadRequest, "\x16\x03\x01\x02\x00\x01\x00\x01\xfc\x03\x03\r\n\r\n")},
-	{name: "http-smuggled", role: asClient, reason: "shape", strike: requests(http.StatusBadRequest,
+	{name: "http-large-body", role: asClient, reason: "size", execute: expectStatus(http.StatusRequestEntityTooLarge, rawPost("/v1/statements", `{"statements":["`+strings.Repeat("A", 4<<20)+`"]}`))},
+	{name: "http-nested", role: asClient, reason: "shape", execute: expectStatus(http.StatusBadRequest, rawPost("/v1/statements", `{"statements":`+strings.Repeat("[", 900_000)))},
+	{name: "http-no-http", role: asClient, reason: "shape", execute: expectStatus(http.StatusBadRequest, "\x16\x03\x01\x02\x00\x01\x00\x01\xfc\x03\x03\r\n\r\n")},
+	{name: "http-smuggled", role: asClient, reason: "shape", execute: expectStatus(http.StatusBadRequest,
 		"POST /v1/statements HTTP/1.1\r\nHost: x\r\nContent-Length: 5\r\nContent-Length: 50\r\n\r\n{}")},
-	{name: "http-operators-verbs", role: asClient, reason: "authority", strike: requests(http.StatusForbidden,
-		post("/v1/node/drain", `{"draining":true}`), post("/v1/invites", `{}`), post("/v1/bases", `{}`),
-		post("/v1/nodes/12D3KooWEXbUdA2BTkvhN6ztFo5APBkDzKn6rVCAXCDZx9zBTK1z/forget", `{}`), get("/debug/pprof/heap"))},
-	{name: "http-anothers-logs", role: asClient, reason: "authority", needs: func(p prey) bool { return p.victim != "" }, strike: anothersLogs},
-	{name: "http-streams", role: asClient, reason: "rate", strike: manyStreams},
-	{name: "guest-anothers", role: asClient, reason: "authority", needs: func(p prey) bool { return p.victim != "" }, strike: anothersGuest},
-	{name: "guest-no-header", role: asClient, reason: "shape", strike: guestHeaders(strings.Repeat("x", 70<<10) + "\n")},
+	{name: "http-operators-verbs", role: asClient, reason: "authority", execute: expectStatus(http.StatusForbidden,
+		rawPost("/v1/node/drain", `{"draining":true}`), rawPost("/v1/invites", `{}`), rawPost("/v1/bases", `{}`),
+		rawPost("/v1/nodes/12D3KooWEXbUdA2BTkvhN6ztFo5APBkDzKn6rVCAXCDZx9zBTK1z/forget", `{}`), rawGet("/debug/pprof/heap"))},
+	{name: "http-anothers-logs", role: asClient, reason: "authority", needs: func(p attackInputs) bool { return p.victim != "" }, execute: anothersLogs},
+	{name: "http-streams", role: asClient, reason: "rate", execute: manyStreams},
+	{name: "guest-anothers", role: asClient, reason: "authority", needs: func(p attackInputs) bool { return p.victim != "" }, execute: anothersGuest},
+	{name: "guest-no-header", role: asClient, reason: "shape", execute: guestHeaders(strings.Repeat("x", 70<<10) + "\n")},
 }
 
-func post(path, body string) string {
+func rawPost(path, body string) string {
 	return fmt.Sprintf("POST %s HTTP/1.1\r\nHost: x\r\nContent-Type: application/json\r\nContent-Length: %d\r\n\r\n%s", path, len(body), body)
 }
 
-func get(path string) string { return "GET " + path + " HTTP/1.1\r\nHost: x\r\n\r\n" }
+func rawGet(path string) string { return "GET " + path + " HTTP/1.1\r\nHost: x\r\n\r\n" }
 
-// call makes one request on a stream of its own and reads the answer to its end.
-func (l *liar) call(ctx context.Context, to peer.ID, method, path, body string) (status int, err error) {
-	raw := post(path, body)
+// callAPI sends one request on a new stream and reads the whole response.
+func (l *attacker) callAPI(ctx context.Context, to peer.ID, method, path, body string) (status int, err error) {
+	raw := rawPost(path, body)
 	if method != http.MethodPost {
-		raw = get(path)
+		raw = rawGet(path)
 	}
-	return l.exchange(ctx, to, raw)
+	return l.sendRawRequest(ctx, to, raw)
 }
 
-// exchange sends bytes on a stream of the API, and reads the answer to its end.
-func (l *liar) exchange(ctx context.Context, to peer.ID, raw string) (status int, err error) {
-	s, err := l.stream(ctx, to, "api/1")
+// sendRawRequest sends raw on an API stream and reads the whole response.
+func (l *attacker) sendRawRequest(ctx context.Context, to peer.ID, raw string) (status int, err error) {
+	s, err := l.openStream(ctx, to, "api/1")
 	if err != nil {
 		return 0, err
 	}
 	defer s.Reset()
 	defer context.AfterFunc(ctx, func() { _ = s.Reset() })()
 	sent := make(chan error, 1)
-	go func() { // the answer may come before the request is whole
+	go func() { // the response may come before the request is complete
 		_, err := io.WriteString(s, raw)
 		sent <- err
 	}()
@@ -71,11 +70,11 @@ func (l *liar) exchange(ctx context.Context, to peer.ID, raw string) (status int
 	return res.StatusCode, err
 }
 
-// requests sends each, and counts those that get the status that is due.
-func requests(want int, raws ...string) func(context.Context, *liar, int, peer.ID) int {
-	return func(ctx context.Context, l *liar, _ int, to peer.ID) (refused int) {
+// expectStatus sends each request and returns their number, or 0 if one gets another status.
+func expectStatus(want int, raws ...string) func(context.Context, *attacker, int, peer.ID) int {
+	return func(ctx context.Context, l *attacker, _ int, to peer.ID) (refused int) {
 		for _, raw := range raws {
-			if status, err := l.exchange(ctx, to, raw); err != nil || status != want {
+			if status, err := l.sendRawRequest(ctx, to, raw); err != nil || status != want {
 				return 0
 			}
 			refused++
@@ -84,13 +83,13 @@ func requests(want int, raws ...string) func(context.Context, *liar, int, peer.I
 	}
 }
 
-// slowRequests begins as many requests as it may, and goes on byte by byte until
-// they are cut off.
-func slowRequests(first string) func(context.Context, *liar, int, peer.ID) int {
-	return func(ctx context.Context, l *liar, _ int, to peer.ID) (ended int) {
+// slowRequests starts as many requests as allowed, and continues them byte by byte until the node
+// ends them.
+func slowRequests(first string) func(context.Context, *attacker, int, peer.ID) int {
+	return func(ctx context.Context, l *attacker, _ int, to peer.ID) (ended int) {
 		var open []network.Stream
 		for range 16 {
-			s, err := l.stream(ctx, to, "api/1")
+			s, err := l.openStream(ctx, to, "api/1")
 			if err == nil {
 				_, err = io.WriteString(s, first)
 			}
@@ -98,7 +97,7 @@ func slowRequests(first string) func(context.Context, *liar, int, peer.ID) int {
 				return 0
 			}
 			open = append(open, s)
-			go slowly(l, s)
+			go writeSlowly(l, s)
 		}
 		for _, s := range open {
 			if _, err := io.Copy(io.Discard, s); ctx.Err() != nil {
@@ -111,16 +110,16 @@ func slowRequests(first string) func(context.Context, *liar, int, peer.ID) int {
 	}
 }
 
-// anothersLogs asks for what only the owner of an instance may see.
-func anothersLogs(ctx context.Context, l *liar, n int, to peer.ID) int {
-	base := "/v1/instances/" + l.prey.victim
-	return requests(http.StatusForbidden, get(base+"/logs"), get(base+"/secrets"), get("/v1/events?instance="+l.prey.victim))(ctx, l, n, to)
+// anothersLogs requests data that only the instance's owner may see.
+func anothersLogs(ctx context.Context, l *attacker, n int, to peer.ID) int {
+	base := "/v1/instances/" + l.inputs.victim
+	return expectStatus(http.StatusForbidden, rawGet(base+"/logs"), rawGet(base+"/secrets"), rawGet("/v1/events?instance="+l.inputs.victim))(ctx, l, n, to)
 }
 
-// manyStreams holds more streams of the API than there are for one peer.
-func manyStreams(ctx context.Context, l *liar, _ int, to peer.ID) (sent int) {
+// manyStreams opens more API streams than one peer may have.
+func manyStreams(ctx context.Context, l *attacker, _ int, to peer.ID) (sent int) {
 	for range 64 {
-		s, err := l.stream(ctx, to, "api/1")
+		s, err := l.openStream(ctx, to, "api/1")
 		if err == nil {
 			_, err = io.WriteString(s, "GET ")
 		}
@@ -128,26 +127,26 @@ func manyStreams(ctx context.Context, l *liar, _ int, to peer.ID) (sent int) {
 			sent++
 		}
 	}
-	wait(ctx, time.Second) // meanwhile others ask
+	sleepContext(ctx, time.Second) // meanwhile honest clients send requests
 	return sent
 }
 
-// anothersGuest asks for the ports and a shell of somebody else's instance.
-func anothersGuest(ctx context.Context, l *liar, n int, to peer.ID) int {
-	proxy := fmt.Sprintf(`{"instance":%q,"slot":0,"port":22}`+"\n", l.prey.victim)
-	exec := fmt.Sprintf(`{"instance":%q,"slot":0,"exec":{"argv":["sh"]}}`+"\n", l.prey.victim)
-	return l.header(ctx, to, "proxy/1", proxy) + l.header(ctx, to, "exec/1", exec)
+// anothersGuest requests a port and a shell of another owner's instance.
+func anothersGuest(ctx context.Context, l *attacker, n int, to peer.ID) int {
+	proxy := fmt.Sprintf(`{"instance":%q,"slot":0,"port":22}`+"\n", l.inputs.victim)
+	exec := fmt.Sprintf(`{"instance":%q,"slot":0,"exec":{"argv":["sh"]}}`+"\n", l.inputs.victim)
+	return l.sendGuestHeader(ctx, to, "proxy/1", proxy) + l.sendGuestHeader(ctx, to, "exec/1", exec)
 }
 
-func guestHeaders(header string) func(context.Context, *liar, int, peer.ID) int {
-	return func(ctx context.Context, l *liar, _ int, to peer.ID) int {
-		return l.header(ctx, to, "proxy/1", header) + l.header(ctx, to, "exec/1", header)
+func guestHeaders(header string) func(context.Context, *attacker, int, peer.ID) int {
+	return func(ctx context.Context, l *attacker, _ int, to peer.ID) int {
+		return l.sendGuestHeader(ctx, to, "proxy/1", header) + l.sendGuestHeader(ctx, to, "exec/1", header)
 	}
 }
 
-// header opens a stream to a guest, and says 1 when it is refused.
-func (l *liar) header(ctx context.Context, to peer.ID, name, header string) int {
-	s, err := l.stream(ctx, to, name)
+// sendGuestHeader opens a stream to a guest, and returns 1 if the node refuses it.
+func (l *attacker) sendGuestHeader(ctx context.Context, to peer.ID, name, header string) int {
+	s, err := l.openStream(ctx, to, name)
 	if err != nil {
 		return 0
 	}

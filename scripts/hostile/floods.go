@@ -11,38 +11,37 @@ import (
 	"github.com/formthefog/formation/crdt/stmt"
 )
 
-const batch = 64 // statements of one message
+const batchSize = 64 // statements per message
 
-// floodRegisters writes its own register thousands of times.
-func floodRegisters(ctx context.Context, l *liar, _ int, to peer.ID) (sent int) {
+// floodRegisters publishes the attacker's node record thousands of times.
+func floodRegisters(ctx context.Context, l *attacker, _ int, to peer.ID) (sent int) {
 	for seq := 1; seq < 2000; {
 		var raws [][]byte
-		for range batch {
-			raws = append(raws, l.node(1, seq))
+		for range batchSize {
+			raws = append(raws, l.nodeRecord(1, seq))
 			seq++
 		}
-		if l.say(ctx, to, raws...) != nil {
+		if l.publishStatements(ctx, to, raws...) != nil {
 			return sent
 		}
-		sent += batch
+		sent += batchSize
 	}
 	return sent
 }
 
 // floodClaims claims thousands of instances that do not exist.
-func floodClaims(ctx context.Context, l *liar, _ int, to peer.ID) (sent int) {
-	for range 2000 / batch {
-		if l.say(ctx, to, l.claims(uint64(sent+1), batch)...) != nil {
+func floodClaims(ctx context.Context, l *attacker, _ int, to peer.ID) (sent int) {
+	for range 2000 / batchSize {
+		if l.publishStatements(ctx, to, l.bogusClaims(uint64(sent+1), batchSize)...) != nil {
 			return sent
 		}
-		sent += batch
+		sent += batchSize
 	}
 	return sent
 }
 
-// floodOwners admits owners by the hundred with the ticket's invite, each with
-// instances.
-func floodOwners(ctx context.Context, l *liar, _ int, to peer.ID) (sent int) {
+// floodOwners admits many owners with the ticket's invite, each with several instances.
+func floodOwners(ctx context.Context, l *attacker, _ int, to peer.ID) (sent int) {
 	const owners, instances = 60, 8
 	for range owners {
 		key := newKey()
@@ -52,9 +51,9 @@ func floodOwners(ctx context.Context, l *liar, _ int, to peer.ID) (sent int) {
 		}
 		raws := [][]byte{admit}
 		for ctr := range instances {
-			raws = append(raws, instance(l.net, key, uint64(ctr))...)
+			raws = append(raws, instanceStatements(l.net, key, uint64(ctr))...)
 		}
-		if l.say(ctx, to, raws...) != nil {
+		if l.publishStatements(ctx, to, raws...) != nil {
 			return sent
 		}
 		sent += len(raws)
@@ -62,8 +61,8 @@ func floodOwners(ctx context.Context, l *liar, _ int, to peer.ID) (sent int) {
 	return sent
 }
 
-// instance is a listed document of an owner.
-func instance(net stmt.NetworkID, key ed25519.PrivateKey, ctr uint64) [][]byte {
+// instanceStatements returns an owner's list of instances and the spec that it lists.
+func instanceStatements(net stmt.NetworkID, key ed25519.PrivateKey, ctr uint64) [][]byte {
 	owner := stmt.KeyOf(key)
 	id := instanceID(owner, owner, ctr)
 	page, err := stmt.Marshal(map[string]any{"live": [][]byte{id[:]}})
@@ -82,10 +81,10 @@ func instance(net stmt.NetworkID, key ed25519.PrivateKey, ctr uint64) [][]byte {
 	}
 }
 
-// floodSessions opens one session of anti-entropy after the other.
-func floodSessions(ctx context.Context, l *liar, _ int, to peer.ID) (sent int) {
+// floodSessions opens anti-entropy sessions in quick succession.
+func floodSessions(ctx context.Context, l *attacker, _ int, to peer.ID) (sent int) {
 	for i := range 200 {
-		s, err := l.stream(ctx, to, "ae/1")
+		s, err := l.openStream(ctx, to, "ae/1")
 		if err != nil {
 			return sent
 		}
@@ -93,17 +92,17 @@ func floodSessions(ctx context.Context, l *liar, _ int, to peer.ID) (sent int) {
 			return sent
 		}
 		sent++
-		if i%20 == 19 { // not to be gone before the node has looked
+		if i%20 == 19 { // stay connected until the node has handled them
 			_, _ = io.Copy(io.Discard, s)
 		}
 	}
 	return sent
 }
 
-// slowSessions holds sessions open, a byte now and then.
-func slowSessions(ctx context.Context, l *liar, _ int, to peer.ID) (sent int) {
+// slowSessions keeps sessions open with unfinished frames.
+func slowSessions(ctx context.Context, l *attacker, _ int, to peer.ID) (sent int) {
 	for range 32 {
-		s, err := l.stream(ctx, to, "ae/1")
+		s, err := l.openStream(ctx, to, "ae/1")
 		if err != nil {
 			return sent
 		}
@@ -111,25 +110,24 @@ func slowSessions(ctx context.Context, l *liar, _ int, to peer.ID) (sent int) {
 			sent++
 		}
 	}
-	wait(ctx, 3*time.Second) // meanwhile others want sessions
+	sleepContext(ctx, 3*time.Second) // meanwhile honest peers need sessions
 	return sent
 }
 
-// wait lets time go by.
-func wait(ctx context.Context, d time.Duration) {
+func sleepContext(ctx context.Context, d time.Duration) {
 	select {
 	case <-ctx.Done():
 	case <-time.After(d):
 	}
 }
 
-// floodStreams opens streams of every protocol, and says nothing on them.
-func floodStreams(ctx context.Context, l *liar, _ int, to peer.ID) (sent int) {
+// floodStreams opens streams of every protocol and leaves them idle.
+func floodStreams(ctx context.Context, l *attacker, _ int, to peer.ID) (sent int) {
 	for _, name := range []string{"hello/1", "ae/1", "probe/1", "probe-via/1", "api/1", "proxy/1", "exec/1"} {
 		for range 300 {
-			s, err := l.stream(ctx, to, name)
+			s, err := l.openStream(ctx, to, name)
 			if err == nil {
-				_, err = s.Write([]byte{0}) // until then the node does not hear of it
+				_, err = s.Write([]byte{0}) // the node sees a stream only after its first byte
 			}
 			if err == nil {
 				sent++

@@ -1,12 +1,10 @@
-// Command hostile joins a private network by its ticket, as a member would, and
-// then attacks every node it is told of with what the wire format forbids. It
-// shares no code with the replicas it talks to but the making of honest
-// statements, and is not shipped.
+// Command hostile tests how nodes handle a misbehaving member. It joins a private network with a
+// ticket, and sends the given nodes what the wire format forbids. It shares only the code for valid
+// statements with them, and is not shipped.
 //
-// For each attack it prints one line of JSON: who it was, what class of refusal
-// the nodes should name it for, and what became of its connections. The judging
-// is left to the test that runs it (cmd/formd, TestHostilePeers), which sees the
-// nodes from the inside.
+// For each attack it prints one line of JSON: its peer ID, the expected class of refusal, and what
+// happened to its connections. TestHostilePeers in cmd/formd runs it, and checks the results
+// against the nodes' own state.
 //
 //	go run ./scripts/hostile --ticket TICKET [--revoked HEX] [--victim INSTANCE --owner KEY]
 //		[--deleted HEX,…] [--attack REGEXP] MULTIADDR...
@@ -35,52 +33,52 @@ import (
 	"github.com/formthefog/formation/crdt/stmt"
 )
 
-// perAttack ends an attack on one node, and perOffence one that ends when it is cut
-// off: on a slow machine that takes the node a while.
+// attackTimeout limits an attack on one node. offenceTimeout applies instead if the node should
+// disconnect the attacker, which can be slow on a slow machine.
 const (
-	perAttack  = 16 * time.Second
-	perOffence = time.Minute
+	attackTimeout  = 16 * time.Second
+	offenceTimeout = time.Minute
 )
 
-// report is the line about one attack.
+// report is the output line for one attack.
 type report struct {
 	Attack string  `json:"attack"`
 	Peer   peer.ID `json:"peer"`
-	// Reason is the class by which nodes refuse it; empty for what no node can
-	// tell from an honest act, and merely bounds.
+	// Reason is the class under which nodes refuse the attack. It is empty if nodes cannot tell the
+	// attack from honest behaviour, and only limit it.
 	Reason string `json:"reason,omitempty"`
-	// Offence: such a peer is to be cut off and kept out.
+	// Offence means that nodes should disconnect and ban the peer.
 	Offence bool `json:"offence,omitempty"`
-	Admit   bool `json:"admit"` // whether it should have been let in
-	// Frozen is an instance whose owner said two things at once.
-	Frozen  string   `json:"frozen,omitempty"`
-	Targets []target `json:"targets"`
+	Admit   bool `json:"admit"` // whether nodes should admit the peer
+	// Frozen is an instance whose owner has equivocated.
+	Frozen  string         `json:"frozen,omitempty"`
+	Targets []targetResult `json:"targets"`
 }
 
-// prey is what some attacks are about.
-type prey struct {
+// attackInputs describes the parts of the network that some attacks need.
+type attackInputs struct {
 	revoked string   // seed of a node key that the root has revoked, in hexadecimal
-	victim  string   // an instance of somebody else that runs
-	owner   stmt.Key // and its owner
+	victim  string   // a running instance of another owner
+	owner   stmt.Key // the victim's owner
 	deleted [][]byte // raw statements of an instance that its owner has deleted
 }
 
-// target is how an attack went at one node.
-type target struct {
+// targetResult is the result of an attack on one node.
+type targetResult struct {
 	Peer     peer.ID `json:"peer"`
 	Admitted bool    `json:"admitted"`
-	Refusal  string  `json:"refusal,omitempty"` // what it said instead
+	Refusal  string  `json:"refusal,omitempty"` // the node's reason for refusing
 	Sent     int     `json:"sent"`              // messages, frames or streams
 	Cut      bool    `json:"cut,omitempty"`     // the node closed the connection
-	Again    string  `json:"again,omitempty"`   // what it said to the peer that came back; "" when it let it in
+	Again    string  `json:"again,omitempty"`   // the node's refusal of a second join; "" if admitted
 }
 
-// attacks are all there are, in the order in which they are made.
+// attacks lists all attacks in the order in which they run.
 var attacks = slices.Concat(stateAttacks, ownerAttacks, answerAttacks, blockAttacks, clientAttacks)
 
 func main() {
 	ticket := flag.String("ticket", "", "ticket of the network")
-	var p prey
+	var p attackInputs
 	flag.StringVar(&p.revoked, "revoked", "", "seed of a node key that the root has revoked, in hexadecimal")
 	flag.StringVar(&p.victim, "victim", "", "ID of an instance that runs")
 	flag.TextVar(&p.owner, "owner", stmt.Key{}, "key of its owner")
@@ -111,7 +109,7 @@ func main() {
 	}
 }
 
-func run(ctx context.Context, ticket string, p prey, only string, addrs []string) error {
+func run(ctx context.Context, ticket string, p attackInputs, only string, addrs []string) error {
 	t, err := stmt.ParseTicket(ticket)
 	if err != nil {
 		return err
@@ -160,28 +158,28 @@ func run(ctx context.Context, ticket string, p prey, only string, addrs []string
 	return all.Wait()
 }
 
-// run makes an identity of its own for the attack, so that the penalty for one
-// does not hide another, and attacks all targets at once.
-func (a attack) run(ctx context.Context, t stmt.Ticket, p prey, targets []peer.AddrInfo) (report, error) {
-	l, err := newLiar(t, a.role, p)
+// run attacks all targets at once. It uses a new identity, so that the penalty for one attack does
+// not hide the effect of another.
+func (a attack) run(ctx context.Context, t stmt.Ticket, p attackInputs, targets []peer.AddrInfo) (report, error) {
+	l, err := newAttacker(t, a.role, p)
 	if err != nil {
 		return report{}, err
 	}
 	defer l.host.Close()
 	r := report{
 		Attack: a.name, Peer: l.host.ID(), Reason: a.reason, Offence: a.offence,
-		Admit: a.role.admitted(), Targets: make([]target, len(targets)),
+		Admit: a.role.isAdmitted(), Targets: make([]targetResult, len(targets)),
 	}
 	var all sync.WaitGroup
 	for i, to := range targets {
 		all.Go(func() {
-			limit := perAttack
+			limit := attackTimeout
 			if a.offence {
-				limit = perOffence
+				limit = offenceTimeout
 			}
 			actx, cancel := context.WithTimeout(ctx, limit)
 			defer cancel()
-			r.Targets[i] = a.on(actx, l, i, to)
+			r.Targets[i] = a.runOnTarget(actx, l, i, to)
 		})
 	}
 	all.Wait()
@@ -192,32 +190,32 @@ func (a attack) run(ctx context.Context, t stmt.Ticket, p prey, targets []peer.A
 	return r, nil
 }
 
-// on attacks one target and looks what becomes of the connection.
-func (a attack) on(ctx context.Context, l *liar, n int, to peer.AddrInfo) target {
-	out := target{Peer: to.ID}
-	refusal, err := l.join(ctx, to)
+// runOnTarget attacks one node and records what happens to the connection.
+func (a attack) runOnTarget(ctx context.Context, l *attacker, n int, to peer.AddrInfo) targetResult {
+	out := targetResult{Peer: to.ID}
+	refusal, err := l.joinNode(ctx, to)
 	if err != nil {
 		refusal = err.Error()
 	}
 	out.Refusal, out.Admitted = refusal, refusal == ""
-	if !out.Admitted || a.strike == nil {
+	if !out.Admitted || a.execute == nil {
 		return out
 	}
-	out.Sent = a.strike(ctx, l, n, to.ID)
+	out.Sent = a.execute(ctx, l, n, to.ID)
 	if !a.offence {
-		l.finish(ctx, to.ID)
+		l.flushGossip(ctx, to.ID)
 		return out
 	}
-	if out.Cut = l.wentAway(ctx, to.ID); !out.Cut {
+	if out.Cut = l.awaitDisconnect(ctx, to.ID); !out.Cut {
 		return out
 	}
-	actx, cancel := context.WithTimeout(context.WithoutCancel(ctx), perAttack)
+	actx, cancel := context.WithTimeout(context.WithoutCancel(ctx), attackTimeout)
 	defer cancel()
 	for {
-		if out.Again, err = l.join(actx, to); err == nil {
+		if out.Again, err = l.joinNode(actx, to); err == nil {
 			return out
 		}
-		// The node may be closing what it found of us still: it is to tell.
+		// The node may still be closing the old connection. Retry until it gives a verdict.
 		out.Again = err.Error()
 		select {
 		case <-actx.Done():

@@ -9,57 +9,55 @@ import (
 	"github.com/formthefog/formation/crdt/stmt"
 )
 
-// ownerAttacks are about instances.
+// ownerAttacks target instances.
 var ownerAttacks = []attack{
-	{name: "deleted-again", reason: "stale", needs: func(p prey) bool { return len(p.deleted) > 0 }, strike: deletedAgain},
-	{name: "stolen-slots", needs: func(p prey) bool { return p.victim != "" }, strike: stolenSlots},
-	{name: "two-specs", freezes: true, strike: twoSpecs},
+	{name: "deleted-again", reason: "stale", needs: func(p attackInputs) bool { return len(p.deleted) > 0 }, execute: replayDeleted},
+	{name: "stolen-slots", needs: func(p attackInputs) bool { return p.victim != "" }, execute: stolenSlots},
+	{name: "two-specs", freezes: true, execute: twoSpecs},
 }
 
-// deletedAgain says again all that was ever said of a deleted instance, but that it
-// is deleted.
-func deletedAgain(ctx context.Context, l *liar, _ int, to peer.ID) (sent int) {
-	for range enough {
-		if l.say(ctx, to, l.prey.deleted...) != nil {
+// replayDeleted sends all statements of a deleted instance, except its deletion.
+func replayDeleted(ctx context.Context, l *attacker, _ int, to peer.ID) (sent int) {
+	for range offenceRepeats {
+		if l.publishStatements(ctx, to, l.inputs.deleted...) != nil {
 			return sent
 		}
-		sent += len(l.prey.deleted)
+		sent += len(l.inputs.deleted)
 	}
 	return sent
 }
 
-// stolenSlots claims the slots of an instance that this node may not run, as if it
-// ran them since ever.
-func stolenSlots(ctx context.Context, l *liar, _ int, to peer.ID) int {
-	id, err := crdt.ParseDocID(l.prey.victim)
+// stolenSlots claims the slots of an instance that the attacker may not run, with the earliest
+// start time.
+func stolenSlots(ctx context.Context, l *attacker, _ int, to peer.ID) int {
+	id, err := crdt.ParseDocID(l.inputs.victim)
 	if err != nil {
 		return 0
 	}
-	raws := [][]byte{l.node(1, 1)}
+	raws := [][]byte{l.nodeRecord(1, 1)}
 	for slot := range 4 {
 		body, err := stmt.Marshal(map[string]any{
-			"inst": id[:], "slot": slot, "owner": l.prey.owner[:], "gen": uint64(crdt.MaxGeneration), "specgen": uint64(1) << 40,
+			"inst": id[:], "slot": slot, "owner": l.inputs.owner[:], "gen": uint64(crdt.MaxGeneration), "specgen": uint64(1) << 40,
 			"phase": "running", "ready": true, "started": 1, "readyat": 1,
 		})
 		if err != nil {
 			panic(err)
 		}
-		raws = append(raws, l.sign(stmt.Statement{Kind: stmt.KindClaim, Epoch: 1, Seq: uint64(slot + 1), Body: body}))
+		raws = append(raws, l.signStatement(stmt.Statement{Kind: stmt.KindClaim, Epoch: 1, Seq: uint64(slot + 1), Body: body}))
 	}
-	if l.say(ctx, to, raws...) != nil {
+	if l.publishStatements(ctx, to, raws...) != nil {
 		return 0
 	}
 	return len(raws)
 }
 
-// twoSpecs has an owner say one thing to one node and another to the next, under
-// one number.
-func twoSpecs(ctx context.Context, l *liar, n int, to peer.ID) int {
+// twoSpecs has an owner send each node a different spec for the same version.
+func twoSpecs(ctx context.Context, l *attacker, n int, to peer.ID) int {
 	admit, err := l.ticket.Join(stmt.KeyOf(l.owner), stmt.RoleOwner, l.began)
 	if err != nil {
 		panic(err)
 	}
-	raws := append([][]byte{admit}, instance(l.net, l.owner, 0)...)
+	raws := append([][]byte{admit}, instanceStatements(l.net, l.owner, 0)...)
 	owner := stmt.KeyOf(l.owner)
 	root, err := stmt.Verify(raws[len(raws)-1], l.net)
 	if err != nil {
@@ -73,7 +71,7 @@ func twoSpecs(ctx context.Context, l *liar, n int, to peer.ID) int {
 		panic(err)
 	}
 	raws = append(raws, signBy(l.owner, l.net, stmt.Statement{Kind: stmt.KindSpec, Epoch: 1, Seq: 2, Deps: []stmt.ID{id}, Body: body}))
-	if l.say(ctx, to, raws...) != nil {
+	if l.publishStatements(ctx, to, raws...) != nil {
 		return 0
 	}
 	return len(raws)

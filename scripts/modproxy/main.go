@@ -1,11 +1,10 @@
-// Command modproxy writes this module as a folder that Go takes for a module
-// proxy, so that `go install …/cmd/form@VERSION` can be tried before a release:
+// Command modproxy writes this module to a folder that Go accepts as a module proxy, so that `go
+// install …/cmd/form@VERSION` can be tried before a release:
 //
 //	go run ./scripts/modproxy DIR VERSION
 //	GOPROXY=file://DIR,… GONOSUMDB=github.com/formthefog go install github.com/formthefog/formation/cmd/form@VERSION
 //
-// Its test makes the same archive, so that a file which no module may hold fails
-// `make check`.
+// Its test builds the same archive, so `make check` fails on a file that modules may not contain.
 package main
 
 import (
@@ -69,10 +68,10 @@ func writeProxy(top, dir, version string) error {
 	return errors.Join(writeArchive(f, top, m), f.Close())
 }
 
-// writeArchive writes what a proxy would serve of the module in top, and names
-// every file that no archive may hold.
+// writeArchive writes the zip archive of the module in top. The error lists every file that a
+// module may not contain.
 func writeArchive(w io.Writer, top string, m module.Version) error {
-	files, err := sources(top)
+	files, err := listSources(top)
 	if err != nil {
 		return err
 	}
@@ -82,10 +81,10 @@ func writeArchive(w io.Writer, top string, m module.Version) error {
 	return nil
 }
 
-// sources are the files that git knows or would add. CreateFromDir would take
-// the caches of a checkout along, CreateFromVCS only what is committed.
-func sources(top string) ([]zip.File, error) {
-	// Whoever owns the checkout, it is this one that is asked about.
+// listSources returns the files that git tracks or would add. zip.CreateFromDir would include the
+// checkout's caches, and zip.CreateFromVCS only committed files.
+func listSources(top string) ([]zip.File, error) {
+	// The checkout may belong to another user.
 	cmd := exec.Command("git", "-c", "safe.directory=*", "-C", top, "ls-files", "-z", "--cached", "--others", "--exclude-standard")
 	var said bytes.Buffer
 	cmd.Stderr = &said
@@ -95,7 +94,7 @@ func sources(top string) ([]zip.File, error) {
 	}
 	var files []zip.File
 	for name := range strings.SplitSeq(strings.TrimSuffix(string(out), "\x00"), "\x00") {
-		f := source{top, name}
+		f := sourceFile{top, name}
 		if _, err := f.Lstat(); errors.Is(err, os.ErrNotExist) {
 			continue // removed, and not committed yet
 		}
@@ -104,12 +103,12 @@ func sources(top string) ([]zip.File, error) {
 	return files, nil
 }
 
-// A source is a file of the checkout, as package zip takes it.
-type source struct{ top, name string }
+// sourceFile implements zip.File for a file of the checkout.
+type sourceFile struct{ top, name string }
 
-func (s source) Path() string                { return s.name }
-func (s source) Lstat() (os.FileInfo, error) { return os.Lstat(filepath.Join(s.top, s.name)) }
-func (s source) Open() (io.ReadCloser, error) {
+func (s sourceFile) Path() string                { return s.name }
+func (s sourceFile) Lstat() (os.FileInfo, error) { return os.Lstat(filepath.Join(s.top, s.name)) }
+func (s sourceFile) Open() (io.ReadCloser, error) {
 	f, err := os.Open(filepath.Join(s.top, s.name))
 	if err != nil {
 		return nil, err

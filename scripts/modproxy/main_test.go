@@ -13,14 +13,14 @@ import (
 
 var version = module.Version{Path: "github.com/formthefog/formation", Version: "v0.0.0"}
 
-// `go install …/cmd/form@VERSION` needs an archive that holds every file.
+// `go install …/cmd/form@VERSION` needs an archive that contains every file.
 func TestTheModuleHasAnArchive(t *testing.T) {
 	if err := writeArchive(io.Discard, "../..", version); err != nil {
 		t.Fatal(err)
 	}
 }
 
-// Windows has no file of the name nul, so no archive may have one.
+// Windows reserves the file name nul, so no archive may contain it.
 func TestAnArchiveRefusesNamesThatSomeSystemsLack(t *testing.T) {
 	top := t.TempDir()
 	if out, err := exec.Command("git", "init", "-q", top).CombinedOutput(); err != nil {

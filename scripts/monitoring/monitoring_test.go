@@ -1,5 +1,5 @@
-// Package monitoring holds the example alerts and the board to the metrics that formd
-// has, and each alert to an incident.
+// Package monitoring checks that the example alerts and dashboard use formd's real metrics, and
+// that each alert has a test incident.
 package monitoring
 
 import (
@@ -20,8 +20,8 @@ func read(t *testing.T, path string) string {
 	return string(b)
 }
 
-// What is asked for is what formd serves: docs/metrics.md has all of it.
-func TestMetricsAreThere(t *testing.T) {
+// docs/metrics.md lists every metric that formd serves.
+func TestUsedMetricsExist(t *testing.T) {
 	documented := map[string]bool{}
 	for _, m := range regexp.MustCompile("(?m)^\\| `(formd_\\w+)").FindAllStringSubmatch(read(t, "../../docs/metrics.md"), -1) {
 		documented[m[1]] = true
@@ -55,7 +55,7 @@ func TestEveryAlertHasAnIncident(t *testing.T) {
 	}
 }
 
-// Prometheus takes the rules; each incident raises its alert, and a healthy day none.
+// Prometheus accepts the rules. Each incident fires its alert, and a healthy day fires none.
 func TestRules(t *testing.T) {
 	promtool, err := exec.LookPath("promtool")
 	if err != nil {

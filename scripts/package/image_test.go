@@ -12,7 +12,7 @@ import (
 
 var files = []string{"Containerfile", "Containerfile.minimal"}
 
-// Both images are used in the same way: they differ in what they are built with alone.
+// Both images are used in the same way, and differ only in how they are built.
 func TestImagesAreUsedAlike(t *testing.T) {
 	used := make([]string, len(files))
 	for i, file := range files {
@@ -33,8 +33,8 @@ func TestImagesAreUsedAlike(t *testing.T) {
 	}
 }
 
-// A node in each image runs a virtual machine, and ends it in order when it is told to
-// end. This takes minutes, root, and the Debian archive.
+// A node in each image runs a VM, and shuts it down cleanly when the node is stopped. The test
+// takes minutes, and needs root and the Debian archive.
 func TestImages(t *testing.T) {
 	if os.Getenv("FORMATION_IMAGES") == "" {
 		t.Skip("FORMATION_IMAGES=1 makes the container images, which takes minutes")

@@ -1,10 +1,10 @@
-// Command secrets looks for keys, recovery words and tickets in files that others
-// may read: logs, and the command lines of processes (/proc/PID/cmdline).
+// Command secrets searches for keys, recovery words and tickets in files that other users may read,
+// such as logs and command lines (/proc/PID/cmdline).
 //
 //	go run ./scripts/secrets [-known FILE]... FILE|DIR...
 //
-// The content of a -known file, such as a password, is a secret too. It names
-// each place and never shows what is there, and exits 1 when it found something.
+// The content of a -known file, such as a password, also counts as a secret. The command prints
+// where it found a secret, never the secret itself, and then exits 1.
 package main
 
 import (
@@ -43,7 +43,7 @@ func main() {
 	}
 }
 
-// searchAll gives a line "FILE: KIND" for each kind of secret in each file.
+// searchAll returns a line "FILE: KIND" for each kind of secret in each file.
 func searchAll(paths, known []string) (found []string, err error) {
 	for _, top := range paths {
 		werr := filepath.WalkDir(top, func(name string, e fs.DirEntry, err error) error {
@@ -57,7 +57,7 @@ func searchAll(paths, known []string) (found []string, err error) {
 			if errors.Is(err, fs.ErrNotExist) {
 				return nil
 			}
-			for _, kind := range search(b, known) {
+			for _, kind := range findSecrets(b, known) {
 				found = append(found, name+": "+kind)
 			}
 			return err
@@ -68,24 +68,24 @@ func searchAll(paths, known []string) (found []string, err error) {
 }
 
 var (
-	ticketLike = regexp.MustCompile(`form1[0-9A-Za-z_-]{20,}`)
-	word       = regexp.MustCompile(`[A-Za-z]+`)
+	ticketPattern = regexp.MustCompile(`form1[0-9A-Za-z_-]{20,}`)
+	wordPattern   = regexp.MustCompile(`[A-Za-z]+`)
 )
 
-// search names the kinds of secrets in text.
-func search(text []byte, known []string) (kinds []string) {
+// findSecrets returns the kinds of secrets in text.
+func findSecrets(text []byte, known []string) (kinds []string) {
 	add := func(kind string, is bool) {
 		if is {
 			kinds = append(kinds, kind)
 		}
 	}
 	ticket := false
-	for _, t := range ticketLike.FindAll(text, -1) {
+	for _, t := range ticketPattern.FindAll(text, -1) {
 		_, err := stmt.ParseTicket(string(t))
 		ticket = ticket || err == nil
 	}
 	add("a ticket", ticket)
-	add("the words of a key", hasWords(text))
+	add("the words of a key", hasRecoveryWords(text))
 	add("a private key", bytes.Contains(text, []byte("PRIVATE KEY-----")) || bytes.Contains(text, []byte("AGE-SECRET-KEY-1")))
 	for _, k := range known {
 		if k != "" && bytes.Contains(text, []byte(k)) {
@@ -96,11 +96,11 @@ func search(text []byte, known []string) (kinds []string) {
 	return kinds
 }
 
-// hasWords finds 12 or 24 words of BIP-39 whose checksum is right, whatever stands
-// between them: numbers, line ends, commas.
-func hasWords(text []byte) bool {
+// hasRecoveryWords reports whether text contains 12 or 24 BIP-39 words with a valid checksum. It
+// ignores numbers, line ends and punctuation between them.
+func hasRecoveryWords(text []byte) bool {
 	var run []string
-	for _, w := range word.FindAll(text, -1) {
+	for _, w := range wordPattern.FindAll(text, -1) {
 		one := strings.ToLower(string(w))
 		if _, ok := bip39.GetWordIndex(one); !ok {
 			run = run[:0]
@@ -108,8 +108,8 @@ func hasWords(text []byte) bool {
 		}
 		run = append(run, one)
 		for _, n := range []int{12, 24} {
-			// One run of 12 ordinary words in 16 passes the checksum, so prose with that
-			// many in a row would be reported: it does not occur in logs.
+			// One in 16 runs of 12 list words passes the checksum by chance. Logs do not contain
+			// such runs.
 			if len(run) >= n && bip39.IsMnemonicValid(strings.Join(run[len(run)-n:], " ")) {
 				return true
 			}

@@ -25,7 +25,7 @@ func TestSearchFindsSecrets(t *testing.T) {
 		{"a PEM file", "-----BEGIN PRIVATE KEY-----\n", []string{"a private key"}},
 		{"a password", "FORM_PASSWORD=correct-horse form ls", []string{"a known secret"}},
 	} {
-		if got := search([]byte(tt.text), []string{"correct-horse", ""}); !slices.Equal(got, tt.want) {
+		if got := findSecrets([]byte(tt.text), []string{"correct-horse", ""}); !slices.Equal(got, tt.want) {
 			t.Errorf("%s: found %q, want %q", tt.name, got, tt.want)
 		}
 	}

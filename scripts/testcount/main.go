@@ -1,13 +1,13 @@
-// Command testcount runs test commands and counts what they did, so that many
-// tiers end in one plain line: `N passed, N failed, N skipped`.
+// Command testcount runs test commands and counts their results, so that all tiers end in one line:
+// `N passed, N failed, N skipped`.
 //
-//	testcount go FILE [ARGS...]        go test -json ARGS..., events to FILE
-//	testcount step FILE NAME CMD...    any command as one test
-//	testcount sum FILE...              the line; exit 1 if anything failed
+//	testcount go FILE [ARGS...]      run go test -json ARGS..., and write the events to FILE
+//	testcount step FILE NAME CMD...  run any command as one test
+//	testcount sum FILE...            print the line; exit 1 if anything failed
 //
-// While a tier runs it prints one line a package, and the output of what fails.
-// A test and its subtests count one each, as go test -v lists them; a package
-// that does not build or panics counts as a failure.
+// While a tier runs, testcount prints one line per package and the output of failed tests. A test
+// and each of its subtests count as one, as go test -v lists them. A package that does not build or
+// that panics counts as one failure.
 package main
 
 import (
@@ -32,7 +32,7 @@ func main() {
 	}
 }
 
-// errFailed says that tests failed, which has been told already.
+// errFailed means that tests failed. The failures have been printed already.
 var errFailed = errors.New("tests failed")
 
 func run(args []string) error {
@@ -42,10 +42,10 @@ func run(args []string) error {
 			return goTest(args[1], args[2:])
 		case "step":
 			if len(args) >= 4 {
-				return step(args[1], args[2], args[3:])
+				return runStep(args[1], args[2], args[3:])
 			}
 		case "sum":
-			return sum(os.Stdout, args[1:])
+			return printSummary(os.Stdout, args[1:])
 		}
 	}
 	return errors.New("usage: testcount go FILE [ARG]... | step FILE NAME CMD [ARG]... | sum FILE [FILE]")
@@ -80,9 +80,9 @@ func goTest(file string, args []string) error {
 		return err
 	}
 	c := newCounter(os.Stdout)
-	readErr := c.read(io.TeeReader(stream, out))
+	readErr := c.readEvents(io.TeeReader(stream, out))
 	if readErr != nil {
-		// Let go test finish rather than die of a closed pipe.
+		// Drain the pipe, so that go test can finish.
 		_, _ = io.Copy(out, stream)
 	}
 	waitErr := cmd.Wait()
@@ -90,16 +90,16 @@ func goTest(file string, args []string) error {
 	case readErr != nil:
 		return readErr
 	case waitErr != nil && c.failed == 0:
-		// Whatever it was, it must not pass for success in the sum.
-		return errors.Join(record(out, "go test", false, waitErr.Error()), waitErr)
+		// Record the unexplained failure, so that the sum does not report success.
+		return errors.Join(recordResult(out, "go test", false, waitErr.Error()), waitErr)
 	case waitErr != nil:
 		return errFailed
 	}
 	return nil
 }
 
-// step runs a command as the test NAME, appending to file.
-func step(file, name string, command []string) error {
+// runStep runs a command as the test name, and appends the result to file.
+func runStep(file, name string, command []string) error {
 	out, err := os.OpenFile(file, os.O_APPEND|os.O_CREATE|os.O_WRONLY, 0o644)
 	if err != nil {
 		return err
@@ -114,7 +114,7 @@ func step(file, name string, command []string) error {
 		fmt.Printf("%s\n%s: %v\n", bytes.TrimRight(text, "\n"), name, runErr)
 	}
 	fmt.Printf("%s\t%s\t%.1fs\n", mark, name, time.Since(start).Seconds())
-	if err := record(out, name, runErr == nil, string(text)); err != nil {
+	if err := recordResult(out, name, runErr == nil, string(text)); err != nil {
 		return err
 	}
 	if runErr != nil {
@@ -123,7 +123,7 @@ func step(file, name string, command []string) error {
 	return nil
 }
 
-func record(w io.Writer, name string, passed bool, output string) error {
+func recordResult(w io.Writer, name string, passed bool, output string) error {
 	action := "pass"
 	if !passed {
 		action = "fail"
@@ -135,14 +135,14 @@ func record(w io.Writer, name string, passed bool, output string) error {
 	)
 }
 
-func sum(w io.Writer, files []string) error {
+func printSummary(w io.Writer, files []string) error {
 	c := newCounter(io.Discard)
 	for _, name := range files {
 		f, err := os.Open(name)
 		if err != nil {
 			return err
 		}
-		err = c.read(f)
+		err = c.readEvents(f)
 		f.Close()
 		if err != nil {
 			return fmt.Errorf("%s: %w", name, err)
@@ -164,9 +164,8 @@ func sum(w io.Writer, files []string) error {
 	return nil
 }
 
-// counter reads streams of events. It keeps a test's output until it knows
-// whether the test failed.
-type counter struct {
+// resultCounter reads streams of events. It keeps a test's output until the result is known.
+type resultCounter struct {
 	w                       io.Writer
 	passed, failed, skipped int
 	failures, skips         []string
@@ -174,21 +173,21 @@ type counter struct {
 	failedIn                map[string]int              // by package
 }
 
-func newCounter(w io.Writer) *counter {
-	return &counter{w: w, output: map[string]*strings.Builder{}, failedIn: map[string]int{}}
+func newCounter(w io.Writer) *resultCounter {
+	return &resultCounter{w: w, output: map[string]*strings.Builder{}, failedIn: map[string]int{}}
 }
 
-func (c *counter) read(r io.Reader) error {
+func (c *resultCounter) readEvents(r io.Reader) error {
 	lines := bufio.NewReader(r)
 	for {
 		line, err := lines.ReadBytes('\n')
 		if len(bytes.TrimSpace(line)) > 0 {
 			var e event
 			if jsonErr := json.Unmarshal(line, &e); jsonErr != nil {
-				// Not from the test binary: a tool wrote to the stream.
+				// A tool other than the test binary wrote this line.
 				fmt.Fprintf(c.w, "%s", line)
 			} else {
-				c.add(e)
+				c.addEvent(e)
 			}
 		}
 		if errors.Is(err, io.EOF) {
@@ -200,7 +199,7 @@ func (c *counter) read(r io.Reader) error {
 	}
 }
 
-func (c *counter) add(e event) {
+func (c *resultCounter) addEvent(e event) {
 	name := strings.TrimSuffix(e.Package+" "+e.Test, " ")
 	switch e.Action {
 	case "output", "build-output":
@@ -231,30 +230,30 @@ func (c *counter) add(e event) {
 		c.failed++
 		c.failedIn[e.Package]++
 		c.failures = append(c.failures, name)
-		c.show(name)
+		c.printOutput(name)
 	}
 	delete(c.output, name)
 }
 
-func (c *counter) endPackage(e event) {
+func (c *resultCounter) endPackage(e event) {
 	switch e.Action {
 	case "pass":
 		fmt.Fprintf(c.w, "ok  \t%s\t%.1fs\n", e.Package, e.Elapsed)
 	case "fail":
-		if c.failedIn[e.Package] == 0 { // no test to blame: build, panic in TestMain, timeout
+		if c.failedIn[e.Package] == 0 { // a build error, a panic in TestMain, or a timeout
 			c.failed++
 			c.failures = append(c.failures, e.Package)
 			if e.FailedBuild != "" {
-				c.show(e.FailedBuild)
+				c.printOutput(e.FailedBuild)
 			}
 		}
-		c.show(e.Package)
+		c.printOutput(e.Package)
 		fmt.Fprintf(c.w, "FAIL\t%s\t%.1fs\n", e.Package, e.Elapsed)
 	}
 	delete(c.output, e.Package)
 }
 
-func (c *counter) show(key string) {
+func (c *resultCounter) printOutput(key string) {
 	if text := c.output[key]; text != nil {
 		fmt.Fprint(c.w, text.String())
 		delete(c.output, key)

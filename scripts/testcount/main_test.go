@@ -10,8 +10,8 @@ import (
 	"testing"
 )
 
-// A module whose packages pass, fail, skip, panic and do not build, run by the
-// real go test: its event stream is the input.
+// The input is the output of a real go test, for packages that pass, fail, skip, panic and do not
+// build.
 func TestCountsARealRun(t *testing.T) {
 	dir := t.TempDir()
 	for name, text := range map[string]string{
@@ -38,7 +38,7 @@ func TestCountsARealRun(t *testing.T) {
 		t.Fatal(err)
 	}
 	var live bytes.Buffer
-	if err := newCounter(&live).read(bytes.NewReader(stream)); err != nil {
+	if err := newCounter(&live).readEvents(bytes.NewReader(stream)); err != nil {
 		t.Fatal(err)
 	}
 	for _, want := range []string{"because of this", "undefined: undefined", "ok  \tm/a", "FAIL\tm/b", "FAIL\tm/d"} {
@@ -51,7 +51,7 @@ func TestCountsARealRun(t *testing.T) {
 		t.Fatal(err)
 	}
 	var out bytes.Buffer
-	if err := sum(&out, []string{file}); !errors.Is(err, errFailed) {
+	if err := printSummary(&out, []string{file}); !errors.Is(err, errFailed) {
 		t.Errorf("sum: %v, want errFailed", err)
 	}
 	if want := "2 passed, 3 failed, 1 skipped\n"; !strings.HasSuffix(out.String(), want) {
@@ -61,14 +61,14 @@ func TestCountsARealRun(t *testing.T) {
 
 func TestStepsCount(t *testing.T) {
 	file := filepath.Join(t.TempDir(), "steps")
-	if err := step(file, "good", []string{"true"}); err != nil {
+	if err := runStep(file, "good", []string{"true"}); err != nil {
 		t.Errorf("good step: %v", err)
 	}
-	if err := step(file, "bad", []string{"sh", "-c", "echo why; exit 1"}); !errors.Is(err, errFailed) {
+	if err := runStep(file, "bad", []string{"sh", "-c", "echo why; exit 1"}); !errors.Is(err, errFailed) {
 		t.Errorf("bad step: %v", err)
 	}
 	var out bytes.Buffer
-	if err := sum(&out, []string{file}); !errors.Is(err, errFailed) {
+	if err := printSummary(&out, []string{file}); !errors.Is(err, errFailed) {
 		t.Errorf("sum: %v", err)
 	}
 	if want := "failed: check bad\n1 passed, 1 failed, 0 skipped\n"; out.String() != want {
@@ -76,12 +76,12 @@ func TestStepsCount(t *testing.T) {
 	}
 }
 
-func TestNothingIsNotSuccess(t *testing.T) {
+func TestNoTestsIsAFailure(t *testing.T) {
 	file := filepath.Join(t.TempDir(), "empty")
 	if err := os.WriteFile(file, nil, 0o644); err != nil {
 		t.Fatal(err)
 	}
-	if err := sum(&bytes.Buffer{}, []string{file}); err == nil {
+	if err := printSummary(&bytes.Buffer{}, []string{file}); err == nil {
 		t.Error("a run without tests passed")
 	}
 }

@@ -9,20 +9,18 @@ import (
 	"golang.org/x/tools/go/ssa"
 )
 
-// analyzer reports where a pointer that may be nil becomes an interface that somebody
-// may compare with nil: because a function returns it, or because it is kept in a
-// variable or field.
+// analyzer reports a possibly nil pointer that is converted to an interface, if that interface may
+// later be compared with nil: a function returns it, or a variable or field stores it.
 //
 // A pointer may be nil when
-//   - it came from a call together with an error or a bool, and neither the error
-//     nor the bool nor the pointer has been checked,
+//   - it came from a call together with an error or a bool, and none of them has been checked,
 //   - it was read from a map,
-//   - it is a variable that nothing may have been assigned to, or the literal nil,
-//   - a function of the same package returned it, and returns nil somewhere.
+//   - it is the literal nil, or a variable that may never have been assigned,
+//   - it came from a function of the same package that returns nil somewhere.
 //
-// Everything else counts as not nil: parameters, fields, and what functions of
-// other packages return without an error. It has no facts about other packages,
-// so go vet need not analyse the dependencies.
+// Everything else counts as not nil: parameters, fields, and results of other packages' functions
+// that return no error. The analyzer uses no facts about other packages, so go vet need not analyse
+// the dependencies.
 var analyzer = &analysis.Analyzer{
 	Name: "typednil",
 	Doc:  "report nil pointers that become interfaces which are not nil",
@@ -31,31 +29,30 @@ var analyzer = &analysis.Analyzer{
 
 func run(pass *analysis.Pass) (any, error) {
 	prog := ssa.NewProgram(pass.Fset, 0)
-	prog.SetNoReturn(endsCaller)
+	prog.SetNoReturn(neverReturns)
 	for _, p := range pass.Pkg.Imports() {
 		prog.CreatePackage(p, nil, nil, true)
 	}
 	pkg := prog.CreatePackage(pass.Pkg, pass.Files, pass.TypesInfo, false)
 	pkg.Build()
-	c := &checker{pass: pass, pkg: pkg, returnsNil: map[result]bool{}, reported: map[token.Pos]bool{}}
+	c := &checker{pass: pass, pkg: pkg, returnsNil: map[funcResult]bool{}, reported: map[token.Pos]bool{}}
 	for _, file := range pass.Files {
 		for _, decl := range file.Decls {
 			if f, ok := decl.(*ast.FuncDecl); ok {
 				if fn := prog.FuncValue(pass.TypesInfo.Defs[f.Name].(*types.Func)); fn != nil {
-					c.function(fn)
+					c.checkFunction(fn)
 				}
 			}
 		}
 	}
-	if init := pkg.Func("init"); init != nil { // variables of the package
-		c.function(init)
+	if init := pkg.Func("init"); init != nil { // initializers of package variables
+		c.checkFunction(init)
 	}
 	return nil, nil
 }
 
-// endsCaller names the functions after which nothing runs, as far as an error is
-// commonly answered by them.
-func endsCaller(f *types.Func) bool {
+// neverReturns reports whether f is one of the common functions that exit after an error.
+func neverReturns(f *types.Func) bool {
 	if f.Pkg() == nil {
 		return false
 	}
@@ -67,23 +64,23 @@ func endsCaller(f *types.Func) bool {
 	return false
 }
 
-// checker goes through one package.
+// checker analyses one package.
 type checker struct {
 	pass       *analysis.Pass
 	pkg        *ssa.Package
-	returnsNil map[result]bool // what is known of the package's own functions
+	returnsNil map[funcResult]bool // cached results for the package's own functions
 	reported   map[token.Pos]bool
 }
 
-// result is one of a function's results.
-type result struct {
+// funcResult identifies one result of a function.
+type funcResult struct {
 	fn    *ssa.Function
 	index int
 }
 
-func (c *checker) function(fn *ssa.Function) {
+func (c *checker) checkFunction(fn *ssa.Function) {
 	for _, inner := range fn.AnonFuncs {
-		c.function(inner)
+		c.checkFunction(inner)
 	}
 	for _, block := range fn.Blocks {
 		for _, instr := range block.Instrs {
@@ -92,14 +89,14 @@ func (c *checker) function(fn *ssa.Function) {
 				continue
 			}
 			if why := c.mayBeNil(m.X, block, map[ssa.Value]bool{}); why != "" {
-				c.report(m, why)
+				c.reportConversion(m, why)
 			}
 		}
 	}
 }
 
-func (c *checker) report(m *ssa.MakeInterface, why string) {
-	pos := position(m)
+func (c *checker) reportConversion(m *ssa.MakeInterface, why string) {
+	pos := reportPosition(m)
 	if c.reported[pos] {
 		return
 	}
@@ -109,9 +106,9 @@ func (c *checker) report(m *ssa.MakeInterface, why string) {
 		types.TypeString(m.X.Type(), q), types.TypeString(m.Type(), q), why)
 }
 
-// position is where a conversion is written. An implicit one has no place of its
-// own, and is reported where it is returned or its operand comes from.
-func position(m *ssa.MakeInterface) token.Pos {
+// reportPosition returns the position of a conversion. For an implicit one it returns the position
+// of the return statement, or else of the operand.
+func reportPosition(m *ssa.MakeInterface) token.Pos {
 	if m.Pos().IsValid() {
 		return m.Pos()
 	}
@@ -130,8 +127,8 @@ func position(m *ssa.MakeInterface) token.Pos {
 	return m.Parent().Pos()
 }
 
-// hidesNil: a nil operand would be taken for something. Nil slices and maps are good
-// values with working methods, unless the interface is error, where nil means success.
+// hidesNil reports whether a nil operand would be mistaken for a usable value. Nil slices and maps
+// are usable, unless the interface is error, where nil means success.
 func hidesNil(m *ssa.MakeInterface) bool {
 	switch m.X.Type().Underlying().(type) {
 	case *types.Pointer, *types.Chan:
@@ -142,10 +139,10 @@ func hidesNil(m *ssa.MakeInterface) bool {
 	return false
 }
 
-// comparedWithNil: v reaches a place from where others can ask whether it is nil.
-// The arguments of a call are none: most go to fmt and log.
+// comparedWithNil reports whether v reaches a place where it can be compared with nil. Call
+// arguments do not count, because most go to fmt and log.
 func comparedWithNil(v ssa.Value, seen map[ssa.Value]bool) bool {
-	if seen[v] || empty(v.Type()) {
+	if seen[v] || isEmptyInterface(v.Type()) {
 		return false
 	}
 	seen[v] = true
@@ -174,8 +171,8 @@ func comparedWithNil(v ssa.Value, seen map[ssa.Value]bool) bool {
 	return false
 }
 
-// empty is any: values to print, to encode, or to find the type of.
-func empty(t types.Type) bool {
+// isEmptyInterface reports whether t is any, whose values are printed, encoded or type-switched.
+func isEmptyInterface(t types.Type) bool {
 	i, ok := t.Underlying().(*types.Interface)
 	return ok && i.Empty()
 }
@@ -185,9 +182,9 @@ func isNil(v ssa.Value) bool {
 	return ok && c.IsNil()
 }
 
-// mayBeNil says why v may be nil at the end of a block, or nothing.
+// mayBeNil returns the reason why v may be nil at the end of a block, or "".
 func (c *checker) mayBeNil(v ssa.Value, at *ssa.BasicBlock, seen map[ssa.Value]bool) string {
-	if seen[v] || checked(v, at) {
+	if seen[v] || isChecked(v, at) {
 		return ""
 	}
 	seen[v] = true
@@ -200,7 +197,7 @@ func (c *checker) mayBeNil(v ssa.Value, at *ssa.BasicBlock, seen map[ssa.Value]b
 		return c.mayBeNil(v.X, at, seen)
 	case *ssa.Phi:
 		for i, edge := range v.Edges {
-			if checked(edge, at) {
+			if isChecked(edge, at) {
 				continue
 			}
 			if why := c.mayBeNil(edge, v.Block().Preds[i], seen); why != "" {
@@ -223,7 +220,7 @@ func (c *checker) mayBeNil(v ssa.Value, at *ssa.BasicBlock, seen map[ssa.Value]b
 	return ""
 }
 
-// partMayBeNil judges one of several results, whose error or bool is unchecked.
+// partMayBeNil is mayBeNil for one of several results whose error or bool is unchecked.
 func (c *checker) partMayBeNil(v *ssa.Extract) string {
 	switch from := v.Tuple.(type) {
 	case *ssa.Lookup, *ssa.TypeAssert, *ssa.UnOp:
@@ -241,17 +238,17 @@ func (c *checker) partMayBeNil(v *ssa.Extract) string {
 	return ""
 }
 
-// callReturnsNil: a function of this package returns nil somewhere.
+// callReturnsNil reports whether the callee is in this package and returns nil somewhere.
 func (c *checker) callReturnsNil(call *ssa.Call, index int) bool {
 	fn := call.Call.StaticCallee()
 	if fn == nil || fn.Pkg != c.pkg {
 		return false
 	}
-	key := result{fn, index}
+	key := funcResult{fn, index}
 	if known, ok := c.returnsNil[key]; ok {
 		return known
 	}
-	c.returnsNil[key] = false // for one that calls itself
+	c.returnsNil[key] = false // ends recursion
 	for _, block := range fn.Blocks {
 		if r, ok := block.Instrs[len(block.Instrs)-1].(*ssa.Return); ok && c.mayBeNil(r.Results[index], block, map[ssa.Value]bool{}) != "" {
 			c.returnsNil[key] = true
@@ -260,10 +257,9 @@ func (c *checker) callReturnsNil(call *ssa.Call, index int) bool {
 	return c.returnsNil[key]
 }
 
-// variableMayBeNil judges a variable that closures share, of which the order of
-// assignments is not known: it is fine after any check of an error or of itself,
-// and when it began with a value. One whose address was given away, as errors.As
-// takes it, counts as assigned.
+// variableMayBeNil is mayBeNil for a variable that closures share, where the order of assignments
+// is unknown. The variable counts as not nil after any check of it or of an error, if it was
+// initialized, or if its address was passed on, as to errors.As.
 func variableMayBeNil(alloc *ssa.Alloc, load *ssa.UnOp, at *ssa.BasicBlock) string {
 	if !alloc.Heap {
 		return ""
@@ -280,7 +276,7 @@ func variableMayBeNil(alloc *ssa.Alloc, load *ssa.UnOp, at *ssa.BasicBlock) stri
 		}
 	}
 	for d := at; d != nil; d = d.Idom() {
-		if cond := condition(d); cond != nil && (isError(cond.X.Type()) || isLoadOf(cond.X, alloc)) {
+		if cond := guardingComparison(d); cond != nil && (isError(cond.X.Type()) || isLoadOf(cond.X, alloc)) {
 			return ""
 		}
 	}
@@ -294,9 +290,8 @@ func isLoadOf(v ssa.Value, alloc *ssa.Alloc) bool {
 
 func isError(t types.Type) bool { return types.Identical(t, types.Universe.Lookup("error").Type()) }
 
-// checked: the way to a block leads through a check of v, or of the error or bool
-// that came with it.
-func checked(v ssa.Value, at *ssa.BasicBlock) bool {
+// isChecked reports whether every path to the block checks v, or its error or bool.
+func isChecked(v ssa.Value, at *ssa.BasicBlock) bool {
 	extract, several := v.(*ssa.Extract)
 	for d := at; d != nil; d = d.Idom() {
 		if d.Idom() == nil || len(d.Preds) != 1 {
@@ -334,7 +329,7 @@ func checked(v ssa.Value, at *ssa.BasicBlock) bool {
 	return false
 }
 
-// stemsFrom: v is a part of tuple, or a variable that may hold it.
+// stemsFrom reports whether v is a part of tuple, or a variable that may contain one.
 func stemsFrom(v, tuple ssa.Value, seen map[ssa.Value]bool) bool {
 	if seen[v] {
 		return false
@@ -349,7 +344,7 @@ func stemsFrom(v, tuple ssa.Value, seen map[ssa.Value]bool) bool {
 				return true
 			}
 		}
-	case *ssa.UnOp: // a variable that a closure shares, as a named result with defer
+	case *ssa.UnOp: // a variable shared with a closure, such as a named result with defer
 		alloc, ok := v.X.(*ssa.Alloc)
 		if !ok {
 			return false
@@ -363,8 +358,8 @@ func stemsFrom(v, tuple ssa.Value, seen map[ssa.Value]bool) bool {
 	return false
 }
 
-// condition is the comparison with nil by which a block is reached.
-func condition(b *ssa.BasicBlock) *ssa.BinOp {
+// guardingComparison returns the comparison with nil that leads to b, if any.
+func guardingComparison(b *ssa.BasicBlock) *ssa.BinOp {
 	if len(b.Preds) != 1 {
 		return nil
 	}

@@ -1,12 +1,11 @@
-// Command typednil finds nil pointers that are turned into interfaces, which are then
-// not nil:
+// Command typednil finds nil pointers that are converted to interfaces, which are then not nil:
 //
 //	func open() (net.Conn, error) {
 //		return openShim() // returns (*lineConn, error)
 //	}
 //
-// When openShim fails, the caller of open holds a net.Conn that is not nil and
-// panics when it is closed. Go's compiler, vet and staticcheck accept this.
+// When openShim fails, the caller of open gets a non-nil net.Conn that panics when it is closed.
+// Go's compiler, vet and staticcheck accept this.
 //
 //	go vet -vettool=$(which typednil) ./...
 package main
