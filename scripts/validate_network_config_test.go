@@ -15,6 +15,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/formthefog/formation/internal/testwait"
 	"github.com/formthefog/formation/wg/wgtest"
 )
 
@@ -288,15 +289,6 @@ func needNetworkd(t *testing.T) {
 	}
 }
 
-func within(t *testing.T, what string, done func() bool) {
-	t.Helper()
-	for deadline := time.Now().Add(time.Minute); !done(); time.Sleep(50 * time.Millisecond) {
-		if time.Now().After(deadline) {
-			t.Fatalf("not within a minute: %s", what)
-		}
-	}
-}
-
 // After --fix a guest has an address and internet access, even after a reboot. --undo removes every
 // change.
 func TestFix(t *testing.T) {
@@ -319,7 +311,7 @@ func TestFix(t *testing.T) {
 	again.must(`nft 'add table ip filter; add chain ip filter FORWARD { type filter hook forward priority 0; policy drop; }'
 		cat /etc/sysctl.d/*.conf | sysctl -q -p -
 		sed -n 's/^ExecStart=//p' /etc/systemd/system/multi-user.target.wants/formation-br0.service | sh -e`)
-	within(t, "the bridge after a reboot", func() bool {
+	testwait.Until(t, time.Minute, "the bridge after a reboot", func() bool {
 		_, code := again.sh(`ip addr show dev br0 | grep -q 192.168.201.1/24`)
 		return code == 0
 	})
@@ -328,7 +320,7 @@ func TestFix(t *testing.T) {
 		n.Run("ip", "link", "add", "eth0", "type", "veth", "peer", "name", "tap0", "netns", again.init)
 	})
 	again.must("ip link set tap0 up master br0")
-	within(t, "a guest's address", func() bool {
+	testwait.Until(t, time.Minute, "a guest's address", func() bool {
 		out, _ := guest.sh("ip -4 addr show dev eth0; ip route")
 		return strings.Contains(out, "inet 192.168.201.") && strings.Contains(out, "default via 192.168.201.1")
 	})

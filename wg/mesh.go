@@ -11,6 +11,8 @@ import (
 	"time"
 
 	"golang.zx2c4.com/wireguard/wgctrl/wgtypes"
+
+	"github.com/formthefog/formation/internal/wakeup"
 )
 
 // Device is a real or fake WireGuard device. It must be safe for concurrent use.
@@ -88,18 +90,11 @@ func (m *Mesh) Set(peers []Peer) error {
 	m.mu.Lock()
 	m.want = want
 	m.mu.Unlock()
-	m.nudge()
+	wakeup.Send(m.wake)
 	if err := errors.Join(problems...); err != nil {
 		return fmt.Errorf("wg: %w", err)
 	}
 	return nil
-}
-
-func (m *Mesh) nudge() {
-	select {
-	case m.wake <- struct{}{}:
-	default:
-	}
 }
 
 // Problems returns the errors of the last sync: address conflicts, or the device's own error.

@@ -18,6 +18,7 @@ import (
 	"github.com/libp2p/go-libp2p/core/peer"
 	"golang.zx2c4.com/wireguard/conn"
 
+	"github.com/formthefog/formation/internal/wakeup"
 	"github.com/formthefog/formation/wg/forward"
 )
 
@@ -195,7 +196,7 @@ func (c *Carrier) send(bufs [][]byte, to *endpoint) error {
 		}
 	}
 	if !h.queueForStream(bufs) {
-		c.nudge() // Run must open a stream
+		wakeup.Send(c.wake) // Run must open a stream
 	}
 	return nil
 }
@@ -349,7 +350,7 @@ func (c *Carrier) startSession(id peer.ID, at netip.AddrPort) *host {
 	s.session = binary.BigEndian.Uint64(n[:])
 	h := newHost(id, s, c.cfg.Now())
 	c.hosts[at], c.sessions[s.session] = h, h
-	c.nudge()
+	wakeup.Send(c.wake)
 	return h
 }
 
@@ -364,13 +365,6 @@ func (c *Carrier) countUnlisted() (n int) {
 		}
 	}
 	return n
-}
-
-func (c *Carrier) nudge() {
-	select {
-	case c.wake <- struct{}{}:
-	default:
-	}
 }
 
 // Run maintains paths until ctx ends, and then closes every stream.

@@ -23,6 +23,7 @@ import (
 	"golang.zx2c4.com/wireguard/tun/netstack"
 	"golang.zx2c4.com/wireguard/wgctrl/wgtypes"
 
+	"github.com/formthefog/formation/internal/testwait"
 	"github.com/formthefog/formation/wg"
 	"github.com/formthefog/formation/wg/embedded"
 	"github.com/formthefog/formation/wg/wgtest"
@@ -167,14 +168,7 @@ func (v *node) echo(o *node, size int) {
 
 func (w *world) until(what string, ok func() bool) {
 	w.t.Helper()
-	deadline := time.After(30 * time.Second)
-	for !ok() {
-		select {
-		case <-deadline:
-			w.t.Fatalf("it never came to this: %s", what)
-		case <-time.After(10 * time.Millisecond):
-		}
-	}
+	testwait.Until(w.t, 30*time.Second, what, ok)
 }
 
 func (v *node) hasDirectPath(o *node) bool {

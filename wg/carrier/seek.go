@@ -4,6 +4,8 @@ import (
 	"net/netip"
 
 	"github.com/libp2p/go-libp2p/core/peer"
+
+	"github.com/formthefog/formation/internal/wakeup"
 )
 
 // Seek starts looking for a direct path to a host, as sending a datagram would. It does not block:
@@ -14,7 +16,7 @@ func (c *Carrier) Seek(id peer.ID) (at netip.AddrPort, proved bool) {
 		return netip.AddrPort{}, false
 	}
 	h.markUsed(c.cfg.Now())
-	c.nudge()
+	wakeup.Send(c.wake)
 	r := h.route.Load()
 	return r.direct, r.direct.IsValid() && !r.stream
 }

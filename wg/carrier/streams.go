@@ -8,6 +8,7 @@ import (
 
 	"github.com/libp2p/go-libp2p/core/peer"
 
+	"github.com/formthefog/formation/internal/wakeup"
 	"github.com/formthefog/formation/p2p/panics"
 )
 
@@ -51,7 +52,7 @@ func (c *Carrier) serveTunnel(ctx context.Context, h *host, at netip.AddrPort, s
 	})
 	err := t.readLoop(func(g greeting) {
 		h.handleGreeting(g, c.cfg.Seen(h.id), c.isMeshAddress)
-		c.nudge()
+		wakeup.Send(c.wake)
 	}, func(b []byte) {
 		h.markUsed(c.cfg.Now())
 		if c.deliverToStation(b, at) {

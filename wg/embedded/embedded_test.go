@@ -9,6 +9,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/formthefog/formation/internal/testwait"
 	"github.com/formthefog/formation/wg/embedded"
 	"github.com/formthefog/formation/wg/wgtest"
 )
@@ -45,17 +46,15 @@ func TestControlSocket(t *testing.T) {
 	done := make(chan error)
 	go func() { done <- a.Serve(ctx) }()
 	var out []byte
-	for range 500 {
-		var err error
-		if out, err = exec.CommandContext(ctx, "wg", "show", name, "peers").CombinedOutput(); err == nil {
-			break
-		}
+	testwait.UntilNil(t, 10*time.Second, "wg show", func() (err error) {
 		select {
 		case err := <-done:
 			t.Fatal("Serve ended: ", err)
-		case <-time.After(20 * time.Millisecond):
+		default:
+			out, err = exec.CommandContext(ctx, "wg", "show", name, "peers").CombinedOutput()
 		}
-	}
+		return err
+	})
 	if got, want := strings.TrimSpace(string(out)), b.Public.String(); got != want {
 		t.Errorf("wg show says %q, want %q", got, want)
 	}

@@ -126,11 +126,11 @@ func TestFloodOfInitiations(t *testing.T) {
 	}
 	looked := 0
 	for range 10 * trialBurst {
-		before := table.trials.left
+		before := table.trials.TokensAt(epoch.Add(now))
 		if name, ok := table.In(initiationFor([32]byte{9}, r), remotes[1]); ok {
 			t.Fatalf("initiation for nobody went to %q", name)
 		}
-		if table.trials.left < before {
+		if table.trials.TokensAt(epoch.Add(now)) < before {
 			looked++
 		}
 	}

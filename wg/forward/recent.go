@@ -2,25 +2,7 @@ package forward
 
 import (
 	"net/netip"
-	"time"
 )
-
-// bucket lets rate things a second pass, burst at once.
-type bucket struct {
-	rate, burst float64
-	left        float64
-	last        time.Duration
-}
-
-func (b *bucket) take(now time.Duration) bool {
-	b.left = min(b.burst, b.left+(now-b.last).Seconds()*b.rate)
-	b.last = now
-	if b.left < 1 {
-		return false
-	}
-	b.left--
-	return true
-}
 
 // recentRemotes maps the last n to 2n remotes to station names. When the current map is full, it
 // replaces the old one.

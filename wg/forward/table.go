@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"golang.org/x/crypto/blake2s"
+	"golang.org/x/time/rate"
 )
 
 // Limits of a [Table].
@@ -25,6 +26,9 @@ const (
 	maxKnown = 8192
 )
 
+// epoch converts a Table's clock to the times that rate.Limiter needs.
+var epoch = time.Unix(0, 0)
+
 // Table finds the station to which a datagram is addressed. It is safe for concurrent use.
 type Table struct {
 	now func() time.Duration // time since any fixed moment
@@ -34,7 +38,7 @@ type Table struct {
 	order    []string // sorted station names, so trials are deterministic
 	indices  map[uint32][]*session
 	known    recentRemotes // remotes that have sent a valid initiation
-	trials   bucket
+	trials   *rate.Limiter
 }
 
 // station is one WireGuard endpoint behind the port.
@@ -55,7 +59,7 @@ type session struct {
 // New returns an empty table. now must be monotonic.
 func New(now func() time.Duration) *Table {
 	return &Table{now: now, stations: map[string]*station{}, indices: map[uint32][]*session{},
-		known: newRecentRemotes(maxKnown), trials: bucket{rate: trialRate, burst: trialBurst, left: trialBurst}}
+		known: newRecentRemotes(maxKnown), trials: rate.NewLimiter(trialRate, trialBurst)}
 }
 
 // Set replaces the stations, given as public keys by name. A station whose key is unchanged keeps
@@ -126,7 +130,7 @@ func (t *Table) stationByMAC(b []byte, from netip.AddrPort) (string, bool) {
 			return name, true
 		}
 	}
-	if !t.trials.take(now) {
+	if !t.trials.AllowN(epoch.Add(now), 1) {
 		return "", false
 	}
 	for _, name := range t.order {

@@ -24,6 +24,8 @@ import (
 	"sync"
 	"testing"
 	"time"
+
+	"github.com/formthefog/formation/internal/testwait"
 )
 
 // acmeServer is an ACME authority (RFC 8555) on loopback, for one account and one order at a time.
@@ -415,7 +417,7 @@ func TestRenewal(t *testing.T) {
 	if c := s.shown("x.example"); !c.Equal(old) {
 		t.Error("a client waited for the renewal")
 	}
-	eventually(t, 30*time.Second, "the new certificate", func() bool { return !s.shown("x.example").Equal(old) })
+	testwait.Until(t, 30*time.Second, "the new certificate", func() bool { return !s.shown("x.example").Equal(old) })
 	if left := time.Until(s.shown("x.example").NotAfter); left < acmeLife*9/10 {
 		t.Errorf("the new one has %v left", left)
 	}
@@ -425,7 +427,7 @@ func TestRenewal(t *testing.T) {
 
 	s.with(func(ca *acmeServer) { ca.down = true })
 	failed := func() uint64 { return s.certificates.Stats(nil).Failed }
-	eventually(t, 30*time.Second, "a renewal to fail", func() bool {
+	testwait.Until(t, 30*time.Second, "a renewal to fail", func() bool {
 		if c := s.shown("w.example"); !c.Equal(other) {
 			t.Fatal("another certificate, of an authority that is away")
 		}

@@ -244,7 +244,7 @@ func (f *front) request(client *http.Client, method, host, path, body string) (*
 		return nil, "", err
 	}
 	b, err := io.ReadAll(res.Body)
-	return res, string(b), errorsJoin(err, res.Body.Close())
+	return res, string(b), errors.Join(err, res.Body.Close())
 }
 
 func (f *front) get(host, path string) (int, string) {
@@ -263,15 +263,6 @@ func client(t testing.TB) *http.Client {
 	return &http.Client{Transport: tr, Timeout: 30 * time.Second}
 }
 
-func errorsJoin(errs ...error) error {
-	for _, err := range errs {
-		if err != nil {
-			return err
-		}
-	}
-	return nil
-}
-
 // echoHandler answers with id and a summary of the request.
 func echoHandler(id string) http.Handler {
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
@@ -281,15 +272,6 @@ func echoHandler(id string) http.Handler {
 		}
 		fmt.Fprintf(w, "%s: %s %s %s", id, r.Method, r.URL.RequestURI(), body)
 	})
-}
-
-func eventually(t testing.TB, limit time.Duration, what string, cond func() bool) {
-	t.Helper()
-	for end := time.Now().Add(limit); !cond(); time.Sleep(5 * time.Millisecond) {
-		if time.Now().After(end) {
-			t.Fatalf("not within %v: %s", limit, what)
-		}
-	}
 }
 
 // dialTCP opens a connection to a port of this machine, and reads the first line.

@@ -13,6 +13,8 @@ import (
 	"sync/atomic"
 	"testing"
 	"time"
+
+	"github.com/formthefog/formation/internal/testwait"
 )
 
 func TestSites(t *testing.T) {
@@ -130,7 +132,7 @@ func TestKilledReplica(t *testing.T) {
 	}
 	after := func(n int64, what string) {
 		from := count.Load()
-		eventually(t, 30*time.Second, what, func() bool { return count.Load() > from+n || t.Failed() })
+		testwait.Until(t, 30*time.Second, what, func() bool { return count.Load() > from+n || t.Failed() })
 	}
 	after(200, "answers")
 	for _, id := range []string{"a", "b"} {
@@ -139,7 +141,7 @@ func TestKilledReplica(t *testing.T) {
 	}
 	answers.Delete("a")
 	rs["a"].revive()
-	eventually(t, 20*time.Second, "a to be taken in again", func() bool {
+	testwait.Until(t, 20*time.Second, "a to be taken in again", func() bool {
 		_, ok := answers.Load("a")
 		return ok || t.Failed()
 	})
@@ -197,7 +199,7 @@ func TestFailedReplicaIsAvoided(t *testing.T) {
 	f := run(t, rs, nil)
 	f.serves("x.example", 80, "a", "b")
 	rs["a"].kill()
-	eventually(t, 10*time.Second, "a's failure to be noticed", func() bool {
+	testwait.Until(t, 10*time.Second, "a's failure to be noticed", func() bool {
 		f.get("x.example", "/")
 		return rs["a"].dialled() > 0
 	})
@@ -211,7 +213,7 @@ func TestFailedReplicaIsAvoided(t *testing.T) {
 		t.Errorf("a dead replica was asked %d times for 100 requests", more)
 	}
 	rs["a"].revive()
-	eventually(t, 20*time.Second, "a to answer again", func() bool {
+	testwait.Until(t, 20*time.Second, "a to answer again", func() bool {
 		_, body := f.get("x.example", "/")
 		return strings.HasPrefix(body, "a:")
 	})
@@ -232,7 +234,7 @@ func TestRequestsGoToLeastBusyReplica(t *testing.T) {
 	var all sync.WaitGroup
 	for n := range int32(30) {
 		all.Go(func() { f.get("x.example", "/") })
-		eventually(t, 10*time.Second, "the request to arrive", func() bool { return busy[0].Load()+busy[1].Load()+busy[2].Load() > n })
+		testwait.Until(t, 10*time.Second, "the request to arrive", func() bool { return busy[0].Load()+busy[1].Load()+busy[2].Load() > n })
 	}
 	close(release)
 	all.Wait()
@@ -358,7 +360,7 @@ func TestShutdown(t *testing.T) {
 	f, out := begin(time.Hour)
 	ended := make(chan error, 1)
 	go func() { ended <- f.stop() }()
-	eventually(t, 10*time.Second, "the listener to close", func() bool {
+	testwait.Until(t, 10*time.Second, "the listener to close", func() bool {
 		c, err := net.Dial("tcp", f.address)
 		if err == nil {
 			_ = c.Close()
@@ -427,7 +429,7 @@ func TestLimits(t *testing.T) {
 	ends("a header that does not end", open("GET / HTTP/1.1\r\nHost: x.example\r\n"))
 	ends("a body that does not come", open("POST / HTTP/1.1\r\nHost: x.example\r\nContent-Length: 10\r\n\r\nabc"))
 	stalled := open("GET /big HTTP/1.1\r\nHost: x.example\r\n\r\n")
-	eventually(t, 20*time.Second, "the client that takes nothing to be cut", func() bool {
+	testwait.Until(t, 20*time.Second, "the client that takes nothing to be cut", func() bool {
 		_, err := stalled.Write([]byte("x")) // fails once the ingress has disconnected
 		return err != nil
 	})
@@ -439,7 +441,7 @@ func TestLimits(t *testing.T) {
 		t.Errorf("a long header: %q, %v", buf, err)
 	}
 	_ = r.Close()
-	eventually(t, 10*time.Second, "places to be free again", func() bool {
+	testwait.Until(t, 10*time.Second, "places to be free again", func() bool {
 		f.limiter.mu.Lock()
 		defer f.limiter.mu.Unlock()
 		return f.limiter.taken == 0
@@ -449,7 +451,7 @@ func TestLimits(t *testing.T) {
 	for range 4 {
 		hold = append(hold, open("GET / HTTP/1.1\r\n"))
 	}
-	eventually(t, 10*time.Second, "a connection over the limit to be refused", func() bool {
+	testwait.Until(t, 10*time.Second, "a connection over the limit to be refused", func() bool {
 		_, _, err := f.request(kept, "GET", "x.example", "/", "")
 		return err != nil
 	})
@@ -459,7 +461,7 @@ func TestLimits(t *testing.T) {
 	for _, c := range hold {
 		_ = c.Close()
 	}
-	eventually(t, 10*time.Second, "a connection when others have ended", func() bool {
+	testwait.Until(t, 10*time.Second, "a connection when others have ended", func() bool {
 		_, _, err := f.request(kept, "GET", "x.example", "/", "")
 		return err == nil
 	})

@@ -17,6 +17,7 @@ import (
 
 	"golang.org/x/sync/errgroup"
 
+	"github.com/formthefog/formation/internal/wakeup"
 	"github.com/formthefog/formation/p2p/panics/httppanics"
 )
 
@@ -177,10 +178,7 @@ func (g *Ingress) Set(d Desired) {
 			b.startDrain(g.cfg.Limits.Drain, func() { g.forgetBackend(b) })
 		}
 	}
-	select {
-	case g.wake <- struct{}{}:
-	default:
-	}
+	wakeup.Send(g.wake)
 }
 
 // buildService finds or creates the backends of s, and marks them in kept. The caller holds g.mu.

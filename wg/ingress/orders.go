@@ -13,6 +13,8 @@ import (
 	"time"
 
 	"github.com/caddyserver/certmagic"
+
+	"github.com/formthefog/formation/internal/wakeup"
 )
 
 // Limits and timing of certificate orders.
@@ -57,12 +59,8 @@ func (c *Certificates) Want(sites map[string]string) {
 	same := maps.Equal(c.wanted, sites)
 	c.wanted = maps.Clone(sites)
 	c.mu.Unlock()
-	if same {
-		return
-	}
-	select {
-	case c.wake <- struct{}{}:
-	default:
+	if !same {
+		wakeup.Send(c.wake)
 	}
 }
 

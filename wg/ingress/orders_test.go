@@ -12,6 +12,8 @@ import (
 	"strings"
 	"testing"
 	"time"
+
+	"github.com/formthefog/formation/internal/testwait"
 )
 
 // A client waits for its site's first certificate, even beyond the usual handshake timeout.
@@ -84,7 +86,7 @@ func TestNoOrderForNameThatResolvesElsewhere(t *testing.T) {
 		t.Error("there is a certificate for a name that leads elsewhere")
 	}
 	s.certificates.Want(map[string]string{"x.example": "olga", "w.example": "olga"})
-	eventually(t, 20*time.Second, "the certificate that is wanted", func() bool { return s.certificates.Stats(s.Sites()).Held == 1 })
+	testwait.Until(t, 20*time.Second, "the certificate that is wanted", func() bool { return s.certificates.Stats(s.Sites()).Held == 1 })
 	s.with(func(ca *acmeServer) {
 		if got := fmt.Sprint(ca.orders); got != "map[x.example:1]" {
 			t.Errorf("ordered %s", got)
@@ -228,7 +230,7 @@ func TestFewNamesLeft(t *testing.T) {
 	}
 	s.certificates.mu.Unlock()
 	s.certificates.Want(map[string]string{"x.example": ""})
-	eventually(t, 20*time.Second, "the name to be looked at", func() bool {
+	testwait.Until(t, 20*time.Second, "the name to be looked at", func() bool {
 		return errors.Is(s.certificates.missingError("x.example"), errOrderDeferred)
 	})
 	if got := s.certificates.Missing(); got != nil {

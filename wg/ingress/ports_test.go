@@ -13,6 +13,8 @@ import (
 	"time"
 
 	"pgregory.net/rapid"
+
+	"github.com/formthefog/formation/internal/testwait"
 )
 
 func TestTCPPort(t *testing.T) {
@@ -25,7 +27,7 @@ func TestTCPPort(t *testing.T) {
 		f.Set(Desired{Ports: map[Port]Service{{"tcp", port}: serviceOf(9000, ids...)}})
 	}
 	set("dead", "a")
-	eventually(t, 10*time.Second, "the port to open", func() bool {
+	testwait.Until(t, 10*time.Second, "the port to open", func() bool {
 		c, err := net.Dial("tcp", address)
 		if err == nil {
 			_ = c.Close()
@@ -59,7 +61,7 @@ func TestTCPPort(t *testing.T) {
 	}
 	f.Set(Desired{Ports: map[Port]Service{{"tcp", port}: {Port: 9000, Replicas: []Replica{{ID: "a"}, {ID: "b", Gone: true}}}}})
 	f.Set(Desired{})
-	eventually(t, 10*time.Second, "the port to close", func() bool {
+	testwait.Until(t, 10*time.Second, "the port to close", func() bool {
 		c, err := net.Dial("tcp", address)
 		if err == nil {
 			_ = c.Close()
@@ -75,7 +77,7 @@ func TestDeadReplicaResetsItsClients(t *testing.T) {
 	port := freePort(t)
 	f.Set(Desired{Ports: map[Port]Service{{"tcp", port}: serviceOf(9000, "a")}})
 	address := fmt.Sprintf("127.0.0.1:%d", port)
-	eventually(t, 10*time.Second, "the port to open", func() bool {
+	testwait.Until(t, 10*time.Second, "the port to open", func() bool {
 		c, err := net.Dial("tcp", address)
 		if err == nil {
 			_ = c.Close()
@@ -102,7 +104,7 @@ func TestPortTaken(t *testing.T) {
 	if err := l.Close(); err != nil {
 		t.Fatal(err)
 	}
-	eventually(t, 2*portRetryInterval, "the port", func() bool {
+	testwait.Until(t, 2*portRetryInterval, "the port", func() bool {
 		f.Set(want)
 		c, err := net.Dial("tcp", l.Addr().String())
 		if err != nil {
@@ -118,7 +120,7 @@ func TestSilentConnectionEnds(t *testing.T) {
 	f := run(t, replicas{"a": echoReplica(t, "a")}, func(c *Config) { c.Limits.Silence = 100 * time.Millisecond })
 	port := freePort(t)
 	f.Set(Desired{Ports: map[Port]Service{{"tcp", port}: serviceOf(9000, "a")}})
-	eventually(t, 20*time.Second, "a connection, and its end", func() bool {
+	testwait.Until(t, 20*time.Second, "a connection, and its end", func() bool {
 		c, err := net.Dial("tcp", fmt.Sprintf("127.0.0.1:%d", port))
 		if err != nil {
 			return false
@@ -178,7 +180,7 @@ func TestUDPPort(t *testing.T) {
 	if got := sendUntilAnswered(t, two, "two", 20*time.Second); got != "b two" {
 		t.Errorf("%q", got)
 	}
-	eventually(t, 20*time.Second, "a flow over the limit to be refused", func() bool {
+	testwait.Until(t, 20*time.Second, "a flow over the limit to be refused", func() bool {
 		return sendUntilAnswered(t, one, "1", time.Second) != "" && sendUntilAnswered(t, two, "2", time.Second) != "" && sendUntilAnswered(t, three, "3", 100*time.Millisecond) == ""
 	})
 	if f.Stats().Refused["flows_of_one"] == 0 {

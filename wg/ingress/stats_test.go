@@ -12,6 +12,8 @@ import (
 	"strings"
 	"testing"
 	"time"
+
+	"github.com/formthefog/formation/internal/testwait"
 )
 
 // text formats the counters that are not zero.
@@ -50,7 +52,7 @@ func (f *front) counts(what string, before Stats, want string) {
 			f.t.Logf("%s: %s", what, got)
 		}
 	}()
-	eventually(f.t, 20*time.Second, what+": "+want, func() bool {
+	testwait.Until(f.t, 20*time.Second, what+": "+want, func() bool {
 		now := f.Stats()
 		now.Requests, now.Failed, now.Refused = less(now.Requests, before.Requests), less(now.Failed, before.Failed), less(now.Refused, before.Refused)
 		got = now.text()
@@ -99,7 +101,7 @@ func TestStats(t *testing.T) {
 		Sites: map[string]Service{"x.example": serviceOf(80, "a"), "none.example": serviceOf(80)},
 		Ports: map[Port]Service{{"tcp", tcp}: serviceOf(1, "e"), {"udp", udp}: serviceOf(1, "e"), {"tcp", dead}: serviceOf(1), {"udp", dead}: serviceOf(1)},
 	})
-	eventually(t, 20*time.Second, "the ports to be open", func() bool { return f.Stats().Ports == 4 })
+	testwait.Until(t, 20*time.Second, "the ports to be open", func() bool { return f.Stats().Ports == 4 })
 	dial := func(network string, port int) net.Conn {
 		c, err := net.Dial(network, fmt.Sprintf("127.0.0.1:%d", port))
 		if err != nil {
@@ -162,7 +164,7 @@ func TestStats(t *testing.T) {
 		{"no site", func() { answer(ask("GET", "y.example", "/200")) }, "refused site 1"},
 		{"no place", func() {
 			held = ask("GET", "x.example", "/hold")
-			eventually(t, 20*time.Second, "the place to be taken", func() bool { return len(f.requestSlots) == 1 })
+			testwait.Until(t, 20*time.Second, "the place to be taken", func() bool { return len(f.requestSlots) == 1 })
 			answer(ask("GET", "x.example", "/200"))
 		}, "refused requests 1"},
 		{"the client leaves", func() { _ = held.Close() }, "requests none 1"},

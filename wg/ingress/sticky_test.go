@@ -2,6 +2,7 @@ package ingress
 
 import (
 	"bufio"
+	"errors"
 	"fmt"
 	"io"
 	"net"
@@ -102,7 +103,7 @@ func TestStickyCookie(t *testing.T) {
 			t.Fatal(err)
 		}
 		b, err := io.ReadAll(res.Body)
-		if err := errorsJoin(err, res.Body.Close()); err != nil || res.StatusCode != 200 {
+		if err := errors.Join(err, res.Body.Close()); err != nil || res.StatusCode != 200 {
 			t.Fatal(res.Status, err)
 		}
 		return string(b), res.Header.Get("Set-Cookie")

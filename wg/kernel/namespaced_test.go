@@ -22,6 +22,7 @@ import (
 	"golang.org/x/sys/unix"
 	"golang.zx2c4.com/wireguard/wgctrl/wgtypes"
 
+	"github.com/formthefog/formation/internal/testwait"
 	"github.com/formthefog/formation/wg"
 	"github.com/formthefog/formation/wg/carrier"
 	"github.com/formthefog/formation/wg/wgtest"
@@ -198,19 +199,6 @@ func (s *station) hasDirectPath() bool {
 	return false
 }
 
-func until(t *testing.T, what string, ok func() bool) {
-	t.Helper()
-	look := time.NewTicker(20 * time.Millisecond)
-	defer look.Stop()
-	for end := time.After(time.Minute); !ok(); {
-		select {
-		case <-look.C:
-		case <-end:
-			t.Fatal("in vain for a minute: ", what)
-		}
-	}
-}
-
 // echoServer echoes the datagrams sent to an address.
 type echoServer struct {
 	*net.UDPConn
@@ -253,7 +241,7 @@ func (r netns) dial(t *testing.T, to netip.Addr) (c *net.UDPConn) {
 func (r netns) echo(t *testing.T, to netip.Addr, text string) {
 	t.Helper()
 	c := r.dial(t, to)
-	until(t, text, func() bool {
+	testwait.Until(t, time.Minute, text, func() bool {
 		_, _ = c.Write([]byte(text)) // a lost datagram is sent again
 		if err := c.SetReadDeadline(time.Now().Add(500 * time.Millisecond)); err != nil {
 			t.Fatal(err)
@@ -318,7 +306,7 @@ func TestApart(t *testing.T) {
 	own := a.listen(t, a.inner)
 
 	a.netns.echo(t, b.inner, "by whatever path")
-	until(t, "both send straight", func() bool { return a.hasDirectPath() && b.hasDirectPath() })
+	testwait.Until(t, time.Minute, "both send straight", func() bool { return a.hasDirectPath() && b.hasDirectPath() })
 	a.netns.echo(t, b.inner, "straight")
 	if at := a.endpoint(b.key.PublicKey()); at != carrier.Address(b.id) {
 		t.Errorf("the peer is at %s", at)
@@ -341,7 +329,7 @@ func TestApart(t *testing.T) {
 		t.Error("straight without a cable")
 	}
 	cable(true)
-	until(t, "straight again", func() bool { a.netns.echo(t, b.inner, "any"); return a.hasDirectPath() && b.hasDirectPath() })
+	testwait.Until(t, time.Minute, "straight again", func() bool { a.netns.echo(t, b.inner, "any"); return a.hasDirectPath() && b.hasDirectPath() })
 
 	phone := newPhone(t, b.netns, a)
 	a.knows(phone, netip.AddrPort{}, phoneInner)

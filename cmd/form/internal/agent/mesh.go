@@ -17,6 +17,7 @@ import (
 	"gvisor.dev/gvisor/pkg/tcpip/adapters/gonet"
 
 	"github.com/formthefog/formation/cmd/internal/mesh"
+	"github.com/formthefog/formation/internal/wakeup"
 	"github.com/formthefog/formation/wg"
 	"github.com/formthefog/formation/wg/carrier"
 	"github.com/formthefog/formation/wg/dns"
@@ -246,10 +247,7 @@ func (m *Mesh) updatePeers(ctx context.Context) error {
 	}
 	m.known = known
 	m.programPeers()
-	select {
-	case m.peersChanged <- struct{}{}:
-	default:
-	}
+	wakeup.Send(m.peersChanged)
 	return err
 }
 

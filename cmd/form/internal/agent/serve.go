@@ -14,6 +14,7 @@ import (
 	"golang.org/x/sync/errgroup"
 	"gvisor.dev/gvisor/pkg/tcpip"
 
+	"github.com/formthefog/formation/internal/wakeup"
 	"github.com/formthefog/formation/p2p/panics"
 	"github.com/formthefog/formation/wg"
 )
@@ -104,10 +105,7 @@ func (s *server) addConns(by int) int {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	s.conns += by
-	select {
-	case s.connsChanged <- struct{}{}:
-	default:
-	}
+	wakeup.Send(s.connsChanged)
 	return s.conns
 }
 
