@@ -114,14 +114,11 @@ func (m *Mesh) Run(ctx context.Context) error {
 			m.have, wait = nil, retryInterval // the sync may have failed half-way
 			m.reportProblems([]error{fmt.Errorf("cannot program the device: %w", err)})
 		}
-		timer := time.NewTimer(wait)
 		select {
 		case <-ctx.Done():
-			timer.Stop()
 			return nil
 		case <-m.wake:
-			timer.Stop()
-		case <-timer.C:
+		case <-time.After(wait):
 		}
 	}
 }

@@ -26,3 +26,5 @@ func Address(host peer.ID) netip.AddrPort {
 
 // IsHost reports whether a is the virtual address of a host.
 func IsHost(a netip.AddrPort) bool { return hostPrefix.Contains(a.Addr()) }
+
+func unmapped(a netip.AddrPort) netip.AddrPort { return netip.AddrPortFrom(a.Addr().Unmap(), a.Port()) }

@@ -265,10 +265,7 @@ func (c *Carrier) recordObservedAddress(at netip.AddrPort) {
 	if !known {
 		c.observed = append([]netip.AddrPort{at}, c.observed[:min(len(c.observed), maxObserved-1)]...)
 	}
-	hosts := make([]*host, 0, len(c.hosts))
-	for _, h := range c.hosts {
-		hosts = append(hosts, h)
-	}
+	hosts := slices.Collect(maps.Values(c.hosts))
 	c.mu.Unlock()
 	if !known {
 		for _, h := range hosts {
@@ -335,8 +332,12 @@ func (c *Carrier) hostAt(at netip.AddrPort) *host {
 	return c.startSession(id, at)
 }
 
-// startSession returns nil if there are too many sessions. The caller holds c.mu.
+// startSession returns the host at the address at, and creates it if needed. It returns nil if
+// there are too many sessions. The caller holds c.mu.
 func (c *Carrier) startSession(id peer.ID, at netip.AddrPort) *host {
+	if h := c.hosts[at]; h != nil {
+		return h
+	}
 	if len(c.hosts) >= maxHosts {
 		return nil
 	}
@@ -461,9 +462,5 @@ func (c *Carrier) askWitnesses(now time.Duration, hosts map[netip.AddrPort]*host
 func (c *Carrier) ensureSession(id peer.ID) *host {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	at := Address(id)
-	if h := c.hosts[at]; h != nil {
-		return h
-	}
-	return c.startSession(id, at)
+	return c.startSession(id, Address(id))
 }

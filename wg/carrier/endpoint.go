@@ -18,7 +18,7 @@ func parseEndpoint(s string) (*endpoint, error) {
 	if err != nil {
 		return nil, fmt.Errorf("carrier: endpoint: %w", err)
 	}
-	a = netip.AddrPortFrom(a.Addr().Unmap(), a.Port())
+	a = unmapped(a)
 	if IsHost(a) {
 		return &endpoint{to: a}, nil
 	}

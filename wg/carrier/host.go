@@ -92,9 +92,7 @@ func (h *host) handleGreeting(g greeting, seen []netip.AddrPort, inner func(neti
 		h.sess.theirs, h.sess.highestReceived = g.probeSecret, 0
 	}
 	own := g.addrs[:g.own]
-	addrs := slices.DeleteFunc(slices.Concat(g.addrs, seen), func(a netip.AddrPort) bool {
-		return inner(netip.AddrPortFrom(a.Addr().Unmap(), a.Port()))
-	})
+	addrs := slices.DeleteFunc(slices.Concat(g.addrs, seen), func(a netip.AddrPort) bool { return inner(unmapped(a)) })
 	h.sess.addCandidates(addrs, true)
 	h.sess.markOwnAddresses(own)
 }

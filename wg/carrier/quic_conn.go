@@ -118,8 +118,7 @@ func (v *quicConn) WriteTo(p []byte, to net.Addr) (int, error) {
 	if !ok {
 		return 0, v.opError("write", net.InvalidAddrError("not a UDP address"))
 	}
-	at := u.AddrPort()
-	at = netip.AddrPortFrom(at.Addr().Unmap(), at.Port())
+	at := unmapped(u.AddrPort())
 	if err := v.socket.send([][]byte{p}, &conn.StdNetEndpoint{AddrPort: at}); err != nil {
 		return 0, err
 	}

@@ -68,7 +68,7 @@ func (s *session) addCandidates(addrs []netip.AddrPort, announced bool) {
 		if !a.IsValid() || a.Port() == 0 || a.Addr().IsUnspecified() || a.Addr().IsMulticast() || IsHost(a) {
 			continue
 		}
-		a = netip.AddrPortFrom(a.Addr().Unmap(), a.Port())
+		a = unmapped(a)
 		if c := s.findCandidate(a); c != nil {
 			c.announced = c.announced || announced
 			continue
@@ -82,9 +82,7 @@ func (s *session) addCandidates(addrs []netip.AddrPort, announced bool) {
 
 func (s *session) markOwnAddresses(addrs []netip.AddrPort) {
 	for _, c := range s.candidates {
-		c.own = slices.ContainsFunc(addrs, func(a netip.AddrPort) bool {
-			return netip.AddrPortFrom(a.Addr().Unmap(), a.Port()) == c.at
-		})
+		c.own = slices.ContainsFunc(addrs, func(a netip.AddrPort) bool { return unmapped(a) == c.at })
 	}
 }
 
@@ -222,15 +220,14 @@ func (s *session) stalePath(now time.Duration) *candidate {
 type route struct {
 	direct netip.AddrPort // invalid: none
 	stream bool           // use the stream, in addition or alone
-	rtt    time.Duration  // of the direct path
 }
 
 func (s *session) currentRoute(now time.Duration) route {
 	if c := s.bestPath(now); c != nil {
-		return route{direct: c.at, rtt: c.rtt}
+		return route{direct: c.at}
 	}
 	if c := s.stalePath(now); c != nil {
-		return route{direct: c.at, stream: true, rtt: c.rtt}
+		return route{direct: c.at, stream: true}
 	}
 	return route{stream: true}
 }

@@ -204,7 +204,7 @@ func (s *Socket) readBatch(l *ipSocket, packets [][]byte, sizes []int, eps []con
 			sizes[i] = 0
 			continue
 		}
-		from := netip.AddrPortFrom(at.Addr().Unmap(), at.Port())
+		from := unmapped(at.AddrPort)
 		if remote, own := s.dispatchDatagram(packets[i][:sizes[i]], from); own {
 			eps[i] = &endpoint{to: remote, std: at}
 		} else {

@@ -17,13 +17,9 @@ import (
 func (c *Carrier) Accept(id peer.ID, stream io.ReadWriteCloser) {
 	at := Address(id)
 	c.mu.Lock()
-	ctx, h := c.ctx, c.hosts[at]
-	if ctx == nil {
-		c.mu.Unlock()
-		stream.Close()
-		return
-	}
-	if h == nil {
+	ctx := c.ctx
+	var h *host
+	if ctx != nil {
 		h = c.startSession(id, at)
 	}
 	if h == nil {

@@ -2,6 +2,7 @@ package dns
 
 import (
 	"hash/maphash"
+	"maps"
 	"net/netip"
 	"slices"
 
@@ -116,9 +117,7 @@ func (e *mapEditor[V]) writableShard(key string) map[string]V {
 	if !e.copied[i] {
 		e.copied[i] = true
 		fresh := make(map[string]V, len(e.table[i])+1)
-		for k, v := range e.table[i] {
-			fresh[k] = v
-		}
+		maps.Copy(fresh, e.table[i])
 		e.table[i] = fresh
 	}
 	return e.table[i]

@@ -160,11 +160,10 @@ func (t *Table) Out(b []byte, name string, to netip.AddrPort) bool {
 	now, index := t.now(), senderIndex(b)
 	t.expireSessions(s, now)
 	for _, x := range t.indices[index] {
-		if x.remote == to && x.station != name {
-			return true // another station has the index; this session gets no replies
-		}
 		if x.remote == to {
-			return true // a retransmission
+			// This is a retransmission, or another station has the index. In the second case
+			// the new session gets no replies.
+			return true
 		}
 	}
 	x := &session{station: name, index: index, remote: to, createdAt: now}

@@ -3,8 +3,10 @@ package ingress
 import (
 	"context"
 	"errors"
+	"maps"
 	"math/rand/v2"
 	"net"
+	"slices"
 	"sync"
 	"time"
 
@@ -80,13 +82,7 @@ func (c *backendConn) Close() error {
 	return c.Conn.Close()
 }
 
-// CloseWrite half-closes the connection if it supports that, and otherwise closes it.
-func (c *backendConn) CloseWrite() error {
-	if w, ok := c.Conn.(interface{ CloseWrite() error }); ok {
-		return w.CloseWrite()
-	}
-	return c.Close()
-}
+func (c *backendConn) CloseWrite() error { return closeWrite(c.Conn, c) }
 
 // acquire counts one use of the backend, until release is called.
 func (b *backend) acquire() {
@@ -290,11 +286,7 @@ func (g *Ingress) probeFailedBackends(ctx context.Context) {
 func (g *Ingress) allBackends() []*backend {
 	g.mu.Lock()
 	defer g.mu.Unlock()
-	out := make([]*backend, 0, len(g.backends))
-	for _, b := range g.backends {
-		out = append(out, b)
-	}
-	return out
+	return slices.Collect(maps.Values(g.backends))
 }
 
 func (b *backend) probeOnce(ctx context.Context) {

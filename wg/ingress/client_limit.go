@@ -123,10 +123,4 @@ func (c *limitedConn) Reset() error {
 	return c.Close()
 }
 
-// CloseWrite half-closes the connection if it supports that, and otherwise closes it.
-func (c *limitedConn) CloseWrite() error {
-	if w, ok := c.Conn.(interface{ CloseWrite() error }); ok {
-		return w.CloseWrite()
-	}
-	return c.Close()
-}
+func (c *limitedConn) CloseWrite() error { return closeWrite(c.Conn, c) }

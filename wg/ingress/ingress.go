@@ -1,6 +1,7 @@
 package ingress
 
 import (
+	"cmp"
 	"context"
 	"crypto/tls"
 	"errors"
@@ -79,29 +80,19 @@ type Limits struct {
 }
 
 func (l *Limits) setDefaults() {
-	number := func(v *int, d int) {
-		if *v == 0 {
-			*v = d
-		}
-	}
-	span := func(v *time.Duration, d time.Duration) {
-		if *v == 0 {
-			*v = d
-		}
-	}
-	number(&l.Conns, 4096)
-	number(&l.ConnsOfOne, 256)
-	number(&l.Requests, 4096)
-	number(&l.Flows, 4096)
-	number(&l.FlowsOfOne, 64)
-	span(&l.Header, 10*time.Second)
-	span(&l.Stall, time.Minute)
-	span(&l.Answer, 10*time.Minute)
-	span(&l.Idle, 2*time.Minute)
-	span(&l.Silence, time.Hour)
-	span(&l.FlowIdle, time.Minute)
-	span(&l.Drain, 30*time.Second)
-	span(&l.Grace, 5*time.Second)
+	l.Conns = cmp.Or(l.Conns, 4096)
+	l.ConnsOfOne = cmp.Or(l.ConnsOfOne, 256)
+	l.Requests = cmp.Or(l.Requests, 4096)
+	l.Flows = cmp.Or(l.Flows, 4096)
+	l.FlowsOfOne = cmp.Or(l.FlowsOfOne, 64)
+	l.Header = cmp.Or(l.Header, 10*time.Second)
+	l.Stall = cmp.Or(l.Stall, time.Minute)
+	l.Answer = cmp.Or(l.Answer, 10*time.Minute)
+	l.Idle = cmp.Or(l.Idle, 2*time.Minute)
+	l.Silence = cmp.Or(l.Silence, time.Hour)
+	l.FlowIdle = cmp.Or(l.FlowIdle, time.Minute)
+	l.Drain = cmp.Or(l.Drain, 30*time.Second)
+	l.Grace = cmp.Or(l.Grace, 5*time.Second)
 }
 
 // Config configures an [Ingress].

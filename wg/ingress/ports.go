@@ -185,7 +185,7 @@ func spliceConns(a, b net.Conn, silence, stall time.Duration) {
 			switch {
 			case err == nil, errors.As(err, &timeout) && timeout.Timeout() && time.Now().Before(ends()):
 			case errors.Is(err, io.EOF):
-				return closeWrite(to)
+				return closeWrite(to, to)
 			default:
 				return err
 			}
@@ -219,9 +219,10 @@ func abortConn(c net.Conn, why error) {
 	_ = c.Close()
 }
 
-func closeWrite(c net.Conn) error {
+// closeWrite half-closes c if it supports that, and otherwise closes whole, which is c or wraps it.
+func closeWrite(c net.Conn, whole io.Closer) error {
 	if w, ok := c.(interface{ CloseWrite() error }); ok {
 		return w.CloseWrite()
 	}
-	return c.Close()
+	return whole.Close()
 }

@@ -252,9 +252,7 @@ func (a *Apart) Run(ctx context.Context, send func(b []byte, to netip.AddrPort))
 	for {
 		n, m, _, _, err := a.conn.ReadMsgUDPAddrPort(b, oob)
 		switch {
-		case ctx.Err() != nil || errors.Is(err, net.ErrClosed):
-			return nil
-		case errors.Is(err, os.ErrDeadlineExceeded):
+		case ctx.Err() != nil || errors.Is(err, net.ErrClosed) || errors.Is(err, os.ErrDeadlineExceeded):
 			return nil
 		case err != nil:
 			return fmt.Errorf("wg: read from %s: %w", a.name, err)

@@ -99,7 +99,7 @@ func (b *Bind) Open(port uint16) ([]conn.ReceiveFunc, uint16, error) {
 			return 0, net.ErrClosed
 		case d := <-queue:
 			sizes[0] = copy(packets[0], d.b)
-			eps[0] = endpoint(d.from)
+			eps[0] = &conn.StdNetEndpoint{AddrPort: d.from}
 			return 1, nil
 		}
 	}
@@ -126,7 +126,7 @@ func (b *Bind) Send(bufs [][]byte, to conn.Endpoint) error {
 	from := b.at
 	b.mu.Unlock()
 	for _, p := range bufs {
-		b.wire.Send(p, from, netip.AddrPort(to.(endpoint)))
+		b.wire.Send(p, from, to.(*conn.StdNetEndpoint).AddrPort)
 	}
 	return nil
 }
@@ -134,17 +134,8 @@ func (b *Bind) Send(bufs [][]byte, to conn.Endpoint) error {
 // ParseEndpoint implements conn.Bind.
 func (b *Bind) ParseEndpoint(s string) (conn.Endpoint, error) {
 	a, err := netip.ParseAddrPort(s)
-	return endpoint(a), err
+	return &conn.StdNetEndpoint{AddrPort: a}, err
 }
 
 // BatchSize implements conn.Bind.
 func (b *Bind) BatchSize() int { return 1 }
-
-type endpoint netip.AddrPort
-
-func (e endpoint) ClearSrc()           {}
-func (e endpoint) SrcToString() string { return "" }
-func (e endpoint) DstToString() string { return netip.AddrPort(e).String() }
-func (e endpoint) DstToBytes() []byte  { b, _ := netip.AddrPort(e).MarshalBinary(); return b }
-func (e endpoint) DstIP() netip.Addr   { return netip.AddrPort(e).Addr() }
-func (e endpoint) SrcIP() netip.Addr   { return netip.Addr{} }

@@ -126,7 +126,7 @@ func (p Place) Ensure(ctx context.Context, start func(context.Context) error) er
 	if _, err := StatusOf(ctx, p.Socket()); err == nil {
 		return nil
 	}
-	unlock, err := p.lockStart(ctx)
+	unlock, err := lockFile(ctx, p.File("start")) // only one process starts an agent
 	if err != nil {
 		return err
 	}
@@ -143,11 +143,6 @@ func (p Place) Ensure(ctx context.Context, start func(context.Context) error) er
 		}
 	}
 	return start(ctx)
-}
-
-// lockStart waits until no other process is starting an agent.
-func (p Place) lockStart(ctx context.Context) (unlock func(), err error) {
-	return lockFile(ctx, p.File("start"))
 }
 
 // lockFile creates a file and waits for an exclusive lock on it.

@@ -45,14 +45,12 @@ type reply struct {
 	Status  *Status `json:"status,omitempty"`
 }
 
-// The kinds of errors that a client distinguishes.
-const (
-	kindVersion  = "version"  // [ErrVersion]
-	kindNoPeer   = "no-peer"  // [ErrNoPeer]
-	kindUnlisted = "unlisted" // [ErrUnlisted]
-	kindRefused  = "refused"  // [ErrRefused]
-	kindSilent   = "silent"   // [ErrSilent]
-)
+// errorKinds lists the errors that a client distinguishes, with their names on the socket. A reply
+// has the first kind that matches its error.
+var errorKinds = []struct {
+	kind string
+	err  error
+}{{"version", ErrVersion}, {"unlisted", ErrUnlisted}, {"no-peer", ErrNoPeer}, {"refused", ErrRefused}, {"silent", ErrSilent}}
 
 // ErrVersion means that the agent uses another protocol version.
 var ErrVersion = errors.New("the agent is of another version")
@@ -92,9 +90,9 @@ func (r reply) toError() error {
 	if r.Error == "" {
 		return nil
 	}
-	for kind, err := range map[string]error{kindVersion: ErrVersion, kindNoPeer: ErrNoPeer, kindUnlisted: ErrUnlisted, kindRefused: ErrRefused, kindSilent: ErrSilent} {
-		if kind == r.Kind {
-			return fmt.Errorf("%w: %s", err, r.Error)
+	for _, k := range errorKinds {
+		if k.kind == r.Kind {
+			return fmt.Errorf("%w: %s", k.err, r.Error)
 		}
 	}
 	return errors.New(r.Error)
@@ -102,17 +100,11 @@ func (r reply) toError() error {
 
 func errorReply(err error) reply {
 	r := reply{Version: Version, Error: err.Error()}
-	switch {
-	case errors.Is(err, ErrVersion):
-		r.Kind = kindVersion
-	case errors.Is(err, ErrUnlisted):
-		r.Kind = kindUnlisted
-	case errors.Is(err, ErrNoPeer):
-		r.Kind = kindNoPeer
-	case errors.Is(err, ErrRefused):
-		r.Kind = kindRefused
-	case errors.Is(err, ErrSilent):
-		r.Kind = kindSilent
+	for _, k := range errorKinds {
+		if errors.Is(err, k.err) {
+			r.Kind = k.kind
+			break
+		}
 	}
 	return r
 }
