@@ -3,11 +3,8 @@ package main
 import (
 	"context"
 	"crypto/ed25519"
-	"errors"
 	"fmt"
 	"io"
-	"log/slog"
-	"os"
 	"path/filepath"
 	"time"
 
@@ -35,25 +32,14 @@ func benchCommit(ctx context.Context, e *env) (map[string]float64, error) {
 	if err != nil {
 		return nil, err
 	}
-	if e.BaseCAR == "" {
-		return nil, errors.New("no base: set FORMATION_BASE to its CAR (make base)")
-	}
-	st, err := store.Open(store.Config{Dir: filepath.Join(e.Dir, "store"), Logger: slog.New(slog.DiscardHandler)})
+	st, base, err := importBase(ctx, e)
 	if err != nil {
 		return nil, err
 	}
 	defer st.Close()
-	f, err := os.Open(e.BaseCAR)
-	if err != nil {
-		return nil, err
-	}
-	defer f.Close()
 	o := build.CommitOptions{Store: st, CacheDir: filepath.Join(e.Dir, "build"), Changes: build.Changes{Own: guest.WritesItself},
 		Key: ed25519.NewKeyFromSeed(make([]byte, ed25519.SeedSize))}
-	o.Root = store.Root{Name: "bench", Run: store.RunConfig{VCPU: vm.VCPU, MemoryBytes: vm.MemoryBytes, DiskBytes: vm.DiskBytes}}
-	if o.Root.Base, err = st.Import(ctx, f); err != nil {
-		return nil, err
-	}
+	o.Root = store.Root{Name: "bench", Base: base, Run: store.RunConfig{VCPU: vm.VCPU, MemoryBytes: vm.MemoryBytes, DiskBytes: vm.DiskBytes}}
 	if o.Parent, err = st.PutPack(ctx, o.Root, o.Key); err != nil {
 		return nil, err
 	}

@@ -7,9 +7,7 @@ import (
 	"fmt"
 	"io"
 	"os"
-	"os/exec"
 	"path/filepath"
-	"strings"
 
 	"github.com/ipfs/go-cid"
 	"github.com/ipld/go-car/v2"
@@ -23,23 +21,17 @@ func init() {
 }
 
 // exampleFolder is the README's example, relative to the repository's root.
-const example = "docs/examples/hello-server"
+const exampleFolder = "docs/examples/hello-server"
 
 // measureEdit builds the example before and after a one-line change to hello.py. It counts the
 // layer bytes that a node with the first pack must fetch for the second.
 func measureEdit(ctx context.Context, e *env) (map[string]float64, error) {
-	if e.BaseCAR == "" {
-		return nil, errors.New("no base image: set FORMATION_BASE to its CAR")
+	o, err := newOwner(ctx, e, nil)
+	if err != nil {
+		return nil, err
 	}
-	form := func(args ...string) (string, error) { return runForm(ctx, e, args...) }
 	source := filepath.Join(e.Dir, "hello-server")
-	if err := os.CopyFS(source, os.DirFS(example)); err != nil {
-		return nil, err
-	}
-	if _, err := form("kit", "init", "--yes"); err != nil {
-		return nil, err
-	}
-	if _, err := form("base", "import", e.BaseCAR); err != nil {
+	if err := os.CopyFS(source, os.DirFS(exampleFolder)); err != nil {
 		return nil, err
 	}
 	var packs [2]map[cid.Cid]int
@@ -49,12 +41,12 @@ func measureEdit(ctx context.Context, e *env) (map[string]float64, error) {
 				return nil, err
 			}
 		}
-		id, err := form("pack", "build", source)
+		id, err := o.lastLine(ctx, "pack", "build", source)
 		if err != nil {
 			return nil, err
 		}
 		file := filepath.Join(e.Dir, fmt.Sprintf("%d.car", i))
-		if _, err := form("pack", "export", "--no-base", "-o", file, id); err != nil {
+		if _, err := o.runForm(ctx, "pack", "export", "--no-base", "-o", file, id); err != nil {
 			return nil, err
 		}
 		if packs[i], err = readLeafSizes(file); err != nil {
@@ -111,19 +103,4 @@ func readLeafSizes(file string) (map[cid.Cid]int, error) {
 			found[b.Cid()] = len(b.RawData())
 		}
 	}
-}
-
-// runForm runs form with its own kit in e.Dir, and returns the last line of stdout.
-func runForm(ctx context.Context, e *env, args ...string) (string, error) {
-	cmd := exec.CommandContext(ctx, filepath.Join(e.Bin, "form"), args...)
-	cmd.Env = append(os.Environ(),
-		"XDG_CONFIG_HOME="+filepath.Join(e.Dir, "config"), "XDG_DATA_HOME="+filepath.Join(e.Dir, "data"),
-		"XDG_CACHE_HOME="+filepath.Join(e.Dir, "cache"), "FORM_PASSWORD=bench", "FORM_API=")
-	var out, talk bytes.Buffer
-	cmd.Stdout, cmd.Stderr = &out, &talk
-	if err := cmd.Run(); err != nil {
-		return "", fmt.Errorf("form %s: %w\n%s", strings.Join(args, " "), err, &talk)
-	}
-	lines := strings.Split(strings.TrimSpace(out.String()), "\n")
-	return lines[len(lines)-1], nil
 }

@@ -10,9 +10,7 @@ import (
 	"math"
 	"os"
 	"os/exec"
-	"os/signal"
 	"path/filepath"
-	"strings"
 	"syscall"
 	"time"
 
@@ -60,24 +58,12 @@ type peerAnswer struct {
 	CPU     float64 // CPU seconds of the transfer
 }
 
-// peerMain runs the peerTask if this process is such a child.
-func peerMain() (isPeer bool) {
-	raw := os.Getenv(peerEnv)
-	if raw == "" {
-		return false
-	}
-	ctx, stop := signal.NotifyContext(context.Background(), os.Interrupt, syscall.SIGTERM)
-	defer stop()
+func runPeerChild(ctx context.Context, task string) error {
 	var t peerTask
-	err := json.Unmarshal([]byte(raw), &t)
-	if err == nil {
-		err = t.run(ctx)
+	if err := json.Unmarshal([]byte(task), &t); err != nil {
+		return err
 	}
-	if err != nil {
-		fmt.Fprintln(os.Stderr, "bench peer:", err)
-		os.Exit(1)
-	}
-	return true
+	return t.run(ctx)
 }
 
 func (t peerTask) run(ctx context.Context) error {
@@ -225,7 +211,7 @@ func (t peerTask) fetchPack(ctx context.Context, h host.Host) error {
 	if err != nil {
 		return errors.Join(err, closePeer())
 	}
-	rss, err := peakRSS()
+	rss, err := statusMiB(os.Getpid(), "VmHWM") // the peak
 	if err != nil {
 		return errors.Join(err, closePeer())
 	}
@@ -256,38 +242,16 @@ func ownCPU() float64 {
 	return time.Duration(u.Utime.Nano() + u.Stime.Nano()).Seconds()
 }
 
-// peakRSS returns this process's peak resident memory in MiB.
-func peakRSS() (float64, error) {
-	status, err := os.ReadFile("/proc/self/status")
-	if err != nil {
-		return 0, err
-	}
-	for l := range strings.Lines(string(status)) {
-		var kib float64
-		if _, err := fmt.Sscanf(l, "VmHWM: %f kB", &kib); err == nil {
-			return kib / 1024, nil
-		}
-	}
-	return 0, errors.New("no VmHWM in /proc/self/status")
-}
-
 type peerProcess struct {
 	cmd *exec.Cmd
 	out *bufio.Reader
 }
 
 func startPeer(ctx context.Context, e *env, t peerTask) (*peerProcess, error) {
-	exe, err := os.Executable()
+	cmd, err := childCommand(ctx, e, peerEnv, t)
 	if err != nil {
 		return nil, err
 	}
-	task, err := json.Marshal(t)
-	if err != nil {
-		return nil, err
-	}
-	cmd := exec.CommandContext(ctx, exe)
-	cmd.Env = append(os.Environ(), peerEnv+"="+string(task))
-	cmd.Stderr = e.Log
 	out, err := cmd.StdoutPipe()
 	if err != nil {
 		return nil, err

@@ -57,7 +57,7 @@ func idleValues(ctx context.Context, pid int) (map[string]float64, error) {
 	if err != nil {
 		return nil, err
 	}
-	rss, err := residentMiB(pid)
+	rss, err := statusMiB(pid, "VmRSS")
 	if err != nil {
 		return nil, err
 	}
@@ -164,16 +164,17 @@ func cpuTime(pid int) (time.Duration, error) {
 	return time.Duration(ticks) * (time.Second / clockTicks), nil
 }
 
-func residentMiB(pid int) (float64, error) {
+// statusMiB returns a memory field of /proc/PID/status, such as VmRSS, in MiB.
+func statusMiB(pid int, field string) (float64, error) {
 	data, err := os.ReadFile(fmt.Sprintf("/proc/%d/status", pid))
 	if err != nil {
 		return 0, err
 	}
 	for line := range strings.Lines(string(data)) {
-		if value, ok := strings.CutPrefix(line, "VmRSS:"); ok {
+		if value, ok := strings.CutPrefix(line, field+":"); ok {
 			kib, err := strconv.ParseFloat(strings.TrimSpace(strings.TrimSuffix(strings.TrimSpace(value), "kB")), 64)
 			return kib / 1024, err
 		}
 	}
-	return 0, fmt.Errorf("process %d has no VmRSS", pid)
+	return 0, fmt.Errorf("process %d has no %s", pid, field)
 }

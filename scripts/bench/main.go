@@ -11,12 +11,14 @@ package main
 
 import (
 	"context"
+	"encoding/json"
 	"errors"
 	"flag"
 	"fmt"
 	"io"
 	"math"
 	"os"
+	"os/exec"
 	"os/signal"
 	"path/filepath"
 	"regexp"
@@ -80,16 +82,42 @@ func register(m measurement) { measurements = append(measurements, m) }
 
 func main() {
 	build.SandboxMain()
-	if peerMain() || stateMain() || meshMain() { // a child process of a measurement
-		return
-	}
 	ctx, stop := signal.NotifyContext(context.Background(), os.Interrupt, syscall.SIGTERM)
-	err := run(ctx, os.Args[1:], os.Stdout, os.Stderr)
+	err := runChildOrMeasure(ctx)
 	stop()
 	if err != nil {
 		fmt.Fprintln(os.Stderr, "bench:", err)
 		os.Exit(1)
 	}
+}
+
+// runChildOrMeasure runs the task of a measurement's child process, if the environment has one.
+func runChildOrMeasure(ctx context.Context) error {
+	switch {
+	case os.Getenv(peerEnv) != "":
+		return runPeerChild(ctx, os.Getenv(peerEnv))
+	case os.Getenv(stateEnv) != "":
+		return runStateChild(ctx, os.Getenv(stateEnv))
+	case os.Getenv(meshEnv) != "":
+		return serveDevice(ctx, os.Getenv(meshEnv))
+	}
+	return run(ctx, os.Args[1:], os.Stdout, os.Stderr)
+}
+
+// childCommand returns a command that runs this program with task in an environment variable.
+func childCommand(ctx context.Context, e *env, variable string, task any) (*exec.Cmd, error) {
+	self, err := os.Executable()
+	if err != nil {
+		return nil, err
+	}
+	text, err := json.Marshal(task)
+	if err != nil {
+		return nil, err
+	}
+	cmd := exec.CommandContext(ctx, self)
+	cmd.Env = append(os.Environ(), variable+"="+string(text))
+	cmd.Stderr = e.Log
+	return cmd, nil
 }
 
 func run(ctx context.Context, args []string, out, log io.Writer) error {

@@ -6,11 +6,11 @@ import (
 	"fmt"
 	"net"
 	"net/netip"
-	"sync"
 	"sync/atomic"
 	"time"
 
 	"github.com/miekg/dns"
+	"golang.org/x/sync/errgroup"
 
 	meshdns "github.com/formthefog/formation/wg/dns"
 )
@@ -102,21 +102,15 @@ func queriesPerSecond(ctx context.Context, serve func(context.Context, net.Packe
 	asking, end := context.WithTimeout(ctx, dnsWindow)
 	defer end()
 	var answered atomic.Int64
-	var clients sync.WaitGroup
-	errs := make(chan error, dnsClients)
+	var clients errgroup.Group
 	start := time.Now()
 	for i := range dnsClients {
-		clients.Go(func() { errs <- queryInLoop(asking, c.LocalAddr().String(), i, &answered) })
+		clients.Go(func() error { return queryInLoop(asking, c.LocalAddr().String(), i, &answered) })
 	}
-	clients.Wait()
+	err = clients.Wait()
 	took := time.Since(start)
 	stop()
-	close(errs)
-	all := []error{<-served}
-	for err := range errs {
-		all = append(all, err)
-	}
-	return float64(answered.Load()) / took.Seconds(), errors.Join(all...)
+	return float64(answered.Load()) / took.Seconds(), errors.Join(<-served, err)
 }
 
 func queryInLoop(ctx context.Context, at string, n int, answered *atomic.Int64) error {

@@ -4,7 +4,6 @@ import (
 	"context"
 	"encoding/binary"
 	"errors"
-	"fmt"
 	"net/netip"
 	"os"
 	"runtime/debug"
@@ -58,29 +57,22 @@ func measurePeers(ctx context.Context, e *env) (_ map[string]float64, err error)
 		cancel()
 		err = errors.Join(err, <-done)
 	}()
-	before, err := settledMiB()
+	before, err := restingMiB()
 	if err != nil {
 		return nil, err
 	}
 	if err := mesh.Set(idlePeers(space)); err != nil {
 		return nil, err
 	}
-	for until := time.Now().Add(time.Minute); ; {
+	waiting, stop := context.WithTimeout(ctx, time.Minute)
+	defer stop()
+	if err := pollUntil(waiting, "all peers", func() (bool, error) {
 		peers, err := dev.Peers()
-		if err != nil {
-			return nil, err
-		}
-		if len(peers) == meshPeers {
-			break
-		}
-		if time.Now().After(until) {
-			return nil, fmt.Errorf("%d peers after a minute", len(peers))
-		}
-		if err := sleepContext(ctx, 50*time.Millisecond); err != nil {
-			return nil, err
-		}
+		return len(peers) == meshPeers, err
+	}); err != nil {
+		return nil, err
 	}
-	after, err := settledMiB()
+	after, err := restingMiB()
 	e.logf("a device: %.1f MiB, with %d peers %.1f MiB", before, meshPeers, after)
 	return map[string]float64{"mesh-peers-rss": after - before}, err
 }
@@ -97,7 +89,7 @@ func idlePeers(space wg.Space) []wg.Peer {
 }
 
 // restingMiB returns this process's resident memory after freeing what is unused.
-func settledMiB() (float64, error) {
+func restingMiB() (float64, error) {
 	debug.FreeOSMemory()
-	return residentMiB(os.Getpid())
+	return statusMiB(os.Getpid(), "VmRSS")
 }

@@ -7,7 +7,6 @@ import (
 	"io"
 	"os"
 	"os/exec"
-	"os/signal"
 	"path/filepath"
 	"syscall"
 	"time"
@@ -31,22 +30,8 @@ import (
 // meshEnv is the environment variable that makes a child process a device of that name.
 const meshEnv = "FORMATION_BENCH_MESH"
 
-// meshMain runs our device if this process is such a child. The device uses wireguard-go's own
-// Bind, and is configured through the standard control socket.
-func meshMain() bool {
-	name := os.Getenv(meshEnv)
-	if name == "" {
-		return false
-	}
-	ctx, stop := signal.NotifyContext(context.Background(), os.Interrupt, syscall.SIGTERM)
-	defer stop()
-	if err := serveDevice(ctx, name); err != nil {
-		fmt.Fprintln(os.Stderr, "bench:", err)
-		os.Exit(1)
-	}
-	return true
-}
-
+// serveDevice runs our device in a child process. The device uses wireguard-go's own Bind, and is
+// configured through the standard control socket.
 func serveDevice(ctx context.Context, name string) error {
 	key, err := wgtypes.GeneratePrivateKey()
 	if err != nil {

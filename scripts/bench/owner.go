@@ -14,15 +14,18 @@ import (
 // owner runs form against one node, with a kit and the base.
 type owner struct {
 	e    *env
-	node *formd
+	api  string // FORM_API; empty without a node
 	home string
 }
 
 func newOwner(ctx context.Context, e *env, node *formd) (*owner, error) {
 	if e.BaseCAR == "" {
-		return nil, errors.New("no base: set FORMATION_BASE to its CAR (make base)")
+		return nil, errNoBase
 	}
-	o := &owner{e: e, node: node, home: filepath.Join(e.Dir, "home")}
+	o := &owner{e: e, home: filepath.Join(e.Dir, "home")}
+	if node != nil {
+		o.api = "unix://" + node.socket
+	}
 	if err := os.MkdirAll(o.home, 0o700); err != nil {
 		return nil, err
 	}
@@ -41,7 +44,7 @@ func (o *owner) runForm(ctx context.Context, args ...string) ([]byte, error) {
 func (o *owner) formWithInput(ctx context.Context, stdin io.Reader, args ...string) ([]byte, error) {
 	cmd := exec.CommandContext(ctx, filepath.Join(o.e.Bin, "form"), args...)
 	cmd.Env = append(os.Environ(), "HOME="+o.home, "XDG_CACHE_HOME="+o.home, "XDG_DATA_HOME="+o.home, "XDG_CONFIG_HOME="+o.home,
-		"FORM_CONFIG="+filepath.Join(o.home, "kit"), "FORM_API=unix://"+o.node.socket)
+		"FORM_CONFIG="+filepath.Join(o.home, "kit"), "FORM_API="+o.api)
 	cmd.Stdin = stdin
 	out, err := cmd.Output()
 	if exit := new(exec.ExitError); errors.As(err, &exit) {

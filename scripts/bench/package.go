@@ -24,7 +24,7 @@ func init() {
 
 // benchPackage ships an app, and then the same app with one more Debian package. It compares the
 // bytes that the node receives over all protocols with the size of the package's layer.
-func benchPackage(ctx context.Context, e *env) (map[string]float64, error) {
+func benchPackage(ctx context.Context, e *env) (_ map[string]float64, err error) {
 	ctx, cancel := context.WithTimeout(ctx, 10*time.Minute)
 	defer cancel()
 	metrics, err := freePort()
@@ -35,21 +35,14 @@ func benchPackage(ctx context.Context, e *env) (map[string]float64, error) {
 	if err != nil {
 		return nil, err
 	}
-	ratio, err := packageRatio(ctx, e, d, metrics)
-	if err := errors.Join(err, d.stop()); err != nil {
-		return nil, err
-	}
-	return map[string]float64{"package-moved-ratio": ratio}, nil
-}
-
-func packageRatio(ctx context.Context, e *env, d *formd, metrics string) (float64, error) {
+	defer func() { err = errors.Join(err, d.stop()) }()
 	o, err := newOwner(ctx, e, d)
 	if err != nil {
-		return 0, err
+		return nil, err
 	}
 	app := filepath.Join(e.Dir, "app")
 	if err := os.MkdirAll(app, 0o700); err != nil {
-		return 0, err
+		return nil, err
 	}
 	ship := func(packages ...string) (pack string, err error) {
 		text := "NAME bench\nFROM debian:12\n"
@@ -69,23 +62,23 @@ func packageRatio(ctx context.Context, e *env, d *formd, metrics string) (float6
 		return answer.Pack, json.Unmarshal(out, &answer)
 	}
 	if _, err := ship("tree"); err != nil {
-		return 0, err
+		return nil, err
 	}
 	before, err := receivedBytes(ctx, metrics)
 	if err != nil {
-		return 0, err
+		return nil, err
 	}
 	id, err := ship("tree", "redis-server")
 	if err != nil {
-		return 0, err
+		return nil, err
 	}
 	after, err := receivedBytes(ctx, metrics)
 	if err != nil {
-		return 0, err
+		return nil, err
 	}
 	out, err := o.runForm(ctx, "--json", "pack", "inspect", id)
 	if err != nil {
-		return 0, err
+		return nil, err
 	}
 	var pack struct {
 		Layers []struct {
@@ -93,13 +86,13 @@ func packageRatio(ctx context.Context, e *env, d *formd, metrics string) (float6
 		} `json:"layers"`
 	}
 	if err := json.Unmarshal(out, &pack); err != nil {
-		return 0, fmt.Errorf("form pack inspect: %w", err)
+		return nil, fmt.Errorf("form pack inspect: %w", err)
 	}
 	if len(pack.Layers) != 2 || pack.Layers[0].Size == 0 {
-		return 0, fmt.Errorf("two INSTALL gave the layers %+v", pack.Layers)
+		return nil, fmt.Errorf("two INSTALL gave the layers %+v", pack.Layers)
 	}
 	e.logf("package: %.0f bytes received for a layer of %.0f", after-before, pack.Layers[0].Size)
-	return (after - before) / pack.Layers[0].Size, nil
+	return map[string]float64{"package-moved-ratio": (after - before) / pack.Layers[0].Size}, nil
 }
 
 // receivedBytes returns the bytes that a formd has received from peers.

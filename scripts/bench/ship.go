@@ -28,8 +28,6 @@ func init() {
 	})
 }
 
-const exampleFolder = "docs/examples/hello-server"
-
 // benchShip ships a pack that the node already runs under other names. It compares the whole
 // command with the time from the VM's start until it is ready.
 func benchShip(ctx context.Context, e *env) (_ map[string]float64, err error) {

@@ -9,14 +9,10 @@ import (
 	"fmt"
 	"net"
 	"os"
-	"os/exec"
-	"os/signal"
 	"path/filepath"
 	"runtime"
-	"runtime/debug"
 	"slices"
 	"sync"
-	"syscall"
 	"time"
 
 	"github.com/libp2p/go-libp2p/core/peer"
@@ -34,46 +30,28 @@ type stateTask struct {
 	Dir  string // temporary folder; the state replica is in Dir/state
 }
 
-// stateMain runs the stateTask if this process is such a child.
-func stateMain() (isChild bool) {
-	raw := os.Getenv(stateEnv)
-	if raw == "" {
-		return false
-	}
-	ctx, stop := signal.NotifyContext(context.Background(), os.Interrupt, syscall.SIGTERM)
-	defer stop()
+func runStateChild(ctx context.Context, task string) error {
 	var t stateTask
-	err := json.Unmarshal([]byte(raw), &t)
-	var values map[string]float64
-	if err == nil {
-		roles := map[string]func(context.Context, *stateWorld) (map[string]float64, error){
-			"load": t.measureLoad, "update": t.measureUpdate, "claim": t.measureClaim, "rest": t.measureAtRest, "history": t.measureHourlyUpdates, "burst": t.measureBurst,
-		}
-		values, err = roles[t.Role](ctx, newStateWorld())
+	if err := json.Unmarshal([]byte(task), &t); err != nil {
+		return err
 	}
-	if err == nil {
-		err = json.NewEncoder(os.Stdout).Encode(values)
+	roles := map[string]func(context.Context, *stateWorld) (map[string]float64, error){
+		"load": t.measureLoad, "update": t.measureUpdate, "claim": t.measureClaim,
+		"rest": t.measureAtRest, "history": t.measureHourlyUpdates, "burst": t.measureBurst,
 	}
+	values, err := roles[t.Role](ctx, newStateWorld())
 	if err != nil {
-		fmt.Fprintln(os.Stderr, "bench state:", err)
-		os.Exit(1)
+		return err
 	}
-	return true
+	return json.NewEncoder(os.Stdout).Encode(values)
 }
 
 // runState runs a child and returns its measurements.
 func runState(ctx context.Context, e *env, t stateTask) (map[string]float64, error) {
-	self, err := os.Executable()
+	cmd, err := childCommand(ctx, e, stateEnv, t)
 	if err != nil {
 		return nil, err
 	}
-	task, err := json.Marshal(t)
-	if err != nil {
-		return nil, err
-	}
-	cmd := exec.CommandContext(ctx, self)
-	cmd.Env = append(os.Environ(), stateEnv+"="+string(task))
-	cmd.Stderr = e.Log
 	out, err := cmd.Output()
 	if err != nil {
 		return nil, fmt.Errorf("state %s: %w", t.Role, err)
@@ -83,13 +61,6 @@ func runState(ctx context.Context, e *env, t stateTask) (map[string]float64, err
 		return nil, fmt.Errorf("state %s: %w", t.Role, err)
 	}
 	return values, nil
-}
-
-// restingMiB is this process's resident memory after what it does not need has
-// gone back to the system.
-func restingMiB() (float64, error) {
-	debug.FreeOSMemory()
-	return residentMiB(os.Getpid())
 }
 
 // measureLoad opens the log in Dir/state. It compares the time with that of verifying the same

@@ -41,7 +41,6 @@ const (
 
 // benchSwarm is a set of nodes with state replicas in this process.
 type benchSwarm struct {
-	world *stateWorld
 	hosts []*benchNode
 	stop  func() error
 
@@ -179,7 +178,7 @@ func startSwarm(ctx context.Context, dir string, n int, interval time.Duration) 
 	if err != nil {
 		return nil, err
 	}
-	s := &benchSwarm{world: w, sent: map[messageID]time.Time{}, arrived: map[messageID]map[int]time.Duration{}}
+	s := &benchSwarm{sent: map[messageID]time.Time{}, arrived: map[messageID]map[int]time.Duration{}}
 	ctx, cancel := context.WithCancel(ctx)
 	var running sync.WaitGroup
 	var mu sync.Mutex
@@ -233,24 +232,30 @@ func startSwarm(ctx context.Context, dir string, n int, interval time.Duration) 
 	return s, nil
 }
 
-// publishRecords has the nodes publish new records in turn, at a total rate per second.
-func (s *benchSwarm) publishRecords(ctx context.Context, rate int, window time.Duration) error {
+// atRate calls f n times, rate times a second.
+func atRate(ctx context.Context, rate, n int, f func(i int) error) error {
 	tick := time.NewTicker(time.Second / time.Duration(rate))
 	defer tick.Stop()
-	for i := range rate * int(window/time.Second) {
+	for i := range n {
 		select {
 		case <-ctx.Done():
 			return ctx.Err()
 		case <-tick.C:
 		}
-		err := s.hosts[i%len(s.hosts)].r.SetNode(ctx, crdt.Node{
-			Version: fmt.Sprint(time.Now().UnixNano()), Region: "eu-1", Total: crdt.Resources{CPUs: 8, Memory: 32 << 30, Disk: 1 << 40},
-		})
-		if err != nil {
+		if err := f(i); err != nil {
 			return err
 		}
 	}
 	return nil
+}
+
+// publishRecords has the nodes publish new records in turn, at a total rate per second.
+func (s *benchSwarm) publishRecords(ctx context.Context, rate int, window time.Duration) error {
+	return atRate(ctx, rate, rate*int(window/time.Second), func(i int) error {
+		return s.hosts[i%len(s.hosts)].r.SetNode(ctx, crdt.Node{
+			Version: fmt.Sprint(time.Now().UnixNano()), Region: "eu-1", Total: crdt.Resources{CPUs: 8, Memory: 32 << 30, Disk: 1 << 40},
+		})
+	})
 }
 
 // replayBare publishes the replicas' messages again on bareTopic, at the given rate.
@@ -259,19 +264,9 @@ func (s *benchSwarm) replayBare(ctx context.Context, rate int) error {
 	msgs := s.msgs
 	s.msgs = nil
 	s.mu.Unlock()
-	tick := time.NewTicker(time.Second / time.Duration(rate))
-	defer tick.Stop()
-	for i, msg := range msgs {
-		select {
-		case <-ctx.Done():
-			return ctx.Err()
-		case <-tick.C:
-		}
-		if err := s.hosts[i%len(s.hosts)].Publish(ctx, bareTopic, msg); err != nil {
-			return err
-		}
-	}
-	return nil
+	return atRate(ctx, rate, len(msgs), func(i int) error {
+		return s.hosts[i%len(s.hosts)].Publish(ctx, bareTopic, msgs[i])
+	})
 }
 
 // measureGossip alternately times statements until they are merged everywhere, and the same bytes

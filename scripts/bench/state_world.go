@@ -13,6 +13,7 @@ import (
 	"time"
 
 	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/automerge"
 	"github.com/formthefog/formation/crdt/stmt"
 )
 
@@ -44,24 +45,17 @@ func stateKey(what string, n int) ed25519.PrivateKey {
 // replicaConfig returns the configuration that formd would use for node n in dir.
 func (w *stateWorld) replicaConfig(n int, dir string) crdt.ReplicaConfig {
 	return crdt.ReplicaConfig{
-		Dir: dir, Key: stateKey("node", n), Network: w.net, Root: stmt.KeyOf(w.root), RootKey: w.root, Engine: newSpecEngine(),
+		Dir: dir, Key: stateKey("node", n), Network: w.net, Root: stmt.KeyOf(w.root), RootKey: w.root, Engine: automerge.New(),
 	}
-}
-
-func (w *stateWorld) signMember(key ed25519.PrivateKey, role stmt.Role) ([]byte, error) {
-	return stmt.SignMember(w.root, w.net, stmt.MemberBody{Key: stmt.KeyOf(key), Role: role}, nil, 0, 0)
 }
 
 func (w *stateWorld) admitAll(owners, nodes int) (raws [][]byte, err error) {
-	for i := range owners {
-		raw, err := w.signMember(stateKey("owner", i), stmt.RoleOwner)
-		if err != nil {
-			return nil, err
+	for i := range owners + nodes {
+		key, role := stateKey("owner", i), stmt.RoleOwner
+		if i >= owners {
+			key, role = stateKey("node", i-owners), stmt.RoleNode
 		}
-		raws = append(raws, raw)
-	}
-	for i := range nodes {
-		raw, err := w.signMember(stateKey("node", i), stmt.RoleNode)
+		raw, err := stmt.SignMember(w.root, w.net, stmt.MemberBody{Key: stmt.KeyOf(key), Role: role}, nil, 0, 0)
 		if err != nil {
 			return nil, err
 		}

@@ -4,13 +4,11 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"io"
 	"runtime"
 	"strings"
 	"time"
 
 	"github.com/formthefog/formation/fogvm"
-	"github.com/formthefog/formation/fogvm/guest"
 )
 
 func init() {
@@ -99,16 +97,11 @@ func (t *startTally) startBatch(ctx context.Context, m *fogvm.Manager, vms []fog
 // program's first random bytes.
 func identityOf(ctx context.Context, m *fogvm.Manager, id string) ([]string, error) {
 	const each = 32
-	conn, err := m.OpenExec(ctx, id, guest.ExecRequest{Argv: []string{"head", "-q", "-c", fmt.Sprint(each), "/etc/machine-id", "/proc/sys/kernel/random/boot_id", "/dev/urandom"}})
-	if err != nil {
-		return nil, err
-	}
-	defer conn.Close()
 	var out strings.Builder
-	code, err := guest.RunExec(ctx, conn, guest.ExecIO{Stdout: &out, Stderr: io.Discard})
+	err := inGuest(ctx, m, id, &out, "head", "-q", "-c", fmt.Sprint(each), "/etc/machine-id", "/proc/sys/kernel/random/boot_id", "/dev/urandom")
 	all := out.String()
-	if err != nil || code != 0 || len(all) != 3*each {
-		return nil, errors.Join(fmt.Errorf("head ended with code %d and %q", code, all), err)
+	if err != nil || len(all) != 3*each {
+		return nil, errors.Join(fmt.Errorf("head printed %q", all), err)
 	}
 	return []string{all[:each], all[each : 2*each], all[2*each:]}, nil
 }

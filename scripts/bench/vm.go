@@ -4,7 +4,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"io"
 	"log/slog"
 	"net"
 	"os"
@@ -12,6 +11,8 @@ import (
 	"path/filepath"
 	"strings"
 	"time"
+
+	"github.com/ipfs/go-cid"
 
 	"github.com/formthefog/formation/fogvm"
 	"github.com/formthefog/formation/fogvm/guest"
@@ -65,23 +66,11 @@ func benchVM(ctx context.Context, e *env) (fogvm.VM, error) {
 		vm.Lowers = []string{filepath.Join(dir, "rootfs.sqfs")}
 		return vm, nil
 	}
-	if e.BaseCAR == "" {
-		return vm, errors.New("no base: set FORMATION_BASE to its CAR (make base)")
-	}
-	st, err := store.Open(store.Config{Dir: filepath.Join(e.Dir, "store"), Logger: slog.New(slog.NewTextHandler(io.Discard, nil))})
+	st, root, err := importBase(ctx, e)
 	if err != nil {
 		return vm, err
 	}
 	defer st.Close()
-	f, err := os.Open(e.BaseCAR)
-	if err != nil {
-		return vm, err
-	}
-	defer f.Close()
-	root, err := st.Import(ctx, f)
-	if err != nil {
-		return vm, err
-	}
 	base, err := st.Base(ctx, root)
 	if err != nil {
 		return vm, err
@@ -97,6 +86,29 @@ func benchVM(ctx context.Context, e *env) (fogvm.VM, error) {
 	}
 	vm.Lowers = lowers[:]
 	return vm, nil
+}
+
+var errNoBase = errors.New("no base: set FORMATION_BASE to its CAR (scripts/base.sh builds one)")
+
+// importBase opens the store in e.Dir and imports the base. The caller must close the store.
+func importBase(ctx context.Context, e *env) (*store.Store, cid.Cid, error) {
+	if e.BaseCAR == "" {
+		return nil, cid.Undef, errNoBase
+	}
+	f, err := os.Open(e.BaseCAR)
+	if err != nil {
+		return nil, cid.Undef, err
+	}
+	defer f.Close()
+	st, err := store.Open(store.Config{Dir: filepath.Join(e.Dir, "store"), Logger: slog.New(slog.DiscardHandler)})
+	if err != nil {
+		return nil, cid.Undef, err
+	}
+	root, err := st.Import(ctx, f)
+	if err != nil {
+		return nil, cid.Undef, errors.Join(err, st.Close())
+	}
+	return st, root, nil
 }
 
 func bootManaged(ctx context.Context, e *env, dir string, vm fogvm.VM) (took time.Duration, accel string, err error) {

@@ -53,10 +53,7 @@ var answerAttacks = []attack{
 
 // aeFrame encodes an anti-entropy frame.
 func aeFrame(fields map[string]any) []byte {
-	b, err := stmt.Marshal(fields)
-	if err != nil {
-		panic(err)
-	}
+	b := must(stmt.Marshal(fields))
 	return append(binary.BigEndian.AppendUint32(nil, uint32(len(b))), b...)
 }
 
@@ -83,7 +80,7 @@ func writeSlowly(_ *attacker, s network.Stream) {
 }
 
 // answerSessions waits for a node's anti-entropy sessions, and answers with first and then.
-func answerSessions(first []byte, then func(*attacker, network.Stream)) func(context.Context, *attacker, int, peer.ID) int {
+func answerSessions(first []byte, then func(*attacker, network.Stream)) attackFunc {
 	return func(ctx context.Context, l *attacker, _ int, to peer.ID) int {
 		return l.serveWhile(ctx, "ae/1", to, func(s network.Stream) {
 			if _, err := s.Write(first); err == nil {
@@ -126,7 +123,7 @@ func (l *attacker) serveWhile(ctx context.Context, name string, to peer.ID, serv
 }
 
 // answerFetches has a node fetch packs from the attacker, and answers its requests with then.
-func answerFetches(then func(*attacker, network.Stream)) func(context.Context, *attacker, int, peer.ID) int {
+func answerFetches(then func(*attacker, network.Stream)) attackFunc {
 	return func(ctx context.Context, l *attacker, _ int, to peer.ID) int {
 		serve := func(s network.Stream) {
 			var head [5]byte

@@ -229,12 +229,10 @@ func (l *attacker) openProtocol(ctx context.Context, p peer.ID, pid protocol.ID)
 
 // publishStatements sends the statements to one node in a gossip message.
 func (l *attacker) publishStatements(ctx context.Context, p peer.ID, raws ...[]byte) error {
-	msg, err := stmt.Marshal(map[string][][]byte{"r": raws})
-	if err != nil {
-		return err
-	}
-	return l.publishRaw(ctx, p, msg)
+	return l.publishRaw(ctx, p, gossipMessage(raws...))
 }
+
+func gossipMessage(raws ...[]byte) []byte { return must(stmt.Marshal(map[string][][]byte{"r": raws})) }
 
 // publishRaw sends msg to one node as a gossip message, bypassing the pubsub library.
 func (l *attacker) publishRaw(ctx context.Context, p peer.ID, msg []byte) error {
@@ -243,10 +241,9 @@ func (l *attacker) publishRaw(ctx context.Context, p peer.ID, msg []byte) error 
 	s := l.gossip[p]
 	if s == nil {
 		var err error
-		if s, err = l.host.NewStream(network.WithNoDial(ctx, "do not reconnect"), p, "/meshsub/1.1.0"); err != nil {
+		if s, err = l.openProtocol(ctx, p, "/meshsub/1.1.0"); err != nil {
 			return err
 		}
-		context.AfterFunc(ctx, func() { _ = s.Reset() })
 		l.gossip[p] = s
 	}
 	rpc := &pb.RPC{Publish: []*pb.Message{{Data: msg, Topic: proto.String("/formd/state/0/" + l.net.String())}}}
@@ -278,11 +275,7 @@ func signBy(key ed25519.PrivateKey, net stmt.NetworkID, s stmt.Statement) []byte
 	if s.Network == (stmt.NetworkID{}) {
 		s.Network = net
 	}
-	raw, err := stmt.Sign(key, s)
-	if err != nil {
-		panic(err) // a bug in this program
-	}
-	return raw
+	return must(stmt.Sign(key, s))
 }
 
 // corruptSignature flips a bit of the signature at the end of a statement.
@@ -290,4 +283,12 @@ func corruptSignature(raw []byte) []byte {
 	raw = append([]byte{}, raw...)
 	raw[len(raw)-1] ^= 1
 	return raw
+}
+
+// must panics on an error that only a bug in this program can cause.
+func must[T any](v T, err error) T {
+	if err != nil {
+		panic(err)
+	}
+	return v
 }

@@ -28,10 +28,11 @@ type attack struct {
 	idle    bool                    // it mostly waits, so it runs in parallel with the others
 	freezes bool                    // it freezes the attacker's own instance
 	needs   func(attackInputs) bool // whether the required inputs are given; nil: none
-	// execute attacks the n-th node until it is disconnected or done, and returns how much it sent.
-	// If execute is nil, the hello is the attack.
-	execute func(ctx context.Context, l *attacker, n int, to peer.ID) (sent int)
+	execute attackFunc              // nil: the hello is the attack
 }
+
+// attackFunc attacks the n-th node until it is disconnected or done, and returns how much it sent.
+type attackFunc func(ctx context.Context, l *attacker, n int, to peer.ID) (sent int)
 
 var stateAttacks = []attack{
 	{name: "stranger", role: asStranger, reason: "stranger"},
@@ -74,19 +75,12 @@ var stateAttacks = []attack{
 var emptyBody = []byte{0xa0}
 
 // repeatStatement repeats an offence with one statement per message.
-func repeatStatement(make func(l *attacker, i int) []byte) func(context.Context, *attacker, int, peer.ID) int {
-	return func(ctx context.Context, l *attacker, _ int, to peer.ID) int {
-		for i := range offenceRepeats {
-			if l.publishStatements(ctx, to, make(l, i+1)) != nil {
-				return i
-			}
-		}
-		return offenceRepeats
-	}
+func repeatStatement(make func(l *attacker, i int) []byte) attackFunc {
+	return repeatMessage(func(l *attacker, i int) []byte { return gossipMessage(make(l, i+1)) })
 }
 
 // repeatMessage repeats an offence that is in the message itself.
-func repeatMessage(make func(l *attacker, i int) []byte) func(context.Context, *attacker, int, peer.ID) int {
+func repeatMessage(make func(l *attacker, i int) []byte) attackFunc {
 	return func(ctx context.Context, l *attacker, _ int, to peer.ID) int {
 		for i := range offenceRepeats {
 			if l.publishRaw(ctx, to, make(l, i)) != nil {
@@ -99,10 +93,7 @@ func repeatMessage(make func(l *attacker, i int) []byte) func(context.Context, *
 
 // nodeRecord returns a signed node record of the attacker.
 func (l *attacker) nodeRecord(epoch uint64, seq int) []byte {
-	body, err := stmt.Marshal(map[string]any{"version": "hostile", "cpus": 1})
-	if err != nil {
-		panic(err)
-	}
+	body := must(stmt.Marshal(map[string]any{"version": "hostile", "cpus": 1}))
 	return l.signStatement(stmt.Statement{Kind: stmt.KindNode, Epoch: epoch, Seq: uint64(seq), Body: body})
 }
 
@@ -113,18 +104,11 @@ func anothersRegister(ctx context.Context, l *attacker, n int, to peer.ID) int {
 		return 0
 	}
 	return repeatStatement(func(l *attacker, i int) []byte {
-		p, err := stmt.Marshal(map[string]any{
+		p := must(stmt.Marshal(map[string]any{
 			"k": "node", "n": l.net[:], "a": victim[:], "e": uint64(math.MaxUint64), "s": uint64(i), "b": map[string]any{"draining": true},
-		})
-		if err != nil {
-			panic(err)
-		}
+		}))
 		signed := append([]byte("formation/stmt/1\x00node\x00"), p...)
-		raw, err := stmt.Marshal([][]byte{p, ed25519.Sign(l.key, signed)})
-		if err != nil {
-			panic(err)
-		}
-		return raw
+		return must(stmt.Marshal([][]byte{p, ed25519.Sign(l.key, signed)}))
 	})(ctx, l, n, to)
 }
 
@@ -169,19 +153,12 @@ func selfMadeRoot(l *attacker, i int) []byte {
 	if i%2 == 0 {
 		m = stmt.MemberBody{Role: stmt.RoleOwner, AnyOwner: true, Revoked: true}
 	}
-	raw, err := stmt.SignMember(l.key, l.net, m, nil, uint64(i), uint64(i))
-	if err != nil {
-		panic(err)
-	}
-	return raw
+	return must(stmt.SignMember(l.key, l.net, m, nil, uint64(i), uint64(i)))
 }
 
 // sendMaxValues sends the attacker's own statements with the highest possible numbers.
 func sendMaxValues(ctx context.Context, l *attacker, _ int, to peer.ID) int {
-	body, err := stmt.Marshal(map[string]any{"version": "hostile", "mem": uint64(math.MaxUint64), "disk": uint64(math.MaxUint64), "cpus": math.MaxInt64})
-	if err != nil {
-		panic(err)
-	}
+	body := must(stmt.Marshal(map[string]any{"version": "hostile", "mem": uint64(math.MaxUint64), "disk": uint64(math.MaxUint64), "cpus": math.MaxInt64}))
 	if l.publishStatements(ctx, to, l.signStatement(stmt.Statement{Kind: stmt.KindNode, Epoch: math.MaxUint64, Seq: math.MaxUint64, Time: stmt.MaxTime, Body: body})) != nil {
 		return 0
 	}
@@ -195,10 +172,7 @@ func sendMaxValues(ctx context.Context, l *attacker, _ int, to peer.ID) int {
 // sendEquivocation sends each node a different statement for the same version.
 func sendEquivocation(ctx context.Context, l *attacker, n int, to peer.ID) int {
 	for i := range offenceRepeats {
-		body, err := stmt.Marshal(map[string]any{"version": "hostile", "region": strings.Repeat("x", n+1)})
-		if err != nil {
-			panic(err)
-		}
+		body := must(stmt.Marshal(map[string]any{"version": "hostile", "region": strings.Repeat("x", n+1)}))
 		if l.publishStatements(ctx, to, l.signStatement(stmt.Statement{Kind: stmt.KindNode, Epoch: 1, Seq: uint64(i + 1), Body: body})) != nil {
 			return i
 		}
@@ -234,12 +208,9 @@ func (l *attacker) bogusClaims(seq uint64, n int) (out [][]byte) {
 	for i := range n {
 		var inst [20]byte
 		rand.Read(inst[:]) // never fails (crypto/rand)
-		body, err := stmt.Marshal(map[string]any{
+		body := must(stmt.Marshal(map[string]any{
 			"inst": inst[:], "slot": i % 64, "owner": l.self[:], "gen": uint64(math.MaxUint64), "phase": "running", "ready": true,
-		})
-		if err != nil {
-			panic(err)
-		}
+		}))
 		out = append(out, l.signStatement(stmt.Statement{Kind: stmt.KindClaim, Epoch: 1, Seq: seq, Body: body}))
 	}
 	return out

@@ -50,10 +50,7 @@ func randomCID() cid.Cid { return cidOf(multihash.SHA2_256, randomBytes(32)) }
 func identityCID() cid.Cid { return cidOf(multihash.IDENTITY, randomBytes(32)) }
 
 func cidOf(kind uint64, data []byte) cid.Cid {
-	h, err := multihash.Sum(data, kind, -1)
-	if err != nil {
-		panic(err) // a bug in this program
-	}
+	h := must(multihash.Sum(data, kind, -1))
 	return cid.NewCidV1(cid.Raw, h)
 }
 
@@ -64,7 +61,7 @@ func randomBytes(n int) []byte {
 }
 
 // repeatStream opens streams of a protocol one after another, and sends first on each.
-func repeatStream(name string, first []byte) func(context.Context, *attacker, int, peer.ID) int {
+func repeatStream(name string, first []byte) attackFunc {
 	return func(ctx context.Context, l *attacker, _ int, to peer.ID) (sent int) {
 		for range offenceRepeats {
 			s, err := l.openStream(ctx, to, name)
@@ -118,7 +115,7 @@ func bulkTrickle(ctx context.Context, l *attacker, _ int, to peer.ID) (sent int)
 }
 
 // repeatBitswap sends bitswap messages that fill builds.
-func repeatBitswap(fill func(message.BitSwapMessage)) func(context.Context, *attacker, int, peer.ID) int {
+func repeatBitswap(fill func(message.BitSwapMessage)) attackFunc {
 	return func(ctx context.Context, l *attacker, _ int, to peer.ID) (sent int) {
 		pid := protocol.ID("/formd/" + l.net.String() + "/ipfs/bitswap/1.2.0")
 		for range offenceRepeats {

@@ -71,7 +71,7 @@ func (l *attacker) sendRawRequest(ctx context.Context, to peer.ID, raw string) (
 }
 
 // expectStatus sends each request and returns their number, or 0 if one gets another status.
-func expectStatus(want int, raws ...string) func(context.Context, *attacker, int, peer.ID) int {
+func expectStatus(want int, raws ...string) attackFunc {
 	return func(ctx context.Context, l *attacker, _ int, to peer.ID) (refused int) {
 		for _, raw := range raws {
 			if status, err := l.sendRawRequest(ctx, to, raw); err != nil || status != want {
@@ -85,7 +85,7 @@ func expectStatus(want int, raws ...string) func(context.Context, *attacker, int
 
 // slowRequests starts as many requests as allowed, and continues them byte by byte until the node
 // ends them.
-func slowRequests(first string) func(context.Context, *attacker, int, peer.ID) int {
+func slowRequests(first string) attackFunc {
 	return func(ctx context.Context, l *attacker, _ int, to peer.ID) (ended int) {
 		var open []network.Stream
 		for range 16 {
@@ -100,11 +100,10 @@ func slowRequests(first string) func(context.Context, *attacker, int, peer.ID) i
 			go writeSlowly(l, s)
 		}
 		for _, s := range open {
-			if _, err := io.Copy(io.Discard, s); ctx.Err() != nil {
+			if _, _ = io.Copy(io.Discard, s); ctx.Err() != nil {
 				return 0
-			} else if err == nil || ctx.Err() == nil {
-				ended++
 			}
+			ended++
 		}
 		return ended
 	}
@@ -138,7 +137,7 @@ func anothersGuest(ctx context.Context, l *attacker, n int, to peer.ID) int {
 	return l.sendGuestHeader(ctx, to, "proxy/1", proxy) + l.sendGuestHeader(ctx, to, "exec/1", exec)
 }
 
-func guestHeaders(header string) func(context.Context, *attacker, int, peer.ID) int {
+func guestHeaders(header string) attackFunc {
 	return func(ctx context.Context, l *attacker, _ int, to peer.ID) int {
 		return l.sendGuestHeader(ctx, to, "proxy/1", header) + l.sendGuestHeader(ctx, to, "exec/1", header)
 	}

@@ -45,10 +45,7 @@ func floodOwners(ctx context.Context, l *attacker, _ int, to peer.ID) (sent int)
 	const owners, instances = 60, 8
 	for range owners {
 		key := newKey()
-		admit, err := l.ticket.Join(stmt.KeyOf(key), stmt.RoleOwner, time.Now())
-		if err != nil {
-			panic(err)
-		}
+		admit := must(l.ticket.Join(stmt.KeyOf(key), stmt.RoleOwner, time.Now()))
 		raws := [][]byte{admit}
 		for ctr := range instances {
 			raws = append(raws, instanceStatements(l.net, key, uint64(ctr))...)
@@ -65,16 +62,10 @@ func floodOwners(ctx context.Context, l *attacker, _ int, to peer.ID) (sent int)
 func instanceStatements(net stmt.NetworkID, key ed25519.PrivateKey, ctr uint64) [][]byte {
 	owner := stmt.KeyOf(key)
 	id := instanceID(owner, owner, ctr)
-	page, err := stmt.Marshal(map[string]any{"live": [][]byte{id[:]}})
-	if err != nil {
-		panic(err)
-	}
-	spec, err := stmt.Marshal(map[string]any{
+	page := must(stmt.Marshal(map[string]any{"live": [][]byte{id[:]}}))
+	spec := must(stmt.Marshal(map[string]any{
 		"dev": owner[:], "ctr": ctr, "act": make([]byte, 16), "ops": map[string]any{"name": "junk", "gen": 1, "replicas": 0, "env/X": string(make([]byte, 1024))},
-	})
-	if err != nil {
-		panic(err)
-	}
+	}))
 	return [][]byte{
 		signBy(key, net, stmt.Statement{Kind: stmt.KindOwner, Seq: ctr, Body: page}),
 		signBy(key, net, stmt.Statement{Kind: stmt.KindSpec, Epoch: 1, Seq: 1, Body: spec}),

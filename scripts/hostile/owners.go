@@ -36,13 +36,10 @@ func stolenSlots(ctx context.Context, l *attacker, _ int, to peer.ID) int {
 	}
 	raws := [][]byte{l.nodeRecord(1, 1)}
 	for slot := range 4 {
-		body, err := stmt.Marshal(map[string]any{
+		body := must(stmt.Marshal(map[string]any{
 			"inst": id[:], "slot": slot, "owner": l.inputs.owner[:], "gen": uint64(crdt.MaxGeneration), "specgen": uint64(1) << 40,
 			"phase": "running", "ready": true, "started": 1, "readyat": 1,
-		})
-		if err != nil {
-			panic(err)
-		}
+		}))
 		raws = append(raws, l.signStatement(stmt.Statement{Kind: stmt.KindClaim, Epoch: 1, Seq: uint64(slot + 1), Body: body}))
 	}
 	if l.publishStatements(ctx, to, raws...) != nil {
@@ -53,23 +50,14 @@ func stolenSlots(ctx context.Context, l *attacker, _ int, to peer.ID) int {
 
 // twoSpecs has an owner send each node a different spec for the same version.
 func twoSpecs(ctx context.Context, l *attacker, n int, to peer.ID) int {
-	admit, err := l.ticket.Join(stmt.KeyOf(l.owner), stmt.RoleOwner, l.began)
-	if err != nil {
-		panic(err)
-	}
+	admit := must(l.ticket.Join(stmt.KeyOf(l.owner), stmt.RoleOwner, l.began))
 	raws := append([][]byte{admit}, instanceStatements(l.net, l.owner, 0)...)
 	owner := stmt.KeyOf(l.owner)
-	root, err := stmt.Verify(raws[len(raws)-1], l.net)
-	if err != nil {
-		panic(err)
-	}
+	root := must(stmt.Verify(raws[len(raws)-1], l.net))
 	id := root.ID
-	body, err := stmt.Marshal(map[string]any{
+	body := must(stmt.Marshal(map[string]any{
 		"dev": owner[:], "ctr": 0, "act": make([]byte, 16), "root": id[:], "ops": map[string]any{"restart": n + 1},
-	})
-	if err != nil {
-		panic(err)
-	}
+	}))
 	raws = append(raws, signBy(l.owner, l.net, stmt.Statement{Kind: stmt.KindSpec, Epoch: 1, Seq: 2, Deps: []stmt.ID{id}, Body: body}))
 	if l.publishStatements(ctx, to, raws...) != nil {
 		return 0
