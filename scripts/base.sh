@@ -1,19 +1,18 @@
 #!/usr/bin/env bash
-# Makes the debian:12 base once and keeps it as a CAR in the cache. Prints the
-# base's CID.
+# Builds the debian:12 base once, caches it as a CAR, and prints its CID.
 . "$(dirname "$0")/env.sh"
-rm -f "$CACHE/base.log" # an older one holds the words of the key that signed the base
+rm -f "$CACHE/base.log" # an old log may contain the signing key's recovery words
 if have_base; then
 	cat "$CACHE/base.cid"
 	exit 0
 fi
 [ -x bin/form ] || make -s build >&2
-# scripts/prepare.sh may have made the files already.
+# scripts/prepare.sh may have assembled the files already.
 from=()
 if [ -e "$CACHE/assembled/base.json" ]; then
 	from=(--assembled "$CACHE/assembled")
 else
-	say "base: making debian:12 from the Debian archive: once, about two minutes"
+	say "base: building debian:12 from the Debian archive (once, about two minutes)"
 fi
 kit=$CACHE/kit
 export FORM_CONFIG=$kit/config XDG_DATA_HOME=$kit/data XDG_CACHE_HOME=$kit/cache FORM_PASSWORD=formation-base

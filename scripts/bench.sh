@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
-# Prints `bench: NAME VALUE UNIT (target TARGET) ok|short` for each figure that
-# BENCH (a regexp) names. Falling short is an answer, not a failure.
+# Prints `bench: NAME VALUE UNIT (target TARGET) ok|short` for each figure that matches the regexp
+# BENCH. A missed target does not fail the script.
 . "$(dirname "$0")/env.sh"
 scripts/setup.sh images
 make -s build

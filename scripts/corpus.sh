@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
-# Keeps some of the inputs that runs of a fuzz target found, short and long, of at
-# most 4 KiB, as its corpus.
+# Copies N of the inputs that a fuzz target has found into its corpus. The chosen inputs range from
+# short to long, up to 4 KiB.
 #
 #   scripts/corpus.sh DIR TARGET N
 . "$(dirname "$0")/env.sh"

@@ -1,7 +1,7 @@
 #!/usr/bin/env bash
-# The whole line on one machine: set-up, a swarm of three, the README's example
-# built and shipped, its replicas' answers, one node killed, the replica back.
-# Leaves nothing running; KEEP=1 leaves everything.
+# Shows Formation on one machine. It sets up, starts three nodes, ships the README's example and
+# queries its replicas. Then it kills a node and waits for the replica to come back. It stops
+# everything at the end, unless KEEP=1.
 . "$(dirname "$0")/env.sh"
 . scripts/swarm.sh
 
@@ -9,7 +9,7 @@ steps=()
 step=start
 begin=$(now)
 start_of_step=$begin
-next() {
+next_step() {
 	local end
 	end=$(since "$start_of_step")
 	[ "$step" = start ] || steps+=("$(printf '%8s s  %s' "$end" "$step")")
@@ -33,55 +33,55 @@ finish() {
 trap finish EXIT
 trap 'exit 130' INT TERM
 
-next "set-up"
-# The demo needs no optimised programs, but uses those that make build has left. The tag
-# netgo marks programs of an earlier demo (QUICK in the Makefile).
+next_step "set-up"
+# The demo needs no optimised programs, but uses those of an earlier make build. The tag netgo marks
+# programs from an earlier demo (QUICK in the Makefile).
 if [[ ! -x bin/form || $(go version -m bin/form) == *netgo* ]]; then
 	say "demo: the programs are compiled without optimisation; make build optimises them"
 	export QUICK=1
 fi
 scripts/prepare.sh
 
-next "start three nodes"
+next_step "start three nodes"
 say "demo: these nodes wait 3 s before they replace a dead one; the default is 10 s"
-# The demo is over before templates would save the time that they take.
+# The demo is too short for templates to pay off.
 [ -n "${KEEP:-}" ] || export VM_TEMPLATES=off
 NODES=3 PREPARED=1 TAKEOVER_DELAY=3s scripts/up.sh
 . "$DEMO/env"
 . "$DEMO/kit.env"
 form=$ROOT/bin/form
 
-next "build docs/examples/hello-server"
-# What apt prints is in the log; the steps are shown.
+next_step "build docs/examples/hello-server"
+# Show the build steps; apt's output goes only to the log.
 pack=$("$form" pack build docs/examples/hello-server 2> >(tee "$DEMO/build.log" | grep --line-buffered '^\[\|^built\|^error\|^hint' >&2) | tail -n 1)
 say "demo: formpack $pack"
 
-next "ship two replicas"
+next_step "ship two replicas"
 instance=$("$form" pack ship "$pack" --replicas 2 --wait=all --timeout 5m | tail -n 1)
 say "demo: instance $instance"
 
-# replicas: one line each, "SLOT NODE PHASE READY_AT", of the JSON that form
-# prints one field a line.
+# replicas prints "SLOT NODE PHASE READY_AT" for each replica. It relies on form printing one JSON
+# field per line.
 replicas() {
 	"$form" --json manage inspect "$instance" | awk -F'"' '
 		/"replicas": \[/ { inside = 1 }
 		!inside { next }
-		/^ *\]/ { inside = 0 } # what follows speaks of nodes too
+		/^ *\]/ { inside = 0 } # later fields also name nodes
 		/^ *"node":/ { node = $4 }
 		/^ *"slot":/ { slot = $3; gsub(/[^0-9]/, "", slot) }
 		/^ *"phase":/ { phase = $4 }
 		/^ *"ready_at":/ { ready = $4 }
 		/^ *\}/ { if (node != "") print slot, node, phase, (ready == "" ? "-" : ready); node = slot = phase = ready = "" }'
 }
-# answer SLOT: what the replica's web server says, by a stream to its host.
-answer() {
+# fetch_page SLOT prints the response of the replica's web server, fetched through its host.
+fetch_page() {
 	printf 'GET / HTTP/1.0\r\n\r\n' | timeout 60 "$form" proxy "hello-server/$1" 8080 | tr -d '\r' | tail -n 1
 }
 show_answers() {
 	local slot node phase ready text pid asking=()
 	while read -r slot node phase ready; do
 		(
-			text=$(answer "$slot")
+			text=$(fetch_page "$slot")
 			case $text in hello\ from\ *) ;; *) die "replica $slot on $node answered: $text" ;; esac
 			say "demo: replica $slot on $node: $text"
 		) &
@@ -90,11 +90,11 @@ show_answers() {
 	for pid in "${asking[@]}"; do wait "$pid"; done
 }
 
-next "ask each replica"
-[ "$(replicas | wc -l)" = 2 ] || die "there are not two replicas: $(replicas)"
+next_step "ask each replica"
+[ "$(replicas | wc -l)" = 2 ] || die "expected two replicas, found: $(replicas)"
 show_answers
 
-next "kill a node"
+next_step "kill a node"
 victim=
 for n in 2 3; do
 	peer=FORM_PEER_$n
@@ -106,7 +106,7 @@ dead=${!peer##*/}
 say "demo: kill -9 of node $victim: formd, shim and QEMU"
 kill_node "$victim"
 
-next "the replica comes back on another node"
+next_step "the replica comes back on another node"
 healed() {
 	local lines
 	lines=$(replicas | awk -v dead="$dead" '$2 != dead && $3 == "running" && $4 != "-"')
@@ -116,15 +116,15 @@ poll 300 healed || die "after five minutes the replica is not back: $(replicas)"
 show_answers
 
 if [ -n "${KEEP:-}" ]; then
-	next ""
-	say "demo: kept. Look at it:"
+	next_step ""
+	say "demo: the swarm keeps running. Try:"
 	say "  . .demo/env; . .demo/kit.env; bin/form ls; bin/form ssh hello-server; make down"
 else
-	next "end it all"
+	next_step "stop the swarm"
 	scripts/down.sh
-	next ""
+	next_step ""
 fi
 done=1
 printf '%s\n' "${steps[@]}"
-printf '%8s s  in all\n' "$(since "$begin")"
+printf '%8s s  total\n' "$(since "$begin")"
 echo "demo: ok"

@@ -1,6 +1,5 @@
 #!/usr/bin/env bash
-# Ends the local swarm of scripts/up.sh by its process numbers, and leaves
-# nothing: no process, no mount, no file.
+# Stops the local swarm of scripts/up.sh by process ID, and removes its mounts and files.
 . "$(dirname "$0")/env.sh"
 . scripts/swarm.sh
 [ -d "$DEMO" ] || exit 0
@@ -8,21 +7,21 @@
 declare -A formds=()
 if [ -f "$DEMO/pids" ]; then
 	while read -r pid; do
-		# The number may be another's by now: it must still be a formd of ours.
+		# The ID may have been reused, so check that it is still a formd of this swarm.
 		if { mapfile -d '' args <"/proc/$pid/cmdline"; } 2>/dev/null && [[ "${args[*]}" == *"$DEMO/"* ]]; then
 			formds[$pid]=1
 		fi
 	done <"$DEMO/pids"
 fi
-end 15 TERM "${!formds[@]}" || say "down: a formd does not end; killing it"
+signal_and_wait 15 TERM "${!formds[@]}" || say "down: a formd did not stop; killing it"
 
-# What is left are shims and their QEMUs: asked first (SIGINT: without the guests'
-# part, whose disks are removed here), so that they remove what
-# they made (cgroups, sockets), then made to.
+# Shims and their QEMUs remain. Send SIGINT first, so that they remove their cgroups and sockets.
+# SIGINT skips the guests' shutdown, which is fine because their disks are deleted below. Then kill
+# the rest.
 mapfile -t left < <(pids_of "$DEMO")
-end 30 INT "${left[@]}" || true
+signal_and_wait 30 INT "${left[@]}" || true
 mapfile -t left < <(pids_of "$DEMO")
-end 10 KILL "${left[@]}" || true
+signal_and_wait 10 KILL "${left[@]}" || true
 mapfile -t left < <(pids_of "$DEMO")
 [ ${#left[@]} -eq 0 ] || die "still running: ${left[*]}"
 

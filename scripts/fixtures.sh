@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# Prepares what tests on real parts need, in DIR:
+# Prepares the real base and pack that some tests need, in DIR:
 #
 #   DIR/store             a store that holds the debian:12 base
 #   DIR/vm                vmlinuz, modules.cpio, modules.sqfs, rootfs.sqfs, and
@@ -18,25 +18,25 @@ base=$("$form" --quiet base import "$BASE_CAR" | tail -n 1)
 pack=$("$form" --quiet pack build docs/examples/hello-server | tail -n 1)
 ln -s data/form/store "$dir/store"
 
-# entries CID: "KIND ROOT" a line, of the JSON that form prints one field a line.
+# entries CID prints "KIND ROOT" for each entry. It relies on form printing one JSON field per line.
 entries() {
 	"$form" --json pack inspect "$1" | awk -F'"' '
 		$2 == "kind" { kind = $4 }
 		$2 == "/" && kind != "" { print kind, $4; kind = "" }'
 }
-place() { ln -s "$dir/store/images/$1.img" "$dir/vm/$2"; }
+link_image() { ln -s "$dir/store/images/$1.img" "$dir/vm/$2"; }
 while read -r kind root; do
 	case $kind in
-	kernel) place "$root" vmlinuz ;;
-	initrd) place "$root" modules.cpio ;;
-	modules) place "$root" modules.sqfs ;;
-	rootfs) place "$root" rootfs.sqfs ;;
+	kernel) link_image "$root" vmlinuz ;;
+	initrd) link_image "$root" modules.cpio ;;
+	modules) link_image "$root" modules.sqfs ;;
+	rootfs) link_image "$root" rootfs.sqfs ;;
 	esac
 done < <(entries "$base")
 n=0
 while read -r kind root; do
 	[ "$kind" = layer ] || continue
-	place "$root" "layer-$n.sqfs"
+	link_image "$root" "layer-$n.sqfs"
 	n=$((n + 1))
 done < <(entries "$pack")
 for file in vmlinuz modules.cpio modules.sqfs rootfs.sqfs layer-0.sqfs; do

@@ -1,19 +1,18 @@
 #!/usr/bin/env bash
-# Proves that no install step hides on this machine: makes a bare Debian root
-# that holds only git, make, ca-certificates and this machine's Go, clones the
-# checkout into it, and runs both commands of the README in there, in mount, PID,
-# IPC and UTS namespaces of their own.
+# Checks that the README's commands need no undocumented install step. It creates a bare Debian root
+# with only git, make, ca-certificates and this machine's Go, and clones the checkout into it. It
+# runs both commands there, in private mount, PID, IPC and UTS namespaces.
 #
 #   scripts/fresh.sh                make demo && make test
-#   scripts/fresh.sh CMD...         these instead, e.g. "make demo"
+#   scripts/fresh.sh CMD...         run these commands instead, e.g. "make demo"
 #   scripts/fresh.sh --user CMD...  as an ordinary user who may use sudo
 #   scripts/fresh.sh --deb          no checkout: installs the package, ships an app,
-#                                   upgrades under it, and removes the package
-#   scripts/fresh.sh --image FILE   makes the image of a Containerfile, runs a node in it
-#                                   and a virtual machine in that, and ends it
-#   DEB=FILE                        this package, and not one made now
-#   ACCEL=tcg                       --image: not by KVM
-#   WORKTREE=1                      with the changes that are not committed yet
+#                                   upgrades while it runs, and removes the package
+#   scripts/fresh.sh --image FILE   builds the image of a Containerfile, runs a node with
+#                                   a VM in it, and stops it
+#   DEB=FILE                        use this package instead of building one
+#   ACCEL=tcg                       with --image: run without KVM
+#   WORKTREE=1                      include uncommitted changes
 #
 # Needs root and mmdebstrap. Leaves no file, process or mount.
 . "$(dirname "$0")/env.sh"
@@ -24,7 +23,7 @@ case ${1:-} in
 	mode=${1#--}
 	shift
 	;;
---*) die "there is no option $1" "scripts/fresh.sh [--user|--deb|--image FILE] [CMD...]" ;;
+--*) die "unknown option $1" "scripts/fresh.sh [--user|--deb|--image FILE] [CMD...]" ;;
 esac
 scripts/setup.sh
 packages=git,make,ca-certificates
@@ -56,7 +55,7 @@ mmdebstrap --quiet --variant=minbase --include="$packages" \
 	tail -n 20 "$log" >&2
 	die "mmdebstrap failed" "the whole log is $log"
 }
-# The network's ways in, which belong to the place and not to the machine.
+# Copy the name servers and certificates, which depend on the site and not on the installation.
 cp --remove-destination -L /etc/resolv.conf "$root/etc/resolv.conf"
 cp -L /etc/ssl/certs/ca-certificates.crt "$root/etc/ssl/certs/ca-certificates.crt"
 path=/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin
@@ -95,7 +94,7 @@ else
 		find . -maxdepth 1 -mindepth 1 ! -name .cache ! -name .demo ! -name bin ! -name dist -exec cp -a -t "$root$work" {} +
 	else
 		git clone --quiet --no-hardlinks "$ROOT" "$root$work"
-		[ -z "$(git status --porcelain)" ] || say "fresh: changes that are not committed are not in it (WORKTREE=1 takes them)"
+		[ -z "$(git status --porcelain)" ] || say "fresh: uncommitted changes are not tested; WORKTREE=1 includes them"
 	fi
 	[ "$mode" != user ] || chroot "$root" chown -R dev:dev "$work"
 fi
@@ -109,8 +108,8 @@ for command in "$@"; do
 	sh -c "$command" </dev/null
 done
 RUN
-# A real root, not a chroot: namespaces and pivot_root must work in it as they do
-# on a machine. Packages change the group of /dev/kvm, so it has a node of its own.
+# Use pivot_root instead of chroot, because namespaces and pivot_root must work inside as on a real
+# machine. Packages change the group of /dev/kvm, so the root gets its own device node.
 enter='
 	mount --bind "$0" "$0"
 	cd "$0"

@@ -1,7 +1,6 @@
 #!/usr/bin/env bash
-# Shows that `go install …/cmd/form@VERSION` works without a checkout: packs the
-# checkout as a release, serves it from a folder, and installs the three programs
-# from there into DIR.
+# Checks that `go install …/cmd/form@VERSION` works without a checkout. It packs the checkout as a
+# release, serves that from a folder, and installs the three programs into DIR.
 #
 #   scripts/install.sh DIR
 . "$(dirname "$0")/env.sh"
@@ -19,7 +18,7 @@ finish() {
 }
 trap finish EXIT
 go run ./scripts/modproxy "$proxy" "$version"
-cd "$proxy" # outside of the checkout, as its users are
+cd "$proxy" # outside the checkout, like a user
 GOBIN=$dir GOPROXY="file://$proxy,$(go env GOPROXY)" GONOSUMDB=$module \
 	go install "$module/cmd/form@$version" "$module/cmd/formd@$version" "$module/cmd/form-guest@$version"
 "$dir/form" version >&2

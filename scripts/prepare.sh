@@ -1,11 +1,11 @@
 #!/usr/bin/env bash
-# Installs what is missing, builds the programs and makes the base image. On a new
-# machine that takes minutes, so what does not depend on each other runs side by side:
+# Installs missing packages, builds the programs and builds the base image. On a new machine that
+# takes minutes, so independent steps run in parallel:
 #
 #   modules are fetched, assemble is compiled | QEMU, a C compiler and the rest are installed
 #   the three programs are compiled           | assemble makes the base's files
 #
-# When nothing is missing it takes a blink.
+# If nothing is missing, the script returns quickly.
 . "$(dirname "$0")/env.sh"
 if have_base; then
 	scripts/setup.sh
@@ -24,7 +24,7 @@ fi
 # Go fetches as many modules at once as it has threads.
 GOMAXPROCS=8 CGO_ENABLED=1 go list -deps ./cmd/form ./cmd/formd ./cmd/form-guest >/dev/null 2>"$CACHE/modules.log" &
 fetching=$!
-# apt and the base are long chains of steps, so the compiler gives way to them.
+# apt and the base are long sequential jobs, so the compiler gets a lower priority.
 compile() { nice make -s "$@" 2> >(grep -v '^go: downloading' >&2); }
 compile assemble OUT="$CACHE/bin/assemble"
 [ -z "$installing" ] || wait "$installing" || die "set-up failed"
@@ -32,7 +32,7 @@ compile assemble OUT="$CACHE/bin/assemble"
 parts=$CACHE/assembled
 rm -rf "$parts"
 mkdir -m 700 "$parts"
-say "base: making debian:12 from the Debian archive, while the programs are compiled"
+say "base: building debian:12 from the Debian archive, while the programs are compiled"
 "$CACHE/bin/assemble" "$parts" >"$CACHE/assemble.log" 2>&1 &
 assembling=$!
 wait "$fetching" || {
@@ -42,6 +42,6 @@ wait "$fetching" || {
 compile build
 wait "$assembling" || {
 	tail -n 20 "$CACHE/assemble.log" >&2
-	die "making the base failed" "the whole log is $CACHE/assemble.log"
+	die "building the base failed" "the whole log is $CACHE/assemble.log"
 }
 scripts/base.sh >/dev/null

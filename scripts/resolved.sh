@@ -1,18 +1,18 @@
 #!/usr/bin/env bash
-# Unpacks systemd-resolved, D-Bus and what else they need and this machine lacks, for
-# the test of splitdns on the real one:
+# Unpacks systemd-resolved, D-Bus and their missing dependencies, for the test of splitdns against
+# the real service:
 #
 #   scripts/resolved.sh DIR
 #
-# Nothing is installed: the package takes over the machine's /etc/resolv.conf. Where
-# the archive gives nothing DIR lacks it, and the test says so.
+# It installs nothing, because the package would take over /etc/resolv.conf. If the download fails,
+# DIR stays incomplete and the test reports that.
 . "$(dirname "$0")/env.sh"
 dir=${1:?a folder}
 [ ! -e "$dir/done" ] || exit 0
 [ "$(id -u)" = 0 ] && command -v apt-get >/dev/null || exit 0 # the test is for root on Debian
 
-# known PACKAGE...: the first that this release has.
-known() {
+# first_available PACKAGE... prints the first of the packages that this release has.
+first_available() {
 	local package
 	for package in "$@"; do
 		case $(apt-cache policy "$package" | sed -n 's/^ *Candidate: *//p') in
@@ -26,17 +26,17 @@ known() {
 }
 fetch() {
 	apt-get -qq -y --download-only --no-install-recommends -o DPkg::Lock::Timeout=120 -o Dir::Cache::archives="$dir/debs" \
-		install "$(known systemd-resolved systemd)" "$(known dbus-daemon dbus)" </dev/null
+		install "$(first_available systemd-resolved systemd)" "$(first_available dbus-daemon dbus)" </dev/null
 }
 rm -rf "$dir"
 mkdir -p "$dir/debs/partial" "$dir/root"
 fetch || { apt-get -qq update && fetch; } || {
-	say "resolved: the archive did not give systemd-resolved; it is not tested"
+	say "resolved: cannot download systemd-resolved, so it is not tested"
 	exit 0
 }
 for deb in "$dir"/debs/*.deb; do
 	case ${deb##*/} in
-	\** | libc6_* | libc-bin_*) ;; # none; and the C library is the machine's
+	\** | libc6_* | libc-bin_*) ;; # no match for the glob, or the C library, which must stay the machine's
 	*) dpkg-deb -x "$deb" "$dir/root" ;;
 	esac
 done

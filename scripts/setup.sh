@@ -1,13 +1,12 @@
 #!/usr/bin/env bash
-# Installs what Formation needs and this machine lacks, on Debian and Ubuntu.
+# Installs the missing packages that Formation needs, on Debian and Ubuntu.
 #
-#   scripts/setup.sh          what building and running need
-#   scripts/setup.sh test     and what only the tests need
-#   scripts/setup.sh images   of those, only the tools that make container images
-#   scripts/setup.sh build    only what compiling needs
+#   scripts/setup.sh          packages for building and running
+#   scripts/setup.sh test     also the packages for tests
+#   scripts/setup.sh images   also the tools that build container images for tests
+#   scripts/setup.sh build    only the packages for compiling
 #
-# Asks nothing, changes nothing that is already there, and takes a blink when
-# there is nothing to do.
+# The script never prompts, keeps installed packages, and returns quickly if nothing is missing.
 . "$(dirname "$0")/env.sh"
 
 case $(uname -m) in
@@ -16,7 +15,7 @@ aarch64) qemu=qemu-system-arm qemu_cmd=qemu-system-aarch64 ;;
 *) die "no set-up for $(uname -m)" "amd64 and arm64 are supported" ;;
 esac
 
-# package | a command or file it brings | why
+# package | a command or file that it provides | purpose
 needs="
 $qemu|$qemu_cmd|runs the virtual machines
 mmdebstrap|mmdebstrap|makes the Debian base image
@@ -39,14 +38,14 @@ if [ "$(id -u)" != 0 ] || [ "${1:-}" = test ]; then
 "
 fi
 if [ "${1:-}" = test ]; then
-	needs+="nodejs|node|reads our CAR files with other people's code
-npm|npm|reads our CAR files with other people's code
-bind9-dnsutils|dig|asks our DNS server with other people's code
+	needs+="nodejs|node|checks our CAR files with an independent reader
+npm|npm|checks our CAR files with an independent reader
+bind9-dnsutils|dig|tests our DNS server with an independent client
 iputils-ping|ping|pings over the mesh
 tcpdump|tcpdump|shows what a host sees of its guests
 rsync|rsync|copies over form proxy
-curl|curl|asks public sites with other people's code
-chromium|chromium|looks at the pages of simulated runs
+curl|curl|tests the ingress with an independent client
+chromium|chromium|renders the pages of simulated runs
 prometheus|promtool|checks the example alerts
 "
 fi
@@ -72,12 +71,12 @@ while IFS='|' read -r package probe why; do
 	missing+=("$package")
 done <<<"$needs"
 
-# Go: go.mod names the version; any Go from 1.21 fetches that one by itself.
+# go.mod names the Go version, and any Go from 1.21 on downloads that version.
 go_minor() { go version 2>/dev/null | sed -n 's/^go version go1\.\([0-9]*\).*/\1/p'; }
 have_go=$(go_minor || true)
 need_go=$((${have_go:-0} < 21))
 
-# Ubuntu from 24.04 lets only programs with a profile build images without root.
+# From Ubuntu 24.04 on, a program needs an AppArmor profile to build images without root.
 profile=(formation-"$(cksum <<<"$ROOT" | cut -d ' ' -f 1)" "$ROOT/bin/form")
 need_profile=0
 if [ "$(id -u)" != 0 ] && scripts/package/apparmor.sh needed "${profile[@]}"; then
@@ -98,7 +97,7 @@ if [ "$(id -u)" != 0 ]; then
 fi
 if [ "$need_profile" = 1 ]; then
 	"${as_root[@]}" "$ROOT/scripts/package/apparmor.sh" install "${profile[@]}" ||
-		die "AppArmor did not take the profile" "build as root: sudo make demo"
+		die "cannot load the AppArmor profile" "build as root: sudo make demo"
 fi
 [ ${#missing[@]} -gt 0 ] || [ "$need_go" = 1 ] || exit 0
 command -v apt-get >/dev/null || die "this is neither Debian nor Ubuntu" "install by hand: ${missing[*]}"
@@ -109,10 +108,10 @@ start=$(now)
 apt() {
 	"${as_root[@]}" env DEBIAN_FRONTEND=noninteractive apt-get -qq -o DPkg::Lock::Timeout=120 -o Dpkg::Use-Pty=0 "$@" </dev/null >>"$log" 2>&1
 }
-say "setup: asking the archive (log: $log)"
-apt update || say "setup: apt-get update failed for some source; trying with what is known"
+say "setup: updating the package lists (log: $log)"
+apt update || say "setup: apt-get update failed for some source; continuing with the existing lists"
 
-# The first package of Go this release has that is new enough.
+# go_package prints the first Go package of this release that is new enough.
 go_package() {
 	local package
 	for package in golang-go golang-1.{26,25,24,23,22,21}-go; do
@@ -127,23 +126,23 @@ go_package() {
 }
 if [ "$need_go" = 1 ]; then
 	package=$(go_package) ||
-		die "Go 1.21 or newer is needed${have_go:+ (here is 1.$have_go)}, and this release's archive has none" \
+		die "Go 1.21 or newer is needed${have_go:+ (found 1.$have_go)}, and this release's archive has none" \
 			"get it from https://go.dev/dl/ and unpack it to /usr/local/go; it is found there without changing PATH"
 	say "setup: $package is missing (builds everything; it fetches the Go version that go.mod names)"
 	missing+=("$package")
 fi
 
-# Recommends would bring a desktop viewer, firmware and a host kernel.
+# Recommended packages would add a desktop viewer, firmware and a host kernel.
 say "setup: installing ${missing[*]}"
 if ! apt install -y --no-install-recommends "${missing[@]}"; then
 	tail -n 20 "$log" >&2
 	die "apt-get could not install ${missing[*]}" "the whole log is $log" "on Ubuntu these are in the universe component"
 fi
-# The tests want promtool alone: the server that comes with it would listen on port 9090.
+# The tests need only promtool. The server in the same package would listen on port 9090.
 case " ${missing[*]} " in
 *" prometheus "*)
 	if [ -d /run/systemd/system ]; then
-		"${as_root[@]}" systemctl disable --now prometheus >>"$log" 2>&1 || say "setup: the Prometheus server runs; stop it by: systemctl disable --now prometheus"
+		"${as_root[@]}" systemctl disable --now prometheus >>"$log" 2>&1 || say "setup: the Prometheus server is running; stop it with: systemctl disable --now prometheus"
 	fi
 	;;
 esac

@@ -1,9 +1,8 @@
-# Sourced after env.sh: the processes of a local swarm.
+# Functions for the processes of a local swarm. Source env.sh first.
 # shellcheck shell=bash
 
-# pids_of DIR: every process that works in DIR or below, names it on its command
-# line, or descends from one that does. A node's formd, shims and QEMU, and
-# nothing else of this machine.
+# pids_of DIR prints every process that works in or below DIR, names it on its command line, or
+# descends from such a process. For a node's folder these are its formd, shims and QEMUs.
 pids_of() {
 	local dir=$1 pid cwd cmd stat ppid args
 	declare -A parent=() mine=()
@@ -11,7 +10,7 @@ pids_of() {
 		pid=${proc#/proc/}
 		[ "$pid" != $$ ] && [ "$pid" != "$BASHPID" ] || continue
 		{ read -r stat <"$proc/stat"; } 2>/dev/null || continue
-		# "pid (name) state ppid": the name may hold anything, so cut behind it.
+		# The format is "pid (name) state ppid". The name may contain anything, so cut after it.
 		read -r _ ppid _ <<<"${stat##*) }"
 		parent[$pid]=$ppid
 		cwd=$(readlink "$proc/cwd" 2>/dev/null) || true
@@ -30,33 +29,33 @@ pids_of() {
 			fi
 		done
 	done
-	# The shell that asks, and make above it, are never meant.
+	# Exclude this shell and its parent, such as make.
 	unset "mine[$$]" "mine[$PPID]"
 	[ ${#mine[@]} -eq 0 ] || printf '%s\n' "${!mine[@]}"
 }
 
-# end SECONDS SIGNAL PID...: signal them and wait until they are gone.
-end() {
+# signal_and_wait SECONDS SIGNAL PID... signals the processes and waits for them to exit.
+signal_and_wait() {
 	local limit=$1 signal=$2
 	shift 2
 	[ $# -gt 0 ] || return 0
 	kill "-$signal" "$@" 2>/dev/null || true
-	poll "$limit" gone "$@"
+	poll "$limit" all_exited "$@"
 }
-gone() {
+all_exited() {
 	local pid
 	for pid in "$@"; do
-		# A zombie is gone: its parent has only not asked yet.
+		# A zombie has exited; its parent has just not reaped it yet.
 		if [ -d "/proc/$pid" ] && ! grep -q '^State:.*Z' "/proc/$pid/status" 2>/dev/null; then
 			return 1
 		fi
 	done
 }
 
-# kill_node N: what a power cut does to a node.
+# kill_node N kills all processes of a node, like a power cut.
 kill_node() {
 	local pids
 	mapfile -t pids < <(pids_of "$DEMO/node$1")
 	[ ${#pids[@]} -gt 0 ] || die "node $1 has no process to kill"
-	end 10 KILL "${pids[@]}" || die "node $1 survived kill -9: ${pids[*]}"
+	signal_and_wait 10 KILL "${pids[@]}" || die "node $1 survived kill -9: ${pids[*]}"
 }

@@ -1,7 +1,6 @@
 #!/usr/bin/env bash
-# Every tier that fits in CI, after its own set-up: make check with the slow
-# tests, then the end-to-end tests on real virtual machines. Ends in the plain
-# line `N passed, N failed, N skipped`.
+# Sets up and runs every test tier that fits in CI: make check with the slow tests, then the
+# end-to-end tests on real VMs. The last line is `N passed, N failed, N skipped`.
 #
 #   scripts/test.sh            all
 #   scripts/test.sh e2e        the end-to-end tests alone
@@ -22,7 +21,7 @@ step() { "$count" step "$events/steps.json" "$@" || failed=1; }
 step build make -s build
 step base scripts/base.sh
 if [ -z "$only" ]; then
-	# The registry takes its time, and nobody waits for it before make check.
+	# The npm registry is slow, so download in the background until the checks need the result.
 	car=store/testdata/car-js fetching=
 	if [ ! -d $car/node_modules/@ipld/car ]; then
 		"$count" step "$events/npm.json" npm npm ci --prefix $car --ignore-scripts --no-audit --no-fund &

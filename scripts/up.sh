@@ -1,7 +1,7 @@
 #!/usr/bin/env bash
-# Starts a swarm of NODES (3) formd on this machine and writes .demo/env.
-# Node 1 makes a private network; the others join it by ticket and fetch the
-# base image from it. Repeating it while a swarm runs is an error: make down.
+# Starts NODES (default 3) nodes on this machine and writes .demo/env. Node 1 creates a private
+# network. The others join it with a ticket and fetch the base image from it. The script fails if a
+# swarm is already running; use make down first.
 . "$(dirname "$0")/env.sh"
 . scripts/swarm.sh
 nodes=${NODES:-3}
@@ -11,7 +11,7 @@ nodes=${NODES:-3}
 base=$(scripts/base.sh)
 
 if [ -d "$DEMO" ]; then
-	[ -z "$(pids_of "$DEMO")" ] || die "a swarm is up already" "look at it: . .demo/env; bin/form status" "end it: make down"
+	[ -z "$(pids_of "$DEMO")" ] || die "a swarm is already running" "inspect it: . .demo/env; bin/form status" "stop it: make down"
 	scripts/down.sh
 fi
 mkdir -p "$DEMO"
@@ -25,9 +25,9 @@ fi
 up=0
 trap '[ "$up" = 1 ] || { mkdir -p "$CACHE/failed"; cp "$DEMO"/*.log "$CACHE/failed/" 2>/dev/null; say "up: failed; logs are in $CACHE/failed"; scripts/down.sh; }' EXIT
 
-# start N ARGS...: formd N in the background.
+# start_node N ARGS... starts formd N in the background.
 pids=()
-start() {
+start_node() {
 	local n=$1
 	shift
 	local dir=$DEMO/node$n ready=$DEMO/node$n.ready log=$DEMO/node$n.log
@@ -41,8 +41,8 @@ start() {
 	pids[n]=$!
 	echo $! >>"$DEMO/pids"
 }
-# await N: waits for the ready line of formd N.
-await() {
+# await_node N waits for the ready line of formd N.
+await_node() {
 	local n=$1
 	local dir=$DEMO/node$n ready=$DEMO/node$n.ready log=$DEMO/node$n.log pid=${pids[n]}
 	if ! poll 60 ready_or_dead "$pid" "$ready" || ! grep -q '^ready ' "$ready"; then
@@ -63,21 +63,21 @@ await() {
 }
 ready_or_dead() { grep -q '^ready ' "$2" || [ ! -d "/proc/$1" ]; }
 
-# A ticket on a command line or in a log is everybody's.
-for file in env.part kit.env ticket; do private "$DEMO/$file"; done
-start 1 --accept any --invite-file "$DEMO/ticket"
-await 1
+# Keep the ticket off command lines and out of logs, which every user can read.
+for file in env.part kit.env ticket; do create_private "$DEMO/$file"; done
+start_node 1 --accept any --invite-file "$DEMO/ticket"
+await_node 1
 export FORM_API=unix://$sockets/1.sock
 ticket=$(bin/form net invite | tail -n 1)
 [ -n "$ticket" ] || die "form net invite printed no ticket"
 echo "$ticket" >"$DEMO/ticket"
 printf 'export FORM_API=%q\nexport FORM_TICKET=%q\n' "$FORM_API" "$ticket" >>"$DEMO/env.part"
 for ((n = 2; n <= nodes; n++)); do
-	start "$n" --join-file "$DEMO/ticket" --accept any
-	((n % 4)) || poll 60 ready_or_dead "${pids[n]}" "$DEMO/node$n.ready" || true # a few at a time; await tells of failures
+	start_node "$n" --join-file "$DEMO/ticket" --accept any
+	((n % 4)) || poll 60 ready_or_dead "${pids[n]}" "$DEMO/node$n.ready" || true # a few at a time; await_node reports failures
 done
-# A developer's kit for this swarm alone: the user's own is not touched.
-# GOCACHE, because a shell that has read this may well build again.
+# Use a separate kit for this swarm, so that the user's own kit is not touched. Keep GOCACHE,
+# because a shell that has sourced this file may build again.
 cat >"$DEMO/kit.env" <<KIT
 export FORM_CONFIG=$DEMO/kit/config
 export XDG_DATA_HOME=$DEMO/kit/data
@@ -92,8 +92,8 @@ KIT
 imported=$(. "$DEMO/kit.env" && bin/form base import --publish "$BASE_CAR" | tail -n 1)
 [ "$imported" = "$base" ] || die "node 1 imported base $imported, not $base"
 for ((n = 2; n <= nodes; n++)); do
-	await "$n"
+	await_node "$n"
 done
 mv "$DEMO/env.part" "$DEMO/env"
 up=1
-say "up: $nodes nodes; use them: . .demo/env; . .demo/kit.env; bin/form node ls; end them: make down"
+say "up: $nodes nodes; use them: . .demo/env; . .demo/kit.env; bin/form node ls; stop them: make down"

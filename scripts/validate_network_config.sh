@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
-# Checks whether this machine can have virtual machines on a bridge, and can set up
-# what is missing. Needs bash and iproute2; root to read the firewall and to --fix.
+# Checks whether this machine can attach VMs to a bridge, and can set up what is missing. It needs
+# bash and iproute2. Reading the firewall and --fix need root.
 set -euo pipefail
 export LC_ALL=C PATH=$PATH:/usr/local/sbin:/usr/sbin:/sbin
 
@@ -20,9 +20,9 @@ It prepares the host for formd run --vm-net bridge.
   --fix                set up what is missing: shows the commands, then asks
   --address IP/BITS    the bridge's address for --fix; without it, a free network
   --yes                do not ask
-  --undo               take back everything that --fix has changed
+  --undo               undo every change that --fix has made
 
-Exit codes: 0 all is good or done, 1 something is missing or failed, 2 usage.
+Exit codes: 0 success, 1 something is missing or failed, 2 usage.
 USAGE
 }
 say() { printf '%s\n' "$*" >&2; }
@@ -32,15 +32,14 @@ die() {
 	for hint in "$@"; do say "hint: $hint"; done
 	exit 1
 }
-wrong() {
+usage_error() {
 	say "error: $1"
 	say "hint: validate_network_config.sh --help lists the options"
 	exit 2
 }
 
-# has PATTERN...: whether grep finds it in what comes in. It reads all of it: grep -q alone
-# ends at the first line found, the writer then dies of SIGPIPE, and with pipefail "found"
-# reads as "not found".
+# has PATTERN... succeeds if grep finds the pattern on stdin. It reads all input first: grep -q
+# exits at the first match, the writer then dies of SIGPIPE, and pipefail would report a failure.
 has() { grep -q "$@" <<<"$(cat)"; }
 
 # --- Addresses
@@ -72,13 +71,13 @@ overlap() { # NETWORK NETWORK
 
 # --- Options
 
-# shellcheck disable=SC2034 # the changes read the last
+# shellcheck disable=SC2034 # validate_network_config_fix.sh reads yes
 bridge='' uplink='' range='' address='' fix='' undo='' yes=''
 while [ $# -gt 0 ]; do
 	[[ $1 != --*=* ]] || set -- "${1%%=*}" "${1#*=}" "${@:2}"
 	case $1 in
 	--bridge | --uplink | --range | --address)
-		[ -n "${2:-}" ] || wrong "$1 needs a value"
+		[ -n "${2:-}" ] || usage_error "$1 needs a value"
 		printf -v "${1#--}" %s "$2"
 		shift
 		;;
@@ -87,9 +86,9 @@ while [ $# -gt 0 ]; do
 		usage
 		exit 0
 		;;
-	-*) wrong "unknown option $1" ;;
+	-*) usage_error "unknown option $1" ;;
 	*)
-		[ -z "$bridge" ] || wrong "two bridges are named, $bridge and $1"
+		[ -z "$bridge" ] || usage_error "two bridges were given: $bridge and $1"
 		bridge=$1
 		;;
 	esac
@@ -97,24 +96,24 @@ while [ $# -gt 0 ]; do
 done
 bridge=${bridge:-br0}
 for name in "$bridge" ${uplink:+"$uplink"}; do
-	[[ $name =~ ^[A-Za-z0-9][A-Za-z0-9_.-]{0,14}$ ]] || wrong "$name is not the name of an interface"
+	[[ $name =~ ^[A-Za-z0-9][A-Za-z0-9_.-]{0,14}$ ]] || usage_error "$name is not the name of an interface"
 done
-[ "$uplink" != "$bridge" ] || wrong "$bridge cannot be its own uplink"
-[ -z "$fix" ] || [ -z "$undo" ] || wrong "--fix and --undo exclude each other"
-[ -z "$address" ] || [ -n "$fix" ] || wrong "--address is for --fix"
+[ "$uplink" != "$bridge" ] || usage_error "$bridge cannot be its own uplink"
+[ -z "$fix" ] || [ -z "$undo" ] || usage_error "--fix and --undo exclude each other"
+[ -z "$address" ] || [ -n "$fix" ] || usage_error "--address is for --fix"
 if [ -n "$address" ]; then
 	[[ $address == */* ]] && read -r first last <<<"$(bounds "$address")" && ((last - first >= 3)) ||
-		wrong "--address $address: want an address and its network's bits, such as 192.168.200.1/24"
+		usage_error "--address $address: want an address and its network's bits, such as 192.168.200.1/24"
 	host=$(number "${address%/*}")
-	((first < host && host < last)) || wrong "--address $address is the network's own address, not a machine's"
+	((first < host && host < last)) || usage_error "--address $address is the network's own address, not a host address"
 fi
 if [ -n "$range" ] && [ "$range" != lan ]; then
 	from=$(number "${range%-*}") && to=$(number "${range#*-}") && [[ $range == *-* ]] && ((from <= to)) ||
-		wrong "--range $range: want two addresses, such as 192.168.200.100-192.168.200.199, or lan"
+		usage_error "--range $range: want two addresses, such as 192.168.200.100-192.168.200.199, or lan"
 fi
 command -v ip >/dev/null || die "the command ip is missing" "apt-get install iproute2"
 
-# --- What the machine has
+# --- The machine's state
 
 exists() { ip link show dev "$1" >/dev/null 2>&1; }
 is_bridge() { [ -n "$(ip -o link show dev "$1" type bridge 2>/dev/null)" ]; }
@@ -123,7 +122,7 @@ ports() { ip -o link show master "$bridge" 2>/dev/null | awk -F ': ' '{ sub(/@.*
 address_of() { ip -4 -o addr show dev "$1" scope global 2>/dev/null | awk 'NR == 1 { print $4 }' || true; }
 default_route() { ip -4 route show default; }
 forwarding() { [ "$(cat /proc/sys/net/ipv4/ip_forward)" = 1 ]; }
-# A LAN port is one that leads out of the machine, and not to a guest.
+# lan_port prints the bridge port that leads out of the machine rather than to a guest, if any.
 lan_port() {
 	local port
 	for port in $(ports); do
@@ -135,9 +134,9 @@ lan_port() {
 	done
 }
 
-# crossing NETWORK: the first route of this machine that leads elsewhere and overlaps.
-# Every guest has 192.168.127.0/24 on its first network card.
-crossing() {
+# overlapping_route NETWORK prints the first overlapping route that does not use the bridge. Every
+# guest has 192.168.127.0/24 on its first network card, so that network counts too.
+overlapping_route() {
 	local to via
 	if overlap "$1" 192.168.127.0/24; then
 		echo "192.168.127.0/24, which every guest has on its first network card"
@@ -151,12 +150,12 @@ crossing() {
 	done < <(ip -4 -o route show table all)
 }
 
-# dropping prints each chain that drops what guests on the bridge send, or the answers:
-# TOOL FAMILY TABLE CHAIN, a tab and the rule. It follows the rules that hold for all of
-# that traffic, and passes over those that depend on addresses or ports.
-dropping() {
+# dropping_chains prints each chain that drops the guests' traffic or the replies to it: TOOL FAMILY
+# TABLE CHAIN, a tab and the rule. It follows only rules that match all of that traffic, and skips
+# those that depend on addresses or ports.
+dropping_chains() {
 	local legacy='' routed=1
-	# What stays on the bridge meets the IP rules only where br_netfilter shows it to them.
+	# Bridged traffic passes the IP rules only if br_netfilter is enabled.
 	[ -z "$(lan_port)" ] || routed=$(cat /proc/sys/net/bridge/bridge-nf-call-iptables 2>/dev/null || echo 0)
 	if ! command -v nft >/dev/null; then
 		! command -v iptables >/dev/null || legacy=iptables
@@ -176,8 +175,8 @@ dropping() {
 		}
 		return 0
 	}
-	# Whether all traffic of a way meets the conditions: "i" comes from the bridge, "o"
-	# goes to it and answers.
+	# Reports whether all traffic of one direction meets the conditions c. way is "i" for traffic
+	# from the bridge, and "o" for replies to it.
 	function applies(c, way,   side, not, value) {
 		while (c != "") {
 			if (match(c, /^(meta )?[io](if|ifname|brname) (!= )?("[^"]*"|[{][^}]*[}])/)) {
@@ -271,8 +270,8 @@ dropping() {
 	}'
 }
 
-# dhcp says who gives guests their addresses.
-dhcp() {
+# find_dhcp_server prints which DHCP server serves the guests, or fails if none is known.
+find_dhcp_server() {
 	local index file
 	if ss -Hlun 'sport = :67' | awk -v b="%$bridge:67" '$4 !~ /%/ || index($4, b) { found = 1 } END { exit !found }'; then
 		echo "a DHCP server of this machine listens on $bridge"
@@ -294,8 +293,8 @@ dhcp() {
 # --- The checks
 
 missing=()
-good() { printf 'ok       %-11s %s\n' "$1" "$2"; }
-bad() {
+report_ok() { printf 'ok       %-11s %s\n' "$1" "$2"; }
+report_missing() {
 	printf 'missing  %-11s %s\n' "$1" "$2"
 	missing+=("$1")
 }
@@ -303,64 +302,64 @@ check() {
 	local out network port chain why
 	missing=()
 	if ! exists "$bridge"; then
-		bad bridge "there is no interface $bridge"
+		report_missing bridge "there is no interface $bridge"
 	elif ! is_bridge "$bridge"; then
-		bad bridge "$bridge is not a bridge; name another one"
+		report_missing bridge "$bridge is not a bridge; choose another name"
 	elif ! is_up "$bridge"; then
-		bad bridge "$bridge is down"
+		report_missing bridge "$bridge is down"
 	else
-		good bridge "$bridge is up"
+		report_ok bridge "$bridge is up"
 	fi
 	port=$(lan_port)
 	if [ -n "$uplink" ] && [ "$port" != "$uplink" ] && ! ports | has -xF "$uplink"; then
-		bad uplink "$uplink is not on $bridge, so guests are not on its LAN"
+		report_missing uplink "$uplink is not on $bridge, so guests are not on its LAN"
 	elif [ -n "$port" ] && ! is_up "$port"; then
-		bad uplink "$port is down"
+		report_missing uplink "$port is down"
 	elif [ -n "$port" ]; then
-		good uplink "$port connects $bridge to its LAN"
+		report_ok uplink "$port connects $bridge to its LAN"
 	else
-		good uplink "none: guests have a network of their own behind this machine"
+		report_ok uplink "none: guests have a network of their own behind this machine"
 	fi
 	network=$(address_of "$bridge")
 	if [ -z "$network" ]; then
-		bad address "$bridge has no IPv4 address"
+		report_missing address "$bridge has no IPv4 address"
 	else
-		good address "$network"
-		out=$(crossing "$network")
+		report_ok address "$network"
+		out=$(overlapping_route "$network")
 		if [ -n "$out" ]; then
-			bad routes "the network of $network overlaps with $out"
+			report_missing routes "the network of $network overlaps with $out"
 		else
-			good routes "no other route leads into the network of $network"
+			report_ok routes "no other route leads into the network of $network"
 		fi
 	fi
 	if forwarding; then
-		good forwarding "net.ipv4.ip_forward is 1"
+		report_ok forwarding "net.ipv4.ip_forward is 1"
 	elif [ -n "$port$uplink" ]; then
-		good forwarding "not needed: the LAN's router forwards for guests"
+		report_ok forwarding "not needed: the LAN's router forwards for guests"
 	else
-		bad forwarding "net.ipv4.ip_forward is 0, so guests reach this machine only"
+		report_missing forwarding "net.ipv4.ip_forward is 0, so guests reach this machine only"
 	fi
 	if [ "$(id -u)" != 0 ]; then
-		bad firewall "only root can read the rules; run this with sudo"
-	elif ! out=$(dropping); then
-		bad firewall "the rules cannot be read"
+		report_missing firewall "only root can read the rules; run this with sudo"
+	elif ! out=$(dropping_chains); then
+		report_missing firewall "the rules cannot be read"
 	elif [ -z "$out" ]; then
-		good firewall "no rule drops all that guests send or are answered"
+		report_ok firewall "no rule drops all of the guests' traffic or the replies to it"
 	else
 		while IFS=$'\t' read -r chain why; do
-			bad firewall "$chain drops traffic of $bridge: $why"
+			report_missing firewall "$chain drops traffic of $bridge: $why"
 		done <<<"$out"
 	fi
-	if out=$(dhcp); then
-		good guests "$out"
+	if out=$(find_dhcp_server); then
+		report_ok guests "$out"
 	elif [ -z "$range" ] || [ "$range" = lan ]; then
-		bad guests "no DHCP server is known on $bridge; name free addresses with --range FIRST-LAST${port:+, or say --range lan if the LAN has a server}"
+		report_missing guests "no DHCP server is known on $bridge; give free addresses with --range FIRST-LAST${port:+, or use --range lan if the LAN has a server}"
 	elif [ -z "$network" ]; then
-		bad guests "$bridge has no network that $range could be in"
+		report_missing guests "$bridge has no network that $range could be in"
 	elif range_fits "$network"; then
-		good guests "$range is for guests"
+		report_ok guests "$range is for guests"
 	else
-		bad guests "$range is not a free part of the network of $network"
+		report_missing guests "$range is not a free part of the network of $network"
 	fi
 	[ ${#missing[@]} = 0 ]
 }
@@ -371,19 +370,19 @@ range_fits() { # ADDRESS/BITS
 	((first < from && to < last && (own < from || to < own)))
 }
 
-# --- What was asked for
+# --- Main
 
 if [ -n "$fix$undo" ]; then
 	[ "$(id -u)" = 0 ] || die "only root can change the network" "run it with sudo"
 	changes=$(dirname "$(readlink -f "${BASH_SOURCE[0]}")")/validate_network_config_fix.sh
-	[ -r "$changes" ] || die "$changes is missing, which has the changes" "copy both files, side by side"
+	[ -r "$changes" ] || die "$changes is missing; --fix and --undo need it" "copy both scripts into the same folder"
 	# shellcheck source=scripts/validate_network_config_fix.sh
 	. "$changes"
 fi
 if [ -n "$undo" ]; then
-	[ -s "$record" ] || die "--fix has changed nothing for $bridge, or it was taken back already"
-	say "These commands take back what --fix has changed:"
-	take_back
+	[ -s "$record" ] || die "--fix has changed nothing for $bridge, or was already undone"
+	say "These commands undo the changes of --fix:"
+	undo_changes
 	exit 0
 fi
 if ! check && [ -n "$fix" ]; then

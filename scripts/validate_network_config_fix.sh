@@ -1,12 +1,12 @@
 # shellcheck shell=bash disable=SC2154 # validate_network_config.sh sets the variables
-# The changes of validate_network_config.sh --fix, and their way back. Each step is a
-# command and the one that takes it back, which is written down before the step runs.
+# Implements --fix and --undo for validate_network_config.sh. Each step is a command and its undo
+# command. The undo command is recorded before the step runs.
 
 record=/var/lib/formation/bridge-$bridge.undo
-steps=() backs=()
-step() { steps+=("$1") backs+=("$2"); }
+steps=() undos=()
+step() { steps+=("$1") undos+=("$2"); }
 write_file() { # PATH, the text on stdin
-	[ ! -e "$1" ] || die "$1 exists already" "take back the earlier set-up first: $0 $bridge --undo"
+	[ ! -e "$1" ] || die "$1 exists already" "undo the earlier set-up first: $0 $bridge --undo"
 	local text dir
 	text=$(cat)
 	dir=$(dirname "$1")
@@ -14,27 +14,27 @@ write_file() { # PATH, the text on stdin
 	step "cat >$1 <<'END'"$'\n'"$text"$'\n'END "rm -f $1"
 }
 
-# take_back runs the record from its end, and keeps what it could not do. A line is one
-# command.
-take_back() {
+# undo_changes runs the recorded commands, one per line, in reverse order. After a failure the
+# remaining ones stay in the record.
+undo_changes() {
 	local line
 	while line=$(tail -n 1 "$record") && [ -n "$line" ]; do
 		say "  $line"
-		bash -c "$line" >&2 || die "this command failed; the rest of $record is still to be taken back" "then run again: $0 $bridge --undo"
+		bash -c "$line" >&2 || die "this command failed; the rest of $record still has to be undone" "then run again: $0 $bridge --undo"
 		sed -i '$d' "$record"
 	done
 	rm -f "$record"
 	rmdir --ignore-fail-on-non-empty "$(dirname "$record")"
 }
 
-# settings_of INTERFACE: the first file in which somebody else configures it.
+# settings_of INTERFACE prints the first file in which another tool configures the interface.
 settings_of() {
 	grep -rlswF -- "$1" /etc/network/interfaces /etc/network/interfaces.d /etc/systemd/network /run/systemd/network /etc/netplan 2>/dev/null |
 		grep -v "/[0-9-]*formation-${bridge}[.-]" | head -n 1 || true
 }
 
-# may_be_uplink refuses an interface whose loss could cut the machine off.
-may_be_uplink() {
+# check_uplink fails if moving the interface to the bridge could disconnect the machine.
+check_uplink() {
 	local alone="without --uplink, guests get a network of their own behind this machine" session file
 	exists "$uplink" || die "there is no interface $uplink" "ip -brief link lists them"
 	if default_route | has -F " dev $uplink "; then
@@ -61,33 +61,33 @@ may_be_uplink() {
 plan_bridge() {
 	local existed='' file a n=200
 	! exists "$bridge" || existed=1
-	[ -z "$existed" ] || is_bridge "$bridge" || die "$bridge is not a bridge" "name another one"
+	[ -z "$existed" ] || is_bridge "$bridge" || die "$bridge is not a bridge" "choose another name"
 	file=$(settings_of "$bridge")
 	[ -z "$file" ] || die "$bridge is configured in $file, which this command does not change" "add there what is missing: ${missing[*]}"
-	[ -z "$uplink" ] || ports | has -xF "$uplink" || may_be_uplink
+	[ -z "$uplink" ] || ports | has -xF "$uplink" || check_uplink
 	a=$(address_of "$bridge")
 	[ -z "$a" ] || [ -z "$address" ] || [ "$a" = "$address" ] || die "$bridge has the address $a already" "leave out --address"
 	a=${a:-$address}
 	if [ -z "$a" ] && [ -n "$uplink$(lan_port)" ]; then
-		die "$bridge needs a free address of the LAN" "name one, such as: --address 192.168.1.250/24"
+		die "$bridge needs a free address of the LAN" "choose one, such as: --address 192.168.1.250/24"
 	fi
 	while [ -z "$a" ]; do
-		((n < 250)) || die "192.168.200.0 to 192.168.249.0 are all in use" "name a free address, such as: --address 172.30.0.1/24"
-		[ -n "$(crossing 192.168.$n.1/24)" ] || a=192.168.$n.1/24
+		((n < 250)) || die "192.168.200.0 to 192.168.249.0 are all in use" "choose a free address, such as: --address 172.30.0.1/24"
+		[ -n "$(overlapping_route 192.168.$n.1/24)" ] || a=192.168.$n.1/24
 		n=$((n + 1))
 	done
-	file=$(crossing "$a")
-	[ -z "$file" ] || die "the network of $a overlaps with $file" "name another one with --address"
+	file=$(overlapping_route "$a")
+	[ -z "$file" ] || die "the network of $a overlaps with $file" "choose another one with --address"
 	read -r first last <<<"$(bounds "$a")"
 	if [ -z "$range" ] || [ "$range" = lan ]; then
-		# The upper half.
+		# Use the upper half of the network, or the lower if the bridge's address is in the upper.
 		from=$((first + (last - first + 1) / 2)) to=$((last - 1))
 		(($(number "${a%/*}") < from)) || { from=$((first + 1)) to=$((first + (last - first) / 2)); }
 		(($(number "${a%/*}") != to)) || to=$((to - 1))
 	fi
-	range_fits "$a" || die "$(dotted "$from")-$(dotted "$to") is not a free part of the network of $a" "name other addresses with --range"
+	range_fits "$a" || die "$(dotted "$from")-$(dotted "$to") is not a free part of the network of $a" "choose other addresses with --range"
 
-	# What is taken back last.
+	# These undo commands are recorded first, so they run last.
 	[ -z "$uplink" ] || is_up "$uplink" || step '' "ip link set dev $uplink down"
 	if [ -z "$existed" ]; then
 		step '' "! ip link show dev $bridge >/dev/null 2>&1 || ip link delete dev $bridge"
@@ -101,7 +101,7 @@ plan_bridge() {
 	elif command -v ifup >/dev/null && [ -e /etc/network/interfaces ]; then
 		plan_ifupdown "$a"
 	else
-		die "neither systemd-networkd nor ifupdown looks after this machine's network" \
+		die "neither systemd-networkd nor ifupdown manages this machine's network" \
 			"make the bridge $bridge with the address $a in the settings of the program that does, and run this check again"
 	fi
 }
@@ -114,7 +114,7 @@ plan_networkd() { # ADDRESS/BITS
 		Name=$bridge
 		Kind=bridge
 	END
-	# On a LAN, a second DHCP server would disturb everybody.
+	# A second DHCP server would disrupt the LAN.
 	[ -n "$uplink$(lan_port)" ] || serve="
 IPMasquerade=ipv4
 DHCPServer=yes
@@ -180,7 +180,7 @@ plan_forwarding() {
 	step 'sysctl -q -w net.ipv4.ip_forward=1' 'sysctl -q -w net.ipv4.ip_forward=0'
 }
 
-# The rules are inserted at each start, after those of the programs that drop.
+# A unit inserts the rules at each boot, after the firewall services have loaded theirs.
 plan_firewall() {
 	local tool family table chain add out lines='' unit=formation-$bridge.service comment=formation-$bridge
 	while IFS=$' \t' read -r tool family table chain _; do
@@ -226,7 +226,7 @@ plan() {
 	*" bridge "* | *" uplink "* | *" address "* | *" guests "*) plan_bridge ;;
 	esac
 	forwarding || [ -n "$uplink$(lan_port)" ] || plan_forwarding
-	rules=$(dropping)
+	rules=$(dropping_chains)
 	[ -z "$rules" ] || plan_firewall "$rules"
 }
 
@@ -237,27 +237,27 @@ apply() {
 	if [ -z "$yes" ]; then
 		printf 'Run them? [y/N] ' >&2
 		read -r answer || answer=
-		[[ $answer =~ ^[Yy]([Ee][Ss])?$ ]] || die "nothing was changed" "--yes does not ask"
+		[[ $answer =~ ^[Yy]([Ee][Ss])?$ ]] || die "nothing was changed" "--yes skips the question"
 	fi
 	before=$(default_route)
 	mkdir -p "$(dirname "$record")"
 	for i in "${!steps[@]}"; do
-		[ -z "${backs[i]}" ] || printf '%s\n' "${backs[i]}" >>"$record"
+		[ -z "${undos[i]}" ] || printf '%s\n' "${undos[i]}" >>"$record"
 		[ -z "${steps[i]}" ] || bash -euc "${steps[i]}" >&2 || {
-			say "This command failed, so everything is taken back:"
-			take_back
+			say "This command failed, so all changes are undone:"
+			undo_changes
 			die "$bridge is not set up"
 		}
 	done
-	# Whoever looks after the network does so in its own time.
+	# The network manager applies the settings asynchronously.
 	for ((i = 0; i < 100; i++)); do
 		check >/dev/null && break
 		read -rt 0.1 <> <(:) || true
 	done
 	if [ "$(default_route)" != "$before" ]; then
-		say "The default route has changed, so everything is taken back:"
-		take_back
+		say "The default route has changed, so all changes are undone:"
+		undo_changes
 		die "$bridge is not set up"
 	fi
-	say "To take this back: $0 $bridge --undo"
+	say "To undo this: $0 $bridge --undo"
 }

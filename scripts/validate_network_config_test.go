@@ -329,7 +329,7 @@ func TestFix(t *testing.T) {
 	if after := m.state(); after != before {
 		t.Errorf("--undo leaves\n%s\nwant\n%s", after, before)
 	}
-	m.validate("validate --undo", 1, "taken back already")
+	m.validate("validate --undo", 1, "already undone")
 }
 
 // An existing bridge without an address gets one, and survives --undo. A bridge that another tool
@@ -362,7 +362,7 @@ func TestUplink(t *testing.T) {
 	m.validate("SSH_CONNECTION='198.51.100.9 1 198.51.100.7 22' validate --fix --yes --uplink ssh", 1, "an SSH session comes in by ssh")
 	m.validate("validate --fix --yes --uplink ssh", 1, "ssh has an address")
 	m.validate("validate --fix --yes --uplink none", 1, "no interface none")
-	m.validate("validate --fix --yes --uplink free", 1, "name one, such as: --address")
+	m.validate("validate --fix --yes --uplink free", 1, "choose one, such as: --address")
 	m.validate("validate --fix --yes --uplink free --address 192.0.2.8/24", 1, "overlaps with 192.0.2.0/24")
 	if after := m.state(); after != before {
 		t.Fatalf("what it refuses has changed\n%s\nto\n%s", before, after)

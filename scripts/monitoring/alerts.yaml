@@ -1,7 +1,6 @@
-# Example alerts for Prometheus: copy them, and change what is too early or too late
-# for you. They expect every node to be scraped (formd run --metrics HOST:PORT) by a job
-# that is named formation. docs/metrics.md lists all metrics; form events tells what
-# happened on a node, and why.
+# Example alerts for Prometheus. Copy them and adjust the thresholds. They expect a job named
+# formation that scrapes every node (formd run --metrics HOST:PORT). docs/alerts.md explains how to
+# load them, and docs/metrics.md lists all metrics.
 groups:
   - name: formation
     rules:
@@ -10,12 +9,12 @@ groups:
         for: 2m
         labels: {severity: page}
         annotations:
-          summary: "{{ $labels.instance }} gives no metrics: its machine or formd is down"
-          action: "on its machine: systemctl status formd. Others take its replicas over by themselves: form events"
+          summary: "{{ $labels.instance }} serves no metrics: its host or formd is down"
+          action: "on the host, run: systemctl status formd. Other nodes take over its replicas automatically; see: form events"
 
       - alert: FormationNodeUnreachable
-        # By the median: a node that is cut off counts all others as dead.
-        # Nodes that are down or have no peer are subtracted: other alerts name them.
+        # Use the median, because a node that is cut off counts all others as dead. Subtract nodes
+        # that are down or have no peer, because other alerts report them.
         expr: >-
           ceil(quantile by (job) (0.5, formd_nodes{live="dead"} unless on (instance) formd_synchronised == 0))
           - (count by (job) (up == 0 or formd_peers == 0) or 0 * count by (job) (formd_nodes)) > 0
@@ -23,40 +22,40 @@ groups:
         labels: {severity: warn}
         annotations:
           summary: "{{ $value }} nodes do not answer their peers"
-          action: "form node ls shows which; one that is gone for good: form node forget NODE"
+          action: "find them with: form node ls. If one is permanently gone, run: form node forget NODE"
 
       - alert: FormationNodeAlone
-        # It stands for FormationNotSynchronised and FormationMachinesPaused on such a node.
+        # On such a node this alert replaces FormationNotSynchronised and FormationMachinesPaused.
         expr: formd_peers == 0 and on (instance) sum by (instance) (formd_nodes) > 1
         for: 2m
         labels: {severity: page}
         annotations:
-          summary: "{{ $labels.instance }} is connected to no other node"
-          action: "on its machine: form doctor"
+          summary: "{{ $labels.instance }} is not connected to any other node"
+          action: "on the host, run: form doctor"
 
       - alert: FormationStateNotWritable
         expr: formd_state_log_writable == 0
         for: 1m
         labels: {severity: page}
         annotations:
-          summary: "{{ $labels.instance }} cannot write its state or its votes: it acknowledges nothing, or grants no lease"
-          action: "free some space below --data, or repair the disk; formd goes on by itself"
+          summary: "{{ $labels.instance }} cannot write its state or its votes, so it acknowledges no changes or grants no leases"
+          action: "free space in the --data folder, or repair the disk; formd then resumes automatically"
 
       - alert: FormationDiskAlmostFull
         expr: formd_data_free_bytes < 5e9 unless on (instance) formd_state_log_writable == 0
         for: 5m
         labels: {severity: warn}
         annotations:
-          summary: "{{ $labels.instance }} has {{ $value | humanize1024 }}B left on the disk of its data"
-          action: "free some space there, or form node drain on that node, or a larger disk"
+          summary: "{{ $labels.instance }} has only {{ $value | humanize1024 }}B free on its data disk"
+          action: "free space on that disk, enlarge it, or on the host run: form node drain"
 
       - alert: FormationNotSynchronised
         expr: formd_synchronised == 0 unless on (instance) (formd_peers == 0 and on (instance) sum by (instance) (formd_nodes) > 1)
         for: 5m
         labels: {severity: page}
         annotations:
-          summary: "{{ $labels.instance }} has not compared its state with a peer, and takes no replica of the network"
-          action: "on its machine: form doctor"
+          summary: "{{ $labels.instance }} has not synchronised its state with a peer, so it accepts no replicas from the network"
+          action: "on the host, run: form doctor"
 
       - alert: FormationClockWrong
         # In a network of two nodes it fires for both.
@@ -64,69 +63,69 @@ groups:
         for: 5m
         labels: {severity: warn}
         annotations:
-          summary: "the clock of {{ $labels.instance }} differs from those of most peers by {{ $value | humanizeDuration }}"
-          action: "on its machine: timedatectl set-ntp true; form doctor shows both times"
+          summary: "the clock of {{ $labels.instance }} differs from that of most peers by {{ $value | humanizeDuration }}"
+          action: "on the host, run: timedatectl set-ntp true. form doctor shows both times"
 
       - alert: FormationDrainsForLong
         expr: formd_draining == 1
         for: 6h
         labels: {severity: info}
         annotations:
-          summary: "{{ $labels.instance }} has been draining for six hours, and takes no replica"
-          action: "when its maintenance is over, on that node: form node undrain"
+          summary: "{{ $labels.instance }} has been draining for six hours, and accepts no replicas"
+          action: "when the maintenance is over, on the host run: form node undrain"
 
       - alert: FormationReplicasMissing
         expr: ceil(quantile by (job) (0.5, (formd_replicas_wanted - formd_replicas_ready - formd_replicas_over_quota) unless on (instance) formd_synchronised == 0)) > 0
         for: 15m
         labels: {severity: warn}
         annotations:
-          summary: "{{ $value }} replicas that owners want and may have do not serve"
-          action: "form ls --all shows of which instance; form manage explain INSTANCE says why"
+          summary: "{{ $value }} replicas that are within their owners' quotas are not ready"
+          action: "find the instance with: form ls --all. For the reason, run: form manage explain INSTANCE"
 
       - alert: FormationCapacityLow
         expr: sum by (job) (formd_memory_free_bytes) / sum by (job) (formd_memory_offered_bytes) < 0.1 or sum by (job) (formd_disk_free_bytes) / sum by (job) (formd_disk_offered_bytes) < 0.1
         for: 30m
         labels: {severity: warn}
         annotations:
-          summary: "less than a tenth of the network's memory or disk is free: replicas of a node that dies may find no room"
-          action: "add a node: form net invite"
+          summary: "less than a tenth of the network's memory or disk is free, so the replicas of a failed node may not fit elsewhere"
+          action: "add a node; get a ticket with: form net invite"
 
       - alert: FormationMachinesEnd
         expr: sum by (instance, cause) (increase(formd_vm_ends_total{cause!="asked"}[30m])) > 3
         labels: {severity: warn}
         annotations:
-          summary: "machines on {{ $labels.instance }} end again and again; cause: {{ $labels.cause }}"
-          action: "on that node: form events --since 1h"
+          summary: "VMs on {{ $labels.instance }} keep stopping; cause: {{ $labels.cause }}"
+          action: "on the host, run: form events --since 1h"
 
       - alert: FormationManyTakeovers
         expr: sum by (job) (increase(formd_takeovers_total[1h])) > 20
         labels: {severity: warn}
         annotations:
           summary: "{{ $value | humanize }} replicas moved to other nodes within an hour"
-          action: "form events --since 1h says from where, and why"
+          action: "to see from where and why, run: form events --since 1h"
 
       - alert: FormationMachinesPaused
         expr: formd_vms_paused > 0 unless on (instance) (formd_peers == 0 and on (instance) sum by (instance) (formd_nodes) > 1)
         for: 2m
         labels: {severity: page}
         annotations:
-          summary: "{{ $value }} machines on {{ $labels.instance }} are paused: most of their voters do not grant the lease"
-          action: "form manage explain INSTANCE; are the voters up? form node ls"
+          summary: "{{ $value }} VMs on {{ $labels.instance }} are paused, because a majority of their voters does not grant the lease"
+          action: "run: form manage explain INSTANCE. Check that the voters are up with: form node ls"
 
       - alert: FormationKeyUsedTwice
         expr: max by (job) (formd_key_used_twice) > 0 or sum by (job) (increase(formd_equivocations_total{kind!="spec"}[15m])) > 0
         labels: {severity: page}
         annotations:
-          summary: "two machines run with the key of one node, or a node has said two things at once"
-          action: "form doctor names it; on the copy, stop formd, then run formd guests stop, and give it an empty --data and a ticket of its own"
+          summary: "two hosts run with the same node key, or a node has signed two conflicting statements"
+          action: "find the node with: form doctor. On the copy, stop formd, run formd guests stop, and give it an empty --data folder and its own ticket"
 
       - alert: FormationVersionsDiffer
         expr: count by (job) (count by (job, version) (formd_build_info)) > 1
         for: 6h
         labels: {severity: info}
         annotations:
-          summary: "the nodes run {{ $value }} versions of formd"
-          action: "form node ls shows which; upgrade the others"
+          summary: "the nodes run {{ $value }} different versions of formd"
+          action: "find the older nodes with: form node ls. Then upgrade them"
 
       - alert: FormationCertificateExpires
         expr: formd_ingress_certificates_expiry_timestamp_seconds - time() < 7 * 86400
@@ -134,18 +133,18 @@ groups:
         labels: {severity: warn}
         annotations:
           summary: "a certificate on {{ $labels.instance }} expires in {{ $value | humanizeDuration }}"
-          action: "on that node: form doctor"
+          action: "on the host, run: form doctor"
 
       - alert: FormationFaults
         expr: sum by (instance, in) (increase(formd_panics_total[1h])) > 0
         labels: {severity: info}
         annotations:
-          summary: "formd on {{ $labels.instance }} had a fault in {{ $labels.in }}, and runs on"
-          action: "the log has its stack: please report it"
+          summary: "formd on {{ $labels.instance }} recovered from a panic in {{ $labels.in }}"
+          action: "please report the bug, with the stack trace from formd's log"
 
       - alert: FormationHistoryDropped
         expr: increase(formd_history_dropped_total[1h]) > 0
         labels: {severity: info}
         annotations:
-          summary: "{{ $labels.instance }} forgets events before it could write them"
-          action: "free some space below --data"
+          summary: "{{ $labels.instance }} dropped events before it could write them to disk"
+          action: "free space in the --data folder"

@@ -1,10 +1,10 @@
-# What each alert of alerts.yaml is for, as the metrics of a network show it, one
-# sample a minute; and a healthy day, which raises none. Run it by:
+# Test incidents for the alerts in alerts.yaml, with one sample a minute, and a healthy day that
+# fires no alert. Run them with:
 #   promtool test rules scripts/monitoring/incidents.yaml
 rule_files: [alerts.yaml]
 evaluation_interval: 1m
 tests:
-  # The power of one machine fails.
+  # One host loses power.
   - interval: 1m
     input_series:
       - {series: 'up{instance="n1",job="formation"}', values: '1x30'}
@@ -13,7 +13,7 @@ tests:
       - expr: 'ALERTS{alertname="FormationNodeDown",alertstate="firing"}'
         eval_time: 13m
         exp_samples: [{labels: 'ALERTS{alertname="FormationNodeDown",alertstate="firing",instance="n2",job="formation",severity="page"}', value: 1}]
-  # The same, as its peers see it: the death is confirmed within seconds.
+  # The same, as its peers see it. They confirm the death within seconds.
   - interval: 1m
     input_series:
       - {series: 'formd_nodes{instance="n1",job="formation",live="dead"}', values: '0x9 1x20'}
@@ -22,8 +22,8 @@ tests:
       - expr: 'ALERTS{alertname="FormationNodeUnreachable",alertstate="firing"}'
         eval_time: 16m
         exp_samples: [{labels: 'ALERTS{alertname="FormationNodeUnreachable",alertstate="firing",job="formation",severity="warn"}', value: 1}]
-  # A node was taken out of the network, runs on and is still scraped: what it sees says
-  # nothing of the others.
+  # A removed node keeps running and is still scraped. Its view must not fire alerts about the other
+  # nodes.
   - interval: 1m
     input_series:
       - {series: 'formd_synchronised{instance="n1",job="formation"}', values: '1x30'}
@@ -37,7 +37,7 @@ tests:
       - expr: 'ALERTS{}'
         eval_time: 28m
         exp_samples: [{labels: 'ALERTS{alertname="FormationNotSynchronised",alertstate="firing",instance="n4",job="formation",severity="page"}', value: 1}]
-  # A node is cut off, and the monitor still reaches it: the others are right.
+  # A node is cut off, but Prometheus still reaches it. The view of the other nodes counts.
   - interval: 1m
     input_series:
       - {series: 'formd_nodes{instance="n1",job="formation",live="dead"}', values: '0x9 1x30'}
@@ -54,7 +54,7 @@ tests:
       - expr: 'ALERTS{alertname="FormationNodeUnreachable",alertstate="firing"}'
         eval_time: 20m
         exp_samples: [{labels: 'ALERTS{alertname="FormationNodeUnreachable",alertstate="firing",job="formation",severity="warn"}', value: 1}]
-  # The clock of one machine is a day behind.
+  # One host's clock is a day behind.
   - interval: 1m
     input_series:
       - {series: 'formd_clock_offset_seconds{instance="n1",job="formation"}', values: '0.4x30'}
@@ -143,7 +143,7 @@ tests:
       - expr: 'ALERTS{alertname="FormationNotSynchronised",alertstate="firing"}'
         eval_time: 6m
         exp_samples: [{labels: 'ALERTS{alertname="FormationNotSynchronised",alertstate="firing",instance="n1",job="formation",severity="page"}', value: 1}]
-  # The maintenance is over, and nobody said so.
+  # The maintenance is over, but the node was not undrained.
   - interval: 1m
     input_series:
       - {series: 'formd_draining{instance="n1",job="formation"}', values: '0x9 1x500'}
@@ -161,7 +161,8 @@ tests:
       - expr: 'ALERTS{alertname="FormationReplicasMissing",alertstate="firing"}'
         eval_time: 30m
         exp_samples: [{labels: 'ALERTS{alertname="FormationReplicasMissing",alertstate="firing",job="formation",severity="warn"}', value: 1}]
-  # An owner scales over its quota: that is for the owner to mend. Two others do not serve.
+  # An owner scales beyond its quota, which is not the operator's problem. Two other replicas are
+  # not ready.
   - interval: 1m
     input_series:
       - {series: 'formd_replicas_wanted{instance="n1",job="formation"}', values: '21x9 27x200'}
@@ -183,7 +184,7 @@ tests:
       - expr: 'ALERTS{alertname="FormationCapacityLow",alertstate="firing"}'
         eval_time: 2h
         exp_samples: [{labels: 'ALERTS{alertname="FormationCapacityLow",alertstate="firing",job="formation",severity="warn"}', value: 1}]
-  # An application has its guest killed for want of memory, and begins again.
+  # An app's guest is repeatedly killed for lack of memory and restarted.
   - interval: 1m
     input_series:
       - {series: 'formd_vm_ends_total{instance="n1",job="formation",cause="signal"}', values: '0x9 1+1x10 11x30'}
@@ -191,7 +192,7 @@ tests:
       - expr: 'ALERTS{alertname="FormationMachinesEnd",alertstate="firing"}'
         eval_time: 20m
         exp_samples: [{labels: 'ALERTS{alertname="FormationMachinesEnd",alertstate="firing",cause="signal",instance="n1",severity="warn"}', value: 1}]
-  # A switch with a third of the machines fails.
+  # A switch with a third of the hosts fails.
   - interval: 1m
     input_series:
       - {series: 'formd_takeovers_total{instance="n1",job="formation"}', values: '0x9 12 24x60'}
@@ -223,7 +224,7 @@ tests:
       - expr: 'ALERTS{alertname="FormationKeyUsedTwice",alertstate="firing"}'
         eval_time: 15m
         exp_samples: [{labels: 'ALERTS{alertname="FormationKeyUsedTwice",alertstate="firing",job="formation",severity="page"}', value: 1}]
-  # Two machines have signed two things at once. The copy is stopped, and the alert ends.
+  # Two hosts have signed conflicting statements. The copy is stopped, and the alert ends.
   - interval: 1m
     input_series:
       - {series: 'formd_equivocations_total{instance="n1",job="formation",kind="node"}', values: '0x9 1x60'}
@@ -251,7 +252,7 @@ tests:
       - expr: 'ALERTS{alertname="FormationCertificateExpires",alertstate="firing"}'
         eval_time: 90m
         exp_samples: [{labels: 'ALERTS{alertname="FormationCertificateExpires",alertstate="firing",instance="n1",job="formation",severity="warn"}', value: 1}]
-  # A peer's request finds a mistake of ours.
+  # A peer's request causes a panic.
   - interval: 1m
     input_series:
       - {series: 'formd_panics_total{instance="n1",job="formation",in="http"}', values: '0x9 1x60'}

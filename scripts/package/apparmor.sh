@@ -1,20 +1,18 @@
 #!/bin/sh
-# Lets the program form use user namespaces where AppArmor denies them to programs
-# without a profile (Ubuntu from 24.04). Needs root. Does nothing where AppArmor
-# does not ask for it.
+# Allows form to use user namespaces where AppArmor denies them to programs without a profile
+# (Ubuntu 24.04 and later). It needs root, and does nothing on other systems.
 #
-#   apparmor.sh install NAME PATH   a profile NAME for the program at PATH
+#   apparmor.sh install NAME PATH   install profile NAME for the program at PATH
 #   apparmor.sh remove NAME
-#   apparmor.sh needed NAME PATH    true when install would change something
+#   apparmor.sh needed NAME PATH    succeed if install would change something
 set -eu
 dir=${APPARMOR_DIR:-/etc/apparmor.d}
 switch=${APPARMOR_SWITCH:-/proc/sys/kernel/apparmor_restrict_unprivileged_userns}
 action=$1 name=$2 path=${3:-}
 file=$dir/$name
 
-# Only a parser that knows abi 4.0 knows the rule; an older one would refuse to load
-# the folder.
-known() { [ -e "$switch" ] && [ -e "$dir/abi/4.0" ]; }
+# The userns rule needs a parser with abi 4.0. An older parser would refuse to load the folder.
+supports_userns_rule() { [ -e "$switch" ] && [ -e "$dir/abi/4.0" ]; }
 
 profile() {
 	cat <<PROFILE
@@ -32,17 +30,17 @@ PROFILE
 
 case $action in
 needed)
-	known && [ "$(cat "$switch")" = 1 ] && [ "$(cat "$file" 2>/dev/null)" != "$(profile)" ]
+	supports_userns_rule && [ "$(cat "$switch")" = 1 ] && [ "$(cat "$file" 2>/dev/null)" != "$(profile)" ]
 	;;
 install)
-	known || exit 0
+	supports_userns_rule || exit 0
 	profile >"$file.new"
 	mv "$file.new" "$file"
 	apparmor_parser --replace --write-cache --skip-bad-cache "$file"
 	;;
 remove)
 	[ -e "$file" ] || exit 0
-	# Where AppArmor does not run there is nothing to unload.
+	# This fails if AppArmor is not running, and then nothing needs unloading.
 	apparmor_parser --remove "$file" 2>/dev/null || true
 	rm "$file"
 	;;

@@ -1,5 +1,6 @@
 #!/usr/bin/env bash
-# Makes dist/formation_VERSION_ARCH.deb: programs, units, manual pages, completion.
+# Builds dist/formation_VERSION_ARCH.deb with the programs, units, docs, manual pages and shell
+# completions.
 . "$(dirname "$0")/../env.sh"
 nfpm_version=v2.45.2
 nfpm=$CACHE/bin/nfpm-$nfpm_version
@@ -10,8 +11,7 @@ if [ ! -x "$nfpm" ]; then
 fi
 make -s build
 
-# A tag is the version. Between tags it is the commit's time, so that a later build is
-# an upgrade.
+# The version is the tag. Between tags it is the commit's time, so that a later build is an upgrade.
 describe=$(git -c safe.directory='*' describe --tags --exact-match 2>/dev/null || true)
 VERSION=${describe#v}
 [ -n "$VERSION" ] || VERSION=0.0.0~git$(TZ=UTC git -c safe.directory='*' log -1 --date=format-local:%Y%m%d%H%M%S --format=%cd.%h)
@@ -42,6 +42,6 @@ for program in form formd; do
 done
 gzip -9n "$man"/*.1
 "$nfpm" package --config scripts/package/nfpm.yaml --packager deb --target dist/ >&2
-# What remains is the build context of the container images.
+# dist/ is the build context of the container images, so leave only the package in it.
 rm -rf "$root"
 ls dist/*.deb

@@ -1,5 +1,4 @@
-# The Debian package. scripts/package/build.sh prepares what is below dist/root and
-# sets the variables.
+# The Debian package. scripts/package/build.sh fills dist/root and sets the variables.
 name: formation
 arch: ${ARCH}
 platform: linux
@@ -14,7 +13,7 @@ description: |
   peer-to-peer swarm of virtual private servers
   Formation runs an application as replicated virtual machines on machines that
   do not trust each other, without a coordinator. This package has the daemon
-  formd, the developer's tool form, and form-guest, which runs in each machine.
+  formd, the developer's tool form, and form-guest, which runs in each VM.
 depends:
   - libc6 (>= 2.34)
   - ca-certificates
@@ -28,8 +27,8 @@ depends:
   - squashfs-tools
   - uidmap
   - util-linux
-# Not recommended: on a machine without a kernel of Debian's own, its recommendations
-# bring one along, which the next boot may take.
+# Only suggested: its own recommendations would install a Debian kernel on a machine that has none,
+# and the next boot might use that kernel.
 suggests:
   - wireguard-tools
 contents:

@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
-# The package's whole life on a machine that has nothing else; scripts/fresh.sh --deb
-# runs it there, beside the package.
+# Installs, uses, upgrades and removes the package on a bare machine. scripts/fresh.sh --deb runs it
+# there, next to the package.
 set -euo pipefail
 die() {
 	echo "error: $1" >&2
@@ -13,29 +13,29 @@ apt-get -qq -y -o Dpkg::Use-Pty=0 install --no-install-recommends ./formation_*.
 	tail -n 30 /var/log/install.log
 	exit 1
 }
-# On a whole machine systemd does this.
+# On a real machine systemd starts formd.
 formd run >/var/log/formd.ready 2>/var/log/formd.log &
 for _ in $(seq 300); do
 	! grep -q '^ready ' /var/log/formd.ready || break
 	sleep 0.2
 done
 
-# The two commands that follow in the README. The key comes from a random seed, as its
-# words would be in the log.
+# The README's next two commands. The key comes from a random seed, so that no recovery words end up
+# in the log.
 od -An -v -tx1 -N32 /dev/urandom | tr -d ' \n' |
 	form kit init --yes --base --no-password --key import --words-file -
 cd /usr/share/doc/formation/examples/hello-server
 form ship --replicas 1 --wait --timeout 5m
 
 answer() { printf 'GET / HTTP/1.0\r\n\r\n' | timeout 60 form proxy hello-server 8080 | tr -d '\r' | tail -n 1; }
-machines() { for p in /proc/[0-9]*; do [[ $(cat "$p/comm" 2>/dev/null) != qemu-system* ]] || echo "${p#/proc/}"; done; }
+qemu_pids() { for p in /proc/[0-9]*; do [[ $(cat "$p/comm" 2>/dev/null) != qemu-system* ]] || echo "${p#/proc/}"; done; }
 [[ $(answer) == "hello from "* ]] || die "hello-server answers: $(answer)"
-before=$(machines)
+before=$(qemu_pids)
 [ -n "$before" ] || die "no virtual machine runs"
 
 cd /root
 apt-get -qq -y -o Dpkg::Use-Pty=0 --reinstall install ./formation_*.deb >>/var/log/install.log 2>&1
-[ "$(machines)" = "$before" ] || die "the upgrade ended a virtual machine"
+[ "$(qemu_pids)" = "$before" ] || die "the upgrade ended a virtual machine"
 man=$(zcat /usr/share/man/man1/form-ship.1.gz)
 [[ $man == *"form-ship"* ]] || die "there is no manual page of form ship"
 
