@@ -29,9 +29,14 @@ install -Dm 755 -t "$root/usr/bin" bin/form bin/formd bin/form-guest
 install -Dm 755 -t "$root/usr/lib/formation" scripts/package/apparmor.sh scripts/validate_network_config.sh
 install -Dm 644 -t "$root/usr/lib/formation" scripts/validate_network_config_fix.sh
 install -Dm 644 -t "$root/usr/lib/systemd/system" scripts/package/*.service
-install -Dm 644 -t "$root/usr/share/doc/formation" docs/formd.toml docs/operators.md README.md CHANGELOG.md
-install -Dm 644 LICENSE "$root/usr/share/doc/formation/copyright"
-cp -r docs/examples "$root/usr/share/doc/formation/"
+doc=$root/usr/share/doc/formation
+# Keep the layout of the repository, so that links between the pages work.
+find ./*.md docs scripts/monitoring -type f ! -name '*.go' ! -path 'docs/examples/*' -exec install -Dm 644 {} "$doc/{}" \;
+install -Dm 644 LICENSE "$doc/copyright"
+# The README and /etc/formd/formd.toml refer to these two by their shorter paths.
+install -Dm 644 -t "$doc" docs/formd.toml
+cp -r docs/examples "$doc/"
+ln -s ../examples "$doc/docs/examples"
 man=$root/usr/share/man/man1
 mkdir -p "$man" "$root"/usr/share/{bash-completion/completions,zsh/vendor-completions,fish/vendor_completions.d}
 for program in form formd; do
