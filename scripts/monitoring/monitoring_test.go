@@ -42,8 +42,8 @@ func TestUsedMetricsExist(t *testing.T) {
 	}
 }
 
-func TestEveryAlertHasAnIncident(t *testing.T) {
-	incidents := read(t, "incidents.yaml")
+func TestEveryAlertHasAnIncidentAndIsDocumented(t *testing.T) {
+	incidents, page := read(t, "incidents.yaml"), read(t, "../../docs/alerts.md")
 	alerts := regexp.MustCompile(`- alert: (\w+)`).FindAllStringSubmatch(read(t, "alerts.yaml"), -1)
 	if len(alerts) == 0 {
 		t.Fatal("there are no alerts")
@@ -51,6 +51,9 @@ func TestEveryAlertHasAnIncident(t *testing.T) {
 	for _, m := range alerts {
 		if !strings.Contains(incidents, `ALERTS{alertname="`+m[1]+`",alertstate="firing"}'`) {
 			t.Errorf("incidents.yaml has no incident that raises %s", m[1])
+		}
+		if !strings.Contains(page, "| `"+m[1]+"` |") {
+			t.Errorf("docs/alerts.md has no row for %s", m[1])
 		}
 	}
 }
