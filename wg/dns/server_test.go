@@ -10,18 +10,30 @@ import (
 	"testing"
 
 	"github.com/miekg/dns"
+	"pgregory.net/rapid"
 )
 
-func newServer(t testing.TB, names ...Name) *Server {
+func mustNew(t testing.TB, cfg Config) *Server {
 	t.Helper()
-	s, err := New(Config{Zone: "dev.formation.cloud", Reverse: []netip.Prefix{netip.MustParsePrefix("10.128.0.0/9"), netip.MustParsePrefix("fd5b:995c:5fb7::/48")},
-		Servers: []netip.Addr{netip.MustParseAddr("10.128.0.53"), netip.MustParseAddr("fd5b:995c:5fb7::35")}})
+	s, err := New(cfg)
 	if err != nil {
 		t.Fatal(err)
 	}
+	return s
+}
+
+func mustSet(t rapid.TB, s *Server, names []Name) {
+	t.Helper()
 	if err := s.Set(names); err != nil {
 		t.Fatal(err)
 	}
+}
+
+func newServer(t testing.TB, names ...Name) *Server {
+	t.Helper()
+	s := mustNew(t, Config{Zone: "dev.formation.cloud", Reverse: []netip.Prefix{netip.MustParsePrefix("10.128.0.0/9"), netip.MustParsePrefix("fd5b:995c:5fb7::/48")},
+		Servers: []netip.Addr{netip.MustParseAddr("10.128.0.53"), netip.MustParseAddr("fd5b:995c:5fb7::35")}})
+	mustSet(t, s, names)
 	return s
 }
 
@@ -165,9 +177,7 @@ func TestRotationAndHealth(t *testing.T) {
 	if len(first) != 3 || first["10.128.1.0"] != 3 {
 		t.Errorf("first came %v", first)
 	}
-	if err := s.Set(hello(true, false, true)); err != nil {
-		t.Fatal(err)
-	}
+	mustSet(t, s, hello(true, false, true))
 	for range 3 {
 		if got := ask(s, "hello.dev.formation.cloud.", dns.TypeA); strings.Contains(got, "10.128.1.1") {
 			t.Errorf("a dead replica is named: %s", got)

@@ -37,24 +37,14 @@ func serveOn(t *testing.T, run func(ctx context.Context, udp net.PacketConn, tcp
 // One server is enough for a machine: it answers short and long mesh names and forwards the rest,
 // except for other peers on the mesh.
 func TestForwardingToUpstream(t *testing.T) {
-	elsewhere, err := New(Config{Zone: "example.org"})
-	if err != nil {
-		t.Fatal(err)
-	}
+	elsewhere := mustNew(t, Config{Zone: "example.org"})
 	there := Target{Addr4: netip.MustParseAddr("192.0.2.7")}
-	if err := elsewhere.Set([]Name{{Name: "www", Targets: []Target{there}}}); err != nil {
-		t.Fatal(err)
-	}
+	mustSet(t, elsewhere, []Name{{Name: "www", Targets: []Target{there}}})
 	reverse := []netip.Prefix{netip.MustParsePrefix("10.128.0.0/9")}
 	own := netip.MustParseAddr("10.128.0.53")
-	s, err := New(Config{Zone: "dev.formation.cloud", Reverse: reverse, Servers: []netip.Addr{own}, Scope: func(netip.Addr) string { return "owner" }})
-	if err != nil {
-		t.Fatal(err)
-	}
+	s := mustNew(t, Config{Zone: "dev.formation.cloud", Reverse: reverse, Servers: []netip.Addr{own}, Scope: func(netip.Addr) string { return "owner" }})
 	db := Target{Host: "0.db.owner", Addr4: netip.MustParseAddr("10.128.1.1")}
-	if err := s.Set([]Name{{Name: "db.owner", Targets: []Target{db}}, {Name: "idle.owner"}, {Name: "db.other", Targets: []Target{there}}}); err != nil {
-		t.Fatal(err)
-	}
+	mustSet(t, s, []Name{{Name: "db.owner", Targets: []Target{db}}, {Name: "idle.owner"}, {Name: "db.other", Targets: []Target{there}}})
 	s.PassOn(serveOn(t, elsewhere.Run))
 	at := serveOn(t, s.Run)
 	for _, network := range []string{"udp", "tcp"} {
@@ -92,13 +82,8 @@ func TestForwardingToUpstream(t *testing.T) {
 // During the warm-up, a query for an unknown mesh name waits. Other queries do not, and a denial
 // comes in time.
 func TestQueriesWaitDuringWarmUp(t *testing.T) {
-	s, err := New(Config{Zone: "dev.formation.cloud", Scope: func(netip.Addr) string { return "owner" }})
-	if err != nil {
-		t.Fatal(err)
-	}
-	if err := s.Set([]Name{{Name: "me.owner", Targets: []Target{{Addr4: netip.MustParseAddr("10.128.1.1")}}}, {Name: "db.owner"}}); err != nil {
-		t.Fatal(err)
-	}
+	s := mustNew(t, Config{Zone: "dev.formation.cloud", Scope: func(netip.Addr) string { return "owner" }})
+	mustSet(t, s, []Name{{Name: "me.owner", Targets: []Target{{Addr4: netip.MustParseAddr("10.128.1.1")}}}, {Name: "db.owner"}})
 	s.Learn()
 	at := serveOn(t, s.Run)
 	ask := func(name string) (string, time.Duration) {

@@ -21,17 +21,13 @@ func TestSetConvergesFromAnyState(t *testing.T) {
 		var names []Name
 		for range rapid.IntRange(1, 6).Draw(t, "sets") {
 			names = rapid.SliceOfNDistinct(rapid.Custom(drawName), 0, 8, func(n Name) string { return n.Name }).Draw(t, "names")
-			if err := s.Set(names); err != nil {
-				t.Fatal(err)
-			}
+			mustSet(t, s, names)
 		}
 		fresh, err := New(cfg)
 		if err != nil {
 			t.Fatal(err)
 		}
-		if err := fresh.Set(names); err != nil {
-			t.Fatal(err)
-		}
+		mustSet(t, fresh, names)
 		if got, want := dump(s.zone.Load()), dump(fresh.zone.Load()); fmt.Sprint(got) != fmt.Sprint(want) {
 			t.Fatalf("after the last of them, %v, the zone is\n%v\nwant\n%v", names, got, want)
 		}
@@ -85,14 +81,10 @@ func TestChangingOneNameOfTenThousandRebuildsOne(t *testing.T) {
 	for i := range names {
 		names[i] = Name{Name: fmt.Sprintf("app%d.owner", i), Targets: []Target{target(i % 250)}, Services: []Service{{"_ssh._tcp", 22}}}
 	}
-	if err := s.Set(names); err != nil {
-		t.Fatal(err)
-	}
+	mustSet(t, s, names)
 	before := s.zone.Load()
 	names[777].Targets = []Target{target(251)}
-	if err := s.Set(names); err != nil {
-		t.Fatal(err)
-	}
+	mustSet(t, s, names)
 	after, made := s.zone.Load(), []string(nil)
 	copied := 0
 	for i, part := range after.names {
@@ -171,8 +163,6 @@ func BenchmarkSetOneOfTenThousand(b *testing.B) {
 	}
 	for i := 0; b.Loop(); i++ {
 		names[i%len(names)].Targets = []Target{target(i % 249)}
-		if err := s.Set(names); err != nil {
-			b.Fatal(err)
-		}
+		mustSet(b, s, names)
 	}
 }

@@ -324,10 +324,7 @@ type acmeSites struct {
 // startACME starts the sites and the authority. With alpn, only the TLS challenge is enabled.
 func startACME(t *testing.T, alpn bool, changes ...func(*Config, *CertConfig)) *acmeSites {
 	t.Helper()
-	https, err := net.Listen("tcp", "127.0.0.1:0")
-	if err != nil {
-		t.Fatal(err)
-	}
+	https := listenLocal(t)
 	s := &acmeSites{t: t, https: https.Addr().String(), roots: x509.NewCertPool()}
 	s.front = run(t, replicas{"a": serveReplica(t, "a", echoHandler("a"))}, func(c *Config) {
 		s.ca = newACME(t, c.HTTP.Addr().String(), s.https)
@@ -343,6 +340,7 @@ func startACME(t *testing.T, alpn bool, changes ...func(*Config, *CertConfig)) *
 		for _, change := range changes {
 			change(c, &cc)
 		}
+		var err error
 		if s.certificates, err = NewCertificates(cc); err != nil {
 			t.Fatal(err)
 		}

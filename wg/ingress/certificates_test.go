@@ -4,7 +4,6 @@ import (
 	"context"
 	"crypto/x509"
 	"fmt"
-	"net"
 	"os"
 	"os/exec"
 	"path/filepath"
@@ -16,10 +15,7 @@ import (
 // secure runs an Ingress with HTTP and HTTPS, using the internal authority.
 func secure(t *testing.T, rs replicas, dir string) (f *front, https string) {
 	t.Helper()
-	l, err := net.Listen("tcp", "127.0.0.1:0")
-	if err != nil {
-		t.Fatal(err)
-	}
+	l := listenLocal(t)
 	f = run(t, rs, func(c *Config) {
 		certificates, err := NewCertificates(CertConfig{Dir: dir, Directory: Internal, HTTP: c.HTTP, HTTPS: l, Logger: c.Logger,
 			Allowed: func(name string) bool { return f.Serves(name) }})

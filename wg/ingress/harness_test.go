@@ -118,10 +118,7 @@ func serveReplica(t testing.TB, id string, h http.Handler) *replica {
 
 func listenReplica(t testing.TB, id string) *replica {
 	t.Helper()
-	l, err := net.Listen("tcp", "127.0.0.1:0")
-	if err != nil {
-		t.Fatal(err)
-	}
+	l := listenLocal(t)
 	t.Cleanup(func() { _ = l.Close() })
 	return &replica{id: id, l: l, conns: map[net.Conn]bool{}}
 }
@@ -159,10 +156,7 @@ type front struct {
 // run starts an Ingress over replicas, with HTTP on loopback.
 func run(t testing.TB, rs replicas, change func(*Config)) *front {
 	t.Helper()
-	l, err := net.Listen("tcp", "127.0.0.1:0")
-	if err != nil {
-		t.Fatal(err)
-	}
+	l := listenLocal(t)
 	c := Config{Dialer: rs, HTTP: l, Host: "127.0.0.1", Logger: slog.New(slog.NewTextHandler(t.Output(), &slog.HandlerOptions{Level: slog.LevelDebug}))}
 	if change != nil {
 		change(&c)
@@ -212,14 +206,8 @@ func sinkReplica(t testing.TB) *replica {
 // stall timeout has passed by then.
 func (f *front) outlast() {
 	f.t.Helper()
-	c, err := net.Dial("tcp", f.address)
-	if err != nil {
-		f.t.Fatal(err)
-	}
+	c := dialWithDeadline(f.t, f.address)
 	defer func() { _ = c.Close() }() // no longer needed
-	if err := c.SetDeadline(time.Now().Add(20 * time.Second)); err != nil {
-		f.t.Fatal(err)
-	}
 	if _, err := io.WriteString(c, "POST / HTTP/1.1\r\nHost: "+sink+"\r\nContent-Length: 10\r\n\r\nabc"); err != nil {
 		f.t.Fatal(err)
 	}
@@ -274,8 +262,25 @@ func echoHandler(id string) http.Handler {
 	})
 }
 
-// dialTCP opens a connection to a port of this machine, and reads the first line.
-func dialTCP(t testing.TB, address string) (net.Conn, *bufio.Reader, string) {
+func listenLocal(t testing.TB) net.Listener {
+	t.Helper()
+	l, err := net.Listen("tcp", "127.0.0.1:0")
+	if err != nil {
+		t.Fatal(err)
+	}
+	return l
+}
+
+func isListening(address string) bool {
+	c, err := net.Dial("tcp", address)
+	if err == nil {
+		_ = c.Close()
+	}
+	return err == nil
+}
+
+// dialWithDeadline opens a TCP connection that times out after 20 s, and is closed with the test.
+func dialWithDeadline(t testing.TB, address string) net.Conn {
 	t.Helper()
 	c, err := net.Dial("tcp", address)
 	if err != nil {
@@ -285,6 +290,13 @@ func dialTCP(t testing.TB, address string) (net.Conn, *bufio.Reader, string) {
 	if err := c.SetDeadline(time.Now().Add(20 * time.Second)); err != nil {
 		t.Fatal(err)
 	}
+	return c
+}
+
+// dialTCP opens a connection to a port of this machine, and reads the first line.
+func dialTCP(t testing.TB, address string) (net.Conn, *bufio.Reader, string) {
+	t.Helper()
+	c := dialWithDeadline(t, address)
 	r := bufio.NewReader(c)
 	line, err := r.ReadString('\n')
 	if err != nil {
@@ -297,10 +309,7 @@ func dialTCP(t testing.TB, address string) (net.Conn, *bufio.Reader, string) {
 func freePort(t testing.TB) int {
 	t.Helper()
 	for range 50 {
-		l, err := net.Listen("tcp", "127.0.0.1:0")
-		if err != nil {
-			t.Fatal(err)
-		}
+		l := listenLocal(t)
 		port := l.Addr().(*net.TCPAddr).Port
 		pc, err := net.ListenPacket("udp", l.Addr().String())
 		_ = l.Close()

@@ -360,13 +360,7 @@ func TestShutdown(t *testing.T) {
 	f, out := begin(time.Hour)
 	ended := make(chan error, 1)
 	go func() { ended <- f.stop() }()
-	testwait.Until(t, 10*time.Second, "the listener to close", func() bool {
-		c, err := net.Dial("tcp", f.address)
-		if err == nil {
-			_ = c.Close()
-		}
-		return err != nil
-	})
+	testwait.Until(t, 10*time.Second, "the listener to close", func() bool { return !isListening(f.address) })
 	select {
 	case err := <-ended:
 		t.Fatalf("it ended with a request under way: %v", err)
@@ -404,14 +398,7 @@ func TestLimits(t *testing.T) {
 	})
 	f.serves("x.example", 80, "a")
 	open := func(text string) net.Conn {
-		c, err := net.Dial("tcp", f.address)
-		if err != nil {
-			t.Fatal(err)
-		}
-		t.Cleanup(func() { _ = c.Close() })
-		if err := c.SetDeadline(time.Now().Add(20 * time.Second)); err != nil {
-			t.Fatal(err)
-		}
+		c := dialWithDeadline(t, f.address)
 		if _, err := io.WriteString(c, text); err != nil {
 			t.Fatal(err)
 		}

@@ -25,14 +25,8 @@ func TestSlowAuthority(t *testing.T) {
 		t.Errorf("%v after %v", got.DNSNames, time.Since(began))
 	}
 	// A stalling client is still disconnected.
-	c, err := net.Dial("tcp", s.https)
-	if err != nil {
-		t.Fatal(err)
-	}
+	c := dialWithDeadline(t, s.https)
 	defer c.Close()
-	if err := c.SetReadDeadline(time.Now().Add(20 * time.Second)); err != nil {
-		t.Fatal(err)
-	}
 	var timeout net.Error
 	if _, err := c.Read(make([]byte, 1)); errors.As(err, &timeout) && timeout.Timeout() {
 		t.Error("a client that says nothing is not cut")

@@ -27,13 +27,7 @@ func TestTCPPort(t *testing.T) {
 		f.Set(Desired{Ports: map[Port]Service{{"tcp", port}: serviceOf(9000, ids...)}})
 	}
 	set("dead", "a")
-	testwait.Until(t, 10*time.Second, "the port to open", func() bool {
-		c, err := net.Dial("tcp", address)
-		if err == nil {
-			_ = c.Close()
-		}
-		return err == nil
-	})
+	testwait.Until(t, 10*time.Second, "the port to open", func() bool { return isListening(address) })
 	c, r, who := dialTCP(t, address)
 	if who != "a" {
 		t.Fatalf("%q answers", who)
@@ -61,13 +55,7 @@ func TestTCPPort(t *testing.T) {
 	}
 	f.Set(Desired{Ports: map[Port]Service{{"tcp", port}: {Port: 9000, Replicas: []Replica{{ID: "a"}, {ID: "b", Gone: true}}}}})
 	f.Set(Desired{})
-	testwait.Until(t, 10*time.Second, "the port to close", func() bool {
-		c, err := net.Dial("tcp", address)
-		if err == nil {
-			_ = c.Close()
-		}
-		return err != nil
-	})
+	testwait.Until(t, 10*time.Second, "the port to close", func() bool { return !isListening(address) })
 }
 
 // If a replica dies, its client gets a reset, and so knows that the data is incomplete.
@@ -77,13 +65,7 @@ func TestDeadReplicaResetsItsClients(t *testing.T) {
 	port := freePort(t)
 	f.Set(Desired{Ports: map[Port]Service{{"tcp", port}: serviceOf(9000, "a")}})
 	address := fmt.Sprintf("127.0.0.1:%d", port)
-	testwait.Until(t, 10*time.Second, "the port to open", func() bool {
-		c, err := net.Dial("tcp", address)
-		if err == nil {
-			_ = c.Close()
-		}
-		return err == nil
-	})
+	testwait.Until(t, 10*time.Second, "the port to open", func() bool { return isListening(address) })
 	_, r, _ := dialTCP(t, address)
 	rs["a"].kill()
 	if rest, err := io.ReadAll(r); !errors.Is(err, syscall.ECONNRESET) {
@@ -93,10 +75,7 @@ func TestDeadReplicaResetsItsClients(t *testing.T) {
 
 // A port that another program uses is served as soon as it is free.
 func TestPortTaken(t *testing.T) {
-	l, err := net.Listen("tcp", "127.0.0.1:0")
-	if err != nil {
-		t.Fatal(err)
-	}
+	l := listenLocal(t)
 	port := l.Addr().(*net.TCPAddr).Port
 	f := run(t, replicas{"a": echoReplica(t, "a")}, nil)
 	want := Desired{Ports: map[Port]Service{{"tcp", port}: serviceOf(9000, "a")}}

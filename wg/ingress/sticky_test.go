@@ -5,12 +5,10 @@ import (
 	"errors"
 	"fmt"
 	"io"
-	"net"
 	"net/http"
 	"net/http/cookiejar"
 	"strings"
 	"testing"
-	"time"
 )
 
 // stickTo serves x.example from replicas whose tags are "0", "1", ….
@@ -145,13 +143,7 @@ func TestStickyUpgrade(t *testing.T) {
 	f.stickTo(true, "a", "b")
 	for n := range 10 {
 		want := n % 2
-		c, err := net.Dial("tcp", f.address)
-		if err != nil {
-			t.Fatal(err)
-		}
-		if err := c.SetDeadline(time.Now().Add(20 * time.Second)); err != nil {
-			t.Fatal(err)
-		}
+		c := dialWithDeadline(t, f.address)
 		fmt.Fprintf(c, "GET / HTTP/1.1\r\nHost: x.example\r\nConnection: Upgrade\r\nUpgrade: websocket\r\nCookie: sid=1; %s=%d\r\n\r\n", StickyCookie, want)
 		r := bufio.NewReader(c)
 		res, err := http.ReadResponse(r, nil)
