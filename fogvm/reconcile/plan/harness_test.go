@@ -348,16 +348,16 @@ func (c *cluster) checkIndex(n *simNode, in Input, out Output) {
 	again := in
 	again.World = again.World.Briefed(World{})
 	if got := Plan(again); fmt.Sprint(got) != fmt.Sprint(out) {
-		c.violate("n%d: by a Brief it decides %v, and not %v", n.id, got, out)
+		c.violate("n%d: with an index it decides %v, and not %v", n.id, got, out)
 	}
 	if got, want := Interest(again.World, n.key), Interest(in.World, n.key); !slices.Equal(got, want) {
-		c.violate("n%d: by a Brief its interest is %v, and not %v", n.id, got, want)
+		c.violate("n%d: with an index its interest is %v, and not %v", n.id, got, want)
 	}
 	if got, want := again.World.Own(n.key), in.World.Own(n.key); !slices.EqualFunc(got, want, func(a, b crdt.Claim) bool { return a.Instance == b.Instance && a.Slot == b.Slot }) {
-		c.violate("n%d: by a Brief its claims are %v, and not %v", n.id, got, want)
+		c.violate("n%d: with an index its claims are %v, and not %v", n.id, got, want)
 	}
 	if got, want := Isolated(again.World, n.key, in.VMs), Isolated(in.World, n.key, in.VMs); !slices.EqualFunc(got, want, func(a, b VM) bool { return a == b }) {
-		c.violate("n%d: by a Brief it leaves %v running when it is alone, and not %v", n.id, got, want)
+		c.violate("n%d: with an index it leaves %v running when it is alone, and not %v", n.id, got, want)
 	}
 }
 
