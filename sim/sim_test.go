@@ -16,11 +16,10 @@ import (
 	"github.com/formthefog/formation/sim/scenario"
 )
 
-// long says whether to run what takes many minutes of CPU, too.
+// long enables the tests that take many minutes of CPU.
 var long = os.Getenv("FORMATION_LONG") != ""
 
-// seeds is how many of each scenario are run, and mutantSeeds how many a mutant may
-// survive.
+// seeds is how many seeds of each scenario run, and mutantSeeds how many a mutant may survive.
 func seeds() uint64 {
 	if long {
 		return 100
@@ -39,9 +38,8 @@ func expand(t *testing.T, s *scenario.Scenario, nodes int, seed uint64) *scenari
 	return p
 }
 
-// again are scenarios that are run twice even where there is little time: between them
-// they have every kind of event.
-var again = []string{"byzantine", "chaos", "node-dies"}
+// repeatedScenarios run twice even in a short test. Together they have every kind of event.
+var repeatedScenarios = []string{"byzantine", "chaos", "node-dies"}
 
 // Every scenario runs, keeps its invariants, and repeats itself.
 func TestScenarios(t *testing.T) {
@@ -51,7 +49,7 @@ func TestScenarios(t *testing.T) {
 			for seed := range seeds() {
 				p := expand(t, s, 0, seed)
 				r := Run(t.Context(), p, "")
-				if long || slices.Contains(again, s.Name) {
+				if long || slices.Contains(repeatedScenarios, s.Name) {
 					r.Compare(Run(t.Context(), p, ""))
 				}
 				for _, b := range r.Bad {
@@ -63,7 +61,8 @@ func TestScenarios(t *testing.T) {
 	}
 }
 
-// What is shipped with a contract that counts voters has some, and it is kept.
+// An instance that is shipped with a contract that counts voters gets voters, and the contract is
+// kept.
 func TestShippedContractsAreKept(t *testing.T) {
 	for _, contract := range []string{"fence", "stop-minority"} {
 		s := parsed(t, "about: it is shipped, and the swarm splits\nnodes: 7\nschedule: [{at: 2s, do: ship, replicas: 2, partition: "+contract+
@@ -80,7 +79,7 @@ func TestShippedContractsAreKept(t *testing.T) {
 	}
 }
 
-// Seeds that broke something once, each by a fault of the code or of the model.
+// These seeds once exposed a bug in the code or in the model.
 func TestSeedsThatBroke(t *testing.T) {
 	for _, c := range []struct {
 		scenario string
@@ -104,7 +103,7 @@ func TestSeedsThatBroke(t *testing.T) {
 	}
 }
 
-// mutation is what a mutant breaks, in a scenario that expects it.
+// mutation is a mutant, the invariant that it breaks, and a scenario that shows it.
 type mutation struct {
 	mutant   des.Mutant
 	scenario string
@@ -153,8 +152,7 @@ var mutants = []mutation{
 	{NothingDone, "keep", Sometimes},
 }
 
-// What is broken by a mutant is noticed by the invariant that is there for it,
-// within a hundred seeds, and shrinks to a few faults.
+// Each mutant breaks its invariant within a hundred seeds, and the run shrinks to a few faults.
 func TestMutantsAreNoticed(t *testing.T) {
 	for _, c := range mutants {
 		t.Run(string(c.mutant)+"/"+string(c.breaks), func(t *testing.T) {
@@ -181,37 +179,37 @@ func TestMutantsAreNoticed(t *testing.T) {
 	}
 }
 
-// soon ends once it has been asked so many times whether it has.
-type soon struct {
+// countdownContext ends after a number of calls of Err.
+type countdownContext struct {
 	context.Context
 	left int
 }
 
-func (c *soon) Err() error {
+func (c *countdownContext) Err() error {
 	if c.left--; c.left < 0 {
 		return context.Canceled
 	}
 	return nil
 }
 
-// A run may be cut at any moment, in its beginning too, and says what there was.
+// A run can be cut at any moment, even while it starts, and reports what happened until then.
 func TestRunsAreCutAnywhere(t *testing.T) {
 	s, err := Find("fence")
 	if err != nil {
 		t.Fatal(err)
 	}
 	for asked := range 100 {
-		r := Run(&soon{t.Context(), asked}, expand(t, s, 0, 1), "")
+		r := Run(&countdownContext{t.Context(), asked}, expand(t, s, 0, 1), "")
 		if end := r.Recording.Lines[len(r.Recording.Lines)-1].End; !r.Cut || !end.Cut || len(r.Bad) > 0 {
 			t.Errorf("cut when asked for the %dth time: %v, recorded %+v, found %v", asked+1, r.Cut, end, r.Bad)
 		}
 	}
 }
 
-// A check that no mutant fails is none: there is one for each.
+// Every invariant has a mutant, because a check that cannot fail proves nothing.
 func TestEveryInvariantHasAMutant(t *testing.T) {
 	named := 0
-	for _, file := range []string{"expect.go", "des/invariant.go"} {
+	for _, file := range []string{"expect.go", "des/check_invariants.go"} {
 		f, err := parser.ParseFile(token.NewFileSet(), file, nil, 0)
 		if err != nil {
 			t.Fatal(err)
@@ -233,14 +231,13 @@ func TestEveryInvariantHasAMutant(t *testing.T) {
 	}
 }
 
-// shrinkRuns bounds how often a plan is run to shrink it, and few are the steps that
-// are to be left then.
+// shrinkRuns limits the runs of one shrink, and few is how many steps may remain.
 const (
 	shrinkRuns = 100
 	few        = 5
 )
 
-func TestEveryVerbIsDone(t *testing.T) {
+func TestEveryVerbHasAnAction(t *testing.T) {
 	for _, v := range scenario.Verbs {
 		if actions[v.Name] == nil {
 			t.Errorf("nothing does %s", v.Name)

@@ -15,18 +15,18 @@ import (
 	"github.com/formthefog/formation/sim/regions"
 )
 
-// lossy is a network like a bad day of the real one.
+// lossy is a network as bad as a real one on a bad day.
 var lossy = NetConfig{Loss: 0.02, Duplicate: 0.01, Damage: 0.01}
 
-// twice runs a scenario two times and holds that both were the same, and that no
-// invariant broke. It returns the second.
-func twice(t *testing.T, cfg Config, run func(*Sim)) *Sim {
+// runTwice runs a scenario twice, and checks that the runs are equal and break no invariant. It
+// returns the second.
+func runTwice(t *testing.T, cfg Config, run func(*Sim)) *Sim {
 	t.Helper()
-	return times(t, 2, cfg, run)
+	return runTimes(t, 2, cfg, run)
 }
 
-// times is twice, so many times.
-func times(t *testing.T, runs int, cfg Config, run func(*Sim)) *Sim {
+// runTimes is runTwice for any number of runs.
+func runTimes(t *testing.T, runs int, cfg Config, run func(*Sim)) *Sim {
 	t.Helper()
 	var last *Sim
 	var hash string
@@ -45,10 +45,10 @@ func times(t *testing.T, runs int, cfg Config, run func(*Sim)) *Sim {
 	return last
 }
 
-// Whatever is to happen when, and whenever that is said: what is next comes next.
+// Events come out in order, whenever they are pushed and for whatever time.
 func TestEventsComeInOrder(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
-		var q queue
+		var q eventQueue
 		var want []event
 		var now time.Duration
 		for i := range rapid.IntRange(1, 300).Draw(t, "steps") {
@@ -59,7 +59,7 @@ func TestEventsComeInOrder(t *testing.T) {
 				want = append(want, e)
 				slices.SortStableFunc(want, func(a, b event) int { return cmp.Compare(a.at, b.at) })
 			}
-			at, some := q.next()
+			at, some := q.nextTime()
 			if some != (len(want) > 0) || some && at != want[0].at {
 				t.Fatalf("next is at %v (%v) of %d", at, some, len(want))
 			}
@@ -76,27 +76,26 @@ func TestEventsComeInOrder(t *testing.T) {
 				t.Fatalf("got %v/%d, want %v/%d", got.at, got.seq, w.at, w.seq)
 			}
 		}
-		if at, some := q.next(); some {
+		if at, some := q.nextTime(); some {
 			t.Fatalf("something is left, at %v", at)
 		}
 	})
 }
 
-func TestATallyCounts(t *testing.T) {
+func TestLinkCounter(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
-		var got tally
+		var got linkCounter
 		want := map[int32]uint32{}
 		for _, i := range rapid.SliceOfN(rapid.Int32Range(0, 40), 1, 300).Draw(t, "of") {
-			if want[i]++; got.next(i) != want[i] {
+			if want[i]++; got.increment(i) != want[i] {
 				t.Fatalf("%d was counted otherwise than %d times", i, want[i])
 			}
 		}
 	})
 }
 
-// One more node changes neither whom the others know nor what their links
-// draw.
-func TestANodeMoreShiftsNoStream(t *testing.T) {
+// Adding a node changes neither the other nodes' links nor their random draws.
+func TestAddingANodeChangesNoRandomStream(t *testing.T) {
 	a, b := New(Config{Seed: 7, Nodes: 20}), New(Config{Seed: 7, Nodes: 21})
 	for i := range int32(20) {
 		others := slices.DeleteFunc(slices.Clone(b.nodes[i].links), func(o int32) bool { return o == 20 })
@@ -107,15 +106,15 @@ func TestANodeMoreShiftsNoStream(t *testing.T) {
 			t.Errorf("node %d draws otherwise", i)
 		}
 		for o := range int32(20) {
-			if a.net.way(i, o) != b.net.way(i, o) {
+			if a.net.drawDelay(i, o) != b.net.drawDelay(i, o) {
 				t.Errorf("the link %d-%d draws otherwise", i, o)
 			}
 		}
 	}
 }
 
-// Nodes are where the fleet's are, one node more moves nobody, and a message takes
-// half the round trip and up to a seventh more.
+// Nodes are placed like the fleet's, and adding one moves no other. A message takes half the round
+// trip, plus up to a seventh.
 func TestRegions(t *testing.T) {
 	cfg := Config{Seed: 5, Nodes: 2000, Net: NetConfig{Regions: true}}
 	s := New(cfg)
@@ -135,8 +134,8 @@ func TestRegions(t *testing.T) {
 		}
 	}
 	for i := range int32(200) {
-		least := regions.RoundTrip(s.net.at[i], s.net.at[i+1]) / 2
-		if got := s.net.way(i, i+1); got < least || got > least+least*15/100 {
+		least := regions.RoundTrip(s.net.region[i], s.net.region[i+1]) / 2
+		if got := s.net.drawDelay(i, i+1); got < least || got > least+least*15/100 {
 			t.Errorf("a message from %s to %s takes %v, at least %v", s.Region(int(i)), s.Region(int(i+1)), got, least)
 		}
 	}
@@ -166,7 +165,7 @@ func moved(before, after map[plan.Slot][]int) (out []plan.Slot) {
 
 func TestADeadNodeMovesOnlyItsReplicas(t *testing.T) {
 	for seed := range uint64(3) {
-		twice(t, Config{Seed: seed, Nodes: 10, Net: lossy}, func(s *Sim) {
+		runTwice(t, Config{Seed: seed, Nodes: 10, Net: lossy}, func(s *Sim) {
 			s.Boot(Workload{Instances: 15, Replicas: 2})
 			s.Run(20 * time.Second)
 			before, victim := s.Placement(), int(seed)
@@ -195,7 +194,7 @@ func TestADeadNodeMovesOnlyItsReplicas(t *testing.T) {
 func TestARestartWithinTheDelayMovesNothing(t *testing.T) {
 	for seed := range uint64(3) {
 		for _, machine := range []bool{false, true} {
-			twice(t, Config{Seed: seed, Nodes: 10, Net: lossy}, func(s *Sim) {
+			runTwice(t, Config{Seed: seed, Nodes: 10, Net: lossy}, func(s *Sim) {
 				s.Boot(Workload{Instances: 15, Replicas: 2})
 				s.Run(20 * time.Second)
 				before, victim := s.Placement(), int(seed)
@@ -218,7 +217,7 @@ func TestARestartWithinTheDelayMovesNothing(t *testing.T) {
 // A switch takes a third of the fleet away for a while.
 func TestASwitchRebootStaysWithinTheBudget(t *testing.T) {
 	const nodes = 15
-	s := twice(t, Config{Seed: 3, Nodes: nodes, Net: lossy}, func(s *Sim) {
+	s := runTwice(t, Config{Seed: 3, Nodes: nodes, Net: lossy}, func(s *Sim) {
 		s.Boot(Workload{Instances: 20, Replicas: 3})
 		s.Run(20 * time.Second)
 		var away, rest []int
@@ -245,12 +244,12 @@ func TestASwitchRebootStaysWithinTheBudget(t *testing.T) {
 	}
 }
 
-// Statements in any order, lost, doubled and damaged, between nodes that crash,
-// sleep and lose sight of each other: in the end all views are equal bytes, every
-// replica runs once, and nothing that an owner was told is safe is lost.
+// Statements are reordered, lost, duplicated and damaged, while nodes crash, sleep and are
+// partitioned. In the end all views are equal, every replica runs once, and no acknowledged
+// statement is lost.
 func TestChaosEndsInEqualViews(t *testing.T) {
 	for seed := range uint64(4) {
-		s := twice(t, Config{Seed: seed, Nodes: 12, Net: NetConfig{Loss: 0.2, Duplicate: 0.1, Damage: 0.05}}, func(s *Sim) {
+		s := runTwice(t, Config{Seed: seed, Nodes: 12, Net: NetConfig{Loss: 0.2, Duplicate: 0.1, Damage: 0.05}}, func(s *Sim) {
 			s.Boot(Workload{Instances: 8, Replicas: 2})
 			rng := rand.New(rand.NewPCG(seed, 42))
 			for range 40 {
@@ -278,7 +277,7 @@ func TestChaosEndsInEqualViews(t *testing.T) {
 	}
 }
 
-// chaos does one thing to a swarm.
+// chaos applies one random fault or change to a swarm.
 func chaos(s *Sim, rng *rand.Rand) {
 	up := s.Reachable()
 	if len(up) == 0 {
@@ -318,12 +317,11 @@ func chaos(s *Sim, rng *rand.Rand) {
 	}
 }
 
-// Statements spread over connections: after a machine has died its peers know it by
-// silence, find others in its place, and all who are there hear what is said; when it
-// comes back it is a peer again.
+// The peers of a dead host time out and find others, and gossip still reaches all running nodes.
+// The host becomes a peer again when it returns.
 func TestConnectionsFollowTheNodes(t *testing.T) {
 	const nodes, victim = 60, 7
-	s := twice(t, Config{Seed: 21, Nodes: nodes, Net: NetConfig{Regions: true, Loss: 0.02}}, func(s *Sim) {
+	s := runTwice(t, Config{Seed: 21, Nodes: nodes, Net: NetConfig{Regions: true, Loss: 0.02}}, func(s *Sim) {
 		s.Boot(Workload{Instances: 10, Replicas: 1})
 		s.Run(10 * time.Second)
 		peers := s.mesh.Peers(victim)
@@ -355,8 +353,7 @@ func TestConnectionsFollowTheNodes(t *testing.T) {
 	}
 }
 
-// A split ends connections over it when they have been silent for long enough, and a
-// heal brings some back.
+// Connections across a split end after the idle timeout, and a heal restores some.
 func TestASplitEndsConnections(t *testing.T) {
 	over := func(s *Sim) (n int) {
 		for i := range int32(40) {
@@ -372,7 +369,7 @@ func TestASplitEndsConnections(t *testing.T) {
 	for i := range 20 {
 		left, right = append(left, i), append(right, i+20)
 	}
-	twice(t, Config{Seed: 22, Nodes: 40, Net: lossy}, func(s *Sim) {
+	runTwice(t, Config{Seed: 22, Nodes: 40, Net: lossy}, func(s *Sim) {
 		s.Boot(Workload{Instances: 5, Replicas: 1})
 		s.Run(5 * time.Second)
 		s.Partition(left, right)

@@ -1,41 +1,47 @@
-// Package des runs many nodes in virtual time: the steps that production runs
-// (crdt.State, crdt.Registers, live.Detector, plan.Plan, plan.Tenant, lease.Voter)
-// over a simulated network, simulated disks and simulated virtual machines, as one sequence of
-// events. It has no clock, goroutine, socket or unseeded randomness.
+// Package des is the discrete-event tier of the simulator. It runs many nodes in virtual time, as
+// one sequence of events. The nodes run production's own code (crdt.State, crdt.Registers,
+// live.Detector, plan.Plan, plan.Tenant, lease.Voter) on a simulated network, with simulated disks
+// and VMs. The package uses no clock, goroutine, socket or unseeded randomness.
 //
 // Guarantees:
 //
-//   - A seed and a sequence of calls give the same events, and so the same hash,
-//     on every machine. Every node and every link draws from a stream of its own:
-//     one more node does not change what the others draw.
+//   - A seed and a sequence of calls give the same events, and so the same hash, on every computer.
+//     Each node and each link has its own random stream, so adding a node does not change what the
+//     others draw.
+//   - Statements are signed and verified as in production, once each, and every node merges them
+//     for itself. A damaged message is verified again.
+//   - Nodes with equal states share one copy until their states differ. No node's beliefs are ever
+//     taken from another node.
+//   - Daemons and owners' tools come in two versions. The newer one publishes fields that the older
+//     one does not know.
+//   - After every event, the package checks that no fenced instance runs twice. It asks the VMs,
+//     not the shared state.
 //
-//   - Statements are signed and verified as in production, each once; every node
-//     merges them by itself. A message that the network damaged is verified anew.
+// Nodes may lie (see Sim.Corrupt), but they cannot sign for another key.
 //
-//   - Nodes hold equal states as one, copied when they part. What a node believes
-//     is never taken from another.
+// These parts are models, and so prove nothing about the real ones:
 //
-//   - Daemons and owners' tools are of two versions, of which the later says what the
-//     earlier does not know.
+//   - Network: delay, loss, duplication, damage and cuts. On a stream, a loss only delays that
+//     message by QUIC's timeout, and blocks nothing behind it.
+//   - Gossip (package gossip): gossipsub's meshes, GRAFT, PRUNE, IHAVE and IWANT, on one topic.
+//   - Connections: diallers are random. An idle connection ends after 30 seconds, and a node with
+//     few peers dials others. Streams other than gossip need no connection.
+//   - Disks: a crash loses what is not synced. A voter syncs its vote before it answers.
+//   - Clocks: each runs at its own steady rate, and restarts at a boot.
+//   - Packs: a node with a complete pack shares its bandwidth among the nodes that fetch it.
+//   - VMs: they take a random time to boot and to stop. A shim pauses a fenced VM up to two seconds
+//     late, and before the guest resumes after its host has slept.
 //
-//   - Two virtual machines of a fenced instance never run at once: that is held
-//     after every event. Which they do is asked of the machines, not of the state.
+// A [Mutant] breaks one mechanism on purpose, to show that the invariants notice.
 //
-// Nodes may lie (see Sim.Corrupt), but by statements that they can sign: nobody
-// forges another's.
+// # Files
 //
-// What is a model, and so proves nothing about the real thing: the network
-// (delay, loss, duplication, damage, cuts; on a stream a loss only delays, by what QUIC
-// waits, and holds up nothing behind it), gossip (package gossip: gossipsub's meshes,
-// GRAFT, PRUNE, IHAVE and IWANT over one topic for all), connections (who dialled whom is
-// drawn; one over which nothing comes ends after 30 seconds, and who has few dials
-// others; streams beside gossip need none), disks (what is not
-// synced is lost by a crash; a voter's promises are synced before it answers),
-// clocks (each at its own steady rate, begun anew by a boot), packs (who has one
-// whole gives it at the speed of its line, shared among those who fetch), virtual
-// machines (they take a drawn time to boot and to stop), and what keeps a fenced one: it
-// pauses it up to two seconds late, and before the guest goes on when the host has slept.
-//
-// A [Mutant] breaks one of these things, so that a scenario can show that its
-// invariants notice.
+//	sim.go, event_*.go  the event loop, its queue and its hash
+//	boot.go, owner.go   the initial swarm, and what owners do
+//	net*.go             the network, its connections and its streams
+//	node*.go            one host and its daemon
+//	state_pool.go       states that several nodes share
+//	fault*.go           what a scenario can do to the swarm
+//	check*.go           the invariants, and the mutants that break them
+//	watch*.go           reports to a Watcher
 package des

@@ -7,66 +7,66 @@ import (
 	"github.com/formthefog/formation/sim/chance"
 )
 
-// The faults of nodes and of the network. Nodes are named by number, from 0.
+// Nodes are identified by number, from 0.
 
-// Crash ends the daemon of a node at once: what is not synced to its disk is
-// lost. With the machine its virtual machines go, too.
+// Crash ends a node's daemon at once, and loses what it has not synced to disk. If machine is true,
+// the host and its VMs go down too.
 func (s *Sim) Crash(i int, machine bool) {
 	n := s.nodes[i]
-	if !n.up {
+	if !n.isUp {
 		return
 	}
-	n.stop(machine)
-	s.checks.crashed(s, int32(i))
+	n.stopDaemon(machine)
+	s.checks.recordDown(s, int32(i))
 	s.Seen["crash"]++
 }
 
-// Start has a node come back with its disk.
+// Start starts a node's daemon from its disk.
 func (s *Sim) Start(i int) {
 	n := s.nodes[i]
-	if n.up || n.absent || n.gone {
+	if n.isUp || n.isAbsent || n.isGone {
 		return
 	}
 	if d := &n.disk; d.rotten > 0 {
-		d.cut(d.rotten - 1)
+		d.truncateLog(d.rotten - 1)
 		d.rotten = 0
 	}
-	if n.down {
-		n.down, n.awake = false, s.now
-		n.clock.began, n.clock.shows = s.now, justUp
+	if n.isHostDown {
+		n.isHostDown, n.awakeAt = false, s.now
+		n.clock.beganAt, n.clock.shows = s.now, justUp
 	}
-	n.h = s.pool.hold(n.disk.log())
-	n.start(false)
-	s.checks.started(int32(i))
+	n.shared = s.pool.acquireState(n.disk.syncedLog())
+	n.startDaemon(false)
+	s.checks.recordUp(int32(i))
 	s.Seen["restart"]++
 }
 
-// Stall has a node do nothing for d; messages wait for it.
-func (s *Sim) Stall(i int, d time.Duration) { s.pause(i, d, false) }
+// Stall freezes a node's daemon for d. Messages wait for it.
+func (s *Sim) Stall(i int, d time.Duration) { s.pauseNode(i, d, false) }
 
-// Suspend has the whole machine sleep for d: messages to it are lost, and its
-// virtual machines stand still. Its clock of time since boot goes on.
-func (s *Sim) Suspend(i int, d time.Duration) { s.pause(i, d, true) }
+// Suspend puts the whole host to sleep for d. Messages to it are lost and its VMs stand still. Its
+// time since boot keeps running.
+func (s *Sim) Suspend(i int, d time.Duration) { s.pauseNode(i, d, true) }
 
-func (s *Sim) pause(i int, d time.Duration, sleeps bool) {
+func (s *Sim) pauseNode(i int, d time.Duration, sleeps bool) {
 	n := s.nodes[i]
-	if !n.up || n.paused > s.now+d {
+	if !n.isUp || n.resumesAt > s.now+d {
 		return
 	}
-	n.paused, n.sleeps = s.now+d, sleeps
-	n.after(d, evResume, 0, 0, nil)
+	n.resumesAt, n.pauseIsSleep = s.now+d, sleeps
+	n.schedule(d, evResume, 0, 0, nil)
 	if sleeps {
-		n.awake = s.now + d
-		s.checks.crashed(s, int32(i))
-		s.Do(d, func() { s.checks.started(int32(i)) })
+		n.awakeAt = s.now + d
+		s.checks.recordDown(s, int32(i))
+		s.Do(d, func() { s.checks.recordUp(int32(i)) })
 		s.Seen["suspend"]++
 	} else {
 		s.Seen["stall"]++
 	}
 }
 
-// Stalls has every node stall for d at a time, again and again, drawn with the
-// given mean between two stalls, until the end of virtual time.
+// Stalls makes every node stall for d repeatedly, until the end of the run. The pauses between
+// stalls are random, with the given mean.
 func (s *Sim) Stalls(d, mean time.Duration) {
 	for i := range s.nodes {
 		rng := chance.Stream(s.cfg.Seed, useWorld, uint64(i))
@@ -80,16 +80,15 @@ func (s *Sim) Stalls(d, mean time.Duration) {
 	}
 }
 
-// LoseVotes has a node that is down forget what it promised as a voter: its disk
-// was replaced.
+// LoseVotes makes a node that is down lose its votes, as if its disk were replaced.
 func (s *Sim) LoseVotes(i int) {
-	if n := s.nodes[i]; !n.up {
+	if n := s.nodes[i]; !n.isUp {
 		n.disk.votes.memory = nil
 		s.Seen["votes lost"]++
 	}
 }
 
-// Slow has a node take so much longer for every message; zero ends that.
+// Slow adds a delay to every message to a node. Zero removes it.
 func (s *Sim) Slow(i int, extra time.Duration) {
 	s.net.extra[i] = extra
 	if extra > 0 {
@@ -97,17 +96,17 @@ func (s *Sim) Slow(i int, extra time.Duration) {
 	}
 }
 
-// Loss changes how many messages are lost.
+// Loss sets the probability that a message is lost.
 func (s *Sim) Loss(p float64) { s.net.Loss = p }
 
 // Cut stops messages in one direction.
 func (s *Sim) Cut(from, to int) {
 	s.net.cut[pair{int32(from), int32(to)}] = true
-	s.rewired()
+	s.reachabilityChanged()
 }
 
-// Partition splits the network: nodes reach those of their own list only; who is
-// in none of them is in the first.
+// Partition splits the network. A node reaches only the nodes in its own list. Nodes in no list
+// belong to the first.
 func (s *Sim) Partition(sides ...[]int) {
 	clear(s.net.side)
 	s.net.sides = len(sides)
@@ -116,43 +115,49 @@ func (s *Sim) Partition(sides ...[]int) {
 			s.net.side[n] = int32(i)
 		}
 	}
-	s.rewired()
+	s.reachabilityChanged()
 	s.Seen["partition"]++
 }
 
-// Heal ends all cuts and partitions. Nodes that could not reach each other find
-// each other again within a while, and compare what they hold.
+// Heal ends all cuts and partitions. Nodes that were apart reconnect after a while, and
+// synchronise.
 func (s *Sim) Heal() {
-	s.reunite()
+	s.scheduleReunion()
 	clear(s.net.side)
 	clear(s.net.cut)
 	s.net.sides = 0
-	s.rewired()
+	s.reachabilityChanged()
 	s.Seen["heal"]++
 }
 
-// Drain has a node give its replicas away, or ends that.
+// Drain starts or ends the drain of a node.
 func (s *Sim) Drain(i int, on bool) {
-	s.nodes[i].draining = on
-	s.nodes[i].plan()
+	s.nodes[i].isDraining = on
+	s.nodes[i].requestPlan()
 }
 
-// Split says whether somebody does not reach everybody.
-func (s *Sim) Split() bool { return s.net.split() }
+// Split reports whether there is any cut or partition.
+func (s *Sim) Split() bool { return s.net.isSplit() }
 
-// Draining says whether a node gives its replicas away.
-func (s *Sim) Draining(i int) bool { return s.nodes[i].draining }
+// Draining reports whether a node is draining.
+func (s *Sim) Draining(i int) bool { return s.nodes[i].isDraining }
 
-// Up says whether a node's daemon runs.
-func (s *Sim) Up(i int) bool { return s.nodes[i].up }
+// Up reports whether a node's daemon runs.
+func (s *Sim) Up(i int) bool { return s.nodes[i].isUp }
 
-// Reachable are the nodes that are up and awake.
+// Reachable returns the nodes that are up and awake.
 func (s *Sim) Reachable() []int {
 	var out []int
 	for i, n := range s.nodes {
-		if n.up && !n.asleep(s.now) {
+		if n.isUp && !n.isAsleep(s.now) {
 			out = append(out, i)
 		}
 	}
 	return slices.Clip(out)
+}
+
+// Jump moves a host's wall clock.
+func (s *Sim) Jump(i int, by time.Duration) {
+	s.nodes[i].wallOffset += by
+	s.Seen["clock jump"]++
 }

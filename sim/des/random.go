@@ -7,7 +7,8 @@ import (
 	"github.com/formthefog/formation/sim/chance"
 )
 
-// The uses of randomness, so that no two share a stream.
+// Each use of randomness has its own number, so that no two share a stream. All hashes depend on
+// these values: only append.
 const (
 	useNode = iota + 1
 	useLink
@@ -28,14 +29,14 @@ const (
 	useBring
 )
 
-// Range is a span of times to draw from, both ends included.
+// Range is a range of durations to draw from, both ends included.
 type Range struct{ Min, Max time.Duration }
 
 func (r Range) draw(rng *rand.Rand) time.Duration {
 	return chance.Between(r.Min, r.Max, rng)
 }
 
-// at is the value that a draw stands for.
-func (r Range) at(h uint64) time.Duration {
+// fromHash maps a random number to a duration in r.
+func (r Range) fromHash(h uint64) time.Duration {
 	return r.Min + time.Duration(chance.Unit(h)*float64(max(0, r.Max-r.Min)))
 }

@@ -9,11 +9,11 @@ import (
 	"time"
 )
 
-// long says whether to run what takes many minutes of CPU, too.
+// long enables the tests that take many minutes of CPU.
 var long = os.Getenv("FORMATION_LONG") != ""
 
-// cheap trims what takes many times as long under the race detector, which has
-// nothing to find in one sequence of events; check.sh runs it without, too.
+// cheap reduces the number of nodes under the race detector, which is slow and has nothing to find
+// in one goroutine. check.sh also runs the tests without it.
 func cheap(nodes int) int {
 	if raced {
 		return min(nodes, 100)
@@ -21,15 +21,15 @@ func cheap(nodes int) int {
 	return nodes
 }
 
-// deaths kills nodes, one a second, and says how long those that rank for their
-// slots took at most to confirm it.
-func deaths(t *testing.T, s *Sim, victims ...int) time.Duration {
+// killAndTimeDeaths kills one node a second, and returns the longest time that a successor took to
+// confirm a death.
+func killAndTimeDeaths(t *testing.T, s *Sim, victims ...int) time.Duration {
 	t.Helper()
 	ranked := map[int][]int{}
 	s.Run(5 * time.Second)
 	for _, v := range victims {
 		for i, n := range s.nodes {
-			if n.up && !slices.Contains(victims, i) && slices.Contains(n.interest, s.nodes[v].key) {
+			if n.isUp && !slices.Contains(victims, i) && slices.Contains(n.interest, s.nodes[v].key) {
 				ranked[v] = append(ranked[v], i)
 			}
 		}
@@ -63,9 +63,9 @@ func TestADeathIsConfirmedWithinTenSeconds(t *testing.T) {
 	for _, c := range []struct{ nodes, instances int }{{100, 200}, {1000, 500}} {
 		var worst time.Duration
 		c.nodes = cheap(c.nodes)
-		s := twice(t, Config{Seed: 11, Nodes: c.nodes, Net: lossy}, func(s *Sim) {
+		s := runTwice(t, Config{Seed: 11, Nodes: c.nodes, Net: lossy}, func(s *Sim) {
 			s.Boot(Workload{Instances: c.instances, Replicas: 1})
-			worst = deaths(t, s, mostLoaded(s, 3)...)
+			worst = killAndTimeDeaths(t, s, mostLoaded(s, 3)...)
 		})
 		_, wrong := s.Takeovers()
 		t.Logf("seed=11 nodes=%d instances=%d: the last of those ranked confirmed a death after %v", c.nodes, c.instances, worst)
@@ -85,8 +85,8 @@ func mostLoaded(s *Sim, k int) []int {
 	return all[:k]
 }
 
-// A virtual hour in which two of a hundred messages are lost and every node stops
-// for half a second twice a minute: nobody is taken for dead.
+// No node is confirmed dead in a virtual hour with 2 % loss, in which every node stalls for half a
+// second twice a minute.
 func TestLossAndStallsKillNobody(t *testing.T) {
 	cases := []struct {
 		nodes, instances int
@@ -99,7 +99,7 @@ func TestLossAndStallsKillNobody(t *testing.T) {
 		if c.nodes = cheap(c.nodes); raced {
 			c.d = min(c.d, time.Minute)
 		}
-		s := twice(t, Config{Seed: 12, Nodes: c.nodes, Net: NetConfig{Loss: 0.02}}, func(s *Sim) {
+		s := runTwice(t, Config{Seed: 12, Nodes: c.nodes, Net: NetConfig{Loss: 0.02}}, func(s *Sim) {
 			s.Boot(Workload{Instances: c.instances, Replicas: 1})
 			s.Stalls(500*time.Millisecond, 30*time.Second)
 			s.Run(c.d)
@@ -113,22 +113,22 @@ func TestLossAndStallsKillNobody(t *testing.T) {
 	}
 }
 
-// load is what owners do while it is measured what nodes send: a change every so
-// often, drawn; 0: none.
+// load is the workload while traffic is measured. Owners make changes at random intervals, or none
+// if the mean is 0.
 type load struct {
 	Workload
 	every, span time.Duration
 }
 
-// perNode is what a node of a swarm sends in a second, after the start.
+// perNode returns what a node sends per second, after the start.
 func perNode(t *testing.T, nodes int, w load) (messages, bytes float64) {
 	var before, after [Classes]Traffic
 	made := 0
 	runs := 2
 	if nodes > 100 {
-		runs = 1 // that a run repeats itself is shown by others
+		runs = 1 // other tests show that runs repeat
 	}
-	s := times(t, runs, Config{Seed: 13, Nodes: nodes, Net: NetConfig{Loss: 0.02}}, func(s *Sim) {
+	s := runTimes(t, runs, Config{Seed: 13, Nodes: nodes, Net: NetConfig{Loss: 0.02}}, func(s *Sim) {
 		s.Boot(w.Workload)
 		if w.every > 0 {
 			s.Changes(w.every)
@@ -149,7 +149,7 @@ func perNode(t *testing.T, nodes int, w load) (messages, bytes float64) {
 	return messages, bytes
 }
 
-// sizes are those between which what a node sends is to be flat.
+// sizes returns the swarm sizes across which a node's traffic must stay flat.
 func sizes() []int {
 	if long {
 		return []int{100, cheap(1000), cheap(10_000)}
@@ -157,9 +157,8 @@ func sizes() []int {
 	return []int{100, cheap(1000)}
 }
 
-// flat holds that a node sends at most half as much again in the larger swarms, and no
-// more either of messages or of bytes, under a workload for each size.
-func flat(t *testing.T, what string, of func(nodes int) load) {
+// checkFlat checks that a node in a larger swarm sends at most 1.5 times the messages and bytes.
+func checkFlat(t *testing.T, what string, of func(nodes int) load) {
 	var m1, b1 float64
 	for _, nodes := range sizes() {
 		m, b := perNode(t, nodes, of(nodes))
@@ -174,25 +173,24 @@ func flat(t *testing.T, what string, of func(nodes int) load) {
 }
 
 func TestBackgroundIsFlat(t *testing.T) {
-	flat(t, "background without instances", func(int) load { return load{span: 2 * time.Minute} })
+	checkFlat(t, "background without instances", func(int) load { return load{span: 2 * time.Minute} })
 	if long { // the ranking of as many instances takes a while
-		flat(t, "background with a replica a node", func(nodes int) load {
+		checkFlat(t, "background with a replica a node", func(nodes int) load {
 			return load{Workload: Workload{Instances: nodes, Replicas: 1}, span: time.Minute}
 		})
 	}
 }
 
-// What a node sends follows how much is said in the swarm, not how many there are: with
-// the same changes a second.
+// A node's traffic depends on the rate of changes in the swarm, not on the number of nodes.
 func TestWorkIsFlat(t *testing.T) {
-	flat(t, "work", func(int) load {
+	checkFlat(t, "work", func(int) load {
 		return load{Workload: Workload{Instances: 50, Replicas: 1}, every: 2 * time.Second, span: 30 * time.Second}
 	})
 }
 
-// A large swarm loses the node that runs the most, and then sight of another for a
-// while, which takes over what it may: every replica is back each time, and once. A
-// thousand nodes with FORMATION_LONG=1.
+// A large swarm loses its busiest node. Then another node is cut off for a while, and takes over
+// what it may. Each time, every replica ends up running once. FORMATION_LONG=1 uses a thousand
+// nodes.
 func TestALargeSwarmHeals(t *testing.T) {
 	nodes := 100
 	if long {
@@ -233,9 +231,8 @@ func TestALargeSwarmHeals(t *testing.T) {
 	}
 }
 
-// BenchmarkSwarm is how long a virtual second of a swarm takes: a tenth as many
-// instances of two replicas as nodes, over the regions of a real fleet, two of a hundred
-// packets lost, and an owner who restarts something every other second. The largest
+// BenchmarkSwarm measures one virtual second of a swarm: one instance of two replicas per ten
+// nodes, the regions of a real fleet, 2 % loss, and a restart every other second. The largest size
 // needs FORMATION_LONG=1.
 func BenchmarkSwarm(b *testing.B) {
 	for _, nodes := range []int{100, 1000, 10_000} {

@@ -14,31 +14,29 @@ import (
 	"github.com/formthefog/formation/sim/regions"
 )
 
-// Config of a Sim; zero fields get the defaults.
+// Config configures a Sim. Zero fields get defaults.
 type Config struct {
 	Seed  uint64
 	Nodes int
 	Net   NetConfig
-	// Node is what every node offers.
+	// Node is the capacity of every node.
 	Node crdt.Resources
-	// Domains is over how many failure domains the nodes are spread; 0: each is
-	// its own.
+	// Domains is the number of failure domains. With 0, each node is its own.
 	Domains int
-	// Live are the times of the detector.
+	// Live configures the failure detector.
 	Live live.Config
 	// SyncInterval is as in crdt.ReplicaConfig.
 	SyncInterval      time.Duration
 	TakeoverDelay     time.Duration
-	Fsync, Boot, Stop Range // how long it takes
-	// Drift is by how many millionths at most a clock of time since boot is fast or
-	// slow.
+	Fsync, Boot, Stop Range // how long each takes
+	// Drift is the largest rate error of a host's clock, in millionths.
 	Drift int64
-	// Copies: machines are copied, so that each says which run it is.
+	// Copies must be true if hosts are cloned. Each host then has a run ID.
 	Copies bool
 	Mutant Mutant // "": none
-	// Cut is asked between events whether the run is to end now; nil: it is not.
+	// Cut, if not nil, is called between events, and ends the run by returning true.
 	Cut func() bool
-	// Watch is told what happens; nil: nobody.
+	// Watch, if not nil, receives what happens.
 	Watch Watcher
 }
 
@@ -66,85 +64,85 @@ func (c *Config) setDefaults() {
 	}
 }
 
-// Times that nodes have in common with production.
+// Timing that matches production.
 const (
 	probeTick    = 250 * time.Millisecond // fogvm/reconcile
 	probeTimeout = 2 * time.Second
-	planDelay    = 5 * time.Millisecond // a wake-up of the loop, with the work
+	planDelay    = 5 * time.Millisecond // to wake the loop and plan
 	refresh      = 15 * time.Second
 	groupCommit  = 100 * time.Millisecond // crdt.Replica
 	aloneAfter   = 5 * time.Second
 	giveUpAfter  = 30 * time.Second
-	redial       = 10 * time.Second // p2p finds peers again within about that
+	redial       = 10 * time.Second // about how long p2p takes to find peers again
 	sleepGap     = 5 * time.Second  // fogvm/boottime
 )
 
 // Sim is one simulated swarm.
 type Sim struct {
-	cfg       Config
-	network   stmt.NetworkID
-	root      stmt.Key
-	rootKey   ed25519.PrivateKey
-	now       time.Duration
-	seq       uint64
-	queue     queue
-	net       *network
-	mesh      *gossip.Mesh
-	pool      *pool
-	trace     trace
-	nodes     []*node
-	index     map[stmt.Key]int32
-	genesis   []stmt.Verified
-	members   map[stmt.ID]stmt.Key // whom those of genesis make a member
-	clogs     clogs
-	owners    []*owner
-	acked     []stmt.Verified
-	brought   []*brought
-	copied    *copied // the last
-	ranks     plan.Ranks
-	listings  []listing
-	checks    checks
-	contracts bool     // an instance has another contract than keep
-	fenced    []string // instances, by ID
-	watch     *watching
-	firsts    uint64
-	resting   bool          // owners change nothing any more
-	whole     time.Duration // since when nothing is split
-	stopped   bool
-	fetches   fetches
-	weights   map[string]uint64 // of packs, in bytes, that somebody says
-	versions  versions
+	cfg          Config
+	network      stmt.NetworkID
+	root         stmt.Key
+	rootKey      ed25519.PrivateKey
+	now          time.Duration
+	seq          uint64
+	queue        eventQueue
+	net          *network
+	mesh         *gossip.Mesh
+	pool         *statePool
+	trace        trace
+	nodes        []*node
+	index        map[stmt.Key]int32
+	genesis      []stmt.Verified
+	members      map[stmt.ID]stmt.Key // the node that each member statement of genesis admits
+	clogs        clogs
+	owners       []*owner
+	acked        []stmt.Verified
+	submissions  []*submission
+	lastCopy     *diskCopy // the last copy
+	ranks        plan.Ranks
+	nodeLists    []nodeList
+	checks       checks
+	hasContracts bool     // some instance has a contract other than keep
+	fenced       []string // IDs of the fenced instances
+	watch        *watchState
+	firsts       uint64
+	resting      bool          // owners make no more changes
+	healedAt     time.Duration // when the last split ended
+	stopped      bool
+	fetches      fetches
+	packSizes    map[string]uint64 // pack sizes set by Weighs, in bytes
+	versions     newerFields
 
-	// Bad are the invariants that did not hold, the first of them.
+	// Bad lists the first violations of invariants.
 	Bad []Broken
-	// Seen counts what happened, by name: rare states that a scenario wants to
-	// have reached.
+	// Seen counts rare events by name. Scenario files list these names under "sometimes", so they
+	// must not change.
 	Seen map[string]int
 }
 
-// wall is when virtual time begins on clocks that only people read.
-const wall = 1_767_225_600
+// wallStart is the Unix time that wall clocks show when virtual time begins.
+const wallStart = 1_767_225_600
 
-// New makes a swarm of cfg.Nodes that know each other. They start with Boot.
+// New returns a swarm of cfg.Nodes nodes that know each other. Boot starts them.
 func New(cfg Config) *Sim {
 	cfg.setDefaults()
 	s := &Sim{
 		cfg: cfg, index: map[stmt.Key]int32{}, members: map[stmt.ID]stmt.Key{}, trace: newTrace(), Seen: map[string]int{},
-		net: newNetwork(cfg.Net, cfg.Seed), watch: newWatching(cfg.Watch),
+		net: newNetwork(cfg.Net, cfg.Seed), watch: newWatchState(cfg.Watch),
 	}
 	s.net.ownDice = cfg.Mutant == OwnDice
-	s.rootKey = s.key("root", 0)
+	s.rootKey = s.deriveKey("root", 0)
 	s.root = stmt.KeyOf(s.rootKey)
 	s.network = stmt.NewNetworkID("sim", s.root)
 	s.pool = newPool(s)
-	s.mesh = gossip.New(gossip.Production(), carrier{s}, func(a, b int32) float64 { return gossip.Nearness(s.net.least(a, b)) })
+	s.mesh = gossip.New(gossip.Production(), gossipEnv{s}, func(a, b int32) float64 { return gossip.Nearness(s.net.minDelay(a, b)) })
 	for range cfg.Nodes {
-		s.add()
+		s.addNode()
 	}
 	return s
 }
 
-func (s *Sim) key(what string, i int) ed25519.PrivateKey {
+func (s *Sim) deriveKey(what string, i int) ed25519.PrivateKey {
 	seed := make([]byte, 0, ed25519.SeedSize)
 	h := chance.Draw(s.cfg.Seed, useKey, uint64(len(what)), uint64(what[0]), uint64(i))
 	for w := range uint64(4) {
@@ -153,70 +151,70 @@ func (s *Sim) key(what string, i int) ed25519.PrivateKey {
 	return ed25519.NewKeyFromSeed(seed)
 }
 
-// Now is the virtual time.
+// Now returns the virtual time.
 func (s *Sim) Now() time.Duration { return s.now }
 
-// Hash names everything that happened so far.
+// Hash returns a hash of all events so far.
 func (s *Sim) Hash() string { return s.trace.sum() }
 
-// Events is how many there were.
+// Events returns the number of events so far.
 func (s *Sim) Events() uint64 { return s.trace.events }
 
-// Nodes is how many there are, up or not.
+// Nodes returns the number of nodes, up or not.
 func (s *Sim) Nodes() int { return len(s.nodes) }
 
-// Traffic is what all nodes together have sent.
+// Traffic returns what all nodes together have sent, by class.
 func (s *Sim) Traffic() [Classes]Traffic { return s.net.total }
 
-// Firsts is how many messages of statements said something new to who received them.
+// Firsts returns how many gossip messages brought their receiver a new statement.
 func (s *Sim) Firsts() uint64 { return s.firsts }
 
-// Forks is how often nodes with one state parted, as a measure of work.
+// Forks returns how often a shared state was copied, as a measure of work.
 func (s *Sim) Forks() int { return s.pool.forks }
 
-func (s *Sim) push(e event) {
+func (s *Sim) pushEvent(e event) {
 	if e.at < s.now {
-		s.violate("an event in the past: %v", e.kind)
+		s.engineError("an event in the past: %v", e.kind)
 	}
 	s.seq++
 	e.seq = s.seq
 	s.queue.push(e)
 }
 
-// Do has f happen after d.
+// Do schedules f to run after d.
 func (s *Sim) Do(d time.Duration, f func()) {
-	s.push(event{at: s.now + d, node: -1, kind: evDo, load: f})
+	s.pushEvent(event{at: s.now + d, node: -1, kind: evDo, load: f})
 }
 
-// askCut is how many events lie between two times that Cut is asked.
-const askCut = 64
+// cutCheckEvery is the number of events between two calls of Config.Cut.
+const cutCheckEvery = 64
 
-// Run lets d pass, or less when it is cut.
+// Run advances virtual time by d, or less if the run is cut.
 func (s *Sim) Run(d time.Duration) {
 	end := s.now + d
-	s.look()
+	s.reportChanges()
 	for k := 0; ; k++ {
-		if at, more := s.queue.next(); !more || at > end {
+		if at, more := s.queue.nextTime(); !more || at > end {
 			break
 		}
-		if k%askCut == 0 && s.Stopped() {
+		if k%cutCheckEvery == 0 && s.Stopped() {
 			return
 		}
-		s.next()
+		s.runNextEvent()
 	}
 	s.now = end
-	s.look()
-	s.settleSpread()
+	s.reportChanges()
+	s.finishStalledSpreads()
 }
 
-// Stopped says whether Cut has ended the run: nothing happens any more.
+// Stopped reports whether Config.Cut has ended the run.
 func (s *Sim) Stopped() bool {
 	s.stopped = s.stopped || s.cfg.Cut != nil && s.cfg.Cut()
 	return s.stopped
 }
 
-// RunUntil lets time pass until ok, which it asks every step, and says whether
-// that was within limit.
+// RunUntil advances time in steps until ok returns true. It returns the time that passed, and
+// whether ok became true within limit.
 func (s *Sim) RunUntil(limit, step time.Duration, ok func() bool) (time.Duration, bool) {
 	began := s.now
 	for !ok() {
@@ -228,14 +226,14 @@ func (s *Sim) RunUntil(limit, step time.Duration, ok func() bool) (time.Duration
 	return s.now - began, true
 }
 
-func (s *Sim) next() {
+func (s *Sim) runNextEvent() {
 	e := s.queue.pop()
 	s.now = e.at
 	if e.node < 0 {
-		s.trace.event(&e)
+		s.trace.addEvent(&e)
 		e.load.(func())()
 		s.checkFences()
-		s.look()
+		s.reportChanges()
 		return
 	}
 	n := s.nodes[e.node]
@@ -243,20 +241,26 @@ func (s *Sim) next() {
 	switch {
 	case e.kind == evResume:
 	case e.kind.isMessage():
-		if s.clogs.hold(&e) || !n.up || n.asleep(s.now) || !s.net.reaches(e.from, e.node) {
+		if s.clogs.holdBack(&e) || !n.isUp || n.isAsleep(s.now) || !s.net.canReach(e.from, e.node) {
 			return
 		}
-	case !n.up || e.life != n.life:
+	case !n.isUp || e.life != n.life:
 		return
 	}
-	if n.paused > s.now {
-		e.at = n.paused
-		s.push(e)
+	if n.resumesAt > s.now {
+		e.at = n.resumesAt
+		s.pushEvent(e)
 		return
 	}
-	s.trace.event(&e)
-	n.handle(&e)
+	s.trace.addEvent(&e)
+	n.handleEvent(&e)
 	if s.watch != nil && !e.kind.isMessage() {
-		s.lookAt(n)
+		s.reportNodeChanges(n)
 	}
 }
+
+// Statements returns the number of statements made so far.
+func (s *Sim) Statements() int { return len(s.pool.made) }
+
+// Key returns the key of a node.
+func (s *Sim) Key(i int) stmt.Key { return s.nodes[i].key }

@@ -9,7 +9,7 @@ import (
 	"github.com/formthefog/formation/sim/chance"
 )
 
-// ledger is a Watcher that keeps what it is told.
+// ledger is a Watcher that stores its reports.
 type ledger struct {
 	is      map[int]Condition
 	runs    map[plan.Slot][]int
@@ -34,8 +34,8 @@ func (l *ledger) Replica(_ time.Duration, i int, r Replica) {
 	}
 }
 
-// Who looks on leaves no trace, and has been told at every moment what is.
-func TestAWatcherIsToldAndChangesNothing(t *testing.T) {
+// A Watcher does not change the hash, and its reports match the run at every moment.
+func TestWatcherSeesAllAndChangesNothing(t *testing.T) {
 	for seed := range uint64(2) {
 		l := &ledger{is: map[int]Condition{}, runs: map[plan.Slot][]int{}}
 		var hashes []string
@@ -91,7 +91,7 @@ func agrees(t *testing.T, seed uint64, s *Sim, l *ledger) {
 		}
 	}
 	for slot, on := range s.Placement() {
-		if !subset(slices.DeleteFunc(on, func(i int) bool { return s.nodes[i].asleep(s.now) }), l.runs[slot]) {
+		if !subset(slices.DeleteFunc(on, func(i int) bool { return s.nodes[i].isAsleep(s.now) }), l.runs[slot]) {
 			t.Fatalf("seed %d at %v: %v runs on %v, told: %v", seed, s.Now(), slot, on, l.runs[slot])
 		}
 	}
@@ -101,8 +101,7 @@ func subset(a, b []int) bool {
 	return !slices.ContainsFunc(a, func(i int) bool { return !slices.Contains(b, i) })
 }
 
-// A statement is with all when each node that was up has it, and whom it waits for may
-// go down.
+// A statement has reached all nodes once every node that was up has it, or has gone down.
 func TestSpread(t *testing.T) {
 	l := &ledger{is: map[int]Condition{}, runs: map[plan.Slot][]int{}}
 	s := New(Config{Seed: 4, Nodes: 10, Watch: l})
@@ -110,7 +109,7 @@ func TestSpread(t *testing.T) {
 	s.Run(10 * time.Second)
 	l.spreads = nil
 	s.Partition([]int{0, 1, 2, 3, 4, 5, 6, 7, 8}, []int{9})
-	s.Drain(2, true) // says something of itself
+	s.Drain(2, true) // changes its node record
 	s.Run(5 * time.Second)
 	if n := len(s.Spreading()); n == 0 || s.Spreading()[0].Half == 0 || s.Spreading()[0].All != 0 {
 		t.Fatalf("with one that is cut off: %+v are on their way", s.Spreading())

@@ -1,0 +1,78 @@
+package des
+
+import (
+	"time"
+
+	"github.com/formthefog/formation/sim/gossip"
+)
+
+// gossipEnv adapts the simulated network to gossip.Env.
+type gossipEnv struct{ *Sim }
+
+// Send puts a packet on a stream, where loss only delays it. A damaged packet bypasses the router.
+func (c gossipEnv) Send(p gossip.Packet, size int) (time.Duration, bool) {
+	s := c.Sim
+	class := GossipControl
+	if p.Kind == gossip.Payload {
+		class = p.Msgs[0].Load.(gossipPayload).trafficClass()
+	}
+	if !s.net.canReachBothWays(p.From, p.To) {
+		s.net.countTraffic(class, size)
+		s.net.lost++
+		return 0, false
+	}
+	d := s.streamDelay(class, size, p.From, p.To)
+	if p.Kind == gossip.Payload && s.net.drawChance(s.net.Damage, p.From, p.To) {
+		if b, ok := p.Msgs[0].Load.(*batch); ok {
+			s.pushEvent(event{
+				at: s.now + d, kind: evGossip, node: p.To, from: p.From, a: int64(len(b.vs)),
+				load: damaged{b, s.net.nextDraw(p.From, p.To)},
+			})
+		}
+		return 0, false
+	}
+	return s.now + d, true
+}
+
+// At schedules the arrival of a packet.
+func (c gossipEnv) At(at time.Duration, p gossip.Packet) {
+	e := event{at: at, node: p.To, from: p.From, a: int64(p.Kind), b: int64(len(p.Msgs)), load: p}
+	switch p.Kind {
+	case gossip.Beat:
+		e.kind, e.life = evBeat, c.nodes[p.To].life
+	case gossip.Payload:
+		e.kind = p.Msgs[0].Load.(gossipPayload).eventKind()
+		if c.cfg.Mutant == HearsLate {
+			e.at += 100 * time.Millisecond
+		}
+	default:
+		e.kind = evControl
+	}
+	c.pushEvent(e)
+}
+
+// Deliver hands a new message to a node.
+func (c gossipEnv) Deliver(from, to int32, m *gossip.Message) bool {
+	return m.Load.(gossipPayload).deliverTo(c.nodes[to], from)
+}
+
+// Near returns the minimum delay between two nodes.
+func (c gossipEnv) Near(a, b int32) time.Duration { return c.net.minDelay(a, b) }
+
+// gossipPayload is the content of a gossip message.
+type gossipPayload interface {
+	trafficClass() Class
+	eventKind() eventKind
+	// deliverTo makes n process the payload, and reports whether n forwards it.
+	deliverTo(n *node, from int32) bool
+}
+
+// gossipToAll publishes a payload of size bytes from n.
+func (n *node) gossipToAll(what gossipPayload, size int) {
+	n.sim.mesh.Publish(n.sim.now, n.i, &gossip.Message{Load: what, Size: size})
+}
+
+// gossipTo sends a payload to the given nodes, connected or not.
+func (n *node) gossipTo(what gossipPayload, size int, to []int32) {
+	n.sim.mesh.PublishTo(n.sim.now, n.i, &gossip.Message{Load: what, Size: size}, to)
+}
