@@ -1,4 +1,4 @@
-about: a fifth of the nodes lie, and the others agree and keep what only they may run
+about: a fifth of the nodes lie; the honest ones still agree, and keep the replicas that only they may run
 nodes: 10
 network: {loss: 0.02, duplicate: 0.01, damage: 0.01}
 liars: 0.2

@@ -1,4 +1,4 @@
-about: crashes, sleeps and partitions while owners ship, change and delete, and all agree in the end
+about: nodes crash, sleep and are partitioned while owners ship, scale and delete; all agree in the end
 nodes: 12
 network: {loss: 0.2, duplicate: 0.1, damage: 0.05}
 workload: {instances: 0.667/node, replicas: 2}

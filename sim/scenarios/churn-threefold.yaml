@@ -1,5 +1,5 @@
-# A week lasts two minutes.
-about: machines come and go as in a real grid, a quarter in half an hour, and every replica is back
+# Time is compressed: a week lasts two minutes.
+about: hosts fail and return as in a real grid, a quarter of them in half an hour; every replica comes back
 nodes: 20
 network: {loss: 0.02}
 workload: {instances: 1/node, replicas: 2, changes: 1m}

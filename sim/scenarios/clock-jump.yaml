@@ -1,5 +1,5 @@
-# Decisions are taken by the time since boot; the clock that people read is only shown.
-about: clocks that people read jump by hours, back and forth, and nobody decides otherwise
+# Decisions use the time since boot. The wall clock is only displayed.
+about: wall clocks jump back and forth by hours; no decision changes
 nodes: 8
 network: {loss: 0.02}
 drift: 1000

@@ -1,6 +1,5 @@
-# The copy of a host starts while the host cannot be reached, so that nobody answers it.
-# What the host ran may be taken over meanwhile, as in every split.
-about: the copy of a host starts while the host is cut off, and no fenced instance runs twice
+# The original cannot answer its twin. Its replicas may be taken over meanwhile, as in any partition.
+about: a copy of a host starts while the original is cut off; no fenced instance runs twice
 nodes: 12
 newcomers: 0.25
 workload: {instances: 12, replicas: 2, partition: fence, voters: 3}

@@ -1,4 +1,4 @@
-about: what an owner deleted does not run again, whoever says again what was said before
+about: a deleted instance does not run again, even when liars replay old statements
 nodes: 10
 liars: 0.2
 network: {loss: 0.05, duplicate: 0.05}

@@ -1,4 +1,4 @@
-about: disks are full for a while, daemons end and start again and again, and what was acknowledged is there
+about: disks fill up and daemons restart repeatedly; no acknowledged statement is lost
 nodes: 8
 network: {loss: 0.02}
 workload: {instances: 1/node, replicas: 2, changes: 3s}

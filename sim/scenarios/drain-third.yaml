@@ -1,4 +1,4 @@
-about: a third of the nodes gives its replicas away, and every replica runs all the while
+about: a third of the nodes drain; every replica keeps running throughout
 nodes: 12
 network: {loss: 0.02}
 workload: {instances: 1/node, replicas: 2}

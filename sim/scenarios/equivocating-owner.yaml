@@ -1,4 +1,4 @@
-about: an owner says two things by one number of one device, and all nodes agree on one of them
+about: an owner signs two changes with the same sequence number; all nodes agree on one of them
 nodes: 10
 network: {loss: 0.05, duplicate: 0.05, damage: 0.02}
 workload: {instances: 0.6/node, replicas: 2}

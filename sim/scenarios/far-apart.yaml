@@ -1,6 +1,6 @@
-# The lines are those of wan-19-regions. In the proc tier frames of real daemons wait on
-# them, some come twice, and of some the kernel finds that they are damaged.
-about: daemons around the world lose nothing and agree, over lines that are slow, lose, repeat and damage
+# The delays are those of wan-19-regions. In the proc tier they apply to real frames, and the kernel
+# drops the damaged ones.
+about: daemons around the world agree and lose nothing, over links that delay, drop, duplicate and damage
 nodes: 7
 tiers: [proc, des]
 network: {regions: true, loss: 0.02, duplicate: 0.01, damage: 0.01}

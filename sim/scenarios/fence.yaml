@@ -1,13 +1,13 @@
-# Splits at every point of a lease (30 s), with sleep, stops, crashes, clocks that are
-# one sixth apart, and voters whose disk is replaced. docs/partitions.md has the times.
-about: leases under rolling partitions, crashes, sleep and clocks that drift, and one machine runs
+# Partitions start at every point of a lease (30 s). Clock rates differ by up to a sixth, and some
+# voters lose their disks. docs/partitions.md has the times.
+about: partitions, crashes, sleep and clock drift hit fenced instances; each runs on at most one host
 nodes: 7
 network: {loss: 0.02, duplicate: 0.01, damage: 0.01}
 drift: 76923
 workload: {instances: 4, replicas: 2, partition: fence, voters: 3}
 schedule:
   - {at: 20s, do: partition, node: serving}
-  # Then who runs something is cut off, and all daemons begin anew: voters must remember.
+  # A holder is cut off while all daemons restart, so voters must remember their votes.
   - then: 60s
     repeat: 3
     every: 60s

@@ -1,4 +1,4 @@
-about: a node comes and goes, and goes, and what the others run stays where it is
+about: a node fails and returns repeatedly; the other nodes' replicas stay where they are
 nodes: 8
 tiers: [des, live]
 network: {loss: 0.02}

@@ -1,5 +1,5 @@
-# How fast a fetch is by itself is a matter of package p2p/exchange and its benchmarks.
-about: one pack that one node has is wanted on most at once, and who had it first goes away for good meanwhile
+# The benchmarks of p2p/exchange measure the speed of a single fetch.
+about: most nodes fetch one pack from a single node at once, which later dies for good
 nodes: 20
 network: {loss: 0.02}
 schedule:

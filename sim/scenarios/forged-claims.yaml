@@ -1,4 +1,4 @@
-about: liars forge what others say, claim what they do not run and offer what they do not have, and the others keep what is theirs
+about: liars forge statements, claim slots and overstate their capacity; honest nodes keep their replicas
 nodes: 10
 network: {loss: 0.02}
 liars: 0.3

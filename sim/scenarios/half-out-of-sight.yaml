@@ -1,4 +1,4 @@
-about: more than half of the fleet is out of sight at once, and the rest takes over no faster than its budget allows
+about: more than half of the fleet is cut off at once; the rest takes over within its budget
 nodes: 10
 network: {loss: 0.02}
 workload: {instances: 5/node, replicas: 2, memory-mib: 256}

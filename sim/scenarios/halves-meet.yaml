@@ -1,5 +1,5 @@
-# QUIC gives a connection up after 30 s without an answer.
-about: two halves of a swarm that were apart until every connection between them had died agree again within 30 s
+# QUIC closes a connection after 30 s without an answer.
+about: two halves are apart until all connections between them have died; they agree within 30 s of the heal
 nodes: 20
 tiers: [des, live]
 network: {loss: 0.01}

@@ -1,4 +1,4 @@
-about: a split, by contract keep, and both sides run, and the surplus ends when they meet
+about: under the contract keep, both sides of a partition run; the surplus stops when they meet
 nodes: 10
 network: {loss: 0.02, duplicate: 0.01, damage: 0.01}
 workload: {instances: 0.667/node, replicas: 2}

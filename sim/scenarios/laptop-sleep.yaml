@@ -1,4 +1,4 @@
-about: machines sleep and daemons are stopped for minutes, and believe nothing when they wake
+about: hosts sleep and daemons freeze for minutes; none acts on its old state when it wakes
 nodes: 10
 network: {loss: 0.02, duplicate: 0.01, damage: 0.01}
 workload: {instances: 1/node, replicas: 2}

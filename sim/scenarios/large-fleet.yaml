@@ -1,5 +1,5 @@
-# The workload by which 10,000 nodes are held to real time: --nodes 10000 --once.
-about: an instance for ten nodes of a fleet over 19 regions, as many nodes as one likes; nothing moves, and everybody hears of a change within a quarter of a second
+# With --nodes 10000 --once, this measures whether the simulator keeps up with real time.
+about: a fleet of any size in 19 regions, with one instance per ten nodes; nothing moves, and a change reaches all nodes within 250 ms
 nodes: 200
 tiers: [des]
 network: {regions: true}

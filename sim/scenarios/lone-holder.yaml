@@ -1,4 +1,4 @@
-about: the one node that has a pack goes away before others have it whole, and they wait, and go on where they were
+about: the only node with a pack fails during the first fetches; the others wait, and resume where they stopped
 nodes: 10
 network: {loss: 0.02}
 workload: {instances: 0.5/node, replicas: 2}

@@ -1,4 +1,4 @@
-about: two of a hundred messages are lost and daemons stop for half a second, and nobody is taken for dead
+about: 2 % of messages are lost and daemons freeze for half a second; no node is confirmed dead
 nodes: 10
 network: {loss: 0.02}
 workload: {instances: 1/node, replicas: 1}

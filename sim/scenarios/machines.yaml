@@ -1,5 +1,5 @@
-# With --tier vm the daemons, their machines and their network are real.
-about: machines outlive their daemon, run elsewhere once their host is gone, and a fenced one runs once
+# With --tier vm the daemons, their VMs and their network are real.
+about: VMs outlive their daemon and restart elsewhere when their host dies; a fenced one runs only once
 nodes: 6
 tiers: [vm, des]
 workload: {instances: 1, replicas: 2, partition: fence, voters: 3, memory-mib: 256}

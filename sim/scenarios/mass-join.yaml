@@ -1,4 +1,4 @@
-about: three times as many nodes as there were join within a minute, and all agree, and what runs stays
+about: the swarm grows fourfold within a minute; all nodes agree, and no replica is lost
 nodes: 40
 tiers: [des, live]
 newcomers: 0.75

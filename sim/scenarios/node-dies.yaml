@@ -1,5 +1,4 @@
-# The first thing a swarm is for.
-about: a machine goes away for good, and only what it ran moves
+about: a host dies for good; only its replicas move
 nodes: 10
 network: {loss: 0.02, duplicate: 0.01, damage: 0.01}
 workload: {instances: 1.5/node, replicas: 2}

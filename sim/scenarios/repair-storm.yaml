@@ -1,4 +1,4 @@
-about: a quarter of the fleet is gone at once and for good, and the rest takes over by its budget
+about: a quarter of the fleet dies at once, for good; the rest takes over within its budget
 nodes: 16
 network: {loss: 0.02}
 workload: {instances: 4/node, replicas: 2, memory-mib: 1200}

@@ -1,5 +1,5 @@
 # The takeover delay is 10 s (fogvm/reconcile/plan).
-about: a daemon restarts, and a machine, within the takeover delay, and nothing moves
+about: a daemon and a host each restart within the takeover delay; nothing moves
 nodes: 10
 tiers: [des, live]
 network: {loss: 0.02, duplicate: 0.01, damage: 0.01}

@@ -1,4 +1,4 @@
-about: a split rolls over the swarm, one after the other cut off, while owners change things, and all agree in the end
+about: one node after another is cut off while owners make changes; all agree in the end
 nodes: 12
 tiers: [des, live]
 network: {loss: 0.02, duplicate: 0.01, damage: 0.01}

@@ -1,4 +1,4 @@
-about: a machine dies right after it has acknowledged what an owner shipped, and nothing acknowledged is lost
+about: a host dies right after it acknowledges a shipped instance; no acknowledged statement is lost
 nodes: 10
 network: {loss: 0.02, duplicate: 0.01, damage: 0.01}
 schedule:

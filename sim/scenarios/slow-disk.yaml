@@ -1,4 +1,4 @@
-about: writes take seconds on some nodes, and nobody is taken for dead for it
+about: writes take seconds on some nodes; no node is confirmed dead
 nodes: 10
 network: {loss: 0.02}
 workload: {instances: 1/node, replicas: 2, changes: 5s}

@@ -1,7 +1,6 @@
-# Ten minutes of what a fleet's machines go through, of which CI runs the first. In
-# the proc tier the daemons, sockets, disks and firewalls are real (make soak). What
-# stalls goes on before the end.
-about: daemons are killed and stopped, disks fill and the network splits and loses, and nothing acknowledged is lost
+# Ten minutes of a fleet's faults, of which CI runs the first. In the proc tier the daemons, sockets,
+# disks and firewalls are real (make soak). Every stall is over before the end.
+about: daemons are killed and frozen, disks fill up, the network splits and drops packets; no acknowledged statement is lost
 nodes: 7
 tiers: [proc, des]
 network: {loss: 0.02}

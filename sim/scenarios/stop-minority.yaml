@@ -1,6 +1,6 @@
-# Who reaches nobody doubts itself first: 13 s, and 2 s to stop. Ranks wait one after
-# the other until they take over.
-about: a split, by contract stop-minority, and who sees too few voters stops
+# A node that reaches no peer first doubts its own health. It takes 13 s to decide and 2 s to stop.
+# The other nodes take over in the order of their ranks.
+about: under the contract stop-minority, the side of a partition with too few voters stops
 nodes: 10
 network: {loss: 0.02, duplicate: 0.01, damage: 0.01}
 workload: {instances: 0.667/node, replicas: 2, partition: stop-minority, voters: 3}

@@ -1,4 +1,4 @@
-about: a third of the fleet is cut off for a while, and nobody takes over more than its budget
+about: a third of the fleet is cut off for a while; no node exceeds its takeover budget
 nodes: 15
 tiers: [des, live]
 network: {loss: 0.02, duplicate: 0.01, damage: 0.01}

@@ -1,6 +1,5 @@
-# FoundationDB's: stop the links of a random set one by one, then let them go in another
-# order.
-about: links stop one by one and go on in another order, and what waited arrives late and harms nothing
+# This is FoundationDB's "swizzle-clog" test.
+about: links clog one by one and clear in another order; the late messages do no harm
 nodes: 10
 tiers: [des, live]
 network: {loss: 0.01, duplicate: 0.01}

@@ -1,4 +1,4 @@
-about: half of the nodes reach each other through relays only, the relays restart, and nobody is taken for dead
+about: half of the nodes reach each other only through relays, which restart; no node is confirmed dead
 nodes: 12
 network: {loss: 0.02}
 workload: {instances: 1/node, replicas: 2, changes: 15s}

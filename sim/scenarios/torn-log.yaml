@@ -1,4 +1,4 @@
-about: machines go down while they write, disks rot, and what was acknowledged is there
+about: hosts crash during writes and logs get corrupted; no acknowledged statement is lost
 nodes: 10
 network: {loss: 0.02, duplicate: 0.01, damage: 0.01}
 workload: {instances: 1/node, replicas: 2, changes: 5s}

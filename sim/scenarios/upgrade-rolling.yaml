@@ -1,4 +1,4 @@
-about: every daemon restarts as the next version, one after the other, and nothing moves
+about: daemons restart in the next version, one after another; nothing moves
 nodes: 10
 network: {loss: 0.02}
 workload: {instances: 1/node, replicas: 2}

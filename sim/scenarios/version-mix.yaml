@@ -1,4 +1,4 @@
-about: nodes and owners of two versions are mixed, and what the later one says more all hold, byte for byte
+about: nodes and owners use two versions; all nodes keep the newer version's fields, byte for byte
 nodes: 12
 network: {loss: 0.02, duplicate: 0.01, damage: 0.01}
 workload: {instances: 1/node, replicas: 2, changes: 10s}

@@ -1,4 +1,4 @@
-about: a fleet over 19 regions and two of a hundred packets lost, and a statement is everywhere within a second
+about: a fleet in 19 regions loses 2 % of its packets; a statement reaches all nodes within a second
 nodes: 200
 network: {regions: true, loss: 0.02}
 workload: {instances: 20, replicas: 2, changes: 2s, changes-after: 5s}

@@ -1,5 +1,5 @@
-# Regions and latencies of a real fleet (sim/regions).
-about: a fleet over 19 regions of the world, and a statement is everywhere within a quarter of a second
+# The regions and latencies are those of a real fleet (sim/regions).
+about: a fleet in 19 regions of the world; a statement reaches all nodes within 250 ms
 nodes: 200
 tiers: [des, live]
 network: {regions: true}
