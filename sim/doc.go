@@ -1,10 +1,29 @@
-// Package sim runs scenarios (package scenario) and holds what happened to what must
-// be true: always, and once all is calm. It has the library of scenarios, and shrinks
-// the schedule of a run that breaks something.
+// Package sim runs scenarios in the simulator and checks their invariants, during the run and once
+// all faults have ended. It also has the built-in scenarios, and shrinks the schedule of a run that
+// fails. The command is form sim; docs/scenarios.md describes its use.
 //
-// Guarantees: in the discrete-event tier (package des) a scenario, a number of nodes
-// and a seed give the same events; a run is repeated and compared unless told
-// otherwise. A shrunk schedule breaks the invariant that the whole one broke.
+// # Tiers
 //
-// Non-guarantees: that nothing is broken in a run says nothing about other seeds.
+// A tier carries out a scenario. From the most repeatable to the most real:
+//
+//	tier  package  time     what is real
+//	des   des      virtual  formd's decisions; this package drives it
+//	live  live     virtual  libp2p, gossip and the state's log
+//	proc  proc     real     formd processes, sockets and file systems
+//	vm    proc     real     the same, and QEMU
+//
+// # Other packages
+//
+//	scenario   parses a scenario, and expands it into steps for a seed
+//	scenarios  the built-in YAML files
+//	record     the recording and the metrics of a run, for all tiers
+//	page       draws a recording as one HTML file
+//	gossip     a model of gossipsub, which des uses and live verifies
+//	regions    the places of a real fleet, and the delays between them
+//	chance     independent random streams from one seed
+//
+// Guarantees: in the tier des, a scenario, a number of nodes and a seed always give the same
+// events. A shrunk schedule breaks the same invariant as the whole one.
+//
+// Not guaranteed: a run that passes says nothing about other seeds.
 package sim

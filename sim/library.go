@@ -13,8 +13,8 @@ import (
 //go:embed scenarios/*.yaml
 var files embed.FS
 
-// Library is every scenario there is, by name. It panics when one that is built in
-// does not parse, which a test sees to.
+// Library returns the built-in scenarios, sorted by file name. It panics if one does not parse; a
+// test prevents that.
 var Library = sync.OnceValue(func() []*scenario.Scenario {
 	entries, err := files.ReadDir("scenarios")
 	if err != nil {
@@ -35,7 +35,7 @@ var Library = sync.OnceValue(func() []*scenario.Scenario {
 	return out
 })
 
-// Find returns the scenario of a name.
+// Find returns the built-in scenario with this name.
 func Find(name string) (*scenario.Scenario, error) {
 	for _, s := range Library() {
 		if s.Name == name {

@@ -10,7 +10,7 @@ import (
 	"github.com/formthefog/formation/sim/scenario"
 )
 
-// observer looks on at a run: it records what happens and measures.
+// observer records and measures a run. It implements des.Watcher.
 type observer struct {
 	record.Looker
 	run   *run
@@ -19,12 +19,12 @@ type observer struct {
 
 func newObserver() *observer { return &observer{names: map[string]string{}} }
 
-// Node records in which states a node is.
+// Node records the states of a node.
 func (o *observer) Node(at time.Duration, i int, is des.Condition) {
-	o.Looker.Node(record.In(at), i, states(is)...)
+	o.Looker.Node(record.In(at), i, stateNames(is)...)
 }
 
-func states(is des.Condition) []string {
+func stateNames(is des.Condition) []string {
 	out := []string{}
 	for _, s := range []struct {
 		name  string
@@ -41,7 +41,7 @@ func states(is des.Condition) []string {
 	return out
 }
 
-// Network records who reaches whom.
+// Network records which nodes reach each other.
 func (o *observer) Network(at time.Duration, net des.Reach) {
 	n := &record.Net{Loss: net.Loss}
 	for i, side := range net.Side {
@@ -58,15 +58,14 @@ func (o *observer) Network(at time.Duration, net des.Reach) {
 	o.Reach(record.In(at), *n)
 }
 
-// Replica records one that starts or stops to run.
+// Replica records that a replica starts or stops running.
 func (o *observer) Replica(at time.Duration, i int, r des.Replica) {
 	o.Looker.Replica(record.In(at), record.Replica{
-		Instance: r.Slot.Instance, Name: o.name(r.Slot.Instance), Slot: r.Slot.Slot, Node: i, Runs: r.Runs,
+		Instance: r.Slot.Instance, Name: o.instanceName(r.Slot.Instance), Slot: r.Slot.Slot, Node: i, Runs: r.Runs,
 	}, r.Fetched)
 }
 
-// name is what an owner calls an instance.
-func (o *observer) name(id string) string {
+func (o *observer) instanceName(id string) string {
 	if name, ok := o.names[id]; ok {
 		return name
 	}
@@ -81,47 +80,47 @@ func (o *observer) name(id string) string {
 	return o.names[id]
 }
 
-// Spread records how a statement came to all.
+// Spread records how a statement spread.
 func (o *observer) Spread(at time.Duration, s des.Spread) {
-	o.Looker.Spread(record.In(at), statement(s), s.Open)
+	o.Looker.Spread(record.In(at), toStatement(s), s.Open)
 }
 
-func statement(s des.Spread) record.Statement {
+func toStatement(s des.Spread) record.Statement {
 	return record.Statement{Kind: string(s.Kind), By: s.By, Made: record.In(s.Made), Half: record.In(s.Half), Most: record.In(s.Most), All: record.In(s.All)}
 }
 
-// step records a step that was done just now.
-func (o *observer) step(s scenario.Step, to int) {
+// recordStep records a step that was just carried out.
+func (o *observer) recordStep(s scenario.Step, to int) {
 	o.Add(record.Line{At: record.In(o.run.Now()), Step: &record.Step{N: s.N, Text: s.String(), Node: to}})
 }
 
-// sample records what was sent since the sample before, if that is a while ago.
-func (o *observer) sample() {
-	o.Looker.Traffic(record.In(o.run.Now()), o.sent(), len(o.run.Spreading()))
+// sampleTraffic records the traffic since the last sample, at most once a second.
+func (o *observer) sampleTraffic() {
+	o.Looker.Traffic(record.In(o.run.Now()), o.sentByClass(), len(o.run.Spreading()))
 }
 
-// sent is what all nodes have sent, of each class.
-func (o *observer) sent() (out []record.Sent) {
+// sentByClass returns what all nodes have sent.
+func (o *observer) sentByClass() (out []record.Sent) {
 	for _, t := range o.run.Traffic() {
 		out = append(out, record.Sent{Messages: t.Messages, Bytes: t.Bytes})
 	}
 	return out
 }
 
-// classes are the names of those that sent has.
-func classes() (out []string) {
+// classNames returns the names of the traffic classes, in the order of sentByClass.
+func classNames() (out []string) {
 	for c := range des.Classes {
 		out = append(out, c.String())
 	}
 	return out
 }
 
-// recording is the whole of it, at the end of the run.
-func (o *observer) recording() *record.Recording {
+// finishRecording returns the whole recording, at the end of the run.
+func (o *observer) finishRecording() *record.Recording {
 	r, res := o.run, o.run.res
 	h := record.Header{
 		Scenario: res.Scenario, About: r.plan.About, Tier: "des", Seed: strconv.FormatUint(res.Seed, 10), Nodes: res.Nodes,
-		Steps: res.Steps, Replay: res.Replay(), Classes: classes(),
+		Steps: res.Steps, Replay: res.Replay(), Classes: classNames(),
 	}
 	if r.plan.Network.Regions {
 		h.Regions = record.World()
@@ -130,11 +129,35 @@ func (o *observer) recording() *record.Recording {
 		}
 	}
 	for _, s := range r.Spreading() {
-		open := statement(s)
+		open := toStatement(s)
 		o.Add(record.Line{At: record.In(r.Now()), Statement: &open})
 	}
 	for _, b := range res.Bad {
 		o.Add(record.Line{At: record.In(b.At), Broken: &record.Broken{Of: string(b.Of), What: b.What}})
 	}
 	return o.End(h, record.In(r.Now()), record.End{Hash: res.Hash, Events: res.Events, Cut: res.Cut, Metrics: res.Metrics})
+}
+
+// currentMetrics returns the metrics of the run so far.
+func (o *observer) currentMetrics() record.Metrics {
+	r, total := o.run, o.sentByClass()
+	wanted := map[record.Slot]bool{}
+	for owner := range r.Owners() {
+		for _, s := range r.Instances(owner) {
+			for slot := range s.Replicas {
+				wanted[record.Slot{Instance: s.ID, Slot: slot}] = true
+			}
+		}
+	}
+	out := o.Metrics(record.In(r.Now()), r.Nodes(), classNames(), total, len(r.Spreading()), func(s record.Slot) bool { return wanted[s] })
+	out.FalseDeaths = r.FalseDeaths()
+	out.Takeovers, out.WrongTakeovers = r.Takeovers()
+	sent := float64(total[des.Gossip].Messages)
+	if n := out.Convergence.Count + out.Overtaken + out.Open; n > 0 {
+		out.Sends = record.Round(sent / float64(n*r.Nodes()))
+	}
+	if first := float64(r.Firsts()); first > 0 {
+		out.Duplicates = record.Round(max(0, sent-first) / first)
+	}
+	return out
 }

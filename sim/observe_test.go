@@ -21,8 +21,8 @@ func parsed(t *testing.T, text string) *scenario.Scenario {
 	return s
 }
 
-// A recording says what the run's own state says: who is there, what runs where, and
-// how long what a machine ran took to run again.
+// A recording matches the run's own state: which nodes are up, what runs where, and how long
+// repairs took.
 func TestRecordingAndMetrics(t *testing.T) {
 	s := parsed(t, `about: one of ten goes away and two are cut off for a while
 nodes: 10
@@ -123,8 +123,8 @@ expect: {settle: 5m}
 	}
 }
 
-// What statements may take to all, and what may be sent for one, is held.
-func TestDeliveryIsHeld(t *testing.T) {
+// The limits on delivery time and on messages per statement are checked.
+func TestDeliveryLimitsAreChecked(t *testing.T) {
 	for _, c := range []struct {
 		expect string
 		breaks des.Invariant

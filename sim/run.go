@@ -17,7 +17,7 @@ import (
 	"github.com/formthefog/formation/sim/scenario"
 )
 
-// Result is what came of a run.
+// Result is the outcome of a run.
 type Result struct {
 	Scenario string        `json:"scenario"`
 	Nodes    int           `json:"nodes"`
@@ -27,16 +27,16 @@ type Result struct {
 	Events   uint64        `json:"events"`
 	Virtual  time.Duration `json:"virtualNanoseconds"`
 	Hash     string        `json:"hash"`          // of every event
-	Cut      bool          `json:"cut,omitempty"` // it was stopped before its end, and judged by nothing that comes then
+	Cut      bool          `json:"cut,omitempty"` // stopped early, without the final checks
 	Notes    []string      `json:"notes"`
-	// Metrics are its figures, and Recording is what happened.
+	// Metrics summarises the run, and Recording lists what happened.
 	Metrics   record.Metrics    `json:"metrics"`
 	Recording *record.Recording `json:"-"`
 	Bad       []des.Broken      `json:"bad"` // invariants that did not hold
 	mutant    des.Mutant
 }
 
-// Replay is the command that repeats the run.
+// Replay returns the command that repeats the run.
 func (r *Result) Replay() string {
 	cmd := fmt.Sprintf("form sim replay %s --nodes %d --seed %d", r.Scenario, r.Nodes, r.Seed)
 	if r.Only != nil {
@@ -45,18 +45,18 @@ func (r *Result) Replay() string {
 	return cmd
 }
 
-// Broke says whether an invariant did not hold.
+// Broke reports whether the run violated an invariant.
 func (r *Result) Broke(of des.Invariant) bool {
 	return slices.ContainsFunc(r.Bad, func(b des.Broken) bool { return b.Of == of })
 }
 
-// Run carries out a plan, with something broken by a mutant if it is not empty. The end
-// of ctx cuts it short: the result is of what there was until then.
+// Run carries out a plan, with a mutant unless that is empty. If ctx ends, the result covers the
+// run up to then.
 func Run(ctx context.Context, p *scenario.Plan, mutant des.Mutant) *Result {
 	return runUntil(ctx, p, mutant, "")
 }
 
-// runUntil is Run up to where an invariant breaks: for SameHash, a run and another.
+// runUntil is Run, but stops when the given invariant breaks. For SameHash it runs the plan twice.
 func runUntil(ctx context.Context, p *scenario.Plan, mutant des.Mutant, broken des.Invariant) *Result {
 	if broken == SameHash {
 		r, again := Run(ctx, p, mutant), Run(ctx, p, mutant)
@@ -78,16 +78,16 @@ func runUntil(ctx context.Context, p *scenario.Plan, mutant des.Mutant, broken d
 		res: &Result{Scenario: p.Name, Nodes: p.Nodes, Seed: p.Seed, Steps: len(p.Steps), Notes: []string{}, Bad: []des.Broken{}, mutant: mutant},
 	}
 	o.run = r
-	r.whole()
+	r.playSchedule()
 	r.res.Events, r.res.Virtual, r.res.Hash, r.res.Cut = r.Events(), r.Now(), r.Hash(), r.Stopped()
 	r.res.Bad = append(r.res.Bad, r.Bad...)
 	slices.SortStableFunc(r.res.Bad, func(a, b des.Broken) int { return int(a.At - b.At) })
-	r.res.Metrics = o.metrics()
+	r.res.Metrics = o.currentMetrics()
 	r.res.Notes = append(r.res.Metrics.Words(nil), r.res.Notes...)
 	if r.res.Cut {
-		r.note("cut short after %v: nothing is said of what comes later", r.Now())
+		r.addNote("stopped early after %v; the rest of the scenario was not checked", r.Now())
 	}
-	r.res.Recording = o.recording()
+	r.res.Recording = o.finishRecording()
 	return r.res
 }
 
@@ -96,34 +96,34 @@ type run struct {
 	*des.Sim
 	plan     *scenario.Plan
 	observer *observer
-	until    des.Invariant // a run ends when it breaks; "": at its end
+	until    des.Invariant // the run ends when this breaks; "": none
 	res      *Result
-	names    map[string]string // of instances that steps name, to their IDs
-	exposed  map[string]bool   // instances that nodes may run that lie
-	gone     map[string]bool   // instances that somebody has tried to delete
-	deleted  map[string]bool   // those of which a node has acknowledged it
+	names    map[string]string // instance IDs, by the names in steps
+	exposed  map[string]bool   // instances that liars may run
+	gone     map[string]bool   // instances that an owner tried to delete
+	deleted  map[string]bool   // those whose deletion was acknowledged
 
-	before  map[plan.Slot][]int // what ran where when the first fault came
-	touched []int               // nodes that were not up all the while since
-	smaller []int               // one side of the last split; nil: there is none
-	peak    int                 // the most takeovers of one node in a minute that were told
-	calm    time.Duration       // since when nothing was done
-	graph   time.Duration       // when connections were last looked at
-	picked  int                 // the node that the step is about; -1: none by number
+	before         map[plan.Slot][]int // the placement at the first fault
+	disturbed      []int               // nodes that a fault has hit
+	smaller        []int               // the smaller side of the current split, or nil
+	peak           int                 // the highest takeover peak reported so far
+	lastStepAt     time.Duration       // time of the last step
+	graphCheckedAt time.Duration       // time of the last connectivity check
+	picked         int                 // the current step's node; -1: none
 }
 
-func (r *run) note(format string, args ...any) {
+func (r *run) addNote(format string, args ...any) {
 	r.res.Notes = append(r.res.Notes, fmt.Sprintf(format, args...))
 }
 
-func (r *run) fail(of des.Invariant, format string, args ...any) {
+func (r *run) reportBroken(of des.Invariant, format string, args ...any) {
 	if len(r.res.Bad) < 100 {
 		r.res.Bad = append(r.res.Bad, des.Broken{Of: of, At: r.Now(), What: fmt.Sprintf(format, args...)})
 	}
 }
 
-// whole is the run from its beginning to its end.
-func (r *run) whole() {
+// playSchedule carries out the run from start to end.
+func (r *run) playSchedule() {
 	w := r.plan.Workload
 	r.Absent(r.plan.Newcomers...)
 	r.Boot(des.Workload{
@@ -134,7 +134,7 @@ func (r *run) whole() {
 		r.Do(w.After, func() { r.Changes(w.Changes.Max) })
 	}
 	for _, s := range r.plan.Steps {
-		if r.pass(s.At - r.Now()); r.over() {
+		if r.advanceTime(s.At - r.Now()); r.isOver() {
 			return
 		}
 		if isFault(s.Do) && r.before == nil {
@@ -144,33 +144,33 @@ func (r *run) whole() {
 		if r.res.mutant != NothingDone {
 			actions[s.Do](r, s, chance.Stream(s.Draw))
 		}
-		r.observer.step(s, r.picked)
-		r.calm = r.Now()
+		r.observer.recordStep(s, r.picked)
+		r.lastStepAt = r.Now()
 	}
-	if r.pass(r.plan.End - r.Now()); !r.over() {
-		r.end()
+	if r.advanceTime(r.plan.End - r.Now()); !r.isOver() {
+		r.endRun()
 	}
 }
 
-// pass lets d pass and looks every second at what is to be true meanwhile.
-func (r *run) pass(d time.Duration) {
-	for d > 0 && !r.over() {
+// advanceTime lets d pass, and checks the invariants every second.
+func (r *run) advanceTime(d time.Duration) {
+	for d > 0 && !r.isOver() {
 		step := min(d, time.Second)
 		r.Run(step)
 		d -= step
-		r.observer.sample()
-		r.watch()
+		r.observer.sampleTraffic()
+		r.checkDuringRun()
 	}
 }
 
-// over says whether what the run is until has broken, or it was stopped.
-func (r *run) over() bool {
+// isOver reports whether the run was stopped, or has broken the invariant r.until.
+func (r *run) isOver() bool {
 	is := func(b des.Broken) bool { return b.Of == r.until }
 	return r.Stopped() || r.until != "" && (slices.ContainsFunc(r.Bad, is) || slices.ContainsFunc(r.res.Bad, is))
 }
 
-// end calms the swarm, if it is to be, and holds it to what is expected then.
-func (r *run) end() {
+// endRun ends all faults if the scenario asks for that, and checks the final expectations.
+func (r *run) endRun() {
 	r.Rest()
 	if r.plan.Calm {
 		r.Heal()
@@ -183,23 +183,23 @@ func (r *run) end() {
 		}
 		r.smaller = nil
 	}
-	r.calm = r.Now()
-	if r.settle(); !r.over() {
-		r.judge()
+	r.lastStepAt = r.Now()
+	if r.awaitSettled(); !r.isOver() {
+		r.checkAtEnd()
 	}
 }
 
-// settle waits until every replica runs once and all nodes agree.
-func (r *run) settle() {
+// awaitSettled waits until all nodes agree and every replica runs once.
+func (r *run) awaitSettled() {
 	limit := r.plan.Expect.Settle
 	if limit == 0 {
 		return
 	}
-	r.agree()
-	took := r.Now() - r.calm
+	r.awaitAgreement()
+	took := r.Now() - r.lastStepAt
 	ok := func() bool { return r.Converged() && len(r.UnservedBut(r.exposed)) == 0 }
-	for !ok() && took < limit && !r.over() {
-		r.pass(time.Second)
+	for !ok() && took < limit && !r.isOver() {
+		r.advanceTime(time.Second)
 		took += time.Second
 	}
 	if r.Stopped() {
@@ -211,41 +211,41 @@ func (r *run) settle() {
 		r.CheckAcknowledged()
 	}
 	if !ok() {
-		r.fail(Settles, "not settled %v after the last step: all agree: %v, %v", took, r.Converged(), r.UnservedBut(r.exposed))
+		r.reportBroken(Settles, "not settled %v after the last step: nodes agree: %v; wrong replicas: %v", took, r.Converged(), r.UnservedBut(r.exposed))
 		return
 	}
-	r.note("settled %v after the last step", took)
+	r.addNote("settled %v after the last step", took)
 }
 
-// agree waits until all nodes do, and holds that to its limit.
-func (r *run) agree() {
+// awaitAgreement waits until all nodes agree, and fails if that takes too long.
+func (r *run) awaitAgreement() {
 	limit := r.plan.Expect.Agree
 	if limit == 0 {
 		return
 	}
-	for !r.Converged() && r.Now()-r.calm < limit && !r.over() {
-		r.pass(time.Second)
+	for !r.Converged() && r.Now()-r.lastStepAt < limit && !r.isOver() {
+		r.advanceTime(time.Second)
 	}
 	if r.Stopped() {
 		return
 	}
 	if !r.Converged() {
-		r.fail(Agrees, "not all nodes agree %v after the last step", limit)
+		r.reportBroken(Agrees, "the nodes still disagree %v after the last step", limit)
 		return
 	}
-	r.note("all agreed %v after the last step", r.Now()-r.calm)
+	r.addNote("all agreed %v after the last step", r.Now()-r.lastStepAt)
 }
 
-// pick draws the node that a step is about; false: there is none.
-func (r *run) pick(s scenario.Step, rng *rand.Rand) (int, bool) {
-	i, ok := r.draw(s, rng)
+// pickNode draws the node for a step. It returns false if there is none.
+func (r *run) pickNode(s scenario.Step, rng *rand.Rand) (int, bool) {
+	i, ok := r.drawNode(s, rng)
 	if ok {
 		r.picked = i
 	}
 	return i, ok
 }
 
-func (r *run) draw(s scenario.Step, rng *rand.Rand) (int, bool) {
+func (r *run) drawNode(s scenario.Step, rng *rand.Rand) (int, bool) {
 	if n, ok := s.Node.Number(); ok {
 		return n, true
 	}
@@ -254,19 +254,19 @@ func (r *run) draw(s scenario.Step, rng *rand.Rand) (int, bool) {
 	case scenario.Up:
 		from = r.Reachable()
 	case scenario.Down:
-		from = r.which(func(i int) bool { return !r.Up(i) && !r.Gone(i) && !r.Awaited(i) })
+		from = r.nodesWhere(func(i int) bool { return !r.Up(i) && !r.Gone(i) && !r.Awaited(i) })
 	case scenario.Clogged:
 		from = r.Clogged()
 	case scenario.Drained:
-		from = r.which(r.Draining)
+		from = r.nodesWhere(r.Draining)
 	case scenario.Honest, "":
 		from = r.Honest()
 	case scenario.Running:
 		if rng.IntN(4) > 0 {
-			from = r.serving()
+			from = r.servingNodes()
 		}
 	case scenario.Serving:
-		from = r.serving()
+		from = r.servingNodes()
 	}
 	if s.Node == scenario.Any || s.Node == scenario.Running && len(from) == 0 {
 		return rng.IntN(r.Nodes()), true
@@ -277,7 +277,7 @@ func (r *run) draw(s scenario.Step, rng *rand.Rand) (int, bool) {
 	return from[rng.IntN(len(from))], true
 }
 
-func (r *run) which(is func(int) bool) (out []int) {
+func (r *run) nodesWhere(is func(int) bool) (out []int) {
 	for i := range r.Nodes() {
 		if is(i) {
 			out = append(out, i)
@@ -286,8 +286,8 @@ func (r *run) which(is func(int) bool) (out []int) {
 	return out
 }
 
-// serving are the honest nodes that run something, once for each replica.
-func (r *run) serving() (on []int) {
+// servingNodes returns the honest nodes that run replicas, once for each replica.
+func (r *run) servingNodes() (on []int) {
 	honest := r.Honest()
 	for _, nodes := range r.Placement() { // any order: sorted below
 		for _, i := range nodes {
@@ -300,8 +300,8 @@ func (r *run) serving() (on []int) {
 	return on
 }
 
-// instance is the one that a step names, or one of its owner, drawn.
-func (r *run) instance(s scenario.Step, rng *rand.Rand) (crdt.Spec, bool) {
+// pickInstance returns the instance that a step names, or a random one of its owner.
+func (r *run) pickInstance(s scenario.Step, rng *rand.Rand) (crdt.Spec, bool) {
 	var mine []crdt.Spec
 	for _, spec := range r.Instances(s.Owner) {
 		if s.Name == "" || r.names[s.Name] == spec.ID {

@@ -8,12 +8,10 @@ import (
 	"github.com/formthefog/formation/sim/scenario"
 )
 
-// Shrink looks for fewer steps of a plan that break the invariant that the whole
-// breaks, by delta debugging (Zeller, Hildebrandt: Simplifying and Isolating
-// Failure-Inducing Input, 2002): halves, then quarters and so on are left out, as
-// long as it still breaks. It runs the plan at most limit times, and returns the
-// smallest run found, or nil when the plan does not break of. The end of ctx ends the
-// search, with the smallest so far.
+// Shrink looks for a subset of a plan's steps that still breaks the invariant of. It uses delta
+// debugging (Zeller, Hildebrandt: Simplifying and Isolating Failure-Inducing Input, 2002): it
+// leaves out halves, then quarters and so on. It runs the plan at most limit times, and stops when
+// ctx ends. It returns the smallest run found, or nil if the plan does not break the invariant.
 func Shrink(ctx context.Context, p *scenario.Plan, mutant des.Mutant, of des.Invariant, limit int) *Result {
 	var best *Result
 	breaks := func(keep []int) bool {
@@ -37,7 +35,7 @@ func Shrink(ctx context.Context, p *scenario.Plan, mutant des.Mutant, of des.Inv
 		return nil
 	}
 	for parts := 2; len(keep) > 0; {
-		next, ok := without(keep, parts, breaks)
+		next, ok := dropOnePart(keep, parts, breaks)
 		switch {
 		case ok:
 			keep, parts = next, max(2, parts-1)
@@ -53,9 +51,9 @@ func Shrink(ctx context.Context, p *scenario.Plan, mutant des.Mutant, of des.Inv
 	return best
 }
 
-// without leaves out one of so many parts of keep, the last first: what comes after
-// the break has no part in it.
-func without(keep []int, parts int, breaks func([]int) bool) ([]int, bool) {
+// dropOnePart splits keep into parts, and returns it without the first part that is not needed. It
+// tries the last part first, because steps after the failure cannot have caused it.
+func dropOnePart(keep []int, parts int, breaks func([]int) bool) ([]int, bool) {
 	for i := parts - 1; i >= 0; i-- {
 		lo, hi := i*len(keep)/parts, (i+1)*len(keep)/parts
 		if lo == hi {

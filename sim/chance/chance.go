@@ -1,10 +1,8 @@
-// Package chance gives numbers that a seed and a list of words name: every use of
-// chance in the simulator has words of its own, so that one draw more in one place
-// shifts none in another.
+// Package chance derives random numbers from a seed and a list of words. Each use of randomness in
+// the simulator has its own words, so an extra draw in one place changes no other.
 //
-// Guarantees: the same numbers on every machine, and for ever: seeds that people
-// wrote down go on to mean what they meant. Non-guarantees: nothing here is hard to
-// guess.
+// The numbers are the same on every computer and in every version, so recorded seeds keep their
+// meaning. They are not hard to guess.
 package chance
 
 import (
@@ -20,7 +18,7 @@ func Mix(h, v uint64) uint64 {
 	return h ^ h>>31
 }
 
-// Draw is the number that seed and words name.
+// Draw returns the number for a seed and words.
 func Draw(seed uint64, words ...uint64) uint64 {
 	h := seed
 	for _, w := range words {
@@ -29,7 +27,7 @@ func Draw(seed uint64, words ...uint64) uint64 {
 	return h
 }
 
-// Stream is a source of its own for every list of words.
+// Stream returns an independent random source for a seed and words.
 func Stream(seed uint64, words ...uint64) *rand.Rand {
 	h := Draw(seed, words...)
 	return rand.New(rand.NewPCG(h, Mix(h, 1)))
@@ -38,7 +36,7 @@ func Stream(seed uint64, words ...uint64) *rand.Rand {
 // Unit maps a draw to [0, 1).
 func Unit(h uint64) float64 { return float64(h>>11) / (1 << 53) }
 
-// Between is the time from lo to hi, both included, that a draw stands for.
+// Between returns a random duration from lo to hi, both included.
 func Between(lo, hi time.Duration, rng *rand.Rand) time.Duration {
 	if hi <= lo {
 		return lo

@@ -1,22 +1,23 @@
-// Package gossip is a model of go-libp2p-pubsub's router (gossipsub v1.2), one topic,
-// for all nodes of a swarm at once, so that ten thousand of them cost little: who
-// meshes with whom, who sends what to whom, and when it arrives. It has no clock,
-// goroutine, socket or unseeded randomness, and takes from its [Env] how long a
-// packet is under way.
+// Package gossip models the router of go-libp2p-pubsub (gossipsub v1.2) for all nodes of a swarm at
+// once, cheaply enough for ten thousand. It determines the meshes, the messages and their arrival
+// times. It uses no clock, goroutine, socket or unseeded randomness, and gets the delay of each
+// packet from its [Env].
 //
-// What is as in the library: connections come first, and the mesh is chosen among
-// them by heartbeats (D, Dlo, Dhi, Dscore, Dout), with GRAFT, PRUNE and back-off;
-// messages go to the mesh, those of one's own to all peers (flood publish); IHAVE
-// goes to some of those outside of the mesh for three heartbeats, IWANT brings what
-// is missing; IDONTWANT keeps copies of large messages away; opportunistic grafting
-// improves a mesh whose peers score low.
+// These parts follow the library:
 //
-// What is not: a router has one topic; peers do not misbehave, so that scores are
-// what Env says and no more; queues never overflow; messages are judged in no time;
-// control that could travel with a message travels alone.
+//   - Heartbeats choose the mesh among the connections (D, Dlo, Dhi, Dscore, Dout), with GRAFT,
+//     PRUNE and back-off.
+//   - A node forwards messages to its mesh, and sends its own to all peers (flood publish).
+//   - IHAVE goes to some peers outside the mesh for three heartbeats, and IWANT fetches what is
+//     missing.
+//   - IDONTWANT suppresses copies of large messages.
+//   - Opportunistic grafting improves a mesh whose peers score low.
 //
-// A heartbeat that would change nothing and tell nobody anything does not happen,
-// and a copy that comes to a node after another one is counted and does not happen:
-// so what a message costs to simulate follows the number of nodes, and what a silent
-// swarm costs, nothing.
+// These do not: there is only one topic; peers never misbehave, so scores are only what the caller
+// gives; queues never overflow; validation takes no time; control messages never share a packet
+// with data.
+//
+// The model skips heartbeats that would do nothing, and only counts a copy that arrives after
+// another. So simulating a message costs time in proportion to the number of nodes, and a silent
+// swarm costs nothing.
 package gossip

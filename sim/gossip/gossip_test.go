@@ -15,8 +15,8 @@ import (
 	"github.com/formthefog/formation/sim/regions"
 )
 
-// The model is configured as the library is by formd, which leaves it its defaults but
-// for flood publish and what it scores.
+// The model has the parameters that formd gives the library: its defaults, except for flood publish
+// and the scores.
 func TestParamsAreTheLibrarys(t *testing.T) {
 	lib, ours := pubsub.DefaultGossipSubParams(), gossip.Production()
 	for _, c := range []struct {
@@ -44,8 +44,8 @@ func TestParamsAreTheLibrarys(t *testing.T) {
 	}
 }
 
-// wan is a swarm of n over the regions in which every node has dialled up to 16 of
-// those before it, as p2p's book does.
+// wan returns a swarm of n nodes across the regions. Each has dialled up to 16 older nodes, as in
+// p2p.
 func wan(n int, seed uint64) gossip.Trial {
 	rng := rand.New(rand.NewPCG(seed, 1))
 	at := make([]int, n)
@@ -70,8 +70,8 @@ func wan(n int, seed uint64) gossip.Trial {
 	return t
 }
 
-// says has drawn nodes publish so many messages of 500 bytes, one every so often.
-func says(t gossip.Trial, count int, every time.Duration) gossip.Trial {
+// withMessages makes random nodes publish count messages of 500 bytes, at the given interval.
+func withMessages(t gossip.Trial, count int, every time.Duration) gossip.Trial {
 	rng := rand.New(rand.NewPCG(t.Seed, 2))
 	for i := range count {
 		t.Publish = append(t.Publish, gossip.Publication{At: time.Duration(i) * every, Node: rng.Int32N(int32(t.Nodes)), Size: 500})
@@ -79,16 +79,16 @@ func says(t gossip.Trial, count int, every time.Duration) gossip.Trial {
 	return t
 }
 
-// The claim of docs/decisions/0024: over 19 regions a statement is everywhere within a
-// quarter of a second, by at most eight sends a node; and with two of a hundred packets
-// lost, too, none missing. FORMATION_LONG=1: with a thousand nodes.
+// This checks decision 24. Across 19 regions, a statement reaches all nodes within 250 ms, with at
+// most eight sends per node. With 2 % loss it still reaches all. FORMATION_LONG=1 uses a thousand
+// nodes.
 func TestAStatementIsEverywhereSoon(t *testing.T) {
 	n, count := 200, 100
 	if os.Getenv("FORMATION_LONG") != "" {
 		n, count = 1000, 500
 	}
 	for _, loss := range []float64{0, 0.02} {
-		swarm := says(wan(n, 7), count, 2*time.Second)
+		swarm := withMessages(wan(n, 7), count, 2*time.Second)
 		swarm.Loss = loss
 		r := swarm.Run()
 		f := r.Spread()
@@ -103,9 +103,9 @@ func TestAStatementIsEverywhereSoon(t *testing.T) {
 	}
 }
 
-// A mesh that is chosen blindly is slower: the scores are what does it.
+// A mesh that is chosen without scores is slower.
 func TestNearnessMakesTheDifference(t *testing.T) {
-	with := says(wan(200, 7), 100, 2*time.Second)
+	with := withMessages(wan(200, 7), 100, 2*time.Second)
 	without := with
 	without.Score, without.Opportunistic.Threshold = nil, 0
 	a, b := with.Run().Spread(), without.Run().Spread()
@@ -115,27 +115,26 @@ func TestNearnessMakesTheDifference(t *testing.T) {
 	}
 }
 
-// What a message costs does not grow with the swarm, nor with how much is said: IHAVE
-// goes out once a heartbeat for all of it.
+// The cost of a message grows neither with the swarm nor with the message rate: one IHAVE per
+// heartbeat covers all messages.
 func TestSendsAreFlat(t *testing.T) {
-	few, many := says(wan(100, 3), 50, 2*time.Second).Run(), says(wan(800, 3), 50, 2*time.Second).Run()
+	few, many := withMessages(wan(100, 3), 50, 2*time.Second).Run(), withMessages(wan(800, 3), 50, 2*time.Second).Run()
 	if a, b := few.PerNode(gossip.Payload), many.PerNode(gossip.Payload); b > 1.5*a {
 		t.Errorf("%.2f sends a node and message of 100 nodes, %.2f of 800", a, b)
 	}
-	busy := says(wan(100, 3), 500, 100*time.Millisecond).Run()
+	busy := withMessages(wan(100, 3), 500, 100*time.Millisecond).Run()
 	if a, b := few.PerNode(gossip.IHave), busy.PerNode(gossip.IHave); b > a/5 {
 		t.Errorf("%.2f IHAVE a node and message when little is said, %.2f when twenty times as much is", a, b)
 	}
 }
 
-// Peers ask for what their mesh did not bring: two cliques that know of each other by
-// connections which neither side meshes over.
+// Peers request what their mesh did not deliver. Two cliques are connected, but no mesh spans them.
 func TestIWantBringsWhatTheMeshDoesNot(t *testing.T) {
 	const half = 13 // over Dhi: a clique's mesh is full
 	swarm := gossip.Trial{
 		Params: gossip.Production(), Nodes: 2 * half, Seed: 1, Settle: 5 * time.Minute, Rest: 10 * time.Second,
 		Delay: func(a, b int32) time.Duration { return time.Millisecond },
-		// Who is on the other side scores too low to be taken in.
+		// Peers on the other side score too low to be grafted.
 		Score: func(a, b int32) float64 {
 			if a/half != b/half {
 				return -1
@@ -163,9 +162,9 @@ func TestIWantBringsWhatTheMeshDoesNot(t *testing.T) {
 	}
 }
 
-// Large messages: who has one already says so, and is spared copies.
+// A node that has a large message sends IDONTWANT, and is spared copies.
 func TestIDontWantSparesCopies(t *testing.T) {
-	swarm := says(wan(100, 5), 50, 2*time.Second)
+	swarm := withMessages(wan(100, 5), 50, 2*time.Second)
 	for i := range swarm.Publish {
 		swarm.Publish[i].Size = 20_000
 	}
@@ -180,10 +179,9 @@ func TestIDontWantSparesCopies(t *testing.T) {
 	}
 }
 
-// Whatever the graph and the losses: a message comes to everybody, if nobody has so many
-// peers that it sends some away (who has no other is only told of messages by lot, as in
-// the library), nobody meshes with whom it is not connected to, or with too many, and two
-// runs are the same.
+// For any graph and loss, meshes contain only connected peers and not too many, and two runs are
+// equal. A message reaches all nodes, unless some node has so many peers that it prunes them. (A
+// pruned peer without other peers then depends on random IHAVEs, as in the library.)
 func TestMeshesHold(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		swarm := gossip.Trial{
@@ -221,7 +219,7 @@ func TestMeshesHold(t *testing.T) {
 					t.Fatalf("%d meshes with %d, to whom it has no connection", i, p)
 				}
 			}
-			if len(r.Meshes[i]) > swarm.Dhi+8 { // of those it dialled, more may come within a heartbeat
+			if len(r.Meshes[i]) > swarm.Dhi+8 { // more outbound peers may graft within a heartbeat
 				t.Fatalf("%d meshes with %d", i, len(r.Meshes[i]))
 			}
 		}

@@ -5,24 +5,23 @@ import (
 	"time"
 )
 
-// clearEvery is every how many heartbeats back-offs that have ended are forgotten,
-// and slack how many heartbeats they must have ended by then.
+// Every clearEvery heartbeats, a router drops the back-offs that ended at least slack heartbeats
+// ago.
 const (
 	clearEvery = 15
 	slack      = 2
 )
 
-// tick is the number of a router's last heartbeat, whether it happened or not; the
-// first is 0.
-func (g *Mesh) tick(now time.Duration, n *router) int64 {
+// currentTick returns the number of a router's last heartbeat, counted from 0, even if it was
+// skipped.
+func (g *Mesh) currentTick(now time.Duration, n *router) int64 {
 	if now < n.start {
 		return -1
 	}
 	return int64((now - n.start) / g.Heartbeat)
 }
 
-// schedule has the router's next heartbeat happen.
-func (g *Mesh) schedule(now time.Duration, n *router) { g.beatAt(n, g.tick(now, n)+1) }
+func (g *Mesh) scheduleNextBeat(now time.Duration, n *router) { g.beatAt(n, g.currentTick(now, n)+1) }
 
 func (g *Mesh) beatAt(n *router, tick int64) {
 	at := n.start + time.Duration(tick)*g.Heartbeat
@@ -32,15 +31,15 @@ func (g *Mesh) beatAt(n *router, tick int64) {
 	}
 }
 
-// wake has the next heartbeat happen if there is something to mend.
-func (g *Mesh) wake(now time.Duration, n *router) {
-	if n.up && g.unwell(n) {
-		g.schedule(now, n)
+// wakeIfNeeded schedules the next heartbeat if the mesh needs repair.
+func (g *Mesh) wakeIfNeeded(now time.Duration, n *router) {
+	if n.up && g.needsRepair(n) {
+		g.scheduleNextBeat(now, n)
 	}
 }
 
-// unwell says whether a heartbeat would change the mesh if it could.
-func (g *Mesh) unwell(n *router) bool {
+// needsRepair reports whether a heartbeat would try to change the mesh.
+func (g *Mesh) needsRepair(n *router) bool {
 	l := len(n.mesh)
 	if l < g.Dlo && l < len(n.conns) || l >= g.Dhi {
 		return true
@@ -58,17 +57,17 @@ func (g *Mesh) unwell(n *router) bool {
 	return l >= g.Dlo && out < g.Dout && more
 }
 
-func (g *Mesh) heartbeat(now time.Duration, n *router) {
-	tick := g.tick(now, n)
+func (g *Mesh) runHeartbeat(now time.Duration, n *router) {
+	tick := g.currentTick(now, n)
 	n.beat = 0
 	if tick%clearEvery == 0 {
 		n.backoff = slices.DeleteFunc(n.backoff, func(b backoff) bool { return b.until+slack*g.Heartbeat < now })
 	}
 	if len(n.mesh) < g.Dlo {
-		g.take(n, g.D-len(n.mesh), func(conn) bool { return true })
+		g.graftPeers(n, g.D-len(n.mesh), func(conn) bool { return true })
 	}
 	if len(n.mesh) >= g.Dhi {
-		g.shrink(now, n)
+		g.pruneMesh(now, n)
 	}
 	if len(n.mesh) >= g.Dlo {
 		out := 0
@@ -78,16 +77,16 @@ func (g *Mesh) heartbeat(now time.Duration, n *router) {
 			}
 		}
 		if out < g.Dout {
-			g.take(n, g.Dout-out, func(c conn) bool { return c.outbound })
+			g.graftPeers(n, g.Dout-out, func(c conn) bool { return c.outbound })
 		}
 	}
 	if tick%int64(g.Opportunistic.Ticks) == 0 && len(n.mesh) > 1 {
-		g.improve(n)
+		g.graftOpportunistically(n)
 	}
-	g.tell(n, tick)
+	g.sendIHave(n, tick)
 	n.recent = slices.DeleteFunc(n.recent, func(c cached) bool { return tick-c.tick >= int64(g.History) })
 	switch {
-	case len(n.recent) > 0 || g.unwell(n):
+	case len(n.recent) > 0 || g.needsRepair(n):
 		g.beatAt(n, tick+1)
 	case g.Opportunistic.Threshold > 0:
 		every := int64(g.Opportunistic.Ticks)
@@ -95,24 +94,24 @@ func (g *Mesh) heartbeat(now time.Duration, n *router) {
 	}
 }
 
-// take grafts up to k peers, drawn among those that may be.
-func (g *Mesh) take(n *router, k int, ok func(conn) bool) {
+// graftPeers grafts up to k random peers that pass ok.
+func (g *Mesh) graftPeers(n *router, k int, ok func(conn) bool) {
 	var from []int32
 	for _, c := range n.conns {
-		if ok(c) && !slices.Contains(n.mesh, c.peer) && !n.barred(c.peer) && g.score(n.i, c.peer) >= 0 {
+		if ok(c) && !slices.Contains(n.mesh, c.peer) && !n.hasBackoffEntry(c.peer) && g.score(n.i, c.peer) >= 0 {
 			from = append(from, c.peer)
 		}
 	}
 	n.rng.Shuffle(len(from), func(i, j int) { from[i], from[j] = from[j], from[i] })
 	for _, p := range from[:min(k, len(from))] {
 		n.mesh = append(n.mesh, p)
-		g.control(Graft, n.i, p)
+		g.sendControl(Graft, n.i, p)
 	}
 }
 
-// shrink prunes the mesh to D: the best Dscore stay, and of the others some, Dout of
-// all being such as we dialled.
-func (g *Mesh) shrink(now time.Duration, n *router) {
+// pruneMesh prunes the mesh to D peers: the best Dscore, and random others, with at least Dout
+// outbound connections among them.
+func (g *Mesh) pruneMesh(now time.Duration, n *router) {
 	list := slices.Clone(n.mesh)
 	shuffle := func(l []int32) { n.rng.Shuffle(len(l), func(i, j int) { l[i], l[j] = l[j], l[i] }) }
 	shuffle(list)
@@ -136,32 +135,32 @@ func (g *Mesh) shrink(now time.Duration, n *router) {
 		}
 	}
 	if out < g.Dout {
-		// Those we dialled come first, as many as there must be.
+		// Move the required number of outbound peers to the front.
 		front := slices.DeleteFunc(slices.Clone(list), func(p int32) bool { return !outbound(p) })
 		front = front[:min(len(front), g.Dout)]
 		list = append(front, slices.DeleteFunc(list, func(p int32) bool { return slices.Contains(front, p) })...)
 	}
 	for _, p := range list[g.D:] {
-		n.leave(p)
+		n.removeFromMesh(p)
 		n.backOff(p, now+g.Backoff)
-		g.control(Prune, n.i, p)
+		g.sendControl(Prune, n.i, p)
 	}
 }
 
-// improve takes in peers that score better than half of the mesh, if that scores low.
-func (g *Mesh) improve(n *router) {
+// graftOpportunistically grafts peers that score above the mesh's median, if that median is low.
+func (g *Mesh) graftOpportunistically(n *router) {
 	scores := make([]float64, len(n.mesh))
 	for i, p := range n.mesh {
 		scores[i] = g.score(n.i, p)
 	}
 	slices.Sort(scores)
 	if median := scores[len(scores)/2]; median < g.Opportunistic.Threshold {
-		g.take(n, g.Opportunistic.Grafts, func(c conn) bool { return g.score(n.i, c.peer) > median })
+		g.graftPeers(n, g.Opportunistic.Grafts, func(c conn) bool { return g.score(n.i, c.peer) > median })
 	}
 }
 
-// tell some of the peers outside of the mesh what there is.
-func (g *Mesh) tell(n *router, tick int64) {
+// sendIHave announces recent messages to some peers outside the mesh.
+func (g *Mesh) sendIHave(n *router, tick int64) {
 	var ids []*Message
 	for _, c := range n.recent {
 		if tick-c.tick <= int64(g.Gossip) {
@@ -182,7 +181,7 @@ func (g *Mesh) tell(n *router, tick int64) {
 		j := i + n.rng.IntN(len(to)-i)
 		to[i], to[j] = to[j], to[i]
 		p := to[i]
-		// What the peer has, it does not ask for.
+		// Only announcements of messages that the peer lacks need an event.
 		at, ok := g.env.Send(Packet{Kind: IHave, From: n.i, To: p}, rpcSize+idSize*len(ids))
 		if !ok {
 			continue

@@ -7,18 +7,17 @@ import (
 	"time"
 )
 
-// Trial is a swarm that does nothing but gossip: what is needed to compare the model
-// with the real thing.
+// Trial is a swarm that only gossips, for comparing the model with real hosts.
 type Trial struct {
 	Params
 	Nodes int
-	Edges [][2]int32 // who has dialled whom
-	// Delay is how long a packet takes at least, and Jitter the share that it takes
-	// longer at most, drawn uniformly.
+	Edges [][2]int32 // pairs of dialler and target
+	// Delay returns the minimum delay of a packet. Jitter is the largest extra delay, as a fraction
+	// of that; it is uniform.
 	Delay  func(a, b int32) time.Duration
 	Jitter float64
-	Loss   float64                  // of packets; on a stream they only come later
-	Score  func(a, b int32) float64 // nil: everybody the same
+	Loss   float64                  // of packets; on a stream it only delays them
+	Score  func(a, b int32) float64 // nil: equal scores
 	Seed   uint64
 
 	Settle  time.Duration // before the first message
@@ -33,24 +32,24 @@ type Publication struct {
 	Size int
 }
 
-// Result is what came of a Trial.
+// Result is the outcome of a Trial.
 type Result struct {
-	// Arrived is, for each message and node, how long after it was published it was
-	// there: zero where it was published, negative where it did not come.
+	// Arrived is the delay of each message at each node: zero at its publisher, and negative if it
+	// never arrived.
 	Arrived [][]time.Duration
 	Sends   [kinds]uint64 // by Kind, since Settle
 	Bytes   [kinds]uint64
 	Meshes  [][]int32 // at the end
-	Degree  float64   // of them on average
+	Degree  float64   // mean size of the meshes
 }
 
-// Spread is how long messages took: to a node, and until all nodes had one.
+// Spread has the median and 99th percentile of the time to reach one node, and all nodes.
 type Spread struct {
 	One50, One99, All50, All99 time.Duration
-	Missing                    int // deliveries that did not happen; they count as taking no time
+	Missing                    int // deliveries that did not happen; they count as instant
 }
 
-// Spread is of all messages and nodes, those who published included.
+// Spread summarises all messages and nodes, including the publishers.
 func (r Result) Spread() (s Spread) {
 	var one, all []time.Duration
 	for _, m := range r.Arrived {
@@ -68,7 +67,7 @@ func (r Result) Spread() (s Spread) {
 	return s
 }
 
-// PerNode is how many packets of a kind a node has sent for each message.
+// PerNode returns the packets of a kind per node and message.
 func (r Result) PerNode(k Kind) float64 {
 	return float64(r.Sends[k]) / float64(len(r.Arrived)) / float64(len(r.Arrived[0]))
 }
@@ -79,11 +78,11 @@ type trial struct {
 	rng   *rand.Rand
 	now   time.Duration
 	seq   uint64
-	queue pending
+	queue arrivalQueue
 	res   Result
 }
 
-// Run has it happen.
+// Run simulates the trial.
 func (t Trial) Run() Result {
 	r := &trial{Trial: &t, rng: rand.New(rand.NewPCG(t.Seed, 0x747269616c))}
 	r.mesh = New(t.Params, r, t.Score)
@@ -96,10 +95,10 @@ func (t Trial) Run() Result {
 	for _, e := range t.Edges {
 		r.mesh.Connect(0, e[0], e[1])
 	}
-	r.until(t.Settle)
+	r.runUntil(t.Settle)
 	r.res.Sends, r.res.Bytes = [kinds]uint64{}, [kinds]uint64{}
 	for i, p := range t.Publish {
-		r.until(t.Settle + p.At)
+		r.runUntil(t.Settle + p.At)
 		there := make([]time.Duration, t.Nodes)
 		for k := range there {
 			there[k] = -1
@@ -108,7 +107,7 @@ func (t Trial) Run() Result {
 		r.res.Arrived = append(r.res.Arrived, there)
 		r.mesh.Publish(r.now, p.Node, &Message{Load: published{i, r.now}, Size: p.Size})
 	}
-	r.until(r.now + t.Rest)
+	r.runUntil(r.now + t.Rest)
 	for i := range t.Nodes {
 		r.res.Meshes = append(r.res.Meshes, r.mesh.Of(int32(i)))
 		r.res.Degree += float64(len(r.res.Meshes[i])) / float64(t.Nodes)
@@ -116,13 +115,13 @@ func (t Trial) Run() Result {
 	return r.res
 }
 
-// published is which message it is, and when it began.
+// published is a message's number and time of publication.
 type published struct {
 	i  int
 	at time.Duration
 }
 
-func (t *trial) until(end time.Duration) {
+func (t *trial) runUntil(end time.Duration) {
 	for len(t.queue) > 0 && t.queue[0].at <= end {
 		e := heap.Pop(&t.queue).(arrival)
 		t.now = e.at
@@ -156,9 +155,8 @@ func (t *trial) Deliver(from, to int32, m *Message) bool {
 
 func (t *trial) Near(a, b int32) time.Duration { return t.Delay(a, b) }
 
-// Retry is how long QUIC waits for what it sent to be acknowledged before it sends it
-// again (RFC 9002, 6.2.1): a round trip, what that varies by when it hardly does, and
-// what an acknowledgement may be held back for. Each further time is twice as long.
+// Retry returns QUIC's retransmission timeout (RFC 9002, 6.2.1): a round trip, a small variance,
+// and the maximum acknowledgement delay. It doubles with each further loss.
 func Retry(oneWay time.Duration) time.Duration {
 	return 2*oneWay + oneWay/2 + 25*time.Millisecond
 }
@@ -169,15 +167,15 @@ type arrival struct {
 	p   Packet
 }
 
-type pending []arrival
+type arrivalQueue []arrival
 
-func (q pending) Len() int { return len(q) }
-func (q pending) Less(i, j int) bool {
+func (q arrivalQueue) Len() int { return len(q) }
+func (q arrivalQueue) Less(i, j int) bool {
 	return q[i].at < q[j].at || q[i].at == q[j].at && q[i].seq < q[j].seq
 }
-func (q pending) Swap(i, j int) { q[i], q[j] = q[j], q[i] }
-func (q *pending) Push(x any)   { *q = append(*q, x.(arrival)) }
-func (q *pending) Pop() any {
+func (q arrivalQueue) Swap(i, j int) { q[i], q[j] = q[j], q[i] }
+func (q *arrivalQueue) Push(x any)   { *q = append(*q, x.(arrival)) }
+func (q *arrivalQueue) Pop() any {
 	old := *q
 	last := old[len(old)-1]
 	*q = old[:len(old)-1]

@@ -9,7 +9,7 @@ import (
 	"github.com/formthefog/formation/sim/des"
 )
 
-// Converged says whether all nodes that are up hold the same statements.
+// Converged reports whether all running nodes have the same statements.
 func (s *Swarm) Converged() bool {
 	var want stmt.ID
 	for k, i := range s.Up() {
@@ -24,7 +24,7 @@ func (s *Swarm) Converged() bool {
 	return true
 }
 
-// Lonely are the nodes that are up and have fewer than so many peers.
+// Lonely returns the running nodes that have fewer than the given number of peers.
 func (s *Swarm) Lonely(peers int) (out []int) {
 	for _, i := range s.Up() {
 		if len(s.nodes[i].net.Peers()) < peers {
@@ -34,8 +34,7 @@ func (s *Swarm) Lonely(peers int) (out []int) {
 	return out
 }
 
-// Lacking are the nodes that are up and do not hold a statement that waits for
-// nothing: an instance's, by ID.
+// Lacking returns the running nodes whose view lacks the instance with this ID.
 func (s *Swarm) Lacking(instance string) (out []int) {
 	for _, i := range s.Up() {
 		if _, has := s.nodes[i].state.View().Instance(instance); !has {
@@ -45,7 +44,7 @@ func (s *Swarm) Lacking(instance string) (out []int) {
 	return out
 }
 
-// UnequalViews names two nodes whose views differ in anything they say.
+// UnequalViews returns an error if the views of two running nodes differ.
 func (s *Swarm) UnequalViews() error {
 	var want string
 	up := s.Up()
@@ -61,8 +60,8 @@ func (s *Swarm) UnequalViews() error {
 	return nil
 }
 
-// Unacknowledged names a statement that an owner was told is safe and that is news
-// to a node that is up. It is for when all nodes agree.
+// Unacknowledged returns an error if the running nodes lack a statement that was acknowledged to an
+// owner. Call it once they have converged.
 func (s *Swarm) Unacknowledged() error {
 	up := s.Up()
 	if len(up) == 0 || !s.Converged() {
@@ -71,7 +70,7 @@ func (s *Swarm) Unacknowledged() error {
 	again := crdt.NewState(s.id, stmt.KeyOf(s.root), crdt.NewModel())
 	for _, raw := range s.nodes[up[0]].state.Held() {
 		if _, err := again.Apply(raw, time.Time{}); err != nil && !crdt.Transient(err) {
-			return fmt.Errorf("held by node %d: %w", up[0], err)
+			return fmt.Errorf("statement on node %d: %w", up[0], err)
 		}
 	}
 	for _, v := range s.acked {

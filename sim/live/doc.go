@@ -1,20 +1,17 @@
-// Package live runs a swarm of real hosts in virtual time: the production p2p.Node
-// with its QUIC, DHT, gossip and redialling, and the production crdt.Replica with
-// its log, over a network of this package's own, in one bubble of
-// testing/synctest. So what libraries and goroutines really do is seen, hours pass
-// in minutes, and nothing leaves the process.
+// Package live is the simulator's tier of real hosts in virtual time. It runs production's
+// p2p.Node, with QUIC, DHT, gossip and redialling, and production's crdt.Replica with its log. They
+// use a simulated network, inside one testing/synctest bubble. So a run shows what the libraries
+// and goroutines really do, and hours pass in minutes.
 //
-// # Guarantees
+// Guarantees:
 //
-//   - Virtual time passes only while every goroutine waits, so that no machine is
-//     too slow for a bound in it.
-//   - No socket and no file of the machine is opened.
-//   - Losses and delays of a link come from a stream of its own, by the seed.
+//   - Virtual time passes only while every goroutine waits, so a slow computer breaks no time
+//     limit.
+//   - No real socket or file is opened.
+//   - Each link draws its losses and delays from its own stream of the seed.
 //
-// # Non-guarantees
+// Not guaranteed: the same seed does not give the same run, because goroutines and the libraries'
+// random numbers are real. Use package des for that.
 //
-//   - The same seed does not give the same run: goroutines, libraries and their
-//     random numbers are real. The discrete-event tier, package des, is the one that
-//     repeats itself.
-//   - A Swarm exists within one bubble, that of Run.
+// A Swarm exists only within the bubble of Run.
 package live

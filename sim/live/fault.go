@@ -2,15 +2,16 @@ package live
 
 import (
 	"math/rand/v2"
+	"time"
 
 	"github.com/formthefog/formation/crdt"
 )
 
-// Partition has only those in one group reach each other; who is in no group is
-// with the first.
+// Partition splits the network. A node reaches only the nodes in its own group. Nodes in no group
+// belong to the first.
 func (s *Swarm) Partition(groups ...[]int) {
 	s.Seen["partition"]++
-	s.net.change(func() {
+	s.net.withLock(func() {
 		clear(s.net.side)
 		for g, nodes := range groups {
 			for _, i := range nodes {
@@ -20,39 +21,97 @@ func (s *Swarm) Partition(groups ...[]int) {
 	})
 }
 
-// Heal has everybody reach everybody.
+// Heal ends all cuts and partitions.
 func (s *Swarm) Heal() {
 	s.Seen["heal"]++
-	s.net.change(func() {
+	s.net.withLock(func() {
 		clear(s.net.side)
 		clear(s.net.cut)
 	})
 }
 
-// Cut has nothing that from sends reach to; the other way is as it was.
+// Cut drops all packets in one direction.
 func (s *Swarm) Cut(from, to int) {
 	s.Seen["cut"]++
-	s.net.change(func() { s.net.cut[link{from, to}] = true })
+	s.net.withLock(func() { s.net.cut[link{from, to}] = true })
 }
 
-// Lossy changes how many packets are lost, and how many arrive twice.
+// Lossy sets the probabilities that a packet is lost, and that it is duplicated.
 func (s *Swarm) Lossy(loss, duplicate float64) {
 	s.Seen["loss"]++
-	s.net.change(func() { s.net.cfg.Loss, s.net.cfg.Duplicate = loss, duplicate })
+	s.net.withLock(func() { s.net.cfg.Loss, s.net.cfg.Duplicate = loss, duplicate })
 }
 
-// Crash ends a node at once. With its machine it loses what was not synced; by
-// itself, as by kill -9, what it had not written. Start brings it back.
+// Crash ends a node at once. If machine is true, it loses what it has not synced. Otherwise, as
+// with kill -9, it loses only what it has not written. Start restarts it.
 func (s *Swarm) Crash(i int, machine bool) {
 	n := s.nodes[i]
 	if !n.up {
 		return
 	}
 	s.Seen["crash"]++
-	n.crash(func(d *crdt.Disk) *crdt.Disk {
+	n.crashWith(func(d *crdt.Disk) *crdt.Disk {
 		if machine {
 			return d.LosePower(rand.New(rand.NewPCG(s.cfg.Seed, uint64(i)<<32|uint64(n.lives))))
 		}
 		return d.Kill()
 	})
+}
+
+// heldPacket is a packet that waits for a node to be unclogged.
+type heldPacket struct {
+	from *socket
+	to   *socket
+	load []byte
+}
+
+// holdIfClogged keeps a packet if either end is clogged, and reports whether it did. The caller
+// holds mu.
+func (n *network) holdIfClogged(from, to *socket, load []byte) bool {
+	if !n.clogged[from.node] && !n.clogged[to.node] {
+		return false
+	}
+	if len(n.waiting) < maxQueued*len(n.side) {
+		n.waiting = append(n.waiting, heldPacket{from, to, load})
+	}
+	return true
+}
+
+// Clog holds back all packets to and from a node until Unclog.
+func (s *Swarm) Clog(i int) {
+	s.Seen["clog"]++
+	s.net.withLock(func() { s.net.clogged[i] = true })
+}
+
+// Unclog releases the packets that were held back.
+func (s *Swarm) Unclog(i int) {
+	s.Seen["unclog"]++
+	var free []heldPacket
+	s.net.withLock(func() {
+		s.net.clogged[i] = false
+		free, s.net.waiting = s.net.waiting, nil
+	})
+	for _, h := range free { // held back again if the other end is clogged
+		s.net.sendPacket(h.from, h.to.at, h.load)
+	}
+}
+
+// Clogged returns the clogged nodes.
+func (s *Swarm) Clogged() (out []int) {
+	s.net.withLock(func() {
+		for i, is := range s.net.clogged {
+			if is {
+				out = append(out, i)
+			}
+		}
+	})
+	return out
+}
+
+// Slow adds a delay to every packet to a node. Zero removes it.
+func (s *Swarm) Slow(i int, by time.Duration) {
+	if by > 0 {
+		s.Seen["slow"]++
+	}
+	s.net.withLock(func() { s.net.slow[i] = by })
 }

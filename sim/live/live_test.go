@@ -14,8 +14,8 @@ import (
 
 var hosts = flag.Int("live.hosts", 20, "how many hosts the tests for any number of them have")
 
-// wall is the machine's clock, which does not stand still in a bubble.
-func wall(t testing.TB) time.Duration {
+// wallClock returns the real time, which keeps running in a bubble.
+func wallClock(t testing.TB) time.Duration {
 	var ts unix.Timespec
 	if err := unix.ClockGettime(unix.CLOCK_MONOTONIC, &ts); err != nil {
 		t.Fatal(err)
@@ -23,8 +23,8 @@ func wall(t testing.TB) time.Duration {
 	return time.Duration(ts.Nano())
 }
 
-// spent is what this process has computed for so far.
-func spent(t testing.TB) time.Duration {
+// cpuTime returns the CPU time of this process so far.
+func cpuTime(t testing.TB) time.Duration {
 	var u unix.Rusage
 	if err := unix.Getrusage(unix.RUSAGE_SELF, &u); err != nil {
 		t.Fatal(err)
@@ -34,19 +34,19 @@ func spent(t testing.TB) time.Duration {
 
 // swarm runs f on a swarm in a bubble, and ends it.
 func swarm(t *testing.T, cfg Config, f func(t *testing.T, s *Swarm)) {
-	began := wall(t)
+	began := wallClock(t)
 	Run(t, cfg, func(t *testing.T, s *Swarm) {
 		f(t, s)
-		t.Logf("seed %d: %v of virtual time in %v", cfg.Seed, s.Now().Round(time.Second), (wall(t) - began).Round(10*time.Millisecond))
+		t.Logf("seed %d: %v of virtual time in %v", cfg.Seed, s.Now().Round(time.Second), (wallClock(t) - began).Round(10*time.Millisecond))
 	})
-	t.Logf("all ended after %v", (wall(t) - began).Round(10*time.Millisecond))
+	t.Logf("all ended after %v", (wallClock(t) - began).Round(10*time.Millisecond))
 }
 
 func app(n int) crdt.Spec {
 	return crdt.Spec{Name: "app", Pack: des.PackName(n), Replicas: 1, Phase: crdt.PhaseRunning}
 }
 
-// Who knows three of a swarm comes to know the rest, and all agree.
+// A node that knows three others finds the rest, and all agree.
 func TestNodesMeetAndAgree(t *testing.T) {
 	swarm(t, Config{Nodes: 12, Seed: 1}, func(t *testing.T, s *Swarm) {
 		if err := s.Start(100 * time.Millisecond); err != nil {
@@ -75,8 +75,8 @@ func TestNodesMeetAndAgree(t *testing.T) {
 	})
 }
 
-// The halves of a swarm that is split for so long that connections die find each
-// other again, and all hosts have what any of them is told, within 30 seconds.
+// A partition lasts until its connections have died. Within 30 seconds of the heal, the halves
+// reconnect and all hosts have all statements.
 func TestHealedPartitionDelivers(t *testing.T) {
 	const within = 30 * time.Second
 	n := *hosts
@@ -90,13 +90,13 @@ func TestHealedPartitionDelivers(t *testing.T) {
 		if took, ok := s.RunUntil(time.Minute, time.Second, s.Converged); !ok {
 			t.Fatalf("after %v not all agree", took)
 		}
-		phase(t, s, "all have met")
+		logPhase(t, s, "all have met")
 		splits := []time.Duration{66 * time.Second, 3 * time.Minute}
 		if raced {
 			splits = splits[:1]
 		}
 		for _, split := range splits {
-			s.Partition(s.all()[:n/2], s.all()[n/2:])
+			s.Partition(s.allNodes()[:n/2], s.allNodes()[n/2:])
 			s.Run(split)
 			apart := []string{ship(t, s, 0), ship(t, s, n-1)}
 			s.Run(5 * time.Second)
@@ -105,7 +105,7 @@ func TestHealedPartitionDelivers(t *testing.T) {
 					t.Errorf("a split for %v was crossed: %d of %d lack what the other half shipped", split, lack, n)
 				}
 			}
-			phase(t, s, "split")
+			logPhase(t, s, "split")
 			s.Heal()
 			healed := s.Now()
 			delivered := func() bool {
@@ -122,7 +122,7 @@ func TestHealedPartitionDelivers(t *testing.T) {
 				t.Errorf("%v after a split for %v not all agree", s.Now()-healed, split)
 			}
 			t.Logf("after a split for %v all %d deliver within %v and agree after %v", split, n, took, took+agreed)
-			phase(t, s, "healed")
+			logPhase(t, s, "healed")
 		}
 		if err := s.UnequalViews(); err != nil {
 			t.Error(err)
@@ -133,8 +133,8 @@ func TestHealedPartitionDelivers(t *testing.T) {
 	})
 }
 
-// A node that is killed, and one whose machine loses power, come back with what
-// they acknowledged, and learn what they missed.
+// A node that is killed, and one that loses power, come back with what they acknowledged, and learn
+// what they missed.
 func TestCrashedNodesComeBack(t *testing.T) {
 	swarm(t, Config{Nodes: 6, Seed: 3}, func(t *testing.T, s *Swarm) {
 		if err := s.Start(50 * time.Millisecond); err != nil {
@@ -171,7 +171,7 @@ func TestCrashedNodesComeBack(t *testing.T) {
 	})
 }
 
-// A tenth of all packets is lost, and some arrive twice: all still deliver.
+// Statements reach all nodes although 10 % of the packets are lost and some are duplicated.
 func TestLossyNetworkDelivers(t *testing.T) {
 	swarm(t, Config{Nodes: 10, Seed: 4, Net: NetConfig{Loss: 0.1, Duplicate: 0.05, Jitter: 1}}, func(t *testing.T, s *Swarm) {
 		if err := s.Start(50 * time.Millisecond); err != nil {
@@ -202,8 +202,8 @@ func ship(t *testing.T, s *Swarm, at int) string {
 	return id
 }
 
-// phase prints how much work it was so far.
-func phase(t *testing.T, s *Swarm, what string) {
+// logPhase prints the work done so far.
+func logPhase(t *testing.T, s *Swarm, what string) {
 	tr := s.Traffic()
-	t.Logf("%v: %s; %v of processor time, %d packets, %d MB", s.Now().Round(time.Second), what, spent(t).Round(10*time.Millisecond), tr.Packets, tr.Bytes>>20)
+	t.Logf("%v: %s; %v of processor time, %d packets, %d MB", s.Now().Round(time.Second), what, cpuTime(t).Round(10*time.Millisecond), tr.Packets, tr.Bytes>>20)
 }

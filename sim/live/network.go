@@ -6,29 +6,29 @@ import (
 	"net/netip"
 	"sync"
 	"time"
+
+	"github.com/formthefog/formation/sim/regions"
 )
 
-// NetConfig is how the network behaves. Probabilities are per packet.
+// NetConfig configures the network. Probabilities are per packet.
 type NetConfig struct {
-	// Delay is how long a packet takes from one node to another. Nil: 20 ms.
+	// Delay returns the delay between two nodes. nil means 20 ms.
 	Delay func(from, to int) time.Duration
-	// Jitter: each packet takes up to this share longer, and may overtake others.
+	// Jitter is the largest extra delay, as a fraction of Delay. Packets may overtake each other.
 	Jitter    float64
 	Loss      float64
 	Duplicate float64
 }
 
-// Traffic is what was sent, in UDP payload.
+// Traffic counts sent packets and their UDP payload.
 type Traffic struct{ Packets, Bytes, Lost uint64 }
 
 type link struct{ from, to int }
 
-// queued bounds the packets on their way to one socket: a socket that nobody reads
-// loses the rest, as the kernel's does.
-const queued = 4096
+// maxQueued limits the packets in transit to one socket. Further ones are lost, as in the kernel.
+const maxQueued = 4096
 
-// network moves packets between the sockets of nodes. Each link draws from a stream
-// of its own.
+// network moves packets between the sockets of nodes. Each link has its own random stream.
 type network struct {
 	seed uint64
 
@@ -41,7 +41,7 @@ type network struct {
 	cut     map[link]bool
 	traffic []Traffic // by sender
 	clogged []bool
-	waiting []held
+	waiting []heldPacket
 	slow    []time.Duration
 }
 
@@ -59,16 +59,16 @@ func newNetwork(cfg NetConfig, nodes int, seed uint64) *network {
 // port is where every node listens.
 const port = 4001
 
-// address is the IP of a node, which no machine has to have.
-func address(node int) netip.Addr {
+// nodeAddress returns the simulated IP address of a node.
+func nodeAddress(node int) netip.Addr {
 	return netip.AddrFrom4([4]byte{11, byte(node >> 16), byte(node >> 8), byte(node)})
 }
 
-// listen opens a socket of a node, on a port of its own when addr has none.
-func (n *network) listen(node int, addr *net.UDPAddr) (net.PacketConn, error) {
+// listenUDP opens a socket of a node. It picks a free port if addr has none.
+func (n *network) listenUDP(node int, addr *net.UDPAddr) (net.PacketConn, error) {
 	n.mu.Lock()
 	defer n.mu.Unlock()
-	at := netip.AddrPortFrom(address(node), uint16(addr.Port))
+	at := netip.AddrPortFrom(nodeAddress(node), uint16(addr.Port))
 	for p := uint16(49152); addr.Port == 0 && (at.Port() == 0 || n.sockets[at] != nil); p++ {
 		at = netip.AddrPortFrom(at.Addr(), p)
 	}
@@ -80,7 +80,7 @@ func (n *network) listen(node int, addr *net.UDPAddr) (net.PacketConn, error) {
 	return s, nil
 }
 
-func (n *network) forget(s *socket) {
+func (n *network) removeSocket(s *socket) {
 	n.mu.Lock()
 	defer n.mu.Unlock()
 	if n.sockets[s.at] == s {
@@ -88,29 +88,27 @@ func (n *network) forget(s *socket) {
 	}
 }
 
-// arrivals is how far apart packets arrive: those of one instant are worked on by all
-// cores at once, and time goes on once for them all. With 100 hosts that begin it takes
-// less than half as long as arrivals to the nanosecond do, and a hop is longer or shorter
-// by a quarter of a millisecond.
-const arrivals = time.Millisecond
+// arrivalStep is the granularity of arrival times. All cores process the packets of one instant in
+// parallel, and time advances once for them all. With 100 hosts that more than halves the start-up
+// time, and changes a hop by about a quarter of a millisecond.
+const arrivalStep = time.Millisecond
 
-// send puts a packet on its way, or loses it.
-func (n *network) send(s *socket, to netip.AddrPort, payload []byte) {
+func (n *network) sendPacket(s *socket, to netip.AddrPort, payload []byte) {
 	n.mu.Lock()
 	t := &n.traffic[s.node]
 	t.Packets++
 	t.Bytes += uint64(len(payload))
 	dst := n.sockets[to]
-	if dst == nil || !n.reaches(s.node, dst.node) {
+	if dst == nil || !n.canReach(s.node, dst.node) {
 		t.Lost++
 		n.mu.Unlock()
 		return
 	}
-	if n.holds(s, dst, payload) {
+	if n.holdIfClogged(s, dst, payload) {
 		n.mu.Unlock()
 		return
 	}
-	rng := n.stream(link{s.node, dst.node})
+	rng := n.linkRandom(link{s.node, dst.node})
 	if n.cfg.Loss > 0 && rng.Float64() < n.cfg.Loss {
 		t.Lost++
 		n.mu.Unlock()
@@ -127,19 +125,19 @@ func (n *network) send(s *socket, to netip.AddrPort, payload []byte) {
 		if n.cfg.Jitter > 0 {
 			d += time.Duration(rng.Float64() * n.cfg.Jitter * float64(d))
 		}
-		due[i] = now.Add(d + n.slow[dst.node]).Round(arrivals)
+		due[i] = now.Add(d + n.slow[dst.node]).Round(arrivalStep)
 	}
 	n.mu.Unlock()
 	for i := range copies {
-		dst.arrive(packet{from: s.udp, due: due[i], payload: payload})
+		dst.enqueuePacket(packet{from: s.udp, due: due[i], payload: payload})
 	}
 }
 
-func (n *network) reaches(from, to int) bool {
+func (n *network) canReach(from, to int) bool {
 	return !n.mute[from] && !n.mute[to] && n.side[from] == n.side[to] && !n.cut[link{from, to}]
 }
 
-func (n *network) stream(l link) *rand.Rand {
+func (n *network) linkRandom(l link) *rand.Rand {
 	rng := n.streams[l]
 	if rng == nil {
 		rng = rand.New(rand.NewPCG(n.seed, uint64(l.from)<<32|uint64(l.to)))
@@ -148,9 +146,18 @@ func (n *network) stream(l link) *rand.Rand {
 	return rng
 }
 
-// change runs f with the network at rest.
-func (n *network) change(f func()) {
+// withLock runs f with the network locked.
+func (n *network) withLock(f func()) {
 	n.mu.Lock()
 	defer n.mu.Unlock()
 	f()
+}
+
+// WAN returns a network whose nodes are spread over the regions of a fleet, by the seed.
+func WAN(nodes int, seed uint64) NetConfig {
+	at := regions.Places(nodes, seed)
+	return NetConfig{
+		Delay:  func(from, to int) time.Duration { return regions.RoundTrip(at[from], at[to]) / 2 },
+		Jitter: regions.Jitter,
+	}
 }

@@ -16,13 +16,13 @@ import (
 	"github.com/formthefog/formation/p2p"
 )
 
-// node is one member's machine: what stays over its restarts, and what runs.
+// node is one member's host: its persistent state, and its running parts.
 type node struct {
 	swarm  *Swarm
 	i      int
 	key    ed25519.PrivateKey
 	id     peer.ID
-	member []byte // the root's word for it
+	member []byte // its member statement, signed by the root key
 	disk   *crdt.Disk
 	lives  int // starts so far
 
@@ -34,7 +34,7 @@ type node struct {
 }
 
 func (s *Swarm) newNode(i int) (*node, error) {
-	n := &node{swarm: s, i: i, key: s.key("node", i), disk: crdt.NewDisk(), cancel: func() {}, running: new(errgroup.Group)}
+	n := &node{swarm: s, i: i, key: s.deriveKey("node", i), disk: crdt.NewDisk(), cancel: func() {}, running: new(errgroup.Group)}
 	key := stmt.KeyOf(n.key)
 	n.id = peer.ID(key.PeerID())
 	var err error
@@ -42,12 +42,14 @@ func (s *Swarm) newNode(i int) (*node, error) {
 	return n, err
 }
 
-func listens(node int) string { return fmt.Sprintf("/ip4/%s/udp/%d/quic-v1", address(node), port) }
+func listenAddress(node int) string {
+	return fmt.Sprintf("/ip4/%s/udp/%d/quic-v1", nodeAddress(node), port)
+}
 
-// maxKnown is how many addresses a node is told of at its start, as by formd.
+// maxKnown is how many peer addresses a node gets at its start, as in formd.
 const maxKnown = 32
 
-// start puts the parts together as formd does.
+// start assembles the node as formd does.
 func (n *node) start() (err error) {
 	if n.up {
 		return nil
@@ -59,13 +61,13 @@ func (n *node) start() (err error) {
 	n.state, err = crdt.Open(crdt.ReplicaConfig{
 		Disk: n.disk, Key: n.key, Network: n.swarm.id, Root: stmt.KeyOf(n.swarm.root),
 		Engine: crdt.NewModel(), Returning: n.lives > 0, Logger: log,
-		// Nothing is heard of peers before the node is there.
+		// No peer can offend before n.net is set.
 		Offence: func(p peer.ID, reason crdt.Reason) { n.net.Offence(p, reason.String()) },
 	})
 	if err != nil {
 		return err
 	}
-	if err := n.connect(log); err != nil {
+	if err := n.createHost(log); err != nil {
 		return errors.Join(err, n.state.Close())
 	}
 	n.lives++
@@ -73,7 +75,7 @@ func (n *node) start() (err error) {
 	return nil
 }
 
-func (n *node) connect(log *slog.Logger) error {
+func (n *node) createHost(log *slog.Logger) error {
 	first := [][]byte{n.member}
 	if n.i == n.swarm.cfg.Founders[0] {
 		any, err := stmt.SignMember(n.swarm.root, n.swarm.id, stmt.MemberBody{Role: stmt.RoleOwner, AnyOwner: true}, nil, 1, 1)
@@ -90,16 +92,16 @@ func (n *node) connect(log *slog.Logger) error {
 		return err
 	}
 	cfg := p2p.Config{
-		Key: n.key, Network: n.swarm.id.String(), Listen: []string{listens(n.i)},
+		Key: n.key, Network: n.swarm.id.String(), Listen: []string{listenAddress(n.i)},
 		Admission: admission{hello, n.state}, Logger: log, Simulated: true,
-		ListenUDP: func(_ string, addr *net.UDPAddr) (net.PacketConn, error) { return n.swarm.net.listen(n.i, addr) },
+		ListenUDP: func(_ string, addr *net.UDPAddr) (net.PacketConn, error) { return n.swarm.net.listenUDP(n.i, addr) },
 	}
 	for _, i := range n.swarm.cfg.Founders {
 		if o := n.swarm.nodes[i]; o != n {
-			cfg.Bootstrap = append(cfg.Bootstrap, listens(o.i)+"/p2p/"+o.id.String())
+			cfg.Bootstrap = append(cfg.Bootstrap, listenAddress(o.i)+"/p2p/"+o.id.String())
 		}
 	}
-	for _, o := range n.state.View().Nodes() { // as a ticket's peers may be gone
+	for _, o := range n.state.View().Nodes() { // the ticket's peers may be gone
 		if o.Key != stmt.KeyOf(n.key) && len(cfg.Bootstrap) < maxKnown {
 			cfg.Bootstrap = append(cfg.Bootstrap, o.Addrs...)
 		}
@@ -108,7 +110,7 @@ func (n *node) connect(log *slog.Logger) error {
 	return err
 }
 
-// run lets the parts run, and has the node say who it is.
+// run starts the node's goroutines, and publishes its node record.
 func (n *node) run() {
 	ctx, cancel := context.WithCancel(context.Background())
 	n.state.SetTransport(n.net, n.net)
@@ -128,8 +130,8 @@ func (n *node) run() {
 	})
 }
 
-// wait returns when nothing of the node runs any more.
-func (n *node) wait() error {
+// awaitExit returns when all goroutines of the node have ended.
+func (n *node) awaitExit() error {
 	n.up = false
 	if err := n.running.Wait(); err != nil {
 		return fmt.Errorf("node %d: %w", n.i, err)
@@ -137,21 +139,21 @@ func (n *node) wait() error {
 	return nil
 }
 
-// crash ends the node at once: peers hear nothing of it. Of what it wrote that is
-// left which becomes of its disk.
-func (n *node) crash(becomes func(*crdt.Disk) *crdt.Disk) {
+// crashWith ends the node at once, without notice to its peers. becomes returns what is left of its
+// disk.
+func (n *node) crashWith(becomes func(*crdt.Disk) *crdt.Disk) {
 	if !n.up {
 		return
 	}
 	net := n.swarm.net
-	net.change(func() { net.mute[n.i] = true })
+	net.withLock(func() { net.mute[n.i] = true })
 	n.disk = becomes(n.disk)
 	n.cancel()
-	_ = n.wait() // that it could not tidy up is what a crash is
-	net.change(func() { net.mute[n.i] = false })
+	_ = n.awaitExit() // a crash cannot clean up, so errors are expected
+	net.withLock(func() { net.mute[n.i] = false })
 }
 
-// admission lets members in, by the statement they bring or by what is known.
+// admission admits peers that the view or their own statement shows to be members.
 type admission struct {
 	hello []byte
 	state *crdt.Replica

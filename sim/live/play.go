@@ -16,10 +16,10 @@ import (
 	"github.com/formthefog/formation/sim/scenario"
 )
 
-// Tier is this one's name in scenarios.
+// Tier is this tier's name in scenarios.
 const Tier = "live"
 
-// Result is what came of a scenario.
+// Result is the outcome of a scenario.
 type Result struct {
 	Scenario string        `json:"scenario"`
 	Tier     string        `json:"tier"`
@@ -27,65 +27,64 @@ type Result struct {
 	Seed     uint64        `json:"seed"`
 	Steps    int           `json:"steps"`
 	Virtual  time.Duration `json:"virtualNanoseconds"`
-	Cut      bool          `json:"cut,omitempty"` // it was stopped before its end, and judged by nothing that comes then
+	Cut      bool          `json:"cut,omitempty"` // stopped early, without the final checks
 	Notes    []string      `json:"notes"`
 	Bad      []des.Broken  `json:"bad"`
-	// Metrics are its figures, but for those that are Unknown, and Recording is what
-	// happened.
+	// Metrics summarises the run, except for the aspects in Unknown. Recording lists what happened.
 	Metrics   record.Metrics    `json:"metrics"`
 	Unknown   []string          `json:"unknown"`
 	Recording *record.Recording `json:"-"`
 }
 
-// What a scenario may expect of this tier.
+// The invariants of this tier.
 const (
 	settles   des.Invariant = "settles"
 	delivers  des.Invariant = "delivery"
 	sometimes des.Invariant = "sometimes"
-	carried   des.Invariant = "carried-out" // every step could be
+	carried   des.Invariant = "carried-out" // every step could be carried out
 )
 
-// steps are the verbs of scenarios that this tier carries out.
+// steps has the verbs that this tier carries out.
 var steps = map[string]func(r *run, s scenario.Step, rng *rand.Rand) error{
-	"bounce": at(func(r *run, i int, s scenario.Step, _ *rand.Rand) error {
+	"bounce": atNode(func(r *run, i int, s scenario.Step, _ *rand.Rand) error {
 		r.Crash(i, s.Kind == "machine")
-		r.later(s.For, i)
+		r.startAfter(s.For, i)
 		return nil
 	}),
-	"change":  (*run).change,
-	"clog":    at(func(r *run, i int, _ scenario.Step, _ *rand.Rand) error { r.Clog(i); return nil }),
-	"crash":   at(func(r *run, i int, s scenario.Step, _ *rand.Rand) error { r.Crash(i, s.Kind == "machine"); return nil }),
-	"cut":     at((*run).cut),
+	"change":  (*run).restartInstance,
+	"clog":    atNode(func(r *run, i int, _ scenario.Step, _ *rand.Rand) error { r.Clog(i); return nil }),
+	"crash":   atNode(func(r *run, i int, s scenario.Step, _ *rand.Rand) error { r.Crash(i, s.Kind == "machine"); return nil }),
+	"cut":     atNode((*run).cutLinks),
 	"heal":    func(r *run, _ scenario.Step, _ *rand.Rand) error { r.Heal(); return nil },
-	"isolate": at(func(r *run, i int, _ scenario.Step, _ *rand.Rand) error { r.split([]int{i}); return nil }),
-	"join":    (*run).join,
-	"kill": at(func(r *run, i int, _ scenario.Step, _ *rand.Rand) error {
+	"isolate": atNode(func(r *run, i int, _ scenario.Step, _ *rand.Rand) error { r.splitOff([]int{i}); return nil }),
+	"join":    (*run).joinNewcomers,
+	"kill": atNode(func(r *run, i int, _ scenario.Step, _ *rand.Rand) error {
 		r.Crash(i, true)
 		r.gone[i] = true
 		return nil
 	}),
-	"loss": func(r *run, s scenario.Step, _ *rand.Rand) error { r.lossy(s.Share); return nil },
+	"loss": func(r *run, s scenario.Step, _ *rand.Rand) error { r.setLoss(s.Share); return nil },
 	"partition": func(r *run, s scenario.Step, rng *rand.Rand) error {
-		r.split(rng.Perm(r.Nodes())[:max(1, int(cmp.Or(s.Share, 0.5)*float64(r.Nodes())))])
+		r.splitOff(rng.Perm(r.Nodes())[:max(1, int(cmp.Or(s.Share, 0.5)*float64(r.Nodes())))])
 		return nil
 	},
-	"ship": at(func(r *run, i int, s scenario.Step, _ *rand.Rand) error { return r.ship(i, s.Name, s.Replicas) }),
-	"slow": at(func(r *run, i int, s scenario.Step, _ *rand.Rand) error {
+	"ship": atNode(func(r *run, i int, s scenario.Step, _ *rand.Rand) error { return r.shipInstance(i, s.Name, s.Replicas) }),
+	"slow": atNode(func(r *run, i int, s scenario.Step, _ *rand.Rand) error {
 		r.Slow(i, s.By)
-		r.after(s.For, func() error { r.Slow(i, 0); return nil })
+		r.doAfter(s.For, func() error { r.Slow(i, 0); return nil })
 		return nil
 	}),
-	"start": at(func(r *run, i int, _ scenario.Step, _ *rand.Rand) error { return r.Start(0, i) }),
-	"torn-log": at(func(r *run, i int, s scenario.Step, _ *rand.Rand) error {
+	"start": atNode(func(r *run, i int, _ scenario.Step, _ *rand.Rand) error { return r.Start(0, i) }),
+	"torn-log": atNode(func(r *run, i int, s scenario.Step, _ *rand.Rand) error {
 		r.Crash(i, true)
-		r.later(s.For, i)
+		r.startAfter(s.For, i)
 		return nil
 	}),
-	"unclog": at(func(r *run, i int, _ scenario.Step, _ *rand.Rand) error { r.Unclog(i); return nil }),
+	"unclog": atNode(func(r *run, i int, _ scenario.Step, _ *rand.Rand) error { r.Unclog(i); return nil }),
 }
 
-// Refuses says what of a plan this tier cannot do: a step, or a node that is picked
-// by what it runs, for nothing runs here but the state.
+// Refuses returns an error for each part of a plan that this tier cannot carry out. No replicas run
+// here, so it also refuses to pick nodes by what they run.
 func Refuses(p *scenario.Plan) error {
 	var errs []error
 	no := func(format string, args ...any) { errs = append(errs, fmt.Errorf("tier live: "+format, args...)) }
@@ -96,10 +95,10 @@ func Refuses(p *scenario.Plan) error {
 		no("%d nodes, at most %d", p.Nodes, MaxNodes)
 	}
 	if len(p.Newcomers) == p.Nodes {
-		no("nobody is there at first")
+		no("all nodes are newcomers")
 	}
 	if len(p.Liars) > 0 {
-		no("nobody can lie")
+		no("liars are not supported")
 	}
 	seen := map[string]bool{}
 	for _, s := range p.Steps {
@@ -114,15 +113,15 @@ func Refuses(p *scenario.Plan) error {
 	return errors.Join(errs...)
 }
 
-// Ignores says whether something is expected that this tier does not look at: more
-// than that all agree within a time, and that changes come to all within one.
+// Ignores reports whether e expects anything besides Settle and Delivery, which are all that this
+// tier checks.
 func Ignores(e scenario.Expect) bool {
 	e.Settle, e.Delivery = 0, 0
 	return e != scenario.Expect{}
 }
 
-// Play carries out a plan that is not refused. The end of ctx, which must not be of
-// virtual time, cuts it short: the result is of what there was until then.
+// Play carries out a plan that Refuses accepts. If ctx ends, the result covers the run up to then.
+// ctx must not use virtual time.
 func Play(ctx context.Context, t *testing.T, p *scenario.Plan) (res *Result) {
 	net := NetConfig{Jitter: 0.2}
 	if p.Network.Regions {
@@ -143,16 +142,16 @@ func Play(ctx context.Context, t *testing.T, p *scenario.Plan) (res *Result) {
 			Swarm: s, ctx: ctx, plan: p, gone: map[int]bool{}, rng: chance.Stream(p.Seed, 0x6c697665),
 			res: &Result{Scenario: p.Name, Tier: Tier, Nodes: p.Nodes, Seed: p.Seed, Steps: len(p.Steps), Notes: []string{}, Bad: []des.Broken{}, Unknown: unknown},
 		}
-		err := r.whole()
+		err := r.playSchedule()
 		if r.res.Cut = ctx.Err() != nil; err != nil && !r.res.Cut {
-			r.fail(carried, "%v", err)
+			r.reportBroken(carried, "%v", err)
 		}
-		r.res.Virtual, r.res.Metrics = r.Now()-r.zero, r.metrics()
+		r.res.Virtual, r.res.Metrics = r.Now()-r.beganAt, r.currentMetrics()
 		r.res.Notes = append(r.res.Metrics.Words(unknown), r.res.Notes...)
 		if r.res.Cut {
-			r.note("cut short after %v: nothing is said of what comes later", r.res.Virtual)
+			r.addNote("stopped early after %v; the rest of the scenario was not checked", r.res.Virtual)
 		}
-		r.res.Recording = r.recording()
+		r.res.Recording = r.finishRecording()
 		res = r.res
 	})
 	return res

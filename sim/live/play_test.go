@@ -25,8 +25,7 @@ func planOf(t *testing.T, text string, seed uint64) *scenario.Plan {
 	return p
 }
 
-// A scenario does to real hosts what it does to simulated ones, as far as they are
-// hosts.
+// A scenario's steps act on real hosts as on simulated ones.
 func TestPlay(t *testing.T) {
 	p := planOf(t, `about: a bit of everything
 nodes: 8
@@ -61,8 +60,8 @@ sometimes: [partition, heal, join, crash, clog, unclog, cut, slow, an owner chan
 	t.Logf("%v of virtual time: %q", r.Virtual, r.Notes)
 }
 
-// What holds not is told.
-func TestPlayFinds(t *testing.T) {
+// A violated expectation is reported.
+func TestPlayReportsViolations(t *testing.T) {
 	p := planOf(t, `about: a swarm that is split does not agree
 nodes: 6
 tiers: [live]
@@ -82,7 +81,7 @@ sometimes: [join]
 	}
 }
 
-// What was acknowledged and is with nobody is told, once all agree.
+// An acknowledged statement that no node has is reported, once all agree.
 func TestLostAcknowledgementIsFound(t *testing.T) {
 	swarm(t, Config{Nodes: 6, Seed: 7}, func(t *testing.T, s *Swarm) {
 		if err := s.Start(50 * time.Millisecond); err != nil {
@@ -124,7 +123,7 @@ schedule:
 		t.Fatal("nothing is refused")
 	}
 	want := "tier live: scenario test is not made for it\n" +
-		"tier live: nobody can lie\n" +
+		"tier live: liars are not supported\n" +
 		"tier live: cannot do: suspend\n" +
 		"tier live: cannot pick: running"
 	if got := err.Error(); got != want {
@@ -132,7 +131,7 @@ schedule:
 	}
 }
 
-// A run that is to end before it has begun ends in order, and says so.
+// A run that is cut before it starts ends cleanly, and reports the cut.
 func TestPlayIsCut(t *testing.T) {
 	p := planOf(t, `about: nobody waits for its end
 nodes: 6

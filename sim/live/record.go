@@ -9,56 +9,54 @@ import (
 	"github.com/formthefog/formation/sim/regions"
 )
 
-// unknown is what of a run this tier does not know.
+// unknown lists what this tier does not observe.
 var unknown = []string{record.OfEvents, record.OfSends, record.OfReplicas, record.OfFetches, record.OfDeaths}
 
-// classes of traffic: nobody looks into packets.
+// classes has a single class of traffic, because packets are not inspected.
 var classes = []string{"packets"}
 
-// micros is a time of the run's.
-func (r *run) micros() record.Micros { return record.In(r.Now() - r.zero) }
+// nowMicros returns the time since the schedule began.
+func (r *run) nowMicros() record.Micros { return record.In(r.Now() - r.beganAt) }
 
-// observe records what is other than at the look before.
-func (r *run) observe() {
-	at := r.micros()
+// recordChanges records what changed since its last call.
+func (r *run) recordChanges() {
+	at := r.nowMicros()
 	for i, n := range r.nodes {
-		r.rec.Node(at, i, r.states(n)...)
+		r.rec.Node(at, i, r.stateNames(n)...)
 	}
-	r.rec.Reach(at, r.net.reach())
-	r.rec.Traffic(at, r.sent(), len(r.spread))
+	r.rec.Reach(at, r.net.currentReach())
+	r.rec.Traffic(at, r.sentByClass(), len(r.spread))
 }
 
-// states of a node, as a recording has them.
-func (r *run) states(n *node) (is []string) {
+func (r *run) stateNames(n *node) (is []string) {
 	switch {
 	case n.up:
 		is = []string{record.Up}
 	case r.gone[n.i]:
 		is = []string{record.Gone}
-	case r.awaited(n.i):
+	case r.isAwaited(n.i):
 		is = []string{record.Absent}
 	default:
 		is = []string{record.Down}
 	}
-	if r.net.clogs(n.i) {
+	if r.net.isClogged(n.i) {
 		is = append(is, record.Clogged)
 	}
 	return is
 }
 
-func (r *run) sent() []record.Sent {
+func (r *run) sentByClass() []record.Sent {
 	t := r.Traffic()
 	return []record.Sent{{Messages: t.Packets, Bytes: t.Bytes}}
 }
 
-func (n *network) clogs(i int) bool {
+func (n *network) isClogged(i int) bool {
 	n.mu.Lock()
 	defer n.mu.Unlock()
 	return n.clogged[i]
 }
 
-// reach is who reaches whom.
-func (n *network) reach() record.Net {
+func (n *network) currentReach() record.Net {
 	n.mu.Lock()
 	defer n.mu.Unlock()
 	out := record.Net{Loss: n.cfg.Loss}
@@ -76,31 +74,31 @@ func (n *network) reach() record.Net {
 	return out
 }
 
-// spreading is a change on its way to all.
-type spreading struct {
+// trackedChange is a change that has not reached all nodes yet.
+type trackedChange struct {
 	instance string
 	restart  uint64
 	by       int
 	at       time.Duration
-	to       map[int]int // who was up then and lacks it, and which of its lives that was
-	have     int         // of those that were up
+	to       map[int]int // the nodes that still lack it, and their start counts
+	have     int         // nodes that have it
 	record.Statement
 }
 
-// spreads notes a change that a node has just acknowledged.
-func (r *run) spreads(by int, instance string, restart uint64) {
-	c := &spreading{instance: instance, restart: restart, by: by, at: r.Now(), to: map[int]int{}}
-	c.Statement = record.Statement{Kind: "spec", By: by, Made: r.micros()}
+// trackChange starts to track a change that a node has just acknowledged.
+func (r *run) trackChange(by int, instance string, restart uint64) {
+	c := &trackedChange{instance: instance, restart: restart, by: by, at: r.Now(), to: map[int]int{}}
+	c.Statement = record.Statement{Kind: "spec", By: by, Made: r.nowMicros()}
 	for _, i := range r.Up() {
 		c.to[i] = r.nodes[i].lives
 	}
 	r.spread = append(r.spread, c)
 }
 
-// spreadTo says whether all have a change that were up when it was made and still are;
-// who has a later one has it.
-func (r *run) spreadTo(c *spreading) bool {
-	for i, life := range c.to { // any order: each is by itself
+// hasReachedAll reports whether all nodes that have stayed up since a change have it, or a later
+// one.
+func (r *run) hasReachedAll(c *trackedChange) bool {
+	for i, life := range c.to { // any order: entries are independent
 		n := r.nodes[i]
 		if !n.up || n.lives != life {
 			delete(c.to, i)
@@ -124,13 +122,12 @@ func (r *run) spreadTo(c *spreading) bool {
 	return c.All > 0
 }
 
-// metrics are the figures of the run so far.
-func (r *run) metrics() record.Metrics {
-	return r.rec.Metrics(r.micros(), r.Nodes(), classes, r.sent(), len(r.spread), func(record.Slot) bool { return false })
+func (r *run) currentMetrics() record.Metrics {
+	return r.rec.Metrics(r.nowMicros(), r.Nodes(), classes, r.sentByClass(), len(r.spread), func(record.Slot) bool { return false })
 }
 
-// recording is the whole of it, at the end of the run.
-func (r *run) recording() *record.Recording {
+// finishRecording returns the whole recording, at the end of the run.
+func (r *run) finishRecording() *record.Recording {
 	res := r.res
 	h := record.Header{
 		Scenario: res.Scenario, About: r.plan.About, Tier: Tier, Seed: strconv.FormatUint(res.Seed, 10), Nodes: res.Nodes, Steps: res.Steps,
@@ -141,10 +138,10 @@ func (r *run) recording() *record.Recording {
 		h.At = regions.Places(r.plan.Nodes, r.plan.Seed)
 	}
 	for _, c := range r.spread {
-		r.rec.Add(record.Line{At: r.micros(), Statement: &c.Statement})
+		r.rec.Add(record.Line{At: r.nowMicros(), Statement: &c.Statement})
 	}
 	for _, b := range res.Bad {
 		r.rec.Add(record.Line{At: record.In(b.At), Broken: &record.Broken{Of: string(b.Of), What: b.What}})
 	}
-	return r.rec.End(h, r.micros(), record.End{Cut: res.Cut, Metrics: res.Metrics})
+	return r.rec.End(h, r.nowMicros(), record.End{Cut: res.Cut, Metrics: res.Metrics})
 }

@@ -18,166 +18,164 @@ import (
 // run is one run of a scenario over real hosts.
 type run struct {
 	*Swarm
-	ctx    context.Context // its end cuts the run short
-	plan   *scenario.Plan
-	res    *Result
-	rng    *rand.Rand
-	picked int           // the node that the step is about; -1: none by number
-	zero   time.Duration // when the schedule began
-	gone   map[int]bool  // for good
-	names  []string      // of instances, by number
-	due    []deed
-	next   time.Duration // when an owner next changes something
-	spread []*spreading
-	rec    record.Looker
+	ctx          context.Context // its end cuts the run short
+	plan         *scenario.Plan
+	res          *Result
+	rng          *rand.Rand
+	picked       int           // the current step's node; -1: none
+	beganAt      time.Duration // when the schedule began
+	gone         map[int]bool  // for good
+	names        []string      // IDs of the shipped instances
+	due          []scheduledAction
+	nextChangeAt time.Duration // when an owner next changes something
+	spread       []*trackedChange
+	rec          record.Looker
 }
 
-// deed is something to be done at a time of the swarm's.
-type deed struct {
+// scheduledAction is something to do at a virtual time.
+type scheduledAction struct {
 	at time.Duration
 	do func() error
 }
 
-// resolution is how often the swarm is looked at.
+// resolution is the interval at which the swarm is observed.
 const resolution = 50 * time.Millisecond
 
-// meeting is how long nodes have to meet before a schedule begins.
-const meeting = 2 * time.Minute
+// meetLimit is how long the nodes may take to converge before the schedule begins.
+const meetLimit = 2 * time.Minute
 
-func (r *run) note(format string, args ...any) {
+func (r *run) addNote(format string, args ...any) {
 	r.res.Notes = append(r.res.Notes, fmt.Sprintf(format, args...))
 }
 
-func (r *run) fail(of des.Invariant, format string, args ...any) {
-	r.res.Bad = append(r.res.Bad, des.Broken{Of: of, At: r.Now() - r.zero, What: fmt.Sprintf(format, args...)})
+func (r *run) reportBroken(of des.Invariant, format string, args ...any) {
+	r.res.Bad = append(r.res.Bad, des.Broken{Of: of, At: r.Now() - r.beganAt, What: fmt.Sprintf(format, args...)})
 }
 
-// whole is the run from its beginning to its end. Its error is of something that
-// could not be done.
-func (r *run) whole() error {
-	if err := r.begin(); err != nil {
+// playSchedule carries out the run from start to end. It returns an error if a step failed.
+func (r *run) playSchedule() error {
+	if err := r.startSwarm(); err != nil {
 		return err
 	}
 	for _, s := range r.plan.Steps {
-		if err := r.pass(r.zero + s.At - r.Now()); err != nil {
+		if err := r.advanceTime(r.beganAt + s.At - r.Now()); err != nil {
 			return err
 		}
 		r.picked = -1
 		if err := steps[s.Do](r, s, chance.Stream(s.Draw)); err != nil {
 			return fmt.Errorf("step %v: %w", s, err)
 		}
-		r.rec.Add(record.Line{At: r.micros(), Step: &record.Step{N: s.N, Text: s.String(), Node: r.picked}})
-		r.observe()
+		r.rec.Add(record.Line{At: r.nowMicros(), Step: &record.Step{N: s.N, Text: s.String(), Node: r.picked}})
+		r.recordChanges()
 	}
-	if err := r.pass(r.zero + r.plan.End - r.Now()); err != nil {
+	if err := r.advanceTime(r.beganAt + r.plan.End - r.Now()); err != nil {
 		return err
 	}
 	if r.plan.Calm {
-		if err := r.calm(); err != nil {
+		if err := r.endFaults(); err != nil {
 			return err
 		}
 	}
-	r.next = 0
-	if err := r.settle(); err != nil {
+	r.nextChangeAt = 0
+	if err := r.awaitSettled(); err != nil {
 		return err
 	}
-	r.judge()
+	r.checkAtEnd()
 	return nil
 }
 
-// begin has those who are there meet, and owners ship what there is at first.
-func (r *run) begin() error {
-	first := slices.DeleteFunc(r.all(), func(i int) bool { return r.awaited(i) })
+// startSwarm starts the initial nodes, and ships the workload.
+func (r *run) startSwarm() error {
+	first := slices.DeleteFunc(r.allNodes(), func(i int) bool { return r.isAwaited(i) })
 	for _, i := range first {
 		if err := r.Start(0, i); err != nil {
 			return err
 		}
-		if err := r.pass(100 * time.Millisecond); err != nil {
+		if err := r.advanceTime(100 * time.Millisecond); err != nil {
 			return err
 		}
 	}
-	if err := r.meet(); err != nil {
+	if err := r.awaitConvergence(); err != nil {
 		return err
 	}
 	w := r.plan.Workload
 	for k := range w.Instances.Of(r.plan.Nodes) {
-		if err := r.ship(first[k%len(first)], fmt.Sprint("app-", k), w.Replicas); err != nil {
+		if err := r.shipInstance(first[k%len(first)], fmt.Sprint("app-", k), w.Replicas); err != nil {
 			return err
 		}
 	}
-	if err := r.meet(); err != nil {
+	if err := r.awaitConvergence(); err != nil {
 		return err
 	}
-	r.zero, r.spread, r.rec = r.Now(), nil, record.Looker{} // what was until then is not the scenario's
-	r.rec.Begin(r.sent())
-	r.observe()
-	r.lossy(r.plan.Network.Loss)
+	r.beganAt, r.spread, r.rec = r.Now(), nil, record.Looker{} // the set-up is not part of the scenario
+	r.rec.Begin(r.sentByClass())
+	r.recordChanges()
+	r.setLoss(r.plan.Network.Loss)
 	if w.Changes.Max > 0 {
-		r.next = r.zero + w.After + r.wait()
+		r.nextChangeAt = r.beganAt + w.After + r.drawChangeInterval()
 	}
 	return nil
 }
 
-func (r *run) meet() error {
-	for limit := r.Now() + meeting; !r.Converged(); {
+func (r *run) awaitConvergence() error {
+	for limit := r.Now() + meetLimit; !r.Converged(); {
 		if r.Now() >= limit {
-			return fmt.Errorf("the nodes do not agree after %v in which nothing happened", meeting)
+			return fmt.Errorf("the nodes still disagree after %v without faults", meetLimit)
 		}
-		if err := r.pass(time.Second); err != nil {
+		if err := r.advanceTime(time.Second); err != nil {
 			return err
 		}
 	}
 	return nil
 }
 
-func (r *run) awaited(i int) bool {
+func (r *run) isAwaited(i int) bool {
 	return slices.Contains(r.plan.Newcomers, i) && r.nodes[i].lives == 0
 }
 
-// lossy sets what is lost by the way; what arrives damaged is lost as well, for
-// QUIC notices.
-func (r *run) lossy(share float64) {
+// setLoss sets the packet loss. Damaged packets count as lost, because QUIC drops them.
+func (r *run) setLoss(share float64) {
 	r.Lossy(min(1, share+r.plan.Network.Damage), r.plan.Network.Duplicate)
 }
 
-// wait is how long until an owner changes something.
-func (r *run) wait() time.Duration {
+// drawChangeInterval draws the time until an owner's next change.
+func (r *run) drawChangeInterval() time.Duration {
 	return time.Duration(r.rng.ExpFloat64() * float64(r.plan.Workload.Changes.Max))
 }
 
-// after has something done in so long.
-func (r *run) after(d time.Duration, do func() error) {
-	r.due = append(r.due, deed{r.Now() + d, do})
+func (r *run) doAfter(d time.Duration, do func() error) {
+	r.due = append(r.due, scheduledAction{r.Now() + d, do})
 }
 
-// later starts a node in so long.
-func (r *run) later(d time.Duration, i int) { r.after(d, func() error { return r.start(i) }) }
+func (r *run) startAfter(d time.Duration, i int) {
+	r.doAfter(d, func() error { return r.startUnlessGone(i) })
+}
 
-func (r *run) start(i int) error {
+func (r *run) startUnlessGone(i int) error {
 	if r.gone[i] {
 		return nil
 	}
 	return r.Start(0, i)
 }
 
-// pass lets d pass, and does what is due meanwhile.
-func (r *run) pass(d time.Duration) error {
+// advanceTime lets d pass, and does what is due meanwhile.
+func (r *run) advanceTime(d time.Duration) error {
 	for end := r.Now() + d; r.Now() < end; {
 		if err := r.ctx.Err(); err != nil {
 			return err
 		}
 		r.Run(min(resolution, end-r.Now()))
-		r.look()
-		ready := slices.DeleteFunc(slices.Clone(r.due), func(e deed) bool { return e.at > r.Now() })
-		r.due = slices.DeleteFunc(r.due, func(e deed) bool { return e.at <= r.Now() })
+		r.observeSwarm()
+		ready := slices.DeleteFunc(slices.Clone(r.due), func(e scheduledAction) bool { return e.at > r.Now() })
+		r.due = slices.DeleteFunc(r.due, func(e scheduledAction) bool { return e.at <= r.Now() })
 		for _, e := range ready {
 			if err := e.do(); err != nil {
 				return err
 			}
 		}
-		if r.next > 0 && r.Now() >= r.next {
-			r.next = r.Now() + r.wait()
-			if err := r.change(scenario.Step{}, r.rng); err != nil {
+		if r.nextChangeAt > 0 && r.Now() >= r.nextChangeAt {
+			r.nextChangeAt = r.Now() + r.drawChangeInterval()
+			if err := r.restartInstance(scenario.Step{}, r.rng); err != nil {
 				return err
 			}
 		}
@@ -185,87 +183,87 @@ func (r *run) pass(d time.Duration) error {
 	return nil
 }
 
-// look notes which changes have come to all, and what else is other than before.
-func (r *run) look() {
-	r.spread = slices.DeleteFunc(r.spread, func(c *spreading) bool {
-		done := r.spreadTo(c)
+// observeSwarm records the changes that have reached all nodes, and all else that changed.
+func (r *run) observeSwarm() {
+	r.spread = slices.DeleteFunc(r.spread, func(c *trackedChange) bool {
+		done := r.hasReachedAll(c)
 		if done {
-			r.rec.Spread(r.micros(), c.Statement, false)
+			r.rec.Spread(r.nowMicros(), c.Statement, false)
 		}
 		return done
 	})
-	r.observe()
+	r.recordChanges()
 }
 
-// calm ends all faults, and starts who is down.
-func (r *run) calm() error {
+// endFaults ends all faults, and starts the nodes that are down.
+func (r *run) endFaults() error {
 	r.Heal()
 	for _, i := range r.Clogged() {
 		r.Unclog(i)
 	}
-	r.lossy(r.plan.Network.Loss)
+	r.setLoss(r.plan.Network.Loss)
 	for i := range r.Nodes() {
-		if err := r.start(i); err != nil {
+		if err := r.startUnlessGone(i); err != nil {
 			return err
 		}
 	}
 	return nil
 }
 
-// settle waits until all agree.
-func (r *run) settle() error {
+// awaitSettled waits until all nodes agree.
+func (r *run) awaitSettled() error {
 	limit := r.plan.Expect.Settle
 	if limit == 0 {
 		return nil
 	}
 	began := r.Now()
 	for agreed := false; !agreed && r.Now()-began < limit; agreed = r.Converged() {
-		if err := r.pass(time.Second); err != nil { // who was just started has things to say
+		if err := r.advanceTime(time.Second); err != nil { // a node that just started has statements to publish
 			return err
 		}
 	}
 	if !r.Converged() {
-		r.fail(settles, "not all agree %v after the last step", limit)
+		r.reportBroken(settles, "the nodes still disagree %v after the last step", limit)
 		return nil
 	}
-	r.note("all agree %v after the last step", r.Now()-began)
+	r.addNote("all agree %v after the last step", r.Now()-began)
 	for _, err := range []error{r.UnequalViews(), r.Unacknowledged()} {
 		if err != nil {
-			r.fail(settles, "%v", err)
+			r.reportBroken(settles, "%v", err)
 		}
 	}
 	return nil
 }
 
-// judge holds the run to what its scenario expects of state and network.
-func (r *run) judge() {
+// checkAtEnd checks the scenario's expectations of state and network.
+func (r *run) checkAtEnd() {
 	e := r.plan.Expect
-	if c := r.metrics().Convergence; e.Delivery > 0 && c.Count == 0 {
-		r.fail(delivers, "no statement came to all nodes: nothing was measured")
+	if c := r.currentMetrics().Convergence; e.Delivery > 0 && c.Count == 0 {
+		r.reportBroken(delivers, "no statement reached all nodes, so nothing was measured")
 	} else if e.Delivery > 0 && c.P99.Duration() > e.Delivery+resolution {
-		r.fail(delivers, "all nodes have a statement within %v (p99), expected are %v", c.P99.Duration(), e.Delivery)
+		r.reportBroken(delivers, "statements reach all nodes in %v (p99); the limit is %v", c.P99.Duration(), e.Delivery)
 	}
 	for _, w := range r.plan.Sometimes {
 		if r.Seen[w] == 0 {
-			r.fail(sometimes, "never: %s", w)
+			r.reportBroken(sometimes, "never happened: %s", w)
 		}
 	}
 	t := r.Traffic()
-	r.note("%d packets, %d MB, %d packets lost", t.Packets, t.Bytes>>20, t.Lost)
+	r.addNote("%d packets, %d MB, %d packets lost", t.Packets, t.Bytes>>20, t.Lost)
 	if Ignores(e) {
-		r.note("not looked at in tier %s: what is expected of replicas, of the taking for dead, and of sends", Tier)
+		r.addNote("not checked in tier %s: expectations about replicas, death detection and message counts", Tier)
 	}
 }
 
-// at picks the node that a step is about; a step that finds none does nothing.
-func at(do func(r *run, i int, s scenario.Step, rng *rand.Rand) error) func(*run, scenario.Step, *rand.Rand) error {
+// atNode picks the node for a step. A step that finds none does nothing.
+func atNode(do func(r *run, i int, s scenario.Step, rng *rand.Rand) error) func(*run, scenario.Step, *rand.Rand) error {
 	return func(r *run, s scenario.Step, rng *rand.Rand) error {
 		from := r.Up()
 		switch s.Node {
 		case scenario.Any:
-			from = r.all()
+			from = r.allNodes()
 		case scenario.Down:
-			from = slices.DeleteFunc(r.all(), func(i int) bool { return r.nodes[i].up || r.gone[i] || r.awaited(i) })
+			from = slices.DeleteFunc(r.allNodes(), func(i int) bool { return r.nodes[i].up || r.gone[i] || r.isAwaited(i) })
 		case scenario.Clogged:
 			from = r.Clogged()
 		}
@@ -280,12 +278,12 @@ func at(do func(r *run, i int, s scenario.Step, rng *rand.Rand) error) func(*run
 	}
 }
 
-// split cuts those nodes off from the others.
-func (r *run) split(away []int) {
-	r.Partition(slices.DeleteFunc(r.all(), func(i int) bool { return slices.Contains(away, i) }), away)
+// splitOff cuts the given nodes off from the others.
+func (r *run) splitOff(away []int) {
+	r.Partition(slices.DeleteFunc(r.allNodes(), func(i int) bool { return slices.Contains(away, i) }), away)
 }
 
-func (r *run) cut(i int, s scenario.Step, rng *rand.Rand) error {
+func (r *run) cutLinks(i int, s scenario.Step, rng *rand.Rand) error {
 	for o := range r.Nodes() {
 		if o != i && rng.Float64() < cmp.Or(s.Share, 0.5) {
 			r.Cut(i, o)
@@ -294,8 +292,8 @@ func (r *run) cut(i int, s scenario.Step, rng *rand.Rand) error {
 	return nil
 }
 
-func (r *run) join(s scenario.Step, rng *rand.Rand) error {
-	waiting := slices.DeleteFunc(r.all(), func(i int) bool { return !r.awaited(i) })
+func (r *run) joinNewcomers(s scenario.Step, rng *rand.Rand) error {
+	waiting := slices.DeleteFunc(r.allNodes(), func(i int) bool { return !r.isAwaited(i) })
 	n := len(waiting)
 	if s.Share > 0 {
 		n = min(n, max(1, int(s.Share*float64(r.Nodes()))))
@@ -309,8 +307,8 @@ func (r *run) join(s scenario.Step, rng *rand.Rand) error {
 	return nil
 }
 
-// ship brings an instance to a node, if that is up.
-func (r *run) ship(i int, name string, replicas int) error {
+// shipInstance ships an instance to a node, if that node is up.
+func (r *run) shipInstance(i int, name string, replicas int) error {
 	if !r.nodes[i].up {
 		return nil
 	}
@@ -322,13 +320,13 @@ func (r *run) ship(i int, name string, replicas int) error {
 		return err
 	}
 	r.names = append(r.names, id)
-	r.spreads(i, id, 0)
+	r.trackChange(i, id, 0)
 	return nil
 }
 
-// change has the owner restart an instance, drawn, at a node that is up, drawn, if
-// that knows it.
-func (r *run) change(_ scenario.Step, rng *rand.Rand) error {
+// restartInstance makes the owner restart a random instance through a random node, if that node
+// knows the instance.
+func (r *run) restartInstance(_ scenario.Step, rng *rand.Rand) error {
 	up := r.Up()
 	if len(up) == 0 || len(r.names) == 0 {
 		return nil
@@ -341,7 +339,7 @@ func (r *run) change(_ scenario.Step, rng *rand.Rand) error {
 	if err := r.Set(i, id, func(s *crdt.Spec) { s.Restart++; restart = s.Restart }); err != nil {
 		return err
 	}
-	r.spreads(i, id, restart)
+	r.trackChange(i, id, restart)
 	r.Seen["an owner changed something"]++
 	return nil
 }

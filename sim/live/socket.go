@@ -8,27 +8,29 @@ import (
 	"os"
 	"sync"
 	"time"
+
+	"github.com/formthefog/formation/internal/wakeup"
 )
 
 var errInUse = errors.New("address already in use")
 
-// packet is on its way until due.
+// packet is in transit until due.
 type packet struct {
 	from    *net.UDPAddr
 	due     time.Time
-	seq     uint64 // of those due at once the first sent arrives first
+	seq     uint64 // orders packets that are due at the same time
 	payload []byte
 }
 
-// socket is a net.PacketConn of a network. Waiting for a packet is waiting for a
-// channel or a timer, so that virtual time passes meanwhile.
+// socket is a net.PacketConn on a network. It waits only on channels and timers, so that virtual
+// time can pass.
 type socket struct {
 	net  *network
 	node int
 	at   netip.AddrPort
 	udp  *net.UDPAddr
 	gone chan struct{} // closed by Close
-	wake chan struct{} // of capacity 1: what a reader waits for has changed
+	wake chan struct{} // wakes the reader
 
 	mu       sync.Mutex
 	closed   bool
@@ -41,28 +43,21 @@ func newSocket(n *network, node int, at netip.AddrPort) *socket {
 	return &socket{net: n, node: node, at: at, udp: net.UDPAddrFromAddrPort(at), gone: make(chan struct{}), wake: make(chan struct{}, 1)}
 }
 
-func (s *socket) nudge() {
-	select {
-	case s.wake <- struct{}{}:
-	default:
-	}
-}
-
-func (s *socket) arrive(p packet) {
+func (s *socket) enqueuePacket(p packet) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if s.closed || len(s.queue) >= queued {
+	if s.closed || len(s.queue) >= maxQueued {
 		return
 	}
 	p.seq = s.seq
 	s.seq++
 	heap.Push(&s.queue, p)
 	if s.queue[0].seq == p.seq {
-		s.nudge()
+		wakeup.Send(s.wake)
 	}
 }
 
-// ReadFrom is called by one reader at a time.
+// ReadFrom supports one reader at a time.
 func (s *socket) ReadFrom(b []byte) (int, net.Addr, error) {
 	for {
 		s.mu.Lock()
@@ -84,12 +79,12 @@ func (s *socket) ReadFrom(b []byte) (int, net.Addr, error) {
 			until = s.queue[0].due
 		}
 		s.mu.Unlock()
-		s.wait(now, until)
+		s.awaitChange(now, until)
 	}
 }
 
-// wait returns when something has changed, or at until, if that is not zero.
-func (s *socket) wait(now, until time.Time) {
+// awaitChange returns when the socket changes, or at until unless that is zero.
+func (s *socket) awaitChange(now, until time.Time) {
 	if until.IsZero() {
 		select {
 		case <-s.wake:
@@ -117,7 +112,7 @@ func (s *socket) WriteTo(b []byte, to net.Addr) (int, error) {
 	default:
 	}
 	at := udp.AddrPort()
-	s.net.send(s, netip.AddrPortFrom(at.Addr().Unmap(), at.Port()), append([]byte(nil), b...))
+	s.net.sendPacket(s, netip.AddrPortFrom(at.Addr().Unmap(), at.Port()), append([]byte(nil), b...))
 	return len(b), nil
 }
 
@@ -130,7 +125,7 @@ func (s *socket) Close() error {
 	s.closed = true
 	s.queue = nil
 	close(s.gone)
-	s.net.forget(s)
+	s.net.removeSocket(s)
 	return nil
 }
 
@@ -142,18 +137,18 @@ func (s *socket) SetReadDeadline(t time.Time) error {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	s.deadline = t
-	s.nudge()
+	wakeup.Send(s.wake)
 	return nil
 }
 
-// SetWriteDeadline does nothing: no write waits.
+// SetWriteDeadline does nothing, because writes never block.
 func (s *socket) SetWriteDeadline(time.Time) error { return nil }
 
-// The buffers are as large as anybody wants.
+// Buffer sizes are ignored.
 func (s *socket) SetReadBuffer(int) error  { return nil }
 func (s *socket) SetWriteBuffer(int) error { return nil }
 
-// packets is a heap by when they are due.
+// packets is a heap, ordered by due time.
 type packets []packet
 
 func (q packets) Len() int { return len(q) }

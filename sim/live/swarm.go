@@ -19,20 +19,19 @@ import (
 	"github.com/formthefog/formation/crdt/stmt"
 )
 
-// Config is what a Swarm needs. Nodes is required.
+// Config configures a Swarm. Nodes is required.
 type Config struct {
 	Nodes int
 	Seed  uint64
 	Net   NetConfig
-	// Founders are the nodes that all others are told of, as by a ticket; the first
-	// one lets everybody own instances (default: 0, 1 and 2).
+	// Founders are the nodes that all others know at first, as from a ticket (default: 0, 1 and 2).
+	// The first one publishes the admission of all owners.
 	Founders []int
-	// Logger of a node; nil: nothing is logged.
+	// Logger returns the logger of a node. If it is nil, nothing is logged.
 	Logger func(node int) *slog.Logger
 }
 
-// Swarm is so many nodes and the network between them. Its methods are for one
-// goroutine, that of the bubble.
+// Swarm is a set of nodes and their network. Only the bubble's main goroutine may call its methods.
 type Swarm struct {
 	cfg   Config
 	net   *network
@@ -45,19 +44,17 @@ type Swarm struct {
 	Seen map[string]int
 }
 
-// MaxNodes bounds a Swarm: each node takes about a megabyte and a hundred
-// goroutines.
+// MaxNodes limits a Swarm. Each node needs about a megabyte and a hundred goroutines.
 const MaxNodes = 1000
 
 // lastDial is longer than any dial takes.
 const lastDial = 2 * time.Minute
 
-// bubble runs f in a bubble. Once f has returned time goes on for as long as the
-// library's dials do, which outlive their host until they time out: time stands still
-// when the bubble's own goroutine has ended.
-func bubble(t *testing.T, f func(t *testing.T)) {
-	// The library counts bytes in a goroutine that the first count starts and that
-	// never ends: it must not be one of the bubble's.
+// inBubble runs f in a synctest bubble, and then sleeps for lastDial. The library's dials outlive
+// their host until they time out, and time stops when the bubble's main goroutine ends.
+func inBubble(t *testing.T, f func(t *testing.T)) {
+	// The library's first byte count starts a goroutine that never ends. Start it outside the
+	// bubble.
 	metrics.NewBandwidthCounter().LogSentMessage(1)
 	synctest.Test(t, func(t *testing.T) {
 		defer time.Sleep(lastDial)
@@ -65,10 +62,10 @@ func bubble(t *testing.T, f func(t *testing.T)) {
 	})
 }
 
-// Run has f do something with a swarm, of which nobody runs yet, in a bubble of its
-// own, and ends the swarm.
+// Run calls f, in a new bubble, with a swarm whose nodes are not started yet. It stops the swarm
+// afterwards.
 func Run(t *testing.T, cfg Config, f func(t *testing.T, s *Swarm)) {
-	bubble(t, func(t *testing.T) {
+	inBubble(t, func(t *testing.T) {
 		s, err := newSwarm(cfg)
 		if err != nil {
 			t.Fatal(err)
@@ -90,7 +87,7 @@ func newSwarm(cfg Config) (*Swarm, error) {
 		cfg.Founders = []int{0, 1, 2}[:min(3, cfg.Nodes)]
 	}
 	s := &Swarm{cfg: cfg, began: time.Now(), Seen: map[string]int{}, net: newNetwork(cfg.Net, cfg.Nodes, cfg.Seed)}
-	s.root = s.key("root", 0)
+	s.root = s.deriveKey("root", 0)
 	s.id = stmt.NewNetworkID("live", stmt.KeyOf(s.root))
 	for i := range cfg.Nodes {
 		n, err := s.newNode(i)
@@ -102,7 +99,7 @@ func newSwarm(cfg Config) (*Swarm, error) {
 	return s, nil
 }
 
-func (s *Swarm) key(what string, i int) ed25519.PrivateKey { return keyOf(what, s.cfg.Seed, i) }
+func (s *Swarm) deriveKey(what string, i int) ed25519.PrivateKey { return keyOf(what, s.cfg.Seed, i) }
 
 func keyOf(what string, of uint64, i int) ed25519.PrivateKey {
 	b := binary.BigEndian.AppendUint64([]byte(what), of)
@@ -110,17 +107,16 @@ func keyOf(what string, of uint64, i int) ed25519.PrivateKey {
 	return ed25519.NewKeyFromSeed(seed[:])
 }
 
-// Now is how long the swarm has existed, in virtual time.
+// Now returns the swarm's age in virtual time.
 func (s *Swarm) Now() time.Duration { return time.Since(s.began) }
 
-// Nodes is how many there are, up or not.
+// Nodes returns the number of nodes, up or not.
 func (s *Swarm) Nodes() int { return len(s.nodes) }
 
-// Start starts nodes that are down, and lets each wait a little for the one before;
-// none are named: all of them.
+// Start starts the given nodes, or all if none is given, with a pause of apart between two.
 func (s *Swarm) Start(apart time.Duration, which ...int) error {
 	if len(which) == 0 {
-		which = s.all()
+		which = s.allNodes()
 	}
 	for k, i := range which {
 		if k > 0 && apart > 0 {
@@ -134,14 +130,14 @@ func (s *Swarm) Start(apart time.Duration, which ...int) error {
 	return nil
 }
 
-// Run lets virtual time pass, and all happen that happens until then.
+// Run advances virtual time by d, and waits until all goroutines are idle.
 func (s *Swarm) Run(d time.Duration) {
 	time.Sleep(d)
 	synctest.Wait()
 }
 
-// RunUntil lets time pass until ok, which it asks every step, and says whether that
-// was within limit.
+// RunUntil advances time in steps until ok returns true. It returns the time that passed, and
+// whether ok became true within limit.
 func (s *Swarm) RunUntil(limit, step time.Duration, ok func() bool) (time.Duration, bool) {
 	began := s.Now()
 	for !ok() {
@@ -153,19 +149,19 @@ func (s *Swarm) RunUntil(limit, step time.Duration, ok func() bool) (time.Durati
 	return s.Now() - began, true
 }
 
-// stop ends every node. The errors are what their Run returned.
+// stop ends every node, and returns the errors of their goroutines.
 func (s *Swarm) stop() error {
 	for _, n := range s.nodes {
 		n.cancel()
 	}
 	var errs []error
 	for _, n := range s.nodes {
-		errs = append(errs, n.wait())
+		errs = append(errs, n.awaitExit())
 	}
 	return errors.Join(errs...)
 }
 
-func (s *Swarm) all() []int {
+func (s *Swarm) allNodes() []int {
 	out := make([]int, len(s.nodes))
 	for i := range out {
 		out[i] = i
@@ -173,24 +169,24 @@ func (s *Swarm) all() []int {
 	return out
 }
 
-// Up are the nodes that run.
+// Up returns the running nodes.
 func (s *Swarm) Up() []int {
-	return slices.DeleteFunc(s.all(), func(i int) bool { return !s.nodes[i].up })
+	return slices.DeleteFunc(s.allNodes(), func(i int) bool { return !s.nodes[i].up })
 }
 
-// author is the owner at work with a node: from what that holds.
-func (s *Swarm) author(at int) (*crdt.Author, error) {
+// authorAt returns the owner's author, with the statements that a node has.
+func (s *Swarm) authorAt(at int) (*crdt.Author, error) {
 	if !s.nodes[at].up {
 		return nil, fmt.Errorf("node %d is down", at)
 	}
-	key := s.key("owner", 0)
+	key := s.deriveKey("owner", 0)
 	return crdt.NewAuthor(key, s.id, s.nodes[at].state.OwnerStatements(stmt.KeyOf(key)))
 }
 
-// Ship has the owner bring a new instance to a node, which acknowledges it once its
-// statements are on disk. It returns the instance's ID.
+// Ship makes the owner submit a new instance to a node, which acknowledges it once it is on disk.
+// It returns the instance's ID.
 func (s *Swarm) Ship(at int, spec crdt.Spec) (string, error) {
-	a, err := s.author(at)
+	a, err := s.authorAt(at)
 	if err != nil {
 		return "", fmt.Errorf("ship: %w", err)
 	}
@@ -198,12 +194,12 @@ func (s *Swarm) Ship(at int, spec crdt.Spec) (string, error) {
 	if err != nil {
 		return "", fmt.Errorf("ship: %w", err)
 	}
-	return id, s.submit(at, raws)
+	return id, s.submitToNode(at, raws)
 }
 
-// Set has the owner change an instance at a node that knows it.
+// Set makes the owner change an instance through a node that knows it.
 func (s *Swarm) Set(at int, id string, change func(*crdt.Spec)) error {
-	a, err := s.author(at)
+	a, err := s.authorAt(at)
 	if err != nil {
 		return fmt.Errorf("set: %w", err)
 	}
@@ -211,10 +207,10 @@ func (s *Swarm) Set(at int, id string, change func(*crdt.Spec)) error {
 	if err != nil {
 		return fmt.Errorf("set: %w", err)
 	}
-	return s.submit(at, raws)
+	return s.submitToNode(at, raws)
 }
 
-func (s *Swarm) submit(at int, raws [][]byte) error {
+func (s *Swarm) submitToNode(at int, raws [][]byte) error {
 	if _, err := s.nodes[at].state.Submit(context.Background(), raws...); err != nil {
 		return err
 	}
@@ -228,9 +224,9 @@ func (s *Swarm) submit(at int, raws [][]byte) error {
 	return nil
 }
 
-// Traffic is what all nodes together have sent.
+// Traffic returns what all nodes together have sent.
 func (s *Swarm) Traffic() (sum Traffic) {
-	s.net.change(func() {
+	s.net.withLock(func() {
 		for _, t := range s.net.traffic {
 			sum.Packets, sum.Bytes, sum.Lost = sum.Packets+t.Packets, sum.Bytes+t.Bytes, sum.Lost+t.Lost
 		}

@@ -21,15 +21,14 @@ import (
 	"github.com/formthefog/formation/sim/gossip"
 )
 
-// Trial has real hosts do what a trial of the model of gossipsub says, with the
-// connections that it says and no others. What the model takes for parameters, of the
-// router and of scores, is here what package p2p does.
+// Trial runs a trial of the gossip model on real hosts, with exactly the trial's connections. It
+// ignores the trial's router parameters and scores, and uses those of package p2p.
 func Trial(t *testing.T, want gossip.Trial) (res gossip.Result) {
-	bubble(t, func(t *testing.T) {
+	inBubble(t, func(t *testing.T) {
 		s := &trial{Trial: want}
 		if err := s.start(); err != nil {
 			t.Error(err)
-		} else if err := s.publish(); err != nil {
+		} else if err := s.publishAll(); err != nil {
 			t.Error(err)
 		}
 		s.cancel()
@@ -50,8 +49,8 @@ type trial struct {
 	running *errgroup.Group
 	nodes   []*p2p.Node
 
-	mu   sync.Mutex // guards what follows
-	on   bool       // messages count
+	mu   sync.Mutex // guards the fields below
+	on   bool       // sends are being counted
 	sent []time.Time
 	res  gossip.Result
 	mesh []map[peer.ID]bool
@@ -75,19 +74,19 @@ func (s *trial) start() error {
 	for _, e := range s.Edges {
 		a, b := int(e[0]), int(e[1])
 		friends[a], friends[b] = append(friends[a], ids[b]), append(friends[b], ids[a])
-		dials[a] = append(dials[a], listens(b)+"/p2p/"+ids[b].String())
+		dials[a] = append(dials[a], listenAddress(b)+"/p2p/"+ids[b].String())
 	}
 	for i := range keys {
 		n, err := p2p.New(p2p.Config{
-			Key: keys[i], Network: "trial", Listen: []string{listens(i)}, Bootstrap: dials[i], Admission: friends[i],
+			Key: keys[i], Network: "trial", Listen: []string{listenAddress(i)}, Bootstrap: dials[i], Admission: friends[i],
 			Trace: &tracer{trial: s, i: i}, Simulated: true, Avoid: func(p peer.ID) bool { return !slices.Contains(friends[i], p) },
-			ListenUDP: func(_ string, addr *net.UDPAddr) (net.PacketConn, error) { return wires.listen(i, addr) },
+			ListenUDP: func(_ string, addr *net.UDPAddr) (net.PacketConn, error) { return wires.listenUDP(i, addr) },
 		})
 		if err != nil {
 			return err
 		}
 		s.nodes = append(s.nodes, n)
-		if err := n.Subscribe(ctx, trialTopic, s.arrives(i)); err != nil {
+		if err := n.Subscribe(ctx, trialTopic, s.arrivalHandler(i)); err != nil {
 			return err
 		}
 		s.running.Go(func() error { return n.Run(ctx) })
@@ -101,8 +100,8 @@ func (s *trial) start() error {
 	return nil
 }
 
-// publish has the messages said, and counts what that takes.
-func (s *trial) publish() error {
+// publishAll publishes the trial's messages, and counts the sends.
+func (s *trial) publishAll() error {
 	s.mu.Lock()
 	s.on = true
 	s.mu.Unlock()
@@ -133,8 +132,8 @@ func (s *trial) publish() error {
 	return nil
 }
 
-// arrives receives a node's messages.
-func (s *trial) arrives(node int) func(context.Context, peer.ID, []byte) bool {
+// arrivalHandler returns the function that receives a node's messages.
+func (s *trial) arrivalHandler(node int) func(context.Context, peer.ID, []byte) bool {
 	return func(_ context.Context, _ peer.ID, msg []byte) bool {
 		s.mu.Lock()
 		defer s.mu.Unlock()
@@ -177,10 +176,10 @@ func (r *tracer) SendRPC(rpc *pubsub.RPC, _ peer.ID) {
 	add(gossip.Prune, len(c.GetPrune()))
 }
 
-func (r *tracer) Graft(p peer.ID, _ string) { r.meshed(p, true) }
-func (r *tracer) Prune(p peer.ID, _ string) { r.meshed(p, false) }
+func (r *tracer) Graft(p peer.ID, _ string) { r.setInMesh(p, true) }
+func (r *tracer) Prune(p peer.ID, _ string) { r.setInMesh(p, false) }
 
-func (r *tracer) meshed(p peer.ID, in bool) {
+func (r *tracer) setInMesh(p peer.ID, in bool) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	if in {
@@ -190,7 +189,7 @@ func (r *tracer) meshed(p peer.ID, in bool) {
 	}
 }
 
-// The rest of what the library tells is of no concern.
+// The other events of the library are ignored.
 
 func (*tracer) OnNewOutboundStream(peer.ID, protocol.ID)             {}
 func (*tracer) OnClosedOutboundStream(peer.ID)                       {}

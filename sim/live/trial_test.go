@@ -10,9 +10,8 @@ import (
 	"github.com/formthefog/formation/sim/regions"
 )
 
-// The model of gossipsub and real hosts agree, over the same connections and delays
-// and with the same messages, within 15 %: in how long messages take to a node, and in
-// how often each node sends one.
+// With the same connections, delays and messages, the gossip model and real hosts agree within 15
+// %, in the delay to a node and in the sends per node.
 func TestModelOfGossipAgrees(t *testing.T) {
 	if raced {
 		t.Skip("its figures are the same without the race detector, in a tenth of the time")
@@ -48,8 +47,8 @@ func TestModelOfGossipAgrees(t *testing.T) {
 				what        string
 				model, real float64
 			}{
-				// Until all have it is a matter of one or two nodes of one mesh, which hosts draw
-				// anew in every run: it is printed above.
+				// The time to reach all nodes depends on the one or two slowest, and real hosts
+				// draw a new mesh in every run. So it is only printed above.
 				{"p50 to one", ms.One50.Seconds(), rs.One50.Seconds()}, {"p99 to one", ms.One99.Seconds(), rs.One99.Seconds()},
 				{"sends", sends(model), sends(real)},
 			} {

@@ -1,9 +1,9 @@
-// Package page draws a recording as one HTML file, in which one can go to any moment
-// of a run: the nodes, what runs on them, splits, steps, and what was broken when.
+// Package page draws a recording as one HTML file, in which the reader can go to any moment of the
+// run. It shows nodes, replicas, partitions, steps and broken invariants.
 //
-// Guarantees: the file needs no other file and no network, and says so to the browser;
-// what a recording says is text in it, whatever it says. Non-guarantees: it shows what
-// the recording has, and says what that lacks.
+// The file needs no other file and no network, and its security policy tells the browser so. Text
+// from the recording is never treated as markup. The page shows only what the recording has, and
+// names what it lacks.
 package page
 
 import (
@@ -35,21 +35,21 @@ type figure struct{ Name, Value string }
 
 // Write writes the page of a recording.
 func Write(w io.Writer, r *record.Recording) error {
-	d, failed := pack(r)
-	data, err := json.Marshal(d) // which writes < as \u003c: a script's end in a text ends nothing
+	d, failed := toPageData(r)
+	data, err := json.Marshal(d) // escapes < as \u003c, so no text can end the script
 	if err != nil {
 		return err
 	}
 	end := r.Lines[len(r.Lines)-1].End
 	return tmpl.Execute(w, map[string]any{
-		"Scenario": r.Scenario, "Seed": r.Seed, "About": r.About, "Replay": r.Replay, "Failed": failed, "Figures": figures(r, end), "Left": left(end),
-		"Tier": r.Tier, "Unknown": unknown(r), "Unseen": unseen(r),
+		"Scenario": r.Scenario, "Seed": r.Seed, "About": r.About, "Replay": r.Replay, "Failed": failed, "Figures": metricRows(r, end), "Left": describeGaps(end),
+		"Tier": r.Tier, "Unknown": unknownSet(r), "Unseen": describeUnknown(r),
 		"Style": template.CSS(style), "Script": template.JS(script), "Data": template.JS(data),
 	})
 }
 
-// data is a recording as the page's script takes it: lists of numbers.
-type data struct {
+// pageData is a recording in the form that the page's script reads: mostly lists of numbers.
+type pageData struct {
 	Nodes    int             `json:"nodes"`
 	End      record.Micros   `json:"end"`
 	States   []string        `json:"states"`
@@ -57,8 +57,7 @@ type data struct {
 	At       []int           `json:"at,omitempty"`
 	Classes  []string        `json:"classes"`
 	Replicas []string        `json:"replicas"` // names
-	// When, which node, which States as bits; when, which replica, which node, whether
-	// it runs.
+	// Flat lists of (time, node, states as bits) and of (time, replica, node, whether it runs).
 	NodeEvents    []int64   `json:"nodeEvents"`
 	ReplicaEvents []int64   `json:"replicaEvents"`
 	Nets          []net     `json:"nets"`
@@ -93,9 +92,9 @@ type traffic struct {
 	Open     int           `json:"open"`
 }
 
-// pack makes lists of lines, and counts what was broken.
-func pack(r *record.Recording) (*data, int) {
-	d := &data{
+// toPageData converts a recording, and counts its broken invariants.
+func toPageData(r *record.Recording) (*pageData, int) {
+	d := &pageData{
 		Nodes: r.Nodes, States: record.States, Regions: r.Regions, At: r.At, Classes: r.Classes, Replicas: []string{}, NodeEvents: []int64{},
 		ReplicaEvents: []int64{}, Nets: []net{}, Steps: []step{}, Broken: []broken{}, Traffic: []traffic{},
 	}
@@ -107,14 +106,14 @@ func pack(r *record.Recording) (*data, int) {
 		d.End = l.At
 		switch {
 		case l.Node != nil:
-			d.NodeEvents = append(d.NodeEvents, int64(l.At), int64(l.Node.N), bits(l.Node.Is))
+			d.NodeEvents = append(d.NodeEvents, int64(l.At), int64(l.Node.N), stateBits(l.Node.Is))
 		case l.Replica != nil:
 			id := fmt.Sprint(l.Replica.Instance, "/", l.Replica.Slot)
 			k, known := number[id]
 			if !known {
 				k = len(d.Replicas)
 				number[id] = k
-				d.Replicas = append(d.Replicas, name(l.Replica))
+				d.Replicas = append(d.Replicas, replicaName(l.Replica))
 			}
 			runs := int64(0)
 			if l.Replica.Runs {
@@ -134,23 +133,23 @@ func pack(r *record.Recording) (*data, int) {
 	return d, len(d.Broken)
 }
 
-func name(r *record.Replica) string {
+func replicaName(r *record.Replica) string {
 	if r.Name == "" {
 		return fmt.Sprintf("%.8s/%d", r.Instance, r.Slot)
 	}
 	return fmt.Sprintf("%s/%d", r.Name, r.Slot)
 }
 
-// bits are states as a set, by their place in record.States.
-func bits(is []string) (b int64) {
+// stateBits encodes states by their positions in record.States.
+func stateBits(is []string) (b int64) {
 	for _, s := range is {
 		b |= 1 << max(0, slices.Index(record.States, s))
 	}
 	return b
 }
 
-// unknown are the Unknowns of a recording, for a template to ask.
-func unknown(r *record.Recording) map[string]bool {
+// unknownSet returns the Unknowns of a recording as a set, for the template.
+func unknownSet(r *record.Recording) map[string]bool {
 	out := map[string]bool{}
 	for _, of := range r.Unknown {
 		out[of] = true
@@ -158,24 +157,24 @@ func unknown(r *record.Recording) map[string]bool {
 	return out
 }
 
-// words of what a tier may not know.
-var words = map[string]string{
-	record.OfEvents: "events one by one", record.OfStatements: "how statements come to all", record.OfSends: "what is sent for each statement",
-	record.OfReplicas: "what runs where", record.OfFetches: "what is fetched for replicas that move", record.OfDeaths: "who takes whom for dead",
+// unknownTexts describes what a tier may not observe.
+var unknownTexts = map[string]string{
+	record.OfEvents: "single events", record.OfStatements: "how statements spread", record.OfSends: "the messages per statement",
+	record.OfReplicas: "what runs where", record.OfFetches: "the fetches of replicas that move", record.OfDeaths: "which nodes are confirmed dead",
 }
 
-// unseen is what the tier does not know, in words.
-func unseen(r *record.Recording) string {
+// describeUnknown lists what the recording's tier does not observe.
+func describeUnknown(r *record.Recording) string {
 	out := make([]string, len(r.Unknown))
 	for i, of := range r.Unknown {
-		out[i] = words[of]
+		out[i] = unknownTexts[of]
 	}
 	return strings.Join(out, ", ")
 }
 
-// figures are the metrics in words, but for those that the tier does not know.
-func figures(r *record.Recording, end *record.End) (out []figure) {
-	m, lacks := end.Metrics, unknown(r)
+// metricRows formats the metrics that the tier observes.
+func metricRows(r *record.Recording, end *record.End) (out []figure) {
+	m, lacks := end.Metrics, unknownSet(r)
 	span := func(q record.Quantiles) string {
 		if q.Count == 0 {
 			return "–"
@@ -190,24 +189,24 @@ func figures(r *record.Recording, end *record.End) (out []figure) {
 	}
 	say("", "tier, nodes, steps", "%s, %d, %d", r.Tier, r.Nodes, r.Steps)
 	say(record.OfEvents, "events, hash", "%d, %s", end.Events, end.Hash)
-	say(record.OfStatements, "statement with all nodes", "%s", span(m.Convergence))
-	say(record.OfStatements, "overtaken, on their way", "%d, %d", m.Overtaken, m.Open)
-	say(record.OfSends, "messages a statement and node", "%.2f, nothing new in %.2f for each that is", m.Sends, m.Duplicates)
-	say(record.OfReplicas, "repair", "%s; %d not", span(m.Repair), m.Unrepaired)
+	say(record.OfStatements, "time to reach all nodes", "%s", span(m.Convergence))
+	say(record.OfStatements, "overtaken, still spreading", "%d, %d", m.Overtaken, m.Open)
+	say(record.OfSends, "messages per statement and node", "%.2f; %.2f duplicates per useful message", m.Sends, m.Duplicates)
+	say(record.OfReplicas, "repair", "%s; %d not repaired", span(m.Repair), m.Unrepaired)
 	say(record.OfReplicas, "replicas moved", "%d", m.Moves)
 	say(record.OfFetches, "fetched for them", "%.1f MiB", float64(m.MovedBytes)/(1<<20))
-	say(record.OfDeaths, "takeovers", "%d, %d from who was up", m.Takeovers, m.WrongTakeovers)
-	say(record.OfDeaths, "taken for dead while up", "%d", m.FalseDeaths)
+	say(record.OfDeaths, "takeovers", "%d, %d from live nodes", m.Takeovers, m.WrongTakeovers)
+	say(record.OfDeaths, "false deaths", "%d", m.FalseDeaths)
 	for _, t := range m.Traffic {
-		say("", t.Class, "%.2f messages, %.0f bytes a node and second", t.Messages, t.Bytes)
+		say("", t.Class, "%.2f messages, %.0f bytes per node and second", t.Messages, t.Bytes)
 	}
 	return out
 }
 
-// left says what the recording lacks.
-func left(end *record.End) (out []string) {
+// describeGaps lists what the recording lacks.
+func describeGaps(end *record.End) (out []string) {
 	if end.Cut {
-		out = append(out, "The run was cut short: it goes on after this in no recording.")
+		out = append(out, "The run was cut short, so the recording ends early.")
 	}
 	for _, kind := range []string{"node", "net", "step", "replica", "statement", "broken", "traffic"} {
 		if l, ok := end.Left[kind]; ok {

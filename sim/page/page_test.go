@@ -16,8 +16,8 @@ import (
 	"github.com/formthefog/formation/sim/record"
 )
 
-// sample is a recording of a run: nodes start, some fall, replicas move. Its texts are
-// what a hostile scenario may have.
+// sample is a recording in which nodes start, some fail and replicas move. Its texts contain
+// markup, as a hostile scenario's might.
 func sample(nodes int) *record.Recording {
 	var r record.Recorder
 	add := func(s float64, l record.Line) {
@@ -51,8 +51,8 @@ func sample(nodes int) *record.Recording {
 
 const hostile = `</script><script>document.title="taken"</script><img src=x onerror=alert(1)>'"{{.}}`
 
-// Nothing that a recording says is markup, and the page asks for nothing.
-func TestTextIsText(t *testing.T) {
+// No text of a recording becomes markup, and the page loads nothing.
+func TestTextIsNeverMarkup(t *testing.T) {
 	var out bytes.Buffer
 	if err := Write(&out, sample(10)); err != nil {
 		t.Fatal(err)
@@ -71,7 +71,7 @@ func TestTextIsText(t *testing.T) {
 	}
 }
 
-// What a tier does not know is no figure of the page: it says what that is.
+// The page shows no figure that its tier does not observe, and names those.
 func TestUnknownIsLeftOut(t *testing.T) {
 	r := sample(10)
 	said := func() string {
@@ -81,7 +81,7 @@ func TestUnknownIsLeftOut(t *testing.T) {
 		}
 		return out.String()
 	}
-	all := len(figures(r, r.Lines[len(r.Lines)-1].End))
+	all := len(metricRows(r, r.Lines[len(r.Lines)-1].End))
 	if strings.Contains(said(), "does not see") {
 		t.Error("something is unknown of which nobody says so")
 	}
@@ -95,23 +95,23 @@ func TestUnknownIsLeftOut(t *testing.T) {
 	} {
 		r.Unknown = []string{c.of}
 		page := said()
-		if n := all - len(figures(r, r.Lines[len(r.Lines)-1].End)); n != c.left {
+		if n := all - len(metricRows(r, r.Lines[len(r.Lines)-1].End)); n != c.left {
 			t.Errorf("without %s there are %d figures less, not %d", c.of, n, c.left)
 		}
-		if words[c.of] == "" || !strings.Contains(page, "does not see "+words[c.of]) {
+		if unknownTexts[c.of] == "" || !strings.Contains(page, "does not see "+unknownTexts[c.of]) {
 			t.Errorf("it does not say that %s are unknown", c.of)
 		}
 		if hides := strings.Contains(page, "<figure hidden>") || strings.Contains(page, "<div hidden>"); hides != (c.hides != "") || !strings.Contains(page, c.hides) {
 			t.Errorf("without %s it hides %v, want %q", c.of, hides, c.hides)
 		}
 	}
-	if len(words) != len(record.Unknowns) {
-		t.Errorf("%d words for %d things", len(words), len(record.Unknowns))
+	if len(unknownTexts) != len(record.Unknowns) {
+		t.Errorf("%d words for %d things", len(unknownTexts), len(record.Unknowns))
 	}
 }
 
-// at is what holds of a recording at a time, found by reading all of it.
-func at(r *record.Recording, us record.Micros) map[string]string {
+// stateAt computes the state of a recording at a time, by reading all of it.
+func stateAt(r *record.Recording, us record.Micros) map[string]string {
 	is, on, failed, sides, loss := map[int][]string{}, map[string]bool{}, 0, 1, 0.0
 	for _, l := range r.Lines {
 		if l.At > us {
@@ -143,7 +143,7 @@ func at(r *record.Recording, us record.Micros) map[string]string {
 	}
 }
 
-// A browser without any error shows at each time what the recording says of it.
+// At each time, a browser shows what the recording has, without errors.
 func TestInABrowser(t *testing.T) {
 	browser, err := exec.LookPath("chromium")
 	if err != nil {
@@ -151,7 +151,7 @@ func TestInABrowser(t *testing.T) {
 	}
 	for nodes, times := range map[int][]record.Micros{9: {12e6}, 10: {0, 12e6, 18e6, 40e6}, 1000: {14e6, 40e6}} {
 		r := sample(nodes)
-		if nodes == 9 { // what is hidden is no error
+		if nodes == 9 { // hidden parts cause no error
 			r.Unknown = record.Unknowns
 		}
 		dir := t.TempDir()
@@ -164,8 +164,8 @@ func TestInABrowser(t *testing.T) {
 			t.Fatal(err)
 		}
 		for _, us := range times {
-			dom := shown(t, browser, dir, fmt.Sprintf("file://%s#t=%v", file, float64(us)/1e6))
-			for id, want := range at(r, us) {
+			dom := renderedDOM(t, browser, dir, fmt.Sprintf("file://%s#t=%v", file, float64(us)/1e6))
+			for id, want := range stateAt(r, us) {
 				m := regexp.MustCompile(`id="` + id + `"[^>]*>([^<]*)<`).FindStringSubmatch(dom)
 				if m == nil || m[1] != want {
 					t.Errorf("%d nodes at %d µs: %s: %q, want %s", nodes, us, id, m, want)
@@ -178,8 +178,8 @@ func TestInABrowser(t *testing.T) {
 	}
 }
 
-// shown is what is in the page once its script has run.
-func shown(t *testing.T, browser, dir, url string) string {
+// renderedDOM returns the page after its script has run.
+func renderedDOM(t *testing.T, browser, dir, url string) string {
 	t.Helper()
 	ctx, cancel := context.WithTimeout(t.Context(), 2*time.Minute)
 	defer cancel()

@@ -14,11 +14,11 @@ import (
 	"github.com/formthefog/formation/crdt/stmt"
 )
 
-// client asks one daemon over its unix socket, as docs/openapi.yaml says.
+// client calls one daemon's API (docs/openapi.yaml) over its unix socket.
 type client struct{ http *http.Client }
 
-// maxAnswer bounds what a daemon may answer, and callLimit how long it may take: a
-// machine that runs many of them is slow.
+// maxAnswer limits the size of an answer. callLimit limits its time, generously, because many
+// daemons share one computer.
 const (
 	maxAnswer = 8 << 20
 	callLimit = 15 * time.Second
@@ -33,8 +33,8 @@ func newClient(socket string) *client {
 	}}}
 }
 
-// call sends body, unless it is nil, and reads the answer into out.
-func (c *client) call(ctx context.Context, method, path string, body, out any) (err error) {
+// callAPI sends body, unless it is nil, and decodes the answer into out.
+func (c *client) callAPI(ctx context.Context, method, path string, body, out any) (err error) {
 	ctx, cancel := context.WithTimeout(ctx, callLimit)
 	defer cancel()
 	var sent io.Reader
@@ -77,16 +77,16 @@ func (c *client) call(ctx context.Context, method, path string, body, out any) (
 }
 
 func get[T any](ctx context.Context, c *client, path string) (out T, err error) {
-	err = c.call(ctx, http.MethodGet, path, nil, &out)
+	err = c.callAPI(ctx, http.MethodGet, path, nil, &out)
 	return out, err
 }
 
 func post[T any](ctx context.Context, c *client, path string, body any) (out T, err error) {
-	err = c.call(ctx, http.MethodPost, path, body, &out)
+	err = c.callAPI(ctx, http.MethodPost, path, body, &out)
 	return out, err
 }
 
-// What is read of the API's answers.
+// The parts of the API's answers that this package reads.
 type (
 	self struct {
 		Node    struct{ Key stmt.Key }

@@ -5,6 +5,7 @@ import (
 	"encoding/json"
 	"errors"
 	"fmt"
+	"maps"
 	"math/rand/v2"
 	"slices"
 	"time"
@@ -16,61 +17,55 @@ import (
 	"github.com/formthefog/formation/sim/scenario"
 )
 
-func chanceOf(p *scenario.Plan) *rand.Rand { return chance.Stream(p.Seed, useVoters) }
+func voterRandom(p *scenario.Plan) *rand.Rand { return chance.Stream(p.Seed, useVoters) }
 
-// judge ends all faults, if the scenario has them end, and holds the swarm to what
-// must be true then.
-func (r *run) judge(ctx context.Context) error {
+// checkAtEnd ends all faults if the scenario asks for that, and checks the final expectations.
+func (r *run) checkAtEnd(ctx context.Context) error {
 	if r.Plan.Calm {
-		if err := r.quiet(ctx); err != nil {
+		if err := r.endFaults(ctx); err != nil {
 			return err
 		}
 	}
 	ended := time.Now()
 	if limit := r.Plan.Expect.Agree; limit > 0 {
-		if err := r.agree(ctx, ended, limit); err != nil {
+		if err := r.awaitAgreement(ctx, ended, limit); err != nil {
 			return err
 		}
 	}
 	if limit := r.Plan.Expect.Settle; limit > 0 {
-		ok, why, err := r.until(ctx, limit, r.calm)
+		ok, why, err := r.pollUntil(ctx, limit, r.isSettled)
 		if err != nil {
 			return err
 		}
 		if !ok {
-			r.fail(Settles, "not settled %v after the end: %s", limit, why)
+			r.reportBroken(Settles, "not settled %v after the end: %s", limit, why)
 		}
-		r.note("settled %v after the end", time.Since(ended).Round(time.Millisecond))
+		r.addNote("settled %v after the end", time.Since(ended).Round(time.Millisecond))
 	}
-	if err := r.acknowledged(ctx); err != nil {
+	if err := r.checkAcknowledged(ctx); err != nil {
 		return err
 	}
 	if r.ticks != nil {
-		r.fences()
+		r.checkFences()
 	}
 	for _, w := range r.Plan.Sometimes {
 		if r.seen[w] == 0 {
-			r.fail("sometimes", "never: %s", w)
+			r.reportBroken("sometimes", "never happened: %s", w)
 		}
 	}
-	words := make([]string, 0, len(r.seen))
-	for w := range r.seen { // any order: sorted below
-		words = append(words, w)
-	}
-	slices.Sort(words)
-	for _, w := range words {
-		r.note("%s: %d", w, r.seen[w])
+	for _, w := range slices.Sorted(maps.Keys(r.seen)) {
+		r.addNote("%s: %d", w, r.seen[w])
 	}
 	return nil
 }
 
-// quiet ends all faults and has every daemon run, and waits until all answer: that
-// is the end from which times count.
-func (r *run) quiet(ctx context.Context) error {
-	r.later = nil
-	r.heal()
+// endFaults ends all faults, starts every daemon, and waits until all are ready. The scenario's
+// time limits count from then.
+func (r *run) endFaults(ctx context.Context) error {
+	r.scheduled = nil
+	r.healNetwork()
 	r.loss = r.Plan.Network.Loss
-	if err := r.firewall(ctx); err != nil {
+	if err := r.updateFirewalls(ctx); err != nil {
 		return err
 	}
 	for _, n := range r.nodes {
@@ -78,54 +73,55 @@ func (r *run) quiet(ctx context.Context) error {
 			continue
 		}
 		if r.h.wire != nil {
-			r.h.wire.slow(n.i, 0)
+			r.h.wire.setExtraDelay(n.i, 0)
 		}
-		if err := errors.Join(n.empty(), r.wake(n), r.start(n)); err != nil {
+		if err := errors.Join(n.freeDisk(), r.wakeNode(n), r.startNode(n)); err != nil {
 			return err
 		}
 	}
 	began := time.Now()
-	ok, why, err := r.until(ctx, startLimit, func(context.Context) (bool, string) {
+	ok, why, err := r.pollUntil(ctx, startLimit, func(context.Context) (bool, string) {
 		for _, n := range r.nodes {
-			if !n.gone && !n.up() {
+			if !n.gone && !n.isUp() {
 				return false, fmt.Sprintf("n%d is not ready", n.i)
 			}
 		}
 		return true, ""
 	})
 	if err == nil && !ok {
-		r.fail(Settles, "%s %v after it was started: %s", why, startLimit, "its last words are in its log")
+		r.reportBroken(Settles, "%s %v after it was started: %s", why, startLimit, "see its log")
 	}
-	r.note("every daemon was ready %v after the last fault", time.Since(began).Round(time.Millisecond))
+	r.addNote("every daemon was ready %v after the last fault", time.Since(began).Round(time.Millisecond))
 	return err
 }
 
-// alive are the nodes that are not gone.
-func (r *run) alive() []*node {
+// remainingNodes returns the nodes that are not gone for good.
+func (r *run) remainingNodes() []*node {
 	return slices.DeleteFunc(slices.Clone(r.nodes), func(n *node) bool { return n.gone })
 }
 
-// agree waits until all nodes list the same, and holds that to a limit.
-func (r *run) agree(ctx context.Context, since time.Time, limit time.Duration) error {
-	ok, why, err := r.until(ctx, limit, func(ctx context.Context) (bool, string) {
-		_, why := r.listing(ctx)
+// awaitAgreement waits until all nodes list the same, and fails if that takes longer than limit.
+func (r *run) awaitAgreement(ctx context.Context, since time.Time, limit time.Duration) error {
+	ok, why, err := r.pollUntil(ctx, limit, func(ctx context.Context) (bool, string) {
+		_, why := r.commonListing(ctx)
 		return why == "", why
 	})
 	if err != nil {
 		return err
 	}
 	if !ok {
-		r.fail(Agrees, "not %v after the end: %s", limit, why)
+		r.reportBroken(Agrees, "the nodes still disagree %v after the end: %s", limit, why)
 		return nil
 	}
-	r.note("views equal %v after the end", time.Since(since).Round(time.Millisecond))
+	r.addNote("views equal %v after the end", time.Since(since).Round(time.Millisecond))
 	return nil
 }
 
-// listing is what all nodes list; why says how two of them differ.
-func (r *run) listing(ctx context.Context) (all []instance, why string) {
+// commonListing returns the instances that all nodes list. If two nodes differ, why describes the
+// difference.
+func (r *run) commonListing(ctx context.Context) (all []instance, why string) {
 	var first map[string]string
-	for k, n := range r.alive() {
+	for k, n := range r.remainingNodes() {
 		has := map[string]string{}
 		for _, path := range []string{"/v1/instances", "/v1/nodes"} {
 			list, err := get[[]map[string]any](ctx, n.client, path)
@@ -134,7 +130,7 @@ func (r *run) listing(ctx context.Context) (all []instance, why string) {
 			}
 			for _, one := range list {
 				name := fmt.Sprint(path[len("/v1/"):], " ", one["id"], one["key"])
-				text, err := shared(one)
+				text, err := commonPart(one)
 				if err != nil {
 					return nil, err.Error()
 				}
@@ -150,24 +146,24 @@ func (r *run) listing(ctx context.Context) (all []instance, why string) {
 		}
 		if k == 0 {
 			first = has
-		} else if d := difference(first, has); d != "" {
-			return nil, fmt.Sprintf("n%d and n%d differ in %s", r.alive()[0].i, n.i, d)
+		} else if d := describeDifference(first, has); d != "" {
+			return nil, fmt.Sprintf("n%d and n%d differ in %s", r.remainingNodes()[0].i, n.i, d)
 		}
 	}
 	return all, ""
 }
 
-// calm says whether all nodes list the same, every replica runs once and is ready,
-// and machines run for those replicas and no others.
-func (r *run) calm(ctx context.Context) (bool, string) {
-	all, why := r.listing(ctx)
+// isSettled reports whether all nodes list the same, every replica runs once and is ready, and no
+// other VM runs.
+func (r *run) isSettled(ctx context.Context) (bool, string) {
+	all, why := r.commonListing(ctx)
 	if why != "" {
 		return false, why
 	}
-	r.wants(all)
+	r.noteDesired(all)
 	claims := map[stmt.Key]int{}
 	for _, i := range all {
-		want := min(i.Desired.Replicas, len(r.alive()))
+		want := min(i.Desired.Replicas, len(r.remainingNodes()))
 		if i.Spec.Partition == crdt.PartitionFence {
 			want = min(want, 1)
 		}
@@ -180,42 +176,42 @@ func (r *run) calm(ctx context.Context) (bool, string) {
 			claims[rep.Node]++
 		}
 		if len(slots) != want || len(i.Replicas) != want {
-			return false, fmt.Sprintf("%s has %d replicas in %d slots, and is to have %d", i.Name, len(i.Replicas), len(slots), want)
+			return false, fmt.Sprintf("%s has %d replicas in %d slots; want %d", i.Name, len(i.Replicas), len(slots), want)
 		}
 	}
-	for _, n := range r.alive() {
+	for _, n := range r.remainingNodes() {
 		s, err := get[status](ctx, n.client, "/v1/status")
 		if err != nil || s.Local != claims[n.key] {
-			return false, fmt.Sprintf("n%d runs %d machines for %d replicas (%v)", n.i, s.Local, claims[n.key], err)
+			return false, fmt.Sprintf("n%d runs %d VMs for %d replicas (%v)", n.i, s.Local, claims[n.key], err)
 		}
 	}
 	return true, ""
 }
 
-// acknowledged holds every node to all that owners were told is safe, and to listing
-// what their statements say.
-func (r *run) acknowledged(ctx context.Context) error {
-	for _, n := range r.alive() {
+// checkAcknowledged checks that every node has all acknowledged statements, and lists the instances
+// as those statements describe them.
+func (r *run) checkAcknowledged(ctx context.Context) error {
+	for _, n := range r.remainingNodes() {
 		listed, err := get[[]instance](ctx, n.client, "/v1/instances")
 		if err != nil {
 			return err
 		}
 		for k, o := range r.owners {
-			have, err := get[statements](ctx, n.client, o.path())
+			have, err := get[statements](ctx, n.client, o.statementsPath())
 			if err != nil {
 				return err
 			}
-			specs, err := o.believes(have.Statements, r.network)
+			specs, err := o.checkStatements(have.Statements, r.network)
 			if err != nil {
-				r.fail(des.AckedKept, "n%d, owner %d: %v", n.i, k, err)
+				r.reportBroken(des.AckedKept, "n%d, owner %d: %v", n.i, k, err)
 			}
-			for name, id := range o.named { // any order: each is said by itself
+			for name, id := range o.named { // any order: entries are independent
 				if !o.ended[id] && !slices.ContainsFunc(specs, func(s crdt.Spec) bool { return s.ID == id }) {
-					r.fail(des.AckedKept, "n%d, owner %d: %s (%.8s) was acknowledged, and never deleted, and is not there", n.i, k, name, id)
+					r.reportBroken(des.AckedKept, "n%d, owner %d: %s (%.8s) is missing, although it was acknowledged and never deleted", n.i, k, name, id)
 				}
 			}
-			if d := asSigned(listed, stmt.KeyOf(o.key), specs); d != "" {
-				r.fail(ListedAsSigned, "n%d, owner %d: %s", n.i, k, d)
+			if d := compareWithSigned(listed, stmt.KeyOf(o.key), specs); d != "" {
+				r.reportBroken(ListedAsSigned, "n%d, owner %d: %s", n.i, k, d)
 			}
 		}
 	}

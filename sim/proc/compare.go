@@ -10,13 +10,13 @@ import (
 	"github.com/formthefog/formation/crdt/stmt"
 )
 
-// own are the parts of an answer that differ by who is asked: what its probes say,
-// and when it has found something.
-var own = []string{"live", "self", "status", "reason", "omitted", "equivocations"}
+// nodeSpecificKeys are the parts of an answer that depend on the answering node's probes and
+// timing.
+var nodeSpecificKeys = []string{"live", "self", "status", "reason", "omitted", "equivocations"}
 
-// shared is an entry of a list without what is the answering node's own.
-func shared(one map[string]any) (string, error) {
-	for _, k := range own {
+// commonPart encodes an entry of a list without nodeSpecificKeys.
+func commonPart(one map[string]any) (string, error) {
+	for _, k := range nodeSpecificKeys {
 		delete(one, k)
 	}
 	if reps, ok := one["replicas"].([]any); ok {
@@ -30,8 +30,8 @@ func shared(one map[string]any) (string, error) {
 	return string(raw), err
 }
 
-// difference names an entry in which two listings differ.
-func difference(a, b map[string]string) string {
+// describeDifference names an entry in which two listings differ.
+func describeDifference(a, b map[string]string) string {
 	var names []string
 	for name := range a { // any order: sorted below
 		if a[name] != b[name] {
@@ -47,12 +47,12 @@ func difference(a, b map[string]string) string {
 		return ""
 	}
 	slices.Sort(names)
-	return fmt.Sprintf("%d of %d entries, as %s: %s, and %s", len(names), max(len(a), len(b)), names[0], a[names[0]], b[names[0]])
+	return fmt.Sprintf("%d of %d entries, for example %s: %s versus %s", len(names), max(len(a), len(b)), names[0], a[names[0]], b[names[0]])
 }
 
-// asSigned says how a listing differs from what an owner's statements say; "": it
-// does not.
-func asSigned(listed []instance, of stmt.Key, specs []crdt.Spec) string {
+// compareWithSigned describes how a listing differs from an owner's statements. It returns "" if
+// they match.
+func compareWithSigned(listed []instance, of stmt.Key, specs []crdt.Spec) string {
 	var a, b []string
 	for _, i := range listed {
 		if i.Owner == of {

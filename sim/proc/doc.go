@@ -1,37 +1,26 @@
-// Package proc runs a scenario on real daemons: formd processes of a binary that it
-// is given, each in a network namespace of its own, with the driver that starts no VM
-// or (tier vm) with QEMU, with state on a small file system of its own, in real time.
-// Between them is a bridge of the kernel's, or where frames are to take time, to come
-// twice or to be damaged a wire of this package's. So what processes, sockets, file
-// systems and the kernel really do is seen: kill -9 between two writes, a disk without
-// room, a firewall that drops, a line around the world.
+// Package proc runs a scenario on real formd processes, in real time. Each daemon has its own
+// network namespace and a small file system. It uses the fake VM driver (tier proc) or QEMU (tier
+// vm). A kernel bridge connects the nodes, or a switch in this process if frames must be delayed,
+// duplicated or damaged. So a run shows what processes, sockets, file systems and the kernel really
+// do: kill -9 between two writes, a full disk, a firewall, a link around the world.
 //
-// # Guarantees
+// Guarantees:
 //
-//   - It leaves nothing: no process, network namespace, mount, socket or file, however
-//     the run ends. What a run that was itself killed has left is removed by the next
-//     one; everything has a name, or a word in its environment, that says whose it is.
+//   - A run leaves no process, network namespace, mount, socket or file, however it ends. If the
+//     run itself is killed, the next one cleans up: everything has a name or an environment
+//     variable that identifies its run.
+//   - No traffic leaves the namespaces. The host's own network, firewall and configuration are
+//     neither read nor changed.
+//   - Whatever the tier cannot do is refused by name before the run starts ([Refuse]).
 //
-//   - Nothing leaves the namespaces, and nothing of the machine's own network,
-//     firewall or configuration is read or changed.
+// Not guaranteed:
 //
-//   - What the tier cannot do is refused by name before anything is begun ([Refuse]).
+//   - The same seed gives the same schedule, but not the same run. There is no hash of events.
+//   - A busy host cannot be told from a slow daemon. It also delays the frames of the in-process
+//     switch.
+//   - Writes survive a kill, of a daemon or a whole node, even if they are not synced. Package des
+//     models what a power cut loses.
+//   - A VM counts as running only once its entrypoint writes output.
 //
-// # Non-guarantees
-//
-//   - The same seed gives the same schedule and not the same run: time is real, and
-//     so are processes. There is no hash of events.
-//
-//   - A machine that is too busy is not told from a daemon that is too slow.
-//
-//   - What was written is kept, synced or not, when a daemon is killed and when all
-//     of a node is. What a power cut loses is package des's to show.
-//
-//   - A wire is a part of this process: on a machine that is too busy frames take longer
-//     than they are to.
-//
-//   - A real machine is seen to run by what its entrypoint writes: not before it has
-//     booted.
-//
-// It needs Linux, root, ip and nft, and /dev/net/tun for a wire.
+// The package needs Linux, root, ip and nft, and /dev/net/tun for the in-process switch.
 package proc

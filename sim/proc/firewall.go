@@ -6,21 +6,21 @@ import (
 	"strings"
 )
 
-// address of a node. 44.128.0.0/16 is for experiments, and public as far as libp2p
-// can tell.
-func address(n int) netip.Addr { return netip.AddrFrom4([4]byte{44, 128, 0, byte(n + 1)}) }
+// nodeAddress returns the IP address of a node. 44.128.0.0/16 is reserved for experiments, and
+// libp2p treats it as public.
+func nodeAddress(n int) netip.Addr { return netip.AddrFrom4([4]byte{44, 128, 0, byte(n + 1)}) }
 
-// wall is what a node does not let in.
-type wall struct {
-	from []netip.Addr // whom it hears nothing from
+// firewall describes the packets that a node drops.
+type firewall struct {
+	from []netip.Addr // senders whose packets are all dropped
 	loss float64      // of the rest
 }
 
-// lossUnit is how finely losses are drawn.
+// lossUnit is the resolution of the loss probability.
 const lossUnit = 10_000
 
-// rules is what nft is told to have a wall, whatever it was told before.
-func (w wall) rules() string {
+// nftRules returns an nft script that replaces any earlier rules with this firewall.
+func (w firewall) nftRules() string {
 	var b strings.Builder
 	b.WriteString("table inet formsim\ndelete table inet formsim\ntable inet formsim {\n\tchain in {\n\t\ttype filter hook input priority 0;\n")
 	if len(w.from) > 0 {
@@ -31,7 +31,7 @@ func (w wall) rules() string {
 		fmt.Fprintf(&b, "\t\tip saddr { %s } drop\n", strings.Join(words, ", "))
 	}
 	switch n := int(w.loss*lossUnit + 0.5); {
-	case n >= lossUnit: // numgen has no such number
+	case n >= lossUnit: // numgen cannot express that
 		b.WriteString("\t\tiifname != \"lo\" drop\n")
 	case n > 0:
 		fmt.Fprintf(&b, "\t\tiifname != \"lo\" numgen random mod %d < %d drop\n", lossUnit, n)

@@ -19,26 +19,26 @@ import (
 	"time"
 )
 
-// Where a run has what it makes.
+// Where a run keeps its files.
 const (
 	base       = "/run/formsim"
 	namespaces = "/run/netns"
-	// mark is in the environment of every process of a run, with its name.
-	mark = "FORMATION_SIM"
+	// runEnvVar is set to the run's ID in every process of a run.
+	runEnvVar = "FORMATION_SIM"
 )
 
-// host is what one run has on this machine. All of it has the run's name, or is
+// host is the resources of one run on this computer. Each has the run's ID in its name, or lies
 // below its folder.
 type host struct {
-	id   string // formsim-BOOT-PID-START: the process that owns it, and no other ever
+	id   string // formsim-BOOT-PID-START: identifies the owning process forever
 	dir  string
-	wire *wire // between its nodes; nil: a bridge of the kernel's is
+	wire *wire // connects the nodes; nil: a kernel bridge does
 }
 
-var ours = regexp.MustCompile(`^formsim-([0-9a-f]{8})-(\d+)-(\d+)`)
+var runIDPattern = regexp.MustCompile(`^formsim-([0-9a-f]{8})-(\d+)-(\d+)`)
 
-// named is the host of a process's run.
-func named(pid int) (*host, error) {
+// hostOfProcess returns the host of the run that a process owns.
+func hostOfProcess(pid int) (*host, error) {
 	start, err := startOf(pid)
 	if err != nil {
 		return nil, err
@@ -52,7 +52,7 @@ func named(pid int) (*host, error) {
 
 func hostOf(id string) *host { return &host{id: id, dir: filepath.Join(base, id)} }
 
-// bootID begins with what no other run of the kernel has.
+// bootID returns the first characters of the kernel's boot ID.
 func bootID() (string, error) {
 	raw, err := os.ReadFile("/proc/sys/kernel/random/boot_id")
 	if err != nil {
@@ -61,14 +61,14 @@ func bootID() (string, error) {
 	return string(raw[:min(len(raw), 8)]), nil
 }
 
-// startOf is when a process began, in ticks since the boot: its number may be
-// another's later.
+// startOf returns when a process started, in ticks since boot. That tells it from a later process
+// with the same PID.
 func startOf(pid int) (string, error) {
 	raw, err := os.ReadFile(fmt.Sprintf("/proc/%d/stat", pid))
 	if err != nil {
 		return "", err
 	}
-	// The name, in parentheses, may hold anything.
+	// The name, in parentheses, may contain any character.
 	fields := bytes.Fields(raw[bytes.LastIndexByte(raw, ')')+1:])
 	if len(fields) < 20 {
 		return "", fmt.Errorf("/proc/%d/stat: %q", pid, raw)
@@ -76,9 +76,9 @@ func startOf(pid int) (string, error) {
 	return string(fields[19]), nil
 }
 
-// abandoned says whether the process that a name is of is gone.
-func abandoned(id string) (bool, error) {
-	m := ours.FindStringSubmatch(id)
+// isAbandoned reports whether the process that owns a run ID is gone.
+func isAbandoned(id string) (bool, error) {
+	m := runIDPattern.FindStringSubmatch(id)
 	if m == nil {
 		return false, nil
 	}
@@ -97,8 +97,8 @@ func abandoned(id string) (bool, error) {
 	return start != m[3], err
 }
 
-// Sweep removes what runs have left whose process is gone, and says of which.
-func sweep(ctx context.Context) (swept []string, err error) {
+// sweepAbandoned removes the resources of runs whose process is gone, and returns their IDs.
+func sweepAbandoned(ctx context.Context) (swept []string, err error) {
 	seen := map[string]bool{}
 	for _, dir := range []string{base, namespaces} {
 		entries, rerr := os.ReadDir(dir)
@@ -106,25 +106,25 @@ func sweep(ctx context.Context) (swept []string, err error) {
 			return swept, rerr
 		}
 		for _, e := range entries {
-			id := ours.FindString(e.Name())
+			id := runIDPattern.FindString(e.Name())
 			if id == "" || seen[id] {
 				continue
 			}
 			seen[id] = true
-			is, aerr := abandoned(id)
+			is, aerr := isAbandoned(id)
 			if aerr != nil || !is {
 				err = errors.Join(err, aerr)
 				continue
 			}
 			swept = append(swept, id)
-			err = errors.Join(err, hostOf(id).remove(ctx))
+			err = errors.Join(err, hostOf(id).removeAll(ctx))
 		}
 	}
 	return swept, err
 }
 
-// ns is the network namespace of node n; that of the switch is ns(-1).
-func (h *host) ns(n int) string {
+// namespaceOf returns the network namespace of node n, or that of the bridge for -1.
+func (h *host) namespaceOf(n int) string {
 	if n < 0 {
 		return h.id + "-switch"
 	}
@@ -135,24 +135,24 @@ func (h *host) path(parts ...string) string {
 	return filepath.Join(append([]string{h.dir}, parts...)...)
 }
 
-// make makes so many nodes, each with a file system of its own of so many bytes at
-// most, and what is between them: a bridge, or with lines a wire.
-func (h *host) make(ctx context.Context, nodes int, size int64, l *lines) error {
+// createNodes creates the nodes, each with a file system of at most size bytes. It connects them by
+// a bridge or, if l is not nil, by a wire.
+func (h *host) createNodes(ctx context.Context, nodes int, size int64, l *linkConfig) error {
 	if err := os.MkdirAll(base, 0o700); err != nil {
 		return err
 	}
 	if err := os.Mkdir(h.dir, 0o700); err != nil {
 		return err
 	}
-	connect := h.bridge
+	connect := h.connectByBridge
 	if l != nil {
-		connect = func(ctx context.Context, nodes int) error { return h.wired(ctx, nodes, l) }
+		connect = func(ctx context.Context, nodes int) error { return h.connectByWire(ctx, nodes, l) }
 	}
 	if err := connect(ctx, nodes); err != nil {
 		return err
 	}
 	for n := range nodes {
-		at := h.disk(n)
+		at := h.diskDir(n)
 		if err := os.MkdirAll(at, 0o700); err != nil {
 			return err
 		}
@@ -163,36 +163,38 @@ func (h *host) make(ctx context.Context, nodes int, size int64, l *lines) error 
 	return nil
 }
 
-func in(ns string, args ...string) []string { return append([]string{"ip", "-n", ns}, args...) }
+func ipInNamespace(ns string, args ...string) []string {
+	return append([]string{"ip", "-n", ns}, args...)
+}
 
-// add makes the network namespace of a node, whose interface attach makes.
-func (h *host) add(ctx context.Context, n int, attach func(ns string) error) error {
-	ns := h.ns(n)
-	if err := commands(ctx, []string{"ip", "netns", "add", ns}, in(ns, "link", "set", "lo", "up")); err != nil {
+// addNamespace creates the network namespace of a node. attach creates its interface.
+func (h *host) addNamespace(ctx context.Context, n int, attach func(ns string) error) error {
+	ns := h.namespaceOf(n)
+	if err := runCommands(ctx, []string{"ip", "netns", "add", ns}, ipInNamespace(ns, "link", "set", "lo", "up")); err != nil {
 		return err
 	}
 	if err := attach(ns); err != nil {
 		return err
 	}
-	return commands(ctx, in(ns, "address", "add", address(n).String()+"/24", "dev", "eth0"), in(ns, "link", "set", "eth0", "up"))
+	return runCommands(ctx, ipInNamespace(ns, "address", "add", nodeAddress(n).String()+"/24", "dev", "eth0"), ipInNamespace(ns, "link", "set", "eth0", "up"))
 }
 
-// bridge makes nodes on a switch of the kernel's.
-func (h *host) bridge(ctx context.Context, nodes int) error {
-	sw := h.ns(-1)
-	if err := commands(ctx,
+// connectByBridge creates nodes on a kernel bridge.
+func (h *host) connectByBridge(ctx context.Context, nodes int) error {
+	sw := h.namespaceOf(-1)
+	if err := runCommands(ctx,
 		[]string{"ip", "netns", "add", sw},
-		in(sw, "link", "add", "switch", "type", "bridge"),
-		in(sw, "link", "set", "switch", "up"),
+		ipInNamespace(sw, "link", "add", "switch", "type", "bridge"),
+		ipInNamespace(sw, "link", "set", "switch", "up"),
 	); err != nil {
 		return err
 	}
 	for n := range nodes {
 		port := fmt.Sprint("port", n)
-		if err := h.add(ctx, n, func(ns string) error {
-			return commands(ctx,
-				in(sw, "link", "add", port, "type", "veth", "peer", "name", "eth0", "netns", ns),
-				in(sw, "link", "set", port, "master", "switch", "up"))
+		if err := h.addNamespace(ctx, n, func(ns string) error {
+			return runCommands(ctx,
+				ipInNamespace(sw, "link", "add", port, "type", "veth", "peer", "name", "eth0", "netns", ns),
+				ipInNamespace(sw, "link", "set", port, "master", "switch", "up"))
 		}); err != nil {
 			return err
 		}
@@ -200,18 +202,18 @@ func (h *host) bridge(ctx context.Context, nodes int) error {
 	return nil
 }
 
-// wired makes nodes on a wire of ours.
-func (h *host) wired(ctx context.Context, nodes int, l *lines) error {
+// connectByWire creates nodes on an in-process switch.
+func (h *host) connectByWire(ctx context.Context, nodes int, l *linkConfig) error {
 	var ends []io.ReadWriteCloser
 	for n := range nodes {
-		if err := h.add(ctx, n, func(ns string) error {
+		if err := h.addNamespace(ctx, n, func(ns string) error {
 			tap, err := openTap(ns)
 			if err != nil {
 				return err
 			}
 			ends = append(ends, tap)
-			at := hardware(n)
-			return command(ctx, "", in(ns, "link", "set", "eth0", "address", net.HardwareAddr(at[:]).String())...)
+			at := macAddress(n)
+			return runCommand(ctx, "", ipInNamespace(ns, "link", "set", "eth0", "address", net.HardwareAddr(at[:]).String())...)
 		}); err != nil {
 			for _, e := range ends {
 				err = errors.Join(err, e.Close())
@@ -223,25 +225,25 @@ func (h *host) wired(ctx context.Context, nodes int, l *lines) error {
 	return nil
 }
 
-// Sizes of a node's file system, in bytes: memory of the machine once it is used.
+// Sizes of a node's file system, in bytes. What is used of it takes the host's memory.
 const (
 	diskSize   = 32 << 20
-	diskSizeVM = 2 << 30 // the base, twice while it is fetched, and disks of machines
+	diskSizeVM = 2 << 30 // for the base, twice during its fetch, and the VMs' disks
 )
 
-// disk is the folder of a node's own file system.
-func (h *host) disk(n int) string { return h.path(fmt.Sprint("node", n), "disk") }
+// diskDir returns the mount point of a node's file system.
+func (h *host) diskDir(n int) string { return h.path(fmt.Sprint("node", n), "disk") }
 
-func commands(ctx context.Context, all ...[]string) error {
+func runCommands(ctx context.Context, all ...[]string) error {
 	for _, args := range all {
-		if err := command(ctx, "", args...); err != nil {
+		if err := runCommand(ctx, "", args...); err != nil {
 			return err
 		}
 	}
 	return nil
 }
 
-func command(ctx context.Context, stdin string, args ...string) error {
+func runCommand(ctx context.Context, stdin string, args ...string) error {
 	cmd := exec.CommandContext(ctx, args[0], args[1:]...)
 	cmd.Stdin = strings.NewReader(stdin)
 	if out, err := cmd.CombinedOutput(); err != nil {
@@ -250,27 +252,28 @@ func command(ctx context.Context, stdin string, args ...string) error {
 	return nil
 }
 
-// processes of the run: those that have its mark, wherever they are, and those that
-// are in its namespaces, whatever their environment: machines have none.
-func (h *host) processes() (pids []int, err error) {
-	names, err := h.spaces()
+// runProcesses returns the processes of the run: those with its runEnvVar, and those in its
+// namespaces. VMs have no environment.
+func (h *host) runProcesses() (pids []int, err error) {
+	names, err := h.listNamespaces()
 	if err != nil {
 		return nil, err
 	}
-	in := inside(names...)
-	want := []byte("\x00" + mark + "=" + h.id + "\x00")
-	return processes(func(pid string) bool {
+	in := inNamespaces(names...)
+	want := []byte("\x00" + runEnvVar + "=" + h.id + "\x00")
+	return findProcesses(func(pid string) bool {
 		env, err := os.ReadFile(filepath.Join("/proc", pid, "environ"))
 		return err == nil && bytes.Contains(slices.Concat([]byte{0}, env, []byte{0}), want) || in(pid)
 	})
 }
 
-// on are the processes on a node: all there is of a machine that is up.
-func (h *host) on(n int) ([]int, error) { return processes(inside(h.ns(n))) }
+// nodeProcesses returns all processes of a node.
+func (h *host) nodeProcesses(n int) ([]int, error) {
+	return findProcesses(inNamespaces(h.namespaceOf(n)))
+}
 
-// processes that are what is asked for, but for this one. One that ends meanwhile is
-// nothing.
-func processes(is func(pid string) bool) (pids []int, err error) {
+// findProcesses returns the other processes that pass a filter. It skips those that end meanwhile.
+func findProcesses(is func(pid string) bool) (pids []int, err error) {
 	entries, err := os.ReadDir("/proc")
 	if err != nil {
 		return nil, err
@@ -283,11 +286,11 @@ func processes(is func(pid string) bool) (pids []int, err error) {
 	return pids, nil
 }
 
-// inside says whether a process is in one of these network namespaces.
-func inside(names ...string) func(pid string) bool {
+// inNamespaces returns a filter for the processes in these network namespaces.
+func inNamespaces(names ...string) func(pid string) bool {
 	var spaces []fs.FileInfo
 	for _, name := range names {
-		if i, err := os.Stat(filepath.Join(namespaces, name)); err == nil { // else nobody is in it
+		if i, err := os.Stat(filepath.Join(namespaces, name)); err == nil { // otherwise it has no processes
 			spaces = append(spaces, i)
 		}
 	}
@@ -297,8 +300,8 @@ func inside(names ...string) func(pid string) bool {
 	}
 }
 
-// mounts below the run's folder, the latest first.
-func (h *host) mounts() (at []string, err error) {
+// listMounts returns the mounts below the run's folder, newest first.
+func (h *host) listMounts() (at []string, err error) {
 	raw, err := os.ReadFile("/proc/self/mounts")
 	if err != nil {
 		return nil, err
@@ -312,8 +315,7 @@ func (h *host) mounts() (at []string, err error) {
 	return at, nil
 }
 
-// spaces are the names of the run's network namespaces.
-func (h *host) spaces() (names []string, err error) {
+func (h *host) listNamespaces() (names []string, err error) {
 	entries, err := os.ReadDir(namespaces)
 	if errors.Is(err, fs.ErrNotExist) {
 		return nil, nil
@@ -326,8 +328,8 @@ func (h *host) spaces() (names []string, err error) {
 	return names, err
 }
 
-// sockets are the unix sockets, as files, below the run's folder.
-func (h *host) sockets() (at []string, err error) {
+// listSockets returns the unix sockets below the run's folder.
+func (h *host) listSockets() (at []string, err error) {
 	err = filepath.WalkDir(h.dir, func(path string, d fs.DirEntry, err error) error {
 		if errors.Is(err, fs.ErrNotExist) {
 			return nil
@@ -340,11 +342,11 @@ func (h *host) sockets() (at []string, err error) {
 	return at, err
 }
 
-// left is everything of the run that is there.
-func (h *host) left() (what []string, err error) {
-	pids, e1 := h.processes()
-	mounts, e2 := h.mounts()
-	spaces, e3 := h.spaces()
+// listLeftovers describes every resource of the run that still exists.
+func (h *host) listLeftovers() (what []string, err error) {
+	pids, e1 := h.runProcesses()
+	mounts, e2 := h.listMounts()
+	spaces, e3 := h.listNamespaces()
 	for _, p := range pids {
 		what = append(what, fmt.Sprintf("process %d (%s)", p, commandOf(p)))
 	}
@@ -368,11 +370,11 @@ func commandOf(pid int) string {
 	return string(bytes.ReplaceAll(bytes.TrimRight(raw, "\x00"), []byte{0}, []byte{' '}))
 }
 
-// killLimit is how long processes may take to be gone once they are killed.
+// killLimit is how long killed processes may take to disappear.
 const killLimit = 10 * time.Second
 
-// remove takes away everything of the run, whatever of it there is.
-func (h *host) remove(ctx context.Context) error {
+// removeAll removes all resources of the run that exist.
+func (h *host) removeAll(ctx context.Context) error {
 	if err := h.killAll(); err != nil {
 		return err
 	}
@@ -382,7 +384,7 @@ func (h *host) remove(ctx context.Context) error {
 		}
 		h.wire = nil
 	}
-	mounts, err := h.mounts()
+	mounts, err := h.listMounts()
 	if err != nil {
 		return err
 	}
@@ -391,20 +393,20 @@ func (h *host) remove(ctx context.Context) error {
 			return fmt.Errorf("unmount %s: %w", at, err)
 		}
 	}
-	spaces, err := h.spaces()
+	spaces, err := h.listNamespaces()
 	if err != nil {
 		return err
 	}
 	for _, ns := range spaces {
-		if err := command(ctx, "", "ip", "netns", "del", ns); err != nil {
+		if err := runCommand(ctx, "", "ip", "netns", "del", ns); err != nil {
 			return err
 		}
 	}
 	return os.RemoveAll(h.dir)
 }
 
-// killAll ends every process of the run and waits until it is gone.
-func (h *host) killAll() error { return h.killThose(h.processes) }
+// killAll kills every process of the run and waits until they are gone.
+func (h *host) killAll() error { return h.killThose(h.runProcesses) }
 
 func (h *host) killThose(which func() ([]int, error)) error {
 	for until := time.Now().Add(killLimit); ; {
@@ -418,8 +420,8 @@ func (h *host) killThose(which func() ([]int, error)) error {
 			}
 		}
 		if time.Now().After(until) {
-			return fmt.Errorf("%d processes of %s are still there", len(pids), h.id)
+			return fmt.Errorf("%d processes of %s are still running", len(pids), h.id)
 		}
-		time.Sleep(20 * time.Millisecond) // the pause of a poll
+		time.Sleep(20 * time.Millisecond) // polling interval
 	}
 }

@@ -16,21 +16,21 @@ import (
 	"github.com/formthefog/formation/sim/regions"
 )
 
-// rooted skips what needs root, and what else the tier needs.
-func rooted(t *testing.T) {
+// skipUnlessAble skips a test without root or the tier's other needs.
+func skipUnlessAble(t *testing.T) {
 	t.Helper()
-	if err := able(Tier); err != nil {
+	if err := checkPrerequisites(Tier); err != nil {
 		t.Skip(err)
 	}
 }
 
-// asleep is a process that does nothing, of a run if that is not nil.
-func asleep(t *testing.T, of *host, before ...string) *exec.Cmd {
+// startSleeper starts an idle process, as part of a run if of is not nil.
+func startSleeper(t *testing.T, of *host, before ...string) *exec.Cmd {
 	t.Helper()
 	args := append(before, "sleep", "600")
 	cmd := exec.Command(args[0], args[1:]...)
 	if of != nil {
-		cmd.Env = append(os.Environ(), mark+"="+of.id)
+		cmd.Env = append(os.Environ(), runEnvVar+"="+of.id)
 	}
 	if err := cmd.Start(); err != nil {
 		t.Fatal(err)
@@ -42,20 +42,20 @@ func asleep(t *testing.T, of *host, before ...string) *exec.Cmd {
 	return cmd
 }
 
-// made is what a process's run has on this machine, until the test ends.
-func made(t *testing.T, pid, nodes int, l *lines) *host {
+// createHost creates the resources of a process's run, until the test ends.
+func createHost(t *testing.T, pid, nodes int, l *linkConfig) *host {
 	t.Helper()
-	h, err := named(pid)
+	h, err := hostOfProcess(pid)
 	if err != nil {
 		t.Fatal(err)
 	}
 	t.Cleanup(func() {
-		if err := h.remove(context.WithoutCancel(t.Context())); err != nil {
+		if err := h.removeAll(context.WithoutCancel(t.Context())); err != nil {
 			t.Error(err)
 		}
 		h.mustLeave(t)
 	})
-	if err := h.make(t.Context(), nodes, diskSize, l); err != nil {
+	if err := h.createNodes(t.Context(), nodes, diskSize, l); err != nil {
 		t.Fatal(err)
 	}
 	return h
@@ -63,7 +63,7 @@ func made(t *testing.T, pid, nodes int, l *lines) *host {
 
 func (h *host) mustLeave(t *testing.T, want ...string) {
 	t.Helper()
-	left, err := h.left()
+	left, err := h.listLeftovers()
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -78,24 +78,23 @@ func (h *host) mustLeave(t *testing.T, want ...string) {
 	}
 }
 
-// Everything that a run makes is seen, is left alone for as long as the run's own
-// process lives, and removed by the next run once it has been killed: also what the
-// dead run's processes have made and hold.
+// All resources of a run are found, and stay while its process lives. Once that is killed, the next
+// run removes them, including what the run's processes created.
 func TestWhatAKilledRunLeavesIsRemoved(t *testing.T) {
-	rooted(t)
-	owner := asleep(t, nil)
-	h := made(t, owner.Process.Pid, 2, nil)
-	asleep(t, h)                                                    // somewhere on the machine
-	asleep(t, h, "ip", "netns", "exec", h.ns(1))                    // on a node
-	asleep(t, h, "sh", "-c", "cd "+h.disk(0)+"; exec \"$@\"", "sh") // whose folder is in use
-	inner := filepath.Join(h.disk(1), "inner")
+	skipUnlessAble(t)
+	owner := startSleeper(t, nil)
+	h := createHost(t, owner.Process.Pid, 2, nil)
+	startSleeper(t, h)                                                       // outside the namespaces
+	startSleeper(t, h, "ip", "netns", "exec", h.namespaceOf(1))              // on a node
+	startSleeper(t, h, "sh", "-c", "cd "+h.diskDir(0)+"; exec \"$@\"", "sh") // whose folder is in use
+	inner := filepath.Join(h.diskDir(1), "inner")
 	if err := errors.Join(os.Mkdir(inner, 0o700), syscall.Mount("formsim", inner, "tmpfs", 0, "size=1m")); err != nil {
 		t.Fatal(err)
 	}
-	all := []string{"process", "sleep 600", "mount " + h.disk(0), "mount " + inner, "network namespace " + h.ns(-1), "network namespace " + h.ns(1), "folder " + h.dir}
+	all := []string{"process", "sleep 600", "mount " + h.diskDir(0), "mount " + inner, "network namespace " + h.namespaceOf(-1), "network namespace " + h.namespaceOf(1), "folder " + h.dir}
 	h.mustLeave(t, all...)
 
-	if swept, err := sweep(t.Context()); err != nil || len(swept) > 0 && strings.Contains(strings.Join(swept, " "), h.id) {
+	if swept, err := sweepAbandoned(t.Context()); err != nil || len(swept) > 0 && strings.Contains(strings.Join(swept, " "), h.id) {
 		t.Fatalf("its process lives, and what it has was removed: %v, %v", swept, err)
 	}
 	h.mustLeave(t, all...)
@@ -104,16 +103,16 @@ func TestWhatAKilledRunLeavesIsRemoved(t *testing.T) {
 		t.Fatal(err)
 	}
 	_ = owner.Wait() // it was killed
-	swept, err := sweep(t.Context())
+	swept, err := sweepAbandoned(t.Context())
 	if err != nil || !strings.Contains(strings.Join(swept, " "), h.id) {
 		t.Fatalf("swept %v, %v", swept, err)
 	}
 	h.mustLeave(t)
 }
 
-// A number that another process has by now does not keep what a dead one has left.
+// A reused PID does not protect the resources of a dead run.
 func TestAbandoned(t *testing.T) {
-	self, err := named(os.Getpid())
+	self, err := hostOfProcess(os.Getpid())
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -124,31 +123,31 @@ func TestAbandoned(t *testing.T) {
 	}{
 		{self.id, false},
 		{self.id + "-switch", false},
-		{"formsim-00000000-" + part[2] + "-" + part[3], true}, // before the machine was started
+		{"formsim-00000000-" + part[2] + "-" + part[3], true}, // from an earlier boot
 		{part[0] + "-" + part[1] + "-" + part[2] + "-1", true},
-		{part[0] + "-" + part[1] + "-4194305-1", true}, // more than a number can be
+		{part[0] + "-" + part[1] + "-4194305-1", true}, // above the largest PID
 		{"formtest-1-x", false},
 		{"somebody-elses", false},
 	} {
-		if got, err := abandoned(c.id); err != nil || got != c.want {
+		if got, err := isAbandoned(c.id); err != nil || got != c.want {
 			t.Errorf("%s: %v, %v, want %v", c.id, got, err, c.want)
 		}
 	}
 }
 
-// Nodes reach each other, over the kernel's bridge and over a wire; a wall keeps out
-// whom it says, and no other.
-func TestNodesAreApart(t *testing.T) {
-	rooted(t)
-	for name, l := range map[string]*lines{"bridge": nil, "wire": {at: []int{0, 17, 0}, duplicate: 0.1, damage: 0.01}} {
+// Nodes reach each other over a bridge and over a wire. A firewall blocks exactly the listed
+// senders.
+func TestNodesConnectAndFirewallsBlock(t *testing.T) {
+	skipUnlessAble(t)
+	for name, l := range map[string]*linkConfig{"bridge": nil, "wire": {at: []int{0, 17, 0}, duplicate: 0.1, damage: 0.01}} {
 		t.Run(name, func(t *testing.T) { apart(t, l) })
 	}
 }
 
-func apart(t *testing.T, l *lines) {
-	h := made(t, os.Getpid(), 3, l)
+func apart(t *testing.T, l *linkConfig) {
+	h := createHost(t, os.Getpid(), 3, l)
 	ping := func(from, to int, more ...string) (string, error) {
-		args := slices.Concat([]string{"netns", "exec", h.ns(from), "ping", "-n", "-W", "1"}, more, []string{address(to).String()})
+		args := slices.Concat([]string{"netns", "exec", h.namespaceOf(from), "ping", "-n", "-W", "1"}, more, []string{nodeAddress(to).String()})
 		out, err := exec.Command("ip", args...).Output()
 		return string(out), err
 	}
@@ -156,9 +155,9 @@ func apart(t *testing.T, l *lines) {
 		_, err := ping(from, to, "-c", "3", "-i", "0.2")
 		return err == nil
 	}
-	has := func(n int, w wall) {
+	has := func(n int, w firewall) {
 		t.Helper()
-		if err := command(t.Context(), w.rules(), "ip", "netns", "exec", h.ns(n), "nft", "-f", "-"); err != nil {
+		if err := runCommand(t.Context(), w.nftRules(), "ip", "netns", "exec", h.namespaceOf(n), "nft", "-f", "-"); err != nil {
 			t.Fatal(err)
 		}
 	}
@@ -179,15 +178,15 @@ func apart(t *testing.T, l *lines) {
 			t.Errorf("none came twice:\n%s", out)
 		}
 	}
-	has(1, wall{from: []netip.Addr{address(0)}})
+	has(1, firewall{from: []netip.Addr{nodeAddress(0)}})
 	if reaches(0, 1) || !reaches(2, 1) {
 		t.Error("n0 is to be kept out, and n2 is not")
 	}
-	has(1, wall{loss: 1})
+	has(1, firewall{loss: 1})
 	if reaches(2, 1) || !reaches(1, 1) {
 		t.Error("all is lost but what a node says to itself")
 	}
-	has(1, wall{})
+	has(1, firewall{})
 	if !reaches(0, 1) {
 		t.Error("the wall is still there")
 	}

@@ -16,53 +16,53 @@ import (
 	"github.com/formthefog/formation/crdt/stmt"
 )
 
-// node is one machine of the swarm, and the daemon on it while that runs.
+// node is one host of the swarm, and its daemon while that runs.
 type node struct {
 	i    int
 	h    *host
 	args []string // of the daemon
 	env  []string
-	log  string // file that its daemons write to, one after the other
+	log  string // the file that all its daemons log to
 	*client
 
 	key  stmt.Key
 	cmd  *exec.Cmd     // nil: no daemon runs
 	done chan struct{} // closed when it has ended
-	// What has been done to it.
-	killed  bool      // its daemon is to end, or the machine is gone
-	gone    bool      // for good
-	stopped bool      // it does nothing, until it is told to go on
-	asleep  bool      // and its machine neither
-	drains  bool      // it was told to give its replicas away
-	off     time.Time // when all there was of it was killed last
-	ready   bool      // it has said so since it started
-	virtual []int     // machines that ran when its daemon was killed, and are to run on
-	full    bool      // its disk has no room
-	hadFull bool      // it had none at some time since its daemon started
+	// The faults that apply to it.
+	killed       bool // its daemon is expected to end
+	gone         bool // for good
+	stopped      bool // its daemon is stopped
+	asleep       bool // its VMs are stopped too
+	isDraining   bool
+	poweredOffAt time.Time // the last powerOff
+	ready        bool      // the daemon has reported ready
+	survivingVMs []int     // VMs that ran when its daemon was killed, and must survive
+	full         bool      // its disk is full
+	hadFull      bool      // its disk was full at some time since the daemon started
 }
 
-// happening is news of a daemon.
-type happening struct {
+// daemonEvent reports that a daemon is ready or has ended.
+type daemonEvent struct {
 	n     *node
 	of    *exec.Cmd
-	ready bool  // it is; else it has ended
-	err   error // with that
+	ready bool  // false: it has ended
+	err   error // the result of Wait
 }
 
-// dir is the node's folder, with its socket and its disk.
-func (n *node) dir() string { return n.h.path(fmt.Sprint("node", n.i)) }
+// nodeDir returns the folder with the node's socket and disk.
+func (n *node) nodeDir() string { return n.h.path(fmt.Sprint("node", n.i)) }
 
-// start runs the daemon, and tells what becomes of it.
-func (n *node) start(tell chan<- happening) (err error) {
+// startDaemon starts the daemon, and sends its events to tell.
+func (n *node) startDaemon(tell chan<- daemonEvent) (err error) {
 	log, err := os.OpenFile(n.log, os.O_CREATE|os.O_APPEND|os.O_WRONLY, 0o600)
 	if err != nil {
 		return err
 	}
-	defer func() { err = errors.Join(err, log.Close()) }() // the daemon has its own
-	// ip becomes what it runs: the process is the daemon's.
-	cmd := exec.Command("ip", append([]string{"netns", "exec", n.h.ns(n.i)}, n.args...)...)
+	defer func() { err = errors.Join(err, log.Close()) }() // the daemon has its own descriptor
+	// ip execs the daemon, so the process is the daemon's.
+	cmd := exec.Command("ip", append([]string{"netns", "exec", n.h.namespaceOf(n.i)}, n.args...)...)
 	cmd.Env, cmd.Stderr, cmd.Dir = n.env, log, n.h.dir
-	// What a terminal tells the tier it does not tell the daemons.
+	// Keep the terminal's signals away from the daemons.
 	cmd.SysProcAttr = &syscall.SysProcAttr{Setpgid: true}
 	out, err := cmd.StdoutPipe()
 	if err != nil {
@@ -78,18 +78,18 @@ func (n *node) start(tell chan<- happening) (err error) {
 		for sc := bufio.NewScanner(io.LimitReader(out, 1<<20)); sc.Scan(); {
 			if !said && strings.HasPrefix(sc.Text(), "ready ") {
 				said = true
-				tell <- happening{n: n, of: cmd, ready: true}
+				tell <- daemonEvent{n: n, of: cmd, ready: true}
 			}
 		}
 		err := cmd.Wait()
 		close(done)
-		tell <- happening{n: n, of: cmd, err: err}
+		tell <- daemonEvent{n: n, of: cmd, err: err}
 	}()
 	return nil
 }
 
-// happens takes news in; it says whether a daemon has ended that was to go on.
-func (n *node) happens(h happening) (ended bool) {
+// applyEvent processes an event, and reports whether a daemon ended unexpectedly.
+func (n *node) applyEvent(h daemonEvent) (ended bool) {
 	switch {
 	case n.cmd != h.of:
 		return false // of an earlier daemon
@@ -101,10 +101,10 @@ func (n *node) happens(h happening) (ended bool) {
 	return !n.killed
 }
 
-// up says whether the daemon runs and can answer.
-func (n *node) up() bool { return n.cmd != nil && n.ready && !n.stopped && !n.killed }
+// isUp reports whether the daemon runs and can answer.
+func (n *node) isUp() bool { return n.cmd != nil && n.ready && !n.stopped && !n.killed }
 
-func (n *node) signal(s syscall.Signal) error {
+func (n *node) signalDaemon(s syscall.Signal) error {
 	if n.cmd == nil {
 		return nil
 	}
@@ -114,29 +114,29 @@ func (n *node) signal(s syscall.Signal) error {
 	return nil
 }
 
-// kill ends the daemon as kill -9 does, and waits until it is gone.
-func (n *node) kill() error {
+// killDaemon sends SIGKILL and waits until the daemon is gone.
+func (n *node) killDaemon() error {
 	if n.cmd == nil {
 		return nil
 	}
 	n.killed = true
-	if err := n.signal(syscall.SIGKILL); err != nil {
+	if err := n.signalDaemon(syscall.SIGKILL); err != nil {
 		return err
 	}
 	<-n.done
 	return nil
 }
 
-// endLimit is how long a daemon may take to end in order.
+// endLimit is how long a daemon may take to shut down.
 const endLimit = 2 * time.Minute
 
-// end has the daemon end in order, within endLimit.
-func (n *node) end() error {
+// shutDownDaemon sends SIGTERM and waits up to endLimit.
+func (n *node) shutDownDaemon() error {
 	if n.cmd == nil {
 		return nil
 	}
 	n.killed = true
-	if err := n.signal(syscall.SIGTERM); err != nil {
+	if err := n.signalDaemon(syscall.SIGTERM); err != nil {
 		return err
 	}
 	limit := time.NewTimer(endLimit)
@@ -144,16 +144,16 @@ func (n *node) end() error {
 	select {
 	case <-n.done:
 	case <-limit.C:
-		return errors.Join(fmt.Errorf("n%d has not ended %v after SIGTERM", n.i, endLimit), n.kill())
+		return errors.Join(fmt.Errorf("n%d has not ended %v after SIGTERM", n.i, endLimit), n.killDaemon())
 	}
 	if code := n.cmd.ProcessState.ExitCode(); code != 0 {
-		return fmt.Errorf("n%d ended with %d after SIGTERM: %s", n.i, code, n.lastWords())
+		return fmt.Errorf("n%d ended with %d after SIGTERM: %s", n.i, code, n.logTail())
 	}
 	return nil
 }
 
-// stop has the daemon do nothing, or go on.
-func (n *node) stop(on bool) error {
+// setStopped stops or resumes the daemon.
+func (n *node) setStopped(on bool) error {
 	if n.cmd == nil {
 		return nil
 	}
@@ -162,15 +162,14 @@ func (n *node) stop(on bool) error {
 		s = syscall.SIGSTOP
 	}
 	n.stopped = on
-	return n.signal(s)
+	return n.signalDaemon(s)
 }
 
-// filler is the file that takes all the room there is.
-func (n *node) filler() string { return filepath.Join(n.h.disk(n.i), "filler") }
+// fillerPath returns the file that fills the node's disk.
+func (n *node) fillerPath() string { return filepath.Join(n.h.diskDir(n.i), "filler") }
 
-// fill leaves no room on the node's disk.
-func (n *node) fill() (err error) {
-	f, err := os.OpenFile(n.filler(), os.O_CREATE|os.O_APPEND|os.O_WRONLY, 0o600)
+func (n *node) fillDisk() (err error) {
+	f, err := os.OpenFile(n.fillerPath(), os.O_CREATE|os.O_APPEND|os.O_WRONLY, 0o600)
 	if err != nil {
 		return err
 	}
@@ -188,17 +187,17 @@ func (n *node) fill() (err error) {
 	return nil
 }
 
-// empty gives the room back.
-func (n *node) empty() error {
+// freeDisk undoes fillDisk.
+func (n *node) freeDisk() error {
 	n.full = false
-	if err := os.Remove(n.filler()); err != nil && !errors.Is(err, os.ErrNotExist) {
+	if err := os.Remove(n.fillerPath()); err != nil && !errors.Is(err, os.ErrNotExist) {
 		return err
 	}
 	return nil
 }
 
-// lastWords are the last lines that the node's daemons wrote.
-func (n *node) lastWords() string {
+// logTail returns the last lines of the node's log.
+func (n *node) logTail() string {
 	const most, lines = 4096, 3
 	raw, err := os.ReadFile(n.log)
 	if err != nil {

@@ -10,7 +10,7 @@ import (
 	"github.com/formthefog/formation/store"
 )
 
-// openStore opens a node's store, which it makes if there is none.
+// openStore opens a node's store, and creates it if needed.
 func openStore(dir string) (*store.Store, error) {
 	if err := os.MkdirAll(dir, 0o700); err != nil {
 		return nil, err
@@ -18,9 +18,9 @@ func openStore(dir string) (*store.Store, error) {
 	return store.Open(store.Config{Dir: dir})
 }
 
-// seed puts what all instances run into a node's store: a pack of a few kilobytes on
-// a base as small, whose images no driver opens. It is the same for the same seed.
-func seed(ctx context.Context, dir, scratch string, n uint64) (cid string, err error) {
+// addFakePack puts the pack of all instances into a node's store. Pack and base have a few
+// kilobytes, and no driver opens their images. The same seed gives the same pack.
+func addFakePack(ctx context.Context, dir, scratch string, n uint64) (cid string, err error) {
 	s, err := openStore(dir)
 	if err != nil {
 		return "", err
@@ -32,7 +32,7 @@ func seed(ctx context.Context, dir, scratch string, n uint64) (cid string, err e
 		if err := os.WriteFile(path, bytes.Repeat([]byte(kind), 1000), 0o600); err != nil {
 			return e, err
 		}
-		return s.AddImage(ctx, path, kind, format) // which takes the file
+		return s.AddImage(ctx, path, kind, format) // consumes the file
 	}
 	kernel, e1 := image("kernel", "vmlinuz")
 	initrd, e2 := image("initrd", "cpio")
@@ -55,11 +55,11 @@ func seed(ctx context.Context, dir, scratch string, n uint64) (cid string, err e
 	return pack.String(), s.Pin(ctx, pack)
 }
 
-// tick is what machines run: something that is seen to run.
-const tick = "while :; do echo tick; sleep 0.5; done"
+// tickScript is the entrypoint of real VMs. Its output shows that they run.
+const tickScript = "while :; do echo tick; sleep 0.5; done"
 
-// seedMachine puts what machines run into a node's store, on the base in a CAR file.
-func seedMachine(ctx context.Context, dir, car string, n uint64) (cid string, err error) {
+// addTickPack puts the pack of real VMs into a node's store, on the base from a CAR file.
+func addTickPack(ctx context.Context, dir, car string, n uint64) (cid string, err error) {
 	s, err := openStore(dir)
 	if err != nil {
 		return "", err
@@ -75,7 +75,7 @@ func seedMachine(ctx context.Context, dir, car string, n uint64) (cid string, er
 		return "", err
 	}
 	pack, err := s.PutPack(ctx, store.Root{Name: "sim", Base: base, Run: store.RunConfig{
-		VCPU: 1, MemoryBytes: 256 << 20, DiskBytes: 1 << 30, Entrypoint: []string{"/bin/sh", "-c", tick},
+		VCPU: 1, MemoryBytes: 256 << 20, DiskBytes: 1 << 30, Entrypoint: []string{"/bin/sh", "-c", tickScript},
 	}}, newOwner(n, 0).key)
 	if err != nil {
 		return "", err

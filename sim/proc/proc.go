@@ -10,38 +10,35 @@ import (
 	"github.com/formthefog/formation/sim/scenario"
 )
 
-// The tiers that this package carries out, by their names in scenarios: without
-// machines, and with.
+// The names of this package's tiers in scenarios: with fake VMs, and with real ones.
 const (
 	Tier   = "proc"
 	TierVM = "vm"
 )
 
-// MaxNodes bounds a swarm: each is a process of some 100 MB. MaxMachines bounds what
-// instances of a plan may have at once: each is a QEMU of some 400 MB.
+// MaxNodes limits the daemons, which need about 100 MB each. MaxMachines limits the VMs of a plan,
+// which need about 400 MB each.
 const (
 	MaxNodes    = 16
 	MaxMachines = 8
 )
 
-// Config is what a run needs. All but Base, Logs and Note is required.
+// Config configures a run. Plan and Formd are required.
 type Config struct {
 	Plan *scenario.Plan
-	// Formd is the daemon's command: a path, and what comes before its own
-	// arguments. Env is added to its environment.
+	// Formd is the daemon's command: a path and any leading arguments. Env is added to its
+	// environment.
 	Formd []string
 	Env   []string
-	// Base is a CAR file with the image that machines run, which are real then; "":
-	// the driver that starts none.
+	// Base is a CAR file with the base image for real VMs. If it is empty, the fake driver is used.
 	Base string
-	// Logs is a folder that is there, for what each daemon says; "": thrown away in
-	// the end.
+	// Logs is an existing folder for the daemons' logs. If it is empty, they are discarded.
 	Logs string
-	// Note is told what happens, as it happens; nil: nobody is.
+	// Note, if not nil, receives progress messages.
 	Note func(format string, args ...any)
 }
 
-// Result is what came of a run.
+// Result is the outcome of a run.
 type Result struct {
 	Scenario     string        `json:"scenario"`
 	Tier         string        `json:"tier"`
@@ -49,51 +46,48 @@ type Result struct {
 	Seed         uint64        `json:"seed"`
 	Steps        int           `json:"steps"`        // of the schedule
 	Acknowledged int           `json:"acknowledged"` // statements of owners
-	Unanswered   int           `json:"unanswered"`   // what owners tried and no node acknowledged
+	Unanswered   int           `json:"unanswered"`   // owners' requests that no node acknowledged
 	Real         time.Duration `json:"realNanoseconds"`
 	Notes        []string      `json:"notes"`
-	Cut          bool          `json:"cut,omitempty"` // it was stopped before its end, and judged by nothing that comes then
+	Cut          bool          `json:"cut,omitempty"` // stopped early, without the final checks
 	Bad          []des.Broken  `json:"bad"`           // invariants that did not hold
-	// Metrics are its figures, but for those that are Unknown, and Recording is what
-	// happened.
+	// Metrics summarises the run, except for the aspects in Unknown. Recording lists what happened.
 	Metrics   record.Metrics    `json:"metrics"`
 	Unknown   []string          `json:"unknown"`
 	Recording *record.Recording `json:"-"`
 }
 
-// Replay is the command that carries out the same schedule, which need not come to
-// the same.
+// Replay returns the command that carries out the same schedule. Its outcome may differ.
 func (r *Result) Replay() string {
 	return fmt.Sprintf("form sim run %s --tier %s --nodes %d --seed %d", r.Scenario, r.Tier, r.Nodes, r.Seed)
 }
 
-// What is held beside what package des names.
+// The invariants of these tiers, in addition to those of package des.
 const (
-	// Settles and Agrees are those of package sim.
+	// Settles and Agrees are as in package sim.
 	Settles des.Invariant = "settles"
 	Agrees  des.Invariant = "agrees"
-	// DaemonsStay: no daemon ends that was not killed and whose disk has room.
+	// DaemonsStay requires that a daemon ends only if it is killed or its disk is full.
 	DaemonsStay des.Invariant = "daemons-stay"
-	// LeavesNothing: a daemon that is told to end leaves no process, mount or socket,
-	// and the run nothing at all.
+	// LeavesNothing requires that a daemon that shuts down leaves no process, mount or socket, and
+	// that the run leaves nothing at all.
 	LeavesNothing des.Invariant = "leaves-nothing"
-	// MachinesStay: a daemon that is killed takes none of its node's machines along.
+	// MachinesStay requires that a node's VMs survive the kill of its daemon.
 	MachinesStay des.Invariant = "machines-stay"
-	// ListedAsSigned: what a node's API lists is what the owners' statements say.
+	// ListedAsSigned requires that a node's API lists the instances as their owners signed them.
 	ListedAsSigned des.Invariant = "listed-as-signed"
 )
 
-// Words of chance, beside those of a plan.
+// The random streams of these tiers, distinct from those of a plan.
 const (
 	useVoters = 0x7076 + iota
 	useWire
 )
 
-// ErrUnable: this machine, or this user, cannot run the tier.
-var ErrUnable = errors.New("real daemons need Linux, root, ip and nft, and real machines QEMU as well")
+// ErrUnable means that this computer or user cannot run the tier.
+var ErrUnable = errors.New("real daemons need Linux, root, ip and nft, and real VMs also need QEMU")
 
-// tier is the name of what is carried out.
-func (c *Config) tier() string {
+func (c *Config) tierName() string {
 	if c.Base != "" {
 		return TierVM
 	}

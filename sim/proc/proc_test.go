@@ -41,11 +41,11 @@ sometimes: [crash]
 	}
 	for _, c := range []struct{ from, to, want string }{
 		{"nodes: 7", "nodes: 17", "17 nodes (at most 16)"},
-		{"[proc]", "[des, live]", "a scenario that is for des, live alone"},
+		{"[proc]", "[des, live]", "a scenario that is only for des, live"},
 		{"tiers: [proc]", "drift: 5\nliars: 0.2\nnewcomers: 0.2", "drift; liars; newcomers"},
 		{"do: crash, node: up, kind: daemon", "do: clog, node: up", "cannot do: clog"},
-		{"kind: daemon", "kind: machine", "crash of a machine"},
-		{"do: crash, node: up, kind: daemon", "do: ship, operators: honest", "ship to some operators"},
+		{"kind: daemon", "kind: machine", "crash with kind machine"},
+		{"do: crash, node: up, kind: daemon", "do: ship, operators: honest", "ship with operators"},
 		{"agree: 30s", "moves: none", "expect.moves"},
 		{"agree: 30s", "served-always: true", "expect.served-always"},
 		{"agree: 30s", "takeovers: some, deaths: 3s", "expect.deaths; expect.takeovers"},
@@ -73,42 +73,40 @@ sometimes: [crash]
 		{"kind: daemon", "kind: machine", ""},
 		{"crash, node: up, kind: daemon", "suspend, node: up, for: 5s", ""},
 		{"crash, node: up, kind: daemon", "disk-full, node: up, for: 5s", "the vm tier cannot do: disk-full"},
-		{"instances: 2", "instances: 5", "10 machines (at most 8)"},
-		{"crash, node: up, kind: daemon", "ship, node: up, replicas: 5", "9 machines (at most 8)"},
+		{"instances: 2", "instances: 5", "10 VMs (at most 8)"},
+		{"crash, node: up, kind: daemon", "ship, node: up, replicas: 5", "9 VMs (at most 8)"},
 	} {
 		err := Refuse(plan(t, strings.Replace(machines, c.from, c.to, 1)), TierVM)
 		if c.want == "" && err != nil || c.want != "" && (err == nil || !strings.Contains(err.Error(), c.want)) {
 			t.Errorf("%q with machines: %v, want %q", c.to, err, c.want)
 		}
 	}
-	if !slices.IsSorted(verbs) || !slices.IsSorted(words) {
+	if !slices.IsSorted(verbs) || !slices.IsSorted(countedEvents) {
 		t.Error("verbs or words are not sorted")
 	}
 }
 
-// The table is made anew each time, so that rules are what they are to be whatever
-// there was.
+// The table is recreated each time, so earlier rules have no effect.
 func TestRules(t *testing.T) {
 	const head = "table inet formsim\ndelete table inet formsim\ntable inet formsim {\n\tchain in {\n\t\ttype filter hook input priority 0;\n"
-	from := []netip.Addr{address(0), address(6)}
+	from := []netip.Addr{nodeAddress(0), nodeAddress(6)}
 	for _, c := range []struct {
-		w    wall
+		w    firewall
 		want string
 	}{
-		{wall{}, ""},
-		{wall{loss: 0.00001}, ""},
-		{wall{loss: 0.02}, "\t\tiifname != \"lo\" numgen random mod 10000 < 200 drop\n"},
-		{wall{from: from, loss: 1}, "\t\tip saddr { 44.128.0.1, 44.128.0.7 } drop\n\t\tiifname != \"lo\" drop\n"},
+		{firewall{}, ""},
+		{firewall{loss: 0.00001}, ""},
+		{firewall{loss: 0.02}, "\t\tiifname != \"lo\" numgen random mod 10000 < 200 drop\n"},
+		{firewall{from: from, loss: 1}, "\t\tip saddr { 44.128.0.1, 44.128.0.7 } drop\n\t\tiifname != \"lo\" drop\n"},
 	} {
-		if got, want := c.w.rules(), head+c.want+"\t}\n}\n"; got != want {
+		if got, want := c.w.nftRules(), head+c.want+"\t}\n}\n"; got != want {
 			t.Errorf("%+v:\n%s\nwant\n%s", c.w, got, want)
 		}
 	}
 }
 
-// An acknowledged statement that a node does not have is noticed, whichever it is,
-// unless a later one has superseded it.
-func TestWhatIsLostIsNoticed(t *testing.T) {
+// A missing acknowledged statement is noticed, unless a later one has superseded it.
+func TestLostStatementsAreNoticed(t *testing.T) {
 	network := stmt.NewNetworkID("x", stmt.Key{})
 	o := newOwner(1, 0)
 	au, err := crdt.NewAuthor(o.key, network, nil)
@@ -125,17 +123,17 @@ func TestWhatIsLostIsNoticed(t *testing.T) {
 		t.Fatal(err)
 	}
 	o.acked = slices.Concat(made, scaled)
-	specs, err := o.believes(o.acked, network)
+	specs, err := o.checkStatements(o.acked, network)
 	if err != nil || len(specs) != 1 || specs[0].Replicas != 3 {
 		t.Fatalf("all is there: %v, %v", specs, err)
 	}
 	for i := range o.acked {
 		some := slices.Delete(slices.Clone(o.acked), i, i+1)
-		if _, err := o.believes(some, network); err == nil {
+		if _, err := o.checkStatements(some, network); err == nil {
 			t.Errorf("statement %d of %d is lost, and it is not noticed", i, len(o.acked))
 		}
 	}
-	if specs, err = o.believes(nil, network); err == nil || len(specs) > 0 {
+	if specs, err = o.checkStatements(nil, network); err == nil || len(specs) > 0 {
 		t.Errorf("nothing is there: %v, %v", specs, err)
 	}
 	gone, err := au.Delete(id)
@@ -143,7 +141,7 @@ func TestWhatIsLostIsNoticed(t *testing.T) {
 		t.Fatal(err)
 	}
 	o.acked = append(o.acked, gone...)
-	if specs, err = o.believes(gone, network); err != nil || len(specs) > 0 {
+	if specs, err = o.checkStatements(gone, network); err != nil || len(specs) > 0 {
 		t.Errorf("it was deleted: %v, %v", specs, err)
 	}
 }
@@ -156,7 +154,7 @@ func TestListingsAreCompared(t *testing.T) {
 		}
 	}
 	text := func(m map[string]any) string {
-		s, err := shared(m)
+		s, err := commonPart(m)
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -170,18 +168,18 @@ func TestListingsAreCompared(t *testing.T) {
 		b    map[string]string
 		want bool
 	}{{map[string]string{"x": b}, false}, {map[string]string{"x": c}, true}, {nil, true}, {map[string]string{"x": a, "y": a}, true}} {
-		if got := difference(map[string]string{"x": a}, d.b); (got != "") != d.want {
+		if got := describeDifference(map[string]string{"x": a}, d.b); (got != "") != d.want {
 			t.Errorf("%v: %q", d.b, got)
 		}
 	}
 }
 
-// What is due comes in its order, the earlier said first of two at one time.
+// Actions run in time order, and in the order of insertion for equal times.
 func TestDueInOrder(t *testing.T) {
-	var list []due
+	var list []scheduledAction
 	var did []int
 	for i, at := range []time.Duration{5, 1, 5, 3, 1} {
-		list = insert(list, due{at, func(context.Context) error { did = append(did, i); return nil }})
+		list = insertByTime(list, scheduledAction{at, func(context.Context) error { did = append(did, i); return nil }})
 	}
 	for _, d := range list {
 		if err := d.do(t.Context()); err != nil {

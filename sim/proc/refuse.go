@@ -9,11 +9,10 @@ import (
 	"github.com/formthefog/formation/sim/scenario"
 )
 
-// words that a scenario's "sometimes" can have here: what this tier counts.
-var words = []string{"a machine outlived its daemon", "a write failed", "crash", "cut", "disk full", "heal", "kill", "partition", "restart", "slow", "stall", "suspend"}
+// countedEvents are the events that a scenario's "sometimes" may name in these tiers.
+var countedEvents = []string{"a machine outlived its daemon", "a write failed", "crash", "cut", "disk full", "heal", "kill", "partition", "restart", "slow", "stall", "suspend"}
 
-// Refuse says what of a plan a tier of this package cannot do or look at, each by its
-// name; nil: it can do all of it.
+// Refuse returns an error that names each part of a plan that the tier cannot carry out or check.
 func Refuse(p *scenario.Plan, tier string) error {
 	var cannot []string
 	no := func(is bool, format string, args ...any) {
@@ -21,11 +20,11 @@ func Refuse(p *scenario.Plan, tier string) error {
 			cannot = append(cannot, word)
 		}
 	}
-	no(len(p.Tiers) > 0 && !slices.Contains(p.Tiers, tier), "a scenario that is for %s alone", strings.Join(p.Tiers, ", "))
+	no(len(p.Tiers) > 0 && !slices.Contains(p.Tiers, tier), "a scenario that is only for %s", strings.Join(p.Tiers, ", "))
 	no(p.Nodes > MaxNodes, "%d nodes (at most %d)", p.Nodes, MaxNodes)
 	if tier == TierVM {
-		n := machines(p)
-		no(n > MaxMachines, "%d machines (at most %d)", n, MaxMachines)
+		n := maxVMsOf(p)
+		no(n > MaxMachines, "%d VMs (at most %d)", n, MaxMachines)
 	}
 	no(p.Drift != 0, "drift")
 	no(p.Domains != 0, "domains")
@@ -45,13 +44,13 @@ func Refuse(p *scenario.Plan, tier string) error {
 	no(e.Delivery > 0, "expect.delivery-p99")
 	no(e.Sends > 0, "expect.sends")
 	for _, w := range p.Sometimes {
-		no(!slices.Contains(words, w), "sometimes: %s", w)
+		no(!slices.Contains(countedEvents, w), "sometimes: %s", w)
 	}
 	for _, s := range p.Steps {
 		no(!slices.Contains(verbs, s.Do) || tier == TierVM && s.Do == "disk-full", "%s", s.Do)
-		no(s.Kind == "machine" && tier != TierVM, "%s of a machine", s.Do)
-		no(s.Operators != "", "%s to some operators", s.Do)
-		no(s.PackMiB != 0, "%s of a pack of a size", s.Do)
+		no(s.Kind == "machine" && tier != TierVM, "%s with kind machine", s.Do)
+		no(s.Operators != "", "%s with operators", s.Do)
+		no(s.PackMiB != 0, "%s with pack-mib", s.Do)
 		no(s.Node == scenario.Clogged, "node: clogged")
 	}
 	if len(cannot) == 0 {
@@ -60,22 +59,22 @@ func Refuse(p *scenario.Plan, tier string) error {
 	return fmt.Errorf("scenario %s: the %s tier cannot do: %s", p.Name, tier, strings.Join(cannot, "; "))
 }
 
-// mostDrawn is the most replicas of what a step ships or scales without a number.
-const mostDrawn = 3
+// maxDrawnReplicas is the most replicas that a step draws if it names no number.
+const maxDrawnReplicas = 3
 
-// machines is how many a plan may come to: every step that ships or scales with as
-// many as it says, or may draw.
-func machines(p *scenario.Plan) int {
+// maxVMsOf returns an upper bound on the VMs of a plan: the workload, plus every step that ships or
+// scales.
+func maxVMsOf(p *scenario.Plan) int {
 	n := p.Workload.Instances.Of(p.Nodes) * p.Workload.Replicas
 	for _, s := range p.Steps {
 		if s.Do == "ship" || s.Do == "scale" {
-			n += cmp.Or(s.Replicas, mostDrawn)
+			n += cmp.Or(s.Replicas, maxDrawnReplicas)
 		}
 	}
 	return n
 }
 
-// verbs that this tier carries out, by name.
+// verbs lists the verbs that these tiers carry out, sorted.
 var verbs = []string{
 	"bounce", "change", "crash", "cut", "delete", "disk-full", "drain", "heal", "isolate", "kill", "loss", "partition",
 	"scale", "ship", "slow", "stall", "start", "suspend", "undrain",

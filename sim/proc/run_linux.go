@@ -17,61 +17,60 @@ import (
 	"github.com/formthefog/formation/sim/des"
 )
 
-// How long things may take that are no faults: a busy machine starts slowly.
+// Timeouts outside faults. They are generous, because a busy host starts slowly.
 const (
 	startLimit = 2 * time.Minute
 	meetLimit  = 2 * time.Minute
 	calmLimit  = 2 * time.Minute
-	bootLimit  = 10 * time.Minute       // of machines, which may be emulated
-	look       = 500 * time.Millisecond // between two looks at what is waited for
+	bootLimit  = 10 * time.Minute // for VMs, which may be emulated
+	pollEvery  = 500 * time.Millisecond
 )
 
-// Run carries out a plan. The error says why it could not; what did not hold is in
-// the result. The end of ctx cuts it short: the result is of what there was until
-// then. However it ends, everything is removed.
+// Run carries out a plan. It returns an error if it could not; broken invariants are in the result.
+// If ctx ends, the result covers the run up to then. In every case Run removes all that it created.
 func Run(ctx context.Context, cfg Config) (res *Result, err error) {
-	if err := Refuse(cfg.Plan, cfg.tier()); err != nil {
+	if err := Refuse(cfg.Plan, cfg.tierName()); err != nil {
 		return nil, err
 	}
-	if err := able(cfg.tier()); err != nil {
+	if err := checkPrerequisites(cfg.tierName()); err != nil {
 		return nil, err
 	}
 	if cfg.Note == nil {
 		cfg.Note = func(string, ...any) {}
 	}
-	swept, err := sweep(ctx)
+	swept, err := sweepAbandoned(ctx)
 	for _, id := range swept {
-		cfg.Note("removed what %s had left, which was killed", id)
+		cfg.Note("cleaned up after the killed run %s", id)
 	}
 	if err != nil {
-		return nil, fmt.Errorf("what an earlier run has left: %w", err)
+		return nil, fmt.Errorf("clean up after an earlier run: %w", err)
 	}
-	h, err := named(os.Getpid())
+	h, err := hostOfProcess(os.Getpid())
 	if err != nil {
 		return nil, err
 	}
 	p := cfg.Plan
 	r := &run{
-		Config: cfg, h: h, tell: make(chan happening, 4*p.Nodes), seen: map[string]int{}, pack: "",
+		Config: cfg, h: h, events: make(chan daemonEvent, 4*p.Nodes), seen: map[string]int{}, pack: "",
 		cuts: map[[2]int]bool{}, fenced: map[string]bool{}, loss: p.Network.Loss,
-		res:  &Result{Scenario: p.Name, Tier: cfg.tier(), Nodes: p.Nodes, Seed: p.Seed, Steps: len(p.Steps), Notes: []string{}, Bad: []des.Broken{}, Unknown: unknown},
-		look: newSeen(p.Nodes),
+		res:      &Result{Scenario: p.Name, Tier: cfg.tierName(), Nodes: p.Nodes, Seed: p.Seed, Steps: len(p.Steps), Notes: []string{}, Bad: []des.Broken{}, Unknown: unknown},
+		observed: newObservations(p.Nodes),
 	}
-	// The end of ctx must not keep it from being undone.
+	// Clean up even if ctx has ended.
 	defer func() {
-		err = errors.Join(err, r.undo(context.WithoutCancel(ctx)))
-		r.finish()
+		err = errors.Join(err, r.cleanUp(context.WithoutCancel(ctx)))
+		r.finishRecording()
 	}()
-	if err = r.begin(ctx); err == nil {
-		err = r.whole(ctx)
+	if err = r.startSwarm(ctx); err == nil {
+		err = r.playSchedule(ctx)
 	}
 	if r.res.Cut = ctx.Err() != nil; err != nil && !r.res.Cut {
-		return r.res, r.explain(err)
+		return r.res, r.noteLogTails(err)
 	}
 	return r.res, nil
 }
 
-func able(tier string) error {
+func checkPrerequisites(tier string) error {
 	if os.Geteuid() != 0 {
 		return fmt.Errorf("%w: this user is not root", ErrUnable)
 	}
@@ -87,36 +86,36 @@ func able(tier string) error {
 	return nil
 }
 
-// run is one run of a scenario. All of it happens in one goroutine; those of
-// daemons tell it news.
+// run is one run of a scenario. It belongs to one goroutine; the daemons' goroutines only send it
+// events.
 type run struct {
 	Config
-	h     *host
-	nodes []*node
-	tell  chan happening
-	res   *Result
-	look  *seen
+	h        *host
+	nodes    []*node
+	events   chan daemonEvent
+	res      *Result
+	observed *observations
 
-	network stmt.NetworkID
-	pack    string   // CID of what all instances run
-	owners  []*owner // by number
-	seen    map[string]int
-	cuts    map[[2]int]bool // from, to
-	loss    float64
-	fenced  map[string]bool // instances of that contract, by ID
-	ticks   *watcher        // of machines; nil: none are real
-	walls   []string        // what each node's firewall was told last
-	later   []due           // by time
-	began   time.Time
+	network      stmt.NetworkID
+	pack         string   // CID of the pack of all instances
+	owners       []*owner // by number
+	seen         map[string]int
+	cuts         map[[2]int]bool // from, to
+	loss         float64
+	fenced       map[string]bool   // by instance ID
+	ticks        *tickWatcher      // nil with fake VMs
+	appliedRules []string          // the last nft rules of each node
+	scheduled    []scheduledAction // sorted by time
+	began        time.Time
 }
 
 func (r *run) now() time.Duration { return time.Since(r.began) }
 
-func (r *run) note(format string, args ...any) {
+func (r *run) addNote(format string, args ...any) {
 	r.res.Notes = append(r.res.Notes, fmt.Sprintf(format, args...))
 }
 
-func (r *run) fail(of des.Invariant, format string, args ...any) {
+func (r *run) reportBroken(of des.Invariant, format string, args ...any) {
 	b := des.Broken{Of: of, At: r.now().Round(time.Millisecond), What: fmt.Sprintf(format, args...)}
 	r.Note("%v", b)
 	if len(r.res.Bad) < 100 {
@@ -124,38 +123,37 @@ func (r *run) fail(of des.Invariant, format string, args ...any) {
 	}
 }
 
-// explain adds to an error what the daemons said last.
-func (r *run) explain(err error) error {
+// noteLogTails reports the end of each daemon's log, and returns err.
+func (r *run) noteLogTails(err error) error {
 	for _, n := range r.nodes {
 		if _, serr := os.Stat(n.log); serr == nil {
-			r.Note("the last words of n%d: %s", n.i, n.lastWords())
+			r.Note("end of the log of n%d: %s", n.i, n.logTail())
 		}
 	}
 	return err
 }
 
-// begin makes the machines and has a swarm on them that runs what the scenario
-// wants from the beginning.
-func (r *run) begin(ctx context.Context) error {
+// startSwarm creates the nodes, starts their daemons and ships the workload.
+func (r *run) startSwarm(ctx context.Context) error {
 	r.began = time.Now()
 	size := int64(diskSize)
 	if r.Base != "" {
 		size = diskSizeVM
 	}
-	if err := r.h.make(ctx, r.Plan.Nodes, size, linesOf(r.Plan)); err != nil {
+	if err := r.h.createNodes(ctx, r.Plan.Nodes, size, linkConfigOf(r.Plan)); err != nil {
 		return err
 	}
-	if err := r.prepare(ctx); err != nil {
+	if err := r.prepareNodes(ctx); err != nil {
 		return err
 	}
 	if r.Base != "" {
-		r.ticks = watch(r.nodes)
+		r.ticks = watchTicks(r.nodes)
 	}
 	first := r.nodes[0]
-	if err := first.start(r.tell); err != nil {
+	if err := first.startDaemon(r.events); err != nil {
 		return err
 	}
-	if err := r.allReady(ctx, startLimit); err != nil {
+	if err := r.awaitAllReady(ctx, startLimit); err != nil {
 		return err
 	}
 	inv, err := post[invite](ctx, first.client, "/v1/invites", struct{}{})
@@ -164,34 +162,34 @@ func (r *run) begin(ctx context.Context) error {
 	}
 	for _, n := range r.nodes[1:] {
 		n.args = append(n.args, "--join", inv.Ticket)
-		if err := n.start(r.tell); err != nil {
+		if err := n.startDaemon(r.events); err != nil {
 			return err
 		}
 	}
-	if err := r.allReady(ctx, startLimit); err != nil {
+	if err := r.awaitAllReady(ctx, startLimit); err != nil {
 		return err
 	}
-	if err := r.meet(ctx); err != nil {
+	if err := r.awaitAllMet(ctx); err != nil {
 		return err
 	}
-	if err := r.populate(ctx); err != nil {
+	if err := r.shipWorkload(ctx); err != nil {
 		return err
 	}
 	r.Note("%d daemons run and know each other after %v", len(r.nodes), r.now().Round(time.Millisecond))
-	return r.firewall(ctx)
+	return r.updateFirewalls(ctx)
 }
 
-// holders is how many nodes have the pack from the beginning: the others fetch it.
-const holders = 3
+// initialHolders is how many nodes start with the pack. The others fetch it.
+const initialHolders = 3
 
-// prepare makes the nodes, without a daemon yet.
-func (r *run) prepare(ctx context.Context) error {
+// prepareNodes configures the nodes without starting their daemons.
+func (r *run) prepareNodes(ctx context.Context) error {
 	logs := r.Logs
 	if logs == "" {
 		logs = r.h.dir
 	}
 	config := r.h.path("formd.toml")
-	if err := os.WriteFile(config, nil, 0o600); err != nil { // so that the machine's own is not read
+	if err := os.WriteFile(config, nil, 0o600); err != nil { // so that the host's own configuration is not read
 		return err
 	}
 	driver := "fake"
@@ -200,8 +198,8 @@ func (r *run) prepare(ctx context.Context) error {
 	}
 	for i := range r.Plan.Nodes {
 		n := &node{i: i, h: r.h, log: filepath.Join(logs, fmt.Sprintf("n%d.log", i))}
-		dir := n.dir()
-		socket, data, at := filepath.Join(dir, "api.sock"), filepath.Join(r.h.disk(i), "data"), address(i)
+		dir := n.nodeDir()
+		socket, data, at := filepath.Join(dir, "api.sock"), filepath.Join(r.h.diskDir(i), "data"), nodeAddress(i)
 		n.client = newClient(socket)
 		n.args = slices.Concat(r.Formd, []string{
 			"run", "--config", config, "--data", data, "--api", "unix://" + socket, "--vm-driver", driver, "--stop-vms",
@@ -209,11 +207,11 @@ func (r *run) prepare(ctx context.Context) error {
 			"--listen", fmt.Sprintf("/ip4/%s/tcp/51820", at), "--listen", fmt.Sprintf("/ip4/%s/udp/51820/quic-v1", at),
 			"--cpus", "16", "--memory", "32G", "--disk", "200G",
 		})
-		n.env = append([]string{"PATH=" + os.Getenv("PATH"), "HOME=" + dir, mark + "=" + r.h.id}, r.Env...)
-		if i < holders {
-			put := func() (string, error) { return seed(ctx, filepath.Join(data, "store"), dir, r.Plan.Seed) }
+		n.env = append([]string{"PATH=" + os.Getenv("PATH"), "HOME=" + dir, runEnvVar + "=" + r.h.id}, r.Env...)
+		if i < initialHolders {
+			put := func() (string, error) { return addFakePack(ctx, filepath.Join(data, "store"), dir, r.Plan.Seed) }
 			if r.Base != "" {
-				put = func() (string, error) { return seedMachine(ctx, filepath.Join(data, "store"), r.Base, r.Plan.Seed) }
+				put = func() (string, error) { return addTickPack(ctx, filepath.Join(data, "store"), r.Base, r.Plan.Seed) }
 			}
 			pack, err := put()
 			if err != nil {
@@ -223,12 +221,12 @@ func (r *run) prepare(ctx context.Context) error {
 		}
 		r.nodes = append(r.nodes, n)
 	}
-	r.walls = make([]string, len(r.nodes))
+	r.appliedRules = make([]string, len(r.nodes))
 	return nil
 }
 
-// allReady waits until every daemon that runs has said that it is.
-func (r *run) allReady(ctx context.Context, limit time.Duration) error {
+// awaitAllReady waits until every started daemon is ready.
+func (r *run) awaitAllReady(ctx context.Context, limit time.Duration) error {
 	waiting := func() (who []int) {
 		for _, n := range r.nodes {
 			if n.cmd != nil && !n.ready {
@@ -241,8 +239,8 @@ func (r *run) allReady(ctx context.Context, limit time.Duration) error {
 	defer timer.Stop()
 	for len(waiting()) > 0 {
 		select {
-		case h := <-r.tell:
-			if h.n.happens(h) {
+		case h := <-r.events:
+			if h.n.applyEvent(h) {
 				return fmt.Errorf("n%d has ended before it was ready: %w", h.n.i, h.err)
 			}
 		case <-timer.C:
@@ -254,9 +252,8 @@ func (r *run) allReady(ctx context.Context, limit time.Duration) error {
 	return nil
 }
 
-// until looks again and again whether ok, within limit; false: it never was, and
-// why says the latest reason.
-func (r *run) until(ctx context.Context, limit time.Duration, ok func(context.Context) (bool, string)) (is bool, why string, err error) {
+// pollUntil polls ok for up to limit. If ok never returns true, why is its last reason.
+func (r *run) pollUntil(ctx context.Context, limit time.Duration, ok func(context.Context) (bool, string)) (is bool, why string, err error) {
 	end := time.Now().Add(limit)
 	for {
 		if is, why = ok(ctx); is {
@@ -265,14 +262,14 @@ func (r *run) until(ctx context.Context, limit time.Duration, ok func(context.Co
 		if time.Now().After(end) {
 			return false, why, nil
 		}
-		if err := r.pass(ctx, r.now()+look); err != nil {
+		if err := r.advanceTo(ctx, r.now()+pollEvery); err != nil {
 			return false, why, err
 		}
 	}
 }
 
-// meet waits until each node knows all others, and learns who they are.
-func (r *run) meet(ctx context.Context) error {
+// awaitAllMet reads each node's key, and waits until every node sees all others.
+func (r *run) awaitAllMet(ctx context.Context) error {
 	for _, n := range r.nodes {
 		s, err := get[self](ctx, n.client, "/v1/node")
 		if err != nil {
@@ -283,7 +280,7 @@ func (r *run) meet(ctx context.Context) error {
 			return fmt.Errorf("network %q: %w", s.Network.ID, err)
 		}
 	}
-	ok, why, err := r.until(ctx, meetLimit, func(ctx context.Context) (bool, string) {
+	ok, why, err := r.pollUntil(ctx, meetLimit, func(ctx context.Context) (bool, string) {
 		for _, n := range r.nodes {
 			s, err := get[status](ctx, n.client, "/v1/status")
 			if err != nil || s.NodesAlive != len(r.nodes) {
@@ -293,186 +290,185 @@ func (r *run) meet(ctx context.Context) error {
 		return true, ""
 	})
 	if err == nil && !ok {
-		err = fmt.Errorf("they have not met after %v: %s", meetLimit, why)
+		err = fmt.Errorf("the nodes have not found each other after %v: %s", meetLimit, why)
 	}
 	return err
 }
 
-// whole is the run from its first step to its end. Times count from here.
-func (r *run) whole(ctx context.Context) error {
+// playSchedule carries out the run from its first step to its end. The run's time starts here.
+func (r *run) playSchedule(ctx context.Context) error {
 	r.began = time.Now()
 	defer func() { r.res.Real = r.now().Round(time.Millisecond) }()
-	r.starts(ctx)
+	r.resetObservations(ctx)
 	for _, s := range r.Plan.Steps {
-		if err := r.pass(ctx, s.At); err != nil {
+		if err := r.advanceTo(ctx, s.At); err != nil {
 			return err
 		}
 		begun := r.now()
-		r.look.picked = -1
+		r.observed.picked = -1
 		if err := actions[s.Do](ctx, r, s, chance.Stream(s.Draw)); err != nil {
 			return fmt.Errorf("step %v: %w", s, err)
 		}
-		if err := r.firewall(ctx); err != nil {
+		if err := r.updateFirewalls(ctx); err != nil {
 			return err
 		}
-		r.step(begun, s.N, s.String())
-		r.observe(ctx)
+		r.recordStep(begun, s.N, s.String())
+		r.recordChanges(ctx)
 	}
-	if err := r.pass(ctx, r.Plan.End); err != nil {
+	if err := r.advanceTo(ctx, r.Plan.End); err != nil {
 		return err
 	}
-	if err := r.judge(ctx); err != nil {
+	if err := r.checkAtEnd(ctx); err != nil {
 		return err
 	}
-	r.observe(ctx)
-	r.endAll()
+	r.recordChanges(ctx)
+	r.shutDownAll()
 	return nil
 }
 
-// pass waits until a time of the run, and meanwhile does what is due, hears what
-// happens and looks at the swarm.
-func (r *run) pass(ctx context.Context, until time.Duration) error {
+// advanceTo waits until a time of the run. Meanwhile it runs due actions, handles events and
+// observes the swarm.
+func (r *run) advanceTo(ctx context.Context, until time.Duration) error {
 	for {
-		at := min(until, r.look.looked+lookEvery)
-		if len(r.later) > 0 {
-			at = min(at, r.later[0].at)
+		at := min(until, r.observed.lookedAt+lookEvery)
+		if len(r.scheduled) > 0 {
+			at = min(at, r.scheduled[0].at)
 		}
 		timer := time.NewTimer(at - r.now())
 		select {
 		case <-ctx.Done():
 			timer.Stop()
 			return ctx.Err()
-		case h := <-r.tell:
+		case h := <-r.events:
 			timer.Stop()
-			if err := r.heard(h); err != nil {
+			if err := r.handleDaemonEvent(h); err != nil {
 				return err
 			}
 			continue
-		case said := <-r.look.said:
+		case said := <-r.observed.reports:
 			timer.Stop()
-			r.answered(said)
+			r.applyReports(said)
 			continue
 		case <-timer.C:
 		}
-		if r.now() >= r.look.looked+lookEvery {
-			r.observe(ctx)
+		if r.now() >= r.observed.lookedAt+lookEvery {
+			r.recordChanges(ctx)
 		}
-		if len(r.later) == 0 || r.later[0].at > r.now() {
+		if len(r.scheduled) == 0 || r.scheduled[0].at > r.now() {
 			if until > r.now() {
 				continue
 			}
 			return nil
 		}
-		next := r.later[0]
-		r.later = r.later[1:]
+		next := r.scheduled[0]
+		r.scheduled = r.scheduled[1:]
 		if err := next.do(ctx); err != nil {
 			return err
 		}
 	}
 }
 
-// after has something done once d has passed, behind what is due at the same time.
-func (r *run) after(d time.Duration, do func(context.Context) error) {
-	r.later = insert(r.later, due{r.now() + d, do})
+// doAfter schedules an action after d, behind those due at the same time.
+func (r *run) doAfter(d time.Duration, do func(context.Context) error) {
+	r.scheduled = insertByTime(r.scheduled, scheduledAction{r.now() + d, do})
 }
 
-// restartAfter is how long whatever looks after a daemon lets pass until it starts
-// one that has ended.
+// restartAfter is how long a simulated service manager waits before it restarts a daemon.
 const restartAfter = 2 * time.Second
 
-// heard takes in news of a daemon. One that ends while its disk has no room is
-// started again, as a service manager would; any other must not end.
-func (r *run) heard(h happening) error {
-	if !h.n.happens(h) {
+// handleDaemonEvent restarts a daemon that ended, as a service manager would. That breaks
+// DaemonsStay unless its disk was full.
+func (r *run) handleDaemonEvent(h daemonEvent) error {
+	if !h.n.applyEvent(h) {
 		return nil
 	}
 	n := h.n
 	if !n.hadFull {
-		r.fail(DaemonsStay, "the daemon of n%d has ended by itself (%v): %s", n.i, h.err, n.lastWords())
+		r.reportBroken(DaemonsStay, "the daemon of n%d ended unexpectedly (%v): %s", n.i, h.err, n.logTail())
 	}
 	r.seen["a daemon ended without room on disk"]++
-	r.after(restartAfter, func(context.Context) error { return r.start(n) })
+	r.doAfter(restartAfter, func(context.Context) error { return r.startNode(n) })
 	return nil
 }
 
-// start has the daemon of a node run that does not, unless the machine is gone.
-func (r *run) start(n *node) error {
+// startNode starts a node's daemon, unless it is running or the node is gone.
+func (r *run) startNode(n *node) error {
 	if n.cmd != nil || n.gone {
 		return nil
 	}
 	r.seen["restart"]++
-	if err := r.outlived(n); err != nil {
+	if err := r.checkVMsSurvived(n); err != nil {
 		return err
 	}
-	return n.start(r.tell)
+	return n.startDaemon(r.events)
 }
 
-// firewall has each node's be as the cuts and losses are.
-func (r *run) firewall(ctx context.Context) error {
+// updateFirewalls applies the current cuts and loss to each node.
+func (r *run) updateFirewalls(ctx context.Context) error {
 	for _, n := range r.nodes {
-		w := wall{loss: r.loss}
+		w := firewall{loss: r.loss}
 		for o := range r.nodes {
 			if r.cuts[[2]int{o, n.i}] {
-				w.from = append(w.from, address(o))
+				w.from = append(w.from, nodeAddress(o))
 			}
 		}
-		rules := w.rules()
-		if rules == r.walls[n.i] {
+		rules := w.nftRules()
+		if rules == r.appliedRules[n.i] {
 			continue
 		}
-		if err := command(ctx, rules, "ip", "netns", "exec", r.h.ns(n.i), "nft", "-f", "-"); err != nil {
+		if err := runCommand(ctx, rules, "ip", "netns", "exec", r.h.namespaceOf(n.i), "nft", "-f", "-"); err != nil {
 			return err
 		}
-		r.walls[n.i] = rules
+		r.appliedRules[n.i] = rules
 	}
 	return nil
 }
 
-// endAll has every daemon end in order, and holds it to leaving nothing.
-func (r *run) endAll() {
+// shutDownAll shuts down every daemon, and checks that they leave nothing.
+func (r *run) shutDownAll() {
 	for _, n := range r.nodes {
-		if err := n.end(); err != nil {
-			r.fail(LeavesNothing, "%v", err)
+		if err := n.shutDownDaemon(); err != nil {
+			r.reportBroken(LeavesNothing, "%v", err)
 		}
 	}
-	pids, err := r.h.processes()
+	pids, err := r.h.runProcesses()
 	for _, p := range pids {
-		r.fail(LeavesNothing, "all daemons have ended, and process %d is there: %s", p, commandOf(p))
+		r.reportBroken(LeavesNothing, "all daemons have ended, but process %d remains: %s", p, commandOf(p))
 	}
-	mounts, err2 := r.h.mounts()
+	mounts, err2 := r.h.listMounts()
 	for _, at := range mounts {
-		if !slices.ContainsFunc(r.nodes, func(n *node) bool { return r.h.disk(n.i) == at }) {
-			r.fail(LeavesNothing, "all daemons have ended, and %s is mounted", at)
+		if !slices.ContainsFunc(r.nodes, func(n *node) bool { return r.h.diskDir(n.i) == at }) {
+			r.reportBroken(LeavesNothing, "all daemons have ended, but %s is still mounted", at)
 		}
 	}
-	sockets, err3 := r.h.sockets()
+	sockets, err3 := r.h.listSockets()
 	for _, at := range sockets {
-		if slices.ContainsFunc(r.nodes, func(n *node) bool { return n.gone && strings.HasPrefix(at, n.dir()+"/") }) {
-			continue // a machine that is gone tidies nothing up
+		if slices.ContainsFunc(r.nodes, func(n *node) bool { return n.gone && strings.HasPrefix(at, n.nodeDir()+"/") }) {
+			continue // a killed host cleans nothing up
 		}
-		r.fail(LeavesNothing, "all daemons have ended, and the socket %s is there", at)
+		r.reportBroken(LeavesNothing, "all daemons have ended, but the socket %s remains", at)
 	}
 	if err := errors.Join(err, err2, err3); err != nil {
-		r.fail(LeavesNothing, "%v", err)
+		r.reportBroken(LeavesNothing, "%v", err)
 	}
 }
 
-// undo removes everything that the run has made, and holds it to that.
-func (r *run) undo(ctx context.Context) error {
+// cleanUp removes everything that the run created, and checks that nothing remains.
+func (r *run) cleanUp(ctx context.Context) error {
 	if r.ticks != nil {
 		r.ticks.stop()
 	}
 	for _, n := range r.nodes {
-		if err := n.kill(); err != nil { // reaped here, and by nobody else
+		if err := n.killDaemon(); err != nil { // reap the daemons here, and nowhere else
 			return err
 		}
 	}
-	if err := r.h.remove(ctx); err != nil {
+	if err := r.h.removeAll(ctx); err != nil {
 		return err
 	}
-	left, err := r.h.left()
+	left, err := r.h.listLeftovers()
 	for _, what := range left {
-		r.fail(LeavesNothing, "the run has ended, and left %s", what)
+		r.reportBroken(LeavesNothing, "the run has ended, and left %s", what)
 	}
 	return err
 }

@@ -10,11 +10,11 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// openTap makes the interface eth0 of a network namespace. What that sends is read
-// from the file, a frame at a time, and what is written to it arrives. The interface
-// ends with the file.
+// openTap creates the interface eth0 in a network namespace. Each read of the file returns one
+// frame that the interface sent, and each write delivers one. Closing the file removes the
+// interface.
 func openTap(ns string) (tap *os.File, err error) {
-	err = within(ns, func() error {
+	err = runInNamespace(ns, func() error {
 		fd, err := unix.Open("/dev/net/tun", unix.O_RDWR|unix.O_NONBLOCK|unix.O_CLOEXEC, 0)
 		if err != nil {
 			return fmt.Errorf("open /dev/net/tun: %w", err)
@@ -33,17 +33,17 @@ func openTap(ns string) (tap *os.File, err error) {
 	return tap, err
 }
 
-// within runs f on a thread that is in a network namespace. The thread ends with it, so
-// that it is nobody else's.
-func within(ns string, f func() error) error {
+// runInNamespace runs f on a thread in a network namespace. The thread ends with f, so no other
+// goroutine uses it.
+func runInNamespace(ns string, f func() error) error {
 	there, err := os.Open(filepath.Join(namespaces, ns))
 	if err != nil {
 		return err
 	}
-	defer func() { _ = there.Close() }() // only a name
+	defer func() { _ = there.Close() }() // never read or written
 	done := make(chan error)
 	go func() {
-		runtime.LockOSThread() // for good
+		runtime.LockOSThread() // never unlocked
 		if err := unix.Setns(int(there.Fd()), unix.CLONE_NEWNET); err != nil {
 			done <- fmt.Errorf("enter the network namespace %s: %w", ns, err)
 			return

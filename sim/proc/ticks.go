@@ -7,18 +7,18 @@ import (
 	"time"
 )
 
-// Ticks is when machines were seen to run, by what they write again and again and not
-// by what anybody says of them. Its zero value is ready.
+// Ticks records when VMs ran, from their periodic output and not from any report. The zero value is
+// ready to use.
 type Ticks struct {
-	// Pause is longer than what lies between two ticks of a machine that runs.
+	// Pause must exceed the interval between two ticks of a running VM.
 	Pause time.Duration
 
 	mu    sync.Mutex
 	spans []Span // in the order of From
 }
 
-// Span is a time in which a machine of a replica ran on a node: it ticked at its
-// ends, and at least every Pause between them.
+// Span is a period in which a replica's VM ran on a node. It ticked at both ends, and at least
+// every Pause in between.
 type Span struct {
 	Node     int
 	Instance string
@@ -26,7 +26,7 @@ type Span struct {
 	From, To time.Time
 }
 
-// Ticked takes note that a machine ran at some moment from then to now.
+// Ticked records that a VM ran at some moment between then and now.
 func (t *Ticks) Ticked(node int, instance string, slot int, then, now time.Time) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -41,15 +41,14 @@ func (t *Ticks) Ticked(node int, instance string, slot int, then, now time.Time)
 	t.spans = append(t.spans, Span{node, instance, slot, then, now})
 }
 
-// Since says whether a machine on a node has ticked since then.
+// Since reports whether a VM on a node has ticked since then.
 func (t *Ticks) Since(node int, then time.Time) bool {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	return slices.ContainsFunc(t.spans, func(s Span) bool { return s.Node == node && s.To.After(then) })
 }
 
-// Forgive drops the spans of a node that lie between two times, and gives their
-// length.
+// Forgive drops the spans of a node that end between two times, and returns their total length.
 func (t *Ticks) Forgive(node int, from, to time.Time) (length time.Duration) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -63,14 +62,14 @@ func (t *Ticks) Forgive(node int, from, to time.Time) (length time.Duration) {
 	return length
 }
 
-// All are the spans so far.
+// All returns the spans so far.
 func (t *Ticks) All() []Span {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	return slices.Clone(t.spans)
 }
 
-// Spans are those of an instance, in their order.
+// Spans returns the spans of an instance, sorted by start.
 func (t *Ticks) Spans(instance string) []Span {
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -79,9 +78,9 @@ func (t *Ticks) Spans(instance string) []Span {
 	return out
 }
 
-// Twice says when two machines of an instance ran at once.
+// Twice describes each period in which two VMs of an instance ran at once.
 func (t *Ticks) Twice(instance string) (out []string) {
-	var last Span // that ends last of those so far
+	var last Span // the span that ends last so far
 	for _, s := range t.Spans(instance) {
 		if last.Node != s.Node && s.From.Before(last.To) {
 			both := min(s.To.Sub(s.From), last.To.Sub(s.From))

@@ -6,8 +6,7 @@ import (
 	"time"
 )
 
-// Ticks become spans; spans of two nodes that overlap are an instance that ran twice,
-// however one lies in the other, and no other instance's matter.
+// Ticks merge into spans. Overlapping spans of one instance on two nodes mean that it ran twice.
 func TestTicks(t *testing.T) {
 	zero := time.Unix(1000, 0)
 	at := func(s float64) time.Time { return zero.Add(time.Duration(s * float64(time.Second))) }

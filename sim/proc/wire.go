@@ -17,75 +17,74 @@ import (
 	"github.com/formthefog/formation/sim/scenario"
 )
 
-// lines is what becomes of frames between nodes. Probabilities are of each.
-type lines struct {
+// linkConfig describes what happens to frames between nodes. Probabilities are per frame.
+type linkConfig struct {
 	seed      uint64
-	at        []int // the region of each node; nil: frames take no time
+	at        []int // the region of each node; nil: no delay
 	duplicate float64
-	damage    float64 // a bit is other than it was: the receiver's kernel finds that, and drops it
+	damage    float64 // one bit flips; the receiver's kernel drops the frame
 }
 
-// linesOf are those that a plan wants; nil: the kernel's bridge does.
-func linesOf(p *scenario.Plan) *lines {
+// linkConfigOf returns the links that a plan needs, or nil if a kernel bridge is enough.
+func linkConfigOf(p *scenario.Plan) *linkConfig {
 	n := p.Network
 	slow := slices.ContainsFunc(p.Steps, func(s scenario.Step) bool { return s.Do == "slow" })
 	if !n.Regions && n.Duplicate == 0 && n.Damage == 0 && !slow {
 		return nil
 	}
-	l := &lines{seed: p.Seed, duplicate: n.Duplicate, damage: n.Damage}
+	l := &linkConfig{seed: p.Seed, duplicate: n.Duplicate, damage: n.Damage}
 	if n.Regions {
 		l.at = regions.Places(p.Nodes, p.Seed)
 	}
 	return l
 }
 
-// delay is the least that a frame takes.
-func (l *lines) delay(from, to int) time.Duration {
+// minDelay returns the delay of a frame without jitter.
+func (l *linkConfig) minDelay(from, to int) time.Duration {
 	if l.at == nil {
 		return 0
 	}
 	return regions.RoundTrip(l.at[from], l.at[to]) / 2
 }
 
-// Bounds of a wire: the longest frame, and how many are on their way from one node to
-// another; more are lost, as by any line that is full.
+// Limits of a wire: the size of a frame, and the frames in transit on one link. Further frames are
+// lost.
 const (
 	maxFrame   = 2048
 	maxFrames  = 1024
-	linkHeader = 14 // of an Ethernet frame: to, from and type
+	linkHeader = 14 // of an Ethernet frame: destination, source and type
 	typeIPv4   = 0x0800
 )
 
-// hardware is the address of node n's interface.
-func hardware(n int) [6]byte { return [6]byte{0x02, 0, 0, 0, 0, byte(n)} }
+// macAddress returns the address of node n's interface.
+func macAddress(n int) [6]byte { return [6]byte{0x02, 0, 0, 0, 0, byte(n)} }
 
-// wire is a switch in this process, on which frames fare as its lines say. Those of one
-// node for another come in the order they were sent.
+// wire is an Ethernet switch in this process that applies a linkConfig. Frames from one node to
+// another arrive in order.
 type wire struct {
-	*lines
-	ends  []io.ReadWriteCloser // of nodes, by number; each read and write is a frame
-	extra []atomic.Int64       // nanoseconds that what comes to each takes longer
+	*linkConfig
+	ends  []io.ReadWriteCloser // by node; each read or write is one frame
+	extra []atomic.Int64       // extra delay to each node, in nanoseconds
 	done  sync.WaitGroup
 	ended chan struct{}
 }
 
-// onWay is a frame that is due at a time.
-type onWay struct {
+// pendingFrame is a frame in transit.
+type pendingFrame struct {
 	due   time.Time
 	frame []byte
 }
 
-// newWire carries frames between ends until close. An end that fails is nobody's any
-// more.
-func newWire(l *lines, ends []io.ReadWriteCloser) *wire {
-	w := &wire{lines: l, ends: ends, extra: make([]atomic.Int64, len(ends)), ended: make(chan struct{})}
+// newWire carries frames between ends until close. It stops reading from an end that fails.
+func newWire(l *linkConfig, ends []io.ReadWriteCloser) *wire {
+	w := &wire{linkConfig: l, ends: ends, extra: make([]atomic.Int64, len(ends)), ended: make(chan struct{})}
 	for i := range ends {
-		w.done.Go(func() { w.listen(i) })
+		w.done.Go(func() { w.readFrames(i) })
 	}
 	return w
 }
 
-// close closes the ends, and returns once nothing is carried any more.
+// close closes the ends, and waits for the wire's goroutines.
 func (w *wire) close() error {
 	close(w.ended)
 	var err error
@@ -98,15 +97,15 @@ func (w *wire) close() error {
 	return err
 }
 
-// slow has what comes to a node take so much longer from now on.
-func (w *wire) slow(n int, by time.Duration) { w.extra[n].Store(int64(by)) }
+// setExtraDelay sets the extra delay of frames to a node.
+func (w *wire) setExtraDelay(n int, by time.Duration) { w.extra[n].Store(int64(by)) }
 
-// listen takes frames from a node.
-func (w *wire) listen(from int) {
+// readFrames passes a node's frames to its links.
+func (w *wire) readFrames(from int) {
 	links := make([]*link, len(w.ends))
 	for to := range links {
-		links[to] = &link{wire: w, from: from, to: to, rng: chance.Stream(w.seed, useWire, uint64(from), uint64(to)), way: make(chan onWay, maxFrames-1)} // deliver has one more
-		w.done.Go(links[to].deliver)
+		links[to] = &link{wire: w, from: from, to: to, rng: chance.Stream(w.seed, useWire, uint64(from), uint64(to)), way: make(chan pendingFrame, maxFrames-1)} // deliverFrames keeps one more
+		w.done.Go(links[to].deliverFrames)
 	}
 	for b := make([]byte, maxFrame); ; {
 		n, err := w.ends[from].Read(b)
@@ -117,33 +116,33 @@ func (w *wire) listen(from int) {
 			continue
 		}
 		for to, l := range links {
-			self := hardware(to)
+			self := macAddress(to)
 			if many := b[0]&1 != 0; to != from && (many || bytes.Equal(b[:6], self[:])) {
-				l.carry(b[:n])
+				l.sendFrame(b[:n])
 			}
 		}
 	}
 }
 
-// link is the way from one node to another.
+// link is the path from one node to another.
 type link struct {
 	*wire
 	from, to int
 	rng      *rand.Rand
-	last     time.Time // when the frame before is there
-	way      chan onWay
+	last     time.Time // when the previous frame arrives
+	way      chan pendingFrame
 }
 
-// carry puts a copy of a frame on its way, or two.
-func (l *link) carry(frame []byte) {
+// sendFrame queues a copy of a frame, or two.
+func (l *link) sendFrame(frame []byte) {
 	copies := 1
 	if l.rng.Float64() < l.duplicate {
 		copies = 2
 	}
-	least := l.delay(l.from, l.to)
+	least := l.minDelay(l.from, l.to)
 	for range copies {
 		f := bytes.Clone(frame)
-		if l.rng.Float64() < l.damage && binary.BigEndian.Uint16(f[linkHeader-2:]) == typeIPv4 && len(f) > linkHeader { // what has no checksum is not damaged
+		if l.rng.Float64() < l.damage && binary.BigEndian.Uint16(f[linkHeader-2:]) == typeIPv4 && len(f) > linkHeader { // damage only frames that have a checksum
 			bit := l.rng.IntN(8 * (len(f) - linkHeader))
 			f[linkHeader+bit/8] ^= 1 << (bit % 8)
 		}
@@ -152,18 +151,18 @@ func (l *link) carry(frame []byte) {
 			l.last = due
 		}
 		select {
-		case l.way <- onWay{l.last, f}:
+		case l.way <- pendingFrame{l.last, f}:
 		default:
 		}
 	}
 }
 
-// deliver gives the node what is due.
-func (l *link) deliver() {
+// deliverFrames writes each frame to its node when it is due.
+func (l *link) deliverFrames() {
 	timer := time.NewTimer(0)
 	defer timer.Stop()
 	for {
-		var next onWay
+		var next pendingFrame
 		select {
 		case <-l.ended:
 			return
@@ -175,7 +174,7 @@ func (l *link) deliver() {
 			return
 		case <-timer.C:
 		}
-		// A node whose interface is down, or whose queue is full, loses it.
+		// The frame is lost if the node's interface is down or its queue is full.
 		if _, err := l.ends[l.to].Write(next.frame); errors.Is(err, os.ErrClosed) {
 			return
 		}

@@ -1,16 +1,12 @@
-// Package record is what a run of the simulator leaves behind: a header, and then what
-// happened, as one JSON object a line with its virtual time. It is for programs to read
-// and for package page to draw.
+// Package record defines the recording of a simulator run: a header, and then one JSON object per
+// line, each with its virtual time. Programs read it, and package page draws it.
 //
 // Guarantees:
 //
-//   - Lines are in the order of their times; what is wrong in a file is refused with
-//     the line's number.
+//   - Lines are in time order. Read reports an error with its line number.
+//   - A recording is bounded. Each kind of line has a limit (see Most). The first lines are kept,
+//     and the last line counts those that were left out.
 //
-//   - A recording is bounded: of each kind of line there is a most (see Most), and what
-//     is left out above it is counted in the last line, never silently. The first are
-//     kept.
-//
-// Non-guarantees: a recording is no replay. What the hash of a run covers is not in
-// it, and statements are told of in sum and not each delivery.
+// Not guaranteed: a recording cannot be replayed. It lacks the events that the run's hash covers,
+// and it summarises each statement instead of listing every delivery.
 package record

@@ -10,7 +10,7 @@ import (
 	"slices"
 )
 
-// Write writes a recording, a line each.
+// Write writes a recording as JSON lines.
 func (r *Recording) Write(w io.Writer) error {
 	buf := bufio.NewWriter(w)
 	e := json.NewEncoder(buf)
@@ -57,8 +57,8 @@ func Read(from io.Reader) (*Recording, error) {
 	return r, nil
 }
 
-// strict reads one JSON value without anything unknown in it or after it.
-func strict(raw []byte, into any) error {
+// decodeStrictly decodes one JSON value, and refuses unknown fields and trailing data.
+func decodeStrictly(raw []byte, into any) error {
 	d := json.NewDecoder(bytes.NewReader(raw))
 	d.DisallowUnknownFields()
 	if err := d.Decode(into); err != nil {
@@ -71,13 +71,13 @@ func strict(raw []byte, into any) error {
 }
 
 func (r *Recording) readHeader(raw []byte) error {
-	if err := strict(raw, &r.Header); err != nil {
+	if err := decodeStrictly(raw, &r.Header); err != nil {
 		return err
 	}
 	h := &r.Header
 	switch {
 	case h.Version != Version:
-		return fmt.Errorf("format %d, this reads %d", h.Version, Version)
+		return fmt.Errorf("format %d; this version reads format %d", h.Version, Version)
 	case h.Nodes < 1 || h.Nodes > MaxNodes:
 		return fmt.Errorf("%d nodes", h.Nodes)
 	case len(h.Scenario) > maxText || len(h.About) > maxText:
@@ -99,7 +99,7 @@ func (r *Recording) readHeader(raw []byte) error {
 	}
 	for _, g := range h.Regions {
 		if len(g.Name) > maxText || !(g.Lat >= -90 && g.Lat <= 90) || !(g.Lon >= -180 && g.Lon <= 180) {
-			return errors.New("a region that is not on Earth")
+			return errors.New("a region has invalid coordinates or too long a name")
 		}
 	}
 	return nil
@@ -107,24 +107,24 @@ func (r *Recording) readHeader(raw []byte) error {
 
 func (r *Recording) readLine(raw []byte) error {
 	var l Line
-	if err := strict(raw, &l); err != nil {
+	if err := decodeStrictly(raw, &l); err != nil {
 		return err
 	}
 	if l.At < 0 || len(r.Lines) > 0 && l.At < r.Lines[len(r.Lines)-1].At {
-		return errors.New("before the line before")
+		return errors.New("its time is before that of the previous line")
 	}
-	if l.kind() == "" {
-		return errors.New("not one thing that happened")
+	if l.kindName() == "" {
+		return errors.New("it must have exactly one kind of event")
 	}
-	if err := r.check(&l); err != nil {
+	if err := r.checkLine(&l); err != nil {
 		return err
 	}
 	r.Lines = append(r.Lines, l)
 	return nil
 }
 
-// check holds a line to the header and the bounds.
-func (r *Recording) check(l *Line) error {
+// checkLine checks a line against the header and the limits.
+func (r *Recording) checkLine(l *Line) error {
 	nodes := func(ns ...int) error {
 		for _, n := range ns {
 			if n < 0 || n >= r.Nodes {
@@ -137,23 +137,23 @@ func (r *Recording) check(l *Line) error {
 	case l.Node != nil:
 		for _, is := range l.Node.Is {
 			if !slices.Contains(States, is) {
-				return fmt.Errorf("%q is no state", is)
+				return fmt.Errorf("%q is not a state", is)
 			}
 		}
 		if len(l.Node.Is) > len(States) {
-			return errors.New("a state twice")
+			return errors.New("a state is listed twice")
 		}
 		return nodes(l.Node.N)
 	case l.Net != nil:
 		return r.checkNet(l.Net, nodes)
 	case l.Step != nil:
 		if l.Step.N < 0 || len(l.Step.Text) > maxText {
-			return errors.New("a step that is none")
+			return errors.New("invalid step")
 		}
 		return nodes(max(0, l.Step.Node))
 	case l.Replica != nil:
 		if l.Replica.Slot < 0 || len(l.Replica.Instance) > maxText || len(l.Replica.Name) > maxText {
-			return errors.New("a replica that is none")
+			return errors.New("invalid replica")
 		}
 		return nodes(l.Replica.Node)
 	case l.Statement != nil:
@@ -177,7 +177,7 @@ func (r *Recording) checkNet(n *Net, nodes func(...int) error) error {
 	all := 0
 	for _, side := range n.Sides {
 		if all += len(side); all > r.Nodes {
-			return errors.New("a node on two sides")
+			return errors.New("a node is on two sides")
 		}
 		if err := nodes(side...); err != nil {
 			return err

@@ -8,39 +8,39 @@ import (
 	"time"
 )
 
-// measure is what a Looker has counted.
-type measure struct {
-	took      []Micros // of each statement that all have
+// measurements are the counts of a Looker.
+type measurements struct {
+	took      []Micros // time to reach all nodes, of each statement
 	overtaken int
 
 	on         map[Slot]int // where each replica ran last
-	deaths     []*death     // of which something does not run again yet
+	deaths     []*death     // whose replicas do not all run again yet
 	repairs    []Micros
 	moves      int
 	movedBytes uint64
 }
 
-// death is the end of a machine.
+// death is the failure of a host.
 type death struct {
 	node     int
-	at, last Micros // last: when one of its replicas ran again
-	lost     []Slot // that do not
+	at, last Micros // last: when one of its replicas last ran again
+	lost     []Slot // replicas that do not run again yet
 }
 
 func (s Slot) compare(o Slot) int {
 	return cmp.Or(cmp.Compare(s.Instance, o.Instance), cmp.Compare(s.Slot, o.Slot))
 }
 
-// ends notes when a machine may have gone down: what it ran ends at the same moment, or
-// it was the daemon alone.
-func (m *measure) ends(at Micros, n int, is []string) {
+// notePossibleDeath records that a host may have gone down. It has if its replicas stop at the same
+// moment; otherwise only its daemon ended.
+func (m *measurements) notePossibleDeath(at Micros, n int, is []string) {
 	m.deaths = slices.DeleteFunc(m.deaths, func(d *death) bool { return d.last == 0 && len(d.lost) == 0 })
 	if !slices.Contains(is, Up) && !slices.Contains(is, Absent) {
 		m.deaths = append(m.deaths, &death{node: n, at: at})
 	}
 }
 
-func (m *measure) replica(at Micros, slot Slot, r Replica, fetched uint64) {
+func (m *measurements) noteReplica(at Micros, slot Slot, r Replica, fetched uint64) {
 	if !r.Runs {
 		for _, d := range m.deaths {
 			if d.node == r.Node && d.at == at {
@@ -68,11 +68,10 @@ func (m *measure) replica(at Micros, slot Slot, r Replica, fetched uint64) {
 	m.deaths = slices.DeleteFunc(m.deaths, func(d *death) bool { return d.last != 0 && len(d.lost) == 0 })
 }
 
-// Metrics are the figures so far that come of what it was told: all but sends,
-// duplicates, takeovers and false deaths. Wanted says whether a replica is to run: one
-// that is not need not be repaired.
+// Metrics returns the metrics so far, except sends, duplicates, takeovers and false deaths. wanted
+// reports whether a replica should run; other replicas need no repair.
 func (l *Looker) Metrics(at Micros, nodes int, classes []string, total []Sent, open int, wanted func(Slot) bool) Metrics {
-	out := Metrics{Convergence: quantiles(l.took), Overtaken: l.overtaken, Open: open, Moves: l.moves, MovedBytes: l.movedBytes, Traffic: []Rate{}}
+	out := Metrics{Convergence: quantilesOf(l.took), Overtaken: l.overtaken, Open: open, Moves: l.moves, MovedBytes: l.movedBytes, Traffic: []Rate{}}
 	repairs := slices.Clone(l.repairs)
 	for _, d := range l.deaths {
 		switch {
@@ -82,17 +81,17 @@ func (l *Looker) Metrics(at Micros, nodes int, classes []string, total []Sent, o
 			repairs = append(repairs, d.last-d.at)
 		}
 	}
-	out.Repair = quantiles(repairs)
+	out.Repair = quantilesOf(repairs)
 	span := float64(nodes) * max(float64(at)/second, 1)
 	for c, name := range classes {
-		is, was := of(total, c), of(l.began, c)
+		is, was := sentInClass(total, c), sentInClass(l.began, c)
 		out.Traffic = append(out.Traffic, Rate{name, Round(float64(is.Messages-was.Messages) / span), Round(float64(is.Bytes-was.Bytes) / span)})
 	}
 	return out
 }
 
-// quantiles are those of spans of time, by nearest rank.
-func quantiles(spans []Micros) Quantiles {
+// quantilesOf returns the quantiles of durations, by nearest rank.
+func quantilesOf(spans []Micros) Quantiles {
 	if len(spans) == 0 {
 		return Quantiles{}
 	}
@@ -101,16 +100,16 @@ func quantiles(spans []Micros) Quantiles {
 	return Quantiles{Count: len(spans), P50: rank(0.5), P99: rank(0.99), Most: rank(1)}
 }
 
-// Round is x to three places, as people read it.
+// Round rounds x to three decimal places.
 func Round(x float64) float64 { return math.Round(x*1000) / 1000 }
 
-// Duration is so many microseconds as time has them.
+// Duration converts m to a time.Duration.
 func (m Micros) Duration() time.Duration { return time.Duration(m) * time.Microsecond }
 
-// In is d in microseconds.
+// In converts d to microseconds.
 func In(d time.Duration) Micros { return Micros(d.Microseconds()) }
 
-// Words are the figures in words, but for those that are unknown.
+// Words formats the metrics as lines of text, except those listed in unknown.
 func (m Metrics) Words(unknown []string) (out []string) {
 	spans := func(q Quantiles) string {
 		if q.Count == 0 {
@@ -124,9 +123,9 @@ func (m Metrics) Words(unknown []string) (out []string) {
 			out = append(out, fmt.Sprintf(format, args...))
 		}
 	}
-	say(OfStatements, "statements with all nodes: %s; %d overtaken, %d on their way at the end", spans(m.Convergence), m.Overtaken, m.Open)
-	say(OfSends, "%.2f messages sent by a node for each statement, %.2f that say nothing new for each that does", m.Sends, m.Duplicates)
-	say(OfReplicas, "repair after a machine's end: %s; %d not repaired", spans(m.Repair), m.Unrepaired)
+	say(OfStatements, "statements reached all nodes: %s; %d overtaken, %d still spreading at the end", spans(m.Convergence), m.Overtaken, m.Open)
+	say(OfSends, "%.2f messages per node and statement, %.2f duplicates per useful message", m.Sends, m.Duplicates)
+	say(OfReplicas, "repair after a host's failure: %s; %d not repaired", spans(m.Repair), m.Unrepaired)
 	if slices.Contains(unknown, OfFetches) {
 		say(OfReplicas, "%d replicas moved", m.Moves)
 	} else {
@@ -134,7 +133,7 @@ func (m Metrics) Words(unknown []string) (out []string) {
 	}
 	for _, t := range m.Traffic {
 		if t.Messages > 0 {
-			out = append(out, fmt.Sprintf("%s: %.2f messages and %.0f bytes by a node and second", t.Class, t.Messages, t.Bytes))
+			out = append(out, fmt.Sprintf("%s: %.2f messages and %.0f bytes per node and second", t.Class, t.Messages, t.Bytes))
 		}
 	}
 	return out

@@ -7,10 +7,10 @@ import (
 	"github.com/formthefog/formation/sim/regions"
 )
 
-// Version is that of the format.
+// Version is the version of the format.
 const Version = 1
 
-// Micros is a virtual time or a span of it, in microseconds.
+// Micros is a virtual time or a duration, in microseconds.
 type Micros int64
 
 // Header is the first line of a recording.
@@ -19,43 +19,43 @@ type Header struct {
 	Scenario string `json:"scenario"`
 	About    string `json:"about,omitempty"`
 	Tier     string `json:"tier"`
-	Seed     string `json:"seed"` // in decimal: more than some readers' numbers hold
+	Seed     string `json:"seed"` // in decimal, because some JSON readers would round it
 	Nodes    int    `json:"nodes"`
 	Steps    int    `json:"steps"` // of the schedule
 	Only     []int  `json:"only,omitempty"`
 	Replay   string `json:"replay"` // the command that repeats the run
-	// Regions are places with nodes, and At which of them each node is in; both are
-	// empty when nodes are nowhere.
+	// Regions lists the regions, and At gives each node's index in it. Both are empty if the run
+	// has no regions.
 	Regions []Region `json:"regions,omitempty"`
 	At      []int    `json:"at,omitempty"`
-	// Classes of traffic, as Traffic has them.
+	// Classes names the classes of traffic, in the order of Traffic.
 	Classes []string `json:"classes"`
-	// Unknown are the Unknowns that the tier does not know: no line tells of them, and
-	// figures of them are 0.
+	// Unknown lists the Unknowns that the tier does not observe. They have no lines, and their
+	// metrics are 0.
 	Unknown []string `json:"unknown,omitempty"`
 }
 
-// What a tier may not know.
+// The aspects of a run that a tier may not observe.
 const (
-	OfEvents     = "events"     // each by itself: how many, and their hash
-	OfStatements = "statements" // how they come to all
-	OfSends      = "sends"      // what of them is sent, and how much of that is nothing new
-	OfReplicas   = "replicas"   // which runs where: moves, and repairs
-	OfFetches    = "fetches"    // what is fetched for replicas that move
-	OfDeaths     = "deaths"     // who takes whom for dead, and takes over
+	OfEvents     = "events"     // the number of events, and their hash
+	OfStatements = "statements" // how statements spread
+	OfSends      = "sends"      // messages and duplicates per statement
+	OfReplicas   = "replicas"   // which replica runs where: moves and repairs
+	OfFetches    = "fetches"    // bytes fetched for replicas that move
+	OfDeaths     = "deaths"     // confirmed deaths and takeovers
 )
 
-// Unknowns are all there are.
+// Unknowns lists all those aspects.
 var Unknowns = []string{OfEvents, OfStatements, OfSends, OfReplicas, OfFetches, OfDeaths}
 
-// Region is a place.
+// Region is a named place on Earth.
 type Region struct {
 	Name string  `json:"name"`
 	Lat  float64 `json:"lat"` // degrees
 	Lon  float64 `json:"lon"`
 }
 
-// World is all of [regions], by number.
+// World returns all of [regions], by number.
 func World() []Region {
 	out := make([]Region, regions.Count)
 	for i := range out {
@@ -65,7 +65,7 @@ func World() []Region {
 	return out
 }
 
-// Line is one thing that happened: exactly one of its pointers is set.
+// Line is one thing that happened. Exactly one of its pointers is set.
 type Line struct {
 	At        Micros     `json:"us"`
 	Node      *Node      `json:"node,omitempty"`
@@ -78,10 +78,10 @@ type Line struct {
 	End       *End       `json:"end,omitempty"`
 }
 
-// States a node is in; several may hold at once.
+// The states of a node. Several may apply at once.
 const (
 	Up       = "up"
-	Down     = "down" // it is to come back
+	Down     = "down" // temporarily
 	Asleep   = "asleep"
 	Stalled  = "stalled"
 	Absent   = "absent" // it has not joined yet
@@ -91,35 +91,35 @@ const (
 	Clogged  = "clogged"
 )
 
-// States are all there are, in the order in which a Node has them.
+// States lists all states, in the order in which a Node has them.
 var States = []string{Up, Down, Asleep, Stalled, Absent, Gone, Draining, Lying, Clogged}
 
-// Node is in other states than before.
+// Node records that the states of a node changed.
 type Node struct {
 	N  int      `json:"n"`
 	Is []string `json:"is"`
 }
 
-// Net is who reaches whom from now on.
+// Net records which nodes reach each other from now on.
 type Net struct {
-	// Sides are the nodes on each side of a split but the first, which has the rest.
+	// Sides lists the nodes on each side of a partition except the first, which has the rest.
 	Sides [][]int `json:"sides,omitempty"`
-	// Cuts are the first pairs of nodes of which the second gets nothing from the
-	// first, and CutsMore how many there are beside.
+	// Cuts lists pairs (from, to) between which nothing gets through. CutsMore counts further pairs
+	// that were left out.
 	Cuts     [][2]int `json:"cuts,omitempty"`
 	CutsMore int      `json:"cutsMore,omitempty"`
 	Loss     float64  `json:"loss"`
 }
 
-// Step of the schedule is done.
+// Step records a step of the schedule.
 type Step struct {
 	N    int    `json:"n"`
 	Text string `json:"text"`
-	// Node is to whom; -1: to nobody by number.
+	// Node is the step's node, or -1.
 	Node int `json:"node"`
 }
 
-// Replica starts or stops to run on a node.
+// Replica records that a replica starts or stops running on a node.
 type Replica struct {
 	Instance string `json:"instance"` // by ID
 	Name     string `json:"name,omitempty"`
@@ -128,52 +128,52 @@ type Replica struct {
 	Runs     bool   `json:"runs"`
 }
 
-// Statement has come to all nodes that were to have it, or will not.
+// Statement records that a statement has reached all nodes, or never will.
 type Statement struct {
 	Kind string `json:"kind"`
 	By   int    `json:"by"` // the node that published it
 	Made Micros `json:"made"`
-	// Half, Most and All are how long it took until half, 99 of a hundred and all nodes
-	// had it; 0: they have not.
+	// Half, Most and All are the times until 50 %, 99 % and all of the nodes had it, or 0 if they
+	// never did.
 	Half Micros `json:"half,omitempty"`
 	Most Micros `json:"most,omitempty"`
 	All  Micros `json:"all,omitempty"`
 }
 
-// Broken is an invariant that did not hold.
+// Broken is a violation of an invariant.
 type Broken struct {
 	Of   string `json:"invariant"`
 	What string `json:"what"`
 }
 
-// Traffic is what happened since the line of traffic before.
+// Traffic covers the time since the previous traffic line.
 type Traffic struct {
 	Messages []uint64 `json:"messages"` // of each class
 	Bytes    []uint64 `json:"bytes"`
-	Done     int      `json:"done"`    // statements of which there is nothing more to tell
-	Slowest  Micros   `json:"slowest"` // the longest that one of them took to all
-	Open     int      `json:"open"`    // statements on their way
+	Done     int      `json:"done"`    // statements that finished spreading
+	Slowest  Micros   `json:"slowest"` // the longest time of those to reach all nodes
+	Open     int      `json:"open"`    // statements that are still spreading
 }
 
 // End is the last line.
 type End struct {
-	// Hash is that of all events; "" where those are unknown.
+	// Hash is the hash of all events, or "" if the tier has none.
 	Hash   string `json:"hash"`
 	Events uint64 `json:"events"`
-	// Cut says that the run was stopped before its end.
+	// Cut is true if the run was stopped before its end.
 	Cut bool `json:"cut,omitempty"`
-	// Left are how many lines of a kind are left out, and from when on.
+	// Left counts, by kind, the lines that were left out.
 	Left    map[string]Left `json:"left,omitempty"`
 	Metrics Metrics         `json:"metrics"`
 }
 
-// Left is what a recording lacks.
+// Left is how many lines were left out, and from when.
 type Left struct {
 	Lines int    `json:"lines"`
 	Since Micros `json:"since"`
 }
 
-// Quantiles of spans of time.
+// Quantiles summarises durations.
 type Quantiles struct {
 	Count int    `json:"count"`
 	P50   Micros `json:"p50"`
@@ -181,50 +181,50 @@ type Quantiles struct {
 	Most  Micros `json:"most"`
 }
 
-// Metrics are figures of a run.
+// Metrics summarises a run.
 type Metrics struct {
-	// Convergence is the time from a statement's publication until all nodes have it
-	// that were up then and still are. Overtaken are those that a later one replaced
-	// before, and Open those on their way at the end: neither is in Convergence.
+	// Convergence is the time from a statement's publication until it has reached all nodes that
+	// were up then and still are. It excludes the statements that a later one replaced first
+	// (Overtaken), and those still spreading at the end (Open).
 	Convergence Quantiles `json:"convergence"`
 	Overtaken   int       `json:"overtaken"`
 	Open        int       `json:"open"`
-	// Traffic is what a node sends in a second, of each class.
+	// Traffic is what a node sends per second, by class.
 	Traffic []Rate `json:"traffic"`
-	// Sends is how many messages of statements a node sends for each statement, and
-	// Duplicates how many of them say nothing new for each that does.
+	// Sends is the number of gossip messages per node and statement. Duplicates is the number of
+	// redundant messages per useful one.
 	Sends      float64 `json:"sends"`
 	Duplicates float64 `json:"duplicates"`
-	// Repair is the time from a machine's end until all it ran runs again, and
-	// Unrepaired how many times that was not before the end.
+	// Repair is the time from a host's failure until all its replicas run again. Unrepaired counts
+	// the failures that were not repaired by the end.
 	Repair     Quantiles `json:"repair"`
 	Unrepaired int       `json:"unrepaired"`
-	// Moves are replicas that run on another node than before, and MovedBytes what was
+	// Moves counts the replicas that started on another node than before, and MovedBytes what was
 	// fetched for them.
 	Moves      int    `json:"moves"`
 	MovedBytes uint64 `json:"movedBytes"`
-	// Takeovers, those of them from nodes that were up, and nodes taken for dead that
-	// were up and reachable.
+	// WrongTakeovers are the takeovers from nodes that were up. FalseDeaths counts confirmed deaths
+	// of nodes that were up and reachable.
 	Takeovers      int `json:"takeovers"`
 	WrongTakeovers int `json:"wrongTakeovers"`
 	FalseDeaths    int `json:"falseDeaths"`
 }
 
-// Rate is what a node sends in a second.
+// Rate is what a node sends per second in one class.
 type Rate struct {
 	Class    string  `json:"class"`
 	Messages float64 `json:"messages"`
 	Bytes    float64 `json:"bytes"`
 }
 
-// Recording is a whole one.
+// Recording is the complete record of a run.
 type Recording struct {
 	Header
 	Lines []Line
 }
 
-// clip bounds a text of others to n bytes, of whole characters.
-func clip(s string, n int) string {
+// clipText makes s valid UTF-8, and shortens it to at most n bytes.
+func clipText(s string, n int) string {
 	s = strings.ToValidUTF8(s, "\uFFFD")
 	if len(s) <= n {
 		return s

@@ -2,16 +2,17 @@ package record
 
 import (
 	"bytes"
-	"os"
 	"reflect"
 	"strings"
 	"testing"
 
 	"pgregory.net/rapid"
+
+	"github.com/formthefog/formation/internal/golden"
 )
 
-// golden is one line of each kind.
-func golden() *Recording {
+// sampleRecording has one line of each kind.
+func sampleRecording() *Recording {
 	r := &Recorder{}
 	for _, l := range []Line{
 		{At: 0, Node: &Node{N: 0, Is: []string{Up}}},
@@ -34,35 +35,23 @@ func golden() *Recording {
 
 func TestGolden(t *testing.T) {
 	var got bytes.Buffer
-	if err := golden().Write(&got); err != nil {
+	if err := sampleRecording().Write(&got); err != nil {
 		t.Fatal(err)
 	}
-	const file = "testdata/golden.jsonl"
-	if os.Getenv("REWRITE") != "" {
-		if err := os.WriteFile(file, got.Bytes(), 0o644); err != nil {
-			t.Fatal(err)
-		}
-	}
-	want, err := os.ReadFile(file)
+	golden.Check(t, "testdata/golden.jsonl", got.String())
+	back, err := Read(bytes.NewReader(got.Bytes()))
 	if err != nil {
 		t.Fatal(err)
 	}
-	if !bytes.Equal(got.Bytes(), want) {
-		t.Errorf("REWRITE=1 writes it anew; got:\n%s", got.Bytes())
-	}
-	back, err := Read(bytes.NewReader(want))
-	if err != nil {
-		t.Fatal(err)
-	}
-	if !reflect.DeepEqual(back, golden()) {
+	if !reflect.DeepEqual(back, sampleRecording()) {
 		t.Errorf("read back: %+v", back)
 	}
 }
 
-// What is wrong is refused with the line that says it.
+// An invalid recording is refused with the line number.
 func TestRefused(t *testing.T) {
 	var whole bytes.Buffer
-	if err := golden().Write(&whole); err != nil {
+	if err := sampleRecording().Write(&whole); err != nil {
 		t.Fatal(err)
 	}
 	for _, c := range []struct{ from, to, err string }{
@@ -75,12 +64,12 @@ func TestRefused(t *testing.T) {
 		{`"unknown":["fetches"]`, `"unknown":["fetches","weather"]`, "line 1: unknown: \"weather\""},
 		{`"unknown":["fetches"]`, `"unknown":["fetches","fetches"]`, "line 1: unknown: \"fetches\""},
 		{`"n":2,"is":["gone"]`, `"n":3,"is":["gone"]`, "node 3 of 3"},
-		{`["gone"]`, `["weird"]`, "no state"},
-		{`"us":20000000,"step"`, `"us":1,"step"`, "before the line before"},
+		{`["gone"]`, `["weird"]`, "not a state"},
+		{`"us":20000000,"step"`, `"us":1,"step"`, "before that of the previous line"},
 		{`"messages":[4,5]`, `"messages":[4]`, "classes of traffic"},
 		{`"sides":[[1,2]]`, `"sides":[[1,2],[1,2]]`, "two sides"},
 		{`"cuts":[[0,1]]`, `"cuts":[[0,-1]]`, "node -1"},
-		{`"node":{"n":0,"is":["up"]}`, `"node":{"n":0,"is":["up"]},"broken":{}`, "not one thing"},
+		{`"node":{"n":0,"is":["up"]}`, `"node":{"n":0,"is":["up"]},"broken":{}`, "exactly one kind"},
 		{`"step":{`, `"step":{"more":1,`, "unknown field"},
 		{`"end":`, `"broken":{}}` + "\n" + `{"us":30000000,"other":`, "unknown field"},
 		{"\n{\"us\":30000000", "\n{\"us\":30000000,\"broken\":{}}\n{\"us\":40000000", ""},
@@ -109,9 +98,9 @@ func TestRefused(t *testing.T) {
 	}
 }
 
-// What is above the most of a kind is counted, with when that began, and what is
-// written can be read.
-func TestWhatIsLeftOutIsSaid(t *testing.T) {
+// Lines above the limit of their kind are counted, with the time of the first, and the result can
+// be read.
+func TestOmittedLinesAreCounted(t *testing.T) {
 	r := &Recorder{}
 	for i := range Most["broken"] + 7 {
 		r.Add(Line{At: Micros(i), Broken: &Broken{Of: "settles", What: strings.Repeat("ä", 2*maxText)}})
@@ -130,7 +119,7 @@ func TestWhatIsLeftOutIsSaid(t *testing.T) {
 	}
 }
 
-func TestMostAddUp(t *testing.T) {
+func TestLineLimitsFitMaxLines(t *testing.T) {
 	sum := 2 // header and end
 	for _, n := range Most {
 		sum += n
@@ -140,8 +129,8 @@ func TestMostAddUp(t *testing.T) {
 	}
 }
 
-// Whatever a Recorder is given, a reader takes.
-func TestWhatIsWrittenIsRead(t *testing.T) {
+// Read accepts whatever a Recorder writes.
+func TestWriteReadRoundTrip(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		r := &Recorder{}
 		for range rapid.IntRange(0, 20).Draw(t, "lines") {
@@ -176,7 +165,7 @@ func TestWhatIsWrittenIsRead(t *testing.T) {
 
 func FuzzRead(f *testing.F) {
 	var whole bytes.Buffer
-	if err := golden().Write(&whole); err != nil {
+	if err := sampleRecording().Write(&whole); err != nil {
 		f.Fatal(err)
 	}
 	f.Add(whole.Bytes())

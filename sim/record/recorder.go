@@ -5,7 +5,7 @@ import (
 	"slices"
 )
 
-// Bounds of a recording. A line of a kind above its most is counted and left out.
+// Limits of a recording.
 const (
 	MaxNodes   = 10_000
 	maxText    = 500
@@ -15,23 +15,23 @@ const (
 	maxLine    = 1 << 20
 )
 
-// Most is how many lines of each kind there are at most.
+// Most is the limit on the number of lines of each kind. Further lines are only counted.
 var Most = map[string]int{
 	"node": 100_000, "net": 2_000, "step": 20_000, "replica": 100_000, "statement": 20_000, "broken": 1_000, "traffic": 20_000,
 }
 
-// maxLines is more than a recording has.
+// maxLines exceeds the length of any recording.
 const maxLines = 300_000
 
-// Recorder collects what happens. Its zero value is ready.
+// Recorder collects lines. The zero value is ready to use.
 type Recorder struct {
 	lines []Line
 	have  map[string]int
 	left  map[string]Left
 }
 
-// kind names what l tells of; "": of nothing, or of more than one thing.
-func (l *Line) kind() string {
+// kindName returns the kind of l, or "" unless exactly one pointer is set.
+func (l *Line) kindName() string {
 	kind, n := "", 0
 	for _, k := range []struct {
 		name string
@@ -51,9 +51,9 @@ func (l *Line) kind() string {
 	return kind
 }
 
-// Add takes a line, or counts it as left out. Lines may come in any order.
+// Add stores a line, or counts it as left out. Lines may come in any order.
 func (r *Recorder) Add(l Line) {
-	kind := l.kind()
+	kind := l.kindName()
 	if r.have == nil {
 		r.have, r.left = map[string]int{}, map[string]Left{}
 	}
@@ -66,23 +66,23 @@ func (r *Recorder) Add(l Line) {
 		return
 	}
 	r.have[kind]++
-	r.lines = append(r.lines, l.bounded())
+	r.lines = append(r.lines, l.withinLimits())
 }
 
-// bounded is l with its texts and lists cut to what a reader takes.
-func (l Line) bounded() Line {
+// withinLimits returns l with its texts and lists cut to what Read accepts.
+func (l Line) withinLimits() Line {
 	switch {
 	case l.Step != nil:
 		s := *l.Step
-		s.Text = clip(s.Text, maxText)
+		s.Text = clipText(s.Text, maxText)
 		l.Step = &s
 	case l.Broken != nil:
 		b := *l.Broken
-		b.What = clip(b.What, maxText)
+		b.What = clipText(b.What, maxText)
 		l.Broken = &b
 	case l.Replica != nil:
 		r := *l.Replica
-		r.Name = clip(r.Name, maxText)
+		r.Name = clipText(r.Name, maxText)
 		l.Replica = &r
 	case l.Net != nil && len(l.Net.Cuts) > maxCuts:
 		n := *l.Net
@@ -93,10 +93,10 @@ func (l Line) bounded() Line {
 	return l
 }
 
-// End is the recording, once the last line is known.
+// End adds the last line and returns the recording.
 func (r *Recorder) End(h Header, at Micros, end End) *Recording {
 	h.Version = Version
-	h.Scenario, h.About, h.Replay = clip(h.Scenario, maxText), clip(h.About, maxText), clip(h.Replay, maxLine/4)
+	h.Scenario, h.About, h.Replay = clipText(h.Scenario, maxText), clipText(h.About, maxText), clipText(h.Replay, maxLine/4)
 	slices.SortStableFunc(r.lines, func(a, b Line) int { return cmp.Compare(a.At, b.At) })
 	if len(r.left) > 0 {
 		end.Left = r.left

@@ -1,9 +1,8 @@
-// Package regions is where the machines of a fleet are, and how long messages take
-// between them: 19 data-centre regions with the number of a real fleet's machines in
-// each. Regions, weights and latency model are those of superfly/corrosion's own
-// simulator (crates/plum-foca/tests/sim.rs at 0d0dd7a6, Apache-2.0), so that figures
-// compare; there it is said to be within about 15 % of round trips that were
-// measured. It is a model of distance alone: no route, queue or last mile.
+// Package regions models where a fleet's hosts are, and the delays between them: 19 data-centre
+// regions, each weighted by a real fleet's number of hosts there. Regions, weights and latency
+// model come from the simulator of superfly/corrosion (crates/plum-foca/tests/sim.rs at 0d0dd7a6,
+// Apache-2.0), so that figures are comparable. That source puts the model within about 15 % of
+// measured round trips. It models distance only: no routes, queues or last mile.
 package regions
 
 import (
@@ -16,7 +15,7 @@ import (
 type Region struct {
 	Name     string
 	Lat, Lon float64 // degrees
-	Weight   int     // machines of the fleet that are there
+	Weight   int     // the fleet's hosts in this region
 }
 
 var all = [...]Region{
@@ -41,11 +40,10 @@ var all = [...]Region{
 	{"yyz", 43.68, -79.63, 114},
 }
 
-// Count is how many regions there are; they are numbered from 0, by name.
+// Count is the number of regions. They are numbered from 0, in the order of their names.
 const Count = len(all)
 
-// Jitter is the share of its least time that a message takes longer at most, drawn
-// uniformly.
+// Jitter is the largest extra delay of a message, as a fraction of its minimum. It is uniform.
 const Jitter = 0.15
 
 var (
@@ -62,13 +60,13 @@ func init() {
 	}
 }
 
-// Of is the region of a number.
+// Of returns the region with number i.
 func Of(i int) Region { return all[i] }
 
-// RoundTrip is the least that a message and its answer take between two regions.
+// RoundTrip returns the minimum round-trip time between two regions.
 func RoundTrip(i, j int) time.Duration { return roundTrips[i][j] }
 
-// Pick is the region of the machine at a share u of the fleet, 0 <= u < 1.
+// Pick maps u, with 0 <= u < 1, to a region, in proportion to the weights.
 func Pick(u float64) int {
 	at := int(u * float64(total))
 	for i := range all {
@@ -79,8 +77,7 @@ func Pick(u float64) int {
 	return Count - 1
 }
 
-// Places are the regions of so many nodes, by number: machines of the fleet, drawn by
-// a seed.
+// Places draws a region for each node.
 func Places(nodes int, seed uint64) []int {
 	rng := rand.New(rand.NewPCG(seed, 0x77616e))
 	at := make([]int, nodes)
@@ -94,17 +91,17 @@ func roundTrip(i, j int) time.Duration {
 	if i == j {
 		return time.Millisecond
 	}
-	return time.Duration(math.Floor(4+distance(all[i], all[j])/75)) * time.Millisecond
+	return time.Duration(math.Floor(4+greatCircleKm(all[i], all[j])/75)) * time.Millisecond
 }
 
-// earth is its mean radius in kilometres.
-const earth = 6371
+// earthRadius is the mean radius in kilometres.
+const earthRadius = 6371
 
-// distance is the kilometres of the great circle between two places.
-func distance(a, b Region) float64 {
+// greatCircleKm returns the distance between two regions.
+func greatCircleKm(a, b Region) float64 {
 	rad := func(deg float64) float64 { return deg * math.Pi / 180 }
 	sin := func(x float64) float64 { return math.Sin(x / 2) }
 	lat, lon := sin(rad(b.Lat-a.Lat)), sin(rad(b.Lon-a.Lon))
 	h := lat*lat + math.Cos(rad(a.Lat))*math.Cos(rad(b.Lat))*lon*lon
-	return 2 * earth * math.Asin(math.Min(1, math.Sqrt(h)))
+	return 2 * earthRadius * math.Asin(math.Min(1, math.Sqrt(h)))
 }

@@ -15,7 +15,7 @@ func number(t *testing.T, name string) int {
 	return 0
 }
 
-// The distances were computed apart, by the spherical law of cosines.
+// The distances were computed independently, by the spherical law of cosines.
 func TestRoundTrips(t *testing.T) {
 	for _, c := range []struct {
 		a, b string

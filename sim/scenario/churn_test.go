@@ -7,7 +7,7 @@ import (
 	"github.com/formthefog/formation/sim/chance"
 )
 
-// Machines that live as drawn are, at any moment, as old as the published ones.
+// Hosts with the drawn lifetimes have, at any moment, the published ages.
 func TestLifetimesGiveThePublishedAges(t *testing.T) {
 	rng := chance.Stream(1, 2)
 	const machines = 20_000
@@ -15,7 +15,7 @@ func TestLifetimesGiveThePublishedAges(t *testing.T) {
 	for range machines {
 		now := 2000 + 10*rng.Float64() // long after the beginning
 		var up float64
-		for at := 0.0; at <= now; at += lifetime(1 - rng.Float64()) {
+		for at := 0.0; at <= now; at += drawLifetime(1 - rng.Float64()) {
 			up = at
 		}
 		for _, a := range ages[1:] {
@@ -33,11 +33,11 @@ func TestLifetimesGiveThePublishedAges(t *testing.T) {
 
 func TestAges(t *testing.T) {
 	for _, a := range ages {
-		if got := age(a.share); math.Abs(got-a.days) > 1e-6 {
+		if got := drawAge(a.share); math.Abs(got-a.days) > 1e-6 {
 			t.Errorf("a share of %v is %v days old, want %v", a.share, got, a.days)
 		}
 	}
-	if got := age(0.01); !(got > 365) || math.IsInf(got, 0) {
+	if got := drawAge(0.01); !(got > 365) || math.IsInf(got, 0) {
 		t.Errorf("the oldest are %v days old", got)
 	}
 }

@@ -1,17 +1,13 @@
-// Package scenario says, as data, what happens to a swarm and what must be true of
-// it then. A scenario is one YAML file (docs/scenarios.md); with a number of nodes
-// and a seed it gives a schedule: a list of steps, each at its time, which any tier
-// of the simulator carries out.
+// Package scenario describes, as data, what happens to a swarm and what must then be true. A
+// scenario is one YAML file (docs/scenarios.md). With a number of nodes and a seed it expands into
+// a list of timed steps, which a tier of the simulator carries out.
 //
 // Guarantees:
 //
-//   - The same scenario, nodes and seed give the same steps, on every machine.
+//   - The same scenario, nodes and seed give the same steps on every computer.
+//   - Each step has its own random number for the choices that it leaves open, such as which node
+//     it hits. Leaving a step out changes no other, so a schedule can be shrunk.
+//   - An invalid file is refused with the line number.
 //
-//   - Each step has a number of its own to draw from for what it leaves open, such
-//     as which of the nodes that run something it hits. Leaving one step out changes
-//     nothing about the others, so that a schedule can be shrunk.
-//
-//   - What a file says wrong is refused with the line that says it.
-//
-// Non-guarantees: whether a tier can carry a step out is the tier's to say.
+// Each tier decides for itself which steps it can carry out.
 package scenario

@@ -3,22 +3,23 @@ package scenario
 import (
 	"fmt"
 	"os"
+	"slices"
 	"strings"
 	"testing"
+
+	"github.com/formthefog/formation/internal/golden"
 )
 
-// docs/scenarios.md has every verb, in the words of Verbs.
+// docs/scenarios.md lists every verb with its description from Verbs.
 func TestVerbsAreDocumented(t *testing.T) {
 	var b strings.Builder
-	b.WriteString("| Verb | What happens | Fields, those in bold needed |\n|---|---|---|\n")
+	b.WriteString("| Verb | Effect | Fields (required ones in bold) |\n|---|---|---|\n")
 	for _, v := range Verbs {
 		var takes []string
 		for _, f := range v.takes {
 			name := "`" + f + "`"
-			for _, n := range v.needs {
-				if n == f {
-					name = "**" + name + "**"
-				}
+			if slices.Contains(v.needs, f) {
+				name = "**" + name + "**"
 			}
 			if f == "kind" {
 				name += " (" + strings.Join(v.kinds, ", ") + ")"
@@ -37,14 +38,5 @@ func TestVerbsAreDocumented(t *testing.T) {
 	if !ok || !end {
 		t.Fatal("no place for the verbs in it")
 	}
-	want := head + "TestVerbsAreDocumented -->\n" + b.String() + "<!-- end of verbs -->" + tail
-	if string(raw) == want {
-		return
-	}
-	if os.Getenv("REWRITE") == "" {
-		t.Fatal("the verbs have changed: REWRITE=1 go test ./sim/scenario -run TestVerbsAreDocumented")
-	}
-	if err := os.WriteFile(file, []byte(want), 0o644); err != nil {
-		t.Fatal(err)
-	}
+	golden.Check(t, file, head+"TestVerbsAreDocumented -->\n"+b.String()+"<!-- end of verbs -->"+tail)
 }

@@ -11,27 +11,28 @@ import (
 	"github.com/formthefog/formation/sim/chance"
 )
 
-// Plan is a scenario with everything that a seed decides beforehand.
+// Plan is a scenario with all choices that the seed makes in advance.
 type Plan struct {
 	*Scenario
 	Nodes int
 	Seed  uint64
-	// Liars are the nodes that lie once told to, and Newcomers those that are not
-	// there at first, by number, in order.
+	// Liars are the nodes that lie after a "corrupt" step, and Newcomers those that are absent at
+	// first. Both are ascending.
 	Liars, Newcomers []int
 	Steps            []Step
-	// End is when the last step has been, at the earliest.
+	// End is when the schedule ends. It is not before the last step.
 	End time.Duration
 }
 
-// Words of chance, beside those of a tier.
+// The random streams of a plan, distinct from those of the tiers. All hashes depend on these
+// values.
 const (
 	useStep = 0x7374 + iota
 	useLiars
 	useNewcomers
 )
 
-// Expand draws the plan of a seed. Zero nodes are as many as the scenario wants.
+// Expand returns the plan for a seed. If nodes is 0, it uses the scenario's own number.
 func (s *Scenario) Expand(nodes int, seed uint64) (*Plan, error) {
 	if nodes == 0 {
 		nodes = s.Nodes
@@ -39,11 +40,11 @@ func (s *Scenario) Expand(nodes int, seed uint64) (*Plan, error) {
 	if nodes < MinNodes || nodes > MaxNodes {
 		return nil, fmt.Errorf("%d nodes, allowed are %d to %d", nodes, MinNodes, MaxNodes)
 	}
-	p := &Plan{Scenario: s, Nodes: nodes, Seed: seed, Liars: some(s.Liars, nodes, seed, useLiars), Newcomers: some(s.Newcomers, nodes, seed, useNewcomers)}
+	p := &Plan{Scenario: s, Nodes: nodes, Seed: seed, Liars: drawShareOfNodes(s.Liars, nodes, seed, useLiars), Newcomers: drawShareOfNodes(s.Newcomers, nodes, seed, useNewcomers)}
 	p.End = chance.Between(s.Until.Min, s.Until.Max, chance.Stream(seed, useStep))
 	var at time.Duration
 	for i := range s.Schedule {
-		at = p.enter(i, at)
+		at = p.expandEntry(i, at)
 		if len(p.Steps) > maxSteps {
 			return nil, fmt.Errorf("scenario %s: more than %d steps", s.Name, maxSteps)
 		}
@@ -58,24 +59,23 @@ func (s *Scenario) Expand(nodes int, seed uint64) (*Plan, error) {
 	return p, nil
 }
 
-// some draws a share of the nodes.
-func some(share float64, nodes int, seed, use uint64) []int {
+func drawShareOfNodes(share float64, nodes int, seed, use uint64) []int {
 	out := chance.Stream(seed, use).Perm(nodes)[:int(share*float64(nodes))]
 	slices.Sort(out)
 	return out
 }
 
-// enter adds the steps of the i-th entry, the one before having been at last, and
-// says when its own last is.
-func (p *Plan) enter(i int, last time.Duration) time.Duration {
+// expandEntry adds the steps of entry i, and returns the time of its last one. last is that time
+// for the previous entry.
+func (p *Plan) expandEntry(i int, last time.Duration) time.Duration {
 	e := &p.Schedule[i]
 	rng := chance.Stream(p.Seed, useStep, uint64(i))
-	at := last + span(e.Then, rng)
+	at := last + drawSpan(e.Then, rng)
 	if e.At != (Span{}) {
-		at = span(e.At, rng)
+		at = drawSpan(e.At, rng)
 	}
 	if e.Lifetimes != (Span{}) {
-		p.churn(i, at)
+		p.addChurnSteps(i, at)
 		return at
 	}
 	times := e.Repeat.Of(p.Nodes)
@@ -88,35 +88,35 @@ func (p *Plan) enter(i int, last time.Duration) time.Duration {
 		}
 		rng := chance.Stream(p.Seed, useStep, uint64(i), uint64(k)+1)
 		if k > 0 {
-			at += span(e.Every, rng)
+			at += drawSpan(e.Every, rng)
 		}
 		switch {
 		case len(e.Choose) > 0:
-			p.add(at, choose(e.Choose, rng), rng)
+			p.addSteps(at, drawChoice(e.Choose, rng), rng)
 		case len(e.Each) > 0:
 			for _, a := range e.Each {
-				p.add(at, a, rng)
+				p.addSteps(at, a, rng)
 			}
 		default:
-			p.add(at, e.Action, rng)
+			p.addSteps(at, e.Action, rng)
 		}
 	}
 	return at
 }
 
-func (p *Plan) add(at time.Duration, a Action, rng *rand.Rand) {
+func (p *Plan) addSteps(at time.Duration, a Action, rng *rand.Rand) {
 	if a.Node == Each {
 		for _, n := range rng.Perm(p.Nodes) {
 			one := a
 			one.Node = Pick(strconv.Itoa(n))
-			p.Steps = append(p.Steps, Step{At: at, Action: one, For: span(a.For, rng), By: span(a.By, rng), Draw: rng.Uint64()})
+			p.Steps = append(p.Steps, Step{At: at, Action: one, For: drawSpan(a.For, rng), By: drawSpan(a.By, rng), Draw: rng.Uint64()})
 		}
 		return
 	}
-	p.Steps = append(p.Steps, Step{At: at, Action: a, For: span(a.For, rng), By: span(a.By, rng), Draw: rng.Uint64()})
+	p.Steps = append(p.Steps, Step{At: at, Action: a, For: drawSpan(a.For, rng), By: drawSpan(a.By, rng), Draw: rng.Uint64()})
 }
 
-func choose(from []Choice, rng *rand.Rand) Action {
+func drawChoice(from []Choice, rng *rand.Rand) Action {
 	total := 0
 	for _, c := range from {
 		total += max(1, c.Weight)
@@ -130,17 +130,16 @@ func choose(from []Choice, rng *rand.Rand) Action {
 	panic("unreachable: n is below the total")
 }
 
-func span(s Span, rng *rand.Rand) time.Duration { return chance.Between(s.Min, s.Max, rng) }
+func drawSpan(s Span, rng *rand.Rand) time.Duration { return chance.Between(s.Min, s.Max, rng) }
 
-// Only is the plan with these of its steps, by number, and no others.
+// Only returns the plan with only the steps whose numbers are in keep.
 func (p *Plan) Only(keep []int) *Plan {
 	out := *p
 	out.Steps = slices.DeleteFunc(slices.Clone(p.Steps), func(s Step) bool { return !slices.Contains(keep, s.N) })
 	return &out
 }
 
-// Until is the plan with its first d alone. What a run must have seen is about the
-// whole, and is not asked of a part.
+// Until returns the plan shortened to d. It drops Sometimes, which applies only to the whole plan.
 func (p *Plan) Until(d time.Duration) *Plan {
 	if d >= p.End {
 		return p

@@ -6,151 +6,148 @@ import (
 	"time"
 )
 
-// MinNodes and MaxNodes bound a swarm that is simulated.
+// MinNodes and MaxNodes limit the size of a simulated swarm.
 const (
 	MinNodes = 6
 	MaxNodes = 10_000
 )
 
-// Scenario is something that happens to a swarm. It is not changed once parsed.
+// Scenario describes what happens to a swarm. It must not change after Parse.
 type Scenario struct {
 	Name  string `yaml:"-"`
-	About string `yaml:"about"` // one line: what it proves
-	Nodes int    `yaml:"nodes"` // as many unless told otherwise
-	Tiers Names  `yaml:"tiers"` // that can run it; none: des alone
-	// Network is how messages fare when no step says otherwise.
+	About string `yaml:"about"` // one line: what it shows
+	Nodes int    `yaml:"nodes"` // the default number of nodes
+	Tiers Names  `yaml:"tiers"` // that can run it; empty: des only
+	// Network is the behaviour of the network until a step changes it.
 	Network Network `yaml:"network"`
-	// Drift is by how many millionths at most clocks are fast or slow.
+	// Drift is the largest rate error of a clock, in millionths.
 	Drift int64 `yaml:"drift"`
-	// Domains is over how many failure domains nodes are spread; 0: each is its own.
+	// Domains is the number of failure domains. With 0, each node is its own.
 	Domains int `yaml:"domains"`
-	// Liars is which share of the nodes lies once a step says so.
+	// Liars is the share of nodes that lie after a "corrupt" step.
 	Liars float64 `yaml:"liars"`
-	// Newcomers is which share of the nodes is not there until a step has it join.
+	// Newcomers is the share of nodes that are absent until a "join" step.
 	Newcomers float64  `yaml:"newcomers"`
 	Workload  Workload `yaml:"workload"`
 	Schedule  []Entry  `yaml:"schedule"`
-	// Until is how long the schedule takes; 0: until its last step.
+	// Until is how long the schedule lasts. Zero means until its last step.
 	Until Span `yaml:"until"`
-	// Calm says how it ends: true: all faults end, and who is down starts.
+	// Calm ends all faults, and starts the nodes that are down, after the schedule.
 	Calm   bool   `yaml:"calm"`
 	Expect Expect `yaml:"expect"`
-	// Sometimes are rare things that a run must have seen.
+	// Sometimes lists rare events that must happen in every run.
 	Sometimes Names `yaml:"sometimes"`
 }
 
-// Network is how messages fare. Probabilities are per message.
+// Network describes the network. Probabilities are per message.
 type Network struct {
-	Regions   bool    `yaml:"regions"` // 19 regions of the world; else one-way times of 5 to 60 ms
+	Regions   bool    `yaml:"regions"` // 19 regions of the world; otherwise 5 to 60 ms one way
 	Loss      float64 `yaml:"loss"`
 	Duplicate float64 `yaml:"duplicate"`
 	Damage    float64 `yaml:"damage"`
 }
 
-// Workload is what runs from the beginning, and what owners go on doing.
+// Workload is what runs from the start, and what owners keep doing.
 type Workload struct {
 	Instances Count  `yaml:"instances"`
 	Replicas  int    `yaml:"replicas"`
-	Partition string `yaml:"partition"` // the contract of all
-	Voters    int    `yaml:"voters"`    // of each that needs them
+	Partition string `yaml:"partition"` // the contract of all instances
+	Voters    int    `yaml:"voters"`    // per instance
 	VCPU      int    `yaml:"vcpu"`
 	MemoryMiB uint64 `yaml:"memory-mib"`
-	// Changes is how long lies between two changes by owners, on average; 0: none.
+	// Changes is the mean interval between changes by owners. Zero means no changes.
 	Changes Span `yaml:"changes"`
-	// After is when the changes begin: a swarm that has just started has no meshes yet.
+	// After is when the changes begin. A swarm that has just started has no gossip meshes yet.
 	After time.Duration `yaml:"changes-after"`
 }
 
-// Expect bounds what a run may take. Zero: not looked at.
+// Expect lists what a run must achieve. Zero fields are not checked.
 type Expect struct {
-	// Settle is how long after the last step all nodes agree and every replica runs
-	// once.
+	// Settle limits the time from the last step until all nodes agree and every replica runs once.
 	Settle time.Duration `yaml:"settle"`
-	// Agree is how long after the last step all nodes agree.
+	// Agree limits the time from the last step until all nodes agree.
 	Agree time.Duration `yaml:"agree"`
-	// Deaths is how long until those that may take over confirm a death.
+	// Deaths limits the time until the nodes that may take over confirm a death.
 	Deaths time.Duration `yaml:"deaths"`
-	// Moves: "lost": only what a node that was lost ran runs elsewhere afterwards.
-	// "none": nothing does.
+	// Moves is "lost" if only the replicas of failed nodes may move, or "none".
 	Moves string `yaml:"moves"`
-	// Takeovers: "none" or "some".
+	// Takeovers is "none" or "some".
 	Takeovers string `yaml:"takeovers"`
-	// Budget: no node takes over more within a minute than it may.
+	// Budget requires that no node exceeds its takeover budget.
 	Budget bool `yaml:"takeover-budget"`
-	// Alive: no node that was up and reachable was taken for dead.
+	// Alive requires that no node that is up and reachable is confirmed dead.
 	Alive bool `yaml:"no-false-deaths"`
-	// Sides is how long after a split each side that its contract lets serve does,
-	// and Stops how long until the other does not.
+	// Sides limits the time from a partition until each side that may serve does so. Stops limits
+	// the time until the other side stops.
 	Sides time.Duration `yaml:"side-serves"`
 	Stops time.Duration `yaml:"side-stops"`
-	// Always: what ran when the first fault came runs somewhere all the while.
+	// Always requires that each replica that ran at the first fault runs somewhere throughout.
 	Always bool `yaml:"served-always"`
-	// Slept: who has just slept takes nothing from those who served meanwhile.
+	// Slept requires that a node that has just slept takes no slot that another node served.
 	Slept bool `yaml:"sleepers-take-nothing"`
-	// Delivery is the 99th percentile of the time until all nodes have a statement,
-	// and Sends how many messages with one a node may send for each.
+	// Delivery limits the 99th percentile of the time until all nodes have a statement. Sends
+	// limits the messages per node and statement.
 	Delivery time.Duration `yaml:"delivery-p99"`
 	Sends    float64       `yaml:"sends"`
 }
 
-// Entry is one line of a schedule: a step, or one of several, once or again and
-// again.
+// Entry is one item of a schedule: one or more actions, done once or repeatedly.
 type Entry struct {
 	Action `yaml:",inline"`
-	// At is when, from the beginning; 0: at the time of the entry before.
+	// At is the time from the start. Zero means the time of the previous entry.
 	At Span `yaml:"at"`
-	// Then is how long after the entry before has done its last.
+	// Then is the delay after the previous entry's last step.
 	Then Span `yaml:"then"`
-	// Repeat is how often, and Every how long lies between.
+	// Repeat is the number of times, and Every the interval.
 	Repeat Count `yaml:"repeat"`
 	Every  Span  `yaml:"every"`
-	// Lifetimes has it happen to each node again and again, whenever the node has been
-	// up for a time drawn from how long machines of a real fleet are, in which a week
-	// lasts so long (churn.go), until the scenario's Until.
+	// Lifetimes applies the action to each node repeatedly, until the scenario's Until. The node's
+	// uptime in between is drawn from that of a real fleet's hosts, with a week scaled to this
+	// duration (see churn.go).
 	Lifetimes Span `yaml:"lifetimes"`
-	// Choose are several of which one is drawn each time.
+	// Choose lists actions of which one is drawn each time.
 	Choose []Choice `yaml:"choose"`
-	// Each are several that are done each time, one after the other, at once.
+	// Each lists actions that are all done each time, in order and at the same moment.
 	Each []Action `yaml:"each"`
 
 	line int
 }
 
-// Choice is an action with how likely it is beside the others; 0: as one.
+// Choice is an action with its relative probability. A Weight of 0 counts as 1.
 type Choice struct {
 	Action `yaml:",inline"`
 	Weight int `yaml:"weight"`
 }
 
-// Action is what a step does. Which fields count depends on Do (see Verbs).
+// Action is what a step does. The fields that apply depend on Do (see Verbs).
 type Action struct {
 	Do    string  `yaml:"do" json:"do"`
-	Node  Pick    `yaml:"node" json:"node,omitzero"`    // to whom
+	Node  Pick    `yaml:"node" json:"node,omitzero"`    // the target
 	For   Span    `yaml:"for" json:"-"`                 // how long it lasts
 	By    Span    `yaml:"by" json:"-"`                  // how much
-	Share float64 `yaml:"share" json:"share,omitempty"` // of what there is
+	Share float64 `yaml:"share" json:"share,omitempty"` // a fraction from 0 to 1
 	Kind  string  `yaml:"kind" json:"kind,omitempty"`
-	// Of what an owner ships.
+	// These describe the instance of an owner's action.
 	Name      string `yaml:"name" json:"name,omitempty"`
 	Owner     int    `yaml:"owner" json:"owner,omitempty"`
 	Replicas  int    `yaml:"replicas" json:"replicas,omitempty"`
 	Partition string `yaml:"partition" json:"partition,omitempty"`
-	Operators string `yaml:"operators" json:"operators,omitempty"` // "honest": who does not lie; else: every member
-	PackMiB   int    `yaml:"pack-mib" json:"packMiB,omitempty"`    // 0: drawn
+	Operators string `yaml:"operators" json:"operators,omitempty"` // "honest": only honest nodes; "": any member
+	PackMiB   int    `yaml:"pack-mib" json:"packMiB,omitempty"`    // 0: random
 }
 
 // Step is one action at its time.
 type Step struct {
-	N  int           `json:"n"` // its place in the schedule
+	N  int           `json:"n"` // its position in the schedule
 	At time.Duration `json:"at"`
 	Action
 	For time.Duration `json:"for,omitempty"`
 	By  time.Duration `json:"by,omitempty"`
-	// Draw is what is left to chance.
+	// Draw seeds the choices that the step leaves open.
 	Draw uint64 `json:"draw"`
 }
 
-// String is the step on one line, for people: times are to the millisecond.
+// String formats the step on one line, with times rounded to milliseconds.
 func (s Step) String() string {
 	var b strings.Builder
 	fmt.Fprintf(&b, "%d at %v: %s", s.N, s.At.Round(time.Millisecond), s.Do)

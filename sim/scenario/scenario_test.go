@@ -18,23 +18,23 @@ schedule:
   - {at: 5s, do: kill, node: any}
 `
 
-func TestWhatIsWrongIsNamed(t *testing.T) {
+func TestInvalidScenariosAreExplained(t *testing.T) {
 	for _, c := range []struct{ from, to, want string }{
 		{"about: something", "abuot: something", "field abuot not found"},
 		{"nodes: 10", "nodes: 3", "nodes: 3, allowed are 6 to 10000"},
-		{"kill", "kil", `line 4: nothing is called "kil"`},
-		{"node: any", "node: 900", `line 4: "900" is no node`},
-		{", node: any", "", "line 4: kill needs node"},
-		{"node: any", "node: any, for: 3s", "line 4: kill takes no for"},
-		{"at: 5s", "at: 5", "is no time"},
-		{"at: 5s", "at: 9s..5s", "is no time"},
+		{"kill", "kil", `line 4: unknown verb "kil"`},
+		{"node: any", "node: 900", `line 4: "900" is not a node`},
+		{", node: any", "", "line 4: kill needs the field node"},
+		{"node: any", "node: any, for: 3s", "line 4: kill does not accept the field for"},
+		{"at: 5s", "at: 5", "is not a time"},
+		{"at: 5s", "at: 9s..5s", "is not a time"},
 		{"at: 5s", "at: 9000h", "at most"},
-		{"at: 5s", "at: 5s, then: 3s", "both at and then"},
+		{"at: 5s", "at: 5s, then: 3s", "at or then, not both"},
 		{"do: kill, node: any", "do: kill, node: any, each: [{do: heal}]", "one of do, choose and each"},
-		{"{at: 5s, do: kill, node: any}", "{at: 5s, repeat: 5x, do: heal}", "is no count"},
+		{"{at: 5s, do: kill, node: any}", "{at: 5s, repeat: 5x, do: heal}", "is not a count"},
 		{"{at: 5s, do: kill, node: any}", "{at: 5s, do: loss, share: 1.5}", "not from 0 to 1"},
 		{"{at: 5s, do: kill, node: any}", "{at: 5s, choose: [{do: heal, wait: 3}]}", "field wait not found"},
-		{"nodes: 10", "nodes: 10\ntiers: [moon]", `"moon" is none of`},
+		{"nodes: 10", "nodes: 10\ntiers: [moon]", `"moon" is not one of`},
 		{"nodes: 10", "nodes: 10\nworkload: {instances: 3}", "workload.replicas"},
 		{"nodes: 10", "nodes: 10\nworkload: {changes-after: 3s}", "workload.changes-after"},
 		{"nodes: 10", "nodes: 10\nworkload: {changes: 1s, changes-after: -3s}", "workload.changes-after"},
@@ -52,8 +52,8 @@ func TestWhatIsWrongIsNamed(t *testing.T) {
 	}
 }
 
-// A plan is a function of scenario, nodes and seed, in order, and what is left out
-// changes nothing about the rest.
+// A plan depends only on scenario, nodes and seed. Its steps are in order, and leaving one out
+// changes no other.
 func TestExpand(t *testing.T) {
 	s, err := Parse("x", []byte(`about: something
 nodes: 10
@@ -119,13 +119,13 @@ func TestVerbsAreSorted(t *testing.T) {
 	for _, v := range Verbs {
 		for _, f := range append(slices.Clone(v.takes), v.needs...) {
 			if !slices.Contains(fields, f) {
-				t.Errorf("%s takes %s, which is no field", v.Name, f)
+				t.Errorf("%s takes %s, which is not a field", v.Name, f)
 			}
 		}
 	}
 }
 
-// No file makes it fail but by an error, and what is read has a plan within bounds.
+// Parse never panics, and every accepted file gives a plan within the limits.
 func FuzzParse(f *testing.F) {
 	all, err := filepath.Glob("../scenarios/*.yaml")
 	if err != nil || len(all) == 0 {

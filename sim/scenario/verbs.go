@@ -1,49 +1,49 @@
 package scenario
 
-// Verb is what a step can do.
+// Verb is a kind of step.
 type Verb struct {
 	Name, About string
-	takes       []string // fields beside "do"
-	needs       []string // of those
-	kinds       []string // that Kind may be; none: it takes none
+	takes       []string // the allowed fields, besides "do"
+	needs       []string // the required ones
+	kinds       []string // the allowed values of Kind
 }
 
-// Verbs are all there are, by name.
+// Verbs lists all verbs, sorted by name.
 var Verbs = []Verb{
-	{"bit-rot", "a part of what a node has on disk reads as garbage from its next start on", []string{"node"}, []string{"node"}, nil},
-	{"bounce", "a daemon is killed, or with kind machine its machine, and starts again after a time", []string{"node", "for", "kind"}, []string{"node", "for"}, []string{"daemon", "machine"}},
-	{"change", "an owner restarts one of its instances", []string{"owner", "node"}, nil, nil},
-	{"clock-jump", "the clock that people read jumps by so much", []string{"node", "by"}, []string{"node", "by"}, nil},
-	{"clog", "messages to and from a node wait until it is unclogged", []string{"node"}, []string{"node"}, nil},
-	{"clone", "another machine starts with the last copy of a disk, and so with that node's key; with kind apart that node is cut off before", []string{"kind"}, nil, []string{"apart", "beside"}},
-	{"copy", "what a node has on disk is copied; its daemon is down meanwhile, if it says for how long", []string{"node", "for"}, []string{"node"}, nil},
-	{"corrupt", "those that the scenario has for it lie from now on", nil, nil, nil},
-	{"crash", "a daemon is killed, or with kind machine its machine goes down; it comes back when all is calm", []string{"node", "kind"}, []string{"node"}, []string{"daemon", "machine"}},
-	{"cut", "nothing reaches a share of the others from a node, while all reaches it", []string{"node", "share"}, []string{"node"}, nil},
-	{"delete", "an owner deletes one of its instances, or the one of a name", []string{"owner", "node", "name"}, nil, nil},
-	{"disk-full", "a node can write nothing for a time", []string{"node", "for"}, []string{"node", "for"}, nil},
-	{"drain", "a node gives its replicas away", []string{"node"}, []string{"node"}, nil},
-	{"equivocate-owner", "an owner says two things by one number, to two nodes", []string{"owner"}, nil, nil},
-	{"extend", "an owner says of one of its instances, or of the one of a name, what this version does not know", []string{"owner", "node", "name"}, nil, nil},
-	{"heal", "all cuts and partitions end", nil, nil, nil},
-	{"isolate", "a node is cut off from all others", []string{"node"}, []string{"node"}, nil},
-	{"join", "a share of the nodes that were not there yet joins", []string{"share"}, nil, nil},
-	{"kill", "a machine goes away for good", []string{"node"}, []string{"node"}, nil},
-	{"lie", "each that lies tells one lie", []string{"kind"}, nil, []string{"boast", "equivocate", "forge", "replay", "usurp"}},
-	{"lose-votes", "a node that is down forgets what it promised as a voter", []string{"node"}, []string{"node"}, nil},
-	{"loss", "so many messages are lost from now on", []string{"share"}, nil, nil},
-	{"nat", "a share of the nodes reach each other through a relay only, from now on", []string{"share"}, []string{"share"}, nil},
-	{"partition", "the swarm is split: a share of the nodes, drawn, on one side", []string{"share", "node"}, nil, nil},
-	{"replay", "a node says again what it once heard", []string{"node"}, []string{"node"}, nil},
-	{"scale", "an owner changes how many replicas one of its instances has, or the one of a name", []string{"owner", "node", "name", "replicas"}, nil, nil},
-	{"ship", "an owner brings a new instance", []string{"owner", "node", "name", "replicas", "partition", "operators", "pack-mib"}, nil, nil},
-	{"slow", "a node takes so much longer for every message, for a time", []string{"node", "by", "for"}, []string{"node", "by", "for"}, nil},
-	{"slow-disk", "a node takes so much longer for every write, for a time", []string{"node", "by", "for"}, []string{"node", "by", "for"}, nil},
-	{"stall", "a daemon does nothing for a time, while messages wait", []string{"node", "for"}, []string{"node", "for"}, nil},
-	{"start", "a node that is down starts", []string{"node"}, []string{"node"}, nil},
-	{"suspend", "a machine sleeps for a time", []string{"node", "for"}, []string{"node", "for"}, nil},
-	{"torn-log", "a machine goes down with what it was writing half written", []string{"node", "for"}, []string{"node", "for"}, nil},
-	{"unclog", "a node that is clogged no longer is", []string{"node"}, []string{"node"}, nil},
-	{"undrain", "a node takes replicas again", []string{"node"}, []string{"node"}, nil},
-	{"upgrade", "a daemon restarts in the other of two versions, of which the later says what the earlier does not know", []string{"node", "for"}, []string{"node", "for"}, nil},
+	{"bit-rot", "corrupt part of a node's log, which takes effect at its next start", []string{"node"}, []string{"node"}, nil},
+	{"bounce", "kill a daemon (with kind machine: its host), and start it again after a time", []string{"node", "for", "kind"}, []string{"node", "for"}, []string{"daemon", "machine"}},
+	{"change", "make an owner restart one of its instances", []string{"owner", "node"}, nil, nil},
+	{"clock-jump", "move a host's wall clock", []string{"node", "by"}, []string{"node", "by"}, nil},
+	{"clog", "hold back all messages to and from a node until unclog", []string{"node"}, []string{"node"}, nil},
+	{"clone", "start another host from the last copy, and so with that node's key; kind apart also cuts off the original", []string{"kind"}, nil, []string{"apart", "beside"}},
+	{"copy", "copy a node's disk, and stop its daemon for the given time, if any", []string{"node", "for"}, []string{"node"}, nil},
+	{"corrupt", "make the scenario's liars lie from now on", nil, nil, nil},
+	{"crash", "kill a daemon (with kind machine: its host) until start or the calm at the end", []string{"node", "kind"}, []string{"node"}, []string{"daemon", "machine"}},
+	{"cut", "drop a node's messages to a share of the others, in that direction only", []string{"node", "share"}, []string{"node"}, nil},
+	{"delete", "make an owner delete the named instance, or a random one", []string{"owner", "node", "name"}, nil, nil},
+	{"disk-full", "make a node's writes fail for a time", []string{"node", "for"}, []string{"node", "for"}, nil},
+	{"drain", "make a node hand its replicas to other nodes", []string{"node"}, []string{"node"}, nil},
+	{"equivocate-owner", "make an owner sign two changes with the same sequence number, and send them to two nodes", []string{"owner"}, nil, nil},
+	{"extend", "make an owner add a field that this version does not know to the named instance, or a random one", []string{"owner", "node", "name"}, nil, nil},
+	{"heal", "end all cuts and partitions", nil, nil, nil},
+	{"isolate", "cut a node off from all others", []string{"node"}, []string{"node"}, nil},
+	{"join", "start a share of the nodes from among the newcomers", []string{"share"}, nil, nil},
+	{"kill", "remove a host for good", []string{"node"}, []string{"node"}, nil},
+	{"lie", "make each liar tell one lie", []string{"kind"}, nil, []string{"boast", "equivocate", "forge", "replay", "usurp"}},
+	{"lose-votes", "make a node that is down lose its lease votes", []string{"node"}, []string{"node"}, nil},
+	{"loss", "set the share of messages that are lost", []string{"share"}, nil, nil},
+	{"nat", "put a share of the nodes behind NATs, so that they reach each other only through relays", []string{"share"}, []string{"share"}, nil},
+	{"partition", "split the swarm, with a random share of the nodes on one side", []string{"share", "node"}, nil, nil},
+	{"replay", "make a node resend old statements", []string{"node"}, []string{"node"}, nil},
+	{"scale", "make an owner change the number of replicas of the named instance, or a random one", []string{"owner", "node", "name", "replicas"}, nil, nil},
+	{"ship", "make an owner ship a new instance", []string{"owner", "node", "name", "replicas", "partition", "operators", "pack-mib"}, nil, nil},
+	{"slow", "delay every message to a node, for a time", []string{"node", "by", "for"}, []string{"node", "by", "for"}, nil},
+	{"slow-disk", "delay every write of a node, for a time", []string{"node", "by", "for"}, []string{"node", "by", "for"}, nil},
+	{"stall", "freeze a daemon for a time, while its messages wait", []string{"node", "for"}, []string{"node", "for"}, nil},
+	{"start", "start a node that is down", []string{"node"}, []string{"node"}, nil},
+	{"suspend", "put a host to sleep for a time", []string{"node", "for"}, []string{"node", "for"}, nil},
+	{"torn-log", "crash a host in the middle of a write, and start it again after a time", []string{"node", "for"}, []string{"node", "for"}, nil},
+	{"unclog", "release the messages of a clogged node", []string{"node"}, []string{"node"}, nil},
+	{"undrain", "make a node accept replicas again", []string{"node"}, []string{"node"}, nil},
+	{"upgrade", "restart a daemon in the other of two versions; the newer one publishes fields that the older one does not know", []string{"node", "for"}, []string{"node", "for"}, nil},
 }

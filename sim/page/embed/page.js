@@ -7,7 +7,7 @@ let colour = {};
 const paint = () => { for (const c of ["ink", "dim", "line", "card", "accent", "up", "bad", "asleep", "stalled", "gone", "draining", "lying", "cut", "side"]) colour[c] = css(c); };
 const clock = us => { const s = us / 1e6, m = Math.floor(s / 60), h = Math.floor(m / 60), r = (s % 60).toFixed(1).padStart(4, "0"); return h ? h + ":" + String(m % 60).padStart(2, "0") + ":" + r : m + ":" + r; };
 
-// The state at a time: everything that happened up to it, in order.
+// The state at a time is computed by replaying all earlier events.
 let t = 0, at = [0, 0, 0], is, side, on, last, running, net, moves;
 function reset() { at = [0, 0, 0]; is = new Uint16Array(N); on = Array.from({ length: N }, () => new Set()); last = new Int32Array(run.replicas.length).fill(-1); running = new Int32Array(run.replicas.length); net = null; side = null; moves = []; }
 function seek(to) {
@@ -29,7 +29,7 @@ function seek(to) {
   show();
 }
 
-// Where nodes are: at their regions, on a ring, or in a grid.
+// Nodes are placed at their regions, on a ring, or in a grid.
 let W = 0, H = 0, X, Y, R = 4, regions = [];
 function layout() {
   const c = $("world"), d = devicePixelRatio || 1;
@@ -64,7 +64,7 @@ function places(top, h) {
   for (const g of regions) g.n.forEach((n, k) => { const p = gap * Math.sqrt(k + .5), q = k * 2.39996; X[n] = g.x + p * Math.cos(q); Y[n] = g.y + p * Math.sin(q); });
 }
 
-// A node by its state: no two look alike without colour.
+// Each state has its own shape, so that colour is not needed.
 function glyph(c, x, y, r, s) {
   const cross = r => { c.beginPath(); c.moveTo(x - r, y - r); c.lineTo(x + r, y + r); c.moveTo(x + r, y - r); c.lineTo(x - r, y + r); c.stroke(); };
   c.lineWidth = Math.max(1, r / 4);
@@ -100,7 +100,7 @@ function draw() {
     for (const [a, b] of (net.cuts || []).slice(0, 400)) { c.beginPath(); c.moveTo(X[a], Y[a]); c.lineTo(X[b], Y[b]); c.stroke(); }
     c.globalAlpha = 1;
     for (const s of net.sides || []) {
-      if (s.length < N / 2 && s.length > 2 && N <= 60 && !regions.length) { // a hull says something where nodes are few
+      if (s.length < N / 2 && s.length > 2 && N <= 60 && !regions.length) { // a hull is readable only with few nodes
         const h = hull(s.map(n => [X[n], Y[n]]));
         c.fillStyle = c.strokeStyle = colour.side; c.lineJoin = "round"; c.beginPath(); h.forEach((p, k) => k ? c.lineTo(p[0], p[1]) : c.moveTo(p[0], p[1])); c.closePath();
         c.globalAlpha = .12; c.lineWidth = R * 5; c.fill(); c.stroke(); c.globalAlpha = 1;
@@ -132,7 +132,7 @@ function draw() {
   }
 }
 
-// Beside the world: counts, the list of events, the timeline and the charts.
+// Next to the map: counts, the list of events, the timeline and the charts.
 const events = run.steps.map(s => ({ us: s.us, text: s.text, node: s.node })).concat(run.broken.map(b => ({ us: b.us, text: b.of + ": " + b.what, fail: true }))).sort((a, b) => a.us - b.us);
 const SHOWN = 600;
 function list() {
@@ -174,7 +174,7 @@ function charts() {
   keep("marks");
   const tr = run.traffic, C = run.classes.length;
   [g, w, h] = flat("traffic");
-  // One column of pixels each: the mean of what falls into it.
+  // Each column of pixels shows the mean of its samples.
   const cols = Math.max(1, Math.min(w, tr.length)), sums = Array.from({ length: cols }, () => new Float64Array(C + 1)), worst = new Float64Array(cols), open = new Float64Array(cols);
   tr.forEach((s, i) => { const k = Math.min(cols - 1, Math.floor(s.us / END * cols)), d = (s.us - (i ? tr[i - 1].us : 0)) / 1e6 || 1; s.messages.forEach((m, c) => { sums[k][c] += m / d; }); sums[k][C]++; worst[k] = Math.max(worst[k], s.slowest); open[k] = Math.max(open[k], s.open); });
   let peak = 1; for (const s of sums) { if (s[C]) { let v = 0; for (let c = 0; c < C; c++) v += s[c] / s[C]; peak = Math.max(peak, v); } }
@@ -198,7 +198,7 @@ function cursors() {
 }
 function legend() {
   const ever = run.nodeEvents.filter((_, i) => i % 3 === 2).reduce((a, b) => a | b, 0), ul = $("legend"); ul.replaceChildren();
-  for (const [s, name] of [[UP, "up"], [DOWN, "down"], [UP | ASLEEP, "asleep"], [UP | STALLED, "stalled"], [GONE, "gone for good"], [ABSENT, "not there yet"], [UP | DRAINING, "draining"], [UP | LYING, "lies"], [UP | CLOGGED, "clogged"]]) {
+  for (const [s, name] of [[UP, "up"], [DOWN, "down"], [UP | ASLEEP, "asleep"], [UP | STALLED, "stalled"], [GONE, "gone for good"], [ABSENT, "not joined yet"], [UP | DRAINING, "draining"], [UP | LYING, "lying"], [UP | CLOGGED, "clogged"]]) {
     if (s !== UP && !(ever & (s & ~UP))) continue;
     const li = document.createElement("li"), c = document.createElement("canvas"), d = devicePixelRatio || 1; c.width = c.height = 14 * d; const g = c.getContext("2d"); g.scale(d, d); glyph(g, 7, 7, 4.4, s); li.append(c, name); ul.append(li);
   }

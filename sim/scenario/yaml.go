@@ -14,10 +14,10 @@ import (
 	"go.yaml.in/yaml/v3"
 )
 
-// Names is a list of words; a file may write a list of one as the word alone.
+// Names is a list of words. A file may write a list of one as the word alone.
 type Names []string
 
-// UnmarshalYAML reads what Names says.
+// UnmarshalYAML parses a list or a single word.
 func (l *Names) UnmarshalYAML(n *yaml.Node) error {
 	if n.Kind == yaml.ScalarNode && n.Tag == "!!str" {
 		*l = Names{n.Value}
@@ -37,22 +37,22 @@ var (
 	quotedValue = regexp.MustCompile(`(?m)^([ \t]*(?:- +)?[\w-]+:[ \t]+)(?:'(-?[0-9][0-9.]*|true|false)'|"(-?[0-9][0-9.]*|true|false)")([ \t]*(?:#.*)?)$`)
 )
 
-// plainValues writes what follows a key as YAML wants it, and moves no line: a blank
-// after the colon that breaks, and numbers, true and false without quotes.
-func plainValues(text string) string {
+// normalizeValues replaces a non-breaking space after a key's colon, and removes the quotes around
+// numbers, true and false. It keeps the line numbers.
+func normalizeValues(text string) string {
 	return quotedValue.ReplaceAllString(hardBlanks.ReplaceAllString(text, "$1 "), "$1$2$3$4")
 }
 
-// inWords says what is wrong with a file without the names of Go types.
-func inWords(raw []byte, err error) error {
+// explainYAMLError rewrites a YAML error without the names of Go types.
+func explainYAMLError(raw []byte, err error) error {
 	var list *yaml.TypeError
 	if errors.As(err, &list) {
 		var out []error
 		for _, e := range list.Errors {
 			if m := unknownField.FindStringSubmatch(e); m != nil {
-				e = fmt.Sprintf("line %s: field %s not found%s", m[1], m[2], meant(m[2]))
+				e = fmt.Sprintf("line %s: field %s not found%s", m[1], m[2], suggestKey(m[2]))
 			} else if m := wrongKind.FindStringSubmatch(e); m != nil {
-				e = fmt.Sprintf("line %s: %s is no %s", m[1], strings.TrimSpace(m[3]+" "), kindOf(m[4]))
+				e = fmt.Sprintf("line %s: %s is not %s", m[1], strings.TrimSpace(m[3]+" "), describeType(m[4]))
 			}
 			out = append(out, errors.New(e))
 		}
@@ -65,34 +65,35 @@ func inWords(raw []byte, err error) error {
 		return errors.New("the file is empty")
 	}
 	if m := atLine.FindStringSubmatch(err.Error()); m != nil {
-		if no := tabbed(raw, m[1]); no > 0 {
-			return fmt.Errorf("line %d: a tab indents it, and YAML takes blanks only", no)
+		if no := findTabIndent(raw, m[1]); no > 0 {
+			return fmt.Errorf("line %d: indented with a tab; YAML allows only spaces", no)
 		}
 	}
 	return err
 }
 
-// kindOf names a Go type for people.
-func kindOf(t string) string {
+// describeType names a Go type for people.
+func describeType(t string) string {
 	switch {
 	case strings.HasPrefix(t, "int"), strings.HasPrefix(t, "uint"):
-		return "whole number"
+		return "a whole number"
 	case strings.HasPrefix(t, "float"):
-		return "number"
+		return "a number"
 	case t == "bool":
 		return "true or false"
 	case t == "time.Duration":
-		return "time such as 20s"
+		return "a time such as 20s"
 	case strings.HasPrefix(t, "[]"):
-		return "list"
+		return "a list"
 	case t == "string":
-		return "word"
+		return "a word"
 	}
-	return "group of keys"
+	return "a group of keys"
 }
 
-// tabbed is the line near the one that the parser names that a tab indents, or 0.
-func tabbed(raw []byte, line string) int {
+// findTabIndent returns the number of a line that is indented with a tab, at or next to the given
+// line, or 0.
+func findTabIndent(raw []byte, line string) int {
 	at, err := strconv.Atoi(line)
 	if err != nil {
 		return 0
@@ -106,13 +107,14 @@ func tabbed(raw []byte, line string) int {
 	return 0
 }
 
-// meant finds a key that differs in case and joints only: Memory_MiB, memoryMib.
-func meant(key string) string {
+// suggestKey suggests a key that differs only in case and separators, as for Memory_MiB or
+// memoryMib.
+func suggestKey(key string) string {
 	for _, t := range []reflect.Type{reflect.TypeFor[Scenario](), reflect.TypeFor[Network](), reflect.TypeFor[Workload](),
 		reflect.TypeFor[Expect](), reflect.TypeFor[Entry](), reflect.TypeFor[Choice](), reflect.TypeFor[Action]()} {
 		for i := range t.NumField() {
 			name, _, _ := strings.Cut(t.Field(i).Tag.Get("yaml"), ",")
-			if name != "" && name != "-" && plain(name) == plain(key) {
+			if name != "" && name != "-" && foldKey(name) == foldKey(key) {
 				return fmt.Sprintf("; did you mean %q?", name)
 			}
 		}
@@ -120,6 +122,6 @@ func meant(key string) string {
 	return ""
 }
 
-func plain(s string) string {
+func foldKey(s string) string {
 	return strings.ToLower(strings.NewReplacer("-", "", "_", "").Replace(s))
 }

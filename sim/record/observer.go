@@ -11,22 +11,22 @@ type Slot struct {
 	Slot     int
 }
 
-// Sent is what has been sent of a class of traffic so far.
+// Sent is the total traffic of one class so far.
 type Sent struct{ Messages, Bytes uint64 }
 
-// Looker records a swarm and measures it, by what it is told is so: what is as it was
-// told before is not recorded again. Its zero value is ready. Times are those of the
-// run, and do not go back but for those of replicas.
+// Looker records and measures a swarm from reports of its current state. It ignores reports that
+// change nothing. The zero value is ready to use. Times are those of the run, and must not go back,
+// except in calls of Replica.
 type Looker struct {
 	Recorder
 	nodes   map[int][]string
 	net     *Net
 	running map[running]bool
-	measure
+	measurements
 
-	began, before []Sent // when the run began, and at the last line of traffic
-	sampled       Micros // when that was
-	done          int    // statements of which nothing more is to be told since
+	began, before []Sent // at the start of the run, and at the last traffic line
+	sampled       Micros // time of that line
+	done          int    // statements that finished spreading since then
 	slowest       Micros // of those
 }
 
@@ -35,7 +35,7 @@ type running struct {
 	node int
 }
 
-// Node is in these states, in the order of States.
+// Node records the states of a node, given in the order of States.
 func (l *Looker) Node(at Micros, n int, is ...string) {
 	if was, known := l.nodes[n]; known && slices.Equal(was, is) {
 		return
@@ -44,11 +44,11 @@ func (l *Looker) Node(at Micros, n int, is ...string) {
 		l.nodes = map[int][]string{}
 	}
 	l.nodes[n] = is
-	l.ends(at, n, is)
+	l.notePossibleDeath(at, n, is)
 	l.Add(Line{At: at, Node: &Node{N: n, Is: is}})
 }
 
-// Reach is who reaches whom. Its cuts may be in any order, and are sorted.
+// Reach records which nodes reach each other. It sorts n.Cuts.
 func (l *Looker) Reach(at Micros, n Net) {
 	slices.SortFunc(n.Cuts, func(a, b [2]int) int { return cmp.Or(cmp.Compare(a[0], b[0]), cmp.Compare(a[1], b[1])) })
 	same := func(a, b []int) bool { return slices.Equal(a, b) }
@@ -59,8 +59,8 @@ func (l *Looker) Reach(at Micros, n Net) {
 	l.Add(Line{At: at, Net: &n})
 }
 
-// Replica runs on a node, or does no longer; fetched are the bytes that the node
-// fetched for it.
+// Replica records that a replica runs on a node, or no longer does. fetched is the number of bytes
+// that the node fetched for it.
 func (l *Looker) Replica(at Micros, r Replica, fetched uint64) {
 	key := running{Slot{r.Instance, r.Slot}, r.Node}
 	if l.running[key] == r.Runs {
@@ -72,11 +72,11 @@ func (l *Looker) Replica(at Micros, r Replica, fetched uint64) {
 	if l.running[key] = r.Runs; !r.Runs {
 		delete(l.running, key)
 	}
-	l.replica(at, key.Slot, r, fetched)
+	l.noteReplica(at, key.Slot, r, fetched)
 	l.Add(Line{At: at, Replica: &r})
 }
 
-// Running are the replicas that run on a node.
+// Running returns the replicas that run on a node.
 func (l *Looker) Running(node int) (out []Slot) {
 	for r := range l.running { // any order: sorted below
 		if r.node == node {
@@ -87,7 +87,7 @@ func (l *Looker) Running(node int) (out []Slot) {
 	return out
 }
 
-// Spread tells of a statement that all have, or that a later one has overtaken.
+// Spread records a statement that has reached all nodes, or that a later one has overtaken.
 func (l *Looker) Spread(at Micros, s Statement, overtaken bool) {
 	if overtaken {
 		l.overtaken++
@@ -99,19 +99,18 @@ func (l *Looker) Spread(at Micros, s Statement, overtaken bool) {
 	l.Add(Line{At: at, Statement: &s})
 }
 
-// Begin says what had been sent of each class before the run began; without, nothing
-// had.
+// Begin sets the traffic of each class at the start of the run. The default is zero.
 func (l *Looker) Begin(total []Sent) { l.began, l.before = total, total }
 
-// Traffic says what has been sent of each class so far, and how many statements are
-// on their way. It is told of once a second.
+// Traffic reports the total traffic of each class, and how many statements are still spreading. At
+// most one line a second is recorded.
 func (l *Looker) Traffic(at Micros, total []Sent, open int) {
 	if at-l.sampled < second {
 		return
 	}
 	t := &Traffic{Done: l.done, Slowest: l.slowest, Open: open}
 	for c, is := range total {
-		was := of(l.before, c)
+		was := sentInClass(l.before, c)
 		t.Messages, t.Bytes = append(t.Messages, is.Messages-was.Messages), append(t.Bytes, is.Bytes-was.Bytes)
 	}
 	l.Add(Line{At: at, Traffic: t})
@@ -120,7 +119,7 @@ func (l *Looker) Traffic(at Micros, total []Sent, open int) {
 
 const second = 1_000_000
 
-func of(total []Sent, class int) Sent {
+func sentInClass(total []Sent, class int) Sent {
 	if total == nil {
 		return Sent{}
 	}

@@ -4,5 +4,5 @@ package proc
 
 import "context"
 
-// Run is refused here.
+// Run returns ErrUnable on this system.
 func Run(context.Context, Config) (*Result, error) { return nil, ErrUnable }

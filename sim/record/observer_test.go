@@ -8,9 +8,8 @@ import (
 	"pgregory.net/rapid"
 )
 
-// What a Looker records is what it was told, each thing when it was other than before,
-// however often it was told.
-func TestWhatDiffersIsRecorded(t *testing.T) {
+// A Looker records only changes, however often a state is reported.
+func TestOnlyChangesAreRecorded(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		var l Looker
 		nodes, net, runs, lines := map[int][]string{}, (*Net)(nil), map[running]bool{}, []Line(nil)
@@ -55,8 +54,8 @@ func TestWhatDiffersIsRecorded(t *testing.T) {
 	})
 }
 
-// A machine's end is repaired when the last of what it ran runs again; what need not
-// run any more need not be repaired, and a daemon without replicas is none.
+// A host's failure is repaired when the last of its replicas runs again. Unwanted replicas need no
+// repair, and a daemon's end without lost replicas is no failure.
 func TestFigures(t *testing.T) {
 	const s = second
 	var l Looker

@@ -8,7 +8,7 @@ import (
 	"testing"
 )
 
-// A scenario means the same as people save it.
+// A scenario means the same however an editor saved it.
 func TestScenariosAsPeopleSaveThem(t *testing.T) {
 	raw, err := os.ReadFile("../scenarios/byzantine.yaml")
 	if err != nil {
@@ -34,18 +34,18 @@ func TestScenariosAsPeopleSaveThem(t *testing.T) {
 	}
 }
 
-func TestMistakesInWords(t *testing.T) {
+func TestYAMLErrorsAreExplained(t *testing.T) {
 	const head = "about: a\n"
 	if _, err := Parse("x", nil); err == nil || err.Error() != "scenario x: the file is empty" {
 		t.Errorf("an empty file: %v", err)
 	}
 	for text, want := range map[string]string{
 		"Nodes: 12\n":                          `line 2: field Nodes not found; did you mean "nodes"?`,
-		"nodes: many\n":                        "line 2: `many` is no whole number",
-		"nodes: 12\nnetwork:\n\tloss: 0.1\n":   "line 4: a tab indents it, and YAML takes blanks only",
+		"nodes: many\n":                        "line 2: `many` is not a whole number",
+		"nodes: 12\nnetwork:\n\tloss: 0.1\n":   "line 4: indented with a tab; YAML allows only spaces",
 		"nodes: 12\nworkload:\n  vCPU: 1\n":    `line 4: field vCPU not found; did you mean "vcpu"?`,
 		"nodes: 12\ncalm: 'M\xfcnchen'\n":      "scenario x:3:9: not UTF-8: byte 0xfc: save the file as UTF-8 text",
-		"nodes: 12\nexpect:\n  settle: long\n": "line 4: `long` is no time such as 20s",
+		"nodes: 12\nexpect:\n  settle: long\n": "line 4: `long` is not a time such as 20s",
 	} {
 		if _, err := Parse("x", []byte(head+text)); err == nil || !strings.Contains(err.Error(), want) {
 			t.Errorf("%q:\n got %v\nwant %s", text, err, want)

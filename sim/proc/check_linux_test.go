@@ -19,12 +19,12 @@ import (
 	"github.com/formthefog/formation/sim/scenario"
 )
 
-// A check that cannot fail is none: what this file has is each of them, failing.
+// This file makes each check fail, because a check that cannot fail proves nothing.
 
-// answers are what a daemon that is none says, by path.
+// answers are the responses of a fake daemon, by path.
 type answers map[string]any
 
-// serve has a node's API give these answers.
+// serve starts a fake daemon with these answers.
 func serve(t *testing.T, a answers) *client {
 	t.Helper()
 	socket := filepath.Join(t.TempDir(), "api.sock")
@@ -52,16 +52,16 @@ func serve(t *testing.T, a answers) *client {
 	return newClient(socket)
 }
 
-// told is a swarm of two nodes whose daemons are answers: an owner's one instance, of
-// two replicas, runs on both. Change is asked about each node's before they are given.
-type told struct {
+// fakeSwarm is two fake daemons that each run one replica of an owner's instance. change may alter
+// each node's answers first.
+type fakeSwarm struct {
 	*run
 	id string
 }
 
-func tells(t *testing.T, change func(node int, a answers)) told {
+func newFakeSwarm(t *testing.T, change func(node int, a answers)) fakeSwarm {
 	t.Helper()
-	r := looking(2)
+	r := runWithoutHost(2)
 	r.Note, r.res, r.seen, r.fenced = func(string, ...any) {}, &Result{}, map[string]int{}, map[string]bool{}
 	root := stmt.Key{1}
 	r.network = stmt.NewNetworkID("x", root)
@@ -92,27 +92,26 @@ func tells(t *testing.T, change func(node int, a answers)) told {
 				"id": id, "name": "web", "pack": des.PackName(1), "owner": stmt.KeyOf(o.key),
 				"desired": map[string]any{"replicas": 2}, "spec": map[string]any{"restart": 0}, "replicas": replicas,
 			}},
-			o.path(): statements{made},
+			o.statementsPath(): statements{made},
 		}
 		if change != nil {
 			change(i, a)
 		}
 		n.client = serve(t, a)
 	}
-	return told{r, id}
+	return fakeSwarm{r, id}
 }
 
-// first is the one instance that answers list.
+// first returns the only instance in the answers.
 func (a answers) first() map[string]any { return a["/v1/instances"].([]any)[0].(map[string]any) }
 
 func (a answers) replica(slot int) map[string]any {
 	return a.first()["replicas"].([]any)[slot].(map[string]any)
 }
 
-// What daemons say that run as they are to is found right; each thing that is other is
-// found, and only what it breaks.
+// Correct answers pass. Each wrong answer breaks its own invariant and no other.
 func TestWrongAnswersAreFound(t *testing.T) {
-	ownerPath := newOwner(1, 0).path()
+	ownerPath := newOwner(1, 0).statementsPath()
 	for _, c := range []struct {
 		name   string
 		change func(node int, a answers)
@@ -153,20 +152,20 @@ func TestWrongAnswersAreFound(t *testing.T) {
 		}, []des.Invariant{Agrees, Settles, des.AckedKept}},
 	} {
 		t.Run(c.name, func(t *testing.T) {
-			r := tells(t, c.change)
-			// It is looked at once: nothing else would be said later.
+			r := newFakeSwarm(t, c.change)
+			// Check only once: the answers never change.
 			r.Plan = &scenario.Plan{Scenario: &scenario.Scenario{Expect: scenario.Expect{Agree: time.Nanosecond, Settle: time.Nanosecond}}}
-			if err := r.judge(t.Context()); err != nil {
+			if err := r.checkAtEnd(t.Context()); err != nil {
 				t.Fatal(err)
 			}
-			r.found(t, "it", c.want...)
+			r.expectBroken(t, "it", c.want...)
 		})
 	}
 }
 
-// A fenced instance that two nodes' machines ran at once is found, and so is one of
-// which nothing was seen; any other instance may.
-func TestFencesAreHeld(t *testing.T) {
+// A fenced instance fails if it ran on two nodes at once, or was never seen. Other instances may do
+// both.
+func TestFencesAreChecked(t *testing.T) {
 	for _, c := range []struct {
 		name   string
 		fenced bool
@@ -178,21 +177,21 @@ func TestFencesAreHeld(t *testing.T) {
 		{"at once, and it may", false, [][3]float64{{0, 1, 5}, {1, 4, 9}}, nil},
 		{"never seen", true, nil, []des.Invariant{Settles}},
 	} {
-		r := tells(t, nil)
-		r.fenced[r.id], r.ticks = c.fenced, &watcher{Ticks: Ticks{Pause: 2 * time.Second}}
+		r := newFakeSwarm(t, nil)
+		r.fenced[r.id], r.ticks = c.fenced, &tickWatcher{Ticks: Ticks{Pause: 2 * time.Second}}
 		for _, s := range c.spans {
 			for x := s[1]; x <= s[2]; x++ {
 				at := r.began.Add(time.Duration(x * float64(time.Second)))
 				r.ticks.Ticked(int(s[0]), r.id, 0, at, at)
 			}
 		}
-		r.fences()
-		r.found(t, c.name, c.want...)
+		r.checkFences()
+		r.expectBroken(t, c.name, c.want...)
 	}
 }
 
-// found holds a run to what it is to have found, each once however many are.
-func (r *run) found(t *testing.T, name string, want ...des.Invariant) {
+// expectBroken checks which invariants a run broke, ignoring repetitions.
+func (r *run) expectBroken(t *testing.T, name string, want ...des.Invariant) {
 	t.Helper()
 	var got []des.Invariant
 	for _, b := range r.res.Bad {
@@ -203,35 +202,35 @@ func (r *run) found(t *testing.T, name string, want ...des.Invariant) {
 	}
 }
 
-// A swarm that has ended and left a process, a mount, a socket or a folder is found to
-// have; and so is what is left once all is taken away.
+// A process, mount, socket or folder that the daemons leave is found, and so is one that remains
+// after the clean-up.
 func TestLeftoversAreFound(t *testing.T) {
-	rooted(t)
-	h := made(t, os.Getpid(), 2, nil)
-	r := looking(2)
+	skipUnlessAble(t)
+	h := createHost(t, os.Getpid(), 2, nil)
+	r := runWithoutHost(2)
 	r.h, r.Note, r.res, r.seen = h, func(string, ...any) {}, &Result{}, map[string]int{}
 	for _, n := range r.nodes {
 		n.h, n.cmd, n.log = h, nil, h.path("log")
 	}
-	r.endAll()
-	r.found(t, "nothing is left")
+	r.shutDownAll()
+	r.expectBroken(t, "nothing is left")
 
-	asleep(t, h, "ip", "netns", "exec", h.ns(1))
-	inner := filepath.Join(h.disk(1), "inner")
+	startSleeper(t, h, "ip", "netns", "exec", h.namespaceOf(1))
+	inner := filepath.Join(h.diskDir(1), "inner")
 	if err := errors.Join(os.Mkdir(inner, 0o700), syscall.Mount("formsim", inner, "tmpfs", 0, "size=1m")); err != nil {
 		t.Fatal(err)
 	}
 	for _, n := range r.nodes {
-		l, err := net.Listen("unix", filepath.Join(n.dir(), "left.sock"))
+		l, err := net.Listen("unix", filepath.Join(n.nodeDir(), "left.sock"))
 		if err != nil {
 			t.Fatal(err)
 		}
 		t.Cleanup(func() { _ = l.Close() }) // its file is removed with the run's folder
 	}
-	r.nodes[0].gone = true // who tidies nothing up
-	r.endAll()
-	r.found(t, "a process, a mount and a socket", LeavesNothing)
-	words := []string{"process ", inner, r.nodes[1].dir()}
+	r.nodes[0].gone = true // such a node cleans nothing up
+	r.shutDownAll()
+	r.expectBroken(t, "a process, a mount and a socket", LeavesNothing)
+	words := []string{"process ", inner, r.nodes[1].nodeDir()}
 	if len(r.res.Bad) != len(words) {
 		t.Fatal(r.res.Bad)
 	}
