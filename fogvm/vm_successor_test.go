@@ -49,14 +49,14 @@ func TestAgentDiesBesideSystemd(t *testing.T) {
 	killAgent := func() {
 		t.Helper()
 		const identity = "cat /run/app.pid /proc/sys/kernel/random/boot_id"
-		before, deaths := m.shell(t, identity), logged("agent had died")
+		before, deaths := m.shell(t, identity), logged("agent died")
 		// The command's own stream ends with the agent.
 		conn, err := m.OpenExec(t.Context(), "web-0", guest.ExecRequest{Argv: []string{"sh", "-c", "echo $PPID >/run/pid; mv /run/pid /run/kill"}})
 		if err != nil {
 			t.Fatal(err)
 		}
 		defer conn.Close()
-		m.await(t, r, "web-0", "served by a successor", func(Status) bool { return logged("agent had died") > deaths })
+		m.await(t, r, "web-0", "served by a successor", func(Status) bool { return logged("agent died") > deaths })
 		ticks := logged("tick")
 		m.await(t, r, "web-0", "logging again", func(Status) bool { return logged("tick") > ticks+2 })
 		if after := m.shell(t, identity); after != before {
