@@ -28,8 +28,7 @@ type machine struct {
 	init string // its first process
 }
 
-// boot starts a machine with the settings in dir. start contains boot commands and daemons, which
-// end with the machine.
+// boot starts a machine with the settings in dir. start runs at boot; its daemons end with it.
 func boot(t *testing.T, name, dir, start string, prepare func(*wgtest.Namespace)) *machine {
 	t.Helper()
 	m := &machine{Namespace: wgtest.NewNamespace(t, name), t: t, dir: dir}
@@ -289,8 +288,7 @@ func needNetworkd(t *testing.T) {
 	}
 }
 
-// After --fix a guest has an address and internet access, even after a reboot. --undo removes every
-// change.
+// After --fix a guest has an address and internet access, even after a reboot. --undo reverts it.
 func TestFix(t *testing.T) {
 	needNetworkd(t)
 	dir := settings(t)

@@ -46,7 +46,7 @@ func NewSpace(network [32]byte, prefix4 netip.Prefix) (Space, error) {
 		return Space{}, fmt.Errorf("wg: prefix %s: want /%d to /%d", prefix4, minPrefixBits4, maxPrefixBits4)
 	}
 	s := Space{network: network, prefix4: prefix4}
-	sum := s.hash("formation/formnet/1", nil)
+	sum := s.domainHash("formation/formnet/1", nil)
 	var a [16]byte
 	a[0] = 0xfd
 	copy(a[1:6], sum[:])
@@ -68,7 +68,7 @@ func (s Space) Contains(a netip.Addr) bool { return s.prefix4.Contains(a) || s.P
 // identities collide with a probability below 10⁻¹².
 func (s Space) Address6(identity []byte) netip.Addr {
 	a := s.Prefix6().Addr().As16()
-	sum := s.hash("formation/formnet6/1", identity)
+	sum := s.domainHash("formation/formnet6/1", identity)
 	copy(a[6:], sum[:])
 	return netip.AddrFrom16(a)
 }
@@ -76,7 +76,7 @@ func (s Space) Address6(identity []byte) netip.Addr {
 // Candidate4 returns the i-th IPv4 address that an identity may claim, for i below [Candidates]. It
 // never returns one of the first 256 addresses of the prefix, or one that ends in 0 or 255.
 func (s Space) Candidate4(identity []byte, i int) netip.Addr {
-	sum := s.hash("formation/formnet4/1", append(slices.Clone(identity), byte(i)))
+	sum := s.domainHash("formation/formnet4/1", append(slices.Clone(identity), byte(i)))
 	h := binary.BigEndian.Uint64(sum[:])
 	nets := uint64(1)<<(24-s.prefix4.Bits()) - 1
 	base := binary.BigEndian.Uint32(s.prefix4.Addr().AsSlice())
@@ -101,8 +101,8 @@ func (s Space) MayClaim(a netip.Addr, identity []byte) bool {
 	return false
 }
 
-// hash returns the SHA-256 of domain ‖ 00 ‖ network ‖ identity.
-func (s Space) hash(domain string, identity []byte) [sha256.Size]byte {
+// domainHash returns the SHA-256 of domain ‖ 00 ‖ network ‖ identity.
+func (s Space) domainHash(domain string, identity []byte) [sha256.Size]byte {
 	b := append([]byte(domain), 0)
 	b = append(b, s.network[:]...)
 	return sha256.Sum256(append(b, identity...))
@@ -113,8 +113,8 @@ type Claim struct {
 	Address  netip.Addr
 	Identity []byte
 	// Admitted is the claimant's position in the order of admission; the lowest wins. The claimant
-	// must not be able to choose it: one core needs only minutes to generate an identity that
-	// hashes to a given address.
+	// must not control it: one core can generate an identity that hashes to a given address in
+	// minutes.
 	Admitted uint64
 }
 
@@ -138,7 +138,7 @@ func (s Space) winsOver(a, b Claim) bool {
 	if c := cmp.Compare(a.Admitted, b.Admitted); c != 0 {
 		return c < 0
 	}
-	x, y := s.hash("formation/formnet4/tie/1", a.Identity), s.hash("formation/formnet4/tie/1", b.Identity)
+	x, y := s.domainHash("formation/formnet4/tie/1", a.Identity), s.domainHash("formation/formnet4/tie/1", b.Identity)
 	return bytes.Compare(x[:], y[:]) < 0
 }
 

@@ -74,8 +74,7 @@ func TestCandidatesAreHostAddressesInThePrefix(t *testing.T) {
 	})
 }
 
-// If every identity claims, checks who won and moves on, each ends with its own address, in any
-// order of claims.
+// In any order of claims, each identity ends with its own address if losers move on.
 func TestEveryIdentityGetsAnAddress(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		p, err := NewSpace([32]byte{7}, netip.MustParsePrefix("10.7.0.0/22")) // 762 addresses

@@ -67,9 +67,9 @@ func assignAddresses(want []Peer, have map[Key]programmedPeer, seen map[Key]Stat
 	return owner, problems
 }
 
-// diff plans the changes that turn have into want. seen is the status that the device reports. The
-// keys in want must be unique. diff is pure.
-func diff(want []Peer, have map[Key]programmedPeer, seen map[Key]Status, now time.Time) updatePlan {
+// planUpdate plans the changes that turn have into want. seen is the status that the device reports.
+// The keys in want must be unique. It is pure.
+func planUpdate(want []Peer, have map[Key]programmedPeer, seen map[Key]Status, now time.Time) updatePlan {
 	owner, problems := assignAddresses(want, have, seen, now)
 	s := updatePlan{next: make(map[Key]programmedPeer, len(want)), problems: problems}
 	if len(problems) > 0 {

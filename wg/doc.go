@@ -1,5 +1,4 @@
-// Package wg keeps the peers of a WireGuard device in sync with a wanted list, and computes the
-// addresses of a mesh.
+// Package wg syncs a WireGuard device with a list of peers, and computes the addresses of a mesh.
 //
 // Guarantees:
 //   - [Mesh.Set] receives the complete list, and the device receives only the differences. An
@@ -13,6 +12,5 @@
 //     and no other identity can claim it. IPv4 addresses are scarce and must be claimed
 //     ([Space.Resolve]).
 //
-// Not guaranteed: that a peer is reachable, authentic or authorized. The caller must check the keys
-// that it passes.
+// Not guaranteed: that a peer is reachable, authentic or authorized. The caller checks the keys.
 package wg

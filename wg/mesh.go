@@ -133,7 +133,7 @@ func (m *Mesh) syncDevice() (time.Duration, error) {
 	if err != nil {
 		return 0, err
 	}
-	s := diff(want, m.have, seen, now)
+	s := planUpdate(want, m.have, seen, now)
 	for part := range slices.Chunk(s.changes, maxBatchSize) {
 		if err := m.cfg.Device.Configure(part); err != nil {
 			return 0, err

@@ -301,7 +301,7 @@ func TestSetConvergesFromAnyState(t *testing.T) {
 				p.Keepalive = time.Duration(rapid.IntRange(0, 1).Draw(t, "keepalive")) * time.Second
 				want = append(want, p)
 			}
-			s := diff(want, have, nil, time.Time{})
+			s := planUpdate(want, have, nil, time.Time{})
 			if err := dev.Configure(s.changes); err != nil {
 				t.Fatal(err)
 			}
@@ -346,12 +346,12 @@ func TestChangingOnePeerOfTenThousandTouchesOne(t *testing.T) {
 	for i := range want {
 		want[i] = Peer{Key: Key{1, byte(i >> 8), byte(i)}, Addresses: []netip.Addr{space.Address6(identity(i))}}
 	}
-	s := diff(want, nil, nil, time.Time{})
+	s := planUpdate(want, nil, nil, time.Time{})
 	if err := dev.Configure(s.changes); err != nil {
 		t.Fatal(err)
 	}
 	want[777].Endpoint = at(1)
-	again := diff(want, s.next, nil, time.Time{})
+	again := planUpdate(want, s.next, nil, time.Time{})
 	if len(again.changes) != 1 || again.changes[0].PublicKey != want[777].Key || !again.changes[0].UpdateOnly {
 		t.Errorf("changes: %v", again.changes)
 	}

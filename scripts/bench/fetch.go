@@ -68,15 +68,15 @@ func measureFetch(ctx context.Context, e *env) (map[string]float64, error) {
 	}
 	raw, err := s.runClient(ctx, e, peerTask{Role: "raw", Dir: e.Dir})
 	if err != nil {
-		return nil, errors.Join(err, s.stop())
+		return nil, errors.Join(err, s.terminate())
 	}
 	fast, err := s.runClient(ctx, e, peerTask{Role: "fetch", Dir: filepath.Join(e.Dir, "bulk")})
 	if err != nil {
-		return nil, errors.Join(err, s.stop())
+		return nil, errors.Join(err, s.terminate())
 	}
 	slow, err := s.runClient(ctx, e, peerTask{Role: "fetch", Dir: filepath.Join(e.Dir, "bitswap"), How: "bitswap"})
 	if err != nil {
-		return nil, errors.Join(err, s.stop())
+		return nil, errors.Join(err, s.terminate())
 	}
 	e.logf("raw stream %.2f s, synced %.2f s (cpu %.2f s), fetch %.2f s (%.2f s), bitswap %.2f s (%.2f s)",
 		raw.Seconds, raw.Synced, raw.CPU, fast.Seconds, fast.CPU, slow.Seconds, slow.CPU)
@@ -88,7 +88,7 @@ func measureFetch(ctx context.Context, e *env) (map[string]float64, error) {
 		"fetch-bitswap-durable-ratio": raw.Synced / slow.Seconds,
 		"fetch-client-rss":            fast.RSSMiB,
 		"fetch-bitswap-client-rss":    slow.RSSMiB,
-	}, s.stop()
+	}, s.terminate()
 }
 
 // measureFarFetch compares stream and fetch through a proxy that adds farRoundTrip.
@@ -99,18 +99,18 @@ func measureFarFetch(ctx context.Context, e *env) (map[string]float64, error) {
 	}
 	far, closeProxy, err := delayProxy(ctx, s.Addr, farRoundTrip/2)
 	if err != nil {
-		return nil, errors.Join(err, s.stop())
+		return nil, errors.Join(err, s.terminate())
 	}
 	raw, err := runPeer(ctx, e, peerTask{Role: "raw", Dir: e.Dir, From: far})
 	if err != nil {
-		return nil, errors.Join(err, closeProxy(), s.stop())
+		return nil, errors.Join(err, closeProxy(), s.terminate())
 	}
 	fast, err := runPeer(ctx, e, peerTask{Role: "fetch", Dir: filepath.Join(e.Dir, "bulk"), From: far, Pack: s.Pack})
 	if err != nil {
-		return nil, errors.Join(err, closeProxy(), s.stop())
+		return nil, errors.Join(err, closeProxy(), s.terminate())
 	}
 	e.logf("at %v: raw stream %.2f s, fetch %.2f s", farRoundTrip, raw.Seconds, fast.Seconds)
-	return map[string]float64{"fetch-80ms-ratio": raw.Seconds / fast.Seconds}, errors.Join(closeProxy(), s.stop())
+	return map[string]float64{"fetch-80ms-ratio": raw.Seconds / fast.Seconds}, errors.Join(closeProxy(), s.terminate())
 }
 
 // measureResume kills a fetch with SIGKILL at half of its bytes. It counts what a second fetch
@@ -123,7 +123,7 @@ func measureResume(ctx context.Context, e *env) (map[string]float64, error) {
 	// The proxy slows the link, so that the fetch cannot finish before the kill.
 	slow, closeProxy, err := delayProxy(ctx, s.Addr, farRoundTrip/2)
 	if err != nil {
-		return nil, errors.Join(err, s.stop())
+		return nil, errors.Join(err, s.terminate())
 	}
 	task := peerTask{Role: "fetch", Dir: filepath.Join(e.Dir, "client"), From: slow, Pack: s.Pack, Abort: 0.5}
 	values := map[string]float64{}
@@ -139,7 +139,7 @@ func measureResume(ctx context.Context, e *env) (map[string]float64, error) {
 			}
 		}
 	}
-	return values, errors.Join(err, closeProxy(), s.stop())
+	return values, errors.Join(err, closeProxy(), s.terminate())
 }
 
 func measureBigFetch(ctx context.Context, e *env) (map[string]float64, error) {
@@ -149,9 +149,9 @@ func measureBigFetch(ctx context.Context, e *env) (map[string]float64, error) {
 	}
 	a, err := runPeer(ctx, e, peerTask{Role: "fetch", Dir: filepath.Join(e.Dir, "client"), From: s.Addr, Pack: s.Pack})
 	if err != nil {
-		return nil, errors.Join(err, s.stop())
+		return nil, errors.Join(err, s.terminate())
 	}
-	return map[string]float64{"fetch-client-rss-1gib": a.RSSMiB}, s.stop()
+	return map[string]float64{"fetch-client-rss-1gib": a.RSSMiB}, s.terminate()
 }
 
 // packServer is the peer that has the pack.
@@ -236,8 +236,7 @@ func benchPack(ctx context.Context, s *store.Store, layer string) (pack cid.Cid,
 // proxyBuffer limits the data in flight in one direction.
 const proxyBuffer = 1024 // reads of up to 64 KiB
 
-// delayProxy simulates a distant link without netem, which the kernel may lack. It returns addr
-// with the proxy's port.
+// delayProxy simulates a distant link without netem, and returns addr with the proxy's port.
 func delayProxy(ctx context.Context, addr string, delay time.Duration) (through string, closeAll func() error, err error) {
 	parts := strings.Split(addr, "/") // /ip4/IP/tcp/PORT/p2p/ID
 	if len(parts) != 7 {

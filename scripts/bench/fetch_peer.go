@@ -267,14 +267,13 @@ func (c *peerProcess) readAnswer() (a peerAnswer, err error) {
 	return a, json.Unmarshal(line, &a)
 }
 
-func (c *peerProcess) stop() error {
+func (c *peerProcess) terminate() error {
 	if err := c.cmd.Process.Signal(syscall.SIGTERM); err != nil && !errors.Is(err, os.ErrProcessDone) {
 		return err
 	}
 	return c.cmd.Wait()
 }
 
-// runPeer runs a client until it exits.
 func runPeer(ctx context.Context, e *env, t peerTask) (peerAnswer, error) {
 	c, err := startPeer(ctx, e, t)
 	if err != nil {

@@ -30,18 +30,14 @@ const (
 	idleWindow = 30 * time.Second
 )
 
-// measureIdle measures the memory and CPU use of an idle formd.
-func measureIdle(ctx context.Context, e *env) (map[string]float64, error) {
+func measureIdle(ctx context.Context, e *env) (_ map[string]float64, err error) {
 	e.logf("watching an idle formd for %s", idleSettle+idleWindow)
 	d, err := startFormd(ctx, e, filepath.Join(e.Dir, "node"))
 	if err != nil {
 		return nil, err
 	}
-	values, err := idleValues(ctx, d.cmd.Process.Pid)
-	return values, errors.Join(err, d.stop())
-}
-
-func idleValues(ctx context.Context, pid int) (map[string]float64, error) {
+	defer func() { err = errors.Join(err, d.terminate()) }()
+	pid := d.cmd.Process.Pid
 	if err := sleepContext(ctx, idleSettle); err != nil {
 		return nil, err
 	}
@@ -124,13 +120,13 @@ func startFormd(ctx context.Context, e *env, dir string, args ...string) (*formd
 	}
 	if err != nil {
 		tail, _ := os.ReadFile(dir + ".log")
-		return nil, errors.Join(fmt.Errorf("%w; its log:\n%s", err, tail), d.stop())
+		return nil, errors.Join(fmt.Errorf("%w; its log:\n%s", err, tail), d.terminate())
 	}
 	return d, nil
 }
 
-// stop sends SIGTERM and waits. It ignores formd's exit status.
-func (d *formd) stop() error {
+// terminate sends SIGTERM and waits. It ignores formd's exit status.
+func (d *formd) terminate() error {
 	err := d.cmd.Process.Signal(syscall.SIGTERM)
 	if waitErr := d.cmd.Wait(); waitErr != nil && d.cmd.ProcessState == nil {
 		err = errors.Join(err, waitErr)

@@ -108,7 +108,7 @@ func benchImageSharing(ctx context.Context, e *env) (_ map[string]float64, err e
 	if err != nil {
 		return nil, err
 	}
-	defer func() { err = errors.Join(err, node.stop()) }()
+	defer func() { err = errors.Join(err, node.terminate()) }()
 	o, err := newOwner(ctx, e, node)
 	if err != nil {
 		return nil, err

@@ -115,8 +115,7 @@ func serveIngress(ctx context.Context, d ingress.Dialer) (address string, end fu
 	}, nil
 }
 
-// requestsPerSecond measures the request rate over kept-alive connections. Any bad response is an
-// error.
+// requestsPerSecond measures the rate over kept-alive connections. Any bad response is an error.
 func requestsPerSecond(ctx context.Context, address string) (float64, error) {
 	var answered atomic.Int64
 	var clients errgroup.Group

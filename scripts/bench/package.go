@@ -35,7 +35,7 @@ func benchPackage(ctx context.Context, e *env) (_ map[string]float64, err error)
 	if err != nil {
 		return nil, err
 	}
-	defer func() { err = errors.Join(err, d.stop()) }()
+	defer func() { err = errors.Join(err, d.terminate()) }()
 	o, err := newOwner(ctx, e, d)
 	if err != nil {
 		return nil, err
@@ -118,7 +118,6 @@ func receivedBytes(ctx context.Context, metrics string) (float64, error) {
 	return 0, errors.Join(lines.Err(), errors.New("formd has no metric formd_network_received_bytes_total"))
 }
 
-// freePort returns an unused address on loopback.
 func freePort() (string, error) {
 	l, err := net.Listen("tcp", "127.0.0.1:0")
 	if err != nil {

@@ -71,9 +71,8 @@ func benchShip(ctx context.Context, e *env) (_ map[string]float64, err error) {
 	return map[string]float64{"ship-ratio": median(ratios)}, nil
 }
 
-// benchTakeover boots the example on one node with untunedQEMU, and kills that node. It compares
-// that boot with the time from the end of the takeover delay until the replica is ready on the
-// other node.
+// benchTakeover boots the example on a node with untunedQEMU, and kills that node. It compares the
+// boot with the time from the end of the takeover delay until the other node's replica is ready.
 func benchTakeover(ctx context.Context, e *env) (_ map[string]float64, err error) {
 	ctx, cancel := context.WithTimeout(ctx, 10*time.Minute)
 	defer cancel()
@@ -143,7 +142,7 @@ func startHost(ctx context.Context, e *env, name string, args ...string) (*vmHos
 }
 
 func (h *vmHost) stopWithVMs() error {
-	err := h.stop()
+	err := h.terminate()
 	if out, failed := exec.Command(h.cmd.Path, "guests", "stop", "--data", h.dir).CombinedOutput(); failed != nil {
 		err = errors.Join(err, fmt.Errorf("formd guests stop: %w: %s", failed, out))
 	}

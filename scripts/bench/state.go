@@ -36,8 +36,7 @@ func tmpfsDir(e *env) (dir string, remove func() error, err error) {
 	return dir, func() error { return os.RemoveAll(dir) }, err
 }
 
-// writeStateLog writes a log with stateInstances instances and the given number of claims, spread
-// over stateNodes nodes.
+// writeStateLog writes a log with stateInstances instances and the given number of claims.
 func writeStateLog(ctx context.Context, dir string, claims int) error {
 	w := newStateWorld()
 	members, err := w.admitAll(stateInstances/statePerOwner, stateNodes)

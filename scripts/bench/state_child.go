@@ -46,7 +46,6 @@ func runStateChild(ctx context.Context, task string) error {
 	return json.NewEncoder(os.Stdout).Encode(values)
 }
 
-// runState runs a child and returns its measurements.
 func runState(ctx context.Context, e *env, t stateTask) (map[string]float64, error) {
 	cmd, err := childCommand(ctx, e, stateEnv, t)
 	if err != nil {
@@ -63,8 +62,7 @@ func runState(ctx context.Context, e *env, t stateTask) (map[string]float64, err
 	return values, nil
 }
 
-// measureLoad opens the log in Dir/state. It compares the time with that of verifying the same
-// signatures on all cores.
+// measureLoad compares opening the log in Dir/state with verifying its signatures on all cores.
 func (t stateTask) measureLoad(ctx context.Context, w *stateWorld) (map[string]float64, error) {
 	empty, err := crdt.Open(w.replicaConfig(0, filepath.Join(t.Dir, fmt.Sprint("empty-", os.Getpid()))))
 	if err != nil {

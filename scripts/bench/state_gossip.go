@@ -294,8 +294,7 @@ func measureGossip(ctx context.Context, e *env) (_ map[string]float64, err error
 		return nil, err
 	}
 	s.takeDeliveries()
-	// Alternate every second and pool the deliveries of each kind, so that a stall of the machine
-	// affects both kinds.
+	// Alternate every second and pool the results, so that a stall affects both kinds.
 	for range gossipTurns {
 		if err := errors.Join(s.publishRecords(ctx, rate, time.Second), s.replayBare(ctx, rate)); err != nil {
 			return nil, err

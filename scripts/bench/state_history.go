@@ -12,26 +12,18 @@ import (
 )
 
 func init() {
-	register(measurement{
-		Figures: []figure{
-			{Name: "state-history-bytes", Unit: "x", Target: 1.3, AtMost: true},
-			{Name: "state-history-rss", Unit: "x", Target: 1.3, AtMost: true},
-			{Name: "state-history-running-rss", Unit: "x", Target: 1.3, AtMost: true},
-		},
-		Run: func(ctx context.Context, e *env) (map[string]float64, error) {
-			return measureHistory(ctx, e, "history", "state-history")
-		},
-	})
-	register(measurement{
-		Figures: []figure{
-			{Name: "state-history-burst-bytes", Unit: "x", Target: 1.3, AtMost: true},
-			{Name: "state-history-burst-rss", Unit: "x", Target: 1.3, AtMost: true},
-			{Name: "state-history-burst-running-rss", Unit: "x", Target: 1.3, AtMost: true},
-		},
-		Run: func(ctx context.Context, e *env) (map[string]float64, error) {
-			return measureHistory(ctx, e, "burst", "state-history-burst")
-		},
-	})
+	for _, m := range []struct{ role, name string }{{"history", "state-history"}, {"burst", "state-history-burst"}} {
+		register(measurement{
+			Figures: []figure{
+				{Name: m.name + "-bytes", Unit: "x", Target: 1.3, AtMost: true},
+				{Name: m.name + "-rss", Unit: "x", Target: 1.3, AtMost: true},
+				{Name: m.name + "-running-rss", Unit: "x", Target: 1.3, AtMost: true},
+			},
+			Run: func(ctx context.Context, e *env) (map[string]float64, error) {
+				return measureHistory(ctx, e, m.role, m.name)
+			},
+		})
+	}
 }
 
 const (

@@ -121,7 +121,6 @@ func sessionBytes(a, b *crdt.State) (int64, error) {
 	return moved.Load(), nil
 }
 
-// countingConn counts the bytes of both directions.
 type countingConn struct {
 	net.Conn
 	moved *atomic.Int64

@@ -146,7 +146,6 @@ const (
 	stateLogMagic = "formation/log/1\n"
 )
 
-// writeLog writes a state log with the given statements.
 func writeLog(dir string, raws [][]byte) error {
 	if err := os.MkdirAll(dir, 0o700); err != nil {
 		return err
@@ -160,7 +159,6 @@ func writeLog(dir string, raws [][]byte) error {
 	return os.WriteFile(filepath.Join(dir, stateLogName), b, 0o600)
 }
 
-// logStatements returns the statements of a log.
 func logStatements(dir string) (raws [][]byte, err error) {
 	b, err := os.ReadFile(filepath.Join(dir, stateLogName))
 	if err != nil {

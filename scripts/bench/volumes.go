@@ -76,7 +76,6 @@ func (c *commitLog) durationsBetween(from, to time.Time) (out []time.Duration) {
 	return out
 }
 
-// inGuest runs a command in the VM.
 func inGuest(ctx context.Context, m *fogvm.Manager, id string, out io.Writer, argv ...string) error {
 	conn, err := m.OpenExec(ctx, id, guest.ExecRequest{Argv: argv})
 	if err != nil {

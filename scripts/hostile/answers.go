@@ -51,7 +51,6 @@ var answerAttacks = []attack{
 	{name: "fetch-trickle", role: asClient, idle: true, execute: answerFetches(writeSlowly)},
 }
 
-// aeFrame encodes an anti-entropy frame.
 func aeFrame(fields map[string]any) []byte {
 	b := must(stmt.Marshal(fields))
 	return append(binary.BigEndian.AppendUint32(nil, uint32(len(b))), b...)

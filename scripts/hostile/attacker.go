@@ -214,7 +214,6 @@ func (l *attacker) awaitDisconnect(ctx context.Context, p peer.ID) bool {
 	return true
 }
 
-// openStream opens a stream of one of the network's protocols.
 func (l *attacker) openStream(ctx context.Context, p peer.ID, name string) (network.Stream, error) {
 	return l.openProtocol(ctx, p, l.protocolID(name))
 }

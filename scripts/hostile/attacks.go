@@ -91,7 +91,6 @@ func repeatMessage(make func(l *attacker, i int) []byte) attackFunc {
 	}
 }
 
-// nodeRecord returns a signed node record of the attacker.
 func (l *attacker) nodeRecord(epoch uint64, seq int) []byte {
 	body := must(stmt.Marshal(map[string]any{"version": "hostile", "cpus": 1}))
 	return l.signStatement(stmt.Statement{Kind: stmt.KindNode, Epoch: epoch, Seq: uint64(seq), Body: body})

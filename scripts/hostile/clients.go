@@ -83,8 +83,7 @@ func expectStatus(want int, raws ...string) attackFunc {
 	}
 }
 
-// slowRequests starts as many requests as allowed, and continues them byte by byte until the node
-// ends them.
+// slowRequests starts as many requests as allowed, and trickles bytes until the node ends them.
 func slowRequests(first string) attackFunc {
 	return func(ctx context.Context, l *attacker, _ int, to peer.ID) (ended int) {
 		var open []network.Stream

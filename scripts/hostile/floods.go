@@ -29,7 +29,6 @@ func floodRegisters(ctx context.Context, l *attacker, _ int, to peer.ID) (sent i
 	return sent
 }
 
-// floodClaims claims thousands of instances that do not exist.
 func floodClaims(ctx context.Context, l *attacker, _ int, to peer.ID) (sent int) {
 	for range 2000 / batchSize {
 		if l.publishStatements(ctx, to, l.bogusClaims(uint64(sent+1), batchSize)...) != nil {

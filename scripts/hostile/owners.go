@@ -9,7 +9,6 @@ import (
 	"github.com/formthefog/formation/crdt/stmt"
 )
 
-// ownerAttacks target instances.
 var ownerAttacks = []attack{
 	{name: "deleted-again", reason: "stale", needs: func(p attackInputs) bool { return len(p.deleted) > 0 }, execute: replayDeleted},
 	{name: "stolen-slots", needs: func(p attackInputs) bool { return p.victim != "" }, execute: stolenSlots},
@@ -27,8 +26,7 @@ func replayDeleted(ctx context.Context, l *attacker, _ int, to peer.ID) (sent in
 	return sent
 }
 
-// stolenSlots claims the slots of an instance that the attacker may not run, with the earliest
-// start time.
+// stolenSlots claims slots that the attacker may not run, with the earliest start time.
 func stolenSlots(ctx context.Context, l *attacker, _ int, to peer.ID) int {
 	id, err := crdt.ParseDocID(l.inputs.victim)
 	if err != nil {

@@ -68,8 +68,7 @@ func writeProxy(top, dir, version string) error {
 	return errors.Join(writeArchive(f, top, m), f.Close())
 }
 
-// writeArchive writes the zip archive of the module in top. The error lists every file that a
-// module may not contain.
+// writeArchive zips the module in top. The error lists every file that a module may not contain.
 func writeArchive(w io.Writer, top string, m module.Version) error {
 	files, err := listSources(top)
 	if err != nil {

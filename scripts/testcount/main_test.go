@@ -10,8 +10,7 @@ import (
 	"testing"
 )
 
-// The input is the output of a real go test, for packages that pass, fail, skip, panic and do not
-// build.
+// The input comes from a real go test of packages that pass, fail, skip, panic and do not build.
 func TestCountsARealRun(t *testing.T) {
 	dir := t.TempDir()
 	for name, text := range map[string]string{

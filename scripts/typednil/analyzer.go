@@ -64,7 +64,6 @@ func neverReturns(f *types.Func) bool {
 	return false
 }
 
-// checker analyses one package.
 type checker struct {
 	pass       *analysis.Pass
 	pkg        *ssa.Package
@@ -72,7 +71,6 @@ type checker struct {
 	reported   map[token.Pos]bool
 }
 
-// funcResult identifies one result of a function.
 type funcResult struct {
 	fn    *ssa.Function
 	index int

@@ -43,8 +43,7 @@ func (b *Bind) Open(uint16) ([]conn.ReceiveFunc, uint16, error) {
 	return append(fns, b.c.receiveInjected(ended)), s.port, nil
 }
 
-// readForDevice returns the next batch that contains a datagram for the device. It fails once ended
-// is closed.
+// readForDevice returns the next batch with a datagram for the device, or fails once ended closes.
 func (s *Socket) readForDevice(ended <-chan struct{}, l *ipSocket, packets [][]byte, sizes []int, eps []conn.Endpoint) (int, error) {
 	select {
 	case <-ended:
@@ -75,7 +74,6 @@ func (s *Socket) readForDevice(ended <-chan struct{}, l *ipSocket, packets [][]b
 	}
 }
 
-// receiveInjected returns the function by which the device reads the injected datagrams.
 func (c *Carrier) receiveInjected(ended <-chan struct{}) conn.ReceiveFunc {
 	return func(packets [][]byte, sizes []int, eps []conn.Endpoint) (int, error) {
 		select {
@@ -125,7 +123,7 @@ func (b *Bind) Send(bufs [][]byte, to conn.Endpoint) error {
 	for _, p := range bufs {
 		b.c.table.Out(p, ownDevice, e.to)
 	}
-	return b.c.send(bufs, e)
+	return b.c.routeDatagrams(bufs, e)
 }
 
 // ParseEndpoint implements conn.Bind.

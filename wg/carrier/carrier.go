@@ -36,8 +36,7 @@ type Config struct {
 	// Addresses returns this node's own addresses, best first. The carrier discovers addresses on
 	// the outside of a NAT itself.
 	Addresses func() []netip.AddrPort
-	// Seen returns addresses of a host beyond those that it announces, such as the source addresses
-	// of its connections.
+	// Seen returns unannounced addresses of a host, such as the sources of its connections.
 	Seen func(host peer.ID) []netip.AddrPort
 	// Inner lists the prefixes of the mesh itself. No path may lead through them.
 	Inner []netip.Prefix
@@ -153,7 +152,7 @@ func (c *Carrier) Send(station string, b []byte, to netip.AddrPort) {
 	if station == ownDevice || !c.table.Out(b, station, e.to) {
 		return
 	}
-	c.send([][]byte{b}, e)
+	c.routeDatagrams([][]byte{b}, e)
 }
 
 // resolveHost maps a real address of a known host to its virtual address. A station that heard from
@@ -166,14 +165,14 @@ func (c *Carrier) resolveHost(to *endpoint) *endpoint {
 	return to
 }
 
-// send sends datagrams that the forwarding table has allowed.
-func (c *Carrier) send(bufs [][]byte, to *endpoint) error {
+// routeDatagrams sends datagrams that the forwarding table has allowed.
+func (c *Carrier) routeDatagrams(bufs [][]byte, to *endpoint) error {
 	if !IsHost(to.to) {
 		std := to.std
 		if std == nil {
 			std = &conn.StdNetEndpoint{AddrPort: to.to}
 		}
-		return c.cfg.Socket.send(bufs, std)
+		return c.cfg.Socket.sendDirect(bufs, std)
 	}
 	if to.to == c.self {
 		for _, b := range bufs {
@@ -191,7 +190,7 @@ func (c *Carrier) send(bufs [][]byte, to *endpoint) error {
 	r := h.route.Load()
 	if r.direct.IsValid() {
 		// If the direct send fails, fall back to the stream.
-		if err := c.cfg.Socket.send(bufs, &conn.StdNetEndpoint{AddrPort: r.direct}); err == nil && !r.stream {
+		if err := c.cfg.Socket.sendDirect(bufs, &conn.StdNetEndpoint{AddrPort: r.direct}); err == nil && !r.stream {
 			return nil
 		}
 	}
@@ -213,8 +212,7 @@ func (c *Carrier) handleDatagram(b []byte, from netip.AddrPort) (netip.AddrPort,
 	return from, c.deliverToStation(b, from)
 }
 
-// deliverToStation passes a datagram to its station. If the datagram is for the own device, it
-// returns true instead.
+// deliverToStation passes a datagram to its station, or returns true if it is for the own device.
 func (c *Carrier) deliverToStation(b []byte, from netip.AddrPort) bool {
 	name, ok := c.table.In(b, from)
 	if !ok {
@@ -245,7 +243,7 @@ func (c *Carrier) handleProbe(b []byte, from netip.AddrPort) {
 	}
 	if echo != nil {
 		// A lost echo counts as a lost probe, and another probe follows.
-		_ = c.cfg.Socket.send([][]byte{echo}, &conn.StdNetEndpoint{AddrPort: from})
+		_ = c.cfg.Socket.sendDirect([][]byte{echo}, &conn.StdNetEndpoint{AddrPort: from})
 	}
 	c.publishSources()
 	if seen.IsValid() && !c.isMeshAddress(seen) {
@@ -257,8 +255,7 @@ func (c *Carrier) isMeshAddress(a netip.AddrPort) bool {
 	return slices.ContainsFunc(c.cfg.Inner, func(p netip.Prefix) bool { return p.Contains(a.Addr()) })
 }
 
-// recordObservedAddress stores an external address of this node, and announces a new one to all
-// hosts.
+// recordObservedAddress stores our external address, and announces a new one to all hosts.
 func (c *Carrier) recordObservedAddress(at netip.AddrPort) {
 	c.mu.Lock()
 	known := slices.Contains(c.observed, at)
@@ -383,7 +380,7 @@ func (c *Carrier) Run(ctx context.Context) error {
 	}()
 	for {
 		var timer <-chan time.Time
-		if c.tick(ctx) {
+		if c.maintainHosts(ctx) {
 			timer = time.After(tickInterval)
 		}
 		select {
@@ -395,9 +392,9 @@ func (c *Carrier) Run(ctx context.Context) error {
 	}
 }
 
-// tick sends due probes, opens needed streams and forgets idle hosts. It reports whether any host
-// remains.
-func (c *Carrier) tick(ctx context.Context) bool {
+// maintainHosts sends due probes, opens needed streams and forgets idle hosts. It reports whether
+// any host remains.
+func (c *Carrier) maintainHosts(ctx context.Context) bool {
 	now := c.cfg.Now()
 	c.mu.Lock()
 	hosts := make(map[netip.AddrPort]*host, len(c.hosts))
@@ -413,9 +410,9 @@ func (c *Carrier) tick(ctx context.Context) bool {
 	c.mu.Unlock()
 	c.askWitnesses(now, hosts)
 	for at, h := range hosts {
-		for _, o := range h.tick(now) {
+		for _, o := range h.dueProbes(now) {
 			// A failed send counts as a lost probe.
-			_ = c.cfg.Socket.send([][]byte{o.b}, &conn.StdNetEndpoint{AddrPort: o.to})
+			_ = c.cfg.Socket.sendDirect([][]byte{o.b}, &conn.StdNetEndpoint{AddrPort: o.to})
 		}
 		if h.beginOpening(now) {
 			c.tasks.Go(func() { c.openStream(ctx, h, at) })
@@ -457,8 +454,7 @@ func (c *Carrier) askWitnesses(now time.Duration, hosts map[netip.AddrPort]*host
 	}
 }
 
-// ensureSession returns the host, and starts a session if needed. It returns nil if there are too
-// many sessions.
+// ensureSession returns the host with a session, or nil if there are too many sessions.
 func (c *Carrier) ensureSession(id peer.ID) *host {
 	c.mu.Lock()
 	defer c.mu.Unlock()

@@ -29,8 +29,7 @@ import (
 	"github.com/formthefog/formation/wg/wgtest"
 )
 
-// world is a set of nodes on loopback. Each has a carrier, a device with a user-space stack, and
-// streams to all others.
+// world is a set of connected nodes on loopback, each with a carrier and a user-space device.
 type world struct {
 	t     *testing.T
 	began time.Time

@@ -114,12 +114,12 @@ func (h *host) sourceAddresses() (proved, seen []netip.AddrPort) {
 	return h.sess.sourceAddresses()
 }
 
-// tick returns the probes that are due.
-func (h *host) tick(now time.Duration) []outgoingDatagram {
+// dueProbes returns the probes that are due.
+func (h *host) dueProbes(now time.Duration) []outgoingDatagram {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	h.sess.lastUsed = time.Duration(h.lastUsed.Load())
-	out := h.sess.tick(now)
+	out := h.sess.dueProbes(now)
 	h.updateRoute(now)
 	return out
 }
@@ -164,7 +164,6 @@ func (h *host) isIdle(now time.Duration) bool {
 	return now-time.Duration(h.lastUsed.Load()) >= idleTimeout
 }
 
-// close closes the host's streams.
 func (h *host) close() {
 	h.mu.Lock()
 	defer h.mu.Unlock()

@@ -13,9 +13,8 @@ import (
 //
 //	0f ‖ kind ‖ receiver's session (8) ‖ number (8) ‖ observed address (18) ‖ MAC (16)
 //
-// and the same length, so echoes cannot amplify traffic. In an echo, the address is the source of
-// the probe; in a probe it is zero. The MAC is the first half of HMAC-SHA-256 under the receiver's
-// key.
+// and the same length, so echoes cannot amplify traffic. The address is zero in a probe, and the
+// probe's source in an echo. The MAC is the first half of HMAC-SHA-256 under the receiver's key.
 const (
 	probeByte = 0x0f // WireGuard starts with 1 to 4; QUIC has 0x40 set
 	probeSize = 2 + 8 + 8 + addrSize + macSize

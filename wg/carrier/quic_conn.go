@@ -119,7 +119,7 @@ func (v *quicConn) WriteTo(p []byte, to net.Addr) (int, error) {
 		return 0, v.opError("write", net.InvalidAddrError("not a UDP address"))
 	}
 	at := unmapped(u.AddrPort())
-	if err := v.socket.send([][]byte{p}, &conn.StdNetEndpoint{AddrPort: at}); err != nil {
+	if err := v.socket.sendDirect([][]byte{p}, &conn.StdNetEndpoint{AddrPort: at}); err != nil {
 		return 0, err
 	}
 	return len(p), nil

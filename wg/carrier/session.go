@@ -120,8 +120,8 @@ func boolToInt(b bool) int {
 	return 0
 }
 
-// tick returns the probes that are due.
-func (s *session) tick(now time.Duration) []outgoingDatagram {
+// dueProbes returns the probes that are due.
+func (s *session) dueProbes(now time.Duration) []outgoingDatagram {
 	if s.theirs == (probeSecret{}) {
 		return nil
 	}

@@ -39,7 +39,7 @@ func (p *pair) run(d time.Duration, busy bool) {
 			if busy {
 				s.lastUsed = p.now
 			}
-			for _, o := range s.tick(p.now) {
+			for _, o := range s.dueProbes(p.now) {
 				p.carry(i, o)
 			}
 		}
@@ -80,8 +80,7 @@ func TestPathIsFoundWhereOneSideIsKnown(t *testing.T) {
 	}
 }
 
-// When UDP is cut, the stream takes over within Trust. When UDP returns, the path is back within a
-// probe interval and a tick.
+// The stream takes over within Trust after UDP is cut. The path returns within a probe and a tick.
 func TestCutAndReturn(t *testing.T) {
 	cut := false
 	p := newPair(func(p *pair, i int, to netip.AddrPort) (netip.AddrPort, bool) { return p.home[i], !cut })

@@ -46,8 +46,7 @@ type ipSocket struct {
 	reader  chan struct{} // a lock of capacity 1, held by the goroutine that reads
 }
 
-// Listen opens a UDP port; 0 picks a free one. It listens on at if that is valid, and otherwise on
-// all local addresses.
+// Listen opens a UDP port (0 picks a free one) on at, or on all addresses if at is invalid.
 func Listen(port uint16, at netip.Addr) (*Socket, error) {
 	s := &Socket{ended: make(chan struct{}), bindChanged: make(chan struct{})}
 	if at.IsValid() && !at.IsUnspecified() {
@@ -188,8 +187,7 @@ func (s *Socket) readUntilBindOpens(l *ipSocket) bool {
 // maxDatagram is the size of a read buffer. The kernel may coalesce several datagrams into one.
 const maxDatagram = 1<<16 - 1
 
-// readBatch reads and dispatches a batch. It zeroes the sizes of the datagrams that are not for the
-// device.
+// readBatch reads and dispatches a batch. It zeroes the size of each datagram not for the device.
 func (s *Socket) readBatch(l *ipSocket, packets [][]byte, sizes []int, eps []conn.Endpoint) (int, error) {
 	n, err := l.receive(packets, sizes, eps)
 	if err != nil {
@@ -236,8 +234,8 @@ func (s *Socket) dispatchDatagram(b []byte, from netip.AddrPort) (remote netip.A
 	return netip.AddrPort{}, false
 }
 
-// send sends datagrams directly to a real address.
-func (s *Socket) send(bufs [][]byte, to *conn.StdNetEndpoint) error {
+// sendDirect sends datagrams directly to a real address.
+func (s *Socket) sendDirect(bufs [][]byte, to *conn.StdNetEndpoint) error {
 	err := s.udp.Send(bufs, to)
 	var offload conn.ErrUDPGSODisabled
 	if errors.As(err, &offload) {

@@ -136,8 +136,7 @@ func writeFrame(w io.Writer, b []byte) error {
 	return err
 }
 
-// readLoop passes each frame to greet or datagram until the stream ends. Neither function may
-// retain its argument.
+// readLoop passes frames to greet or datagram until the stream ends. Neither may retain its input.
 func (t *tunnel) readLoop(greet func(greeting), datagram func([]byte)) error {
 	r := bufio.NewReaderSize(t.stream, streamBuffer)
 	buf := make([]byte, maxFrame)

@@ -75,8 +75,7 @@ func New(cfg Config) (*Server, error) {
 	return s, nil
 }
 
-// Set replaces all names. Invalid names are skipped and reported in the error; the others take
-// effect.
+// Set replaces all names. It skips invalid names and reports them in the error.
 func (s *Server) Set(names []Name) error {
 	s.setMu.Lock()
 	defer s.setMu.Unlock()

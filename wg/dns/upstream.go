@@ -29,8 +29,7 @@ func (s *Server) PassOn(to netip.AddrPort) {
 	s.upstream = &upstream{to.String(), make(chan struct{}, maxForwarded)}
 }
 
-// During the warm-up, a query for a name without an address waits up to maxNameWait. Resolvers
-// retry after five seconds.
+// During the warm-up, a query waits up to maxNameWait for an address. Resolvers retry after 5 s.
 const (
 	warmUpPeriod     = 15 * time.Second
 	maxNameWait      = 3 * time.Second

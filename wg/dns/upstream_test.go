@@ -79,8 +79,7 @@ func TestForwardingToUpstream(t *testing.T) {
 	}
 }
 
-// During the warm-up, a query for an unknown mesh name waits. Other queries do not, and a denial
-// comes in time.
+// During the warm-up only queries for unknown mesh names wait, and a denial comes in time.
 func TestQueriesWaitDuringWarmUp(t *testing.T) {
 	s := mustNew(t, Config{Zone: "dev.formation.cloud", Scope: func(netip.Addr) string { return "owner" }})
 	mustSet(t, s, []Name{{Name: "me.owner", Targets: []Target{{Addr4: netip.MustParseAddr("10.128.1.1")}}}, {Name: "db.owner"}})

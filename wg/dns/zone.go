@@ -34,8 +34,7 @@ type Target struct {
 	Addr6 netip.Addr // zero: none
 }
 
-// Service is a port on a name's targets. It becomes SRV records at Label.Name, with a Label such as
-// "_ssh._tcp".
+// Service is a port on a name's targets, served as SRV records at Label.Name ("_ssh._tcp.web").
 type Service struct {
 	Label string
 	Port  uint16
@@ -90,7 +89,6 @@ func (z *zone) nsRecords(apex string) []dns.RR {
 	return []dns.RR{&dns.NS{Hdr: recordHeader(apex, dns.TypeNS), Ns: z.server}}
 }
 
-// glueRecords returns the address records of the name server.
 func (z *zone) glueRecords() []dns.RR { return slices.Concat(z.serverAt.a, z.serverAt.aaaa) }
 
 func recordHeader(name string, kind uint16) dns.RR_Header {

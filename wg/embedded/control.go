@@ -11,16 +11,14 @@ import (
 	"sync"
 )
 
-// ControlDir is the folder in which wg and wgctrl look for a device's socket by name. It is shared
-// by a whole mount namespace, so devices of the same name conflict even if their network namespaces
-// differ.
+// ControlDir is where wg and wgctrl look for a device's socket by name. A whole mount namespace
+// shares it, so devices of the same name conflict even if their network namespaces differ.
 const ControlDir = "/var/run/wireguard"
 
 // maxControlClients limits the concurrent clients of the control socket.
 const maxControlClients = 16
 
-// Serve answers wg and wgctrl on the device's control socket until ctx ends or the device closes.
-// It needs root.
+// Serve answers wg and wgctrl on the control socket until ctx or the device ends. It needs root.
 func (d *Device) Serve(ctx context.Context) error {
 	serve, err := d.ListenControl()
 	if err != nil {

@@ -43,7 +43,6 @@ func Is(b []byte) bool {
 	return false
 }
 
-// senderIndex returns the index that the sender of a handshake message has chosen.
 func senderIndex(b []byte) uint32 { return binary.LittleEndian.Uint32(b[4:]) }
 
 // receiverIndex returns the index that identifies the receiver's session.

@@ -4,8 +4,7 @@ import (
 	"net/netip"
 )
 
-// recentRemotes maps the last n to 2n remotes to station names. When the current map is full, it
-// replaces the old one.
+// recentRemotes maps the last n to 2n remotes to stations. A full current map replaces the old one.
 type recentRemotes struct {
 	n            int
 	current, old map[netip.AddrPort]string

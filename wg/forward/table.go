@@ -62,8 +62,7 @@ func New(now func() time.Duration) *Table {
 		known: newRecentRemotes(maxKnown), trials: rate.NewLimiter(trialRate, trialBurst)}
 }
 
-// Set replaces the stations, given as public keys by name. A station whose key is unchanged keeps
-// its sessions.
+// Set replaces the stations' public keys, by name. An unchanged station keeps its sessions.
 func (t *Table) Set(publicKeys map[string][32]byte) {
 	t.mu.Lock()
 	defer t.mu.Unlock()

@@ -310,8 +310,7 @@ func (s *acmeServer) register(k jwk) error {
 	return err
 }
 
-// acmeSites serves x.example and others by HTTPS with certificates of an ACME
-// authority.
+// acmeSites serves x.example and others by HTTPS with certificates of an ACME authority.
 type acmeSites struct {
 	*front
 	t            *testing.T

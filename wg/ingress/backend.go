@@ -101,8 +101,7 @@ func (b *backend) release() {
 	}
 }
 
-// startDrain closes the backend when it is idle, or at the latest after the given time. Then it
-// calls done.
+// startDrain closes the backend when it is idle or the time has passed, and then calls done.
 func (b *backend) startDrain(within time.Duration, done func()) {
 	b.mu.Lock()
 	b.retired, b.drained = true, done

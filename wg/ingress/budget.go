@@ -22,7 +22,6 @@ const (
 	budgetPeriod  = 7 * 24 * time.Hour
 )
 
-// budgetFile stores the nameBudget.
 const budgetFile = "orders.json"
 
 // nameBudget records when each new name was ordered, by owner and name.
@@ -44,8 +43,7 @@ func openBudget(dir string) (nameBudget, error) {
 	return b, nil
 }
 
-// trySpend records a new name, or returns false if its owner has reached the limit. The owner ""
-// has no limit.
+// trySpend records a new name, or returns false at its owner's limit. The owner "" has no limit.
 func (b nameBudget) trySpend(owner, name string, now time.Time) bool {
 	b.pruneAndCount(now)
 	names := b[owner]

@@ -39,14 +39,12 @@ type CertConfig struct {
 	// Ask collects the results of [Certificates.Begun] from the other nodes that the name resolves
 	// to. It is nil if there are no other nodes.
 	Ask func(ctx context.Context, name string) [][]byte
-	// HTTP and HTTPS receive the authority's challenges. A nil listener disables its challenge
-	// type.
+	// HTTP and HTTPS receive the authority's challenges. Nil disables that challenge type.
 	HTTP, HTTPS net.Listener
 	Logger      *slog.Logger
 }
 
-// Certificates obtains and renews the certificates of sites. It retries failed orders with a
-// growing backoff.
+// Certificates obtains and renews the certificates of sites, with a backoff after failures.
 type Certificates struct {
 	cfg    CertConfig
 	files  *challengeStorage

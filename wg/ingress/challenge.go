@@ -51,7 +51,6 @@ type identifier struct {
 	Value string `json:"value"`
 }
 
-// validate checks a stored or received challenge for name.
 func (c *challenge) validate(name string) error {
 	thumb, ok := strings.CutPrefix(c.KeyAuthorization, c.Token+".")
 	sum, err := base64.RawURLEncoding.DecodeString(thumb)
@@ -167,8 +166,7 @@ func (c *Certificates) awaitOtherNodes(ctx context.Context, name string) {
 	}
 }
 
-// Begun returns this node's pending challenge for name, or nil. Other nodes receive it through
-// [CertConfig.Ask].
+// Begun returns this node's pending challenge for name, or nil, for another's [CertConfig.Ask].
 func (c *Certificates) Begun(ctx context.Context, name string) []byte {
 	known, ok := c.ownChallenge(ctx, name)
 	if !ok {

@@ -107,7 +107,7 @@ func rewriteRequest(p *httputil.ProxyRequest) {
 	p.Out.Host = p.In.Host
 	for name := range p.Out.Header {
 		// Many programs treat Under_Score as Under-Score, so a client could forge headers.
-		if strings.ContainsFunc(name, func(c rune) bool { return c == '_' }) {
+		if strings.Contains(name, "_") {
 			delete(p.Out.Header, name)
 		}
 	}
@@ -119,8 +119,7 @@ func rewriteRequest(p *httputil.ProxyRequest) {
 	}
 }
 
-// newTransport returns a transport to backends. gRPC needs HTTP/2; other requests use HTTP/1, which
-// every app supports.
+// newTransport returns a transport to backends: HTTP/2 for gRPC, or HTTP/1, which all apps support.
 func (g *Ingress) newTransport(http2 bool) http.RoundTripper {
 	var protocols http.Protocols
 	protocols.SetHTTP1(!http2)
@@ -315,8 +314,7 @@ func (b *stallLimitedBody) setDeadline(t time.Time) error {
 	return b.rc.SetReadDeadline(t)
 }
 
-// finish must be called when the handler returns. The server then reads the rest of the body,
-// within one stall timeout.
+// finish runs when the handler returns. The server gets one stall timeout to drain the body.
 func (b *stallLimitedBody) finish() {
 	// Setting the deadline fails only on a broken connection.
 	_ = b.setDeadline(time.Now().Add(b.stall))

@@ -33,8 +33,7 @@ type Replica struct {
 	ID string
 	// Gone means that the replica's host is dead. The ingress closes all connections to it.
 	Gone bool
-	// Resting means that the replica is not ready. It gets no new traffic, and keeps its open
-	// connections.
+	// Resting means that the replica is not ready. It keeps its connections and gets no new ones.
 	Resting bool
 	// Tag identifies the replica in the cookie of a [Service.Sticky] site, so clients see it. It is
 	// a short word of letters and digits. If replicas share a tag, the first one gets it.
@@ -45,8 +44,7 @@ type Replica struct {
 type Service struct {
 	Port     int
 	Replicas []Replica
-	// Sticky uses a cookie to keep each client of a site on one replica while that replica is
-	// available.
+	// Sticky uses a cookie to keep each client of a site on one replica while that is available.
 	Sticky bool
 	// Owner identifies the service's owner for [Certificates.Want].
 	Owner string
@@ -110,8 +108,7 @@ type Config struct {
 	Logger *slog.Logger
 }
 
-// Ingress forwards public traffic to replicas. Create it with New and call Run. Set may be called
-// at any time.
+// Ingress forwards public traffic to replicas. Use New and Run. Set may be called at any time.
 type Ingress struct {
 	cfg          Config
 	log          *slog.Logger
@@ -234,8 +231,7 @@ func (g *Ingress) portService(p Port) *service {
 	return g.ports[p]
 }
 
-// Run serves until ctx ends. It then accepts nothing new, and gives open requests and connections
-// Limits.Grace to finish.
+// Run serves until ctx ends. It then refuses new clients, and gives open ones Limits.Grace.
 func (g *Ingress) Run(ctx context.Context) error {
 	base, cut := context.WithCancel(context.WithoutCancel(ctx))
 	defer cut()

@@ -39,8 +39,7 @@ var (
 	ErrElsewhere = errors.New("the name does not lead to this node")
 	// ErrManyNames means that the site's owner has reached [NamesOfOne].
 	ErrManyNames = errors.New("its owner has got certificates for too many new names this week")
-	// errOrderDeferred means that few new names are left this week, and no client needs this one
-	// yet.
+	// errOrderDeferred means that few new names are left this week, and no client needs this one.
 	errOrderDeferred = errors.New("the certificate is ordered when a client first needs it")
 )
 

@@ -91,8 +91,7 @@ func TestNoOrderForNameThatResolvesElsewhere(t *testing.T) {
 	}
 }
 
-// An owner's new names per week are limited, but repeated names are not. The budget survives a
-// restart.
+// An owner's new names per week are limited, even across restarts. Repeated names are free.
 func TestBudget(t *testing.T) {
 	dir := filepath.Join(t.TempDir(), "ingress")
 	now := time.Now()

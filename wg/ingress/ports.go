@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"io"
+	"maps"
 	"net"
 	"strconv"
 	"sync"
@@ -13,7 +14,6 @@ import (
 	"github.com/formthefog/formation/p2p/panics"
 )
 
-// portRetryInterval is the pause before another attempt to open a port.
 const portRetryInterval = 5 * time.Second
 
 type openPort struct {
@@ -30,9 +30,11 @@ func (g *Ingress) maintainPorts(ctx, base context.Context) {
 	defer serving.Wait()
 	for {
 		var retry <-chan time.Time
-		want := g.wantedPorts()
+		g.mu.Lock()
+		want := maps.Clone(g.ports)
+		g.mu.Unlock()
 		for p, o := range open {
-			if !want[p] {
+			if want[p] == nil {
 				o.close()
 				<-o.ended // before the port is opened again
 				delete(open, p)
@@ -67,16 +69,6 @@ func (g *Ingress) maintainPorts(ctx, base context.Context) {
 	}
 }
 
-func (g *Ingress) wantedPorts() map[Port]bool {
-	g.mu.Lock()
-	defer g.mu.Unlock()
-	out := make(map[Port]bool, len(g.ports))
-	for p := range g.ports {
-		out[p] = true
-	}
-	return out
-}
-
 func (g *Ingress) openPort(base context.Context, p Port, serving *sync.WaitGroup) (*openPort, error) {
 	address := net.JoinHostPort(g.cfg.Host, strconv.Itoa(p.Number))
 	o := &openPort{ended: make(chan struct{})}
@@ -90,7 +82,7 @@ func (g *Ingress) openPort(base context.Context, p Port, serving *sync.WaitGroup
 		o.close = func() { _ = pc.Close() }
 		serving.Go(func() {
 			defer close(o.ended)
-			flows.serve(base)
+			flows.receiveLoop(base)
 		})
 		return o, nil
 	}
@@ -129,7 +121,6 @@ func (g *Ingress) acceptAll(base context.Context, l net.Listener, p Port, servin
 	}
 }
 
-// serveConn forwards one TCP connection to a replica.
 func (g *Ingress) serveConn(base context.Context, client net.Conn, p Port) {
 	defer panics.Contain(panics.Stream, nil)
 	defer client.Close()
@@ -155,8 +146,7 @@ func (g *Ingress) serveConn(base context.Context, client net.Conn, p Port) {
 	spliceConns(client, replica, g.cfg.Limits.Silence, g.cfg.Limits.Stall)
 }
 
-// spliceConns copies bytes both ways, and forwards the end of one direction as a half-close. It
-// returns when:
+// spliceConns copies bytes both ways, and forwards half-closes. It returns when:
 //
 //   - both directions have ended, or one fails;
 //   - no data has moved for silence;
@@ -208,8 +198,7 @@ func spliceConns(a, b net.Conn, silence, stall time.Duration) {
 	both.Wait()
 }
 
-// abortConn resets a connection, so that its peer sees the failure. After a timeout it closes the
-// connection normally.
+// abortConn resets c, so that its peer sees the failure. After a timeout it closes c normally.
 func abortConn(c net.Conn, why error) {
 	var timeout net.Error
 	if r, ok := c.(interface{ Reset() error }); ok && !(errors.As(why, &timeout) && timeout.Timeout()) {

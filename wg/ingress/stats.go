@@ -37,8 +37,7 @@ const (
 	classBroken = "broken" // the replica or the client ended it half-way
 )
 
-// Stats contains counters since the start, and what is currently open. Clients and owners cannot
-// influence the map keys.
+// Stats contains counters since the start, and what is open. Clients and owners cannot add keys.
 type Stats struct {
 	// Requests counts HTTP requests for known sites by status class, such as "2xx". "broken" counts
 	// responses that ended half-way, and "none" requests whose client left before the response.
@@ -99,8 +98,7 @@ func (c *counters) addOpen(kind string, by int) {
 	c.open[kind] += by
 }
 
-// countResponse counts a request by its status (0: no response), and by whether the response was
-// complete.
+// countResponse counts a request by its status (0: no response). whole is false if it broke off.
 func (c *counters) countResponse(status int, whole bool) {
 	class := classNone
 	switch {
@@ -134,7 +132,6 @@ func (g *Ingress) Sites() []string {
 	return slices.Sorted(maps.Keys(g.sites))
 }
 
-// statusWriter records the status of a response.
 type statusWriter struct {
 	http.ResponseWriter
 	status int // 0: none yet

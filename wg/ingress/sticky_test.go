@@ -81,8 +81,7 @@ func TestSticky(t *testing.T) {
 	}
 }
 
-// The cookie contains a tag and no address. An invalid or foreign tag is ignored, and only sticky
-// sites set the cookie.
+// The cookie has a tag and no address. Unknown tags are ignored, and only sticky sites set it.
 func TestStickyCookie(t *testing.T) {
 	rs := replicas{"a": serveReplica(t, "a", echoHandler("a")), "b": serveReplica(t, "b", echoHandler("b")), "other": serveReplica(t, "other", echoHandler("other"))}
 	f := run(t, rs, nil)

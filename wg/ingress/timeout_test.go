@@ -80,8 +80,7 @@ func TestSlowAnswer(t *testing.T) {
 	}
 }
 
-// A replica that is too busy to be ready gets no new requests, and may finish its open ones without
-// a time limit.
+// A busy replica that is not ready gets no new requests, and has no time limit for its open ones.
 func TestBusyReplica(t *testing.T) {
 	came, release := make(chan struct{}), make(chan struct{})
 	report := http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) {
@@ -112,8 +111,7 @@ func TestBusyReplica(t *testing.T) {
 	}
 }
 
-// A replaced replica has the drain timeout to finish a request, which is not retried on its
-// successor.
+// A replaced replica has the drain timeout to finish a request, and its successor does not retry.
 func TestReplacedWhileItWorks(t *testing.T) {
 	var begun atomic.Int32
 	came := make(chan struct{}, 8)

@@ -65,8 +65,8 @@ func (g *Ingress) newUDPProxy(pc net.PacketConn, p Port) *udpProxy {
 	return &udpProxy{Ingress: g, pc: pc, port: p, limiter: newClientLimiter(g.cfg.Limits.Flows, g.cfg.Limits.FlowsOfOne), byClient: map[netip.AddrPort]*flow{}}
 }
 
-// serve reads datagrams until the socket is closed or ctx ends.
-func (f *udpProxy) serve(ctx context.Context) {
+// receiveLoop handles datagrams until the socket is closed or ctx ends.
+func (f *udpProxy) receiveLoop(ctx context.Context) {
 	ctx, cancel := context.WithCancel(ctx)
 	var running sync.WaitGroup
 	defer running.Wait()

@@ -101,7 +101,6 @@ func (f *filter) allowRule(priority uint16, a netip.Addr) *netlink.U32 {
 	return f.newRule(priority, protocol, keys, netlink.TC_ACT_OK)
 }
 
-// newRule returns a rule that applies do to packets that match all keys.
 func (f *filter) newRule(priority, protocol uint16, keys []netlink.TcU32Key, do netlink.TcAct) *netlink.U32 {
 	r := &netlink.U32{
 		FilterAttrs: netlink.FilterAttrs{LinkIndex: f.index, Parent: netlink.MakeHandle(0xffff, 0), Priority: priority, Protocol: protocol},

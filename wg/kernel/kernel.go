@@ -76,7 +76,7 @@ func Open(cfg Config) (*Device, error) {
 		return nil, fmt.Errorf("wg: netlink: %w", err)
 	}
 	d := &Device{name: cfg.Name, alias: aliasFor(cfg.Mark), links: links}
-	made, err := d.open(cfg)
+	made, err := d.setUpLink(cfg)
 	if err == nil {
 		return d, nil
 	}
@@ -86,8 +86,8 @@ func Open(cfg Config) (*Device, error) {
 	return nil, errors.Join(fmt.Errorf("wg: kernel device %s: %w", cfg.Name, err), d.closeHandles())
 }
 
-// open returns the interface once it exists, even together with an error.
-func (d *Device) open(cfg Config) (netlink.Link, error) {
+// setUpLink returns the interface once it exists, even together with an error.
+func (d *Device) setUpLink(cfg Config) (netlink.Link, error) {
 	link, err := d.ensureLink()
 	if err != nil {
 		return nil, err
@@ -99,8 +99,7 @@ func (d *Device) open(cfg Config) (netlink.Link, error) {
 }
 
 func (d *Device) setKeyAndPort(cfg Config) error {
-	// Create the client after the interface, which loads the module: wgctrl looks for the kernel's
-	// WireGuard only once.
+	// wgctrl looks for the kernel's WireGuard only once, and the interface has loaded it by now.
 	client, err := wgctrl.New()
 	if err != nil {
 		return err

@@ -60,7 +60,7 @@ func OpenApart(cfg Config) (*Apart, error) {
 		return nil, fmt.Errorf("wg: netlink: %w", err)
 	}
 	a.links = links
-	if err := a.open(cfg); err != nil {
+	if err := a.createInterface(cfg); err != nil {
 		err = fmt.Errorf("wg: kernel device %s: %w", cfg.Name, err)
 		if made, none := a.findOwnLink(); none == nil {
 			err = errors.Join(err, a.links.LinkDel(made))
@@ -70,7 +70,7 @@ func OpenApart(cfg Config) (*Apart, error) {
 	return a, nil
 }
 
-func (a *Apart) open(cfg Config) (err error) {
+func (a *Apart) createInterface(cfg Config) (err error) {
 	err = inNewNamespace(func(home int) error {
 		if a.conn, err = openCatchAllSocket(); err != nil {
 			return err

@@ -13,8 +13,7 @@ import (
 // device has sent a session message.
 const maxRemotes = 4096
 
-// virtualPrefix contains the virtual addresses of remotes. It is the discard prefix (RFC 6666),
-// which no network uses.
+// virtualPrefix contains the remotes' virtual addresses. No network uses this prefix (RFC 6666).
 var virtualPrefix = netip.MustParsePrefix("100::/64")
 
 // remoteMap gives each remote an address with port remotePort in the private namespace of an

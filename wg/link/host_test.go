@@ -13,8 +13,7 @@ import (
 	"github.com/formthefog/formation/wg/wgtest"
 )
 
-// A host still reaches what is behind its router: its name servers, and the rest of its private
-// network.
+// A host still reaches its name servers and the rest of its private network behind its router.
 func TestHostKeepsWhatIsBehindItsRouter(t *testing.T) {
 	conf := filepath.Join(t.TempDir(), "resolv.conf")
 	usual := resolvConfs

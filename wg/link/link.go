@@ -1,7 +1,6 @@
 //go:build linux
 
-// Package link sets the addresses and routes of a mesh interface, and detects conflicts with the
-// machine's other networks.
+// Package link sets the addresses and routes of a mesh interface, avoiding other networks.
 //
 // Guarantees: [Set] changes only the given interface, applies only differences, and may be
 // repeated. A route never covers an address that the machine has or reaches on another interface.
@@ -155,8 +154,7 @@ func sourceOf(p netip.Prefix, own []netip.Addr) net.IP {
 // routeProtocol marks this package's routes. Values above 4 are free to use; see rtnetlink(7).
 const routeProtocol = 0xf0
 
-// foreignRoutes returns the addresses and the main table's routes of all interfaces except dev,
-// without the default route.
+// foreignRoutes returns the other interfaces' addresses and main routes, except the default route.
 func foreignRoutes(dev netlink.Link) ([]netip.Prefix, error) {
 	routes, err := netlink.RouteList(nil, netlink.FAMILY_ALL)
 	if err != nil {

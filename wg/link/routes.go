@@ -6,9 +6,8 @@ import (
 	"slices"
 )
 
-// Routes computes the routes to a mesh on a machine that reaches foreign through other interfaces.
-// It also returns the foreign prefixes that conflict. A mesh prefix without a conflict is routed
-// whole. Routes is pure.
+// Routes computes the routes to a mesh on a machine that reaches foreign otherwise, and the foreign
+// prefixes that conflict. A mesh prefix without a conflict is routed whole. Routes is pure.
 func Routes(prefixes []netip.Prefix, peers []netip.Addr, foreign []netip.Prefix) (routes, inTheWay []netip.Prefix) {
 	return routesAvoiding(prefixes, peers, foreign, nil)
 }

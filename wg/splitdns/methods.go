@@ -9,7 +9,6 @@ import (
 	"strings"
 )
 
-// resolverMethod is a way to configure the machine's resolver.
 type resolverMethod struct {
 	name        string
 	isAvailable func(ctx context.Context, etc string) bool

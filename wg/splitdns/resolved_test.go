@@ -75,9 +75,8 @@ resolvectl domain eth0 '~.'
 "$@"
 `
 
-// The real systemd-resolved sends mesh names only to the mesh, regardless of resolved.conf. Undo
-// ends that, even for a killed process's settings. scripts/resolved.sh prepares the folder
-// FORMATION_RESOLVED.
+// The real systemd-resolved sends mesh names only to the mesh, regardless of resolved.conf, until
+// Undo, even after a kill. scripts/resolved.sh prepares the folder FORMATION_RESOLVED.
 func TestRealResolved(t *testing.T) {
 	dir := os.Getenv("FORMATION_RESOLVED")
 	if dir == "" || os.Getuid() != 0 {

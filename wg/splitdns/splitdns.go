@@ -67,8 +67,7 @@ func (w Want) validate() error {
 	return nil
 }
 
-// checkInterface rejects invalid names, and names that a command could misread as an option or
-// path.
+// checkInterface rejects invalid names, and those that a command could read as an option or path.
 func checkInterface(name string) error {
 	if name == "" || len(name) > 15 || strings.ContainsAny(name, "/ \t\n") || name[0] == '-' || name[0] == '.' || name[0] == '~' {
 		return fmt.Errorf("%.40q is not a valid interface name", name)
@@ -172,7 +171,6 @@ func (r *Resolver) Undo(ctx context.Context) error {
 	return nil
 }
 
-// stateRecord is the content of the state file.
 type stateRecord struct {
 	Method    string `json:"method"`
 	Interface string `json:"interface"`
@@ -237,8 +235,7 @@ func hasCommand(command string) bool {
 	return err == nil
 }
 
-// isInterfaceGone reports whether the interface was removed. systemd-resolved then drops its
-// settings.
+// isInterfaceGone reports whether the interface was removed, which clears its resolved settings.
 func isInterfaceGone(name string) bool {
 	_, err := net.InterfaceByName(name)
 	return err != nil

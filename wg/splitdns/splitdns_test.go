@@ -21,8 +21,7 @@ type machine struct {
 	want     Want
 }
 
-// newMachine provides only the given commands. Each records its call and then runs its line of
-// shell.
+// newMachine provides only the given commands. Each records its call, then runs its shell line.
 func newMachine(t *testing.T, commands map[string]string) *machine {
 	t.Helper()
 	m := &machine{t: t, dir: t.TempDir(), want: Want{Interface: "lo", Servers: []netip.Addr{netip.MustParseAddr("10.128.0.53"), netip.MustParseAddr("fd5b::35")},

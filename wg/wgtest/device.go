@@ -1,5 +1,4 @@
-// Package wgtest helps to test WireGuard devices. It has a conformance test, an in-memory network
-// and network namespaces.
+// Package wgtest has a conformance test, an in-memory network and namespaces for WireGuard tests.
 package wgtest
 
 import (

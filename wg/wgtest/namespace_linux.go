@@ -12,8 +12,7 @@ type Namespace struct {
 	tb testing.TB
 }
 
-// NewNamespace creates a namespace that is removed when the test ends. Without root it skips the
-// test.
+// NewNamespace creates a namespace for the rest of the test. Without root it skips the test.
 func NewNamespace(tb testing.TB, name string) *Namespace {
 	tb.Helper()
 	if os.Getuid() != 0 {

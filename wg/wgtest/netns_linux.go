@@ -88,8 +88,7 @@ func (n *NetNS) Output(ctx context.Context, args ...string) (string, error) {
 func (n *NetNS) Do(f func() error) error {
 	done := make(chan error)
 	go func() {
-		// The thread stays locked and exits with this goroutine, so that no other goroutine runs in
-		// the namespace.
+		// The thread stays locked and exits, so that no other goroutine runs in the namespace.
 		runtime.LockOSThread()
 		done <- n.enterAndCall(f)
 	}()
@@ -108,8 +107,7 @@ func (n *NetNS) enterAndCall(f func() error) error {
 	return f()
 }
 
-// Connect joins two namespaces with a veth pair, whose ends get the given names and addresses (such
-// as "192.0.2.1/24").
+// Connect joins two namespaces with a veth pair. The addresses have the form "192.0.2.1/24".
 func Connect(ctx context.Context, a *NetNS, nameA, addressA string, b *NetNS, nameB, addressB string) error {
 	for _, c := range []struct {
 		n    *NetNS

@@ -58,8 +58,7 @@ type namedTUN struct {
 
 func (n namedTUN) Name() (string, error) { return n.name, nil }
 
-// Knows adds other as a peer of s, with the endpoint at. Without an endpoint, s waits for other to
-// make contact.
+// Knows adds other as a peer of s at the endpoint at. Without one, s waits to be contacted.
 func (s *Station) Knows(t *testing.T, other *Station, at ...netip.AddrPort) {
 	t.Helper()
 	c := wgtypes.PeerConfig{PublicKey: other.Public, ReplaceAllowedIPs: true, AllowedIPs: Routes(other.Address)}

@@ -17,8 +17,7 @@ type Wire struct {
 	tap   func(b []byte, from, to netip.AddrPort) (pass bool)
 }
 
-// NewWire returns an empty network. tap sees every datagram and decides whether it arrives. With a
-// nil tap, all arrive.
+// NewWire returns an empty network. tap, if not nil, decides whether each datagram arrives.
 func NewWire(tap func(b []byte, from, to netip.AddrPort) (pass bool)) *Wire {
 	return &Wire{binds: map[netip.AddrPort]*Bind{}, tap: tap}
 }

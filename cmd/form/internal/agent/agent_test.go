@@ -130,8 +130,7 @@ func TestJudge(t *testing.T) {
 	}
 }
 
-// A node that names the owner as its operator is a peer only if the owner or the root confirms it,
-// whatever a host adds.
+// A node that names the owner as its operator is a peer only if the owner or the root confirms it.
 func TestNodesOfTheOwner(t *testing.T) {
 	w := newWorld(t)
 	w.admit("three", stmt.RoleNode)
@@ -267,8 +266,7 @@ func TestAddresses(t *testing.T) {
 	}
 }
 
-// Several clients at once send bytes through the agent's socket, WireGuard, the carrier and a host
-// to a guest and back.
+// Concurrent clients reach a guest through the agent's socket, WireGuard, the carrier and a host.
 func TestReachAndDial(t *testing.T) {
 	w := newWorld(t)
 	host := w.machine("one", 0)

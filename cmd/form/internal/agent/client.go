@@ -11,13 +11,11 @@ import (
 // maxReply limits a reply, in bytes. It has room for a status with policy.MaxPeers peers.
 const maxReply = 1 << 20
 
-// Path is a replica that the agent has reached over the mesh. The caller must call either Dial,
-// once, or Close.
+// Path is a replica that the agent has reached. The caller must call Dial once, or else Close.
 type Path struct{ conn net.Conn }
 
-// Reach asks the agent at socket to reach a replica, and returns when the replica has answered over
-// the mesh. If hasty is true and the replica recently did not answer, Reach returns ErrSilent at
-// once.
+// Reach asks the agent at socket for a replica, and returns when the replica answers over the mesh.
+// If hasty is true and the replica recently did not answer, Reach returns ErrSilent at once.
 func Reach(ctx context.Context, socket string, t Target, hasty bool) (*Path, error) {
 	c, err := callAgent(ctx, socket, request{Version: Version, Op: opReach, Target: t, Hasty: hasty}, nil)
 	if err != nil {
@@ -67,7 +65,6 @@ func Stop(ctx context.Context, socket string) error {
 	return nil
 }
 
-// callAgent connects, sends one request and reads the reply.
 func callAgent(ctx context.Context, socket string, r request, into *reply) (net.Conn, error) {
 	var d net.Dialer
 	c, err := d.DialContext(ctx, "unix", socket)

@@ -90,8 +90,7 @@ type Mesh struct {
 	silence silenceTracker
 }
 
-// New opens the device and its UDP port. The caller must call [Mesh.Run], which starts them and
-// finally releases them.
+// New opens the device and its UDP port. The caller must call [Mesh.Run], which releases them.
 func New(cfg Config) (*Mesh, error) {
 	if cfg.Log == nil {
 		cfg.Log = slog.New(slog.DiscardHandler)
@@ -121,8 +120,7 @@ func (i Identity) addressSeed() []byte {
 // Address returns the device's IPv6 address in a mesh.
 func (i Identity) Address(space wg.Space) netip.Addr { return space.Address6(i.addressSeed()) }
 
-// Address4 returns the device's IPv4 address in a mesh. A replica that has the same address takes
-// precedence.
+// Address4 returns the device's IPv4 address in a mesh. In a conflict, a replica wins it.
 func (i Identity) Address4(space wg.Space) netip.Addr { return space.Candidate4(i.addressSeed(), 0) }
 
 func (m *Mesh) openDevice() (err error) {
@@ -184,8 +182,7 @@ func (m *Mesh) Space() wg.Space { return m.space }
 // Device returns the WireGuard device.
 func (m *Mesh) Device() *embedded.Device { return m.device }
 
-// Run keeps the device's peers in sync with the verified statements, until ctx ends or the device
-// stops.
+// Run keeps the peers in sync with the verified statements, until ctx ends or the device stops.
 func (m *Mesh) Run(ctx context.Context) error {
 	g, ctx := errgroup.WithContext(ctx)
 	g.Go(func() error { return m.carrier.Run(ctx) })

@@ -118,8 +118,7 @@ func writeLine(w io.Writer, v any) error {
 	return err
 }
 
-// readLine decodes one line into v. It reads byte by byte, so that it consumes nothing after the
-// line.
+// readLine decodes one line into v. It reads byte by byte, to consume nothing after the line.
 func readLine(r io.Reader, most int, v any) error {
 	var line bytes.Buffer
 	var b [1]byte

@@ -29,9 +29,8 @@ const (
 	maxConns = 512
 )
 
-// Serve runs m and answers clients on l, which it closes. It returns nil when ctx ends, when a
-// client sends a stop request, or after idle without a connection. An idle of 0 disables the
-// timeout.
+// Serve runs m and answers clients on l, which it closes. It returns nil when ctx ends, on a stop
+// request, or after idle without a connection. An idle of 0 disables the timeout.
 func Serve(ctx context.Context, m *Mesh, l net.Listener, idle time.Duration) error {
 	ctx, stop := context.WithCancel(ctx)
 	defer stop()

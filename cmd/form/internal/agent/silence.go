@@ -17,8 +17,7 @@ const (
 	silenceMemory = time.Minute
 	// minUnansweredPings is the number of unanswered pings that makes a peer silent.
 	minUnansweredPings = 4
-	// At most maxSilent silent peers are remembered. At most maxRetries of them are pinged at once,
-	// each for retryTimeout.
+	// Limits on remembered silent peers, on concurrent retries, and on the duration of one retry.
 	maxSilent    = 256
 	maxRetries   = 16
 	retryTimeout = 30 * time.Second

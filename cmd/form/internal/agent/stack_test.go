@@ -129,8 +129,7 @@ func (hungUp) CloseWrite() error {
 	return &net.OpError{Op: "close", Net: "tcp", Err: os.NewSyscallError("shutdown", syscall.ENOTCONN)}
 }
 
-// A client may say goodbye and close without waiting for the guest. Many protocols end that way, so
-// it is not an error.
+// Many protocols let a client close without waiting for the guest, so that is not an error.
 func TestClientsThatHangUpFirst(t *testing.T) {
 	client, near := tcpPair(t)
 	far, guest := tcpPair(t)

@@ -38,8 +38,7 @@ var (
 	ErrUnlisted = errors.New("the owner does not list this device")
 )
 
-// maxStatements limits a report. It allows policy.MaxPeers replicas, each of its own instance with
-// a full epoch of changes.
+// maxStatements limits a report: policy.MaxPeers instances, each with a full epoch of changes.
 const maxStatements = 1 << 16
 
 // Peer is a replica or a node that the device may connect to.

@@ -222,8 +222,7 @@ func (f *File) expectEntry(name string) error {
 // Pack returns the pack as a CAR stream.
 func (f *File) Pack() (io.Reader, error) { return f.in, f.expectEntry(packName) }
 
-// Volumes writes the volumes of a VersionFiles backup to w, as a tar stream. They are complete only
-// if Volumes returns nil.
+// Volumes writes a VersionFiles backup's volumes to w as tar. An error means they are incomplete.
 func (f *File) Volumes(w io.Writer) error {
 	to := tar.NewWriter(w)
 	_, err := copyRenamed(to, f.in, func(name string) (string, bool) { return strings.CutPrefix(name, volumesName+"/") })

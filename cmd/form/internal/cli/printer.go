@@ -35,8 +35,7 @@ func IsTerminal(v any) bool {
 	return ok && term.IsTerminal(int(f.Fd()))
 }
 
-// Answer prints a command's result: v with --json, and otherwise the output of text. Lists in v
-// must not be nil.
+// Answer prints a result: v with --json, otherwise the output of text. Lists in v must not be nil.
 func (p *Printer) Answer(v any, text func(w io.Writer)) error {
 	var b strings.Builder
 	if p.JSON {
@@ -141,8 +140,7 @@ func Table(w io.Writer, header []string, rows [][]string) {
 	_ = t.Flush()
 }
 
-// Pairs writes "name: value" lines with the values aligned; empty values are
-// left out.
+// Pairs writes "name: value" lines with aligned values. It omits empty values.
 func Pairs(w io.Writer, pairs ...[2]string) {
 	width := 0
 	for _, p := range pairs {

@@ -23,8 +23,7 @@ const meshInfo = "formation/mesh-device/1"
 // copy the key: two machines with one key disconnect each other.
 func (d Dir) Device() string { return filepath.Join(d.Config, "device.pem") }
 
-// Interface returns the path of the key for this machine's permanent interface, which counts as a
-// separate device.
+// Interface returns the key path for this machine's permanent interface, a separate device.
 func (d Dir) Interface() string { return filepath.Join(d.Config, "interface.pem") }
 
 // LoadDevice reads a device key. The error wraps fs.ErrNotExist if the file is missing. Like the

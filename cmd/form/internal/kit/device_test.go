@@ -12,8 +12,7 @@ import (
 	"github.com/formthefog/formation/cmd/internal/keystore"
 )
 
-// The derivation of a device's WireGuard key must never change, because the owner's statements
-// contain the key.
+// A device's WireGuard key is in the owner's statements, so its derivation must never change.
 func TestMeshKey(t *testing.T) {
 	key, err := MeshKey(ed25519.NewKeyFromSeed(bytes.Repeat([]byte{1}, ed25519.SeedSize)))
 	if err != nil {

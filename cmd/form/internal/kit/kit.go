@@ -35,8 +35,7 @@ type Dir struct {
 	Cache  string // $XDG_CACHE_HOME/form
 }
 
-// DefaultDir returns the folders according to the XDG base directories. A non-empty config replaces
-// the configuration folder.
+// DefaultDir returns the XDG base directories for form. A non-empty config replaces Dir.Config.
 func DefaultDir(config string, getenv func(string) string) Dir {
 	under := func(env, home string) string {
 		if d := getenv(env); filepath.IsAbs(d) {

@@ -37,8 +37,7 @@ func AuthorizedKey(key ed25519.PrivateKey) (string, error) {
 	return string(bytes.TrimSpace(ssh.MarshalAuthorizedKey(pub))) + " form-kit", nil
 }
 
-// WriteSSHKey writes the owner's SSH key to path and its public key to path.pub, unless both are up
-// to date.
+// WriteSSHKey writes the owner's SSH key pair to path and path.pub, unless both are up to date.
 func WriteSSHKey(path string, owner ed25519.PrivateKey) error {
 	key, err := SSHKey(owner)
 	if err != nil {
@@ -66,8 +65,7 @@ func WriteSSHKey(path string, owner ed25519.PrivateKey) error {
 	return WriteFile(path+".pub", pub)
 }
 
-// ParseAuthorizedKey checks one authorized_keys line and returns it without
-// options, trimmed.
+// ParseAuthorizedKey checks one authorized_keys line and returns it trimmed and without options.
 func ParseAuthorizedKey(line string) (string, error) {
 	pub, comment, _, rest, err := ssh.ParseAuthorizedKey([]byte(line))
 	if err != nil || len(bytes.TrimSpace(rest)) > 0 {
@@ -80,6 +78,5 @@ func ParseAuthorizedKey(line string) (string, error) {
 	return out, nil
 }
 
-// RandomPassword returns a password with at least 128 random bits, for a kit whose password is
-// never typed.
+// RandomPassword returns a password of at least 128 random bits, for one that is never typed.
 func RandomPassword() string { return rand.Text() }

@@ -70,8 +70,7 @@ func (e *KeyError) Error() string { return e.Err.Error() }
 // Unwrap returns the keystore's error.
 func (e *KeyError) Unwrap() error { return e.Err }
 
-// UnreachableError means that no node answered. Socket or Peers lists what was tried; both may be
-// empty.
+// UnreachableError means that no node answered. Socket or Peers lists what was tried, if anything.
 type UnreachableError struct {
 	Socket string
 	Peers  []string

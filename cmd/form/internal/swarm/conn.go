@@ -2,8 +2,7 @@
 // over libp2p. From there it reaches the node that runs a replica.
 //
 // Guarantees: each run of form has a temporary libp2p identity. Every connection presents a session
-// that the owner's key has signed for exactly this pair of peers. The key is opened only when a
-// connection needs it.
+// that the owner has signed for this pair of peers. The key is opened only when it is needed.
 //
 // Not guaranteed: that a peer reports the swarm's state truthfully. Only signed statements are
 // proof, and form signs its own.
@@ -72,8 +71,7 @@ type Conn struct {
 	addrs   map[stmt.Key][]string // of nodes, as the swarm reports them
 }
 
-// Dial connects to the local daemon or to one of the peers. The error is an *UnreachableError if
-// none answers.
+// Dial connects to the local daemon or a peer. The error is an *UnreachableError if none answers.
 func Dial(ctx context.Context, cfg Config) (*Conn, error) {
 	c := &Conn{cfg: cfg, key: sync.OnceValues(cfg.Key), apis: map[peer.ID]*api.Client{}}
 	if c.cfg.Logger == nil {
@@ -288,7 +286,6 @@ func parseNetwork(s string) (stmt.NetworkID, error) {
 	return stmt.NetworkID(b), nil
 }
 
-// startNode starts the libp2p node of this run.
 func (c *Conn) startNode(ctx context.Context, id stmt.NetworkID) error {
 	c.mu.Lock()
 	defer c.mu.Unlock()

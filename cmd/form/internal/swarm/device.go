@@ -25,8 +25,7 @@ const protoMesh = "wg/1"
 // maxFailures is the number of consecutive failed requests after which a [Device] reconnects.
 const maxFailures = 3
 
-// Device connects an owner's device to the nodes, and reconnects when the connection fails. It
-// implements [agent.Swarm].
+// Device is an [agent.Swarm] that connects to the nodes, and reconnects after failures.
 type Device struct {
 	owner stmt.Key
 	dial  func(context.Context) (*Conn, error)

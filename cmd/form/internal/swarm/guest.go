@@ -18,8 +18,7 @@ import (
 // replyTimeout limits how long a replica's host may take to reach its guest.
 const replyTimeout = 30 * time.Second
 
-// Proxy connects to a guest's TCP port through the node that runs the replica. The connection
-// supports CloseWrite.
+// Proxy connects to a guest's TCP port through its node. The connection supports CloseWrite.
 func (c *Conn) Proxy(ctx context.Context, node stmt.Key, r api.ProxyRequest) (net.Conn, error) {
 	return c.openGuestStream(ctx, node, api.ProtoProxy, r)
 }
@@ -127,7 +126,6 @@ func (c *Conn) forgetAddrs(node stmt.Key) {
 	delete(c.addrs, node)
 }
 
-// addrsOf returns the addresses that a node has published.
 func (c *Conn) addrsOf(ctx context.Context, node stmt.Key) ([]string, error) {
 	c.mu.Lock()
 	known := c.addrs[node]

@@ -197,8 +197,7 @@ func serve(t *testing.T, id stmt.NetworkID) (*p2p.Node, *gatekeeper) {
 	return n, gate
 }
 
-// A client that knows only an address reaches the API and a guest as the owner, and opens the key
-// once.
+// With only an address, a client reaches the API and a guest as the owner. It opens the key once.
 func TestDialPeer(t *testing.T) {
 	id := stmt.NewNetworkID("test", stmt.Key{})
 	n, gate := serve(t, id)
