@@ -75,7 +75,6 @@ var actions = map[string]action{
 	"upgrade":   atNode(func(r *run, i int, s scenario.Step, _ *rand.Rand) { r.markDisturbed(i); r.Upgrade(i, s.For) }),
 }
 
-// replayCount is how many statements one replay resends.
 const replayCount = 300
 
 func atNode(do func(r *run, i int, s scenario.Step, rng *rand.Rand)) action {
@@ -86,7 +85,6 @@ func atNode(do func(r *run, i int, s scenario.Step, rng *rand.Rand)) action {
 	}
 }
 
-// markDisturbed records that a fault has hit a node.
 func (r *run) markDisturbed(i int) {
 	if !slices.Contains(r.disturbed, i) {
 		r.disturbed = append(r.disturbed, i)
@@ -117,7 +115,6 @@ func slowNode(r *run, i int, s scenario.Step, _ *rand.Rand) {
 	r.Do(s.For, func() { r.Slow(i, 0) })
 }
 
-// defaultShare is the share of nodes for a step that names none.
 const defaultShare = 0.5
 
 func shareOf(s scenario.Step) float64 { return cmp.Or(s.Share, defaultShare) }
@@ -141,7 +138,6 @@ func partitionSwarm(r *run, s scenario.Step, rng *rand.Rand) {
 	r.splitOff(away)
 }
 
-// splitOff cuts the given nodes off from the others.
 func (r *run) splitOff(away []int) {
 	rest := r.nodesWhere(func(i int) bool { return !slices.Contains(away, i) })
 	r.smaller = slices.Sorted(slices.Values(away))
@@ -189,7 +185,6 @@ func shipInstance(r *run, s scenario.Step, rng *rand.Rand) {
 	}
 }
 
-// trustedKeys returns the keys of the nodes that never lie.
 func (r *run) trustedKeys() (out []stmt.Key) {
 	for i := range r.Nodes() {
 		if !slices.Contains(r.plan.Liars, i) {
@@ -247,7 +242,6 @@ func (r *run) corruptLiars() {
 // lies are the kinds of the verb "lie".
 var lies = []string{"boast", "equivocate", "forge", "replay", "usurp"}
 
-// tellLies makes each liar tell one lie.
 func tellLies(r *run, s scenario.Step, rng *rand.Rand) {
 	huge := crdt.Resources{CPUs: 1024 + rng.IntN(64), Memory: 1 << 42, Disk: 1 << 46}
 	for _, i := range r.plan.Liars {

@@ -39,7 +39,6 @@ const deletionTime = 30 * shutdownTime
 // graphEvery is the interval of the connectivity check, which visits every connection.
 const graphEvery = 5 * time.Second
 
-// checkDuringRun checks the invariants that must hold throughout.
 func (r *run) checkDuringRun() {
 	e := r.plan.Expect
 	if r.Now()-r.graphCheckedAt >= graphEvery {
@@ -93,7 +92,6 @@ func (r *run) instancesDuringSplit() (out [][]crdt.Spec) {
 	return out
 }
 
-// honestHosts returns the honest nodes on which a replica executes now.
 func (r *run) honestHosts(slot plan.Slot) []int {
 	honest := r.Honest()
 	return slices.DeleteFunc(r.Executing(slot), func(i int) bool { return !slices.Contains(honest, i) })
@@ -166,12 +164,10 @@ func (r *run) checkOperatorsOnly() {
 	}
 }
 
-// areUndisturbed reports whether no fault has hit any of these nodes.
 func (r *run) areUndisturbed(nodes []int) bool {
 	return !slices.ContainsFunc(nodes, func(i int) bool { return slices.Contains(r.disturbed, i) })
 }
 
-// checkAtEnd checks the scenario's expectations at the end of the run.
 func (r *run) checkAtEnd() {
 	e := r.plan.Expect
 	all, wrong := r.Takeovers()
@@ -223,7 +219,6 @@ func (r *run) checkDelivery() {
 	}
 }
 
-// checkMoves checks that no replica moved without need.
 func (r *run) checkMoves() {
 	after := r.Placement()
 	for _, slot := range sortedSlots(r.before) {

@@ -89,7 +89,6 @@ func toStatement(s des.Spread) record.Statement {
 	return record.Statement{Kind: string(s.Kind), By: s.By, Made: record.In(s.Made), Half: record.In(s.Half), Most: record.In(s.Most), All: record.In(s.All)}
 }
 
-// recordStep records a step that was just carried out.
 func (o *observer) recordStep(s scenario.Step, to int) {
 	o.Add(record.Line{At: record.In(o.run.Now()), Step: &record.Step{N: s.N, Text: s.String(), Node: to}})
 }
@@ -99,7 +98,6 @@ func (o *observer) sampleTraffic() {
 	o.Looker.Traffic(record.In(o.run.Now()), o.sentByClass(), len(o.run.Spreading()))
 }
 
-// sentByClass returns what all nodes have sent.
 func (o *observer) sentByClass() (out []record.Sent) {
 	for _, t := range o.run.Traffic() {
 		out = append(out, record.Sent{Messages: t.Messages, Bytes: t.Bytes})
@@ -115,7 +113,6 @@ func classNames() (out []string) {
 	return out
 }
 
-// finishRecording returns the whole recording, at the end of the run.
 func (o *observer) finishRecording() *record.Recording {
 	r, res := o.run, o.run.res
 	h := record.Header{
@@ -138,7 +135,6 @@ func (o *observer) finishRecording() *record.Recording {
 	return o.End(h, record.In(r.Now()), record.End{Hash: res.Hash, Events: res.Events, Cut: res.Cut, Metrics: res.Metrics})
 }
 
-// currentMetrics returns the metrics of the run so far.
 func (o *observer) currentMetrics() record.Metrics {
 	r, total := o.run, o.sentByClass()
 	wanted := map[record.Slot]bool{}

@@ -15,9 +15,7 @@ import (
 func parsed(t *testing.T, text string) *scenario.Scenario {
 	t.Helper()
 	s, err := scenario.Parse("test", []byte(text))
-	if err != nil {
-		t.Fatal(err)
-	}
+	must(t, err)
 	return s
 }
 
@@ -40,13 +38,9 @@ expect: {settle: 3m, delivery-p99: 60s, sends: 20}
 		t.Error(b)
 	}
 	var out bytes.Buffer
-	if err := r.Recording.Write(&out); err != nil {
-		t.Fatal(err)
-	}
+	must(t, r.Recording.Write(&out))
 	rec, err := record.Read(&out)
-	if err != nil {
-		t.Fatal(err)
-	}
+	must(t, err)
 	if !reflect.DeepEqual(rec, r.Recording) {
 		t.Error("what is read is not what was written")
 	}

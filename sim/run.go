@@ -122,7 +122,6 @@ func (r *run) reportBroken(of des.Invariant, format string, args ...any) {
 	}
 }
 
-// playSchedule carries out the run from start to end.
 func (r *run) playSchedule() {
 	w := r.plan.Workload
 	r.Absent(r.plan.Newcomers...)
@@ -236,7 +235,6 @@ func (r *run) awaitAgreement() {
 	r.addNote("all agreed %v after the last step", r.Now()-r.lastStepAt)
 }
 
-// pickNode draws the node for a step. It returns false if there is none.
 func (r *run) pickNode(s scenario.Step, rng *rand.Rand) (int, bool) {
 	i, ok := r.drawNode(s, rng)
 	if ok {

@@ -32,9 +32,7 @@ const mutantSeeds = 100
 func expand(t *testing.T, s *scenario.Scenario, nodes int, seed uint64) *scenario.Plan {
 	t.Helper()
 	p, err := s.Expand(nodes, seed)
-	if err != nil {
-		t.Fatal(err)
-	}
+	must(t, err)
 	return p
 }
 
@@ -92,9 +90,7 @@ func TestSeedsThatBroke(t *testing.T) {
 	} {
 		t.Run(c.scenario, func(t *testing.T) {
 			s, err := Find(c.scenario)
-			if err != nil {
-				t.Fatal(err)
-			}
+			must(t, err)
 			r := Run(t.Context(), expand(t, s, 0, c.seed), "")
 			for _, b := range r.Bad {
 				t.Errorf("%s (%s): %v", r.Replay(), c.why, b)
@@ -158,9 +154,7 @@ func TestMutantsAreNoticed(t *testing.T) {
 		t.Run(string(c.mutant)+"/"+string(c.breaks), func(t *testing.T) {
 			t.Parallel()
 			s, err := Find(c.scenario)
-			if err != nil {
-				t.Fatal(err)
-			}
+			must(t, err)
 			for seed := range uint64(mutantSeeds) {
 				p := expand(t, s, 0, seed)
 				if !runUntil(t.Context(), p, c.mutant, c.breaks).Broke(c.breaks) {
@@ -195,9 +189,7 @@ func (c *countdownContext) Err() error {
 // A run can be cut at any moment, even while it starts, and reports what happened until then.
 func TestRunsAreCutAnywhere(t *testing.T) {
 	s, err := Find("fence")
-	if err != nil {
-		t.Fatal(err)
-	}
+	must(t, err)
 	for asked := range 100 {
 		r := Run(&countdownContext{t.Context(), asked}, expand(t, s, 0, 1), "")
 		if end := r.Recording.Lines[len(r.Recording.Lines)-1].End; !r.Cut || !end.Cut || len(r.Bad) > 0 {
@@ -211,9 +203,7 @@ func TestEveryInvariantHasAMutant(t *testing.T) {
 	named := 0
 	for _, file := range []string{"expect.go", "des/check_invariants.go"} {
 		f, err := parser.ParseFile(token.NewFileSet(), file, nil, 0)
-		if err != nil {
-			t.Fatal(err)
-		}
+		must(t, err)
 		ast.Inspect(f, func(n ast.Node) bool {
 			v, ok := n.(*ast.ValueSpec)
 			if !ok || len(v.Values) != 1 || !strings.HasSuffix(types.ExprString(v.Type), "Invariant") {
@@ -245,5 +235,12 @@ func TestEveryVerbHasAnAction(t *testing.T) {
 	}
 	if len(actions) != len(scenario.Verbs) {
 		t.Errorf("%d actions, %d verbs", len(actions), len(scenario.Verbs))
+	}
+}
+
+func must(t testing.TB, err error) {
+	t.Helper()
+	if err != nil {
+		t.Fatal(err)
 	}
 }

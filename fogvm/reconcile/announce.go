@@ -27,7 +27,6 @@ const (
 	announceAgain = time.Minute
 )
 
-// announceLoop announces each complete pack when it is due, until ctx ends.
 func (p *packCache) announceLoop(ctx context.Context) {
 	to, ok := p.keeper.(Announcer)
 	if !ok {

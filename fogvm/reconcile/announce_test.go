@@ -17,7 +17,6 @@ import (
 	"github.com/formthefog/formation/fogvm/reconcile/plan"
 )
 
-// announceRecorder is a fakeStore that records when each pack was announced.
 type announceRecorder struct {
 	*fakeStore
 	since time.Time

@@ -63,7 +63,6 @@ type Leaser interface {
 	Changed() <-chan struct{}
 }
 
-// noLeases grants nothing.
 type noLeases struct{}
 
 func (noLeases) Want([]plan.Lease)                   {}

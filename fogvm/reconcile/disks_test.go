@@ -45,9 +45,7 @@ func TestPackOfADiskIsKept(t *testing.T) {
 	}
 	holds(one, two)
 	raws, err := o.a.Delete(o.id)
-	if err != nil {
-		t.Fatal(err)
-	}
+	must(t, err)
 	o.submit(m, raws)
 	within(t, 20*time.Second, "the disks are deleted", func() error {
 		if aside, vms := m.vms.Aside(), m.vms.List(); len(aside)+len(vms) > 0 {
@@ -85,9 +83,7 @@ func TestRebootedHostTakesItsReplicaBack(t *testing.T) {
 		_, err = f.WriteString("precious")
 		err = errors.Join(err, f.Close())
 	}
-	if err != nil {
-		t.Fatal(err)
-	}
+	must(t, err)
 
 	first.kill()
 	on(other, "takeover")

@@ -273,7 +273,6 @@ type fakeStore struct {
 	kept    [][]cid.Cid // what each GC was told to keep
 }
 
-// cidOf is a CID that stands for a name.
 func cidOf(name string) cid.Cid {
 	sum, err := mh.Sum([]byte(name), mh.SHA2_256, -1)
 	if err != nil {
@@ -395,4 +394,11 @@ func keyOf(n byte) ed25519.PrivateKey {
 	seed := make([]byte, ed25519.SeedSize)
 	seed[0] = n
 	return ed25519.NewKeyFromSeed(seed)
+}
+
+func must(t testing.TB, err error) {
+	t.Helper()
+	if err != nil {
+		t.Fatal(err)
+	}
 }

@@ -19,14 +19,10 @@ func (m *machine) breakVotes() (mend func()) {
 	m.t.Helper()
 	dir := filepath.Join(m.dir, "leases")
 	away := dir + ".away"
-	if err := os.Rename(dir, away); err != nil {
-		m.t.Fatal(err)
-	}
+	must(m.t, os.Rename(dir, away))
 	return func() {
 		m.t.Helper()
-		if err := os.Rename(away, dir); err != nil {
-			m.t.Fatal(err)
-		}
+		must(m.t, os.Rename(away, dir))
 	}
 }
 
@@ -90,9 +86,7 @@ func TestAFullDiskTakesNoReplica(t *testing.T) {
 		return nil
 	})
 	id, raws, err := web.a.Create(crdt.Spec{Name: "db", Pack: p, Replicas: 1, VCPU: 1, MemoryBytes: 256 << 20, DiskBytes: 1 << 30})
-	if err != nil {
-		t.Fatal(err)
-	}
+	must(t, err)
 	db := &owner{t, web.a, id}
 	db.submit(m, raws)
 	within(t, 20*time.Second, "the new instance is looked at", func() error {

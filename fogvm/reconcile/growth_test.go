@@ -46,9 +46,7 @@ func TestGrowthWaitsForRoom(t *testing.T) {
 	grow(web, 5, has(5))
 	db := &owner{t, web.a, ""}
 	id, raws, err := web.a.Create(crdt.Spec{Name: "db", Pack: p, Replicas: 1, VCPU: 1, MemoryBytes: 1 << 30, DiskBytes: 1 << 30})
-	if err != nil {
-		t.Fatal(err)
-	}
+	must(t, err)
 	db.id = id
 	db.submit(m, raws)
 	db.waitReady(m, 1)

@@ -1,6 +1,7 @@
 package reconcile
 
 import (
+	"cmp"
 	"context"
 	"crypto/rand"
 	"encoding/binary"
@@ -95,15 +96,11 @@ const (
 
 // NewLeases loads the votes of an earlier run. Call Run to start it.
 func NewLeases(cfg LeasesConfig) (*Leases, error) {
-	if cfg.Logger == nil {
-		cfg.Logger = slog.New(slog.DiscardHandler)
-	}
+	cfg.Logger = cmp.Or(cfg.Logger, slog.New(slog.DiscardHandler))
 	if cfg.Now == nil {
 		cfg.Now = boottime.Now
 	}
-	if cfg.Times == (lease.Times{}) {
-		cfg.Times = lease.DefaultTimes
-	}
+	cfg.Times = cmp.Or(cfg.Times, lease.DefaultTimes)
 	if cfg.Boot == "" {
 		var err error
 		if cfg.Boot, err = boottime.ID(); err != nil {
@@ -138,7 +135,6 @@ func (l *Leases) persistVotes() {
 	}
 }
 
-// rewriteVotesIfDue checks the disk by writing the votes again.
 func (l *Leases) rewriteVotesIfDue() {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -295,7 +291,6 @@ func randomNonce() uint64 {
 	return binary.BigEndian.Uint64(b[:]) >> 1
 }
 
-// logStatusChanges logs the leases whose status changed.
 func (l *Leases) logStatusChanges(now map[string]plan.LeaseStatus) {
 	for id, s := range now {
 		if s != l.logged[id] {
@@ -305,7 +300,6 @@ func (l *Leases) logStatusChanges(now map[string]plan.LeaseStatus) {
 	l.logged = now
 }
 
-// sendRequests sends requests to voters in the background.
 func (l *Leases) sendRequests(ctx context.Context, asks *sync.WaitGroup, list []lease.Ask) {
 	for _, a := range list {
 		select {

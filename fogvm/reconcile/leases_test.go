@@ -40,9 +40,7 @@ func newContract(t *testing.T, contract string, replicas int) *fence {
 	pack := l.add("web", store.RunConfig{Entrypoint: []string{"/web"}})
 	f := &fence{ms: []*machine{newMachine(t, h, l, 1), newMachine(t, h, l, 2), newMachine(t, h, l, 3)}}
 	a, err := crdt.NewAuthor(keyOf(200), network, nil)
-	if err != nil {
-		t.Fatal(err)
-	}
+	must(t, err)
 	s := crdt.Spec{
 		Name: "web", Pack: pack, Replicas: replicas, Phase: crdt.PhaseRunning, VCPU: 1, MemoryBytes: 256 << 20, DiskBytes: 1 << 30,
 		Partition: contract,
@@ -51,9 +49,7 @@ func newContract(t *testing.T, contract string, replicas int) *fence {
 		s.Voters = append(s.Voters, m.key)
 	}
 	id, raws, err := a.Create(s)
-	if err != nil {
-		t.Fatal(err)
-	}
+	must(t, err)
 	f.owner = &owner{t, a, id}
 	f.submit(f.ms[0], raws)
 	if contract == crdt.PartitionFence {
@@ -165,9 +161,7 @@ func TestFence(t *testing.T) {
 		t.Error("the second does not serve any more")
 	}
 
-	if err := second.rec.SetDraining(true); err != nil {
-		t.Fatal(err)
-	}
+	must(t, second.rec.SetDraining(true))
 	start := boottime.Now()
 	f.serves("a handover", second)
 	t.Logf("handed over within %v", boottime.Now()-start)
@@ -293,9 +287,7 @@ func TestHostileHolders(t *testing.T) {
 	voter, thief := others[0], others[1]
 	spec, _ := voter.state.View().Instance(f.id)
 	doc, err := crdt.ParseDocID(f.id)
-	if err != nil {
-		t.Fatal(err)
-	}
+	must(t, err)
 	good := leaseRequest{Instance: doc, Set: lease.SetOf(spec.Term, spec.Voters), Nonce: 7}
 	with := func(f func(*leaseRequest)) leaseRequest { r := good; f(&r); return r }
 	before := voter.leases.Stats().Denied
@@ -307,9 +299,7 @@ func TestHostileHolders(t *testing.T) {
 		"who gives back another's":  with(func(r *leaseRequest) { r.Release = true }),
 	} {
 		c, err := thief.end.Open(t.Context(), PeerOf(voter.key), ProtoLease)
-		if err != nil {
-			t.Fatal(err)
-		}
+		must(t, err)
 		var a leaseAnswer
 		if err := errors.Join(writeRecord(c, r), readLeaseFrame(c, &a), c.Close()); err != nil || a.Granted || a.Reason == "" {
 			t.Errorf("a holder %s: %+v, %v", name, a, err)
@@ -323,9 +313,7 @@ func TestHostileHolders(t *testing.T) {
 		"another ID": {0, 0, 0, 7, 0xa1, 0x64, 'i', 'n', 's', 't', 0x40},
 	} {
 		c, err := thief.end.Open(t.Context(), PeerOf(voter.key), ProtoLease)
-		if err != nil {
-			t.Fatal(err)
-		}
+		must(t, err)
 		_, _ = c.Write(b) // the voter may have hung up already
 		if n, err := io.Copy(io.Discard, c); n != 0 {
 			t.Errorf("%s is answered: %d bytes, %v", name, n, err)
@@ -347,25 +335,17 @@ func TestLeaseIsOfOneMachine(t *testing.T) {
 	}
 	spec, _ := voter.state.View().Instance(f.id)
 	doc, err := crdt.ParseDocID(f.id)
-	if err != nil {
-		t.Fatal(err)
-	}
+	must(t, err)
 	ask := func(run uint64) (a leaseAnswer) {
 		t.Helper()
 		c, err := holder.end.Open(t.Context(), PeerOf(voter.key), ProtoLease)
-		if err != nil {
-			t.Fatal(err)
-		}
+		must(t, err)
 		r := leaseRequest{Instance: doc, Set: lease.SetOf(spec.Term, spec.Voters), Nonce: 7, Held: true, Run: run}
-		if err := errors.Join(writeRecord(c, r), readLeaseFrame(c, &a), c.Close()); err != nil {
-			t.Fatal(err)
-		}
+		must(t, errors.Join(writeRecord(c, r), readLeaseFrame(c, &a), c.Close()))
 		return a
 	}
 	same, err := MachineRun(holder.dir)
-	if err != nil {
-		t.Fatal(err)
-	}
+	must(t, err)
 	within(t, 10*time.Second, "the voter's vote", func() error { // two others may have been enough
 		if a := ask(same); !a.Granted {
 			return errors.New(a.Reason)
@@ -386,24 +366,18 @@ func TestVotesAreKept(t *testing.T) {
 	want := lease.Memory{Boot: "b", Fresh: 5, Votes: []lease.Vote{
 		{Instance: "web", Set: lease.SetID{1}, Holder: stmt.Key{2}, Nonce: 1 << 60, Until: 9, Wait: 8, Term: 3},
 	}}
-	if err := saveVotes(dir, want); err != nil {
-		t.Fatal(err)
-	}
+	must(t, saveVotes(dir, want))
 	if m, err := loadVotes(dir); err != nil || fmt.Sprint(*m) != fmt.Sprint(want) {
 		t.Errorf("got %+v, %v", m, err)
 	}
 	path := filepath.Join(dir, votesFile)
 	whole, err := os.ReadFile(path)
-	if err != nil {
-		t.Fatal(err)
-	}
+	must(t, err)
 	for i := range whole {
 		flipped := bytes.Clone(whole)
 		flipped[i] ^= 1
 		for _, bad := range [][]byte{whole[:i], flipped} {
-			if err := os.WriteFile(path, bad, 0o600); err != nil {
-				t.Fatal(err)
-			}
+			must(t, os.WriteFile(path, bad, 0o600))
 			if m, err := loadVotes(dir); m != nil || err != nil {
 				t.Fatalf("%d bytes, spoilt at %d: %+v, %v", len(bad), i, m, err)
 			}
@@ -433,9 +407,7 @@ func TestLeaseFrames(t *testing.T) {
 		{"later", leaseAnswer{Later: true, Reason: "a later claim on the slot is known"}},
 	} {
 		var b bytes.Buffer
-		if err := writeRecord(&b, v.frame); err != nil {
-			t.Fatal(err)
-		}
+		must(t, writeRecord(&b, v.frame))
 		fmt.Fprintf(&out, "%s: %x\n", v.name, b.Bytes())
 	}
 	golden.Check(t, "testdata/lease-frames.txt", out.String())
@@ -456,9 +428,7 @@ func FuzzLeaseFrame(f *testing.F) {
 			return
 		}
 		var again bytes.Buffer
-		if err := writeRecord(&again, r); err != nil {
-			t.Fatal(err)
-		}
+		must(t, writeRecord(&again, r))
 		if err := readLeaseFrame(&again, &same); err != nil || same != r {
 			t.Fatalf("%+v, read again %+v, %v", r, same, err)
 		}
@@ -474,9 +444,7 @@ func TestStopMinorityWhileNothingIsDecided(t *testing.T) {
 	holder.deciding(true)
 	pack := holder.lib.add("keeps", store.RunConfig{})
 	id, raws, err := f.a.Create(crdt.Spec{Name: "keeps", Pack: pack, Replicas: 3, VCPU: 1, MemoryBytes: 256 << 20, DiskBytes: 1 << 30})
-	if err != nil {
-		t.Fatal(err)
-	}
+	must(t, err)
 	f.submit(holder, raws)
 	keeps := &owner{t, f.a, id}
 	keeps.waitReady(holder, 3)

@@ -52,7 +52,6 @@ type leaseAnswer struct {
 // maxReason limits the length of a voter's reason, in bytes.
 const maxReason = 200
 
-// askVoter sends a request to a voter, which may be this node.
 func (l *Leases) askVoter(ctx context.Context, a lease.Ask) (lease.Answer, error) {
 	doc, err := crdt.ParseDocID(a.Instance)
 	if err != nil {
@@ -78,7 +77,6 @@ func (l *Leases) askVoter(ctx context.Context, a lease.Ask) (lease.Answer, error
 	return lease.Answer{Granted: answer.Granted, Busy: answer.Busy, Later: answer.Later, Reason: answer.Reason[:min(len(answer.Reason), maxReason)]}, nil
 }
 
-// serveVote answers one request from another node.
 func (l *Leases) serveVote(ctx context.Context, from peer.ID, c net.Conn) {
 	defer c.Close()
 	stop := context.AfterFunc(ctx, func() { c.Close() })

@@ -26,22 +26,16 @@ func TestMachineRun(t *testing.T) {
 		t.Errorf("after a restart: run %d, was %d", again, run)
 	}
 	text, err := os.ReadFile(filepath.Join(dir, runFile))
-	if err != nil {
-		t.Fatal(err)
-	}
+	must(t, err)
 	boot, err := boottime.ID()
-	if err != nil {
-		t.Fatal(err)
-	}
+	must(t, err)
 	for what, b := range map[string]string{
 		"a copy":       string(text),
 		"another boot": strings.Replace(string(text), boot, strings.Repeat("0", len(boot)), 1),
 		"torn":         string(text[:len(text)/2]),
 		"empty":        "",
 	} {
-		if err := os.WriteFile(filepath.Join(copied, runFile), []byte(b), 0o600); err != nil {
-			t.Fatal(err)
-		}
+		must(t, os.WriteFile(filepath.Join(copied, runFile), []byte(b), 0o600))
 		other := runOf(copied)
 		if other == run {
 			t.Errorf("%s has the run of the original", what)

@@ -15,9 +15,7 @@ import (
 // crowded returns a mesh with so few addresses that claims collide.
 func crowded(t *testing.T) *GuestMesh {
 	space, err := wg.NewSpace([32]byte{1}, netip.MustParsePrefix("10.0.0.0/22"))
-	if err != nil {
-		t.Fatal(err)
-	}
+	must(t, err)
 	return &GuestMesh{Space: space, Endpoint: func() netip.AddrPort { return netip.MustParseAddrPort("192.0.2.1:51820") }}
 }
 

@@ -67,7 +67,6 @@ type packCache struct {
 	leases         map[string]time.Duration // expiry, by pack
 }
 
-// fetchState tracks the attempts to fetch one pack.
 type fetchState struct {
 	running  bool
 	attempts int
@@ -83,7 +82,6 @@ func newPacks(cfg Config, woke func() time.Duration, changed func()) *packCache 
 	}
 }
 
-// statusOf returns the status of the given packs, for plan.
 func (p *packCache) statusOf(cids []string) map[string]plan.PackStatus {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -145,7 +143,6 @@ func (p *packCache) setWanted(fetch, keep []string, w plan.World, whole bool) {
 	wakeup.Send(p.work)
 }
 
-// holdersOf returns the live nodes that advertise a pack.
 func holdersOf(w plan.World, pack string) []peer.ID {
 	var out []peer.ID
 	for i := range w.Nodes {
@@ -187,7 +184,6 @@ func (p *packCache) run(ctx context.Context) error {
 	}
 }
 
-// scanStore updates the set of complete packs from the store.
 func (p *packCache) scanStore(ctx context.Context) {
 	list, err := p.content.List(ctx)
 	if err != nil {
@@ -240,7 +236,6 @@ func (p *packCache) nextFetch() (string, time.Duration) {
 	return "", wait
 }
 
-// attemptFetch makes one attempt to fetch a pack for the loop.
 func (p *packCache) attemptFetch(ctx context.Context, c string) {
 	defer wakeup.Send(p.work)
 	defer func() { <-p.slots }()
@@ -272,7 +267,6 @@ func (p *packCache) attemptFetch(ctx context.Context, c string) {
 	}
 }
 
-// recordSize records how many bytes of a pack must be fetched.
 func (p *packCache) recordSize(c string, s store.Progress) {
 	if s.Total == 0 {
 		return

@@ -50,9 +50,7 @@ func TestFetchesLeavePinsAlone(t *testing.T) {
 		p := packsOf(s, &now)
 		l.add("one", store.RunConfig{})
 		c := cidOf("one")
-		if err := p.fetchUnpinned(t.Context(), c, nil, func(store.Progress) {}); err != nil {
-			t.Fatal(err)
-		}
+		must(t, p.fetchUnpinned(t.Context(), c, nil, func(store.Progress) {}))
 		if len(s.pinned) != 0 {
 			t.Errorf("pinned: %v", s.pinned)
 		}

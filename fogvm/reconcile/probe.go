@@ -1,6 +1,7 @@
 package reconcile
 
 import (
+	"cmp"
 	"context"
 	"crypto/ed25519"
 	"crypto/rand"
@@ -90,9 +91,7 @@ type Prober struct {
 
 // NewProber returns a Prober. Call Run to start it.
 func NewProber(cfg ProberConfig) *Prober {
-	if cfg.Logger == nil {
-		cfg.Logger = slog.New(slog.DiscardHandler)
-	}
+	cfg.Logger = cmp.Or(cfg.Logger, slog.New(slog.DiscardHandler))
 	if cfg.Now == nil {
 		cfg.Now = boottime.Now
 	}
@@ -233,7 +232,6 @@ func (p *Prober) setPeers(now time.Duration) {
 	maps.DeleteFunc(p.links, func(k stmt.Key, _ []probeResult) bool { return unknown(k) })
 }
 
-// stepDetector advances the detector and carries out its effects.
 func (p *Prober) stepDetector(ctx context.Context, probes *sync.WaitGroup, now time.Duration, ev live.Event) {
 	p.mu.Lock()
 	changed := false
@@ -456,7 +454,6 @@ func (p *Prober) serveProbes(ctx context.Context, from peer.ID, c net.Conn) {
 	}
 }
 
-// serveIndirectProbe probes a member node on behalf of another.
 func (p *Prober) serveIndirectProbe(ctx context.Context, from peer.ID, c net.Conn) {
 	defer c.Close()
 	select {

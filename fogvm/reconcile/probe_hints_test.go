@@ -47,16 +47,12 @@ func closedView(t *testing.T, nodes ...byte) *crdt.View {
 		if err == nil {
 			_, err = s.Apply(raw, time.Time{})
 		}
-		if err != nil {
-			t.Fatal(err)
-		}
+		must(t, err)
 	}
 	for i, n := range nodes {
 		apply(stmt.SignMember(root, id, stmt.MemberBody{Key: stmt.KeyOf(keyOf(n)), Role: stmt.RoleNode}, nil, 1, uint64(i+1)))
 		body, err := stmt.Marshal(map[string]int{"cpus": 1})
-		if err != nil {
-			t.Fatal(err)
-		}
+		must(t, err)
 		apply(stmt.Sign(keyOf(n), stmt.Statement{Kind: stmt.KindNode, Network: id, Epoch: 5, Seq: 1, Body: body}))
 	}
 	return s.View()
@@ -70,9 +66,7 @@ func TestHintsAreValidated(t *testing.T) {
 	h := newHints(keyOf(1), &bus{}, func() *crdt.View { return v }, func() time.Duration { return now }, func(e live.Heard) { heard = append(heard, e) })
 	sign := func(by byte, net stmt.NetworkID, b stmt.HintBody, epoch, seq uint64) []byte {
 		raw, err := stmt.SignHint(keyOf(by), net, b, epoch, seq)
-		if err != nil {
-			t.Fatal(err)
-		}
+		must(t, err)
 		return raw
 	}
 	k := func(n byte) stmt.Key { return stmt.KeyOf(keyOf(n)) }
@@ -122,9 +116,7 @@ func TestHintsAreBounded(t *testing.T) {
 	h := newHints(keyOf(1), &bus{}, func() *crdt.View { return v }, func() time.Duration { return now }, func(live.Heard) { n++ })
 	send := func(by, about byte, seq int) {
 		raw, err := stmt.SignHint(keyOf(by), v.Network(), stmt.HintBody{Peer: stmt.KeyOf(keyOf(about)), Epoch: 5}, 5, uint64(seq))
-		if err != nil {
-			t.Fatal(err)
-		}
+		must(t, err)
 		h.validateHint(context.Background(), PeerOf(stmt.KeyOf(keyOf(by))), raw)
 	}
 	for i := range 200 {
@@ -190,9 +182,7 @@ func TestSuspectedNodeContradicts(t *testing.T) {
 	var probes sync.WaitGroup
 	p.handleEvent(ctx, &probes, time.Hour, live.Tick{}) // loads the peer list
 	raw, err := stmt.SignHint(keyOf(2), v.Network(), stmt.HintBody{Peer: stmt.KeyOf(keyOf(1)), Epoch: 5}, 5, 1)
-	if err != nil {
-		t.Fatal(err)
-	}
+	must(t, err)
 	if !p.hints.validateHint(ctx, PeerOf(stmt.KeyOf(keyOf(2))), raw) {
 		t.Fatal("the suspicion is refused")
 	}

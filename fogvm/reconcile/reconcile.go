@@ -17,6 +17,7 @@
 package reconcile
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -81,9 +82,7 @@ func New(cfg Config) (*Reconciler, error) {
 	if cfg.Leases == nil {
 		cfg.Leases = noLeases{}
 	}
-	if cfg.Logger == nil {
-		cfg.Logger = slog.New(slog.DiscardHandler)
-	}
+	cfg.Logger = cmp.Or(cfg.Logger, slog.New(slog.DiscardHandler))
 	if err := os.MkdirAll(cfg.Dir, 0o700); err != nil {
 		return nil, fmt.Errorf("reconcile: %w", err)
 	}
@@ -462,7 +461,6 @@ func (r *Reconciler) stopIsolatedVMs(ctx context.Context, w plan.World) error {
 	return r.syncVMs(ctx, w, want)
 }
 
-// existingVMs filters vms to those that already exist on this host.
 func (r *Reconciler) existingVMs(vms []plan.VM) []plan.VM {
 	here := map[string]bool{}
 	for _, s := range r.cfg.VMs.List() {
@@ -471,7 +469,6 @@ func (r *Reconciler) existingVMs(vms []plan.VM) []plan.VM {
 	return slices.DeleteFunc(vms, func(v plan.VM) bool { return !here[v.ID] })
 }
 
-// relevantPacks returns the packs whose status a plan may need.
 func relevantPacks(w plan.World, self stmt.Key) []string {
 	var out []string
 	for i := range w.Instances {

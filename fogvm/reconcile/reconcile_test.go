@@ -76,9 +76,7 @@ func (m *machine) start() {
 	m.disk.CompareAndSwap(0, 100<<30)
 	m.end = m.hub.join(m.key)
 	must := func(err error) {
-		if err != nil {
-			m.t.Fatal(err)
-		}
+		must(m.t, err)
 	}
 	run, err := MachineRun(m.dir)
 	must(err)
@@ -191,15 +189,11 @@ type owner struct {
 func ship(t *testing.T, m *machine, pack string, replicas int) *owner {
 	t.Helper()
 	a, err := crdt.NewAuthor(keyOf(200), network, nil)
-	if err != nil {
-		t.Fatal(err)
-	}
+	must(t, err)
 	id, raws, err := a.Create(crdt.Spec{
 		Name: "web", Pack: pack, Replicas: replicas, Phase: crdt.PhaseRunning, VCPU: 1, MemoryBytes: 256 << 20, DiskBytes: 1 << 30,
 	})
-	if err != nil {
-		t.Fatal(err)
-	}
+	must(t, err)
 	o := &owner{t, a, id}
 	o.submit(m, raws)
 	return o
@@ -215,9 +209,7 @@ func (o *owner) submit(m *machine, raws [][]byte) {
 func (o *owner) set(m *machine, f func(*crdt.Spec)) {
 	o.t.Helper()
 	raws, err := o.a.Set(o.id, f)
-	if err != nil {
-		o.t.Fatal(err)
-	}
+	must(o.t, err)
 	o.submit(m, raws)
 }
 
@@ -304,9 +296,7 @@ func TestLifeOfAnInstance(t *testing.T) {
 	o.set(witness, func(s *crdt.Spec) { s.Replicas = 3 })
 	held = o.waitReady(witness, 3)
 	drained := all[held[2]]
-	if err := drained.rec.SetDraining(true); err != nil {
-		t.Fatal(err)
-	}
+	must(t, drained.rec.SetDraining(true))
 	within(t, 20*time.Second, "the drained machine is empty", func() error {
 		if n := len(drained.vms.List()); n != 0 {
 			return fmt.Errorf("%d VMs", n)
@@ -323,9 +313,7 @@ func TestLifeOfAnInstance(t *testing.T) {
 		}
 	}
 	raws, err := o.a.Delete(o.id)
-	if err != nil {
-		t.Fatal(err)
-	}
+	must(t, err)
 	o.submit(witness, raws)
 	for _, m := range ms {
 		within(t, 20*time.Second, "nothing is left", func() error {
@@ -393,9 +381,7 @@ func TestVMsOutliveALostState(t *testing.T) {
 	o := ship(t, m, p, 1)
 	o.waitReady(m, 1)
 	m.kill()
-	if err := os.RemoveAll(filepath.Join(m.dir, "state")); err != nil {
-		t.Fatal(err)
-	}
+	must(t, os.RemoveAll(filepath.Join(m.dir, "state")))
 	m.start()
 	within(t, 30*time.Second, "the VM is known to be of nothing", func() error {
 		m.rec.mu.Lock()
@@ -413,9 +399,7 @@ func TestVMsOutliveALostState(t *testing.T) {
 		t.Errorf("its pack is collected; kept are %v", m.rec.packs.completePacks())
 	}
 	raws, err := o.a.Delete(o.id)
-	if err != nil {
-		t.Fatal(err)
-	}
+	must(t, err)
 	o.submit(m, raws)
 	within(t, 20*time.Second, "the VM of what its owner has deleted ends", func() error {
 		if n := len(m.vms.List()); n != 0 {
@@ -436,9 +420,7 @@ func TestUnpublishedClaims(t *testing.T) {
 	m.gate.setFail(errors.New("disk full"))
 	waits := ship(t, m, p, 1)
 	raws, err := ended.a.Delete(ended.id)
-	if err != nil {
-		t.Fatal(err)
-	}
+	must(t, err)
 	ended.submit(m, raws)
 	within(t, 20*time.Second, "one VM is left", func() error {
 		if vms := m.vms.List(); len(vms) != 1 || vms[0].ID != plan.VMID(kept.id, 0) {
@@ -457,9 +439,7 @@ func TestCollectKeepsLeases(t *testing.T) {
 	used, leased := l.add("used", store.RunConfig{}), l.add("leased", store.RunConfig{})
 	o := ship(t, m, used, 1)
 	o.waitReady(m, 1)
-	if err := m.rec.Fetch(context.Background(), cidOf("leased"), nil, nil); err != nil {
-		t.Fatal(err)
-	}
+	must(t, m.rec.Fetch(context.Background(), cidOf("leased"), nil, nil))
 	m.shelf.mu.Lock()
 	m.shelf.here[l.add("old", store.RunConfig{})] = true
 	m.shelf.mu.Unlock()
@@ -488,16 +468,12 @@ func TestDrainIsKept(t *testing.T) {
 		})
 	}
 	drains(false)
-	if err := m.rec.SetDraining(true); err != nil {
-		t.Fatal(err)
-	}
+	must(t, m.rec.SetDraining(true))
 	drains(true)
 	m.kill()
 	m.start()
 	drains(true)
-	if err := m.rec.SetDraining(false); err != nil {
-		t.Fatal(err)
-	}
+	must(t, m.rec.SetDraining(false))
 	drains(false)
 }
 
@@ -520,13 +496,9 @@ func TestDefine(t *testing.T) {
 	vm, err := defineVM(context.Background(), s, spec, plan.VM{
 		ID: "abc-1", Slot: plan.Slot{Instance: "abc", Slot: 1}, Pack: pack, Run: true, Incarnation: "inc", Restart: 7,
 	})
-	if err != nil {
-		t.Fatal(err)
-	}
+	must(t, err)
 	got, err := json.MarshalIndent(vm, "", "  ")
-	if err != nil {
-		t.Fatal(err)
-	}
+	must(t, err)
 	golden.Check(t, "testdata/vm.json", string(got)+"\n")
 	if err := vm.Validate(); err != nil {
 		t.Error(err)

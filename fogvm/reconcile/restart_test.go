@@ -32,9 +32,7 @@ func TestReplicaIsNotReportedRunningAfterPowerCut(t *testing.T) {
 				return nil
 			})
 			if reboots {
-				if err := os.Remove(filepath.Join(host.dir, runFile)); err != nil {
-					t.Fatal(err)
-				}
+				must(t, os.Remove(filepath.Join(host.dir, runFile)))
 			}
 			host.start()
 			serves := func() bool { vms := host.vms.List(); return len(vms) == 1 && vms[0].Ready }

@@ -69,7 +69,6 @@ type Vault struct {
 	dirty     map[string]bool  // instances whose file is out of date
 }
 
-// secretFetch is the search for the missing secrets of one instance.
 type secretFetch struct {
 	names   []string
 	from    []stmt.Key
@@ -80,9 +79,7 @@ type secretFetch struct {
 
 // NewVault returns a Vault. Call Run to start it.
 func NewVault(cfg VaultConfig) *Vault {
-	if cfg.Logger == nil {
-		cfg.Logger = slog.New(slog.DiscardHandler)
-	}
+	cfg.Logger = cmp.Or(cfg.Logger, slog.New(slog.DiscardHandler))
 	if cfg.Now == nil {
 		cfg.Now = boottime.Now
 	}

@@ -53,7 +53,6 @@ func (v *Vault) markDirty(id string) {
 	}
 }
 
-// flushFiles brings the files up to date.
 func (v *Vault) flushFiles() {
 	v.mu.Lock()
 	frames := map[string]map[string]seal.Frame{}

@@ -92,7 +92,6 @@ func (v *Vault) askNode(ctx context.Context, node stmt.Key, instance string, nam
 	}
 }
 
-// handleStream serves ProtoSecret.
 func (v *Vault) handleStream(ctx context.Context, from peer.ID, c net.Conn) {
 	defer c.Close()
 	ctx, cancel := context.WithTimeout(ctx, answerTime)
@@ -182,7 +181,6 @@ func (v *Vault) currentValue(id, name string) (seal.Frame, bool) {
 	return f, err == nil
 }
 
-// requestLimiter limits the rate and the concurrency of each peer's requests.
 type requestLimiter struct {
 	mu    sync.Mutex
 	rates keyedLimiter[stmt.Key]

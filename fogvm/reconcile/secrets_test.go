@@ -29,22 +29,16 @@ const hunter = "hunter2-9f1c"
 func (o *owner) secret(m *machine, name string, frame seal.Frame, to ...stmt.Key) {
 	o.t.Helper()
 	box, to, err := seal.Box(frame, o.a.Owner(), to)
-	if err != nil {
-		o.t.Fatal(err)
-	}
+	must(o.t, err)
 	raws, err := o.a.SetSecret(o.id, crdt.Secret{Name: name, Env: run.IsVariablesSecret(name), Box: box, Sum: frame.Sum(), To: to})
-	if err != nil {
-		o.t.Fatal(err)
-	}
+	must(o.t, err)
 	o.submit(m, raws)
 }
 
 func frameOf(t *testing.T, value string) seal.Frame {
 	t.Helper()
 	f, err := seal.New([]byte(value))
-	if err != nil {
-		t.Fatal(err)
-	}
+	must(t, err)
 	return f
 }
 
@@ -180,9 +174,7 @@ func TestReceivedSecretsSurvivePowerCut(t *testing.T) {
 		return nil
 	})
 	raws, err := o.a.Delete(o.id)
-	if err != nil {
-		t.Fatal(err)
-	}
+	must(t, err)
 	o.submit(standby, raws)
 	within(t, 20*time.Second, "the file gone with the instance", func() error {
 		if _, err := os.Stat(file); !errors.Is(err, os.ErrNotExist) {
@@ -399,9 +391,7 @@ func TestPartialBundleIsWithheld(t *testing.T) {
 	o := ship(t, m, pack, 1)
 	o.waitReady(m, 1)
 	parts, err := run.PackVariables(map[string]string{"DB": hunter}, 40)
-	if err != nil {
-		t.Fatal(err)
-	}
+	must(t, err)
 	for n, want := range []int{0, 2} {
 		o.secret(m, run.VariablesSecret(n), frameOf(t, string(parts[n])), m.key)
 		within(t, 20*time.Second, "all parts or none", func() error {

@@ -11,7 +11,6 @@ import (
 	"github.com/formthefog/formation/store"
 )
 
-// runSteps makes the loop run n steps, with one kick each.
 func (m *machine) runSteps(n int) {
 	m.t.Helper()
 	for range n {
@@ -67,9 +66,7 @@ func TestNothingIsDoneBetweenWakeAndResync(t *testing.T) {
 		return nil
 	})
 	raws, err := o.a.Delete(o.id)
-	if err != nil {
-		t.Fatal(err)
-	}
+	must(t, err)
 	o.submit(witness, raws)
 
 	sleeper.clock.stop(time.Hour)

@@ -67,19 +67,13 @@ func TestRestoredNodeTakesNoSlots(t *testing.T) {
 
 	const instances = 8 // of which the old one ranks first for some
 	a, err := crdt.NewAuthor(keyOf(200), network, nil)
-	if err != nil {
-		t.Fatal(err)
-	}
+	must(t, err)
 	disk, err := crdt.Open(crdt.ReplicaConfig{Dir: filepath.Join(old.dir, "state"), Key: keyOf(1), Network: network, Engine: crdt.NewModel()})
-	if err != nil {
-		t.Fatal(err)
-	}
+	must(t, err)
 	for n := range instances {
 		name := fmt.Sprint("app-", n)
 		_, raws, err := a.Create(crdt.Spec{Name: name, Pack: l.add(name, store.RunConfig{}), Replicas: 1, VCPU: 1, MemoryBytes: 256 << 20, DiskBytes: 1 << 30})
-		if err != nil {
-			t.Fatal(err)
-		}
+		must(t, err)
 		if _, err := disk.Submit(context.Background(), raws...); err != nil {
 			t.Fatal(err)
 		}
@@ -87,9 +81,7 @@ func TestRestoredNodeTakesNoSlots(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
-	if err := disk.Close(); err != nil {
-		t.Fatal(err)
-	}
+	must(t, disk.Close())
 	running := func() error {
 		ready := 0
 		for _, s := range serves.vms.List() {

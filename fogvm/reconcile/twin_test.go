@@ -22,9 +22,7 @@ func TestCopyOfAHost(t *testing.T) {
 	holder := f.serves("the replica runs", nil)
 	holder.deciding(true)
 	copied := &machine{t: t, hub: holder.hub, lib: holder.lib, dir: t.TempDir(), n: holder.n, key: holder.key, shelf: newFakeStore(holder.lib)}
-	if err := os.CopyFS(filepath.Join(copied.dir, "state"), os.DirFS(filepath.Join(holder.dir, "state"))); err != nil {
-		t.Fatal(err)
-	}
+	must(t, os.CopyFS(filepath.Join(copied.dir, "state"), os.DirFS(filepath.Join(holder.dir, "state"))))
 	copied.start()
 	t.Cleanup(copied.kill)
 	within(t, 20*time.Second, "one of the two gives way", func() error {
@@ -55,7 +53,6 @@ func TestCopyOfAHost(t *testing.T) {
 	}
 }
 
-// heldVM is one fenced VM that may run for an hour.
 type heldVM struct {
 	mu    sync.Mutex
 	until time.Duration
@@ -84,9 +81,7 @@ func TestFencedVMsPauseWhenTheNodeGivesWay(t *testing.T) {
 		Streams: newHub().join(stmt.Key{}), View: func() *crdt.View { return view }, VMs: vm, Dir: t.TempDir(),
 		Ready: func() bool { return false }, GaveWay: gaveWay,
 	})
-	if err != nil {
-		t.Fatal(err)
-	}
+	must(t, err)
 	ctx, cancel := context.WithCancel(t.Context())
 	ended := make(chan error, 1)
 	go func() { ended <- l.Run(ctx) }()

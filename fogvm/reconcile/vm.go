@@ -72,7 +72,6 @@ func unixOf(t time.Time) int64 {
 	return t.Unix()
 }
 
-// syncVMs makes the VM manager run exactly these VMs.
 func (r *Reconciler) syncVMs(ctx context.Context, w plan.World, want []plan.VM) error {
 	specs := map[string]*crdt.Spec{}
 	for i := range w.Instances {
@@ -149,7 +148,6 @@ type vmDefinition struct {
 	Owner stmt.Key `json:"owner,omitzero"`
 }
 
-// definitionError is why a wanted VM could not be defined.
 type definitionError struct {
 	incarnation string
 	restart     uint64
@@ -291,7 +289,6 @@ func guestHealth(h *store.Health) *guest.Health {
 	return out
 }
 
-// ceilSeconds converts milliseconds to seconds, rounding up.
 func ceilSeconds(ms int64) int { return int((ms + 999) / 1000) }
 
 func loadDefinitions(path string) (map[string]vmDefinition, error) {

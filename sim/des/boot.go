@@ -168,7 +168,6 @@ func (s *Sim) placeWorkload() {
 	s.pool.releaseState(h)
 }
 
-// activeReplicas returns how many replicas of an instance run at once.
 func activeReplicas(spec crdt.Spec) int {
 	if spec.Partition == crdt.PartitionFence {
 		return 1
@@ -176,7 +175,6 @@ func activeReplicas(spec crdt.Spec) int {
 	return spec.Replicas
 }
 
-// placeSpares gives the pack to the instance's spare nodes.
 func placeSpares(spec crdt.Spec, field *place.Field, there []*node) {
 	left := min(spec.Replicas, len(there)-spec.Replicas)
 	for at := range field.Order(spec, anyNode) {

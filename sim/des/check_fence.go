@@ -18,7 +18,6 @@ func (s *Sim) Executing(slot plan.Slot) []int {
 	return out
 }
 
-// indexContracts records which partition contracts the owners' instances use.
 func (s *Sim) indexContracts() {
 	s.hasContracts, s.fenced = false, nil
 	for _, o := range s.owners {

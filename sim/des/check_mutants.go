@@ -86,7 +86,6 @@ const (
 	IntoThePast Mutant = "into-the-past"
 )
 
-// ownDiceDraws counts the draws of OwnDice across all runs.
 var ownDiceDraws atomic.Uint64
 
 // mutatePlan applies the mutant to a plan, if it is one that affects plans.
@@ -124,7 +123,6 @@ func (n *node) mutatePlan(in plan.Input, out plan.Output) plan.Output {
 	return out
 }
 
-// liveConfig returns the configuration of the failure detectors.
 func (s *Sim) liveConfig() live.Config {
 	c := s.cfg.Live
 	switch s.cfg.Mutant {
@@ -146,7 +144,6 @@ func (s *Sim) takeoverDelay() time.Duration {
 
 var errMutant = errors.New("refused by a mutant")
 
-// mutateMerge applies RefusesClaims to the result of a merge.
 func (s *Sim) mutateMerge(b batch, out mergeResult) mergeResult {
 	if s.cfg.Mutant != RefusesClaims {
 		return out

@@ -103,7 +103,6 @@ const (
 	fullPlanNodes = 1000
 )
 
-// sampleInterval returns the number of plans between two expensive checks.
 func (s *Sim) sampleInterval() uint64 {
 	if len(s.nodes) < shareFrom {
 		return planSample
@@ -118,7 +117,6 @@ func (s *Sim) shouldPlanAnyway() bool {
 	return len(s.nodes) < shareFrom || s.checks.skippable%s.sampleInterval() == 0
 }
 
-// checkPlan checks the invariants of a single plan.
 func (s *Sim) checkPlan(n *node, in plan.Input, out plan.Output) {
 	c := &s.checks
 	if c.plans++; c.plans%s.sampleInterval() == 0 {
@@ -183,7 +181,6 @@ func (n *node) viewIdentity() slotInView {
 	return slotInView{state: binary.LittleEndian.Uint64(n.shared.print[:]), dead: dead}
 }
 
-// countTakeover counts a new claim on a slot that another node has claimed.
 func (s *Sim) countTakeover(n *node, w plan.World, cl crdt.Claim) {
 	s.countUsurpation(n, cl)
 	over, wrong := false, false

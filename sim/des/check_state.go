@@ -78,7 +78,6 @@ func (s *Sim) Converged() bool {
 	return true
 }
 
-// onePerState returns one honest node for each distinct state.
 func (s *Sim) onePerState() (out []*node) {
 	seen := map[uint64]bool{}
 	for _, i := range s.Honest() {

@@ -25,7 +25,6 @@ func runTwice(t *testing.T, cfg Config, run func(*Sim)) *Sim {
 	return runTimes(t, 2, cfg, run)
 }
 
-// runTimes is runTwice for any number of runs.
 func runTimes(t *testing.T, runs int, cfg Config, run func(*Sim)) *Sim {
 	t.Helper()
 	var last *Sim

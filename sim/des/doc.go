@@ -38,7 +38,7 @@
 //
 //	sim.go, event_*.go  the event loop, its queue and its hash
 //	boot.go, owner.go   the initial swarm, and what owners do
-//	net*.go             the network, its connections and its streams
+//	net*.go             the network and its connections
 //	node*.go            one host and its daemon
 //	state_pool.go       states that several nodes share
 //	fault*.go           what a scenario can do to the swarm

@@ -45,7 +45,6 @@ var kindNames = [...]string{
 
 func (k eventKind) String() string { return kindNames[k] }
 
-// isMessage reports whether the event arrives over the network.
 func (k eventKind) isMessage() bool { return k >= evGossip && k <= evVote }
 
 // event is something that happens to one node at one time.
@@ -100,7 +99,6 @@ func (q *eventQueue) push(e event) {
 	}
 }
 
-// nextTime returns the time of the next event.
 func (q *eventQueue) nextTime() (at time.Duration, ok bool) {
 	if q.done == len(q.now) && !q.advanceBucket() {
 		return 0, false

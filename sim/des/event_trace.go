@@ -25,7 +25,6 @@ func (t *trace) addEvent(e *event) {
 	t.flushIfFull()
 }
 
-// addResult adds the outcome of an event.
 func (t *trace) addResult(what []byte) {
 	t.buf = append(t.buf, what...)
 	t.flushIfFull()

@@ -33,7 +33,6 @@ func (s *Sim) involvesLiar(from int32, v stmt.Verified) bool {
 	return s.nodes[from].isLiar || isNode && s.nodes[i].isLiar
 }
 
-// sendLie makes a liar send statements to some nodes.
 func (n *node) sendLie(vs []stmt.Verified, to []int32) {
 	if len(vs) == 0 || !n.isUp {
 		return
@@ -191,7 +190,6 @@ func (s *Sim) EquivocateOwner(ownerNo, i, j int, id string) {
 	s.Seen["an owner equivocated"]++
 }
 
-// twinAuthor returns a second author for an owner, with the same device.
 func (o *owner) twinAuthor(s *Sim, i int) (*crdt.Author, error) {
 	a, err := crdt.NewAuthorFrom(o.key, s.network, o.raws, authorDraws(s, i))
 	if err == nil {

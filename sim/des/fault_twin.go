@@ -10,7 +10,6 @@ import (
 // A twin is a second host that starts with a copy of a node's disk, including its key. Package crdt
 // makes one of the two yield, and voters tell them apart by their run IDs.
 
-// diskCopy is a copy of a node's disk.
 type diskCopy struct {
 	of int32
 	disk

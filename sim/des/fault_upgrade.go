@@ -66,7 +66,6 @@ func (n *node) newRegisters(stored uint64) *crdt.Registers {
 	return r
 }
 
-// addNewerField adds the field newerKey to the body of a statement.
 func (s *Sim) addNewerField(body []byte, what uint64) []byte {
 	type field struct{ key, value []byte }
 	value := stmt.AppendMap(nil, 1)
@@ -162,7 +161,6 @@ func (n *node) inspectStatement(st *stmt.Statement) (of registerID, further, gon
 	return of, further, gone
 }
 
-// mutateBatch applies RefusesUnknown to a batch.
 func (n *node) mutateBatch(b batch) batch {
 	if n.sim.cfg.Mutant != RefusesUnknown || n.isNewer {
 		return b

@@ -88,7 +88,6 @@ func (n *network) isSplit() bool { return n.sides > 1 || len(n.cut) > 0 }
 
 func (n *network) canReachBothWays(a, b int32) bool { return n.canReach(a, b) && n.canReach(b, a) }
 
-// nextDraw returns the next random number of a link.
 func (n *network) nextDraw(from, to int32) uint64 {
 	if n.ownDice {
 		return chance.Draw(n.seed, useLink, ownDiceDraws.Add(1))
@@ -106,7 +105,6 @@ func (n *network) minDelay(a, b int32) time.Duration {
 	return n.directDelay(a, b)
 }
 
-// directDelay is minDelay without a relay.
 func (n *network) directDelay(a, b int32) time.Duration {
 	if n.Regions {
 		return regions.RoundTrip(n.region[a], n.region[b]) / 2
@@ -122,7 +120,6 @@ func (s *Sim) Region(i int) string {
 	return regions.Of(s.net.region[i]).Name
 }
 
-// drawDelay draws the delay of one message.
 func (n *network) drawDelay(from, to int32) time.Duration {
 	base := n.minDelay(from, to)
 	return base + time.Duration(n.Jitter*chance.Unit(n.nextDraw(from, to))*float64(base)) + n.extra[to]

@@ -77,7 +77,6 @@ func (n *node) dropOffSilently() {
 	})
 }
 
-// refillPeers makes n look for another peer if it has too few.
 func (n *node) refillPeers() {
 	if n.isUp && !n.isSeekingPeer && n.sim.mesh.Degree(n.i) < min(wantPeers, len(n.sim.nodes)-1) {
 		n.isSeekingPeer = true

@@ -59,7 +59,6 @@ func (c gossipEnv) Deliver(from, to int32, m *gossip.Message) bool {
 // Near returns the minimum delay between two nodes.
 func (c gossipEnv) Near(a, b int32) time.Duration { return c.net.minDelay(a, b) }
 
-// gossipPayload is the content of a gossip message.
 type gossipPayload interface {
 	trafficClass() Class
 	eventKind() eventKind
@@ -67,7 +66,6 @@ type gossipPayload interface {
 	deliverTo(n *node, from int32) bool
 }
 
-// gossipToAll publishes a payload of size bytes from n.
 func (n *node) gossipToAll(what gossipPayload, size int) {
 	n.sim.mesh.Publish(n.sim.now, n.i, &gossip.Message{Load: what, Size: size})
 }

@@ -113,7 +113,6 @@ func (n *node) schedule(d time.Duration, k eventKind, a, b int64, load any) {
 	n.sim.pushEvent(event{at: n.sim.now + d, node: n.i, kind: k, life: n.life, a: a, b: b, load: load})
 }
 
-// startDaemon starts the daemon from its disk.
 func (n *node) startDaemon(ready bool) {
 	s := n.sim
 	n.life++
@@ -304,7 +303,6 @@ func (n *node) mergeBatch(b batch) mergeResult {
 	return out
 }
 
-// receiveBatch merges a batch from a peer.
 func (n *node) receiveBatch(b batch) mergeResult {
 	out := n.mergeBatch(b)
 	if len(out.news) > 0 && !n.disk.flushScheduled {

@@ -15,7 +15,6 @@ type clock struct {
 
 const million = 1_000_000
 
-// readAt returns the clock's reading at a virtual time.
 func (c clock) readAt(now time.Duration) time.Duration {
 	d := now - c.beganAt
 	ppm := time.Duration(c.ppm)

@@ -38,7 +38,6 @@ func (d *disk) truncateLog(frame int) {
 // serviceRestartDelay is how long the host's service manager waits before it restarts the daemon.
 const serviceRestartDelay = 5 * time.Second
 
-// fsyncTime draws how long a write takes now.
 func (n *node) fsyncTime() time.Duration {
 	d := n.sim.cfg.Fsync.draw(n.rng)
 	if n.sim.now < n.disk.slowUntil {

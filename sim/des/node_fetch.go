@@ -69,7 +69,6 @@ type fetches struct {
 	busy    map[int32]float64  // scratch: fetches per node
 }
 
-// addPack gives n a complete pack.
 func (n *node) addPack(name string) *pack {
 	f := &n.sim.fetches
 	if f.holders == nil {
@@ -102,7 +101,6 @@ func (n *node) dropPack(name string) {
 	}
 }
 
-// receiveShippedPack gives n a pack, as an owner does who ships it.
 func (n *node) receiveShippedPack(name string) {
 	p := n.addPack(name)
 	p.keepUntil = n.sim.now + packLease
@@ -121,7 +119,6 @@ func (n *node) setWantedPacks(want, keep []string) {
 	n.startDueFetches()
 }
 
-// startDueFetches starts the wanted fetches that are due.
 func (n *node) startDueFetches() {
 	open := 0
 	for _, p := range n.packs { // any order: counting
@@ -165,7 +162,6 @@ func (p *download) endDownload() {
 	p.pack.download = nil
 }
 
-// stopFetching ends the fetches of a daemon that has stopped.
 func (n *node) stopFetching() {
 	n.wanted = nil
 	for _, name := range slices.Sorted(maps.Keys(n.packs)) {
@@ -210,7 +206,6 @@ func (p *download) completeDownload() {
 	n.schedule(0, evPack, 0, 0, nil)
 }
 
-// failIfStalled ends an attempt that has received nothing for stallTimeout.
 func (p *download) failIfStalled() {
 	s, n := p.n.sim, p.n
 	if !n.isWorking() {
@@ -227,7 +222,6 @@ func (p *download) failIfStalled() {
 	s.reshipPack(p.name)
 }
 
-// isWorking reports whether the daemon is up and not paused.
 func (n *node) isWorking() bool { return n.isUp && n.resumesAt <= n.sim.now }
 
 // shareBandwidth sets the rate of each fetch, and schedules the next update.
@@ -300,7 +294,6 @@ func (s *Sim) pickSources(p *download, before []int32) (to []int32) {
 	return to
 }
 
-// noteLostSources counts a fetch that lost a source midway.
 func (p *download) noteLostSources(before []int32) {
 	lost := slices.ContainsFunc(before, func(h int32) bool { return !slices.Contains(p.sources, h) })
 	if !lost || p.pack.got == 0 || !p.n.isWorking() {
@@ -328,7 +321,6 @@ func (s *Sim) reshipPack(name string) {
 	s.nodes[up[rng.IntN(len(up))]].receiveShippedPack(name)
 }
 
-// packStatus returns the status of n's packs, for plan.
 func (n *node) packStatus() map[string]plan.PackStatus {
 	if len(n.packs) == 0 {
 		return nil
@@ -356,7 +348,6 @@ func (n *node) checkPackArrived(v *vm) {
 	}
 }
 
-// stateCode encodes the pack's status for plan in one number.
 func (p *pack) stateCode() uint64 {
 	switch {
 	case p.isComplete:
@@ -367,7 +358,6 @@ func (p *pack) stateCode() uint64 {
 	return 3 + uint64(p.attempts)
 }
 
-// completePacks returns the complete packs of n, sorted.
 func (n *node) completePacks() (out []string) {
 	for name, p := range n.packs { // any order: sorted below
 		if p.isComplete {

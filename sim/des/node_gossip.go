@@ -47,7 +47,6 @@ func (b *batch) deliverTo(n *node, from int32) bool {
 	return len(out.news) > 0 || n.sim.cfg.Mutant == TellsTwice
 }
 
-// receiveGossip handles a message of statements.
 func (n *node) receiveGossip(e *event) {
 	switch m := e.load.(type) {
 	case damaged:

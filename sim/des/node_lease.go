@@ -17,7 +17,6 @@ type leases struct {
 	ver    uint64 // raised when a lease's status changes
 }
 
-// savedVotes is a voter's state on disk.
 type savedVotes struct {
 	memory *lease.Memory // nil: nothing
 	ver    uint64        // of the last completed write
@@ -35,7 +34,6 @@ const (
 // shimDelay is how long an extension takes to reach a VM's shim.
 var shimDelay = Range{time.Millisecond, 20 * time.Millisecond}
 
-// startLeases initialises a daemon's lease state from its disk.
 func (n *node) startLeases() {
 	t := n.sim.leaseTimes()
 	memory := n.disk.votes.memory
@@ -94,7 +92,6 @@ func (n *node) fencedVMs() map[string]plan.FencedVM {
 	return out
 }
 
-// applyExtension delivers a lease extension to a VM's shim.
 func (n *node) applyExtension(e plan.Extension) {
 	n.tenant.Told(e)
 	v := n.vms[e.VM]
@@ -124,7 +121,6 @@ type leaseVote struct {
 	answer lease.Answer
 }
 
-// sendLeaseRequests sends requests to voters, which may include n.
 func (n *node) sendLeaseRequests(list []lease.Ask) {
 	for _, a := range list {
 		q := &leaseRequest{a, n.sim.now}

@@ -34,7 +34,6 @@ type lastPlan struct {
 	leases map[string]plan.LeaseStatus
 }
 
-// reconcileOnce is one step of the reconciler's loop.
 func (n *node) reconcileOnce() {
 	n.isPlanDue = false
 	if n.isWriting {

@@ -14,7 +14,6 @@ const (
 	viaTimeout = probeTimeout + time.Second
 )
 
-// indirectProbe is a probe that this node makes for another.
 type indirectProbe struct {
 	asker  int32
 	target int32
@@ -45,7 +44,6 @@ func (n *node) tickDetector() {
 	n.stepLeases()
 }
 
-// bootTime returns the host's time since boot.
 func (n *node) bootTime() time.Duration { return n.clock.readAt(n.sim.now) }
 
 func (n *node) stepDetector(ev live.Event) {
@@ -93,7 +91,6 @@ func (n *node) seesNode(k stmt.Key) bool {
 	return n.bootTime()-n.steppedAt <= sleepGap && s.Contact != 0 && s.State != live.Dead
 }
 
-// recordLiveness records a change that the detector found.
 func (n *node) recordLiveness(e live.Changed) {
 	_, was := n.dead[e.Key]
 	switch e.State {

@@ -2,6 +2,7 @@ package des
 
 import (
 	"bytes"
+	"io"
 	"iter"
 	"slices"
 	"time"
@@ -9,7 +10,6 @@ import (
 	"github.com/formthefog/formation/crdt/stmt"
 )
 
-// syncResult is what one side of an anti-entropy session received.
 type syncResult struct {
 	batch
 	done  bool          // the session ended successfully
@@ -71,7 +71,6 @@ func (n *node) isAlone() bool {
 	return !slices.ContainsFunc(n.links, func(o int32) bool { return !away(o) })
 }
 
-// proceedAlone lets n plan although it has no peer to synchronise with.
 func (n *node) proceedAlone() {
 	n.syncedAt = n.bootTime()
 	if n.isTwinCheckDone(n.syncedAt, true) {
@@ -149,9 +148,31 @@ func (s *Sim) runSyncSession(a, b *node, frame func(size int, from, to int32)) (
 // initialSyncPeers is how many peers a node synchronises with after a start or sleep.
 const initialSyncPeers = 8
 
-// scheduleInitialSyncs schedules anti-entropy sessions with some of n's links.
 func (n *node) scheduleInitialSyncs() {
 	for _, o := range n.links[:min(initialSyncPeers, len(n.links))] {
 		n.schedule(Range{200 * time.Millisecond, time.Second}.draw(n.rng), evSync, int64(o), 0, nil)
 	}
+}
+
+// streamEnd is one end of a stream that exists within one event. A read that finds no data lets the
+// other end run.
+type streamEnd struct {
+	in, out *bytes.Buffer
+	wait    func() bool // returns false if no more data will come
+	sent    func(size int)
+}
+
+func (c *streamEnd) Read(p []byte) (int, error) {
+	for c.in.Len() == 0 {
+		if !c.wait() {
+			return 0, io.ErrUnexpectedEOF
+		}
+	}
+	return c.in.Read(p)
+}
+
+// Write sends one frame. The protocol writes each frame in one call.
+func (c *streamEnd) Write(p []byte) (int, error) {
+	c.sent(len(p))
+	return c.out.Write(p)
 }

@@ -137,7 +137,6 @@ func (s *Sim) viewOf(h *sharedState) *worldView {
 	return w
 }
 
-// planWorld returns the World that n plans on.
 func (n *node) planWorld() plan.World {
 	w := n.currentView()
 	switch {
@@ -149,12 +148,10 @@ func (n *node) planWorld() plan.World {
 	return n.withProbeResults(w.indexedWorld(&n.sim.ranks, n.dead, n.deadPrint()))
 }
 
-// unindexedWorld is planWorld without a Brief.
 func (n *node) unindexedWorld() plan.World {
 	return n.withProbeResults(plan.WorldOf(n.currentView().view, n.key, n.dead))
 }
 
-// withProbeResults adds n's own probe results to w.
 func (n *node) withProbeResults(w plan.World) plan.World {
 	w.Ranks = &n.sim.ranks // shared; it is only a cache
 	w.Dead = n.dead
@@ -171,7 +168,6 @@ func (n *node) withProbeResults(w plan.World) plan.World {
 	return w
 }
 
-// claimedResources returns the resources that a node's claims need.
 func claimedResources(w plan.World, claims []crdt.Claim) crdt.Resources {
 	var sum crdt.Resources
 	for _, c := range claims {

@@ -27,7 +27,6 @@ type vm struct {
 // never is later than the end of any run.
 const never = 1 << 62
 
-// syncVMs starts, stops and removes VMs to match want.
 func (n *node) syncVMs(want []plan.VM) {
 	now, cfg := n.sim.now, &n.sim.cfg
 	listed := make(map[string]bool, len(want))
@@ -77,7 +76,6 @@ func (n *node) ownerOf(instance string) stmt.Key {
 	return spec.Owner
 }
 
-// drawPauseDelay draws how long a shim takes to pause its VM.
 func (n *node) drawPauseDelay() time.Duration {
 	if n.sim.cfg.Mutant == NoKeeper {
 		return never / 2

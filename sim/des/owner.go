@@ -33,7 +33,6 @@ func (s *Sim) ownerAt(i int) *owner {
 	return s.owners[i]
 }
 
-// authorDraws returns the random source of an owner's device.
 func authorDraws(s *Sim, i int) *rand.ChaCha8 {
 	return rand.NewChaCha8([32]byte(s.deriveKey("author", i).Seed()))
 }
@@ -162,7 +161,6 @@ type submission struct {
 	acked func()
 }
 
-// resubmitDelay is how long an owner waits before it tries another node.
 const resubmitDelay = 5 * time.Second
 
 // resubmitUnacknowledged makes owners submit to other nodes what node i had not acknowledged when

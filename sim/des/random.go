@@ -36,7 +36,6 @@ func (r Range) draw(rng *rand.Rand) time.Duration {
 	return chance.Between(r.Min, r.Max, rng)
 }
 
-// fromHash maps a random number to a duration in r.
 func (r Range) fromHash(h uint64) time.Duration {
 	return r.Min + time.Duration(chance.Unit(h)*float64(max(0, r.Max-r.Min)))
 }

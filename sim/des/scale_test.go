@@ -75,7 +75,6 @@ func TestADeathIsConfirmedWithinTenSeconds(t *testing.T) {
 	}
 }
 
-// mostLoaded are the k nodes that run the most.
 func mostLoaded(s *Sim, k int) []int {
 	var all []int
 	for i := range s.nodes {

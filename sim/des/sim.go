@@ -1,6 +1,7 @@
 package des
 
 import (
+	"cmp"
 	"crypto/ed25519"
 	"encoding/binary"
 	"time"
@@ -41,27 +42,18 @@ type Config struct {
 }
 
 func (c *Config) setDefaults() {
-	def := func(r *Range, lo, hi time.Duration) {
-		if *r == (Range{}) {
-			*r = Range{lo, hi}
-		}
-	}
-	def(&c.Net.Delay, 5*time.Millisecond, 60*time.Millisecond)
-	def(&c.Fsync, time.Millisecond, 10*time.Millisecond)
-	def(&c.Boot, 2*time.Second, 8*time.Second)
-	def(&c.Stop, 500*time.Millisecond, 2*time.Second)
+	c.Net.Delay = cmp.Or(c.Net.Delay, Range{5 * time.Millisecond, 60 * time.Millisecond})
+	c.Fsync = cmp.Or(c.Fsync, Range{time.Millisecond, 10 * time.Millisecond})
+	c.Boot = cmp.Or(c.Boot, Range{2 * time.Second, 8 * time.Second})
+	c.Stop = cmp.Or(c.Stop, Range{500 * time.Millisecond, 2 * time.Second})
 	if c.Net.Jitter == 0 {
 		c.Net.Jitter = 0.5
 		if c.Net.Regions {
 			c.Net.Jitter = regions.Jitter
 		}
 	}
-	if c.SyncInterval == 0 {
-		c.SyncInterval = 20 * time.Second
-	}
-	if c.Node == (crdt.Resources{}) {
-		c.Node = crdt.Resources{CPUs: 8, Memory: 16 << 30, Disk: 200 << 30}
-	}
+	c.SyncInterval = cmp.Or(c.SyncInterval, 20*time.Second)
+	c.Node = cmp.Or(c.Node, crdt.Resources{CPUs: 8, Memory: 16 << 30, Disk: 200 << 30})
 }
 
 // Timing that matches production.
@@ -186,7 +178,6 @@ func (s *Sim) Do(d time.Duration, f func()) {
 	s.pushEvent(event{at: s.now + d, node: -1, kind: evDo, load: f})
 }
 
-// cutCheckEvery is the number of events between two calls of Config.Cut.
 const cutCheckEvery = 64
 
 // Run advances virtual time by d, or less if the run is cut.

@@ -36,7 +36,6 @@ type statePool struct {
 // shareFrom is the swarm size from which sharing states pays off.
 const shareFrom = 64
 
-// mergeKey identifies a state and a batch to merge into it.
 type mergeKey struct {
 	from uint64
 	what stmt.ID
@@ -75,13 +74,11 @@ func newBatch(vs []stmt.Verified) batch {
 	return b
 }
 
-// addVerified records a statement that is verified.
 func (p *statePool) addVerified(v stmt.Verified) {
 	st := v.Statement()
 	p.byRaw[&st.Raw[0]], p.made[st.ID] = v, v
 }
 
-// verifyOnce verifies a statement, unless it is known already.
 func (p *statePool) verifyOnce(raw []byte) (stmt.Verified, error) {
 	if v, ok := p.byRaw[&raw[0]]; ok {
 		return v, nil
@@ -113,7 +110,6 @@ func (p *statePool) emptyState() *crdt.State {
 	return crdt.NewState(p.sim.network, p.sim.root, crdt.NewModel())
 }
 
-// releaseState ends one node's use of h.
 func (p *statePool) releaseState(h *sharedState) {
 	h.users--
 	if h.users == 0 {

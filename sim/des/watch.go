@@ -68,7 +68,6 @@ type Spread struct {
 	Nodes int
 }
 
-// watchState is what the Sim remembers for its Watcher.
 type watchState struct {
 	Watcher
 	is   []Condition
@@ -90,7 +89,6 @@ func newWatchState(w Watcher) *watchState {
 	return &watchState{Watcher: w, byID: map[stmt.ID]*trackedStatement{}}
 }
 
-// reportChanges reports all changes of nodes and network to the Watcher.
 func (s *Sim) reportChanges() {
 	w := s.watch
 	if w == nil {

@@ -34,7 +34,6 @@ func (b bitset) word(i int) uint64 {
 	return 0
 }
 
-// trackedStatement is a statement that has not reached all nodes yet.
 type trackedStatement struct {
 	Spread
 	id   stmt.ID
@@ -51,7 +50,6 @@ func (w *watchState) setAwake(i int, awake bool) {
 	w.awake.set(i, awake)
 }
 
-// trackStatements starts to track the statements that n publishes.
 func (s *Sim) trackStatements(n *node, vs []stmt.Verified) {
 	w := s.watch
 	if w == nil {
@@ -70,7 +68,6 @@ func (s *Sim) trackStatements(n *node, vs []stmt.Verified) {
 	}
 }
 
-// trackArrivals records that n has received the statements of b.
 func (s *Sim) trackArrivals(n *node, b batch, errs []error) {
 	w := s.watch
 	if w == nil || len(w.byID) == 0 {

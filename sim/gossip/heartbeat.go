@@ -1,6 +1,7 @@
 package gossip
 
 import (
+	"cmp"
 	"slices"
 	"time"
 )
@@ -31,7 +32,6 @@ func (g *Mesh) beatAt(n *router, tick int64) {
 	}
 }
 
-// wakeIfNeeded schedules the next heartbeat if the mesh needs repair.
 func (g *Mesh) wakeIfNeeded(now time.Duration, n *router) {
 	if n.up && g.needsRepair(n) {
 		g.scheduleNextBeat(now, n)
@@ -115,15 +115,7 @@ func (g *Mesh) pruneMesh(now time.Duration, n *router) {
 	list := slices.Clone(n.mesh)
 	shuffle := func(l []int32) { n.rng.Shuffle(len(l), func(i, j int) { l[i], l[j] = l[j], l[i] }) }
 	shuffle(list)
-	slices.SortStableFunc(list, func(a, b int32) int {
-		switch x, y := g.score(n.i, a), g.score(n.i, b); {
-		case x > y:
-			return -1
-		case x < y:
-			return 1
-		}
-		return 0
-	})
+	slices.SortStableFunc(list, func(a, b int32) int { return cmp.Compare(g.score(n.i, b), g.score(n.i, a)) })
 	shuffle(list[g.Dscore:])
 	outbound := func(p int32) bool {
 		return slices.ContainsFunc(n.conns, func(c conn) bool { return c.peer == p && c.outbound })
@@ -159,7 +151,6 @@ func (g *Mesh) graftOpportunistically(n *router) {
 	}
 }
 
-// sendIHave announces recent messages to some peers outside the mesh.
 func (g *Mesh) sendIHave(n *router, tick int64) {
 	var ids []*Message
 	for _, c := range n.recent {

@@ -295,7 +295,6 @@ func (g *Mesh) cacheMessage(now time.Duration, n *router, m *Message) {
 	g.scheduleNextBeat(now, n)
 }
 
-// handleIHave asks for the announced messages that the node lacks.
 func (g *Mesh) handleIHave(now time.Duration, n *router, p Packet) {
 	var want []*Message
 	for _, m := range p.Msgs {

@@ -58,7 +58,6 @@ func (s *Swarm) Crash(i int, machine bool) {
 	})
 }
 
-// heldPacket is a packet that waits for a node to be unclogged.
 type heldPacket struct {
 	from *socket
 	to   *socket

@@ -1,6 +1,7 @@
 package live
 
 import (
+	"errors"
 	"flag"
 	"slices"
 	"testing"
@@ -17,18 +18,13 @@ var hosts = flag.Int("live.hosts", 20, "how many hosts the tests for any number 
 // wallClock returns the real time, which keeps running in a bubble.
 func wallClock(t testing.TB) time.Duration {
 	var ts unix.Timespec
-	if err := unix.ClockGettime(unix.CLOCK_MONOTONIC, &ts); err != nil {
-		t.Fatal(err)
-	}
+	must(t, unix.ClockGettime(unix.CLOCK_MONOTONIC, &ts))
 	return time.Duration(ts.Nano())
 }
 
-// cpuTime returns the CPU time of this process so far.
 func cpuTime(t testing.TB) time.Duration {
 	var u unix.Rusage
-	if err := unix.Getrusage(unix.RUSAGE_SELF, &u); err != nil {
-		t.Fatal(err)
-	}
+	must(t, unix.Getrusage(unix.RUSAGE_SELF, &u))
 	return time.Duration(u.Utime.Nano() + u.Stime.Nano())
 }
 
@@ -49,29 +45,20 @@ func app(n int) crdt.Spec {
 // A node that knows three others finds the rest, and all agree.
 func TestNodesMeetAndAgree(t *testing.T) {
 	swarm(t, Config{Nodes: 12, Seed: 1}, func(t *testing.T, s *Swarm) {
-		if err := s.Start(100 * time.Millisecond); err != nil {
-			t.Fatal(err)
-		}
+		must(t, s.Start(100*time.Millisecond))
 		took, ok := s.RunUntil(time.Minute, time.Second, func() bool { return len(s.Lonely(8)) == 0 && s.Converged() })
 		if !ok {
 			t.Fatalf("after %v: %v have few peers, all agree: %v", took, s.Lonely(8), s.Converged())
 		}
 		t.Logf("all have 8 peers, and agree, after %v", took)
 		id, err := s.Ship(7, app(1))
-		if err != nil {
-			t.Fatal(err)
-		}
+		must(t, err)
 		took, ok = s.RunUntil(10*time.Second, 50*time.Millisecond, func() bool { return len(s.Lacking(id)) == 0 })
 		if !ok {
 			t.Fatalf("after %v %v lack what was shipped", took, s.Lacking(id))
 		}
 		t.Logf("all have what was shipped after %v", took)
-		if err := s.UnequalViews(); err != nil {
-			t.Error(err)
-		}
-		if err := s.Unacknowledged(); err != nil {
-			t.Error(err)
-		}
+		must(t, errors.Join(s.UnequalViews(), s.Unacknowledged()))
 	})
 }
 
@@ -84,9 +71,7 @@ func TestHealedPartitionDelivers(t *testing.T) {
 		n = min(n, 10)
 	}
 	swarm(t, Config{Nodes: n, Seed: 2, Net: WAN(n, 2)}, func(t *testing.T, s *Swarm) {
-		if err := s.Start(50 * time.Millisecond); err != nil {
-			t.Fatal(err)
-		}
+		must(t, s.Start(50*time.Millisecond))
 		if took, ok := s.RunUntil(time.Minute, time.Second, s.Converged); !ok {
 			t.Fatalf("after %v not all agree", took)
 		}
@@ -124,12 +109,7 @@ func TestHealedPartitionDelivers(t *testing.T) {
 			t.Logf("after a split for %v all %d deliver within %v and agree after %v", split, n, took, took+agreed)
 			logPhase(t, s, "healed")
 		}
-		if err := s.UnequalViews(); err != nil {
-			t.Error(err)
-		}
-		if err := s.Unacknowledged(); err != nil {
-			t.Error(err)
-		}
+		must(t, errors.Join(s.UnequalViews(), s.Unacknowledged()))
 	})
 }
 
@@ -137,9 +117,7 @@ func TestHealedPartitionDelivers(t *testing.T) {
 // what they missed.
 func TestCrashedNodesComeBack(t *testing.T) {
 	swarm(t, Config{Nodes: 6, Seed: 3}, func(t *testing.T, s *Swarm) {
-		if err := s.Start(50 * time.Millisecond); err != nil {
-			t.Fatal(err)
-		}
+		must(t, s.Start(50*time.Millisecond))
 		if took, ok := s.RunUntil(time.Minute, time.Second, s.Converged); !ok {
 			t.Fatalf("after %v not all agree", took)
 		}
@@ -149,9 +127,7 @@ func TestCrashedNodesComeBack(t *testing.T) {
 			s.Crash(i, machine)
 			missed := ship(t, s, 5)
 			s.Run(40 * time.Second)
-			if err := s.Start(0, i); err != nil {
-				t.Fatal(err)
-			}
+			must(t, s.Start(0, i))
 			if lacking := s.Lacking(own); slices.Contains(lacking, i) {
 				t.Errorf("node %d (its machine crashed: %v) has lost what it acknowledged", i, machine)
 			}
@@ -174,9 +150,7 @@ func TestCrashedNodesComeBack(t *testing.T) {
 // Statements reach all nodes although 10 % of the packets are lost and some are duplicated.
 func TestLossyNetworkDelivers(t *testing.T) {
 	swarm(t, Config{Nodes: 10, Seed: 4, Net: NetConfig{Loss: 0.1, Duplicate: 0.05, Jitter: 1}}, func(t *testing.T, s *Swarm) {
-		if err := s.Start(50 * time.Millisecond); err != nil {
-			t.Fatal(err)
-		}
+		must(t, s.Start(50*time.Millisecond))
 		if took, ok := s.RunUntil(2*time.Minute, time.Second, s.Converged); !ok {
 			t.Fatalf("after %v not all agree", took)
 		}
@@ -196,14 +170,18 @@ func TestLossyNetworkDelivers(t *testing.T) {
 func ship(t *testing.T, s *Swarm, at int) string {
 	t.Helper()
 	id, err := s.Ship(at, app(1))
-	if err != nil {
-		t.Fatal(err)
-	}
+	must(t, err)
 	return id
 }
 
-// logPhase prints the work done so far.
 func logPhase(t *testing.T, s *Swarm, what string) {
 	tr := s.Traffic()
 	t.Logf("%v: %s; %v of processor time, %d packets, %d MB", s.Now().Round(time.Second), what, cpuTime(t).Round(10*time.Millisecond), tr.Packets, tr.Bytes>>20)
+}
+
+func must(t testing.TB, err error) {
+	t.Helper()
+	if err != nil {
+		t.Fatal(err)
+	}
 }

@@ -59,7 +59,6 @@ func newNetwork(cfg NetConfig, nodes int, seed uint64) *network {
 // port is where every node listens.
 const port = 4001
 
-// nodeAddress returns the simulated IP address of a node.
 func nodeAddress(node int) netip.Addr {
 	return netip.AddrFrom4([4]byte{11, byte(node >> 16), byte(node >> 8), byte(node)})
 }
@@ -146,7 +145,6 @@ func (n *network) linkRandom(l link) *rand.Rand {
 	return rng
 }
 
-// withLock runs f with the network locked.
 func (n *network) withLock(f func()) {
 	n.mu.Lock()
 	defer n.mu.Unlock()

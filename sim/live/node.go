@@ -130,7 +130,6 @@ func (n *node) run() {
 	})
 }
 
-// awaitExit returns when all goroutines of the node have ended.
 func (n *node) awaitExit() error {
 	n.up = false
 	if err := n.running.Wait(); err != nil {

@@ -15,13 +15,9 @@ import (
 func planOf(t *testing.T, text string, seed uint64) *scenario.Plan {
 	t.Helper()
 	s, err := scenario.Parse("test", []byte(text))
-	if err != nil {
-		t.Fatal(err)
-	}
+	must(t, err)
 	p, err := s.Expand(0, seed)
-	if err != nil {
-		t.Fatal(err)
-	}
+	must(t, err)
 	return p
 }
 
@@ -50,9 +46,7 @@ calm: true
 expect: {settle: 1m}
 sometimes: [partition, heal, join, crash, clog, unclog, cut, slow, an owner changed something]
 `, 5)
-	if err := Refuses(p); err != nil {
-		t.Fatal(err)
-	}
+	must(t, Refuses(p))
 	r := Play(t.Context(), t, p)
 	for _, b := range r.Bad {
 		t.Errorf("seed %d: %v", p.Seed, b)
@@ -84,9 +78,7 @@ sometimes: [join]
 // An acknowledged statement that no node has is reported, once all agree.
 func TestLostAcknowledgementIsFound(t *testing.T) {
 	swarm(t, Config{Nodes: 6, Seed: 7}, func(t *testing.T, s *Swarm) {
-		if err := s.Start(50 * time.Millisecond); err != nil {
-			t.Fatal(err)
-		}
+		must(t, s.Start(50*time.Millisecond))
 		ship(t, s, 0)
 		if took, ok := s.RunUntil(time.Minute, time.Second, s.Converged); !ok {
 			t.Fatalf("after %v not all agree", took)
@@ -95,13 +87,9 @@ func TestLostAcknowledgementIsFound(t *testing.T) {
 			t.Errorf("nothing is lost: %v", err)
 		}
 		raw, err := stmt.SignMember(s.root, s.id, stmt.MemberBody{Key: stmt.Key{1}, Role: stmt.RoleNode}, nil, 0, 1000)
-		if err != nil {
-			t.Fatal(err)
-		}
+		must(t, err)
 		lost, err := stmt.Check(raw, s.id)
-		if err != nil {
-			t.Fatal(err)
-		}
+		must(t, err)
 		s.acked = append(s.acked, lost)
 		if err := s.Unacknowledged(); err == nil || !strings.Contains(err.Error(), "is lost") {
 			t.Errorf("a statement is lost: %v", err)

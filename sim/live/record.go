@@ -18,7 +18,6 @@ var classes = []string{"packets"}
 // nowMicros returns the time since the schedule began.
 func (r *run) nowMicros() record.Micros { return record.In(r.Now() - r.beganAt) }
 
-// recordChanges records what changed since its last call.
 func (r *run) recordChanges() {
 	at := r.nowMicros()
 	for i, n := range r.nodes {
@@ -74,7 +73,6 @@ func (n *network) currentReach() record.Net {
 	return out
 }
 
-// trackedChange is a change that has not reached all nodes yet.
 type trackedChange struct {
 	instance string
 	restart  uint64
@@ -85,7 +83,6 @@ type trackedChange struct {
 	record.Statement
 }
 
-// trackChange starts to track a change that a node has just acknowledged.
 func (r *run) trackChange(by int, instance string, restart uint64) {
 	c := &trackedChange{instance: instance, restart: restart, by: by, at: r.Now(), to: map[int]int{}}
 	c.Statement = record.Statement{Kind: "spec", By: by, Made: r.nowMicros()}
@@ -126,7 +123,6 @@ func (r *run) currentMetrics() record.Metrics {
 	return r.rec.Metrics(r.nowMicros(), r.Nodes(), classes, r.sentByClass(), len(r.spread), func(record.Slot) bool { return false })
 }
 
-// finishRecording returns the whole recording, at the end of the run.
 func (r *run) finishRecording() *record.Recording {
 	res := r.res
 	h := record.Header{

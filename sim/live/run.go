@@ -32,7 +32,6 @@ type run struct {
 	rec          record.Looker
 }
 
-// scheduledAction is something to do at a virtual time.
 type scheduledAction struct {
 	at time.Duration
 	do func() error
@@ -138,7 +137,6 @@ func (r *run) setLoss(share float64) {
 	r.Lossy(min(1, share+r.plan.Network.Damage), r.plan.Network.Duplicate)
 }
 
-// drawChangeInterval draws the time until an owner's next change.
 func (r *run) drawChangeInterval() time.Duration {
 	return time.Duration(r.rng.ExpFloat64() * float64(r.plan.Workload.Changes.Max))
 }
@@ -195,7 +193,6 @@ func (r *run) observeSwarm() {
 	r.recordChanges()
 }
 
-// endFaults ends all faults, and starts the nodes that are down.
 func (r *run) endFaults() error {
 	r.Heal()
 	for _, i := range r.Clogged() {
@@ -235,7 +232,6 @@ func (r *run) awaitSettled() error {
 	return nil
 }
 
-// checkAtEnd checks the scenario's expectations of state and network.
 func (r *run) checkAtEnd() {
 	e := r.plan.Expect
 	if c := r.currentMetrics().Convergence; e.Delivery > 0 && c.Count == 0 {
@@ -278,7 +274,6 @@ func atNode(do func(r *run, i int, s scenario.Step, rng *rand.Rand) error) func(
 	}
 }
 
-// splitOff cuts the given nodes off from the others.
 func (r *run) splitOff(away []int) {
 	r.Partition(slices.DeleteFunc(r.allNodes(), func(i int) bool { return slices.Contains(away, i) }), away)
 }
@@ -307,7 +302,6 @@ func (r *run) joinNewcomers(s scenario.Step, rng *rand.Rand) error {
 	return nil
 }
 
-// shipInstance ships an instance to a node, if that node is up.
 func (r *run) shipInstance(i int, name string, replicas int) error {
 	if !r.nodes[i].up {
 		return nil

@@ -40,7 +40,6 @@ func Trial(t *testing.T, want gossip.Trial) (res gossip.Result) {
 	return res
 }
 
-// trialTopic is the one topic of a trial.
 const trialTopic = "trial"
 
 type trial struct {
@@ -132,7 +131,6 @@ func (s *trial) publishAll() error {
 	return nil
 }
 
-// arrivalHandler returns the function that receives a node's messages.
 func (s *trial) arrivalHandler(node int) func(context.Context, peer.ID, []byte) bool {
 	return func(_ context.Context, _ peer.ID, msg []byte) bool {
 		s.mu.Lock()

@@ -140,7 +140,6 @@ func replicaName(r *record.Replica) string {
 	return fmt.Sprintf("%s/%d", r.Name, r.Slot)
 }
 
-// stateBits encodes states by their positions in record.States.
 func stateBits(is []string) (b int64) {
 	for _, s := range is {
 		b |= 1 << max(0, slices.Index(record.States, s))
@@ -157,13 +156,11 @@ func unknownSet(r *record.Recording) map[string]bool {
 	return out
 }
 
-// unknownTexts describes what a tier may not observe.
 var unknownTexts = map[string]string{
 	record.OfEvents: "single events", record.OfStatements: "how statements spread", record.OfSends: "the messages per statement",
 	record.OfReplicas: "what runs where", record.OfFetches: "the fetches of replicas that move", record.OfDeaths: "which nodes are confirmed dead",
 }
 
-// describeUnknown lists what the recording's tier does not observe.
 func describeUnknown(r *record.Recording) string {
 	out := make([]string, len(r.Unknown))
 	for i, of := range r.Unknown {
@@ -172,7 +169,6 @@ func describeUnknown(r *record.Recording) string {
 	return strings.Join(out, ", ")
 }
 
-// metricRows formats the metrics that the tier observes.
 func metricRows(r *record.Recording, end *record.End) (out []figure) {
 	m, lacks := end.Metrics, unknownSet(r)
 	span := func(q record.Quantiles) string {
@@ -203,7 +199,6 @@ func metricRows(r *record.Recording, end *record.End) (out []figure) {
 	return out
 }
 
-// describeGaps lists what the recording lacks.
 func describeGaps(end *record.End) (out []string) {
 	if end.Cut {
 		out = append(out, "The run was cut short, so the recording ends early.")

@@ -178,7 +178,6 @@ func TestInABrowser(t *testing.T) {
 	}
 }
 
-// renderedDOM returns the page after its script has run.
 func renderedDOM(t *testing.T, browser, dir, url string) string {
 	t.Helper()
 	ctx, cancel := context.WithTimeout(t.Context(), 2*time.Minute)

@@ -83,7 +83,6 @@ func forText(d time.Duration) string {
 	return fmt.Sprintf(" for %v", d.Round(time.Millisecond))
 }
 
-// pickNode draws the node for a step, or returns nil if there is none.
 func (r *run) pickNode(ctx context.Context, s scenario.Step, rng *rand.Rand) *node {
 	n := r.drawNode(ctx, s, rng)
 	if n != nil {
@@ -159,7 +158,6 @@ func (r *run) crashNode(n *node, kind string) (err error) {
 	return n.killDaemon()
 }
 
-// checkVMsSurvived checks that the VMs of a killed daemon still run.
 func (r *run) checkVMsSurvived(n *node) error {
 	there, err := n.vmProcesses()
 	for _, pid := range n.survivingVMs {
@@ -216,7 +214,6 @@ func drainAction(on bool) action {
 	}
 }
 
-// defaultShare is the share of nodes for a step that names none.
 const defaultShare = 0.5
 
 func shareOf(s scenario.Step) float64 { return cmp.Or(s.Share, defaultShare) }
@@ -254,7 +251,6 @@ func (r *run) healNetwork() {
 	r.seen["heal"]++
 }
 
-// ownerAt returns the n-th owner, creating it if needed.
 func (r *run) ownerAt(n int) *owner {
 	for len(r.owners) <= n {
 		r.owners = append(r.owners, newOwner(r.Plan.Seed, len(r.owners)))
@@ -262,7 +258,6 @@ func (r *run) ownerAt(n int) *owner {
 	return r.owners[n]
 }
 
-// noteRefusal records that a node did not acknowledge a request.
 func (r *run) noteRefusal(s scenario.Step, n *node, err error) {
 	r.res.Unanswered++
 	r.Note("%7.1f s  %s at n%d was not acknowledged: %v", r.now().Seconds(), s.Do, n.i, err)
@@ -305,7 +300,6 @@ func shipInstance(ctx context.Context, r *run, s scenario.Step, rng *rand.Rand) 
 	return nil
 }
 
-// newSpec returns the spec of an instance, with random voters.
 func (r *run) newSpec(name string, replicas int, contract string, rng *rand.Rand) crdt.Spec {
 	out := crdt.Spec{
 		Name: name, Pack: r.pack, Replicas: replicas, Partition: contract, Phase: crdt.PhaseRunning,
@@ -343,31 +337,29 @@ func (r *run) pickInstance(s scenario.Step, au *crdt.Author, rng *rand.Rand) str
 	return mine[rng.IntN(len(mine))]
 }
 
-func (r *run) changeInstance(ctx context.Context, s scenario.Step, rng *rand.Rand, do func(*crdt.Spec)) error {
+// atInstance makes an owner sign and submit statements about the instance that a step picks.
+func (r *run) atInstance(ctx context.Context, s scenario.Step, rng *rand.Rand, sign func(au *crdt.Author, id string) ([][]byte, error)) error {
 	if n := r.pickNode(ctx, s, rng); n != nil && n.isUp() {
 		r.signAndSubmit(ctx, s, n, func(au *crdt.Author) ([][]byte, error) {
 			id := r.pickInstance(s, au, rng)
 			if id == "" {
 				return nil, nil
 			}
-			return au.Set(id, do)
+			return sign(au, id)
 		})
 	}
 	return nil
 }
 
+func (r *run) changeInstance(ctx context.Context, s scenario.Step, rng *rand.Rand, do func(*crdt.Spec)) error {
+	return r.atInstance(ctx, s, rng, func(au *crdt.Author, id string) ([][]byte, error) { return au.Set(id, do) })
+}
+
 func deleteInstance(ctx context.Context, r *run, s scenario.Step, rng *rand.Rand) error {
-	if n := r.pickNode(ctx, s, rng); n != nil && n.isUp() {
-		r.signAndSubmit(ctx, s, n, func(au *crdt.Author) ([][]byte, error) {
-			id := r.pickInstance(s, au, rng)
-			if id == "" {
-				return nil, nil
-			}
-			r.ownerAt(s.Owner).ended[id] = true
-			return au.Delete(id)
-		})
-	}
-	return nil
+	return r.atInstance(ctx, s, rng, func(au *crdt.Author, id string) ([][]byte, error) {
+		r.ownerAt(s.Owner).ended[id] = true
+		return au.Delete(id)
+	})
 }
 
 // shipWorkload makes the first owner ship the initial instances, and waits until they run.

@@ -95,7 +95,6 @@ func (r *run) endFaults(ctx context.Context) error {
 	return err
 }
 
-// remainingNodes returns the nodes that are not gone for good.
 func (r *run) remainingNodes() []*node {
 	return slices.DeleteFunc(slices.Clone(r.nodes), func(n *node) bool { return n.gone })
 }

@@ -29,9 +29,7 @@ func serve(t *testing.T, a answers) *client {
 	t.Helper()
 	socket := filepath.Join(t.TempDir(), "api.sock")
 	l, err := net.Listen("unix", socket)
-	if err != nil {
-		t.Fatal(err)
-	}
+	must(t, err)
 	srv := &http.Server{Handler: http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		body, known := a[r.URL.Path]
 		if !known {
@@ -67,13 +65,9 @@ func newFakeSwarm(t *testing.T, change func(node int, a answers)) fakeSwarm {
 	r.network = stmt.NewNetworkID("x", root)
 	o := newOwner(1, 0)
 	au, err := crdt.NewAuthor(o.key, r.network, nil)
-	if err != nil {
-		t.Fatal(err)
-	}
+	must(t, err)
 	id, made, err := au.Create(crdt.Spec{Name: "web", Pack: des.PackName(1), Replicas: 2, Phase: crdt.PhaseRunning})
-	if err != nil {
-		t.Fatal(err)
-	}
+	must(t, err)
 	o.acked, o.named["web"], r.owners = made, id, []*owner{o}
 	var list []map[string]any
 	for i, n := range r.nodes {
@@ -155,9 +149,7 @@ func TestWrongAnswersAreFound(t *testing.T) {
 			r := newFakeSwarm(t, c.change)
 			// Check only once: the answers never change.
 			r.Plan = &scenario.Plan{Scenario: &scenario.Scenario{Expect: scenario.Expect{Agree: time.Nanosecond, Settle: time.Nanosecond}}}
-			if err := r.checkAtEnd(t.Context()); err != nil {
-				t.Fatal(err)
-			}
+			must(t, r.checkAtEnd(t.Context()))
 			r.expectBroken(t, "it", c.want...)
 		})
 	}
@@ -217,14 +209,10 @@ func TestLeftoversAreFound(t *testing.T) {
 
 	startSleeper(t, h, "ip", "netns", "exec", h.namespaceOf(1))
 	inner := filepath.Join(h.diskDir(1), "inner")
-	if err := errors.Join(os.Mkdir(inner, 0o700), syscall.Mount("formsim", inner, "tmpfs", 0, "size=1m")); err != nil {
-		t.Fatal(err)
-	}
+	must(t, errors.Join(os.Mkdir(inner, 0o700), syscall.Mount("formsim", inner, "tmpfs", 0, "size=1m")))
 	for _, n := range r.nodes {
 		l, err := net.Listen("unix", filepath.Join(n.nodeDir(), "left.sock"))
-		if err != nil {
-			t.Fatal(err)
-		}
+		must(t, err)
 		t.Cleanup(func() { _ = l.Close() }) // its file is removed with the run's folder
 	}
 	r.nodes[0].gone = true // such a node cleans nothing up

@@ -30,7 +30,6 @@ func commonPart(one map[string]any) (string, error) {
 	return string(raw), err
 }
 
-// describeDifference names an entry in which two listings differ.
 func describeDifference(a, b map[string]string) string {
 	var names []string
 	for name := range a { // any order: sorted below

@@ -16,7 +16,6 @@ type firewall struct {
 	loss float64      // of the rest
 }
 
-// lossUnit is the resolution of the loss probability.
 const lossUnit = 10_000
 
 // nftRules returns an nft script that replaces any earlier rules with this firewall.

@@ -37,7 +37,6 @@ type host struct {
 
 var runIDPattern = regexp.MustCompile(`^formsim-([0-9a-f]{8})-(\d+)-(\d+)`)
 
-// hostOfProcess returns the host of the run that a process owns.
 func hostOfProcess(pid int) (*host, error) {
 	start, err := startOf(pid)
 	if err != nil {
@@ -76,7 +75,6 @@ func startOf(pid int) (string, error) {
 	return string(fields[19]), nil
 }
 
-// isAbandoned reports whether the process that owns a run ID is gone.
 func isAbandoned(id string) (bool, error) {
 	m := runIDPattern.FindStringSubmatch(id)
 	if m == nil {
@@ -179,7 +177,6 @@ func (h *host) addNamespace(ctx context.Context, n int, attach func(ns string) e
 	return runCommands(ctx, ipInNamespace(ns, "address", "add", nodeAddress(n).String()+"/24", "dev", "eth0"), ipInNamespace(ns, "link", "set", "eth0", "up"))
 }
 
-// connectByBridge creates nodes on a kernel bridge.
 func (h *host) connectByBridge(ctx context.Context, nodes int) error {
 	sw := h.namespaceOf(-1)
 	if err := runCommands(ctx,
@@ -231,7 +228,6 @@ const (
 	diskSizeVM = 2 << 30 // for the base, twice during its fetch, and the VMs' disks
 )
 
-// diskDir returns the mount point of a node's file system.
 func (h *host) diskDir(n int) string { return h.path(fmt.Sprint("node", n), "disk") }
 
 func runCommands(ctx context.Context, all ...[]string) error {
@@ -267,7 +263,6 @@ func (h *host) runProcesses() (pids []int, err error) {
 	})
 }
 
-// nodeProcesses returns all processes of a node.
 func (h *host) nodeProcesses(n int) ([]int, error) {
 	return findProcesses(inNamespaces(h.namespaceOf(n)))
 }
@@ -328,7 +323,6 @@ func (h *host) listNamespaces() (names []string, err error) {
 	return names, err
 }
 
-// listSockets returns the unix sockets below the run's folder.
 func (h *host) listSockets() (at []string, err error) {
 	err = filepath.WalkDir(h.dir, func(path string, d fs.DirEntry, err error) error {
 		if errors.Is(err, fs.ErrNotExist) {
@@ -342,7 +336,6 @@ func (h *host) listSockets() (at []string, err error) {
 	return at, err
 }
 
-// listLeftovers describes every resource of the run that still exists.
 func (h *host) listLeftovers() (what []string, err error) {
 	pids, e1 := h.runProcesses()
 	mounts, e2 := h.listMounts()
@@ -370,10 +363,8 @@ func commandOf(pid int) string {
 	return string(bytes.ReplaceAll(bytes.TrimRight(raw, "\x00"), []byte{0}, []byte{' '}))
 }
 
-// killLimit is how long killed processes may take to disappear.
 const killLimit = 10 * time.Second
 
-// removeAll removes all resources of the run that exist.
 func (h *host) removeAll(ctx context.Context) error {
 	if err := h.killAll(); err != nil {
 		return err
@@ -405,7 +396,6 @@ func (h *host) removeAll(ctx context.Context) error {
 	return os.RemoveAll(h.dir)
 }
 
-// killAll kills every process of the run and waits until they are gone.
 func (h *host) killAll() error { return h.killThose(h.runProcesses) }
 
 func (h *host) killThose(which func() ([]int, error)) error {

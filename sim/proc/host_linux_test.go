@@ -16,7 +16,6 @@ import (
 	"github.com/formthefog/formation/sim/regions"
 )
 
-// skipUnlessAble skips a test without root or the tier's other needs.
 func skipUnlessAble(t *testing.T) {
 	t.Helper()
 	if err := checkPrerequisites(Tier); err != nil {
@@ -32,9 +31,7 @@ func startSleeper(t *testing.T, of *host, before ...string) *exec.Cmd {
 	if of != nil {
 		cmd.Env = append(os.Environ(), runEnvVar+"="+of.id)
 	}
-	if err := cmd.Start(); err != nil {
-		t.Fatal(err)
-	}
+	must(t, cmd.Start())
 	t.Cleanup(func() {
 		_ = cmd.Process.Kill() // it may be gone
 		_ = cmd.Wait()         // it was killed
@@ -46,27 +43,21 @@ func startSleeper(t *testing.T, of *host, before ...string) *exec.Cmd {
 func createHost(t *testing.T, pid, nodes int, l *linkConfig) *host {
 	t.Helper()
 	h, err := hostOfProcess(pid)
-	if err != nil {
-		t.Fatal(err)
-	}
+	must(t, err)
 	t.Cleanup(func() {
 		if err := h.removeAll(context.WithoutCancel(t.Context())); err != nil {
 			t.Error(err)
 		}
 		h.mustLeave(t)
 	})
-	if err := h.createNodes(t.Context(), nodes, diskSize, l); err != nil {
-		t.Fatal(err)
-	}
+	must(t, h.createNodes(t.Context(), nodes, diskSize, l))
 	return h
 }
 
 func (h *host) mustLeave(t *testing.T, want ...string) {
 	t.Helper()
 	left, err := h.listLeftovers()
-	if err != nil {
-		t.Fatal(err)
-	}
+	must(t, err)
 	text := strings.Join(left, "\n")
 	for _, w := range want {
 		if !strings.Contains(text, w) {
@@ -88,9 +79,7 @@ func TestWhatAKilledRunLeavesIsRemoved(t *testing.T) {
 	startSleeper(t, h, "ip", "netns", "exec", h.namespaceOf(1))              // on a node
 	startSleeper(t, h, "sh", "-c", "cd "+h.diskDir(0)+"; exec \"$@\"", "sh") // whose folder is in use
 	inner := filepath.Join(h.diskDir(1), "inner")
-	if err := errors.Join(os.Mkdir(inner, 0o700), syscall.Mount("formsim", inner, "tmpfs", 0, "size=1m")); err != nil {
-		t.Fatal(err)
-	}
+	must(t, errors.Join(os.Mkdir(inner, 0o700), syscall.Mount("formsim", inner, "tmpfs", 0, "size=1m")))
 	all := []string{"process", "sleep 600", "mount " + h.diskDir(0), "mount " + inner, "network namespace " + h.namespaceOf(-1), "network namespace " + h.namespaceOf(1), "folder " + h.dir}
 	h.mustLeave(t, all...)
 
@@ -99,9 +88,7 @@ func TestWhatAKilledRunLeavesIsRemoved(t *testing.T) {
 	}
 	h.mustLeave(t, all...)
 
-	if err := owner.Process.Kill(); err != nil {
-		t.Fatal(err)
-	}
+	must(t, owner.Process.Kill())
 	_ = owner.Wait() // it was killed
 	swept, err := sweepAbandoned(t.Context())
 	if err != nil || !strings.Contains(strings.Join(swept, " "), h.id) {
@@ -113,9 +100,7 @@ func TestWhatAKilledRunLeavesIsRemoved(t *testing.T) {
 // A reused PID does not protect the resources of a dead run.
 func TestAbandoned(t *testing.T) {
 	self, err := hostOfProcess(os.Getpid())
-	if err != nil {
-		t.Fatal(err)
-	}
+	must(t, err)
 	part := strings.Split(self.id, "-")
 	for _, c := range []struct {
 		id   string
@@ -157,9 +142,7 @@ func apart(t *testing.T, l *linkConfig) {
 	}
 	has := func(n int, w firewall) {
 		t.Helper()
-		if err := runCommand(t.Context(), w.nftRules(), "ip", "netns", "exec", h.namespaceOf(n), "nft", "-f", "-"); err != nil {
-			t.Fatal(err)
-		}
+		must(t, runCommand(t.Context(), w.nftRules(), "ip", "netns", "exec", h.namespaceOf(n), "nft", "-f", "-"))
 	}
 	if !reaches(0, 1) || !reaches(1, 2) || !reaches(2, 2) {
 		t.Fatal("they do not reach each other")

@@ -41,7 +41,6 @@ type node struct {
 	hadFull      bool      // its disk was full at some time since the daemon started
 }
 
-// daemonEvent reports that a daemon is ready or has ended.
 type daemonEvent struct {
 	n     *node
 	of    *exec.Cmd
@@ -49,10 +48,8 @@ type daemonEvent struct {
 	err   error // the result of Wait
 }
 
-// nodeDir returns the folder with the node's socket and disk.
 func (n *node) nodeDir() string { return n.h.path(fmt.Sprint("node", n.i)) }
 
-// startDaemon starts the daemon, and sends its events to tell.
 func (n *node) startDaemon(tell chan<- daemonEvent) (err error) {
 	log, err := os.OpenFile(n.log, os.O_CREATE|os.O_APPEND|os.O_WRONLY, 0o600)
 	if err != nil {
@@ -101,7 +98,6 @@ func (n *node) applyEvent(h daemonEvent) (ended bool) {
 	return !n.killed
 }
 
-// isUp reports whether the daemon runs and can answer.
 func (n *node) isUp() bool { return n.cmd != nil && n.ready && !n.stopped && !n.killed }
 
 func (n *node) signalDaemon(s syscall.Signal) error {
@@ -114,7 +110,6 @@ func (n *node) signalDaemon(s syscall.Signal) error {
 	return nil
 }
 
-// killDaemon sends SIGKILL and waits until the daemon is gone.
 func (n *node) killDaemon() error {
 	if n.cmd == nil {
 		return nil
@@ -127,10 +122,8 @@ func (n *node) killDaemon() error {
 	return nil
 }
 
-// endLimit is how long a daemon may take to shut down.
 const endLimit = 2 * time.Minute
 
-// shutDownDaemon sends SIGTERM and waits up to endLimit.
 func (n *node) shutDownDaemon() error {
 	if n.cmd == nil {
 		return nil
@@ -152,7 +145,6 @@ func (n *node) shutDownDaemon() error {
 	return nil
 }
 
-// setStopped stops or resumes the daemon.
 func (n *node) setStopped(on bool) error {
 	if n.cmd == nil {
 		return nil
@@ -165,7 +157,6 @@ func (n *node) setStopped(on bool) error {
 	return n.signalDaemon(s)
 }
 
-// fillerPath returns the file that fills the node's disk.
 func (n *node) fillerPath() string { return filepath.Join(n.h.diskDir(n.i), "filler") }
 
 func (n *node) fillDisk() (err error) {
@@ -187,7 +178,6 @@ func (n *node) fillDisk() (err error) {
 	return nil
 }
 
-// freeDisk undoes fillDisk.
 func (n *node) freeDisk() error {
 	n.full = false
 	if err := os.Remove(n.fillerPath()); err != nil && !errors.Is(err, os.ErrNotExist) {
@@ -196,7 +186,6 @@ func (n *node) freeDisk() error {
 	return nil
 }
 
-// logTail returns the last lines of the node's log.
 func (n *node) logTail() string {
 	const most, lines = 4096, 3
 	raw, err := os.ReadFile(n.log)

@@ -49,7 +49,6 @@ type observations struct {
 	spans    map[spanKey]bool // the recorded spans of VMs, and whether each has ended
 }
 
-// replicaReport is a daemon's list of the replicas that it runs.
 type replicaReport struct {
 	n     *node
 	key   stmt.Key
@@ -68,7 +67,6 @@ func newObservations(nodes int) *observations {
 	return &observations{picked: -1, sent: make([]record.Sent, nodes), wanted: map[string]int{}, names: map[string]string{}, reports: make(chan []replicaReport, 1), spans: map[spanKey]bool{}}
 }
 
-// resetObservations discards what was observed before the scenario began.
 func (r *run) resetObservations(ctx context.Context) {
 	r.observed.Looker, r.observed.lookedAt, r.observed.askedAt, r.observed.spans = record.Looker{}, 0, -askEvery, map[spanKey]bool{}
 	r.readTraffic()
@@ -76,7 +74,6 @@ func (r *run) resetObservations(ctx context.Context) {
 	r.recordChanges(ctx)
 }
 
-// recordChanges records what changed since its last call.
 func (r *run) recordChanges(ctx context.Context) {
 	now := r.now()
 	at := record.In(now)
@@ -153,7 +150,6 @@ func (r *run) askForReplicas(ctx context.Context) {
 	}()
 }
 
-// ownReadyReplicas returns the replicas that a node lists as ready on itself.
 func ownReadyReplicas(ctx context.Context, c *client, self stmt.Key) (out []record.Slot, err error) {
 	all, err := get[[]instance](ctx, c, "/v1/instances")
 	for _, i := range all {
@@ -176,7 +172,6 @@ func (r *run) applyReports(all []replicaReport) {
 	}
 }
 
-// setRunningReplicas records which replicas run on a node from now on.
 func (r *run) setRunningReplicas(at record.Micros, n *node, slots []record.Slot) {
 	for _, s := range r.observed.Running(n.i) {
 		if !slices.Contains(slots, s) {
@@ -294,12 +289,10 @@ func parseSentCounters(counters string) (out record.Sent, err error) {
 	return out, err
 }
 
-// recordStep records a step that began at the given time.
 func (r *run) recordStep(at time.Duration, n int, text string) {
 	r.observed.Add(record.Line{At: record.In(at), Step: &record.Step{N: n, Text: text, Node: r.observed.picked}})
 }
 
-// noteDesired records the desired replicas of the listed instances.
 func (r *run) noteDesired(all []instance) {
 	clear(r.observed.wanted)
 	for _, i := range all {
@@ -307,7 +300,6 @@ func (r *run) noteDesired(all []instance) {
 	}
 }
 
-// finishRecording computes the run's metrics and its recording.
 func (r *run) finishRecording() {
 	if r.observed.asking {
 		<-r.observed.reports

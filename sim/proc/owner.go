@@ -24,7 +24,6 @@ type owner struct {
 	ended map[string]bool
 }
 
-// newOwner derives the n-th owner from a seed.
 func newOwner(seed uint64, n int) *owner {
 	sum := sha256.Sum256(binary.LittleEndian.AppendUint64(binary.LittleEndian.AppendUint64([]byte("formation proc owner"), seed), uint64(n)))
 	return &owner{key: ed25519.NewKeyFromSeed(sum[:]), named: map[string]string{}, ended: map[string]bool{}}
@@ -82,7 +81,6 @@ func (o *owner) checkStatements(raws [][]byte, network stmt.NetworkID) ([]crdt.S
 	return has, lost
 }
 
-// describeStatement returns a statement's kind and short ID.
 func describeStatement(raw []byte, network stmt.NetworkID) string {
 	st, err := stmt.Verify(raw, network)
 	if err != nil {

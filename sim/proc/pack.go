@@ -10,7 +10,6 @@ import (
 	"github.com/formthefog/formation/store"
 )
 
-// openStore opens a node's store, and creates it if needed.
 func openStore(dir string) (*store.Store, error) {
 	if err := os.MkdirAll(dir, 0o700); err != nil {
 		return nil, err

@@ -1,8 +1,10 @@
 package proc
 
 import (
+	"context"
 	"errors"
 	"fmt"
+	"slices"
 	"time"
 
 	"github.com/formthefog/formation/sim/des"
@@ -92,4 +94,18 @@ func (c *Config) tierName() string {
 		return TierVM
 	}
 	return Tier
+}
+
+type scheduledAction struct {
+	at time.Duration
+	do func(context.Context) error
+}
+
+// insertByTime adds d to a list that is sorted by time, after the entries with the same time.
+func insertByTime(list []scheduledAction, d scheduledAction) []scheduledAction {
+	i := slices.IndexFunc(list, func(e scheduledAction) bool { return e.at > d.at })
+	if i < 0 {
+		i = len(list)
+	}
+	return slices.Insert(list, i, d)
 }

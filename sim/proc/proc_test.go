@@ -17,13 +17,9 @@ import (
 func plan(t *testing.T, text string) *scenario.Plan {
 	t.Helper()
 	s, err := scenario.Parse("x", []byte(text))
-	if err != nil {
-		t.Fatal(err)
-	}
+	must(t, err)
 	p, err := s.Expand(0, 1)
-	if err != nil {
-		t.Fatal(err)
-	}
+	must(t, err)
 	return p
 }
 
@@ -58,9 +54,7 @@ sometimes: [crash]
 	}
 	for _, s := range sim.Library() {
 		p, err := s.Expand(0, 1)
-		if err != nil {
-			t.Fatal(err)
-		}
+		must(t, err)
 		if err := Refuse(p, Tier); slices.Contains(s.Tiers, Tier) && err != nil {
 			t.Errorf("it says that it is for this tier: %v", err)
 		}
@@ -110,18 +104,12 @@ func TestLostStatementsAreNoticed(t *testing.T) {
 	network := stmt.NewNetworkID("x", stmt.Key{})
 	o := newOwner(1, 0)
 	au, err := crdt.NewAuthor(o.key, network, nil)
-	if err != nil {
-		t.Fatal(err)
-	}
+	must(t, err)
 	spec := crdt.Spec{Name: "web", Pack: "bafyreigdyrzt5sfp7udm7hu76uh7y26nf3efuylqabf3oclgtqy55fbzdi", Replicas: 2, Phase: crdt.PhaseRunning}
 	id, made, err := au.Create(spec)
-	if err != nil {
-		t.Fatal(err)
-	}
+	must(t, err)
 	scaled, err := au.Set(id, func(s *crdt.Spec) { s.Replicas = 3 })
-	if err != nil {
-		t.Fatal(err)
-	}
+	must(t, err)
 	o.acked = slices.Concat(made, scaled)
 	specs, err := o.checkStatements(o.acked, network)
 	if err != nil || len(specs) != 1 || specs[0].Replicas != 3 {
@@ -137,9 +125,7 @@ func TestLostStatementsAreNoticed(t *testing.T) {
 		t.Errorf("nothing is there: %v, %v", specs, err)
 	}
 	gone, err := au.Delete(id)
-	if err != nil {
-		t.Fatal(err)
-	}
+	must(t, err)
 	o.acked = append(o.acked, gone...)
 	if specs, err = o.checkStatements(gone, network); err != nil || len(specs) > 0 {
 		t.Errorf("it was deleted: %v, %v", specs, err)
@@ -155,9 +141,7 @@ func TestListingsAreCompared(t *testing.T) {
 	}
 	text := func(m map[string]any) string {
 		s, err := commonPart(m)
-		if err != nil {
-			t.Fatal(err)
-		}
+		must(t, err)
 		return s
 	}
 	a, b, c := text(one("alive", "2")), text(one("dead", "2")), text(one("alive", "3"))
@@ -182,11 +166,16 @@ func TestDueInOrder(t *testing.T) {
 		list = insertByTime(list, scheduledAction{at, func(context.Context) error { did = append(did, i); return nil }})
 	}
 	for _, d := range list {
-		if err := d.do(t.Context()); err != nil {
-			t.Fatal(err)
-		}
+		must(t, d.do(t.Context()))
 	}
 	if !slices.Equal(did, []int{1, 4, 3, 0, 2}) {
 		t.Error(did)
+	}
+}
+
+func must(t testing.TB, err error) {
+	t.Helper()
+	if err != nil {
+		t.Fatal(err)
 	}
 }

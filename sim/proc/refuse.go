@@ -59,7 +59,6 @@ func Refuse(p *scenario.Plan, tier string) error {
 	return fmt.Errorf("scenario %s: the %s tier cannot do: %s", p.Name, tier, strings.Join(cannot, "; "))
 }
 
-// maxDrawnReplicas is the most replicas that a step draws if it names no number.
 const maxDrawnReplicas = 3
 
 // maxVMsOf returns an upper bound on the VMs of a plan: the workload, plus every step that ships or

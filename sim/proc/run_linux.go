@@ -1,6 +1,7 @@
 package proc
 
 import (
+	"cmp"
 	"context"
 	"encoding/hex"
 	"errors"
@@ -182,12 +183,8 @@ func (r *run) startSwarm(ctx context.Context) error {
 // initialHolders is how many nodes start with the pack. The others fetch it.
 const initialHolders = 3
 
-// prepareNodes configures the nodes without starting their daemons.
 func (r *run) prepareNodes(ctx context.Context) error {
-	logs := r.Logs
-	if logs == "" {
-		logs = r.h.dir
-	}
+	logs := cmp.Or(r.Logs, r.h.dir)
 	config := r.h.path("formd.toml")
 	if err := os.WriteFile(config, nil, 0o600); err != nil { // so that the host's own configuration is not read
 		return err
@@ -225,7 +222,6 @@ func (r *run) prepareNodes(ctx context.Context) error {
 	return nil
 }
 
-// awaitAllReady waits until every started daemon is ready.
 func (r *run) awaitAllReady(ctx context.Context, limit time.Duration) error {
 	waiting := func() (who []int) {
 		for _, n := range r.nodes {
@@ -403,7 +399,6 @@ func (r *run) startNode(n *node) error {
 	return n.startDaemon(r.events)
 }
 
-// updateFirewalls applies the current cuts and loss to each node.
 func (r *run) updateFirewalls(ctx context.Context) error {
 	for _, n := range r.nodes {
 		w := firewall{loss: r.loss}

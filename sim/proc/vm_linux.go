@@ -62,7 +62,6 @@ func (w *tickWatcher) stop() {
 	<-w.ended
 }
 
-// vmLogSizes returns the sizes of the log files of a node's VMs, by path.
 func (n *node) vmLogSizes() map[string]int64 {
 	out := map[string]int64{}
 	paths, err := filepath.Glob(filepath.Join(n.h.diskDir(n.i), "data", "vms", "*", "app.log"))
@@ -85,7 +84,6 @@ func replicaOf(path string) (instance string, slot int) {
 	return dir[:at], slot
 }
 
-// vmProcesses returns the QEMU processes of a node.
 func (n *node) vmProcesses() ([]int, error) {
 	pids, err := n.h.nodeProcesses(n.i)
 	return slices.DeleteFunc(pids, func(pid int) bool {
@@ -130,7 +128,6 @@ func (n *node) setFrozen(on bool) error {
 // notices the time.
 const wakeLimit = 2 * time.Second
 
-// wakeNode resumes a frozen node.
 func (r *run) wakeNode(n *node) error {
 	slept := n.stopped
 	if err := n.setFrozen(false); err != nil || !slept || r.ticks == nil {

@@ -56,7 +56,6 @@ const (
 	typeIPv4   = 0x0800
 )
 
-// macAddress returns the address of node n's interface.
 func macAddress(n int) [6]byte { return [6]byte{0x02, 0, 0, 0, 0, byte(n)} }
 
 // wire is an Ethernet switch in this process that applies a linkConfig. Frames from one node to
@@ -69,7 +68,6 @@ type wire struct {
 	ended chan struct{}
 }
 
-// pendingFrame is a frame in transit.
 type pendingFrame struct {
 	due   time.Time
 	frame []byte
@@ -97,10 +95,8 @@ func (w *wire) close() error {
 	return err
 }
 
-// setExtraDelay sets the extra delay of frames to a node.
 func (w *wire) setExtraDelay(n int, by time.Duration) { w.extra[n].Store(int64(by)) }
 
-// readFrames passes a node's frames to its links.
 func (w *wire) readFrames(from int) {
 	links := make([]*link, len(w.ends))
 	for to := range links {
@@ -157,7 +153,6 @@ func (l *link) sendFrame(frame []byte) {
 	}
 }
 
-// deliverFrames writes each frame to its node when it is due.
 func (l *link) deliverFrames() {
 	timer := time.NewTimer(0)
 	defer timer.Stop()

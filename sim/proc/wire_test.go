@@ -19,7 +19,6 @@ func frame(to [6]byte, from int, text string) []byte {
 	return slices.Concat(to[:], self[:], []byte{typeIPv4 >> 8, typeIPv4 & 0xff}, []byte(text))
 }
 
-// receivedFrame is a frame that has reached a node.
 type receivedFrame struct {
 	node int
 	text string

@@ -123,7 +123,6 @@ func (r *Recording) readLine(raw []byte) error {
 	return nil
 }
 
-// checkLine checks a line against the header and the limits.
 func (r *Recording) checkLine(l *Line) error {
 	nodes := func(ns ...int) error {
 		for _, n := range ns {

@@ -90,7 +90,6 @@ func (l *Looker) Metrics(at Micros, nodes int, classes []string, total []Sent, o
 	return out
 }
 
-// quantilesOf returns the quantiles of durations, by nearest rank.
 func quantilesOf(spans []Micros) Quantiles {
 	if len(spans) == 0 {
 		return Quantiles{}

@@ -11,7 +11,6 @@ import (
 	"github.com/formthefog/formation/internal/golden"
 )
 
-// sampleRecording has one line of each kind.
 func sampleRecording() *Recording {
 	r := &Recorder{}
 	for _, l := range []Line{
@@ -35,14 +34,10 @@ func sampleRecording() *Recording {
 
 func TestGolden(t *testing.T) {
 	var got bytes.Buffer
-	if err := sampleRecording().Write(&got); err != nil {
-		t.Fatal(err)
-	}
+	must(t, sampleRecording().Write(&got))
 	golden.Check(t, "testdata/golden.jsonl", got.String())
 	back, err := Read(bytes.NewReader(got.Bytes()))
-	if err != nil {
-		t.Fatal(err)
-	}
+	must(t, err)
 	if !reflect.DeepEqual(back, sampleRecording()) {
 		t.Errorf("read back: %+v", back)
 	}
@@ -51,9 +46,7 @@ func TestGolden(t *testing.T) {
 // An invalid recording is refused with the line number.
 func TestRefused(t *testing.T) {
 	var whole bytes.Buffer
-	if err := sampleRecording().Write(&whole); err != nil {
-		t.Fatal(err)
-	}
+	must(t, sampleRecording().Write(&whole))
 	for _, c := range []struct{ from, to, err string }{
 		{`"formationRun":1`, `"formationRun":2`, "line 1: format 2"},
 		{`"nodes":3`, `"nodes":0`, "line 1: 0 nodes"},
@@ -111,9 +104,7 @@ func TestOmittedLinesAreCounted(t *testing.T) {
 		t.Errorf("%d lines, left out: %+v", len(rec.Lines), end.Left)
 	}
 	var out bytes.Buffer
-	if err := rec.Write(&out); err != nil {
-		t.Fatal(err)
-	}
+	must(t, rec.Write(&out))
 	if _, err := Read(&out); err != nil {
 		t.Error(err)
 	}
@@ -149,14 +140,10 @@ func TestWriteReadRoundTrip(t *testing.T) {
 			r.Add(l)
 		}
 		var first, second bytes.Buffer
-		if err := r.End(Header{Nodes: 5, Scenario: rapid.String().Draw(t, "scenario")}, 0, End{}).Write(&first); err != nil {
-			t.Fatal(err)
-		}
+		must(t, r.End(Header{Nodes: 5, Scenario: rapid.String().Draw(t, "scenario")}, 0, End{}).Write(&first))
 		text := first.String()
 		back, err := Read(&first)
-		if err != nil {
-			t.Fatal(err)
-		}
+		must(t, err)
 		if err := back.Write(&second); err != nil || second.String() != text {
 			t.Fatalf("%v: written again:\n%s\n%s", err, second.String(), text)
 		}
@@ -175,11 +162,16 @@ func FuzzRead(f *testing.F) {
 			return
 		}
 		var out bytes.Buffer
-		if err := r.Write(&out); err != nil {
-			t.Fatal(err)
-		}
+		must(t, r.Write(&out))
 		if _, err := Read(&out); err != nil {
 			t.Fatalf("what was read is refused when it is written again: %v", err)
 		}
 	})
+}
+
+func must(t rapid.TB, err error) {
+	t.Helper()
+	if err != nil {
+		t.Fatal(err)
+	}
 }

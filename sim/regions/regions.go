@@ -97,7 +97,6 @@ func roundTrip(i, j int) time.Duration {
 // earthRadius is the mean radius in kilometres.
 const earthRadius = 6371
 
-// greatCircleKm returns the distance between two regions.
 func greatCircleKm(a, b Region) float64 {
 	rad := func(deg float64) float64 { return deg * math.Pi / 180 }
 	sin := func(x float64) float64 { return math.Sin(x / 2) }

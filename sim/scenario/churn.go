@@ -48,7 +48,6 @@ func drawLifetime(u float64) float64 {
 	panic("unreachable: the last rate goes on")
 }
 
-// addChurnSteps adds the steps of an entry with lifetimes.
 func (p *Plan) addChurnSteps(i int, from time.Duration) {
 	e := &p.Schedule[i]
 	day := float64(e.Lifetimes.Min) / 7

@@ -30,9 +30,7 @@ func TestVerbsAreDocumented(t *testing.T) {
 	}
 	const file = "../../docs/scenarios.md"
 	raw, err := os.ReadFile(file)
-	if err != nil {
-		t.Fatal(err)
-	}
+	must(t, err)
 	head, rest, ok := strings.Cut(string(raw), "TestVerbsAreDocumented -->\n")
 	_, tail, end := strings.Cut(rest, "<!-- end of verbs -->")
 	if !ok || !end {

@@ -34,9 +34,7 @@ const (
 
 // Expand returns the plan for a seed. If nodes is 0, it uses the scenario's own number.
 func (s *Scenario) Expand(nodes int, seed uint64) (*Plan, error) {
-	if nodes == 0 {
-		nodes = s.Nodes
-	}
+	nodes = cmp.Or(nodes, s.Nodes)
 	if nodes < MinNodes || nodes > MaxNodes {
 		return nil, fmt.Errorf("%d nodes, allowed are %d to %d", nodes, MinNodes, MaxNodes)
 	}

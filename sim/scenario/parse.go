@@ -24,7 +24,6 @@ const (
 // Tiers lists the tiers, from the most repeatable to the most real.
 var Tiers = []string{"des", "live", "proc", "vm"}
 
-// findEntryLines records the line on which each entry of the schedule begins.
 func (s *Scenario) findEntryLines(raw []byte) error {
 	var doc yaml.Node
 	if err := yaml.Unmarshal(raw, &doc); err != nil {

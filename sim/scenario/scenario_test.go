@@ -65,15 +65,11 @@ schedule:
   - {at: 3s, do: drain, node: each}
 until: 1m
 `))
-	if err != nil {
-		t.Fatal(err)
-	}
+	must(t, err)
 	rapid.Check(t, func(t *rapid.T) {
 		seed, nodes := rapid.Uint64().Draw(t, "seed"), rapid.IntRange(MinNodes, 50).Draw(t, "nodes")
 		p, err := s.Expand(nodes, seed)
-		if err != nil {
-			t.Fatal(err)
-		}
+		must(t, err)
 		again, err := s.Expand(nodes, seed)
 		if err != nil || !bytes.Equal(dump(t, p), dump(t, again)) {
 			t.Fatalf("a plan is not repeated (%v)", err)
@@ -106,9 +102,7 @@ until: 1m
 func dump(t *rapid.T, p *Plan) []byte {
 	t.Helper()
 	b, err := json.Marshal(p.Steps)
-	if err != nil {
-		t.Fatal(err)
-	}
+	must(t, err)
 	return b
 }
 
@@ -148,4 +142,11 @@ func FuzzParse(f *testing.F) {
 			t.Errorf("%d steps", len(p.Steps))
 		}
 	})
+}
+
+func must(t rapid.TB, err error) {
+	t.Helper()
+	if err != nil {
+		t.Fatal(err)
+	}
 }

@@ -96,7 +96,6 @@ func (p *Pick) UnmarshalYAML(n *yaml.Node) error {
 	return errorAt(n, "%q is not a node: use 0 to %d, or one of %v", n.Value, MinNodes-1, picks)
 }
 
-// errorAt returns an error with the line of n.
 func errorAt(n *yaml.Node, format string, args ...any) error {
 	return fmt.Errorf("line %d: %s", n.Line, fmt.Sprintf(format, args...))
 }

@@ -43,7 +43,6 @@ func normalizeValues(text string) string {
 	return quotedValue.ReplaceAllString(hardBlanks.ReplaceAllString(text, "$1 "), "$1$2$3$4")
 }
 
-// explainYAMLError rewrites a YAML error without the names of Go types.
 func explainYAMLError(raw []byte, err error) error {
 	var list *yaml.TypeError
 	if errors.As(err, &list) {
@@ -72,7 +71,6 @@ func explainYAMLError(raw []byte, err error) error {
 	return err
 }
 
-// describeType names a Go type for people.
 func describeType(t string) string {
 	switch {
 	case strings.HasPrefix(t, "int"), strings.HasPrefix(t, "uint"):

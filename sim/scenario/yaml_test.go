@@ -11,13 +11,9 @@ import (
 // A scenario means the same however an editor saved it.
 func TestScenariosAsPeopleSaveThem(t *testing.T) {
 	raw, err := os.ReadFile("../scenarios/byzantine.yaml")
-	if err != nil {
-		t.Fatal(err)
-	}
+	must(t, err)
 	want, err := Parse("x", raw)
-	if err != nil {
-		t.Fatal(err)
-	}
+	must(t, err)
 	text := string(raw)
 	for name, variant := range map[string]string{
 		"a mark":          "\ufeff" + text,

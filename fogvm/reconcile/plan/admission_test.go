@@ -72,7 +72,6 @@ func TestNodesNeverOvercommit(t *testing.T) {
 	})
 }
 
-// drawInstance draws one of the shipped instances.
 func drawInstance(t *rapid.T, c *cluster) string {
 	return fmt.Sprint("i", rapid.IntRange(0, max(len(c.sizes)-1, 0)).Draw(t, "instance"))
 }

@@ -10,7 +10,6 @@ func addResources(a, b crdt.Resources) crdt.Resources {
 	return crdt.Resources{CPUs: a.CPUs + b.CPUs, Memory: a.Memory + b.Memory, Disk: a.Disk + b.Disk}
 }
 
-// maxResources returns the larger of a and b for each resource.
 func maxResources(a, b crdt.Resources) crdt.Resources {
 	return crdt.Resources{CPUs: max(a.CPUs, b.CPUs), Memory: max(a.Memory, b.Memory), Disk: max(a.Disk, b.Disk)}
 }

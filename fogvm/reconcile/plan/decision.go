@@ -136,7 +136,6 @@ func (p *planner) vacancyDecision(s *crdt.Spec, claims []crdt.Claim, slot int) D
 	return d
 }
 
-// supersededDecision explains why this node stops a replica that the holder runs.
 func (p *planner) supersededDecision(s *crdt.Spec, c, holder crdt.Claim) Decision {
 	d := Decision{Slot: Slot{c.Instance, c.Slot}, Change: Trimmed, Other: holder.Node}
 	switch {
@@ -201,7 +200,6 @@ func (p *planner) decisionBetween(before, after *crdt.Claim) (Decision, bool) {
 	return d, true
 }
 
-// lastSigner describes who signed the last change of an instance.
 func (w World) lastSigner(instance string) string {
 	at, known := slices.BinarySearchFunc(w.Instances, instance, func(s crdt.Spec, id string) int { return strings.Compare(s.ID, id) })
 	if !known || w.Instances[at].ChangedBy.IsZero() || w.Instances[at].ChangedBy == w.Instances[at].Owner {
@@ -216,7 +214,6 @@ func (w World) lastSigner(instance string) string {
 	return "the delegate " + s.ChangedBy.Short()
 }
 
-// removalReason explains why the instance of a claim no longer exists.
 func (w World) removalReason(c crdt.Claim) string {
 	if c.Owner.IsZero() || w.Admitted == nil || w.Admitted(c.Owner) || w.Deleted != nil && w.Deleted(c.Owner, c.Instance) {
 		return reasonDeleted

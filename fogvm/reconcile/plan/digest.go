@@ -41,7 +41,7 @@ func (in *Input) Stamp() (s Stamp, known bool) {
 		t.addBytes(b.entries[i].digest[:])
 	}
 	t.endList()
-	for _, id := range b.straysOf(in.Self) {
+	for _, id := range b.strays[in.Self] {
 		for _, c := range in.World.Claims[id] {
 			if c.Node == in.Self {
 				stray := claimDigest(c)
@@ -63,14 +63,6 @@ func (in *Input) Stamp() (s Stamp, known bool) {
 		t.addFlags(lives)
 	}
 	return t.sum(), true
-}
-
-// straysOf returns the unknown instances that k has claims on. There are rarely any.
-func (b *Brief) straysOf(k stmt.Key) []string {
-	if len(b.strays) == 0 {
-		return nil
-	}
-	return b.strays[k]
 }
 
 func (b *Brief) addInstanceDigest(t *digestBuffer, w *World, i int) {

@@ -157,7 +157,6 @@ func (p *planner) explainVacant(e *SlotWhy, s *crdt.Spec, claims []crdt.Claim, t
 	}
 }
 
-// maxExplainedTurns is the number of candidates that an explanation names.
 const maxExplainedTurns = 3
 
 func (p *planner) explainTurns(e *SlotWhy, s *crdt.Spec, claims []crdt.Claim, turns []stmt.Key) {

@@ -14,7 +14,6 @@ import (
 	"github.com/formthefog/formation/crdt/stmt"
 )
 
-// leaseTimes are those of the simulated nodes.
 var leaseTimes = lease.Times{Lease: 12 * time.Second, Margin: 2 * time.Second}
 
 // leaseDriver votes and holds leases for a node, with the real code. Its messages take no time, and
@@ -66,7 +65,6 @@ func (c *cluster) stepLeases(n *simNode, want []Lease) {
 	maps.DeleteFunc(b.until, func(id string, _ time.Duration) bool { return n.vms[id] == nil || !n.vms[id].run })
 }
 
-// sendRequests delivers requests to voters, and reports whether a lease was extended.
 func (c *cluster) sendRequests(n *simNode, asks []lease.Ask) (news bool) {
 	for len(asks) > 0 {
 		a := asks[0]

@@ -391,7 +391,6 @@ func (c *cluster) syncVMs(n *simNode, want []VM) {
 	}
 }
 
-// logClaimChanges logs what changed in a node's claims.
 func (c *cluster) logClaimChanges(n *simNode) {
 	now := map[string]string{}
 	for s, cl := range n.claims {

@@ -82,10 +82,10 @@ func (w World) Briefed(before World) World {
 			c.digest = instanceDigest(s, w.Claims[s.ID])
 		}
 		for _, k := range c.relevantTo {
-			b.addPosition(b.relevant, k, i)
+			addPosition(b.relevant, k, i)
 		}
 		for _, k := range c.watchers {
-			b.addPosition(b.watched, k, i)
+			addPosition(b.watched, k, i)
 		}
 		if c.isGlobal {
 			b.global = append(b.global, i)
@@ -222,7 +222,7 @@ func (w World) cachedEntry(s *crdt.Spec) *indexEntry {
 // isSameSlice reports whether a and b are the same non-empty slice in memory.
 func isSameSlice[T any](a, b []T) bool { return len(a) > 0 && len(a) == len(b) && &a[0] == &b[0] }
 
-func (b *Brief) addPosition(to map[stmt.Key][]int, k stmt.Key, i int) {
+func addPosition(to map[stmt.Key][]int, k stmt.Key, i int) {
 	if l := to[k]; len(l) == 0 || l[len(l)-1] != i {
 		to[k] = append(l, i)
 	}
@@ -269,7 +269,6 @@ func upTo(n int) func(func(int) bool) {
 	}
 }
 
-// mergeSorted yields the union of two ascending lists.
 func mergeSorted(a, b []int) func(func(int) bool) {
 	return func(yield func(int) bool) {
 		for len(a) > 0 || len(b) > 0 {

@@ -1,6 +1,7 @@
 package plan
 
 import (
+	"maps"
 	"slices"
 
 	"github.com/formthefog/formation/crdt/stmt"
@@ -45,10 +46,7 @@ func Interest(w World, self stmt.Key) []stmt.Key {
 		}
 	}
 	delete(set, self)
-	out := make([]stmt.Key, 0, len(set))
-	for k := range set {
-		out = append(out, k)
-	}
+	out := slices.AppendSeq(make([]stmt.Key, 0, len(set)), maps.Keys(set))
 	slices.SortFunc(out, stmt.Key.Compare)
 	return out
 }

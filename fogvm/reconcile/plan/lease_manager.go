@@ -23,7 +23,6 @@ type Tenant struct {
 	pastFailures uint64                // failed renewals of leases that have ended
 }
 
-// heldLease is a lease that the node holds or has requested.
 type heldLease struct {
 	vm         string // ID
 	holder     *lease.Holder

@@ -19,7 +19,6 @@ type Question struct {
 	Run           uint64 // see lease.Request
 }
 
-// isLeaseVoter reports whether node votes on the lease of s.
 func isLeaseVoter(s *crdt.Spec, node stmt.Key) bool {
 	return s.Partition == crdt.PartitionFence && slices.Contains(s.Voters, node)
 }

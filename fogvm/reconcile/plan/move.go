@@ -138,7 +138,6 @@ func (p *planner) abandonFailedMove(s *crdt.Spec, c crdt.Claim, holders []crdt.C
 	return false
 }
 
-// liveTries returns t.Tries without the instances that no longer exist.
 func (t Timers) liveTries(w World) map[string]int {
 	out := map[string]int{}
 	if len(t.Tries) == 0 {
@@ -153,7 +152,6 @@ func (t Timers) liveTries(w World) map[string]int {
 	return out
 }
 
-// recentMoves returns the moves of the last window, in a new slice.
 func (t Timers) recentMoves(now, window time.Duration) []time.Duration {
 	var out []time.Duration
 	for _, at := range t.Moves {

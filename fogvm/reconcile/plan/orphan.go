@@ -50,8 +50,10 @@ func (p *planner) planStrayVM(id string) {
 		return
 	}
 	p.wakeAt(end)
-	vm := p.VMs[id]
-	p.out.VMs = append(p.out.VMs, VM{
-		ID: id, Run: vm.Phase != VMStopped, Incarnation: vm.Incarnation, Restart: vm.Restart, Keep: true,
-	})
+	p.out.VMs = append(p.out.VMs, unclaimedVM(id, p.VMs[id], true))
+}
+
+// unclaimedVM keeps a VM as it is, without reference to a claim. It stops the VM unless mayRun.
+func unclaimedVM(id string, vm VMStatus, mayRun bool) VM {
+	return VM{ID: id, Run: mayRun && vm.Phase != VMStopped, Incarnation: vm.Incarnation, Restart: vm.Restart, Keep: true}
 }

@@ -109,7 +109,6 @@ func (p *planner) anotherFailedLater(s *crdt.Spec, claims []crdt.Claim, c crdt.C
 	})
 }
 
-// keepFailedClaim keeps a failed claim without its VM.
 func (p *planner) keepFailedClaim(c crdt.Claim) {
 	c.Ready = false
 	p.out.Claims = append(p.out.Claims, c)

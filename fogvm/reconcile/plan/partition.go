@@ -106,10 +106,7 @@ func Isolated(w World, self stmt.Key, vms map[string]VMStatus) []VM {
 	}
 	var out []VM
 	for _, id := range sortedKeys(vms) {
-		vm := vms[id]
-		out = append(out, VM{
-			ID: id, Run: vm.Phase != VMStopped && !halt[id], Incarnation: vm.Incarnation, Restart: vm.Restart, Keep: true,
-		})
+		out = append(out, unclaimedVM(id, vms[id], !halt[id]))
 	}
 	return out
 }

@@ -1,6 +1,7 @@
 package plan
 
 import (
+	"slices"
 	"testing"
 	"time"
 
@@ -23,20 +24,11 @@ func (c *cluster) shipWithContract(contract, id string, replicas int, voters ...
 // others returns all nodes except the given ones.
 func (c *cluster) others(ids ...int) (out []int) {
 	for _, n := range c.nodes {
-		if !contains(ids, n.id) {
+		if !slices.Contains(ids, n.id) {
 			out = append(out, n.id)
 		}
 	}
 	return out
-}
-
-func contains(ids []int, id int) bool {
-	for _, x := range ids {
-		if x == id {
-			return true
-		}
-	}
-	return false
 }
 
 // outageOfVoters stops the voters 1, 2 and 3 for a minute, except for one node.

@@ -178,12 +178,8 @@ func Plan(in Input) Output {
 }
 
 func newPlanner(in Input) *planner {
-	if in.TakeoverDelay == 0 {
-		in.TakeoverDelay = DefaultTakeoverDelay
-	}
-	if in.Hysteresis == 0 {
-		in.Hysteresis = DefaultHysteresis
-	}
+	in.TakeoverDelay = cmp.Or(in.TakeoverDelay, DefaultTakeoverDelay)
+	in.Hysteresis = cmp.Or(in.Hysteresis, DefaultHysteresis)
 	if in.World.Ranks == nil {
 		in.World.Ranks = &Ranks{}
 	}

@@ -17,14 +17,12 @@ const (
 	shareNew            // not claimed
 )
 
-// quotaShare is a slot that counts against its owner's quota.
 type quotaShare struct {
 	spec  *crdt.Spec
 	slot  int
 	class int
 }
 
-// quotaExcess explains why a slot is over its owner's quota.
 type quotaExcess struct {
 	why string
 	// change is true if only the owner's last change exceeds the quota. The replica then keeps its
@@ -102,7 +100,6 @@ func (w World) quotaShares(owner stmt.Key) []quotaShare {
 	return out
 }
 
-// clampToQuota limits the CPUs, memory and disk of sum to those of quota.
 func clampToQuota(sum, quota stmt.Quota) stmt.Quota {
 	if quota.CPUs > 0 {
 		sum.CPUs = min(sum.CPUs, quota.CPUs)
@@ -153,7 +150,6 @@ func (p *planner) excessOf(s *crdt.Spec, slot int) quotaExcess {
 	return slots[Slot{s.ID, slot}]
 }
 
-// isWhollyOverQuota reports whether every slot of s is over its owner's quota.
 func (p *planner) isWhollyOverQuota(s *crdt.Spec) bool {
 	for slot := range s.Replicas {
 		if p.excessOf(s, slot).why == "" {

@@ -15,7 +15,6 @@ import (
 	"github.com/formthefog/formation/crdt/stmt"
 )
 
-// quotaWorld draws an owner's instances, some of which run, and a quota.
 func quotaWorld(t *rapid.T) (World, stmt.Quota) {
 	bound := func(what string, most int) int {
 		return rapid.OneOf(rapid.Just(0), rapid.IntRange(1, most)).Draw(t, what)
@@ -44,7 +43,6 @@ func quotaWorld(t *rapid.T) (World, stmt.Quota) {
 	return w, q
 }
 
-// slotsWithinQuota returns the slots that count against the quota and may run.
 func slotsWithinQuota(w World) map[Slot]bool {
 	out := map[Slot]bool{}
 	over := w.overQuota(stmt.Key{99})

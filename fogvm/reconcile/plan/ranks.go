@@ -19,9 +19,6 @@ type Ranks struct {
 
 // Field returns the place.Field of nodes, which are sorted by key. The result belongs to r.
 func (r *Ranks) Field(nodes []crdt.Node) *place.Field {
-	if r.nodes != nil && len(nodes) == len(r.nodes) && (len(nodes) == 0 || &nodes[0] == &r.nodes[0]) {
-		return &r.field
-	}
 	if r.nodes != nil && nodesRankAlike(r.nodes, nodes) {
 		r.nodes = nodes
 		return &r.field
@@ -65,7 +62,6 @@ func (w World) eligibleFilter(s *crdt.Spec, able func(n *crdt.Node) bool) func(i
 // isAvailable reports whether n is neither dead nor draining.
 func (w World) isAvailable(n *crdt.Node) bool { return !w.isDead(n.Key) && !n.Draining }
 
-// firstN returns the first n values of order.
 func firstN(order iter.Seq[int], n int) []int {
 	out := make([]int, 0, n)
 	if n <= 0 {
@@ -79,7 +75,6 @@ func firstN(order iter.Seq[int], n int) []int {
 	return out
 }
 
-// isAmong reports whether k is one of the nodes at the given positions.
 func (w World) isAmong(at []int, k stmt.Key) bool {
 	return slices.ContainsFunc(at, func(i int) bool { return w.Nodes[i].Key == k })
 }

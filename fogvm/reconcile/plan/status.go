@@ -56,7 +56,6 @@ func Status(w World, s *crdt.Spec) (word, reason string) {
 	return Failure, t.missingReason(w, s, "no node")
 }
 
-// withSeparator returns separator + text, or "" if text is empty.
 func withSeparator(separator, text string) string {
 	if text == "" {
 		return ""

@@ -29,7 +29,6 @@ type Repair struct {
 	Guess bool   // Bytes is a guess
 }
 
-// recentRepairs returns the repairs of the last minute, in a new slice.
 func recentRepairs(rs []Repair, now time.Duration) []Repair {
 	var out []Repair
 	for _, r := range rs {

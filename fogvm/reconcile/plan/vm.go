@@ -233,7 +233,6 @@ func (p *planner) stopVM(s *crdt.Spec, c crdt.Claim, vm VMStatus, exists bool) {
 // busy host. The shim also ends such a guest; this limit frees the slot even if the shim hangs.
 const bootLimit = 10 * time.Minute
 
-// observeVM copies the state of a VM into its claim.
 func (p *planner) observeVM(c *crdt.Claim, vm VMStatus) {
 	c.Ready, c.Reason, c.Accel = vm.Ready, vm.Reason, vm.Accel
 	c.StartedAt, c.ReadyAt = vm.StartedAt, vm.ReadyAt
@@ -269,5 +268,4 @@ func failurePhase(vm VMStatus) crdt.ClaimPhase {
 	return crdt.ClaimFailed
 }
 
-// hasLocalData reports whether a guest has written data on this node.
 func (vm VMStatus) hasLocalData() bool { return vm.HasData || vm.HasVolumes }

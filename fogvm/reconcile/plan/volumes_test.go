@@ -9,7 +9,6 @@ import (
 	"github.com/formthefog/formation/crdt"
 )
 
-// withVolumes ships an instance with volumes to nodes that keep them.
 func withVolumes(nodes, replicas int) *cluster {
 	c := newCluster(nodes)
 	for _, n := range c.nodes {
