@@ -11,62 +11,59 @@ import (
 	"github.com/formthefog/formation/crdt/stmt"
 )
 
-// Anti-entropy: two replicas compare what they hold and exchange what either
-// lacks. docs/wire.md specifies the protocol. A session is a pure conversation
-// over a byte stream; it stops anywhere without harm, because whatever arrived
-// is held and the next session starts from there.
+// In an anti-entropy session, two replicas compare their statements and exchange the missing ones.
+// docs/wire.md specifies the protocol. A session only reads and writes a byte stream. It may break
+// at any point: the statements that arrived stay, and the next session continues from there.
 
-// Bounds of one session.
+// Limits of one session.
 const (
 	aeProto        = "ae/1"
 	maxAEFrame     = 64 << 10
-	maxAEBits      = 10      // of the first level: 1024 buckets of 8 bytes
+	maxAEBits      = 10      // subject bits of the first level: 1024 buckets of 8 bytes
 	maxAESub       = 1 << 17 // buckets of the second level: 1 MiB of digests
-	maxSubBits     = 17      // what that takes below one bucket
-	maxAEEntries   = 1 << 15 // entries, wants and gives of one session
-	maxAESnapshot  = 1 << 20 // statements of a snapshot
-	aeBucketTarget = 4       // entries per bucket of the second level that are aimed at
+	maxSubBits     = 17      // subject bits of the second level
+	maxAEEntries   = 1 << 15 // entries listed, requested or sent
+	maxAESnapshot  = 1 << 20 // statements in a snapshot
+	aeBucketTarget = 4       // intended entries per bucket of the second level
 	aeBatch        = 48 << 10
-	// aeBehind is how many times more a peer must hold for all of it to be asked
-	// for instead of the difference.
-	aeBehind = 16
+	// An initiator requests a snapshot if the peer has snapshotFactor times as many entries.
+	snapshotFactor = 16
 )
 
-// errAEProtocol is wrapped by every error that is the peer's fault.
-var errAEProtocol = errors.New("crdt: anti-entropy: peer broke the protocol")
+// ErrProtocol is wrapped by every session error that the peer caused.
+var ErrProtocol = errors.New("crdt: anti-entropy: peer broke the protocol")
 
-// aeFrame is every message of the protocol; each step uses its own fields.
+// aeFrame is any message of the protocol. The numbers are the steps that use a field.
 type aeFrame struct {
-	Count    int       `cbor:"n,omitempty"` // 1: how many entries the sender holds
-	Digest   []byte    `cbor:"h,omitempty"` // 1: digest of all of them
+	Count    int       `cbor:"n,omitempty"` // 1: number of the sender's entries
+	Digest   []byte    `cbor:"h,omitempty"` // 1: digest of all entries
 	Snapshot bool      `cbor:"s,omitempty"` // 2: the initiator asks for everything
-	Bits     int       `cbor:"k,omitempty"` // 2, 4: number of leading subject bits, and of further ones
+	Bits     int       `cbor:"k,omitempty"` // 2: subject bits of the first level; 4: of the second
 	Buckets  []byte    `cbor:"b,omitempty"` // 2, 4: 8 bytes of digest per bucket
 	Differ   []byte    `cbor:"d,omitempty"` // 3, 5: bitmap of buckets that differ
-	Entries  []entry   `cbor:"e,omitempty"` // 5: the responder's entries in them
+	Entries  []entry   `cbor:"e,omitempty"` // 5: the responder's entries in those buckets
 	Cut      bool      `cbor:"c,omitempty"` // 5, last frame: entries after the last subject are left out
 	Raws     [][]byte  `cbor:"r,omitempty"` // 6, 7: statements
-	Want     []shortID `cbor:"w,omitempty"` // 6: what the initiator asks for
+	Want     []shortID `cbor:"w,omitempty"` // 6: the statements that the initiator requests
 	More     bool      `cbor:"m,omitempty"` // 4 to 7: further frames of this step follow
 }
 
-// aeSession is one side of a conversation.
-type aeSession struct {
-	rw  io.ReadWriter
-	idx *index
-	// apply merges statements of the peer; an error ends the session.
-	apply func(raws [][]byte) error
-	// touch is called before every frame with how many bytes have moved so far, to
-	// set deadlines.
-	touch func(moved int)
+// Session is one side of an anti-entropy session.
+type Session struct {
+	Conn io.ReadWriter
+	idx  *index
+	// Apply merges the peer's statements. An error ends the session.
+	Apply func(raws [][]byte) error
+	// BeforeFrame receives BytesMoved before each frame, so that it can set deadlines.
+	BeforeFrame func(moved int)
 
-	moved          int // bytes, both ways
-	sent, received int // statements
-	news           int // of those received, and of those that waited for them
+	BytesMoved     int // in both directions
+	Sent, Received int // statements
+	News           int // statements that changed the state; Apply counts them
 }
 
-func (s *aeSession) send(f aeFrame) error {
-	s.touch(s.moved)
+func (s *Session) sendFrame(f aeFrame) error {
+	s.BeforeFrame(s.BytesMoved)
 	b, err := stmt.Marshal(f)
 	if err != nil {
 		return err
@@ -74,55 +71,55 @@ func (s *aeSession) send(f aeFrame) error {
 	if len(b) > maxAEFrame {
 		return fmt.Errorf("anti-entropy frame of %d bytes", len(b))
 	}
-	_, err = s.rw.Write(append(binary.BigEndian.AppendUint32(nil, uint32(len(b))), b...))
-	s.moved += len(b)
+	_, err = s.Conn.Write(append(binary.BigEndian.AppendUint32(nil, uint32(len(b))), b...))
+	s.BytesMoved += len(b)
 	return err
 }
 
-func (s *aeSession) receive() (aeFrame, error) {
-	s.touch(s.moved)
+func (s *Session) receiveFrame() (aeFrame, error) {
+	s.BeforeFrame(s.BytesMoved)
 	var h [4]byte
-	if _, err := io.ReadFull(s.rw, h[:]); err != nil {
+	if _, err := io.ReadFull(s.Conn, h[:]); err != nil {
 		return aeFrame{}, err
 	}
 	n := binary.BigEndian.Uint32(h[:])
 	if n == 0 || n > maxAEFrame {
-		return aeFrame{}, fmt.Errorf("%w: frame of %d bytes", errAEProtocol, n)
+		return aeFrame{}, fmt.Errorf("%w: frame of %d bytes", ErrProtocol, n)
 	}
 	b := make([]byte, n)
-	if _, err := io.ReadFull(s.rw, b); err != nil {
+	if _, err := io.ReadFull(s.Conn, b); err != nil {
 		return aeFrame{}, err
 	}
-	s.moved += len(b)
+	s.BytesMoved += len(b)
 	return decodeAEFrame(b)
 }
 
 func decodeAEFrame(b []byte) (aeFrame, error) {
 	var f aeFrame
 	if len(b) == 0 || b[0]>>5 != 5 {
-		return f, fmt.Errorf("%w: frame is no map", errAEProtocol)
+		return f, fmt.Errorf("%w: frame is not a map", ErrProtocol)
 	}
 	if err := stmt.Unmarshal(b, &f); err != nil {
-		return f, fmt.Errorf("%w: %w", errAEProtocol, err)
+		return f, fmt.Errorf("%w: %w", ErrProtocol, err)
 	}
 	return f, nil
 }
 
-// initiate runs the side that opened the stream. again says that a bound was
-// met and another session would find more.
-func (s *aeSession) initiate() (again bool, err error) {
-	mine := s.idx.all()
-	if err := s.send(aeFrame{Count: len(s.idx.items), Digest: mine[:]}); err != nil {
+// Initiate runs the side that opened the stream. again reports that the session reached a limit, so
+// another session would find more.
+func (s *Session) Initiate() (again bool, err error) {
+	mine := s.idx.totalDigest()
+	if err := s.sendFrame(aeFrame{Count: len(s.idx.items), Digest: mine[:]}); err != nil {
 		return false, err
 	}
-	theirs, err := s.receive()
+	theirs, err := s.receiveFrame()
 	if err != nil || string(theirs.Digest) == string(mine[:]) {
 		return false, err
 	}
-	if theirs.Count/aeBehind >= len(s.idx.items) && theirs.Count >= aeBehind {
-		return s.takeSnapshot()
+	if theirs.Count/snapshotFactor >= len(s.idx.items) && theirs.Count >= snapshotFactor {
+		return s.fetchSnapshot()
 	}
-	l := levels{k: firstBits(max(len(s.idx.items), theirs.Count))}
+	l := bucketLevels{k: firstLevelBits(max(len(s.idx.items), theirs.Count))}
 	if err := s.sendBuckets(max(len(s.idx.items), theirs.Count), &l); err != nil {
 		return false, err
 	}
@@ -130,35 +127,35 @@ func (s *aeSession) initiate() (again bool, err error) {
 	if err != nil {
 		return false, err
 	}
-	give, want, come, over := s.compare(&l, entries, cut)
-	if err := s.sendRaws(give, want); err != nil {
+	give, want, come, over := s.diffEntries(&l, entries, cut)
+	if err := s.sendStatements(give, want); err != nil {
 		return false, err
 	}
-	if err := s.receiveRaws(come+1, nil, s.apply); err != nil {
+	if err := s.receiveStatements(come+1, nil, s.Apply); err != nil {
 		return false, err
 	}
 	return cut || over, nil
 }
 
-// respond runs the other side.
-func (s *aeSession) respond() error {
-	theirs, err := s.receive()
+// Respond runs the side that accepted the stream.
+func (s *Session) Respond() error {
+	theirs, err := s.receiveFrame()
 	if err != nil {
 		return err
 	}
-	mine := s.idx.all()
-	if err := s.send(aeFrame{Count: len(s.idx.items), Digest: mine[:]}); err != nil {
+	mine := s.idx.totalDigest()
+	if err := s.sendFrame(aeFrame{Count: len(s.idx.items), Digest: mine[:]}); err != nil {
 		return err
 	}
 	if string(theirs.Digest) == string(mine[:]) {
 		return nil
 	}
-	f, err := s.receive()
+	f, err := s.receiveFrame()
 	if err != nil {
 		return err
 	}
 	if f.Snapshot {
-		return s.giveSnapshot()
+		return s.sendSnapshot()
 	}
 	l, err := s.receiveBuckets(f)
 	if err != nil {
@@ -168,63 +165,62 @@ func (s *aeSession) respond() error {
 		return err
 	}
 	var want []shortID
-	if err := s.receiveRaws(3*maxAEEntries, &want, s.apply); err != nil {
+	if err := s.receiveStatements(3*maxAEEntries, &want, s.Apply); err != nil {
 		return err
 	}
-	var give []indexed
+	var give []indexItem
 	for _, id := range want {
 		if i, ok := s.idx.byID[id]; ok {
 			give = append(give, s.idx.items[i])
 		}
 	}
-	return s.sendRaws(give, nil)
+	return s.sendStatements(give, nil)
 }
 
-// takeSnapshot asks for everything: to name what is missing would cost more. What
-// has come when a session breaks is held, and the next one compares.
-func (s *aeSession) takeSnapshot() (again bool, err error) {
-	if err := s.send(aeFrame{Snapshot: true}); err != nil {
+// fetchSnapshot requests all statements, which costs less than listing the missing ones. If the
+// session breaks, the next one compares and fetches only the rest.
+func (s *Session) fetchSnapshot() (again bool, err error) {
+	if err := s.sendFrame(aeFrame{Snapshot: true}); err != nil {
 		return false, err
 	}
 	got := map[string]bool{}
-	for _, it := range s.idx.items { // few: see aeBehind
+	for _, it := range s.idx.items { // few: see snapshotFactor
 		for _, raw := range it.raws {
 			got[string(raw)] = false
 		}
 	}
-	err = s.receiveRaws(maxAESnapshot, nil, func(raws [][]byte) error {
+	err = s.receiveStatements(maxAESnapshot, nil, func(raws [][]byte) error {
 		for _, raw := range raws {
 			if _, mine := got[string(raw)]; mine {
 				got[string(raw)] = true
 			}
 		}
-		return s.apply(raws)
+		return s.Apply(raws)
 	})
 	if err != nil {
 		return false, err
 	}
-	give := slices.DeleteFunc(slices.Clone(s.idx.items), func(it indexed) bool {
+	give := slices.DeleteFunc(slices.Clone(s.idx.items), func(it indexItem) bool {
 		return !slices.ContainsFunc(it.raws, func(raw []byte) bool { return !got[string(raw)] })
 	})
-	return false, s.sendRaws(give[:min(len(give), maxAEEntries)], nil)
+	return false, s.sendStatements(give[:min(len(give), maxAEEntries)], nil)
 }
 
-func (s *aeSession) giveSnapshot() error {
-	if err := s.sendRaws(slices.Clone(s.idx.items), nil); err != nil {
+func (s *Session) sendSnapshot() error {
+	if err := s.sendStatements(slices.Clone(s.idx.items), nil); err != nil {
 		return err
 	}
-	return s.receiveRaws(3*maxAEEntries, nil, s.apply)
+	return s.receiveStatements(3*maxAEEntries, nil, s.Apply)
 }
 
-// sendRaws sends statements in an order in which they can be applied, then the
-// wanted IDs, and ends the step.
-func (s *aeSession) sendRaws(items []indexed, want []shortID) error {
+// sendStatements sends statements in dependency order, then the wanted IDs, and ends the step.
+func (s *Session) sendStatements(items []indexItem, want []shortID) error {
 	sortForSending(items)
 	var f aeFrame
 	size := 0
 	flush := func() error {
 		f.More = true
-		err := s.send(f)
+		err := s.sendFrame(f)
 		f, size = aeFrame{}, 0
 		return err
 	}
@@ -237,7 +233,7 @@ func (s *aeSession) sendRaws(items []indexed, want []shortID) error {
 			}
 			f.Raws = append(f.Raws, raw)
 			size += len(raw) + 4
-			s.sent++
+			s.Sent++
 		}
 	}
 	if len(f.Raws) > 0 {
@@ -245,7 +241,7 @@ func (s *aeSession) sendRaws(items []indexed, want []shortID) error {
 			return err
 		}
 	}
-	const perFrame = 3000 // of 17 bytes each
+	const perFrame = 3000 // IDs, 17 bytes each
 	for len(want) > perFrame {
 		f.Want = want[:perFrame]
 		if err := flush(); err != nil {
@@ -254,23 +250,23 @@ func (s *aeSession) sendRaws(items []indexed, want []shortID) error {
 		want = want[perFrame:]
 	}
 	f.Want = want
-	return s.send(f)
+	return s.sendFrame(f)
 }
 
-// receiveRaws applies statements until the step ends. want collects the IDs the
-// peer asks for; nil when it may not ask.
-func (s *aeSession) receiveRaws(limit int, want *[]shortID, apply func(raws [][]byte) error) error {
+// receiveStatements applies statements until the step ends. It collects the IDs that the peer
+// requests in want, which is nil in steps that allow no requests.
+func (s *Session) receiveStatements(limit int, want *[]shortID, apply func(raws [][]byte) error) error {
 	for {
-		f, err := s.receive()
+		f, err := s.receiveFrame()
 		if err != nil {
 			return err
 		}
-		s.received += len(f.Raws)
-		if s.received > limit || (f.More && len(f.Raws)+len(f.Want) == 0) {
-			return fmt.Errorf("%w: too many frames", errAEProtocol)
+		s.Received += len(f.Raws)
+		if s.Received > limit || (f.More && len(f.Raws)+len(f.Want) == 0) {
+			return fmt.Errorf("%w: too many frames", ErrProtocol)
 		}
 		if want == nil && len(f.Want) > 0 {
-			return fmt.Errorf("%w: it asks where it may not", errAEProtocol)
+			return fmt.Errorf("%w: request in a step that allows none", ErrProtocol)
 		}
 		if len(f.Raws) > 0 {
 			if err := apply(f.Raws); err != nil {
@@ -280,7 +276,7 @@ func (s *aeSession) receiveRaws(limit int, want *[]shortID, apply func(raws [][]
 		if want != nil {
 			*want = append(*want, f.Want...)
 			if len(*want) > maxAEEntries {
-				return fmt.Errorf("%w: too many wants", errAEProtocol)
+				return fmt.Errorf("%w: too many requests", ErrProtocol)
 			}
 		}
 		if !f.More {
@@ -289,8 +285,8 @@ func (s *aeSession) receiveRaws(limit int, want *[]shortID, apply func(raws [][]
 	}
 }
 
-// byRank orders raw statements of mixed kinds roughly as they can be applied.
-func byRank(a, b stmt.Kind) int { return cmp.Compare(kindRank(a), kindRank(b)) }
+// CompareKinds sorts statement kinds roughly into dependency order.
+func CompareKinds(a, b stmt.Kind) int { return cmp.Compare(kindRank(a), kindRank(b)) }
 
 func kindRank(k stmt.Kind) int {
 	switch k {

@@ -37,7 +37,7 @@ func TestCatchUpCost(t *testing.T) {
 	}
 	for _, initiator := range []bool{true, false} {
 		a := w.state()
-		applyAll(a, behind.index().statements())
+		applyAll(a, behind.currentIndex().rawStatements())
 		b := ahead
 		if !initiator {
 			a, b = b, a
@@ -85,19 +85,19 @@ func TestSnapshotResumes(t *testing.T) {
 	line := &breaking{ca, size / 2}
 	done := make(chan error, 1)
 	go func() {
-		done <- (&aeSession{rw: cb, idx: full.index(), touch: func(int) {}, apply: func([][]byte) error { return nil }}).respond()
+		done <- (&Session{Conn: cb, idx: full.currentIndex(), BeforeFrame: func(int) {}, Apply: func([][]byte) error { return nil }}).Respond()
 	}()
-	s := &aeSession{rw: line, idx: empty.index(), touch: func(int) {}, apply: func(raws [][]byte) error { applyAll(empty, raws); return nil }}
-	if _, err := s.initiate(); err == nil {
+	s := &Session{Conn: line, idx: empty.currentIndex(), BeforeFrame: func(int) {}, Apply: func(raws [][]byte) error { applyAll(empty, raws); return nil }}
+	if _, err := s.Initiate(); err == nil {
 		t.Fatal("the line did not break")
 	}
 	if err := <-done; err == nil {
 		t.Fatal("the responder takes a broken session for a whole one")
 	}
-	if n := len(empty.index().items); n < 300 || n > 700 {
+	if n := len(empty.currentIndex().items); n < 300 || n > 700 {
 		t.Fatalf("%d statements have arrived", n)
 	}
-	moved := s.moved + countBytes(t, empty, full)
+	moved := s.BytesMoved + countBytes(t, empty, full)
 	if diff := diffIndex(empty, full); diff != "" {
 		t.Fatalf("not equal: %s", diff)
 	}
@@ -110,7 +110,7 @@ func TestSnapshotResumes(t *testing.T) {
 // Whoever breaks the protocol is told so before it has cost more than a bound.
 func TestProtocolBreakers(t *testing.T) {
 	w := newWorld(t)
-	idx := manyNodes(w, 40).index()
+	idx := manyNodes(w, 40).currentIndex()
 	wrong := make([]byte, 32)
 	hello := aeFrame{Count: 1000, Digest: wrong}
 	batch := make([][]byte, 100)
@@ -155,28 +155,28 @@ func TestProtocolBreakers(t *testing.T) {
 				_, _ = io.Copy(io.Discard, cb)
 			}()
 			go func() {
-				s := &aeSession{rw: cb, touch: func(int) {}}
+				s := &Session{Conn: cb, BeforeFrame: func(int) {}}
 				for _, f := range tt.say {
-					if s.send(f) != nil {
+					if s.sendFrame(f) != nil {
 						return
 					}
 				}
-				for s.send(tt.then) == nil {
+				for s.sendFrame(tt.then) == nil {
 				}
 			}()
-			s := &aeSession{rw: ca, idx: idx, touch: func(int) {}, apply: func([][]byte) error { return nil }}
+			s := &Session{Conn: ca, idx: idx, BeforeFrame: func(int) {}, Apply: func([][]byte) error { return nil }}
 			var err error
 			if tt.respond {
-				err = s.respond()
+				err = s.Respond()
 			} else {
-				_, err = s.initiate()
+				_, err = s.Initiate()
 			}
 			ca.Close()
-			if !errors.Is(err, errAEProtocol) {
+			if !errors.Is(err, ErrProtocol) {
 				t.Errorf("%v", err)
 			}
-			if s.moved > 8*maxAESnapshot*400 {
-				t.Errorf("%d bytes moved", s.moved)
+			if s.BytesMoved > 8*maxAESnapshot*400 {
+				t.Errorf("%d bytes moved", s.BytesMoved)
 			}
 		})
 	}

@@ -12,30 +12,29 @@ import (
 	"github.com/formthefog/formation/crdt/stmt"
 )
 
-// AgeAfter is how long a node has to be dead, all the time and by this node's own
-// probes, before this node forgets it.
+// AgeAfter is how long a node must fail this node's probes, without interruption, before this node
+// forgets it.
 const AgeAfter = 7 * 24 * time.Hour
 
 const (
-	ageingName = "ageing" // who is dead for how long, and the husks
+	ageingName = "ageing" // the file with the dead and the forgotten nodes
 	maxAgeing  = 16 << 20
-	// fewNodes is up to how many nodes one may have been left alone by all the
-	// others: whoever is back holds a session with each of them.
-	fewNodes = 32
+	// In a swarm of up to smallSwarm nodes, dead nodes age even if most nodes are dead. That is
+	// safe, because a node that returns runs a session with each of the others.
+	smallSwarm = 32
 )
 
-// ageing is how long nodes have been dead. Time in which this node did not run
-// does not count.
+// ageing records how long each node has been dead. Only this node's own running time counts.
 type ageing struct {
 	dead map[stmt.Key]time.Duration
 }
 
-// The file: a CRC-32C (little endian uint32) of the rest, a canonical list.
-type agedNode struct {
+// AgedNode is the stored form of a dead or a forgotten node.
+type AgedNode struct {
 	_       struct{} `cbor:",toarray"`
 	Node    stmt.Key
-	Seconds uint64 // dead so far, while it is not forgotten
-	ID      []byte // of its register; empty: none
+	Seconds uint64 // time dead; 0 once the node is forgotten
+	ID      []byte // of the node record; empty if there was none
 	Epoch   uint64
 	Seq     uint64
 	Claims  []agedClaim
@@ -51,37 +50,36 @@ type agedClaim struct {
 	Seq   uint64
 }
 
-// Age tells for how much longer than at the last call the nodes in dead have been
-// dead by this node's probes; one that is not in dead has been alive, and its time
-// begins anew. A node that has been dead for AgeAfter is forgotten: its register
-// and claims count no more on this node, see [State.Forget]. In a swarm of more
-// than 32 nodes nobody ages while most are dead: more likely this node is cut
-// off. What Age counts survives a restart. The node is taken up again when it
-// publishes something, or when a session with it begins.
+// Age adds elapsed to the time for which each node in dead has been dead, by this node's probes. It
+// resets the time of all other nodes. The times survive a restart.
+//
+// Age forgets a node that has been dead for AgeAfter: see [state.State.Forget]. The node is
+// remembered when it publishes a statement or a session with it begins. In a swarm of more than 32
+// nodes, no node ages while most are dead, because this node is then probably cut off.
 func (r *Replica) Age(dead []stmt.Key, elapsed time.Duration) error {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	before := len(r.ageing.dead) + len(r.state.husks)
+	before := len(r.ageing.dead) + len(r.state.forgotten)
 	now := map[stmt.Key]time.Duration{}
 	for _, k := range dead {
-		if k != r.key && r.state.husks[k] == nil {
+		if k != r.key && r.state.forgotten[k] == nil {
 			now[k] = r.ageing.dead[k]
 		}
 	}
-	if n := r.state.nodes.len(); n <= fewNodes || 2*len(now) <= n {
+	if n := r.state.nodes.len(); n <= smallSwarm || 2*len(now) <= n {
 		for _, k := range slices.SortedFunc(maps.Keys(now), stmt.Key.Compare) {
 			if now[k] += elapsed; now[k] < AgeAfter {
 				continue
 			}
 			delete(now, k)
 			if r.state.Forget(k) {
-				r.cfg.Logger.Info("forgot a node that was dead for long; form node forget takes it out of the network", "peer", k, "dead", AgeAfter)
-				r.wake()
+				r.cfg.Logger.Info("forgot a node that has been dead for a long time; run form node forget to remove it from the network", "peer", k, "dead", AgeAfter)
+				r.notifyWatchers()
 			}
 		}
 	}
 	r.ageing.dead = now
-	if before+len(now)+len(r.state.husks) == 0 {
+	if before+len(now)+len(r.state.forgotten) == 0 {
 		return nil
 	}
 	if err := r.saveAgeing(); err != nil {
@@ -90,30 +88,30 @@ func (r *Replica) Age(dead []stmt.Key, elapsed time.Duration) error {
 	return nil
 }
 
-// Forgotten are the member nodes that this node has forgotten, sorted.
+// Forgotten returns the member nodes that this node has forgotten, sorted.
 func (r *Replica) Forgotten() []stmt.Key {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	return slices.SortedFunc(maps.Keys(r.state.husks), stmt.Key.Compare)
+	return slices.SortedFunc(maps.Keys(r.state.forgotten), stmt.Key.Compare)
 }
 
-// saveAgeing writes the file of ageing. Under mu.
+// saveAgeing writes the ageing file. The caller holds mu.
 func (r *Replica) saveAgeing() error {
-	var list []agedNode
+	var list []AgedNode
 	for k, d := range r.ageing.dead { // any order: sorted below
-		list = append(list, agedNode{Node: k, Seconds: uint64(d / time.Second)})
+		list = append(list, AgedNode{Node: k, Seconds: uint64(d / time.Second)})
 	}
-	for k, h := range r.state.husks { // any order: sorted below
-		n := agedNode{Node: k, Epoch: h.node.epoch, Seq: h.node.seq}
+	for k, h := range r.state.forgotten { // any order: sorted below
+		n := AgedNode{Node: k, Epoch: h.node.epoch, Seq: h.node.seq}
 		if h.node.id != (stmt.ID{}) {
 			n.ID = h.node.id[:]
 		}
-		for ck, c := range h.claims { // any order: the file's means nothing
+		for ck, c := range h.claims { // any order: the order in the file does not matter
 			n.Claims = append(n.Claims, agedClaim{Doc: ck.doc, Owner: ck.owner, Slot: ck.slot, ID: c.id, Epoch: c.epoch, Seq: c.seq})
 		}
 		list = append(list, n)
 	}
-	slices.SortFunc(list, func(a, b agedNode) int { return a.Node.Compare(b.Node) })
+	slices.SortFunc(list, func(a, b AgedNode) int { return a.Node.Compare(b.Node) })
 	b, err := stmt.Marshal(list)
 	if err != nil {
 		return err
@@ -127,8 +125,8 @@ func (r *Replica) saveAgeing() error {
 	})
 }
 
-// loadAgeing takes up what the file says, after the log was read. A damaged one
-// counts as none: time begins anew, and what was forgotten comes back from peers.
+// loadAgeing reads the ageing file; call it after the log is loaded. It ignores a damaged file: the
+// times restart from zero, and peers send the statements of forgotten nodes again.
 func (r *Replica) loadAgeing() error {
 	b, err := readSmall(r.fsys, ageingName, maxAgeing+5)
 	if err != nil {
@@ -140,7 +138,7 @@ func (r *Replica) loadAgeing() error {
 	}
 	list, err := decodeAgeing(b)
 	if err != nil {
-		r.cfg.Logger.Warn("it is not known which nodes have been dead for how long", "err", err)
+		r.cfg.Logger.Warn("cannot read how long nodes have been dead; counting from zero", "err", err)
 		return nil
 	}
 	for _, n := range list {
@@ -148,23 +146,23 @@ func (r *Replica) loadAgeing() error {
 			r.ageing.dead[n.Node] = time.Duration(n.Seconds) * time.Second
 			continue
 		}
-		h := &husk{claims: map[claimKey]rec{}}
+		h := &forgottenNode{claims: map[claimKey]rec{}}
 		if len(n.ID) > 0 {
 			h.node = rec{id: stmt.ID(n.ID), author: n.Node, epoch: n.Epoch, seq: n.Seq}
 		}
 		for _, c := range n.Claims {
 			h.claims[claimKey{n.Node, c.Doc, c.Owner, c.Slot}] = rec{id: c.ID, author: n.Node, epoch: c.Epoch, seq: c.Seq}
 		}
-		r.state.restore(n.Node, h)
+		r.state.restoreForgotten(n.Node, h)
 	}
 	return nil
 }
 
-func decodeAgeing(b []byte) ([]agedNode, error) {
+func decodeAgeing(b []byte) ([]AgedNode, error) {
 	if len(b) < 4 || len(b) > maxAgeing+4 || crc32.Checksum(b[4:], castagnoli) != binary.LittleEndian.Uint32(b) {
 		return nil, fmt.Errorf("%s is damaged", ageingName)
 	}
-	var list []agedNode
+	var list []AgedNode
 	if err := stmt.Unmarshal(b[4:], &list); err != nil {
 		return nil, fmt.Errorf("%s: %w", ageingName, err)
 	}
@@ -181,12 +179,13 @@ func decodeAgeing(b []byte) ([]agedNode, error) {
 	return list, nil
 }
 
-// remember takes up a forgotten node that turns out to live. Under mu.
-func (r *Replica) remember(node stmt.Key) {
+// rememberNode stops ignoring a forgotten node that has turned out to be alive. The caller holds
+// mu.
+func (r *Replica) rememberNode(node stmt.Key) {
 	if r.state.Remember(node) {
 		r.cfg.Logger.Info("a forgotten node is back", "peer", node)
 		if err := r.saveAgeing(); err != nil {
-			r.cfg.Logger.Warn("a node that is back may be forgotten again at the next start", "peer", node, "err", err)
+			r.cfg.Logger.Warn("cannot save that a node is back; it may be forgotten again at the next start", "peer", node, "err", err)
 		}
 	}
 }

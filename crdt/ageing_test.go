@@ -37,7 +37,7 @@ func TestForget(t *testing.T) {
 	s, other, fresh := w.state(), w.state(), w.state()
 	applyAll(s, w.raws)
 	applyAll(other, w.raws)
-	equal := func() bool { return digest(s.index().items) == digest(other.index().items) }
+	equal := func() bool { return digestOf(s.currentIndex().items) == digestOf(other.currentIndex().items) }
 	if !s.Forget(pub("n2")) || s.Forget(pub("n2")) || s.Forget(pub("n9")) {
 		t.Fatal("Forget says something else than it does")
 	}
@@ -76,7 +76,7 @@ func TestForget(t *testing.T) {
 				t.Fatalf("session %d: %v %s", n, err, diffIndex(s, other))
 			}
 		}
-		if got, want := render(s.View()), render(other.View()); got != want || len(s.husks) != 0 {
+		if got, want := render(s.View()), render(other.View()); got != want || len(s.forgotten) != 0 {
 			t.Fatalf("back, it looks otherwise:%s", diffLines(want, got))
 		}
 		s.Forget(pub("n2"))
@@ -107,7 +107,7 @@ func TestForgettingLosesNothing(t *testing.T) {
 		for _, n := range nodes {
 			s.Remember(n)
 		}
-		for n := 0; n == 0 || digest(s.index().items) != digest(ref.index().items); n++ {
+		for n := 0; n == 0 || digestOf(s.currentIndex().items) != digestOf(ref.currentIndex().items); n++ {
 			if err := converse(s, ref); err != nil || n > 5 {
 				t.Fatalf("session %d: %v %s", n, err, diffIndex(ref, s))
 			}
@@ -142,7 +142,7 @@ func TestAge(t *testing.T) {
 	if _, err := r.Submit(ctx, w.raws...); err != nil {
 		t.Fatal(err)
 	}
-	full := r.state.index()
+	full := r.state.currentIndex()
 	dead := []stmt.Key{pub("n1"), pub("n2")} // itself: a mistake that must not matter
 	days := func(n int, dead ...stmt.Key) {
 		t.Helper()
@@ -170,14 +170,14 @@ func TestAge(t *testing.T) {
 	check := func(when string) {
 		t.Helper()
 		v := r.View()
-		if len(v.Nodes()) != 1 || len(v.Claims(id)) != 0 || len(r.Forgotten()) != 1 || digest(r.state.index().items) != digest(full.items) {
+		if len(v.Nodes()) != 1 || len(v.Claims(id)) != 0 || len(r.Forgotten()) != 1 || digestOf(r.state.currentIndex().items) != digestOf(full.items) {
 			t.Fatalf("%s: %d nodes, %d claims, forgotten %v", when, len(v.Nodes()), len(v.Claims(id)), r.Forgotten())
 		}
 	}
 	check("after a week")
 	r = again(r)
 	check("after a restart")
-	if err := r.log.compact(r.state.index().statements()); err != nil {
+	if err := r.log.rewriteWith(r.state.currentIndex().rawStatements()); err != nil {
 		t.Fatal(err)
 	}
 	r = again(r)
@@ -216,7 +216,7 @@ func TestAgeCutOff(t *testing.T) {
 		t.Fatal(err)
 	}
 	var all []stmt.Key
-	for i := range 2 * fewNodes {
+	for i := range 2 * smallSwarm {
 		name := "n" + string(rune('0'+i))
 		w.admit(name, stmt.RoleNode)
 		w.node(name, 1, 1, Node{})
@@ -226,7 +226,7 @@ func TestAgeCutOff(t *testing.T) {
 	if err := r.Age(all[1:], 8*24*time.Hour); err != nil || len(r.Forgotten()) != 0 {
 		t.Fatalf("%d are forgotten (%v)", len(r.Forgotten()), err)
 	}
-	if err := r.Age(all[1:fewNodes], 8*24*time.Hour); err != nil || len(r.Forgotten()) != fewNodes-1 {
+	if err := r.Age(all[1:smallSwarm], 8*24*time.Hour); err != nil || len(r.Forgotten()) != smallSwarm-1 {
 		t.Fatalf("%d are forgotten (%v)", len(r.Forgotten()), err)
 	}
 }

@@ -13,15 +13,15 @@ import (
 	"github.com/formthefog/formation/crdt/stmt"
 )
 
-// Fate is what becomes of a statement when its log is replayed.
+// Fate is the outcome for one statement when a log is replayed.
 type Fate string
 
-// The fates. Only FateBad is damage: what a log holds was verified once.
+// The fates. Only FateBad means damage, because a replica verifies statements before it logs them.
 const (
-	FateHeld       Fate = "held"       // it counts
-	FateWaits      Fate = "waits"      // set aside for what it depends on
-	FateSuperseded Fate = "superseded" // something later in the log replaces or ends it
-	FateRefused    Fate = "refused"    // signed, but against the rules of this version
+	FateHeld       Fate = "held"       // part of the state
+	FateWaits      Fate = "waits"      // pending until its dependencies arrive
+	FateSuperseded Fate = "superseded" // replaced or deleted by a later statement
+	FateRefused    Fate = "refused"    // validly signed, but against this version's rules
 	FateBad        Fate = "bad"        // not canonical, of another network or forged
 )
 
@@ -29,26 +29,26 @@ const (
 type Found struct {
 	Offset    int64 // of its frame
 	Raw       []byte
-	Statement *stmt.Statement // nil when Fate is FateBad and it cannot be read
+	Statement *stmt.Statement // nil if Fate is FateBad and Raw cannot be decoded
 	Fate      Fate
-	Err       error // of FateBad, FateRefused and FateWaits
+	Err       error // the reason for FateBad, FateRefused or FateWaits
 }
 
-// Audit is how a log is as a whole.
+// Audit summarises a log.
 type Audit struct {
 	Size   int64 // of the file
-	Good   int64 // bytes before the first frame that is not whole
+	Good   int64 // bytes before the first damaged frame
 	Frames int
-	Damage error // why reading stopped at Good; nil when it came to the end
-	Resync bool  // state was lost, and no session with a peer has made it good
-	View   *View // what the log replays to
+	Damage error // why reading stopped at Good; nil if it reached the end
+	Resync bool  // state was lost, and no peer has restored it yet
+	View   *View // the result of the replay
 }
 
-// AuditLog reads the log in dir, which it locks against a Replica and otherwise
-// leaves as it is, and shows each every whole frame in order, after all have been
-// replayed. Every signature is checked. Errors wrap fs.ErrNotExist when there is
-// no log, and are those of the file system, of a directory in use, of a log of
-// another version, and of each.
+// AuditLog replays the log in dir and checks every signature. It then calls each for every intact
+// frame, in order. It locks dir against a Replica and changes nothing.
+//
+// The error wraps fs.ErrNotExist if there is no log, and ErrInUse if dir is locked. AuditLog also
+// fails on file system errors, on a log of another version, and with the error of each.
 func AuditLog(dir string, network stmt.NetworkID, root stmt.Key, engine SpecEngine, each func(Found) error) (a Audit, err error) {
 	lock, err := lockExisting(dir)
 	if err != nil {
@@ -69,11 +69,11 @@ func AuditLog(dir string, network stmt.NetworkID, root stmt.Key, engine SpecEngi
 		a.Resync = marker.Size() > 0
 	}
 	s := NewState(network, root, engine)
-	errs := map[int]error{} // by frame; most have none
+	errs := map[int]error{} // by frame number
 	a.Good, a.Damage, err = readFrames(f, func(raw []byte) error {
 		st, err := stmt.Verify(raw, network)
 		if err == nil {
-			_, err = s.applyVerified(st, nil, time.Time{})
+			_, err = s.applyAndRelease(st, nil, time.Time{})
 		}
 		if err != nil {
 			errs[a.Frames] = err
@@ -82,7 +82,7 @@ func AuditLog(dir string, network stmt.NetworkID, root stmt.Key, engine SpecEngi
 		return nil
 	})
 	if err == nil && a.Good == 0 {
-		a.Damage = errors.New("not even a whole header")
+		a.Damage = errors.New("the header is incomplete")
 	}
 	if err == nil {
 		_, err = f.Seek(0, io.SeekStart)
@@ -91,15 +91,15 @@ func AuditLog(dir string, network stmt.NetworkID, root stmt.Key, engine SpecEngi
 		return a, fmt.Errorf("audit: %w", err)
 	}
 	a.View = s.View()
-	waits := s.pending.ids()
+	waits := s.pending.pendingIDs()
 	seen := map[stmt.ID]bool{}
 	n, offset := 0, int64(len(logMagic))
 	_, _, err = readFrames(f, func(raw []byte) error {
 		found := Found{Offset: offset, Raw: raw, Err: errs[n]}
-		found.Statement, _ = stmt.Peek(raw, network) // Err says why not
-		found.Fate, found.Err = s.fate(found.Statement, found.Err, waits)
+		found.Statement, _ = stmt.Peek(raw, network) // found.Err has the error
+		found.Fate, found.Err = s.fateOf(found.Statement, found.Err, waits)
 		if found.Fate == FateHeld && seen[found.Statement.ID] {
-			found.Fate = FateSuperseded // the same again
+			found.Fate = FateSuperseded // a duplicate
 		} else if found.Fate == FateHeld {
 			seen[found.Statement.ID] = true
 		}
@@ -113,9 +113,8 @@ func AuditLog(dir string, network stmt.NetworkID, root stmt.Key, engine SpecEngi
 	return a, nil
 }
 
-// fate judges a statement by the error it met and by what the state holds in the
-// end, and has set aside.
-func (s *State) fate(st *stmt.Statement, err error, waits map[stmt.ID]bool) (Fate, error) {
+// fateOf classifies a statement by its error during the replay and by the final state.
+func (s *State) fateOf(st *stmt.Statement, err error, waits map[stmt.ID]bool) (Fate, error) {
 	if st != nil {
 		if s.ids.has(st.ID) {
 			return FateHeld, nil
@@ -127,20 +126,20 @@ func (s *State) fate(st *stmt.Statement, err error, waits map[stmt.ID]bool) (Fat
 	switch {
 	case err == nil, errors.Is(err, ErrStale), errors.Is(err, ErrPending), errors.Is(err, ErrNotMember):
 		return FateSuperseded, nil
-	case benign(err):
+	case isBenign(err):
 		return FateRefused, err
 	}
 	return FateBad, err
 }
 
-// ErrInUse: another process uses the directory.
+// ErrInUse means that another process has locked the directory.
 var ErrInUse = errors.New("in use by another process")
 
-// lockExisting locks a directory as lockDir does, and makes nothing.
+// lockExisting is like lockDir, but creates no lock file.
 func lockExisting(dir string) (io.Closer, error) {
 	f, err := os.Open(filepath.Join(dir, "lock"))
 	if errors.Is(err, fs.ErrNotExist) {
-		f, err = os.Open(dir) // no Replica was ever here
+		f, err = os.Open(dir) // no Replica has used dir
 		if err != nil {
 			return nil, err
 		}

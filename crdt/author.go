@@ -13,15 +13,14 @@ import (
 	"github.com/formthefog/formation/crdt/stmt"
 )
 
-// Author makes an owner's statements. It needs no daemon: it starts from the
-// owner's raw statements (Replica.OwnerStatements, GET /v1/owners/{key}/statements)
-// and returns new ones to submit to any peer. Several Authors of one owner, on
-// several devices, may work at once; their changes merge.
+// Author signs an owner's statements. It needs no daemon: it starts from the owner's raw statements
+// (Replica.OwnerStatements, GET /v1/owners/{key}/statements) and returns new ones to submit to any
+// peer. Authors of one owner may work on several devices at once; their changes merge.
 //
-// An Author is not safe for concurrent use. It lives for one piece of work:
-// load, change, submit. Every Author writes as an actor and a device of its own.
+// Use an Author for one job: load, change, submit. Each Author has its own actor and device ID. It
+// is not safe for concurrent use.
 type Author struct {
-	// Now gives the display time of statements; time.Now unless replaced.
+	// Now returns the time that statements show. The default is time.Now.
 	Now func() time.Time
 
 	key     ed25519.PrivateKey
@@ -30,7 +29,7 @@ type Author struct {
 	device  stmt.Key
 	actor   ActorID
 	counter uint64
-	bursts  map[DocID]uint64 // the epoch begun last in a burst of changes by this Author
+	bursts  map[DocID]uint64 // the last epoch that this Author began because of a burst
 }
 
 // NewAuthor returns an author for the owner whose private key is key. raws are
@@ -50,7 +49,7 @@ func NewDelegate(key ed25519.PrivateKey, owner stmt.Key, network stmt.NetworkID,
 func newAuthor(key ed25519.PrivateKey, owner stmt.Key, network stmt.NetworkID, raws [][]byte, random io.Reader) (*Author, error) {
 	a := &Author{
 		Now: time.Now, key: key, owner: owner,
-		// A state of an open network: membership is for the peers to judge.
+		// Use an open network: the peers check membership.
 		state:  NewState(network, stmt.Key{}, NewModel()),
 		bursts: map[DocID]uint64{},
 	}
@@ -66,8 +65,8 @@ func newAuthor(key ed25519.PrivateKey, owner stmt.Key, network stmt.NetworkID, r
 			return nil, fmt.Errorf("author: statement %d: %w", i, err)
 		}
 		if OwnerOf(st) == a.owner && (st.Kind == stmt.KindOwner || st.Kind == stmt.KindSpec || st.Kind == stmt.KindSecret) {
-			// Stale or early ones are no error: peers hold different sets.
-			_, _ = a.state.applyVerified(st, nil, time.Time{})
+			// Stale and pending statements are normal, because peers have different sets.
+			_, _ = a.state.applyAndRelease(st, nil, time.Time{})
 		}
 	}
 	return a, nil
@@ -76,26 +75,24 @@ func newAuthor(key ed25519.PrivateKey, owner stmt.Key, network stmt.NetworkID, r
 // Owner returns the owner's public key.
 func (a *Author) Owner() stmt.Key { return a.owner }
 
-// ErrNotOwner: it takes the owner's key, and the Author has a delegate's.
+// ErrNotOwner means that an operation needs the owner's key, but the Author has a delegate's.
 var ErrNotOwner = errors.New("crdt: this needs the owner's key")
 
-// asOwner is an error unless the Author has the owner's key.
-func (a *Author) asOwner() error {
+// requireOwnerKey returns ErrNotOwner unless the Author has the owner's key.
+func (a *Author) requireOwnerKey() error {
 	if key := stmt.KeyOf(a.key); key != a.owner {
 		return fmt.Errorf("%w: %s is not %s", ErrNotOwner, key, a.owner)
 	}
 	return nil
 }
 
-// Instances returns the owner's live instances by ID, as the statements known
-// to this Author have them.
+// Instances returns the owner's live instances that this Author knows, sorted by ID.
 func (a *Author) Instances() []Spec { return a.state.View().InstancesOf(a.owner) }
 
-// Create makes a new instance from spec, whose ID, Owner and Generation are
-// ignored. The statements belong together: submit all of them. Errors wrap
-// ErrInvalid, ErrQuota or stmt.ErrTooLarge.
+// Create creates an instance from spec; it ignores ID, Owner and Generation. Submit all returned
+// statements together. Errors wrap ErrInvalid, ErrQuota or stmt.ErrTooLarge.
 func (a *Author) Create(spec Spec) (id string, raws [][]byte, err error) {
-	if err := a.asOwner(); err != nil {
+	if err := a.requireOwnerKey(); err != nil {
 		return "", nil, fmt.Errorf("create: %w", err)
 	}
 	if err := spec.validate(); err != nil {
@@ -123,34 +120,36 @@ func (a *Author) Create(spec Spec) (id string, raws [][]byte, err error) {
 		return "", nil, fmt.Errorf("create: %w", err)
 	}
 	a.counter++
-	if err := a.apply(page, root); err != nil {
+	if err := a.applyOwn(page, root); err != nil {
 		return "", nil, fmt.Errorf("create: %w", err)
 	}
 	return doc.String(), [][]byte{page, root}, nil
 }
 
-// Set changes instance id by what mutate does to a copy of its spec; ID, Owner,
-// Generation, Epoch, Term and Frozen are not for mutate to change. Keys that mutate
-// leaves alone keep what other devices set at the same time. A change of nothing
-// gives no statements. When the document's history has grown or has been quiet for
-// some minutes, or it is frozen, the statement re-roots it; of two devices that do that at once only one is
-// heard, and the other's Submit fails with ErrStale: load again and repeat. A
-// delegate cannot re-root: when the document takes no more, and when Delegates or
-// the partition contract are to change, it is told ErrNotOwner. Errors wrap ErrNotFound, ErrInvalid,
-// ErrNotOwner or stmt.ErrTooLarge.
+// Set calls mutate on a copy of the spec of instance id and signs the difference, if there is one.
+// mutate must not change ID, Owner, Generation, Epoch, Term or Frozen. Keys that mutate leaves
+// alone keep concurrent changes from other devices.
+//
+// Set re-roots the document (starts a new epoch with all its values) if its history is long, if it
+// has been unchanged for some minutes, or if it is frozen. If two devices re-root at once, one wins
+// and the other's Submit fails with ErrStale: load again and retry.
+//
+// A delegate cannot re-root. It gets ErrNotOwner if the document is full, or if it changes
+// Delegates or the partition contract. Other errors wrap ErrNotFound, ErrInvalid or
+// stmt.ErrTooLarge.
 func (a *Author) Set(id string, mutate func(*Spec)) (raws [][]byte, err error) {
 	doc, err := ParseDocID(id)
-	d := a.state.listed(doc)
+	d := a.state.liveDoc(doc)
 	if err != nil || d == nil || d.owner != a.owner {
 		return nil, fmt.Errorf("set %s: %w", id, ErrNotFound)
 	}
-	vals, err := a.state.values(d)
+	vals, err := a.state.mergedValues(d)
 	if err != nil {
 		return nil, fmt.Errorf("set %s: %w", id, err)
 	}
 	old := &Spec{}
 	old.setValues(vals)
-	d.complete(old)
+	d.fillMetadata(old)
 	spec := old.clone()
 	mutate(&spec)
 	if spec.Term = old.Term; !slices.Equal(spec.Voters, old.Voters) {
@@ -160,7 +159,7 @@ func (a *Author) Set(id string, mutate func(*Spec)) (raws [][]byte, err error) {
 		return nil, fmt.Errorf("set %s: %w", id, err)
 	}
 	for _, k := range spec.Delegates {
-		if !slices.Contains(old.Delegates, k) && a.state.removed(a.owner, k) {
+		if !slices.Contains(old.Delegates, k) && a.state.isDeviceRemoved(a.owner, k) {
 			return nil, fmt.Errorf("set %s: %w: device %s was removed, which is for ever: it needs a new key", id, ErrInvalid, k)
 		}
 	}
@@ -172,7 +171,7 @@ func (a *Author) Set(id string, mutate func(*Spec)) (raws [][]byte, err error) {
 	if len(ops) == 0 && slices.Equal(spec.Delegates, old.Delegates) {
 		return nil, nil
 	}
-	change, body, err := a.next(d, replaced(vals, ops), spec.Delegates, old.Generation, ops)
+	change, body, err := a.nextStatement(d, valuesAfter(vals, ops), spec.Delegates, old.Generation, ops)
 	if err != nil {
 		return nil, fmt.Errorf("set %s: %w", id, err)
 	}
@@ -180,22 +179,21 @@ func (a *Author) Set(id string, mutate func(*Spec)) (raws [][]byte, err error) {
 	if err != nil {
 		return nil, fmt.Errorf("set %s: %w", id, err)
 	}
-	if _, err := a.state.applyVerified(st, body.reading(st), time.Time{}); err != nil {
+	if _, err := a.state.applyAndRelease(st, body.asDecoded(st), time.Time{}); err != nil {
 		return nil, fmt.Errorf("set %s: %w", id, err)
 	}
 	return [][]byte{st.Raw}, nil
 }
 
-// sortedKeys returns keys ascending, each once.
+// sortedKeys returns a sorted copy of keys without duplicates.
 func sortedKeys(keys []stmt.Key) []stmt.Key {
 	out := slices.Clone(keys)
 	slices.SortFunc(out, stmt.Key.Compare)
 	return slices.Compact(out)
 }
 
-// replaced returns vals with what ops set and without what they remove, and
-// without the generation.
-func replaced(vals, ops []Op) []Op {
+// valuesAfter returns vals with ops applied and without the generation.
+func valuesAfter(vals, ops []Op) []Op {
 	out := append(make([]Op, 0, len(vals)+len(ops)+1), vals...) // newRoot adds one
 	out = slices.DeleteFunc(out, func(v Op) bool {
 		return v.Key == keyGeneration || slices.ContainsFunc(ops, func(op Op) bool { return op.Key == v.Key })
@@ -208,12 +206,12 @@ func replaced(vals, ops []Op) []Op {
 	return out
 }
 
-// next is the statement by which ops change d so that it has vals, to be signed,
-// and its body.
-func (a *Author) next(d *document, vals []Op, delegates []stmt.Key, generation uint64, ops []Op) (st stmt.Statement, b specBody, err error) {
-	heads := d.heads()
+// nextStatement returns the unsigned change or root that applies ops to d, and its body. vals are
+// the resulting values.
+func (a *Author) nextStatement(d *document, vals []Op, delegates []stmt.Key, generation uint64, ops []Op) (st stmt.Statement, b specBody, err error) {
+	heads := d.headIDs()
 	// Another Author of the owner may have removed a device that d still names.
-	left := slices.DeleteFunc(slices.Clone(delegates), func(k stmt.Key) bool { return a.state.removed(a.owner, k) })
+	left := slices.DeleteFunc(slices.Clone(delegates), func(k stmt.Key) bool { return a.state.isDeviceRemoved(a.owner, k) })
 	root, b, err := a.newRoot(vals, left, d.device, d.counter, d.epoch+1, generation+1, heads[:min(len(heads), stmt.MaxDeps)])
 	if err != nil {
 		return st, b, err
@@ -221,7 +219,7 @@ func (a *Author) next(d *document, vals []Op, delegates []stmt.Key, generation u
 	must := d.proof != nil || len(heads) > stmt.MaxDeps || len(ops) > MaxOps || !slices.Equal(delegates, d.delegates) ||
 		changesContract(ops)
 	quiet := d.order[len(d.order)-1].time <= a.Now().Add(-rerootQuiet).Unix()
-	guest, burst := a.asOwner(), a.isBurst(d)
+	guest, burst := a.requireOwnerKey(), a.isBurst(d)
 	switch {
 	case guest == nil && (must || quiet || burst || len(d.order) >= RerootChanges || d.bytes >= RerootBytes):
 		if burst {
@@ -229,20 +227,19 @@ func (a *Author) next(d *document, vals []Op, delegates []stmt.Key, generation u
 		}
 		return root, b, nil
 	case guest != nil && (must || d.bytes > MaxDocBytes):
-		return st, b, fmt.Errorf("%w: only it can begin the document anew, which now has to be", guest)
+		return st, b, fmt.Errorf("%w: this change must start a new epoch of the spec", guest)
 	case guest != nil:
-		if err := d.allows(stmt.KeyOf(a.key)); err != nil {
+		if err := d.checkAuthor(stmt.KeyOf(a.key)); err != nil {
 			return st, b, err
 		}
 	}
-	// A change that would not fit a root must not be signed either, or the
-	// document could never be re-rooted again.
+	// Refuse a change whose result does not fit in a root: the document could never be re-rooted.
 	if err := stmt.Fits(root); err != nil {
 		return st, b, err
 	}
 	var seq uint64
 	for _, h := range heads {
-		seq = max(seq, d.find(h).seqOf(a.actor))
+		seq = max(seq, d.findChange(h).seqOf(a.actor))
 	}
 	b = specBody{Device: d.device, Counter: d.counter, Actor: a.actor, Root: d.root.id, Ops: ops}
 	if guest != nil {
@@ -255,9 +252,8 @@ func (a *Author) next(d *document, vals []Op, delegates []stmt.Key, generation u
 	}, b, err
 }
 
-// isBurst says whether this Author has said much of a document, and alone, since
-// its root: more of it is best said by further roots, or the document would stay
-// many times as large once it is at rest.
+// isBurst reports whether this Author alone has made many changes since the root. Further changes
+// should then be roots, or the document would stay many times its size once it is idle.
 func (a *Author) isBurst(d *document) bool {
 	if slices.ContainsFunc(d.order[1:], func(c *change) bool { return c.actor != a.actor }) {
 		return false
@@ -265,8 +261,7 @@ func (a *Author) isBurst(d *document) bool {
 	return len(d.order) > burstChanges || d.root.actor == a.actor && a.bursts[d.id] == d.epoch
 }
 
-// newRoot is a root with the values of a spec, to be signed, and its body. It takes
-// ownership of vals.
+// newRoot returns an unsigned root with vals, and its body. It takes ownership of vals.
 func (a *Author) newRoot(vals []Op, delegates []stmt.Key, device stmt.Key, counter, epoch, generation uint64, heads []stmt.ID) (st stmt.Statement, b specBody, err error) {
 	ops := append(vals, Op{Key: keyGeneration, Value: stmt.AppendUint(nil, generation)})
 	sortOps(ops)
@@ -284,30 +279,29 @@ func (a *Author) newRoot(vals []Op, delegates []stmt.Key, device stmt.Key, count
 	}, b, err
 }
 
-// Delete deletes instance id for good. Errors wrap ErrNotFound or ErrNotOwner.
+// Delete deletes instance id permanently. Errors wrap ErrNotFound or ErrNotOwner.
 func (a *Author) Delete(id string) (raws [][]byte, err error) {
-	if err := a.asOwner(); err != nil {
+	if err := a.requireOwnerKey(); err != nil {
 		return nil, fmt.Errorf("delete %s: %w", id, err)
 	}
 	doc, err := ParseDocID(id)
 	if err != nil {
 		return nil, fmt.Errorf("delete %s: %w", id, ErrNotFound)
 	}
-	if o := a.state.owners[a.owner]; o == nil || !o.lists(doc) {
+	if o := a.state.owners[a.owner]; o == nil || !o.listsInstance(doc) {
 		return nil, fmt.Errorf("delete %s: %w", id, ErrNotFound)
 	}
 	page, err := a.signPage(doc, true)
 	if err != nil {
 		return nil, fmt.Errorf("delete %s: %w", id, err)
 	}
-	if err := a.apply(page); err != nil {
+	if err := a.applyOwn(page); err != nil {
 		return nil, fmt.Errorf("delete %s: %w", id, err)
 	}
 	return [][]byte{page}, nil
 }
 
-// Deletions counts the instances that the owner has deleted. The state has room for about
-// twenty thousand.
+// Deletions returns how many instances the owner has deleted. The limit is about 20,000.
 func (a *Author) Deletions() int {
 	if o := a.state.owners[a.owner]; o != nil {
 		return len(o.dead)
@@ -315,17 +309,16 @@ func (a *Author) Deletions() int {
 	return 0
 }
 
-// pageOf spreads an owner's instances over 64 pages, one owner statement each,
-// so that tombstones (21 bytes each, kept for good) stay within a statement's
-// size for more than twenty thousand deletions.
+// pageOf spreads an owner's instances over 64 pages, each with its own owner statement. Tombstones
+// take 21 bytes and stay forever; with pages, more than 20,000 of them fit.
 func pageOf(d DocID) byte { return d[0] >> 2 }
 
-// signPage signs the page of doc with doc added or, when dead, buried. It
-// subsumes every statement about the page that this Author knows.
+// signPage signs the page of doc, with doc listed as live or dead. The result subsumes every
+// statement about that page that this Author knows.
 func (a *Author) signPage(doc DocID, dead bool) ([]byte, error) {
 	live, buried := map[DocID]bool{}, map[DocID]bool{}
 	if o := a.state.owners[a.owner]; o != nil {
-		live, buried = o.facts()
+		live, buried = o.mergeInstances()
 	}
 	if live[doc] = true; dead {
 		delete(live, doc)
@@ -339,14 +332,14 @@ func (a *Author) signPage(doc DocID, dead bool) ([]byte, error) {
 	return a.signOwner(b)
 }
 
-// apply applies statements signed here: their signatures need no check.
-func (a *Author) apply(raws ...[]byte) error {
+// applyOwn applies statements that this Author signed, without checking their signatures.
+func (a *Author) applyOwn(raws ...[]byte) error {
 	for _, raw := range raws {
 		st, err := stmt.Peek(raw, a.state.network)
 		if err != nil {
 			return err
 		}
-		if _, err := a.state.applyNews(st, time.Time{}); err != nil {
+		if _, err := a.state.applyTrusted(st, time.Time{}); err != nil {
 			return err
 		}
 	}

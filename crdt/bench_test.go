@@ -30,7 +30,7 @@ func manyInstances(b *testing.B, n int) (*world, [][]byte) {
 	}
 	s := w.state()
 	applyAll(s, w.raws)
-	return w, s.index().statements()
+	return w, s.currentIndex().rawStatements()
 }
 
 // BenchmarkLoad loads 2,000 instances; BenchmarkVerify verifies the signatures of

@@ -8,16 +8,15 @@ import (
 	"github.com/formthefog/formation/crdt/stmt"
 )
 
-// View returns the merged state. It is cheap when nothing changed, and else
-// costs about what changed since the last call.
+// View returns the merged state. Its cost is proportional to the changes since the last call.
 func (s *State) View() *View {
 	if s.view != nil && !s.dirty {
 		return s.view
 	}
-	for key := range s.dirtyNode { // any order: each entry is rebuilt by itself
+	for key := range s.dirtyNode { // any order: entries are independent
 		s.buildNode(key)
 	}
-	for id := range s.dirtyInst { // any order: each entry is rebuilt by itself
+	for id := range s.dirtyInst { // any order: entries are independent
 		s.buildInst(id)
 	}
 	s.version++
@@ -25,7 +24,7 @@ func (s *State) View() *View {
 	mv := s.members.memberView
 	v := &View{
 		network: s.network, root: s.root, version: s.version,
-		insts: s.insts.freeze(), nodes: s.nodeViews.freeze(), deleted: s.deleted.freeze(), members: &mv, devices: s.devices,
+		insts: s.insts.snapshot(), nodes: s.nodeViews.snapshot(), deleted: s.deleted.snapshot(), members: &mv, devices: s.devices,
 	}
 	if s.view != nil && !s.dirtyNodes {
 		v.listed = s.view.listed
@@ -37,15 +36,14 @@ func (s *State) View() *View {
 	} else {
 		v.bases = s.buildBases()
 	}
-	s.dirtyInst, s.dirtyNode = emptied(s.dirtyInst), emptied(s.dirtyNode)
+	s.dirtyInst, s.dirtyNode = resetSet(s.dirtyInst), resetSet(s.dirtyNode)
 	s.dirty, s.dirtyBases, s.dirtyNodes = false, false, false
 	s.view = v
 	return v
 }
 
-// emptied is an empty m, or a new one: to range over a map that was large once
-// costs what it was large.
-func emptied[K comparable](m map[K]struct{}) map[K]struct{} {
+// resetSet empties m. It replaces a large map, because ranging over a map costs its peak size.
+func resetSet[K comparable](m map[K]struct{}) map[K]struct{} {
 	if len(m) > 64 {
 		return map[K]struct{}{}
 	}
@@ -59,12 +57,12 @@ func (s *State) buildNode(key stmt.Key) {
 	operator := s.members.operator[key]
 	switch n := s.nodes.get(key); {
 	case n == nil:
-	case old != nil && old.of == n.node && old.node.Operator == operator:
-		nv.of, nv.node = old.of, old.node
+	case old != nil && old.published == n.node && old.node.Operator == operator:
+		nv.published, nv.node = old.published, old.node
 	default:
 		c := *n.node
 		c.Operator = operator
-		nv.of, nv.node = n.node, &c
+		nv.published, nv.node = n.node, &c
 	}
 	if old == nil && nv.node != nil || old != nil && old.node != nv.node {
 		s.dirtyNodes = true
@@ -84,10 +82,10 @@ func (s *State) buildNode(key stmt.Key) {
 func (s *State) buildInst(id DocID) {
 	iv := &instView{}
 	if d := s.docs.get(id); d != nil {
-		if s.listed(id) != nil {
+		if s.liveDoc(id) != nil {
 			iv.spec = s.buildSpec(d)
 		}
-		d.ahead = nil
+		d.decodedRoot = nil
 	}
 	iv.setClaims(s.byDoc.get(id))
 	if iv.spec != nil {
@@ -120,13 +118,13 @@ func (iv *instView) setClaims(held claimList) {
 	}
 	iv.claims = make([]Claim, 0, len(live))
 	for _, c := range live {
-		iv.claims = append(iv.claims, iv.sharing(c.claim()))
+		iv.claims = append(iv.claims, iv.shareInstanceID(c.toClaim()))
 	}
 	slices.SortFunc(iv.claims, compareClaims)
 }
 
-// sharing gives a claim the text of the instance ID that others have too: there are many claims.
-func (iv *instView) sharing(c Claim) Claim {
+// shareInstanceID makes all claims on an instance share one ID string, to save memory.
+func (iv *instView) shareInstanceID(c Claim) Claim {
 	if len(iv.claims) > 0 {
 		c.Instance = iv.claims[0].Instance
 	}
@@ -136,8 +134,8 @@ func (iv *instView) sharing(c Claim) Claim {
 	return c
 }
 
-// listed is the document of an instance that lives, or nil.
-func (s *State) listed(id DocID) *document {
+// liveDoc returns the document of a live instance, or nil.
+func (s *State) liveDoc(id DocID) *document {
 	d := s.docs.get(id)
 	if d == nil || s.members.isEnded(d.owner) {
 		return nil
@@ -148,23 +146,23 @@ func (s *State) listed(id DocID) *document {
 	return d
 }
 
-// buildSpec returns nil when the engine cannot read the document, which is a
-// fault of this machine and must not stop the others' instances.
+// buildSpec returns nil if the engine cannot read the document. That is a local fault, and must not
+// affect other instances.
 func (s *State) buildSpec(d *document) *Spec {
-	spec := d.ahead // which buildInst then forgets: a View has it
+	spec := d.decodedRoot // buildInst then clears it, because the View owns it
 	if spec == nil || len(d.order) > 1 {
-		vals, err := s.values(d)
+		vals, err := s.mergedValues(d)
 		if err != nil {
 			return nil
 		}
 		spec = &Spec{}
 		spec.setValues(vals)
 	}
-	return d.complete(spec)
+	return d.fillMetadata(spec)
 }
 
-// complete fills in what the values of a document do not say.
-func (d *document) complete(spec *Spec) *Spec {
+// fillMetadata sets the fields of spec that are not values of the document.
+func (d *document) fillMetadata(spec *Spec) *Spec {
 	spec.ID, spec.Owner, spec.Frozen, spec.Epoch, spec.Delegates = d.text, d.owner, d.proof != nil, d.epoch, d.delegates
 	spec.Generation += uint64(len(d.order) - 1)
 	spec.ChangedBy = d.order[len(d.order)-1].author
@@ -174,7 +172,7 @@ func (d *document) complete(spec *Spec) *Spec {
 func (s *State) buildBases() []Base {
 	out := s.vouchedBases()
 	for k, b := range s.bases {
-		if s.members.isEnded(k.publisher) && !s.members.has(s.root, k.publisher, stmt.RoleNode) {
+		if s.members.isEnded(k.publisher) && !s.members.hasRole(s.root, k.publisher, stmt.RoleNode) {
 			continue
 		}
 		out = append(out, Base{Publisher: k.publisher, Name: k.name, CID: b.cid, Epoch: b.epoch, Seq: b.seq})

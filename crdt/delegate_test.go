@@ -191,7 +191,7 @@ func TestStrangersDoNotFillPending(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
-	if s.Pending() != maxPendingGuests {
+	if s.Pending() != maxPendingDelegated {
 		t.Fatalf("%d are set aside", s.Pending())
 	}
 	a := w.author("olga", w.raws)

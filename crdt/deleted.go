@@ -6,9 +6,8 @@ import (
 	"github.com/formthefog/formation/crdt/stmt"
 )
 
-// Deleted says whether owner has deleted the instance with this ID. It is true for
-// whatever its statements have as dead: whether the instance was ever owner's is for
-// the caller to know. Of a closed owner nothing counts, deletions neither.
+// Deleted reports whether owner's statements list the instance as deleted. It does not check that
+// the instance ever belonged to owner. It reports false for a closed owner.
 func (v *View) Deleted(owner stmt.Key, id string) bool {
 	pages, _ := v.deleted.get(owner)
 	if len(pages) == 0 {
@@ -18,9 +17,9 @@ func (v *View) Deleted(owner stmt.Key, id string) bool {
 	return err == nil && slices.ContainsFunc(pages, func(dead []DocID) bool { return slices.Contains(dead, d) })
 }
 
-// tellDeleted has the next View know what o, nil for an owner of whom nothing is
-// held, has as dead.
-func (s *State) tellDeleted(owner stmt.Key, o *ownerState) {
+// refreshDeleted records owner's deletions for the next View. o is nil if the owner has no
+// statements.
+func (s *State) refreshDeleted(owner stmt.Key, o *ownerState) {
 	var pages [][]DocID
 	if o != nil && !o.closed && len(o.dead) > 0 {
 		for _, st := range o.stmts { // any order: a set

@@ -10,29 +10,29 @@ import (
 	"github.com/formthefog/formation/crdt/stmt"
 )
 
-// MaxDevices is how many devices of an owner count, the first by key.
+// MaxDevices is the most devices of one owner. Beyond it, the lowest keys count.
 const MaxDevices = 32
 
-// MaxOwnNodes is how many nodes that an owner lists count, the first by key.
+// MaxOwnNodes is the most nodes that one owner can list. Beyond it, the lowest keys count.
 const MaxOwnNodes = 256
 
-// maxDeviceNumber bounds how often a device is described anew.
+// maxDeviceNumber limits how often a device's description can change.
 const maxDeviceNumber = 1 << 32
 
-// Device is a key that speaks for its owner: it opens sessions, and may be named a
-// delegate of instances. It signs nothing in the owner's name.
+// Device is a key that acts for its owner: it can open sessions and be a delegate of instances. It
+// cannot sign in the owner's name.
 type Device struct {
 	Key  stmt.Key
-	Name string // a DNS label, for people; "" = none
+	Name string // a DNS label for display; may be empty
 	// MeshKey is the device's WireGuard public key, zero when it has none.
 	MeshKey stmt.Key
-	// Node: it is no device, but a node that the owner runs. It does not speak for the
-	// owner, and its MeshKey is in its own register.
+	// Node marks a node that the owner runs. Such an entry cannot act for the owner, and its mesh
+	// key is in its node record.
 	Node bool
 }
 
-// deviceBody is a device in an owner statement, or a node of the owner's. Of two
-// descriptions of a key the one with the higher (Number, Name, Mesh, Node) holds.
+// deviceBody describes a device or node in an owner statement. Of two descriptions of one key, the
+// one with the higher (Number, Name, Mesh, Node) wins.
 type deviceBody struct {
 	Key    stmt.Key `cbor:"key"`
 	Number uint64   `cbor:"n,omitempty"`
@@ -55,18 +55,18 @@ func compareBools(a, b bool) int {
 	return 1
 }
 
-// checkDevices holds for the device lists of an owner statement.
+// checkDevices validates the device lists of an owner statement.
 func (b *ownerBody) checkDevices(owner stmt.Key) error {
 	for i, d := range b.Devices {
 		switch {
 		case i > 0 && b.Devices[i-1].Key.Compare(d.Key) >= 0:
 			return fmt.Errorf("%w: devices out of order or repeated", ErrInvalid)
 		case d.Key.IsZero() || d.Key == owner:
-			return fmt.Errorf("%w: the owner or nobody as a device", ErrInvalid)
+			return fmt.Errorf("%w: a device's key is zero or the owner's key", ErrInvalid)
 		case d.Name != "" && !isLabel(d.Name):
-			return fmt.Errorf("%w: device name %.80q is no DNS label", ErrInvalid, d.Name)
+			return fmt.Errorf("%w: device name %.80q is not a DNS label", ErrInvalid, d.Name)
 		case d.Node && !d.Mesh.IsZero():
-			return fmt.Errorf("%w: a mesh key of node %s, which its register has", ErrInvalid, d.Key)
+			return fmt.Errorf("%w: node %s is listed with a mesh key, which belongs in its node record", ErrInvalid, d.Key)
 		case d.Number >= maxDeviceNumber:
 			return fmt.Errorf("%w: description %d of device %s", ErrInvalid, d.Number, d.Key)
 		}
@@ -82,8 +82,8 @@ func (b *ownerBody) checkDevices(owner stmt.Key) error {
 	return nil
 }
 
-// subsumesDevices says whether b knows the same removals as o, and of every device
-// that o lists that it is removed or a description no older.
+// subsumesDevices reports whether b has all of o's removals, and has removed or describes at least
+// as recently every device that o lists.
 func (b ownerBody) subsumesDevices(o ownerBody) bool {
 	gone := func(k stmt.Key) bool {
 		_, ok := slices.BinarySearchFunc(b.Gone, k, stmt.Key.Compare)
@@ -103,9 +103,8 @@ func (b ownerBody) subsumesDevices(o ownerBody) bool {
 	return true
 }
 
-// deviceFacts returns the devices of an owner that are listed, each by the
-// description that holds, and those that are removed.
-func (o *ownerState) deviceFacts() (listed map[stmt.Key]deviceBody, gone map[stmt.Key]bool) {
+// mergeDevices returns the winning description of each listed device, and the removed devices.
+func (o *ownerState) mergeDevices() (listed map[stmt.Key]deviceBody, gone map[stmt.Key]bool) {
 	listed, gone = map[stmt.Key]deviceBody{}, map[stmt.Key]bool{}
 	for _, st := range o.stmts { // any order: the highest description
 		for _, k := range st.body.Gone {
@@ -117,38 +116,38 @@ func (o *ownerState) deviceFacts() (listed map[stmt.Key]deviceBody, gone map[stm
 			}
 		}
 	}
-	for k := range gone { // any order: each by itself
+	for k := range gone { // any order: independent
 		delete(listed, k)
 	}
 	return listed, gone
 }
 
-// devicesOf are the devices and nodes of an owner that count, by key.
+// devicesOf returns an owner's devices and nodes within the limits, sorted by key.
 func (s *State) devicesOf(owner stmt.Key) []Device {
 	o := s.owners[owner]
 	if o == nil || o.closed || s.members.isEnded(owner) {
 		return nil
 	}
-	listed, _ := o.deviceFacts()
+	listed, _ := o.mergeDevices()
 	var out []Device
 	counted := map[bool]int{}
 	for _, k := range slices.SortedFunc(maps.Keys(listed), stmt.Key.Compare) {
 		d := listed[k]
-		if counted[d.Node]++; counted[d.Node] <= mostOf(d.Node) {
+		if counted[d.Node]++; counted[d.Node] <= deviceLimit(d.Node) {
 			out = append(out, Device{Key: k, Name: d.Name, MeshKey: d.Mesh, Node: d.Node})
 		}
 	}
 	return out
 }
 
-func mostOf(nodes bool) int {
+func deviceLimit(nodes bool) int {
 	if nodes {
 		return MaxOwnNodes
 	}
 	return MaxDevices
 }
 
-// refreshDevices recomputes the devices that the next View has of owner.
+// refreshDevices recomputes owner's devices for the next View.
 func (s *State) refreshDevices(owner stmt.Key) {
 	list := s.devicesOf(owner)
 	if len(list) == 0 && len(s.devices[owner]) == 0 {
@@ -163,26 +162,24 @@ func (s *State) refreshDevices(owner stmt.Key) {
 	}
 }
 
-// Devices returns the devices of owner and the nodes that it runs, by key: those
-// listed and not removed.
+// Devices returns owner's listed devices and nodes, sorted by key.
 func (v *View) Devices(owner stmt.Key) []Device { return v.devices[owner] }
 
-// SpeaksFor says whether key may speak for owner now: as itself, or as one of its
-// devices, while owner's instances count here.
+// SpeaksFor reports whether owner is admitted and key is the owner or one of its devices.
 func (v *View) SpeaksFor(key, owner stmt.Key) bool {
 	return v.OwnerAllowed(owner) && (key == owner ||
 		slices.ContainsFunc(v.devices[owner], func(d Device) bool { return d.Key == key && !d.Node }))
 }
 
-// devicePage spreads devices over 64 pages, as instances are.
+// devicePage spreads devices over 64 pages, as pageOf does for instances.
 func devicePage(k stmt.Key) byte { return k[0] >> 2 }
 
-// Devices returns the owner's devices and nodes as the statements known to this Author have
-// them.
+// Devices returns the owner's devices and nodes that this Author knows.
 func (a *Author) Devices() []Device { return a.state.devicesOf(a.owner) }
 
-// SetDevice lists a device or a node, or describes it anew. A removed one is
-// ErrInvalid: removal is for ever; so is one that would become the other. Errors also wrap ErrQuota, ErrNotOwner or stmt.ErrTooLarge.
+// SetDevice adds a device or node, or replaces its description. It returns ErrInvalid for a removed
+// key, because removal is permanent, and if a device would become a node or the reverse. Other
+// errors wrap ErrQuota, ErrNotOwner or stmt.ErrTooLarge.
 func (a *Author) SetDevice(d Device) (raws [][]byte, err error) {
 	return a.changeDevices(d.Key, func(listed map[stmt.Key]deviceBody, gone map[stmt.Key]bool) error {
 		old, known := listed[d.Key]
@@ -191,8 +188,8 @@ func (a *Author) SetDevice(d Device) (raws [][]byte, err error) {
 			return fmt.Errorf("%w: device %s was removed, which is for ever: it needs a new key", ErrInvalid, d.Key)
 		case known && old.Node != d.Node:
 			return fmt.Errorf("%w: %s is listed as a device or as a node, and cannot be both", ErrInvalid, d.Key)
-		case !known && countOf(listed, d.Node) >= mostOf(d.Node):
-			return fmt.Errorf("%w: %d devices or nodes", ErrQuota, mostOf(d.Node))
+		case !known && countDevices(listed, d.Node) >= deviceLimit(d.Node):
+			return fmt.Errorf("%w: %d devices or nodes", ErrQuota, deviceLimit(d.Node))
 		}
 		add := deviceBody{Key: d.Key, Name: d.Name, Mesh: d.MeshKey, Node: d.Node}
 		if known {
@@ -203,8 +200,8 @@ func (a *Author) SetDevice(d Device) (raws [][]byte, err error) {
 	})
 }
 
-func countOf(listed map[stmt.Key]deviceBody, nodes bool) (n int) {
-	for _, d := range listed { // any order: a number
+func countDevices(listed map[stmt.Key]deviceBody, nodes bool) (n int) {
+	for _, d := range listed { // any order: a count
 		if d.Node == nodes {
 			n++
 		}
@@ -212,8 +209,8 @@ func countOf(listed map[stmt.Key]deviceBody, nodes bool) (n int) {
 	return n
 }
 
-// RemoveDevice removes a device, or a node, for ever. It stays a delegate of the
-// instances that name it until Undelegate. Errors wrap ErrNotFound or ErrNotOwner.
+// RemoveDevice removes a device or node permanently. The key remains a delegate of its instances
+// until Undelegate. Errors wrap ErrNotFound or ErrNotOwner.
 func (a *Author) RemoveDevice(key stmt.Key) (raws [][]byte, err error) {
 	return a.changeDevices(key, func(listed map[stmt.Key]deviceBody, gone map[stmt.Key]bool) error {
 		if _, ok := listed[key]; !ok {
@@ -225,9 +222,8 @@ func (a *Author) RemoveDevice(key stmt.Key) (raws [][]byte, err error) {
 	})
 }
 
-// Undelegate begins every instance anew that names key a delegate, without it: what the
-// key changes after that counts nowhere. What it has changed before stays. It returns
-// the IDs of these instances. Errors wrap those of Set.
+// Undelegate re-roots every instance that has key as a delegate, without that key, and returns
+// their IDs. The key's earlier changes stay; its later ones are refused. Errors are those of Set.
 func (a *Author) Undelegate(key stmt.Key) (ids []string, raws [][]byte, err error) {
 	for _, s := range a.Instances() {
 		if !slices.Contains(s.Delegates, key) {
@@ -244,8 +240,8 @@ func (a *Author) Undelegate(key stmt.Key) (ids []string, raws [][]byte, err erro
 	return ids, raws, nil
 }
 
-// removed says whether the owner has removed a device, as far as s knows.
-func (s *State) removed(owner, key stmt.Key) bool {
+// isDeviceRemoved reports whether owner has removed the device key.
+func (s *State) isDeviceRemoved(owner, key stmt.Key) bool {
 	o := s.owners[owner]
 	return o != nil && slices.ContainsFunc(slices.Collect(maps.Values(o.stmts)), func(st *ownerStmt) bool {
 		_, gone := slices.BinarySearchFunc(st.body.Gone, key, stmt.Key.Compare)
@@ -253,25 +249,25 @@ func (s *State) removed(owner, key stmt.Key) bool {
 	})
 }
 
-// RemovedDevice says whether owner has removed a device that had this key.
+// RemovedDevice reports whether owner has removed the device key.
 func (r *Replica) RemovedDevice(owner, key stmt.Key) bool {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	return r.state.removed(owner, key)
+	return r.state.isDeviceRemoved(owner, key)
 }
 
-// changeDevices signs the page of key after a change. It subsumes every statement
-// about the page's devices that this Author knows.
+// changeDevices applies change to the device lists and signs the page of key. The result subsumes
+// every statement about that page's devices that this Author knows.
 func (a *Author) changeDevices(key stmt.Key, change func(map[stmt.Key]deviceBody, map[stmt.Key]bool) error) ([][]byte, error) {
 	fail := func(err error) ([][]byte, error) { return nil, fmt.Errorf("device %s: %w", key, err) }
-	if err := a.asOwner(); err != nil {
+	if err := a.requireOwnerKey(); err != nil {
 		return fail(err)
 	}
 	o := a.state.owners[a.owner]
 	if o == nil {
 		o = &ownerState{}
 	}
-	listed, gone := o.deviceFacts()
+	listed, gone := o.mergeDevices()
 	if err := change(listed, gone); err != nil {
 		return fail(err)
 	}
@@ -293,7 +289,7 @@ func (a *Author) changeDevices(key stmt.Key, change func(map[stmt.Key]deviceBody
 	if err != nil {
 		return fail(err)
 	}
-	if err := a.apply(raw); err != nil {
+	if err := a.applyOwn(raw); err != nil {
 		return fail(err)
 	}
 	return [][]byte{raw}, nil

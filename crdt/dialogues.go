@@ -7,132 +7,129 @@ import (
 	"github.com/libp2p/go-libp2p/core/peer"
 )
 
-// How sessions share a node's time. A peer that is silent or slow, and any number
-// of them that work together, costs others no more than a wait of some seconds.
+// Limits that share a node's time between sessions. Silent or slow peers, even if they collude,
+// delay the other peers by a few seconds at most.
 const (
-	maxSessions  = 8               // anti-entropy sessions at once, each way
-	maxFresh     = maxSessions / 2 // of those held, how many with new peers
-	frameTimeout = 20 * time.Second
-	// sessionTimeout is for all rounds with one peer; each sessionPace bytes that
-	// moved give a second more, up to sessionMost. What came by then is held.
+	maxSessions        = 8               // concurrent sessions in each direction
+	maxNewPeerSessions = maxSessions / 2 // of those, sessions with new peers
+	frameTimeout       = 20 * time.Second
+	// sessionTimeout covers all rounds with one peer. Every sessionPace bytes transferred add a
+	// second, up to maxSessionTime. Statements that arrive before the timeout are kept.
 	sessionTimeout = time.Minute
 	sessionPace    = 64 << 10
-	sessionMost    = 10 * time.Minute
-	// ahead is how much more of this node's time than a peer that waits another
-	// one has had when its session ends for that of the other.
-	ahead = 5 * time.Second
-	// usedHalf is how fast it is forgotten who had how much.
-	usedHalf = time.Minute
-	// perNews is what a statement that was news is worth of that time.
-	perNews = 10 * time.Millisecond
+	maxSessionTime = 10 * time.Minute
+	// A session is ended for a waiting peer if its own peer has used preemptLead more time.
+	preemptLead = 5 * time.Second
+	// usageHalfLife is how fast a peer's used time decays.
+	usageHalfLife = time.Minute
+	// creditPerStatement is subtracted from a peer's used time for each new statement that it
+	// sends.
+	creditPerStatement = 10 * time.Millisecond
 )
 
-// dialogues are the sessions held in one direction, one with a peer at a time, and
-// how much of this node's time each peer has had lately without bringing anything.
-type dialogues struct {
-	mu   sync.Mutex
-	with map[peer.ID]*dialogue
-	used map[peer.ID]used
+// sessionSlots tracks the sessions in one direction, at most one per peer. It also records how much
+// time each peer has used recently without sending new statements.
+type sessionSlots struct {
+	mu      sync.Mutex
+	running map[peer.ID]*sessionSlot
+	used    map[peer.ID]usage
 }
 
-type used struct {
+type usage struct {
 	time time.Duration
 	at   time.Time
 }
 
-// dialogue is all the rounds of one session.
-type dialogue struct {
+// sessionSlot covers all rounds of one session.
+type sessionSlot struct {
 	peer   peer.ID
 	began  time.Time
 	stop   func()
-	credit time.Duration // guarded by dialogues.mu
-	moved  int           // bytes of the rounds before
+	credit time.Duration // guarded by sessionSlots.mu
+	moved  int           // bytes of the finished rounds
 }
 
-// begin starts a session with p, unless there is one. When most are under way it
-// ends the one whose peer has had the most time, if p had that much less. nil says
-// that there is no room; else the session must end with end.
-func (d *dialogues) begin(p peer.ID, most int, stop func()) *dialogue {
+// acquire starts a session with p; the caller must release it. If most sessions are running, it
+// ends the one whose peer has used the most time, provided p has used preemptLead less. It returns
+// nil if there is no room or p already has a session.
+func (d *sessionSlots) acquire(p peer.ID, most int, stop func()) *sessionSlot {
 	now := time.Now()
 	d.mu.Lock()
 	defer d.mu.Unlock()
-	if d.with == nil {
-		d.with, d.used = map[peer.ID]*dialogue{}, map[peer.ID]used{}
+	if d.running == nil {
+		d.running, d.used = map[peer.ID]*sessionSlot{}, map[peer.ID]usage{}
 	}
-	if d.with[p] != nil {
+	if d.running[p] != nil {
 		return nil
 	}
-	if len(d.with) >= most {
-		victim := d.greediest(now)
-		if d.time(victim.peer, now) < d.time(p, now)+ahead {
+	if len(d.running) >= most {
+		victim := d.heaviestUser(now)
+		if d.usedTime(victim.peer, now) < d.usedTime(p, now)+preemptLead {
 			return nil
 		}
-		d.close(victim, now)
+		d.removeSlot(victim, now)
 		victim.stop()
 	}
-	s := &dialogue{peer: p, began: now, stop: stop}
-	d.with[p] = s
+	s := &sessionSlot{peer: p, began: now, stop: stop}
+	d.running[p] = s
 	return s
 }
 
-// greediest returns the session whose peer has had the most time.
-func (d *dialogues) greediest(now time.Time) (out *dialogue) {
-	for _, s := range d.with { // any order: the greatest, and any of equals
-		if out == nil || d.time(s.peer, now) > d.time(out.peer, now) {
+// heaviestUser returns the session whose peer has used the most time.
+func (d *sessionSlots) heaviestUser(now time.Time) (out *sessionSlot) {
+	for _, s := range d.running { // any order: a maximum, and ties do not matter
+		if out == nil || d.usedTime(s.peer, now) > d.usedTime(out.peer, now) {
 			out = s
 		}
 	}
 	return out
 }
 
-// time is what a peer has had, its session under way included.
-func (d *dialogues) time(p peer.ID, now time.Time) time.Duration {
+// usedTime returns the time that a peer has used, including its running session.
+func (d *sessionSlots) usedTime(p peer.ID, now time.Time) time.Duration {
 	u := d.used[p]
-	// Halved in whole steps: good enough to compare with.
-	t := u.time >> min(max(now.Sub(u.at)/usedHalf, 0), 62)
-	if s := d.with[p]; s != nil {
+	// Halving in whole steps is precise enough for comparisons.
+	t := u.time >> min(max(now.Sub(u.at)/usageHalfLife, 0), 62)
+	if s := d.running[p]; s != nil {
 		t += max(now.Sub(s.began)-s.credit, 0)
 	}
 	return t
 }
 
-// credit notes that a session brought news. One of the other direction is not
-// touched: there it is this node that brings them.
-func (d *dialogues) credit(s *dialogue, news int) {
+// addCredit credits s with new statements. It ignores a session of the other direction.
+func (d *sessionSlots) addCredit(s *sessionSlot, news int) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
-	if d.with[s.peer] == s {
-		s.credit += time.Duration(news) * perNews
+	if d.running[s.peer] == s {
+		s.credit += time.Duration(news) * creditPerStatement
 	}
 }
 
-// end ends a session, also one that was ended for another.
-func (d *dialogues) end(s *dialogue) {
+// release ends a session. Call it also for a session that was ended to make room.
+func (d *sessionSlots) release(s *sessionSlot) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
-	if d.with[s.peer] == s {
-		d.close(s, time.Now())
+	if d.running[s.peer] == s {
+		d.removeSlot(s, time.Now())
 	}
 	s.stop()
 }
 
-// close takes a session out and notes what time it took.
-func (d *dialogues) close(s *dialogue, now time.Time) {
+// removeSlot removes a session and records the time that it used.
+func (d *sessionSlots) removeSlot(s *sessionSlot, now time.Time) {
 	if len(d.used) >= maxRateCounters {
-		delete(d.used, leastOf(d.used, func(p peer.ID) float64 { return float64(d.time(p, now)) }))
+		delete(d.used, lightestKey(d.used, func(p peer.ID) float64 { return float64(d.usedTime(p, now)) }))
 	}
-	d.used[s.peer] = used{d.time(s.peer, now), now}
-	delete(d.with, s.peer)
+	d.used[s.peer] = usage{d.usedTime(s.peer, now), now}
+	delete(d.running, s.peer)
 }
 
-// carry counts the bytes of a round that is over.
-func (s *dialogue) carry(moved int) { s.moved += moved }
+func (s *sessionSlot) addMoved(moved int) { s.moved += moved }
 
-// deadline is until when the next frame may take, after so many bytes of this
-// round.
-func (s *dialogue) deadline(moved int, now time.Time) time.Time {
+// frameDeadline returns the deadline of the next frame, after moved bytes in this round.
+func (s *sessionSlot) frameDeadline(moved int, now time.Time) time.Time {
 	earned := time.Duration(s.moved+moved) * (time.Second / sessionPace)
-	end := s.began.Add(min(sessionTimeout+earned, sessionMost))
+	end := s.began.Add(min(sessionTimeout+earned, maxSessionTime))
 	if frame := now.Add(frameTimeout); frame.Before(end) {
 		return frame
 	}

@@ -9,31 +9,30 @@ import (
 	"sync"
 )
 
-// Disk is a disk in memory for a [Replica] that is simulated: it can lose what was
-// not synced. Safe for concurrent use.
+// Disk is an in-memory disk for a simulated [Replica]. It can lose unsynced data. It is safe for
+// concurrent use.
 type Disk struct {
 	mu           sync.Mutex
-	dir, durable map[string]*content // names as seen, and as after a loss of power
-	used         bool                // by a Replica
-	off          bool                // a Replica that was killed sees nothing of it any more
+	dir, durable map[string]*fileContent // the current names, and those that survive a power loss
+	used         bool                    // by a Replica
+	off          bool                    // after Kill or LosePower, every operation fails
 }
 
-// content is what a file holds. Guarded by Disk.mu.
-type content struct {
+// fileContent is guarded by Disk.mu.
+type fileContent struct {
 	data   []byte
-	synced int // bytes that a loss of power leaves
+	synced int // bytes that survive a power loss
 }
 
-// errOff: the machine, or the process, has ended.
-var errOff = errors.New("crdt: the disk is gone")
+var errDiskOff = errors.New("crdt: the disk is gone")
 
-// NewDisk is an empty disk.
+// NewDisk returns an empty disk.
 func NewDisk() *Disk {
-	return &Disk{dir: map[string]*content{}, durable: map[string]*content{}}
+	return &Disk{dir: map[string]*fileContent{}, durable: map[string]*fileContent{}}
 }
 
-// Kill is the disk as the next process finds it when the one that uses it is
-// killed now: whole. The one before can do nothing more.
+// Kill simulates killing the process. It returns the disk, intact, for the next process. Operations
+// on d fail from then on.
 func (d *Disk) Kill() *Disk {
 	d.mu.Lock()
 	defer d.mu.Unlock()
@@ -41,9 +40,8 @@ func (d *Disk) Kill() *Disk {
 	return &Disk{dir: d.dir, durable: d.durable}
 }
 
-// LosePower is the disk as the next boot finds it when the machine stops now: of
-// what was not synced any part may be there, and its last bytes may be wrong. The
-// one before can do nothing more.
+// LosePower simulates a power loss and returns the disk for the next boot. Unsynced data survives
+// only in part, and may be corrupt. Operations on d fail from then on.
 func (d *Disk) LosePower(rng *rand.Rand) *Disk {
 	d.mu.Lock()
 	defer d.mu.Unlock()
@@ -60,74 +58,74 @@ func (d *Disk) LosePower(rng *rand.Rand) *Disk {
 		if keep > c.synced && rng.IntN(2) == 0 {
 			data[c.synced+rng.IntN(keep-c.synced)] ^= 1 << rng.IntN(8)
 		}
-		c = &content{data: data, synced: len(data)}
+		c = &fileContent{data: data, synced: len(data)}
 		next.dir[name], next.durable[name] = c, c
 	}
 	return next
 }
 
-// take gives the disk to one Replica, until the result is closed.
-func (d *Disk) take() (io.Closer, error) {
+// lockDisk reserves the disk for one Replica until the result is closed.
+func (d *Disk) lockDisk() (io.Closer, error) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	if d.used || d.off {
 		return nil, errors.New("the disk is in use by another replica")
 	}
 	d.used = true
-	return (*release)(d), nil
+	return (*diskLock)(d), nil
 }
 
-type release Disk
+type diskLock Disk
 
-func (r *release) Close() error {
+func (r *diskLock) Close() error {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	r.used = false
 	return nil
 }
 
-// do runs one operation.
-func (d *Disk) do(f func()) error {
+// operate runs f under the lock, unless the disk is off.
+func (d *Disk) operate(f func()) error {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	if d.off {
-		return errOff
+		return errDiskOff
 	}
 	f()
 	return nil
 }
 
-// Open is fileSystem's.
+// Open implements fileSystem.
 func (d *Disk) Open(name string, truncate bool) (file, error) {
 	f := &diskFile{disk: d}
-	err := d.do(func() {
-		if f.content = d.dir[name]; f.content == nil || truncate {
-			f.content = &content{}
-			d.dir[name] = f.content
+	err := d.operate(func() {
+		if f.fileContent = d.dir[name]; f.fileContent == nil || truncate {
+			f.fileContent = &fileContent{}
+			d.dir[name] = f.fileContent
 		}
 	})
 	return f, err
 }
 
-// Rename is fileSystem's.
+// Rename implements fileSystem.
 func (d *Disk) Rename(from, to string) error {
-	return d.do(func() {
+	return d.operate(func() {
 		d.dir[to] = d.dir[from]
 		delete(d.dir, from)
 	})
 }
 
-// SyncDir is fileSystem's.
-func (d *Disk) SyncDir() error { return d.do(func() { d.durable = maps.Clone(d.dir) }) }
+// SyncDir implements fileSystem.
+func (d *Disk) SyncDir() error { return d.operate(func() { d.durable = maps.Clone(d.dir) }) }
 
 type diskFile struct {
-	*content
+	*fileContent
 	disk *Disk
 	pos  int
 }
 
 func (f *diskFile) Read(b []byte) (n int, err error) {
-	err = f.disk.do(func() {
+	err = f.disk.operate(func() {
 		n = copy(b, f.data[min(f.pos, len(f.data)):])
 		f.pos += n
 	})
@@ -138,20 +136,20 @@ func (f *diskFile) Read(b []byte) (n int, err error) {
 }
 
 func (f *diskFile) Write(b []byte) (int, error) {
-	if err := f.disk.do(func() { f.data = append(f.data, b...) }); err != nil {
+	if err := f.disk.operate(func() { f.data = append(f.data, b...) }); err != nil {
 		return 0, err
 	}
 	return len(b), nil
 }
 
-func (f *diskFile) Sync() error { return f.disk.do(func() { f.synced = len(f.data) }) }
+func (f *diskFile) Sync() error { return f.disk.operate(func() { f.synced = len(f.data) }) }
 
 func (f *diskFile) Truncate(size int64) error {
-	return f.disk.do(func() {
+	return f.disk.operate(func() {
 		f.data = f.data[:min(int(size), len(f.data))]
 		f.synced = min(f.synced, len(f.data))
 	})
 }
 
-// Close does nothing: a process that ends closes its files.
+// Close never fails, because even a killed process closes its files.
 func (f *diskFile) Close() error { return nil }

@@ -48,7 +48,7 @@ func TestDiskLosesWhatWasNotSynced(t *testing.T) {
 	if got := contentOf(t, next, "log"); string(got) != "synced.not synced" {
 		t.Errorf("after a kill the file holds %q", got)
 	}
-	if _, err := f.Write([]byte("x")); !errors.Is(err, errOff) {
+	if _, err := f.Write([]byte("x")); !errors.Is(err, errDiskOff) {
 		t.Errorf("a killed process still writes: %v", err)
 	}
 	lost := 0

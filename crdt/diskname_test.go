@@ -8,7 +8,7 @@ func TestDiskNameAndRecreate(t *testing.T) {
 	var s Spec
 	s.Recreate = 3
 	s.NameDisk("data")
-	if s.Disk != "data.3" || !goodDiskName(s.Disk) {
+	if s.Disk != "data.3" || !isValidDiskName(s.Disk) {
 		t.Fatalf("signed %q", s.Disk)
 	}
 	for _, tt := range []struct {

@@ -8,29 +8,28 @@ import (
 	"github.com/formthefog/formation/crdt/stmt"
 )
 
-// document is the current epoch of one instance's spec. Most documents are a root
-// and nothing more, kept as its bytes, or a line of changes that each follow the
-// one before, so that the last op of a key counts: the engine hears of a document
-// when there is something to merge.
+// document is the current epoch of one instance's spec. Most documents are only a root, or a linear
+// history in which the last op of each key wins. The engine is used only when there are concurrent
+// changes to merge.
 type document struct {
 	id    DocID
-	text  string // id, as texts have it
+	text  string // id as a string
 	owner stmt.Key
-	// device and counter are what the ID is made of.
+	// The ID is derived from device and counter.
 	device  stmt.Key
 	counter uint64
 
-	epoch     uint64
-	root      *change
-	delegates []stmt.Key        // of the root
-	ahead     *Spec             // what the root alone says, until a View has it
-	prior     prior             // what the root has taken in of the epoch before
-	order     []*change         // by (depth, ID): the root, and every change after its dependencies
-	seen      map[actorSeq]rec  // changes in order, and within MaxDocBytes what else was verified; not the root
-	bytes     int               // of order
-	noted     int               // bytes of the root and of seen
-	proof     []rec             // two statements by which the owner equivocated; frozen if not nil
-	line      map[string][]byte // merged values of a line of more than the root, else nil
+	epoch       uint64
+	root        *change
+	delegates   []stmt.Key        // of the root
+	decodedRoot *Spec             // the decoded root, until a View takes it over
+	prior       priorEpochs       // the changes of earlier epochs that are accounted for
+	order       []*change         // sorted by (depth, ID), so dependencies come first
+	seen        map[actorSeq]rec  // the changes in order, plus up to MaxDocBytes of other verified ones; not the root
+	bytes       int               // of order
+	seenBytes   int               // bytes of the root and of seen
+	proof       []rec             // the statements of an equivocation; non-nil means frozen
+	linear      map[string][]byte // merged values of a linear history beyond the root, else nil
 }
 
 type change struct {
@@ -40,10 +39,10 @@ type change struct {
 	time  int64 // display time
 	deps  []stmt.ID
 	depth int        // 0 for the root, else one more than its deepest dependency
-	past  []actorSeq // per actor the highest seq in its past, itself included
+	past  []actorSeq // the highest seq of each actor among the change and its ancestors
 }
 
-// seqOf is the highest number of actor in the past of c, itself included.
+// seqOf returns the highest seq of actor among c and its ancestors.
 func (c *change) seqOf(actor ActorID) uint64 {
 	for _, p := range c.past {
 		if p.actor == actor {
@@ -53,8 +52,7 @@ func (c *change) seqOf(actor ActorID) uint64 {
 	return 0
 }
 
-// follow takes seq of actor into the past of c.
-func (c *change) follow(p actorSeq) {
+func (c *change) addAncestor(p actorSeq) {
 	for i := range c.past {
 		if c.past[i].actor == p.actor {
 			c.past[i].seq = max(c.past[i].seq, p.seq)
@@ -64,9 +62,8 @@ func (c *change) follow(p actorSeq) {
 	c.past = append(c.past, p)
 }
 
-// find returns the change that counts under id, or nil. MaxDocBytes keeps the
-// search short.
-func (d *document) find(id stmt.ID) *change {
+// findChange returns the accepted change with that ID, or nil. MaxDocBytes keeps the search short.
+func (d *document) findChange(id stmt.ID) *change {
 	for _, c := range d.order {
 		if c.id == id {
 			return c
@@ -75,8 +72,8 @@ func (d *document) find(id stmt.ID) *change {
 	return nil
 }
 
-// heads returns the changes that no other one follows, sorted.
-func (d *document) heads() []stmt.ID {
+// headIDs returns the sorted IDs of the changes that no other change depends on.
+func (d *document) headIDs() []stmt.ID {
 	if len(d.order) == 1 {
 		return []stmt.ID{d.root.id}
 	}
@@ -96,8 +93,8 @@ func (d *document) heads() []stmt.ID {
 	return out
 }
 
-// verified returns the statement that an actor was seen to make under a number.
-func (d *document) verified(as actorSeq) (rec, bool) {
+// seenAt returns the verified statement with that actor and seq.
+func (d *document) seenAt(as actorSeq) (rec, bool) {
 	if as == (actorSeq{d.root.actor, 1}) {
 		return d.root.rec, true
 	}
@@ -110,8 +107,8 @@ type actorSeq struct {
 	seq   uint64
 }
 
-// held returns the statements that make up the document, in causal order.
-func (d *document) held() []rec {
+// storedRecords returns the document's statements in causal order.
+func (d *document) storedRecords() []rec {
 	out := make([]rec, 0, len(d.order)+len(d.proof))
 	for _, c := range d.order {
 		out = append(out, c.rec)
@@ -119,24 +116,24 @@ func (d *document) held() []rec {
 	return append(out, d.proof...)
 }
 
-// allows says whether author may change the document in its epoch.
-func (d *document) allows(author stmt.Key) error {
+// checkAuthor returns an error unless author may change the document in this epoch.
+func (d *document) checkAuthor(author stmt.Key) error {
 	if author == d.owner || slices.Contains(d.delegates, author) {
 		return nil
 	}
-	return fmt.Errorf("%w: %s is no delegate of %s", stmt.ErrAuthority, author, d.id)
+	return fmt.Errorf("%w: %s is not a delegate of %s", stmt.ErrAuthority, author, d.id)
 }
 
-func (s *State) applySpec(st *stmt.Statement, read *reading) (bool, error) {
+func (s *State) applySpec(st *stmt.Statement, read *Decoded) (bool, error) {
 	if read.err != nil {
 		return false, read.err
 	}
 	b, c := read.spec, read.change
 	owner := ownerOf(st.Author, b.Owner)
-	if err := s.authorise(owner, st.Kind); err != nil {
+	if err := s.checkRole(owner, st.Kind); err != nil {
 		return false, err
 	}
-	id := b.instance(st.Author)
+	id := b.instanceID(st.Author)
 	if o := s.owners[owner]; o != nil && o.dead[id] {
 		return false, fmt.Errorf("%w: instance %s is deleted", ErrStale, id)
 	}
@@ -147,9 +144,9 @@ func (s *State) applySpec(st *stmt.Statement, read *reading) (bool, error) {
 	return s.applyChange(id, st, ch, c)
 }
 
-// applyRoot starts a new epoch. Of one epoch's roots the one with the lowest ID
-// counts, so that concurrent re-roots end alike everywhere.
-func (s *State) applyRoot(id DocID, ch *change, read *reading, heads []stmt.ID) (bool, error) {
+// applyRoot starts a new epoch. Among roots of one epoch the lowest ID wins, so concurrent re-roots
+// end the same way on every replica.
+func (s *State) applyRoot(id DocID, ch *change, read *Decoded, heads []stmt.ID) (bool, error) {
 	b := read.spec
 	d := s.docs.get(id)
 	if d != nil {
@@ -159,25 +156,25 @@ func (s *State) applyRoot(id DocID, ch *change, read *reading, heads []stmt.ID) 
 	} else if err := s.makeDocRoom(id, ch.author); err != nil {
 		return false, err
 	}
-	var p prior
+	var p priorEpochs
 	var text string
 	if d == nil {
 		text = id.String()
 	} else {
-		text, p = d.text, s.succeed(d, heads, ch.epoch)
+		text, p = d.text, s.closeEpoch(d, heads, ch.epoch)
 		s.forgetIDs(d)
 		s.engine.Drop(id)
 	}
 	ch.past = []actorSeq{{ch.actor, 1}}
 	d = &document{
 		id: id, text: text, owner: ch.author, device: b.Device, counter: b.Counter,
-		epoch: ch.epoch, root: ch, delegates: b.Delegates, prior: p, order: []*change{ch}, ahead: read.root,
-		bytes: len(ch.raw), noted: len(ch.raw),
+		epoch: ch.epoch, root: ch, delegates: b.Delegates, prior: p, order: []*change{ch}, decodedRoot: read.root,
+		bytes: len(ch.raw), seenBytes: len(ch.raw),
 	}
 	s.docs.set(id, d)
-	s.ownDocsOf(d.owner)[id] = struct{}{}
+	s.writableDocsOf(d.owner)[id] = struct{}{}
 	s.dirtyInst[id] = struct{}{}
-	s.pending.wake(waitDoc(id))
+	s.pending.releaseWaiting(waitDoc(id))
 	return true, nil
 }
 
@@ -191,65 +188,63 @@ func (s *State) applyChange(id DocID, st *stmt.Statement, ch *change, c Change) 
 	case d == nil || ch.epoch > d.epoch || (ch.epoch == d.epoch && ch.root.Compare(d.root.id) < 0):
 		return wait("its epoch's root")
 	case ch.epoch < d.epoch || ch.root != d.root.id:
-		s.late(s.ownDoc(d), ch.rec)
+		s.reportLateChange(s.writableDoc(d), ch.rec)
 		return false, fmt.Errorf("%w: change of another root of %s", ErrStale, id)
 	case d.proof != nil:
 		return false, fmt.Errorf("%w: %s", ErrFrozen, id)
 	}
-	if err := d.allows(ch.author); err != nil {
+	if err := d.checkAuthor(ch.author); err != nil {
 		return false, err
 	}
-	d = s.ownDoc(d)
-	// Two contents for one change are equivocation whether or not either could
-	// be accepted: that way it does not matter which arrives first, or whether
-	// what they depend on ever arrives.
+	d = s.writableDoc(d)
+	// Two statements with one actor and seq are an equivocation, even if neither can be accepted.
+	// The result then depends neither on their order nor on whether their dependencies arrive.
 	as := actorSeq{ch.actor, ch.seq}
-	if other, ok := d.verified(as); ok && other.id != ch.id {
-		return s.freeze(d, other, ch.rec)
+	if other, ok := d.seenAt(as); ok && other.id != ch.id {
+		return s.freezeDoc(d, other, ch.rec)
 	}
-	if d.noted-d.bytes+len(ch.raw) <= MaxDocBytes {
-		d.note(ch)
+	if d.seenBytes-d.bytes+len(ch.raw) <= MaxDocBytes {
+		d.markSeen(ch)
 	}
 	for _, dep := range ch.deps {
-		p := d.find(dep)
+		p := d.findChange(dep)
 		if p == nil {
 			return wait("a dependency")
 		}
 		for _, as := range p.past {
-			ch.follow(as)
+			ch.addAncestor(as)
 		}
 		ch.depth = max(ch.depth, p.depth+1)
 	}
 	if last := ch.seqOf(ch.actor); last != ch.seq-1 {
 		return false, fmt.Errorf("%w: change %d of its actor follows %d", ErrInvalid, ch.seq, last)
 	}
-	ch.follow(as)
-	if err := s.insert(d, ch, c); err != nil {
+	ch.addAncestor(as)
+	if err := s.insertChange(d, ch, c); err != nil {
 		return false, err
 	}
 	s.dirtyInst[id] = struct{}{}
-	s.pending.wake(waitDoc(id))
+	s.pending.releaseWaiting(waitDoc(id))
 	return true, nil
 }
 
-// note remembers the change that an actor made under a number.
-func (d *document) note(ch *change) {
+// markSeen records a change by its actor and seq.
+func (d *document) markSeen(ch *change) {
 	as := actorSeq{ch.actor, ch.seq}
-	if _, ok := d.verified(as); !ok {
+	if _, ok := d.seenAt(as); !ok {
 		if d.seen == nil {
 			d.seen = map[actorSeq]rec{}
 		}
 		d.seen[as] = ch.rec
-		d.noted += len(ch.raw)
+		d.seenBytes += len(ch.raw)
 	}
 }
 
-// insert accepts a change whose dependencies the document holds. In the order by
-// (depth, ID) a change counts as long as those before it have no more than
-// MaxDocBytes. So what counts depends on which changes there are and not on which
-// came first: a change that counts may end others behind it, each after all it
-// depends on, and nothing that was left out or taken out can count again.
-func (s *State) insert(d *document, ch *change, c Change) error {
+// insertChange accepts a change whose dependencies are in the document. In (depth, ID) order, a
+// change counts if those before it total at most MaxDocBytes. The result therefore depends on the
+// set of changes and not on their arrival order. A new change may push out later ones, but never a
+// dependency of one that stays. A change that was refused or pushed out can never count again.
+func (s *State) insertChange(d *document, ch *change, c Change) error {
 	at, _ := slices.BinarySearchFunc(d.order, ch, compareChanges)
 	order := slices.Insert(slices.Clone(d.order), at, ch)
 	sum, keep := 0, 0
@@ -260,17 +255,17 @@ func (s *State) insert(d *document, ch *change, c Change) error {
 	if at >= keep {
 		return fmt.Errorf("%w: more than %d bytes in one epoch of %s", ErrQuota, MaxDocBytes, d.id)
 	}
-	switch lined := d.line != nil || len(d.order) == 1; {
+	switch lined := d.linear != nil || len(d.order) == 1; {
 	case lined && len(ch.deps) == 1 && ch.deps[0] == d.order[len(d.order)-1].id:
-		// One more of a line: at its end, and within the bound, as at < keep.
-		if err := s.lengthen(d, c); err != nil {
+		// The history stays linear, and within the limit because at < keep.
+		if err := s.appendLinear(d, c); err != nil {
 			return err
 		}
 	case lined || keep < len(order):
-		if err := s.replay(d, order[:keep]); err != nil {
+		if err := s.reloadEngine(d, order[:keep]); err != nil {
 			return err
 		}
-		d.line = nil
+		d.linear = nil
 	default:
 		if err := s.engine.Apply(d.id, c); err != nil {
 			return fmt.Errorf("apply change to %s: %w", d.id, err)
@@ -279,9 +274,9 @@ func (s *State) insert(d *document, ch *change, c Change) error {
 	for _, out := range order[keep:] {
 		s.ids.drop(out.id)
 		delete(d.seen, actorSeq{out.actor, out.seq})
-		d.noted -= len(out.raw)
+		d.seenBytes -= len(out.raw)
 	}
-	d.note(ch)
+	d.markSeen(ch)
 	d.order, d.bytes = order[:keep:keep], sum
 	return nil
 }
@@ -290,10 +285,9 @@ func compareChanges(a, b *change) int {
 	return cmp.Or(cmp.Compare(a.depth, b.depth), a.id.Compare(b.id))
 }
 
-// values returns the merged keys of a document in any order: of a root those it
-// sets, else what the changes make of them.
-func (s *State) values(d *document) ([]Op, error) {
-	vals := d.line
+// mergedValues returns the keys and values of a document, in any order.
+func (s *State) mergedValues(d *document) ([]Op, error) {
+	vals := d.linear
 	switch {
 	case len(d.order) == 1:
 		c, err := decodeChange(d.root)
@@ -305,34 +299,33 @@ func (s *State) values(d *document) ([]Op, error) {
 		}
 	}
 	out := make([]Op, 0, len(vals))
-	for k, v := range vals { // any order: as promised
+	for k, v := range vals { // any order: as documented
 		out = append(out, Op{Key: k, Value: v})
 	}
 	return out, nil
 }
 
-// lengthen takes a change into a line.
-func (s *State) lengthen(d *document, c Change) error {
-	if d.line == nil {
-		vals, err := s.values(d)
+// appendLinear applies a change at the end of a linear history.
+func (s *State) appendLinear(d *document, c Change) error {
+	if d.linear == nil {
+		vals, err := s.mergedValues(d)
 		if err != nil {
 			return err
 		}
-		d.line = make(map[string][]byte, len(vals)+len(c.Ops))
+		d.linear = make(map[string][]byte, len(vals)+len(c.Ops))
 		for _, op := range vals {
-			d.line[op.Key] = op.Value
+			d.linear[op.Key] = op.Value
 		}
 	}
 	for _, op := range c.Ops {
-		d.line[op.Key] = op.Value
+		d.linear[op.Key] = op.Value
 		if isNull(op.Value) {
-			delete(d.line, op.Key)
+			delete(d.linear, op.Key)
 		}
 	}
 	return nil
 }
 
-// decode returns what a held change says.
 func decodeChange(ch *change) (Change, error) {
 	st, err := stmt.Reread(ch.raw)
 	if err != nil {
@@ -343,8 +336,8 @@ func decodeChange(ch *change) (Change, error) {
 	return c, err
 }
 
-// replay makes the engine hold just these changes, of which the first is the root.
-func (s *State) replay(d *document, order []*change) error {
+// reloadEngine resets the engine's document to these changes. The first one is the root.
+func (s *State) reloadEngine(d *document, order []*change) error {
 	for i, ch := range order {
 		c, err := decodeChange(ch)
 		if err != nil {
@@ -362,20 +355,20 @@ func (s *State) replay(d *document, order []*change) error {
 	return nil
 }
 
-// freeze puts the document back to its root and keeps both contents that its
-// owner signed for one change, as proof. Only a higher epoch ends it.
-func (s *State) freeze(d *document, a, b rec) (bool, error) {
-	s.equivocated(stmt.KindSpec, a, b)
+// freezeDoc resets the document to its root and keeps the two conflicting statements as proof. Only
+// a higher epoch unfreezes it.
+func (s *State) freezeDoc(d *document, a, b rec) (bool, error) {
+	s.reportConflict(stmt.KindSpec, a, b)
 	s.engine.Drop(d.id)
 	s.forgetIDs(d)
 	proof := []rec{a, b}
-	if a.id == d.root.id { // the root is held anyway
+	if a.id == d.root.id { // the root is stored anyway
 		proof = proof[1:]
 	}
 	d.proof = proof
-	d.order, d.line = []*change{d.root}, nil
-	d.seen, d.bytes, d.noted = nil, len(d.root.raw), 0
-	for _, r := range d.held() {
+	d.order, d.linear = []*change{d.root}, nil
+	d.seen, d.bytes, d.seenBytes = nil, len(d.root.raw), 0
+	for _, r := range d.storedRecords() {
 		s.ids.add(r.id)
 	}
 	s.dirtyInst[d.id] = struct{}{}
@@ -383,7 +376,7 @@ func (s *State) freeze(d *document, a, b rec) (bool, error) {
 }
 
 func (s *State) forgetIDs(d *document) {
-	for _, r := range d.held() {
+	for _, r := range d.storedRecords() {
 		s.ids.drop(r.id)
 	}
 }
@@ -393,7 +386,7 @@ func (s *State) dropDoc(d *document) {
 	s.engine.Drop(d.id)
 	s.dropSecrets(d.id)
 	s.docs.delete(d.id)
-	of := s.ownDocsOf(d.owner)
+	of := s.writableDocsOf(d.owner)
 	if delete(of, d.id); len(of) == 0 {
 		delete(s.docsOf, d.owner)
 	}

@@ -88,7 +88,7 @@ func TestDocumentBoundConverges(t *testing.T) {
 		for i, raw := range shuffled(t, raws) {
 			_, _ = states[i%2].Apply(raw, time.Time{})
 		}
-		for n := 0; n == 0 || digest(states[0].index().items) != digest(states[1].index().items); n++ {
+		for n := 0; n == 0 || digestOf(states[0].currentIndex().items) != digestOf(states[1].currentIndex().items); n++ {
 			if err := converse(states[0], states[1]); err != nil || n > 80 {
 				t.Fatalf("session %d: %v %s", n, err, diffIndex(states[0], states[1]))
 			}
@@ -128,15 +128,15 @@ func TestDocumentBound(t *testing.T) {
 		}
 	}
 	d := s.docs.get(id)
-	if d.bytes > MaxDocBytes+stmt.MaxStatement || d.noted > 2*MaxDocBytes+stmt.MaxStatement || refused == 0 {
-		t.Errorf("%d bytes held, %d noted, %d refused", d.bytes, d.noted, refused)
+	if d.bytes > MaxDocBytes+stmt.MaxStatement || d.seenBytes > 2*MaxDocBytes+stmt.MaxStatement || refused == 0 {
+		t.Errorf("%d bytes held, %d noted, %d refused", d.bytes, d.seenBytes, refused)
 	}
 	noted := len(d.root.raw)
 	for _, r := range d.seen {
 		noted += len(r.raw)
 	}
-	if noted != d.noted {
-		t.Errorf("%d bytes noted, said to be %d", noted, d.noted)
+	if noted != d.seenBytes {
+		t.Errorf("%d bytes noted, said to be %d", noted, d.seenBytes)
 	}
 }
 
@@ -148,11 +148,11 @@ func TestUnusedFields(t *testing.T) {
 	w.admit("olga", stmt.RoleOwner)
 	s := w.state()
 	applyAll(s, w.raws)
-	node, err := encodeNode(Node{}, mark{}, runMark{})
+	node, err := EncodeNode(Node{}, Version{}, runInfo{})
 	if err != nil {
 		t.Fatal(err)
 	}
-	claim, err := encodeClaim(Claim{Instance: DocID{1}.String(), Owner: pub("olga")}, false)
+	claim, err := EncodeClaim(Claim{Instance: DocID{1}.String(), Owner: pub("olga")}, false)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -246,21 +246,21 @@ func TestDocumentsReadAsInTheModel(t *testing.T) {
 		applyAll(s, shuffled(t, w.raws))
 		for id, d := range s.docs.all() {
 			m := &State{network: s.network, engine: NewModel()}
-			if err := m.replay(d, d.order); err != nil {
+			if err := m.reloadEngine(d, d.order); err != nil {
 				t.Fatal(err)
 			}
 			want, err := m.engine.Values(id)
 			if err != nil {
 				t.Fatal(err)
 			}
-			vals, err := s.values(d)
+			vals, err := s.mergedValues(d)
 			if got := opMap(vals); err != nil || len(got) != len(vals) || fmt.Sprint(got) != fmt.Sprint(want) {
 				t.Fatalf("%s, %d changes: %v (%v), in the model %v", id, len(d.order), got, err, want)
 			}
 			switch {
 			case len(d.order) == 1:
 				roots++
-			case d.line != nil:
+			case d.linear != nil:
 				lines++
 			default:
 				merged++

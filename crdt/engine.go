@@ -10,8 +10,8 @@ import (
 	"github.com/formthefog/formation/crdt/stmt"
 )
 
-// ActorID names one writer of a document: a fresh random value for every
-// Author, so that a device restored from a backup cannot reuse one.
+// ActorID identifies one writer of a document. Every Author draws a new random one, so a device
+// restored from a backup cannot reuse it.
 type ActorID [16]byte
 
 // UnmarshalCBOR accepts a byte string of exactly 16 bytes.
@@ -41,8 +41,8 @@ type Change struct {
 	Ops   []Op
 }
 
-// rootValues are the keys of a document that is this root and nothing more. The
-// result may be c.Ops itself: do not modify it.
+// rootValues returns the values of a document that consists only of this root. The result may be
+// c.Ops itself: do not modify it.
 func (c *Change) rootValues() []Op {
 	removes := func(op Op) bool { return isNull(op.Value) }
 	if !slices.ContainsFunc(c.Ops, removes) {
@@ -51,34 +51,32 @@ func (c *Change) rootValues() []Op {
 	return slices.DeleteFunc(slices.Clone(c.Ops), removes)
 }
 
-// SpecEngine merges the changes of documents. [NewModel] is the specification
-// of what the result must be; package crdt/automerge is the engine of formd,
-// and differential tests hold the two equal.
+// SpecEngine merges the changes of documents. [NewModel] defines the correct result. formd uses
+// package crdt/automerge, and differential tests check that the two agree.
 //
-// The caller (State) has verified everything: signature, owner, bounds, that
-// every dependency was given to the engine before, and that an actor's
-// sequence has no gap. Engines need not be safe for concurrent use.
+// The calling State has verified the signature, the owner and the limits. It passes dependencies
+// first, and leaves no gap in an actor's sequence. Engines need not be safe for concurrent use.
 type SpecEngine interface {
-	// Root starts document doc anew from root, dropping what it held.
+	// Root resets document doc to root.
 	Root(doc DocID, root Change) error
-	// Apply adds a change whose dependencies the document holds.
+	// Apply adds a change whose dependencies are in the document.
 	Apply(doc DocID, c Change) error
-	// Values returns the merged keys of doc, removed ones left out. The result
-	// is the caller's; its values are shared and must not be modified.
+	// Values returns the merged keys of doc, without the removed ones. The caller owns the map, but
+	// must not modify its values.
 	Values(doc DocID) (map[string][]byte, error)
 	// Drop forgets doc.
 	Drop(doc DocID)
 }
 
-// model is the specification: a flat map in which for every key the op with
-// the highest (counter, actor) wins. A change's first op has the counter after
-// the highest one its dependencies contain, and each further op the next.
+// model is the reference engine: a flat map in which, for each key, the op with the highest
+// (counter, actor) wins. A change numbers its ops consecutively, starting after the highest counter
+// among its dependencies.
 type model struct {
 	docs map[DocID]*modelDoc
 }
 
 type modelDoc struct {
-	max  map[stmt.ID]uint64 // highest op counter in the past of a change, itself included
+	max  map[stmt.ID]uint64 // the highest op counter of each change and its ancestors
 	keys map[string]modelValue
 }
 

@@ -12,90 +12,89 @@ import (
 	"github.com/formthefog/formation/crdt/stmt"
 )
 
-// Bounds of what is kept of authors who sign two contents for one thing.
+// Limits of the stored equivocations.
 const (
-	doubledName = "equivocations"
-	// maxDoubled is how many proofs are kept, one for an author and kind: the first.
-	maxDoubled = 256
-	// maxDoubledOnce is how many a State tells of at once.
-	maxDoubledOnce = 64
+	equivocationsName = "equivocations"
+	// MaxEquivocations is the most proofs that a node keeps: the first for each author and kind.
+	MaxEquivocations = 256
+	// maxQueuedConflicts is the most conflicts that a State queues for its Replica.
+	maxQueuedConflicts = 64
 )
 
-// Equivocation is two statements that one key has signed for one thing: two
-// contents of a register under one (boot epoch, seq), or of one change of a
-// document. No honest writer does; a key that two machines use does.
+// Equivocation is two different statements that one key signed for the same version: a register
+// with one (boot epoch, seq), or one change of a document. An honest writer never does this, but
+// two hosts that share a key do.
 type Equivocation struct {
 	Author     stmt.Key
 	Kind       stmt.Kind // node, claim or spec
 	Epoch, Seq uint64
-	// Raws are the two statements: the proof.
+	// Raws are the two statements, which are the proof.
 	Raws    [2][]byte
 	FoundAt time.Time // by this node's clock
 }
 
-// doubledKey is of whom one proof is enough.
-type doubledKey struct {
+// conflictKey identifies an author and a kind. One proof for each is enough.
+type conflictKey struct {
 	author stmt.Key
 	kind   stmt.Kind
 }
 
-// doubled is what a State tells its Replica of an equivocation.
-type doubled struct {
+// conflict is an equivocation that a State queues for its Replica.
+type conflict struct {
 	kind stmt.Kind
 	a, b rec
 }
 
-// twin says whether r and old are two contents of one register under one number.
-func (r rec) twin(old rec) bool {
+// conflictsWith reports whether r and old are different statements with the same (epoch, seq).
+func (r rec) conflictsWith(old rec) bool {
 	return r.epoch == old.epoch && r.seq == old.seq && r.id != old.id
 }
 
-// stale refuses a register's statement that does not beat the one that is held.
-// Before its signature was looked at it lets the first twin by an author pass: that
-// may prove an equivocation, of which it tells once the signature was verified.
-func (s *State) stale(kind stmt.Kind, r, old rec, verified bool) error {
-	twin := r.twin(old)
+// checkNewer returns ErrStale unless the register statement r supersedes old. Before the signature
+// check (verified is false), it lets an author's first conflicting statement pass. If that
+// signature is valid, the second call reports the equivocation.
+func (s *State) checkNewer(kind stmt.Kind, r, old rec, verified bool) error {
+	twin := r.conflictsWith(old)
 	if twin && verified {
-		s.equivocated(kind, old, r)
+		s.reportConflict(kind, old, r)
 	}
-	if r.beats(old) || twin && !verified && s.tellDoubled && !s.caught[doubledKey{r.author, kind}] && len(s.caught) < maxDoubled {
+	if r.supersedes(old) || twin && !verified && s.queueConflicts && !s.provenConflicts[conflictKey{r.author, kind}] && len(s.provenConflicts) < MaxEquivocations {
 		return nil
 	}
 	return fmt.Errorf("%w: %s register of %s", ErrStale, kind, r.author)
 }
 
-// equivocated tells of two contents by one author.
-func (s *State) equivocated(kind stmt.Kind, a, b rec) {
-	if !s.tellDoubled {
+func (s *State) reportConflict(kind stmt.Kind, a, b rec) {
+	if !s.queueConflicts {
 		return
 	}
-	if len(s.caught) < maxDoubled {
-		s.caught[doubledKey{b.author, kind}] = true
+	if len(s.provenConflicts) < MaxEquivocations {
+		s.provenConflicts[conflictKey{b.author, kind}] = true
 	}
-	if len(s.doubled) < maxDoubledOnce {
-		s.doubled = append(s.doubled, doubled{kind, a, b})
+	if len(s.conflicts) < maxQueuedConflicts {
+		s.conflicts = append(s.conflicts, conflict{kind, a, b})
 	}
 }
 
-// keptDoubled is an equivocation on disk.
-type keptDoubled struct {
+// storedEquivocation is the form of an equivocation on disk.
+type storedEquivocation struct {
 	_    struct{} `cbor:",toarray"`
 	At   int64    // Unix seconds
 	A, B []byte
 }
 
-// equivocations are what a Replica knows of them.
+// equivocations is a Replica's record of equivocations.
 type equivocations struct {
 	counts map[stmt.Kind]uint64 // since Open
 	list   []Equivocation       // oldest first
-	known  map[doubledKey]bool  // of list
+	known  map[conflictKey]bool // the keys in list
 	dirty  bool
 }
 
-func (e *equivocations) add(x doubled, now time.Time) (first bool) {
+func (e *equivocations) add(x conflict, now time.Time) (first bool) {
 	e.counts[x.kind]++
-	k := doubledKey{x.b.author, x.kind}
-	if e.known[k] || len(e.list) >= maxDoubled {
+	k := conflictKey{x.b.author, x.kind}
+	if e.known[k] || len(e.list) >= MaxEquivocations {
 		return false
 	}
 	e.known[k], e.dirty = true, true
@@ -106,92 +105,92 @@ func (e *equivocations) add(x doubled, now time.Time) (first bool) {
 	return true
 }
 
-// takeDoubled keeps what the state has told of. Under mu.
-func (r *Replica) takeDoubled() {
-	for _, x := range r.state.doubled {
-		if r.doubled.add(x, r.cfg.Now()) {
-			r.cfg.Logger.Warn("somebody has signed two contents under one number", "author", x.b.author, "kind", string(x.kind), "epoch", x.b.epoch, "seq", x.b.seq)
+// collectEquivocations takes the equivocations that the state has queued. The caller holds mu.
+func (r *Replica) collectEquivocations() {
+	for _, x := range r.state.conflicts {
+		if r.equivocations.add(x, r.cfg.Now()) {
+			r.cfg.Logger.Warn("equivocation: a key has signed two different statements with the same epoch and seq", "author", x.b.author, "kind", string(x.kind), "epoch", x.b.epoch, "seq", x.b.seq)
 		}
 	}
-	r.state.doubled = nil
+	r.state.conflicts = nil
 }
 
-// flushDoubled brings the proofs to disk. They are this node's own knowledge and no
-// part of the state: losing them loses a report. Under mu.
-func (r *Replica) flushDoubled() {
-	e := &r.doubled
+// saveEquivocations writes the proofs to disk. They are local and not part of the state, so a
+// failure only loses a report. The caller holds mu.
+func (r *Replica) saveEquivocations() {
+	e := &r.equivocations
 	if !e.dirty {
 		return
 	}
 	e.dirty = false
-	b, err := encodeDoubled(e.list)
+	b, err := encodeEquivocations(e.list)
 	if err == nil {
-		err = writeAtomic(r.fsys, doubledName, func(w io.Writer) error {
+		err = writeAtomic(r.fsys, equivocationsName, func(w io.Writer) error {
 			_, err := w.Write(b)
 			return err
 		})
 	}
 	if err != nil {
-		r.cfg.Logger.Warn("who has signed two contents under one number is not kept over a restart", "err", err)
+		r.cfg.Logger.Warn("cannot save the equivocations; a restart will lose them", "err", err)
 	}
 }
 
-// loadDoubled takes up what the file says; a damaged one counts as none.
-func (r *Replica) loadDoubled() error {
-	e := &r.doubled
-	e.counts, e.known = map[stmt.Kind]uint64{}, map[doubledKey]bool{}
-	b, err := readSmall(r.fsys, doubledName, 2*maxDoubled*(stmt.MaxStatement+16))
+// loadEquivocations reads the saved proofs. It ignores a damaged file.
+func (r *Replica) loadEquivocations() error {
+	e := &r.equivocations
+	e.counts, e.known = map[stmt.Kind]uint64{}, map[conflictKey]bool{}
+	b, err := readSmall(r.fsys, equivocationsName, 2*MaxEquivocations*(stmt.MaxStatement+16))
 	if err != nil {
-		return fmt.Errorf("read %s: %w", doubledName, err)
+		return fmt.Errorf("read %s: %w", equivocationsName, err)
 	}
-	list, err := decodeDoubled(b, r.cfg.Network)
+	list, err := decodeEquivocations(b, r.cfg.Network)
 	if err != nil {
-		r.cfg.Logger.Warn("who has signed two contents under one number is not known any more", "err", err)
+		r.cfg.Logger.Warn("cannot read the saved equivocations; starting without them", "err", err)
 	}
 	e.list = list
 	for _, x := range list {
-		k := doubledKey{x.Author, x.Kind}
-		e.known[k], r.state.caught[k] = true, true
+		k := conflictKey{x.Author, x.Kind}
+		e.known[k], r.state.provenConflicts[k] = true, true
 	}
 	return nil
 }
 
-func encodeDoubled(list []Equivocation) ([]byte, error) {
-	kept := make([]keptDoubled, len(list))
+func encodeEquivocations(list []Equivocation) ([]byte, error) {
+	kept := make([]storedEquivocation, len(list))
 	for i, x := range list {
-		kept[i] = keptDoubled{At: x.FoundAt.Unix(), A: x.Raws[0], B: x.Raws[1]}
+		kept[i] = storedEquivocation{At: x.FoundAt.Unix(), A: x.Raws[0], B: x.Raws[1]}
 	}
 	b, err := stmt.Marshal(kept)
 	return append(binary.LittleEndian.AppendUint32(nil, crc32.Checksum(b, castagnoli)), b...), err
 }
 
-// decodeDoubled reads the file and checks each proof again.
-func decodeDoubled(b []byte, network stmt.NetworkID) (list []Equivocation, err error) {
+// decodeEquivocations decodes the file and verifies each proof again.
+func decodeEquivocations(b []byte, network stmt.NetworkID) (list []Equivocation, err error) {
 	if len(b) == 0 {
 		return nil, nil
 	}
 	if len(b) < 4 || crc32.Checksum(b[4:], castagnoli) != binary.LittleEndian.Uint32(b) {
-		return nil, fmt.Errorf("%s is damaged", doubledName)
+		return nil, fmt.Errorf("%s is damaged", equivocationsName)
 	}
-	var kept []keptDoubled
+	var kept []storedEquivocation
 	if err := stmt.Unmarshal(b[4:], &kept); err != nil {
-		return nil, fmt.Errorf("%s: %w", doubledName, err)
+		return nil, fmt.Errorf("%s: %w", equivocationsName, err)
 	}
-	if len(kept) > maxDoubled {
-		return nil, fmt.Errorf("%s: %d proofs", doubledName, len(kept))
+	if len(kept) > MaxEquivocations {
+		return nil, fmt.Errorf("%s: %d proofs", equivocationsName, len(kept))
 	}
 	for _, k := range kept {
-		e, err := k.equivocation(network)
+		e, err := k.verifyProof(network)
 		if err != nil {
-			return nil, fmt.Errorf("%s: %w", doubledName, err)
+			return nil, fmt.Errorf("%s: %w", equivocationsName, err)
 		}
 		list = append(list, e)
 	}
 	return list, nil
 }
 
-// equivocation is what the two statements prove.
-func (k keptDoubled) equivocation(network stmt.NetworkID) (Equivocation, error) {
+// verifyProof checks that the two statements conflict.
+func (k storedEquivocation) verifyProof(network stmt.NetworkID) (Equivocation, error) {
 	a, err := stmt.Verify(k.A, network)
 	if err != nil {
 		return Equivocation{}, err
@@ -201,7 +200,7 @@ func (k keptDoubled) equivocation(network stmt.NetworkID) (Equivocation, error) 
 		return Equivocation{}, err
 	}
 	if a.Kind != b.Kind || a.ID == b.ID || a.Epoch != b.Epoch || a.Seq != b.Seq {
-		return Equivocation{}, fmt.Errorf("%w: two statements that may both be", ErrInvalid)
+		return Equivocation{}, fmt.Errorf("%w: the two statements do not conflict", ErrInvalid)
 	}
 	return Equivocation{
 		Author: b.Author, Kind: b.Kind, Epoch: b.Epoch, Seq: b.Seq,
@@ -209,11 +208,11 @@ func (k keptDoubled) equivocation(network stmt.NetworkID) (Equivocation, error) 
 	}, nil
 }
 
-// Equivocations are those that this node has seen, one for an author and kind, by
-// author. Others may have seen others. Do not modify the byte slices.
+// Equivocations returns the first equivocation that this node has seen for each author and kind,
+// sorted by author. Other nodes may know others. Do not modify the byte slices.
 func (r *Replica) Equivocations() []Equivocation {
 	r.mu.Lock()
-	out := slices.Clone(r.doubled.list)
+	out := slices.Clone(r.equivocations.list)
 	r.mu.Unlock()
 	slices.SortFunc(out, func(a, b Equivocation) int {
 		return cmp.Or(a.Author.Compare(b.Author), cmp.Compare(a.Kind, b.Kind))

@@ -46,7 +46,7 @@ func TestEquivocatingRegisters(t *testing.T) {
 			slices.Reverse(twins)
 		}
 		for _, raws := range [][][]byte{honest[:1], {forged}, honest[1:], twins, twins} {
-			_, _ = r.merge(peer.ID("p"), raws, testNow) // the loser of two is stale, the forged one is refused
+			_, _ = r.mergeFromPeer(peer.ID("p"), raws, testNow) // the loser of two is stale, the forged one is refused
 		}
 		check := func(when string) {
 			got := r.Equivocations()
@@ -156,12 +156,12 @@ func TestOneStatementPerRegisterAndSession(t *testing.T) {
 		{"the same again", [][]byte{claim(2, 8), claim(2, 8)}, false},
 		{"what is no register", created, false},
 	} {
-		s := r.newSession(t.Context(), nil, &dialogue{peer: "p"})
+		s := r.newSession(t.Context(), nil, &sessionSlot{peer: "p"})
 		var err error
 		for _, raw := range tt.raws { // also over several frames
-			err = errors.Join(err, s.apply([][]byte{raw}))
+			err = errors.Join(err, s.Apply([][]byte{raw}))
 		}
-		if errors.Is(err, errAEProtocol) != tt.fault {
+		if errors.Is(err, ErrProtocol) != tt.fault {
 			t.Errorf("%s: %v", tt.name, err)
 		}
 	}
@@ -170,26 +170,26 @@ func TestOneStatementPerRegisterAndSession(t *testing.T) {
 func FuzzEquivocations(f *testing.F) {
 	w := newWorld(f)
 	proof := Equivocation{FoundAt: testNow, Raws: [2][]byte{w.node("n1", 1, 1, Node{Version: "a"}), w.node("n1", 1, 1, Node{Version: "b"})}}
-	one, err := encodeDoubled([]Equivocation{proof})
+	one, err := encodeEquivocations([]Equivocation{proof})
 	if err != nil {
 		f.Fatal(err)
 	}
-	if list, err := decodeDoubled(one, w.net); err != nil || len(list) != 1 || list[0].Author != pub("n1") {
+	if list, err := decodeEquivocations(one, w.net); err != nil || len(list) != 1 || list[0].Author != pub("n1") {
 		f.Fatalf("%+v, %v", list, err)
 	}
 	proof.Raws[1] = proof.Raws[0]
-	none, err := encodeDoubled([]Equivocation{proof})
+	none, err := encodeEquivocations([]Equivocation{proof})
 	if err != nil {
 		f.Fatal(err)
 	}
-	if _, err := decodeDoubled(none, w.net); err == nil {
+	if _, err := decodeEquivocations(none, w.net); err == nil {
 		f.Fatal("one statement twice is taken for a proof")
 	}
 	f.Add([]byte{})
 	f.Add(one)
 	f.Add(none)
 	f.Fuzz(func(t *testing.T, b []byte) {
-		list, err := decodeDoubled(b, w.net)
+		list, err := decodeEquivocations(b, w.net)
 		for _, e := range list {
 			if err != nil || string(e.Raws[0]) == string(e.Raws[1]) || e.Author.IsZero() {
 				t.Fatalf("a proof of nothing: %+v, %v", e, err)

@@ -215,7 +215,7 @@ func workload(t *testing.T, fsys fileSystem, w *world, steps [][][]byte) (acked,
 		}
 		if i == len(steps)/2 {
 			r.mu.Lock()
-			err := r.log.compact(r.state.index().statements())
+			err := r.log.rewriteWith(r.state.currentIndex().rawStatements())
 			r.mu.Unlock()
 			if err != nil && !errors.Is(err, errLogFailed) && !errors.Is(err, errNotReplaced) {
 				t.Errorf("compact: %v does not say that the log has failed", err)
@@ -266,7 +266,7 @@ func checkRecovered(t *testing.T, what string, disk *memFS, w *world, acked, tri
 	if err != nil {
 		t.Fatalf("%s: reopen: %v", what, err)
 	}
-	for _, raw := range r.state.index().statements() {
+	for _, raw := range r.state.currentIndex().rawStatements() {
 		known := false
 		for _, k := range tried {
 			known = known || string(k) == string(raw)

@@ -20,7 +20,7 @@ func TestFloor(t *testing.T) {
 		return w.claim(node, epoch, seq, Claim{Instance: DocID{inst}.String(), Owner: pub("olga"), Phase: ClaimRunning}, gone)
 	}
 	old, grave, again, later, other := claim("n1", 2, 3, 1, false), claim("n1", 2, 4, 2, true), claim("n1", 2, 5, 3, false), claim("n1", 3, 1, 4, false), claim("n2", 1, 1, 1, false)
-	low, high := w.floored("n1", 2, 2, Node{Version: "low"}, mark{Epoch: 2, Seq: 1}), w.floored("n1", 2, 6, Node{Version: "high"}, mark{Epoch: 2, Seq: 5})
+	low, high := w.floored("n1", 2, 2, Node{Version: "low"}, Version{Epoch: 2, Seq: 1}), w.floored("n1", 2, 6, Node{Version: "high"}, Version{Epoch: 2, Seq: 5})
 	all := [][]byte{old, grave, again, later, other, low, high}
 	for first := range all {
 		s := w.state()
@@ -71,7 +71,7 @@ func TestTombstonesStayFew(t *testing.T) {
 	peer := w.state()
 	follow := func() {
 		t.Helper()
-		applyAll(peer, r.state.index().statements())
+		applyAll(peer, r.state.currentIndex().rawStatements())
 		for _, v := range []*View{r.View(), peer.View()} {
 			got := v.ClaimsBy(pub("n1"))
 			if len(got) != 2 || got[0].Instance != live[0].Instance && got[1].Instance != live[0].Instance {
@@ -80,12 +80,12 @@ func TestTombstonesStayFew(t *testing.T) {
 		}
 	}
 	follow()
-	if n := r.own.tombstones(r.state, r.key); n != maxTombstones+1 || heldClaims(peer) != n+2 {
+	if n := r.own.countTombstones(r.state, r.key); n != maxTombstones+1 || heldClaims(peer) != n+2 {
 		t.Fatalf("%d tombstones, the peer holds %d claims", n, heldClaims(peer))
 	}
-	past := r.state.index().statements()
+	past := r.state.currentIndex().rawStatements()
 	for range 2 {
-		if err := r.tidyOwn(ctx); err != nil {
+		if err := r.pruneTombstones(ctx); err != nil {
 			t.Fatal(err)
 		}
 		follow()
@@ -97,9 +97,9 @@ func TestTombstonesStayFew(t *testing.T) {
 	if heldClaims(peer) != 2 {
 		t.Fatal("the past comes back")
 	}
-	size := r.log.bytes()
-	if err := errors.Join(r.tidyOwn(ctx), r.tidyOwn(ctx), r.SetNode(ctx, Node{Version: "1"}), r.SetClaims(ctx, live)); err != nil || r.log.bytes() != size {
-		t.Fatalf("tidying what is tidy writes %d bytes (%v)", r.log.bytes()-size, err)
+	size := r.log.sizeBytes()
+	if err := errors.Join(r.pruneTombstones(ctx), r.pruneTombstones(ctx), r.SetNode(ctx, Node{Version: "1"}), r.SetClaims(ctx, live)); err != nil || r.log.sizeBytes() != size {
+		t.Fatalf("tidying what is tidy writes %d bytes (%v)", r.log.sizeBytes()-size, err)
 	}
 	if err := r.Close(); err != nil {
 		t.Fatal(err)
@@ -110,7 +110,7 @@ func TestTombstonesStayFew(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	if err := errors.Join(r.SetNode(ctx, Node{Version: "2"}), r.SetClaims(ctx, live), r.tidyOwn(ctx), r.tidyOwn(ctx)); err != nil {
+	if err := errors.Join(r.SetNode(ctx, Node{Version: "2"}), r.SetClaims(ctx, live), r.pruneTombstones(ctx), r.pruneTombstones(ctx)); err != nil {
 		t.Fatal(err)
 	}
 	follow()
@@ -124,7 +124,7 @@ func TestTombstonesStayFew(t *testing.T) {
 func TestFaultWhileTheFloorRises(t *testing.T) {
 	w, ctx := newWorld(t), context.Background()
 	w.admit("n1", stmt.RoleNode)
-	raise := func(r *Replica) error { return errors.Join(r.tidyOwn(ctx), r.tidyOwn(ctx)) }
+	raise := func(r *Replica) error { return errors.Join(r.pruneTombstones(ctx), r.pruneTombstones(ctx)) }
 	clean := newMemFS(0)
 	r, _ := tidied(t, w, clean)
 	before := clean.ops
@@ -160,7 +160,7 @@ func TestFaultWhileTheFloorRises(t *testing.T) {
 }
 
 func heldClaims(s *State) (n int) {
-	for range s.heldClaims() {
+	for range s.allClaims() {
 		n++
 	}
 	return n

@@ -77,7 +77,7 @@ func (o *grown) same(t *rapid.T, want *State, i int) {
 			}
 		}
 	}
-	if digest(o.index().items) != digest(want.index().items) {
+	if digestOf(o.currentIndex().items) != digestOf(want.currentIndex().items) {
 		t.Fatalf("fork %d holds other statements: %s", i, diffIndex(want, o.State))
 	}
 	var sum stmt.ID
@@ -179,7 +179,7 @@ func TestForkedStaysAsItIs(t *testing.T) {
 			t.Errorf("%s: nothing new", name)
 		}
 		owners := func(s *State) int { return len(s.OwnerStatements(pub("olga"))) }
-		if digest(s.reindex(nil).items) != digest(want.reindex(nil).items) || render(s.View()) != render(want.View()) || owners(s) != owners(want) {
+		if digestOf(s.buildIndex(nil).items) != digestOf(want.buildIndex(nil).items) || render(s.View()) != render(want.View()) || owners(s) != owners(want) {
 			t.Errorf("%s shows in the State that was forked", name)
 		}
 	}
@@ -188,9 +188,9 @@ func TestForkedStaysAsItIs(t *testing.T) {
 // layers are a map, however often they fork.
 func TestLayersAreAMap(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
-		l := newLayers[int, int]()
-		ls, models := []*layers[int, int]{&l}, []map[int]int{{}}
-		keys := rapid.SampledFrom([]int{8, 4 * maxLayer}).Draw(t, "keys")
+		l := newOverlayMap[int, int]()
+		ls, models := []*overlayMap[int, int]{&l}, []map[int]int{{}}
+		keys := rapid.SampledFrom([]int{8, 4 * maxOverlay}).Draw(t, "keys")
 		for range rapid.IntRange(1, 40).Draw(t, "steps") {
 			i := rapid.IntRange(0, len(ls)-1).Draw(t, "which")
 			l, m := ls[i], models[i]

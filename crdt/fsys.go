@@ -10,8 +10,8 @@ import (
 	"syscall"
 )
 
-// fileSystem is what the log needs of a disk; tests inject one that fails,
-// tears writes and forgets what was not synced.
+// fileSystem is the disk as the log uses it. Tests inject one that fails, tears writes and loses
+// unsynced data.
 type fileSystem interface {
 	// Open opens or creates a file for reading and appending; with truncate it
 	// starts empty.
@@ -55,7 +55,7 @@ func (d osDir) SyncDir() error {
 	return errors.Join(f.Sync(), f.Close())
 }
 
-// lockDir makes sure that one process at a time uses the directory.
+// lockDir locks the directory against other processes.
 func lockDir(dir string) (io.Closer, error) {
 	f, err := os.OpenFile(filepath.Join(dir, "lock"), os.O_RDWR|os.O_CREATE, 0o600)
 	if err != nil {
@@ -67,7 +67,7 @@ func lockDir(dir string) (io.Closer, error) {
 	return f, nil
 }
 
-// readSmall reads a whole small file, nil when it does not exist or is empty.
+// readSmall reads up to limit bytes of a file. A missing file reads as empty.
 func readSmall(fsys fileSystem, name string, limit int64) ([]byte, error) {
 	f, err := fsys.Open(name, false)
 	if errors.Is(err, fs.ErrNotExist) {
@@ -80,11 +80,11 @@ func readSmall(fsys fileSystem, name string, limit int64) ([]byte, error) {
 	return b, errors.Join(err, f.Close())
 }
 
-// errNotReplaced: writeAtomic failed before it touched the file.
-var errNotReplaced = errors.New("crdt: the file is as it was")
+// errNotReplaced means that writeAtomic failed before it touched the file.
+var errNotReplaced = errors.New("crdt: the file was not replaced")
 
-// writeAtomic replaces a file so that a crash leaves the old or the new content.
-// An error that does not wrap errNotReplaced leaves open which of them.
+// writeAtomic replaces a file so that a crash leaves the old or the new content. After an error
+// that does not wrap errNotReplaced, the file may have either.
 func writeAtomic(fsys fileSystem, name string, write func(io.Writer) error) error {
 	tmp := name + ".tmp"
 	f, err := fsys.Open(tmp, true)
@@ -95,7 +95,7 @@ func writeAtomic(fsys fileSystem, name string, write func(io.Writer) error) erro
 	if err == nil {
 		err = f.Sync()
 	}
-	if err != nil { // half a file would keep a full disk full
+	if err != nil { // a partial file would keep a full disk full
 		err = errors.Join(err, f.Truncate(0))
 	}
 	if err = errors.Join(err, f.Close()); err != nil {

@@ -135,11 +135,11 @@ func FuzzAntiEntropy(f *testing.F) {
 	for _, pair := range [][2]*State{{full, empty}, {empty, full}} {
 		var said bytes.Buffer
 		record := func(s *State, r io.Reader) error {
-			ses := &aeSession{rw: struct {
+			ses := &Session{Conn: struct {
 				io.Reader
 				io.Writer
-			}{r, &said}, idx: s.index(), touch: func(int) {}, apply: func([][]byte) error { return nil }}
-			_, err := ses.initiate()
+			}{r, &said}, idx: s.currentIndex(), BeforeFrame: func(int) {}, Apply: func([][]byte) error { return nil }}
+			_, err := ses.Initiate()
 			return err
 		}
 		if err := record(pair[0], &bytes.Buffer{}); !errors.Is(err, io.EOF) {
@@ -159,21 +159,21 @@ func FuzzAntiEntropy(f *testing.F) {
 		s := w.state()
 		applyAll(s, raws[:2])
 		for _, respond := range []bool{false, true} {
-			ses := &aeSession{rw: hostile{bytes.NewReader(b)}, idx: s.index(), touch: func(int) {}, apply: func(raws [][]byte) error {
+			ses := &Session{Conn: hostile{bytes.NewReader(b)}, idx: s.currentIndex(), BeforeFrame: func(int) {}, Apply: func(raws [][]byte) error {
 				for _, raw := range raws {
-					if _, err := s.Apply(raw, time.Time{}); err != nil && !benign(err) {
+					if _, err := s.Apply(raw, time.Time{}); err != nil && !isBenign(err) {
 						return err
 					}
 				}
 				return nil
 			}}
 			if respond {
-				_ = ses.respond() // any error is fine
-			} else if _, err := ses.initiate(); err == nil && len(b) == 0 {
+				_ = ses.Respond() // any error is fine
+			} else if _, err := ses.Initiate(); err == nil && len(b) == 0 {
 				t.Fatal("a silent peer is a good one")
 			}
-			if ses.moved > 2*len(b)+9*maxAESub+maxAEFrame {
-				t.Fatalf("%d bytes moved for %d of the peer", ses.moved, len(b))
+			if ses.BytesMoved > 2*len(b)+9*maxAESub+maxAEFrame {
+				t.Fatalf("%d bytes moved for %d of the peer", ses.BytesMoved, len(b))
 			}
 		}
 	})

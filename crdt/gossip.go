@@ -13,46 +13,46 @@ import (
 	"github.com/formthefog/formation/crdt/stmt"
 )
 
-// Gossip is what a Replica needs of a pubsub. Topics are bare names; the
-// implementation adds the network. p2p.Node is one.
+// Gossip is the pubsub that a Replica needs; p2p.Node implements it. The implementation adds the
+// network's prefix to topic names.
 type Gossip interface {
 	Publish(ctx context.Context, topic string, msg []byte) error
-	// Subscribe shows every message of a peer to validate, which receives it;
-	// false keeps it from being passed on. It returns at once and ends with ctx.
+	// Subscribe passes each message of a peer to validate, and forwards the message only if
+	// validate returns true. Subscribe returns at once; the subscription ends with ctx.
 	Subscribe(ctx context.Context, topic string, validate func(ctx context.Context, from peer.ID, msg []byte) bool) error
 }
 
-// Streams is what a Replica needs of a host. Protocol names are bare.
+// Streams is the stream transport that a Replica needs. Protocol names have no network prefix.
 type Streams interface {
 	Peers() []peer.ID
 	Open(ctx context.Context, p peer.ID, proto string) (net.Conn, error)
 	Handle(proto string, h func(ctx context.Context, from peer.ID, c net.Conn))
 }
 
-// Bounds of gossip.
+// Limits of gossip.
 const (
-	// MaxGossip is the largest gossip message in bytes (CONTRACT, Limits).
+	// MaxGossip is the largest gossip message in bytes.
 	MaxGossip       = 64 << 10
 	gossipBatch     = 48 << 10
 	maxGossipStmts  = 64
 	topicShards     = 1
-	peerRate        = 1000 // messages a second one neighbour may pass on
+	peerRate        = 1000 // messages per second from one neighbour
 	peerBurst       = 4000
-	stmtRate        = 2000 // and statements in them
+	stmtRate        = 2000 // statements per second from one neighbour
 	stmtBurst       = 10000
-	pairRate        = 100 // and of these by one author
+	pairRate        = 100 // statements per second by one author from one neighbour
 	pairBurst       = 1000
-	authorRate      = 50 // statements a second of one author that are passed on
+	authorRate      = 50 // statements per second by one author that this node forwards
 	authorBurst     = 500
 	maxRateCounters = 4096
 )
 
-// topicOf returns the topic of statements by author: sharded by key hash.
+// topicOf returns the topic for an author's statements. Topics are sharded by key hash.
 func topicOf(author stmt.Key) string {
 	return fmt.Sprintf("state/%d", subjectOf("topic", author[:])%topicShards)
 }
 
-func topics() []string {
+func allTopics() []string {
 	out := make([]string, topicShards)
 	for i := range out {
 		out[i] = fmt.Sprintf("state/%d", i)
@@ -67,13 +67,13 @@ type gossipMsg struct {
 
 func encodeGossip(raws [][]byte) ([]byte, error) { return stmt.Marshal(gossipMsg{raws}) }
 
-// decodeGossip returns the statements of a message, which it does not share.
+// decodeGossip returns copies of the statements in a message.
 func decodeGossip(msg []byte) ([][]byte, error) {
 	if len(msg) > MaxGossip {
 		return nil, fmt.Errorf("%w: gossip message of %d bytes", stmt.ErrTooLarge, len(msg))
 	}
 	if len(msg) == 0 || msg[0]>>5 != 5 {
-		return nil, fmt.Errorf("%w: gossip message is no map", stmt.ErrShape)
+		return nil, fmt.Errorf("%w: gossip message is not a map", stmt.ErrShape)
 	}
 	var m gossipMsg
 	if err := stmt.Unmarshal(msg, &m); err != nil {
@@ -85,9 +85,8 @@ func decodeGossip(msg []byte) ([][]byte, error) {
 	return m.Raws, nil
 }
 
-// batches splits statements into gossip messages by topic, order kept within
-// each.
-func batches(sts []*stmt.Statement) map[string][][][]byte {
+// batchByTopic splits statements into gossip messages. It keeps their order within each topic.
+func batchByTopic(sts []*stmt.Statement) map[string][][][]byte {
 	out := map[string][][][]byte{}
 	size := map[string]int{}
 	for _, st := range sts {
@@ -104,10 +103,9 @@ func batches(sts []*stmt.Statement) map[string][][][]byte {
 	return out
 }
 
-// rates are token buckets by name, bounded in number: when there are too many, one
-// of those that say least gives way, which is the fullest of a few. So whoever makes
-// up many names does not free the one that has taken much.
-type rates[K comparable] struct {
+// rateLimiter has one token bucket per key, and at most maxRateCounters buckets. To make room it
+// evicts the fullest of a few, so a peer cannot reset its empty bucket by inventing keys.
+type rateLimiter[K comparable] struct {
 	mu     sync.Mutex
 	rate   float64 // tokens a second
 	burst  float64
@@ -119,18 +117,18 @@ type bucket struct {
 	at   time.Time
 }
 
-func newRates[K comparable](rate, burst float64) *rates[K] {
-	return &rates[K]{rate: rate, burst: burst, tokens: map[K]bucket{}}
+func newRateLimiter[K comparable](rate, burst float64) *rateLimiter[K] {
+	return &rateLimiter[K]{rate: rate, burst: burst, tokens: map[K]bucket{}}
 }
 
-// take takes n tokens of k and says whether there were so many.
-func (r *rates[K]) take(k K, n int, now time.Time) bool {
+// allow takes n tokens from the bucket of k, and reports whether it had that many.
+func (r *rateLimiter[K]) allow(k K, n int, now time.Time) bool {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	b, ok := r.tokens[k]
 	if !ok {
 		if len(r.tokens) >= maxRateCounters {
-			delete(r.tokens, leastOf(r.tokens, func(k K) float64 { return -r.left(r.tokens[k], now) }))
+			delete(r.tokens, lightestKey(r.tokens, func(k K) float64 { return -r.left(r.tokens[k], now) }))
 		}
 		b = bucket{r.burst, now}
 	}
@@ -144,84 +142,84 @@ func (r *rates[K]) take(k K, n int, now time.Time) bool {
 }
 
 // left is what a bucket holds now.
-func (r *rates[K]) left(b bucket, now time.Time) float64 {
+func (r *rateLimiter[K]) left(b bucket, now time.Time) float64 {
 	return min(r.burst, b.left+max(0, now.Sub(b.at).Seconds())*r.rate)
 }
 
-// fewOf is how many are looked at to find one that gives way.
-const fewOf = 16
+// evictionSample is how many keys lightestKey examines.
+const evictionSample = 16
 
-// leastOf is the one with the least weight of a few keys of m, which is not empty.
-func leastOf[K comparable, V any](m map[K]V, weight func(K) float64) (least K) {
+// lightestKey returns the key with the least weight among a sample of m, which must not be empty.
+func lightestKey[K comparable, V any](m map[K]V, weight func(K) float64) (least K) {
 	n, lightest := 0, 0.0
-	for k := range m { // any order: any few will do
+	for k := range m { // any order: any sample will do
 		if w := weight(k); n == 0 || w < lightest {
 			least, lightest = k, w
 		}
-		if n++; n == fewOf {
+		if n++; n == evictionSample {
 			break
 		}
 	}
 	return least
 }
 
-// validate receives a gossip message of a member and says whether to pass it on: only when
-// every statement in it is in order and one at least was news.
-func (r *Replica) validate(_ context.Context, from peer.ID, msg []byte) bool {
+// receiveGossip merges a member's gossip message and reports whether to forward it. It does so only
+// if every statement is acceptable and at least one is new.
+func (r *Replica) receiveGossip(_ context.Context, from peer.ID, msg []byte) bool {
 	if from == r.self {
-		return true // published here; the state has it
+		return true // this node published it, so the state has it
 	}
 	now := r.cfg.Now()
-	if !r.limits.messages.take(from, 1, now) {
-		r.refuse(from, RefusedRate, errRate)
+	if !r.limits.messages.allow(from, 1, now) {
+		r.countRefusal(from, RefusedRate, errRate)
 		return false
 	}
 	if !r.isPeer(from) {
-		r.refuse(from, RefusedSender, ErrNotMember)
+		r.countRefusal(from, RefusedSender, ErrNotMember)
 		return false
 	}
 	raws, err := decodeGossip(msg)
 	if err != nil {
-		r.refuse(from, reasonOf(err), err)
+		r.countRefusal(from, reasonOf(err), err)
 		return false
 	}
 	within := r.withinRates(from, raws, now)
 	if len(within) < len(raws) {
-		r.refuse(from, RefusedRate, fmt.Errorf("%w: %d statements", errRate, len(raws)-len(within)))
+		r.countRefusal(from, RefusedRate, fmt.Errorf("%w: %d statements", errRate, len(raws)-len(within)))
 	}
-	news, err := r.merge(from, within, now)
+	news, err := r.mergeFromPeer(from, within, now)
 	if err != nil {
 		return false
 	}
 	for _, st := range news {
-		if !r.limits.spread.take(st.Author, 1, now) {
-			return false // held here, but not spread faster than this
+		if !r.limits.forwards.allow(st.Author, 1, now) {
+			return false // stored, but over the author's forwarding rate
 		}
 	}
 	return len(news) > 0 && len(within) == len(raws)
 }
 
-// withinRates leaves out the statements that are too many: before signatures are
-// looked at, so the author may be a lie. It counts for the neighbour who says it
-// alone, and takes nothing from what others may say of the same author.
+// withinRates drops the statements that exceed the rate limits. Signatures are not checked yet, so
+// the author may be forged. The author's limit is therefore per neighbour: one neighbour cannot use
+// up the limit for the others.
 func (r *Replica) withinRates(from peer.ID, raws [][]byte, now time.Time) [][]byte {
-	if !r.limits.statements.take(from, len(raws), now) {
+	if !r.limits.statements.allow(from, len(raws), now) {
 		return nil
 	}
 	out := make([][]byte, 0, len(raws))
 	for _, raw := range raws {
 		st, err := stmt.Peek(raw, r.cfg.Network)
-		// merge judges what cannot be read.
-		if err != nil || r.limits.pairs.take(pair{from, st.Author}, 1, now) {
+		// mergeFromPeer reports statements that cannot be decoded.
+		if err != nil || r.limits.pairs.allow(peerAuthor{from, st.Author}, 1, now) {
 			out = append(out, raw)
 		}
 	}
 	return out
 }
 
-// benign says whether an error in a peer's statement may happen between honest
-// replicas: they hold different things, or one is newer.
-func benign(err error) bool {
+// isBenign reports whether an error in a peer's statement can occur between honest replicas, which
+// may have different statements or run different versions.
+func isBenign(err error) bool {
 	for _, e := range []error{ErrStale, ErrNotMember, ErrPending, ErrQuota, ErrFrozen, ErrInvalid, stmt.ErrExpired, stmt.ErrAuthority} {
 		if errors.Is(err, e) {
 			return true

@@ -53,20 +53,20 @@ func TestValidate(t *testing.T) {
 		{"nothing", msg(), false},
 		{"too large", make([]byte, MaxGossip+1), false},
 	} {
-		if got := r.validate(ctx, from, tt.msg); got != tt.want {
+		if got := r.receiveGossip(ctx, from, tt.msg); got != tt.want {
 			t.Errorf("%s: %v, want %v", tt.name, got, tt.want)
 		}
 	}
-	if r.validate(ctx, peer.ID(pub("n3").PeerID()), msg(w.admit("n7", stmt.RoleNode))) {
+	if r.receiveGossip(ctx, peer.ID(pub("n3").PeerID()), msg(w.admit("n7", stmt.RoleNode))) {
 		t.Error("a neighbour that is no member is heard")
 	}
 	if _, err := r.Submit(ctx, w.member(stmt.MemberBody{Key: pub("n9"), Revoked: true})); err != nil {
 		t.Fatal(err)
 	}
-	if r.validate(ctx, from, msg(w.admit("n8", stmt.RoleNode))) {
+	if r.receiveGossip(ctx, from, msg(w.admit("n8", stmt.RoleNode))) {
 		t.Error("a revoked neighbour is heard")
 	}
-	if !r.validate(ctx, r.self, msg(admit)) {
+	if !r.receiveGossip(ctx, r.self, msg(admit)) {
 		t.Error("own messages are not passed on")
 	}
 	if v := r.View(); v.IsMember(pub("n3"), stmt.RoleNode) || v.IsMember(pub("n5"), stmt.RoleNode) || !v.IsMember(pub("n2"), stmt.RoleNode) {
@@ -75,24 +75,24 @@ func TestValidate(t *testing.T) {
 }
 
 func TestRates(t *testing.T) {
-	r := newRates[string](10, 5)
+	r := newRateLimiter[string](10, 5)
 	now := testNow
 	for i := range 5 {
-		if !r.take("a", 1, now) {
+		if !r.allow("a", 1, now) {
 			t.Fatalf("burst ends after %d", i)
 		}
 	}
-	if r.take("a", 1, now) {
+	if r.allow("a", 1, now) {
 		t.Error("more than the burst")
 	}
-	if !r.take("b", 1, now) {
+	if !r.allow("b", 1, now) {
 		t.Error("one neighbour spends another's tokens")
 	}
-	if now = now.Add(100 * time.Millisecond); !r.take("a", 1, now) || r.take("a", 1, now) {
+	if now = now.Add(100 * time.Millisecond); !r.allow("a", 1, now) || r.allow("a", 1, now) {
 		t.Error("a tenth of a second does not give one token of ten a second")
 	}
 	for i := range 2 * maxRateCounters {
-		r.take(string(rune(i)), 1, now)
+		r.allow(string(rune(i)), 1, now)
 	}
 	if len(r.tokens) > maxRateCounters {
 		t.Errorf("%d counters", len(r.tokens))
@@ -102,22 +102,22 @@ func TestRates(t *testing.T) {
 // Whoever makes up names frees nobody who has taken much, himself least of all,
 // and costs no more than the bound.
 func TestRatesKeepWhoTookMuch(t *testing.T) {
-	r := newRates[int](1, 10)
-	if !r.take(-1, 10, testNow) || r.take(-1, 1, testNow) {
+	r := newRateLimiter[int](1, 10)
+	if !r.allow(-1, 10, testNow) || r.allow(-1, 1, testNow) {
 		t.Fatal("the burst does not bound")
 	}
 	for i := range 3 * maxRateCounters {
-		if !r.take(i, 1, testNow) {
+		if !r.allow(i, 1, testNow) {
 			t.Fatalf("name %d has no burst of its own", i)
 		}
 	}
 	if len(r.tokens) != maxRateCounters {
 		t.Errorf("%d names are kept", len(r.tokens))
 	}
-	if r.take(-1, 1, testNow) {
+	if r.allow(-1, 1, testNow) {
 		t.Error("what one has taken is forgotten for names that have taken less")
 	}
-	if !r.take(-1, 1, testNow.Add(time.Second)) {
+	if !r.allow(-1, 1, testNow.Add(time.Second)) {
 		t.Error("it gets no more with time")
 	}
 }

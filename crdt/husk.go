@@ -7,53 +7,52 @@ import (
 	"github.com/formthefog/formation/crdt/stmt"
 )
 
-// husk is what a State keeps of a node that it has forgotten: which registers it
-// held, and not what they say. By that it holds the same entries as its peers,
-// and nobody sends again what is known.
-type husk struct {
-	node   rec // no bytes; zero: no register was held
+// forgottenNode keeps the IDs and versions of a forgotten node's registers, without their content.
+// The State thus lists the same entries as its peers, and they do not send the statements again.
+type forgottenNode struct {
+	node   rec // without raw bytes; zero if there was no node record
 	claims map[claimKey]rec
 }
 
-// latest is the highest number in h.
-func (h *husk) latest() mark {
-	last := mark{Epoch: h.node.epoch, Seq: h.node.seq}
+// latestVersion returns the highest (epoch, seq) in h.
+func (h *forgottenNode) latestVersion() Version {
+	last := Version{Epoch: h.node.epoch, Seq: h.node.seq}
 	for _, c := range h.claims { // any order: the highest
-		if !c.before(last) {
-			last = mark{Epoch: c.epoch, Seq: c.seq}
+		if !c.isBefore(last) {
+			last = Version{Epoch: c.epoch, Seq: c.seq}
 		}
 	}
 	return last
 }
 
-// outlives says whether r shows that the node went on after it was forgotten.
-func (h *husk) outlives(r rec) bool {
-	last := h.latest()
-	return !r.before(last) && (r.epoch != last.Epoch || r.seq != last.Seq)
+// isOlderThan reports whether r is newer than all of h, which shows that the node is alive.
+func (h *forgottenNode) isOlderThan(r rec) bool {
+	last := h.latestVersion()
+	return !r.isBefore(last) && (r.epoch != last.Epoch || r.seq != last.Seq)
 }
 
-func (r rec) bare() rec { r.raw = nil; return r }
+func (r rec) withoutRaw() rec { r.raw = nil; return r }
 
-// Forget takes a node's register and claims out of the View and keeps no more
-// than their numbers. It is this State's own decision, for a node that has been
-// dead for long; other States go on by theirs. A later statement of the node, or
-// [State.Remember], ends it. It says whether anything changed.
+// Forget removes a node's record and claims from the View, and keeps only their IDs and versions.
+// Use it for a node that has been dead for a long time. The decision is local to this State. A
+// newer statement of the node, or [State.Remember], undoes it. Forget reports whether anything
+// changed.
 func (s *State) Forget(node stmt.Key) bool {
 	n, claims := s.nodes.get(node), s.byNode.get(node)
 	if n == nil && len(claims) == 0 {
 		return false
 	}
-	h := s.husks[node]
+	h := s.forgotten[node]
 	if h == nil {
-		h = &husk{claims: map[claimKey]rec{}}
-		s.husks[node] = h
+		h = &forgottenNode{claims: map[claimKey]rec{}}
+		s.forgotten[node] = h
 	}
 	if n != nil {
-		h.node = n.bare()
+		h.node = n.withoutRaw()
 		s.nodes.delete(node)
 	}
 	for _, c := range slices.Clone(claims) {
-		h.claims[c.key] = c.bare()
+		h.claims[c.key] = c.withoutRaw()
 		s.dropClaim(c.key)
 		s.ids.add(c.id) // still known
 	}
@@ -63,39 +62,39 @@ func (s *State) Forget(node stmt.Key) bool {
 	return true
 }
 
-// Remember ends what Forget did: what others hold of the node comes back by
-// anti-entropy.
+// Remember undoes Forget and reports whether the node was forgotten. Anti-entropy then fetches the
+// node's statements again.
 func (s *State) Remember(node stmt.Key) bool {
-	h := s.husks[node]
+	h := s.forgotten[node]
 	if h == nil {
 		return false
 	}
 	s.ids.drop(h.node.id)
-	for _, c := range h.claims { // any order: each by itself
+	for _, c := range h.claims { // any order: independent
 		s.ids.drop(c.id)
 	}
-	delete(s.husks, node)
+	delete(s.forgotten, node)
 	s.changes++
 	return true
 }
 
-// outlived lets a register of a forgotten node in when it is later than what is
-// known of it, and says whether it was.
-func (s *State) outlived(r rec) error {
-	h := s.husks[r.author]
-	if h != nil && !h.outlives(r) {
+// checkNotForgotten returns ErrStale for a register of a forgotten node, unless the register is
+// newer than everything known of that node.
+func (s *State) checkNotForgotten(r rec) error {
+	h := s.forgotten[r.author]
+	if h != nil && !h.isOlderThan(r) {
 		return fmt.Errorf("%w: %s is forgotten", ErrStale, r.author)
 	}
 	return nil
 }
 
-// dropHusks forgets the husks of claims on deleted instances.
-func (s *State) dropHusks(owner stmt.Key, dead []DocID) {
+// dropForgottenClaims drops the forgotten nodes' claims on deleted instances.
+func (s *State) dropForgottenClaims(owner stmt.Key, dead []DocID) {
 	if len(dead) == 0 {
 		return
 	}
-	for _, h := range s.husks { // any order: each by itself
-		for k, c := range h.claims { // any order: each by itself
+	for _, h := range s.forgotten { // any order: independent
+		for k, c := range h.claims { // any order: independent
 			if k.owner == owner && slices.Contains(dead, k.doc) {
 				s.ids.drop(c.id)
 				delete(h.claims, k)
@@ -104,27 +103,27 @@ func (s *State) dropHusks(owner stmt.Key, dead []DocID) {
 	}
 }
 
-// restore takes up a husk of an earlier run, unless the node has outlived it.
-func (s *State) restore(node stmt.Key, h *husk) {
-	if n := s.nodes.get(node); s.authorise(node, stmt.KindNode) != nil || n != nil && h.outlives(n.rec) {
+// restoreForgotten forgets a node again after a restart, unless it has published a newer statement.
+func (s *State) restoreForgotten(node stmt.Key, h *forgottenNode) {
+	if n := s.nodes.get(node); s.checkRole(node, stmt.KindNode) != nil || n != nil && h.isOlderThan(n.rec) {
 		return
 	}
 	for _, c := range s.byNode.get(node) {
-		if h.outlives(c.rec) {
+		if h.isOlderThan(c.rec) {
 			return
 		}
 	}
 	s.Forget(node)
-	now := s.husks[node]
+	now := s.forgotten[node]
 	if now == nil {
-		now = &husk{claims: map[claimKey]rec{}}
-		s.husks[node] = now
+		now = &forgottenNode{claims: map[claimKey]rec{}}
+		s.forgotten[node] = now
 	}
 	if now.node.id == (stmt.ID{}) && h.node.id != (stmt.ID{}) {
 		now.node = h.node
 		s.ids.add(h.node.id)
 	}
-	for k, c := range h.claims { // any order: each by itself
+	for k, c := range h.claims { // any order: independent
 		o := s.owners[k.owner]
 		if _, have := now.claims[k]; !have && (o == nil || !o.dead[k.doc]) {
 			now.claims[k] = c
@@ -134,13 +133,13 @@ func (s *State) restore(node stmt.Key, h *husk) {
 	s.changes++
 }
 
-func (s *State) indexHusks(x *indexer) {
-	for key, h := range s.husks { // any order: the index is sorted
+func (s *State) indexForgotten(x *indexer) {
+	for key, h := range s.forgotten { // any order: the index is sorted
 		if h.node.id != (stmt.ID{}) {
-			x.add(subjectOf(stmt.KindNode, key[:]), classRegister, rankNode, h.node)
+			x.addItem(subjectOf(stmt.KindNode, key[:]), classRegister, rankNode, h.node)
 		}
 		for k, c := range h.claims { // any order: the index is sorted
-			x.add(claimSubject(k), classRegister, rankClaim, c)
+			x.addItem(claimSubject(k), classRegister, rankClaim, c)
 		}
 	}
 }

@@ -12,13 +12,12 @@ import (
 	"github.com/formthefog/formation/crdt/stmt"
 )
 
-// Classes of entries: how a peer can tell from an entry that it does not need
-// the statement.
+// The class of an entry tells a replica how to decide whether it needs the statement.
 const (
-	classSet      = 0 // wanted unless held
-	classRegister = 1 // not wanted when a newer (epoch, seq) of the subject is held
-	classDoc      = 2 // not wanted when a higher epoch of the subject is held
-	classClosed   = 3 // all that is held of a closed owner; wanted unless held
+	classSet      = 0 // wanted unless stored
+	classRegister = 1 // not wanted if a newer (epoch, seq) of the subject is stored
+	classDoc      = 2 // not wanted if a higher epoch of the subject is stored
+	classClosed   = 3 // all statements of a closed owner; wanted unless stored
 )
 
 // shortID is the part of a statement's ID that anti-entropy sends.
@@ -32,10 +31,10 @@ func (i *shortID) UnmarshalCBOR(b []byte) error {
 	return err
 }
 
-// entry tells a peer of one held statement.
+// entry describes one stored statement to a peer.
 type entry struct {
 	_       struct{} `cbor:",toarray"`
-	Subject uint64   // hash of what it is about: the register, document or key
+	Subject uint64   // hash of the register, document or key
 	ID      shortID
 	Class   uint8
 	Epoch   uint64
@@ -46,51 +45,49 @@ func (e entry) compare(o entry) int {
 	return cmp.Or(cmp.Compare(e.Subject, o.Subject), slices.Compare(e.ID[:], o.ID[:]))
 }
 
-// statements is how many statements an entry may stand for: a frozen document has
-// three.
-func (e entry) statements() int {
+// maxStatements returns how many statements an entry can stand for. A frozen document has three.
+func (e entry) maxStatements() int {
 	if e.Class == classClosed {
 		return maxOwnerStatements
 	}
 	return 3
 }
 
-// indexed is an entry with its statements: one, a frozen document's root and
-// proof, or none of a node that was forgotten.
-type indexed struct {
+// indexItem is an entry with its statements. Most have one, a frozen document has its root and
+// proof, and a forgotten node has none.
+type indexItem struct {
 	entry
 	raws [][]byte
-	rank int // statements of a lower rank come first when they are sent
+	rank int // lower ranks are sent first
 }
 
-// index is everything a State holds at one moment, by (Subject, ID). It is
-// immutable; anti-entropy compares two of them.
+// index lists all statements of a State at one moment, sorted by (Subject, ID). It is immutable.
+// Anti-entropy compares two indexes.
 type index struct {
-	items []indexed
+	items []indexItem
 	byID  map[shortID]int
 
 	once sync.Once
 	sum  [sha256.Size]byte // filled by once
 
 	mu    sync.Mutex
-	first map[int][]byte // digests of the first level, by bits; peers that hold about as much ask for one
+	first map[int][]byte // cache of firstLevelDigests by bits; peers of similar size use the same bits
 }
 
-// all is the digest of all items.
-func (x *index) all() [sha256.Size]byte {
-	x.once.Do(func() { x.sum = digest(x.items) })
+func (x *index) totalDigest() [sha256.Size]byte {
+	x.once.Do(func() { x.sum = digestOf(x.items) })
 	return x.sum
 }
 
-// ranks: an order in which a receiver can accept each statement at once.
+// Ranks give the dependency order: a receiver can accept each statement as soon as it arrives.
 const (
 	rankMember = iota
 	rankBase
 	rankOwner
 	rankSpec               // plus the change's position in its document
-	rankSecret = 1<<20 - 1 // after all of specs
+	rankSecret = 1<<20 - 1 // after all spec statements
 	rankClaim  = 1 << 20
-	rankNode   // after claims: its floor voids those that newer ones replace
+	rankNode   // after claims, because the floor in a node record voids the claims that newer ones replace
 )
 
 func subjectOf(kind stmt.Kind, parts ...[]byte) uint64 {
@@ -103,44 +100,44 @@ func subjectOf(kind stmt.Kind, parts ...[]byte) uint64 {
 	return binary.BigEndian.Uint64(h.Sum(nil))
 }
 
-// index returns the current index. After a change it costs a look at everything
-// held, and the hashing and sorting of what the last index had not.
-func (s *State) index() *index {
+// currentIndex returns the index. After a change it visits every statement, but hashes and sorts
+// only the new ones.
+func (s *State) currentIndex() *index {
 	if s.idx != nil && s.idxChanges == s.changes {
 		return s.idx
 	}
-	s.idx, s.idxChanges = s.reindex(s.idx), s.changes
+	s.idx, s.idxChanges = s.buildIndex(s.idx), s.changes
 	return s.idx
 }
 
-// reindex makes an index, of which what is as in old, if not nil, is taken from
-// there. Maps are read in any order: the items are sorted at the end.
-func (s *State) reindex(old *index) *index {
+// buildIndex builds an index and reuses the unchanged items of old, which may be nil. It reads maps
+// in any order: the items are sorted at the end.
+func (s *State) buildIndex(old *index) *index {
 	x := newIndexer(old)
 	ms := &s.members
 	for key, as := range ms.admitted {
 		for _, a := range as {
-			if !x.keeps(a.rec, rankMember) {
-				x.add(subjectOf(stmt.KindMember, key[:]), classSet, rankMember, a.rec)
+			if !x.reuseItem(a.rec, rankMember) {
+				x.addItem(subjectOf(stmt.KindMember, key[:]), classSet, rankMember, a.rec)
 			}
 		}
 	}
 	for k, r := range ms.revokes {
-		if !x.keeps(r, rankMember) {
-			x.add(subjectOf(stmt.KindMember, k.key[:]), classSet, rankMember, r)
+		if !x.reuseItem(r, rankMember) {
+			x.addItem(subjectOf(stmt.KindMember, k.key[:]), classSet, rankMember, r)
 		}
 	}
 	for key, r := range ms.disowned {
-		if !x.keeps(r, rankMember) {
-			x.add(subjectOf(stmt.KindMember, key[:]), classSet, rankMember, r)
+		if !x.reuseItem(r, rankMember) {
+			x.addItem(subjectOf(stmt.KindMember, key[:]), classSet, rankMember, r)
 		}
 	}
-	if r := ms.wildcard; r.raw != nil && !x.keeps(r, rankMember) {
-		x.add(subjectOf(stmt.KindMember), classRegister, rankMember, r)
+	if r := ms.wildcard; r.raw != nil && !x.reuseItem(r, rankMember) {
+		x.addItem(subjectOf(stmt.KindMember), classRegister, rankMember, r)
 	}
 	for k, b := range s.bases {
-		if !x.keeps(b.rec, rankBase) {
-			x.add(subjectOf(stmt.KindBase, k.publisher[:], []byte(k.name)), classRegister, rankBase, b.rec)
+		if !x.reuseItem(b.rec, rankBase) {
+			x.addItem(subjectOf(stmt.KindBase, k.publisher[:], []byte(k.name)), classRegister, rankBase, b.rec)
 		}
 	}
 	for key, o := range s.owners {
@@ -151,24 +148,24 @@ func (s *State) reindex(old *index) *index {
 	}
 	s.indexSecrets(x)
 	for key, n := range s.nodes.all() {
-		if !x.keeps(n.rec, rankNode) {
-			x.add(subjectOf(stmt.KindNode, key[:]), classRegister, rankNode, n.rec)
+		if !x.reuseItem(n.rec, rankNode) {
+			x.addItem(subjectOf(stmt.KindNode, key[:]), classRegister, rankNode, n.rec)
 		}
 	}
-	for c := range s.heldClaims() {
-		if !x.keeps(c.rec, rankClaim) {
-			x.add(claimSubject(c.key), classRegister, rankClaim, c.rec)
+	for c := range s.allClaims() {
+		if !x.reuseItem(c.rec, rankClaim) {
+			x.addItem(claimSubject(c.key), classRegister, rankClaim, c.rec)
 		}
 	}
-	s.indexHusks(x)
-	return x.index()
+	s.indexForgotten(x)
+	return x.mergeItems()
 }
 
-// indexer makes an index from an older one and what is not in that.
+// indexer builds an index from an older index and the new items.
 type indexer struct {
 	old   *index
-	ranks []int // of the items of old that are kept, plus one
-	fresh []indexed
+	ranks []int // for each item of old: its new rank plus one, or 0 to drop it
+	fresh []indexItem
 }
 
 func newIndexer(old *index) *indexer {
@@ -178,13 +175,13 @@ func newIndexer(old *index) *indexer {
 	return &indexer{old: old, ranks: make([]int, len(old.items))}
 }
 
-// keeps says whether the older index has the statement, and then keeps its item.
-func (x *indexer) keeps(r rec, rank int) bool {
+// reuseItem keeps the old index's item for r, and reports whether there is one.
+func (x *indexer) reuseItem(r rec, rank int) bool {
 	i, ok := x.old.byID[shortID(r.id[:16])]
 	if !ok || len(r.raw) == 0 {
 		return false
 	}
-	// The very same bytes: of another signature, or of none, the item is another.
+	// Require the same slice: with another signature, or without bytes, the item differs.
 	if raws := x.old.items[i].raws; len(raws) != 1 || &raws[0][0] != &r.raw[0] {
 		return false
 	}
@@ -192,9 +189,9 @@ func (x *indexer) keeps(r rec, rank int) bool {
 	return true
 }
 
-// add adds an item for a statement, or for one of which only the number is left.
-func (x *indexer) add(subject uint64, class uint8, rank int, r rec) {
-	it := indexed{
+// addItem adds an item for r. r.raw is nil for a forgotten node.
+func (x *indexer) addItem(subject uint64, class uint8, rank int, r rec) {
+	it := indexItem{
 		entry: entry{Subject: subject, ID: shortID(r.id[:16]), Class: class, Epoch: r.epoch, Seq: r.seq}, rank: rank,
 	}
 	if r.raw != nil {
@@ -203,10 +200,10 @@ func (x *indexer) add(subject uint64, class uint8, rank int, r rec) {
 	x.fresh = append(x.fresh, it)
 }
 
-// index merges what is kept with what is new.
-func (x *indexer) index() *index {
-	slices.SortFunc(x.fresh, func(a, b indexed) int { return a.compare(b.entry) })
-	out := &index{items: make([]indexed, 0, len(x.fresh)+len(x.ranks))}
+// mergeItems merges the reused and the new items.
+func (x *indexer) mergeItems() *index {
+	slices.SortFunc(x.fresh, func(a, b indexItem) int { return a.compare(b.entry) })
+	out := &index{items: make([]indexItem, 0, len(x.fresh)+len(x.ranks))}
 	fresh := x.fresh
 	for i, it := range x.old.items {
 		if x.ranks[i] == 0 {
@@ -226,10 +223,10 @@ func (x *indexer) index() *index {
 	return out
 }
 
-// heldClaims ranges over all claims in any order.
-func (s *State) heldClaims() iter.Seq[*claimReg] {
+// allClaims yields all stored claims in any order.
+func (s *State) allClaims() iter.Seq[*claimReg] {
 	return func(yield func(*claimReg) bool) {
-		for _, l := range s.byNode.all() { // any order: as promised
+		for _, l := range s.byNode.all() { // any order: as documented
 			for _, c := range l {
 				if !yield(c) {
 					return
@@ -239,19 +236,19 @@ func (s *State) heldClaims() iter.Seq[*claimReg] {
 	}
 }
 
-// indexOwner adds an owner's statements. Any that close it do: two replicas where
-// it is closed hold the same.
+// indexOwner adds an owner's statements. A closed owner has one fixed entry, so that replicas agree
+// even if different statements closed it.
 func (s *State) indexOwner(x *indexer, key stmt.Key, o *ownerState) {
 	if !o.closed {
 		for _, st := range o.stmts { // any order: the index is sorted
-			if !x.keeps(st.rec, rankOwner) {
-				x.add(subjectOf(stmt.KindOwner, key[:]), classSet, rankOwner, st.rec)
+			if !x.reuseItem(st.rec, rankOwner) {
+				x.addItem(subjectOf(stmt.KindOwner, key[:]), classSet, rankOwner, st.rec)
 			}
 		}
 		return
 	}
 	h := sha256.Sum256(append([]byte("formation/closed/1\x00"), key[:]...))
-	it := indexed{entry: entry{Subject: subjectOf(stmt.KindOwner, key[:]), ID: shortID(h[:16]), Class: classClosed}, rank: rankOwner}
+	it := indexItem{entry: entry{Subject: subjectOf(stmt.KindOwner, key[:]), ID: shortID(h[:16]), Class: classClosed}, rank: rankOwner}
 	for _, id := range slices.SortedFunc(maps.Keys(o.stmts), stmt.ID.Compare) {
 		it.raws = append(it.raws, o.stmts[id].raw)
 	}
@@ -261,24 +258,23 @@ func (s *State) indexOwner(x *indexer, key stmt.Key, o *ownerState) {
 func (s *State) indexDoc(x *indexer, id DocID, d *document) {
 	if d.proof == nil {
 		for i, c := range d.order {
-			if !x.keeps(c.rec, rankSpec+i) {
-				x.add(subjectOf(stmt.KindSpec, id[:]), classDoc, rankSpec+i, c.rec)
+			if !x.reuseItem(c.rec, rankSpec+i) {
+				x.addItem(subjectOf(stmt.KindSpec, id[:]), classDoc, rankSpec+i, c.rec)
 			}
 		}
 		return
 	}
-	// Any proof freezes: two replicas frozen by different pairs hold the same.
+	// A frozen document has one fixed entry, so that replicas agree even if their proofs differ.
 	h := sha256.Sum256(append([]byte("formation/frozen/1\x00"), d.root.id[:]...))
-	it := indexed{entry: entry{Subject: subjectOf(stmt.KindSpec, id[:]), ID: shortID(h[:16]), Class: classDoc, Epoch: d.epoch}, rank: rankSpec}
-	for _, r := range d.held() {
+	it := indexItem{entry: entry{Subject: subjectOf(stmt.KindSpec, id[:]), ID: shortID(h[:16]), Class: classDoc, Epoch: d.epoch}, rank: rankSpec}
+	for _, r := range d.storedRecords() {
 		it.raws = append(it.raws, r.raw)
 	}
 	x.fresh = append(x.fresh, it)
 }
 
-// statements returns every held raw statement in an order in which they can be
-// applied.
-func (x *index) statements() [][]byte {
+// rawStatements returns all statements in dependency order.
+func (x *index) rawStatements() [][]byte {
 	order := slices.Clone(x.items)
 	sortForSending(order)
 	var out [][]byte
@@ -288,13 +284,13 @@ func (x *index) statements() [][]byte {
 	return out
 }
 
-func sortForSending(items []indexed) {
-	slices.SortStableFunc(items, func(a, b indexed) int { return cmp.Compare(a.rank, b.rank) })
+func sortForSending(items []indexItem) {
+	slices.SortStableFunc(items, func(a, b indexItem) int { return cmp.Compare(a.rank, b.rank) })
 }
 
-// bucket returns the items whose subject begins with the given bits.
-func (x *index) bucket(bits, n int) []indexed {
-	rest := x.from(bits, n)
+// bucketItems returns the items whose subject has n in its first bits.
+func (x *index) bucketItems(bits, n int) []indexItem {
+	rest := x.itemsFrom(bits, n)
 	end := 0
 	for end < len(rest) && bucketOf(rest[end].Subject, bits) == n {
 		end++
@@ -302,10 +298,9 @@ func (x *index) bucket(bits, n int) []indexed {
 	return rest[:end]
 }
 
-// from returns the items from the first whose subject begins with the given bits,
-// or that would come after it.
-func (x *index) from(bits, n int) []indexed {
-	lo, _ := slices.BinarySearchFunc(x.items, n, func(it indexed, n int) int { return cmp.Compare(bucketOf(it.Subject, bits), n) })
+// itemsFrom returns the items of bucket n and of all later buckets.
+func (x *index) itemsFrom(bits, n int) []indexItem {
+	lo, _ := slices.BinarySearchFunc(x.items, n, func(it indexItem, n int) int { return cmp.Compare(bucketOf(it.Subject, bits), n) })
 	return x.items[lo:]
 }
 
@@ -316,8 +311,8 @@ func bucketOf(subject uint64, bits int) int {
 	return int(subject >> (64 - bits))
 }
 
-// digest hashes the IDs of items, which are sorted.
-func digest(items []indexed) [sha256.Size]byte {
+// digestOf hashes the IDs of items, which are sorted.
+func digestOf(items []indexItem) [sha256.Size]byte {
 	h := sha256.New()
 	for _, it := range items {
 		h.Write(it.ID[:])
@@ -325,12 +320,12 @@ func digest(items []indexed) [sha256.Size]byte {
 	return [sha256.Size]byte(h.Sum(nil))
 }
 
-// wants says whether a peer's entry is news here.
-func (x *index) wants(e entry) bool {
+// needsEntry reports whether a peer's entry is new and not superseded here.
+func (x *index) needsEntry(e entry) bool {
 	if _, have := x.byID[e.ID]; have {
 		return false
 	}
-	i, _ := slices.BinarySearchFunc(x.items, e.Subject, func(it indexed, s uint64) int { return cmp.Compare(it.Subject, s) })
+	i, _ := slices.BinarySearchFunc(x.items, e.Subject, func(it indexItem, s uint64) int { return cmp.Compare(it.Subject, s) })
 	for ; i < len(x.items) && x.items[i].Subject == e.Subject; i++ {
 		have := x.items[i].entry
 		if have.Class != e.Class {

@@ -18,14 +18,14 @@ func TestIndexFromAnOlderOne(t *testing.T) {
 		s := w.state()
 		check := func() {
 			old := s.idx
-			got, want := s.index(), s.reindex(nil)
+			got, want := s.currentIndex(), s.buildIndex(nil)
 			if fmt.Sprintf("%+v", got.items) != fmt.Sprintf("%+v", want.items) || fmt.Sprint(got.byID) != fmt.Sprint(want.byID) {
 				t.Fatalf("index %+v, from nothing %+v", got.items, want.items)
 			}
-			if got.all() != want.all() {
+			if got.totalDigest() != want.totalDigest() {
 				t.Fatal("the digests differ")
 			}
-			if size, want := got.logSize(), framedSize(got.statements()); size != want {
+			if size, want := got.logSize(), framedSize(got.rawStatements()); size != want {
 				t.Fatalf("log size %d, want %d", size, want)
 			}
 			if old == nil {
@@ -63,14 +63,14 @@ func BenchmarkIndex(b *testing.B) {
 	s := indexedState(b)
 	for range b.N {
 		s.changes++
-		s.index()
+		s.currentIndex()
 	}
 }
 
 func BenchmarkIndexFromNothing(b *testing.B) {
 	s := indexedState(b)
 	for range b.N {
-		s.reindex(nil)
+		s.buildIndex(nil)
 	}
 }
 
@@ -78,7 +78,7 @@ func indexedState(b *testing.B) *State {
 	w, raws := manyInstances(b, 10_000)
 	s := w.state()
 	applyAll(s, append(w.raws, raws...))
-	s.index()
+	s.currentIndex()
 	b.ResetTimer()
 	return s
 }

@@ -7,62 +7,59 @@ import (
 	"github.com/libp2p/go-libp2p/core/peer"
 )
 
-// Lag is how far this node may be from what others hold, as its anti-entropy
-// sessions and its disk show.
+// Lag estimates how far this node is behind its peers, from its sessions and its disk.
 type Lag struct {
-	Peers  int           // peers that sessions with have ended well
-	Differ int           // of them, those that had something to exchange every time for DiffersAfter or more
+	Peers  int           // peers with a successful session
+	Differ int           // of those, peers whose sessions all exchanged statements for DiffersAfter or longer
 	For    time.Duration // the longest such time
-	Last   time.Duration // since the last session that ended well; negative when there was none
-	// Behind: the disk does not take what the state holds, so nothing is
-	// acknowledged.
+	Last   time.Duration // since the last successful session; negative if there was none
+	// Behind means that writes to the log fail, so the node acknowledges nothing.
 	Behind bool
 }
 
-// DiffersAfter is from when on a peer that always has something to exchange is
-// told of: in a busy swarm some statement is always on its way.
+// DiffersAfter is how long every session with a peer must exchange statements before Lag counts the
+// peer. It is long because a busy swarm always has some statement in transit.
 const DiffersAfter = 5 * time.Minute
 
-// maxCompared bounds the peers that are remembered; the one not met longest goes.
+// maxCompared is the most peers in a syncHistory. The least recently seen one is evicted.
 const maxCompared = 1024
 
-// comparisons remembers how sessions with each peer went. Safe for concurrent
-// use.
-type comparisons struct {
+// syncHistory records the outcome of the sessions with each peer. It is safe for concurrent use.
+type syncHistory struct {
 	mu    sync.Mutex
-	peers map[peer.ID]*comparison
+	peers map[peer.ID]*peerHistory
 	last  time.Duration
 	any   bool
 }
 
-// comparison is by the time since boot.
-type comparison struct {
-	last    time.Duration // session that ended well
-	unequal time.Duration // the first of those in a row that moved something
-	differs bool
+// peerHistory measures time since boot.
+type peerHistory struct {
+	last         time.Duration // the last successful session
+	differsSince time.Duration // the first of the consecutive sessions that exchanged statements
+	differs      bool
 }
 
-// note takes a session that ended well, and whether it moved a statement.
-func (c *comparisons) note(p peer.ID, moved bool, now time.Duration) {
+// recordSession records a successful session, and whether it exchanged a statement.
+func (c *syncHistory) recordSession(p peer.ID, moved bool, now time.Duration) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	if c.peers == nil {
-		c.peers = map[peer.ID]*comparison{}
+		c.peers = map[peer.ID]*peerHistory{}
 	}
 	e := c.peers[p]
 	if e == nil {
-		c.evict()
-		e = &comparison{}
+		c.evictOldest()
+		e = &peerHistory{}
 		c.peers[p] = e
 	}
 	if moved && !e.differs {
-		e.unequal = now
+		e.differsSince = now
 	}
 	e.last, e.differs = now, moved
 	c.last, c.any = now, true
 }
 
-func (c *comparisons) evict() {
+func (c *syncHistory) evictOldest() {
 	if len(c.peers) < maxCompared {
 		return
 	}
@@ -75,7 +72,7 @@ func (c *comparisons) evict() {
 	delete(c.peers, oldest)
 }
 
-func (c *comparisons) lag(now time.Duration) Lag {
+func (c *syncHistory) lagAt(now time.Duration) Lag {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	l := Lag{Peers: len(c.peers), Last: -1}
@@ -83,7 +80,7 @@ func (c *comparisons) lag(now time.Duration) Lag {
 		l.Last = now - c.last
 	}
 	for _, e := range c.peers { // any order: a count and a maximum
-		if d := e.last - e.unequal; e.differs && d >= DiffersAfter {
+		if d := e.last - e.differsSince; e.differs && d >= DiffersAfter {
 			l.Differ++
 			l.For = max(l.For, d)
 		}
@@ -91,9 +88,9 @@ func (c *comparisons) lag(now time.Duration) Lag {
 	return l
 }
 
-// Lag says how far this node may be behind.
+// Lag reports how far this node may be behind its peers.
 func (r *Replica) Lag() Lag {
-	l := r.compared.lag(r.cfg.Boot())
+	l := r.history.lagAt(r.cfg.Boot())
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	l.Behind = r.backlog.failing || r.backlog.rewrite

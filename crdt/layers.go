@@ -7,25 +7,24 @@ import (
 	"github.com/formthefog/formation/crdt/stmt"
 )
 
-// layers is a map that Forks of a State share: what they have in common lies in base,
-// which nobody changes any more, and each has its own changes above it. A State that
-// was never forked has the upper map alone.
-type layers[K comparable, V any] struct {
+// overlayMap is a map that forks of a State share. The shared entries are in base, which is
+// immutable; each fork keeps its changes on top. A State that was never forked uses only own.
+type overlayMap[K comparable, V any] struct {
 	own  map[K]V
 	base map[K]V        // nil: nothing is shared
-	gone map[K]struct{} // of base; nothing in it is in own
-	over int            // how many of own are in base too
+	gone map[K]struct{} // keys deleted from base; none of them is in own
+	over int            // number of keys in both own and base
 }
 
-func newLayers[K comparable, V any]() layers[K, V] { return layers[K, V]{own: map[K]V{}} }
+func newOverlayMap[K comparable, V any]() overlayMap[K, V] { return overlayMap[K, V]{own: map[K]V{}} }
 
-// get is the zero value when there is none.
-func (l *layers[K, V]) get(k K) V {
-	v, _ := l.find(k)
+// get returns the zero value for a missing key.
+func (l *overlayMap[K, V]) get(k K) V {
+	v, _ := l.lookup(k)
 	return v
 }
 
-func (l *layers[K, V]) find(k K) (V, bool) {
+func (l *overlayMap[K, V]) lookup(k K) (V, bool) {
 	v, ok := l.own[k]
 	if ok || l.base == nil {
 		return v, ok
@@ -37,7 +36,7 @@ func (l *layers[K, V]) find(k K) (V, bool) {
 	return v, ok
 }
 
-func (l *layers[K, V]) set(k K, v V) {
+func (l *overlayMap[K, V]) set(k K, v V) {
 	if l.base != nil {
 		if _, have := l.own[k]; !have {
 			if _, below := l.base[k]; below {
@@ -49,7 +48,7 @@ func (l *layers[K, V]) set(k K, v V) {
 	l.own[k] = v
 }
 
-func (l *layers[K, V]) delete(k K) {
+func (l *overlayMap[K, V]) delete(k K) {
 	_, own := l.own[k]
 	delete(l.own, k)
 	if l.base == nil {
@@ -63,18 +62,17 @@ func (l *layers[K, V]) delete(k K) {
 	}
 }
 
-func (l *layers[K, V]) len() int { return len(l.own) + len(l.base) - len(l.gone) - l.over }
+func (l *overlayMap[K, V]) len() int { return len(l.own) + len(l.base) - len(l.gone) - l.over }
 
-// all ranges in no particular order. What is deleted meanwhile is not yielded any
-// more; nothing else may change.
-func (l *layers[K, V]) all() iter.Seq2[K, V] {
+// all yields the entries in any order. The loop may delete entries, but must change nothing else.
+func (l *overlayMap[K, V]) all() iter.Seq2[K, V] {
 	return func(yield func(K, V) bool) {
-		for k, v := range l.own { // any order: as promised
+		for k, v := range l.own { // any order: as documented
 			if !yield(k, v) {
 				return
 			}
 		}
-		for k, v := range l.base { // any order: as promised
+		for k, v := range l.base { // any order: as documented
 			if _, own := l.own[k]; own {
 				continue
 			}
@@ -85,51 +83,50 @@ func (l *layers[K, V]) all() iter.Seq2[K, V] {
 	}
 }
 
-// maxLayer is how much may lie above what is shared until a fork makes a new base: it
-// is copied by every fork.
-const maxLayer = 512
+// maxOverlay is how many changes a fork copies before it builds a new base instead.
+const maxOverlay = 512
 
-// fork returns an equal map. From then on neither sees what the other changes.
-func (l *layers[K, V]) fork() layers[K, V] {
-	if l.base == nil || len(l.own)+len(l.gone) > max(maxLayer, len(l.base)/16) {
+// fork returns an independent copy.
+func (l *overlayMap[K, V]) fork() overlayMap[K, V] {
+	if l.base == nil || len(l.own)+len(l.gone) > max(maxOverlay, len(l.base)/16) {
 		base := l.own
 		if l.base != nil {
 			base = maps.Collect(l.all())
 		}
-		*l = layers[K, V]{own: map[K]V{}, base: base, gone: map[K]struct{}{}}
+		*l = overlayMap[K, V]{own: map[K]V{}, base: base, gone: map[K]struct{}{}}
 	}
-	return layers[K, V]{own: maps.Clone(l.own), base: l.base, gone: maps.Clone(l.gone), over: l.over}
+	return overlayMap[K, V]{own: maps.Clone(l.own), base: l.base, gone: maps.Clone(l.gone), over: l.over}
 }
 
-// heldIDs are the IDs of all held statements, and their sum.
-type heldIDs struct {
-	layers[stmt.ID, struct{}]
-	sum stmt.ID // the exclusive or of them
+// idSet is the set of the IDs of all stored statements.
+type idSet struct {
+	overlayMap[stmt.ID, struct{}]
+	sum stmt.ID // XOR of all IDs
 }
 
-func (h *heldIDs) has(id stmt.ID) bool {
-	_, ok := h.find(id)
+func (h *idSet) has(id stmt.ID) bool {
+	_, ok := h.lookup(id)
 	return ok
 }
 
-func (h *heldIDs) add(id stmt.ID) {
+func (h *idSet) add(id stmt.ID) {
 	if !h.has(id) {
 		h.set(id, struct{}{})
-		h.toggle(id)
+		h.xorSum(id)
 	}
 }
 
-func (h *heldIDs) drop(id stmt.ID) {
+func (h *idSet) drop(id stmt.ID) {
 	if h.has(id) {
 		h.delete(id)
-		h.toggle(id)
+		h.xorSum(id)
 	}
 }
 
-func (h *heldIDs) toggle(id stmt.ID) {
+func (h *idSet) xorSum(id stmt.ID) {
 	for i := range h.sum {
 		h.sum[i] ^= id[i]
 	}
 }
 
-func (h *heldIDs) fork() heldIDs { return heldIDs{layers: h.layers.fork(), sum: h.sum} }
+func (h *idSet) fork() idSet { return idSet{overlayMap: h.overlayMap.fork(), sum: h.sum} }

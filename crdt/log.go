@@ -16,62 +16,57 @@ import (
 const (
 	logName   = "state.log"
 	epochName = "epoch"
-	// cutName keeps what was cut off the log last, at most maxCut bytes of it.
+	// cutName keeps up to maxCut bytes of the tail that was last cut off the log.
 	cutName = "state.log.cut"
 	maxCut  = 16 << 20
-	// logMagic begins every log; another version gets another one.
+	// logMagic starts every log. A new log format needs a new value.
 	logMagic    = "formation/log/1\n"
 	frameHeader = 8 // length and CRC-32C, both little endian uint32
 )
 
 var castagnoli = crc32.MakeTable(crc32.Castagnoli)
 
-// errLogFailed: an earlier write or sync failed, so nothing can be acknowledged
-// any more before the log is opened anew.
+// errLogFailed means that a write or sync failed. Nothing can be acknowledged until the log is
+// reopened.
 var errLogFailed = errors.New("crdt: the state log has failed")
 
-// errForeignLog: there is a log, but not one of this version.
 var errForeignLog = errors.New("crdt: the state log is of another version, or its header is damaged; " +
-	"run the version that wrote it, or move the file away: peers give back what they hold")
+	"run the version that wrote it, or move the file away so that peers restore the state")
 
-// Recovery is how a Replica found its log.
+// Recovery is the condition in which a Replica found its log.
 type Recovery int
 
-// What is lost of a log that is not whole was on disk and may have been
-// acknowledged.
+// With LogCut and LogAbsent, acknowledged statements may have been lost.
 const (
 	LogWhole  Recovery = iota // read to its end
 	LogCut                    // damaged, and cut at the first bad frame
-	LogAbsent                 // none, or not even a whole header
+	LogAbsent                 // missing, or with an incomplete header
 )
 
 func (r Recovery) String() string { return [...]string{"whole", "cut", "absent"}[r] }
 
-// stateLog is an append-only file of framed statements: length, CRC-32C, raw
-// bytes. Reading stops at the first frame that is not whole, and what follows is
-// cut off: a tail is never guessed at.
+// stateLog is an append-only file of frames: length, CRC-32C, raw statement. Reading stops at the
+// first damaged frame. The rest is cut off, without any attempt to repair it.
 type stateLog struct {
 	fsys fileSystem
 
 	mu     sync.Mutex // guards all below
 	f      file
-	size   int64 // bytes of whole frames appended
+	size   int64 // bytes of complete frames
 	failed error
 
 	syncMu sync.Mutex // one sync at a time; taken before mu
 	synced int64      // guarded by mu
 }
 
-// appendFrame appends one framed statement to b.
 func appendFrame(b, raw []byte) []byte {
 	b = binary.LittleEndian.AppendUint32(b, uint32(len(raw)))
 	b = binary.LittleEndian.AppendUint32(b, crc32.Checksum(raw, castagnoli))
 	return append(b, raw...)
 }
 
-// readFrames calls each for every whole frame of r and returns how many bytes
-// they and the magic take: 0 when there is not even a whole magic. cut says why
-// reading stopped before the end.
+// readFrames calls each for every intact frame of r. good is the size of the magic and those
+// frames, or 0 if the magic is incomplete. cut is the damage at which reading stopped, if any.
 func readFrames(r io.Reader, each func(raw []byte) error) (good int64, cut error, err error) {
 	br := bufio.NewReaderSize(r, 1<<16)
 	magic := make([]byte, len(logMagic))
@@ -92,11 +87,11 @@ func readFrames(r io.Reader, each func(raw []byte) error) (good int64, cut error
 			return good, nil, nil
 		case errors.Is(err, io.ErrUnexpectedEOF):
 			return good, fmt.Errorf("frame header: %w", err), nil
-		default: // it cannot be read now, which says nothing of what is there
+		default: // a read error does not mean that the log is damaged
 			return good, nil, fmt.Errorf("read log: %w", err)
 		}
 		n := binary.LittleEndian.Uint32(h[:4])
-		// A length of zero is what a file extended by a crash reads as.
+		// A file that was extended just before a crash reads as zeros.
 		if n == 0 || n > stmt.MaxStatement {
 			return good, fmt.Errorf("frame of %d bytes", n), nil
 		}
@@ -118,9 +113,8 @@ func readFrames(r io.Reader, each func(raw []byte) error) (good int64, cut error
 	}
 }
 
-// openLog reads the log and makes it ready to append. lost is called before a
-// log that is not whole is changed, with why when it is damaged; its error is
-// openLog's.
+// openLog reads the log and prepares it for appending. If the log is damaged or missing, openLog
+// calls lost before it changes the file, and fails if lost fails.
 func openLog(fsys fileSystem, each func(raw []byte) error, lost func(Recovery, error) error) (*stateLog, error) {
 	f, err := fsys.Open(logName, false)
 	if err != nil {
@@ -132,10 +126,10 @@ func openLog(fsys fileSystem, each func(raw []byte) error, lost func(Recovery, e
 	case good == 0:
 		if err = lost(LogAbsent, nil); err == nil {
 			good = int64(len(logMagic))
-			f, err = beginLog(fsys, f)
+			f, err = createLog(fsys, f)
 		}
 	case cut != nil:
-		if err = lost(LogCut, errors.Join(cut, keepTail(fsys, good))); err == nil {
+		if err = lost(LogCut, errors.Join(cut, saveCutTail(fsys, good))); err == nil {
 			err = f.Truncate(good)
 		}
 	}
@@ -148,9 +142,9 @@ func openLog(fsys fileSystem, each func(raw []byte) error, lost func(Recovery, e
 	return &stateLog{fsys: fsys, f: f, size: good, synced: good}, nil
 }
 
-// beginLog puts a new log in the place of old, in one step: no crash leaves half
-// a header, which would look like another version's.
-func beginLog(fsys fileSystem, old file) (file, error) {
+// createLog replaces old with an empty log atomically. A partial header after a crash would look
+// like the log of another version.
+func createLog(fsys fileSystem, old file) (file, error) {
 	err := writeAtomic(fsys, logName, func(w io.Writer) error {
 		_, err := io.WriteString(w, logMagic)
 		return err
@@ -165,12 +159,11 @@ func beginLog(fsys fileSystem, old file) (file, error) {
 	return f, old.Close()
 }
 
-// keepTail copies what is going to be cut off the log, for whoever wants to know
-// what it was.
-func keepTail(fsys fileSystem, good int64) error {
+// saveCutTail copies the tail that is about to be cut off, for later inspection.
+func saveCutTail(fsys fileSystem, good int64) error {
 	f, err := fsys.Open(logName, false)
 	if err != nil {
-		return fmt.Errorf("keep what is cut off: %w", err)
+		return fmt.Errorf("save the damaged end of the log: %w", err)
 	}
 	_, err = io.CopyN(io.Discard, f, good)
 	if err == nil {
@@ -180,14 +173,13 @@ func keepTail(fsys fileSystem, good int64) error {
 		})
 	}
 	if err = errors.Join(err, f.Close()); err != nil {
-		return fmt.Errorf("keep what is cut off: %w", err)
+		return fmt.Errorf("save the damaged end of the log: %w", err)
 	}
 	return nil
 }
 
-// append writes statements to the file, not yet to the disk, and returns the
-// position to sync to.
-func (l *stateLog) append(raws ...[]byte) (int64, error) {
+// appendStatements writes statements without syncing, and returns the position to sync to.
+func (l *stateLog) appendStatements(raws ...[]byte) (int64, error) {
 	var b []byte
 	for _, raw := range raws {
 		b = appendFrame(b, raw)
@@ -204,7 +196,7 @@ func (l *stateLog) append(raws ...[]byte) (int64, error) {
 		if err == nil {
 			err = io.ErrShortWrite
 		}
-		// What was written of it must not come before later frames.
+		// Remove the partial write, or it would hide all later frames.
 		if terr := l.f.Truncate(l.size); terr != nil {
 			l.failed = fmt.Errorf("%w: %w", errLogFailed, terr)
 		}
@@ -214,8 +206,7 @@ func (l *stateLog) append(raws ...[]byte) (int64, error) {
 	return l.size, nil
 }
 
-// syncTo returns when everything before pos is on disk. Callers that wait at the
-// same time share one sync.
+// syncTo returns when everything before pos is on disk. Concurrent callers share one sync.
 func (l *stateLog) syncTo(pos int64) error {
 	l.syncMu.Lock()
 	defer l.syncMu.Unlock()
@@ -241,21 +232,20 @@ func (l *stateLog) syncTo(pos int64) error {
 	return nil
 }
 
-// flush syncs what is not yet synced.
-func (l *stateLog) flush() error {
+func (l *stateLog) syncAll() error {
 	l.mu.Lock()
 	size := l.size
 	l.mu.Unlock()
 	return l.syncTo(size)
 }
 
-func (l *stateLog) bytes() int64 {
+func (l *stateLog) sizeBytes() int64 {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	return l.size
 }
 
-// framedSize is how large a log of just these statements is.
+// framedSize returns the size of a log that contains only raws.
 func framedSize(raws [][]byte) int64 {
 	n := int64(len(logMagic))
 	for _, raw := range raws {
@@ -275,10 +265,9 @@ func (x *index) logSize() int64 {
 	return n
 }
 
-// compact replaces the log by one that holds just these statements. Positions
-// from before count as synced afterwards. An error that wraps errNotReplaced
-// leaves the log as it was, and in use.
-func (l *stateLog) compact(raws [][]byte) error {
+// rewriteWith replaces the log with one that contains only raws. Earlier positions count as synced
+// afterwards. After an error that wraps errNotReplaced, the old log is intact and still in use.
+func (l *stateLog) rewriteWith(raws [][]byte) error {
 	l.syncMu.Lock()
 	defer l.syncMu.Unlock()
 	l.mu.Lock()
@@ -304,7 +293,7 @@ func (l *stateLog) compact(raws [][]byte) error {
 		return fmt.Errorf("compact log: %w", err)
 	}
 	if err != nil {
-		// Which file the name means now is not known: reopening finds out.
+		// It is unknown which file has the log's name; only reopening can tell.
 		l.failed = fmt.Errorf("%w: compact: %w", errLogFailed, err)
 		return l.failed
 	}
@@ -313,13 +302,13 @@ func (l *stateLog) compact(raws [][]byte) error {
 		l.failed = fmt.Errorf("%w: compact: %w", errLogFailed, err)
 		return l.failed
 	}
-	_ = l.f.Close() // the old file: nothing in it is needed, and nothing was written that it could lose
+	_ = l.f.Close() // the old file is obsolete
 	l.f, l.size, l.synced = f, framedSize(raws), framedSize(raws)
 	return nil
 }
 
 func (l *stateLog) close() error {
-	err := l.flush()
+	err := l.syncAll()
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	l.failed = errors.Join(errLogFailed, errors.New("closed"))
@@ -327,30 +316,30 @@ func (l *stateLog) close() error {
 }
 
 const (
-	compactAbove  = 1 << 20 // bytes of log that are never worth compacting
-	compactFactor = 3       // and how much it grows before it is compacted at once
-	// compactSlack is how much it may have grown, in percent, when there was no
-	// compaction for compactEvery: a state at rest is not three times as large.
+	compactAbove  = 1 << 20 // a log of fewer bytes is never compacted
+	compactFactor = 3       // a log that has grown by this factor is compacted at once
+	// A log that has grown by compactSlack percent is compacted after compactEvery, so that an idle
+	// node's log does not stay at three times its size.
 	compactSlack = 25
 	compactEvery = 10 * time.Minute
-	// maxBacklog bounds the statements that wait for the disk to take them, in
-	// bytes. Over it the log is written anew from the state instead.
+	// maxBacklog is the most bytes that wait for the disk. Beyond it, the log is rewritten from the
+	// state instead.
 	maxBacklog = 1 << 20
-	// retryRewrite is how soon a log is written anew after that failed.
+	// retryRewrite is the delay before a failed rewrite is retried.
 	retryRewrite = 5 * time.Second
 )
 
-// errBehind: the disk does not take what the state has accepted.
+// errBehind means that the state has statements that could not be written to the log.
 var errBehind = errors.New("crdt: the state log is behind")
 
-// backlog is what is in the state and not in the log. Nothing may be acknowledged
-// before it is: later statements may depend on it.
+// backlog is the statements that are in the state but not yet in the log. Nothing may be
+// acknowledged until they are written, because later statements may depend on them.
 type backlog struct {
 	raws    [][]byte
 	size    int
 	failing bool      // the last append failed
-	rewrite bool      // it grew over its bound: only a whole new log will do
-	retry   time.Time // when to write one again
+	rewrite bool      // it exceeded maxBacklog, so the log must be rewritten
+	retry   time.Time // the earliest time for the next rewrite
 }
 
 func (b *backlog) add(raw []byte) {
@@ -363,38 +352,38 @@ func (b *backlog) add(raw []byte) {
 	}
 }
 
-// record takes what the state has accepted into the log and wakes the watchers.
-// While the disk fails it waits for the next commit or tick. Under mu.
-func (r *Replica) record() (news []*stmt.Statement) {
+// logAccepted appends the newly accepted statements to the log and notifies the watchers. While the
+// disk fails, the statements wait for the next commit or tick. The caller holds mu.
+func (r *Replica) logAccepted() (news []*stmt.Statement) {
 	news = r.state.takeNews()
 	if len(news) > 0 {
 		r.stats.applied.Add(uint64(len(news)))
-		r.wake()
+		r.notifyWatchers()
 	}
-	r.takeOmitted()
-	r.takeDoubled()
+	r.collectOmissions()
+	r.collectEquivocations()
 	for _, st := range news {
 		r.backlog.add(st.Raw)
 	}
 	if !r.backlog.failing {
-		_, _ = r.catchUp() // it reports; nothing is acknowledged here
+		_, _ = r.writeBacklog() // writeBacklog logs the error; nothing is acknowledged here
 	}
 	return news
 }
 
-// wake tells the watchers that there is a new View. Under mu.
-func (r *Replica) wake() {
+// notifyWatchers announces a new View. The caller holds mu.
+func (r *Replica) notifyWatchers() {
 	close(r.changed)
 	r.changed = make(chan struct{})
 }
 
-// catchUp appends the backlog; pos is what to sync to. Under mu.
-func (r *Replica) catchUp() (pos int64, err error) {
+// writeBacklog appends the backlog and returns the position to sync to. The caller holds mu.
+func (r *Replica) writeBacklog() (pos int64, err error) {
 	b := &r.backlog
 	if b.rewrite {
 		return 0, errBehind
 	}
-	pos, err = r.log.append(b.raws...)
+	pos, err = r.log.appendStatements(b.raws...)
 	if err == nil {
 		b.raws, b.size = nil, 0
 	}
@@ -402,40 +391,40 @@ func (r *Replica) catchUp() (pos int64, err error) {
 	case err != nil && !b.failing:
 		r.cfg.Logger.Error("the state log cannot be written", "err", err)
 	case err == nil && b.failing:
-		r.cfg.Logger.Info("the state log is written again")
+		r.cfg.Logger.Info("the state log can be written again")
 	}
 	b.failing = err != nil
 	return pos, err
 }
 
-// flush brings what others said to the disk, and compacts the log when superseded
-// statements make up most of it. Its error means that the log has failed.
-func (r *Replica) flush() error {
+// flushLog syncs the statements of peers to disk, and compacts the log if that is due. An error
+// means that the log has failed.
+func (r *Replica) flushLog() error {
 	r.mu.Lock()
 	if r.backlog.failing && !r.backlog.rewrite {
-		_, _ = r.catchUp() // it reports; the next tick tries again
+		_, _ = r.writeBacklog() // writeBacklog logs the error; the next tick retries
 	}
 	r.mu.Unlock()
-	if err := r.log.flush(); err != nil {
+	if err := r.log.syncAll(); err != nil {
 		return err
 	}
-	return r.compact(time.Now())
+	return r.compactIfDue(time.Now())
 }
 
-// compact writes the log anew from the state when that is due. A disk with no
-// room for it is no failure while the old log is intact.
-func (r *Replica) compact(now time.Time) error {
-	size := r.log.bytes()
+// compactIfDue rewrites the log from the state. A full disk is not an error while the old log is
+// intact.
+func (r *Replica) compactIfDue(now time.Time) error {
+	size := r.log.sizeBytes()
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	b := &r.backlog
-	if r.liveSize == 0 && size >= compactAbove { // at the first tick: Open need not wait for it
-		r.liveSize = r.state.index().logSize()
+	if r.liveSize == 0 && size >= compactAbove { // computed at the first tick, to keep Open fast
+		r.liveSize = r.state.currentIndex().logSize()
 	}
-	if most := r.mostLog(now); (!b.rewrite && size < max(compactAbove, most)) || now.Before(b.retry) {
+	if most := r.maxLogSize(now); (!b.rewrite && size < max(compactAbove, most)) || now.Before(b.retry) {
 		return nil
 	}
-	err := r.log.compact(r.state.index().statements())
+	err := r.log.rewriteWith(r.state.currentIndex().rawStatements())
 	if errors.Is(err, errNotReplaced) {
 		b.retry = now.Add(retryRewrite)
 		r.cfg.Logger.Warn("the state log cannot be compacted", "err", err)
@@ -444,13 +433,13 @@ func (r *Replica) compact(now time.Time) error {
 	if err != nil {
 		return err
 	}
-	r.liveSize, r.compacted = r.log.bytes(), now
-	r.backlog = backlog{} // the state had it
+	r.liveSize, r.compacted = r.log.sizeBytes(), now
+	r.backlog = backlog{} // the new log includes it
 	return nil
 }
 
-// mostLog is how large the log may be now. Under mu.
-func (r *Replica) mostLog(now time.Time) int64 {
+// maxLogSize returns the size at which the log is compacted. The caller holds mu.
+func (r *Replica) maxLogSize(now time.Time) int64 {
 	if now.Sub(r.compacted) < compactEvery {
 		return compactFactor * r.liveSize
 	}

@@ -38,13 +38,13 @@ func TestCompactsOverRestarts(t *testing.T) {
 	most := int64(0)
 	for range 8 {
 		r := w.open(t, fsys, false)
-		if _, err := r.merge("", append([][]byte{admit}, w.nodes(100)...), testNow); err != nil {
+		if _, err := r.mergeFromPeer("", append([][]byte{admit}, w.nodes(100)...), testNow); err != nil {
 			t.Fatal(err)
 		}
-		if err := r.flush(); err != nil {
+		if err := r.flushLog(); err != nil {
 			t.Fatal(err)
 		}
-		most = max(most, r.log.bytes())
+		most = max(most, r.log.sizeBytes())
 		if err := r.Close(); err != nil {
 			t.Fatal(err)
 		}
@@ -64,13 +64,13 @@ func TestDiskFull(t *testing.T) {
 		if _, err := r.Submit(ctx, w.admit("n1", stmt.RoleNode)); err != nil {
 			t.Fatal(err)
 		}
-		before := r.log.bytes()
+		before := r.log.sizeBytes()
 		fsys.full = true
 		n := 10
 		if much {
 			n = 2 * maxBacklog / 6000
 		}
-		if _, err := r.merge("", w.nodes(n), testNow); err != nil {
+		if _, err := r.mergeFromPeer("", w.nodes(n), testNow); err != nil {
 			t.Fatal(err)
 		}
 		if _, err := r.Submit(ctx, w.admit("n2", stmt.RoleNode)); err == nil {
@@ -82,19 +82,19 @@ func TestDiskFull(t *testing.T) {
 		now := time.Now()
 		r.liveSize = -1 << 40 // compaction is due by size as well
 		for range 3 {
-			if err := r.flush(); err != nil {
+			if err := r.flushLog(); err != nil {
 				t.Fatalf("a full disk ends the node: %v", err)
 			}
 		}
-		if r.log.bytes() != before || (much && !r.backlog.retry.After(now)) {
-			t.Fatalf("log of %d bytes, retry at %v", r.log.bytes(), r.backlog.retry)
+		if r.log.sizeBytes() != before || (much && !r.backlog.retry.After(now)) {
+			t.Fatalf("log of %d bytes, retry at %v", r.log.sizeBytes(), r.backlog.retry)
 		}
 		if tmp := fsys.dir[logName+".tmp"]; tmp != nil && len(tmp.data) > 0 {
 			t.Error("half a log keeps the disk full")
 		}
 		fsys.full = false
 		r.backlog.retry = time.Time{}
-		if err := r.flush(); err != nil {
+		if err := r.flushLog(); err != nil {
 			t.Fatal(err)
 		}
 		if _, err := r.Submit(ctx, w.admit("n3", stmt.RoleNode)); err != nil {
@@ -154,7 +154,7 @@ func TestRecovered(t *testing.T) {
 				if boot == 0 && r.Recovered() != tt.want || boot == 1 && r.Recovered() != LogWhole {
 					t.Errorf("boot %d: recovered %s, want %s", boot, r.Recovered(), tt.want)
 				}
-				if must := r.mustSync.Load(); must != tt.must || r.givesUp(0, time.Hour) == must {
+				if must := r.mustSync.Load(); must != tt.must || r.shouldGiveUp(0, time.Hour) == must {
 					t.Errorf("boot %d: must synchronise %v, want %v", boot, must, tt.must)
 				}
 				if err := r.Close(); err != nil {
@@ -218,7 +218,7 @@ func TestCompactsInTime(t *testing.T) {
 		{compactEvery, 5 * compactAbove, true},
 	} {
 		r.compacted = now.Add(-tt.ago)
-		if got := tt.size >= r.mostLog(now); got != tt.want {
+		if got := tt.size >= r.maxLogSize(now); got != tt.want {
 			t.Errorf("%d bytes of %d, %s after the last: %v", tt.size, r.liveSize, tt.ago, got)
 		}
 	}

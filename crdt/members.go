@@ -12,7 +12,7 @@ import (
 	"github.com/formthefog/formation/crdt/stmt"
 )
 
-// memberState holds the member statements and the view they make.
+// memberState stores the member statements and the view derived from them.
 type memberState struct {
 	memberView
 	shared    bool // a View refers to the maps of memberView
@@ -20,15 +20,15 @@ type memberState struct {
 	admitted  map[stmt.Key]map[admitKey]*admission
 	perInvite map[stmt.Key]int
 	revokes   map[revokeKey]rec
-	// disowned are the nodes that one of their operators took out, while what
-	// admits them is held: so there are no more of them than of admissions.
+	// disowned has the nodes that one of their operators removed. An entry lasts only while an
+	// admission of the node is stored, which limits their number.
 	disowned map[stmt.Key]rec
 	wildcard rec // zero: none
 }
 
-// admitKey: of several statements that admit a key to a role, the root's latest
-// by (epoch, seq) is held, and of one invite's, or of equally late ones, the one
-// with the lowest ID.
+// admitKey identifies an admission of a key; one statement is stored for each. Among the root's
+// statements the highest (epoch, seq) wins. Ties, and statements by one invite, go to the lowest
+// ID.
 type admitKey struct {
 	role   stmt.Role
 	invite stmt.Key // zero: by the root
@@ -38,14 +38,14 @@ type admission struct {
 	rec
 	operator stmt.Key
 	quota    stmt.Quota
-	expires  int64 // Unix seconds, of the invite; 0: by the root
-	ended    bool  // the root has taken the role back
+	expires  int64 // expiry of the invite in Unix seconds; 0 if the root admitted the key
+	ended    bool  // the root has withdrawn the role
 }
 
-// admits says whether r is held rather than old, both of one admitKey.
-func (k admitKey) admits(r, old rec) bool {
+// prefers reports whether r replaces old under this key.
+func (k admitKey) prefers(r, old rec) bool {
 	if k.invite.IsZero() && (r.epoch != old.epoch || r.seq != old.seq) {
-		return r.beats(old)
+		return r.supersedes(old)
 	}
 	return r.id.Compare(old.id) < 0
 }
@@ -70,8 +70,8 @@ func (m *memberState) isRevoked(key stmt.Key, role stmt.Role) bool {
 	return all || one
 }
 
-// isOut says whether key will never have role again.
-func (m *memberState) isOut(key stmt.Key, role stmt.Role) bool {
+// isRemovedForGood reports whether key can never have role again.
+func (m *memberState) isRemovedForGood(key stmt.Key, role stmt.Role) bool {
 	_, disowned := m.disowned[key]
 	return disowned && role == stmt.RoleNode || m.isRevoked(key, role)
 }
@@ -85,20 +85,19 @@ func (m *memberState) isAdmitted(key stmt.Key, role stmt.Role) bool {
 	return false
 }
 
-// isEnded says whether the root has taken back that key is an owner. What the owner
-// signs is held all the same, and counts as soon as the root admits it again.
+// isEnded reports whether the root has withdrawn key's owner role. The owner's statements are still
+// stored, and count again as soon as the root readmits it.
 func (m *memberState) isEnded(key stmt.Key) bool {
 	a := m.admitted[key][admitKey{role: stmt.RoleOwner}]
 	return a != nil && a.ended
 }
 
-func (m *memberState) hasAny(root, key stmt.Key) bool {
-	return m.has(root, key, stmt.RoleNode) || m.has(root, key, stmt.RoleOwner)
+func (m *memberState) hasAnyRole(root, key stmt.Key) bool {
+	return m.hasRole(root, key, stmt.RoleNode) || m.hasRole(root, key, stmt.RoleOwner)
 }
 
-// knowsOthers says whether another node than self is a member or has published a
-// register.
-func (s *State) knowsOthers(self stmt.Key) bool {
+// knowsOtherNodes reports whether any node but self is a member or has a node record.
+func (s *State) knowsOtherNodes(self stmt.Key) bool {
 	for key, roles := range s.members.roles { // any order: one is enough
 		if key != self && slices.Contains(roles, stmt.RoleNode) {
 			return true
@@ -118,7 +117,7 @@ func (s *State) applyMember(st *stmt.Statement, now time.Time) (bool, error) {
 	}
 	m, err := stmt.MemberOf(st, s.root)
 	if errors.Is(err, stmt.ErrShape) || errors.Is(err, stmt.ErrEncoding) {
-		// Only its body: a later version may know more forms and roles.
+		// Only the body is unreadable: a later version may know more forms and roles.
 		return false, fmt.Errorf("%w: %w", ErrInvalid, err)
 	}
 	if err != nil {
@@ -128,7 +127,7 @@ func (s *State) applyMember(st *stmt.Statement, now time.Time) (bool, error) {
 	case m.AnyOwner:
 		return s.applyWildcard(m)
 	case m.ByOperator:
-		return s.disown(m)
+		return s.applyOperatorRemoval(m)
 	case m.Revoked:
 		return s.applyRevocation(m)
 	default:
@@ -139,24 +138,24 @@ func (s *State) applyMember(st *stmt.Statement, now time.Time) (bool, error) {
 func (s *State) applyWildcard(m *stmt.Member) (bool, error) {
 	ms := &s.members
 	r := recOf(m.Statement)
-	if !r.beats(ms.wildcard) {
+	if !r.supersedes(ms.wildcard) {
 		return false, fmt.Errorf("%w: wildcard", ErrStale)
 	}
 	s.ids.drop(ms.wildcard.id)
 	ms.wildcard, ms.anyQuota = r, m.Quota
-	ms.took(r.id)
+	ms.advanceVersion(r.id)
 	if ms.anyOwner == !m.Revoked {
 		return true, nil
 	}
 	ms.anyOwner = !m.Revoked
 	if ms.anyOwner {
-		s.pending.wakeAuthors()
+		s.pending.releaseAuthors()
 	} else {
 		for _, k := range slices.SortedFunc(maps.Keys(s.owners), stmt.Key.Compare) {
-			s.demote(k)
+			s.evictUnauthorised(k)
 		}
 		for _, k := range slices.SortedFunc(maps.Keys(s.docsOf), stmt.Key.Compare) {
-			s.demote(k)
+			s.evictUnauthorised(k)
 		}
 	}
 	return true, nil
@@ -172,9 +171,9 @@ func (s *State) applyRevocation(m *stmt.Member) (bool, error) {
 		}
 		s.ids.drop(old.id)
 	}
-	ms.unfork()
+	ms.unshareFromForks()
 	ms.revokes[k] = r
-	ms.took(r.id)
+	ms.advanceVersion(r.id)
 	affected := []stmt.Key{m.Key}
 	for key, as := range ms.admitted { // any order: sorted below
 		for ak := range as { // any order: one is enough
@@ -192,9 +191,9 @@ func (s *State) applyRevocation(m *stmt.Member) (bool, error) {
 	return true, nil
 }
 
-// disown takes a node out by the word of its operator. One that is not known to be
-// admitted is waited for.
-func (s *State) disown(m *stmt.Member) (bool, error) {
+// applyOperatorRemoval removes a node at its operator's request. The statement stays pending until
+// the node's admission is known.
+func (s *State) applyOperatorRemoval(m *stmt.Member) (bool, error) {
 	ms := &s.members
 	r := recOf(m.Statement)
 	old, known := ms.disowned[m.Key]
@@ -207,18 +206,18 @@ func (s *State) disown(m *stmt.Member) (bool, error) {
 	case known:
 		s.ids.drop(old.id)
 	}
-	ms.unfork()
+	ms.unshareFromForks()
 	ms.disowned[m.Key] = r
-	ms.took(r.id)
+	ms.advanceVersion(r.id)
 	s.refreshMember(m.Key)
 	return true, nil
 }
 
-// dropRevoked forgets the admissions of key that a revocation has ended.
+// dropRevoked drops the admissions of key that a revocation has ended.
 func (s *State) dropRevoked(key stmt.Key) {
-	s.members.unfork()
-	for ak, a := range s.members.admitted[key] { // any order: each by itself
-		if s.members.ended(key, ak) {
+	s.members.unshareFromForks()
+	for ak, a := range s.members.admitted[key] { // any order: independent
+		if s.members.isAdmissionRevoked(key, ak) {
 			s.ids.drop(a.id)
 			delete(s.members.admitted[key], ak)
 			s.members.perInvite[ak.invite]--
@@ -226,30 +225,30 @@ func (s *State) dropRevoked(key stmt.Key) {
 	}
 }
 
-func (m *memberState) ended(key stmt.Key, ak admitKey) bool {
+func (m *memberState) isAdmissionRevoked(key stmt.Key, ak admitKey) bool {
 	return m.isRevoked(key, ak.role) || (!ak.invite.IsZero() && m.isRevoked(ak.invite, ""))
 }
 
 func (s *State) applyAdmission(m *stmt.Member, now time.Time) (bool, error) {
 	ms := &s.members
 	ak := admitKey{m.Role, m.Invite}
-	if ms.ended(m.Key, ak) {
+	if ms.isAdmissionRevoked(m.Key, ak) {
 		return false, fmt.Errorf("%w: %s or its invite is revoked", ErrStale, m.Key)
 	}
 	r := recOf(m.Statement)
 	old := ms.admitted[m.Key][ak]
 	switch {
-	case old != nil && !ak.admits(r, old.rec):
+	case old != nil && !ak.prefers(r, old.rec):
 		return false, fmt.Errorf("%w: %s is admitted already", ErrStale, m.Key)
 	case old == nil && m.Expires != 0 && !now.IsZero() && m.Expires <= now.Unix():
-		return false, fmt.Errorf("%w: the invite of %s ended at %s, and the clock here says %s", stmt.ErrExpired, m.Key,
+		return false, fmt.Errorf("%w: the invite of %s expired at %s, and this node's clock shows %s", stmt.ErrExpired, m.Key,
 			time.Unix(m.Expires, 0).UTC().Format(time.RFC3339), now.UTC().Format(time.RFC3339))
 	case old == nil && !m.Invite.IsZero() && !now.IsZero() && ms.isRevoked(m.Invite, m.Role):
 		return false, fmt.Errorf("%w: the invite of %s was revoked", stmt.ErrExpired, m.Key)
-	case old == nil && !m.Invite.IsZero() && ms.perInvite[m.Invite] >= s.most.perInvite(now):
+	case old == nil && !m.Invite.IsZero() && ms.perInvite[m.Invite] >= s.limits.inviteLimit(now):
 		return false, fmt.Errorf("%w: %d members by one invite", ErrQuota, ms.perInvite[m.Invite])
 	}
-	ms.unfork()
+	ms.unshareFromForks()
 	if old != nil {
 		s.ids.drop(old.id)
 	} else {
@@ -259,19 +258,21 @@ func (s *State) applyAdmission(m *stmt.Member, now time.Time) (bool, error) {
 		ms.admitted[m.Key] = map[admitKey]*admission{}
 	}
 	ms.admitted[m.Key][ak] = &admission{rec: r, operator: m.Operator, quota: m.Quota, expires: m.Expires, ended: m.Ended}
-	ms.took(r.id)
+	ms.advanceVersion(r.id)
 	s.refreshMember(m.Key)
 	return true, nil
 }
 
-// took notes a statement that the maps of the view follow.
-func (m *memberState) took(id stmt.ID) { m.version = sha256.Sum256(append(m.version[:], id[:]...)) }
+// advanceVersion adds an accepted statement to the hash behind View.Admissions.
+func (m *memberState) advanceVersion(id stmt.ID) {
+	m.version = sha256.Sum256(append(m.version[:], id[:]...))
+}
 
-// quotaOf joins the bounds of the admissions that make key an owner: those by the
-// root when there are any, else those by invites.
+// quotaOf joins the quotas of the admissions that make key an owner. It uses the root's admissions
+// if there are any, else those by invites.
 func (m *memberState) quotaOf(key stmt.Key) stmt.Quota {
 	var direct, invited []stmt.Quota
-	for ak, a := range m.admitted[key] { // any order: joining has none
+	for ak, a := range m.admitted[key] { // any order: Join is commutative
 		switch {
 		case ak.role == stmt.RoleNode:
 		case ak.invite.IsZero():
@@ -293,8 +294,8 @@ func (m *memberState) quotaOf(key stmt.Key) stmt.Quota {
 	return q
 }
 
-// unshare makes the maps of the view ones that no View refers to.
-func (m *memberState) unshare() {
+// unshareFromViews copies the maps of memberView if a View refers to them.
+func (m *memberState) unshareFromViews() {
 	if m.shared {
 		m.roles, m.revoked = maps.Clone(m.roles), maps.Clone(m.revoked)
 		m.operator, m.quota = maps.Clone(m.operator), maps.Clone(m.quota)
@@ -303,12 +304,11 @@ func (m *memberState) unshare() {
 	}
 }
 
-// refreshMember recomputes what the view says of key, and lets its statements
-// in or out accordingly.
+// refreshMember recomputes key's roles, and then applies or evicts its statements to match.
 func (s *State) refreshMember(key stmt.Key) {
 	ms := &s.members
-	ms.unfork()
-	ms.unshare()
+	ms.unshareFromForks()
+	ms.unshareFromViews()
 	r, disowned := ms.disowned[key]
 	if disowned && !ms.isAdmitted(key, stmt.RoleNode) {
 		s.ids.drop(r.id)
@@ -324,7 +324,7 @@ func (s *State) refreshMember(key stmt.Key) {
 			ms.rank[key] = uint64(a.expires)
 		}
 		if ak.role == stmt.RoleNode && operator.Compare(a.operator) < 0 {
-			operator = a.operator // the root named several: the highest, so that all agree
+			operator = a.operator // if the root named several, all replicas pick the highest
 		}
 		out := disowned
 		if ak.role != stmt.RoleNode {
@@ -344,7 +344,7 @@ func (s *State) refreshMember(key stmt.Key) {
 		delete(ms.operator, key)
 	}
 	ms.quota[key] = ms.quotaOf(key)
-	if ended || ms.quota[key] == (stmt.Quota{}) { // stmt.Nothing is for older versions
+	if ended || ms.quota[key] == (stmt.Quota{}) { // an ended admission has stmt.Nothing only for older versions
 		delete(ms.quota, key)
 	}
 	delete(ms.revoked, key)
@@ -358,34 +358,34 @@ func (s *State) refreshMember(key stmt.Key) {
 	}
 	s.dirtyNode[key] = struct{}{}
 	for d := range s.docsOf[key] { // any order: a set
-		s.dirtyInst[d] = struct{}{} // what the owner has may count now, or no more
+		s.dirtyInst[d] = struct{}{} // the owner's instances may appear or disappear
 	}
 	s.refreshDevices(key)
 	s.dirtyBases = true
-	s.demote(key)
-	s.pending.wake(waitAuthor(key))
+	s.evictUnauthorised(key)
+	s.pending.releaseWaiting(waitAuthor(key))
 }
 
-// demote takes out every statement of key that it may not make any more. What
-// was not revoked for good waits within the bounds of pending, so that the order
-// of statements about membership does not matter.
-func (s *State) demote(key stmt.Key) {
+// evictUnauthorised removes every statement that key is no longer allowed to make. Unless key was
+// revoked permanently, the statements become pending, within the limits. The order of member
+// statements then does not matter.
+func (s *State) evictUnauthorised(key stmt.Key) {
 	var out [][]byte
-	if s.nodes.get(key) != nil && s.authorise(key, stmt.KindNode) != nil {
+	if s.nodes.get(key) != nil && s.checkRole(key, stmt.KindNode) != nil {
 		n := s.nodes.get(key)
 		out = append(out, n.raw)
 		s.ids.drop(n.id)
 		s.nodes.delete(key)
 		s.dirtyNode[key] = struct{}{}
 	}
-	if s.authorise(key, stmt.KindClaim) != nil {
-		s.Remember(key) // whoever admits it again gets it from others
+	if s.checkRole(key, stmt.KindClaim) != nil {
+		s.Remember(key) // if the node is readmitted, peers send its statements again
 		for _, c := range slices.Clone(s.byNode.get(key)) {
 			out = append(out, c.raw)
 			s.dropClaim(c.key)
 		}
 	}
-	if s.authorise(key, stmt.KindBase) != nil {
+	if s.checkRole(key, stmt.KindBase) != nil {
 		for k, b := range s.bases { // any order: sorted below
 			if k.publisher == key {
 				out = append(out, b.raw)
@@ -395,13 +395,13 @@ func (s *State) demote(key stmt.Key) {
 			}
 		}
 	}
-	slices.SortFunc(out, bytes.Compare) // what the bounds of pending let wait must not depend on map order
-	if s.authorise(key, stmt.KindSpec) != nil {
-		out = append(out, s.takeOwner(key)...)
+	slices.SortFunc(out, bytes.Compare) // which statements fit in pending must not depend on map order
+	if s.checkRole(key, stmt.KindSpec) != nil {
+		out = append(out, s.removeOwner(key)...)
 	}
 	for _, raw := range out {
-		st, err := stmt.Peek(raw, s.network) // its signature was verified when it came
-		if err == nil && !s.members.isOut(key, roleOf(st.Kind)) {
+		st, err := stmt.Peek(raw, s.network) // the signature was verified on arrival
+		if err == nil && !s.members.isRemovedForGood(key, roleOf(st.Kind)) {
 			s.pending.add(waitAuthor(key), st, st.Author != key)
 		}
 	}

@@ -10,35 +10,33 @@ import (
 	"github.com/formthefog/formation/crdt/stmt"
 )
 
-// Membership is what the network's root and its invites say of one key.
+// Membership describes one key's standing in the network.
 type Membership struct {
 	Key        stmt.Key
-	Roles      []stmt.Role // sorted; none: the key is out
-	Admissions []Admission // the root's first, then by when the invite ends
-	// Removed: the root, or an operator of the node, has taken the key out, wholly or in
-	// some role.
+	Roles      []stmt.Role // sorted; empty if the key is not a member
+	Admissions []Admission // the root's first, then by expiry of the invite
+	// Removed means that the root, or the node's operator, has removed the key or one of its roles.
 	Removed bool
-	// Returns: the root can admit the removed owner again, with all that it had.
+	// Returns means that the root can readmit the removed owner, which restores its instances.
 	Returns bool
 }
 
-// Admission is why a key has a role.
+// Admission is the reason why a key has a role.
 type Admission struct {
 	Role    stmt.Role
 	Invite  stmt.Key // zero: the root admitted the key itself
-	Expires int64    // Unix seconds, when the invite ends
+	Expires int64    // expiry of the invite, in Unix seconds
 }
 
-// InviteState is an invite that somebody joined by, or that was revoked.
+// InviteState describes an invite that has been used or revoked.
 type InviteState struct {
 	stmt.InviteBody
-	Members []stmt.Key  // whom it admitted, sorted
-	Stopped []stmt.Role // nobody joins by it in these any more, sorted
-	Ended   bool        // it was revoked with all whom it admitted
+	Members []stmt.Key  // the keys that it admitted, sorted
+	Stopped []stmt.Role // the roles that it no longer admits to, sorted
+	Ended   bool        // it was revoked together with its members
 }
 
-// Memberships returns what is known of every key that was ever admitted or taken out,
-// by key. Keys of invites are not among them.
+// Memberships returns every key that was ever admitted or removed, sorted, except keys of invites.
 func (r *Replica) Memberships() []Membership {
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -81,8 +79,8 @@ func memberBodyOf(r rec) (m stmt.MemberBody, err error) {
 	return m, stmt.Unmarshal(st.Body, &m)
 }
 
-// Invites returns the invites that members came by and those that were revoked, by key.
-// One that nobody has used is known only where it was made.
+// Invites returns the used and the revoked invites, sorted by key. An unused invite is known only
+// to its creator.
 func (r *Replica) Invites() []InviteState {
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -129,7 +127,7 @@ func (r *Replica) Invites() []InviteState {
 	return out
 }
 
-// inviteOf is the root's invite in an admission by it.
+// inviteOf returns the invite that an admission carries.
 func (r *Replica) inviteOf(a rec) (inv stmt.InviteBody, err error) {
 	st, err := stmt.Reread(a.raw)
 	if err != nil {
@@ -142,37 +140,34 @@ func (r *Replica) inviteOf(a rec) (inv stmt.InviteBody, err error) {
 	return inv, stmt.Unmarshal(via.Body, &inv)
 }
 
-// AdmitOwner admits key as an owner with this quota by the root key, which this node must
-// hold; as an operator too, when role is that. It replaces what the root said of the key
-// before, also that it was taken out, and counts more than any invite. Whom the root has
-// revoked for good is ErrStale.
+// AdmitOwner admits key as an owner with quota q, and also as an operator if role is RoleOperator.
+// It overrides the root's earlier statements about key, including EndOwner, and every invite. It
+// returns ErrStale for a permanently revoked key. This node must have the root key.
 func (r *Replica) AdmitOwner(ctx context.Context, key stmt.Key, role stmt.Role, q stmt.Quota) error {
-	held := r.admissionsBy(key)
+	held := r.rootAdmissions(key)
 	says := []stmt.MemberBody{{Key: key, Role: stmt.RoleOwner, Quota: q}}
 	if a := held[stmt.RoleOperator]; role == stmt.RoleOperator || a != nil && !a.ended {
 		says = append(says, stmt.MemberBody{Key: key, Role: stmt.RoleOperator, Quota: q})
 	}
-	return r.rootSays(ctx, held, says...)
+	return r.submitAsRoot(ctx, held, says...)
 }
 
-// EndOwner takes back that key is an owner or an operator, by the root key, which this
-// node must hold: by whomever it was admitted. Its instances end, and what it has signed
-// is held until AdmitOwner.
+// EndOwner withdraws key's owner and operator roles, however it got them. Its instances stop, but
+// its statements stay stored for a later AdmitOwner. This node must have the root key.
 func (r *Replica) EndOwner(ctx context.Context, key stmt.Key) error {
-	held := r.admissionsBy(key)
-	return r.rootSays(ctx, held, endOwner(key, held)...)
+	held := r.rootAdmissions(key)
+	return r.submitAsRoot(ctx, held, endOwnerBodies(key, held)...)
 }
 
-func endOwner(key stmt.Key, held map[stmt.Role]*admission) []stmt.MemberBody {
+func endOwnerBodies(key stmt.Key, held map[stmt.Role]*admission) []stmt.MemberBody {
 	says := []stmt.MemberBody{{Key: key, Role: stmt.RoleOwner, Ended: true, Quota: stmt.Nothing}}
-	if held[stmt.RoleOperator] != nil { // else an older version would go by its quota
+	if held[stmt.RoleOperator] != nil { // otherwise older versions would apply the operator's quota
 		says = append(says, stmt.MemberBody{Key: key, Role: stmt.RoleOperator, Ended: true, Quota: stmt.Nothing})
 	}
 	return says
 }
 
-// admissionsBy are those by the root itself.
-func (r *Replica) admissionsBy(key stmt.Key) map[stmt.Role]*admission {
+func (r *Replica) rootAdmissions(key stmt.Key) map[stmt.Role]*admission {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	out := map[stmt.Role]*admission{}
@@ -184,8 +179,8 @@ func (r *Replica) admissionsBy(key stmt.Key) map[stmt.Role]*admission {
 	return out
 }
 
-// rootSays signs admissions of one key that come after those held.
-func (r *Replica) rootSays(ctx context.Context, held map[stmt.Role]*admission, says ...stmt.MemberBody) error {
+// submitAsRoot signs and submits admissions of one key that supersede the stored ones.
+func (r *Replica) submitAsRoot(ctx context.Context, held map[stmt.Role]*admission, says ...stmt.MemberBody) error {
 	raws, err := r.signAll(held, says)
 	if err != nil {
 		return err
@@ -212,9 +207,8 @@ func (r *Replica) signAll(held map[stmt.Role]*admission, says []stmt.MemberBody)
 	return raws, nil
 }
 
-// StopInvite has nobody join by an invite any more, by the root key, which this node must
-// hold. Those who have joined stay. Versions that do not know this form let others join
-// until the invite ends.
+// StopInvite stops an invite from admitting more keys; its members stay. Older versions keep
+// accepting the invite until it expires. This node must have the root key.
 func (r *Replica) StopInvite(ctx context.Context, invite stmt.Key) error {
 	for _, role := range []stmt.Role{stmt.RoleNode, stmt.RoleOperator, stmt.RoleOwner} {
 		if err := r.signMember(ctx, stmt.MemberBody{Key: invite, Role: role, Revoked: true, OfInvite: true}, 0, 0); err != nil {
@@ -224,9 +218,9 @@ func (r *Replica) StopInvite(ctx context.Context, invite stmt.Key) error {
 	return nil
 }
 
-// RevokeInvite ends an invite and the membership of all whom it admitted, by the root key,
-// which this node must hold. Nodes that came by another invite too, or that the root
-// admitted itself, stay. Owners go as by EndOwner.
+// RevokeInvite revokes an invite and removes the members that it admitted. A node stays if the root
+// or another invite also admitted it. Owners are removed as by EndOwner. This node must have the
+// root key.
 func (r *Replica) RevokeInvite(ctx context.Context, invite stmt.Key) error {
 	var raws [][]byte
 	for _, inv := range r.Invites() {
@@ -237,8 +231,8 @@ func (r *Replica) RevokeInvite(ctx context.Context, invite stmt.Key) error {
 			if !r.View().OwnerAllowed(key) {
 				continue
 			}
-			held := r.admissionsBy(key)
-			more, err := r.signAll(held, endOwner(key, held))
+			held := r.rootAdmissions(key)
+			more, err := r.signAll(held, endOwnerBodies(key, held))
 			if err != nil {
 				return err
 			}

@@ -118,7 +118,7 @@ func statementsOf(r *Replica) (out [][]byte) {
 	defer r.mu.Unlock()
 	ms := &r.state.members
 	for key := range ms.admitted {
-		out = append(out, ms.about(key)...)
+		out = append(out, ms.statementsAbout(key)...)
 	}
 	for _, rev := range ms.revokes {
 		out = append(out, rev.raw)

@@ -6,15 +6,15 @@ import (
 	"github.com/formthefog/formation/crdt/stmt"
 )
 
-// NodeNames shows nodes to people. A name is what a node says of itself: it proves
-// nothing, and several nodes may have the same one. The zero value knows no name.
+// NodeNames formats nodes for display. A node chooses its own name, so names prove nothing and need
+// not be unique. The zero value knows no names.
 type NodeNames struct {
 	names map[stmt.Key]string
-	same  map[string]int // how many nodes have a name
+	same  map[string]int // number of nodes with each name
 }
 
-// NameNodes is made of the names that nodes give themselves. What is no DNS label
-// is no name.
+// NameNodes collects the names that nodes give themselves. It ignores names that are not DNS
+// labels.
 func NameNodes(nodes iter.Seq2[stmt.Key, string]) NodeNames {
 	n := NodeNames{names: map[stmt.Key]string{}, same: map[string]int{}}
 	for k, name := range nodes {
@@ -26,8 +26,8 @@ func NameNodes(nodes iter.Seq2[stmt.Key, string]) NodeNames {
 	return n
 }
 
-// Show returns the name of a node: "web1", or "web1…sT3FxVeS" where another node has
-// the same name. Of a node without a name it is [stmt.Key.Short].
+// Show returns a node's name: "web1", or "web1…sT3FxVeS" if another node has the same name. For a
+// node without a name it returns [stmt.Key.Short].
 func (n NodeNames) Show(k stmt.Key) string {
 	name := n.names[k]
 	if name == "" || n.same[name] > 1 {
@@ -36,14 +36,14 @@ func (n NodeNames) Show(k stmt.Key) string {
 	return name
 }
 
-// ShowNode names a node to people: see [NodeNames.Show].
-func (v *View) ShowNode(k stmt.Key) string { return v.listed.names().Show(k) }
+// ShowNode formats a node for display: see [NodeNames.Show].
+func (v *View) ShowNode(k stmt.Key) string { return v.listed.nodeNames().Show(k) }
 
-// names is made when it is first asked for.
-func (l *nodeList) names() NodeNames {
+// nodeNames builds the names on first use.
+func (l *nodeList) nodeNames() NodeNames {
 	l.named.Do(func() {
 		l.shown = NameNodes(func(yield func(stmt.Key, string) bool) {
-			for _, n := range l.all() {
+			for _, n := range l.sortedNodes() {
 				if !yield(n.Key, n.Name) {
 					return
 				}

@@ -32,7 +32,7 @@ func TestNodeNames(t *testing.T) {
 // rest of the register counts.
 func TestNodeRegisterHasItsName(t *testing.T) {
 	for name, want := range map[string]string{"web1": "web1", "": "", "no name": "", "\x1b[31m": ""} {
-		body, err := encodeNode(Node{Name: name, Region: "eu"}, mark{}, runMark{})
+		body, err := EncodeNode(Node{Name: name, Region: "eu"}, Version{}, runInfo{})
 		if err != nil {
 			t.Fatal(err)
 		}

@@ -11,56 +11,56 @@ import (
 	"github.com/formthefog/formation/crdt/stmt"
 )
 
-// Bounds of what is kept of changes that an epoch left out.
+// Limits of the stored omissions.
 const (
-	omittedFor   = 7 * 24 * time.Hour
-	omittedName  = "omitted"
-	maxOmitted   = 4 << 20  // bytes of statements in all
-	maxOmittedOf = 64 << 10 // and of one instance
-	// maxOmittedOnce is how many a State tells of at once.
-	maxOmittedOnce = 4096
+	omissionLifetime      = 7 * 24 * time.Hour
+	omittedName           = "omitted"
+	maxOmitted            = 4 << 20  // total bytes of statements
+	maxOmittedPerInstance = 64 << 10 // bytes for one instance
+	// maxQueuedOmissions is the most omissions that a State queues for its Replica.
+	maxQueuedOmissions = 4096
 )
 
-// Omission is a change of an instance that a later epoch of its document began
-// without: who began it had not seen it, or it came late. What it set does not
-// count; its author may want to say it again.
+// Omission is a change of an instance that a later epoch left out, because the author of the new
+// root had not seen it. The change has no effect; its author may want to repeat it.
 type Omission struct {
 	ID       stmt.ID
 	Author   stmt.Key
 	Epoch    uint64
 	SignedAt int64     // Unix seconds, by its author's clock
 	FoundAt  time.Time // by this node's clock
-	Root     bool      // the whole of another root of the same epoch
+	Root     bool      // it is a root that lost to another root of the same epoch
 	Ops      []Op
 }
 
-// prior is which changes of the epochs before, from first to epoch, a document has
-// taken in, or has been found to have left out.
-type prior struct {
+// priorEpochs lists the changes of the earlier epochs, from first to epoch, that a document has
+// either included or reported as omitted.
+type priorEpochs struct {
 	first, epoch uint64
 	ids          []priorID
 }
 
-// priorID is a change: its epoch and the first 8 bytes of its ID.
+// priorID identifies a change by its epoch and the first 8 bytes of its ID.
 type priorID struct{ epoch, id uint64 }
 
-// maxPriorIDs is how many there are of epochs before the last one: of a burst of
-// short ones, during which others may still be at work on an earlier one.
+// maxPriorIDs limits the IDs kept of epochs before the previous one. They matter after a burst of
+// short epochs, while other devices still work on an earlier one.
 const maxPriorIDs = 16
 
 func priorOf(id stmt.ID, epoch uint64) priorID {
 	return priorID{epoch, binary.BigEndian.Uint64(id[:8])}
 }
 
-// missed says whether a statement of an older epoch is one that was left out. It cannot be told where the older epoch was never held.
-func (p *prior) missed(id stmt.ID, epoch uint64) bool {
+// wasOmitted reports whether a statement of an older epoch was left out. It reports false if this
+// State never had that epoch.
+func (p *priorEpochs) wasOmitted(id stmt.ID, epoch uint64) bool {
 	return p.epoch != 0 && p.first <= epoch && epoch <= p.epoch && !slices.Contains(p.ids, priorOf(id, epoch)) && len(p.ids) < 4*RerootChanges
 }
 
-// succeed notes what a root with these heads takes in of the document it replaces,
-// and tells of what it leaves out.
-func (s *State) succeed(d *document, heads []stmt.ID, epoch uint64) prior {
-	p := prior{first: d.epoch, epoch: d.epoch}
+// closeEpoch reports the changes of d that a new root with these heads leaves out, and returns the
+// priorEpochs of the new document.
+func (s *State) closeEpoch(d *document, heads []stmt.ID, epoch uint64) priorEpochs {
+	p := priorEpochs{first: d.epoch, epoch: d.epoch}
 	if old := d.prior; old.epoch != 0 && old.epoch+1 == d.epoch {
 		p.first = old.first
 		p.ids = append(make([]priorID, 0, len(old.ids)+len(d.order)), old.ids...)
@@ -73,45 +73,43 @@ func (s *State) succeed(d *document, heads []stmt.ID, epoch uint64) prior {
 	for todo := slices.Clone(heads); len(todo) > 0; {
 		id := todo[len(todo)-1]
 		todo = todo[:len(todo)-1]
-		if c := d.find(id); c != nil && !taken[id] {
+		if c := d.findChange(id); c != nil && !taken[id] {
 			todo = append(todo, c.deps...)
 		}
 		taken[id] = true
 	}
 	for _, c := range d.order {
-		// A root is taken in by whoever goes on from it, and one that lost to
-		// another of its epoch is not.
+		// The old root counts as included, unless it lost to another root of its own epoch.
 		if !taken[c.id] && (c != d.root || d.epoch == epoch) {
-			s.omit(d.id, c.rec)
+			s.reportOmission(d.id, c.rec)
 		}
 		p.ids = append(p.ids, priorOf(c.id, c.epoch))
 	}
 	return p
 }
 
-// omission is what a State tells its Replica.
+// omission is an omitted change that a State queues for its Replica.
 type omission struct {
 	doc DocID
 	rec
 }
 
-// omit tells of a change that does not count because of a later epoch.
-func (s *State) omit(id DocID, r rec) {
-	if s.tellOmitted && len(s.omitted) < maxOmittedOnce {
+func (s *State) reportOmission(id DocID, r rec) {
+	if s.queueOmissions && len(s.omitted) < maxQueuedOmissions {
 		s.omitted = append(s.omitted, omission{id, r})
 	}
 }
 
-// late tells of a change of the epoch before that comes after the document's root.
-func (s *State) late(d *document, r rec) {
-	if d.prior.missed(r.id, r.epoch) {
+// reportLateChange reports a change of an earlier epoch that arrives after the new root.
+func (s *State) reportLateChange(d *document, r rec) {
+	if d.prior.wasOmitted(r.id, r.epoch) {
 		d.prior.ids = append(d.prior.ids, priorOf(r.id, r.epoch))
-		s.omit(d.id, r)
+		s.reportOmission(d.id, r)
 	}
 }
 
-// keptOmission is an omission on disk and in memory.
-type keptOmission struct {
+// storedOmission is an omission as a Replica keeps it, in memory and on disk.
+type storedOmission struct {
 	_   struct{} `cbor:",toarray"`
 	Doc DocID
 	At  int64 // Unix seconds
@@ -119,31 +117,30 @@ type keptOmission struct {
 	id  stmt.ID
 }
 
-// omissions are what a Replica keeps of them: the latest, within the bounds.
+// omissions are the most recent omissions, within the limits.
 type omissions struct {
-	list  []keptOmission // oldest first
+	list  []storedOmission // oldest first
 	dirty bool
 }
 
-func (o *omissions) add(k keptOmission) {
-	if slices.ContainsFunc(o.list, func(h keptOmission) bool { return h.id == k.id }) {
+func (o *omissions) add(k storedOmission) {
+	if slices.ContainsFunc(o.list, func(h storedOmission) bool { return h.id == k.id }) {
 		return
 	}
 	o.list, o.dirty = append(o.list, k), true
-	o.fit(maxOmittedOf, func(h keptOmission) bool { return h.Doc == k.Doc })
-	o.fit(maxOmitted, func(keptOmission) bool { return true })
+	o.trimTo(maxOmittedPerInstance, func(h storedOmission) bool { return h.Doc == k.Doc })
+	o.trimTo(maxOmitted, func(storedOmission) bool { return true })
 }
 
-// fit takes out the oldest of those that count until they have at most so many
-// bytes.
-func (o *omissions) fit(most int, counts func(keptOmission) bool) {
+// trimTo drops the oldest omissions that match counts, until those total at most most bytes.
+func (o *omissions) trimTo(most int, counts func(storedOmission) bool) {
 	size := 0
 	for _, h := range o.list {
 		if counts(h) {
 			size += len(h.Raw)
 		}
 	}
-	o.list = slices.DeleteFunc(o.list, func(h keptOmission) bool {
+	o.list = slices.DeleteFunc(o.list, func(h storedOmission) bool {
 		if !counts(h) || size <= most {
 			return false
 		}
@@ -152,28 +149,28 @@ func (o *omissions) fit(most int, counts func(keptOmission) bool) {
 	})
 }
 
-// expire takes out what is too old, and what is of no instance any more.
-func (o *omissions) expire(now time.Time, live func(DocID) bool) {
+// dropExpired drops the omissions that are too old or whose instance is gone.
+func (o *omissions) dropExpired(now time.Time, live func(DocID) bool) {
 	before := len(o.list)
-	o.list = slices.DeleteFunc(o.list, func(h keptOmission) bool {
-		return !live(h.Doc) || now.Sub(time.Unix(h.At, 0)) > omittedFor
+	o.list = slices.DeleteFunc(o.list, func(h storedOmission) bool {
+		return !live(h.Doc) || now.Sub(time.Unix(h.At, 0)) > omissionLifetime
 	})
 	o.dirty = o.dirty || len(o.list) < before
 }
 
-// takeOmitted keeps what the state has told of. Under mu.
-func (r *Replica) takeOmitted() {
+// collectOmissions takes the omissions that the state has queued. The caller holds mu.
+func (r *Replica) collectOmissions() {
 	for _, x := range r.state.omitted {
-		r.omissions.add(keptOmission{Doc: x.doc, At: r.cfg.Now().Unix(), Raw: x.raw, id: x.id})
+		r.omissions.add(storedOmission{Doc: x.doc, At: r.cfg.Now().Unix(), Raw: x.raw, id: x.id})
 	}
 	r.state.omitted = nil
 }
 
-// flushOmitted brings them to disk. They are this node's own knowledge and no
-// part of the state: losing them loses a report. Under mu.
-func (r *Replica) flushOmitted() {
+// saveOmissions writes the omissions to disk. They are local and not part of the state, so a
+// failure only loses a report. The caller holds mu.
+func (r *Replica) saveOmissions() {
 	o := &r.omissions
-	o.expire(r.cfg.Now(), func(id DocID) bool { return r.state.docs.get(id) != nil })
+	o.dropExpired(r.cfg.Now(), func(id DocID) bool { return r.state.docs.get(id) != nil })
 	if !o.dirty {
 		return
 	}
@@ -186,25 +183,25 @@ func (r *Replica) flushOmitted() {
 		})
 	}
 	if err != nil {
-		r.cfg.Logger.Warn("which changes an epoch has left out is not kept over a restart", "err", err)
+		r.cfg.Logger.Warn("cannot save the list of omitted changes; a restart will lose it", "err", err)
 	}
 }
 
-// loadOmitted takes up what the file says; a damaged one counts as none.
-func (r *Replica) loadOmitted() error {
+// loadOmissions reads the saved omissions. It ignores a damaged file.
+func (r *Replica) loadOmissions() error {
 	b, err := readSmall(r.fsys, omittedName, 2*maxOmitted)
 	if err != nil {
 		return fmt.Errorf("read %s: %w", omittedName, err)
 	}
 	list, err := decodeOmitted(b, r.cfg.Network)
 	if err != nil {
-		r.cfg.Logger.Warn("which changes an epoch has left out is not known any more", "err", err)
+		r.cfg.Logger.Warn("cannot read the saved list of omitted changes; starting without it", "err", err)
 	}
 	r.omissions.list = list
 	return nil
 }
 
-func decodeOmitted(b []byte, network stmt.NetworkID) (list []keptOmission, err error) {
+func decodeOmitted(b []byte, network stmt.NetworkID) (list []storedOmission, err error) {
 	if len(b) == 0 {
 		return nil, nil
 	}
@@ -224,9 +221,8 @@ func decodeOmitted(b []byte, network stmt.NetworkID) (list []keptOmission, err e
 	return list, nil
 }
 
-// Omitted returns the changes of an instance that its present epoch, or an earlier
-// one, began without, as far as this node has seen them in the last seven days,
-// the latest last. Other nodes may know of others.
+// Omitted returns the omitted changes of an instance that this node has seen in the last seven
+// days, oldest first. Other nodes may know others.
 func (r *Replica) Omitted(instance string) []Omission {
 	id, err := ParseDocID(instance)
 	if err != nil {
@@ -239,7 +235,7 @@ func (r *Replica) Omitted(instance string) []Omission {
 		if h.Doc != id {
 			continue
 		}
-		st, err := stmt.Peek(h.Raw, r.cfg.Network) // its signature was verified when it came
+		st, err := stmt.Peek(h.Raw, r.cfg.Network) // the signature was verified on arrival
 		if err != nil {
 			continue
 		}
@@ -252,7 +248,7 @@ func (r *Replica) Omitted(instance string) []Omission {
 	return out
 }
 
-// OmittedInstances is how many changes were left out, by instance ID.
+// OmittedInstances returns the number of omitted changes by instance ID.
 func (r *Replica) OmittedInstances() map[string]int {
 	r.mu.Lock()
 	defer r.mu.Unlock()

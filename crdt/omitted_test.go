@@ -52,7 +52,7 @@ func TestOmitted(t *testing.T) {
 		for range 2 { // a replay tells nothing twice
 			for _, raws := range order {
 				for _, raw := range raws {
-					if _, err := r.merge("", [][]byte{raw}, now); err != nil {
+					if _, err := r.mergeFromPeer("", [][]byte{raw}, now); err != nil {
 						t.Fatal(err)
 					}
 				}
@@ -72,7 +72,7 @@ func TestOmitted(t *testing.T) {
 			}
 		}
 		check("at once", 1)
-		if err := r.log.compact(r.state.index().statements()); err != nil {
+		if err := r.log.rewriteWith(r.state.currentIndex().rawStatements()); err != nil {
 			t.Fatal(err)
 		}
 		if err := r.Close(); err != nil {
@@ -80,9 +80,9 @@ func TestOmitted(t *testing.T) {
 		}
 		r = open()
 		check("after a restart", 1)
-		now = now.Add(omittedFor + time.Hour)
+		now = now.Add(omissionLifetime + time.Hour)
 		r.mu.Lock()
-		r.flushOmitted()
+		r.saveOmissions()
 		r.mu.Unlock()
 		check("after a week", 0)
 		if err := r.Close(); err != nil {
@@ -127,8 +127,8 @@ func TestOmittedRoot(t *testing.T) {
 func TestOmissionsAreBounded(t *testing.T) {
 	var o omissions
 	for i := range 3000 {
-		o.add(keptOmission{Doc: DocID{byte(i % 3)}, Raw: make([]byte, 4000), id: stmt.ID{byte(i), byte(i >> 8)}})
-		o.add(keptOmission{Doc: DocID{9, byte(i), byte(i >> 8)}, Raw: make([]byte, 4000), id: stmt.ID{byte(i), byte(i >> 8), 1}})
+		o.add(storedOmission{Doc: DocID{byte(i % 3)}, Raw: make([]byte, 4000), id: stmt.ID{byte(i), byte(i >> 8)}})
+		o.add(storedOmission{Doc: DocID{9, byte(i), byte(i >> 8)}, Raw: make([]byte, 4000), id: stmt.ID{byte(i), byte(i >> 8), 1}})
 	}
 	all, of := 0, map[DocID]int{}
 	for _, k := range o.list {
@@ -139,7 +139,7 @@ func TestOmissionsAreBounded(t *testing.T) {
 		t.Errorf("%d bytes in all", all)
 	}
 	for id, n := range of {
-		if n > maxOmittedOf {
+		if n > maxOmittedPerInstance {
 			t.Errorf("%d bytes of %s", n, id)
 		}
 	}
@@ -158,10 +158,10 @@ func FuzzOmitted(f *testing.F) {
 	}
 	applyAll(r.state, append(w.raws, raws...))
 	for id := range r.state.docs.all() {
-		r.omissions.add(keptOmission{Doc: id, At: testNow.Unix(), Raw: raws[1]})
+		r.omissions.add(storedOmission{Doc: id, At: testNow.Unix(), Raw: raws[1]})
 	}
 	r.mu.Lock()
-	r.flushOmitted()
+	r.saveOmissions()
 	r.mu.Unlock()
 	if f.Add([]byte{}); disk.dir[omittedName] != nil {
 		f.Add(disk.dir[omittedName].data)

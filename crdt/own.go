@@ -18,8 +18,8 @@ import (
 	"github.com/formthefog/formation/p2p/panics"
 )
 
-// load reads the epoch of earlier runs.
-func (o *ownRegisters) load(fsys fileSystem) error {
+// loadEpoch reads the last boot epoch from disk, or 0 at the first start.
+func (o *Publisher) load(fsys fileSystem) error {
 	b, err := readSmall(fsys, epochName, 64)
 	if err != nil {
 		return fmt.Errorf("read epoch: %w", err)
@@ -28,18 +28,16 @@ func (o *ownRegisters) load(fsys fileSystem) error {
 	if text == "" {
 		return nil
 	}
-	// Damage is no reason to stay away: the log has the registers that were
-	// published, and when it is gone too, that there was an epoch tells that
-	// something was lost, and peers tell which.
+	// A damaged file must not stop the node. The log has the published registers. If the log is
+	// gone too, a non-zero epoch shows that state was lost, and peers supply the real epoch.
 	if o.stored, err = strconv.ParseUint(text, 10, 64); err != nil || o.stored == 0 {
 		o.stored = 1
 	}
 	return nil
 }
 
-// bootEpoch returns the epoch of this run, choosing and persisting it first: one
-// above every epoch that this disk or, as far as is known, any peer has seen.
-// Under mu.
+// bootEpoch returns this run's epoch. When needed, it first chooses and persists one above every
+// epoch that this disk or any peer is known to have. The caller holds mu.
 func (r *Replica) bootEpoch() (uint64, error) {
 	o := &r.own
 	if o.epoch > 0 && o.epoch > o.seen {
@@ -53,24 +51,23 @@ func (r *Replica) bootEpoch() (uint64, error) {
 	if err != nil {
 		return 0, fmt.Errorf("persist boot epoch: %w", err)
 	}
-	o.begin(next)
+	o.beginEpoch(next)
 	return next, nil
 }
 
-// noticeOwn looks at a statement by this node that came from outside. When it is
-// of this run's epoch or a later one and not this run's work, an earlier life of
-// the node got further than its disk remembers: the run takes a higher epoch and
-// says everything again. Under mu.
-func (r *Replica) noticeOwn(st *stmt.Statement, err error) {
+// observeOwn checks a statement by this node's key that came from outside. If it shows that an
+// earlier run got further than the disk recorded, this run takes a higher epoch and publishes
+// everything again. It also logs signs of a twin. The caller holds mu.
+func (r *Replica) observeOwn(st *stmt.Statement, err error) {
 	signs, gone := r.own.run.signs, r.own.run.gaveWay
-	if r.own.notice(r.state, r.key, st, err) {
-		r.sayAgain()
+	if r.own.Observe(r.state, r.key, st, err) {
+		r.requestRepublish()
 	}
 	if r.own.run.signs != signs {
 		r.twinSeen = r.cfg.Boot()
-		what := "another machine runs with this node's key: this one goes on"
+		what := "another machine runs with this node's key; this one continues"
 		if r.own.run.gaveWay {
-			what = "another machine runs with this node's key and goes on: this one decides nothing any more"
+			what = "another machine runs with this node's key and continues; this one makes no more decisions"
 		}
 		r.cfg.Logger.Error(what, "address", r.own.run.Twin)
 	}
@@ -79,87 +76,85 @@ func (r *Replica) noticeOwn(st *stmt.Statement, err error) {
 	}
 }
 
-// sayAgain has this node's registers published anew where they have changed.
-func (r *Replica) sayAgain() {
+func (r *Replica) requestRepublish() {
 	select {
-	case r.readopt <- struct{}{}:
+	case r.republish <- struct{}{}:
 	default:
 	}
 }
 
-// settled says whether this node may decide by what others held at began, see
-// ownRegisters.settle.
-func (r *Replica) settled(began time.Duration, alone bool) bool {
+// mayDecide reports whether this node may act on the state that peers had at began: see
+// [state.Publisher.MayDecide].
+func (r *Replica) mayDecide(began time.Duration, alone bool) bool {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	ok, news := r.own.settle(began, r.cfg.Boot(), alone)
+	ok, news := r.own.MayDecide(began, r.cfg.Boot(), alone)
 	if news {
-		r.sayAgain()
+		r.requestRepublish()
 	}
 	return ok
 }
 
-// awaitsAnswer says whether a session would tell now whether another run answers.
-func (r *Replica) awaitsAnswer() bool {
+// awaitsTwinAnswer reports whether a session now would help to find out if a twin is alive.
+func (r *Replica) awaitsTwinAnswer() bool {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	return r.own.awaits(r.cfg.Boot())
+	return r.own.AwaitsAnswer(r.cfg.Boot())
 }
 
-// hurries says, once each time, whether this node has just asked whether another machine
-// runs with its key, or has answered one.
-func (r *Replica) hurries() bool {
+// takeUrgent reports, once, that this node has just asked a possible twin or answered one.
+func (r *Replica) takeUrgent() bool {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	hurry := r.own.run.hurry
-	r.own.run.hurry = false
+	hurry := r.own.run.urgent
+	r.own.run.urgent = false
 	return hurry
 }
 
-// mayHaveTwin says whether this run replaced another's register, has not decided yet, and
-// knows of other nodes, which could tell whether that run lives.
+// mayHaveTwin reports whether this run has replaced another run's record, has not begun to decide,
+// and knows other nodes that could tell whether that run is alive.
 func (r *Replica) mayHaveTwin() bool {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	o := &r.own.run
-	return o.Run != 0 && o.Over != 0 && o.Since == 0 && r.state.knowsOthers(r.key)
+	return o.Run != 0 && o.Over != 0 && o.Since == 0 && r.state.knowsOtherNodes(r.key)
 }
 
-// GaveWay is closed when another machine goes on with this node's key. From then on
-// this one publishes nothing, and must decide nothing.
+// GaveWay is closed when a twin continues with this node's key. From then on this node publishes
+// nothing, and must decide nothing.
 func (r *Replica) GaveWay() <-chan struct{} { return r.gaveWay }
 
-// Twin is where another machine runs with this node's key, as [Node].Twin says it;
-// empty when there was no sign of one within twinTime.
+// Twin returns the address of another host that runs with this node's key, as in Node.Twin. It is
+// empty if there was no sign of one in the last 15 minutes.
 func (r *Replica) Twin() string {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	return r.own.run.Twin
 }
 
-// forgetTwin ends the word of a twin that gave no sign for long.
-func (r *Replica) forgetTwin() {
+// expireTwin stops reporting a twin that has given no sign for twinReportTime.
+func (r *Replica) expireTwin() {
 	r.mu.Lock()
-	old := r.cfg.Boot()-r.twinSeen > twinTime
+	old := r.cfg.Boot()-r.twinSeen > twinReportTime
 	r.mu.Unlock()
 	if old {
 		r.ForgetTwin()
 	}
 }
 
-// ForgetTwin ends the word of a twin on the machine that goes on: the other one is known to
-// have a key of its own now. A new sign of a twin is told again.
+// ForgetTwin stops reporting a twin. Call it on the host that continues, once the other host has
+// its own key. A new sign of a twin is reported again.
 func (r *Replica) ForgetTwin() {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	if o := &r.own.run; o.Twin != "" && !o.gaveWay {
 		o.Twin = ""
-		r.sayAgain()
+		r.requestRepublish()
 	}
 }
 
-// sign signs one own register with the next number. Under mu.
-func (r *Replica) sign(kind stmt.Kind, body []byte) (*stmt.Statement, error) {
+// signOwn signs one of this node's registers with the next seq. The caller holds mu.
+func (r *Replica) signOwn(kind stmt.Kind, body []byte) (*stmt.Statement, error) {
 	epoch, err := r.bootEpoch()
 	if err != nil {
 		return nil, err
@@ -171,70 +166,69 @@ func (r *Replica) sign(kind stmt.Kind, body []byte) (*stmt.Statement, error) {
 	})
 }
 
-// SetNode publishes this node's register; Key, Operator, Epoch and Seq of n are
-// ignored. The same register again does nothing. When it returns nil the
-// register is on disk and on its way. What does not fit a statement is left out:
-// holds, then addresses, from their ends. Errors wrap ErrNotMember while the node
-// is not admitted.
+// SetNode publishes this node's record, unless it is unchanged. It ignores Key, Operator, Epoch and
+// Seq. If the record is too large, SetNode drops the last holds, then the last addresses, then the
+// longest labels. When it returns nil, the record is on disk and has been gossiped. Errors wrap
+// ErrNotMember until the node is admitted.
 func (r *Replica) SetNode(ctx context.Context, n Node) error {
-	if _, err := encodeNode(n, mark{}, runMark{}); err != nil {
+	if _, err := EncodeNode(n, Version{}, runInfo{}); err != nil {
 		return fmt.Errorf("set node: %w", err)
 	}
 	n = n.clone()
-	if err := r.setOwn(ctx, func() ([]*stmt.Statement, error) {
+	if err := r.updateOwn(ctx, func() ([]*stmt.Statement, error) {
 		r.own.node = &n
-		return r.own.nodeChanges(r.state, r.key, r.sign)
+		return r.own.SignNodeChange(r.state, r.key, r.signOwn)
 	}); err != nil {
 		return fmt.Errorf("set node: %w", err)
 	}
 	return nil
 }
 
-// SetClaims publishes the full set of this node's claims. What differs from what
-// is published is signed anew, and what is missing from claims becomes a
-// tombstone; the same set again does nothing. Node, Epoch and Seq are ignored;
-// a zero Owner is filled from the spec. Claims on instances that are unknown and
-// name no owner, or that are deleted, are left out. So is, with a warning, a
-// claim that cannot be published (over MaxClaim, or on no slot): one bad claim
-// must not silence the node. When it returns nil the set is on disk and on its
-// way. Errors wrap ErrNotMember while the node is not admitted.
+// SetClaims publishes the full set of this node's claims. It signs the changed claims, and a
+// tombstone for each missing one. It ignores Node, Epoch and Seq, and fills a zero Owner from the
+// spec.
+//
+// It skips claims on deleted instances, and claims without an Owner on unknown instances. It also
+// skips, with a warning, a claim that is over MaxClaim or has an invalid slot, so that one bad
+// claim does not silence the node. When it returns nil, the set is on disk and has been gossiped.
+// Errors wrap ErrNotMember until the node is admitted.
 func (r *Replica) SetClaims(ctx context.Context, claims []Claim) error {
-	if err := r.setOwn(ctx, func() ([]*stmt.Statement, error) {
+	if err := r.updateOwn(ctx, func() ([]*stmt.Statement, error) {
 		r.own.claims = slices.Clone(claims)
 		if r.own.claims == nil {
 			r.own.claims = []Claim{}
 		}
-		return r.claimChanges()
+		return r.signClaimChanges()
 	}); err != nil {
 		return fmt.Errorf("set claims: %w", err)
 	}
 	return nil
 }
 
-// tidyOwn keeps this node's tombstones few: see ownRegisters.tidy.
-func (r *Replica) tidyOwn(ctx context.Context) error {
-	return r.setOwn(ctx, func() ([]*stmt.Statement, error) {
-		sts, unfit, err := r.own.tidy(r.state, r.key, r.sign)
+// pruneTombstones calls [state.Publisher.PruneTombstones] and commits the result.
+func (r *Replica) pruneTombstones(ctx context.Context) error {
+	return r.updateOwn(ctx, func() ([]*stmt.Statement, error) {
+		sts, unfit, err := r.own.PruneTombstones(r.state, r.key, r.signOwn)
 		if unfit != nil {
-			r.tellBad(unfit)
+			r.warnUnpublishable(unfit)
 		}
 		return sts, err
 	})
 }
 
-// readoptOwn says everything again after a higher epoch of this node appeared.
-func (r *Replica) readoptOwn(ctx context.Context) error {
-	return r.setOwn(ctx, func() ([]*stmt.Statement, error) {
+// republishOwn publishes all registers again, after a higher epoch of this node has appeared.
+func (r *Replica) republishOwn(ctx context.Context) error {
+	return r.updateOwn(ctx, func() ([]*stmt.Statement, error) {
 		var out []*stmt.Statement
 		if r.own.node != nil {
-			sts, err := r.own.nodeChanges(r.state, r.key, r.sign)
+			sts, err := r.own.SignNodeChange(r.state, r.key, r.signOwn)
 			if err != nil {
 				return nil, err
 			}
 			out = sts
 		}
 		if r.own.claims != nil {
-			sts, err := r.claimChanges()
+			sts, err := r.signClaimChanges()
 			if err != nil {
 				return nil, err
 			}
@@ -244,20 +238,19 @@ func (r *Replica) readoptOwn(ctx context.Context) error {
 	})
 }
 
-// AnswerTwin tells the machine that goes on with this node's key of this one, which gave
-// way, if the other does not know yet. It returns when each peer holds the answer, or has
-// failed to take it.
+// AnswerTwin tells the twin that continues about this host, which gave way, unless the twin knows
+// already. It returns when each peer has the answer or has failed to receive it.
 func (r *Replica) AnswerTwin(ctx context.Context) error {
 	said := false
 	err := r.commitOwn(ctx, func() ([]*stmt.Statement, error) {
-		sts, err := r.own.lastAnswer(r.state, r.key, r.sign)
+		sts, err := r.own.SignTwinAnswer(r.state, r.key, r.signOwn)
 		said = len(sts) > 0
 		return sts, err
 	})
 	if err != nil || !said || r.cfg.Streams == nil {
 		return err
 	}
-	var sessions errgroup.Group // gossip may go to the other machine
+	var sessions errgroup.Group // gossip is not enough: its streams may lead to the twin
 	for _, p := range r.cfg.Streams.Peers() {
 		sessions.Go(panics.Contained(panics.Stream, func() error { return r.deliverAnswer(ctx, p) }))
 	}
@@ -270,13 +263,13 @@ const (
 	answerAttempts = 3
 )
 
-// deliverAnswer holds a new session with p. It waits for one that is under way, because that
-// session carries only what this node held when it began.
+// deliverAnswer runs a new session with p. It first waits for a running session to end, because
+// that session carries only the statements that this node had when it began.
 func (r *Replica) deliverAnswer(ctx context.Context, p peer.ID) error {
 	for failures := 0; ; {
 		began, err := r.trySession(ctx, p)
 		if err != nil {
-			r.failed(p, err)
+			r.recordFailure(p, err)
 			failures++
 		}
 		if began && err == nil || failures == answerAttempts {
@@ -290,20 +283,20 @@ func (r *Replica) deliverAnswer(ctx context.Context, p peer.ID) error {
 	}
 }
 
-// trySession synchronises with p, unless there is no room for a session now.
+// trySession synchronises with p, unless no session slot is free.
 func (r *Replica) trySession(ctx context.Context, p peer.ID) (began bool, err error) {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
-	d := r.asking.begin(p, maxFresh, cancel)
+	d := r.outgoing.acquire(p, maxNewPeerSessions, cancel)
 	if d == nil {
 		return false, nil
 	}
-	defer r.asking.end(d)
+	defer r.outgoing.release(d)
 	return true, r.syncWith(ctx, p, d)
 }
 
-// setOwn commits the statements that changes makes under mu, unless this node gave way.
-func (r *Replica) setOwn(ctx context.Context, changes func() ([]*stmt.Statement, error)) error {
+// updateOwn is like commitOwn, but returns ErrGaveWay if this node gave way.
+func (r *Replica) updateOwn(ctx context.Context, changes func() ([]*stmt.Statement, error)) error {
 	return r.commitOwn(ctx, func() ([]*stmt.Statement, error) {
 		if r.own.run.gaveWay {
 			return nil, ErrGaveWay
@@ -312,12 +305,12 @@ func (r *Replica) setOwn(ctx context.Context, changes func() ([]*stmt.Statement,
 	})
 }
 
-// commitOwn commits the statements that changes makes under mu.
+// commitOwn calls changes with mu held, and commits the statements that it returns.
 func (r *Replica) commitOwn(ctx context.Context, changes func() ([]*stmt.Statement, error)) error {
-	r.ownMu.Lock() // keeps the order of signing and committing
+	r.ownMu.Lock() // commits must happen in the order of signing
 	defer r.ownMu.Unlock()
 	r.mu.Lock()
-	err := r.state.authorise(r.key, stmt.KindNode)
+	err := r.state.checkRole(r.key, stmt.KindNode)
 	var sts []*stmt.Statement
 	if err == nil {
 		sts, err = changes()
@@ -326,36 +319,35 @@ func (r *Replica) commitOwn(ctx context.Context, changes func() ([]*stmt.Stateme
 	if err != nil {
 		return err
 	}
-	err = r.commit(ctx, sts, stmt.Key{})
+	err = r.commitStatements(ctx, sts, stmt.Key{})
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	if len(sts) > 0 && r.own.run.Twin != "" && r.cfg.Boot()-r.twinSeen < twinGossip {
-		r.own.run.hurry = true
+	if len(sts) > 0 && r.own.run.Twin != "" && r.cfg.Boot()-r.twinSeen < twinSessionTime {
+		r.own.run.urgent = true
 	}
 	return err
 }
 
-// claimChanges signs what differs between the wanted and the published claims,
-// and warns of those that cannot be published. Under mu.
-func (r *Replica) claimChanges() ([]*stmt.Statement, error) {
-	sts, bad, err := r.own.claimChanges(r.state, r.key, r.sign, false)
-	r.tellBad(bad)
+// signClaimChanges signs the changed claims, and warns about unpublishable ones. The caller holds
+// mu.
+func (r *Replica) signClaimChanges() ([]*stmt.Statement, error) {
+	sts, bad, err := r.own.SignClaimChanges(r.state, r.key, r.signOwn, false)
+	r.warnUnpublishable(bad)
 	return sts, err
 }
 
-// tellBad warns of claims that are left out, once. Under mu.
-func (r *Replica) tellBad(err error) {
+// warnUnpublishable logs err unless it has not changed. The caller holds mu.
+func (r *Replica) warnUnpublishable(err error) {
 	text := fmt.Sprint(err)
 	if err != nil && text != r.own.bad {
-		r.cfg.Logger.Warn("claims are left out", "err", err)
+		r.cfg.Logger.Warn("some claims cannot be published", "err", err)
 	}
 	r.own.bad = text
 }
 
-// errNoRoot: this node does not hold the network's root key.
 var errNoRoot = errors.New("crdt: this node does not hold the network's root key")
 
-// signMember signs and commits a member statement by the root key.
+// signMember signs a member statement with the root key and commits it.
 func (r *Replica) signMember(ctx context.Context, m stmt.MemberBody, epoch, seq uint64) error {
 	if len(r.cfg.RootKey) != ed25519.PrivateKeySize {
 		return fmt.Errorf("%s: %w", m.Key, errNoRoot)
@@ -368,8 +360,7 @@ func (r *Replica) signMember(ctx context.Context, m stmt.MemberBody, epoch, seq 
 	return err
 }
 
-// AdmitMember admits key to role by the root key, which this node must hold.
-// Admitting a member again does nothing.
+// AdmitMember admits key to role, unless it has the role. This node must have the root key.
 func (r *Replica) AdmitMember(ctx context.Context, key stmt.Key, role stmt.Role) error {
 	v := r.View()
 	if v.Open() || slices.Contains(v.Roles(key), role) {
@@ -378,19 +369,18 @@ func (r *Replica) AdmitMember(ctx context.Context, key stmt.Key, role stmt.Role)
 	return r.signMember(ctx, stmt.MemberBody{Key: key, Role: role}, 0, 0)
 }
 
-// RevokeMember revokes key for good by the root key, which this node must hold.
+// RevokeMember revokes key permanently. This node must have the root key.
 func (r *Replica) RevokeMember(ctx context.Context, key stmt.Key) error {
 	return r.signMember(ctx, stmt.MemberBody{Key: key, Revoked: true}, 0, 0)
 }
 
-// RevokeNode takes key out as a node for good by the root key, which this node
-// must hold; what else it is admitted to stays.
+// RevokeNode permanently revokes only the node role of key. This node must have the root key.
 func (r *Replica) RevokeNode(ctx context.Context, key stmt.Key) error {
 	return r.signMember(ctx, stmt.MemberBody{Key: key, Role: stmt.RoleNode, Revoked: true}, 0, 0)
 }
 
-// NameOperator says by the root key, which this node must hold, whom a node belongs
-// to; zero: nobody. The latest word holds.
+// NameOperator sets a node's operator; zero means none. The latest statement wins. This node must
+// have the root key.
 func (r *Replica) NameOperator(ctx context.Context, node, operator stmt.Key) error {
 	if r.View().OperatorOf(node) == operator {
 		return nil
@@ -404,8 +394,8 @@ func (r *Replica) NameOperator(ctx context.Context, node, operator stmt.Key) err
 	return r.signMember(ctx, stmt.MemberBody{Key: node, Role: stmt.RoleNode, Operator: operator}, epoch, seq+1)
 }
 
-// SetAnyOwner makes every key an owner by the root key, which this node must
-// hold, or ends that. What holds already is not said again.
+// SetAnyOwner sets whether every key is an owner. It does nothing if the setting is unchanged. This
+// node must have the root key.
 func (r *Replica) SetAnyOwner(ctx context.Context, on bool) error {
 	v := r.View()
 	if v.Open() || v.AnyOwner() == on {

@@ -9,72 +9,70 @@ import (
 	"github.com/formthefog/formation/crdt/stmt"
 )
 
-// maxOwnerStatements is how many owner statements of one owner are held at once.
-// An Author's statements subsume their predecessors, so that an honest owner
-// stays below the number of its pages times that of its devices at work at once.
-// An owner with so many that say what no other says is closed: see ownerState.
+// maxOwnerStatements is the most owner statements stored for one owner. An Author's statements
+// subsume their predecessors, so an honest owner has at most one per page and concurrent device. An
+// owner that reaches the limit without a redundant statement is closed: see ownerState.
 const maxOwnerStatements = 256
 
-// ownerState holds an owner's statements that no other one subsumes. That set
-// depends on what has arrived and not on the order, because subsumption is a
-// partial order.
+// ownerState stores an owner's statements that no other statement subsumes. Subsumption is a
+// partial order, so this set does not depend on the order of arrival.
 type ownerState struct {
 	stmts map[stmt.ID]*ownerStmt
-	live  map[DocID]bool // listed live, none dead, the first MaxInstances; none when closed
-	dead  map[DocID]bool // none when closed
+	live  map[DocID]bool // the lowest MaxInstances that are listed and not deleted; empty if closed
+	dead  map[DocID]bool // empty if closed
 	over  bool           // more than MaxInstances are listed live
-	// closed: the owner has said more than can be held. What is refused now may be
-	// a deletion, so nothing that it lists counts, and no replica need hold the same
-	// statements as another. A statement that subsumes enough of them ends it.
+	// closed means that the owner has signed more than can be stored. A refused statement could be
+	// a deletion, so none of the owner's instances count, and replicas need not store the same
+	// statements. A statement that subsumes enough others reopens the owner.
 	closed bool
 }
 
 type ownerStmt struct {
 	rec
 	body   ownerBody
-	pages  uint64 // see ownerBody.pages
-	opaque bool   // holds fields this version does not know: never subsumed
-	// spare: all that this version knows of it another held one says too. It is held
-	// as long as there is room. What made it so is only ever dropped for one that
-	// does as well.
-	spare bool
+	pages  uint64 // see ownerBody.pageBits
+	opaque bool   // has fields unknown to this version, so it is never subsumed
+	// redundant means that another stored statement covers all fields that this version knows. The
+	// statement is kept while there is room. It stays redundant, because the covering statement is
+	// only ever replaced by one that covers it too.
+	redundant bool
 }
 
-func (s *State) applyOwner(st *stmt.Statement, read *reading) (bool, error) {
-	if err := s.authorise(st.Author, st.Kind); err != nil {
+func (s *State) applyOwner(st *stmt.Statement, read *Decoded) (bool, error) {
+	if err := s.checkRole(st.Author, st.Kind); err != nil {
 		return false, err
 	}
 	if read.err != nil {
 		return false, read.err
 	}
 	body := read.owner
-	o := s.ownOwner(st.Author)
-	add := &ownerStmt{rec: recOf(st), body: body, pages: body.pages(), opaque: read.opaque}
+	o := s.writableOwner(st.Author)
+	add := &ownerStmt{rec: recOf(st), body: body, pages: body.pageBits(), opaque: read.opaque}
 	var drop, spare []*ownerStmt
-	for _, have := range o.stmts { // any order: any that covers refuses, all that are covered go
+	for _, have := range o.stmts { // any order: one covering statement refuses, and all covered ones are dropped
 		switch {
-		case have.says(add) && !add.opaque:
+		case have.covers(add) && !add.opaque:
 			return false, fmt.Errorf("%w: owner statement of %s", ErrStale, st.Author)
-		case have.says(add):
-			add.spare = true
-		case add.says(have) && !have.opaque:
+		case have.covers(add):
+			add.redundant = true
+		case add.covers(have) && !have.opaque:
 			drop = append(drop, have)
-		case add.says(have):
+		case add.covers(have):
 			spare = append(spare, have)
 		}
 	}
-	if len(o.stmts)-len(drop) >= s.most.owner {
-		last := o.lastSpare(spare)
-		if add.spare {
-			last = o.lastSpare(append(spare, add))
+	if len(o.stmts)-len(drop) >= s.limits.owner {
+		last := o.lastRedundant(spare)
+		if add.redundant {
+			last = o.lastRedundant(append(spare, add))
 		}
 		if last == nil || last == add {
-			return false, fmt.Errorf("%w: %d owner statements of %s", ErrQuota, s.most.owner, st.Author)
+			return false, fmt.Errorf("%w: %d owner statements of %s", ErrQuota, s.limits.owner, st.Author)
 		}
 		drop = append(drop, last)
 	}
 	for _, have := range spare {
-		have.spare = true
+		have.redundant = true
 	}
 	for _, have := range drop {
 		delete(o.stmts, have.id)
@@ -83,17 +81,17 @@ func (s *State) applyOwner(st *stmt.Statement, read *reading) (bool, error) {
 	o.stmts[st.ID] = add
 	s.owners[st.Author] = o
 	was := o.closed
-	if o.closed = len(o.stmts) >= s.most.owner && o.lastSpare(nil) == nil; o.over || o.closed || was {
+	if o.closed = len(o.stmts) >= s.limits.owner && o.lastRedundant(nil) == nil; o.over || o.closed || was {
 		s.refreshOwner(st.Author, o)
 	} else {
 		s.extendOwner(st.Author, o, body)
 	}
-	s.tellDeleted(st.Author, o)
+	s.refreshDeleted(st.Author, o)
 	return true, nil
 }
 
-// extendOwner is refreshOwner after b came, and with nothing gone that b does not
-// say: that costs what b says, not what the owner has said.
+// extendOwner is a faster refreshOwner for the case that b subsumes everything that was dropped.
+// Its cost depends only on the size of b.
 func (s *State) extendOwner(owner stmt.Key, o *ownerState, b ownerBody) {
 	if o.live == nil {
 		o.live, o.dead = map[DocID]bool{}, map[DocID]bool{}
@@ -119,7 +117,7 @@ func (s *State) extendOwner(owner stmt.Key, o *ownerState, b ownerBody) {
 		}
 	}
 	if len(o.live) > MaxInstances {
-		for _, d := range born { // as refreshOwner finds them
+		for _, d := range born { // undo, so that refreshOwner sees the previous set
 			delete(o.live, d)
 		}
 		s.refreshOwner(owner, o)
@@ -127,25 +125,25 @@ func (s *State) extendOwner(owner stmt.Key, o *ownerState, b ownerBody) {
 	}
 	for _, d := range born {
 		s.dirtyInst[d] = struct{}{}
-		s.pending.wake(waitDoc(d))
+		s.pending.releaseWaiting(waitDoc(d))
 	}
 	if len(b.Devices) > 0 || len(b.Gone) > 0 {
 		s.refreshDevices(owner)
 	}
-	s.bury(owner, died)
+	s.dropDeleted(owner, died)
 }
 
-// says says whether every fact of o is also one of s; of two with equal facts the
-// first by compareOwnerStmts says what the other does.
-func (s *ownerStmt) says(o *ownerStmt) bool {
+// covers reports whether s contains every fact of o. If both have the same facts, the first by
+// compareOwnerStmts covers the other.
+func (s *ownerStmt) covers(o *ownerStmt) bool {
 	if o.pages&^s.pages != 0 { // the usual case: o names an instance of another page
 		return false
 	}
 	return s.body.subsumes(o.body) && (!o.body.subsumes(s.body) || compareOwnerStmts(s, o) < 0)
 }
 
-// pages has a bit for each page on which b names an instance, live or dead.
-func (b ownerBody) pages() (set uint64) {
+// pageBits returns a bit for each page on which b lists an instance, live or dead.
+func (b ownerBody) pageBits() (set uint64) {
 	for _, list := range [][]DocID{b.Live, b.Dead} {
 		for _, d := range list {
 			set |= 1 << pageOf(d)
@@ -154,16 +152,16 @@ func (b ownerBody) pages() (set uint64) {
 	return set
 }
 
-// lastSpare is the last by compareOwnerStmts of the spare statements that are held
-// and of more; nil when there is none.
-func (o *ownerState) lastSpare(more []*ownerStmt) (last *ownerStmt) {
+// lastRedundant returns the last, by compareOwnerStmts, of more and the stored redundant
+// statements. It returns nil if there are none.
+func (o *ownerState) lastRedundant(more []*ownerStmt) (last *ownerStmt) {
 	later := func(st *ownerStmt) {
 		if last == nil || compareOwnerStmts(st, last) > 0 {
 			last = st
 		}
 	}
 	for _, st := range o.stmts { // any order: the last
-		if st.spare {
+		if st.redundant {
 			later(st)
 		}
 	}
@@ -173,10 +171,9 @@ func (o *ownerState) lastSpare(more []*ownerStmt) (last *ownerStmt) {
 	return last
 }
 
-// compareOwnerStmts orders an owner's statements by how much they say: first those
-// with more removals and listings, where a removal counts twice because it takes
-// the place of a listing, then those with later descriptions of devices. What
-// subsumes another thus comes before it.
+// compareOwnerStmts sorts a statement before all that it subsumes. Statements with more listings
+// and removals come first; a removal counts twice, because it replaces a listing. Ties go to the
+// newer device descriptions.
 func compareOwnerStmts(a, b *ownerStmt) int {
 	weigh := func(o ownerBody) (facts int, numbers uint64) {
 		for _, d := range o.Devices {
@@ -187,7 +184,7 @@ func compareOwnerStmts(a, b *ownerStmt) int {
 	af, an := weigh(a.body)
 	bf, bn := weigh(b.body)
 	c := cmp.Or(cmp.Compare(bf, af), cmp.Compare(bn, an), slices.CompareFunc(b.body.Devices, a.body.Devices, deviceBody.compare))
-	if c == 0 && a.opaque != b.opaque { // it covers its equal, and is covered by none
+	if c == 0 && a.opaque != b.opaque { // an opaque statement covers its equal, and nothing covers it
 		c = -1
 		if b.opaque {
 			c = 1
@@ -196,9 +193,8 @@ func compareOwnerStmts(a, b *ownerStmt) int {
 	return cmp.Or(c, a.id.Compare(b.id))
 }
 
-// facts are the instances that the owner's statements list and none has as dead,
-// and those that are dead.
-func (o *ownerState) facts() (live, dead map[DocID]bool) {
+// mergeInstances returns the instances that are listed and not deleted, and the deleted ones.
+func (o *ownerState) mergeInstances() (live, dead map[DocID]bool) {
 	live, dead = map[DocID]bool{}, map[DocID]bool{}
 	for _, st := range o.stmts { // any order: a set
 		for _, d := range st.body.Dead {
@@ -215,17 +211,16 @@ func (o *ownerState) facts() (live, dead map[DocID]bool) {
 	return live, dead
 }
 
-// lists says whether the owner's statements list an instance, whether or not it
-// counts.
-func (o *ownerState) lists(d DocID) bool {
-	live, _ := o.facts()
+// listsInstance reports whether d is listed and not deleted, even if the owner is over a limit.
+func (o *ownerState) listsInstance(d DocID) bool {
+	live, _ := o.mergeInstances()
 	return live[d]
 }
 
-// refreshOwner recomputes which instances live and forgets those that died.
+// refreshOwner recomputes the owner's live instances and drops the deleted ones.
 func (s *State) refreshOwner(owner stmt.Key, o *ownerState) {
 	before := o.live
-	if o.live, o.dead = o.facts(); o.closed {
+	if o.live, o.dead = o.mergeInstances(); o.closed {
 		o.live, o.dead = nil, nil
 	}
 	if o.over = len(o.live) > MaxInstances; o.over {
@@ -236,7 +231,7 @@ func (s *State) refreshOwner(owner stmt.Key, o *ownerState) {
 	for _, d := range slices.SortedFunc(maps.Keys(o.live), compareDocs) {
 		if !before[d] {
 			s.dirtyInst[d] = struct{}{}
-			s.pending.wake(waitDoc(d))
+			s.pending.releaseWaiting(waitDoc(d))
 		}
 	}
 	for d := range before {
@@ -245,13 +240,13 @@ func (s *State) refreshOwner(owner stmt.Key, o *ownerState) {
 		}
 	}
 	s.refreshDevices(owner)
-	s.bury(owner, slices.Collect(maps.Keys(o.dead)))
+	s.dropDeleted(owner, slices.Collect(maps.Keys(o.dead)))
 }
 
-// bury forgets what is held of dead instances of owner, given in any order: each is
-// dropped by itself.
-func (s *State) bury(owner stmt.Key, dead []DocID) {
-	s.dropHusks(owner, dead)
+// dropDeleted drops the documents of owner's deleted instances, and the claims on them. dead may be
+// in any order: the instances are independent.
+func (s *State) dropDeleted(owner stmt.Key, dead []DocID) {
+	s.dropForgottenClaims(owner, dead)
 	for _, d := range dead {
 		if doc := s.docs.get(d); doc != nil && doc.owner == owner {
 			s.dropDoc(doc)
@@ -264,29 +259,28 @@ func (s *State) bury(owner stmt.Key, dead []DocID) {
 	}
 }
 
-// takeOwner removes everything of an owner and returns its raw statements in an
-// order in which they can be applied.
-func (s *State) takeOwner(owner stmt.Key) [][]byte {
+// removeOwner removes all statements of an owner and returns them in dependency order.
+func (s *State) removeOwner(owner stmt.Key) [][]byte {
 	out := s.OwnerStatements(owner)
 	if o := s.owners[owner]; o != nil {
-		for id := range o.stmts { // any order: each by itself
+		for id := range o.stmts { // any order: independent
 			s.ids.drop(id)
 		}
 		for d := range o.live {
 			s.dirtyInst[d] = struct{}{}
 		}
 		delete(s.owners, owner)
-		s.tellDeleted(owner, nil)
+		s.refreshDeleted(owner, nil)
 		s.refreshDevices(owner)
 	}
-	for d := range s.docsOf[owner] { // any order: each is dropped by itself
+	for d := range s.docsOf[owner] { // any order: independent
 		s.dropDoc(s.docs.get(d))
 	}
 	return out
 }
 
-// ClosedOwners returns the owners that have signed more owner statements than are
-// held, so that nothing of them counts; sorted.
+// ClosedOwners returns, sorted, the owners that have signed more owner statements than a replica
+// stores. None of their instances count.
 func (r *Replica) ClosedOwners() []stmt.Key {
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -300,9 +294,8 @@ func (r *Replica) ClosedOwners() []stmt.Key {
 	return out
 }
 
-// OwnerStatements returns every raw statement of owner that is held, in an order
-// in which they can be applied: what an [Author] starts from. The byte slices
-// are shared; do not modify them.
+// OwnerStatements returns owner's raw statements in dependency order. An [Author] starts from them.
+// Do not modify the byte slices.
 func (s *State) OwnerStatements(owner stmt.Key) [][]byte {
 	var out [][]byte
 	if o := s.owners[owner]; o != nil {
@@ -311,10 +304,10 @@ func (s *State) OwnerStatements(owner stmt.Key) [][]byte {
 		}
 	}
 	for _, d := range slices.SortedFunc(maps.Keys(s.docsOf[owner]), compareDocs) {
-		for _, r := range s.docs.get(d).held() {
+		for _, r := range s.docs.get(d).storedRecords() {
 			out = append(out, r.raw)
 		}
-		for _, r := range s.heldSecrets(d) {
+		for _, r := range s.storedSecrets(d) {
 			out = append(out, r.raw)
 		}
 	}

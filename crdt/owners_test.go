@@ -38,7 +38,7 @@ func TestOwnerStatementsAreOrdered(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		a, b, c := drawOwnerBody(t), drawOwnerBody(t), drawOwnerBody(t)
 		of := func(n byte, b ownerBody) *ownerStmt {
-			return &ownerStmt{rec: rec{id: stmt.ID{n}}, body: b, pages: b.pages(), opaque: rapid.IntRange(0, 4).Draw(t, "opaque") == 0}
+			return &ownerStmt{rec: rec{id: stmt.ID{n}}, body: b, pages: b.pageBits(), opaque: rapid.IntRange(0, 4).Draw(t, "opaque") == 0}
 		}
 		if a.subsumes(b) && b.subsumes(c) && !a.subsumes(c) {
 			t.Fatalf("not transitive: %+v, %+v, %+v", a, b, c)
@@ -47,7 +47,7 @@ func TestOwnerStatementsAreOrdered(t *testing.T) {
 			t.Fatalf("each subsumes the other: %+v, %+v", a, b)
 		}
 		x, y := of(1, a), of(2, b)
-		if x.says(y) && compareOwnerStmts(x, y) >= 0 || y.says(x) && compareOwnerStmts(y, x) >= 0 {
+		if x.covers(y) && compareOwnerStmts(x, y) >= 0 || y.covers(x) && compareOwnerStmts(y, x) >= 0 {
 			t.Fatalf("what covers another does not come before it: %+v, %+v", a, b)
 		}
 		if compareOwnerStmts(x, y) != -compareOwnerStmts(y, x) {
@@ -240,8 +240,8 @@ func TestSubsumingStatementCoversAllPages(t *testing.T) {
 	}
 	for _, a := range bodies {
 		for _, b := range bodies {
-			if a.subsumes(b) && b.pages()&^a.pages() != 0 {
-				t.Fatalf("%v subsumes %v, but has pages %b of %b", a, b, a.pages(), b.pages())
+			if a.subsumes(b) && b.pageBits()&^a.pageBits() != 0 {
+				t.Fatalf("%v subsumes %v, but has pages %b of %b", a, b, a.pageBits(), b.pageBits())
 			}
 		}
 	}

@@ -9,14 +9,14 @@ import (
 	"github.com/formthefog/formation/crdt/stmt"
 )
 
-// Bounds on what is set aside. They are met by arrivals in a bad order; what
-// overflows comes again by anti-entropy, which sends in a good order.
+// Limits of the pending statements. Only a bad arrival order reaches them. Anti-entropy sends the
+// dropped statements again, in dependency order.
 const (
 	maxPending       = 4096
 	maxPendingPerKey = 256
-	// maxPendingGuests of a key are by who names another as the owner, which
-	// anybody can: they must not keep out the owner's own.
-	maxPendingGuests = maxPendingPerKey / 2
+	// maxPendingDelegated limits the statements under one key whose author names another key as the
+	// owner. Anybody can sign those, so they must leave room for the owner's own.
+	maxPendingDelegated = maxPendingPerKey / 2
 )
 
 // waitKey is what a statement waits for: an author's membership or a document.
@@ -28,8 +28,8 @@ type waitKey struct {
 func waitAuthor(k stmt.Key) waitKey { return waitKey{author: k} }
 func waitDoc(d DocID) waitKey       { return waitKey{doc: d} }
 
-// pending is a bounded set of verified statements by what they wait for. Over
-// the bound the oldest goes; over a key's bound the newest is not taken.
+// pending is a limited set of verified statements, grouped by what they wait for. When the set is
+// full, it drops the oldest statement. When one group is full, it refuses the newest.
 type pending struct {
 	count int
 	byKey map[waitKey]map[stmt.ID]*list.Element
@@ -39,10 +39,10 @@ type pending struct {
 }
 
 type waiting struct {
-	key   waitKey
-	st    *stmt.Statement
-	n     uint64 // arrival number
-	guest bool
+	key       waitKey
+	st        *stmt.Statement
+	n         uint64 // arrival number
+	delegated bool
 }
 
 func (p *pending) init() {
@@ -59,7 +59,7 @@ func (p *pending) add(key waitKey, st *stmt.Statement, guest bool) {
 	if _, have := m[st.ID]; have || len(m) >= maxPendingPerKey {
 		return
 	}
-	if guest && len(m) >= maxPendingGuests && p.guests(m) >= maxPendingGuests {
+	if guest && len(m) >= maxPendingDelegated && p.countDelegated(m) >= maxPendingDelegated {
 		return
 	}
 	p.added++
@@ -70,10 +70,10 @@ func (p *pending) add(key waitKey, st *stmt.Statement, guest bool) {
 	}
 }
 
-func (p *pending) guests(m map[stmt.ID]*list.Element) int {
+func (p *pending) countDelegated(m map[stmt.ID]*list.Element) int {
 	n := 0
 	for _, e := range m { // any order: only counted
-		if e.Value.(*waiting).guest {
+		if e.Value.(*waiting).delegated {
 			n++
 		}
 	}
@@ -89,8 +89,8 @@ func (p *pending) remove(e *list.Element) {
 	}
 }
 
-// wake makes what waits for key ready, in the order of its arrival.
-func (p *pending) wake(key waitKey) {
+// releaseWaiting queues the statements that wait for key, in arrival order.
+func (p *pending) releaseWaiting(key waitKey) {
 	if len(p.byKey[key]) == 0 {
 		return
 	}
@@ -103,8 +103,8 @@ func (p *pending) wake(key waitKey) {
 	}
 }
 
-// wakeAuthors makes everything that waits for an author ready.
-func (p *pending) wakeAuthors() {
+// releaseAuthors queues all statements that wait for an author's admission.
+func (p *pending) releaseAuthors() {
 	for e := p.order.Front(); e != nil; {
 		next := e.Next()
 		if w := e.Value.(*waiting); !w.key.author.IsZero() {
@@ -115,8 +115,8 @@ func (p *pending) wakeAuthors() {
 	}
 }
 
-// ready takes the next woken statement, nil when there is none.
-func (p *pending) ready() *stmt.Statement {
+// nextReleased removes and returns the next queued statement, or nil.
+func (p *pending) nextReleased() *stmt.Statement {
 	if len(p.queue) == 0 {
 		p.queue = nil
 		return nil
@@ -126,8 +126,7 @@ func (p *pending) ready() *stmt.Statement {
 	return st
 }
 
-// ids are those of all that is set aside.
-func (p *pending) ids() map[stmt.ID]bool {
+func (p *pending) pendingIDs() map[stmt.ID]bool {
 	out := make(map[stmt.ID]bool, p.count)
 	for e := p.order.Front(); e != nil; e = e.Next() {
 		out[e.Value.(*waiting).st.ID] = true

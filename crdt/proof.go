@@ -8,25 +8,26 @@ import (
 	"github.com/formthefog/formation/crdt/stmt"
 )
 
-// ClaimStatements returns the raw claims on an instance with the admissions of
-// the nodes that made them, in an order in which they can be applied: what proves
-// to anybody who runs it. The byte slices are shared; do not modify them.
+// ClaimStatements returns the raw claims on an instance and the admissions of their nodes, in
+// dependency order. They prove to anybody which nodes run it. Do not modify the byte slices.
 func (s *State) ClaimStatements(id DocID) [][]byte {
 	claims, nodes := s.claimsOn(id)
 	return append(s.admissionsOf(nodes, stmt.RoleNode), claims...)
 }
 
-// MeshStatements returns what proves to anybody who knows the network's root whom
-// an owner's devices and replicas may talk to: the admissions of the owner and of
-// the nodes with claims on its instances, what takes those out, the revocations of
-// other nodes, of which somebody may tell old claims, up to [MaxRevocations], what
-// the owner says of its instances and devices, and the claims, in an order in which
-// they can be applied. The byte slices are shared; do not modify them.
+// MeshStatements returns the statements that prove, given the network's root key, with whom an
+// owner's devices and replicas may talk. Do not modify the byte slices. In dependency order, they
+// are:
+//
+//   - the admissions and removals of the owner and of the nodes with claims on its instances
+//   - up to [MaxRevocations] revocations of other nodes, whose old claims could be replayed
+//   - the owner's owner statements and specs
+//   - the claims
 func (s *State) MeshStatements(owner stmt.Key) [][]byte {
 	var claims, specs [][]byte
 	who := []stmt.Key{owner}
 	for _, id := range slices.SortedFunc(maps.Keys(s.docsOf[owner]), compareDocs) {
-		for _, r := range s.docs.get(id).held() {
+		for _, r := range s.docs.get(id).storedRecords() {
 			specs = append(specs, r.raw)
 		}
 		for _, c := range slices.SortedFunc(slices.Values(s.byDoc.get(id)), compareRegs) {
@@ -42,9 +43,9 @@ func (s *State) MeshStatements(owner stmt.Key) [][]byte {
 	slices.SortFunc(who, stmt.Key.Compare)
 	who = slices.Compact(who)
 	for _, key := range who {
-		out = append(out, s.members.about(key)...)
+		out = append(out, s.members.statementsAbout(key)...)
 	}
-	out = append(out, s.members.revocations(who)...)
+	out = append(out, s.members.nodeRevocations(who)...)
 	if o := s.owners[owner]; o != nil {
 		for _, id := range slices.SortedFunc(maps.Keys(o.stmts), stmt.ID.Compare) {
 			out = append(out, o.stmts[id].raw)
@@ -53,8 +54,7 @@ func (s *State) MeshStatements(owner stmt.Key) [][]byte {
 	return append(append(out, specs...), claims...)
 }
 
-// DeviceStatements is MeshStatements, and what proves which nodes are the owner's, as
-// a device wants to know: their admissions and registers.
+// DeviceStatements returns MeshStatements plus the admissions and records of the owner's nodes.
 func (s *State) DeviceStatements(owner stmt.Key) [][]byte {
 	var nodes []stmt.Key
 	for _, d := range s.devicesOf(owner) {
@@ -72,14 +72,14 @@ func (s *State) DeviceStatements(owner stmt.Key) [][]byte {
 	out := s.MeshStatements(owner)
 	for _, k := range nodes[:min(len(nodes), MaxOwnNodes)] {
 		if r := s.nodes.get(k); r != nil {
-			out = append(append(out, s.members.about(k)...), r.raw)
+			out = append(append(out, s.members.statementsAbout(k)...), r.raw)
 		}
 	}
 	return out
 }
 
-// about returns the held statements about a key's membership.
-func (m *memberState) about(key stmt.Key) [][]byte {
+// statementsAbout returns the member statements about key.
+func (m *memberState) statementsAbout(key stmt.Key) [][]byte {
 	var out [][]byte
 	for _, ak := range slices.SortedFunc(maps.Keys(m.admitted[key]), compareAdmits) {
 		out = append(out, m.admitted[key][ak].raw)
@@ -95,12 +95,11 @@ func (m *memberState) about(key stmt.Key) [][]byte {
 	return out
 }
 
-// MaxRevocations is how many revocations of nodes without claims there are among
-// MeshStatements.
+// MaxRevocations is the most revocations of nodes without claims in MeshStatements.
 const MaxRevocations = 1024
 
-// revocations returns those of nodes, but of the keys told.
-func (m *memberState) revocations(told []stmt.Key) (out [][]byte) {
+// nodeRevocations returns the revocations of nodes, except those of the sorted keys in told.
+func (m *memberState) nodeRevocations(told []stmt.Key) (out [][]byte) {
 	var keys []revokeKey
 	for k := range m.revokes {
 		if _, known := slices.BinarySearchFunc(told, k.key, stmt.Key.Compare); !known && (k.role == "" || k.role == stmt.RoleNode) {
@@ -116,8 +115,8 @@ func (m *memberState) revocations(told []stmt.Key) (out [][]byte) {
 	return out
 }
 
-// Lasting is what the state holds but for claims, which say what is and not what
-// was decided: whoever keeps it is not made to believe the past.
+// Lasting returns all stored statements except claims. Claims describe the present, so a saved copy
+// would mislead the program that loads it later.
 func (s *State) Lasting() (out [][]byte) {
 	for _, raw := range s.Held() {
 		if st, err := stmt.Reread(raw); err == nil && st.Kind != stmt.KindClaim {
@@ -127,8 +126,8 @@ func (s *State) Lasting() (out [][]byte) {
 	return out
 }
 
-// Concerns says whether st can be one of owner's MeshStatements, by its kind and
-// by whose instances it is about. It does not say that it is true.
+// Concerns reports whether st can be one of owner's MeshStatements, judging by its kind and its
+// owner. It does not verify st.
 func Concerns(st *stmt.Statement, owner stmt.Key) bool {
 	switch st.Kind {
 	case stmt.KindMember:
@@ -146,7 +145,7 @@ func compareRegs(a, b *claimReg) int {
 	return cmp.Or(cmp.Compare(a.key.slot, b.key.slot), a.key.node.Compare(b.key.node), a.key.owner.Compare(b.key.owner))
 }
 
-// claimsOn returns the raw claims on an instance and who made them, each once.
+// claimsOn returns the raw claims on an instance, and their nodes without duplicates.
 func (s *State) claimsOn(id DocID) (claims [][]byte, nodes []stmt.Key) {
 	list := slices.SortedFunc(slices.Values(s.byDoc.get(id)), func(a, b *claimReg) int {
 		return cmp.Or(a.key.node.Compare(b.key.node), cmp.Compare(a.key.slot, b.key.slot), a.key.owner.Compare(b.key.owner))
@@ -160,7 +159,7 @@ func (s *State) claimsOn(id DocID) (claims [][]byte, nodes []stmt.Key) {
 	return claims, slices.Compact(nodes)
 }
 
-// admissionsOf returns what admits keys to any of roles.
+// admissionsOf returns the statements that admit keys to any of roles.
 func (s *State) admissionsOf(keys []stmt.Key, roles ...stmt.Role) [][]byte {
 	var out [][]byte
 	for _, key := range keys {
@@ -177,7 +176,7 @@ func compareAdmits(a, b admitKey) int {
 	return cmp.Or(cmp.Compare(a.role, b.role), a.invite.Compare(b.invite))
 }
 
-// ClaimStatements is State.ClaimStatements; none for what is no instance ID.
+// ClaimStatements is [state.State.ClaimStatements]. It returns nil for a malformed ID.
 func (r *Replica) ClaimStatements(id string) [][]byte {
 	doc, err := ParseDocID(id)
 	if err != nil {
@@ -188,14 +187,14 @@ func (r *Replica) ClaimStatements(id string) [][]byte {
 	return r.state.ClaimStatements(doc)
 }
 
-// DeviceStatements is [State.DeviceStatements].
+// DeviceStatements is [state.State.DeviceStatements].
 func (r *Replica) DeviceStatements(owner stmt.Key) [][]byte {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	return r.state.DeviceStatements(owner)
 }
 
-// MeshStatements is [State.MeshStatements].
+// MeshStatements is [state.State.MeshStatements].
 func (r *Replica) MeshStatements(owner stmt.Key) [][]byte {
 	r.mu.Lock()
 	defer r.mu.Unlock()

@@ -9,43 +9,39 @@ import (
 	"github.com/formthefog/formation/crdt/stmt"
 )
 
-// Quotas that are met by names: of an author's claims, bases and documents those
-// with the lowest names are held, and one that comes over the bound takes the
-// place of the highest. So what is held depends on what there is and not on what
-// came first. Each bound is on what one key signs: nobody's statements push out
-// those of another.
+// When an author exceeds its limit of claims, bases or documents, a State keeps those with the
+// lowest names. The result therefore does not depend on the order of arrival. Each limit applies to
+// one key, so no author can push out another author's statements.
 const (
-	// maxDocs is how many documents of one owner are held, unlisted ones included:
-	// a document may arrive before the owner statement that lists it.
+	// maxDocs is the most documents stored for one owner. It includes unlisted ones, because a
+	// document may arrive before the owner statement that lists it.
 	maxDocs = MaxInstances + 64
-	// maxPerInvite is how many keys one invite admits. Who presents an admission
-	// may be anybody with the ticket, and could choose keys that are low: here the
-	// highest must not give way, or members would. So this holds where an admission
-	// first comes in, as the expiry of the invite does. What a member relays was
-	// judged by it, and is taken up to four times as many.
+	// maxPerInvite is the most keys that one invite admits. Keeping the lowest keys would be wrong
+	// here: anybody with the ticket could choose low keys and push out members. So the limit
+	// applies only at the node that first receives an admission, like the invite's expiry.
+	// Admissions that a member relays are accepted up to maxPerInviteRelayed.
 	maxPerInvite        = 4096
 	maxPerInviteRelayed = 4 * maxPerInvite
 )
 
-// quotas are the bounds of a State; tests have smaller ones.
-type quotas struct {
+// stateLimits are the limits of a State. Tests use smaller ones.
+type stateLimits struct {
 	claims  int // of one node
 	bases   int // of one publisher
 	docs    int // of one owner
 	owner   int // owner statements of one owner
-	invited int // by one invite, as judged here
-	relayed int // and in all
+	invited int // admissions by one invite that first arrive here
+	relayed int // admissions by one invite in total
 }
 
-var standard = quotas{
+var defaultLimits = stateLimits{
 	claims: MaxClaimsPerNode, bases: MaxBasesPerPublisher, docs: maxDocs,
 	owner:   maxOwnerStatements,
 	invited: maxPerInvite, relayed: maxPerInviteRelayed,
 }
 
-// perInvite is how many keys one invite may have admitted before one more is let
-// in; now is zero when that was judged elsewhere.
-func (q quotas) perInvite(now time.Time) int {
+// inviteLimit returns the limit of admissions by one invite. now is zero for a relayed admission.
+func (q stateLimits) inviteLimit(now time.Time) int {
 	if now.IsZero() {
 		return q.relayed
 	}
@@ -57,11 +53,10 @@ func (k claimKey) compareNames(o claimKey) int {
 	return cmp.Or(compareDocs(k.doc, o.doc), k.owner.Compare(o.owner), cmp.Compare(k.slot, o.slot))
 }
 
-// makeClaimRoom lets a claim under a new name in, or says that it is over the
-// bound.
+// makeClaimRoom evicts the node's highest claim if needed, or returns ErrQuota if k is the highest.
 func (s *State) makeClaimRoom(k claimKey) error {
 	held := s.byNode.get(k.node)
-	if len(held) < s.most.claims {
+	if len(held) < s.limits.claims {
 		return nil
 	}
 	last := slices.MaxFunc(held, func(a, b *claimReg) int { return a.key.compareNames(b.key) })
@@ -72,7 +67,7 @@ func (s *State) makeClaimRoom(k claimKey) error {
 	return nil
 }
 
-// makeBaseRoom is makeClaimRoom for the name of a base.
+// makeBaseRoom is like makeClaimRoom, for the name of a base.
 func (s *State) makeBaseRoom(k baseKey) error {
 	n, last := 0, ""
 	for have := range s.bases { // any order: a count and the highest
@@ -81,7 +76,7 @@ func (s *State) makeBaseRoom(k baseKey) error {
 		}
 	}
 	switch {
-	case n < s.most.bases:
+	case n < s.limits.bases:
 		return nil
 	case k.name > last:
 		return fmt.Errorf("%w: %d bases of %s", ErrQuota, n, k.publisher)
@@ -92,11 +87,11 @@ func (s *State) makeBaseRoom(k baseKey) error {
 	return nil
 }
 
-// makeDocRoom is makeClaimRoom for a document. Those that the owner lists come
-// before the others: there is room for all of them.
+// makeDocRoom is like makeClaimRoom, for a document. It evicts unlisted documents first; there is
+// room for all listed ones.
 func (s *State) makeDocRoom(id DocID, owner stmt.Key) error {
 	docs := s.docsOf[owner]
-	if len(docs) < s.most.docs {
+	if len(docs) < s.limits.docs {
 		return nil
 	}
 	o := s.owners[owner]

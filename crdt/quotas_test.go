@@ -13,8 +13,8 @@ import (
 )
 
 // drawQuotas draws bounds that a short history goes over.
-func drawQuotas(t *rapid.T) quotas {
-	q := standard
+func drawQuotas(t *rapid.T) stateLimits {
+	q := defaultLimits
 	q.claims = rapid.IntRange(1, 2).Draw(t, "claims")
 	q.bases = rapid.IntRange(1, 2).Draw(t, "bases")
 	q.docs = rapid.IntRange(1, 2).Draw(t, "docs")
@@ -46,7 +46,7 @@ func TestSessionsConvergeOverQuotas(t *testing.T) {
 		}
 		settle(t, rt, states)
 		for _, s := range states[1:] {
-			if digest(s.index().items) != digest(states[0].index().items) || render(s.View()) != render(states[0].View()) {
+			if digestOf(s.currentIndex().items) != digestOf(states[0].currentIndex().items) || render(s.View()) != render(states[0].View()) {
 				rt.Fatalf("not equal: %s", diffIndex(states[0], s))
 			}
 		}

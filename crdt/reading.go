@@ -2,24 +2,24 @@ package crdt
 
 import "github.com/formthefog/formation/crdt/stmt"
 
-// reading is what an owner, spec or claim statement says, as far as that needs no State:
-// while a log is loaded it is read on all cores, beside the signatures.
-type reading struct {
-	err error // the statement is against the rules of its kind
+// Decoded is the decoded body of an owner, spec or claim statement. Decoding needs no State, so a
+// replica that loads its log does it on all cores.
+type Decoded struct {
+	err error // the statement breaks the rules of its kind
 
 	owner  ownerBody
 	opaque bool
 
 	spec   *specBody
 	change Change
-	root   *Spec // what a View has of a document that is this root and nothing more
+	root   *Spec // the spec, if the statement is a root
 
 	claim *claimBody
 }
 
-// readAhead reads st. The reading of a statement of another kind is empty.
-func readAhead(st *stmt.Statement) *reading {
-	r := &reading{}
+// DecodeBody decodes st. The result is empty for other kinds of statement.
+func DecodeBody(st *stmt.Statement) *Decoded {
+	r := &Decoded{}
 	switch st.Kind {
 	case stmt.KindOwner:
 		r.owner, r.opaque, r.err = decodeOwner(st)
@@ -34,10 +34,10 @@ func readAhead(st *stmt.Statement) *reading {
 	return r
 }
 
-// reading is what st says, whose body is b.
-func (b *specBody) reading(st *stmt.Statement) *reading {
-	if err := b.check(st); err != nil {
-		return &reading{err: err}
+// asDecoded is like DecodeBody for a statement whose body is known to be b.
+func (b *specBody) asDecoded(st *stmt.Statement) *Decoded {
+	if err := b.validate(st); err != nil {
+		return &Decoded{err: err}
 	}
-	return &reading{spec: b, change: b.change(st)}
+	return &Decoded{spec: b, change: b.toChange(st)}
 }

@@ -9,60 +9,57 @@ import (
 	"github.com/formthefog/formation/crdt/stmt"
 )
 
-// Reason is the class of what a peer said that was refused: few enough to count
-// each.
+// Reason is the class of a refusal. There are few enough classes to count each one.
 type Reason int
 
-// The reasons. Those up to RefusedProtocol are offences: no honest replica says
-// such a thing, because it passes on only what it has verified. The others
-// happen between honest replicas as well, which hold different things.
+// The reasons up to RefusedProtocol are offences: an honest replica never causes them, because it
+// forwards only what it has verified. The others also occur between honest replicas.
 const (
 	RefusedSize      Reason = iota // over a limit of the wire format
-	RefusedShape                   // not canonical, or no statement
+	RefusedShape                   // not canonical, or not a statement
 	RefusedNetwork                 // of another network
 	RefusedSignature               // forged
-	RefusedProtocol                // an anti-entropy session against its rules
-	RefusedSender                  // the peer is no member node
-	RefusedRate                    // more than a peer, or an author through it, may say
-	RefusedAuthority               // a member statement by a key that may not make it
+	RefusedProtocol                // a violation of the anti-entropy protocol
+	RefusedSender                  // the peer is not a member node
+	RefusedRate                    // over a rate limit of the peer or the author
+	RefusedAuthority               // the author may not make this statement
 	RefusedInvalid                 // against the rules of its kind
 	RefusedQuota                   // the author is over a quota
 	RefusedFrozen                  // a change of a frozen document
-	RefusedExpired                 // an admission by an invite that is over
+	RefusedExpired                 // an admission by an expired invite
 	RefusedStranger                // the author is not known as a member
-	RefusedEarly                   // it waits for others
+	RefusedEarly                   // its dependencies have not arrived
 	RefusedStale                   // superseded, deleted or revoked
-	RefusedOther                   // the fault of nobody known
-	reasons
+	RefusedOther                   // any other error
+	numReasons
 )
 
-var reasonNames = [reasons]string{
+var reasonNames = [numReasons]string{
 	"size", "shape", "network", "signature", "protocol", "sender", "rate", "authority", "invalid",
 	"quota", "frozen", "expired", "stranger", "early", "stale", "other",
 }
 
-// String is one word, fit for a metric's label.
+// String returns one word, suitable as a metric label.
 func (r Reason) String() string { return reasonNames[r] }
 
-// Offence says whether only a hostile or broken peer says such a thing.
+// Offence reports whether only a hostile or broken peer causes this refusal.
 func (r Reason) Offence() bool { return r <= RefusedProtocol }
 
-// errRate: more than a peer, or an author through it, may say.
-var errRate = errors.New("crdt: too much at once")
+var errRate = errors.New("crdt: rate limit exceeded")
 
-// reasonOf classifies an error of [State.Apply], of decoding and of sessions.
+// reasonOf classifies an error from applying a statement, from decoding or from a session.
 func reasonOf(err error) Reason {
 	for _, c := range []struct {
 		err    error
 		reason Reason
 	}{
-		// First what wraps an error of package stmt about a body.
+		// ErrInvalid comes first, because it may wrap an error of package stmt about the body.
 		{ErrInvalid, RefusedInvalid},
 		{stmt.ErrTooLarge, RefusedSize}, {stmt.ErrEncoding, RefusedShape}, {stmt.ErrShape, RefusedShape},
 		{stmt.ErrNetwork, RefusedNetwork}, {stmt.ErrSignature, RefusedSignature},
 		{stmt.ErrAuthority, RefusedAuthority}, {stmt.ErrExpired, RefusedExpired},
 		{ErrNotMember, RefusedStranger}, {ErrPending, RefusedEarly}, {ErrStale, RefusedStale},
-		{ErrQuota, RefusedQuota}, {ErrFrozen, RefusedFrozen}, {errRate, RefusedRate}, {errAEProtocol, RefusedProtocol},
+		{ErrQuota, RefusedQuota}, {ErrFrozen, RefusedFrozen}, {errRate, RefusedRate}, {ErrProtocol, RefusedProtocol},
 	} {
 		if errors.Is(err, c.err) {
 			return c.reason
@@ -71,11 +68,10 @@ func reasonOf(err error) Reason {
 	return RefusedOther
 }
 
-// refusals counts what was refused.
-type refusals [reasons]atomic.Uint64
+type refusalCounts [numReasons]atomic.Uint64
 
-func (r *refusals) counts() (by map[Reason]uint64, all uint64) {
-	by = make(map[Reason]uint64, reasons)
+func (r *refusalCounts) loadCounts() (by map[Reason]uint64, all uint64) {
+	by = make(map[Reason]uint64, numReasons)
 	for i := range r {
 		n := r[i].Load()
 		by[Reason(i)] = n
@@ -84,63 +80,62 @@ func (r *refusals) counts() (by map[Reason]uint64, all uint64) {
 	return by, all
 }
 
-// How often the log tells of one peer and reason.
+// The limit of log lines about one peer and reason: lines per second, and burst.
 const (
-	tellRate  = 1.0 / 60
-	tellBurst = 2
+	logRate  = 1.0 / 60
+	logBurst = 2
 )
 
-type told struct {
+type peerReason struct {
 	peer   peer.ID
 	reason Reason
 }
 
-// limits bound what peers may say, and what is told of it.
-type limits struct {
-	messages   *rates[peer.ID]
-	statements *rates[peer.ID]  // in messages
-	pairs      *rates[pair]     // and of those of one author
-	spread     *rates[stmt.Key] // what is passed on
-	sessions   *rates[peer.ID]  // that a peer begins
-	told       *rates[told]     // lines of the log
+// peerLimits are the rate limits for peers, and for log lines about them.
+type peerLimits struct {
+	messages   *rateLimiter[peer.ID]
+	statements *rateLimiter[peer.ID]    // by neighbour
+	pairs      *rateLimiter[peerAuthor] // statements by neighbour and author
+	forwards   *rateLimiter[stmt.Key]   // forwarded statements, by author
+	sessions   *rateLimiter[peer.ID]    // sessions that a peer starts
+	logLines   *rateLimiter[peerReason]
 }
 
-// pair is an author as a neighbour tells of it.
-type pair struct {
+type peerAuthor struct {
 	from   peer.ID
 	author stmt.Key
 }
 
-func newLimits() limits {
-	return limits{
-		messages:   newRates[peer.ID](peerRate, peerBurst),
-		statements: newRates[peer.ID](stmtRate, stmtBurst),
-		pairs:      newRates[pair](pairRate, pairBurst),
-		spread:     newRates[stmt.Key](authorRate, authorBurst),
-		sessions:   newRates[peer.ID](sessionRate, sessionBurst),
-		told:       newRates[told](tellRate, tellBurst),
+func newPeerLimits() peerLimits {
+	return peerLimits{
+		messages:   newRateLimiter[peer.ID](peerRate, peerBurst),
+		statements: newRateLimiter[peer.ID](stmtRate, stmtBurst),
+		pairs:      newRateLimiter[peerAuthor](pairRate, pairBurst),
+		forwards:   newRateLimiter[stmt.Key](authorRate, authorBurst),
+		sessions:   newRateLimiter[peer.ID](sessionRate, sessionBurst),
+		logLines:   newRateLimiter[peerReason](logRate, logBurst),
 	}
 }
 
-// refuse counts what a peer said, and names the peer.
-func (r *Replica) refuse(from peer.ID, reason Reason, err error) {
+// countRefusal counts and reports a refusal.
+func (r *Replica) countRefusal(from peer.ID, reason Reason, err error) {
 	r.stats.refusals[reason].Add(1)
-	r.accuse(from, reason, err)
+	r.reportRefusal(from, reason, err)
 }
 
-// accuse names a peer to the log, not too often, and for an offence to whoever
-// judges peers. Not under mu.
-func (r *Replica) accuse(from peer.ID, reason Reason, err error) {
+// reportRefusal logs a refusal, rate-limited, and passes an offence to cfg.Offence. The caller must
+// not hold mu.
+func (r *Replica) reportRefusal(from peer.ID, reason Reason, err error) {
 	log := r.cfg.Logger.Debug
 	switch {
-	case reason >= RefusedFrozen: // honest peers say such things all day
-	case !r.limits.told.take(told{from, reason}, 1, r.cfg.Now()):
+	case reason >= RefusedFrozen: // these are common between honest peers
+	case !r.limits.logLines.allow(peerReason{from, reason}, 1, r.cfg.Now()):
 	case reason.Offence():
 		log = r.cfg.Logger.Warn
 	default:
 		log = r.cfg.Logger.Info
 	}
-	log("refused what a peer said", "peer", from, "reason", reason.String(), "err", err)
+	log("refused input from a peer", "peer", from, "reason", reason.String(), "err", err)
 	if reason.Offence() && r.cfg.Offence != nil {
 		r.cfg.Offence(from, reason)
 	}

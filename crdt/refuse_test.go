@@ -92,7 +92,7 @@ func TestRefusals(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		if r.validate(ctx, tt.from, msg) {
+		if r.receiveGossip(ctx, tt.from, msg) {
 			t.Errorf("%s: passed on", tt.name)
 		}
 		after := r.Stats()
@@ -113,9 +113,9 @@ func TestRefusals(t *testing.T) {
 		t.Fatal(err)
 	}
 	for range 100 {
-		r.validate(ctx, from, forged)
+		r.receiveGossip(ctx, from, forged)
 	}
-	if n := strings.Count(log.String(), "\n"); n > tellBurst || offences[RefusedSignature] != 101 {
+	if n := strings.Count(log.String(), "\n"); n > logBurst || offences[RefusedSignature] != 101 {
 		t.Errorf("%d lines of log about %d offences", n, offences[RefusedSignature])
 	}
 }
@@ -139,7 +139,7 @@ func TestFloodsAreCut(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		return r.validate(ctx, peer.ID(pub(from).PeerID()), msg)
+		return r.receiveGossip(ctx, peer.ID(pub(from).PeerID()), msg)
 	}
 	var seq uint64
 	batch := func(author string) (raws [][]byte) {
@@ -160,7 +160,7 @@ func TestFloodsAreCut(t *testing.T) {
 		t.Error("the author itself is not heard any more")
 	}
 	const burst = 10 * maxGossipStmts
-	r.limits.statements = newRates[peer.ID](1, burst)
+	r.limits.statements = newRateLimiter[peer.ID](1, burst)
 	for range 20 { // of many authors
 		raws := make([][]byte, maxGossipStmts)
 		for i := range raws {

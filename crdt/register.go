@@ -13,7 +13,7 @@ import (
 	"github.com/formthefog/formation/crdt/stmt"
 )
 
-// rec is a held statement without what can be decoded again.
+// rec is a stored statement: its bytes and the envelope fields that merging needs.
 type rec struct {
 	id     stmt.ID
 	raw    []byte
@@ -26,10 +26,9 @@ func recOf(st *stmt.Statement) rec {
 	return rec{id: st.ID, raw: st.Raw, author: st.Author, epoch: st.Epoch, seq: st.Seq}
 }
 
-// beats says whether a register's statement r replaces old: the higher (epoch,
-// seq), and of two with the same, which only an equivocating author makes, the
-// higher ID, so that everyone still ends with the same one.
-func (r rec) beats(old rec) bool {
+// supersedes reports whether the register statement r replaces old. The higher (epoch, seq) wins.
+// Only an equivocating author causes a tie; the higher ID then wins, so that replicas still agree.
+func (r rec) supersedes(old rec) bool {
 	if r.epoch != old.epoch {
 		return r.epoch > old.epoch
 	}
@@ -39,16 +38,14 @@ func (r rec) beats(old rec) bool {
 	return r.id.Compare(old.id) > 0
 }
 
-// mark is a place in the order of one node's registers. The zero mark is before
-// all of them.
-type mark struct {
+// Version is the (epoch, seq) of one of a node's registers. The zero value precedes all of them.
+type Version struct {
 	_     struct{} `cbor:",toarray"`
 	Epoch uint64
 	Seq   uint64
 }
 
-// before says whether r was made before m.
-func (r rec) before(m mark) bool {
+func (r rec) isBefore(m Version) bool {
 	return r.epoch < m.Epoch || (r.epoch == m.Epoch && r.seq < m.Seq)
 }
 
@@ -67,31 +64,31 @@ type nodeBody struct {
 	Draining bool              `cbor:"draining,omitempty"`
 	Restarts uint64            `cbor:"restarts,omitempty"`
 	Holds    []string          `cbor:"holds,omitempty"`
-	Floor    mark              `cbor:"floor,omitzero"`
+	Floor    Version           `cbor:"floor,omitzero"`
 	By       []byte            `cbor:"by,omitempty"`
 	Mesh     stmt.Key          `cbor:"mesh,omitzero"`
 	Mesh4    []byte            `cbor:"mesh4,omitempty"`
-	runMark
+	runInfo
 }
 
-// encodeNode makes n fit a statement: a node that cannot publish its register is
-// not there for the others. Of what is too much the last holds give way first, as
-// they only speed up a fetch, then the last addresses, then the longest labels.
-// Claims made before floor are void by it.
-func encodeNode(n Node, floor mark, run runMark) ([]byte, error) {
+// EncodeNode encodes a node record that voids the node's claims before floor. A node without a
+// record is invisible to others, so EncodeNode shrinks a record that is too large. It drops the
+// last holds first, because they only speed up fetches, then the last addresses, then the longest
+// labels.
+func EncodeNode(n Node, floor Version, run runInfo) ([]byte, error) {
 	b := nodeBody{
 		Name: n.Name, Addrs: n.Addrs[:min(len(n.Addrs), MaxAddrs)], CPUs: n.Total.CPUs, Memory: n.Total.Memory, Disk: n.Total.Disk,
 		Labels: maps.Clone(n.Labels), Region: n.Region, Version: n.Version, Accel: n.Accel, GPU: n.GPU,
 		Draining: n.Draining, Restarts: n.Restarts, Holds: n.Holds[:min(len(n.Holds), MaxHolds)],
 		Floor: floor, By: n.Operators, Mesh: n.MeshKey,
-		runMark: run,
+		runInfo: run,
 	}
 	if n.Address4.Is4() {
 		b.Mesh4 = n.Address4.AsSlice()
 	}
 	for {
 		out, err := stmt.Marshal(b)
-		if err != nil || len(out) <= maxNode {
+		if err != nil || len(out) <= maxNodeBody {
 			return out, err
 		}
 		switch {
@@ -107,7 +104,7 @@ func encodeNode(n Node, floor mark, run runMark) ([]byte, error) {
 	}
 }
 
-// clone returns a copy that shares nothing which a caller may modify.
+// clone returns a copy that shares nothing that a caller may modify.
 func (n Node) clone() Node {
 	n.Addrs, n.Holds, n.Labels = slices.Clone(n.Addrs), slices.Clone(n.Holds), maps.Clone(n.Labels)
 	return n
@@ -119,36 +116,35 @@ func longestLabel(labels map[string]string) string {
 	})
 }
 
-func decodeNode(st *stmt.Statement) (n *Node, floor mark, err error) {
+func decodeNode(st *stmt.Statement) (n *Node, floor Version, err error) {
 	var b nodeBody
 	if err := stmt.Unmarshal(st.Body, &b); err != nil {
-		return nil, mark{}, fmt.Errorf("%w: %w", ErrInvalid, err)
+		return nil, Version{}, fmt.Errorf("%w: %w", ErrInvalid, err)
 	}
-	if b.CPUs < 0 || len(b.Holds) > MaxHolds || len(b.Mesh4) != 0 && len(b.Mesh4) != net4 {
-		return nil, mark{}, fmt.Errorf("%w: %d CPUs, %d holds, an IPv4 address of %d bytes", ErrInvalid, b.CPUs, len(b.Holds), len(b.Mesh4))
+	if b.CPUs < 0 || len(b.Holds) > MaxHolds || len(b.Mesh4) != 0 && len(b.Mesh4) != ipv4Len {
+		return nil, Version{}, fmt.Errorf("%w: %d CPUs, %d holds, an IPv4 address of %d bytes", ErrInvalid, b.CPUs, len(b.Holds), len(b.Mesh4))
 	}
 	n = &Node{
 		Key: st.Author, Addrs: b.Addrs, Total: Resources{b.CPUs, b.Memory, b.Disk}, Labels: b.Labels,
 		Region: b.Region, Version: b.Version, Accel: b.Accel, GPU: b.GPU, Draining: b.Draining,
 		Restarts: b.Restarts, Holds: b.Holds, Operators: b.By, MeshKey: b.Mesh, Epoch: st.Epoch, Seq: st.Seq,
-		Twin: cutText(b.Twin, maxClaimText), run: b.runMark,
+		Twin: cutText(b.Twin, maxClaimText), run: b.runInfo,
 	}
 	if isLabel(b.Name) {
 		n.Name = b.Name
 	}
 	n.Address4, _ = netip.AddrFromSlice(b.Mesh4)
 	if len(b.By) > 0 {
-		// What names nobody names nobody: the register counts without it.
+		// An invalid operators statement names nobody; the record still counts.
 		n.Named, _ = stmt.PeekOperators(b.By, st.Network, st.Author)
 	}
 	return n, b.Floor, nil
 }
 
-// net4 is the length of an IPv4 address, in bytes.
-const net4 = 4
+const ipv4Len = 4
 
-// claimBody is the body of a claim statement. Gone makes it a tombstone, whose
-// further fields mean nothing.
+// claimBody is the body of a claim statement. If Gone is set, it is a tombstone and the fields
+// after Gone are ignored.
 type claimBody struct {
 	Instance       DocID      `cbor:"inst"`
 	Slot           int        `cbor:"slot"`
@@ -170,9 +166,8 @@ type claimBody struct {
 	ReadyAt        int64      `cbor:"readyat,omitempty"`
 }
 
-// claimKey names a claim register. The owner is part of it because claims on a
-// deleted instance are dropped by what their owner says: a claim that lies about
-// the owner must not displace, before it is dropped, one that does not.
+// claimKey identifies a claim register. It includes the owner, because an owner's deletion drops
+// the claims that name it. A claim with a false owner must not displace a true one before that.
 type claimKey struct {
 	node  stmt.Key
 	doc   DocID
@@ -180,14 +175,14 @@ type claimKey struct {
 	slot  int
 }
 
-// Bounds of the texts in a claim, in bytes. Some come from the guest, so a claim
-// is made to fit by leaving out what is too long, the reason first.
+// Limits of the texts in a claim, in bytes. Some texts come from the guest, so an oversized claim
+// is shrunk instead of refused, starting with the reason.
 const (
 	maxReason    = 256
 	maxClaimText = 256
 )
 
-func encodeClaim(c Claim, gone bool) ([]byte, error) {
+func EncodeClaim(c Claim, gone bool) ([]byte, error) {
 	doc, err := ParseDocID(c.Instance)
 	if err != nil {
 		return nil, err
@@ -196,9 +191,9 @@ func encodeClaim(c Claim, gone bool) ([]byte, error) {
 	if !gone {
 		b = claimBody{
 			Instance: doc, Slot: c.Slot, Owner: c.Owner, Generation: c.Generation, Phase: sharedText(c.Phase),
-			Ready: c.Ready, Reason: sharedText(cutText(c.Reason, maxReason)), Pack: fitText(c.Pack), Address: fitText(c.Address),
-			Address6: fitText(c.Address6), MeshKey: fitText(c.MeshKey), SSHHostKey: fitText(c.SSHHostKey),
-			Endpoint: fitText(c.Endpoint), Accel: fitText(c.Accel),
+			Ready: c.Ready, Reason: sharedText(cutText(c.Reason, maxReason)), Pack: textOrEmpty(c.Pack), Address: textOrEmpty(c.Address),
+			Address6: textOrEmpty(c.Address6), MeshKey: textOrEmpty(c.MeshKey), SSHHostKey: textOrEmpty(c.SSHHostKey),
+			Endpoint: textOrEmpty(c.Endpoint), Accel: textOrEmpty(c.Accel),
 			SpecGeneration: c.SpecGeneration, StartedAt: c.StartedAt, ReadyAt: c.ReadyAt,
 		}
 	}
@@ -216,9 +211,9 @@ func encodeClaim(c Claim, gone bool) ([]byte, error) {
 	return out, nil
 }
 
-// fitText is s, or nothing when it could not be published: a part of a key or an
-// address is worse than none.
-func fitText(s string) sharedText {
+// textOrEmpty returns s, or "" if s is too long or invalid. A truncated key or address would be
+// worse than none.
+func textOrEmpty(s string) sharedText {
 	if len(s) > maxClaimText || !utf8.ValidString(s) {
 		return ""
 	}
@@ -239,7 +234,7 @@ func decodeClaim(st *stmt.Statement) (*claimBody, error) {
 	return &b, nil
 }
 
-func (b *claimBody) claim(r rec) Claim {
+func (b *claimBody) toClaim(r rec) Claim {
 	return Claim{
 		Node: r.author, Instance: b.Instance.String(), Owner: b.Owner, Slot: b.Slot, Generation: b.Generation,
 		Phase: ClaimPhase(b.Phase), Ready: b.Ready, Reason: string(b.Reason), Pack: string(b.Pack), Address: string(b.Address),
@@ -249,7 +244,7 @@ func (b *claimBody) claim(r rec) Claim {
 	}
 }
 
-// cutText makes s valid UTF-8 of at most n bytes.
+// cutText returns s as valid UTF-8 of at most n bytes.
 func cutText(s string, n int) string {
 	s = strings.ToValidUTF8(s, "?")
 	if len(s) <= n {
@@ -261,10 +256,9 @@ func cutText(s string, n int) string {
 	return s[:n]
 }
 
-// ownerBody is the body of an owner statement: instances of the author that it
-// knows to live and to be dead, and devices that are listed and removed; each list
-// strictly ascending, nothing in both of a pair. An instance lives when some held
-// statement lists it live and none dead, and a device likewise.
+// ownerBody is the body of an owner statement: live and deleted instances, and listed and removed
+// devices. Each list is strictly ascending, and nothing is in both lists of a pair. An instance is
+// live if some stored statement lists it in Live and none in Dead. The same goes for devices.
 type ownerBody struct {
 	Live    []DocID      `cbor:"live,omitempty"`
 	Dead    []DocID      `cbor:"dead,omitempty"`
@@ -295,8 +289,8 @@ func decodeOwner(st *stmt.Statement) (b ownerBody, opaque bool, err error) {
 	return b, string(again) != string(st.Body), err
 }
 
-// subsumes says whether every fact of o is also one of b, so that o need not be
-// kept: b knows the same deaths, and knows of every instance that o lists live.
+// subsumes reports whether b contains every fact of o, which makes o unnecessary. b must have all
+// of o's deletions, and must list each of o's live instances as live or dead.
 func (b ownerBody) subsumes(o ownerBody) bool {
 	has := func(list []DocID, d DocID) bool {
 		_, ok := slices.BinarySearchFunc(list, d, compareDocs)

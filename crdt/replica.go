@@ -22,54 +22,53 @@ import (
 
 // ReplicaConfig configures [Open]. Dir or Disk, Key, Network and Engine are required.
 type ReplicaConfig struct {
-	// Dir holds the log; one process at a time. It is made when missing.
+	// Dir is the log's directory, created if missing. Only one process at a time can use it.
 	Dir string
-	// Disk, if not nil, holds the log in the place of Dir.
+	// Disk, if not nil, replaces Dir.
 	Disk *Disk
 	// Key is this node's key, the author of its registers.
 	Key     ed25519.PrivateKey
 	Network stmt.NetworkID
-	// Run names this machine from its boot to the next, and is another on each machine
-	// that may have Key. By it two machines with one key notice each other, and one
-	// gives way. 0: it is not said, and nothing is noticed.
+	// Run identifies one boot of this host, and must differ between hosts that may have Key. It
+	// lets two hosts with one key detect each other, so that one gives way. Zero disables the
+	// detection.
 	Run uint64
 	// Root is the network's root key, zero for an open network.
 	Root stmt.Key
-	// RootKey is the private root key when this node holds it, else nil. Only
-	// RevokeMember, AdmitMember and SetAnyOwner use it.
+	// RootKey is the private root key, or nil. Only the methods that admit and remove members use
+	// it.
 	RootKey ed25519.PrivateKey
 	// Engine merges specs: NewModel or automerge.New. The Replica owns it.
 	Engine SpecEngine
-	// Gossip and Streams connect the replica; nil for one that stands alone.
-	// SetTransport may give them later, before Run.
+	// Gossip and Streams connect the replica to its peers. They are nil for a standalone replica,
+	// or if SetTransport sets them before Run.
 	Gossip  Gossip
 	Streams Streams
-	// Now is the wall clock (default time.Now). It decides the expiry of
-	// invites and fills the display time of statements, nothing else.
+	// Now is the wall clock (default time.Now). It decides when invites expire, and drives rate
+	// limits and displayed times. Merging does not depend on it.
 	Now func() time.Time
-	// Boot is the time since boot, suspension included, by which [Replica.Synced]
-	// counts (default: since Open, by a clock that stands still in suspension).
+	// Boot returns the time since boot, including suspension; [Replica.Synced] uses it. The default
+	// is the time since Open, without suspension.
 	Boot func() time.Duration
 	// SyncInterval is the mean time between anti-entropy sessions (default 20 s,
 	// jittered by half to either side).
 	SyncInterval time.Duration
-	// Returning says that the node has run in this network before, so that no log
-	// in Dir is a lost log. Leave it false at the first start, and no peer is
-	// waited for.
+	// Returning means that the node has run in this network before, so a missing log is a lost log.
+	// Leave it false at the first start; the node then does not wait for a peer.
 	Returning bool
-	// Offence is told, if not nil, of each thing a peer said that no honest one
-	// says. It must not call back into the Replica.
+	// Offence, if not nil, is called for each input that no honest peer sends. It must not call the
+	// Replica.
 	Offence func(p peer.ID, reason Reason)
 	// Logger defaults to discarding.
 	Logger *slog.Logger
 }
 
-// Replica drives a [State]: it keeps it on disk, spreads it by gossip, repairs
-// it by anti-entropy, and writes this node's own registers. Its methods are safe
-// for concurrent use.
+// Replica is one node's copy of the shared state. It stores a [state.State] on disk, spreads it by
+// gossip, repairs it by anti-entropy, and writes this node's registers. It is safe for concurrent
+// use.
 //
-// A Replica reads and accepts statements from Open until Close; Run, which
-// closes it at its end, connects it to others.
+// A Replica serves reads and accepts statements from Open until Close. Run connects it to its
+// peers, and closes it on return.
 type Replica struct {
 	cfg  ReplicaConfig
 	self peer.ID
@@ -77,60 +76,58 @@ type Replica struct {
 	fsys fileSystem
 	lock io.Closer
 
-	ownMu     sync.Mutex // one writer of own registers at a time; before mu
-	mu        sync.Mutex // guards state, own and the order of log appends
-	state     *State
-	own       ownRegisters
-	ageing    ageing
-	omissions omissions
-	doubled   equivocations
-	log       *stateLog
-	backlog   backlog
-	changed   chan struct{} // closed and replaced at every change
-	liveSize  int64         // bytes of the log without what was superseded, when that was counted last; 0: not since Open
-	compacted time.Time     // zero: not since Open
-	closed    bool
+	ownMu         sync.Mutex // serialises writes of this node's registers; taken before mu
+	mu            sync.Mutex // guards state, own and the order of log appends
+	state         *State
+	own           Publisher
+	ageing        ageing
+	omissions     omissions
+	equivocations equivocations
+	log           *stateLog
+	backlog       backlog
+	changed       chan struct{} // closed and replaced at every change
+	liveSize      int64         // log bytes without superseded statements, at the last count; 0: not counted yet
+	compacted     time.Time     // zero if not compacted since Open
+	closed        bool
 
 	recovery Recovery    // how Open found the log
-	mustSync atomic.Bool // what was lost has not been made good by a session yet
+	mustSync atomic.Bool // state was lost, and no session has restored it yet
 
-	fresh    freshness
-	readopt  chan struct{} // someone holds a newer register of this node
-	gaveWay  chan struct{} // see GaveWay
-	twinSeen time.Duration // when a twin last gave a sign, by cfg.Boot
-	limits   limits        // of what peers say
-	compared comparisons
-	asking   dialogues // anti-entropy sessions this node began
-	serving  dialogues // and those others began
-	stats    counters
+	fresh     freshness
+	republish chan struct{} // wakes the loop that publishes this node's registers again
+	gaveWay   chan struct{} // see GaveWay
+	twinSeen  time.Duration // when a twin last gave a sign, by cfg.Boot
+	limits    peerLimits
+	history   syncHistory
+	outgoing  sessionSlots // sessions that this node started
+	incoming  sessionSlots // sessions that peers started
+	stats     counters
 }
 
-// counters are what Stats returns.
 type counters struct {
 	applied, sessions, failedSessions, sent, received atomic.Uint64
-	refusals                                          refusals
+	refusals                                          refusalCounts
 }
 
-// Stats are counts since Open, and sizes now.
+// Stats has counts since Open, and current sizes.
 type Stats struct {
 	Applied        uint64 // statements merged
-	Refused        uint64 // of what peers said: statements, whole messages, and sessions
+	Refused        uint64 // statements, messages and sessions of peers
 	RefusedBy      map[Reason]uint64
-	Sessions       uint64 // anti-entropy sessions ended well, both sides
+	Sessions       uint64 // successful anti-entropy sessions, in both directions
 	FailedSessions uint64
 	Sent, Received uint64               // statements moved by anti-entropy
-	Equivocations  map[stmt.Kind]uint64 // two contents signed for one thing, by kind
+	Equivocations  map[stmt.Kind]uint64 // by kind of statement
 	Held, Pending  int
 	LogBytes       int64
 }
 
-// Open loads the state in cfg.Dir. A damaged log is cut at its first bad frame,
-// with a warning; what was behind comes back from peers. Errors are those of the
-// file system, of a directory in use, and of a log of another version, which is
-// left alone.
+// Open loads the state in cfg.Dir. It cuts a damaged log at the first bad frame, with a warning;
+// peers then restore the rest. It fails on file system errors, on a directory in use, and on a log
+// of another version, which it leaves untouched.
 func Open(cfg ReplicaConfig) (*Replica, error) {
 	if cfg.Disk != nil {
-		return openOn(cfg, cfg.Disk, cfg.Disk.take)
+		return openOn(cfg, cfg.Disk, cfg.Disk.lockDisk)
 	}
 	if err := os.MkdirAll(cfg.Dir, 0o700); err != nil {
 		return nil, fmt.Errorf("open replica: %w", err)
@@ -172,49 +169,48 @@ func openReplica(cfg ReplicaConfig, fsys fileSystem) (*Replica, error) {
 	r := &Replica{
 		cfg: cfg, key: key, self: peer.ID(key.PeerID()), fsys: fsys,
 		state:   NewState(cfg.Network, cfg.Root, cfg.Engine),
-		changed: make(chan struct{}), readopt: make(chan struct{}, 1), gaveWay: make(chan struct{}),
+		changed: make(chan struct{}), republish: make(chan struct{}, 1), gaveWay: make(chan struct{}),
 		fresh:  freshness{resync: make(chan struct{}, 1)},
-		limits: newLimits(),
+		limits: newPeerLimits(),
 	}
 	r.own.run.Run = cfg.Run
-	r.twinSeen = cfg.Boot() // what the disk knows of a twin counts from now
-	if err := r.load(); err != nil {
+	r.twinSeen = cfg.Boot() // a twin that the log records counts as seen now
+	if err := r.loadFromDisk(); err != nil {
 		return nil, fmt.Errorf("open replica: %w", err)
 	}
 	return r, nil
 }
 
-// load reads what is on disk.
-func (r *Replica) load() (err error) {
+func (r *Replica) loadFromDisk() (err error) {
 	if err := r.own.load(r.fsys); err != nil {
 		return err
 	}
-	if err := r.loadOmitted(); err != nil {
+	if err := r.loadOmissions(); err != nil {
 		return err
 	}
-	if err := r.loadDoubled(); err != nil {
+	if err := r.loadEquivocations(); err != nil {
 		return err
 	}
-	r.state.tellOmitted, r.state.tellDoubled = true, true
+	r.state.queueOmissions, r.state.queueConflicts = true, true
 	marker, err := readSmall(r.fsys, resyncName, 64)
 	if err != nil {
 		return fmt.Errorf("read %s: %w", resyncName, err)
 	}
 	r.mustSync.Store(len(marker) > 0)
 	bad := 0
-	read := newVerifier(r.cfg.Network, func(st *stmt.Statement, read *reading, err error) {
+	read := newVerifier(r.cfg.Network, func(st *stmt.Statement, read *Decoded, err error) {
 		if err == nil {
-			_, err = r.state.applyRead(st, read, time.Time{})
+			_, err = r.state.applyDecoded(st, read, time.Time{})
 		}
-		if err != nil && !benign(err) {
+		if err != nil && !isBenign(err) {
 			bad++
 		}
 	})
 	r.log, err = openLog(r.fsys, read.add, func(how Recovery, cause error) error {
-		read.finish()
-		return r.lost(how, cause)
+		read.deliverAll()
+		return r.handleLostState(how, cause)
 	})
-	read.finish()
+	read.deliverAll()
 	if err != nil {
 		return err
 	}
@@ -222,33 +218,32 @@ func (r *Replica) load() (err error) {
 		return err
 	}
 	r.state.collect = true
-	r.takeOmitted()
-	r.takeDoubled()
-	clear(r.doubled.counts) // those of earlier runs
+	r.collectOmissions()
+	r.collectEquivocations()
+	clear(r.equivocations.counts) // they were counted in earlier runs
 	if bad > 0 {
-		r.cfg.Logger.Warn("state log held statements that do not verify in this network", "count", bad)
+		r.cfg.Logger.Warn("the state log contains statements that are not valid in this network", "count", bad)
 	}
 	if r.mustSync.Load() {
-		r.cfg.Logger.Warn("state was lost: this node decides nothing before it has synchronised with a peer; "+
+		r.cfg.Logger.Warn("state was lost: this node makes no decisions until it has synchronised with a peer; "+
 			"if it is the last node of its network, remove the file and restart", "file", filepath.Join(r.cfg.Dir, resyncName))
 	}
 	return nil
 }
 
-// resyncName is a file that is not empty from when state was found lost until a
-// session with a peer, over restarts.
+// resyncName is a marker file. It is non-empty from a loss of state until a session has succeeded.
 const resyncName = "resync"
 
-// lost is told of a log that is not whole, before it is changed.
-func (r *Replica) lost(how Recovery, cause error) error {
+// handleLostState is called for a damaged or missing log, before the log is changed.
+func (r *Replica) handleLostState(how Recovery, cause error) error {
 	r.recovery = how
 	if how == LogCut {
-		r.cfg.Logger.Warn("state log is damaged and cut there; peers will fill in what is missing", "kept", cutName, "err", cause)
+		r.cfg.Logger.Warn("the state log was damaged and has been cut; peers will restore the missing statements", "kept", cutName, "err", cause)
 	}
-	// A first start has lost nothing. Nor is there anybody to ask when what was
-	// before the damage, where members come first, knows of no other node: then
-	// a torn tail, as every loss of power may leave, must not stop the network.
-	if how == LogAbsent && !r.cfg.Returning && r.own.stored == 0 || how == LogCut && !r.state.knowsOthers(r.key) {
+	// A first start has lost nothing. And if the intact part of the log, which has the members
+	// first, shows no other node, there is no peer to wait for. Any power loss can tear the tail,
+	// and that must not stop a network of one node.
+	if how == LogAbsent && !r.cfg.Returning && r.own.stored == 0 || how == LogCut && !r.state.knowsOtherNodes(r.key) {
 		return nil
 	}
 	r.mustSync.Store(true)
@@ -258,30 +253,28 @@ func (r *Replica) lost(how Recovery, cause error) error {
 	})
 }
 
-// recovered notes that a session has made good what was lost.
-func (r *Replica) recovered() {
+// markRecovered records that a session has restored the lost state.
+func (r *Replica) markRecovered() {
 	if !r.mustSync.CompareAndSwap(true, false) {
 		return
 	}
 	if err := writeAtomic(r.fsys, resyncName, func(io.Writer) error { return nil }); err != nil {
-		r.cfg.Logger.Warn("the next start will wait for a peer again", "err", err)
+		r.cfg.Logger.Warn("cannot record that the state is restored; the next start will wait for a peer again", "err", err)
 	}
 }
 
-// Recovered says how Open found the log. What was lost of it is made good by the
-// first session with a peer; [Replica.Synced] waits for that.
+// Recovered returns the condition in which Open found the log. The first session with a peer
+// restores lost statements; [Replica.Synced] waits for it.
 func (r *Replica) Recovered() Recovery { return r.recovery }
 
-// Lost says whether the log was not whole, at this start or before, and no session with a
-// peer has made that good yet.
+// Lost reports whether state was lost, at this start or earlier, and no session has restored it
+// yet.
 func (r *Replica) Lost() bool { return r.mustSync.Load() }
 
-// SetTransport connects the replica; call it before Run, if the configuration
-// did not.
+// SetTransport sets the Gossip and Streams of the configuration. Call it before Run.
 func (r *Replica) SetTransport(g Gossip, s Streams) { r.cfg.Gossip, r.cfg.Streams = g, s }
 
-// Close ends a Replica that does not Run: what was merged is flushed to disk.
-// Further calls do nothing.
+// Close flushes and closes a Replica that is not running. Further calls do nothing.
 func (r *Replica) Close() error {
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -289,8 +282,8 @@ func (r *Replica) Close() error {
 		return nil
 	}
 	r.closed = true
-	r.flushOmitted()
-	r.flushDoubled()
+	r.saveOmissions()
+	r.saveEquivocations()
 	err := r.log.close()
 	if r.lock != nil {
 		err = errors.Join(err, r.lock.Close())
@@ -305,9 +298,8 @@ func (r *Replica) View() *View {
 	return r.state.View()
 }
 
-// Watch yields the current View and then, after changes, the latest one: a slow
-// reader misses what lies between and never gets an older View. The channel is
-// closed when ctx ends.
+// Watch sends the current View, and the latest View after each change. A slow reader skips Views,
+// but never gets an older one. The channel is closed when ctx ends.
 func (r *Replica) Watch(ctx context.Context) <-chan *View {
 	out := make(chan *View, 1)
 	go func() {
@@ -316,11 +308,11 @@ func (r *Replica) Watch(ctx context.Context) <-chan *View {
 			r.mu.Lock()
 			v, changed := r.state.View(), r.changed
 			r.mu.Unlock()
-			select { // drop the one not yet read
+			select { // drop an unread View
 			case <-out:
 			default:
 			}
-			out <- v // this goroutine alone sends: there is room
+			out <- v // cannot block: this goroutine is the only sender
 			select {
 			case <-changed:
 			case <-ctx.Done():
@@ -331,44 +323,45 @@ func (r *Replica) Watch(ctx context.Context) <-chan *View {
 	return out
 }
 
-// Synced returns a channel that is closed once an anti-entropy session that began
-// at since or later, by cfg.Boot, has ended well, or when Run has found nobody to
-// hold one with for 30 seconds after since, or for 5 when it has never held one
-// and there is no peer. Until then a node that started (0) or slept (since when it
-// woke) knows only what it remembers. When that is not all it had, because the log
-// was cut or is gone, nothing but a session closes the channel. Run begins
-// sessions with all peers at once when it is asked for more recent than it holds.
-func (r *Replica) Synced(since time.Duration) <-chan struct{} { return r.fresh.wait(since) }
+// Synced returns a channel that is closed when the state is at least as recent as since, a time of
+// cfg.Boot. Pass 0 after a start, and the time of waking after a sleep. If the state is older, Run
+// starts sessions with all peers at once. The channel is closed when:
+//
+//   - a session that began at or after since has succeeded, or
+//   - no peer has answered for 30 seconds after since, or
+//   - Run has never had a session and has found no peer for 5 seconds.
+//
+// If state was lost, only a session closes the channel.
+func (r *Replica) Synced(since time.Duration) <-chan struct{} { return r.fresh.waitFor(since) }
 
 // Stats returns counts for metrics.
 func (r *Replica) Stats() Stats {
 	r.mu.Lock()
 	held, pending := r.state.ids.len(), r.state.Pending()
-	doubled := maps.Clone(r.doubled.counts)
+	doubled := maps.Clone(r.equivocations.counts)
 	r.mu.Unlock()
-	by, refused := r.stats.refusals.counts()
+	by, refused := r.stats.refusals.loadCounts()
 	return Stats{
 		Applied: r.stats.applied.Load(), Refused: refused, RefusedBy: by,
 		Sessions: r.stats.sessions.Load(), FailedSessions: r.stats.failedSessions.Load(),
 		Sent: r.stats.sent.Load(), Received: r.stats.received.Load(),
-		Equivocations: doubled, Held: held, Pending: pending, LogBytes: r.log.bytes(),
+		Equivocations: doubled, Held: held, Pending: pending, LogBytes: r.log.sizeBytes(),
 	}
 }
 
-// OwnerStatements returns the raw statements of an owner: what an [Author]
-// starts from. Do not modify the byte slices.
+// OwnerStatements is [state.State.OwnerStatements].
 func (r *Replica) OwnerStatements(owner stmt.Key) [][]byte {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	return r.state.OwnerStatements(owner)
 }
 
-// merge applies statements from a peer and appends the news to the log, to be
-// synced in a group. news are those that changed the state, and those that had
-// waited for them; err is the first error that is more than a difference of
-// knowledge. The rest is applied anyway, and the peer named for what is refused.
-func (r *Replica) merge(from peer.ID, raws [][]byte, now time.Time) (news []*stmt.Statement, err error) {
-	var refused [reasons]error
+// mergeFromPeer applies a peer's statements and appends the new ones to the log, for a later group
+// sync. news are the accepted statements, including pending ones that they released. err is the
+// first error that is not transient. An error does not stop the other statements; each refusal is
+// reported with the peer's ID.
+func (r *Replica) mergeFromPeer(from peer.ID, raws [][]byte, now time.Time) (news []*stmt.Statement, err error) {
+	var refused [numReasons]error
 	note := func(e error) {
 		if e == nil {
 			return
@@ -384,7 +377,7 @@ func (r *Replica) merge(from peer.ID, raws [][]byte, now time.Time) (news []*stm
 	}
 	sts := make([]*stmt.Statement, 0, len(raws))
 	for _, raw := range raws {
-		// The state keeps the bytes, and the message they come in is larger.
+		// Copy, or the state would keep the whole message alive.
 		st, perr := stmt.Peek(slices.Clone(raw), r.cfg.Network)
 		if note(perr); perr == nil {
 			sts = append(sts, st)
@@ -392,14 +385,14 @@ func (r *Replica) merge(from peer.ID, raws [][]byte, now time.Time) (news []*stm
 	}
 	r.mu.Lock()
 	sts = slices.DeleteFunc(sts, func(st *stmt.Statement) bool {
-		news, serr := r.state.isNews(st)
+		news, serr := r.state.isNew(st)
 		if note(serr); !news {
-			r.noticeOwn(st, serr)
+			r.observeOwn(st, serr)
 		}
 		return !news
 	})
 	r.mu.Unlock()
-	// Signatures are most of the work: nobody waits for it.
+	// Signatures are most of the work, so check them without the lock.
 	sts = slices.DeleteFunc(sts, func(st *stmt.Statement) bool {
 		serr := st.CheckSignature()
 		note(serr)
@@ -407,22 +400,22 @@ func (r *Replica) merge(from peer.ID, raws [][]byte, now time.Time) (news []*stm
 	})
 	r.mu.Lock()
 	for _, st := range sts {
-		note(r.apply(st, now))
+		note(r.applyVerified(st, now))
 	}
-	news = r.record()
+	news = r.logAccepted()
 	r.mu.Unlock()
 	for reason, rerr := range refused {
 		if rerr != nil {
-			r.accuse(from, Reason(reason), rerr)
+			r.reportRefusal(from, Reason(reason), rerr)
 		}
 	}
 	return news, err
 }
 
-// apply applies one verified statement; under mu.
-func (r *Replica) apply(st *stmt.Statement, now time.Time) error {
-	_, err := r.state.applyNews(st, now)
-	r.noticeOwn(st, err)
+// applyAndRelease applies one statement whose signature was checked. The caller holds mu.
+func (r *Replica) applyVerified(st *stmt.Statement, now time.Time) error {
+	_, err := r.state.applyTrusted(st, now)
+	r.observeOwn(st, err)
 	return err
 }
 

@@ -377,12 +377,12 @@ func TestCompaction(t *testing.T) {
 	}
 	big := strings.Repeat("x", 6000)
 	for i := range 400 {
-		body, err := encodeNode(Node{Version: fmt.Sprint(i), Region: big}, mark{}, runMark{})
+		body, err := EncodeNode(Node{Version: fmt.Sprint(i), Region: big}, Version{}, runInfo{})
 		if err != nil {
 			t.Fatal(err)
 		}
 		raw := w.register("n1", stmt.KindNode, 1, uint64(i+1), body, nil)
-		if _, err := r.merge("", [][]byte{raw}, testNow); err != nil {
+		if _, err := r.mergeFromPeer("", [][]byte{raw}, testNow); err != nil {
 			t.Fatal(err)
 		}
 	}
@@ -411,7 +411,9 @@ func TestAntiEntropy(t *testing.T) {
 		}
 		// A statement that waited for another is offered in the session after
 		// the one that brought the other, so that chains take a few.
-		equal := func() bool { return digest(states[0].index().items) == digest(states[1].index().items) }
+		equal := func() bool {
+			return digestOf(states[0].currentIndex().items) == digestOf(states[1].currentIndex().items)
+		}
 		for n := 0; n == 0 || !equal(); n++ {
 			if err := converse(states[0], states[1]); err != nil || n > 10 {
 				t.Fatalf("session %d: %v %s", n, err, diffIndex(states[0], states[1]))
@@ -430,8 +432,8 @@ func TestAntiEntropy(t *testing.T) {
 // converse holds one session between two states.
 func converse(a, b *State) error {
 	ca, cb := net.Pipe()
-	side := func(s *State, c net.Conn) *aeSession {
-		return &aeSession{rw: c, idx: s.index(), touch: func(int) {}, apply: func(raws [][]byte) error {
+	side := func(s *State, c net.Conn) *Session {
+		return &Session{Conn: c, idx: s.currentIndex(), BeforeFrame: func(int) {}, Apply: func(raws [][]byte) error {
 			applyAll(s, raws)
 			return nil
 		}}
@@ -439,11 +441,11 @@ func converse(a, b *State) error {
 	sb := side(b, cb)
 	done := make(chan error, 1)
 	go func() {
-		err := sb.respond()
+		err := sb.Respond()
 		cb.Close()
 		done <- err
 	}()
-	_, err := side(a, ca).initiate()
+	_, err := side(a, ca).Initiate()
 	ca.Close()
 	if rerr := <-done; err == nil {
 		err = rerr
@@ -464,8 +466,8 @@ func TestAntiEntropyCost(t *testing.T) {
 		size += len(raw)
 	}
 	moved := countBytes(t, empty, full)
-	if len(empty.index().items) != 300 {
-		t.Fatalf("the empty peer has %d of 300", len(empty.index().items))
+	if len(empty.currentIndex().items) != 300 {
+		t.Fatalf("the empty peer has %d of 300", len(empty.currentIndex().items))
 	}
 	if float64(moved) > 1.35*float64(size) {
 		t.Errorf("%d bytes moved for %d of statements (%.2f)", moved, size, float64(moved)/float64(size))
@@ -480,13 +482,13 @@ func countBytes(t *testing.T, a, b *State) int {
 	t.Helper()
 	ca, cb := net.Pipe()
 	cc := &countConn{Conn: ca}
-	side := func(s *State, c net.Conn) *aeSession {
-		return &aeSession{rw: c, idx: s.index(), touch: func(int) {}, apply: func(raws [][]byte) error { applyAll(s, raws); return nil }}
+	side := func(s *State, c net.Conn) *Session {
+		return &Session{Conn: c, idx: s.currentIndex(), BeforeFrame: func(int) {}, Apply: func(raws [][]byte) error { applyAll(s, raws); return nil }}
 	}
 	sb := side(b, cb)
 	done := make(chan error, 1)
-	go func() { done <- sb.respond() }()
-	if _, err := side(a, cc).initiate(); err != nil {
+	go func() { done <- sb.Respond() }()
+	if _, err := side(a, cc).Initiate(); err != nil {
 		t.Fatal(err)
 	}
 	if err := <-done; err != nil {

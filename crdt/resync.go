@@ -6,13 +6,13 @@ import (
 	"time"
 )
 
-// freshness is how recent what a replica holds is, and who waits for more.
+// freshness tracks how recent the replica's state is, and the callers that wait for a newer state.
 type freshness struct {
-	resync chan struct{} // somebody waits for newer than what is held; capacity 1
+	resync chan struct{} // a caller waits for a newer state; capacity 1
 
 	mu     sync.Mutex
 	synced bool
-	upTo   time.Duration // since boot: what others held then is held, if synced
+	upTo   time.Duration // if synced: the state includes what peers had at this time since boot
 	waits  []syncWait
 }
 
@@ -21,8 +21,8 @@ type syncWait struct {
 	done  chan struct{}
 }
 
-// wait returns a channel that is closed once what others held at since is held.
-func (f *freshness) wait(since time.Duration) <-chan struct{} {
+// waitFor returns a channel that is closed once the state includes what peers had at since.
+func (f *freshness) waitFor(since time.Duration) <-chan struct{} {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	if i := slices.IndexFunc(f.waits, func(w syncWait) bool { return w.since == since }); i >= 0 {
@@ -43,8 +43,8 @@ func (f *freshness) wait(since time.Duration) <-chan struct{} {
 	return w.done
 }
 
-// reach notes that what others held at began is held.
-func (f *freshness) reach(began time.Duration) {
+// advanceTo records that the state includes what peers had at began.
+func (f *freshness) advanceTo(began time.Duration) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	f.synced, f.upTo = true, max(f.upTo, began)
@@ -57,8 +57,8 @@ func (f *freshness) reach(began time.Duration) {
 	})
 }
 
-// longest is the earliest time that somebody waits for.
-func (f *freshness) longest() (since time.Duration, waits bool) {
+// earliestWait returns the earliest time that a caller waits for.
+func (f *freshness) earliestWait() (since time.Duration, waits bool) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	for i, w := range f.waits {

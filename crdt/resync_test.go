@@ -22,31 +22,31 @@ func isClosed(c <-chan struct{}) bool {
 
 func TestFreshness(t *testing.T) {
 	f := freshness{resync: make(chan struct{}, 1)}
-	start := f.wait(0)
-	if isClosed(start) || len(f.resync) != 0 || f.wait(0) != start {
+	start := f.waitFor(0)
+	if isClosed(start) || len(f.resync) != 0 || f.waitFor(0) != start {
 		t.Fatal("fresh before any session")
 	}
-	f.reach(0)
-	if !isClosed(start) || !isClosed(f.wait(0)) {
+	f.advanceTo(0)
+	if !isClosed(start) || !isClosed(f.waitFor(0)) {
 		t.Fatal("not fresh after a session")
 	}
-	five, seven := f.wait(5*time.Second), f.wait(7*time.Second)
+	five, seven := f.waitFor(5*time.Second), f.waitFor(7*time.Second)
 	if isClosed(five) || len(f.resync) != 1 {
 		t.Fatal("what was held before a sleep counts")
 	}
-	if since, waits := f.longest(); !waits || since != 5*time.Second {
+	if since, waits := f.earliestWait(); !waits || since != 5*time.Second {
 		t.Errorf("longest wait: %v, %v", since, waits)
 	}
-	f.reach(6 * time.Second)
+	f.advanceTo(6 * time.Second)
 	if !isClosed(five) || isClosed(seven) {
 		t.Error("a session that began between two waits ends the first alone")
 	}
-	f.reach(3 * time.Second) // a slow one, from before
-	if !isClosed(f.wait(6*time.Second)) || isClosed(seven) {
+	f.advanceTo(3 * time.Second) // a slow one, from before
+	if !isClosed(f.waitFor(6*time.Second)) || isClosed(seven) {
 		t.Error("an old session undoes a newer one")
 	}
-	f.reach(7 * time.Second)
-	if _, waits := f.longest(); !isClosed(seven) || waits {
+	f.advanceTo(7 * time.Second)
+	if _, waits := f.earliestWait(); !isClosed(seven) || waits {
 		t.Error("the last wait does not end")
 	}
 }
@@ -98,15 +98,15 @@ func TestResynchronise(t *testing.T) {
 	again := r.Synced(woke)
 	// It has tried with whom there is, in vain.
 	eventually(t, "a session", func() bool {
-		r.asking.mu.Lock()
-		defer r.asking.mu.Unlock()
-		return len(r.asking.with) > 0 || r.Stats().FailedSessions > failed
+		r.outgoing.mu.Lock()
+		defer r.outgoing.mu.Unlock()
+		return len(r.outgoing.running) > 0 || r.Stats().FailedSessions > failed
 	})
 	if isClosed(again) {
 		t.Fatal("synchronised with nobody")
 	}
 	n.setCut(pub("mute"), true)
-	if r.givesUp(0, aloneAfter+1) || !r.givesUp(0, giveUpAfter+1) {
+	if r.shouldGiveUp(0, aloneAfter+1) || !r.shouldGiveUp(0, giveUpAfter+1) {
 		t.Error("it does not wait for the peers it had to be back")
 	}
 	clock.Store(int64(woke + giveUpAfter + 1))

@@ -2,10 +2,9 @@ package crdt
 
 import "github.com/formthefog/formation/crdt/stmt"
 
-// Revocation returns the statement that keeps key from being a node of the network, raw:
-// a revocation of the key, by the root or by the node's operator, or a revocation of the
-// invite in member, the statement by which the key asks to be admitted. Anybody who knows
-// the root can check it. nil: none is held.
+// Revocation returns the raw statement that bars key from being a node, or nil. It is a revocation
+// of key by the root or the node's operator, or a revocation of the invite in member, the admission
+// that key presents. Anybody who knows the root key can verify it.
 func (r *Replica) Revocation(key stmt.Key, member []byte) []byte {
 	var invite stmt.Key
 	if m, err := stmt.CheckMember(member, r.cfg.Network, r.cfg.Root); err == nil && m.Key == key {

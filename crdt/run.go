@@ -19,25 +19,24 @@ import (
 )
 
 const (
-	flushInterval = 100 * time.Millisecond // group commit of others' statements
-	tidyInterval  = 30 * time.Second       // between this node's claims said anew and the floor below them
-	lookInterval  = time.Second            // how often new peers are looked for
-	aloneAfter    = 5 * time.Second        // nobody to synchronise with
-	aloneAsking   = 15 * time.Second       // the same, when another machine may run with this node's key
-	giveUpAfter   = 30 * time.Second       // nobody who answers
-	sessionRate   = 0.5                    // sessions a second that one peer may begin
-	sessionBurst  = 64                     // a peer far behind needs one after the other
+	flushInterval      = 100 * time.Millisecond // between group syncs of the statements of peers
+	tidyInterval       = 30 * time.Second       // between re-signing this node's claims and raising its floor
+	peerCheckInterval  = time.Second            // between checks for new peers
+	aloneAfter         = 5 * time.Second        // wait for a first peer
+	aloneAfterWithTwin = 15 * time.Second       // the same, if this node may have a twin
+	giveUpAfter        = 30 * time.Second       // wait for a peer that answers
+	sessionRate        = 0.5                    // sessions per second that one peer may start
+	sessionBurst       = 64                     // a peer that is far behind needs many in a row
 )
 
-// Run replicates until ctx ends, then flushes, closes the Replica and returns
-// nil. It returns an error when the log fails: the node must not go on then,
-// because nothing can be acknowledged.
+// Run replicates until ctx ends, then flushes and closes the Replica and returns nil. It returns an
+// error if the log fails. The node must then stop, because it cannot acknowledge anything.
 func (r *Replica) Run(ctx context.Context) (err error) {
 	defer func() { err = errors.Join(err, r.Close()) }()
 	g, gctx := errgroup.WithContext(ctx)
 	if r.cfg.Gossip != nil {
-		for _, t := range topics() {
-			if err := r.cfg.Gossip.Subscribe(gctx, t, r.validate); ctx.Err() != nil {
+		for _, t := range allTopics() {
+			if err := r.cfg.Gossip.Subscribe(gctx, t, r.receiveGossip); ctx.Err() != nil {
 				return nil
 			} else if err != nil {
 				return fmt.Errorf("subscribe to %s: %w", t, err)
@@ -48,20 +47,20 @@ func (r *Replica) Run(ctx context.Context) (err error) {
 		r.cfg.Streams.Handle(aeProto, func(hctx context.Context, from peer.ID, c net.Conn) {
 			stop := context.AfterFunc(gctx, func() { _ = c.Close() })
 			defer stop()
-			r.serve(hctx, from, c)
+			r.serveSession(hctx, from, c)
 		})
-		g.Go(func() error { return r.synchronise(gctx) })
+		g.Go(func() error { return r.syncLoop(gctx) })
 	}
-	g.Go(func() error { return r.maintain(gctx) })
+	g.Go(func() error { return r.maintenanceLoop(gctx) })
 	if err := g.Wait(); err != nil && ctx.Err() == nil {
 		return err
 	}
 	return nil
 }
 
-// maintain syncs what others said, compacts the log, and says this node's
-// registers again when an earlier life of it turns up.
-func (r *Replica) maintain(ctx context.Context) error {
+// maintenanceLoop syncs and compacts the log, prunes tombstones, and publishes this node's
+// registers again when needed.
+func (r *Replica) maintenanceLoop(ctx context.Context) error {
 	tick, tidy := time.NewTicker(flushInterval), time.NewTicker(tidyInterval)
 	defer tick.Stop()
 	defer tidy.Stop()
@@ -70,90 +69,92 @@ func (r *Replica) maintain(ctx context.Context) error {
 		select {
 		case <-ctx.Done():
 			return nil
-		case <-r.readopt:
+		case <-r.republish:
 			readopt = true
 		case <-tidy.C:
 			r.mu.Lock()
-			r.flushOmitted()
-			r.flushDoubled()
+			r.saveOmissions()
+			r.saveEquivocations()
 			r.mu.Unlock()
-			r.forgetTwin()
-			if err := r.tidyOwn(ctx); err != nil && !transient(err) { // a failed log ends below
-				r.cfg.Logger.Warn("raise the floor of this node's claims", "err", err)
+			r.expireTwin()
+			if err := r.pruneTombstones(ctx); err != nil && !transient(err) { // flushLog reports a failed log
+				r.cfg.Logger.Warn("cannot raise the floor of this node's claims", "err", err)
 			}
 		case now := <-tick.C:
 			if readopt && now.After(retry) {
-				err := r.readoptOwn(ctx)
-				if readopt = err != nil && !transient(err); readopt { // a failed log ends below
-					r.cfg.Logger.Warn("publish again", "err", err)
+				err := r.republishOwn(ctx)
+				if readopt = err != nil && !transient(err); readopt { // flushLog reports a failed log
+					r.cfg.Logger.Warn("cannot publish this node's record and claims again", "err", err)
 					retry = now.Add(retryRewrite)
 				}
 			}
-			if err := r.flush(); err != nil {
+			if err := r.flushLog(); err != nil {
 				return err
 			}
 		}
 	}
 }
 
-// synchronise holds sessions until ctx ends, all of them anew when what is held is
-// not recent enough any more: those that slept too would keep their peers from new
-// ones.
-func (r *Replica) synchronise(ctx context.Context) error {
+// syncLoop runs sessions until ctx ends. When a caller needs a newer state, it cancels all sessions
+// and starts over: sessions from before a sleep would block new ones with the same peers.
+func (r *Replica) syncLoop(ctx context.Context) error {
 	began := r.cfg.Boot()
 	for ctx.Err() == nil {
-		r.holdSessions(ctx, began)
+		r.scheduleSessions(ctx, began)
 	}
 	return nil
 }
 
-// holdSessions holds sessions with members: with every new one at once and twice
-// more within seconds, because gossip to it is still being set up; and with a
-// random one every SyncInterval, jittered by half. When this node asks whether another
-// machine runs with its key, or answers one, all peers count as new again: their gossip
-// may go to the other machine. There is one session at a time
-// with a peer, and new peers leave room for the others, so that slow and hostile
-// ones cannot keep this node from those that answer. It returns when ctx ends or
-// somebody waits for more recent than what is held; Run connected at began.
-func (r *Replica) holdSessions(ctx context.Context, began time.Duration) {
-	look := time.NewTicker(min(lookInterval, r.cfg.SyncInterval))
+// scheduleSessions starts sessions with member nodes until ctx ends or a caller needs a newer
+// state. began is when Run started.
+//
+//   - A new peer gets a session at once and two more within seconds, while its gossip is being set
+//     up.
+//   - A random peer gets a session every SyncInterval, with jitter.
+//   - When this node asks or answers a twin, all peers count as new, because their gossip may go to
+//     the twin.
+//
+// Each peer has one session at a time, and new peers get only half of the slots. Slow or hostile
+// peers therefore cannot keep this node from the others.
+func (r *Replica) scheduleSessions(ctx context.Context, began time.Duration) {
+	look := time.NewTicker(min(peerCheckInterval, r.cfg.SyncInterval))
 	defer look.Stop()
-	var sessions errgroup.Group // their errors are counted, and end nothing
+	var sessions errgroup.Group // their errors are only counted
 	defer func() { _ = sessions.Wait() }()
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
 	start := func(p peer.ID, most int) bool {
 		ctx, cancel := context.WithCancel(ctx)
-		d := r.asking.begin(p, most, cancel)
+		d := r.outgoing.acquire(p, most, cancel)
 		if d == nil {
 			cancel()
 			return false
 		}
 		sessions.Go(panics.Contained(panics.Stream, func() error {
-			defer r.asking.end(d)
-			r.ask(ctx, p, d)
+			defer r.outgoing.release(d)
+			r.syncAndRecord(ctx, p, d)
 			return nil
 		}))
 		return true
 	}
 	fresh := newcomers{}
-	next := time.Now().Add(r.jitter())
+	next := time.Now().Add(r.jitteredInterval())
 	for {
-		if r.hurries() {
+		if r.takeUrgent() {
 			fresh = newcomers{}
 		}
 		now := time.Now()
 		peers := slices.DeleteFunc(slices.Clone(r.cfg.Streams.Peers()), func(p peer.ID) bool { return !r.isPeer(p) })
-		for _, p := range fresh.due(peers, now) {
-			if start(p, maxFresh) {
-				fresh.started(p, now)
+		for _, p := range fresh.duePeers(peers, now) {
+			if start(p, maxNewPeerSessions) {
+				fresh.markStarted(p, now)
 			}
 		}
-		if len(peers) > 0 && (now.After(next) || r.awaitsAnswer()) && start(peers[rand.IntN(len(peers))], maxSessions) {
-			next = now.Add(r.jitter())
+		if len(peers) > 0 && (now.After(next) || r.awaitsTwinAnswer()) && start(peers[rand.IntN(len(peers))], maxSessions) {
+			next = now.Add(r.jitteredInterval())
 		}
-		if since, waits := r.fresh.longest(); waits && r.givesUp(len(peers), r.cfg.Boot()-max(began, since)) && r.settled(0, true) {
-			r.fresh.reach(since)
+		if since, waits := r.fresh.earliestWait(); waits && r.shouldGiveUp(len(peers), r.cfg.Boot()-max(began, since)) && r.mayDecide(0, true) {
+			r.fresh.advanceTo(since)
 		}
 		select {
 		case <-ctx.Done():
@@ -165,8 +166,7 @@ func (r *Replica) holdSessions(ctx context.Context, began time.Duration) {
 	}
 }
 
-// newcomers says which peers are to be synchronised with now because they are
-// new.
+// newcomers schedules the first sessions with new peers.
 type newcomers map[peer.ID]*newcomer
 
 type newcomer struct {
@@ -174,12 +174,11 @@ type newcomer struct {
 	next     time.Time
 }
 
-// newcomerDelays is how long after one session with a new peer the next follows.
+// newcomerDelays are the pauses between the first sessions with a new peer.
 var newcomerDelays = []time.Duration{2 * time.Second, 5 * time.Second}
 
-// due returns the new peers whose turn it is, those with the fewest sessions
-// first.
-func (n newcomers) due(peers []peer.ID, now time.Time) []peer.ID {
+// duePeers returns the new peers that are due for a session, those with the fewest sessions first.
+func (n newcomers) duePeers(peers []peer.ID, now time.Time) []peer.ID {
 	for p := range n {
 		if !slices.Contains(peers, p) {
 			delete(n, p)
@@ -200,8 +199,7 @@ func (n newcomers) due(peers []peer.ID, now time.Time) []peer.ID {
 	return out
 }
 
-// started counts a session with a new peer.
-func (n newcomers) started(p peer.ID, now time.Time) {
+func (n newcomers) markStarted(p peer.ID, now time.Time) {
 	c := n[p]
 	if c.sessions < len(newcomerDelays) {
 		c.next = now.Add(newcomerDelays[c.sessions])
@@ -209,8 +207,7 @@ func (n newcomers) started(p peer.ID, now time.Time) {
 	c.sessions++
 }
 
-// isPeer says whether p is a member node now, so that its word counts; admission
-// was judged when it connected.
+// isPeer reports whether p is still a member node. Its admission was checked when it connected.
 func (r *Replica) isPeer(p peer.ID) bool {
 	key, err := stmt.KeyOfPeerID(string(p))
 	if err != nil {
@@ -218,66 +215,64 @@ func (r *Replica) isPeer(p peer.ID) bool {
 	}
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	return r.state.members.has(r.cfg.Root, key, stmt.RoleNode)
+	return r.state.members.hasRole(r.cfg.Root, key, stmt.RoleNode)
 }
 
-// Fingerprint is [State.Fingerprint] of what is held now.
+// Fingerprint is [state.State.Fingerprint].
 func (r *Replica) Fingerprint() stmt.ID {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	return r.state.Fingerprint()
 }
 
-// Held is [State.Held] of what is held now.
+// Held is [state.State.Held].
 func (r *Replica) Held() [][]byte {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	return r.state.Held()
 }
 
-func (r *Replica) jitter() time.Duration {
+func (r *Replica) jitteredInterval() time.Duration {
 	return r.cfg.SyncInterval/2 + rand.N(r.cfg.SyncInterval)
 }
 
-// ask holds sessions with a peer and counts how they ended.
-func (r *Replica) ask(ctx context.Context, p peer.ID, d *dialogue) {
+// syncAndRecord synchronises with a peer and records the outcome.
+func (r *Replica) syncAndRecord(ctx context.Context, p peer.ID, d *sessionSlot) {
 	began := r.cfg.Boot()
 	if err := r.syncWith(ctx, p, d); err != nil {
-		r.failed(p, err)
+		r.recordFailure(p, err)
 		return
 	}
-	r.recovered()
-	if r.settled(began, false) {
-		r.fresh.reach(began)
+	r.markRecovered()
+	if r.mayDecide(began, false) {
+		r.fresh.advanceTo(began)
 	}
 }
 
-// givesUp says whether to go on without having synchronised, after such a wait
-// with so many peers.
-func (r *Replica) givesUp(peers int, wait time.Duration) bool {
-	// Who has had peers in this run may only have lost the connections to them.
+// shouldGiveUp reports whether to continue without a successful session, after waiting for wait.
+func (r *Replica) shouldGiveUp(peers int, wait time.Duration) bool {
+	// A node that has had a session is not alone: it may only have lost its connections.
 	least := aloneAfter
 	if r.mayHaveTwin() {
-		least = aloneAsking
+		least = aloneAfterWithTwin
 	}
 	alone := peers == 0 && wait > least && r.stats.sessions.Load() == 0
 	return !r.mustSync.Load() && (alone || wait > giveUpAfter)
 }
 
-// syncWith holds sessions with a peer until one finds nothing more, or brings
-// nothing.
-func (r *Replica) syncWith(ctx context.Context, p peer.ID, d *dialogue) error {
+// syncWith repeats rounds with a peer until one finds nothing more or brings nothing new.
+func (r *Replica) syncWith(ctx context.Context, p peer.ID, d *sessionSlot) error {
 	for {
-		again, err := r.session(ctx, p, d)
+		again, err := r.runRound(ctx, p, d)
 		if err != nil || !again {
 			return err
 		}
 	}
 }
 
-// session holds one session. again says that it brought something, and that
-// there is more.
-func (r *Replica) session(ctx context.Context, p peer.ID, d *dialogue) (again bool, err error) {
+// runRound runs the protocol once. again reports that it brought new statements and that more
+// remain.
+func (r *Replica) runRound(ctx context.Context, p peer.ID, d *sessionSlot) (again bool, err error) {
 	octx, ocancel := context.WithTimeout(ctx, frameTimeout)
 	defer ocancel()
 	c, err := r.cfg.Streams.Open(octx, p, aeProto)
@@ -286,97 +281,98 @@ func (r *Replica) session(ctx context.Context, p peer.ID, d *dialogue) (again bo
 	}
 	defer context.AfterFunc(ctx, func() { _ = c.Close() })()
 	s := r.newSession(ctx, c, d)
-	again, err = s.initiate()
-	d.carry(s.moved)
-	r.account(p, s, err)
-	return again && s.news > 0, errors.Join(err, c.Close())
+	again, err = s.Initiate()
+	d.addMoved(s.BytesMoved)
+	r.recordRound(p, s, err)
+	return again && s.News > 0, errors.Join(err, c.Close())
 }
 
-// serve answers a peer's session, if the peer is a member still.
-func (r *Replica) serve(ctx context.Context, from peer.ID, c net.Conn) {
+// serveSession answers a peer's session, if the peer is still a member.
+func (r *Replica) serveSession(ctx context.Context, from peer.ID, c net.Conn) {
 	defer c.Close()
 	if !r.isPeer(from) {
-		r.refuse(from, RefusedSender, ErrNotMember)
+		r.countRefusal(from, RefusedSender, ErrNotMember)
 		return
 	}
-	if !r.limits.sessions.take(from, 1, r.cfg.Now()) {
-		r.refuse(from, RefusedRate, fmt.Errorf("%w: sessions", errRate))
+	if !r.limits.sessions.allow(from, 1, r.cfg.Now()) {
+		r.countRefusal(from, RefusedRate, fmt.Errorf("%w: sessions", errRate))
 		return
 	}
-	d := r.serving.begin(from, maxSessions, func() { _ = c.Close() })
+	d := r.incoming.acquire(from, maxSessions, func() { _ = c.Close() })
 	if d == nil {
-		return // busy: the peer tries somebody else
+		return // busy: the peer tries another node
 	}
-	defer r.serving.end(d)
+	defer r.incoming.release(d)
 	defer context.AfterFunc(ctx, func() { _ = c.Close() })()
 	s := r.newSession(ctx, c, d)
-	err := s.respond()
-	r.account(from, s, err)
+	err := s.Respond()
+	r.recordRound(from, s, err)
 	if err != nil {
-		r.failed(from, err)
+		r.recordFailure(from, err)
 	}
 }
 
-// failed counts a session that ended badly, and names a peer whose fault it was.
-func (r *Replica) failed(p peer.ID, err error) {
+// recordFailure counts a failed session, and reports the peer if it broke the protocol.
+func (r *Replica) recordFailure(p peer.ID, err error) {
 	r.stats.failedSessions.Add(1)
-	if errors.Is(err, errAEProtocol) {
-		r.refuse(p, RefusedProtocol, err)
+	if errors.Is(err, ErrProtocol) {
+		r.countRefusal(p, RefusedProtocol, err)
 		return
 	}
 	r.cfg.Logger.Debug("anti-entropy", "peer", p, "err", err)
 }
 
-func (r *Replica) account(p peer.ID, s *aeSession, err error) {
-	r.stats.sent.Add(uint64(s.sent))
-	r.stats.received.Add(uint64(s.received))
+func (r *Replica) recordRound(p peer.ID, s *Session, err error) {
+	r.stats.sent.Add(uint64(s.Sent))
+	r.stats.received.Add(uint64(s.Received))
 	if err == nil {
 		r.stats.sessions.Add(1)
-		r.compared.note(p, s.sent+s.received > 0, r.cfg.Boot())
+		r.history.recordSession(p, s.Sent+s.Received > 0, r.cfg.Boot())
 	}
 }
 
-func (r *Replica) newSession(ctx context.Context, c net.Conn, d *dialogue) *aeSession {
+func (r *Replica) newSession(ctx context.Context, c net.Conn, d *sessionSlot) *Session {
 	r.mu.Lock()
 	if key, err := stmt.KeyOfPeerID(string(d.peer)); err == nil {
-		r.remember(key)
+		r.rememberNode(key)
 	}
-	idx := r.state.index()
+	idx := r.state.currentIndex()
 	r.mu.Unlock()
-	s := &aeSession{
-		rw: c, idx: idx,
-		touch: func(moved int) { _ = c.SetDeadline(d.deadline(moved, time.Now())) }, // a failure shows in the I/O itself
+	s := &Session{
+		Conn: c, idx: idx,
+		BeforeFrame: func(moved int) { _ = c.SetDeadline(d.frameDeadline(moved, time.Now())) }, // the next read or write reports a failure
 	}
-	said := registersSaid{}
-	s.apply = func(raws [][]byte) error {
-		// The first acceptance of an invite was decided by whoever relays it.
-		news, err := r.merge(d.peer, raws, time.Time{})
-		s.news += len(news)
-		r.asking.credit(d, len(news))
-		r.publish(ctx, slices.DeleteFunc(news, func(st *stmt.Statement) bool { return !urgent(st) || !r.limits.spread.take(st.Author, 1, r.cfg.Now()) }))
-		if err != nil && !benign(err) {
-			return fmt.Errorf("%w: %w", errAEProtocol, err)
+	said := SentRegisters{}
+	s.Apply = func(raws [][]byte) error {
+		// Pass no time: the node that first accepted an admission checked the invite's expiry.
+		news, err := r.mergeFromPeer(d.peer, raws, time.Time{})
+		s.News += len(news)
+		r.outgoing.addCredit(d, len(news))
+		r.gossipStatements(ctx, slices.DeleteFunc(news, func(st *stmt.Statement) bool {
+			return !IsUrgent(st) || !r.limits.forwards.allow(st.Author, 1, r.cfg.Now())
+		}))
+		if err != nil && !isBenign(err) {
+			return fmt.Errorf("%w: %w", ErrProtocol, err)
 		}
-		return said.note(raws, r.cfg.Network)
+		return said.CheckUnique(raws, r.cfg.Network)
 	}
 	return s
 }
 
-// registersSaid is which statement a peer has sent for each register in a session.
-// It holds one of each, and so sends one.
-type registersSaid map[shortID]stmt.ID
+// SentRegisters records the statement that a peer has sent for each register in one session. An
+// honest peer stores, and therefore sends, only one.
+type SentRegisters map[shortID]stmt.ID
 
-// note is an error when raws have another statement for a register than came
-// before.
-func (said registersSaid) note(raws [][]byte, network stmt.NetworkID) error {
+// CheckUnique returns ErrProtocol if raws has a second statement for a register.
+func (said SentRegisters) CheckUnique(raws [][]byte, network stmt.NetworkID) error {
 	for _, raw := range raws {
 		st, err := stmt.Peek(raw, network)
 		if err != nil {
-			continue // merge has judged it
+			continue // merging has reported it
 		}
 		k, ok := registerName(st)
 		if old, have := said[k]; ok && have && old != st.ID {
-			return fmt.Errorf("%w: two statements for one %s register of %s", errAEProtocol, st.Kind, st.Author)
+			return fmt.Errorf("%w: two statements for one %s register of %s", ErrProtocol, st.Kind, st.Author)
 		}
 		if ok {
 			said[k] = st.ID
@@ -385,8 +381,7 @@ func (said registersSaid) note(raws [][]byte, network stmt.NetworkID) error {
 	return nil
 }
 
-// registerName is a hash of the register that a statement is for, and whether it is
-// for one.
+// registerName returns a hash that identifies st's register, or false if st is not a register.
 func registerName(st *stmt.Statement) (k shortID, ok bool) {
 	h := sha256.New()
 	h.Write([]byte(st.Kind + "\x00"))
@@ -406,7 +401,7 @@ func registerName(st *stmt.Statement) (k shortID, ok bool) {
 		if err != nil {
 			return k, false
 		}
-		id := b.instance(st.Author)
+		id := b.instanceID(st.Author)
 		h.Write(id[:])
 		h.Write([]byte(b.Name))
 	case stmt.KindBase:

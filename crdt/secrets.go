@@ -10,44 +10,42 @@ import (
 
 // Limits on the secrets of one instance.
 const (
-	// AwaitsSecrets begins the reason of a claim that cannot start for want of the
-	// instance's secrets.
+	// AwaitsSecrets starts the reason of a claim whose node lacks the instance's secrets. Other
+	// versions match on this text.
 	AwaitsSecrets = "waits for its secrets"
-	// MaxSecrets is how many secrets of an instance count, the first by name.
+	// MaxSecrets is the most secrets of one instance. Beyond it, the lowest names count.
 	MaxSecrets = 64
 	// MaxSecretName is the longest name of a secret in bytes.
 	MaxSecretName = 63
-	// MaxSecretValue is the largest value of a secret in bytes (CONTRACT, Limits).
+	// MaxSecretValue is the largest value of a secret in bytes.
 	MaxSecretValue = 4 << 10
-	// MaxRecipients is how many nodes a secret is encrypted to, beside its owner.
+	// MaxRecipients is the most nodes that a secret is encrypted to, besides its owner.
 	MaxRecipients = 8
-	// maxSecretNames is how many names are held, removed ones included: the first
-	// by name.
+	// maxSecretNames is the most names stored for one instance, including removed ones.
 	maxSecretNames = 2 * MaxSecrets
-	// maxOwnerSecrets is how many names of all instances of one owner are held: the
-	// first by instance and name. With the size of a statement it bounds what an
-	// owner makes others keep to 8 MiB.
+	// maxOwnerSecrets is the most names stored for one owner, the lowest by instance and name. It
+	// limits an owner's secrets to 8 MiB on each node.
 	maxOwnerSecrets = 1024
 	maxSecretBox    = 6 << 10
 )
 
-// Secret is one secret of an instance as its owner published it: everybody sees
-// that it is there, the recipients and the owner can read it.
+// Secret is one published secret of an instance. Everybody sees that it exists; only the recipients
+// and the owner can decrypt it.
 type Secret struct {
 	Name string // see SecretName
-	Env  bool   // the entrypoint gets it as a variable too
-	// Sum tells whether a value is the one the owner meant (package seal).
+	Env  bool   // the entrypoint also gets it as an environment variable
+	// Sum lets a recipient check that a value is the owner's (see package seal).
 	Sum [32]byte
 	// Box is the encrypted value. It is shared: do not modify it.
 	Box []byte
-	// To are the nodes it is encrypted to, ascending; not the owner.
+	// To are the nodes that it is encrypted to, sorted. The owner is not listed.
 	To []stmt.Key
 	// SetAt is when the owner signed it, in Unix seconds, by the owner's clock.
 	SetAt int64
 }
 
-// SecretName says whether s can name a secret: 1 to MaxSecretName characters of
-// [A-Za-z0-9_.-], the first not one of ".-".
+// SecretName reports whether s is a valid name for a secret: 1 to MaxSecretName characters of
+// [A-Za-z0-9_.-], not starting with "." or "-".
 func SecretName(s string) bool {
 	if s == "" || len(s) > MaxSecretName || s[0] == '.' || s[0] == '-' {
 		return false
@@ -60,8 +58,8 @@ func SecretName(s string) bool {
 	return true
 }
 
-// secretBody is the body of a secret statement: a register that the owner of the
-// instance writes. Gone makes it a tombstone.
+// secretBody is the body of a secret statement, a register that the instance's owner writes. If
+// Gone is set, it is a tombstone.
 type secretBody struct {
 	Device  stmt.Key   `cbor:"dev"`
 	Counter uint64     `cbor:"ctr"`
@@ -73,7 +71,6 @@ type secretBody struct {
 	Gone    bool       `cbor:"gone,omitempty"`
 }
 
-// secretReg is a held secret statement.
 type secretReg struct {
 	rec
 	gone   bool
@@ -85,10 +82,10 @@ func decodeSecret(st *stmt.Statement) (*secretBody, error) {
 	if err := stmt.Unmarshal(st.Body, &b); err != nil {
 		return nil, fmt.Errorf("%w: %w", ErrInvalid, err)
 	}
-	return &b, b.check()
+	return &b, b.validate()
 }
 
-func (b *secretBody) check() error {
+func (b *secretBody) validate() error {
 	switch {
 	case !SecretName(b.Name):
 		return fmt.Errorf("%w: secret name %.80q", ErrInvalid, b.Name)
@@ -107,31 +104,33 @@ func (b *secretBody) check() error {
 	return nil
 }
 
-func (b *secretBody) instance(author stmt.Key) DocID { return InstanceID(author, b.Device, b.Counter) }
+func (b *secretBody) instanceID(author stmt.Key) DocID {
+	return InstanceID(author, b.Device, b.Counter)
+}
 
-// precheckSecret refuses what is not newer than what is held.
+// precheckSecret refuses a statement that does not supersede the stored one.
 func (s *State) precheckSecret(st *stmt.Statement) error {
 	b, err := decodeSecret(st)
 	if err != nil {
 		return err
 	}
-	if old := s.secrets[b.instance(st.Author)][b.Name]; old != nil && !recOf(st).beats(old.rec) {
+	if old := s.secrets[b.instanceID(st.Author)][b.Name]; old != nil && !recOf(st).supersedes(old.rec) {
 		return fmt.Errorf("%w: secret %s of %s", ErrStale, b.Name, st.Author)
 	}
 	return nil
 }
 
-// applySecret takes a secret of an instance whose document is held, which bounds
-// how many there can be; others wait for that.
+// applySecret stores a secret. It stays pending until the instance's document is stored, which
+// limits the number of secrets.
 func (s *State) applySecret(st *stmt.Statement) (bool, error) {
-	if err := s.authorise(st.Author, st.Kind); err != nil {
+	if err := s.checkRole(st.Author, st.Kind); err != nil {
 		return false, err
 	}
 	b, err := decodeSecret(st)
 	if err != nil {
 		return false, err
 	}
-	id := b.instance(st.Author)
+	id := b.instanceID(st.Author)
 	if o := s.owners[st.Author]; o != nil && o.dead[id] {
 		return false, fmt.Errorf("%w: instance %s is deleted", ErrStale, id)
 	}
@@ -141,23 +140,22 @@ func (s *State) applySecret(st *stmt.Statement) (bool, error) {
 	}
 	r := recOf(st)
 	if old := s.secrets[id][b.Name]; old != nil {
-		if !r.beats(old.rec) {
+		if !r.supersedes(old.rec) {
 			return false, fmt.Errorf("%w: secret %s of %s", ErrStale, b.Name, id)
 		}
 		s.ids.drop(old.id)
 	} else if err := s.makeSecretRoom(st.Author, id, b.Name); err != nil {
 		return false, err
 	}
-	s.ownSecrets(id)[b.Name] = &secretReg{rec: r, gone: b.Gone, secret: Secret{
+	s.writableSecrets(id)[b.Name] = &secretReg{rec: r, gone: b.Gone, secret: Secret{
 		Name: b.Name, Env: b.Env, Sum: b.Sum, Box: b.Box, To: b.To, SetAt: st.Time,
 	}}
 	s.dirtyInst[id] = struct{}{}
 	return true, nil
 }
 
-// makeSecretRoom enforces the bounds on names: the first ones are held, whichever
-// came first, so that everybody holds the same. A name that is out stays out, as
-// what comes puts only more names before it.
+// makeSecretRoom enforces the limits on names. It keeps the lowest names, so all replicas agree
+// regardless of arrival order. An evicted name never returns, because names are only ever added.
 func (s *State) makeSecretRoom(owner stmt.Key, id DocID, name string) error {
 	if held := s.secrets[id]; len(held) >= maxSecretNames {
 		last := lastSecret(held)
@@ -197,23 +195,22 @@ func lastSecret(held map[string]*secretReg) string {
 
 func (s *State) dropSecret(id DocID, name string) {
 	s.ids.drop(s.secrets[id][name].id)
-	held := s.ownSecrets(id)
+	held := s.writableSecrets(id)
 	if delete(held, name); len(held) == 0 {
 		delete(s.secrets, id)
 	}
 	s.dirtyInst[id] = struct{}{}
 }
 
-// dropSecrets forgets an instance's secrets.
 func (s *State) dropSecrets(id DocID) {
-	for _, r := range s.secrets[id] { // any order: all go
+	for _, r := range s.secrets[id] { // any order: all are dropped
 		s.ids.drop(r.id)
 	}
 	delete(s.secrets, id)
 }
 
-// heldSecrets are the statements about an instance's secrets, by name.
-func (s *State) heldSecrets(id DocID) []*secretReg {
+// storedSecrets returns an instance's secret registers, including tombstones, sorted by name.
+func (s *State) storedSecrets(id DocID) []*secretReg {
 	out := make([]*secretReg, 0, len(s.secrets[id]))
 	for _, r := range s.secrets[id] { // any order: sorted below
 		out = append(out, r)
@@ -222,10 +219,10 @@ func (s *State) heldSecrets(id DocID) []*secretReg {
 	return out
 }
 
-// secretsOf are the secrets of an instance that count, by name.
+// secretsOf returns an instance's secrets within MaxSecrets, sorted by name.
 func (s *State) secretsOf(id DocID) []Secret {
 	var out []Secret
-	for _, r := range s.heldSecrets(id) {
+	for _, r := range s.storedSecrets(id) {
 		if !r.gone && len(out) < MaxSecrets {
 			out = append(out, r.secret)
 		}
@@ -233,18 +230,17 @@ func (s *State) secretsOf(id DocID) []Secret {
 	return out
 }
 
-// indexSecrets adds what is held of all instances.
 func (s *State) indexSecrets(x *indexer) {
 	for id, held := range s.secrets { // any order: the index is sorted
 		for name, r := range held { // any order: the index is sorted
-			if !x.keeps(r.rec, rankSecret) {
-				x.add(subjectOf(stmt.KindSecret, id[:], []byte(name)), classRegister, rankSecret, r.rec)
+			if !x.reuseItem(r.rec, rankSecret) {
+				x.addItem(subjectOf(stmt.KindSecret, id[:], []byte(name)), classRegister, rankSecret, r.rec)
 			}
 		}
 	}
 }
 
-// Secrets returns the secrets of the live instance id, by name.
+// Secrets returns the secrets of the live instance id, sorted by name.
 func (v *View) Secrets(id string) []Secret {
 	if iv, ok := v.insts.get(id); ok {
 		return iv.secrets
@@ -252,12 +248,11 @@ func (v *View) Secrets(id string) []Secret {
 	return nil
 }
 
-// Secrets returns the secrets of instance id, as the statements known to this
-// Author have them.
+// Secrets returns the secrets of instance id that this Author knows.
 func (a *Author) Secrets(id string) []Secret { return a.state.View().Secrets(id) }
 
-// HasRoomForSecrets says whether instance id can get secrets of these names within the owner's
-// bound. Beyond it, a new secret may displace one of another instance.
+// HasRoomForSecrets reports whether these secrets of instance id fit in the owner's limit. Beyond
+// the limit, a new secret may evict a secret of another instance.
 func (a *Author) HasRoomForSecrets(id string, secrets []Secret) bool {
 	doc, err := ParseDocID(id)
 	total := 0
@@ -272,9 +267,8 @@ func (a *Author) HasRoomForSecrets(id string, secrets []Secret) bool {
 	return err == nil && total <= maxOwnerSecrets
 }
 
-// SetSecret publishes a secret of instance id, in the place of one of that name;
-// SetAt is ignored. Errors wrap ErrNotFound, ErrInvalid, ErrQuota or
-// stmt.ErrTooLarge.
+// SetSecret adds or replaces a secret of instance id. It ignores SetAt. Errors wrap ErrNotFound,
+// ErrInvalid, ErrQuota or stmt.ErrTooLarge.
 func (a *Author) SetSecret(id string, c Secret) (raws [][]byte, err error) {
 	to := slices.Clone(c.To)
 	slices.SortFunc(to, stmt.Key.Compare)
@@ -285,7 +279,7 @@ func (a *Author) SetSecret(id string, c Secret) (raws [][]byte, err error) {
 	return raws, nil
 }
 
-// RemoveSecret removes a secret. Errors wrap ErrNotFound.
+// RemoveSecret removes a secret. Errors wrap ErrNoSecret, ErrNotFound or ErrNotOwner.
 func (a *Author) RemoveSecret(id, name string) (raws [][]byte, err error) {
 	doc, err := ParseDocID(id)
 	if err == nil && (a.state.secrets[doc][name] == nil || a.state.secrets[doc][name].gone) {
@@ -302,7 +296,7 @@ func (a *Author) RemoveSecret(id, name string) (raws [][]byte, err error) {
 
 func (a *Author) signSecret(id string, b secretBody) ([][]byte, error) {
 	spec, ok := a.state.View().Instance(id)
-	if err := a.asOwner(); err != nil {
+	if err := a.requireOwnerKey(); err != nil {
 		return nil, fmt.Errorf("secret %s of %s: %w", b.Name, id, err)
 	}
 	if !ok || spec.Owner != a.owner {
@@ -314,7 +308,7 @@ func (a *Author) signSecret(id string, b secretBody) ([][]byte, error) {
 	}
 	d := a.state.docs.get(doc)
 	b.Device, b.Counter = d.device, d.counter
-	if err := b.check(); err != nil {
+	if err := b.validate(); err != nil {
 		return nil, err
 	}
 	held := a.state.secrets[doc]
@@ -323,7 +317,7 @@ func (a *Author) signSecret(id string, b secretBody) ([][]byte, error) {
 	case !b.Gone && (old == nil || old.gone) && live >= MaxSecrets:
 		return nil, fmt.Errorf("%w: %d secrets", ErrQuota, MaxSecrets)
 	case old == nil && len(held) >= maxSecretNames:
-		return nil, fmt.Errorf("%w: %d names were used, of removed secrets too", ErrQuota, maxSecretNames)
+		return nil, fmt.Errorf("%w: the instance has used %d secret names, including removed ones", ErrQuota, maxSecretNames)
 	}
 	body, err := stmt.Marshal(b)
 	if err != nil {
@@ -337,5 +331,5 @@ func (a *Author) signSecret(id string, b secretBody) ([][]byte, error) {
 	if err != nil {
 		return nil, err
 	}
-	return [][]byte{raw}, a.apply(raw)
+	return [][]byte{raw}, a.applyOwn(raw)
 }

@@ -77,7 +77,7 @@ func TestSecretsAgreeWithTheModel(t *testing.T) {
 			if err != nil {
 				rt.Fatal(err)
 			}
-			if old, ok := model[b.Name]; !ok || recOf(st).beats(old.r) {
+			if old, ok := model[b.Name]; !ok || recOf(st).supersedes(old.r) {
 				model[b.Name] = held{recOf(st), b}
 			}
 		}
@@ -222,12 +222,12 @@ func TestSecretNamesAreBounded(t *testing.T) {
 		if len(got) != MaxSecrets || got[0].Name != "n000" || got[MaxSecrets-1].Name != fmt.Sprintf("n%03d", MaxSecrets-1) {
 			t.Fatalf("%d secrets count", len(got))
 		}
-		held := s.heldSecrets(mustDoc(t, id))
+		held := s.storedSecrets(mustDoc(t, id))
 		if len(held) != maxSecretNames || held[maxSecretNames-1].secret.Name != fmt.Sprintf("n%03d", maxSecretNames-1) {
 			t.Fatalf("%d names are held", len(held))
 		}
-		if s.ids.len() != len(s.index().items) {
-			t.Fatalf("%d IDs, %d statements", s.ids.len(), len(s.index().items))
+		if s.ids.len() != len(s.currentIndex().items) {
+			t.Fatalf("%d IDs, %d statements", s.ids.len(), len(s.currentIndex().items))
 		}
 	})
 }
@@ -272,7 +272,7 @@ func TestSecretsOfOneOwnerAreBounded(t *testing.T) {
 		applyAll(s, w.raws)
 		rng := rand.New(rand.NewPCG(seed, 0))
 		for _, i := range rng.Perm(len(secrets)) {
-			if _, err := s.applyNews(secrets[i], time.Time{}); err != nil && !errors.Is(err, ErrQuota) {
+			if _, err := s.applyTrusted(secrets[i], time.Time{}); err != nil && !errors.Is(err, ErrQuota) {
 				t.Fatal(err)
 			}
 		}
@@ -288,8 +288,8 @@ func TestSecretsOfOneOwnerAreBounded(t *testing.T) {
 		if !slices.Equal(held, all[:maxOwnerSecrets]) {
 			t.Fatalf("seed %d: %d names held, and not the first", seed, len(held))
 		}
-		if s.ids.len() != len(s.index().items) {
-			t.Fatalf("seed %d: %d IDs, %d statements", seed, s.ids.len(), len(s.index().items))
+		if s.ids.len() != len(s.currentIndex().items) {
+			t.Fatalf("seed %d: %d IDs, %d statements", seed, s.ids.len(), len(s.currentIndex().items))
 		}
 	}
 }

@@ -8,15 +8,14 @@ import (
 // shardFanout is the number of groups, and of parts in a group.
 const shardFanout = 32
 
-// shards is a map that is copied on write piece by piece, so that a View of
-// many entries costs little more than what changed since the last one. A change
-// copies one part and its group; at 10,000 entries a part has about ten.
+// shards is a copy-on-write map, so that a View costs little more than the changes since the last
+// one. A change copies one part and its group. With 10,000 entries, a part has about ten.
 type shards[K comparable, V any] struct {
 	groups [shardFanout]*shardGroup[K, V]
-	// owned has a bit for each part that this value, and no View, refers to. A
-	// group is owned if any of its parts is.
+	// owned has a bit for each part that no View refers to. A group is owned if any of its parts
+	// is.
 	owned [shardFanout]uint32
-	last  *shards[K, V] // what freeze returned, while that is this value
+	last  *shards[K, V] // the last snapshot, until the next change
 }
 
 type shardGroup[K comparable, V any] [shardFanout][]shardEntry[K, V]
@@ -34,8 +33,8 @@ func shardOf(hash uint64) (group, part uint64) {
 	return hash % shardFanout, hash / shardFanout % shardFanout
 }
 
-// find returns the hash of k, its part, and its index there or -1.
-func (s *shards[K, V]) find(k K) (hash uint64, part []shardEntry[K, V], at int) {
+// locate returns the hash of k, its part, and its index in the part or -1.
+func (s *shards[K, V]) locate(k K) (hash uint64, part []shardEntry[K, V], at int) {
 	hash = maphash.Comparable(shardSeed, k)
 	if g, p := shardOf(hash); s.groups[g] != nil {
 		part = s.groups[g][p]
@@ -49,14 +48,14 @@ func (s *shards[K, V]) find(k K) (hash uint64, part []shardEntry[K, V], at int) 
 }
 
 func (s *shards[K, V]) get(k K) (v V, ok bool) {
-	if _, part, at := s.find(k); at >= 0 {
+	if _, part, at := s.locate(k); at >= 0 {
 		return part[at].value, true
 	}
 	return v, false
 }
 
-// own returns the part of a hash, to be changed in place.
-func (s *shards[K, V]) own(hash uint64) *[]shardEntry[K, V] {
+// writablePart returns the part for a hash, after copying it if it is shared.
+func (s *shards[K, V]) writablePart(hash uint64) *[]shardEntry[K, V] {
 	g, p := shardOf(hash)
 	if s.owned[g] == 0 {
 		var group shardGroup[K, V]
@@ -74,8 +73,8 @@ func (s *shards[K, V]) own(hash uint64) *[]shardEntry[K, V] {
 }
 
 func (s *shards[K, V]) set(k K, v V) {
-	hash, _, at := s.find(k)
-	if part := s.own(hash); at >= 0 {
+	hash, _, at := s.locate(k)
+	if part := s.writablePart(hash); at >= 0 {
 		(*part)[at].value = v
 	} else {
 		*part = append(*part, shardEntry[K, V]{hash, k, v})
@@ -83,27 +82,26 @@ func (s *shards[K, V]) set(k K, v V) {
 }
 
 func (s *shards[K, V]) delete(k K) {
-	if hash, _, at := s.find(k); at >= 0 {
-		part := s.own(hash)
+	if hash, _, at := s.locate(k); at >= 0 {
+		part := s.writablePart(hash)
 		*part = slices.Delete(*part, at, at+1)
 	}
 }
 
-// freeze returns a copy for a View, the same one while nothing changes; afterwards
-// both share all parts.
-func (s *shards[K, V]) freeze() *shards[K, V] {
+// snapshot returns an immutable copy that shares all parts. It is the same copy until s changes.
+func (s *shards[K, V]) snapshot() *shards[K, V] {
 	if s.last == nil {
 		s.last, s.owned = &shards[K, V]{groups: s.groups}, [shardFanout]uint32{}
 	}
 	return s.last
 }
 
-// fork returns an equal value; afterwards both share all parts.
+// fork returns an independent copy that shares all parts until they change.
 func (s *shards[K, V]) fork() shards[K, V] {
-	return shards[K, V]{groups: s.groups, last: s.freeze()}
+	return shards[K, V]{groups: s.groups, last: s.snapshot()}
 }
 
-// all ranges in no particular order.
+// all yields the entries in any order.
 func (s *shards[K, V]) all() func(func(K, V) bool) {
 	return func(yield func(K, V) bool) {
 		for _, group := range &s.groups {

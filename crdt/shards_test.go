@@ -23,7 +23,7 @@ func TestShardsAreIndependentMaps(t *testing.T) {
 			fork := p.got.fork()
 			live = append(live, pair{&fork, maps.Clone(p.want)})
 		case step%2_000 == 0:
-			frozen = append(frozen, pair{p.got.freeze(), maps.Clone(p.want)})
+			frozen = append(frozen, pair{p.got.snapshot(), maps.Clone(p.want)})
 		case step%3 == 0:
 			p.got.delete(k)
 			delete(p.want, k)

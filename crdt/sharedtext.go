@@ -23,7 +23,7 @@ func (t *sharedText) UnmarshalCBOR(b []byte) error {
 		b = b[1:]
 	case len(b) > 2 && b[0] == byteText:
 		b = b[2:]
-	default: // empty, longer than 255 bytes, or no text
+	default: // empty, longer than 255 bytes, or not a text
 		return stmt.Unmarshal(b, (*string)(t))
 	}
 	*t = sharedText(unsafe.String(&b[0], len(b)))

@@ -31,14 +31,14 @@ const (
 	keyVoters     = "voters"
 	keyTerm       = "term"
 	keyGPU        = "gpu"
-	keyCritical   = "critical" // list of keys a node must know to claim
+	keyCritical   = "critical" // keys that a node must know to claim the instance
 	prefixEnv     = "env/"
 	prefixLabel   = "label/"
 )
 
 const maxKey = 160 // bytes of one key of a document
 
-// plainKeys is the keys that most documents have, so that reading one needs no copy.
+// plainKeys interns the common keys, so that decoding them does not allocate.
 var plainKeys = func() map[string]string {
 	m := map[string]string{}
 	for _, k := range []string{keyName, keyPack, keyGeneration, keyReplicas, keyPhase, keyRestart, keyRecreate, keyVCPU,
@@ -55,29 +55,29 @@ func opKey(b []byte) string {
 	return string(b)
 }
 
-// specBody is the body of a spec statement. Envelope: Epoch is the document's
-// epoch (from 1), Seq the actor's number in it (from 1, without gaps), Deps the
-// changes it has seen; in a root, the heads it replaces.
+// specBody is the body of a spec statement; the field comments give the CBOR keys. In the envelope,
+// Epoch is the document's epoch (from 1) and Seq is the actor's change number (from 1, without
+// gaps). Deps are the changes that the author has seen, or in a root the heads that it replaces.
 type specBody struct {
 	Device  stmt.Key // dev
 	Counter uint64   // ctr
 	Actor   ActorID  // act
-	Root    stmt.ID  // root: the epoch's; absent in a root
+	Root    stmt.ID  // root: the ID of the epoch's root; absent in a root
 	Ops     []Op     // ops: a map, in canonical key order, no key twice
-	// Delegates are the keys beside the owner's that may change the document in
-	// the epoch of this root, ascending; only in a root, and so signed by the owner.
+	// Delegates are the other keys that may change the document in this epoch, sorted. Only a root
+	// has them, so the owner signs them.
 	Delegates []stmt.Key // delegates
-	// Owner is whose instance a delegate changes; absent in what the owner signs.
+	// Owner is set only in a delegate's change.
 	Owner stmt.Key // own
 }
 
 func (b *specBody) isRoot() bool { return b.Root == stmt.ID{} }
 
-func (b *specBody) instance(author stmt.Key) DocID {
+func (b *specBody) instanceID(author stmt.Key) DocID {
 	return InstanceID(ownerOf(author, b.Owner), b.Device, b.Counter)
 }
 
-// ownerOf is whose statement one by author is that names own.
+// ownerOf returns own, or author if own is zero.
 func ownerOf(author, own stmt.Key) stmt.Key {
 	if own.IsZero() {
 		return author
@@ -85,20 +85,20 @@ func ownerOf(author, own stmt.Key) stmt.Key {
 	return own
 }
 
-// OwnerOf returns whose desired state an owner, spec or secret statement is about:
-// its author's, or that of the owner whom a delegate names.
+// OwnerOf returns the owner that an owner, spec or secret statement is about: its author, or the
+// owner that a delegate names.
 func OwnerOf(st *stmt.Statement) stmt.Key {
 	if st.Kind != stmt.KindSpec {
 		return st.Author
 	}
 	var b specBody
 	if b.readHead(st.Body) != nil {
-		return st.Author // refused for that later
+		return st.Author // decodeSpec refuses it later
 	}
 	return ownerOf(st.Author, b.Owner)
 }
 
-func (b *specBody) check(st *stmt.Statement) error {
+func (b *specBody) validate(st *stmt.Statement) error {
 	switch {
 	case st.Epoch < 1 || st.Seq < 1:
 		return fmt.Errorf("%w: epoch %d, seq %d", ErrInvalid, st.Epoch, st.Seq)
@@ -120,8 +120,8 @@ func (b *specBody) check(st *stmt.Statement) error {
 	return checkDelegates(st.Author, b.Delegates)
 }
 
-// changesContract says whether ops change who decides where an instance may run,
-// which its owner alone does: of two who name voters each could let one run.
+// changesContract reports whether ops change the partition contract or the voters. Only the owner
+// may do so: two authors could each name voters that let a different replica run.
 func changesContract(ops []Op) bool {
 	return slices.ContainsFunc(ops, func(op Op) bool {
 		return op.Key == keyPartition || op.Key == keyVoters || op.Key == keyTerm
@@ -140,29 +140,29 @@ func checkDelegates(owner stmt.Key, keys []stmt.Key) error {
 	return nil
 }
 
-// precheckSpec looks at which instance and epoch a spec statement is about; what
-// it says of it is looked at when its signature was.
-func (s *State) precheckSpec(st *stmt.Statement, read *reading) error {
+// precheckSpec checks only the instance and epoch of a spec statement. Its ops are decoded after
+// the signature check.
+func (s *State) precheckSpec(st *stmt.Statement, read *Decoded) error {
 	b := &specBody{}
 	if read != nil && read.spec != nil {
 		b = read.spec
 	} else if err := b.readHead(st.Body); err != nil {
 		return fmt.Errorf("%w: %w", ErrInvalid, err)
 	}
-	d := s.docs.get(b.instance(st.Author))
+	d := s.docs.get(b.instanceID(st.Author))
 	switch {
 	case d == nil:
-	case st.Epoch < d.epoch && s.tellOmitted && b.Root != (stmt.ID{}) && d.prior.missed(st.ID, st.Epoch):
-		return d.allows(st.Author) // its author may want to know: see late
+	case st.Epoch < d.epoch && s.queueOmissions && b.Root != (stmt.ID{}) && d.prior.wasOmitted(st.ID, st.Epoch):
+		return d.checkAuthor(st.Author) // let it through to reportLateChange
 	case st.Epoch < d.epoch:
 		return fmt.Errorf("%w: epoch %d of %s", ErrStale, st.Epoch, d.id)
 	case st.Epoch == d.epoch && b.Root == d.root.id:
-		return d.allows(st.Author)
+		return d.checkAuthor(st.Author)
 	}
 	return nil
 }
 
-// readHead reads what says which document and epoch a spec statement is about.
+// readHead decodes the fields that identify the document and the epoch.
 func (b *specBody) readHead(body []byte) error { return stmt.Fields(body, b.readField) }
 
 func (b *specBody) readField(key, value []byte) (err error) {
@@ -198,13 +198,13 @@ func decodeSpec(st *stmt.Statement) (*specBody, Change, error) {
 	if err != nil {
 		return nil, Change{}, fmt.Errorf("%w: %w", ErrInvalid, err)
 	}
-	if err := b.check(st); err != nil {
+	if err := b.validate(st); err != nil {
 		return nil, Change{}, err
 	}
-	return &b, b.change(st), nil
+	return &b, b.toChange(st), nil
 }
 
-func (b *specBody) change(st *stmt.Statement) Change {
+func (b *specBody) toChange(st *stmt.Statement) Change {
 	c := Change{ID: st.ID, Actor: b.Actor, Seq: st.Seq, Time: st.Time, Ops: b.Ops}
 	if !b.isRoot() {
 		c.Deps = st.Deps
@@ -212,9 +212,9 @@ func (b *specBody) change(st *stmt.Statement) Change {
 	return c
 }
 
-// readOps reads a canonical map, whose order is that of ops.
+// readOps decodes a canonical map, so the ops are in canonical order.
 func readOps(b []byte) (ops []Op, err error) {
-	ops = make([]Op, 0, 16) // of which most have fewer
+	ops = make([]Op, 0, 16) // enough for most statements
 	err = stmt.Fields(b, func(key, value []byte) error {
 		if len(key) == 0 || len(key) > maxKey || len(value) > MaxValue {
 			return fmt.Errorf("op %.32q with %d bytes", key, len(value))
@@ -225,9 +225,8 @@ func readOps(b []byte) (ops []Op, err error) {
 	return ops, err
 }
 
-// setValues fills s from the keys of a document. A known key with a value of a
-// wrong type or out of bounds reads as absent and is kept in Unknown: one bad key
-// of an owner's newer tool must not hide the instance.
+// setValues fills s from a document's values. A value of the wrong type or over its limit reads as
+// absent and is kept in Unknown. One bad key from a newer tool must not hide the instance.
 func (s *Spec) setValues(vals []Op) {
 	for _, op := range vals {
 		s.setValue(op.Key, op.Value)
@@ -248,53 +247,53 @@ func (s *Spec) setValue(k string, raw []byte) {
 	s.Unknown[k] = raw
 }
 
-// readValue says whether the key is known and the value good.
+// readValue sets the field for k, and reports whether the key is known and the value valid.
 func (s *Spec) readValue(k string, raw []byte) bool {
 	switch k {
 	case keyName:
-		return into(&s.Name, raw, stmt.Text, isLabel)
+		return setIfValid(&s.Name, raw, stmt.Text, isLabel)
 	case keyPack:
-		return into(&s.Pack, raw, stmt.Text, goodPack)
+		return setIfValid(&s.Pack, raw, stmt.Text, isValidPack)
 	case keyGeneration:
-		return into(&s.Generation, raw, stmt.Uint, goodCounter)
+		return setIfValid(&s.Generation, raw, stmt.Uint, isValidCounter)
 	case keyReplicas:
-		return into(&s.Replicas, raw, readInt, goodReplicas)
+		return setIfValid(&s.Replicas, raw, readInt, isValidReplicas)
 	case keyPhase:
-		return into((*string)(&s.Phase), raw, stmt.Text, goodWord)
+		return setIfValid((*string)(&s.Phase), raw, stmt.Text, isValidWord)
 	case keyRestart:
-		return into(&s.Restart, raw, stmt.Uint, goodCounter)
+		return setIfValid(&s.Restart, raw, stmt.Uint, isValidCounter)
 	case keyRecreate:
-		return into(&s.Recreate, raw, stmt.Uint, goodCounter)
+		return setIfValid(&s.Recreate, raw, stmt.Uint, isValidCounter)
 	case keyVCPU:
-		return into(&s.VCPU, raw, readInt, goodVCPU)
+		return setIfValid(&s.VCPU, raw, readInt, isValidVCPU)
 	case keyMemory:
-		return into(&s.MemoryBytes, raw, stmt.Uint, goodMemory)
+		return setIfValid(&s.MemoryBytes, raw, stmt.Uint, isValidMemory)
 	case keyDisk:
-		return into(&s.DiskBytes, raw, stmt.Uint, goodDisk)
+		return setIfValid(&s.DiskBytes, raw, stmt.Uint, isValidDisk)
 	case keyDiskName:
-		return into(&s.Disk, raw, stmt.Text, goodDiskName)
+		return setIfValid(&s.Disk, raw, stmt.Text, isValidDiskName)
 	case keySSH:
-		return into(&s.SSHKeys, raw, readTexts, anyValue)
+		return setIfValid(&s.SSHKeys, raw, readTexts, anyValue)
 	case keyExpose:
-		return into(&s.Expose, raw, readTexts, anyValue)
+		return setIfValid(&s.Expose, raw, readTexts, anyValue)
 	case keyRegion:
-		return into(&s.Region, raw, stmt.Text, goodWord)
+		return setIfValid(&s.Region, raw, stmt.Text, isValidWord)
 	case keyOperators:
-		return into(&s.Operators, raw, readKeys, anyValue)
+		return setIfValid(&s.Operators, raw, readKeys, anyValue)
 	case keyPartition:
-		return into(&s.Partition, raw, stmt.Text, goodWord)
+		return setIfValid(&s.Partition, raw, stmt.Text, isValidWord)
 	case keyVoters:
-		return into(&s.Voters, raw, readKeys, goodVoters)
+		return setIfValid(&s.Voters, raw, readKeys, isValidVoters)
 	case keyTerm:
-		return into(&s.Term, raw, stmt.Uint, goodCounter)
+		return setIfValid(&s.Term, raw, stmt.Uint, isValidCounter)
 	case keyGPU:
-		return into(&s.GPU, raw, stmt.Text, goodWord)
+		return setIfValid(&s.GPU, raw, stmt.Text, isValidWord)
 	}
 	if name, ok := strings.CutPrefix(k, prefixEnv); ok {
 		return setText(&s.Env, name, raw, anyPair)
 	}
 	if name, ok := strings.CutPrefix(k, prefixLabel); ok {
-		return setText(&s.Labels, name, raw, goodLabel)
+		return setText(&s.Labels, name, raw, isValidLabel)
 	}
 	return false
 }
@@ -306,7 +305,7 @@ func (s *Spec) setCritical() {
 	}
 	var keys []string
 	if stmt.Unmarshal(raw, &keys) != nil {
-		s.Critical = []string{keyCritical} // unreadable: better not to claim
+		s.Critical = []string{keyCritical} // unreadable, so nodes must not claim the instance
 		return
 	}
 	for _, k := range keys {
@@ -328,7 +327,7 @@ func setText(m *map[string]string, key string, raw []byte, good func(k, v string
 	return true
 }
 
-// clone returns a copy that shares nothing which a caller may modify.
+// clone returns a copy that shares nothing that a caller may modify.
 func (s *Spec) clone() Spec {
 	c := *s
 	c.Env, c.Labels, c.Unknown = maps.Clone(s.Env), maps.Clone(s.Labels), maps.Clone(s.Unknown)

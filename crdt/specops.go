@@ -43,45 +43,45 @@ func (b *specBody) encode() ([]byte, error) {
 	return out, stmt.CheckCanonical(out)
 }
 
-// opsFrom returns the ops that turn old into s, in canonical order; the
-// generation is left out. Zero values are absent.
+// opsFrom returns the ops that turn old into s, in canonical order and without the generation. A
+// zero value removes its key.
 func (s *Spec) opsFrom(old *Spec) ([]Op, error) {
 	var d differ
-	d.text(keyName, old.Name, s.Name)
-	d.text(keyPack, old.Pack, s.Pack)
-	d.uint(keyReplicas, uint64(old.Replicas), uint64(s.Replicas))
-	d.text(keyPhase, old.phaseValue(), s.phaseValue())
-	d.uint(keyRestart, old.Restart, s.Restart)
-	d.uint(keyRecreate, old.Recreate, s.Recreate)
-	d.uint(keyVCPU, uint64(old.VCPU), uint64(s.VCPU))
-	d.uint(keyMemory, old.MemoryBytes, s.MemoryBytes)
-	d.uint(keyDisk, old.DiskBytes, s.DiskBytes)
-	d.text(keyDiskName, old.Disk, s.Disk)
-	differList(&d, keySSH, old.SSHKeys, s.SSHKeys)
-	differList(&d, keyExpose, old.Expose, s.Expose)
-	d.text(keyRegion, old.Region, s.Region)
-	differList(&d, keyOperators, old.Operators, s.Operators)
-	d.text(keyPartition, old.Partition, s.Partition)
-	differList(&d, keyVoters, old.Voters, s.Voters)
-	d.uint(keyTerm, old.Term, s.Term)
-	d.text(keyGPU, old.GPU, s.GPU)
-	d.texts(prefixEnv, old.Env, s.Env)
-	d.texts(prefixLabel, old.Labels, s.Labels)
+	d.diffText(keyName, old.Name, s.Name)
+	d.diffText(keyPack, old.Pack, s.Pack)
+	d.diffUint(keyReplicas, uint64(old.Replicas), uint64(s.Replicas))
+	d.diffText(keyPhase, old.phaseValue(), s.phaseValue())
+	d.diffUint(keyRestart, old.Restart, s.Restart)
+	d.diffUint(keyRecreate, old.Recreate, s.Recreate)
+	d.diffUint(keyVCPU, uint64(old.VCPU), uint64(s.VCPU))
+	d.diffUint(keyMemory, old.MemoryBytes, s.MemoryBytes)
+	d.diffUint(keyDisk, old.DiskBytes, s.DiskBytes)
+	d.diffText(keyDiskName, old.Disk, s.Disk)
+	diffList(&d, keySSH, old.SSHKeys, s.SSHKeys)
+	diffList(&d, keyExpose, old.Expose, s.Expose)
+	d.diffText(keyRegion, old.Region, s.Region)
+	diffList(&d, keyOperators, old.Operators, s.Operators)
+	d.diffText(keyPartition, old.Partition, s.Partition)
+	diffList(&d, keyVoters, old.Voters, s.Voters)
+	d.diffUint(keyTerm, old.Term, s.Term)
+	d.diffText(keyGPU, old.GPU, s.GPU)
+	d.diffMap(prefixEnv, old.Env, s.Env)
+	d.diffMap(prefixLabel, old.Labels, s.Labels)
 	for k, v := range s.Unknown { // any order: sorted at the end
 		if was, had := old.Unknown[k]; !had || !bytes.Equal(was, v) {
-			d.kept(k, v)
+			d.diffUnknown(k, v)
 		}
 	}
 	for k := range old.Unknown { // any order: sorted at the end
 		if _, has := s.Unknown[k]; !has {
-			d.kept(k, nil)
+			d.diffUnknown(k, nil)
 		}
 	}
 	sortOps(d.ops)
 	return d.ops, d.err
 }
 
-// phaseValue is the phase unless it is the one that is meant where there is none.
+// phaseValue returns the phase, or "" for the default.
 func (s *Spec) phaseValue() string {
 	if s.Phase == PhaseRunning {
 		return ""
@@ -89,14 +89,14 @@ func (s *Spec) phaseValue() string {
 	return string(s.Phase)
 }
 
-// differ collects ops.
+// differ collects the ops between two specs.
 type differ struct {
 	ops []Op
 	err error
 }
 
-// set adds an op; no value removes the key.
-func (d *differ) set(key string, v []byte) {
+// addOp adds an op. A nil value removes the key.
+func (d *differ) addOp(key string, v []byte) {
 	if d.err != nil {
 		return
 	}
@@ -111,9 +111,9 @@ func (d *differ) set(key string, v []byte) {
 	d.ops = append(d.ops, Op{Key: key, Value: v})
 }
 
-// kept adds an op for what is kept of a value that this version cannot read. What
-// a field says of the key goes before it, and both before that either is gone.
-func (d *differ) kept(key string, v []byte) {
+// diffUnknown adds an op for a key in Spec.Unknown. If a known field has an op for the same key,
+// the field's value wins over v, and either value wins over a removal.
+func (d *differ) diffUnknown(key string, v []byte) {
 	i := slices.IndexFunc(d.ops, func(op Op) bool { return op.Key == key })
 	switch {
 	case i >= 0 && (v == nil || !isNull(d.ops[i].Value)):
@@ -121,54 +121,54 @@ func (d *differ) kept(key string, v []byte) {
 	case i >= 0:
 		d.ops = slices.Delete(d.ops, i, i+1)
 	}
-	d.set(key, v)
+	d.addOp(key, v)
 }
 
-func (d *differ) uint(key string, old, now uint64) {
+func (d *differ) diffUint(key string, old, now uint64) {
 	switch {
 	case old == now:
 	case now == 0:
-		d.set(key, nil)
+		d.addOp(key, nil)
 	default:
-		d.set(key, stmt.AppendUint(nil, now))
+		d.addOp(key, stmt.AppendUint(nil, now))
 	}
 }
 
-func (d *differ) text(key, old, now string) {
+func (d *differ) diffText(key, old, now string) {
 	switch {
 	case old == now:
 	case now == "":
-		d.set(key, nil)
+		d.addOp(key, nil)
 	default:
-		d.set(key, stmt.AppendText(nil, now))
+		d.addOp(key, stmt.AppendText(nil, now))
 	}
 }
 
-// texts takes pairs of texts, each a key of its own and present when it is empty.
-func (d *differ) texts(prefix string, old, now map[string]string) {
+// diffMap compares two maps. Each entry is a key of the document, even if its value is empty.
+func (d *differ) diffMap(prefix string, old, now map[string]string) {
 	for k, v := range now { // any order: sorted at the end
 		if was, had := old[k]; !had || was != v {
-			d.set(prefix+k, stmt.AppendText(nil, v))
+			d.addOp(prefix+k, stmt.AppendText(nil, v))
 		}
 	}
 	for k := range old { // any order: sorted at the end
 		if _, has := now[k]; !has {
-			d.set(prefix+k, nil)
+			d.addOp(prefix+k, nil)
 		}
 	}
 }
 
-func differList[T comparable](d *differ, key string, old, now []T) {
+func diffList[T comparable](d *differ, key string, old, now []T) {
 	switch {
 	case slices.Equal(old, now):
 	case len(now) == 0:
-		d.set(key, nil)
+		d.addOp(key, nil)
 	default:
 		b, err := stmt.Marshal(now)
 		if d.err == nil && err != nil {
 			d.err = fmt.Errorf("%w: %s: %w", ErrInvalid, key, err)
 		}
-		d.set(key, b)
+		d.addOp(key, b)
 	}
 }
 

@@ -112,7 +112,7 @@ func TestOpsBetweenSpecs(t *testing.T) {
 		if same := fmt.Sprint(opMap(full(old))) == fmt.Sprint(opMap(full(now))); same != (len(ops) == 0) {
 			t.Fatalf("%d ops between %+v and %+v", len(ops), old, now)
 		}
-		got, want := specFrom(replaced(full(old), ops)), specFrom(full(now))
+		got, want := specFrom(valuesAfter(full(old), ops)), specFrom(full(now))
 		if fmt.Sprintf("%+v", got) != fmt.Sprintf("%+v", want) {
 			t.Fatalf("%v make %+v of %+v, want %+v", ops, got, old, want)
 		}

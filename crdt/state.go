@@ -9,103 +9,103 @@ import (
 	"github.com/formthefog/formation/crdt/stmt"
 )
 
-// State is the pure core of a replica: verified statements in, Views out. It
-// holds no clock, randomness, goroutine or file, and equal sets of statements
-// give equal Views in whatever order and however often they are applied.
+// State is the pure core of a replica: it merges verified statements into Views. It uses no clock,
+// randomness, goroutine or file. Equal sets of statements give equal Views, regardless of order and
+// repetition.
 //
-// A State is not safe for concurrent use; the Views it returns are.
+// A State is not safe for concurrent use, but its Views are.
 type State struct {
 	network stmt.NetworkID
 	root    stmt.Key
 	engine  SpecEngine
-	most    quotas
+	limits  stateLimits
 	version uint64
 
-	ids     heldIDs // of every held statement
-	members memberState
-	owners  map[stmt.Key]*ownerState
-	docs    layers[DocID, *document]
-	docsOf  map[stmt.Key]map[DocID]struct{}
-	secrets map[DocID]map[string]*secretReg // by instance whose document is held, and name
-	nodes   layers[stmt.Key, *nodeReg]
-	byNode  layers[stmt.Key, claimList]
-	byDoc   layers[DocID, claimList]
-	bases   map[baseKey]*baseReg
-	devices map[stmt.Key][]Device // of owners that have some; replaced, never changed
-	husks   map[stmt.Key]*husk    // of nodes this State has forgotten
-	pending pending
-	shares  bool   // with Forks: nothing that is held is changed in place
-	changes uint64 // raised by every change
-	collect bool   // append to news
-	news    []*stmt.Statement
+	ids       idSet // of every stored statement
+	members   memberState
+	owners    map[stmt.Key]*ownerState
+	docs      overlayMap[DocID, *document]
+	docsOf    map[stmt.Key]map[DocID]struct{}
+	secrets   map[DocID]map[string]*secretReg // by instance and name; only of stored documents
+	nodes     overlayMap[stmt.Key, *nodeReg]
+	byNode    overlayMap[stmt.Key, claimList]
+	byDoc     overlayMap[DocID, claimList]
+	bases     map[baseKey]*baseReg
+	devices   map[stmt.Key][]Device // by owner; copied on write
+	forgotten map[stmt.Key]*forgottenNode
+	pending   pending
+	shares    bool   // forks share the data, so it is copied on write
+	changes   uint64 // raised by every change
+	collect   bool   // append accepted statements to news
+	news      []*stmt.Statement
 
-	tellOmitted bool       // append to omitted
-	omitted     []omission // changes that a later epoch left out
+	queueOmissions bool
+	omitted        []omission // changes that a later epoch left out
 
-	tellDoubled bool                // append to doubled
-	doubled     []doubled           // two contents for one thing
-	caught      map[doubledKey]bool // whose are told of already
+	queueConflicts  bool
+	conflicts       []conflict
+	provenConflicts map[conflictKey]bool // the authors and kinds already reported
 
-	idx        *index // of idxChanges
+	idx        *index // valid while idxChanges equals changes
 	idxChanges uint64
 
 	view       *View
 	insts      shards[string, *instView]
 	nodeViews  shards[stmt.Key, *nodeView]
-	deleted    shards[stmt.Key, [][]DocID] // by owner, as View has it
+	deleted    shards[stmt.Key, [][]DocID] // by owner, for the View
 	dirtyInst  map[DocID]struct{}
 	dirtyNode  map[stmt.Key]struct{}
 	dirtyBases bool
-	dirtyNodes bool // a register has changed, come or gone
+	dirtyNodes bool // a node record was added, changed or removed
 	dirty      bool
 }
 
 type nodeReg struct {
 	rec
 	node  *Node
-	floor mark // the node's claims made before it are void
+	floor Version // the node's earlier claims are void
 }
 
-// claimReg is a held claim. What it says is read off its bytes when a View is
-// made: claims are the most of a large state.
+// claimReg is a stored claim. Claims make up most of a large state, so it keeps only the bytes,
+// which are decoded again for each View that needs them.
 type claimReg struct {
 	rec
 	key  claimKey
 	gone bool
 }
 
-// claimList are claims of one node or on one instance, in any order: there are
-// few, or a search through them is short beside a signature.
+// claimList has the claims of one node or on one instance, in any order. A linear search is cheap
+// next to a signature check.
 type claimList []*claimReg
 
-func (l claimList) find(k claimKey) int {
+func (l claimList) indexOf(k claimKey) int {
 	return slices.IndexFunc(l, func(c *claimReg) bool { return c.key == k })
 }
 
-// claim is the register of that name, nil when there is none.
-func (s *State) claim(k claimKey) *claimReg {
+// findClaim returns the claim register with that key, or nil.
+func (s *State) findClaim(k claimKey) *claimReg {
 	l := s.byDoc.get(k.doc)
 	if of := s.byNode.get(k.node); len(of) < len(l) {
 		l = of
 	}
-	if i := l.find(k); i >= 0 {
+	if i := l.indexOf(k); i >= 0 {
 		return l[i]
 	}
 	return nil
 }
 
-// with returns l with c in the place of what had its key. l itself is used up.
-func (l claimList) with(c *claimReg) claimList {
-	if i := l.find(c.key); i >= 0 {
+// withClaim adds or replaces a claim. It may modify l.
+func (l claimList) withClaim(c *claimReg) claimList {
+	if i := l.indexOf(c.key); i >= 0 {
 		l[i] = c
 		return l
 	}
 	return append(l, c)
 }
 
-// without returns l without the claim of that key. l itself is used up.
-func (l claimList) without(k claimKey) claimList {
-	if i := l.find(k); i >= 0 {
+// withoutClaim removes a claim. It may modify l.
+func (l claimList) withoutClaim(k claimKey) claimList {
+	if i := l.indexOf(k); i >= 0 {
 		last := len(l) - 1
 		l[i], l[last] = l[last], nil
 		l = l[:last]
@@ -113,8 +113,8 @@ func (l claimList) without(k claimKey) claimList {
 	return l
 }
 
-// claim is what the statement says; it was decoded when it came.
-func (c *claimReg) claim() Claim {
+// toClaim decodes the statement. That cannot fail, because it was decoded on arrival.
+func (c *claimReg) toClaim() Claim {
 	st, err := stmt.Reread(c.raw)
 	if err != nil {
 		return Claim{}
@@ -123,7 +123,7 @@ func (c *claimReg) claim() Claim {
 	if err != nil {
 		return Claim{}
 	}
-	return b.claim(c.rec)
+	return b.toClaim(c.rec)
 }
 
 type baseKey struct {
@@ -136,55 +136,53 @@ type baseReg struct {
 	cid string
 }
 
-// NewState returns the empty state of a network. A zero root makes it open:
-// everyone is a member of every role. The State owns engine from now on.
+// NewState returns the empty state of a network. A zero root makes the network open: every key has
+// every role. The State takes ownership of engine.
 func NewState(network stmt.NetworkID, root stmt.Key, engine SpecEngine) *State {
 	s := &State{
-		network: network, root: root, engine: engine, most: standard,
-		ids:    heldIDs{layers: newLayers[stmt.ID, struct{}]()},
-		owners: map[stmt.Key]*ownerState{}, docs: newLayers[DocID, *document](), docsOf: map[stmt.Key]map[DocID]struct{}{},
+		network: network, root: root, engine: engine, limits: defaultLimits,
+		ids:    idSet{overlayMap: newOverlayMap[stmt.ID, struct{}]()},
+		owners: map[stmt.Key]*ownerState{}, docs: newOverlayMap[DocID, *document](), docsOf: map[stmt.Key]map[DocID]struct{}{},
 		secrets: map[DocID]map[string]*secretReg{},
-		nodes:   newLayers[stmt.Key, *nodeReg](),
-		byNode:  newLayers[stmt.Key, claimList](), byDoc: newLayers[DocID, claimList](),
-		bases: map[baseKey]*baseReg{}, husks: map[stmt.Key]*husk{}, dirtyInst: map[DocID]struct{}{}, dirtyNode: map[stmt.Key]struct{}{},
-		caught: map[doubledKey]bool{},
-		dirty:  true,
+		nodes:   newOverlayMap[stmt.Key, *nodeReg](),
+		byNode:  newOverlayMap[stmt.Key, claimList](), byDoc: newOverlayMap[DocID, claimList](),
+		bases: map[baseKey]*baseReg{}, forgotten: map[stmt.Key]*forgottenNode{}, dirtyInst: map[DocID]struct{}{}, dirtyNode: map[stmt.Key]struct{}{},
+		provenConflicts: map[conflictKey]bool{},
+		dirty:           true,
 	}
 	s.members.init(root.IsZero())
 	s.pending.init()
 	return s
 }
 
-// Apply verifies and merges one statement: size, shape and staleness first, then
-// the signature, then authority. changed says whether it is held now and was not
-// before, so that it is worth storing and relaying.
+// Apply verifies and merges one statement. It checks size, shape and staleness first, then the
+// signature, then authority. changed reports that the statement is newly stored, and so worth
+// saving and forwarding. For a statement that is already stored, Apply returns (false, nil).
 //
-// A statement that is held already is (false, nil). ErrNotMember and ErrPending
-// mean that it was set aside, within bounds, and counts as soon as what it waits
-// for arrives. Every other error is final and leaves the state as it was.
+// After ErrNotMember or ErrPending the statement is pending, within limits, and is applied as soon
+// as its dependencies arrive. Every other error is final and leaves the state unchanged.
 //
-// now decides one thing: whether the invite of a member statement is over. A
-// zero now leaves that out; it is for statements whose first acceptance was
-// decided elsewhere: one's own log, and what a member relays by anti-entropy.
+// now only decides whether the invite in a member statement has expired. Pass the zero time to skip
+// that check for statements that were accepted before: those from the node's own log, and those
+// that a member relays by anti-entropy.
 //
-// The State keeps raw: it must not change afterwards.
+// The State keeps raw, so the caller must not modify it.
 func (s *State) Apply(raw []byte, now time.Time) (changed bool, err error) {
 	st, err := stmt.Peek(raw, s.network)
 	if err != nil {
 		return false, err
 	}
-	if news, err := s.isNews(st); !news {
+	if news, err := s.isNew(st); !news {
 		return false, err
 	}
 	if err := st.CheckSignature(); err != nil {
 		return false, err
 	}
-	return s.applyVerified(st, nil, now)
+	return s.applyAndRelease(st, nil, now)
 }
 
-// isNews says whether the signature of st is worth a look: it is not held, and
-// nothing is known against it.
-func (s *State) isNews(st *stmt.Statement) (bool, error) {
+// isNew reports whether st is worth a signature check: it is not stored and passes precheck.
+func (s *State) isNew(st *stmt.Statement) (bool, error) {
 	if s.ids.has(st.ID) {
 		return false, nil
 	}
@@ -192,60 +190,59 @@ func (s *State) isNews(st *stmt.Statement) (bool, error) {
 	return err == nil, err
 }
 
-// applyNews is Apply for a statement whose signature counts: it was checked, or
-// made here.
-func (s *State) applyNews(st *stmt.Statement, now time.Time) (changed bool, err error) {
-	return s.applyRead(st, nil, now)
+// applyTrusted is Apply for a statement whose signature was checked or made locally.
+func (s *State) applyTrusted(st *stmt.Statement, now time.Time) (changed bool, err error) {
+	return s.applyDecoded(st, nil, now)
 }
 
-// applyRead is applyNews for a statement of which read, if not nil, is what it says.
-func (s *State) applyRead(st *stmt.Statement, read *reading, now time.Time) (changed bool, err error) {
+// applyDecoded is applyTrusted with the decoded body, which may be nil.
+func (s *State) applyDecoded(st *stmt.Statement, read *Decoded, now time.Time) (changed bool, err error) {
 	if s.ids.has(st.ID) {
 		return false, nil
 	}
 	if read == nil {
-		read = readAhead(st)
+		read = DecodeBody(st)
 	}
 	if err := s.precheck(st, read); err != nil {
 		return false, err
 	}
-	return s.applyVerified(st, read, now)
+	return s.applyAndRelease(st, read, now)
 }
 
-// Pending is how many statements are set aside.
+// Pending returns the number of statements that wait for others.
 func (s *State) Pending() int { return s.pending.count }
 
-// precheck finds cheap reasons to refuse a statement before its signature is
-// looked at. It only reads. read is what st says, or nil.
-func (s *State) precheck(st *stmt.Statement, read *reading) error {
+// precheck finds cheap reasons to refuse a statement before its signature is checked. It changes
+// nothing. read is the decoded body, or nil.
+func (s *State) precheck(st *stmt.Statement, read *Decoded) error {
 	if len(st.Deps) > 0 && st.Kind != stmt.KindSpec || len(st.Via) > 0 && st.Kind != stmt.KindMember {
 		return fmt.Errorf("%w: %s statement with dependencies or a delegation", ErrInvalid, st.Kind)
 	}
 	r := recOf(st)
 	switch st.Kind {
 	case stmt.KindNode:
-		if err := s.outlived(r); err != nil {
+		if err := s.checkNotForgotten(r); err != nil {
 			return err
 		}
 		if old := s.nodes.get(st.Author); old != nil {
-			return s.stale(st.Kind, r, old.rec, false)
+			return s.checkNewer(st.Kind, r, old.rec, false)
 		}
 	case stmt.KindClaim:
-		if err := s.outlived(r); err != nil {
+		if err := s.checkNotForgotten(r); err != nil {
 			return err
 		}
-		if n := s.nodes.get(st.Author); n != nil && r.before(n.floor) {
+		if n := s.nodes.get(st.Author); n != nil && r.isBefore(n.floor) {
 			return fmt.Errorf("%w: claim of %s below its floor", ErrStale, st.Author)
 		}
 		if read == nil {
-			read = readAhead(st)
+			read = DecodeBody(st)
 		}
 		if read.err != nil {
 			return read.err
 		}
 		b := read.claim
-		if old := s.claim(claimKey{st.Author, b.Instance, b.Owner, b.Slot}); old != nil {
-			return s.stale(st.Kind, r, old.rec, false)
+		if old := s.findClaim(claimKey{st.Author, b.Instance, b.Owner, b.Slot}); old != nil {
+			return s.checkNewer(st.Kind, r, old.rec, false)
 		}
 	case stmt.KindSpec:
 		return s.precheckSpec(st, read)
@@ -258,28 +255,28 @@ func (s *State) precheck(st *stmt.Statement, read *reading) error {
 	return nil
 }
 
-// applyVerified merges st and then whatever waited for it.
-func (s *State) applyVerified(st *stmt.Statement, read *reading, now time.Time) (bool, error) {
+// applyAndRelease merges st and then the pending statements that waited for it.
+func (s *State) applyAndRelease(st *stmt.Statement, read *Decoded, now time.Time) (bool, error) {
 	changed, err := s.applyOne(st, read, now)
 	if !changed {
 		return false, err
 	}
-	s.accepted(st)
+	s.markAccepted(st)
 	for {
-		w := s.pending.ready()
+		w := s.pending.nextReleased()
 		if w == nil {
 			return true, nil
 		}
 		if s.ids.has(w.ID) {
 			continue
 		}
-		if ok, _ := s.applyOne(w, nil, time.Time{}); ok { // its error was told when it came first
-			s.accepted(w)
+		if ok, _ := s.applyOne(w, nil, time.Time{}); ok { // the error was reported when w first arrived
+			s.markAccepted(w)
 		}
 	}
 }
 
-func (s *State) accepted(st *stmt.Statement) {
+func (s *State) markAccepted(st *stmt.Statement) {
 	s.ids.add(st.ID)
 	s.dirty = true
 	s.changes++
@@ -296,9 +293,9 @@ func (s *State) takeNews() []*stmt.Statement {
 	return news
 }
 
-func (s *State) applyOne(st *stmt.Statement, read *reading, now time.Time) (changed bool, err error) {
+func (s *State) applyOne(st *stmt.Statement, read *Decoded, now time.Time) (changed bool, err error) {
 	if read == nil {
-		read = readAhead(st)
+		read = DecodeBody(st)
 	}
 	switch st.Kind {
 	case stmt.KindMember:
@@ -324,7 +321,7 @@ func (s *State) applyOne(st *stmt.Statement, read *reading, now time.Time) (chan
 	return changed, err
 }
 
-// roleOf is the role that an author of kind needs.
+// roleOf returns the role that an author needs for a kind of statement.
 func roleOf(kind stmt.Kind) stmt.Role {
 	switch kind {
 	case stmt.KindNode, stmt.KindClaim:
@@ -334,24 +331,24 @@ func roleOf(kind stmt.Kind) stmt.Role {
 	}
 }
 
-// authorise says whether author's statements of kind are held: nil, ErrStale when
-// they never are again, or ErrNotMember.
-func (s *State) authorise(author stmt.Key, kind stmt.Kind) error {
-	if kind == stmt.KindBase && s.members.hasAny(s.root, author) {
+// checkRole returns nil if author's statements of this kind are stored. It returns ErrStale if the
+// author is permanently revoked, and ErrNotMember otherwise.
+func (s *State) checkRole(author stmt.Key, kind stmt.Kind) error {
+	if kind == stmt.KindBase && s.members.hasAnyRole(s.root, author) {
 		return nil
 	}
 	role := roleOf(kind)
 	switch {
-	case s.members.has(s.root, author, role), role == stmt.RoleOwner && s.members.isEnded(author):
+	case s.members.hasRole(s.root, author, role), role == stmt.RoleOwner && s.members.isEnded(author):
 		return nil
-	case s.members.isOut(author, role):
+	case s.members.isRemovedForGood(author, role):
 		return fmt.Errorf("%w: %s is revoked", ErrStale, author)
 	}
 	return fmt.Errorf("%w: %s as %s", ErrNotMember, author, role)
 }
 
 func (s *State) applyNode(st *stmt.Statement) (bool, error) {
-	if err := s.authorise(st.Author, st.Kind); err != nil {
+	if err := s.checkRole(st.Author, st.Kind); err != nil {
 		return false, err
 	}
 	n, floor, err := decodeNode(st)
@@ -359,20 +356,20 @@ func (s *State) applyNode(st *stmt.Statement) (bool, error) {
 		return false, err
 	}
 	r := recOf(st)
-	if err := s.outlived(r); err != nil {
+	if err := s.checkNotForgotten(r); err != nil {
 		return false, err
 	}
 	s.Remember(st.Author)
 	old := s.nodes.get(st.Author)
 	if old != nil {
-		if err := s.stale(st.Kind, r, old.rec, true); err != nil {
+		if err := s.checkNewer(st.Kind, r, old.rec, true); err != nil {
 			return false, err
 		}
 		s.ids.drop(old.id)
 	}
 	s.nodes.set(st.Author, &nodeReg{rec: r, node: n, floor: floor})
 	for _, c := range slices.Clone(s.byNode.get(st.Author)) {
-		if c.before(floor) {
+		if c.isBefore(floor) {
 			s.dropClaim(c.key)
 		}
 	}
@@ -380,8 +377,8 @@ func (s *State) applyNode(st *stmt.Statement) (bool, error) {
 	return true, nil
 }
 
-func (s *State) applyClaim(st *stmt.Statement, read *reading) (bool, error) {
-	if err := s.authorise(st.Author, st.Kind); err != nil {
+func (s *State) applyClaim(st *stmt.Statement, read *Decoded) (bool, error) {
+	if err := s.checkRole(st.Author, st.Kind); err != nil {
 		return false, err
 	}
 	if read.err != nil {
@@ -393,15 +390,15 @@ func (s *State) applyClaim(st *stmt.Statement, read *reading) (bool, error) {
 	}
 	k := claimKey{st.Author, b.Instance, b.Owner, b.Slot}
 	r := recOf(st)
-	if err := s.outlived(r); err != nil {
+	if err := s.checkNotForgotten(r); err != nil {
 		return false, err
 	}
 	s.Remember(st.Author)
-	if n := s.nodes.get(st.Author); n != nil && r.before(n.floor) {
+	if n := s.nodes.get(st.Author); n != nil && r.isBefore(n.floor) {
 		return false, fmt.Errorf("%w: claim of %s below its floor", ErrStale, st.Author)
 	}
-	if old := s.claim(k); old != nil {
-		if err := s.stale(st.Kind, r, old.rec, true); err != nil {
+	if old := s.findClaim(k); old != nil {
+		if err := s.checkNewer(st.Kind, r, old.rec, true); err != nil {
 			return false, err
 		}
 		s.ids.drop(old.id)
@@ -409,15 +406,15 @@ func (s *State) applyClaim(st *stmt.Statement, read *reading) (bool, error) {
 		return false, err
 	}
 	c := &claimReg{rec: r, key: k, gone: b.Gone}
-	s.byNode.set(k.node, s.ownList(s.byNode.get(k.node)).with(c))
-	s.byDoc.set(k.doc, s.ownList(s.byDoc.get(k.doc)).with(c))
+	s.byNode.set(k.node, s.writableClaims(s.byNode.get(k.node)).withClaim(c))
+	s.byDoc.set(k.doc, s.writableClaims(s.byDoc.get(k.doc)).withClaim(c))
 	s.dirtyNode[st.Author] = struct{}{}
 	s.dirtyInst[b.Instance] = struct{}{}
 	return true, nil
 }
 
 func (s *State) applyBase(st *stmt.Statement) (bool, error) {
-	if err := s.authorise(st.Author, st.Kind); err != nil {
+	if err := s.checkRole(st.Author, st.Kind); err != nil {
 		return false, err
 	}
 	var b stmt.BaseBody
@@ -430,7 +427,7 @@ func (s *State) applyBase(st *stmt.Statement) (bool, error) {
 	k := baseKey{st.Author, b.Name}
 	r := recOf(st)
 	if old := s.bases[k]; old != nil {
-		if !r.beats(old.rec) {
+		if !r.supersedes(old.rec) {
 			return false, fmt.Errorf("%w: base %q of %s", ErrStale, b.Name, st.Author)
 		}
 		s.ids.drop(old.id)
@@ -442,20 +439,19 @@ func (s *State) applyBase(st *stmt.Statement) (bool, error) {
 	return true, nil
 }
 
-// dropClaim forgets a claim register.
 func (s *State) dropClaim(k claimKey) {
-	c := s.claim(k)
+	c := s.findClaim(k)
 	if c == nil {
 		return
 	}
 	s.ids.drop(c.id)
-	setOrDelete(&s.byNode, k.node, s.ownList(s.byNode.get(k.node)).without(k))
-	setOrDelete(&s.byDoc, k.doc, s.ownList(s.byDoc.get(k.doc)).without(k))
+	setOrDelete(&s.byNode, k.node, s.writableClaims(s.byNode.get(k.node)).withoutClaim(k))
+	setOrDelete(&s.byDoc, k.doc, s.writableClaims(s.byDoc.get(k.doc)).withoutClaim(k))
 	s.dirtyNode[k.node] = struct{}{}
 	s.dirtyInst[k.doc] = struct{}{}
 }
 
-func setOrDelete[K comparable](m *layers[K, claimList], k K, l claimList) {
+func setOrDelete[K comparable](m *overlayMap[K, claimList], k K, l claimList) {
 	if len(l) == 0 {
 		m.delete(k)
 		return

@@ -43,13 +43,13 @@ func checkConverges(t *rapid.T, w *world, deliveries int) {
 		if got := render(s.View()); got != want {
 			t.Fatalf("order %d gives another view%s\n%s", i, diffLines(want, got), diffIndex(ref, s))
 		}
-		if digest(s.index().items) != digest(ref.index().items) {
+		if digestOf(s.currentIndex().items) != digestOf(ref.currentIndex().items) {
 			t.Fatalf("order %d holds other statements: %s", i, diffIndex(ref, s))
 		}
 	}
 	// What a replica stores and sends is enough to make the same again.
 	s := w.state()
-	applyAll(s, ref.index().statements())
+	applyAll(s, ref.currentIndex().rawStatements())
 	if got := render(s.View()); got != want {
 		t.Fatalf("snapshot gives another view%s", diffLines(want, got))
 	}
@@ -222,7 +222,7 @@ func TestMembership(t *testing.T) {
 			if v := s.View(); v.IsMember(pub("n1"), stmt.RoleNode) || len(v.Nodes()) != 0 || !v.Revoked(pub("n1")) {
 				t.Fatal("the node counts")
 			}
-			if n := len(s.index().items); n != 3 {
+			if n := len(s.currentIndex().items); n != 3 {
 				t.Fatalf("%d statements are held: two admissions and one revocation are all there is", n)
 			}
 			applyAll(s, [][]byte{w.admit("n1", stmt.RoleOwner)})
@@ -230,15 +230,15 @@ func TestMembership(t *testing.T) {
 				t.Fatal("its operator has taken its other role as well")
 			}
 			applyAll(s, [][]byte{w.member(stmt.MemberBody{Key: pub("n1"), Revoked: true})})
-			if n := len(s.index().items); n != 1 {
+			if n := len(s.currentIndex().items); n != 1 {
 				t.Fatalf("%d statements are held where the root's word is all there is", n)
 			}
 		}
 	})
 	t.Run("an operator of no member is waited for, within bounds", func(t *testing.T) {
 		s := w.state()
-		if _, err := s.Apply(w.disown("op", "n1"), testNow); !errors.Is(err, ErrNotMember) || len(s.index().items) != 0 {
-			t.Fatalf("%v, %d held", err, len(s.index().items))
+		if _, err := s.Apply(w.disown("op", "n1"), testNow); !errors.Is(err, ErrNotMember) || len(s.currentIndex().items) != 0 {
+			t.Fatalf("%v, %d held", err, len(s.currentIndex().items))
 		}
 	})
 	t.Run("wildcard", func(t *testing.T) {
@@ -304,11 +304,11 @@ func TestEquivocationFreezes(t *testing.T) {
 				t.Fatalf("not frozen at its root: %+v", spec)
 			}
 			fresh := w.state()
-			applyAll(fresh, s.index().statements())
+			applyAll(fresh, s.currentIndex().rawStatements())
 			if got, _ := fresh.View().Instance(id); !got.Frozen {
 				t.Fatal("the proof does not convince a new replica")
 			}
-			if digest(fresh.index().items) != digest(s.index().items) {
+			if digestOf(fresh.currentIndex().items) != digestOf(s.currentIndex().items) {
 				t.Fatal("digests of two frozen replicas differ")
 			}
 			fix := w.author("olga", s.OwnerStatements(pub("olga")))
@@ -365,7 +365,7 @@ func TestBurstIsReRooted(t *testing.T) {
 		t.Fatal(err)
 	}
 	s := w.state()
-	s.tellOmitted = true
+	s.queueOmissions = true
 	applyAll(s, append(w.raws, raws...))
 	doc := mustDoc(t, id)
 	var behind *Author

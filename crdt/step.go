@@ -9,41 +9,38 @@ import (
 	"github.com/formthefog/formation/crdt/stmt"
 )
 
-// What a caller needs that drives a State by itself, one step at a time, as the
-// simulator does. A Replica does the same against disk, clock and network.
+// This file has the methods for callers that drive a State step by step, such as the simulator.
 
-// ApplyVerified is [State.Apply] for a statement whose signature was checked
-// already, be it for another State.
+// ApplyVerified is [State.Apply] for a statement whose signature is already checked. Many States
+// can share one check.
 func (s *State) ApplyVerified(v stmt.Verified, now time.Time) (changed bool, err error) {
 	st := v.Statement()
 	if st == nil || st.Network != s.network {
-		return false, fmt.Errorf("%w: no statement of this network", stmt.ErrNetwork)
+		return false, fmt.Errorf("%w: not a statement of this network", stmt.ErrNetwork)
 	}
-	return s.applyNews(st, now)
+	return s.applyTrusted(st, now)
 }
 
-// Transient says whether an error of Apply only tells of a difference of
-// knowledge: a gossip message with such a statement is in order.
+// Transient reports whether an error of Apply only means that two replicas have different
+// statements. A gossip message with such a statement is still valid.
 func Transient(err error) bool { return transient(err) }
 
-// Held returns every raw statement that s holds, in an order in which they can
-// be applied. The byte slices are shared; do not modify them.
-func (s *State) Held() [][]byte { return s.index().statements() }
+// Held returns all stored statements in dependency order. Do not modify the byte slices.
+func (s *State) Held() [][]byte { return s.currentIndex().rawStatements() }
 
-// Fingerprint is equal for two States of one network exactly when they hold the
-// same statements, hash collisions aside. What is set aside does not count.
+// Fingerprint is equal for two States of one network exactly if they store the same statements,
+// barring hash collisions. Pending statements do not count.
 func (s *State) Fingerprint() stmt.ID { return s.ids.sum }
 
-// Converse holds one anti-entropy session over rw, as initiator or as responder,
-// from what s holds now; s itself does not change. got is called with what the
-// peer sends. again says that another session would bring more. Reads of rw block
-// until the peer has written.
+// Converse runs one anti-entropy session over rw, as initiator or responder. It passes the peer's
+// statements to got, and does not change s. again reports that another session would bring more.
+// Reads from rw must block until the peer has written.
 func (s *State) Converse(rw io.ReadWriter, initiator bool, got func(raws [][]byte) error) (again bool, err error) {
-	c := &aeSession{rw: rw, idx: s.index(), apply: got, touch: func(int) {}}
+	c := &Session{Conn: rw, idx: s.currentIndex(), Apply: got, BeforeFrame: func(int) {}}
 	if initiator {
-		return c.initiate()
+		return c.Initiate()
 	}
-	return false, c.respond()
+	return false, c.Respond()
 }
 
 // NewAuthorFrom is [NewAuthor] with the randomness, for its device and actor,
@@ -52,7 +49,7 @@ func NewAuthorFrom(key ed25519.PrivateKey, network stmt.NetworkID, raws [][]byte
 	return newAuthor(key, stmt.KeyOf(key), network, raws, random)
 }
 
-// Holds says whether s holds the statement.
+// Holds reports whether s stores the statement.
 func (s *State) Holds(id stmt.ID) bool {
 	return s.ids.has(id)
 }

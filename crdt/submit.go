@@ -10,16 +10,15 @@ import (
 	"github.com/formthefog/formation/crdt/stmt"
 )
 
-// Submit merges statements that somebody brought, puts them on disk and gossips
-// them; it returns their IDs in the order given. Statements that are held
-// already are no error. All are verified before the first is merged; an error
-// names the statement, and then those before it may have been merged. When
-// Submit returns nil, all are on disk. The Replica keeps raws: they must not change
-// afterwards.
+// Submit merges a client's statements, writes them to disk and gossips them. It returns their IDs
+// in the given order. Statements that are already stored are not an error. The Replica keeps raws,
+// so the caller must not modify them.
 //
-// The admission of this node itself is merged also when its invite is over: a
-// member that lost its disk is still one, and whether others let it in is for
-// them to say.
+// Submit verifies all statements before it merges the first. An error names the failed statement;
+// earlier ones may have been merged. If the error is nil, all are on disk.
+//
+// This node's own admission is merged even if its invite has expired. A member that lost its disk
+// is still a member, and its peers decide whether to let it in.
 func (r *Replica) Submit(ctx context.Context, raws ...[]byte) ([]stmt.ID, error) {
 	ids := make([]stmt.ID, len(raws))
 	sts := make([]*stmt.Statement, len(raws))
@@ -30,16 +29,16 @@ func (r *Replica) Submit(ctx context.Context, raws ...[]byte) ([]stmt.ID, error)
 		}
 		ids[i], sts[i] = st.ID, st
 	}
-	slices.SortStableFunc(sts, func(a, b *stmt.Statement) int { return byRank(a.Kind, b.Kind) })
-	if err := r.commit(ctx, sts, r.key); err != nil {
+	slices.SortStableFunc(sts, func(a, b *stmt.Statement) int { return CompareKinds(a.Kind, b.Kind) })
+	if err := r.commitStatements(ctx, sts, r.key); err != nil {
 		return nil, fmt.Errorf("submit: %w", err)
 	}
 	return ids, nil
 }
 
-// commit applies statements, syncs them to disk and publishes what was news. The
-// invite that admits the key late may be over.
-func (r *Replica) commit(ctx context.Context, sts []*stmt.Statement, late stmt.Key) error {
+// commitStatements applies statements, syncs them to disk and gossips the new ones. It accepts an
+// expired invite for the key late.
+func (r *Replica) commitStatements(ctx context.Context, sts []*stmt.Statement, late stmt.Key) error {
 	now := r.cfg.Now()
 	var failed error
 	r.mu.Lock()
@@ -50,13 +49,13 @@ func (r *Replica) commit(ctx context.Context, sts []*stmt.Statement, late stmt.K
 				at = time.Time{}
 			}
 		}
-		if err := r.apply(st, at); err != nil {
+		if err := r.applyVerified(st, at); err != nil {
 			failed = fmt.Errorf("%s statement %.8s: %w", st.Kind, st.ID, err)
 			break
 		}
 	}
-	news := r.record()
-	pos, err := r.catchUp()
+	news := r.logAccepted()
+	pos, err := r.writeBacklog()
 	r.mu.Unlock()
 	if err == nil {
 		err = r.log.syncTo(pos)
@@ -64,17 +63,16 @@ func (r *Replica) commit(ctx context.Context, sts []*stmt.Statement, late stmt.K
 	if err != nil {
 		return errors.Join(err, failed)
 	}
-	r.publish(ctx, news)
+	r.gossipStatements(ctx, news)
 	return failed
 }
 
-// publish gossips statements. A failure is not the caller's concern: whoever
-// missed them gets them by anti-entropy.
-func (r *Replica) publish(ctx context.Context, sts []*stmt.Statement) {
+// gossipStatements only logs failures, because anti-entropy delivers what gossip loses.
+func (r *Replica) gossipStatements(ctx context.Context, sts []*stmt.Statement) {
 	if r.cfg.Gossip == nil || len(sts) == 0 {
 		return
 	}
-	for topic, msgs := range batches(sts) {
+	for topic, msgs := range batchByTopic(sts) {
 		for _, raws := range msgs {
 			msg, err := encodeGossip(raws)
 			if err == nil {
@@ -87,12 +85,10 @@ func (r *Replica) publish(ctx context.Context, sts []*stmt.Statement) {
 	}
 }
 
-// Admit is for the admission check of a connection: it verifies the member
-// statement that a peer presents, including that its invite is not over, merges
-// and gossips it, and returns which key it admits to which role. A key that has
-// the role already is admitted whatever the clock says; so is vouched, if not
-// zero: a peer for which whoever brought this node here has vouched, by naming it
-// in the ticket. Errors wrap those of [State.Apply].
+// Admit checks the member statement that a connecting peer presents, including the invite's expiry.
+// It merges and gossips the statement, and returns the admitted key and role. Expiry is ignored for
+// a key that already has the role, and for vouched, a peer that this node's ticket names (zero for
+// none). Errors wrap those of [state.State.Apply].
 func (r *Replica) Admit(ctx context.Context, raw []byte, vouched stmt.Key) (stmt.Key, stmt.Role, error) {
 	m, err := stmt.CheckMember(raw, r.cfg.Network, r.cfg.Root)
 	if err != nil {
@@ -101,7 +97,7 @@ func (r *Replica) Admit(ctx context.Context, raw []byte, vouched stmt.Key) (stmt
 	if r.View().IsMember(m.Key, m.Role) {
 		return m.Key, m.Role, nil
 	}
-	if err := r.commit(ctx, []*stmt.Statement{m.Statement}, vouched); err != nil {
+	if err := r.commitStatements(ctx, []*stmt.Statement{m.Statement}, vouched); err != nil {
 		return stmt.Key{}, "", fmt.Errorf("admit: %w", err)
 	}
 	if !r.View().IsMember(m.Key, m.Role) {

@@ -48,30 +48,30 @@ func TestEndlessRounds(t *testing.T) {
 	rounds := make(chan struct{}, 100)
 	p := n.hostile(w, "eve", func(c net.Conn) {
 		rounds <- struct{}{}
-		s := &aeSession{rw: c, touch: func(int) {}}
-		if _, err := s.receive(); err != nil {
+		s := &Session{Conn: c, BeforeFrame: func(int) {}}
+		if _, err := s.receiveFrame(); err != nil {
 			return
 		}
-		if err := s.send(aeFrame{Count: 1, Digest: make([]byte, 32)}); err != nil {
+		if err := s.sendFrame(aeFrame{Count: 1, Digest: make([]byte, 32)}); err != nil {
 			return
 		}
-		f, err := s.receive()
+		f, err := s.receiveFrame()
 		if err != nil {
 			return
 		}
-		if err := s.send(aeFrame{Differ: make([]byte, (1<<f.Bits+7)/8)}); err != nil {
+		if err := s.sendFrame(aeFrame{Differ: make([]byte, (1<<f.Bits+7)/8)}); err != nil {
 			return
 		}
-		if _, err := s.receive(); err != nil {
+		if _, err := s.receiveFrame(); err != nil {
 			return
 		}
-		if err := s.send(aeFrame{Cut: true}); err != nil {
+		if err := s.sendFrame(aeFrame{Cut: true}); err != nil {
 			return
 		}
 		for f.More = true; f.More && err == nil; {
-			f, err = s.receive()
+			f, err = s.receiveFrame()
 		}
-		_ = s.send(aeFrame{})
+		_ = s.sendFrame(aeFrame{})
 	})
 	w.admit("n1", stmt.RoleNode)
 	end := n.end(pub("n1"))
@@ -83,7 +83,7 @@ func TestEndlessRounds(t *testing.T) {
 	if _, err := r.Submit(context.Background(), w.raws...); err != nil {
 		t.Fatal(err)
 	}
-	if err := r.syncWith(context.Background(), p, r.asking.begin(p, 1, func() {})); err != nil {
+	if err := r.syncWith(context.Background(), p, r.outgoing.acquire(p, 1, func() {})); err != nil {
 		t.Fatal(err)
 	}
 	if len(rounds) != 1 {
@@ -105,13 +105,13 @@ func TestSessionsAreForMembers(t *testing.T) {
 	})
 	serves := func() bool {
 		a, b := net.Pipe()
-		go r.serve(ctx, eve.id, b)
-		s := &aeSession{rw: a, touch: func(int) {}, idx: w.state().index()}
+		go r.serveSession(ctx, eve.id, b)
+		s := &Session{Conn: a, BeforeFrame: func(int) {}, idx: w.state().currentIndex()}
 		defer a.Close()
-		if err := s.send(aeFrame{Count: 1, Digest: make([]byte, 32)}); err != nil {
+		if err := s.sendFrame(aeFrame{Count: 1, Digest: make([]byte, 32)}); err != nil {
 			return false
 		}
-		_, err := s.receive()
+		_, err := s.receiveFrame()
 		return err == nil
 	}
 	if serves() || len(asked) > 0 {
@@ -136,34 +136,34 @@ func TestNewcomers(t *testing.T) {
 	now := testNow
 	n := newcomers{}
 	peers := []peer.ID{"a", "b"}
-	if got := n.due(peers, now); !slices.Equal(got, peers) {
+	if got := n.duePeers(peers, now); !slices.Equal(got, peers) {
 		t.Fatalf("due %v", got)
 	}
-	n.started("a", now) // there was no room for b
-	if got := n.due(peers, now); !slices.Equal(got, []peer.ID{"b"}) {
+	n.markStarted("a", now) // there was no room for b
+	if got := n.duePeers(peers, now); !slices.Equal(got, []peer.ID{"b"}) {
 		t.Errorf("due %v, want the one that was not started", got)
 	}
 	now = now.Add(time.Minute)
-	if got := n.due(peers, now); !slices.Equal(got, []peer.ID{"b", "a"}) {
+	if got := n.duePeers(peers, now); !slices.Equal(got, []peer.ID{"b", "a"}) {
 		t.Errorf("due %v, want the one with fewer sessions first", got)
 	}
 	for range len(newcomerDelays) {
-		n.started("a", now)
+		n.markStarted("a", now)
 		now = now.Add(time.Minute)
 	}
-	if got := n.due(peers, now); slices.Contains(got, "a") {
+	if got := n.duePeers(peers, now); slices.Contains(got, "a") {
 		t.Errorf("due %v after all its sessions", got)
 	}
 }
 
 func TestDialogues(t *testing.T) {
-	var d dialogues
-	begin := func(p peer.ID, most int) *dialogue { return d.begin(p, most, func() {}) }
+	var d sessionSlots
+	begin := func(p peer.ID, most int) *sessionSlot { return d.acquire(p, most, func() {}) }
 	a := begin("a", 2)
 	if a == nil || begin("a", 2) != nil || begin("b", 2) == nil || begin("c", 2) != nil {
 		t.Error("not one a peer, and two in all")
 	}
-	d.end(a)
+	d.release(a)
 	if begin("c", 2) == nil {
 		t.Error("no room after one has ended")
 	}
@@ -172,18 +172,18 @@ func TestDialogues(t *testing.T) {
 // When all sessions are taken, the peer that has had the most time makes room for
 // one that had less, and its session ends; one that brings news does not count.
 func TestDialoguesAreShared(t *testing.T) {
-	var d dialogues
+	var d sessionSlots
 	stopped := map[peer.ID]int{}
-	begin := func(p peer.ID) *dialogue { return d.begin(p, 2, func() { stopped[p]++ }) }
+	begin := func(p peer.ID) *sessionSlot { return d.acquire(p, 2, func() { stopped[p]++ }) }
 	slow, good := begin("slow"), begin("good")
-	slow.began, good.began = slow.began.Add(-2*ahead), good.began.Add(-time.Hour)
-	d.credit(good, int(time.Hour/perNews))
+	slow.began, good.began = slow.began.Add(-2*preemptLead), good.began.Add(-time.Hour)
+	d.addCredit(good, int(time.Hour/creditPerStatement))
 	if begin("new") == nil || stopped["slow"] != 1 || stopped["good"] != 0 {
 		t.Fatalf("stopped %v, want the slow one", stopped)
 	}
-	d.end(slow) // its goroutine ends later, and no other session with it
-	if len(d.with) != 2 || d.with["new"] == nil {
-		t.Fatalf("%d sessions", len(d.with))
+	d.release(slow) // its goroutine ends later, and no other session with it
+	if len(d.running) != 2 || d.running["new"] == nil {
+		t.Fatalf("%d sessions", len(d.running))
 	}
 	if begin("slow") != nil {
 		t.Error("the slow one is back at once, for another that had less time")
@@ -210,17 +210,17 @@ func TestColludingPeers(t *testing.T) {
 	for _, p := range stalling[:maxSessions] { // they ask, and say nothing then
 		a, b := net.Pipe()
 		defer a.Close()
-		go r.serve(ctx, p, b)
+		go r.serveSession(ctx, p, b)
 	}
 	eventually(t, "every session is taken", func() bool {
-		r.serving.mu.Lock()
-		defer r.serving.mu.Unlock()
-		return len(r.serving.with) == maxSessions
+		r.incoming.mu.Lock()
+		defer r.incoming.mu.Unlock()
+		return len(r.incoming.running) == maxSessions
 	})
-	for _, d := range []*dialogues{&r.serving, &r.asking} { // as if they had for a while
+	for _, d := range []*sessionSlots{&r.incoming, &r.outgoing} { // as if they had for a while
 		d.mu.Lock()
-		for p := range d.with {
-			d.used[p] = used{2 * ahead, time.Now()}
+		for p := range d.running {
+			d.used[p] = usage{2 * preemptLead, time.Now()}
 		}
 		d.mu.Unlock()
 	}
@@ -229,10 +229,10 @@ func TestColludingPeers(t *testing.T) {
 		t.Fatal(err)
 	}
 	a, b := net.Pipe()
-	go r.serve(ctx, peer.ID(pub("n2").PeerID()), b)
+	go r.serveSession(ctx, peer.ID(pub("n2").PeerID()), b)
 	empty := w.state()
-	s := &aeSession{rw: a, idx: empty.index(), touch: func(int) {}, apply: func(raws [][]byte) error { applyAll(empty, raws); return nil }}
-	if _, err := s.initiate(); err != nil || len(empty.View().Members()) != len(stalling)+2 {
+	s := &Session{Conn: a, idx: empty.currentIndex(), BeforeFrame: func(int) {}, Apply: func(raws [][]byte) error { applyAll(empty, raws); return nil }}
+	if _, err := s.Initiate(); err != nil || len(empty.View().Members()) != len(stalling)+2 {
 		t.Fatalf("an honest peer is not served: %v, %d members", err, len(empty.View().Members()))
 	}
 }

@@ -258,12 +258,12 @@ func TestNewsAfterATwinGoBySessions(t *testing.T) {
 		version, twin string
 		seen          time.Duration
 		hurries       bool
-	}{{"1", "", 0, false}, {"2", "?", time.Second, true}, {"2", "?", time.Second, false}, {"3", "?", 2 * twinGossip, false}} {
+	}{{"1", "", 0, false}, {"2", "?", time.Second, true}, {"2", "?", time.Second, false}, {"3", "?", 2 * twinSessionTime, false}} {
 		r.own.run.Twin, r.twinSeen = c.twin, r.cfg.Boot()-c.seen
 		if err := r.SetNode(ctx, Node{Version: c.version}); err != nil {
 			t.Fatal(err)
 		}
-		if got := r.hurries(); got != c.hurries {
+		if got := r.takeUrgent(); got != c.hurries {
 			t.Errorf("%+v: it hurries: %v", c, got)
 		}
 	}
@@ -288,17 +288,17 @@ func TestAnswerToATwinWaitsForASession(t *testing.T) {
 					t.Fatal(err)
 				}
 			}
-			r.own.node, r.own.run.gaveWay, r.own.run.answers = &Node{Version: "answer"}, true, true
-			sessions, with := &r.asking, other.key
+			r.own.node, r.own.run.gaveWay, r.own.run.owesAnswer = &Node{Version: "answer"}, true, true
+			sessions, with := &r.outgoing, other.key
 			if busy == "peer" {
-				sessions, with = &other.serving, r.key
+				sessions, with = &other.incoming, r.key
 			}
-			earlier := sessions.begin(peer.ID(with.PeerID()), 1, func() {})
+			earlier := sessions.acquire(peer.ID(with.PeerID()), 1, func() {})
 			synctest.Wait() // the peer serves
 			answered := make(chan error, 1)
 			go func() { answered <- r.AnswerTwin(ctx) }()
 			synctest.Wait()
-			sessions.end(earlier)
+			sessions.release(earlier)
 			if err := <-answered; err != nil {
 				t.Fatal(err)
 			}

@@ -137,7 +137,7 @@ func makeVectors(t *testing.T) vectorFile {
 	add("node on the mesh", "n1", newWorld(t).node("n1", 1, 1, Node{
 		Operators: operators, MeshKey: pub("mesh"), Address4: netip.MustParseAddr("10.129.2.3"),
 	}))
-	add("node with a floor", "n1", newWorld(t).floored("n1", 2, 7, Node{}, mark{Epoch: 2, Seq: 4}))
+	add("node with a floor", "n1", newWorld(t).floored("n1", 2, 7, Node{}, Version{Epoch: 2, Seq: 4}))
 	claim := Claim{Instance: id, Owner: pub("olga"), Slot: 1, Generation: 1, Phase: ClaimRunning, Ready: true, Pack: testPack, SpecGeneration: 2, StartedAt: 1_750_000_000}
 	add("claim", "n1", w.claim("n1", 1, 2, claim, false))
 	add("claim tombstone", "n1", w.claim("n1", 1, 3, claim, true))
@@ -185,19 +185,19 @@ func mustInstance(t *testing.T, raws [][]byte, w *world) string {
 	if err != nil {
 		t.Fatal(err)
 	}
-	return b.instance(st.Author).String()
+	return b.instanceID(st.Author).String()
 }
 
 // transcript holds one session and returns what each side said.
 func transcript(t testing.TB, a, b *State) [2][]byte {
 	ca, cb := net.Pipe()
 	var said [2]bytes.Buffer
-	side := func(s *State, c net.Conn, said *bytes.Buffer) *aeSession {
-		return &aeSession{rw: tee{c, said}, idx: s.index(), touch: func(int) {}, apply: func([][]byte) error { return nil }}
+	side := func(s *State, c net.Conn, said *bytes.Buffer) *Session {
+		return &Session{Conn: tee{c, said}, idx: s.currentIndex(), BeforeFrame: func(int) {}, Apply: func([][]byte) error { return nil }}
 	}
 	done := make(chan error, 1)
-	go func() { done <- side(b, cb, &said[1]).respond() }()
-	if _, err := side(a, ca, &said[0]).initiate(); err != nil {
+	go func() { done <- side(b, cb, &said[1]).Respond() }()
+	if _, err := side(a, ca, &said[0]).Initiate(); err != nil {
 		t.Fatal(err)
 	}
 	if err := <-done; err != nil {

@@ -6,50 +6,50 @@ import (
 	"github.com/formthefog/formation/crdt/stmt"
 )
 
-// verifyChunk is how many statements of a log one core takes at a time.
+// verifyChunk is how many statements one goroutine verifies at a time.
 const verifyChunk = 128
 
-// verifier verifies statements on all cores, reads what they say, and hands them
-// over in their order, one at a time, in the goroutine of its caller.
+// verifier verifies and decodes statements on all cores. It passes them to each in their original
+// order, on the caller's goroutine.
 type verifier struct {
 	net  stmt.NetworkID
-	each func(*stmt.Statement, *reading, error)
+	each func(*stmt.Statement, *Decoded, error)
 
 	chunk [][]byte
-	busy  []chan []verified // of the chunks under way, the oldest first
+	busy  []chan []verified // results of the running chunks, oldest first
 }
 
 type verified struct {
 	st   *stmt.Statement
-	read *reading
+	read *Decoded
 	err  error
 }
 
-func newVerifier(net stmt.NetworkID, each func(*stmt.Statement, *reading, error)) *verifier {
+func newVerifier(net stmt.NetworkID, each func(*stmt.Statement, *Decoded, error)) *verifier {
 	return &verifier{net: net, each: each}
 }
 
-// add takes a statement, which must not change afterwards. It returns nil: what is
-// wrong with a statement is told to each.
+// add queues a statement, which must not change afterwards. It always returns nil; each gets the
+// errors.
 func (v *verifier) add(raw []byte) error {
 	if v.chunk = append(v.chunk, raw); len(v.chunk) == verifyChunk {
-		v.begin()
+		v.startChunk()
 		if len(v.busy) > 2*runtime.GOMAXPROCS(0) {
-			v.hand()
+			v.deliverOldest()
 		}
 	}
 	return nil
 }
 
-// finish hands over all that was added.
-func (v *verifier) finish() {
-	v.begin()
+// deliverAll waits for all queued statements and delivers them.
+func (v *verifier) deliverAll() {
+	v.startChunk()
 	for len(v.busy) > 0 {
-		v.hand()
+		v.deliverOldest()
 	}
 }
 
-func (v *verifier) begin() {
+func (v *verifier) startChunk() {
 	if len(v.chunk) == 0 {
 		return
 	}
@@ -58,7 +58,7 @@ func (v *verifier) begin() {
 		out := make([]verified, len(chunk))
 		for i, raw := range chunk {
 			if out[i].st, out[i].err = stmt.Verify(raw, v.net); out[i].err == nil {
-				out[i].read = readAhead(out[i].st)
+				out[i].read = DecodeBody(out[i].st)
 			}
 		}
 		done <- out
@@ -66,8 +66,7 @@ func (v *verifier) begin() {
 	v.chunk, v.busy = nil, append(v.busy, done)
 }
 
-// hand hands over the oldest chunk.
-func (v *verifier) hand() {
+func (v *verifier) deliverOldest() {
 	for _, r := range <-v.busy[0] {
 		v.each(r.st, r.read, r.err)
 	}

@@ -10,10 +10,9 @@ import (
 	"github.com/formthefog/formation/crdt/stmt"
 )
 
-// View is the merged state at one moment: immutable, safe for concurrent use,
-// cheap to keep. Slices and maps it returns are shared with other callers
-// unless said otherwise: do not modify them. Every list has one order, the same
-// on all nodes.
+// View is the merged state at one moment. It is immutable, safe for concurrent use and cheap to
+// keep. Unless a method says otherwise, the slices and maps that it returns are shared: do not
+// modify them. Every list has the same order on all nodes.
 type View struct {
 	network stmt.NetworkID
 	root    stmt.Key
@@ -21,7 +20,7 @@ type View struct {
 
 	insts   *shards[string, *instView]
 	nodes   *shards[stmt.Key, *nodeView]
-	deleted *shards[stmt.Key, [][]DocID] // what each owner's statements have as dead
+	deleted *shards[stmt.Key, [][]DocID] // deleted instances, by owner
 	members *memberView
 	bases   []Base // by (Name, Publisher)
 	devices map[stmt.Key][]Device
@@ -31,8 +30,7 @@ type View struct {
 	listed *nodeList
 }
 
-// nodeList is the registers of all nodes by key. Views between which no register has
-// changed have one.
+// nodeList has all node records, sorted by key. Views share it until a record changes.
 type nodeList struct {
 	from *shards[stmt.Key, *nodeView]
 	once sync.Once
@@ -42,7 +40,7 @@ type nodeList struct {
 	shown NodeNames // filled by named
 }
 
-func (l *nodeList) all() []Node {
+func (l *nodeList) sortedNodes() []Node {
 	l.once.Do(func() {
 		for _, nv := range l.from.all() {
 			if nv.node != nil {
@@ -55,44 +53,43 @@ func (l *nodeList) all() []Node {
 	return l.list
 }
 
-// instView is what a View holds of one instance or of claims on an unknown one.
+// instView is a View's entry for one instance, or for the claims on an unknown one.
 type instView struct {
-	spec    *Spec    // nil while not listed or not rooted
+	spec    *Spec    // nil until the instance is listed and its root has arrived
 	claims  []Claim  // by (Slot, Node); members only
 	secrets []Secret // by Name; none without spec
 }
 
-// nodeView is what a View holds of one node key.
+// nodeView is a View's entry for one node.
 type nodeView struct {
-	of     *Node       // what the register says
-	node   *Node       // that, and who operates the node; nil without a register
-	claims []*claimReg // in any order
+	published *Node       // the record as published
+	node      *Node       // the record with Operator filled in; nil without a record
+	claims    []*claimReg // in any order
 }
 
-// memberView is never modified once a View holds it.
+// memberView is never modified once a View refers to it.
 type memberView struct {
 	open     bool
 	anyOwner bool
-	anyQuota stmt.Quota               // of owners that anyOwner alone admits
+	anyQuota stmt.Quota               // for owners that only anyOwner admits
 	roles    map[stmt.Key][]stmt.Role // sorted; empty when revoked
 	revoked  map[stmt.Key]bool        // any revocation known
 	operator map[stmt.Key]stmt.Key
-	quota    map[stmt.Key]stmt.Quota // of admitted owners that are bounded
-	rank     map[stmt.Key]uint64     // of who is admitted: see Rank
-	version  stmt.ID                 // names the statements that made all this, in their order
+	quota    map[stmt.Key]stmt.Quota // only owners that have a quota
+	rank     map[stmt.Key]uint64     // see View.Rank
+	version  stmt.ID                 // hash of the member statements, in arrival order
 }
 
-// Network returns the network this is the state of.
+// Network returns the network's ID.
 func (v *View) Network() stmt.NetworkID { return v.network }
 
 // Root returns the network's root key, zero for an open network.
 func (v *View) Root() stmt.Key { return v.root }
 
-// Version rises with every View that one State makes. It means nothing between
-// nodes.
+// Version rises with every View of one State. It cannot be compared between nodes.
 func (v *View) Version() uint64 { return v.version }
 
-func (v *View) sort() {
+func (v *View) sortSpecs() {
 	v.sorted.Do(func() {
 		var order []*Spec // a Spec is large: sort pointers, and copy each Spec once
 		for _, iv := range v.insts.all() {
@@ -108,9 +105,9 @@ func (v *View) sort() {
 	})
 }
 
-// Instances returns every live instance by ID.
+// Instances returns every live instance, sorted by ID.
 func (v *View) Instances() []Spec {
-	v.sort()
+	v.sortSpecs()
 	return v.specs
 }
 
@@ -123,8 +120,7 @@ func (v *View) Instance(id string) (Spec, bool) {
 	return *iv.spec, true
 }
 
-// InstancesOf returns the live instances of owner by ID. The slice is the
-// caller's.
+// InstancesOf returns owner's live instances, sorted by ID. The caller owns the slice.
 func (v *View) InstancesOf(owner stmt.Key) []Spec {
 	var out []Spec
 	for _, s := range v.Instances() {
@@ -135,9 +131,8 @@ func (v *View) InstancesOf(owner stmt.Key) []Spec {
 	return out
 }
 
-// Claims returns the claims on instance id by (Slot, Node): only those of
-// member nodes that its operators list admits. The instance itself may be
-// unknown (not arrived, or already deleted).
+// Claims returns the claims on instance id, sorted by (Slot, Node). It includes only member nodes
+// that Spec.Operators allows. The instance may be unknown: not yet arrived, or already deleted.
 func (v *View) Claims(id string) []Claim {
 	iv, ok := v.insts.get(id)
 	if !ok {
@@ -155,8 +150,8 @@ func (v *View) Claims(id string) []Claim {
 	return out
 }
 
-// Unlisted returns the claims of member nodes on instances that this View does not
-// know, by (Instance, Slot, Node). The slice is the caller's.
+// Unlisted returns the claims of member nodes on unknown instances, sorted by (Instance, Slot,
+// Node). The caller owns the slice.
 func (v *View) Unlisted() []Claim {
 	var out []Claim
 	for _, iv := range v.insts.all() {
@@ -168,8 +163,7 @@ func (v *View) Unlisted() []Claim {
 	return out
 }
 
-// ClaimsBy returns the claims of one node by (Instance, Slot), none unless it
-// is a member. The slice is the caller's.
+// ClaimsBy returns a member node's claims, sorted by (Instance, Slot). The caller owns the slice.
 func (v *View) ClaimsBy(node stmt.Key) []Claim {
 	nv, ok := v.nodes.get(node)
 	if !ok || len(nv.claims) == 0 {
@@ -177,25 +171,24 @@ func (v *View) ClaimsBy(node stmt.Key) []Claim {
 	}
 	out := make([]Claim, 0, len(nv.claims))
 	for _, c := range nv.claims {
-		out = append(out, c.claim())
+		out = append(out, c.toClaim())
 	}
 	slices.SortFunc(out, compareClaims)
 	return out
 }
 
-// Ended says whether a claim is from before its node's machine last booted, by the node's
-// register: no virtual machine that it tells of runs any more. Of nodes that do not say
-// when they booted it is not known.
+// Ended reports whether a claim is older than the last boot of its node's host, so that its VM no
+// longer runs. It reports false for nodes of older versions, which do not publish their boots.
 func (v *View) Ended(c Claim) bool {
 	nv, ok := v.nodes.get(c.Node)
-	return ok && nv.node != nil && nv.node.run.ended(c.Epoch)
+	return ok && nv.node != nil && nv.node.run.isEarlierBoot(c.Epoch)
 }
 
-// Nodes returns every member node that has published a register, by key: the same
-// slice while none of that changes.
-func (v *View) Nodes() []Node { return v.listed.all() }
+// Nodes returns the records of all member nodes, sorted by key. It returns the same slice until a
+// record changes.
+func (v *View) Nodes() []Node { return v.listed.sortedNodes() }
 
-// Node returns the register of a member node.
+// Node returns the record of a member node.
 func (v *View) Node(key stmt.Key) (Node, bool) {
 	nv, ok := v.nodes.get(key)
 	if !ok || nv.node == nil {
@@ -204,21 +197,20 @@ func (v *View) Node(key stmt.Key) (Node, bool) {
 	return *nv.node, true
 }
 
-// Bases returns every published base name by (Name, Publisher).
+// Bases returns every published base name, sorted by (Name, Publisher).
 func (v *View) Bases() []Base { return v.bases }
 
-// Open says whether the network has no root, so that everyone is a member.
+// Open reports whether the network has no root, so that every key is a member.
 func (v *View) Open() bool { return v.members.open }
 
-// IsMember says whether key has role now. An operator is an owner too, and the
-// root key has every role but node. In an open network everyone has every role.
+// IsMember reports whether key has role. An operator is also an owner, and the root key has every
+// role except node. In an open network every key has every role.
 func (v *View) IsMember(key stmt.Key, role stmt.Role) bool {
-	return v.members.has(v.root, key, role)
+	return v.members.hasRole(v.root, key, role)
 }
 
-// Admissions names what the network says of who is admitted, as what, by whom operated
-// and how bounded: where it is equal that is equal. It also depends on the order in
-// which that was heard.
+// Admissions returns a hash of the member statements. Equal hashes mean equal roles, operators and
+// quotas. The reverse is not true, because the hash depends on the order of arrival.
 func (v *View) Admissions() stmt.ID { return v.members.version }
 
 // Roles returns the roles key was admitted to, sorted; not the implied ones.
@@ -236,19 +228,18 @@ func (v *View) Members() []stmt.Key {
 	return out
 }
 
-// Revoked says whether key was revoked, wholly or in some role.
+// Revoked reports whether key, or one of its roles, was revoked.
 func (v *View) Revoked(key stmt.Key) bool { return v.members.revoked[key] }
 
-// AnyOwner says whether the root admits every key as an owner.
+// AnyOwner reports whether the root admits every key as an owner.
 func (v *View) AnyOwner() bool { return v.members.anyOwner }
 
-// OwnerAllowed says whether key's instances count here.
+// OwnerAllowed reports whether key has the owner role, so that its instances count.
 func (v *View) OwnerAllowed(key stmt.Key) bool { return v.IsMember(key, stmt.RoleOwner) }
 
-// Quota returns what bounds owner, and whether anything does: what the root's own
-// admission says, else the largest of what its invites say, field by field, else
-// what the root says of owners in general. The root and the owners of an open
-// network are not bounded.
+// Quota returns owner's quota, and whether it has one. The root's own admission comes first, then
+// the field-wise maximum of the owner's invites, then the quota for any owner. The root, and the
+// owners of an open network, have no quota.
 func (v *View) Quota(owner stmt.Key) (q stmt.Quota, bounded bool) {
 	m := v.members
 	if q, ok := m.quota[owner]; ok {
@@ -268,11 +259,9 @@ func (v *View) Quota(owner stmt.Key) (q stmt.Quota, bounded bool) {
 // OperatorOf returns the operator key that the root named for a node, or zero.
 func (v *View) OperatorOf(node stmt.Key) stmt.Key { return v.members.operator[node] }
 
-// Rank orders those whom the network admits by when it did, as far as that is the
-// root's to say: whom the root itself admitted comes first, with 0; whom an invite
-// did, by when the first such invite ends, in Unix seconds; who is admitted by
-// nothing of its own, last. Nobody chooses it for itself, and those of one invite
-// are equal.
+// Rank returns key's place in the order of admission. It is 0 if the root admitted the key itself.
+// For a key admitted by invites, it is their earliest expiry in Unix seconds. Keys without their
+// own admission come last. A key cannot choose its place, and all keys of one invite are equal.
 func (v *View) Rank(key stmt.Key) uint64 {
 	r, ok := v.members.rank[key]
 	switch {
@@ -284,8 +273,8 @@ func (v *View) Rank(key stmt.Key) uint64 {
 	return math.MaxUint64
 }
 
-// MayRun says whether node is a member and on spec's operators list (as itself
-// or by its operator), which an empty list does not restrict.
+// MayRun reports whether node is a member that spec.Operators allows, directly or through its
+// operator. An empty list allows every member node.
 func (v *View) MayRun(spec *Spec, node stmt.Key) bool {
 	if !v.IsMember(node, stmt.RoleNode) {
 		return false
@@ -297,7 +286,7 @@ func (v *View) MayRun(spec *Spec, node stmt.Key) bool {
 	return slices.Contains(spec.Operators, node) || (!op.IsZero() && slices.Contains(spec.Operators, op))
 }
 
-func (m *memberView) has(root, key stmt.Key, role stmt.Role) bool {
+func (m *memberView) hasRole(root, key stmt.Key, role stmt.Role) bool {
 	if key.IsZero() {
 		return false
 	}

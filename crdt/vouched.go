@@ -7,20 +7,18 @@ import (
 	"github.com/formthefog/formation/crdt/stmt"
 )
 
-// Names of bases outlive the node that published them: whoever takes the node out says
-// in the revocation which of its names go on to count. What a revocation does not list
-// counts no more, so a hostile publisher's names go with it.
+// A base name can outlive the node that published it: the revocation of the node lists the names
+// that still count. All other names go with the node, which removes a hostile publisher's names.
 
-// vouchedBases are the names of nodes that were taken out which every held revocation
-// of the node lists.
+// vouchedBases returns the base names of removed nodes that every revocation of the node lists.
 func (s *State) vouchedBases() []Base {
 	ms := &s.members
-	listed := map[stmt.Key][][]stmt.BaseBody{} // by node, of each revocation
+	listed := map[stmt.Key][][]stmt.BaseBody{} // by node, one list per revocation
 	note := func(key stmt.Key, r rec) {
-		m, _ := memberBodyOf(r) // it was read when it came
+		m, _ := memberBodyOf(r) // it was decoded on arrival
 		listed[key] = append(listed[key], m.Bases)
 	}
-	for k, r := range ms.revokes { // any order: what all of them list
+	for k, r := range ms.revokes { // any order: an intersection
 		if k.role == "" || k.role == stmt.RoleNode {
 			note(k.key, r)
 		}
@@ -42,8 +40,7 @@ func (s *State) vouchedBases() []Base {
 	return out
 }
 
-// BasesOf returns the names that a node publishes, for a revocation that keeps them: the
-// first stmt.MaxBases by name.
+// BasesOf returns a node's first stmt.MaxBases base names, for a revocation that preserves them.
 func (v *View) BasesOf(node stmt.Key) []stmt.BaseBody {
 	var out []stmt.BaseBody
 	for _, b := range v.bases {
@@ -54,8 +51,7 @@ func (v *View) BasesOf(node stmt.Key) []stmt.BaseBody {
 	return out
 }
 
-// ForgetNode is RevokeNode, after which these names of bases that the node published go
-// on to count.
+// ForgetNode is like RevokeNode, but the node's base names in bases still count afterwards.
 func (r *Replica) ForgetNode(ctx context.Context, key stmt.Key, bases []stmt.BaseBody) error {
 	return r.signMember(ctx, stmt.MemberBody{Key: key, Role: stmt.RoleNode, Revoked: true, Bases: bases}, 0, 0)
 }

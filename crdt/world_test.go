@@ -42,12 +42,12 @@ type world struct {
 	authors uint64
 	seq     uint64
 	raws    [][]byte
-	most    quotas // of its states
+	most    stateLimits // of its states
 }
 
 func newWorld(t interface{ Fatalf(string, ...any) }) *world {
 	root := pub("root")
-	return &world{t: t, net: stmt.NewNetworkID("test", root), root: root, most: standard}
+	return &world{t: t, net: stmt.NewNetworkID("test", root), root: root, most: defaultLimits}
 }
 
 func (w *world) must(raw []byte, err error) []byte {
@@ -97,17 +97,17 @@ func (w *world) register(name string, kind stmt.Kind, epoch, seq uint64, body []
 }
 
 func (w *world) node(name string, epoch, seq uint64, n Node) []byte {
-	return w.floored(name, epoch, seq, n, mark{})
+	return w.floored(name, epoch, seq, n, Version{})
 }
 
 // floored is a node register that voids the claims before floor.
-func (w *world) floored(name string, epoch, seq uint64, n Node, floor mark) []byte {
-	body, err := encodeNode(n, floor, runMark{})
+func (w *world) floored(name string, epoch, seq uint64, n Node, floor Version) []byte {
+	body, err := EncodeNode(n, floor, runInfo{})
 	return w.register(name, stmt.KindNode, epoch, seq, body, err)
 }
 
 func (w *world) claim(name string, epoch, seq uint64, c Claim, gone bool) []byte {
-	body, err := encodeClaim(c, gone)
+	body, err := EncodeClaim(c, gone)
 	return w.register(name, stmt.KindClaim, epoch, seq, body, err)
 }
 
@@ -118,7 +118,7 @@ func (w *world) base(name string, seq uint64, base string) []byte {
 
 func (w *world) state() *State {
 	s := NewState(w.net, w.root, NewModel())
-	s.most = w.most
+	s.limits = w.most
 	return s
 }
 
@@ -197,7 +197,7 @@ func history(t *rapid.T, withdraw bool) *world {
 		authors[o] = []*Author{w.author(o, nil), w.author(o, nil), w.delegate("dee", o, nil)}
 	}
 	var ids []string
-	epoch, floors := map[string]uint64{}, map[string]mark{}
+	epoch, floors := map[string]uint64{}, map[string]Version{}
 	for range rapid.IntRange(1, 40).Draw(t, "steps") {
 		owner := rapid.SampledFrom(owners).Draw(t, "owner")
 		node := rapid.SampledFrom(nodes).Draw(t, "node")
@@ -263,7 +263,7 @@ func history(t *rapid.T, withdraw bool) *world {
 				epoch[node]++
 			}
 			if rapid.Bool().Draw(t, "floor") { // it only rises
-				floors[node] = mark{Epoch: epoch[node], Seq: max(w.seq-uint64(rapid.IntRange(0, 20).Draw(t, "below")), floors[node].Seq)}
+				floors[node] = Version{Epoch: epoch[node], Seq: max(w.seq-uint64(rapid.IntRange(0, 20).Draw(t, "below")), floors[node].Seq)}
 			}
 			w.floored(node, epoch[node], w.seq, Node{Version: fmt.Sprint(w.seq), Total: Resources{CPUs: 4}}, floors[node])
 		case 10, 11:
@@ -330,8 +330,8 @@ func diffLines(want, got string) string {
 func diffIndex(a, b *State) string {
 	var out strings.Builder
 	one := func(what string, x, y *State) {
-		for _, it := range x.index().items {
-			if _, ok := y.index().byID[it.ID]; !ok {
+		for _, it := range x.currentIndex().items {
+			if _, ok := y.currentIndex().byID[it.ID]; !ok {
 				st, err := stmt.Peek(it.raws[0], x.network)
 				fmt.Fprintf(&out, "\n%s: %s epoch %d seq %d by %s %x (%v)", what, st.Kind, st.Epoch, st.Seq, st.Author, st.Body, err)
 			}
