@@ -1,33 +1,32 @@
-// Package crdt is a network's shared state: what owners want, what nodes are
-// and do, and who is a member. It merges signed statements (package stmt) that
-// arrive in any order, any number of times, from anybody, into one immutable
-// [View] that every reconciler, placement and API reads.
+// Package crdt is a network's shared state: the instances that owners want, the records and claims
+// of nodes, and the members. It merges signed statements (package stmt) into an immutable [View],
+// which the reconciler, placement and the API read. Statements may arrive in any order, any number
+// of times, and from anybody.
 //
-//   - [State] is the pure core: bytes and a time in, a View out. No clock, no
-//     randomness, no goroutine, no disk.
-//   - [Replica] is the thin driver around it: durable log, gossip,
-//     anti-entropy, and the one writer of this node's own registers.
-//   - [Author] is the owner's side: it makes the statements that create, change
-//     and delete instances, from whichever device.
+// # Guarantees
 //
-// Guarantees:
+//   - Two States that store the same statements have equal Views.
+//   - A spec counts only if its owner or a delegate signed it, and a node record or claim only if
+//     that node did. The owner or node must be a member; in an open network every key is.
+//   - A deleted instance stays deleted and a revoked key stays revoked, whatever is replayed.
+//   - Statements that Submit, SetNode or SetClaims has acknowledged survive a crash. A damaged log
+//     is cut at its first bad frame. While the disk fails, a Replica acknowledges nothing but keeps
+//     merging.
+//   - The state of each author is limited: see the Max constants.
 //
-//   - Two States that hold the same statements have equal Views, whatever the
-//     order and repetition of their arrival.
-//   - Author-bound: a spec or owner statement counts only when the owner signed
-//     it, a node or claim register only when that node did, and any of them only
-//     while the author is a member (in an open network: always).
-//   - A deleted instance stays deleted, and a revoked key revoked, whoever
-//     replays what and when. (A peer that never hears of a deletion cannot know
-//     of it.)
-//   - What [Replica.Submit], SetNode and SetClaims have acknowledged is on disk
-//     and survives a crash; a damaged log is cut at the first bad frame and
-//     never guessed at. While the disk takes nothing, nothing is acknowledged,
-//     and the rest goes on.
-//   - State is bounded per author; see the Max constants.
+// The package does not guarantee that nodes agree at one moment, that statements of different
+// authors are ordered, or that gossip arrives (anti-entropy repairs it). In an open network keys are
+// free, so memory is not limited and quotas are not fair.
 //
-// Not guaranteed: agreement between nodes at one moment, any order between
-// statements of different authors, delivery of gossip (anti-entropy repairs
-// it), and memory bounds or fair quotas in an open network, where identities
-// are free.
+// # Where the code is
+//
+// This package only names the public parts of two internal packages, which document them:
+//
+//   - crdt/internal/state is pure: the records and their codecs, [State], [View], [Author] and the
+//     anti-entropy protocol. [Node] is in node_record.go, [Claim] in claim.go, [Spec] in spec.go.
+//   - crdt/internal/replica is [Replica], which adds the log on disk, gossip and sessions.
+//
+// The other packages below crdt are stmt (signed statements), place (ranking of nodes), live (failure
+// detection), lease (fenced instances), policy and names (the mesh), seal (encryption) and automerge
+// (formd's [SpecEngine]). docs/wire.md specifies the formats.
 package crdt

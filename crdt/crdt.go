@@ -1,0 +1,212 @@
+package crdt
+
+import (
+	"crypto/ed25519"
+	"crypto/rand"
+	"io"
+	"iter"
+	"time"
+
+	"github.com/formthefog/formation/crdt/internal/replica"
+	"github.com/formthefog/formation/crdt/internal/state"
+	"github.com/formthefog/formation/crdt/stmt"
+)
+
+// Types of package state, which documents them.
+type (
+	Author       = state.Author
+	Device       = state.Device
+	ActorID      = state.ActorID
+	Op           = state.Op
+	Change       = state.Change
+	SpecEngine   = state.SpecEngine
+	Equivocation = state.Equivocation
+	Membership   = state.Membership
+	Admission    = state.Admission
+	InviteState  = state.InviteState
+	NodeNames    = state.NodeNames
+	Omission     = state.Omission
+	Phase        = state.Phase
+	ClaimPhase   = state.ClaimPhase
+	Spec         = state.Spec
+	Resources    = state.Resources
+	Node         = state.Node
+	Claim        = state.Claim
+	Base         = state.Base
+	DocID        = state.DocID
+	Registers    = state.Registers
+	Secret       = state.Secret
+	State        = state.State
+	View         = state.View
+)
+
+// Types of package replica, which documents them.
+type (
+	Fate          = replica.Fate
+	Found         = replica.Found
+	Audit         = replica.Audit
+	Disk          = replica.Disk
+	Gossip        = replica.Gossip
+	Streams       = replica.Streams
+	Lag           = replica.Lag
+	Recovery      = replica.Recovery
+	Reason        = replica.Reason
+	ReplicaConfig = replica.ReplicaConfig
+	Replica       = replica.Replica
+	Stats         = replica.Stats
+)
+
+// Constants of package state, which documents them.
+const (
+	MaxVCPU               = state.MaxVCPU
+	MaxMemory             = state.MaxMemory
+	MaxDisk               = state.MaxDisk
+	MaxWord               = state.MaxWord
+	MaxDevices            = state.MaxDevices
+	MaxOwnNodes           = state.MaxOwnNodes
+	MaxRevocations        = state.MaxRevocations
+	MaxInstances          = state.MaxInstances
+	MaxOps                = state.MaxOps
+	MaxValue              = state.MaxValue
+	MaxClaim              = state.MaxClaim
+	MaxClaimsPerNode      = state.MaxClaimsPerNode
+	MaxGeneration         = state.MaxGeneration
+	MaxDelegates          = state.MaxDelegates
+	MaxBasesPerPublisher  = state.MaxBasesPerPublisher
+	MaxReplicas           = state.MaxReplicas
+	MaxHolds              = state.MaxHolds
+	MaxAddrs              = state.MaxAddrs
+	MaxVoters             = state.MaxVoters
+	RerootChanges         = state.RerootChanges
+	RerootBytes           = state.RerootBytes
+	MaxDocBytes           = state.MaxDocBytes
+	PhaseRunning          = state.PhaseRunning
+	PhaseStopped          = state.PhaseStopped
+	PartitionKeep         = state.PartitionKeep
+	PartitionStopMinority = state.PartitionStopMinority
+	PartitionFence        = state.PartitionFence
+	ClaimClaimed          = state.ClaimClaimed
+	ClaimFetching         = state.ClaimFetching
+	ClaimLaunching        = state.ClaimLaunching
+	ClaimRunning          = state.ClaimRunning
+	ClaimUnhealthy        = state.ClaimUnhealthy
+	ClaimDraining         = state.ClaimDraining
+	ClaimStopped          = state.ClaimStopped
+	ClaimFailed           = state.ClaimFailed
+	AwaitsSecrets         = state.AwaitsSecrets
+	MaxSecrets            = state.MaxSecrets
+	MaxSecretName         = state.MaxSecretName
+	MaxSecretValue        = state.MaxSecretValue
+	MaxRecipients         = state.MaxRecipients
+)
+
+// Constants of package replica, which documents them.
+const (
+	AgeAfter         = replica.AgeAfter
+	FateHeld         = replica.FateHeld
+	FateWaits        = replica.FateWaits
+	FateSuperseded   = replica.FateSuperseded
+	FateRefused      = replica.FateRefused
+	FateBad          = replica.FateBad
+	MaxGossip        = replica.MaxGossip
+	DiffersAfter     = replica.DiffersAfter
+	LogWhole         = replica.LogWhole
+	LogCut           = replica.LogCut
+	LogAbsent        = replica.LogAbsent
+	RefusedSize      = replica.RefusedSize
+	RefusedShape     = replica.RefusedShape
+	RefusedNetwork   = replica.RefusedNetwork
+	RefusedSignature = replica.RefusedSignature
+	RefusedProtocol  = replica.RefusedProtocol
+	RefusedSender    = replica.RefusedSender
+	RefusedRate      = replica.RefusedRate
+	RefusedAuthority = replica.RefusedAuthority
+	RefusedInvalid   = replica.RefusedInvalid
+	RefusedQuota     = replica.RefusedQuota
+	RefusedFrozen    = replica.RefusedFrozen
+	RefusedExpired   = replica.RefusedExpired
+	RefusedStranger  = replica.RefusedStranger
+	RefusedEarly     = replica.RefusedEarly
+	RefusedStale     = replica.RefusedStale
+	RefusedOther     = replica.RefusedOther
+)
+
+// Errors; test for them with errors.Is.
+var (
+	ErrInUse     = replica.ErrInUse
+	ErrNotOwner  = state.ErrNotOwner
+	ErrNotMember = state.ErrNotMember
+	ErrPending   = state.ErrPending
+	ErrStale     = state.ErrStale
+	ErrQuota     = state.ErrQuota
+	ErrInvalid   = state.ErrInvalid
+	ErrFrozen    = state.ErrFrozen
+	ErrNotFound  = state.ErrNotFound
+	ErrNoSecret  = state.ErrNoSecret
+	ErrGaveWay   = state.ErrGaveWay
+)
+
+// Open loads a node's Replica from cfg.Dir: see [replica.Open].
+func Open(cfg ReplicaConfig) (*Replica, error) { return replica.Open(cfg) }
+
+// AuditLog verifies and replays the log in dir without changing it: see [replica.AuditLog].
+func AuditLog(dir string, network stmt.NetworkID, root stmt.Key, engine SpecEngine, each func(Found) error) (Audit, error) {
+	return replica.AuditLog(dir, network, root, engine, each)
+}
+
+// NewDisk returns an empty in-memory disk for a simulated Replica.
+func NewDisk() *Disk { return replica.NewDisk() }
+
+// NewState returns the empty state of a network: see [state.NewState].
+func NewState(network stmt.NetworkID, root stmt.Key, engine SpecEngine) *State {
+	return state.NewState(network, root, engine)
+}
+
+// NewModel returns the pure-Go SpecEngine.
+func NewModel() SpecEngine { return state.NewModel() }
+
+// NewAuthor returns an Author for the owner of key. raws are the owner's statements. It ignores
+// stale statements and those of other owners, and fails on a malformed or forged one.
+func NewAuthor(key ed25519.PrivateKey, network stmt.NetworkID, raws [][]byte) (*Author, error) {
+	return NewAuthorFrom(key, network, raws, rand.Reader)
+}
+
+// NewAuthorFrom is like [NewAuthor], but reads the device and actor IDs from random. Two Authors of
+// one owner that read the same bytes equivocate.
+func NewAuthorFrom(key ed25519.PrivateKey, network stmt.NetworkID, raws [][]byte, random io.Reader) (*Author, error) {
+	return state.NewAuthor(key, stmt.KeyOf(key), network, raws, random, time.Now)
+}
+
+// NewDelegate is like [NewAuthor] for a delegate of owner. It can Set the instances that list key as
+// a delegate, until they must be re-rooted. All other changes return ErrNotOwner.
+func NewDelegate(key ed25519.PrivateKey, owner stmt.Key, network stmt.NetworkID, raws [][]byte) (*Author, error) {
+	return state.NewAuthor(key, owner, network, raws, rand.Reader, time.Now)
+}
+
+// NewRegisters starts a run of a node that has no Replica: see [state.NewRegisters].
+func NewRegisters(key ed25519.PrivateKey, network stmt.NetworkID, stored uint64) *Registers {
+	return state.NewRegisters(key, network, stored)
+}
+
+// NameNodes collects the names of nodes for display. It ignores names that are not DNS labels.
+func NameNodes(nodes iter.Seq2[stmt.Key, string]) NodeNames { return state.NameNodes(nodes) }
+
+// InstanceID returns the ID of the counter-th instance that device creates for owner.
+func InstanceID(owner, device stmt.Key, counter uint64) DocID {
+	return state.InstanceID(owner, device, counter)
+}
+
+// ParseDocID is the inverse of DocID.String. Errors wrap ErrInvalid.
+func ParseDocID(s string) (DocID, error) { return state.ParseDocID(s) }
+
+// SecretName reports whether s is a valid name for a secret: see [state.SecretName].
+func SecretName(s string) bool { return state.SecretName(s) }
+
+// OwnerOf returns the owner that an owner, spec or secret statement is about.
+func OwnerOf(st *stmt.Statement) stmt.Key { return state.OwnerOf(st) }
+
+// Concerns reports whether st can be one of owner's MeshStatements. It does not verify st.
+func Concerns(st *stmt.Statement, owner stmt.Key) bool { return state.Concerns(st, owner) }
+
+// Transient reports whether an error of State.Apply only means that two replicas differ.
+func Transient(err error) bool { return state.Transient(err) }

@@ -1,0 +1,289 @@
+package state
+
+import (
+	"bytes"
+	"cmp"
+	"fmt"
+	"maps"
+	"slices"
+
+	"github.com/formthefog/formation/crdt/stmt"
+)
+
+// MaxDevices is the most devices of one owner. Beyond it, the lowest keys count.
+const MaxDevices = 32
+
+// MaxOwnNodes is the most nodes that one owner can list. Beyond it, the lowest keys count.
+const MaxOwnNodes = 256
+
+// maxDeviceNumber limits how often a device's description can change.
+const maxDeviceNumber = 1 << 32
+
+// Device is a key that acts for its owner: it can open sessions and be a delegate of instances. It
+// cannot sign in the owner's name.
+type Device struct {
+	Key  stmt.Key
+	Name string // a DNS label for display; may be empty
+	// MeshKey is the device's WireGuard public key, zero when it has none.
+	MeshKey stmt.Key
+	// Node marks a node that the owner runs. Such an entry cannot act for the owner, and its mesh
+	// key is in its node record.
+	Node bool
+}
+
+// deviceBody describes a device or node in an owner statement. Of two descriptions of one key, the
+// one with the higher (Number, Name, Mesh, Node) wins.
+type deviceBody struct {
+	Key    stmt.Key `cbor:"key"`
+	Number uint64   `cbor:"n,omitempty"`
+	Name   string   `cbor:"name,omitempty"`
+	Mesh   stmt.Key `cbor:"mesh,omitzero"`
+	Node   bool     `cbor:"node,omitempty"`
+}
+
+func (d deviceBody) compare(o deviceBody) int {
+	return cmp.Or(cmp.Compare(d.Number, o.Number), cmp.Compare(d.Name, o.Name), bytes.Compare(d.Mesh[:], o.Mesh[:]), compareBools(d.Node, o.Node))
+}
+
+func compareBools(a, b bool) int {
+	switch {
+	case a == b:
+		return 0
+	case b:
+		return -1
+	}
+	return 1
+}
+
+// checkDevices validates the device lists of an owner statement.
+func (b *ownerBody) checkDevices(owner stmt.Key) error {
+	for i, d := range b.Devices {
+		switch {
+		case i > 0 && b.Devices[i-1].Key.Compare(d.Key) >= 0:
+			return fmt.Errorf("%w: devices out of order or repeated", ErrInvalid)
+		case d.Key.IsZero() || d.Key == owner:
+			return fmt.Errorf("%w: a device's key is zero or the owner's key", ErrInvalid)
+		case d.Name != "" && !isLabel(d.Name):
+			return fmt.Errorf("%w: device name %.80q is not a DNS label", ErrInvalid, d.Name)
+		case d.Node && !d.Mesh.IsZero():
+			return fmt.Errorf("%w: node %s is listed with a mesh key, which belongs in its node record", ErrInvalid, d.Key)
+		case d.Number >= maxDeviceNumber:
+			return fmt.Errorf("%w: description %d of device %s", ErrInvalid, d.Number, d.Key)
+		}
+		if _, gone := slices.BinarySearchFunc(b.Gone, d.Key, stmt.Key.Compare); gone {
+			return fmt.Errorf("%w: device %s both listed and removed", ErrInvalid, d.Key)
+		}
+	}
+	for i := 1; i < len(b.Gone); i++ {
+		if b.Gone[i-1].Compare(b.Gone[i]) >= 0 {
+			return fmt.Errorf("%w: removed devices out of order or repeated", ErrInvalid)
+		}
+	}
+	return nil
+}
+
+// subsumesDevices reports whether b has all of o's removals, and has removed or describes at least
+// as recently every device that o lists.
+func (b ownerBody) subsumesDevices(o ownerBody) bool {
+	gone := func(k stmt.Key) bool {
+		_, ok := slices.BinarySearchFunc(b.Gone, k, stmt.Key.Compare)
+		return ok
+	}
+	for _, k := range o.Gone {
+		if !gone(k) {
+			return false
+		}
+	}
+	for _, d := range o.Devices {
+		at, ok := slices.BinarySearchFunc(b.Devices, d, func(x, y deviceBody) int { return x.Key.Compare(y.Key) })
+		if !gone(d.Key) && (!ok || b.Devices[at].compare(d) < 0) {
+			return false
+		}
+	}
+	return true
+}
+
+// mergeDevices returns the winning description of each listed device, and the removed devices.
+func (o *ownerState) mergeDevices() (listed map[stmt.Key]deviceBody, gone map[stmt.Key]bool) {
+	listed, gone = map[stmt.Key]deviceBody{}, map[stmt.Key]bool{}
+	for _, st := range o.stmts { // any order: the highest description
+		for _, k := range st.body.Gone {
+			gone[k] = true
+		}
+		for _, d := range st.body.Devices {
+			if old, ok := listed[d.Key]; !ok || old.compare(d) < 0 {
+				listed[d.Key] = d
+			}
+		}
+	}
+	for k := range gone { // any order: independent
+		delete(listed, k)
+	}
+	return listed, gone
+}
+
+// devicesOf returns an owner's devices and nodes within the limits, sorted by key.
+func (s *State) devicesOf(owner stmt.Key) []Device {
+	o := s.owners[owner]
+	if o == nil || o.closed || s.members.isEnded(owner) {
+		return nil
+	}
+	listed, _ := o.mergeDevices()
+	var out []Device
+	counted := map[bool]int{}
+	for _, k := range slices.SortedFunc(maps.Keys(listed), stmt.Key.Compare) {
+		d := listed[k]
+		if counted[d.Node]++; counted[d.Node] <= deviceLimit(d.Node) {
+			out = append(out, Device{Key: k, Name: d.Name, MeshKey: d.Mesh, Node: d.Node})
+		}
+	}
+	return out
+}
+
+func deviceLimit(nodes bool) int {
+	if nodes {
+		return MaxOwnNodes
+	}
+	return MaxDevices
+}
+
+// refreshDevices recomputes owner's devices for the next View.
+func (s *State) refreshDevices(owner stmt.Key) {
+	list := s.devicesOf(owner)
+	if len(list) == 0 && len(s.devices[owner]) == 0 {
+		return
+	}
+	s.devices = maps.Clone(s.devices) // a View may refer to it
+	if s.devices == nil {
+		s.devices = map[stmt.Key][]Device{}
+	}
+	if s.devices[owner] = list; len(list) == 0 {
+		delete(s.devices, owner)
+	}
+}
+
+// Devices returns owner's listed devices and nodes, sorted by key.
+func (v *View) Devices(owner stmt.Key) []Device { return v.devices[owner] }
+
+// SpeaksFor reports whether owner is admitted and key is the owner or one of its devices.
+func (v *View) SpeaksFor(key, owner stmt.Key) bool {
+	return v.OwnerAllowed(owner) && (key == owner ||
+		slices.ContainsFunc(v.devices[owner], func(d Device) bool { return d.Key == key && !d.Node }))
+}
+
+// devicePage spreads devices over 64 pages, as pageOf does for instances.
+func devicePage(k stmt.Key) byte { return k[0] >> 2 }
+
+// Devices returns the owner's devices and nodes that this Author knows.
+func (a *Author) Devices() []Device { return a.state.devicesOf(a.owner) }
+
+// SetDevice adds a device or node, or replaces its description. It returns ErrInvalid for a removed
+// key, because removal is permanent, and if a device would become a node or the reverse. Other
+// errors wrap ErrQuota, ErrNotOwner or stmt.ErrTooLarge.
+func (a *Author) SetDevice(d Device) (raws [][]byte, err error) {
+	return a.changeDevices(d.Key, func(listed map[stmt.Key]deviceBody, gone map[stmt.Key]bool) error {
+		old, known := listed[d.Key]
+		switch {
+		case gone[d.Key]:
+			return fmt.Errorf("%w: device %s was removed, which is for ever: it needs a new key", ErrInvalid, d.Key)
+		case known && old.Node != d.Node:
+			return fmt.Errorf("%w: %s is listed as a device or as a node, and cannot be both", ErrInvalid, d.Key)
+		case !known && countDevices(listed, d.Node) >= deviceLimit(d.Node):
+			return fmt.Errorf("%w: %d devices or nodes", ErrQuota, deviceLimit(d.Node))
+		}
+		add := deviceBody{Key: d.Key, Name: d.Name, Mesh: d.MeshKey, Node: d.Node}
+		if known {
+			add.Number = old.Number + 1
+		}
+		listed[d.Key] = add
+		return nil
+	})
+}
+
+func countDevices(listed map[stmt.Key]deviceBody, nodes bool) (n int) {
+	for _, d := range listed { // any order: a count
+		if d.Node == nodes {
+			n++
+		}
+	}
+	return n
+}
+
+// RemoveDevice removes a device or node permanently. The key remains a delegate of its instances
+// until Undelegate. Errors wrap ErrNotFound or ErrNotOwner.
+func (a *Author) RemoveDevice(key stmt.Key) (raws [][]byte, err error) {
+	return a.changeDevices(key, func(listed map[stmt.Key]deviceBody, gone map[stmt.Key]bool) error {
+		if _, ok := listed[key]; !ok {
+			return fmt.Errorf("%w: no device %s", ErrNotFound, key)
+		}
+		delete(listed, key)
+		gone[key] = true
+		return nil
+	})
+}
+
+// Undelegate re-roots every instance that has key as a delegate, without that key, and returns
+// their IDs. The key's earlier changes stay; its later ones are refused. Errors are those of Set.
+func (a *Author) Undelegate(key stmt.Key) (ids []string, raws [][]byte, err error) {
+	for _, s := range a.Instances() {
+		if !slices.Contains(s.Delegates, key) {
+			continue
+		}
+		set, err := a.Set(s.ID, func(s *Spec) {
+			s.Delegates = slices.DeleteFunc(s.Delegates, func(k stmt.Key) bool { return k == key })
+		})
+		if err != nil {
+			return nil, nil, err
+		}
+		ids, raws = append(ids, s.ID), append(raws, set...)
+	}
+	return ids, raws, nil
+}
+
+// isDeviceRemoved reports whether owner has removed the device key.
+func (s *State) isDeviceRemoved(owner, key stmt.Key) bool {
+	o := s.owners[owner]
+	return o != nil && slices.ContainsFunc(slices.Collect(maps.Values(o.stmts)), func(st *ownerStmt) bool {
+		_, gone := slices.BinarySearchFunc(st.body.Gone, key, stmt.Key.Compare)
+		return gone
+	})
+}
+
+// changeDevices applies change to the device lists and signs the page of key. The result subsumes
+// every statement about that page's devices that this Author knows.
+func (a *Author) changeDevices(key stmt.Key, change func(map[stmt.Key]deviceBody, map[stmt.Key]bool) error) ([][]byte, error) {
+	fail := func(err error) ([][]byte, error) { return nil, fmt.Errorf("device %s: %w", key, err) }
+	if err := a.requireOwnerKey(); err != nil {
+		return fail(err)
+	}
+	o := a.state.owners[a.owner]
+	if o == nil {
+		o = &ownerState{}
+	}
+	listed, gone := o.mergeDevices()
+	if err := change(listed, gone); err != nil {
+		return fail(err)
+	}
+	var b ownerBody
+	for _, k := range slices.SortedFunc(maps.Keys(listed), stmt.Key.Compare) {
+		if devicePage(k) == devicePage(key) {
+			b.Devices = append(b.Devices, listed[k])
+		}
+	}
+	for _, k := range slices.SortedFunc(maps.Keys(gone), stmt.Key.Compare) {
+		if devicePage(k) == devicePage(key) {
+			b.Gone = append(b.Gone, k)
+		}
+	}
+	if err := b.checkDevices(a.owner); err != nil {
+		return fail(err)
+	}
+	raw, err := a.signOwner(b)
+	if err != nil {
+		return fail(err)
+	}
+	if err := a.applyOwn(raw); err != nil {
+		return fail(err)
+	}
+	return [][]byte{raw}, nil
+}

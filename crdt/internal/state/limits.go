@@ -1,0 +1,133 @@
+package state
+
+import (
+	"cmp"
+	"fmt"
+	"slices"
+	"time"
+
+	"github.com/formthefog/formation/crdt/stmt"
+)
+
+// Limits that every replica enforces on every author.
+const (
+	// MaxInstances is how many instances one owner may have.
+	MaxInstances = 256
+	// MaxOps is how many keys one spec statement may set.
+	MaxOps = 64
+	// MaxValue is the largest encoded value of a spec key in bytes.
+	MaxValue = 4 << 10
+	// MaxDelegates is how many keys besides the owner may change one instance.
+	MaxDelegates = 8
+	// MaxBasesPerPublisher is how many base names one key may publish.
+	MaxBasesPerPublisher = 64
+	// MaxDocBytes is the size of one epoch's statements beyond which a replica refuses further
+	// changes.
+	MaxDocBytes = 4 * RerootBytes
+)
+
+// When an author exceeds its limit of claims, bases or documents, a State keeps those with the
+// lowest names. The result therefore does not depend on the order of arrival. Each limit applies to
+// one key, so no author can push out another author's statements.
+const (
+	// maxDocs is the most documents stored for one owner. It includes unlisted ones, because a
+	// document may arrive before the owner statement that lists it.
+	maxDocs = MaxInstances + 64
+	// maxPerInvite is the most keys that one invite admits. Keeping the lowest keys would be wrong
+	// here: anybody with the ticket could choose low keys and push out members. So the limit
+	// applies only at the node that first receives an admission, like the invite's expiry.
+	// Admissions that a member relays are accepted up to maxPerInviteRelayed.
+	maxPerInvite        = 4096
+	maxPerInviteRelayed = 4 * maxPerInvite
+)
+
+// stateLimits are the limits of a State. Tests use smaller ones.
+type stateLimits struct {
+	claims  int // of one node
+	bases   int // of one publisher
+	docs    int // of one owner
+	owner   int // owner statements of one owner
+	invited int // admissions by one invite that first arrive here
+	relayed int // admissions by one invite in total
+}
+
+var defaultLimits = stateLimits{
+	claims: MaxClaimsPerNode, bases: MaxBasesPerPublisher, docs: maxDocs,
+	owner:   maxOwnerStatements,
+	invited: maxPerInvite, relayed: maxPerInviteRelayed,
+}
+
+// inviteLimit returns the limit of admissions by one invite. now is zero for a relayed admission.
+func (q stateLimits) inviteLimit(now time.Time) int {
+	if now.IsZero() {
+		return q.relayed
+	}
+	return q.invited
+}
+
+// compareNames orders the claims of one node.
+func (k claimKey) compareNames(o claimKey) int {
+	return cmp.Or(compareDocs(k.doc, o.doc), k.owner.Compare(o.owner), cmp.Compare(k.slot, o.slot))
+}
+
+// makeClaimRoom evicts the node's highest claim if needed, or returns ErrQuota if k is the highest.
+func (s *State) makeClaimRoom(k claimKey) error {
+	held := s.byNode.get(k.node)
+	if len(held) < s.limits.claims {
+		return nil
+	}
+	last := slices.MaxFunc(held, func(a, b *claimReg) int { return a.key.compareNames(b.key) })
+	if k.compareNames(last.key) > 0 {
+		return fmt.Errorf("%w: %d claims of %s", ErrQuota, len(held), k.node)
+	}
+	s.dropClaim(last.key)
+	return nil
+}
+
+// makeBaseRoom is like makeClaimRoom, for the name of a base.
+func (s *State) makeBaseRoom(k baseKey) error {
+	n, last := 0, ""
+	for have := range s.bases { // any order: a count and the highest
+		if have.publisher == k.publisher {
+			n, last = n+1, max(last, have.name)
+		}
+	}
+	switch {
+	case n < s.limits.bases:
+		return nil
+	case k.name > last:
+		return fmt.Errorf("%w: %d bases of %s", ErrQuota, n, k.publisher)
+	}
+	out := baseKey{k.publisher, last}
+	s.ids.drop(s.bases[out].id)
+	delete(s.bases, out)
+	return nil
+}
+
+// makeDocRoom is like makeClaimRoom, for a document. It evicts unlisted documents first; there is
+// room for all listed ones.
+func (s *State) makeDocRoom(id DocID, owner stmt.Key) error {
+	docs := s.docsOf[owner]
+	if len(docs) < s.limits.docs {
+		return nil
+	}
+	o := s.owners[owner]
+	unlisted := func(d DocID) int {
+		if o != nil && o.live[d] {
+			return 0
+		}
+		return 1
+	}
+	compare := func(a, b DocID) int { return cmp.Or(cmp.Compare(unlisted(a), unlisted(b)), compareDocs(a, b)) }
+	last := id
+	for d := range docs { // any order: the last
+		if compare(d, last) > 0 {
+			last = d
+		}
+	}
+	if last == id {
+		return fmt.Errorf("%w: %d documents of %s", ErrQuota, len(docs), owner)
+	}
+	s.dropDoc(s.docs.get(last))
+	return nil
+}

@@ -1,0 +1,205 @@
+package state
+
+import (
+	"cmp"
+	"fmt"
+	"maps"
+	"net/netip"
+	"slices"
+
+	"github.com/formthefog/formation/crdt/stmt"
+)
+
+// Node is a node record: the register in which a node describes itself. Only Key may write it.
+//
+// To publish a new field, add it to Node, nodeBody, encodeNode and decodeNode, and to Node.clone if
+// it is a map or a slice. All are in this file. Records are compared by their encoded bodies, so a
+// change of the field is published without further code. docs/wire.md lists the keys.
+type Node struct {
+	Key      stmt.Key
+	Name     string   // DNS label that the node chose, not unique; "" = none
+	Addrs    []string // full multiaddrs with /p2p/, the best first; MaxAddrs are published
+	Total    Resources
+	Labels   map[string]string
+	Region   string
+	Version  string
+	Accel    string // kvm | tcg
+	GPU      string // "model:n"; "" = none
+	Draining bool
+	Restarts uint64
+	Holds    []string // CIDs of the packs and bases stored completely; at most MaxHolds are published
+	// Operator is the operator that the root named for the node. The View fills it; SetNode ignores
+	// it.
+	Operator stmt.Key
+	// Operators is the raw statement in which the node names the keys that may remove it (see
+	// [stmt.OperatorsOf]). If it is nil, only the root may.
+	Operators []byte
+	// Named are the keys in Operators. The View fills it; SetNode ignores it.
+	Named []stmt.Key
+	// MeshKey is the WireGuard public key of the node's own station. Address4 is the IPv4 address
+	// that the node claims on the mesh; another claimant may win it. Both are zero if unset.
+	MeshKey  stmt.Key
+	Address4 netip.Addr
+	// Twin is the multiaddr of another host that runs with this node's key, or "?" if its address
+	// is unknown. It is empty if no twin is known. The Replica of the host that continues fills it.
+	Twin string
+	// Epoch (the boot epoch) and Seq are the version of the register. The Replica fills them.
+	Epoch, Seq uint64
+
+	run runInfo
+}
+
+// Resources are total or free capacity.
+type Resources struct {
+	CPUs   int    // virtual CPUs
+	Memory uint64 // bytes
+	Disk   uint64 // bytes
+}
+
+// Limits of a node record.
+const (
+	// MaxHolds is how many of Node.Holds are published.
+	MaxHolds = 96
+	// MaxAddrs is how many of Node.Addrs are published.
+	MaxAddrs = 16
+	// maxNodeBody is the largest published body of a node record. It leaves room for the envelope.
+	maxNodeBody = stmt.MaxStatement - 512
+	ipv4Len     = 4
+)
+
+// nodeBody is the body of a node statement.
+type nodeBody struct {
+	Name     string            `cbor:"name,omitempty"`
+	Addrs    []string          `cbor:"addrs,omitempty"`
+	CPUs     int               `cbor:"cpus,omitempty"`
+	Memory   uint64            `cbor:"mem,omitempty"`
+	Disk     uint64            `cbor:"disk,omitempty"`
+	Labels   map[string]string `cbor:"labels,omitempty"`
+	Region   string            `cbor:"region,omitempty"`
+	Version  string            `cbor:"version,omitempty"`
+	Accel    string            `cbor:"accel,omitempty"`
+	GPU      string            `cbor:"gpu,omitempty"`
+	Draining bool              `cbor:"draining,omitempty"`
+	Restarts uint64            `cbor:"restarts,omitempty"`
+	Holds    []string          `cbor:"holds,omitempty"`
+	Floor    Version           `cbor:"floor,omitzero"`
+	By       []byte            `cbor:"by,omitempty"`
+	Mesh     stmt.Key          `cbor:"mesh,omitzero"`
+	Mesh4    []byte            `cbor:"mesh4,omitempty"`
+	runInfo
+}
+
+// encodeNode encodes a node record that voids the node's claims before floor. A node without a
+// record is invisible to others, so encodeNode shrinks a record that is too large. It drops the
+// last holds first, because they only speed up fetches, then the last addresses, then the longest
+// labels.
+func encodeNode(n Node, floor Version, run runInfo) ([]byte, error) {
+	b := nodeBody{
+		Name: n.Name, Addrs: n.Addrs[:min(len(n.Addrs), MaxAddrs)], CPUs: n.Total.CPUs, Memory: n.Total.Memory, Disk: n.Total.Disk,
+		Labels: maps.Clone(n.Labels), Region: n.Region, Version: n.Version, Accel: n.Accel, GPU: n.GPU,
+		Draining: n.Draining, Restarts: n.Restarts, Holds: n.Holds[:min(len(n.Holds), MaxHolds)],
+		Floor: floor, By: n.Operators, Mesh: n.MeshKey,
+		runInfo: run,
+	}
+	if n.Address4.Is4() {
+		b.Mesh4 = n.Address4.AsSlice()
+	}
+	for {
+		out, err := stmt.Marshal(b)
+		if err != nil || len(out) <= maxNodeBody {
+			return out, err
+		}
+		switch {
+		case len(b.Holds) > 0:
+			b.Holds = b.Holds[:len(b.Holds)-1]
+		case len(b.Addrs) > 0:
+			b.Addrs = b.Addrs[:len(b.Addrs)-1]
+		case len(b.Labels) > 0:
+			delete(b.Labels, longestLabel(b.Labels))
+		default:
+			return nil, fmt.Errorf("%w: node register of %d bytes", stmt.ErrTooLarge, len(out))
+		}
+	}
+}
+
+// EncodeNode is encodeNode for a record that names no run.
+func EncodeNode(n Node, floor Version) ([]byte, error) { return encodeNode(n, floor, runInfo{}) }
+
+// clone returns a copy that shares nothing that a caller may modify.
+func (n Node) clone() Node {
+	n.Addrs, n.Holds, n.Labels = slices.Clone(n.Addrs), slices.Clone(n.Holds), maps.Clone(n.Labels)
+	return n
+}
+
+func longestLabel(labels map[string]string) string {
+	return slices.MaxFunc(slices.Sorted(maps.Keys(labels)), func(a, b string) int {
+		return cmp.Compare(len(a)+len(labels[a]), len(b)+len(labels[b]))
+	})
+}
+
+func decodeNode(st *stmt.Statement) (n *Node, floor Version, err error) {
+	var b nodeBody
+	if err := stmt.Unmarshal(st.Body, &b); err != nil {
+		return nil, Version{}, fmt.Errorf("%w: %w", ErrInvalid, err)
+	}
+	if b.CPUs < 0 || len(b.Holds) > MaxHolds || len(b.Mesh4) != 0 && len(b.Mesh4) != ipv4Len {
+		return nil, Version{}, fmt.Errorf("%w: %d CPUs, %d holds, an IPv4 address of %d bytes", ErrInvalid, b.CPUs, len(b.Holds), len(b.Mesh4))
+	}
+	n = &Node{
+		Key: st.Author, Addrs: b.Addrs, Total: Resources{b.CPUs, b.Memory, b.Disk}, Labels: b.Labels,
+		Region: b.Region, Version: b.Version, Accel: b.Accel, GPU: b.GPU, Draining: b.Draining,
+		Restarts: b.Restarts, Holds: b.Holds, Operators: b.By, MeshKey: b.Mesh, Epoch: st.Epoch, Seq: st.Seq,
+		Twin: cutText(b.Twin, maxClaimText), run: b.runInfo,
+	}
+	if isLabel(b.Name) {
+		n.Name = b.Name
+	}
+	n.Address4, _ = netip.AddrFromSlice(b.Mesh4)
+	if len(b.By) > 0 {
+		// An invalid operators statement names nobody; the record still counts.
+		n.Named, _ = stmt.PeekOperators(b.By, st.Network, st.Author)
+	}
+	return n, b.Floor, nil
+}
+
+type nodeReg struct {
+	rec
+	node  *Node
+	floor Version // the node's earlier claims are void
+}
+
+// hasBody compares the stored record with an encoded one. Comparing the bytes covers every field.
+func (n *nodeReg) hasBody(body []byte) bool {
+	st, err := stmt.Reread(n.raw)
+	return err == nil && string(st.Body) == string(body)
+}
+
+func (s *State) applyNode(st *stmt.Statement) (bool, error) {
+	if err := s.checkRole(st.Author, st.Kind); err != nil {
+		return false, err
+	}
+	n, floor, err := decodeNode(st)
+	if err != nil {
+		return false, err
+	}
+	r := recOf(st)
+	if err := s.checkNotForgotten(r); err != nil {
+		return false, err
+	}
+	s.Remember(st.Author)
+	old := s.nodes.get(st.Author)
+	if old != nil {
+		if err := s.checkNewer(st.Kind, r, old.rec, true); err != nil {
+			return false, err
+		}
+		s.ids.drop(old.id)
+	}
+	s.nodes.set(st.Author, &nodeReg{rec: r, node: n, floor: floor})
+	for _, c := range slices.Clone(s.byNode.get(st.Author)) {
+		if c.isBefore(floor) {
+			s.dropClaim(c.key)
+		}
+	}
+	s.dirtyNode[st.Author] = struct{}{}
+	return true, nil
+}

@@ -1,0 +1,242 @@
+package state
+
+import (
+	"fmt"
+	"maps"
+	"math"
+	"slices"
+	"strconv"
+	"strings"
+
+	"github.com/formthefog/formation/crdt/stmt"
+)
+
+// Spec is the desired state of one instance, merged from its owner's statements. The maps and
+// slices of a Spec from a View are shared: do not modify them.
+type Spec struct {
+	ID    string   // 32 lower base32 characters, see InstanceID
+	Owner stmt.Key // the key that created it
+
+	Name string // DNS label; not unique between owners
+	Pack string // CID of the Formpack
+	// Generation counts the merged changes. Equal statements give an equal Generation, and each
+	// change raises it. It falls only on a freeze, or when a root loses to another of the same
+	// epoch.
+	Generation  uint64
+	Replicas    int // 0…MaxReplicas
+	Phase       Phase
+	Restart     uint64 // raise it to restart the replicas with their disks
+	Recreate    uint64 // raise it to recreate the replicas with empty disks
+	VCPU        int
+	MemoryBytes uint64
+	DiskBytes   uint64
+	// Disk names each replica's disk; set it with NameDisk. A node without a disk of this name
+	// creates an empty one. Older versions leave it empty; the name is then derived from Pack,
+	// DiskBytes and Recreate.
+	Disk      string
+	Env       map[string]string
+	SSHKeys   []string          // authorized_keys lines for every user
+	Expose    []string          // "8080/tcp"
+	Labels    map[string]string // a node must have all of them
+	Region    string            // a node must be in it; "" = anywhere
+	Operators []stmt.Key        // node or operator keys that may run it; none = any
+	Partition string            // keep | stop-minority | fence; "" = keep
+	// Voters are the nodes whose majority counts for stop-minority and fence. They are distinct,
+	// and their number is odd and at most MaxVoters.
+	Voters []stmt.Key
+	// Term counts the changes of Voters. An Author raises it.
+	Term uint64
+	GPU  string // "model[:n]"; "" = none
+
+	// Delegates are other keys that may change the instance. They cannot delete it or change its
+	// delegates. An Author sorts them.
+	Delegates []stmt.Key
+
+	// Unknown has the keys that this version cannot read, as canonical CBOR. An Author preserves
+	// them.
+	Unknown map[string][]byte
+	// Critical lists the unknown keys that the owner marked as critical. If there are any, a node
+	// must not claim the instance.
+	Critical []string
+	// Frozen means that two different statements were signed for one change. The spec then has the
+	// values of its root, until the owner publishes a higher epoch.
+	Frozen bool
+	// Epoch is the document's epoch, raised by every re-root.
+	Epoch uint64
+	// ChangedBy is the owner or delegate that signed the last accepted change. The View fills it.
+	ChangedBy stmt.Key
+}
+
+// Phase is the state that an owner wants for an instance.
+type Phase string
+
+// The wanted phases. A zero Phase reads as PhaseRunning.
+const (
+	PhaseRunning Phase = "running"
+	PhaseStopped Phase = "stopped"
+)
+
+// A partition contract decides what a replica does when the swarm splits.
+const (
+	PartitionKeep         = "keep"          // keeps running
+	PartitionStopMinority = "stop-minority" // stops if its node cannot reach a majority of the voters
+	PartitionFence        = "fence"         // runs only with a lease from a majority of the voters
+)
+
+// NameDisk sets the disk that the replicas use; name is a DNS label. Older versions of form ignore
+// the name and raise Recreate to get an empty disk, so the value also records the current Recreate.
+// Call NameDisk after changing Recreate.
+func (s *Spec) NameDisk(name string) {
+	s.Disk = name + "." + strconv.FormatUint(s.Recreate, 10)
+}
+
+// DiskName returns the disk name that the owner signed, and how often Recreate was raised since.
+// Both are zero if only older versions have signed the spec.
+func (s *Spec) DiskName() (name string, recreated uint64) {
+	name, count, counted := strings.Cut(s.Disk, ".")
+	if at, err := strconv.ParseUint(count, 10, 64); counted && err == nil && s.Recreate > at {
+		return name, s.Recreate - at
+	}
+	return name, 0
+}
+
+// isValidDiskName reports whether s is empty, or a DNS label with an optional dot and number.
+func isValidDiskName(s string) bool {
+	name, count, counted := strings.Cut(s, ".")
+	if !counted {
+		return s == "" || isLabel(s)
+	}
+	n, err := strconv.ParseUint(count, 10, 64)
+	return isLabel(name) && err == nil && isValidCounter(n) && strconv.FormatUint(n, 10) == count
+}
+
+// Limits of the values of a spec. A value over its limit, or of the wrong type, reads as absent on
+// every node and is kept in Spec.Unknown. The statement is still accepted. Otherwise a replica
+// could not accept later changes either, and versions with different limits would never converge.
+const (
+	// MaxReplicas is the largest Spec.Replicas. Slot numbers are below it.
+	MaxReplicas = 64
+	// MaxVoters is the largest number of Spec.Voters.
+	MaxVoters = 9
+	// MaxVCPU is the largest Spec.VCPU.
+	MaxVCPU = 128
+	// MaxMemory is the largest Spec.MemoryBytes.
+	MaxMemory = 256_000 << 20
+	// MaxDisk is the largest Spec.DiskBytes.
+	MaxDisk = 65_535 << 30
+	// MaxWord is the most bytes of a region, a partition contract, a GPU, a label key or a label
+	// value.
+	MaxWord = 63
+	// maxCounter is the largest counter; JSON can still represent the next one.
+	maxCounter = 1<<53 - 1
+)
+
+func isValidPack(s string) bool     { return s == "" || stmt.IsCID(s) }
+func isValidReplicas(n int) bool    { return n >= 0 && n <= MaxReplicas }
+func isValidVCPU(n int) bool        { return n >= 0 && n <= MaxVCPU }
+func isValidMemory(n uint64) bool   { return n <= MaxMemory }
+func isValidDisk(n uint64) bool     { return n <= MaxDisk }
+func isValidCounter(n uint64) bool  { return n <= maxCounter }
+func isValidWord(s string) bool     { return len(s) <= MaxWord }
+func isValidLabel(k, v string) bool { return k != "" && isValidWord(k) && isValidWord(v) }
+func anyValue[T any](T) bool        { return true }
+func isValidVoters(v []stmt.Key) bool {
+	seen := map[stmt.Key]bool{}
+	for _, k := range v {
+		seen[k] = true
+	}
+	return len(v)%2 == 1 && len(v) <= MaxVoters && len(seen) == len(v) && !seen[stmt.Key{}]
+}
+func anyPair(_, _ string) bool { return true }
+
+// setIfValid decodes raw into p and reports true, unless decoding fails or good rejects the value.
+func setIfValid[T any](p *T, raw []byte, read func([]byte) (T, error), good func(T) bool) bool {
+	v, err := read(raw)
+	if err != nil || !good(v) {
+		return false
+	}
+	*p = v
+	return true
+}
+
+func readInt(raw []byte) (int, error) {
+	n, err := stmt.Uint(raw)
+	return int(min(n, math.MaxInt)), err
+}
+
+func readTexts(raw []byte) (list []string, err error) {
+	err = stmt.Elements(raw, func(v []byte) error {
+		s, err := stmt.Text(v)
+		list = append(list, s)
+		return err
+	})
+	return list, err
+}
+
+func readKeys(raw []byte) (list []stmt.Key, err error) {
+	err = stmt.Elements(raw, func(v []byte) error {
+		list = append(list, stmt.Key{})
+		return list[len(list)-1].UnmarshalCBOR(v)
+	})
+	return list, err
+}
+
+// validate returns an error for a spec that an Author must not sign.
+func (s *Spec) validate() error {
+	switch {
+	case !isLabel(s.Name):
+		return fmt.Errorf("%w: name %.80q is not a DNS label", ErrInvalid, s.Name)
+	case !isValidPack(s.Pack):
+		return fmt.Errorf("%w: pack %.140q is not a CID", ErrInvalid, s.Pack)
+	case !isValidReplicas(s.Replicas):
+		return fmt.Errorf("%w: %d replicas (0 to %d)", ErrInvalid, s.Replicas, MaxReplicas)
+	case !isValidVCPU(s.VCPU):
+		return fmt.Errorf("%w: %d vCPUs (at most %d)", ErrInvalid, s.VCPU, MaxVCPU)
+	case !isValidMemory(s.MemoryBytes):
+		return fmt.Errorf("%w: %d bytes of memory (at most %d)", ErrInvalid, s.MemoryBytes, uint64(MaxMemory))
+	case !isValidDisk(s.DiskBytes):
+		return fmt.Errorf("%w: %d bytes of disk (at most %d)", ErrInvalid, s.DiskBytes, uint64(MaxDisk))
+	case !isValidDiskName(s.Disk):
+		return fmt.Errorf("%w: %.100q is not a disk name (a DNS label, optionally followed by a dot and a number)", ErrInvalid, s.Disk)
+	case len(s.Voters) > 0 && !isValidVoters(s.Voters):
+		return fmt.Errorf("%w: %d voters (an odd number of different nodes, at most %d)", ErrInvalid, len(s.Voters), MaxVoters)
+	case len(s.Voters) == 0 && (s.Partition == PartitionStopMinority || s.Partition == PartitionFence):
+		return fmt.Errorf("%w: partition contract %s without voters", ErrInvalid, s.Partition)
+	case !isValidCounter(s.Term):
+		return fmt.Errorf("%w: term %d", ErrInvalid, s.Term)
+	case !isValidCounter(s.Restart) || !isValidCounter(s.Recreate):
+		return fmt.Errorf("%w: restart %d, recreate %d", ErrInvalid, s.Restart, s.Recreate)
+	case !isValidWord(s.Region) || !isValidWord(s.Partition) || !isValidWord(s.GPU):
+		return fmt.Errorf("%w: region, partition or GPU of more than %d bytes", ErrInvalid, MaxWord)
+	case s.Phase != "" && s.Phase != PhaseRunning && s.Phase != PhaseStopped:
+		return fmt.Errorf("%w: phase %q", ErrInvalid, s.Phase)
+	}
+	for k, v := range s.Labels { // any order: one is enough
+		if !isValidLabel(k, v) {
+			return fmt.Errorf("%w: label %.80q: key or value missing or of more than %d bytes", ErrInvalid, k, MaxWord)
+		}
+	}
+	return nil
+}
+
+// clone returns a copy that shares nothing that a caller may modify.
+func (s *Spec) clone() Spec {
+	c := *s
+	c.Env, c.Labels, c.Unknown = maps.Clone(s.Env), maps.Clone(s.Labels), maps.Clone(s.Unknown)
+	c.Delegates = slices.Clone(s.Delegates)
+	c.SSHKeys, c.Expose, c.Operators = slices.Clone(s.SSHKeys), slices.Clone(s.Expose), slices.Clone(s.Operators)
+	c.Voters = slices.Clone(s.Voters)
+	return c
+}
+
+func isLabel(s string) bool {
+	if s == "" || len(s) > 63 || s[0] == '-' || s[len(s)-1] == '-' {
+		return false
+	}
+	for _, c := range []byte(s) {
+		if (c < 'a' || c > 'z') && (c < '0' || c > '9') && c != '-' {
+			return false
+		}
+	}
+	return true
+}

@@ -1,0 +1,299 @@
+package state
+
+import (
+	"bytes"
+	"fmt"
+	"slices"
+	"strings"
+
+	"github.com/formthefog/formation/crdt/stmt"
+)
+
+// The keys of a spec document. A document is flat so that two devices can set
+// different keys at once and both are kept; lists are one value each.
+const (
+	keyName       = "name"
+	keyPack       = "pack"
+	keyGeneration = "gen" // written by roots only
+	keyReplicas   = "replicas"
+	keyPhase      = "phase"
+	keyRestart    = "restart"
+	keyRecreate   = "recreate"
+	keyVCPU       = "vcpu"
+	keyMemory     = "mem"
+	keyDisk       = "disk"
+	keyDiskName   = "diskname"
+	keySSH        = "ssh"
+	keyExpose     = "expose"
+	keyRegion     = "region"
+	keyOperators  = "operators"
+	keyPartition  = "partition"
+	keyVoters     = "voters"
+	keyTerm       = "term"
+	keyGPU        = "gpu"
+	keyCritical   = "critical" // keys that a node must know to claim the instance
+	prefixEnv     = "env/"
+	prefixLabel   = "label/"
+)
+
+const maxKey = 160 // bytes of one key of a document
+
+// plainKeys interns the common keys, so that decoding them does not allocate.
+var plainKeys = func() map[string]string {
+	m := map[string]string{}
+	for _, k := range []string{keyName, keyPack, keyGeneration, keyReplicas, keyPhase, keyRestart, keyRecreate, keyVCPU,
+		keyMemory, keyDisk, keyDiskName, keySSH, keyExpose, keyRegion, keyOperators, keyPartition, keyVoters, keyTerm, keyGPU, keyCritical} {
+		m[k] = k
+	}
+	return m
+}()
+
+func opKey(b []byte) string {
+	if k, ok := plainKeys[string(b)]; ok {
+		return k
+	}
+	return string(b)
+}
+
+// setValues fills s from a document's values. A value of the wrong type or over its limit reads as
+// absent and is kept in Unknown. One bad key from a newer tool must not hide the instance.
+func (s *Spec) setValues(vals []Op) {
+	for _, op := range vals {
+		s.setValue(op.Key, op.Value)
+	}
+	if s.Phase == "" {
+		s.Phase = PhaseRunning
+	}
+	s.setCritical()
+}
+
+func (s *Spec) setValue(k string, raw []byte) {
+	if s.readValue(k, raw) {
+		return
+	}
+	if s.Unknown == nil {
+		s.Unknown = map[string][]byte{}
+	}
+	s.Unknown[k] = raw
+}
+
+// readValue sets the field for k, and reports whether the key is known and the value valid.
+func (s *Spec) readValue(k string, raw []byte) bool {
+	switch k {
+	case keyName:
+		return setIfValid(&s.Name, raw, stmt.Text, isLabel)
+	case keyPack:
+		return setIfValid(&s.Pack, raw, stmt.Text, isValidPack)
+	case keyGeneration:
+		return setIfValid(&s.Generation, raw, stmt.Uint, isValidCounter)
+	case keyReplicas:
+		return setIfValid(&s.Replicas, raw, readInt, isValidReplicas)
+	case keyPhase:
+		return setIfValid((*string)(&s.Phase), raw, stmt.Text, isValidWord)
+	case keyRestart:
+		return setIfValid(&s.Restart, raw, stmt.Uint, isValidCounter)
+	case keyRecreate:
+		return setIfValid(&s.Recreate, raw, stmt.Uint, isValidCounter)
+	case keyVCPU:
+		return setIfValid(&s.VCPU, raw, readInt, isValidVCPU)
+	case keyMemory:
+		return setIfValid(&s.MemoryBytes, raw, stmt.Uint, isValidMemory)
+	case keyDisk:
+		return setIfValid(&s.DiskBytes, raw, stmt.Uint, isValidDisk)
+	case keyDiskName:
+		return setIfValid(&s.Disk, raw, stmt.Text, isValidDiskName)
+	case keySSH:
+		return setIfValid(&s.SSHKeys, raw, readTexts, anyValue)
+	case keyExpose:
+		return setIfValid(&s.Expose, raw, readTexts, anyValue)
+	case keyRegion:
+		return setIfValid(&s.Region, raw, stmt.Text, isValidWord)
+	case keyOperators:
+		return setIfValid(&s.Operators, raw, readKeys, anyValue)
+	case keyPartition:
+		return setIfValid(&s.Partition, raw, stmt.Text, isValidWord)
+	case keyVoters:
+		return setIfValid(&s.Voters, raw, readKeys, isValidVoters)
+	case keyTerm:
+		return setIfValid(&s.Term, raw, stmt.Uint, isValidCounter)
+	case keyGPU:
+		return setIfValid(&s.GPU, raw, stmt.Text, isValidWord)
+	}
+	if name, ok := strings.CutPrefix(k, prefixEnv); ok {
+		return setText(&s.Env, name, raw, anyPair)
+	}
+	if name, ok := strings.CutPrefix(k, prefixLabel); ok {
+		return setText(&s.Labels, name, raw, isValidLabel)
+	}
+	return false
+}
+
+func (s *Spec) setCritical() {
+	raw, ok := s.Unknown[keyCritical]
+	if !ok {
+		return
+	}
+	var keys []string
+	if stmt.Unmarshal(raw, &keys) != nil {
+		s.Critical = []string{keyCritical} // unreadable, so nodes must not claim the instance
+		return
+	}
+	for _, k := range keys {
+		if _, unknown := s.Unknown[k]; unknown && k != keyCritical {
+			s.Critical = append(s.Critical, k)
+		}
+	}
+}
+
+func setText(m *map[string]string, key string, raw []byte, good func(k, v string) bool) bool {
+	v, err := stmt.Text(raw)
+	if err != nil || !good(key, v) {
+		return false
+	}
+	if *m == nil {
+		*m = map[string]string{}
+	}
+	(*m)[key] = v
+	return true
+}
+
+// opsFrom returns the ops that turn old into s, in canonical order and without the generation. A
+// zero value removes its key.
+func (s *Spec) opsFrom(old *Spec) ([]Op, error) {
+	var d differ
+	d.diffText(keyName, old.Name, s.Name)
+	d.diffText(keyPack, old.Pack, s.Pack)
+	d.diffUint(keyReplicas, uint64(old.Replicas), uint64(s.Replicas))
+	d.diffText(keyPhase, old.phaseValue(), s.phaseValue())
+	d.diffUint(keyRestart, old.Restart, s.Restart)
+	d.diffUint(keyRecreate, old.Recreate, s.Recreate)
+	d.diffUint(keyVCPU, uint64(old.VCPU), uint64(s.VCPU))
+	d.diffUint(keyMemory, old.MemoryBytes, s.MemoryBytes)
+	d.diffUint(keyDisk, old.DiskBytes, s.DiskBytes)
+	d.diffText(keyDiskName, old.Disk, s.Disk)
+	diffList(&d, keySSH, old.SSHKeys, s.SSHKeys)
+	diffList(&d, keyExpose, old.Expose, s.Expose)
+	d.diffText(keyRegion, old.Region, s.Region)
+	diffList(&d, keyOperators, old.Operators, s.Operators)
+	d.diffText(keyPartition, old.Partition, s.Partition)
+	diffList(&d, keyVoters, old.Voters, s.Voters)
+	d.diffUint(keyTerm, old.Term, s.Term)
+	d.diffText(keyGPU, old.GPU, s.GPU)
+	d.diffMap(prefixEnv, old.Env, s.Env)
+	d.diffMap(prefixLabel, old.Labels, s.Labels)
+	for k, v := range s.Unknown { // any order: sorted at the end
+		if was, had := old.Unknown[k]; !had || !bytes.Equal(was, v) {
+			d.diffUnknown(k, v)
+		}
+	}
+	for k := range old.Unknown { // any order: sorted at the end
+		if _, has := s.Unknown[k]; !has {
+			d.diffUnknown(k, nil)
+		}
+	}
+	sortOps(d.ops)
+	return d.ops, d.err
+}
+
+// phaseValue returns the phase, or "" for the default.
+func (s *Spec) phaseValue() string {
+	if s.Phase == PhaseRunning {
+		return ""
+	}
+	return string(s.Phase)
+}
+
+// differ collects the ops between two specs.
+type differ struct {
+	ops []Op
+	err error
+}
+
+// addOp adds an op. A nil value removes the key.
+func (d *differ) addOp(key string, v []byte) {
+	if d.err != nil {
+		return
+	}
+	if v == nil {
+		v = []byte{0xf6}
+	}
+	if err := stmt.CheckCanonical(v); err != nil {
+		d.err = fmt.Errorf("%w: %.32s: %w", ErrInvalid, key, err)
+	} else if len(key) > maxKey || len(v) > MaxValue {
+		d.err = fmt.Errorf("%w: %.32q is too large (%d bytes, at most %d)", ErrInvalid, key, len(v), MaxValue)
+	}
+	d.ops = append(d.ops, Op{Key: key, Value: v})
+}
+
+// diffUnknown adds an op for a key in Spec.Unknown. If a known field has an op for the same key,
+// the field's value wins over v, and either value wins over a removal.
+func (d *differ) diffUnknown(key string, v []byte) {
+	i := slices.IndexFunc(d.ops, func(op Op) bool { return op.Key == key })
+	switch {
+	case i >= 0 && (v == nil || !isNull(d.ops[i].Value)):
+		return
+	case i >= 0:
+		d.ops = slices.Delete(d.ops, i, i+1)
+	}
+	d.addOp(key, v)
+}
+
+func (d *differ) diffUint(key string, old, now uint64) {
+	switch {
+	case old == now:
+	case now == 0:
+		d.addOp(key, nil)
+	default:
+		d.addOp(key, stmt.AppendUint(nil, now))
+	}
+}
+
+func (d *differ) diffText(key, old, now string) {
+	switch {
+	case old == now:
+	case now == "":
+		d.addOp(key, nil)
+	default:
+		d.addOp(key, stmt.AppendText(nil, now))
+	}
+}
+
+// diffMap compares two maps. Each entry is a key of the document, even if its value is empty.
+func (d *differ) diffMap(prefix string, old, now map[string]string) {
+	for k, v := range now { // any order: sorted at the end
+		if was, had := old[k]; !had || was != v {
+			d.addOp(prefix+k, stmt.AppendText(nil, v))
+		}
+	}
+	for k := range old { // any order: sorted at the end
+		if _, has := now[k]; !has {
+			d.addOp(prefix+k, nil)
+		}
+	}
+}
+
+func diffList[T comparable](d *differ, key string, old, now []T) {
+	switch {
+	case slices.Equal(old, now):
+	case len(now) == 0:
+		d.addOp(key, nil)
+	default:
+		b, err := stmt.Marshal(now)
+		if d.err == nil && err != nil {
+			d.err = fmt.Errorf("%w: %s: %w", ErrInvalid, key, err)
+		}
+		d.addOp(key, b)
+	}
+}
+
+// compareOpKeys is the canonical order of keys: the shorter first.
+func compareOpKeys(a, b string) int {
+	if len(a) != len(b) {
+		return len(a) - len(b)
+	}
+	return strings.Compare(a, b)
+}
+
+func sortOps(ops []Op) {
+	slices.SortFunc(ops, func(a, b Op) int { return compareOpKeys(a.Key, b.Key) })
+}

@@ -1,0 +1,168 @@
+package state
+
+import (
+	"slices"
+
+	"github.com/formthefog/formation/crdt/stmt"
+)
+
+// View returns the merged state. Its cost is proportional to the changes since the last call.
+func (s *State) View() *View {
+	if s.view != nil && !s.dirty {
+		return s.view
+	}
+	for key := range s.dirtyNode { // any order: entries are independent
+		s.buildNode(key)
+	}
+	for id := range s.dirtyInst { // any order: entries are independent
+		s.buildInst(id)
+	}
+	s.version++
+	s.members.shared = true
+	mv := s.members.memberView
+	v := &View{
+		network: s.network, root: s.root, version: s.version,
+		insts: s.insts.snapshot(), nodes: s.nodeViews.snapshot(), deleted: s.deleted.snapshot(), members: &mv, devices: s.devices,
+	}
+	if s.view != nil && !s.dirtyNodes {
+		v.listed = s.view.listed
+	} else {
+		v.listed = &nodeList{from: v.nodes}
+	}
+	if s.view != nil && !s.dirtyBases {
+		v.bases = s.view.bases
+	} else {
+		v.bases = s.buildBases()
+	}
+	s.dirtyInst, s.dirtyNode = resetSet(s.dirtyInst), resetSet(s.dirtyNode)
+	s.dirty, s.dirtyBases, s.dirtyNodes = false, false, false
+	s.view = v
+	return v
+}
+
+// resetSet empties m. It replaces a large map, because ranging over a map costs its peak size.
+func resetSet[K comparable](m map[K]struct{}) map[K]struct{} {
+	if len(m) > 64 {
+		return map[K]struct{}{}
+	}
+	clear(m)
+	return m
+}
+
+func (s *State) buildNode(key stmt.Key) {
+	nv := &nodeView{}
+	old, _ := s.nodeViews.get(key)
+	operator := s.members.operator[key]
+	switch n := s.nodes.get(key); {
+	case n == nil:
+	case old != nil && old.published == n.node && old.node.Operator == operator:
+		nv.published, nv.node = old.published, old.node
+	default:
+		c := *n.node
+		c.Operator = operator
+		nv.published, nv.node = n.node, &c
+	}
+	if old == nil && nv.node != nil || old != nil && old.node != nv.node {
+		s.dirtyNodes = true
+	}
+	for _, c := range s.byNode.get(key) {
+		if !c.gone {
+			nv.claims = append(nv.claims, c)
+		}
+	}
+	if nv.node == nil && nv.claims == nil {
+		s.nodeViews.delete(key)
+		return
+	}
+	s.nodeViews.set(key, nv)
+}
+
+func (s *State) buildInst(id DocID) {
+	iv := &instView{}
+	if d := s.docs.get(id); d != nil {
+		if s.liveDoc(id) != nil {
+			iv.spec = s.buildSpec(d)
+		}
+		d.decodedRoot = nil
+	}
+	iv.setClaims(s.byDoc.get(id))
+	if iv.spec != nil {
+		iv.secrets = s.secretsOf(id)
+	}
+	var text string
+	if d := s.docs.get(id); d != nil {
+		text = d.text
+	} else {
+		text = id.String()
+	}
+	if iv.spec == nil && iv.claims == nil {
+		s.insts.delete(text)
+		return
+	}
+	s.insts.set(text, iv)
+}
+
+// setClaims decodes the claims that count for the instance. The list has no spare
+// capacity, because a Claim is large and a View keeps all of them.
+func (iv *instView) setClaims(held claimList) {
+	live := make(claimList, 0, MaxReplicas) // on the stack
+	for _, c := range held {
+		if !c.gone && (iv.spec == nil || iv.spec.Owner == c.key.owner) {
+			live = append(live, c)
+		}
+	}
+	if len(live) == 0 {
+		return
+	}
+	iv.claims = make([]Claim, 0, len(live))
+	for _, c := range live {
+		iv.claims = append(iv.claims, iv.shareInstanceID(c.toClaim()))
+	}
+	slices.SortFunc(iv.claims, compareClaims)
+}
+
+// shareInstanceID makes all claims on an instance share one ID string, to save memory.
+func (iv *instView) shareInstanceID(c Claim) Claim {
+	if len(iv.claims) > 0 {
+		c.Instance = iv.claims[0].Instance
+	}
+	if iv.spec != nil {
+		c.Instance = iv.spec.ID
+	}
+	return c
+}
+
+// liveDoc returns the document of a live instance, or nil.
+func (s *State) liveDoc(id DocID) *document {
+	d := s.docs.get(id)
+	if d == nil || s.members.isEnded(d.owner) {
+		return nil
+	}
+	if o := s.owners[d.owner]; o == nil || !o.live[id] {
+		return nil
+	}
+	return d
+}
+
+// buildSpec returns nil if the engine cannot read the document. That is a local fault, and must not
+// affect other instances.
+func (s *State) buildSpec(d *document) *Spec {
+	spec := d.decodedRoot // buildInst then clears it, because the View owns it
+	if spec == nil || len(d.order) > 1 {
+		vals, err := s.mergedValues(d)
+		if err != nil {
+			return nil
+		}
+		spec = &Spec{}
+		spec.setValues(vals)
+	}
+	return d.fillMetadata(spec)
+}
+
+// fillMetadata sets the fields of spec that are not values of the document.
+func (d *document) fillMetadata(spec *Spec) *Spec {
+	spec.ID, spec.Owner, spec.Frozen, spec.Epoch, spec.Delegates = d.text, d.owner, d.proof != nil, d.epoch, d.delegates
+	spec.Generation += uint64(len(d.order) - 1)
+	spec.ChangedBy = d.order[len(d.order)-1].author
+	return spec
+}
