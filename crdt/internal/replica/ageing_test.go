@@ -10,8 +10,8 @@ import (
 	"github.com/formthefog/formation/crdt/stmt"
 )
 
-// A node is forgotten when it has been dead for a week of this node's own time,
-// restarts and compactions of the log included; a day alive begins it anew.
+// A node is forgotten after a week of being dead, across restarts and compactions. A day alive
+// resets the time.
 func TestAge(t *testing.T) {
 	w, id := gone(t)
 	ctx, disk := context.Background(), newMemFS(3)
@@ -35,7 +35,7 @@ func TestAge(t *testing.T) {
 		t.Fatal(err)
 	}
 	full := r.Fingerprint()
-	dead := []stmt.Key{pub("n1"), pub("n2")} // itself: a mistake that must not matter
+	dead := []stmt.Key{pub("n1"), pub("n2")} // n1 is the replica itself, which must be ignored
 	days := func(n int, dead ...stmt.Key) {
 		t.Helper()
 		for range n {
@@ -85,7 +85,7 @@ func TestAge(t *testing.T) {
 	if len(r.Forgotten()) != 1 {
 		t.Fatal("it is not forgotten a second time")
 	}
-	// Revoked for good, it leaves no trace.
+	// A permanent revocation removes the forgotten node too.
 	if _, err := r.Submit(ctx, w.member(stmt.MemberBody{Key: pub("n2"), Role: stmt.RoleNode, Revoked: true})); err != nil {
 		t.Fatal(err)
 	}
@@ -99,7 +99,7 @@ func TestAge(t *testing.T) {
 	}
 }
 
-// A node that is cut off from a large swarm does not take it for dead.
+// A node that is cut off from a large swarm does not forget the swarm.
 func TestAgeCutOff(t *testing.T) {
 	w := newWorld(t)
 	disk := newMemFS(4)

@@ -10,8 +10,8 @@ import (
 	"github.com/formthefog/formation/crdt/stmt"
 )
 
-// BenchmarkUpdate changes one instance at rest among 2,000, from the owner's Author to the
-// next View, on a disk that costs nothing; BenchmarkSign makes one signature.
+// BenchmarkUpdate changes one idle instance among 2,000, from the Author to the next View, in
+// memory.
 func BenchmarkUpdate(b *testing.B) {
 	w := newWorld(b)
 	for o := range 20 {
@@ -37,7 +37,7 @@ func BenchmarkUpdate(b *testing.B) {
 	ids := a.Instances()
 	b.ResetTimer()
 	for i := range b.N {
-		a.Now = func() time.Time { return testNow.Add(time.Duration(i+1) * time.Hour) } // each has been at rest
+		a.Now = func() time.Time { return testNow.Add(time.Duration(i+1) * time.Hour) } // each instance is idle
 		made, err := a.Set(ids[i%len(ids)].ID, func(s *state.Spec) { s.Restart++ })
 		if err == nil {
 			_, err = r.Submit(context.Background(), made...)

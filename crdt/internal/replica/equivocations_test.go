@@ -14,9 +14,8 @@ import (
 	"github.com/formthefog/formation/crdt/stmt"
 )
 
-// Who signs two contents for one register under one number is told of, whichever
-// comes first, with a proof that lasts over a restart; everybody holds the same of
-// it. What is only forged accuses nobody.
+// A register equivocation is reported in either order, and its proof survives a restart. Replicas
+// still converge. A forged statement accuses nobody.
 func TestEquivocatingRegisters(t *testing.T) {
 	w, ctx := newWorld(t), context.Background()
 	setup := [][]byte{w.admit("n1", stmt.RoleNode), w.admit("n2", stmt.RoleNode)}
@@ -84,8 +83,8 @@ func TestEquivocatingRegisters(t *testing.T) {
 	}
 }
 
-// A document that its owner's two contents freeze is told of too.
-func TestEquivocatingSpecIsTold(t *testing.T) {
+// An equivocation that freezes a document is reported too.
+func TestSpecEquivocationIsReported(t *testing.T) {
 	w := newWorld(t)
 	w.admit("olga", stmt.RoleOwner)
 	id, created, err := w.author("olga", nil).Create(state.Spec{Name: "hello"})
@@ -119,8 +118,7 @@ func TestEquivocatingSpecIsTold(t *testing.T) {
 	}
 }
 
-// A peer holds one statement for each register: one that sends two in a session
-// breaks the protocol.
+// A peer that sends two statements for one register in a session breaks the protocol.
 func TestOneStatementPerRegisterAndSession(t *testing.T) {
 	w := newWorld(t)
 	r, err := openReplica(ReplicaConfig{Key: keyOf("n9"), Network: w.net, Root: w.root, Engine: state.NewModel()}, newMemFS(14))

@@ -15,10 +15,9 @@ import (
 	"github.com/formthefog/formation/crdt/stmt"
 )
 
-// memFS is a disk in memory that fails at a chosen operation and, when the
-// machine crashes, forgets what was not synced.
+// memFS is an in-memory disk that fails at a chosen operation, and loses unsynced data in a crash.
 type memFS struct {
-	dir, durable map[string]*inode // names as seen, and as on disk
+	dir, durable map[string]*inode // the current names, and the durable ones
 	rng          *rand.Rand
 
 	ops    int // operations so far: every open, read, write, sync, truncate, rename, dir sync and close
@@ -52,8 +51,7 @@ func newMemFS(seed uint64) *memFS {
 	return &memFS{dir: map[string]*inode{}, durable: map[string]*inode{}, rng: rand.New(rand.NewPCG(seed, 0))}
 }
 
-// op runs one operation, or what is left of it under the planned fault. whole
-// does it all and half does part of it.
+// op runs one operation under the planned fault. whole does all of it, and half a part.
 func (m *memFS) op(whole, half func()) error {
 	if m.down {
 		return errCrashed
@@ -78,8 +76,7 @@ func (m *memFS) op(whole, half func()) error {
 	return errDisk
 }
 
-// reboot is the disk as a new boot finds it: of what was not synced any part may
-// be there, and its last bytes may be wrong.
+// reboot returns the disk after a crash. Unsynced data survives only in part, and may be corrupt.
 func (m *memFS) reboot() *memFS {
 	n := newMemFS(m.rng.Uint64())
 	dir := m.durable
@@ -177,8 +174,8 @@ func (f *memFile) Truncate(size int64) error {
 
 func (f *memFile) Close() error { return f.fs.op(func() {}, func() {}) }
 
-// workload does one of everything a replica writes and returns the statements
-// that were acknowledged, all that were tried, and the last published epoch.
+// workload does every kind of write. It returns the acknowledged and the attempted statements, and
+// the last published epoch.
 func workload(t *testing.T, fsys fileSystem, w *world, steps [][][]byte) (acked, tried [][]byte, epoch uint64) {
 	t.Helper()
 	ctx := context.Background()
@@ -220,9 +217,8 @@ func workload(t *testing.T, fsys fileSystem, w *world, steps [][][]byte) (acked,
 	return acked, tried, epoch
 }
 
-// A crash, a short write, a failed open, read, write, sync, truncation, rename or
-// close at every single point: what was acknowledged is there after the next boot, and nothing
-// that was never written is.
+// After a fault at any disk operation, the next boot has every acknowledged statement and no
+// invented one.
 func TestFaultAtEveryWrite(t *testing.T) {
 	w := newWorld(t)
 	steps := [][][]byte{{w.admit("n1", stmt.RoleNode), w.admit("olga", stmt.RoleOwner)}}
@@ -281,9 +277,8 @@ func checkRecovered(t *testing.T, what string, disk *memFS, w *world, acked, tri
 	}
 }
 
-// A bit flipped anywhere in a synced log: nothing wrong is accepted, and what was
-// before the damage is there. A flipped header is taken for another version's,
-// and nothing is changed.
+// After any bit flip in a synced log, the statements before it survive and nothing wrong is
+// accepted. A flip in the header reads as another version's log, which is left unchanged.
 func TestBitRot(t *testing.T) {
 	w := newWorld(t)
 	raws := [][]byte{w.admit("n1", stmt.RoleNode), w.admit("n2", stmt.RoleNode), w.admit("n3", stmt.RoleNode)}
@@ -326,7 +321,7 @@ func TestBitRot(t *testing.T) {
 	}
 }
 
-// image returns a disk with these files, all on it for good.
+// image returns a disk with these files, all synced.
 func image(files map[string][]byte) *memFS {
 	m := newMemFS(1)
 	for name, data := range files {
@@ -336,8 +331,8 @@ func image(files map[string][]byte) *memFS {
 	return m
 }
 
-// The same faults while a damaged log is read and mended: the next start has what
-// was before the damage, and does not forget that something was lost.
+// After a fault during the repair of a log, the next start has the intact part and knows of the
+// loss.
 func TestFaultWhileRecovering(t *testing.T) {
 	w := newWorld(t)
 	log := []byte(logMagic)
@@ -387,7 +382,7 @@ func TestFaultWhileRecovering(t *testing.T) {
 	}
 }
 
-// A device that fails to read does not make the log shorter.
+// A read error does not truncate the log.
 func TestUnreadableLogIsLeftAlone(t *testing.T) {
 	w := newWorld(t)
 	log := appendFrame(appendFrame([]byte(logMagic), w.admit("n1", stmt.RoleNode)), w.admit("n2", stmt.RoleNode))
@@ -411,8 +406,7 @@ func TestUnreadableLogIsLeftAlone(t *testing.T) {
 	}
 }
 
-// A bit flipped anywhere in a file beside the log keeps no node from starting, and
-// lets it say nothing under an epoch that it has used.
+// A bit flip in a file next to the log neither stops the node nor makes it reuse an epoch.
 func TestBitRotBesideTheLog(t *testing.T) {
 	w := newWorld(t)
 	log := []byte(logMagic)

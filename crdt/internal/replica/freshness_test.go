@@ -43,7 +43,7 @@ func TestFreshness(t *testing.T) {
 	if !isClosed(five) || isClosed(seven) {
 		t.Error("a session that began between two waits ends the first alone")
 	}
-	f.advanceTo(3 * time.Second) // a slow one, from before
+	f.advanceTo(3 * time.Second) // a slow, earlier session
 	if !isClosed(f.waitFor(6*time.Second)) || isClosed(seven) {
 		t.Error("an old session undoes a newer one")
 	}
@@ -53,9 +53,8 @@ func TestFreshness(t *testing.T) {
 	}
 }
 
-// After a sleep nothing but a session that begins then counts, and it begins at
-// once, whatever hangs; that nobody is there then is no sign of being alone, as it is
-// at a start.
+// After a sleep only a new session counts, and it starts at once even if old ones hang. Unlike at a
+// start, having no peers does not mean that the node is alone.
 func TestResynchronise(t *testing.T) {
 	w, n := newWorld(t), newFakeNet()
 	n.lossy = true
@@ -98,7 +97,7 @@ func TestResynchronise(t *testing.T) {
 	failed := r.Stats().FailedSessions
 	n.setCut(pub("mute"), false)
 	again := r.Synced(woke)
-	// It has tried with whom there is, in vain.
+	// It has tried all peers in vain.
 	testwait.Until(t, waitLimit, "a session", func() bool {
 		r.outgoing.mu.Lock()
 		defer r.outgoing.mu.Unlock()

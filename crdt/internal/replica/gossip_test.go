@@ -11,8 +11,8 @@ import (
 	"github.com/formthefog/formation/crdt/stmt"
 )
 
-// What a gossip validator passes on, and what it keeps.
-func TestValidate(t *testing.T) {
+// The gossip validator forwards and stores the right messages.
+func TestReceiveGossip(t *testing.T) {
 	w, n := newWorld(t), newFakeNet()
 	r, _ := start(t, w, n, "n1", t.TempDir())
 	from := peer.ID(pub("n9").PeerID())
@@ -100,9 +100,8 @@ func TestRates(t *testing.T) {
 	}
 }
 
-// Whoever makes up names frees nobody who has taken much, himself least of all,
-// and costs no more than the bound.
-func TestRatesKeepWhoTookMuch(t *testing.T) {
+// Inventing keys neither resets an empty bucket nor grows the limiter beyond its limit.
+func TestRateLimiterKeepsEmptyBuckets(t *testing.T) {
 	r := newRateLimiter[int](1, 10)
 	if !r.allow(-1, 10, testNow) || r.allow(-1, 1, testNow) {
 		t.Fatal("the burst does not bound")

@@ -8,8 +8,7 @@ import (
 	"github.com/libp2p/go-libp2p/core/peer"
 )
 
-// A peer differs when every session for a while moved something, and one that
-// found both equal ends that.
+// A peer counts as differing while all its sessions exchange statements.
 func TestLag(t *testing.T) {
 	var c syncHistory
 	if l := c.lagAt(time.Hour); l != (Lag{Last: -1}) {

@@ -23,7 +23,7 @@ func (w *world) open(t testing.TB, fsys fileSystem, returning bool) *Replica {
 	return r
 }
 
-// nodes are n registers of n1, each of which replaces the one before.
+// nodes returns n records of n1, each of which replaces the previous one.
 func (w *world) nodes(n int) (raws [][]byte) {
 	for range n {
 		w.seq++
@@ -32,7 +32,7 @@ func (w *world) nodes(n int) (raws [][]byte) {
 	return raws
 }
 
-// A node that restarts often has its log compacted all the same.
+// The log is compacted even if the node restarts often.
 func TestCompactsOverRestarts(t *testing.T) {
 	w, fsys := newWorld(t), newMemFS(1)
 	admit := w.admit("n1", stmt.RoleNode)
@@ -55,9 +55,8 @@ func TestCompactsOverRestarts(t *testing.T) {
 	}
 }
 
-// A disk that is full for a while stops acknowledgement and no more: the state
-// goes on, what waits for the disk is bounded, a compaction that finds no room
-// leaves the old log in use, and everything is there when the disk has room.
+// A full disk only stops acknowledgements. Merging continues, the backlog is limited, a failed
+// compaction keeps the old log, and nothing is lost once there is room.
 func TestDiskFull(t *testing.T) {
 	for _, much := range []bool{false, true} {
 		w, fsys, ctx := newWorld(t), newMemFS(1), context.Background()
@@ -121,8 +120,8 @@ func TestForeignLog(t *testing.T) {
 	}
 }
 
-// What Open says of the log it found, and whether a session with a peer must make
-// good what was lost before anything is decided; also over restarts.
+// Open reports the log's condition, and whether a peer must restore state first, also across
+// restarts.
 func TestRecovered(t *testing.T) {
 	w := newWorld(t)
 	log := appendFrame(appendFrame([]byte(logMagic), w.admit("n1", stmt.RoleNode)), w.admit("n2", stmt.RoleNode))
@@ -167,7 +166,7 @@ func TestRecovered(t *testing.T) {
 }
 
 // A session with a peer ends the wait, for the next start as well.
-func TestSessionMakesGood(t *testing.T) {
+func TestSessionRestoresLostState(t *testing.T) {
 	w, n, dir := newWorld(t), newFakeNet(), t.TempDir()
 	w.admit("n1", stmt.RoleNode)
 	w.admit("n2", stmt.RoleNode)
@@ -201,8 +200,8 @@ func TestSessionMakesGood(t *testing.T) {
 	}
 }
 
-// A log is compacted at once when it has grown threefold, and by a quarter when
-// that is some time ago; one that has not grown is left alone.
+// A log is compacted at once at three times its size, and later at a quarter more. An unchanged log
+// is left alone.
 func TestCompactsInTime(t *testing.T) {
 	w, fsys := newWorld(t), newMemFS(1)
 	r := w.open(t, fsys, false)

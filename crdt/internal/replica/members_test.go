@@ -11,9 +11,8 @@ import (
 	"github.com/formthefog/formation/crdt/stmt"
 )
 
-// An invite that is over admits nobody new. It takes nothing from who was
-// admitted by it: not from the node itself when its disk is lost, and not in the
-// eyes of a newcomer whose ticket vouches for it.
+// An expired invite admits no new key. Its members stay, even after losing their disk, and a
+// newcomer whose ticket names them accepts them.
 func TestInviteBoundsJoining(t *testing.T) {
 	w, ctx := newWorld(t), context.Background()
 	seed := keyOf("invite").Seed()
@@ -61,7 +60,7 @@ func TestInviteBoundsJoining(t *testing.T) {
 	}
 }
 
-// rootReplica is a replica that holds the network's root key.
+// rootReplica returns a replica that has the network's root key.
 func (w *world) rootReplica(t *testing.T) *Replica {
 	t.Helper()
 	r, err := Open(ReplicaConfig{
@@ -74,7 +73,7 @@ func (w *world) rootReplica(t *testing.T) *Replica {
 	return r
 }
 
-// joinBy is a new invite, and admissions by it.
+// joinBy creates an invite, and returns a function that signs admissions by it.
 func (w *world) joinBy(t *testing.T, name string, roles ...stmt.Role) func(key string, role stmt.Role) []byte {
 	t.Helper()
 	invite, err := stmt.NewInvite(keyOf("root"), w.net, keyOf(name).Seed(), stmt.InviteBody{Roles: roles, Expires: testNow.Add(time.Hour).Unix()})
@@ -86,10 +85,9 @@ func (w *world) joinBy(t *testing.T, name string, roles ...stmt.Role) func(key s
 	}
 }
 
-// An owner whom the root takes out has no instances, whatever invites it holds. The root
-// admits it again with all that it had, and in whatever order a replica hears of this, it
-// sees the same.
-func TestOwnerIsTakenOutAndComesBack(t *testing.T) {
+// A removed owner has no instances, whatever invites it has. Readmission restores them, in any
+// order of arrival.
+func TestOwnerIsRemovedAndReadmitted(t *testing.T) {
 	w, ctx := newWorld(t), context.Background()
 	join, again := w.joinBy(t, "invite", stmt.RoleOwner), w.joinBy(t, "other", stmt.RoleOwner, stmt.RoleOperator)
 	r := w.rootReplica(t)
@@ -121,7 +119,7 @@ func TestOwnerIsTakenOutAndComesBack(t *testing.T) {
 		if got, _ := v.Quota(pub("olga")); in && got != q {
 			t.Errorf("%s: quota %+v", when, got)
 		}
-		// Another replica hears of all that is held backwards, and of what is not news twice.
+		// Another replica gets all statements in reverse order, some of them twice.
 		s := w.state()
 		held := slices.Concat(statementsOf(r), raws)
 		slices.Reverse(held)
@@ -163,15 +161,14 @@ func TestOwnerIsTakenOutAndComesBack(t *testing.T) {
 	}
 }
 
-// statementsOf are those about members that a replica holds.
+// statementsOf returns a replica's member statements.
 func statementsOf(r *Replica) (out [][]byte) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	return storedWhere(r.state.State, func(st *stmt.Statement) bool { return st.Kind == stmt.KindMember })
 }
 
-// A ticket that was revoked admits nobody, and whom it has admitted stays; unless all go
-// with it.
+// A stopped invite admits nobody but keeps its members. A revoked invite removes them too.
 func TestInviteIsRevoked(t *testing.T) {
 	w, ctx := newWorld(t), context.Background()
 	join := w.joinBy(t, "invite", stmt.RoleOwner, stmt.RoleNode)
@@ -214,8 +211,7 @@ func TestInviteIsRevoked(t *testing.T) {
 	}
 }
 
-// A base keeps its name when the node that published it is taken out, if whoever does it
-// says so; else, and once somebody says otherwise, the name goes too.
+// A base name survives its node's removal only if every revocation lists it.
 func TestNamesOfBasesOutliveTheirNode(t *testing.T) {
 	ctx := context.Background()
 	for _, tt := range []struct {

@@ -24,8 +24,8 @@ func contentOf(t *testing.T, d *Disk, name string) []byte {
 	return b
 }
 
-// A process that is killed leaves what it wrote; power that is lost, what was
-// synced, and any part of the rest. Neither lets the one before go on.
+// A kill keeps all written data, and a power loss only the synced data for certain. Both stop the
+// old handle.
 func TestDiskLosesWhatWasNotSynced(t *testing.T) {
 	write := func(d *Disk) file {
 		f, err := d.Open("log", false)
@@ -69,7 +69,7 @@ func TestDiskLosesWhatWasNotSynced(t *testing.T) {
 	}
 }
 
-// A Replica on a Disk finds again what it acknowledged, and has it alone.
+// A Replica on a Disk keeps what it acknowledged, and locks the Disk.
 func TestReplicaOnADisk(t *testing.T) {
 	w := newWorld(t)
 	cfg := ReplicaConfig{Disk: NewDisk(), Key: keyOf("n1"), Network: w.net, Root: w.root, Engine: state.NewModel()}

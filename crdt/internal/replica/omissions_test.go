@@ -10,9 +10,8 @@ import (
 	"github.com/formthefog/formation/crdt/stmt"
 )
 
-// An epoch that begins without a change tells of it, whether that was there before
-// the root or comes after, and of nothing that it has taken in. It does so after a
-// restart, for a week.
+// A change that a new epoch leaves out is reported, whether it arrives before or after the root.
+// Included changes are not. The report survives a restart and lasts a week.
 func TestOmitted(t *testing.T) {
 	for _, late := range []bool{false, true} {
 		w := newWorld(t)
@@ -34,7 +33,7 @@ func TestOmitted(t *testing.T) {
 		known := append(append([][]byte{}, created...), seen...)
 		lost := must(w.author("olga", known).Set(id, func(s *state.Spec) { s.Region = "eu" }))
 		again := w.author("olga", known)
-		root := must(again.Set(id, func(s *state.Spec) { s.Replicas, s.Delegates = 3, []stmt.Key{pub("dee")} })) // which begins an epoch
+		root := must(again.Set(id, func(s *state.Spec) { s.Replicas, s.Delegates = 3, []stmt.Key{pub("dee")} })) // this starts an epoch
 
 		now, disk := testNow, newMemFS(9)
 		open := func() *Replica {
@@ -50,7 +49,7 @@ func TestOmitted(t *testing.T) {
 		if late {
 			order[3], order[4] = root, lost
 		}
-		for range 2 { // a replay tells nothing twice
+		for range 2 { // a replay reports nothing twice
 			for _, raws := range order {
 				for _, raw := range raws {
 					if _, err := r.mergeFromPeer("", [][]byte{raw}, now); err != nil {
@@ -95,7 +94,7 @@ func TestOmitted(t *testing.T) {
 	}
 }
 
-// The loser of two roots of one epoch is told of, where it was held.
+// A replica that stored the losing root of an epoch reports it.
 func TestOmittedRoot(t *testing.T) {
 	w := newWorld(t)
 	w.admit("olga", stmt.RoleOwner)
@@ -124,7 +123,7 @@ func TestOmittedRoot(t *testing.T) {
 	}
 }
 
-// What is kept of omissions is bounded, for one instance and in all.
+// Omissions are limited per instance and in total.
 func TestOmissionsAreBounded(t *testing.T) {
 	var o omissions
 	for i := range 3000 {

@@ -35,8 +35,7 @@ type registerBody struct {
 
 func heldClaims(s *state.State) int { return len(bodiesOf(s, stmt.KindClaim)) }
 
-// Claims are made to fit; one that cannot be published is left out and does not
-// keep the others from being heard.
+// Oversized claims are shrunk. An unpublishable claim is skipped without blocking the others.
 func TestOneBadClaim(t *testing.T) {
 	w, ctx := newWorld(t), context.Background()
 	r, err := Open(ReplicaConfig{Dir: t.TempDir(), Key: keyOf("n1"), Network: w.net, Root: w.root, Engine: state.NewModel(), Now: func() time.Time { return testNow }})
@@ -78,7 +77,7 @@ func TestOneBadClaim(t *testing.T) {
 	}
 }
 
-// A node with more addresses and packs than fit is heard all the same.
+// A node with more addresses and packs than fit still publishes its record.
 func TestLargeNodeRegister(t *testing.T) {
 	w, ctx := newWorld(t), context.Background()
 	r, err := Open(ReplicaConfig{Dir: t.TempDir(), Key: keyOf("n1"), Network: w.net, Root: w.root, Engine: state.NewModel()})
@@ -120,8 +119,7 @@ func TestLargeNodeRegister(t *testing.T) {
 	}
 }
 
-// tidied is a node with two claims and so many tombstones that a floor is due,
-// and what its two claims look like.
+// tidied returns a node with enough tombstones to raise its floor, and its two live claims.
 func tidied(t *testing.T, w *world, fsys fileSystem) (r *Replica, live []state.Claim) {
 	t.Helper()
 	ctx := context.Background()
@@ -142,8 +140,8 @@ func tidied(t *testing.T, w *world, fsys fileSystem) (r *Replica, live []state.C
 	return r, claims[:2]
 }
 
-// A node's tombstones do not count for ever: it says its claims anew and raises
-// the floor over the rest. What it claims does not change by that at any moment.
+// A node re-signs its claims and raises its floor above the tombstones. Its claims never disappear
+// meanwhile.
 func TestTombstonesStayFew(t *testing.T) {
 	w, ctx := newWorld(t), context.Background()
 	w.admit("n1", stmt.RoleNode)
@@ -186,7 +184,7 @@ func TestTombstonesStayFew(t *testing.T) {
 		t.Fatal(err)
 	}
 
-	// The next run voids what was said before it, once.
+	// The next run voids the statements of earlier runs, once.
 	r, err := openReplica(ReplicaConfig{Key: keyOf("n1"), Network: w.net, Root: w.root, Engine: state.NewModel(), Now: func() time.Time { return testNow }}, disk)
 	if err != nil {
 		t.Fatal(err)
@@ -200,8 +198,8 @@ func TestTombstonesStayFew(t *testing.T) {
 	}
 }
 
-// Whatever fails while the floor is raised, the claims are there after the next
-// boot, and the next try succeeds.
+// After any fault while the floor is raised, the claims survive a reboot and the next attempt
+// succeeds.
 func TestFaultWhileTheFloorRises(t *testing.T) {
 	w, ctx := newWorld(t), context.Background()
 	w.admit("n1", stmt.RoleNode)
@@ -222,7 +220,7 @@ func TestFaultWhileTheFloorRises(t *testing.T) {
 			disk := newMemFS(uint64(at)*100 + uint64(kind))
 			r, live := tidied(t, w, disk)
 			disk.failAt, disk.fault = disk.ops+at, kind
-			_ = raise(r) // it may fail; what matters is what is there
+			_ = raise(r) // it may fail; only the resulting state matters
 			r, err := openReplica(ReplicaConfig{Key: keyOf("n1"), Network: w.net, Root: w.root, Engine: state.NewModel()}, disk.reboot())
 			if err != nil {
 				t.Fatalf("%s: reopen: %v", what, err)

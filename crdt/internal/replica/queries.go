@@ -123,13 +123,13 @@ type Stats struct {
 func (r *Replica) Stats() Stats {
 	r.mu.Lock()
 	held, pending := r.state.NumStored(), r.state.Pending()
-	doubled := maps.Clone(r.equivocations.counts)
+	equivocations := maps.Clone(r.equivocations.counts)
 	r.mu.Unlock()
 	by, refused := r.stats.refusals.loadCounts()
 	return Stats{
 		Applied: r.stats.applied.Load(), Refused: refused, RefusedBy: by,
 		Sessions: r.stats.sessions.Load(), FailedSessions: r.stats.failedSessions.Load(),
 		Sent: r.stats.sent.Load(), Received: r.stats.received.Load(),
-		Equivocations: doubled, Held: held, Pending: pending, LogBytes: r.log.sizeBytes(),
+		Equivocations: equivocations, Held: held, Pending: pending, LogBytes: r.log.sizeBytes(),
 	}
 }

@@ -14,8 +14,8 @@ import (
 	"github.com/formthefog/formation/crdt/stmt"
 )
 
-// Everything that is refused is counted by its reason and told with the peer's
-// name; only what no honest peer says is an offence.
+// Each refusal is counted by reason and logged with the peer. Only input that no honest peer sends
+// is an offence.
 func TestRefusals(t *testing.T) {
 	w, ctx := newWorld(t), context.Background()
 	var log bytes.Buffer
@@ -121,8 +121,8 @@ func TestRefusals(t *testing.T) {
 	}
 }
 
-// What one neighbour says of an author costs that author nothing when others say
-// it, and a flood is cut before a signature is looked at.
+// One neighbour cannot use up an author's rate for other neighbours. Floods are cut before
+// signature checks.
 func TestFloodsAreCut(t *testing.T) {
 	w, ctx := newWorld(t), context.Background()
 	r, err := Open(ReplicaConfig{Dir: t.TempDir(), Key: keyOf("n1"), Network: w.net, Root: w.root, Engine: state.NewModel(), Now: func() time.Time { return testNow }})

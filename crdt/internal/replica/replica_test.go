@@ -17,8 +17,8 @@ import (
 	"github.com/formthefog/formation/internal/testwait"
 )
 
-// fakeNet connects replicas in memory. Gossip reaches everyone not cut off,
-// unless lossy, when it reaches nobody.
+// fakeNet connects replicas in memory. Gossip reaches every replica that is not cut off, or none if
+// lossy is set.
 type fakeNet struct {
 	mu    sync.Mutex
 	ends  map[peer.ID]*fakeEnd
@@ -109,8 +109,7 @@ func (e *fakeEnd) Publish(ctx context.Context, _ string, msg []byte) error {
 	return nil
 }
 
-// hello lets a new replica and those that are there admit one another, as the
-// opening of a connection does.
+// hello lets a new replica and the existing ones admit each other, as a new connection does.
 func (n *fakeNet) hello(t *testing.T, w *world, end *fakeEnd, r *Replica) {
 	t.Helper()
 	admission := map[stmt.Key][]byte{}
@@ -178,8 +177,7 @@ func sameViews(rs ...*Replica) func() bool {
 	}
 }
 
-// Statements submitted anywhere reach everyone by gossip; what gossip loses, and
-// what a node missed while it was cut off, comes by anti-entropy.
+// Statements reach every replica by gossip, and by anti-entropy after losses or a partition.
 func TestReplicasConverge(t *testing.T) {
 	for _, lossy := range []bool{false, true} {
 		t.Run(fmt.Sprintf("lossy=%v", lossy), func(t *testing.T) {
@@ -234,8 +232,8 @@ func TestReplicasConverge(t *testing.T) {
 	}
 }
 
-// A restart rebuilds the state from disk, takes a higher epoch, and does not say
-// again what has not changed.
+// A restart loads the state from disk, takes a higher epoch, and does not republish unchanged
+// claims.
 func TestRestart(t *testing.T) {
 	w, n, ctx, dir := newWorld(t), newFakeNet(), context.Background(), t.TempDir()
 	w.admit("n1", stmt.RoleNode)
@@ -284,8 +282,8 @@ func TestRestart(t *testing.T) {
 	stop()
 }
 
-// A node that lost its disk takes an epoch above what its peers remember of it,
-// so that it is heard, and its forgotten claims become tombstones.
+// A node that lost its disk takes an epoch above the one that its peers know, and tombstones its
+// old claims.
 func TestLostDisk(t *testing.T) {
 	w, n, ctx := newWorld(t), newFakeNet(), context.Background()
 	w.admit("n1", stmt.RoleNode)
@@ -318,7 +316,7 @@ func TestLostDisk(t *testing.T) {
 	if _, err := r.Submit(ctx, all...); err != nil {
 		t.Fatal(err)
 	}
-	if err := r.SetNode(ctx, state.Node{Version: "new"}); err != nil { // epoch 1: the peers hold 3
+	if err := r.SetNode(ctx, state.Node{Version: "new"}); err != nil { // epoch 1, while the peers have epoch 3
 		t.Fatal(err)
 	}
 	if err := r.SetClaims(ctx, nil); err != nil {
@@ -331,7 +329,7 @@ func TestLostDisk(t *testing.T) {
 	})
 }
 
-// Watch gives the current view first and then, sooner or later, the latest.
+// Watch sends the current view first, and eventually the latest.
 func TestWatch(t *testing.T) {
 	w, n := newWorld(t), newFakeNet()
 	r, _ := start(t, w, n, "n1", t.TempDir())
@@ -359,7 +357,7 @@ func TestWatch(t *testing.T) {
 	}
 }
 
-// The log is rewritten when most of it is superseded, and loses nothing by it.
+// The log is rewritten without loss when most of it is superseded.
 func TestCompaction(t *testing.T) {
 	w, n, ctx, dir := newWorld(t), newFakeNet(), context.Background(), t.TempDir()
 	r, stop := start(t, w, n, "n1", dir)
@@ -387,7 +385,7 @@ func TestCompaction(t *testing.T) {
 	}
 }
 
-// deafEnd is one that cannot be subscribed to.
+// deafEnd is a transport whose Subscribe fails.
 type deafEnd struct {
 	fakeEnd
 	err error
@@ -397,9 +395,8 @@ func (e *deafEnd) Subscribe(context.Context, string, func(context.Context, peer.
 	return e.err
 }
 
-// Who is told to end while it begins ends in order; that nothing can be heard is an
-// error else.
-func TestRunEndsWhileItBegins(t *testing.T) {
+// Run returns nil if it is cancelled while it subscribes, and otherwise the subscription's error.
+func TestRunCancelledWhileSubscribing(t *testing.T) {
 	over, cancel := context.WithCancel(t.Context())
 	cancel()
 	for _, c := range []struct {

@@ -67,13 +67,13 @@ func (r *Replica) maintenanceLoop(ctx context.Context) error {
 	tick, tidy := time.NewTicker(flushInterval), time.NewTicker(tidyInterval)
 	defer tick.Stop()
 	defer tidy.Stop()
-	readopt, retry := false, time.Time{}
+	republish, retry := false, time.Time{}
 	for {
 		select {
 		case <-ctx.Done():
 			return nil
 		case <-r.republish:
-			readopt = true
+			republish = true
 		case <-tidy.C:
 			r.mu.Lock()
 			r.saveOmissions()
@@ -84,9 +84,9 @@ func (r *Replica) maintenanceLoop(ctx context.Context) error {
 				r.cfg.Logger.Warn("cannot raise the floor of this node's claims", "err", err)
 			}
 		case now := <-tick.C:
-			if readopt && now.After(retry) {
+			if republish && now.After(retry) {
 				err := r.republishOwn(ctx)
-				if readopt = err != nil && !state.Transient(err); readopt { // flushLog reports a failed log
+				if republish = err != nil && !state.Transient(err); republish { // flushLog reports a failed log
 					r.cfg.Logger.Warn("cannot publish this node's record and claims again", "err", err)
 					retry = now.Add(retryRewrite)
 				}
@@ -328,7 +328,7 @@ func (r *Replica) newSession(ctx context.Context, c net.Conn, d *sessionSlot) *s
 	s := r.state.NewSession(c)
 	r.mu.Unlock()
 	s.BeforeFrame = func(moved int) { _ = c.SetDeadline(d.frameDeadline(moved, time.Now())) } // the next read or write reports a failure
-	said := state.SentRegisters{}
+	sent := state.SentRegisters{}
 	s.Apply = func(raws [][]byte) error {
 		// Pass no time: the node that first accepted an admission checked the invite's expiry.
 		news, err := r.mergeFromPeer(d.peer, raws, time.Time{})
@@ -340,7 +340,7 @@ func (r *Replica) newSession(ctx context.Context, c net.Conn, d *sessionSlot) *s
 		if err != nil && !state.IsBenign(err) {
 			return fmt.Errorf("%w: %w", state.ErrProtocol, err)
 		}
-		return said.CheckUnique(raws, r.cfg.Network)
+		return sent.CheckUnique(raws, r.cfg.Network)
 	}
 	return s
 }

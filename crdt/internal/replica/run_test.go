@@ -17,7 +17,7 @@ import (
 	"github.com/formthefog/formation/internal/testwait"
 )
 
-// hostile adds a member whose sessions handle answers.
+// hostile adds a member that answers sessions with handle.
 func (n *fakeNet) hostile(w *world, name string, handle func(c net.Conn)) peer.ID {
 	w.admit(name, stmt.RoleNode)
 	e := n.end(pub(name))
@@ -45,7 +45,7 @@ func TestSilentPeers(t *testing.T) {
 	testwait.Until(t, waitLimit, "what the honest peer holds", func() bool { return len(r.View().Members()) == 7 })
 }
 
-// A peer that always says there is more, and brings nothing, is asked once.
+// A peer that always claims to have more, but sends nothing, is asked only once.
 func TestEndlessRounds(t *testing.T) {
 	w, n := newWorld(t), newFakeNet()
 	rounds := make(chan struct{}, 100)
@@ -94,8 +94,7 @@ func TestEndlessRounds(t *testing.T) {
 	}
 }
 
-// Sessions are held with members only, in both directions, and end for a peer
-// that is revoked.
+// Sessions run only with members, in both directions, and stop for a revoked peer.
 func TestSessionsAreForMembers(t *testing.T) {
 	w, n, ctx := newWorld(t), newFakeNet(), context.Background()
 	w.admit("n1", stmt.RoleNode)
@@ -159,7 +158,7 @@ func TestNewcomers(t *testing.T) {
 	}
 }
 
-func TestDialogues(t *testing.T) {
+func TestSessionSlots(t *testing.T) {
 	var d sessionSlots
 	begin := func(p peer.ID, most int) *sessionSlot { return d.acquire(p, most, func() {}) }
 	a := begin("a", 2)
@@ -172,9 +171,9 @@ func TestDialogues(t *testing.T) {
 	}
 }
 
-// When all sessions are taken, the peer that has had the most time makes room for
-// one that had less, and its session ends; one that brings news does not count.
-func TestDialoguesAreShared(t *testing.T) {
+// When all slots are taken, the peer that used the most time gives way. Time that brought new
+// statements does not count.
+func TestSessionSlotsAreShared(t *testing.T) {
 	var d sessionSlots
 	stopped := map[peer.ID]int{}
 	begin := func(p peer.ID) *sessionSlot { return d.acquire(p, 2, func() { stopped[p]++ }) }
@@ -184,7 +183,7 @@ func TestDialoguesAreShared(t *testing.T) {
 	if begin("new") == nil || stopped["slow"] != 1 || stopped["good"] != 0 {
 		t.Fatalf("stopped %v, want the slow one", stopped)
 	}
-	d.release(slow) // its goroutine ends later, and no other session with it
+	d.release(slow) // its goroutine ends later, which must not end another session
 	if len(d.running) != 2 || d.running["new"] == nil {
 		t.Fatalf("%d sessions", len(d.running))
 	}
@@ -196,8 +195,7 @@ func TestDialoguesAreShared(t *testing.T) {
 	}
 }
 
-// Members that stall, more than there are sessions, do not keep a node from one
-// that answers, whoever begins.
+// More stalling members than slots do not keep a node from an honest peer, in either direction.
 func TestColludingPeers(t *testing.T) {
 	w, n, ctx := newWorld(t), newFakeNet(), context.Background()
 	n.lossy = true
@@ -210,7 +208,7 @@ func TestColludingPeers(t *testing.T) {
 	if _, err := r.Submit(ctx, w.raws...); err != nil {
 		t.Fatal(err)
 	}
-	for _, p := range stalling[:maxSessions] { // they ask, and say nothing then
+	for _, p := range stalling[:maxSessions] { // they open a session and then stay silent
 		a, b := net.Pipe()
 		defer a.Close()
 		go r.serveSession(ctx, p, b)
@@ -220,7 +218,7 @@ func TestColludingPeers(t *testing.T) {
 		defer r.incoming.mu.Unlock()
 		return len(r.incoming.running) == maxSessions
 	})
-	for _, d := range []*sessionSlots{&r.incoming, &r.outgoing} { // as if they had for a while
+	for _, d := range []*sessionSlots{&r.incoming, &r.outgoing} { // pretend that they have stalled for a while
 		d.mu.Lock()
 		for p := range d.running {
 			d.used[p] = usage{2 * preemptLead, time.Now()}

@@ -13,16 +13,15 @@ import (
 	"github.com/formthefog/formation/internal/testwait"
 )
 
-// For a while after a sign of another machine with its key, a node brings its registers to
-// the peers itself.
-func TestNewsAfterATwinGoBySessions(t *testing.T) {
+// For a while after a sign of a twin, a node delivers its registers by sessions.
+func TestRegistersGoBySessionsAfterATwin(t *testing.T) {
 	ctx, w := context.Background(), newWorld(t)
 	w.admit("n1", stmt.RoleNode)
 	r, stop := start(t, w, newFakeNet(), "n1", t.TempDir())
 	if _, err := r.Submit(ctx, w.raws...); err != nil {
 		t.Fatal(err)
 	}
-	stop() // nobody holds sessions, and takes note, any more
+	stop() // so that no session loop takes the flag
 	r, err := Open(r.cfg)
 	if err != nil {
 		t.Fatal(err)
@@ -47,8 +46,8 @@ func TestNewsAfterATwinGoBySessions(t *testing.T) {
 	}
 }
 
-// A copy learns of the original in a session, which may still be under way on either side
-// when the copy answers. The answer reaches the peer all the same.
+// A copy's answer reaches the peer even if the session in which it learned of the original is still
+// running.
 func TestAnswerToATwinWaitsForASession(t *testing.T) {
 	for _, busy := range []string{"copy", "peer"} {
 		synctest.Test(t, func(t *testing.T) {

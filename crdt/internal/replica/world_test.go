@@ -16,8 +16,7 @@ import (
 	"github.com/formthefog/formation/crdt/stmt"
 )
 
-// gone is a network with two nodes of which one, n2, has a register, a claim and
-// a tombstone.
+// gone returns a network of two nodes, where n2 has a record, a claim and a tombstone.
 func gone(t testing.TB) (w *world, id string) {
 	w = newWorld(t)
 	w.admit("n1", stmt.RoleNode)
@@ -46,7 +45,7 @@ func mustID(t *testing.T, raw []byte, w *world) stmt.ID {
 	return st.ID
 }
 
-// seeds are one statement of every kind of state.
+// seeds returns one statement of every stored kind.
 func seeds(f *testing.F) [][]byte {
 	w := newWorld(f)
 	w.admit("n1", stmt.RoleNode)
@@ -74,12 +73,12 @@ func seeds(f *testing.F) [][]byte {
 	return w.raws
 }
 
-// someSecret is a secret that nobody can open: the state does not look inside.
+// someSecret returns a secret with a fake box, which the state never opens.
 func someSecret(name string, value byte) state.Secret {
 	return state.Secret{Name: name, Sum: [32]byte{value}, Box: []byte{value, value}, To: []stmt.Key{pub("n1")}, Env: value%2 == 0}
 }
 
-// transcript holds one session and returns what each side said.
+// transcript runs one session and returns the bytes that each side sent.
 func transcript(t testing.TB, a, b *state.State) [2][]byte {
 	ca, cb := net.Pipe()
 	var said [2]bytes.Buffer
@@ -119,7 +118,7 @@ func pub(name string) stmt.Key { return stmt.KeyOf(keyOf(name)) }
 
 var testNow = time.Unix(1_750_000_000, 0)
 
-// world makes statements of a private network by what people do in it.
+// world builds the statements of a private network.
 type world struct {
 	t       interface{ Fatalf(string, ...any) }
 	net     stmt.NetworkID
@@ -153,7 +152,7 @@ func (w *world) admit(name string, role stmt.Role) []byte {
 
 func (w *world) author(name string, raws [][]byte) *state.Author { return w.delegate(name, name, raws) }
 
-// delegate is an author of owner's with the key of name.
+// delegate returns an Author for owner with the key of name.
 func (w *world) delegate(name, owner string, raws [][]byte) *state.Author {
 	w.authors++
 	a, err := state.NewAuthor(keyOf(name), pub(owner), w.net, raws, rand.NewChaCha8([32]byte{byte(w.authors), byte(w.authors >> 8)}), func() time.Time { return testNow })
@@ -174,7 +173,7 @@ func (w *world) node(name string, epoch, seq uint64, n state.Node) []byte {
 	return w.floored(name, epoch, seq, n, state.Version{})
 }
 
-// floored is a node register that voids the claims before floor.
+// floored returns a node record that voids the claims before floor.
 func (w *world) floored(name string, epoch, seq uint64, n state.Node, floor state.Version) []byte {
 	body, err := state.EncodeNode(n, floor)
 	return w.register(name, stmt.KindNode, epoch, seq, body, err)
@@ -190,7 +189,7 @@ func (w *world) base(name string, seq uint64, base string) []byte {
 	return w.register(name, stmt.KindBase, 0, seq, body, err)
 }
 
-// render writes everything a View says.
+// render prints a whole View.
 func render(v *state.View) string {
 	var b strings.Builder
 	line := func(what string, x any) {
@@ -225,14 +224,14 @@ func render(v *state.View) string {
 	return b.String()
 }
 
-// applyAll applies raws in order, ignoring what a merge may answer.
+// applyAll applies raws in order and ignores errors.
 func applyAll(s *state.State, raws [][]byte) {
 	for _, raw := range raws {
 		_, _ = s.Apply(raw, time.Time{})
 	}
 }
 
-// diffLines says which lines one of two texts has alone.
+// diffLines returns the lines that only one of two texts has.
 func diffLines(want, got string) string {
 	var out strings.Builder
 	w, g := strings.Split(want, "\n"), strings.Split(got, "\n")
@@ -249,7 +248,7 @@ func diffLines(want, got string) string {
 	return out.String()
 }
 
-// create makes an instance of an owner with what it says of it.
+// create creates an instance of owner and returns its statements.
 func (w *world) create(owner string) (id string, raws [][]byte, err error) {
 	id, raws, err = w.author(owner, nil).Create(state.Spec{Name: "app", Replicas: 1})
 	w.raws = append(w.raws, raws...)

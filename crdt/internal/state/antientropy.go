@@ -311,18 +311,18 @@ func kindRank(k stmt.Kind) int {
 type SentRegisters map[shortID]stmt.ID
 
 // CheckUnique returns ErrProtocol if raws has a second statement for a register.
-func (said SentRegisters) CheckUnique(raws [][]byte, network stmt.NetworkID) error {
+func (sent SentRegisters) CheckUnique(raws [][]byte, network stmt.NetworkID) error {
 	for _, raw := range raws {
 		st, err := stmt.Peek(raw, network)
 		if err != nil {
 			continue // merging has reported it
 		}
 		k, ok := registerName(st)
-		if old, have := said[k]; ok && have && old != st.ID {
+		if old, have := sent[k]; ok && have && old != st.ID {
 			return fmt.Errorf("%w: two statements for one %s register of %s", ErrProtocol, st.Kind, st.Author)
 		}
 		if ok {
-			said[k] = st.ID
+			sent[k] = st.ID
 		}
 	}
 	return nil

@@ -13,7 +13,7 @@ import (
 	"github.com/formthefog/formation/crdt/stmt"
 )
 
-// manyNodes is a state of n nodes with a register each.
+// manyNodes returns a state with the records of n nodes.
 func manyNodes(w *world, n int) *State {
 	s := w.state()
 	for i := range n {
@@ -25,8 +25,7 @@ func manyNodes(w *world, n int) *State {
 	return s
 }
 
-// A peer that missed one change in a hundred gets them for at most three times
-// their bytes, both ways counted.
+// A peer that missed one change in a hundred catches up for at most three times their size.
 func TestCatchUpCost(t *testing.T) {
 	w := newWorld(t)
 	behind := manyNodes(w, 1000)
@@ -56,7 +55,7 @@ func TestCatchUpCost(t *testing.T) {
 	}
 }
 
-// breaking is a connection that ends after so many bytes were read from it.
+// breaking is a connection that fails after a number of bytes has been read.
 type breaking struct {
 	net.Conn
 	left int
@@ -71,8 +70,7 @@ func (c *breaking) Read(b []byte) (int, error) {
 	return n, err
 }
 
-// A snapshot that is broken off leaves what has arrived, the next session goes on
-// from there, and both together cost little more than the state.
+// A broken snapshot keeps what arrived, and the next session fetches the rest at little extra cost.
 func TestSnapshotResumes(t *testing.T) {
 	w := newWorld(t)
 	full := manyNodes(w, 500)
@@ -110,8 +108,8 @@ func TestSnapshotResumes(t *testing.T) {
 	}
 }
 
-// Whoever breaks the protocol is told so before it has cost more than a bound.
-func TestProtocolBreakers(t *testing.T) {
+// A protocol violation ends the session before it has cost more than a limit.
+func TestProtocolViolationsEndTheSession(t *testing.T) {
 	w := newWorld(t)
 	idx := manyNodes(w, 40).currentIndex()
 	wrong := make([]byte, 32)
@@ -132,7 +130,7 @@ func TestProtocolBreakers(t *testing.T) {
 		name    string
 		respond bool // the honest side responds
 		say     []aeFrame
-		then    aeFrame // and this without end
+		then    aeFrame // then this frame, forever
 	}{
 		{"buckets of too many bits", true, []aeFrame{hello, {Bits: maxAEBits + 1, Buckets: make([]byte, 1000)}}, aeFrame{}},
 		{"buckets of negative bits", true, []aeFrame{hello, {Bits: -1, Buckets: wrong}}, aeFrame{}},
@@ -154,7 +152,7 @@ func TestProtocolBreakers(t *testing.T) {
 	} {
 		t.Run(tt.name, func(t *testing.T) {
 			ca, cb := net.Pipe()
-			go func() { // a peer that hears nothing
+			go func() { // a peer that discards its input
 				_, _ = io.Copy(io.Discard, cb)
 			}()
 			go func() {
@@ -185,7 +183,7 @@ func TestProtocolBreakers(t *testing.T) {
 	}
 }
 
-// A few sessions make any two replicas equal, whatever each held.
+// A few sessions make any two replicas equal.
 func TestAntiEntropy(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		w := history(t, false)
@@ -198,8 +196,8 @@ func TestAntiEntropy(t *testing.T) {
 				}
 			}
 		}
-		// A statement that waited for another is offered in the session after
-		// the one that brought the other, so that chains take a few.
+		// A pending statement is offered only in the session after its dependency arrives, so
+		// chains need several.
 		equal := func() bool {
 			return digestOf(states[0].currentIndex().items) == digestOf(states[1].currentIndex().items)
 		}
@@ -218,7 +216,7 @@ func TestAntiEntropy(t *testing.T) {
 	})
 }
 
-// converse holds one session between two states.
+// converse runs one session between two states.
 func converse(a, b *State) error {
 	ca, cb := net.Pipe()
 	side := func(s *State, c net.Conn) *Session {
@@ -242,7 +240,7 @@ func converse(a, b *State) error {
 	return err
 }
 
-// An empty peer gets everything in one go; equal peers exchange one frame each.
+// An empty peer gets everything in one session. Equal peers exchange one frame each.
 func TestAntiEntropyCost(t *testing.T) {
 	w := newWorld(t)
 	for i := range 300 {

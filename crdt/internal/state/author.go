@@ -216,19 +216,19 @@ func (a *Author) nextStatement(d *document, vals []Op, delegates []stmt.Key, gen
 	if err != nil {
 		return st, b, err
 	}
-	must := d.proof != nil || len(heads) > stmt.MaxDeps || len(ops) > MaxOps || !slices.Equal(delegates, d.delegates) ||
+	mustReroot := d.proof != nil || len(heads) > stmt.MaxDeps || len(ops) > MaxOps || !slices.Equal(delegates, d.delegates) ||
 		changesContract(ops)
 	quiet := d.order[len(d.order)-1].time <= a.Now().Add(-rerootQuiet).Unix()
-	guest, burst := a.requireOwnerKey(), a.isBurst(d)
+	notOwner, burst := a.requireOwnerKey(), a.isBurst(d)
 	switch {
-	case guest == nil && (must || quiet || burst || len(d.order) >= RerootChanges || d.bytes >= RerootBytes):
+	case notOwner == nil && (mustReroot || quiet || burst || len(d.order) >= RerootChanges || d.bytes >= RerootBytes):
 		if burst {
 			a.bursts[d.id] = d.epoch + 1
 		}
 		return root, b, nil
-	case guest != nil && (must || d.bytes > MaxDocBytes):
-		return st, b, fmt.Errorf("%w: this change must start a new epoch of the spec", guest)
-	case guest != nil:
+	case notOwner != nil && (mustReroot || d.bytes > MaxDocBytes):
+		return st, b, fmt.Errorf("%w: this change must start a new epoch of the spec", notOwner)
+	case notOwner != nil:
 		if err := d.checkAuthor(stmt.KeyOf(a.key)); err != nil {
 			return st, b, err
 		}
@@ -242,7 +242,7 @@ func (a *Author) nextStatement(d *document, vals []Op, delegates []stmt.Key, gen
 		seq = max(seq, d.findChange(h).seqOf(a.actor))
 	}
 	b = specBody{Device: d.device, Counter: d.counter, Actor: a.actor, Root: d.root.id, Ops: ops}
-	if guest != nil {
+	if notOwner != nil {
 		b.Owner = a.owner
 	}
 	body, err := b.encode()
@@ -316,19 +316,19 @@ func pageOf(d DocID) byte { return d[0] >> 2 }
 // signPage signs the page of doc, with doc listed as live or dead. The result subsumes every
 // statement about that page that this Author knows.
 func (a *Author) signPage(doc DocID, dead bool) ([]byte, error) {
-	live, buried := map[DocID]bool{}, map[DocID]bool{}
+	live, deleted := map[DocID]bool{}, map[DocID]bool{}
 	if o := a.state.owners[a.owner]; o != nil {
-		live, buried = o.mergeInstances()
+		live, deleted = o.mergeInstances()
 	}
 	if live[doc] = true; dead {
 		delete(live, doc)
-		buried[doc] = true
+		deleted[doc] = true
 	}
 	page := func(set map[DocID]bool) []DocID {
 		maps.DeleteFunc(set, func(d DocID, _ bool) bool { return pageOf(d) != pageOf(doc) })
 		return slices.SortedFunc(maps.Keys(set), compareDocs)
 	}
-	b := ownerBody{Live: page(live), Dead: page(buried)}
+	b := ownerBody{Live: page(live), Dead: page(deleted)}
 	return a.signOwner(b)
 }
 

@@ -9,7 +9,7 @@ import (
 	"github.com/formthefog/formation/crdt/stmt"
 )
 
-// statements of n instances of n/100 owners.
+// manyInstances returns the statements of n instances of n/100 owners.
 func manyInstances(b *testing.B, n int) (*world, [][]byte) {
 	w := newWorld(b)
 	for o := range n / 100 {
@@ -32,8 +32,7 @@ func manyInstances(b *testing.B, n int) (*world, [][]byte) {
 	return w, s.currentIndex().rawStatements()
 }
 
-// BenchmarkLoad loads 2,000 instances; BenchmarkVerify verifies the signatures of
-// the same statements alone.
+// BenchmarkLoad loads 2,000 instances. BenchmarkVerify only checks their signatures.
 func BenchmarkLoad(b *testing.B) {
 	w, raws := manyInstances(b, 2000)
 	b.ResetTimer()

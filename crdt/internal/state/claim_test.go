@@ -10,8 +10,7 @@ import (
 	"github.com/formthefog/formation/crdt/stmt"
 )
 
-// Claims below the floor of their node's register are void, whichever comes
-// first, and the claims of others are not.
+// Claims below their node's floor are void, in any order of arrival. Other nodes' claims stay.
 func TestFloor(t *testing.T) {
 	w := newWorld(t)
 	w.admit("n1", stmt.RoleNode)
@@ -26,7 +25,7 @@ func TestFloor(t *testing.T) {
 		s := w.state()
 		applyAll(s, w.raws[:2])
 		for i := range all {
-			_, _ = s.Apply(all[(first+i)%len(all)], time.Time{}) // what is void already is stale
+			_, _ = s.Apply(all[(first+i)%len(all)], time.Time{}) // a void claim is stale
 		}
 		if got := s.View().ClaimsBy(pub("n1")); len(got) != 2 || got[0].Seq+got[1].Seq != 6 || len(s.View().ClaimsBy(pub("n2"))) != 1 || heldClaims(s) != 3 {
 			t.Errorf("from %d on: %+v count, %d claims are held", first, got, heldClaims(s))

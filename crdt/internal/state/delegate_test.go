@@ -11,7 +11,7 @@ import (
 	"github.com/formthefog/formation/crdt/stmt"
 )
 
-// delegated is an instance of olga's that dee may change, with a change of dee's.
+// delegated returns an instance of olga with the delegate dee, and a change by dee.
 func delegated(t *testing.T) (w *world, a *Author, id string, change []byte) {
 	t.Helper()
 	w = newWorld(t)
@@ -30,8 +30,7 @@ func delegated(t *testing.T) (w *world, a *Author, id string, change []byte) {
 	return w, a, id, set[0]
 }
 
-// A delegate, who need be no member, changes what the owner's root lets it, in
-// that root's epoch and no other.
+// A delegate need not be a member. It may change the document only in epochs whose root lists it.
 func TestDelegate(t *testing.T) {
 	w, _, id, change := delegated(t)
 	want := func(s *State, replicas int, epoch uint64) {
@@ -58,8 +57,7 @@ func TestDelegate(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	// What dee said is of no use in the name of another, with another's key, or
-	// under a root that does not list dee.
+	// dee's change is refused for another owner, with another key, or under a root without dee.
 	forge := func(by string, epoch uint64, alter func(*specBody)) error {
 		b, _, err := decodeSpec(st)
 		if err != nil {
@@ -101,7 +99,7 @@ func TestDelegate(t *testing.T) {
 	}
 	want(s, 3, 1)
 
-	// The owner's next root without dee ends it, with one that dee was in it goes on.
+	// The next root ends the delegation unless it lists dee again.
 	a := w.author("olga", append(w.raws, change))
 	raws, err := a.Set(id, func(s *Spec) { s.Replicas, s.Delegates = 4, nil })
 	if err != nil {
@@ -121,7 +119,7 @@ func TestDelegate(t *testing.T) {
 	want(s, 4, 2)
 }
 
-// What takes the owner's key says so to whoever has a delegate's.
+// Operations that need the owner's key return ErrNotOwner to a delegate.
 func TestDelegateNeedsTheOwner(t *testing.T) {
 	w, a, id, _ := delegated(t)
 	d := w.delegate("dee", "olga", w.raws)
@@ -161,7 +159,7 @@ func TestDelegateNeedsTheOwner(t *testing.T) {
 			t.Errorf("%s: %v", name, err)
 		}
 	}
-	// The owner begins anew what the delegate has filled, and it stays a delegate.
+	// The owner re-roots the full document, and dee remains a delegate.
 	a = w.author("olga", d.state.OwnerStatements(pub("olga")))
 	raws, err := a.Set(id, func(s *Spec) { s.Replicas = 2 })
 	if err != nil {
@@ -173,7 +171,7 @@ func TestDelegateNeedsTheOwner(t *testing.T) {
 	}
 }
 
-// Strangers that name an owner cannot fill what is set aside for its documents.
+// Strangers who name an owner cannot fill the pending slots of its documents.
 func TestStrangersDoNotFillPending(t *testing.T) {
 	w, _, id, change := delegated(t)
 	s := w.state()
@@ -205,8 +203,7 @@ func TestStrangersDoNotFillPending(t *testing.T) {
 	}
 }
 
-// A delegate that signs two contents for one change freezes the document, and the
-// owner, in a new epoch without it, goes on.
+// A delegate's equivocation freezes the document. The owner continues in a new epoch without it.
 func TestDelegateEquivocates(t *testing.T) {
 	w, _, id, _ := delegated(t)
 	twin := func(replicas int) []byte {
@@ -238,8 +235,7 @@ func TestDelegateEquivocates(t *testing.T) {
 	})
 }
 
-// An owner who removes a device takes back what the device may change. What it changed
-// before stays, whoever hears of it late; what it signs after that counts nowhere.
+// A removed device's earlier changes stay, even if they arrive late. Its later changes are refused.
 func TestRemovedDeviceChangesNothing(t *testing.T) {
 	w, _, id, before := delegated(t)
 	a, d := w.author("olga", append(w.raws, before)), w.delegate("dee", "olga", append(w.raws, before))

@@ -63,7 +63,7 @@ func (b *ownerBody) checkDevices(owner stmt.Key) error {
 			return fmt.Errorf("%w: devices out of order or repeated", ErrInvalid)
 		case d.Key.IsZero() || d.Key == owner:
 			return fmt.Errorf("%w: a device's key is zero or the owner's key", ErrInvalid)
-		case d.Name != "" && !isLabel(d.Name):
+		case d.Name != "" && !stmt.IsLabel(d.Name):
 			return fmt.Errorf("%w: device name %.80q is not a DNS label", ErrInvalid, d.Name)
 		case d.Node && !d.Mesh.IsZero():
 			return fmt.Errorf("%w: node %s is listed with a mesh key, which belongs in its node record", ErrInvalid, d.Key)

@@ -10,8 +10,7 @@ import (
 	"github.com/formthefog/formation/crdt/stmt"
 )
 
-// A listed device speaks for its owner until it is removed, which is for ever,
-// whoever replays what.
+// A listed device acts for its owner until it is removed. No replay undoes the removal.
 func TestDevices(t *testing.T) {
 	w := newWorld(t)
 	w.admit("olga", stmt.RoleOwner)
@@ -69,16 +68,15 @@ func TestDevices(t *testing.T) {
 	if _, err := a.RemoveDevice(phone); !errors.Is(err, ErrNotFound) {
 		t.Errorf("removed twice: %v", err)
 	}
-	// Without its owner a device is nobody.
+	// A device loses its rights with its owner.
 	applyAll(s, [][]byte{w.member(stmt.MemberBody{Key: pub("olga"), Revoked: true})})
 	if v := s.View(); v.SpeaksFor(pub("ci"), pub("olga")) || len(v.Devices(pub("olga"))) != 0 {
 		t.Error("a device of a revoked owner speaks")
 	}
 }
 
-// A node that its owner lists speaks for nobody, and is never a device. Who asks for
-// the owner's statements as a device is told of the nodes that the owner or the root
-// names, and of no other that names the owner.
+// A listed node cannot act for its owner or become a device. DeviceStatements includes only the
+// nodes that the owner or the root names.
 func TestOwnNodes(t *testing.T) {
 	w := newWorld(t)
 	w.admit("olga", stmt.RoleOwner)
@@ -144,8 +142,7 @@ func TestOwnNodes(t *testing.T) {
 	}
 }
 
-// Devices come and go for years within the size of a statement, and do not
-// disturb the instances.
+// Years of added and removed devices fit in the statements, and do not affect the instances.
 func TestManyDevices(t *testing.T) {
 	w := newWorld(t)
 	w.admit("olga", stmt.RoleOwner)
@@ -159,7 +156,7 @@ func TestManyDevices(t *testing.T) {
 	applyAll(s, raws)
 	for i := range 1000 {
 		key := pub(fmt.Sprint("device", i))
-		key[0] = byte(i) // public keys are spread evenly; these need not be ones
+		key[0] = byte(i) // spread evenly, like real public keys
 		raws, err := a.SetDevice(Device{Key: key, Name: "d", MeshKey: key})
 		if err != nil {
 			t.Fatalf("device %d: %v", i, err)

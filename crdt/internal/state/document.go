@@ -255,13 +255,13 @@ func (s *State) insertChange(d *document, ch *change, c Change) error {
 	if at >= keep {
 		return fmt.Errorf("%w: more than %d bytes in one epoch of %s", ErrQuota, MaxDocBytes, d.id)
 	}
-	switch lined := d.linear != nil || len(d.order) == 1; {
-	case lined && len(ch.deps) == 1 && ch.deps[0] == d.order[len(d.order)-1].id:
+	switch isLinear := d.linear != nil || len(d.order) == 1; {
+	case isLinear && len(ch.deps) == 1 && ch.deps[0] == d.order[len(d.order)-1].id:
 		// The history stays linear, and within the limit because at < keep.
 		if err := s.appendLinear(d, c); err != nil {
 			return err
 		}
-	case lined || keep < len(order):
+	case isLinear || keep < len(order):
 		if err := s.reloadEngine(d, order[:keep]); err != nil {
 			return err
 		}

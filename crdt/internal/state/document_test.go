@@ -13,8 +13,7 @@ import (
 	"github.com/formthefog/formation/crdt/stmt"
 )
 
-// flood makes one document of olga's with many devices that change it at once,
-// each change of some KiB: the root, and then n changes.
+// flood returns a root of olga and n concurrent changes of a few KiB each.
 func flood(t *rapid.T, w *world, n int) (id DocID, raws [][]byte) {
 	w.admit("olga", stmt.RoleOwner)
 	id, root := w.signedRoot("olga", map[string]any{keyName: "a"})
@@ -57,8 +56,7 @@ func stmtID(t *rapid.T, w *world, raw []byte) stmt.ID {
 	return st.ID
 }
 
-// A document over its bound ends as the same on every replica, whatever came
-// first, and whatever came by anti-entropy.
+// A document over its size limit converges, in any order of arrival.
 func TestDocumentBoundConverges(t *testing.T) {
 	over := false
 	rapid.Check(t, func(t *rapid.T) {
@@ -79,7 +77,7 @@ func TestDocumentBoundConverges(t *testing.T) {
 
 		other := w.state()
 		applyAll(other, shuffled(t, raws))
-		applyAll(other, raws) // what pending could not keep comes again
+		applyAll(other, raws) // resend what did not fit in pending
 		if got := render(other.View()); got != want {
 			t.Fatalf("another order:%s %s", diffLines(want, got), diffIndex(ref, other))
 		}
@@ -105,7 +103,7 @@ func TestDocumentBoundConverges(t *testing.T) {
 	}
 }
 
-// A change past the bound is refused, and what it says is not kept for long.
+// A change beyond the size limit is refused, and its bytes are not kept for long.
 func TestDocumentBound(t *testing.T) {
 	w := newWorld(t)
 	w.admit("olga", stmt.RoleOwner)
@@ -115,7 +113,7 @@ func TestDocumentBound(t *testing.T) {
 	rootID := mustID(t, root, w)
 	val, _ := stmt.Marshal(strings.Repeat("v", 3500))
 	refused := 0
-	for i := range 200 { // all at once: one change each of 200 devices
+	for i := range 200 { // 200 concurrent changes, one per device
 		body, err := (&specBody{Actor: ActorID{byte(i), 1}, Root: rootID, Ops: []Op{{"x", val}, {"y", val}}}).encode()
 		if err != nil {
 			t.Fatal(err)
@@ -140,8 +138,7 @@ func TestDocumentBound(t *testing.T) {
 	}
 }
 
-// Statements of kinds that have no use for dependencies or a delegation carry
-// none: they would be 8 KiB of anything.
+// Only the kinds that use them may carry dependencies or a delegation. Others could smuggle 8 KiB.
 func TestUnusedFields(t *testing.T) {
 	w := newWorld(t)
 	w.admit("n1", stmt.RoleNode)
@@ -193,7 +190,7 @@ func TestUnusedFields(t *testing.T) {
 	}
 }
 
-// What is read off a root alone is what the specification makes of it.
+// The fast path for a lone root agrees with the model.
 func TestRootReadsAsInTheModel(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		w := newWorld(t)
@@ -231,8 +228,7 @@ func opMap(ops []Op) map[string][]byte {
 	return out
 }
 
-// What a State reads, of a root, a line or what the engine merged, is what the
-// specification makes of the changes that count.
+// Roots, linear histories and merged documents all read as in the model.
 func TestDocumentsReadAsInTheModel(t *testing.T) {
 	var roots, lines, merged int
 	rapid.Check(t, func(t *rapid.T) {
@@ -272,7 +268,7 @@ func TestDocumentsReadAsInTheModel(t *testing.T) {
 	}
 }
 
-// A document at rest is re-rooted by its next change; one at work is not.
+// The next change re-roots an idle document, but not a busy one.
 func TestRerootsWhenQuiet(t *testing.T) {
 	w := newWorld(t)
 	w.admit("olga", stmt.RoleOwner)

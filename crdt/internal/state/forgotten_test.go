@@ -10,8 +10,7 @@ import (
 	"github.com/formthefog/formation/crdt/stmt"
 )
 
-// gone is a network with two nodes of which one, n2, has a register, a claim and
-// a tombstone.
+// gone returns a network of two nodes, where n2 has a record, a claim and a tombstone.
 func gone(t testing.TB) (w *world, id string) {
 	w = newWorld(t)
 	w.admit("n1", stmt.RoleNode)
@@ -29,8 +28,7 @@ func gone(t testing.TB) (w *world, id string) {
 	return w, id
 }
 
-// A forgotten node counts no more and is not sent again, and nothing else of the
-// state changes; what it says later counts at once.
+// A forgotten node leaves the View and is not sent again. Its next statement counts at once.
 func TestForget(t *testing.T) {
 	w, id := gone(t)
 	s, other, fresh := w.state(), w.state(), w.state()
@@ -55,7 +53,7 @@ func TestForget(t *testing.T) {
 			t.Fatalf("bytes of a forgotten node are kept (%v)", err)
 		}
 	}
-	// A session with a replica that knows nothing gives the rest.
+	// A session brings the node's other statements back.
 	if err := converse(fresh, s); err != nil || len(fresh.View().Nodes()) != 1 || len(fresh.View().Instances()) != 1 {
 		t.Fatalf("%v %s", err, render(fresh.View()))
 	}
@@ -86,8 +84,7 @@ func TestForget(t *testing.T) {
 	}
 }
 
-// Whatever happens meanwhile, a State that has forgotten nodes and remembers them
-// ends as one that never did.
+// A State that forgets and remembers nodes ends like one that never did.
 func TestForgettingLosesNothing(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		w := history(t, false)

@@ -13,9 +13,9 @@ import (
 	"github.com/formthefog/formation/crdt/stmt"
 )
 
-// A fork is what a State would be that was told all that was told to it and, before
-// it forked, to the one it came from; nothing that is told to one shows in another.
-func TestForksAreApart(t *testing.T) {
+// A fork equals a State that got the same statements from the start. Forks do not affect each
+// other.
+func TestForksAreIndependent(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		w := history(t, rapid.Bool().Draw(t, "withdraw"))
 		all := []*grown{{State: w.state()}}
@@ -24,7 +24,7 @@ func TestForksAreApart(t *testing.T) {
 			one := all[rapid.IntRange(0, len(all)-1).Draw(t, "who")]
 			switch do := rapid.IntRange(0, 19).Draw(t, "do"); {
 			case do < 16:
-				at := one.next % len(w.raws) // most come in the order in which they were made
+				at := one.next % len(w.raws) // most arrive in the order of their creation
 				if one.next++; do < 3 {
 					at = rapid.IntRange(0, len(w.raws)-1).Draw(t, "what")
 				}
@@ -48,7 +48,7 @@ func TestForksAreApart(t *testing.T) {
 	})
 }
 
-// grown is a State and how it came to be as it is.
+// grown is a State with the steps that produced it.
 type grown struct {
 	*State
 	steps []func(*State)
@@ -60,7 +60,7 @@ func (o *grown) do(step func(*State)) {
 	o.steps = append(o.steps, step)
 }
 
-// same holds o to be what its steps make of an empty State.
+// same checks that o equals an empty State after the same steps.
 func (o *grown) same(t *rapid.T, want *State, i int) {
 	for _, step := range o.steps {
 		step(want)
@@ -68,8 +68,8 @@ func (o *grown) same(t *rapid.T, want *State, i int) {
 	if got, want := render(o.View()), render(want.View()); got != want {
 		t.Fatalf("fork %d has another view%s", i, diffLines(want, got))
 	}
-	for key, owner := range want.owners { // any order: each by itself
-		for _, st := range owner.stmts { // any order: each by itself
+	for key, owner := range want.owners { // any order: independent
+		for _, st := range owner.stmts { // any order: independent
 			for _, d := range st.body.Dead {
 				if got, want := o.View().Deleted(key, d.String()), want.View().Deleted(key, d.String()); got != want {
 					t.Fatalf("fork %d: %s is deleted: %v, want %v", i, d, got, want)
@@ -96,9 +96,8 @@ func (o *grown) same(t *rapid.T, want *State, i int) {
 	}
 }
 
-// A fork has all that a State is made of: what a View is made of too when it is made
-// anew, though nothing of that has changed since.
-func TestForksHaveAll(t *testing.T) {
+// A fork copies every part of a State, including those that only a rebuilt View reads.
+func TestForkCopiesEveryField(t *testing.T) {
 	w := newWorld(t)
 	a := w.author("olga", nil)
 	gone, raws, err := a.Create(Spec{Name: "web", Replicas: 1})
@@ -119,7 +118,7 @@ func TestForksHaveAll(t *testing.T) {
 	if !f.View().Deleted(pub("olga"), gone) {
 		t.Error("what was deleted before the fork is not known after it")
 	}
-	// Whoever adds a field says here whether a fork has it.
+	// A new field of State must be set in Fork or listed here.
 	notShared := []string{"collect", "news", "queueOmissions", "omitted", "queueConflicts", "conflicts", "provenConflicts"}
 	src, err := os.ReadFile("fork.go")
 	if err != nil {
@@ -134,8 +133,8 @@ func TestForksHaveAll(t *testing.T) {
 	}
 }
 
-// What a fork is told changes nothing in place that the other holds.
-func TestForkedStaysAsItIs(t *testing.T) {
+// Applying statements to a fork does not modify data that the original shares.
+func TestForkDoesNotModifySharedData(t *testing.T) {
 	w := newWorld(t)
 	a := w.author("olga", [][]byte{w.admit("olga", stmt.RoleOwner)})
 	var begin [][]byte
@@ -185,8 +184,7 @@ func TestForkedStaysAsItIs(t *testing.T) {
 	}
 }
 
-// layers are a map, however often they fork.
-func TestLayersAreAMap(t *testing.T) {
+func TestOverlayMapBehavesLikeAMap(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		l := newOverlayMap[int, int]()
 		ls, models := []*overlayMap[int, int]{&l}, []map[int]int{{}}

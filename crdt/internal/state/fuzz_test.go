@@ -10,7 +10,7 @@ import (
 	"github.com/formthefog/formation/crdt/stmt"
 )
 
-// seeds are one statement of every kind of state.
+// seeds returns one statement of every stored kind.
 func seeds(f *testing.F) [][]byte {
 	w := newWorld(f)
 	w.admit("n1", stmt.RoleNode)
@@ -38,8 +38,8 @@ func seeds(f *testing.F) [][]byte {
 	return w.raws
 }
 
-// Whatever body a member signs, the state does not panic, stays within itself,
-// and a second state agrees with the first.
+// No body that a member signs makes the state panic, become inconsistent or differ from a second
+// state.
 func FuzzApply(f *testing.F) {
 	kinds := []stmt.Kind{stmt.KindMember, stmt.KindOwner, stmt.KindSpec, stmt.KindNode, stmt.KindClaim, stmt.KindBase, stmt.KindSecret}
 	base := seeds(f)
@@ -74,13 +74,13 @@ func FuzzApply(f *testing.F) {
 	})
 }
 
-// hostile is a peer that says b and hears nothing.
+// hostile is a peer that sends fixed bytes and discards its input.
 type hostile struct{ r io.Reader }
 
 func (h hostile) Read(b []byte) (int, error)  { return h.r.Read(b) }
 func (h hostile) Write(b []byte) (int, error) { return len(b), nil }
 
-// Whatever a peer sends, a session ends, on both sides, without a panic.
+// Whatever a peer sends, a session ends without a panic, in both roles.
 func FuzzAntiEntropy(f *testing.F) {
 	raws := seeds(f)
 	w := newWorld(f)
@@ -101,7 +101,7 @@ func FuzzAntiEntropy(f *testing.F) {
 		}
 		f.Add(said.Bytes())
 	}
-	// What an honest peer says, in both roles: by buckets, and a snapshot.
+	// Seed with the frames of honest peers in both roles, by buckets and by snapshot.
 	part := w.state()
 	applyAll(part, raws[:len(raws)/2])
 	for _, pair := range [][2]*State{{full, part}, {part, full}, {w.state(), full}} {

@@ -9,10 +9,8 @@ import (
 	"pgregory.net/rapid"
 )
 
-// The index that is made from an older one is the one that is made from nothing,
-// after any history of statements, deletions, re-roots, freezes, and of nodes that
-// are forgotten and remembered.
-func TestIndexFromAnOlderOne(t *testing.T) {
+// An incrementally built index equals one built from scratch, after any history.
+func TestIncrementalIndexMatchesFullBuild(t *testing.T) {
 	var kept, dropped int
 	rapid.Check(t, func(t *rapid.T) {
 		w := history(t, true)
@@ -58,8 +56,7 @@ func TestIndexFromAnOlderOne(t *testing.T) {
 	}
 }
 
-// BenchmarkIndex makes the index anew after one change among 10,000 instances;
-// BenchmarkIndexFromNothing makes all of it.
+// BenchmarkIndex updates the index after one change among 10,000 instances.
 func BenchmarkIndex(b *testing.B) {
 	s := indexedState(b)
 	for range b.N {

@@ -12,7 +12,7 @@ import (
 	"github.com/formthefog/formation/crdt/stmt"
 )
 
-// drawQuotas draws bounds that a short history goes over.
+// drawQuotas draws limits that a short history exceeds.
 func drawQuotas(t *rapid.T) stateLimits {
 	q := defaultLimits
 	q.claims = rapid.IntRange(1, 2).Draw(t, "claims")
@@ -21,9 +21,7 @@ func drawQuotas(t *rapid.T) stateLimits {
 	return q
 }
 
-// Over the bounds too, any order and repetition of statements gives equal views.
-// What was pushed out by something that a later statement ends has to come again,
-// which is what anti-entropy does.
+// Views converge beyond the limits too, if evicted statements are sent again, as anti-entropy does.
 func TestAnyOrderConvergesOverQuotas(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		w := history(t, false)
@@ -32,8 +30,8 @@ func TestAnyOrderConvergesOverQuotas(t *testing.T) {
 	})
 }
 
-// Replicas that each have heard another part, in another order, and more than fits,
-// come to hold the same by sessions, and then move nothing more.
+// Replicas with different parts of too many statements converge by sessions, and then exchange
+// nothing.
 func TestSessionsConvergeOverQuotas(t *testing.T) {
 	rapid.Check(t, func(rt *rapid.T) {
 		w := history(rt, false)
@@ -53,7 +51,7 @@ func TestSessionsConvergeOverQuotas(t *testing.T) {
 	})
 }
 
-// settle holds sessions between states until they change nothing.
+// settle runs sessions between states until nothing changes.
 func settle(t *testing.T, rt *rapid.T, states []*State) {
 	for round, quiet := 0, 0; quiet < len(states); round++ {
 		if round > 12*len(states) {
@@ -69,8 +67,8 @@ func settle(t *testing.T, rt *rapid.T, states []*State) {
 	}
 }
 
-// The lowest names are held, whichever came first; what an author says beyond its
-// bounds takes nothing from another, nor from a listed instance.
+// The lowest names are kept. An author's excess evicts neither another author's statements nor a
+// listed instance.
 func TestQuotasHoldTheLowestNames(t *testing.T) {
 	w := newWorld(t)
 	w.most.claims, w.most.bases, w.most.docs = 2, 2, 2
@@ -128,9 +126,8 @@ func TestQuotasHoldTheLowestNames(t *testing.T) {
 	}
 }
 
-// An invite that admits too many lets nobody more in where they present
-// themselves; what a member relays is taken, so that members agree, and nobody who
-// is a member is pushed out.
+// A full invite admits no more keys directly. Relayed admissions are still accepted, and no member
+// is evicted.
 func TestInviteQuota(t *testing.T) {
 	w := newWorld(t)
 	w.most.invited, w.most.relayed = 2, 3

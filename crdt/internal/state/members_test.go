@@ -7,7 +7,7 @@ import (
 	"github.com/formthefog/formation/crdt/stmt"
 )
 
-// What bounds an owner follows from who admitted it, in whatever order that came.
+// An owner's quota follows from its admissions, in any order of arrival.
 func TestQuota(t *testing.T) {
 	w := newWorld(t)
 	invite := func(name string, q stmt.Quota) func(owner string) []byte {
@@ -16,7 +16,7 @@ func TestQuota(t *testing.T) {
 			t.Fatal(err)
 		}
 		return func(owner string) []byte {
-			// The quota that an invited owner gives itself is nothing.
+			// A quota that an invited owner gives itself is ignored.
 			raw, err := stmt.SignMember(keyOf(name), w.net, stmt.MemberBody{Key: pub(owner), Role: stmt.RoleOwner, Quota: stmt.Quota{Instances: 99}}, raw, 7, 7)
 			return w.must(raw, err)
 		}
@@ -56,7 +56,7 @@ func TestQuota(t *testing.T) {
 			s := w.state()
 			s.View()
 			for _, raw := range raws {
-				_, _ = s.Apply(raw, time.Time{}) // an older word of the root is stale
+				_, _ = s.Apply(raw, time.Time{}) // an older statement of the root is stale
 			}
 			got, bounded := s.View().Quota(pub("olga"))
 			if got != tt.want || bounded != (tt.want != stmt.Quota{}) {

@@ -18,7 +18,7 @@ type NodeNames struct {
 func NameNodes(nodes iter.Seq2[stmt.Key, string]) NodeNames {
 	n := NodeNames{names: map[stmt.Key]string{}, same: map[string]int{}}
 	for k, name := range nodes {
-		if isLabel(name) && n.names[k] == "" {
+		if stmt.IsLabel(name) && n.names[k] == "" {
 			n.names[k] = name
 			n.same[name]++
 		}

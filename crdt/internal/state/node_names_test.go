@@ -8,8 +8,8 @@ import (
 	"github.com/formthefog/formation/crdt/stmt"
 )
 
-// A node is shown by its name, with the end of its key where that says too little. What
-// another machine calls itself reaches no terminal unless it is a name.
+// A node is shown by its name, plus the end of its key if the name is ambiguous. Invalid names are
+// never shown.
 func TestNodeNames(t *testing.T) {
 	key := func(n byte) stmt.Key { return stmt.Key{n} }
 	names := NameNodes(maps.All(map[stmt.Key]string{
@@ -28,8 +28,7 @@ func TestNodeNames(t *testing.T) {
 	}
 }
 
-// A register carries the node's name; one that is no DNS label reads as none, and the
-// rest of the register counts.
+// A name that is not a DNS label reads as empty, and the rest of the record counts.
 func TestNodeRegisterHasItsName(t *testing.T) {
 	for name, want := range map[string]string{"web1": "web1", "": "", "no name": "", "\x1b[31m": ""} {
 		body, err := EncodeNode(Node{Name: name, Region: "eu"}, Version{})

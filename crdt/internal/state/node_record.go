@@ -151,7 +151,7 @@ func decodeNode(st *stmt.Statement) (n *Node, floor Version, err error) {
 		Restarts: b.Restarts, Holds: b.Holds, Operators: b.By, MeshKey: b.Mesh, Epoch: st.Epoch, Seq: st.Seq,
 		Twin: cutText(b.Twin, maxClaimText), run: b.runInfo,
 	}
-	if isLabel(b.Name) {
+	if stmt.IsLabel(b.Name) {
 		n.Name = b.Name
 	}
 	n.Address4, _ = netip.AddrFromSlice(b.Mesh4)

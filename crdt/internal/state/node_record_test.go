@@ -12,8 +12,8 @@ import (
 	"github.com/formthefog/formation/crdt/stmt"
 )
 
-// A register says what its node is on the mesh; what it says of operators is
-// read, and counts as nothing when it is not the node's own word.
+// A node record carries the mesh key and address. Its operators count only if the node itself
+// signed them.
 func TestNodeOnTheMesh(t *testing.T) {
 	w := newWorld(t)
 	mine, err := stmt.SignOperators(keyOf("n1"), w.net, []stmt.Key{pub("op"), pub("other")})
@@ -34,7 +34,7 @@ func TestNodeOnTheMesh(t *testing.T) {
 		for _, got := range s.View().Nodes() {
 			want := tc.named
 			if got.Key != pub("n1") {
-				want = 0 // another's word
+				want = 0 // signed by another node
 			}
 			if got.MeshKey != n.MeshKey || got.Address4 != n.Address4 || len(got.Named) != want || !slices.Equal(got.Operators, tc.by) {
 				t.Errorf("%d bytes of operators: %+v", len(tc.by), got)
@@ -51,9 +51,8 @@ func TestNodeOnTheMesh(t *testing.T) {
 	}
 }
 
-// Who was admitted when is the root's to say: by its own hand first, then by the
-// invite that ends first.
-func TestRank(t *testing.T) {
+// Keys that the root admitted come first, then invited keys by the expiry of their invite.
+func TestAdmissionOrder(t *testing.T) {
 	w := newWorld(t)
 	s := w.state()
 	admit := func(name, seed string, after time.Duration) {

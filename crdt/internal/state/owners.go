@@ -48,7 +48,7 @@ func (s *State) applyOwner(st *stmt.Statement, read *Decoded) (bool, error) {
 	body := read.owner
 	o := s.writableOwner(st.Author)
 	add := &ownerStmt{rec: recOf(st), body: body, pages: body.pageBits(), opaque: read.opaque}
-	var drop, spare []*ownerStmt
+	var drop, redundant []*ownerStmt
 	for _, have := range o.stmts { // any order: one covering statement refuses, and all covered ones are dropped
 		switch {
 		case have.covers(add) && !add.opaque:
@@ -58,20 +58,20 @@ func (s *State) applyOwner(st *stmt.Statement, read *Decoded) (bool, error) {
 		case add.covers(have) && !have.opaque:
 			drop = append(drop, have)
 		case add.covers(have):
-			spare = append(spare, have)
+			redundant = append(redundant, have)
 		}
 	}
 	if len(o.stmts)-len(drop) >= s.limits.owner {
-		last := o.lastRedundant(spare)
+		last := o.lastRedundant(redundant)
 		if add.redundant {
-			last = o.lastRedundant(append(spare, add))
+			last = o.lastRedundant(append(redundant, add))
 		}
 		if last == nil || last == add {
 			return false, fmt.Errorf("%w: %d owner statements of %s", ErrQuota, s.limits.owner, st.Author)
 		}
 		drop = append(drop, last)
 	}
-	for _, have := range spare {
+	for _, have := range redundant {
 		have.redundant = true
 	}
 	for _, have := range drop {

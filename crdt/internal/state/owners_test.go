@@ -33,7 +33,7 @@ func drawOwnerBody(t *rapid.T) ownerBody {
 	return b
 }
 
-// Subsumption is a partial order, and the order of the quota goes with it.
+// Subsumption is a partial order, and compareOwnerStmts is consistent with it.
 func TestOwnerStatementsAreOrdered(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		a, b, c := drawOwnerBody(t), drawOwnerBody(t), drawOwnerBody(t)
@@ -56,8 +56,8 @@ func TestOwnerStatementsAreOrdered(t *testing.T) {
 	})
 }
 
-// drawOwnerWork draws what devices of an owner do that hear little of each other:
-// statements that list and delete, some with fields of a later version.
+// drawOwnerWork draws listings and deletions by devices that rarely see each other's work. Some
+// have unknown fields.
 func drawOwnerWork(t *rapid.T, w *world) {
 	w.admit("olga", stmt.RoleOwner)
 	for range rapid.IntRange(1, 16).Draw(t, "statements") {
@@ -73,8 +73,8 @@ func drawOwnerWork(t *rapid.T, w *world) {
 	}
 }
 
-// Over the bound on owner statements, everybody holds the same in the end, or has
-// the owner closed, and no more than the bound in between.
+// Beyond the limit of owner statements, replicas converge or close the owner, and never exceed the
+// limit.
 func TestOwnerQuotaConverges(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		w := newWorld(t)
@@ -90,9 +90,8 @@ func TestOwnerQuotaConverges(t *testing.T) {
 	})
 }
 
-// What a replica has accepted as deleted is never there again, whatever comes when
-// and however often, and over the bound too; nor, once they have talked, on any
-// other.
+// An accepted deletion is permanent, even beyond the limit, and spreads to other replicas by
+// sessions.
 func TestDeletedStaysDeletedOverQuota(t *testing.T) {
 	rapid.Check(t, func(rt *rapid.T) {
 		w := newWorld(rt)
@@ -152,8 +151,7 @@ func TestDeletedStaysDeletedOverQuota(t *testing.T) {
 	})
 }
 
-// An owner that is closed opens again with the next page that an Author signs, and
-// what was deleted stays so.
+// The next page that an Author signs reopens a closed owner, and deletions stay.
 func TestClosedOwnerOpensAgain(t *testing.T) {
 	w := newWorld(t)
 	w.most.owner = 4
@@ -190,8 +188,8 @@ func TestClosedOwnerOpensAgain(t *testing.T) {
 	}
 }
 
-// What an owner's statements add up to one by one is what they say all together.
-func TestOwnerAddsUp(t *testing.T) {
+// Applying owner statements incrementally gives the same result as merging them all.
+func TestIncrementalOwnerMatchesFullMerge(t *testing.T) {
 	var many []DocID
 	for i := range MaxInstances - 2 {
 		many = append(many, DocID{9, byte(i)})

@@ -50,7 +50,7 @@ func (p *pending) init() {
 	p.order = list.New()
 }
 
-func (p *pending) add(key waitKey, st *stmt.Statement, guest bool) {
+func (p *pending) add(key waitKey, st *stmt.Statement, delegated bool) {
 	m := p.byKey[key]
 	if m == nil {
 		m = map[stmt.ID]*list.Element{}
@@ -59,11 +59,11 @@ func (p *pending) add(key waitKey, st *stmt.Statement, guest bool) {
 	if _, have := m[st.ID]; have || len(m) >= maxPendingPerKey {
 		return
 	}
-	if guest && len(m) >= maxPendingDelegated && p.countDelegated(m) >= maxPendingDelegated {
+	if delegated && len(m) >= maxPendingDelegated && p.countDelegated(m) >= maxPendingDelegated {
 		return
 	}
 	p.added++
-	m[st.ID] = p.order.PushBack(&waiting{key, st, p.added, guest})
+	m[st.ID] = p.order.PushBack(&waiting{key, st, p.added, delegated})
 	p.count++
 	if p.count > maxPending {
 		p.remove(p.order.Front())

@@ -98,11 +98,11 @@ func (m *memberState) statementsAbout(key stmt.Key) [][]byte {
 // MaxRevocations is the most revocations of nodes without claims in MeshStatements.
 const MaxRevocations = 1024
 
-// nodeRevocations returns the revocations of nodes, except those of the sorted keys in told.
-func (m *memberState) nodeRevocations(told []stmt.Key) (out [][]byte) {
+// nodeRevocations returns the revocations of nodes, except those of the sorted keys in except.
+func (m *memberState) nodeRevocations(except []stmt.Key) (out [][]byte) {
 	var keys []revokeKey
 	for k := range m.revokes {
-		if _, known := slices.BinarySearchFunc(told, k.key, stmt.Key.Compare); !known && (k.role == "" || k.role == stmt.RoleNode) {
+		if _, known := slices.BinarySearchFunc(except, k.key, stmt.Key.Compare); !known && (k.role == "" || k.role == stmt.RoleNode) {
 			keys = append(keys, k)
 		}
 	}

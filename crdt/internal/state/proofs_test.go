@@ -11,10 +11,9 @@ import (
 	"github.com/formthefog/formation/crdt/stmt"
 )
 
-// Whoever applies an owner's mesh statements knows of its instances, devices and
-// claims what the swarm does, whatever has happened in it; and holds nothing of
+// An owner's mesh statements reproduce its instances, devices and claims, and include nothing of
 // other owners.
-func TestMeshStatementsSayWhatTheStateSays(t *testing.T) {
+func TestMeshStatementsReproduceTheOwnersView(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		w := history(t, false)
 		s := w.state()
@@ -40,7 +39,7 @@ func TestMeshStatementsSayWhatTheStateSays(t *testing.T) {
 	})
 }
 
-// about renders what a View says of an owner, and of who runs its instances.
+// about renders an owner's part of a View, including the nodes that run its instances.
 func about(v *View, owner stmt.Key) string {
 	out := fmt.Sprintln(v.IsMember(owner, stmt.RoleOwner), v.Devices(owner))
 	for _, s := range v.InstancesOf(owner) {
@@ -54,7 +53,7 @@ func about(v *View, owner stmt.Key) string {
 	return out
 }
 
-func TestMeshStatementsTakeOut(t *testing.T) {
+func TestMeshStatementsIncludeRemovals(t *testing.T) {
 	w := newWorld(t)
 	w.admit("olga", stmt.RoleOwner)
 	w.admit("n1", stmt.RoleNode)
@@ -68,7 +67,7 @@ func TestMeshStatementsTakeOut(t *testing.T) {
 	applyAll(s, [][]byte{w.claim("n1", 1, 1, Claim{Instance: id, Owner: pub("olga"), Phase: ClaimRunning}, false)})
 	before := len(s.MeshStatements(pub("olga")))
 	applyAll(s, [][]byte{w.claim("n1", 1, 2, Claim{Instance: id, Owner: pub("olga")}, true)})
-	// The claim, and the admission of who made it.
+	// The claim, and the admission of its node.
 	if got := len(s.MeshStatements(pub("olga"))); got != before-2 {
 		t.Errorf("%d statements, were %d", got, before)
 	}

@@ -77,7 +77,7 @@ func (o *Publisher) NextVersion(s *State, self stmt.Key, persist func(epoch uint
 // Observe checks a statement that came from outside; err is the result of applying it. Observe
 // reports whether an earlier run of this node got further than the disk recorded. The caller must
 // then publish everything again.
-func (o *Publisher) Observe(s *State, self stmt.Key, st *stmt.Statement, err error) (readopt bool) {
+func (o *Publisher) Observe(s *State, self stmt.Key, st *stmt.Statement, err error) (republish bool) {
 	if st.Author != self || (st.Kind != stmt.KindNode && st.Kind != stmt.KindClaim) || (err != nil && !Transient(err)) {
 		return false
 	}
@@ -187,7 +187,7 @@ func (o *Publisher) countTombstones(s *State, self stmt.Key) int {
 // SignClaimChanges signs the differences between the wanted and the published claims. With anew, it
 // signs all wanted claims. unfit describes the claims that cannot be published.
 func (o *Publisher) SignClaimChanges(s *State, self stmt.Key, sign Signer, anew bool) (out []*stmt.Statement, unfit, err error) {
-	bodies, wants, said := map[claimKey][]byte{}, map[claimKey]Claim{}, map[claimKey]publishedClaim{}
+	bodies, wants, published := map[claimKey][]byte{}, map[claimKey]Claim{}, map[claimKey]publishedClaim{}
 	var bad []error
 	for _, c := range o.Claims {
 		doc, err := ParseDocID(c.Instance)
@@ -207,7 +207,7 @@ func (o *Publisher) SignClaimChanges(s *State, self stmt.Key, sign Signer, anew 
 		c.Epoch, c.Seq = 0, 0
 		held := s.findClaim(k)
 		if was := o.published[k]; !anew && held != nil && held.id == was.id && held.epoch >= o.seen && was.claim == c {
-			said[k] = was
+			published[k] = was
 			delete(bodies, k) // of two claims on one slot, the last counts
 			continue
 		}
@@ -217,18 +217,18 @@ func (o *Publisher) SignClaimChanges(s *State, self stmt.Key, sign Signer, anew 
 			continue
 		}
 		bodies[k], wants[k] = body, c
-		delete(said, k)
+		delete(published, k)
 	}
 	for _, c := range s.byNode.get(self) { // signed in sorted order below
 		k := c.key
-		if _, same := said[k]; same {
+		if _, same := published[k]; same {
 			continue
 		}
 		if _, wanted := bodies[k]; wanted {
 			st, err := stmt.Reread(c.raw)
 			if err == nil && string(st.Body) == string(bodies[k]) && c.epoch >= o.seen && !anew {
 				delete(bodies, k)
-				said[k] = publishedClaim{wants[k], c.id}
+				published[k] = publishedClaim{wants[k], c.id}
 			}
 			continue
 		}
@@ -241,7 +241,7 @@ func (o *Publisher) SignClaimChanges(s *State, self stmt.Key, sign Signer, anew 
 		}
 		bodies[k] = body
 	}
-	o.published = said
+	o.published = published
 	for _, k := range slices.SortedFunc(maps.Keys(bodies), claimKey.compareNames) {
 		st, err := sign(stmt.KindClaim, bodies[k])
 		if err != nil {

@@ -16,7 +16,7 @@ import (
 	"github.com/formthefog/formation/crdt/stmt"
 )
 
-// someSecret is a secret that nobody can open: the state does not look inside.
+// someSecret returns a secret with a fake box, which the state never opens.
 func someSecret(name string, value byte) Secret {
 	return Secret{Name: name, Sum: [32]byte{value}, Box: []byte{value, value}, To: []stmt.Key{pub("n1")}, Env: value%2 == 0}
 }
@@ -37,14 +37,14 @@ func (w *world) drawSecret(t *rapid.T, a *Author, id string) {
 	w.raws = append(w.raws, raws...)
 }
 
-// signSecret signs whatever body as an owner's secret.
+// signSecret signs any body as an owner's secret.
 func (w *world) signSecret(owner string, epoch, seq uint64, b secretBody) []byte {
 	body, err := stmt.Marshal(b)
 	return w.register(owner, stmt.KindSecret, epoch, seq, body, err)
 }
 
-// A plain map from name to the highest (epoch, seq, ID) says what an instance's
-// secrets are, in whatever order, how often and with what losses they came.
+// An instance's secrets match a map from name to the highest (epoch, seq, ID), in any order of
+// arrival.
 func TestSecretsAgreeWithTheModel(t *testing.T) {
 	w := newWorld(t)
 	w.admit("olga", stmt.RoleOwner)
@@ -102,7 +102,7 @@ func TestSecretsAgreeWithTheModel(t *testing.T) {
 	})
 }
 
-// withSecret is an instance of olga's with one secret, KEY.
+// withSecret returns an instance of olga with one secret, KEY.
 func withSecret(t *testing.T) (w *world, a *Author, id string, raws, set [][]byte) {
 	t.Helper()
 	w = newWorld(t)
@@ -118,7 +118,7 @@ func withSecret(t *testing.T) (w *world, a *Author, id string, raws, set [][]byt
 	return w, a, id, raws, set
 }
 
-func TestSecretsOfTheOwnerAlone(t *testing.T) {
+func TestOnlyTheOwnerSetsSecrets(t *testing.T) {
 	w, a, id, raws, set := withSecret(t)
 	w.admit("eve", stmt.RoleOwner)
 	s := w.state()
@@ -199,7 +199,7 @@ func TestSecretsEndWithTheirInstance(t *testing.T) {
 	}
 }
 
-// However many names an owner signs, the first by name are held on every replica.
+// However many names an owner signs, every replica keeps the lowest.
 func TestSecretNamesAreBounded(t *testing.T) {
 	w := newWorld(t)
 	w.admit("olga", stmt.RoleOwner)
@@ -217,7 +217,7 @@ func TestSecretNamesAreBounded(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		s := w.state()
 		applyAll(s, shuffled(t, w.raws))
-		applyAll(s, w.raws) // what waited for its instance beyond the bound comes again
+		applyAll(s, w.raws) // resend what did not fit in pending
 		got := s.View().Secrets(id)
 		if len(got) != MaxSecrets || got[0].Name != "n000" || got[MaxSecrets-1].Name != fmt.Sprintf("n%03d", MaxSecrets-1) {
 			t.Fatalf("%d secrets count", len(got))
@@ -232,8 +232,8 @@ func TestSecretNamesAreBounded(t *testing.T) {
 	})
 }
 
-// All secrets of one owner are bounded together: the first names by instance and
-// name are held, in whatever order they came.
+// All secrets of one owner share a limit. The lowest by instance and name are kept, in any order of
+// arrival.
 func TestSecretsOfOneOwnerAreBounded(t *testing.T) {
 	w := newWorld(t)
 	w.admit("olga", stmt.RoleOwner)
@@ -294,7 +294,7 @@ func TestSecretsOfOneOwnerAreBounded(t *testing.T) {
 	}
 }
 
-// What an Author signs: the next number, within the bounds, also after a removal.
+// An Author signs the next seq and respects the limits, also after a removal.
 func TestAuthorsSecrets(t *testing.T) {
 	w := newWorld(t)
 	a := w.author("olga", nil)
@@ -325,7 +325,7 @@ func TestAuthorsSecrets(t *testing.T) {
 	if _, err := b.SetSecret(id, someSecret("C", 1)); !errors.Is(err, ErrQuota) {
 		t.Errorf("one more: %v", err)
 	}
-	must(b.SetSecret(id, someSecret("B00", 3))) // another value is no other secret
+	must(b.SetSecret(id, someSecret("B00", 3))) // replacing a value adds no secret
 	if got := w.author("olga", raws).Secrets(id); len(got) != MaxSecrets {
 		t.Errorf("another device sees %d secrets", len(got))
 	}
@@ -336,8 +336,7 @@ func TestAuthorsSecrets(t *testing.T) {
 	}
 }
 
-// What a replica hands out of an instance's claims proves them to whoever knows
-// the network's root, and nobody else's claim can be slipped in.
+// ClaimStatements proves the claims to anybody who knows the root key, and admits no foreign claim.
 func TestClaimStatementsProveTheClaims(t *testing.T) {
 	w := newWorld(t)
 	w.admit("olga", stmt.RoleOwner)
@@ -369,9 +368,8 @@ func TestClaimStatementsProveTheClaims(t *testing.T) {
 	}
 }
 
-// What a replica hands out for an owner's mesh proves, to whoever knows the
-// network's root, the owner's devices and who runs its instances, and nothing of
-// another owner's.
+// MeshStatements proves an owner's devices and hosts to anybody who knows the root key, and omits
+// other owners.
 func TestMeshStatementsProveAnOwnersMesh(t *testing.T) {
 	for name, admit := range map[string]func(w *world){
 		"an admitted owner": func(w *world) { w.admit("olga", stmt.RoleOwner) },

@@ -6,7 +6,7 @@ import (
 	"testing"
 )
 
-// Shards behave as a map, and no change shows in a frozen copy or another fork.
+// Shards behave like a map, and no change shows in a snapshot or another fork.
 func TestShardsAreIndependentMaps(t *testing.T) {
 	const keys = 4 * shardFanout * shardFanout // several in a part
 	type pair struct {

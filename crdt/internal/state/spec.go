@@ -104,10 +104,10 @@ func (s *Spec) DiskName() (name string, recreated uint64) {
 func isValidDiskName(s string) bool {
 	name, count, counted := strings.Cut(s, ".")
 	if !counted {
-		return s == "" || isLabel(s)
+		return s == "" || stmt.IsLabel(s)
 	}
 	n, err := strconv.ParseUint(count, 10, 64)
-	return isLabel(name) && err == nil && isValidCounter(n) && strconv.FormatUint(n, 10) == count
+	return stmt.IsLabel(name) && err == nil && isValidCounter(n) && strconv.FormatUint(n, 10) == count
 }
 
 // Limits of the values of a spec. A value over its limit, or of the wrong type, reads as absent on
@@ -184,7 +184,7 @@ func readKeys(raw []byte) (list []stmt.Key, err error) {
 // validate returns an error for a spec that an Author must not sign.
 func (s *Spec) validate() error {
 	switch {
-	case !isLabel(s.Name):
+	case !stmt.IsLabel(s.Name):
 		return fmt.Errorf("%w: name %.80q is not a DNS label", ErrInvalid, s.Name)
 	case !isValidPack(s.Pack):
 		return fmt.Errorf("%w: pack %.140q is not a CID", ErrInvalid, s.Pack)
@@ -227,16 +227,4 @@ func (s *Spec) clone() Spec {
 	c.SSHKeys, c.Expose, c.Operators = slices.Clone(s.SSHKeys), slices.Clone(s.Expose), slices.Clone(s.Operators)
 	c.Voters = slices.Clone(s.Voters)
 	return c
-}
-
-func isLabel(s string) bool {
-	if s == "" || len(s) > 63 || s[0] == '-' || s[len(s)-1] == '-' {
-		return false
-	}
-	for _, c := range []byte(s) {
-		if (c < 'a' || c > 'z') && (c < '0' || c > '9') && c != '-' {
-			return false
-		}
-	}
-	return true
 }

@@ -10,7 +10,7 @@ import (
 	"github.com/formthefog/formation/crdt/stmt"
 )
 
-// bodyModel is the body of a spec in the words of the CBOR library.
+// bodyModel is the body of a spec for the CBOR library.
 type bodyModel struct {
 	Device    stmt.Key            `cbor:"dev"`
 	Counter   uint64              `cbor:"ctr"`
@@ -21,9 +21,8 @@ type bodyModel struct {
 	Owner     stmt.Key            `cbor:"own,omitzero"`
 }
 
-// What is written by hand is what the library writes, and what is read of it is
-// what was written.
-func TestSpecBodyAsTheLibraryHasIt(t *testing.T) {
+// The hand-written codec agrees with the library, and decodes what it encodes.
+func TestSpecBodyCodecMatchesLibrary(t *testing.T) {
 	w := newWorld(t)
 	rapid.Check(t, func(t *rapid.T) {
 		key := func(what string) stmt.Key {
@@ -77,8 +76,7 @@ func specFrom(vals []Op) *Spec {
 	return s
 }
 
-// The ops that turn one spec into another do so, and are none where nothing
-// changed.
+// The ops between two specs turn one into the other, and are empty for equal specs.
 func TestOpsBetweenSpecs(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		draw := func(what string) *Spec {

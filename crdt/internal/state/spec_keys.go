@@ -81,7 +81,7 @@ func (s *Spec) setValue(k string, raw []byte) {
 func (s *Spec) readValue(k string, raw []byte) bool {
 	switch k {
 	case keyName:
-		return setIfValid(&s.Name, raw, stmt.Text, isLabel)
+		return setIfValid(&s.Name, raw, stmt.Text, stmt.IsLabel)
 	case keyPack:
 		return setIfValid(&s.Pack, raw, stmt.Text, isValidPack)
 	case keyGeneration:

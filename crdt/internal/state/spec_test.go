@@ -11,7 +11,7 @@ import (
 
 const testPack = "bafyreigdyrzt5sfp7udm7hu76uh7y26nf3efuylqabf3oclgtqy55fbzdi"
 
-// signedRoot is what an owner's tool without bounds would sign.
+// signedRoot signs a root without checking its values.
 func (w *world) signedRoot(name string, vals map[string]any) (DocID, []byte) {
 	var ops []Op
 	for k, v := range vals {
@@ -26,8 +26,8 @@ func (w *world) signedRoot(name string, vals map[string]any) (DocID, []byte) {
 	return InstanceID(pub(name), stmt.Key{}, 0), w.register(name, stmt.KindSpec, 1, 1, body, err)
 }
 
-// A value out of bounds reads as absent and is kept; the rest of its document
-// counts. No Author signs one.
+// A value over its limit reads as absent and is kept. The rest of the document counts. An Author
+// refuses it.
 func TestValuesOutOfBounds(t *testing.T) {
 	long := strings.Repeat("x", MaxWord+1)
 	var tooMany []stmt.Key
@@ -102,8 +102,7 @@ func mustID(t *testing.T, raw []byte, w *world) stmt.ID {
 	return st.ID
 }
 
-// A contract that counts voters is not signed without them, and every change of
-// the voters of an instance is a new term, whatever the caller says of it.
+// A contract that needs voters is refused without them. Each change of voters raises the term.
 func TestTermCountsChangesOfVoters(t *testing.T) {
 	a := newWorld(t).author("olga", nil)
 	one, two := []stmt.Key{{1}}, []stmt.Key{{1}, {2}, {3}}
@@ -136,8 +135,7 @@ func TestTermCountsChangesOfVoters(t *testing.T) {
 	}
 }
 
-// An owner's tool of an older version raises Recreate and knows nothing of the disk's
-// name: the name says how often that happened since it was signed.
+// An older tool raises Recreate without changing the disk's name. DiskName counts these raises.
 func TestDiskNameAndRecreate(t *testing.T) {
 	var s Spec
 	s.Recreate = 3

@@ -12,14 +12,13 @@ import (
 	"github.com/formthefog/formation/crdt/stmt"
 )
 
-// Any order, duplication and repetition of a set of statements gives equal
-// views and equal digests.
+// Any order and repetition of a set of statements gives equal views and digests.
 func TestAnyOrderConverges(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) { checkConverges(t, history(t, false), 1) })
 }
 
-// When membership is withdrawn and given back, what was dropped between has to be
-// delivered again, which is what anti-entropy does; then it holds as well.
+// Views also converge if membership is withdrawn and restored, provided the dropped statements are
+// sent again.
 func TestAnyOrderConvergesWithWithdrawals(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) { checkConverges(t, history(t, true), 2) })
 }
@@ -36,7 +35,7 @@ func checkConverges(t *rapid.T, w *world, deliveries int) {
 			for n, raw := range shuffled(t, w.raws) {
 				_, _ = s.Apply(raw, time.Time{})
 				if n%7 == 0 {
-					s.View() // views are made incrementally: look at some between
+					s.View() // views are built incrementally, so build some in between
 				}
 			}
 		}
@@ -47,7 +46,7 @@ func checkConverges(t *rapid.T, w *world, deliveries int) {
 			t.Fatalf("order %d holds other statements: %s", i, diffIndex(ref, s))
 		}
 	}
-	// What a replica stores and sends is enough to make the same again.
+	// The stored statements are enough to rebuild the same state.
 	s := w.state()
 	applyAll(s, ref.currentIndex().rawStatements())
 	if got := render(s.View()); got != want {
@@ -55,7 +54,7 @@ func checkConverges(t *rapid.T, w *world, deliveries int) {
 	}
 }
 
-// A deleted instance stays deleted, whoever replays what and when.
+// No replay brings a deleted instance back.
 func TestDeletedStaysDeleted(t *testing.T) {
 	w := newWorld(t)
 	w.admit("olga", stmt.RoleOwner)
@@ -261,8 +260,8 @@ func TestMembership(t *testing.T) {
 	})
 }
 
-// Two contents for one change freeze the document at its root, whichever comes
-// first and even when what they depend on is missing; a higher epoch ends it.
+// An equivocation freezes the document at its root, in either order and even without the
+// dependencies. A higher epoch unfreezes it.
 func TestEquivocationFreezes(t *testing.T) {
 	w := newWorld(t)
 	w.admit("olga", stmt.RoleOwner)
@@ -354,8 +353,8 @@ func TestReroot(t *testing.T) {
 	}
 }
 
-// A document that one device changes again and again without a pause is one
-// statement when it is at rest, and what another says meanwhile is told of.
+// A document that one device changes in a burst ends as one statement. Another device's concurrent
+// change is reported.
 func TestBurstIsReRooted(t *testing.T) {
 	w := newWorld(t)
 	w.admit("olga", stmt.RoleOwner)
@@ -386,7 +385,8 @@ func TestBurstIsReRooted(t *testing.T) {
 	if got.Restart != 100 || got.Generation != 101 {
 		t.Fatalf("after 100 changes: %+v", got)
 	}
-	// The first after a pause of the others is a change again: they may be at work.
+	// The first statement after another device's change is a change again, because that device may
+	// still be working.
 	next := w.author("olga", s.OwnerStatements(pub("olga")))
 	if raws, err = next.Set(id, func(s *Spec) { s.Region = "eu" }); err != nil {
 		t.Fatal(err)
@@ -395,7 +395,7 @@ func TestBurstIsReRooted(t *testing.T) {
 	if n := len(s.docs.get(doc).order); n != 2 {
 		t.Errorf("%d statements after a change by another device", n)
 	}
-	// What was said on an epoch that the burst has ended meanwhile is told of.
+	// A change on an epoch that the burst has ended is reported.
 	if raws, err = behind.Set(id, func(s *Spec) { s.Replicas = 7 }); err != nil {
 		t.Fatal(err)
 	}
@@ -419,7 +419,7 @@ func mustDoc(t interface {
 	return d
 }
 
-// What a newer version says is kept, relayed and, when critical, respected.
+// Keys of a newer version are kept and relayed, and respected if they are critical.
 func TestUnknownKeys(t *testing.T) {
 	w := newWorld(t)
 	w.admit("olga", stmt.RoleOwner)
@@ -441,8 +441,7 @@ func TestUnknownKeys(t *testing.T) {
 	}
 }
 
-// Statements checked once may be applied to many States, which end as those that
-// check each for themselves.
+// Many States can apply statements that were checked once, with the same result as Apply.
 func TestApplyVerifiedIsApply(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		w := history(t, true)
@@ -469,7 +468,7 @@ func TestApplyVerifiedIsApply(t *testing.T) {
 	})
 }
 
-func TestApplyVerifiedWantsProofForThisNetwork(t *testing.T) {
+func TestApplyVerifiedRefusesOtherNetworks(t *testing.T) {
 	w, other := newWorld(t), stmt.NewNetworkID("other", pub("root"))
 	raw, err := stmt.SignMember(keyOf("root"), other, stmt.MemberBody{Key: pub("n1"), Role: stmt.RoleNode}, nil, 1, 1)
 	if err != nil {

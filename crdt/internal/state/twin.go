@@ -17,10 +17,8 @@ import (
 //
 //  1. It publishes a record that names the other run and the epoch of the replaced record, and
 //     makes no decisions for a while.
-//
 //  2. If the other run is alive, it finds itself named with an epoch of its current process, and
 //     answers in the same way.
-//
 //  3. The run that has been deciding for longer continues, and the other gives way permanently. If
 //     the run that gives way was asked and its twin does not know of it yet, it answers first.
 

@@ -7,8 +7,7 @@ import (
 	"github.com/formthefog/formation/crdt/stmt"
 )
 
-// Claims from before a node's machine booted count as ended until the node claims anew, also
-// for others, as soon as they have the register of the new run.
+// Claims from before a node's boot count as ended, on every replica that has the new node record.
 func TestClaimsOfAnEarlierBootHaveEnded(t *testing.T) {
 	w := newWorld(t)
 	w.admit("n1", stmt.RoleNode)
@@ -81,7 +80,7 @@ func TestClaimsOfAnEarlierBootHaveEnded(t *testing.T) {
 	expect("a copy has given way", false, booted.state, peer)
 }
 
-// keyRun is one run of a node: what its disk holds, and a peer with which it compares that.
+// keyRun is one run of a node, with its stored state and a peer to synchronise with.
 type keyRun struct {
 	t       *testing.T
 	w       *world
@@ -92,7 +91,7 @@ type keyRun struct {
 	decides bool
 }
 
-// begin starts a run of node n1 on a disk; run 0 names none, as released versions do.
+// begin starts a run of node n1 on a disk. Run 0 publishes no run ID, like older versions.
 func begin(t *testing.T, w *world, run, stored uint64, disk [][]byte, peer *State) *keyRun {
 	r := &keyRun{t: t, w: w, regs: NewRegisters(keyOf("n1"), w.net, stored), state: NewState(w.net, w.root, NewModel()), peer: peer, version: "v"}
 	r.regs.Name(run)
@@ -113,7 +112,7 @@ func (r *keyRun) apply(s *State, raw []byte) (stmt.Verified, error) {
 	return v, err
 }
 
-// say keeps what the run has signed.
+// say stores the statements that the run has signed.
 func (r *keyRun) say(vs []stmt.Verified, err error) {
 	r.t.Helper()
 	if err != nil {
@@ -126,7 +125,7 @@ func (r *keyRun) say(vs []stmt.Verified, err error) {
 	}
 }
 
-// sync compares what is held with the peer, and decides if it may.
+// sync synchronises with the peer, and decides if the run may.
 func (r *keyRun) sync(now time.Duration) {
 	r.t.Helper()
 	for _, raw := range r.peer.Held() {
@@ -134,7 +133,7 @@ func (r *keyRun) sync(now time.Duration) {
 		r.say(r.regs.Notice(r.state, v, err))
 	}
 	for _, raw := range r.state.Held() {
-		_, _ = r.apply(r.peer, raw) // what is older is refused
+		_, _ = r.apply(r.peer, raw) // older statements are refused
 	}
 	if r.regs.GaveWay() {
 		r.decides = false
@@ -144,9 +143,9 @@ func (r *keyRun) sync(now time.Duration) {
 	r.say(r.regs.Node(r.state, Node{Version: r.version, Addrs: []string{"here"}}))
 }
 
-// Of two machines with one node's key that one goes on which has decided for longer,
-// and the other never decides. What is one machine alone comes back by itself.
-func TestOneRunOfAKey(t *testing.T) {
+// Of two hosts with one key, the one that has decided for longer continues, and the other never
+// decides. A host without a twin resumes on its own.
+func TestOnlyOneTwinContinues(t *testing.T) {
 	const second = time.Second
 	w := newWorld(t)
 	w.admit("n1", stmt.RoleNode)
@@ -164,8 +163,8 @@ func TestOneRunOfAKey(t *testing.T) {
 		}
 		return s
 	}
-	// together lets runs compare with the peer once a second, and says after how many
-	// seconds each decided first.
+	// together synchronises the runs once a second, and returns the second in which each first
+	// decided.
 	together := func(from, seconds int, runs ...*keyRun) []int {
 		first := make([]int, len(runs))
 		for i := from; i < from+seconds; i++ {
@@ -233,7 +232,7 @@ func TestOneRunOfAKey(t *testing.T) {
 		original := begin(t, w, 7, stored, disk, peer) // formd was restarted
 		together(10, 1, original)
 		clone := begin(t, w, 8, stored, disk, peer)
-		for range 3 { // its register is the later one of two in the same epoch
+		for range 3 { // its record is the later of two in the same epoch
 			clone.version += "."
 			clone.say(clone.regs.Node(clone.state, Node{Version: clone.version, Addrs: []string{"here"}}))
 		}

@@ -6,7 +6,7 @@ import (
 	"testing"
 )
 
-// transcript holds one session and returns what each side said.
+// transcript runs one session and returns the bytes that each side sent.
 func transcript(t testing.TB, a, b *State) [2][]byte {
 	ca, cb := net.Pipe()
 	var said [2]bytes.Buffer

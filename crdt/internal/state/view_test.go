@@ -11,8 +11,8 @@ import (
 	"github.com/formthefog/formation/crdt/stmt"
 )
 
-// However a state came to be, Nodes is what the registers of members say, and one
-// slice while they say the same.
+// After any history, Nodes matches the members' records, and is the same slice while they are
+// unchanged.
 func TestNodesFollowTheRegisters(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		w := history(t, true)
@@ -45,9 +45,8 @@ func TestNodesFollowTheRegisters(t *testing.T) {
 	})
 }
 
-// However a state came to be, a View has as deleted what is held of its owner's
-// deletions, and goes on having it so.
-func TestViewsTellWhatWasDeleted(t *testing.T) {
+// After any history, Deleted matches the owner's stored deletions, and an old View does not change.
+func TestViewsReportDeletions(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		w := newWorld(t)
 		w.most.owner = rapid.IntRange(1, 8).Draw(t, "bound")

@@ -19,9 +19,8 @@ import (
 	"github.com/formthefog/formation/crdt/stmt"
 )
 
-// TestMain draws fewer cases than rapid would, so that the race detector stays
-// bearable; FORMATION_SLOW=1 draws more, and -rapid.checks as many as it says (a
-// thousand take ten minutes under -race on two busy cores).
+// TestMain lowers rapid's number of cases, because a thousand take ten minutes under -race on two
+// busy cores. FORMATION_SLOW=1 or -rapid.checks raise it.
 func TestMain(m *testing.M) {
 	flag.Parse()
 	asked := false
@@ -56,7 +55,7 @@ func seeded(n uint64) io.Reader {
 
 var testNow = time.Unix(1_750_000_000, 0)
 
-// world makes statements of a private network by what people do in it.
+// world builds the statements of a private network.
 type world struct {
 	t       interface{ Fatalf(string, ...any) }
 	net     stmt.NetworkID
@@ -89,7 +88,7 @@ func (w *world) admit(name string, role stmt.Role) []byte {
 	return w.member(stmt.MemberBody{Key: pub(name), Role: role})
 }
 
-// disown takes a node out by the word of an operator whom it has named.
+// disown removes a node by a revocation from one of its operators.
 func (w *world) disown(op, node string) []byte {
 	via, err := stmt.SignOperators(keyOf(node), w.net, []stmt.Key{pub(op), pub("another")})
 	if err != nil {
@@ -100,7 +99,7 @@ func (w *world) disown(op, node string) []byte {
 
 func (w *world) author(name string, raws [][]byte) *Author { return w.delegate(name, name, raws) }
 
-// delegate is an author of owner's with the key of name.
+// delegate returns an Author for owner with the key of name.
 func (w *world) delegate(name, owner string, raws [][]byte) *Author {
 	w.authors++
 	a, err := NewAuthor(keyOf(name), pub(owner), w.net, raws, seeded(w.authors), time.Now)
@@ -122,7 +121,7 @@ func (w *world) node(name string, epoch, seq uint64, n Node) []byte {
 	return w.floored(name, epoch, seq, n, Version{})
 }
 
-// floored is a node register that voids the claims before floor.
+// floored returns a node record that voids the claims before floor.
 func (w *world) floored(name string, epoch, seq uint64, n Node, floor Version) []byte {
 	body, err := EncodeNode(n, floor)
 	return w.register(name, stmt.KindNode, epoch, seq, body, err)
@@ -144,7 +143,7 @@ func (w *world) state() *State {
 	return s
 }
 
-// render writes everything a View says.
+// render prints a whole View.
 func render(v *View) string {
 	var b strings.Builder
 	line := func(what string, x any) {
@@ -179,7 +178,7 @@ func render(v *View) string {
 	return b.String()
 }
 
-// applyAll applies raws in order, ignoring what a merge may answer.
+// applyAll applies raws in order and ignores errors.
 func applyAll(s *State, raws [][]byte) {
 	for _, raw := range raws {
 		_, _ = s.Apply(raw, time.Time{})
@@ -199,10 +198,9 @@ func shuffled(t *rapid.T, raws [][]byte) [][]byte {
 	return out
 }
 
-// history draws what a few people do at once: owners on several devices that
-// see each other's work only sometimes, nodes that claim, boot again and are
-// revoked, and a root that admits, revokes and opens the door. With withdraw it
-// also takes membership back from keys that may get it again.
+// history draws concurrent activity: owners on devices that only sometimes synchronise, nodes that
+// claim and reboot, and a root that admits and revokes. With withdraw, it also removes members that
+// may return.
 func history(t *rapid.T, withdraw bool) *world {
 	w := newWorld(t)
 	owners, nodes := []string{"olga", "otto"}, []string{"n1", "n2", "n3"}
@@ -278,7 +276,7 @@ func history(t *rapid.T, withdraw bool) *world {
 				}
 				w.raws = append(w.raws, raws...)
 			}
-		case 7, 8: // the device sees all there is, as a new run of the CLI
+		case 7, 8: // the device loads all statements, like a new run of the CLI
 			authors[owner][dev] = w.delegate([]string{owner, owner, "dee"}[dev], owner, w.raws)
 		case 9:
 			if rapid.Bool().Draw(t, "reboot") {
@@ -331,7 +329,7 @@ func history(t *rapid.T, withdraw bool) *world {
 	return w
 }
 
-// diffLines says which lines one of two texts has alone.
+// diffLines returns the lines that only one of two texts has.
 func diffLines(want, got string) string {
 	var out strings.Builder
 	w, g := strings.Split(want, "\n"), strings.Split(got, "\n")
@@ -348,7 +346,7 @@ func diffLines(want, got string) string {
 	return out.String()
 }
 
-// diffIndex says which statements one of two states holds alone.
+// diffIndex lists the statements that only one of two states has.
 func diffIndex(a, b *State) string {
 	var out strings.Builder
 	one := func(what string, x, y *State) {
@@ -364,7 +362,7 @@ func diffIndex(a, b *State) string {
 	return out.String()
 }
 
-// create makes an instance of an owner with what it says of it.
+// create creates an instance of owner and returns its statements.
 func (w *world) create(owner string) (id string, raws [][]byte, err error) {
 	id, raws, err = w.author(owner, nil).Create(Spec{Name: "app", Replicas: 1})
 	w.raws = append(w.raws, raws...)
