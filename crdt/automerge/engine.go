@@ -17,19 +17,18 @@ import (
 	"github.com/formthefog/formation/crdt/stmt"
 )
 
-// Name says which engine New returns.
+// Name identifies the engine that New returns.
 const Name = "automerge"
 
 const (
 	// maxOpen is how many documents are open at once, about 11 KiB of native
 	// memory each.
 	maxOpen = 256
-	// collectEvery is after how many discarded native documents the garbage
-	// collector is run: it cannot see their memory, and frees them only when it
-	// finds their small Go halves.
+	// The garbage collector runs after every collectEvery discarded documents. It cannot see their
+	// native memory, and so would otherwise finalize them too late.
 	collectEvery = 1024
-	// prefix of a stored value: makes every put unique, because the library
-	// leaves out a put that changes nothing, and with it the op's counter.
+	// valuePrefix is the length of a prefix that makes each stored value unique. The library skips
+	// a put that changes nothing, which would shift the op counters.
 	valuePrefix = 9
 )
 
@@ -37,7 +36,7 @@ const (
 func New() crdt.SpecEngine { return newEngine(maxOpen) }
 
 type engine struct {
-	// mu holds transactions together: the library locks single calls only.
+	// mu makes transactions atomic; the library locks only single calls.
 	mu      sync.Mutex
 	limit   int
 	docs    map[crdt.DocID]*doc
@@ -47,7 +46,7 @@ type engine struct {
 
 type doc struct {
 	am     *am.Doc                   // nil while closed
-	saved  []byte                    // of a closed document; our own bytes, never a peer's
+	saved  []byte                    // a closed document; these bytes never come from a peer
 	hashes map[stmt.ID]am.ChangeHash // of every change
 	elem   *list.Element             // place in engine.open; nil while closed
 }
@@ -60,28 +59,28 @@ func (e *engine) Root(id crdt.DocID, root crdt.Change) error {
 	e.mu.Lock()
 	defer e.mu.Unlock()
 	d := &doc{am: am.New(), hashes: map[stmt.ID]am.ChangeHash{}}
-	h, err := replay(d.am, root)
+	h, err := replayChange(d.am, root)
 	if err != nil {
 		return fmt.Errorf("automerge: root of %s: %w", id, err)
 	}
 	d.hashes[root.ID] = h
-	e.drop(id)
+	e.dropDoc(id)
 	e.docs[id] = d
 	d.elem = e.open.PushFront(d)
-	return e.shrink()
+	return e.closeOldest()
 }
 
 func (e *engine) Apply(id crdt.DocID, c crdt.Change) error {
 	e.mu.Lock()
 	defer e.mu.Unlock()
-	if err := e.apply(id, c); err != nil {
+	if err := e.applyChange(id, c); err != nil {
 		return fmt.Errorf("automerge: apply to %s: %w", id, err)
 	}
 	return nil
 }
 
-func (e *engine) apply(id crdt.DocID, c crdt.Change) error {
-	d, err := e.use(id)
+func (e *engine) applyChange(id crdt.DocID, c crdt.Change) error {
+	d, err := e.openDoc(id)
 	if err != nil {
 		return err
 	}
@@ -93,14 +92,14 @@ func (e *engine) apply(id crdt.DocID, c crdt.Change) error {
 		}
 		deps[i] = h
 	}
-	// A fork has exactly the past of the change, and takes the blame when
-	// something goes wrong half-way: the library cannot roll back.
+	// A fork has exactly the change's ancestors. It is also discarded after a failure, because the
+	// library cannot roll back.
 	fork, err := d.am.Fork(deps...)
 	if err != nil {
 		return fmt.Errorf("fork: %w", err)
 	}
-	defer e.discarded()
-	h, err := replay(fork, c)
+	defer e.countDiscarded()
+	h, err := replayChange(fork, c)
 	if err != nil {
 		return err
 	}
@@ -111,13 +110,13 @@ func (e *engine) apply(id crdt.DocID, c crdt.Change) error {
 	return nil
 }
 
-// replay makes c anew on a document whose heads are c's dependencies.
-func replay(doc *am.Doc, c crdt.Change) (am.ChangeHash, error) {
+// replayChange commits c to a document whose heads are c's dependencies.
+func replayChange(doc *am.Doc, c crdt.Change) (am.ChangeHash, error) {
 	if len(c.Ops) == 0 || len(c.Ops) > crdt.MaxOps {
 		return am.ChangeHash{}, fmt.Errorf("%d ops", len(c.Ops))
 	}
 	if c.Time < 0 || c.Time > stmt.MaxTime {
-		return am.ChangeHash{}, fmt.Errorf("time %d", c.Time) // would poison the document
+		return am.ChangeHash{}, fmt.Errorf("time %d", c.Time) // it would corrupt the document
 	}
 	if err := doc.SetActorID(hex.EncodeToString(c.Actor[:])); err != nil {
 		return am.ChangeHash{}, fmt.Errorf("actor: %w", err)
@@ -141,7 +140,7 @@ func replay(doc *am.Doc, c crdt.Change) (am.ChangeHash, error) {
 func (e *engine) Values(id crdt.DocID) (map[string][]byte, error) {
 	e.mu.Lock()
 	defer e.mu.Unlock()
-	d, err := e.use(id)
+	d, err := e.openDoc(id)
 	if err != nil {
 		return nil, fmt.Errorf("automerge: values of %s: %w", id, err)
 	}
@@ -152,7 +151,7 @@ func (e *engine) Values(id crdt.DocID) (map[string][]byte, error) {
 	out := make(map[string][]byte, len(vals))
 	for k, v := range vals {
 		if v.Kind() != am.KindBytes || len(v.Bytes()) <= valuePrefix {
-			return nil, fmt.Errorf("automerge: values of %s: %q is no value of ours", id, k)
+			return nil, fmt.Errorf("automerge: values of %s: %q has an unexpected format", id, k)
 		}
 		if b := v.Bytes()[valuePrefix:]; len(b) != 1 || b[0] != 0xf6 { // null removes
 			out[k] = b
@@ -164,10 +163,10 @@ func (e *engine) Values(id crdt.DocID) (map[string][]byte, error) {
 func (e *engine) Drop(id crdt.DocID) {
 	e.mu.Lock()
 	defer e.mu.Unlock()
-	e.drop(id)
+	e.dropDoc(id)
 }
 
-func (e *engine) drop(id crdt.DocID) {
+func (e *engine) dropDoc(id crdt.DocID) {
 	d := e.docs[id]
 	if d == nil {
 		return
@@ -175,12 +174,12 @@ func (e *engine) drop(id crdt.DocID) {
 	delete(e.docs, id)
 	if d.elem != nil {
 		e.open.Remove(d.elem)
-		e.discarded()
+		e.countDiscarded()
 	}
 }
 
-// use opens a document and marks it as used now.
-func (e *engine) use(id crdt.DocID) (*doc, error) {
+// openDoc opens a document and marks it as the most recently used.
+func (e *engine) openDoc(id crdt.DocID) (*doc, error) {
 	d := e.docs[id]
 	if d == nil {
 		return nil, crdt.ErrNotFound
@@ -195,11 +194,11 @@ func (e *engine) use(id crdt.DocID) (*doc, error) {
 	}
 	d.am, d.saved = doc, nil
 	d.elem = e.open.PushFront(d)
-	return d, e.shrink()
+	return d, e.closeOldest()
 }
 
-// shrink closes the documents used least recently.
-func (e *engine) shrink() error {
+// closeOldest closes the least recently used documents beyond the limit.
+func (e *engine) closeOldest() error {
 	for e.open.Len() > e.limit {
 		d := e.open.Back().Value.(*doc)
 		saved := d.am.Save()
@@ -208,13 +207,13 @@ func (e *engine) shrink() error {
 		}
 		e.open.Remove(d.elem)
 		d.am, d.elem, d.saved = nil, nil, saved
-		e.discarded()
+		e.countDiscarded()
 	}
 	return nil
 }
 
-// discarded counts native documents that wait for their finalizer.
-func (e *engine) discarded() {
+// countDiscarded counts a native document that waits for its finalizer.
+func (e *engine) countDiscarded() {
 	if e.dropped++; e.dropped >= collectEvery {
 		e.dropped = 0
 		runtime.GC()

@@ -118,8 +118,8 @@ func replayAll(t *rapid.T, e crdt.SpecEngine, id crdt.DocID, changes []crdt.Chan
 	return vals
 }
 
-// Automerge and the model give equal values for the same changes in different
-// causal orders, with documents closed and opened again between.
+// Automerge and the model give equal values in any causal order, also if documents are closed and
+// reopened.
 func TestEqualsModel(t *testing.T) {
 	e := newEngine(2)
 	n := 0
@@ -166,7 +166,7 @@ func TestClosedDocumentsTakeChanges(t *testing.T) {
 	}
 }
 
-func TestRefusesWhatWouldPoison(t *testing.T) {
+func TestRefusesChangesThatWouldCorrupt(t *testing.T) {
 	e := New()
 	ok := crdt.Change{ID: stmt.ID{1}, Actor: crdt.ActorID{1}, Seq: 1, Ops: []crdt.Op{{Key: "a", Value: []byte{1}}}}
 	if err := e.Root(crdt.DocID{}, ok); err != nil {
@@ -197,7 +197,7 @@ func TestStatesAgree(t *testing.T) {
 		}
 		for _, raw := range raws {
 			for _, s := range []*crdt.State{model, am} {
-				// Of two devices that re-root at once, one is told to try again.
+				// If two devices re-root at once, one must retry.
 				if _, err := s.Apply(raw, time.Time{}); err != nil && !errors.Is(err, crdt.ErrStale) {
 					t.Fatal(err)
 				}

@@ -4,7 +4,7 @@ package automerge
 
 import "github.com/formthefog/formation/crdt"
 
-// Name says which engine New returns.
+// Name identifies the engine that New returns.
 const Name = "model"
 
 // New returns the pure-Go model: this build has no cgo.

@@ -1,28 +1,23 @@
-// Package lease decides who may run the one active replica of an instance under
-// the partition contract fence. A [Voter] promises its vote to one holder for a
-// time, a [Holder] collects a majority of them. Both are pure: no clock,
-// randomness, disk or network.
+// Package lease decides which node may run the one replica of a fenced instance. A [Voter] promises
+// its vote to one holder for a time, and a [Holder] collects a majority of the votes. Both are
+// pure: they use no clock, randomness, disk or network.
 //
-// Times are since boot, suspension included (CLOCK_BOOTTIME), each on the clock
-// of whoever states it; no clock is compared with another's. A holder's machine
-// may run until [Holder.Until], which is Lease − Margin after it began to ask; a
-// voter promises itself to nobody else for Lease + Margin after it answered. So
-// between two holders lie twice the margin, for clocks that run at different
-// rates and for what pausing a machine takes.
+// Each node measures time since its own boot, including suspension (CLOCK_BOOTTIME); clocks are
+// never compared. A holder's VM may run until [Holder.Until], which is Lease − Margin after the
+// holder began to ask. A voter refuses other holders for Lease + Margin after it answered. Two
+// holders are thus twice the margin apart, which covers clock drift and the time to pause a VM.
 //
-// Guarantees, while the rates of all clocks are within Margin/Lease of each other
-// (one sixth by the defaults, which leaves almost six seconds for pausing) and what
-// a voter was told to keep is there after a crash, or all of it is known to be gone:
+// The guarantees assume that clock rates differ by at most Margin/Lease. (That is one sixth by
+// default, and leaves almost six seconds for pausing.) They also assume that after a crash a voter
+// has its whole [Memory], or knows that it is lost.
 //
-//   - no two machines of an instance run at once, whatever is lost, delayed,
-//     repeated or reordered, whoever crashes, restarts, reboots or sleeps;
-//   - the same where two machines have one holder's key, and each says its own
-//     [Request.Run];
-//   - the same across a change of voters, when a majority of the former ones has
-//     heard of the change, or is gone, within Margin of anybody else's hearing it;
-//   - while a majority of the voters answers, one of those who ask holds the
-//     lease within two leases.
+//   - Two VMs of an instance never run at once, even if messages are lost, delayed, repeated or
+//     reordered, and nodes crash, reboot or sleep.
+//   - That also holds for two hosts with one key, if each has its own [Request.Run].
+//   - It also holds when the voters change, provided a majority of the old voters learns of the
+//     change, or is gone, within Margin of any other node learning of it.
+//   - While a majority of the voters answers, one of the requesters gets the lease within two lease
+//     times.
 //
-// Not guaranteed: anything about a host that lies. It can run a machine that it
-// was told to pause, and nobody sees it.
+// The package cannot stop a dishonest host from running a VM that it should have paused.
 package lease

@@ -21,27 +21,25 @@ type Ask struct {
 // Holder collects the votes for one instance. It is not safe for concurrent use.
 type Holder struct {
 	times  Times
-	base   Request // what all requests have in common
+	base   Request // the fields that all requests share
 	voters []stmt.Key
 
 	round   uint64
-	began   time.Duration // this round
+	began   time.Duration // start of this round
 	open    bool
-	renews  bool                // it began while the lease was held
-	failed  uint64              // rounds that did and ended without a majority
+	renews  bool                // this round began while the lease was held
+	failed  uint64              // renewal rounds that ended without a majority
 	answers map[stmt.Key]Answer // of this round
 	ended   map[stmt.Key]Answer // of the last round that has ended
-	waited  bool                // that round ended because voters did not answer in time
-	last    map[stmt.Key]uint64 // nonce of the last grant of each voter that is not taken back
-	until   time.Duration       // the machine may run before
+	waited  bool                // that round timed out
+	last    map[stmt.Key]uint64 // nonce of each voter's last unreleased grant
+	until   time.Duration       // the VM may run until then
 	next    time.Duration
 }
 
-// NewHolder makes a holder of the instance that base names, with its set, term
-// and holder; the rest of base is ignored. nonce is drawn at random
-// for each Holder. until is when the machine has to stop by a lease of an earlier
-// Holder, of this run of the daemon or of another: exactly what the machine's
-// keeper was told, 0 when there is no machine.
+// NewHolder returns a holder whose requests are copies of base, apart from Nonce, Held and Release.
+// nonce must be random for each Holder. until is the deadline that the VM's shim got from an
+// earlier Holder, in this daemon or a previous one; it is 0 if there is no VM.
 func NewHolder(t Times, base Request, voters []stmt.Key, nonce uint64, until time.Duration) *Holder {
 	base.Held, base.Release = false, false
 	return &Holder{
@@ -50,27 +48,24 @@ func NewHolder(t Times, base Request, voters []stmt.Key, nonce uint64, until tim
 	}
 }
 
-// Until is when the machine must have stopped: it may run before.
+// Until returns the time by which the VM must have stopped.
 func (h *Holder) Until() time.Duration { return h.until }
 
-// Next is when Tick is due.
+// Next returns when Tick is due.
 func (h *Holder) Next() time.Duration { return h.next }
 
-// Failed counts the rounds that were to renew a held lease and ended without a
-// majority.
+// Failed counts the renewal rounds that ended without a majority.
 func (h *Holder) Failed() uint64 { return h.failed }
 
-// Set is whose votes the holder collects.
+// Set returns the ID of the voters.
 func (h *Holder) Set() SetID { return h.base.Set }
 
-// Parts of a lease: a round of questions begins at a third of it, is given up
-// after a sixth, or a fifteenth by who holds nothing, and one that cannot succeed
-// is repeated after a thirtieth.
+// Each event happens after the lease time divided by its constant.
 const (
-	renewPart = 3
-	roundPart = 6
-	firstPart = 15
-	retryPart = 30
+	renewPart = 3  // a renewal starts
+	roundPart = 6  // a renewal times out
+	firstPart = 15 // a round without a lease times out
+	retryPart = 30 // a failed round is retried
 )
 
 // Tick begins a round when one is due.
@@ -99,8 +94,8 @@ func (h *Holder) Tick(now time.Duration) []Ask {
 	return out
 }
 
-// Answer takes a voter's answer to the request with that nonce. Only those of the
-// present round count, and each voter's once.
+// Answer processes a voter's answer to the request with that nonce. It counts only each voter's
+// first answer in the current round.
 func (h *Holder) Answer(now time.Duration, from stmt.Key, nonce uint64, a Answer) []Ask {
 	if !h.open || nonce != h.round || now-h.began > h.times.Lease/roundPart || !slices.Contains(h.voters, from) {
 		return nil
@@ -112,11 +107,11 @@ func (h *Holder) Answer(now time.Duration, from stmt.Key, nonce uint64, a Answer
 	if a.Granted {
 		h.last[from] = nonce
 	}
-	granted := h.granted()
+	granted := h.countGranted()
 	switch {
 	case 2*granted > len(h.voters):
-		h.end()
-		// From when it was asked: the voters count from later.
+		h.endRound()
+		// Count from the request, because the voters count from their later answers.
 		h.until = max(h.until, h.began+h.times.Lease-h.times.Margin)
 		h.next = h.began + h.times.Lease/renewPart
 	case 2*(len(h.voters)-len(h.answers)+granted) <= len(h.voters):
@@ -125,7 +120,7 @@ func (h *Holder) Answer(now time.Duration, from stmt.Key, nonce uint64, a Answer
 	return nil
 }
 
-func (h *Holder) granted() (n int) {
+func (h *Holder) countGranted() (n int) {
 	for _, a := range h.answers {
 		if a.Granted {
 			n++
@@ -134,22 +129,22 @@ func (h *Holder) granted() (n int) {
 	return n
 }
 
-// end closes a round, and keeps its answers until the next one has ended.
-func (h *Holder) end() {
+// endRound closes a round, and keeps its answers until the next round has ended.
+func (h *Holder) endRound() {
 	h.open, h.waited, h.ended = false, false, maps.Clone(h.answers)
 }
 
-// giveUp ends a round without a majority. Who holds nothing, and has nothing that may
-// still run, gives the votes back, or several who ask at once would keep each other from a majority for ever, and
-// when others do ask waits a time that differs from theirs.
+// giveUp ends a round without a majority. If no VM can still be running, it releases the votes;
+// otherwise concurrent requesters could block each other forever. Under contention it also backs
+// off for a time that differs between holders.
 func (h *Holder) giveUp(now time.Duration) []Ask {
-	h.end()
+	h.endRound()
 	if h.renews {
 		h.failed++
 	}
 	pause := h.times.Lease / retryPart
-	if now >= h.until && h.contended() {
-		pause *= 1 + h.draw()
+	if now >= h.until && h.isContended() {
+		pause *= 1 + h.backoffFactor()
 	}
 	h.next = now + pause
 	if !h.surelyStopped(now) {
@@ -158,13 +153,13 @@ func (h *Holder) giveUp(now time.Duration) []Ask {
 	return h.Release()
 }
 
-// surelyStopped says whether the machine does not run by an earlier lease: its keeper
-// may be late by the margin.
+// surelyStopped reports whether the VM cannot be running under an earlier lease. Its shim may be
+// late by the margin.
 func (h *Holder) surelyStopped(now time.Duration) bool {
 	return h.until == 0 || now >= h.until+h.times.Margin
 }
 
-func (h *Holder) contended() bool {
+func (h *Holder) isContended() bool {
 	for _, a := range h.answers { // any order: one is enough
 		if a.Busy {
 			return true
@@ -173,14 +168,14 @@ func (h *Holder) contended() bool {
 	return false
 }
 
-// draw is 0 to 15, by holder and round.
-func (h *Holder) draw() time.Duration {
+// backoffFactor returns 0 to 15, as a hash of the holder and the round.
+func (h *Holder) backoffFactor() time.Duration {
 	b := binary.BigEndian.AppendUint64(h.base.Holder[:], h.round)
 	return time.Duration(sha256.Sum256(b)[0] & 15)
 }
 
-// Release gives back the votes that are known to be granted. Only who runs
-// nothing by them, and will not, may send it.
+// Release returns the requests that give back the granted votes. Call it only if the VM has stopped
+// and will not run under these votes.
 func (h *Holder) Release() []Ask {
 	var out []Ask
 	for _, k := range h.voters {
@@ -194,8 +189,8 @@ func (h *Holder) Release() []Ask {
 	return out
 }
 
-// Outdated says whether a voter knows a later claim on the slot, by which nobody
-// holds the lease.
+// Outdated reports whether a voter knows a later claim on the slot, and has promised its vote to
+// nobody.
 func (h *Holder) Outdated() bool {
 	for _, a := range h.answers { // any order: one is enough
 		if a.Later {
@@ -205,11 +200,11 @@ func (h *Holder) Outdated() bool {
 	return false
 }
 
-// Missing says how many voters granted in the last round that has ended, and what the
-// first of the others said; empty while the lease is held.
+// Missing describes how many voters granted in the last finished round, and the first refusal. It
+// is empty while the lease is held.
 func (h *Holder) Missing(now time.Duration) string { return h.Explain(now, nil) }
 
-// Explain is Missing with all who did not grant, named by show.
+// Explain is like Missing, but lists every voter that did not grant, formatted by show.
 func (h *Holder) Explain(now time.Duration, show func(stmt.Key) string) string {
 	if now < h.until {
 		return ""

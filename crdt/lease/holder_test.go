@@ -7,8 +7,8 @@ import (
 	"github.com/formthefog/formation/crdt/stmt"
 )
 
-// A renewal without a majority is counted once, however it ends; rounds of who
-// holds nothing are not.
+// A renewal without a majority is counted once, however it ends. Rounds without a lease are not
+// counted.
 func TestHolderCountsFailedRenewals(t *testing.T) {
 	voters := []stmt.Key{{1}, {2}, {3}}
 	grants := map[bool]Answer{true: {Granted: true}, false: {Reason: "no"}}
@@ -43,9 +43,9 @@ func TestHolderCountsFailedRenewals(t *testing.T) {
 	}
 }
 
-// A node without a lease can say why: which voters refuse, and which do not answer. While
-// a round goes on, the one before counts.
-func TestHolderNamesWhoDoesNotGrant(t *testing.T) {
+// A node without a lease reports which voters refuse and which do not answer. During a round, it
+// reports the previous round.
+func TestHolderExplainsMissingVotes(t *testing.T) {
 	voters := []stmt.Key{{1}, {2}, {3}}
 	show := func(k stmt.Key) string { return string('a' + rune(k[0]) - 1) }
 	h := NewHolder(times, Request{Instance: "web", Set: SetOf(0, voters), Holder: stmt.Key{1}}, voters, 7, 0)
@@ -71,15 +71,14 @@ func TestHolderNamesWhoDoesNotGrant(t *testing.T) {
 	}
 }
 
-// A vote is not given back by a round that fails just after a lease has ended: the
-// machine's keeper may be late by the margin, and until then the vote keeps others off.
-// Who has nothing that may run gives it back at once.
-func TestVotesAreKeptUntilTheMachineHasStopped(t *testing.T) {
+// A round that fails just after a lease has ended keeps its votes, because the VM's shim may be
+// late by the margin. A holder without a VM releases them at once.
+func TestVotesAreKeptUntilTheVMHasStopped(t *testing.T) {
 	voters := []stmt.Key{{1}, {2}, {3}}
 	for _, s := range []struct {
 		what  string
-		until time.Duration // of the earlier lease; 0: there was no machine
-		after time.Duration // it, or 100 s, the round fails
+		until time.Duration // of the earlier lease; 0: there was no VM
+		after time.Duration // the round fails this long after until, or after 100 s
 		gives int
 	}{
 		{"the lease still runs", 100 * time.Second, -time.Second, 0},

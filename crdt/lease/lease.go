@@ -9,18 +9,17 @@ import (
 	"github.com/formthefog/formation/crdt/stmt"
 )
 
-// Times of leases. All nodes of a network use the same.
+// Times are the durations of leases. All nodes of a network must use the same.
 type Times struct {
-	Lease  time.Duration // from the request until another may hold it
-	Margin time.Duration // before its end and after it
+	Lease  time.Duration // from a request until another node may hold the lease
+	Margin time.Duration // safety margin before and after the end of a lease
 }
 
-// DefaultTimes are what a network uses: short enough for a takeover within a
-// minute, long enough for a voter that restarts.
+// DefaultTimes are short enough for a takeover within a minute, and long enough for a voter to
+// restart.
 var DefaultTimes = Times{Lease: 30 * time.Second, Margin: 5 * time.Second}
 
-// guard is how long a voter's promise lasts.
-func (t Times) guard() time.Duration { return t.Lease + t.Margin }
+func (t Times) promiseTime() time.Duration { return t.Lease + t.Margin }
 
 // SetID names the voters of an instance in one term.
 type SetID [16]byte
@@ -48,31 +47,31 @@ func SetOf(term uint64, voters []stmt.Key) SetID {
 	return SetID(h.Sum(nil)[:16])
 }
 
-// Request is what a holder asks of a voter.
+// Request is a holder's request to a voter.
 type Request struct {
 	Instance string
 	Set      SetID
-	Term     uint64 // of Set; both are the spec's as the voter knows it
+	Term     uint64 // Set and Term come from the voter's copy of the spec
 	Holder   stmt.Key
-	// Run names the machine that asks, among all that may have the holder's key: a
-	// promise to one is none to another. Zero: a version that does not say.
+	// Run distinguishes hosts that have the holder's key: a promise to one does not apply to
+	// another. Older versions send zero.
 	Run uint64
-	// Generation is that of the holder's claim, as the voter knows it.
+	// Generation is the generation of the holder's claim, as the voter knows it.
 	Generation uint64
-	// Nonce tells one request of a holder from another.
+	// Nonce distinguishes one holder's requests.
 	Nonce uint64
-	// Held: when the holder asked it held a lease, of this set or of the one before.
+	// Held means that the holder had a lease when it asked, from this set or the previous one.
 	Held bool
-	// Release takes the request of that nonce back.
+	// Release withdraws the request with that nonce.
 	Release bool
 }
 
-// Answer of a voter.
+// Answer is a voter's answer.
 type Answer struct {
 	Granted bool
-	Busy    bool   // not now: another holder has the vote
+	Busy    bool   // another holder has the vote
 	Later   bool   // a later claim on the slot is known, and nobody has the vote
-	Reason  string // why not, for people
+	Reason  string // the reason for a refusal, for display
 }
 
-func refused(reason string) Answer { return Answer{Reason: reason} }
+func refusalWith(reason string) Answer { return Answer{Reason: reason} }

@@ -15,8 +15,8 @@ import (
 
 var times = Times{Lease: 30 * time.Second, Margin: 5 * time.Second}
 
-// world is some hosts, each a voter and a possible holder, under true time. Every
-// host has a clock of its own rate that starts anew at a boot.
+// world simulates hosts that are each a voter and a possible holder. Each host's clock has its own
+// rate, and restarts at a boot.
 type world struct {
 	now   time.Duration // true time
 	hosts []*host
@@ -25,7 +25,7 @@ type world struct {
 	sets  [][]stmt.Key // by term
 	log   strings.Builder
 	nonce uint64
-	ran   map[int]bool // whose machine ran once
+	ran   map[int]bool // the hosts whose VM has ever run
 }
 
 type letter struct {
@@ -35,12 +35,12 @@ type letter struct {
 	// an answer:
 	nonce  uint64
 	answer *Answer
-	old    *Holder // to whom it belongs: a Holder of an earlier life gets nothing
+	old    *Holder // the asking Holder; one from before a restart gets nothing
 }
 
 type host struct {
 	key   stmt.Key
-	rate  float64 // local seconds a true second
+	rate  float64 // local seconds per true second
 	boot  int
 	since time.Duration // true time of the boot
 
@@ -51,14 +51,14 @@ type host struct {
 	term   uint64  // of the spec as this host knows it
 	wants  bool    // asks for the lease
 	gen    uint64
-	until  time.Duration // the shim's: the machine runs before, by the local clock
+	until  time.Duration // the shim's deadline for the VM, by the local clock
 }
 
 func (w *world) local(h *host) time.Duration {
 	return time.Duration(float64(w.now-h.since) * h.rate)
 }
 
-// runs says whether the host's machine executes at this moment.
+// runs reports whether the host's VM is executing.
 func (w *world) runs(h *host) bool { return !h.asleep && w.local(h) < h.until }
 
 func (w *world) logf(format string, args ...any) {
@@ -84,7 +84,7 @@ func (w *world) keep(h *host) {
 
 func (w *world) crash(i int) {
 	h := w.hosts[i]
-	h.voter, h.holder = nil, nil // the shim goes on
+	h.voter, h.holder = nil, nil // the shim keeps running
 	w.logf("n%d: the daemon dies", i)
 }
 
@@ -96,7 +96,7 @@ func (w *world) reboot(i int) {
 	w.logf("n%d reboots", i)
 }
 
-// hear gives a host the spec as it is now.
+// hear gives a host the current spec.
 func (w *world) hear(i int) {
 	h := w.hosts[i]
 	if h.term == w.term {
@@ -107,8 +107,7 @@ func (w *world) hear(i int) {
 	w.look(i)
 }
 
-// look is what the driver does whenever it looks: note the voters, make a Holder
-// for them.
+// look does the driver's work: it records the voters and creates a Holder for them.
 func (w *world) look(i int) {
 	h := w.hosts[i]
 	if h.voter == nil || h.asleep {
@@ -178,7 +177,7 @@ func (w *world) deliver(l letter) {
 	}
 }
 
-// check is the safety of it: never two machines at once.
+// check asserts that at most one VM runs.
 func (w *world) check(t *rapid.T) {
 	var run []string
 	for i, h := range w.hosts {
@@ -192,8 +191,8 @@ func (w *world) check(t *rapid.T) {
 	}
 }
 
-// replace signs new voters. Most of the former ones hear it at once, or are gone
-// for good; the others when they do.
+// replace signs new voters. A majority of the old ones learns of it at once or is gone for good;
+// the others learn later.
 func (w *world) replace(t *rapid.T) {
 	old := w.sets[w.term]
 	w.term++
@@ -223,7 +222,7 @@ func drawWorld(t *rapid.T) *world {
 	}
 	for i := range w.hosts {
 		w.hosts[i].key = stmt.Key{byte(i), 1}
-		w.hosts[i].disk = &Memory{Boot: fmt.Sprint(i, "/", 0)} // it has been there for long
+		w.hosts[i].disk = &Memory{Boot: fmt.Sprint(i, "/", 0)} // an old voter without promises
 	}
 	w.sets = [][]stmt.Key{drawVoters(t, w)}
 	for i := range w.hosts {
@@ -232,15 +231,14 @@ func drawWorld(t *rapid.T) *world {
 	return w
 }
 
-// act is something that may happen to host i; weight is how often.
+// act is an event that can happen to host i; weight is its frequency.
 type act struct {
 	name   string
 	weight int
 	do     func(w *world, t *rapid.T, i int)
 }
 
-// live lets up to ten seconds pass, the daemons and the network at work but for
-// what is cut off.
+// live runs the daemons and the network for up to ten seconds, except for links that are cut.
 func live(w *world, t *rapid.T, _ int) {
 	cut := rapid.IntRange(-3, len(w.hosts)-1).Draw(t, "cut off")
 	w.pass(t, rapid.IntRange(1, 40).Draw(t, "quarters"), cut)
@@ -253,7 +251,7 @@ var acts = []act{
 			w.hosts[i].gen++
 		}
 	}},
-	{"give up", 2, func(w *world, t *rapid.T, i int) { // as a drained replica: the machine ends first
+	{"give up", 2, func(w *world, t *rapid.T, i int) { // like a drained replica: the VM stops first
 		h := w.hosts[i]
 		h.wants = false
 		if h.holder != nil && !h.asleep {
@@ -279,7 +277,7 @@ var acts = []act{
 			w.check(t)
 		}
 	}},
-	{"ask", 3, func(w *world, t *rapid.T, i int) { w.now += time.Second; w.look(i) }}, // letters that stay under way
+	{"ask", 3, func(w *world, t *rapid.T, i int) { w.now += time.Second; w.look(i) }}, // these messages stay in transit
 }
 
 var loseDisk = act{"lose", 1, func(w *world, t *rapid.T, i int) {
@@ -288,7 +286,7 @@ var loseDisk = act{"lose", 1, func(w *world, t *rapid.T, i int) {
 	w.logf("n%d loses its disk", i)
 }}
 
-// chaos is what happens, in an order that t draws.
+// chaos runs random events.
 func (w *world) chaos(t *rapid.T, acts []act) {
 	var deck []act
 	for _, a := range acts {
@@ -305,7 +303,6 @@ func (w *world) chaos(t *rapid.T, acts []act) {
 	}
 }
 
-// pass lets time pass.
 func (w *world) pass(t *rapid.T, quarters, cut int) {
 	for range quarters {
 		w.now += 250 * time.Millisecond
@@ -317,8 +314,7 @@ func (w *world) pass(t *rapid.T, quarters, cut int) {
 	}
 }
 
-// TestNeverTwo: whatever happens, never do two machines run at once.
-func TestNeverTwo(t *testing.T) {
+func TestTwoVMsNeverRunAtOnce(t *testing.T) {
 	held, moved := 0, 0
 	rapid.Check(t, func(t *rapid.T) {
 		w := drawWorld(t)
@@ -332,8 +328,7 @@ func TestNeverTwo(t *testing.T) {
 	}
 }
 
-// post delivers everything that is under way, each letter within a millisecond,
-// but for what host cut sends and is sent.
+// post delivers each message in transit within a millisecond, except those from or to host cut.
 func (w *world) post(cut int) {
 	for n := 0; len(w.mail) > 0 && n < 200; n++ {
 		l := w.mail[0]
@@ -346,13 +341,12 @@ func (w *world) post(cut int) {
 	}
 }
 
-// TestSomebodyHolds: whatever happened, once a majority is up and reached one of
-// those who ask gets the lease and keeps it.
-func TestSomebodyHolds(t *testing.T) {
+// After any history, once a majority is reachable, one requester gets the lease and keeps it.
+func TestOneRequesterGetsTheLease(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		w := drawWorld(t)
 		w.chaos(t, append(slices.Clone(acts), loseDisk))
-		// A minority stays away; the others are there.
+		// A minority stays down.
 		away := map[int]bool{}
 		voters := w.sets[w.term]
 		gone := rapid.IntRange(0, len(voters)/2).Draw(t, "away")

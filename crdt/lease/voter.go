@@ -8,24 +8,24 @@ import (
 	"github.com/formthefog/formation/crdt/stmt"
 )
 
-// Vote is what a voter promised about one instance.
+// Vote is a voter's promise about one instance.
 type Vote struct {
 	Instance string
 	Set      SetID
 	Term     uint64
-	Holder   stmt.Key // zero: nobody yet, or it gave the lease back
-	Run      uint64   `cbor:",omitempty"` // of the holder; zero: it did not say
+	Holder   stmt.Key // zero if the vote is free or was released
+	Run      uint64   `cbor:",omitempty"` // the holder's Request.Run
 	Nonce    uint64   // of the last request that was granted
-	// Until is when somebody else may have the vote. Before Wait nobody has it but
-	// who holds a lease already: promises of others, or forgotten ones, may count.
+	// Until is when another holder may get the vote. Before Wait, only a holder that already has a
+	// lease gets it, because forgotten promises or those of earlier voters may still count.
 	Until, Wait time.Duration
 }
 
-// Memory is what a voter must keep: it is on disk before an answer that
-// changed it is given.
+// Memory is a voter's durable state. The caller must write it to disk before it sends an answer
+// that changed it.
 type Memory struct {
-	Boot  string        // the boot whose clock the times are of
-	Fresh time.Duration // until when the voter may have forgotten promises
+	Boot  string        // the boot that the times refer to
+	Fresh time.Duration // until then, forgotten promises may still count
 	Votes []Vote        // by instance
 }
 
@@ -37,19 +37,19 @@ type Voter struct {
 	votes map[string]*Vote
 }
 
-// NewVoter continues from what was kept; nil: nothing was kept, or it cannot be
-// read. boot names the present boot. A clock of another boot says nothing: then
-// each promise counts anew, and the first time an instance is seen is waited for.
+// NewVoter continues from m, which is nil if the memory is missing or unreadable. boot identifies
+// the current boot. Times of another boot are meaningless, so after a reboot every promise starts
+// over, and the voter waits before it votes on an unknown instance.
 func NewVoter(t Times, boot string, now time.Duration, m *Memory) *Voter {
-	v := &Voter{times: t, boot: boot, fresh: now + t.guard(), votes: map[string]*Vote{}}
+	v := &Voter{times: t, boot: boot, fresh: now + t.promiseTime(), votes: map[string]*Vote{}}
 	if m == nil {
 		return v
 	}
 	for _, kept := range m.Votes {
 		if m.Boot != boot {
-			kept.Until = now + t.guard()
+			kept.Until = now + t.promiseTime()
 			if kept.Wait != 0 {
-				kept.Wait = now + t.guard()
+				kept.Wait = now + t.promiseTime()
 			}
 		}
 		v.votes[kept.Instance] = &kept
@@ -60,7 +60,7 @@ func NewVoter(t Times, boot string, now time.Duration, m *Memory) *Voter {
 	return v
 }
 
-// Memory is what to keep.
+// Memory returns the state to save.
 func (v *Voter) Memory() Memory {
 	m := Memory{Boot: v.boot, Fresh: v.fresh, Votes: make([]Vote, 0, len(v.votes))}
 	for _, o := range v.votes {
@@ -70,9 +70,8 @@ func (v *Voter) Memory() Memory {
 	return m
 }
 
-// See notes that this node votes on an instance, by the spec as it is now: from
-// the first sight of a set its wait is counted. It reports whether there is
-// something new to keep.
+// See records that this node votes on an instance, with the set and term of its current spec. The
+// wait for a new set starts at the first call. See reports whether the Memory changed.
 func (v *Voter) See(now time.Duration, instance string, set SetID, term uint64) (changed bool) {
 	o := v.votes[instance]
 	switch {
@@ -80,14 +79,14 @@ func (v *Voter) See(now time.Duration, instance string, set SetID, term uint64) 
 		o = &Vote{Instance: instance, Set: set, Term: term, Wait: v.fresh}
 		if term > 0 {
 			// Voters of an earlier term may have granted a lease a moment ago.
-			o.Wait = now + v.times.guard()
+			o.Wait = now + v.times.promiseTime()
 		}
 		v.votes[instance] = o
 		return true
 	case term < o.Term || set == o.Set:
 		return false
 	}
-	*o = Vote{Instance: instance, Set: set, Term: term, Wait: now + v.times.guard()}
+	*o = Vote{Instance: instance, Set: set, Term: term, Wait: now + v.times.promiseTime()}
 	return true
 }
 
@@ -98,7 +97,7 @@ func (v *Voter) Forget(instance string) (changed bool) {
 	return had
 }
 
-// Instances are those that the voter remembers, sorted.
+// Instances returns the IDs of the instances that the voter remembers, sorted.
 func (v *Voter) Instances() []string {
 	out := make([]string, 0, len(v.votes))
 	for id := range v.votes {
@@ -108,14 +107,13 @@ func (v *Voter) Instances() []string {
 	return out
 }
 
-// Ask judges a request of a holder whose claim counts; known is the highest
-// generation of the claims that count. It reports whether there is something new
-// to keep before the answer is given.
+// Ask answers the request of a holder whose claim counts. known is the highest generation among the
+// claims that count. If changed is true, the caller must save the Memory before it answers.
 func (v *Voter) Ask(now time.Duration, r Request, known uint64) (a Answer, changed bool) {
 	changed = v.See(now, r.Instance, r.Set, r.Term)
 	o := v.votes[r.Instance]
 	if r.Set != o.Set {
-		return refused("the voters were replaced"), changed
+		return refusalWith("the voters were replaced"), changed
 	}
 	key, reason := o.Holder == r.Holder && !o.Holder.IsZero(), "another node may still hold the lease"
 	mine := key && (o.Run == 0 || o.Run == r.Run)
@@ -124,7 +122,7 @@ func (v *Voter) Ask(now time.Duration, r Request, known uint64) (a Answer, chang
 	}
 	if r.Release {
 		if !mine || o.Nonce != r.Nonce {
-			return refused("nothing is held by that request"), changed
+			return refusalWith("nothing is held by that request"), changed
 		}
 		o.Holder, o.Run, o.Until = stmt.Key{}, 0, now
 		return Answer{Granted: true}, true
@@ -134,10 +132,10 @@ func (v *Voter) Ask(now time.Duration, r Request, known uint64) (a Answer, chang
 	case running && !mine:
 		return Answer{Busy: true, Reason: reason}, changed
 	case now < o.Wait && !r.Held:
-		return refused("a lease that this voter does not know of may still count"), changed
+		return refusalWith("a lease that this voter does not know of may still count"), changed
 	case r.Generation < known && !(mine && running):
 		return Answer{Later: true, Reason: "a later claim on the slot is known"}, changed
 	}
-	o.Holder, o.Run, o.Nonce, o.Until = r.Holder, r.Run, r.Nonce, now+v.times.guard()
+	o.Holder, o.Run, o.Nonce, o.Until = r.Holder, r.Run, r.Nonce, now+v.times.promiseTime()
 	return Answer{Granted: true}, true
 }

@@ -7,8 +7,7 @@ import (
 	"github.com/formthefog/formation/crdt/stmt"
 )
 
-// A voter's promises, step by step: each line is one request, at seconds of its
-// clock.
+// Each line is one request to a voter, at a time in seconds on its clock.
 func TestVoter(t *testing.T) {
 	one, two := SetOf(0, []stmt.Key{{1}, {2}, {3}}), SetOf(1, []stmt.Key{{1}, {4}, {5}})
 	a, b := stmt.Key{0xa}, stmt.Key{0xb}
@@ -17,7 +16,7 @@ func TestVoter(t *testing.T) {
 		why    string
 		r      Request
 		known  uint64
-		reboot string // not "": it restarts first, in that boot
+		reboot string // if set, the voter first restarts in that boot
 		lost   bool   // without its memory
 		want   bool
 	}

@@ -3,7 +3,6 @@ package live
 import (
 	"bufio"
 	"bytes"
-	"flag"
 	"fmt"
 	"math/rand/v2"
 	"os"
@@ -14,9 +13,8 @@ import (
 	"time"
 
 	"github.com/formthefog/formation/crdt/stmt"
+	"github.com/formthefog/formation/internal/golden"
 )
-
-var rewrite = flag.Bool("rewrite", false, "rewrite the golden transcripts")
 
 const tick = 250 * time.Millisecond
 
@@ -25,8 +23,8 @@ const tick = 250 * time.Millisecond
 type bench struct {
 	d       *Detector
 	now     time.Duration
-	answers map[stmt.Key]bool // who answers pings
-	direct  map[stmt.Key]bool // whose answers reach us directly
+	answers map[stmt.Key]bool // the peers that answer pings
+	direct  map[stmt.Key]bool // the peers whose answers arrive without a helper
 	out     strings.Builder
 }
 
@@ -106,7 +104,7 @@ func names(ks []stmt.Key) string {
 //	contact NAME           a message of NAME arrives
 //	hint NAME NAME WORD E C  the first says that the second is suspected or alive
 //	                       in incarnation E.C; pings that follow are shown
-//	status                 what is held of every peer
+//	status                 the verdict on every peer
 func (b *bench) run(t *testing.T, line string) {
 	t.Helper()
 	f := strings.Fields(line)
@@ -165,8 +163,8 @@ func (b *bench) run(t *testing.T, line string) {
 	}
 }
 
-// The transcripts in testdata are the specification, readable: commands begin
-// with "> ", what the detector did follows. -rewrite makes them anew.
+// The transcripts in testdata are a readable specification. Commands start with "> ", and the
+// detector's effects follow.
 func TestTranscripts(t *testing.T) {
 	files, err := filepath.Glob("testdata/*.txt")
 	if err != nil || len(files) == 0 {
@@ -188,15 +186,7 @@ func TestTranscripts(t *testing.T) {
 					b.run(t, cmd)
 				}
 			}
-			if *rewrite {
-				if err := os.WriteFile(file, []byte(b.out.String()), 0o644); err != nil {
-					t.Fatal(err)
-				}
-				return
-			}
-			if got := b.out.String(); got != string(want) {
-				t.Errorf("transcript differs (run with -rewrite and review):\n%s", got)
-			}
+			golden.Check(t, file, b.out.String())
 		})
 	}
 }

@@ -7,87 +7,86 @@ import (
 	"github.com/formthefog/formation/crdt/stmt"
 )
 
-// Bounds of what is told.
+// Limits of the hints that a node sends.
 const (
-	// enough is how many others need to have told of a suspicion for this node to
-	// say nothing: whom it concerns has heard.
-	enough = 3
-	// tellAgain is how long nothing more is told of a peer after a suspicion.
-	tellAgain = 10 * time.Second
-	// maxTells is how many suspicions are told per Tick.
-	maxTells = 1
+	// A node does not send a suspicion that enoughAccusers other nodes have sent.
+	enoughAccusers = 3
+	// suspicionInterval is the least time between two suspicions of one peer.
+	suspicionInterval = 10 * time.Second
+	// maxSuspicionsPerTick limits the suspicions sent in one Tick.
+	maxSuspicionsPerTick = 1
 )
 
-// rumour is what was told of a peer.
-type rumour struct {
-	inc      Incarnation // the highest it has told of itself
-	accusers []stmt.Key  // who else suspects it as it is, since it was last heard of; at most enough
-	urged    bool        // it is suspected by others and matters here: it is probed at once
+// hintState records the hints about one peer.
+type hintState struct {
+	inc      Incarnation // the highest that the peer has announced
+	accusers []stmt.Key  // the nodes that suspect this incarnation, since the last contact; at most enoughAccusers
+	urged    bool        // others suspect this peer of interest, so it is probed at once
 	told     time.Duration
 	wasTold  bool
 }
 
-// reborn notes the boot epoch in a peer's register.
-func (r *rumour) reborn(epoch uint64) {
+// observeEpoch takes the boot epoch from the peer's node record.
+func (r *hintState) observeEpoch(epoch uint64) {
 	if epoch > r.inc.Epoch {
 		r.inc, r.accusers, r.wasTold = Incarnation{Epoch: epoch}, nil, false
 	}
 }
 
-// voice is what the node says of itself.
-type voice struct {
-	inc       Incarnation
-	accused   bool // somebody is to be contradicted
-	spoke     time.Duration
-	hasSpoken bool
+// selfState is this node's own incarnation and its refutations.
+type selfState struct {
+	inc        Incarnation
+	accused    bool // a refutation is due
+	refutedAt  time.Duration
+	hasRefuted bool
 }
 
-func (v *voice) reborn(epoch uint64) {
+func (v *selfState) observeEpoch(epoch uint64) {
 	if epoch > v.inc.Epoch {
 		v.inc = Incarnation{Epoch: epoch}
 	}
 }
 
-// heard takes a hint in. It is no authority: a suspicion has this node probe for
-// itself whom it may have to replace, and is counted otherwise.
-func (d *Detector) heard(out []Effect, now time.Duration, ev Heard) []Effect {
+// handleHint processes a hint. A suspicion never changes a peer's state: it is counted, and makes
+// this node probe a peer of interest.
+func (d *Detector) handleHint(out []Effect, now time.Duration, ev Heard) []Effect {
 	if ev.From == d.self {
 		return out
 	}
 	if ev.Peer == d.self {
-		return d.accused(out, now, ev)
+		return d.handleAccusation(out, now, ev)
 	}
-	p := d.find(ev.Peer)
+	p := d.peerState(ev.Peer)
 	switch {
 	case p == nil:
 		return out
 	case ev.Alive:
 		if ev.From != p.key || ev.Compare(p.inc) <= 0 {
-			return out // stale, or not its to say
+			return out // stale, or not from the peer itself
 		}
 		p.inc = ev.Incarnation
-		return d.touch(out, now, p)
+		return d.recordContact(out, now, p)
 	case ev.From == p.key || p.status.State == Dead || ev.Compare(p.inc) < 0:
-		return out // contradicted already
+		return out // already refuted
 	}
-	if len(p.accusers) < enough && !slices.Contains(p.accusers, ev.From) {
+	if len(p.accusers) < enoughAccusers && !slices.Contains(p.accusers, ev.From) {
 		p.accusers = append(p.accusers, ev.From)
 	}
 	if !p.matters || p.urged || now-p.status.Contact < d.cfg.Interval && p.status.Contact > 0 {
 		return out
 	}
 	p.urged = true
-	d.watch(p)
+	d.watchClosely(p)
 	if p.failed > 0 || now-p.probed < d.cfg.Interval && p.wasAsked {
-		return out // it is being asked
+		return out // a probe is already under way
 	}
-	return d.begin(out, now, p)
+	return d.startRound(out, now, p)
 }
 
-// accused contradicts a suspicion of this node, at most once per Interval. One of
-// an incarnation that never was is nobody's honest word.
-func (d *Detector) accused(out []Effect, now time.Duration, ev Heard) []Effect {
-	v := &d.voice
+// handleAccusation refutes a suspicion of this node, at most once per Interval. It ignores a
+// suspicion of a future incarnation, which no honest node sends.
+func (d *Detector) handleAccusation(out []Effect, now time.Duration, ev Heard) []Effect {
+	v := &d.own
 	if ev.Alive || v.inc.Epoch == 0 || ev.Compare(v.inc) > 0 {
 		return out
 	}
@@ -95,33 +94,32 @@ func (d *Detector) accused(out []Effect, now time.Duration, ev Heard) []Effect {
 		v.inc.Count++
 	}
 	v.accused = true
-	return d.contradict(out, now)
+	return d.refuteIfDue(out, now)
 }
 
-func (d *Detector) contradict(out []Effect, now time.Duration) []Effect {
-	v := &d.voice
-	if !v.accused || v.hasSpoken && now-v.spoke < d.cfg.Interval {
+func (d *Detector) refuteIfDue(out []Effect, now time.Duration) []Effect {
+	v := &d.own
+	if !v.accused || v.hasRefuted && now-v.refutedAt < d.cfg.Interval {
 		return out
 	}
-	v.accused, v.spoke, v.hasSpoken = false, now, true
+	v.accused, v.refutedAt, v.hasRefuted = false, now, true
 	return append(out, Tell{Hint{Peer: d.self, Alive: true, Incarnation: v.inc}})
 }
 
-// speak tells others what they should know: that this node is alive, when it was
-// suspected, and whom it suspects itself, unless enough others have or it doubts
+// sendHints sends a due refutation. It also sends this node's suspicions, unless the node doubts
 // itself.
-func (d *Detector) speak(out []Effect, now time.Duration) []Effect {
-	out = d.contradict(out, now)
-	if d.doubts(now) {
+func (d *Detector) sendHints(out []Effect, now time.Duration) []Effect {
+	out = d.refuteIfDue(out, now)
+	if d.isDoubting(now) {
 		return out
 	}
 	tells := 0
-	for _, p := range d.close {
-		if p.failed < d.cfg.TellRounds || len(p.accusers) >= enough || p.wasTold && now-p.told < tellAgain {
+	for _, p := range d.watched {
+		if p.failed < d.cfg.TellRounds || len(p.accusers) >= enoughAccusers || p.wasTold && now-p.told < suspicionInterval {
 			continue
 		}
-		if tells++; tells > maxTells {
-			return out // the others with the next tick
+		if tells++; tells > maxSuspicionsPerTick {
+			return out // the rest wait for the next tick
 		}
 		p.told, p.wasTold = now, true
 		out = append(out, Tell{Hint{Peer: p.key, Incarnation: p.inc}})

@@ -8,14 +8,14 @@ import (
 	"pgregory.net/rapid"
 )
 
-// Everybody comes once, and no two orders are the same.
-func TestEverybodyHasATurn(t *testing.T) {
+// Each index comes once, and different keys give different orders.
+func TestPermutationYieldsEachIndexOnce(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		n := rapid.IntRange(1, 3000).Draw(t, "n")
 		rng := rand.New(rand.NewPCG(rapid.Uint64().Draw(t, "seed"), 1))
 		order := func() (out []int) {
-			turn := newTurn(n, rng.Uint64)
-			for i, ok := turn.take(); ok; i, ok = turn.take() {
+			turn := newPermutation(n, rng.Uint64)
+			for i, ok := turn.nextIndex(); ok; i, ok = turn.nextIndex() {
 				out = append(out, i)
 			}
 			return out

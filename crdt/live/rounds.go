@@ -8,23 +8,23 @@ import (
 	"github.com/formthefog/formation/crdt/stmt"
 )
 
-// watch has p probed every Interval, until it is heard of or dead.
-func (d *Detector) watch(p *peer) {
-	i, there := slices.BinarySearchFunc(d.close, p.key, func(o *peer, k stmt.Key) int { return o.key.Compare(k) })
+// watchClosely has p probed every Interval, until it answers or is dead.
+func (d *Detector) watchClosely(p *peer) {
+	i, there := slices.BinarySearchFunc(d.watched, p.key, func(o *peer, k stmt.Key) int { return o.key.Compare(k) })
 	if !there {
-		d.close = slices.Insert(d.close, i, p)
+		d.watched = slices.Insert(d.watched, i, p)
 	}
 }
 
-// expire asks helpers for rounds unanswered for a while, and ends those that have
-// failed.
-func (d *Detector) expire(out []Effect, now time.Duration) []Effect {
+// expireRounds asks helpers about unanswered rounds, ends the failed ones, and updates the
+// verdicts.
+func (d *Detector) expireRounds(out []Effect, now time.Duration) []Effect {
 	var open []round
 	for _, r := range d.rounds {
 		if now-r.start < d.cfg.Timeout {
 			if !r.indirect && now-r.start >= d.cfg.Indirect {
 				r.indirect = true
-				if via := d.helpers(r.peer); len(via) > 0 {
+				if via := d.pickHelpers(r.peer); len(via) > 0 {
 					out = append(out, PingReq{via, r.peer.key})
 				}
 			}
@@ -33,33 +33,33 @@ func (d *Detector) expire(out []Effect, now time.Duration) []Effect {
 		}
 		r.peer.failed++
 		if r.peer.status.State != Dead {
-			d.watch(r.peer)
+			d.watchClosely(r.peer)
 		}
 	}
 	d.rounds = open
 	need := d.cfg.DeadRounds
-	if d.doubts(now) {
+	if d.isDoubting(now) {
 		need *= d.cfg.DoubtFactor
 	}
-	for _, p := range d.close {
+	for _, p := range d.watched {
 		switch {
 		case p.failed >= need:
-			out = d.enter(out, now, p, Dead)
+			out = d.setState(out, now, p, Dead)
 		case p.failed > 0 && p.status.State == Alive:
-			out = d.enter(out, now, p, Suspect)
+			out = d.setState(out, now, p, Suspect)
 		}
 	}
-	d.close = slices.DeleteFunc(d.close, func(p *peer) bool { return p.status.State == Dead })
+	d.watched = slices.DeleteFunc(d.watched, func(p *peer) bool { return p.status.State == Dead })
 	return out
 }
 
-// doubts says whether probes of several peers fail and none is answered.
-func (d *Detector) doubts(now time.Duration) bool {
+// isDoubting reports whether the probes of several peers fail and none is answered.
+func (d *Detector) isDoubting(now time.Duration) bool {
 	if d.contact > 0 && now-d.contact <= d.cfg.Timeout+d.cfg.Interval {
 		return false
 	}
 	failing := 0
-	for _, p := range d.close {
+	for _, p := range d.watched {
 		if p.failed > 0 {
 			failing++
 		}
@@ -67,19 +67,18 @@ func (d *Detector) doubts(now time.Duration) bool {
 	return failing > 1
 }
 
-// fewPeers are gone through whole where of more some are drawn.
-const fewPeers = 64
+// With more than helperSample peers, pickHelpers considers only a random sample.
+const helperSample = 64
 
-// helpers draws peers, not dead or suspect, to ask for an indirect ping; better
-// those that were heard of before.
-func (d *Detector) helpers(target *peer) []stmt.Key {
+// pickHelpers picks random live peers for an indirect ping. It prefers peers that have had contact.
+func (d *Detector) pickHelpers(target *peer) []stmt.Key {
 	from := d.keys
-	if len(from) > fewPeers {
+	if len(from) > helperSample {
 		from = nil
 		for _, p := range d.interest {
 			from = append(from, p.key)
 		}
-		for range fewPeers {
+		for range helperSample {
 			from = append(from, d.keys[d.rng.IntN(len(d.keys))])
 		}
 	}
@@ -106,34 +105,33 @@ func (d *Detector) helpers(target *peer) []stmt.Key {
 	return out
 }
 
-// heardOrAsked is when p was last heard of or probed.
+// heardOrAsked returns the time of p's last contact or probe.
 func (p *peer) heardOrAsked() time.Duration { return max(p.status.Contact, p.probed) }
 
-// probe starts this Interval's rounds.
-func (d *Detector) probe(out []Effect, now time.Duration) []Effect {
-	for _, p := range d.first(d.close, d.cfg.MaxSuspects, now) {
-		out = d.begin(out, now, p)
+func (d *Detector) startRounds(out []Effect, now time.Duration) []Effect {
+	for _, p := range d.mostUrgent(d.watched, d.cfg.MaxSuspects, now) {
+		out = d.startRound(out, now, p)
 	}
 	var due []*peer
 	for _, p := range d.interest {
-		// Who was heard of just now, because it probed this node, need not be asked.
+		// Skip a peer that has just had contact, for example because it probed this node.
 		if !p.wasAsked || now-p.heardOrAsked() >= d.cfg.Interval/2 {
 			due = append(due, p)
 		}
 	}
-	for _, p := range d.first(due, d.cfg.MaxInterest, now) {
-		out = d.begin(out, now, p)
+	for _, p := range d.mostUrgent(due, d.cfg.MaxInterest, now) {
+		out = d.startRound(out, now, p)
 	}
 	if p := d.nextOther(); p != nil {
-		out = d.begin(out, now, p)
+		out = d.startRound(out, now, p)
 	}
 	return out
 }
 
-// first are the n peers to be probed first: those that matter, and of these those
-// that were not heard of or asked for longest.
-func (d *Detector) first(from []*peer, n int, now time.Duration) []*peer {
-	list := slices.DeleteFunc(slices.Clone(from), func(p *peer) bool { return !d.due(now, p) })
+// mostUrgent returns up to n peers that are due: peers of interest first, then those silent for
+// longest.
+func (d *Detector) mostUrgent(from []*peer, n int, now time.Duration) []*peer {
+	list := slices.DeleteFunc(slices.Clone(from), func(p *peer) bool { return !d.isDue(now, p) })
 	slices.SortStableFunc(list, func(a, b *peer) int {
 		if a.matters != b.matters {
 			if a.matters {
@@ -146,13 +144,13 @@ func (d *Detector) first(from []*peer, n int, now time.Duration) []*peer {
 	return list[:min(n, len(list))]
 }
 
-// due says whether a round of p may begin: the dead are asked rarely.
-func (d *Detector) due(now time.Duration, p *peer) bool {
+// isDue reports whether a round of p may start. Dead peers are probed rarely.
+func (d *Detector) isDue(now time.Duration, p *peer) bool {
 	return !p.wasAsked || (p.probed != now && (p.status.State != Dead || now-p.probed >= d.cfg.DeadInterval))
 }
 
-func (d *Detector) begin(out []Effect, now time.Duration, p *peer) []Effect {
-	if !d.due(now, p) {
+func (d *Detector) startRound(out []Effect, now time.Duration, p *peer) []Effect {
+	if !d.isDue(now, p) {
 		return out
 	}
 	p.probed, p.wasAsked = now, true
@@ -160,10 +158,10 @@ func (d *Detector) begin(out []Effect, now time.Duration, p *peer) []Effect {
 	return append(out, Ping{p.key})
 }
 
-// nextOther goes through all peers in a random order that is drawn anew each time
-// round, so that every peer is probed within a bounded time.
+// nextOther returns the next peer of the rotation. Each pass has a new random order, so every peer
+// is probed within a limited time.
 func (d *Detector) nextOther() *peer {
-	if len(d.keys) > crowd {
+	if len(d.keys) > maxStoredRotation {
 		return d.nextOfMany()
 	}
 	if len(d.other) == 0 {
@@ -175,19 +173,18 @@ func (d *Detector) nextOther() *peer {
 	}
 	k := d.other[0]
 	d.other = d.other[1:]
-	return d.find(k)
+	return d.peerState(k)
 }
 
-// nextOfMany is nextOther without a list of them. When their number changes, the time
-// round begins anew.
+// nextOfMany is nextOther without a stored list. A change in the number of peers starts a new pass.
 func (d *Detector) nextOfMany() *peer {
 	for {
-		i, ok := d.turn.take()
+		i, ok := d.rotation.nextIndex()
 		switch {
 		case !ok:
-			d.turn = newTurn(len(d.keys), d.rng.Uint64)
+			d.rotation = newPermutation(len(d.keys), d.rng.Uint64)
 		case d.keys[i] != d.self:
-			return d.find(d.keys[i])
+			return d.peerState(d.keys[i])
 		}
 	}
 }

@@ -19,7 +19,7 @@ type swarm struct {
 	nodes    []*Detector
 	interest [][]int
 	down     []bool
-	until    []time.Duration // nodes that stall do nothing before
+	until    []time.Duration // a stalled node does nothing before this time
 	wire     map[time.Duration][]delivery
 	mute     bool // hints are lost
 	messages int
@@ -61,7 +61,7 @@ func (s *swarm) send(to int, after time.Duration, ev Event) {
 	}
 }
 
-// ask is a ping and its answer; what is probed learns of the prober too.
+// ask sends a ping and its answer. The ping is also a contact of the sender.
 func (s *swarm) ask(from, to int, after time.Duration) {
 	s.messages++
 	if s.down[to] || s.rng.IntN(50) == 0 {
@@ -118,8 +118,7 @@ func (s *swarm) run(d time.Duration) {
 	}
 }
 
-// detect kills a node and returns how long the last of those takes for whom it
-// matters.
+// detect kills a node, and returns how long the slowest interested node takes to notice.
 func (s *swarm) detect(victim int) time.Duration {
 	killed := s.now
 	s.down[victim] = true
@@ -140,8 +139,8 @@ func (s *swarm) detect(victim int) time.Duration {
 	return s.now - killed
 }
 
-// Where a node's interest is so large that it comes round but every ten seconds,
-// hints have all those confirm a death within ten that it concerns.
+// Even if each peer of interest is probed only every ten seconds, hints let all interested nodes
+// confirm a death within ten seconds.
 func TestHintsSpeedDetection(t *testing.T) {
 	const seed = 3
 	cfg := Config{MaxInterest: 4}
@@ -170,9 +169,9 @@ func TestHintsSpeedDetection(t *testing.T) {
 	}
 }
 
-// Minutes of losses and stalls of 500 ms kill nobody, and what a node sends
-// does not grow with the swarm.
-func TestSwarmIsCalmAndFlat(t *testing.T) {
+// Minutes of losses and 500 ms stalls kill no node, and a node's traffic does not grow with the
+// swarm.
+func TestSwarmHasNoFalseDeathsAndFlatCost(t *testing.T) {
 	const seed = 5
 	var perNode []float64
 	for _, n := range []int{60, 240} {
@@ -200,8 +199,7 @@ func TestSwarmIsCalmAndFlat(t *testing.T) {
 	}
 }
 
-// A member that tells lies about everybody, as fast as it likes, costs the others
-// some probes and kills nobody.
+// A member that floods false suspicions causes some probes, but no deaths.
 func TestLyingMember(t *testing.T) {
 	s := newSwarm(40, 10, Config{}, 9)
 	s.run(5 * time.Second)
@@ -212,7 +210,7 @@ func TestLyingMember(t *testing.T) {
 	for range 30 * 4 {
 		for i := 1; i < 40; i++ {
 			for j := 1; j < 40; j++ {
-				inc := Incarnation{1, s.nodes[j].voice.inc.Count}
+				inc := Incarnation{1, s.nodes[j].own.inc.Count}
 				s.wire[s.now+tick] = append(s.wire[s.now+tick], delivery{i, Heard{s.keys[0], Hint{Peer: s.keys[j], Incarnation: inc}}})
 			}
 		}
@@ -223,9 +221,9 @@ func TestLyingMember(t *testing.T) {
 	}
 	told := 0
 	for i := range s.nodes {
-		told += int(s.nodes[i].voice.inc.Count)
+		told += int(s.nodes[i].own.inc.Count)
 	}
-	// Each of 39 contradicts once a second, and that reaches 39.
+	// Each of 39 nodes refutes once a second, and each refutation reaches 39 nodes.
 	if lies := s.messages - before - honest; lies > 39*39*31+honest {
 		t.Errorf("%d messages more for the lies, %d without", lies, honest)
 	}

@@ -9,24 +9,21 @@ import (
 	"github.com/formthefog/formation/crdt/stmt"
 )
 
-// Zone is what names are relative to, unless a network has another.
+// Zone is the default domain of the mesh's names.
 const Zone = stmt.DefaultZone
 
-// keyCID is what precedes a peer ID in a CID of version 1: the version, and the
-// codec libp2p-key.
+// keyCID precedes a peer ID in a CID: version 1 and the codec libp2p-key.
 const keyCID = "\x01\x72"
 
-// Label is a key as one DNS label of 62 characters, "k51qzi…": the CID in base
-// 36 that IPFS has for names of this kind, because domain names do not tell
-// capitals from small letters.
+// Label returns a key as one DNS label of 62 characters, "k51qzi…". It is the base-36 CID that IPFS
+// uses for keys in domain names, which are case-insensitive.
 func Label(k stmt.Key) string {
 	return "k" + new(big.Int).SetBytes([]byte(keyCID+k.PeerID())).Text(36)
 }
 
-// labelLength is of every key's label.
 const labelLength = 62
 
-// ParseLabel reads what [Label] has written.
+// ParseLabel is the inverse of [Label].
 func ParseLabel(label string) (stmt.Key, bool) {
 	if len(label) != labelLength || label[0] != 'k' {
 		return stmt.Key{}, false
@@ -43,20 +40,20 @@ func ParseLabel(label string) (stmt.Key, bool) {
 	return k, Label(k) == label
 }
 
-// Ref is what a name means, before anybody is asked whether it is there.
+// Ref is a parsed name. The instance need not exist.
 type Ref struct {
 	App   string
 	Slot  int      // -1: any
-	Owner stmt.Key // zero: the asker's scope
+	Owner stmt.Key // zero: the asker's own owner
 }
 
-// Parse reads a name of the zone: <app>, <slot>.<app>, either of them with an
-// <owner> behind. Capitals count for nothing, nor does a dot at the end.
+// Parse parses <app> or <slot>.<app>, followed by an optional <owner> and by the zone. It ignores
+// case and a final dot.
 func Parse(name, zone string) (Ref, bool) {
 	if len(name) > maxName {
 		return Ref{}, false
 	}
-	rest, ok := strings.CutSuffix(canonical(name), "."+canonical(zone))
+	rest, ok := strings.CutSuffix(normalizeName(name), "."+normalizeName(zone))
 	if !ok {
 		return Ref{}, false
 	}
@@ -76,34 +73,21 @@ func Parse(name, zone string) (Ref, bool) {
 	default:
 		return Ref{}, false
 	}
-	if r.App = labels[len(labels)-1]; !isLabel(r.App) {
+	if r.App = labels[len(labels)-1]; !stmt.IsLabel(r.App) {
 		return Ref{}, false
 	}
 	return r, true
 }
 
-// maxName is of a domain name, written out.
+// maxName is the longest domain name, with its final dot.
 const maxName = 254
 
-// canonical has no capitals: of ASCII, as a domain name has no others.
-func canonical(name string) string {
+// normalizeName removes a final dot and lowers ASCII letters, the only ones that DNS folds.
+func normalizeName(name string) string {
 	return strings.Map(func(r rune) rune {
 		if 'A' <= r && r <= 'Z' {
 			return r + 'a' - 'A'
 		}
 		return r
 	}, strings.TrimSuffix(name, "."))
-}
-
-// isLabel says whether an instance may have that name.
-func isLabel(s string) bool {
-	for i := range len(s) {
-		switch c := s[i]; {
-		case 'a' <= c && c <= 'z', '0' <= c && c <= '9':
-		case c == '-' && i > 0 && i < len(s)-1:
-		default:
-			return false
-		}
-	}
-	return s != "" && len(s) <= 63
 }

@@ -4,6 +4,9 @@ import (
 	"strings"
 	"testing"
 
+	"github.com/ipfs/go-cid"
+	"github.com/libp2p/go-libp2p/core/peer"
+	"github.com/multiformats/go-multibase"
 	"pgregory.net/rapid"
 
 	"github.com/formthefog/formation/crdt/stmt"
@@ -11,7 +14,7 @@ import (
 
 // The label is what other programs print for the same key: `ipfs cid format -b
 // base36 -f %s --v 1 --codec libp2p-key 12D3Koo…`.
-func TestLabelIsOfIPFS(t *testing.T) {
+func TestLabelMatchesIPFS(t *testing.T) {
 	key, err := stmt.ParseKey("12D3KooWLjXFZYbC4DKWsYfb8Hp9hjPoxfkKyPUNNBR9NgH3MHfV")
 	if err != nil {
 		t.Fatal(err)
@@ -83,4 +86,9 @@ func FuzzParse(f *testing.F) {
 			t.Errorf("%q is %+v, in capitals %+v", name, r, again)
 		}
 	})
+}
+
+// reference computes the label with the IPFS libraries.
+func reference(k stmt.Key) (string, error) {
+	return cid.Cid(peer.ToCid(peer.ID(k.PeerID()))).StringOfBase(multibase.Base36)
 }

@@ -1,19 +1,19 @@
-// Package names says what names the mesh has: a pure function of what is known.
+// Package names computes the DNS names of the mesh. It is a pure function of the view.
 //
-// Names are relative to a zone. <app>.<owner> is an instance's, with an address
-// for each slot; <slot>.<app>.<owner> is one replica's, <node>.node a node's.
-// <owner> and <node> are keys in the form of [Label]. Whoever has a scope, which is an owner, leaves out the <owner>
-// of its own: that is up to who answers.
+// Names are relative to a zone. <owner> and <node> are keys in the form of [Label]. The DNS server
+// may let an asker omit its own <owner>.
 //
-// Guarantees: a name leads to replicas only that say they are ready, on nodes
-// that are there, whose claims count ([policy.Replicas]), and of a slot to one: a
-// replica that moves is answered where it was until it is ready where it goes. A
-// name whose replicas are all down is there and leads nowhere, so that nobody is
-// sent to what does not answer and nobody takes the name for a mistake. Two
-// instances of one owner that share a name have none: neither is guessed.
+//   - <app>.<owner> is an instance, with one address for each slot.
+//   - <slot>.<app>.<owner> is one replica.
+//   - <node>.node is a node.
 //
-// Not guaranteed: that who asks may talk to whom a name leads to; the policy says
-// that.
+// A name resolves only to ready replicas on live nodes whose claims count ([policy.Replicas]), at
+// most one per slot. A replica that moves resolves to its old node until it is ready on the new
+// one. If all replicas are down, the name exists but has no addresses, so clients neither connect
+// in vain nor take the name for a typo. If two instances of one owner share a name, it resolves to
+// neither.
+//
+// Resolving a name does not imply permission to connect: see package policy.
 package names
 
 import (
@@ -29,50 +29,48 @@ import (
 	"github.com/formthefog/formation/crdt/stmt"
 )
 
-// State is what the names are a function of.
+// State is the input from which the names are computed.
 type State interface {
 	Instances() []crdt.Spec
-	// Replicas are those of an instance, as [policy.Replicas] says.
+	// Replicas returns the result of [policy.Replicas].
 	Replicas(spec *crdt.Spec) []policy.Party
-	// Addresses are a party's own: those that it claims and that nobody else has;
-	// the zero Addr: none.
+	// Addresses returns the addresses that a party has claimed and won. A zero Addr means none.
 	Addresses(policy.Party) (a4, a6 netip.Addr)
 }
 
-// Config is what a State does not say.
+// Config has the inputs that are not in a State.
 type Config struct {
-	// Alive says whether a node is there, as far as one knows; nil: all are.
+	// Alive reports whether a node is believed to be alive. If it is nil, all nodes are.
 	Alive func(node stmt.Key) bool
 }
 
-// Name is what a name means.
+// Name is a name with its records.
 type Name struct {
 	Name    string // relative to the zone: "hello.k51q…", "0.hello.k51q…"
 	Targets []Target
 	Ports   []Port // at every target
 }
 
-// Target is a machine.
+// Target is a replica or node that a name resolves to.
 type Target struct {
 	Host  string // its own name, relative to the zone
 	Addr4 netip.Addr
 	Addr6 netip.Addr
 }
 
-// Port is where a service is.
+// Port is the port of a service.
 type Port struct {
 	Service string // "_ssh._tcp", "_8080._tcp"
 	Port    uint16
 }
 
-// Bounds of what one owner and one instance put into a zone.
+// Limits of the names of one owner and one instance.
 const (
-	MaxInstances = 4096 // of an owner; the first by ID
+	MaxInstances = 4096 // per owner; the lowest IDs count
 	maxPorts     = 32
 )
 
-// Of returns the names of all instances, sorted, and what is wrong with some of
-// them.
+// Of returns the sorted names of all instances, and the problems with some of them.
 func Of(s State, cfg Config) (out []Name, problems []error) {
 	specs, of := s.Instances(), map[stmt.Key][]*crdt.Spec{}
 	for i := range specs {
@@ -85,7 +83,7 @@ func Of(s State, cfg Config) (out []Name, problems []error) {
 	return out, problems
 }
 
-// Nodes is below which name nodes have theirs. No owner's label is that short.
+// Nodes is the parent label of the names of nodes. It is shorter than any owner's label.
 const Nodes = "node"
 
 // OfNodes returns the names of nodes, as [policy.Nodes] lists them.
@@ -93,13 +91,13 @@ func OfNodes(s State, cfg Config, nodes []policy.Party) []Name {
 	out := make([]Name, len(nodes))
 	for i, p := range nodes {
 		out[i].Name = Label(p.Node) + "." + Nodes
-		out[i].Targets = cfg.targets(s, out[i].Name, p)
+		out[i].Targets = cfg.targetsOf(s, out[i].Name, p)
 	}
 	return out
 }
 
-// targets is the party, when somebody can be sent there.
-func (cfg Config) targets(s State, host string, p policy.Party) []Target {
+// targetsOf returns p as a target, if it is ready, alive and has an address.
+func (cfg Config) targetsOf(s State, host string, p policy.Party) []Target {
 	if !p.Ready || cfg.Alive != nil && !cfg.Alive(p.Node) {
 		return nil
 	}
@@ -121,7 +119,7 @@ func OfOwner(s State, cfg Config, owner stmt.Key) ([]Name, []error) {
 	return ofOwner(s, cfg, of)
 }
 
-// ofOwner is of the instances of one owner by ID; it reorders them.
+// ofOwner takes one owner's instances sorted by ID, and reorders them.
 func ofOwner(s State, cfg Config, specs []*crdt.Spec) (out []Name, problems []error) {
 	if len(specs) == 0 {
 		return nil, nil
@@ -133,10 +131,10 @@ func ofOwner(s State, cfg Config, specs []*crdt.Spec) (out []Name, problems []er
 	}
 	label := Label(owner)
 	slices.SortStableFunc(specs, func(a, b *crdt.Spec) int { return cmp.Compare(a.Name, b.Name) })
-	for same := range sameName(specs) {
+	for same := range groupByName(specs) {
 		spec, name := same[0], same[0].Name+"."+label
 		if len(same) > 1 {
-			problems = append(problems, fmt.Errorf("names: %s is the name of %d instances of %s, so it leads to none", spec.Name, len(same), owner))
+			problems = append(problems, fmt.Errorf("names: %s does not resolve, because it is the name of %d instances of %s", spec.Name, len(same), owner))
 			out = append(out, Name{Name: name})
 			continue
 		}
@@ -145,8 +143,8 @@ func ofOwner(s State, cfg Config, specs []*crdt.Spec) (out []Name, problems []er
 	return out, problems
 }
 
-// sameName yields the instances of one name after the other.
-func sameName(sorted []*crdt.Spec) func(yield func([]*crdt.Spec) bool) {
+// groupByName yields the instances of each name as one slice.
+func groupByName(sorted []*crdt.Spec) func(yield func([]*crdt.Spec) bool) {
 	return func(yield func([]*crdt.Spec) bool) {
 		for len(sorted) > 0 {
 			n := 1
@@ -161,10 +159,10 @@ func sameName(sorted []*crdt.Spec) func(yield func([]*crdt.Spec) bool) {
 	}
 }
 
-// ofInstance is the instance's name, and one of each of its slots.
+// ofInstance returns the names of an instance and of each of its slots.
 func ofInstance(s State, cfg Config, spec *crdt.Spec, name string) []Name {
 	out := make([]Name, 1, 1+spec.Replicas)
-	out[0] = Name{Name: name, Ports: ports(spec.Expose)}
+	out[0] = Name{Name: name, Ports: servicePorts(spec.Expose)}
 	for slot := range spec.Replicas {
 		out = append(out, Name{Name: strconv.Itoa(slot) + "." + name})
 	}
@@ -173,15 +171,14 @@ func ofInstance(s State, cfg Config, spec *crdt.Spec, name string) []Name {
 		if len(at.Targets) > 0 {
 			continue
 		}
-		at.Targets = cfg.targets(s, at.Name, p)
+		at.Targets = cfg.targetsOf(s, at.Name, p)
 		out[0].Targets = append(out[0].Targets, at.Targets...)
 	}
 	return out
 }
 
-// ports is SSH, and what the instance exposes; what is not of that form is left
-// out.
-func ports(expose []string) []Port {
+// servicePorts returns the SSH port and the exposed ports. It skips malformed entries.
+func servicePorts(expose []string) []Port {
 	out := []Port{{"_ssh._tcp", 22}}
 	for _, e := range expose[:min(len(expose), maxPorts)] {
 		x, ok := policy.ParsePort(e)

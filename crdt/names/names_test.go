@@ -15,7 +15,7 @@ import (
 	"github.com/formthefog/formation/crdt/stmt"
 )
 
-// world is a State made by hand.
+// world is a fake State.
 type world struct {
 	specs  []crdt.Spec
 	claims []crdt.Claim
@@ -47,14 +47,14 @@ func spec(id, name string, o stmt.Key, replicas int, expose ...string) crdt.Spec
 	return crdt.Spec{ID: id, Name: name, Owner: o, Replicas: replicas, Expose: expose}
 }
 
-// claim is a ready one of node n.
+// claim adds a ready claim of node n.
 func claim(id string, o stmt.Key, slot int, n byte, generation uint64) crdt.Claim {
 	key := stmt.Key{'g', id[0], byte(slot), n}
 	return crdt.Claim{Node: node(n), Instance: id, Owner: o, Slot: slot, Generation: generation, Ready: true,
 		MeshKey: base64.StdEncoding.EncodeToString(key[:]), Address: fmt.Sprintf("10.128.1.%d", n)}
 }
 
-// text is names in lines, owners by their number.
+// text prints one name per line, with owners as numbers.
 func text(names []Name) string {
 	var b strings.Builder
 	for _, n := range names {
@@ -150,7 +150,7 @@ func TestNodes(t *testing.T) {
 	}
 }
 
-// Nobody has more names than fit, and others have theirs all the same.
+// An owner's names are limited, without affecting other owners.
 func TestBounds(t *testing.T) {
 	w := &world{}
 	for i := range MaxInstances + 10 {
@@ -163,9 +163,8 @@ func TestBounds(t *testing.T) {
 	}
 }
 
-// Every answer is of a claim that is ready, on a node that is there, and of its
-// slot no other that could answer is newer.
-func TestNoAnswerIsDead(t *testing.T) {
+// Every answer belongs to the newest claim on its slot that is ready and on a live node.
+func TestNamesResolveOnlyToLiveReplicas(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		w := &world{specs: []crdt.Spec{spec("a", "app", owner(1), 3), spec("b", "web", owner(1), 2)}, dead: map[stmt.Key]bool{}}
 		for i := range rapid.IntRange(0, 12).Draw(t, "claims") {
@@ -179,7 +178,7 @@ func TestNoAnswerIsDead(t *testing.T) {
 		for _, s := range w.specs {
 			var all []netip.Addr
 			for slot := range s.Replicas {
-				// The two newest of a slot count; the first of them that can answer does.
+				// The two newest claims on a slot count, and the first usable one answers.
 				of := slices.DeleteFunc(w.Claims(s.ID), func(c crdt.Claim) bool { return c.Slot != slot })
 				slices.SortFunc(of, func(a, b crdt.Claim) int { return int(b.Generation) - int(a.Generation) })
 				of = slices.DeleteFunc(of[:min(len(of), 2)], func(c crdt.Claim) bool { return !c.Ready || w.dead[c.Node] })

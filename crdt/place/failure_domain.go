@@ -7,18 +7,18 @@ import (
 	"github.com/formthefog/formation/crdt/stmt"
 )
 
-// DomainLabel is the node label that names what fails together with the node: a
-// rack, a switch, a house. Names mean the same whoever operates the nodes.
+// DomainLabel is the node label that names its failure domain, such as a rack, a switch or a
+// building. Equal names mean the same domain, even under different operators.
 const DomainLabel = "domain"
 
-// Domain is what fails together: the nodes of one name, else those of one
-// operator, else one node alone.
+// Domain is a failure domain: the nodes with one DomainLabel, else those of one operator, else a
+// single node.
 type Domain struct {
 	Name string
 	Key  stmt.Key // of the operator or the node; zero with a Name
 }
 
-// DomainOf is the failure domain of a node.
+// DomainOf returns a node's failure domain.
 func DomainOf(c Candidate) Domain {
 	switch name := c.Labels[DomainLabel]; {
 	case name != "":
@@ -29,7 +29,7 @@ func DomainOf(c Candidate) Domain {
 	return Domain{Key: c.Key}
 }
 
-// String is the domain in words for people.
+// String returns the domain's name or key.
 func (d Domain) String() string {
 	if d.Name != "" {
 		return d.Name
@@ -37,26 +37,26 @@ func (d Domain) String() string {
 	return d.Key.String()
 }
 
-// drawn is a node in the order of one instance.
-type drawn struct {
+// scoredNode is a node with its score for one instance.
+type scoredNode struct {
 	key    stmt.Key
 	domain Domain
 	score  uint64
 	weight uint64
 }
 
-// byDraw orders by score/weight. Without division: a score is below 2^47 and a
-// weight at most 2^16, so the products fit.
-func byDraw(a, b drawn) int {
+// compareScores orders by score/weight. It multiplies instead of dividing: a score is below 2^47
+// and a weight at most 2^16, so the products fit.
+func compareScores(a, b scoredNode) int {
 	return cmp.Or(cmp.Compare(a.score*b.weight, b.score*a.weight), a.key.Compare(b.key))
 }
 
-// spread orders nodes, given by draw, so that every domain gives its best one
-// before any gives its second; used is how many a domain has given before.
+// spreadOverDomains reorders a list sorted by score, so that the best node of every domain precedes
+// the second of any. used counts the nodes that each domain has already contributed.
 //
-// A node that leaves lets those of its domain come one round earlier and takes
-// nobody back: so all that were among the first R still are.
-func spread(list []drawn, used map[Domain]int) []stmt.Key {
+// When a node leaves, the others of its domain move up one round and no node moves down. All other
+// nodes among the first R therefore stay there.
+func spreadOverDomains(list []scoredNode, used map[Domain]int) []stmt.Key {
 	given := make(map[Domain]int, len(used)+1)
 	type placed struct {
 		key   stmt.Key

@@ -33,9 +33,8 @@ func domains(cands []Candidate) map[stmt.Key]Domain {
 	return out
 }
 
-// Of the nodes wanted, no domain has two more than another that has a node left;
-// within a domain the better draw is wanted first; the order of the view does
-// not matter.
+// No domain has two more chosen nodes than a domain with a node left. Within a domain, the better
+// score comes first. The order of the input does not matter.
 func TestReplicasSpreadOverDomains(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		cands := racked(t)
@@ -63,7 +62,7 @@ func TestReplicasSpreadOverDomains(t *testing.T) {
 					got = append(got, k)
 				}
 			}
-			for _, n := range draws(s, cands) {
+			for _, n := range scoreCandidates(s, cands) {
 				if n.domain == d {
 					want = append(want, n.key)
 				}
@@ -82,9 +81,9 @@ func TestReplicasSpreadOverDomains(t *testing.T) {
 	})
 }
 
-// A node that leaves, or changes its weight or domain away, takes no other node's
-// replica along; one that joins takes at most one.
-func TestDomainsMoveNoMore(t *testing.T) {
+// A node that leaves, or changes its weight or domain, moves no other node's replica. A node that
+// joins takes at most one.
+func TestDomainsCauseNoExtraMoves(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		cands := racked(t)
 		s := spec(rapid.IntRange(0, 1000).Draw(t, "instance"), rapid.IntRange(1, 8).Draw(t, "replicas"))
@@ -108,8 +107,7 @@ func TestDomainsMoveNoMore(t *testing.T) {
 	})
 }
 
-// Where all nodes are of one domain nothing changes: the order is the draw.
-func TestOneDomainIsTheDraw(t *testing.T) {
+func TestOneDomainKeepsScoreOrder(t *testing.T) {
 	for name, in := range map[string]func(*Candidate){
 		"none":     func(*Candidate) {},
 		"label":    func(c *Candidate) { c.Labels = map[string]string{DomainLabel: "home"} },
@@ -121,7 +119,7 @@ func TestOneDomainIsTheDraw(t *testing.T) {
 		}
 		for i := range 50 {
 			var want []stmt.Key
-			for _, d := range draws(spec(i, 3), cands) {
+			for _, d := range scoreCandidates(spec(i, 3), cands) {
 				want = append(want, d.key)
 			}
 			if got := Order(spec(i, 3), cands); !slices.Equal(got, want) {
@@ -131,8 +129,8 @@ func TestOneDomainIsTheDraw(t *testing.T) {
 	}
 }
 
-// A vacancy goes to a domain that serves none of the other slots, although the
-// holders are not those that the order wants.
+// A vacant slot goes to a domain that serves no other slot, even if the holders are not the first
+// in the order.
 func TestRankSparesDomainsInUse(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		cands := racked(t)

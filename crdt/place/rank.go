@@ -1,23 +1,23 @@
-// Package place decides which nodes should run an instance: weighted rendezvous
-// hashing over the nodes that may. It is pure: no clock, no randomness, no
-// floating point; every machine computes the same from the same input, whatever
-// order the input has.
+// Package place ranks the nodes for an instance, by weighted rendezvous hashing. It only ranks. The
+// decisions to claim, take over or move a replica are in fogvm/reconcile/plan.
+//
+// The package is pure and uses no floating point, so every node computes the same ranking from the
+// same input, in any order.
 //
 // Guarantees:
 //
-//   - The nodes wanted for R replicas are the first R of one order per instance
-//     ([Order]). A node that leaves, joins or changes weight moves only the
-//     replicas that it loses or wins.
-//   - Within an order, the chance to come first is proportional to weight, which
-//     follows total capacity: what runs already does not reshuffle anything.
-//   - No node is preferred for two slots of one instance, and no failure domain
-//     ([DomainOf]) for more than any other that has a node to give. Where nodes
-//     share domains, the chance of a domain to come first is the sum of theirs,
-//     and a small domain gets more than its share of the second replicas.
+//   - The nodes for R replicas are the first R of one order per instance ([Order]). When a node
+//     leaves, joins or changes weight, only the replicas that it loses or wins are affected.
+//   - A node's chance to come first is proportional to its weight. Weight depends on total
+//     capacity, so running replicas do not change the order.
+//   - No node is preferred for two slots of one instance. No failure domain ([DomainOf]) gets a
+//     further node while another domain with fewer has one left. A domain's chance to come first is
+//     the sum of its nodes' chances, so a small domain gets more than its share of the later
+//     replicas.
 //
-// Not guaranteed: that a slot keeps its number. No function of the candidates
-// alone can both keep every survivor's slot and fill the gap; so [Rank] takes
-// which nodes hold which slots, and a holder keeps its own.
+// The order alone does not keep slot numbers stable: no function of the candidates can both keep
+// each survivor's slot and fill the gap. [Rank] therefore takes the current holders, and each keeps
+// its slot.
 package place
 
 import (
@@ -33,10 +33,10 @@ import (
 	"github.com/formthefog/formation/crdt/stmt"
 )
 
-// Candidate is a node as placement sees it.
+// Candidate is the part of a node that ranking depends on.
 type Candidate struct {
 	Key      stmt.Key
-	Operator stmt.Key // zero: none known
+	Operator stmt.Key // zero if unknown
 	Total    crdt.Resources
 	Labels   map[string]string
 	Region   string
@@ -45,9 +45,9 @@ type Candidate struct {
 	Alive    bool
 }
 
-// Eligible says whether c may run spec at all, and if not, why, as one line for
-// people. It looks at constraints and at total capacity, never at free capacity:
-// admission is the planner's part, and must not change a ranking.
+// Eligible reports whether c may run spec, and if not, gives a one-line reason. It checks
+// constraints and total capacity. Free capacity is the planner's concern, and must not change a
+// ranking.
 func Eligible(spec crdt.Spec, c Candidate) (ok bool, reason string) {
 	switch {
 	case !c.Alive:
@@ -56,7 +56,7 @@ func Eligible(spec crdt.Spec, c Candidate) (ok bool, reason string) {
 		return false, "draining"
 	case len(spec.Critical) > 0:
 		return false, "the spec needs a newer version: " + strings.Join(spec.Critical, ", ")
-	case !operates(spec, c):
+	case !isOperatorAllowed(spec, c):
 		return false, "not on the operators list"
 	case spec.Region != "" && spec.Region != c.Region:
 		return false, fmt.Sprintf("region %q, wanted %q", c.Region, spec.Region)
@@ -68,13 +68,13 @@ func Eligible(spec crdt.Spec, c Candidate) (ok bool, reason string) {
 			return false, fmt.Sprintf("label %s=%s missing", k, spec.Labels[k])
 		}
 	}
-	if ok, what := fits(Need(spec), c.Total); !ok {
+	if ok, what := checkCapacity(Need(spec), c.Total); !ok {
 		return false, "too small: " + what
 	}
 	return true, ""
 }
 
-func operates(spec crdt.Spec, c Candidate) bool {
+func isOperatorAllowed(spec crdt.Spec, c Candidate) bool {
 	return len(spec.Operators) == 0 || slices.Contains(spec.Operators, c.Key) ||
 		(!c.Operator.IsZero() && slices.Contains(spec.Operators, c.Operator))
 }
@@ -110,40 +110,43 @@ func sortedKeys(m map[string]string) []string {
 	return keys
 }
 
-// Order returns the keys of the eligible candidates, best first. The first
-// spec.Replicas of them are the nodes wanted for the instance: those that draw
-// best, but no second one of a failure domain before every domain has one.
-func Order(spec crdt.Spec, cands []Candidate) []stmt.Key { return spread(draws(spec, cands), nil) }
+// Order returns the keys of the eligible candidates, best first. The first spec.Replicas should run
+// the instance. Nodes are sorted by score, except that every failure domain gets one node before
+// any gets a second.
+func Order(spec crdt.Spec, cands []Candidate) []stmt.Key {
+	return spreadOverDomains(scoreCandidates(spec, cands), nil)
+}
 
-// draws lists the eligible candidates as they drew, best first.
-func draws(spec crdt.Spec, cands []Candidate) []drawn {
-	list := make([]drawn, 0, len(cands))
+// scoreCandidates returns the eligible candidates, best score first.
+func scoreCandidates(spec crdt.Spec, cands []Candidate) []scoredNode {
+	list := make([]scoredNode, 0, len(cands))
 	for _, c := range cands {
 		if ok, _ := Eligible(spec, c); ok {
-			list = append(list, drawn{c.Key, DomainOf(c), draw(spec.ID, c.Key), Weight(c.Total)})
+			list = append(list, scoredNode{c.Key, DomainOf(c), scoreOf(spec.ID, c.Key), Weight(c.Total)})
 		}
 	}
-	slices.SortFunc(list, byDraw)
+	slices.SortFunc(list, compareScores)
 	return list
 }
 
-// Rank returns the eligible candidates for one slot, in the order in which they
-// should take it: first the node preferred for it, then the spare nodes, those
-// of domains that serve the fewest slots first, then those preferred for other
-// slots (which take it only if the rest is gone; two replicas never share a
-// node). held maps nodes to the slot of this instance they hold a claim on; it
-// may be nil. A slot whose holder is eligible prefers that holder; the other
-// slots are given, lowest first, to the best of the rest.
+// Rank returns the eligible candidates in the order in which they should take one slot:
+//
+//  1. the node preferred for the slot
+//  2. the spare nodes, starting with the domains that serve the fewest slots
+//  3. the nodes preferred for other slots, as a last resort; two replicas never share a node
+//
+// held maps each node to the slot of this instance that it claims, and may be nil. A slot prefers
+// its holder, if that is eligible. The other slots, lowest first, prefer the best remaining nodes.
 func Rank(spec crdt.Spec, slot int, cands []Candidate, held map[stmt.Key]int) []stmt.Key {
-	return rank(draws(spec, cands), max(spec.Replicas, slot+1), slot, held)
+	return rankScored(scoreCandidates(spec, cands), max(spec.Replicas, slot+1), slot, held)
 }
 
-// rank is Rank of nodes as they drew.
-func rank(list []drawn, slots, slot int, held map[stmt.Key]int) []stmt.Key {
+// rankScored is Rank for nodes that are sorted by score.
+func rankScored(list []scoredNode, slots, slot int, held map[stmt.Key]int) []stmt.Key {
 	preferred := make([]stmt.Key, slots)
 	used := map[Domain]int{}
-	// A second claimant of a slot is no spare: it is surplus, and drains.
-	var rest []drawn
+	// A second claimant of a slot is not a spare: it is surplus, and drains.
+	var rest []scoredNode
 	var surplus []stmt.Key
 	for _, d := range list {
 		s, ok := held[d.key]
@@ -157,7 +160,7 @@ func rank(list []drawn, slots, slot int, held map[stmt.Key]int) []stmt.Key {
 			surplus = append(surplus, d.key)
 		}
 	}
-	spare := spread(rest, used)
+	spare := spreadOverDomains(rest, used)
 	for s := range preferred {
 		if preferred[s].IsZero() && len(spare) > 0 {
 			preferred[s], spare = spare[0], spare[1:]
@@ -180,25 +183,24 @@ func rank(list []drawn, slots, slot int, held map[stmt.Key]int) []stmt.Key {
 const (
 	weightUnit   = 64 << 20 // bytes of memory
 	memoryPerCPU = 2 << 30  // memory beyond this per CPU adds no weight
-	maxWeight    = 1 << 16  // 4 TiB: what a node may claim to be
+	maxWeight    = 1 << 16  // 4 TiB
 )
 
-// Weight is a node's share of the replicas: its memory in units of 64 MiB, of
-// which at most 2 GiB a CPU count; 1 to 65536, so that a node which lies about
-// its size draws little more than the largest honest one.
+// Weight returns a node's share of the replicas: its memory in units of 64 MiB, counting at most 2
+// GiB per CPU. The result is between 1 and 65536, so a node that lies about its size gains little
+// over the largest honest node.
 func Weight(total crdt.Resources) uint64 {
 	cpus := uint64(min(max(total.CPUs, 1), maxWeight))
 	return min(max(min(total.Memory, cpus*memoryPerCPU)/weightUnit, 1), maxWeight)
 }
 
-// draw returns -log2 of a uniform number in (0,1) that hashes instance and node,
-// in units of 2^-40. Divided by a weight it is exponentially distributed with
-// that weight as its rate, so the least of several comes from each node with a
-// probability proportional to its weight.
-func draw(instance string, node stmt.Key) uint64 { return negLog2(drawBits(instance, node)) }
+// scoreOf hashes instance and node to a uniform number in (0,1), and returns its -log2 in units of
+// 2^-40. Divided by a weight, the score is exponentially distributed with that rate. So each node
+// has the lowest quotient with a probability proportional to its weight.
+func scoreOf(instance string, node stmt.Key) uint64 { return negLog2(uniformHash(instance, node)) }
 
-// drawBits is the uniform number of draw, in units of 2^-64; never 0.
-func drawBits(instance string, node stmt.Key) uint64 {
+// uniformHash returns the uniform number of scoreOf, in units of 2^-64. It is never 0.
+func uniformHash(instance string, node stmt.Key) uint64 {
 	var buf [96]byte // does not escape; an instance ID has 32 bytes
 	b := append(append(append(buf[:0], "formation/place/1\x00"...), instance...), node[:]...)
 	sum := sha256.Sum256(b)
@@ -207,8 +209,8 @@ func drawBits(instance string, node stmt.Key) uint64 {
 
 const logFraction = 40 // bits after the point
 
-// negLog2 returns -log2(x/2^64) with 40 bits after the point, for x > 0, by
-// squaring: integers only, so that every machine gets the same.
+// negLog2 returns -log2(x/2^64) for x > 0, with 40 fractional bits. It uses only integer squaring,
+// so every platform gets the same result.
 func negLog2(x uint64) uint64 {
 	lead := bits.LeadingZeros64(x)
 	m := x << lead // in [2^63, 2^64): a number in [1,2) with 63 bits after the point
@@ -227,8 +229,7 @@ func negLog2(x uint64) uint64 {
 	return uint64(lead+1)<<logFraction - frac
 }
 
-// What a replica gets where its spec says nothing, and the least it may ask for
-// (CONTRACT, Formfile). The most is what package crdt lets through.
+// The default and the minimum sizes of a replica. The maximum sizes are in package crdt.
 const (
 	DefaultVCPU   = 1
 	DefaultMemory = 512 << 20
@@ -238,8 +239,8 @@ const (
 	MinDisk   = 1 << 30
 )
 
-// Need is what one replica of spec takes, and is given: never nothing, whatever
-// the spec says, so that no sum of needs is wrong.
+// Need returns the resources of one replica of spec. It applies the defaults and the upper limits,
+// so no field is zero and sums cannot overflow.
 func Need(spec crdt.Spec) crdt.Resources {
 	r := crdt.Resources{CPUs: spec.VCPU, Memory: spec.MemoryBytes, Disk: spec.DiskBytes}
 	if r.CPUs == 0 {
@@ -256,8 +257,7 @@ func Need(spec crdt.Spec) crdt.Resources {
 	}
 }
 
-// OutOfBounds says, as one line for people, what of a spec's sizes no machine
-// gives; empty when all is well.
+// OutOfBounds returns a one-line reason if one of spec's sizes is not allowed, or else "".
 func OutOfBounds(spec crdt.Spec) string {
 	switch {
 	case spec.VCPU < 0 || spec.VCPU > crdt.MaxVCPU:
@@ -270,7 +270,7 @@ func OutOfBounds(spec crdt.Spec) string {
 	return ""
 }
 
-func fits(need, have crdt.Resources) (bool, string) {
+func checkCapacity(need, have crdt.Resources) (bool, string) {
 	switch {
 	case need.CPUs > have.CPUs:
 		return false, fmt.Sprintf("%d CPUs, needs %d", have.CPUs, need.CPUs)
@@ -282,12 +282,12 @@ func fits(need, have crdt.Resources) (bool, string) {
 	return true, ""
 }
 
-// atLeast is no more than negLog2, and no less than that minus a tenth of one: a
-// chord of the logarithm, for a small part of the work.
-func atLeast(x uint64) uint64 {
-	const slack = (1 << logFraction) / 11 // log2(m)-(m-1) is less for m in [1,2)
+// negLog2LowerBound is a fast estimate of negLog2 by a chord. It is never higher, and at most 0.1
+// lower.
+func negLog2LowerBound(x uint64) uint64 {
+	const slack = (1 << logFraction) / 11 // exceeds log2(m)-(m-1) for m in [1,2)
 	lead := bits.LeadingZeros64(x)
-	m := x << lead << 1 >> (64 - logFraction) // what is after the point of a number in [1,2)
+	m := x << lead << 1 >> (64 - logFraction) // the fraction of a number in [1,2)
 	whole := uint64(lead+1) << logFraction
 	return whole - min(whole, m+slack)
 }

@@ -11,37 +11,37 @@ import (
 	"github.com/formthefog/formation/crdt/stmt"
 )
 
-// Field ranks many specs over one set of nodes, again and again: it remembers who
-// drew what, which does not change with who is alive, draining or full, nor, but
-// for one draw, with a node that comes, changes or goes. What it answers is what
-// [Order] does, for a small part of the work. It is not safe for concurrent use.
-// The zero value has no candidates.
+// Field is a cache for ranking many specs repeatedly over one set of nodes. It gives the same
+// results as [Order] with far less work. It keeps each spec's nodes sorted by score. That order
+// does not depend on which nodes are alive, draining or full, and a new or changed node costs one
+// more score.
+//
+// A Field is not safe for concurrent use. The zero value has no candidates.
 type Field struct {
-	// Everybody who was a candidate, in the order of coming, has an ID: its place in
-	// these. One that changes gets another.
+	// A candidate's ID is its index in these slices. A candidate that changes gets a new ID.
 	all     []Candidate
 	weights []uint64
 	domains []int32 // equal for equal domains
-	at      []int32 // position among the candidates now; -1: gone
-	byAt    []int32 // IDs of the candidates now
+	at      []int32 // index among the current candidates; -1: gone
+	byAt    []int32 // IDs of the current candidates
 	gone    int
 
 	named   map[Domain]int32
-	present int // domains of the candidates now
-	lists   map[fieldKey]*ranked
+	present int // number of domains among the current candidates
+	lists   map[fieldKey]*cachedRanking
 	size    int // of lists, see perList
-	best    int // keepBest, but for tests
+	best    int // keepBest; tests use less
 }
 
-// ranked are the IDs below upTo that may run a spec, as they drew: all of them, or
-// the best as long as nobody has asked for more.
-type ranked struct {
+// cachedRanking has the eligible IDs below upTo, sorted by score. It has only the best ones until a
+// caller needs more.
+type cachedRanking struct {
 	ids   []int32
 	upTo  int32
 	whole bool
 }
 
-// fieldKey is all of a spec that decides who may run it, and what they draw.
+// fieldKey has every field of a spec that affects eligibility or scores.
 type fieldKey struct {
 	id, region, gpu, labels, operators string
 	critical                           bool
@@ -63,22 +63,21 @@ func keyOf(spec crdt.Spec) fieldKey {
 	return k
 }
 
-// keepBest is how many of those that may run a spec are ranked at first: more than
-// decisions take as a rule.
+// keepBest is how many eligible nodes are sorted at first. Most decisions need fewer.
 const keepBest = 32
 
-// Bounds of what a Field remembers: beyond it begins anew.
+// Limits of the cache. Beyond them it is cleared.
 const (
-	maxListed = 16 << 20 // size of lists
-	perList   = 64       // what a list takes beside its IDs, as so many
-	keepGone  = 64       // candidates that are gone, or as many as are there
+	maxListed = 16 << 20 // total size of lists, in IDs
+	perList   = 64       // overhead of one list, in IDs
+	keepGone  = 64       // departed candidates, or as many as are present if that is more
 )
 
-// Set makes these the candidates; whether they are alive or draining is left to the
-// able of Order.
+// Set replaces the candidates. It ignores Alive and Draining; the able argument of Order covers
+// them.
 func (f *Field) Set(cands []Candidate) {
 	if f.named == nil || f.gone > max(keepGone, len(f.byAt)) {
-		*f = Field{named: map[Domain]int32{}, lists: map[fieldKey]*ranked{}, best: f.best}
+		*f = Field{named: map[Domain]int32{}, lists: map[fieldKey]*cachedRanking{}, best: f.best}
 		if f.best == 0 {
 			f.best = keepBest
 		}
@@ -93,27 +92,27 @@ func (f *Field) Set(cands []Candidate) {
 	kept := 0
 	for i := range cands {
 		id, known := ids[cands[i].Key]
-		if known && same(&f.all[id], &cands[i]) {
+		if known && ranksAlike(&f.all[id], &cands[i]) {
 			kept++
 		} else {
-			id = f.add(cands[i])
+			id = f.addCandidate(cands[i])
 		}
 		f.byAt[i], f.at[id] = id, int32(i)
 	}
 	f.gone += before - kept
 	f.present = 0
-	there := make([]uint64, f.words())
+	there := make([]uint64, f.domainSetLen())
 	for _, id := range f.byAt {
-		if !f.gave(there, id) {
+		if !f.markDomain(there, id) {
 			f.present++
 		}
 	}
 }
 
-// words is how long a set of domains is.
-func (f *Field) words() int { return (len(f.named) + 63) / 64 }
+// domainSetLen returns the length of a bit set of domains.
+func (f *Field) domainSetLen() int { return (len(f.named) + 63) / 64 }
 
-func (f *Field) add(c Candidate) int32 {
+func (f *Field) addCandidate(c Candidate) int32 {
 	c.Alive, c.Draining = true, false
 	d := DomainOf(c)
 	if _, ok := f.named[d]; !ok {
@@ -126,33 +125,32 @@ func (f *Field) add(c Candidate) int32 {
 	return int32(len(f.all) - 1)
 }
 
-// same says whether two candidates rank alike.
-func same(a, b *Candidate) bool {
+// ranksAlike compares every field of a candidate that affects its rank.
+func ranksAlike(a, b *Candidate) bool {
 	return a.Key == b.Key && a.Operator == b.Operator && a.Total == b.Total && a.Region == b.Region && a.GPU == b.GPU &&
 		maps.Equal(a.Labels, b.Labels)
 }
 
-// idDraw is what the candidate with an ID draws for a spec.
-type idDraw struct {
+// scoredID is a candidate's score for one spec.
+type scoredID struct {
 	score, weight uint64
 	id            int32
 }
 
-func (f *Field) draw(spec *crdt.Spec, id int32) idDraw {
-	return idDraw{draw(spec.ID, f.all[id].Key), f.weights[id], id}
+func (f *Field) scoreFor(spec *crdt.Spec, id int32) scoredID {
+	return scoredID{scoreOf(spec.ID, f.all[id].Key), f.weights[id], id}
 }
 
-// compare is byDraw.
-func (f *Field) compare(a, b idDraw) int {
+// compareScores is like the function of that name.
+func (f *Field) compareScores(a, b scoredID) int {
 	if c := cmp.Compare(a.score*b.weight, b.score*a.weight); c != 0 {
 		return c
 	}
 	return f.all[a.id].Key.Compare(f.all[b.id].Key)
 }
 
-// list is the candidates that may run spec, as they drew, and some that are gone:
-// all or only the best.
-func (f *Field) list(spec *crdt.Spec) *ranked {
+// rankingFor returns the up-to-date ranking for spec. It may include departed candidates.
+func (f *Field) rankingFor(spec *crdt.Spec) *cachedRanking {
 	key := keyOf(*spec)
 	l := f.lists[key]
 	if l == nil {
@@ -164,13 +162,13 @@ func (f *Field) list(spec *crdt.Spec) *ranked {
 		f.lists[key] = l
 	}
 	for ; int(l.upTo) < len(f.all); l.upTo++ {
-		if f.at[l.upTo] < 0 || !f.may(spec, l.upTo) {
+		if f.at[l.upTo] < 0 || !f.isEligible(spec, l.upTo) {
 			continue
 		}
-		d := f.draw(spec, l.upTo)
-		i, _ := slices.BinarySearchFunc(l.ids, d, func(id int32, d idDraw) int { return f.compare(f.draw(spec, id), d) })
+		d := f.scoreFor(spec, l.upTo)
+		i, _ := slices.BinarySearchFunc(l.ids, d, func(id int32, d scoredID) int { return f.compareScores(f.scoreFor(spec, id), d) })
 		if i == len(l.ids) && !l.whole {
-			continue // it is among those that nobody has asked for
+			continue // it belongs to the unsorted rest
 		}
 		l.ids = slices.Insert(l.ids, i, l.upTo)
 		f.size++
@@ -178,53 +176,52 @@ func (f *Field) list(spec *crdt.Spec) *ranked {
 	return l
 }
 
-func (f *Field) may(spec *crdt.Spec, id int32) bool {
+func (f *Field) isEligible(spec *crdt.Spec, id int32) bool {
 	ok, _ := Eligible(*spec, f.all[id])
 	return ok
 }
 
-// rankBest has all candidates draw and ranks the best of them. Of the others it is
-// enough to know that they drew no better.
-func (f *Field) rankBest(spec *crdt.Spec) *ranked {
-	best := make([]idDraw, 0, f.best+1)
+// rankBest scores all eligible candidates, and sorts only the best.
+func (f *Field) rankBest(spec *crdt.Spec) *cachedRanking {
+	best := make([]scoredID, 0, f.best+1)
 	whole := true
 	for _, id := range f.byAt {
-		if !f.may(spec, id) {
+		if !f.isEligible(spec, id) {
 			continue
 		}
-		x := drawBits(spec.ID, f.all[id].Key)
+		x := uniformHash(spec.ID, f.all[id].Key)
 		if len(best) == f.best {
 			whole = false
-			if last := best[f.best-1]; atLeast(x)*last.weight > last.score*f.weights[id] {
+			if last := best[f.best-1]; negLog2LowerBound(x)*last.weight > last.score*f.weights[id] {
 				continue
 			}
 		}
-		d := idDraw{negLog2(x), f.weights[id], id}
-		i, _ := slices.BinarySearchFunc(best, d, f.compare)
+		d := scoredID{negLog2(x), f.weights[id], id}
+		i, _ := slices.BinarySearchFunc(best, d, f.compareScores)
 		best = slices.Insert(best, i, d)
 		best = best[:min(len(best), f.best)]
 	}
-	return &ranked{ids: idsOf(best, nil), upTo: int32(len(f.all)), whole: whole}
+	return &cachedRanking{ids: idsOf(best, nil), upTo: int32(len(f.all)), whole: whole}
 }
 
-// rankRest ranks those whom rankBest left out.
-func (f *Field) rankRest(spec *crdt.Spec, l *ranked) {
-	var rest []idDraw
-	last := f.draw(spec, l.ids[len(l.ids)-1])
+// rankRest sorts the candidates that rankBest left out.
+func (f *Field) rankRest(spec *crdt.Spec, l *cachedRanking) {
+	var rest []scoredID
+	last := f.scoreFor(spec, l.ids[len(l.ids)-1])
 	for _, id := range f.byAt {
-		if !f.may(spec, id) {
+		if !f.isEligible(spec, id) {
 			continue
 		}
-		if d := f.draw(spec, id); f.compare(d, last) > 0 {
+		if d := f.scoreFor(spec, id); f.compareScores(d, last) > 0 {
 			rest = append(rest, d)
 		}
 	}
-	slices.SortFunc(rest, f.compare)
+	slices.SortFunc(rest, f.compareScores)
 	l.ids, l.whole = idsOf(rest, l.ids), true
 	f.size += len(rest)
 }
 
-func idsOf(draws []idDraw, ids []int32) []int32 {
+func idsOf(draws []scoredID, ids []int32) []int32 {
 	ids = slices.Grow(ids, len(draws))
 	for _, d := range draws {
 		ids = append(ids, d.id)
@@ -232,10 +229,10 @@ func idsOf(draws []idDraw, ids []int32) []int32 {
 	return ids
 }
 
-// walk returns what gives, one after the other, the candidates that may run spec
-// and that able admits, as they drew.
-func (f *Field) walk(spec *crdt.Spec, able func(i int) bool) (next func() (id int32, ok bool)) {
-	l, i := f.list(spec), 0
+// iterateByScore returns an iterator over the eligible candidates that able accepts, best score
+// first.
+func (f *Field) iterateByScore(spec *crdt.Spec, able func(i int) bool) (next func() (id int32, ok bool)) {
+	l, i := f.rankingFor(spec), 0
 	return func() (int32, bool) {
 		for {
 			if i == len(l.ids) && !l.whole {
@@ -252,17 +249,17 @@ func (f *Field) walk(spec *crdt.Spec, able func(i int) bool) (next func() (id in
 	}
 }
 
-// Order yields, best first, the candidates that [Order] would give of those that
-// able admits, each by its position among the candidates. It costs what is taken
-// of it. able is asked once for each candidate, in the order of their draws.
+// Order is like the function [Order], for the candidates that able accepts. It yields their
+// indexes, and computes only as many as the caller consumes. It calls able once for each candidate
+// that it examines, in score order.
 func (f *Field) Order(spec crdt.Spec, able func(i int) bool) iter.Seq[int] {
 	return func(yield func(int) bool) {
-		next, more := f.walk(&spec, able), f.present > 0
-		var waiting []int32 // of domains that have given one in this round or before
-		given := make([]uint64, f.words())
+		next, more := f.iterateByScore(&spec, able), f.present > 0
+		var waiting []int32 // their domains have already contributed in this round
+		given := make([]uint64, f.domainSetLen())
 		for more || len(waiting) > 0 {
 			clear(given)
-			left := f.present // domains that may give one in this round
+			left := f.present // domains that can still contribute in this round
 			var later []int32
 			for left > 0 {
 				var id int32
@@ -271,7 +268,7 @@ func (f *Field) Order(spec crdt.Spec, able func(i int) bool) iter.Seq[int] {
 				} else if id, more = next(); !more {
 					break
 				}
-				if f.gave(given, id) {
+				if f.markDomain(given, id) {
 					later = append(later, id)
 					continue
 				}
@@ -284,18 +281,18 @@ func (f *Field) Order(spec crdt.Spec, able func(i int) bool) iter.Seq[int] {
 	}
 }
 
-// Rank is what [Rank] gives of those candidates that able admits.
+// Rank is like the function [Rank], for the candidates that able accepts.
 func (f *Field) Rank(spec crdt.Spec, slot int, able func(i int) bool, held map[stmt.Key]int) []stmt.Key {
-	var list []drawn
-	next := f.walk(&spec, able)
+	var list []scoredNode
+	next := f.iterateByScore(&spec, able)
 	for id, ok := next(); ok; id, ok = next() {
-		list = append(list, drawn{key: f.all[id].Key, domain: DomainOf(f.all[id])})
+		list = append(list, scoredNode{key: f.all[id].Key, domain: DomainOf(f.all[id])})
 	}
-	return rank(list, max(spec.Replicas, slot+1), slot, held)
+	return rankScored(list, max(spec.Replicas, slot+1), slot, held)
 }
 
-// gave says whether the domain of a candidate is among those given, and adds it.
-func (f *Field) gave(given []uint64, id int32) bool {
+// markDomain adds a candidate's domain to given, and reports whether it was there already.
+func (f *Field) markDomain(given []uint64, id int32) bool {
 	word, bit := &given[f.domains[id]/64], uint64(1)<<(f.domains[id]%64)
 	had := *word&bit != 0
 	*word |= bit

@@ -11,9 +11,8 @@ import (
 	"github.com/formthefog/formation/crdt/stmt"
 )
 
-// A Field answers what Order answers, whoever is alive and whatever it was asked
-// before.
-func TestAFieldIsOrder(t *testing.T) {
+// A Field agrees with Order, whichever nodes are alive and whatever it has cached.
+func TestFieldAgreesWithOrder(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		f := Field{best: rapid.IntRange(0, 4).Draw(t, "best")}
 		var cands []Candidate
@@ -25,18 +24,18 @@ func TestAFieldIsOrder(t *testing.T) {
 	})
 }
 
-// What is left out by the chord did not draw better.
-func TestAtLeast(t *testing.T) {
+// The lower bound never skips a node with a better score.
+func TestNegLog2LowerBound(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		x := rapid.Uint64().Draw(t, "x")>>rapid.IntRange(0, 63).Draw(t, "shift") | 1
-		low, exact := atLeast(x), negLog2(x)
+		low, exact := negLog2LowerBound(x), negLog2(x)
 		if low > exact || exact-low > 1<<logFraction/10 {
 			t.Fatalf("%d for %d", low, exact)
 		}
 	})
 }
 
-// changed is another set of candidates, of which some are as they were.
+// changed returns another set of candidates, some of them unchanged.
 func changed(t *rapid.T, before []Candidate) []Candidate {
 	var cands []Candidate
 	for i := range rapid.IntRange(0, 12).Draw(t, "nodes") {

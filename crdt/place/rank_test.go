@@ -33,8 +33,7 @@ func without(cands []Candidate, k stmt.Key) []Candidate {
 	return slices.DeleteFunc(slices.Clone(cands), func(c Candidate) bool { return c.Key == k })
 }
 
-// A node that leaves moves only its own replicas; the order of the view and of
-// the machine that computes does not matter.
+// A node that leaves moves only its own replicas. The order of the input does not matter.
 func TestOrderIsStable(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		n := rapid.IntRange(1, 20).Draw(t, "nodes")
@@ -55,8 +54,8 @@ func TestOrderIsStable(t *testing.T) {
 	})
 }
 
-// Slots prefer distinct nodes; holders keep theirs; when one dies only its slot
-// changes hands.
+// Slots prefer distinct nodes, and holders keep their slots. When a holder dies, only its slot
+// moves.
 func TestRankSlots(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		n := rapid.IntRange(2, 12).Draw(t, "nodes")
@@ -108,7 +107,7 @@ func TestWeightsAreProportional(t *testing.T) {
 	}
 }
 
-// The integer logarithm is the logarithm.
+// The integer logarithm matches math.Log2.
 func TestNegLog2(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		x := rapid.Uint64Min(1).Draw(t, "x") >> rapid.IntRange(0, 63).Draw(t, "shift")

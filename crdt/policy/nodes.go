@@ -8,26 +8,26 @@ import (
 	"github.com/formthefog/formation/crdt/stmt"
 )
 
-// Fleet is what the policy of nodes is a function of; *crdt.View is one.
+// Fleet is the input of the policy for nodes. *crdt.View implements it.
 type Fleet interface {
-	Nodes() []crdt.Node // of members alone, by key
+	Nodes() []crdt.Node // members only, sorted by key
 	Devices(owner stmt.Key) []crdt.Device
 	Root() stmt.Key
 	Rank(node stmt.Key) uint64
 }
 
-// around is how many nodes of its group a node has as peers on each side, by key:
-// so that who has somebody is had, also where a group is larger.
-const around = MaxPeers / 4
+// ringRadius is how many nodes on each side, in the ring of keys, are a node's peers. The ring
+// keeps the relation symmetric in a large group.
+const ringRadius = MaxPeers / 4
 
-// OfNode returns the peers of a node's own device: the devices of those who run
-// it, as both it and they or the root say, and the nodes of its group. Those are,
-// with an operator that the root named for it, the nodes with the same; without one,
-// and when it names none itself, the nodes that are alike, in a network that has a
-// root: whoever holds that runs them. What a node alone says of its operators brings
-// it nobody: anybody can say it. None when the node has no device.
+// OfNode returns the peers of a node's own station, or nil if it has none. They are the devices of
+// its confirmed operators, and the nodes of its group. The node's own list of operators is not
+// enough, because any node can name anybody.
+//
+// A group is the nodes for which the root named the same operator. In a network with a root, the
+// nodes without any operator, named by the root or by themselves, are also a group.
 func OfNode(f Fleet, node stmt.Key) []Party {
-	all := nodes(f)
+	all := meshNodes(f)
 	at := slices.IndexFunc(all, func(n crdt.Node) bool { return n.Key == node })
 	if at < 0 {
 		return nil
@@ -35,8 +35,8 @@ func OfNode(f Fleet, node stmt.Key) []Party {
 	self := all[at]
 	var out []Party
 	taken := map[Key]bool{Key(self.MeshKey): true}
-	for _, owner := range operators(f, self) {
-		for _, p := range devices(f, owner) {
+	for _, owner := range confirmedOperators(f, self) {
+		for _, p := range meshDevices(f, owner) {
 			if !taken[p.Key] && len(out) < MaxPeers/2 {
 				taken[p.Key] = true
 				out = append(out, p)
@@ -44,54 +44,53 @@ func OfNode(f Fleet, node stmt.Key) []Party {
 		}
 	}
 	slices.SortFunc(out, Party.compare)
-	for _, n := range neighbours(f, all, self) {
+	for _, n := range groupNeighbours(f, all, self) {
 		if !taken[Key(n.MeshKey)] {
-			out = append(out, ofNode(n))
+			out = append(out, nodeParty(n))
 		}
 	}
 	return out
 }
 
-// NodesOf returns the nodes that an owner's device may reach: those that the owner
-// runs, as they say themselves and the owner or the root does too. None when the device is not one of the
-// owner's.
+// NodesOf returns the nodes that a device may reach: those that have owner as a confirmed operator.
+// It returns nil if the device is not the owner's.
 func NodesOf(f Fleet, owner, device stmt.Key) []Party {
-	own := devices(f, owner)
+	own := meshDevices(f, owner)
 	if !slices.ContainsFunc(own, func(p Party) bool { return p.Device == device }) {
 		return nil
 	}
 	var out []Party
-	for _, n := range nodes(f) {
-		if !slices.Contains(operators(f, n), owner) || slices.ContainsFunc(own, func(p Party) bool { return p.Key == Key(n.MeshKey) }) {
+	for _, n := range meshNodes(f) {
+		if !slices.Contains(confirmedOperators(f, n), owner) || slices.ContainsFunc(own, func(p Party) bool { return p.Key == Key(n.MeshKey) }) {
 			continue
 		}
-		if out = append(out, ofNode(n)); len(out) == MaxPeers {
+		if out = append(out, nodeParty(n)); len(out) == MaxPeers {
 			break
 		}
 	}
 	return out
 }
 
-// Nodes returns the nodes that have a device, by key.
+// Nodes returns the nodes that have a mesh key, sorted by key.
 func Nodes(f Fleet) []Party {
-	all := nodes(f)
+	all := meshNodes(f)
 	out := make([]Party, len(all))
 	for i, n := range all {
-		out[i] = ofNode(n)
+		out[i] = nodeParty(n)
 	}
 	return out
 }
 
-// IsNode says whether the party is a node's own device.
+// IsNode reports whether the party is a node's own station.
 func (p Party) IsNode() bool { return p.Device.IsZero() && p.Instance == "" }
 
-func ofNode(n crdt.Node) Party {
+func nodeParty(n crdt.Node) Party {
 	return Party{Key: Key(n.MeshKey), Owner: n.Operator, Node: n.Key, Address4: n.Address4, Ready: true}
 }
 
-// nodes lists those with a device, by key. Of two with one WireGuard key the one
-// that was admitted first has it.
-func nodes(f Fleet) []crdt.Node {
+// meshNodes returns the nodes with a mesh key, sorted by key. If two have the same mesh key, the
+// first in admission order keeps it.
+func meshNodes(f Fleet) []crdt.Node {
 	holder := map[stmt.Key]crdt.Node{}
 	for _, n := range f.Nodes() {
 		if n.MeshKey.IsZero() {
@@ -112,9 +111,9 @@ func nodes(f Fleet) []crdt.Node {
 	return out
 }
 
-// operators are the keys that run a node: it names them, and the root names them too
-// or they list it.
-func operators(f Fleet, n crdt.Node) []stmt.Key {
+// confirmedOperators returns the keys that a node names as operators, if the root names them too or
+// they list the node.
+func confirmedOperators(f Fleet, n crdt.Node) []stmt.Key {
 	lists := func(owner stmt.Key) bool {
 		return slices.ContainsFunc(f.Devices(owner), func(d crdt.Device) bool { return d.Node && d.Key == n.Key })
 	}
@@ -127,8 +126,8 @@ func operators(f Fleet, n crdt.Node) []stmt.Key {
 	return out
 }
 
-// devices lists those of an owner that have a key, by their own.
-func devices(f Fleet, owner stmt.Key) []Party {
+// meshDevices returns an owner's devices that have a mesh key, sorted by device key.
+func meshDevices(f Fleet, owner stmt.Key) []Party {
 	var out []Party
 	for _, d := range f.Devices(owner) {
 		if !d.MeshKey.IsZero() && !slices.ContainsFunc(out, func(p Party) bool { return p.Key == Key(d.MeshKey) }) {
@@ -138,19 +137,19 @@ func devices(f Fleet, owner stmt.Key) []Party {
 	return out
 }
 
-// neighbours are the nodes of self's group, without self: all of them, or those
-// next to it in the ring of their keys.
-func neighbours(f Fleet, all []crdt.Node, self crdt.Node) []crdt.Node {
+// groupNeighbours returns the other nodes of self's group, or in a large group the nearest in the
+// ring of keys.
+func groupNeighbours(f Fleet, all []crdt.Node, self crdt.Node) []crdt.Node {
 	group := slices.DeleteFunc(slices.Clone(all), func(n crdt.Node) bool { return !sameGroup(f, self, n) })
 	at := slices.IndexFunc(group, func(n crdt.Node) bool { return n.Key == self.Key })
 	if at < 0 {
 		return nil
 	}
-	if len(group) <= 2*around {
+	if len(group) <= 2*ringRadius {
 		return slices.Delete(group, at, at+1)
 	}
 	var out []crdt.Node
-	for d := -around; d <= around; d++ {
+	for d := -ringRadius; d <= ringRadius; d++ {
 		if d != 0 {
 			out = append(out, group[(at+d+len(group))%len(group)])
 		}

@@ -12,7 +12,7 @@ import (
 	"github.com/formthefog/formation/crdt/stmt"
 )
 
-// fleet is a Fleet made by hand.
+// fleet is a fake Fleet.
 type fleet struct {
 	nodes   []crdt.Node
 	devices map[stmt.Key][]crdt.Device
@@ -40,7 +40,7 @@ func nodeNames(ps []Party) string {
 	return strings.Join(out, " ")
 }
 
-// lists has an owner list nodes as its own.
+// lists makes an owner list nodes as its own.
 func lists(owner stmt.Key, nodes ...int) func(*fleet) {
 	return func(f *fleet) {
 		for _, n := range nodes {
@@ -96,8 +96,8 @@ func TestWhoReachesNodes(t *testing.T) {
 	}
 }
 
-// The same as a model that asks each pair, and mutual.
-func TestNodesAsAModelSays(t *testing.T) {
+// The peers match a model that examines each pair, and the relation is symmetric.
+func TestNodePeersMatchTheModel(t *testing.T) {
 	owners := []stmt.Key{{}, id('o', 1), id('o', 2)}
 	rapid.Check(t, func(t *rapid.T) {
 		f := &fleet{devices: map[stmt.Key][]crdt.Device{}, rank: map[stmt.Key]uint64{}}
@@ -166,7 +166,7 @@ func TestNodesAsAModelSays(t *testing.T) {
 	})
 }
 
-// In a group that is too large for all to be peers, each has who has it.
+// The relation stays symmetric in a group that is too large for all nodes to be peers.
 func TestLargeGroupIsARing(t *testing.T) {
 	f := &fleet{root: id('R', 0), rank: map[stmt.Key]uint64{}}
 	for i := range 3 * MaxPeers {
@@ -176,7 +176,7 @@ func TestLargeGroupIsARing(t *testing.T) {
 	at := func(i int) []Party { return OfNode(f, f.nodes[i].Key) }
 	for _, i := range []int{0, 1, 1500, len(f.nodes) - 1} {
 		peers := at(i)
-		if len(peers) != 2*around {
+		if len(peers) != 2*ringRadius {
 			t.Fatalf("node %d has %d peers", i, len(peers))
 		}
 		for _, j := range []int{0, len(peers) / 2, len(peers) - 1} {

@@ -1,20 +1,18 @@
-// Package policy says who may talk with whom on the mesh: a pure function of
-// what is known.
+// Package policy decides who may talk with whom on the mesh. It is a pure function of the view.
 //
-// A device talks with the instances of its owner; a replica with its owner's
-// devices and with the replicas of its owner's instances, its own among them. A
-// node's own device talks with the devices of who runs it, and with the nodes that
-// the same one runs.
-// Nobody else gets a key, so WireGuard answers nobody else. So each party has
-// tens of peers, whatever the size of the fleet.
+//   - A device talks with its owner's replicas and nodes.
+//   - A replica talks with its owner's devices and other replicas.
+//   - A node's own station talks with its operators' devices, and with the nodes of the same
+//     operator.
 //
-// Guarantees: the relation is symmetric, so that who is a peer of somebody has
-// that as a peer, as soon as both know the same; only claims of member nodes that
-// the owner lets run the instance count, of each node one of an instance, and of
-// each slot the two with the highest generations; what a claim says that cannot be is not there.
+// WireGuard gets no other keys, and so answers nobody else. A party typically has tens of peers,
+// however large the swarm is.
 //
-// Not guaranteed: that a replica's host is honest. It can be the replica that it
-// runs, and no other; it cannot be a device.
+// The relation is symmetric once both sides have the same view. A claim counts only if its node is
+// a member that the owner allows. Only one claim per node and instance counts, and only the two
+// highest generations per slot. Malformed values in a claim are ignored.
+//
+// A dishonest host can impersonate a replica that it runs, but no other replica and no device.
 package policy
 
 import (
@@ -28,7 +26,7 @@ import (
 	"github.com/formthefog/formation/crdt/stmt"
 )
 
-// State is what the policy is a function of; *crdt.View is one.
+// State is the input of the policy. *crdt.View implements it.
 type State interface {
 	InstancesOf(owner stmt.Key) []crdt.Spec
 	Claims(instance string) []crdt.Claim
@@ -36,24 +34,24 @@ type State interface {
 	MayRun(spec *crdt.Spec, node stmt.Key) bool
 }
 
-// Claims is the part of a State that says where replicas are.
+// Claims is the part of a State that locates replicas.
 type Claims interface {
 	Claims(instance string) []crdt.Claim
 	MayRun(spec *crdt.Spec, node stmt.Key) bool
 }
 
-// MaxPeers is how many peers a party has at most: devices come first, then
-// replicas by instance, slot and generation.
+// MaxPeers is the most peers of one party. Devices come first, then replicas by instance, slot and
+// generation.
 const MaxPeers = 1024
 
-// perSlot is how many claims of a slot count: a replica that moves is two.
+// perSlot is how many claims on one slot count. A replica has two while it moves.
 const perSlot = 2
 
 // Key is a WireGuard public key.
 type Key [32]byte
 
-// Party is somebody on the mesh: a device when Device is set, a replica when
-// Instance is, else a node.
+// Party is a participant of the mesh: a device if Device is set, a replica if Instance is set, else
+// a node.
 type Party struct {
 	Key   Key
 	Owner stmt.Key
@@ -63,16 +61,15 @@ type Party struct {
 
 	Instance string
 	Slot     int
-	Node     stmt.Key // the node, or the replica's host, through which it is reached
+	Node     stmt.Key // the node, or the replica's host
 
-	// Address4 is what the party claims; it is not known to be its own. The zero
-	// Addr: nothing.
+	// Address4 is the address that the party claims, or zero. Another claimant may win it.
 	Address4 netip.Addr
-	Ready    bool // the replica
+	Ready    bool // the replica is ready
 }
 
-// Identity is what the party's addresses follow from (docs/wire.md): it stays
-// when the key is replaced.
+// Identity returns the bytes from which the party's addresses are derived (docs/wire.md). It does
+// not depend on the WireGuard key.
 func (p Party) Identity() []byte {
 	if !p.Device.IsZero() {
 		return slices.Concat([]byte("d"), p.Owner[:], p.Device[:])
@@ -98,35 +95,33 @@ func devicesFirst(p, o Party) int {
 	return 1
 }
 
-// OfDevice returns the peers of an owner's device: the replicas of the owner's
-// instances. None when the device is not one of the owner's.
+// OfDevice returns the owner's replicas, or nil if the device is not the owner's.
 func OfDevice(s State, owner, device stmt.Key) []Party {
-	all := parties(s, owner)
+	all := ownerParties(s, owner)
 	if !slices.ContainsFunc(all, func(p Party) bool { return p.Device == device && !device.IsZero() }) {
 		return nil
 	}
-	return bound(slices.DeleteFunc(all, func(p Party) bool { return !p.Device.IsZero() }))
+	return limitPeers(slices.DeleteFunc(all, func(p Party) bool { return !p.Device.IsZero() }))
 }
 
-// OfReplica returns the peers of the replica that node runs: its owner's devices
-// and all other replicas of the owner's instances. None when the replica's claim
-// does not count.
+// OfReplica returns the peers of the replica that node runs: its owner's devices and other
+// replicas. It returns nil if the replica's claim does not count.
 func OfReplica(s State, owner stmt.Key, instance string, slot int, node stmt.Key) []Party {
-	all := parties(s, owner)
+	all := ownerParties(s, owner)
 	self := func(p Party) bool {
 		return p.Device.IsZero() && p.Instance == instance && p.Slot == slot && p.Node == node
 	}
 	if !slices.ContainsFunc(all, self) {
 		return nil
 	}
-	return bound(slices.DeleteFunc(all, self))
+	return limitPeers(slices.DeleteFunc(all, self))
 }
 
-func bound(all []Party) []Party { return all[:min(len(all), MaxPeers)] }
+func limitPeers(all []Party) []Party { return all[:min(len(all), MaxPeers)] }
 
-// parties lists the mesh of an owner, devices first. Two of them never have one
-// key: the first keeps it.
-func parties(s State, owner stmt.Key) []Party {
+// ownerParties returns an owner's devices and then its replicas. If two have the same key, only the
+// first is included.
+func ownerParties(s State, owner stmt.Key) []Party {
 	var all []Party
 	for _, d := range s.Devices(owner) {
 		if !d.MeshKey.IsZero() {
@@ -145,10 +140,10 @@ func parties(s State, owner stmt.Key) []Party {
 	})
 }
 
-// Replicas returns those of an instance whose claims count, by slot, of a slot
-// that with the highest generation first. Two may say that they have one key.
+// Replicas returns the replicas of an instance whose claims count, sorted by slot and then by
+// descending generation. Two of them may have the same key.
 func Replicas(s Claims, spec crdt.Spec) []Party {
-	claims := counting(s, spec)
+	claims := countingClaims(s, spec)
 	out := make([]Party, 0, len(claims))
 	for _, c := range claims {
 		key, ok := parseKey(c.MeshKey)
@@ -161,8 +156,8 @@ func Replicas(s Claims, spec crdt.Spec) []Party {
 	return out
 }
 
-// counting returns the claims of an instance that count, in the order of Replicas.
-func counting(s Claims, spec crdt.Spec) []*crdt.Claim {
+// countingClaims returns the claims on an instance that count, in the order of Replicas.
+func countingClaims(s Claims, spec crdt.Spec) []*crdt.Claim {
 	all := s.Claims(spec.ID)
 	claims := make([]*crdt.Claim, 0, len(all))
 	for i := range all {
@@ -191,7 +186,7 @@ func counting(s Claims, spec crdt.Spec) []*crdt.Claim {
 	return out
 }
 
-// parseKey and parseAddr read what a claim says, as it says it; nothing else.
+// parseKey and parseAddr accept only the exact form that claims use.
 func parseKey(text string) (Key, bool) {
 	b, err := base64.StdEncoding.Strict().DecodeString(text)
 	if err != nil || len(b) != len(Key{}) {

@@ -14,7 +14,7 @@ import (
 	"github.com/formthefog/formation/crdt/stmt"
 )
 
-// world is a State made by hand.
+// world is a fake State.
 type world struct {
 	specs   []crdt.Spec
 	claims  []crdt.Claim
@@ -38,14 +38,14 @@ func device(owner, n int) crdt.Device {
 	return crdt.Device{Key: id('d', n), Name: fmt.Sprint("laptop", n), MeshKey: mesh('d', n)}
 }
 
-// claim is one by node n of a slot, whose guest has a key of its own.
+// claim adds node n's claim on a slot, with a distinct mesh key.
 func claim(instance string, owner stmt.Key, slot, n, generation int) crdt.Claim {
 	return crdt.Claim{Node: id('n', n), Instance: instance, Owner: owner, Slot: slot, Generation: uint64(generation), Ready: true,
 		MeshKey: text(stmt.Key{'g', instance[0], byte(slot), byte(n)}), Address: fmt.Sprintf("10.128.1.%d", n)}
 }
 
-// two is two owners: one has a laptop, an instance of two replicas and another
-// of one; the other a laptop and one replica on the same node.
+// two returns two owners. One has a laptop and instances of two replicas and of one. The other has
+// a laptop and one replica on the same node.
 func two() *world {
 	a, b := id('o', 1), id('o', 2)
 	return &world{
@@ -110,7 +110,7 @@ func TestWhoTalksWithWhom(t *testing.T) {
 	}
 }
 
-// Whoever is somebody's peer has that as a peer; no party reaches another owner's.
+// The relation is symmetric, and no party reaches another owner's parties.
 func TestPeersAreMutual(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		w := &world{devices: map[stmt.Key][]crdt.Device{}, barred: map[stmt.Key]bool{id('n', 3): true}}
@@ -137,11 +137,11 @@ func TestPeersAreMutual(t *testing.T) {
 		peers := map[Key][]Party{}
 		owner := map[Key]stmt.Key{}
 		for o := range 3 {
-			for _, p := range parties(w, id('o', o)) {
+			for _, p := range ownerParties(w, id('o', o)) {
 				if !p.Device.IsZero() {
 					peers[p.Key] = OfDevice(w, p.Owner, p.Device)
 				} else if _, shared := owner[p.Key]; shared {
-					continue // two owners' hosts claim one key: WireGuard has it once a device
+					continue // two owners' hosts claim one key, and a WireGuard device can have each key only once
 				} else {
 					peers[p.Key] = OfReplica(w, p.Owner, p.Instance, p.Slot, p.Node)
 				}
@@ -168,7 +168,7 @@ func TestIdentitiesDiffer(t *testing.T) {
 	w := two()
 	seen := map[string]bool{}
 	for _, o := range []int{1, 2} {
-		for _, p := range parties(w, id('o', o)) {
+		for _, p := range ownerParties(w, id('o', o)) {
 			if seen[string(p.Identity())] {
 				t.Errorf("%v has another's identity", p)
 			}
@@ -179,7 +179,7 @@ func TestIdentitiesDiffer(t *testing.T) {
 			}
 		}
 	}
-	if got := parties(w, id('o', 1))[1].Address4; got != netip.MustParseAddr("10.128.1.1") {
+	if got := ownerParties(w, id('o', 1))[1].Address4; got != netip.MustParseAddr("10.128.1.1") {
 		t.Errorf("address %s", got)
 	}
 }

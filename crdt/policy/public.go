@@ -9,17 +9,17 @@ import (
 	"github.com/formthefog/formation/crdt/stmt"
 )
 
-// Port is one that an instance exposes.
+// Port is a port that an instance exposes.
 type Port struct {
 	Number int
 	Proto  string // "tcp" or "udp"
-	Public bool   // to everybody
+	Public bool   // open to the internet
 }
 
-// maxExposed is how many of an instance's ports count; a pack has no more.
+// maxExposed is how many ports of an instance count. A pack cannot have more.
 const maxExposed = 64
 
-// ParsePort reads a port as a spec has it: "8080/tcp", or "8080/tcp public".
+// ParsePort parses an entry of Spec.Expose: "8080/tcp" or "8080/tcp public".
 func ParsePort(word string) (Port, bool) {
 	word, public := strings.CutSuffix(word, " public")
 	number, proto, _ := strings.Cut(word, "/")
@@ -30,7 +30,7 @@ func ParsePort(word string) (Port, bool) {
 	return Port{int(n), proto, public}, true
 }
 
-// String is what ParsePort reads.
+// String is the inverse of ParsePort.
 func (p Port) String() string {
 	text := strconv.Itoa(p.Number) + "/" + p.Proto
 	if p.Public {
@@ -39,15 +39,14 @@ func (p Port) String() string {
 	return text
 }
 
-// StickyWord is how a spec has it that a client of a site on that port stays on one
-// replica: a word beside the port's own, which nodes that do not know it leave out.
+// StickyWord returns the entry of Spec.Expose that keeps each client of the site on p on one
+// replica. It is separate from the port's own entry, so older nodes can ignore it.
 func StickyWord(p Port) string { return strconv.Itoa(p.Number) + "/" + p.Proto + " sticky" }
 
-// IsSticky says whether a spec has that word for a port.
+// IsSticky reports whether spec has the StickyWord of p.
 func IsSticky(spec *crdt.Spec, p Port) bool { return slices.Contains(spec.Expose, StickyWord(p)) }
 
-// PublicPorts returns what an instance offers to everybody, in its order, each
-// once.
+// PublicPorts returns an instance's public ports in the spec's order, without duplicates.
 func PublicPorts(spec *crdt.Spec) (out []Port) {
 	seen := map[Port]bool{}
 	for _, word := range spec.Expose[:min(len(spec.Expose), maxExposed)] {
@@ -59,7 +58,7 @@ func PublicPorts(spec *crdt.Spec) (out []Port) {
 	return out
 }
 
-// IsPublic says whether an instance offers a port to everybody.
+// IsPublic reports whether a port of an instance is public.
 func IsPublic(spec *crdt.Spec, proto string, number int) bool {
 	for _, p := range PublicPorts(spec) {
 		if p.Proto == proto && p.Number == number {
@@ -75,16 +74,16 @@ type Place struct {
 	Node stmt.Key
 }
 
-// Serving returns where replicas of an instance are that are ready, as far as the
-// claims that count say; of a slot the latest first.
-func Serving(s Claims, spec crdt.Spec) []Place { return places(s, spec, true) }
+// Serving returns the places of the ready replicas whose claims count. For each slot, the latest is
+// first.
+func Serving(s Claims, spec crdt.Spec) []Place { return placesOf(s, spec, true) }
 
-// Resting returns likewise where replicas are that are not ready: they start, or have
-// too much to do for a health check.
-func Resting(s Claims, spec crdt.Spec) []Place { return places(s, spec, false) }
+// Resting is like Serving for replicas that are not ready: they are starting, or too busy to pass a
+// health check.
+func Resting(s Claims, spec crdt.Spec) []Place { return placesOf(s, spec, false) }
 
-func places(s Claims, spec crdt.Spec, ready bool) (out []Place) {
-	for _, c := range counting(s, spec) {
+func placesOf(s Claims, spec crdt.Spec, ready bool) (out []Place) {
+	for _, c := range countingClaims(s, spec) {
 		if c.Ready == ready {
 			out = append(out, Place{c.Slot, c.Node})
 		}

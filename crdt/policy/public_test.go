@@ -79,7 +79,7 @@ func TestServing(t *testing.T) {
 	}
 }
 
-// What is read is written the same, and nothing else is read.
+// ParsePort accepts only the texts that String writes.
 func FuzzParsePort(f *testing.F) {
 	for _, word := range []string{"8080/tcp", "53/udp public", "08/tcp", "80/tcp  public", "65536/udp", "+1/tcp"} {
 		f.Add(word)

@@ -1,13 +1,11 @@
-// Package seal encrypts the values of secrets (crdt.Secret) to the Ed25519 keys
-// that nodes and owners have anyway, and tells a value that its owner meant from
-// any other.
+// Package seal encrypts secrets (crdt.Secret) and backups to the existing Ed25519 keys of owners
+// and nodes, and verifies that a secret's value is the owner's.
 //
-// Guarantees: a box opens with the owner's key and those of the nodes it was
-// made for, and with no other; a value is only handed out when it gives the sum
-// that the owner signed, whoever brought it.
+// Only the owner and the listed nodes can open a box. A value is returned only if it matches the
+// sum that the owner signed, whoever delivered it.
 //
-// Not guaranteed: that one who could read a value forgets it. A node that a
-// secret was encrypted to once keeps what it saw; only a new value helps.
+// Access cannot be taken back: a node that could once decrypt a value may keep it. Only a new value
+// helps.
 package seal
 
 import (
@@ -27,7 +25,7 @@ import (
 	"github.com/formthefog/formation/crdt/stmt"
 )
 
-// MaxValue is the largest value in bytes (CONTRACT, Limits).
+// MaxValue is the largest value in bytes.
 const MaxValue = 4 << 10
 
 const (
@@ -41,19 +39,19 @@ const MaxFrame = saltSize + MaxValue
 
 // Errors of this package.
 var (
-	// ErrTooLarge: a value of more than MaxValue bytes.
+	// ErrTooLarge means that a value has more than MaxValue bytes.
 	ErrTooLarge = errors.New("seal: value too large")
-	// ErrNotForUs: the box is for other keys.
+	// ErrNotForUs means that the box is encrypted to other keys.
 	ErrNotForUs = errors.New("seal: encrypted to other keys")
-	// ErrDamaged: no box, or its content is not what the owner signed.
-	ErrDamaged = errors.New("seal: not what its owner signed")
+	// ErrDamaged means that the box is malformed, or its content does not match the signed sum.
+	ErrDamaged = errors.New("seal: the data is damaged, or differs from what its owner signed")
 )
 
-// Frame is a value with the salt that keeps its sum from being guessed. It does
-// not show what it holds when it is printed or logged.
+// Frame is a value with a salt, which prevents guessing the value from its sum. Printing or logging
+// a Frame does not reveal the value.
 type Frame []byte
 
-// New frames a value with a salt of its own.
+// New returns a frame of value with a random salt.
 func New(value []byte) (Frame, error) {
 	if len(value) > MaxValue {
 		return nil, fmt.Errorf("%w: %d bytes, at most %d", ErrTooLarge, len(value), MaxValue)
@@ -63,7 +61,7 @@ func New(value []byte) (Frame, error) {
 	return append(f, value...), nil
 }
 
-// Check takes a frame from anybody: it must give sum. Errors wrap ErrDamaged.
+// Check verifies an untrusted frame against sum. Errors wrap ErrDamaged.
 func Check(frame []byte, sum [32]byte) (Frame, error) {
 	f := Frame(frame)
 	if len(f) < saltSize || len(f) > MaxFrame || f.Sum() != sum {
@@ -72,10 +70,10 @@ func Check(frame []byte, sum [32]byte) (Frame, error) {
 	return f, nil
 }
 
-// Value is what the owner set; it shares the frame's memory.
+// Value returns the secret's value. It shares the frame's memory.
 func (f Frame) Value() []byte { return f[saltSize:] }
 
-// Sum is what the owner signs beside the box.
+// Sum returns the hash that the owner signs together with the box.
 func (f Frame) Sum() [32]byte {
 	h := sha256.New()
 	h.Write([]byte(domain))
@@ -95,17 +93,16 @@ func (Frame) LogValue() slog.Value { return slog.StringValue(hidden) }
 // MarshalJSON hides the value.
 func (Frame) MarshalJSON() ([]byte, error) { return []byte(`"` + hidden + `"`), nil }
 
-// Box encrypts a frame to its owner and to nodes. A key that nothing can be
-// encrypted to, which only somebody made up, is left out: to are the nodes that
-// can open the box.
+// Box encrypts a frame to its owner and to nodes. It skips invalid node keys, which only a forger
+// creates; to lists the nodes that can open the box.
 func Box(f Frame, owner stmt.Key, nodes []stmt.Key) (box []byte, to []stmt.Key, err error) {
-	first, err := recipient(owner)
+	first, err := recipientFor(owner)
 	if err != nil {
 		return nil, nil, fmt.Errorf("encrypt to %s: %w", owner, err)
 	}
 	all := []age.Recipient{first}
 	for _, n := range nodes {
-		if r, err := recipient(n); err == nil {
+		if r, err := recipientFor(n); err == nil {
 			all, to = append(all, r), append(to, n)
 		}
 	}
@@ -123,8 +120,8 @@ func Box(f Frame, owner stmt.Key, nodes []stmt.Key) (box []byte, to []stmt.Key, 
 	return out.Bytes(), to, nil
 }
 
-// recipient is a key that was seen to take a message.
-func recipient(k stmt.Key) (age.Recipient, error) {
+// recipientFor converts k, and tests that encrypting to it works.
+func recipientFor(k stmt.Key) (age.Recipient, error) {
 	p, err := ssh.NewPublicKey(ed25519.PublicKey(k[:]))
 	if err != nil {
 		return nil, err
@@ -137,14 +134,38 @@ func recipient(k stmt.Key) (age.Recipient, error) {
 	return r, err
 }
 
-// Open decrypts a box by the key of its owner or of a node it is for. Errors
-// wrap ErrNotForUs or ErrDamaged.
+// Open decrypts a box with the key of its owner or of one of its nodes. Errors wrap ErrNotForUs or
+// ErrDamaged.
 func Open(key ed25519.PrivateKey, box []byte, sum [32]byte) (Frame, error) {
+	r, err := Reader(bytes.NewReader(box), key)
+	if err != nil {
+		return nil, err
+	}
+	frame, err := io.ReadAll(io.LimitReader(r, MaxFrame+1))
+	if err != nil {
+		return nil, fmt.Errorf("%w: %w", ErrDamaged, err)
+	}
+	return Check(frame, sum)
+}
+
+// Writer returns a writer that encrypts a stream of any length to owner. Closing it finishes the
+// stream, but does not close w.
+func Writer(w io.Writer, owner stmt.Key) (io.WriteCloser, error) {
+	to, err := recipientFor(owner)
+	if err != nil {
+		return nil, fmt.Errorf("encrypt to %s: %w", owner, err)
+	}
+	return age.Encrypt(w, to)
+}
+
+// Reader decrypts the output of Writer; its errors wrap ErrNotForUs or ErrDamaged. A read error,
+// even at the end, means that the data read so far is incomplete or altered.
+func Reader(r io.Reader, key ed25519.PrivateKey) (io.Reader, error) {
 	id, err := agessh.NewEd25519Identity(key)
 	if err != nil {
 		return nil, fmt.Errorf("open: %w", err)
 	}
-	r, err := age.Decrypt(bytes.NewReader(box), id)
+	out, err := age.Decrypt(r, id)
 	var none *age.NoIdentityMatchError
 	if errors.As(err, &none) {
 		return nil, ErrNotForUs
@@ -152,9 +173,5 @@ func Open(key ed25519.PrivateKey, box []byte, sum [32]byte) (Frame, error) {
 	if err != nil {
 		return nil, fmt.Errorf("%w: %w", ErrDamaged, err)
 	}
-	frame, err := io.ReadAll(io.LimitReader(r, MaxFrame+1))
-	if err != nil {
-		return nil, fmt.Errorf("%w: %w", ErrDamaged, err)
-	}
-	return Check(frame, sum)
+	return out, nil
 }

@@ -56,7 +56,7 @@ func TestBoxOpensForItsRecipientsAlone(t *testing.T) {
 	}
 }
 
-// The bounds of package crdt hold what is made here, and no more is made.
+// The largest box fits the limits of package crdt, and a larger value is refused.
 func TestTheLargestFits(t *testing.T) {
 	if MaxValue != crdt.MaxSecretValue {
 		t.Fatalf("a value has %d bytes here and %d there", MaxValue, crdt.MaxSecretValue)
@@ -94,8 +94,7 @@ func TestTheLargestFits(t *testing.T) {
 	}
 }
 
-// A made-up key of small order would let nobody decrypt and must not keep the
-// others from it.
+// A forged key of small order cannot be encrypted to, and must not block the other recipients.
 func TestUselessKeysAreLeftOut(t *testing.T) {
 	f, err := New([]byte("x"))
 	if err != nil {
@@ -133,7 +132,7 @@ func TestFrameDoesNotShowItself(t *testing.T) {
 	}
 }
 
-// Whatever a box holds, opening ends, and gives only what has the sum.
+// Open terminates on any box, and returns only a value that matches the sum.
 func FuzzOpen(f *testing.F) {
 	frame, err := New([]byte("hunter2"))
 	if err != nil {

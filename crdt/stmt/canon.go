@@ -13,8 +13,7 @@ import (
 // MaxNesting is the deepest nesting of arrays and maps in canonical bytes.
 const MaxNesting = 8
 
-// ErrEncoding is wrapped by every error about bytes that are not the canonical
-// encoding of anything.
+// ErrEncoding is wrapped by every error about bytes that are not canonical.
 var ErrEncoding = errors.New("stmt: not canonical DAG-CBOR")
 
 var (
@@ -35,7 +34,7 @@ var (
 	}.DecMode())
 )
 
-// must is for options fixed at compile time.
+// must panics on an error, which can only be a programming error.
 func must[T any](v T, err error) T {
 	if err != nil {
 		panic(err)
@@ -58,9 +57,8 @@ func Marshal(v any) ([]byte, error) {
 	return b, nil
 }
 
-// Unmarshal decodes canonical bytes into v, a pointer. Fields that v does not
-// know are skipped; anything not canonical is an error wrapping [ErrEncoding].
-// The caller bounds len(b).
+// Unmarshal decodes canonical bytes into the pointer v, and skips unknown fields. Errors wrap
+// [ErrEncoding]. The caller must limit len(b).
 func Unmarshal(b []byte, v any) error {
 	if err := CheckCanonical(b); err != nil {
 		return err
@@ -71,8 +69,8 @@ func Unmarshal(b []byte, v any) error {
 	return nil
 }
 
-// decodeFixed fills dst from a byte string of exactly its length; the library
-// alone would pad or cut.
+// decodeFixed fills dst from a byte string of exactly its length. The library would pad or
+// truncate.
 func decodeFixed(dst, b []byte) error {
 	major, n, at, err := checkHead(b, 0)
 	if err != nil {
@@ -97,8 +95,8 @@ func (i *ID) UnmarshalCBOR(b []byte) error { return decodeFixed(i[:], b) }
 // Raw is a canonical value kept as its bytes.
 type Raw = cbor.RawMessage
 
-// CheckCanonical says whether b is exactly one canonical value: see the package
-// documentation for what that means. It allocates nothing.
+// CheckCanonical returns an error unless b is exactly one canonical value, as the package
+// documentation defines it. It does not allocate.
 func CheckCanonical(b []byte) error {
 	n, err := checkValue(b, 0, 0)
 	if err != nil {
@@ -148,7 +146,7 @@ func checkValue(b []byte, at, depth int) (int, error) {
 		}
 		return end, nil
 	case majorArray:
-		// Every element takes a byte at least: a larger count is a lie.
+		// Each element needs at least one byte.
 		if arg > uint64(len(b)-next) {
 			return 0, fmt.Errorf("%w: array cut short at byte %d", ErrEncoding, at)
 		}
@@ -163,8 +161,8 @@ func checkValue(b []byte, at, depth int) (int, error) {
 	}
 }
 
-// walkMap checks the map at b[at:], whose entries begin at next, calls each, if not
-// nil, for them, and returns where the map ends.
+// walkMap checks the map at b[at:], whose entries start at next, and returns where it ends. It
+// calls each, if not nil, for every entry.
 func walkMap(b []byte, at, next int, pairs uint64, depth int, each func(key, value []byte) error) (int, error) {
 	if pairs > uint64(len(b)-next)/2 {
 		return 0, fmt.Errorf("%w: map cut short at byte %d", ErrEncoding, at)
@@ -198,7 +196,7 @@ func walkMap(b []byte, at, next int, pairs uint64, depth int, each func(key, val
 // checkKey checks the map key at b[at:], and returns its text and where it ends.
 func checkKey(b []byte, at int) (text []byte, end int, err error) {
 	if at >= len(b) || b[at]>>5 != majorText {
-		return nil, 0, fmt.Errorf("%w: map key is no text at byte %d", ErrEncoding, at)
+		return nil, 0, fmt.Errorf("%w: map key is not a text at byte %d", ErrEncoding, at)
 	}
 	// Nearly every key is a short ASCII word, whose head is one byte.
 	n := int(b[at] & 31)
@@ -220,7 +218,7 @@ func isASCII(b []byte) bool {
 	return all < utf8.RuneSelf
 }
 
-// checkHead reads one head and insists on its shortest form.
+// checkHead reads one head, which must have its shortest form.
 func checkHead(b []byte, at int) (major byte, arg uint64, next int, err error) {
 	if at >= len(b) {
 		return 0, 0, 0, fmt.Errorf("%w: cut short at byte %d", ErrEncoding, at)
@@ -253,7 +251,6 @@ func checkHead(b []byte, at int) (major byte, arg uint64, next int, err error) {
 	return major, arg, next + n, nil
 }
 
-// appendHead appends the shortest head.
 func appendHead(b []byte, major byte, arg uint64) []byte {
 	switch m := major << 5; {
 	case arg < 24:

@@ -5,7 +5,7 @@ import (
 	"testing"
 )
 
-// A key is accepted exactly when it is a canonical text, whatever its head and length.
+// A map key is accepted exactly if it is a canonical text, whatever its head and length.
 func TestKeysAreCheckedAsTexts(t *testing.T) {
 	for head := range 256 {
 		for _, fill := range []string{"a", "é", "a\x80", "\x01", "\x18"} {

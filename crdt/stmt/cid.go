@@ -8,21 +8,20 @@ import (
 // maxCID is the longest text of a CID in bytes.
 const maxCID = 128
 
-// IsCID says whether s is a CID as packs and bases are named in statements:
-// version 1, SHA-256, lower-case unpadded base32 ("b…"), at most 128 bytes. Any
-// codec will do; whether the content is what it says is for the store to see.
+// IsCID reports whether s is a CID in the form that statements use: version 1, SHA-256, lower-case
+// unpadded base32 ("b…"), at most 128 bytes. It accepts any codec; the store checks the content.
 func IsCID(s string) bool {
 	if len(s) < 2 || len(s) > maxCID || s[0] != 'b' {
 		return false
 	}
-	var text, again, bytes [maxCID]byte // on the stack: this is asked of every pack of every spec
+	var text, again, bytes [maxCID]byte // on the stack, because every spec calls this
 	n := copy(text[:], s[1:])
 	decoded, err := lowerBase32.Decode(bytes[:], text[:n])
 	b := bytes[:decoded]
 	if err != nil || lowerBase32.EncodedLen(len(b)) != n {
 		return false
 	}
-	if lowerBase32.Encode(again[:], b); string(again[:n]) != s[1:] { // one CID, one text
+	if lowerBase32.Encode(again[:], b); string(again[:n]) != s[1:] { // each CID has only one spelling
 		return false
 	}
 	const sha256Code = 0x12

@@ -2,17 +2,16 @@ package stmt
 
 import "fmt"
 
-// Fields checks that b is canonical and a map, and calls each for its entries in
-// their order: the key as bytes of UTF-8, and the encoded value, both in b. It ends
-// with the first error of each. It is for what is read by the thousand, where
-// [Unmarshal] costs more than what it reads.
+// Fields checks that b is a canonical map, and calls each for every entry in order, until each
+// fails. key is UTF-8 and value is encoded; both point into b. Use Fields on hot paths, where
+// [Unmarshal] is too slow.
 func Fields(b []byte, each func(key, value []byte) error) error {
 	major, pairs, at, err := checkHead(b, 0)
 	if err != nil {
 		return err
 	}
 	if major != majorMap {
-		return fmt.Errorf("%w: no map", ErrShape)
+		return fmt.Errorf("%w: not a map", ErrShape)
 	}
 	if at, err = walkMap(b, 0, at, pairs, 0, each); err != nil {
 		return err
@@ -23,14 +22,14 @@ func Fields(b []byte, each func(key, value []byte) error) error {
 	return nil
 }
 
-// Elements calls each for the encoded elements of an array within canonical bytes.
+// Elements calls each for every encoded element of the canonical array b.
 func Elements(b []byte, each func(value []byte) error) error {
 	major, n, at, err := checkHead(b, 0)
 	if err != nil {
 		return err
 	}
 	if major != majorArray {
-		return fmt.Errorf("%w: no array", ErrShape)
+		return fmt.Errorf("%w: not an array", ErrShape)
 	}
 	for range n {
 		end, err := checkValue(b, at, 1)
@@ -45,41 +44,39 @@ func Elements(b []byte, each func(value []byte) error) error {
 	return nil
 }
 
-// Uint reads an encoded integer that is not negative.
+// Uint decodes an unsigned integer.
 func Uint(b []byte) (uint64, error) {
 	major, n, _, err := checkHead(b, 0)
 	if err == nil && major != majorUint {
-		err = fmt.Errorf("%w: no integer from 0", ErrShape)
+		err = fmt.Errorf("%w: not an unsigned integer", ErrShape)
 	}
 	return n, err
 }
 
-// Text reads an encoded text.
+// Text decodes a text.
 func Text(b []byte) (string, error) {
 	s, err := stringOf(b, majorText)
 	return string(s), err
 }
 
-// Bytes reads an encoded byte string, which is not copied.
+// Bytes decodes a byte string. The result points into b.
 func Bytes(b []byte) ([]byte, error) { return stringOf(b, majorBytes) }
 
-// stringOf returns what follows the head of a string that is all of b.
+// stringOf returns the content of the string that fills b.
 func stringOf(b []byte, want byte) ([]byte, error) {
 	major, n, at, err := checkHead(b, 0)
 	switch {
 	case err != nil:
 		return nil, err
 	case major != want:
-		return nil, fmt.Errorf("%w: another type of value", ErrShape)
+		return nil, fmt.Errorf("%w: value of the wrong type", ErrShape)
 	case n != uint64(len(b)-at):
 		return nil, fmt.Errorf("%w: string cut short", ErrEncoding)
 	}
 	return b[at:len(b):len(b)], nil
 }
 
-// AppendUint appends an unsigned integer in canonical form; the other Append
-// functions are its like. Whoever appends a map or an array appends so many pairs,
-// sorted by their keys' encodings, or elements after it.
+// AppendUint appends an unsigned integer. Like all Append functions, it writes the canonical form.
 func AppendUint(b []byte, n uint64) []byte { return appendHead(b, majorUint, n) }
 
 // AppendBytes appends a byte string.
@@ -90,8 +87,8 @@ func AppendText(b []byte, s string) []byte {
 	return append(appendHead(b, majorText, uint64(len(s))), s...)
 }
 
-// AppendArray begins an array of n elements.
+// AppendArray starts an array. The caller must then append n elements.
 func AppendArray(b []byte, n int) []byte { return appendHead(b, majorArray, uint64(n)) }
 
-// AppendMap begins a map of n pairs.
+// AppendMap starts a map. The caller must then append n pairs, sorted by their encoded keys.
 func AppendMap(b []byte, n int) []byte { return appendHead(b, majorMap, uint64(n)) }

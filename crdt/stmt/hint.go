@@ -8,11 +8,10 @@ import (
 // MaxHint is the largest raw hint in bytes.
 const MaxHint = 512
 
-// HintBody is the body of a [KindHint] statement. Its author, a node, suspects Peer
-// as it was in boot epoch Epoch after Count contradictions; or, with Alive, is Peer
-// itself and says that it is alive in that incarnation. Of one author hints are
-// ordered by (Epoch, Seq) of the statement: its boot epoch, and a number that rises
-// with every hint. Hints are spread by gossip, and neither stored nor authority.
+// HintBody is the body of a [KindHint] statement. Its author, a node, suspects Peer in the
+// incarnation (Epoch, Count): Peer's boot epoch and its number of refutations. With Alive, the
+// author is Peer and refutes a suspicion. One author's hints are ordered by the statement's (Epoch,
+// Seq). Hints travel by gossip; they are not stored and decide nothing.
 type HintBody struct {
 	Peer  Key    `cbor:"peer"`
 	Alive bool   `cbor:"alive,omitempty"`
@@ -22,11 +21,7 @@ type HintBody struct {
 
 // SignHint signs h with the node's key.
 func SignHint(node ed25519.PrivateKey, net NetworkID, h HintBody, epoch, seq uint64) ([]byte, error) {
-	body, err := Marshal(h)
-	if err != nil {
-		return nil, err
-	}
-	return Sign(node, Statement{Kind: KindHint, Network: net, Epoch: epoch, Seq: seq, Body: body})
+	return signBody(node, Statement{Kind: KindHint, Network: net, Epoch: epoch, Seq: seq}, h)
 }
 
 // PeekHint decodes a hint without checking its signature; use it as [Peek]. Errors
@@ -41,13 +36,13 @@ func PeekHint(raw []byte, net NetworkID) (*Statement, HintBody, error) {
 		return nil, h, err
 	}
 	if s.Kind != KindHint || len(s.Deps) > 0 || s.Via != nil {
-		return nil, h, fmt.Errorf("%w: %s is no hint", ErrShape, s.Kind)
+		return nil, h, fmt.Errorf("%w: a %s statement is not a hint", ErrShape, s.Kind)
 	}
 	if err := Unmarshal(s.Body, &h); err != nil {
 		return nil, h, err
 	}
 	if h.Peer.IsZero() || h.Alive != (h.Peer == s.Author) {
-		return nil, h, fmt.Errorf("%w: hint of a node that is not its to say", ErrShape)
+		return nil, h, fmt.Errorf("%w: a hint must suspect another node or say that its author is alive", ErrShape)
 	}
 	return s, h, nil
 }

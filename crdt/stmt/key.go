@@ -21,19 +21,16 @@ type Key [ed25519.PublicKeySize]byte
 // ErrKey is wrapped by every error about the text form of a [Key].
 var ErrKey = errors.New("stmt: invalid key")
 
-// peerIDPrefix is what libp2p puts before an Ed25519 public key to make a peer
-// ID: multihash "identity" (0x00), length 36, then the protobuf PublicKey
-// {Type: Ed25519 (08 01), Data: 32 bytes (12 20)}. See the libp2p peer-ids
-// specification.
+// peerIDPrefix precedes an Ed25519 public key in a libp2p peer ID: multihash "identity" (0x00),
+// length 36, then the protobuf PublicKey {Type: Ed25519 (08 01), Data: 32 bytes (12 20)}.
 var peerIDPrefix = []byte{0x00, 0x24, 0x08, 0x01, 0x12, 0x20}
 
-// KeyOf returns the public half of priv. It panics when priv has a wrong
-// length, which is a programming error.
+// KeyOf returns the public key of priv. It panics if priv has the wrong length.
 func KeyOf(priv ed25519.PrivateKey) Key {
 	return Key(priv.Public().(ed25519.PublicKey))
 }
 
-// IsZero says whether k is no identity at all.
+// IsZero reports whether k is the zero Key.
 func (k Key) IsZero() bool { return k == Key{} }
 
 // PeerID returns the binary libp2p peer ID of k (38 bytes), which converts to
@@ -48,8 +45,7 @@ func (k Key) String() string {
 	return base58.Encode([]byte(k.PeerID()))
 }
 
-// Short returns the end of [Key.String] for people: "…sT3FxVeS". The beginning is
-// the same for all keys.
+// Short returns the end of [Key.String] for display: "…sT3FxVeS". All keys start alike.
 func (k Key) Short() string {
 	s := k.String()
 	if len(s) < 12 {
@@ -101,7 +97,7 @@ func ParseKey(s string) (Key, error) {
 	if b, err := base64.RawURLEncoding.Strict().DecodeString(plain); err == nil && len(b) == len(Key{}) {
 		return Key(b), nil
 	}
-	return Key{}, fmt.Errorf("%w: %q is no peer ID, hex or base64 form of an Ed25519 public key", ErrKey, s)
+	return Key{}, fmt.Errorf("%w: %q is not an Ed25519 public key in peer ID, hex or base64 form", ErrKey, s)
 }
 
 // KeyOfPeerID is the inverse of [Key.PeerID]: id is a binary peer ID, such as
@@ -118,8 +114,8 @@ func KeyOfPeerID(id string) (Key, error) {
 // its root key. A zero root makes an open network, which admits everyone.
 type NetworkID [sha256.Size]byte
 
-// NewNetworkID returns the ID of the network called name under root, with settings
-// as usual ([Settings.NetworkID]). Renaming a network makes another network.
+// NewNetworkID returns the ID of a network with default settings (see [Settings.NetworkID]). A
+// different name gives a different network.
 func NewNetworkID(name string, root Key) NetworkID {
 	h := sha256.New()
 	h.Write([]byte("formation/network/1\x00"))
@@ -138,8 +134,8 @@ func (n NetworkID) Short() string { return lowerBase32.EncodeToString(n[:10]) }
 // String returns the ID in hexadecimal.
 func (n NetworkID) String() string { return hex.EncodeToString(n[:]) }
 
-// ID names a statement: SHA-256 of its signed bytes (tag, kind and payload; not
-// the signature, so two signatures of one content are one statement).
+// ID identifies a statement. It is the SHA-256 of the tag, kind and payload. It omits the
+// signature, so two signatures of one content are one statement.
 type ID [sha256.Size]byte
 
 // String returns the ID in hexadecimal.

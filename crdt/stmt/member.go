@@ -7,107 +7,100 @@ import (
 	"slices"
 )
 
-// Role is what a member may do.
+// Role is a set of permissions of a member.
 type Role string
 
-// The roles. RoleOperator includes RoleOwner: whoever may run nodes may ship.
+// The roles. RoleOperator includes RoleOwner.
 const (
 	RoleNode     Role = "node"     // runs instances, publishes node and claim registers
 	RoleOperator Role = "operator" // administers nodes
 	RoleOwner    Role = "owner"    // owns instances
 )
 
-func (r Role) valid() bool { return r == RoleNode || r == RoleOperator || r == RoleOwner }
+func (r Role) isValid() bool { return r == RoleNode || r == RoleOperator || r == RoleOwner }
 
 // Errors of membership and session checks.
 var (
-	// ErrAuthority: well-formed and signed, but by a key that may not say it.
+	// ErrAuthority means that a statement is validly signed, but its author may not make it.
 	ErrAuthority = errors.New("stmt: author has no authority for this statement")
-	// ErrExpired: an invite or a session is over.
+	// ErrExpired means that an invite or a session has expired.
 	ErrExpired = errors.New("stmt: expired")
 )
 
-// MemberBody is the body of a [KindMember] statement. Exactly one form:
+// MemberBody is the body of a [KindMember] statement. It has one of three forms:
 //
-//   - admission: Key and Role; author the root, or an invite key with the
-//     root's invite in Via;
-//   - revocation: Key and Revoked, Role the one withdrawn or "" for all; author
-//     the root; it wins over every admission, whenever that was made. Revoking
-//     an invite key revokes whoever it admitted. Of RoleNode alone also by an
-//     operator of the node, with the node's word for it in Via;
-//   - wildcard: AnyOwner with RoleOwner and no Key; author the root; the latest
-//     by (Epoch, Seq) holds, and Revoked ends it. While it holds every key that
-//     is not revoked is a member with RoleOwner.
+//   - Admission: Key and Role. The author is the root, or an invite key with the root's invite in
+//     Via.
+//   - Revocation: Key, Revoked, and the withdrawn Role ("" for all). The author is the root. It
+//     overrides all admissions, earlier or later. Revoking an invite key revokes the keys that it
+//     admitted. A node's operator may revoke its RoleNode, with the node's operator statement in
+//     Via.
+//   - Wildcard: AnyOwner and RoleOwner, without Key. The author is the root. It gives RoleOwner to
+//     every key that is not revoked. The latest by (Epoch, Seq) counts, and Revoked ends it.
 type MemberBody struct {
 	Key      Key  `cbor:"key,omitzero"`
 	Role     Role `cbor:"role,omitempty"`
 	AnyOwner bool `cbor:"any,omitempty"`
 	Revoked  bool `cbor:"revoked,omitempty"`
-	// Operator is the operator key a node belongs to, for the allow-lists of
-	// specs. It counts only in statements by the root.
+	// Operator is the node's operator, for Spec.Operators. It counts only in the root's statements.
 	Operator Key `cbor:"operator,omitzero"`
-	// Quota bounds the owner that is admitted, or every owner that the wildcard
-	// alone admits. It counts only in statements by the root; whom an invite
-	// admits is bounded by the invite.
+	// Quota limits the admitted owner, or every owner that only the wildcard admits. It counts only
+	// in the root's statements; an admission by invite gets the invite's quota.
 	Quota Quota `cbor:"quota,omitzero"`
-	// Ended, in an admission of an owner by the root, is the opposite of it: while it is
-	// the latest, Key is no owner, whoever else admits it. What the owner has signed is
-	// held on. Versions that do not know the field take it for an admission, so it goes
-	// with Nothing as its Quota, and they run none of the owner's instances.
+	// Ended turns the root's admission of an owner into a removal. While this statement is the
+	// latest, Key is not an owner, whatever else admits it; its statements stay stored. Older
+	// versions read it as an admission, so it must have the Quota Nothing, which stops the owner's
+	// instances there too.
 	Ended bool `cbor:"ended,omitempty"`
-	// OfInvite, in a revocation by the root: Key is that of an invite. With a Role nobody
-	// joins by it in that role any more, and those who have joined stay.
+	// OfInvite marks Key as an invite key in a revocation by the root. With a Role, the invite
+	// stops admitting to that role, but its members stay.
 	OfInvite bool `cbor:"invite,omitempty"`
-	// Bases, in a revocation of a node, are names of bases that the node published and
-	// that go on to count, at most MaxBases.
+	// Bases, in the revocation of a node, lists up to MaxBases of its base names that still count.
 	Bases []BaseBody `cbor:"bases,omitempty"`
 }
 
-// MaxBases is how many names of bases a revocation has.
+// MaxBases is the most base names in a revocation.
 const MaxBases = 16
 
-// Nothing is the least that a quota can allow: no instance fits it.
+// Nothing is the smallest quota. No instance fits it.
 var Nothing = Quota{Instances: 1, Replicas: 1, CPUs: 1, Memory: 1, Disk: 1}
 
-// Quota bounds what one owner may have in a network. A field of zero is no
-// bound.
+// Quota limits what one owner may run in a network. A zero field is unlimited.
 type Quota struct {
 	Instances int    `cbor:"instances,omitempty"`
-	Replicas  int    `cbor:"replicas,omitempty"` // of all instances together, and so the next
+	Replicas  int    `cbor:"replicas,omitempty"` // this and the next fields are totals of all instances
 	CPUs      int    `cbor:"cpus,omitempty"`     // virtual CPUs
 	Memory    uint64 `cbor:"mem,omitempty"`      // bytes
 	Disk      uint64 `cbor:"disk,omitempty"`     // bytes
 }
 
-// Join returns the larger bound in every field: what holds for whom two
-// admissions bound.
+// Join returns the looser limit of each field. That is the quota of an owner with two admissions.
 func (q Quota) Join(o Quota) Quota {
 	return Quota{
-		Instances: looser(q.Instances, o.Instances), Replicas: looser(q.Replicas, o.Replicas),
-		CPUs: looser(q.CPUs, o.CPUs), Memory: looser(q.Memory, o.Memory), Disk: looser(q.Disk, o.Disk),
+		Instances: looserLimit(q.Instances, o.Instances), Replicas: looserLimit(q.Replicas, o.Replicas),
+		CPUs: looserLimit(q.CPUs, o.CPUs), Memory: looserLimit(q.Memory, o.Memory), Disk: looserLimit(q.Disk, o.Disk),
 	}
 }
 
-// Within says whether q allows nothing that o does not.
+// Within reports whether q allows nothing that o does not.
 func (q Quota) Within(o Quota) bool { return q.Join(o) == o }
 
-func looser[T int | uint64](a, b T) T {
+func looserLimit[T int | uint64](a, b T) T {
 	if a == 0 || b == 0 {
 		return 0
 	}
 	return max(a, b)
 }
 
-func (q Quota) check() error {
+func (q Quota) checkShape() error {
 	if q.Instances < 0 || q.Replicas < 0 || q.CPUs < 0 {
 		return fmt.Errorf("%w: quota %+v", ErrShape, q)
 	}
 	return nil
 }
 
-// InviteBody is the body of a [KindInvite] statement: the root lets the holder
-// of the private half of Invite admit keys to Roles until Expires, each owner with
-// Quota.
+// InviteBody is the body of a [KindInvite] statement. The root lets the key Invite admit keys to
+// Roles until Expires. Each admitted owner gets Quota.
 type InviteBody struct {
 	Invite  Key    `cbor:"invite"`
 	Roles   []Role `cbor:"roles"`
@@ -115,11 +108,11 @@ type InviteBody struct {
 	Quota   Quota  `cbor:"quota,omitzero"`
 }
 
-// MaxOperators is how many operators a node names.
+// MaxOperators is the most operators that a node can name.
 const MaxOperators = 8
 
-// OperatorBody is the body of a [KindOperator] statement: its author, a node, says
-// that Keys run it and may take it out of the network, for good.
+// OperatorBody is the body of a [KindOperator] statement. Its author, a node, names the keys that
+// run it and may remove it from the network permanently.
 type OperatorBody struct {
 	Keys []Key `cbor:"keys"` // 1 to MaxOperators, strictly ascending
 }
@@ -128,40 +121,31 @@ type OperatorBody struct {
 type Member struct {
 	MemberBody
 	Statement  *Statement
-	Invite     Key   // the invite key that admitted, zero if the root did
-	Expires    int64 // Unix seconds until which the invite admits; 0 if the root did
+	Invite     Key   // the admitting invite key; zero for the root
+	Expires    int64 // expiry of the invite in Unix seconds; 0 for the root
 	ByOperator bool  // a revocation by an operator of the node
 }
 
-// NewInvite makes an invite key from seed (32 bytes) and the root's statement
-// that delegates to it; Invite of i is filled in.
+// NewInvite returns the root's statement that delegates to the invite key derived from seed (32
+// bytes). It ignores i.Invite.
 func NewInvite(root ed25519.PrivateKey, net NetworkID, seed []byte, i InviteBody) ([]byte, error) {
 	if len(seed) != ed25519.SeedSize {
 		return nil, fmt.Errorf("%w: invite seed of %d bytes", ErrShape, len(seed))
 	}
 	i.Invite = KeyOf(ed25519.NewKeyFromSeed(seed))
-	body, err := Marshal(i)
-	if err != nil {
-		return nil, err
-	}
-	return Sign(root, Statement{Kind: KindInvite, Network: net, Body: body})
+	return signBody(root, Statement{Kind: KindInvite, Network: net}, i)
 }
 
-// SignMember signs a member statement: priv is the root's key (via nil) or an
-// invite key (via the root's raw invite). epoch and seq order wildcards and are
-// 0 otherwise.
+// SignMember signs a member statement. priv is the root key, with a nil via, or an invite or
+// operator key, with its raw delegation in via. epoch and seq order the root's wildcards and
+// admissions.
 func SignMember(priv ed25519.PrivateKey, net NetworkID, m MemberBody, via []byte, epoch, seq uint64) ([]byte, error) {
-	body, err := Marshal(m)
-	if err != nil {
-		return nil, err
-	}
-	return Sign(priv, Statement{Kind: KindMember, Network: net, Epoch: epoch, Seq: seq, Via: via, Body: body})
+	return signBody(priv, Statement{Kind: KindMember, Network: net, Epoch: epoch, Seq: seq, Via: via}, m)
 }
 
-// CheckMember verifies a member statement offline, with the network's root key
-// alone. Expiry and revocation are not decided here: the caller compares
-// Expires with its clock when it meets the joiner first, and knows revocations.
-// Errors wrap those of [Verify] or ErrAuthority.
+// CheckMember verifies a member statement offline, with only the network's root key. The caller
+// must check for revocations, and compare Expires with its clock when it first meets the joiner.
+// Errors wrap those of [Verify], or ErrAuthority.
 func CheckMember(raw []byte, net NetworkID, root Key) (*Member, error) {
 	s, err := Verify(raw, net)
 	if err != nil {
@@ -174,12 +158,12 @@ func CheckMember(raw []byte, net NetworkID, root Key) (*Member, error) {
 func MemberOf(s *Statement, root Key) (*Member, error) {
 	m := &Member{Statement: s}
 	if s.Kind != KindMember {
-		return nil, fmt.Errorf("%w: %s is no member statement", ErrShape, s.Kind)
+		return nil, fmt.Errorf("%w: a %s statement is not a member statement", ErrShape, s.Kind)
 	}
 	if err := Unmarshal(s.Body, &m.MemberBody); err != nil {
 		return nil, err
 	}
-	if err := m.check(); err != nil {
+	if err := m.checkShape(); err != nil {
 		return nil, err
 	}
 	if s.Author == root && !root.IsZero() {
@@ -218,10 +202,10 @@ func checkInvite(s *Statement, root Key) (*InviteBody, error) {
 	if inv.Invite != s.Author {
 		return nil, fmt.Errorf("%w: the invite is for %s", ErrAuthority, inv.Invite)
 	}
-	return &inv, inv.Quota.check()
+	return &inv, inv.Quota.checkShape()
 }
 
-func (m *Member) check() error {
+func (m *Member) checkShape() error {
 	switch {
 	case m.AnyOwner:
 		if !m.Key.IsZero() || m.Role != RoleOwner {
@@ -229,32 +213,28 @@ func (m *Member) check() error {
 		}
 	case m.Key.IsZero():
 		return fmt.Errorf("%w: member without a key", ErrShape)
-	case !m.Role.valid() && (m.Role != "" || !m.Revoked):
+	case !m.Role.isValid() && (m.Role != "" || !m.Revoked):
 		return fmt.Errorf("%w: role %q", ErrShape, m.Role)
 	case m.Ended && (m.Revoked || m.Role == RoleNode):
-		return fmt.Errorf("%w: only an owner's admission ends so", ErrShape)
+		return fmt.Errorf("%w: only the admission of an owner or operator can be ended", ErrShape)
 	case len(m.Bases) > MaxBases:
-		return fmt.Errorf("%w: %d names of bases", ErrShape, len(m.Bases))
+		return fmt.Errorf("%w: %d base names", ErrShape, len(m.Bases))
 	}
-	return m.Quota.check()
+	return m.Quota.checkShape()
 }
 
-// SignOperators has a node name those who run it, in any order.
+// SignOperators signs a node's list of its operators. keys may be in any order.
 func SignOperators(node ed25519.PrivateKey, net NetworkID, keys []Key) ([]byte, error) {
 	keys = slices.Clone(keys)
 	slices.SortFunc(keys, Key.Compare)
 	b := OperatorBody{Keys: slices.Compact(keys)}
-	if err := b.check(); err != nil {
+	if err := b.checkShape(); err != nil {
 		return nil, err
 	}
-	body, err := Marshal(b)
-	if err != nil {
-		return nil, err
-	}
-	return Sign(node, Statement{Kind: KindOperator, Network: net, Body: body})
+	return signBody(node, Statement{Kind: KindOperator, Network: net}, b)
 }
 
-// OperatorsOf reads what SignOperators made; that node signed it is checked.
+// OperatorsOf checks that node signed a statement of SignOperators, and returns its keys.
 func OperatorsOf(raw []byte, net NetworkID, node Key) ([]Key, error) {
 	if _, err := Verify(raw, net); err != nil {
 		return nil, err
@@ -262,24 +242,24 @@ func OperatorsOf(raw []byte, net NetworkID, node Key) ([]Key, error) {
 	return PeekOperators(raw, net, node)
 }
 
-// PeekOperators is [OperatorsOf] without a check of the signature: for who has raw
-// from the node's own register.
+// PeekOperators is [OperatorsOf] without the signature check, for a statement taken from the node's
+// own record.
 func PeekOperators(raw []byte, net NetworkID, node Key) ([]Key, error) {
 	s, err := Peek(raw, net)
 	if err != nil {
 		return nil, err
 	}
 	if s.Kind != KindOperator || s.Author != node {
-		return nil, fmt.Errorf("%w: not the word of %s on its operators", ErrAuthority, node)
+		return nil, fmt.Errorf("%w: not an operator statement of %s", ErrAuthority, node)
 	}
 	var b OperatorBody
 	if err := Unmarshal(s.Body, &b); err != nil {
 		return nil, err
 	}
-	return b.Keys, b.check()
+	return b.Keys, b.checkShape()
 }
 
-func (b OperatorBody) check() error {
+func (b OperatorBody) checkShape() error {
 	if len(b.Keys) == 0 || len(b.Keys) > MaxOperators || b.Keys[0].IsZero() {
 		return fmt.Errorf("%w: %d operators", ErrShape, len(b.Keys))
 	}
@@ -291,14 +271,14 @@ func (b OperatorBody) check() error {
 	return nil
 }
 
-// checkOperator: node has named the author of s.
+// checkOperator checks that node has named the author of s as an operator.
 func checkOperator(s *Statement, node Key) error {
 	keys, err := OperatorsOf(s.Via, s.Network, node)
 	if err != nil {
 		return fmt.Errorf("operators: %w", err)
 	}
 	if !slices.Contains(keys, s.Author) {
-		return fmt.Errorf("%w: %s is no operator of %s", ErrAuthority, s.Author, node)
+		return fmt.Errorf("%w: %s is not an operator of %s", ErrAuthority, s.Author, node)
 	}
 	return nil
 }

@@ -2,10 +2,10 @@ package stmt
 
 import "fmt"
 
-// The payload is the signed map. Its keys are one letter: statements are many and
-// small. It is written and read by hand, as every statement is several times.
+// The payload is the signed map. Its keys have one letter, because statements are small and many.
+// The codec is hand-written, because every statement is decoded several times.
 
-// appendPayload appends the map that says s. Its body has to be canonical.
+// appendPayload appends the payload of s. s.Body must be canonical.
 func (s *Statement) appendPayload(b []byte) []byte {
 	n := 4
 	for _, has := range []bool{len(s.Deps) > 0, s.Epoch > 0, s.Seq > 0, s.Time > 0, len(s.Via) > 0} {
@@ -41,7 +41,7 @@ func appendNumber(b []byte, key string, n uint64) []byte {
 	return AppendUint(AppendText(b, key), n)
 }
 
-// readField reads one entry of the payload; it passes over those it does not know.
+// readField decodes one entry of the payload, and ignores unknown keys.
 func (s *Statement) readField(key, value []byte) (err error) {
 	switch string(key) {
 	case "k":

@@ -33,7 +33,7 @@ func TestSettings(t *testing.T) {
 	}
 }
 
-// The longest name that somebody can have below the longest zone is a domain name.
+// The longest name below the longest zone is still a valid domain name.
 func TestRoomForNames(t *testing.T) {
 	const label, owner = 63, 62
 	if n := len("_65535._tcp.63.") + label + len(".") + owner + len(".") + MaxZone; n > 253 {
@@ -41,8 +41,8 @@ func TestRoomForNames(t *testing.T) {
 	}
 }
 
-// A network with other settings is another network, and its settings are those that
-// count, said or not.
+// Different settings give a different network ID. Explicit defaults give the same ID as absent
+// ones.
 func TestNetworkIDHasSettings(t *testing.T) {
 	usual := NewNetworkID("test", root)
 	for _, s := range []Settings{{}, {Prefix4: DefaultPrefix4}, {Zone: DefaultZone}, Settings{}.Full()} {
@@ -66,7 +66,7 @@ func TestNetworkIDHasSettings(t *testing.T) {
 	}
 }
 
-// A ticket says the settings, and one with wrong ones is none.
+// A ticket carries the settings. A ticket with invalid settings is refused.
 func TestTicketHasSettings(t *testing.T) {
 	s := Settings{Prefix4: netip.MustParsePrefix("100.64.0.0/10"), Zone: "fog.example.org"}
 	invite, err := NewInvite(priv("root"), s.NetworkID("test", root), priv("invite").Seed(), InviteBody{Roles: []Role{RoleNode}, Expires: now.Unix() + 60})

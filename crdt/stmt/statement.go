@@ -9,12 +9,12 @@ import (
 
 // Limits on every statement.
 const (
-	// MaxStatement is the largest raw statement in bytes (CONTRACT, Limits).
+	// MaxStatement is the largest raw statement in bytes.
 	MaxStatement = 8 << 10
 	// MaxDeps is the largest number of dependencies.
 	MaxDeps = 64
-	// MaxTime bounds [Statement.Time]: 2100-01-01T00:00:00Z. An unbounded
-	// time poisons the Automerge engine, and a date past this one is a lie.
+	// MaxTime is the largest [Statement.Time], 2100-01-01T00:00:00Z. Huge times corrupt an
+	// Automerge document.
 	MaxTime = 4102444800
 	// maxKind is the longest kind in bytes.
 	maxKind = 16
@@ -23,43 +23,43 @@ const (
 // Errors of [Verify] and [Sign]; returned errors wrap one of them or
 // [ErrEncoding].
 var (
-	// ErrTooLarge: the statement exceeds a limit of this package.
+	// ErrTooLarge means that the statement exceeds a limit of this package.
 	ErrTooLarge = errors.New("stmt: statement too large")
-	// ErrShape: canonical, but not a statement.
+	// ErrShape means that the bytes are canonical, but not a statement.
 	ErrShape = errors.New("stmt: malformed statement")
-	// ErrNetwork: a statement of another network.
+	// ErrNetwork means that the statement belongs to another network.
 	ErrNetwork = errors.New("stmt: statement of another network")
-	// ErrSignature: the signature does not verify.
+	// ErrSignature means that the signature is invalid.
 	ErrSignature = errors.New("stmt: bad signature")
 )
 
-// Kind says what a statement is about. It is part of what is signed.
+// Kind is the type of a statement. The signature covers it.
 type Kind string
 
-// The kinds. A verifier accepts other kinds, so that newer members' statements
-// can be relayed; package crdt stores only those that it has a rule for.
+// The kinds. Verify also accepts unknown kinds, so that statements of newer versions can be
+// relayed. Package crdt stores only the kinds that it knows.
 const (
 	KindMember   Kind = "member"   // admits or revokes a key
 	KindInvite   Kind = "invite"   // the root's delegation to an invite key
-	KindOperator Kind = "operator" // a node's delegation to those who run it
-	KindOwner    Kind = "owner"    // which instances of an owner live
+	KindOperator Kind = "operator" // a node's delegation to its operators
+	KindOwner    Kind = "owner"    // an owner's instances and devices
 	KindSpec     Kind = "spec"     // a change of one instance's desired state
 	KindSecret   Kind = "secret"   // one secret of an instance, encrypted
-	KindNode     Kind = "node"     // what a node is and has
-	KindClaim    Kind = "claim"    // what a node does with one slot
-	KindHint     Kind = "hint"     // suspicion or contradiction; gossip only
+	KindNode     Kind = "node"     // a node record
+	KindClaim    Kind = "claim"    // a node's claim on one slot
+	KindHint     Kind = "hint"     // a suspicion or its refutation; gossip only
 	KindSession  Kind = "session"  // binds a connection to an owner; never stored
 	KindBase     Kind = "base"     // a publisher's name for a base
 )
 
-// Statement is one verified or to be signed sentence.
+// Statement is a decoded statement, or one to be signed.
 type Statement struct {
 	Kind    Kind
 	Network NetworkID
 	Author  Key
-	Epoch   uint64 // meaning by kind: boot epoch of a register, epoch of a spec
-	Seq     uint64 // meaning by kind: strictly increasing per author or actor
-	Time    int64  // Unix seconds, 0…MaxTime; display only, never authority
+	Epoch   uint64 // the boot epoch of a register, or the epoch of a spec
+	Seq     uint64 // strictly increasing per author or actor
+	Time    int64  // Unix seconds, 0…MaxTime; for display only
 	Deps    []ID   // statements this one has seen; at most MaxDeps
 	Via     []byte // raw statement that delegates to Author, or nil
 	Body    []byte // canonical DAG-CBOR map of the kind
@@ -87,7 +87,7 @@ func openEnvelope(raw []byte) (payload, sig []byte, err error) {
 		return nil, nil, err
 	}
 	if raw[0] != majorArray<<5|2 {
-		return nil, nil, fmt.Errorf("%w: no array of two", ErrShape)
+		return nil, nil, fmt.Errorf("%w: not an array of two elements", ErrShape)
 	}
 	at := 1
 	for _, part := range []*[]byte{&payload, &sig} {
@@ -96,25 +96,25 @@ func openEnvelope(raw []byte) (payload, sig []byte, err error) {
 			return nil, nil, err
 		}
 		if major != majorBytes {
-			return nil, nil, fmt.Errorf("%w: no array of byte strings", ErrShape)
+			return nil, nil, fmt.Errorf("%w: not an array of byte strings", ErrShape)
 		}
-		at = next + int(n) // canonical: it ends within raw
+		at = next + int(n) // within raw, because raw is canonical
 		*part = raw[next:at:at]
 	}
 	return payload, sig, nil
 }
 
-// signedBytes is what the signature covers and the ID hashes. The function is
-// inlined, so a statement of the usual size stays on the caller's stack.
+// signedBytes returns the input of the signature and of the ID. It is inlined, so a statement of
+// the usual size stays on the caller's stack.
 func signedBytes(k Kind, payload []byte) []byte {
 	b := make([]byte, 0, 1<<10)
-	b = append(b, domain...)
+	b = append(b, signatureDomain...)
 	b = append(b, k...)
 	b = append(b, 0)
 	return append(b, payload...)
 }
 
-const domain = "formation/stmt/1\x00"
+const signatureDomain = "formation/stmt/1\x00"
 
 // Sign encodes and signs s. s.Author may be zero (it becomes priv's key) and
 // must be priv's key otherwise; s.ID and s.Raw are ignored. Errors wrap
@@ -127,8 +127,16 @@ func Sign(priv ed25519.PrivateKey, s Statement) ([]byte, error) {
 	return st.Raw, nil
 }
 
-// Make is [Sign] and returns what [Verify] does of the raw statement. It shares
-// the dependencies, delegation and body of s.
+// signBody signs s with the encoding of body.
+func signBody(priv ed25519.PrivateKey, s Statement, body any) (raw []byte, err error) {
+	if s.Body, err = Marshal(body); err != nil {
+		return nil, err
+	}
+	return Sign(priv, s)
+}
+
+// Make is like [Sign], but returns the decoded statement. The result shares Deps, Via and Body with
+// s.
 func Make(priv ed25519.PrivateKey, s Statement) (*Statement, error) {
 	if len(priv) != ed25519.PrivateKeySize {
 		return nil, fmt.Errorf("%w: private key of %d bytes", ErrShape, len(priv))
@@ -140,7 +148,7 @@ func Make(priv ed25519.PrivateKey, s Statement) (*Statement, error) {
 	if s.Author != author {
 		return nil, fmt.Errorf("%w: author %s is not the signing key %s", ErrShape, s.Author, author)
 	}
-	p, err := encode(&s)
+	p, err := encodePayload(&s)
 	if err != nil {
 		return nil, err
 	}
@@ -150,16 +158,14 @@ func Make(priv ed25519.PrivateKey, s Statement) (*Statement, error) {
 	return &s, nil
 }
 
-// Fits says whether Sign, with the key of s.Author, would sign s: nil, or its
-// error.
+// Fits returns the error that Sign would return for s, without signing it.
 func Fits(s Statement) error {
-	_, err := encode(&s)
+	_, err := encodePayload(&s)
 	return err
 }
 
-// encode returns the payload of s.
-func encode(s *Statement) ([]byte, error) {
-	if err := s.check(); err != nil {
+func encodePayload(s *Statement) ([]byte, error) {
+	if err := s.checkShape(); err != nil {
 		return nil, err
 	}
 	p := s.appendPayload(make([]byte, 0, 192+len(s.Deps)*(2+len(ID{}))+len(s.Via)+len(s.Body)))
@@ -172,10 +178,9 @@ func encode(s *Statement) ([]byte, error) {
 	return p, nil
 }
 
-// Peek decodes raw without checking its signature: size, then shape, then
-// network. What it returns is hostile input; use it to drop the stale and the
-// unwanted cheaply, and [Statement.CheckSignature] before believing anything. The
-// statement shares memory with raw, which must not change afterwards.
+// Peek decodes raw and checks its size, shape and network, but not its signature. Use the result
+// only to drop unwanted statements cheaply, and call [Statement.CheckSignature] before trusting it.
+// The statement points into raw, which must not change afterwards.
 func Peek(raw []byte, net NetworkID) (*Statement, error) {
 	if len(raw) > MaxStatement {
 		return nil, fmt.Errorf("%w: %d bytes, at most %d", ErrTooLarge, len(raw), MaxStatement)
@@ -191,7 +196,7 @@ func Peek(raw []byte, net NetworkID) (*Statement, error) {
 	if err := Fields(pay, s.readField); err != nil {
 		return nil, fmt.Errorf("payload: %w", err)
 	}
-	if err := s.check(); err != nil {
+	if err := s.checkShape(); err != nil {
 		return nil, err
 	}
 	if s.Author.IsZero() {
@@ -204,8 +209,8 @@ func Peek(raw []byte, net NetworkID) (*Statement, error) {
 	return s, nil
 }
 
-// Reread decodes raw, which Peek or Verify has accepted before: without another look
-// at its network, and without its ID.
+// Reread decodes bytes that Peek or Verify has accepted before. It skips the checks, and leaves ID
+// zero.
 func Reread(raw []byte) (*Statement, error) {
 	pay, sig, err := openEnvelope(raw)
 	if err != nil {
@@ -215,10 +220,9 @@ func Reread(raw []byte) (*Statement, error) {
 	return s, Fields(pay, s.readField)
 }
 
-// Verify decodes raw and checks, in this order, size, shape, network and
-// signature. Errors wrap ErrTooLarge, ErrEncoding, ErrShape, ErrNetwork or
-// ErrSignature. The statement shares memory with raw, which must not change
-// afterwards. Whether Author may say it is not checked here.
+// Verify decodes raw and checks its size, shape, network and signature, in that order. It does not
+// check the author's authority. Errors wrap ErrTooLarge, ErrEncoding, ErrShape, ErrNetwork or
+// ErrSignature. The statement points into raw, which must not change afterwards.
 func Verify(raw []byte, net NetworkID) (*Statement, error) {
 	s, err := Peek(raw, net)
 	if err != nil {
@@ -230,8 +234,7 @@ func Verify(raw []byte, net NetworkID) (*Statement, error) {
 	return s, nil
 }
 
-// CheckSignature finishes what Peek began: nil when Author signed the statement,
-// else an error that wraps ErrSignature.
+// CheckSignature checks the signature of a statement from Peek. The error wraps ErrSignature.
 func (s *Statement) CheckSignature() error {
 	if len(s.sig) != ed25519.SignatureSize || !ed25519.Verify(s.Author[:], signedBytes(s.Kind, s.payload), s.sig) {
 		return fmt.Errorf("%w: %s statement of %s", ErrSignature, s.Kind, s.Author)
@@ -239,8 +242,8 @@ func (s *Statement) CheckSignature() error {
 	return nil
 }
 
-// check holds what is true of every statement, on both sides of the wire.
-func (s *Statement) check() error {
+// checkShape checks the rules for every statement, when signing and when decoding.
+func (s *Statement) checkShape() error {
 	switch {
 	case s.Kind == "" || len(s.Kind) > maxKind:
 		return fmt.Errorf("%w: kind of %d bytes", ErrShape, len(s.Kind))
@@ -249,7 +252,7 @@ func (s *Statement) check() error {
 	case len(s.Deps) > MaxDeps:
 		return fmt.Errorf("%w: %d dependencies, at most %d", ErrTooLarge, len(s.Deps), MaxDeps)
 	case len(s.Body) == 0 || s.Body[0]>>5 != majorMap:
-		return fmt.Errorf("%w: body is no map", ErrShape)
+		return fmt.Errorf("%w: body is not a map", ErrShape)
 	}
 	for _, c := range []byte(s.Kind) {
 		if c < 'a' || c > 'z' {
@@ -263,3 +266,16 @@ func (s *Statement) check() error {
 	}
 	return nil
 }
+
+// Verified is a statement whose signature was checked. Only [Check] can create one, so several
+// States can rely on one check. The zero value has no statement.
+type Verified struct{ st *Statement }
+
+// Check is [Verify] for a statement that is to be applied more than once.
+func Check(raw []byte, net NetworkID) (Verified, error) {
+	st, err := Verify(raw, net)
+	return Verified{st}, err
+}
+
+// Statement returns the statement, or nil for the zero value. It is shared: do not modify it.
+func (v Verified) Statement() *Statement { return v.st }

@@ -29,7 +29,7 @@ var (
 )
 
 func TestKeyForms(t *testing.T) {
-	// What libp2p's peer.IDFromPublicKey gives for this key.
+	// This is the result of libp2p's peer.IDFromPublicKey for the key.
 	b, err := hex.DecodeString("1ed1e8fae2c4a144b8be8fd4b47bf3d3b34b871c3cacf6010f0e42d474fce27e")
 	if err != nil {
 		t.Fatal(err)
@@ -63,7 +63,7 @@ func TestNetworkID(t *testing.T) {
 	}
 }
 
-// What one signs the other verifies, and any changed bit is refused.
+// A signed statement verifies, and fails after any bit is changed.
 func TestSignVerify(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		body, err := Marshal(rapid.MapOf(rapid.String(), rapid.SliceOf(rapid.Byte())).Draw(t, "body"))
@@ -96,8 +96,7 @@ func TestSignVerify(t *testing.T) {
 	})
 }
 
-// The marshaller makes canonical bytes, and only those are canonical: decoding
-// and encoding again gives the same.
+// Marshal writes canonical bytes, and canonical bytes survive decoding and encoding unchanged.
 func TestCanonical(t *testing.T) {
 	for _, tt := range []struct{ name, hex, err string }{
 		{"small int", "17", ""},
@@ -402,7 +401,7 @@ func FuzzVerify(f *testing.F) {
 	f.Add(ticket.Invite)
 	f.Fuzz(func(t *testing.T, b []byte) {
 		if s, err := Peek(b, testNet); err == nil {
-			// What is read by hand is what the decoder of the library reads.
+			// The hand-written decoder agrees with the library.
 			var p payload
 			if err := Unmarshal(s.payload, &p); err != nil {
 				t.Fatalf("read, but does not decode: %v", err)
@@ -414,7 +413,7 @@ func FuzzVerify(f *testing.F) {
 			if fmt.Sprintf("%+v", *s) != fmt.Sprintf("%+v", want) {
 				t.Fatalf("read %+v, decoded %+v", *s, want)
 			}
-			// And what is written by hand is what the library writes.
+			// So does the hand-written encoder.
 			again, err := encMode.Marshal(p)
 			if got := s.appendPayload(nil); err != nil || !bytes.Equal(got, again) {
 				t.Fatalf("written %x, want %x (%v)", got, again, err)
@@ -431,8 +430,7 @@ func FuzzVerify(f *testing.F) {
 	})
 }
 
-// payload is what the signed map is, in the words of the library: the model of
-// what is read and written by hand.
+// payload is the signed map for the CBOR library, the reference for the hand-written codec.
 type payload struct {
 	Kind    string    `cbor:"k"`
 	Network NetworkID `cbor:"n"`
@@ -469,8 +467,7 @@ func FuzzCanonical(f *testing.F) {
 	})
 }
 
-// Fields accepts the maps that pass the check, and finds in them what a decoder
-// finds.
+// Fields accepts exactly the canonical maps, and finds the same entries as the library.
 func FuzzFields(f *testing.F) {
 	for _, s := range []string{"a2616101616202", "a0", "a1616181820102", "a2616203616101", "8101", "a161614161", "a1616162c3a9"} {
 		b, _ := hex.DecodeString(s)

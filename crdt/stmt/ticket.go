@@ -28,9 +28,9 @@ const (
 // ErrTicket is wrapped by every error of [ParseTicket].
 var ErrTicket = errors.New("stmt: invalid ticket")
 
-// Ticket is all that is needed to join a network: its name and root, where to
-// find it, and an invite. Whoever holds a ticket with an InviteSeed can join
-// until the invite expires: treat it as a password.
+// Ticket is everything needed to join a network: its name and root, addresses of nodes, and an
+// invite. Anybody who has a ticket with an InviteSeed can join until the invite expires, so treat
+// it as a password.
 type Ticket struct {
 	Name           string   `cbor:"name"`
 	Root           Key      `cbor:"root,omitzero"`       // zero: an open network
@@ -38,19 +38,18 @@ type Ticket struct {
 	InviteSeed     []byte   `cbor:"seed,omitempty"`      // Ed25519 seed of the invite key
 	Invite         []byte   `cbor:"invite,omitempty"`    // the root's raw invite statement
 	BasePublishers []Key    `cbor:"publish,omitempty"`   // keys whose base names to trust
-	Operators      []Key    `cbor:"operators,omitempty"` // whom a node that joins by it names as its own; at most MaxOperators
+	Operators      []Key    `cbor:"operators,omitempty"` // the operators that a joining node names; at most MaxOperators
 	Settings                // of the network
 }
 
-// Network returns the ID of the network the ticket opens.
+// Network returns the ID of the ticket's network.
 func (t Ticket) Network() NetworkID { return t.NetworkID(t.Name, t.Root) }
 
-// Join returns the member statement that admits key to role by the ticket's
-// invite. It needs nobody online. Errors wrap ErrTicket when the ticket holds no
-// usable invite for role, or ErrExpired.
+// Join returns the member statement that admits key to role by the ticket's invite. It works
+// offline. Errors wrap ErrExpired, or ErrTicket if the ticket has no usable invite for role.
 func (t Ticket) Join(key Key, role Role, now time.Time) ([]byte, error) {
 	if len(t.InviteSeed) != ed25519.SeedSize || len(t.Invite) == 0 {
-		return nil, fmt.Errorf("%w: it holds no invite", ErrTicket)
+		return nil, fmt.Errorf("%w: it contains no invite", ErrTicket)
 	}
 	raw, err := SignMember(ed25519.NewKeyFromSeed(t.InviteSeed), t.Network(), MemberBody{Key: key, Role: role}, t.Invite, 0, 0)
 	if err != nil {
@@ -61,7 +60,7 @@ func (t Ticket) Join(key Key, role Role, now time.Time) ([]byte, error) {
 		return nil, fmt.Errorf("%w: %w", ErrTicket, err)
 	}
 	if m.Expires <= now.Unix() {
-		return nil, fmt.Errorf("%w: the invite ended at %s, and this machine's clock says %s", ErrExpired,
+		return nil, fmt.Errorf("%w: the invite expired at %s, and this machine's clock shows %s", ErrExpired,
 			time.Unix(m.Expires, 0).UTC().Format(time.RFC3339), now.UTC().Format(time.RFC3339))
 	}
 	return raw, nil
@@ -76,9 +75,8 @@ func (t Ticket) String() string {
 	return ticketPrefix + base64.RawURLEncoding.EncodeToString(append(b, sum[:ticketSumLength]...))
 }
 
-// ParseTicket reads what [Ticket.String] wrote, ignoring white space around it
-// and line breaks within. The invite, when there is one, must be the root's and
-// fit the seed. Errors wrap ErrTicket.
+// ParseTicket is the inverse of [Ticket.String]; it ignores all white space. If the ticket has an
+// invite, the root must have signed it for the ticket's seed. Errors wrap ErrTicket.
 func ParseTicket(s string) (Ticket, error) {
 	var t Ticket
 	if len(s) > MaxTicket {
@@ -91,9 +89,9 @@ func ParseTicket(s string) (Ticket, error) {
 	}
 	b, err := base64.RawURLEncoding.Strict().DecodeString(text)
 	if err != nil || len(b) < ticketSumLength {
-		if at := strings.IndexFunc(text, notBase64); at >= 0 {
+		if at := strings.IndexFunc(text, isNotBase64); at >= 0 {
 			r, _ := utf8.DecodeRuneInString(text[at:])
-			return t, fmt.Errorf("%w: it has %q in it, which no ticket has; copy it again", ErrTicket, r)
+			return t, fmt.Errorf("%w: it contains the invalid character %q; copy it again", ErrTicket, r)
 		}
 		return t, fmt.Errorf("%w: it is incomplete; copy it whole", ErrTicket)
 	}
@@ -107,15 +105,14 @@ func ParseTicket(s string) (Ticket, error) {
 	if err := Unmarshal(b, &t); err != nil {
 		return t, fmt.Errorf("%w: %w", ErrTicket, err)
 	}
-	return t, t.check()
+	return t, t.checkShape()
 }
 
-// notBase64 says whether r is no character of URL base64.
-func notBase64(r rune) bool {
+func isNotBase64(r rune) bool {
 	return (r < 'a' || r > 'z') && (r < 'A' || r > 'Z') && (r < '0' || r > '9') && r != '-' && r != '_'
 }
 
-func (t Ticket) check() error {
+func (t Ticket) checkShape() error {
 	if t.Name == "" || len(t.Name) > MaxNetworkName || len(t.Bootstrap) > MaxBootstrap || len(t.BasePublishers) > MaxBootstrap ||
 		len(t.Operators) > MaxOperators {
 		return fmt.Errorf("%w: a field is missing or too long", ErrTicket)
