@@ -166,14 +166,14 @@ func (m *machine) must(script string) {
 func TestUsage(t *testing.T) {
 	for args, want := range map[string]string{
 		"--colour":                    "unknown option --colour",
-		"br0 br1":                     "two bridges are named",
+		"br0 br1":                     "two bridges were given",
 		"br0;reboot":                  "not the name of an interface",
 		"--uplink":                    "--uplink needs a value",
 		"--uplink br0":                "its own uplink",
 		"--range 192.168.1.9":         "want two addresses",
 		"--range 10.0.0.9-10.0.0.300": "want two addresses",
 		"--fix --undo":                "exclude each other",
-		"--fix --address 10.0.0.0/24": "not a machine's",
+		"--fix --address 10.0.0.0/24": "not a host address",
 		"--fix --address 10.0.0.1":    "such as 192.168.200.1/24",
 		"--address=10.0.0.1/24":       "--address is for --fix",
 	} {
