@@ -210,7 +210,7 @@ func Start(ctx context.Context, argv []string, launch any, logFile string) error
 		return fmt.Errorf("agent: start: %w", err)
 	}
 	said := make(chan error, 1)
-	go func() { said <- readReadiness(r, logFile) }()
+	go func() { said <- awaitReady(r, logFile) }()
 	select {
 	case err := <-said:
 		return err
@@ -219,8 +219,8 @@ func Start(ctx context.Context, argv []string, launch any, logFile string) error
 	}
 }
 
-// readReadiness parses the line that Ready wrote.
-func readReadiness(r io.Reader, logFile string) error {
+// awaitReady waits for the line that Ready writes.
+func awaitReady(r io.Reader, logFile string) error {
 	line, err := bufio.NewReader(io.LimitReader(r, maxLine)).ReadString('\n')
 	switch word := strings.TrimSpace(line); {
 	case word == "ready":
