@@ -63,7 +63,7 @@ func TestTicketOutlivesItsNode(t *testing.T) {
 		return nil
 	})
 	testwait.UntilNil(t, 30*time.Second, "the node decides", func() error {
-		if said := alone.stderr.String(); !strings.Contains(said, "decides by what it knows") {
+		if said := alone.stderr.String(); !strings.Contains(said, "acts on its local state") {
 			return errors.New(said)
 		}
 		return nil

@@ -91,7 +91,7 @@ func TestNodesOnTheMeshOfTheKernel(t *testing.T) {
 	cmd := ns.Command(t.Context(), slices.Concat([]string{os.Args[0]}, p.args)...)
 	cmd.Env = append(os.Environ(), "FORMD_TEST_MAIN=1", "HOME="+p.dir)
 	out, _ := cmd.CombinedOutput() // the exit code is checked below
-	if code := cmd.ProcessState.ExitCode(); code != api.ExitFailed || !strings.Contains(string(out), "the kernel has no") || !strings.Contains(string(out), "hint: modprobe wireguard") {
+	if code := cmd.ProcessState.ExitCode(); code != api.ExitFailed || !strings.Contains(string(out), "the kernel has no") || !strings.Contains(string(out), "hint: run modprobe wireguard") {
 		t.Errorf("exit %d: %s", code, out)
 	}
 	q := newProcIn(t, ns, "--mesh", "auto").start()

@@ -58,7 +58,7 @@ func TestCopyOfDataIsNoticed(t *testing.T) {
 			}{
 				{copied, "this host has left the network and makes no decisions", kindGaveWay},
 				{host, "this host keeps running", kindKeyTwice},
-				{other, "…" + host.key.String()[44:] + ": at ", kindKeyTwice}, // all nodes of this test have the same name
+				{other, "…" + host.key.String()[44:] + ": the one at ", kindKeyTwice}, // all nodes of this test have the same name
 			} {
 				testwait.UntilNil(t, 40*time.Second, "doctor and the history say: "+c.says, func() error {
 					checks, err := c.who.local.Doctor(t.Context())
@@ -81,7 +81,7 @@ func TestCopyOfDataIsNoticed(t *testing.T) {
 					return nil
 				})
 			}
-			for _, decides := range []string{"synchronised=true", "this node decides by what it knows"} {
+			for _, decides := range []string{"synchronised=true", "this node acts on its local state"} {
 				if strings.Contains(copied.stderr.String(), decides) {
 					t.Errorf("the copy has decided: %s", decides)
 				}
