@@ -120,7 +120,7 @@ func TestCanonical(t *testing.T) {
 		{"map out of order", "a2616202616101", "out of order"},
 		{"map, length first", "a262616101616202", "out of order"},
 		{"map, key twice", "a2616101616102", "out of order"},
-		{"map, int key", "a10101", "no text"},
+		{"map, int key", "a10101", "not a text"},
 		{"map, one key short", "a26161 01", "cut short"},
 		{"bad UTF-8", "61ff", "UTF-8"},
 		{"string cut short", "6261", "cut short"},
