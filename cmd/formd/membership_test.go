@@ -158,5 +158,5 @@ func TestExpiredTicketAdmitsNobody(t *testing.T) {
 	first.env = []string{"FORMD_TEST_AHEAD=96h"}
 	first.start()
 	second.launch()
-	second.waitDoctorFails("never admitted", "the invite", "ended", "form net invite")
+	second.waitDoctorFails("never admitted", "the invite", "expired at", "form net invite")
 }
