@@ -46,20 +46,24 @@ type CertConfig struct {
 
 // Certificates obtains and renews the certificates of sites, with a backoff after failures.
 type Certificates struct {
-	cfg    CertConfig
-	files  *challengeStorage
-	cache  *certmagic.Cache
-	config *certmagic.Config
-	acme   *certmagic.ACMEIssuer // nil with Internal
+	*certState // behind a pointer, so that Certificates stays a comparable type
+	files      *challengeStorage
+	cache      *certmagic.Cache
+	config     *certmagic.Config
+	acme       *certmagic.ACMEIssuer // nil with Internal
 
 	obtained, failed, refused atomic.Uint64
 
 	ctx        context.Context // cancelled by Close
-	cancel     context.CancelFunc
 	tasks      sync.WaitGroup
 	wake       chan struct{}
 	orderSlots chan struct{} // limits concurrent orders
 	minBackoff time.Duration
+}
+
+type certState struct {
+	cfg    CertConfig
+	cancel context.CancelFunc
 
 	mu     sync.Mutex
 	wanted map[string]string // owner of each site
@@ -113,7 +117,8 @@ func NewCertificates(c CertConfig) (*Certificates, error) {
 	if c.Dir == "" || c.Allowed == nil || c.Logger == nil {
 		return nil, errors.New("ingress: certificates: Dir, Allowed and Logger are needed")
 	}
-	out := &Certificates{cfg: c, minBackoff: minOrderBackoff, orders: map[string]*order{}, wake: make(chan struct{}, 1), orderSlots: make(chan struct{}, maxConcurrentOrders)}
+	state := &certState{cfg: c, orders: map[string]*order{}}
+	out := &Certificates{certState: state, minBackoff: minOrderBackoff, wake: make(chan struct{}, 1), orderSlots: make(chan struct{}, maxConcurrentOrders)}
 	err := os.MkdirAll(c.Dir, 0o700)
 	if err != nil {
 		return nil, fmt.Errorf("ingress: certificates: %w", err)
