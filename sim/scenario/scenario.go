@@ -14,10 +14,10 @@ const (
 
 // Scenario describes what happens to a swarm. It must not change after Parse.
 type Scenario struct {
-	Name  string `yaml:"-"`
-	About string `yaml:"about"` // one line: what it shows
-	Nodes int    `yaml:"nodes"` // the default number of nodes
-	Tiers Names  `yaml:"tiers"` // that can run it; empty: des only
+	Name  string   `yaml:"-"`
+	About string   `yaml:"about"` // one line: what it shows
+	Nodes int      `yaml:"nodes"` // the default number of nodes
+	Tiers []string `yaml:"tiers"` // that can run it; empty: des only
 	// Network is the behaviour of the network until a step changes it.
 	Network Network `yaml:"network"`
 	// Drift is the largest rate error of a clock, in millionths.
@@ -36,7 +36,7 @@ type Scenario struct {
 	Calm   bool   `yaml:"calm"`
 	Expect Expect `yaml:"expect"`
 	// Sometimes lists rare events that must happen in every run.
-	Sometimes Names `yaml:"sometimes"`
+	Sometimes []string `yaml:"sometimes"`
 }
 
 // Network describes the network. Probabilities are per message.

@@ -14,18 +14,6 @@ import (
 	"go.yaml.in/yaml/v3"
 )
 
-// Names is a list of words. A file may write a list of one as the word alone.
-type Names []string
-
-// UnmarshalYAML parses a list or a single word.
-func (l *Names) UnmarshalYAML(n *yaml.Node) error {
-	if n.Kind == yaml.ScalarNode && n.Tag == "!!str" {
-		*l = Names{n.Value}
-		return nil
-	}
-	return n.Decode((*[]string)(l))
-}
-
 var (
 	unknownField = regexp.MustCompile(`^line (\d+): field (.*) not found in type scenario\.(\w+)$`)
 	wrongKind    = regexp.MustCompile("^line (\\d+): cannot unmarshal !!(\\w+) (`.*` )?into (.*)$")
@@ -34,13 +22,15 @@ var (
 
 var (
 	hardBlanks  = regexp.MustCompile(`(?m)^([\p{Z}\t]*(?:-\p{Z}+)?[\w-]+:)[ \t]*[\x{a0}\x{202f}\x{2007}]+[ \t]*`)
+	singleWord  = regexp.MustCompile(`(?m)^( *(?:tiers|sometimes):[ \t]+)(["']?[A-Za-z][\w-]*["']?)([ \t]*(?:#.*)?)$`)
 	quotedValue = regexp.MustCompile(`(?m)^([ \t]*(?:- +)?[\w-]+:[ \t]+)(?:'(-?[0-9][0-9.]*|true|false)'|"(-?[0-9][0-9.]*|true|false)")([ \t]*(?:#.*)?)$`)
 )
 
-// normalizeValues replaces a non-breaking space after a key's colon, and removes the quotes around
-// numbers, true and false. It keeps the line numbers.
+// normalizeValues replaces a non-breaking space after a key's colon, removes the quotes around
+// numbers, true and false, and turns a single word into a list of one. It keeps the line numbers.
 func normalizeValues(text string) string {
-	return quotedValue.ReplaceAllString(hardBlanks.ReplaceAllString(text, "$1 "), "$1$2$3$4")
+	text = quotedValue.ReplaceAllString(hardBlanks.ReplaceAllString(text, "$1 "), "$1$2$3$4")
+	return singleWord.ReplaceAllString(text, "$1[$2]$3")
 }
 
 func explainYAMLError(raw []byte, err error) error {

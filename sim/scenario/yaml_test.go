@@ -48,7 +48,7 @@ func TestYAMLErrorsAreExplained(t *testing.T) {
 		}
 	}
 	s, err := Parse("x", []byte(head+"nodes: 12\ntiers: des\n"))
-	if err != nil || !reflect.DeepEqual(s.Tiers, Names{"des"}) {
+	if err != nil || !reflect.DeepEqual(s.Tiers, []string{"des"}) {
 		t.Errorf("a list of one: %+v, %v", s, err)
 	}
 }
