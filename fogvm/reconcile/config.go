@@ -52,9 +52,15 @@ type Liveness interface {
 	SetInterest(nodes []stmt.Key)
 	// Sees reports whether a node has been heard from and is not confirmed dead.
 	Sees(node stmt.Key) bool
+}
+
+// returnDetector is an optional part of Liveness.
+type returnDetector interface {
 	// Returned reports whether a node that was confirmed dead has just answered again.
 	Returned(node stmt.Key) bool
 }
+
+var _ returnDetector = (*Prober)(nil)
 
 // Leaser acquires the leases of fenced instances. *Leases implements it.
 type Leaser interface {

@@ -24,9 +24,15 @@ import (
 // FencedVMs controls the VMs that run under leases. *fogvm.Manager implements it.
 type FencedVMs interface {
 	RunUntil(ctx context.Context, id string, until time.Duration) error
-	Pause(ctx context.Context, id string) error
 	List() []fogvm.Status
 }
+
+// pauser is an optional part of FencedVMs. Without it, a VM pauses only when its lease ends.
+type pauser interface {
+	Pause(ctx context.Context, id string) error
+}
+
+var _ pauser = (*fogvm.Manager)(nil)
 
 // LeasesConfig configures Leases. The fields of the first group are required.
 type LeasesConfig struct {
@@ -225,13 +231,14 @@ func (l *Leases) Run(ctx context.Context) error {
 // keepPaused pauses fenced VMs repeatedly until ctx ends, because an extension may still be on its
 // way to one.
 func (l *Leases) keepPaused(ctx context.Context, tick <-chan time.Time) {
+	vms, canPause := l.cfg.VMs.(pauser)
 	for {
 		for _, s := range l.cfg.VMs.List() {
-			if !s.Fenced || s.ShimPID == 0 || s.HeldUntil <= l.cfg.Now() {
+			if !canPause || !s.Fenced || s.ShimPID == 0 || s.HeldUntil <= l.cfg.Now() {
 				continue
 			}
 			ctx, cancel := context.WithTimeout(ctx, extendTimeout)
-			if err := l.cfg.VMs.Pause(ctx, s.ID); err != nil && !errors.Is(err, fogvm.ErrNotRunning) && !errors.Is(err, fogvm.ErrNotFound) {
+			if err := vms.Pause(ctx, s.ID); err != nil && !errors.Is(err, fogvm.ErrNotRunning) && !errors.Is(err, fogvm.ErrNotFound) {
 				l.log.Warn("cannot pause a VM before its lease ends", "vm", s.ID, "err", err)
 			}
 			cancel()

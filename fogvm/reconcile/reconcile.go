@@ -160,11 +160,12 @@ func (r *Reconciler) WorldOf(v *crdt.View) plan.World {
 // the probes. It judges this node's claims by its VMs, until it has published new claims.
 func (r *Reconciler) staleCheck(v *crdt.View) func(crdt.Claim) string {
 	vms := sync.OnceValue(r.vmStatus)
+	detector, _ := r.cfg.Liveness.(returnDetector)
 	return func(c crdt.Claim) string {
 		switch {
 		case c.Node == r.cfg.Self && r.isLeftoverClaim(c, vms), c.Node != r.cfg.Self && v.Ended(c):
 			return plan.StaleRestarted
-		case c.Node != r.cfg.Self && r.cfg.Liveness.Returned(c.Node):
+		case c.Node != r.cfg.Self && detector != nil && detector.Returned(c.Node):
 			return plan.StaleReturned
 		}
 		return ""
