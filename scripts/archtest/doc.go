@@ -1,4 +1,4 @@
-// Package archtest holds the tree to its architecture: which package may import
-// which and why, that each says what it is for, and that the pure ones stay
-// pure. All of it is tests; ARCHITECTURE.md draws the same arrows.
+// Package archtest contains the tests of the repository as a whole. They enforce the imports and
+// the purity that the table in ARCHITECTURE.md declares, the released Go names, fuzz targets for
+// parsers, and the links in the docs.
 package archtest

@@ -1,6 +1,7 @@
 package archtest
 
 import (
+	"cmp"
 	"io/fs"
 	"os"
 	"path/filepath"
@@ -10,9 +11,22 @@ import (
 )
 
 // link is a Markdown link to a file of the repository.
-var link = regexp.MustCompile(`\]\(([^)#:\s]+)(#[^)]*)?\)`)
+var link = regexp.MustCompile(`\]\(([^)#:\s]*)(?:#([^)]*))?\)`)
 
-func TestDocumentsLinkToWhatIsThere(t *testing.T) {
+var punctuation = regexp.MustCompile(`[^\w -]`)
+
+// hasAnchor reports whether a page has a heading or an HTML element with this ID.
+func hasAnchor(page, id string) bool {
+	for line := range strings.Lines(page) {
+		title := strings.TrimSpace(punctuation.ReplaceAllString(strings.ToLower(line), ""))
+		if line[0] == '#' && strings.ReplaceAll(title, " ", "-") == id {
+			return true
+		}
+	}
+	return strings.Contains(page, `id="`+id+`"`)
+}
+
+func TestDocumentsHaveNoDeadLinks(t *testing.T) {
 	root := "../.."
 	seen := 0
 	err := filepath.WalkDir(root, func(name string, d fs.DirEntry, err error) error {
@@ -31,8 +45,11 @@ func TestDocumentsLinkToWhatIsThere(t *testing.T) {
 		}
 		for _, m := range link.FindAllStringSubmatch(string(text), -1) {
 			seen++
-			if _, err := os.Stat(filepath.Join(filepath.Dir(name), m[1])); err != nil {
-				t.Errorf("%s links to %s, which is not there", name, m[1])
+			target := filepath.Join(filepath.Dir(name), cmp.Or(m[1], d.Name()))
+			if _, err := os.Stat(target); err != nil {
+				t.Errorf("%s links to %s, which does not exist", name, m[1])
+			} else if page, err := os.ReadFile(target); m[2] != "" && (err != nil || !hasAnchor(string(page), m[2])) {
+				t.Errorf("%s links to %s#%s, but that page has no such heading", name, m[1], m[2])
 			}
 		}
 		return nil

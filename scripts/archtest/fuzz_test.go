@@ -12,28 +12,27 @@ import (
 	"testing"
 )
 
-// decoders are the functions and methods that read bytes of peers, guests or the
-// disk, each with the fuzz target of its package that reaches it, or with why it
-// needs none.
+// decoders lists the functions that parse bytes from peers, guests or the disk. Each row names the
+// fuzz target that reaches the function, or the reason why it needs none.
 var decoders = []struct{ dir, fn, fuzz, reason string }{
-	{"crdt", "decodeNode", "FuzzApply", ""},
-	{"crdt", "decodeClaim", "FuzzApply", ""},
-	{"crdt", "decodeOwner", "FuzzApply", ""},
-	{"crdt", "decodeSpec", "FuzzApply", ""},
-	{"crdt", "readOps", "FuzzApply", ""},
-	{"crdt", "decodeSecret", "FuzzApply", ""},
-	{"crdt", "readAhead", "FuzzApply", ""},
-	{"crdt", "readInt", "FuzzApply", ""},
-	{"crdt", "readTexts", "FuzzApply", ""},
-	{"crdt", "readKeys", "FuzzApply", ""},
-	{"crdt", "decodeGossip", "FuzzGossip", ""},
-	{"crdt", "decodeAEFrame", "FuzzAntiEntropy", ""},
-	{"crdt", "readFrames", "FuzzLog", ""},
-	{"crdt", "decodeAgeing", "FuzzAgeing", ""},
-	{"crdt", "decodeOmitted", "FuzzOmitted", ""},
-	{"crdt", "decodeDoubled", "FuzzEquivocations", ""},
-	{"crdt", "ParseDocID", "", "a fixed length of base32; what it accepts it also writes"},
-	{"crdt", "readSmall", "", "bounds a file, and interprets nothing"},
+	{"crdt/internal/state", "decodeNode", "FuzzApply", ""},
+	{"crdt/internal/state", "decodeClaim", "FuzzApply", ""},
+	{"crdt/internal/state", "decodeOwner", "FuzzApply", ""},
+	{"crdt/internal/state", "decodeSpec", "FuzzApply", ""},
+	{"crdt/internal/state", "readOps", "FuzzApply", ""},
+	{"crdt/internal/state", "decodeSecret", "FuzzApply", ""},
+	{"crdt/internal/state", "DecodeBody", "FuzzApply", ""},
+	{"crdt/internal/state", "readInt", "FuzzApply", ""},
+	{"crdt/internal/state", "readTexts", "FuzzApply", ""},
+	{"crdt/internal/state", "readKeys", "FuzzApply", ""},
+	{"crdt/internal/replica", "decodeGossip", "FuzzGossip", ""},
+	{"crdt/internal/state", "decodeAEFrame", "FuzzAntiEntropy", ""},
+	{"crdt/internal/replica", "readFrames", "FuzzLog", ""},
+	{"crdt/internal/replica", "decodeAgeing", "FuzzAgeing", ""},
+	{"crdt/internal/replica", "decodeOmitted", "FuzzOmitted", ""},
+	{"crdt/internal/replica", "decodeEquivocations", "FuzzEquivocations", ""},
+	{"crdt/internal/state", "ParseDocID", "", "a fixed length of base32; it accepts only what it would write"},
+	{"crdt/internal/replica", "readSmall", "", "bounds a file, and interprets nothing"},
 	{"crdt/stmt", "Peek", "FuzzVerify", ""},
 	{"crdt/stmt", "PeekHint", "FuzzPeekHint", ""},
 	{"crdt/stmt", "PeekOperators", "FuzzPeekOperators", ""},
@@ -68,38 +67,45 @@ var decoders = []struct{ dir, fn, fuzz, reason string }{
 	{"fogvm/guest", "readListeners", "FuzzListeners", ""},
 	{"fogvm/guest", "decodeSize", "FuzzPreamble", ""},
 	{"fogvm/guest", "readPreamble", "FuzzPreamble", ""},
+	{"fogvm/guest", "parseSocketAddress", "FuzzListeners", ""},
+	{"fogvm/guest", "parseDeviceNodes", "", "a file of the guest's own kernel"},
+	{"fogvm/guest", "readToolConfig", "", "the guest's own configuration files"},
 	{"fogvm/reconcile", "readLeaseFrame", "FuzzLeaseFrame", ""},
 	{"fogvm/reconcile", "readRecord", "FuzzSecretQuestion", ""},
+	{"fogvm/reconcile", "readRun", "", "a file that formd wrote"},
 	{"wg/carrier", "parseGreeting", "FuzzGreeting", ""},
 	{"wg/carrier", "readFrame", "FuzzFrame", ""},
 	{"wg/carrier", "readAddr", "FuzzGreeting", ""},
 	{"wg/carrier", "parseEndpoint", "", "the operator's own, behind netip's parser"},
 	{"wg/embedded", "parseSegment", "FuzzAnswers", ""},
-	{"wg/embedded", "decode", "", "what the device in this process says of itself"},
-	{"wg/embedded", "decodeField", "", "as decode"},
+	{"wg/embedded", "decodePeers", "", "output of the device in this process"},
+	{"wg/embedded", "decodeField", "", "as decodePeers"},
 	{"cmd/form/internal/agent", "readLine", "", "a user's own programs, over a socket of the user's; bounded"},
 	{"crdt/seal", "Open", "FuzzOpen", ""},
-	{"crdt/seal", "Check", "", "compares a hash; what follows the salt is the value as it is"},
+	{"crdt/seal", "Check", "", "compares a hash; the value follows the salt unencoded"},
 	{"fogvm", "qmpClient.run", "FuzzQMP", ""},
 	{"fogvm", "frameAllowed", "FuzzFrameAllowed", ""},
 	{"fogvm", "meshDatagram", "FuzzMeshDatagram", ""},
 	{"fogvm", "readMeshFrame", "FuzzMeshFrame", ""},
 	{"fogvm", "lineConn.readLine", "", "formd and its own shim, over a socket of the node's folder"},
-	{"fogvm", "readJSONFile", "", "files that formd and the shim wrote; what a VM may be is checked when it starts"},
+	{"fogvm", "readJSONFile", "", "files that formd and the shim wrote; a VM is validated when it starts"},
 	{"fogvm", "readVolumesNote", "", "a file that formd wrote, read by readJSONFile"},
 	{"fogvm", "readCheckpointNote", "", "a file that formd wrote, read by readJSONFile"},
-	{"fogvm", "readKept", "", "bounds a log, and interprets nothing"},
+	{"fogvm", "readExistingLog", "", "bounds a log, and interprets nothing"},
+	{"fogvm", "readDirIfExists", "", "lists a folder"},
 	{"fogvm/build", "parseIgnore", "FuzzIgnore", ""},
 	{"fogvm/build", "parseDockerIgnore", "FuzzIgnore", ""},
 	{"fogvm/build", "readAccounts", "FuzzAccounts", ""},
 	{"fogvm/build", "readLower", "", "opens a file of a layer, and interprets nothing"},
 	{"fogvm/build", "readLowers", "", "as readLower"},
-	{"fogvm/build", "readPlain", "", "opens a file of the image, and interprets nothing"},
+	{"fogvm/build", "readRegularFile", "", "opens a file of the image, and interprets nothing"},
 	{"fogvm/build", "readXattrs", "", "asks the kernel"},
 	{"fogvm/build", "readStep", "", "the cache that this builder wrote"},
 	{"fogvm/build", "readArchive", "", "hands a file to the decompressors of libraries, in the sandbox"},
 	{"fogvm/build", "readImageFile", "", "bounds a file, and interprets nothing"},
 	{"fogvm/build", "readAccountFiles", "", "as readImageFile"},
+	{"fogvm/build", "readHead", "", "bounds a file, and interprets nothing"},
+	{"fogvm/build", "readDirNoFollow", "", "lists a folder"},
 	{"store/formfile", "Parse", "FuzzParse", ""},
 	{"store/formfile", "ParseOn", "FuzzParse", ""},
 	{"store/formfile", "parseDuration", "FuzzParse", ""},
@@ -107,19 +113,21 @@ var decoders = []struct{ dir, fn, fuzz, reason string }{
 	{"cmd/internal/config", "Parse", "FuzzParse", ""},
 	{"cmd/internal/config", "ParseSize", "FuzzParse", ""},
 	{"cmd/internal/config", "ParseDuration", "FuzzParse", ""},
-	{"cmd/internal/config", "ParseAccept", "", "the operator's own words"},
+	{"cmd/internal/config", "ParseAccept", "", "the operator's own settings"},
 	{"cmd/internal/config", "ParseLabels", "", "as ParseAccept"},
 	{"cmd/internal/config", "ParsePorts", "", "as ParseAccept"},
 	{"wg/ingress", "ReadDatagram", "FuzzDatagrams", ""},
-	{"wg/ingress", "readAuthority", "", "files that this machine wrote, behind the standard library's parsers"},
-	{"cmd/internal/routes", "ParseReplica", "", "what ReplicaID has written, in one process"},
-	{"cmd/internal/keystore", "decode", "FuzzDecode", ""},
+	{"wg/ingress", "parseAuthority", "", "files that this machine wrote, behind the standard library's parsers"},
+	{"cmd/internal/routes", "ParseReplica", "", "output of ReplicaID in the same process"},
+	{"cmd/internal/routes", "parsePort", "", "behind strconv's parser"},
+	{"cmd/internal/keystore", "decodeKey", "FuzzDecode", ""},
 	{"cmd/form/internal/kit", "Parse", "FuzzParse", ""},
 	{"cmd/form/internal/kit", "ParseAuthorizedKey", "", "the user's own key files, behind the SSH library's parser"},
-	{"cmd/internal/api", "decode", "FuzzBody", ""},
+	{"cmd/internal/api", "decodeBody", "FuzzBody", ""},
 	{"cmd/internal/api", "ReadHeader", "FuzzReadHeader", ""},
 	{"cmd/internal/api", "readEvents", "FuzzReadEvents", ""},
 	{"cmd/internal/settings", "Decode", "FuzzDecode", ""},
+	{"cmd/internal/settings", "parseBool", "FuzzDecode", ""},
 	{"internal/textfile", "Read", "FuzzRead", ""},
 	{"internal/textfile", "Decode", "FuzzRead", ""},
 	{"internal/tmpfiles", "Parse", "FuzzParse", ""},
@@ -127,15 +135,16 @@ var decoders = []struct{ dir, fn, fuzz, reason string }{
 	{"internal/tmpfiles", "parseMode", "FuzzParse", ""},
 	{"internal/tmpfiles", "readFile", "", "opens a file, and interprets nothing"},
 	{"internal/tmpfiles", "parseService", "FuzzParseService", ""},
+	{"internal/tmpfiles", "parseOwner", "FuzzParse", ""},
 	{"sim/record", "Read", "FuzzRead", ""},
+	{"sim/record", "decodeStrictly", "FuzzRead", ""},
 }
 
-// decoding is how a function is called that takes bytes apart.
+// decoding matches the names of functions that parse bytes.
 var decoding = regexp.MustCompile(`^([Dd]ecode|[Pp]arse|[Rr]ead|[Pp]eek)([A-Z]|$)`)
 
-// takesApart says whether a function gets bytes: a slice, a string, a reader or a
-// statement with a body.
-func takesApart(f *ast.FuncDecl) bool {
+// takesInput reports whether a function receives bytes: a slice, a string, a reader or a statement.
+func takesInput(f *ast.FuncDecl) bool {
 	for _, p := range f.Type.Params.List {
 		switch t := p.Type.(type) {
 		case *ast.ArrayType:
@@ -159,20 +168,19 @@ func takesApart(f *ast.FuncDecl) bool {
 	return false
 }
 
-// Whatever takes bytes of others apart has a fuzz target, or a reason to need none.
 func TestDecodersAreFuzzed(t *testing.T) {
 	dirs := map[string]bool{}
 	for _, d := range decoders {
 		dirs[d.dir] = true
 		if (d.fuzz == "") == (d.reason == "") {
-			t.Errorf("%s.%s: one of target and reason, please", d.dir, d.fn)
+			t.Errorf("%s.%s: give either a fuzz target or a reason", d.dir, d.fn)
 		}
 	}
 	for dir := range dirs {
 		funcs, all, targets := functions(t, filepath.Join("../..", dir))
 		for fn := range funcs {
 			if !slices.ContainsFunc(decoders, func(d struct{ dir, fn, fuzz, reason string }) bool { return d.dir == dir && d.fn == fn }) {
-				t.Errorf("%s.%s takes bytes apart and is not in the table: give it a fuzz target, or a reason", dir, fn)
+				t.Errorf("%s.%s parses input and is not in the table: add it, with a fuzz target or a reason", dir, fn)
 			}
 		}
 		for _, d := range decoders {
@@ -180,7 +188,7 @@ func TestDecodersAreFuzzed(t *testing.T) {
 				continue
 			}
 			if !all[d.fn] {
-				t.Errorf("%s.%s is in the table and not there", dir, d.fn)
+				t.Errorf("%s.%s is in the table, but does not exist", dir, d.fn)
 			}
 			if d.fuzz != "" && !targets[d.fuzz] {
 				t.Errorf("%s.%s: there is no %s", dir, d.fn, d.fuzz)
@@ -189,7 +197,6 @@ func TestDecodersAreFuzzed(t *testing.T) {
 	}
 }
 
-// Each of those targets begins from what earlier runs of it found.
 func TestFuzzTargetsHaveCorpora(t *testing.T) {
 	seen := map[string]bool{}
 	for _, d := range decoders {
@@ -199,13 +206,12 @@ func TestFuzzTargetsHaveCorpora(t *testing.T) {
 		}
 		seen[dir] = true
 		if corpus, err := filepath.Glob(filepath.Join(dir, "*")); err != nil || len(corpus) == 0 {
-			t.Errorf("%s: %s has no corpus: keep what a run of it found (scripts/fuzz.sh) in testdata/fuzz", d.dir, d.fuzz)
+			t.Errorf("%s: %s has no corpus: run scripts/fuzz.sh, and keep its findings in testdata/fuzz", d.dir, d.fuzz)
 		}
 	}
 }
 
-// functions are what is named as a decoder in a folder, all its functions and
-// methods, and its fuzz targets.
+// functions returns the decoders, all functions and methods, and the fuzz targets in a folder.
 func functions(t *testing.T, dir string) (decoders, all, targets map[string]bool) {
 	t.Helper()
 	decoders, all, targets = map[string]bool{}, map[string]bool{}, map[string]bool{}
@@ -235,7 +241,7 @@ func functions(t *testing.T, dir string) (decoders, all, targets map[string]bool
 			}
 			all[fn.Name.Name] = true
 			switch {
-			case decoding.MatchString(fn.Name.Name) && takesApart(fn):
+			case decoding.MatchString(fn.Name.Name) && takesInput(fn):
 				decoders[fn.Name.Name] = true
 			}
 		}
@@ -243,7 +249,7 @@ func functions(t *testing.T, dir string) (decoders, all, targets map[string]bool
 	return decoders, all, targets
 }
 
-// receiver is the type that a method is of.
+// receiver returns the name of a method's type.
 func receiver(fn *ast.FuncDecl) string {
 	t := fn.Recv.List[0].Type
 	if p, ok := t.(*ast.StarExpr); ok {

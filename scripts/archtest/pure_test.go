@@ -16,33 +16,11 @@ import (
 	"testing"
 )
 
-// pure lists the packages that are functions of state and injected time, which
-// is what lets the simulator run them. Files that match driver are the thin part
-// of a package that does touch the world.
-var pure = []struct {
-	pkg    string
-	driver *regexp.Regexp
-}{
-	{"crdt/internal/state", nil},
-	{"crdt/place", nil},
-	{"crdt/live", nil},
-	{"crdt/lease", nil},
-	{"crdt/policy", nil},
-	{"crdt/names", nil},
-	{"wg", regexp.MustCompile(`^(mesh|fake)\.go$`)},
-	{"wg/forward", nil},
-	{"cmd/internal/mesh", nil},
-	{"fogvm/reconcile/plan", nil},
-	{"sim/chance", nil},
-	{"sim/scenario", nil},
-	{"sim/des", nil},
-	{"sim/gossip", nil},
-	{"sim/regions", nil},
-	{"sim/record", nil},
-}
+// drivers matches the files that may touch the world, in packages that ARCHITECTURE.md calls pure.
+var drivers = map[string]*regexp.Regexp{"wg": regexp.MustCompile(`^(mesh|fake)\.go$`)}
 
-// impure are functions and packages that read the world. Methods of a *rand.Rand
-// that was handed in are fine; the package's own functions draw from a global.
+// impure lists the functions and packages that read the world. Methods of a *rand.Rand that was
+// passed in are fine; the functions of package rand use a global source.
 var impure = map[string][]string{
 	"time":         {"Now", "Since", "Until", "Sleep", "After", "AfterFunc", "Tick", "NewTimer", "NewTicker"},
 	"math/rand":    {"Int", "Intn", "Int31", "Int31n", "Int63", "Int63n", "Uint32", "Uint64", "Float32", "Float64", "Perm", "Shuffle", "Read", "Seed", "NormFloat64", "ExpFloat64"},
@@ -55,25 +33,19 @@ var impure = map[string][]string{
 	"syscall":      {"*"},
 }
 
-// anyOrder marks, with its reason, a loop over a map whose result does not
-// depend on the order and that orderless does not see through. In a function's
-// comment it covers all of the function.
+// anyOrder marks a loop over a map whose result does not depend on the order, where orderless
+// cannot see that. A reason follows it. In a function's comment it covers the whole function.
 const anyOrder = "any order:"
 
 func TestCoreIsPure(t *testing.T) {
-	present := map[string]bool{}
-	for _, p := range ours(t) {
-		pkg, _ := strings.CutPrefix(p.ImportPath, module)
-		present[pkg] = true
-	}
 	var patterns []string
-	for _, p := range pure {
-		if present[p.pkg] {
-			patterns = append(patterns, "./"+p.pkg)
+	for _, r := range readRules(t) {
+		if strings.HasPrefix(r.purpose, "**pure**") {
+			patterns = append(patterns, module+r.pkg)
 		}
 	}
 	if len(patterns) == 0 {
-		t.Fatal("none of the pure packages is there")
+		t.Fatal("ARCHITECTURE.md marks no package as pure")
 	}
 	deps, err := goList(append([]string{"-export", "-deps"}, patterns...)...)
 	if err != nil {
@@ -84,16 +56,10 @@ func TestCoreIsPure(t *testing.T) {
 		exports[d.ImportPath] = d.Export
 	}
 	for _, d := range deps {
-		i := slices.IndexFunc(pure, func(p struct {
-			pkg    string
-			driver *regexp.Regexp
-		}) bool {
-			return module+p.pkg == d.ImportPath
-		})
-		if i < 0 {
+		if !slices.Contains(patterns, d.ImportPath) {
 			continue
 		}
-		found, err := impurities(d.ImportPath, d.Dir, d.GoFiles, pure[i].driver, exports)
+		found, err := impurities(d.ImportPath, d.Dir, d.GoFiles, drivers[strings.TrimPrefix(d.ImportPath, module)], exports)
 		if err != nil {
 			t.Errorf("%s: %v", d.ImportPath, err)
 		}
@@ -156,8 +122,7 @@ func f(m map[string]int, r *rand.Rand) (int, []string) {
 	}
 }
 
-// impurities type-checks a package against its dependencies' export data and
-// gives one line for each thing its pure files must not do.
+// impurities type-checks a package and returns one line for each impure use in it.
 func impurities(pkg, dir string, files []string, driver *regexp.Regexp, exports map[string]string) ([]string, error) {
 	fset := token.NewFileSet()
 	var parsed []*ast.File
@@ -234,8 +199,8 @@ func markedLines(fset *token.FileSet, f *ast.File) map[int]bool {
 	return marked
 }
 
-// isImpure looks at functions and variables of a package, not at methods, types
-// or constants: a time.Time that was handed in is data.
+// isImpure considers only package-level functions and variables. A time.Time that was passed in is
+// data.
 func isImpure(obj types.Object) bool {
 	if obj.Parent() != obj.Pkg().Scope() {
 		return false
@@ -249,9 +214,8 @@ func isImpure(obj types.Object) bool {
 	return slices.Contains(names, "*") || slices.Contains(names, obj.Name())
 }
 
-// orderless finds the loops whose order cannot show: those that only fill or
-// empty a map by the loop's key or count, and those that only append to a slice
-// which a later statement of the same block sorts.
+// orderless finds the loops whose order cannot matter. Such a loop only counts, changes a map by
+// the loop's key, or appends to a slice that is sorted later in the same block.
 func orderless(f *ast.File) map[*ast.RangeStmt]bool {
 	fine := map[*ast.RangeStmt]bool{}
 	ast.Inspect(f, func(n ast.Node) bool {
@@ -274,8 +238,8 @@ func orderless(f *ast.File) map[*ast.RangeStmt]bool {
 	return fine
 }
 
-// commutes says whether statements may run in any order of the loop, and which
-// one slice they append to.
+// commutes reports whether the statements give the same result in any order of the loop. It also
+// returns the one slice that they append to.
 func commutes(list []ast.Stmt, key *ast.Ident) (slice string, ok bool) {
 	for _, s := range list {
 		into, ok := commutesOne(s, key)
@@ -311,7 +275,7 @@ func commutesOne(s ast.Stmt, key *ast.Ident) (slice string, ok bool) {
 			return "", false
 		}
 		if s.Tok == token.ADD_ASSIGN {
-			// Sums commute; strings do not, but a string sum is seen in review.
+			// Sums commute. String concatenation does not, and is left to review.
 			return "", true
 		}
 		if index, isIndex := s.Lhs[0].(*ast.IndexExpr); isIndex {
@@ -329,7 +293,7 @@ func commutesOne(s ast.Stmt, key *ast.Ident) (slice string, ok bool) {
 	return "", false
 }
 
-// isMember is what a set holds: true or struct{}{}, the same whoever puts it.
+// isMember reports whether e is the value of a set's entry: true or struct{}{}.
 func isMember(e ast.Expr) bool {
 	lit, ok := e.(*ast.CompositeLit)
 	return isIdent(e, "true") || ok && len(lit.Elts) == 0
