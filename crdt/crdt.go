@@ -174,13 +174,13 @@ func NewAuthor(key ed25519.PrivateKey, network stmt.NetworkID, raws [][]byte) (*
 // NewAuthorFrom is like [NewAuthor], but reads the device and actor IDs from random. Two Authors of
 // one owner that read the same bytes equivocate.
 func NewAuthorFrom(key ed25519.PrivateKey, network stmt.NetworkID, raws [][]byte, random io.Reader) (*Author, error) {
-	return state.NewAuthor(key, stmt.KeyOf(key), network, raws, random, time.Now)
+	return state.NewAuthorFor(key, stmt.KeyOf(key), network, raws, random, time.Now)
 }
 
 // NewDelegate is like [NewAuthor] for a delegate of owner. It can Set the instances that list key as
 // a delegate, until they must be re-rooted. All other changes return ErrNotOwner.
 func NewDelegate(key ed25519.PrivateKey, owner stmt.Key, network stmt.NetworkID, raws [][]byte) (*Author, error) {
-	return state.NewAuthor(key, owner, network, raws, rand.Reader, time.Now)
+	return state.NewAuthorFor(key, owner, network, raws, rand.Reader, time.Now)
 }
 
 // NewRegisters starts a run of a node that has no Replica: see [state.NewRegisters].

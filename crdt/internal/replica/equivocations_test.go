@@ -93,7 +93,7 @@ func TestSpecEquivocationIsReported(t *testing.T) {
 	}
 	raws := append(slices.Clone(w.raws), created...)
 	for n := range 2 { // a device restored from a backup: one actor, twice
-		a, err := state.NewAuthor(keyOf("olga"), pub("olga"), w.net, created, rand.NewChaCha8([32]byte{99}), time.Now)
+		a, err := state.NewAuthorFor(keyOf("olga"), pub("olga"), w.net, created, rand.NewChaCha8([32]byte{99}), time.Now)
 		if err != nil {
 			t.Fatal(err)
 		}

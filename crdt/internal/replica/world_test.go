@@ -155,7 +155,7 @@ func (w *world) author(name string, raws [][]byte) *state.Author { return w.dele
 // delegate returns an Author for owner with the key of name.
 func (w *world) delegate(name, owner string, raws [][]byte) *state.Author {
 	w.authors++
-	a, err := state.NewAuthor(keyOf(name), pub(owner), w.net, raws, rand.NewChaCha8([32]byte{byte(w.authors), byte(w.authors >> 8)}), func() time.Time { return testNow })
+	a, err := state.NewAuthorFor(keyOf(name), pub(owner), w.net, raws, rand.NewChaCha8([32]byte{byte(w.authors), byte(w.authors >> 8)}), func() time.Time { return testNow })
 	if err != nil {
 		w.t.Fatalf("author: %v", err)
 	}

@@ -44,9 +44,9 @@ const (
 	burstChanges = 8
 )
 
-// NewAuthor returns an Author that signs with key for owner, and starts from the statements in raws.
+// NewAuthorFor returns an Author that signs with key for owner, starting from the statements in raws.
 // It draws its device and actor IDs from random, and gets the time from now.
-func NewAuthor(key ed25519.PrivateKey, owner stmt.Key, network stmt.NetworkID, raws [][]byte, random io.Reader, now func() time.Time) (*Author, error) {
+func NewAuthorFor(key ed25519.PrivateKey, owner stmt.Key, network stmt.NetworkID, raws [][]byte, random io.Reader, now func() time.Time) (*Author, error) {
 	a := &Author{
 		Now: now, key: key, owner: owner,
 		// Use an open network: the peers check membership.

@@ -207,7 +207,7 @@ func TestStrangersDoNotFillPending(t *testing.T) {
 func TestDelegateEquivocates(t *testing.T) {
 	w, _, id, _ := delegated(t)
 	twin := func(replicas int) []byte {
-		d, err := NewAuthor(keyOf("dee"), pub("olga"), w.net, w.raws, seeded(77), time.Now)
+		d, err := NewAuthorFor(keyOf("dee"), pub("olga"), w.net, w.raws, seeded(77), time.Now)
 		if err != nil {
 			t.Fatal(err)
 		}

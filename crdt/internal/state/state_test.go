@@ -272,7 +272,7 @@ func TestEquivocationFreezes(t *testing.T) {
 	}
 	// Two authors with one actor: a device restored from a backup.
 	twin := func(replicas int) [][]byte {
-		b, err := NewAuthor(keyOf("olga"), pub("olga"), w.net, created, seeded(99), time.Now)
+		b, err := NewAuthorFor(keyOf("olga"), pub("olga"), w.net, created, seeded(99), time.Now)
 		if err != nil {
 			t.Fatal(err)
 		}

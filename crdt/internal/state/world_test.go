@@ -102,7 +102,7 @@ func (w *world) author(name string, raws [][]byte) *Author { return w.delegate(n
 // delegate returns an Author for owner with the key of name.
 func (w *world) delegate(name, owner string, raws [][]byte) *Author {
 	w.authors++
-	a, err := NewAuthor(keyOf(name), pub(owner), w.net, raws, seeded(w.authors), time.Now)
+	a, err := NewAuthorFor(keyOf(name), pub(owner), w.net, raws, seeded(w.authors), time.Now)
 	if err != nil {
 		w.t.Fatalf("author: %v", err)
 	}
