@@ -12,7 +12,7 @@ import (
 	"github.com/formthefog/formation/store"
 )
 
-// shutDown says whether the only VM on m is shut down, with its disk in place.
+// shutDown checks that the only VM on m is shut down, with its disk in place.
 func (m *machine) shutDown() error {
 	if list := m.vms.List(); len(list) != 1 || list[0].Phase != fogvm.Stopped || len(m.vms.Aside()) != 0 {
 		return fmt.Errorf("VMs %+v, disks aside %+v", list, m.vms.Aside())

@@ -307,7 +307,7 @@ func loadDefinitions(path string) (map[string]vmDefinition, error) {
 	return out, nil
 }
 
-// saveDefinitions replaces the file atomically. It holds password hashes.
+// saveDefinitions replaces the file atomically. It contains password hashes.
 func saveDefinitions(path string, vms map[string]vmDefinition) error {
 	b, err := json.Marshal(vms)
 	if err != nil {

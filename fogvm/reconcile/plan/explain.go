@@ -11,7 +11,7 @@ import (
 	"github.com/formthefog/formation/crdt/stmt"
 )
 
-// Explanation says why the replicas of an instance are where they are, as one
+// Explanation tells why the replicas of an instance are where they are, as one
 // node sees it.
 type Explanation struct {
 	Now    time.Duration // Input.Now

@@ -9,7 +9,7 @@ import (
 )
 
 // DefaultHysteresis is how long the ranking must prefer another node before a
-// replica that runs moves there.
+// running replica moves there.
 const DefaultHysteresis = 5 * time.Minute
 
 // MoveBudget is how many replicas a node may move to itself within one Input.Hysteresis, so that a

@@ -127,7 +127,7 @@ type VMStatus struct {
 	DiskUsed uint64
 }
 
-// VM is one wanted virtual machine.
+// VM is one wanted VM.
 type VM struct {
 	ID string // VMID of Slot
 	Slot

@@ -200,7 +200,7 @@ func TestFreeCapacity(t *testing.T) {
 	}
 }
 
-// A VM of an instance and a claim that nobody knows is left as it is for a day.
+// A VM without a known instance or claim is left as it is for a day.
 func TestStrayVMsAreKeptForADay(t *testing.T) {
 	w, _ := world3()
 	gone := w.Instances[0]
