@@ -18,7 +18,6 @@ func writeRecord(w io.Writer, r any) error {
 	return err
 }
 
-// readRecord reads a record of at most limit bytes.
 func readRecord(r io.Reader, limit int, into any) error {
 	var head [4]byte
 	if _, err := io.ReadFull(r, head[:]); err != nil {

@@ -73,7 +73,6 @@ func (v *Vault) flushFiles() {
 	}
 }
 
-// isRecipient reports whether the owner encrypted a secret to this node.
 func (v *Vault) isRecipient(c crdt.Secret) bool {
 	_, mine := slices.BinarySearchFunc(c.To, v.self, stmt.Key.Compare)
 	return mine

@@ -15,7 +15,6 @@ var unknown = []string{record.OfEvents, record.OfSends, record.OfReplicas, recor
 // classes has a single class of traffic, because packets are not inspected.
 var classes = []string{"packets"}
 
-// nowMicros returns the time since the schedule began.
 func (r *run) nowMicros() record.Micros { return record.In(r.Now() - r.beganAt) }
 
 func (r *run) recordChanges() {

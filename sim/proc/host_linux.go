@@ -199,7 +199,6 @@ func (h *host) connectByBridge(ctx context.Context, nodes int) error {
 	return nil
 }
 
-// connectByWire creates nodes on an in-process switch.
 func (h *host) connectByWire(ctx context.Context, nodes int, l *linkConfig) error {
 	var ends []io.ReadWriteCloser
 	for n := range nodes {

@@ -419,7 +419,6 @@ func (r *run) updateFirewalls(ctx context.Context) error {
 	return nil
 }
 
-// shutDownAll shuts down every daemon, and checks that they leave nothing.
 func (r *run) shutDownAll() {
 	for _, n := range r.nodes {
 		if err := n.shutDownDaemon(); err != nil {

@@ -105,7 +105,6 @@ func (n *node) powerOff() error {
 	return nil
 }
 
-// setFrozen stops or resumes all processes of a node.
 func (n *node) setFrozen(on bool) error {
 	if err := n.setStopped(on); err != nil {
 		return err

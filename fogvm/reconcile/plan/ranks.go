@@ -59,7 +59,6 @@ func (w World) eligibleFilter(s *crdt.Spec, able func(n *crdt.Node) bool) func(i
 	}
 }
 
-// isAvailable reports whether n is neither dead nor draining.
 func (w World) isAvailable(n *crdt.Node) bool { return !w.isDead(n.Key) && !n.Draining }
 
 func firstN(order iter.Seq[int], n int) []int {

@@ -9,7 +9,6 @@ import (
 	"github.com/formthefog/formation/crdt/stmt"
 )
 
-// nodeRecord returns the record of node k, or nil.
 func (w World) nodeRecord(k stmt.Key) *crdt.Node {
 	i, ok := slices.BinarySearchFunc(w.Nodes, k, func(n crdt.Node, k stmt.Key) int { return n.Key.Compare(k) })
 	if !ok {
