@@ -21,7 +21,7 @@ import (
 	"github.com/formthefog/formation/store"
 )
 
-// app is one run of form: what every verb needs.
+// app is the state of one run of form. All commands share it.
 type app struct {
 	p      *cli.Printer
 	stdin  io.Reader
@@ -30,19 +30,18 @@ type app struct {
 	getenv func(string) string
 	flags  globalFlags
 
-	command string // the verb, as `form pack build`; "" before it is known
-	running bool   // a verb has begun: errors are no longer about the command line
-	opened  ed25519.PrivateKey
-	typed   string                // the password, if a person typed it
-	used    *stmt.Ticket          // of the latest connect; nil for none
-	via     via                   // of the verbs that reach into guests
-	names   func() crdt.NodeNames // of the latest connection's swarm; nil: there was none
+	command       string // such as "form pack build"; "" until it is known
+	parsed        bool   // the command line was accepted, so later errors are not usage errors
+	openedKey     ed25519.PrivateKey
+	typedPassword string                // set if the user typed the key's password
+	usedTicket    *stmt.Ticket          // of the latest connection; nil if it used none
+	via           via                   // --via of the commands that connect to guests
+	nodeNames     func() crdt.NodeNames // from the latest connection; nil before the first
 
-	assumeYes bool // take defaults instead of asking
-	anyOwner  bool // a name may be another owner's instance, by the node's own socket
+	assumeYes bool // use the defaults instead of asking
+	anyOwner  bool // on a node's own socket, also match the names of other owners' instances
 }
 
-// globalFlags are the flags that every verb has.
 type globalFlags struct {
 	api     string
 	peers   []string
@@ -54,10 +53,9 @@ type globalFlags struct {
 	timeout time.Duration
 }
 
-// interactive says whether a person can be asked.
-func (a *app) interactive() bool { return cli.IsTerminal(a.stdin) && a.p.Terminal() }
+func (a *app) isInteractive() bool { return cli.IsTerminal(a.stdin) && a.p.Terminal() }
 
-func (a *app) dir() kit.Dir {
+func (a *app) kitDir() kit.Dir {
 	c := a.flags.config
 	if c == "" {
 		c = a.getenv("FORM_CONFIG")
@@ -65,9 +63,9 @@ func (a *app) dir() kit.Dir {
 	return kit.DefaultDir(c, a.getenv)
 }
 
-// kit is the kit's configuration; without a kit the zero value.
-func (a *app) kit() (kit.Config, error) {
-	c, err := kit.Load(a.dir())
+// loadKit returns the kit's configuration, or the zero value if there is no kit.
+func (a *app) loadKit() (kit.Config, error) {
+	c, err := kit.Load(a.kitDir())
 	if errors.Is(err, kit.ErrNone) {
 		return kit.Config{}, nil
 	}
@@ -81,29 +79,30 @@ func (a *app) logger() *slog.Logger {
 	return slog.New(slog.NewTextHandler(a.p.Talk(), &slog.HandlerOptions{Level: slog.LevelDebug}))
 }
 
-// ticket is the one of the flag, FORM_TICKET or the kit; nil for none.
-func (a *app) ticket(c kit.Config) (*stmt.Ticket, error) {
+// findTicket returns the ticket from --ticket, FORM_TICKET or the kit, or nil if there is none.
+func (a *app) findTicket(c kit.Config) (*stmt.Ticket, error) {
 	from, text := "--ticket", a.flags.ticket
 	if text == "" {
 		from, text = "FORM_TICKET", a.getenv("FORM_TICKET")
 	}
 	if text == "" {
-		from, text = a.dir().File(), c.Ticket
+		from, text = a.kitDir().File(), c.Ticket
 	}
 	if text == "" {
 		return nil, nil
 	}
 	t, err := stmt.ParseTicket(text)
 	if err != nil {
-		return nil, cli.Errorf(api.ExitUsage, "ticket of %s: %w", from, err).
-			Hint("a node that holds the network's root key prints one: form net invite")
+		return nil, cli.Errorf(api.ExitUsage, "ticket in %s: %w", from, err).
+			Hint("to get a ticket, run this on a node that has the root key: form net invite")
 	}
 	return &t, nil
 }
 
-// joinEnds says until when an owner can join by the ticket; the zero time when it holds
-// no invite, as that of an open network. An invite that has ended is an error.
-func joinEnds(t *stmt.Ticket) (time.Time, error) {
+// inviteExpiry returns the time until which an owner can join with the ticket. It returns the zero
+// time for a ticket without an invite, as in an open network, and an error if the invite has
+// expired.
+func inviteExpiry(t *stmt.Ticket) (time.Time, error) {
 	if len(t.Invite) == 0 {
 		return time.Time{}, nil
 	}
@@ -118,9 +117,9 @@ func joinEnds(t *stmt.Ticket) (time.Time, error) {
 	return time.Unix(m.Expires, 0), nil
 }
 
-// route decides which way to the swarm: --peer, --api, FORM_API, FORM_PEER, the
-// kit's api or the default socket, and last the kit's hosts and ticket's peers.
-func (a *app) route(k kit.Config, t *stmt.Ticket) (socket string, peers []string, err error) {
+// chooseRoute decides how to reach the swarm. In order of precedence: --peer, --api, FORM_API,
+// FORM_PEER, the kit's socket or the default socket, and last the peers of the kit and the ticket.
+func (a *app) chooseRoute(k kit.Config, t *stmt.Ticket) (socket string, peers []string, err error) {
 	first := func(words ...string) string {
 		for _, w := range words {
 			if w != "" {
@@ -155,30 +154,30 @@ func (a *app) route(k kit.Config, t *stmt.Ticket) (socket string, peers []string
 	return socket, peers, nil
 }
 
-// way is what connect tries: a daemon's socket first, if there is one, then peers.
-type way struct {
+// swarmRoute lists the ways into the swarm: first a daemon's socket, if set, then peers.
+type swarmRoute struct {
 	socket string
 	peers  []string
-	ticket *stmt.Ticket // nil for none
+	ticket *stmt.Ticket // may be nil
 }
 
-func (a *app) way() (w way, err error) {
-	k, err := a.kit()
+func (a *app) findRoute() (w swarmRoute, err error) {
+	k, err := a.loadKit()
 	if err != nil {
 		return w, err
 	}
-	if w.ticket, err = a.ticket(k); err != nil {
+	if w.ticket, err = a.findTicket(k); err != nil {
 		return w, err
 	}
-	if w.socket, w.peers, err = a.route(k, w.ticket); err != nil {
+	if w.socket, w.peers, err = a.chooseRoute(k, w.ticket); err != nil {
 		return w, err
 	}
-	w.peers, w.ticket, err = expand(w.peers, w.ticket)
+	w.peers, w.ticket, err = expandTickets(w.peers, w.ticket)
 	return w, err
 }
 
-// dial goes that way; note tells people that the second was taken.
-func (w way) dial(ctx context.Context, cfg swarm.Config, note func(format string, args ...any)) (*swarm.Conn, error) {
+// dial connects by the socket, or else by the peers. It calls note when it falls back to the peers.
+func (w swarmRoute) dial(ctx context.Context, cfg swarm.Config, note func(format string, args ...any)) (*swarm.Conn, error) {
 	cfg.Ticket = w.ticket
 	if w.socket != "" {
 		cfg.API = w.socket
@@ -192,33 +191,33 @@ func (w way) dial(ctx context.Context, cfg swarm.Config, note func(format string
 	return swarm.Dial(ctx, cfg)
 }
 
-// connect finds a way into the swarm. packs, which may be nil, are served to the
-// peers that this run connects to, and are where it can fetch to.
+// connect opens a connection to the swarm. If packs is not nil, the connection serves its blocks to
+// peers and can fetch into it.
 func (a *app) connect(ctx context.Context, packs *store.Store) (*swarm.Conn, error) {
-	w, err := a.way()
+	w, err := a.findRoute()
 	if err != nil {
 		return nil, err
 	}
 	task := a.p.Start("connecting")
 	defer task.Done()
-	a.used = w.ticket
-	speaksFor, err := a.speaksFor()
+	a.usedTicket = w.ticket
+	speaksFor, err := a.ownerFromEnv()
 	if err != nil {
 		return nil, err
 	}
-	cfg := swarm.Config{Key: a.key, Owner: speaksFor, Logger: a.logger()}
+	cfg := swarm.Config{Key: a.openKey, Owner: speaksFor, Logger: a.logger()}
 	if packs != nil {
 		cfg.Blocks, cfg.Source = packs.Blocks(), packs.Source()
 	}
 	c, err := w.dial(ctx, cfg, a.p.Note)
 	if err == nil {
-		a.names = sync.OnceValue(func() crdt.NodeNames { return nodeNames(ctx, c) })
+		a.nodeNames = sync.OnceValue(func() crdt.NodeNames { return fetchNodeNames(ctx, c) })
 	}
 	return c, err
 }
 
-// expand replaces tickets among peers by their addresses.
-func expand(peers []string, t *stmt.Ticket) ([]string, *stmt.Ticket, error) {
+// expandTickets replaces each ticket among peers with the addresses in it.
+func expandTickets(peers []string, t *stmt.Ticket) ([]string, *stmt.Ticket, error) {
 	var out []string
 	for _, p := range peers {
 		switch {
@@ -230,13 +229,13 @@ func expand(peers []string, t *stmt.Ticket) ([]string, *stmt.Ticket, error) {
 				return nil, nil, cli.Errorf(api.ExitUsage, "--peer: %w", err)
 			}
 			if len(pt.Bootstrap) == 0 {
-				return nil, nil, cli.Errorf(api.ExitUsage, "--peer: the ticket holds no address").
-					Hint("give a multiaddr as --peer and the ticket as --ticket")
+				return nil, nil, cli.Errorf(api.ExitUsage, "--peer: the ticket contains no address").
+					Hint("pass a node's multiaddr with --peer, and the ticket with --ticket")
 			}
 			t, out = &pt, append(out, pt.Bootstrap...)
 		default:
 			return nil, nil, cli.Errorf(api.ExitUsage, "--peer: %q is neither a multiaddr (/ip4/…/p2p/12D3Koo…) nor a ticket (form1…)", p).
-				Hint("formd prints its multiaddr when it is ready, and `form node status` shows it")
+				Hint("formd prints its multiaddr when it is ready; form node status also shows it")
 		}
 	}
 	return out, t, nil

@@ -9,9 +9,9 @@ import (
 	"github.com/formthefog/formation/crdt/stmt"
 )
 
-// The kit's hosts and the ticket's peers come last, also after a socket that the
-// kit names; what a flag or the environment names is meant alone.
-func TestRoute(t *testing.T) {
+// The kit's hosts and the ticket's peers are a fallback, even for the kit's own socket. A route
+// from a flag or the environment has no fallback.
+func TestChooseRoute(t *testing.T) {
 	dir := t.TempDir()
 	t.Setenv("HOME", dir)
 	t.Setenv("XDG_RUNTIME_DIR", dir)
@@ -39,14 +39,14 @@ func TestRoute(t *testing.T) {
 		"the kit's hosts":  {globalFlags{}, nil, k, "", []string{"/host", "/boot"}},
 	} {
 		a := &app{flags: tc.flags, getenv: func(v string) string { return tc.env[v] }}
-		socket, peers, err := a.route(tc.kit, ticket)
+		socket, peers, err := a.chooseRoute(tc.kit, ticket)
 		if err != nil || socket != tc.socket || !slices.Equal(peers, tc.peers) {
 			t.Errorf("%s: %q, %q, %v; want %q, %q", name, socket, peers, err, tc.socket, tc.peers)
 		}
 	}
 	for _, s := range []string{"unix://", "tcp:1", "nonsense"} {
 		a := &app{flags: globalFlags{api: s}, getenv: func(string) string { return "" }}
-		if socket, _, err := a.route(kit.Config{}, nil); err == nil {
+		if socket, _, err := a.chooseRoute(kit.Config{}, nil); err == nil {
 			t.Errorf("--api %s: %q", s, socket)
 		}
 	}

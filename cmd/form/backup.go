@@ -24,50 +24,50 @@ import (
 
 type backupOptions struct {
 	out    string
-	to     io.Writer // if set, it takes the backup, and out is its name in messages
+	to     io.Writer // if set, receives the backup; out then only names it in messages
 	noBase bool
 }
 
-func newBackup(a *app) *cobra.Command {
+func newBackupCommand(a *app) *cobra.Command {
 	var o backupOptions
 	c := &cobra.Command{
 		Use: "backup INSTANCE[/N] -o FILE", Short: "write the volumes of an instance to a file",
-		Long: `Writes what is in the volumes of a replica to a file, with the pack that it runs. Only
-your key opens the file: keep the words of your kit elsewhere. form restore brings it
-back, on another network too.
+		Long: `Writes a replica's volumes and its pack to an encrypted file. Only your key can open the
+file, so keep your recovery words somewhere else. form restore reads the file, also on
+another network.
 
-Its programs run on. The file has one moment of them: a database is as after a power cut,
-and recovers when it starts. An instance that is stopped can be backed up too.
+The app keeps running. The file captures one moment: a database looks as it would after
+a power cut, and recovers when it starts. You can also back up a stopped instance.
 
-Secrets are not in the file, nor what is on the disk beside the volumes.`,
+The file contains neither secrets nor changes to files outside the volumes.`,
 		Example: `  form backup db -o db.backup
   form backup db -o - | ssh nas 'cat >db.backup'`,
 		Args: argsBetween(1, 1, "one INSTANCE"),
 		RunE: func(cmd *cobra.Command, args []string) error { return a.runBackup(cmd.Context(), args[0], o) },
 	}
 	c.Flags().StringVarP(&o.out, "output", "o", "", "the file to write, or - for standard output")
-	oldPauseFlag(c)
-	c.Flags().BoolVar(&o.noBase, "no-base", false, "leave the pack's base out; restoring needs it there")
+	addObsoletePauseFlag(c)
+	c.Flags().BoolVar(&o.noBase, "no-base", false, "omit the pack's base; form restore then needs the base to be present")
 	return c
 }
 
-// oldPauseFlag takes a flag that has no meaning any more: nothing waits.
-func oldPauseFlag(c *cobra.Command) {
+// addObsoletePauseFlag accepts and ignores --no-pause: a backup never pauses the app.
+func addObsoletePauseFlag(c *cobra.Command) {
 	c.Flags().Bool("no-pause", false, "")
 	c.Flags().Lookup("no-pause").Hidden = true
 }
 
 func (a *app) runBackup(ctx context.Context, arg string, o backupOptions) error {
 	if o.out == "" {
-		return cli.Errorf(api.ExitUsage, "backup needs a file to write").Hint("form backup %s -o %s.backup", arg, arg)
+		return cli.Errorf(api.ExitUsage, "form backup needs an output file").Hint("form backup %s -o %s.backup", arg, arg)
 	}
 	if info, err := os.Stat(o.out); err == nil && info.IsDir() {
 		return cli.Errorf(api.ExitUsage, "%s is a folder", o.out).Hint("form backup %s -o %s", arg, filepath.Join(o.out, strings.ReplaceAll(arg, "/", "-")+".backup"))
 	}
 	if o.out == "-" && cli.IsTerminal(a.stdout) {
-		return cli.Errorf(api.ExitUsage, "a backup is no text for a terminal").Hint("redirect it, or -o FILE")
+		return cli.Errorf(api.ExitUsage, "a backup is binary and cannot be written to a terminal").Hint("redirect standard output, or name a file with -o")
 	}
-	h, err := parseHost(arg)
+	h, err := parseRef(arg)
 	if err != nil {
 		return err
 	}
@@ -76,20 +76,20 @@ func (a *app) runBackup(ctx context.Context, arg string, o backupOptions) error 
 		if err != nil {
 			return err
 		}
-		defer closing(c, &err)
-		i, h, err := a.find(ctx, c, h)
+		defer closeKeepingError(c, &err)
+		i, h, err := a.findInstance(ctx, c, h)
 		if err != nil {
 			return err
 		}
-		if err := errors.Join(a.mine(i), oneReplica(i, h, "backup")); err != nil {
+		if err := errors.Join(a.requireOwner(i), requireOneReplica(i, h, "backup")); err != nil {
 			return err
 		}
-		return a.backup(ctx, c, s, i, h, o)
+		return a.writeBackup(ctx, c, s, i, h, o)
 	})
 }
 
-func (a *app) backup(ctx context.Context, c *swarm.Conn, s *store.Store, i api.Instance, h host, o backupOptions) error {
-	owner, err := a.owner()
+func (a *app) writeBackup(ctx context.Context, c *swarm.Conn, s *store.Store, i api.Instance, h instanceRef, o backupOptions) error {
+	owner, err := a.ownerKey()
 	if err != nil {
 		return err
 	}
@@ -97,14 +97,14 @@ func (a *app) backup(ctx context.Context, c *swarm.Conn, s *store.Store, i api.I
 	if err != nil {
 		return err
 	}
-	root, err := a.localPack(ctx, c, s, id)
+	root, err := a.ensurePack(ctx, c, s, id)
 	if err != nil {
 		return err
 	}
 	if len(root.Run.Volumes) == 0 {
 		return cli.Errorf(api.ExitFailed, "%s has no volumes to back up", i.Name).
-			Hint("name the folders of its data in the Formfile: VOLUME /var/lib/postgresql").
-			Hint("its software is in its pack: form pack export %s -o %s.car", i.Pack, i.Name)
+			Hint("declare its data folders in the Formfile, for example: VOLUME /var/lib/postgresql").
+			Hint("to save its software: form pack export %s -o %s.car", i.Pack, i.Name)
 	}
 	var opts []store.ExportOption
 	if o.noBase {
@@ -115,19 +115,19 @@ func (a *app) backup(ctx context.Context, c *swarm.Conn, s *store.Store, i api.I
 		delete(env, k)
 	}
 	m := backup.Manifest{Name: i.Name, Slot: max(h.slot, 0), Made: time.Now().UTC().Truncate(time.Second), Pack: i.Pack, Env: env, Replicas: i.Desired.Replicas}
-	r, err := a.keeperOf(i, m.Slot)
+	r, err := a.volumeReplica(i, m.Slot)
 	if err != nil {
 		return err
 	}
 	task := a.p.Start("reading the volumes of " + i.Name)
 	defer task.Done()
-	if err := a.dropBackups(ctx, c, i, r, ""); err != nil { // of backups that failed
+	if err := a.dropBackups(ctx, c, i, r, ""); err != nil { // left by failed backups
 		return err
 	}
-	// The checkpoint stays: the next one has to copy only what changes from here on. Two
-	// backups may begin in the same second.
+	// The checkpoint is kept, so that the next backup copies only the changes. The random suffix
+	// separates two backups that start in the same second.
 	name := backupPrefix + m.Made.Format("20060102-150405") + "-" + strings.ToLower(rand.Text()[:4])
-	if err := a.checkpoint(ctx, c, i, r, api.CheckpointRequest{Verb: api.CheckpointTake, Name: name, Why: "form backup"}); err != nil {
+	if err := a.requestCheckpoint(ctx, c, i, r, api.CheckpointRequest{Verb: api.CheckpointTake, Name: name, Why: "form backup"}); err != nil {
 		return err
 	}
 	var size int64
@@ -136,7 +136,7 @@ func (a *app) backup(ctx context.Context, c *swarm.Conn, s *store.Store, i api.I
 		if err != nil {
 			return err
 		}
-		defer disk.Close() // only read
+		defer disk.Close() // read-only
 		stop := context.AfterFunc(ctx, func() { disk.Close() })
 		defer stop()
 		var reply api.VolumesReply
@@ -155,11 +155,11 @@ func (a *app) backup(ctx context.Context, c *swarm.Conn, s *store.Store, i api.I
 	case o.out == "-":
 		err = write(a.stdout)
 	default:
-		_, err = writeWhole(o.out, write)
+		_, err = writeAtomically(o.out, write)
 	}
 	task.Done()
 	if ctx.Err() == nil && (errors.Is(err, io.EOF) || errors.Is(err, io.ErrUnexpectedEOF)) {
-		return cli.Errorf(api.ExitFailed, "the connection to %s ended before the volumes of %s were read", a.node(r.Node), i.Name).
+		return cli.Errorf(api.ExitFailed, "the connection to %s ended before the volumes of %s were read", a.nodeName(r.Node), i.Name).
 			Hint("run the same command again")
 	}
 	if err != nil {
@@ -169,20 +169,20 @@ func (a *app) backup(ctx context.Context, c *swarm.Conn, s *store.Store, i api.I
 	return a.dropBackups(ctx, c, i, r, name)
 }
 
-// backupPrefix begins the names of the checkpoints that backups are made of.
+// backupPrefix starts the name of each checkpoint that form backup creates.
 const backupPrefix = "backup-"
 
-// readSoon is within what time a backup begins to read its checkpoint.
-const readSoon = 10 * time.Second
+// backupReadDelay is the longest time between creating a backup's checkpoint and reading it.
+const backupReadDelay = 10 * time.Second
 
-// keeperOf is the replica that has a slot's volumes; it may be stopped.
-func (a *app) keeperOf(i api.Instance, slot int) (api.Replica, error) {
+// volumeReplica returns the replica that has a slot's volumes. It may be stopped.
+func (a *app) volumeReplica(i api.Instance, slot int) (api.Replica, error) {
 	for _, r := range i.Replicas {
 		if r.Slot != slot {
 			continue
 		}
 		if r.Live == "dead" {
-			return r, cli.Errorf(api.ExitUnreachable, "%s/%d has its volumes on %s, which does not answer", i.Name, slot, a.node(r.Node)).
+			return r, cli.Errorf(api.ExitUnreachable, "the volumes of %s/%d are on node %s, which does not answer", i.Name, slot, a.nodeName(r.Node)).
 				Hint("start that node again")
 		}
 		return r, nil
@@ -190,8 +190,8 @@ func (a *app) keeperOf(i api.Instance, slot int) (api.Replica, error) {
 	return api.Replica{}, cli.Errorf(api.ExitNotFound, "no node runs %s/%d", i.Name, slot).Hint("form status %s", i.Name)
 }
 
-// dropBackups deletes the checkpoints of earlier backups, but for one: "" is the latest.
-// Those of the last seconds stay too, as another backup may be about to read them.
+// dropBackups deletes the checkpoints of earlier backups, except the one named keep ("" means the
+// latest). It also keeps very recent ones, which another backup may be about to read.
 func (a *app) dropBackups(ctx context.Context, c *swarm.Conn, i api.Instance, r api.Replica, but string) error {
 	list, err := disksOn(ctx, c, r.Node, i.ID)
 	if err != nil {
@@ -202,14 +202,14 @@ func (a *app) dropBackups(ctx context.Context, c *swarm.Conn, i api.Instance, r 
 	})
 	if but == "" {
 		for _, d := range list {
-			but = max(but, d.Name) // they have the time in them
+			but = max(but, d.Name) // the names sort by time
 		}
 	}
 	for _, d := range list {
-		if d.Name == but || d.Since != nil && time.Since(*d.Since) < readSoon {
+		if d.Name == but || d.Since != nil && time.Since(*d.Since) < backupReadDelay {
 			continue
 		}
-		if err := a.checkpoint(ctx, c, i, r, api.CheckpointRequest{Verb: api.CheckpointDrop, Name: d.Name}); err != nil {
+		if err := a.requestCheckpoint(ctx, c, i, r, api.CheckpointRequest{Verb: api.CheckpointDrop, Name: d.Name}); err != nil {
 			return err
 		}
 	}

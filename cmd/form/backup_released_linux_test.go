@@ -42,7 +42,7 @@ func TestReleasedVersionsVolumes(t *testing.T) {
 			vm := fogvm.VM{ID: "web-0", Incarnation: "second", Restart: 2, OwnerKey: stmt.KeyOf(testKey(1)).String(), Run: true, Kernel: "k", Initrd: "i",
 				Lowers: []string{"l"}, VCPU: 1, MemoryBytes: 256 << 20, DiskBytes: fogvm.MinDisk, VolumeBytes: fogvm.MinDisk}
 			vm.Guest.Volumes = []settings.Volume{{Path: "/data", Bytes: fogvm.MinDisk}}
-			// Before Run, which deletes it once the fixture is a week old.
+			// Check before Run, which deletes the volume once the fixture is a week old.
 			if aside := m.Aside(); len(aside) != 1 || aside[0].Incarnation != "first" || aside[0].Owner != vm.OwnerKey || aside[0].Used == 0 {
 				t.Errorf("set aside: %+v", aside)
 			}
@@ -92,7 +92,7 @@ func TestReleasedVersionsBackups(t *testing.T) {
 	h.succeeds("restore", filepath.Join(writtenBy(t, "60d1d64"), "backup"), "--name", "copy")
 	h.hasRows("copy", 9)
 
-	// A guest unpacks the first format, so this ends at the stream that the guest is sent.
+	// The guest unpacks version 1 backups, so the test checks the stream that it receives.
 	file := filepath.Join(writtenBy(t, "39f1e26"), "backup")
 	h.succeeds("restore", "--check", file)
 	data, err := os.ReadFile(file)
@@ -101,7 +101,7 @@ func TestReleasedVersionsBackups(t *testing.T) {
 	h.must(err)
 	a, _, _ := h.app()
 	var stream bytes.Buffer
-	h.must(errors.Join(a.takePackOf(t.Context(), b), b.Volumes(&stream)))
+	h.must(errors.Join(a.importBackupPack(t.Context(), b), b.Volumes(&stream)))
 	files, folder := tar.NewReader(&stream), settings.Volume{Path: "/data"}.Folder()
 	for _, want := range [][2]string{{folder + "/", ""}, {folder + "/rows", "rrrrrrrrr"}} {
 		header, err := files.Next()

@@ -21,10 +21,10 @@ import (
 	"github.com/formthefog/formation/p2p"
 )
 
-// A backup that cannot be made or restored is refused at once, with what to do instead.
-func TestBackupsThatCannotBe(t *testing.T) {
+// An impossible backup or restore fails at once, with a hint.
+func TestImpossibleBackupsAreRefused(t *testing.T) {
 	h := newHome(t)
-	h.ships(crdt.Spec{Name: "db", Replicas: 2})
+	h.addInstance(crdt.Spec{Name: "db", Replicas: 2})
 	dir := t.TempDir()
 	garbage := filepath.Join(dir, "garbage")
 	if err := os.WriteFile(garbage, []byte("SELECT 1;"), 0o600); err != nil {
@@ -52,11 +52,11 @@ func TestBackupsThatCannotBe(t *testing.T) {
 	}
 }
 
-// A node may refuse a disk before it has read all. The user learns why, and not that the
-// rest of the backup could not be sent.
-func TestNodeThatTakesNoDisk(t *testing.T) {
+// A node may refuse a disk before it has read all of it. The user must see the node's reason, not
+// the failed write.
+func TestRestoreReportsTheNodesRefusal(t *testing.T) {
 	h := newHome(t)
-	id := h.ships(crdt.Spec{Name: "db", Replicas: 1})
+	id := h.addInstance(crdt.Spec{Name: "db", Replicas: 1})
 	if err := h.daemon.SetClaims(t.Context(), []crdt.Claim{{Instance: id, Owner: stmt.KeyOf(h.owner), Phase: crdt.ClaimRunning, Ready: true, Generation: 1}}); err != nil {
 		t.Fatal(err)
 	}
@@ -65,7 +65,7 @@ func TestNodeThatTakesNoDisk(t *testing.T) {
 			defer s.Close()
 			var r api.VolumesRequest
 			if err := api.ReadHeader(s, &r); err == nil && api.WriteHeader(s, api.StreamReply{OK: true}) == nil {
-				_ = api.WriteHeader(s, api.VolumesReply{Error: "there is no room", Exit: api.ExitFailed}) // the other end judges
+				_ = api.WriteHeader(s, api.VolumesReply{Error: "there is no room", Exit: api.ExitFailed}) // form checks the reply
 			}
 		})
 	})
@@ -87,13 +87,12 @@ func TestNodeThatTakesNoDisk(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	if err := a.restore(t.Context(), c, i, host{name: "db"}, b); err == nil || !strings.Contains(err.Error(), "there is no room") {
+	if err := a.restoreVolumes(t.Context(), c, i, instanceRef{name: "db"}, b); err == nil || !strings.Contains(err.Error(), "there is no room") {
 		t.Errorf("the user is told %v", err)
 	}
 }
 
-// A backup opens with its owner's key alone.
-func TestForeignBackup(t *testing.T) {
+func TestBackupOpensOnlyWithItsOwnersKey(t *testing.T) {
 	h := newHome(t)
 	other := ed25519.NewKeyFromSeed(bytes.Repeat([]byte{9}, ed25519.SeedSize))
 	file := filepath.Join(t.TempDir(), "db.backup")

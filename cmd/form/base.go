@@ -30,47 +30,47 @@ type baseOptions struct {
 	security string
 	publish  bool
 	trust    []string
-	from     string // folder of an assembled base
+	from     string // folder that contains an assembled base
 }
 
-func newBase(a *app) *cobra.Command {
-	return group("base", "the images that packs build on", newBaseBuild(a), newBaseLs(a), newBaseImport(a))
+func newBaseCommand(a *app) *cobra.Command {
+	return newGroupCommand("base", "manage the system images that packs build on", newBaseBuildCommand(a), newBaseLsCommand(a), newBaseImportCommand(a))
 }
 
-func newBaseBuild(a *app) *cobra.Command {
+func newBaseBuildCommand(a *app) *cobra.Command {
 	var o baseOptions
 	c := &cobra.Command{
-		Use: "build", Short: "make a base from the Debian archive",
-		Long: `Makes the base reproducibly (root filesystem with OpenSSH, kernel, modules) and
-prints its CID as the last line. It takes a few minutes and about 300 MiB of
-downloads. The base gets its name here; --publish also hands it to the local
-formd and lets that node publish the name to the network.`,
+		Use: "build", Short: "build a base from the Debian archive",
+		Long: `Builds a base reproducibly (root file system with OpenSSH, kernel and modules) and prints
+its CID as the last line. This takes a few minutes and downloads about 300 MiB. The base
+is named on this machine only. With --publish, the local formd also fetches the base and
+publishes its name to the network.`,
 		Args: noArgs(),
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			return a.withStore(cmd.Context(), func(s *store.Store) error { return a.runBaseBuild(cmd.Context(), s, o) })
 		},
 	}
 	f := c.Flags()
-	f.StringVar(&o.name, "name", formfile.DefaultFrom, "the name to give it")
-	f.StringVar(&o.suite, "suite", "", "the archive's suite (default: that of the name)")
-	f.StringVar(&o.mirror, "mirror", "", "the archive, or a snapshot of it (default: the public one)")
-	f.StringVar(&o.security, "security-mirror", "", "the archive of security updates (default: that of the mirror if it has one, else the public one)")
-	f.BoolVar(&o.publish, "publish", false, "hand it to the local formd and publish the name")
-	f.StringVar(&o.from, "assembled", "", "folder in which the files of the base are already (scripts/assemble)")
+	f.StringVar(&o.name, "name", formfile.DefaultFrom, "name of the base")
+	f.StringVar(&o.suite, "suite", "", "Debian suite (default: derived from --name)")
+	f.StringVar(&o.mirror, "mirror", "", "URL of the Debian archive or of a snapshot (default: the public archive)")
+	f.StringVar(&o.security, "security-mirror", "", "URL of the security archive (default: the mirror's if it has one, else the public one)")
+	f.BoolVar(&o.publish, "publish", false, "send the base to the local formd and publish its name")
+	f.StringVar(&o.from, "assembled", "", "folder that already contains the files of the base (scripts/assemble)")
 	if err := f.MarkHidden("assembled"); err != nil {
-		panic(err) // the flag was defined a line above
+		panic(err) // the flag is defined above
 	}
 	return c
 }
 
 func (a *app) runBaseBuild(ctx context.Context, s *store.Store, o baseOptions) error {
 	if formfile.IsContainerImage(o.name) {
-		return cli.Errorf(api.ExitUsage, "this makes a Debian system, and %s names an image of a container registry", o.name).
+		return cli.Errorf(api.ExitUsage, "form base build makes a Debian system, but %s names a container image", o.name).
 			Hint("form base build --name %s", formfile.DefaultFrom).
-			Hint("an image needs no base of its own: write FROM %s in the Formfile", o.name)
+			Hint("an image needs no base; write FROM %s in the Formfile", o.name)
 	}
 	if o.publish {
-		if err := a.mayPublish(ctx, s); err != nil {
+		if err := a.checkCanPublish(ctx, s); err != nil {
 			return err
 		}
 	}
@@ -89,10 +89,10 @@ func (a *app) runBaseBuild(ctx context.Context, s *store.Store, o baseOptions) e
 	return a.answerCID(id)
 }
 
-// localTicket asks the formd on this machine to let a new owner into its network. It
-// is empty where none answers or the network needs none.
+// localTicket asks the local formd for a ticket that admits a new owner. It returns "" if no formd
+// answers or the network needs no ticket.
 func (a *app) localTicket(ctx context.Context, c kit.Config) string {
-	socket, _, err := a.route(c, nil)
+	socket, _, err := a.chooseRoute(c, nil)
 	if err != nil || socket == "" {
 		return ""
 	}
@@ -103,22 +103,22 @@ func (a *app) localTicket(ctx context.Context, c kit.Config) string {
 	defer client.Close()
 	inv, err := client.Invite(ctx, api.InviteRequest{})
 	if err != nil {
-		why, _, _ := a.explain(err)
-		a.p.Note("the formd here gives no ticket: %s", why)
+		why, _, _ := a.explainError(err)
+		a.p.Note("could not get a ticket from the local formd: %s", why)
 		return ""
 	}
 	return inv.Ticket
 }
 
-// prepareBase has the default base here: from the swarm, else made, and then published
-// where a formd on this machine can do that.
+// prepareBase puts the default base into the local store. If the swarm does not have the base,
+// prepareBase builds it and tries to publish it through the local formd.
 func (a *app) prepareBase(ctx context.Context) error {
 	return a.withStore(ctx, func(s *store.Store) error {
 		name := formfile.DefaultFrom
-		if _, err := a.needBase(ctx, s, name); err == nil || ctx.Err() != nil {
+		if _, err := a.ensureBase(ctx, s, name); err == nil || ctx.Err() != nil {
 			return err
 		}
-		a.p.Note("the swarm has no base %s yet; making it from the Debian archive: once, some minutes", name)
+		a.p.Note("the swarm has no base %s yet; building it from the Debian archive, which takes a few minutes", name)
 		id, err := a.buildBase(ctx, s, baseOptions{name: name})
 		if err != nil {
 			return err
@@ -127,48 +127,48 @@ func (a *app) prepareBase(ctx context.Context) error {
 			return fmt.Errorf("name the base: %w", err)
 		}
 		if err := a.publishBase(ctx, s, name, id); err != nil {
-			why, _, _ := a.explain(err)
-			a.p.Note("the base is for this machine alone, as it was not published: %s", why)
+			why, _, _ := a.explainError(err)
+			a.p.Note("the base was not published, so only this machine has it: %s", why)
 		}
 		return nil
 	})
 }
 
-func newBaseLs(a *app) *cobra.Command {
+func newBaseLsCommand(a *app) *cobra.Command {
 	return &cobra.Command{
-		Use: "ls", Aliases: []string{"list"}, Short: "list the bases here", Args: noArgs(),
+		Use: "ls", Aliases: []string{"list"}, Short: "list the bases on this machine", Args: noArgs(),
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			return a.withStore(cmd.Context(), func(s *store.Store) error { return a.listStore(cmd.Context(), s, "base") })
 		},
 	}
 }
 
-func newBaseImport(a *app) *cobra.Command {
+func newBaseImportCommand(a *app) *cobra.Command {
 	var o baseOptions
 	c := &cobra.Command{
-		Use: "import FILE.car|default|NAME", Short: "take a base in from a file, or from peers",
-		Long: `Takes a base in: from a CAR file, or by name from the peers of the swarm
-("default" is ` + formfile.DefaultFrom + `). A name is believed only from a publisher whose key the
-ticket or the kit names, from the local formd, or given with --trust.`,
+		Use: "import FILE.car|default|NAME", Short: "import a base from a file or from the swarm",
+		Long: `Imports a base from a CAR file, or fetches it from the swarm by name ("default" means
+` + formfile.DefaultFrom + `). A name counts only if its publisher is trusted: by the ticket, the kit, the
+local formd or --trust.`,
 		Args: argsBetween(1, 1, "a FILE.car, \"default\" or a NAME"),
 		RunE: func(cmd *cobra.Command, args []string) error {
 			return a.withStore(cmd.Context(), func(s *store.Store) error { return a.runBaseImport(cmd.Context(), s, args[0], o) })
 		},
 	}
 	f := c.Flags()
-	f.StringVar(&o.name, "name", "", "the name to give a base from a file (default: its own)")
-	f.BoolVar(&o.publish, "publish", false, "hand it to the local formd and publish the name")
-	f.StringArrayVar(&o.trust, "trust", nil, "believe base names of this publisher's key (repeatable)")
+	f.StringVar(&o.name, "name", "", "name for a base from a file (default: the name in the file)")
+	f.BoolVar(&o.publish, "publish", false, "send the base to the local formd and publish its name")
+	f.StringArrayVar(&o.trust, "trust", nil, "trust the base names that this key publishes (repeatable)")
 	return c
 }
 
 func (a *app) runBaseImport(ctx context.Context, s *store.Store, arg string, o baseOptions) error {
 	if o.publish {
-		if err := a.mayPublish(ctx, s); err != nil {
+		if err := a.checkCanPublish(ctx, s); err != nil {
 			return err
 		}
 	}
-	id, name, err := a.takeBase(ctx, s, arg, o)
+	id, name, err := a.importBase(ctx, s, arg, o)
 	if err != nil {
 		return err
 	}
@@ -180,7 +180,7 @@ func (a *app) runBaseImport(ctx context.Context, s *store.Store, arg string, o b
 	return a.answerCID(id)
 }
 
-func (a *app) takeBase(ctx context.Context, s *store.Store, arg string, o baseOptions) (id cid.Cid, name string, err error) {
+func (a *app) importBase(ctx context.Context, s *store.Store, arg string, o baseOptions) (id cid.Cid, name string, err error) {
 	if arg == "default" {
 		arg = formfile.DefaultFrom
 	} else if _, err := os.Stat(arg); err == nil || filepath.Ext(arg) == ".car" || arg == "-" {
@@ -190,7 +190,7 @@ func (a *app) takeBase(ctx context.Context, s *store.Store, arg string, o baseOp
 		}
 		b, err := s.Base(ctx, id)
 		if err != nil {
-			return id, "", cli.Errorf(api.ExitUsage, "%s holds no base: %w", arg, err).Hint("a pack: form pack import %s", arg)
+			return id, "", cli.Errorf(api.ExitUsage, "%s contains no base: %w", arg, err).Hint("if it contains a pack: form pack import %s", arg)
 		}
 		name = b.Name
 		if o.name != "" {
@@ -199,16 +199,16 @@ func (a *app) takeBase(ctx context.Context, s *store.Store, arg string, o baseOp
 		return id, name, s.SetName(name, id, nil)
 	}
 	if o.name != "" {
-		return id, "", cli.Errorf(api.ExitUsage, "--name is for a base from a file; %s has its name", arg)
+		return id, "", cli.Errorf(api.ExitUsage, "--name applies only to a base from a file, and %s is a name already", arg)
 	}
 	id, err = a.fetchBase(ctx, s, arg, o.trust)
 	return id, arg, err
 }
 
-// needBase is the base that FROM means, complete in s.
-func (a *app) needBase(ctx context.Context, s *store.Store, from string) (cid.Cid, error) {
+// ensureBase returns the base that FROM names, after fetching whatever s lacks of it.
+func (a *app) ensureBase(ctx context.Context, s *store.Store, from string) (cid.Cid, error) {
 	if id, err := cid.Decode(from); err == nil {
-		return id, a.pull(ctx, s, id)
+		return id, a.pullPack(ctx, s, id)
 	}
 	id, err := s.Resolve(from)
 	if err == nil {
@@ -216,12 +216,12 @@ func (a *app) needBase(ctx context.Context, s *store.Store, from string) (cid.Ci
 		if err != nil || ok {
 			return id, err
 		}
-		return id, a.pull(ctx, s, id)
+		return id, a.pullPack(ctx, s, id)
 	}
 	if !errors.Is(err, store.ErrNotFound) {
 		return cid.Undef, err
 	}
-	a.p.Note("base %s is not here; asking the swarm for it", from)
+	a.p.Note("base %s is not on this machine; asking the swarm for it", from)
 	id, ferr := a.fetchBase(ctx, s, from, nil)
 	if ferr == nil || ctx.Err() != nil {
 		return id, ferr
@@ -229,19 +229,19 @@ func (a *app) needBase(ctx context.Context, s *store.Store, from string) (cid.Ci
 	return cid.Undef, a.explainMissingBase(from, ferr)
 }
 
-// explainMissingBase says how to get a base that the swarm did not give, for the reason ferr.
+// explainMissingBase turns ferr, the error of fetching a base, into advice on how to get the base.
 func (a *app) explainMissingBase(from string, ferr error) error {
-	if refused := (*p2p.RefusedError)(nil); errors.As(ferr, &refused) { // to make the base would not help
-		return fmt.Errorf("base %s is not here: %w", from, ferr)
+	if refused := (*p2p.RefusedError)(nil); errors.As(ferr, &refused) { // building the base would not help
+		return fmt.Errorf("base %s is not on this machine: %w", from, ferr)
 	}
-	why, hints, _ := a.explain(ferr)
-	e := cli.Errorf(api.ExitNotFound, "no base %q here, and the swarm gives none: %s", from, why).
-		Hint("make it: form base build --name %s", from).
-		Hint("or fetch it from a peer: form base import %s --peer MULTIADDR", from)
+	why, hints, _ := a.explainError(ferr)
+	e := cli.Errorf(api.ExitNotFound, "base %q is not on this machine, and could not be fetched: %s", from, why).
+		Hint("to build it: form base build --name %s", from).
+		Hint("or fetch it from a peer that has it: add --peer to form base import %s", from)
 	var u *swarm.UnreachableError
 	if !errors.As(ferr, &u) {
 		for _, h := range hints {
-			if !strings.Contains(h, "form base build") { // said better above
+			if !strings.Contains(h, "form base build") { // the first hint covers this
 				e.Hints = append(e.Hints, h)
 			}
 		}
@@ -249,13 +249,13 @@ func (a *app) explainMissingBase(from string, ferr error) error {
 	return e
 }
 
-// fetchBase resolves a name by the swarm's publishers and fetches the base.
+// fetchBase looks a name up among the swarm's publishers and fetches the base.
 func (a *app) fetchBase(ctx context.Context, s *store.Store, name string, trust []string) (id cid.Cid, err error) {
 	c, err := a.connect(ctx, s)
 	if err != nil {
 		return cid.Undef, err
 	}
-	defer closing(c, &err)
+	defer closeKeepingError(c, &err)
 	b, err := a.resolveBase(ctx, c, name, trust)
 	if err != nil {
 		return cid.Undef, err
@@ -263,7 +263,7 @@ func (a *app) fetchBase(ctx context.Context, s *store.Store, name string, trust 
 	if id, err = cid.Decode(b.CID); err != nil {
 		return cid.Undef, fmt.Errorf("base %s: %w", name, err)
 	}
-	if err := a.fetch(ctx, c, s, id); err != nil {
+	if err := a.fetchPack(ctx, c, s, id); err != nil {
 		return cid.Undef, err
 	}
 	if _, err := s.Base(ctx, id); err != nil {
@@ -272,10 +272,10 @@ func (a *app) fetchBase(ctx context.Context, s *store.Store, name string, trust 
 	return id, s.SetName(name, id, b.Publisher[:])
 }
 
-// resolveBase asks the swarm who publishes name, and believes whom this user
-// trusts; a local formd is this machine's own, and so is whom it trusts.
+// resolveBase returns the base that a trusted publisher offers under name. The publishers that a
+// local formd trusts count as trusted too.
 func (a *app) resolveBase(ctx context.Context, c *swarm.Conn, name string, trust []string) (api.Base, error) {
-	trusted, err := a.publishers(trust)
+	trusted, err := a.trustedPublishers(trust)
 	if err != nil {
 		return api.Base{}, err
 	}
@@ -296,25 +296,26 @@ func (a *app) resolveBase(ctx context.Context, c *swarm.Conn, name string, trust
 		others = append(others, b)
 	}
 	if len(others) > 0 {
-		return api.Base{}, cli.Errorf(api.ExitNotAllowed, "base %s is published by %s, whom you have not said to trust", name, others[0].Publisher).
-			Hint("if you do: form base import %s --trust %s", name, others[0].Publisher).
-			Hint("a ticket names the swarm's publishers: --ticket form1…")
+		return api.Base{}, cli.Errorf(api.ExitNotAllowed, "base %s is published by %s, which is not a trusted publisher", name, others[0].Publisher).
+			Hint("to trust that key: form base import %s --trust %s", name, others[0].Publisher).
+			Hint("or pass the swarm's ticket, which lists its publishers, with --ticket")
 	}
 	e := cli.Errorf(api.ExitNotFound, "the swarm publishes no base %q", name)
 	if near := spell.Nearest(name, published); near != "" {
 		e.Hint("did you mean %s?", near)
 	}
-	return api.Base{}, e.Hint("make it here: form base build --name %s", name)
+	return api.Base{}, e.Hint("to build it: form base build --name %s", name)
 }
 
-// publishers is whose base names are believed, on the connection that stands.
-func (a *app) publishers(more []string) ([]stmt.Key, error) {
-	k, err := a.kit()
+// trustedPublishers returns the keys whose base names count: those of the current connection's
+// ticket, those of the kit, and more.
+func (a *app) trustedPublishers(more []string) ([]stmt.Key, error) {
+	k, err := a.loadKit()
 	if err != nil {
 		return nil, err
 	}
 	var out []stmt.Key
-	if t := a.used; t != nil {
+	if t := a.usedTicket; t != nil {
 		out = append(out, t.BasePublishers...)
 		if !t.Root.IsZero() {
 			out = append(out, t.Root)
@@ -330,40 +331,37 @@ func (a *app) publishers(more []string) ([]stmt.Key, error) {
 	return out, nil
 }
 
-// mayPublish is an error if publishBase would be refused, so that nobody makes a base
-// for minutes to learn it.
-func (a *app) mayPublish(ctx context.Context, s *store.Store) (err error) {
+// checkCanPublish fails if publishBase would be refused. Call it before a build of several minutes.
+func (a *app) checkCanPublish(ctx context.Context, s *store.Store) (err error) {
 	c, err := a.connect(ctx, s)
 	if err != nil {
 		return err
 	}
-	defer closing(c, &err)
-	return a.publishesHere(ctx, c)
+	defer closeKeepingError(c, &err)
+	return a.checkLocalPublisher(ctx, c)
 }
 
-// publishesHere is an error unless c leads to a formd on this machine that takes packs
-// of this user.
-func (a *app) publishesHere(ctx context.Context, c *swarm.Conn) error {
+// checkLocalPublisher fails unless c leads to a local formd that accepts this user's packs.
+func (a *app) checkLocalPublisher(ctx context.Context, c *swarm.Conn) error {
 	if !c.Local() {
-		return cli.Errorf(api.ExitNotAllowed, "only a formd on this machine publishes a base name for you").
-			Hint("name its socket: --api unix:///PATH")
+		return cli.Errorf(api.ExitNotAllowed, "--publish needs a formd on this machine").
+			Hint("name its socket with --api, for example: --api unix:///run/formd/api.sock")
 	}
 	_, err := c.Owner(ctx)
 	return err
 }
 
-// publishBase has the local formd fetch a base from here, name it and publish
-// the name.
+// publishBase makes the local formd fetch a base from s and publish its name.
 func (a *app) publishBase(ctx context.Context, s *store.Store, name string, id cid.Cid) (err error) {
 	c, err := a.connect(ctx, s)
 	if err != nil {
 		return err
 	}
-	defer closing(c, &err)
-	if err := a.publishesHere(ctx, c); err != nil {
+	defer closeKeepingError(c, &err)
+	if err := a.checkLocalPublisher(ctx, c); err != nil {
 		return err
 	}
-	if err := a.handToEntry(ctx, c, id); err != nil {
+	if err := a.pushToEntry(ctx, c, id); err != nil {
 		return err
 	}
 	if _, err := c.API().ImportBase(ctx, api.BaseRequest{Name: name, CID: id.String()}); err != nil {

@@ -23,12 +23,12 @@ import (
 	"github.com/formthefog/formation/store/formfile"
 )
 
-// sandboxMain does not return if this process is the inside of a build step.
+// sandboxMain runs a build step and never returns, if this process was started as a build sandbox.
 func sandboxMain() { build.SandboxMain() }
 
-// build executes a Formfile. The base is complete in s.
-func (a *app) build(ctx context.Context, s *store.Store, in buildInput, baseID cid.Cid) (cid.Cid, error) {
-	key, err := a.key()
+// buildFormfile executes a Formfile. The base must be complete in s.
+func (a *app) buildFormfile(ctx context.Context, s *store.Store, in buildInput, baseID cid.Cid) (cid.Cid, error) {
+	key, err := a.openKey()
 	if err != nil {
 		return cid.Undef, err
 	}
@@ -36,24 +36,24 @@ func (a *app) build(ctx context.Context, s *store.Store, in buildInput, baseID c
 	defer task.Done()
 	res, err := build.Build(ctx, build.Options{
 		Context: in.dir, File: in.file, Formfile: in.inContext(), Store: s, Base: baseID, Image: in.layers, Secrets: in.secrets,
-		CacheDir: filepath.Join(a.dir().Cache, "build"), NoCache: in.noCache, Key: key,
+		CacheDir: filepath.Join(a.kitDir().Cache, "build"), NoCache: in.noCache, Key: key,
 		Reporter: a.buildReporter(in.verbose), Logger: a.logger(),
 	})
 	task.Done()
 	if err != nil {
-		return cid.Undef, buildError(ctx, err)
+		return cid.Undef, explainBuildError(ctx, err)
 	}
 	for _, w := range res.Warnings {
 		if !slices.ContainsFunc(in.file.Warnings, func(f *formfile.Warning) bool { return f.String() == w }) {
-			a.p.Raw(w) // those of the Formfile have been said
+			a.p.Raw(w) // the Formfile's own warnings were printed before
 		}
 	}
-	a.p.Note("built %s: %s (%d cached), %s", in.file.Name, count(res.Steps, "step"), res.CachedSteps, res.Duration.Round(1e7))
+	a.p.Note("built %s: %s (%d cached), %s", in.file.Name, countText(res.Steps, "step"), res.CachedSteps, res.Duration.Round(1e7))
 	return res.CID, nil
 }
 
-// buildReporter shows the steps. What their programs print is shown when a step
-// fails, as the end of its error, or all of it if verbose.
+// buildReporter prints the steps, and with verbose also their output. Without verbose, the output
+// appears only in the error of a failed step.
 func (a *app) buildReporter(verbose bool) build.Reporter {
 	r := build.TextReporter(a.p.Talk())
 	if verbose {
@@ -66,9 +66,9 @@ type stepsOnly struct{ build.Reporter }
 
 func (stepsOnly) Output([]byte) {}
 
-// pruneSteps removes the cached build steps that no build has used since a time.
+// pruneSteps removes the cached build steps that no build has used since the given time.
 func (a *app) pruneSteps(ctx context.Context, since time.Time) error {
-	freed, err := build.PruneCache(ctx, filepath.Join(a.dir().Cache, "build"), since)
+	freed, err := build.PruneCache(ctx, filepath.Join(a.kitDir().Cache, "build"), since)
 	if err != nil {
 		return err
 	}
@@ -78,8 +78,8 @@ func (a *app) pruneSteps(ctx context.Context, since time.Time) error {
 	return nil
 }
 
-// buildError adds the exit code and what to do next.
-func buildError(ctx context.Context, err error) error {
+// explainBuildError adds an exit code and hints to the error of a build.
+func explainBuildError(ctx context.Context, err error) error {
 	if ctx.Err() != nil {
 		return ctx.Err()
 	}
@@ -95,15 +95,15 @@ func buildError(ctx context.Context, err error) error {
 		}
 		return cli.Errorf(api.ExitFailed, "%s", text).Hint("%s", step.Hint())
 	case errors.Is(err, build.ErrDownload):
-		return cli.Errorf(api.ExitFailed, "%w", err).Hint("check the address and the network of this machine; HTTPS_PROXY sets a proxy")
+		return cli.Errorf(api.ExitFailed, "%w", err).Hint("check the address and this machine's network; HTTPS_PROXY sets a proxy")
 	case errors.Is(err, build.ErrUnsupported):
 		return cli.Errorf(api.ExitFailed, "%w", err).
-			Hint("build on another machine and ship from there, or: form pack export, form pack import")
+			Hint("build on another machine and ship from there, or copy the pack with form pack export and form pack import")
 	}
 	return err
 }
 
-// checkContext gives what a build would find wrong with its folder.
+// checkContext returns the errors that a build would find in its folder.
 func checkContext(in buildInput) (out formfile.ErrorList, err error) {
 	bad, err := build.CheckContext(in.dir, in.inContext(), in.file)
 	for _, e := range bad {
@@ -112,22 +112,21 @@ func checkContext(in buildInput) (out formfile.ErrorList, err error) {
 	return out, err
 }
 
-// excluder says which files of a context a build leaves out.
-func excluder(dir string) (func(path string, isDir bool) bool, error) {
+// loadExcluder returns a function that reports whether a build omits a file of dir.
+func loadExcluder(dir string) (func(path string, isDir bool) bool, error) {
 	out, err := build.Excluder(dir)
 	if err != nil {
-		return nil, buildError(context.Background(), err)
+		return nil, explainBuildError(context.Background(), err)
 	}
 	return out, nil
 }
 
-// buildBase makes a base from the Debian archive.
 func (a *app) buildBase(ctx context.Context, s *store.Store, o baseOptions) (id cid.Cid, err error) {
-	key, err := a.key()
+	key, err := a.openKey()
 	if err != nil {
 		return cid.Undef, err
 	}
-	cache := a.dir().Cache
+	cache := a.kitDir().Cache
 	if err := os.MkdirAll(cache, 0o700); err != nil {
 		return cid.Undef, fmt.Errorf("base: %w", err)
 	}

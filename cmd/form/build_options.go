@@ -16,7 +16,7 @@ import (
 	"github.com/formthefog/formation/internal/image"
 )
 
-// maxBuildSecret bounds one secret of a build, as BuildKit does.
+// maxBuildSecret limits the size of one build secret, as in BuildKit.
 const maxBuildSecret = 500 << 10
 
 type buildOptions struct {
@@ -28,21 +28,20 @@ type buildOptions struct {
 	buildArgs    []string
 	buildSecrets []string
 	overrides    overrides
-	made         bool // form itself has written the Formfile: its warnings tell the user nothing
+	generated    bool // form wrote the Formfile itself, so its warnings are of no use to the user
 }
 
 func (o *buildOptions) addFlags(f *pflag.FlagSet) {
 	f.StringVarP(&o.file, "file", "f", "", "the Formfile or Dockerfile (default DIR/Formfile, else DIR/Dockerfile)")
-	f.BoolVar(&o.noCache, "no-cache", false, "run every step again")
-	f.BoolVarP(&o.verbose, "verbose", "v", false, "show all that the steps of the build print")
-	f.StringVar(&o.pull, "pull", "", "when to ask the registry: always, missing or never (default: always for an IMAGE, missing for a FROM)")
+	f.BoolVar(&o.noCache, "no-cache", false, "run every build step again")
+	f.BoolVarP(&o.verbose, "verbose", "v", false, "show the output of the build steps")
+	f.StringVar(&o.pull, "pull", "", "when to pull from the registry: always, missing or never (default: always for an IMAGE, missing for a FROM)")
 	f.StringVar(&o.target, "target", "", "the stage of the Dockerfile to build (default: the last)")
-	f.StringArrayVar(&o.buildArgs, "build-arg", nil, "K=V for an ARG of the Dockerfile, or K for the value in this environment (repeatable)")
+	f.StringArrayVar(&o.buildArgs, "build-arg", nil, "set an ARG of the Dockerfile: K=V, or K to use the value from the environment (repeatable)")
 	f.StringArrayVar(&o.buildSecrets, "build-secret", nil, "id=ID,src=FILE or id=ID,env=NAME: a secret for RUN --mount=type=secret, kept out of the pack (repeatable)")
 	o.overrides.addFlags(f)
 }
 
-// readPullPolicy checks --pull.
 func readPullPolicy(flag string, otherwise image.PullPolicy) (image.PullPolicy, error) {
 	policy := cmp.Or(image.PullPolicy(flag), otherwise)
 	if !slices.Contains([]image.PullPolicy{image.PullAlways, image.PullMissing, image.PullNever}, policy) {
@@ -51,8 +50,8 @@ func readPullPolicy(flag string, otherwise image.PullPolicy) (image.PullPolicy, 
 	return policy, nil
 }
 
-// readBuildArgs reads --build-arg. As in Docker, a name alone that is not set here leaves
-// the ARG its default.
+// readBuildArgs parses --build-arg. As in Docker, a bare name that is not set in the environment
+// leaves the ARG at its default.
 func readBuildArgs(list []string) (map[string]string, error) {
 	args := map[string]string{}
 	for _, arg := range list {
@@ -75,10 +74,10 @@ func readBuildSecrets(list []string) (map[string][]byte, error) {
 	secrets := map[string][]byte{}
 	for _, arg := range list {
 		id, file, variable, ok := parseBuildSecret(arg)
-		if !ok { // the argument is not shown, as it may be the value
-			return nil, cli.Errorf(api.ExitUsage, "a secret of the build needs an id, and one file or variable to read it from").
+		if !ok { // do not print the argument: it may be the secret
+			return nil, cli.Errorf(api.ExitUsage, "a build secret needs an id, and one file or variable to read it from").
 				Hint("for example: --build-secret id=token,src=token.txt, or --build-secret id=token,env=TOKEN").
-				Hint("a secret for the running instance: form ship --secret token=token.txt")
+				Hint("to give a secret to the running instance: form ship --secret token=token.txt")
 		}
 		if _, twice := secrets[id]; twice {
 			return nil, cli.Errorf(api.ExitUsage, "build secret %s is given twice", id)
@@ -118,7 +117,7 @@ func readBuildSecret(id, file, variable string) ([]byte, error) {
 	if variable != "" {
 		value, set := os.LookupEnv(variable)
 		if !set {
-			return nil, cli.Errorf(api.ExitUsage, "build secret %s: the variable that it names is not set", id).
+			return nil, cli.Errorf(api.ExitUsage, "build secret %s: its environment variable is not set", id).
 				Hint("export the variable, and write its name without $")
 		}
 		return []byte(value), nil
@@ -142,8 +141,8 @@ func readFileStart(name string, n int64) ([]byte, error) {
 
 var dockerSecret = regexp.MustCompile(`^((type|src|source|env)=.*,)?id=`)
 
-// checkSecretFlags refuses a --secret of ship that is meant for the build, or that would
-// read the standard input on which the image comes.
+// checkSecretFlags refuses a --secret of form ship that is meant for the build, or that would read
+// standard input when the image arrives there.
 func checkSecretFlags(arg string, o secretFlags) error {
 	for _, flag := range slices.Concat(o.files, o.vars) {
 		_, file, named := strings.Cut(flag, "=")
@@ -153,7 +152,7 @@ func checkSecretFlags(arg string, o secretFlags) error {
 		}
 		if _, err := os.Stat(file); err != nil && dockerSecret.MatchString(flag) {
 			return cli.Errorf(api.ExitUsage, "--secret of form ship gives a secret to the running instance, not to the build").
-				Hint("for RUN --mount=type=secret, write --build-secret in its place")
+				Hint("for RUN --mount=type=secret, use --build-secret instead")
 		}
 	}
 	return nil

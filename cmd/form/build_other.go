@@ -16,7 +16,7 @@ import (
 
 func sandboxMain() {}
 
-func (a *app) build(context.Context, *store.Store, buildInput, cid.Cid) (cid.Cid, error) {
+func (a *app) buildFormfile(context.Context, *store.Store, buildInput, cid.Cid) (cid.Cid, error) {
 	return cid.Undef, errNotLinux()
 }
 
@@ -24,15 +24,15 @@ func (a *app) buildBase(context.Context, *store.Store, baseOptions) (cid.Cid, er
 	return cid.Undef, errNotLinux()
 }
 
-func (a *app) pruneSteps(context.Context, time.Time) error { return nil } // nothing is built here
+func (a *app) pruneSteps(context.Context, time.Time) error { return nil } // nothing is built on this platform
 
-func excluder(string) (func(path string, isDir bool) bool, error) {
+func loadExcluder(string) (func(path string, isDir bool) bool, error) {
 	return func(string, bool) bool { return false }, nil
 }
 
-func checkContext(buildInput) (formfile.ErrorList, error) { return nil, nil } // the build does it
+func checkContext(buildInput) (formfile.ErrorList, error) { return nil, nil } // the build checks it
 
 func errNotLinux() error {
-	return cli.Errorf(api.ExitFailed, "packs are built on Linux: the build runs in a Linux sandbox").
-		Hint("build on a Linux machine, then here: form pack import FILE.car, or form ship CID")
+	return cli.Errorf(api.ExitFailed, "packs can be built only on Linux, because the build runs in a Linux sandbox").
+		Hint("build on a Linux machine; then ship the CID from here, or copy the pack with form pack export and form pack import")
 }

@@ -12,11 +12,10 @@ import (
 	"github.com/formthefog/formation/crdt/stmt"
 )
 
-// Without a pack, update does what its flags say and keeps the disks; without
-// flags too it begins anew.
+// Without a pack, update applies its flags and keeps the disks. Without flags, it recreates them.
 func TestUpdateWithoutAPack(t *testing.T) {
 	h := newHome(t)
-	id := h.ships(crdt.Spec{Name: "web", Replicas: 2, Env: map[string]string{"A": "1"}})
+	id := h.addInstance(crdt.Spec{Name: "web", Replicas: 2, Env: map[string]string{"A": "1"}})
 	for _, tc := range []struct {
 		flags    string
 		recreate uint64
@@ -46,10 +45,10 @@ func TestUpdateWithoutAPack(t *testing.T) {
 	}
 }
 
-// update --wait stays until the change has been rolled out, and a failure ends it.
+// update --wait returns when the change has been rolled out, or has failed.
 func TestUpdateWaits(t *testing.T) {
 	h := newHome(t)
-	h.ships(crdt.Spec{Name: "web", Replicas: 2})
+	h.addInstance(crdt.Spec{Name: "web", Replicas: 2})
 	h.daemon.word, h.daemon.reason = api.StatusFailure, "no node"
 	if code, out, talk := h.form("manage", "update", "web", "--replicas", "3", "--wait"); code != api.ExitFailed ||
 		out != "web: updating\n" || !strings.Contains(talk, "FAILURE { reason: no node }") {
@@ -62,10 +61,9 @@ func TestUpdateWaits(t *testing.T) {
 	}
 }
 
-// scale, start and restart wait for the change if they are asked to, as ship does.
-func TestChangesWait(t *testing.T) {
+func TestScaleStartAndRestartCanWait(t *testing.T) {
 	h := newHome(t)
-	id := h.ships(crdt.Spec{Name: "web", Replicas: 2})
+	id := h.addInstance(crdt.Spec{Name: "web", Replicas: 2})
 	for _, verb := range [][]string{{"scale", "web", "3"}, {"manage", "scale", "web", "2"}, {"manage", "start", "web"}, {"manage", "restart", "web"}} {
 		h.daemon.word, h.daemon.reason = api.StatusFailure, "no node"
 		if code, out, talk := h.form(append(verb, "--wait=all")...); code != api.ExitFailed || !strings.HasPrefix(out, "web: ") || !strings.Contains(talk, "FAILURE { reason: no node }") {
@@ -88,10 +86,9 @@ func TestChangesWait(t *testing.T) {
 	}
 }
 
-// A variable behind the name gets the command that sets it.
-func TestVariablesOfUpdate(t *testing.T) {
+func TestUpdateSuggestsEnvForBareVariables(t *testing.T) {
 	h := newHome(t)
-	id := h.ships(crdt.Spec{Name: "web", Replicas: 2})
+	id := h.addInstance(crdt.Spec{Name: "web", Replicas: 2})
 	before := h.spec(id)
 	for _, c := range []struct{ args, hint string }{
 		{"FOO=bar", "form manage update web --env FOO=bar"},
@@ -115,16 +112,15 @@ func TestVariablesOfUpdate(t *testing.T) {
 	}
 }
 
-func TestAuthorised(t *testing.T) {
-	if got := (wishes{sshKeys: []string{"c", "b", "c", "own"}}).authorised("own"); !slices.Equal(got, []string{"own", "c", "b"}) {
+func TestAuthorizedKeys(t *testing.T) {
+	if got := (shipOverrides{sshKeys: []string{"c", "b", "c", "own"}}).authorizedKeys("own"); !slices.Equal(got, []string{"own", "c", "b"}) {
 		t.Errorf("%q", got)
 	}
 }
 
-// A verb on the whole instance takes no replica and no user for an answer.
-func TestWholeInstance(t *testing.T) {
+func TestWholeInstanceCommandsRefuseReplicaAndUser(t *testing.T) {
 	h := newHome(t)
-	id := h.ships(crdt.Spec{Name: "web", Replicas: 2})
+	id := h.addInstance(crdt.Spec{Name: "web", Replicas: 2})
 	before := h.spec(id)
 	for _, verb := range []string{
 		"manage stop", "manage start", "manage restart", "manage update", "manage inspect", "manage explain", "manage history",
@@ -148,10 +144,10 @@ func TestWholeInstance(t *testing.T) {
 	}
 }
 
-// Instances named twice end once, and the answer is one list.
+// An instance that is named twice is deleted once, and the output is one list.
 func TestDelete(t *testing.T) {
 	h := newHome(t)
-	ids := []string{h.ships(crdt.Spec{Name: "a", Replicas: 1}), h.ships(crdt.Spec{Name: "b", Replicas: 1})}
+	ids := []string{h.addInstance(crdt.Spec{Name: "a", Replicas: 1}), h.addInstance(crdt.Spec{Name: "b", Replicas: 1})}
 	code, out, talk := h.form("rm", "a", "b", "a", ids[1], "--json")
 	var got []change
 	if err := json.Unmarshal([]byte(out), &got); code != api.ExitOK || err != nil || !slices.Equal(got, []change{{ids[0], "a", "deleted"}, {ids[1], "b", "deleted"}}) {
@@ -162,10 +158,10 @@ func TestDelete(t *testing.T) {
 	}
 }
 
-// The shape of a JSON answer follows from what was asked, not from what is there.
+// The shape of the JSON output depends on the request, not on the number of results.
 func TestJSONShapes(t *testing.T) {
 	h := newHome(t)
-	h.ships(crdt.Spec{Name: "web", Replicas: 2})
+	h.addInstance(crdt.Spec{Name: "web", Replicas: 2})
 	if err := h.daemon.SetNode(context.Background(), crdt.Node{}); err != nil {
 		t.Fatal(err)
 	}
@@ -186,10 +182,9 @@ func TestJSONShapes(t *testing.T) {
 	}
 }
 
-// A change that a node sets aside is not told of as done.
-func TestChangeIsSetAside(t *testing.T) {
+func TestIgnoredChangeIsNotReportedAsDone(t *testing.T) {
 	h := newHome(t)
-	h.ships(crdt.Spec{Name: "web", Replicas: 2})
+	h.addInstance(crdt.Spec{Name: "web", Replicas: 2})
 	h.daemon.onSubmit = func(...[]byte) ([]stmt.ID, error) {
 		return nil, api.Problemf(api.ExitFailed, "set aside").WithHint("look in a minute")
 	}

@@ -11,15 +11,15 @@ import (
 	"github.com/formthefog/formation/crdt/stmt"
 )
 
-// Each verb reaches the node of the replica that is named, and restoring restarts it.
-func TestCheckpointVerbs(t *testing.T) {
+// Each command reaches the node of the named replica, and a restore restarts the replica.
+func TestCheckpointCommands(t *testing.T) {
 	h := newHome(t)
 	h.daemon.listen(t)
 	if err := h.daemon.SetNode(context.Background(), crdt.Node{Addrs: h.daemon.addrs}); err != nil {
 		t.Fatal(err)
 	}
 	h.daemon.word = api.StatusSuccess
-	id := h.ships(crdt.Spec{Name: "db", Replicas: 1})
+	id := h.addInstance(crdt.Spec{Name: "db", Replicas: 1})
 	if err := h.daemon.SetClaims(context.Background(), []crdt.Claim{{Instance: id, Owner: stmt.KeyOf(h.owner), Phase: crdt.ClaimRunning, Ready: true, Generation: 1, SpecGeneration: 99, Pack: somePack}}); err != nil {
 		t.Fatal(err)
 	}
@@ -49,7 +49,7 @@ func TestCheckpointVerbs(t *testing.T) {
 		t.Errorf("it was restarted %d times", got-before)
 	}
 
-	// A stopped instance has its checkpoints, and they may be in the way.
+	// The checkpoints of a stopped instance can be deleted too.
 	if err := h.daemon.SetClaims(context.Background(), []crdt.Claim{{Instance: id, Owner: stmt.KeyOf(h.owner), Phase: crdt.ClaimStopped, Generation: 1, SpecGeneration: 99, Pack: somePack}}); err != nil {
 		t.Fatal(err)
 	}

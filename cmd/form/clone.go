@@ -14,15 +14,17 @@ import (
 	"github.com/formthefog/formation/crdt/stmt"
 )
 
-func newClone(a *app) *cobra.Command {
+func newCloneCommand(a *app) *cobra.Command {
 	var o backupOptions
 	var env []string
 	c := &cobra.Command{
-		Use: "clone INSTANCE[/N] NEW", Short: "make another instance with the same pack and volumes",
-		Long: `Makes an instance NEW that runs the same pack, and has what is in the volumes of a
-replica now. It goes by an encrypted file in this user's cache, which is deleted
-afterwards. Secrets are not copied: give NEW its own. Variables of form ship --env are:
-where they lead to a queue or another service that only one may use, give others.`,
+		Use: "clone INSTANCE[/N] NEW", Short: "create another instance with the same pack and volumes",
+		Long: `Creates the instance NEW with the same pack and a copy of one replica's volumes. The data
+passes through a temporary encrypted file in your cache folder.
+
+Secrets are not copied; set them for NEW yourself. Variables from form ship --env are
+copied. If one points to a queue or another service that only one instance may use,
+override it with --env.`,
 		Example: `  form clone db db-test
   form clone shop shop-test --env QUEUE_URL=redis://test/1 --env SMTP_HOST-`,
 		Args: argsBetween(2, 2, "an INSTANCE and a NEW name"),
@@ -31,16 +33,16 @@ where they lead to a queue or another service that only one may use, give others
 		},
 	}
 	addEnvFlag(c, &env)
-	oldPauseFlag(c)
+	addObsoletePauseFlag(c)
 	return c
 }
 
 func (a *app) runClone(ctx context.Context, from, to string, env []string, o backupOptions) (err error) {
-	if _, err := wholeInstance(to); err != nil {
+	if _, err := parseWholeRef(to); err != nil {
 		return err
 	}
 	if !stmt.IsLabel(to) {
-		return cli.Errorf(api.ExitUsage, "%.80q cannot name an instance", to).Hint("a name has small letters, digits and hyphens, at most 63")
+		return cli.Errorf(api.ExitUsage, "%.80q is not a valid instance name", to).Hint("use at most 63 lower-case letters, digits and hyphens")
 	}
 	c, err := a.connect(ctx, nil)
 	if err != nil {
@@ -48,19 +50,19 @@ func (a *app) runClone(ctx context.Context, from, to string, env []string, o bac
 	}
 	command := commandLine("form", "clone", from, to)
 	var there api.Instance
-	h, err := parseHost(to)
+	h, err := parseRef(to)
 	if err == nil {
-		there, _, err = a.find(ctx, c, h)
+		there, _, err = a.findInstance(ctx, c, h)
 	}
-	by, waits := fillerOf(there)
+	by, waits := pendingRestoreOf(there)
 	if err = errors.Join(err, c.Close()); err == nil && waits && by.command == command {
-		a.p.Note("%s is there without its volumes: the command was interrupted, and goes on", to)
+		a.p.Note("%s exists without its volumes; resuming the interrupted clone", to)
 	} else if err == nil {
-		return cli.Errorf(api.ExitUsage, "there is an instance %s already", to).Hint("choose another name, or delete that one first: form rm %s", to)
-	} else if a.codeOf(err) != api.ExitNotFound {
+		return cli.Errorf(api.ExitUsage, "instance %s already exists", to).Hint("choose another name, or delete that one first: form rm %s", to)
+	} else if a.exitCode(err) != api.ExitNotFound {
 		return err
 	}
-	dir := filepath.Join(a.dir().Cache, "clone")
+	dir := filepath.Join(a.kitDir().Cache, "clone")
 	if err := os.MkdirAll(dir, 0o700); err != nil {
 		return err
 	}
@@ -68,8 +70,8 @@ func (a *app) runClone(ctx context.Context, from, to string, env []string, o bac
 	if err != nil {
 		return err
 	}
-	defer closing(f, &err)
-	// Without a name the file goes away with this process, however that ends.
+	defer closeKeepingError(f, &err)
+	// An unlinked file disappears with this process, however the process ends.
 	if err := os.Remove(f.Name()); err != nil {
 		return err
 	}

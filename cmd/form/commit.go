@@ -12,56 +12,57 @@ import (
 
 type commitOptions struct {
 	message     string
-	dry         bool
-	noPause     bool          // programs go on while the changes are read
+	dryRun      bool
+	noPause     bool          // the app keeps running while the changes are read
 	readyWithin time.Duration // see newReadyDeadline
 }
 
-func newCommit(a *app) *cobra.Command {
+func newCommitCommand(a *app) *cobra.Command {
 	var o commitOptions
 	c := &cobra.Command{
-		Use: "commit INSTANCE[/N]", Short: "make a pack of what was changed in a running instance",
-		Long: `Makes a new pack of an instance's present one and of all that was changed in one of
-its replicas: packages, files, accounts. Name the replica where there are several:
-web/0. It prints the pack's CID, and the instance
-goes on with it, one replica after another, each once the one before is ready. When
-the first fails, the instance returns to its former pack, and that replica to its
-former disk: as you left it, so mend it there and commit again.
+		Use: "commit INSTANCE[/N]", Short: "make a pack from the changes in a running instance",
+		Long: `Makes a new pack from an instance's current pack and the changes in one replica: packages,
+files and accounts. If there are several replicas, name one, as in web/0. The command
+prints the new pack's CID and updates the replicas one at a time, each after the previous
+one is ready. If the first one fails, the instance returns to its old pack and the edited
+replica to its old disk, so that you can fix the problem and commit again.
 
-Everybody in the swarm can read a pack. Left out are volumes, passwords, logs, caches,
-/tmp, /var/tmp, /run, access control lists (setfacl), and what a machine writes at each
-start, such as /etc/hosts and /etc/hostname; --dry-run lists what is in. While the
-changes are copied on its disk the replica's programs wait, for a minute at most; if
-the disk is more than half full, they wait for the transfer too. With --no-pause they
-go on; end a database by hand first then.
+Every member of the network can read a pack. A commit omits volumes, passwords, logs,
+caches, /tmp, /var/tmp, /run, access control lists (setfacl), and files that the guest
+writes at each start, such as /etc/hosts and /etc/hostname. --dry-run lists the files that
+a commit would include.
 
-The replicas begin with new disks. What they wrote after the commit is on the former
-ones, which are kept for a week: form manage disk ls INSTANCE.
+The app is paused, for at most a minute, while the changes are copied on the replica's
+disk. If the disk is more than half full, the pause also covers the transfer. --no-pause
+keeps the app running; in that case, stop any database by hand first.
 
-Of two commits at once the instance runs one. The other fails and keeps its pack:
-form manage history lists both, and form manage update INSTANCE CID picks one.`,
+The replicas start with new disks. Anything that they wrote after the commit stays on the
+old disks, which are kept for a week; form manage disk ls lists them.
+
+If two commits run at once, one wins. The other fails but keeps its pack: form manage
+history lists both, and form manage update switches between them.`,
 		Example: `  form ssh web/0                    # apt-get install …, edit files
   form commit web/0 --dry-run
   form commit web/0 -m "nginx with brotli"`,
 		Args: argsBetween(1, 1, "one INSTANCE"),
 		RunE: func(cmd *cobra.Command, args []string) error { return a.runCommit(cmd.Context(), args[0], o) },
 	}
-	c.Flags().StringVarP(&o.message, "message", "m", "", "what has changed, for form manage history")
-	c.Flags().BoolVar(&o.dry, "dry-run", false, "only show what would be in the pack")
-	c.Flags().BoolVar(&o.noPause, "no-pause", false, "let its programs go on while the changes are read")
-	c.Flags().DurationVar(&o.readyWithin, "ready-within", 0, "undo the commit if a replica is not ready so long after its start (default: three times its last start, 2m at least)")
+	c.Flags().StringVarP(&o.message, "message", "m", "", "description of the change, shown by form manage history")
+	c.Flags().BoolVar(&o.dryRun, "dry-run", false, "only list the files that the pack would include")
+	c.Flags().BoolVar(&o.noPause, "no-pause", false, "keep the app running while the changes are read")
+	c.Flags().DurationVar(&o.readyWithin, "ready-within", 0, "undo the commit if a replica is not ready this long after it starts (default: three times its last start-up time, at least 2m)")
 	return c
 }
 
-// packSwap replaces one certain pack of an instance, and its disk. All else stays as the owner
-// has set it.
+// packSwap replaces an instance's pack and disk, provided that the instance still has the expected
+// pack. The rest of the spec does not change.
 type packSwap struct {
 	from       string // the pack that the instance must still have
-	disk       string // to run with; empty: a new one
+	disk       string // the disk to run with; "" means a new one
 	formerDisk string // set by sign
 }
 
-// sign fails with errOvertaken if the instance has another pack by now.
+// sign signs the change. It returns errOvertaken if the instance no longer has the pack p.from.
 func (p *packSwap) sign(au *crdt.Author, instance string, to diskChoice) ([][]byte, error) {
 	overtaken := false
 	raws, err := au.Set(instance, func(s *crdt.Spec) {

@@ -7,15 +7,15 @@ import (
 	"github.com/formthefog/formation/cmd/internal/api"
 )
 
-// readyDeadline fails a commit whose replica does not become ready. To its node such a replica
-// is launching for ever: a health check that has never passed is no failure.
+// readyDeadline fails a commit whose replica does not become ready. The node would report such a
+// replica as launching for ever, because a health check that has never passed is not a failure.
 type readyDeadline struct {
 	limit time.Duration
-	seen  map[int]time.Time // by slot: since when its machine runs and is not ready
+	seen  map[int]time.Time // by slot: when the VM was first seen running but not ready
 }
 
-// newReadyDeadline gives each replica limit. For 0 it gives three times what the replicas of i
-// took at their last start, and two minutes at least.
+// newReadyDeadline gives each replica limit to become ready. A limit of 0 means three times the
+// longest last start-up time of i's replicas, and at least two minutes.
 func newReadyDeadline(i api.Instance, limit time.Duration) *readyDeadline {
 	if limit == 0 {
 		limit = 2 * time.Minute
@@ -28,8 +28,8 @@ func newReadyDeadline(i api.Instance, limit time.Duration) *readyDeadline {
 	return &readyDeadline{limit: limit}
 }
 
-// check returns a releaseFailure once a replica of the instance's pack is late. It counts by
-// this machine's clock. A nil deadline never fails.
+// check returns a releaseFailure once a replica of the instance's pack is late, by the local clock.
+// A nil deadline never fails.
 func (d *readyDeadline) check(i api.Instance, now time.Time) error {
 	if d == nil {
 		return nil
@@ -44,7 +44,7 @@ func (d *readyDeadline) check(i api.Instance, now time.Time) error {
 			since = now
 		}
 		if starting[r.Slot] = since; now.Sub(since) > d.limit {
-			return releaseFailure(fmt.Sprintf("replica %d is not ready after %s, which --ready-within sets: %s", r.Slot, d.limit, i.Reason))
+			return releaseFailure(fmt.Sprintf("replica %d is not ready after %s (--ready-within sets this limit): %s", r.Slot, d.limit, i.Reason))
 		}
 	}
 	d.seen = starting

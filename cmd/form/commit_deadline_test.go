@@ -18,7 +18,7 @@ func TestEachReplicaOfACommitHasItsOwnTime(t *testing.T) {
 		late    bool
 	}{
 		{0, api.Replica{Pack: "old", StartedAt: &start}, false},
-		{5, api.Replica{Pack: "new"}, false}, // it fetches
+		{5, api.Replica{Pack: "new"}, false}, // still fetching
 		{10, api.Replica{Pack: "new", StartedAt: &start}, false},
 		{13, api.Replica{Pack: "new", StartedAt: &start}, false},
 		{14, api.Replica{Pack: "new", StartedAt: &start, Ready: true}, false},

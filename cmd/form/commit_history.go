@@ -17,30 +17,30 @@ import (
 	"github.com/formthefog/formation/store"
 )
 
-// step is one pack of an instance's history.
-type step struct {
+// historyEntry is one pack in an instance's history.
+type historyEntry struct {
 	Pack    string   `json:"pack"`
 	Running bool     `json:"running"`
 	Name    string   `json:"name"`
 	Message string   `json:"message"`
 	Author  stmt.Key `json:"author"`
-	// Others are commits on this pack that the instance did not go on with.
-	Others []step `json:"others,omitempty"`
+	// Others lists the commits on this pack that the instance does not run.
+	Others []historyEntry `json:"others,omitempty"`
 
-	parent string // empty: it has none, or it is not known
+	parent string // "" if there is none or it is unknown
 }
 
-func newHistory(a *app) *cobra.Command {
+func newManageHistoryCommand(a *app) *cobra.Command {
 	return &cobra.Command{
-		Use: "history INSTANCE", Short: "the packs an instance came from, the newest first",
-		Long: `Follows the parents of the pack that an instance runs, as far as this machine or the
-nodes have them. A pack has a parent once "form commit" has made it from another.
+		Use: "history INSTANCE", Short: "list the commits that led to an instance's pack, newest first",
+		Long: `Follows the parents of an instance's pack, as far as this machine or the nodes have them.
+A pack has a parent if form commit made it from another pack.
 
-Other commits on these packs are listed as "kept", above their parent: those that were
-made on this machine, and those that a replica ran within the last week.`,
+Other commits on these packs appear as "kept" above their parent. They are listed if they
+were made on this machine, or if a replica ran them within the last week.`,
 		Args: argsBetween(1, 1, "one INSTANCE"),
 		RunE: func(cmd *cobra.Command, args []string) error {
-			return a.withWhole(cmd.Context(), args[0], func(c *swarm.Conn, i api.Instance) error {
+			return a.withWholeInstance(cmd.Context(), args[0], func(c *swarm.Conn, i api.Instance) error {
 				return a.withStore(cmd.Context(), func(s *store.Store) error { return a.runHistory(cmd.Context(), c, s, i) })
 			})
 		},
@@ -48,16 +48,16 @@ made on this machine, and those that a replica ran within the last week.`,
 }
 
 func (a *app) runHistory(ctx context.Context, c *swarm.Conn, s *store.Store, i api.Instance) error {
-	steps := []step{}
+	steps := []historyEntry{}
 	for at := i.Pack; at != "" && len(steps) < 1000; {
-		st, err := a.readStep(ctx, c, s, at)
+		st, err := a.readHistoryEntry(ctx, c, s, at)
 		if err != nil {
 			return err
 		}
 		st.Running = len(steps) == 0
 		steps, at = append(steps, st), st.parent
 	}
-	disks, err := a.surveyDisks(ctx, c, i, false, glanceTime)
+	disks, err := a.surveyDisks(ctx, c, i, false, briefSurveyTimeout)
 	if err != nil {
 		return err
 	}
@@ -77,23 +77,23 @@ func (a *app) runHistory(ctx context.Context, c *swarm.Conn, s *store.Store, i a
 	}
 	err = a.p.Answer(steps, func(w io.Writer) { cli.Table(w, []string{"PACK", "STATE", "NAME", "MESSAGE"}, rows) })
 	for n, d := range formerReleases(ctx, s, disks.disks, i.Pack) {
-		a.p.Note("to go back to %s, which ran until %s: form manage rollback %s %d", shortCID(d.Pack), since(d.Since), i.Name, n+1)
+		a.p.Note("to go back to %s, which ran until %s: form manage rollback %s %d", shortCID(d.Pack), formatTime(d.Since), i.Name, n+1)
 	}
-	if n := slices.IndexFunc(steps, func(st step) bool { return len(st.Others) > 0 }); n >= 0 {
+	if n := slices.IndexFunc(steps, func(st historyEntry) bool { return len(st.Others) > 0 }); n >= 0 {
 		a.p.Note("to run a kept commit instead: form manage update %s %s", i.Name, steps[n].Others[0].Pack)
 	}
 	return err
 }
 
-// readStep describes a pack. Of one that cannot be had it knows the CID alone.
-func (a *app) readStep(ctx context.Context, c *swarm.Conn, s *store.Store, pack string) (step, error) {
-	st := step{Pack: pack}
+// readHistoryEntry describes a pack. For an unavailable pack, the entry has only the CID.
+func (a *app) readHistoryEntry(ctx context.Context, c *swarm.Conn, s *store.Store, pack string) (historyEntry, error) {
+	st := historyEntry{Pack: pack}
 	id, err := cid.Decode(pack)
 	if err != nil {
 		return st, fmt.Errorf("pack %s: %w", pack, err)
 	}
 	root, err := s.Pack(ctx, id)
-	if errors.Is(err, store.ErrNotFound) { // another device has made it
+	if errors.Is(err, store.ErrNotFound) { // made on another device
 		var holders api.Holders
 		if holders, err = c.API().Holders(ctx, pack); err == nil && len(holders.Nodes) > 0 {
 			root = a.rootOf(ctx, c, s, pack)
@@ -112,14 +112,14 @@ func (a *app) readStep(ctx context.Context, c *swarm.Conn, s *store.Store, pack 
 	return st, ctx.Err()
 }
 
-// addOtherCommits fills in step.Others, from the local store and from the replicas' disks.
-func (a *app) addOtherCommits(ctx context.Context, c *swarm.Conn, s *store.Store, i api.Instance, disks survey, steps []step) error {
+// addOtherCommits fills in Others of each entry, from the local store and the replicas' disks.
+func (a *app) addOtherCommits(ctx context.Context, c *swarm.Conn, s *store.Store, i api.Instance, disks diskSurvey, steps []historyEntry) error {
 	local, err := s.List(ctx)
 	if err != nil {
 		return err
 	}
 	var packs []string
-	newestFirst(local)
+	sortNewestFirst(local)
 	for _, p := range local {
 		if p.Kind == "pack" {
 			packs = append(packs, p.CID.String())
@@ -130,12 +130,14 @@ func (a *app) addOtherCommits(ctx context.Context, c *swarm.Conn, s *store.Store
 			packs = append(packs, d.Pack)
 		}
 	}
-	index := func(pack string) int { return slices.IndexFunc(steps, func(st step) bool { return st.Pack == pack }) }
+	index := func(pack string) int {
+		return slices.IndexFunc(steps, func(st historyEntry) bool { return st.Pack == pack })
+	}
 	for _, pack := range packs {
 		if index(pack) >= 0 {
 			continue
 		}
-		other, err := a.readStep(ctx, c, s, pack)
+		other, err := a.readHistoryEntry(ctx, c, s, pack)
 		if err != nil {
 			return err
 		}

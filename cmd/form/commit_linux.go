@@ -23,19 +23,19 @@ import (
 )
 
 func (a *app) runCommit(ctx context.Context, arg string, o commitOptions) error {
-	h, err := parseHost(arg)
+	h, err := parseRef(arg)
 	if err != nil {
 		return err
 	}
 	if o.readyWithin < 0 {
 		return cli.Errorf(api.ExitUsage, "--ready-within %s is negative", o.readyWithin).Hint("for example: --ready-within 5m")
 	}
-	if o.dry {
-		return a.withInstance(ctx, arg, func(c *swarm.Conn, i api.Instance, h host) error {
-			if err := errors.Join(a.mine(i), oneReplica(i, h, "commit")); err != nil {
+	if o.dryRun {
+		return a.withInstance(ctx, arg, func(c *swarm.Conn, i api.Instance, h instanceRef) error {
+			if err := errors.Join(a.requireOwner(i), requireOneReplica(i, h, "commit")); err != nil {
 				return err
 			}
-			files, err := a.lookAtChanges(ctx, c, i, h)
+			files, err := a.listChanges(ctx, c, i, h)
 			if err == nil {
 				a.noteChanges(files)
 			}
@@ -50,17 +50,17 @@ func (a *app) runCommit(ctx context.Context, arg string, o commitOptions) error 
 		if err != nil {
 			return err
 		}
-		defer closing(c, &err)
-		if i, h, err = a.find(ctx, c, h); err != nil {
+		defer closeKeepingError(c, &err)
+		if i, h, err = a.findInstance(ctx, c, h); err != nil {
 			return err
 		}
-		if err := errors.Join(a.mine(i), oneReplica(i, h, "commit")); err != nil {
+		if err := errors.Join(a.requireOwner(i), requireOneReplica(i, h, "commit")); err != nil {
 			return err
 		}
 		if parent, err = a.replicaPack(ctx, c, i, h); err != nil {
 			return err
 		}
-		if id, err = a.commit(ctx, c, s, i, h, parent, o); ctx.Err() != nil {
+		if id, err = a.commitChanges(ctx, c, s, i, h, parent, o); ctx.Err() != nil {
 			return cmp.Or(err, ctx.Err())
 		}
 		return errors.Join(a.checkNotReplaced(ctx, c, i, h, parent, err == nil), err)
@@ -71,8 +71,7 @@ func (a *app) runCommit(ctx context.Context, arg string, o commitOptions) error 
 	return errors.Join(a.rollOut(ctx, i, parent, id, o.readyWithin), a.answerCID(id))
 }
 
-// rollOut has an instance run a pack in the place of its parent, and the parent again when
-// that fails.
+// rollOut replaces the instance's pack, parent, with id. If id fails to run, it restores parent.
 func (a *app) rollOut(ctx context.Context, i api.Instance, parent string, id cid.Cid, readyWithin time.Duration) error {
 	swap := &packSwap{from: parent}
 	o := shipOptions{update: true, id: i.ID, name: i.Name, newDisk: true, swap: swap, hold: defaultHold, wait: waitAll, given: func(string) bool { return false }}
@@ -82,33 +81,32 @@ func (a *app) rollOut(ctx context.Context, i api.Instance, parent string, id cid
 	case err == nil:
 		return nil
 	case errors.Is(err, errOvertaken):
-		return cli.Errorf(api.ExitFailed, "another commit or release has changed %s meanwhile; this commit is kept, but does not run", i.Name).
-			Hint("see both: form manage history %s", i.Name).
-			Hint("run this one instead, without the changes of the other: form manage update %s %s", i.Name, id)
-	case !errors.As(err, new(releaseFailure)): // a lost connection says nothing about the pack
+		return cli.Errorf(api.ExitFailed, "another commit or release changed %s in the meantime; this commit is kept, but does not run", i.Name).
+			Hint("to see both: form manage history %s", i.Name).
+			Hint("to run this commit instead, without the other's changes: form manage update %s %s", i.Name, id)
+	case !errors.As(err, new(releaseFailure)): // a lost connection does not mean that the pack is bad
 		if inst != "" {
-			a.p.Note("the commit goes on without form, and is not undone if it fails: form status %s", i.Name)
+			a.p.Note("the rollout continues without form, and is not undone if it fails: form status %s", i.Name)
 		} else {
 			a.p.Note("the commit is kept; to run it: form manage update %s %s", i.Name, id)
 		}
 		return err
 	}
-	a.p.Warn("the new pack does not run, so %s goes back: %v", i.Name, err)
-	// The edited replica gets its edited disk back, so it may never become ready: only the
-	// signature is waited for.
+	a.p.Warn("the new pack does not run, so %s returns to its previous pack: %v", i.Name, err)
+	// The edited replica gets its edited disk back and may never become ready, so do not wait.
 	o.swap, o.wait = &packSwap{from: id.String(), disk: swap.formerDisk}, ""
 	_, back := a.shipAndFollow(ctx, parent, o)
-	return errors.Join(cli.Errorf(api.ExitFailed, "%s was not changed: the pack of the commit does not run there", i.Name).
-		Hint("the edited replica starts with its edits again; mend them there, and commit again").
-		Hint("or drop the edits; volumes stay, and the disks are kept for a week: form manage update %s %s --new-disk", i.Name, parent).
+	return errors.Join(cli.Errorf(api.ExitFailed, "%s was not changed, because the committed pack does not run", i.Name).
+		Hint("the edited replica restarts with your edits; fix them and commit again").
+		Hint("or drop the edits (volumes stay, and the disks are kept for a week): form manage update %s %s --new-disk", i.Name, parent).
 		Hint("the pack is kept: form pack inspect %s", id), back)
 }
 
-// replicaPack is the pack below the changes of a replica. During a release it is not yet the
-// instance's.
-func (a *app) replicaPack(ctx context.Context, c *swarm.Conn, i api.Instance, h host) (pack string, err error) {
-	err = a.onReplica(i, h, func(r api.Replica) error {
-		pack = cmp.Or(r.Pack, i.Pack) // older nodes tell no more
+// replicaPack returns the pack that a replica's changes apply to. During a release, it differs from
+// the instance's pack.
+func (a *app) replicaPack(ctx context.Context, c *swarm.Conn, i api.Instance, h instanceRef) (pack string, err error) {
+	err = a.tryReplicas(i, h, func(r api.Replica) error {
+		pack = cmp.Or(r.Pack, i.Pack) // older nodes report no disks
 		disks, err := disksOn(ctx, c, r.Node, i.ID)
 		if err != nil && !strings.Contains(err.Error(), "no such endpoint") {
 			return err
@@ -123,9 +121,9 @@ func (a *app) replicaPack(ctx context.Context, c *swarm.Conn, i api.Instance, h 
 	return pack, err
 }
 
-// checkNotReplaced fails if a release has replaced the replica whose changes were read, or
-// may have broken the reading off.
-func (a *app) checkNotReplaced(ctx context.Context, c *swarm.Conn, i api.Instance, h host, parent string, read bool) error {
+// checkNotReplaced fails if a release replaced the replica while its changes were being read. If
+// the read failed, a change of the instance's pack counts as its cause.
+func (a *app) checkNotReplaced(ctx context.Context, c *swarm.Conn, i api.Instance, h instanceRef, parent string, read bool) error {
 	now, err := c.API().Instance(ctx, i.ID)
 	if err == nil && read {
 		now.Pack, err = a.replicaPack(ctx, c, i, h)
@@ -133,13 +131,12 @@ func (a *app) checkNotReplaced(ctx context.Context, c *swarm.Conn, i api.Instanc
 	if err != nil || now.Pack == parent {
 		return err
 	}
-	return cli.Errorf(api.ExitFailed, "another commit or release replaces %s; its changes stay on its former disk for a week", h.text).
-		Hint("once that is done, go back to the disk and commit again: form manage disk restore %s", i.Name)
+	return cli.Errorf(api.ExitFailed, "another commit or release is replacing %s; your changes stay on its previous disk for a week", h.text).
+		Hint("when that has finished, restore the disk and commit again: form manage disk restore %s", i.Name)
 }
 
-// commit makes the pack.
-func (a *app) commit(ctx context.Context, c *swarm.Conn, s *store.Store, i api.Instance, h host, onto string, opts commitOptions) (id cid.Cid, err error) {
-	key, err := a.key()
+func (a *app) commitChanges(ctx context.Context, c *swarm.Conn, s *store.Store, i api.Instance, h instanceRef, onto string, opts commitOptions) (id cid.Cid, err error) {
+	key, err := a.openKey()
 	if err != nil {
 		return cid.Undef, err
 	}
@@ -147,21 +144,21 @@ func (a *app) commit(ctx context.Context, c *swarm.Conn, s *store.Store, i api.I
 	if err != nil {
 		return cid.Undef, fmt.Errorf("pack of %s: %w", i.Name, err)
 	}
-	root, err := a.localPack(ctx, c, s, parent)
+	root, err := a.ensurePack(ctx, c, s, parent)
 	if err != nil {
 		return cid.Undef, err
 	}
-	const ofTheBase = 2 // its modules and its root
+	const ofTheBase = 2 // the modules and the root file system
 	if len(root.Layers) >= guest.MaxLowers-ofTheBase {
-		return cid.Undef, cli.Errorf(api.ExitFailed, "the pack of %s has %d layers, and no more are possible", i.Name, len(root.Layers)).
-			Hint("write the changes into its Formfile, and ship that")
+		return cid.Undef, cli.Errorf(api.ExitFailed, "the pack of %s has %d layers, which is the limit", i.Name, len(root.Layers)).
+			Hint("add the changes to its Formfile and ship that instead")
 	}
 	o := build.CommitOptions{Parent: parent, Root: *root, Message: opts.message, Store: s, Key: key,
-		CacheDir: filepath.Join(a.dir().Cache, "build"), Changes: build.Changes{Own: guest.WritesItself}}
+		CacheDir: filepath.Join(a.kitDir().Cache, "build"), Changes: build.Changes{Own: guest.WritesItself}}
 	for _, u := range root.Run.Users {
 		o.Changes.Logins = append(o.Changes.Logins, u.Name)
 	}
-	task := a.p.Start("reading what has changed in " + i.Name)
+	task := a.p.Start("reading the changes in " + i.Name)
 	defer task.Done()
 	var files build.ChangedFiles
 	err = a.readChanges(ctx, c, i, h, !opts.noPause, func(changes io.Reader) (err error) {
@@ -171,8 +168,8 @@ func (a *app) commit(ctx context.Context, c *swarm.Conn, s *store.Store, i api.I
 	task.Done()
 	switch {
 	case errors.Is(err, build.ErrNoChanges):
-		return cid.Undef, cli.Errorf(api.ExitFailed, "nothing was changed in %s since its pack was made", i.Name).
-			Hint("changes from before another commit or release are on a former disk: form manage disk ls %s", i.Name)
+		return cid.Undef, cli.Errorf(api.ExitFailed, "nothing has changed in %s since its pack was made", i.Name).
+			Hint("changes from before the last commit or release are on an earlier disk: form manage disk ls %s", i.Name)
 	case errors.Is(err, build.ErrUnsupported):
 		return cid.Undef, cli.Errorf(api.ExitFailed, "%w", err)
 	case err != nil:
@@ -182,8 +179,8 @@ func (a *app) commit(ctx context.Context, c *swarm.Conn, s *store.Store, i api.I
 	return id, nil
 }
 
-// lookAtChanges lists what a commit would take.
-func (a *app) lookAtChanges(ctx context.Context, c *swarm.Conn, i api.Instance, h host) (files build.ChangedFiles, err error) {
+// listChanges prints the files that a commit would include.
+func (a *app) listChanges(ctx context.Context, c *swarm.Conn, i api.Instance, h instanceRef) (files build.ChangedFiles, err error) {
 	type changed struct {
 		Path    string `json:"path"`
 		Bytes   int64  `json:"bytes"`
@@ -219,20 +216,21 @@ func (a *app) noteChanges(f build.ChangedFiles) {
 	for _, w := range f.Warnings {
 		a.p.Warn("%s", w)
 	}
-	a.p.Note("changed: %s, %s; deleted: %d", count(f.Files, "file"), cli.Bytes(uint64(f.Bytes)), f.Deleted)
+	a.p.Note("changed: %s, %s; deleted: %d", countText(f.Files, "file"), cli.Bytes(uint64(f.Bytes)), f.Deleted)
 }
 
-// readChanges gives use the tar stream of a replica's changes.
-func (a *app) readChanges(ctx context.Context, c *swarm.Conn, i api.Instance, h host, still bool, use func(io.Reader) error) error {
+// readChanges calls use with a tar stream of a replica's changes. If pause is true, the app is
+// paused.
+func (a *app) readChanges(ctx context.Context, c *swarm.Conn, i api.Instance, h instanceRef, still bool, use func(io.Reader) error) error {
 	req := guest.ExecRequest{Argv: guest.ReadChanges(still)}
-	if still && readySlots(i, i.Pack) > 1 { // clients of the only replica had better wait
+	if still && countReadySlots(i, i.Pack) > 1 { // with one replica, clients are better off waiting
 		req.Env = []string{guest.Withdraw}
 	}
 	err := a.readGuest(ctx, c, i, h, req, use)
-	if errors.Is(err, errBusy) {
-		return cli.Errorf(api.ExitFailed, "what has changed in %s: %w", i.Name, err).
-			Hint("what is in it: form commit %s --dry-run", h.text).
-			Hint("end its databases by hand, and let the rest go on: form commit %s --no-pause", h.text)
+	if errors.Is(err, errPauseExpired) {
+		return cli.Errorf(api.ExitFailed, "cannot read the changes in %s: %w", i.Name, err).
+			Hint("to list the changes: form commit %s --dry-run", h.text).
+			Hint("or stop its databases by hand, then commit without a pause: form commit %s --no-pause", h.text)
 	}
 	return err
 }

@@ -14,19 +14,18 @@ import (
 	"github.com/formthefog/formation/store"
 )
 
-// canCommit skips a test where no layer can be written.
-func canCommit(t *testing.T) {
+func skipUnlessCanCommit(t *testing.T) {
 	if _, err := exec.LookPath("mksquashfs"); err != nil || os.Getuid() != 0 {
 		t.Skip("needs root and squashfs-tools")
 	}
 }
 
-func (h *dataHome) history() (steps []step) {
+func (h *dataHome) history() (steps []historyEntry) {
 	h.must(json.Unmarshal([]byte(h.succeeds("manage", "history", "web", "--json")), &steps))
 	return steps
 }
 
-// otherCommit is a pack that another device has made of the first one.
+// otherCommit returns a pack that another device has committed on the first one.
 func (h *dataHome) otherCommit() string {
 	w, parent := h.shelf(), cid.MustParse(h.pack)
 	defer w.close()
@@ -34,7 +33,7 @@ func (h *dataHome) otherCommit() string {
 }
 
 func TestTwoCommitsAtOnceAreBothKept(t *testing.T) {
-	canCommit(t)
+	skipUnlessCanCommit(t)
 	for _, when := range []string{"before this one begins", "while this one reads", "after this one is signed"} {
 		t.Run("the other is signed "+when, func(t *testing.T) {
 			h := newDataHome(t, "--replicas", "2")
@@ -50,7 +49,7 @@ func TestTwoCommitsAtOnceAreBothKept(t *testing.T) {
 				asked := 0
 				h.daemon.status = func(_ *crdt.View, s crdt.Spec) (string, string) {
 					if s.Pack != h.pack {
-						if asked++; asked == 2 { // form has begun to wait for the replicas
+						if asked++; asked == 2 { // form is waiting for the replicas
 							sign()
 						}
 					}
@@ -77,7 +76,7 @@ func TestTwoCommitsAtOnceAreBothKept(t *testing.T) {
 }
 
 func TestCommitOfAReplacedReplicaNamesItsDisk(t *testing.T) {
-	canCommit(t)
+	skipUnlessCanCommit(t)
 	h := newDataHome(t)
 	other := h.otherCommit()
 	h.whenRead = func() {
@@ -89,9 +88,9 @@ func TestCommitOfAReplacedReplicaNamesItsDisk(t *testing.T) {
 	}
 }
 
-// No replica has set its disk aside yet, and an older disk is there.
+// No replica has set its disk aside yet, and an older disk exists.
 func TestFailedCommitReturnsToWhatItReplaced(t *testing.T) {
-	canCommit(t)
+	skipUnlessCanCommit(t)
 	h := newDataHome(t, "--replicas", "2")
 	h.daemon.disks = []api.Disk{{Name: "older", State: api.DiskAside, Pack: h.pack}}
 	h.daemon.status = func(_ *crdt.View, s crdt.Spec) (string, string) {
@@ -107,9 +106,10 @@ func TestFailedCommitReturnsToWhatItReplaced(t *testing.T) {
 	}
 }
 
-// A cut leaves no pack with some of the changes, and the instance on a whole one.
+// A network cut leaves no pack with only some of the changes, and the instance keeps a complete
+// pack.
 func TestCommitSurvivesACutAtEachStep(t *testing.T) {
-	canCommit(t)
+	skipUnlessCanCommit(t)
 	layers := map[string]bool{}
 	atEachCut(t, "commit web", func(*dataHome) {}, func(h *dataHome) {
 		if h.named("web").Pack == h.pack {

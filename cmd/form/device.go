@@ -17,52 +17,53 @@ import (
 	"github.com/formthefog/formation/crdt/stmt"
 )
 
-// device is one in an answer.
-type device struct {
+// deviceRow is one row of form key device ls.
+type deviceRow struct {
 	Key     stmt.Key `json:"key"`
 	Name    string   `json:"name"`
 	MeshKey string   `json:"mesh_key,omitempty"` // hex
-	This    bool     `json:"this"`               // the machine that is asked
+	This    bool     `json:"this"`               // the device is this machine
 }
 
-func newDeviceAdd(a *app) *cobra.Command {
+func newKeyDeviceAddCommand(a *app) *cobra.Command {
 	var name, mesh string
 	c := &cobra.Command{
-		Use: "add KEY", Short: "let a key speak for you, until you remove it",
-		Long: `Lists KEY (a peer ID or public key, as form key show prints it there) as a
-device of yours, or gives a listed one another name. With that key's file and
-your peer ID, FORM_KEY_FILE=… FORM_OWNER=…, form connects for you: it sees what
-you see. It changes only instances that name it: form manage delegate.`,
+		Use: "add KEY", Short: "let a key act for you until you remove it",
+		Long: `Adds KEY as one of your devices, or renames a device. KEY is a peer ID or a public key, as
+form key show prints it on that device.
+
+On the device, set FORM_KEY_FILE to its key file and FORM_OWNER to your peer ID. form then
+sees what you see. It can change only the instances that you delegate to it with
+form manage delegate.`,
 		Args: argsBetween(1, 1, "one KEY"),
 		RunE: func(cmd *cobra.Command, args []string) error {
 			d := crdt.Device{Name: name}
 			var err error
-			if d.Key, err = deviceKey(args[0]); err != nil {
+			if d.Key, err = parseDeviceKey(args[0]); err != nil {
 				return err
 			}
 			if mesh != "" {
-				if d.MeshKey, err = deviceKey(mesh); err != nil {
+				if d.MeshKey, err = parseDeviceKey(mesh); err != nil {
 					return err
 				}
 			}
 			return a.changeDevice(cmd.Context(), d.Key, "listed", func(au *crdt.Author) ([][]byte, error) { return au.SetDevice(d) })
 		},
 	}
-	c.Flags().StringVar(&name, "name", "", "a name for people (a DNS label)")
+	c.Flags().StringVar(&name, "name", "", "name of the device (a DNS label)")
 	c.Flags().StringVar(&mesh, "mesh", "", "the device's WireGuard public key")
 	return c
 }
 
-func newDeviceRm(a *app) *cobra.Command {
+func newKeyDeviceRmCommand(a *app) *cobra.Command {
 	return &cobra.Command{
-		Use: "rm KEY", Aliases: []string{"remove"}, Short: "end for ever that a key speaks for you",
-		Long: `Removes a device. Its connections are cut, and it is no delegate of any instance of
-yours any more, on every node. What it has changed before stays. It cannot be listed
-again: a device that is found needs a new key. KEY may also be a delegate that is no
-device.`,
+		Use: "rm KEY", Aliases: []string{"remove"}, Short: "revoke a device permanently",
+		Long: `Removes a device. Every node closes the device's connections and stops treating it as a
+delegate of your instances. Its earlier changes stay. The key cannot be added again, so a
+lost device that turns up needs a new key. KEY may also be a delegate that is not a device.`,
 		Args: argsBetween(1, 1, "one KEY"),
 		RunE: func(cmd *cobra.Command, args []string) error {
-			key, err := deviceKey(args[0])
+			key, err := parseDeviceKey(args[0])
 			if err != nil {
 				return err
 			}
@@ -71,12 +72,12 @@ device.`,
 	}
 }
 
-func newDeviceLs(a *app) *cobra.Command {
+func newKeyDeviceLsCommand(a *app) *cobra.Command {
 	return &cobra.Command{
-		Use: "ls", Aliases: []string{"list"}, Short: "list the keys that speak for you", Args: noArgs(),
+		Use: "ls", Aliases: []string{"list"}, Short: "list your devices", Args: noArgs(),
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			return a.withAuthor(cmd.Context(), func(_ *swarm.Conn, au *crdt.Author) error {
-				list := []device{}
+				list := []deviceRow{}
 				self, err := a.deviceKeys()
 				if err != nil {
 					return err
@@ -85,7 +86,7 @@ func newDeviceLs(a *app) *cobra.Command {
 					if d.Node {
 						continue
 					}
-					v := device{Key: d.Key, Name: d.Name, This: slices.Contains(self, d.Key)}
+					v := deviceRow{Key: d.Key, Name: d.Name, This: slices.Contains(self, d.Key)}
 					if !d.MeshKey.IsZero() {
 						v.MeshKey = fmt.Sprintf("%x", d.MeshKey[:])
 					}
@@ -107,18 +108,18 @@ func newDeviceLs(a *app) *cobra.Command {
 	}
 }
 
-func deviceKey(text string) (stmt.Key, error) {
+func parseDeviceKey(text string) (stmt.Key, error) {
 	k, err := stmt.ParseKey(text)
 	if err != nil {
-		return k, cli.Errorf(api.ExitUsage, "%w", err).Hint("the device's own: form key show, there")
+		return k, cli.Errorf(api.ExitUsage, "%w", err).Hint("to get the key, run this on the device: form key show")
 	}
 	return k, nil
 }
 
-// withAuthor runs f with the owner's pen on a connection.
+// withAuthor connects and calls f with the Author that signs for the owner.
 func (a *app) withAuthor(ctx context.Context, f func(*swarm.Conn, *crdt.Author) error) error {
 	return a.withSwarm(ctx, func(c *swarm.Conn) error {
-		au, err := a.author(ctx, c)
+		au, err := a.loadAuthor(ctx, c)
 		if err != nil {
 			return err
 		}
@@ -126,17 +127,17 @@ func (a *app) withAuthor(ctx context.Context, f func(*swarm.Conn, *crdt.Author) 
 	})
 }
 
-// changeDevice signs and hands in a change of the owner's devices.
+// changeDevice signs and submits a change to the owner's devices.
 func (a *app) changeDevice(ctx context.Context, key stmt.Key, done string, sign func(*crdt.Author) ([][]byte, error)) error {
 	return a.withAuthor(ctx, func(c *swarm.Conn, au *crdt.Author) error {
 		raws, err := sign(au)
 		switch {
 		case errors.Is(err, crdt.ErrNotFound):
-			return cli.Errorf(api.ExitNotFound, "%w", err).Hint("which there are: form key device ls")
+			return cli.Errorf(api.ExitNotFound, "%w", err).Hint("to list your devices: form key device ls")
 		case errors.Is(err, crdt.ErrInvalid):
 			return cli.Errorf(api.ExitUsage, "%w", err)
 		case err != nil:
-			return cannotSign("change a device", "", err)
+			return explainSignError("change a device", "", err)
 		}
 		if _, err := c.API().Submit(ctx, raws); err != nil {
 			return err
@@ -149,23 +150,23 @@ func (a *app) changeDevice(ctx context.Context, key stmt.Key, done string, sign 
 	})
 }
 
-// submitBatch is how many statements one request hands in: with the largest ones it
-// stays below the bound of a request.
+// submitBatch is the number of statements per request. Even the largest statements then fit the
+// size limit of a request.
 const submitBatch = 64
 
-// removeDevice ends that key speaks for the owner, and that instances name it a delegate.
+// removeDevice revokes a device and removes it from the delegates of all instances.
 func (a *app) removeDevice(ctx context.Context, key stmt.Key) error {
 	return a.withAuthor(ctx, func(c *swarm.Conn, au *crdt.Author) error {
 		raws, gone := au.RemoveDevice(key)
 		if gone != nil && !errors.Is(gone, crdt.ErrNotFound) {
-			return cannotSign("remove a device", "", gone)
+			return explainSignError("remove a device", "", gone)
 		}
 		ids, more, err := au.Undelegate(key)
 		switch {
 		case err != nil:
-			return cannotSign("take back what the device may change", "", err)
+			return explainSignError("remove the device from the delegates", "", err)
 		case gone != nil && len(ids) == 0:
-			return cli.Errorf(api.ExitNotFound, "%w", gone).Hint("which there are: form key device ls")
+			return cli.Errorf(api.ExitNotFound, "%w", gone).Hint("to list your devices: form key device ls")
 		}
 		for batch := range slices.Chunk(append(raws, more...), submitBatch) {
 			if _, err := c.API().Submit(ctx, batch); err != nil {
@@ -175,7 +176,7 @@ func (a *app) removeDevice(ctx context.Context, key stmt.Key) error {
 		v := struct {
 			Key       stmt.Key `json:"key"`
 			Done      string   `json:"done"`
-			Instances []string `json:"instances"` // that named it a delegate
+			Instances []string `json:"instances"` // those that had it as a delegate
 		}{key, "removed", append([]string{}, ids...)}
 		if len(ids) > 0 {
 			var names []string
@@ -184,25 +185,26 @@ func (a *app) removeDevice(ctx context.Context, key stmt.Key) error {
 					names = append(names, s.Name)
 				}
 			}
-			a.p.Note("it was a delegate of %s, and is none any more", strings.Join(names, ", "))
+			a.p.Note("the key is no longer a delegate of %s", strings.Join(names, ", "))
 		}
 		return a.p.Answer(v, func(w io.Writer) { fmt.Fprintf(w, "%s: removed\n", key) })
 	})
 }
 
-func newDelegate(a *app) *cobra.Command {
+func newManageDelegateCommand(a *app) *cobra.Command {
 	remove := false
 	c := &cobra.Command{
 		Use: "delegate INSTANCE KEY", Short: "let another key change an instance",
-		Long: `Names KEY a delegate: it may scale, stop, start, restart and update INSTANCE, as
-you may. It cannot delete it, nor read or set its secrets, nor name delegates, nor
-change its partition contract and voters. This holds until --remove, or until the
-key is removed: form key device rm. A delegate
-that is a device of yours (form key device add) connects with FORM_KEY_FILE=…
-FORM_OWNER=….`,
+		Long: `Makes KEY a delegate of INSTANCE. A delegate may scale, stop, start, restart and update the
+instance. It cannot delete the instance, read or set its secrets, name other delegates, or
+change its partition contract or voters. The delegation lasts until you use --remove or
+revoke the key with form key device rm.
+
+A delegate that is also one of your devices (form key device add) connects by setting
+FORM_KEY_FILE and FORM_OWNER.`,
 		Args: argsBetween(2, 2, "an INSTANCE and a KEY"),
 		RunE: func(cmd *cobra.Command, args []string) error {
-			key, err := deviceKey(args[1])
+			key, err := parseDeviceKey(args[1])
 			if err != nil {
 				return err
 			}
@@ -210,7 +212,7 @@ FORM_OWNER=….`,
 			if remove {
 				done = "delegate removed"
 			}
-			return a.alter(cmd.Context(), args[0], done, func(s *crdt.Spec) {
+			return a.changeInstance(cmd.Context(), args[0], done, func(s *crdt.Spec) {
 				s.Delegates = slices.DeleteFunc(s.Delegates, func(k stmt.Key) bool { return k == key })
 				if !remove {
 					s.Delegates = append(s.Delegates, key)
@@ -218,6 +220,6 @@ FORM_OWNER=….`,
 			})
 		},
 	}
-	c.Flags().BoolVar(&remove, "remove", false, "take it back")
+	c.Flags().BoolVar(&remove, "remove", false, "remove the delegate")
 	return c
 }

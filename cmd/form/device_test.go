@@ -11,11 +11,11 @@ import (
 	"github.com/formthefog/formation/crdt/stmt"
 )
 
-// The owner lists a device and makes it a delegate of one instance; with its own
-// key the device changes that one, and nothing else.
+// The owner adds a device and delegates one instance to it. The device's key can then change that
+// instance, and nothing else.
 func TestDevices(t *testing.T) {
 	h := newHome(t)
-	web, other := h.ships(crdt.Spec{Name: "web", Replicas: 1}), h.ships(crdt.Spec{Name: "other", Replicas: 1})
+	web, other := h.addInstance(crdt.Spec{Name: "web", Replicas: 1}), h.addInstance(crdt.Spec{Name: "other", Replicas: 1})
 	owner, ci := stmt.KeyOf(h.owner), stmt.KeyOf(testKey(7))
 	file := filepath.Join(h.dir, "ci.key")
 	if err := keystore.Save(file, testKey(7), nil); err != nil {
@@ -52,7 +52,7 @@ func TestDevices(t *testing.T) {
 	}
 	run("manage scale other 3", api.ExitNotAllowed, "no delegate", "hint: the owner makes it one: form manage delegate other KEY")
 	run("manage delete --yes web", api.ExitNotAllowed, "needs the owner's key")
-	run("manage delegate web "+ci.String(), api.ExitOK) // as it is already
+	run("manage delegate web "+ci.String(), api.ExitOK) // already a delegate
 	run("manage delegate --remove web "+ci.String(), api.ExitNotAllowed, "needs the owner's key")
 	run("key device rm "+ci.String(), api.ExitNotAllowed, "needs the owner's key")
 	if n := h.spec(other).Replicas; n != 1 {
@@ -86,10 +86,9 @@ func TestDevices(t *testing.T) {
 	}
 }
 
-// A delegate that was never a device goes the same way.
 func TestDelegateThatIsNoDeviceIsRemoved(t *testing.T) {
 	h := newHome(t)
-	web, key := h.ships(crdt.Spec{Name: "web", Replicas: 1}), stmt.KeyOf(testKey(7)).String()
+	web, key := h.addInstance(crdt.Spec{Name: "web", Replicas: 1}), stmt.KeyOf(testKey(7)).String()
 	for _, args := range [][]string{{"manage", "delegate", "web", key}, {"key", "device", "rm", key}} {
 		if code, out, talk := h.form(args...); code != api.ExitOK {
 			t.Fatalf("form %v: exit %d, %s%s", args, code, out, talk)

@@ -14,41 +14,41 @@ import (
 	"github.com/formthefog/formation/cmd/internal/api"
 )
 
-func newDisk(a *app) *cobra.Command {
-	return group("disk", "disks of an instance, and those that were replaced", newDiskLs(a), newDiskRestore(a))
+func newManageDiskCommand(a *app) *cobra.Command {
+	return newGroupCommand("disk", "list and restore the disks of an instance", newManageDiskLsCommand(a), newManageDiskRestoreCommand(a))
 }
 
-func newDiskLs(a *app) *cobra.Command {
+func newManageDiskLsCommand(a *app) *cobra.Command {
 	return &cobra.Command{
-		Use: "ls INSTANCE", Aliases: []string{"list"}, Short: "disks of an instance, in use or set aside",
-		Long: `Lists the disks of an instance's replicas, on whichever nodes they are. A disk is set
-aside when its owner wants another one, or when its replica leaves the node. The
-node deletes it after a week, or earlier when it needs the space. PACK is what the
-disk ran with last, and what form manage disk restore brings back with it.`,
+		Use: "ls INSTANCE", Aliases: []string{"list"}, Short: "list the disks of an instance, in use or set aside",
+		Long: `Lists the disks of an instance's replicas on all nodes. A disk is set aside when the owner
+replaces it or its replica leaves the node. The node deletes it after a week, or earlier if
+it needs the space. PACK is the last pack that ran on the disk; form manage disk restore
+restores that pack too.`,
 		Args: argsBetween(1, 1, "one INSTANCE"),
 		RunE: func(cmd *cobra.Command, args []string) error {
-			return a.withWhole(cmd.Context(), args[0], func(c *swarm.Conn, i api.Instance) error {
-				if err := a.mine(i); err != nil {
+			return a.withWholeInstance(cmd.Context(), args[0], func(c *swarm.Conn, i api.Instance) error {
+				if err := a.requireOwner(i); err != nil {
 					return err
 				}
-				disks, err := a.surveyDisks(cmd.Context(), c, i, true, surveyTime)
+				disks, err := a.surveyDisks(cmd.Context(), c, i, true, surveyTimeout)
 				if err != nil {
 					return err
 				}
-				a.noteSilent(disks)
+				a.noteSilentNodes(disks)
 				return a.p.Answer(append([]nodeDisk{}, disks.disks...), func(w io.Writer) { a.writeDisks(w, disks.disks) })
 			})
 		},
 	}
 }
 
-// noteSilent says whose disks a list leaves out.
-func (a *app) noteSilent(s survey) {
+// noteSilentNodes names the nodes whose disks are missing from a survey.
+func (a *app) noteSilentNodes(s diskSurvey) {
 	for _, n := range s.silent {
-		a.p.Note("node %s does not answer; it may have more disks", a.node(n))
+		a.p.Note("node %s does not answer; it may have more disks", a.nodeName(n))
 	}
-	for _, n := range s.old {
-		a.p.Note("node %s runs an older version of formd, which sets no disks aside", a.node(n))
+	for _, n := range s.outdated {
+		a.p.Note("node %s runs an older version of formd, which does not set disks aside", a.nodeName(n))
 	}
 }
 
@@ -59,35 +59,33 @@ func (a *app) writeDisks(w io.Writer, disks []nodeDisk) {
 		if d.Used > 0 {
 			used = cli.Bytes(d.Used)
 		}
-		rows = append(rows, []string{d.Name, strconv.Itoa(d.Slot), d.State, cli.Bytes(d.Bytes), used, shortCID(d.Pack), a.node(d.Node), since(d.Since), since(d.Until), d.Reason})
+		rows = append(rows, []string{d.Name, strconv.Itoa(d.Slot), d.State, cli.Bytes(d.Bytes), used, shortCID(d.Pack), a.nodeName(d.Node), formatTime(d.Since), formatTime(d.Until), d.Reason})
 	}
 	cli.Table(w, []string{"DISK", "REPLICA", "STATE", "SIZE", "USED", "PACK", "NODE", "SINCE", "UNTIL", "REASON"}, rows)
 }
 
-// inspected is an instance with what its owner alone may know.
-type inspected struct {
+// inspectedInstance adds the details that only the owner may see.
+type inspectedInstance struct {
 	api.Instance
 	Disks []nodeDisk `json:"disks,omitempty"`
 }
 
-// inspect adds the disks of one's own instance. Nodes that do not answer are no
-// reason to tell nothing.
-func (a *app) inspect(ctx context.Context, c *swarm.Conn, i api.Instance) (inspected, error) {
-	out := inspected{Instance: i}
-	if a.mine(i) != nil {
+// inspectInstance adds the disks if the user owns the instance. It skips nodes that do not answer.
+func (a *app) inspectInstance(ctx context.Context, c *swarm.Conn, i api.Instance) (inspectedInstance, error) {
+	out := inspectedInstance{Instance: i}
+	if a.requireOwner(i) != nil {
 		return out, nil
 	}
-	disks, err := a.surveyDisks(ctx, c, i, true, glanceTime)
+	disks, err := a.surveyDisks(ctx, c, i, true, briefSurveyTimeout)
 	out.Disks = disks.disks
 	return out, err
 }
 
-// writeAside lists the disks that were set aside, below an instance.
-func (a *app) writeAside(w io.Writer, i inspected) {
+func (a *app) writeSetAsideDisks(w io.Writer, i inspectedInstance) {
 	aside := slices.DeleteFunc(slices.Clone(i.Disks), func(d nodeDisk) bool { return d.State != api.DiskAside })
 	if len(aside) == 0 {
 		return
 	}
-	fmt.Fprintf(w, "\nset aside; to bring one back, with the pack it ran with: form manage disk restore %s DISK\n", i.Name)
+	fmt.Fprintf(w, "\ndisks that are set aside; to restore the latest with its pack: form manage disk restore %s\n", i.Name)
 	a.writeDisks(w, aside)
 }

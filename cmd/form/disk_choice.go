@@ -22,33 +22,33 @@ import (
 	"github.com/formthefog/formation/store"
 )
 
-// diskChoice is which disk the replicas of an instance have after a ship.
+// diskChoice is the disk that an instance's replicas use after a ship.
 type diskChoice struct {
-	pack cid.Cid // to run: the present one, where the new one differs in its compression only
-	name string  // of the disk
-	says string  // before anything is signed; "": nothing
-	mix  bool    // a disk with data comes under other files: see warnMixed
+	pack       cid.Cid // the current pack, if the new one differs only in its compression
+	name       string  // of the disk
+	note       string  // printed before anything is signed; may be ""
+	mixesFiles bool    // a disk with data is kept under different files; see warnMixed
 }
 
-// apply has a spec name the disk. One that leads to it already is left alone: naming
-// a disk is a change, and a change reboots the replicas.
+// apply sets the disk in a spec, unless the spec already resolves to that disk: any change reboots
+// the replicas.
 func (d diskChoice) apply(s *crdt.Spec) {
 	if plan.Incarnation(s, s.Pack) != d.name {
 		s.NameDisk(d.name)
 	}
 }
 
-func freshDisk() string { return strings.ToLower(rand.Text()[:10]) }
+func newDiskName() string { return strings.ToLower(rand.Text()[:10]) }
 
-// chooseDisk compares what is to be shipped with what runs. The same files keep their
-// disk; other files get an empty one, unless the user says otherwise.
+// chooseDisk compares the new pack with the running one. If the files are the same, the replicas
+// keep their disks; otherwise they get empty ones. --keep-disk and --new-disk override this.
 func (a *app) chooseDisk(ctx context.Context, c *swarm.Conn, s *store.Store, id cid.Cid, root *store.Root, o shipOptions) (diskChoice, error) {
-	choice := diskChoice{pack: id, name: freshDisk()}
-	au, err := a.author(ctx, c)
+	choice := diskChoice{pack: id, name: newDiskName()}
+	au, err := a.loadAuthor(ctx, c)
 	if err != nil {
 		return choice, err
 	}
-	inst, err := existing(au.Instances(), o.id, o.nameOf(root))
+	inst, err := findUpdateTarget(au.Instances(), o.id, o.instanceNameFor(root))
 	if err != nil || inst == "" {
 		return choice, err
 	}
@@ -77,67 +77,67 @@ func (a *app) chooseDisk(ctx context.Context, c *swarm.Conn, s *store.Store, id 
 	if err != nil {
 		return choice, err
 	}
-	disks, err := a.surveyDisks(ctx, c, i, false, surveyTime)
+	disks, err := a.surveyDisks(ctx, c, i, false, surveyTimeout)
 	if err != nil {
 		return choice, err
 	}
 	if !disks.hasData() {
-		return choice, nil // there is nothing to keep
+		return choice, nil // no data to keep
 	}
 	if choice.pack.String() != old.Pack {
 		a.warnOldNodes(disks)
 	}
 	if !keep {
-		choice.says = replacedDisk(old.Name, !o.newDisk, old.Pack != choice.pack.String())
+		choice.note = replacedDiskNote(old.Name, !o.newDisk, old.Pack != choice.pack.String())
 		if old.Labels[plan.VolumesLabel] == plan.VolumesKept {
-			choice.says = "the volumes of " + old.Name + " stay; " + choice.says
+			choice.note = "the volumes of " + old.Name + " stay; " + choice.note
 		}
 		return choice, nil
 	}
-	choice.name, choice.mix = present, files == otherFiles || files == unknownFiles
+	choice.name, choice.mixesFiles = present, files == otherFiles || files == unknownFiles
 	if files == unknownFiles && !o.keepDisk {
-		choice.says = fmt.Sprintf("the pack that %s runs is nowhere to be found, so its files cannot be compared: the disk is kept; for an empty one: --new-disk", old.Name)
+		choice.note = fmt.Sprintf("the current pack of %s cannot be found, so the files cannot be compared and the disk is kept; use --new-disk for an empty one", old.Name)
 	}
-	return choice, refuseSmaller(old, root.Run.DiskBytes, disks)
+	return choice, refuseSmallerDisk(old, root.Run.DiskBytes, disks)
 }
 
-// warnOldNodes: what form says of disks does not hold for nodes of older versions.
-func (a *app) warnOldNodes(s survey) {
-	for _, n := range s.old {
-		a.p.Warn("node %s runs an older version of formd, which deletes a replica's data with each new pack or disk\nhint: upgrade formd there first", a.node(n))
+// warnOldNodes warns about nodes that are too old to set disks aside.
+func (a *app) warnOldNodes(s diskSurvey) {
+	for _, n := range s.outdated {
+		a.p.Warn("node %s runs an older version of formd, which deletes a replica's data with each new pack or disk\nhint: upgrade formd on that node first", a.nodeName(n))
 	}
 }
 
-// sayRecreated tells how to get the disks back that an update without a pack replaces.
-func (a *app) sayRecreated(ctx context.Context, c *swarm.Conn, i api.Instance) error {
-	disks, err := a.surveyDisks(ctx, c, i, false, glanceTime)
+// noteRecreated explains how to restore the disks that an update without a pack replaces.
+func (a *app) noteRecreated(ctx context.Context, c *swarm.Conn, i api.Instance) error {
+	disks, err := a.surveyDisks(ctx, c, i, false, briefSurveyTimeout)
 	if err != nil {
 		return err
 	}
 	a.warnOldNodes(disks)
-	if disks.hasData() && len(disks.old) == 0 {
-		a.p.Note("%s", replacedDisk(i.Name, false, false))
+	if disks.hasData() && len(disks.outdated) == 0 {
+		a.p.Note("%s", replacedDiskNote(i.Name, false, false))
 	}
 	return nil
 }
 
-// replacedDisk is what the owner reads before another disk is wanted: because the pack
-// has other files, or with another pack, or neither.
-func replacedDisk(name string, files, otherPack bool) string {
+// replacedDiskNote announces that a disk is replaced. files means that the cause is a pack with
+// different files, and otherPack that the pack changes too.
+func replacedDiskNote(name string, files, otherPack bool) string {
 	what, back, keep := "the disk of "+name+" is", "it back", ""
 	if files {
-		what, keep = name+" has other files, so its disk is", "; to keep it next time: --keep-disk"
+		what, keep = name+" has different files, so its disk is", "; to keep it next time: --keep-disk"
 	}
 	if otherPack {
-		back = "it back together with the present pack"
+		back = "it back together with the current pack"
 	}
 	return fmt.Sprintf("%s replaced by an empty one; to get %s: form manage disk restore %s%s", what, back, name, keep)
 }
 
-// refuseSmaller: a disk that is kept cannot shrink.
-func refuseSmaller(old crdt.Spec, want uint64, disks survey) error {
-	size, used := disks.largest()
-	size = max(size, old.DiskBytes-min(old.DiskBytes, disks.volumes()))
+// refuseSmallerDisk fails if a disk that is kept would have to shrink.
+func refuseSmallerDisk(old crdt.Spec, want uint64, disks diskSurvey) error {
+	size, used := disks.largestDisk()
+	size = max(size, old.DiskBytes-min(old.DiskBytes, disks.largestVolumeDisk()))
 	if want >= size {
 		return nil
 	}
@@ -148,10 +148,10 @@ func refuseSmaller(old crdt.Spec, want uint64, disks survey) error {
 	return cli.Errorf(api.ExitUsage, "the disk of %s has %s%s, and cannot shrink to %s", old.Name, cli.Bytes(size), inUse, cli.Bytes(want)).
 		Hint("keep its size in the Formfile: DISK %s", formfileSize(size)).
 		Hint("or with a flag: --disk %s", formfileSize(size)).
-		Hint("or begin with an empty disk, and keep the present one for a week: --new-disk")
+		Hint("or start with an empty disk, and keep the current one for a week: --new-disk")
 }
 
-// formfileSize is a size as DISK takes it.
+// formfileSize formats a size for the DISK instruction.
 func formfileSize(n uint64) string {
 	if n%(1<<30) == 0 {
 		return fmt.Sprintf("%dG", n>>30)
@@ -159,21 +159,20 @@ func formfileSize(n uint64) string {
 	return fmt.Sprintf("%dM", (n+1<<20-1)>>20)
 }
 
-// How the files of two packs compare.
+// Results of comparing the files of two packs.
 const (
 	otherFiles = iota
 	unknownFiles
 	sameFiles
-	samePack // all else is the same too, but for compression and author
+	samePack // everything is the same, except perhaps compression and author
 )
 
-// comparePacks compares the pack that an instance runs, or ran, with the one that it is
-// to run.
+// comparePacks compares an instance's current or earlier pack with its next one.
 func (a *app) comparePacks(ctx context.Context, c *swarm.Conn, s *store.Store, present string, next cid.Cid, root *store.Root) (int, error) {
 	return a.compareRoots(ctx, c, s, present, a.findRoot(ctx, c, s, present), next, root)
 }
 
-// compareRoots is comparePacks with the root of the present pack, which is nil if unknown.
+// compareRoots is comparePacks for a caller that has the current pack's root, or nil if unknown.
 func (a *app) compareRoots(ctx context.Context, c *swarm.Conn, s *store.Store, present string, old *store.Root, next cid.Cid, root *store.Root) (int, error) {
 	id, err := cid.Decode(present)
 	if err != nil || old == nil {
@@ -184,7 +183,7 @@ func (a *app) compareRoots(ctx context.Context, c *swarm.Conn, s *store.Store, p
 		return otherFiles, nil
 	}
 	if isImage && old.Base != root.Base {
-		return sameFiles, nil // the base only lends its kernel and tools
+		return sameFiles, nil // the base provides only the kernel and tools
 	}
 	if old.Base != root.Base {
 		_, base, err := a.readRoot(ctx, c, s, root.Base, next)
@@ -209,7 +208,7 @@ func (a *app) compareRoots(ctx context.Context, c *swarm.Conn, s *store.Store, p
 	if !reflect.DeepEqual(x, y) {
 		return sameFiles, nil
 	}
-	// A pack that nobody has any more is better replaced by its twin.
+	// If no node has the current pack any more, the equivalent new pack should replace it.
 	holders, err := c.API().Holders(ctx, present)
 	if err != nil {
 		return sameFiles, err
@@ -220,11 +219,11 @@ func (a *app) compareRoots(ctx context.Context, c *swarm.Conn, s *store.Store, p
 	return samePack, nil
 }
 
-// rootTime is how long the swarm has for one small block.
-const rootTime = 10 * time.Second
+// rootTimeout limits the time to fetch one root block from the swarm.
+const rootTimeout = 10 * time.Second
 
-// readRoot reads the root node of a pack, or of its base, here or from nodes that have
-// the pack.
+// readRoot reads the root block id, which belongs to the pack of or to its base. It tries the local
+// store first, then the nodes that have the pack.
 func (a *app) readRoot(ctx context.Context, c *swarm.Conn, s *store.Store, id, of cid.Cid) (*store.Root, *store.Base, error) {
 	if pack, err := s.Pack(ctx, id); err == nil {
 		return pack, nil, nil
@@ -233,7 +232,7 @@ func (a *app) readRoot(ctx context.Context, c *swarm.Conn, s *store.Store, id, o
 	} else if !errors.Is(err, store.ErrNotFound) {
 		return nil, nil, err
 	}
-	ctx, cancel := context.WithTimeout(ctx, rootTime)
+	ctx, cancel := context.WithTimeout(ctx, rootTimeout)
 	defer cancel()
 	node, entry, err := c.Peer(ctx)
 	if err != nil {
@@ -246,11 +245,11 @@ func (a *app) readRoot(ctx context.Context, c *swarm.Conn, s *store.Store, id, o
 	from := []peer.ID{entry}
 	var mu sync.Mutex
 	var g sync.WaitGroup
-	dial, hangUp := context.WithTimeout(ctx, rootTime/2) // nodes that are gone must not take all the time
+	dial, hangUp := context.WithTimeout(ctx, rootTimeout/2) // dead nodes must not use up the timeout
 	defer hangUp()
 	for _, k := range holders.Nodes[:min(len(holders.Nodes), maxSources)] {
 		g.Go(func() {
-			if c.Reach(dial, k) == nil { // else another may have it
+			if c.Reach(dial, k) == nil { // on failure, another node may have the block
 				mu.Lock()
 				defer mu.Unlock()
 				from = append(from, peer.ID(k.PeerID()))
@@ -269,9 +268,9 @@ func (a *app) readRoot(ctx context.Context, c *swarm.Conn, s *store.Store, id, o
 	return store.ReadRoot(id, block.RawData())
 }
 
-// noteReplicas tells whoever named no number that each replica has its own data.
+// noteReplicas warns a user who chose no number of replicas that they do not share data.
 func (a *app) noteReplicas(asked bool, n int) {
 	if !asked && n > 1 {
-		a.p.Note("%d replicas, each with a disk of its own; an app that keeps data wants REPLICAS 1", n)
+		a.p.Note("%d replicas, each with its own disk; for an app that stores data, set REPLICAS 1", n)
 	}
 }

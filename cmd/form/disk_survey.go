@@ -16,30 +16,30 @@ import (
 )
 
 const (
-	// surveyTime is how long nodes have to say which disks they have, and glanceTime
-	// where that is told beside other things.
-	surveyTime = 15 * time.Second
-	glanceTime = 3 * time.Second
-	// surveyNodes bounds how many are asked beside those that run a replica.
-	surveyNodes = 64
+	// surveyTimeout limits the wait for nodes to list their disks. briefSurveyTimeout applies when
+	// the disks are only a part of a command's output.
+	surveyTimeout      = 15 * time.Second
+	briefSurveyTimeout = 3 * time.Second
+	// maxSurveyNodes limits the nodes asked. Nodes that run a replica are always asked.
+	maxSurveyNodes = 64
 )
 
-// nodeDisk is a disk of an instance, and the node that has it.
 type nodeDisk struct {
 	Node stmt.Key `json:"node"`
 	api.Disk
 }
 
-// survey is what nodes say of an instance's disks.
-type survey struct {
-	disks  []nodeDisk
-	silent []stmt.Key // did not answer
-	old    []stmt.Key // run a version that deletes a disk once another is wanted
+// diskSurvey is what the nodes report about an instance's disks.
+type diskSurvey struct {
+	disks    []nodeDisk
+	silent   []stmt.Key // did not answer
+	outdated []stmt.Key // run a version that deletes a replaced disk at once
 }
 
-// surveyDisks asks the nodes that run a replica, and with everywhere also those that
-// may have run one before.
-func (a *app) surveyDisks(ctx context.Context, c *swarm.Conn, i api.Instance, everywhere bool, limit time.Duration) (survey, error) {
+// surveyDisks asks the nodes that run a replica for their disks. With everywhere, it also asks
+// other live nodes, which may have run one before. Older versions of formd answer "no such
+// endpoint".
+func (a *app) surveyDisks(ctx context.Context, c *swarm.Conn, i api.Instance, everywhere bool, limit time.Duration) (diskSurvey, error) {
 	var nodes []stmt.Key
 	for _, r := range i.Replicas {
 		if !slices.Contains(nodes, r.Node) {
@@ -49,16 +49,16 @@ func (a *app) surveyDisks(ctx context.Context, c *swarm.Conn, i api.Instance, ev
 	if everywhere {
 		all, err := c.API().Nodes(ctx)
 		if err != nil {
-			return survey{}, err
+			return diskSurvey{}, err
 		}
 		for _, n := range all {
-			if n.Live == "alive" && !slices.Contains(nodes, n.Key) && len(nodes) < surveyNodes {
+			if n.Live == "alive" && !slices.Contains(nodes, n.Key) && len(nodes) < maxSurveyNodes {
 				nodes = append(nodes, n.Key)
 			}
 		}
 	}
 	var mu sync.Mutex
-	var out survey
+	var out diskSurvey
 	ask, cancel := context.WithTimeout(ctx, limit)
 	defer cancel()
 	var g errgroup.Group
@@ -70,7 +70,7 @@ func (a *app) surveyDisks(ctx context.Context, c *swarm.Conn, i api.Instance, ev
 			defer mu.Unlock()
 			switch {
 			case err != nil && strings.Contains(err.Error(), "no such endpoint"):
-				out.old = append(out.old, n)
+				out.outdated = append(out.outdated, n)
 			case err != nil:
 				out.silent = append(out.silent, n)
 			}
@@ -108,16 +108,16 @@ func compareTimes(x, y *time.Time) int {
 	return a.Compare(b)
 }
 
-// hasData says whether a replica may have something on its disk. A node that does not
-// say counts as one that has.
-func (s survey) hasData() bool {
-	return len(s.silent) > 0 || len(s.old) > 0 || slices.ContainsFunc(s.disks, func(d nodeDisk) bool {
+// hasData reports whether a replica may have data on its disk. It assumes so for a node that gave
+// no answer.
+func (s diskSurvey) hasData() bool {
+	return len(s.silent) > 0 || len(s.outdated) > 0 || slices.ContainsFunc(s.disks, func(d nodeDisk) bool {
 		return d.State == api.DiskInUse && d.HasData
 	})
 }
 
-// largest is the size of the largest disk in use, and the most that is used of one.
-func (s survey) largest() (size, used uint64) {
+// largestDisk returns the largest size and the largest usage among the disks in use.
+func (s diskSurvey) largestDisk() (size, used uint64) {
 	for _, d := range s.disks {
 		if d.State == api.DiskInUse {
 			size, used = max(size, d.Bytes), max(used, d.Used)
@@ -126,8 +126,7 @@ func (s survey) largest() (size, used uint64) {
 	return size, used
 }
 
-// volumes is the size of the largest disk of volumes in use.
-func (s survey) volumes() (size uint64) {
+func (s diskSurvey) largestVolumeDisk() (size uint64) {
 	for _, d := range s.disks {
 		if d.State == api.DiskVolumes {
 			size = max(size, d.Bytes)

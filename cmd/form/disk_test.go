@@ -22,21 +22,21 @@ import (
 	"github.com/formthefog/formation/store"
 )
 
-// shelf is the user's store, with packs on one base.
-type shelf struct {
+// packShelf is the user's store, with packs on one base.
+type packShelf struct {
 	t    *testing.T
 	s    *store.Store
 	base cid.Cid
 	h    *home
 }
 
-func (h *home) shelf() *shelf {
+func (h *home) shelf() *packShelf {
 	h.t.Helper()
 	s, err := store.Open(store.Config{Dir: kit.DefaultDir("", os.Getenv).Store()})
 	if err != nil {
 		h.t.Fatal(err)
 	}
-	w := &shelf{t: h.t, s: s, h: h}
+	w := &packShelf{t: h.t, s: s, h: h}
 	w.base, err = s.PutBase(context.Background(), store.Base{Name: "test:1", Kernel: w.image("kernel", "k"), Rootfs: w.image("rootfs", "r")}, h.owner)
 	if err != nil {
 		h.t.Fatal(err)
@@ -44,7 +44,7 @@ func (h *home) shelf() *shelf {
 	return w
 }
 
-func (w *shelf) image(kind, text string) store.Entry {
+func (w *packShelf) image(kind, text string) store.Entry {
 	w.t.Helper()
 	path := filepath.Join(w.t.TempDir(), kind)
 	if err := os.WriteFile(path, []byte(text), 0o600); err != nil {
@@ -57,8 +57,8 @@ func (w *shelf) image(kind, text string) store.Entry {
 	return e
 }
 
-// pack puts a pack whose one layer has these bytes, which hold these files.
-func (w *shelf) pack(data, files string, change func(*store.Root)) string {
+// pack stores a pack with one layer: data is its bytes, and files identifies its content.
+func (w *packShelf) pack(data, files string, change func(*store.Root)) string {
 	w.t.Helper()
 	e := w.image("layer", data)
 	e.Files = store.Digest(bytes.Repeat([]byte(files[:1]), 32))
@@ -75,54 +75,53 @@ func (w *shelf) pack(data, files string, change func(*store.Root)) string {
 	return id.String()
 }
 
-func (w *shelf) close() {
+func (w *packShelf) close() {
 	if err := w.s.Close(); err != nil {
 		w.t.Fatal(err)
 	}
 }
 
-// Which disk the replicas have after a ship follows from the files of the pack.
-func TestShipDecidesWhichDisk(t *testing.T) {
+func TestShipChoosesTheDiskByThePacksFiles(t *testing.T) {
 	for _, tc := range []struct {
 		name  string
-		next  func(w *shelf) string
+		next  func(w *packShelf) string
 		flags string
-		empty bool // nothing was ever on the disk
+		empty bool // the disk has never had data
 		keeps bool
 		code  int
 		says  string
-		same  bool // and nothing is signed
+		same  bool // nothing is signed
 	}{
-		{name: "the same pack", next: func(w *shelf) string { return w.pack("one", "a", nil) }, keeps: true, same: true, says: "runs exactly this already"},
-		{name: "compressed otherwise", next: func(w *shelf) string { return w.pack("two", "a", nil) }, keeps: true, same: true, says: "runs exactly this already"},
-		{name: "another description", next: func(w *shelf) string {
+		{name: "the same pack", next: func(w *packShelf) string { return w.pack("one", "a", nil) }, keeps: true, same: true, says: "runs exactly this already"},
+		{name: "compressed otherwise", next: func(w *packShelf) string { return w.pack("two", "a", nil) }, keeps: true, same: true, says: "runs exactly this already"},
+		{name: "another description", next: func(w *packShelf) string {
 			return w.pack("one", "a", func(r *store.Root) { r.Description = "hello" })
 		}, keeps: true},
-		{name: "more memory, compressed otherwise", next: func(w *shelf) string {
+		{name: "more memory, compressed otherwise", next: func(w *packShelf) string {
 			return w.pack("two", "a", func(r *store.Root) { r.Run.MemoryBytes *= 2 })
 		}, keeps: true},
-		{name: "a larger disk", next: func(w *shelf) string {
+		{name: "a larger disk", next: func(w *packShelf) string {
 			return w.pack("one", "a", func(r *store.Root) { r.Run.DiskBytes = 6 << 30 })
 		}, keeps: true},
-		{name: "a smaller disk", next: func(w *shelf) string {
+		{name: "a smaller disk", next: func(w *packShelf) string {
 			return w.pack("one", "a", func(r *store.Root) { r.Run.DiskBytes = 1 << 30 })
 		}, keeps: true, same: true, code: api.ExitUsage, says: "the disk of web has 5 GiB, 2 GiB of it in use, and cannot shrink to 1 GiB\nhint: keep its size in the Formfile: DISK 5G\n"},
-		{name: "a smaller disk that is empty", next: func(w *shelf) string {
+		{name: "a smaller disk that is empty", next: func(w *packShelf) string {
 			return w.pack("one", "a", func(r *store.Root) { r.Run.DiskBytes = 1 << 30 })
 		}, empty: true},
-		{name: "a smaller disk, and a new one", next: func(w *shelf) string {
+		{name: "a smaller disk, and a new one", next: func(w *packShelf) string {
 			return w.pack("one", "a", func(r *store.Root) { r.Run.DiskBytes = 1 << 30 })
 		}, flags: "--new-disk", says: "the disk of web is replaced by an empty one; to get it back together with the present pack: form manage disk restore web\n"},
-		{name: "other files", next: func(w *shelf) string { return w.pack("two", "b", nil) },
+		{name: "other files", next: func(w *packShelf) string { return w.pack("two", "b", nil) },
 			says: "web has other files, so its disk is replaced by an empty one; to get it back together with the present pack: form manage disk restore web; to keep it next time: --keep-disk\n"},
-		{name: "other files on an empty disk", next: func(w *shelf) string { return w.pack("two", "b", nil) }, empty: true},
-		{name: "other files, disk kept", next: func(w *shelf) string { return w.pack("two", "b", nil) }, flags: "--keep-disk", keeps: true,
+		{name: "other files on an empty disk", next: func(w *packShelf) string { return w.pack("two", "b", nil) }, empty: true},
+		{name: "other files, disk kept", next: func(w *packShelf) string { return w.pack("two", "b", nil) }, flags: "--keep-disk", keeps: true,
 			says: "warning: files that web has changed stay as they are on its disk, and all others are the new pack's: a database whose first data are in the pack may end up mixed\nhint: to be safe, export its data first, ship with --new-disk, and import them there\n"},
-		{name: "the same files, disk kept", next: func(w *shelf) string { return w.pack("two", "a", func(r *store.Root) { r.Description = "hello" }) }, flags: "--keep-disk", keeps: true},
-		{name: "both flags", next: func(w *shelf) string { return w.pack("two", "b", nil) }, flags: "--keep-disk --new-disk", keeps: true, same: true,
+		{name: "the same files, disk kept", next: func(w *packShelf) string { return w.pack("two", "a", func(r *store.Root) { r.Description = "hello" }) }, flags: "--keep-disk", keeps: true},
+		{name: "both flags", next: func(w *packShelf) string { return w.pack("two", "b", nil) }, flags: "--keep-disk --new-disk", keeps: true, same: true,
 			code: api.ExitUsage, says: "only one of them"},
 	} {
-		// An instance that a form of the released version made has no name for its disk.
+		// An instance from the released version of form has no disk name.
 		for _, older := range []bool{false, true} {
 			t.Run(tc.name+map[bool]string{true: ", shipped by an older form"}[older], func(t *testing.T) {
 				h := newHome(t)
@@ -167,7 +166,7 @@ func TestShipDecidesWhichDisk(t *testing.T) {
 	}
 }
 
-// change signs a change of an instance, as another form of the owner's would.
+// change signs a change to an instance, as the owner's other device would.
 func (h *home) change(id string, f func(*crdt.Spec)) {
 	h.t.Helper()
 	a, err := crdt.NewAuthor(h.owner, testNet, h.daemon.OwnerStatements(stmt.KeyOf(h.owner)))
@@ -183,8 +182,7 @@ func (h *home) change(id string, f func(*crdt.Spec)) {
 	}
 }
 
-// Whoever names no number of replicas is told that each has its own data.
-func TestShipTellsOfReplicas(t *testing.T) {
+func TestShipNotesThatReplicasShareNoData(t *testing.T) {
 	const line = "2 replicas, each with a disk of its own; an app that keeps data wants REPLICAS 1\n"
 	h := newHome(t)
 	h.daemon.listen(t)
@@ -198,7 +196,7 @@ func TestShipTellsOfReplicas(t *testing.T) {
 		told int
 	}{
 		{none + " --name none", 1}, {two + " --name file", 0}, {none + " --name flag --replicas 2", 0}, {none + " --name one --replicas 1", 0},
-		{none + " --name one", 0}, // it runs one already
+		{none + " --name one", 0}, // already runs with one replica
 	} {
 		if code, _, talk := h.form(append([]string{"ship"}, strings.Fields(tc.args)...)...); code != api.ExitOK || strings.Count(talk, line) != tc.told {
 			t.Errorf("%s: exit %d, told\n%s", tc.args, code, talk)
@@ -206,8 +204,8 @@ func TestShipTellsOfReplicas(t *testing.T) {
 	}
 }
 
-// A disk that was set aside comes back by its name, or as the latest, and with the pack
-// that it ran with: an overlay of its files over other ones would mix databases.
+// A disk that was set aside is restored by name, or as the latest. Its pack is restored too,
+// because its files on top of another pack's would mix databases.
 func TestDiskRestore(t *testing.T) {
 	h := newHome(t)
 	h.daemon.listen(t)
@@ -219,7 +217,7 @@ func TestDiskRestore(t *testing.T) {
 	twin := w.pack("twin", "b", func(r *store.Root) { r.Description = "the files of two" })
 	two := w.pack("two", "b", func(r *store.Root) { r.Run.MemoryBytes, r.Run.Replicas = 512<<20, 2 })
 	w.close()
-	id := h.ships(crdt.Spec{Name: "web", Replicas: 1})
+	id := h.addInstance(crdt.Spec{Name: "web", Replicas: 1})
 	if err := h.daemon.SetNode(ctx, crdt.Node{Addrs: h.daemon.addrs, Holds: []string{one, two, twin}}); err != nil {
 		t.Fatal(err)
 	}
@@ -242,7 +240,7 @@ func TestDiskRestore(t *testing.T) {
 	for _, tc := range []struct {
 		args string
 		code int
-		disk string // "": nothing is signed
+		disk string // "" if nothing is signed
 		pack string
 		says []string
 		warn bool
@@ -302,7 +300,7 @@ func TestDiskRestore(t *testing.T) {
 			}
 		})
 	}
-	// A number of replicas that the owner asked for is not the pack's to change.
+	// The pack must not change a number of replicas that the owner chose.
 	h.change(id, func(s *crdt.Spec) { s.Pack, s.Replicas = two, 3 })
 	if code, _, talk := h.form("manage", "disk", "restore", "web"); code != api.ExitOK || h.spec(id).Replicas != 3 {
 		t.Errorf("exit %d, %d replicas, %s", code, h.spec(id).Replicas, talk)
@@ -320,8 +318,8 @@ func TestDiskRestore(t *testing.T) {
 	}
 }
 
-// Disks do not move: one is of use where its replica runs, or where nobody runs it yet.
-func TestDisksAreOfUseWhereTheReplicaRuns(t *testing.T) {
+// Disks do not move, so a disk is usable only where its replica runs, or if it runs nowhere.
+func TestDisksAreUsableWhereTheReplicaRuns(t *testing.T) {
 	here, there := stmt.Key{1}, stmt.Key{2}
 	i := api.Instance{Replicas: []api.Replica{{Slot: 0, Node: here}}}
 	for d, want := range map[nodeDisk]bool{
@@ -329,13 +327,13 @@ func TestDisksAreOfUseWhereTheReplicaRuns(t *testing.T) {
 		{Disk: api.Disk{Slot: 0}, Node: there}: false,
 		{Disk: api.Disk{Slot: 1}, Node: there}: true,
 	} {
-		if d.usable(i) != want {
+		if d.isUsable(i) != want {
 			t.Errorf("disk of replica %d on %s: %v", d.Slot, d.Node.Short(), !want)
 		}
 	}
 }
 
-// A release whose latest disk is elsewhere is not brought back with an older one unasked.
+// If a release's latest disk is on another node, a rollback must not silently use an older one.
 func TestRollbackToADiskThatIsElsewhere(t *testing.T) {
 	h := newHome(t)
 	a, _, _ := h.app()
@@ -353,14 +351,14 @@ func TestRollbackToADiskThatIsElsewhere(t *testing.T) {
 		i      api.Instance
 		latest nodeDisk
 		older  []nodeDisk
-		hint   string // "": it goes back
+		hint   string // "" if the rollback succeeds
 	}{
 		{"it is here", one, disk(here, 0, 9), nil, ""},
 		{"it is elsewhere", one, disk(there, 0, 9), nil, "form manage update web " + somePack + " --new-disk"},
 		{"an older one is here", one, disk(there, 0, 9), []nodeDisk{disk(here, 0, 5)}, "form manage disk restore web x"},
 		{"another replica's is there", two, disk(there, 0, 9), []nodeDisk{disk(there, 1, 8)}, ""},
 	} {
-		err := a.diskIsHere(tt.i, tt.latest, append(tt.older, tt.latest))
+		err := a.checkDiskUsable(tt.i, tt.latest, append(tt.older, tt.latest))
 		if tt.hint == "" {
 			if err != nil {
 				t.Errorf("%s: %v", tt.name, err)

@@ -14,10 +14,10 @@ import (
 
 // dockerBuild is one build of a Dockerfile.
 type dockerBuild struct {
-	dir     string            // the context
+	dir     string            // the build context
 	file    string            // path of the Dockerfile, as messages show it
 	inline  []byte            // the text, if there is no such file
-	target  string            // the stage to build; "": the last
+	target  string            // the stage to build; "" means the last
 	args    map[string]string // values of ARG
 	secrets map[string][]byte // by ID
 	pull    image.PullPolicy
@@ -25,7 +25,7 @@ type dockerBuild struct {
 	verbose bool
 }
 
-// checkDockerfile finds the errors that the text of a Dockerfile shows, without any image.
+// checkDockerfile checks the text of a Dockerfile, without pulling any image.
 func checkDockerfile(name string) error {
 	text, err := readDockerfile(name)
 	if err != nil {
@@ -37,15 +37,16 @@ func checkDockerfile(name string) error {
 func readDockerfile(name string) (text []byte, err error) {
 	f, err := os.Open(name)
 	if errors.Is(err, os.ErrNotExist) {
-		return nil, cli.Errorf(api.ExitNotFound, "there is no Dockerfile %s", name).Hint("check its path, and upper and lower case")
+		return nil, cli.Errorf(api.ExitNotFound, "Dockerfile %s does not exist", name).Hint("check the path, including upper and lower case")
 	} else if err != nil {
 		return nil, err
 	}
-	defer closing(f, &err)
+	defer closeKeepingError(f, &err)
 	return io.ReadAll(io.LimitReader(f, dockerfile.MaxBytes+1))
 }
 
-// explainDockerfile shows a mistake as one of a Formfile. A failed pull keeps its exit code.
+// explainDockerfile formats a Dockerfile's error like a Formfile's. A failed pull keeps its exit
+// code.
 func explainDockerfile(err error) error {
 	bad, ok := errors.AsType[*dockerfile.Error](err)
 	if !ok {

@@ -35,17 +35,17 @@ func (a *app) buildDockerfile(ctx context.Context, s *store.Store, b dockerBuild
 	}
 	task := a.p.Start("building " + name)
 	res, err := build.BuildImage(ctx, build.ImageOptions{
-		Plan: compiled.Plan, Dockerfile: name, Context: b.dir, Store: s, CacheDir: filepath.Join(a.dir().Cache, "build"),
+		Plan: compiled.Plan, Dockerfile: name, Context: b.dir, Store: s, CacheDir: filepath.Join(a.kitDir().Cache, "build"),
 		NoCache: b.noCache, Secrets: b.secrets, Reporter: a.buildReporter(b.verbose),
 	})
 	task.Done()
 	if err != nil {
-		return nil, buildError(ctx, err)
+		return nil, explainBuildError(ctx, err)
 	}
 	for _, w := range res.Warnings {
 		a.p.Warn("%s", w)
 	}
-	a.p.Note("built %s: %s (%d cached), %s", name, count(res.Steps, "step"), res.CachedSteps, res.Duration.Round(1e7))
+	a.p.Note("built %s: %s (%d cached), %s", name, countText(res.Steps, "step"), res.CachedSteps, res.Duration.Round(1e7))
 	origin := "Dockerfile on " + cmp.Or(compiled.Base, "scratch")
 	return &image.Image{Name: origin[:min(len(origin), runcfg.MaxImageName)], Config: compiled.Config, Layers: res.Layers}, nil
 }

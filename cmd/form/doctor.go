@@ -29,13 +29,13 @@ const (
 	checkFail = "fail"
 )
 
-func newDoctor(a *app) *cobra.Command {
+func newDoctorCommand(a *app) *cobra.Command {
 	return &cobra.Command{
-		Use: "doctor", Short: "look for what is wrong, and say how to put it right",
-		Long: `Checks this machine's kit, and then has the node check itself. It exits 1 when a
-check fails; a warning is none. On a machine with a node and without a kit it checks
-the node alone, as a monitor wants it. With --quiet it prints only what fails or warns,
-so that cron sends no mail while all is well.`,
+		Use: "doctor", Short: "check the kit and the node, and suggest fixes",
+		Long: `Checks the kit on this machine, then asks the node to check itself. It exits 1 if a check
+fails; warnings do not count. On a node without a kit it checks only the node, which suits
+monitoring. With --quiet it prints only failures and warnings, so cron sends no mail while
+all is well.`,
 		Args: noArgs(),
 		RunE: func(cmd *cobra.Command, _ []string) error { return a.runDoctor(cmd.Context()) },
 	}
@@ -49,12 +49,12 @@ func (a *app) runDoctor(ctx context.Context) error {
 	if ctx.Err() != nil {
 		return ctx.Err()
 	}
-	if local && a.bare() {
-		checks = []api.Check{{Name: "kit", State: checkOK, Detail: "none here, so the node alone is checked; to ship from here: form kit init"}}
+	if local && a.hasNoKitOrKey() {
+		checks = []api.Check{{Name: "kit", State: checkOK, Detail: "no kit, so only the node is checked; to ship from this machine: form kit init"}}
 	}
 	checks = append(checks, node...)
 	if err != nil {
-		text, hints, _ := a.explain(err)
+		text, hints, _ := a.explainError(err)
 		c := api.Check{Name: "swarm", State: checkFail, Detail: text}
 		if len(hints) > 0 {
 			c.Fix = hints[0]
@@ -82,35 +82,34 @@ func (a *app) runDoctor(ctx context.Context) error {
 		}
 	}
 	if failed > 0 {
-		return cli.Errorf(api.ExitFailed, "%s failed", count(failed, "check")).Hint("do what its fix says, the first one first")
+		return cli.Errorf(api.ExitFailed, "%s failed", countText(failed, "check")).Hint("apply the fixes above, starting with the first")
 	}
 	return nil
 }
 
 func (a *app) checkKit() api.Check {
-	c := api.Check{Name: "kit", State: checkOK, Detail: a.dir().File()}
-	k, err := kit.Load(a.dir())
+	c := api.Check{Name: "kit", State: checkOK, Detail: a.kitDir().File()}
+	k, err := kit.Load(a.kitDir())
 	switch {
 	case errors.Is(err, kit.ErrNone):
 		c.State, c.Detail, c.Fix = checkWarn, "no kit yet", "form kit init"
 	case err != nil:
-		c.State, c.Detail, c.Fix = checkFail, err.Error(), "correct the file, or form kit init --force"
+		c.State, c.Detail, c.Fix = checkFail, err.Error(), "correct the file, or replace it: form kit init --force"
 	default:
-		if _, err := a.ticket(k); err != nil {
-			c.State, c.Detail, c.Fix = checkFail, err.Error(), "form kit init --ticket form1…"
+		if _, err := a.findTicket(k); err != nil {
+			c.State, c.Detail, c.Fix = checkFail, err.Error(), "get a new ticket, and pass it to form kit init --ticket"
 		}
 	}
 	return c
 }
 
-// bare says whether there is neither a kit here nor a key.
-func (a *app) bare() bool {
-	_, err := kit.Load(a.dir())
-	return errors.Is(err, kit.ErrNone) && a.noKeyHere()
+func (a *app) hasNoKitOrKey() bool {
+	_, err := kit.Load(a.kitDir())
+	return errors.Is(err, kit.ErrNone) && a.hasNoKey()
 }
 
-// noKeyHere says whether no key was named and there is none at the usual place.
-func (a *app) noKeyHere() bool {
+// hasNoKey reports whether FORM_KEY_FILE is unset and the kit has no key file.
+func (a *app) hasNoKey() bool {
 	path, _, err := a.keyPath()
 	if err != nil || a.getenv("FORM_KEY_FILE") != "" {
 		return false
@@ -119,19 +118,19 @@ func (a *app) noKeyHere() bool {
 	return errors.Is(err, fs.ErrNotExist)
 }
 
-// checkKey tries to open the key, with what is given only.
+// checkKey tries to open the key. It never asks for the password.
 func (a *app) checkKey() api.Check {
 	c := api.Check{Name: "key", State: checkOK}
 	path, k, err := a.keyPath()
 	if err != nil {
-		return api.Check{Name: "key", State: checkWarn, Detail: "not looked at: the kit cannot be read"}
+		return api.Check{Name: "key", State: checkWarn, Detail: "not checked: the kit cannot be read"}
 	}
-	if a.noKeyHere() {
-		c.Detail = "skipped: there is none here"
+	if a.hasNoKey() {
+		c.Detail = "skipped: this machine has no key"
 		return c
 	}
 	key, err := keystore.Load(path, func() ([]byte, error) {
-		p, err := a.givenPassword(k.PasswordPath(a.dir()))
+		p, err := a.givenPassword(k.PasswordPath(a.kitDir()))
 		if err == nil && p == "" {
 			err = errNoPassword
 		}
@@ -139,16 +138,16 @@ func (a *app) checkKey() api.Check {
 	})
 	switch {
 	case err == nil:
-		a.opened = key
-		owner, err := a.owner()
+		a.openedKey = key
+		owner, err := a.ownerKey()
 		if err != nil {
 			return api.Check{Name: "key", State: checkFail, Detail: err.Error()}
 		}
 		c.Detail = owner.String()
 	case errors.Is(err, errNoPassword):
-		c.Detail = path + ", encrypted; its password is not given, so it was not opened"
+		c.Detail = path + " is encrypted; not opened, because no password was given"
 	default:
-		text, hints, _ := a.explain(err)
+		text, hints, _ := a.explainError(err)
 		c.State, c.Detail, c.Fix = checkFail, text, "form kit init"
 		if len(hints) > 0 {
 			c.Fix = hints[0]
@@ -162,19 +161,19 @@ var errNoPassword = errors.New("no password given")
 func checkSSH() api.Check {
 	path, err := exec.LookPath("ssh")
 	if err != nil {
-		return api.Check{Name: "ssh", State: checkWarn, Detail: "there is no ssh here; form ssh needs one", Fix: "apt install openssh-client"}
+		return api.Check{Name: "ssh", State: checkWarn, Detail: "ssh is not installed; form ssh needs it", Fix: "apt install openssh-client"}
 	}
 	return api.Check{Name: "ssh", State: checkOK, Detail: path}
 }
 
-// buildTools are what form pack build and form base build run.
+// buildTools are the programs that form pack build and form base build run.
 var buildTools = []tools.Tool{
 	{Name: "mksquashfs", Package: "squashfs-tools", Use: "packs layers"},
 	{Name: "unsquashfs", Package: "squashfs-tools", Use: "reads layers"},
 	{Name: "mmdebstrap", Package: "mmdebstrap", Use: "makes base images"},
 }
 
-// idTools map the users of an image where form does not run as root.
+// idTools map the users of an image when form does not run as root.
 var idTools = []tools.Tool{
 	{Name: "newuidmap", Package: "uidmap", Use: "builds without root"},
 	{Name: "newgidmap", Package: "uidmap", Use: "builds without root"},
@@ -190,16 +189,16 @@ func checkBuild() api.Check {
 		detail, fix := tools.Describe(missing)
 		return api.Check{Name: "build", State: checkWarn, Detail: detail + "; building packs or bases here needs it", Fix: fix}
 	}
-	return api.Check{Name: "build", State: checkOK, Detail: "what form pack build and form base build run is installed"}
+	return api.Check{Name: "build", State: checkOK, Detail: "the tools for form pack build and form base build are installed"}
 }
 
-// checkNode asks the node. local says that it is this machine's.
+// checkNode runs the node's checks. local reports whether the node is on this machine.
 func (a *app) checkNode(ctx context.Context) (checks []api.Check, local bool, err error) {
 	c, err := a.connect(ctx, nil)
 	if err != nil {
 		return nil, false, err
 	}
-	defer closing(c, &err)
+	defer closeKeepingError(c, &err)
 	self, err := c.API().Node(ctx)
 	if err != nil {
 		return nil, c.Local(), err
@@ -208,25 +207,25 @@ func (a *app) checkNode(ctx context.Context) (checks []api.Check, local bool, er
 	if c.Local() {
 		way = "by " + self.API
 	}
-	checks = append(checks, api.Check{Name: "swarm", State: checkOK, Detail: fmt.Sprintf("node %s of network %s answers %s", a.node(self.Node.Key), self.Network.Name, way)})
+	checks = append(checks, api.Check{Name: "swarm", State: checkOK, Detail: fmt.Sprintf("node %s of network %s answers %s", a.nodeName(self.Node.Key), self.Network.Name, way)})
 	checks = append(checks, a.checkMembership(ctx, c)...)
 	node, err := c.API().Doctor(ctx)
 	return append(checks, node...), c.Local(), err
 }
 
-// checkMembership fails for an owner whom the network has removed: the socket of a node still
-// answers such an owner. It never asks for a password.
+// checkMembership fails if the network has removed the owner. A node's socket still answers such an
+// owner, so no other check notices. It never asks for a password.
 func (a *app) checkMembership(ctx context.Context, c *swarm.Conn) []api.Check {
-	if a.opened == nil {
-		if k, err := a.kit(); err != nil || k.Owner == "" || a.getenv("FORM_KEY_FILE") != "" {
-			return nil // only the locked key knows the owner
+	if a.openedKey == nil {
+		if k, err := a.loadKit(); err != nil || k.Owner == "" || a.getenv("FORM_KEY_FILE") != "" {
+			return nil // finding the owner would need the key's password
 		}
 	}
-	owner, err := a.owner()
+	owner, err := a.ownerKey()
 	if err != nil {
 		return []api.Check{{Name: "member", State: checkWarn, Detail: "not checked: " + err.Error()}}
 	}
-	detail, fix, _ := strings.Cut(a.takenOut(ctx, c, owner), "; ")
+	detail, fix, _ := strings.Cut(a.removalNotice(ctx, c, owner), "; ")
 	if detail == "" {
 		return nil
 	}

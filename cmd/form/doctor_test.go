@@ -8,8 +8,8 @@ import (
 	"github.com/formthefog/formation/cmd/internal/api"
 )
 
-// On a server that has a node and no kit, doctor checks the node alone, so that a monitor
-// can run it. A key that was named and is not there is a fault all the same.
+// On a node without a kit, doctor checks only the node, so that a monitor can run it. A key that is
+// named but missing still fails.
 func TestDoctorWithoutKit(t *testing.T) {
 	h := newHome(t)
 	t.Setenv("FORM_KEY_FILE", "")

@@ -21,26 +21,26 @@ type downOptions struct {
 	removeOrphans bool
 }
 
-func newDown(a *app) *cobra.Command {
+func newDownCommand(a *app) *cobra.Command {
 	var o downOptions
 	c := &cobra.Command{
-		Use: "down", Short: "end the services of a compose file, and keep their data",
-		Long: `Ends the services that form up has started, of all profiles. An instance with volumes,
-or with writable copies of your files, is stopped, and form up starts it again with
-its data. Other instances are deleted.
+		Use: "down", Short: "stop the services of a compose file, and keep their data",
+		Long: `Takes down the services that form up started, in all profiles. An instance that has volumes
+or writable copies of your files is stopped, and form up starts it again with its data.
+Other instances are deleted.
 
-With -p and without -f, no file is read and all instances of the project are ended.`,
+With -p and without -f, form reads no file and takes down all instances of the project.`,
 		Example: "  form down\n  form down -p shop --volumes",
 		Args:    noArgs(),
 		RunE:    func(cmd *cobra.Command, _ []string) error { return a.runDown(cmd.Context(), o) },
 	}
 	addProjectFlags(c.Flags(), &o.project)
-	c.Flags().BoolVarP(&o.volumes, "volumes", "v", false, "delete the instances that have data too")
-	c.Flags().BoolVar(&o.removeOrphans, "remove-orphans", false, "also end services that have left the file")
+	c.Flags().BoolVarP(&o.volumes, "volumes", "v", false, "also delete the instances that have data")
+	c.Flags().BoolVar(&o.removeOrphans, "remove-orphans", false, "also take down services that are no longer in the file")
 	return c
 }
 
-// readProjectNames finds the project to take down. whole means that no file limits it.
+// readProjectNames finds the project to take down. whole is true if no file limits its services.
 func (a *app) readProjectNames(ctx context.Context, o compose.Options) (p *compose.Project, whole bool, err error) {
 	if o.Name != "" && len(o.Files) == 0 {
 		name, err := compose.ProjectLabel(o.Name)
@@ -68,8 +68,8 @@ func (a *app) runDown(ctx context.Context, o downOptions) error {
 		if err != nil {
 			return err
 		}
-		defer closing(c, &err)
-		au, err := a.author(ctx, c)
+		defer closeKeepingError(c, &err)
+		au, err := a.loadAuthor(ctx, c)
 		if err != nil {
 			return err
 		}
@@ -82,7 +82,7 @@ func (a *app) runDown(ctx context.Context, o downOptions) error {
 			}
 		}
 		if len(list) == 0 {
-			a.p.Warn("no service of the project %s has an instance\nhint: your instances: form ls", p.Name)
+			a.p.Warn("no service of project %s has an instance\nhint: to list your instances: form ls", p.Name)
 		}
 		done, err := a.takeDown(ctx, c, list, o.volumes)
 		if err != nil {
@@ -93,13 +93,13 @@ func (a *app) runDown(ctx context.Context, o downOptions) error {
 }
 
 func (a *app) warnOrphan(i projectInstance) {
-	a.p.Warn("the service %s has left the file, and its instance %s remains\nhint: to take it down: --remove-orphans", i.service, i.Name)
+	a.p.Warn("service %s is no longer in the file, but its instance %s remains\nhint: to take it down, add --remove-orphans", i.service, i.Name)
 }
 
 // takeDown stops the instances that have data, unless deleteData is set, and deletes the
 // others. It signs all changes before it submits one.
 func (a *app) takeDown(ctx context.Context, c *swarm.Conn, list []projectInstance, deleteData bool) ([]serviceChange, error) {
-	au, err := a.author(ctx, c)
+	au, err := a.loadAuthor(ctx, c)
 	if err != nil {
 		return nil, err
 	}
@@ -115,7 +115,7 @@ func (a *app) takeDown(ctx context.Context, c *swarm.Conn, list []projectInstanc
 			raws, err = au.Delete(i.ID)
 		}
 		if err != nil {
-			return nil, cannotSign("take down "+i.Name, i.Name, err)
+			return nil, explainSignError("take down "+i.Name, i.Name, err)
 		}
 		all, done = append(all, raws...), append(done, serviceChange{Service: i.service, change: change{i.ID, i.Name, action}})
 	}
@@ -126,7 +126,7 @@ func (a *app) takeDown(ctx context.Context, c *swarm.Conn, list []projectInstanc
 	}
 	for _, i := range list {
 		if i.hasData() && !deleteData {
-			a.p.Note("%s keeps its data; to delete them: form rm %s", i.Name, i.Name)
+			a.p.Note("%s keeps its data; to delete it: form rm %s", i.Name, i.Name)
 		} else if i.hasVolumes() {
 			a.p.Note("nodes keep the volumes of %s for seven days: form restore --deleted %s --name %[1]s", i.Name, i.ID)
 		}

@@ -48,12 +48,12 @@ const appsAtOnce = 4
 func TestE2EApps(t *testing.T) {
 	t.Parallel()
 	f := newFleet(t, 2)
-	if !virtual(t) {
+	if !hasRealVMs(t) {
 		return
 	}
 	me := f.via(f.nodes[0])
 	me.must("kit", "init", "--yes", "--ticket", f.ticket)
-	me.must("base", "import", required(t, "FORMATION_BASE"))
+	me.must("base", "import", requireEnv(t, "FORMATION_BASE"))
 	files, err := filepath.Glob(filepath.Join("testdata", "apps", "*.txtar"))
 	if err != nil || len(files) == 0 {
 		t.Fatalf("no applications: %v", err)
@@ -65,7 +65,7 @@ func TestE2EApps(t *testing.T) {
 				t.Parallel()
 				places <- struct{}{}
 				defer func() { <-places }()
-				mine := *f // its failures are this test's
+				mine := *f // report failures on this subtest
 				mine.t = t
 				runApp(t, mine.via(f.nodes[0]), file)
 			})
@@ -76,7 +76,7 @@ func TestE2EApps(t *testing.T) {
 // appStep is one line before the files.
 type appStep struct {
 	line, verb, args string
-	want             *regexp.Regexp // nil: none
+	want             *regexp.Regexp // may be nil
 }
 
 func readApp(t *testing.T, file string) (steps []appStep, dir string) {
@@ -143,25 +143,25 @@ func runAppStep(u user, name, dir string, s appStep) error {
 		if fails := s.args == "fails"; fails != (code != 0) {
 			return fmt.Errorf("exit %d: %s%s", code, out, talk)
 		}
-		return s.judge(talk)
+		return s.checkOutput(talk)
 	case "commit":
 		out, talk, code := u.run("commit", name+"/0", "-m", "by hand", "--ready-within", "8m")
 		if fails := s.args == "fails"; fails != (code != 0) {
 			return fmt.Errorf("exit %d: %s%s", code, out, talk)
 		}
-		return s.judge(talk)
+		return s.checkOutput(talk)
 	case "rollback":
 		out, talk, code := u.run("manage", "rollback", name, "--wait=all")
 		if code != 0 {
 			return fmt.Errorf("exit %d: %s%s", code, out, talk)
 		}
-		return s.judge(talk)
+		return s.checkOutput(talk)
 	case "form":
 		out, talk, code := u.run(strings.Fields(s.args)...)
 		if code != 0 {
 			return fmt.Errorf("exit %d: %s%s", code, out, talk)
 		}
-		return s.judge(out + talk)
+		return s.checkOutput(out + talk)
 	case "backup", "restore":
 		argv := []string{"backup", name, "-o", dir + ".backup"}
 		if s.verb == "restore" {
@@ -171,7 +171,7 @@ func runAppStep(u user, name, dir string, s appStep) error {
 		if code != 0 {
 			return fmt.Errorf("exit %d: %s%s", code, out, talk)
 		}
-		return s.judge(talk)
+		return s.checkOutput(talk)
 	case "clone":
 		twin := name + "-twin"
 		defer u.run("rm", "--yes", twin)
@@ -218,13 +218,13 @@ func runAppStep(u user, name, dir string, s appStep) error {
 		}
 	case "status", "logs":
 		do = func() (string, error) {
-			out, talk, _ := u.run(s.verb, name) // what it says is judged
+			out, talk, _ := u.run(s.verb, name) // only the output is checked
 			return out + talk, nil
 		}
 	default:
 		return errors.New("no such step")
 	}
-	return s.until(do)
+	return s.retry(do)
 }
 
 func failure(code int, talk string) error {
@@ -234,19 +234,19 @@ func failure(code int, talk string) error {
 	return nil
 }
 
-func (s appStep) judge(got string) error {
+func (s appStep) checkOutput(got string) error {
 	if s.want != nil && !s.want.MatchString(got) {
 		return fmt.Errorf("the answer is %q", got)
 	}
 	return nil
 }
 
-// until repeats a step until its answer is right.
-func (s appStep) until(do func() (string, error)) error {
+// retry repeats a step until its output matches.
+func (s appStep) retry(do func() (string, error)) error {
 	for end := time.Now().Add(bootTime); ; {
 		got, err := do()
 		if err == nil {
-			err = s.judge(got)
+			err = s.checkOutput(got)
 		}
 		if err == nil || time.Now().After(end) {
 			return err
@@ -255,7 +255,7 @@ func (s appStep) until(do func() (string, error)) error {
 	}
 }
 
-// client runs a script of this machine beside a form forward to a guest's port.
+// client runs a local script while form forward connects it to a guest's port.
 func (u user) client(name, dir, port, script string) (string, error) {
 	ctx, cancel := context.WithTimeout(context.Background(), time.Minute)
 	defer cancel()

@@ -47,10 +47,10 @@ volumes: {rows: }
 // TestE2ECompose: a web service finds its database by name. The rows survive a new web image,
 // and form down.
 func TestE2ECompose(t *testing.T) {
-	if !virtual(t) {
+	if !hasRealVMs(t) {
 		t.Skip("needs guests")
 	}
-	base := required(t, "FORMATION_BASE")
+	base := requireEnv(t, "FORMATION_BASE")
 	f := newFleet(t, 1, "--mesh", "userspace")
 	u := f.as(f.nodes[0])
 	u.extra = append(u.extra, mirrorsVariable+"=*="+serveShopImages(t))
@@ -109,10 +109,10 @@ func TestE2ECompose(t *testing.T) {
 
 	write(".env", "PASSWORD=hunter2\nVERSION=2\n")
 	boot := []string{"manage", "exec", "shop-db", "--", "cat", "/proc/sys/kernel/random/boot_id"}
-	firstBoot := last(u.must(boot...))
+	firstBoot := lastLine(u.must(boot...))
 	expect("shop-db: unchanged shop-web: updated", "up", "-d")
 	expect(firstBoot, boot...)
-	awaitPage("2") // by the same forward
+	awaitPage("2") // through the same forward
 	query("first", "LRANGE rows 0 -1")
 
 	expect("shop-db: stopped shop-web: stopped", "down")

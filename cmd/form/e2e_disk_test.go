@@ -20,18 +20,17 @@ HEALTHCHECK --interval=1s CMD test -e /run/up
 ENTRYPOINT ["sh", "/app/app.sh"]
 `
 
-// TestE2EDiskIsKept: what a guest has written is there after every change of its
-// Formfile that leaves its files alone. After a change of a file it is one command
-// away, together with the files that it fits.
+// TestE2EDiskIsKept: a guest's data survives every change to the Formfile that keeps the pack's
+// files. After a file changes, one command restores the disk with its pack.
 func TestE2EDiskIsKept(t *testing.T) {
 	t.Parallel()
-	if !virtual(t) {
+	if !hasRealVMs(t) {
 		t.Skip("SKIP: there is no guest to write anything")
 	}
 	f := newFleet(t, 2)
 	me := f.via(f.nodes[0])
 	me.must("kit", "init", "--yes", "--ticket", f.ticket)
-	me.must("base", "import", required(t, "FORMATION_BASE"))
+	me.must("base", "import", requireEnv(t, "FORMATION_BASE"))
 	dir := t.TempDir()
 	formfile := diskFormfile
 	write := func(name, text string) {
@@ -66,7 +65,7 @@ func TestE2EDiskIsKept(t *testing.T) {
 	for _, c := range []struct {
 		name   string
 		change func()
-		check  string // prints yes when the change is there
+		check  string // prints yes once the change has taken effect
 	}{
 		{"DESCRIPTION", func() { formfile += "DESCRIPTION hello\n" }, "echo yes"},
 		{"MEM", instead("MEM 256M", "MEM 300M"), "awk '/MemTotal/ && $2 > 230000 {print \"yes\"}' /proc/meminfo"},
@@ -122,12 +121,12 @@ func TestE2EDiskIsKept(t *testing.T) {
 				return nil
 			})
 		}
-		elsewhere := me // another machine of the owner's, which has no pack
+		elsewhere := me // the owner's second machine, which has no pack
 		elsewhere.extra = append(slices.Clone(me.extra), "XDG_DATA_HOME="+t.TempDir())
 		elsewhere.must("manage", "disk", "restore", "keeps", "--wait", "--timeout", "6m")
 		runs("1")
 
-		// The disk alone, under release 2.
+		// Restore only the disk, under release 2.
 		ship(t)
 		_, talk, code := me.run("manage", "disk", "restore", "keeps", "--keep-pack", "--wait", "--timeout", "6m")
 		if code != 0 || !strings.Contains(talk, "may end up mixed") {

@@ -34,9 +34,8 @@ func tickingROM() []byte {
 	return rom
 }
 
-// tickingQEMU puts a qemu-system-x86_64 before the real one: it takes from the
-// command line of a VM what its shim needs (monitor, console, -S) and runs
-// tickingROM, which needs no boot.
+// tickingQEMU puts a fake qemu-system-x86_64 first on PATH. It keeps the arguments that the shim
+// needs (monitor, console, -S) and runs tickingROM, which needs no boot.
 func tickingQEMU(t *testing.T) {
 	real, err := exec.LookPath("qemu-system-x86_64")
 	if err != nil {
@@ -66,22 +65,21 @@ esac
 	t.Setenv("PATH", dir+":"+os.Getenv("PATH"))
 }
 
-// watch sees which nodes' VMs tick, by what their shims write to the console's
-// log.
-type watch struct {
+// tickWatch detects which nodes' VMs tick, from the console logs that their shims write.
+type tickWatch struct {
 	proc.Ticks
 	end   chan struct{}
 	ended chan struct{}
 }
 
 const (
-	tickEvery = 20 * time.Millisecond   // how often watch looks
-	tickPause = 1500 * time.Millisecond // two ticks of one run are not further apart
-	ticker    = "ticker"                // the one instance
+	tickEvery = 20 * time.Millisecond   // polling interval
+	tickPause = 1500 * time.Millisecond // longest gap between ticks of one run
+	ticker    = "ticker"                // the instance's name
 )
 
-func (f *fleet) watch() *watch {
-	w := &watch{Ticks: proc.Ticks{Pause: tickPause}, end: make(chan struct{}), ended: make(chan struct{})}
+func (f *fleet) watchTicks() *tickWatch {
+	w := &tickWatch{Ticks: proc.Ticks{Pause: tickPause}, end: make(chan struct{}), ended: make(chan struct{})}
 	tick := time.NewTicker(tickEvery)
 	go func() {
 		defer close(w.ended)
@@ -89,7 +87,7 @@ func (f *fleet) watch() *watch {
 		size, looked := make([]int64, len(f.nodes)), time.Now()
 		for {
 			for i, m := range f.nodes {
-				if n := m.console(); n != size[i] {
+				if n := m.consoleSize(); n != size[i] {
 					if n > 0 {
 						w.Ticked(i, ticker, 0, looked, time.Now())
 					}
@@ -107,8 +105,9 @@ func (f *fleet) watch() *watch {
 	return w
 }
 
-// runner is whose VM, of those not left out, has ticked since then; -1: nobody's.
-func (w *watch) runner(f *fleet, then time.Time, not ...int) int {
+// runner returns the index of a node, other than those in not, whose VM has ticked since then. It
+// returns -1 if there is none.
+func (w *tickWatch) runner(f *fleet, then time.Time, not ...int) int {
 	for i := range f.nodes {
 		if !slices.Contains(not, i) && w.Since(i, then) {
 			return i
@@ -117,27 +116,27 @@ func (w *watch) runner(f *fleet, then time.Time, not ...int) int {
 	return -1
 }
 
-func (w *watch) stop() {
+func (w *tickWatch) stop() {
 	close(w.end)
 	<-w.ended
 }
 
-// console is the size of the log of what the node's VM writes; 0: there is none.
-func (m *member) console() (size int64) {
+// consoleSize returns the size of the console log of the node's VM, or 0.
+func (m *member) consoleSize() (size int64) {
 	logs, err := filepath.Glob(filepath.Join(m.dir, "data", "vms", "*", "console.log"))
 	if err != nil {
 		return 0
 	}
 	for _, path := range logs {
-		if info, err := os.Stat(path); err == nil { // it may go between the two
+		if info, err := os.Stat(path); err == nil { // the file may have just been removed
 			size += info.Size()
 		}
 	}
 	return size
 }
 
-// paused says whether the shim of the node's VM says that it is paused.
-func (m *member) paused() error {
+// checkPaused fails unless the shim reports the node's VM as paused.
+func (m *member) checkPaused() error {
 	states, err := filepath.Glob(filepath.Join(m.dir, "data", "vms", "*", "state.json"))
 	if err != nil || len(states) != 1 {
 		return fmt.Errorf("%d VMs: %v", len(states), err)
@@ -156,42 +155,41 @@ func (m *member) paused() error {
 	return nil
 }
 
-// signal sends a signal to everything of a node.
+// signal sends a signal to all processes of a node.
 func (m *member) signal(s syscall.Signal) {
 	m.f.t.Helper()
-	for _, pid := range m.processes("") {
+	for _, pid := range m.findProcesses("") {
 		if err := syscall.Kill(pid, s); err != nil && !errors.Is(err, syscall.ESRCH) {
 			m.f.t.Fatal(err)
 		}
 	}
 }
 
-// TestE2EFence: of a fenced instance one VM runs at any moment, by its console and
-// not by what anybody says, with the lease that networks have, under real shims:
-// when the holder's formd is killed, and when all of the holder's host stands
-// still and goes on.
+// TestE2EFence: at most one VM of a fenced instance runs at any moment. The test judges by the
+// consoles, not by status reports, and uses real shims and the default lease. It kills the holder's
+// formd, and then freezes and resumes the holder's whole host.
 func TestE2EFence(t *testing.T) {
-	if !virtual(t) {
+	if !hasRealVMs(t) {
 		return
 	}
 	tickingQEMU(t)
 	f := newFleet(t, 3, "--accel", "tcg", "--takeover-delay", "1s")
 	me := f.via(f.nodes[0])
 	me.must("kit", "init", "--yes", "--ticket", f.ticket)
-	me.must("base", "import", required(t, "FORMATION_BASE"))
+	me.must("base", "import", requireEnv(t, "FORMATION_BASE"))
 	app := t.TempDir()
 	form := "NAME ticker\nNOCOPY\nPARTITION fence\nREPLICAS 3\nMEM 256\nDISK 1\nENTRYPOINT [\"/bin/true\"]\n"
 	if err := os.WriteFile(filepath.Join(app, "Formfile"), []byte(form), 0o644); err != nil {
 		t.Fatal(err)
 	}
-	w := f.watch()
+	w := f.watchTicks()
 	defer func() {
 		if w.stop(); !t.Failed() {
-			w.apart(t)
+			w.assertNoOverlap(t)
 		}
 	}()
 	begun := time.Now()
-	me.must("ship", last(me.must("pack", "build", app)))
+	me.must("ship", lastLine(me.must("pack", "build", app)))
 	next := func(what string, since time.Time, not ...int) (node int) {
 		t.Helper()
 		f.eventually(4*time.Minute, what, func() error {
@@ -207,11 +205,11 @@ func TestE2EFence(t *testing.T) {
 	f.nodes[first].kill()
 	killed := time.Now()
 	second := next("another VM to run after formd was killed", killed, first)
-	if err := f.nodes[first].paused(); err != nil {
+	if err := f.nodes[first].checkPaused(); err != nil {
 		t.Errorf("the VM of the killed formd does not say that it is paused: %v", err)
 	}
 	f.nodes[first].run()
-	f.eventually(2*time.Minute, "the first VM to end", func() error { return f.nodes[first].idle() })
+	f.eventually(2*time.Minute, "the first VM to end", func() error { return f.nodes[first].checkIdle() })
 
 	asleep := f.nodes[second]
 	asleep.signal(syscall.SIGSTOP)
@@ -219,27 +217,27 @@ func TestE2EFence(t *testing.T) {
 	third := next("another VM to run after the host stood still", stopped.Add(tickPause), second)
 	asleep.signal(syscall.SIGCONT)
 	woke := time.Now()
-	f.eventually(2*time.Minute, "the VM of the host that stood still to end", asleep.idle)
+	f.eventually(2*time.Minute, "the VM of the host that stood still to end", asleep.checkIdle)
 	if !w.Since(third, woke) {
 		t.Error("the third VM does not run on")
 	}
-	// What a guest does before its shim has seen what time it is.
+	// The guest runs briefly until its shim has read the clock.
 	t.Logf("the VM of the host that stood still went on for %v", w.Forgive(second, woke, woke.Add(pauseLimit)))
 }
 
 // pauseLimit is how long a VM may run after its host woke past the lease.
 const pauseLimit = 2 * time.Second
 
-// idle says which VMs a node still runs; nil: none.
-func (m *member) idle() error {
-	if left := m.processes("qemu-system"); len(left) > 0 {
+// checkIdle fails if the node still runs a VM.
+func (m *member) checkIdle() error {
+	if left := m.findProcesses("qemu-system"); len(left) > 0 {
 		return fmt.Errorf("it runs %v", left)
 	}
 	return nil
 }
 
-// apart demands that no two nodes' VMs ran at once.
-func (w *watch) apart(t *testing.T) {
+// assertNoOverlap fails the test if the VMs of two nodes ran at the same time.
+func (w *tickWatch) assertNoOverlap(t *testing.T) {
 	t.Helper()
 	spans := w.Spans(ticker)
 	for i, s := range spans {

@@ -37,13 +37,13 @@ cmp tree/blob by-sftp; cmp tree/blob by-scp; stat -c %a by-sftp
 // TestE2EImages logs in to a Debian, a musl and a scratch image, none of which has an SSH server.
 func TestE2EImages(t *testing.T) {
 	t.Parallel()
-	if !virtual(t) {
+	if !hasRealVMs(t) {
 		t.Skip("needs real guests")
 	}
 	f := newFleet(t, 1)
 	me := f.as(f.nodes[0])
 	me.must("kit", "init", "--yes", "--ticket", f.ticket)
-	me.must("base", "import", required(t, "FORMATION_BASE"))
+	me.must("base", "import", requireEnv(t, "FORMATION_BASE"))
 	expect := func(want string, args ...string) {
 		t.Helper()
 		if got := strings.TrimSpace(me.must(args...)); got != want {
@@ -62,7 +62,7 @@ func TestE2EImages(t *testing.T) {
 		}
 		write("env", "TOKEN=hunter2\n")
 		me.must("ship", dir+".tar", "--name", name, "--replicas", "1", "--env-file", dir+"/env", "--wait", "--timeout", "10m")
-		if page := me.with(request).must("proxy", "--via", "stream", name, port); last(page) != name {
+		if page := me.with(request).must("proxy", "--via", "stream", name, port); lastLine(page) != name {
 			t.Errorf("%s answers %q", name, page)
 		}
 		write("config", fmt.Sprintf("ControlPath %s/master\n%s", dir, me.must("ssh-config", name)))
@@ -76,18 +76,18 @@ func TestE2EImages(t *testing.T) {
 		}
 	}
 
-	// This one has the port of a name server.
+	// This image uses the DNS port.
 	logIn("debian", "53", imagetest.Must(imagetest.Debian(baseRootFile(t))), func(c *v1.Config) {
 		c.ExposedPorts, c.Cmd = map[string]struct{}{"53/tcp": {}}, []string{"/httpd", "-f", "-h", "/www", "-p", "53"}
 	})
 	me.must("rm", "debian", "--yes")
 
-	// This one has port 22 itself, and listens only on the address of its host name.
+	// This image uses port 22 itself, and listens only on the address of its host name.
 	logIn("musl", "22", imagetest.Must(imagetest.Musl()), func(c *v1.Config) {
 		c.User, c.ExposedPorts = "app", map[string]struct{}{"22/tcp": {}}
 		c.Cmd = []string{"sh", "-c", "exec /httpd -f -h /www -p $(resolve $HOSTNAME):22"}
 	})
-	expect("app /home/app "+text(me.instance("musl").Replicas[0].Address), "ssh", "app@musl", "--", "echo $(id -un) $PWD $(resolve musl)")
+	expect("app /home/app "+stringOrEmpty(me.instance("musl").Replicas[0].Address), "ssh", "app@musl", "--", "echo $(id -un) $PWD $(resolve musl)")
 	me.must("rm", "musl", "--yes")
 
 	logIn("scratch", "8080", imagetest.Must(imagetest.Scratch()), func(c *v1.Config) {
@@ -104,11 +104,11 @@ func TestE2EImages(t *testing.T) {
 	expect("saved", "manage", "exec", "copy", "--", "cat", "/data/row")
 }
 
-// baseRootFile is the squashfs file with the base's root.
+// baseRootFile returns the squashfs file with the base's root.
 func baseRootFile(t *testing.T) string {
 	s := imagetest.Must(store.Open(store.Config{Dir: t.TempDir()}))
 	defer s.Close()
-	car := imagetest.Must(os.Open(required(t, "FORMATION_BASE")))
+	car := imagetest.Must(os.Open(requireEnv(t, "FORMATION_BASE")))
 	defer car.Close()
 	base := imagetest.Must(s.Base(t.Context(), imagetest.Must(s.Import(t.Context(), car))))
 	return imagetest.Must(s.Path(base.Rootfs))

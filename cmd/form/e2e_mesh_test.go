@@ -16,9 +16,9 @@ import (
 	"github.com/formthefog/formation/cmd/form/internal/agent"
 )
 
-// overTheMesh reaches the guests end to end encrypted, with stock clients, by a user
-// without rights from a machine without a daemon.
-func (f *fleet) overTheMesh(t *testing.T, u user) {
+// checkMeshClients reaches the guests over the mesh with stock clients, as an unprivileged user on
+// a machine without a daemon.
+func (f *fleet) checkMeshClients(t *testing.T, u user) {
 	u = f.nobody(t, u)
 	begun := time.Now()
 	out, talk, code := u.with(request).run("proxy", "hello-server/0", "8080")
@@ -52,9 +52,9 @@ func (f *fleet) overTheMesh(t *testing.T, u user) {
 	if _, err := os.Stat(filepath.Join(u.home, ".ssh", "known_hosts")); err == nil {
 		t.Error("ssh has learned a host key")
 	}
-	f.withoutRights(t, u, "bigdog@"+hosts[0])
-	f.copies(t, u)
-	f.curls(t, u)
+	f.checkUnprivileged(t, u, "bigdog@"+hosts[0])
+	f.checkCopies(t, u)
+	f.checkCurl(t, u)
 	var s agent.Status
 	if err := json.Unmarshal([]byte(u.must("net", "agent", "status", "--json")), &s); err != nil || len(s.Peers) != 2 {
 		t.Errorf("the agent: %+v, %v", s, err)
@@ -76,8 +76,8 @@ func (f *fleet) overTheMesh(t *testing.T, u user) {
 	u.must("net", "agent", "stop")
 }
 
-// copies has scp and rsync copy a file to a guest and back.
-func (f *fleet) copies(t *testing.T, u user) {
+// checkCopies copies a file to a guest and back with scp and rsync.
+func (f *fleet) checkCopies(t *testing.T, u user) {
 	file := filepath.Join(u.home, "a-file")
 	text := strings.Repeat("over the mesh\n", 10_000)
 	if err := os.WriteFile(file, []byte(text), 0o644); err != nil {
@@ -98,7 +98,7 @@ func (f *fleet) copies(t *testing.T, u user) {
 	if b, err := os.ReadFile(back); err != nil || string(b) != text {
 		t.Errorf("scp brings %d bytes back, %v", len(b), err)
 	}
-	var shell []string // as rsync takes its -e apart
+	var shell []string // quoted as rsync's -e expects
 	for _, o := range options {
 		shell = append(shell, "'"+o+"'")
 	}
@@ -110,8 +110,8 @@ func (f *fleet) copies(t *testing.T, u user) {
 	}
 }
 
-// curls has curl fetch the page through form forward.
-func (f *fleet) curls(t *testing.T, u user) {
+// checkCurl fetches the page with curl through form forward.
+func (f *fleet) checkCurl(t *testing.T, u user) {
 	ctx, cancel := context.WithTimeout(context.Background(), 2*time.Minute)
 	defer cancel()
 	cmd := u.command(ctx, u.form, "forward", "--via", "mesh", "0:8080", "hello-server")

@@ -14,9 +14,8 @@ import (
 	"github.com/formthefog/formation/sim/scenario"
 )
 
-// mutant is the daemon with a fault of its own on three nodes: n1's ends by itself in
-// its second life, n2's leaves a process, and n3's has a machine that ends with it, as
-// far as anybody can see.
+// mutant wraps formd with one fault on each of three nodes. n1 exits on its own after its first
+// restart, n2 leaves a process behind, and n3's VM appears to die with the daemon.
 const mutant = `#!/bin/sh
 formd=$1; shift
 me=${HOME##*/}
@@ -46,9 +45,9 @@ expect: {settle: 1m, agree: 30s}
 sometimes: [crash]
 `
 
-// What real daemons do wrong is found, for what it is and where.
+// The simulator reports each fault of a real daemon, with its kind and its node.
 func TestE2EMutantsAreFound(t *testing.T) {
-	rooted(t)
+	requireRoot(t)
 	script := filepath.Join(t.TempDir(), "mutant")
 	if err := os.WriteFile(script, []byte(mutant), 0o700); err != nil {
 		t.Fatal(err)
@@ -62,7 +61,7 @@ func TestE2EMutantsAreFound(t *testing.T) {
 		t.Fatal(err)
 	}
 	before := hostState(t)
-	formd := filepath.Join(required(t, "FORMATION_BIN"), "formd")
+	formd := filepath.Join(requireEnv(t, "FORMATION_BIN"), "formd")
 	res, err := proc.Run(t.Context(), proc.Config{Plan: p, Formd: []string{script, formd}, Note: t.Logf})
 	if err != nil {
 		t.Fatal(err)

@@ -16,8 +16,8 @@ import (
 	"github.com/formthefog/formation/wg/wgtest"
 )
 
-// TestE2ENames: a standard client that was made by form net config asks a node of its
-// owner's about names, over the mesh; wg-quick takes either way of being told so.
+// TestE2ENames: a standard client with a configuration from form net config resolves names through
+// its owner's node, over the mesh. wg-quick accepts both values of --dns.
 func TestE2ENames(t *testing.T) {
 	far, near := wgtest.NewNamespace(t, "node"), wgtest.NewNamespace(t, "laptop")
 	wgtest.Link(far, "eth0", "10.9.0.1/24", near, "eth0", "10.9.0.2/24")
@@ -38,7 +38,7 @@ func TestE2ENames(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	told := tellers(t)
+	told := fakeResolvers(t)
 	for i, c := range []struct{ way, up, down string }{
 		{"mesh", "resolvectl dns IFACE SERVER\nresolvectl dnssec IFACE no\nresolvectl dnsovertls IFACE no\nresolvectl domain IFACE ~dev.formation.cloud\nresolvectl default-route IFACE false\n", ""},
 		{"all", "resolvconf -a IFACE -m 0 -x <nameserver SERVER> <search dev.formation.cloud>\n", "resolvconf -d IFACE -f\n"},
@@ -70,9 +70,9 @@ func TestE2ENames(t *testing.T) {
 	}
 }
 
-// tellers puts a resolvectl and a resolvconf first in the PATH that write down how they
-// are called; told returns, and forgets, that.
-func tellers(t *testing.T) (told func() string) {
+// fakeResolvers puts a resolvectl and a resolvconf first on PATH that record their arguments. told
+// returns and clears the record.
+func fakeResolvers(t *testing.T) (told func() string) {
 	dir := t.TempDir()
 	calls := filepath.Join(dir, "calls")
 	for name, stdin := range map[string]string{"resolvectl": "", "resolvconf": "[ \"$1\" != -a ] || while read -r l; do in=\"$in <$l>\"; done\n"} {
@@ -94,7 +94,7 @@ func tellers(t *testing.T) (told func() string) {
 	}
 }
 
-// nodeAddress is the first address that the first peer of a configuration has.
+// nodeAddress returns the first address of the first peer in a configuration.
 func nodeAddress(t *testing.T, text string) string {
 	for line := range strings.Lines(text) {
 		if list, ok := strings.CutPrefix(line, "AllowedIPs = "); ok {

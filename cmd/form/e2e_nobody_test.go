@@ -20,9 +20,8 @@ import (
 // nobodyID is the user and group of nobody.
 const nobodyID = 65534
 
-// nobody is the same owner on another machine, without rights: with a home, a device
-// and a copy of form of their own, and of what the test may do nothing. A test that is
-// not run by root has no rights to drop.
+// nobody returns the same owner as an unprivileged user on another machine, with a separate home,
+// device and copy of form. If the test does not run as root, there are no privileges to drop.
 func (f *fleet) nobody(t *testing.T, u user) user {
 	n := u
 	n.home = f.home() + "-nobody"
@@ -52,9 +51,9 @@ func (f *fleet) nobody(t *testing.T, u user) user {
 	return n
 }
 
-// withoutRights shows that what a session over the mesh consists of on the user's
-// machine has no rights, and is served by nothing there but by itself.
-func (f *fleet) withoutRights(t *testing.T, u user, to string) {
+// checkUnprivileged checks that the local processes of a mesh session have no privileges, and use
+// no local daemon.
+func (f *fleet) checkUnprivileged(t *testing.T, u user, to string) {
 	cmd := u.command(t.Context(), u.form, "ssh", "--via", "mesh", to, "--", "cat")
 	var talk strings.Builder
 	cmd.Stderr = &talk
@@ -75,8 +74,8 @@ func (f *fleet) withoutRights(t *testing.T, u user, to string) {
 	if line, err := bufio.NewReader(out).ReadString('\n'); err != nil || line != "there\n" {
 		t.Errorf("the session says %q, %v", line, err)
 	}
-	// The session stands: form ssh, ssh, form proxy and the agent are there.
-	own := (&member{f: f, dir: u.home}).processes("")
+	// The session is up: form ssh, ssh, form proxy and the agent are running.
+	own := (&member{f: f, dir: u.home}).findProcesses("")
 	programs := map[string]int{}
 	for _, pid := range own {
 		program, err := os.Readlink(fmt.Sprintf("/proc/%d/exe", pid))
@@ -89,7 +88,7 @@ func (f *fleet) withoutRights(t *testing.T, u user, to string) {
 	if programs["form"] != 3 || programs["ssh"] != 1 {
 		t.Errorf("a session consists of %v", programs)
 	}
-	if err := servedBy(own); err != nil {
+	if err := checkNoDaemon(own); err != nil {
 		t.Error(err)
 	}
 	t.Logf("a session of %v without rights", programs)
@@ -98,8 +97,7 @@ func (f *fleet) withoutRights(t *testing.T, u user, to string) {
 	}
 }
 
-// hasNoRights looks at a process's user, its capabilities and whether it has made an
-// interface.
+// hasNoRights checks a process's user and capabilities, and that it has created no interface.
 func hasNoRights(t *testing.T, pid int, u user) {
 	b, err := os.ReadFile(fmt.Sprintf("/proc/%d/status", pid))
 	if err != nil {
@@ -107,7 +105,7 @@ func hasNoRights(t *testing.T, pid int, u user) {
 	}
 	id := strconv.Itoa(os.Geteuid())
 	want := map[string]string{"CapInh": "0000000000000000", "CapPrm": "0000000000000000", "CapEff": "0000000000000000", "CapAmb": "0000000000000000"}
-	if len(u.drop) > 0 { // else these are as with everybody who has no rights
+	if len(u.drop) > 0 { // otherwise they are those of any unprivileged user
 		id = strconv.Itoa(nobodyID)
 		want["CapBnd"], want["NoNewPrivs"], want["Groups"] = "0000000000000000", "1", ""
 	}
@@ -121,16 +119,15 @@ func hasNoRights(t *testing.T, pid int, u user) {
 	if len(want) > 0 {
 		t.Errorf("process %d is not as %v:\n%s", pid, want, b)
 	}
-	if opens(strconv.Itoa(pid), "/dev/net/tun") {
+	if hasOpenFileIn(strconv.Itoa(pid), "/dev/net/tun") {
 		t.Errorf("process %d has an interface", pid)
 	}
 }
 
 var pidOf = regexp.MustCompile(`pid=(\d+)`)
 
-// servedBy is an error when a process is connected by a unix socket to one that is not
-// among them: to a daemon.
-func servedBy(own []int) error {
+// checkNoDaemon fails if one of the processes has a unix socket connected to any other process.
+func checkNoDaemon(own []int) error {
 	out, err := exec.Command("ss", "-xpH").Output()
 	if err != nil {
 		return fmt.Errorf("ss: %w", err)

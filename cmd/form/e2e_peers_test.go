@@ -27,13 +27,13 @@ import (
 	"github.com/formthefog/formation/wg/wgtest"
 )
 
-// meshed shows that two real guests on two nodes, and a plain WireGuard client
-// with a device's key, are peers, and that their hosts carry ciphertext alone.
-func (f *fleet) meshed(t *testing.T, u user) {
+// checkMeshPeers checks that two real guests on two nodes and a plain WireGuard client with a
+// device's key are peers, and that their hosts carry only ciphertext.
+func (f *fleet) checkMeshPeers(t *testing.T, u user) {
 	for slot := range 2 {
 		other := 1 - slot
 		f.eventually(2*time.Minute, fmt.Sprintf("replica %d to reach replica %d", slot, other), func() error {
-			r := ready(u.instance("hello-server"), nil)[other]
+			r := readyReplicas(u.instance("hello-server"), nil)[other]
 			if r.Address == nil || r.Address6 == nil || r.MeshKey == nil || r.Endpoint == nil {
 				return fmt.Errorf("replica %d is not on the mesh: %+v", other, r)
 			}
@@ -49,7 +49,7 @@ func (f *fleet) meshed(t *testing.T, u user) {
 	client := newPlainClient(t, u.must("net", "config", "--device", "e2e"))
 	sniff := f.sniff(t)
 	const marker = "plain-text-that-no-host-may-see"
-	for slot, r := range ready(u.instance("hello-server"), nil) {
+	for slot, r := range readyReplicas(u.instance("hello-server"), nil) {
 		at := netip.AddrPortFrom(netip.MustParseAddr(*r.Address6), 8080)
 		for _, to := range []netip.AddrPort{at, netip.AddrPortFrom(netip.MustParseAddr(*r.Address), 8080)} {
 			f.eventually(time.Minute, fmt.Sprintf("replica %d to answer a plain client at %s", slot, to), func() error {
@@ -74,7 +74,7 @@ func (f *fleet) meshed(t *testing.T, u user) {
 	t.Logf("on the wire: %+v", seen)
 }
 
-// plainClient is a WireGuard client that knows a configuration file alone.
+// plainClient is a WireGuard client that has only a configuration file.
 type plainClient struct{ http http.Client }
 
 func (c *plainClient) get(url string) (string, error) {
@@ -87,7 +87,7 @@ func (c *plainClient) get(url string) (string, error) {
 	return string(body), err
 }
 
-// newPlainClient makes one from what form net config prints.
+// newPlainClient builds a client from the output of form net config.
 func newPlainClient(t *testing.T, config string) *plainClient {
 	var private wgtypes.Key
 	var own []netip.Addr
@@ -131,7 +131,7 @@ func newPlainClient(t *testing.T, config string) *plainClient {
 	return &plainClient{http.Client{Timeout: 30 * time.Second, Transport: &http.Transport{DialContext: stack.DialContext, DisableKeepAlives: true}}}
 }
 
-// addrsOf are those of a list of prefixes.
+// addrsOf returns the addresses in a list of prefixes.
 func addrsOf(list string) (out []netip.Addr) {
 	for _, p := range strings.Split(list, ",") {
 		out = append(out, netip.MustParsePrefix(strings.TrimSpace(p)).Addr())
@@ -139,14 +139,14 @@ func addrsOf(list string) (out []netip.Addr) {
 	return out
 }
 
-// onTheWire is what was seen of UDP at the nodes' ports.
+// onTheWire counts the UDP traffic at the nodes' ports.
 type onTheWire struct {
 	handshakes, data, quic, other int
 	marker                        bool
 }
 
-// sniff listens on loopback until its result is called. Only root may; others
-// see nothing, and say so.
+// sniff captures loopback until the returned function is called. Without root, it only logs that it
+// cannot.
 func (f *fleet) sniff(t *testing.T) func() onTheWire {
 	if os.Geteuid() != 0 {
 		t.Skip("what is on the wire is for root to see")
@@ -208,7 +208,7 @@ func readWire(t *testing.T, raw []byte) (seen onTheWire) {
 		switch b := raw[16+headers : 16+n]; {
 		case len(b) > 0 && b[0]&0x40 != 0:
 			seen.quic++
-		case len(b) == 52 && b[0] == 0x0f: // a probe of a path
+		case len(b) == 52 && b[0] == 0x0f: // a path probe
 		case len(b) == 148 && b[0] == 1 || len(b) == 92 && b[0] == 2 || len(b) == 64 && b[0] == 3:
 			seen.handshakes++
 		case len(b) >= 32 && b[0] == 4 && b[1]|b[2]|b[3] == 0 && len(b)%16 == 0:

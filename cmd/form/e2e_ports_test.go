@@ -19,21 +19,21 @@ import (
 	"github.com/formthefog/formation/cmd/internal/api"
 )
 
-// TestE2EClosedPorts: whoever connects to a port of a guest on which nothing listens,
-// too early or too often, is told so, and no node ends of it.
+// TestE2EClosedPorts: a client that connects to a closed port of a guest gets an error, however
+// early or often it connects, and no node crashes.
 func TestE2EClosedPorts(t *testing.T) {
 	t.Parallel()
 	f := newFleet(t, 1)
 	node := f.nodes[0]
 	me := f.via(node)
 	me.must("kit", "init", "--yes", "--ticket", f.ticket)
-	me.must("base", "import", required(t, "FORMATION_BASE"))
+	me.must("base", "import", requireEnv(t, "FORMATION_BASE"))
 	app := t.TempDir()
 	if err := os.WriteFile(filepath.Join(app, "Formfile"), []byte("NAME none\nNOCOPY\n"), 0o644); err != nil {
 		t.Fatal(err)
 	}
 	me.must("ship", app, "--replicas", "1")
-	if virtual(t) {
+	if hasRealVMs(t) {
 		f.eventually(bootTime, "a login that began while the guest boots", func() error {
 			_, talk, code := me.run("ssh", "root@none", "--", "true")
 			select {
@@ -53,7 +53,7 @@ func TestE2EClosedPorts(t *testing.T) {
 
 	const clients, each = 5, 200
 	var forwards []*refusedForward
-	for range clients { // one after another: a busy machine gives each its time to connect
+	for range clients { // sequentially, so that each has time to connect on a busy machine
 		forwards = append(forwards, forwardToNothing(t, me))
 	}
 	var all sync.WaitGroup
@@ -93,7 +93,7 @@ func forwardToNothing(t *testing.T, u user) *refusedForward {
 	}
 	if err != nil {
 		cancel()
-		_ = r.cmd.Wait() // what it said is in talk
+		_ = r.cmd.Wait() // its output is in talk
 		t.Fatalf("form forward: %v\n%s", err, &r.talk)
 	}
 	return r

@@ -15,18 +15,18 @@ import (
 	"time"
 )
 
-// site is what anybody sees of the instance, by a node that is an ingress.
+// site is the instance as the public sees it through an ingress node.
 type site struct {
 	f      *fleet
 	name   string
-	secure string // where that node takes HTTPS
-	trust  string // its authority's certificate
+	secure string // the node's HTTPS address
+	trust  string // the certificate of its authority
 }
 
-// ingress adds a node that serves the public as well.
-func (f *fleet) ingress(t *testing.T) (*member, *site) {
+// addIngress adds an ingress node.
+func (f *fleet) addIngress(t *testing.T) (*member, *site) {
 	s := &site{f: f, name: "hello-server.example.org"}
-	l, err := net.Listen("tcp", "127.0.0.1:0") // a port that is free
+	l, err := net.Listen("tcp", "127.0.0.1:0") // find a free port
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -40,7 +40,7 @@ func (f *fleet) ingress(t *testing.T) (*member, *site) {
 	return m, s
 }
 
-// curl is what curl answers for the site's page.
+// curl fetches the site's page with curl.
 func (s *site) curl(args ...string) (string, error) {
 	ctx, cancel := context.WithTimeout(context.Background(), 2*time.Minute)
 	defer cancel()
@@ -49,7 +49,7 @@ func (s *site) curl(args ...string) (string, error) {
 	return string(out), err
 }
 
-// page is one request of a client that trusts the ingress's authority: who answers it.
+// page makes one request that trusts the ingress's authority, and returns which replica answered.
 func (s *site) page() (string, error) {
 	out, err := s.curl("--cacert", s.trust)
 	who, end, _ := strings.Cut(out, "\n")
@@ -62,8 +62,8 @@ func (s *site) page() (string, error) {
 	return who, nil
 }
 
-// answers waits until so many replicas have answered the public.
-func (s *site) answers(t *testing.T, replicas int) {
+// awaitAnswers waits until this many replicas have answered public requests.
+func (s *site) awaitAnswers(t *testing.T, replicas int) {
 	asked, by := 0, map[string]int{}
 	s.f.eventually(time.Minute, fmt.Sprintf("%d replicas to answer the public", replicas), func() error {
 		who, err := s.page()
@@ -84,9 +84,8 @@ func (s *site) answers(t *testing.T, replicas int) {
 	}
 }
 
-// ask has clients ask until the result is called, which fails the test when one was
-// not answered.
-func (s *site) ask(t *testing.T) (end func()) {
+// keepRequesting sends requests until end is called. end fails the test if any went unanswered.
+func (s *site) keepRequesting(t *testing.T) (end func()) {
 	var clients sync.WaitGroup
 	var mu sync.Mutex
 	asked, failed, longest := 0, 0, time.Duration(0)
@@ -107,7 +106,7 @@ func (s *site) ask(t *testing.T) (end func()) {
 				select {
 				case <-stop:
 					return
-				case <-time.After(time.Second): // not to take the machine from what boots
+				case <-time.After(time.Second): // leave the CPU to the booting VMs
 				}
 			}
 		})

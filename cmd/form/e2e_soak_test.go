@@ -21,8 +21,8 @@ import (
 	"github.com/formthefog/formation/sim/record"
 )
 
-// recorded reads what a run has recorded, and counts what there is of each kind.
-func recorded(t *testing.T, file string) (*record.Recording, map[string]int) {
+// readRecording reads a run's recording, and counts its events by kind.
+func readRecording(t *testing.T, file string) (*record.Recording, map[string]int) {
 	t.Helper()
 	raw, err := os.ReadFile(file)
 	if err != nil {
@@ -50,7 +50,7 @@ func recorded(t *testing.T, file string) (*record.Recording, map[string]int) {
 	return rec, n
 }
 
-// procRun is form sim run SCENARIO --tier proc, as a user has it.
+// procRun is a running form sim run SCENARIO --tier proc.
 type procRun struct {
 	*exec.Cmd
 	out   strings.Builder
@@ -63,8 +63,8 @@ func startProc(t *testing.T, scenario string, args ...string) *procRun {
 	ctx, cancel := context.WithTimeout(t.Context(), 10*time.Minute)
 	t.Cleanup(cancel)
 	r := &procRun{lines: make(chan string)}
-	r.Cmd = exec.CommandContext(ctx, filepath.Join(required(t, "FORMATION_BIN"), "form"), append([]string{"sim", "run", scenario, "--tier", "proc", "--seed", "1"}, args...)...)
-	r.Cancel = func() error { return r.Process.Signal(syscall.SIGINT) } // so that it leaves nothing
+	r.Cmd = exec.CommandContext(ctx, filepath.Join(requireEnv(t, "FORMATION_BIN"), "form"), append([]string{"sim", "run", scenario, "--tier", "proc", "--seed", "1"}, args...)...)
+	r.Cancel = func() error { return r.Process.Signal(syscall.SIGINT) } // lets it clean up
 	r.Stdout = &r.out
 	talk, err := r.StderrPipe()
 	if err == nil {
@@ -84,8 +84,8 @@ func (r *procRun) listen(talk io.Reader) {
 	}
 }
 
-// until waits for a line that holds word.
-func (r *procRun) until(t *testing.T, word string) {
+// awaitLine waits for a line that contains word.
+func (r *procRun) awaitLine(t *testing.T, word string) {
 	t.Helper()
 	for line := range r.lines {
 		r.talk = append(r.talk, line)
@@ -96,7 +96,7 @@ func (r *procRun) until(t *testing.T, word string) {
 	t.Fatalf("it never says %q:\n%s", word, strings.Join(r.talk, "\n"))
 }
 
-// end waits until it has ended, and returns how.
+// end waits for the process and returns its error.
 func (r *procRun) end() error {
 	for line := range r.lines {
 		r.talk = append(r.talk, line)
@@ -104,14 +104,14 @@ func (r *procRun) end() error {
 	return r.Wait()
 }
 
-// A minute of real daemons under kill -9, partitions, loss and full disks, after two
-// runs that end before their time: one is killed, and one is interrupted. No run
-// leaves anything behind but the killed one, and what that has left the next removes.
+// Real daemons run for a minute under kill -9, partitions, loss and full disks. Before that, one
+// run is killed and one is interrupted. Only the killed run may leave anything behind, and the next
+// run must remove it.
 func TestE2ESoak(t *testing.T) {
-	rooted(t)
+	requireRoot(t)
 	before := hostState(t)
 	killed := startProc(t, "soak")
-	killed.until(t, "daemons run and know each other")
+	killed.awaitLine(t, "daemons run and know each other")
 	if err := killed.Process.Kill(); err != nil {
 		t.Fatal(err)
 	}
@@ -123,8 +123,8 @@ func TestE2ESoak(t *testing.T) {
 	dir := t.TempDir()
 	cut := filepath.Join(dir, "cut.jsonl")
 	interrupted := startProc(t, "soak", "--jsonl", cut)
-	interrupted.until(t, "which was killed")
-	interrupted.until(t, "daemons run and know each other")
+	interrupted.awaitLine(t, "which was killed")
+	interrupted.awaitLine(t, "daemons run and know each other")
 	if err := interrupted.Process.Signal(os.Interrupt); err != nil {
 		t.Fatal(err)
 	}
@@ -135,7 +135,7 @@ func TestE2ESoak(t *testing.T) {
 		t.Errorf("after an interrupt there is\n%s\nand there was\n%s", after, before)
 	}
 
-	if rec, _ := recorded(t, cut); !rec.Lines[len(rec.Lines)-1].End.Cut {
+	if rec, _ := readRecording(t, cut); !rec.Lines[len(rec.Lines)-1].End.Cut {
 		t.Error("the recording of what was interrupted does not say so")
 	}
 
@@ -150,7 +150,7 @@ func TestE2ESoak(t *testing.T) {
 	if res.Nodes != 7 || res.Steps < 10 || res.Acknowledged < 10 {
 		t.Errorf("too little happened: %+v", res)
 	}
-	rec, n := recorded(t, lines)
+	rec, n := readRecording(t, lines)
 	t.Logf("recorded: %v", n)
 	if m := res.Metrics; n["step"] != res.Steps || n["down"] == 0 || n["runs"] == 0 || n["net"] < 2 || n["traffic"] < 50 ||
 		m.Repair.Count == 0 || len(m.Traffic) != 1 || !slices.Equal(rec.Unknown, res.Unknown) {
@@ -164,10 +164,10 @@ func TestE2ESoak(t *testing.T) {
 	}
 }
 
-// Real daemons around the world, as far as their packets can tell, over lines that lose,
-// repeat and damage: they agree in the end, and the page has them on the map.
+// Real daemons with worldwide latencies, on links that lose, duplicate and corrupt packets,
+// converge. The page shows them on the map.
 func TestE2EFarApart(t *testing.T) {
-	rooted(t)
+	requireRoot(t)
 	before := hostState(t)
 	lines := filepath.Join(t.TempDir(), "run.jsonl")
 	r := startProc(t, "far-apart", "--for", "15s", "--json", "--jsonl", lines)
@@ -177,7 +177,7 @@ func TestE2EFarApart(t *testing.T) {
 		t.Fatalf("%v, %v:\n%s\n%s", err, jerr, r.out.String(), strings.Join(r.talk, "\n"))
 	}
 	t.Logf("%v\n\t%s", res.Real, strings.Join(res.Notes, "\n\t"))
-	if rec, _ := recorded(t, lines); len(rec.At) != res.Nodes || len(rec.Regions) != 19 {
+	if rec, _ := readRecording(t, lines); len(rec.At) != res.Nodes || len(rec.Regions) != 19 {
 		t.Errorf("places: %v of %d", rec.At, len(rec.Regions))
 	}
 	if after := hostState(t); after != before {
@@ -185,16 +185,16 @@ func TestE2EFarApart(t *testing.T) {
 	}
 }
 
-// rooted skips what makes network namespaces and mounts; CI is root.
-func rooted(t *testing.T) {
+// requireRoot skips tests that create network namespaces and mounts. CI runs as root.
+func requireRoot(t *testing.T) {
 	t.Helper()
 	if os.Getuid() != 0 {
 		t.Skip("network namespaces and mounts need root")
 	}
 }
 
-// hostState is what a run must leave as it was, line by line: what of the machine has
-// the simulator's name, and this namespace's interfaces, routes and firewall.
+// hostState lists what a run must leave unchanged: everything on the machine that has the
+// simulator's name, and this namespace's interfaces, routes and firewall.
 func hostState(t *testing.T) string {
 	t.Helper()
 	const script = `

@@ -23,8 +23,8 @@ import (
 	"github.com/formthefog/formation/wg/wgtest"
 )
 
-// fleet is a swarm of real formd processes on loopback and one user of it, who
-// has a home of their own and no daemon.
+// fleet is a swarm of real formd processes on loopback, and one user with a separate home and no
+// daemon.
 type fleet struct {
 	t      *testing.T
 	bin    string
@@ -41,14 +41,14 @@ type member struct {
 	args []string
 	peer string            // peer ID
 	addr string            // multiaddr
-	at   []string          // where it listens, once it has: a restart keeps its ports
-	ns   *wgtest.Namespace // in which it runs; nil: this one
+	at   []string          // listen addresses, which a restart reuses
+	ns   *wgtest.Namespace // nil means the test's namespace
 	cmd  *exec.Cmd
 	gone chan struct{} // closed when the process has ended
 }
 
-// required is an environment variable that `make e2e` sets.
-func required(t *testing.T, name string) string {
+// requireEnv returns an environment variable that `make e2e` sets.
+func requireEnv(t *testing.T, name string) string {
 	v := os.Getenv(name)
 	if v == "" {
 		t.Fatalf("%s is not set: run make e2e", name)
@@ -56,8 +56,7 @@ func required(t *testing.T, name string) string {
 	return v
 }
 
-// newFleet starts n nodes with these flags. FORMATION_DRIVER=fake tries the test itself without
-// virtual machines.
+// newFleet starts n nodes with these flags. FORMATION_DRIVER=fake runs the test without VMs.
 func newFleet(t *testing.T, n int, flags ...string) *fleet {
 	f := emptyFleet(t)
 	f.start(append([]string{"--accept", "any"}, flags...)...)
@@ -72,12 +71,12 @@ func newFleet(t *testing.T, n int, flags ...string) *fleet {
 func emptyFleet(t *testing.T) *fleet {
 	dir, err := os.MkdirTemp("", "form-e2e-") // a socket's path must be short
 	if err == nil {
-		err = os.Chmod(dir, 0o711) // a user without rights has a home in it
+		err = os.Chmod(dir, 0o711) // an unprivileged user has a home inside
 	}
 	if err != nil {
 		t.Fatal(err)
 	}
-	f := &fleet{t: t, bin: required(t, "FORMATION_BIN"), dir: dir}
+	f := &fleet{t: t, bin: requireEnv(t, "FORMATION_BIN"), dir: dir}
 	for _, kv := range os.Environ() {
 		if !strings.HasPrefix(kv, "FORM_") && !strings.HasPrefix(kv, "XDG_") && !strings.HasPrefix(kv, "HOME=") {
 			f.env = append(f.env, kv)
@@ -94,7 +93,7 @@ func (f *fleet) start(args ...string) *member {
 	return f.startIn(nil, args...)
 }
 
-// startIn does so in a network namespace.
+// startIn is start in a network namespace.
 func (f *fleet) startIn(ns *wgtest.Namespace, args ...string) *member {
 	f.t.Helper()
 	m := &member{f: f, dir: filepath.Join(f.dir, "n"+strconv.Itoa(len(f.nodes)+1)), args: args, ns: ns}
@@ -127,7 +126,7 @@ func (m *member) run() {
 	}
 	argv := slices.Concat([]string{filepath.Join(m.f.bin, "formd")}, args, m.args)
 	m.cmd = exec.Command(argv[0], argv[1:]...)
-	if m.ns != nil { // ip becomes what it runs: the process is formd's
+	if m.ns != nil { // ip execs its command, so the process is formd
 		m.cmd = m.ns.Command(context.Background(), argv...)
 	}
 	m.cmd.SysProcAttr = &syscall.SysProcAttr{Setsid: true}
@@ -154,7 +153,7 @@ func (m *member) run() {
 				ready <- sc.Text()
 			}
 		}
-		_ = m.cmd.Wait() // how it ended is the test's doing
+		_ = m.cmd.Wait() // the test itself ends it
 	}()
 	select {
 	case line := <-ready:
@@ -187,7 +186,7 @@ func (m *member) tail() string {
 	return string(b[max(0, len(b)-4000):])
 }
 
-// kill ends formd alone, at once.
+// kill kills only formd.
 func (m *member) kill() {
 	m.f.t.Helper()
 	if err := m.cmd.Process.Kill(); err != nil {
@@ -196,27 +195,26 @@ func (m *member) kill() {
 	<-m.gone
 }
 
-// crash ends everything of a node at once: formd, its shims and their QEMUs.
+// crash kills all processes of a node: formd, its shims and their QEMUs.
 func (m *member) crash() {
 	m.f.t.Helper()
-	for _, pid := range m.processes("") {
+	for _, pid := range m.findProcesses("") {
 		if err := syscall.Kill(pid, syscall.SIGKILL); err != nil && !errors.Is(err, syscall.ESRCH) {
 			m.f.t.Fatalf("kill %d: %v", pid, err)
 		}
 	}
 	<-m.gone
 	m.f.eventually(time.Minute, "everything of a crashed node to end", func() error {
-		if left := m.processes(""); len(left) > 0 {
+		if left := m.findProcesses(""); len(left) > 0 {
 			return fmt.Errorf("still there: %v", left)
 		}
 		return nil
 	})
 }
 
-// processes are the running processes with word in their command line that have
-// a file of this node's folder open, or name one: QEMU gets all its files as
-// descriptors. Zombies have no command line.
-func (m *member) processes(word string) (pids []int) {
+// findProcesses returns the processes with word in their command line that name or have open a file
+// in this node's folder. QEMU gets all its files as descriptors. Zombies have no command line.
+func (m *member) findProcesses(word string) (pids []int) {
 	entries, err := os.ReadDir("/proc")
 	if err != nil {
 		m.f.t.Fatal(err)
@@ -226,20 +224,20 @@ func (m *member) processes(word string) (pids []int) {
 		if err != nil || pid == os.Getpid() {
 			continue
 		}
-		// A process may end between any two of these.
+		// A process may exit at any point.
 		line, err := os.ReadFile(filepath.Join("/proc", e.Name(), "cmdline"))
 		if err != nil || len(line) == 0 || !bytes.Contains(line, []byte(word)) {
 			continue
 		}
-		if bytes.Contains(line, []byte(m.dir+"/")) || opens(e.Name(), m.dir+"/") {
+		if bytes.Contains(line, []byte(m.dir+"/")) || hasOpenFileIn(e.Name(), m.dir+"/") {
 			pids = append(pids, pid)
 		}
 	}
 	return pids
 }
 
-// opens says whether a process has a file below a folder open.
-func opens(pid, dir string) bool {
+// hasOpenFileIn reports whether a process has a file below dir open.
+func hasOpenFileIn(pid, dir string) bool {
 	fds, err := filepath.Glob(filepath.Join("/proc", pid, "fd", "*"))
 	if err != nil {
 		return false
@@ -252,7 +250,7 @@ func opens(pid, dir string) bool {
 	return false
 }
 
-// stop ends the swarm and shows that nothing is left of it.
+// stop ends the swarm and checks that no process is left.
 func (f *fleet) stop() {
 	f.endAgents()
 	for _, m := range f.nodes {
@@ -266,7 +264,7 @@ func (f *fleet) stop() {
 		case <-time.After(time.Minute):
 			f.t.Errorf("%s does not end:\n%s", m.dir, m.tail())
 		}
-		for _, pid := range m.processes("") {
+		for _, pid := range m.findProcesses("") {
 			f.t.Errorf("%s leaves process %d behind", m.dir, pid)
 			_ = syscall.Kill(pid, syscall.SIGKILL)
 		}
@@ -283,12 +281,12 @@ func (f *fleet) stop() {
 	}
 }
 
-// endAgents ends what form has started in the background.
+// endAgents stops the mesh agents that form has started.
 func (f *fleet) endAgents() {
 	agents := func() []int {
 		var all []int
 		for _, dir := range []string{f.home(), f.home() + "-nobody"} {
-			all = append(all, (&member{f: f, dir: dir}).processes("agent")...)
+			all = append(all, (&member{f: f, dir: dir}).findProcesses("agent")...)
 		}
 		return all
 	}
@@ -305,22 +303,22 @@ func (f *fleet) endAgents() {
 
 func (f *fleet) home() string { return filepath.Join(f.dir, "home") }
 
-// user is form as somebody calls it.
+// user runs form with a certain environment and privileges.
 type user struct {
 	f     *fleet
 	home  string
 	form  string   // the program
-	drop  []string // what it is called by, to have fewer rights
+	drop  []string // command prefix that drops privileges
 	extra []string // environment
 	stdin string
 }
 
-// as calls form with a node as the local daemon.
+// as returns a user whose local daemon is m.
 func (f *fleet) as(m *member) user {
 	return f.user("FORM_API=unix://" + m.socket())
 }
 
-// via calls form without a daemon, straight to a peer.
+// via returns a user without a daemon who connects directly to m.
 func (f *fleet) via(m *member) user {
 	return f.user("FORM_PEER="+m.addr, "FORM_TICKET="+f.ticket)
 }
@@ -331,7 +329,7 @@ func (f *fleet) user(env ...string) user {
 
 func (u user) with(stdin string) user { u.stdin = stdin; return u }
 
-// command is a program as the user runs it.
+// command prepares a program to run as the user.
 func (u user) command(ctx context.Context, args ...string) *exec.Cmd {
 	argv := slices.Concat(u.drop, args)
 	cmd := exec.CommandContext(ctx, argv[0], argv[1:]...)
@@ -339,7 +337,7 @@ func (u user) command(ctx context.Context, args ...string) *exec.Cmd {
 	return cmd
 }
 
-// run calls form and gives its streams and exit code.
+// run runs form and returns its output and exit code.
 func (u user) run(args ...string) (stdout, stderr string, code int) {
 	u.f.t.Helper()
 	ctx, cancel := context.WithTimeout(context.Background(), 15*time.Minute)
@@ -365,8 +363,7 @@ func (u user) must(args ...string) string {
 	return out
 }
 
-// last is the last line of an answer.
-func last(s string) string {
+func lastLine(s string) string {
 	lines := strings.Split(strings.TrimRight(s, "\n"), "\n")
 	return lines[len(lines)-1]
 }
@@ -396,7 +393,7 @@ func (f *fleet) eventually(limit time.Duration, what string, check func() error)
 	}
 }
 
-// memberOf is the node with a peer ID.
+// memberOf returns the node with a peer ID.
 func (f *fleet) memberOf(peer string) *member {
 	f.t.Helper()
 	for _, m := range f.nodes {

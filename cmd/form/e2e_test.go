@@ -16,19 +16,19 @@ import (
 	"github.com/formthefog/formation/cmd/internal/api"
 )
 
-// bootTime bounds fetch and boot of a guest, emulated on a busy machine.
+// bootTime limits the fetch and boot of a guest, under emulation on a busy machine.
 const bootTime = 6 * time.Minute
 
 const request = "GET / HTTP/1.0\r\n\r\n"
 
-// TestE2ELine is the whole line on real parts: a Formfile becomes replicated VMs
-// on a swarm of peers, which outlive their machines, their builder and their
-// shipper. The steps build on each other; the first that fails ends it.
+// TestE2ELine runs the whole path with real components: a Formfile becomes replicated VMs, which
+// survive the loss of their hosts, of the builder and of the shipper. The steps build on each
+// other, and the first failure ends the test.
 func TestE2ELine(t *testing.T) {
 	f := newFleet(t, 1)
-	entry, site := f.ingress(t) // has built nothing
+	entry, site := f.addIngress(t) // has built nothing
 	f.start("--join", f.ticket, "--accept", "any")
-	app := example(t)
+	app := exampleApp(t)
 	me := f.via(entry)
 	var cid string
 	step := func(name string, do func(t *testing.T)) {
@@ -40,16 +40,16 @@ func TestE2ELine(t *testing.T) {
 	}
 	step("kit and base", func(*testing.T) {
 		me.must("kit", "init", "--yes", "--ticket", f.ticket)
-		me.must("base", "import", required(t, "FORMATION_BASE"))
+		me.must("base", "import", requireEnv(t, "FORMATION_BASE"))
 	})
 	step("build", func(t *testing.T) {
-		cid = last(me.must("pack", "build", app))
-		if again := last(me.must("pack", "build", "--no-cache", app)); again != cid {
+		cid = lastLine(me.must("pack", "build", app))
+		if again := lastLine(me.must("pack", "build", "--no-cache", app)); again != cid {
 			t.Errorf("two builds of the same differ: %s, %s", cid, again)
 		}
 	})
 	step("ship to a peer that did not build it", func(t *testing.T) {
-		id := last(me.must("ship", cid, "--replicas", "2", "--env", "MODE=e2e", "--wait=all", "--timeout", "12m"))
+		id := lastLine(me.must("ship", cid, "--replicas", "2", "--env", "MODE=e2e", "--wait=all", "--timeout", "12m"))
 		if i := me.instance(id); i.Name != "hello-server" || i.Pack != cid {
 			t.Errorf("shipped %s with pack %s", i.Name, i.Pack)
 		}
@@ -59,28 +59,28 @@ func TestE2ELine(t *testing.T) {
 	})
 	step("both replicas answer", func(t *testing.T) { f.bothAnswer(t, me, nil) })
 	step("ssh and guest facts", func(t *testing.T) {
-		if virtual(t) {
+		if hasRealVMs(t) {
 			guestFacts(t, me)
 		}
 	})
 	step("a guest knows its owner's names", func(t *testing.T) {
-		if virtual(t) {
+		if hasRealVMs(t) {
 			f.namesInGuests(t, me)
 		}
 	})
 	step("over the mesh", func(t *testing.T) {
-		if virtual(t) {
-			f.overTheMesh(t, me)
+		if hasRealVMs(t) {
+			f.checkMeshClients(t, me)
 		}
 	})
 	step("replicas and a plain client are peers, their hosts carry ciphertext", func(t *testing.T) {
-		if virtual(t) {
-			f.meshed(t, me)
+		if hasRealVMs(t) {
+			f.checkMeshPeers(t, me)
 		}
 	})
 	step("the public comes in", func(t *testing.T) {
-		if virtual(t) {
-			site.answers(t, 2)
+		if hasRealVMs(t) {
+			site.awaitAnswers(t, 2)
 		}
 	})
 	step("a secret reaches the replicas", func(t *testing.T) {
@@ -91,7 +91,7 @@ func TestE2ELine(t *testing.T) {
 		f.haveSecret(t, me)
 	})
 	step("a task has the instance's secret and names", func(t *testing.T) {
-		if !virtual(t) {
+		if !hasRealVMs(t) {
 			return
 		}
 		out, talk, code := me.with("input ").run("run", "hello-server", "--", "bash", "-c", `cat; echo $MODE $DB_PASSWORD; : </dev/tcp/hello-server/8080 && exit 7`)
@@ -117,14 +117,14 @@ func TestE2ELine(t *testing.T) {
 	step("a dead node's replica runs on a third", func(t *testing.T) { f.takeover(t, site) })
 	step("the moved replica has the secret", func(t *testing.T) {
 		f.haveSecret(t, f.via(f.nodes[0]))
-		f.leaks(t)
+		f.checkNoLeaks(t)
 	})
-	step("the swarm holds the pack", func(t *testing.T) { f.holds(t, entry) })
+	step("the swarm holds the pack", func(t *testing.T) { f.checkPackSurvives(t, entry) })
 	step("delete leaves nothing", func(t *testing.T) {
 		f.via(f.nodes[0]).must("rm", "--yes", "hello-server")
 		f.eventually(2*time.Minute, "all VMs to end", func() error {
 			for _, m := range f.nodes {
-				if left := m.processes("qemu-system"); len(left) > 0 {
+				if left := m.findProcesses("qemu-system"); len(left) > 0 {
 					return fmt.Errorf("%s still runs %v", m.dir, left)
 				}
 			}
@@ -133,8 +133,8 @@ func TestE2ELine(t *testing.T) {
 	})
 }
 
-// virtual says whether there are real VMs to look into.
-func virtual(t *testing.T) bool {
+// hasRealVMs reports whether the test runs real VMs.
+func hasRealVMs(t *testing.T) bool {
 	if os.Getenv("FORMATION_DRIVER") != "fake" {
 		return true
 	}
@@ -142,8 +142,8 @@ func virtual(t *testing.T) bool {
 	return false
 }
 
-// example is the README's application, with a variable to look for.
-func example(t *testing.T) string {
+// exampleApp writes the README's app, with a variable to look for.
+func exampleApp(t *testing.T) string {
 	dir := t.TempDir()
 	for _, name := range []string{"Formfile", "hello.py"} {
 		b, err := os.ReadFile(filepath.Join("..", "..", "docs", "examples", "hello-server", name))
@@ -153,7 +153,7 @@ func example(t *testing.T) string {
 		text := string(b)
 		if name == "Formfile" {
 			text = strings.Replace(text, "EXPOSE 8080\n", "EXPOSE 8080 public\n", 1) + "\nENV GREETING=hallo\nINSTALL rsync\n"
-		} else { // replicas have one name; each boot has another number
+		} else { // replicas share a host name, but each boot has its own ID
 			text = strings.Replace(text, "{socket.gethostname()}", "{open('/proc/sys/kernel/random/boot_id').read().strip()}", 1)
 		}
 		if err := os.WriteFile(filepath.Join(dir, name), []byte(text), 0o644); err != nil {
@@ -163,8 +163,8 @@ func example(t *testing.T) string {
 	return dir
 }
 
-// answers is nil when a replica answers HTTP through form proxy.
-func (f *fleet) answers(u user, slot int) error {
+// checkAnswers fails unless a replica answers HTTP through form proxy.
+func (f *fleet) checkAnswers(u user, slot int) error {
 	out, talk, code := u.with(request).run("proxy", fmt.Sprintf("hello-server/%d", slot), "8080")
 	if code != 0 || !strings.Contains(out, " 200 ") || !strings.Contains(out, "hello from ") {
 		return fmt.Errorf("replica %d: exit %d: %q %s", slot, code, out, talk)
@@ -172,8 +172,8 @@ func (f *fleet) answers(u user, slot int) error {
 	return nil
 }
 
-// ready is the ready replicas by slot, those on other nodes than not.
-func ready(i api.Instance, not *member) map[int]api.Replica {
+// readyReplicas returns the ready replicas by slot, except those on the node not.
+func readyReplicas(i api.Instance, not *member) map[int]api.Replica {
 	out := map[int]api.Replica{}
 	for _, r := range i.Replicas {
 		if r.Ready && (not == nil || r.Node.String() != not.peer) {
@@ -187,18 +187,18 @@ func (f *fleet) bothAnswer(t *testing.T, u user, not *member) {
 	t.Helper()
 	f.eventually(bootTime, "two ready replicas on two nodes", func() error {
 		i := u.instance("hello-server")
-		got := ready(i, not)
+		got := readyReplicas(i, not)
 		if len(got) != 2 || got[0].Node == got[1].Node {
 			return fmt.Errorf("%s %s: %d ready: %+v", i.Status, i.Reason, len(got), i.Replicas)
 		}
 		return nil
 	})
 	for slot := range 2 {
-		f.eventually(30*time.Second, fmt.Sprintf("replica %d to answer", slot), func() error { return f.answers(u, slot) })
+		f.eventually(30*time.Second, fmt.Sprintf("replica %d to answer", slot), func() error { return f.checkAnswers(u, slot) })
 	}
 }
 
-// namesInGuests resolves names by the C library of both guests.
+// namesInGuests resolves names through the C library of both guests.
 func (f *fleet) namesInGuests(t *testing.T, u user) {
 	const name = "hello-server.dev.formation.cloud"
 	for slot := range 2 {
@@ -224,7 +224,7 @@ func (f *fleet) namesInGuests(t *testing.T, u user) {
 	}
 }
 
-// guestFacts looks at a guest from inside, by stock OpenSSH.
+// guestFacts inspects a guest from inside, with stock OpenSSH.
 func guestFacts(t *testing.T, u user) {
 	for _, c := range []struct{ name, script, want string }{
 		{"user", "id -un", "bigdog"},
@@ -256,10 +256,10 @@ func guestFacts(t *testing.T, u user) {
 	}
 }
 
-// host is a node that runs a ready replica, and the replica.
-func (f *fleet) host(u user, not ...*member) (*member, api.Replica) {
+// pickHost returns a ready replica and its node.
+func (f *fleet) pickHost(u user, not ...*member) (*member, api.Replica) {
 	f.t.Helper()
-	for _, r := range ready(u.instance("hello-server"), nil) {
+	for _, r := range readyReplicas(u.instance("hello-server"), nil) {
 		if m := f.memberOf(r.Node.String()); !slices.Contains(not, m) {
 			return m, r
 		}
@@ -268,10 +268,10 @@ func (f *fleet) host(u user, not ...*member) (*member, api.Replica) {
 	return nil, api.Replica{}
 }
 
-// readopt kills one formd alone: its VM lives on, and the next formd takes it
-// back without a reboot.
+// readopt kills only one formd. Its VM keeps running, and the next formd adopts it without a
+// reboot.
 func (f *fleet) readopt(t *testing.T, u user) {
-	m, r := f.host(u, f.nodes[1]) // not the entry, which this test asks
+	m, r := f.pickHost(u, f.nodes[1]) // not the entry node, which the test uses
 	replica := fmt.Sprintf("hello-server/%d", r.Slot)
 	boot := func() string {
 		out, talk, code := u.run("manage", "exec", replica, "--", "cat", "/proc/sys/kernel/random/boot_id")
@@ -280,32 +280,32 @@ func (f *fleet) readopt(t *testing.T, u user) {
 		}
 		return strings.TrimSpace(out)
 	}
-	before, vms := boot(), m.processes("qemu-system")
-	if virtual(t) && len(vms) != 1 {
+	before, vms := boot(), m.findProcesses("qemu-system")
+	if hasRealVMs(t) && len(vms) != 1 {
 		t.Fatalf("the node runs %d VMs, want 1", len(vms))
 	}
 	m.kill()
-	if left := m.processes("qemu-system"); !slices.Equal(left, vms) {
+	if left := m.findProcesses("qemu-system"); !slices.Equal(left, vms) {
 		t.Fatalf("with formd killed the VMs are %v, were %v", left, vms)
 	}
 	m.run()
-	f.eventually(2*time.Minute, "the replica to answer again", func() error { return f.answers(u, r.Slot) })
-	if left := m.processes("qemu-system"); !slices.Equal(left, vms) {
+	f.eventually(2*time.Minute, "the replica to answer again", func() error { return f.checkAnswers(u, r.Slot) })
+	if left := m.findProcesses("qemu-system"); !slices.Equal(left, vms) {
 		t.Errorf("after the restart the VMs are %v, were %v", left, vms)
 	}
-	if after := boot(); virtual(t) && after != before {
+	if after := boot(); hasRealVMs(t) && after != before {
 		t.Errorf("the VM was rebooted: boot %s, was %s", after, before)
 	}
 	f.bothAnswer(t, u, nil)
 }
 
-// takeover crashes a whole node: another runs its replica, and the node trims
-// when it comes back. The public notices nothing.
+// takeover crashes a whole node. Another node runs its replica, and the first stops the surplus
+// when it returns. No public request fails.
 func (f *fleet) takeover(t *testing.T, site *site) {
 	entry := f.nodes[1]
 	u := f.via(entry)
-	dead, _ := f.host(u, entry)
-	asked := site.ask(t)
+	dead, _ := f.pickHost(u, entry)
+	asked := site.keepRequesting(t)
 	dead.crash()
 	begun := time.Now()
 	f.bothAnswer(t, u, dead)
@@ -319,7 +319,7 @@ func (f *fleet) takeover(t *testing.T, site *site) {
 		}
 		vms := 0
 		for _, m := range f.nodes {
-			vms += len(m.processes("qemu-system"))
+			vms += len(m.findProcesses("qemu-system"))
 		}
 		if vms != 2 && os.Getenv("FORMATION_DRIVER") != "fake" {
 			return fmt.Errorf("%d VMs run, want 2", vms)
@@ -329,10 +329,9 @@ func (f *fleet) takeover(t *testing.T, site *site) {
 	f.bothAnswer(t, u, nil)
 }
 
-// holds shows that nothing depends on who built and shipped: the user's packs
-// are gone and the node they were handed to is dead, and a machine that was not
-// there yet still gets the pack.
-func (f *fleet) holds(t *testing.T, builder *member) {
+// checkPackSurvives deletes the user's packs and kills the node that received them. A node that
+// joins later must still get the pack.
+func (f *fleet) checkPackSurvives(t *testing.T, builder *member) {
 	if err := os.RemoveAll(filepath.Join(f.home(), ".local", "share", "form")); err != nil {
 		t.Fatal(err)
 	}
@@ -342,7 +341,7 @@ func (f *fleet) holds(t *testing.T, builder *member) {
 	u.must("scale", "hello-server", "3")
 	f.eventually(bootTime, "three ready replicas without the builder", func() error {
 		i := u.instance("hello-server")
-		got := ready(i, builder)
+		got := readyReplicas(i, builder)
 		if len(got) != 3 {
 			return fmt.Errorf("%s %s: %+v", i.Status, i.Reason, i.Replicas)
 		}
@@ -352,17 +351,17 @@ func (f *fleet) holds(t *testing.T, builder *member) {
 		t.Errorf("the new machine runs no replica: %+v", got.Replicas)
 	}
 	for slot := range 3 {
-		f.eventually(time.Minute, fmt.Sprintf("replica %d to answer", slot), func() error { return f.answers(u, slot) })
+		f.eventually(time.Minute, fmt.Sprintf("replica %d to answer", slot), func() error { return f.checkAnswers(u, slot) })
 	}
 }
 
-// secretValue is looked for where it must not be.
+// secretValue must not appear in any node's files or output.
 const secretValue = "hunter2-9f1c-4e77"
 
 // haveSecret waits until both replicas have the secret.
 func (f *fleet) haveSecret(t *testing.T, u user) {
 	t.Helper()
-	if !virtual(t) {
+	if !hasRealVMs(t) {
 		return
 	}
 	for slot := range 2 {
@@ -376,10 +375,10 @@ func (f *fleet) haveSecret(t *testing.T, u user) {
 	}
 }
 
-// leaks looks for the secret's value in what nodes have written and say.
-func (f *fleet) leaks(t *testing.T) {
+// checkNoLeaks looks for the secret's value in the nodes' files and output.
+func (f *fleet) checkNoLeaks(t *testing.T) {
 	t.Helper()
-	const most = 64 << 20 // images and disks are larger; a guest's disk is looked at inside
+	const most = 64 << 20 // skips images and disks; a guest's disk is checked from inside
 	err := filepath.WalkDir(f.dir, func(path string, d os.DirEntry, err error) error {
 		if err != nil || !d.Type().IsRegular() {
 			return ignoreGone(err)
@@ -400,7 +399,7 @@ func (f *fleet) leaks(t *testing.T) {
 		t.Error(err)
 	}
 	for _, m := range f.nodes {
-		for _, pid := range m.processes(secretValue) {
+		for _, pid := range m.findProcesses(secretValue) {
 			t.Errorf("the secret is in the arguments of process %d", pid)
 		}
 	}

@@ -12,14 +12,13 @@ import (
 	"github.com/formthefog/formation/internal/textfile"
 )
 
-// maxEnvFile is far more than the secrets of an instance can hold.
+// maxEnvFile is far more than fits into the secrets of an instance.
 const maxEnvFile = 1 << 20
 
-// envVar is one variable of a file.
 type envVar struct{ name, value string }
 
-// readEnvFile reads a file of variables as other tools write it. Its variables
-// become secrets, because whoever keeps such a file keeps passwords in it.
+// readEnvFile reads a .env file. Its variables become secrets, because such files usually contain
+// passwords.
 func readEnvFile(name string) ([]envVar, error) {
 	f, err := os.Open(name)
 	if err != nil {
@@ -31,7 +30,7 @@ func readEnvFile(name string) ([]envVar, error) {
 		return nil, fmt.Errorf("read %s: %w", name, err)
 	}
 	if len(b) > maxEnvFile {
-		return nil, cli.Errorf(api.ExitUsage, "%s has more than %d KiB", name, maxEnvFile>>10)
+		return nil, cli.Errorf(api.ExitUsage, "%s is larger than %d KiB", name, maxEnvFile>>10)
 	}
 	text, err := textfile.Read(b)
 	if err != nil {
@@ -40,16 +39,15 @@ func readEnvFile(name string) ([]envVar, error) {
 	vars, err := parseEnvFile(text)
 	if err != nil {
 		return nil, cli.Errorf(api.ExitUsage, "%s:%w", name, err).
-			Hint("each line is NAME=VALUE; nothing in a value is expanded")
+			Hint("write one NAME=VALUE per line; values are not expanded")
 	}
 	return vars, nil
 }
 
-// parseEnvFile takes NAME=VALUE a line, with or without `export` before it. Empty
-// lines and lines that begin with # do not count. One pair of quotes around a value
-// is removed, and such a value may go on over several lines, as private keys do;
-// without quotes, # after a blank begins a comment. Nothing is expanded.
-// A name that stands twice has its last value.
+// parseEnvFile parses lines of NAME=VALUE, optionally after "export". It skips empty lines and
+// lines that start with #, and expands nothing. A value may be quoted, and may then span several
+// lines, as private keys do. In an unquoted value, # after a space starts a comment. If a name
+// occurs twice, the last value wins.
 func parseEnvFile(text string) ([]envVar, error) {
 	var out []envVar
 	at := map[string]int{}
@@ -64,24 +62,24 @@ func parseEnvFile(text string) ([]envVar, error) {
 		}
 		name, value, ok := strings.Cut(line, "=")
 		name = strings.TrimSpace(name)
-		// The line may hold a password: errors name its place and nothing of it.
+		// The line may contain a password, so errors give only its number.
 		if !ok {
-			return nil, fmt.Errorf("%d: there is no = in this line", n+1)
+			return nil, fmt.Errorf("%d: the line has no =", n+1)
 		}
 		if !envKey.MatchString(name) {
-			return nil, fmt.Errorf("%d: what stands before = is no variable's name: letters, digits and _, and no digit first", n+1)
+			return nil, fmt.Errorf("%d: invalid variable name before =; use letters, digits and _, and do not start with a digit", n+1)
 		}
 		value = strings.TrimSpace(value)
 		if end := closingLine(value, lines[i+1:]); end > 0 {
 			value = strings.TrimSpace(value + "\n" + strings.Join(lines[i+1:i+1+end], "\n"))
 			i += end
 		}
-		value, err := envValue(value)
+		value, err := unquoteEnvValue(value)
 		if err != nil {
 			return nil, fmt.Errorf("%d: the value of %s %w", n+1, name, err)
 		}
 		if len(value) > crdt.MaxSecretValue {
-			return nil, fmt.Errorf("%d: the value of %s has more than %d bytes", n+1, name, crdt.MaxSecretValue)
+			return nil, fmt.Errorf("%d: the value of %s is longer than %d bytes", n+1, name, crdt.MaxSecretValue)
 		}
 		if i, twice := at[name]; twice {
 			out[i].value = value
@@ -93,8 +91,8 @@ func parseEnvFile(text string) ([]envVar, error) {
 	return out, nil
 }
 
-// closingLine says after how many of the lines that follow a value ends that begins
-// with a quote and does not end with it; 0: in none.
+// closingLine returns how many of the next lines belong to a value whose quote is still open. It
+// returns 0 if there is no open quote, or no line closes it.
 func closingLine(value string, next []string) int {
 	if value == "" || value[0] != '"' && value[0] != '\'' || strings.Contains(value[1:], value[:1]) {
 		return 0
@@ -107,8 +105,8 @@ func closingLine(value string, next []string) int {
 	return 0
 }
 
-// envValue is a value without its quotes or the comment after it.
-func envValue(s string) (string, error) {
+// unquoteEnvValue removes the quotes around a value and the comment after it.
+func unquoteEnvValue(s string) (string, error) {
 	if s == "" || s[0] != '"' && s[0] != '\'' {
 		for i := range s {
 			if s[i] == '#' && (i == 0 || s[i-1] == ' ' || s[i-1] == '\t') {
@@ -119,15 +117,15 @@ func envValue(s string) (string, error) {
 	}
 	value, rest, closed := strings.Cut(s[1:], s[:1])
 	if !closed {
-		return "", fmt.Errorf("begins with %s and does not end with it", s[:1])
+		return "", fmt.Errorf("has no closing %s", s[:1])
 	}
 	if rest = strings.TrimSpace(rest); rest != "" && rest[0] != '#' {
-		// As in A="x" y or A="x"y"z": whatever was meant, taking a part of it is wrong.
-		// Over several lines the first quote may just as well lack its end.
+		// In A="x" y or A="x"y"z", using only the first quoted part would be wrong. A value of
+		// several lines is refused, because its first quote may simply be unclosed.
 		if s[len(s)-1] == s[0] && !strings.Contains(s, "\n") {
 			return s[1 : len(s)-1], nil
 		}
-		return "", fmt.Errorf("goes on behind the quotes")
+		return "", fmt.Errorf("has text after the closing quote")
 	}
 	return value, nil
 }

@@ -20,22 +20,22 @@ import (
 	"github.com/formthefog/formation/fogvm/reconcile/plan"
 )
 
-type pastOptions struct {
+type eventsOptions struct {
 	since  time.Duration
 	follow bool
 }
 
-func newPast(a *app) *cobra.Command {
-	var o pastOptions
+func newEventsCommand(a *app) *cobra.Command {
+	var o eventsOptions
 	c := &cobra.Command{
-		Use: "events [INSTANCE]", Short: "what has happened, and why",
-		Long: `Prints what has happened to nodes and replicas, one line each, in local time: nodes
-that died or came back, replicas that were taken over, machines that ended.
+		Use: "events [INSTANCE]", Short: "show what has happened, and why",
+		Long: `Prints past events, one per line and in local time: nodes that died or came back, replicas
+that were taken over, VMs that stopped.
 
-Each node keeps a history of its own. Without INSTANCE the node that answers prints
-its history; with INSTANCE, also of an instance that was deleted, the nodes that run
-it do as well. On a node's machine its socket shows everything; elsewhere you see
-what is about your instances and about nodes.`,
+Each node keeps its own history. Without INSTANCE, form prints the history of the node that
+it is connected to. With INSTANCE, it also asks the nodes that run the instance. INSTANCE
+may be one that was deleted. A node's local socket shows all events; from elsewhere you see
+the events of your instances and of nodes.`,
 		Args: argsBetween(0, 1, "at most one INSTANCE"),
 		RunE: func(cmd *cobra.Command, args []string) error {
 			if o.since < 0 {
@@ -46,35 +46,35 @@ what is about your instances and about nodes.`,
 				if len(args) == 1 {
 					name = args[0]
 				}
-				return a.runPast(cmd.Context(), c, name, o)
+				return a.runEvents(cmd.Context(), c, name, o)
 			})
 		},
 	}
-	c.Flags().DurationVar(&o.since, "since", 24*time.Hour, "how far to look back (0: all that is kept)")
-	c.Flags().BoolVarP(&o.follow, "follow", "f", false, "go on with what comes")
+	c.Flags().DurationVar(&o.since, "since", 24*time.Hour, "how far to look back (0: no limit)")
+	c.Flags().BoolVarP(&o.follow, "follow", "f", false, "keep printing new events")
 	return c
 }
 
-func (a *app) runPast(ctx context.Context, c *swarm.Conn, name string, o pastOptions) error {
+func (a *app) runEvents(ctx context.Context, c *swarm.Conn, name string, o eventsOptions) error {
 	ask := api.HistoryOptions{}
 	if o.since > 0 {
 		ask.Since = time.Now().Add(-o.since)
 	}
-	p := &past{a: a, sources: []*api.Client{c.API()}, shown: map[string]bool{}}
+	p := &eventReader{a: a, sources: []*api.Client{c.API()}, shown: map[string]bool{}}
 	if name != "" {
-		if _, err := wholeInstance(name); err != nil {
+		if _, err := parseWholeRef(name); err != nil {
 			return err
 		}
-		h, err := parseHost(name)
+		h, err := parseRef(name)
 		if err != nil {
 			return err
 		}
-		i, _, err := a.find(ctx, c, h)
+		i, _, err := a.findInstance(ctx, c, h)
 		switch {
 		case err == nil:
 			ask.Instance = i.ID
 			p.addHosts(ctx, c, i)
-		case a.codeOf(err) == api.ExitNotFound:
+		case a.exitCode(err) == api.ExitNotFound:
 			p.deleted = name
 		default:
 			return err
@@ -85,67 +85,67 @@ func (a *app) runPast(ctx context.Context, c *swarm.Conn, name string, o pastOpt
 		return err
 	}
 	if len(found) == 0 && p.deleted != "" {
-		return cli.Errorf(api.ExitNotFound, "no instance %q among yours, and no event of that name in this time", name).
-			Hint("what there is: form ls; look further back: --since 0").
-			Hint("the nodes that ran it know more: form events %s on their machines", name)
+		return cli.Errorf(api.ExitNotFound, "you have no instance %q, and no event in this period names it", name).
+			Hint("to list your instances: form ls; to look further back, add --since 0").
+			Hint("the nodes that ran it may know more; run this on them: form events %s", name)
 	}
 	if len(found) == 0 && name != "" {
-		a.p.Note("the nodes that were asked have no event of %s since then; those that run or ran it keep them: form manage explain %s names them", name, name)
+		a.p.Note("the nodes that answered have no event of %s in this period; to see which nodes run it and keep its events: form manage explain %s", name, name)
 	}
 	for _, e := range found {
-		if err := p.print(e); err != nil {
+		if err := p.printOnce(e); err != nil {
 			return err
 		}
 	}
 	if !o.follow {
 		return nil
 	}
-	return stopped(ctx, p.follow(ctx, ask))
+	return ignoreInterrupt(ctx, p.follow(ctx, ask))
 }
 
-// past is what several nodes have kept.
-type past struct {
-	a       *app
-	sources []*api.Client
-	deleted string          // only of this instance, by name or ID, that is there no more
-	shown   map[string]bool // what was printed
-	heard   map[string]time.Time
+// eventReader merges the histories of several nodes.
+type eventReader struct {
+	a          *app
+	sources    []*api.Client
+	deleted    string          // if set, the name or ID of a deleted instance; other events are skipped
+	shown      map[string]bool // events that were printed
+	reportedAt map[string]time.Time
 }
 
-// sameNews is how far apart several nodes hear of one change.
-const sameNews = 10 * time.Second
+// duplicateWindow is the longest time between two nodes' reports of the same change.
+const duplicateWindow = 10 * time.Second
 
-// repeats says whether another node has told already what this event is about: each hears
-// of what the owner of an instance changes and of takeovers, and one line of it is enough.
-func (p *past) repeats(e history.PastEvent) bool {
+// isDuplicate reports whether another node has already reported the event. Every node records
+// takeovers and an owner's changes, and one line for each is enough.
+func (p *eventReader) isDuplicate(e history.PastEvent) bool {
 	takeover := e.Kind == string(plan.TookOver)
 	if e.Instance == "" || e.Slot >= 0 && !takeover {
 		return false
 	}
-	_, news, _ := strings.Cut(e.Text, " ") // after the name of the node
-	if takeover {                          // each node has its own words for it
+	_, news, _ := strings.Cut(e.Text, " ") // without the node's name
+	if takeover {                          // each node words a takeover differently
 		news = fmt.Sprintf("%s %s/%d", e.Node, e.Instance, e.Slot)
 	}
-	at, known := p.heard[news]
-	if known && e.Time.Sub(at).Abs() < sameNews {
+	at, known := p.reportedAt[news]
+	if known && e.Time.Sub(at).Abs() < duplicateWindow {
 		return true
 	}
-	if p.heard == nil {
-		p.heard = map[string]time.Time{}
+	if p.reportedAt == nil {
+		p.reportedAt = map[string]time.Time{}
 	}
-	p.heard[news] = e.Time
+	p.reportedAt[news] = e.Time
 	return false
 }
 
-// addHosts has the nodes asked that run an instance of the user's. One that cannot be
-// reached is left out: its history can wait, and why it is away is in that of others.
-func (p *past) addHosts(ctx context.Context, c *swarm.Conn, i api.Instance) {
-	if p.a.mine(i) != nil {
+// addHosts adds the nodes that run one of the user's instances as sources. It skips unreachable
+// nodes: the histories of the others show why they are down.
+func (p *eventReader) addHosts(ctx context.Context, c *swarm.Conn, i api.Instance) {
+	if p.a.requireOwner(i) != nil {
 		return
 	}
 	self, err := c.API().Node(ctx)
 	if err != nil {
-		return // the same question comes again, and its error counts
+		return // the next request fails too, and reports the error
 	}
 	asked := map[stmt.Key]bool{self.Node.Key: true}
 	for _, r := range i.Replicas {
@@ -157,18 +157,18 @@ func (p *past) addHosts(ctx context.Context, c *swarm.Conn, i api.Instance) {
 		node, err := c.APIOf(ctx, r.Node)
 		cancel()
 		if err != nil {
-			p.a.p.Note("%s does not answer: its history is left out", p.a.node(r.Node))
+			p.a.p.Note("%s does not answer, so its history is missing", p.a.nodeName(r.Node))
 			continue
 		}
 		p.sources = append(p.sources, node)
 	}
 }
 
-// hostTimeout is how long a node may take that is asked beside the first.
+// hostTimeout limits the time to connect to each additional node.
 const hostTimeout = 5 * time.Second
 
-// read gives what there is, the oldest first.
-func (p *past) read(ctx context.Context, o api.HistoryOptions) ([]history.PastEvent, error) {
+// read returns the recorded events, oldest first.
+func (p *eventReader) read(ctx context.Context, o api.HistoryOptions) ([]history.PastEvent, error) {
 	var out []history.PastEvent
 	for i, s := range p.sources {
 		err := s.History(ctx, o, func(e history.PastEvent) error {
@@ -180,10 +180,10 @@ func (p *past) read(ctx context.Context, o api.HistoryOptions) ([]history.PastEv
 		switch {
 		case err == nil:
 		case i > 0:
-			p.a.p.Note("a node gives no history: %v", err)
-		case p.a.codeOf(err) == api.ExitNotFound:
-			return nil, cli.Errorf(api.ExitNotFound, "the formd that answers is of an earlier version, which keeps no history").
-				Hint("upgrade it; what happens from now on: form manage events")
+			p.a.p.Note("could not read a node's history: %v", err)
+		case p.a.exitCode(err) == api.ExitNotFound:
+			return nil, cli.Errorf(api.ExitNotFound, "this node runs an older version of formd, which keeps no history").
+				Hint("upgrade formd; to follow new events until then: form manage events")
 		default:
 			return nil, err
 		}
@@ -195,9 +195,9 @@ func (p *past) read(ctx context.Context, o api.HistoryOptions) ([]history.PastEv
 	return out, nil
 }
 
-// followNode hands over what comes from one node until ctx ends. A node that restarts, as
-// for an upgrade, is asked again for what came since.
-func (p *past) followNode(ctx context.Context, s *api.Client, o api.HistoryOptions, event func(history.PastEvent) error) error {
+// followNode passes one node's events to event until ctx ends. If the node restarts, for example
+// for an upgrade, followNode asks again from the last event.
+func (p *eventReader) followNode(ctx context.Context, s *api.Client, o api.HistoryOptions, event func(history.PastEvent) error) error {
 	last := time.Now()
 	return poll(ctx, func() (bool, error) {
 		err := s.History(ctx, o, func(e history.PastEvent) error {
@@ -207,7 +207,7 @@ func (p *past) followNode(ctx context.Context, s *api.Client, o api.HistoryOptio
 		if ctx.Err() != nil {
 			return false, ctx.Err()
 		}
-		if err != nil && slices.Contains([]int{api.ExitUsage, api.ExitNotFound, api.ExitNotAllowed}, p.a.codeOf(err)) {
+		if err != nil && slices.Contains([]int{api.ExitUsage, api.ExitNotFound, api.ExitNotAllowed}, p.a.exitCode(err)) {
 			return false, err
 		}
 		o.Since, o.Last = last, 0
@@ -215,8 +215,8 @@ func (p *past) followNode(ctx context.Context, s *api.Client, o api.HistoryOptio
 	})
 }
 
-// follow prints what comes, until ctx ends.
-func (p *past) follow(ctx context.Context, o api.HistoryOptions) error {
+// follow prints new events until ctx ends.
+func (p *eventReader) follow(ctx context.Context, o api.HistoryOptions) error {
 	o.Follow = true
 	events := make(chan history.PastEvent)
 	g, ctx := errgroup.WithContext(ctx)
@@ -241,7 +241,7 @@ func (p *past) follow(ctx context.Context, o api.HistoryOptions) error {
 				if p.deleted != "" && e.Name != p.deleted && e.Instance != p.deleted {
 					continue
 				}
-				if err := p.print(e); err != nil {
+				if err := p.printOnce(e); err != nil {
 					return err
 				}
 			}
@@ -250,18 +250,17 @@ func (p *past) follow(ctx context.Context, o api.HistoryOptions) error {
 	return g.Wait()
 }
 
-// print prints an event once.
-func (p *past) print(e history.PastEvent) error {
+func (p *eventReader) printOnce(e history.PastEvent) error {
 	id := e.Time.String() + e.Text
-	if p.shown[id] || p.repeats(e) {
+	if p.shown[id] || p.isDuplicate(e) {
 		return nil
 	}
 	p.shown[id] = true
-	return p.a.p.Event(e, pastLine(e, time.Now()))
+	return p.a.p.Event(e, formatEvent(e, time.Now()))
 }
 
-// pastLine is an event for people: the time of today, else the day too.
-func pastLine(e history.PastEvent, now time.Time) string {
+// formatEvent prefixes an event with its time, and with its date unless that is today.
+func formatEvent(e history.PastEvent, now time.Time) string {
 	at, layout := e.Time.Local(), time.TimeOnly
 	if at.Format(time.DateOnly) != now.Local().Format(time.DateOnly) {
 		layout = time.DateTime
@@ -269,14 +268,14 @@ func pastLine(e history.PastEvent, now time.Time) string {
 	return at.Format(layout) + " " + e.Text
 }
 
-// lately is how many events other commands show.
-const lately = 5
+// recentEventCount is the number of events that other commands show.
+const recentEventCount = 5
 
-// lastOf are the last events of what o chooses. Nodes that keep none, or do not say,
-// have none: who asks for something else gets that.
-func (a *app) lastOf(ctx context.Context, c *swarm.Conn, o api.HistoryOptions) []history.PastEvent {
-	o.Last = lately
-	p := &past{a: a, sources: []*api.Client{c.API()}}
+// recentEvents returns the latest events that match o. It ignores errors, because the events are
+// only an addition to another command's output.
+func (a *app) recentEvents(ctx context.Context, c *swarm.Conn, o api.HistoryOptions) []history.PastEvent {
+	o.Last = recentEventCount
+	p := &eventReader{a: a, sources: []*api.Client{c.API()}}
 	found, err := p.read(ctx, o)
 	if err != nil {
 		a.logger().Debug("history", "err", err)
@@ -284,18 +283,17 @@ func (a *app) lastOf(ctx context.Context, c *swarm.Conn, o api.HistoryOptions) [
 	return append([]history.PastEvent{}, found...)
 }
 
-func writeLately(w io.Writer, events []history.PastEvent) {
+func writeRecentEvents(w io.Writer, events []history.PastEvent) {
 	if len(events) == 0 {
 		return
 	}
-	fmt.Fprintln(w, "\nlately, by the node that answers")
+	fmt.Fprintln(w, "\nrecent events, from the connected node")
 	for _, e := range events {
-		fmt.Fprintln(w, "  "+pastLine(e, time.Now()))
+		fmt.Fprintln(w, "  "+formatEvent(e, time.Now()))
 	}
 }
 
-// codeOf is the exit code that an error leads to.
-func (a *app) codeOf(err error) int {
-	_, _, code := a.explain(err)
+func (a *app) exitCode(err error) int {
+	_, _, code := a.explainError(err)
 	return cmp.Or(code, api.ExitFailed)
 }

@@ -19,11 +19,10 @@ import (
 	"github.com/formthefog/formation/crdt/stmt"
 )
 
-// Events are shown in local time, one line each; by instance, and as far back
-// as is asked for.
+// Events are shown in local time, one per line, filtered by instance and by --since.
 func TestEvents(t *testing.T) {
 	h := newHome(t)
-	id := h.ships(crdt.Spec{Name: "web", Replicas: 1, Phase: crdt.PhaseRunning, VCPU: 1, MemoryBytes: 512 << 20, DiskBytes: 5 << 30})
+	id := h.addInstance(crdt.Spec{Name: "web", Replicas: 1, Phase: crdt.PhaseRunning, VCPU: 1, MemoryBytes: 512 << 20, DiskBytes: 5 << 30})
 	self, now := stmt.KeyOf(testKey(9)), time.Now()
 	h.past.Add(history.PastEvent{Time: now.Add(-48 * time.Hour), Kind: "formd-started", Node: self, Text: "n1 started formd v1"})
 	h.past.Add(history.PastEvent{Time: now.Add(-time.Minute), Kind: "node-dead", Node: stmt.KeyOf(testKey(8)), Text: "n2 does not answer"})
@@ -66,10 +65,10 @@ func TestEvents(t *testing.T) {
 	}
 }
 
-// Of what several nodes have heard one line is printed, and of what each did all.
-func TestNewsIsToldOnce(t *testing.T) {
+// A change that several nodes recorded is printed once. Each node's own actions are all printed.
+func TestEventsOfSeveralNodesArePrintedOnce(t *testing.T) {
 	at := time.Unix(1e9, 0)
-	var p past
+	var p eventReader
 	for _, tt := range []struct {
 		after time.Duration
 		slot  int
@@ -83,14 +82,13 @@ func TestNewsIsToldOnce(t *testing.T) {
 		{time.Minute, 0, "n1 gave up web/0", false},
 		{time.Minute, 0, "n2 gave up web/0", false},
 	} {
-		if got := p.repeats(history.PastEvent{Time: at.Add(tt.after), Instance: "a", Slot: tt.slot, Text: tt.text}); got != tt.again {
+		if got := p.isDuplicate(history.PastEvent{Time: at.Add(tt.after), Instance: "a", Slot: tt.slot, Text: tt.text}); got != tt.again {
 			t.Errorf("%s: repeated %v, want %v", tt.text, got, tt.again)
 		}
 	}
 }
 
-// A node that restarts ends its answer. Whoever follows its events hears of those that come
-// after that too.
+// A node's restart ends its stream of events. --follow must also print the events after it.
 func TestEventsAreFollowedOverARestart(t *testing.T) {
 	h := newHome(t)
 	asked := 0
@@ -113,7 +111,7 @@ func TestEventsAreFollowedOverARestart(t *testing.T) {
 	ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
 	defer cancel()
 	var heard []string
-	err := (&past{a: a}).followNode(ctx, client, api.HistoryOptions{Follow: true}, func(e history.PastEvent) error {
+	err := (&eventReader{a: a}).followNode(ctx, client, api.HistoryOptions{Follow: true}, func(e history.PastEvent) error {
 		if heard = append(heard, e.Text); len(heard) == 2 {
 			cancel()
 		}
@@ -124,16 +122,15 @@ func TestEventsAreFollowedOverARestart(t *testing.T) {
 	}
 }
 
-// The node that takes a replica over records it, and so do the others: one line is printed.
-func TestTakeoverIsToldOnce(t *testing.T) {
-	var p past
+func TestTakeoverIsPrintedOnce(t *testing.T) {
+	var p eventReader
 	for i, tt := range []struct {
 		node  byte
 		slot  int
 		again bool
 	}{{1, 0, false}, {1, 0, true}, {1, 1, false}, {2, 0, false}} {
 		e := history.PastEvent{Kind: "took-over", Node: stmt.Key{tt.node}, Instance: "a", Slot: tt.slot, Text: fmt.Sprint("after ", i)}
-		if got := p.repeats(e); got != tt.again {
+		if got := p.isDuplicate(e); got != tt.again {
 			t.Errorf("%+v: repeated %v", tt, got)
 		}
 	}

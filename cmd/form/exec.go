@@ -17,8 +17,8 @@ import (
 )
 
 const (
-	exitNoProgram = 127                 // what a shell answers for a program that is not there
-	notInPath     = "not found in PATH" // the agent's words for it
+	exitNoProgram = 127                 // a shell's exit code for an unknown program
+	notInPath     = "not found in PATH" // part of the agent's error, in every version
 )
 
 type execOptions struct {
@@ -27,25 +27,25 @@ type execOptions struct {
 	user    string
 	workdir string
 	env     []string
-	task    string // of form run: its ID
+	task    string // the task's ID, for form run
 }
 
-func newExec(a *app) *cobra.Command {
+func newManageExecCommand(a *app) *cobra.Command {
 	var o execOptions
 	c := &cobra.Command{
 		Use: "exec [USER@]INSTANCE[/N] -- COMMAND [ARG...]", Short: "run a command in an instance",
-		Long: `Runs a command in one replica, without SSH, as root unless a user is named. The
-exit code is the command's. Root, users with sudo and the program's own user get the
-program's environment, secrets included.
+		Long: `Runs a command in one replica, without SSH, and exits with the command's exit code. It runs
+as root unless you name a user. Root, users with sudo and the app's own user get the app's
+environment, including its secrets.
 
-In a container image the command runs as the image's user and in its working directory,
-as with docker exec. Common tools that the image lacks, such as sh and ls, are provided.`,
+In a container image, the command runs as the image's user and in its working directory, as
+with docker exec. Common tools that the image lacks, such as sh and ls, are provided.`,
 		Example: `  form manage exec hello-server -- uname -a
   form manage exec -it hello-server/1 -- bash`,
 		Args: argsBetween(2, -1, "an INSTANCE and a COMMAND"),
 		RunE: func(cmd *cobra.Command, args []string) error {
-			return a.withInstance(cmd.Context(), args[0], func(c *swarm.Conn, i api.Instance, h host) error {
-				if err := a.mine(i); err != nil {
+			return a.withInstance(cmd.Context(), args[0], func(c *swarm.Conn, i api.Instance, h instanceRef) error {
+				if err := a.requireOwner(i); err != nil {
 					return err
 				}
 				return a.runExec(cmd.Context(), c, i, h, args[1:], o)
@@ -54,15 +54,15 @@ as with docker exec. Common tools that the image lacks, such as sh and ls, are p
 	}
 	f := c.Flags()
 	f.SetInterspersed(false)
-	f.BoolVarP(&o.tty, "tty", "t", false, "give it a terminal")
-	f.BoolVarP(&o.stdin, "interactive", "i", false, "give it this standard input")
+	f.BoolVarP(&o.tty, "tty", "t", false, "allocate a terminal")
+	f.BoolVarP(&o.stdin, "interactive", "i", false, "pass standard input to the command")
 	f.StringVarP(&o.user, "user", "u", "", "run as this user")
 	f.StringVarP(&o.workdir, "workdir", "w", "", "run in this folder")
-	f.StringArrayVarP(&o.env, "env", "e", nil, "K=V to add to its environment (repeatable)")
+	f.StringArrayVarP(&o.env, "env", "e", nil, "set an environment variable: K=V (repeatable)")
 	return c
 }
 
-func (a *app) runExec(ctx context.Context, c *swarm.Conn, i api.Instance, h host, argv []string, o execOptions) error {
+func (a *app) runExec(ctx context.Context, c *swarm.Conn, i api.Instance, h instanceRef, argv []string, o execOptions) error {
 	if argv[0] == "--" && len(argv) > 1 {
 		argv = argv[1:]
 	}
@@ -79,7 +79,7 @@ func (a *app) runExec(ctx context.Context, c *swarm.Conn, i api.Instance, h host
 	if o.tty {
 		f, ok := a.stdin.(*os.File)
 		if !ok || !cli.IsTerminal(f) {
-			return cli.Errorf(api.ExitUsage, "--tty: standard input is no terminal")
+			return cli.Errorf(api.ExitUsage, "--tty: standard input is not a terminal")
 		}
 		terminal = f
 		r.TTY = true
@@ -95,7 +95,7 @@ func (a *app) runExec(ctx context.Context, c *swarm.Conn, i api.Instance, h host
 	if o.stdin || o.tty {
 		stdio.Stdin = a.stdin
 	}
-	return a.onReplica(i, h, func(rep api.Replica) error {
+	return a.tryReplicas(i, h, func(rep api.Replica) error {
 		conn, err := c.Exec(ctx, rep.Node, api.ExecRequest{Instance: i.ID, Slot: rep.Slot, Exec: body})
 		if err != nil {
 			return err
@@ -112,13 +112,13 @@ func (a *app) runExec(ctx context.Context, c *swarm.Conn, i api.Instance, h host
 		}
 		code, err := guest.RunExec(ctx, conn, stdio)
 		if err != nil && o.task != "" && strings.Contains(err.Error(), notInPath) {
-			a.p.Fail(fmt.Sprintf("there is no program %q in the pack", argv[0]), []string{fmt.Sprintf("to run a line of a shell: form run %s -- sh -c '…'", i.Name)})
+			a.p.Fail(fmt.Sprintf("there is no program %q in the pack", argv[0]), []string{fmt.Sprintf("to run a shell command: form run %s -- sh -c '…'", i.Name)})
 			return cli.ExitStatus(exitNoProgram)
 		}
 		if err != nil && strings.Contains(err.Error(), notInPath) {
 			a.p.Fail(fmt.Sprintf("there is no program %q in %s", argv[0], i.Name), []string{
-				fmt.Sprintf("words of a shell need one: form manage exec %s -- sh -c '…'", i.Name),
-				fmt.Sprintf("install it in the pack (INSTALL in the Formfile), or try it in the machine: form manage exec %s -- apt-get install PACKAGE", i.Name)})
+				fmt.Sprintf("to run a shell command: form manage exec %s -- sh -c '…'", i.Name),
+				fmt.Sprintf("to add the program, use INSTALL in the Formfile, or install it by hand: form ssh root@%s", i.Name)})
 			return cli.ExitStatus(exitNoProgram)
 		}
 		if err != nil {
@@ -131,7 +131,7 @@ func (a *app) runExec(ctx context.Context, c *swarm.Conn, i api.Instance, h host
 	})
 }
 
-// rawTerminal hands every key to the guest until restore is called.
+// rawTerminal puts f into raw mode until restore is called. f may be nil.
 func rawTerminal(f *os.File) (restore func(), err error) {
 	if f == nil {
 		return func() {}, nil
@@ -141,7 +141,7 @@ func rawTerminal(f *os.File) (restore func(), err error) {
 		return nil, fmt.Errorf("terminal: %w", err)
 	}
 	return func() {
-		// The terminal may be gone; there is nothing left to restore then.
+		// If the terminal is gone, there is nothing to restore.
 		_ = term.Restore(int(f.Fd()), state)
 	}, nil
 }

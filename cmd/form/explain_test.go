@@ -11,10 +11,9 @@ import (
 	"github.com/formthefog/formation/crdt/stmt"
 )
 
-// manage explain says all of what the API does, to people and to programs.
 func TestManageExplain(t *testing.T) {
 	h := newHome(t)
-	id := h.ships(crdt.Spec{Name: "web", Replicas: 1})
+	id := h.addInstance(crdt.Spec{Name: "web", Replicas: 1})
 	a, b, c := stmt.Key{1}, stmt.Key{2}, stmt.Key{3}
 	due := int64(240)
 	x := api.Explain{

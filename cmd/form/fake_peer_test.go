@@ -15,14 +15,14 @@ import (
 	"github.com/formthefog/formation/p2p"
 )
 
-// openGate lets everybody in.
+// openGate admits every peer.
 type openGate struct{}
 
 func (openGate) Hello(peer.ID) ([]byte, error)                        { return stmt.EncodeHello(stmt.Hello{}) }
 func (openGate) Admit(context.Context, peer.ID, []byte) (bool, error) { return false, nil }
 func (openGate) Gone(peer.ID)                                         {}
 
-// oneConn is a listener of one connection, which ends with it.
+// oneConn is a listener that accepts one connection and closes with it.
 type oneConn struct {
 	net.Conn
 	once   sync.Once
@@ -49,11 +49,10 @@ func (o *oneConn) Close() (err error) {
 
 func (o *oneConn) Addr() net.Addr { return o.LocalAddr() }
 
-// listen gives the daemon a libp2p node, which serves what more says
-// beside the API.
+// listen gives the daemon a libp2p node that serves the API. more can add protocols.
 func (d *daemon) listen(t *testing.T, more ...func(*p2p.Node)) {
 	t.Helper()
-	d.addrs = serveAPI(t, testKey(9), d.at(), d.handler, more...)
+	d.addrs = serveAPI(t, testKey(9), d.listenIP(), d.handler, more...)
 }
 
 // serveAPI starts a libp2p node that serves the API with a handler, and returns its

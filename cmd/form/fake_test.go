@@ -25,51 +25,50 @@ import (
 	"github.com/formthefog/formation/crdt/stmt"
 )
 
-// somePack is a CID that nobody holds.
+// somePack is a CID that no node has.
 const somePack = "bafyreigdyrzt5sfp7udm7hu76uh7y26nf3efuylqabf3oclgtqy55fbzdi"
 
-// daemon is a formd with the real API and state, and no machines: what it says
-// of them is its fields.
+// daemon is a formd with the real API and state, but no VMs. Its fields set what it reports.
 type daemon struct {
-	checkpoints []api.CheckpointRequest // that were asked for
+	checkpoints []api.CheckpointRequest // received requests
 	refusal     func(api.CheckpointRequest) error
 	left        []api.LeftVolumes
 	*crdt.Replica
 	word, reason string
-	status       func(*crdt.View, crdt.Spec) (word, reason string) // instead of these
+	status       func(*crdt.View, crdt.Spec) (word, reason string) // overrides word and reason
 	wanted       int
 	onWanted     func()   // called first
-	root         stmt.Key // it says the network has
-	ip           string   // where it listens; "": loopback
+	root         stmt.Key // the root key that it reports
+	ip           string   // listen address; "" means loopback
 	addrs        []string // of its libp2p node, if it has one
-	mesh         api.Mesh // what it says of it
+	mesh         api.Mesh
 	public       map[string][]api.PublicURL
 	handler      http.Handler
 	invite       func(api.InviteRequest) (api.Invite, error)
 	forgot       []stmt.Key // nodes
 	onForget     func(stmt.Key) error
 	named        [][2]stmt.Key                           // nodes and their operators
-	onSubmit     func(raws ...[]byte) ([]stmt.ID, error) // instead of the state's
+	onSubmit     func(raws ...[]byte) ([]stmt.ID, error) // replaces the state's Submit
 	explained    api.Explain
 	disks        []api.Disk
 	packs        []api.Pack
 	onCheckpoint func(instance string, r api.CheckpointRequest) error
 	onDrain      func(ctx context.Context, on bool) error
 	dead         stmt.Key // a node that does not answer
-	refuses      error    // packs
+	refuses      error    // the error for every pack
 
-	claims func(crdt.Spec) []crdt.Claim // instead of the state's
+	claims func(crdt.Spec) []crdt.Claim // replaces the state's claims
 	log    string                       // of every replica
 
 	made     []stmt.InviteBody
-	joined   []crdt.InviteState // by whom invites were used
-	members  []crdt.Membership  // beside those of the state
+	joined   []crdt.InviteState // invites with their users
+	members  []crdt.Membership  // in addition to the state's
 	admitted []admitted
 	removed  []stmt.Key // members
 	revoked  []revoked
 }
 
-// admitted and revoked are what the daemon was asked to say by the root's word.
+// admitted and revoked record requests that need the root key.
 type (
 	admitted struct {
 		owner stmt.Key
@@ -81,18 +80,16 @@ type (
 	}
 )
 
-// Public is what the daemon says of ingress nodes.
 func (d *daemon) Public(_ *crdt.View, id string) []api.PublicURL { return d.public[id] }
 
-// at is the IPv4 address at which it listens.
-func (d *daemon) at() string {
+// listenIP returns the daemon's IPv4 address.
+func (d *daemon) listenIP() string {
 	if d.ip == "" {
 		return "127.0.0.1"
 	}
 	return d.ip
 }
 
-// Live is "alive" but for the node that a test has killed.
 func (d *daemon) Live(k stmt.Key) string {
 	if !k.IsZero() && k == d.dead {
 		return "dead"
@@ -192,7 +189,7 @@ func (d *daemon) Wanted(*crdt.View, string) int {
 }
 
 func (d *daemon) Fetch(context.Context, stmt.Key, string, api.FetchRequest, func(api.FetchProgress)) error {
-	return d.refuses // else it has every pack already
+	return d.refuses // nil means that it has the pack already
 }
 
 func (d *daemon) Logs(context.Context, string, api.LogOptions) (io.ReadCloser, error) {
@@ -210,7 +207,7 @@ func (d *daemon) Invite(_ context.Context, r api.InviteRequest) (api.Invite, err
 	return d.invite(r)
 }
 
-// testSettings are not the usual ones, so that nothing here works by those.
+// testSettings differ from the defaults, so that no test passes by relying on those.
 var (
 	testSettings = stmt.Settings{Prefix4: netip.MustParsePrefix("100.64.0.0/10"), Zone: "fog.example.org"}
 	testNet      = testSettings.NetworkID("test", stmt.Key{})
@@ -225,7 +222,7 @@ func (d *daemon) Self(api.Caller) api.Self {
 
 func testKey(n byte) ed25519.PrivateKey { return ed25519.NewKeyFromSeed(bytes.Repeat([]byte{n}, 32)) }
 
-// home is a user's machine with a key and a daemon: form runs there.
+// home is a user's machine with a key and a daemon.
 type home struct {
 	t      *testing.T
 	dir    string
@@ -280,7 +277,7 @@ func newHome(t *testing.T) *home {
 	return h
 }
 
-// handlerOf is the API of a daemon, which takes everybody for the local owner.
+// handlerOf returns a daemon's API, which treats every caller as the local owner.
 func (h *home) handlerOf(d *daemon) http.Handler {
 	handler := api.NewHandler(api.Config{History: h.past, State: d, Signed: d, Placement: d, Packs: d, Host: d, Guests: d, Operator: d, Root: d, Memberships: d, Admissions: d, Mesh: d.Mesh, Public: d.Public, Now: time.Now})
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
@@ -291,17 +288,19 @@ func (h *home) handlerOf(d *daemon) http.Handler {
 func (h *home) socket() string { return filepath.Join(h.dir, "s") }
 
 // form runs one command line.
-func (h *home) form(args ...string) (code int, stdout, stderr string) { return h.given("", args...) }
+func (h *home) form(args ...string) (code int, stdout, stderr string) {
+	return h.formWithStdin("", args...)
+}
 
-// given runs one command line with this on standard input.
-func (h *home) given(stdin string, args ...string) (code int, stdout, stderr string) {
+// formWithStdin runs one command line with this standard input.
+func (h *home) formWithStdin(stdin string, args ...string) (code int, stdout, stderr string) {
 	var out, talk bytes.Buffer
 	code = run(args, strings.NewReader(stdin), &out, &talk)
 	return code, out.String(), talk.String()
 }
 
-// ships puts an instance of the owner into the state.
-func (h *home) ships(spec crdt.Spec) string {
+// addInstance puts an instance of the owner into the state.
+func (h *home) addInstance(spec crdt.Spec) string {
 	h.t.Helper()
 	a, err := crdt.NewAuthor(h.owner, testNet, h.daemon.OwnerStatements(stmt.KeyOf(h.owner)))
 	if err != nil {
@@ -327,15 +326,15 @@ func (h *home) spec(id string) crdt.Spec {
 	return s
 }
 
-// app is form between a command line and a verb, its connection and its talk.
+// app returns a connected app and the buffer that receives its stderr.
 func (h *home) app() (*app, *swarm.Conn, *bytes.Buffer) {
 	h.t.Helper()
 	var talk bytes.Buffer
-	a := &app{p: cli.NewPrinter(io.Discard, &talk), stdin: strings.NewReader(""), stdout: io.Discard, stderr: &talk, getenv: os.Getenv, running: true}
+	a := &app{p: cli.NewPrinter(io.Discard, &talk), stdin: strings.NewReader(""), stdout: io.Discard, stderr: &talk, getenv: os.Getenv, parsed: true}
 	c, err := a.connect(context.Background(), nil)
 	if err != nil {
 		h.t.Fatal(err)
 	}
-	h.t.Cleanup(func() { closing(c, &err) })
+	h.t.Cleanup(func() { closeKeepingError(c, &err) })
 	return a, c, &talk
 }

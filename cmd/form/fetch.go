@@ -13,12 +13,11 @@ import (
 	"github.com/formthefog/formation/store"
 )
 
-// The swarm is where the store fetches from.
 var _ store.Fetcher = (*p2p.Node)(nil)
 
-// fetch brings a pack or base from the swarm into s: from the nodes that say
-// they hold it, and whoever else the entry peer leads to.
-func (a *app) fetch(ctx context.Context, c *swarm.Conn, s *store.Store, id cid.Cid) error {
+// fetchPack downloads a pack or base into s. It asks the entry node, the nodes that advertise the
+// pack, and any other peers that it learns of through them.
+func (a *app) fetchPack(ctx context.Context, c *swarm.Conn, s *store.Store, id cid.Cid) error {
 	task := a.p.Start("fetching " + shortCID(id.String()))
 	defer task.Done()
 	node, entry, err := c.Peer(ctx)
@@ -29,7 +28,7 @@ func (a *app) fetch(ctx context.Context, c *swarm.Conn, s *store.Store, id cid.C
 	from := []peer.ID{entry}
 	holders, err := c.API().Holders(ctx, id.String())
 	if err != nil {
-		return fmt.Errorf("who holds %s: %w", id, err)
+		return fmt.Errorf("find the nodes that have %s: %w", id, err)
 	}
 	for _, k := range holders.Nodes {
 		p := peer.ID(k.PeerID())
@@ -44,7 +43,7 @@ func (a *app) fetch(ctx context.Context, c *swarm.Conn, s *store.Store, id cid.C
 			if !errors.As(err, &u) {
 				return err
 			}
-			continue // a holder that is away; others may be there
+			continue // this node is down; try the others
 		}
 		from = append(from, p)
 	}
@@ -55,5 +54,5 @@ func (a *app) fetch(ctx context.Context, c *swarm.Conn, s *store.Store, id cid.C
 	return nil
 }
 
-// maxSources is how many holders are asked at once.
+// maxSources is the number of nodes that a fetch asks at once.
 const maxSources = 4

@@ -18,8 +18,8 @@ import (
 	"github.com/formthefog/formation/store/formfile"
 )
 
-func TestParseHost(t *testing.T) {
-	for in, want := range map[string]host{
+func TestParseRef(t *testing.T) {
+	for in, want := range map[string]instanceRef{
 		"hello-server":                     {text: "hello-server", name: "hello-server", slot: -1},
 		"bigdog@hello-server":              {text: "hello-server", user: "bigdog", name: "hello-server", slot: -1},
 		"hello-server/1":                   {text: "hello-server/1", name: "hello-server", slot: 1},
@@ -29,59 +29,58 @@ func TestParseHost(t *testing.T) {
 		"fd00::1":                          {text: "fd00::1", name: "fd00::1", slot: -1},
 		"abcdefghijklmnopqrstuvwxyz234567": {text: "abcdefghijklmnopqrstuvwxyz234567", name: "abcdefghijklmnopqrstuvwxyz234567", slot: -1},
 	} {
-		if got, err := parseHost(in); err != nil || got != want {
+		if got, err := parseRef(in); err != nil || got != want {
 			t.Errorf("parseHost(%q) = %+v, %v; want %+v", in, got, err, want)
 		}
 	}
 	for _, in := range []string{"", "@x", "x@", "x/", "x/y", "/0", "-oProxyCommand=x", "a@-b", "-a@b", "x/-1", "x/99999999"} {
-		if got, err := parseHost(in); exitOf(err) != api.ExitUsage {
+		if got, err := parseRef(in); exitOf(err) != api.ExitUsage {
 			t.Errorf("parseHost(%q) = %+v, %v; want a usage error", in, got, err)
 		}
 	}
 }
 
-// A name of the mesh means something in the network's own zone.
-func TestHostsInAZone(t *testing.T) {
+func TestMeshNamesResolveInTheNetworksZone(t *testing.T) {
 	owner := stmt.KeyOf(testKey(1))
 	for _, c := range []struct {
 		name, zone string
-		want       host
+		want       instanceRef
 	}{
-		{"web.dev.formation.cloud", names.Zone, host{name: "web", slot: -1}},
-		{"0.web.fog.example.org", "fog.example.org", host{name: "web", slot: 0}},
-		{"web.fog.example.org/1", "fog.example.org", host{name: "web", slot: 1}},
-		{"web." + names.Label(owner) + ".fog.example.org.", "fog.example.org", host{name: "web", slot: -1, owner: owner}},
-		{"web.dev.formation.cloud", "fog.example.org", host{name: "web.dev.formation.cloud", slot: -1}},
+		{"web.dev.formation.cloud", names.Zone, instanceRef{name: "web", slot: -1}},
+		{"0.web.fog.example.org", "fog.example.org", instanceRef{name: "web", slot: 0}},
+		{"web.fog.example.org/1", "fog.example.org", instanceRef{name: "web", slot: 1}},
+		{"web." + names.Label(owner) + ".fog.example.org.", "fog.example.org", instanceRef{name: "web", slot: -1, owner: owner}},
+		{"web.dev.formation.cloud", "fog.example.org", instanceRef{name: "web.dev.formation.cloud", slot: -1}},
 	} {
-		h, err := parseHost(c.name)
+		h, err := parseRef(c.name)
 		if err == nil {
-			h, err = h.in(c.zone)
+			h, err = h.inZone(c.zone)
 		}
 		c.want.text = c.name
-		if err != nil || h != c.want || !(host{name: c.name}).isDomain() {
+		if err != nil || h != c.want || !(instanceRef{name: c.name}).isDomain() {
 			t.Errorf("%s in %s: %+v, %v; want %+v", c.name, c.zone, h, err, c.want)
 		}
 	}
-	h, err := parseHost("0.web.fog.example.org/1")
+	h, err := parseRef("0.web.fog.example.org/1")
 	if err != nil {
 		t.Fatal(err)
 	}
-	if got, err := h.in("fog.example.org"); exitOf(err) != api.ExitUsage {
+	if got, err := h.inZone("fog.example.org"); exitOf(err) != api.ExitUsage {
 		t.Errorf("%+v, %v; want a usage error", got, err)
 	}
 	for _, name := range []string{"web", "10.128.0.54", "fd00::1"} {
-		if (host{name: name}).isDomain() {
+		if (instanceRef{name: name}).isDomain() {
 			t.Errorf("%s may be a name of the mesh", name)
 		}
 	}
 }
 
 func exitOf(err error) int {
-	_, _, code := (&app{running: true}).explain(err)
+	_, _, code := (&app{parsed: true}).explainError(err)
 	return code
 }
 
-func TestMatches(t *testing.T) {
+func TestMatchInstances(t *testing.T) {
 	a4, a6 := "10.128.0.54", "fd00:0:0::1"
 	all := []api.Instance{
 		{ID: "aaaaaa22222222222222222222222222", Name: "web"},
@@ -94,7 +93,7 @@ func TestMatches(t *testing.T) {
 		"10.128.0.54": "1", "fd00::1": "1", "10.128.0.55": "", "nothing": "",
 	} {
 		var got []string
-		for _, m := range matches(all, in) {
+		for _, m := range matchInstances(all, in) {
 			for n, i := range all {
 				if i.ID == m.ID {
 					got = append(got, fmt.Sprint(n))
@@ -107,14 +106,14 @@ func TestMatches(t *testing.T) {
 	}
 }
 
-func TestReplicas(t *testing.T) {
+func TestReachableReplicas(t *testing.T) {
 	r := func(slot int, phase, live string, ready bool) api.Replica {
 		return api.Replica{Slot: slot, Phase: phase, Live: live, Ready: ready, Reason: fmt.Sprintf("%d-%s-%s", slot, phase, live)}
 	}
 	i := api.Instance{Name: "web", Status: api.StatusPending, Desired: api.Desired{Replicas: 4, Phase: "running"}, Replicas: []api.Replica{
 		r(0, "launching", "alive", false), r(1, "running", "dead", true), r(2, "running", "alive", true), r(2, "draining", "alive", true), r(3, "fetching", "alive", false),
 	}}
-	got, err := replicas(i, host{slot: -1})
+	got, err := reachableReplicas(i, instanceRef{slot: -1})
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -125,17 +124,17 @@ func TestReplicas(t *testing.T) {
 	if want := "2-running-alive 2-draining-alive 0-launching-alive 1-running-dead"; strings.Join(order, " ") != want {
 		t.Errorf("order %v, want %s", order, want)
 	}
-	if got, err := replicas(i, host{slot: 1}); err != nil || len(got) != 1 || got[0].Slot != 1 {
+	if got, err := reachableReplicas(i, instanceRef{slot: 1}); err != nil || len(got) != 1 || got[0].Slot != 1 {
 		t.Errorf("slot 1: %v, %v", got, err)
 	}
 	for slot, want := range map[int]int{3: api.ExitFailed, 7: api.ExitNotFound} {
-		if _, err := replicas(i, host{slot: slot}); exitOf(err) != want {
+		if _, err := reachableReplicas(i, instanceRef{slot: slot}); exitOf(err) != want {
 			t.Errorf("slot %d: %v, exit %d, want %d", slot, err, exitOf(err), want)
 		}
 	}
 }
 
-// The three words are a contract, byte for byte.
+// Scripts depend on these three texts, byte for byte.
 func TestStatusText(t *testing.T) {
 	for _, c := range []struct{ status, reason, want string }{
 		{api.StatusPending, "fetching", "PENDING"}, {api.StatusSuccess, "short", "SUCCESS"},
@@ -147,8 +146,8 @@ func TestStatusText(t *testing.T) {
 	}
 }
 
-func TestExplain(t *testing.T) {
-	a := &app{running: true}
+func TestExplainError(t *testing.T) {
+	a := &app{parsed: true}
 	path := func(err error) error { return &os.PathError{Op: "open", Path: "f", Err: err} }
 	for _, c := range []struct {
 		err  error
@@ -173,7 +172,7 @@ func TestExplain(t *testing.T) {
 		{fmt.Errorf("sign: %w", stmt.ErrTooLarge), 2, "sign: stmt: statement too large"},
 		{errors.New("boom"), 1, "boom"},
 	} {
-		text, hints, code := a.explain(c.err)
+		text, hints, code := a.explainError(c.err)
 		if text != c.text || code != c.want {
 			t.Errorf("%v: %q, exit %d; want %q, exit %d", c.err, text, code, c.text, c.want)
 		}
@@ -184,7 +183,7 @@ func TestExplain(t *testing.T) {
 		}
 	}
 	before := &app{}
-	if _, _, code := before.explain(errors.New("unknown flag: --x")); code != api.ExitUsage {
+	if _, _, code := before.explainError(errors.New("unknown flag: --x")); code != api.ExitUsage {
 		t.Errorf("before a verb has begun: exit %d, want %d", code, api.ExitUsage)
 	}
 }
@@ -248,26 +247,25 @@ func TestParseForward(t *testing.T) {
 	}
 }
 
-func TestSecretNames(t *testing.T) {
+func TestCredentialNames(t *testing.T) {
 	for name, want := range map[string]bool{
 		"id_rsa": true, ".env": true, ".env.production": true, "server.PEM": true, "tls.key": true, "hello.py": false,
 		"id_rsa.pub": false, "environment": false, "keyboard.go": false, "kubeconfig": true,
 	} {
-		if got := secretFile(name); got != want {
+		if got := isCredentialFile(name); got != want {
 			t.Errorf("secretFile(%q) = %v", name, got)
 		}
 	}
 	for name, want := range map[string]bool{"DB_PASSWORD": true, "github_token": true, "PATH": false, "MODE": false} {
-		if got := secretName(name); got != want {
+		if got := isCredentialName(name); got != want {
 			t.Errorf("secretName(%q) = %v", name, got)
 		}
 	}
 }
 
-// What diff and inspect show must not hold password hashes.
-func TestHidden(t *testing.T) {
+func TestPasswordHashesAreRedacted(t *testing.T) {
 	p := &store.Root{Salt: []byte("salt"), Run: store.RunConfig{Users: []store.User{{Name: "a", PasswordHash: "$6$x"}, {Name: "b"}}}}
-	h := hidden(p)
+	h := redactPack(p)
 	if h.Salt != nil || h.Run.Users[0].PasswordHash != "[redacted]" || h.Run.Users[1].PasswordHash != "" {
 		t.Errorf("hidden: %+v", h)
 	}

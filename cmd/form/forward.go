@@ -17,13 +17,14 @@ import (
 	"github.com/formthefog/formation/cmd/internal/api"
 )
 
-func newForward(a *app) *cobra.Command {
+func newForwardCommand(a *app) *cobra.Command {
 	c := &cobra.Command{
-		Use: "forward [LOCAL:]PORT HOST", Short: "listen on 127.0.0.1 for a guest's TCP port",
-		Long: `Listens on 127.0.0.1 and passes every connection to a TCP port of a guest, until
-it is interrupted. Without LOCAL, or when it is 0, a free port is taken if PORT
-itself is. Each new connection goes to a replica that answers, unless HOST names
-one. The listening address is printed on stdout.`,
+		Use: "forward [LOCAL:]PORT HOST", Short: "forward a local TCP port to an instance",
+		Long: `Listens on 127.0.0.1 and forwards every connection to a TCP port of a guest, until you
+interrupt it. The listening address is printed on stdout.
+
+LOCAL defaults to PORT, or to a free port if PORT is in use. LOCAL 0 always picks a free
+port. Each new connection goes to a replica that answers, unless HOST names one.`,
 		Example: "  form forward 8080 hello-server\n  form forward 9000:8080 hello-server/1",
 		Args:    argsBetween(2, 2, "a [LOCAL:]PORT and a HOST"),
 		RunE: func(cmd *cobra.Command, args []string) error {
@@ -34,12 +35,12 @@ one. The listening address is printed on stdout.`,
 				}
 				return err
 			}
-			return a.withInstance(cmd.Context(), args[1], func(c *swarm.Conn, i api.Instance, h host) error {
+			return a.withInstance(cmd.Context(), args[1], func(c *swarm.Conn, i api.Instance, h instanceRef) error {
 				return a.runForward(cmd.Context(), c, i, h, local, port)
 			})
 		},
 	}
-	a.addVia(c.Flags())
+	a.addViaFlag(c.Flags())
 	return c
 }
 
@@ -67,13 +68,13 @@ func listenLocal(local, port int) (net.Listener, error) {
 		l, err = net.Listen("tcp", "127.0.0.1:0")
 	}
 	if err != nil {
-		return nil, cli.Errorf(api.ExitFailed, "listen: %w", err).Hint("any free port: form forward 0:%d HOST", port)
+		return nil, cli.Errorf(api.ExitFailed, "listen: %w", err).Hint("to pick a free local port, write the port as 0:%d", port)
 	}
 	return l, nil
 }
 
-func (a *app) runForward(ctx context.Context, c *swarm.Conn, i api.Instance, h host, local, port int) error {
-	if err := a.mine(i); err != nil {
+func (a *app) runForward(ctx context.Context, c *swarm.Conn, i api.Instance, h instanceRef, local, port int) error {
+	if err := a.requireOwner(i); err != nil {
 		return err
 	}
 	l, err := listenLocal(local, port)
@@ -88,12 +89,12 @@ func (a *app) runForward(ctx context.Context, c *swarm.Conn, i api.Instance, h h
 	if err := a.p.Event(v, v.Listen); err != nil {
 		return errors.Join(err, l.Close())
 	}
-	a.p.Note("forwarding to port %d of %s; Ctrl-C ends it", port, h.text)
+	a.p.Note("forwarding to port %d of %s; press Ctrl-C to stop", port, h.text)
 	return a.serveForward(ctx, c, l, i.ID, h, port)
 }
 
 // serveForward passes the connections of l to a port of an instance until ctx ends.
-func (a *app) serveForward(ctx context.Context, c *swarm.Conn, l net.Listener, id string, h host, port int) error {
+func (a *app) serveForward(ctx context.Context, c *swarm.Conn, l net.Listener, id string, h instanceRef, port int) error {
 	stop := context.AfterFunc(ctx, func() { l.Close() })
 	defer stop()
 	guests := a.watchGuests(ctx, c, id)
@@ -103,22 +104,22 @@ func (a *app) serveForward(ctx context.Context, c *swarm.Conn, l net.Listener, i
 		conn, err := l.Accept()
 		if err != nil {
 			if ctx.Err() != nil {
-				return stopped(ctx, ctx.Err())
+				return ignoreInterrupt(ctx, ctx.Err())
 			}
 			return fmt.Errorf("accept: %w", err)
 		}
 		open.Go(func() {
-			defer conn.Close() // after the cause is told: the user may end form then
-			if err := a.forwardOne(ctx, c, id, h, port, conn, guests); err != nil && ctx.Err() == nil {
+			defer conn.Close() // only after the warning: the user may stop form once it closes
+			if err := a.forwardConn(ctx, c, id, h, port, conn, guests); err != nil && ctx.Err() == nil {
 				a.p.Warn("connection from %s: %v", conn.RemoteAddr(), err)
 			}
 		})
 	}
 }
 
-// forwardOne serves one connection, which the caller closes. The instance is looked up anew: its
-// replicas may have moved since.
-func (a *app) forwardOne(ctx context.Context, c *swarm.Conn, id string, h host, port int, local net.Conn, guests *guestWatch) (err error) {
+// forwardConn serves one connection, which the caller closes. It looks the instance up again,
+// because the replicas may have moved.
+func (a *app) forwardConn(ctx context.Context, c *swarm.Conn, id string, h instanceRef, port int, local net.Conn, guests *guestWatch) (err error) {
 	i, err := c.API().Instance(ctx, id)
 	if err != nil {
 		return err
@@ -127,7 +128,7 @@ func (a *app) forwardOne(ctx context.Context, c *swarm.Conn, id string, h host, 
 	if err != nil {
 		return err
 	}
-	ctx, done := guests.follow(ctx, remote)
+	ctx, done := guests.trackConn(ctx, remote)
 	defer done()
 	stop := context.AfterFunc(ctx, func() { agent.Abort(local) })
 	defer stop()
@@ -135,15 +136,15 @@ func (a *app) forwardOne(ctx context.Context, c *swarm.Conn, id string, h host, 
 	if ctx.Err() != nil {
 		return context.Cause(ctx)
 	}
-	if brokenBy(local, err) {
+	if clientHungUp(local, err) {
 		return nil
 	}
 	return err
 }
 
-// brokenBy says whether a connection has ended because its client hung up in the middle,
-// which the client knows.
-func brokenBy(client net.Conn, err error) bool {
+// clientHungUp reports whether err means that the client broke the connection. That needs no
+// warning.
+func clientHungUp(client net.Conn, err error) bool {
 	var op *net.OpError
 	return errors.As(err, &op) && op.Addr != nil && op.Addr.String() == client.RemoteAddr().String()
 }

@@ -17,22 +17,22 @@ import (
 	"github.com/formthefog/formation/store"
 )
 
-// oneReplica refuses an instance of several replicas without the number of one: the
-// others may have other files, so it must not be a guess.
-func oneReplica(i api.Instance, h host, verb string) error {
+// requireOneReplica fails if the instance has several replicas and h names none. Their files may
+// differ, so form must not guess.
+func requireOneReplica(i api.Instance, h instanceRef, verb string) error {
 	if h.slot >= 0 || i.Desired.Replicas < 2 {
 		return nil
 	}
-	return cli.Errorf(api.ExitUsage, "%s has %d replicas; name the one that you mean", i.Name, i.Desired.Replicas).
+	return cli.Errorf(api.ExitUsage, "%s has %d replicas; name one of them", i.Name, i.Desired.Replicas).
 		Hint("form %s %s/0", verb, i.Name)
 }
 
-// localPack is a pack in this user's store, fetched if it is not there yet.
-func (a *app) localPack(ctx context.Context, c *swarm.Conn, s *store.Store, id cid.Cid) (*store.Root, error) {
+// ensurePack returns a pack's root, after fetching whatever s lacks of the pack.
+func (a *app) ensurePack(ctx context.Context, c *swarm.Conn, s *store.Store, id cid.Cid) (*store.Root, error) {
 	if ok, err := s.Complete(ctx, id); err != nil && !errors.Is(err, store.ErrNotFound) {
 		return nil, err
 	} else if !ok {
-		if err := a.fetch(ctx, c, s, id); err != nil {
+		if err := a.fetchPack(ctx, c, s, id); err != nil {
 			return nil, err
 		}
 	}
@@ -43,17 +43,17 @@ func (a *app) localPack(ctx context.Context, c *swarm.Conn, s *store.Store, id c
 	return root, nil
 }
 
-// errBusy: a guest's programs had waited for a minute, and not all was read.
-var errBusy = errors.New("it takes longer to read than the minute for which the programs may wait")
+// errPauseExpired means that the app's pause ended before all changes were read.
+var errPauseExpired = errors.New("reading takes longer than the one minute for which the app may be paused")
 
-// runInGuest runs a command of package guest in a replica.
-func (a *app) runInGuest(ctx context.Context, c *swarm.Conn, i api.Instance, h host, req guest.ExecRequest, stdin io.Reader, stdout io.Writer) error {
+// runInGuest runs a maintenance command from package guest in a replica.
+func (a *app) runInGuest(ctx context.Context, c *swarm.Conn, i api.Instance, h instanceRef, req guest.ExecRequest, stdin io.Reader, stdout io.Writer) error {
 	req.Env = append([]string{guest.Maintenance}, req.Env...)
 	body, err := json.Marshal(req)
 	if err != nil {
 		return err
 	}
-	return a.onReplica(i, h, func(rep api.Replica) error {
+	return a.tryReplicas(i, h, func(rep api.Replica) error {
 		conn, err := c.Exec(ctx, rep.Node, api.ExecRequest{Instance: i.ID, Slot: rep.Slot, Exec: body})
 		if err != nil {
 			return err
@@ -64,7 +64,7 @@ func (a *app) runInGuest(ctx context.Context, c *swarm.Conn, i api.Instance, h h
 		case err != nil:
 			return err
 		case code == guest.ChangesBusy:
-			return errBusy
+			return errPauseExpired
 		case code != 0:
 			return fmt.Errorf("in %s/%d: exit code %d: %s", i.Name, rep.Slot, code, strings.TrimSpace(said.String()))
 		}
@@ -72,19 +72,19 @@ func (a *app) runInGuest(ctx context.Context, c *swarm.Conn, i api.Instance, h h
 	})
 }
 
-// readGuest gives use what such a command prints. An error means that it was not all.
-func (a *app) readGuest(ctx context.Context, c *swarm.Conn, i api.Instance, h host, req guest.ExecRequest, use func(io.Reader) error) error {
+// readGuest calls use with the output of such a command. On error, the output was incomplete.
+func (a *app) readGuest(ctx context.Context, c *swarm.Conn, i api.Instance, h instanceRef, req guest.ExecRequest, use func(io.Reader) error) error {
 	r, w := io.Pipe()
 	ended := make(chan error, 1)
 	go func() {
 		err := a.runInGuest(ctx, c, i, h, req, nil, w)
-		w.CloseWithError(err) // nil: the end of the stream
+		w.CloseWithError(err) // nil means EOF
 		ended <- err
 	}()
-	// The host of the replica could go on for ever.
+	// The replica's host is not trusted to end the stream.
 	err := use(io.LimitReader(r, int64(i.Spec.DiskBytes)+1<<20))
-	r.CloseWithError(errors.New("nobody reads it any more"))
-	if e := <-ended; err == nil || errors.Is(e, errBusy) {
+	r.CloseWithError(errors.New("the reader has stopped"))
+	if e := <-ended; err == nil || errors.Is(e, errPauseExpired) {
 		return e
 	}
 	return err

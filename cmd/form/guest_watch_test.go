@@ -17,9 +17,7 @@ import (
 	"github.com/formthefog/formation/p2p"
 )
 
-// What the swarm says of a replica tells whether anything can still come from the machine
-// that a connection was made to.
-func TestWhenAGuestIsGone(t *testing.T) {
+func TestConnectionDetectsThatItsVMIsGone(t *testing.T) {
 	at := func(sec int64) *time.Time { t := time.Unix(sec, 0); return &t }
 	key := func(s string) *string { return &s }
 	here, there := stmt.Key{1}, stmt.Key{2}
@@ -41,30 +39,30 @@ func TestWhenAGuestIsGone(t *testing.T) {
 		{"another machine has begun", with(func(r *api.Replica) { r.StartedAt = at(2) }), errRestarted, errRestarted},
 		{"the guest has another key", with(func(r *api.Replica) { r.MeshKey = key("b") }), nil, errRestarted},
 		{"the node looks for the key again", with(func(r *api.Replica) { r.MeshKey = nil }), nil, nil},
-		// It serves its connections until it ends.
+		// A draining replica serves its connections until it stops.
 		{"a release begins", with(func(r *api.Replica) { r.StartedAt, r.Phase = nil, "launching" }), nil, nil},
 		{"its machine has ended", with(func(r *api.Replica) { r.StartedAt, r.MeshKey = nil, nil }), nil, errStopped},
 		{"another node has it", []api.Replica{{Node: there, Live: "alive"}}, nil, errStopped},
 		{"the instance is deleted", nil, nil, errStopped},
 	} {
 		i := api.Instance{Replicas: c.now}
-		if err := (&guestConn{to: was}).gone(i); !errors.Is(err, c.stream) {
+		if err := (&guestConn{replica: was}).checkAlive(i); !errors.Is(err, c.stream) {
 			t.Errorf("%s: a connection through its host: %v, want %v", c.name, err, c.stream)
 		}
-		if err := (&guestConn{to: was, mesh: true}).gone(i); !errors.Is(err, c.mesh) {
+		if err := (&guestConn{replica: was, mesh: true}).checkAlive(i); !errors.Is(err, c.mesh) {
 			t.Errorf("%s: a connection over the mesh: %v, want %v", c.name, err, c.mesh)
 		}
 	}
 }
 
-// A client that waits for an answer is cut off when the machine is gone that should give it,
-// though nothing comes from there.
+// A client that waits for a reply is disconnected when the VM is gone, although the VM sends
+// nothing.
 func TestForwardEndsWithTheGuest(t *testing.T) {
-	old := lookEvery
-	lookEvery = 20 * time.Millisecond
-	t.Cleanup(func() { lookEvery = old })
+	old := guestPollInterval
+	guestPollInterval = 20 * time.Millisecond
+	t.Cleanup(func() { guestPollInterval = old })
 	h := newHome(t)
-	id := h.ships(crdt.Spec{Name: "db", Replicas: 1})
+	id := h.addInstance(crdt.Spec{Name: "db", Replicas: 1})
 	started := func(sec int64) {
 		t.Helper()
 		if err := h.daemon.SetClaims(t.Context(), []crdt.Claim{{
@@ -80,12 +78,12 @@ func TestForwardEndsWithTheGuest(t *testing.T) {
 			defer s.Close()
 			var r api.ProxyRequest
 			if err := api.ReadHeader(s, &r); err != nil || api.WriteHeader(s, api.StreamReply{OK: true}) != nil {
-				return // the client waits in vain
+				return // the client gets no reply
 			}
 			if _, err := io.ReadFull(s, make([]byte, 8)); err == nil {
 				close(asked)
 			}
-			<-ctx.Done() // and never says anything
+			<-ctx.Done() // never reply
 		})
 	})
 	a, c, _ := h.app()
@@ -107,7 +105,7 @@ func TestForwardEndsWithTheGuest(t *testing.T) {
 	defer local.Close()
 	ended := make(chan error, 1)
 	go func() {
-		ended <- a.forwardOne(t.Context(), c, id, host{name: "db", slot: -1}, 5432, local, a.watchGuests(t.Context(), c, id))
+		ended <- a.forwardConn(t.Context(), c, id, instanceRef{name: "db", slot: -1}, 5432, local, a.watchGuests(t.Context(), c, id))
 	}()
 	if _, err := client.Write([]byte("SELECT 1")); err != nil {
 		t.Fatal(err)

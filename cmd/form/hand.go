@@ -15,13 +15,14 @@ import (
 	"github.com/formthefog/formation/fogvm/reconcile/plan"
 )
 
-// handTries is how many nodes are asked to fetch a pack when the entry node refuses it.
-const handTries = 8
+// maxPushTries limits the other nodes that are asked to fetch a pack when the entry node refuses
+// it.
+const maxPushTries = 8
 
-// hand has a node fetch a pack, from here first: the entry node or, when that refuses the
-// owner's packs, another one that accepts them.
-func (a *app) hand(ctx context.Context, c *swarm.Conn, id cid.Cid) error {
-	refused := a.handToEntry(ctx, c, id)
+// pushPack makes a node fetch a pack from this process. It asks the entry node. If that node
+// refuses the owner's packs, pushPack tries nodes that accept them.
+func (a *app) pushPack(ctx context.Context, c *swarm.Conn, id cid.Cid) error {
+	refused := a.pushToEntry(ctx, c, id)
 	if api.ExitOf(refused) != api.ExitNotAllowed {
 		return refused
 	}
@@ -29,7 +30,7 @@ func (a *app) hand(ctx context.Context, c *swarm.Conn, id cid.Cid) error {
 	if err != nil {
 		return err
 	}
-	owner, err := a.owner()
+	owner, err := a.ownerKey()
 	if err != nil {
 		return err
 	}
@@ -37,29 +38,28 @@ func (a *app) hand(ctx context.Context, c *swarm.Conn, id cid.Cid) error {
 	if err != nil {
 		return err
 	}
-	others := hostsFor(nodes, owner, keyOf(entry))
+	others := acceptingNodes(nodes, owner, peerKey(entry))
 	if len(others) == 0 {
-		return cli.Errorf(api.ExitNotAllowed, "no node of this network accepts the packs of %s", owner).
-			Hint("a node's operator changes that: on the node, %s, then: %s", acceptMembers, restartFormd)
+		return cli.Errorf(api.ExitNotAllowed, "no node in this network accepts the packs of %s", owner).
+			Hint("an operator can change that on a node: %s, then run: %s", acceptMembers, restartFormd)
 	}
-	a.p.Note("node %s does not accept your packs; trying others that do", a.node(keyOf(entry)))
+	a.p.Note("node %s does not accept your packs; trying others that do", a.nodeName(peerKey(entry)))
 	var errs []error
-	for _, node := range others[:min(len(others), handTries)] {
+	for _, node := range others[:min(len(others), maxPushTries)] {
 		peer, err := c.APIOf(ctx, node)
 		if err == nil {
-			err = a.handTo(ctx, c, peer, node, id)
+			err = a.pushToNode(ctx, c, peer, node, id)
 		}
 		if err == nil || ctx.Err() != nil {
 			return err
 		}
-		a.p.Note("node %s: %v", a.node(node), err)
+		a.p.Note("node %s: %v", a.nodeName(node), err)
 		errs = append(errs, err)
 	}
 	return errors.Join(errs...)
 }
 
-// handToEntry has the entry node fetch a pack, and no other.
-func (a *app) handToEntry(ctx context.Context, c *swarm.Conn, id cid.Cid) error {
+func (a *app) pushToEntry(ctx context.Context, c *swarm.Conn, id cid.Cid) error {
 	_, entry, err := c.Peer(ctx)
 	if err != nil {
 		return err
@@ -68,12 +68,12 @@ func (a *app) handToEntry(ctx context.Context, c *swarm.Conn, id cid.Cid) error 
 	if err != nil {
 		return err
 	}
-	return a.handTo(ctx, c, peer, keyOf(entry), id)
+	return a.pushToNode(ctx, c, peer, peerKey(entry), id)
 }
 
-// handTo has one node, which peer asks, fetch a pack from here first.
-func (a *app) handTo(ctx context.Context, c *swarm.Conn, peer *api.Client, node stmt.Key, id cid.Cid) error {
-	task := a.p.Start("handing over " + shortCID(id.String()))
+// pushToNode makes one node fetch a pack, preferably from this process. peer is that node's client.
+func (a *app) pushToNode(ctx context.Context, c *swarm.Conn, peer *api.Client, node stmt.Key, id cid.Cid) error {
+	task := a.p.Start("sending " + shortCID(id.String()))
 	defer task.Done()
 	self, _, err := c.Peer(ctx)
 	if err != nil {
@@ -89,16 +89,16 @@ func (a *app) handTo(ctx context.Context, c *swarm.Conn, peer *api.Client, node 
 		return err
 	}
 	if last.Total <= 0 {
-		a.p.Note("peer %s had the pack already", a.node(node))
+		a.p.Note("peer %s already has the pack", a.nodeName(node))
 		return nil
 	}
-	a.p.Note("peer %s has the pack: %s, %s of it over the network", a.node(node), cli.Bytes(uint64(last.Total)), cli.Bytes(uint64(max(last.Moved, 0))))
+	a.p.Note("peer %s has the pack: %s, of which %s was transferred", a.nodeName(node), cli.Bytes(uint64(last.Total)), cli.Bytes(uint64(max(last.Moved, 0))))
 	return nil
 }
 
-// hostsFor lists the nodes that say they accept an owner's instances, without one of
-// them. Nodes that are alive and stay come first.
-func hostsFor(nodes []api.Node, owner, without stmt.Key) []stmt.Key {
+// acceptingNodes lists the nodes that accept an owner's instances, except without. Live nodes that
+// are not draining come first.
+func acceptingNodes(nodes []api.Node, owner, without stmt.Key) []stmt.Key {
 	likely := func(n api.Node) int {
 		switch {
 		case n.Live == "dead":
@@ -119,21 +119,21 @@ func hostsFor(nodes []api.Node, owner, without stmt.Key) []stmt.Key {
 	return out
 }
 
-// How operators have their nodes accept members, in two steps.
+// The two steps by which an operator makes a node accept members.
 const (
 	acceptMembers = `set accept = ["members"] in /etc/formd/formd.toml`
 	restartFormd  = "sudo systemctl restart formd"
 )
 
-// warnNoHost warns when no node would run what a new owner ships. The ticket is good all
-// the same, so not knowing is no failure.
+// warnNoHost warns if no node would run a new owner's instances. The ticket is valid either way, so
+// a failed check is only a warning.
 func (a *app) warnNoHost(ctx context.Context, c *swarm.Conn) {
 	nodes, err := c.API().Nodes(ctx)
 	switch {
 	case err != nil:
-		a.p.Warn("could not see whether a node accepts the instances of members: %v", err)
-	case len(hostsFor(nodes, stmt.Key{}, stmt.Key{})) == 0:
-		a.p.Warn("no node accepts the instances of members yet, so this owner cannot ship; on a node that should run them, %s, then: %s",
+		a.p.Warn("could not check whether a node accepts the instances of members: %v", err)
+	case len(acceptingNodes(nodes, stmt.Key{}, stmt.Key{})) == 0:
+		a.p.Warn("no node accepts the instances of members yet, so this owner cannot ship; on a node that should run them, %s, then run: %s",
 			acceptMembers, restartFormd)
 	}
 }

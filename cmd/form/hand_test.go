@@ -18,8 +18,8 @@ import (
 // onlyOperators is the label of a node that accepts the instances of one key.
 var onlyOperators = map[string]string{plan.AcceptLabel: plan.AcceptLabelOf(false, []stmt.Key{stmt.KeyOf(testKey(7))})}
 
-// joins puts another node into the state, by its own statement.
-func (h *home) joins(node ed25519.PrivateKey, name string, addrs []string) {
+// addNode adds another node's own record to the state.
+func (h *home) addNode(node ed25519.PrivateKey, name string, addrs []string) {
 	h.t.Helper()
 	body, err := stmt.Marshal(map[string]any{"name": name, "addrs": addrs})
 	if err != nil {
@@ -34,8 +34,8 @@ func (h *home) joins(node ed25519.PrivateKey, name string, addrs []string) {
 	}
 }
 
-// A ticket may lead to a node that accepts its operator's instances alone: the pack then
-// goes to another one.
+// A ticket may lead to a node that accepts only its operator's instances. The pack then goes to
+// another node.
 func TestPackGoesToANodeThatAcceptsTheOwner(t *testing.T) {
 	h := newHome(t)
 	h.daemon.listen(t)
@@ -47,25 +47,24 @@ func TestPackGoesToANodeThatAcceptsTheOwner(t *testing.T) {
 		a, c, talk := h.app()
 		ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
 		defer cancel()
-		err := a.hand(ctx, c, cid.MustParse(somePack))
+		err := a.pushPack(ctx, c, cid.MustParse(somePack))
 		return talk.String(), err
 	}
 
 	_, err := hand()
-	text, hints, code := (&app{running: true}).explain(err)
+	text, hints, code := (&app{parsed: true}).explainError(err)
 	if code != api.ExitNotAllowed || !strings.Contains(text, "no node of this network accepts") || !strings.Contains(strings.Join(hints, " "), `accept = ["members"]`) {
 		t.Errorf("no node accepts the owner: exit %d, %q, %q", code, text, hints)
 	}
 
 	other := *h.daemon
 	other.refuses = nil
-	h.joins(testKey(8), "annex", serveAPI(t, testKey(8), h.daemon.at(), h.handlerOf(&other)))
+	h.addNode(testKey(8), "annex", serveAPI(t, testKey(8), h.daemon.listenIP(), h.handlerOf(&other)))
 	if talk, err := hand(); err != nil || !strings.Contains(talk, "peer annex had the pack") {
 		t.Errorf("another node accepts the owner: %v, %s", err, talk)
 	}
 }
 
-// A ticket for an owner is of little use while every node accepts its operator alone.
 func TestInviteWarnsWhenNoNodeAcceptsMembers(t *testing.T) {
 	h := newHome(t)
 	h.daemon.invite = func(api.InviteRequest) (api.Invite, error) { return api.Invite{Ticket: "form1x"}, nil }

@@ -20,12 +20,12 @@ import (
 	"github.com/formthefog/formation/store/formfile"
 )
 
-// mirrorsVariable names the registries that are asked in place of others.
+// mirrorsVariable maps registries to their mirrors.
 const mirrorsVariable = "FORM_REGISTRY_MIRRORS"
 
 var mirrorEntry = regexp.MustCompile(`^([^\s=/]+)\s*=\s*([^\s=@]+)$`)
 
-// parseMirrors reads REGISTRY=MIRROR entries with commas between them.
+// parseMirrors parses comma-separated REGISTRY=MIRROR entries.
 func parseMirrors(text string) (map[string]string, error) {
 	mirrors := map[string]string{}
 	for i, entry := range strings.Split(text, ",") {
@@ -33,7 +33,7 @@ func parseMirrors(text string) (map[string]string, error) {
 			continue
 		}
 		m := mirrorEntry.FindStringSubmatch(entry)
-		if m == nil { // the entry is not shown, as it may hold a password
+		if m == nil { // do not print the entry: it may contain a password
 			return nil, cli.Errorf(api.ExitUsage, "%s: entry %d is not of the form registry=mirror", mirrorsVariable, i+1).
 				Hint("for example: %s='docker.io=mirror.example.org,*=127.0.0.1:5000'", mirrorsVariable)
 		}
@@ -42,18 +42,17 @@ func parseMirrors(text string) (map[string]string, error) {
 	return mirrors, nil
 }
 
-// importer brings images into s.
-func (a *app) importer(s *store.Store) (*image.Importer, error) {
+func (a *app) newImporter(s *store.Store) (*image.Importer, error) {
 	mirrors, err := parseMirrors(a.getenv(mirrorsVariable))
 	if err != nil {
 		return nil, err
 	}
-	return &image.Importer{Store: s, CacheDir: filepath.Join(a.dir().Cache, "images"), Arch: runtime.GOARCH, Mirrors: mirrors}, nil
+	return &image.Importer{Store: s, CacheDir: filepath.Join(a.kitDir().Cache, "images"), Arch: runtime.GOARCH, Mirrors: mirrors}, nil
 }
 
-// importImage runs one import with a progress bar, and prints which image was taken.
+// importImage runs one import with a progress bar, and prints the name of the image.
 func (a *app) importImage(ctx context.Context, s *store.Store, title string, read func(*image.Importer) (*image.Image, error)) (*image.Image, error) {
-	im, err := a.importer(s)
+	im, err := a.newImporter(s)
 	if err != nil {
 		return nil, err
 	}
@@ -80,9 +79,9 @@ func (a *app) pullImage(ctx context.Context, s *store.Store, ref string, policy 
 		}
 		known, cacheErr := im.Pull(ctx, ref, image.PullNever)
 		if cacheErr != nil {
-			return nil, err // the registry's error is the one to act on
+			return nil, err // the registry's error is the useful one
 		}
-		a.p.Warn("%v; going on with the copy that was pulled earlier", err)
+		a.p.Warn("%v; using the copy that was pulled earlier", err)
 		return known, nil
 	})
 	return img, explainPull(err, ref, policy)
@@ -96,7 +95,7 @@ func explainPull(err error, ref string, policy image.PullPolicy) error {
 	}
 	switch {
 	case errors.Is(err, image.ErrNotFound) && policy == image.PullNever:
-		return cli.Errorf(api.ExitNotFound, "%w", err).Hint("to ask the registry: --pull missing")
+		return cli.Errorf(api.ExitNotFound, "%w", err).Hint("to pull it from the registry, add --pull missing")
 	case errors.Is(err, image.ErrNotFound):
 		return cli.Errorf(api.ExitNotFound, "%w", err).Hint("check the name and the tag").
 			Hint("for an image that only your Docker has: docker save %s | form ship -", ref)
@@ -104,9 +103,9 @@ func explainPull(err error, ref string, policy image.PullPolicy) error {
 		return cli.Errorf(api.ExitNotAllowed, "%w", err).Hint("log in: %s", login).
 			Hint("check the name too: many registries refuse access to images that do not exist")
 	case errors.As(err, &x509.UnknownAuthorityError{}):
-		return cli.Errorf(api.ExitUnreachable, "%w", err).Hint("if the registry has a certificate authority of its own, set SSL_CERT_FILE to its certificate")
+		return cli.Errorf(api.ExitUnreachable, "%w", err).Hint("if the registry uses a private certificate authority, set SSL_CERT_FILE to its certificate")
 	case errors.Is(err, image.ErrRateLimit):
-		return cli.Errorf(api.ExitUnreachable, "%w", err).Hint("%s sets a mirror", mirrorsVariable)
+		return cli.Errorf(api.ExitUnreachable, "%w", err).Hint("set %s to use a mirror", mirrorsVariable)
 	case errors.Is(err, image.ErrUnreachable):
 		return cli.Errorf(api.ExitUnreachable, "%w", err).
 			Hint("check the network; HTTPS_PROXY sets a proxy, and %s a mirror", mirrorsVariable)
@@ -136,16 +135,16 @@ func (a *app) loadImage(ctx context.Context, s *store.Store, path string) (*imag
 
 // pruneImageCache forgets the images whose layers the store no longer has.
 func (a *app) pruneImageCache(s *store.Store) error {
-	im, err := a.importer(s)
+	im, err := a.newImporter(s)
 	if err == nil {
 		_, err = im.Prune()
 	}
 	return err
 }
 
-// putImagePack signs a pack that runs the image as cfg says, with the default base's kernel.
+// putImagePack signs a pack that runs the image with cfg, on the default base's kernel.
 func (a *app) putImagePack(ctx context.Context, s *store.Store, name string, img *image.Image, cfg store.RunConfig) (cid.Cid, error) {
-	base, err := a.needBase(ctx, s, formfile.DefaultFrom)
+	base, err := a.ensureBase(ctx, s, formfile.DefaultFrom)
 	if err != nil {
 		return cid.Undef, err
 	}
@@ -157,7 +156,7 @@ func (a *app) putImagePack(ctx context.Context, s *store.Store, name string, img
 
 // signPack stores a pack with this user as its author.
 func (a *app) signPack(ctx context.Context, s *store.Store, root store.Root) (cid.Cid, error) {
-	key, err := a.key()
+	key, err := a.openKey()
 	if err != nil {
 		return cid.Undef, fmt.Errorf("sign pack %s: %w", root.Name, err)
 	}

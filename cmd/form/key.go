@@ -21,53 +21,52 @@ import (
 	"github.com/formthefog/formation/crdt/stmt"
 )
 
-func newKey(a *app) *cobra.Command {
-	return group("key", "the owner's key", newKeyNew(a), newKeyImport(a), newKeyShow(a),
-		group("device", "keys that speak for the owner", newDeviceAdd(a), newDeviceLs(a), newDeviceRm(a)))
+func newKeyCommand(a *app) *cobra.Command {
+	return newGroupCommand("key", "manage the owner's key and devices", newKeyNewCommand(a), newKeyImportCommand(a), newKeyShowCommand(a),
+		newGroupCommand("device", "manage the keys that act for the owner", newKeyDeviceAddCommand(a), newKeyDeviceLsCommand(a), newKeyDeviceRmCommand(a)))
 }
 
 type keyOptions struct {
-	protection
+	keyProtection
 	out   string
 	words int
 	yes   bool
-	bytes bool // take the passphrase byte for byte
+	bytes bool // do not normalize the passphrase
 }
 
 func (o *keyOptions) addFlags(f *pflag.FlagSet) {
 	f.StringVar(&o.out, "out", "", "the key file to write (default: the kit's)")
-	f.StringVar(&o.passwordFile, "password-file", "", "file that holds the key's password")
+	f.StringVar(&o.passwordFile, "password-file", "", "read the key's password from this file")
 	f.BoolVar(&o.plain, "no-password", false, "do not encrypt the key")
-	f.BoolVar(&o.force, "force", false, "replace a key that is there; without its words it is lost")
-	f.BoolVarP(&o.yes, "yes", "y", false, "ask nothing")
+	f.BoolVar(&o.force, "force", false, "replace an existing key; only its recovery words can bring it back")
+	f.BoolVarP(&o.yes, "yes", "y", false, "ask no questions")
 }
 
-func newKeyNew(a *app) *cobra.Command {
+func newKeyNewCommand(a *app) *cobra.Command {
 	var o keyOptions
 	c := &cobra.Command{
-		Use: "new", Short: "make a new owner's key",
-		Long: `Makes a key, shows its words once on stderr, and prints its peer ID and public key.
-Write the words down: they are the only way to get the key back.`,
+		Use: "new", Short: "create an owner's key",
+		Long: `Creates a key, shows its recovery words once on stderr, and prints its peer ID and public
+key. Write the words down: they are the only way to recover the key.`,
 		Args: noArgs(),
 		RunE: func(*cobra.Command, []string) error { return a.runKeyNew(o) },
 	}
 	o.addFlags(c.Flags())
-	c.Flags().IntVar(&o.words, "words", 24, "how many words: 12 or 24")
+	c.Flags().IntVar(&o.words, "words", 24, "number of recovery words: 12 or 24")
 	return c
 }
 
-func newKeyImport(a *app) *cobra.Command {
+func newKeyImportCommand(a *app) *cobra.Command {
 	var o keyOptions
 	c := &cobra.Command{
-		Use: "import [FILE]", Short: "restore an owner's key from its words",
-		Long: `Reads the 12 or 24 words (or a raw seed of 64 hexadecimal digits) from FILE, or
-from standard input, and writes the key. A passphrase that was used with the
-words is taken from FORM_PASSPHRASE. Everything
-that key has shipped is yours again: form ls.
+		Use: "import [FILE]", Short: "restore an owner's key from its recovery words",
+		Long: `Reads 12 or 24 recovery words, or a seed of 64 hexadecimal digits, from FILE or standard
+input, and writes the key. If the words had a passphrase, set FORM_PASSPHRASE. Afterwards
+form ls shows the key's instances again.
 
-A letter such as ü can be stored in two ways. Both give the same key, as BIP-39 says.
-The first versions of form took the bytes as they were, and made another key of some
-passphrases; --passphrase-bytes brings such a key back.`,
+Unicode can encode a letter such as ü in two ways. Both give the same key, as BIP-39
+requires. Early versions of form did not normalize the passphrase, and derived a different
+key from some passphrases; --passphrase-bytes recovers such a key.`,
 		Args: argsBetween(0, 1, "at most one FILE"),
 		RunE: func(_ *cobra.Command, args []string) error {
 			file := "-"
@@ -78,13 +77,13 @@ passphrases; --passphrase-bytes brings such a key back.`,
 		},
 	}
 	o.addFlags(c.Flags())
-	c.Flags().BoolVar(&o.bytes, "passphrase-bytes", false, "take FORM_PASSPHRASE byte for byte, as the first versions of form did")
+	c.Flags().BoolVar(&o.bytes, "passphrase-bytes", false, "use FORM_PASSPHRASE byte for byte, as early versions of form did")
 	return c
 }
 
-func newKeyShow(a *app) *cobra.Command {
+func newKeyShowCommand(a *app) *cobra.Command {
 	return &cobra.Command{
-		Use: "show", Short: "the owner's peer ID and public key", Args: noArgs(),
+		Use: "show", Short: "print the owner's peer ID and public key", Args: noArgs(),
 		RunE: func(*cobra.Command, []string) error {
 			k, err := a.ownKey()
 			if err != nil {
@@ -97,24 +96,24 @@ func newKeyShow(a *app) *cobra.Command {
 
 func (a *app) runKeyNew(o keyOptions) error {
 	a.assumeYes = o.yes
-	path, own, err := a.freePath(o)
+	path, own, err := a.newKeyPath(o)
 	if err != nil {
 		return err
 	}
-	words, key, err := makeKey(o.words)
+	words, key, err := generateKey(o.words)
 	if err != nil {
 		return err
 	}
-	if err := a.storeKey(path, key, o.protection, own); err != nil {
+	if err := a.storeKey(path, key, o.keyProtection, own); err != nil {
 		return err
 	}
-	a.showWords(words)
+	a.showRecoveryWords(words)
 	return a.answerKey(stmt.KeyOf(key), path)
 }
 
 func (a *app) runKeyImport(file string, o keyOptions) error {
 	a.assumeYes = o.yes
-	path, own, err := a.freePath(o)
+	path, own, err := a.newKeyPath(o)
 	if err != nil {
 		return err
 	}
@@ -126,19 +125,19 @@ func (a *app) runKeyImport(file string, o keyOptions) error {
 	if o.bytes {
 		key, err = a.keyFromBytes(words)
 	} else {
-		key, err = a.keyOrOlder(words, o.older(file))
+		key, err = a.keyFromWordsOrWarn(words, o.legacyImportCommand(file))
 	}
 	if err != nil {
 		return err
 	}
-	if err := a.storeKey(path, key, o.protection, own); err != nil {
+	if err := a.storeKey(path, key, o.keyProtection, own); err != nil {
 		return err
 	}
 	return a.answerKey(stmt.KeyOf(key), path)
 }
 
-// makeKey makes words and the key they stand for.
-func makeKey(n int) (words string, key ed25519.PrivateKey, err error) {
+// generateKey returns n recovery words and the key derived from them.
+func generateKey(n int) (words string, key ed25519.PrivateKey, err error) {
 	if n != 12 && n != 24 {
 		return "", nil, cli.Errorf(api.ExitUsage, "--words: %d is neither 12 nor 24", n)
 	}
@@ -149,12 +148,12 @@ func makeKey(n int) (words string, key ed25519.PrivateKey, err error) {
 	return words, key, err
 }
 
-// olderKey is the command that makes the kit's key as the first versions of form did.
-const olderKey = "form key import --passphrase-bytes --force"
+// legacyImport derives the kit's key as early versions of form did.
+const legacyImport = "form key import --passphrase-bytes --force"
 
-// older is the command that does the same import as the first versions of form did.
-func (o keyOptions) older(file string) string {
-	command := olderKey
+// legacyImportCommand returns the command that repeats this import with --passphrase-bytes.
+func (o keyOptions) legacyImportCommand(file string) string {
+	command := legacyImport
 	if o.out != "" {
 		command += " --out " + shellWord(o.out)
 	}
@@ -164,7 +163,7 @@ func (o keyOptions) older(file string) string {
 	return command
 }
 
-// shellWord quotes a path, if need be, for a command that is to be typed.
+// shellWord quotes a path for a shell, if necessary.
 func shellWord(path string) string {
 	plain := func(r rune) bool {
 		return r == '/' || r == '.' || r == '-' || r == '_' || unicode.IsLetter(r) || unicode.IsDigit(r)
@@ -175,60 +174,60 @@ func shellWord(path string) string {
 	return "'" + strings.ReplaceAll(path, "'", `'\''`) + "'"
 }
 
-// keyFromWords is the key of words and FORM_PASSPHRASE.
+// keyFromWords derives the key from the words and FORM_PASSPHRASE.
 func (a *app) keyFromWords(words string) (ed25519.PrivateKey, error) {
-	return a.keyOrOlder(words, olderKey)
+	return a.keyFromWordsOrWarn(words, legacyImport)
 }
 
-// keyOrOlder is keyFromWords. If the first versions of form made another key of the same
-// words and passphrase, it names that key, and the command that makes it.
-func (a *app) keyOrOlder(words, command string) (ed25519.PrivateKey, error) {
+// keyFromWordsOrWarn is keyFromWords. If early versions of form derived a different key from the
+// same input, it warns and names command as the way to get that key.
+func (a *app) keyFromWordsOrWarn(words, command string) (ed25519.PrivateKey, error) {
 	passphrase := a.getenv("FORM_PASSPHRASE")
 	key, err := keystore.Import(words, passphrase)
 	if err != nil {
-		return nil, wrongWords(err)
+		return nil, explainBadWords(err)
 	}
 	if keystore.Normal(passphrase) {
 		return key, nil
 	}
 	first, err := keystore.ImportBytes(words, passphrase)
 	if err != nil {
-		return nil, wrongWords(err)
+		return nil, explainBadWords(err)
 	}
-	a.p.Warn("the passphrase has letters that the first versions of form read in another way.\n"+
-		"They made the key %s of it; this one is %s.\n"+
-		"If your instances belong to the first: %s", stmt.KeyOf(first), stmt.KeyOf(key), command)
+	a.p.Warn("the passphrase has letters that early versions of form encoded differently.\n"+
+		"They derived the key %s from it; this version derives %s.\n"+
+		"If your instances belong to the first key, run: %s", stmt.KeyOf(first), stmt.KeyOf(key), command)
 	return key, nil
 }
 
-// keyFromBytes is keyFromWords as the first versions of form read a passphrase.
+// keyFromBytes is keyFromWords without normalizing the passphrase.
 func (a *app) keyFromBytes(words string) (ed25519.PrivateKey, error) {
 	key, err := keystore.ImportBytes(words, a.getenv("FORM_PASSPHRASE"))
 	if err != nil {
-		return nil, wrongWords(err)
+		return nil, explainBadWords(err)
 	}
 	return key, nil
 }
 
-func wrongWords(err error) error {
-	return cli.Errorf(api.ExitUsage, "%w", err).Hint("12 or 24 English words in their order, separated by spaces, or a seed of 64 hexadecimal digits")
+func explainBadWords(err error) error {
+	return cli.Errorf(api.ExitUsage, "%w", err).Hint("enter the 12 or 24 English words in order, separated by spaces, or a seed of 64 hexadecimal digits")
 }
 
 func (a *app) readWords(file string) (string, error) {
 	if file != "-" {
-		b, err := readSmall(file)
+		b, err := readSmallFile(file)
 		return strings.Join(strings.Fields(string(b)), " "), err
 	}
-	if a.interactive() {
-		return a.readPassword("the 12 or 24 words (not shown): ")
+	if a.isInteractive() {
+		return a.readPassword("the 12 or 24 recovery words (not shown): ")
 	}
 	b, err := readLimited(a.stdin, "standard input")
 	return strings.Join(strings.Fields(string(b)), " "), err
 }
 
-// freePath is where a key may be written, and the kit's configuration if the key
-// will be the kit's own.
-func (a *app) freePath(o keyOptions) (path string, own *kit.Config, err error) {
+// newKeyPath returns the file for a new key. own is the kit's configuration if the key will be the
+// kit's, and otherwise nil.
+func (a *app) newKeyPath(o keyOptions) (path string, own *kit.Config, err error) {
 	path, c, err := a.keyPath()
 	if err != nil {
 		return "", nil, err
@@ -245,15 +244,15 @@ func (a *app) freePath(o keyOptions) (path string, own *kit.Config, err error) {
 	case err != nil:
 		return "", nil, err
 	case !o.force:
-		return "", nil, cli.Errorf(api.ExitFailed, "there is a key already: %s", path).
-			Hint("another file: --out FILE").Hint("replace it, if its words are written down: --force")
+		return "", nil, cli.Errorf(api.ExitFailed, "a key already exists: %s", path).
+			Hint("use --out to write another file").Hint("use --force to replace the key, if you have its recovery words")
 	}
 	return path, own, nil
 }
 
-// storeKey writes a key. As the kit's own it also enters the kit's configuration,
-// c, which is written too, with the SSH key made from it.
-func (a *app) storeKey(path string, key ed25519.PrivateKey, p protection, c *kit.Config) error {
+// storeKey writes a key. If c is not nil, the key is the kit's: storeKey then also updates and
+// saves c, and writes the derived SSH key.
+func (a *app) storeKey(path string, key ed25519.PrivateKey, p keyProtection, c *kit.Config) error {
 	password, file, err := a.newPassword(p, passwordBeside(path))
 	if err != nil {
 		return err
@@ -267,18 +266,17 @@ func (a *app) storeKey(path string, key ed25519.PrivateKey, p protection, c *kit
 	if c == nil {
 		return nil
 	}
-	a.opened = key
+	a.openedKey = key
 	c.Owner, c.PasswordFile = stmt.KeyOf(key).String(), file
-	if err := kit.Save(a.dir(), *c); err != nil {
+	if err := kit.Save(a.kitDir(), *c); err != nil {
 		return err
 	}
-	return kit.WriteSSHKey(a.dir().SSHKey(), key)
+	return kit.WriteSSHKey(a.kitDir().SSHKey(), key)
 }
 
-// showWords shows the words of a new key, once.
-func (a *app) showWords(words string) {
+func (a *app) showRecoveryWords(words string) {
 	var b strings.Builder
-	b.WriteString("The words of the new key. Write them down now: they are shown this once, and\nlost words cannot be recovered by anyone.\n\n")
+	b.WriteString("The recovery words of the new key. Write them down now: they are shown only once, and\nlost words cannot be recovered by anyone.\n\n")
 	for i, w := range strings.Fields(words) {
 		fmt.Fprintf(&b, "%4d %-10s", i+1, w)
 		if i%6 == 5 {

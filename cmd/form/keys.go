@@ -21,143 +21,141 @@ import (
 	"github.com/formthefog/formation/crdt/stmt"
 )
 
-// keyPath is the owner's key file: FORM_KEY_FILE, else the kit's.
+// keyPath returns the owner's key file: FORM_KEY_FILE, or else the kit's.
 func (a *app) keyPath() (path string, c kit.Config, err error) {
-	c, err = a.kit()
+	c, err = a.loadKit()
 	if p := a.getenv("FORM_KEY_FILE"); p != "" {
 		return p, c, err
 	}
-	return c.KeyPath(a.dir()), c, err
+	return c.KeyPath(a.kitDir()), c, err
 }
 
-// key opens the owner's key. It is opened once.
-func (a *app) key() (ed25519.PrivateKey, error) {
-	if a.opened != nil {
-		return a.opened, nil
+// openKey returns the caller's private key. It decrypts the file only once.
+func (a *app) openKey() (ed25519.PrivateKey, error) {
+	if a.openedKey != nil {
+		return a.openedKey, nil
 	}
 	path, c, err := a.keyPath()
 	if err != nil {
 		return nil, err
 	}
 	if _, err := os.Stat(path); errors.Is(err, fs.ErrNotExist) {
-		return nil, a.noKey(path)
+		return nil, a.missingKeyError(path)
 	}
-	key, err := keystore.Load(path, func() ([]byte, error) { return a.password(path, c) })
+	key, err := keystore.Load(path, func() ([]byte, error) { return a.findPassword(path, c) })
 	if err != nil {
 		return nil, err
 	}
-	a.opened = key
+	a.openedKey = key
 	return key, nil
 }
 
-func (a *app) noKey(path string) error {
+func (a *app) missingKeyError(path string) error {
 	if a.getenv("FORM_KEY_FILE") != "" {
 		return cli.Errorf(api.ExitNotFound, "FORM_KEY_FILE: %s does not exist", path)
 	}
 	e := cli.Errorf(api.ExitNotFound, "there is no key yet (%s)", path)
-	return e.Hint("make a kit: form kit init").Hint("or name a key: FORM_KEY_FILE=FILE")
+	return e.Hint("to create one: form kit init").Hint("or set FORM_KEY_FILE to an existing key")
 }
 
-// speaksFor is the owner whose device the caller's key is, by FORM_OWNER; zero
-// when it is not set.
-func (a *app) speaksFor() (stmt.Key, error) {
+// ownerFromEnv returns FORM_OWNER, the owner that the caller's device key acts for. It returns the
+// zero key if the variable is unset.
+func (a *app) ownerFromEnv() (stmt.Key, error) {
 	text := a.getenv("FORM_OWNER")
 	if text == "" {
 		return stmt.Key{}, nil
 	}
 	k, err := stmt.ParseKey(text)
 	if err != nil {
-		return k, cli.Errorf(api.ExitUsage, "FORM_OWNER: %w", err).Hint("the owner's peer ID: form key show, with the owner's key")
+		return k, cli.Errorf(api.ExitUsage, "FORM_OWNER: %w", err).Hint("set it to the peer ID that form key show prints on the owner's machine")
 	}
 	return k, nil
 }
 
-// ownKey is the caller's own key, which is the owner's or a device's.
+// ownKey returns the caller's own public key, which is an owner's or a device's.
 func (a *app) ownKey() (stmt.Key, error) {
 	if a.getenv("FORM_OWNER") == "" {
-		return a.owner()
+		return a.ownerKey()
 	}
-	key, err := a.key()
+	key, err := a.openKey()
 	if err != nil {
 		return stmt.Key{}, err
 	}
 	return stmt.KeyOf(key), nil
 }
 
-// owner is who the caller is or speaks for, without opening the key where the kit
-// says it.
-func (a *app) owner() (stmt.Key, error) {
-	if k, err := a.speaksFor(); err != nil || !k.IsZero() {
+// ownerKey returns the owner that the caller is or acts for. It opens the key only if neither
+// FORM_OWNER nor the kit names the owner.
+func (a *app) ownerKey() (stmt.Key, error) {
+	if k, err := a.ownerFromEnv(); err != nil || !k.IsZero() {
 		return k, err
 	}
-	if a.opened == nil && a.getenv("FORM_KEY_FILE") == "" {
-		c, err := a.kit()
+	if a.openedKey == nil && a.getenv("FORM_KEY_FILE") == "" {
+		c, err := a.loadKit()
 		if err != nil {
 			return stmt.Key{}, err
 		}
 		if c.Owner != "" {
 			k, err := stmt.ParseKey(c.Owner)
 			if err != nil {
-				return k, cli.Errorf(api.ExitUsage, "owner in %s: %w", a.dir().File(), err)
+				return k, cli.Errorf(api.ExitUsage, "owner in %s: %w", a.kitDir().File(), err)
 			}
 			return k, nil
 		}
 	}
-	key, err := a.key()
+	key, err := a.openKey()
 	if err != nil {
 		return stmt.Key{}, err
 	}
 	return stmt.KeyOf(key), nil
 }
 
-// passwordBeside is where a password that form made for a key is kept: every
-// key has its own.
+// passwordBeside returns the file for a password that form generated for a key.
 func passwordBeside(key string) string { return key + ".password" }
 
-// passwordFile is where the password of an existing key may be: what the kit
-// names for its own key, and beside any other.
+// passwordFile returns the file that may contain an existing key's password. For the kit's key, the
+// file that the kit names comes first; for other keys, the file beside the key does.
 func (a *app) passwordFile(path string, c kit.Config) string {
-	if named := c.PasswordPath(a.dir()); named != "" && path == c.KeyPath(a.dir()) {
+	if named := c.PasswordPath(a.kitDir()); named != "" && path == c.KeyPath(a.kitDir()) {
 		return named
 	}
 	if _, err := os.Stat(passwordBeside(path)); err == nil {
 		return passwordBeside(path)
 	}
-	return c.PasswordPath(a.dir())
+	return c.PasswordPath(a.kitDir())
 }
 
-// password opens an existing key: FORM_PASSWORD, FORM_PASSWORD_FILE,
-// PASSWORD (the seed's name), the key's password file, else a question where somebody is there to answer.
-func (a *app) password(path string, c kit.Config) ([]byte, error) {
+// findPassword returns the password of an existing key. It tries FORM_PASSWORD, FORM_PASSWORD_FILE,
+// PASSWORD and the key's password file, and then asks on the terminal.
+func (a *app) findPassword(path string, c kit.Config) ([]byte, error) {
 	given, err := a.givenPassword(a.passwordFile(path, c))
 	if err != nil || given != "" {
 		return []byte(given), err
 	}
-	if !a.interactive() {
-		return nil, cli.Errorf(api.ExitNotAllowed, "%s is encrypted, and nobody is there to type its password", path).
-			Hint("set FORM_PASSWORD, or FORM_PASSWORD_FILE to a file that holds it")
+	if !a.isInteractive() {
+		return nil, cli.Errorf(api.ExitNotAllowed, "%s is encrypted, and there is no terminal to ask for its password", path).
+			Hint("set FORM_PASSWORD, or set FORM_PASSWORD_FILE to a file that contains the password")
 	}
-	if a.typed, err = a.readPassword("password of " + path + ": "); err != nil {
+	if a.typedPassword, err = a.readPassword("password of " + path + ": "); err != nil {
 		return nil, err
 	}
-	return []byte(a.typed), nil
+	return []byte(a.typedPassword), nil
 }
 
-// givenPassword is the password that the environment or a file gives; "" for
-// none.
+// givenPassword returns the password from the environment or from file, or "" if there is none.
 func (a *app) givenPassword(file string) (string, error) {
 	if p := a.getenv("FORM_PASSWORD"); p != "" {
 		return p, nil
 	}
 	if f := a.getenv("FORM_PASSWORD_FILE"); f != "" {
 		file = f
-	} else if p := a.getenv("PASSWORD"); p != "" { // may be another program's: what is form's own comes first
+	} else if p := a.getenv("PASSWORD"); p != "" { // last, because it may be meant for another program
 		return p, nil
 	}
 	if file == "" {
 		return "", nil
 	}
-	b, err := readSmall(file)
+	b, err := readSmallFile(file)
 	if err != nil {
 		return "", fmt.Errorf("password file: %w", err)
 	}
@@ -168,8 +166,8 @@ func (a *app) givenPassword(file string) (string, error) {
 	return p, nil
 }
 
-// readSmall reads a file that a person wrote.
-func readSmall(file string) ([]byte, error) {
+// readSmallFile reads a file of at most 64 KiB.
+func readSmallFile(file string) ([]byte, error) {
 	f, err := os.Open(file)
 	if err != nil {
 		return nil, err
@@ -185,7 +183,7 @@ func readLimited(r io.Reader, name string) ([]byte, error) {
 		return nil, err
 	}
 	if len(b) > most {
-		return nil, cli.Errorf(api.ExitUsage, "%s has more than %d bytes", name, most)
+		return nil, cli.Errorf(api.ExitUsage, "%s is larger than %d bytes", name, most)
 	}
 	return b, nil
 }
@@ -193,7 +191,7 @@ func readLimited(r io.Reader, name string) ([]byte, error) {
 func (a *app) readPassword(prompt string) (string, error) {
 	f, ok := a.stdin.(*os.File)
 	if !ok {
-		return "", cli.Errorf(api.ExitUsage, "standard input is no terminal")
+		return "", cli.Errorf(api.ExitUsage, "standard input is not a terminal")
 	}
 	if _, err := fmt.Fprint(a.stderr, prompt); err != nil {
 		return "", fmt.Errorf("ask for the password: %w", err)
@@ -208,8 +206,7 @@ func (a *app) readPassword(prompt string) (string, error) {
 	return string(b), nil
 }
 
-// ask runs a wizard on the terminal.
-func (a *app) ask(ctx context.Context, f *huh.Form) error {
+func (a *app) runWizard(ctx context.Context, f *huh.Form) error {
 	err := f.WithInput(a.stdin).WithOutput(a.stderr).RunWithContext(ctx)
 	if errors.Is(err, huh.ErrUserAborted) {
 		return context.Canceled
@@ -217,22 +214,22 @@ func (a *app) ask(ctx context.Context, f *huh.Form) error {
 	return err
 }
 
-// protection says how a new key is kept.
-type protection struct {
-	plain        bool   // unencrypted, because the user asked for it
+// keyProtection holds the flags for storing a new key.
+type keyProtection struct {
+	plain        bool   // --no-password
 	passwordFile string // --password-file
-	force        bool   // replace what is there
+	force        bool   // replace existing files
 }
 
-// newPassword is the password of a key that is being written; "" with plain.
-// With nobody to ask it makes one, kept in the file beside, which is not another
-// key's: one that is there is replaced only by force.
-func (a *app) newPassword(p protection, beside string) (password, file string, err error) {
+// newPassword returns the password for a new key, or "" with p.plain. If none is given and it
+// cannot ask, it generates one and writes it to the file beside. That file may belong to another
+// key, so replacing it needs p.force.
+func (a *app) newPassword(p keyProtection, beside string) (password, file string, err error) {
 	if p.plain {
 		return "", "", nil
 	}
 	if p.passwordFile != "" {
-		b, err := readSmall(p.passwordFile)
+		b, err := readSmallFile(p.passwordFile)
 		if err != nil {
 			return "", "", fmt.Errorf("password file: %w", err)
 		}
@@ -245,12 +242,12 @@ func (a *app) newPassword(p protection, beside string) (password, file string, e
 	if password, err = a.givenPassword(""); err != nil || password != "" {
 		return password, "", err
 	}
-	if a.interactive() && !a.assumeYes {
+	if a.isInteractive() && !a.assumeYes {
 		return a.askNewPassword()
 	}
 	if _, err := os.Lstat(beside); err == nil && !p.force {
-		return "", "", cli.Errorf(api.ExitFailed, "there is a password already: %s", beside).
-			Hint("give the new key another: FORM_PASSWORD or --password-file FILE").Hint("replace it, if nothing needs it any more: --force")
+		return "", "", cli.Errorf(api.ExitFailed, "a password file already exists: %s", beside).
+			Hint("give the new key its own password with FORM_PASSWORD or --password-file").Hint("use --force to replace the file, if no key needs it any more")
 	} else if err != nil && !errors.Is(err, fs.ErrNotExist) {
 		return "", "", err
 	}
@@ -258,7 +255,7 @@ func (a *app) newPassword(p protection, beside string) (password, file string, e
 	if err := kit.WriteFile(beside, []byte(password+"\n")); err != nil {
 		return "", "", err
 	}
-	a.p.Note("no password was given: a random one is in %s\nhint: give your own with FORM_PASSWORD, --password-file, or --no-password for none", beside)
+	a.p.Note("no password was given, so form wrote a random one to %s\nhint: to choose your own, use FORM_PASSWORD or --password-file; for none, use --no-password", beside)
 	return password, beside, nil
 }
 
@@ -269,16 +266,16 @@ func (a *app) askNewPassword() (password, file string, err error) {
 			return "", "", err
 		}
 		if len(first) < 8 {
-			a.p.Warn("that is shorter than 8 characters")
+			a.p.Warn("the password is shorter than 8 characters")
 			continue
 		}
-		again, err := a.readPassword("the same again: ")
+		again, err := a.readPassword("repeat the password: ")
 		if err != nil {
 			return "", "", err
 		}
 		if first == again {
 			return first, "", nil
 		}
-		a.p.Warn("the two are not the same")
+		a.p.Warn("the passwords do not match")
 	}
 }

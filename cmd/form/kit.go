@@ -23,7 +23,7 @@ import (
 	"github.com/formthefog/formation/crdt/stmt"
 )
 
-// The answers to the key question.
+// Values of --key.
 const (
 	keyNew    = "new"
 	keyImport = "import"
@@ -32,7 +32,7 @@ const (
 )
 
 type kitOptions struct {
-	protection
+	keyProtection
 	yes      bool
 	ticket   string
 	hosts    []string
@@ -44,51 +44,51 @@ type kitOptions struct {
 	join     bool
 	base     bool
 
-	entered string // words typed into the wizard
+	entered string // recovery words typed into the wizard
 }
 
-func newKit(a *app) *cobra.Command {
-	return group("kit", "set up this machine", newKitInit(a),
-		group("operator", "for who runs nodes", newOperatorConfig(a)))
+func newKitCommand(a *app) *cobra.Command {
+	return newGroupCommand("kit", "set up this machine", newKitInitCommand(a),
+		newGroupCommand("operator", "set up a node on this machine", newKitOperatorConfigCommand(a)))
 }
 
-func newKitInit(a *app) *cobra.Command {
+func newKitInitCommand(a *app) *cobra.Command {
 	var o kitOptions
 	c := &cobra.Command{
-		Use: "init", Short: "make the developer's kit: key, swarm, SSH key",
-		Long: `Asks which swarm to use and which key to own things with, and writes the kit's
-folder. Every question has a flag; --yes asks nothing and takes the defaults: a
-new key, and the local formd. Run again it keeps the key and changes what its
-flags say.`,
+		Use: "init", Short: "create the kit: your key, your swarm and your SSH key",
+		Long: `Asks which swarm and which key to use, and writes the kit, the folder with your key and
+settings. Every question has a flag. --yes asks nothing and uses the defaults: a new key
+and the local formd. If a kit exists, the command keeps its key and changes only the
+settings that you pass.`,
 		Args: noArgs(),
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			return a.runKitInit(cmd.Context(), o, cmd.Flags().Changed)
 		},
 	}
 	f := c.Flags()
-	f.BoolVarP(&o.yes, "yes", "y", false, "ask nothing, take the defaults")
-	f.BoolVar(&o.force, "force", false, "begin anew: replace the configuration, and the key with --key new or import")
+	f.BoolVarP(&o.yes, "yes", "y", false, "ask no questions, and use the defaults")
+	f.BoolVar(&o.force, "force", false, "start again: replace the configuration, and with --key new or import also the key")
 	f.StringVar(&o.ticket, "ticket", "", "the swarm's ticket")
-	f.StringArrayVar(&o.hosts, "host", nil, "multiaddr of a peer to ask when no formd runs here (repeatable)")
-	f.StringVar(&o.api, "api", "", "unix socket of the local formd (default: the usual place)")
-	f.StringVar(&o.key, "key", "", "new, import or none (default: new; a key that is there is kept)")
-	f.IntVar(&o.words, "words", 24, "words of a new key: 12 or 24")
-	f.StringVar(&o.wordFile, "words-file", "", "file with the words, for --key import (- is standard input)")
-	f.StringVar(&o.passwordFile, "password-file", "", "file that holds the key's password")
+	f.StringArrayVar(&o.hosts, "host", nil, "multiaddr of a peer to use when no formd runs on this machine (repeatable)")
+	f.StringVar(&o.api, "api", "", "unix socket of the local formd (default: formd's default socket)")
+	f.StringVar(&o.key, "key", "", "new, import or none (default: keep an existing key, else new)")
+	f.IntVar(&o.words, "words", 24, "number of recovery words for a new key: 12 or 24")
+	f.StringVar(&o.wordFile, "words-file", "", "file with the recovery words, for --key import (- for standard input)")
+	f.StringVar(&o.passwordFile, "password-file", "", "read the key's password from this file")
 	f.BoolVar(&o.plain, "no-password", false, "do not encrypt the key")
-	f.StringArrayVar(&o.sshKeys, "ssh-key", nil, "further SSH public key, or a file of them, to let into every instance (repeatable)")
-	f.BoolVar(&o.base, "base", false, "have the image that packs build on: from the swarm, else made from the Debian archive in some minutes")
-	f.BoolVar(&o.join, "join-formnet", false, "have an interface on the mesh on this machine: says how to join")
+	f.StringArrayVar(&o.sshKeys, "ssh-key", nil, "additional SSH public key, or file of keys, that may log in to every instance (repeatable)")
+	f.BoolVar(&o.base, "base", false, "also get the default base: from the swarm, or else by a build of a few minutes")
+	f.BoolVar(&o.join, "join-formnet", false, "record that this machine should join the mesh, and print the command for it")
 	return c
 }
 
 func (a *app) runKitInit(ctx context.Context, o kitOptions, given func(string) bool) error {
 	a.assumeYes = o.yes
-	if !o.yes && !a.interactive() {
-		return cli.Errorf(api.ExitUsage, "kit init asks questions, and standard input or error is no terminal").
-			Hint("take the defaults: form kit init --yes").Hint("or answer by flags: form kit init --help")
+	if !o.yes && !a.isInteractive() {
+		return cli.Errorf(api.ExitUsage, "form kit init asks questions, but standard input or standard error is not a terminal").
+			Hint("to use the defaults: form kit init --yes").Hint("to see the flag for each question: form kit init --help")
 	}
-	dir := a.dir()
+	dir := a.kitDir()
 	c, err := kit.Load(dir)
 	if err != nil && !errors.Is(err, kit.ErrNone) && !o.force {
 		return err
@@ -115,7 +115,7 @@ func (a *app) runKitInit(ctx context.Context, o kitOptions, given func(string) b
 	if err := o.check(haveKey); err != nil {
 		return err
 	}
-	if err := o.into(&c, given, a.p); err != nil {
+	if err := o.applyTo(&c, given, a.p); err != nil {
 		return err
 	}
 	if o.base && c.Ticket == "" && a.getenv("FORM_TICKET") == "" {
@@ -127,16 +127,16 @@ func (a *app) runKitInit(ctx context.Context, o kitOptions, given func(string) b
 	return a.prepareBase(ctx)
 }
 
-// check judges every answer before anything is written.
+// check validates every answer. Call it before writing anything.
 func (o *kitOptions) check(haveKey bool) error {
 	switch {
 	case !slices.Contains([]string{keyNew, keyImport, keyNone, keyKeep}, o.key):
 		return cli.Errorf(api.ExitUsage, "--key: %q is not new, import or none", o.key)
 	case haveKey && !o.force && (o.key == keyNew || o.key == keyImport):
-		return cli.Errorf(api.ExitFailed, "there is a key already, and replacing it loses it unless its words are written down").
-			Hint("keep it: leave --key out").Hint("replace it: --force")
+		return cli.Errorf(api.ExitFailed, "a key already exists; if you replace it, only its recovery words can bring it back").
+			Hint("to keep it, omit --key").Hint("to replace it, add --force")
 	case o.key == keyImport && o.wordFile == "" && o.entered == "":
-		return cli.Errorf(api.ExitUsage, "--key import needs the words").Hint("--words-file FILE, or --words-file - for standard input")
+		return cli.Errorf(api.ExitUsage, "--key import needs the recovery words").Hint("name a file with --words-file, or use --words-file - for standard input")
 	case o.words != 12 && o.words != 24:
 		return cli.Errorf(api.ExitUsage, "--words: %d is neither 12 nor 24", o.words)
 	}
@@ -151,16 +151,16 @@ func (o *kitOptions) check(haveKey bool) error {
 	return checkTicket(o.ticket)
 }
 
-// checkAPI accepts what --api and FORM_API do.
+// checkAPI validates a value of --api or FORM_API.
 func checkAPI(s string) error {
 	if s == "" || strings.HasPrefix(s, "/") || strings.HasPrefix(s, "unix://") && len(s) > len("unix://") {
 		return nil
 	}
-	return cli.Errorf(api.ExitUsage, "%q is not unix:///PATH", s).Hint("a peer's multiaddr goes to --peer")
+	return cli.Errorf(api.ExitUsage, "%q is not unix:///PATH", s).Hint("to connect to a multiaddr, use --peer")
 }
 
-// checkConfig judges every value of a kit's configuration, and the files that it
-// names; the key is not opened.
+// checkConfig validates a kit's configuration and the files that it names. It does not open the
+// key.
 func checkConfig(d kit.Dir, c kit.Config) error {
 	var errs []error
 	bad := func(key string, err error) {
@@ -181,7 +181,7 @@ func checkConfig(d kit.Dir, c kit.Config) error {
 		{"key-file", c.KeyFile, c.KeyPath(d)}, {"password-file", c.PasswordFile, c.PasswordPath(d)},
 	} {
 		if f.named != "" || f.key == "key-file" && c.Owner != "" {
-			bad(f.key, checkFile(f.path))
+			bad(f.key, checkReadableFile(f.path))
 		}
 	}
 	for _, s := range c.SSHKeys {
@@ -195,8 +195,7 @@ func checkConfig(d kit.Dir, c kit.Config) error {
 	return errors.Join(errs...)
 }
 
-// checkFile wants a file that can be read.
-func checkFile(path string) error {
+func checkReadableFile(path string) error {
 	f, err := os.Open(path)
 	if err != nil {
 		return err
@@ -204,7 +203,7 @@ func checkFile(path string) error {
 	defer f.Close()
 	info, err := f.Stat()
 	if err == nil && !info.Mode().IsRegular() {
-		err = fmt.Errorf("%s is no file", path)
+		err = fmt.Errorf("%s is not a regular file", path)
 	}
 	return err
 }
@@ -214,22 +213,21 @@ func checkTicket(s string) error {
 		return nil
 	}
 	if _, err := stmt.ParseTicket(s); err != nil {
-		return cli.Errorf(api.ExitUsage, "%w", err).Hint("a node that holds the network's root key prints one: form net invite")
+		return cli.Errorf(api.ExitUsage, "%w", err).Hint("to get a ticket, run this on a node that has the root key: form net invite")
 	}
 	return nil
 }
 
 func checkHost(s string) error {
 	if _, err := peer.AddrInfoFromString(s); err != nil {
-		return cli.Errorf(api.ExitUsage, "%q is no multiaddr that ends in /p2p/12D3Koo…", s).
-			Hint("formd prints it when it is ready, and `form node status` shows it")
+		return cli.Errorf(api.ExitUsage, "%q is not a multiaddr that ends in /p2p/12D3Koo…", s).
+			Hint("formd prints its multiaddr when it is ready; form node status also shows it")
 	}
 	return nil
 }
 
-// into writes the answers into the configuration; what was neither asked nor
-// given stays.
-func (o *kitOptions) into(c *kit.Config, given func(string) bool, p *cli.Printer) error {
+// applyTo copies the answers into c. Settings without an answer or a flag keep their values.
+func (o *kitOptions) applyTo(c *kit.Config, given func(string) bool, p *cli.Printer) error {
 	if o.ticket != "" || given("ticket") {
 		if o.ticket == "" && c.Ticket == "" {
 			p.Warn("--ticket is empty: the kit has no ticket")
@@ -259,20 +257,20 @@ func (o *kitOptions) into(c *kit.Config, given func(string) bool, p *cli.Printer
 	return nil
 }
 
-// askKit is the wizard. It asks what no flag has said.
+// askKit runs the wizard. The flags provide its initial answers.
 func (a *app) askKit(ctx context.Context, o *kitOptions, haveKey bool) error {
 	choices := []huh.Option[string]{
-		huh.NewOption("make a new key", keyNew), huh.NewOption("restore one from its words", keyImport),
-		huh.NewOption("none: FORM_KEY_FILE will name one", keyNone),
+		huh.NewOption("create a new key", keyNew), huh.NewOption("restore a key from its recovery words", keyImport),
+		huh.NewOption("none: I will set FORM_KEY_FILE", keyNone),
 	}
 	if haveKey {
-		choices = []huh.Option[string]{huh.NewOption("keep the key that is here", keyKeep)}
+		choices = []huh.Option[string]{huh.NewOption("keep the existing key", keyKeep)}
 	}
 	host := strings.Join(o.hosts, " ")
 	swarm := huh.NewGroup(
-		huh.NewInput().Title("Ticket of the swarm").Description("form1…, from `form net invite`. Empty: the formd on this machine, or an open network.").
+		huh.NewInput().Title("Ticket of the swarm").Description("form1…, from form net invite. Leave empty for the local formd or an open network.").
 			Value(&o.ticket).Validate(checkTicket),
-		huh.NewInput().Title("A peer to ask when no formd runs here").Description("A multiaddr that ends in /p2p/12D3Koo…; empty: those of the ticket.").
+		huh.NewInput().Title("Peer to use when no formd runs on this machine").Description("A multiaddr that ends in /p2p/12D3Koo…. Leave empty to use the ticket's peers.").
 			Value(&host).Validate(func(s string) error {
 			if s == "" {
 				return nil
@@ -280,13 +278,13 @@ func (a *app) askKit(ctx context.Context, o *kitOptions, haveKey bool) error {
 			return checkHost(s)
 		}),
 	)
-	key := huh.NewGroup(huh.NewSelect[string]().Title("The key that owns what you ship").Options(choices...).Value(&o.key))
+	key := huh.NewGroup(huh.NewSelect[string]().Title("Key that will own your instances").Options(choices...).Value(&o.key))
 	words := huh.NewGroup(huh.NewText().Title("Its 12 or 24 words").Value(&o.entered)).
 		WithHideFunc(func() bool { return o.key != keyImport || o.wordFile != "" })
-	mesh := huh.NewGroup(huh.NewConfirm().Title("Join formnet permanently?").
-		Description("An interface by which every program here reaches your instances. It needs root; `form ssh`, `form proxy` and `form forward` do not need it.").
+	mesh := huh.NewGroup(huh.NewConfirm().Title("Join the mesh (formnet) permanently?").
+		Description("Adds a network interface through which every program on this machine reaches your instances. It needs root. form ssh, form proxy and form forward work without it.").
 		Value(&o.join))
-	if err := a.ask(ctx, huh.NewForm(swarm, key, words, mesh)); err != nil {
+	if err := a.runWizard(ctx, huh.NewForm(swarm, key, words, mesh)); err != nil {
 		return err
 	}
 	if host != "" {
@@ -295,7 +293,7 @@ func (a *app) askKit(ctx context.Context, o *kitOptions, haveKey bool) error {
 	return nil
 }
 
-// kitAnswer is what kit init prints; never a secret.
+// kitAnswer is the output of form kit init. It never contains a secret.
 type kitAnswer struct {
 	Config    string `json:"config"`
 	KeyFile   string `json:"key_file"`
@@ -305,16 +303,16 @@ type kitAnswer struct {
 	Network   string `json:"network"`
 }
 
-// writeKit makes the key and writes everything; what can fail by what was given
-// comes before the first file.
+// writeKit creates the key and writes all files. Errors in the user's input are found before the
+// first write.
 func (a *app) writeKit(o kitOptions, c kit.Config) error {
-	path := c.KeyPath(a.dir())
+	path := c.KeyPath(a.kitDir())
 	var key ed25519.PrivateKey
 	var words string
 	var err error
 	switch o.key {
 	case keyNew:
-		words, key, err = makeKey(o.words)
+		words, key, err = generateKey(o.words)
 	case keyImport:
 		text := o.entered
 		if o.wordFile != "" {
@@ -327,40 +325,40 @@ func (a *app) writeKit(o kitOptions, c kit.Config) error {
 	switch {
 	case err != nil:
 	case key != nil:
-		err = a.storeKey(path, key, o.protection, &c)
+		err = a.storeKey(path, key, o.keyProtection, &c)
 	default:
-		err = kit.Save(a.dir(), c)
+		err = kit.Save(a.kitDir(), c)
 	}
 	if err != nil {
 		return err
 	}
 	if words != "" {
-		a.showWords(words)
+		a.showRecoveryWords(words)
 	}
 	return a.answerKit(o, path)
 }
 
 func (a *app) answerKit(o kitOptions, path string) error {
-	c, err := a.kit()
+	c, err := a.loadKit()
 	if err != nil {
 		return err
 	}
-	v := kitAnswer{Config: a.dir().File()}
+	v := kitAnswer{Config: a.kitDir().File()}
 	if c.Owner != "" {
 		k, err := stmt.ParseKey(c.Owner)
 		if err != nil {
 			return fmt.Errorf("owner: %w", err)
 		}
 		v.KeyFile, v.PeerID, v.PublicKey = path, k.String(), fmt.Sprintf("%x", k[:])
-		v.SSHKey = a.dir().SSHKey() + ".pub"
+		v.SSHKey = a.kitDir().SSHKey() + ".pub"
 	}
-	if t, err := a.ticket(c); err == nil && t != nil {
+	if t, err := a.findTicket(c); err == nil && t != nil {
 		v.Network = t.Name
-		switch ends, err := joinEnds(t); {
+		switch ends, err := inviteExpiry(t); {
 		case err != nil:
-			a.p.Warn("the ticket lets no new owner in: %v. If %s does not know your key yet, get a new one: form net invite --role owner prints it there", err, t.Name)
+			a.p.Warn("the ticket no longer admits new owners: %v. If network %s does not know your key yet, get a new ticket from a node that has the root key: form net invite --role owner", err, t.Name)
 		case !ends.IsZero():
-			a.p.Note("%s gets to know your key by your first command, such as form ls: run one before %s, when the ticket ends", t.Name, ends.UTC().Format(time.RFC3339))
+			a.p.Note("network %s admits your key at your first command, such as form ls; run one before the ticket expires at %s", t.Name, ends.UTC().Format(time.RFC3339))
 		}
 	}
 	if c.JoinFormnet {
@@ -368,14 +366,14 @@ func (a *app) answerKit(o kitOptions, path string) error {
 		if os.Geteuid() != 0 {
 			line = "sudo " + line
 		}
-		a.p.Note("an interface on the mesh: %s", line)
+		a.p.Note("to join the mesh: %s", line)
 	}
 	if o.key == keyNone {
-		a.p.Note("no key was made: set FORM_KEY_FILE, or form key new, form key import")
+		a.p.Note("no key was created; set FORM_KEY_FILE, or run form key new or form key import")
 	}
 	a.p.Note("next: form pack validate, form ship")
 	if v.Network == "" {
-		a.p.Note("to ship from a machine that is no node, you need a ticket of the network too: form kit init --ticket form1… (form net invite --role owner prints one, on the node with the network's root key)")
+		a.p.Note("to ship from a machine that is not a node, you also need a ticket: run form net invite --role owner on the node that has the root key, and pass the result to form kit init --ticket")
 	}
 	return a.p.Answer(v, func(w io.Writer) {
 		cli.Pairs(w, [2]string{"kit", v.Config}, [2]string{"key file", v.KeyFile}, [2]string{"peer ID", v.PeerID},
@@ -383,13 +381,12 @@ func (a *app) answerKit(o kitOptions, path string) error {
 	})
 }
 
-// newConfig is `form config`.
-func newConfig(a *app) *cobra.Command {
-	return group("config", "the kit's configuration", &cobra.Command{
-		Use: "check [FILE]", Short: "check the kit's configuration (formd's: formd config check)",
+func newConfigCommand(a *app) *cobra.Command {
+	return newGroupCommand("config", "work with the kit's configuration", &cobra.Command{
+		Use: "check [FILE]", Short: "check the kit's configuration (for a node's, use formd config check)",
 		Args: argsBetween(0, 1, "at most one FILE"),
 		RunE: func(_ *cobra.Command, args []string) error {
-			file := a.dir().File()
+			file := a.kitDir().File()
 			if len(args) == 1 {
 				file = args[0]
 			}
@@ -399,7 +396,7 @@ func newConfig(a *app) *cobra.Command {
 }
 
 func (a *app) runConfigCheck(file string) error {
-	b, err := readSmall(file)
+	b, err := readSmallFile(file)
 	if err != nil {
 		return err
 	}
@@ -407,8 +404,8 @@ func (a *app) runConfigCheck(file string) error {
 	if err != nil {
 		return err
 	}
-	d := a.dir()
-	d.Config = filepath.Dir(file) // what it names is relative to its folder
+	d := a.kitDir()
+	d.Config = filepath.Dir(file) // paths in the file are relative to its folder
 	if err := checkConfig(d, c); err != nil {
 		return &kit.ConfigError{Text: fmt.Sprintf("%s: %v", file, err)}
 	}

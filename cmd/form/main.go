@@ -1,9 +1,11 @@
-// Command form is the developer's tool: it builds Formpacks, ships them to a
-// swarm and looks after what runs there.
+// Command form is the owner's command-line tool. It builds packs, ships them to a swarm and manages
+// the instances there.
 //
-// Exit codes: 0 done, 1 failed, 2 usage or invalid input, 3 not found, 4 daemon
-// or peer unreachable, 5 not allowed, 6 timed out. `form ssh` and `form manage
-// exec` end with the status of what they ran.
+// Exit codes: 0 done, 1 failed, 2 usage or invalid input, 3 not found, 4 daemon or peer
+// unreachable, 5 not allowed, 6 timed out. `form ssh`, `form run` and `form manage exec` exit with
+// the code of the command that they ran.
+//
+// Each command is in a file named cmd_VERB.go. Files without that prefix hold shared code.
 package main
 
 import (
@@ -26,23 +28,23 @@ func main() {
 	os.Exit(run(os.Args[1:], os.Stdin, os.Stdout, os.Stderr))
 }
 
-// run is form as a function of its arguments, streams and environment.
+// run executes a command line and returns the exit code.
 func run(args []string, stdin io.Reader, stdout, stderr io.Writer) int {
 	ctx, stop := signal.NotifyContext(context.Background(), os.Interrupt, syscall.SIGTERM)
 	defer stop()
-	// A second signal ends form at once: the first restores the default.
+	// The first signal restores the default handler, so a second one ends form at once.
 	context.AfterFunc(ctx, stop)
 
 	a := &app{
 		p: cli.NewPrinter(stdout, stderr), stdin: stdin, stdout: stdout, stderr: stderr,
 		getenv: os.Getenv,
 	}
-	root := newRoot(a)
+	root := newRootCommand(a)
 	root.SetArgs(args)
 	root.SetIn(stdin)
 	root.SetOut(stdout)
 	root.SetErr(stderr)
 	cmd, err := root.ExecuteContextC(ctx)
 	a.command = cmd.CommandPath()
-	return a.end(err)
+	return a.reportError(err)
 }

@@ -18,41 +18,41 @@ import (
 	"github.com/formthefog/formation/crdt/stmt"
 )
 
-func newManage(a *app) *cobra.Command {
-	return group("manage", "look after instances",
-		group("get", "one fact about an instance", newGetStatus(a), newGetURLs(a)),
-		newManageLs(a), newInspect(a), newStop(a), newStart(a), newRestart(a), newUpdate(a),
-		newDelete(a), newManageScale(a), newManageLogs(a), newExec(a), newExplain(a),
-		newEvents(a), newHistory(a), newDelegate(a), newDisk(a), newRollback(a))
+func newManageCommand(a *app) *cobra.Command {
+	return newGroupCommand("manage", "inspect and change instances",
+		newGroupCommand("get", "print one fact about an instance", newManageGetStatusCommand(a), newManageGetURLsCommand(a)),
+		newManageLsCommand(a), newManageInspectCommand(a), newManageStopCommand(a), newManageStartCommand(a), newManageRestartCommand(a), newManageUpdateCommand(a),
+		newManageDeleteCommand(a), newManageScaleCommand(a), newManageLogsCommand(a), newManageExecCommand(a), newManageExplainCommand(a),
+		newManageEventsCommand(a), newManageHistoryCommand(a), newManageDelegateCommand(a), newManageDiskCommand(a), newManageRollbackCommand(a))
 }
 
-func newLs(a *app) *cobra.Command {
-	c := newManageLs(a)
+func newLsCommand(a *app) *cobra.Command {
+	c := newManageLsCommand(a)
 	c.Short = "list instances (manage ls)"
 	return c
 }
 
-func newScale(a *app) *cobra.Command {
-	c := newManageScale(a)
+func newScaleCommand(a *app) *cobra.Command {
+	c := newManageScaleCommand(a)
 	c.Short = "change the number of replicas (manage scale)"
 	return c
 }
 
-func newLogs(a *app) *cobra.Command {
-	c := newManageLogs(a)
-	c.Short = "what an instance prints (manage logs)"
+func newLogsCommand(a *app) *cobra.Command {
+	c := newManageLogsCommand(a)
+	c.Short = "print an instance's output (manage logs)"
 	return c
 }
 
-func newRm(a *app) *cobra.Command {
-	c := newDelete(a)
+func newRmCommand(a *app) *cobra.Command {
+	c := newManageDeleteCommand(a)
 	c.Use, c.Aliases, c.Short = "rm INSTANCE...", nil, "delete instances (manage delete)"
 	return c
 }
 
-// withInstance connects, resolves the first argument and runs f.
-func (a *app) withInstance(ctx context.Context, arg string, f func(*swarm.Conn, api.Instance, host) error) (err error) {
-	h, err := parseHost(arg)
+// withInstance connects, resolves arg to an instance and calls f.
+func (a *app) withInstance(ctx context.Context, arg string, f func(*swarm.Conn, api.Instance, instanceRef) error) (err error) {
+	h, err := parseRef(arg)
 	if err != nil {
 		return err
 	}
@@ -60,30 +60,30 @@ func (a *app) withInstance(ctx context.Context, arg string, f func(*swarm.Conn, 
 	if err != nil {
 		return err
 	}
-	defer closing(c, &err)
-	i, h, err := a.find(ctx, c, h)
+	defer closeKeepingError(c, &err)
+	i, h, err := a.findInstance(ctx, c, h)
 	if err != nil {
 		return err
 	}
 	return f(c, i, h)
 }
 
-// withWhole is withInstance for verbs on all of an instance: a replica or a
-// user in arg would be ignored, and is refused.
-func (a *app) withWhole(ctx context.Context, arg string, f func(*swarm.Conn, api.Instance) error) error {
-	if _, err := wholeInstance(arg); err != nil {
+// withWholeInstance is withInstance for commands that act on all replicas. It refuses a replica or
+// a user in arg, which the command would ignore.
+func (a *app) withWholeInstance(ctx context.Context, arg string, f func(*swarm.Conn, api.Instance) error) error {
+	if _, err := parseWholeRef(arg); err != nil {
 		return err
 	}
-	return a.withInstance(ctx, arg, func(c *swarm.Conn, i api.Instance, h host) error {
-		if err := h.whole(); err != nil {
+	return a.withInstance(ctx, arg, func(c *swarm.Conn, i api.Instance, h instanceRef) error {
+		if err := h.requireWhole(); err != nil {
 			return err
 		}
 		return f(c, i)
 	})
 }
 
-// closing closes c and keeps the first error.
-func closing(c io.Closer, err *error) {
+// closeKeepingError closes c, and stores the error in *err unless that is set already.
+func closeKeepingError(c io.Closer, err *error) {
 	if e := c.Close(); e != nil && *err == nil {
 		*err = e
 	}
@@ -91,13 +91,13 @@ func closing(c io.Closer, err *error) {
 
 type lsOptions struct{ all bool }
 
-func newManageLs(a *app) *cobra.Command {
+func newManageLsCommand(a *app) *cobra.Command {
 	var o lsOptions
 	c := &cobra.Command{
 		Use: "ls", Aliases: []string{"list"}, Short: "list instances", Args: noArgs(),
 		RunE: func(cmd *cobra.Command, _ []string) error { return a.runLs(cmd.Context(), o) },
 	}
-	c.Flags().BoolVarP(&o.all, "all", "a", false, "other owners' instances too")
+	c.Flags().BoolVarP(&o.all, "all", "a", false, "include other owners' instances")
 	return c
 }
 
@@ -106,10 +106,10 @@ func (a *app) runLs(ctx context.Context, o lsOptions) (err error) {
 	if err != nil {
 		return err
 	}
-	defer closing(c, &err)
-	var owner *stmt.Key // nil: all
+	defer closeKeepingError(c, &err)
+	var owner *stmt.Key // nil means all owners
 	if !o.all {
-		if owner, err = a.reader(c); err != nil {
+		if owner, err = a.ownerFilter(c); err != nil {
 			return err
 		}
 		o.all = owner == nil
@@ -123,7 +123,7 @@ func (a *app) runLs(ctx context.Context, o lsOptions) (err error) {
 	}
 	slices.SortStableFunc(list, func(x, y api.Instance) int { return strings.Compare(x.Name, y.Name) })
 	if len(list) == 0 && owner != nil {
-		if why := a.takenOut(ctx, c, *owner); why != "" {
+		if why := a.removalNotice(ctx, c, *owner); why != "" {
 			a.p.Note("%s", why)
 		}
 	}
@@ -137,7 +137,7 @@ func (a *app) runLs(ctx context.Context, o lsOptions) (err error) {
 		}
 		var rows [][]string
 		for _, i := range list {
-			row := []string{i.Name, i.ID, i.Status, readiness(i), shortCID(i.Pack), a.nodesOf(i)}
+			row := []string{i.Name, i.ID, i.Status, readinessText(i), shortCID(i.Pack), a.nodesOf(i)}
 			if o.all {
 				row = append(row, i.Owner.Short())
 			}
@@ -147,8 +147,8 @@ func (a *app) runLs(ctx context.Context, o lsOptions) (err error) {
 	})
 }
 
-// readiness is "ready/wanted", or that it is stopped.
-func readiness(i api.Instance) string {
+// readinessText returns "ready/desired", and marks a stopped instance.
+func readinessText(i api.Instance) string {
 	ready := map[int]bool{}
 	for _, r := range i.Replicas {
 		if r.Ready {
@@ -157,7 +157,7 @@ func readiness(i api.Instance) string {
 	}
 	wanted := i.Desired.Replicas
 	if i.Spec.Partition == crdt.PartitionFence {
-		wanted = min(wanted, 1) // the others stand by
+		wanted = min(wanted, 1) // the others are standbys
 	}
 	s := fmt.Sprintf("%d/%d", len(ready), wanted)
 	if i.Desired.Phase == "stopped" {
@@ -169,7 +169,7 @@ func readiness(i api.Instance) string {
 func (a *app) nodesOf(i api.Instance) string {
 	var out []string
 	for _, r := range i.Replicas {
-		if n := a.node(r.Node); !slices.Contains(out, n) {
+		if n := a.nodeName(r.Node); !slices.Contains(out, n) {
 			out = append(out, n)
 		}
 	}
@@ -183,22 +183,22 @@ func shortCID(c string) string {
 	return c[:8] + "…" + c[len(c)-6:]
 }
 
-func newInspect(a *app) *cobra.Command {
+func newManageInspectCommand(a *app) *cobra.Command {
 	return &cobra.Command{
-		Use: "inspect INSTANCE", Short: "everything about one instance", Args: argsBetween(1, 1, "one INSTANCE"),
+		Use: "inspect INSTANCE", Short: "show the details of an instance", Args: argsBetween(1, 1, "one INSTANCE"),
 		RunE: func(cmd *cobra.Command, args []string) error {
-			return a.withWhole(cmd.Context(), args[0], func(c *swarm.Conn, i api.Instance) error {
-				i, err := c.API().Instance(cmd.Context(), i.ID) // of one, more is told
+			return a.withWholeInstance(cmd.Context(), args[0], func(c *swarm.Conn, i api.Instance) error {
+				i, err := c.API().Instance(cmd.Context(), i.ID) // has more details than the list
 				if err != nil {
 					return err
 				}
-				all, err := a.inspect(cmd.Context(), c, i)
+				all, err := a.inspectInstance(cmd.Context(), c, i)
 				if err != nil {
 					return err
 				}
 				return a.p.Answer(all, func(w io.Writer) {
 					a.writeInstance(w, i)
-					a.writeAside(w, all)
+					a.writeSetAsideDisks(w, all)
 				})
 			})
 		},
@@ -223,7 +223,7 @@ func (a *app) writeInstance(w io.Writer, i api.Instance) {
 	slices.Sort(labels)
 	var voters []string
 	for _, k := range i.Spec.Voters {
-		voters = append(voters, a.node(k))
+		voters = append(voters, a.nodeName(k))
 	}
 	cli.Pairs(w, append([][2]string{
 		{"name", i.Name}, {"id", i.ID}, {"owner", i.Owner.String()},
@@ -236,7 +236,7 @@ func (a *app) writeInstance(w io.Writer, i api.Instance) {
 		{"voters", strings.Join(voters, " ")}, {"delegates", keysText(i.Spec.Delegates)},
 	}, a.publicPairs(i)...)...)
 	for _, o := range i.Omitted {
-		fmt.Fprintf(w, "left out: a change of %s by %s, signed %s; it does not count, and may be made again\n",
+		fmt.Fprintf(w, "left out: a change to %s by %s, signed %s, was not applied; you can make it again\n",
 			strings.Join(o.Keys, ", "), o.Author.Short(), o.SignedAt.Format(time.RFC3339))
 	}
 	if len(i.Replicas) == 0 {
@@ -249,16 +249,16 @@ func (a *app) writeInstance(w io.Writer, i api.Instance) {
 		if r.Ready {
 			ready = "yes"
 		}
-		rows = append(rows, []string{strconv.Itoa(r.Slot), r.Phase, ready, a.node(r.Node), text(r.Accel), since(r.StartedAt), text(r.Address), r.Reason})
+		rows = append(rows, []string{strconv.Itoa(r.Slot), r.Phase, ready, a.nodeName(r.Node), stringOrEmpty(r.Accel), formatTime(r.StartedAt), stringOrEmpty(r.Address), r.Reason})
 	}
 	cli.Table(w, []string{"REPLICA", "PHASE", "READY", "NODE", "ACCEL", "STARTED", "ADDRESS", "REASON"}, rows)
 }
 
-// noteShortages explains the rows that say SUCCESS with fewer replicas than are wanted.
+// noteShortages prints the reason for each SUCCESS that has fewer ready replicas than desired.
 func (a *app) noteShortages(list []api.Instance) {
 	for _, i := range list {
 		if i.Status == api.StatusSuccess && i.Reason != "" && i.Desired.Phase != string(crdt.PhaseStopped) &&
-			i.Spec.Partition != crdt.PartitionFence && readySlots(i, i.Pack) < i.Desired.Replicas {
+			i.Spec.Partition != crdt.PartitionFence && countReadySlots(i, i.Pack) < i.Desired.Replicas {
 			a.p.Note("%s: %s", i.Name, i.Reason)
 		}
 	}
@@ -271,14 +271,14 @@ func reasonUnlessFailure(i api.Instance) string {
 	return i.Reason
 }
 
-func text(s *string) string {
+func stringOrEmpty(s *string) string {
 	if s == nil {
 		return ""
 	}
 	return *s
 }
 
-func since(t *time.Time) string {
+func formatTime(t *time.Time) string {
 	if t == nil || t.IsZero() {
 		return ""
 	}

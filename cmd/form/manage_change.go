@@ -21,9 +21,10 @@ import (
 	"github.com/formthefog/formation/fogvm/reconcile/plan"
 )
 
-// author is the owner's pen: it knows what the owner has said so far.
-func (a *app) author(ctx context.Context, c *swarm.Conn) (*crdt.Author, error) {
-	key, err := a.key()
+// loadAuthor returns an Author that knows the owner's current statements and signs with the
+// caller's key.
+func (a *app) loadAuthor(ctx context.Context, c *swarm.Conn) (*crdt.Author, error) {
+	key, err := a.openKey()
 	if err != nil {
 		return nil, err
 	}
@@ -31,7 +32,7 @@ func (a *app) author(ctx context.Context, c *swarm.Conn) (*crdt.Author, error) {
 	if err != nil {
 		return nil, err
 	}
-	owner, err := a.owner()
+	owner, err := a.ownerKey()
 	if err != nil {
 		return nil, err
 	}
@@ -41,24 +42,24 @@ func (a *app) author(ctx context.Context, c *swarm.Conn) (*crdt.Author, error) {
 	}
 	au, err := crdt.NewDelegate(key, owner, network, raws)
 	if err != nil {
-		return nil, fmt.Errorf("read what you have shipped so far: %w", err)
+		return nil, fmt.Errorf("read your existing instances: %w", err)
 	}
 	return au, nil
 }
 
-// alter signs and hands in a change of one instance.
-func (a *app) alter(ctx context.Context, arg, done string, mutate func(*crdt.Spec)) error {
-	return a.alterAndWait(ctx, arg, done, "", mutate)
+// changeInstance signs and submits a change to one instance.
+func (a *app) changeInstance(ctx context.Context, arg, done string, mutate func(*crdt.Spec)) error {
+	return a.changeAndWait(ctx, arg, done, "", mutate)
 }
 
-// alterAndWait does so, and stays until the instance is ready if wait says so.
-func (a *app) alterAndWait(ctx context.Context, arg, done string, wait waitFlag, mutate func(*crdt.Spec)) error {
+// changeAndWait is changeInstance with --wait.
+func (a *app) changeAndWait(ctx context.Context, arg, done string, wait waitFlag, mutate func(*crdt.Spec)) error {
 	if err := wait.check(); err != nil {
 		return err
 	}
-	return a.withWhole(ctx, arg, func(c *swarm.Conn, i api.Instance) error {
+	return a.withWholeInstance(ctx, arg, func(c *swarm.Conn, i api.Instance) error {
 		stopped := false
-		err := a.sign(ctx, c, i, func(s *crdt.Spec) {
+		err := a.signChange(ctx, c, i, func(s *crdt.Spec) {
 			mutate(s)
 			stopped = s.Phase == crdt.PhaseStopped
 		})
@@ -71,19 +72,19 @@ func (a *app) alterAndWait(ctx context.Context, arg, done string, wait waitFlag,
 		case stopped:
 			a.p.Warn("%s is stopped, so there is nothing to wait for\nhint: form manage start %s --wait", i.Name, i.Name)
 		default:
-			err = a.waitFor(ctx, c, i.ID, i.Pack, wait == waitAll)
+			err = a.waitUntilReady(ctx, c, i.ID, i.Pack, wait == waitAll)
 		}
-		// It is changed, whatever became of the waiting.
-		return errors.Join(a.changed(i, done), err)
+		// The change is signed, even if the wait failed.
+		return errors.Join(a.answerChange(i, done), err)
 	})
 }
 
-// warnQuota says at once what its owner's quota keeps from a change. Nodes that do not
-// say are no reason to fail: it is signed.
+// warnQuota warns if the owner's quota blocks a change. The change is already signed, so a failed
+// check is not an error. It matches on a phrase that nodes of every version put in the reason.
 func (a *app) warnQuota(ctx context.Context, c *swarm.Conn, instance string) {
 	i, err := c.API().Instance(ctx, instance)
 	if err != nil {
-		a.logger().Debug("status after a change", "err", err)
+		a.logger().Debug("cannot read the status after a change", "err", err)
 		return
 	}
 	if strings.Contains(i.Reason, "its owner's quota") {
@@ -94,8 +95,8 @@ func (a *app) warnQuota(ctx context.Context, c *swarm.Conn, instance string) {
 // waitFlag is --wait: "", waitReady or waitAll.
 type waitFlag string
 
-func (w *waitFlag) add(f *pflag.FlagSet) {
-	f.StringVar((*string)(w), "wait", "", "stay until it is ready, at most --timeout; --wait=all: until every replica is")
+func (w *waitFlag) addFlag(f *pflag.FlagSet) {
+	f.StringVar((*string)(w), "wait", "", "wait until the instance is ready, at most --timeout; --wait=all waits for every replica")
 	f.Lookup("wait").NoOptDefVal = waitReady
 }
 
@@ -106,55 +107,55 @@ func (w waitFlag) check() error {
 	return nil
 }
 
-func (a *app) sign(ctx context.Context, c *swarm.Conn, i api.Instance, mutate func(*crdt.Spec)) error {
-	if err := a.mine(i); err != nil {
+func (a *app) signChange(ctx context.Context, c *swarm.Conn, i api.Instance, mutate func(*crdt.Spec)) error {
+	if err := a.requireOwner(i); err != nil {
 		return err
 	}
-	au, err := a.author(ctx, c)
+	au, err := a.loadAuthor(ctx, c)
 	if err != nil {
 		return err
 	}
 	raws, err := au.Set(i.ID, mutate)
 	if err != nil {
-		return cannotSign("sign the change of "+i.Name, i.Name, err)
+		return explainSignError("sign the change of "+i.Name, i.Name, err)
 	}
 	if len(raws) == 0 {
-		return nil // it is as wanted already
+		return nil // nothing changes
 	}
 	_, err = c.API().Submit(ctx, raws)
 	return err
 }
 
-// cannotSign tells a device, or a delegate of other instances, what its key lacks.
-func cannotSign(doing, name string, err error) error {
+// explainSignError adds a hint for a device or delegate whose key may not sign the change.
+func explainSignError(doing, name string, err error) error {
 	switch {
 	case errors.Is(err, crdt.ErrNotOwner):
-		return cli.Errorf(api.ExitNotAllowed, "%s: %w", doing, err).Hint("use the owner's key: --config DIR or FORM_KEY_FILE, without FORM_OWNER")
+		return cli.Errorf(api.ExitNotAllowed, "%s: %w", doing, err).Hint("use the owner's key: set --config or FORM_KEY_FILE, and unset FORM_OWNER")
 	case errors.Is(err, stmt.ErrAuthority):
-		return cli.Errorf(api.ExitNotAllowed, "%s: %w", doing, err).Hint("the owner makes it one: form manage delegate %s KEY", name)
+		return cli.Errorf(api.ExitNotAllowed, "%s: %w", doing, err).Hint("the owner can make this key a delegate, by adding it to: form manage delegate %s", name)
 	}
 	return fmt.Errorf("%s: %w", doing, err)
 }
 
-// mine refuses what only the owner may do before anything is signed.
-func (a *app) mine(i api.Instance) error {
-	me, err := a.owner()
-	if err != nil && a.bare() {
-		return cli.Errorf(api.ExitNotFound, "%s belongs to %s, and this needs that owner's key; there is no key here", i.Name, i.Owner).
-			Hint("run it where the owner's kit is, or name the key: FORM_KEY_FILE=FILE").
-			Hint("without a key, a node's machine shows: form ls, form status %s, form manage explain %s", i.Name, i.Name)
+// requireOwner fails unless the caller is, or acts for, the instance's owner.
+func (a *app) requireOwner(i api.Instance) error {
+	me, err := a.ownerKey()
+	if err != nil && a.hasNoKitOrKey() {
+		return cli.Errorf(api.ExitNotFound, "%s belongs to %s; this command needs that owner's key, and this machine has no key", i.Name, i.Owner).
+			Hint("run it on the machine with the owner's kit, or set FORM_KEY_FILE").
+			Hint("on a node, these work without a key: form ls, form status %s, form manage explain %s", i.Name, i.Name)
 	}
 	if err != nil {
 		return err
 	}
 	if i.Owner != me {
 		return cli.Errorf(api.ExitNotAllowed, "%s (%s) belongs to %s, and you are %s", i.Name, i.ID, i.Owner, me).
-			Hint("use its owner's key: --config DIR or FORM_KEY_FILE")
+			Hint("use the owner's key: set --config or FORM_KEY_FILE")
 	}
 	return nil
 }
 
-// change is the answer of a verb that changes an instance.
+// change is the output of a command that changes an instance. Scripts may read Done.
 type change struct {
 	ID   string `json:"id"`
 	Name string `json:"name"`
@@ -163,14 +164,12 @@ type change struct {
 
 func (c change) String() string { return c.Name + ": " + c.Done }
 
-// changed answers for a verb on one instance.
-func (a *app) changed(i api.Instance, done string) error {
+func (a *app) answerChange(i api.Instance, done string) error {
 	v := change{i.ID, i.Name, done}
 	return a.p.Answer(v, func(w io.Writer) { fmt.Fprintln(w, v) })
 }
 
-// changes answers for a verb on several.
-func (a *app) changes(list []change) error {
+func (a *app) answerChanges(list []change) error {
 	return a.p.Answer(list, func(w io.Writer) {
 		for _, v := range list {
 			fmt.Fprintln(w, v)
@@ -178,43 +177,43 @@ func (a *app) changes(list []change) error {
 	})
 }
 
-func newStop(a *app) *cobra.Command {
+func newManageStopCommand(a *app) *cobra.Command {
 	return &cobra.Command{
 		Use: "stop INSTANCE", Short: "stop an instance's VMs and keep their disks", Args: argsBetween(1, 1, "one INSTANCE"),
 		RunE: func(cmd *cobra.Command, args []string) error {
-			return a.alter(cmd.Context(), args[0], "stopping", func(s *crdt.Spec) { s.Phase = crdt.PhaseStopped })
+			return a.changeInstance(cmd.Context(), args[0], "stopping", func(s *crdt.Spec) { s.Phase = crdt.PhaseStopped })
 		},
 	}
 }
 
-func newStart(a *app) *cobra.Command {
+func newManageStartCommand(a *app) *cobra.Command {
 	var wait waitFlag
 	c := &cobra.Command{
 		Use: "start INSTANCE", Short: "start a stopped instance", Args: argsBetween(1, 1, "one INSTANCE"),
 		RunE: func(cmd *cobra.Command, args []string) error {
-			return a.alterAndWait(cmd.Context(), args[0], "starting", wait, func(s *crdt.Spec) { s.Phase = crdt.PhaseRunning })
+			return a.changeAndWait(cmd.Context(), args[0], "starting", wait, func(s *crdt.Spec) { s.Phase = crdt.PhaseRunning })
 		},
 	}
-	wait.add(c.Flags())
+	wait.addFlag(c.Flags())
 	return c
 }
 
-func newRestart(a *app) *cobra.Command {
+func newManageRestartCommand(a *app) *cobra.Command {
 	var wait waitFlag
 	c := &cobra.Command{
-		Use: "restart INSTANCE", Short: "reboot an instance's VMs, disks kept", Args: argsBetween(1, 1, "one INSTANCE"),
+		Use: "restart INSTANCE", Short: "reboot an instance's VMs and keep their disks", Args: argsBetween(1, 1, "one INSTANCE"),
 		RunE: func(cmd *cobra.Command, args []string) error {
-			return a.alterAndWait(cmd.Context(), args[0], "restarting", wait, func(s *crdt.Spec) {
+			return a.changeAndWait(cmd.Context(), args[0], "restarting", wait, func(s *crdt.Spec) {
 				s.Phase = crdt.PhaseRunning
 				s.Restart++
 			})
 		},
 	}
-	wait.add(c.Flags())
+	wait.addFlag(c.Flags())
 	return c
 }
 
-func newManageScale(a *app) *cobra.Command {
+func newManageScaleCommand(a *app) *cobra.Command {
 	var wait waitFlag
 	c := &cobra.Command{
 		Use: "scale INSTANCE N", Short: "change the number of replicas", Args: argsBetween(2, 2, "an INSTANCE and a number"),
@@ -226,28 +225,32 @@ func newManageScale(a *app) *cobra.Command {
 					return e.Hint("the name comes first: %s %s %s", cmd.CommandPath(), args[1], args[0])
 				}
 				if err == nil && n == 0 {
-					return e.Hint("to have none run: form manage stop %s", args[0])
+					return e.Hint("to run no replicas: form manage stop %s", args[0])
 				}
-				return e.Hint("for three of them: %s %s 3", cmd.CommandPath(), args[0])
+				return e.Hint("for example: %s %s 3", cmd.CommandPath(), args[0])
 			}
-			return a.alterAndWait(cmd.Context(), args[0], fmt.Sprintf("scaling to %d", n), wait, func(s *crdt.Spec) { s.Replicas = n })
+			return a.changeAndWait(cmd.Context(), args[0], fmt.Sprintf("scaling to %d", n), wait, func(s *crdt.Spec) { s.Replicas = n })
 		},
 	}
-	wait.add(c.Flags())
+	wait.addFlag(c.Flags())
 	return c
 }
 
-func newUpdate(a *app) *cobra.Command {
+func newManageUpdateCommand(a *app) *cobra.Command {
 	o := shipOptions{update: true}
 	c := &cobra.Command{
-		Use: "update INSTANCE [CID|DIR|IMAGE]", Short: "recreate an instance, with another pack or the same",
-		Long: `Without a pack the replicas are recreated from the one they have, with empty
-disks; form manage disk restore brings the old ones back for a week. With flags
-that say what to change, only that is changed and the disks stay. With a CID, a
-folder or a container image, that pack is shipped in its place, as form ship does:
-the same files keep their disks. The instance keeps its ID.`,
+		Use: "update INSTANCE [CID|DIR|IMAGE]", Short: "change an instance's pack or settings, or recreate it",
+		Long: `With a CID, a folder or a container image, ships that pack in place of the current one, as
+form ship does. If the files are the same, the replicas keep their disks.
+
+With only flags, changes those settings and keeps the disks.
+
+With neither, recreates the replicas from their current pack with empty disks. For a week,
+form manage disk restore can bring the old disks back.
+
+The instance always keeps its ID.`,
 		Args: func(cmd *cobra.Command, args []string) error {
-			if err := notVariables(cmd, args); err != nil {
+			if err := refuseBareVariables(cmd, args); err != nil {
 				return err
 			}
 			return argsBetween(1, 2, "an INSTANCE and at most one CID, DIR or IMAGE")(cmd, args)
@@ -264,10 +267,10 @@ the same files keep their disks. The instance keeps its ID.`,
 	return c
 }
 
-// runUpdate ships a pack in the place of an instance's present one.
+// runUpdate ships a pack in place of an instance's current one.
 func (a *app) runUpdate(ctx context.Context, instance, pack string, o shipOptions) error {
-	return a.withWhole(ctx, instance, func(_ *swarm.Conn, i api.Instance) error {
-		if err := a.mine(i); err != nil {
+	return a.withWholeInstance(ctx, instance, func(_ *swarm.Conn, i api.Instance) error {
+		if err := a.requireOwner(i); err != nil {
 			return err
 		}
 		o.id, o.name = i.ID, i.Name
@@ -275,26 +278,26 @@ func (a *app) runUpdate(ctx context.Context, instance, pack string, o shipOption
 	})
 }
 
-// runUpdateInPlace keeps an instance's pack: it does what the flags say, or
-// without any begins anew with fresh disks.
+// runUpdateInPlace keeps an instance's pack and applies the flags. Without flags, it recreates the
+// replicas with empty disks.
 func (a *app) runUpdateInPlace(ctx context.Context, instance string, o shipOptions) error {
 	for _, f := range []string{"file", "no-cache", "hold", "keep-disk", "new-disk", "pull", "target", "build-arg", "build-secret", "reset"} {
-		if o.given(f) && (f != "new-disk" || o.overrides.empty()) {
-			return cli.Errorf(api.ExitUsage, "--%s is about a pack to ship, and none is named", f).
-				Hint("form manage update %s DIR", instance)
+		if o.given(f) && (f != "new-disk" || o.overrides.isEmpty()) {
+			return cli.Errorf(api.ExitUsage, "--%s applies only when you name a pack to ship", f).
+				Hint("to ship the current folder: form manage update %s .", instance)
 		}
 	}
-	if !o.overrides.empty() { // these settings are in the pack
-		return a.withWhole(ctx, instance, func(_ *swarm.Conn, i api.Instance) error {
+	if !o.overrides.isEmpty() { // these settings are stored in the pack
+		return a.withWholeInstance(ctx, instance, func(_ *swarm.Conn, i api.Instance) error {
 			o.inPlace = true
 			return a.runUpdate(ctx, i.ID, i.Pack, o)
 		})
 	}
-	want, err := a.readWishes(o)
+	want, err := a.readShipOverrides(o)
 	if err != nil {
 		return err
 	}
-	done, mutate := "updating", func(s *crdt.Spec) { want.change(s) }
+	done, mutate := "updating", func(s *crdt.Spec) { want.applyFlags(s) }
 	switch {
 	case o.given("ssh-key"):
 		own, err := a.ownSSHKey()
@@ -302,8 +305,8 @@ func (a *app) runUpdateInPlace(ctx context.Context, instance string, o shipOptio
 			return err
 		}
 		mutate = func(s *crdt.Spec) {
-			want.change(s)
-			s.SSHKeys = want.authorised(own)
+			want.applyFlags(s)
+			s.SSHKeys = want.authorizedKeys(own)
 		}
 	case !slices.ContainsFunc([]string{"replicas", "env", "label", "region", "voters"}, o.given):
 		done, mutate = "recreating", func(s *crdt.Spec) {
@@ -311,20 +314,20 @@ func (a *app) runUpdateInPlace(ctx context.Context, instance string, o shipOptio
 			s.Recreate++
 		}
 	}
-	return a.withWhole(ctx, instance, func(c *swarm.Conn, i api.Instance) error {
+	return a.withWholeInstance(ctx, instance, func(c *swarm.Conn, i api.Instance) error {
 		voters := i.Spec.Voters
 		if want.voters.given {
 			var err error
-			if voters, err = a.voters(ctx, c, want.voters, i.Spec.Partition, i.Name, voters); err != nil {
+			if voters, err = a.chooseVoters(ctx, c, want.voters, i.Spec.Partition, i.Name, voters); err != nil {
 				return err
 			}
 		}
 		if done == "recreating" {
-			if err := a.sayRecreated(ctx, c, i); err != nil {
+			if err := a.noteRecreated(ctx, c, i); err != nil {
 				return err
 			}
 		}
-		err := a.sign(ctx, c, i, func(s *crdt.Spec) {
+		err := a.signChange(ctx, c, i, func(s *crdt.Spec) {
 			mutate(s)
 			if want.voters.given {
 				s.Voters = voters
@@ -334,30 +337,30 @@ func (a *app) runUpdateInPlace(ctx context.Context, instance string, o shipOptio
 			return err
 		}
 		if o.wait != "" {
-			err = a.waitFor(ctx, c, i.ID, i.Pack, o.wait == waitAll)
+			err = a.waitUntilReady(ctx, c, i.ID, i.Pack, o.wait == waitAll)
 		}
-		// It is changed, whatever became of the waiting.
-		return errors.Join(a.changed(i, done), err)
+		// The change is signed, even if the wait failed.
+		return errors.Join(a.answerChange(i, done), err)
 	})
 }
 
 type deleteOptions struct{ yes bool }
 
-func newDelete(a *app) *cobra.Command {
+func newManageDeleteCommand(a *app) *cobra.Command {
 	var o deleteOptions
 	c := &cobra.Command{
 		Use: "delete INSTANCE...", Aliases: []string{"rm"}, Short: "delete instances and their disks",
 		Args: argsBetween(1, -1, "one INSTANCE or more"),
 		RunE: func(cmd *cobra.Command, args []string) error { return a.runDelete(cmd.Context(), args, o) },
 	}
-	c.Flags().BoolVarP(&o.yes, "yes", "y", false, "do not ask")
+	c.Flags().BoolVarP(&o.yes, "yes", "y", false, "do not ask for confirmation")
 	return c
 }
 
 func (a *app) runDelete(ctx context.Context, args []string, o deleteOptions) (err error) {
-	var hosts []host
+	var hosts []instanceRef
 	for _, arg := range args {
-		h, err := wholeInstance(arg)
+		h, err := parseWholeRef(arg)
 		if err != nil {
 			return err
 		}
@@ -367,8 +370,8 @@ func (a *app) runDelete(ctx context.Context, args []string, o deleteOptions) (er
 	if err != nil {
 		return err
 	}
-	defer closing(c, &err)
-	list, err := a.findAll(ctx, c, hosts)
+	defer closeKeepingError(c, &err)
+	list, err := a.findOwnInstances(ctx, c, hosts)
 	if err != nil {
 		if len(hosts) > 1 {
 			a.p.Note("nothing was deleted")
@@ -378,7 +381,7 @@ func (a *app) runDelete(ctx context.Context, args []string, o deleteOptions) (er
 	if ok, err := a.confirmDelete(ctx, list, o); err != nil || !ok {
 		return err
 	}
-	au, err := a.author(ctx, c)
+	au, err := a.loadAuthor(ctx, c)
 	if err != nil {
 		return err
 	}
@@ -389,9 +392,9 @@ func (a *app) runDelete(ctx context.Context, args []string, o deleteOptions) (er
 			_, err = c.API().Submit(ctx, raws)
 		}
 		if err != nil {
-			err = cannotSign("delete "+i.Name, i.Name, err)
-			if len(done) > 0 { // what is deleted already stays so, and is answered
-				err = errors.Join(a.changes(done), err)
+			err = explainSignError("delete "+i.Name, i.Name, err)
+			if len(done) > 0 { // report the deletions that succeeded
+				err = errors.Join(a.answerChanges(done), err)
 			}
 			return err
 		}
@@ -400,16 +403,16 @@ func (a *app) runDelete(ctx context.Context, args []string, o deleteOptions) (er
 			a.p.Note("nodes keep the volumes of %s for seven days: form restore --deleted %s", i.Name, i.Name)
 		}
 	}
-	return a.changes(done)
+	return a.answerChanges(done)
 }
 
-// findAll is the caller's own instances that hosts mean, each once.
-func (a *app) findAll(ctx context.Context, c *swarm.Conn, hosts []host) ([]api.Instance, error) {
+// findOwnInstances resolves hosts to instances of the caller, without duplicates.
+func (a *app) findOwnInstances(ctx context.Context, c *swarm.Conn, hosts []instanceRef) ([]api.Instance, error) {
 	var list []api.Instance
 	for _, h := range hosts {
-		i, err := a.findWhole(ctx, c, h)
+		i, err := a.findWholeInstance(ctx, c, h)
 		if err == nil {
-			err = a.mine(i)
+			err = a.requireOwner(i)
 		}
 		if err != nil {
 			return nil, err
@@ -429,14 +432,14 @@ func (a *app) confirmDelete(ctx context.Context, list []api.Instance, o deleteOp
 	return a.confirm(ctx, title, "Delete", "Keep", o.yes)
 }
 
-// confirm asks whoever sits there whether to do what title says; with yes, and
-// when nobody does, the answer is that.
+// confirm asks the question in title. It returns true without asking if yes is set or there is no
+// terminal.
 func (a *app) confirm(ctx context.Context, title, do, leave string, yes bool) (bool, error) {
-	if yes || !a.interactive() {
+	if yes || !a.isInteractive() {
 		return true, nil
 	}
 	q := huh.NewForm(huh.NewGroup(huh.NewConfirm().Title(title).Affirmative(do).Negative(leave).Value(&yes)))
-	if err := a.ask(ctx, q); err != nil {
+	if err := a.runWizard(ctx, q); err != nil {
 		return false, err
 	}
 	if !yes {

@@ -10,10 +10,10 @@ import (
 	"github.com/formthefog/formation/crdt/stmt"
 )
 
-// The output of a machine is on its host: when that is dead, form does not wait for it.
+// A VM's log is on its host. If the host is dead, form must not wait for it.
 func TestLogsOfADeadHost(t *testing.T) {
 	h := newHome(t)
-	id := h.ships(crdt.Spec{Name: "web", Replicas: 1})
+	id := h.addInstance(crdt.Spec{Name: "web", Replicas: 1})
 	if err := h.daemon.SetClaims(context.Background(), []crdt.Claim{{Instance: id, Owner: stmt.KeyOf(h.owner), Phase: crdt.ClaimRunning, Generation: 1}}); err != nil {
 		t.Fatal(err)
 	}

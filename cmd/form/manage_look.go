@@ -25,33 +25,33 @@ type logsOptions struct {
 	tail   int
 }
 
-func newManageLogs(a *app) *cobra.Command {
+func newManageLogsCommand(a *app) *cobra.Command {
 	var o logsOptions
 	c := &cobra.Command{
-		Use: "logs INSTANCE[/N]", Short: "what an instance prints",
-		Long: `Prints the output of an instance's entrypoint, of all replicas or, with /N, of
-one. With several replicas each line begins with its replica.`,
+		Use: "logs INSTANCE[/N]", Short: "print an instance's output",
+		Long: `Prints the output of an instance's entrypoint: of all replicas, or with /N of one. If there
+are several replicas, each line starts with the replica's name.`,
 		Args: argsBetween(1, 1, "one INSTANCE or replica (name/0)"),
 		RunE: func(cmd *cobra.Command, args []string) error {
 			if o.tail < 0 {
 				return cli.Errorf(api.ExitUsage, "--tail: %d is negative", o.tail)
 			}
-			return a.withInstance(cmd.Context(), args[0], func(c *swarm.Conn, i api.Instance, h host) error {
+			return a.withInstance(cmd.Context(), args[0], func(c *swarm.Conn, i api.Instance, h instanceRef) error {
 				return a.runLogs(cmd.Context(), c, i, h, o)
 			})
 		},
 	}
-	c.Flags().BoolVarP(&o.follow, "follow", "f", false, "go on with what comes")
-	c.Flags().IntVarP(&o.tail, "tail", "n", 0, "only the last so many lines (0: all that is kept)")
+	c.Flags().BoolVarP(&o.follow, "follow", "f", false, "keep printing new lines")
+	c.Flags().IntVarP(&o.tail, "tail", "n", 0, "print only this many lines from the end (0: all)")
 	return c
 }
 
-func (a *app) runLogs(ctx context.Context, c *swarm.Conn, i api.Instance, h host, o logsOptions) error {
-	if err := a.mine(i); err != nil {
+func (a *app) runLogs(ctx context.Context, c *swarm.Conn, i api.Instance, h instanceRef, o logsOptions) error {
+	if err := a.requireOwner(i); err != nil {
 		return err
 	}
-	list, err := replicas(i, h)
-	if err != nil { // a program that has failed for good still has its log
+	list, err := reachableReplicas(i, h)
+	if err != nil { // a replica that has failed permanently still has a log
 		list = slices.DeleteFunc(slices.Clone(i.Replicas), func(r api.Replica) bool {
 			return r.Phase != "failed" || r.StartedAt == nil || h.slot >= 0 && r.Slot != h.slot
 		})
@@ -65,8 +65,8 @@ func (a *app) runLogs(ctx context.Context, c *swarm.Conn, i api.Instance, h host
 	slices.SortFunc(list, func(x, y api.Replica) int { return x.Slot - y.Slot })
 	one := func(ctx context.Context, r api.Replica) error {
 		if r.Live == "dead" {
-			return cli.Errorf(api.ExitUnreachable, "what it prints is on %s, which does not answer", a.node(r.Node)).
-				Hint("start that node again; form status %s", i.Name)
+			return cli.Errorf(api.ExitUnreachable, "the log is on node %s, which does not answer", a.nodeName(r.Node)).
+				Hint("start that node again; to check the instance: form status %s", i.Name)
 		}
 		node, err := c.APIOf(ctx, r.Node)
 		if err != nil {
@@ -86,7 +86,7 @@ func (a *app) runLogs(ctx context.Context, c *swarm.Conn, i api.Instance, h host
 		for _, r := range list {
 			g.Go(func() error { return one(gctx, r) })
 		}
-		return stopped(ctx, g.Wait())
+		return ignoreInterrupt(ctx, g.Wait())
 	}
 	var errs []error
 	for _, r := range list {
@@ -106,22 +106,22 @@ func (a *app) runLogs(ctx context.Context, c *swarm.Conn, i api.Instance, h host
 	return nil
 }
 
-// stopped turns the end of something endless by Ctrl-C into success.
-func stopped(ctx context.Context, err error) error {
+// ignoreInterrupt turns Ctrl-C into success, for commands that run until they are interrupted.
+func ignoreInterrupt(ctx context.Context, err error) error {
 	if errors.Is(ctx.Err(), context.Canceled) {
 		return nil
 	}
 	return err
 }
 
-func newExplain(a *app) *cobra.Command {
+func newManageExplainCommand(a *app) *cobra.Command {
 	return &cobra.Command{
-		Use: "explain INSTANCE", Short: "why each replica is where it is", Args: argsBetween(1, 1, "one INSTANCE"),
-		Long: `Says why each replica runs where it does, or why none does. On a node's own machine
-INSTANCE may be the name of another owner's instance, when none of yours has it.`,
+		Use: "explain INSTANCE", Short: "explain the placement of each replica", Args: argsBetween(1, 1, "one INSTANCE"),
+		Long: `Explains why each replica runs where it does, or why it does not run. On a node's own
+machine, INSTANCE may also name another owner's instance, unless one of yours has that name.`,
 		RunE: func(cmd *cobra.Command, args []string) error {
 			a.anyOwner = true
-			return a.withWhole(cmd.Context(), args[0], func(c *swarm.Conn, i api.Instance) error {
+			return a.withWholeInstance(cmd.Context(), args[0], func(c *swarm.Conn, i api.Instance) error {
 				x, err := c.API().Explain(cmd.Context(), i.ID)
 				if err != nil {
 					return err
@@ -129,10 +129,10 @@ INSTANCE may be the name of another owner's instance, when none of yours has it.
 				answer := struct {
 					api.Explain
 					Lately []history.PastEvent `json:"lately"`
-				}{x, a.lastOf(cmd.Context(), c, api.HistoryOptions{Instance: i.ID})}
+				}{x, a.recentEvents(cmd.Context(), c, api.HistoryOptions{Instance: i.ID})}
 				return a.p.Answer(answer, func(w io.Writer) {
 					a.writeExplain(w, x)
-					writeLately(w, answer.Lately)
+					writeRecentEvents(w, answer.Lately)
 				})
 			})
 		},
@@ -154,21 +154,21 @@ func (a *app) writeExplain(w io.Writer, x api.Explain) {
 		}
 		fmt.Fprintf(w, "\n%s\n", title)
 		for _, n := range list {
-			line := fmt.Sprintf("  %s  %s  weight %d%s  %s", a.node(n.Node), n.Live, n.Weight, inDomain(n), n.Reason)
+			line := fmt.Sprintf("  %s  %s  weight %d%s  %s", a.nodeName(n.Node), n.Live, n.Weight, domainSuffix(n), n.Reason)
 			fmt.Fprintln(w, strings.TrimRight(line, " "))
 		}
 	}
 	nodes("nodes that may run it", x.Eligible)
 	nodes("nodes that may not", x.Excluded)
 	b := x.Budget
-	fmt.Fprintf(w, "\nthe node that answers, in the last minute: %d of %d takeovers, %s of %s begun to fetch for them\n",
+	fmt.Fprintf(w, "\nthis node, last minute: %d of %d takeovers, %s of %s takeover downloads\n",
 		b.Takeovers, b.Slots, cli.Bytes(uint64(b.RepairBytes)), cli.Bytes(uint64(b.Bytes)))
 	if b.Window >= 0 {
-		fmt.Fprintf(w, "in the last %v: %d of %d replicas moved here\n", time.Duration(b.Window)*time.Second, b.Moves, b.MovesMost)
+		fmt.Fprintf(w, "this node, last %v: %d of %d moves\n", time.Duration(b.Window)*time.Second, b.Moves, b.MovesMost)
 	}
 }
 
-func inDomain(n api.ExplainNode) string {
+func domainSuffix(n api.ExplainNode) string {
 	if n.Domain == "" {
 		return ""
 	}
@@ -178,10 +178,10 @@ func inDomain(n api.ExplainNode) string {
 func (a *app) writeExplainSlot(w io.Writer, s api.ExplainSlot, about map[stmt.Key]api.ExplainNode) {
 	fmt.Fprintf(w, "\nreplica %d\n", s.Slot)
 	if len(s.Claims) == 0 {
-		fmt.Fprintln(w, "  claimed by nobody")
+		fmt.Fprintln(w, "  not claimed by any node")
 	}
 	for _, c := range s.Claims {
-		line := fmt.Sprintf("  on %s: %s", a.node(c.Node), c.Phase)
+		line := fmt.Sprintf("  on %s: %s", a.nodeName(c.Node), c.Phase)
 		if c.Reason != "" {
 			line += " (" + c.Reason + ")"
 		}
@@ -196,39 +196,39 @@ func (a *app) writeExplainSlot(w io.Writer, s api.ExplainSlot, about map[stmt.Ke
 		fmt.Fprintln(w, "  "+why)
 	}
 	for i, n := range s.Rank[:min(len(s.Rank), 5)] {
-		fmt.Fprintf(w, "  rank %d  %s  weight %d%s\n", i, a.node(n), about[n].Weight, inDomain(about[n]))
+		fmt.Fprintf(w, "  rank %d  %s  weight %d%s\n", i, a.nodeName(n), about[n].Weight, domainSuffix(about[n]))
 	}
 }
 
-func newEvents(a *app) *cobra.Command {
+func newManageEventsCommand(a *app) *cobra.Command {
 	return &cobra.Command{
-		Use: "events [INSTANCE]", Short: "follow what happens to your instances",
-		Long: `Prints what happens to your instances from now on, in the words of programs. What has
-happened before, and why: form events.`,
+		Use: "events [INSTANCE]", Short: "follow the live events of your instances",
+		Long: `Prints the events of your instances as they happen, in a raw form that suits programs. For
+past events and their reasons, use form events.`,
 		Args: argsBetween(0, 1, "at most one INSTANCE"),
 		RunE: func(cmd *cobra.Command, args []string) error {
 			if len(args) == 0 {
-				return a.runEvents(cmd.Context(), nil, "")
+				return a.runManageEvents(cmd.Context(), nil, "")
 			}
-			return a.withWhole(cmd.Context(), args[0], func(c *swarm.Conn, i api.Instance) error {
-				return a.runEvents(cmd.Context(), c, i.ID)
+			return a.withWholeInstance(cmd.Context(), args[0], func(c *swarm.Conn, i api.Instance) error {
+				return a.runManageEvents(cmd.Context(), c, i.ID)
 			})
 		},
 	}
 }
 
-func (a *app) runEvents(ctx context.Context, c *swarm.Conn, instance string) (err error) {
+func (a *app) runManageEvents(ctx context.Context, c *swarm.Conn, instance string) (err error) {
 	if c == nil {
 		if c, err = a.connect(ctx, nil); err != nil {
 			return err
 		}
-		defer closing(c, &err)
+		defer closeKeepingError(c, &err)
 	}
 	owner, err := c.Owner(ctx)
 	if err != nil {
 		return err
 	}
-	return stopped(ctx, owner.Events(ctx, instance, func(e api.Event) error {
+	return ignoreInterrupt(ctx, owner.Events(ctx, instance, func(e api.Event) error {
 		line := fmt.Sprintf("%s  %-18s %s", e.Time.UTC().Format(time.RFC3339), e.Kind, e.Instance)
 		if e.Node != "" {
 			line += "/" + strconv.Itoa(e.Slot) + " on " + e.Node

@@ -15,37 +15,37 @@ import (
 	"github.com/formthefog/formation/cmd/internal/api"
 )
 
-// While form waits it asks for the state every pollEvery, and every pollFirst in the first
-// pollQuickly: a start from a template ends within that time.
+// While form waits, it polls every pollInterval. During the first fastPollPeriod it polls every
+// fastPollInterval, because a start from a template finishes within that time.
 const (
-	pollEvery   = 500 * time.Millisecond
-	pollFirst   = 100 * time.Millisecond
-	pollQuickly = 5 * time.Second
+	pollInterval     = 500 * time.Millisecond
+	fastPollInterval = 100 * time.Millisecond
+	fastPollPeriod   = 5 * time.Second
 )
 
 type statusOptions struct{ watch bool }
 
-func newGetStatus(a *app) *cobra.Command {
+func newManageGetStatusCommand(a *app) *cobra.Command {
 	var o statusOptions
 	c := &cobra.Command{
-		Use: "status INSTANCE|CID", Short: "PENDING, SUCCESS or FAILURE { reason: … }",
-		Long: `Prints the status of an instance, by its ID or name, or of what runs a pack, by
-the pack's CID: one instance's word, or "ID STATUS" lines when several of yours
-run it. The reason for PENDING, and what else is to be known of a SUCCESS, is on
-stderr. A printed status exits 0, FAILURE too. --watch follows until SUCCESS or
-FAILURE, and exits 1 on FAILURE.`,
+		Use: "status INSTANCE|CID", Short: "print PENDING, SUCCESS or FAILURE { reason: … }",
+		Long: `Prints the status of an instance, named by its ID, its name or the CID of its pack. If
+several of your instances run that pack, it prints one "ID STATUS" line for each. The reason
+for PENDING, and any remark on a SUCCESS, goes to stderr.
+
+The exit code is 0 for every status, even FAILURE. With --watch, the command waits for
+SUCCESS or FAILURE, and exits 1 on FAILURE.`,
 		Args: argsBetween(1, 1, "one INSTANCE or CID"),
 		RunE: func(cmd *cobra.Command, args []string) error { return a.runGetStatus(cmd.Context(), args[0], o) },
 	}
-	c.Flags().BoolVarP(&o.watch, "watch", "w", false, "follow until it is decided; exit 1 on FAILURE")
+	c.Flags().BoolVarP(&o.watch, "watch", "w", false, "wait for SUCCESS or FAILURE; exit 1 on FAILURE")
 	return c
 }
 
-// newStatusShort is `form status [INSTANCE]`: of the swarm without an argument.
-func newStatusShort(a *app) *cobra.Command {
+func newStatusCommand(a *app) *cobra.Command {
 	var o statusOptions
 	c := &cobra.Command{
-		Use: "status [INSTANCE|CID]", Short: "status of an instance, or of the swarm",
+		Use: "status [INSTANCE|CID]", Short: "print the status of an instance, or of the swarm",
 		Args: argsBetween(0, 1, "at most one INSTANCE or CID"),
 		RunE: func(cmd *cobra.Command, args []string) error {
 			if len(args) == 0 {
@@ -54,7 +54,7 @@ func newStatusShort(a *app) *cobra.Command {
 			return a.runGetStatus(cmd.Context(), args[0], o)
 		},
 	}
-	c.Flags().BoolVarP(&o.watch, "watch", "w", false, "follow until it is decided; exit 1 on FAILURE")
+	c.Flags().BoolVarP(&o.watch, "watch", "w", false, "wait for SUCCESS or FAILURE; exit 1 on FAILURE")
 	return c
 }
 
@@ -63,8 +63,8 @@ func (a *app) runGetStatus(ctx context.Context, arg string, o statusOptions) (er
 	if err != nil {
 		return err
 	}
-	defer closing(c, &err)
-	list, err := a.statusOf(ctx, c, arg)
+	defer closeKeepingError(c, &err)
+	list, err := a.findForStatus(ctx, c, arg)
 	if err != nil {
 		return err
 	}
@@ -85,18 +85,18 @@ func (a *app) runGetStatus(ctx context.Context, arg string, o statusOptions) (er
 	return nil
 }
 
-// statusOf is the caller's instances that arg means: one by name or ID, all
-// that run it by CID.
-func (a *app) statusOf(ctx context.Context, c *swarm.Conn, arg string) ([]api.Instance, error) {
+// findForStatus returns the instance that arg names, or for a CID all of the caller's instances
+// that run the pack.
+func (a *app) findForStatus(ctx context.Context, c *swarm.Conn, arg string) ([]api.Instance, error) {
 	if _, err := cid.Decode(arg); err != nil {
-		h, err := wholeInstance(arg)
+		h, err := parseWholeRef(arg)
 		if err != nil {
 			return nil, err
 		}
-		i, err := a.findWhole(ctx, c, h)
+		i, err := a.findWholeInstance(ctx, c, h)
 		return []api.Instance{i}, err
 	}
-	owner, err := a.reader(c)
+	owner, err := a.ownerFilter(c)
 	if err != nil {
 		return nil, err
 	}
@@ -112,13 +112,13 @@ func (a *app) statusOf(ctx context.Context, c *swarm.Conn, arg string) ([]api.In
 	}
 	if len(list) == 0 {
 		return nil, cli.Errorf(api.ExitNotFound, "none of your instances runs pack %s", arg).
-			Hint("ship it: form ship %s", arg).Hint("what runs: form ls")
+			Hint("to ship it: form ship %s", arg).Hint("to list your instances: form ls")
 	}
 	return list, nil
 }
 
-// printStatus answers for instances: with --json those of a pack are a list,
-// however many they are, and one that was named is an object.
+// printStatus prints the status of instances. With --json, the result is always a list for a pack,
+// and an object for a named instance.
 func (a *app) printStatus(list []api.Instance, ofPack bool) error {
 	type status struct {
 		ID     string `json:"id"`
@@ -135,7 +135,7 @@ func (a *app) printStatus(list []api.Instance, ofPack bool) error {
 	if !ofPack {
 		v = out[0]
 	}
-	defer a.sayReasons(list)
+	defer a.noteReasons(list)
 	return a.p.Answer(v, func(w io.Writer) {
 		for _, i := range list {
 			if len(list) > 1 {
@@ -146,9 +146,9 @@ func (a *app) printStatus(list []api.Instance, ofPack bool) error {
 	})
 }
 
-// sayReasons says on stderr what the words on stdout leave out. A FAILURE has its
-// reason with it, which is said again only to those who do not see stdout.
-func (a *app) sayReasons(list []api.Instance) {
+// noteReasons prints the reasons on stderr. A FAILURE on stdout includes its reason, so that one is
+// repeated only if stdout is not a terminal.
+func (a *app) noteReasons(list []api.Instance) {
 	if a.p.JSON {
 		return
 	}
@@ -157,19 +157,19 @@ func (a *app) sayReasons(list []api.Instance) {
 			a.p.Note("%s: %s", i.Name, i.Reason)
 		}
 		if i.Status == api.StatusFailure && len(i.Replicas) > 0 {
-			a.p.Note("hint: what it printed: form logs %s", i.Name)
+			a.p.Note("hint: to see its output: form logs %s", i.Name)
 		}
 	}
 }
 
-// watchStatus follows until every instance is decided.
+// watchStatus polls until no instance is PENDING.
 func (a *app) watchStatus(ctx context.Context, c *swarm.Conn, arg string, list []api.Instance) ([]api.Instance, error) {
 	task := a.p.Start("waiting")
 	defer task.Done()
 	progress := map[string]*progressReporter{} // by instance
 	err := poll(ctx, func() (bool, error) {
 		var err error
-		if list, err = a.statusOf(ctx, c, arg); err != nil {
+		if list, err = a.findForStatus(ctx, c, arg); err != nil {
 			return false, err
 		}
 		decided := true
@@ -178,18 +178,18 @@ func (a *app) watchStatus(ctx context.Context, c *swarm.Conn, arg string, list [
 			if progress[i.ID] == nil {
 				progress[i.ID] = &progressReporter{a: a, task: task}
 			}
-			progress[i.ID].tell(i)
+			progress[i.ID].report(i)
 		}
 		return decided, nil
 	})
 	return list, err
 }
 
-// poll calls f until it says done, fails, or ctx ends.
+// poll calls f until f reports done or fails, or ctx ends.
 func poll(ctx context.Context, f func() (done bool, err error)) error {
-	tick := time.NewTicker(pollFirst)
+	tick := time.NewTicker(fastPollInterval)
 	defer tick.Stop()
-	defer time.AfterFunc(pollQuickly, func() { tick.Reset(pollEvery) }).Stop()
+	defer time.AfterFunc(fastPollPeriod, func() { tick.Reset(pollInterval) }).Stop()
 	for {
 		done, err := f()
 		if done || err != nil {
@@ -203,39 +203,38 @@ func poll(ctx context.Context, f func() (done bool, err error)) error {
 	}
 }
 
-// progressReporter tells how far an instance is, on a terminal in place and else line by line.
+// progressReporter shows an instance's progress: in place on a terminal, otherwise line by line.
 type progressReporter struct {
-	a    *app
-	task *cli.Task
-	line string // the latest
-	told string // the latest that was printed, without what was measured
+	a       *app
+	task    *cli.Task
+	line    string // the latest
+	printed string // the latest printed line, without measurements
 }
 
-// measured are figures that differ each time a health check is made.
-var measured = regexp.MustCompile(`\d+(\.\d+)? ?(ms|s|MiB|GiB)\b`)
+// measurement matches figures that differ with each health check.
+var measurement = regexp.MustCompile(`\d+(\.\d+)? ?(ms|s|MiB|GiB)\b`)
 
-func (p *progressReporter) tell(i api.Instance) {
+func (p *progressReporter) report(i api.Instance) {
 	line := p.a.progressLine(i)
 	if line == p.line {
 		return
 	}
 	p.line = line
 	p.task.Title(line)
-	if news := measured.ReplaceAllString(line, ""); news != p.told && !p.a.p.Terminal() {
-		p.told = news
+	if news := measurement.ReplaceAllString(line, ""); news != p.printed && !p.a.p.Terminal() {
+		p.printed = news
 		p.a.p.Note("%s", line)
 	}
 }
 
-// progressLine is one line on how far the replicas are.
 func (a *app) progressLine(i api.Instance) string {
-	line := fmt.Sprintf("%s: %s, %s ready", i.Name, i.Status, readiness(i))
+	line := fmt.Sprintf("%s: %s, %s ready", i.Name, i.Status, readinessText(i))
 	if i.Reason != "" {
-		return line + " (" + i.Reason + ")" // which names the first that is not ready
+		return line + " (" + i.Reason + ")" // the reason names the first replica that is not ready
 	}
 	for _, r := range i.Replicas {
 		if !r.Ready && r.Phase != "stopped" {
-			line += fmt.Sprintf("; replica %d is %s on %s", r.Slot, r.Phase, a.node(r.Node))
+			line += fmt.Sprintf("; replica %d is %s on %s", r.Slot, r.Phase, a.nodeName(r.Node))
 		}
 	}
 	return line

@@ -11,13 +11,12 @@ import (
 	"github.com/formthefog/formation/crdt/stmt"
 )
 
-// The URLs of an instance are told by get, inspect and JSON; one without is told
-// what it lacks.
+// get, inspect and --json show an instance's URLs. If it has none, get explains why.
 func TestPublicURLs(t *testing.T) {
 	h := newHome(t)
-	public := h.ships(crdt.Spec{Name: "web", Replicas: 1, Expose: []string{"80/tcp public", "53/udp public"}})
-	h.ships(crdt.Spec{Name: "lone", Replicas: 1, Expose: []string{"80/tcp public"}})
-	h.ships(crdt.Spec{Name: "shut", Replicas: 1, Expose: []string{"80/tcp"}})
+	public := h.addInstance(crdt.Spec{Name: "web", Replicas: 1, Expose: []string{"80/tcp public", "53/udp public"}})
+	h.addInstance(crdt.Spec{Name: "lone", Replicas: 1, Expose: []string{"80/tcp public"}})
+	h.addInstance(crdt.Spec{Name: "shut", Replicas: 1, Expose: []string{"80/tcp"}})
 	one, two := stmt.KeyOf(testKey(3)), stmt.KeyOf(testKey(4))
 	urls := []api.PublicURL{
 		{URL: "https://web.me.example.org", Nodes: []stmt.Key{one, two}, Addresses: []string{"192.0.2.1"}},

@@ -17,16 +17,16 @@ import (
 	"github.com/formthefog/formation/crdt/stmt"
 )
 
-func newMember(a *app) *cobra.Command {
-	return group("member", "who is in the network", newMemberLs(a), newMemberAdd(a), newMemberRm(a), newMemberQuota(a))
+func newMemberCommand(a *app) *cobra.Command {
+	return newGroupCommand("member", "manage the members of the network", newMemberLsCommand(a), newMemberAddCommand(a), newMemberRmCommand(a), newMemberQuotaCommand(a))
 }
 
-func newMemberLs(a *app) *cobra.Command {
+func newMemberLsCommand(a *app) *cobra.Command {
 	return &cobra.Command{
 		Use: "ls", Aliases: []string{"list"}, Short: "list nodes, owners and operators, with their quotas",
-		Long: `Lists every key of the network: its roles, the ticket by which it was admitted and
-when that ends, and what its instances take on nodes, beside its quota. A member
-stays when its ticket ends. Keys that were removed are listed too.`,
+		Long: `Lists every key in the network: its roles, the ticket that admitted it and when that ticket
+expires, and the resources that its instances use next to its quota. A member stays after its
+ticket expires. Removed keys are listed too.`,
 		Args: noArgs(),
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			return a.withSwarm(cmd.Context(), func(c *swarm.Conn) error {
@@ -40,9 +40,9 @@ stays when its ticket ends. Keys that were removed are listed too.`,
 	}
 }
 
-// takenOut tells an owner whom the network has removed why nothing of its instances is there;
-// empty: it was not, or the node does not tell.
-func (a *app) takenOut(ctx context.Context, c *swarm.Conn, owner stmt.Key) string {
+// removalNotice explains to a removed owner why the instances are gone. It returns "" if the owner
+// was not removed or the node cannot tell. checkMembership splits the text at "; ".
+func (a *app) removalNotice(ctx context.Context, c *swarm.Conn, owner stmt.Key) string {
 	list, err := c.API().Members(ctx)
 	if err != nil {
 		a.logger().Debug("members", "err", err)
@@ -53,23 +53,23 @@ func (a *app) takenOut(ctx context.Context, c *swarm.Conn, owner stmt.Key) strin
 	}) {
 		return ""
 	}
-	return "your key was taken out of this network, so your instances do not run; on a node that holds the root's key, this brings them back: form member add " + owner.String()
+	return "your key was removed from this network, so your instances do not run; to bring them back, run this on a node that has the root key: form member add " + owner.String()
 }
 
 func (a *app) writeMembers(w io.Writer, list []api.Member) {
 	var rows [][]string
 	for _, m := range list {
 		rows = append(rows, []string{
-			m.Key.String(), a.machine(m), rolesText(m), admittedText(m.Admissions), usedOf(m.Uses.Instances, m.Quota.Instances), usedOf(m.Uses.Replicas, m.Quota.Replicas),
-			usedOf(m.Uses.CPUs, m.Quota.CPUs), usedBytes(m.Uses.Memory, m.Quota.Memory), usedBytes(m.Uses.Disk, m.Quota.Disk),
+			m.Key.String(), a.memberNodeName(m), rolesText(m), admittedText(m.Admissions), usageText(m.Uses.Instances, m.Quota.Instances), usageText(m.Uses.Replicas, m.Quota.Replicas),
+			usageText(m.Uses.CPUs, m.Quota.CPUs), byteUsageText(m.Uses.Memory, m.Quota.Memory), byteUsageText(m.Uses.Disk, m.Quota.Disk),
 		})
 	}
 	cli.Table(w, []string{"MEMBER", "MACHINE", "ROLES", "ADMITTED BY", "INSTANCES", "REPLICAS", "CPUS", "MEMORY", "DISK"}, rows)
 }
 
-// machine is the name of a member that is a node; empty: it has none, or is none.
-func (a *app) machine(m api.Member) string {
-	if name := a.node(m.Key); name != m.Key.Short() && slices.Contains(m.Roles, string(stmt.RoleNode)) {
+// memberNodeName returns a member's node name, or "" if the member is not a node or has no name.
+func (a *app) memberNodeName(m api.Member) string {
+	if name := a.nodeName(m.Key); name != m.Key.Short() && slices.Contains(m.Roles, string(stmt.RoleNode)) {
 		return name
 	}
 	return ""
@@ -83,7 +83,7 @@ func rolesText(m api.Member) string {
 	return strings.TrimPrefix(roles+", removed", ", ")
 }
 
-// admittedText names the root, or the invite that lasts longest.
+// admittedText names the root key, or else the ticket that expires last.
 func admittedText(list []api.MemberAdmission) string {
 	if len(list) == 0 {
 		return ""
@@ -104,62 +104,59 @@ func admittedText(list []api.MemberAdmission) string {
 	return text
 }
 
-// usedOf is a number and its bound, if there is one.
-func usedOf(n, bound int) string {
+// usageText returns "n/limit", or just n if the limit is 0.
+func usageText(n, bound int) string {
 	if bound == 0 {
 		return fmt.Sprint(n)
 	}
 	return fmt.Sprintf("%d/%d", n, bound)
 }
 
-func usedBytes(n, bound uint64) string {
+func byteUsageText(n, bound uint64) string {
 	if bound == 0 {
 		return cli.Bytes(n)
 	}
 	return cli.Bytes(n) + "/" + cli.Bytes(bound)
 }
 
-// memberOf is the member that name means: its peer ID, or the end of it, or the name of its
-// machine.
-func (a *app) memberOf(ctx context.Context, c *swarm.Conn, name string) (api.Member, error) {
+// findMember returns the member with this peer ID, end of a peer ID, or node name.
+func (a *app) findMember(ctx context.Context, c *swarm.Conn, name string) (api.Member, error) {
 	list, err := c.API().Members(ctx)
 	if err != nil {
 		return api.Member{}, err
 	}
 	var found []api.Member
 	for _, m := range list {
-		if id := m.Key.String(); id == name || len(name) >= 4 && strings.HasSuffix(id, strings.TrimPrefix(name, "…")) || name != "" && name == a.machine(m) {
+		if id := m.Key.String(); id == name || len(name) >= 4 && strings.HasSuffix(id, strings.TrimPrefix(name, "…")) || name != "" && name == a.memberNodeName(m) {
 			found = append(found, m)
 		}
 	}
 	switch len(found) {
 	case 0:
-		return api.Member{}, cli.Errorf(api.ExitNotFound, "%q is no member of this network", name).Hint("who is: form member ls")
+		return api.Member{}, cli.Errorf(api.ExitNotFound, "%q is not a member of this network", name).Hint("to list the members: form member ls")
 	case 1:
 		return found[0], nil
 	}
-	return api.Member{}, cli.Errorf(api.ExitUsage, "%q may be any of %d members", name, len(found)).Hint("use the whole peer ID: form member ls")
+	return api.Member{}, cli.Errorf(api.ExitUsage, "%q matches %d members", name, len(found)).Hint("use the whole peer ID: form member ls")
 }
 
-// quotaFlags are the bounds of an owner.
 type quotaFlags struct{ api.Quota }
 
-func (q *quotaFlags) add(c *cobra.Command) {
+func (q *quotaFlags) addFlags(c *cobra.Command) {
 	f := c.Flags()
-	f.IntVar(&q.Instances, "max-instances", 0, "how many instances it may have (0: no bound)")
-	f.IntVar(&q.Replicas, "max-replicas", 0, "how many replicas in all (0: no bound)")
-	f.IntVar(&q.CPUs, "max-cpus", 0, "how many virtual CPUs in all (0: no bound)")
-	f.Var((*boundSize)(&q.Memory), "max-memory", "how much memory in all, as 8G (0: no bound)")
-	f.Var((*boundSize)(&q.Disk), "max-disk", "how much disk in all, as 100G (0: no bound)")
+	f.IntVar(&q.Instances, "max-instances", 0, "maximum number of instances (0: no limit)")
+	f.IntVar(&q.Replicas, "max-replicas", 0, "maximum number of replicas in total (0: no limit)")
+	f.IntVar(&q.CPUs, "max-cpus", 0, "maximum number of virtual CPUs in total (0: no limit)")
+	f.Var((*limitSize)(&q.Memory), "max-memory", "maximum memory in total, such as 8G (0: no limit)")
+	f.Var((*limitSize)(&q.Disk), "max-disk", "maximum disk space in total, such as 100G (0: no limit)")
 }
 
-// given says whether any bound was.
-func (q *quotaFlags) given(flag func(string) bool) bool {
+func (q *quotaFlags) anyGiven(flag func(string) bool) bool {
 	return slices.ContainsFunc([]string{"max-instances", "max-replicas", "max-cpus", "max-memory", "max-disk"}, flag)
 }
 
-// over is old with what was given.
-func (q *quotaFlags) over(old api.Quota, given func(string) bool) api.Quota {
+// applyTo returns old with the limits that were given as flags.
+func (q *quotaFlags) applyTo(old api.Quota, given func(string) bool) api.Quota {
 	for _, x := range []struct {
 		flag string
 		set  func()
@@ -174,14 +171,13 @@ func (q *quotaFlags) over(old api.Quota, given func(string) bool) api.Quota {
 	return old
 }
 
-// boundSize is a byteSize that may be 0.
-type boundSize uint64
+// limitSize is a byteSize that also accepts 0.
+type limitSize uint64
 
-func (b *boundSize) String() string { return (*byteSize)(b).String() }
-func (b *boundSize) Type() string   { return "SIZE" }
+func (b *limitSize) String() string { return (*byteSize)(b).String() }
+func (b *limitSize) Type() string   { return "SIZE" }
 
-// Set reads what byteSize does, or 0.
-func (b *boundSize) Set(s string) error {
+func (b *limitSize) Set(s string) error {
 	if s == "0" {
 		*b = 0
 		return nil
@@ -189,51 +185,52 @@ func (b *boundSize) Set(s string) error {
 	return (*byteSize)(b).Set(s)
 }
 
-func newMemberAdd(a *app) *cobra.Command {
+func newMemberAddCommand(a *app) *cobra.Command {
 	var q quotaFlags
 	role := ""
 	c := &cobra.Command{
-		Use: "add KEY", Short: "admit an owner, also one that was removed",
-		Long: `Admits an owner by the word of the network's root, without a ticket. An owner that was
-removed has its instances again. For seven days after the removal their disks are
-there too, on the nodes that ran them. Without a --max flag its bounds stay: those it
-has, or after a removal those of the ticket by which it came.
-KEY is a peer ID, as form key show prints it. It works on a node that holds the network's root key, by its own socket.`,
+		Use: "add KEY", Short: "admit an owner, or readmit a removed one",
+		Long: `Admits an owner with the root key, without a ticket. KEY is a peer ID, as form key show
+prints it. Run this command on a node that has the root key, through its local socket.
+
+A removed owner gets its instances back. Within seven days of the removal, it also gets their
+disks back, on the nodes that ran them. Without a --max flag, the owner keeps its limits:
+the current ones, or after a removal those of its ticket.`,
 		Args: argsBetween(1, 1, "one KEY"),
 		RunE: func(cmd *cobra.Command, args []string) error {
 			key, err := stmt.ParseKey(args[0])
 			if err != nil {
-				return cli.Errorf(api.ExitUsage, "%w", err).Hint("the owner's own: form key show, there")
+				return cli.Errorf(api.ExitUsage, "%w", err).Hint("to get the key, run this on the owner's machine: form key show")
 			}
 			return a.withSwarm(cmd.Context(), func(c *swarm.Conn) error {
-				if q.given(cmd.Flags().Changed) {
-					return a.admit(cmd.Context(), c, key, api.AdmitRequest{Role: role, Quota: q.Quota})
+				if q.anyGiven(cmd.Flags().Changed) {
+					return a.admitMember(cmd.Context(), c, key, api.AdmitRequest{Role: role, Quota: q.Quota})
 				}
-				bounds, byTicket, err := a.boundsOf(cmd.Context(), c, key)
+				bounds, byTicket, err := a.previousQuota(cmd.Context(), c, key)
 				if err != nil {
 					return err
 				}
-				if err := a.admit(cmd.Context(), c, key, api.AdmitRequest{Role: role, Quota: bounds}); err != nil {
+				if err := a.admitMember(cmd.Context(), c, key, api.AdmitRequest{Role: role, Quota: bounds}); err != nil {
 					return err
 				}
 				switch {
 				case bounds == (api.Quota{}):
-					a.p.Note("nothing bounds this owner; to set bounds: form member quota %s --max-replicas 10", key)
+					a.p.Note("this owner has no limits; to set one: form member quota %s --max-replicas 10", key)
 				case byTicket:
-					a.p.Note("the bounds of its ticket hold again; to change them: form member quota %s --max-replicas 10", key)
+					a.p.Note("the limits of its ticket apply again; to change them: form member quota %s --max-replicas 10", key)
 				}
 				return nil
 			})
 		},
 	}
-	q.add(c)
+	q.addFlags(c)
 	c.Flags().StringVar(&role, "role", string(stmt.RoleOwner), "owner or operator")
 	return c
 }
 
-// boundsOf is what bounded an owner so far. The network forgets what the root said of an
-// owner who was removed, and keeps the tickets by which the owner came.
-func (a *app) boundsOf(ctx context.Context, c *swarm.Conn, key stmt.Key) (q api.Quota, byTicket bool, err error) {
+// previousQuota returns the limits that applied to an owner so far. For a removed owner, the
+// network forgets the limits that the root key set, but keeps those of the owner's tickets.
+func (a *app) previousQuota(ctx context.Context, c *swarm.Conn, key stmt.Key) (q api.Quota, byTicket bool, err error) {
 	list, err := c.API().Members(ctx)
 	if err != nil {
 		return q, false, err
@@ -262,52 +259,53 @@ func (a *app) boundsOf(ctx context.Context, c *swarm.Conn, key stmt.Key) (q api.
 	return q, byTicket, nil
 }
 
-func newMemberQuota(a *app) *cobra.Command {
+func newMemberQuotaCommand(a *app) *cobra.Command {
 	var q quotaFlags
 	var yes bool
 	c := &cobra.Command{
-		Use: "quota KEY --max-…", Short: "raise or lower what an owner may have",
-		Long: `Changes the bounds that are given and leaves the others as they are. What the root
-says of an owner counts more than its ticket. What is over a bound does not run: what
-runs already counts first. KEY is a peer ID, or the end of one. It works on a node
-that holds the network's root key, by its own socket.`,
+		Use: "quota KEY --max-…", Short: "change an owner's limits",
+		Long: `Changes the limits that you pass, and keeps the others. These limits override those of the
+owner's ticket. Replicas over a limit do not run; those that already run have priority.
+
+KEY is a peer ID or the end of one. Run this command on a node that has the root key, through
+its local socket.`,
 		Example: `  form member quota 12D3Koo... --max-replicas 20 --max-memory 32G
   form member quota 12D3Koo... --max-replicas 0`,
 		Args: argsBetween(1, 1, "one KEY"),
 		RunE: func(cmd *cobra.Command, args []string) error {
 			given := cmd.Flags().Changed
-			if !q.given(given) {
-				return cli.Errorf(api.ExitUsage, "no bound is given").Hint("form member quota %s --max-replicas 20", args[0]).Hint("what holds: form member ls")
+			if !q.anyGiven(given) {
+				return cli.Errorf(api.ExitUsage, "no limit was given").Hint("form member quota %s --max-replicas 20", args[0]).Hint("to see the current limits: form member ls")
 			}
 			return a.withSwarm(cmd.Context(), func(c *swarm.Conn) error {
-				m, err := a.memberOf(cmd.Context(), c, args[0])
+				m, err := a.findMember(cmd.Context(), c, args[0])
 				if err != nil {
 					return err
 				}
-				r := api.AdmitRequest{Quota: q.over(m.Quota, given)}
+				r := api.AdmitRequest{Quota: q.applyTo(m.Quota, given)}
 				switch {
 				case slices.Contains(m.Roles, string(stmt.RoleOperator)):
 					r.Role = string(stmt.RoleOperator)
 				case !slices.Contains(m.Roles, string(stmt.RoleOwner)):
-					return cli.Errorf(api.ExitUsage, "%s is no owner", m.Key).Hint("admit it: form member add %s", m.Key)
+					return cli.Errorf(api.ExitUsage, "%s is not an owner", m.Key).Hint("to admit it: form member add %s", m.Key)
 				}
-				if over := overBounds(m.Uses, r.Quota); len(over) > 0 {
-					a.p.Warn("this owner has %s: what is over will end", strings.Join(over, ", "))
-					if ok, err := a.confirm(cmd.Context(), "Lower the bounds, and end what is over?", "Lower", "Keep", yes); err != nil || !ok {
+				if over := exceededLimits(m.Uses, r.Quota); len(over) > 0 {
+					a.p.Warn("this owner has %s; replicas over the limit will stop", strings.Join(over, ", "))
+					if ok, err := a.confirm(cmd.Context(), "Lower the limits, and stop the replicas over them?", "Lower", "Keep", yes); err != nil || !ok {
 						return err
 					}
 				}
-				return a.admit(cmd.Context(), c, m.Key, r)
+				return a.admitMember(cmd.Context(), c, m.Key, r)
 			})
 		},
 	}
-	q.add(c)
-	c.Flags().BoolVarP(&yes, "yes", "y", false, "do not ask before replicas end; scripts are never asked")
+	q.addFlags(c)
+	c.Flags().BoolVarP(&yes, "yes", "y", false, "do not ask before stopping replicas; without a terminal, form never asks")
 	return c
 }
 
-// overBounds names what an owner has more of than the bounds allow.
-func overBounds(uses, most api.Quota) (over []string) {
+// exceededLimits describes each limit in most that uses exceeds.
+func exceededLimits(uses, most api.Quota) (over []string) {
 	for _, x := range []struct {
 		what      string
 		uses, may uint64
@@ -328,7 +326,7 @@ func overBounds(uses, most api.Quota) (over []string) {
 	return over
 }
 
-func (a *app) admit(ctx context.Context, c *swarm.Conn, key stmt.Key, r api.AdmitRequest) error {
+func (a *app) admitMember(ctx context.Context, c *swarm.Conn, key stmt.Key, r api.AdmitRequest) error {
 	m, err := c.API().AdmitMember(ctx, key, r)
 	if err != nil {
 		return err
@@ -336,29 +334,30 @@ func (a *app) admit(ctx context.Context, c *swarm.Conn, key stmt.Key, r api.Admi
 	return a.p.Answer(m, func(w io.Writer) { a.writeMembers(w, []api.Member{m}) })
 }
 
-func newMemberRm(a *app) *cobra.Command {
+func newMemberRmCommand(a *app) *cobra.Command {
 	var o forgetOptions
 	c := &cobra.Command{
-		Use: "rm KEY", Aliases: []string{"remove"}, Short: "take a member out of the network",
-		Long: `Takes out an owner, an operator or a node. An owner's instances end on all nodes, and
-no ticket lets it in again. Their disks are set aside for seven days. Within that time
-form member add KEY brings back the instances with their disks, later without them.
-A node goes as by form node forget, which is for ever.
+		Use: "rm KEY", Aliases: []string{"remove"}, Short: "remove a member from the network",
+		Long: `Removes an owner, an operator or a node. An owner's instances stop on all nodes, and no ticket
+admits that key again. Their disks are set aside for seven days. form member add brings the
+instances back: with their disks within that time, and without them later.
 
-KEY is a peer ID, or the end of one. It works on a node that holds the network's root
-key, by its own socket.`,
+Removing a node is permanent, as with form node forget.
+
+KEY is a peer ID or the end of one. Run this command on a node that has the root key, through
+its local socket.`,
 		Args: argsBetween(1, 1, "one KEY"),
 		RunE: func(cmd *cobra.Command, args []string) error {
 			return a.withSwarm(cmd.Context(), func(c *swarm.Conn) error { return a.runMemberRm(cmd.Context(), c, args[0], o) })
 		},
 	}
-	c.Flags().BoolVarP(&o.yes, "yes", "y", false, "do not ask")
-	c.Flags().BoolVar(&o.force, "force", false, "also a node that is alive")
+	c.Flags().BoolVarP(&o.yes, "yes", "y", false, "do not ask for confirmation")
+	c.Flags().BoolVar(&o.force, "force", false, "remove a node even if it is alive")
 	return c
 }
 
 func (a *app) runMemberRm(ctx context.Context, c *swarm.Conn, name string, o forgetOptions) error {
-	m, err := a.memberOf(ctx, c, name)
+	m, err := a.findMember(ctx, c, name)
 	if err != nil {
 		return err
 	}
@@ -368,21 +367,21 @@ func (a *app) runMemberRm(ctx context.Context, c *swarm.Conn, name string, o for
 		}
 	}
 	if len(m.Roles) == 0 {
-		a.p.Note("%s is out already", m.Key)
+		a.p.Note("%s is already removed", m.Key)
 		return a.p.Answer(m, func(w io.Writer) { fmt.Fprintln(w, m.Key) })
 	}
 	list, err := c.API().Instances(ctx, &m.Key)
 	if err != nil {
 		return err
 	}
-	title := fmt.Sprintf("Take %s out of the network?", m.Key)
+	title := fmt.Sprintf("Remove %s from the network?", m.Key)
 	if len(list) > 0 {
 		var names []string
 		for _, i := range list {
 			names = append(names, i.Name)
 		}
-		a.p.Note("%s of this owner will end: %s", count(len(list), "instance"), strings.Join(names, ", "))
-		title = fmt.Sprintf("Take %s out of the network, and end %s?", m.Key, count(len(list), "instance"))
+		a.p.Note("%s of this owner will stop: %s", countText(len(list), "instance"), strings.Join(names, ", "))
+		title = fmt.Sprintf("Remove %s from the network, and stop %s?", m.Key, countText(len(list), "instance"))
 	}
 	if ok, err := a.confirm(ctx, title, "Remove", "Keep", o.yes); err != nil || !ok {
 		return err
@@ -392,7 +391,7 @@ func (a *app) runMemberRm(ctx context.Context, c *swarm.Conn, name string, o for
 		return err
 	}
 	if len(list) > 0 {
-		a.p.Note("nodes keep the disks for 7 days; to bring all back: form member add %s%s", m.Key, quotaArgs(m.Quota))
+		a.p.Note("nodes keep the disks for 7 days; to bring everything back: form member add %s%s", m.Key, quotaArgs(m.Quota))
 	}
 	if err := a.noteTickets(ctx, c, m); err != nil {
 		return err
@@ -400,7 +399,7 @@ func (a *app) runMemberRm(ctx context.Context, c *swarm.Conn, name string, o for
 	return a.p.Answer(done, func(w io.Writer) { fmt.Fprintln(w, done.Key) })
 }
 
-// quotaArgs are the flags that give these bounds, each after a space.
+// quotaArgs returns the flags that set these limits, each after a space.
 func quotaArgs(q api.Quota) string {
 	var b strings.Builder
 	for _, n := range []struct {
@@ -422,7 +421,7 @@ func quotaArgs(q api.Quota) string {
 	return b.String()
 }
 
-// exactSize is a size as the --max flags read it: in the largest unit that loses nothing.
+// exactSize formats a size for the --max flags, in the largest unit that is exact.
 func exactSize(n uint64) string {
 	for _, unit := range "TGM" {
 		if shift := byteUnits[byte(unit)]; n%(1<<shift) == 0 {
@@ -432,8 +431,8 @@ func exactSize(n uint64) string {
 	return fmt.Sprintf("%dK", (n+1023)>>10)
 }
 
-// noteTickets names the tickets that a member who was taken out came by and that still
-// let others join: whoever has one can come back with a new key.
+// noteTickets names the removed member's tickets that are still valid. Anyone who has such a ticket
+// can join again with a new key.
 func (a *app) noteTickets(ctx context.Context, c *swarm.Conn, m api.Member) error {
 	list, err := c.API().Invites(ctx)
 	if err != nil {
@@ -442,7 +441,7 @@ func (a *app) noteTickets(ctx context.Context, c *swarm.Conn, m api.Member) erro
 	for _, i := range list {
 		came := slices.ContainsFunc(m.Admissions, func(ad api.MemberAdmission) bool { return ad.Invite != nil && *ad.Invite == i.Invite })
 		if came && !i.Revoked && i.Expires != nil && i.Expires.After(time.Now()) {
-			a.p.Note("its ticket lets others join until %s, also the same person with a new key; to end that: form net invite rm %s", since(i.Expires), i.Invite)
+			a.p.Note("its ticket is valid until %s, so the same person can join with a new key; to revoke it: form net invite rm %s", formatTime(i.Expires), i.Invite)
 		}
 	}
 	return nil

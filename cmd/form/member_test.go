@@ -13,15 +13,15 @@ import (
 	"github.com/formthefog/formation/crdt/stmt"
 )
 
-// Every member may list who is in the network; the root's word goes through the node that
-// has its key. An owner's instances are named before it is taken out.
+// Every member may list the members. Changes go through the node that has the root key. form names
+// an owner's instances before it removes the owner.
 func TestMembers(t *testing.T) {
 	h := newHome(t)
 	if err := h.daemon.SetNode(context.Background(), crdt.Node{Name: "web1"}); err != nil {
 		t.Fatal(err)
 	}
-	h.ships(crdt.Spec{Name: "web", Replicas: 1})
-	h.ships(crdt.Spec{Name: "db", Replicas: 1})
+	h.addInstance(crdt.Spec{Name: "web", Replicas: 1})
+	h.addInstance(crdt.Spec{Name: "db", Replicas: 1})
 	node, me, other := stmt.KeyOf(testKey(9)), stmt.KeyOf(h.owner), stmt.KeyOf(testKey(7))
 	code, out, talk := h.form("member", "ls", "--json")
 	var list []api.Member
@@ -74,7 +74,6 @@ func TestMembers(t *testing.T) {
 	}
 }
 
-// An owner whom the network has taken out is told so where it looks for its instances.
 func TestRemovedOwnerIsToldWhy(t *testing.T) {
 	h := newHome(t)
 	me := stmt.KeyOf(h.owner)
@@ -94,9 +93,9 @@ func TestRemovedOwnerIsToldWhy(t *testing.T) {
 	}
 }
 
-// An owner who comes back has the bounds of its ticket again. With nothing to go by,
-// form says that there are none. Bounds that are typed count more.
-func TestMemberAddKeepsBounds(t *testing.T) {
+// A readmitted owner gets the limits of its ticket again. If there are none, form says so. Flags
+// override them.
+func TestMemberAddKeepsLimits(t *testing.T) {
 	h := newHome(t)
 	byTicket, byRoot := stmt.KeyOf(testKey(5)), stmt.KeyOf(testKey(6))
 	bounds := stmt.Quota{Replicas: 10, Memory: 8 << 30}
@@ -121,7 +120,7 @@ func TestMemberAddKeepsBounds(t *testing.T) {
 	}
 }
 
-// The command that form prints to bring an owner back has the owner's bounds as flags.
+// The command that form prints to readmit an owner has the owner's limits as flags.
 func TestQuotaArgs(t *testing.T) {
 	for want, q := range map[string]api.Quota{
 		"": {},
@@ -134,8 +133,8 @@ func TestQuotaArgs(t *testing.T) {
 	}
 }
 
-// A ticket is revoked by itself, by its key or the end of that; those who came by it go
-// only when that is asked for.
+// A ticket is named by its text, its key or the end of its key. Its members are removed only with
+// --members.
 func TestInvitesAreRevoked(t *testing.T) {
 	h := newHome(t)
 	invite, other := stmt.KeyOf(testKey(5)), stmt.KeyOf(testKey(6))
@@ -163,10 +162,10 @@ func TestInvitesAreRevoked(t *testing.T) {
 	}
 }
 
-// Lower bounds end what is over them, so form names it before.
-func TestOverBounds(t *testing.T) {
+// Lower limits stop the replicas over them, so form names the excess first.
+func TestExceededLimits(t *testing.T) {
 	uses := api.Quota{Instances: 2, Replicas: 9, CPUs: 9, Memory: 4 << 30, Disk: 1 << 30}
-	got := overBounds(uses, api.Quota{Instances: 2, Replicas: 4, Memory: 1 << 30})
+	got := exceededLimits(uses, api.Quota{Instances: 2, Replicas: 4, Memory: 1 << 30})
 	if want := []string{"9 replicas and may have 4", "4 GiB of memory and may have 1 GiB"}; !slices.Equal(got, want) {
 		t.Errorf("got %q, want %q", got, want)
 	}

@@ -26,18 +26,17 @@ import (
 	"github.com/formthefog/formation/wg"
 )
 
-// meshWait is for how long a new connection waits for the mesh, and meshGrace for
-// how long when the way to the host is there already. Tests on slow machines change
-// them.
+// A new connection waits at most meshWait for the mesh, and only meshGrace once the replica's host
+// has answered. Tests on slow machines change both.
 var (
 	meshWait  = 3 * time.Second
 	meshGrace = time.Second
 )
 
-// meshPatience is for how long --via mesh waits.
-const meshPatience = 30 * time.Second
+// forcedMeshWait is how long --via mesh waits.
+const forcedMeshWait = 30 * time.Second
 
-// via is by which way a connection to a guest goes.
+// via is the value of --via: the path of a connection to a guest.
 type via string
 
 const (
@@ -57,44 +56,43 @@ func (v *via) Set(s string) error {
 	return nil
 }
 
-// addVia adds the flag.
-func (a *app) addVia(f *pflag.FlagSet) {
+func (a *app) addViaFlag(f *pflag.FlagSet) {
 	a.via = viaAuto
-	f.Var(&a.via, "via", "auto: the mesh where it answers, else a stream to the replica's host; mesh; stream")
+	f.Var(&a.via, "via", "path to the guest: mesh, stream (through the replica's host), or auto (the mesh if it answers)")
 }
 
-// viaMesh says whether the mesh is to be tried for a replica.
-func (a *app) triesMesh(r api.Replica) (bool, error) {
+// shouldTryMesh reports whether to try the mesh for a replica.
+func (a *app) shouldTryMesh(r api.Replica) (bool, error) {
 	off := a.getenv("FORM_AGENT") == "off"
 	switch {
 	case a.via == viaMesh && off:
-		return false, cli.Errorf(api.ExitUsage, "--via mesh needs the agent, and FORM_AGENT is off").Hint("without it: --via stream")
+		return false, cli.Errorf(api.ExitUsage, "--via mesh needs the mesh agent, but FORM_AGENT is off").Hint("to connect without the agent, use --via stream")
 	case a.via == viaMesh:
 		return true, nil
 	}
 	return a.via == viaAuto && !off && r.MeshKey != nil, nil
 }
 
-// device is this machine's on the mesh.
+// ownDevice is this machine's identity on the mesh.
 type ownDevice struct {
 	key     ed25519.PrivateKey
 	mesh    wg.Key // private
 	owner   stmt.Key
 	network stmt.NetworkID
 	stmt.Settings
-	lent bool // the key is a device's that speaks for the owner: only the owner can list it
+	delegated bool // the caller has only a device key, so it cannot register itself
 }
 
 func (d ownDevice) identity() agent.Identity {
 	return agent.Identity{Network: d.network, Settings: d.Settings, Owner: d.owner, Device: stmt.KeyOf(d.key)}
 }
 
-// deviceKeys are the devices that this machine is.
+// deviceKeys returns the keys of this machine's devices.
 func (a *app) deviceKeys() (keys []stmt.Key, err error) {
-	for _, path := range []string{a.dir().Device(), a.dir().Interface()} {
+	for _, path := range []string{a.kitDir().Device(), a.kitDir().Interface()} {
 		key, err := kit.LoadDevice(path)
 		if errors.Is(err, fs.ErrNotExist) || errors.Is(err, fs.ErrPermission) {
-			continue // none, or root's
+			continue // missing, or readable only by root
 		}
 		if err != nil {
 			return nil, err
@@ -104,28 +102,28 @@ func (a *app) deviceKeys() (keys []stmt.Key, err error) {
 	return keys, nil
 }
 
-// errNoDevice: this machine has no device, and makes none unasked.
-var errNoDevice = errors.New("this machine is no device on the mesh")
+// errNoDevice means that this machine has no device key, and form will not create one by default.
+var errNoDevice = errors.New("this machine is not a device on the mesh")
 
-// device is the device of this machine, made and listed where there is none yet.
-func (a *app) device(ctx context.Context, c *swarm.Conn) (d ownDevice, err error) {
-	if d.owner, err = a.owner(); err != nil {
+// ensureDevice returns this machine's device. It creates and registers one if necessary.
+func (a *app) ensureDevice(ctx context.Context, c *swarm.Conn) (d ownDevice, err error) {
+	if d.owner, err = a.ownerKey(); err != nil {
 		return d, err
 	}
 	if d.network, d.Settings, err = c.Settled(ctx); err != nil {
 		return d, err
 	}
-	key, err := a.key()
+	key, err := a.openKey()
 	if err != nil {
 		return d, err
 	}
-	if d.lent = stmt.KeyOf(key) != d.owner; d.lent {
+	if d.delegated = stmt.KeyOf(key) != d.owner; d.delegated {
 		d.key = key
 		d.mesh, err = kit.MeshKey(key)
 		return d, err
 	}
-	path := a.dir().Device()
-	if _, err := os.Lstat(path); errors.Is(err, fs.ErrNotExist) && a.passing() && a.via != viaMesh {
+	path := a.kitDir().Device()
+	if _, err := os.Lstat(path); errors.Is(err, fs.ErrNotExist) && a.usesForeignKey() && a.via != viaMesh {
 		return d, errNoDevice
 	}
 	var made bool
@@ -135,17 +133,17 @@ func (a *app) device(ctx context.Context, c *swarm.Conn) (d ownDevice, err error
 	if d.mesh, err = kit.MeshKey(d.key); err != nil || !made {
 		return d, err
 	}
-	return d, a.list(ctx, c, d, deviceName(os.Hostname))
+	return d, a.registerDevice(ctx, c, d, deviceName(os.Hostname))
 }
 
-// passing says that the key is not the kit's: a job's, which would make a device of
-// every machine that it runs on.
-func (a *app) passing() bool {
-	k, err := a.kit()
+// usesForeignKey reports whether the key is not the kit's. Such a key usually belongs to a CI job,
+// which would otherwise register every machine that it runs on.
+func (a *app) usesForeignKey() bool {
+	k, err := a.loadKit()
 	return err != nil || k.Owner == "" || a.getenv("FORM_KEY_FILE") != ""
 }
 
-// deviceName is a machine's name as one of a device, "" when it cannot be.
+// deviceName turns the host name into a device name, or "" if that is impossible.
 func deviceName(hostname func() (string, error)) string {
 	name, err := hostname()
 	if err != nil {
@@ -161,16 +159,15 @@ func deviceName(hostname func() (string, error)) string {
 	return strings.Trim(name[:min(len(name), 48)], "-")
 }
 
-// list has the owner's document list a device with its mesh key; one that is
-// listed so is left alone.
-func (a *app) list(ctx context.Context, c *swarm.Conn, d ownDevice, name string) error {
+// registerDevice adds a device and its mesh key to the owner's devices, unless it is there already.
+func (a *app) registerDevice(ctx context.Context, c *swarm.Conn, d ownDevice, name string) error {
 	self := stmt.KeyOf(d.key)
 	want := crdt.Device{Key: self, Name: name, MeshKey: stmt.Key(d.mesh.PublicKey())}
-	if d.lent {
-		return cli.Errorf(api.ExitNotAllowed, "this key is not the owner's, so it cannot list itself on the mesh").
-			Hint("the owner does: form key device add %s --mesh %x", self, want.MeshKey[:])
+	if d.delegated {
+		return cli.Errorf(api.ExitNotAllowed, "this key is not the owner's, so it cannot register itself on the mesh").
+			Hint("ask the owner to run: form key device add %s --mesh %x", self, want.MeshKey[:])
 	}
-	au, err := a.author(ctx, c)
+	au, err := a.loadAuthor(ctx, c)
 	if err != nil {
 		return err
 	}
@@ -184,19 +181,19 @@ func (a *app) list(ctx context.Context, c *swarm.Conn, d ownDevice, name string)
 	raws, err := au.SetDevice(want)
 	switch {
 	case errors.Is(err, crdt.ErrInvalid):
-		return cli.Errorf(api.ExitNotAllowed, "%w", err).Hint("make this machine a new device: remove its key, %s", a.dir().Device())
+		return cli.Errorf(api.ExitNotAllowed, "%w", err).Hint("to make this machine a new device, delete its key: %s", a.kitDir().Device())
 	case errors.Is(err, crdt.ErrQuota):
-		return cli.Errorf(api.ExitNotAllowed, "%w", err).Hint("remove one that is not used any more: form key device ls, form key device rm KEY")
+		return cli.Errorf(api.ExitNotAllowed, "%w", err).Hint("remove a device that you no longer use: form key device ls, form key device rm")
 	case err != nil:
-		return cannotSign("list this machine as a device", "", err)
+		return explainSignError("register this machine as a device", "", err)
 	}
 	_, err = c.API().Submit(ctx, raws)
 	return err
 }
 
-// launch is what an agent is told. It comes on its standard input, because it holds
-// secrets.
-type launch struct {
+// agentLaunch is the configuration of a mesh agent. It contains secrets, so the agent reads it from
+// standard input.
+type agentLaunch struct {
 	Socket  string   `json:"socket,omitempty"`
 	Peers   []string `json:"peers,omitempty"`
 	Ticket  string   `json:"ticket,omitempty"`
@@ -206,14 +203,14 @@ type launch struct {
 	Seed  []byte   `json:"seed"` // of the device's key
 }
 
-// agentOf is where the agent of a device is, running.
-func (a *app) agentOf(ctx context.Context, d ownDevice) (agent.Place, error) {
+// ensureAgent starts the device's mesh agent if necessary, and returns its location.
+func (a *app) ensureAgent(ctx context.Context, d ownDevice) (agent.Place, error) {
 	place, err := agent.PlaceOf(d.identity(), a.getenv)
 	if err != nil {
 		return place, err
 	}
 	return place, place.Ensure(ctx, func(ctx context.Context) error {
-		w, err := a.way()
+		w, err := a.findRoute()
 		if err != nil {
 			return err
 		}
@@ -221,24 +218,24 @@ func (a *app) agentOf(ctx context.Context, d ownDevice) (agent.Place, error) {
 		if err != nil {
 			return fmt.Errorf("find this program: %w", err)
 		}
-		l := launch{Socket: w.socket, Peers: w.peers, Network: d.network.String(), Settings: d.Settings, Owner: d.owner, Seed: d.key.Seed()}
+		l := agentLaunch{Socket: w.socket, Peers: w.peers, Network: d.network.String(), Settings: d.Settings, Owner: d.owner, Seed: d.key.Seed()}
 		if w.ticket != nil {
 			l.Ticket = w.ticket.String()
 		}
-		// Whose agent it is shows in a list of processes.
-		config, err := filepath.Abs(a.dir().Config)
+		// --config shows in the process list which kit the agent belongs to.
+		config, err := filepath.Abs(a.kitDir().Config)
 		if err != nil {
 			return fmt.Errorf("agent: %w", err)
 		}
-		return agent.Start(ctx, []string{self, "--config", config, "net", "agent", "run"}, l, filepath.Join(a.dir().Cache, "agent.log"))
+		return agent.Start(ctx, []string{self, "--config", config, "net", "agent", "run"}, l, filepath.Join(a.kitDir().Cache, "agent.log"))
 	})
 }
 
-// meshPath reaches a replica over the mesh. The device is listed again where the
-// nodes do not know it.
+// meshPath finds a path to a replica over the mesh. If the nodes do not know the device, it
+// registers the device again.
 func (a *app) meshPath(ctx context.Context, c *swarm.Conn, d ownDevice, t agent.Target, hasty bool) (*agent.Path, error) {
 	reach := func() (*agent.Path, error) {
-		place, err := a.agentOf(ctx, d)
+		place, err := a.ensureAgent(ctx, d)
 		if err != nil {
 			return nil, err
 		}
@@ -248,15 +245,15 @@ func (a *app) meshPath(ctx context.Context, c *swarm.Conn, d ownDevice, t agent.
 	if !errors.Is(err, agent.ErrUnlisted) || ctx.Err() != nil {
 		return p, err
 	}
-	if err := a.list(ctx, c, d, deviceName(os.Hostname)); err != nil {
+	if err := a.registerDevice(ctx, c, d, deviceName(os.Hostname)); err != nil {
 		return nil, err
 	}
 	return reach()
 }
 
-// target is a replica as the agent finds it; an address that was typed has to be
-// its.
-func target(i api.Instance, r api.Replica, h host) agent.Target {
+// meshTarget identifies a replica for the mesh agent. If the user typed an address, the replica
+// must have that address.
+func meshTarget(i api.Instance, r api.Replica, h instanceRef) agent.Target {
 	t := agent.Target{Instance: i.ID, Slot: r.Slot, Node: r.Node}
 	if at, err := netip.ParseAddr(h.name); err == nil {
 		t.Address = at
@@ -264,30 +261,30 @@ func target(i api.Instance, r api.Replica, h host) agent.Target {
 	return t
 }
 
-// dialReplica connects to a port of one replica by the way that was asked for. By
-// auto the mesh and the way to the replica's host are looked for at once, and one
-// connection is made to the guest, by the mesh if that answers in time. byMesh says so.
-func (a *app) dialReplica(ctx context.Context, c *swarm.Conn, i api.Instance, r api.Replica, h host, port int) (conn net.Conn, byMesh bool, err error) {
+// dialReplica connects to a port of one replica, by the path that --via selects. With auto, it
+// probes the mesh and the replica's host at once, but makes only one connection to the guest: over
+// the mesh if that answers in time. byMesh reports which path it used.
+func (a *app) dialReplica(ctx context.Context, c *swarm.Conn, i api.Instance, r api.Replica, h instanceRef, port int) (conn net.Conn, byMesh bool, err error) {
 	stream := func() (net.Conn, bool, error) {
 		conn, err := c.Proxy(ctx, r.Node, api.ProxyRequest{Instance: i.ID, Slot: r.Slot, Port: port})
 		return conn, false, err
 	}
-	tries, err := a.triesMesh(r)
+	tries, err := a.shouldTryMesh(r)
 	if err != nil {
 		return nil, false, err
 	}
 	if !tries {
 		return stream()
 	}
-	d, err := a.device(ctx, c)
+	d, err := a.ensureDevice(ctx, c)
 	if err != nil && a.via == viaAuto && ctx.Err() == nil {
-		a.logger().Debug("no mesh: not a device", "err", err)
+		a.logger().Debug("not using the mesh: no device", "err", err)
 		return stream()
 	}
 	if err != nil {
 		return nil, false, err
 	}
-	conn, err = a.dialMesh(ctx, c, d, target(i, r, h), port)
+	conn, err = a.dialMesh(ctx, c, d, meshTarget(i, r, h), port)
 	switch {
 	case err == nil:
 		return conn, true, nil
@@ -295,12 +292,12 @@ func (a *app) dialReplica(ctx context.Context, c *swarm.Conn, i api.Instance, r 
 		return nil, false, ctx.Err()
 	case errors.Is(err, agent.ErrRefused) && a.via == viaMesh:
 		return nil, false, cli.Errorf(api.ExitFailed, "nothing listens on port %d of %s/%d on the mesh", port, i.Name, r.Slot).
-			Hint("what listens on another address is reached by its host: --via stream")
+			Hint("if the app listens on another address, use --via stream")
 	case a.via == viaMesh:
 		return nil, false, meshError(i, r, err)
 	}
-	// Refused as well: a program may listen where streams end, and not on the mesh.
-	a.logger().Debug("no mesh: by a stream", "err", err)
+	// Fall back even after a refusal: the app may listen on the address that streams reach.
+	a.logger().Debug("not using the mesh: falling back to a stream", "err", err)
 	return stream()
 }
 
@@ -309,24 +306,23 @@ func meshError(i api.Instance, r api.Replica, err error) error {
 	if errors.As(err, &known) {
 		return err
 	}
-	e := cli.Errorf(api.ExitUnreachable, "%s/%d is not reached over the mesh: %w", i.Name, r.Slot, err)
+	e := cli.Errorf(api.ExitUnreachable, "cannot reach %s/%d over the mesh: %w", i.Name, r.Slot, err)
 	if r.MeshKey == nil {
-		e.Hint("its guest has no key on the mesh: it is still booting, or its base has no WireGuard")
+		e.Hint("its guest has no mesh key: it is still booting, or its base has no WireGuard")
 	}
-	return e.Hint("by its host: --via stream")
+	return e.Hint("to connect through its host, use --via stream")
 }
 
-// errSlow: the way to the replica's host was there, and the mesh was not.
-var errSlow = errors.New("the mesh did not answer in time")
+var errMeshSlow = errors.New("the mesh did not answer in time")
 
-// dialMesh connects over the mesh. By auto it gives up when the host is reached by
-// libp2p and the mesh does not answer soon after, at once if it did not lately.
+// dialMesh connects over the mesh. With --via auto, it gives up meshGrace after libp2p has reached
+// the host, or at once if the replica has recently been silent on the mesh.
 func (a *app) dialMesh(ctx context.Context, c *swarm.Conn, d ownDevice, t agent.Target, port int) (net.Conn, error) {
-	wait := meshPatience
+	wait := forcedMeshWait
 	if a.via == viaAuto {
 		wait = meshWait
 	}
-	ctx, cancel := context.WithTimeoutCause(ctx, wait, errSlow)
+	ctx, cancel := context.WithTimeoutCause(ctx, wait, errMeshSlow)
 	defer cancel()
 	type reached struct {
 		path *agent.Path
@@ -338,7 +334,7 @@ func (a *app) dialMesh(ctx context.Context, c *swarm.Conn, d ownDevice, t agent.
 		paths <- reached{p, err}
 	}
 	go reach(a.via == viaAuto)
-	var host chan error // nil: nobody asks for it, or it has said
+	var host chan error // nil if the host is not probed, or has answered
 	var noHost error
 	if a.via == viaAuto {
 		host = make(chan error, 1)
@@ -352,7 +348,7 @@ func (a *app) dialMesh(ctx context.Context, c *swarm.Conn, d ownDevice, t agent.
 				if host != nil {
 					noHost, host = <-host, nil
 				}
-				if noHost != nil { // the mesh is the only way
+				if noHost != nil { // the host is unreachable, so only the mesh is left
 					go reach(false)
 					continue
 				}
@@ -368,9 +364,9 @@ func (a *app) dialMesh(ctx context.Context, c *swarm.Conn, d ownDevice, t agent.
 		case <-grace:
 			cancel()
 			if r := <-paths; r.err == nil {
-				return nil, errors.Join(errSlow, r.path.Close())
+				return nil, errors.Join(errMeshSlow, r.path.Close())
 			}
-			return nil, errSlow
+			return nil, errMeshSlow
 		}
 	}
 }

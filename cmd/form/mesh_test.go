@@ -33,16 +33,16 @@ import (
 	"github.com/formthefog/formation/wg/wgtest"
 )
 
-// meshGuest is one of the daemon's, on the mesh.
+// meshGuest is a guest of the daemon on the mesh.
 type meshGuest struct {
 	*wgtest.Guest
 	address, address4 netip.Addr
-	cut               func() // its host takes nothing for it any more
+	cut               func() // makes its host drop its packets
 }
 
-// hosts makes the daemon the host of the first replica of an instance: it has a
-// libp2p node and a carrier, and its guest believes the statements that it has.
-func (h *home) hosts(id string) *meshGuest {
+// hostOnMesh makes the daemon the host of an instance's first replica. The daemon gets a libp2p
+// node and a carrier, and the guest trusts the daemon's statements.
+func (h *home) hostOnMesh(id string) *meshGuest {
 	t, d := h.t, h.daemon
 	t.Helper()
 	space, err := wg.NewSpace(testNet, testSettings.Prefix4)
@@ -57,7 +57,7 @@ func (h *home) hosts(id string) *meshGuest {
 	identity := policy.Party{Instance: id, Node: node}.Identity()
 	public := key.PublicKey()
 	g := &meshGuest{address: space.Address6(identity), address4: space.Candidate4(identity, 0)}
-	at := netip.MustParseAddr(h.daemon.at())
+	at := netip.MustParseAddr(h.daemon.listenIP())
 	socket, err := carrier.Listen(0, at)
 	if err != nil {
 		t.Fatal(err)
@@ -100,7 +100,7 @@ func (h *home) hosts(id string) *meshGuest {
 			defer s.Close()
 			var r api.ProxyRequest
 			if err := api.ReadHeader(s, &r); err == nil && api.WriteHeader(s, api.StreamReply{OK: true}) == nil {
-				_, _ = io.WriteString(s, "by the stream\n") // the other end judges
+				_, _ = io.WriteString(s, "by the stream\n") // the client checks it
 			}
 		})
 	})
@@ -123,7 +123,7 @@ func (noStreams) OpenStream(context.Context, peer.ID) (io.ReadWriteCloser, error
 	return nil, errors.New("a host opens none to a device")
 }
 
-// serve has the guest say a word on a port and hang up.
+// serve makes the guest write word on a port and close the connection.
 func (g *meshGuest) serve(t *testing.T, port uint16, word string) {
 	t.Helper()
 	l, err := g.Net.ListenTCPAddrPort(netip.AddrPortFrom(g.address, port))
@@ -138,21 +138,21 @@ func (g *meshGuest) serve(t *testing.T, port uint16, word string) {
 			if err != nil {
 				return
 			}
-			_, _ = io.WriteString(c, word) // the other end judges
+			_, _ = io.WriteString(c, word) // the client checks it
 			c.Close()
 		}
 	}()
 	t.Cleanup(func() { l.Close(); <-ended })
 }
 
-// runtimeDir gives agents of this test a place, and ends them with it.
+// runtimeDir gives this test's agents a folder, and stops them when the test ends.
 func (h *home) runtimeDir() {
 	h.t.Helper()
 	h.t.Setenv("XDG_RUNTIME_DIR", filepath.Join(h.dir, "run"))
 	h.t.Setenv("FORM_OWNER", "")
 	h.t.Setenv("FORM_TEST_MAIN", "1")
 	h.t.Setenv("FORM_AGENT", "")
-	h.t.Setenv("FORM_AGENT_IDLE", "20s") // for one that nobody has waited for
+	h.t.Setenv("FORM_AGENT_IDLE", "20s") // in case the cleanup misses one
 	h.t.Cleanup(func() {
 		if code, _, talk := h.form("net", "agent", "stop"); code != 0 && code != api.ExitNotFound {
 			h.t.Errorf("stop the agent: exit %d: %s", code, talk)
@@ -160,12 +160,12 @@ func (h *home) runtimeDir() {
 	})
 }
 
-// A guest is reached over the mesh without root and without formd: by name, mesh
-// name, ID, replica and address; the agent starts by itself, once.
+// form reaches a guest over the mesh without root or formd: by name, mesh name, ID, replica and
+// address. The agent starts automatically, and only once.
 func TestProxyOverTheMesh(t *testing.T) {
 	h := newHome(t)
-	id := h.ships(crdt.Spec{Name: "hello", Replicas: 1})
-	g := h.hosts(id)
+	id := h.addInstance(crdt.Spec{Name: "hello", Replicas: 1})
+	g := h.hostOnMesh(id)
 	h.runtimeDir()
 	g.serve(t, 8080, "hello over the mesh\n")
 	begun := time.Now()
@@ -186,16 +186,16 @@ func TestProxyOverTheMesh(t *testing.T) {
 	if err := json.Unmarshal([]byte(out), &s); code != 0 || err != nil || len(s.Peers) != 1 || s.Peers[0].Handshake == nil || s.Peers[0].Address6 != g.address.String() {
 		t.Fatalf("status: exit %d, %v: %s%s", code, err, out, talk)
 	}
-	t.Logf("the agent has %s resident", resident(t, s.PID))
+	t.Logf("the agent has %s resident", residentMemory(t, s.PID))
 	code, out, talk = h.form("key", "device", "ls", "--json")
-	var devices []device
+	var devices []deviceRow
 	if err := json.Unmarshal([]byte(out), &devices); code != 0 || err != nil || len(devices) != 1 || !devices[0].This || devices[0].Key != s.Device || devices[0].MeshKey == "" {
 		t.Errorf("devices: exit %d: %s%s", code, out, talk)
 	}
 }
 
-// kit gives the machine a kit instead of a named key.
-func (h *home) kit() {
+// useKit gives the machine a kit instead of FORM_KEY_FILE.
+func (h *home) useKit() {
 	h.t.Helper()
 	dir := kit.DefaultDir("", os.Getenv)
 	key := os.Getenv("FORM_KEY_FILE")
@@ -205,16 +205,16 @@ func (h *home) kit() {
 	h.t.Setenv("FORM_KEY_FILE", "")
 }
 
-// patient has new connections wait for the mesh as long as it takes.
-func patient(t *testing.T) {
+// waitLongForMesh makes new connections wait for the mesh as long as necessary.
+func waitLongForMesh(t *testing.T) {
 	wait, grace := meshWait, meshGrace
 	meshWait, meshGrace = time.Minute, time.Minute
 	t.Cleanup(func() { meshWait, meshGrace = wait, grace })
 }
 
-// A new connection takes the mesh where it answers, and the stream where not; never
-// is it an error that there is no mesh.
-func TestWays(t *testing.T) {
+// A new connection uses the mesh if it answers, and otherwise a stream. A missing mesh is never an
+// error.
+func TestAutoFallsBackFromMeshToStream(t *testing.T) {
 	const mesh, stream = "by the mesh\n", "by the stream\n"
 	for _, c := range []struct {
 		name   string
@@ -222,7 +222,7 @@ func TestWays(t *testing.T) {
 		change func(t *testing.T, h *home, g *meshGuest, id string)
 		out    string
 		exit   int
-		device bool // there is one afterwards
+		device bool // a device exists afterwards
 	}{
 		{"the mesh answers", nil, nil, mesh, 0, true},
 		{"the stream is asked for", []string{"--via", "stream"}, nil, stream, 0, false},
@@ -239,7 +239,7 @@ func TestWays(t *testing.T) {
 		}, stream, 0, false},
 		{"the guest does not answer", nil, func(_ *testing.T, _ *home, g *meshGuest, _ string) { g.cut() }, stream, 0, true},
 		{"no agent can start", nil, func(t *testing.T, h *home, _ *meshGuest, _ string) {
-			file := filepath.Join(h.dir, "run") // where a folder should be
+			file := filepath.Join(h.dir, "run") // a file in place of the folder
 			if err := os.WriteFile(file, nil, 0o600); err != nil {
 				t.Fatal(err)
 			}
@@ -249,15 +249,15 @@ func TestWays(t *testing.T) {
 	} {
 		t.Run(c.name, func(t *testing.T) {
 			h := newHome(t)
-			id := h.ships(crdt.Spec{Name: "hello", Replicas: 1})
-			g := h.hosts(id)
-			h.kit()
+			id := h.addInstance(crdt.Spec{Name: "hello", Replicas: 1})
+			g := h.hostOnMesh(id)
+			h.useKit()
 			g.serve(t, 8080, mesh)
 			h.runtimeDir()
 			if c.change != nil {
 				c.change(t, h, g, id)
 			} else {
-				patient(t)
+				waitLongForMesh(t)
 			}
 			code, out, talk := h.form(append([]string{"proxy", "hello", "8080"}, c.args...)...)
 			if code != c.exit || out != c.out {
@@ -274,13 +274,12 @@ func TestWays(t *testing.T) {
 	}
 }
 
-// Of a guest that did not answer the agent tells the next form at once; who insists
-// on the mesh is told nothing of it.
+// The agent remembers a silent guest and tells the next form at once. --via mesh ignores that.
 func TestSilentGuest(t *testing.T) {
 	h := newHome(t)
-	id := h.ships(crdt.Spec{Name: "hello", Replicas: 1})
-	g := h.hosts(id)
-	h.kit()
+	id := h.addInstance(crdt.Spec{Name: "hello", Replicas: 1})
+	g := h.hostOnMesh(id)
+	h.useKit()
 	h.runtimeDir()
 	g.cut()
 	silent := func() bool {
@@ -296,24 +295,24 @@ func TestSilentGuest(t *testing.T) {
 		return s.Peers[0].Silent
 	}
 	within := time.Now().Add(time.Minute)
-	for !silent() { // a slow machine has not asked often enough
+	for !silent() { // a slow machine needs more attempts
 		if time.Now().After(within) {
 			t.Fatal("after a minute nobody knows of it")
 		}
 	}
 	wait, grace := meshWait, meshGrace
-	meshWait, meshGrace = time.Hour, time.Hour // more than the test has
+	meshWait, meshGrace = time.Hour, time.Hour // longer than the test may take
 	t.Cleanup(func() { meshWait, meshGrace = wait, grace })
 	if !silent() {
 		t.Error("it is forgotten without an answer")
 	}
 }
 
-// A key that the owner has lent cannot list itself: what has to be done is said.
-func TestLentDevice(t *testing.T) {
+// A device's key cannot register itself, so form prints the command for the owner.
+func TestDeviceKeyCannotRegisterItself(t *testing.T) {
 	h := newHome(t)
-	id := h.ships(crdt.Spec{Name: "hello", Replicas: 1})
-	g := h.hosts(id)
+	id := h.addInstance(crdt.Spec{Name: "hello", Replicas: 1})
+	g := h.hostOnMesh(id)
 	g.serve(t, 8080, "by the mesh\n")
 	lent := testKey(7)
 	file := filepath.Join(h.dir, "lent.key")
@@ -348,13 +347,13 @@ func TestLentDevice(t *testing.T) {
 	if code, out, talk := as(); code != 0 || out != "by the mesh\n" {
 		t.Errorf("listed: exit %d, %q: %s", code, out, talk)
 	}
-	if code, _, talk := h.form("net", "agent", "stop"); code != 0 { // the lent device's
+	if code, _, talk := h.form("net", "agent", "stop"); code != 0 { // the device's own agent
 		t.Error(talk)
 	}
 }
 
-// What nodes say of where they are goes into a file that wg-quick obeys.
-func TestEndpoint(t *testing.T) {
+// Endpoints from nodes go into a file that wg-quick executes, so they must be validated.
+func TestPeerEndpoint(t *testing.T) {
 	node := stmt.Key{1}
 	const good, other = "/ip4/203.0.113.9/udp/5/quic-v1/p2p/12D3KooWBmAwcd4PJNJvfV89HwE48nwkRmAgo8Vy3uQEyNNHBox2", "/ip4/203.0.113.8/tcp/5"
 	for _, c := range []struct {
@@ -368,7 +367,7 @@ func TestEndpoint(t *testing.T) {
 		{"", []string{"/ip4/203.0.113.9/udp/5/quic-v1/p2p-circuit", "/ip6zone/x\nPostUp = id/ip6/fe80::1/udp/5/quic-v1", "", "x"}, ""},
 	} {
 		p := agent.Peer{Peer: mesh.Peer{Party: policy.Party{Node: node}}, Endpoint: c.claim}
-		if got := endpoint(p, []api.Node{{Key: stmt.Key{2}, Addrs: []string{"/ip4/203.0.113.1/udp/1/quic-v1"}}, {Key: node, Addrs: c.addrs}}); got != c.want {
+		if got := peerEndpoint(p, []api.Node{{Key: stmt.Key{2}, Addrs: []string{"/ip4/203.0.113.1/udp/1/quic-v1"}}, {Key: node, Addrs: c.addrs}}); got != c.want {
 			t.Errorf("%q and %q: %q, want %q", c.claim, c.addrs, got, c.want)
 		}
 	}
@@ -385,8 +384,8 @@ func TestDeviceName(t *testing.T) {
 	}
 }
 
-// resident is a process's memory, as the kernel says it.
-func resident(t *testing.T, pid int) string {
+// residentMemory returns a process's memory use, as the kernel reports it.
+func residentMemory(t *testing.T, pid int) string {
 	b, err := os.ReadFile(filepath.Join("/proc", strconv.Itoa(pid), "status"))
 	if err != nil {
 		t.Fatal(err)

@@ -16,19 +16,19 @@ import (
 	"github.com/formthefog/formation/crdt/stmt"
 )
 
-func newNet(a *app) *cobra.Command {
-	return group("net", "the network, and the mesh of your instances",
-		newInvite(a), newNetStatus(a), newAgent(a), newNetConfig(a), newNetJoin(a), newNetLeave(a), newJoined(a))
+func newNetCommand(a *app) *cobra.Command {
+	return newGroupCommand("net", "manage the network and the mesh",
+		newNetInviteCommand(a), newNetStatusCommand(a), newNetAgentCommand(a), newNetConfigCommand(a), newNetJoinCommand(a), newNetLeaveCommand(a), newNetJoinedCommand(a))
 }
 
-// later is a verb that this version does not have: it says what it needs, and
-// what helps until then.
-func later(use, short, needs, until string) *cobra.Command {
+// newUnavailableCommand returns a command that this version does not implement. It fails with what
+// the command needs, and with instead as a hint.
+func newUnavailableCommand(use, short, needs, until string) *cobra.Command {
 	return &cobra.Command{
 		Use: use, Short: short + " (not in this version)", Args: cobra.ArbitraryArgs,
-		FParseErrWhitelist: cobra.FParseErrWhitelist{UnknownFlags: true}, // whatever it would take
+		FParseErrWhitelist: cobra.FParseErrWhitelist{UnknownFlags: true}, // accept any flag
 		RunE: func(cmd *cobra.Command, _ []string) error {
-			return cli.Errorf(api.ExitFailed, "%s needs %s, which this version of formation does not have", cmd.CommandPath(), needs).
+			return cli.Errorf(api.ExitFailed, "%s needs %s, which this version of Formation does not have", cmd.CommandPath(), needs).
 				Hint("%s", until)
 		},
 	}
@@ -36,48 +36,49 @@ func later(use, short, needs, until string) *cobra.Command {
 
 type inviteOptions struct {
 	roles []string
-	ttl   time.Duration // 0: not given
+	ttl   time.Duration // 0 if not given
 	quota api.Quota
 
 	operators []string
 }
 
-func newInvite(a *app) *cobra.Command {
+func newNetInviteCommand(a *app) *cobra.Command {
 	var o inviteOptions
 	c := &cobra.Command{
 		Use: "invite", Short: "print a ticket that lets others join",
-		Long: `Asks the local formd for a ticket: the network, where to find it, and an invite
-that ends after --ttl. Whoever holds it can join until then: give it like a
-password. A node that holds the network's root key makes a new invite. One that
-joined by an invite can hand that on while it lasts, and refuses what asks for
-less than it gives. An open network has a ticket without an invite.
+		Long: `Asks the local formd for a ticket: the network's ID, addresses of nodes, and an invite that
+expires after --ttl. Until then anyone who has the ticket can join, so treat it like a
+password.
 
-A node that joins by a ticket with --operator takes these keys for those who run
-it: they may take it out of the network (form node forget), and --accept operator
-runs their instances.
+A node that has the root key creates a new invite. A node that joined with an invite can pass
+that invite on until it expires, but refuses a request for a more restricted one. The ticket
+of an open network has no invite.
 
-The --max flags bound what each owner may have whom the ticket admits; what is
-over the bound does not run. Nothing said is no bound.`,
+--operator names the operators of the nodes that join with the ticket. An operator may remove
+such a node (form node forget), and formd --accept operator runs the operator's instances.
+
+The --max flags limit each owner that the ticket admits. Replicas over a limit do not run.
+By default there are no limits.`,
 		Args: noArgs(),
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			if !cmd.Flags().Changed("ttl") {
 				o.ttl = 0
 			} else if o.ttl < time.Minute {
-				return cli.Errorf(api.ExitUsage, "--ttl: %s is under a minute", o.ttl)
+				return cli.Errorf(api.ExitUsage, "--ttl: %s is less than a minute", o.ttl)
 			}
 			return a.runInvite(cmd.Context(), o)
 		},
 	}
 	f := c.Flags()
-	f.StringSliceVar(&o.roles, "role", nil, "what it admits to: node, operator, owner (default: node and owner)")
-	f.StringSliceVar(&o.operators, "operator", nil, "owner key of whoever runs the nodes that join by it")
-	f.DurationVar(&o.ttl, "ttl", 24*time.Hour, "how long it lets others join")
-	f.IntVar(&o.quota.Instances, "max-instances", 0, "how many instances each owner may have (0: no bound)")
-	f.IntVar(&o.quota.Replicas, "max-replicas", 0, "how many replicas in all (0: no bound)")
-	f.IntVar(&o.quota.CPUs, "max-cpus", 0, "how many virtual CPUs in all (0: no bound)")
-	f.Var((*byteSize)(&o.quota.Memory), "max-memory", "how much memory in all, as 8G")
-	f.Var((*byteSize)(&o.quota.Disk), "max-disk", "how much disk in all, as 100G")
-	c.AddCommand(newInviteLs(a), newInviteRm(a))
+	f.StringSliceVar(&o.roles, "role", nil, "roles that the ticket admits: node, operator, owner (default: node and owner)")
+	f.StringSliceVar(&o.operators, "operator", nil, "key of the operator of the nodes that join with the ticket")
+	f.DurationVar(&o.ttl, "ttl", 24*time.Hour, "how long the ticket is valid")
+	f.IntVar(&o.quota.Instances, "max-instances", 0, "maximum number of instances per owner (0: no limit)")
+	f.IntVar(&o.quota.Replicas, "max-replicas", 0, "maximum number of replicas per owner (0: no limit)")
+	f.IntVar(&o.quota.CPUs, "max-cpus", 0, "maximum number of virtual CPUs per owner (0: no limit)")
+	f.Var((*byteSize)(&o.quota.Memory), "max-memory", "maximum memory per owner, such as 8G")
+	f.Var((*byteSize)(&o.quota.Disk), "max-disk", "maximum disk space per owner, such as 100G")
+	c.AddCommand(newNetInviteLsCommand(a), newNetInviteRmCommand(a))
 	return c
 }
 
@@ -91,34 +92,34 @@ func (a *app) runInvite(ctx context.Context, o inviteOptions) (err error) {
 	for _, word := range o.operators {
 		k, err := stmt.ParseKey(word)
 		if err != nil {
-			return cli.Errorf(api.ExitUsage, "--operator: %w", err).Hint("a peer ID, as form key show prints it")
+			return cli.Errorf(api.ExitUsage, "--operator: %w", err).Hint("use a peer ID, as form key show prints it")
 		}
 		operators = append(operators, k)
 	}
 	if q := o.quota; q.Instances < 0 || q.Replicas < 0 || q.CPUs < 0 {
-		return cli.Errorf(api.ExitUsage, "a --max flag is not negative")
+		return cli.Errorf(api.ExitUsage, "a --max flag must not be negative")
 	}
 	c, err := a.connect(ctx, nil)
 	if err != nil {
 		return err
 	}
-	defer closing(c, &err)
+	defer closeKeepingError(c, &err)
 	inv, err := c.API().Invite(ctx, api.InviteRequest{Roles: o.roles, Seconds: int64(o.ttl / time.Second), Quota: o.quota, Operators: operators})
 	if err != nil {
 		return err
 	}
-	until := "whenever they like: the network is open"
+	until := "at any time, because the network is open"
 	if !inv.Expires.IsZero() {
-		until = "until " + since(&inv.Expires)
+		until = "until " + formatTime(&inv.Expires)
 	}
-	a.p.Note("whoever holds this can join %s", until)
+	a.p.Note("anyone who has this ticket can join %s", until)
 	if slices.Contains(o.roles, string(stmt.RoleOwner)) && !slices.Contains(o.roles, string(stmt.RoleNode)) {
 		a.warnNoHost(ctx, c)
 	}
 	return a.p.Answer(inv, func(w io.Writer) { fmt.Fprintln(w, inv.Ticket) })
 }
 
-// byteSize is a flag of so many bytes, written as a whole number and a unit.
+// byteSize is a flag for a size, written as a whole number and a unit.
 type byteSize uint64
 
 var byteUnits = map[byte]int{'K': 10, 'M': 20, 'G': 30, 'T': 40}
@@ -133,7 +134,7 @@ func (b *byteSize) String() string {
 func (b *byteSize) Type() string { return "SIZE" }
 
 func (b *byteSize) Set(s string) error {
-	wrong := fmt.Errorf("%q is no size: a whole number and K, M, G or T, as in 8G", s)
+	wrong := fmt.Errorf("%q is not a size; write a whole number and K, M, G or T, as in 8G", s)
 	if s == "" {
 		return wrong
 	}
@@ -149,15 +150,15 @@ func (b *byteSize) Set(s string) error {
 	return nil
 }
 
-func newNetStatus(a *app) *cobra.Command {
+func newNetStatusCommand(a *app) *cobra.Command {
 	return &cobra.Command{
-		Use: "status", Short: "which network this is, and who is connected", Args: noArgs(),
+		Use: "status", Short: "show the network and the node's connections", Args: noArgs(),
 		RunE: func(cmd *cobra.Command, _ []string) (err error) {
 			c, err := a.connect(cmd.Context(), nil)
 			if err != nil {
 				return err
 			}
-			defer closing(c, &err)
+			defer closeKeepingError(c, &err)
 			self, err := c.API().Node(cmd.Context())
 			if err != nil {
 				return err
@@ -181,13 +182,13 @@ func newNetStatus(a *app) *cobra.Command {
 			return a.p.Answer(v, func(w io.Writer) {
 				root := self.Network.Root.String()
 				if self.Network.Open {
-					root = "none: anyone is a member"
+					root = "none: anyone may join"
 				}
 				cli.Pairs(w, [2]string{"network", self.Network.Name}, [2]string{"id", self.Network.ID}, [2]string{"root", root},
 					[2]string{"mesh", self.Network.Prefix4 + ", " + self.Network.Zone},
 					[2]string{"node", self.Node.Key.String()}, [2]string{"peers", fmt.Sprint(len(peers))},
 					[2]string{"addresses", strings.Join(self.Node.Addrs, "\n            ")}, [2]string{"formnet", meshText(mesh)})
-				showMesh(w, mesh)
+				writeMesh(w, mesh)
 			})
 		},
 	}

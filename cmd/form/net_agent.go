@@ -21,33 +21,32 @@ import (
 	"github.com/formthefog/formation/crdt/stmt"
 )
 
-func newAgent(a *app) *cobra.Command {
-	c := group("agent", "the process that has this machine's place on the mesh",
-		newAgentStatus(a), newAgentStop(a), newAgentRun(a))
-	c.Long = `form ssh, form proxy and form forward reach instances over the mesh by an agent: a
-process in the background, without rights of its own, that has this machine's
-WireGuard key. It starts when it is needed, and ends by itself when nothing has
-used it for ten minutes. FORM_AGENT=off goes without.`
+func newNetAgentCommand(a *app) *cobra.Command {
+	c := newGroupCommand("agent", "manage the background process that connects this machine to the mesh",
+		newNetAgentStatusCommand(a), newNetAgentStopCommand(a), newNetAgentRunCommand(a))
+	c.Long = `form ssh, form proxy and form forward reach instances over the mesh through an agent: an
+unprivileged background process that has this machine's WireGuard key. The agent starts on
+demand, and exits after ten minutes without use. Set FORM_AGENT=off to work without it.`
 	return c
 }
 
-func newAgentStatus(a *app) *cobra.Command {
+func newNetAgentStatusCommand(a *app) *cobra.Command {
 	return &cobra.Command{
-		Use: "status", Short: "what the agent reaches", Args: noArgs(),
+		Use: "status", Short: "show the agent and its peers", Args: noArgs(),
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			return a.withAgent(cmd.Context(), func(p agent.Place) error {
 				s, err := agent.StatusOf(cmd.Context(), p.Socket())
 				if err != nil {
 					return err
 				}
-				return a.p.Answer(s, func(w io.Writer) { showAgent(w, s) })
+				return a.p.Answer(s, func(w io.Writer) { writeAgentStatus(w, s) })
 			})
 		},
 	}
 }
 
-func showAgent(w io.Writer, s agent.Status) {
-	cli.Pairs(w, [2]string{"process", strconv.Itoa(s.PID)}, [2]string{"since", since(&s.Since)}, [2]string{"device", s.Device.String()},
+func writeAgentStatus(w io.Writer, s agent.Status) {
+	cli.Pairs(w, [2]string{"process", strconv.Itoa(s.PID)}, [2]string{"since", formatTime(&s.Since)}, [2]string{"device", s.Device.String()},
 		[2]string{"mesh key", s.MeshKey}, [2]string{"address", s.Address}, [2]string{"connections", strconv.Itoa(s.Connections)})
 	if s.Error != "" {
 		cli.Pairs(w, [2]string{"problem", s.Error})
@@ -58,14 +57,14 @@ func showAgent(w io.Writer, s agent.Status) {
 		if p.Instance == "" {
 			name = "node " + p.Node.String()
 		}
-		rows = append(rows, []string{name, p.Address6, p.Address, since(p.Handshake), cli.Bytes(uint64(p.Received)), cli.Bytes(uint64(p.Sent))})
+		rows = append(rows, []string{name, p.Address6, p.Address, formatTime(p.Handshake), cli.Bytes(uint64(p.Received)), cli.Bytes(uint64(p.Sent))})
 	}
 	cli.Table(w, []string{"PEER", "ADDRESS", "IPV4", "HANDSHAKE", "RECEIVED", "SENT"}, rows)
 }
 
-func newAgentStop(a *app) *cobra.Command {
+func newNetAgentStopCommand(a *app) *cobra.Command {
 	return &cobra.Command{
-		Use: "stop", Short: "end the agent, and its connections with it", Args: noArgs(),
+		Use: "stop", Short: "stop the agent and close its connections", Args: noArgs(),
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			return a.withAgent(cmd.Context(), func(p agent.Place) error {
 				if err := agent.Stop(cmd.Context(), p.Socket()); err != nil {
@@ -74,15 +73,15 @@ func newAgentStop(a *app) *cobra.Command {
 				v := struct {
 					Stopped bool `json:"stopped"`
 				}{true}
-				return a.p.Answer(v, func(w io.Writer) { fmt.Fprintln(w, "the agent has ended") })
+				return a.p.Answer(v, func(w io.Writer) { fmt.Fprintln(w, "the agent has stopped") })
 			})
 		},
 	}
 }
 
-// withAgent finds the agent of this machine's device; it starts none.
+// withAgent calls f with the running mesh agent of this machine's device. It never starts one.
 func (a *app) withAgent(ctx context.Context, f func(agent.Place) error) error {
-	none := cli.Errorf(api.ExitNotFound, "no agent runs here").Hint("form ssh, form proxy and form forward start one when they need it")
+	none := cli.Errorf(api.ExitNotFound, "no agent is running on this machine").Hint("form ssh, form proxy and form forward start one when they need it")
 	return a.withSwarm(ctx, func(c *swarm.Conn) error {
 		id, err := a.deviceIdentity(ctx, c)
 		if err != nil {
@@ -99,9 +98,9 @@ func (a *app) withAgent(ctx context.Context, f func(agent.Place) error) error {
 	})
 }
 
-// deviceIdentity is that of this machine's device; none is made.
+// deviceIdentity returns the identity of this machine's device. It never creates one.
 func (a *app) deviceIdentity(ctx context.Context, c *swarm.Conn) (id agent.Identity, err error) {
-	if id.Owner, err = a.owner(); err != nil {
+	if id.Owner, err = a.ownerKey(); err != nil {
 		return id, err
 	}
 	if id.Network, err = c.Network(ctx); err != nil {
@@ -111,18 +110,18 @@ func (a *app) deviceIdentity(ctx context.Context, c *swarm.Conn) (id agent.Ident
 		id.Device, err = a.ownKey()
 		return id, err
 	}
-	key, err := kit.LoadDevice(a.dir().Device())
+	key, err := kit.LoadDevice(a.kitDir().Device())
 	if err != nil {
-		return id, cli.Errorf(api.ExitNotFound, "%w: there is no %s", errNoDevice, a.dir().Device()).
-			Hint("the first connection over the mesh makes it one: form ssh, form proxy, form forward")
+		return id, cli.Errorf(api.ExitNotFound, "%w: %s does not exist", errNoDevice, a.kitDir().Device()).
+			Hint("form ssh, form proxy and form forward create the device at their first connection over the mesh")
 	}
 	id.Device = stmt.KeyOf(key)
 	return id, nil
 }
 
-func newAgentRun(a *app) *cobra.Command {
+func newNetAgentRunCommand(a *app) *cobra.Command {
 	return &cobra.Command{
-		Use: "run", Short: "be the agent", Hidden: true, Args: noArgs(),
+		Use: "run", Short: "run the mesh agent", Hidden: true, Args: noArgs(),
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			said := false
 			err := a.runAgent(cmd.Context(), func() error { said = true; return agent.Ready(a.stdout, nil) })
@@ -134,14 +133,14 @@ func newAgentRun(a *app) *cobra.Command {
 	}
 }
 
-// runAgent is the agent, as it was launched, until it is idle.
+// runAgent reads an agentLaunch from standard input, and runs the agent until it is idle.
 func (a *app) runAgent(ctx context.Context, ready func() error) error {
-	var l launch
+	var l agentLaunch
 	if err := agent.Launched(a.stdin, &l); err != nil {
 		return err
 	}
 	log := slog.New(slog.NewTextHandler(a.stderr, nil))
-	cfg, device, err := l.mesh(log)
+	cfg, device, err := l.agentConfig(log)
 	if err != nil {
 		return err
 	}
@@ -158,30 +157,29 @@ func (a *app) runAgent(ctx context.Context, ready func() error) error {
 		return errors.Join(err, socket.Close())
 	}
 	if err := ready(); err != nil {
-		log.Warn("nobody waits for this agent", "err", err)
+		log.Warn("cannot report readiness to the parent process", "err", err)
 	}
-	err = agent.Serve(ctx, m, socket, a.agentIdle())
-	log.Info("the agent ends", "err", err)
+	err = agent.Serve(ctx, m, socket, a.agentIdleTimeout())
+	log.Info("agent stopped", "err", err)
 	return errors.Join(err, device.Close())
 }
 
-// agentIdle is after how long without use an agent ends.
-func (a *app) agentIdle() time.Duration {
+func (a *app) agentIdleTimeout() time.Duration {
 	if d, err := time.ParseDuration(a.getenv("FORM_AGENT_IDLE")); err == nil && d > 0 {
 		return d
 	}
 	return agent.IdleAfter
 }
 
-// mesh is the configuration of the device that was launched.
-func (l launch) mesh(log *slog.Logger) (cfg agent.Config, way *swarm.Device, err error) {
+// agentConfig returns the agent's configuration and its connection to the swarm.
+func (l agentLaunch) agentConfig(log *slog.Logger) (cfg agent.Config, way *swarm.Device, err error) {
 	if len(l.Seed) != ed25519.SeedSize {
-		return cfg, nil, cli.Errorf(api.ExitUsage, "an agent is started by form itself")
+		return cfg, nil, cli.Errorf(api.ExitUsage, "only form itself can start an agent")
 	}
 	key := ed25519.NewKeyFromSeed(l.Seed)
 	network, err := hex.DecodeString(l.Network)
 	if err != nil || len(network) != len(cfg.Network) {
-		return cfg, nil, cli.Errorf(api.ExitUsage, "network %q is no ID", l.Network)
+		return cfg, nil, cli.Errorf(api.ExitUsage, "%q is not a network ID", l.Network)
 	}
 	cfg = agent.Config{
 		Identity: agent.Identity{Network: stmt.NetworkID(network), Settings: l.Settings, Owner: l.Owner, Device: stmt.KeyOf(key)}, Now: agent.Boottime, Log: log,
@@ -189,7 +187,7 @@ func (l launch) mesh(log *slog.Logger) (cfg agent.Config, way *swarm.Device, err
 	if cfg.Key, err = kit.MeshKey(key); err != nil {
 		return cfg, nil, err
 	}
-	w := l.way()
+	w := l.route()
 	if l.Ticket != "" {
 		t, err := stmt.ParseTicket(l.Ticket)
 		if err != nil {
@@ -205,4 +203,4 @@ func (l launch) mesh(log *slog.Logger) (cfg agent.Config, way *swarm.Device, err
 	return cfg, device, nil
 }
 
-func (l launch) way() way { return way{socket: l.Socket, peers: l.Peers} }
+func (l agentLaunch) route() swarmRoute { return swarmRoute{socket: l.Socket, peers: l.Peers} }

@@ -23,44 +23,41 @@ import (
 	"github.com/formthefog/formation/wg"
 )
 
-func newNetConfig(a *app) *cobra.Command {
+func newNetConfigCommand(a *app) *cobra.Command {
 	var name, peersOf, dns, rotated string
 	c := &cobra.Command{
-		Use: "config", Short: "print a WireGuard configuration for a phone, a router, any machine",
-		Long: `Makes a new device of yours and prints its configuration as wg-quick and every
-WireGuard app take it: your replicas as they are now, each at its host. The private
-key is in it and nowhere else, so keep it like a key.
+		Use: "config", Short: "print a WireGuard configuration for a phone, a router or another machine",
+		Long: `Adds a device and prints its configuration for wg-quick or any WireGuard app. The peers are
+your current replicas, each reached at its host. The configuration contains the only copy of
+the private key, so keep it secret. form key device rm revokes the device.
 
-The names of the mesh are answered to devices by the nodes that you run, where they
-have an interface on the mesh, in your scope; replicas answer themselves alone, so
-without such a node there is nobody to ask. A node refuses all other names. As
-WireGuard knows no names by which it could tell them apart, a DNS line has a phone or
-wg-quick ask there about every name, and nothing else on the internet is found any
-more: it is there with --dns all only. --dns mesh is for wg-quick on a machine with
-systemd-resolved, which is told to ask there about the mesh's names alone. Elsewhere
-tell the machine's resolver about the address that a comment gives.
+Names on the mesh resolve only if you operate a node that has an interface on the mesh. That
+node answers for your names and refuses all others. WireGuard cannot route queries by domain,
+so by default the configuration names the DNS server only in a comment. --dns mesh sends just
+the mesh's names there, and needs wg-quick with systemd-resolved. --dns all sends every query
+there, so internet names stop resolving.
 
-When replicas have moved, --peers NAME prints the peers of a device anew, as
-wg syncconf and wg addconf take them. form key device rm KEY ends a device.
+After replicas have moved, --peers prints a device's current peers for wg syncconf or
+wg addconf.
 
---rotate NAME gives a device that was made so a new private key, and prints its
-configuration: the addresses stay. Replicas go over to the new key as soon as it is
-used, and leave the old one after a quarter of a minute in any case.`,
+--rotate gives such a device a new private key and prints its configuration. The addresses
+stay the same. Replicas switch to the new key as soon as it is used, and stop accepting the
+old one after 15 seconds at the latest.`,
 		Example: `  form net config --device phone | qrencode -t ansiutf8
   form net config --device router >/etc/wireguard/fog.conf && wg-quick up fog`,
 		Args: noArgs(),
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			if peersOf != "" && name != "" {
-				return cli.Errorf(api.ExitUsage, "--device makes a device, and --peers is about one that there is")
+				return cli.Errorf(api.ExitUsage, "--device creates a device, and --peers needs an existing one; use only one of them")
 			}
 			if dns != "" && dns != dnsAll && dns != dnsMesh {
 				return cli.Errorf(api.ExitUsage, "--dns: %q is neither all nor mesh", dns)
 			}
 			if dns != "" && peersOf != "" {
-				return cli.Errorf(api.ExitUsage, "--dns is about the interface, and --peers prints peers alone")
+				return cli.Errorf(api.ExitUsage, "--dns has no effect with --peers, which prints only peers")
 			}
 			if rotated != "" && (name != "" || peersOf != "") {
-				return cli.Errorf(api.ExitUsage, "--rotate names the device itself")
+				return cli.Errorf(api.ExitUsage, "--rotate cannot be combined with --device or --peers")
 			}
 			return a.withAuthor(cmd.Context(), func(c *swarm.Conn, au *crdt.Author) error {
 				if peersOf != "" {
@@ -73,31 +70,31 @@ used, and leave the old one after a quarter of a minute in any case.`,
 			})
 		},
 	}
-	c.Flags().StringVar(&name, "device", "", "a name for the device (a DNS label)")
-	c.Flags().StringVar(&rotated, "rotate", "", "give a device that there is a new key: its name or key")
-	c.Flags().StringVar(&peersOf, "peers", "", "print the peers of a device that there is: its name or key")
-	c.Flags().StringVar(&dns, "dns", "", "ask a node about names: mesh (those of the mesh, by systemd-resolved) or all")
+	c.Flags().StringVar(&name, "device", "", "name of the new device (a DNS label)")
+	c.Flags().StringVar(&rotated, "rotate", "", "give an existing device, by name or key, a new private key")
+	c.Flags().StringVar(&peersOf, "peers", "", "print the peers of an existing device, by name or key")
+	c.Flags().StringVar(&dns, "dns", "", "which names to resolve through a node: mesh (needs systemd-resolved) or all")
 	return c
 }
 
-// What of a device's questions about names goes to a node, with --dns.
+// Values of --dns.
 const (
 	dnsAll  = "all"
 	dnsMesh = "mesh"
 )
 
-// wgConfig is a device's configuration.
+// wgConfig is a device's WireGuard configuration.
 type wgConfig struct {
 	Device     stmt.Key `json:"device"`
 	Name       string   `json:"name,omitempty"`
 	PrivateKey string   `json:"private_key,omitempty"`
 	Addresses  []string `json:"addresses"`
 	MTU        int      `json:"mtu"`
-	Nameserver string   `json:"nameserver,omitempty"` // who answers about the zone
+	Nameserver string   `json:"nameserver,omitempty"` // answers for Zone
 	Zone       string   `json:"zone"`
 	Peers      []wgPeer `json:"peers"` // never null
 
-	dns string // of --dns
+	dns string // the value of --dns
 }
 
 type wgPeer struct {
@@ -108,40 +105,40 @@ type wgPeer struct {
 }
 
 func (a *app) runNetConfig(ctx context.Context, c *swarm.Conn, au *crdt.Author, name, dns string) error {
-	// Only the public half of the device's own key is ever of use: it opens no session.
+	// Such a device never opens a libp2p session, so it does not need the private key.
 	public, _, err := ed25519.GenerateKey(rand.Reader)
 	if err != nil {
-		return fmt.Errorf("make a device: %w", err)
+		return fmt.Errorf("create a device: %w", err)
 	}
-	return a.keyed(ctx, c, au, crdt.Device{Key: stmt.Key(public), Name: name}, dns)
+	return a.issueMeshKey(ctx, c, au, crdt.Device{Key: stmt.Key(public), Name: name}, dns)
 }
 
-// runNetRotate gives a device another WireGuard key. Those that form is follow from
-// their own keys, and so do not take one.
+// runNetRotate gives a device a new WireGuard key. It refuses this machine's own devices, whose
+// WireGuard keys are derived from their device keys.
 func (a *app) runNetRotate(ctx context.Context, c *swarm.Conn, au *crdt.Author, device, dns string) error {
-	d, err := deviceOf(au, device)
+	d, err := findDevice(au, device)
 	if err != nil {
 		return err
 	}
 	if d.MeshKey.IsZero() {
-		return cli.Errorf(api.ExitUsage, "%s has no place on the mesh", d.Key).Hint("a device that has: form net config --device NAME")
+		return cli.Errorf(api.ExitUsage, "%s has no mesh key", d.Key).Hint("to create a device that has one: form net config --device phone")
 	}
 	own, err := a.deviceKeys()
 	if err != nil {
 		return err
 	}
 	if slices.Contains(own, d.Key) {
-		return cli.Errorf(api.ExitUsage, "%s is this machine's own device: its WireGuard key follows from the device's", d.Key).
-			Hint("for another key make it another device: form net agent stop, form key device rm %s, and remove %s or %s", d.Key, a.dir().Device(), a.dir().Interface())
+		return cli.Errorf(api.ExitUsage, "%s is this machine's own device; its WireGuard key is derived from its device key", d.Key).
+			Hint("to get a new key, replace the device: run form net agent stop and form key device rm %s, then delete %s or %s", d.Key, a.kitDir().Device(), a.kitDir().Interface())
 	}
-	return a.keyed(ctx, c, au, d, dns)
+	return a.issueMeshKey(ctx, c, au, d, dns)
 }
 
-// keyed gives a device a new WireGuard key, lists it so and answers its configuration.
-func (a *app) keyed(ctx context.Context, c *swarm.Conn, au *crdt.Author, d crdt.Device, dns string) error {
+// issueMeshKey gives a device a new WireGuard key, registers it and prints its configuration.
+func (a *app) issueMeshKey(ctx context.Context, c *swarm.Conn, au *crdt.Author, d crdt.Device, dns string) error {
 	key, err := wgtypes.GeneratePrivateKey()
 	if err != nil {
-		return fmt.Errorf("make a key: %w", err)
+		return fmt.Errorf("generate a key: %w", err)
 	}
 	d.MeshKey = stmt.Key(key.PublicKey())
 	raws, err := au.SetDevice(d)
@@ -149,50 +146,50 @@ func (a *app) keyed(ctx context.Context, c *swarm.Conn, au *crdt.Author, d crdt.
 	case errors.Is(err, crdt.ErrInvalid):
 		return cli.Errorf(api.ExitUsage, "%w", err)
 	case errors.Is(err, crdt.ErrQuota):
-		return cli.Errorf(api.ExitNotAllowed, "%w", err).Hint("remove one that is not used any more: form key device ls, form key device rm KEY")
+		return cli.Errorf(api.ExitNotAllowed, "%w", err).Hint("remove a device that you no longer use: form key device ls, form key device rm")
 	case err != nil:
-		return cannotSign("make a device", "", err)
+		return explainSignError("create a device", "", err)
 	}
 	if _, err := c.API().Submit(ctx, raws); err != nil {
 		return err
 	}
-	v, err := a.wgConfig(ctx, c, au.Owner(), d)
+	v, err := a.buildWGConfig(ctx, c, au.Owner(), d)
 	if err != nil {
 		return err
 	}
 	v.PrivateKey, v.dns = key.String(), dns
 	if dns != "" && v.Nameserver == "" {
-		a.p.Warn("nobody answers this device about names: you run no node that has an interface on the mesh, so --dns %s changes nothing", dns)
+		a.p.Warn("--dns %s has no effect: you operate no node with an interface on the mesh, so there is no DNS server", dns)
 	}
-	a.p.Note("the private key is in this configuration and nowhere else; form key device rm %s ends it", d.Key)
+	a.p.Note("this configuration contains the only copy of the private key; to revoke it: form key device rm %s", d.Key)
 	return a.p.Answer(v, func(w io.Writer) { fmt.Fprint(w, v) })
 }
 
 func (a *app) runNetPeers(ctx context.Context, c *swarm.Conn, au *crdt.Author, device string) error {
-	d, err := deviceOf(au, device)
+	d, err := findDevice(au, device)
 	if err != nil {
 		return err
 	}
-	v, err := a.wgConfig(ctx, c, au.Owner(), d)
+	v, err := a.buildWGConfig(ctx, c, au.Owner(), d)
 	if err != nil {
 		return err
 	}
-	return a.p.Answer(v, func(w io.Writer) { fmt.Fprint(w, v.peers()) })
+	return a.p.Answer(v, func(w io.Writer) { fmt.Fprint(w, v.peerSections()) })
 }
 
-// deviceOf is the owner's device that a name or a key means.
-func deviceOf(au *crdt.Author, device string) (crdt.Device, error) {
+// findDevice returns the owner's device with this name or key.
+func findDevice(au *crdt.Author, device string) (crdt.Device, error) {
 	devices := au.Devices()
 	i := slices.IndexFunc(devices, func(d crdt.Device) bool { return !d.Node && (d.Key.String() == device || d.Name == device) })
 	if i < 0 {
-		return crdt.Device{}, cli.Errorf(api.ExitNotFound, "no device %q", device).Hint("which there are: form key device ls")
+		return crdt.Device{}, cli.Errorf(api.ExitNotFound, "no device %q", device).Hint("to list your devices: form key device ls")
 	}
 	return devices[i], nil
 }
 
-// wgConfig is the configuration of a device that is listed, without its key. Who
-// its peers are is proved here; where they are is what the nodes say.
-func (a *app) wgConfig(ctx context.Context, c *swarm.Conn, owner stmt.Key, d crdt.Device) (wgConfig, error) {
+// buildWGConfig returns a registered device's configuration, without the private key. It verifies
+// the peers' identities locally, but takes their endpoints from the nodes unverified.
+func (a *app) buildWGConfig(ctx context.Context, c *swarm.Conn, owner stmt.Key, d crdt.Device) (wgConfig, error) {
 	network, settings, err := c.Settled(ctx)
 	if err != nil {
 		return wgConfig{}, err
@@ -220,8 +217,8 @@ func (a *app) wgConfig(ctx context.Context, c *swarm.Conn, owner stmt.Key, d crd
 		if p.Address4.IsValid() {
 			peer.AllowedIPs = append(peer.AllowedIPs, p.Address4.String()+"/32")
 		}
-		if peer.Endpoint = endpoint(p, nodes); peer.Endpoint == "" {
-			a.p.Warn("%s: its host %s says no UDP address, so it is not reached before it reaches out", peer.Name, a.node(p.Node))
+		if peer.Endpoint = peerEndpoint(p, nodes); peer.Endpoint == "" {
+			a.p.Warn("%s: its host %s advertises no UDP address, so the peer has to connect first", peer.Name, a.nodeName(p.Node))
 		}
 		v.Peers = append(v.Peers, peer)
 		if p.IsNode() && v.Nameserver == "" {
@@ -229,16 +226,15 @@ func (a *app) wgConfig(ctx context.Context, c *swarm.Conn, owner stmt.Key, d crd
 		}
 	}
 	if len(v.Peers) == 0 {
-		a.p.Warn("no replica is on the mesh yet\nhint: later: form net config --peers %s", d.Key)
+		a.p.Warn("no replica is on the mesh yet\nhint: to print the peers later: form net config --peers %s", d.Key)
 	}
 	return v, nil
 }
 
-// endpoint is where a replica's host takes the datagrams for it: where its claim
-// says, else where the node is. Either may say anything at all, and the answer is
-// text in a file that programs obey.
-func endpoint(p agent.Peer, nodes []api.Node) string {
-	if at, err := netip.ParseAddrPort(p.Endpoint); err == nil && usable(at) {
+// peerEndpoint returns the UDP address of a replica's host, from its claim or else its node record.
+// Both are untrusted and end up in a configuration file, so the result is always a parsed address.
+func peerEndpoint(p agent.Peer, nodes []api.Node) string {
+	if at, err := netip.ParseAddrPort(p.Endpoint); err == nil && isUsableEndpoint(at) {
 		return at.String()
 	}
 	i := slices.IndexFunc(nodes, func(n api.Node) bool { return n.Key == p.Node })
@@ -246,19 +242,19 @@ func endpoint(p agent.Peer, nodes []api.Node) string {
 		return ""
 	}
 	for _, at := range swarm.UDPAddrs(nodes[i].Addrs) {
-		if usable(at) {
+		if isUsableEndpoint(at) {
 			return at.String()
 		}
 	}
 	return ""
 }
 
-func usable(at netip.AddrPort) bool {
+func isUsableEndpoint(at netip.AddrPort) bool {
 	a := at.Addr()
 	return at.Port() != 0 && a.Zone() == "" && !a.IsUnspecified() && !a.IsMulticast()
 }
 
-// String is the configuration as wg-quick reads it.
+// String formats the configuration for wg-quick.
 func (v wgConfig) String() string {
 	var b strings.Builder
 	fmt.Fprintf(&b, "# Formation device %s %s\n[Interface]\nPrivateKey = %s\nAddress = %s\nMTU = %d\n", v.Name, v.Device, v.PrivateKey, strings.Join(v.Addresses, ", "), v.MTU)
@@ -269,12 +265,12 @@ func (v wgConfig) String() string {
 	case v.dns == dnsMesh:
 		fmt.Fprintf(&b, "PostUp = resolvectl dns %%i %s; resolvectl dnssec %%i no; resolvectl dnsovertls %%i no; resolvectl domain %%i '~%s'; resolvectl default-route %%i false\n", v.Nameserver, v.Zone)
 	default:
-		fmt.Fprintf(&b, "# %s answers about names below %s, and refuses others\n", v.Nameserver, v.Zone)
+		fmt.Fprintf(&b, "# %s resolves names below %s, and refuses others\n", v.Nameserver, v.Zone)
 	}
-	return b.String() + v.peers()
+	return b.String() + v.peerSections()
 }
 
-func (v wgConfig) peers() string {
+func (v wgConfig) peerSections() string {
 	var b strings.Builder
 	for _, p := range v.Peers {
 		fmt.Fprintf(&b, "\n# %s\n[Peer]\nPublicKey = %s\nAllowedIPs = %s\n", p.Name, p.PublicKey, strings.Join(p.AllowedIPs, ", "))

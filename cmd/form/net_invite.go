@@ -15,11 +15,11 @@ import (
 	"github.com/formthefog/formation/crdt/stmt"
 )
 
-func newInviteLs(a *app) *cobra.Command {
+func newNetInviteLsCommand(a *app) *cobra.Command {
 	return &cobra.Command{
-		Use: "ls", Aliases: []string{"list"}, Short: "list tickets, and how many joined by each",
-		Long: `Lists the tickets that the node made, those by which somebody has joined, and those
-that were revoked. A ticket is named by the key of its invite.`,
+		Use: "ls", Aliases: []string{"list"}, Short: "list tickets, and how many members joined with each",
+		Long: `Lists the tickets that this node created, those that members joined with, and those that
+were revoked. Each ticket is identified by the key of its invite.`,
 		Args: noArgs(),
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			return a.withSwarm(cmd.Context(), func(c *swarm.Conn) error {
@@ -34,7 +34,7 @@ that were revoked. A ticket is named by the key of its invite.`,
 						if i.Revoked {
 							state = "revoked"
 						}
-						rows = append(rows, []string{i.Invite.String(), strings.Join(i.Roles, ", "), since(i.Expires), fmt.Sprint(len(i.Members)), state})
+						rows = append(rows, []string{i.Invite.String(), strings.Join(i.Roles, ", "), formatTime(i.Expires), fmt.Sprint(len(i.Members)), state})
 					}
 					cli.Table(w, []string{"TICKET", "ROLES", "ENDS", "JOINED", ""}, rows)
 				})
@@ -43,29 +43,29 @@ that were revoked. A ticket is named by the key of its invite.`,
 	}
 }
 
-func newInviteRm(a *app) *cobra.Command {
+func newNetInviteRmCommand(a *app) *cobra.Command {
 	members, yes := false, false
 	c := &cobra.Command{
-		Use: "rm TICKET", Aliases: []string{"remove", "revoke"}, Short: "revoke a ticket, so that nobody joins by it any more",
-		Long: `Revokes a ticket. Those who have joined by it stay, unless --members takes them out
-too: their nodes leave the network, and their instances end as by form member rm.
-TICKET is the ticket itself, its key, or the end of the key. It works on a node that
-holds the network's root key, by its own socket.
+		Use: "rm TICKET", Aliases: []string{"remove", "revoke"}, Short: "revoke a ticket, so that nobody else can join with it",
+		Long: `Revokes a ticket. Members that joined with it stay, unless you add --members: then their nodes
+leave the network and their instances stop, as with form member rm. TICKET is the ticket
+itself, its key, or the end of the key. Run this command on a node that has the root key,
+through its local socket.
 
-Nodes of the first version do not know this: while there are some, they let others
-join by the ticket until it ends. With --members they obey as well.`,
+Nodes of the first version ignore a plain revocation, and admit newcomers until the ticket
+expires. They do obey a revocation with --members.`,
 		Args: argsBetween(1, 1, "one TICKET"),
 		RunE: func(cmd *cobra.Command, args []string) error {
 			return a.withSwarm(cmd.Context(), func(c *swarm.Conn) error { return a.runInviteRm(cmd.Context(), c, args[0], members, yes) })
 		},
 	}
-	c.Flags().BoolVar(&members, "members", false, "take out those who have joined by it, too")
-	c.Flags().BoolVarP(&yes, "yes", "y", false, "do not ask")
+	c.Flags().BoolVar(&members, "members", false, "also remove the members that joined with the ticket")
+	c.Flags().BoolVarP(&yes, "yes", "y", false, "do not ask for confirmation")
 	return c
 }
 
 func (a *app) runInviteRm(ctx context.Context, c *swarm.Conn, name string, members, yes bool) error {
-	inv, err := a.inviteOf(ctx, c, name)
+	inv, err := a.findInvite(ctx, c, name)
 	if err != nil {
 		return err
 	}
@@ -74,8 +74,8 @@ func (a *app) runInviteRm(ctx context.Context, c *swarm.Conn, name string, membe
 		for _, k := range inv.Members {
 			keys = append(keys, short(k))
 		}
-		a.p.Note("%s came by this ticket: %s", count(len(keys), "member"), strings.Join(keys, ", "))
-		if ok, err := a.confirm(ctx, fmt.Sprintf("Revoke the ticket, and take out %s?", count(len(keys), "member")), "Revoke", "Keep", yes); err != nil || !ok {
+		a.p.Note("%s joined with this ticket: %s", countText(len(keys), "member"), strings.Join(keys, ", "))
+		if ok, err := a.confirm(ctx, fmt.Sprintf("Revoke the ticket, and remove %s?", countText(len(keys), "member")), "Revoke", "Keep", yes); err != nil || !ok {
 			return err
 		}
 	}
@@ -84,14 +84,14 @@ func (a *app) runInviteRm(ctx context.Context, c *swarm.Conn, name string, membe
 		return err
 	}
 	if !members && len(inv.Members) > 0 {
-		a.p.Note("%s came by it and stay; to take them out too: form net invite rm --members %s", count(len(inv.Members), "member"), inv.Invite)
+		a.p.Note("%s joined with it and will stay; to remove them too: form net invite rm --members %s", countText(len(inv.Members), "member"), inv.Invite)
 	}
 	return a.p.Answer(done, func(w io.Writer) { fmt.Fprintln(w, done.Invite) })
 }
 
-// inviteOf is the invite that name means: a ticket, which need not be known here, the
-// invite's key, or the end of it.
-func (a *app) inviteOf(ctx context.Context, c *swarm.Conn, name string) (api.InviteInfo, error) {
+// findInvite resolves name, which is a ticket, an invite's key or the end of that key. The node
+// need not know a ticket or a whole key.
+func (a *app) findInvite(ctx context.Context, c *swarm.Conn, name string) (api.InviteInfo, error) {
 	list, err := c.API().Invites(ctx)
 	if err != nil {
 		return api.InviteInfo{}, err
@@ -102,7 +102,7 @@ func (a *app) inviteOf(ctx context.Context, c *swarm.Conn, name string) (api.Inv
 			return api.InviteInfo{}, cli.Errorf(api.ExitUsage, "%w", err)
 		}
 		if len(t.InviteSeed) == 0 {
-			return api.InviteInfo{}, cli.Errorf(api.ExitUsage, "the ticket has no invite: its network is open")
+			return api.InviteInfo{}, cli.Errorf(api.ExitUsage, "the ticket has no invite, because its network is open")
 		}
 		if network, err := c.Network(ctx); err != nil || network != t.Network() {
 			return api.InviteInfo{}, cli.Errorf(api.ExitUsage, "the ticket is for another network, %q", t.Name)
@@ -119,11 +119,11 @@ func (a *app) inviteOf(ctx context.Context, c *swarm.Conn, name string) (api.Inv
 		return found[0], nil
 	}
 	if len(found) > 1 {
-		return api.InviteInfo{}, cli.Errorf(api.ExitUsage, "%q may be any of %d tickets", name, len(found)).Hint("use the whole key: form net invite ls")
+		return api.InviteInfo{}, cli.Errorf(api.ExitUsage, "%q matches %d tickets", name, len(found)).Hint("use the whole key: form net invite ls")
 	}
 	key, err := stmt.ParseKey(name)
 	if err != nil {
-		return api.InviteInfo{}, cli.Errorf(api.ExitNotFound, "no ticket %q is known here", name).Hint("which there are: form net invite ls").Hint("or give the ticket itself")
+		return api.InviteInfo{}, cli.Errorf(api.ExitNotFound, "this node knows no ticket %q", name).Hint("to list the tickets: form net invite ls").Hint("or pass the whole ticket")
 	}
 	return api.InviteInfo{Invite: key}, nil
 }

@@ -21,11 +21,11 @@ import (
 	"github.com/formthefog/formation/crdt/stmt"
 )
 
-// joinDir is where joined devices are found: root's alone.
+// joinDir contains the sockets and state of form net join. Only root can read it.
 const joinDir = "/run/form"
 
-// maxInterface bounds an interface's name, in bytes.
-const maxInterface = 15
+// maxInterfaceName is in bytes.
+const maxInterfaceName = 15
 
 type joinOptions struct {
 	name   string
@@ -35,18 +35,19 @@ type joinOptions struct {
 	incoming bool
 }
 
-func newNetJoin(a *app) *cobra.Command {
+func newNetJoinCommand(a *app) *cobra.Command {
 	o := joinOptions{name: "form0"}
 	c := &cobra.Command{
 		Use: "join", Short: "give this machine an interface on the mesh",
-		Long: `Makes an interface whose peers are your replicas, so that every program on this
-machine reaches them, by address and by name (NAME.dev.formation.cloud). They open
-no connection to this machine, unless --incoming lets them. It stays in the
-foreground, as a service manager wants it, and takes back everything when it
-ends; --detach leaves it in the background, until form net leave.
+		Long: `Creates a network interface whose peers are your replicas. Every program on this machine can
+then reach them by address or by name (NAME.dev.formation.cloud). Replicas cannot open
+connections to this machine unless you add --incoming.
 
-It needs root. Without, it makes this machine's device, which takes your key, and
-prints the command for root, which does not.`,
+The command runs in the foreground, which suits a service manager, and undoes its changes when
+it exits. With --detach it runs in the background until form net leave.
+
+The interface needs root. Without root, the command registers this machine's device with your
+key, and prints a sudo command that does not need your key.`,
 		Args: noArgs(),
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			if err := checkInterface(o.name); err != nil {
@@ -56,18 +57,17 @@ prints the command for root, which does not.`,
 		},
 	}
 	o.addFlags(c)
-	c.Flags().BoolVar(&o.detach, "detach", false, "stay in the background")
+	c.Flags().BoolVar(&o.detach, "detach", false, "run in the background")
 	return c
 }
 
 func (o *joinOptions) addFlags(c *cobra.Command) {
 	c.Flags().StringVar(&o.name, "interface", o.name, "name of the interface")
-	c.Flags().BoolVar(&o.incoming, "incoming", false, "let your replicas, and who runs their hosts, open connections to this machine")
-	c.Flags().BoolVar(&o.noDNS, "no-dns", false, "leave this machine's resolver alone")
+	c.Flags().BoolVar(&o.incoming, "incoming", false, "let your replicas, and the operators of their hosts, open connections to this machine")
+	c.Flags().BoolVar(&o.noDNS, "no-dns", false, "do not configure this machine's DNS resolver")
 }
 
-// more is the flags that have no value.
-func (o joinOptions) more() (flags []string) {
+func (o joinOptions) boolFlags() (flags []string) {
 	if o.incoming {
 		flags = append(flags, "--incoming")
 	}
@@ -78,21 +78,21 @@ func (o joinOptions) more() (flags []string) {
 }
 
 func checkInterface(name string) error {
-	ok := name != "" && len(name) <= maxInterface
+	ok := name != "" && len(name) <= maxInterfaceName
 	for _, r := range name {
 		ok = ok && (r >= 'a' && r <= 'z' || r >= 'A' && r <= 'Z' || r >= '0' && r <= '9' || r == '-' || r == '_')
 	}
 	if !ok {
-		return cli.Errorf(api.ExitUsage, "--interface: %q is no interface's name: at most %d letters, digits, - and _", name, maxInterface)
+		return cli.Errorf(api.ExitUsage, "--interface: %q is not a valid name; use at most %d letters, digits, - and _", name, maxInterfaceName)
 	}
 	return nil
 }
 
-func newNetLeave(a *app) *cobra.Command {
+func newNetLeaveCommand(a *app) *cobra.Command {
 	return &cobra.Command{
-		Use: "leave", Short: "end what form net join has made", Args: noArgs(),
-		Long: `Ends the interface of form net join, wherever that runs, and waits until nothing of
-it is left. The device stays yours, for the next time: form key device rm ends it.`,
+		Use: "leave", Short: "remove the interface that form net join created", Args: noArgs(),
+		Long: `Stops form net join, in the foreground or the background, and waits until its interface is
+gone. The device stays registered for the next time; form key device rm revokes it.`,
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			return a.withSwarm(cmd.Context(), func(c *swarm.Conn) error { return a.runNetLeave(cmd.Context(), c) })
 		},
@@ -101,7 +101,7 @@ it is left. The device stays yours, for the next time: form key device rm ends i
 
 func (a *app) runNetLeave(ctx context.Context, c *swarm.Conn) error {
 	none := cli.Errorf(api.ExitNotFound, "this machine has not joined").Hint("form net join")
-	d, err := a.joined(ctx, c)
+	d, err := a.loadInterfaceDevice(ctx, c)
 	if errors.Is(err, fs.ErrNotExist) {
 		return none
 	}
@@ -109,7 +109,7 @@ func (a *app) runNetLeave(ctx context.Context, c *swarm.Conn) error {
 		return err
 	}
 	if os.Geteuid() != 0 {
-		return a.asRoot("leave")
+		return a.needsRootError("leave")
 	}
 	place, err := agent.PlaceIn(joinDir, d.identity())
 	if err != nil {
@@ -120,7 +120,7 @@ func (a *app) runNetLeave(ctx context.Context, c *swarm.Conn) error {
 	if err != nil && !dead {
 		return err
 	}
-	if err := errors.Join(place.Gone(ctx), undoNames(ctx, place.File("dns"))); err != nil {
+	if err := errors.Join(place.Gone(ctx), restoreResolver(ctx, place.File("dns"))); err != nil {
 		return err
 	}
 	if dead {
@@ -132,47 +132,47 @@ func (a *app) runNetLeave(ctx context.Context, c *swarm.Conn) error {
 	return a.p.Answer(v, func(w io.Writer) { fmt.Fprintln(w, "left") })
 }
 
-// joined is the device of this machine's interface. The error wraps fs.ErrNotExist
-// when there is none.
-func (a *app) joined(ctx context.Context, c *swarm.Conn) (d ownDevice, err error) {
-	if d.owner, err = a.owner(); err != nil {
+// loadInterfaceDevice returns the device of this machine's interface. If there is none, the error
+// wraps fs.ErrNotExist.
+func (a *app) loadInterfaceDevice(ctx context.Context, c *swarm.Conn) (d ownDevice, err error) {
+	if d.owner, err = a.ownerKey(); err != nil {
 		return d, err
 	}
 	if d.network, d.Settings, err = c.Settled(ctx); err != nil {
 		return d, err
 	}
-	if d.key, err = kit.LoadDevice(a.dir().Interface()); err != nil {
+	if d.key, err = kit.LoadDevice(a.kitDir().Interface()); err != nil {
 		return d, err
 	}
 	d.mesh, err = kit.MeshKey(d.key)
 	return d, err
 }
 
-// asRoot says which command root has to run.
-func (a *app) asRoot(verb string, more ...string) error {
+// needsRootError returns an error whose hint is the sudo command to run.
+func (a *app) needsRootError(verb string, more ...string) error {
 	self, err := os.Executable()
 	if err != nil {
 		return fmt.Errorf("find this program: %w", err)
 	}
-	config, err := filepath.Abs(a.dir().Config)
+	config, err := filepath.Abs(a.kitDir().Config)
 	if err != nil {
 		return err
 	}
-	line := "sudo " + quoteAll([]string{self, "--config", config})
+	line := "sudo " + quoteProxyCommand([]string{self, "--config", config})
 	for _, way := range [][2]string{{"--api", a.flags.api}, {"--api", a.getenv("FORM_API")}} {
 		if way[1] != "" {
-			line += " " + way[0] + " " + quoteAll(way[1:])
+			line += " " + way[0] + " " + quoteProxyCommand(way[1:])
 			break
 		}
 	}
 	for _, p := range a.flags.peers {
-		line += " --peer " + quoteAll([]string{p})
+		line += " --peer " + quoteProxyCommand([]string{p})
 	}
 	line += " net " + verb
 	for _, m := range more {
 		line += " " + m
 	}
-	return cli.Errorf(api.ExitNotAllowed, "an interface needs root").Hint("%s", line)
+	return cli.Errorf(api.ExitNotAllowed, "managing a network interface needs root").Hint("%s", line)
 }
 
 func (a *app) runNetJoin(ctx context.Context, o joinOptions) error {
@@ -185,27 +185,27 @@ func (a *app) runNetJoin(ctx context.Context, o joinOptions) error {
 		if o.name != "form0" {
 			more = append(more, "--interface", o.name)
 		}
-		return a.asRoot("join", append(more, o.more()...)...)
+		return a.needsRootError("join", append(more, o.boolFlags()...)...)
 	}
 	if !o.detach {
-		return a.join(ctx, l, o, func(j joined) error { return a.answerJoined(j) })
+		return a.runInterface(ctx, l, o, func(j joinAnswer) error { return a.answerJoined(j) })
 	}
 	self, err := os.Executable()
 	if err != nil {
 		return fmt.Errorf("find this program: %w", err)
 	}
-	config, err := filepath.Abs(a.dir().Config)
+	config, err := filepath.Abs(a.kitDir().Config)
 	if err != nil {
 		return err
 	}
-	argv := append([]string{self, "--config", config, "net", "joined", "--interface", o.name}, o.more()...)
+	argv := append([]string{self, "--config", config, "net", "joined", "--interface", o.name}, o.boolFlags()...)
 	if err := os.MkdirAll(joinDir, 0o700); err != nil {
 		return err
 	}
 	if err := agent.Start(ctx, argv, l, filepath.Join(joinDir, o.name+".log")); err != nil {
 		return err
 	}
-	cfg, device, err := l.mesh(a.logger())
+	cfg, device, err := l.agentConfig(a.logger())
 	if err != nil {
 		return err
 	}
@@ -217,21 +217,20 @@ func (a *app) runNetJoin(ctx context.Context, o joinOptions) error {
 	if err != nil {
 		return errors.Join(err, device.Close())
 	}
-	return a.answerJoined(joined{Interface: o.name, Address: s.Address, Device: s.Device})
+	return a.answerJoined(joinAnswer{Interface: o.name, Address: s.Address, Device: s.Device})
 }
 
-// newJoined is what form net join --detach leaves in the background.
-func newJoined(a *app) *cobra.Command {
+func newNetJoinedCommand(a *app) *cobra.Command {
 	o := joinOptions{name: "form0"}
 	c := &cobra.Command{
-		Use: "joined", Short: "be what form net join --detach leaves", Hidden: true, Args: noArgs(),
+		Use: "joined", Short: "run the background process of form net join --detach", Hidden: true, Args: noArgs(),
 		RunE: func(cmd *cobra.Command, _ []string) error {
-			var l launch
+			var l agentLaunch
 			if err := agent.Launched(a.stdin, &l); err != nil {
 				return err
 			}
 			said := false
-			err := a.join(cmd.Context(), l, o, func(joined) error { said = true; return agent.Ready(a.stdout, nil) })
+			err := a.runInterface(cmd.Context(), l, o, func(joinAnswer) error { said = true; return agent.Ready(a.stdout, nil) })
 			if !said {
 				err = errors.Join(err, agent.Ready(a.stdout, err))
 			}
@@ -242,41 +241,41 @@ func newJoined(a *app) *cobra.Command {
 	return c
 }
 
-// joined is what form net join answers.
-type joined struct {
+// joinAnswer is the output of form net join.
+type joinAnswer struct {
 	Interface string   `json:"interface"`
 	Address   string   `json:"address"`
 	Device    stmt.Key `json:"device"`
 }
 
-func (a *app) answerJoined(j joined) error {
+func (a *app) answerJoined(j joinAnswer) error {
 	return a.p.Answer(j, func(w io.Writer) { fmt.Fprintf(w, "joined: interface %s, address %s\n", j.Interface, j.Address) })
 }
 
-// joinLaunch is what the interface's device needs to know: a device of its own,
-// because the agent has the other. It is listed first, which takes the owner's key;
-// root does without once that is done.
-func (a *app) joinLaunch(ctx context.Context) (l launch, err error) {
-	w, err := a.way()
+// joinLaunch returns the configuration for the interface. The interface has its own device, because
+// the mesh agent uses the other one. Registering the device needs the owner's key; after that, root
+// connects with the device's key.
+func (a *app) joinLaunch(ctx context.Context) (l agentLaunch, err error) {
+	w, err := a.findRoute()
 	if err != nil {
 		return l, err
 	}
 	do := func(c *swarm.Conn) error {
-		d, err := a.listedInterface(ctx, c)
+		d, err := a.ensureInterfaceDevice(ctx, c)
 		if err != nil {
 			return err
 		}
-		l = launch{Socket: w.socket, Peers: w.peers, Network: d.network.String(), Settings: d.Settings, Owner: d.owner, Seed: d.key.Seed()}
+		l = agentLaunch{Socket: w.socket, Peers: w.peers, Network: d.network.String(), Settings: d.Settings, Owner: d.owner, Seed: d.key.Seed()}
 		if w.ticket != nil {
 			l.Ticket = w.ticket.String()
 		}
 		return nil
 	}
-	key, err := kit.LoadDevice(a.dir().Interface())
+	key, err := kit.LoadDevice(a.kitDir().Interface())
 	if os.Geteuid() != 0 || err != nil {
 		return l, a.withSwarm(ctx, do)
 	}
-	owner, err := a.owner()
+	owner, err := a.ownerKey()
 	if err != nil {
 		return l, err
 	}
@@ -284,39 +283,38 @@ func (a *app) joinLaunch(ctx context.Context) (l launch, err error) {
 	if err != nil {
 		return l, err
 	}
-	defer closing(c, &err)
+	defer closeKeepingError(c, &err)
 	return l, do(c)
 }
 
-// listedInterface is the device of this machine's interface, made and listed where
-// there is none yet.
-func (a *app) listedInterface(ctx context.Context, c *swarm.Conn) (ownDevice, error) {
-	d, err := a.joined(ctx, c)
+// ensureInterfaceDevice returns the interface's device. It creates and registers one if necessary.
+func (a *app) ensureInterfaceDevice(ctx context.Context, c *swarm.Conn) (ownDevice, error) {
+	d, err := a.loadInterfaceDevice(ctx, c)
 	if errors.Is(err, fs.ErrNotExist) {
-		d.key, _, err = kit.MakeDevice(a.dir().Interface())
+		d.key, _, err = kit.MakeDevice(a.kitDir().Interface())
 		if err == nil {
 			d.mesh, err = kit.MeshKey(d.key)
 		}
 		if err == nil {
-			err = sameOwner(a.dir().Interface(), a.dir().Config)
+			err = chownLikeDir(a.kitDir().Interface(), a.kitDir().Config)
 		}
 	}
 	if err != nil {
 		return d, err
 	}
-	if listed, err := isListed(ctx, c, d); listed || err != nil {
+	if listed, err := isRegistered(ctx, c, d); listed || err != nil {
 		return d, err
 	}
 	name := deviceName(os.Hostname)
 	if name != "" {
 		name += "-net"
 	}
-	return d, a.list(ctx, c, d, name)
+	return d, a.registerDevice(ctx, c, d, name)
 }
 
-// isListed says whether the owner lists a device, as a node tells it: a lie costs
-// nothing but that it does not work.
-func isListed(ctx context.Context, c *swarm.Conn, d ownDevice) (bool, error) {
+// isRegistered reports whether the owner has registered the device, according to the node. A false
+// answer can only keep the interface from working.
+func isRegistered(ctx context.Context, c *swarm.Conn, d ownDevice) (bool, error) {
 	raws, err := c.API().OwnerStatements(ctx, d.owner)
 	if err != nil {
 		return false, err
@@ -329,8 +327,8 @@ func isListed(ctx context.Context, c *swarm.Conn, d ownDevice) (bool, error) {
 	return false, nil
 }
 
-// sameOwner gives a file that root has made in a user's folder to the user.
-func sameOwner(file, dir string) error {
+// chownLikeDir gives a file that root created in a user's folder to that user.
+func chownLikeDir(file, dir string) error {
 	info, err := os.Stat(dir)
 	if err != nil {
 		return err

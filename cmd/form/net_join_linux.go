@@ -21,22 +21,22 @@ import (
 	"github.com/formthefog/formation/wg/splitdns"
 )
 
-// network is an interface on the mesh, with what goes with it.
-type network struct {
-	name   string
-	mesh   *agent.Mesh
-	names  *dns.Server
-	log    *slog.Logger
-	state  string    // file, of what is set of the resolver
-	way    bool      // an address in the way of another has been told
-	noIPv6 sync.Once // says that the interface has IPv4 alone
+// meshInterface is a network interface on the mesh, with its routes and DNS server.
+type meshInterface struct {
+	name           string
+	mesh           *agent.Mesh
+	names          *dns.Server
+	log            *slog.Logger
+	state          string    // file that records the changes to the resolver
+	conflictLogged bool      // an address conflict has been logged
+	noIPv6         sync.Once // logs that the interface has only IPv4
 }
 
-// join is the interface of a device, until ctx ends or somebody says leave. ready is
-// called when it is up.
-func (a *app) join(ctx context.Context, l launch, o joinOptions, ready func(joined) error) (err error) {
+// runInterface runs a device's interface until ctx ends or form net leave stops it. It calls ready
+// once the interface is up.
+func (a *app) runInterface(ctx context.Context, l agentLaunch, o joinOptions, ready func(joinAnswer) error) (err error) {
 	log := slog.New(slog.NewTextHandler(a.stderr, &slog.HandlerOptions{Level: slog.LevelInfo}))
-	cfg, device, err := l.mesh(log)
+	cfg, device, err := l.agentConfig(log)
 	if err != nil {
 		return err
 	}
@@ -48,17 +48,17 @@ func (a *app) join(ctx context.Context, l launch, o joinOptions, ready func(join
 	if err != nil {
 		return err
 	}
-	cfg.TUN = o.open
+	cfg.TUN = o.openTUN
 	m, err := agent.New(cfg)
 	if err != nil {
 		return errors.Join(err, socket.Close())
 	}
-	n := &network{name: o.name, mesh: m, log: log, state: place.File("dns")}
+	n := &meshInterface{name: o.name, mesh: m, log: log, state: place.File("dns")}
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
 	g, ctx := errgroup.WithContext(ctx)
 	g.Go(func() error {
-		defer cancel() // somebody said leave
+		defer cancel() // form net leave has stopped the agent
 		return agent.Serve(ctx, m, socket, 0)
 	})
 	g.Go(func() error {
@@ -67,20 +67,20 @@ func (a *app) join(ctx context.Context, l launch, o joinOptions, ready func(join
 			return err
 		}
 		g.Go(func() error { return serve(ctx) })
-		if err := n.up(ctx, l, !o.noDNS, g); err != nil {
+		if err := n.bringUp(ctx, l, !o.noDNS, g); err != nil {
 			return err
 		}
-		if err := ready(joined{Interface: o.name, Address: m.Address().String(), Device: cfg.Identity.Device}); err != nil {
-			log.Warn("nobody waits for this", "err", err)
+		if err := ready(joinAnswer{Interface: o.name, Address: m.Address().String(), Device: cfg.Identity.Device}); err != nil {
+			log.Warn("cannot report readiness to the parent process", "err", err)
 		}
-		return n.follow(ctx)
+		return n.followPeers(ctx)
 	})
 	return errors.Join(g.Wait(), device.Close())
 }
 
-// open makes the interface. Peers reach what is for its addresses alone, and ask for
-// nothing there unless they may: who runs a replica's host can be the replica.
-func (o joinOptions) open(own []netip.Addr) (tun.Device, error) {
+// openTUN creates the interface. It accepts only packets for its own addresses, and without
+// --incoming only replies, because the operator of a host can impersonate its replicas.
+func (o joinOptions) openTUN(own []netip.Addr) (tun.Device, error) {
 	d, err := tun.CreateTUN(o.name, agent.MTU)
 	if err != nil {
 		return nil, err
@@ -93,9 +93,9 @@ func (o joinOptions) open(own []netip.Addr) (tun.Device, error) {
 	return embedded.NewAnswers(only, agent.Boottime), nil
 }
 
-// up gives the interface its address and routes, and answers names there.
-func (n *network) up(ctx context.Context, l launch, resolver bool, g *errgroup.Group) (err error) {
-	if err := n.apply(); err != nil {
+// bringUp sets the interface's addresses and routes, and starts its DNS server.
+func (n *meshInterface) bringUp(ctx context.Context, l agentLaunch, resolver bool, g *errgroup.Group) (err error) {
+	if err := n.applyRoutes(); err != nil {
 		return err
 	}
 	scope := names.Label(l.Owner)
@@ -107,22 +107,22 @@ func (n *network) up(ctx context.Context, l launch, resolver bool, g *errgroup.G
 	at := net.JoinHostPort(n.mesh.Address().String(), strconv.Itoa(53))
 	udp, err := net.ListenPacket("udp", at)
 	if err != nil {
-		return fmt.Errorf("names: %w", err)
+		return fmt.Errorf("DNS server: %w", err)
 	}
 	tcp, err := net.Listen("tcp", at)
 	if err != nil {
-		return errors.Join(fmt.Errorf("names: %w", err), udp.Close())
+		return errors.Join(fmt.Errorf("DNS server: %w", err), udp.Close())
 	}
 	g.Go(func() error { return n.names.Run(ctx, udp, tcp) })
 	if resolver {
-		return n.resolve(ctx, l.Full().Zone, g)
+		return n.configureResolver(ctx, l.Full().Zone, g)
 	}
 	return nil
 }
 
-// resolve has this machine's resolver ask here about the names of the mesh, until
-// ctx ends.
-func (n *network) resolve(ctx context.Context, zone string, g *errgroup.Group) error {
+// configureResolver sends this machine's queries for the mesh's zone to the interface, until ctx
+// ends.
+func (n *meshInterface) configureResolver(ctx context.Context, zone string, g *errgroup.Group) error {
 	r, err := splitdns.New(splitdns.Config{State: n.state})
 	if err != nil {
 		return err
@@ -130,13 +130,13 @@ func (n *network) resolve(ctx context.Context, zone string, g *errgroup.Group) e
 	want := splitdns.Want{Interface: n.name, Servers: []netip.Addr{n.mesh.Address()}, Domains: []string{zone}}
 	by, err := r.Set(ctx, want)
 	if errors.Is(err, splitdns.ErrUnsupported) {
-		n.log.Warn("names of the mesh are not resolved by this machine", "err", err, "hint", r.Manual(want))
+		n.log.Warn("cannot configure this machine to resolve mesh names", "err", err, "hint", r.Manual(want))
 		return nil
 	}
 	if err != nil {
 		return err
 	}
-	n.log.Info("names of the mesh are resolved", "by", by)
+	n.log.Info("mesh names are resolved", "by", by)
 	g.Go(func() error {
 		<-ctx.Done()
 		return r.Undo(context.WithoutCancel(ctx))
@@ -144,9 +144,8 @@ func (n *network) resolve(ctx context.Context, zone string, g *errgroup.Group) e
 	return nil
 }
 
-// undoNames takes back what a process that was killed has set of this machine's
-// resolver.
-func undoNames(ctx context.Context, state string) error {
+// restoreResolver undoes the changes that a killed process made to this machine's resolver.
+func restoreResolver(ctx context.Context, state string) error {
 	r, err := splitdns.New(splitdns.Config{State: state})
 	if err != nil {
 		return err
@@ -154,32 +153,31 @@ func undoNames(ctx context.Context, state string) error {
 	return r.Undo(ctx)
 }
 
-// follow keeps routes and names those of the peers.
-func (n *network) follow(ctx context.Context) error {
+// followPeers updates the routes and names whenever the peers change.
+func (n *meshInterface) followPeers(ctx context.Context) error {
 	for {
 		select {
 		case <-ctx.Done():
 			return nil
 		case <-n.mesh.News():
 		}
-		if err := n.apply(); err != nil {
-			n.log.Warn("routes of the mesh", "err", err)
+		if err := n.applyRoutes(); err != nil {
+			n.log.Warn("cannot update the mesh routes", "err", err)
 		}
 		all, problems := n.mesh.Names()
 		if err := n.names.Set(all); err != nil {
 			problems = append(problems, err)
 		}
 		for _, p := range problems {
-			n.log.Debug("names of the mesh", "problem", p)
+			n.log.Debug("cannot serve a mesh name", "problem", p)
 		}
 	}
 }
 
-// apply gives the interface its address and the routes to the peers.
-func (n *network) apply() error {
-	peers, _ := n.mesh.Peers() // what is wrong with them is logged where it is found
+func (n *meshInterface) applyRoutes() error {
+	peers, _ := n.mesh.Peers() // the mesh logs its own problems
 	c := link.Config{Name: n.name, MTU: agent.MTU, Addresses: n.mesh.Addresses(), Prefixes: []netip.Prefix{n.mesh.Space().Prefix6(), n.mesh.Space().Prefix4()}, Host: true, NoIPv6: func() {
-		n.noIPv6.Do(func() { n.log.Warn("IPv6 is switched off on this machine: the mesh has IPv4 alone here") })
+		n.noIPv6.Do(func() { n.log.Warn("IPv6 is disabled on this machine; the mesh uses only IPv4") })
 	}}
 	for _, p := range peers {
 		if c.Peers = append(c.Peers, p.Address6); p.Address4.IsValid() {
@@ -187,9 +185,9 @@ func (n *network) apply() error {
 		}
 	}
 	inTheWay, err := link.Set(c)
-	if err == nil && len(inTheWay) > 0 && !n.way {
-		n.way = true
-		n.log.Warn("this machine reaches a part of the mesh's addresses otherwise; those are left alone", "prefixes", inTheWay)
+	if err == nil && len(inTheWay) > 0 && !n.conflictLogged {
+		n.conflictLogged = true
+		n.log.Warn("this machine already has routes for some mesh addresses; leaving them unchanged", "prefixes", inTheWay)
 	}
 	return err
 }

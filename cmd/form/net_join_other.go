@@ -9,11 +9,9 @@ import (
 	"github.com/formthefog/formation/cmd/internal/api"
 )
 
-// join needs what only Linux has here.
-func (a *app) join(context.Context, launch, joinOptions, func(joined) error) error {
-	return cli.Errorf(api.ExitFailed, "form net join makes an interface on Linux only").
-		Hint("here the WireGuard app does: form net config --device NAME")
+func (a *app) runInterface(context.Context, agentLaunch, joinOptions, func(joinAnswer) error) error {
+	return cli.Errorf(api.ExitFailed, "form net join works only on Linux").
+		Hint("use the WireGuard app instead: form net config --device laptop")
 }
 
-// undoNames has nothing to take back.
-func undoNames(context.Context, string) error { return nil }
+func restoreResolver(context.Context, string) error { return nil }

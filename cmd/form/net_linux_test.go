@@ -27,17 +27,17 @@ import (
 	"github.com/formthefog/formation/wg/wgtest"
 )
 
-// testNode is what a node in a namespace of its own tells of itself.
+// testNode describes a node in its own network namespace.
 type testNode struct {
 	Peer    string     // its multiaddr
 	Guest   netip.Addr // which answers HTTP on port 80
-	Guest4  netip.Addr // the same
+	Guest4  netip.Addr // the guest's IPv4 address
 	Owner   stmt.Key
 	KeyFile string
 }
 
-// TestHelperNode is no test: it is a node at an address, for tests in namespaces,
-// until its standard input ends.
+// TestHelperNode is not a test. It runs a node for the tests in namespaces, until its standard
+// input closes.
 func TestHelperNode(t *testing.T) {
 	ip := os.Getenv("FORM_TEST_NODE")
 	if ip == "" {
@@ -45,9 +45,9 @@ func TestHelperNode(t *testing.T) {
 	}
 	h := newHome(t)
 	h.daemon.ip = ip
-	g := h.hosts(h.ships(crdt.Spec{Name: "hello", Replicas: 1}))
+	g := h.hostOnMesh(h.addInstance(crdt.Spec{Name: "hello", Replicas: 1}))
 	srv := &http.Server{Handler: http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) {
-		_, _ = io.WriteString(w, "hello over the mesh") // the other end judges
+		_, _ = io.WriteString(w, "hello over the mesh") // the client checks it
 	})}
 	var serving sync.WaitGroup
 	for _, a := range []netip.Addr{g.address, g.address4} {
@@ -69,8 +69,7 @@ func TestHelperNode(t *testing.T) {
 	serving.Wait()
 }
 
-// laptop is a machine in a namespace of its own, one cable away from a node with a
-// guest on the mesh.
+// laptop is a machine in its own namespace, linked directly to a node with a guest on the mesh.
 type laptop struct {
 	t    *testing.T
 	ns   *wgtest.Namespace
@@ -115,7 +114,7 @@ func newLaptop(t *testing.T) *laptop {
 	if err != nil || !ok {
 		t.Fatalf("the node says %q, %v", line, err)
 	}
-	go func() { _, _ = io.Copy(io.Discard, r) }() // go test's own words
+	go func() { _, _ = io.Copy(io.Discard, r) }() // the output of go test
 	home := t.TempDir()
 	if err := kit.Save(kit.Dir{Config: filepath.Join(home, ".config", "form")}, kit.Config{Owner: l.node.Owner.String(), KeyFile: l.node.KeyFile}); err != nil {
 		t.Fatal(err)
@@ -126,7 +125,7 @@ func newLaptop(t *testing.T) *laptop {
 	return l
 }
 
-// form is a run of form on the laptop.
+// form prepares a run of form on the laptop.
 func (l *laptop) form(ctx context.Context, args ...string) *exec.Cmd {
 	l.t.Helper()
 	self, err := os.Executable()
@@ -138,7 +137,7 @@ func (l *laptop) form(ctx context.Context, args ...string) *exec.Cmd {
 	return cmd
 }
 
-// must is what form answers.
+// must runs form and returns its output.
 func (l *laptop) must(args ...string) string {
 	l.t.Helper()
 	var talk strings.Builder
@@ -151,16 +150,15 @@ func (l *laptop) must(args ...string) string {
 	return string(out)
 }
 
-// fetches asks the guest for its page by a URL.
-func (l *laptop) fetches(host string) {
+// fetchPage requests the guest's page from host.
+func (l *laptop) fetchPage(host string) {
 	l.t.Helper()
 	if got := l.ns.Run("curl", "-gsS", "--max-time", "20", "http://"+host+"/"); got != "hello over the mesh" {
 		l.t.Errorf("curl %s: %q", host, got)
 	}
 }
 
-// A user without any rights, on a machine without a daemon, reaches a guest over the
-// mesh.
+// An unprivileged user on a machine without a daemon reaches a guest over the mesh.
 func TestMeshWithoutRights(t *testing.T) {
 	l := newLaptop(t)
 	if _, err := exec.LookPath("setpriv"); err != nil {
@@ -208,12 +206,11 @@ func TestMeshWithoutRights(t *testing.T) {
 	if err := json.Unmarshal([]byte(form("net", "agent", "status", "--json")), &s); err != nil || len(s.Peers) != 1 || s.Peers[0].Handshake == nil {
 		t.Fatalf("status %+v, %v", s, err)
 	}
-	t.Logf("the agent has %s resident", resident(t, s.PID))
+	t.Logf("the agent has %s resident", residentMemory(t, s.PID))
 	form("net", "agent", "stop")
 }
 
-// shortDir is a folder that others may enter, with a path that a socket's may begin
-// with.
+// shortDir returns a folder that other users may enter, with a path short enough for sockets.
 func shortDir(t *testing.T) string {
 	dir, err := os.MkdirTemp("", "form-")
 	if err == nil {
@@ -226,8 +223,8 @@ func shortDir(t *testing.T) string {
 	return dir
 }
 
-// What form net config prints is all that wg-quick and a standard WireGuard need,
-// here the reference one in user space.
+// The output of form net config is enough for wg-quick and a standard WireGuard, here the reference
+// implementation in user space.
 func TestNetConfigForStandardClients(t *testing.T) {
 	l := newLaptop(t)
 	for _, tool := range []string{"wg-quick", "wg", "curl"} {
@@ -239,8 +236,8 @@ func TestNetConfigForStandardClients(t *testing.T) {
 	name := fmt.Sprintf("fc%d", os.Getpid())
 	quick := newQuick(t, l.ns, name, text)
 	quick("up")
-	l.fetches("[" + l.node.Guest.String() + "]")
-	l.fetches(l.node.Guest4.String())
+	l.fetchPage("[" + l.node.Guest.String() + "]")
+	l.fetchPage(l.node.Guest4.String())
 	if shown := l.ns.Run("wg", "show", name, "latest-handshakes"); strings.HasSuffix(strings.TrimSpace(shown), "\t0") {
 		t.Errorf("no handshake: %s", shown)
 	}
@@ -255,16 +252,15 @@ func TestNetConfigForStandardClients(t *testing.T) {
 	}
 	quick = newQuick(t, l.ns, name, rotated)
 	quick("up")
-	l.fetches("[" + l.node.Guest.String() + "]")
+	l.fetchPage("[" + l.node.Guest.String() + "]")
 	quick("down")
-	var devices []device
+	var devices []deviceRow
 	if err := json.Unmarshal([]byte(l.must("key", "device", "ls", "--json")), &devices); err != nil || len(devices) != 1 || devices[0].Name != "phone" || devices[0].This {
 		t.Errorf("devices %+v, %v", devices, err)
 	}
 }
 
-// newQuick is wg-quick in a namespace with a configuration, where a reference WireGuard
-// runs in user space.
+// newQuick prepares wg-quick with a configuration in a namespace, using WireGuard in user space.
 func newQuick(t *testing.T, ns *wgtest.Namespace, name, text string) (quick func(verb string)) {
 	t.Helper()
 	dir := t.TempDir()
@@ -295,8 +291,8 @@ func lineOf(conf, key string) string {
 	return line
 }
 
-// form net join gives every program the mesh, by address and by name, and form net
-// leave leaves nothing.
+// form net join gives every program access to the mesh, by address and by name. form net leave
+// undoes all of it.
 func TestNetJoin(t *testing.T) {
 	l := newLaptop(t)
 	for _, detach := range []bool{false, true} {
@@ -309,10 +305,10 @@ func TestNetJoin(t *testing.T) {
 			}
 			close(ended)
 		} else {
-			l.joins(args, ended)
+			l.startJoin(args, ended)
 		}
-		l.fetches("[" + l.node.Guest.String() + "]")
-		l.fetches(l.node.Guest4.String())
+		l.fetchPage("[" + l.node.Guest.String() + "]")
+		l.fetchPage(l.node.Guest4.String())
 		if shown := l.ns.Run("wg", "show", name, "latest-handshakes"); strings.HasSuffix(strings.TrimSpace(shown), "\t0") {
 			t.Errorf("no handshake: %s", shown)
 		}
@@ -349,8 +345,8 @@ func TestNetJoin(t *testing.T) {
 	}
 }
 
-// joins runs form net join until it says that it has; ended gets its end.
-func (l *laptop) joins(args []string, ended chan<- error) {
+// startJoin starts form net join and waits until it has joined. ended receives its result.
+func (l *laptop) startJoin(args []string, ended chan<- error) {
 	l.t.Helper()
 	ctx, cancel := context.WithTimeout(context.Background(), time.Minute)
 	l.t.Cleanup(cancel)

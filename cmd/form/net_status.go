@@ -10,7 +10,7 @@ import (
 	"github.com/formthefog/formation/cmd/internal/api"
 )
 
-// meshText is a node's part in formnet in a line.
+// meshText summarizes a node's part in the mesh in one line.
 func meshText(m api.Mesh) string {
 	guests := fmt.Sprintf("%d guests on the mesh through UDP port %d", m.Guests, m.Port)
 	if m.Interface == "" {
@@ -26,16 +26,15 @@ func meshText(m api.Mesh) string {
 	return text + "; " + guests
 }
 
-// showMesh lists the peers of the node's own interface, and the hosts with which
-// its guests talk.
-func showMesh(w io.Writer, m api.Mesh) {
+// writeMesh lists the peers of the node's own interface, and the hosts that its guests talk to.
+func writeMesh(w io.Writer, m api.Mesh) {
 	var rows [][]string
 	for _, p := range m.Peers {
 		name := p.Name
 		if p.Kind == "node" {
 			name = p.Node.String()
 		}
-		rows = append(rows, []string{name, p.Address6, p.Address, p.Path, p.Endpoint, latencyText(p.Latency), since(p.Handshake),
+		rows = append(rows, []string{name, p.Address6, p.Address, p.Path, p.Endpoint, latencyText(p.Latency), formatTime(p.Handshake),
 			cli.Bytes(uint64(p.Received)), cli.Bytes(uint64(p.Sent))})
 	}
 	if len(rows) > 0 {

@@ -29,7 +29,7 @@ func TestMeshIsShown(t *testing.T) {
 		t.Errorf("got  %s\nwant %s", got, want)
 	}
 	var b bytes.Buffer
-	showMesh(&b, m)
+	writeMesh(&b, m)
 	for _, line := range []string{
 		"PEER ADDRESS IPV4 PATH ENDPOINT LATENCY HANDSHAKE RECEIVED SENT",
 		"laptop fd00::2 - none",
@@ -42,13 +42,12 @@ func TestMeshIsShown(t *testing.T) {
 		}
 	}
 	b.Reset()
-	showMesh(&b, api.Mesh{})
+	writeMesh(&b, api.Mesh{})
 	if b.Len() > 0 {
 		t.Errorf("nothing is shown as %q", b.String())
 	}
 }
 
-// form net status asks the daemon for its part in the mesh.
 func TestNetStatus(t *testing.T) {
 	h := newHome(t)
 	h.daemon.mesh = api.Mesh{Interface: "form7", Address6: "fd00::9", Peers: []api.MeshPeer{}, Hosts: []api.MeshHost{}, InTheWay: []string{}}

@@ -9,9 +9,9 @@ import (
 	"github.com/formthefog/formation/cmd/internal/api"
 )
 
-// Only what was said is asked for: a node that can hand on one invite alone must
-// not take form's defaults for wishes.
-func TestInviteAsksForWhatWasSaid(t *testing.T) {
+// form requests only what the flags name. A node that can only pass on its own invite would refuse
+// form's defaults.
+func TestInviteRequestsOnlyGivenFlags(t *testing.T) {
 	h := newHome(t)
 	end := time.Date(2030, 1, 2, 3, 4, 5, 0, time.UTC)
 	for _, tc := range []struct {

@@ -17,21 +17,21 @@ import (
 )
 
 type serverOptions struct {
-	memory, disk, home string // sizes as a Formfile has them
+	memory, disk, home string // sizes in Formfile syntax
 	cpus               int
 	install            []string
 }
 
-func newServer(a *app) *cobra.Command {
+func newNewCommand(a *app) *cobra.Command {
 	var o serverOptions
 	c := &cobra.Command{
-		Use: "new [NAME]", Short: "a plain Debian server to log in to",
-		Long: `Starts a server without any file: Debian with systemd and SSH, one replica. It is
-there when form returns. Without a NAME it is called server, server-2 and so on.
+		Use: "new [NAME]", Short: "start a plain Debian server to log in to",
+		Long: `Starts a server without a Formfile: Debian with systemd and SSH, as one replica. The command
+returns when the server is ready. NAME defaults to server, then server-2, and so on.
 
-Make it what you want by hand: form ssh NAME, then apt install. What is in /home and
-/root can be backed up, returned to a checkpoint and cloned, and outlives releases. form
-commit NAME makes a pack of what you have changed elsewhere.`,
+Log in with form ssh and set the server up by hand. /home and /root are volumes: they outlive
+releases, and form backup, form checkpoint and form clone cover them. form commit turns your
+changes elsewhere into a pack.`,
 		Example: `  form new
   form new build --memory 2G --cpus 2 --install git,build-essential
   form ssh build`,
@@ -42,25 +42,25 @@ commit NAME makes a pack of what you have changed elsewhere.`,
 	}
 	f := c.Flags()
 	f.StringVar(&o.memory, "memory", "1G", "memory")
-	f.StringVar(&o.disk, "disk", "5G", "size of its disk, for software")
-	f.StringVar(&o.home, "home", "5G", "room in /home")
+	f.StringVar(&o.disk, "disk", "5G", "size of the disk, for software")
+	f.StringVar(&o.home, "home", "5G", "size of /home")
 	f.IntVar(&o.cpus, "cpus", 1, "processors")
-	f.StringSliceVar(&o.install, "install", nil, "Debian packages that it has from the beginning, separated by commas (repeatable)")
+	f.StringSliceVar(&o.install, "install", nil, "Debian packages to install, separated by commas (repeatable)")
 	return c
 }
 
 func (a *app) runNew(ctx context.Context, name string, o serverOptions) (err error) {
 	if name != "" && !stmt.IsLabel(name) {
-		return cli.Errorf(api.ExitUsage, "%.80q cannot name an instance", name).Hint("a name has small letters, digits and hyphens, at most 63")
+		return cli.Errorf(api.ExitUsage, "%.80q is not a valid instance name", name).Hint("use at most 63 lower-case letters, digits and hyphens")
 	}
 	if name, err = a.freeName(ctx, name); err != nil {
 		return err
 	}
-	text, err := o.formfile(name)
+	text, err := o.renderFormfile(name)
 	if err != nil {
 		return err
 	}
-	dir := filepath.Join(a.dir().Cache, "new")
+	dir := filepath.Join(a.kitDir().Cache, "new")
 	if err := os.MkdirAll(dir, 0o700); err != nil {
 		return err
 	}
@@ -71,22 +71,22 @@ func (a *app) runNew(ctx context.Context, name string, o serverOptions) (err err
 	if err := os.WriteFile(filepath.Join(dir, "Formfile"), []byte(text), 0o600); err != nil {
 		return err
 	}
-	if err := a.runShip(ctx, dir, shipOptions{buildOptions: buildOptions{made: true}, wait: waitReady, hold: defaultHold, voters: "auto", given: func(string) bool { return false }}); err != nil {
+	if err := a.runShip(ctx, dir, shipOptions{buildOptions: buildOptions{generated: true}, wait: waitReady, hold: defaultHold, voters: "auto", given: func(string) bool { return false }}); err != nil {
 		return err
 	}
 	a.p.Note("log in: form ssh %s", name)
-	a.p.Note("its files are on one node alone: form backup %s copies /home and /root", name)
+	a.p.Note("its files exist on one node only; to copy /home and /root: form backup %s -o %[1]s.backup", name)
 	return nil
 }
 
-// freeName is the name itself if the caller has no such instance, or for none the first free
-// one.
+// freeName returns name, and fails if the caller has such an instance. For an empty name, it
+// returns the first unused default name.
 func (a *app) freeName(ctx context.Context, name string) (free string, err error) {
 	c, err := a.connect(ctx, nil)
 	if err != nil {
 		return "", err
 	}
-	defer closing(c, &err)
+	defer closeKeepingError(c, &err)
 	for n := 1; ; n++ {
 		free := name
 		if free == "" {
@@ -94,23 +94,23 @@ func (a *app) freeName(ctx context.Context, name string) (free string, err error
 				free = fmt.Sprintf("server-%d", n)
 			}
 		}
-		h, err := parseHost(free)
+		h, err := parseRef(free)
 		if err != nil {
 			return "", err
 		}
-		switch _, _, err := a.find(ctx, c, h); {
-		case err != nil && a.codeOf(err) == api.ExitNotFound:
+		switch _, _, err := a.findInstance(ctx, c, h); {
+		case err != nil && a.exitCode(err) == api.ExitNotFound:
 			return free, nil
 		case err != nil:
 			return "", err
 		case name != "":
-			return "", cli.Errorf(api.ExitUsage, "there is an instance %s already", name).Hint("log in: form ssh %s", name).Hint("or choose another name")
+			return "", cli.Errorf(api.ExitUsage, "instance %s already exists", name).Hint("log in: form ssh %s", name).Hint("or choose another name")
 		}
 	}
 }
 
-// formfile is what the server is made by. An error names the flag that it is about.
-func (o serverOptions) formfile(name string) (text string, err error) {
+// renderFormfile returns the server's Formfile. An error names the flag that caused it.
+func (o serverOptions) renderFormfile(name string) (text string, err error) {
 	lines := [][2]string{
 		{"NAME " + name, ""}, {"FROM debian:12", ""}, {"REPLICAS 1", ""}, {"NOCOPY", ""}, {"INIT systemd", ""}, {"VOLUME /root 1G", ""},
 		{fmt.Sprint("VCPU ", o.cpus), "--cpus"}, {"MEM " + o.memory, "--memory"}, {"DISK " + o.disk, "--disk"}, {"VOLUME /home " + o.home, "--home"},
@@ -120,7 +120,7 @@ func (o serverOptions) formfile(name string) (text string, err error) {
 	}
 	for _, l := range lines {
 		if strings.ContainsAny(l[0], "\r\n\\") {
-			return "", cli.Errorf(api.ExitUsage, "%s: a value has one line", l[1])
+			return "", cli.Errorf(api.ExitUsage, "%s: the value must not contain a line break or a backslash", l[1])
 		}
 		text += l[0] + "\n"
 	}

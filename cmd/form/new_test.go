@@ -10,7 +10,7 @@ import (
 
 func TestNewServersHaveNames(t *testing.T) {
 	h := newHome(t)
-	h.ships(crdt.Spec{Name: "server", Replicas: 1})
+	h.addInstance(crdt.Spec{Name: "server", Replicas: 1})
 	a, _, _ := h.app()
 	for name, want := range map[string]string{"": "server-2", "build": "build"} {
 		if got, err := a.freeName(t.Context(), name); err != nil || got != want {
@@ -24,10 +24,10 @@ func TestNewServersHaveNames(t *testing.T) {
 	}
 }
 
-// A wrong size is told by its flag: nobody has written a Formfile.
-func TestNewServerTellsWrongFlags(t *testing.T) {
+// The error for a bad size names the flag, because the user wrote no Formfile.
+func TestNewServerErrorsNameTheFlag(t *testing.T) {
 	good := serverOptions{memory: "1G", disk: "5G", home: "5G", cpus: 1, install: []string{"git", "nginx"}}
-	if text, err := good.formfile("web"); err != nil || !strings.Contains(text, "\nINSTALL git nginx\n") {
+	if text, err := good.renderFormfile("web"); err != nil || !strings.Contains(text, "\nINSTALL git nginx\n") {
 		t.Errorf("%q, %v", text, err)
 	}
 	for flag, change := range map[string]func(*serverOptions){
@@ -39,7 +39,7 @@ func TestNewServerTellsWrongFlags(t *testing.T) {
 	} {
 		o := good
 		change(&o)
-		if text, err := o.formfile("web"); err == nil || !strings.HasPrefix(err.Error(), flag+": ") {
+		if text, err := o.renderFormfile("web"); err == nil || !strings.HasPrefix(err.Error(), flag+": ") {
 			t.Errorf("%s: %v\n%s", flag, err, text)
 		}
 	}

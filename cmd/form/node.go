@@ -19,28 +19,27 @@ import (
 	"github.com/formthefog/formation/fogvm/reconcile/plan"
 )
 
-func newNode(a *app) *cobra.Command {
-	return group("node", "the machines of the swarm", newNodeLs(a), newNodeStatus(a), newDrain(a, true), newDrain(a, false),
-		newForget(a), newNodeOperator(a))
+func newNodeCommand(a *app) *cobra.Command {
+	return newGroupCommand("node", "manage the nodes of the swarm", newNodeLsCommand(a), newNodeStatusCommand(a), newNodeDrainCommand(a, true), newNodeDrainCommand(a, false),
+		newNodeForgetCommand(a), newNodeOperatorCommand(a))
 }
 
-// withSwarm runs f on a connection.
+// withSwarm connects, calls f and closes the connection.
 func (a *app) withSwarm(ctx context.Context, f func(*swarm.Conn) error) (err error) {
 	c, err := a.connect(ctx, nil)
 	if err != nil {
 		return err
 	}
-	defer closing(c, &err)
+	defer closeKeepingError(c, &err)
 	return f(c)
 }
 
-func newNodeLs(a *app) *cobra.Command {
+func newNodeLsCommand(a *app) *cobra.Command {
 	wide := false
 	c := &cobra.Command{
-		Use: "ls", Aliases: []string{"list"}, Short: "list the machines of the swarm", Args: noArgs(),
-		Long: `Lists the machines of the swarm: by their names, with the end of their peer IDs where
-several have one name. MEMORY and DISK are what is free of what a machine offers.
---wide adds peer IDs and addresses.`,
+		Use: "ls", Aliases: []string{"list"}, Short: "list the nodes of the swarm", Args: noArgs(),
+		Long: `Lists the nodes by name. If several have the same name, the end of the peer ID tells them
+apart. MEMORY and DISK show how much of a node's offer is free.`,
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			return a.withSwarm(cmd.Context(), func(c *swarm.Conn) error {
 				nodes, err := c.API().Nodes(cmd.Context())
@@ -54,7 +53,7 @@ several have one name. MEMORY and DISK are what is free of what a machine offers
 			})
 		},
 	}
-	c.Flags().BoolVarP(&wide, "wide", "w", false, "peer IDs and addresses too")
+	c.Flags().BoolVarP(&wide, "wide", "w", false, "also show peer IDs and addresses")
 	return c
 }
 
@@ -65,7 +64,7 @@ func (a *app) writeNodes(w io.Writer, nodes []api.Node, wide bool) {
 	}
 	var rows [][]string
 	for _, n := range nodes {
-		row := []string{a.node(n.Key), liveness(n), fmt.Sprint(n.CPUs), freeOf(n.FreeMemory, n.Memory), freeOf(n.FreeDisk, n.Disk),
+		row := []string{a.nodeName(n.Key), nodeStateText(n), fmt.Sprint(n.CPUs), freeOf(n.FreeMemory, n.Memory), freeOf(n.FreeDisk, n.Disk),
 			n.Accel, fmt.Sprint(n.Instances), n.Region, nodeLabels(n.Labels), n.Version}
 		if wide {
 			row = append(row, n.Key.String(), strings.Join(hostAddrs(n.Addrs), " "))
@@ -76,7 +75,7 @@ func (a *app) writeNodes(w io.Writer, nodes []api.Node, wide bool) {
 	cli.Table(w, header, rows)
 }
 
-// freeOf is what is free of a total; older nodes say the total alone.
+// freeOf returns "free of total". Older nodes report only the total.
 func freeOf(free *uint64, total uint64) string {
 	if free == nil {
 		return cli.Bytes(total)
@@ -84,7 +83,7 @@ func freeOf(free *uint64, total uint64) string {
 	return cli.Bytes(*free) + " of " + cli.Bytes(total)
 }
 
-// hostAddrs are addresses without the peer ID that each ends in.
+// hostAddrs returns the addresses without their peer ID suffix.
 func hostAddrs(addrs []string) []string {
 	var out []string
 	for _, addr := range addrs {
@@ -96,7 +95,7 @@ func hostAddrs(addrs []string) []string {
 	return out
 }
 
-func liveness(n api.Node) string {
+func nodeStateText(n api.Node) string {
 	s := n.Live
 	if n.Self {
 		s = "here"
@@ -108,7 +107,7 @@ func liveness(n api.Node) string {
 		s += ", cannot write its disk"
 	}
 	if n.Twin != "" {
-		s += ", two machines run with its key"
+		s += ", two hosts run with its key"
 	}
 	return s
 }
@@ -129,8 +128,8 @@ func labelText(m map[string]string) string {
 	return strings.Join(out, " ")
 }
 
-// nodeLabels are the labels that the operator of a node gave it, and whose instances it
-// runs. Other labels are in other columns, or for nodes alone.
+// nodeLabels formats the labels that the operator set, and whose instances the node accepts.
+// formd's own labels appear in other columns, or are internal.
 func nodeLabels(m map[string]string) string {
 	own := maps.Clone(m)
 	maps.DeleteFunc(own, func(k, _ string) bool { return strings.HasPrefix(k, "formd.") })
@@ -141,10 +140,10 @@ func nodeLabels(m map[string]string) string {
 	return text
 }
 
-func newNodeStatus(a *app) *cobra.Command {
+func newNodeStatusCommand(a *app) *cobra.Command {
 	return &cobra.Command{
-		Use: "status [NODE]", Short: "one machine: its addresses, capacity and acceleration",
-		Long: "Shows the node that answers, or any other by its name or peer ID (or the end of it).",
+		Use: "status [NODE]", Short: "show one node: its addresses, capacity and acceleration",
+		Long: "Shows the connected node, or NODE: a name, a peer ID or the end of a peer ID.",
 		Args: argsBetween(0, 1, "at most one NODE"),
 		RunE: func(cmd *cobra.Command, args []string) error {
 			return a.withSwarm(cmd.Context(), func(c *swarm.Conn) error {
@@ -153,28 +152,28 @@ func newNodeStatus(a *app) *cobra.Command {
 					return err
 				}
 				if len(args) == 1 {
-					n, err := a.nodeOf(cmd.Context(), c, args[0])
+					n, err := a.lookUpNode(cmd.Context(), c, args[0])
 					if err != nil {
 						return err
 					}
 					if n.Key != self.Node.Key {
-						// Of another node less is known, in the same place.
+						// Other nodes have fewer details, under the same JSON keys.
 						v := struct {
 							Node   api.Node            `json:"node"`
 							Lately []history.PastEvent `json:"lately"`
-						}{n, a.lastOf(cmd.Context(), c, api.HistoryOptions{Node: n.Key})}
+						}{n, a.recentEvents(cmd.Context(), c, api.HistoryOptions{Node: n.Key})}
 						return a.p.Answer(v, func(w io.Writer) {
 							writeNode(w, n)
-							writeLately(w, v.Lately)
+							writeRecentEvents(w, v.Lately)
 						})
 					}
 				}
 				v := struct {
 					api.Self
 					Lately []history.PastEvent `json:"lately"`
-				}{self, a.lastOf(cmd.Context(), c, api.HistoryOptions{Node: self.Node.Key})}
+				}{self, a.recentEvents(cmd.Context(), c, api.HistoryOptions{Node: self.Node.Key})}
 				return a.p.Answer(v, func(w io.Writer) {
-					defer func() { writeLately(w, v.Lately) }()
+					defer func() { writeRecentEvents(w, v.Lately) }()
 					writeNode(w, self.Node,
 						[2]string{"network", self.Network.Name + " (" + self.Network.Short + ")"},
 						[2]string{"accepts", self.Accept}, [2]string{"api", self.API}, [2]string{"web", self.Web},
@@ -187,8 +186,8 @@ func newNodeStatus(a *app) *cobra.Command {
 	}
 }
 
-// equivocations says of what a node has signed two contents; nothing when of none.
-func equivocations(list []api.Equivocation) string {
+// equivocationsText lists the versions for which a node has signed two different statements.
+func equivocationsText(list []api.Equivocation) string {
 	var out []string
 	for _, e := range list {
 		out = append(out, fmt.Sprintf("two %s statements under epoch %d, seq %d", e.Kind, e.Epoch, e.Seq))
@@ -198,11 +197,11 @@ func equivocations(list []api.Equivocation) string {
 
 func writeNode(w io.Writer, n api.Node, more ...[2]string) {
 	cli.Pairs(w, append([][2]string{
-		{"name", n.Name}, {"node", n.Key.String()}, {"state", liveness(n)}, {"cpus", fmt.Sprint(n.CPUs)}, {"memory", freeOf(n.FreeMemory, n.Memory)},
+		{"name", n.Name}, {"node", n.Key.String()}, {"state", nodeStateText(n)}, {"cpus", fmt.Sprint(n.CPUs)}, {"memory", freeOf(n.FreeMemory, n.Memory)},
 		{"disk", freeOf(n.FreeDisk, n.Disk)}, {"acceleration", n.Accel}, {"replicas", fmt.Sprint(n.Instances)},
-		{"holds", count(len(n.Holds), "pack")}, {"region", n.Region}, {"labels", nodeLabels(n.Labels)},
-		{"version", n.Version}, {"operators", keysText(n.Operators)}, {"operator by the root", operatorText(n.Operator)},
-		{"equivocated", equivocations(n.Equivocations)}, {"key used too at", n.Twin},
+		{"holds", countText(len(n.Holds), "pack")}, {"region", n.Region}, {"labels", nodeLabels(n.Labels)},
+		{"version", n.Version}, {"operators", keysText(n.Operators)}, {"assigned operator", operatorText(n.Operator)},
+		{"equivocated", equivocationsText(n.Equivocations)}, {"twin at", n.Twin},
 	}, more...)...)
 	for _, a := range n.Addrs {
 		fmt.Fprintln(w, "  "+a)
@@ -213,37 +212,37 @@ type forgetOptions struct {
 	yes, force, dropBases bool
 }
 
-func newForget(a *app) *cobra.Command {
+func newNodeForgetCommand(a *app) *cobra.Command {
 	var o forgetOptions
 	c := &cobra.Command{
-		Use: "forget NODE", Short: "take a node that is gone for good out of the network",
-		Long: `Revokes a node: what it said of itself and of its replicas vanishes on every
-node, and nobody talks to it any more. This is for ever. The key of a forgotten
-node cannot come back: the machine needs a new one (an empty --data directory)
-and a ticket to join again.
+		Use: "forget NODE", Short: "remove a node from the network permanently",
+		Long: `Revokes a node permanently. Every node drops its record and its claims, and refuses to talk to
+it. To join again, the machine needs a new key (an empty --data folder) and a ticket.
 
-NODE is a name, a peer ID or the end of one. It works on a node that holds the network's
-root key, by its own socket, and anywhere with the key that the node has named by
-formd run --operator or got by the ticket it joined by. A node that is only dead need not be forgotten: its
-replicas run elsewhere, and after a week the others count it no more.
+You need not forget a node just because it is dead: its replicas run elsewhere, and after a
+week the other nodes stop counting it.
 
-Names of bases that the node has published stay: other nodes hold the files. With
---drop-bases the names go too, which is right for a node that nobody trusts any more.`,
+NODE is a name, a peer ID or the end of one. Run this command on a node that has the root key,
+through its local socket. It also works from anywhere with the key of the node's operator,
+as named by formd run --operator or by the node's ticket.
+
+Base names that the node published stay valid, because other nodes have the files. If you no
+longer trust the node, add --drop-bases to withdraw those names too.`,
 		Args: argsBetween(1, 1, "one NODE"),
 		RunE: func(cmd *cobra.Command, args []string) error {
 			return a.withSwarm(cmd.Context(), func(c *swarm.Conn) error { return a.runForget(cmd.Context(), c, args[0], o) })
 		},
 	}
-	c.Flags().BoolVarP(&o.yes, "yes", "y", false, "do not ask")
-	c.Flags().BoolVar(&o.force, "force", false, "also when the node is alive")
-	c.Flags().BoolVar(&o.dropBases, "drop-bases", false, "the names of bases that it published count no more")
+	c.Flags().BoolVarP(&o.yes, "yes", "y", false, "do not ask for confirmation")
+	c.Flags().BoolVar(&o.force, "force", false, "forget the node even if it is alive")
+	c.Flags().BoolVar(&o.dropBases, "drop-bases", false, "also withdraw the base names that the node published")
 	return c
 }
 
 func (a *app) runForget(ctx context.Context, c *swarm.Conn, name string, o forgetOptions) error {
-	n, err := a.nodeOf(ctx, c, name)
+	n, err := a.lookUpNode(ctx, c, name)
 	if err != nil {
-		// One that is dead for long is not listed any more.
+		// A node that has been dead for a long time is no longer listed.
 		key, perr := stmt.ParseKey(name)
 		if perr != nil {
 			return err
@@ -251,26 +250,26 @@ func (a *app) runForget(ctx context.Context, c *swarm.Conn, name string, o forge
 		n = api.Node{Key: key, Live: "dead"}
 	}
 	if !o.force && (n.Self || n.Live == "alive") {
-		return cli.Errorf(api.ExitFailed, "node %s is alive", a.node(n.Key)).
-			Hint("move its replicas first, there: form node drain").Hint("take it out all the same, for ever: --force")
+		return cli.Errorf(api.ExitFailed, "node %s is alive", a.nodeName(n.Key)).
+			Hint("first move its replicas, by running this on the node: form node drain").Hint("to remove it permanently anyway, add --force")
 	}
-	bases, err := a.basesOf(ctx, c, n.Key, o.dropBases)
+	bases, err := a.basesToKeep(ctx, c, n.Key, o.dropBases)
 	if err != nil {
 		return err
 	}
-	left, err := leftOn(ctx, c, n.Key, true)
+	left, err := replicasOn(ctx, c, n.Key, true)
 	if err != nil {
 		return err
 	}
-	if names := withVolumes(left); len(names) > 0 {
-		a.p.Warn("the volumes of %s are on %s alone, and their replicas will begin elsewhere with empty ones", strings.Join(names, ", "), a.node(n.Key))
+	if names := namesWithVolumes(left); len(names) > 0 {
+		a.p.Warn("the volumes of %s exist only on %s; those replicas will start elsewhere with empty volumes", strings.Join(names, ", "), a.nodeName(n.Key))
 	}
-	if ok, err := a.confirm(ctx, fmt.Sprintf("Take %s (%s) out of the network for ever?", a.node(n.Key), n.Key), "Forget", "Keep", o.yes); err != nil || !ok {
+	if ok, err := a.confirm(ctx, fmt.Sprintf("Remove %s (%s) from the network permanently?", a.nodeName(n.Key), n.Key), "Forget", "Keep", o.yes); err != nil || !ok {
 		return err
 	}
 	done, err := c.API().Forget(ctx, n.Key, api.ForgetRequest{DropBases: o.dropBases})
 	if api.ExitOf(err) == api.ExitNotAllowed && len(n.Operators) > 0 {
-		done, err = a.disown(ctx, c, n, bases)
+		done, err = a.forgetAsOperator(ctx, c, n, bases)
 	}
 	if err != nil {
 		return err
@@ -278,10 +277,9 @@ func (a *app) runForget(ctx context.Context, c *swarm.Conn, name string, o forge
 	return a.p.Answer(done, func(w io.Writer) { fmt.Fprintln(w, done.Node) })
 }
 
-// disown takes a node out by its operator's key. These names of bases that it published
-// stay.
-func (a *app) disown(ctx context.Context, c *swarm.Conn, n api.Node, bases []stmt.BaseBody) (api.Forgotten, error) {
-	key, err := a.key()
+// forgetAsOperator revokes a node with its operator's key. The names in bases stay published.
+func (a *app) forgetAsOperator(ctx context.Context, c *swarm.Conn, n api.Node, bases []stmt.BaseBody) (api.Forgotten, error) {
+	key, err := a.openKey()
 	if err != nil {
 		return api.Forgotten{}, err
 	}
@@ -294,8 +292,8 @@ func (a *app) disown(ctx context.Context, c *swarm.Conn, n api.Node, bases []stm
 		return api.Forgotten{}, fmt.Errorf("operators of %s: %w", n.Key, err)
 	}
 	if !slices.Contains(keys, stmt.KeyOf(key)) {
-		return api.Forgotten{}, cli.Errorf(api.ExitNotAllowed, "your key is none of the operators of %s", a.node(n.Key)).
-			Hint("who they are: form node status %s", n.Key).Hint("or run the same on the node that made the network; if that is gone for good, restore its root.key: docs/handbook.md")
+		return api.Forgotten{}, cli.Errorf(api.ExitNotAllowed, "your key is not an operator of %s", a.nodeName(n.Key)).
+			Hint("to see its operators: form node status %s", n.Key).Hint("or run this command on the node that founded the network; if that node is lost, restore its root.key: docs/operators/maintenance.md")
 	}
 	raw, err := stmt.SignMember(key, network, stmt.MemberBody{Key: n.Key, Role: stmt.RoleNode, Revoked: true, Bases: bases}, n.Operated, 0, 0)
 	if err != nil {
@@ -305,9 +303,9 @@ func (a *app) disown(ctx context.Context, c *swarm.Conn, n api.Node, bases []stm
 	return api.Forgotten{Node: n.Key}, err
 }
 
-func newPeers(a *app) *cobra.Command {
+func newPeersCommand(a *app) *cobra.Command {
 	return &cobra.Command{
-		Use: "peers", Short: "whom the node is connected to, and how", Args: noArgs(),
+		Use: "peers", Short: "list the node's connections to its peers", Args: noArgs(),
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			return a.withSwarm(cmd.Context(), func(c *swarm.Conn) error {
 				peers, err := c.API().Peers(cmd.Context())
@@ -328,7 +326,7 @@ func newPeers(a *app) *cobra.Command {
 						if p.Latency > 0 {
 							rtt = fmt.Sprintf("%.1f ms", p.Latency*1000)
 						}
-						rows = append(rows, []string{a.peer(p), p.Role, path, p.Transport, rtt, strings.Join(p.Addrs[:min(len(p.Addrs), 1)], " ")})
+						rows = append(rows, []string{a.peerName(p), p.Role, path, p.Transport, rtt, strings.Join(p.Addrs[:min(len(p.Addrs), 1)], " ")})
 					}
 					cli.Table(w, []string{"PEER", "ROLE", "PATH", "TRANSPORT", "RTT", "ADDRESS"}, rows)
 				})
@@ -337,13 +335,12 @@ func newPeers(a *app) *cobra.Command {
 	}
 }
 
-// peer names a peer to people.
-func (a *app) peer(p api.Peer) string {
+func (a *app) peerName(p api.Peer) string {
 	k, err := stmt.ParseKey(p.ID)
 	if err != nil {
 		return p.ID
 	}
-	return a.node(k)
+	return a.nodeName(k)
 }
 
 func (a *app) runSwarmStatus(ctx context.Context) error {
@@ -353,10 +350,10 @@ func (a *app) runSwarmStatus(ctx context.Context) error {
 			return err
 		}
 		return a.p.Answer(s, func(w io.Writer) {
-			cli.Pairs(w, [2]string{"network", s.Network.Name + " (" + s.Network.Short + ")"}, [2]string{"node", a.node(s.Self)},
+			cli.Pairs(w, [2]string{"network", s.Network.Name + " (" + s.Network.Short + ")"}, [2]string{"node", a.nodeName(s.Self)},
 				[2]string{"version", s.Version}, [2]string{"nodes", fmt.Sprintf("%d, %d alive", s.Nodes, s.NodesAlive)},
-				[2]string{"peers", fmt.Sprint(s.Peers)}, [2]string{"instances", tally(s.Instances)},
-				[2]string{"replicas", tally(s.Replicas)}, [2]string{"VMs here", fmt.Sprint(s.Local)},
+				[2]string{"peers", fmt.Sprint(s.Peers)}, [2]string{"instances", tallyText(s.Instances)},
+				[2]string{"replicas", tallyText(s.Replicas)}, [2]string{"VMs here", fmt.Sprint(s.Local)},
 				[2]string{"cpus", fmt.Sprintf("%d free of %d", s.Capacity.FreeCPUs, s.Capacity.CPUs)},
 				[2]string{"memory", fmt.Sprintf("%s free of %s", cli.Bytes(s.Capacity.FreeMemory), cli.Bytes(s.Capacity.Memory))},
 				[2]string{"disk", fmt.Sprintf("%s free of %s", cli.Bytes(s.Capacity.FreeDisk), cli.Bytes(s.Capacity.Disk))})
@@ -364,7 +361,7 @@ func (a *app) runSwarmStatus(ctx context.Context) error {
 	})
 }
 
-func tally(m map[string]int) string {
+func tallyText(m map[string]int) string {
 	var out []string
 	for _, k := range slices.Sorted(maps.Keys(m)) {
 		if m[k] > 0 {

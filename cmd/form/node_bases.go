@@ -7,10 +7,10 @@ import (
 	"github.com/formthefog/formation/crdt/stmt"
 )
 
-// basesOf are the names of bases that a node publishes, at most as many as a revocation
-// can keep. It says what becomes of each when the node is taken out: a base that no other
-// node holds is lost, and its name with it if drop says so.
-func (a *app) basesOf(ctx context.Context, c *swarm.Conn, node stmt.Key, drop bool) ([]stmt.BaseBody, error) {
+// basesToKeep returns the base names that stay published when a node is forgotten, at most
+// stmt.MaxBases, or none with drop. It also prints what happens to each: a base is lost if no other
+// node has it.
+func (a *app) basesToKeep(ctx context.Context, c *swarm.Conn, node stmt.Key, drop bool) ([]stmt.BaseBody, error) {
 	all, err := c.API().Bases(ctx)
 	if err != nil {
 		return nil, err
@@ -34,13 +34,13 @@ func (a *app) basesOf(ctx context.Context, c *swarm.Conn, node stmt.Key, drop bo
 				others++
 			}
 		}
-		again := "publish it again from a node that stays: form base build --publish --name " + b.Name
+		again := "publish it again from another node: form base build --publish --name " + b.Name
 		switch {
 		case drop && named[b.Name] == 1:
-			a.p.Warn("nobody else publishes base %s, so packs cannot be built on it any more; %s", b.Name, again)
+			a.p.Warn("no other node publishes base %s, so packs can no longer be built on it; %s", b.Name, again)
 		case drop:
 		case others == 0:
-			a.p.Warn("no other node holds base %s, which this node publishes; %s", b.Name, again)
+			a.p.Warn("no other node has base %s, which this node publishes; %s", b.Name, again)
 		default:
 			a.p.Note("base %s keeps its name; copies on other nodes: %d", b.Name, others)
 		}

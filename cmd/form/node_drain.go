@@ -18,26 +18,25 @@ import (
 	"github.com/formthefog/formation/fogvm/reconcile/plan"
 )
 
-func newDrain(a *app, on bool) *cobra.Command {
+func newNodeDrainCommand(a *app, on bool) *cobra.Command {
 	var wait bool
 	c := &cobra.Command{
-		Use: "drain", Short: "move the replicas of the local node elsewhere, and take no more", Args: noArgs(),
-		Long: `Moves the replicas of the local node to others, one at a time: each serves here
-until it is ready there. What no other node can take goes on running here. The
-node takes no more until "form node undrain", also after a restart.
+		Use: "drain", Short: "move the local node's replicas elsewhere, and accept no new ones", Args: noArgs(),
+		Long: `Moves the local node's replicas to other nodes, one at a time. Each replica serves here until
+its replacement is ready. A replica that fits nowhere else keeps running here. The node
+accepts no new replicas until form node undrain, even after a restart.
 
---wait stays until nothing runs here any more; replicas that their owner has
-stopped do not count. Replicas with volumes stay where these are: when no others
-are left, --wait names them and fails.`,
+--wait returns when no replica runs here any more; stopped replicas do not count. Replicas
+with volumes never move. If only those are left, --wait names them and fails.`,
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			return a.withSwarm(cmd.Context(), func(c *swarm.Conn) error { return a.runDrain(cmd.Context(), c, on, wait) })
 		},
 	}
 	if on {
-		c.Flags().BoolVar(&wait, "wait", false, "stay until nothing runs here any more")
+		c.Flags().BoolVar(&wait, "wait", false, "wait until no replica runs on this node")
 		return c
 	}
-	c.Use, c.Short, c.Long = "undrain", "let the local node take replicas again", ""
+	c.Use, c.Short, c.Long = "undrain", "let the local node accept replicas again", ""
 	return c
 }
 
@@ -58,7 +57,7 @@ func (a *app) runDrain(ctx context.Context, c *swarm.Conn, on, wait bool) error 
 			return err
 		}
 	}
-	left, err := leftOn(ctx, c, self.Node.Key, false)
+	left, err := replicasOn(ctx, c, self.Node.Key, false)
 	if err != nil {
 		return err
 	}
@@ -75,22 +74,22 @@ func (a *app) runDrain(ctx context.Context, c *swarm.Conn, on, wait bool) error 
 	})
 }
 
-// leftOver is a replica that still runs on a node.
-type leftOver struct {
+// remainingReplica is a replica that is still on a node.
+type remainingReplica struct {
 	instance string // name
-	volumes  bool   // it does not leave them
+	volumes  bool   // it has volumes, so it cannot move
 	replica  api.Replica
-	hosts    []stmt.Key // that have a replica of the instance, this node included
+	hosts    []stmt.Key // all nodes with a replica of the instance, including this one
 }
 
-// leftOn lists the replicas on a node: those that run, or with idle also the others, whose
-// volumes are there too.
-func leftOn(ctx context.Context, c *swarm.Conn, node stmt.Key, idle bool) ([]leftOver, error) {
+// replicasOn lists the running replicas on a node. With idle, it includes stopped and failed ones,
+// whose volumes are on the node too.
+func replicasOn(ctx context.Context, c *swarm.Conn, node stmt.Key, idle bool) ([]remainingReplica, error) {
 	list, err := c.API().Instances(ctx, nil)
 	if err != nil {
 		return nil, err
 	}
-	var out []leftOver
+	var out []remainingReplica
 	for _, i := range list {
 		var hosts []stmt.Key
 		for _, r := range i.Replicas {
@@ -99,15 +98,14 @@ func leftOn(ctx context.Context, c *swarm.Conn, node stmt.Key, idle bool) ([]lef
 		for _, r := range i.Replicas {
 			runs := r.Phase != string(crdt.ClaimStopped) && r.Phase != string(crdt.ClaimFailed)
 			if r.Node == node && (runs || idle) {
-				out = append(out, leftOver{i.Name, i.Spec.Labels[plan.VolumesLabel] != "", r, hosts})
+				out = append(out, remainingReplica{i.Name, i.Spec.Labels[plan.VolumesLabel] != "", r, hosts})
 			}
 		}
 	}
 	return out, nil
 }
 
-// withVolumes names the replicas that have volumes.
-func withVolumes(left []leftOver) (names []string) {
+func namesWithVolumes(left []remainingReplica) (names []string) {
 	for _, l := range left {
 		if l.volumes {
 			names = append(names, fmt.Sprintf("%s/%d", l.instance, l.replica.Slot))
@@ -116,11 +114,11 @@ func withVolumes(left []leftOver) (names []string) {
 	return names
 }
 
-// whyLeft says which replicas have nowhere to go; empty when none is known.
-func whyLeft(left []leftOver, nodes []api.Node, from stmt.Key) string {
+// whyNotMoved explains which replicas cannot move, as the end of a sentence. It may return "".
+func whyNotMoved(left []remainingReplica, nodes []api.Node, from stmt.Key) string {
 	nodes = slices.DeleteFunc(slices.Clone(nodes), func(n api.Node) bool { return n.Key == from || n.Live != "alive" || n.Draining })
 	if len(nodes) == 0 {
-		return ", and no other node takes any: each drains or is away"
+		return ", and no other node accepts replicas: all are draining or down"
 	}
 	var stuck []string
 	for _, l := range left {
@@ -130,31 +128,31 @@ func whyLeft(left []leftOver, nodes []api.Node, from stmt.Key) string {
 	}
 	why := ""
 	if len(stuck) > 0 {
-		why = fmt.Sprintf(", and each other node has a replica already of what %s belongs to: scale that down, or bring another node in", strings.Join(stuck, ", "))
+		why = fmt.Sprintf("; %s cannot move, because every other node already runs that instance: scale it down, or add a node", strings.Join(stuck, ", "))
 	}
-	if names := withVolumes(left); len(names) > 0 {
-		why += fmt.Sprintf(", and %s with its volumes, which stay here", strings.Join(names, ", "))
+	if names := namesWithVolumes(left); len(names) > 0 {
+		why += fmt.Sprintf("; %s cannot move, because volumes stay on their node", strings.Join(names, ", "))
 	}
 	return why
 }
 
-// waitDrained stays until nothing runs on a node.
+// waitDrained waits until no replica runs on a node.
 func (a *app) waitDrained(ctx context.Context, c *swarm.Conn, node stmt.Key) error {
 	task := a.p.Start("draining")
 	defer task.Done()
-	var left []leftOver
+	var left []remainingReplica
 	said := ""
 	err := poll(ctx, func() (bool, error) {
 		var err error
-		if left, err = leftOn(ctx, c, node, false); err != nil {
+		if left, err = replicasOn(ctx, c, node, false); err != nil {
 			return false, err
 		}
-		line := count(len(left), "replica") + " left"
+		line := countText(len(left), "replica") + " left"
 		nodes, err := c.API().Nodes(ctx)
 		if err != nil {
 			return false, err
 		}
-		line += whyLeft(left, nodes, node)
+		line += whyNotMoved(left, nodes, node)
 		if line != said && len(left) > 0 {
 			said = line
 			task.Title(line)
@@ -162,11 +160,11 @@ func (a *app) waitDrained(ctx context.Context, c *swarm.Conn, node stmt.Key) err
 				a.p.Note("%s", line)
 			}
 		}
-		return !slices.ContainsFunc(left, func(l leftOver) bool { return !l.volumes }), nil
+		return !slices.ContainsFunc(left, func(l remainingReplica) bool { return !l.volumes }), nil
 	})
 	task.Done()
 	if err == nil && len(left) > 0 {
-		return cli.Errorf(api.ExitFailed, "%s and their volumes stay here: %s", count(len(left), "replica"), strings.Join(withVolumes(left), ", ")).
+		return cli.Errorf(api.ExitFailed, "%s with volumes cannot move: %s", countText(len(left), "replica"), strings.Join(namesWithVolumes(left), ", ")).
 			Hint("they shut down with this machine, and start again with it")
 	}
 	if err != nil && errors.Is(ctx.Err(), context.DeadlineExceeded) {
@@ -174,7 +172,7 @@ func (a *app) waitDrained(ctx context.Context, c *swarm.Conn, node stmt.Key) err
 		for _, l := range left {
 			text += fmt.Sprintf("\n  %s/%d is %s: %s", l.instance, l.replica.Slot, l.replica.Phase, l.replica.Reason)
 		}
-		return cli.Errorf(api.ExitTimeout, "%s", text).Hint("it goes on without form").Hint("why one stays: form manage explain INSTANCE")
+		return cli.Errorf(api.ExitTimeout, "%s", text).Hint("the drain continues without form").Hint("form manage explain shows why an instance's replica stays")
 	}
 	return err
 }

@@ -11,11 +11,11 @@ import (
 	"github.com/formthefog/formation/fogvm/reconcile/plan"
 )
 
-// node drain says what is left, and waits for it when it is told to; what its
-// owner has stopped, or what failed, is not waited for.
+// node drain reports the remaining replicas, and waits for them with --wait. It does not wait for
+// stopped or failed ones.
 func TestDrain(t *testing.T) {
 	h := newHome(t)
-	id := h.ships(crdt.Spec{Name: "web", Replicas: 3})
+	id := h.addInstance(crdt.Spec{Name: "web", Replicas: 3})
 	claim := func(slot int, phase crdt.ClaimPhase, reason string) crdt.Claim {
 		return crdt.Claim{Instance: id, Owner: stmt.KeyOf(h.owner), Slot: slot, Phase: phase, Reason: reason, Generation: 1}
 	}
@@ -51,10 +51,10 @@ func TestDrain(t *testing.T) {
 	run(api.ExitUsage, "", "unknown flag", "undrain", "--wait")
 }
 
-// Replicas with volumes do not leave: waiting for them would never end.
+// Replicas with volumes never move, so waiting for them would never end.
 func TestDrainLeavesVolumes(t *testing.T) {
 	h := newHome(t)
-	id := h.ships(crdt.Spec{Name: "db", Replicas: 1, Labels: map[string]string{plan.VolumesLabel: plan.VolumesKept}})
+	id := h.addInstance(crdt.Spec{Name: "db", Replicas: 1, Labels: map[string]string{plan.VolumesLabel: plan.VolumesKept}})
 	if err := h.daemon.SetClaims(context.Background(), []crdt.Claim{{Instance: id, Owner: stmt.KeyOf(h.owner), Phase: crdt.ClaimRunning, Generation: 1}}); err != nil {
 		t.Fatal(err)
 	}
@@ -62,24 +62,24 @@ func TestDrainLeavesVolumes(t *testing.T) {
 		t.Errorf("%d %s", code, talk)
 	}
 	if err := h.daemon.SetClaims(context.Background(), []crdt.Claim{{Instance: id, Owner: stmt.KeyOf(h.owner), Phase: crdt.ClaimStopped, Generation: 1}}); err != nil {
-		t.Fatal(err) // a database that is stopped loses its volumes as well
+		t.Fatal(err) // a stopped database loses its volumes too
 	}
 	if _, _, talk := h.form("node", "forget", "--force", stmt.KeyOf(testKey(9)).String()); !strings.Contains(talk, "the volumes of db/0 are on ") {
 		t.Errorf("forget: %s", talk)
 	}
 }
 
-// A replica that every other node has one of already cannot leave, and the user hears why.
+// A replica cannot move if every other node already runs its instance, and form says so.
 func TestDrainSaysWhyAReplicaStays(t *testing.T) {
 	here, second, third := stmt.Key{1}, stmt.Key{2}, stmt.Key{3}
 	nodes := []api.Node{{Key: here, Live: "alive"}, {Key: second, Live: "alive"}, {Key: third, Live: "alive"}}
-	left := func(hosts ...stmt.Key) []leftOver {
-		return []leftOver{{instance: "wide", replica: api.Replica{Slot: 2}, hosts: hosts}}
+	left := func(hosts ...stmt.Key) []remainingReplica {
+		return []remainingReplica{{instance: "wide", replica: api.Replica{Slot: 2}, hosts: hosts}}
 	}
-	if got := whyLeft(left(here, second), nodes, here); got != "" {
+	if got := whyNotMoved(left(here, second), nodes, here); got != "" {
 		t.Errorf("with a free node: %q", got)
 	}
-	if got := whyLeft(left(here, second, third), nodes, here); !strings.Contains(got, "each other node has a replica already of what wide/2 belongs to") {
+	if got := whyNotMoved(left(here, second, third), nodes, here); !strings.Contains(got, "each other node has a replica already of what wide/2 belongs to") {
 		t.Errorf("with no free node: %q", got)
 	}
 }

@@ -11,25 +11,25 @@ import (
 	"github.com/formthefog/formation/crdt/stmt"
 )
 
-// node names a node to people: see [crdt.NodeNames.Show].
-func (a *app) node(k stmt.Key) string {
-	if a.names == nil {
+// nodeName returns a node's display name; see [crdt.NodeNames.Show].
+func (a *app) nodeName(k stmt.Key) string {
+	if a.nodeNames == nil {
 		return k.Short()
 	}
-	return a.names().Show(k)
+	return a.nodeNames().Show(k)
 }
 
-// nodeNames asks for the names of the swarm's nodes. Nothing depends on them: without an
-// answer nodes are shown by their keys, and the command itself meets the same error.
-func nodeNames(ctx context.Context, c *swarm.Conn) crdt.NodeNames {
+// fetchNodeNames ignores errors: nodes are then shown by their keys, and the command's own request
+// reports the error.
+func fetchNodeNames(ctx context.Context, c *swarm.Conn) crdt.NodeNames {
 	list, err := c.API().NodeNames(ctx)
 	if err != nil {
 		return crdt.NodeNames{}
 	}
-	return namesIn(list)
+	return indexNodeNames(list)
 }
 
-func namesIn(list []api.NodeName) crdt.NodeNames {
+func indexNodeNames(list []api.NodeName) crdt.NodeNames {
 	return crdt.NameNodes(func(yield func(stmt.Key, string) bool) {
 		for _, n := range list {
 			if !yield(n.Key, n.Name) {
@@ -39,8 +39,7 @@ func namesIn(list []api.NodeName) crdt.NodeNames {
 	})
 }
 
-// nodeOf is the node of the swarm that word means.
-func (a *app) nodeOf(ctx context.Context, c *swarm.Conn, word string) (api.Node, error) {
+func (a *app) lookUpNode(ctx context.Context, c *swarm.Conn, word string) (api.Node, error) {
 	nodes, err := c.API().Nodes(ctx)
 	if err != nil {
 		return api.Node{}, err
@@ -48,21 +47,21 @@ func (a *app) nodeOf(ctx context.Context, c *swarm.Conn, word string) (api.Node,
 	return findNode(nodes, word)
 }
 
-// findNode is the node that word means: a name, a peer ID or the end of one, or both as
-// form shows them.
+// findNode returns the node that word names: by name, by peer ID, by the end of a peer ID, or as
+// NAME…END, the form in which duplicate names are shown.
 func findNode(nodes []api.Node, word string) (api.Node, error) {
 	var found []api.Node
 	for _, n := range nodes {
 		if n.Key.String() == word {
 			return n, nil
 		}
-		if means(n, word) {
+		if nodeMatches(n, word) {
 			found = append(found, n)
 		}
 	}
 	switch len(found) {
 	case 0:
-		return api.Node{}, cli.Errorf(api.ExitNotFound, "no node %q in the swarm", word).Hint("who is there: form node ls")
+		return api.Node{}, cli.Errorf(api.ExitNotFound, "no node %q in the swarm", word).Hint("to list the nodes: form node ls")
 	case 1:
 		return found[0], nil
 	}
@@ -72,15 +71,15 @@ func findNode(nodes []api.Node, word string) (api.Node, error) {
 		if stmt.IsLabel(n.Name) {
 			b.WriteString("  " + n.Name)
 		}
-		b.WriteString("  " + liveness(n))
+		b.WriteString("  " + nodeStateText(n))
 	}
-	return api.Node{}, cli.Errorf(api.ExitUsage, "%q may be any of %d nodes:%s", word, len(found), b.String()).Hint("use the whole peer ID")
+	return api.Node{}, cli.Errorf(api.ExitUsage, "%q matches %d nodes:%s", word, len(found), b.String()).Hint("use the whole peer ID")
 }
 
-// endOfID is how many characters of a peer ID's end name a node.
-const endOfID = 4
+// minIDSuffix is the shortest end of a peer ID that can name a node.
+const minIDSuffix = 4
 
-func means(n api.Node, word string) bool {
+func nodeMatches(n api.Node, word string) bool {
 	name, end, both := strings.Cut(word, "…")
 	if !both {
 		name, end = "", word
@@ -88,5 +87,5 @@ func means(n api.Node, word string) bool {
 	if word != "" && word == n.Name {
 		return true
 	}
-	return len(end) >= endOfID && strings.HasSuffix(n.Key.String(), end) && (name == "" || name == n.Name)
+	return len(end) >= minIDSuffix && strings.HasSuffix(n.Key.String(), end) && (name == "" || name == n.Name)
 }

@@ -16,90 +16,87 @@ import (
 	"github.com/formthefog/formation/crdt/stmt"
 )
 
-// nobody is what a user writes for no operator.
-const nobody = "none"
+const noOperator = "none"
 
-func newNodeOperator(a *app) *cobra.Command {
+func newNodeOperatorCommand(a *app) *cobra.Command {
 	remove := false
 	c := &cobra.Command{
-		Use: "operator NODE [OWNER]", Short: "say that you, or an owner, run a node",
-		Long: `Says with your key that you run NODE, which says so itself by formd --operator.
-Then the node's machine and your devices are peers on the mesh: form net join gives
-this machine the node's address and name. One of the two words brings nothing, so
-nobody gets at your devices by naming you.
+		Use: "operator NODE [OWNER]", Short: "confirm that you operate a node, or assign its operator",
+		Long: `Without OWNER, confirms with your key that you operate NODE. The node must name you too, with
+formd --operator. Once both sides have confirmed, the node and your devices are peers on the
+mesh, and form net join lets this machine reach the node by address and name. One side alone
+has no effect, so nobody can reach your devices just by naming you. --remove withdraws your
+confirmation permanently.
 
-With OWNER the network's root says it, on a node that has the root key, by its own
-socket: then the nodes of one operator are peers too, instances that list the
-operator run there, and their replicas spread over operators. OWNER none takes that
-back.
-
---remove takes your own word back, for ever.`,
-		Args: argsBetween(1, 2, "a NODE, and an OWNER that the root names"),
+With OWNER, the root key assigns the operator. Run this form on a node that has the root key,
+through its local socket. Nodes with the same operator then become peers, instances that list
+the operator may run on the node, and replicas spread across operators. Pass "none" as OWNER
+to remove the assignment.`,
+		Args: argsBetween(1, 2, "a NODE and at most one OWNER"),
 		RunE: func(cmd *cobra.Command, args []string) error {
 			if len(args) == 2 {
 				if remove {
-					return cli.Errorf(api.ExitUsage, "--remove takes back your own word").Hint("the root's: form node operator %s %s", args[0], nobody)
+					return cli.Errorf(api.ExitUsage, "--remove withdraws your own confirmation, and takes no OWNER").Hint("to remove the root key's assignment: form node operator %s %s", args[0], noOperator)
 				}
-				return a.withSwarm(cmd.Context(), func(c *swarm.Conn) error { return a.runNameOperator(cmd.Context(), c, args[0], args[1]) })
+				return a.withSwarm(cmd.Context(), func(c *swarm.Conn) error { return a.runAssignOperator(cmd.Context(), c, args[0], args[1]) })
 			}
 			return a.withAuthor(cmd.Context(), func(c *swarm.Conn, au *crdt.Author) error {
-				return a.runOwnNode(cmd.Context(), c, au, args[0], remove)
+				return a.runConfirmOperator(cmd.Context(), c, au, args[0], remove)
 			})
 		},
 	}
-	c.Flags().BoolVar(&remove, "remove", false, "take your word back, for ever")
+	c.Flags().BoolVar(&remove, "remove", false, "withdraw your confirmation permanently")
 	return c
 }
 
-// nodeOperator is the answer.
+// nodeOperator is the output of form node operator.
 type nodeOperator struct {
 	Node     stmt.Key `json:"node"`
-	Operator stmt.Key `json:"operator"` // zero: nobody any more
+	Operator stmt.Key `json:"operator"` // zero after a removal
 	By       string   `json:"by"`       // root or owner
 }
 
 func (a *app) answerOperator(v nodeOperator) error {
 	return a.p.Answer(v, func(w io.Writer) {
-		fmt.Fprintf(w, "%s: operator %s, by the %s's word\n", v.Node, operatorText(v.Operator), v.By)
+		fmt.Fprintf(w, "%s: operator %s, signed by the %s\n", v.Node, operatorText(v.Operator), v.By)
 	})
 }
 
 func operatorText(k stmt.Key) string {
 	if k.IsZero() {
-		return nobody
+		return noOperator
 	}
 	return k.String()
 }
 
-func (a *app) runNameOperator(ctx context.Context, c *swarm.Conn, node, owner string) error {
-	n, err := a.nodeOf(ctx, c, node)
+func (a *app) runAssignOperator(ctx context.Context, c *swarm.Conn, node, owner string) error {
+	n, err := a.lookUpNode(ctx, c, node)
 	if err != nil {
 		return err
 	}
 	var op stmt.Key
-	if owner != nobody {
+	if owner != noOperator {
 		if op, err = stmt.ParseKey(owner); err != nil {
-			return cli.Errorf(api.ExitUsage, "%w", err).Hint("an owner's peer ID, as form key show prints it, or %s", nobody)
+			return cli.Errorf(api.ExitUsage, "%w", err).Hint("use an owner's peer ID, as form key show prints it, or %s", noOperator)
 		}
 	}
 	if err := c.API().NameOperator(ctx, n.Key, op); err != nil {
 		return err
 	}
-	a.saysItself(n, op)
+	a.warnUnconfirmedOperator(n, op)
 	return a.answerOperator(nodeOperator{n.Key, op, "root"})
 }
 
-// saysItself warns when the node does not name an operator.
-func (a *app) saysItself(n api.Node, op stmt.Key) {
+func (a *app) warnUnconfirmedOperator(n api.Node, op stmt.Key) {
 	if !op.IsZero() && !slices.Contains(n.Operators, op) {
-		a.p.Warn("the node does not say so itself, so its machine is no peer of that owner's devices\nhint: there: formd run --operator %s", op)
+		a.p.Warn("the node does not name this operator, so it is not a peer of the operator's devices\nhint: on the node: formd run --operator %s", op)
 	}
 }
 
-func (a *app) runOwnNode(ctx context.Context, c *swarm.Conn, au *crdt.Author, name string, remove bool) error {
-	n, err := a.nodeOf(ctx, c, name)
+func (a *app) runConfirmOperator(ctx context.Context, c *swarm.Conn, au *crdt.Author, name string, remove bool) error {
+	n, err := a.lookUpNode(ctx, c, name)
 	if err != nil {
-		key, perr := stmt.ParseKey(name) // of a node that is gone, or was never heard of
+		key, perr := stmt.ParseKey(name) // the node may be gone or unknown
 		if perr != nil || !remove {
 			return err
 		}
@@ -110,7 +107,7 @@ func (a *app) runOwnNode(ctx context.Context, c *swarm.Conn, au *crdt.Author, na
 	var raws [][]byte
 	switch {
 	case remove && !listed:
-		return cli.Errorf(api.ExitNotFound, "you do not say that you run %s", a.node(n.Key))
+		return cli.Errorf(api.ExitNotFound, "you have not confirmed that you operate %s", a.nodeName(n.Key))
 	case remove:
 		answer.Operator = stmt.Key{}
 		raws, err = au.RemoveDevice(n.Key)
@@ -121,15 +118,15 @@ func (a *app) runOwnNode(ctx context.Context, c *swarm.Conn, au *crdt.Author, na
 	case errors.Is(err, crdt.ErrInvalid):
 		return cli.Errorf(api.ExitUsage, "%w", err)
 	case errors.Is(err, crdt.ErrQuota):
-		return cli.Errorf(api.ExitNotAllowed, "%w", err).Hint("take one back that is gone: form node operator NODE --remove")
+		return cli.Errorf(api.ExitNotAllowed, "%w", err).Hint("withdraw the confirmation of a node that is gone, with form node operator --remove")
 	case err != nil:
-		return cannotSign("say that you run a node", "", err)
+		return explainSignError("confirm that you operate a node", "", err)
 	}
 	if len(raws) > 0 {
 		if _, err := c.API().Submit(ctx, raws); err != nil {
 			return err
 		}
 	}
-	a.saysItself(n, answer.Operator)
+	a.warnUnconfirmedOperator(n, answer.Operator)
 	return a.answerOperator(answer)
 }

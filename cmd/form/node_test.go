@@ -11,8 +11,7 @@ import (
 	"github.com/formthefog/formation/crdt/stmt"
 )
 
-// A node is forgotten by its peer ID or the end of it; one that is alive only
-// when that is asked for.
+// A node is named by its peer ID or the end of it. Forgetting a live node needs --force.
 func TestNodeForget(t *testing.T) {
 	h := newHome(t)
 	if err := h.daemon.SetNode(context.Background(), crdt.Node{}); err != nil {
@@ -40,8 +39,8 @@ func TestNodeForget(t *testing.T) {
 	}
 }
 
-// An owner says that it runs a node, and takes that back for ever; the root's word goes
-// through the node that has its key. Who says alone what the node does not say is told.
+// An owner confirms that it operates a node, and withdraws that permanently. An assignment goes
+// through the node that has the root key. form warns if the node does not name the operator.
 func TestNodeOperator(t *testing.T) {
 	h := newHome(t)
 	if err := h.daemon.SetNode(context.Background(), crdt.Node{}); err != nil {
@@ -81,8 +80,7 @@ func TestNodeOperator(t *testing.T) {
 	}
 }
 
-// Where the root key is not, the key that a node has named for its operator takes
-// it out, and no other key does.
+// Without the root key, only the key that a node names as its operator can remove the node.
 func TestNodeForgetByItsOperator(t *testing.T) {
 	h := newHome(t)
 	node := testKey(8)
@@ -129,8 +127,8 @@ func TestNodeForgetByItsOperator(t *testing.T) {
 	}
 }
 
-// Nodes are shown and meant by their names; two of one name have the end of their IDs
-// behind it, and the bare name is refused with both.
+// Nodes are shown and selected by name. Two nodes with the same name get the end of their IDs
+// appended, and the bare name is refused with a list of both.
 func TestNodesHaveNames(t *testing.T) {
 	h := newHome(t)
 	register := func(n byte, name string) stmt.Key {
@@ -169,8 +167,7 @@ func TestNodesHaveNames(t *testing.T) {
 	}
 }
 
-// LABELS has what the operator of a node has set, in words, and nothing that nodes tell each
-// other for themselves.
+// LABELS shows the operator's labels in readable form, and none of formd's internal ones.
 func TestNodeLabels(t *testing.T) {
 	for want, m := range map[string]map[string]string{
 		"":                           {"formd.disks": "kept"},

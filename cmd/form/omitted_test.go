@@ -10,10 +10,10 @@ import (
 	"github.com/formthefog/formation/crdt/stmt"
 )
 
-// A change that another device's work left out is told of.
-func TestInspectTellsWhatWasLeftOut(t *testing.T) {
+// inspect reports a change that a concurrent change from another device overrode.
+func TestInspectShowsOmittedChanges(t *testing.T) {
 	h := newHome(t)
-	id := h.ships(crdt.Spec{Name: "web", Replicas: 1})
+	id := h.addInstance(crdt.Spec{Name: "web", Replicas: 1})
 	pen := func() *crdt.Author {
 		a, err := crdt.NewAuthor(h.owner, testNet, h.daemon.OwnerStatements(stmt.KeyOf(h.owner)))
 		if err != nil {
@@ -27,7 +27,7 @@ func TestInspectTellsWhatWasLeftOut(t *testing.T) {
 		change func(*crdt.Spec)
 	}{
 		{laptop, func(s *crdt.Spec) { s.Region = "eu" }},
-		{desk, func(s *crdt.Spec) { s.Delegates = []stmt.Key{stmt.KeyOf(testKey(7))} }}, // begins an epoch
+		{desk, func(s *crdt.Spec) { s.Delegates = []stmt.Key{stmt.KeyOf(testKey(7))} }}, // starts an epoch
 	} {
 		raws, err := w.by.Set(id, w.change)
 		if err != nil {

@@ -27,27 +27,26 @@ type operatorOptions struct {
 	force bool
 }
 
-func newOperatorConfig(a *app) *cobra.Command {
+func newKitOperatorConfigCommand(a *app) *cobra.Command {
 	o := operatorOptions{conf: config.Default(config.HostEnv())}
 	c := &cobra.Command{
 		Use: "config", Short: "write formd's configuration",
-		Long: `Asks what a node's operator decides and writes formd's configuration, checked.
-Every question has a flag, and every key of the configuration too; --yes asks
-nothing. The kit's key becomes the node's operator key; without a kit one is
-made.`,
+		Long: `Asks for a node's main settings, validates them and writes formd's configuration. Every
+configuration key has a flag, and --yes asks nothing. The kit's key becomes the node's
+operator key. If there is no kit, the command creates one.`,
 		Args: noArgs(),
 		RunE: func(cmd *cobra.Command, _ []string) error { return a.runOperatorConfig(cmd.Context(), o) },
 	}
 	config.Bind(c.Flags(), &o.conf)
 	f := c.Flags()
 	f.StringVar(&o.out, "out", "", "the file to write (default: where formd looks for it)")
-	f.BoolVarP(&o.yes, "yes", "y", false, "ask nothing")
-	f.BoolVar(&o.force, "force", false, "replace a file that is there")
+	f.BoolVarP(&o.yes, "yes", "y", false, "ask no questions")
+	f.BoolVar(&o.force, "force", false, "replace an existing file")
 	return c
 }
 
-// operatorPath is where formd finds its configuration.
-func (a *app) operatorPath() string {
+// formdConfigPath returns the file in which formd looks for its configuration.
+func (a *app) formdConfigPath() string {
 	if os.Geteuid() == 0 {
 		return "/etc/formd/formd.toml"
 	}
@@ -60,15 +59,15 @@ func (a *app) operatorPath() string {
 
 func (a *app) runOperatorConfig(ctx context.Context, o operatorOptions) error {
 	a.assumeYes = o.yes
-	if !o.yes && !a.interactive() {
-		return cli.Errorf(api.ExitUsage, "kit operator config asks questions, and standard input or error is no terminal").
-			Hint("answer by flags, and take the defaults for the rest: form kit operator config --yes")
+	if !o.yes && !a.isInteractive() {
+		return cli.Errorf(api.ExitUsage, "form kit operator config asks questions, but standard input or standard error is not a terminal").
+			Hint("to use your flags and the defaults: form kit operator config --yes")
 	}
 	if o.out == "" {
-		o.out = a.operatorPath()
+		o.out = a.formdConfigPath()
 	}
 	if _, err := os.Lstat(o.out); err == nil && !o.force {
-		return cli.Errorf(api.ExitFailed, "%s exists", o.out).Hint("replace it: --force").Hint("check it: formd config check %s", o.out)
+		return cli.Errorf(api.ExitFailed, "%s exists", o.out).Hint("to replace it, add --force").Hint("to check it: formd config check %s", o.out)
 	} else if err != nil && !errors.Is(err, fs.ErrNotExist) {
 		return err
 	}
@@ -77,11 +76,11 @@ func (a *app) runOperatorConfig(ctx context.Context, o operatorOptions) error {
 			return err
 		}
 	}
-	if err := a.operatorKey(&o); err != nil {
+	if err := a.defaultOperator(&o); err != nil {
 		return err
 	}
 	if err := o.conf.Validate(); err != nil {
-		return cli.Errorf(api.ExitUsage, "%w", err).Hint("form kit operator config --help says what each key takes")
+		return cli.Errorf(api.ExitUsage, "%w", err).Hint("for the valid values: form kit operator config --help")
 	}
 	b, err := config.Encode(o.conf)
 	if err != nil {
@@ -101,9 +100,8 @@ func (a *app) runOperatorConfig(ctx context.Context, o operatorOptions) error {
 	})
 }
 
-// operatorKey makes the kit's key the node's operator, and the kit first if
-// there is none.
-func (a *app) operatorKey(o *operatorOptions) error {
+// defaultOperator uses the kit's key as the operator if none is set. It creates the kit if needed.
+func (a *app) defaultOperator(o *operatorOptions) error {
 	if len(o.conf.Operator) > 0 {
 		return nil
 	}
@@ -111,18 +109,18 @@ func (a *app) operatorKey(o *operatorOptions) error {
 	if err != nil {
 		return err
 	}
-	owner, err := a.owner()
+	owner, err := a.ownerKey()
 	var said *cli.Error
 	if errors.As(err, &said) && said.Code == api.ExitNotFound && a.getenv("FORM_KEY_FILE") == "" {
-		words, key, kerr := makeKey(24)
+		words, key, kerr := generateKey(24)
 		if kerr != nil {
 			return kerr
 		}
-		if err := a.storeKey(c.KeyPath(a.dir()), key, protection{}, &c); err != nil {
+		if err := a.storeKey(c.KeyPath(a.kitDir()), key, keyProtection{}, &c); err != nil {
 			return err
 		}
-		a.showWords(words)
-		owner, err = a.owner()
+		a.showRecoveryWords(words)
+		owner, err = a.ownerKey()
 	}
 	if err != nil {
 		return fmt.Errorf("operator's key: %w", err)
@@ -145,22 +143,22 @@ func (a *app) askOperator(ctx context.Context, o *operatorOptions) error {
 			return nil
 		}
 	}
-	err := a.ask(ctx, huh.NewForm(
+	err := a.runWizard(ctx, huh.NewForm(
 		huh.NewGroup(
-			huh.NewInput().Title("Folder for everything this node keeps").Value(&o.conf.Data),
-			huh.NewInput().Title("Ticket of the swarm to join").Description("Empty: begin a private network of your own.").
+			huh.NewInput().Title("Data folder of this node").Value(&o.conf.Data),
+			huh.NewInput().Title("Ticket of the swarm to join").Description("Leave empty to found your own private network.").
 				Value(&o.conf.Join).Validate(checkTicket),
 			huh.NewInput().Title("Addresses to listen on").
-				Description("Multiaddrs, separated by spaces. Empty: TCP and QUIC on port 51820, or the next free one.").Value(&listen),
+				Description("Multiaddrs, separated by spaces. Leave empty for TCP and QUIC on port 51820, or the next free port.").Value(&listen),
 		),
 		huh.NewGroup(
 			huh.NewSelect[string]().Title("Whose instances may run here?").Options(
-				huh.NewOption("yours; every member's after joining a swarm", "default"), huh.NewOption("only yours", "operator"),
-				huh.NewOption("those of the swarm's members", "members"), huh.NewOption("anyone's", "any")).Value(&accept),
-			huh.NewInput().Title("Memory to offer").Description("0: what the machine can spare").Value(&memory).Validate(size("memory")),
-			huh.NewInput().Title("Disk to offer").Description("0: what the disk can spare").Value(&disk).Validate(size("disk")),
-			huh.NewInput().Title("Region").Description("For instances that ask for one; may be empty.").Value(&o.conf.Region),
-			huh.NewInput().Title("Labels").Description("K=V, separated by spaces; may be empty.").Value(&labels),
+				huh.NewOption("yours, and every member's after joining a swarm", "default"), huh.NewOption("only yours", "operator"),
+				huh.NewOption("every member's", "members"), huh.NewOption("anyone's", "any")).Value(&accept),
+			huh.NewInput().Title("Memory to offer").Description("0 offers what the machine can spare.").Value(&memory).Validate(size("memory")),
+			huh.NewInput().Title("Disk to offer").Description("0 offers what the disk can spare.").Value(&disk).Validate(size("disk")),
+			huh.NewInput().Title("Region").Description("Instances can ask for a region. Optional.").Value(&o.conf.Region),
+			huh.NewInput().Title("Labels").Description("K=V, separated by spaces. Optional.").Value(&labels),
 		),
 	))
 	if err != nil {

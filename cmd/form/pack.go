@@ -22,30 +22,29 @@ import (
 	"github.com/formthefog/formation/store/formfile"
 )
 
-func newPack(a *app) *cobra.Command {
-	ship := newShip(a)
-	return group("pack", "make, look at and share Formpacks",
-		newValidate(a), newBuild(a), ship, newPackLs(a), newPackInspect(a), newPackRm(a), newPackPrune(a),
-		newPackDiff(a), newPull(a), newExport(a), newImport(a))
+func newPackCommand(a *app) *cobra.Command {
+	ship := newShipCommand(a)
+	return newGroupCommand("pack", "build, inspect and share packs",
+		newPackValidateCommand(a), newPackBuildCommand(a), ship, newPackLsCommand(a), newPackInspectCommand(a), newPackRmCommand(a), newPackPruneCommand(a),
+		newPackDiffCommand(a), newPackPullCommand(a), newPackExportCommand(a), newPackImportCommand(a))
 }
 
-// How long another form may have the packs: one try, and all tries.
+// Time limits for getting the store's lock: per attempt, and in total.
 const (
 	lockTry  = 500 * time.Millisecond
 	lockWait = 5 * time.Minute
 )
 
-// openStore opens this user's own packs. Forms take turns in them, so a build holds
-// nobody up. A form of a version that keeps the store to itself is waited for, up to
-// lockWait.
+// openStore opens the user's pack store. Several form processes can share it, so a build blocks
+// nobody. Older versions lock the store exclusively; openStore waits up to lockWait for them.
 func (a *app) openStore(ctx context.Context) (*store.Store, error) {
-	d := a.dir()
+	d := a.kitDir()
 	if err := os.MkdirAll(d.Data, 0o700); err != nil {
 		return nil, fmt.Errorf("packs: %w", err)
 	}
 	for waited := time.Duration(0); ; waited += lockTry {
-		// GC runs only while no other form is here, so no build is under way that
-		// young images would have to be kept for.
+		// GC runs only when no other process has the store open, so recent images need no grace
+		// period.
 		s, err := store.Open(store.Config{Dir: d.Store(), Shared: true, Grace: time.Nanosecond, LockWait: lockTry, Logger: a.logger()})
 		switch {
 		case err == nil:
@@ -53,7 +52,7 @@ func (a *app) openStore(ctx context.Context) (*store.Store, error) {
 		case !errors.Is(err, store.ErrLocked) || waited >= lockWait:
 			return nil, fmt.Errorf("open %s: %w", d.Store(), err)
 		case waited == 0:
-			a.p.Note("another form is working on the packs here; waiting for it, at most %s", lockWait)
+			a.p.Note("another form process is using the pack store; waiting at most %s", lockWait)
 		}
 		if ctx.Err() != nil {
 			return nil, ctx.Err()
@@ -61,18 +60,17 @@ func (a *app) openStore(ctx context.Context) (*store.Store, error) {
 	}
 }
 
-// withStore opens the store for f.
 func (a *app) withStore(ctx context.Context, f func(*store.Store) error) (err error) {
 	s, err := a.openStore(ctx)
 	if err != nil {
 		return err
 	}
-	defer closing(s, &err)
+	defer closeKeepingError(s, &err)
 	return f(s)
 }
 
-// packID is a CID as the user wrote it, or the one pack of that name.
-func packID(ctx context.Context, s *store.Store, arg string) (cid.Cid, error) {
+// resolvePack returns the pack that arg names: by its CID, a prefix of its CID, or a unique name.
+func resolvePack(ctx context.Context, s *store.Store, arg string) (cid.Cid, error) {
 	if id, err := cid.Decode(arg); err == nil {
 		return id, nil
 	}
@@ -92,34 +90,35 @@ func packID(ctx context.Context, s *store.Store, arg string) (cid.Cid, error) {
 	case 1:
 		return found[0].CID, nil
 	case 0:
-		e := cli.Errorf(api.ExitNotFound, "no pack %q here", arg)
+		e := cli.Errorf(api.ExitNotFound, "no pack %q on this machine", arg)
 		if near := spell.Nearest(arg, all); near != "" {
 			e.Hint("did you mean %s?", near)
 		}
-		return cid.Undef, e.Hint("what is here: form pack ls, form base ls")
+		return cid.Undef, e.Hint("to list the packs and bases: form pack ls, form base ls")
 	}
 	var b strings.Builder
-	newestFirst(found)
-	fmt.Fprintf(&b, "%q may be any of %d packs, newest first:", arg, len(found))
+	sortNewestFirst(found)
+	fmt.Fprintf(&b, "%q matches %d packs, newest first:", arg, len(found))
 	for _, i := range found {
-		fmt.Fprintf(&b, "\n  %s  %s  %s ago", i.CID, i.Kind, age(i.Added))
+		fmt.Fprintf(&b, "\n  %s  %s  %s ago", i.CID, i.Kind, ageText(i.Added))
 	}
 	e := cli.Errorf(api.ExitUsage, "%s", b.String()).Hint("use the CID")
-	if len(found) > keepPacks {
-		e.Hint("to keep the newest %d of each name and remove the rest: form pack prune", keepPacks)
+	if len(found) > defaultKeepPacks {
+		e.Hint("to keep the newest %d of each name and remove the rest: form pack prune", defaultKeepPacks)
 	}
 	return cid.Undef, e
 }
 
-func count(n int, what string) string {
+func countText(n int, what string) string {
 	if n == 1 {
 		return "1 " + what
 	}
 	return fmt.Sprintf("%d %ss", n, what)
 }
 
-// savedAs finds the file that an editor has made of the name: Formfile.txt, formfile.
-func savedAs(file string) string {
+// findMisnamed finds a file that an editor saved under a variant of the name, such as Formfile.txt
+// or formfile.
+func findMisnamed(file string) string {
 	entries, err := os.ReadDir(filepath.Dir(file))
 	if err != nil {
 		return ""
@@ -133,16 +132,16 @@ func savedAs(file string) string {
 	return ""
 }
 
-// readFormfileText reads at most one byte more than the language allows.
+// readFormfileText reads at most one byte more than a Formfile may have.
 func readFormfileText(file string) ([]byte, error) {
 	f, err := os.Open(file)
 	if errors.Is(err, fs.ErrNotExist) {
-		if other := savedAs(file); other != "" {
+		if other := findMisnamed(file); other != "" {
 			return nil, cli.Errorf(api.ExitNotFound, "%s does not exist, but %s does", file, other).
-				Hint("some editors add an ending or change the case: mv %s %s", other, file)
+				Hint("some editors add an extension or change the case: mv %s %s", other, file)
 		}
 		return nil, cli.Errorf(api.ExitNotFound, "%s does not exist", file).
-			Hint("name another or a Dockerfile with -f FILE, or write one: docs/examples/hello-server/Formfile shows how")
+			Hint("use -f to name another Formfile or a Dockerfile, or write one: see docs/tutorial.md")
 	}
 	if err != nil {
 		return nil, err
@@ -155,17 +154,17 @@ func readFormfileText(file string) ([]byte, error) {
 	return b, nil
 }
 
-func newPackLs(a *app) *cobra.Command {
+func newPackLsCommand(a *app) *cobra.Command {
 	return &cobra.Command{
-		Use: "ls", Aliases: []string{"list"}, Short: "list the packs here", Args: noArgs(),
+		Use: "ls", Aliases: []string{"list"}, Short: "list the packs on this machine", Args: noArgs(),
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			return a.withStore(cmd.Context(), func(s *store.Store) error { return a.listStore(cmd.Context(), s, "pack") })
 		},
 	}
 }
 
-// stored is one line of pack ls and base ls.
-type stored struct {
+// storeRow is one row of form pack ls and form base ls.
+type storeRow struct {
 	CID      string   `json:"cid"`
 	Kind     string   `json:"kind"`
 	Name     string   `json:"name"`
@@ -176,7 +175,7 @@ type stored struct {
 	Added    string   `json:"added_at"`
 	Names    []string `json:"names,omitempty"`
 
-	age string // of Added, for people
+	age string // time since Added, for the table
 }
 
 func (a *app) listStore(ctx context.Context, s *store.Store, kind string) error {
@@ -184,18 +183,18 @@ func (a *app) listStore(ctx context.Context, s *store.Store, kind string) error 
 	if err != nil {
 		return err
 	}
-	newestFirst(list)
+	sortNewestFirst(list)
 	slices.SortStableFunc(list, func(x, y store.Info) int { return strings.Compare(x.Name, y.Name) })
 	names, err := s.Names()
 	if err != nil {
 		return err
 	}
-	out := []stored{}
+	out := []storeRow{}
 	for _, i := range list {
 		if i.Kind != kind {
 			continue
 		}
-		st := stored{CID: i.CID.String(), Kind: i.Kind, Name: i.Name, Size: i.Size, Complete: i.Complete, Added: since(&i.Added), age: age(i.Added)}
+		st := storeRow{CID: i.CID.String(), Kind: i.Kind, Name: i.Name, Size: i.Size, Complete: i.Complete, Added: formatTime(&i.Added), age: ageText(i.Added)}
 		if i.Base.Defined() {
 			st.Base = i.Base.String()
 		}
@@ -216,7 +215,7 @@ func (a *app) listStore(ctx context.Context, s *store.Store, kind string) error 
 	}
 	return a.p.Answer(out, func(w io.Writer) {
 		header := []string{"NAME", "CID", "SIZE", "STATE", "AGE"}
-		if slices.ContainsFunc(out, func(st stored) bool { return st.Image != "" }) {
+		if slices.ContainsFunc(out, func(st storeRow) bool { return st.Image != "" }) {
 			header = append(header, "IMAGE")
 		}
 		var rows [][]string
@@ -236,9 +235,9 @@ func (a *app) listStore(ctx context.Context, s *store.Store, kind string) error 
 	})
 }
 
-func newPackInspect(a *app) *cobra.Command {
+func newPackInspectCommand(a *app) *cobra.Command {
 	return &cobra.Command{
-		Use: "inspect CID|NAME", Short: "what a pack or base is made of", Args: argsBetween(1, 1, "one CID or NAME"),
+		Use: "inspect CID|NAME", Short: "show the settings and layers of a pack or base", Args: argsBetween(1, 1, "one CID or NAME"),
 		RunE: func(cmd *cobra.Command, args []string) error {
 			return a.withStore(cmd.Context(), func(s *store.Store) error { return a.runPackInspect(cmd.Context(), s, args[0]) })
 		},
@@ -246,7 +245,7 @@ func newPackInspect(a *app) *cobra.Command {
 }
 
 func (a *app) runPackInspect(ctx context.Context, s *store.Store, arg string) error {
-	id, err := packID(ctx, s, arg)
+	id, err := resolvePack(ctx, s, arg)
 	if err != nil {
 		return err
 	}
@@ -261,26 +260,26 @@ func (a *app) runPackInspect(ctx context.Context, s *store.Store, arg string) er
 	return a.answerRoot(id, nil, root)
 }
 
-func newPackRm(a *app) *cobra.Command {
+func newPackRmCommand(a *app) *cobra.Command {
 	force := false
 	c := &cobra.Command{
 		Use: "rm CID|NAME...", Aliases: []string{"remove"}, Short: "remove packs from this machine",
-		Long: `Removes packs or bases from this user's own store and frees their space. What
-the swarm holds is not touched. A base that a pack here needs stays, unless the
-pack goes too or with --force.`,
-		Args: argsBetween(1, -1, "one CID or NAME or more"),
+		Long: `Removes packs or bases from your local store and frees their space. The swarm keeps its
+copies. A base that a local pack needs is removed only together with that pack, or with
+--force.`,
+		Args: argsBetween(1, -1, "one or more CIDs or NAMEs"),
 		RunE: func(cmd *cobra.Command, args []string) error {
 			return a.withStore(cmd.Context(), func(s *store.Store) error { return a.runPackRm(cmd.Context(), s, args, force) })
 		},
 	}
-	c.Flags().BoolVar(&force, "force", false, "remove bases that packs here need: those packs are incomplete then")
+	c.Flags().BoolVar(&force, "force", false, "remove a base even if local packs need it; those packs become incomplete")
 	return c
 }
 
 func (a *app) runPackRm(ctx context.Context, s *store.Store, args []string, force bool) error {
 	var gone []cid.Cid
 	for _, arg := range args {
-		id, err := packID(ctx, s, arg)
+		id, err := resolvePack(ctx, s, arg)
 		if err != nil {
 			return err
 		}
@@ -293,7 +292,7 @@ func (a *app) runPackRm(ctx context.Context, s *store.Store, args []string, forc
 		if err != nil {
 			return err
 		}
-		if err := needed(list, gone); err != nil {
+		if err := refuseNeededBases(list, gone); err != nil {
 			return err
 		}
 	}
@@ -310,11 +309,11 @@ func (a *app) runPackRm(ctx context.Context, s *store.Store, args []string, forc
 	return a.p.Answer(ids, func(w io.Writer) { fmt.Fprintln(w, strings.Join(ids, "\n")) })
 }
 
-// freeSpace deletes the images that no pack here needs.
+// freeSpace deletes the images that no local pack needs.
 func (a *app) freeSpace(ctx context.Context, s *store.Store) error {
 	freed, err := s.GC(ctx, nil)
 	if errors.Is(err, store.ErrInUse) {
-		a.p.Note("another form is working on the packs here; when it is done, form pack prune frees the space")
+		a.p.Note("another form process is using the pack store; when it has finished, form pack prune frees the space")
 		return nil
 	}
 	if err != nil {
@@ -324,12 +323,12 @@ func (a *app) freeSpace(ctx context.Context, s *store.Store) error {
 	return nil
 }
 
-// needed refuses the removal of a base that a pack which stays is built on.
-func needed(list []store.Info, gone []cid.Cid) error {
+// refuseNeededBases fails if gone includes the base of a pack that stays.
+func refuseNeededBases(list []store.Info, gone []cid.Cid) error {
 	for _, i := range list {
 		if i.Base.Defined() && slices.Contains(gone, i.Base) && !slices.Contains(gone, i.CID) {
-			return cli.Errorf(api.ExitFailed, "%s is the base of the pack %s (%s) here", i.Base, i.Name, i.CID).
-				Hint("remove the pack too: form pack rm %s %s", i.Base, i.CID).Hint("or the base alone: --force")
+			return cli.Errorf(api.ExitFailed, "%s is the base of the local pack %s (%s)", i.Base, i.Name, i.CID).
+				Hint("to remove the pack too: form pack rm %s %s", i.Base, i.CID).Hint("to remove only the base, add --force")
 		}
 	}
 	return nil

@@ -16,17 +16,17 @@ import (
 	"github.com/formthefog/formation/store/formfile"
 )
 
-func newBuild(a *app) *cobra.Command {
+func newPackBuildCommand(a *app) *cobra.Command {
 	var o buildOptions
 	var name string
 	var secrets []string
 	c := &cobra.Command{
-		Use: "build [DIR|IMAGE|FILE.tar|-]", Short: "build a Formpack from a Formfile, a Dockerfile or an image",
-		Long: `Executes the Formfile of DIR (default .), or else its Dockerfile, in a sandbox, and
-prints the Formpack's CID as the last line. Steps that have not changed are not run again.
+		Use: "build [DIR|IMAGE|FILE.tar|-]", Short: "build a pack from a Formfile, a Dockerfile or an image",
+		Long: `Runs the Formfile in DIR (default .), or else its Dockerfile, in a sandbox, and prints the
+pack's CID as the last line. Unchanged steps come from the cache.
 
-A container image becomes a pack as it is: from a registry, from a file that docker save
-wrote, from an OCI layout, or from standard input (-).`,
+A container image becomes a pack unchanged. It can come from a registry, a file that
+docker save wrote, an OCI layout, or standard input (-).`,
 		Example: `  form pack build
   form pack build -f Dockerfile.prod --build-arg VERSION=1.2 --secret id=npm,src=.npmrc
   form pack build postgres:16 --memory 1G`,
@@ -48,7 +48,7 @@ wrote, from an OCI layout, or from standard input (-).`,
 
 func (a *app) runPackBuild(ctx context.Context, arg, name string, o buildOptions) error {
 	if name != "" && !instanceName.MatchString(name) {
-		return badName(name)
+		return invalidNameError(name)
 	}
 	in, err := readContext(arg, o)
 	if err != nil {
@@ -60,7 +60,7 @@ func (a *app) runPackBuild(ctx context.Context, arg, name string, o buildOptions
 		if err != nil {
 			return err
 		}
-		if !o.overrides.empty() { // form ship NAME means this pack, and no longer the plain image
+		if !o.overrides.isEmpty() { // form ship NAME must then mean this pack, not the plain image
 			setPackLabel(&d.root.Run, pulledLabel, "")
 		}
 		if name != "" && name != d.root.Name {
@@ -74,19 +74,19 @@ func (a *app) runPackBuild(ctx context.Context, arg, name string, o buildOptions
 	})
 }
 
-// buildInput is a checked source of a pack, with the flags of its build.
+// buildInput is the validated source of a pack, with the flags of its build.
 type buildInput struct {
 	source  packSource
-	name    string // of an image's pack; "": the source's default
+	name    string // of an image's pack; "" means the source's default name
 	pull    image.PullPolicy
 	target  string
 	args    map[string]string
 	secrets map[string][]byte
 	noCache bool
 	verbose bool
-	ships   bool // members will read the pack, so credentials in it draw a warning
+	ships   bool // members will read the pack, so warn about credentials in it
 
-	// Of a Formfile:
+	// For a Formfile only:
 	dir      string // absolute
 	formfile string // absolute
 	text     []byte
@@ -95,16 +95,16 @@ type buildInput struct {
 	layers   []store.Entry // of the image that FROM names
 }
 
-// inContext is the Formfile's path in the folder that is built.
+// inContext returns the Formfile's path relative to the build context.
 func (in buildInput) inContext() string {
 	rel, err := filepath.Rel(in.dir, in.formfile)
 	if err != nil {
-		return in.formfile // outside: nothing there to leave out
+		return in.formfile // outside the context, so there is nothing to exclude
 	}
 	return rel
 }
 
-// readContext checks everything that can be checked before anything is built.
+// readContext validates everything that can be validated before the build.
 func readContext(arg string, o buildOptions) (in buildInput, err error) {
 	in.noCache, in.verbose, in.target = o.noCache, o.verbose, o.target
 	if in.source, err = findSource(arg, o.file); err != nil {
@@ -118,7 +118,7 @@ func readContext(arg string, o buildOptions) (in buildInput, err error) {
 		if err := in.loadFormfile(); err != nil {
 			return in, err
 		}
-		if o.made {
+		if o.generated {
 			in.file.Warnings = nil
 		}
 	}
@@ -142,11 +142,11 @@ func readContext(arg string, o buildOptions) (in buildInput, err error) {
 func (o buildOptions) refuseUnused(source string, dockerfile, hasSteps bool) error {
 	switch {
 	case !dockerfile && (o.target != "" || len(o.buildArgs) > 0):
-		return cli.Errorf(api.ExitUsage, "--build-arg and --target are for a Dockerfile, and none is built for %s", source).
-			Hint("leave them out, or name the Dockerfile: -f Dockerfile")
+		return cli.Errorf(api.ExitUsage, "--build-arg and --target need a Dockerfile, but %s does not use one", source).
+			Hint("omit them, or name the Dockerfile: -f Dockerfile")
 	case !hasSteps && len(o.buildSecrets) > 0:
-		return cli.Errorf(api.ExitUsage, "%s is built already, so no step can use a build secret", source).
-			Hint("a secret for the running instance: form ship --secret token=token.txt")
+		return cli.Errorf(api.ExitUsage, "%s is already built, so no step can use a build secret", source).
+			Hint("to give a secret to the running instance: form ship --secret token=token.txt")
 	}
 	return nil
 }
@@ -170,9 +170,9 @@ func (in *buildInput) loadFormfile() (err error) {
 
 // packDraft is a pack before flags such as --memory are applied.
 type packDraft struct {
-	id    cid.Cid // Undef: root is not stored yet
+	id    cid.Cid // Undef until root is stored
 	root  *store.Root
-	image *image.Image // of a new pack without a Formfile
+	image *image.Image // set for a new pack without a Formfile
 }
 
 // draftPack builds or imports a source.
@@ -187,9 +187,10 @@ func (a *app) draftPack(ctx context.Context, s *store.Store, in buildInput) (d p
 	return d, err
 }
 
-// finishPack stores a draft with the overrides. A stored pack without any stays as it is.
+// finishPack applies the overrides to a draft and stores it. A stored draft without overrides is
+// returned unchanged.
 func (a *app) finishPack(ctx context.Context, s *store.Store, d packDraft, name string, o overrides) (cid.Cid, error) {
-	if d.id.Defined() && o.empty() {
+	if d.id.Defined() && o.isEmpty() {
 		return d.id, nil
 	}
 	root := *d.root
@@ -203,7 +204,7 @@ func (a *app) finishPack(ctx context.Context, s *store.Store, d packDraft, name 
 		if err != nil {
 			return cid.Undef, err
 		}
-		if len(cfg.Entrypoint) == 0 { // --command bash
+		if len(cfg.Entrypoint) == 0 { // as with --command bash
 			root.Run.Entrypoint = nil
 		}
 	}
@@ -213,10 +214,10 @@ func (a *app) finishPack(ctx context.Context, s *store.Store, d packDraft, name 
 	return a.signPack(ctx, s, root)
 }
 
-// runBuild makes sure that the base and the image of a Formfile are here, and builds.
+// runBuild gets the base and the image that a Formfile needs, and builds it.
 func (a *app) runBuild(ctx context.Context, s *store.Store, in buildInput) (cid.Cid, error) {
-	if _, err := a.key(); err != nil {
-		return cid.Undef, err // the pack is signed with it
+	if _, err := a.openKey(); err != nil {
+		return cid.Undef, err // the key is needed to sign the pack
 	}
 	from, err := a.resolveFrom(ctx, s, &in)
 	if err != nil {
@@ -226,13 +227,13 @@ func (a *app) runBuild(ctx context.Context, s *store.Store, in buildInput) (cid.
 		a.p.Raw(w.String())
 	}
 	if in.ships {
-		if err := a.warnFiles(in); err != nil {
+		if err := a.warnFormfileCredentials(in); err != nil {
 			return cid.Undef, err
 		}
 	}
-	base, err := a.needBase(ctx, s, from)
+	base, err := a.ensureBase(ctx, s, from)
 	if err != nil {
 		return cid.Undef, err
 	}
-	return a.build(ctx, s, in, base)
+	return a.buildFormfile(ctx, s, in, base)
 }

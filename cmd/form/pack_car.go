@@ -23,24 +23,24 @@ type exportOptions struct {
 	noBase bool
 }
 
-func newExport(a *app) *cobra.Command {
+func newPackExportCommand(a *app) *cobra.Command {
 	var o exportOptions
 	c := &cobra.Command{
-		Use: "export CID|NAME -o FILE.car", Short: "write a pack as a CAR file",
-		Long: `Writes a CAR v1 whose root is the pack's CID, with its base, for any IPFS tool or
-another machine's "form pack import". "-o -" writes to standard output.`,
+		Use: "export CID|NAME -o FILE.car", Short: "write a pack to a CAR file",
+		Long: `Writes a pack and its base as a CAR v1 file whose root is the pack's CID. form pack import and
+IPFS tools can read the file. "-o -" writes to standard output.`,
 		Args: argsBetween(1, 1, "one CID or NAME"),
 		RunE: func(cmd *cobra.Command, args []string) error {
 			return a.withStore(cmd.Context(), func(s *store.Store) error { return a.runExport(cmd.Context(), s, args[0], o) })
 		},
 	}
 	c.Flags().StringVarP(&o.out, "output", "o", "", "the CAR file to write, or - for standard output")
-	c.Flags().BoolVar(&o.noBase, "no-base", false, "leave the base out; importing needs it there")
+	c.Flags().BoolVar(&o.noBase, "no-base", false, "omit the base; form pack import then needs the base to be present")
 	return c
 }
 
 func (a *app) runExport(ctx context.Context, s *store.Store, arg string, o exportOptions) error {
-	id, err := packID(ctx, s, arg)
+	id, err := resolvePack(ctx, s, arg)
 	if err != nil {
 		return err
 	}
@@ -49,17 +49,17 @@ func (a *app) runExport(ctx context.Context, s *store.Store, arg string, o expor
 		opts = append(opts, store.WithoutBase())
 	}
 	if o.out == "" {
-		return cli.Errorf(api.ExitUsage, "export needs a file to write").Hint("form pack export %s -o %s.car", arg, arg)
+		return cli.Errorf(api.ExitUsage, "form pack export needs an output file").Hint("form pack export %s -o %s.car", arg, arg)
 	}
 	if o.out == "-" {
 		if cli.IsTerminal(a.stdout) {
-			return cli.Errorf(api.ExitUsage, "a CAR file is no text for a terminal").Hint("redirect it, or -o FILE.car")
+			return cli.Errorf(api.ExitUsage, "a CAR file is binary and cannot be written to a terminal").Hint("redirect standard output, or name a file with -o")
 		}
 		return s.Export(ctx, id, a.stdout, opts...)
 	}
 	task := a.p.Start("exporting")
 	defer task.Done()
-	size, err := writeWhole(o.out, func(w io.Writer) error { return s.Export(ctx, id, w, opts...) })
+	size, err := writeAtomically(o.out, func(w io.Writer) error { return s.Export(ctx, id, w, opts...) })
 	if err != nil {
 		return err
 	}
@@ -68,9 +68,9 @@ func (a *app) runExport(ctx context.Context, s *store.Store, arg string, o expor
 	return a.answerCID(id)
 }
 
-// writeWhole writes a file that has its name only when it is complete. A link goes on leading
-// where it does, and what is no ordinary file, such as a device or a pipe, is written into.
-func writeWhole(path string, f func(io.Writer) error) (size int64, err error) {
+// writeAtomically writes a file that appears under its name only when it is complete. It follows a
+// symbolic link, and writes directly to a device or a pipe.
+func writeAtomically(path string, f func(io.Writer) error) (size int64, err error) {
 	if info, err := os.Stat(path); err == nil && !info.Mode().IsRegular() {
 		return writeInto(path, f)
 	}
@@ -102,7 +102,7 @@ func writeWhole(path string, f func(io.Writer) error) (size int64, err error) {
 		return 0, err
 	}
 	named = true
-	// Some shared file systems sync no folder, and a drop box cannot be opened.
+	// Some shared file systems cannot sync a folder, and a write-only folder cannot be opened.
 	if err := whole.SyncDir(filepath.Dir(path)); err != nil && !errors.Is(err, syscall.EINVAL) && !errors.Is(err, os.ErrPermission) {
 		return 0, err
 	}
@@ -126,9 +126,9 @@ func (n *countingWriter) Write(p []byte) (int, error) {
 	return len(p), nil
 }
 
-func newImport(a *app) *cobra.Command {
+func newPackImportCommand(a *app) *cobra.Command {
 	return &cobra.Command{
-		Use: "import FILE.car", Short: "take a pack in from a CAR file", Args: argsBetween(1, 1, "one FILE.car, or -"),
+		Use: "import FILE.car", Short: "import a pack from a CAR file", Args: argsBetween(1, 1, "one FILE.car, or -"),
 		RunE: func(cmd *cobra.Command, args []string) error {
 			return a.withStore(cmd.Context(), func(s *store.Store) error {
 				id, err := a.importCAR(cmd.Context(), s, args[0])
@@ -160,10 +160,10 @@ func (a *app) importCAR(ctx context.Context, s *store.Store, file string) (cid.C
 	err = fmt.Errorf("import %s: %w", file, err)
 	switch {
 	case errors.Is(err, store.ErrCorrupt), errors.Is(err, store.ErrTooLarge):
-		return cid.Undef, cli.Errorf(api.ExitUsage, "%w", err).Hint("it is no whole CAR file of a pack: export or download it again")
+		return cid.Undef, cli.Errorf(api.ExitUsage, "%w", err).Hint("the file is not a complete CAR file of a pack; export or download it again")
 	case errors.Is(err, store.ErrIncomplete):
 		return cid.Undef, cli.Errorf(api.ExitUsage, "%w", err).
-			Hint("it holds a pack without its base: import the base first, or export it without --no-base")
+			Hint("the file contains a pack without its base; import the base first, or export the pack without --no-base")
 	}
 	return cid.Undef, err
 }

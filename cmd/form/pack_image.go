@@ -27,7 +27,7 @@ func (a *app) obtainImage(ctx context.Context, s *store.Store, src packSource, i
 		return a.loadImage(ctx, s, src.name)
 	}
 	if in.ships {
-		if err := a.warnDockerFiles(src); err != nil {
+		if err := a.warnDockerfileCredentials(src); err != nil {
 			return nil, err
 		}
 	}
@@ -44,11 +44,11 @@ func (a *app) draftImagePack(ctx context.Context, s *store.Store, in buildInput)
 		return d, cli.Errorf(api.ExitUsage, "- reads an image from standard input, which is a terminal").Hint("for example: docker save web | %s -", a.command)
 	}
 	// A missing key or base is reported before the download.
-	if _, err := a.key(); err != nil {
+	if _, err := a.openKey(); err != nil {
 		return d, err
 	}
 	root := &store.Root{Name: in.name}
-	if root.Base, err = a.needBase(ctx, s, formfile.DefaultFrom); err != nil {
+	if root.Base, err = a.ensureBase(ctx, s, formfile.DefaultFrom); err != nil {
 		return d, err
 	}
 	img, err := a.obtainImage(ctx, s, in.source, in)
@@ -61,7 +61,7 @@ func (a *app) draftImagePack(ctx context.Context, s *store.Store, in buildInput)
 		}
 	}
 	if root.Name == "" {
-		return d, cli.Errorf(api.ExitUsage, "neither the image nor its folder has a name that an instance can have").Hint("choose one, such as --name web")
+		return d, cli.Errorf(api.ExitUsage, "neither the image nor its folder has a valid instance name").Hint("choose one, such as --name web")
 	}
 	root.Layers = img.Layers
 	if root.Run, _, err = readImageConfig(*img, nil); err != nil {
@@ -80,19 +80,19 @@ func (a *app) draftImagePack(ctx context.Context, s *store.Store, in buildInput)
 	return packDraft{root: root, image: img}, nil
 }
 
-// readImageConfig is how an image runs with its own command, or with another if one is
-// given. The notes name what cannot be carried over.
+// readImageConfig returns an image's run configuration, with command in place of its own if command
+// is set. The notes name the settings that Formation does not support.
 func readImageConfig(img image.Image, command []string) (cfg store.RunConfig, notes []string, err error) {
 	if len(command) > 0 {
 		img.Config.Entrypoint, img.Config.Cmd = command, nil
 	}
 	if cfg, notes, err = img.RunConfig(); err != nil {
-		return cfg, nil, cli.Errorf(api.ExitUsage, "%w", err).Hint("correct the setting in a Dockerfile that begins with this image")
+		return cfg, nil, cli.Errorf(api.ExitUsage, "%w", err).Hint("correct the setting in a Dockerfile that starts FROM this image")
 	}
 	return cfg, notes, nil
 }
 
-// noteImageConfig is readImageConfig that prints the notes.
+// noteImageConfig calls readImageConfig and prints the notes.
 func (a *app) noteImageConfig(img *image.Image, command []string) (store.RunConfig, error) {
 	cfg, notes, err := readImageConfig(*img, command)
 	for _, note := range notes {
@@ -101,7 +101,7 @@ func (a *app) noteImageConfig(img *image.Image, command []string) (store.RunConf
 	return cfg, err
 }
 
-// findFromFile is the Dockerfile or image file that FROM names, or the zero value.
+// findFromFile returns the Dockerfile or image file that FROM names, or the zero value.
 func findFromFile(dir string, f *formfile.File) (packSource, error) {
 	if formfile.KindOfFrom(f.From) != formfile.FromPath {
 		return packSource{}, nil
@@ -112,11 +112,11 @@ func findFromFile(dir string, f *formfile.File) (packSource, error) {
 	name := filepath.Join(dir, filepath.FromSlash(f.From))
 	switch info, err := os.Stat(name); {
 	case errors.Is(err, fs.ErrNotExist):
-		return packSource{}, refuse("the context has no such file", "the path starts at the folder that is built")
+		return packSource{}, refuse("the context has no such file", "the path is relative to the folder that is built")
 	case err != nil:
 		return packSource{}, err
 	case info.IsDir() && firstExisting(name, "oci-layout") == "":
-		return packSource{}, refuse("this folder is no OCI layout", "name the file: FROM "+strings.TrimSuffix(f.From, "/")+"/Dockerfile")
+		return packSource{}, refuse("this folder is not an OCI layout", "name the file: FROM "+strings.TrimSuffix(f.From, "/")+"/Dockerfile")
 	case info.IsDir() || formfile.IsArchiveName(name) || startsAsArchive(name):
 		return packSource{kind: sourceArchive, name: filepath.Dir(name) + string(filepath.Separator) + filepath.Base(name)}, nil // never "-"
 	}
@@ -154,8 +154,8 @@ func (a *app) resolveFrom(ctx context.Context, s *store.Store, in *buildInput) (
 	return base, err
 }
 
-// pullUnlessBase pulls an image of Docker Hub's library. It returns nil if a base has the
-// name, here or by a trusted publisher.
+// pullUnlessBase pulls an image from Docker Hub's library. It returns nil if the name belongs to a
+// local base or to a base from a trusted publisher.
 func (a *app) pullUnlessBase(ctx context.Context, s *store.Store, name string, policy image.PullPolicy) (*image.Image, error) {
 	if _, err := s.Resolve(name); !errors.Is(err, store.ErrNotFound) {
 		return nil, err
@@ -165,8 +165,8 @@ func (a *app) pullUnlessBase(ctx context.Context, s *store.Store, name string, p
 		return nil, nil
 	}
 	img, err := a.pullImage(ctx, s, name, policy)
-	if why, _, code := a.explain(swarmErr); err == nil && code != api.ExitNotFound {
-		a.p.Warn("FROM %s is taken as an image, and not as a base: %s\nhint: if a base is meant: form base import %s", name, why, name)
+	if why, _, code := a.explainError(swarmErr); err == nil && code != api.ExitNotFound {
+		a.p.Warn("FROM %s is treated as an image, not as a base: %s\nhint: if you mean a base: form base import %s", name, why, name)
 	}
 	if err == nil || ctx.Err() != nil || errors.Is(err, image.ErrInvalid) || formfile.IsOfficialImage(name) && !strings.HasPrefix(name, "debian") {
 		return img, err
@@ -178,13 +178,13 @@ func (a *app) pullUnlessBase(ctx context.Context, s *store.Store, name string, p
 	return nil, err
 }
 
-// checkPublished is an error unless a trusted publisher has a base of this name.
+// checkPublished fails unless a trusted publisher offers a base with this name.
 func (a *app) checkPublished(ctx context.Context, s *store.Store, name string) (err error) {
 	c, err := a.connect(ctx, s)
 	if err != nil {
 		return err
 	}
-	defer closing(c, &err)
+	defer closeKeepingError(c, &err)
 	_, err = a.resolveBase(ctx, c, name, nil)
 	return err
 }

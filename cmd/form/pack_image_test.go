@@ -132,7 +132,7 @@ func TestImagesAreKeptFromOlderNodes(t *testing.T) {
 	var spec crdt.Spec
 	var root store.Root
 	for _, root.Run.Image = range []string{"node:22", ""} {
-		takePack(&spec, cid.MustParse(somePack), &root)
+		setSpecPack(&spec, cid.MustParse(somePack), &root)
 		if _, required := spec.Labels[plan.ImagesLabel]; required != (root.Run.Image != "") {
 			t.Errorf("with the image %q the instance requires %v", root.Run.Image, spec.Labels)
 		}

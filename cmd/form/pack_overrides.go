@@ -24,7 +24,7 @@ import (
 const (
 	shipLabels      = "formation.ship."
 	pulledLabel     = shipLabels + "pulled"     // the reference of the image that the pack runs
-	entrypointLabel = shipLabels + "entrypoint" // JSON: the words that stay before a --command
+	entrypointLabel = shipLabels + "entrypoint" // JSON: the arguments that precede a --command
 	flagsLabel      = shipLabels + "flags"      // the overrides, as on a command line
 )
 
@@ -45,7 +45,7 @@ func setPackLabel(cfg *store.RunConfig, key, value string) {
 	}
 }
 
-// An override is one checked flag that changes a setting of a pack.
+// An override is one validated flag that changes a setting of a pack.
 type override struct {
 	flag, value string
 	setting     string // a later override of the same setting replaces this one
@@ -61,11 +61,11 @@ type overrides []override
 
 func (o *overrides) addFlags(f *pflag.FlagSet) {
 	for flag, usage := range map[string]string{
-		"memory":     "`SIZE` of the memory, such as 1G (default: the Formfile's, else 512M)",
-		"cpus":       "`N` processors (default: the Formfile's, else 1)",
-		"disk":       "`SIZE` of the disk (default: the Formfile's, else 5G)",
+		"memory":     "memory `SIZE`, such as 1G (default: the Formfile's, else 512M)",
+		"cpus":       "number `N` of virtual CPUs (default: the Formfile's, else 1)",
+		"disk":       "disk `SIZE` (default: the Formfile's, else 5G)",
 		"expose":     "`PORT`[/udp] that other instances may reach (repeatable)",
-		"public":     "`PORT`[/udp] that everybody may reach through ingress nodes (repeatable)",
+		"public":     "`PORT`[/udp] that anyone may reach through ingress nodes (repeatable)",
 		"volume":     "`PATH`[:SIZE]: a folder that outlives releases (default 5G; repeatable)",
 		"command":    "`WORDS` that replace the CMD of an image, or the ENTRYPOINT of a Formfile",
 		"entrypoint": "`WORDS` that replace the ENTRYPOINT of an image, and drop its CMD",
@@ -88,14 +88,14 @@ func (o *overrides) add(flag, value string) (err error) {
 		err = v.parseAsInstruction(flag, value)
 	}
 	if err == nil {
-		*o = o.with(overrides{v})
+		*o = o.mergedWith(overrides{v})
 	}
 	return err
 }
 
 var plainValue = regexp.MustCompile(`^[\w./:+-]+$`)
 
-// parseAsInstruction checks a value by the rules and bounds of the Formfile.
+// parseAsInstruction validates a value by the rules and limits of the Formfile.
 func (v *override) parseAsInstruction(flag, value string) error {
 	instruction := map[string]string{"memory": "MEM", "cpus": "VCPU", "disk": "DISK", "expose": "EXPOSE", "public": "EXPOSE"}[flag]
 	if instruction == "" || !plainValue.MatchString(value) {
@@ -118,7 +118,7 @@ func (v *override) parseAsInstruction(flag, value string) error {
 func (v *override) parseVolume() error {
 	at, size, sized := strings.Cut(v.value, ":")
 	if !path.IsAbs(at) || strings.HasPrefix(size, "/") {
-		return errors.New("a volume is a folder inside the instance, such as /data or /data:10G; no folder of this computer can be mounted")
+		return errors.New("a volume is a folder inside the instance, such as /data or /data:10G; folders of this machine cannot be mounted")
 	}
 	v.path = path.Clean(at)
 	v.setting = "volume " + v.path
@@ -135,8 +135,8 @@ var (
 	shellSyntax = regexp.MustCompile("[|&;<>()$`*\n]|^\\s*\\w+=")
 )
 
-// parseCommandFlag reads a JSON array, or words with the quotes of a shell. Only text that
-// needs a shell gets one: many images have none, and their ENTRYPOINT looks at the first word.
+// parseCommandFlag parses a JSON array, or words with shell quoting. It adds a shell only if the
+// text needs one: many images have no shell, and their ENTRYPOINT inspects the first word.
 func parseCommandFlag(text string) (words []string, err error) {
 	unquoted := quotedText.ReplaceAllStringFunc(text, func(q string) string {
 		if q[0] == '"' && strings.ContainsAny(q, "$`") {
@@ -149,28 +149,28 @@ func parseCommandFlag(text string) (words []string, err error) {
 		return nil, fmt.Errorf("it is longer than %d bytes", formfile.MaxValueBytes)
 	case json.Unmarshal([]byte(text), &words) == nil && words != nil:
 	case strings.HasPrefix(text, "[") && !strings.HasPrefix(text, "[ "):
-		return nil, errors.New(`it is no JSON array of strings, such as ["node", "worker.js"]`)
+		return nil, errors.New(`it is not a JSON array of strings, such as ["node", "worker.js"]`)
 	case strings.ContainsAny(unquoted, `"'\`):
-		return nil, errors.New("a quote is not closed, or a backslash ends it")
+		return nil, errors.New("it has an unclosed quote, or ends with a backslash")
 	case shellSyntax.MatchString(unquoted):
 		words = []string{"/bin/sh", "-c", text}
 	default:
 		words, err = shlex.Split(text)
 	}
 	if len(words) > 0 && words[0] == "" || strings.ContainsRune(strings.Join(words, ""), 0) {
-		return nil, errors.New("its first word is empty, or it has a zero byte")
+		return nil, errors.New("its first word is empty, or it contains a zero byte")
 	}
 	return words, err
 }
 
-func (o overrides) empty() bool { return len(o) == 0 }
+func (o overrides) isEmpty() bool { return len(o) == 0 }
 
 func (o overrides) index(setting string) int {
 	return slices.IndexFunc(o, func(v override) bool { return v.setting == setting })
 }
 
-// with is o, with later overrides in the place of those for the same setting.
-func (o overrides) with(later overrides) overrides {
+// mergedWith returns o and later together. For the same setting, later wins.
+func (o overrides) mergedWith(later overrides) overrides {
 	out := slices.Clone(o)
 	for _, v := range later {
 		switch at := out.index(v.setting); {
@@ -184,12 +184,12 @@ func (o overrides) with(later overrides) overrides {
 	return out
 }
 
-// except is o without the settings that others has.
+// except returns o without the settings in others.
 func (o overrides) except(others overrides) overrides {
 	return slices.DeleteFunc(slices.Clone(o), func(v override) bool { return others.index(v.setting) >= 0 })
 }
 
-// String is the flags as they can be typed.
+// String formats the overrides as command-line flags.
 func (o overrides) String() string {
 	var words []string
 	for _, v := range o {
@@ -202,15 +202,15 @@ func (o overrides) String() string {
 	return strings.Join(words, " ")
 }
 
-// recordedOverrides are the overrides that a pack was made with.
+// recordedOverrides returns the overrides that a pack was made with.
 func recordedOverrides(cfg store.RunConfig) (o overrides, err error) {
 	words, err := shlex.Split(packLabel(cfg, flagsLabel))
 	for ; err == nil && len(words) >= 2; words = words[2:] {
 		err = o.add(strings.TrimPrefix(words[0], "--"), words[1])
 	}
 	if err != nil || len(words) > 0 {
-		return nil, cli.Errorf(api.ExitUsage, "the flags that the pack was made with cannot be read: %.200q", packLabel(cfg, flagsLabel)).
-			Hint("ship its folder or image with --reset, and name the flags that it needs")
+		return nil, cli.Errorf(api.ExitUsage, "cannot read the flags that the pack was made with: %.200q", packLabel(cfg, flagsLabel)).
+			Hint("ship its folder or image with --reset, and repeat the flags that it needs")
 	}
 	return o, nil
 }
@@ -221,7 +221,7 @@ func (o overrides) apply(cfg *store.RunConfig) (note string, err error) {
 	if err != nil {
 		return "", err
 	}
-	all := recorded.with(o)
+	all := recorded.mergedWith(o)
 	cfg.Expose, cfg.Volumes = slices.Clone(cfg.Expose), slices.Clone(cfg.Volumes)
 	original := cfg.Entrypoint
 	if err := all.replaceCommand(cfg); err != nil {
@@ -231,19 +231,19 @@ func (o overrides) apply(cfg *store.RunConfig) (note string, err error) {
 		note = all.dropReadiness(cfg)
 	}
 	for _, v := range all {
-		v.set(cfg)
+		v.applyTo(cfg)
 	}
 	setPackLabel(cfg, flagsLabel, all.String())
 	if err := cfg.Settings.Check(); err != nil {
 		return "", cli.Errorf(api.ExitUsage, "--volume: %w", err)
 	}
 	if len(cfg.Expose) > formfile.MaxExpose {
-		return "", cli.Errorf(api.ExitUsage, "--expose and --public: %d ports; at most %d are possible", len(cfg.Expose), formfile.MaxExpose)
+		return "", cli.Errorf(api.ExitUsage, "--expose and --public: %d ports exceed the limit of %d", len(cfg.Expose), formfile.MaxExpose)
 	}
 	return note, nil
 }
 
-func (v override) set(cfg *store.RunConfig) {
+func (v override) applyTo(cfg *store.RunConfig) {
 	switch v.flag {
 	case "memory":
 		cfg.MemoryBytes = v.number
@@ -259,7 +259,8 @@ func (v override) set(cfg *store.RunConfig) {
 			cfg.Volumes[at].Bytes = v.number
 		}
 	case "expose", "public":
-		// The port moves to the end: the first public port is the site, so the order counts.
+		// Move the port to the end. The order matters, because the first public port is the web
+		// site.
 		if at := slices.IndexFunc(cfg.Expose, v.namesPort); at >= 0 {
 			v.port.Sticky = v.port.Public && cfg.Expose[at].Sticky
 			cfg.Expose = slices.Delete(cfg.Expose, at, at+1)
@@ -284,7 +285,7 @@ func (o overrides) replaceCommand(cfg *store.RunConfig) error {
 	case label != "":
 		if json.Unmarshal([]byte(label), &words) != nil || len(words) == 3 && words[1] == "-c" && strings.HasSuffix(words[0], "sh") && !strings.Contains(words[2], "$@") {
 			return cli.Errorf(api.ExitUsage, "--command would have no effect: the image's ENTRYPOINT %.200s takes no arguments", label).
-				Hint("replace it too: --entrypoint ''")
+				Hint("replace the ENTRYPOINT too: --entrypoint ''")
 		}
 	}
 	if command >= 0 {
@@ -294,8 +295,8 @@ func (o overrides) replaceCommand(cfg *store.RunConfig) error {
 	return nil
 }
 
-// dropReadiness removes the ports and the health check of a replaced command, with which a
-// worker would never be ready. Ports that a flag names stay, and with them the check.
+// dropReadiness removes the ports and the health check of a replaced command; with them, a worker
+// would never become ready. A port that a flag names stays, and so does its health check.
 func (o overrides) dropReadiness(cfg *store.RunConfig) (note string) {
 	var dropped []string
 	keep := ""
@@ -315,10 +316,10 @@ func (o overrides) dropReadiness(cfg *store.RunConfig) (note string) {
 		dropped = append(dropped, "the health check")
 	}
 	if len(dropped) > 0 {
-		note = "left out together with the original command: " + strings.Join(dropped, ", ")
+		note = "dropped with the original command: " + strings.Join(dropped, ", ")
 	}
 	if keep != "" {
-		note += "\nhint: if the new command listens there too:" + keep
+		note += "\nhint: if the new command listens there too, add:" + keep
 	}
 	return note
 }

@@ -15,30 +15,30 @@ import (
 	"github.com/formthefog/formation/store"
 )
 
-// keepPacks is how many packs of each name prune keeps unless told otherwise.
-const keepPacks = 3
+// defaultKeepPacks is the default of --keep.
+const defaultKeepPacks = 3
 
-// inUseWait is how long prune asks the swarm which packs run.
-const inUseWait = 10 * time.Second
+// inUseTimeout limits the time to ask the swarm which packs are running.
+const inUseTimeout = 10 * time.Second
 
 type pruneOptions struct {
 	keep   int
 	dryRun bool
 }
 
-func newPackPrune(a *app) *cobra.Command {
-	o := pruneOptions{keep: keepPacks}
+func newPackPruneCommand(a *app) *cobra.Command {
+	o := pruneOptions{keep: defaultKeepPacks}
 	c := &cobra.Command{
-		Use: "prune", Short: "remove packs that nothing uses from this machine",
-		Long: fmt.Sprintf(`Removes packs from this user's own store and frees their space, and that of cached
-build steps that no kept pack was made with. It keeps the newest packs of each name
-(--keep, default %d), and the packs that your instances run if the swarm can be
-asked. Bases stay; layers of images that no kept pack has are pulled again when needed.
-The nodes of the swarm keep their packs.`, keepPacks),
+		Use: "prune", Short: "remove unused packs from this machine",
+		Long: fmt.Sprintf(`Removes packs from your local store and frees their space. It keeps the newest packs of each
+name (--keep, default %d) and, if the swarm is reachable, the packs that your instances run.
+
+It also removes the cached build steps and image layers that no remaining pack uses. Bases
+stay, and the nodes of the swarm keep their packs.`, defaultKeepPacks),
 		Args: noArgs(),
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			if o.keep < 0 {
-				return cli.Errorf(api.ExitUsage, "--keep takes a number from 0, not %d", o.keep)
+				return cli.Errorf(api.ExitUsage, "--keep takes a number of 0 or more, not %d", o.keep)
 			}
 			return a.withStore(cmd.Context(), func(s *store.Store) error { return a.runPrune(cmd.Context(), s, o) })
 		},
@@ -48,8 +48,8 @@ The nodes of the swarm keep their packs.`, keepPacks),
 	return c
 }
 
-// pruned is one line of prune's answer.
-type pruned struct {
+// prunedPack is one row of the output of form pack prune.
+type prunedPack struct {
 	CID   string `json:"cid"`
 	Name  string `json:"name"`
 	Added string `json:"added_at"`
@@ -67,18 +67,18 @@ func (a *app) runPrune(ctx context.Context, s *store.Store, o pruneOptions) erro
 			return ctx.Err()
 		}
 		if err != nil {
-			a.p.Note("the swarm cannot be asked which packs run, so only the newest %d of each name stay: %v", o.keep, err)
+			a.p.Note("cannot ask the swarm which packs are running, so only the newest %d of each name stay: %v", o.keep, err)
 		}
 		old = slices.DeleteFunc(old, func(i store.Info) bool { return running[i.CID.String()] })
 	}
-	out := []pruned{}
+	out := []prunedPack{}
 	for _, i := range old {
 		if !o.dryRun {
 			if err := s.Remove(ctx, i.CID); err != nil && !errors.Is(err, store.ErrNotFound) {
 				return fmt.Errorf("%s: %w", i.CID, err)
 			}
 		}
-		out = append(out, pruned{i.CID.String(), i.Name, since(&i.Added)})
+		out = append(out, prunedPack{i.CID.String(), i.Name, formatTime(&i.Added)})
 	}
 	if !o.dryRun {
 		if err := a.freeSpace(ctx, s); err != nil {
@@ -98,11 +98,11 @@ func (a *app) runPrune(ctx context.Context, s *store.Store, o pruneOptions) erro
 	})
 }
 
-// surplusPacks lists the packs beyond the newest keep of each name. A pack that
-// another one was committed from counts like any other: only history names it.
+// surplusPacks lists all but the newest keep packs of each name. The parent of a commit gets no
+// special treatment, because only form manage history needs it.
 func surplusPacks(list []store.Info, keep int) []store.Info {
 	packs := slices.DeleteFunc(slices.Clone(list), func(i store.Info) bool { return i.Kind != "pack" })
-	newestFirst(packs)
+	sortNewestFirst(packs)
 	seen := map[string]int{}
 	return slices.DeleteFunc(packs, func(i store.Info) bool {
 		seen[i.Name]++
@@ -110,7 +110,7 @@ func surplusPacks(list []store.Info, keep int) []store.Info {
 	})
 }
 
-// oldestPack is when the oldest pack was added that stays; zero: none stays.
+// oldestPack returns when the oldest remaining pack was added, or the zero time if none remains.
 func oldestPack(list, gone []store.Info) time.Time {
 	var oldest time.Time
 	for _, i := range list {
@@ -122,11 +122,11 @@ func oldestPack(list, gone []store.Info) time.Time {
 	return oldest
 }
 
-// runningPacks is the packs of this owner's instances.
+// runningPacks returns the packs of the owner's instances.
 func (a *app) runningPacks(ctx context.Context) (running map[string]bool, err error) {
-	ctx, cancel := context.WithTimeout(ctx, inUseWait)
+	ctx, cancel := context.WithTimeout(ctx, inUseTimeout)
 	defer cancel()
-	owner, err := a.owner()
+	owner, err := a.ownerKey()
 	if err != nil {
 		return nil, err
 	}
@@ -134,7 +134,7 @@ func (a *app) runningPacks(ctx context.Context) (running map[string]bool, err er
 	if err != nil {
 		return nil, err
 	}
-	defer closing(c, &err)
+	defer closeKeepingError(c, &err)
 	list, err := c.API().Instances(ctx, &owner)
 	running = map[string]bool{}
 	for _, i := range list {
@@ -146,12 +146,12 @@ func (a *app) runningPacks(ctx context.Context) (running map[string]bool, err er
 	return running, err
 }
 
-func newestFirst(list []store.Info) {
+func sortNewestFirst(list []store.Info) {
 	slices.SortStableFunc(list, func(x, y store.Info) int { return y.Added.Compare(x.Added) })
 }
 
-// age is how long ago t was, in its largest unit.
-func age(t time.Time) string {
+// ageText returns the time since t, in its largest unit.
+func ageText(t time.Time) string {
 	switch d := max(time.Since(t), 0); {
 	case d < time.Minute:
 		return fmt.Sprintf("%d s", int(d.Seconds()))

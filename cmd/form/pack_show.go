@@ -19,15 +19,15 @@ import (
 // answerRoot prints a base or a pack, whichever is not nil.
 func (a *app) answerRoot(id cid.Cid, base *store.Base, pack *store.Root) error {
 	if base != nil {
-		v := wireBase{CID: id.String(), Base: base, Packages: orEmpty(base.Packages), Author: authorOf(base.Author)}
+		v := baseJSON{CID: id.String(), Base: base, Packages: orEmpty(base.Packages), Author: authorOf(base.Author)}
 		return a.p.Answer(v, func(w io.Writer) { writeBase(w, id, base) })
 	}
-	return a.p.Answer(wireOf(id, pack), func(w io.Writer) { writePack(w, id, pack) })
+	return a.p.Answer(newPackJSON(id, pack), func(w io.Writer) { writePack(w, id, pack) })
 }
 
-// hidden is a pack without its password hashes and salt: whoever may read the
-// pack can get them, but they need not be on a screen or in a log.
-func hidden(p *store.Root) *store.Root {
+// redactPack returns a pack without its password hashes and salt. Anyone who can read the pack can
+// get them, but they should not appear on screens or in logs.
+func redactPack(p *store.Root) *store.Root {
 	q := *p
 	q.Salt = nil
 	q.Run.Users = slices.Clone(p.Run.Users)
@@ -75,7 +75,7 @@ func writePack(w io.Writer, id cid.Cid, p *store.Root) {
 		{"vcpu", fmt.Sprint(r.VCPU)}, {"memory", cli.Bytes(r.MemoryBytes)},
 		{"disk", cli.Bytes(r.DiskBytes)}, {"replicas", replicas},
 		{"users", strings.Join(users, " ")}, {"env", strings.Join(env, " ")},
-		{"workdir", r.Workdir}, {"entrypoint", quoted(r.Entrypoint)},
+		{"workdir", r.Workdir}, {"entrypoint", quoteArgs(r.Entrypoint)},
 		{"expose", strings.Join(expose, " ")}, {"restart", r.Restart},
 		{"init", r.Init}, {"partition", r.Partition}, {"labels", labelsOf(r)},
 	}, r.Settings.Pairs()...)...)
@@ -98,7 +98,7 @@ func labelsOf(r store.RunConfig) string {
 	for i, l := range r.Labels {
 		out[i] = l.Key + "=" + l.Value
 	}
-	return quoted(out)
+	return quoteArgs(out)
 }
 
 func authorOf(pub []byte) string {
@@ -108,7 +108,7 @@ func authorOf(pub []byte) string {
 	return stmt.Key(pub).String()
 }
 
-func quoted(argv []string) string {
+func quoteArgs(argv []string) string {
 	out := make([]string, len(argv))
 	for i, s := range argv {
 		out[i] = fmt.Sprintf("%q", s)
@@ -116,14 +116,14 @@ func quoted(argv []string) string {
 	return strings.Join(out, " ")
 }
 
-// difference is what changed between two packs.
-type difference struct {
+// packDiff is the output of form pack diff.
+type packDiff struct {
 	From    string        `json:"from"`
 	To      string        `json:"to"`
 	Same    bool          `json:"same"`
 	Fields  []fieldChange `json:"fields"`
-	Added   []layer       `json:"layers_added"`
-	Removed []layer       `json:"layers_removed"`
+	Added   []diffLayer   `json:"layers_added"`
+	Removed []diffLayer   `json:"layers_removed"`
 	Shared  int           `json:"layers_shared"`
 }
 
@@ -133,16 +133,16 @@ type fieldChange struct {
 	To    string `json:"to"`
 }
 
-type layer struct {
+type diffLayer struct {
 	Root string `json:"root"`
 	Size int64  `json:"size_bytes"`
 }
 
-func newPackDiff(a *app) *cobra.Command {
+func newPackDiffCommand(a *app) *cobra.Command {
 	return &cobra.Command{
-		Use: "diff FROM TO", Short: "what changed between two packs",
-		Long: `Compares two packs here: their configuration, base and layers. It exits 0 whether
-they differ or not.`,
+		Use: "diff FROM TO", Short: "show the differences between two packs",
+		Long: `Compares the settings, base and layers of two local packs. It exits 0 whether or not they
+differ.`,
 		Args: argsBetween(2, 2, "two CIDs or NAMEs"),
 		RunE: func(cmd *cobra.Command, args []string) error {
 			return a.withStore(cmd.Context(), func(s *store.Store) error { return a.runPackDiff(cmd.Context(), s, args[0], args[1]) })
@@ -154,7 +154,7 @@ func (a *app) runPackDiff(ctx context.Context, s *store.Store, from, to string) 
 	var ids [2]cid.Cid
 	var roots [2]*store.Root
 	for i, arg := range []string{from, to} {
-		id, err := packID(ctx, s, arg)
+		id, err := resolvePack(ctx, s, arg)
 		if err != nil {
 			return err
 		}
@@ -180,12 +180,12 @@ func (a *app) runPackDiff(ctx context.Context, s *store.Store, from, to string) 
 		for _, l := range d.Added {
 			fmt.Fprintf(w, "+ layer %s (%s)\n", l.Root, cli.Bytes(uint64(l.Size)))
 		}
-		fmt.Fprintf(w, "  %s shared\n", count(d.Shared, "layer"))
+		fmt.Fprintf(w, "  %s shared\n", countText(d.Shared, "layer"))
 	})
 }
 
-func diffPacks(x, y *store.Root) difference {
-	d := difference{Fields: []fieldChange{}, Added: []layer{}, Removed: []layer{}}
+func diffPacks(x, y *store.Root) packDiff {
+	d := packDiff{Fields: []fieldChange{}, Added: []diffLayer{}, Removed: []diffLayer{}}
 	fx, fy := packFields(x), packFields(y)
 	for i := range fx {
 		if fx[i][1] != fy[i][1] {
@@ -199,20 +199,20 @@ func diffPacks(x, y *store.Root) difference {
 		if has(x.Layers, e) {
 			d.Shared++
 		} else {
-			d.Added = append(d.Added, layer{e.Root.String(), e.Size})
+			d.Added = append(d.Added, diffLayer{e.Root.String(), e.Size})
 		}
 	}
 	for _, e := range x.Layers {
 		if !has(y.Layers, e) {
-			d.Removed = append(d.Removed, layer{e.Root.String(), e.Size})
+			d.Removed = append(d.Removed, diffLayer{e.Root.String(), e.Size})
 		}
 	}
 	return d
 }
 
-// packFields is what diff compares, in the order it is shown.
+// packFields returns the fields that form pack diff compares, in display order.
 func packFields(p *store.Root) [][2]string {
-	r := hidden(p).Run
+	r := redactPack(p).Run
 	var users []string
 	for _, u := range r.Users {
 		users = append(users, fmt.Sprintf("%+v", u))
@@ -225,14 +225,13 @@ func packFields(p *store.Root) [][2]string {
 		{"name", p.Name}, {"description", p.Description}, {"base", p.Base.String()}, {"author", authorOf(p.Author)},
 		{"vcpu", fmt.Sprint(r.VCPU)}, {"memory", cli.Bytes(r.MemoryBytes)}, {"disk", cli.Bytes(r.DiskBytes)},
 		{"users", strings.Join(users, " ")}, {"env", fmt.Sprintf("%v", r.Env)}, {"workdir", r.Workdir},
-		{"entrypoint", quoted(r.Entrypoint)}, {"expose", fmt.Sprintf("%v", r.Expose)}, {"health", health},
+		{"entrypoint", quoteArgs(r.Entrypoint)}, {"expose", fmt.Sprintf("%v", r.Expose)}, {"health", health},
 		{"restart", r.Restart}, {"init", r.Init}, {"partition", r.Partition}, {"replicas", fmt.Sprint(r.Replicas)},
 		{"gpu", fmt.Sprintf("%v", r.GPU)}, {"labels", labelsOf(r)},
 	}, r.Settings.Pairs()...)
 }
 
-// newPull fetches a pack from the swarm into this user's store.
-func newPull(a *app) *cobra.Command {
+func newPackPullCommand(a *app) *cobra.Command {
 	return &cobra.Command{
 		Use: "pull CID", Short: "fetch a pack from the swarm", Args: argsBetween(1, 1, "one CID"),
 		RunE: func(cmd *cobra.Command, args []string) error {
@@ -241,7 +240,7 @@ func newPull(a *app) *cobra.Command {
 				return cli.Errorf(api.ExitUsage, "%q is not a CID", args[0]).Hint("form ls shows the packs of instances")
 			}
 			return a.withStore(cmd.Context(), func(s *store.Store) error {
-				if err := a.pull(cmd.Context(), s, id); err != nil {
+				if err := a.pullPack(cmd.Context(), s, id); err != nil {
 					return err
 				}
 				return a.answerCID(id)
@@ -250,8 +249,8 @@ func newPull(a *app) *cobra.Command {
 	}
 }
 
-// pull brings a pack or base here.
-func (a *app) pull(ctx context.Context, s *store.Store, id cid.Cid) (err error) {
+// pullPack connects and fetches a pack or base, unless s already has all of it.
+func (a *app) pullPack(ctx context.Context, s *store.Store, id cid.Cid) (err error) {
 	if ok, err := s.Complete(ctx, id); err != nil || ok {
 		return err
 	}
@@ -259,6 +258,6 @@ func (a *app) pull(ctx context.Context, s *store.Store, id cid.Cid) (err error) 
 	if err != nil {
 		return err
 	}
-	defer closing(c, &err)
-	return a.fetch(ctx, c, s, id)
+	defer closeKeepingError(c, &err)
+	return a.fetchPack(ctx, c, s, id)
 }

@@ -19,7 +19,7 @@ import (
 	"github.com/formthefog/formation/store/formfile"
 )
 
-// packSource is what a pack is made of.
+// packSource is the input from which a pack is made.
 type packSource struct {
 	kind sourceKind
 	name string // the path of the file, "-", or the image's reference
@@ -35,19 +35,19 @@ const (
 	sourceRegistry
 )
 
-// findSource decides what an argument and -f name. A path that exists wins over an image.
+// findSource resolves an argument and -f to a source. An existing path wins over an image name.
 func findSource(arg, file string) (packSource, error) {
 	src := packSource{kind: sourceArchive, name: arg}
 	switch info, err := os.Stat(arg); {
 	case arg == "-":
-	case err != nil && readsAsImage(arg):
+	case err != nil && looksLikeImage(arg):
 		src.kind = sourceRegistry
 		if _, err := reference.ParseNormalizedNamed(arg); err != nil {
-			return src, cli.Errorf(api.ExitNotFound, "there is no folder %s, and it cannot name an image: %w", arg, err).
-				Hint("an image is named like node:22 or ghcr.io/acme/web:1.0")
+			return src, cli.Errorf(api.ExitNotFound, "%s is neither a folder nor a valid image name: %w", arg, err).
+				Hint("an image name looks like node:22 or ghcr.io/acme/web:1.0")
 		}
 	case errors.Is(err, fs.ErrNotExist):
-		return src, missingPath(arg)
+		return src, missingPathError(arg)
 	case err != nil:
 		return src, err
 	case info.IsDir():
@@ -59,21 +59,21 @@ func findSource(arg, file string) (packSource, error) {
 		return src, refuseCompose(api.ExitUsage, arg)
 	default:
 		return src, cli.Errorf(api.ExitUsage, "%s is not a folder, a Dockerfile or an image file", arg).
-			Hint("a Formfile with another name: form pack build -f %s", arg)
+			Hint("for a Formfile with another name: form pack build -f %s", arg)
 	}
 	if file != "" {
-		return src, cli.Errorf(api.ExitUsage, "-f names the file to build a folder with, and %s is not a folder", arg).Hint("leave -f out")
+		return src, cli.Errorf(api.ExitUsage, "-f applies only to a folder, and %s is not a folder", arg).Hint("leave -f out")
 	}
 	return src, nil
 }
 
-// findInFolder chooses the file that a folder is built with.
+// findInFolder chooses the file that builds a folder.
 func findInFolder(dir, file string) (packSource, error) {
 	switch {
 	case file == "":
 	case isDockerfile(file):
 		if _, err := os.Stat(file); errors.Is(err, fs.ErrNotExist) {
-			return packSource{}, cli.Errorf(api.ExitNotFound, "%s does not exist", file).Hint("the path of -f starts at the current folder")
+			return packSource{}, cli.Errorf(api.ExitNotFound, "%s does not exist", file).Hint("the path of -f is relative to the current folder")
 		}
 		return packSource{sourceDockerfile, file, dir}, nil
 	case isYAML(file) && strings.Contains(filepath.Base(file), "compose"):
@@ -81,13 +81,13 @@ func findInFolder(dir, file string) (packSource, error) {
 	default:
 		return packSource{sourceFormfile, file, dir}, nil
 	}
-	// A Formfile that an editor has renamed is reported, and not passed over.
+	// A Formfile that an editor has renamed must cause an error, not a fallback to the Dockerfile.
 	src := packSource{sourceFormfile, filepath.Join(dir, "Formfile"), dir}
-	if firstExisting(dir, "Formfile") != "" || savedAs(src.name) != "" {
+	if firstExisting(dir, "Formfile") != "" || findMisnamed(src.name) != "" {
 		return src, nil
 	}
 	for _, name := range []string{"Dockerfile", "Containerfile"} {
-		if found := savedAs(filepath.Join(dir, name)); found != "" {
+		if found := findMisnamed(filepath.Join(dir, name)); found != "" {
 			if exact := firstExisting(dir, name); exact != "" {
 				found = exact
 			}
@@ -103,7 +103,7 @@ func findInFolder(dir, file string) (packSource, error) {
 	return src, nil
 }
 
-// firstExisting is the path of the first of the names that a folder has, or "".
+// firstExisting returns the path of the first name that exists in dir, or "".
 func firstExisting(dir string, names ...string) string {
 	for _, name := range names {
 		if _, err := os.Lstat(filepath.Join(dir, name)); err == nil {
@@ -117,10 +117,11 @@ func isYAML(name string) bool { return filepath.Ext(name) == ".yaml" || filepath
 
 func refuseCompose(code int, file string) error {
 	return cli.Errorf(code, "a pack is built from a Formfile or a Dockerfile, and not from a compose file such as %s", file).
-		Hint("run its services: form up -f %s", shellWord(file))
+		Hint("to run its services: form up -f %s", shellWord(file))
 }
 
-// peekFile is the start of a regular file, or nil. The file's reader reports any error.
+// peekFile returns the first n bytes of a regular file, or nil. The code that later reads the whole
+// file reports any error.
 func peekFile(name string, n int64) []byte {
 	if info, err := os.Stat(name); err != nil || !info.Mode().IsRegular() {
 		return nil // a pipe can be read only once
@@ -132,7 +133,7 @@ func peekFile(name string, n int64) []byte {
 	return start
 }
 
-// isDockerfile goes by a file's name, except that a valid Formfile stays one under any name.
+// isDockerfile decides by the file's name, except that a valid Formfile is never a Dockerfile.
 func isDockerfile(name string) bool {
 	if !formfile.IsDockerfileName(name) {
 		return false
@@ -149,10 +150,10 @@ func startsAsArchive(name string) bool {
 		bytes.HasPrefix(start[min(len(start), tarMagicAt):], []byte("ustar"))
 }
 
-// readsAsImage says whether an argument that is no existing path names an image. It needs a
-// tag, a digest, a registry's host or a well-known name: anybody can publish "apps/web", and
-// a mistyped folder must not run that image.
-func readsAsImage(arg string) bool {
+// looksLikeImage reports whether an argument that is not an existing path names an image. It
+// requires a tag, a digest, a registry host or a well-known name: anybody can publish "apps/web",
+// and a mistyped folder must not run that image.
+func looksLikeImage(arg string) bool {
 	first, _, deep := strings.Cut(arg, "/")
 	switch {
 	case first == "" || first[0] == '.' || first[0] == '~' || strings.HasSuffix(arg, "/") || formfile.IsArchiveName(arg):
@@ -165,12 +166,12 @@ func readsAsImage(arg string) bool {
 	return formfile.IsOfficialImage(arg)
 }
 
-func missingPath(arg string) error {
+func missingPathError(arg string) error {
 	if formfile.IsArchiveName(arg) || formfile.IsDockerfileName(arg) {
-		return hintMeanings(cli.Errorf(api.ExitNotFound, "there is no file %s", arg), arg, nil).Hint("check the path; it starts at the current folder")
+		return hintMeanings(cli.Errorf(api.ExitNotFound, "there is no file %s", arg), arg, nil).Hint("check the path, which is relative to the current folder")
 	}
 	return hintMeanings(cli.Errorf(api.ExitNotFound, "there is no folder %s", arg), arg, nil).
-		Hint("name a folder with a Formfile or a Dockerfile in it; without a name it is this one")
+		Hint("name a folder that contains a Formfile or a Dockerfile; the default is the current folder")
 }
 
 // hintMeanings suggests the path, the pack or the image that an unknown argument may mean.
@@ -186,12 +187,12 @@ func hintMeanings(e *cli.Error, arg string, packs []string) *cli.Error {
 		e.Hint("did you mean %s?", dir+near)
 	}
 	if _, err := reference.ParseNormalizedNamed(arg + ":latest"); err == nil && !formfile.IsArchiveName(arg) {
-		e.Hint("if it is an image of a registry, add its tag: %s:latest", arg)
+		e.Hint("if you mean an image in a registry, add its tag: %s:latest", arg)
 	}
 	return e
 }
 
-// namesLocalPack says whether an argument that is no path is meant as a pack of this store.
+// namesLocalPack reports whether an argument that is not a path means a pack in s.
 func namesLocalPack(ctx context.Context, s *store.Store, arg string) (bool, error) {
 	if _, err := os.Stat(arg); err == nil || arg == "-" || strings.ContainsAny(arg, "/.:@") {
 		return false, nil
@@ -207,23 +208,23 @@ func namesLocalPack(ctx context.Context, s *store.Store, arg string) (bool, erro
 			return true, nil
 		}
 	}
-	newestFirst(list)
+	sortNewestFirst(list)
 	if at := slices.IndexFunc(list, func(i store.Info) bool { return i.Kind == "pack" && i.Name == arg }); at >= 0 {
 		root, err := s.Pack(ctx, list[at].CID)
 		if err != nil {
 			return false, err
 		}
 		// The pack that "form ship nginx" left must not hide the image from the next ship.
-		return !readsAsImage(arg) || root.Parent != nil || packLabel(root.Run, pulledLabel) != normalReference(arg), nil
+		return !looksLikeImage(arg) || root.Parent != nil || packLabel(root.Run, pulledLabel) != normalReference(arg), nil
 	}
-	if readsAsImage(arg) {
+	if looksLikeImage(arg) {
 		return false, nil
 	}
-	return false, hintMeanings(cli.Errorf(api.ExitNotFound, "%q is neither a folder, nor a CID, nor a pack here", arg), arg, names).
-		Hint("build it first: form pack build DIR").Hint("what is here: form pack ls")
+	return false, hintMeanings(cli.Errorf(api.ExitNotFound, "%q is not a folder, a CID or a local pack", arg), arg, names).
+		Hint("to build a pack first, run this in its folder: form pack build").Hint("to list the local packs: form pack ls")
 }
 
-// normalReference is one spelling for all names of an image.
+// normalReference returns the canonical spelling of an image's name.
 func normalReference(ref string) string {
 	named, err := reference.ParseNormalizedNamed(ref)
 	if err != nil {
@@ -232,7 +233,7 @@ func normalReference(ref string) string {
 	return reference.FamiliarString(reference.TagNameOnly(named))
 }
 
-// defaultName is the repository's name, else the folder's or the file's; "" if none fits.
+// defaultName returns the name of the repository, folder or file, or "" if none is usable.
 func (src packSource) defaultName(imageName string) (string, error) {
 	path := src.name
 	switch src.kind {

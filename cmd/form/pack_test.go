@@ -16,15 +16,15 @@ import (
 	"github.com/formthefog/formation/store"
 )
 
-// listener is a stderr that says when it has heard a word.
-type listener struct {
+// wordListener is a stderr that signals when a word is written.
+type wordListener struct {
 	mu    sync.Mutex
 	b     bytes.Buffer
 	word  string
 	heard chan struct{}
 }
 
-func (l *listener) Write(p []byte) (int, error) {
+func (l *wordListener) Write(p []byte) (int, error) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	before := strings.Contains(l.b.String(), l.word)
@@ -35,8 +35,7 @@ func (l *listener) Write(p []byte) (int, error) {
 	return len(p), nil
 }
 
-// While one form works on the packs, another says so and waits for its turn.
-func TestAnotherFormHasThePacks(t *testing.T) {
+func TestFormWaitsForALockedStore(t *testing.T) {
 	h := newHome(t)
 	s, err := store.Open(store.Config{Dir: kit.DefaultDir("", os.Getenv).Store()})
 	if err != nil {
@@ -45,7 +44,7 @@ func TestAnotherFormHasThePacks(t *testing.T) {
 	if code, _, talk := h.form("pack", "ls", "--timeout", "100ms"); code != api.ExitTimeout || !strings.Contains(talk, "another form") {
 		t.Errorf("no time to wait: exit %d, %q", code, talk)
 	}
-	talk := &listener{word: "another form is working on the packs", heard: make(chan struct{})}
+	talk := &wordListener{word: "another form is working on the packs", heard: make(chan struct{})}
 	var out bytes.Buffer
 	done := make(chan int, 1)
 	go func() { done <- run([]string{"pack", "ls", "--json"}, strings.NewReader(""), &out, talk) }()
@@ -62,22 +61,20 @@ func TestAnotherFormHasThePacks(t *testing.T) {
 	}
 }
 
-// A base stays while a pack that stays is built on it.
-func TestNeeded(t *testing.T) {
+func TestNeededBaseIsNotRemoved(t *testing.T) {
 	base, pack, other := cid.MustParse(somePack), cid.MustParse("bafyreigh2akiscaildcqabsyg3dfr6chu3fgpregiymsck7e7aqa4s52zy"), cid.Undef
 	list := []store.Info{{CID: base, Kind: "base"}, {CID: pack, Kind: "pack", Name: "web", Base: base}, {Kind: "base", Base: other}}
 	for _, tc := range []struct {
 		gone []cid.Cid
 		ok   bool
 	}{{nil, true}, {[]cid.Cid{pack}, true}, {[]cid.Cid{base, pack}, true}, {[]cid.Cid{pack, base}, true}, {[]cid.Cid{base}, false}} {
-		if err := needed(list, tc.gone); (err == nil) != tc.ok || err != nil && exitOf(err) != api.ExitFailed {
+		if err := refuseNeededBases(list, tc.gone); (err == nil) != tc.ok || err != nil && exitOf(err) != api.ExitFailed {
 			t.Errorf("%v: %v", tc.gone, err)
 		}
 	}
 }
 
-// Inspect's JSON has the manners of every other: seconds, peer IDs, no null
-// list, and no secret.
+// The JSON of inspect follows the common rules: seconds, peer IDs, no null lists, no secrets.
 func TestInspectJSON(t *testing.T) {
 	id := cid.MustParse(somePack)
 	author := stmt.KeyOf(testKey(1))
@@ -89,19 +86,19 @@ func TestInspectJSON(t *testing.T) {
 		},
 	}
 	for name, v := range map[string]any{
-		"pack":     wireOf(id, full),
-		"bare":     wireOf(id, &store.Root{Base: id}),
-		"base":     wireBase{Base: &store.Base{}, Packages: orEmpty[string](nil)},
+		"pack":     newPackJSON(id, full),
+		"bare":     newPackJSON(id, &store.Root{Base: id}),
+		"base":     baseJSON{Base: &store.Base{}, Packages: orEmpty[string](nil)},
 		"no lists": orEmpty[store.Port](nil),
 	} {
 		b, err := json.Marshal(v)
-		// An entry that is not there has no root: that null is no list.
+		// A missing entry has a null root, which is not a list.
 		text := strings.ReplaceAll(string(b), `"root":null`, "")
 		if err != nil || strings.Contains(text, "null") || strings.Contains(text, "$6$") || strings.Contains(text, "_ms") || strings.Contains(text, "salt") {
 			t.Errorf("%s: %s, %v", name, text, err)
 		}
 	}
-	b, err := json.Marshal(wireOf(id, full))
+	b, err := json.Marshal(newPackJSON(id, full))
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -14,13 +14,15 @@ import (
 	"github.com/formthefog/formation/store/formfile"
 )
 
-func newValidate(a *app) *cobra.Command {
+func newPackValidateCommand(a *app) *cobra.Command {
 	file := ""
 	c := &cobra.Command{
 		Use: "validate [FILE|DIR]", Short: "check a Formfile or a Dockerfile",
-		Long: `Prints "FILE: ok", or every error as FILE:LINE:COL: message (exit 2). Without FILE
-it checks this folder; a folder means its Formfile, or else its Dockerfile. It warns of
-what a Formfile copies and is not there yet: beside the Formfile, or with -f FILE in DIR.`,
+		Long: `Prints "FILE: ok", or prints every error as FILE:LINE:COL: message and exits 2. For a folder
+(default .), it checks the Formfile, or else the Dockerfile.
+
+It also warns about files that a Formfile copies but that do not exist yet. It looks for them
+next to the Formfile, or in DIR if you use -f.`,
 		Args: argsBetween(0, 1, "at most one FILE"),
 		RunE: func(_ *cobra.Command, args []string) error {
 			name := "."
@@ -42,11 +44,11 @@ what a Formfile copies and is not there yet: beside the Formfile, or with -f FIL
 			return a.runValidate(src)
 		},
 	}
-	c.Flags().StringVarP(&file, "file", "f", "", "the Formfile, if it is not in the folder that is built")
+	c.Flags().StringVarP(&file, "file", "f", "", "the Formfile, if it is outside the folder that is built")
 	return c
 }
 
-// validation is the answer of pack validate.
+// validation is the output of form pack validate.
 type validation struct {
 	File     string              `json:"file"`
 	OK       bool                `json:"ok"`
@@ -60,7 +62,7 @@ func validateSource(src packSource) ([]*formfile.Warning, error) {
 	case sourceDockerfile:
 		return nil, checkDockerfile(src.name)
 	case sourceArchive:
-		return nil, cli.Errorf(api.ExitUsage, "%s is an image, and has no text to check", src.name).Hint("its import checks it: form pack build %s", src.name)
+		return nil, cli.Errorf(api.ExitUsage, "%s is an image, and has no text to validate", src.name).Hint("importing an image checks it: form pack build %s", src.name)
 	}
 	text, err := readFormfileText(src.name)
 	if err != nil {
@@ -85,7 +87,6 @@ func validateSource(src packSource) ([]*formfile.Warning, error) {
 	return warnings, err
 }
 
-// runValidate prints the errors and warnings of a source.
 func (a *app) runValidate(src packSource) error {
 	file := src.name
 	warnings, err := validateSource(src)
@@ -108,23 +109,23 @@ func (a *app) runValidate(src packSource) error {
 	if err != nil || v.OK {
 		return err
 	}
-	e := cli.Errorf(api.ExitUsage, "%s: %s", file, count(len(v.Errors), "error"))
+	e := cli.Errorf(api.ExitUsage, "%s: %s", file, countText(len(v.Errors), "error"))
 	for _, fe := range v.Errors {
 		if fe.Hint != "" {
 			e.Hint("line %d: %s", fe.Line, fe.Hint)
 		}
 	}
 	if len(e.Hints) == 0 && src.kind == sourceDockerfile {
-		e.Hint("what a Dockerfile may have here: docs/images.md")
+		e.Hint("the supported Dockerfile features are listed in docs/images.md")
 	}
 	if len(e.Hints) == 0 {
-		e.Hint("the language: docs/formfile.md, or form pack validate --help")
+		e.Hint("the Formfile language is described in docs/formfile.md")
 	}
 	return e
 }
 
-// contextWarnings are about what a build would miss in its folder. A script may make it
-// before the build, so it is no error here. A Formfile that comes by a pipe has no folder.
+// contextWarnings lists the files that a build would miss in its folder. They are not errors,
+// because a script may create them before the build. A Formfile from a pipe has no folder.
 func contextWarnings(dir, file string, f *formfile.File) (out []*formfile.Warning, err error) {
 	info, err := os.Stat(file)
 	if err != nil || !info.Mode().IsRegular() {

@@ -6,35 +6,34 @@ import (
 	"github.com/formthefog/formation/store"
 )
 
-// wirePack is a pack as --json shows it: the stored form with its author as a
-// peer ID, durations in seconds, and lists that are never null. A field here
-// stands before one of the same key in what is embedded.
-type wirePack struct {
+// packJSON is a pack as --json shows it: the stored form, with the author as a peer ID, durations
+// in seconds, and lists that are never null. Its fields hide embedded fields with the same key.
+type packJSON struct {
 	CID string `json:"cid"`
 	*store.Root
 	Layers []store.Entry `json:"layers"`
-	Run    wireRun       `json:"run"`
+	Run    runJSON       `json:"run"`
 	Author string        `json:"author"`
 }
 
-type wireRun struct {
+type runJSON struct {
 	store.RunConfig
-	Users      []wireUser     `json:"users"`
+	Users      []userJSON     `json:"users"`
 	Env        []store.EnvVar `json:"env"`
 	Entrypoint []string       `json:"entrypoint"`
 	Expose     []store.Port   `json:"expose"`
-	Health     *wireHealth    `json:"health,omitempty"`
+	Health     *healthJSON    `json:"health,omitempty"`
 	GPU        []store.GPU    `json:"gpu"`
 	Labels     []store.EnvVar `json:"labels"`
 }
 
-type wireUser struct {
+type userJSON struct {
 	store.User
 	SSHAuthorizedKeys []string `json:"ssh_authorized_keys"`
 	Groups            []string `json:"groups"`
 }
 
-type wireHealth struct {
+type healthJSON struct {
 	Kind     string   `json:"kind"`
 	Command  []string `json:"command"`
 	Port     int      `json:"port,omitempty"`
@@ -45,30 +44,29 @@ type wireHealth struct {
 	Retries  int      `json:"retries"`
 }
 
-// wireBase is a base as --json shows it.
-type wireBase struct {
+type baseJSON struct {
 	CID string `json:"cid"`
 	*store.Base
 	Packages []string `json:"packages"`
 	Author   string   `json:"author"`
 }
 
-// wireOf is a pack for a screen or a log, without its secrets.
-func wireOf(id cid.Cid, pack *store.Root) wirePack {
-	p := hidden(pack)
+// newPackJSON converts a pack, and redacts its password hashes.
+func newPackJSON(id cid.Cid, pack *store.Root) packJSON {
+	p := redactPack(pack)
 	r := p.Run
-	w := wirePack{
+	w := packJSON{
 		CID: id.String(), Root: p, Layers: orEmpty(p.Layers), Author: authorOf(p.Author),
-		Run: wireRun{
-			RunConfig: r, Users: []wireUser{}, Env: orEmpty(r.Env), Entrypoint: orEmpty(r.Entrypoint), Expose: orEmpty(r.Expose),
+		Run: runJSON{
+			RunConfig: r, Users: []userJSON{}, Env: orEmpty(r.Env), Entrypoint: orEmpty(r.Entrypoint), Expose: orEmpty(r.Expose),
 			GPU: orEmpty(r.GPU), Labels: orEmpty(r.Labels),
 		},
 	}
 	for _, u := range r.Users {
-		w.Run.Users = append(w.Run.Users, wireUser{u, orEmpty(u.SSHAuthorizedKeys), orEmpty(u.Groups)})
+		w.Run.Users = append(w.Run.Users, userJSON{u, orEmpty(u.SSHAuthorizedKeys), orEmpty(u.Groups)})
 	}
 	if h := r.Health; h != nil {
-		w.Run.Health = &wireHealth{
+		w.Run.Health = &healthJSON{
 			Kind: h.Kind, Command: orEmpty(h.Command), Port: h.Port, Path: h.Path, Host: h.Host,
 			Interval: float64(h.Interval) / 1000, Timeout: float64(h.Timeout) / 1000, Retries: h.Retries,
 		}
@@ -76,7 +74,7 @@ func wireOf(id cid.Cid, pack *store.Root) wirePack {
 	return w
 }
 
-// orEmpty is s, and not null in JSON.
+// orEmpty turns nil into an empty slice, which JSON encodes as [] instead of null.
 func orEmpty[T any](s []T) []T {
 	if s == nil {
 		return []T{}

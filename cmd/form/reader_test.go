@@ -9,11 +9,11 @@ import (
 	"github.com/formthefog/formation/crdt/stmt"
 )
 
-// On a node's own machine, reading needs neither a kit nor a key. What only the owner may
-// see or do is refused, with what helps.
+// On a node's own machine, reading needs neither a kit nor a key. Commands for the owner fail with
+// a hint.
 func TestReadingWithoutKit(t *testing.T) {
 	h := newHome(t)
-	id := h.ships(crdt.Spec{Name: "web", Replicas: 1})
+	id := h.addInstance(crdt.Spec{Name: "web", Replicas: 1})
 	t.Setenv("FORM_KEY_FILE", "")
 	owner := stmt.KeyOf(h.owner)
 	for _, tc := range []struct {
@@ -38,19 +38,19 @@ func TestReadingWithoutKit(t *testing.T) {
 	}
 }
 
-// The operator of a node has another owner's instance explained by its name, when only one
-// has that name. Other commands go on to mean the caller's own instances.
+// A node's operator can explain another owner's instance by name, if the name is unique. Other
+// commands still match only the caller's instances.
 func TestExplainNamesAnyOwnersInstance(t *testing.T) {
 	h := newHome(t)
 	me := h.owner
 	h.owner = testKey(3)
-	theirs := h.ships(crdt.Spec{Name: "shop", Replicas: 1})
-	h.ships(crdt.Spec{Name: "web", Replicas: 1})
-	h.ships(crdt.Spec{Name: "blog", Replicas: 1})
+	theirs := h.addInstance(crdt.Spec{Name: "shop", Replicas: 1})
+	h.addInstance(crdt.Spec{Name: "web", Replicas: 1})
+	h.addInstance(crdt.Spec{Name: "blog", Replicas: 1})
 	h.owner = testKey(4)
-	h.ships(crdt.Spec{Name: "blog", Replicas: 1})
+	h.addInstance(crdt.Spec{Name: "blog", Replicas: 1})
 	h.owner = me
-	mine := h.ships(crdt.Spec{Name: "web", Replicas: 1})
+	mine := h.addInstance(crdt.Spec{Name: "web", Replicas: 1})
 	for _, tc := range []struct {
 		args string
 		exit int

@@ -9,7 +9,7 @@ import (
 	"github.com/formthefog/formation/cmd/internal/api"
 )
 
-// The kit and the packs that form of a released version left open as they are.
+// The kit and the packs that a released version wrote still open.
 func TestReleasedVersionsKit(t *testing.T) {
 	h := newHome(t)
 	if out, err := exec.Command("tar", "-C", h.dir, "-xzf", "../formd/testdata/released/data.tar.gz", "home").CombinedOutput(); err != nil {

@@ -18,18 +18,18 @@ import (
 	"github.com/formthefog/formation/crdt/stmt"
 )
 
-// host is what a user writes for an instance or one of its replicas:
-// [USER@]NAME|ID|ADDRESS[/SLOT], or a name of the mesh.
-type host struct {
-	text  string // as written, without user
+// instanceRef is a user's reference to an instance or one of its replicas:
+// [USER@]NAME|ID|ADDRESS[/SLOT], or a name on the mesh.
+type instanceRef struct {
+	text  string // as written, without the user
 	user  string
 	name  string
-	slot  int      // -1: any
-	owner stmt.Key // zero: the caller
+	slot  int      // -1 means any
+	owner stmt.Key // zero means the caller
 }
 
-func parseHost(s string) (host, error) {
-	h := host{slot: -1, name: s}
+func parseRef(s string) (instanceRef, error) {
+	h := instanceRef{slot: -1, name: s}
 	if u, rest, ok := strings.Cut(h.name, "@"); ok {
 		if u == "" || strings.HasPrefix(u, "-") {
 			return h, cli.Errorf(api.ExitUsage, "%q: no user before the @", s)
@@ -46,14 +46,14 @@ func parseHost(s string) (host, error) {
 	}
 	h.name = strings.TrimSuffix(strings.ToLower(h.name), ".")
 	if h.name == "" || strings.HasPrefix(h.name, "-") {
-		return h, cli.Errorf(api.ExitUsage, "%q names no instance", s).
-			Hint("an instance is named by its name, its ID, or one of its replicas (name/0): form ls")
+		return h, cli.Errorf(api.ExitUsage, "%q is not an instance name", s).
+			Hint("use an instance's name, its ID, or a replica such as web/0; to list them: form ls")
 	}
 	return h, nil
 }
 
-// in is h with a name of the mesh understood as one of the zone.
-func (h host) in(zone string) (host, error) {
+// inZone resolves h if it is a mesh name in zone, and otherwise returns h unchanged.
+func (h instanceRef) inZone(zone string) (instanceRef, error) {
 	ref, ok := names.Parse(h.name, zone)
 	if !ok {
 		return h, nil
@@ -65,65 +65,65 @@ func (h host) in(zone string) (host, error) {
 	return h, nil
 }
 
-// isDomain says whether a name may be one of the mesh: no instance's has a dot.
-func (h host) isDomain() bool {
+// isDomain reports whether the name may be a mesh name. Instance names have no dots.
+func (h instanceRef) isDomain() bool {
 	_, err := netip.ParseAddr(h.name)
 	return err != nil && strings.Contains(h.name, ".")
 }
 
-// wholeInstance is parseHost for what names neither a replica nor a user.
-func wholeInstance(s string) (host, error) {
-	h, err := parseHost(s)
+// parseWholeRef is parseRef that refuses a replica or a user.
+func parseWholeRef(s string) (instanceRef, error) {
+	h, err := parseRef(s)
 	if err == nil {
-		err = h.whole()
+		err = h.requireWhole()
 	}
 	return h, err
 }
 
-// whole is an error when h names a replica or a user.
-func (h host) whole() error {
+// requireWhole fails if h names a replica or a user.
+func (h instanceRef) requireWhole() error {
 	switch {
 	case h.slot >= 0:
-		return cli.Errorf(api.ExitUsage, "%s names one replica, and this is about the whole instance", h.text).
-			Hint("leave /%d out: %s", h.slot, h.name)
+		return cli.Errorf(api.ExitUsage, "%s names one replica, but this command acts on the whole instance", h.text).
+			Hint("omit /%d, and write just %s", h.slot, h.name)
 	case h.user != "":
-		return cli.Errorf(api.ExitUsage, "%s@%s names a user, and this is about the whole instance", h.user, h.text).
-			Hint("leave %s@ out: %s", h.user, h.name)
+		return cli.Errorf(api.ExitUsage, "%s@%s names a user, but this command acts on the whole instance", h.user, h.text).
+			Hint("omit %s@, and write just %s", h.user, h.name)
 	}
 	return nil
 }
 
-// find resolves a host among the caller's own instances, then, for an ID, among
-// everyone's. The host it returns is h as the network's zone has it.
-func (a *app) find(ctx context.Context, c *swarm.Conn, h host) (api.Instance, host, error) {
+// findInstance looks h up among the caller's instances, and an ID also among everyone's. It also
+// returns h, resolved in the network's zone.
+func (a *app) findInstance(ctx context.Context, c *swarm.Conn, h instanceRef) (api.Instance, instanceRef, error) {
 	if h.isDomain() {
 		_, settings, err := c.Settled(ctx)
 		if err == nil {
-			h, err = h.in(settings.Full().Zone)
+			h, err = h.inZone(settings.Full().Zone)
 		}
 		if err != nil {
 			return api.Instance{}, h, err
 		}
 	}
-	i, err := a.findAmong(ctx, c, h)
+	i, err := a.findByRef(ctx, c, h)
 	return i, h, err
 }
 
-// findWhole is find for what names neither a replica nor a user.
-func (a *app) findWhole(ctx context.Context, c *swarm.Conn, h host) (api.Instance, error) {
-	i, h, err := a.find(ctx, c, h)
+// findWholeInstance is findInstance that refuses a replica or a user.
+func (a *app) findWholeInstance(ctx context.Context, c *swarm.Conn, h instanceRef) (api.Instance, error) {
+	i, h, err := a.findInstance(ctx, c, h)
 	if err == nil {
-		err = h.whole()
+		err = h.requireWhole()
 	}
 	return i, err
 }
 
-// reader is whose instances a command reads. On a node's own machine it is nil, for those
-// of all owners, when there is neither a kit nor a key: reading needs none there.
-func (a *app) reader(c *swarm.Conn) (*stmt.Key, error) {
-	owner, err := a.owner()
+// ownerFilter returns the owner whose instances a command reads. On a node's own machine without a
+// kit or key, it returns nil for all owners: the local socket needs no key for reading.
+func (a *app) ownerFilter(c *swarm.Conn) (*stmt.Key, error) {
+	owner, err := a.ownerKey()
 	if err != nil {
-		if c.Local() && a.bare() {
+		if c.Local() && a.hasNoKitOrKey() {
 			return nil, nil
 		}
 		return nil, err
@@ -131,8 +131,8 @@ func (a *app) reader(c *swarm.Conn) (*stmt.Key, error) {
 	return &owner, nil
 }
 
-func (a *app) findAmong(ctx context.Context, c *swarm.Conn, h host) (api.Instance, error) {
-	owner, err := a.reader(c)
+func (a *app) findByRef(ctx context.Context, c *swarm.Conn, h instanceRef) (api.Instance, error) {
+	owner, err := a.ownerFilter(c)
 	if err != nil {
 		return api.Instance{}, err
 	}
@@ -143,19 +143,18 @@ func (a *app) findAmong(ctx context.Context, c *swarm.Conn, h host) (api.Instanc
 	if err != nil {
 		return api.Instance{}, err
 	}
-	found := matches(mine, h.name)
+	found := matchInstances(mine, h.name)
 	switch len(found) {
 	case 1:
 		return found[0], nil
 	case 0:
 		return a.findForeign(ctx, c, h, mine)
 	}
-	return api.Instance{}, ambiguous(h.text, found)
+	return api.Instance{}, ambiguousInstanceError(h.text, found)
 }
 
-// findForeign looks for somebody else's instance by its ID, and by its name for a command
-// that explains it to the node's operator.
-func (a *app) findForeign(ctx context.Context, c *swarm.Conn, h host, mine []api.Instance) (api.Instance, error) {
+// findForeign looks for another owner's instance by its ID, or with a.anyOwner also by its name.
+func (a *app) findForeign(ctx context.Context, c *swarm.Conn, h instanceRef, mine []api.Instance) (api.Instance, error) {
 	if looksLikeID(h.name) {
 		inst, err := c.API().Instance(ctx, h.name)
 		if err == nil || api.ExitOf(err) != api.ExitNotFound {
@@ -167,17 +166,17 @@ func (a *app) findForeign(ctx context.Context, c *swarm.Conn, h host, mine []api
 		if err != nil {
 			return api.Instance{}, err
 		}
-		switch found := matches(all, h.name); len(found) {
+		switch found := matchInstances(all, h.name); len(found) {
 		case 0:
 		case 1:
 			return found[0], nil
 		default:
-			return api.Instance{}, ambiguous(h.text, found)
+			return api.Instance{}, ambiguousInstanceError(h.text, found)
 		}
 	}
-	e := cli.Errorf(api.ExitNotFound, "no instance %q among yours", h.name)
-	if me, err := a.owner(); err == nil && len(mine) == 0 {
-		if why := a.takenOut(ctx, c, me); why != "" {
+	e := cli.Errorf(api.ExitNotFound, "you have no instance %q", h.name)
+	if me, err := a.ownerKey(); err == nil && len(mine) == 0 {
+		if why := a.removalNotice(ctx, c, me); why != "" {
 			return api.Instance{}, e.Hint("%s", why)
 		}
 	}
@@ -191,12 +190,12 @@ func (a *app) findForeign(ctx context.Context, c *swarm.Conn, h host, mine []api
 	if near := spell.Nearest(h.name, all); near != "" {
 		e.Hint("did you mean %s?", near)
 	}
-	return api.Instance{}, e.Hint("what runs: form ls (form ls --all shows other owners' too)")
+	return api.Instance{}, e.Hint("to list your instances: form ls (add --all for other owners')")
 }
 
-// matches is the instances that a name, ID, ID prefix or mesh address means: the
-// best kind of match only.
-func matches(all []api.Instance, name string) []api.Instance {
+// matchInstances returns the instances that match name. An exact name or ID wins over a mesh
+// address, and an address over a prefix of an ID.
+func matchInstances(all []api.Instance, name string) []api.Instance {
 	pick := func(ok func(api.Instance) bool) (out []api.Instance) {
 		for _, i := range all {
 			if ok(i) {
@@ -230,18 +229,18 @@ func looksLikeID(s string) bool {
 	return len(s) == 32 && strings.Trim(s, "abcdefghijklmnopqrstuvwxyz234567") == ""
 }
 
-func ambiguous(what string, found []api.Instance) error {
+func ambiguousInstanceError(what string, found []api.Instance) error {
 	var b strings.Builder
-	fmt.Fprintf(&b, "%q may be any of %d instances:", what, len(found))
+	fmt.Fprintf(&b, "%q matches %d instances:", what, len(found))
 	for _, i := range found {
 		fmt.Fprintf(&b, "\n  %s  %s  %s", i.ID, i.Name, i.Status)
 	}
 	return cli.Errorf(api.ExitUsage, "%s", b.String()).Hint("use the ID")
 }
 
-// replicas is the claims that may answer, best first: ready before running,
-// alive before suspect. With a slot only that replica's.
-func replicas(i api.Instance, h host) ([]api.Replica, error) {
+// reachableReplicas returns the replicas that may answer, best first: ready before running, and
+// alive before suspect. If h names a slot, it returns only that slot's.
+func reachableReplicas(i api.Instance, h instanceRef) ([]api.Replica, error) {
 	var out []api.Replica
 	slots := map[int]bool{}
 	for _, r := range i.Replicas {
@@ -249,16 +248,16 @@ func replicas(i api.Instance, h host) ([]api.Replica, error) {
 		if h.slot >= 0 && r.Slot != h.slot {
 			continue
 		}
-		if rank(r) < notRunning {
+		if replicaRank(r) < notRunning {
 			out = append(out, r)
 		}
 	}
 	if len(out) > 0 {
-		slices.SortStableFunc(out, func(a, b api.Replica) int { return cmp.Compare(rank(a), rank(b)) })
+		slices.SortStableFunc(out, func(a, b api.Replica) int { return cmp.Compare(replicaRank(a), replicaRank(b)) })
 		return out, nil
 	}
 	if h.slot >= 0 && !slots[h.slot] && h.slot >= i.Desired.Replicas {
-		return nil, cli.Errorf(api.ExitNotFound, "%s has no replica %d; it wants %d", i.Name, h.slot, i.Desired.Replicas).
+		return nil, cli.Errorf(api.ExitNotFound, "%s has no replica %d; its number of replicas is %d", i.Name, h.slot, i.Desired.Replicas).
 			Hint("form manage inspect %s", i.Name)
 	}
 	what := i.Name
@@ -268,14 +267,14 @@ func replicas(i api.Instance, h host) ([]api.Replica, error) {
 	if i.Desired.Phase == "stopped" {
 		return nil, cli.Errorf(api.ExitFailed, "%s is stopped", what).Hint("form manage start %s", i.Name)
 	}
-	return nil, cli.Errorf(api.ExitFailed, "%s does not run: %s", what, statusText(i)).
-		Hint("why: form manage explain %s", i.Name)
+	return nil, cli.Errorf(api.ExitFailed, "%s is not running: %s", what, statusText(i)).
+		Hint("to see why: form manage explain %s", i.Name)
 }
 
-// notRunning is the rank from which a claim has no guest to talk to.
+// notRunning is the lowest rank of a replica that has no guest to talk to.
 const notRunning = 10
 
-func rank(r api.Replica) int {
+func replicaRank(r api.Replica) int {
 	n := notRunning
 	switch r.Phase {
 	case "running", "unhealthy", "draining":
@@ -295,9 +294,9 @@ func rank(r api.Replica) int {
 	return n
 }
 
-// onReplica runs f for the replicas that may answer until one is reachable.
-func (a *app) onReplica(i api.Instance, h host, f func(api.Replica) error) error {
-	list, err := replicas(i, h)
+// tryReplicas calls f for each replica that may answer, until one is reachable.
+func (a *app) tryReplicas(i api.Instance, h instanceRef, f func(api.Replica) error) error {
+	list, err := reachableReplicas(i, h)
 	if err != nil {
 		return err
 	}
@@ -312,16 +311,15 @@ func (a *app) onReplica(i api.Instance, h host, f func(api.Replica) error) error
 			first = err
 		}
 		if n+1 < len(list) {
-			a.p.Note("replica %s/%d on node %s: %v; trying the next", i.Name, r.Slot, a.node(r.Node), err)
+			a.p.Note("replica %s/%d on node %s: %v; trying the next", i.Name, r.Slot, a.nodeName(r.Node), err)
 		}
 	}
 	return first
 }
 
-// short is a key for people that is no node's: node shows those by their names.
 func short(k stmt.Key) string { return k.Short() }
 
-// statusText is what `form manage get status` prints, byte for byte.
+// statusText is the exact output of `form manage get status`. Scripts depend on it.
 func statusText(i api.Instance) string {
 	if i.Status == api.StatusFailure {
 		return fmt.Sprintf("FAILURE { reason: %s }", i.Reason)

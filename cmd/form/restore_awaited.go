@@ -13,24 +13,24 @@ import (
 	"github.com/formthefog/formation/fogvm/guest"
 )
 
-// A new instance whose volumes a restore fills waits for them, and has in its environment
-// which command does that. The command may end at any moment. Run again, it goes on.
+// A new instance that a restore fills waits for its volumes. Its environment records the command
+// that fills them, so that the same command can resume after an interruption.
 
-// volumesVariables are in the environment of an instance that waits, and in no other.
+// volumesVariables are set only while an instance waits for its volumes.
 var volumesVariables = []string{guest.VolumesVariable, guest.VolumesCommand, guest.VolumesSource}
 
-// filler says what fills the volumes of a new instance.
-type filler struct {
+// pendingRestore identifies the restore that a new instance waits for.
+type pendingRestore struct {
 	command string
-	source  string // the machine whose volumes they are to be; empty: a backup has them
+	source  string // the VM whose volumes it inherits; "" for a backup
 }
 
-// fillerOf says whether an instance waits for its volumes, and for what.
-func fillerOf(i api.Instance) (f filler, waits bool) {
-	return filler{i.Spec.Env[guest.VolumesCommand], i.Spec.Env[guest.VolumesSource]}, i.Spec.Env[guest.VolumesVariable] == guest.VolumesAwaited
+// pendingRestoreOf reports whether an instance waits for its volumes, and for which restore.
+func pendingRestoreOf(i api.Instance) (f pendingRestore, waits bool) {
+	return pendingRestore{i.Spec.Env[guest.VolumesCommand], i.Spec.Env[guest.VolumesSource]}, i.Spec.Env[guest.VolumesVariable] == guest.VolumesAwaited
 }
 
-func (f filler) env() []string {
+func (f pendingRestore) env() []string {
 	env := []string{guest.VolumesVariable + "=" + guest.VolumesAwaited, guest.VolumesCommand + "=" + f.command}
 	if f.source != "" {
 		env = append(env, guest.VolumesSource+"="+f.source)
@@ -38,8 +38,8 @@ func (f filler) env() []string {
 	return env
 }
 
-// fillVolumes starts an instance again, now with its program.
-func fillVolumes(s *crdt.Spec) {
+// markVolumesFilled restarts an instance and lets its app start.
+func markVolumesFilled(s *crdt.Spec) {
 	s.Restart++
 	for _, k := range volumesVariables {
 		delete(s.Env, k)
@@ -48,7 +48,7 @@ func fillVolumes(s *crdt.Spec) {
 
 var plainWord = regexp.MustCompile(`^[A-Za-z0-9_@%+=:,./-]+$`)
 
-// commandLine is what a user types in a shell.
+// commandLine joins words with shell quoting.
 func commandLine(words ...string) string {
 	for i, w := range words {
 		if !plainWord.MatchString(w) {
@@ -58,39 +58,39 @@ func commandLine(words ...string) string {
 	return strings.Join(words, " ")
 }
 
-// stillAwaited refuses to fill volumes that another command has filled since i was read.
-func (a *app) stillAwaited(ctx context.Context, c *swarm.Conn, i api.Instance) error {
-	if _, waited := fillerOf(i); !waited {
+// checkStillPending fails if another command has filled the volumes since i was read.
+func (a *app) checkStillPending(ctx context.Context, c *swarm.Conn, i api.Instance) error {
+	if _, waited := pendingRestoreOf(i); !waited {
 		return nil
 	}
 	now, err := c.API().Instance(ctx, i.ID)
 	if err != nil {
 		return err
 	}
-	return mustWait(now)
+	return requirePending(now)
 }
 
-func mustWait(i api.Instance) error {
-	if _, waits := fillerOf(i); waits {
+func requirePending(i api.Instance) error {
+	if _, waits := pendingRestoreOf(i); waits {
 		return nil
 	}
-	return cli.Errorf(api.ExitFailed, "another command has restored %s meanwhile", i.Name).Hint("how it does: form status %s", i.Name)
+	return cli.Errorf(api.ExitFailed, "another command has restored %s in the meantime", i.Name).Hint("to check it: form status %s", i.Name)
 }
 
-// signTime bounds the moment between the wish for other volumes and the signed restart. An
-// interruption waits for its end.
-const signTime = time.Minute
+// signTimeout limits the time between asking a node to switch volumes and signing the restart. An
+// interrupt does not cancel these two steps.
+const signTimeout = time.Minute
 
-func unbroken(ctx context.Context) (context.Context, context.CancelFunc) {
-	return context.WithTimeout(context.WithoutCancel(ctx), signTime)
+func uninterruptible(ctx context.Context) (context.Context, context.CancelFunc) {
+	return context.WithTimeout(context.WithoutCancel(ctx), signTimeout)
 }
 
-// goesOn says whether a command ends before its restore does, and tells the user that the
-// nodes finish it.
-func (a *app) goesOn(ctx context.Context, i api.Instance, err error) bool {
-	if err == nil || ctx.Err() == nil && a.codeOf(err) != api.ExitUnreachable {
+// noteRestoreContinues reports whether err only stopped form from waiting. If so, it tells the user
+// that the nodes will finish the restore.
+func (a *app) noteRestoreContinues(ctx context.Context, i api.Instance, err error) bool {
+	if err == nil || ctx.Err() == nil && a.exitCode(err) != api.ExitUnreachable {
 		return false
 	}
-	a.p.Note("the restore goes on without form: form status %s", i.Name)
+	a.p.Note("the restore continues without form: form status %s", i.Name)
 	return true
 }

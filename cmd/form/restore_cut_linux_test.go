@@ -13,9 +13,8 @@ import (
 	"github.com/formthefog/formation/fogvm/reconcile/plan"
 )
 
-// atEachCut runs a command with the network cut from its first step on, then from its second,
-// until it has no more. No clean-up reaches the node, which so sees what a kill -9 of form
-// leaves too.
+// atEachCut runs a command repeatedly, with the network cut from its first step on, then from its
+// second, and so on. No clean-up reaches the node, so this also covers a kill -9 of form.
 func atEachCut(t *testing.T, command string, prepare, check func(*dataHome)) {
 	if os.Getenv("FORMATION_SLOW") == "" {
 		t.Skip("set FORMATION_SLOW=1")
@@ -45,20 +44,20 @@ func atEachCut(t *testing.T, command string, prepare, check func(*dataHome)) {
 	}
 }
 
-// again repeats a command, once the node has forgotten a restore that no restart followed.
-func (h *dataHome) again(command string) {
+// rerun repeats a command, after the node has forgotten a restore that no restart followed.
+func (h *dataHome) rerun(command string) {
 	for _, vm := range h.vms.List() {
 		h.must(h.vms.ReturnTo(vm.ID, ""))
 	}
 	h.succeeds(strings.Fields(command)...)
 }
 
-// creates checks a command that makes an instance, whose program never runs without its rows.
-func creates(command, name string) func(*dataHome) {
+// checkCreates checks a command that creates an instance. Its app must never run without its rows.
+func checkCreates(command, name string) func(*dataHome) {
 	return func(h *dataHome) {
 		unfinished := func() bool { return h.named(name).ID == "" || h.named(name).Env[guest.VolumesVariable] != "" }
 		if unfinished() {
-			h.again(command)
+			h.rerun(command)
 		}
 		if h.hasRows(name, 5); unfinished() {
 			h.t.Errorf("%s still waits for its volumes", name)
@@ -75,12 +74,12 @@ func TestCommandsSurviveACutAtEachStep(t *testing.T) {
 	atEachCut(t, "backup web -o file", saved, func(h *dataHome) {
 		h.hasRows("web", 7)
 		h.succeeds("restore", "file", "--name", "copy")
-		h.hasRows("copy", 5, 7) // the former file or the new one
+		h.hasRows("copy", 5, 7) // either the old file or the new one
 	})
 	for _, command := range []string{"restore file -y", "checkpoint restore web five -y"} {
 		atEachCut(t, command, saved, func(h *dataHome) {
 			h.hasRows("web", 5, 7)
-			h.again(command)
+			h.rerun(command)
 			h.hasRows("web", 5)
 			list, err := h.vms.Checkpoints(plan.VMID(h.named("web").ID, 0))
 			h.must(err)
@@ -93,9 +92,9 @@ func TestCommandsSurviveACutAtEachStep(t *testing.T) {
 			h.hasRows("web", 7)
 		})
 	}
-	atEachCut(t, "clone web copy", func(*dataHome) {}, creates("clone web copy", "copy"))
+	atEachCut(t, "clone web copy", func(*dataHome) {}, checkCreates("clone web copy", "copy"))
 	atEachCut(t, "restore --deleted web", func(h *dataHome) {
 		h.daemon.left = []api.LeftVolumes{{ID: plan.VMID(h.named("web").ID, 0), Name: "web", Pack: h.pack}}
 		h.succeeds("rm", "web", "-y")
-	}, creates("restore --deleted web", "web"))
+	}, checkCreates("restore --deleted web", "web"))
 }

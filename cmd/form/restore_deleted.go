@@ -19,15 +19,14 @@ import (
 	"github.com/formthefog/formation/store"
 )
 
-// leftVolumes are volumes of a deleted instance, and the node that has them.
-type leftVolumes struct {
+// deletedVolumes are the volumes of a deleted instance, with their node.
+type deletedVolumes struct {
 	node stmt.Key
 	api.LeftVolumes
 }
 
-// surveyLeft asks the nodes that answer for volumes of this user's deleted instances, the
-// latest first.
-func (a *app) surveyLeft(ctx context.Context, c *swarm.Conn, limit time.Duration) ([]leftVolumes, error) {
+// surveyDeleted asks the live nodes for volumes of the user's deleted instances, newest first.
+func (a *app) surveyDeleted(ctx context.Context, c *swarm.Conn, limit time.Duration) ([]deletedVolumes, error) {
 	nodes, err := c.API().Nodes(ctx)
 	if err != nil {
 		return nil, err
@@ -35,7 +34,7 @@ func (a *app) surveyLeft(ctx context.Context, c *swarm.Conn, limit time.Duration
 	ask, cancel := context.WithTimeout(ctx, limit)
 	defer cancel()
 	var mu sync.Mutex
-	var out []leftVolumes
+	var out []deletedVolumes
 	var g errgroup.Group
 	g.SetLimit(16)
 	for _, n := range nodes {
@@ -45,16 +44,16 @@ func (a *app) surveyLeft(ctx context.Context, c *swarm.Conn, limit time.Duration
 		g.Go(func() error {
 			node, err := c.APIOf(ask, n.Key)
 			if err != nil {
-				return nil // it may come back, and then has them still
+				return nil // the node keeps the volumes until it is back
 			}
 			list, err := node.LeftVolumes(ask)
 			if err != nil {
-				return nil // an older version has none to give
+				return nil // older versions keep none
 			}
 			mu.Lock()
 			defer mu.Unlock()
 			for _, v := range list {
-				out = append(out, leftVolumes{n.Key, v})
+				out = append(out, deletedVolumes{n.Key, v})
 			}
 			return nil
 		})
@@ -62,25 +61,25 @@ func (a *app) surveyLeft(ctx context.Context, c *swarm.Conn, limit time.Duration
 	if err := g.Wait(); err != nil {
 		return nil, err
 	}
-	slices.SortFunc(out, func(x, y leftVolumes) int { return -compareTimes(x.Since, y.Since) })
+	slices.SortFunc(out, func(x, y deletedVolumes) int { return -compareTimes(x.Since, y.Since) })
 	return out, ctx.Err()
 }
 
 // runRestoreDeleted ships the pack of a deleted instance again, and gives it the volumes.
 func (a *app) runRestoreDeleted(ctx context.Context, arg, name string) error {
-	h, err := parseHost(arg)
+	h, err := parseRef(arg)
 	if err != nil {
 		return err
 	}
 	if name == "" {
 		name = h.name
 	}
-	by := filler{command: commandLine("form", "restore", "--deleted", arg)}
+	by := pendingRestore{command: commandLine("form", "restore", "--deleted", arg)}
 	if name != h.name {
 		by.command = commandLine("form", "restore", "--deleted", arg, "--name", name)
 	}
 	ship := shipOptions{name: name}
-	pack, err := a.interrupted(ctx, name, &by)
+	pack, err := a.findInterruptedRestore(ctx, name, &by)
 	if err != nil {
 		return err
 	}
@@ -95,36 +94,36 @@ func (a *app) runRestoreDeleted(ctx context.Context, arg, name string) error {
 	if err := a.shipWithoutVolumes(ctx, pack, ship, by); err != nil {
 		return err
 	}
-	return a.withWhole(ctx, name, func(c *swarm.Conn, i api.Instance) error {
-		if err := mustWait(i); err != nil {
+	return a.withWholeInstance(ctx, name, func(c *swarm.Conn, i api.Instance) error {
+		if err := requirePending(i); err != nil {
 			return err
 		}
-		short, cancel := unbroken(ctx)
+		short, cancel := uninterruptible(ctx)
 		defer cancel()
 		where := ""
 		for _, r := range i.Replicas {
-			if err := a.checkpoint(short, c, i, r, api.CheckpointRequest{Verb: api.CheckpointInherit, Name: by.source}); err != nil {
+			if err := a.requestCheckpoint(short, c, i, r, api.CheckpointRequest{Verb: api.CheckpointInherit, Name: by.source}); err != nil {
 				return err
 			}
-			where = a.node(r.Node)
+			where = a.nodeName(r.Node)
 		}
-		err := a.sign(short, c, i, func(s *crdt.Spec) {
-			fillVolumes(s)
-			s.Operators = nil // the volumes hold it there
+		err := a.signChange(short, c, i, func(s *crdt.Spec) {
+			markVolumesFilled(s)
+			s.Operators = nil // the volumes keep the replica on that node
 		})
 		if err != nil {
-			return cli.Errorf(a.codeOf(err), "start %s with its volumes: %w", i.Name, err).Hint("run the same command again")
+			return cli.Errorf(a.exitCode(err), "start %s with its volumes: %w", i.Name, err).Hint("run the same command again")
 		}
 		if isService, err := a.isComposeService(ctx, c, i.Pack); isService || err != nil {
 			if isService {
-				a.p.Note("its variables and secrets were deleted with it; form up gives them back")
+				a.p.Note("its variables and secrets were deleted with it; form up sets them again")
 			}
-			return errors.Join(a.changed(i, "back, with its volumes on "+where), err)
+			return errors.Join(a.answerChange(i, "back, with its volumes on "+where), err)
 		}
-		if err = a.waitFor(ctx, c, i.ID, i.Pack, true); a.goesOn(ctx, i, err) {
+		if err = a.waitUntilReady(ctx, c, i.ID, i.Pack, true); a.noteRestoreContinues(ctx, i, err) {
 			return err
 		}
-		return errors.Join(a.changed(i, "back, with its volumes on "+where), err)
+		return errors.Join(a.answerChange(i, "back, with its volumes on "+where), err)
 	})
 }
 
@@ -137,79 +136,80 @@ func (a *app) isComposeService(ctx context.Context, c *swarm.Conn, pack string) 
 	return is, err
 }
 
-// interrupted returns the pack of an instance that the same command has shipped, and that
-// still waits for its volumes; empty: there is none. It completes by.
-func (a *app) interrupted(ctx context.Context, name string, by *filler) (pack string, err error) {
+// findInterruptedRestore returns the pack of an instance that the same command shipped and that
+// still waits for its volumes, or "" if there is none. It fills in by.source.
+func (a *app) findInterruptedRestore(ctx context.Context, name string, by *pendingRestore) (pack string, err error) {
 	c, err := a.connect(ctx, nil)
 	if err != nil {
 		return "", err
 	}
-	defer closing(c, &err)
-	i, _, err := a.find(ctx, c, host{name: name, slot: -1})
+	defer closeKeepingError(c, &err)
+	i, _, err := a.findInstance(ctx, c, instanceRef{name: name, slot: -1})
 	if err != nil {
-		if a.codeOf(err) == api.ExitNotFound {
+		if a.exitCode(err) == api.ExitNotFound {
 			err = nil
 		}
 		return "", err
 	}
-	if f, waits := fillerOf(i); waits && f.command == by.command && f.source != "" {
+	if f, waits := pendingRestoreOf(i); waits && f.command == by.command && f.source != "" {
 		*by = f
 		return i.Pack, nil
 	}
-	return "", nil // findDeleted says that the name is taken
+	return "", nil // findDeleted reports that the name is taken
 }
 
-// lastMinutes is how long a machine may take to end, and a little more.
-const lastMinutes = 130 * time.Second
+// shutdownWait is a little longer than a VM may take to shut down.
+const shutdownWait = 130 * time.Second
 
-// left says whether h means the instance that had these volumes.
-func (h host) left(v leftVolumes) bool {
+// ownedVolumes reports whether h names the instance that had these volumes.
+func (h instanceRef) ownedVolumes(v deletedVolumes) bool {
 	id := v.ID[:strings.LastIndexByte(v.ID, '-')]
 	return (v.Name == h.name || id == h.name) && (h.slot < 0 || v.Slot == h.slot)
 }
 
-// findDeleted finds the volumes that h means. There must be no instance of the new name.
-func (a *app) findDeleted(ctx context.Context, h host, name string) (found leftVolumes, err error) {
+// findDeleted finds the volumes of the deleted instance h. It fails if an instance called name
+// exists.
+func (a *app) findDeleted(ctx context.Context, h instanceRef, name string) (found deletedVolumes, err error) {
 	c, err := a.connect(ctx, nil)
 	if err != nil {
 		return found, err
 	}
-	defer closing(c, &err)
-	if _, _, err := a.find(ctx, c, host{name: name, slot: -1}); err == nil {
-		return found, cli.Errorf(api.ExitUsage, "there is an instance %s already", name).
+	defer closeKeepingError(c, &err)
+	if _, _, err := a.findInstance(ctx, c, instanceRef{name: name, slot: -1}); err == nil {
+		return found, cli.Errorf(api.ExitUsage, "instance %s already exists", name).
 			Hint("if a restore of it was interrupted, the nodes have finished it: form status %s", name).
-			Hint("another name for the old one: form restore --deleted %s --name NEW", h.name)
-	} else if a.codeOf(err) != api.ExitNotFound {
+			Hint("to restore under another name: form restore --deleted %s --name %[1]s-old", h.name)
+	} else if a.exitCode(err) != api.ExitNotFound {
 		return found, err
 	}
 	task := a.p.Start("looking for the volumes of " + h.name)
 	defer task.Done()
-	var all []leftVolumes
+	var all []deletedVolumes
 	began := time.Now()
-	// Right after the deletion its machine may still be ending: a database takes its time.
+	// Right after the deletion, the VM may still be shutting down; a database can be slow.
 	err = poll(ctx, func() (done bool, err error) {
-		all, err = a.surveyLeft(ctx, c, surveyTime)
-		return time.Since(began) > lastMinutes || slices.ContainsFunc(all, h.left), err
+		all, err = a.surveyDeleted(ctx, c, surveyTimeout)
+		return time.Since(began) > shutdownWait || slices.ContainsFunc(all, h.ownedVolumes), err
 	})
 	if err != nil {
 		return found, err
 	}
 	var others []string
 	for _, v := range all {
-		if h.left(v) {
+		if h.ownedVolumes(v) {
 			if v.Pack == "" {
-				return found, cli.Errorf(api.ExitFailed, "the pack of %s is not known", h.name)
+				return found, cli.Errorf(api.ExitFailed, "the pack of %s is unknown", h.name)
 			}
 			if v.Since != nil {
-				a.p.Note("taking the volumes of %s, deleted at %s; for another instance of this name, give its ID and --name", v.ID, v.Since.Format(time.RFC3339))
+				a.p.Note("using the volumes of %s, deleted at %s; for another instance of this name, pass its ID and --name", v.ID, v.Since.Format(time.RFC3339))
 			}
 			return v, nil
 		}
-		others = append(others, fmt.Sprintf("%s/%d on %s", v.Name, v.Slot, a.node(v.node)))
+		others = append(others, fmt.Sprintf("%s/%d on %s", v.Name, v.Slot, a.nodeName(v.node)))
 	}
-	e := cli.Errorf(api.ExitNotFound, "no node that answers has volumes of a deleted instance %s", h.name)
+	e := cli.Errorf(api.ExitNotFound, "no reachable node has volumes of a deleted instance %s", h.name)
 	if len(others) > 0 {
-		e = e.Hint("there are those of %s", strings.Join(others[:min(len(others), 10)], ", "))
+		e = e.Hint("volumes exist for %s", strings.Join(others[:min(len(others), 10)], ", "))
 	}
-	return found, e.Hint("a backup needs no node: form restore FILE")
+	return found, e.Hint("if you have a backup, pass its file to form restore instead")
 }

@@ -29,8 +29,8 @@ import (
 	settings "github.com/formthefog/formation/store/run"
 )
 
-// dataHome is a home whose daemon keeps real volumes and checkpoints, of fake machines. It
-// runs the instance web.
+// dataHome is a home whose daemon keeps real volumes and checkpoints for fake VMs. It runs the
+// instance web.
 type dataHome struct {
 	*home
 	vms  *fogvm.Manager
@@ -38,7 +38,7 @@ type dataHome struct {
 
 	mu       sync.Mutex
 	steps    int    // so far
-	cutAt    int    // the first step that fails; 0: none
+	cutAt    int    // the first step that fails; 0 means none
 	whenRead func() // called once, while a guest's changes are read
 }
 
@@ -90,8 +90,8 @@ func newDataHome(t *testing.T, shipFlags ...string) *dataHome {
 	return h
 }
 
-// cut has the network fail from the nth step on, counted from now; 0 mends it. It returns how
-// many steps there were since the last call.
+// cut makes the network fail from the nth step on, counted from now; 0 repairs it. It returns the
+// number of steps since the last call.
 func (h *dataHome) cut(n int) (steps int) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
@@ -108,7 +108,7 @@ func (h *dataHome) step() error {
 	return nil
 }
 
-// request has two steps: it may be lost, and so may its answer.
+// request counts two steps, because both the request and its reply may be lost.
 func (h *dataHome) request(do func() error) error {
 	if err := h.step(); err != nil {
 		return err
@@ -130,7 +130,7 @@ func (h *dataHome) named(name string) (spec crdt.Spec) {
 	return spec
 }
 
-// reconcile returns once each replica runs as its spec says.
+// reconcile returns once each replica matches its spec.
 func (h *dataHome) reconcile() error {
 	var want []fogvm.VM
 	var claims []crdt.Claim
@@ -172,7 +172,7 @@ func (h *dataHome) checkpoint(vm string, r api.CheckpointRequest) error {
 	return h.vms.DropCheckpoint(vm, r.Name)
 }
 
-// stepWriter makes a step of each write.
+// stepWriter counts each write as a step.
 type stepWriter struct {
 	h  *dataHome
 	to io.Writer
@@ -208,8 +208,8 @@ func (h *dataHome) serveVolumes(ctx context.Context, _ peer.ID, c net.Conn) {
 	}
 }
 
-// serveChanges is a guest in which two files were changed. A cut after the first leaves a
-// valid tar stream.
+// serveChanges acts as a guest with two changed files. A cut after the first leaves a valid tar
+// stream.
 func (h *dataHome) serveChanges(_ context.Context, _ peer.ID, c net.Conn) {
 	defer c.Close()
 	var r api.ExecRequest

@@ -15,9 +15,8 @@ import (
 	storerun "github.com/formthefog/formation/store/run"
 )
 
-// A restore of a deleted instance that was interrupted at any moment is finished by the same
-// command, and by no other.
-func TestInterruptedRestoreGoesOn(t *testing.T) {
+// An interrupted restore of a deleted instance is finished by the same command, and by no other.
+func TestInterruptedRestoreResumes(t *testing.T) {
 	h := newHome(t)
 	h.daemon.listen(t)
 	h.daemon.word = api.StatusSuccess
@@ -29,7 +28,7 @@ func TestInterruptedRestoreGoesOn(t *testing.T) {
 		t.Fatal(err)
 	}
 	h.daemon.left = []api.LeftVolumes{{ID: "gone-0", Name: "db", Pack: pack}}
-	// The node runs what it is told, and the user's machine loses power before the last step.
+	// The node runs the instance, and the user's machine loses power before the last step.
 	h.daemon.status = func(v *crdt.View, s crdt.Spec) (string, string) {
 		claim := crdt.Claim{Instance: s.ID, Owner: s.Owner, Phase: crdt.ClaimRunning, Ready: true, Generation: s.Generation, SpecGeneration: s.Generation, Pack: s.Pack}
 		if s.Env[guest.VolumesVariable] != "" {
@@ -50,7 +49,7 @@ func TestInterruptedRestoreGoesOn(t *testing.T) {
 		t.Errorf("its status will name %q", got)
 	}
 
-	h.daemon.refusal, h.daemon.left, h.daemon.checkpoints = nil, nil, nil // they are promised to the new machine
+	h.daemon.refusal, h.daemon.left, h.daemon.checkpoints = nil, nil, nil // the volumes are reserved for the new VM
 	if code, _, talk := h.form("clone", "db", "db"); code == api.ExitOK || !strings.Contains(talk, "there is an instance db already") {
 		t.Errorf("another command: %d %s", code, talk)
 	}

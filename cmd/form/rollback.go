@@ -16,18 +16,18 @@ import (
 	"github.com/formthefog/formation/store"
 )
 
-func newRollback(a *app) *cobra.Command {
+func newManageRollbackCommand(a *app) *cobra.Command {
 	var wait string
 	var volumes bool
 	c := &cobra.Command{
-		Use: "rollback INSTANCE [N]", Short: "go back to the pack before, with its disk",
-		Long: `Has an instance run its former pack again, or the one N releases ago, on the disks
-that the replicas had with it. The present disks are set aside for a week, so a second
-rollback undoes the first. What form commit made of changes by hand goes back to the pack
-before them, on empty disks: the former ones have the changes.
+		Use: "rollback INSTANCE [N]", Short: "return to the previous pack and its disk",
+		Long: `Returns an instance to its previous pack, or to the pack from N releases ago, with the disks
+that the replicas had then. The current disks are set aside for a week, so a second rollback
+undoes the first. Rolling back a commit uses empty disks, because the old disks contain the
+committed changes.
 
-Volumes stay as they are. With --volumes they have again what they had when the program of
-that release ended, as far as the node kept it; their present content becomes a checkpoint.`,
+Volumes do not change, unless you add --volumes. They then return to their content at the end
+of that release, if the node still has it. Their current content becomes a checkpoint.`,
 		Example: `  form manage rollback web --wait
   form manage rollback web 2
   form manage rollback db --volumes`,
@@ -37,7 +37,7 @@ that release ended, as far as the node kept it; their present content becomes a 
 			if len(args) == 2 {
 				n, err := strconv.Atoi(args[1])
 				if err != nil || n < 1 {
-					return cli.Errorf(api.ExitUsage, "%q is no number of releases to go back", args[1]).Hint("the one before: form manage rollback %s", args[0])
+					return cli.Errorf(api.ExitUsage, "%q is not a valid number of releases", args[1]).Hint("to go back one release: form manage rollback %s", args[0])
 				}
 				back = n
 			}
@@ -49,19 +49,19 @@ that release ended, as far as the node kept it; their present content becomes a 
 	}
 	c.Flags().StringVar(&wait, "wait", "", "stay until it is ready; --wait=all: until every replica is")
 	c.Flags().Lookup("wait").NoOptDefVal = waitReady
-	c.Flags().BoolVar(&volumes, "volumes", false, "go back with the volumes too")
+	c.Flags().BoolVar(&volumes, "volumes", false, "roll back the volumes too")
 	return c
 }
 
 func (a *app) runRollback(ctx context.Context, arg string, back int, wait string, volumes bool) (err error) {
 	var i api.Instance
-	var disks survey
-	err = a.withWhole(ctx, arg, func(c *swarm.Conn, found api.Instance) (err error) {
-		if err := a.mine(found); err != nil {
+	var disks diskSurvey
+	err = a.withWholeInstance(ctx, arg, func(c *swarm.Conn, found api.Instance) (err error) {
+		if err := a.requireOwner(found); err != nil {
 			return err
 		}
 		i = found
-		disks, err = a.surveyDisks(ctx, c, i, true, surveyTime)
+		disks, err = a.surveyDisks(ctx, c, i, true, surveyTimeout)
 		return err
 	})
 	if err != nil {
@@ -70,7 +70,7 @@ func (a *app) runRollback(ctx context.Context, arg string, back int, wait string
 	var former []nodeDisk
 	var parents []string
 	err = a.withStore(ctx, func(s *store.Store) error {
-		parents = ancestors(ctx, s, i.Pack)
+		parents = commitAncestors(ctx, s, i.Pack)
 		former = formerReleases(ctx, s, disks.disks, i.Pack)
 		return ctx.Err()
 	})
@@ -84,55 +84,54 @@ func (a *app) runRollback(ctx context.Context, arg string, back int, wait string
 	case back <= len(parents):
 		pack = parents[back-1]
 	default:
-		return cli.Errorf(api.ExitNotFound, "%s has no disk of a release that is %d back", i.Name, back).
-			Hint("what is kept: form manage disk ls %s", i.Name).
-			Hint("a pack that you know, with empty disks: form manage update %s CID --new-disk", i.Name)
+		return cli.Errorf(api.ExitNotFound, "%s has no disk from %d releases ago", i.Name, back).
+			Hint("to list the disks: form manage disk ls %s", i.Name).
+			Hint("to run an earlier pack with empty disks, add its CID to: form manage update %s --new-disk", i.Name)
 	}
 	if volumes {
-		if err := a.returnVolumes(ctx, i, lastVolumes(disks.disks, pack)); err != nil {
+		if err := a.scheduleVolumeRollback(ctx, i, latestCheckpoints(disks.disks, pack)); err != nil {
 			return err
 		}
 		defer func() {
 			if err != nil {
-				err = errors.Join(err, a.keepVolumes(context.WithoutCancel(ctx), i, pack))
+				err = errors.Join(err, a.undoVolumeRollback(context.WithoutCancel(ctx), i, pack))
 			}
 		}()
 	}
 	if disk != "" && !slices.Contains(parents, pack) {
-		if err := a.diskIsHere(i, former[back-1], disks.disks); err != nil {
+		if err := a.checkDiskUsable(i, former[back-1], disks.disks); err != nil {
 			return err
 		}
 		return a.runDiskRestore(ctx, i.Name, diskRestoreOptions{disk: disk, wait: wait})
 	}
-	if disk != "" { // what is to be undone was done on it
-		a.p.Note("the disks begin anew, without what was changed by hand; those with it are kept for a week: form manage disk restore %s %s", i.Name, disk)
+	if disk != "" { // this disk contains the changes to undo
+		a.p.Note("the replicas get empty disks, without the manual changes; the disks with those changes are kept for a week: form manage disk restore %s %s", i.Name, disk)
 	}
 	return a.runUpdate(ctx, i.Name, pack, shipOptions{update: true, newDisk: true, hold: defaultHold, wait: wait, given: func(string) bool { return false }})
 }
 
-// diskIsHere refuses to go back to a release whose latest disk is not where the instance runs:
-// an older one of that release may be there, and nobody would know. Of several replicas one
-// disk is enough.
-func (a *app) diskIsHere(i api.Instance, latest nodeDisk, all []nodeDisk) error {
+// checkDiskUsable refuses a rollback if the release's latest disk is not on the node that runs the
+// instance. Otherwise an older disk of that release could be restored unnoticed. With several
+// replicas, one usable disk is enough.
+func (a *app) checkDiskUsable(i api.Instance, latest nodeDisk, all []nodeDisk) error {
 	var older *nodeDisk
 	for _, d := range all {
-		if d.Name == latest.Name && d.State == api.DiskAside && d.usable(i) && (older == nil || compareTimes(d.Since, older.Since) > 0) {
+		if d.Name == latest.Name && d.State == api.DiskAside && d.isUsable(i) && (older == nil || compareTimes(d.Since, older.Since) > 0) {
 			older = &d
 		}
 	}
-	if latest.usable(i) || older != nil && i.Desired.Replicas > 1 {
+	if latest.isUsable(i) || older != nil && i.Desired.Replicas > 1 {
 		return nil
 	}
-	err := cli.Errorf(api.ExitFailed, "the disk of that release is on %s, and %s runs on another node now", a.node(latest.Node), i.Name)
+	err := cli.Errorf(api.ExitFailed, "the disk of that release is on %s, but %s runs on another node now", a.nodeName(latest.Node), i.Name)
 	if older != nil {
-		err.Hint("there is an older one where it runs, set aside at %s: form manage disk restore %s %s", older.Since.Local().Format(time.DateTime), i.Name, latest.Name)
+		err.Hint("the current node has an older disk, set aside at %s: form manage disk restore %s %s", older.Since.Local().Format(time.DateTime), i.Name, latest.Name)
 	}
-	return err.Hint("or go back to the pack with an empty disk; the present one is kept for a week: form manage update %s %s --new-disk", i.Name, latest.Pack)
+	return err.Hint("or return to the pack with an empty disk; the current disk is kept for a week: form manage update %s %s --new-disk", i.Name, latest.Pack)
 }
 
-// ancestors are the packs that a pack was made from by form commit, the latest first, as
-// far as they are here.
-func ancestors(ctx context.Context, s *store.Store, pack string) (out []string) {
+// commitAncestors returns a pack's chain of parents, newest first, as far as s has them.
+func commitAncestors(ctx context.Context, s *store.Store, pack string) (out []string) {
 	id, err := cid.Decode(pack)
 	for err == nil && len(out) < 1000 {
 		var root *store.Root
@@ -145,16 +144,16 @@ func ancestors(ctx context.Context, s *store.Store, pack string) (out []string) 
 	return out
 }
 
-// formerReleases are the formerDisks that rollback counts: not those of commits that were made
-// from the present pack.
+// formerReleases returns the formerDisks that form manage rollback counts. It omits the disks of
+// commits that descend from the current pack.
 func formerReleases(ctx context.Context, s *store.Store, all []nodeDisk, present string) []nodeDisk {
 	return slices.DeleteFunc(formerDisks(all, present), func(d nodeDisk) bool {
-		return slices.Contains(ancestors(ctx, s, d.Pack), present)
+		return slices.Contains(commitAncestors(ctx, s, d.Pack), present)
 	})
 }
 
-// formerDisks are the disks that were set aside, one for each former release, the latest
-// first. One that the present pack ran with is of no other release.
+// formerDisks returns one set-aside disk for each earlier pack, newest first. It omits disks of the
+// current pack.
 func formerDisks(all []nodeDisk, present string) []nodeDisk {
 	aside := slices.DeleteFunc(slices.Clone(all), func(d nodeDisk) bool { return d.State != api.DiskAside || d.Pack == "" || d.Pack == present })
 	slices.SortStableFunc(aside, func(x, y nodeDisk) int { return -compareTimes(x.Since, y.Since) })

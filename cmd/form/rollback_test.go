@@ -8,8 +8,7 @@ import (
 	"github.com/formthefog/formation/cmd/internal/api"
 )
 
-// The volumes of a release are those of the latest checkpoint from its time.
-func TestVolumesOfARelease(t *testing.T) {
+func TestLatestCheckpointsOfARelease(t *testing.T) {
 	at := func(hour int) *time.Time {
 		at := time.Date(2026, 1, 1, hour, 0, 0, 0, time.UTC)
 		return &at
@@ -21,14 +20,13 @@ func TestVolumesOfARelease(t *testing.T) {
 		checkpoint(0, "early", "v1", 1), checkpoint(0, "last", "v1", 3), checkpoint(0, "hour", "v1", 2), checkpoint(0, "later", "v2", 4),
 		checkpoint(1, "other", "v1", 2), checkpoint(2, "unknown", "", 2), {Disk: api.Disk{Slot: 3, Pack: "v1", State: api.DiskAside, Since: at(9)}},
 	}
-	got := lastVolumes(all, "v1")
-	if len(got) != 2 || got[0].Name != "last" || got[1].Name != "other" || len(lastVolumes(all, "")) != 0 {
+	got := latestCheckpoints(all, "v1")
+	if len(got) != 2 || got[0].Name != "last" || got[1].Name != "other" || len(latestCheckpoints(all, "")) != 0 {
 		t.Errorf("%+v", got)
 	}
 }
 
-// Going back N releases counts packs that differ, the latest first, whichever replica had
-// the disk.
+// Going back N releases counts distinct packs, newest first, whichever replica had the disk.
 func TestFormerDisks(t *testing.T) {
 	disk := func(name, pack, state string, hour int) nodeDisk {
 		at := time.Date(2026, 1, 1, hour, 0, 0, 0, time.UTC)

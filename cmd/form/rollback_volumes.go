@@ -9,8 +9,8 @@ import (
 	"github.com/formthefog/formation/cmd/internal/api"
 )
 
-// lastVolumes are the latest checkpoints, by replica, that were made while a pack ran.
-func lastVolumes(all []nodeDisk, pack string) map[int]nodeDisk {
+// latestCheckpoints returns, by slot, the latest checkpoint that was made while pack ran.
+func latestCheckpoints(all []nodeDisk, pack string) map[int]nodeDisk {
 	out := map[int]nodeDisk{}
 	for _, d := range all {
 		last, found := out[d.Slot]
@@ -21,40 +21,40 @@ func lastVolumes(all []nodeDisk, pack string) map[int]nodeDisk {
 	return out
 }
 
-// returnVolumes has each replica find in its volumes, at its next start, what a checkpoint
-// has. All of them or none.
-func (a *app) returnVolumes(ctx context.Context, i api.Instance, to map[int]nodeDisk) error {
-	return a.withWhole(ctx, i.Name, func(c *swarm.Conn, i api.Instance) error {
+// scheduleVolumeRollback makes each replica use its checkpoint at its next start. It succeeds for
+// all replicas or for none.
+func (a *app) scheduleVolumeRollback(ctx context.Context, i api.Instance, to map[int]nodeDisk) error {
+	return a.withWholeInstance(ctx, i.Name, func(c *swarm.Conn, i api.Instance) error {
 		for _, r := range i.Replicas {
 			if to[r.Slot].Name == "" || to[r.Slot].Node != r.Node {
-				return cli.Errorf(api.ExitNotFound, "no checkpoint of %s/%d is left from the time of that release", i.Name, r.Slot).
-					Hint("what there is: form checkpoint ls %s", i.Name).
-					Hint("go back and leave the volumes as they are: without --volumes")
+				return cli.Errorf(api.ExitNotFound, "no checkpoint of %s/%d remains from that release", i.Name, r.Slot).
+					Hint("to list the checkpoints: form checkpoint ls %s", i.Name).
+					Hint("to roll back without changing the volumes, omit --volumes")
 			}
 		}
 		for n, r := range i.Replicas {
-			if err := a.checkpoint(ctx, c, i, r, api.CheckpointRequest{Verb: api.CheckpointReturn, Name: to[r.Slot].Name}); err != nil {
+			if err := a.requestCheckpoint(ctx, c, i, r, api.CheckpointRequest{Verb: api.CheckpointReturn, Name: to[r.Slot].Name}); err != nil {
 				i.Replicas = i.Replicas[:n] // another restore may be under way in the others
-				return errors.Join(err, a.leaveVolumes(context.WithoutCancel(ctx), c, i))
+				return errors.Join(err, a.cancelVolumeRollback(context.WithoutCancel(ctx), c, i))
 			}
 		}
 		return nil
 	})
 }
 
-// keepVolumes takes that back, unless the instance is to run the pack by now.
-func (a *app) keepVolumes(ctx context.Context, i api.Instance, pack string) error {
-	return a.withWhole(ctx, i.Name, func(c *swarm.Conn, i api.Instance) error {
+// undoVolumeRollback cancels scheduleVolumeRollback, unless the instance has switched to pack.
+func (a *app) undoVolumeRollback(ctx context.Context, i api.Instance, pack string) error {
+	return a.withWholeInstance(ctx, i.Name, func(c *swarm.Conn, i api.Instance) error {
 		if i.Pack == pack {
 			return nil
 		}
-		return a.leaveVolumes(ctx, c, i)
+		return a.cancelVolumeRollback(ctx, c, i)
 	})
 }
 
-func (a *app) leaveVolumes(ctx context.Context, c *swarm.Conn, i api.Instance) (err error) {
+func (a *app) cancelVolumeRollback(ctx context.Context, c *swarm.Conn, i api.Instance) (err error) {
 	for _, r := range i.Replicas {
-		err = errors.Join(err, a.checkpoint(ctx, c, i, r, api.CheckpointRequest{Verb: api.CheckpointReturn}))
+		err = errors.Join(err, a.requestCheckpoint(ctx, c, i, r, api.CheckpointRequest{Verb: api.CheckpointReturn}))
 	}
 	return err
 }

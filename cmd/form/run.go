@@ -25,7 +25,7 @@ import (
 	storerun "github.com/formthefog/formation/store/run"
 )
 
-// taskStartLimit bounds the wait for a task's machine, the transfer of its pack included.
+// taskStartLimit limits the wait for a task's VM, including the transfer of its pack.
 const taskStartLimit = 30 * time.Minute
 
 type taskOptions struct {
@@ -34,34 +34,34 @@ type taskOptions struct {
 	noTTY              bool
 }
 
-// taskRequest is what form run was asked for, checked.
+// taskRequest is the validated input of form run.
 type taskRequest struct {
 	source       api.Instance
 	argv         []string
 	exec         execOptions
-	memory, disk uint64      // 0: the default
+	memory, disk uint64      // 0 means the default
 	pack         cid.Cid     // of --pack
-	root         *store.Root // nil: the instance's own pack
+	root         *store.Root // nil means the instance's own pack
 }
 
-func newRun(a *app) *cobra.Command {
+func newRunCommand(a *app) *cobra.Command {
 	var o taskOptions
 	c := &cobra.Command{
-		Use: "run INSTANCE -- COMMAND [ARG...]", Short: "run a single task in a fresh machine of an instance's pack",
-		Long: `Starts a machine from the instance's pack, runs the command in the place of the
-entrypoint, and removes the machine. The exit code is the command's.
+		Use: "run INSTANCE -- COMMAND [ARG...]", Short: "run a one-off task in a new VM from an instance's pack",
+		Long: `Starts a VM from the instance's pack, runs the command instead of the entrypoint, and removes
+the VM. form exits with the command's exit code.
 
-The command has the instance's variables, secrets, user and working folder, and
-reaches other instances by the same names. It has none of the data in the
-instance's volumes, and gets none of its traffic. The instance may be stopped.
+The command gets the instance's variables, secrets, user and working folder, and reaches other
+instances by the same names. It gets neither the data in the instance's volumes nor its
+traffic. The instance may be stopped.
 
-The command runs at most once. It ends when form ends.`,
+The command runs at most once, and ends when form ends.`,
 		Example: `  form run web -- rails console
   form run web --pack . -- rails db:migrate && form ship
   form run web --quiet --timeout 1h -e DAYS=30 -- ./clean-up`,
 		Args: argsBetween(2, -1, "an INSTANCE and a COMMAND"),
 		RunE: func(cmd *cobra.Command, args []string) error {
-			// Without the dashes, form would take flags of the command, such as -e, for its own.
+			// Without the dashes, form would parse the command's flags, such as -e, as its own.
 			if cmd.ArgsLenAtDash() != 1 {
 				return cli.Errorf(api.ExitUsage, "put -- between the instance and the command").
 					Hint("form run %s -- %s", args[0], strings.Join(args[1:], " "))
@@ -70,11 +70,11 @@ The command runs at most once. It ends when form ends.`,
 		},
 	}
 	f := c.Flags()
-	f.StringVar(&o.pack, "pack", "", "use this folder, CID or image, as form ship takes it (default: the instance's pack)")
-	f.StringArrayVarP(&o.env, "env", "e", nil, "K=V to add to its environment (repeatable)")
+	f.StringVar(&o.pack, "pack", "", "use this folder, CID or image, as in form ship (default: the instance's pack)")
+	f.StringArrayVarP(&o.env, "env", "e", nil, "set an environment variable: K=V (repeatable)")
 	f.StringVar(&o.memory, "memory", "", "memory, such as 2G (default: the instance's, or that of --pack)")
-	f.StringVar(&o.disk, "disk", "", "size of its disk, such as 20G (default: the pack's; 5G at most if the instance has volumes)")
-	f.BoolVarP(&o.noTTY, "no-tty", "T", false, "give it no terminal, even if form has one")
+	f.StringVar(&o.disk, "disk", "", "disk size, such as 20G (default: the pack's; at most 5G if the instance has volumes)")
+	f.BoolVarP(&o.noTTY, "no-tty", "T", false, "do not allocate a terminal, even if form has one")
 	return c
 }
 
@@ -99,20 +99,20 @@ func (a *app) runTask(ctx context.Context, name string, argv []string, o taskOpt
 	pipe := make(chan os.Signal, 1)
 	signal.Notify(pipe, syscall.SIGPIPE)
 	defer signal.Stop(pipe)
-	if !signal.Ignored(syscall.SIGHUP) { // as under nohup
+	if !signal.Ignored(syscall.SIGHUP) { // nohup ignores it
 		var stop context.CancelFunc
 		ctx, stop = signal.NotifyContext(ctx, syscall.SIGHUP)
 		defer stop()
 	}
-	return a.withWhole(ctx, name, func(c *swarm.Conn, i api.Instance) (err error) {
-		if err := a.mine(i); err != nil {
+	return a.withWholeInstance(ctx, name, func(c *swarm.Conn, i api.Instance) (err error) {
+		if err := a.requireOwner(i); err != nil {
 			return err
 		}
 		if task, ok := guest.ParseTask(i.Spec.Env); ok {
 			return cli.Errorf(api.ExitUsage, "%s is a task itself", i.Name).Hint("name the instance that it belongs to: %s", task.Source)
 		}
 		if r.source = i; o.pack != "" {
-			if err := a.withStore(ctx, func(s *store.Store) error { return a.handTaskPack(ctx, s, o.pack, &r) }); err != nil {
+			if err := a.withStore(ctx, func(s *store.Store) error { return a.pushTaskPack(ctx, s, o.pack, &r) }); err != nil {
 				return err
 			}
 		}
@@ -128,7 +128,7 @@ func (a *app) runTask(ctx context.Context, name string, argv []string, o taskOpt
 	})
 }
 
-// parseTaskSize reads a size as a Formfile has it: a bare number is in the given unit.
+// parseTaskSize parses a size as in a Formfile: a bare number is in the given unit.
 func parseTaskSize(flag, text, unit string, least, most config.Size) (uint64, error) {
 	if text == "" {
 		return 0, nil
@@ -146,8 +146,8 @@ func parseTaskSize(flag, text, unit string, least, most config.Size) (uint64, er
 	return uint64(size), nil
 }
 
-// handTaskPack builds or finds the pack of --pack, and has a node fetch it.
-func (a *app) handTaskPack(ctx context.Context, s *store.Store, arg string, r *taskRequest) (err error) {
+// pushTaskPack builds or finds the pack of --pack, and makes a node fetch it.
+func (a *app) pushTaskPack(ctx context.Context, s *store.Store, arg string, r *taskRequest) (err error) {
 	o := shipOptions{name: r.source.Name, id: r.source.ID, given: func(string) bool { return false }}
 	draft, err := a.packToShip(ctx, s, arg, o)
 	if err != nil {
@@ -157,7 +157,7 @@ func (a *app) handTaskPack(ctx context.Context, s *store.Store, arg string, r *t
 	if err != nil {
 		return err
 	}
-	defer closing(c, &err)
+	defer closeKeepingError(c, &err)
 	if r.pack, err = a.completePack(ctx, c, s, draft, o); err != nil {
 		return err
 	}
@@ -167,7 +167,7 @@ func (a *app) handTaskPack(ctx context.Context, s *store.Store, arg string, r *t
 	if err := a.inheritProject(ctx, c, s, r); err != nil {
 		return err
 	}
-	return a.hand(ctx, c, r.pack)
+	return a.pushPack(ctx, c, r.pack)
 }
 
 // inheritProject gives the next image of a compose service the names, user and working folder of
@@ -202,14 +202,14 @@ var errTaskContested = errors.New("the task's instance was changed before the co
 func (a *app) attemptTask(ctx context.Context, c *swarm.Conn, r taskRequest, reuse bool) error {
 	t, err := a.signTask(ctx, c, r, reuse)
 	if err != nil {
-		return cannotSign("start a task of "+r.source.Name, r.source.Name, err)
+		return explainSignError("start a task of "+r.source.Name, r.source.Name, err)
 	}
-	// A submission that fails may have arrived all the same.
+	// A submission that returns an error may still have arrived.
 	defer func() {
 		ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), 30*time.Second)
 		defer cancel()
 		if err := a.releaseTask(ctx, c, t.spec.ID, t.ID); err != nil {
-			a.p.Warn("the task's machine was not removed: %v\nhint: a later form run removes it, or: form rm %s", err, t.spec.Name)
+			a.p.Warn("the task's VM was not removed: %v\nhint: a later form run removes it; to remove it now: form rm %s", err, t.spec.Name)
 		}
 	}()
 	if _, err := c.API().Submit(ctx, t.statements); err != nil {
@@ -223,23 +223,23 @@ func (a *app) attemptTask(ctx context.Context, c *swarm.Conn, r taskRequest, reu
 		return err
 	}
 	r.exec.task, i.Name = t.ID, r.source.Name
-	err = a.runExec(ctx, c, i, host{slot: -1}, r.argv, r.exec)
+	err = a.runExec(ctx, c, i, instanceRef{slot: -1}, r.argv, r.exec)
 	var status cli.ExitStatus
 	if err == nil || errors.As(err, &status) || ctx.Err() != nil {
 		return err
 	}
-	return cli.Errorf(a.codeOf(err), "the task of %s did not finish: %w", r.source.Name, err).
-		Hint("form does not repeat it; check whether it has done part of its work before you run it again")
+	return cli.Errorf(a.exitCode(err), "the task of %s did not finish: %w", r.source.Name, err).
+		Hint("form does not retry it; before you run it again, check whether it did part of its work")
 }
 
-// awaitTask waits until a machine is ready for the command. The instance that it returns has
-// only that replica, so that the command is never sent to a second one.
+// awaitTask waits until a VM is ready for the command. The instance that it returns has only that
+// replica, so that the command is never sent to a second one.
 func (a *app) awaitTask(ctx context.Context, c *swarm.Conn, t signedTask) (i api.Instance, err error) {
 	progress := a.p.Start("starting " + t.spec.Name)
 	defer progress.Done()
-	var keeper *secretKeeper
+	var keeper *secretDelivery
 	if t.Secrets > 0 {
-		keeper = &secretKeeper{a: a, conn: c}
+		keeper = &secretDelivery{a: a, conn: c}
 	}
 	judge := failureJudge{begun: time.Now()}
 	err = poll(ctx, func() (bool, error) {
@@ -249,7 +249,7 @@ func (a *app) awaitTask(ctx context.Context, c *swarm.Conn, t signedTask) (i api
 		if now, _ := guest.ParseTask(i.Spec.Env); t.reused && (now.ID != t.ID || i.Generation != t.spec.Generation) {
 			return false, errTaskContested
 		}
-		if _, err := keeper.look(ctx, i); err != nil {
+		if _, err := keeper.update(ctx, i); err != nil {
 			return false, err
 		}
 		for _, r := range i.Replicas {
@@ -259,9 +259,9 @@ func (a *app) awaitTask(ctx context.Context, c *swarm.Conn, t signedTask) (i api
 			}
 		}
 		reason := cmp.Or(i.Reason, "no node has started it")
-		if judge.failed(i, i.Pack, time.Now()) || time.Since(judge.begun) > taskStartLimit {
-			return false, cli.Errorf(api.ExitFailed, "the task's machine did not start, and the command has not run: %s", reason).
-				Hint("a task needs room on a node of this version: see form node ls, or ask for less with --memory and --disk")
+		if judge.hasFailed(i, i.Pack, time.Now()) || time.Since(judge.begun) > taskStartLimit {
+			return false, cli.Errorf(api.ExitFailed, "the task's VM did not start, and the command has not run: %s", reason).
+				Hint("a task needs free capacity on an up-to-date node; check form node ls, or ask for less with --memory and --disk")
 		}
 		progress.Title("starting " + t.spec.Name + ": " + reason)
 		return false, nil

@@ -21,17 +21,17 @@ import (
 	"github.com/formthefog/formation/fogvm/reconcile/plan"
 )
 
-// taskDeletions is how many instances an owner may have deleted before tasks stop adding to
-// them. The state keeps each deletion for good and has room for about 20,000, which a task a
-// minute would fill in two weeks. From here on a finished task's instance stays idle, without
-// replicas or secrets, and a later task reuses it. Tests lower the number.
+// taskDeletions is the number of deleted instances from which an owner's tasks stop deleting
+// theirs. The shared state keeps every deletion and has room for about 20,000, which one task a
+// minute would fill in two weeks. From this number on, a finished task's instance stays idle,
+// without replicas or secrets, and a later task reuses it. Tests lower the number.
 var taskDeletions = 1000
 
 const (
-	maxIdleTasks = 16 // of one instance
+	maxIdleTasks = 16 // per instance
 	// taskReuseTries is how often a task competes for an idle instance before it makes a new one.
 	taskReuseTries = 5
-	// taskDisk bounds the default disk where the instance's size includes volumes.
+	// taskDisk limits a task's default disk size when the instance's size includes volumes.
 	taskDisk = 5 << 30
 )
 
@@ -43,7 +43,8 @@ type signedTask struct {
 	reused     bool
 }
 
-// taskOf reads the task from an instance's variables and labels; false: it is an ordinary one.
+// taskOf reads the task from an instance's variables and labels. It returns false for other
+// instances.
 func taskOf(env, labels map[string]string) (guest.Task, bool) {
 	t, ok := guest.ParseTask(env)
 	return t, ok && labels[plan.TasksLabel] == plan.TasksRun
@@ -78,8 +79,8 @@ func makeTaskSpec(source crdt.Spec, t guest.Task, r taskRequest) crdt.Spec {
 		VCPU: source.VCPU, MemoryBytes: source.MemoryBytes, DiskBytes: source.DiskBytes, GPU: source.GPU,
 		Region: source.Region, Operators: source.Operators,
 	}
-	s.Env = edits{set: map[string]string{guest.TaskVariable: t.String()}, drop: []string{guest.VolumesVariable, guest.VolumesCommand}}.of(source.Env)
-	s.Labels = edits{set: map[string]string{plan.TasksLabel: plan.TasksRun}, drop: []string{plan.VolumesLabel}}.of(source.Labels)
+	s.Env = mapEdits{set: map[string]string{guest.TaskVariable: t.String()}, drop: []string{guest.VolumesVariable, guest.VolumesCommand}}.applyTo(source.Env)
+	s.Labels = mapEdits{set: map[string]string{plan.TasksLabel: plan.TasksRun}, drop: []string{plan.VolumesLabel}}.applyTo(source.Labels)
 	if r.root != nil {
 		s.Pack, s.VCPU, s.MemoryBytes, s.DiskBytes = r.pack.String(), r.root.Run.VCPU, r.root.Run.MemoryBytes, r.root.Run.DiskBytes
 	} else if source.Labels[plan.VolumesLabel] != "" {
@@ -92,7 +93,7 @@ func makeTaskSpec(source crdt.Spec, t guest.Task, r taskRequest) crdt.Spec {
 
 // signTask signs an instance for a task, with copies of the source's secrets.
 func (a *app) signTask(ctx context.Context, c *swarm.Conn, r taskRequest, reuse bool) (t signedTask, err error) {
-	au, err := a.author(ctx, c)
+	au, err := a.loadAuthor(ctx, c)
 	if err != nil {
 		return t, err
 	}
@@ -115,7 +116,7 @@ func (a *app) signTask(ctx context.Context, c *swarm.Conn, r taskRequest, reuse 
 	}
 	t.spec, _ = findSpec(au, id)
 	if !au.HasRoomForSecrets(id, secrets) {
-		return t, cli.Errorf(api.ExitFailed, "your instances have too many secrets for a copy of the %d of %s", len(secrets), source.Name).
+		return t, cli.Errorf(api.ExitFailed, "your instances have too many secrets to copy the %d of %s for a task", len(secrets), source.Name).
 			Hint("wait for other tasks to end, or delete instances that you do not need: form ls")
 	}
 	copies, err := a.openSecrets(secrets)
@@ -129,7 +130,7 @@ func (a *app) signTask(ctx context.Context, c *swarm.Conn, r taskRequest, reuse 
 
 // openSecrets decrypts secrets with the owner's key.
 func (a *app) openSecrets(secrets []crdt.Secret) ([]shipSecret, error) {
-	key, err := a.key()
+	key, err := a.openKey()
 	if err != nil {
 		return nil, err
 	}
@@ -143,9 +144,9 @@ func (a *app) openSecrets(secrets []crdt.Secret) ([]shipSecret, error) {
 	return out, nil
 }
 
-// releaseTask deletes a task's instance or makes it idle, unless another task has it by now.
+// releaseTask deletes a task's instance or makes it idle, unless another task has reused it.
 func (a *app) releaseTask(ctx context.Context, c *swarm.Conn, instance, task string) error {
-	au, err := a.author(ctx, c)
+	au, err := a.loadAuthor(ctx, c)
 	if err != nil {
 		return err
 	}
@@ -179,7 +180,7 @@ func signIdleTask(au *crdt.Author, instance string) (raws [][]byte, err error) {
 	return append(raws, more...), err
 }
 
-// sweepTasks releases the tasks of forms that were killed, and idle ones of deleted instances.
+// sweepTasks releases the tasks of killed form processes, and the idle tasks of deleted instances.
 func (a *app) sweepTasks(ctx context.Context, c *swarm.Conn, owner stmt.Key) error {
 	all, err := c.API().Instances(ctx, &owner)
 	if err != nil {
@@ -200,8 +201,8 @@ func (a *app) sweepTasks(ctx context.Context, c *swarm.Conn, owner stmt.Key) err
 	return errors.Join(errs...)
 }
 
-// isAbandoned says whether no form uses a task any more. Its guest reports that. Age counts only
-// if no guest runs, because a command may take days.
+// isAbandoned reports whether no form process uses a task any more. The task's guest detects that.
+// Age counts only if no guest runs, because a command may take days.
 func isAbandoned(i api.Instance, age time.Duration) bool {
 	reported := false
 	for _, r := range i.Replicas {
@@ -209,7 +210,7 @@ func isAbandoned(i api.Instance, age time.Duration) bool {
 		case r.Live == "dead" || r.Generation < i.Generation:
 		case strings.Contains(r.Reason, guest.TaskAbandoned):
 			reported = true
-		case r.Ready || r.ReadyAt != nil && rank(r) < notRunning:
+		case r.Ready || r.ReadyAt != nil && replicaRank(r) < notRunning:
 			return false
 		}
 	}

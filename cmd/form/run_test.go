@@ -63,9 +63,9 @@ func newTaskHome(t *testing.T) *taskHome {
 	if err := d.SetNode(t.Context(), crdt.Node{Addrs: d.addrs}); err != nil {
 		t.Fatal(err)
 	}
-	h.web = h.ships(crdt.Spec{Name: "web", Replicas: 2, Phase: crdt.PhaseStopped, DiskBytes: 500 << 30, Expose: []string{"80/tcp"},
+	h.web = h.addInstance(crdt.Spec{Name: "web", Replicas: 2, Phase: crdt.PhaseStopped, DiskBytes: 500 << 30, Expose: []string{"80/tcp"},
 		Env: map[string]string{"MODE": "live"}, Labels: map[string]string{plan.VolumesLabel: plan.VolumesKept, "disk": "ssd"}})
-	if code, _, talk := h.given(hunter, "secret", "set", "web", "DB", "--env"); code != 0 {
+	if code, _, talk := h.formWithStdin(hunter, "secret", "set", "web", "DB", "--env"); code != 0 {
 		t.Fatal(talk)
 	}
 	return h
@@ -130,7 +130,7 @@ func TestTaskHasTheInstancesSettingsAndIsRemoved(t *testing.T) {
 		s.Labels["disk"] != "ssd" || s.Labels[plan.VolumesLabel] != "" || s.MemoryBytes != 2<<30 || s.DiskBytes != taskDisk {
 		t.Errorf("spec %+v", s)
 	}
-	if who := readers(t, got.secrets[0], hunter, 1, 2, 9); string(who) != "\x01\x09" {
+	if who := secretReaders(t, got.secrets[0], hunter, 1, 2, 9); string(who) != "\x01\x09" {
 		t.Errorf("readers of the secret: %v, want the owner and the task's node", who)
 	}
 	w := h.shelf()
@@ -204,7 +204,7 @@ func TestOnlyAbandonedTasksAreSwept(t *testing.T) {
 	h := newTaskHome(t)
 	leave := func(name, source, reason string, age time.Duration, phase crdt.Phase, replicas int) {
 		task := guest.Task{ID: name, Source: source, Created: time.Now().Add(-age).Unix()}
-		h.ships(crdt.Spec{Name: name, Replicas: replicas, Phase: phase, Labels: map[string]string{plan.TasksLabel: plan.TasksRun},
+		h.addInstance(crdt.Spec{Name: name, Replicas: replicas, Phase: phase, Labels: map[string]string{plan.TasksLabel: plan.TasksRun},
 			Env: map[string]string{guest.TaskVariable: task.String(), "REASON": reason}})
 	}
 	leave("killed", h.web, guest.TaskAbandoned, 0, crdt.PhaseRunning, 1)

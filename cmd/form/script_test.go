@@ -22,7 +22,7 @@ const noRegistry = "*=127.0.0.1:0"
 func TestMain(m *testing.M) {
 	sandboxMain() // form commit starts this binary to write a layer
 	if os.Getenv("FORM_TEST_MAIN") != "" {
-		main() // a test, or what it has started, runs form as a program
+		main() // run as form, for a test or one of its child processes
 	}
 	if err := os.Setenv(mirrorsVariable, noRegistry); err != nil {
 		panic(err)
@@ -55,7 +55,7 @@ func TestScript(t *testing.T) {
 	})
 }
 
-// ownerTicket is a ticket of the private network "test", by which owners join until ends.
+// ownerTicket returns an owner's ticket for the private network "test" that expires at ends.
 func ownerTicket(ends time.Time) (string, error) {
 	seed := make([]byte, ed25519.SeedSize)
 	root := ed25519.NewKeyFromSeed(bytes.Repeat([]byte{1}, ed25519.SeedSize))

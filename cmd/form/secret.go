@@ -23,14 +23,15 @@ import (
 	"github.com/formthefog/formation/crdt/stmt"
 )
 
-func newSecret(a *app) *cobra.Command {
-	c := group("secret", "give instances what nobody else may read",
-		newSecretSet(a), newSecretLs(a), newSecretRm(a), newSecretSync(a))
-	c.Long = `A secret is encrypted here, to your own key and to the nodes that run the
-instance, and to nobody else. The guest finds it as the file /run/secrets/KEY,
-before its entrypoint starts and anew whenever it changes. When a replica moves,
-the new node gets it from one that runs; when none does, it waits for
-form secret sync.`
+func newSecretCommand(a *app) *cobra.Command {
+	c := newGroupCommand("secret", "manage the secrets of an instance",
+		newSecretSetCommand(a), newSecretLsCommand(a), newSecretRmCommand(a), newSecretSyncCommand(a))
+	c.Long = `form encrypts a secret on this machine, for your own key and for the nodes that run the
+instance. Nobody else can read it. The guest gets it as the file /run/secrets/KEY before the
+entrypoint starts, and again whenever it changes.
+
+When a replica moves, the new node gets the secret from a node that still runs the instance.
+If there is none, the replica waits for form secret sync.`
 	return c
 }
 
@@ -38,33 +39,35 @@ type secretOptions struct {
 	env      bool
 	envGiven bool
 	file     string
-	ship     bool // it is a flag of form ship
+	ship     bool // the secret comes from a flag of form ship
 }
 
-// ways are how to give the value of key: the command that reads it, and the flag
-// that names a file.
-func (o secretOptions) ways(key string) (command, flag string) {
+// inputHints returns the command that reads key's value from standard input, and the flag that
+// reads it from a file.
+func (o secretOptions) inputHints(key string) (command, flag string) {
 	if o.ship {
 		return "form ship --secret " + key, "--secret " + key + "=FILE"
 	}
 	return "form secret set INSTANCE " + key, "--from-file FILE"
 }
 
-func newSecretSet(a *app) *cobra.Command {
+func newSecretSetCommand(a *app) *cobra.Command {
 	var o secretOptions
 	c := &cobra.Command{
 		Use: "set INSTANCE KEY", Short: "set a secret of an instance",
-		Long: `The value is read from standard input, without one line break at its end, or
-byte for byte from --from-file, or asked for. It has at most 4096 bytes. Running
-replicas see the new file at once; a variable (--env) shows when the entrypoint
-starts next: form manage restart.`,
+		Long: `Reads the value from standard input, from --from-file, or from a prompt on the terminal. One
+trailing line break is removed from standard input; a file is used byte for byte. A value can
+have at most 4096 bytes.
+
+Running replicas see the new file at once. A variable (--env) changes only when the entrypoint
+next starts, for example after form manage restart.`,
 		Example: `  pwgen 32 1 | form secret set web DB_PASSWORD
   form secret set web tls.key --from-file tls.key`,
 		Args: argsBetween(2, 2, "an INSTANCE and a KEY; the value comes on standard input"),
 		RunE: func(cmd *cobra.Command, args []string) error {
 			o.envGiven = cmd.Flags().Changed("env")
 			for i, arg := range args {
-				// What is behind = may be the secret: it is not repeated.
+				// The text after = may be the secret, so do not print it.
 				if key, _, both := strings.Cut(arg, "="); both {
 					return cli.Errorf(api.ExitUsage, "a value on the command line can be read by every user of this machine").
 						Hint("type it, or pipe it in: form secret set %s %s", args[1-i], key)
@@ -73,27 +76,27 @@ starts next: form manage restart.`,
 			return a.runSecretSet(cmd.Context(), args[0], args[1], o)
 		},
 	}
-	c.Flags().BoolVar(&o.env, "env", false, "give it to the entrypoint as a variable too")
+	c.Flags().BoolVar(&o.env, "env", false, "also pass the secret to the entrypoint as an environment variable")
 	c.Flags().StringVar(&o.file, "from-file", "", "read the value from a file")
 	return c
 }
 
-func newSecretLs(a *app) *cobra.Command {
+func newSecretLsCommand(a *app) *cobra.Command {
 	return &cobra.Command{
 		Use: "ls INSTANCE", Short: "list an instance's secrets, without their values", Args: argsBetween(1, 1, "one INSTANCE"),
 		RunE: func(cmd *cobra.Command, args []string) error {
-			return a.withWhole(cmd.Context(), args[0], func(c *swarm.Conn, i api.Instance) error {
+			return a.withWholeInstance(cmd.Context(), args[0], func(c *swarm.Conn, i api.Instance) error {
 				return a.runSecretLs(cmd.Context(), c, i)
 			})
 		},
 	}
 }
 
-func newSecretRm(a *app) *cobra.Command {
+func newSecretRmCommand(a *app) *cobra.Command {
 	return &cobra.Command{
 		Use: "rm INSTANCE KEY", Short: "remove a secret from an instance", Args: argsBetween(2, 2, "an INSTANCE and a KEY"),
 		RunE: func(cmd *cobra.Command, args []string) error {
-			return a.withPen(cmd.Context(), args[0], func(p *secretPen) error {
+			return a.withSecretWriter(cmd.Context(), args[0], func(p *secretWriter) error {
 				raws, err := p.removeSecret(args[1])
 				if err != nil {
 					return err
@@ -101,27 +104,27 @@ func newSecretRm(a *app) *cobra.Command {
 				if err := p.submit(cmd.Context(), raws); err != nil {
 					return err
 				}
-				return a.changed(p.inst, "secret "+args[1]+" is removed")
+				return a.answerChange(p.inst, "secret "+args[1]+" is removed")
 			})
 		},
 	}
 }
 
-func newSecretSync(a *app) *cobra.Command {
+func newSecretSyncCommand(a *app) *cobra.Command {
 	return &cobra.Command{
-		Use: "sync INSTANCE", Short: "encrypt an instance's secrets to the nodes that run it now",
-		Long: `When every node that could read an instance's secrets is gone, its new replicas
-wait. This command decrypts the secrets by your key and encrypts them to the nodes
-that hold the replicas now.`,
+		Use: "sync INSTANCE", Short: "re-encrypt an instance's secrets for the nodes that run it now",
+		Long: `If every node that could read an instance's secrets is gone, its new replicas wait. This
+command decrypts the secrets with your key, and encrypts them for the nodes that hold the
+replicas now.`,
 		Args: argsBetween(1, 1, "one INSTANCE"),
 		RunE: func(cmd *cobra.Command, args []string) error {
-			return a.withPen(cmd.Context(), args[0], func(p *secretPen) error {
-				n, err := p.sync(cmd.Context(), "")
+			return a.withSecretWriter(cmd.Context(), args[0], func(p *secretWriter) error {
+				n, err := p.reencrypt(cmd.Context(), "")
 				if err != nil {
 					return err
 				}
-				p.warnAlone()
-				return a.changed(p.inst, fmt.Sprintf("%d of %d secrets encrypted anew, to %s", n, len(p.author.Secrets(p.inst.ID)), nodes(len(p.nodes))))
+				p.warnNoRecipients()
+				return a.answerChange(p.inst, fmt.Sprintf("%d of %d secrets encrypted anew, to %s", n, len(p.author.Secrets(p.inst.ID)), nodes(len(p.nodes))))
 			})
 		},
 	}
@@ -134,24 +137,23 @@ func nodes(n int) string {
 	return fmt.Sprintf("%d nodes", n)
 }
 
-// checkSecret refuses what no secret can be.
 func checkSecret(key string, value []byte, env bool) error {
 	switch {
 	case !crdt.SecretName(key):
-		return cli.Errorf(api.ExitUsage, "%.80q cannot name a secret", key).
-			Hint("1 to %d letters, digits, and _ . -, the first a letter, a digit or _", crdt.MaxSecretName)
+		return cli.Errorf(api.ExitUsage, "%.80q is not a valid secret name", key).
+			Hint("use 1 to %d letters, digits, _ . and -, and do not start with . or -", crdt.MaxSecretName)
 	case len(value) > crdt.MaxSecretValue:
-		return cli.Errorf(api.ExitUsage, "the value has more than %d bytes", crdt.MaxSecretValue)
+		return cli.Errorf(api.ExitUsage, "the value is longer than %d bytes", crdt.MaxSecretValue)
 	case env && !envKey.MatchString(key):
-		return cli.Errorf(api.ExitUsage, "%q cannot be a variable's name: letters, digits and _, and no digit first", key)
+		return cli.Errorf(api.ExitUsage, "%q is not a valid variable name; use letters, digits and _, and do not start with a digit", key)
 	case env && bytes.IndexByte(value, 0) >= 0:
-		return cli.Errorf(api.ExitUsage, "a variable's value cannot hold a zero byte")
+		return cli.Errorf(api.ExitUsage, "a variable's value cannot contain a zero byte")
 	}
 	return nil
 }
 
-// secretValue reads the value, which is never an argument: others see those.
-func (a *app) secretValue(key string, o secretOptions) ([]byte, error) {
+// readSecretValue never takes the value from an argument, which other users could see.
+func (a *app) readSecretValue(key string, o secretOptions) ([]byte, error) {
 	if o.file != "" {
 		f, err := os.Open(o.file)
 		if err != nil {
@@ -160,11 +162,11 @@ func (a *app) secretValue(key string, o secretOptions) ([]byte, error) {
 		defer f.Close()
 		return io.ReadAll(io.LimitReader(f, crdt.MaxSecretValue+1))
 	}
-	command, flag := o.ways(key)
+	command, flag := o.inputHints(key)
 	if cli.IsTerminal(a.stdin) {
 		text, err := a.readPassword("value of " + key + ": ")
 		if err == nil && text == "" {
-			err = cli.Errorf(api.ExitUsage, "no value was typed").Hint("an empty one comes from a file: %s", flag)
+			err = cli.Errorf(api.ExitUsage, "no value was typed").Hint("to set an empty value, use an empty file: %s", flag)
 		}
 		return []byte(text), err
 	}
@@ -174,8 +176,8 @@ func (a *app) secretValue(key string, o secretOptions) ([]byte, error) {
 	}
 	b = bytes.TrimSuffix(bytes.TrimSuffix(b, []byte("\n")), []byte("\r"))
 	if len(b) == 0 {
-		return nil, cli.Errorf(api.ExitUsage, "no value came on standard input").
-			Hint("printf %%s VALUE | %s, or %s", command, flag)
+		return nil, cli.Errorf(api.ExitUsage, "standard input contains no value").
+			Hint("pipe the value into %s, or use %s", command, flag)
 	}
 	return b, nil
 }
@@ -184,7 +186,7 @@ func (a *app) runSecretSet(ctx context.Context, instance, key string, o secretOp
 	if err := checkSecret(key, nil, o.env); err != nil {
 		return err
 	}
-	value, err := a.secretValue(key, o)
+	value, err := a.readSecretValue(key, o)
 	if err == nil {
 		err = checkSecret(key, value, o.env)
 	}
@@ -195,33 +197,33 @@ func (a *app) runSecretSet(ctx context.Context, instance, key string, o secretOp
 	if err != nil {
 		return err
 	}
-	return a.withPen(ctx, instance, func(p *secretPen) error {
+	return a.withSecretWriter(ctx, instance, func(p *secretWriter) error {
 		env := o.env
 		for _, c := range p.author.Secrets(p.inst.ID) {
 			if c.Name == key && !o.envGiven {
-				env = c.Env // as it was
+				env = c.Env // keep the setting
 			}
 		}
 		if err := checkSecret(key, value, env); err != nil {
 			return err
 		}
-		raws, err := p.seal(key, env, frame)
+		raws, err := p.sealSecret(key, env, frame)
 		if err != nil {
 			return err
 		}
 		if err := p.submit(ctx, raws); err != nil {
 			return err
 		}
-		if _, err := p.sync(ctx, key); err != nil {
-			return fmt.Errorf("%s is set, but not the others encrypted anew: %w", key, err)
+		if _, err := p.reencrypt(ctx, key); err != nil {
+			return fmt.Errorf("%s is set, but the other secrets could not be re-encrypted: %w", key, err)
 		}
-		p.warnAlone()
-		return a.changed(p.inst, fmt.Sprintf("secret %s is set, for %s", key, nodes(len(p.nodes))))
+		p.warnNoRecipients()
+		return a.answerChange(p.inst, fmt.Sprintf("secret %s is set, for %s", key, nodes(len(p.nodes))))
 	})
 }
 
 func (a *app) runSecretLs(ctx context.Context, c *swarm.Conn, i api.Instance) error {
-	if err := a.mine(i); err != nil {
+	if err := a.requireOwner(i); err != nil {
 		return err
 	}
 	network, err := c.Network(ctx)
@@ -232,7 +234,7 @@ func (a *app) runSecretLs(ctx context.Context, c *swarm.Conn, i api.Instance) er
 	if err != nil {
 		return err
 	}
-	// Membership is for the peers to judge; these are the owner's own words.
+	// These are the owner's own statements, so the view needs no root key to check membership.
 	list := api.SecretsOf(viewOf(network, stmt.Key{}, raws), i.ID)
 	return a.p.Answer(list, func(w io.Writer) {
 		var rows [][]string
@@ -247,29 +249,29 @@ func (a *app) runSecretLs(ctx context.Context, c *swarm.Conn, i api.Instance) er
 	})
 }
 
-// viewOf is what statements say; those that do not verify say nothing.
+// viewOf merges statements into a view, and skips those that do not verify.
 func viewOf(network stmt.NetworkID, root stmt.Key, raws ...[][]byte) *crdt.View {
 	s := crdt.NewState(network, root, crdt.NewModel())
 	for _, raw := range slices.Concat(raws...) {
-		// A peer's set may hold what is stale or of no use here.
+		// A peer may send stale or irrelevant statements.
 		_, _ = s.Apply(raw, time.Time{})
 	}
 	return s.View()
 }
 
-// secretPen writes the secrets of one instance.
-type secretPen struct {
+// secretWriter signs the secrets of one instance.
+type secretWriter struct {
 	a      *app
 	conn   *swarm.Conn
 	inst   api.Instance
 	key    ed25519.PrivateKey
 	author *crdt.Author
-	nodes  []stmt.Key // who is to be able to read them, beside the owner
+	nodes  []stmt.Key // the recipients, besides the owner
 }
 
-func (a *app) withPen(ctx context.Context, instance string, f func(*secretPen) error) error {
-	return a.withWhole(ctx, instance, func(c *swarm.Conn, i api.Instance) error {
-		p, err := a.pen(ctx, c, i)
+func (a *app) withSecretWriter(ctx context.Context, instance string, f func(*secretWriter) error) error {
+	return a.withWholeInstance(ctx, instance, func(c *swarm.Conn, i api.Instance) error {
+		p, err := a.newSecretWriter(ctx, c, i)
 		if err != nil {
 			return err
 		}
@@ -277,27 +279,27 @@ func (a *app) withPen(ctx context.Context, instance string, f func(*secretPen) e
 	})
 }
 
-func (a *app) pen(ctx context.Context, c *swarm.Conn, i api.Instance) (*secretPen, error) {
-	if err := a.mine(i); err != nil {
+func (a *app) newSecretWriter(ctx context.Context, c *swarm.Conn, i api.Instance) (*secretWriter, error) {
+	if err := a.requireOwner(i); err != nil {
 		return nil, err
 	}
-	au, err := a.author(ctx, c)
+	au, err := a.loadAuthor(ctx, c)
 	if err != nil {
 		return nil, err
 	}
-	key, err := a.key()
+	key, err := a.openKey()
 	if err != nil {
 		return nil, err
 	}
-	p := &secretPen{a: a, conn: c, inst: i, key: key, author: au}
-	p.nodes, err = p.holders(ctx)
+	p := &secretWriter{a: a, conn: c, inst: i, key: key, author: au}
+	p.nodes, err = p.findRecipients(ctx)
 	return p, err
 }
 
-// holders are the nodes that run the instance, those that serve first: members
-// by the network's root, whose own signed claims say so. The peer that is asked
-// is believed in nothing but which of them are dead.
-func (p *secretPen) holders(ctx context.Context) ([]stmt.Key, error) {
+// findRecipients returns the nodes that run the instance, ready ones first. It verifies their
+// membership and their signed claims, and trusts the connected peer only about which nodes are
+// dead.
+func (p *secretWriter) findRecipients(ctx context.Context) ([]stmt.Key, error) {
 	network, err := p.conn.Network(ctx)
 	if err != nil {
 		return nil, err
@@ -307,8 +309,8 @@ func (p *secretPen) holders(ctx context.Context) ([]stmt.Key, error) {
 		return nil, err
 	}
 	if self.Network.NetworkID() != network {
-		return nil, cli.Errorf(api.ExitNotAllowed, "the peer names another root than that of network %s", network.Short()).
-			Hint("do not trust it: use another (--peer)")
+		return nil, cli.Errorf(api.ExitNotAllowed, "the peer reports a root key that does not belong to network %s", network.Short()).
+			Hint("do not trust this peer; choose another with --peer")
 	}
 	raws, err := p.conn.API().ClaimStatements(ctx, p.inst.ID)
 	if err != nil {
@@ -322,7 +324,7 @@ func (p *secretPen) holders(ctx context.Context) ([]stmt.Key, error) {
 	v := viewOf(network, self.Network.Root, raws)
 	claims := slices.DeleteFunc(slices.Clone(v.Claims(p.inst.ID)), func(c crdt.Claim) bool {
 		return c.Owner != p.inst.Owner || c.Slot >= mine[at].Replicas || c.Phase == crdt.ClaimFailed || c.Phase == crdt.ClaimDraining ||
-			!v.MayRun(&mine[at], c.Node) || p.dead(c.Node)
+			!v.MayRun(&mine[at], c.Node) || p.isDead(c.Node)
 	})
 	slices.SortStableFunc(claims, func(a, b crdt.Claim) int {
 		unready := func(c crdt.Claim) int {
@@ -342,12 +344,12 @@ func (p *secretPen) holders(ctx context.Context) ([]stmt.Key, error) {
 	return out, nil
 }
 
-func (p *secretPen) dead(node stmt.Key) bool {
+func (p *secretWriter) isDead(node stmt.Key) bool {
 	return slices.ContainsFunc(p.inst.Replicas, func(r api.Replica) bool { return r.Node == node && r.Live == "dead" })
 }
 
-// seal encrypts one secret to the present holders.
-func (p *secretPen) seal(name string, env bool, frame seal.Frame) ([][]byte, error) {
+// sealSecret encrypts one secret for the current recipients.
+func (p *secretWriter) sealSecret(name string, env bool, frame seal.Frame) ([][]byte, error) {
 	box, to, err := seal.Box(frame, p.inst.Owner, p.nodes)
 	if err != nil {
 		return nil, err
@@ -355,9 +357,9 @@ func (p *secretPen) seal(name string, env bool, frame seal.Frame) ([][]byte, err
 	return p.author.SetSecret(p.inst.ID, crdt.Secret{Name: name, Env: env, Box: box, Sum: frame.Sum(), To: to})
 }
 
-// sync encrypts every secret but one anew that is not for just the present
-// holders, and says how many those were.
-func (p *secretPen) sync(ctx context.Context, but string) (n int, err error) {
+// reencrypt encrypts again each secret whose recipients are out of date, except the one named skip.
+// It returns their number.
+func (p *secretWriter) reencrypt(ctx context.Context, but string) (n int, err error) {
 	want := slices.SortedFunc(slices.Values(p.nodes), stmt.Key.Compare)
 	var raws [][]byte
 	for _, c := range p.author.Secrets(p.inst.ID) {
@@ -368,7 +370,7 @@ func (p *secretPen) sync(ctx context.Context, but string) (n int, err error) {
 		if err != nil {
 			return n, fmt.Errorf("secret %s: %w", c.Name, err)
 		}
-		more, err := p.seal(c.Name, c.Env, frame)
+		more, err := p.sealSecret(c.Name, c.Env, frame)
 		if err != nil {
 			return n, fmt.Errorf("secret %s: %w", c.Name, err)
 		}
@@ -381,10 +383,10 @@ func (p *secretPen) sync(ctx context.Context, but string) (n int, err error) {
 	return n, p.submit(ctx, raws)
 }
 
-// maxSubmit keeps a request of raw statements, base64 in JSON, within MaxBody.
+// maxSubmit limits the raw statements in one request, so that their base64 form fits into MaxBody.
 const maxSubmit = api.MaxBody / 2
 
-func (p *secretPen) submit(ctx context.Context, raws [][]byte) error {
+func (p *secretWriter) submit(ctx context.Context, raws [][]byte) error {
 	for len(raws) > 0 {
 		size, n := 0, 0
 		for n < len(raws) && size+len(raws[n]) <= maxSubmit {
@@ -399,29 +401,28 @@ func (p *secretPen) submit(ctx context.Context, raws [][]byte) error {
 	return nil
 }
 
-// warnAlone says when only the owner can read the secrets.
-func (p *secretPen) warnAlone() {
+func (p *secretWriter) warnNoRecipients() {
 	if len(p.nodes) == 0 {
-		p.a.p.Warn("no node runs %s now, so only you can read its secrets\nhint: when one does: form secret sync %s", p.inst.Name, p.inst.Name)
+		p.a.p.Warn("no node runs %s now, so only you can read its secrets\nhint: once a node runs it: form secret sync %s", p.inst.Name, p.inst.Name)
 	}
 }
 
-// healSecrets encrypts an instance's secrets anew while it waits for that; said
-// is the status's reason. It says whether it did.
-func (a *app) healSecrets(ctx context.Context, c *swarm.Conn, i api.Instance, said string) (bool, error) {
+// resyncSecrets re-encrypts an instance's secrets if reason, from its status, shows that it waits
+// for them. It reports whether it encrypted any.
+func (a *app) resyncSecrets(ctx context.Context, c *swarm.Conn, i api.Instance, said string) (bool, error) {
 	if !strings.Contains(said, crdt.AwaitsSecrets) {
 		return false, nil
 	}
-	p, err := a.pen(ctx, c, i)
+	p, err := a.newSecretWriter(ctx, c, i)
 	if err != nil {
 		return false, err
 	}
-	n, err := p.sync(ctx, "")
+	n, err := p.reencrypt(ctx, "")
 	if err != nil {
-		return false, errors.Join(errors.New("encrypt its secrets to the nodes that run it now"), err)
+		return false, errors.Join(errors.New("encrypt its secrets for the nodes that run it now"), err)
 	}
 	if n > 0 {
-		a.p.Note("encrypted %d secrets of %s to %s that run it now", n, i.Name, nodes(len(p.nodes)))
+		a.p.Note("encrypted %d secrets of %s for its current %s", n, i.Name, nodes(len(p.nodes)))
 	}
 	return n > 0, nil
 }

@@ -18,8 +18,8 @@ import (
 	"github.com/formthefog/formation/crdt/stmt"
 )
 
-// claimed has a node hold a slot of an instance, in its own words.
-func (h *home) claimed(node ed25519.PrivateKey, id string, slot int, phase crdt.ClaimPhase) {
+// addClaim adds a node's own claim on a slot to the state.
+func (h *home) addClaim(node ed25519.PrivateKey, id string, slot int, phase crdt.ClaimPhase) {
 	h.t.Helper()
 	r, err := crdt.Open(crdt.ReplicaConfig{Dir: h.t.TempDir(), Key: node, Network: testNet, Engine: crdt.NewModel()})
 	if err != nil {
@@ -47,8 +47,8 @@ func (h *home) secret(id, name string) crdt.Secret {
 	return all[at]
 }
 
-// readers are those of some keys that can open a secret with this value.
-func readers(t *testing.T, c crdt.Secret, value string, keys ...byte) (out []byte) {
+// secretReaders returns those keys that can decrypt a secret to this value.
+func secretReaders(t *testing.T, c crdt.Secret, value string, keys ...byte) (out []byte) {
 	t.Helper()
 	for _, k := range keys {
 		f, err := seal.Open(testKey(k), c.Box, c.Sum)
@@ -64,15 +64,15 @@ func readers(t *testing.T, c crdt.Secret, value string, keys ...byte) (out []byt
 
 const hunter = "hunter2-9f1c"
 
-// set, ls, sync, rm: who can read a secret at each step, and that the value is in
-// nothing that form, the state or the API says.
+// set, ls, sync and rm give the secret to the right readers, and its value appears nowhere in
+// form's output, the state or the API.
 func TestSecrets(t *testing.T) {
 	h := newHome(t)
-	id := h.ships(crdt.Spec{Name: "web", Replicas: 2})
+	id := h.addInstance(crdt.Spec{Name: "web", Replicas: 2})
 	var said bytes.Buffer
 	ok := func(want, stdin string, args ...string) string {
 		t.Helper()
-		code, out, talk := h.given(stdin, args...)
+		code, out, talk := h.formWithStdin(stdin, args...)
 		said.WriteString(out + talk)
 		if code != api.ExitOK || !strings.Contains(out, want) {
 			t.Fatalf("form %s: exit %d, %q, %q; want %q", strings.Join(args, " "), code, out, talk, want)
@@ -82,27 +82,27 @@ func TestSecrets(t *testing.T) {
 	if talk := ok("web: secret DB is set, for 0 nodes", hunter+"\n", "secret", "set", "web", "DB"); !strings.Contains(talk, "form secret sync web") {
 		t.Errorf("nobody runs it, and form says %q", talk)
 	}
-	if got := readers(t, h.secret(id, "DB"), hunter, 1, 2, 3); string(got) != "\x01" {
+	if got := secretReaders(t, h.secret(id, "DB"), hunter, 1, 2, 3); string(got) != "\x01" {
 		t.Errorf("readers %v, want the owner", got)
 	}
-	h.claimed(testKey(2), id, 0, crdt.ClaimRunning)
-	h.claimed(testKey(4), id, 1, crdt.ClaimFailed)
+	h.addClaim(testKey(2), id, 0, crdt.ClaimRunning)
+	h.addClaim(testKey(4), id, 1, crdt.ClaimFailed)
 	sum := h.secret(id, "DB").Sum
 	ok("web: 1 of 1 secrets encrypted anew, to 1 node", "", "secret", "sync", "web")
-	if got := readers(t, h.secret(id, "DB"), hunter, 1, 2, 3, 4); string(got) != "\x01\x02" || h.secret(id, "DB").Sum != sum {
+	if got := secretReaders(t, h.secret(id, "DB"), hunter, 1, 2, 3, 4); string(got) != "\x01\x02" || h.secret(id, "DB").Sum != sum {
 		t.Errorf("readers %v, want the owner and the node that runs it", got)
 	}
 	ok("web: 0 of 1 secrets encrypted anew", "", "secret", "sync", "web")
-	h.claimed(testKey(3), id, 1, crdt.ClaimLaunching)
+	h.addClaim(testKey(3), id, 1, crdt.ClaimLaunching)
 	file := filepath.Join(h.dir, "key.pem")
 	if err := os.WriteFile(file, []byte("line\n"+hunter+"\n"), 0o600); err != nil {
 		t.Fatal(err)
 	}
 	ok("web: secret tls.key is set, for 2 nodes", "", "secret", "set", "web", "tls.key", "--from-file", file)
-	if got := readers(t, h.secret(id, "tls.key"), "line\n"+hunter+"\n", 1, 2, 3, 4); string(got) != "\x01\x02\x03" {
+	if got := secretReaders(t, h.secret(id, "tls.key"), "line\n"+hunter+"\n", 1, 2, 3, 4); string(got) != "\x01\x02\x03" {
 		t.Errorf("readers of a file %v", got)
 	}
-	if got := readers(t, h.secret(id, "DB"), hunter, 1, 2, 3, 4); string(got) != "\x01\x02\x03" {
+	if got := secretReaders(t, h.secret(id, "DB"), hunter, 1, 2, 3, 4); string(got) != "\x01\x02\x03" {
 		t.Errorf("setting one secret left another to %v", got)
 	}
 	ok("DB", "other", "secret", "set", "web", "DB", "--env")
@@ -135,7 +135,7 @@ func TestSecrets(t *testing.T) {
 
 func TestSecretsRefused(t *testing.T) {
 	h := newHome(t)
-	h.ships(crdt.Spec{Name: "web", Replicas: 1})
+	h.addInstance(crdt.Spec{Name: "web", Replicas: 1})
 	big := filepath.Join(h.dir, "big")
 	if err := os.WriteFile(big, make([]byte, crdt.MaxSecretValue+1), 0o600); err != nil {
 		t.Fatal(err)
@@ -159,25 +159,25 @@ func TestSecretsRefused(t *testing.T) {
 		{"", "rm web KEY", api.ExitNotFound, "no such secret"},
 		{"", "set", api.ExitUsage, "takes an INSTANCE and a KEY"},
 	} {
-		code, out, talk := h.given(tc.stdin, append([]string{"secret"}, strings.Fields(tc.args)...)...)
+		code, out, talk := h.formWithStdin(tc.stdin, append([]string{"secret"}, strings.Fields(tc.args)...)...)
 		if code != tc.code || out != "" || !strings.Contains(talk, tc.talk) || !strings.Contains(talk, "hint: ") {
 			t.Errorf("secret %s: exit %d, %q, %q; want %d, %q", tc.args, code, out, talk, tc.code, tc.talk)
 		}
 	}
 	// The largest value fits.
-	if code, _, talk := h.given(strings.Repeat("x", crdt.MaxSecretValue)+"\n", "secret", "set", "web", "KEY"); code != api.ExitOK {
+	if code, _, talk := h.formWithStdin(strings.Repeat("x", crdt.MaxSecretValue)+"\n", "secret", "set", "web", "KEY"); code != api.ExitOK {
 		t.Errorf("exit %d, %q", code, talk)
 	}
 }
 
-// ship --wait and update --wait heal an instance that waits for its secrets.
-func TestWaitingForSecretsIsHealed(t *testing.T) {
+// ship --wait and update --wait re-encrypt the secrets that an instance waits for.
+func TestWaitResyncsSecrets(t *testing.T) {
 	h := newHome(t)
-	id := h.ships(crdt.Spec{Name: "web", Replicas: 1})
-	if code, _, talk := h.given(hunter, "secret", "set", "web", "DB"); code != api.ExitOK {
+	id := h.addInstance(crdt.Spec{Name: "web", Replicas: 1})
+	if code, _, talk := h.formWithStdin(hunter, "secret", "set", "web", "DB"); code != api.ExitOK {
 		t.Fatal(talk)
 	}
-	h.claimed(testKey(2), id, 0, crdt.ClaimLaunching)
+	h.addClaim(testKey(2), id, 0, crdt.ClaimLaunching)
 	h.daemon.status = func(v *crdt.View, s crdt.Spec) (string, string) {
 		if len(v.Secrets(s.ID)[0].To) > 0 {
 			return api.StatusFailure, "it is healed"
@@ -188,26 +188,26 @@ func TestWaitingForSecretsIsHealed(t *testing.T) {
 	if code != api.ExitFailed || strings.Count(talk, "encrypted 1 secrets of web to 1 node") != 1 {
 		t.Errorf("exit %d, %q", code, talk)
 	}
-	if got := readers(t, h.secret(id, "DB"), hunter, 1, 2); string(got) != "\x01\x02" {
+	if got := secretReaders(t, h.secret(id, "DB"), hunter, 1, 2); string(got) != "\x01\x02" {
 		t.Errorf("readers %v", got)
 	}
 }
 
-// A peer that makes up who may be a node gets no secret encrypted to its friends.
-func TestSecretsForNodesOfTheNetworkAlone(t *testing.T) {
+// A peer that lies about the members cannot get a secret encrypted for other keys.
+func TestSecretsGoOnlyToMembers(t *testing.T) {
 	h := newHome(t)
-	id := h.ships(crdt.Spec{Name: "web", Replicas: 1, Operators: []stmt.Key{stmt.KeyOf(testKey(2))}})
-	h.claimed(testKey(2), id, 0, crdt.ClaimRunning)
-	h.claimed(testKey(3), id, 0, crdt.ClaimRunning) // not on the operators list
-	h.claimed(testKey(2), id, 1, crdt.ClaimRunning) // beyond the replicas
-	if code, _, talk := h.given(hunter, "secret", "set", "web", "DB"); code != api.ExitOK {
+	id := h.addInstance(crdt.Spec{Name: "web", Replicas: 1, Operators: []stmt.Key{stmt.KeyOf(testKey(2))}})
+	h.addClaim(testKey(2), id, 0, crdt.ClaimRunning)
+	h.addClaim(testKey(3), id, 0, crdt.ClaimRunning) // not on the operators list
+	h.addClaim(testKey(2), id, 1, crdt.ClaimRunning) // a slot beyond the number of replicas
+	if code, _, talk := h.formWithStdin(hunter, "secret", "set", "web", "DB"); code != api.ExitOK {
 		t.Fatal(talk)
 	}
-	if got := readers(t, h.secret(id, "DB"), hunter, 1, 2, 3); string(got) != "\x01\x02" {
+	if got := secretReaders(t, h.secret(id, "DB"), hunter, 1, 2, 3); string(got) != "\x01\x02" {
 		t.Errorf("readers %v", got)
 	}
 	h.daemon.root = stmt.KeyOf(testKey(7))
-	if code, out, talk := h.given(hunter, "secret", "set", "web", "DB"); code != api.ExitNotAllowed || out != "" || !strings.Contains(talk, "names another root") {
+	if code, out, talk := h.formWithStdin(hunter, "secret", "set", "web", "DB"); code != api.ExitNotAllowed || out != "" || !strings.Contains(talk, "names another root") {
 		t.Errorf("exit %d, %q, %q", code, out, talk)
 	}
 }

@@ -22,10 +22,9 @@ import (
 )
 
 const (
-	// defaultReplicas is how many run when neither the user nor the Formfile
-	// says (CONTRACT, Shipping).
+	// defaultReplicas applies when neither a flag nor the Formfile sets the number.
 	defaultReplicas = 2
-	// defaultHold is how long form stays for the swarm to hold a pack.
+	// defaultHold is how long form waits for the swarm to store a pack.
 	defaultHold = 3 * time.Minute
 	waitReady   = "ready"
 	waitAll     = "all"
@@ -47,12 +46,12 @@ type shipOptions struct {
 	keepDisk bool
 	newDisk  bool
 	reset    bool           // drop the overrides of earlier ships
-	swap     *packSwap      // of form commit; nil: an ordinary ship
-	deadline *readyDeadline // of form commit too
-	nodes    []stmt.Key     // that alone may run it; none: any
+	swap     *packSwap      // set by form commit
+	deadline *readyDeadline // set by form commit
+	nodes    []stmt.Key     // if set, only these nodes may run the instance
 
 	update  bool              // manage update: the instance exists and keeps its name
-	inPlace bool              // manage update without a pack: only what the flags name changes
+	inPlace bool              // manage update without a pack: change only what the flags name
 	id      string            // of the instance to update, or ""
 	given   func(string) bool // whether a flag was given
 }
@@ -61,58 +60,55 @@ func (o *shipOptions) addFlags(f *pflag.FlagSet) {
 	o.buildOptions.addFlags(f)
 	if !o.update {
 		f.StringVar(&o.name, "name", "", "name of the instance (default: the pack's)")
-		f.StringArrayVar(&o.to, "to", nil, "peer to ship to: a multiaddr or a ticket (repeatable; as --peer)")
+		f.StringArrayVar(&o.to, "to", nil, "peer to ship to: a multiaddr or a ticket, like --peer (repeatable)")
 		o.secrets.addFlags(f)
 	}
 	f.IntVar(&o.replicas, "replicas", 0, "how many replicas to run (default: the Formfile's, else 2, or 1 with a VOLUME)")
-	f.BoolVar(&o.keepDisk, "keep-disk", false, "keep the disks of the replicas, though the pack has other files; not for databases that the pack begins")
-	f.BoolVar(&o.newDisk, "new-disk", false, "begin with empty disks; the present ones can come back for a week, with their pack")
-	f.BoolVar(&o.reset, "reset", false, "drop --memory, --volume, --command and the like of earlier ships, which an update otherwise keeps")
-	f.StringVar(&o.wait, "wait", "", "stay until it is ready; --wait=all: until every replica is")
+	f.BoolVar(&o.keepDisk, "keep-disk", false, "keep the replicas' disks even if the pack's files changed; unsafe if the pack contains a database's initial data")
+	f.BoolVar(&o.newDisk, "new-disk", false, "start with empty disks; the current ones can be restored for a week, with their pack")
+	f.BoolVar(&o.reset, "reset", false, "drop --memory, --volume, --command and similar flags of earlier ships, which an update otherwise keeps")
+	f.StringVar(&o.wait, "wait", "", "wait until the instance is ready; --wait=all waits for every replica")
 	f.Lookup("wait").NoOptDefVal = waitReady
-	f.DurationVar(&o.hold, "hold", defaultHold, "how long to stay for enough peers to hold the pack")
-	f.StringArrayVar(&o.sshKeys, "ssh-key", nil, "SSH public key, or a file of them, to let in beside the kit's, and nobody else (repeatable)")
-	f.StringArrayVarP(&o.env, "env", "e", nil, "K=V for the entrypoint, K- to take it back; readable by members, so no secrets (repeatable)")
-	f.StringVar(&o.region, "region", "", "run only on nodes of this region (empty: of any)")
-	f.StringVar(&o.voters, "voters", "auto", "who votes when PARTITION is stop-minority or fence: nodes (an odd number, comma-separated), how many, or auto (3)")
-	f.StringArrayVar(&o.labels, "label", nil, "K=V that a node must have to run it, K- to take it back (repeatable)")
+	f.DurationVar(&o.hold, "hold", defaultHold, "how long to wait for enough peers to store the pack")
+	f.StringArrayVar(&o.sshKeys, "ssh-key", nil, "SSH public key, or file of keys, that may log in besides the kit's; replaces those of earlier ships (repeatable)")
+	f.StringArrayVarP(&o.env, "env", "e", nil, "variable for the entrypoint: K=V to set it, K- to remove it; members can read it, so no secrets (repeatable)")
+	f.StringVar(&o.region, "region", "", "run only on nodes in this region (empty: any region)")
+	f.StringVar(&o.voters, "voters", "auto", "voters for PARTITION stop-minority or fence: an odd number of nodes separated by commas, a count, or auto (3)")
+	f.StringArrayVar(&o.labels, "label", nil, "label that a node must have: K=V to require it, K- to remove the requirement (repeatable)")
 }
 
-func newShip(a *app) *cobra.Command {
+func newShipCommand(a *app) *cobra.Command {
 	var o shipOptions
 	c := &cobra.Command{
-		Use: "ship [CID|DIR|IMAGE|FILE.tar|-]", Short: "build if need be, and run a pack on the swarm",
-		Long: `Ships a pack to the swarm and prints the instance's ID as the last line. A folder
-(default .) is built first. A name of yours that runs already is updated: the
-same ID, the next generation; --name makes a second instance.
+		Use: "ship [CID|DIR|IMAGE|FILE.tar|-]", Short: "build a pack if necessary, and run it on the swarm",
+		Long: `Ships a pack to the swarm and prints the instance's ID as the last line. If you already have an
+instance of that name, it is updated and keeps its ID. Use --name to create a second instance.
 
-A folder is built by its Formfile, or else by its Dockerfile. A container image runs
-as it is: from a registry, from a file that docker save wrote, from an OCI layout, or
-from standard input (-). An image needs its tag or its registry, as in acme/web:latest,
-unless it is a well-known one such as nginx. Folders and packs here win over images.
+A folder (default .) is built first, from its Formfile or else its Dockerfile. A container image
+runs unchanged, from a registry, a file that docker save wrote, an OCI layout, or standard
+input (-). An image needs a tag or a registry, as in acme/web:latest, unless it is a well-known
+one such as nginx. A local folder or pack wins over an image of the same name.
 
---memory, --cpus, --disk, --expose, --public, --volume, --command and --entrypoint
-override the image or the Formfile, and updates keep them until --reset. Another
-command runs without the original ports and health check, unless --expose or --public
-names such a port.
+--memory, --cpus, --disk, --expose, --public, --volume, --command and --entrypoint override the
+image or the Formfile. Updates keep them until you pass --reset. A replaced command loses the
+original ports and health check, unless --expose or --public names such a port.
 
-An update keeps the disks of the replicas as long as the files of the pack are the
-same: MEM, DISK, ENV, EXPOSE, USER, ENTRYPOINT and the like may change. With other
-files the replicas begin with empty disks. Their nodes keep the old ones for a week:
-form manage disk restore brings them back, together with the pack they ran with.
+An update keeps the replicas' disks if the pack's files are the same. Settings such as MEM, DISK,
+ENV, EXPOSE, USER and ENTRYPOINT may change. If the files differ, the replicas start with empty
+disks. For a week, form manage disk restore can bring back the old disks with their pack.
 
---keep-disk has the new pack run with the old disks. Files that the replicas have
-changed then stay as they are, and all others are the new pack's. That suits an app
-that made its data itself. A database whose first data are in the pack may end up
-mixed: export its data, ship with --new-disk, and import them there.
+--keep-disk runs the new pack on the old disks. Files that the replicas changed stay, and all
+others come from the new pack. That suits an app that created its own data. If the pack contains
+a database's initial data, the database may end up mixed; in that case export the data, ship
+with --new-disk, and import the data again.
 
-form stays until enough peers hold the pack, then nothing here is needed any
-more. --wait stays until a replica is ready and every eligible node is used,
---wait=all until every replica is ready.
+form waits until enough peers have stored the pack; after that, the swarm no longer needs this
+machine. --wait also waits until a replica is ready and every eligible node is used. --wait=all
+waits until every replica is ready.
 
---secret gives it a secret before it starts, as form secret set does later. form
-then stays too until nodes have taken replicas, and encrypts it to them. Values
-come from files or standard input, and never from the command line.`,
+--secret sets a secret before the instance starts. form then also waits until nodes have claimed
+the replicas, and encrypts the secret for them. Values come from files or standard input, never
+from the command line.`,
 		Example: `  form ship
   form ship nginx:1.27 --public 80
   form ship -f Dockerfile.prod --memory 1G --volume /data:10G
@@ -142,61 +138,60 @@ func (a *app) runShip(ctx context.Context, arg string, o shipOptions) (err error
 	if err := checkSecretFlags(arg, o.secrets); err != nil {
 		return err
 	}
-	want, err := a.readWishes(o)
+	want, err := a.readShipOverrides(o)
 	if err != nil {
 		return err
 	}
-	t := shipped{}
-	// Other forms of this user wait for the store: it is given back before the
-	// replicas are waited for.
+	t := shipment{}
+	// Close the store before waiting for the replicas: other form processes may need it.
 	err = a.withStore(ctx, func(s *store.Store) (err error) {
 		t, err = a.shipFrom(ctx, s, arg, want, o)
 		return err
 	})
 	if t.conn != nil {
-		defer closing(t.conn, &err)
+		defer closeKeepingError(t.conn, &err)
 	}
 	if t.inst == "" {
 		return err
 	}
-	// The instance is there, whatever became of the waiting.
+	// The instance exists, even if the wait fails.
 	if err == nil {
-		err = a.follow(ctx, t, o)
+		err = a.followShipment(ctx, t, o)
 	}
 	return errors.Join(a.answerInstance(ctx, t.conn, t.inst), err)
 }
 
-// shipAndFollow ships a pack for another command, which answers by itself. inst is "" where
+// shipAndFollow ships a pack for another command, which prints its own result. inst is "" if
 // nothing was shipped.
 func (a *app) shipAndFollow(ctx context.Context, pack string, o shipOptions) (inst string, err error) {
-	want, err := a.readWishes(o)
+	want, err := a.readShipOverrides(o)
 	if err != nil {
 		return "", err
 	}
-	t := shipped{}
+	t := shipment{}
 	err = a.withStore(ctx, func(s *store.Store) (err error) {
 		t, err = a.shipFrom(ctx, s, pack, want, o)
 		return err
 	})
 	if t.conn != nil {
-		defer closing(t.conn, &err)
+		defer closeKeepingError(t.conn, &err)
 	}
 	if err == nil {
-		err = a.follow(ctx, t, o)
+		err = a.followShipment(ctx, t, o)
 	}
 	return t.inst, err
 }
 
-// shipped is a pack that is an instance by now; inst is "" before.
-type shipped struct {
-	conn *swarm.Conn // open, to be closed by whom this is given
+// shipment is the result of a ship. inst is "" until the instance is signed.
+type shipment struct {
+	conn *swarm.Conn // the caller must close it
 	pack cid.Cid
 	inst string
 }
 
-// shipFrom builds if need be, hands the pack over, signs the instance, and
-// serves the pack for as long as that is needed.
-func (a *app) shipFrom(ctx context.Context, s *store.Store, arg string, want wishes, o shipOptions) (t shipped, err error) {
+// shipFrom builds the pack if necessary, sends it to a node, signs the instance, and serves the
+// pack until enough nodes have it.
+func (a *app) shipFrom(ctx context.Context, s *store.Store, arg string, want shipOverrides, o shipOptions) (t shipment, err error) {
 	draft, err := a.packToShip(ctx, s, arg, o)
 	if err != nil {
 		return t, err
@@ -211,53 +206,53 @@ func (a *app) shipFrom(ctx context.Context, s *store.Store, arg string, want wis
 	if err != nil {
 		return t, fmt.Errorf("pack %s: %w", t.pack, err)
 	}
-	a.warnSecrets(root)
+	a.warnPackCredentials(root)
 	own, err := a.ownSSHKey()
 	if err != nil {
 		return t, err
 	}
-	want.sshKeys = want.authorised(own)
+	want.sshKeys = want.authorizedKeys(own)
 	disk, err := a.chooseDisk(ctx, t.conn, s, t.pack, root, o)
 	if err != nil {
 		return t, err
 	}
 	t.pack = disk.pack
-	if err := a.hand(ctx, t.conn, t.pack); err != nil {
+	if err := a.pushPack(ctx, t.conn, t.pack); err != nil {
 		return t, err
 	}
 	if t.inst, err = a.signShip(ctx, t.conn, t.pack, root, want, disk, o); err != nil {
 		return t, err
 	}
 	a.p.Note("shipped: %s", t.inst)
-	var keeper *secretKeeper
+	var keeper *secretDelivery
 	if countSecrets(want.secrets) > 0 {
-		keeper = &secretKeeper{a: a, conn: t.conn}
+		keeper = &secretDelivery{a: a, conn: t.conn}
 	}
-	return t, a.stayUntilHeld(ctx, t.conn, t.pack, t.inst, keeper, o.hold)
+	return t, a.serveUntilStored(ctx, t.conn, t.pack, t.inst, keeper, o.hold)
 }
 
-// signShip signs the instance and hands the statements in.
-func (a *app) signShip(ctx context.Context, c *swarm.Conn, id cid.Cid, root *store.Root, want wishes, disk diskChoice, o shipOptions) (string, error) {
-	au, err := a.author(ctx, c)
+// signShip signs and submits the instance's statements.
+func (a *app) signShip(ctx context.Context, c *swarm.Conn, id cid.Cid, root *store.Root, want shipOverrides, disk diskChoice, o shipOptions) (string, error) {
+	au, err := a.loadAuthor(ctx, c)
 	if err != nil {
 		return "", err
 	}
-	name := o.nameOf(root)
-	old, err := existing(au.Instances(), o.id, name)
+	name := o.instanceNameFor(root)
+	old, err := findUpdateTarget(au.Instances(), o.id, name)
 	if err != nil {
 		return "", err
 	}
-	voters, err := a.voters(ctx, c, want.voters, root.Run.Partition, name, votersOf(au.Instances(), old))
+	voters, err := a.chooseVoters(ctx, c, want.voters, root.Run.Partition, name, votersOf(au.Instances(), old))
 	if err != nil {
 		return "", err
 	}
 	var raws [][]byte
 	fresh := old == ""
-	if disk.says != "" && o.swap == nil {
-		a.p.Note("%s", disk.says)
+	if disk.note != "" && o.swap == nil {
+		a.p.Note("%s", disk.note)
 	}
-	if disk.mix {
-		a.warnMixed(name, "the new pack's", "to be safe, export its data first, ship with --new-disk, and import them there")
+	if disk.mixesFiles {
+		a.warnMixed(name, "the new pack", "to be safe, export the data, ship with --new-disk, and import the data again")
 	}
 	replicas := 0
 	if fresh {
@@ -275,9 +270,9 @@ func (a *app) signShip(ctx context.Context, c *swarm.Conn, id cid.Cid, root *sto
 	} else {
 		have := au.Secrets(old)
 		if len(o.secrets.envFiles) > 0 {
-			a.noteLeftOver(name, have, want.secrets)
+			a.noteKeptVariables(name, have, want.secrets)
 		}
-		restart, kerr := a.newVariables(have, want.secrets)
+		restart, kerr := a.changesVariables(have, want.secrets)
 		if kerr != nil {
 			return "", kerr
 		}
@@ -300,22 +295,22 @@ func (a *app) signShip(ctx context.Context, c *swarm.Conn, id cid.Cid, root *sto
 		a.p.Note("updating %s (%s)", name, old)
 	}
 	if err != nil {
-		return "", cannotSign("sign "+name, name, err)
+		return "", explainSignError("sign "+name, name, err)
 	}
 	secrets, err := a.signSecrets(ctx, c, au, old, fresh, want.secrets)
 	if err != nil {
-		return "", cannotSign("sign the secrets of "+name, name, err)
+		return "", explainSignError("sign the secrets of "+name, name, err)
 	}
 	a.noteReplicas(o.swap != nil || want.replicas > 0 || root.Run.Replicas > 0, replicas)
-	// Together, so that no node knows the change without its secrets for long; and
-	// secrets of an instance that runs first, as it may start again for them.
+	// Submit both together, so that no node has the change without its secrets for long. For a
+	// running instance the secrets go first, because the change may restart it to pick them up.
 	if fresh {
 		raws = append(raws, secrets...)
 	} else {
 		raws = append(secrets, raws...)
 	}
 	if len(raws) == 0 {
-		a.p.Note("%s runs exactly this already", name)
+		a.p.Note("%s is already up to date", name)
 		return old, nil
 	}
 	if _, err := c.API().Submit(ctx, raws); err != nil {
@@ -324,16 +319,15 @@ func (a *app) signShip(ctx context.Context, c *swarm.Conn, id cid.Cid, root *sto
 	return old, nil
 }
 
-// nameOf is what the instance of a pack is called.
-func (o *shipOptions) nameOf(root *store.Root) string {
+func (o *shipOptions) instanceNameFor(root *store.Root) string {
 	if o.name != "" {
 		return o.name
 	}
 	return root.Name
 }
 
-// existing is the ID of the instance that a ship updates, or "".
-func existing(mine []crdt.Spec, id, name string) (string, error) {
+// findUpdateTarget returns the ID of the instance that a ship updates, or "" if there is none.
+func findUpdateTarget(mine []crdt.Spec, id, name string) (string, error) {
 	var found []crdt.Spec
 	for _, s := range mine {
 		if id != "" && s.ID == id || id == "" && s.Name == name {
@@ -350,20 +344,20 @@ func existing(mine []crdt.Spec, id, name string) (string, error) {
 		return found[0].ID, nil
 	}
 	var b strings.Builder
-	fmt.Fprintf(&b, "%d instances of yours are called %q:", len(found), name)
+	fmt.Fprintf(&b, "%d of your instances are called %q:", len(found), name)
 	for _, s := range found {
 		b.WriteString("\n  " + s.ID)
 	}
 	return "", cli.Errorf(api.ExitUsage, "%s", b.String()).
-		Hint("update one: form manage update ID CID").Hint("or make another: --name NAME")
+		Hint("to update one, pass its ID and the pack to form manage update").Hint("or create another instance with --name")
 }
 
 func (a *app) answerInstance(ctx context.Context, c *swarm.Conn, inst string) error {
-	// The wait may have used all the time there was.
+	// The wait may have used up the timeout.
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), 10*time.Second)
 	defer cancel()
 	if !a.p.JSON {
-		a.notePublic(ctx, c, inst)
+		a.notePublicURLs(ctx, c, inst)
 		return a.p.Answer(nil, func(w io.Writer) { fmt.Fprintln(w, inst) })
 	}
 	i, err := c.API().Instance(ctx, inst)

@@ -20,12 +20,12 @@ import (
 	"github.com/formthefog/formation/store/formfile"
 )
 
-// maxScan bounds the search for credentials in a context.
+// maxScan limits the number of files that are searched for credentials.
 const maxScan = 20000
 
-// warnFiles looks at the names of the files that a Formfile copies.
-func (a *app) warnFiles(in buildInput) error {
-	ignored, err := excluder(in.dir)
+// warnFormfileCredentials checks the names of the files that a Formfile copies.
+func (a *app) warnFormfileCredentials(in buildInput) error {
+	ignored, err := loadExcluder(in.dir)
 	if err != nil {
 		return err
 	}
@@ -38,11 +38,11 @@ func (a *app) warnFiles(in buildInput) error {
 	return a.warnCredentials(in.dir, sources, ignored, ".formignore")
 }
 
-// warnDockerFiles looks at the names of the files that any stage of a Dockerfile copies.
-func (a *app) warnDockerFiles(src packSource) error {
+// warnDockerfileCredentials checks the names of the files that any stage of a Dockerfile copies.
+func (a *app) warnDockerfileCredentials(src packSource) error {
 	sources, err := copiedSources(src.name)
 	if err != nil {
-		a.logger().Debug("look for credentials", "err", err) // the build reports it, with its line
+		a.logger().Debug("cannot look for credentials", "err", err) // the build reports it, with its line
 		return nil
 	}
 	name := cmp.Or(firstExisting("", src.name+".dockerignore"), filepath.Join(src.dir, ".dockerignore"))
@@ -69,7 +69,7 @@ func readIgnorePatterns(name string) (*patternmatcher.PatternMatcher, error) {
 	return patternmatcher.New(patterns)
 }
 
-// copiedSources are the paths and globs that COPY and ADD take from the context.
+// copiedSources returns the paths and globs that COPY and ADD read from the context.
 func copiedSources(dockerfile string) (sources []string, err error) {
 	text, err := textfile.Decode(peekFile(dockerfile, formfile.MaxFileBytes))
 	if err != nil {
@@ -91,13 +91,13 @@ func copiedSources(dockerfile string) (sources []string, err error) {
 	return sources, nil
 }
 
-// warnCredentials names the files below the sources that usually hold a credential.
+// warnCredentials warns about files below the sources whose names suggest a credential.
 func (a *app) warnCredentials(dir string, sources []string, ignored func(path string, isDir bool) bool, ignoreFile string) error {
 	var found []string
 	seen := 0
 	visit := func(p string, d fs.DirEntry, err error) error {
 		if seen++; err != nil || seen > maxScan {
-			return fs.SkipAll // the builder says what it cannot read
+			return fs.SkipAll // the build reports unreadable files
 		}
 		switch rel, err := filepath.Rel(dir, p); {
 		case err != nil:
@@ -106,7 +106,7 @@ func (a *app) warnCredentials(dir string, sources []string, ignored func(path st
 			if d.IsDir() {
 				return fs.SkipDir
 			}
-		case !d.IsDir() && secretFile(d.Name()):
+		case !d.IsDir() && isCredentialFile(d.Name()):
 			found = append(found, rel)
 		}
 		return nil
@@ -125,7 +125,7 @@ func (a *app) warnCredentials(dir string, sources []string, ignored func(path st
 	if len(found) > 0 {
 		slices.Sort(found)
 		found = slices.Compact(found)
-		a.p.Warn("these look like credentials, and every member of the swarm can read a pack: %s\nhint: name them in %s to leave them out", strings.Join(found[:min(len(found), 8)], ", "), ignoreFile)
+		a.p.Warn("these files look like credentials, and every member of the swarm can read a pack: %s\nhint: to leave them out, list them in %s", strings.Join(found[:min(len(found), 8)], ", "), ignoreFile)
 	}
 	return nil
 }

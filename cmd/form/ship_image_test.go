@@ -74,7 +74,7 @@ func (u *shipper) push(tag, release string) string {
 	return imagetest.Must(img.Digest()).String()
 }
 
-// expect runs a command line, checks its exit code and its talk, and returns its answer.
+// expect runs a command line, checks its exit code and stderr, and returns its stdout.
 func (u *shipper) expect(code int, says, line string, more ...string) string {
 	u.t.Helper()
 	got, out, talk := u.form(append(strings.Fields(line), more...)...)
@@ -143,7 +143,7 @@ func TestShipImageFiles(t *testing.T) {
 		}
 	}
 	saved := string(imagetest.Must(os.ReadFile("saved")))
-	if code, _, talk := u.given(saved, "ship", "-"); code != 0 || !strings.Contains(talk, "shop runs exactly this already") {
+	if code, _, talk := u.formWithStdin(saved, "ship", "-"); code != 0 || !strings.Contains(talk, "shop runs exactly this already") {
 		t.Errorf("from standard input: exit %d, %s", code, talk)
 	}
 	u.write("cut.tar", saved[:700])

@@ -18,8 +18,8 @@ import (
 	"github.com/formthefog/formation/store"
 )
 
-// packToShip is the pack that arg means. A folder is built and an image imported; the draft
-// of an existing pack has no root yet, as the pack may have to come from the swarm.
+// packToShip returns the pack that arg names. It builds a folder and imports an image. The draft of
+// an existing pack has no root yet, because the pack may have to come from the swarm.
 func (a *app) packToShip(ctx context.Context, s *store.Store, arg string, o shipOptions) (d packDraft, err error) {
 	exists := true
 	if _, notCID := cid.Decode(arg); notCID != nil {
@@ -41,22 +41,22 @@ func (a *app) packToShip(ctx context.Context, s *store.Store, arg string, o ship
 	if _, err := readPullPolicy(o.pull, image.PullNever); err != nil {
 		return d, err
 	}
-	if readsAsImage(arg) {
-		a.p.Note("%s is the name of a pack here; for the registry's image write %s:latest", arg, arg)
+	if looksLikeImage(arg) {
+		a.p.Note("%s is the name of a local pack; for the registry's image, write %s:latest", arg, arg)
 	}
-	d.id, err = packID(ctx, s, arg)
+	d.id, err = resolvePack(ctx, s, arg)
 	return d, err
 }
 
-// completePack has a draft complete in s, with the flags of this ship and of earlier ones.
-// An existing pack without flags is shipped exactly as it is, which rollback relies on.
+// completePack makes a draft complete in s, and applies the flags of this and earlier ships. An
+// existing pack without flags is shipped unchanged, which a rollback relies on.
 func (a *app) completePack(ctx context.Context, c *swarm.Conn, s *store.Store, d packDraft, o shipOptions) (cid.Cid, error) {
 	if d.root == nil {
 		here, err := s.Complete(ctx, d.id)
 		if errors.Is(err, store.ErrNotFound) || err == nil && !here {
-			err = a.fetch(ctx, c, s, d.id)
+			err = a.fetchPack(ctx, c, s, d.id)
 		}
-		if err != nil || o.overrides.empty() {
+		if err != nil || o.overrides.isEmpty() {
 			return d.id, err
 		}
 		if d.root, err = s.Pack(ctx, d.id); err != nil {
@@ -72,23 +72,23 @@ func (a *app) completePack(ctx context.Context, c *swarm.Conn, s *store.Store, d
 		return cid.Undef, err
 	}
 	earlier = earlier.except(own)
-	if kept := earlier.except(o.overrides); !kept.empty() {
-		a.p.Note("%s keeps the flags of earlier ships: %s\nhint: --reset drops them", o.nameOf(d.root), kept)
+	if kept := earlier.except(o.overrides); !kept.isEmpty() {
+		a.p.Note("%s keeps the flags of earlier ships: %s\nhint: --reset drops them", o.instanceNameFor(d.root), kept)
 	}
-	return a.finishPack(ctx, s, d, o.name, earlier.with(o.overrides))
+	return a.finishPack(ctx, s, d, o.name, earlier.mergedWith(o.overrides))
 }
 
-// earlierOverrides are the flags that the instance's present pack was made with.
+// earlierOverrides returns the flags that the instance's current pack was made with.
 func (a *app) earlierOverrides(ctx context.Context, c *swarm.Conn, s *store.Store, next *store.Root, o shipOptions) (overrides, error) {
 	if o.reset {
 		return nil, nil
 	}
-	au, err := a.author(ctx, c)
+	au, err := a.loadAuthor(ctx, c)
 	if err != nil {
 		return nil, err
 	}
 	all := au.Instances()
-	inst, err := existing(all, o.id, o.nameOf(next))
+	inst, err := findUpdateTarget(all, o.id, o.instanceNameFor(next))
 	if err != nil || inst == "" {
 		return nil, err
 	}
@@ -100,31 +100,32 @@ func (a *app) earlierOverrides(ctx context.Context, c *swarm.Conn, s *store.Stor
 		return nil, ctx.Err()
 	}
 	if spec.Labels[plan.VolumesLabel] == plan.VolumesKept {
-		return nil, cli.Errorf(api.ExitFailed, "%s has volumes, and the pack that names them is nowhere to be found", spec.Name).
+		return nil, cli.Errorf(api.ExitFailed, "%s has volumes, but the pack that declares them cannot be found", spec.Name).
 			Hint("try again when its node answers, or repeat its --volume and other flags and add --reset")
 	}
-	a.p.Warn("the pack that %s runs is nowhere to be found, so flags of earlier ships, such as --memory, are not kept", spec.Name)
+	a.p.Warn("the current pack of %s cannot be found, so flags of earlier ships, such as --memory, are lost", spec.Name)
 	return nil, nil
 }
 
-// findRoot is the root of a pack, from here or from the swarm; nil if nobody has it.
+// findRoot returns a pack's root from s or the swarm, or nil if it is unavailable.
 func (a *app) findRoot(ctx context.Context, c *swarm.Conn, s *store.Store, pack string) *store.Root {
 	id, err := cid.Decode(pack)
 	if err != nil {
-		return nil // nothing that could run
+		return nil // not a valid pack
 	}
 	root, _, err := a.readRoot(ctx, c, s, id, id)
 	if err != nil {
-		a.logger().Debug("read a pack's root", "pack", pack, "err", err)
+		a.logger().Debug("cannot read a pack's root", "pack", pack, "err", err)
 		return nil
 	}
 	return root
 }
 
-// warnLostSettings names what an instance loses with its next pack without being told to.
+// warnLostSettings warns about settings that the next pack drops although the user did not ask for
+// it.
 func (a *app) warnLostSettings(name string, present, next *store.Root, o shipOptions) {
-	if left := without(pathsOf(present.Run.Volumes), pathsOf(next.Run.Volumes)); len(left) > 0 {
-		a.p.Warn("%s has no VOLUME %s any more: what is in it stays on its node, and the program does not see it\nhint: it is back once the Formfile names the folder again, or --volume does", name, strings.Join(left, " nor "))
+	if left := missingFrom(pathsOf(present.Run.Volumes), pathsOf(next.Run.Volumes)); len(left) > 0 {
+		a.p.Warn("%s no longer has VOLUME %s; the data stays on its node, but the app cannot see it\nhint: to get it back, name the folder again in the Formfile or with --volume", name, strings.Join(left, " nor "))
 	}
 	if o.reset {
 		return
@@ -137,6 +138,6 @@ func (a *app) warnLostSettings(name string, present, next *store.Root, o shipOpt
 		a.p.Warn("the memory of %s shrinks to %s\nhint: to keep it: form manage update %s --memory %s", name, cli.Bytes(next.Run.MemoryBytes), name, formfileSize(present.Run.MemoryBytes))
 	}
 	if next.Run.VCPU < present.Run.VCPU && next.Run.Image != "" && o.overrides.index("cpus") < 0 {
-		a.p.Warn("%s goes down to %s\nhint: to keep them all: form manage update %s --cpus %d", name, count(next.Run.VCPU, "processor"), name, present.Run.VCPU)
+		a.p.Warn("%s goes down to %s\nhint: to keep them all: form manage update %s --cpus %d", name, countText(next.Run.VCPU, "processor"), name, present.Run.VCPU)
 	}
 }

@@ -19,26 +19,26 @@ import (
 	"github.com/formthefog/formation/crdt/stmt"
 )
 
-// secretFlags are the secrets that a ship sets: NAME, whose value comes on
-// standard input, or NAME=FILE.
+// secretFlags are the secrets that a ship sets: NAME=FILE, or NAME with the value on standard
+// input.
 type secretFlags struct{ files, vars, envFiles []string }
 
 func (o *secretFlags) addFlags(f *pflag.FlagSet) {
-	f.StringArrayVar(&o.files, "secret", nil, "NAME=FILE: a secret it has before it starts, or NAME: its value on standard input (repeatable; as secret set)")
-	f.StringArrayVar(&o.vars, "secret-env", nil, "the same, given to the entrypoint as a variable too (repeatable)")
-	f.StringArrayVar(&o.envFiles, "env-file", nil, "a file of NAME=VALUE lines, each given as by --secret-env; quotes around a value and # comments are removed (repeatable)")
+	f.StringArrayVar(&o.files, "secret", nil, "set a secret before the instance starts: NAME=FILE, or NAME to read standard input (repeatable)")
+	f.StringArrayVar(&o.vars, "secret-env", nil, "like --secret, and also pass it to the entrypoint as an environment variable (repeatable)")
+	f.StringArrayVar(&o.envFiles, "env-file", nil, "file of NAME=VALUE lines, each set as by --secret-env; quotes around a value and # comments are removed (repeatable)")
 }
 
-// shipSecret is a secret to be set.
+// shipSecret is a secret that a ship sets or removes.
 type shipSecret struct {
 	name  string
 	env   bool
 	frame seal.Frame
-	// remove: the instance is to have no variable in a secret of this name.
+	// remove deletes the instance's secret of this name, if its env setting is the same.
 	remove bool
 }
 
-// readSecrets reads the values, after it has found that the names can be.
+// readSecrets validates all names, and then reads the values.
 func (a *app) readSecrets(o secretFlags) ([]shipSecret, error) {
 	var out []shipSecret
 	var files []string
@@ -53,10 +53,10 @@ func (a *app) readSecrets(o secretFlags) ([]shipSecret, error) {
 			return nil, cli.Errorf(api.ExitUsage, "secret %s is given twice", name)
 		case named && file == "":
 			return nil, cli.Errorf(api.ExitUsage, "--secret %s= names no file", name).
-				Hint("its value comes on standard input: --secret %s", name)
+				Hint("to read the value from standard input: --secret %s", name)
 		case !named && stdin != "" && !cli.IsTerminal(a.stdin):
-			return nil, cli.Errorf(api.ExitUsage, "standard input has one value, and %s and %s are to come from it", stdin, name).
-				Hint("name a file: --secret %s=FILE", name)
+			return nil, cli.Errorf(api.ExitUsage, "both %s and %s read standard input, which can carry only one value", stdin, name).
+				Hint("read one from a file: --secret %s=FILE", name)
 		case !named:
 			stdin = name
 		}
@@ -71,7 +71,7 @@ func (a *app) readSecrets(o secretFlags) ([]shipSecret, error) {
 	}
 	for i := range out {
 		c := &out[i]
-		value, err := a.secretValue(c.name, secretOptions{file: files[i], ship: true})
+		value, err := a.readSecretValue(c.name, secretOptions{file: files[i], ship: true})
 		if err == nil {
 			err = checkSecret(c.name, value, c.env)
 		}
@@ -85,8 +85,8 @@ func (a *app) readSecrets(o secretFlags) ([]shipSecret, error) {
 	return append(out, fromFiles...), nil
 }
 
-// readEnvFiles reads the variables of files as secrets; a later file wins. A variable that
-// flags has too is refused. Variables that do not fit into a secret each become a bundle.
+// readEnvFiles reads the variables in files as secrets; a later file wins. It refuses a variable
+// that is also in flags. If there are too many for one secret each, it packs them into a bundle.
 func readEnvFiles(files []string, flags []shipSecret) (out []shipSecret, err error) {
 	values := map[string]string{}
 	for _, file := range files {
@@ -123,7 +123,7 @@ func readEnvFiles(files []string, flags []shipSecret) (out []shipSecret, err err
 	return out, nil
 }
 
-// countSecrets is how many secrets a list sets.
+// countSecrets counts the secrets that list sets, not those that it removes.
 func countSecrets(list []shipSecret) (n int) {
 	for _, c := range list {
 		if !c.remove {
@@ -133,9 +133,9 @@ func countSecrets(list []shipSecret) (n int) {
 	return n
 }
 
-// sealAll signs the secrets that differ from those the instance has. One that is
-// new has no holders yet: see secretKeeper.
-func (p *secretPen) sealAll(list []shipSecret) (raws [][]byte, err error) {
+// sealAll signs the secrets that differ from the instance's. A new instance has no recipients yet;
+// see secretDelivery.
+func (p *secretWriter) sealAll(list []shipSecret) (raws [][]byte, err error) {
 	have := p.author.Secrets(p.inst.ID)
 	for _, name := range obsoleteSecrets(have, list) {
 		more, err := p.author.RemoveSecret(p.inst.ID, name)
@@ -145,10 +145,10 @@ func (p *secretPen) sealAll(list []shipSecret) (raws [][]byte, err error) {
 		raws = append(raws, more...)
 	}
 	for _, c := range list {
-		if c.remove || c.among(have, p.key) {
+		if c.remove || c.isCurrent(have, p.key) {
 			continue
 		}
-		more, err := p.seal(c.name, c.env, c.frame)
+		more, err := p.sealSecret(c.name, c.env, c.frame)
 		if err != nil {
 			return nil, err
 		}
@@ -157,8 +157,8 @@ func (p *secretPen) sealAll(list []shipSecret) (raws [][]byte, err error) {
 	return raws, nil
 }
 
-// among says whether an instance has the secret already, with this value.
-func (c shipSecret) among(have []crdt.Secret, key ed25519.PrivateKey) bool {
+// isCurrent reports whether have already matches c, so that nothing needs signing.
+func (c shipSecret) isCurrent(have []crdt.Secret, key ed25519.PrivateKey) bool {
 	at := slices.IndexFunc(have, func(o crdt.Secret) bool { return o.Name == c.name })
 	if c.remove {
 		return at < 0 || !have[at].Env
@@ -170,19 +170,19 @@ func (c shipSecret) among(have []crdt.Secret, key ed25519.PrivateKey) bool {
 	return err == nil && bytes.Equal(old.Value(), c.frame.Value())
 }
 
-// newVariables says whether a ship changes a variable of an instance. Its program has
-// the new value only when it starts again.
-func (a *app) newVariables(have []crdt.Secret, list []shipSecret) (bool, error) {
+// changesVariables reports whether a ship changes a secret variable. The app sees the new value
+// only after a restart.
+func (a *app) changesVariables(have []crdt.Secret, list []shipSecret) (bool, error) {
 	if !slices.ContainsFunc(list, func(c shipSecret) bool { return c.env }) {
 		return false, nil
 	}
-	key, err := a.key()
-	return slices.ContainsFunc(list, func(c shipSecret) bool { return c.env && !c.among(have, key) }), err
+	key, err := a.openKey()
+	return slices.ContainsFunc(list, func(c shipSecret) bool { return c.env && !c.isCurrent(have, key) }), err
 }
 
-// noteLeftOver names the variables that an instance keeps and the files of a ship do
-// not have: they may come from a line that was taken out.
-func (a *app) noteLeftOver(name string, have []crdt.Secret, list []shipSecret) {
+// noteKeptVariables names the instance's variables that the ship's files lack. The user may have
+// deleted their lines and expect them to go.
+func (a *app) noteKeptVariables(name string, have []crdt.Secret, list []shipSecret) {
 	var left []string
 	obsolete := obsoleteSecrets(have, list)
 	for _, s := range have {
@@ -196,40 +196,40 @@ func (a *app) noteLeftOver(name string, have []crdt.Secret, list []shipSecret) {
 	}
 }
 
-// signSecrets signs a ship's secrets for an instance that au knows; fresh says that
-// nobody else does yet.
+// signSecrets signs a ship's secrets for an instance that au knows. fresh means that the instance
+// has not been submitted yet.
 func (a *app) signSecrets(ctx context.Context, c *swarm.Conn, au *crdt.Author, inst string, fresh bool, list []shipSecret) ([][]byte, error) {
 	if len(list) == 0 {
 		return nil, nil
 	}
-	key, err := a.key()
+	key, err := a.openKey()
 	if err != nil {
 		return nil, err
 	}
-	p := &secretPen{a: a, conn: c, inst: api.Instance{ID: inst, Owner: au.Owner()}, key: key, author: au}
+	p := &secretWriter{a: a, conn: c, inst: api.Instance{ID: inst, Owner: au.Owner()}, key: key, author: au}
 	if !fresh {
 		if p.inst, err = c.API().Instance(ctx, inst); err != nil {
 			return nil, err
 		}
-		if p.nodes, err = p.holders(ctx); err != nil {
+		if p.nodes, err = p.findRecipients(ctx); err != nil {
 			return nil, err
 		}
 	}
 	return p.sealAll(list)
 }
 
-// secretKeeper encrypts the secrets that were shipped to the nodes that take the
-// replicas, which start with them alone. nil: none were.
-type secretKeeper struct {
+// secretDelivery encrypts shipped secrets for the nodes that claim the replicas, which cannot start
+// without them. A nil value means that no secrets were shipped.
+type secretDelivery struct {
 	a    *app
 	conn *swarm.Conn
-	seen []stmt.Key // the replicas' nodes when it encrypted last
-	done bool       // some node has them, and every one of seen that may
+	seen []stmt.Key // the replicas' nodes at the last encryption
+	done bool       // at least one node has the secrets, as has every eligible node in seen
 }
 
-// look encrypts when other nodes have replicas than before, and says whether there
-// are nodes that have the secrets, and all have that should.
-func (k *secretKeeper) look(ctx context.Context, i api.Instance) (bool, error) {
+// update re-encrypts the secrets if the replicas' nodes have changed. It reports whether at least
+// one node has the secrets and no eligible node lacks them.
+func (k *secretDelivery) update(ctx context.Context, i api.Instance) (bool, error) {
 	if k == nil {
 		return true, nil
 	}
@@ -242,16 +242,16 @@ func (k *secretKeeper) look(ctx context.Context, i api.Instance) (bool, error) {
 	if len(now) == 0 || k.done && slices.Equal(now, k.seen) {
 		return k.done && len(now) > 0, nil
 	}
-	p, err := k.a.pen(ctx, k.conn, i)
+	p, err := k.a.newSecretWriter(ctx, k.conn, i)
 	if err == nil {
-		_, err = p.sync(ctx, "")
+		_, err = p.reencrypt(ctx, "")
 	}
 	if err != nil {
-		return false, errors.Join(errors.New("encrypt its secrets to the nodes that run it"), err)
+		return false, errors.Join(errors.New("encrypt its secrets for the nodes that run it"), err)
 	}
 	k.seen, k.done = now, len(p.nodes) > 0
 	return k.done, nil
 }
 
-// missing says whether no node has been given the secrets yet.
-func (k *secretKeeper) missing() bool { return k != nil && !k.done }
+// isPending reports whether no node has received the secrets yet.
+func (k *secretDelivery) isPending() bool { return k != nil && !k.done }

@@ -14,9 +14,8 @@ import (
 	"github.com/formthefog/formation/crdt/stmt"
 )
 
-// A first ship hands its secrets in with the instance, and stays until the node
-// that took the replica can read them, and nobody else can. A second one changes
-// what is new; the values are in nothing that form says.
+// The first ship submits its secrets with the instance, and waits until the replica's node, and no
+// other, can read them. A second ship changes only the new values. No value appears in the output.
 func TestShipWithSecrets(t *testing.T) {
 	h := newHome(t)
 	h.daemon.listen(t)
@@ -25,14 +24,13 @@ func TestShipWithSecrets(t *testing.T) {
 	if err := os.WriteFile(file, []byte("line\n"+hunter+"\n"), 0o600); err != nil {
 		t.Fatal(err)
 	}
-	// A node takes the replica as soon as the instance is there. Before that the
-	// secrets are there too.
+	// A node claims the replica as soon as the instance exists. The secrets must exist by then.
 	var taken atomic.Bool
 	var first []crdt.Secret
 	h.daemon.status = func(v *crdt.View, s crdt.Spec) (string, string) {
 		if !taken.Swap(true) {
 			first = v.Secrets(s.ID)
-			h.claimed(testKey(2), s.ID, 0, crdt.ClaimLaunching)
+			h.addClaim(testKey(2), s.ID, 0, crdt.ClaimLaunching)
 			return api.StatusPending, ""
 		}
 		if all := v.Secrets(s.ID); len(all) > 0 && len(all[0].To) == 0 {
@@ -42,7 +40,7 @@ func TestShipWithSecrets(t *testing.T) {
 	}
 	ship := func(args ...string) (id, said string) {
 		t.Helper()
-		code, out, talk := h.given(hunter+"\n", append([]string{"ship", pack, "--replicas", "1", "--hold", "1m"}, args...)...)
+		code, out, talk := h.formWithStdin(hunter+"\n", append([]string{"ship", pack, "--replicas", "1", "--hold", "1m"}, args...)...)
 		if code != api.ExitOK || strings.Contains(out+talk, hunter) || strings.Contains(talk, "warning: no node has been given") {
 			t.Fatalf("exit %d, %q, %q", code, out, talk)
 		}
@@ -54,7 +52,7 @@ func TestShipWithSecrets(t *testing.T) {
 		t.Fatalf("when the instance was first seen it had the secrets %+v", first)
 	}
 	for name, value := range map[string]string{"DB": hunter, "tls.key": "line\n" + hunter + "\n"} {
-		if got := readers(t, h.secret(id, name), value, 1, 2, 3); string(got) != "\x01\x02" {
+		if got := secretReaders(t, h.secret(id, name), value, 1, 2, 3); string(got) != "\x01\x02" {
 			t.Errorf("readers of %s: %v, want the owner and the node that runs it", name, got)
 		}
 	}
@@ -68,14 +66,14 @@ func TestShipWithSecrets(t *testing.T) {
 		t.Fatal(err)
 	}
 	ship("--secret", "tls.key="+file)
-	if got := readers(t, h.secret(id, "tls.key"), "other", 1, 2, 3); string(got) != "\x01\x02" {
+	if got := secretReaders(t, h.secret(id, "tls.key"), "other", 1, 2, 3); string(got) != "\x01\x02" {
 		t.Errorf("readers of the new value %v", got)
 	}
-	if got := readers(t, h.secret(id, "DB"), hunter, 1, 2, 3); string(got) != "\x01\x02" || !h.secret(id, "DB").Env {
+	if got := secretReaders(t, h.secret(id, "DB"), hunter, 1, 2, 3); string(got) != "\x01\x02" || !h.secret(id, "DB").Env {
 		t.Errorf("readers of what was not named %v", got)
 	}
 
-	// A program has a new variable when it starts again; a file is there at once.
+	// A new variable needs a restart; a new file does not.
 	restarts := func() uint64 {
 		spec, ok := h.daemon.View().Instance(id)
 		if !ok {
@@ -97,8 +95,8 @@ func TestShipWithSecrets(t *testing.T) {
 	}
 }
 
-// Who leaves before a node has taken a replica is told what to do.
-func TestShipWithSecretsNobodyTakes(t *testing.T) {
+// If form exits before a node has claimed a replica, it prints the next step.
+func TestShipWarnsOfUndeliveredSecrets(t *testing.T) {
 	h := newHome(t)
 	h.daemon.listen(t)
 	pack := putPack(t, kit.DefaultDir("", os.Getenv).Store(), h.owner).String()
@@ -106,7 +104,7 @@ func TestShipWithSecretsNobodyTakes(t *testing.T) {
 	if err := h.daemon.SetNode(t.Context(), crdt.Node{Addrs: h.daemon.addrs, Holds: []string{pack}}); err != nil {
 		t.Fatal(err)
 	}
-	code, out, talk := h.given(hunter, "ship", pack, "--secret", "DB", "--hold", "50ms")
+	code, out, talk := h.formWithStdin(hunter, "ship", pack, "--secret", "DB", "--hold", "50ms")
 	if code != api.ExitOK || !strings.Contains(talk, "no node has been given its secrets") {
 		t.Fatalf("exit %d, %q, %q", code, out, talk)
 	}
@@ -117,12 +115,12 @@ func TestShipWithSecretsNobodyTakes(t *testing.T) {
 	if len(mine) != 1 || !strings.Contains(talk, "form secret sync "+mine[0].ID) {
 		t.Errorf("%d instances; %q", len(mine), talk)
 	}
-	if got := readers(t, h.secret(mine[0].ID, "DB"), hunter, 1, 2); string(got) != "\x01" {
+	if got := secretReaders(t, h.secret(mine[0].ID, "DB"), hunter, 1, 2); string(got) != "\x01" {
 		t.Errorf("readers %v, want the owner", got)
 	}
 }
 
-// What cannot be is refused before anything is built or handed in.
+// Invalid secrets are refused before anything is built or submitted.
 func TestShipRefusesSecrets(t *testing.T) {
 	h := newHome(t)
 	big := filepath.Join(h.dir, "big")
@@ -150,7 +148,7 @@ func TestShipRefusesSecrets(t *testing.T) {
 		{"x", "--secret A=" + big + ".not", api.ExitNotFound, "big.not"},
 		{"", strings.Join(many, " "), api.ExitUsage, "at most"},
 	} {
-		code, out, talk := h.given(tc.stdin, append([]string{"ship", h.dir}, strings.Fields(tc.args)...)...)
+		code, out, talk := h.formWithStdin(tc.stdin, append([]string{"ship", h.dir}, strings.Fields(tc.args)...)...)
 		if code != tc.code || out != "" || !strings.Contains(talk, tc.talk) {
 			t.Errorf("ship %.80s: exit %d, %q, %.300q", tc.args, code, out, talk)
 		}

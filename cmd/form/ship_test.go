@@ -24,17 +24,16 @@ import (
 	"github.com/formthefog/formation/store"
 )
 
-// form stays for as long as somebody should hold the pack and does not, and
-// what it says when it leaves is what it heard last.
-func TestStayUntilHeld(t *testing.T) {
+// form waits while a node that should have the pack lacks it, and then reports the last reply.
+func TestServeUntilStored(t *testing.T) {
 	other := "bafyreigh2akiscaildcqabsyg3dfr6chu3fgpregiymsck7e7aqa4s52zy"
 	for _, tc := range []struct {
 		name    string
 		word    string
 		wanted  int
-		holds   bool // the one node has the pack
+		holds   bool // the only node has the pack
 		pack    string
-		stays   bool // until the limit
+		stays   bool // form waits until the limit
 		says    string
 		warning bool
 	}{
@@ -51,10 +50,10 @@ func TestStayUntilHeld(t *testing.T) {
 		t.Run(tc.name, func(t *testing.T) {
 			h := newHome(t)
 			h.daemon.word, h.daemon.wanted = tc.word, tc.wanted
-			inst := h.ships(crdt.Spec{Name: "web", Replicas: 1})
+			inst := h.addInstance(crdt.Spec{Name: "web", Replicas: 1})
 			if tc.pack != somePack {
 				a, c, _ := h.app()
-				if err := a.sign(context.Background(), c, api.Instance{ID: inst, Owner: stmt.KeyOf(h.owner)}, func(s *crdt.Spec) { s.Pack = tc.pack }); err != nil {
+				if err := a.signChange(context.Background(), c, api.Instance{ID: inst, Owner: stmt.KeyOf(h.owner)}, func(s *crdt.Spec) { s.Pack = tc.pack }); err != nil {
 					t.Fatal(err)
 				}
 			}
@@ -70,7 +69,7 @@ func TestStayUntilHeld(t *testing.T) {
 				limit = 50 * time.Millisecond
 			}
 			begun := time.Now()
-			err := a.stayUntilHeld(context.Background(), c, cid.MustParse(somePack), inst, nil, limit)
+			err := a.serveUntilStored(context.Background(), c, cid.MustParse(somePack), inst, nil, limit)
 			if took := time.Since(begun); err != nil || took > 20*time.Second || tc.stays && took < limit {
 				t.Errorf("after %s: %v", took, err)
 			}
@@ -81,37 +80,37 @@ func TestStayUntilHeld(t *testing.T) {
 	}
 }
 
-// An answer that does not come before the limit is no answer of nothing.
-func TestStayKeepsTheLastAnswer(t *testing.T) {
+// A request that times out must not count as a reply with no holders.
+func TestServeUntilStoredKeepsTheLastReply(t *testing.T) {
 	h := newHome(t)
 	h.daemon.wanted = 3
-	inst := h.ships(crdt.Spec{Name: "web", Replicas: 1})
+	inst := h.addInstance(crdt.Spec{Name: "web", Replicas: 1})
 	end := make(chan struct{})
 	defer close(end)
 	var asked atomic.Int32
 	h.daemon.onWanted = func() {
 		if asked.Add(1) > 1 {
-			<-end // the second answer never comes
+			<-end // the second reply never comes
 		}
 	}
 	a, c, talk := h.app()
-	if err := a.stayUntilHeld(context.Background(), c, cid.MustParse(somePack), inst, nil, 3*pollEvery/2); err != nil {
+	if err := a.serveUntilStored(context.Background(), c, cid.MustParse(somePack), inst, nil, 3*pollInterval/2); err != nil {
 		t.Fatal(err)
 	}
-	if want := fmt.Sprintf("%s the pack, and 3 should", hold(0)); !strings.Contains(talk.String(), want) {
+	if want := fmt.Sprintf("%s the pack, and 3 should", peersHoldText(0)); !strings.Contains(talk.String(), want) {
 		t.Errorf("says %q, want %q", talk, want)
 	}
 }
 
-// While ship --wait waits for the replicas, other forms have the packs.
-func TestShipGivesThePacksBack(t *testing.T) {
+// While ship --wait waits for the replicas, other form processes can use the store.
+func TestShipClosesTheStoreBeforeWaiting(t *testing.T) {
 	h := newHome(t)
 	h.daemon.listen(t)
-	h.daemon.word = api.StatusSuccess // of what no node has claimed: nothing to stay for, and not ready
+	h.daemon.word = api.StatusSuccess // with no claims, so nothing to serve and not ready
 	dir := kit.DefaultDir("", os.Getenv).Store()
 	id := putPack(t, dir, h.owner)
-	talk := &listener{word: "there is nothing to stay for", heard: make(chan struct{})}
-	a := &app{p: cli.NewPrinter(io.Discard, talk), stdin: strings.NewReader(""), stdout: io.Discard, stderr: talk, getenv: os.Getenv, running: true}
+	talk := &wordListener{word: "there is nothing to stay for", heard: make(chan struct{})}
+	a := &app{p: cli.NewPrinter(io.Discard, talk), stdin: strings.NewReader(""), stdout: io.Discard, stderr: talk, getenv: os.Getenv, parsed: true}
 	ctx, cancel := context.WithTimeout(context.Background(), time.Minute)
 	defer cancel()
 	done := make(chan error, 1)

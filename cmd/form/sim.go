@@ -26,13 +26,13 @@ import (
 	"github.com/formthefog/formation/store/whole"
 )
 
-func newSim(a *app) *cobra.Command {
-	return group("sim", "simulate a swarm, in virtual time", newSimList(a), newSimRun(a), newSimReplay(a), newSimPlay())
+func newSimCommand(a *app) *cobra.Command {
+	return newGroupCommand("sim", "simulate a swarm in virtual time", newSimListCommand(a), newSimRunCommand(a), newSimReplayCommand(a), newSimPlayCommand())
 }
 
-func newSimList(a *app) *cobra.Command {
+func newSimListCommand(a *app) *cobra.Command {
 	return &cobra.Command{
-		Use: "list", Short: "the scenarios", Args: noArgs(),
+		Use: "list", Short: "list the built-in scenarios", Args: noArgs(),
 		RunE: func(*cobra.Command, []string) error {
 			type line struct {
 				Name  string `json:"name"`
@@ -52,38 +52,38 @@ func newSimList(a *app) *cobra.Command {
 	}
 }
 
-// simFlags are those of run and replay.
+// simFlags are the flags that form sim run and form sim replay share.
 type simFlags struct {
 	nodes int
 	seed  uint64
 	once  bool
-	jsonl string // file to record to; "": none
-	html  string // file to draw to; "": none
+	jsonl string // output file, or ""
+	html  string // output file, or ""
 	span  time.Duration
 	tier  string
 	logs  string
 	base  string
 }
 
-func (f *simFlags) add(cmd *cobra.Command) {
-	cmd.Flags().IntVar(&f.nodes, "nodes", 0, "how many nodes (0: as the scenario wants)")
-	cmd.Flags().StringVar(&f.jsonl, "jsonl", "", "write what happens to this file, one JSON object a line (of several seeds the last)")
-	cmd.Flags().StringVar(&f.html, "html", "", "draw what happens as a page of its own, to scrub through in a browser")
-	cmd.Flags().StringVar(&f.tier, "tier", tierDES, "what carries it out: des (virtual time), live (real hosts in virtual time), proc (real daemons; needs root), or vm (real machines as well)")
-	cmd.Flags().DurationVar(&f.span, "for", 0, "only the first so much of it (0: all)")
-	cmd.Flags().StringVar(&f.logs, "logs", "", "folder for what the daemons of the tiers proc and vm log")
-	cmd.Flags().StringVar(&f.base, "base", "", "CAR file with the base image that machines of the vm tier run")
-	cmd.Flags().BoolVar(&f.once, "once", false, "do not run it a second time to see that it gives the same events")
+func (f *simFlags) addFlags(cmd *cobra.Command) {
+	cmd.Flags().IntVar(&f.nodes, "nodes", 0, "number of nodes (0: the scenario's default)")
+	cmd.Flags().StringVar(&f.jsonl, "jsonl", "", "write the events to this file, one JSON object per line (with --seeds, of the last seed)")
+	cmd.Flags().StringVar(&f.html, "html", "", "write the run to this file as a web page with a timeline")
+	cmd.Flags().StringVar(&f.tier, "tier", tierDES, "simulator: des (virtual time), live (real hosts in virtual time), proc (real daemons; needs root) or vm (real VMs too)")
+	cmd.Flags().DurationVar(&f.span, "for", 0, "run only this much of the scenario (0: all)")
+	cmd.Flags().StringVar(&f.logs, "logs", "", "folder for the daemons' logs in the tiers proc and vm")
+	cmd.Flags().StringVar(&f.base, "base", "", "CAR file with the base for the VMs of tier vm")
+	cmd.Flags().BoolVar(&f.once, "once", false, "skip the second run, which checks that the events repeat")
 }
 
-// plan is what a scenario, by name or in a file, comes to by the flags.
-func (f *simFlags) plan(cmd *cobra.Command, name string) (*scenario.Plan, error) {
+// loadPlan expands a scenario, given by name or file, with the flags.
+func (f *simFlags) loadPlan(cmd *cobra.Command, name string) (*scenario.Plan, error) {
 	s, err := findScenario(name)
 	if err != nil {
 		return nil, err
 	}
 	if cmd.Flags().Changed("nodes") && (f.nodes < scenario.MinNodes || f.nodes > scenario.MaxNodes) {
-		return nil, cli.Errorf(api.ExitUsage, "--nodes: %d, allowed are %d to %d", f.nodes, scenario.MinNodes, scenario.MaxNodes)
+		return nil, cli.Errorf(api.ExitUsage, "--nodes: %d is not between %d and %d", f.nodes, scenario.MinNodes, scenario.MaxNodes)
 	}
 	p, err := s.Expand(f.nodes, f.seed)
 	if err != nil {
@@ -91,23 +91,23 @@ func (f *simFlags) plan(cmd *cobra.Command, name string) (*scenario.Plan, error)
 	}
 	switch {
 	case f.span < 0:
-		return nil, cli.Errorf(api.ExitUsage, "--for: %v", f.span)
+		return nil, cli.Errorf(api.ExitUsage, "--for: %v is negative", f.span)
 	case f.span > p.End:
-		return nil, cli.Errorf(api.ExitUsage, "--for: %v, the scenario lasts %v", f.span, p.End)
+		return nil, cli.Errorf(api.ExitUsage, "--for: %v is longer than the scenario, which lasts %v", f.span, p.End)
 	case f.span > 0:
 		p = p.Until(f.span)
 	}
 	return p, nil
 }
 
-// maxScenario is more than a scenario's file may have.
+// maxScenario is larger than any valid scenario file.
 const maxScenario = 1 << 20
 
 func findScenario(name string) (*scenario.Scenario, error) {
 	if !strings.HasSuffix(name, ".yaml") {
 		s, err := sim.Find(name)
 		if err != nil {
-			return nil, cli.Errorf(api.ExitNotFound, "%v", err).Hint("form sim list; or the name of a file that ends in .yaml")
+			return nil, cli.Errorf(api.ExitNotFound, "%v", err).Hint("choose a name from form sim list, or a file that ends in .yaml")
 		}
 		return s, nil
 	}
@@ -115,7 +115,7 @@ func findScenario(name string) (*scenario.Scenario, error) {
 	if err != nil {
 		return nil, cli.Errorf(api.ExitNotFound, "%v", err)
 	}
-	defer func() { _ = f.Close() }() // only read
+	defer func() { _ = f.Close() }() // read-only
 	raw, err := io.ReadAll(io.LimitReader(f, maxScenario))
 	if err != nil {
 		return nil, err
@@ -127,44 +127,40 @@ func findScenario(name string) (*scenario.Scenario, error) {
 	return s, nil
 }
 
-func newSimRun(a *app) *cobra.Command {
+func newSimRunCommand(a *app) *cobra.Command {
 	var f simFlags
 	var seeds int
 	var noShrink bool
 	cmd := &cobra.Command{
 		Use: "run SCENARIO", Short: "run a scenario",
-		Long: `Runs a scenario over the decisions that formd makes, with a simulated network,
-disks and virtual machines. The same scenario, nodes and seed give the same
-events, and so the same hash: every run is made twice, to see that. It exits 1 when
-something that must be true is not; then it looks for the fewest steps of the
-schedule that break it, and says how to see them again. Interrupted, it says and
-writes what there was until then, and exits 1.
+		Long: `Runs a scenario on formd's real decision code, with a simulated network, disks and VMs. SCENARIO
+is a name from form sim list, or a file that ends in .yaml.
 
-With --tier live it runs over real hosts in virtual time instead: what formd has of
-state and network, with no virtual machines. Such a run is made once, for it does not
-repeat itself.
+The same scenario, nodes and seed give the same events and the same hash; form checks this by
+running twice. If an invariant breaks, form searches for the fewest steps that break it, prints
+the command to replay them, and exits 1. If you interrupt it, form reports the run so far and
+exits 1.
 
-With --tier proc the daemons are real, in network namespaces that the run makes and
-removes, with the driver that starts no VM, in real time: the same schedule for the
-same seed, and no hash. It needs Linux, root, ip and nft, and formd (beside form, or
-on PATH).
+--tier live runs formd's real state and network code in virtual time, without VMs. Such a run is
+not reproducible, so it runs once.
 
-With --tier vm the daemons run real machines as well, under KVM or emulated, of the
-base in the file that --base names (make build, scripts/base.sh: .cache/base.car).
-Whole nodes go down with their machines, and what runs is seen by what the machines
-write. It needs QEMU too.
+--tier proc runs real daemons in real time, in temporary network namespaces and with the fake VM
+driver. The same seed gives the same schedule, but there is no hash. It needs Linux, root, ip,
+nft, and formd next to form or on PATH.
 
-SCENARIO is one of form sim list, or a file that ends in .yaml.`,
+--tier vm also runs real VMs, under KVM or emulated, from the base in --base (make build and
+scripts/base.sh create .cache/base.car). Nodes fail together with their VMs, and the checks read
+what the VMs write. It also needs QEMU.`,
 		Args: argsBetween(1, 1, "SCENARIO"),
 		RunE: func(cmd *cobra.Command, args []string) error {
 			if !cmd.Flags().Changed("seed") {
 				f.seed = rand.Uint64()
 			}
 			if seeds < 1 || seeds > maxSeeds {
-				return cli.Errorf(api.ExitUsage, "--seeds: %d, allowed are 1 to %d", seeds, maxSeeds)
+				return cli.Errorf(api.ExitUsage, "--seeds: %d is not between 1 and %d", seeds, maxSeeds)
 			}
 			for range seeds {
-				p, err := f.plan(cmd, args[0])
+				p, err := f.loadPlan(cmd, args[0])
 				if err != nil {
 					return err
 				}
@@ -176,34 +172,33 @@ SCENARIO is one of form sim list, or a file that ends in .yaml.`,
 			return nil
 		},
 	}
-	f.add(cmd)
-	cmd.Flags().Uint64Var(&f.seed, "seed", 0, "what chance gives (default: another every time)")
-	cmd.Flags().IntVar(&seeds, "seeds", 1, "run so many seeds, from --seed on, up to the first that breaks something")
-	cmd.Flags().BoolVar(&noShrink, "no-shrink", false, "do not look for the fewest steps that break it")
+	f.addFlags(cmd)
+	cmd.Flags().Uint64Var(&f.seed, "seed", 0, "random seed (default: a new one each time)")
+	cmd.Flags().IntVar(&seeds, "seeds", 1, "run this many seeds, starting at --seed, until one breaks an invariant")
+	cmd.Flags().BoolVar(&noShrink, "no-shrink", false, "do not search for the fewest steps that break an invariant")
 	return cmd
 }
 
-// maxSeeds bounds --seeds.
 const maxSeeds = 1_000_000
 
-func newSimReplay(a *app) *cobra.Command {
+func newSimReplayCommand(a *app) *cobra.Command {
 	var f simFlags
 	var only string
 	cmd := &cobra.Command{
 		Use: "replay SCENARIO --seed SEED", Short: "run a seed of a scenario again, or some of its steps",
-		Long: `Runs what form sim run has run, and says which steps there were, each at its time.
-With --only it leaves out all others.`,
+		Long: `Repeats a run of form sim run, and lists its steps with their times. --only runs just some of
+the steps.`,
 		Args: argsBetween(1, 1, "SCENARIO"),
 		RunE: func(cmd *cobra.Command, args []string) error {
 			if !cmd.Flags().Changed("seed") {
-				return cli.Errorf(api.ExitUsage, "replay needs --seed").Hint("form sim run says which")
+				return cli.Errorf(api.ExitUsage, "replay needs --seed").Hint("form sim run prints the seed of each run")
 			}
-			p, err := f.plan(cmd, args[0])
+			p, err := f.loadPlan(cmd, args[0])
 			if err != nil {
 				return err
 			}
 			if cmd.Flags().Changed("only") {
-				keep, err := stepsOf(only, len(p.Steps))
+				keep, err := parseStepList(only, len(p.Steps))
 				if err != nil {
 					return err
 				}
@@ -215,14 +210,14 @@ With --only it leaves out all others.`,
 			return a.simulate(cmd.Context(), p, &f, false)
 		},
 	}
-	f.add(cmd)
-	cmd.Flags().Uint64Var(&f.seed, "seed", 0, "the seed")
-	cmd.Flags().StringVar(&only, "only", "", "these steps and no others, by number: 3,7,12, or none")
+	f.addFlags(cmd)
+	cmd.Flags().Uint64Var(&f.seed, "seed", 0, "the seed of the run to repeat")
+	cmd.Flags().StringVar(&only, "only", "", "run only these steps, by number: 3,7,12, or none")
 	return cmd
 }
 
-// stepsOf reads which of so many steps to keep.
-func stepsOf(only string, steps int) ([]int, error) {
+// parseStepList parses --only for a plan with this many steps.
+func parseStepList(only string, steps int) ([]int, error) {
 	keep := []int{}
 	if only == "none" {
 		return keep, nil
@@ -230,7 +225,7 @@ func stepsOf(only string, steps int) ([]int, error) {
 	for _, word := range strings.Split(only, ",") {
 		n, err := strconv.Atoi(word)
 		if err != nil || n < 0 || n >= steps {
-			return nil, cli.Errorf(api.ExitUsage, "--only: %q, the steps are 0 to %d", word, steps-1).Hint("3,7,12, or none")
+			return nil, cli.Errorf(api.ExitUsage, "--only: %q is not a step between 0 and %d", word, steps-1).Hint("for example: --only 3,7,12, or --only none")
 		}
 		keep = append(keep, n)
 	}
@@ -238,22 +233,21 @@ func stepsOf(only string, steps int) ([]int, error) {
 	return slices.Compact(keep), nil
 }
 
-// record writes what a run leaves behind.
-func (f *simFlags) record(r *record.Recording) error {
+// writeRecording writes the files of --jsonl and --html.
+func (f *simFlags) writeRecording(r *record.Recording) error {
 	if f.jsonl != "" {
-		if err := writeFile(f.jsonl, r.Write); err != nil {
+		if err := writeSimFile(f.jsonl, r.Write); err != nil {
 			return err
 		}
 	}
 	if f.html != "" {
-		return writeFile(f.html, func(w io.Writer) error { return page.Write(w, r) })
+		return writeSimFile(f.html, func(w io.Writer) error { return page.Write(w, r) })
 	}
 	return nil
 }
 
-// writeFile makes a file anew of what write gives, whole or not at all; what is there
-// and is no file, such as a pipe, is written to.
-func writeFile(name string, write func(io.Writer) error) error {
+// writeSimFile replaces a file atomically. It writes directly to a pipe or a device.
+func writeSimFile(name string, write func(io.Writer) error) error {
 	if is, err := os.Stat(name); err == nil && !is.Mode().IsRegular() {
 		out, err := os.OpenFile(name, os.O_WRONLY, 0)
 		if err != nil {
@@ -271,23 +265,23 @@ func writeFile(name string, write func(io.Writer) error) error {
 	return nil
 }
 
-// shrinkRuns bounds how often a schedule is run to shrink it.
+// shrinkRuns limits the number of runs for shrinking a schedule.
 const shrinkRuns = 300
 
 func (a *app) runSim(ctx context.Context, p *scenario.Plan, f *simFlags, shrink bool) error {
 	r := sim.Run(ctx, p, "")
-	if err := f.record(r.Recording); err != nil {
+	if err := f.writeRecording(r.Recording); err != nil {
 		return err
 	}
 	if !f.once && !r.Cut {
 		if again := sim.Run(ctx, p, ""); again.Cut {
-			a.p.Note("its second run was cut short: not seen whether it gives the same events")
+			a.p.Note("the second run was interrupted, so form could not check that the events repeat")
 		} else {
 			r.Compare(again)
 		}
 	}
 	line := fmt.Sprintf("seed=%d nodes=%d steps=%d events=%d virtual=%v hash=%s", r.Seed, r.Nodes, r.Steps, r.Events, r.Virtual, r.Hash)
-	if err := a.simulated(r, r.Cut, line, r.Notes, r.Bad); err != nil || len(r.Bad) == 0 {
+	if err := a.reportSimulation(r, r.Cut, line, r.Notes, r.Bad); err != nil || len(r.Bad) == 0 {
 		return cmp.Or(err, ctx.Err())
 	}
 	replay := r.Replay()
@@ -300,10 +294,9 @@ func (a *app) runSim(ctx context.Context, p *scenario.Plan, f *simFlags, shrink 
 	return cli.Errorf(api.ExitFailed, "%s: %d broken", r.Scenario, len(r.Bad)).Hint("%s", replay)
 }
 
-// simulated tells what came of a run of any tier: r as --json has it, its figures on one
-// line after what they come to, what is to be noted, what broke, and whether it was cut
-// short.
-func (a *app) simulated(r any, cut bool, line string, notes []string, bad []des.Broken) error {
+// reportSimulation prints the result of a run in any tier: r with --json, or else "ok", "cut" or
+// "failed" followed by line. The notes and the broken invariants go to stderr.
+func (a *app) reportSimulation(r any, cut bool, line string, notes []string, bad []des.Broken) error {
 	word := "ok"
 	if cut {
 		word = "cut"
@@ -321,7 +314,8 @@ func (a *app) simulated(r any, cut bool, line string, notes []string, bad []des.
 	return err
 }
 
-// shrinkSim looks for fewer steps that break the same, and says how to see them.
+// shrinkSim searches for fewer steps that break the same invariant, and returns their replay
+// command.
 func (a *app) shrinkSim(ctx context.Context, p *scenario.Plan, of des.Invariant, replay string) string {
 	a.p.Note("looking for the fewest of %d steps that break %s", len(p.Steps), of)
 	if least := sim.Shrink(ctx, p, "", of, shrinkRuns); least != nil {

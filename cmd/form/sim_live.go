@@ -26,38 +26,37 @@ import (
 	"github.com/formthefog/formation/sim/scenario"
 )
 
-// Real hosts in virtual time need a bubble of testing/synctest, and that a test: which
-// ends its process. So it runs in one of its own, a hidden verb of this program, which
-// writes a line with the result to liveResult, and behind it the recording. It is to
-// end when its standard input does: nothing else that a terminal says is for it.
+// Real hosts in virtual time need a testing/synctest bubble. A bubble needs a test, and a test
+// exits its process. The run therefore happens in a child process, a hidden command of this
+// program. The child writes one line with the result to liveResult, followed by the recording. It
+// stops when its standard input closes, and ignores interrupts from the terminal.
 const (
 	liveVerb   = "play"
 	liveResult = 3 // a file descriptor
-	// maxLiveResult is more than a result may be.
+	// maxLiveResult is larger than any result.
 	maxLiveResult = 1 << 20
-	// liveEnd is more than a run takes to end once it is to.
-	liveEnd = time.Minute
+	// liveStopTimeout is longer than a run needs to stop.
+	liveStopTimeout = time.Minute
 )
 
-// newSimPlay is the verb of the process for one run.
-func newSimPlay() *cobra.Command {
+func newSimPlayCommand() *cobra.Command {
 	var f simFlags
 	var only string
 	cmd := &cobra.Command{
-		Use: liveVerb + " SCENARIO", Short: "be the process of one run in tier live", Hidden: true, Args: argsBetween(1, 1, "SCENARIO"),
+		Use: liveVerb + " SCENARIO", Short: "run the child process of tier live", Hidden: true, Args: argsBetween(1, 1, "SCENARIO"),
 		RunE: func(cmd *cobra.Command, args []string) error {
-			p, err := f.plan(cmd, args[0])
+			p, err := f.loadPlan(cmd, args[0])
 			if err != nil {
 				return err
 			}
-			keep, err := stepsOf(only, len(p.Steps))
+			keep, err := parseStepList(only, len(p.Steps))
 			if err != nil {
 				return err
 			}
 			p = p.Only(keep)
 			out := os.NewFile(liveResult, "result")
 			ctx := untilEOF(cmd.Context(), cmd.InOrStdin())
-			os.Args = os.Args[:1] // what is left is testing's
+			os.Args = os.Args[:1] // package testing parses os.Args
 			all := func(string, string) (bool, error) { return true, nil }
 			testing.Main(all, []testing.InternalTest{{Name: p.Name, F: func(t *testing.T) {
 				r := live.Play(ctx, t, p)
@@ -75,15 +74,15 @@ func newSimPlay() *cobra.Command {
 	return cmd
 }
 
-// untilEOF is a context that ends with what there is to read as well, and liveEnd
-// later the process does, whatever it is at. Interrupts are ignored from here on.
+// untilEOF returns a context that also ends at EOF on in. liveStopTimeout later, it exits the
+// process. It also makes the process ignore interrupts.
 func untilEOF(ctx context.Context, in io.Reader) context.Context {
 	signal.Ignore(os.Interrupt)
 	ctx, cancel := context.WithCancel(ctx)
 	go func() {
-		_, _ = io.Copy(io.Discard, in) // that it cannot be read any more is its end
+		_, _ = io.Copy(io.Discard, in) // a read error counts as EOF
 		cancel()
-		time.AfterFunc(liveEnd, func() { os.Exit(int(api.ExitFailed)) })
+		time.AfterFunc(liveStopTimeout, func() { os.Exit(int(api.ExitFailed)) })
 	}()
 	return ctx
 }
@@ -91,20 +90,20 @@ func untilEOF(ctx context.Context, in io.Reader) context.Context {
 // runLive runs a plan over real hosts.
 func (a *app) runLive(ctx context.Context, p *scenario.Plan, f *simFlags) error {
 	if err := live.Refuses(p); err != nil {
-		return cannot(p, err)
+		return unsupportedTierError(p, err)
 	}
 	r, err := playLive(ctx, p, f.span)
 	if err != nil {
 		return err
 	}
-	if err := f.record(r.Recording); err != nil {
+	if err := f.writeRecording(r.Recording); err != nil {
 		return err
 	}
 	line := fmt.Sprintf("seed=%d nodes=%d steps=%d virtual=%v tier=%s", r.Seed, r.Nodes, r.Steps, r.Virtual, r.Tier)
-	if err := a.simulated(r, r.Cut, line, r.Notes, r.Bad); err != nil || len(r.Bad) == 0 {
+	if err := a.reportSimulation(r, r.Cut, line, r.Notes, r.Bad); err != nil || len(r.Bad) == 0 {
 		return cmp.Or(err, ctx.Err())
 	}
-	return cli.Errorf(api.ExitFailed, "%s: %d broken", r.Scenario, len(r.Bad)).Hint("another run of the seed need not break: hosts are real in this tier")
+	return cli.Errorf(api.ExitFailed, "%s: %d broken", r.Scenario, len(r.Bad)).Hint("the same seed may pass next time, because the hosts in this tier are real")
 }
 
 func playLive(ctx context.Context, p *scenario.Plan, span time.Duration) (*live.Result, error) {
@@ -116,7 +115,7 @@ func playLive(ctx context.Context, p *scenario.Plan, span time.Duration) (*live.
 	if err != nil {
 		return nil, err
 	}
-	defer func() { _ = result.Close() }() // only read
+	defer func() { _ = result.Close() }() // read-only
 	keep := make([]string, len(p.Steps))
 	for i, s := range p.Steps {
 		keep[i] = strconv.Itoa(s.N)
@@ -125,7 +124,7 @@ func playLive(ctx context.Context, p *scenario.Plan, span time.Duration) (*live.
 		"--nodes", strconv.Itoa(p.Nodes), "--seed", strconv.FormatUint(p.Seed, 10),
 		"--for", span.String(), "--only", cmp.Or(strings.Join(keep, ","), "none"))
 	c.Args[0] = os.Args[0]
-	c.Env = append(os.Environ(), "GOGC=400") // there is little but garbage
+	c.Env = append(os.Environ(), "GOGC=400") // most allocations are short-lived
 	c.ExtraFiles = []*os.File{theirs}
 	var said bytes.Buffer
 	c.Stdout, c.Stderr = &said, &said
@@ -136,18 +135,18 @@ func playLive(ctx context.Context, p *scenario.Plan, span time.Duration) (*live.
 	if err = errors.Join(err, theirs.Close()); err != nil {
 		return nil, err
 	}
-	defer context.AfterFunc(ctx, func() { _ = in.Close() })() // Wait closes it as well
+	defer context.AfterFunc(ctx, func() { _ = in.Close() })() // Wait closes it too
 	r, rerr := readLive(result)
 	if err = c.Wait(); err != nil {
-		return nil, fmt.Errorf("the process of tier live: %w: %s", err, said.Bytes()[max(0, said.Len()-4096):])
+		return nil, fmt.Errorf("child process of tier live: %w: %s", err, said.Bytes()[max(0, said.Len()-4096):])
 	}
 	if rerr != nil {
-		return nil, fmt.Errorf("the process of tier live: %w", rerr)
+		return nil, fmt.Errorf("child process of tier live: %w", rerr)
 	}
 	return r, nil
 }
 
-// readLive reads what such a process writes, to its end.
+// readLive reads the child's output to its end.
 func readLive(from io.Reader) (*live.Result, error) {
 	in := bufio.NewReaderSize(from, maxLiveResult)
 	raw, err := in.ReadSlice('\n')
@@ -159,6 +158,6 @@ func readLive(from io.Reader) (*live.Result, error) {
 			}
 		}
 	}
-	_, cerr := io.Copy(io.Discard, in) // so that it is not kept from ending
+	_, cerr := io.Copy(io.Discard, in) // so that the child does not block on a write
 	return nil, errors.Join(err, cerr)
 }

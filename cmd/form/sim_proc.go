@@ -26,7 +26,7 @@ const (
 	tierVM   = proc.TierVM
 )
 
-// simulate has a tier carry a plan out.
+// simulate runs a plan in the selected tier.
 func (a *app) simulate(ctx context.Context, p *scenario.Plan, f *simFlags, shrink bool) error {
 	switch f.tier {
 	case tierDES:
@@ -37,16 +37,15 @@ func (a *app) simulate(ctx context.Context, p *scenario.Plan, f *simFlags, shrin
 		return a.runProc(ctx, p, f, "")
 	case tierVM:
 		if f.base == "" {
-			return cli.Errorf(api.ExitUsage, "--tier %s needs the base that machines run: --base FILE.car", tierVM).
-				Hint("in the source's folder: scripts/base.sh, and then --base .cache/base.car")
+			return cli.Errorf(api.ExitUsage, "--tier %s needs a base for the VMs; name its CAR file with --base", tierVM).
+				Hint("in the source tree, run scripts/base.sh and pass --base .cache/base.car")
 		}
 		return a.runProc(ctx, p, f, f.base)
 	}
-	return cli.Errorf(api.ExitUsage, "--tier: %q is none of %s", f.tier, strings.Join(scenario.Tiers, ", "))
+	return cli.Errorf(api.ExitUsage, "--tier: %q is not one of %s", f.tier, strings.Join(scenario.Tiers, ", "))
 }
 
-// able are the tiers that can carry a plan out.
-func able(p *scenario.Plan) (tiers []string) {
+func capableTiers(p *scenario.Plan) (tiers []string) {
 	for _, t := range scenario.Tiers {
 		var err error
 		switch t {
@@ -66,19 +65,19 @@ func able(p *scenario.Plan) (tiers []string) {
 	return tiers
 }
 
-// cannot is why a tier does not carry out a plan, and which would.
-func cannot(p *scenario.Plan, why error) error {
+// unsupportedTierError adds the tiers that can run the plan as hints.
+func unsupportedTierError(p *scenario.Plan, why error) error {
 	err := cli.Errorf(api.ExitUsage, "%v", why)
-	for _, t := range able(p) {
-		err = err.Hint("--tier %s can", t)
+	for _, t := range capableTiers(p) {
+		err = err.Hint("--tier %s can run it", t)
 	}
 	return err
 }
 
-// runProc runs a plan on real daemons, and with a base on real machines.
+// runProc runs a plan on real daemons, and with a base also on real VMs.
 func (a *app) runProc(ctx context.Context, p *scenario.Plan, f *simFlags, base string) error {
 	if err := proc.Refuse(p, f.tier); err != nil {
-		return cannot(p, err)
+		return unsupportedTierError(p, err)
 	}
 	logs := f.logs
 	formd, err := findFormd()
@@ -100,18 +99,18 @@ func (a *app) runProc(ctx context.Context, p *scenario.Plan, f *simFlags, base s
 	case err != nil:
 		return err
 	}
-	if err := f.record(r.Recording); err != nil {
+	if err := f.writeRecording(r.Recording); err != nil {
 		return err
 	}
 	line := fmt.Sprintf("seed=%d nodes=%d steps=%d tier=%s real=%v acknowledged=%d unanswered=%d", r.Seed, r.Nodes, r.Steps, r.Tier, r.Real, r.Acknowledged, r.Unanswered)
-	if err := a.simulated(r, r.Cut, line, r.Notes, r.Bad); err != nil || len(r.Bad) == 0 {
+	if err := a.reportSimulation(r, r.Cut, line, r.Notes, r.Bad); err != nil || len(r.Bad) == 0 {
 		return cmp.Or(err, ctx.Err())
 	}
 	return cli.Errorf(api.ExitFailed, "%s: %d broken", r.Scenario, len(r.Bad)).
-		Hint("the same schedule, which need not come to the same: %s", r.Replay())
+		Hint("to run the same schedule again, which may give another result: %s", r.Replay())
 }
 
-// findFormd is the daemon beside this program, else the one on PATH.
+// findFormd looks for formd next to this program, and then on PATH.
 func findFormd() (string, error) {
 	self, err := os.Executable()
 	if err != nil {
@@ -123,7 +122,7 @@ func findFormd() (string, error) {
 	}
 	path, err := exec.LookPath("formd")
 	if err != nil {
-		return "", cli.Errorf(api.ExitNotFound, "there is no formd beside form, nor on PATH").Hint("make build")
+		return "", cli.Errorf(api.ExitNotFound, "formd is neither next to form nor on PATH").Hint("make build")
 	}
 	return filepath.Abs(path)
 }

@@ -23,26 +23,25 @@ import (
 	"github.com/formthefog/formation/sim/scenario"
 )
 
-// soon is a context that ends after it was asked so often whether it has.
-type soon struct {
+// countdownContext ends after a given number of calls to Err.
+type countdownContext struct {
 	context.Context
 	left int
 }
 
-func (c *soon) Err() error {
+func (c *countdownContext) Err() error {
 	if c.left--; c.left < 0 {
 		return context.Canceled
 	}
 	return nil
 }
 
-// Ctrl-C ends a simulation, wherever it is, and what there was until then is said and
-// written, whole.
+// Ctrl-C ends a simulation at any point. form reports the run so far, and writes complete files.
 func TestSimIsInterrupted(t *testing.T) {
 	for _, c := range []struct {
 		about string
 		args  []string
-		asked int // whether it is to end
+		asked int // calls to Err before the interrupt
 		cut   bool
 	}{
 		{"before it begins", nil, 0, true},
@@ -55,10 +54,10 @@ func TestSimIsInterrupted(t *testing.T) {
 			lines, html := filepath.Join(dir, "run.jsonl"), filepath.Join(dir, "run.html")
 			var out, talk bytes.Buffer
 			a := &app{p: cli.NewPrinter(&out, &talk), stdout: &out, stderr: &talk, getenv: func(string) string { return "" }}
-			root := newRoot(a)
+			root := newRootCommand(a)
 			root.SetArgs(append([]string{"sim", "run", "node-dies", "--nodes", "6", "--seed", "3", "--json", "--jsonl", lines, "--html", html}, c.args...))
-			ctx := &soon{t.Context(), c.asked}
-			if code := a.end(root.ExecuteContext(ctx)); code != 1 || !strings.Contains(talk.String(), "error: interrupted\n") {
+			ctx := &countdownContext{t.Context(), c.asked}
+			if code := a.reportError(root.ExecuteContext(ctx)); code != 1 || !strings.Contains(talk.String(), "error: interrupted\n") {
 				t.Fatalf("exits %d: %s", code, &talk)
 			}
 			if ctx.left > -1 || ctx.left < -40 {
@@ -96,8 +95,7 @@ func TestSimIsInterrupted(t *testing.T) {
 	}
 }
 
-// Ctrl-C ends real hosts in virtual time as well, and what there was until then is said
-// and written.
+// Ctrl-C also ends a run in tier live, and form reports and writes the run so far.
 func TestSimLiveIsInterrupted(t *testing.T) {
 	dir := t.TempDir()
 	file, lines := filepath.Join(dir, "days.yaml"), filepath.Join(dir, "run.jsonl")
@@ -152,8 +150,7 @@ expect: {settle: 1m}
 	}
 }
 
-// docs/scenarios.md says which verbs and expectations each tier carries out, by what it
-// refuses.
+// The table in docs/scenarios.md lists the verbs and expectations that each tier does not refuse.
 func TestTiersAreDocumented(t *testing.T) {
 	refuses := map[string]func(*scenario.Plan) error{
 		tierDES: func(*scenario.Plan) error { return nil },

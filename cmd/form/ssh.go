@@ -22,7 +22,6 @@ import (
 	"github.com/formthefog/formation/fogvm/guest"
 )
 
-// sshPort is where a guest's sshd listens.
 const sshPort = "22"
 
 type sshOptions struct {
@@ -31,48 +30,48 @@ type sshOptions struct {
 	tty      int      // -t
 }
 
-func newSSH(a *app) *cobra.Command {
+func newSSHCommand(a *app) *cobra.Command {
 	var o sshOptions
 	c := &cobra.Command{
 		Use: "ssh [USER@]HOST [-- COMMAND [ARG...]]", Short: "log in to an instance with OpenSSH",
-		Long: `Runs this machine's OpenSSH over "form proxy". The guest's host key comes from
-the swarm's signed state, and the login key from the kit, so nothing is asked:
-neither to trust a key nor for a password. USER defaults to the first one of the
-pack, else root. The exit code is ssh's, which is the command's.
+		Long: `Runs this machine's OpenSSH client through form proxy. The guest's host key comes from the
+swarm's signed state, and your login key from the kit, so ssh asks neither to trust a key nor
+for a password. USER defaults to the pack's first user, or else root. form exits with ssh's
+exit code, which is normally the command's.
 
-A container image needs no SSH server and no shell: the guest brings both.`,
+A container image needs neither an SSH server nor a shell; the guest provides both.`,
 		Example: `  form ssh bigdog@hello-server
   form ssh bigdog@hello-server/1 -- id
   form ssh hello-server -o ForwardAgent=yes`,
 		Args: argsBetween(1, -1, "a HOST"),
 		RunE: func(cmd *cobra.Command, args []string) error {
-			return a.withInstance(cmd.Context(), args[0], func(c *swarm.Conn, i api.Instance, h host) error {
+			return a.withInstance(cmd.Context(), args[0], func(c *swarm.Conn, i api.Instance, h instanceRef) error {
 				return a.runSSH(cmd.Context(), c, i, h, args[1:], o)
 			})
 		},
 	}
 	f := c.Flags()
 	f.SetInterspersed(true)
-	f.StringArrayVarP(&o.options, "option", "o", nil, "option for ssh, as its -o (repeatable)")
-	f.StringArrayVarP(&o.forwards, "forward", "L", nil, "local forward for ssh, as its -L (repeatable)")
-	a.addVia(f)
-	f.CountVarP(&o.tty, "tty", "t", "ask for a terminal, as ssh's -t")
+	f.StringArrayVarP(&o.options, "option", "o", nil, "pass an option to ssh, like ssh -o (repeatable)")
+	f.StringArrayVarP(&o.forwards, "forward", "L", nil, "forward a local port, like ssh -L (repeatable)")
+	a.addViaFlag(f)
+	f.CountVarP(&o.tty, "tty", "t", "allocate a terminal, like ssh -t")
 	return c
 }
 
-func (a *app) runSSH(ctx context.Context, c *swarm.Conn, i api.Instance, h host, command []string, o sshOptions) error {
-	if err := a.mine(i); err != nil {
+func (a *app) runSSH(ctx context.Context, c *swarm.Conn, i api.Instance, h instanceRef, command []string, o sshOptions) error {
+	if err := a.requireOwner(i); err != nil {
 		return err
 	}
 	ssh, err := exec.LookPath("ssh")
 	if err != nil {
-		return cli.Errorf(api.ExitFailed, "there is no ssh on this machine").Hint("install OpenSSH's client: apt install openssh-client")
+		return cli.Errorf(api.ExitFailed, "ssh is not installed on this machine").Hint("install OpenSSH's client: apt install openssh-client")
 	}
-	list, err := replicas(i, h)
+	list, err := reachableReplicas(i, h)
 	if err != nil {
 		return err
 	}
-	r, hostKey, err := withHostKey(i, list)
+	r, hostKey, err := firstWithHostKey(i, list)
 	if err != nil {
 		return err
 	}
@@ -85,17 +84,17 @@ func (a *app) runSSH(ctx context.Context, c *swarm.Conn, i api.Instance, h host,
 	if err != nil {
 		return err
 	}
-	key, err := a.key()
+	key, err := a.openKey()
 	if err != nil {
 		return err
 	}
-	dir := a.dir()
+	dir := a.kitDir()
 	if err := kit.WriteSSHKey(dir.SSHKey(), key); err != nil {
 		return err
 	}
-	// One name stands for the guest in ssh's eyes, whatever the user typed.
+	// ssh knows the guest by this one alias, whatever the user typed.
 	alias := fmt.Sprintf("%s-%d.formation", i.ID, r.Slot)
-	known, err := tempFile(dir.Config, alias+" "+hostKey+"\n")
+	known, err := writeKnownHosts(dir.Config, alias+" "+hostKey+"\n")
 	if err != nil {
 		return err
 	}
@@ -105,25 +104,25 @@ func (a *app) runSSH(ctx context.Context, c *swarm.Conn, i api.Instance, h host,
 		return fmt.Errorf("find this program: %w", err)
 	}
 	argv := sshArgs(sshCall{
-		self: self, global: a.passOn(), via: a.via, instance: i.ID, slot: r.Slot, user: h.user, alias: alias, port: port,
+		self: self, global: a.inheritedFlags(), via: a.via, instance: i.ID, slot: r.Slot, user: h.user, alias: alias, port: port,
 		known: known, key: dir.SSHKey(), command: command, opts: o,
 	})
 	err = a.runProgram(ctx, ssh, argv)
-	if status := cli.ExitStatus(0); errors.As(err, &status) && status == sshFails {
+	if status := cli.ExitStatus(0); errors.As(err, &status) && status == exitSSHError {
 		a.explainLogin(ctx, c, i, r, h.user)
 	}
 	return err
 }
 
-// sshFails is ssh's exit code for a failure of its own.
-const sshFails = 255
+// exitSSHError is ssh's exit code for its own errors.
+const exitSSHError = 255
 
-// explainLogin says who can log in, if the user of a login that failed is none of them.
+// explainLogin lists the users that can log in, if the user of a failed login is not one of them.
 func (a *app) explainLogin(ctx context.Context, c *swarm.Conn, i api.Instance, r api.Replica, user string) {
 	pack, err := describeReplicaPack(ctx, c, i, r)
 	users := pack.Users
 	if slices.Contains(users, user) || err == nil && len(users) == 0 && user == "root" {
-		return // it has failed for another reason
+		return // the login failed for another reason
 	}
 	if pack.Image != "" && len(users) == 0 {
 		a.p.Fail(fmt.Sprintf("the image of %s may have no account %s", i.Name, user), []string{"log in as root: form ssh " + i.Name})
@@ -137,19 +136,19 @@ func (a *app) explainLogin(ctx context.Context, c *swarm.Conn, i api.Instance, r
 			users = []string{"root"}
 		}
 		for _, u := range users[:min(len(users), 5)] {
-			hints = append(hints, fmt.Sprintf("this one can: form ssh %s@%s", u, i.Name))
+			hints = append(hints, fmt.Sprintf("to log in as an existing user: form ssh %s@%s", u, i.Name))
 		}
 	}
 	if user != "root" {
-		hints = append(hints, fmt.Sprintf("to make the account, write into the Formfile: USER username:%s", user))
+		hints = append(hints, fmt.Sprintf("to create the account, add this to the Formfile: USER username:%s", user))
 	}
 	a.p.Fail(text, hints)
 }
 
-// withHostKey is the first replica whose guest has published its host key.
-func withHostKey(i api.Instance, list []api.Replica) (api.Replica, string, error) {
+// firstWithHostKey returns the first replica whose guest has published its host key.
+func firstWithHostKey(i api.Instance, list []api.Replica) (api.Replica, string, error) {
 	for _, r := range list {
-		if k := text(r.SSHHostKey); k != "" {
+		if k := stringOrEmpty(r.SSHHostKey); k != "" {
 			clean, err := kit.ParseAuthorizedKey(k)
 			if err != nil {
 				return r, "", fmt.Errorf("host key of %s/%d: %w", i.Name, r.Slot, err)
@@ -158,17 +157,17 @@ func withHostKey(i api.Instance, list []api.Replica) (api.Replica, string, error
 		}
 	}
 	return api.Replica{}, "", cli.Errorf(api.ExitFailed, "%s has not published an SSH host key: it is still booting, or its base has no sshd", i.Name).
-		Hint("when it is ready: form manage get status --watch %s", i.Name).
-		Hint("without SSH: form manage exec -it %s -- bash", i.Name)
+		Hint("to wait until it is ready: form status --watch %s", i.Name).
+		Hint("to get a shell without SSH: form manage exec -it %s -- bash", i.Name)
 }
 
-// firstUser is the pack's first USER, else root. The node that runs the replica
-// has the pack; this machine may.
+// firstUser returns the pack's first USER, or else root. It asks the replica's node, because this
+// machine may not have the pack.
 func (a *app) firstUser(ctx context.Context, c *swarm.Conn, i api.Instance, r api.Replica) (string, error) {
 	pack, err := describeReplicaPack(ctx, c, i, r)
 	if err != nil {
-		return "", cli.Errorf(api.ExitOf(err), "cannot tell the first user of pack %s: %w", i.Pack, err).
-			Hint("name one: form ssh USER@%s", i.Name)
+		return "", cli.Errorf(api.ExitOf(err), "cannot find the first user of pack %s: %w", i.Pack, err).
+			Hint("name a user, for example: form ssh root@%s", i.Name)
 	}
 	if len(pack.Users) == 0 {
 		return "root", nil
@@ -185,7 +184,8 @@ func describeReplicaPack(ctx context.Context, c *swarm.Conn, i api.Instance, r a
 	return node.Pack(ctx, i.Pack)
 }
 
-// findSSHPort is the port for logins. A container image that exposes port 22 has that port itself.
+// findSSHPort returns the port for logins. A container image that exposes port 22 uses that port
+// itself.
 func findSSHPort(ctx context.Context, c *swarm.Conn, i api.Instance, r api.Replica) (string, error) {
 	if !slices.ContainsFunc(i.Spec.Expose, func(word string) bool {
 		p, ok := policy.ParsePort(word)
@@ -195,7 +195,7 @@ func findSSHPort(ctx context.Context, c *swarm.Conn, i api.Instance, r api.Repli
 	}
 	pack, err := describeReplicaPack(ctx, c, i, r)
 	if err != nil {
-		return "", fmt.Errorf("cannot tell the SSH port of %s: %w", i.Name, err)
+		return "", fmt.Errorf("cannot find the SSH port of %s: %w", i.Name, err)
 	}
 	if pack.Image == "" {
 		return sshPort, nil
@@ -212,17 +212,17 @@ type sshCall struct {
 	slot     int
 	user     string
 	alias    string
-	port     string // empty: sshPort
+	port     string // "" means sshPort
 	known    string
 	key      string
 	command  []string
 	opts     sshOptions
 }
 
-// sshArgs is the command line of ssh: nothing is asked, nothing is learned, and
-// only the kit's key is offered, so that no agent runs into MaxAuthTries.
+// sshArgs returns ssh's arguments. ssh asks nothing and stores no host keys. It offers only the
+// kit's key, so that the keys of an ssh-agent cannot exceed MaxAuthTries.
 func sshArgs(c sshCall) []string {
-	proxy := quoteAll(append(append([]string{c.self}, c.global...), "proxy", "--via", string(c.via), fmt.Sprintf("%s/%d", c.instance, c.slot), "%p"))
+	proxy := quoteProxyCommand(append(append([]string{c.self}, c.global...), "proxy", "--via", string(c.via), fmt.Sprintf("%s/%d", c.instance, c.slot), "%p"))
 	args := []string{
 		"-o", "ProxyCommand=" + proxy,
 		"-o", "UserKnownHostsFile=" + quoteConfig(c.known),
@@ -251,9 +251,9 @@ func sshArgs(c sshCall) []string {
 	return append(args, c.command...)
 }
 
-// quoteAll makes one command line for ssh's ProxyCommand, which a shell runs
-// after ssh has replaced %h, %p and %%.
-func quoteAll(words []string) string {
+// quoteProxyCommand quotes words for ssh's ProxyCommand, which a shell runs after ssh has expanded
+// %h, %p and %%.
+func quoteProxyCommand(words []string) string {
 	out := make([]string, len(words))
 	for i, w := range words {
 		if w != "%p" {
@@ -264,14 +264,14 @@ func quoteAll(words []string) string {
 	return strings.Join(out, " ")
 }
 
-// quoteConfig quotes a path as ssh_config wants it: files are lists there.
+// quoteConfig quotes a path for ssh_config, where spaces separate files.
 func quoteConfig(path string) string {
 	return `"` + strings.ReplaceAll(strings.ReplaceAll(path, "%", "%%"), `"`, `\"`) + `"`
 }
 
-// passOn is the global flags that a form started by this one needs to find the
-// same swarm; the environment passes itself on.
-func (a *app) passOn() []string {
+// inheritedFlags returns the global flags that a child form process needs to find the same swarm.
+// The child inherits the environment anyway.
+func (a *app) inheritedFlags() []string {
 	var out []string
 	add := func(flag, v string) {
 		if v != "" {
@@ -286,7 +286,7 @@ func (a *app) passOn() []string {
 	return append(out, "--quiet")
 }
 
-func tempFile(dir, content string) (name string, err error) {
+func writeKnownHosts(dir, content string) (name string, err error) {
 	if err := os.MkdirAll(dir, 0o700); err != nil {
 		return "", fmt.Errorf("known hosts: %w", err)
 	}
@@ -301,13 +301,13 @@ func tempFile(dir, content string) (name string, err error) {
 	return filepath.Abs(f.Name())
 }
 
-// runProgram runs a program on this one's streams and ends with its status.
+// runProgram runs a program on form's own streams, and returns its exit code as a cli.ExitStatus.
 func (a *app) runProgram(ctx context.Context, path string, argv []string) error {
 	cmd := exec.CommandContext(ctx, path, argv...)
 	cmd.Stdin, cmd.Stdout, cmd.Stderr = a.stdin, a.stdout, a.stderr
-	cmd.Env = a.environ()
+	cmd.Env = a.childEnv()
 	cmd.Cancel = func() error { return cmd.Process.Signal(os.Interrupt) }
-	cmd.WaitDelay = pollEvery * 4
+	cmd.WaitDelay = pollInterval * 4
 	err := cmd.Run()
 	var exit *exec.ExitError
 	if errors.As(err, &exit) && ctx.Err() == nil {
@@ -324,15 +324,15 @@ func (a *app) runProgram(ctx context.Context, path string, argv []string) error 
 	return nil
 }
 
-// environ passes the flags on that must not be seen in a process list, and a
-// password that was typed once.
-func (a *app) environ() []string {
+// childEnv passes the ticket and a typed password in the environment, where the process list does
+// not show them.
+func (a *app) childEnv() []string {
 	env := os.Environ()
 	if a.flags.ticket != "" {
 		env = append(env, "FORM_TICKET="+a.flags.ticket)
 	}
-	if a.typed != "" {
-		env = append(env, "FORM_PASSWORD="+a.typed)
+	if a.typedPassword != "" {
+		env = append(env, "FORM_PASSWORD="+a.typedPassword)
 	}
 	return env
 }

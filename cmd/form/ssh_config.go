@@ -17,15 +17,15 @@ import (
 	"github.com/formthefog/formation/cmd/internal/api"
 )
 
-func newSSHConfig(a *app) *cobra.Command {
+func newSSHConfigCommand(a *app) *cobra.Command {
 	var keysAs string
 	c := &cobra.Command{
-		Use: "ssh-config [INSTANCE...]", Short: "print settings with which ssh, scp, rsync and editors reach instances",
-		Long: `Prints a block for OpenSSH's configuration, for all your instances or those that
-are named. With it "ssh hello-server" works for every program that uses ssh, and
-asks neither for a password nor to trust a key: host keys come from the swarm each
-time, so an instance may have several replicas, and they may move. One replica is
-hello-server/0. It needs OpenSSH 8.5.`,
+		Use: "ssh-config [INSTANCE...]", Short: "print OpenSSH settings, so that ssh, scp, rsync and editors reach instances",
+		Long: `Prints an OpenSSH configuration for the named instances, or for all of yours. With it,
+"ssh hello-server" works in every program that uses ssh, and asks neither for a password nor
+to trust a key. Host keys come from the swarm at each connection, so an instance may have
+several replicas, and they may move. To reach one replica, use hello-server/0. The
+configuration needs OpenSSH 8.5 or later.`,
 		Example: `  form ssh-config >~/.ssh/formation   # and as the first line of ~/.ssh/config: Include formation
   ssh hello-server
   rsync -a site/ hello-server:/srv/site`,
@@ -37,17 +37,17 @@ hello-server/0. It needs OpenSSH 8.5.`,
 			return a.runSSHConfig(cmd.Context(), args)
 		},
 	}
-	// For the KnownHostsCommand of the block itself.
-	c.Flags().StringVar(&keysAs, "host-keys-as", "", "print the host keys of an instance as lines of known_hosts under this name")
+	// The KnownHostsCommand in the printed configuration uses this flag.
+	c.Flags().StringVar(&keysAs, "host-keys-as", "", "print an instance's host keys as known_hosts lines for this name")
 	if err := c.Flags().MarkHidden("host-keys-as"); err != nil {
-		panic(err) // the flag was defined a line above
+		panic(err) // the flag is defined above
 	}
 	return c
 }
 
 func (a *app) runSSHConfig(ctx context.Context, names []string) (err error) {
 	for _, n := range names {
-		if _, err := wholeInstance(n); err != nil {
+		if _, err := parseWholeRef(n); err != nil {
 			return err
 		}
 	}
@@ -55,58 +55,58 @@ func (a *app) runSSHConfig(ctx context.Context, names []string) (err error) {
 	if err != nil {
 		return err
 	}
-	defer closing(c, &err)
-	list, err := a.configured(ctx, c, names)
+	defer closeKeepingError(c, &err)
+	list, err := a.namedOrAllInstances(ctx, c, names)
 	if err != nil {
 		return err
 	}
-	key, err := a.key()
+	key, err := a.openKey()
 	if err != nil {
 		return err
 	}
-	if err := kit.WriteSSHKey(a.dir().SSHKey(), key); err != nil {
+	if err := kit.WriteSSHKey(a.kitDir().SSHKey(), key); err != nil {
 		return err
 	}
 	self, err := os.Executable()
 	if err != nil {
 		return fmt.Errorf("find this program: %w", err)
 	}
-	global, err := a.always()
+	global, err := a.standaloneFlags()
 	if err != nil {
 		return err
 	}
 	var b strings.Builder
 	for _, i := range list {
 		user, port := a.findLogin(ctx, c, i)
-		b.WriteString(sshBlock(sshTarget{self: self, global: global, name: i.Name, id: i.ID, user: user, port: port, replicas: i.Desired.Replicas, key: a.dir().SSHKey()}))
+		b.WriteString(sshBlock(sshTarget{self: self, global: global, name: i.Name, id: i.ID, user: user, port: port, replicas: i.Desired.Replicas, key: a.kitDir().SSHKey()}))
 	}
 	return a.p.Answer(struct {
 		Config string `json:"config"`
 	}{b.String()}, func(w io.Writer) { fmt.Fprint(w, b.String()) })
 }
 
-// configured are the instances that are named, or all of the caller's.
-func (a *app) configured(ctx context.Context, c *swarm.Conn, names []string) ([]api.Instance, error) {
-	owner, err := a.owner()
+// namedOrAllInstances returns the named instances, or all of the caller's if names is empty.
+func (a *app) namedOrAllInstances(ctx context.Context, c *swarm.Conn, names []string) ([]api.Instance, error) {
+	owner, err := a.ownerKey()
 	if err != nil {
 		return nil, err
 	}
 	if len(names) == 0 {
 		list, err := c.API().Instances(ctx, &owner)
 		if err == nil && len(list) == 0 {
-			err = cli.Errorf(api.ExitNotFound, "you have no instance").Hint("ship one: form ship")
+			err = cli.Errorf(api.ExitNotFound, "you have no instances").Hint("to create one: form ship")
 		}
 		return list, err
 	}
 	var list []api.Instance
 	for _, n := range names {
-		h, err := parseHost(n)
+		h, err := parseRef(n)
 		if err != nil {
 			return nil, err
 		}
-		i, _, err := a.find(ctx, c, h)
+		i, _, err := a.findInstance(ctx, c, h)
 		if err == nil {
-			err = a.mine(i)
+			err = a.requireOwner(i)
 		}
 		if err != nil {
 			return nil, err
@@ -125,13 +125,13 @@ func (a *app) findLogin(ctx context.Context, c *swarm.Conn, i api.Instance) (use
 			}
 		}
 	}
-	a.p.Note("%s: no node that runs it tells its users, so the settings name none: ssh USER@%s", i.Name, i.Name)
+	a.p.Note("%s: no node reports its users, so the settings name none; log in as, for example: ssh root@%s", i.Name, i.Name)
 	return "", ""
 }
 
-// always is what a form that an editor starts needs to find the same swarm and kit: its
-// environment may be another.
-func (a *app) always() ([]string, error) {
+// standaloneFlags returns the flags with which form finds the same swarm and kit in another
+// environment, such as an editor's.
+func (a *app) standaloneFlags() ([]string, error) {
 	var out []string
 	if config := cmp.Or(a.flags.config, a.getenv("FORM_CONFIG")); config != "" {
 		config, err := filepath.Abs(config)
@@ -153,29 +153,31 @@ func (a *app) always() ([]string, error) {
 	}
 	for _, p := range peers {
 		if !strings.HasPrefix(p, "/") {
-			return nil, cli.Errorf(api.ExitUsage, "a ticket is a password, and these settings are none: they cannot hold it").
-				Hint("keep it in the kit: form kit init --ticket form1…")
+			return nil, cli.Errorf(api.ExitUsage, "a ticket is a secret, and must not be written into the SSH configuration").
+				Hint("store it in the kit instead, with form kit init --ticket")
 		}
 		out = append(out, "--peer", p)
 	}
 	return append(out, "--quiet"), nil
 }
 
-// sshTarget is what the settings for one instance are made of.
+// sshTarget is the input of sshBlock.
 type sshTarget struct {
-	self           string   // form
-	global         []string // its flags
+	self           string   // the path of form
+	global         []string // form's flags
 	name, id, user string
 	port           string
 	replicas       int
 	key            string
 }
 
-// sshBlock is the settings for one instance and each of its replicas. No word that a
-// user gives ssh reaches a shell.
+// sshBlock returns the settings for one instance and each of its replicas. Nothing that a user
+// passes to ssh reaches a shell.
 func sshBlock(t sshTarget) string {
 	var b strings.Builder
-	command := func(words ...string) string { return quoteAll(append(append([]string{t.self}, t.global...), words...)) }
+	command := func(words ...string) string {
+		return quoteProxyCommand(append(append([]string{t.self}, t.global...), words...))
+	}
 	reach := func(host, id string) {
 		fmt.Fprintf(&b, "Host %s\n  ProxyCommand %s\n  KnownHostsCommand %s %%H\n",
 			host, command("proxy", id, "%p"), command("ssh-config", id, "--host-keys-as"))
@@ -203,14 +205,14 @@ func sshBlock(t sshTarget) string {
 	return b.String()
 }
 
-// printHostKeys writes lines of known_hosts for all replicas of an instance: ssh does
-// not know which one it will reach.
+// printHostKeys writes known_hosts lines for all replicas of an instance, because ssh does not know
+// which one it will reach.
 func (a *app) printHostKeys(ctx context.Context, args []string, name string) error {
 	if len(args) != 1 {
-		return cli.Errorf(api.ExitUsage, "--host-keys-as wants one INSTANCE")
+		return cli.Errorf(api.ExitUsage, "--host-keys-as takes one INSTANCE")
 	}
-	return a.withInstance(ctx, args[0], func(_ *swarm.Conn, i api.Instance, h host) error {
-		list, err := replicas(i, h)
+	return a.withInstance(ctx, args[0], func(_ *swarm.Conn, i api.Instance, h instanceRef) error {
+		list, err := reachableReplicas(i, h)
 		if err != nil {
 			return err
 		}
@@ -226,9 +228,9 @@ func (a *app) printHostKeys(ctx context.Context, args []string, name string) err
 func hostKeyLines(as, instance string, list []api.Replica) (string, error) {
 	var b strings.Builder
 	for _, r := range list {
-		k := text(r.SSHHostKey)
+		k := stringOrEmpty(r.SSHHostKey)
 		if k == "" {
-			continue // it boots
+			continue // still booting
 		}
 		clean, err := kit.ParseAuthorizedKey(k)
 		if err != nil {

@@ -16,8 +16,8 @@ import (
 	"github.com/formthefog/formation/cmd/internal/api"
 )
 
-// The real OpenSSH logs in with the printed settings, whichever replica answers, and
-// refuses a machine whose key the swarm has not published.
+// The real OpenSSH logs in with the printed settings, whichever replica answers. It refuses a guest
+// whose key the swarm has not published.
 func TestSSHConfigWithOpenSSH(t *testing.T) {
 	if words := os.Getenv("FORMATION_TEST_FORM"); words != "" {
 		standForForm(words)
@@ -48,7 +48,7 @@ func TestSSHConfigWithOpenSSH(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	// This test's program stands for form: it connects to the socket that "to" names.
+	// The test binary stands in for form: it connects to the socket that "to" names.
 	form := filepath.Join(dir, "it's form")
 	script := "#!/bin/sh\nFORMATION_TEST_FORM=\"$*\" FORMATION_TEST_DIR='" + dir + "' exec '" + os.Args[0] + "' -test.run='^TestSSHConfigWithOpenSSH$'\n"
 	config := sshBlock(sshTarget{self: form, global: []string{"--quiet"}, name: "hello", id: "abc", user: "bigdog", replicas: 2, key: filepath.Join(dir, "id")})
@@ -77,7 +77,7 @@ func TestSSHConfigWithOpenSSH(t *testing.T) {
 	}
 }
 
-// standForForm does what the settings ask form for.
+// standForForm implements the form commands that the settings use.
 func standForForm(words string) {
 	dir := os.Getenv("FORMATION_TEST_DIR")
 	fail := func(err error) {
@@ -105,13 +105,13 @@ func standForForm(words string) {
 		_, _ = io.Copy(os.Stdout, c)
 		os.Exit(0)
 	}()
-	// ssh ends this process by SIGHUP, which whoever started the tests may ignore.
+	// ssh ends this process with SIGHUP, which the parent of the tests may have set to ignored.
 	_, err = io.Copy(c, os.Stdin)
 	fail(err)
 	os.Exit(0)
 }
 
-// serveSSH is a machine that lets one key in and answers every command with the user.
+// serveSSH acts as a guest that accepts one key and answers every command with the user's name.
 func serveSSH(t *testing.T, socket string, host, login ed25519.PrivateKey) {
 	t.Helper()
 	signer, err := ssh.NewSignerFromKey(host)
@@ -149,7 +149,7 @@ func answerSSH(conn net.Conn, c *ssh.ServerConfig) {
 	defer conn.Close()
 	s, channels, requests, err := ssh.NewServerConn(conn, c)
 	if err != nil {
-		return // the client says why
+		return // the client reports the error
 	}
 	go ssh.DiscardRequests(requests)
 	for n := range channels {

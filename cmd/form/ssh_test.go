@@ -14,7 +14,7 @@ import (
 	"github.com/formthefog/formation/crdt/stmt"
 )
 
-// A login that the guest refuses names those who can log in, unless its user is one.
+// A refused login lists the users that can log in, unless its user is one of them.
 func TestRefusedLogin(t *testing.T) {
 	h := newHome(t)
 	h.daemon.listen(t)
@@ -32,7 +32,7 @@ func TestRefusedLogin(t *testing.T) {
 	for _, c := range []struct {
 		user, exit string
 		packs      []api.Pack
-		want       []string // nil: nothing is said
+		want       []string // nil means no output
 	}{
 		{"nobody-there", "255", []api.Pack{{CID: somePack, Users: []string{"bigdog", "eve"}}},
 			[]string{"the pack of web has no USER nobody-there", "form ssh bigdog@web", "form ssh eve@web", "USER username:nobody-there"}},
@@ -47,7 +47,7 @@ func TestRefusedLogin(t *testing.T) {
 		}
 		h.daemon.packs = c.packs
 		a, conn, talk := h.app()
-		err := a.runSSH(t.Context(), conn, web, host{user: c.user, slot: -1}, nil, sshOptions{})
+		err := a.runSSH(t.Context(), conn, web, instanceRef{user: c.user, slot: -1}, nil, sshOptions{})
 		if status := cli.ExitStatus(0); !errors.As(err, &status) || status.Error() != "exit status "+c.exit {
 			t.Errorf("%+v: %v", c, err)
 		}

@@ -13,10 +13,10 @@ import (
 	"github.com/formthefog/formation/crdt/stmt"
 )
 
-// The word is on stdout and the reason on stderr, whatever the word is.
+// For every status, the word goes to stdout and the reason to stderr.
 func TestStatusSaysTheReason(t *testing.T) {
 	h := newHome(t)
-	h.ships(crdt.Spec{Name: "web", Replicas: 5})
+	h.addInstance(crdt.Spec{Name: "web", Replicas: 5})
 	for _, tc := range []struct{ word, reason, out string }{
 		{api.StatusPending, "replica 0 is launching: GET /up: 400 Bad Request", "PENDING\n"},
 		{api.StatusSuccess, "2 of 5 replicas ready: no other node is eligible", "SUCCESS\n"},
@@ -54,9 +54,9 @@ func TestProgressLineNamesReplicas(t *testing.T) {
 	}
 }
 
-// A daemon that does not tell of which generation a replica is may call a new
-// release broken because the one before was.
-func TestFailureOfTheReleaseBefore(t *testing.T) {
+// A daemon that omits a replica's generation may report the previous release's failure for a new
+// one.
+func TestOldReleasesFailureIsTolerated(t *testing.T) {
 	for _, tc := range []struct {
 		name  string
 		r     api.Replica
@@ -69,15 +69,15 @@ func TestFailureOfTheReleaseBefore(t *testing.T) {
 		{"no pack yet", api.Replica{}, false},
 		{"its node is gone", api.Replica{Pack: "old", Live: "dead"}, false},
 	} {
-		if got := olderFails(api.Instance{Replicas: []api.Replica{tc.r}}, "new"); got != tc.older {
+		if got := mayBeOldFailure(api.Instance{Replicas: []api.Replica{tc.r}}, "new"); got != tc.older {
 			t.Errorf("%s: %v", tc.name, got)
 		}
 	}
 }
 
-// A program that exits until its database answers is started again, and the wait goes
-// on; one that never comes up ends it.
-func TestFailureThatMayPass(t *testing.T) {
+// form keeps waiting for an app that exits until its database answers, but gives up on one that
+// never starts.
+func TestRestartingAppGetsAGracePeriod(t *testing.T) {
 	restarting := api.Instance{Status: api.StatusFailure, Replicas: []api.Replica{{Phase: "unhealthy", Pack: "new", Generation: 1}}}
 	given := api.Instance{Status: api.StatusFailure, Replicas: []api.Replica{{Phase: "failed", Pack: "new", Generation: 1}}}
 	begun := time.Unix(1000, 0)
@@ -91,38 +91,37 @@ func TestFailureThatMayPass(t *testing.T) {
 		{time.Minute + 20*time.Second, restarting, false},
 		{time.Minute + 25*time.Second, api.Instance{Status: api.StatusPending}, false},
 		{time.Minute + 35*time.Second, restarting, false},
-		{time.Minute + 35*time.Second + time.Minute, restarting, false}, // as long as a guest calls it so
-		{time.Minute + 35*time.Second + restartFor, restarting, true},
+		{time.Minute + 35*time.Second + time.Minute, restarting, false}, // as long as a guest reports a failed start
+		{time.Minute + 35*time.Second + restartGrace, restarting, true},
 		{4 * time.Minute, api.Instance{Status: api.StatusSuccess}, false},
 		{4*time.Minute + time.Second, given, true},
 	} {
-		if got := j.failed(tc.i, "new", begun.Add(tc.after)); got != tc.failed {
+		if got := j.hasFailed(tc.i, "new", begun.Add(tc.after)); got != tc.failed {
 			t.Errorf("%s of %s after %s: %v", tc.i.Status, "new", tc.after, got)
 		}
 	}
 }
 
-// A health check measures another time at each attempt: that is no news.
-func TestProgressIsToldOnce(t *testing.T) {
+// A health check measures a different time at each attempt, which must not print a new line.
+func TestProgressIgnoresMeasurements(t *testing.T) {
 	var talk bytes.Buffer
 	p := progressReporter{a: &app{p: cli.NewPrinter(io.Discard, &talk)}}
 	for _, reason := range []string{"no answer after 250 ms", "no answer after 1.3 s", "no answer after 250 ms", "400 Bad Request"} {
-		p.tell(api.Instance{Name: "web", Status: api.StatusPending, Reason: reason})
+		p.report(api.Instance{Name: "web", Status: api.StatusPending, Reason: reason})
 	}
 	if got := strings.Count(talk.String(), "\n"); got != 2 {
 		t.Errorf("%d lines, want 2:\n%s", got, talk.String())
 	}
 }
 
-// Two people ship at once: the release that is overtaken ends with a word, and does not
-// wait for ever.
+// If two people ship at once, the overtaken release fails instead of waiting for ever.
 func TestOvertakenReleaseEnds(t *testing.T) {
 	h := newHome(t)
-	id := h.ships(crdt.Spec{Name: "web", Replicas: 1})
+	id := h.addInstance(crdt.Spec{Name: "web", Replicas: 1})
 	h.daemon.word = api.StatusPending
 	asked := 0
 	h.daemon.status = func(*crdt.View, crdt.Spec) (string, string) {
-		if asked++; asked == 3 { // the update has found it, and waits
+		if asked++; asked == 3 { // the update is waiting by now
 			a, err := crdt.NewAuthor(h.owner, testNet, h.daemon.OwnerStatements(stmt.KeyOf(h.owner)))
 			if err != nil {
 				t.Error(err)
@@ -147,7 +146,7 @@ const overtaking = "bafyreigh2akiscaildcqabsyg3dfr6chu3fgpregiymsck7e7aqa4s52zy"
 
 func TestListExplainsASuccessWithTooFewReplicas(t *testing.T) {
 	h := newHome(t)
-	h.ships(crdt.Spec{Name: "web", Replicas: 5})
+	h.addInstance(crdt.Spec{Name: "web", Replicas: 5})
 	h.daemon.word, h.daemon.reason = api.StatusSuccess, "2 of 5 replicas ready: no other node is eligible"
 	if code, _, talk := h.form("ls"); code != api.ExitOK || talk != "web: "+h.daemon.reason+"\n" {
 		t.Errorf("exit %d, stderr %q", code, talk)

@@ -29,19 +29,19 @@ type upOptions struct {
 	dryRun        bool
 }
 
-func newUp(a *app) *cobra.Command {
+func newUpCommand(a *app) *cobra.Command {
 	var o upOptions
 	c := &cobra.Command{
 		Use: "up [SERVICE...]", Short: "run the services of a compose file on the swarm",
-		Long: `Runs each service of compose.yaml as the instance PROJECT-SERVICE. All services are
-checked and built first. They then start in the order of depends_on, and find each
-other by name. A second form up replaces only the services that have changed.
+		Long: `Runs each service of compose.yaml as the instance PROJECT-SERVICE. form first checks and builds
+all services. They then start in the order of depends_on, and find each other by name. A second
+form up replaces only the services that have changed.
 
-Once the services are ready, form shows their output and forwards their ports to
-127.0.0.1. Ctrl-C ends that, and the services keep running until form down.
+Once the services are ready, form shows their output and forwards their ports to 127.0.0.1.
+Ctrl-C ends that, but the services keep running until form down.
 
-Variables travel as secrets. Mounted files of this machine are copied into the pack,
-which members of the swarm can read. --dry-run lists every difference from Docker.`,
+Variables are sent as secrets. Mounted files from this machine are copied into the pack, which
+members of the swarm can read. --dry-run lists every difference from Docker.`,
 		Example: "  form up --dry-run\n  form up\n  form up -d --public web\n  form up -f compose.yaml -f compose.prod.yaml -p shop",
 		RunE: func(cmd *cobra.Command, args []string) error {
 			o.project.Services = args
@@ -53,11 +53,11 @@ which members of the swarm can read. --dry-run lists every difference from Docke
 	f.BoolVarP(&o.detach, "detach", "d", false, "return when the services are ready")
 	f.BoolVar(&o.detach, "wait", false, "the same as --detach")
 	f.BoolVar(&o.project.Build, "build", false, "fail if a Dockerfile is missing; changed sources are always built")
-	f.StringVar(&o.pull, "pull", "policy", "when to ask registries: always, missing, never, or the file's policy")
+	f.StringVar(&o.pull, "pull", "policy", "when to pull images: always, missing, never, or policy (as the file says)")
 	f.BoolVar(&o.noCache, "no-cache", false, "run every build step again")
 	f.BoolVar(&o.recreate, "force-recreate", false, "restart the named services, or all, even if they are unchanged")
-	f.BoolVar(&o.removeOrphans, "remove-orphans", false, "take down services that have left the file; their volumes stay")
-	f.StringArrayVar(&o.project.Public, "public", nil, "service whose first port ingress nodes serve to everybody (repeatable)")
+	f.BoolVar(&o.removeOrphans, "remove-orphans", false, "take down services that are no longer in the file; their volumes stay")
+	f.StringArrayVar(&o.project.Public, "public", nil, "make this service's first port public through ingress nodes (repeatable)")
 	f.BoolVar(&o.dryRun, "dry-run", false, "only show the services and all findings; needs no swarm and no image")
 	return c
 }
@@ -67,7 +67,7 @@ func (o upOptions) recreates(service string) bool {
 	return o.recreate && (len(o.project.Services) == 0 || slices.Contains(o.project.Services, service))
 }
 
-// pullPolicy is the policy of --pull, or else the file's.
+// pullPolicy returns the policy of --pull, or else the file's.
 func (o upOptions) pullPolicy(file image.PullPolicy) image.PullPolicy {
 	if o.pull == "policy" {
 		return file
@@ -97,7 +97,7 @@ func (a *app) runUp(ctx context.Context, o upOptions) error {
 		if d.conn, err = a.connect(ctx, s); err != nil {
 			return err
 		}
-		defer closing(d.conn, &err)
+		defer closeKeepingError(d.conn, &err)
 		if err := d.prepareServices(ctx); err != nil {
 			return err
 		}
@@ -121,7 +121,7 @@ func (a *app) runUp(ctx context.Context, o upOptions) error {
 	return nil
 }
 
-// serviceChange is one row of the answers of form up and form down.
+// serviceChange is one row of the output of form up and form down.
 type serviceChange struct {
 	Service string `json:"service"`
 	change

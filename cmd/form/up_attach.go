@@ -16,7 +16,7 @@ import (
 )
 
 const (
-	attachLines = 200 // of a log's past
+	attachLines = 200 // earlier log lines to show
 	attachRetry = time.Second
 )
 
@@ -28,8 +28,8 @@ func (a *app) attachServices(ctx context.Context, project string, services []*up
 	if err != nil {
 		return err
 	}
-	defer closing(c, &err)
-	a.p.Note("Ctrl-C ends the logs and forwards; the services run until: form down -p %s", project)
+	defer closeKeepingError(c, &err)
+	a.p.Note("Ctrl-C stops the logs and port forwards; to stop the services: form down -p %s", project)
 	g, gctx := errgroup.WithContext(ctx)
 	for _, s := range services {
 		for _, port := range s.Ports {
@@ -41,7 +41,7 @@ func (a *app) attachServices(ctx context.Context, project string, services []*up
 	}
 	g.Go(func() error { return a.watchServices(gctx, c, services) })
 	if err := g.Wait(); !errors.Is(err, errProjectEnded) {
-		return stopped(ctx, err)
+		return ignoreInterrupt(ctx, err)
 	}
 	a.p.Note("%v", errProjectEnded)
 	return nil
@@ -57,8 +57,8 @@ func awaitRetry(ctx context.Context) bool {
 	}
 }
 
-// watchServices gives moved replicas their secrets, and returns errProjectEnded once all
-// services are stopped or deleted.
+// watchServices re-encrypts secrets for replicas that have moved. It returns errProjectEnded once
+// all services are stopped or deleted.
 func (a *app) watchServices(ctx context.Context, c *swarm.Conn, services []*upService) error {
 	warned := false
 	for awaitRetry(ctx) {
@@ -70,7 +70,7 @@ func (a *app) watchServices(ctx context.Context, c *swarm.Conn, services []*upSe
 				continue
 			}
 			if running = running || i.Desired.Phase != string(crdt.PhaseStopped); err == nil {
-				_, err = a.healSecrets(ctx, c, i, i.Reason)
+				_, err = a.resyncSecrets(ctx, c, i, i.Reason)
 			}
 			if err != nil {
 				failure = err
@@ -90,7 +90,7 @@ func (a *app) watchServices(ctx context.Context, c *swarm.Conn, services []*upSe
 func (a *app) forwardService(ctx context.Context, c *swarm.Conn, s *upService, port compose.Port) error {
 	l, err := listenLocal(port.Local, port.Target)
 	if err != nil {
-		a.p.Warn("%s gets another local port than %d: %v", s.Name, port.Local, err)
+		a.p.Warn("%s cannot use local port %d, and gets a free one: %v", s.Name, port.Local, err)
 		if l, err = listenLocal(0, port.Target); err != nil {
 			return err
 		}
@@ -103,7 +103,7 @@ func (a *app) forwardService(ctx context.Context, c *swarm.Conn, s *upService, p
 	if err := a.p.Event(v, fmt.Sprintf("%s -> %s:%d", v.Listen, s.Name, v.Port)); err != nil {
 		return errors.Join(err, l.Close())
 	}
-	return a.serveForward(ctx, c, l, s.id, host{text: s.Instance, name: s.Instance, slot: -1}, port.Target)
+	return a.serveForward(ctx, c, l, s.id, instanceRef{text: s.Instance, name: s.Instance, slot: -1}, port.Target)
 }
 
 // followReplica prints the log of a slot across restarts and moves.
@@ -128,7 +128,7 @@ func (a *app) followReplica(ctx context.Context, c *swarm.Conn, s *upService, sl
 			}{s.Name, l}, label+" | "+l.Text)
 			return printErr
 		})
-		a.logger().Debug("a log has ended", "replica", label, "err", err) // as it does at each restart
+		a.logger().Debug("log stream ended", "replica", label, "err", err) // normal at each restart
 		if printErr != nil || !awaitRetry(ctx) {
 			return printErr
 		}
@@ -140,7 +140,7 @@ func streamLog(ctx context.Context, c *swarm.Conn, id string, slot int, line fun
 	if err != nil {
 		return err
 	}
-	list, err := replicas(i, host{slot: slot})
+	list, err := reachableReplicas(i, instanceRef{slot: slot})
 	if err != nil {
 		return err
 	}

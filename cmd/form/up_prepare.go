@@ -40,15 +40,15 @@ type imageSource struct {
 	build *compose.Build
 }
 
-// upService is a service on its way into the swarm.
+// upService is a service that form up is shipping.
 type upService struct {
 	*compose.Service
 	old  projectInstance // zero for a new service
 	root *store.Root
-	want wishes
+	want shipOverrides
 	disk diskChoice
 
-	started  chan struct{} // closed once its program runs; id and done are final then
+	started  chan struct{} // closed once its app runs; id and done are final then
 	finished chan struct{} // closed once it is ready or has failed; err is final then
 	id, done string
 	err      error
@@ -58,8 +58,8 @@ func (s *upService) shipOptions() shipOptions {
 	return shipOptions{name: s.Instance, id: s.old.ID, replicas: s.Replicas, voters: "auto", given: func(string) bool { return false }}
 }
 
-// withoutNotes returns a copy of a that prints only warnings, to w. The steps of a ship
-// speak of Formfiles and flags that form up does not have.
+// withoutNotes returns a copy of a that prints only warnings, to w. The notes of a ship mention
+// Formfiles and flags that form up does not have.
 func (a *app) withoutNotes(w io.Writer) *app {
 	quiet := *a
 	quiet.p = cli.NewPrinter(io.Discard, w)
@@ -72,9 +72,9 @@ func (d *deployment) prepareServices(ctx context.Context) error {
 	if err := d.matchInstances(ctx); err != nil {
 		return err
 	}
-	// Fetching the base replaces the nodes' names by those of a connection that it closes.
-	names := d.app.names
-	defer func() { d.app.names = names }()
+	// Fetching the base replaces nodeNames with a function whose connection it then closes.
+	names := d.app.nodeNames
+	defer func() { d.app.nodeNames = names }()
 	d.images = map[imageSource]*image.Image{}
 	var findings []compose.Finding
 	for _, s := range d.services {
@@ -91,9 +91,10 @@ func (d *deployment) prepareServices(ctx context.Context) error {
 	return d.app.reportFindings(findings)
 }
 
-// matchInstances finds the instance of each service, and refuses names that others have.
+// matchInstances finds the instance of each service. It fails if an unrelated instance has the
+// name.
 func (d *deployment) matchInstances(ctx context.Context) error {
-	au, err := d.app.author(ctx, d.conn)
+	au, err := d.app.loadAuthor(ctx, d.conn)
 	if err != nil {
 		return err
 	}
@@ -163,7 +164,7 @@ func (d *deployment) prepareService(ctx context.Context, s *upService) ([]compos
 		return []compose.Finding{s.Finding(compose.Refusal, "image", err.Error())}, nil
 	}
 	if len(r.Files) > 0 {
-		im, err := d.app.importer(d.store)
+		im, err := d.app.newImporter(d.store)
 		if err != nil {
 			return nil, err
 		}
@@ -181,16 +182,16 @@ func (d *deployment) prepareService(ctx context.Context, s *upService) ([]compos
 	if s.root, err = d.store.Pack(ctx, pack); err != nil {
 		return nil, err
 	}
-	if s.want, err = d.makeWishes(s, r); err != nil {
+	if s.want, err = d.makeOverrides(s, r); err != nil {
 		return nil, err
 	}
 	s.disk, err = d.app.withoutNotes(io.Discard).chooseDisk(ctx, d.conn, d.store, pack, s.root, s.shipOptions())
 	if e, ok := errors.AsType[*cli.Error](err); ok && e.Code == api.ExitUsage { // the disk would shrink
 		return append(r.Findings, s.Finding(compose.Refusal, "x-formation", e.Text+"; set disk to its present size")), nil
 	}
-	if s.disk.says != "" && !s.disk.mix && s.old.Env[keepDiskVariable] != "" {
+	if s.disk.note != "" && !s.disk.mixesFiles && s.old.Env[keepDiskVariable] != "" {
 		r.Findings = append(r.Findings, s.Finding(compose.Warning, "volumes",
-			"new copies replace the files that the service has written outside volumes; for seven days they can return: form manage disk restore "+s.Instance))
+			"new copies replace the files that the service wrote outside volumes; to get them back within seven days: form manage disk restore "+s.Instance))
 	}
 	return r.Findings, err
 }
@@ -211,21 +212,21 @@ func (d *deployment) compareRelease(s *upService, r *compose.Release, img *image
 	return nil
 }
 
-// makeWishes collects the parts of an instance that are not in its pack.
-func (d *deployment) makeWishes(s *upService, r *compose.Release) (w wishes, err error) {
+// makeOverrides collects the settings of an instance that are not in its pack.
+func (d *deployment) makeOverrides(s *upService, r *compose.Release) (w shipOverrides, err error) {
 	o := s.shipOptions()
 	o.env = []string{projectVariable + "=" + d.project.Written, serviceVariable + "=" + s.Name, keepDiskVariable + "-"}
 	if r.WritesCopies {
 		o.env = append(o.env, keepDiskVariable+"=1")
 	}
-	if w, err = d.app.readWishes(o); err != nil {
+	if w, err = d.app.readShipOverrides(o); err != nil {
 		return w, err
 	}
 	own, err := d.app.ownSSHKey()
 	if err != nil {
 		return w, err
 	}
-	w.sshKeys = w.authorised(own)
+	w.sshKeys = w.authorizedKeys(own)
 	if w.secrets, err = bundleVariables(r.Variables); err != nil {
 		return w, err
 	}

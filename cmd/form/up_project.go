@@ -23,8 +23,8 @@ import (
 	storerun "github.com/formthefog/formation/store/run"
 )
 
-// These variables of a spec mark an instance as a service. Every node has the spec, so
-// form down works while the nodes that hold the pack are away.
+// These variables of a spec mark an instance as a service. Every node has the spec, so form down
+// works even while the nodes that have the pack are down.
 const (
 	projectVariable = "FORM_PROJECT"
 	serviceVariable = "FORM_SERVICE"
@@ -41,7 +41,7 @@ func addProjectFlags(f *pflag.FlagSet, o *compose.Options) {
 
 func (a *app) loadProject(ctx context.Context, o compose.Options, load func(context.Context, compose.Options) (*compose.Project, error)) (*compose.Project, error) {
 	o.Stdin, o.Environ, o.Arch = a.stdin, os.Environ(), runtime.GOARCH
-	o.IsCredential, o.Excluder = secretFile, readMountIgnore
+	o.IsCredential, o.Excluder = isCredentialFile, readMountIgnore
 	p, err := load(ctx, o)
 	switch {
 	case err == nil || ctx.Err() != nil:
@@ -63,7 +63,7 @@ func readMountIgnore(dir string) (func(string, bool) bool, error) {
 	if runtime.GOOS != "linux" {
 		return nil, errors.New("form reads its .formignore only on Linux")
 	}
-	return excluder(dir)
+	return loadExcluder(dir)
 }
 
 // reportFindings prints findings, and fails if one is a refusal.
@@ -89,8 +89,8 @@ type projectInstance struct {
 func (i projectInstance) hasVolumes() bool { return i.Labels[plan.VolumesLabel] == plan.VolumesKept }
 func (i projectInstance) hasData() bool    { return i.hasVolumes() || i.Env[keepDiskVariable] != "" }
 
-// findProject picks a project's instances among the owner's, sorted by name. A clone or a
-// task has the marks of its original, but not its name.
+// findProject selects a project's instances from the owner's, sorted by name. A clone or a task has
+// the variables of its original, but a different name.
 func (a *app) findProject(ctx context.Context, c *swarm.Conn, s *store.Store, mine []crdt.Spec, p *compose.Project) (out []projectInstance) {
 	project := p.Name
 	for _, spec := range mine {
@@ -100,9 +100,9 @@ func (a *app) findProject(ctx context.Context, c *swarm.Conn, s *store.Store, mi
 		case marked == p.Written && storerun.ServiceInstance(project, service) == spec.Name:
 			out = append(out, projectInstance{spec, service})
 		case marked == "" && spec.Labels[plan.VolumesLabel] == plan.VolumesKept:
-			// form restore makes an instance of the pack alone.
+			// An instance from form restore has the pack, but not the variables.
 			if root, err := a.readPackOf(ctx, c, s, spec); err != nil {
-				a.p.Warn("%s is left alone, because its pack cannot be read: %v", spec.Name, err)
+				a.p.Warn("skipping %s, because its pack cannot be read: %v", spec.Name, err)
 			} else if root.Run.Project == project && root.Name == spec.Name {
 				out = append(out, projectInstance{spec, rest})
 			}

@@ -19,12 +19,13 @@ import (
 )
 
 const (
-	// readyPatience is how long a running program may take to become ready, beyond the time
-	// that its health check allows.
-	readyPatience = 5 * time.Minute
-	failureLines  = 15 // of the log of a service that has failed
+	// readyGrace is how long a running app may take to become ready, in addition to the time that
+	// its health check allows.
+	readyGrace   = 5 * time.Minute
+	failureLines = 15 // log lines shown for a failed service
 
-	// Parts of a guest's reasons: its program has ended, has completed, or runs and is being checked.
+	// Phrases in a guest's reason: the app has exited, has completed, or runs and is being checked.
+	// Guests of every version must keep them.
 	reasonExited    = "entrypoint exited with code "
 	reasonCompleted = reasonExited + "0"
 	reasonChecking  = "waiting: "
@@ -44,7 +45,7 @@ func (d *deployment) startServices(ctx context.Context) error {
 	all.Wait()
 	task.Done()
 	if err := ctx.Err(); err != nil {
-		d.app.p.Note("services that were shipped keep running; form up goes on from there")
+		d.app.p.Note("services that were shipped keep running; run form up again to continue")
 		return err
 	}
 	failure := &cli.Error{Code: api.ExitFailed}
@@ -88,7 +89,7 @@ func (w rawWriter) Write(b []byte) (int, error) {
 	return len(b), nil
 }
 
-// awaitHolders serves the new packs until enough nodes hold them.
+// awaitHolders serves the new packs until enough nodes have them.
 func (d *deployment) awaitHolders(ctx context.Context) error {
 	task := d.app.p.Start("waiting for peers to hold the packs")
 	defer task.Done()
@@ -97,7 +98,7 @@ func (d *deployment) awaitHolders(ctx context.Context) error {
 	for n, s := range d.services {
 		if s.Replicas > 0 && s.err == nil && s.old.Pack != s.disk.pack.String() {
 			all.Go(func() {
-				errs[n] = d.app.withoutNotes(rawWriter{d.app.p}).stayUntilHeld(ctx, d.conn, s.disk.pack, s.id, nil, defaultHold)
+				errs[n] = d.app.withoutNotes(rawWriter{d.app.p}).serveUntilStored(ctx, d.conn, s.disk.pack, s.id, nil, defaultHold)
 			})
 		}
 	}
@@ -154,21 +155,21 @@ func (d *deployment) changeSpec(ctx context.Context, s *upService, mutate func(*
 	if err != nil {
 		return err
 	}
-	return d.app.sign(ctx, d.conn, i, mutate)
+	return d.app.signChange(ctx, d.conn, i, mutate)
 }
 
 func (d *deployment) shipService(ctx context.Context, s *upService, restart bool) error {
 	a := d.app.withoutNotes(io.Discard)
-	if err := a.hand(ctx, d.conn, s.disk.pack); err != nil {
+	if err := a.pushPack(ctx, d.conn, s.disk.pack); err != nil {
 		return err
 	}
-	if s.id == "" { // signShip would update an instance that has got the name during the builds
-		au, err := a.author(ctx, d.conn)
+	if s.id == "" { // signShip would update an instance that took the name during the builds
+		au, err := a.loadAuthor(ctx, d.conn)
 		if err != nil {
 			return err
 		}
 		if slices.ContainsFunc(au.Instances(), func(o crdt.Spec) bool { return o.Name == s.Instance }) {
-			return cli.Errorf(api.ExitFailed, "another command has created %s meanwhile", s.Instance).Hint("run form up again")
+			return cli.Errorf(api.ExitFailed, "another command has created %s in the meantime", s.Instance).Hint("run form up again")
 		}
 	}
 	id, err := a.signShip(ctx, d.conn, s.disk.pack, s.root, s.want, s.disk, s.shipOptions())
@@ -192,10 +193,10 @@ func (d *deployment) shipService(ctx context.Context, s *upService, restart bool
 	return err
 }
 
-// serviceProgress is how far the replicas of an instance's present generation have come.
+// serviceProgress is the state of the replicas of an instance's current generation.
 type serviceProgress struct {
 	started, ready, completed bool
-	crash                     string // the reason of a replica whose program has failed
+	crash                     string // the reason of a replica whose app has failed
 }
 
 func readServiceProgress(i api.Instance) (p serviceProgress) {
@@ -209,15 +210,15 @@ func readServiceProgress(i api.Instance) (p serviceProgress) {
 		if !r.Ready && strings.Contains(r.Reason, reasonExited) && !strings.Contains(r.Reason, reasonCompleted) {
 			p.crash = r.Reason
 		}
-		working = working || rank(r) < notRunning && !strings.Contains(r.Reason, reasonCompleted)
+		working = working || replicaRank(r) < notRunning && !strings.Contains(r.Reason, reasonCompleted)
 	}
 	p.completed = p.ready && !working
 	return p
 }
 
-// patience is how long the service may run without becoming ready.
-func (s *upService) patience() time.Duration {
-	limit := readyPatience + time.Duration(s.root.Run.StartPeriod)*time.Second
+// readyTimeout returns how long the service may run without becoming ready.
+func (s *upService) readyTimeout() time.Duration {
+	limit := readyGrace + time.Duration(s.root.Run.StartPeriod)*time.Second
 	if h := s.root.Run.Health; h != nil {
 		limit += time.Duration(int64(h.Retries)*h.Interval) * time.Millisecond
 	}
@@ -227,9 +228,9 @@ func (s *upService) patience() time.Duration {
 // awaitService follows a service until it is ready, or a job until it has completed.
 func (d *deployment) awaitService(ctx context.Context, s *upService) error {
 	a, pack := d.app, s.disk.pack.String()
-	var keeper *secretKeeper
+	var keeper *secretDelivery
 	if countSecrets(s.want.secrets) > 0 {
-		keeper = &secretKeeper{a: a, conn: d.conn}
+		keeper = &secretDelivery{a: a, conn: d.conn}
 	}
 	judge := failureJudge{begun: time.Now()}
 	var startedAt time.Time
@@ -240,16 +241,16 @@ func (d *deployment) awaitService(ctx context.Context, s *upService) error {
 			return false, err
 		}
 		if i.Pack != pack || i.Desired.Phase == string(crdt.PhaseStopped) {
-			return false, cli.Errorf(api.ExitFailed, "another command has changed %s meanwhile", i.Name).Hint("form status %s", i.Name)
+			return false, cli.Errorf(api.ExitFailed, "another command has changed %s in the meantime", i.Name).Hint("form status %s", i.Name)
 		}
-		if _, err := keeper.look(ctx, i); err != nil {
+		if _, err := keeper.update(ctx, i); err != nil {
 			return false, err
 		}
-		if _, err := a.healSecrets(ctx, d.conn, i, i.Reason); err != nil {
+		if _, err := a.resyncSecrets(ctx, d.conn, i, i.Reason); err != nil {
 			return false, err
 		}
-		if line := a.progressLine(i); measured.ReplaceAllString(line, "") != shown {
-			shown = measured.ReplaceAllString(line, "")
+		if line := a.progressLine(i); measurement.ReplaceAllString(line, "") != shown {
+			shown = measurement.ReplaceAllString(line, "")
 			a.p.Note("%s", line)
 		}
 		p := readServiceProgress(i)
@@ -260,20 +261,20 @@ func (d *deployment) awaitService(ctx context.Context, s *upService) error {
 		firstCrash = cmp.Or(firstCrash, p.crash)
 		switch {
 		case p.crash != "" && s.Restart == guest.RestartNever:
-			return false, d.describeFailure(ctx, i, p.crash).Hint("form up runs it again")
+			return false, d.describeFailure(ctx, i, p.crash).Hint("run form up to try again")
 		case p.completed || p.ready && !s.Job:
 			if firstCrash != "" {
-				a.p.Warn("%s failed at first and was started again, so its set-up may be incomplete: %s\nhint: form logs %s", s.Name, firstCrash, i.Name)
+				a.p.Warn("%s failed at first and was restarted, so its set-up may be incomplete: %s\nhint: form logs %s", s.Name, firstCrash, i.Name)
 			}
-			a.notePublic(ctx, d.conn, s.id)
+			a.notePublicURLs(ctx, d.conn, s.id)
 			if s.Public && len(i.Public) == 0 {
-				a.p.Warn("no ingress node serves %s yet\nhint: form manage urls %s", s.Name, i.Name)
+				a.p.Warn("no ingress node serves %s yet\nhint: form manage get urls %s", s.Name, i.Name)
 			}
 			return true, nil
-		case judge.failed(i, pack, time.Now()):
-			return false, d.describeFailure(ctx, i, i.Reason).Hint("the swarm keeps trying; to end that: form manage stop %s", i.Name)
-		case p.started && !s.Job && a.flags.timeout == 0 && time.Since(startedAt) > s.patience():
-			return false, d.describeFailure(ctx, i, fmt.Sprintf("not ready after %s: %s", s.patience(), i.Reason)).Hint("to wait longer: --timeout 1h")
+		case judge.hasFailed(i, pack, time.Now()):
+			return false, d.describeFailure(ctx, i, i.Reason).Hint("the swarm keeps trying; to stop it: form manage stop %s", i.Name)
+		case p.started && !s.Job && a.flags.timeout == 0 && time.Since(startedAt) > s.readyTimeout():
+			return false, d.describeFailure(ctx, i, fmt.Sprintf("not ready after %s: %s", s.readyTimeout(), i.Reason)).Hint("to wait longer: --timeout 1h")
 		}
 		return false, nil
 	})
@@ -281,7 +282,7 @@ func (d *deployment) awaitService(ctx context.Context, s *upService) error {
 
 // describeFailure adds the end of an instance's log to the reason for its failure.
 func (d *deployment) describeFailure(ctx context.Context, i api.Instance, reason string) *cli.Error {
-	e := cli.Errorf(api.ExitFailed, "%s", reason).Hint("its placement: form manage explain %s", i.Name)
+	e := cli.Errorf(api.ExitFailed, "%s", reason).Hint("to see its placement: form manage explain %s", i.Name)
 	if strings.Contains(reason, "memory") {
 		e.Hint("mem_limit sets the memory of a service; the default is 1 GiB")
 	}
@@ -301,10 +302,11 @@ func (d *deployment) describeFailure(ctx context.Context, i api.Instance, reason
 	if err != nil {
 		e.Text += fmt.Sprintf("\n  its log cannot be read: %v", err)
 	}
-	return e.Hint("its whole output: form logs %s", i.Name)
+	return e.Hint("to see all its output: form logs %s", i.Name)
 }
 
-// handleOrphans names or takes down the instances of services that have left the file.
+// handleOrphans warns about, or takes down, the instances of services that are no longer in the
+// file.
 func (d *deployment) handleOrphans(ctx context.Context) (err error) {
 	orphans := slices.DeleteFunc(slices.Clone(d.present), func(i projectInstance) bool {
 		return slices.Contains(d.project.Declared, i.Name) || i.Phase == crdt.PhaseStopped && i.hasData()

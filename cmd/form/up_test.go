@@ -45,7 +45,7 @@ func newComposeHome(t *testing.T) *composeHome {
 	}
 	h.daemon.listen(t)
 	a, _, _ := h.app()
-	pack := putPack(t, a.dir().Store(), h.owner)
+	pack := putPack(t, a.kitDir().Store(), h.owner)
 	if err := a.withStore(t.Context(), func(s *store.Store) error {
 		return s.SetName(formfile.DefaultFrom, imagetest.Must(s.Pack(t.Context(), pack)).Base, h.owner.Public().(ed25519.PublicKey))
 	}); err != nil {
@@ -73,7 +73,7 @@ func (h *composeHome) setServices(lines ...string) {
 	writeProjectFile(h.t, "compose.yaml", "name: shop\nvolumes: {vv: }\nsecrets: {s: {file: s}}\nservices:\n  "+strings.Join(lines, "\n  "))
 }
 
-// expect runs a command, and compares its exit code, its answer and parts of its talk.
+// expect runs a command, and checks its exit code, its stdout and parts of its stderr.
 func (h *composeHome) expect(command string, code int, answer string, talk ...string) {
 	h.t.Helper()
 	got, out, said := h.form(strings.Fields(command + " --timeout 1m")...)
@@ -83,7 +83,7 @@ func (h *composeHome) expect(command string, code int, answer string, talk ...st
 	}
 }
 
-// service is the zero spec if the service has no instance.
+// service returns a service's spec, or the zero spec if it has no instance.
 func (h *composeHome) service(name string) crdt.Spec {
 	for _, s := range h.daemon.View().Instances() {
 		if s.Name == "shop-"+name {
@@ -121,7 +121,7 @@ func TestUpReplacesAndRemovesSecrets(t *testing.T) {
 	writeProjectFile(t, "s", "two")
 	h.expect("up -d", 0, "web updated")
 	web := h.service("web")
-	if web.Restart != 1 || web.Env["A"] != "" || len(readers(t, h.secret(web.ID, "s"), "two", 1)) != 1 {
+	if web.Restart != 1 || web.Env["A"] != "" || len(secretReaders(t, h.secret(web.ID, "s"), "two", 1)) != 1 {
 		t.Errorf("after a change of its secret: %+v", web)
 	}
 	h.setServices("web: {image: app:1}")
@@ -152,9 +152,9 @@ func TestDownKeepsData(t *testing.T) {
 
 func TestUpAndDownLeaveOtherInstancesAlone(t *testing.T) {
 	h := newComposeHome(t)
-	h.ships(crdt.Spec{Name: "shop-web"})
-	h.ships(crdt.Spec{Name: "shop-clone", Env: map[string]string{projectVariable: "shop", serviceVariable: "db"}})
-	h.ships(crdt.Spec{Name: "shop-a-b", Env: map[string]string{projectVariable: "shop-a", serviceVariable: "b"}})
+	h.addInstance(crdt.Spec{Name: "shop-web"})
+	h.addInstance(crdt.Spec{Name: "shop-clone", Env: map[string]string{projectVariable: "shop", serviceVariable: "db"}})
+	h.addInstance(crdt.Spec{Name: "shop-a-b", Env: map[string]string{projectVariable: "shop-a", serviceVariable: "b"}})
 	for _, name := range []string{"web", "clone", "a-b"} {
 		h.setServices(dbService, name+": {image: app:1}")
 		h.expect("up -d", api.ExitUsage, "", "does not belong to the project")
@@ -173,7 +173,7 @@ func TestUpShipsNothingIfOneServiceCannotRun(t *testing.T) {
 		t.Error("db was shipped")
 	}
 	t.Setenv("FORM_API", "unix://"+filepath.Join(h.dir, "none"))
-	code, out, talk := h.given("services: {web: {image: app:3, pid: host, init: true}}", "up", "-f", "-", "--dry-run", "--json")
+	code, out, talk := h.formWithStdin("services: {web: {image: app:3, pid: host, init: true}}", "up", "-f", "-", "--dry-run", "--json")
 	var answer struct{ Services, Findings []any }
 	if err := json.Unmarshal([]byte(out), &answer); err != nil || code != api.ExitUsage || len(answer.Services) != 1 || len(answer.Findings) != 2 {
 		t.Errorf("--dry-run: exit %d, %v\n%s%s", code, err, out, talk)

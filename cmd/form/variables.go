@@ -44,7 +44,7 @@ func obsoleteSecrets(have []crdt.Secret, list []shipSecret) (names []string) {
 }
 
 // removeSecret removes one secret, or the whole bundle if the secret is a part of it.
-func (p *secretPen) removeSecret(name string) ([][]byte, error) {
+func (p *secretWriter) removeSecret(name string) ([][]byte, error) {
 	isPart := func(s crdt.Secret) bool { return s.Name == name && s.Env && storerun.IsVariablesSecret(name) }
 	if slices.ContainsFunc(p.author.Secrets(p.inst.ID), isPart) {
 		return p.sealAll([]shipSecret{{name: name, env: true, remove: true}})

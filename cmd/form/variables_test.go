@@ -38,7 +38,7 @@ func TestLargeEnvFileIsShippedAsABundle(t *testing.T) {
 	}
 	none, err := bundleVariables(nil)
 	have := append([]crdt.Secret{{Name: "OWN", Env: true}}, h.daemon.View().Secrets(id)...)
-	if gone := obsoleteSecrets(have, none); err != nil || len(gone) != 2 || none[0].among(have, h.owner) || !none[0].among(nil, h.owner) {
+	if gone := obsoleteSecrets(have, none); err != nil || len(gone) != 2 || none[0].isCurrent(have, h.owner) || !none[0].isCurrent(nil, h.owner) {
 		t.Errorf("an empty environment removes %v, %v", gone, err)
 	}
 	if code, _, talk := h.form("secret", "rm", id, "formation.env.1"); code != 0 || len(h.daemon.View().Secrets(id)) > 0 {

@@ -9,12 +9,12 @@ import (
 	"github.com/spf13/cobra"
 )
 
-// version is set by the linker for releases; else the module's and commit's.
+// version is set by the linker for releases. If it is empty, form reports the module's version.
 var version string
 
-func newVersion(a *app) *cobra.Command {
+func newVersionCommand(a *app) *cobra.Command {
 	return &cobra.Command{
-		Use: "version", Short: "the version of form", Args: noArgs(),
+		Use: "version", Short: "print the version of form", Args: noArgs(),
 		RunE: func(*cobra.Command, []string) error {
 			v := struct {
 				Version string `json:"version"`

@@ -14,7 +14,7 @@ import (
 	storerun "github.com/formthefog/formation/store/run"
 )
 
-// volumePaths are the folders that a pack has volumes for; ok: the pack is here.
+// volumePaths returns the folders of a pack's volumes. ok is false if s does not have the pack.
 func volumePaths(ctx context.Context, s *store.Store, pack string) (paths []string, ok bool) {
 	id, err := cid.Decode(pack)
 	if err != nil {
@@ -34,26 +34,26 @@ func pathsOf(volumes []storerun.Volume) (paths []string) {
 	return paths
 }
 
-// without are those of some paths that others lack.
-func without(some, others []string) []string {
+// missingFrom returns the paths in some that are not in others.
+func missingFrom(some, others []string) []string {
 	return slices.DeleteFunc(slices.Clone(some), func(p string) bool { return slices.Contains(others, p) })
 }
 
-// fitsVolumes refuses a backup that has nothing for the volumes of an instance, and tells
-// what of it has no place there.
-func (a *app) fitsVolumes(ctx context.Context, i api.Instance, backup string) error {
+// checkVolumesMatch refuses a backup that shares no volume with the instance, and warns about those
+// of its volumes that the instance lacks.
+func (a *app) checkVolumesMatch(ctx context.Context, i api.Instance, backup string) error {
 	return a.withStore(ctx, func(s *store.Store) error {
 		have, known := volumePaths(ctx, s, i.Pack)
 		from, ok := volumePaths(ctx, s, backup)
 		if !known || !ok {
-			return nil // the machine has the last word
+			return nil // the guest checks it later
 		}
-		switch left := without(from, have); {
+		switch left := missingFrom(from, have); {
 		case len(left) == len(from):
-			return cli.Errorf(api.ExitUsage, "the backup has %s, and %s has volumes for %s: there is nothing to restore", strings.Join(from, ", "), i.Name, cmp.Or(strings.Join(have, ", "), "nothing")).
-				Hint("as an instance of its own: form restore FILE --name NEW")
+			return cli.Errorf(api.ExitUsage, "the backup has volumes for %s, but %s has volumes for %s; there is nothing to restore", strings.Join(from, ", "), i.Name, cmp.Or(strings.Join(have, ", "), "nothing")).
+				Hint("to restore the backup as a separate instance, add --name with a new name")
 		case len(left) > 0:
-			a.p.Warn("%s has no volume for %s of the backup", i.Name, strings.Join(left, ", "))
+			a.p.Warn("%s has no volume for %s, which is in the backup", i.Name, strings.Join(left, ", "))
 		}
 		return nil
 	})

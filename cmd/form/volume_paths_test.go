@@ -12,7 +12,7 @@ func TestVolumesThatAnotherPackLacks(t *testing.T) {
 		{[]string{"/data"}, nil, []string{"/data"}},
 		{nil, []string{"/data"}, nil},
 	} {
-		if got := without(c.some, c.others); !slices.Equal(got, c.want) {
+		if got := missingFrom(c.some, c.others); !slices.Equal(got, c.want) {
 			t.Errorf("%v without %v: %v", c.some, c.others, got)
 		}
 	}

@@ -15,19 +15,19 @@ import (
 	"github.com/formthefog/formation/fogvm/reconcile/plan"
 )
 
-// defaultVoters is how many nodes vote where nobody says: one of them may fail.
+// defaultVoters lets one voter fail.
 const defaultVoters = 3
 
-// voterWish is what --voters asks for.
-type voterWish struct {
+// voterChoice is the parsed --voters.
+type voterChoice struct {
 	given bool
-	n     int      // so many, picked; when nodes is nil
-	nodes []string // these, as the user names them
+	n     int      // the number to pick, if nodes is nil
+	nodes []string // as the user named them
 }
 
-// readVoters reads auto, a number, or nodes.
-func readVoters(text string, given bool) (voterWish, error) {
-	w := voterWish{given: given, n: defaultVoters}
+// parseVoters parses "auto", a number, or a list of nodes.
+func parseVoters(text string, given bool) (voterChoice, error) {
+	w := voterChoice{given: given, n: defaultVoters}
 	if !given || text == "auto" {
 		return w, nil
 	}
@@ -40,7 +40,7 @@ func readVoters(text string, given bool) (voterWish, error) {
 	}
 	for word := range strings.SplitSeq(text, ",") {
 		if word == "" || word[0] == '-' {
-			return w, cli.Errorf(api.ExitUsage, "--voters: %q is neither auto, nor a number, nor a node", word).Hint("which nodes there are: form node ls")
+			return w, cli.Errorf(api.ExitUsage, "--voters: %q is not auto, a number or a node", word).Hint("to list the nodes: form node ls")
 		}
 		if slices.Contains(w.nodes, word) {
 			return w, cli.Errorf(api.ExitUsage, "--voters: %s is named twice", word)
@@ -48,18 +48,18 @@ func readVoters(text string, given bool) (voterWish, error) {
 		w.nodes = append(w.nodes, word)
 	}
 	if len(w.nodes)%2 == 0 || len(w.nodes) > crdt.MaxVoters {
-		return w, cli.Errorf(api.ExitUsage, "--voters: %d nodes; it takes an odd number of at most %d, so that there is a majority", len(w.nodes), crdt.MaxVoters)
+		return w, cli.Errorf(api.ExitUsage, "--voters: %d nodes were named; a majority needs an odd number, and at most %d", len(w.nodes), crdt.MaxVoters)
 	}
 	return w, nil
 }
 
-// voters are the nodes that vote on an instance under a partition contract, old
-// those it has. None vote under keep.
-func (a *app) voters(ctx context.Context, c *swarm.Conn, w voterWish, contract, name string, old []stmt.Key) ([]stmt.Key, error) {
+// chooseVoters returns an instance's voters under a partition contract; old are its current ones.
+// The contract keep has no voters.
+func (a *app) chooseVoters(ctx context.Context, c *swarm.Conn, w voterChoice, contract, name string, old []stmt.Key) ([]stmt.Key, error) {
 	if contract != crdt.PartitionStopMinority && contract != crdt.PartitionFence {
 		if w.given {
-			return nil, cli.Errorf(api.ExitUsage, "--voters: %s has the partition contract keep, which counts no voters", name).
-				Hint("write PARTITION stop-minority or PARTITION fence into its Formfile")
+			return nil, cli.Errorf(api.ExitUsage, "--voters: %s has the partition contract keep, which has no voters", name).
+				Hint("add PARTITION stop-minority or PARTITION fence to its Formfile")
 		}
 		return nil, nil
 	}
@@ -78,7 +78,6 @@ func (a *app) voters(ctx context.Context, c *swarm.Conn, w voterWish, contract, 
 	return picked, nil
 }
 
-// votersOf are the voters that an instance of mine has.
 func votersOf(mine []crdt.Spec, id string) []stmt.Key {
 	for i := range mine {
 		if mine[i].ID == id {
@@ -88,9 +87,9 @@ func votersOf(mine []crdt.Spec, id string) []stmt.Key {
 	return nil
 }
 
-// pickVoters are the nodes that w means: without nodes the first live ones that can
-// write their votes, in an order of the name's own, so that no node votes on everything.
-func pickVoters(nodes []api.Node, w voterWish, name string) ([]stmt.Key, error) {
+// pickVoters returns the nodes that w names. If w names none, it picks live nodes that can write
+// their votes to disk. The order depends on name, so that no node votes on every instance.
+func pickVoters(nodes []api.Node, w voterChoice, name string) ([]stmt.Key, error) {
 	if w.nodes != nil {
 		var keys []stmt.Key
 		for _, word := range w.nodes {
@@ -110,31 +109,31 @@ func pickVoters(nodes []api.Node, w voterWish, name string) ([]stmt.Key, error) 
 		if n.Live == "alive" && !plan.Unwritable(n.Labels) {
 			total := crdt.Resources{CPUs: n.CPUs, Memory: n.Memory, Disk: n.Disk}
 			live = append(live, place.Candidate{
-				Key: n.Key, Operator: n.Operator, Labels: n.Labels, Total: total, Draining: n.Draining, Alive: true, // what fails together votes once
+				Key: n.Key, Operator: n.Operator, Labels: n.Labels, Total: total, Draining: n.Draining, Alive: true, // spreads the votes across failure domains
 			})
 		}
 	}
 	order := place.Order(crdt.Spec{ID: name, VCPU: 1, MemoryBytes: 1, DiskBytes: 1}, live)
 	if len(order) == 0 {
-		return nil, cli.Errorf(api.ExitFailed, "no node can vote on %s: each is away, drains, or cannot write to its disk", name).Hint("who is there: form node ls").Hint("name them: --voters NODE,…")
+		return nil, cli.Errorf(api.ExitFailed, "no node can vote on %s: all are down, draining, or unable to write to their disks", name).Hint("to list the nodes: form node ls").Hint("or name the voters with --voters")
 	}
 	n := min(w.n, len(order))
 	return order[:n-(n+1)%2], nil // an odd number
 }
 
-// warnVoters says what the owner should know of a choice of voters.
+// warnVoters prints the voters, and warns about the risks of that choice.
 func (a *app) warnVoters(nodes []api.Node, picked, old []stmt.Key, contract string) {
 	names := make([]string, 0, len(picked))
 	for _, k := range picked {
-		names = append(names, a.node(k))
+		names = append(names, a.nodeName(k))
 	}
 	a.p.Note("voters: %s", strings.Join(names, " "))
 	if len(picked) < defaultVoters {
-		a.p.Warn("%d of %d nodes votes: when it is away nothing runs\nhint: with three nodes or more: form manage update INSTANCE --voters auto", len(picked), len(nodes))
+		a.p.Warn("only %d of %d nodes votes; while it is down, the instance does not run\nhint: once there are three or more nodes: form manage update %s --voters auto", len(picked), len(nodes))
 	}
 	for _, n := range nodes {
 		if slices.Contains(picked, n.Key) && plan.Unwritable(n.Labels) {
-			a.p.Warn("%s cannot write its votes, and so grants no lease: free some space on its disk", a.node(n.Key))
+			a.p.Warn("%s cannot write its votes to disk, and so grants no lease; free some space on it", a.nodeName(n.Key))
 		}
 	}
 	alive := 0
@@ -144,6 +143,6 @@ func (a *app) warnVoters(nodes []api.Node, picked, old []stmt.Key, contract stri
 		}
 	}
 	if contract == crdt.PartitionFence && len(old) > 0 && 2*alive <= len(old) {
-		a.p.Warn("most of the former voters do not answer here: if they live on somewhere else and do not hear of this change, they let a second replica run there")
+		a.p.Warn("most of the previous voters are unreachable; if they are still alive and miss this change, they may let a second replica run")
 	}
 }

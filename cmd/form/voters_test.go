@@ -15,22 +15,21 @@ import (
 	"github.com/formthefog/formation/fogvm/reconcile/plan"
 )
 
-func TestReadVoters(t *testing.T) {
+func TestParseVoters(t *testing.T) {
 	a, b, c := stmt.Key{1}.String(), stmt.Key{2}.String(), stmt.Key{3}.String()
 	for text, want := range map[string]string{
 		"auto": "3 []", "1": "1 []", "9": "9 []", a: "3 [" + a + "]", a + "," + b + "," + c: fmt.Sprintf("3 [%s %s %s]", a, b, c),
 		"web1": "3 [web1]", "0": "", "2": "", "11": "", "-1": "", "": "", a + "," + b: "", a + "," + a + "," + b: "", a + ",": "",
 		strings.Repeat(a+",", 10) + a: "",
 	} {
-		w, err := readVoters(text, true)
+		w, err := parseVoters(text, true)
 		if got := fmt.Sprint(w.n, w.nodes); (err == nil) != (want != "") || err == nil && got != want {
 			t.Errorf("%q: %s, %v; want %q", text, got, err, want)
 		}
 	}
 }
 
-// Voters are live, an odd number, and the same whoever picks; other names get
-// others.
+// The voters are alive, odd in number, and the same for every caller. Other names get other voters.
 func TestPickVoters(t *testing.T) {
 	var nodes []api.Node
 	for i := range byte(8) {
@@ -39,7 +38,7 @@ func TestPickVoters(t *testing.T) {
 	nodes[2].Live, nodes[3].Draining = "dead", true
 	nodes[4].Labels = map[string]string{plan.WritesLabel: plan.WritesNothing}
 	for _, tc := range []struct{ nodes, n, want int }{{8, 3, 3}, {8, 9, 5}, {2, 3, 1}, {1, 3, 1}, {8, 1, 1}} {
-		got, err := pickVoters(nodes[:tc.nodes], voterWish{n: tc.n}, "web")
+		got, err := pickVoters(nodes[:tc.nodes], voterChoice{n: tc.n}, "web")
 		if err != nil || len(got) != tc.want {
 			t.Errorf("%d of %d nodes: %v, %v", tc.n, tc.nodes, got, err)
 		}
@@ -49,7 +48,7 @@ func TestPickVoters(t *testing.T) {
 	}
 	used := map[stmt.Key]bool{}
 	for i := range 20 {
-		got, err := pickVoters(nodes, voterWish{n: 1}, fmt.Sprint("app", i))
+		got, err := pickVoters(nodes, voterChoice{n: 1}, fmt.Sprint("app", i))
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -64,29 +63,29 @@ func TestPickVoters(t *testing.T) {
 			Labels: map[string]string{place.DomainLabel: fmt.Sprint("rack", max(i, 3))}})
 	}
 	for i := range 20 {
-		got, err := pickVoters(racks, voterWish{n: 3}, fmt.Sprint("app", i))
+		got, err := pickVoters(racks, voterChoice{n: 3}, fmt.Sprint("app", i))
 		if err != nil || len(got) != 3 || !slices.Contains(got, racks[4].Key) || !slices.Contains(got, racks[5].Key) {
 			t.Errorf("of three racks, two of them with one node: %v, %v", got, err)
 		}
 	}
-	if _, err := pickVoters(nil, voterWish{n: 3}, "web"); err == nil {
+	if _, err := pickVoters(nil, voterChoice{n: 3}, "web"); err == nil {
 		t.Error("nobody votes, and that is no error")
 	}
 	var said *cli.Error
-	if _, err := pickVoters(nodes, voterWish{nodes: []string{stmt.Key{77}.String()}}, "web"); !errors.As(err, &said) || said.Code != api.ExitNotFound {
+	if _, err := pickVoters(nodes, voterChoice{nodes: []string{stmt.Key{77}.String()}}, "web"); !errors.As(err, &said) || said.Code != api.ExitNotFound {
 		t.Errorf("a voter that is no node: %v", err)
 	}
 }
 
-// update --voters replaces them, which is a new term; under keep it is refused.
+// update --voters replaces the voters and starts a new term. The contract keep refuses it.
 func TestUpdateVoters(t *testing.T) {
 	h := newHome(t)
 	self := stmt.KeyOf(testKey(9))
 	if err := h.daemon.SetNode(t.Context(), crdt.Node{Total: crdt.Resources{CPUs: 4, Memory: 8 << 30, Disk: 100 << 30}}); err != nil {
 		t.Fatal(err)
 	}
-	plain := h.ships(crdt.Spec{Name: "plain", Replicas: 1})
-	id := h.ships(crdt.Spec{Name: "web", Replicas: 1, Partition: crdt.PartitionFence, Voters: []stmt.Key{{1}, {2}, {3}}})
+	plain := h.addInstance(crdt.Spec{Name: "plain", Replicas: 1})
+	id := h.addInstance(crdt.Spec{Name: "web", Replicas: 1, Partition: crdt.PartitionFence, Voters: []stmt.Key{{1}, {2}, {3}}})
 	code, out, talk := h.form("manage", "update", "web", "--voters", "auto")
 	s := h.spec(id)
 	if code != api.ExitOK || out != "web: updating\n" || s.Term != 1 || !slices.Contains(s.Voters, self) || s.Recreate != 0 {

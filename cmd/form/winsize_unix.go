@@ -12,7 +12,7 @@ import (
 	"github.com/formthefog/formation/fogvm/guest"
 )
 
-// windowSizes gives a terminal's size at every change, until stop.
+// windowSizes sends a terminal's size after each change, until the returned function is called.
 func windowSizes(f *os.File) (<-chan guest.WindowSize, func()) {
 	changed := make(chan os.Signal, 1)
 	signal.Notify(changed, syscall.SIGWINCH)

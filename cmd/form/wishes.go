@@ -28,25 +28,25 @@ import (
 	"github.com/formthefog/formation/store"
 )
 
-// wishes is what the owner asks for beyond the pack, checked.
-type wishes struct {
-	replicas int // 0: the pack's
-	env      edits
-	labels   edits
-	region   *string // nil: as it is
+// shipOverrides holds the validated settings that a ship makes outside the pack.
+type shipOverrides struct {
+	replicas int // 0 means the pack's
+	env      mapEdits
+	labels   mapEdits
+	region   *string // nil means no change
 	sshKeys  []string
-	voters   voterWish
+	voters   voterChoice
 	secrets  []shipSecret
 }
 
-// edits is what K=V and K- flags do to a map.
-type edits struct {
+// mapEdits are the changes that K=V and K- flags make to a map.
+type mapEdits struct {
 	set  map[string]string
 	drop []string
 }
 
-// of is old after the edits; old stays as it is.
-func (e edits) of(old map[string]string) map[string]string {
+// applyTo returns an edited copy of old.
+func (e mapEdits) applyTo(old map[string]string) map[string]string {
 	out := maps.Clone(old)
 	if out == nil {
 		out = map[string]string{}
@@ -58,8 +58,8 @@ func (e edits) of(old map[string]string) map[string]string {
 	return out
 }
 
-// readWishes checks every flag before anything is built or dialled.
-func (a *app) readWishes(o shipOptions) (w wishes, err error) {
+// readShipOverrides validates every flag, before anything is built or dialled.
+func (a *app) readShipOverrides(o shipOptions) (w shipOverrides, err error) {
 	if o.given("replicas") && (o.replicas < 1 || o.replicas > crdt.MaxReplicas) {
 		return w, cli.Errorf(api.ExitUsage, "--replicas: %d is not between 1 and %d", o.replicas, crdt.MaxReplicas)
 	}
@@ -67,46 +67,46 @@ func (a *app) readWishes(o shipOptions) (w wishes, err error) {
 		return w, err
 	}
 	if o.keepDisk && o.newDisk {
-		return w, cli.Errorf(api.ExitUsage, "--keep-disk and --new-disk: only one of them can be meant")
+		return w, cli.Errorf(api.ExitUsage, "--keep-disk and --new-disk cannot be combined")
 	}
 	if o.hold < 0 {
 		return w, cli.Errorf(api.ExitUsage, "--hold: %s is negative", o.hold)
 	}
 	if o.name != "" && !instanceName.MatchString(o.name) {
-		return w, badName(o.name)
+		return w, invalidNameError(o.name)
 	}
 	w.replicas = o.replicas
-	if w.env, err = readEdits("--env", o.env, checkEnv); err != nil {
+	if w.env, err = parseEdits("--env", o.env, checkEnv); err != nil {
 		return w, err
 	}
-	if w.labels, err = readEdits("--label", o.labels, checkLabel); err != nil {
+	if w.labels, err = parseEdits("--label", o.labels, checkLabel); err != nil {
 		return w, err
 	}
 	if len(o.region) > maxRegion {
-		return w, cli.Errorf(api.ExitUsage, "--region: %d bytes; a node's region has at most %d", len(o.region), maxRegion)
+		return w, cli.Errorf(api.ExitUsage, "--region has %d bytes; the limit is %d", len(o.region), maxRegion)
 	}
 	if o.given("region") {
 		w.region = &o.region
 	}
-	if w.voters, err = readVoters(o.voters, o.given("voters")); err != nil {
+	if w.voters, err = parseVoters(o.voters, o.given("voters")); err != nil {
 		return w, err
 	}
-	if w.sshKeys, err = a.moreSSHKeys(o.sshKeys); err != nil {
+	if w.sshKeys, err = a.extraSSHKeys(o.sshKeys); err != nil {
 		return w, err
 	}
-	if err := w.rehearse(o.name); err != nil {
+	if err := w.validate(o.name); err != nil {
 		return w, err
 	}
-	// Last: standard input may be a terminal.
+	// Read the secrets last, because this may prompt on the terminal.
 	w.secrets, err = a.readSecrets(o.secrets)
 	return w, err
 }
 
 var variableWord = regexp.MustCompile(`^([A-Za-z_][A-Za-z0-9_]*)(=.*|-)$`)
 
-// notVariables refuses FOO=bar, and FOO- to remove one, behind an instance's name: it
-// says which flag does what was probably meant.
-func notVariables(cmd *cobra.Command, args []string) error {
+// refuseBareVariables refuses FOO=bar or FOO- after an instance's name, and suggests the flag that
+// the user probably meant.
+func refuseBareVariables(cmd *cobra.Command, args []string) error {
 	var flags, words []string
 	for _, w := range args[min(1, len(args)):] {
 		m := variableWord.FindStringSubmatch(strings.ReplaceAll(w, "\n", " "))
@@ -126,15 +126,15 @@ func notVariables(cmd *cobra.Command, args []string) error {
 	if len(words) == 0 {
 		return nil
 	}
-	return cli.Errorf(api.ExitUsage, "%s: neither a CID nor a folder; variables are changed with --env", strings.Join(words, " ")).
+	return cli.Errorf(api.ExitUsage, "%s: neither a CID nor a folder; use --env to change variables", strings.Join(words, " ")).
 		Hint("%s %s %s", cmd.CommandPath(), args[0], strings.Join(flags, " "))
 }
 
-// instanceName is a DNS label.
+// instanceName matches a DNS label.
 var instanceName = regexp.MustCompile(`^[a-z0-9]([a-z0-9-]{0,61}[a-z0-9])?$`)
 
-func badName(name string) error {
-	e := cli.Errorf(api.ExitUsage, "--name: %.80q cannot be a name: it has letters a to z, digits and -, at most 63", name)
+func invalidNameError(name string) error {
+	e := cli.Errorf(api.ExitUsage, "--name: %.80q is not a valid name; use at most 63 lower-case letters, digits and hyphens", name)
 	like := strings.Trim(regexp.MustCompile(`[^a-z0-9]+`).ReplaceAllString(strings.ToLower(name), "-"), "-")
 	if instanceName.MatchString(like) {
 		e.Hint("--name %s", like)
@@ -142,23 +142,23 @@ func badName(name string) error {
 	return e
 }
 
-// rehearse signs an instance of nothing but the wishes, with a key made for it:
-// what an owner's statement cannot hold is found before anything is built.
-func (w wishes) rehearse(name string) error {
+// validate signs a trial spec with a throwaway key. This finds settings that do not fit into a
+// statement before anything is built.
+func (w shipOverrides) validate(name string) error {
 	what := "--name, --env, --label, --ssh-key"
 	if name == "" {
 		name = "x"
 	}
 	_, key, err := ed25519.GenerateKey(rand.Reader)
 	if err != nil {
-		return fmt.Errorf("rehearse: %w", err)
+		return fmt.Errorf("validate the flags: %w", err)
 	}
 	au, err := crdt.NewAuthor(key, stmt.NetworkID{}, nil)
 	if err != nil {
-		return fmt.Errorf("rehearse: %w", err)
+		return fmt.Errorf("validate the flags: %w", err)
 	}
 	spec := crdt.Spec{Name: name, SSHKeys: w.sshKeys}
-	w.change(&spec)
+	w.applyFlags(&spec)
 	if _, _, err = au.Create(spec); err != nil {
 		return fmt.Errorf("%s: %w", what, err)
 	}
@@ -173,28 +173,28 @@ var envKey = regexp.MustCompile(`^[A-Za-z_][A-Za-z0-9_]*$`)
 func checkEnv(k, v string) error {
 	switch {
 	case !envKey.MatchString(k):
-		return fmt.Errorf("%q: a variable's name has letters, digits and _, and no digit first", k)
+		return fmt.Errorf("%q is not a valid variable name; use letters, digits and _, and do not start with a digit", k)
 	case strings.ContainsRune(v, 0):
-		return fmt.Errorf("the value of %s holds a zero byte", k)
+		return fmt.Errorf("the value of %s contains a zero byte", k)
 	}
 	return nil
 }
 
-// checkLabel wants what a node's label can be, or it would match none.
+// checkLabel refuses a label that no node could have.
 func checkLabel(k, v string) error {
 	_, err := config.ParseLabels([]string{k + "=" + v})
 	return err
 }
 
-// readEdits reads K=V, and K- to take K back.
-func readEdits(flag string, list []string, check func(k, v string) error) (edits, error) {
-	e := edits{set: map[string]string{}}
+// parseEdits parses K=V, and K- to remove K.
+func parseEdits(flag string, list []string, check func(k, v string) error) (mapEdits, error) {
+	e := mapEdits{set: map[string]string{}}
 	for _, w := range list {
 		k, v, set := strings.Cut(w, "=")
 		if !set {
 			var ok bool
 			if k, ok = strings.CutSuffix(w, "-"); !ok || k == "" {
-				return e, cli.Errorf(api.ExitUsage, "%s %q is neither K=V nor K- (to take K back)", flag, w)
+				return e, cli.Errorf(api.ExitUsage, "%s %q is neither K=V nor K- (to remove K)", flag, w)
 			}
 			e.drop = append(e.drop, k)
 			continue
@@ -207,10 +207,10 @@ func readEdits(flag string, list []string, check func(k, v string) error) (edits
 	return e, nil
 }
 
-// moreSSHKeys is whom every USER of the instance lets in beside the kit's own
-// key: the kit's further keys, and those of --ssh-key.
-func (a *app) moreSSHKeys(more []string) (out []string, err error) {
-	k, err := a.kit()
+// extraSSHKeys returns the keys that may log in besides the kit's own: those in the kit's
+// configuration, and those in more.
+func (a *app) extraSSHKeys(more []string) (out []string, err error) {
+	k, err := a.loadKit()
 	if err != nil {
 		return nil, err
 	}
@@ -224,9 +224,9 @@ func (a *app) moreSSHKeys(more []string) (out []string, err error) {
 	return out, nil
 }
 
-// ownSSHKey is the kit's own, in authorized_keys form.
+// ownSSHKey returns the kit's SSH key in authorized_keys format.
 func (a *app) ownSSHKey() (string, error) {
-	key, err := a.key()
+	key, err := a.openKey()
 	if err != nil {
 		return "", err
 	}
@@ -237,7 +237,7 @@ func (a *app) ownSSHKey() (string, error) {
 	return kit.AuthorizedKey(own)
 }
 
-// readSSHKeys is one public key, or those of a file.
+// readSSHKeys accepts one public key, or the name of a file of keys.
 func readSSHKeys(s string) ([]string, error) {
 	if key, err := kit.ParseAuthorizedKey(s); err == nil {
 		return []string{key}, nil
@@ -255,7 +255,7 @@ func readSSHKeys(s string) ([]string, error) {
 			continue
 		}
 		if strings.Contains(l, "PRIVATE KEY") {
-			return nil, cli.Errorf(api.ExitUsage, "%s is a private key, and stays where it is", s).Hint("give its public half: %s.pub", s)
+			return nil, cli.Errorf(api.ExitUsage, "%s is a private key, and must not leave this machine", s).Hint("use its public key: %s.pub", s)
 		}
 		key, err := kit.ParseAuthorizedKey(l)
 		if err != nil {
@@ -266,11 +266,11 @@ func readSSHKeys(s string) ([]string, error) {
 	return out, nil
 }
 
-// apply writes the pack and the wishes into a spec. What an update does not
-// mention stays, but for the SSH keys: who is let in is said anew by each ship,
-// or a key that was taken out of the kit would be let in for ever.
-func (w wishes) apply(s *crdt.Spec, id cid.Cid, root *store.Root, update bool) {
-	takePack(s, id, root)
+// apply writes the pack and the overrides into a spec. An update keeps the settings that it does
+// not mention, except the SSH keys: each ship replaces them, or a key that was removed from the kit
+// could log in for ever.
+func (w shipOverrides) apply(s *crdt.Spec, id cid.Cid, root *store.Root, update bool) {
+	setSpecPack(s, id, root)
 	s.Phase = crdt.PhaseRunning
 	switch {
 	case root.Run.Replicas > 0:
@@ -278,16 +278,15 @@ func (w wishes) apply(s *crdt.Spec, id cid.Cid, root *store.Root, update bool) {
 	case !update || s.Replicas == 0:
 		s.Replicas = defaultReplicas
 		if len(root.Run.Volumes) > 0 {
-			s.Replicas = 1 // two would be two databases
+			s.Replicas = 1 // two replicas would be two separate databases
 		}
 	}
-	w.change(s)
+	w.applyFlags(s)
 	s.SSHKeys = w.sshKeys
 }
 
-// takePack writes a pack into a spec, with what its Formfile asks for but the number of
-// replicas.
-func takePack(s *crdt.Spec, id cid.Cid, root *store.Root) {
+// setSpecPack writes a pack and its settings into a spec, except the number of replicas.
+func setSpecPack(s *crdt.Spec, id cid.Cid, root *store.Root) {
 	s.Pack = id.String()
 	s.VCPU, s.MemoryBytes, s.DiskBytes = root.Run.VCPU, root.Run.MemoryBytes, root.Run.HostDisk()
 	s.Labels = maps.Clone(s.Labels)
@@ -300,7 +299,7 @@ func takePack(s *crdt.Spec, id cid.Cid, root *store.Root) {
 	}
 	delete(s.Labels, plan.ImagesLabel)
 	if root.Run.Image != "" {
-		s.Labels = edits{set: map[string]string{plan.ImagesLabel: plan.ImagesRun}}.of(s.Labels)
+		s.Labels = mapEdits{set: map[string]string{plan.ImagesLabel: plan.ImagesRun}}.applyTo(s.Labels)
 	}
 	s.Partition = root.Run.Partition
 	var sticky []string
@@ -320,19 +319,19 @@ func takePack(s *crdt.Spec, id cid.Cid, root *store.Root) {
 	s.GPU = strings.Join(gpus, ",")
 }
 
-// change writes what was asked for beside the pack.
-func (w wishes) change(s *crdt.Spec) {
+// applyFlags writes only the settings that came from flags.
+func (w shipOverrides) applyFlags(s *crdt.Spec) {
 	if w.replicas > 0 {
 		s.Replicas = w.replicas
 	}
-	s.Env, s.Labels = w.env.of(s.Env), w.labels.of(s.Labels)
+	s.Env, s.Labels = w.env.applyTo(s.Env), w.labels.applyTo(s.Labels)
 	if w.region != nil {
 		s.Region = *w.region
 	}
 }
 
-// authorised is whom an instance lets in: the kit's own key and the others.
-func (w wishes) authorised(own string) []string {
+// authorizedKeys returns own followed by the other SSH keys, without duplicates.
+func (w shipOverrides) authorizedKeys(own string) []string {
 	keys := []string{own}
 	for _, k := range w.sshKeys {
 		if !slices.Contains(keys, k) {
@@ -342,22 +341,22 @@ func (w wishes) authorised(own string) []string {
 	return keys
 }
 
-// warnSecrets says what of a pack its readers can see.
-func (a *app) warnSecrets(root *store.Root) {
+// warnPackCredentials warns about credentials in a pack's settings, which every member can read.
+func (a *app) warnPackCredentials(root *store.Root) {
 	for _, u := range root.Run.Users {
 		if u.PasswordHash != "" {
-			a.p.Warn("the pack holds a password hash (user %s), and every member of the swarm can read it\nhint: log in by SSH key instead: leave passwd: out", u.Name)
+			a.p.Warn("the pack contains a password hash (user %s), and every member of the swarm can read it\nhint: remove passwd: from USER, and log in with an SSH key instead", u.Name)
 			break
 		}
 	}
 	for _, e := range root.Run.Env {
-		if secretName(e.Key) && e.Value != "" {
-			a.p.Warn("ENV %s looks like a credential, and every member of the swarm can read it\nhint: leave it out, and give it to the instance once it is shipped: form secret set INSTANCE %s --env", e.Key, e.Key)
+		if isCredentialName(e.Key) && e.Value != "" {
+			a.p.Warn("ENV %s looks like a credential, and every member of the swarm can read it\nhint: remove it, and set it as a secret instead: form ship --secret-env %s", e.Key, e.Key)
 		}
 	}
 }
 
-func secretName(key string) bool {
+func isCredentialName(key string) bool {
 	key = strings.ToUpper(key)
 	for _, w := range []string{"PASSWORD", "PASSWD", "SECRET", "TOKEN", "API_KEY", "APIKEY", "PRIVATE_KEY", "CREDENTIAL"} {
 		if strings.Contains(key, w) {
@@ -367,8 +366,8 @@ func secretName(key string) bool {
 	return false
 }
 
-// secretFile says whether a file's name is one that usually holds a credential.
-func secretFile(name string) bool {
+// isCredentialFile reports whether files with this name usually contain a credential.
+func isCredentialFile(name string) bool {
 	switch name = strings.ToLower(name); name {
 	case ".env", ".netrc", ".npmrc", ".pypirc", ".pgpass", ".git-credentials", ".htpasswd", "credentials", "credentials.json", "kubeconfig",
 		"id_rsa", "id_ecdsa", "id_ed25519", "id_dsa", "key.age", "secrets.yaml", "secrets.yml", "secrets.json":
@@ -377,8 +376,8 @@ func secretFile(name string) bool {
 	return strings.HasPrefix(name, ".env.") || slices.Contains([]string{".pem", ".key", ".p12", ".pfx", ".jks", ".kdbx"}, filepath.Ext(name))
 }
 
-// keyOf is a peer's key; peers of a swarm have Ed25519 keys only.
-func keyOf(p peer.ID) stmt.Key {
+// peerKey returns a peer's key, or the zero key. All peers of a swarm have Ed25519 keys.
+func peerKey(p peer.ID) stmt.Key {
 	k, err := stmt.KeyOfPeerID(string(p))
 	if err != nil {
 		return stmt.Key{}

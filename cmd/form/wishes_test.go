@@ -14,8 +14,8 @@ import (
 	"github.com/formthefog/formation/store"
 )
 
-// Every flag of ship is judged before a folder is looked at, let alone built.
-func TestShipFlagsAreJudgedFirst(t *testing.T) {
+// Every flag of ship is validated before a folder is read or built.
+func TestShipFlagsAreValidatedFirst(t *testing.T) {
 	h := newHome(t)
 	var many []string
 	for i := range 70 {
@@ -40,11 +40,10 @@ func TestShipFlagsAreJudgedFirst(t *testing.T) {
 	}
 }
 
-// What a ship has given, a ship can take back.
-func TestWishesCanBeTakenBack(t *testing.T) {
-	read := func(flag string, list ...string) edits {
+func TestShipOverridesCanBeRemoved(t *testing.T) {
+	read := func(flag string, list ...string) mapEdits {
 		t.Helper()
-		e, err := readEdits(flag, list, func(string, string) error { return nil })
+		e, err := parseEdits(flag, list, func(string, string) error { return nil })
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -52,13 +51,13 @@ func TestWishesCanBeTakenBack(t *testing.T) {
 	}
 	id, root := cid.MustParse(somePack), &store.Root{Run: store.RunConfig{VCPU: 1, Replicas: 3}}
 	var s crdt.Spec
-	first := wishes{env: read("--env", "A=1", "B=2"), labels: read("--label", "zone=a"), sshKeys: []string{"own", "mate"}, replicas: 5}
+	first := shipOverrides{env: read("--env", "A=1", "B=2"), labels: read("--label", "zone=a"), sshKeys: []string{"own", "mate"}, replicas: 5}
 	first.apply(&s, id, root, false)
 	if s.Replicas != 5 || len(s.Env) != 2 || s.Labels["zone"] != "a" || !slices.Equal(s.SSHKeys, []string{"own", "mate"}) {
 		t.Fatalf("created %+v", s)
 	}
 	env := s.Env
-	second := wishes{env: read("--env", "A-", "C=-", "D=a=b-"), labels: read("--label", "zone-", "none-"), sshKeys: []string{"own"}}
+	second := shipOverrides{env: read("--env", "A-", "C=-", "D=a=b-"), labels: read("--label", "zone-", "none-"), sshKeys: []string{"own"}}
 	second.apply(&s, id, root, true)
 	if want := map[string]string{"B": "2", "C": "-", "D": "a=b-"}; !maps.Equal(s.Env, want) || len(s.Labels) != 0 {
 		t.Errorf("env %v, want %v; labels %v", s.Env, want, s.Labels)
