@@ -1,6 +1,7 @@
 package main
 
 import (
+	"cmp"
 	"context"
 	"crypto/ed25519"
 	"errors"
@@ -56,11 +57,7 @@ type globalFlags struct {
 func (a *app) isInteractive() bool { return cli.IsTerminal(a.stdin) && a.p.Terminal() }
 
 func (a *app) kitDir() kit.Dir {
-	c := a.flags.config
-	if c == "" {
-		c = a.getenv("FORM_CONFIG")
-	}
-	return kit.DefaultDir(c, a.getenv)
+	return kit.DefaultDir(cmp.Or(a.flags.config, a.getenv("FORM_CONFIG")), a.getenv)
 }
 
 // loadKit returns the kit's configuration, or the zero value if there is no kit.
@@ -120,18 +117,10 @@ func inviteExpiry(t *stmt.Ticket) (time.Time, error) {
 // chooseRoute decides how to reach the swarm. In order of precedence: --peer, --api, FORM_API,
 // FORM_PEER, the kit's socket or the default socket, and last the peers of the kit and the ticket.
 func (a *app) chooseRoute(k kit.Config, t *stmt.Ticket) (socket string, peers []string, err error) {
-	first := func(words ...string) string {
-		for _, w := range words {
-			if w != "" {
-				return w
-			}
-		}
-		return ""
-	}
 	if len(a.flags.peers) > 0 {
 		return "", a.flags.peers, nil
 	}
-	if s := first(a.flags.api, a.getenv("FORM_API")); s != "" {
+	if s := cmp.Or(a.flags.api, a.getenv("FORM_API")); s != "" {
 		if err := checkAPI(s); err != nil {
 			return "", nil, err
 		}

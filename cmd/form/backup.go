@@ -192,7 +192,7 @@ func (a *app) volumeReplica(i api.Instance, slot int) (api.Replica, error) {
 
 // dropBackups deletes the checkpoints of earlier backups, except the one named keep ("" means the
 // latest). It also keeps very recent ones, which another backup may be about to read.
-func (a *app) dropBackups(ctx context.Context, c *swarm.Conn, i api.Instance, r api.Replica, but string) error {
+func (a *app) dropBackups(ctx context.Context, c *swarm.Conn, i api.Instance, r api.Replica, keep string) error {
 	list, err := disksOn(ctx, c, r.Node, i.ID)
 	if err != nil {
 		return err
@@ -200,13 +200,13 @@ func (a *app) dropBackups(ctx context.Context, c *swarm.Conn, i api.Instance, r 
 	list = slices.DeleteFunc(list, func(d api.Disk) bool {
 		return d.State != api.DiskCheckpoint || d.Slot != r.Slot || !strings.HasPrefix(d.Name, backupPrefix)
 	})
-	if but == "" {
+	if keep == "" {
 		for _, d := range list {
-			but = max(but, d.Name) // the names sort by time
+			keep = max(keep, d.Name) // the names sort by time
 		}
 	}
 	for _, d := range list {
-		if d.Name == but || d.Since != nil && time.Since(*d.Since) < backupReadDelay {
+		if d.Name == keep || d.Since != nil && time.Since(*d.Since) < backupReadDelay {
 			continue
 		}
 		if err := a.requestCheckpoint(ctx, c, i, r, api.CheckpointRequest{Verb: api.CheckpointDrop, Name: d.Name}); err != nil {

@@ -30,15 +30,10 @@ func writtenBy(t *testing.T, commit string) string {
 func TestReleasedVersionsVolumes(t *testing.T) {
 	for _, commit := range []string{"39f1e26", "60d1d64"} {
 		t.Run(commit, func(t *testing.T) {
-			must := func(err error) {
-				t.Helper()
-				if err != nil {
-					t.Fatal(err)
-				}
-			}
+
 			dir := filepath.Join(writtenBy(t, commit), "vms")
 			m, err := fogvm.New(fogvm.Config{Dir: dir, Driver: fogvm.DriverFake, Logger: slog.New(slog.DiscardHandler)})
-			must(err)
+			must(t, err)
 			vm := fogvm.VM{ID: "web-0", Incarnation: "second", Restart: 2, OwnerKey: stmt.KeyOf(testKey(1)).String(), Run: true, Kernel: "k", Initrd: "i",
 				Lowers: []string{"l"}, VCPU: 1, MemoryBytes: 256 << 20, DiskBytes: fogvm.MinDisk, VolumeBytes: fogvm.MinDisk}
 			vm.Guest.Volumes = []settings.Volume{{Path: "/data", Bytes: fogvm.MinDisk}}
@@ -48,14 +43,14 @@ func TestReleasedVersionsVolumes(t *testing.T) {
 			}
 			ended := make(chan error, 1)
 			go func() { ended <- m.Run(t.Context()) }()
-			t.Cleanup(func() { must(<-ended) })
+			t.Cleanup(func() { must(t, <-ended) })
 			startsWith := func(checkpoint string, rows int) {
 				t.Helper()
 				if checkpoint != "" {
-					must(m.ReturnTo(vm.ID, checkpoint))
+					must(t, m.ReturnTo(vm.ID, checkpoint))
 				}
 				vm.Restart++
-				must(m.Sync(t.Context(), []fogvm.VM{vm}))
+				must(t, m.Sync(t.Context(), []fogvm.VM{vm}))
 				deadline := time.After(time.Minute)
 				for s := m.List()[0]; !s.Ready || s.Restart != vm.Restart; s = m.List()[0] {
 					select {
@@ -65,9 +60,9 @@ func TestReleasedVersionsVolumes(t *testing.T) {
 					}
 				}
 				f, err := os.Open(filepath.Join(dir, ".volumes", vm.ID, "disk.raw"))
-				must(err)
+				must(t, err)
 				data, err := io.ReadAll(io.LimitReader(f, 1<<20))
-				must(errors.Join(err, f.Close()))
+				must(t, errors.Join(err, f.Close()))
 				if n := bytes.Count(data, []byte{'r'}); n != rows {
 					t.Errorf("checkpoint %q: %d rows, want %d", checkpoint, n, rows)
 				}
@@ -77,10 +72,10 @@ func TestReleasedVersionsVolumes(t *testing.T) {
 				t.Fatalf("checkpoints: %+v, %v", old, err)
 			}
 			startsWith("", 11)
-			must(m.TakeCheckpoint(t.Context(), vm.ID, "today", ""))
+			must(t, m.TakeCheckpoint(t.Context(), vm.ID, "today", ""))
 			for i, rows := range []int{5, 9, 14} {
 				startsWith(old[i].Name, rows)
-				must(m.DropCheckpoint(vm.ID, old[i].Name))
+				must(t, m.DropCheckpoint(vm.ID, old[i].Name))
 			}
 			startsWith("today", 11)
 		})
@@ -96,16 +91,16 @@ func TestReleasedVersionsBackups(t *testing.T) {
 	file := filepath.Join(writtenBy(t, "39f1e26"), "backup")
 	h.succeeds("restore", "--check", file)
 	data, err := os.ReadFile(file)
-	h.must(err)
+	must(h.t, err)
 	b, err := backup.Open(bytes.NewReader(data), h.owner)
-	h.must(err)
+	must(h.t, err)
 	a, _, _ := h.app()
 	var stream bytes.Buffer
-	h.must(errors.Join(a.importBackupPack(t.Context(), b), b.Volumes(&stream)))
+	must(h.t, errors.Join(a.importBackupPack(t.Context(), b), b.Volumes(&stream)))
 	files, folder := tar.NewReader(&stream), settings.Volume{Path: "/data"}.Folder()
 	for _, want := range [][2]string{{folder + "/", ""}, {folder + "/rows", "rrrrrrrrr"}} {
 		header, err := files.Next()
-		h.must(err)
+		must(h.t, err)
 		if rows, err := io.ReadAll(files); err != nil || [2]string{header.Name, string(rows)} != want {
 			t.Errorf("%s has %q, want %q: %v", header.Name, rows, want, err)
 		}

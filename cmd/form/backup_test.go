@@ -27,9 +27,7 @@ func TestImpossibleBackupsAreRefused(t *testing.T) {
 	h.addInstance(crdt.Spec{Name: "db", Replicas: 2})
 	dir := t.TempDir()
 	garbage := filepath.Join(dir, "garbage")
-	if err := os.WriteFile(garbage, []byte("SELECT 1;"), 0o600); err != nil {
-		t.Fatal(err)
-	}
+	must(t, os.WriteFile(garbage, []byte("SELECT 1;"), 0o600))
 	for _, c := range []struct {
 		args string
 		code int
@@ -57,9 +55,7 @@ func TestImpossibleBackupsAreRefused(t *testing.T) {
 func TestRestoreReportsTheNodesRefusal(t *testing.T) {
 	h := newHome(t)
 	id := h.addInstance(crdt.Spec{Name: "db", Replicas: 1})
-	if err := h.daemon.SetClaims(t.Context(), []crdt.Claim{{Instance: id, Owner: stmt.KeyOf(h.owner), Phase: crdt.ClaimRunning, Ready: true, Generation: 1}}); err != nil {
-		t.Fatal(err)
-	}
+	must(t, h.daemon.SetClaims(t.Context(), []crdt.Claim{{Instance: id, Owner: stmt.KeyOf(h.owner), Phase: crdt.ClaimRunning, Ready: true, Generation: 1}}))
 	h.daemon.listen(t, func(n *p2p.Node) {
 		n.Handle(api.ProtoVolumes, func(_ context.Context, _ peer.ID, s net.Conn) {
 			defer s.Close()
@@ -72,21 +68,15 @@ func TestRestoreReportsTheNodesRefusal(t *testing.T) {
 	disk := make([]byte, 4<<20)
 	rand.NewChaCha8([32]byte{}).Read(disk)
 	var file bytes.Buffer
-	if err := backup.Write(&file, stmt.KeyOf(h.owner), backup.Manifest{Name: "db"}, func(io.Writer) error { return nil }, int64(len(disk)), bytes.NewReader(disk)); err != nil {
-		t.Fatal(err)
-	}
+	must(t, backup.Write(&file, stmt.KeyOf(h.owner), backup.Manifest{Name: "db"}, func(io.Writer) error { return nil }, int64(len(disk)), bytes.NewReader(disk)))
 	b, err := backup.Open(&file, h.owner)
 	if err == nil {
 		_, err = b.Pack()
 	}
-	if err != nil {
-		t.Fatal(err)
-	}
+	must(t, err)
 	a, c, _ := h.app()
 	i, err := c.API().Instance(t.Context(), id)
-	if err != nil {
-		t.Fatal(err)
-	}
+	must(t, err)
 	if err := a.restoreVolumes(t.Context(), c, i, instanceRef{name: "db"}, b); err == nil || !strings.Contains(err.Error(), "there is no room") {
 		t.Errorf("the user is told %v", err)
 	}
@@ -97,12 +87,8 @@ func TestBackupOpensOnlyWithItsOwnersKey(t *testing.T) {
 	other := ed25519.NewKeyFromSeed(bytes.Repeat([]byte{9}, ed25519.SeedSize))
 	file := filepath.Join(t.TempDir(), "db.backup")
 	var b bytes.Buffer
-	if err := backup.Write(&b, stmt.KeyOf(other), backup.Manifest{Name: "db"}, func(io.Writer) error { return nil }, 4, strings.NewReader("disk")); err != nil {
-		t.Fatal(err)
-	}
-	if err := os.WriteFile(file, b.Bytes(), 0o600); err != nil {
-		t.Fatal(err)
-	}
+	must(t, backup.Write(&b, stmt.KeyOf(other), backup.Manifest{Name: "db"}, func(io.Writer) error { return nil }, 4, strings.NewReader("disk")))
+	must(t, os.WriteFile(file, b.Bytes(), 0o600))
 	if code, _, talk := h.form("restore", file); code != api.ExitNotAllowed || !strings.Contains(talk, "another owner's key") {
 		t.Errorf("%d %s", code, talk)
 	}

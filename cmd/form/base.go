@@ -57,9 +57,7 @@ publishes its name to the network.`,
 	f.StringVar(&o.security, "security-mirror", "", "URL of the security archive (default: the mirror's if it has one, else the public one)")
 	f.BoolVar(&o.publish, "publish", false, "send the base to the local formd and publish its name")
 	f.StringVar(&o.from, "assembled", "", "folder that already contains the files of the base (scripts/assemble)")
-	if err := f.MarkHidden("assembled"); err != nil {
-		panic(err) // the flag is defined above
-	}
+	f.Lookup("assembled").Hidden = true
 	return c
 }
 

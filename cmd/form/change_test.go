@@ -162,9 +162,7 @@ func TestDelete(t *testing.T) {
 func TestJSONShapes(t *testing.T) {
 	h := newHome(t)
 	h.addInstance(crdt.Spec{Name: "web", Replicas: 2})
-	if err := h.daemon.SetNode(context.Background(), crdt.Node{}); err != nil {
-		t.Fatal(err)
-	}
+	must(t, h.daemon.SetNode(context.Background(), crdt.Node{}))
 	self := stmt.KeyOf(testKey(9)).String()
 	for _, tc := range []struct{ args, begins, holds string }{
 		{"manage get status " + somePack, "[", `"name": "web"`},

@@ -33,10 +33,7 @@ previous one.
 A checkpoint is lost if its node's disk is lost. To get a file, use form backup.`,
 		Args: argsBetween(1, 2, "an INSTANCE and at most one CHECKPOINT"),
 		RunE: func(cmd *cobra.Command, args []string) error {
-			name := time.Now().Format("2006-01-02-150405")
-			if len(args) == 2 {
-				name = args[1]
-			}
+			name := argOr(args, 1, time.Now().Format("2006-01-02-150405"))
 			return a.withVolumeReplicas(cmd.Context(), args[0], true, func(c *swarm.Conn, i api.Instance, slots []api.Replica) error {
 				for _, r := range slots {
 					if err := a.requestCheckpoint(cmd.Context(), c, i, r, api.CheckpointRequest{Verb: api.CheckpointTake, Name: name, Why: "form checkpoint create"}); err != nil {
@@ -173,15 +170,15 @@ func (a *app) restoreCheckpoint(ctx context.Context, c *swarm.Conn, i api.Instan
 	if err != nil || !ok {
 		return err
 	}
-	short, cancel := uninterruptible(ctx)
+	signCtx, cancel := uninterruptible(ctx)
 	defer cancel()
-	done, err := a.requestCheckpoints(short, c, i, slots, api.CheckpointRequest{Verb: api.CheckpointReturn, Name: name})
+	done, err := a.requestCheckpoints(signCtx, c, i, slots, api.CheckpointRequest{Verb: api.CheckpointReturn, Name: name})
 	if err == nil {
-		err = a.signChange(short, c, i, func(s *crdt.Spec) { s.Restart++ })
+		err = a.signChange(signCtx, c, i, func(s *crdt.Spec) { s.Restart++ })
 	}
 	if err != nil && len(done) > 0 {
 		// Cancel the request, or a later restart would bring back the old data unexpectedly.
-		_, undone := a.requestCheckpoints(short, c, i, done, api.CheckpointRequest{Verb: api.CheckpointReturn})
+		_, undone := a.requestCheckpoints(signCtx, c, i, done, api.CheckpointRequest{Verb: api.CheckpointReturn})
 		err = errors.Join(err, undone)
 	}
 	if err != nil {

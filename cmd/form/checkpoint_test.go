@@ -15,14 +15,10 @@ import (
 func TestCheckpointCommands(t *testing.T) {
 	h := newHome(t)
 	h.daemon.listen(t)
-	if err := h.daemon.SetNode(context.Background(), crdt.Node{Addrs: h.daemon.addrs}); err != nil {
-		t.Fatal(err)
-	}
+	must(t, h.daemon.SetNode(context.Background(), crdt.Node{Addrs: h.daemon.addrs}))
 	h.daemon.word = api.StatusSuccess
 	id := h.addInstance(crdt.Spec{Name: "db", Replicas: 1})
-	if err := h.daemon.SetClaims(context.Background(), []crdt.Claim{{Instance: id, Owner: stmt.KeyOf(h.owner), Phase: crdt.ClaimRunning, Ready: true, Generation: 1, SpecGeneration: 99, Pack: somePack}}); err != nil {
-		t.Fatal(err)
-	}
+	must(t, h.daemon.SetClaims(context.Background(), []crdt.Claim{{Instance: id, Owner: stmt.KeyOf(h.owner), Phase: crdt.ClaimRunning, Ready: true, Generation: 1, SpecGeneration: 99, Pack: somePack}}))
 	before := h.spec(id).Restart
 	for _, c := range []struct {
 		args string
@@ -50,9 +46,7 @@ func TestCheckpointCommands(t *testing.T) {
 	}
 
 	// The checkpoints of a stopped instance can be deleted too.
-	if err := h.daemon.SetClaims(context.Background(), []crdt.Claim{{Instance: id, Owner: stmt.KeyOf(h.owner), Phase: crdt.ClaimStopped, Generation: 1, SpecGeneration: 99, Pack: somePack}}); err != nil {
-		t.Fatal(err)
-	}
+	must(t, h.daemon.SetClaims(context.Background(), []crdt.Claim{{Instance: id, Owner: stmt.KeyOf(h.owner), Phase: crdt.ClaimStopped, Generation: 1, SpecGeneration: 99, Pack: somePack}}))
 	h.daemon.checkpoints = nil
 	if code, _, talk := h.form("checkpoint", "rm", "db", "old"); code != api.ExitOK || len(h.daemon.checkpoints) != 1 {
 		t.Errorf("of a stopped instance: %d %s; the node was asked for %+v", code, talk, h.daemon.checkpoints)

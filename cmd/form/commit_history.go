@@ -96,7 +96,7 @@ func (a *app) readHistoryEntry(ctx context.Context, c *swarm.Conn, s *store.Stor
 	if errors.Is(err, store.ErrNotFound) { // made on another device
 		var holders api.Holders
 		if holders, err = c.API().Holders(ctx, pack); err == nil && len(holders.Nodes) > 0 {
-			root = a.rootOf(ctx, c, s, pack)
+			root = a.findRoot(ctx, c, s, pack)
 		}
 	}
 	if err != nil {

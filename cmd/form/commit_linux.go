@@ -148,8 +148,8 @@ func (a *app) commitChanges(ctx context.Context, c *swarm.Conn, s *store.Store, 
 	if err != nil {
 		return cid.Undef, err
 	}
-	const ofTheBase = 2 // the modules and the root file system
-	if len(root.Layers) >= guest.MaxLowers-ofTheBase {
+	const baseLayers = 2 // the modules and the root file system
+	if len(root.Layers) >= guest.MaxLowers-baseLayers {
 		return cid.Undef, cli.Errorf(api.ExitFailed, "the pack of %s has %d layers, which is the limit", i.Name, len(root.Layers)).
 			Hint("add the changes to its Formfile and ship that instead")
 	}
@@ -221,9 +221,9 @@ func (a *app) noteChanges(f build.ChangedFiles) {
 
 // readChanges calls use with a tar stream of a replica's changes. If pause is true, the app is
 // paused.
-func (a *app) readChanges(ctx context.Context, c *swarm.Conn, i api.Instance, h instanceRef, still bool, use func(io.Reader) error) error {
-	req := guest.ExecRequest{Argv: guest.ReadChanges(still)}
-	if still && countReadySlots(i, i.Pack) > 1 { // with one replica, clients are better off waiting
+func (a *app) readChanges(ctx context.Context, c *swarm.Conn, i api.Instance, h instanceRef, pause bool, use func(io.Reader) error) error {
+	req := guest.ExecRequest{Argv: guest.ReadChanges(pause)}
+	if pause && countReadySlots(i, i.Pack) > 1 { // with one replica, clients are better off waiting
 		req.Env = []string{guest.Withdraw}
 	}
 	err := a.readGuest(ctx, c, i, h, req, use)

@@ -21,7 +21,7 @@ func skipUnlessCanCommit(t *testing.T) {
 }
 
 func (h *dataHome) history() (steps []historyEntry) {
-	h.must(json.Unmarshal([]byte(h.succeeds("manage", "history", "web", "--json")), &steps))
+	must(h.t, json.Unmarshal([]byte(h.succeeds("manage", "history", "web", "--json")), &steps))
 	return steps
 }
 
@@ -124,7 +124,7 @@ func TestCommitSurvivesACutAtEachStep(t *testing.T) {
 		defer w.close()
 		for _, s := range append(steps[1].Others, steps[0]) {
 			root, err := w.s.Pack(h.t.Context(), cid.MustParse(s.Pack))
-			h.must(err)
+			must(h.t, err)
 			if layers[string(root.Layers[0].Files)] = true; len(layers) != 1 {
 				h.t.Errorf("pack %s has other files than the other commits", s.Pack)
 			}

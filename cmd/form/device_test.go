@@ -18,9 +18,7 @@ func TestDevices(t *testing.T) {
 	web, other := h.addInstance(crdt.Spec{Name: "web", Replicas: 1}), h.addInstance(crdt.Spec{Name: "other", Replicas: 1})
 	owner, ci := stmt.KeyOf(h.owner), stmt.KeyOf(testKey(7))
 	file := filepath.Join(h.dir, "ci.key")
-	if err := keystore.Save(file, testKey(7), nil); err != nil {
-		t.Fatal(err)
-	}
+	must(t, keystore.Save(file, testKey(7), nil))
 	run := func(args string, exit int, says ...string) {
 		t.Helper()
 		code, out, talk := h.form(strings.Fields(args)...)
@@ -62,9 +60,7 @@ func TestDevices(t *testing.T) {
 	run("ls --mine", api.ExitUsage)
 
 	t.Setenv("FORM_OWNER", "")
-	if err := keystore.Save(file+"2", mine, nil); err != nil {
-		t.Fatal(err)
-	}
+	must(t, keystore.Save(file+"2", mine, nil))
 	t.Setenv("FORM_KEY_FILE", file+"2")
 	run("manage inspect web", api.ExitOK, "delegates", ci.String())
 	run("manage delegate --remove web "+ci.String(), api.ExitOK, "web: delegate removed")

@@ -38,18 +38,15 @@ initial data, the database may end up with a mix of both.`,
   form manage disk restore web k2x7qm4dpa --wait`,
 		Args: argsBetween(1, 2, "an INSTANCE and at most one DISK"),
 		RunE: func(cmd *cobra.Command, args []string) error {
-			if o.wait != "" && o.wait != waitReady && o.wait != waitAll {
-				return cli.Errorf(api.ExitUsage, "--wait: %q is neither %q nor %q", o.wait, waitReady, waitAll)
+			if err := waitFlag(o.wait).check(); err != nil {
+				return err
 			}
-			if len(args) == 2 {
-				o.disk = args[1]
-			}
+			o.disk = argOr(args, 1, "")
 			return a.runDiskRestore(cmd.Context(), args[0], o)
 		},
 	}
 	c.Flags().BoolVar(&o.keepPack, "keep-pack", false, "keep the current pack and restore only the disk")
-	c.Flags().StringVar(&o.wait, "wait", "", "stay until it is ready; --wait=all: until every replica is")
-	c.Flags().Lookup("wait").NoOptDefVal = waitReady
+	(*waitFlag)(&o.wait).addFlag(c.Flags())
 	return c
 }
 
@@ -116,7 +113,7 @@ func (a *app) restoreDisk(ctx context.Context, c *swarm.Conn, s *store.Store, i 
 			return "", "", err
 		}
 		volumes = root.Run.VolumeBytes()
-	} else if root := a.rootOf(ctx, c, s, pack); root != nil {
+	} else if root := a.findRoot(ctx, c, s, pack); root != nil {
 		volumes = root.Run.VolumeBytes()
 	}
 	if err := a.warnOtherPack(ctx, c, s, i, back, pack, o.keepPack); err != nil {
@@ -211,25 +208,13 @@ func (a *app) earlierPackChange(ctx context.Context, c *swarm.Conn, s *store.Sto
 	}
 	replicas := i.Desired.Replicas
 	// If the number differs from the current pack's, the owner chose it, and it stays.
-	if now := a.rootOf(ctx, c, s, i.Pack); root.Run.Replicas > 0 && now != nil && now.Run.Replicas == replicas {
+	if now := a.findRoot(ctx, c, s, i.Pack); root.Run.Replicas > 0 && now != nil && now.Run.Replicas == replicas {
 		replicas = root.Run.Replicas
 	}
 	return func(s *crdt.Spec) {
 		setSpecPack(s, cid.MustParse(pack), root)
 		s.Replicas, s.Voters = replicas, voters
 	}, ctx.Err()
-}
-
-func (a *app) rootOf(ctx context.Context, c *swarm.Conn, s *store.Store, pack string) *store.Root {
-	id, err := cid.Decode(pack)
-	if err != nil {
-		return nil
-	}
-	root, _, err := a.readRoot(ctx, c, s, id, id)
-	if err != nil {
-		return nil
-	}
-	return root
 }
 
 // warnOtherPack warns if a disk is restored under different files than it ran with, or under files
@@ -239,7 +224,7 @@ func (a *app) warnOtherPack(ctx context.Context, c *swarm.Conn, s *store.Store, 
 		if d.Pack == pack {
 			continue
 		}
-		if root := a.rootOf(ctx, c, s, pack); root != nil && d.Pack != "" {
+		if root := a.findRoot(ctx, c, s, pack); root != nil && d.Pack != "" {
 			if files, err := a.comparePacks(ctx, c, s, d.Pack, cid.MustParse(pack), root); err == nil && (files == sameFiles || files == samePack) {
 				continue
 			}

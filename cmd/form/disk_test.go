@@ -33,27 +33,19 @@ type packShelf struct {
 func (h *home) shelf() *packShelf {
 	h.t.Helper()
 	s, err := store.Open(store.Config{Dir: kit.DefaultDir("", os.Getenv).Store()})
-	if err != nil {
-		h.t.Fatal(err)
-	}
+	must(h.t, err)
 	w := &packShelf{t: h.t, s: s, h: h}
 	w.base, err = s.PutBase(context.Background(), store.Base{Name: "test:1", Kernel: w.image("kernel", "k"), Rootfs: w.image("rootfs", "r")}, h.owner)
-	if err != nil {
-		h.t.Fatal(err)
-	}
+	must(h.t, err)
 	return w
 }
 
 func (w *packShelf) image(kind, text string) store.Entry {
 	w.t.Helper()
 	path := filepath.Join(w.t.TempDir(), kind)
-	if err := os.WriteFile(path, []byte(text), 0o600); err != nil {
-		w.t.Fatal(err)
-	}
+	must(w.t, os.WriteFile(path, []byte(text), 0o600))
 	e, err := w.s.AddImage(context.Background(), path, kind, "squashfs")
-	if err != nil {
-		w.t.Fatal(err)
-	}
+	must(w.t, err)
 	return e
 }
 
@@ -69,16 +61,12 @@ func (w *packShelf) pack(data, files string, change func(*store.Root)) string {
 		change(&r)
 	}
 	id, err := w.s.PutPack(context.Background(), r, w.h.owner)
-	if err != nil {
-		w.t.Fatal(err)
-	}
+	must(w.t, err)
 	return id.String()
 }
 
 func (w *packShelf) close() {
-	if err := w.s.Close(); err != nil {
-		w.t.Fatal(err)
-	}
+	must(w.t, w.s.Close())
 }
 
 func TestShipChoosesTheDiskByThePacksFiles(t *testing.T) {
@@ -139,12 +127,8 @@ func TestShipChoosesTheDiskByThePacksFiles(t *testing.T) {
 				if older {
 					h.change(spec.ID, func(s *crdt.Spec) { s.Disk = "" })
 				}
-				if err := h.daemon.SetNode(ctx, crdt.Node{Holds: []string{first}, Addrs: h.daemon.addrs}); err != nil {
-					t.Fatal(err)
-				}
-				if err := h.daemon.SetClaims(ctx, []crdt.Claim{{Instance: spec.ID, Owner: spec.Owner, Phase: crdt.ClaimRunning, Pack: first}}); err != nil {
-					t.Fatal(err)
-				}
+				must(t, h.daemon.SetNode(ctx, crdt.Node{Holds: []string{first}, Addrs: h.daemon.addrs}))
+				must(t, h.daemon.SetClaims(ctx, []crdt.Claim{{Instance: spec.ID, Owner: spec.Owner, Phase: crdt.ClaimRunning, Pack: first}}))
 				h.daemon.disks = []api.Disk{{Name: "x", State: api.DiskInUse, Bytes: 5 << 30, Used: 2 << 30, HasData: !tc.empty}}
 				before := h.spec(spec.ID)
 				code, _, talk := h.form(append([]string{"ship", next}, strings.Fields(tc.flags)...)...)
@@ -170,13 +154,9 @@ func TestShipChoosesTheDiskByThePacksFiles(t *testing.T) {
 func (h *home) change(id string, f func(*crdt.Spec)) {
 	h.t.Helper()
 	a, err := crdt.NewAuthor(h.owner, testNet, h.daemon.OwnerStatements(stmt.KeyOf(h.owner)))
-	if err != nil {
-		h.t.Fatal(err)
-	}
+	must(h.t, err)
 	raws, err := a.Set(id, f)
-	if err != nil {
-		h.t.Fatal(err)
-	}
+	must(h.t, err)
 	if _, err := h.daemon.Submit(context.Background(), raws...); err != nil {
 		h.t.Fatal(err)
 	}
@@ -218,12 +198,8 @@ func TestDiskRestore(t *testing.T) {
 	two := w.pack("two", "b", func(r *store.Root) { r.Run.MemoryBytes, r.Run.Replicas = 512<<20, 2 })
 	w.close()
 	id := h.addInstance(crdt.Spec{Name: "web", Replicas: 1})
-	if err := h.daemon.SetNode(ctx, crdt.Node{Addrs: h.daemon.addrs, Holds: []string{one, two, twin}}); err != nil {
-		t.Fatal(err)
-	}
-	if err := h.daemon.SetClaims(ctx, []crdt.Claim{{Instance: id, Owner: stmt.KeyOf(h.owner), Phase: crdt.ClaimRunning}}); err != nil {
-		t.Fatal(err)
-	}
+	must(t, h.daemon.SetNode(ctx, crdt.Node{Addrs: h.daemon.addrs, Holds: []string{one, two, twin}}))
+	must(t, h.daemon.SetClaims(ctx, []crdt.Claim{{Instance: id, Owner: stmt.KeyOf(h.owner), Phase: crdt.ClaimRunning}}))
 	if code, _, talk := h.form("manage", "disk", "restore", "web"); code != api.ExitNotFound || !strings.Contains(talk, "no disk of web is set aside") {
 		t.Errorf("nothing there: exit %d, %s", code, talk)
 	}

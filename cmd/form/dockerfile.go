@@ -2,7 +2,6 @@ package main
 
 import (
 	"errors"
-	"io"
 	"os"
 
 	"github.com/formthefog/formation/cmd/form/internal/cli"
@@ -35,14 +34,11 @@ func checkDockerfile(name string) error {
 }
 
 func readDockerfile(name string) (text []byte, err error) {
-	f, err := os.Open(name)
+	text, err = readFileStart(name, dockerfile.MaxBytes+1)
 	if errors.Is(err, os.ErrNotExist) {
 		return nil, cli.Errorf(api.ExitNotFound, "Dockerfile %s does not exist", name).Hint("check the path, including upper and lower case")
-	} else if err != nil {
-		return nil, err
 	}
-	defer closeKeepingError(f, &err)
-	return io.ReadAll(io.LimitReader(f, dockerfile.MaxBytes+1))
+	return text, err
 }
 
 // explainDockerfile formats a Dockerfile's error like a Formfile's. A failed pull keeps its exit

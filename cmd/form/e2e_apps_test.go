@@ -23,28 +23,26 @@ import (
 // appsAtOnce is how many applications are built and booted side by side.
 const appsAtOnce = 4
 
-// TestE2EApps runs real software as its users would. Each file of testdata/apps is a
-// folder with a Formfile, and before it what a user does and then sees, a line each:
+// TestE2EApps runs real software as its users would. Each file in testdata/apps is a folder with a
+// Formfile, preceded by one step per line:
 //
-//	ship => TEXT             form ship --wait succeeds, and its talk has TEXT
-//	ship fails => TEXT       it fails, and says TEXT
-//	get PORT PATH => TEXT    a page
-//	client PORT SCRIPT => TEXT   a script of this machine; $PORT is the way to the guest's port
-//	exec [/N] SCRIPT => TEXT     a script in the guest, or in that replica, as root
-//	commit => TEXT           form commit succeeds, and its talk has TEXT
-//	commit fails => TEXT     it fails, and says TEXT
-//	status => TEXT           form status, stdout and stderr
-//	logs => TEXT             form logs
-//	rollback => TEXT         form manage rollback, and its talk has TEXT
-//	form ARGS => TEXT        any other command: what it answers and says
-//	backup, restore => TEXT  form backup to a file, and form restore of it
-//	clone SCRIPT => TEXT     as exec, in an instance that form clone makes for it
-//	restart, stop, start     form manage …
-//	write FILE "TEXT"        a file of the folder has this content from here on
-//	beside DIR               the Formfile in that folder runs beside it from here on
+//	ship [fails] => TEXT        form ship --wait succeeds, or fails, and its stderr matches TEXT
+//	commit [fails] => TEXT      the same for form commit
+//	get PORT PATH => TEXT       fetches a page
+//	client PORT SCRIPT => TEXT  runs a local script; $PORT is forwarded to the guest's port
+//	exec [/N] SCRIPT => TEXT    runs a script as root in the guest, or in replica N
+//	status => TEXT              form status, stdout and stderr
+//	logs => TEXT                form logs
+//	rollback => TEXT            form manage rollback, stderr
+//	form ARGS => TEXT           any other command, stdout and stderr
+//	backup, restore => TEXT     form backup to a file, and form restore from it
+//	clone SCRIPT => TEXT        like exec, in a clone of the instance
+//	restart, stop, start        form manage …
+//	write FILE "TEXT"           replaces a file in the folder
+//	beside DIR                  also ships the Formfile in DIR
 //
-// TEXT is a regular expression. A step is repeated until its answer is right, for as
-// long as a boot may take; ship is not.
+// TEXT is a regular expression. Every step except ship is repeated until its output matches, for as
+// long as a boot may take.
 func TestE2EApps(t *testing.T) {
 	t.Parallel()
 	f := newFleet(t, 2)
@@ -81,9 +79,7 @@ type appStep struct {
 
 func readApp(t *testing.T, file string) (steps []appStep, dir string) {
 	a, err := txtar.ParseFile(file)
-	if err != nil {
-		t.Fatal(err)
-	}
+	must(t, err)
 	for line := range strings.Lines(string(a.Comment)) {
 		if line = strings.TrimSpace(line); line == "" || line[0] == '#' {
 			continue
@@ -103,9 +99,7 @@ func readApp(t *testing.T, file string) (steps []appStep, dir string) {
 		if strings.HasPrefix(string(f.Data), "#!") {
 			mode = 0o755
 		}
-		if err := errors.Join(os.MkdirAll(filepath.Dir(name), 0o755), os.WriteFile(name, f.Data, mode)); err != nil {
-			t.Fatal(err)
-		}
+		must(t, errors.Join(os.MkdirAll(filepath.Dir(name), 0o755), os.WriteFile(name, f.Data, mode)))
 	}
 	return steps, dir
 }
@@ -251,7 +245,7 @@ func (s appStep) retry(do func() (string, error)) error {
 		if err == nil || time.Now().After(end) {
 			return err
 		}
-		time.Sleep(time.Second) // the pause of the poll
+		time.Sleep(time.Second)
 	}
 }
 

@@ -84,9 +84,7 @@ func TestE2ECompose(t *testing.T) {
 	log := imagetest.Must(os.Create(filepath.Join(dir, "up.log")))
 	defer log.Close()
 	attached.Stdout, attached.Stderr = log, log
-	if err := attached.Start(); err != nil {
-		t.Fatal(err)
-	}
+	must(t, attached.Start())
 	ended := make(chan error, 1)
 	go func() { ended <- attached.Wait() }()
 	awaitPage := func(version string) {

@@ -35,9 +35,7 @@ func TestE2EDiskIsKept(t *testing.T) {
 	formfile := diskFormfile
 	write := func(name, text string) {
 		t.Helper()
-		if err := os.WriteFile(filepath.Join(dir, name), []byte(text), 0o644); err != nil {
-			t.Fatal(err)
-		}
+		must(t, os.WriteFile(filepath.Join(dir, name), []byte(text), 0o644))
 	}
 	ship := func(t *testing.T, flags ...string) (talk string) {
 		t.Helper()

@@ -38,13 +38,9 @@ func tickingROM() []byte {
 // needs (monitor, console, -S) and runs tickingROM, which needs no boot.
 func tickingQEMU(t *testing.T) {
 	real, err := exec.LookPath("qemu-system-x86_64")
-	if err != nil {
-		t.Fatal(err)
-	}
+	must(t, err)
 	dir, err := os.MkdirTemp("", "form-qemu-")
-	if err != nil {
-		t.Fatal(err)
-	}
+	must(t, err)
 	t.Cleanup(func() { os.RemoveAll(dir) })
 	rom := filepath.Join(dir, "rom")
 	script := `#!/bin/sh
@@ -59,9 +55,7 @@ esac
 `
 	err = errors.Join(os.Chmod(dir, 0o755), os.WriteFile(rom, tickingROM(), 0o644),
 		os.WriteFile(filepath.Join(dir, "qemu-system-x86_64"), []byte(script), 0o755))
-	if err != nil {
-		t.Fatal(err)
-	}
+	must(t, err)
 	t.Setenv("PATH", dir+":"+os.Getenv("PATH"))
 }
 
@@ -179,9 +173,7 @@ func TestE2EFence(t *testing.T) {
 	me.must("base", "import", requireEnv(t, "FORMATION_BASE"))
 	app := t.TempDir()
 	form := "NAME ticker\nNOCOPY\nPARTITION fence\nREPLICAS 3\nMEM 256\nDISK 1\nENTRYPOINT [\"/bin/true\"]\n"
-	if err := os.WriteFile(filepath.Join(app, "Formfile"), []byte(form), 0o644); err != nil {
-		t.Fatal(err)
-	}
+	must(t, os.WriteFile(filepath.Join(app, "Formfile"), []byte(form), 0o644))
 	w := f.watchTicks()
 	defer func() {
 		if w.stop(); !t.Failed() {

@@ -53,13 +53,9 @@ func TestE2EImages(t *testing.T) {
 	logIn := func(name, port string, img v1.Image, edit func(*v1.Config)) {
 		dir := filepath.Join(f.dir, name)
 		write := func(file, text string) {
-			if err := os.WriteFile(filepath.Join(dir, file), []byte(text), 0o600); err != nil {
-				t.Fatal(err)
-			}
+			must(t, os.WriteFile(filepath.Join(dir, file), []byte(text), 0o600))
 		}
-		if err := errors.Join(os.Mkdir(dir, 0o700), imagetest.Save(dir+".tar", name+":1", imagetest.Must(imagetest.Extend(img, edit)))); err != nil {
-			t.Fatal(err)
-		}
+		must(t, errors.Join(os.Mkdir(dir, 0o700), imagetest.Save(dir+".tar", name+":1", imagetest.Must(imagetest.Extend(img, edit)))))
 		write("env", "TOKEN=hunter2\n")
 		me.must("ship", dir+".tar", "--name", name, "--replicas", "1", "--env-file", dir+"/env", "--wait", "--timeout", "10m")
 		if page := me.with(request).must("proxy", "--via", "stream", name, port); lastLine(page) != name {

@@ -80,9 +80,7 @@ func (f *fleet) checkMeshClients(t *testing.T, u user) {
 func (f *fleet) checkCopies(t *testing.T, u user) {
 	file := filepath.Join(u.home, "a-file")
 	text := strings.Repeat("over the mesh\n", 10_000)
-	if err := os.WriteFile(file, []byte(text), 0o644); err != nil {
-		t.Fatal(err)
-	}
+	must(t, os.WriteFile(file, []byte(text), 0o644))
 	key := filepath.Join(u.home, ".config", "form", "ssh", "id_ed25519")
 	proxy := "ProxyCommand=" + u.form + " proxy --quiet --via mesh %h %p"
 	options := []string{"-o", proxy, "-i", key, "-o", "StrictHostKeyChecking=no", "-o", "UserKnownHostsFile=/dev/null", "-o", "LogLevel=ERROR", "-o", "BatchMode=yes"}
@@ -117,12 +115,8 @@ func (f *fleet) checkCurl(t *testing.T, u user) {
 	cmd := u.command(ctx, u.form, "forward", "--via", "mesh", "0:8080", "hello-server")
 	cmd.Cancel = func() error { return cmd.Process.Signal(os.Interrupt) }
 	out, err := cmd.StdoutPipe()
-	if err != nil {
-		t.Fatal(err)
-	}
-	if err := cmd.Start(); err != nil {
-		t.Fatal(err)
-	}
+	must(t, err)
+	must(t, cmd.Start())
 	var at string
 	if _, err := fmt.Fscanln(out, &at); err != nil {
 		t.Errorf("form forward says nothing: %v", err)

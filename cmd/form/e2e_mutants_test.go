@@ -49,23 +49,15 @@ sometimes: [crash]
 func TestE2EMutantsAreFound(t *testing.T) {
 	requireRoot(t)
 	script := filepath.Join(t.TempDir(), "mutant")
-	if err := os.WriteFile(script, []byte(mutant), 0o700); err != nil {
-		t.Fatal(err)
-	}
+	must(t, os.WriteFile(script, []byte(mutant), 0o700))
 	s, err := scenario.Parse("mutated", []byte(mutated))
-	if err != nil {
-		t.Fatal(err)
-	}
+	must(t, err)
 	p, err := s.Expand(0, 1)
-	if err != nil {
-		t.Fatal(err)
-	}
+	must(t, err)
 	before := hostState(t)
 	formd := filepath.Join(requireEnv(t, "FORMATION_BIN"), "formd")
 	res, err := proc.Run(t.Context(), proc.Config{Plan: p, Formd: []string{script, formd}, Note: t.Logf})
-	if err != nil {
-		t.Fatal(err)
-	}
+	must(t, err)
 	want := map[des.Invariant]string{
 		proc.DaemonsStay:   "the daemon of n1 has ended by itself",
 		proc.MachinesStay:  "n3: machine ",

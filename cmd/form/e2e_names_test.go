@@ -35,9 +35,7 @@ func TestE2ENames(t *testing.T) {
 		return nil
 	})
 	key, err := stmt.ParseKey(m.peer)
-	if err != nil {
-		t.Fatal(err)
-	}
+	must(t, err)
 	told := fakeResolvers(t)
 	for i, c := range []struct{ way, up, down string }{
 		{"mesh", "resolvectl dns IFACE SERVER\nresolvectl dnssec IFACE no\nresolvectl dnsovertls IFACE no\nresolvectl domain IFACE ~dev.formation.cloud\nresolvectl default-route IFACE false\n", ""},
@@ -77,9 +75,7 @@ func fakeResolvers(t *testing.T) (told func() string) {
 	calls := filepath.Join(dir, "calls")
 	for name, stdin := range map[string]string{"resolvectl": "", "resolvconf": "[ \"$1\" != -a ] || while read -r l; do in=\"$in <$l>\"; done\n"} {
 		script := fmt.Sprintf("#!/bin/sh\nin=\n%secho \"%s $*$in\" >>%s\n", stdin, name, calls)
-		if err := os.WriteFile(filepath.Join(dir, name), []byte(script), 0o755); err != nil {
-			t.Fatal(err)
-		}
+		must(t, os.WriteFile(filepath.Join(dir, name), []byte(script), 0o755))
 	}
 	t.Setenv("PATH", dir+":"+os.Getenv("PATH"))
 	return func() string {

@@ -28,9 +28,7 @@ func (f *fleet) nobody(t *testing.T, u user) user {
 	n.form = filepath.Join(n.home, "form")
 	n.extra = append(slices.Clone(u.extra), "HOME="+n.home, "XDG_RUNTIME_DIR="+filepath.Join(n.home, "run"))
 	kit := filepath.Join(".config", "form")
-	if err := os.MkdirAll(filepath.Join(n.home, kit), 0o700); err != nil {
-		t.Fatal(err)
-	}
+	must(t, os.MkdirAll(filepath.Join(n.home, kit), 0o700))
 	for from, to := range map[string]string{
 		u.form: n.form,
 		filepath.Join(u.home, kit, "config.toml"): filepath.Join(n.home, kit, "config.toml"),
@@ -58,16 +56,10 @@ func (f *fleet) checkUnprivileged(t *testing.T, u user, to string) {
 	var talk strings.Builder
 	cmd.Stderr = &talk
 	in, err := cmd.StdinPipe()
-	if err != nil {
-		t.Fatal(err)
-	}
+	must(t, err)
 	out, err := cmd.StdoutPipe()
-	if err != nil {
-		t.Fatal(err)
-	}
-	if err := cmd.Start(); err != nil {
-		t.Fatal(err)
-	}
+	must(t, err)
+	must(t, cmd.Start())
 	if _, err := io.WriteString(in, "there\n"); err != nil {
 		t.Error(err)
 	}

@@ -117,17 +117,11 @@ func newPlainClient(t *testing.T, config string) *plainClient {
 		t.Fatalf("a configuration for %v with %d peers:\n%s", own, len(peers), strings.ReplaceAll(config, private.String(), "…"))
 	}
 	tun, stack, err := netstack.CreateNetTUN(own, nil, 1280)
-	if err != nil {
-		t.Fatal(err)
-	}
+	must(t, err)
 	dev, err := embedded.Open(embedded.Config{TUN: tun, Bind: conn.NewDefaultBind(), Key: private})
-	if err != nil {
-		t.Fatal(err)
-	}
+	must(t, err)
 	t.Cleanup(dev.Close)
-	if err := dev.Configure(peers); err != nil {
-		t.Fatal(err)
-	}
+	must(t, dev.Configure(peers))
 	return &plainClient{http.Client{Timeout: 30 * time.Second, Transport: &http.Transport{DialContext: stack.DialContext, DisableKeepAlives: true}}}
 }
 
@@ -163,9 +157,7 @@ func (f *fleet) sniff(t *testing.T) func() onTheWire {
 	cmd := exec.Command("tcpdump", "-i", "lo", "-U", "-Z", "root", "-w", file, strings.Join(ports, " or "))
 	talk := &bytes.Buffer{}
 	cmd.Stderr = talk
-	if err := cmd.Start(); err != nil {
-		t.Fatal(err)
-	}
+	must(t, cmd.Start())
 	ended := make(chan error, 1)
 	go func() { ended <- cmd.Wait() }()
 	t.Cleanup(func() { _ = cmd.Process.Kill() }) // it may have ended
@@ -177,16 +169,12 @@ func (f *fleet) sniff(t *testing.T) func() onTheWire {
 		return err
 	})
 	return func() onTheWire {
-		if err := cmd.Process.Signal(syscall.SIGINT); err != nil {
-			t.Fatal(err)
-		}
+		must(t, cmd.Process.Signal(syscall.SIGINT))
 		if err := <-ended; err != nil {
 			t.Fatalf("tcpdump: %v\n%s", err, talk)
 		}
 		raw, err := os.ReadFile(file)
-		if err != nil {
-			t.Fatal(err)
-		}
+		must(t, err)
 		return readWire(t, raw)
 	}
 }

@@ -29,9 +29,7 @@ func TestE2EClosedPorts(t *testing.T) {
 	me.must("kit", "init", "--yes", "--ticket", f.ticket)
 	me.must("base", "import", requireEnv(t, "FORMATION_BASE"))
 	app := t.TempDir()
-	if err := os.WriteFile(filepath.Join(app, "Formfile"), []byte("NAME none\nNOCOPY\n"), 0o644); err != nil {
-		t.Fatal(err)
-	}
+	must(t, os.WriteFile(filepath.Join(app, "Formfile"), []byte("NAME none\nNOCOPY\n"), 0o644))
 	me.must("ship", app, "--replicas", "1")
 	if hasRealVMs(t) {
 		f.eventually(bootTime, "a login that began while the guest boots", func() error {

@@ -27,13 +27,9 @@ type site struct {
 func (f *fleet) addIngress(t *testing.T) (*member, *site) {
 	s := &site{f: f, name: "hello-server.example.org"}
 	l, err := net.Listen("tcp", "127.0.0.1:0") // find a free port
-	if err != nil {
-		t.Fatal(err)
-	}
+	must(t, err)
 	s.secure = l.Addr().String()
-	if err := l.Close(); err != nil {
-		t.Fatal(err)
-	}
+	must(t, l.Close())
 	m := f.start("--join", f.ticket, "--accept", "any", "--ingress", "--ingress-http", "off", "--ingress-https", s.secure,
 		"--ingress-acme", "internal", "--ingress-domain", "example.org")
 	s.trust = filepath.Join(m.dir, "data", "ingress", "ca.crt")

@@ -25,13 +25,9 @@ import (
 func readRecording(t *testing.T, file string) (*record.Recording, map[string]int) {
 	t.Helper()
 	raw, err := os.ReadFile(file)
-	if err != nil {
-		t.Fatal(err)
-	}
+	must(t, err)
 	rec, err := record.Read(bytes.NewReader(raw))
-	if err != nil {
-		t.Fatal(err)
-	}
+	must(t, err)
 	n := map[string]int{}
 	for _, l := range rec.Lines {
 		switch {
@@ -70,9 +66,7 @@ func startProc(t *testing.T, scenario string, args ...string) *procRun {
 	if err == nil {
 		err = r.Start()
 	}
-	if err != nil {
-		t.Fatal(err)
-	}
+	must(t, err)
 	go r.listen(talk)
 	return r
 }
@@ -112,9 +106,7 @@ func TestE2ESoak(t *testing.T) {
 	before := hostState(t)
 	killed := startProc(t, "soak")
 	killed.awaitLine(t, "daemons run and know each other")
-	if err := killed.Process.Kill(); err != nil {
-		t.Fatal(err)
-	}
+	must(t, killed.Process.Kill())
 	_ = killed.end() // it was killed
 	if during := hostState(t); during == before {
 		t.Error("a run that was killed leaves nothing: this test sees too little")
@@ -125,9 +117,7 @@ func TestE2ESoak(t *testing.T) {
 	interrupted := startProc(t, "soak", "--jsonl", cut)
 	interrupted.awaitLine(t, "which was killed")
 	interrupted.awaitLine(t, "daemons run and know each other")
-	if err := interrupted.Process.Signal(os.Interrupt); err != nil {
-		t.Fatal(err)
-	}
+	must(t, interrupted.Process.Signal(os.Interrupt))
 	if err := interrupted.end(); interrupted.ProcessState.ExitCode() != 1 {
 		t.Errorf("interrupted: %v\n%s", err, strings.Join(interrupted.talk, "\n"))
 	}
@@ -209,8 +199,6 @@ ip route
 nft list tables
 true`
 	out, err := exec.CommandContext(t.Context(), "sh", "-c", script).Output()
-	if err != nil {
-		t.Fatal(err)
-	}
+	must(t, err)
 	return string(out)
 }

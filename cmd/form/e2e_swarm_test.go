@@ -20,6 +20,7 @@ import (
 	"time"
 
 	"github.com/formthefog/formation/cmd/internal/api"
+	"github.com/formthefog/formation/internal/testwait"
 	"github.com/formthefog/formation/wg/wgtest"
 )
 
@@ -73,9 +74,7 @@ func emptyFleet(t *testing.T) *fleet {
 	if err == nil {
 		err = os.Chmod(dir, 0o711) // an unprivileged user has a home inside
 	}
-	if err != nil {
-		t.Fatal(err)
-	}
+	must(t, err)
 	f := &fleet{t: t, bin: requireEnv(t, "FORMATION_BIN"), dir: dir}
 	for _, kv := range os.Environ() {
 		if !strings.HasPrefix(kv, "FORM_") && !strings.HasPrefix(kv, "XDG_") && !strings.HasPrefix(kv, "HOME=") {
@@ -98,9 +97,7 @@ func (f *fleet) startIn(ns *wgtest.Namespace, args ...string) *member {
 	f.t.Helper()
 	m := &member{f: f, dir: filepath.Join(f.dir, "n"+strconv.Itoa(len(f.nodes)+1)), args: args, ns: ns}
 	f.nodes = append(f.nodes, m)
-	if err := os.MkdirAll(m.dir, 0o700); err != nil {
-		f.t.Fatal(err)
-	}
+	must(f.t, os.MkdirAll(m.dir, 0o700))
 	m.run()
 	return m
 }
@@ -131,18 +128,12 @@ func (m *member) run() {
 	}
 	m.cmd.SysProcAttr = &syscall.SysProcAttr{Setsid: true}
 	log, err := os.OpenFile(filepath.Join(m.dir, "log"), os.O_CREATE|os.O_APPEND|os.O_WRONLY, 0o600)
-	if err != nil {
-		t.Fatal(err)
-	}
+	must(t, err)
 	defer log.Close()
 	m.cmd.Stderr = log
 	out, err := m.cmd.StdoutPipe()
-	if err != nil {
-		t.Fatal(err)
-	}
-	if err := m.cmd.Start(); err != nil {
-		t.Fatal(err)
-	}
+	must(t, err)
+	must(t, m.cmd.Start())
 	m.gone = make(chan struct{})
 	ready := make(chan string, 1)
 	go func() {
@@ -376,21 +367,12 @@ func (u user) instance(name string) (i api.Instance) {
 	return i
 }
 
-// eventually polls f until it is nil.
+// eventually polls check until it returns nil, and logs how long that took.
 func (f *fleet) eventually(limit time.Duration, what string, check func() error) {
 	f.t.Helper()
 	begun := time.Now()
-	for {
-		err := check()
-		if err == nil {
-			f.t.Logf("%s: after %.1f s", what, time.Since(begun).Seconds())
-			return
-		}
-		if time.Since(begun) > limit {
-			f.t.Fatalf("%s: not after %s: %v", what, limit, err)
-		}
-		time.Sleep(250 * time.Millisecond) // the pause of the poll
-	}
+	testwait.UntilNil(f.t, limit, what, check)
+	f.t.Logf("%s: after %.1f s", what, time.Since(begun).Seconds())
 }
 
 // memberOf returns the node with a peer ID.

@@ -147,18 +147,14 @@ func exampleApp(t *testing.T) string {
 	dir := t.TempDir()
 	for _, name := range []string{"Formfile", "hello.py"} {
 		b, err := os.ReadFile(filepath.Join("..", "..", "docs", "examples", "hello-server", name))
-		if err != nil {
-			t.Fatal(err)
-		}
+		must(t, err)
 		text := string(b)
 		if name == "Formfile" {
 			text = strings.Replace(text, "EXPOSE 8080\n", "EXPOSE 8080 public\n", 1) + "\nENV GREETING=hallo\nINSTALL rsync\n"
 		} else { // replicas share a host name, but each boot has its own ID
 			text = strings.Replace(text, "{socket.gethostname()}", "{open('/proc/sys/kernel/random/boot_id').read().strip()}", 1)
 		}
-		if err := os.WriteFile(filepath.Join(dir, name), []byte(text), 0o644); err != nil {
-			t.Fatal(err)
-		}
+		must(t, os.WriteFile(filepath.Join(dir, name), []byte(text), 0o644))
 	}
 	return dir
 }
@@ -332,9 +328,7 @@ func (f *fleet) takeover(t *testing.T, site *site) {
 // checkPackSurvives deletes the user's packs and kills the node that received them. A node that
 // joins later must still get the pack.
 func (f *fleet) checkPackSurvives(t *testing.T, builder *member) {
-	if err := os.RemoveAll(filepath.Join(f.home(), ".local", "share", "form")); err != nil {
-		t.Fatal(err)
-	}
+	must(t, os.RemoveAll(filepath.Join(f.home(), ".local", "share", "form")))
 	builder.crash()
 	fresh := f.start("--join", f.ticket, "--accept", "any")
 	u := f.via(f.nodes[0])

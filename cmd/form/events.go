@@ -42,10 +42,7 @@ the events of your instances and of nodes.`,
 				return cli.Errorf(api.ExitUsage, "--since: %s is negative", o.since)
 			}
 			return a.withSwarm(cmd.Context(), func(c *swarm.Conn) error {
-				name := ""
-				if len(args) == 1 {
-					name = args[0]
-				}
+				name := argOr(args, 0, "")
 				return a.runEvents(cmd.Context(), c, name, o)
 			})
 		},

@@ -45,7 +45,7 @@ func (a *app) reportError(err error) int {
 // errors of other packages.
 func (a *app) explainError(err error) (text string, hints []string, code int) {
 	var (
-		said        *cli.Error
+		userErr     *cli.Error
 		problem     *api.Problem
 		unreachable *swarm.UnreachableError
 		key         *swarm.KeyError
@@ -57,9 +57,9 @@ func (a *app) explainError(err error) (text string, hints []string, code int) {
 	)
 	text = err.Error()
 	switch {
-	case errors.As(err, &said):
-		return said.Text, said.Hints, said.Code
-	case errors.As(err, &key) && !errors.As(key.Err, &said):
+	case errors.As(err, &userErr):
+		return userErr.Text, userErr.Hints, userErr.Code
+	case errors.As(err, &key) && !errors.As(key.Err, &userErr):
 		return a.explainError(key.Err)
 	case errors.As(err, &files):
 		return text, nil, api.ExitUsage
@@ -142,6 +142,8 @@ func problemHints(p *api.Problem) []string {
 	return nil
 }
 
+// refusedHints returns the hints for a refused connection. It matches on phrases in the peer's
+// reason, so every version of formd must keep them.
 func (a *app) refusedHints(r *p2p.RefusedError) []string {
 	if !r.ByPeer || strings.Contains(r.Reason, "form member add") || strings.Contains(r.Reason, "form key device add") { // the reason has its own hint
 		return nil

@@ -60,9 +60,7 @@ func (d *daemon) listen(t *testing.T, more ...func(*p2p.Node)) {
 func serveAPI(t *testing.T, key ed25519.PrivateKey, ip string, handler http.Handler, more ...func(*p2p.Node)) []string {
 	t.Helper()
 	n, err := p2p.New(p2p.Config{Key: key, Network: testNet.String(), Listen: []string{"/ip4/" + ip + "/tcp/0"}, Admission: openGate{}})
-	if err != nil {
-		t.Fatal(err)
-	}
+	must(t, err)
 	n.Handle(api.Proto, func(_ context.Context, _ peer.ID, c net.Conn) {
 		srv := &http.Server{Handler: handler}
 		_ = srv.Serve(&oneConn{Conn: c, closed: make(chan struct{})}) // ends with the stream

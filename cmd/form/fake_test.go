@@ -234,23 +234,17 @@ type home struct {
 func newHome(t *testing.T) *home {
 	t.Helper()
 	dir, err := os.MkdirTemp("", "form-") // a socket's path must be short
-	if err != nil {
-		t.Fatal(err)
-	}
+	must(t, err)
 	t.Cleanup(func() { os.RemoveAll(dir) })
 	h := &home{t: t, dir: dir, owner: testKey(1), daemon: &daemon{word: api.StatusPending}}
 	h.daemon.Replica, err = crdt.Open(crdt.ReplicaConfig{Dir: filepath.Join(dir, "state"), Key: testKey(9), Network: testNet, Engine: crdt.NewModel()})
-	if err != nil {
-		t.Fatal(err)
-	}
+	must(t, err)
 	d := h.daemon
 	h.past = history.Open(filepath.Join(dir, "history"), history.DefaultBounds, slog.New(slog.DiscardHandler))
 	t.Cleanup(h.past.Close)
 	d.handler = h.handlerOf(d)
 	l, err := net.Listen("unix", h.socket())
-	if err != nil {
-		t.Fatal(err)
-	}
+	must(t, err)
 	srv := &http.Server{Handler: d.handler}
 	ended := make(chan struct{})
 	go func() {
@@ -265,9 +259,7 @@ func newHome(t *testing.T) *home {
 		}
 	})
 	key := filepath.Join(dir, "owner.key")
-	if err := keystore.Save(key, h.owner, nil); err != nil {
-		t.Fatal(err)
-	}
+	must(t, keystore.Save(key, h.owner, nil))
 	for k, v := range map[string]string{
 		"HOME": dir, "XDG_CONFIG_HOME": "", "XDG_DATA_HOME": "", "XDG_CACHE_HOME": "", "FORM_CONFIG": "", "FORM_PEER": "", "FORM_TICKET": "",
 		"FORM_KEY_FILE": key, "FORM_API": "unix://" + h.socket(), "FORM_PASSWORD": "", "PASSWORD": "", "FORM_PASSWORD_FILE": "",
@@ -303,14 +295,10 @@ func (h *home) formWithStdin(stdin string, args ...string) (code int, stdout, st
 func (h *home) addInstance(spec crdt.Spec) string {
 	h.t.Helper()
 	a, err := crdt.NewAuthor(h.owner, testNet, h.daemon.OwnerStatements(stmt.KeyOf(h.owner)))
-	if err != nil {
-		h.t.Fatal(err)
-	}
+	must(h.t, err)
 	spec.Pack = somePack
 	id, raws, err := a.Create(spec)
-	if err != nil {
-		h.t.Fatal(err)
-	}
+	must(h.t, err)
 	if _, err := h.daemon.Submit(context.Background(), raws...); err != nil {
 		h.t.Fatal(err)
 	}
@@ -332,9 +320,15 @@ func (h *home) app() (*app, *swarm.Conn, *bytes.Buffer) {
 	var talk bytes.Buffer
 	a := &app{p: cli.NewPrinter(io.Discard, &talk), stdin: strings.NewReader(""), stdout: io.Discard, stderr: &talk, getenv: os.Getenv, parsed: true}
 	c, err := a.connect(context.Background(), nil)
-	if err != nil {
-		h.t.Fatal(err)
-	}
+	must(h.t, err)
 	h.t.Cleanup(func() { closeKeepingError(c, &err) })
 	return a, c, &talk
+}
+
+// must fails the test on an error in its set-up.
+func must(t testing.TB, err error) {
+	t.Helper()
+	if err != nil {
+		t.Fatal(err)
+	}
 }

@@ -62,9 +62,7 @@ func TestMeshNamesResolveInTheNetworksZone(t *testing.T) {
 		}
 	}
 	h, err := parseRef("0.web.fog.example.org/1")
-	if err != nil {
-		t.Fatal(err)
-	}
+	must(t, err)
 	if got, err := h.inZone("fog.example.org"); exitOf(err) != api.ExitUsage {
 		t.Errorf("%+v, %v; want a usage error", got, err)
 	}
@@ -114,9 +112,7 @@ func TestReachableReplicas(t *testing.T) {
 		r(0, "launching", "alive", false), r(1, "running", "dead", true), r(2, "running", "alive", true), r(2, "draining", "alive", true), r(3, "fetching", "alive", false),
 	}}
 	got, err := reachableReplicas(i, instanceRef{slot: -1})
-	if err != nil {
-		t.Fatal(err)
-	}
+	must(t, err)
 	var order []string
 	for _, r := range got {
 		order = append(order, r.Reason)

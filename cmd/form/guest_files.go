@@ -58,15 +58,15 @@ func (a *app) runInGuest(ctx context.Context, c *swarm.Conn, i api.Instance, h i
 		if err != nil {
 			return err
 		}
-		var said strings.Builder
-		code, err := guest.RunExec(ctx, conn, guest.ExecIO{Stdin: stdin, Stdout: stdout, Stderr: &said})
+		var stderr strings.Builder
+		code, err := guest.RunExec(ctx, conn, guest.ExecIO{Stdin: stdin, Stdout: stdout, Stderr: &stderr})
 		switch {
 		case err != nil:
 			return err
 		case code == guest.ChangesBusy:
 			return errPauseExpired
 		case code != 0:
-			return fmt.Errorf("in %s/%d: exit code %d: %s", i.Name, rep.Slot, code, strings.TrimSpace(said.String()))
+			return fmt.Errorf("in %s/%d: exit code %d: %s", i.Name, rep.Slot, code, strings.TrimSpace(stderr.String()))
 		}
 		return nil
 	})

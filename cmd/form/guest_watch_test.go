@@ -89,19 +89,13 @@ func TestForwardEndsWithTheGuest(t *testing.T) {
 	a, c, _ := h.app()
 	a.via = viaStream
 	l, err := listenLocal(0, 5432)
-	if err != nil {
-		t.Fatal(err)
-	}
+	must(t, err)
 	defer l.Close()
 	client, err := net.Dial("tcp", l.Addr().String())
-	if err != nil {
-		t.Fatal(err)
-	}
+	must(t, err)
 	defer client.Close()
 	local, err := l.Accept()
-	if err != nil {
-		t.Fatal(err)
-	}
+	must(t, err)
 	defer local.Close()
 	ended := make(chan error, 1)
 	go func() {
@@ -116,9 +110,7 @@ func TestForwardEndsWithTheGuest(t *testing.T) {
 		t.Fatalf("the connection ended early: %v", err)
 	}
 	started(2)
-	if err := client.SetReadDeadline(time.Now().Add(20 * time.Second)); err != nil {
-		t.Fatal(err)
-	}
+	must(t, client.SetReadDeadline(time.Now().Add(20*time.Second)))
 	if _, err := client.Read(make([]byte, 1)); !errors.Is(err, syscall.ECONNRESET) {
 		t.Errorf("the client reads %v, want a reset", err)
 	}

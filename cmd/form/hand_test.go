@@ -22,13 +22,9 @@ var onlyOperators = map[string]string{plan.AcceptLabel: plan.AcceptLabelOf(false
 func (h *home) addNode(node ed25519.PrivateKey, name string, addrs []string) {
 	h.t.Helper()
 	body, err := stmt.Marshal(map[string]any{"name": name, "addrs": addrs})
-	if err != nil {
-		h.t.Fatal(err)
-	}
+	must(h.t, err)
 	raw, err := stmt.Sign(node, stmt.Statement{Kind: stmt.KindNode, Network: testNet, Epoch: 1, Seq: 1, Body: body})
-	if err != nil {
-		h.t.Fatal(err)
-	}
+	must(h.t, err)
 	if _, err := h.daemon.Submit(h.t.Context(), raw); err != nil {
 		h.t.Fatal(err)
 	}
@@ -40,9 +36,7 @@ func TestPackGoesToANodeThatAcceptsTheOwner(t *testing.T) {
 	h := newHome(t)
 	h.daemon.listen(t)
 	h.daemon.refuses = api.Problemf(api.ExitNotAllowed, "this node does not accept packs")
-	if err := h.daemon.SetNode(t.Context(), crdt.Node{Addrs: h.daemon.addrs, Labels: onlyOperators}); err != nil {
-		t.Fatal(err)
-	}
+	must(t, h.daemon.SetNode(t.Context(), crdt.Node{Addrs: h.daemon.addrs, Labels: onlyOperators}))
 	hand := func() (string, error) {
 		a, c, talk := h.app()
 		ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
@@ -77,9 +71,7 @@ func TestInviteWarnsWhenNoNodeAcceptsMembers(t *testing.T) {
 		{onlyOperators, "node", false},
 		{map[string]string{plan.AcceptLabel: plan.AcceptLabelOf(true, nil)}, "owner", false},
 	} {
-		if err := h.daemon.SetNode(t.Context(), crdt.Node{Labels: tc.labels}); err != nil {
-			t.Fatal(err)
-		}
+		must(t, h.daemon.SetNode(t.Context(), crdt.Node{Labels: tc.labels}))
 		code, out, talk := h.form("net", "invite", "--role", tc.role)
 		if code != api.ExitOK || out != "form1x\n" || strings.Contains(talk, `accept = ["members"]`) != tc.warns {
 			t.Errorf("%s, %v: exit %d, %q, %q", tc.role, tc.labels, code, out, talk)

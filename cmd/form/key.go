@@ -69,10 +69,7 @@ requires. Early versions of form did not normalize the passphrase, and derived a
 key from some passphrases; --passphrase-bytes recovers such a key.`,
 		Args: argsBetween(0, 1, "at most one FILE"),
 		RunE: func(_ *cobra.Command, args []string) error {
-			file := "-"
-			if len(args) == 1 {
-				file = args[0]
-			}
+			file := argOr(args, 0, "-")
 			return a.runKeyImport(file, o)
 		},
 	}

@@ -155,6 +155,10 @@ func (a *app) givenPassword(file string) (string, error) {
 	if file == "" {
 		return "", nil
 	}
+	return readPasswordFile(file)
+}
+
+func readPasswordFile(file string) (string, error) {
 	b, err := readSmallFile(file)
 	if err != nil {
 		return "", fmt.Errorf("password file: %w", err)
@@ -229,12 +233,8 @@ func (a *app) newPassword(p keyProtection, beside string) (password, file string
 		return "", "", nil
 	}
 	if p.passwordFile != "" {
-		b, err := readSmallFile(p.passwordFile)
-		if err != nil {
-			return "", "", fmt.Errorf("password file: %w", err)
-		}
-		if password = strings.TrimRight(string(b), "\r\n"); password == "" {
-			return "", "", cli.Errorf(api.ExitUsage, "password file %s is empty", p.passwordFile)
+		if password, err = readPasswordFile(p.passwordFile); err != nil {
+			return "", "", err
 		}
 		file, err = filepath.Abs(p.passwordFile)
 		return password, file, err

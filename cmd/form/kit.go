@@ -386,10 +386,7 @@ func newConfigCommand(a *app) *cobra.Command {
 		Use: "check [FILE]", Short: "check the kit's configuration (for a node's, use formd config check)",
 		Args: argsBetween(0, 1, "at most one FILE"),
 		RunE: func(_ *cobra.Command, args []string) error {
-			file := a.kitDir().File()
-			if len(args) == 1 {
-				file = args[0]
-			}
+			file := argOr(args, 0, a.kitDir().File())
 			return a.runConfigCheck(file)
 		},
 	})

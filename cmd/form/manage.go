@@ -95,18 +95,15 @@ func newManageLsCommand(a *app) *cobra.Command {
 	var o lsOptions
 	c := &cobra.Command{
 		Use: "ls", Aliases: []string{"list"}, Short: "list instances", Args: noArgs(),
-		RunE: func(cmd *cobra.Command, _ []string) error { return a.runLs(cmd.Context(), o) },
+		RunE: func(cmd *cobra.Command, _ []string) error {
+			return a.withSwarm(cmd.Context(), func(c *swarm.Conn) error { return a.runLs(cmd.Context(), c, o) })
+		},
 	}
 	c.Flags().BoolVarP(&o.all, "all", "a", false, "include other owners' instances")
 	return c
 }
 
-func (a *app) runLs(ctx context.Context, o lsOptions) (err error) {
-	c, err := a.connect(ctx, nil)
-	if err != nil {
-		return err
-	}
-	defer closeKeepingError(c, &err)
+func (a *app) runLs(ctx context.Context, c *swarm.Conn, o lsOptions) (err error) {
 	var owner *stmt.Key // nil means all owners
 	if !o.all {
 		if owner, err = a.ownerFilter(c); err != nil {
@@ -118,9 +115,7 @@ func (a *app) runLs(ctx context.Context, o lsOptions) (err error) {
 	if err != nil {
 		return err
 	}
-	if list == nil {
-		list = []api.Instance{}
-	}
+	list = orEmpty(list)
 	slices.SortStableFunc(list, func(x, y api.Instance) int { return strings.Compare(x.Name, y.Name) })
 	if len(list) == 0 && owner != nil {
 		if why := a.removalNotice(ctx, c, *owner); why != "" {

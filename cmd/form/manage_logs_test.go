@@ -14,9 +14,7 @@ import (
 func TestLogsOfADeadHost(t *testing.T) {
 	h := newHome(t)
 	id := h.addInstance(crdt.Spec{Name: "web", Replicas: 1})
-	if err := h.daemon.SetClaims(context.Background(), []crdt.Claim{{Instance: id, Owner: stmt.KeyOf(h.owner), Phase: crdt.ClaimRunning, Generation: 1}}); err != nil {
-		t.Fatal(err)
-	}
+	must(t, h.daemon.SetClaims(context.Background(), []crdt.Claim{{Instance: id, Owner: stmt.KeyOf(h.owner), Phase: crdt.ClaimRunning, Generation: 1}}))
 	h.daemon.dead = h.daemon.View().Claims(id)[0].Node
 	code, _, talk := h.form("logs", "web")
 	if code != api.ExitUnreachable || !strings.Contains(talk, "does not answer") || !strings.Contains(talk, "start that node again") {

@@ -208,7 +208,7 @@ past events and their reasons, use form events.`,
 		Args: argsBetween(0, 1, "at most one INSTANCE"),
 		RunE: func(cmd *cobra.Command, args []string) error {
 			if len(args) == 0 {
-				return a.runManageEvents(cmd.Context(), nil, "")
+				return a.withSwarm(cmd.Context(), func(c *swarm.Conn) error { return a.runManageEvents(cmd.Context(), c, "") })
 			}
 			return a.withWholeInstance(cmd.Context(), args[0], func(c *swarm.Conn, i api.Instance) error {
 				return a.runManageEvents(cmd.Context(), c, i.ID)
@@ -217,13 +217,7 @@ past events and their reasons, use form events.`,
 	}
 }
 
-func (a *app) runManageEvents(ctx context.Context, c *swarm.Conn, instance string) (err error) {
-	if c == nil {
-		if c, err = a.connect(ctx, nil); err != nil {
-			return err
-		}
-		defer closeKeepingError(c, &err)
-	}
+func (a *app) runManageEvents(ctx context.Context, c *swarm.Conn, instance string) error {
 	owner, err := c.Owner(ctx)
 	if err != nil {
 		return err

@@ -97,7 +97,7 @@ func admittedText(list []api.MemberAdmission) string {
 			last = a
 		}
 	}
-	text := "ticket " + short(*last.Invite)
+	text := "ticket " + last.Invite.Short()
 	if last.Expires != nil {
 		text += " until " + last.Expires.Format("2006-01-02 15:04")
 	}

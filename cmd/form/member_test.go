@@ -17,9 +17,7 @@ import (
 // an owner's instances before it removes the owner.
 func TestMembers(t *testing.T) {
 	h := newHome(t)
-	if err := h.daemon.SetNode(context.Background(), crdt.Node{Name: "web1"}); err != nil {
-		t.Fatal(err)
-	}
+	must(t, h.daemon.SetNode(context.Background(), crdt.Node{Name: "web1"}))
 	h.addInstance(crdt.Spec{Name: "web", Replicas: 1})
 	h.addInstance(crdt.Spec{Name: "db", Replicas: 1})
 	node, me, other := stmt.KeyOf(testKey(9)), stmt.KeyOf(h.owner), stmt.KeyOf(testKey(7))

@@ -203,6 +203,25 @@ type agentLaunch struct {
 	Seed  []byte   `json:"seed"` // of the device's key
 }
 
+func newAgentLaunch(w swarmRoute, d ownDevice) agentLaunch {
+	l := agentLaunch{Socket: w.socket, Peers: w.peers, Network: d.network.String(), Settings: d.Settings, Owner: d.owner, Seed: d.key.Seed()}
+	if w.ticket != nil {
+		l.Ticket = w.ticket.String()
+	}
+	return l
+}
+
+// selfCommand returns the command line that runs this program with args and the current kit.
+// --config also shows in the process list which kit a background process belongs to.
+func (a *app) selfCommand(args ...string) ([]string, error) {
+	self, err := os.Executable()
+	if err != nil {
+		return nil, fmt.Errorf("find this program: %w", err)
+	}
+	config, err := filepath.Abs(a.kitDir().Config)
+	return append([]string{self, "--config", config}, args...), err
+}
+
 // ensureAgent starts the device's mesh agent if necessary, and returns its location.
 func (a *app) ensureAgent(ctx context.Context, d ownDevice) (agent.Place, error) {
 	place, err := agent.PlaceOf(d.identity(), a.getenv)
@@ -214,20 +233,11 @@ func (a *app) ensureAgent(ctx context.Context, d ownDevice) (agent.Place, error)
 		if err != nil {
 			return err
 		}
-		self, err := os.Executable()
+		argv, err := a.selfCommand("net", "agent", "run")
 		if err != nil {
-			return fmt.Errorf("find this program: %w", err)
+			return err
 		}
-		l := agentLaunch{Socket: w.socket, Peers: w.peers, Network: d.network.String(), Settings: d.Settings, Owner: d.owner, Seed: d.key.Seed()}
-		if w.ticket != nil {
-			l.Ticket = w.ticket.String()
-		}
-		// --config shows in the process list which kit the agent belongs to.
-		config, err := filepath.Abs(a.kitDir().Config)
-		if err != nil {
-			return fmt.Errorf("agent: %w", err)
-		}
-		return agent.Start(ctx, []string{self, "--config", config, "net", "agent", "run"}, l, filepath.Join(a.kitDir().Cache, "agent.log"))
+		return agent.Start(ctx, argv, newAgentLaunch(w, d), filepath.Join(a.kitDir().Cache, "agent.log"))
 	})
 }
 

@@ -46,22 +46,16 @@ func (h *home) hostOnMesh(id string) *meshGuest {
 	t, d := h.t, h.daemon
 	t.Helper()
 	space, err := wg.NewSpace(testNet, testSettings.Prefix4)
-	if err != nil {
-		t.Fatal(err)
-	}
+	must(t, err)
 	key, err := wgtypes.GeneratePrivateKey()
-	if err != nil {
-		t.Fatal(err)
-	}
+	must(t, err)
 	node, owner := stmt.KeyOf(testKey(9)), stmt.KeyOf(h.owner)
 	identity := policy.Party{Instance: id, Node: node}.Identity()
 	public := key.PublicKey()
 	g := &meshGuest{address: space.Address6(identity), address4: space.Candidate4(identity, 0)}
 	at := netip.MustParseAddr(h.daemon.listenIP())
 	socket, err := carrier.Listen(0, at)
-	if err != nil {
-		t.Fatal(err)
-	}
+	must(t, err)
 	endpoint := netip.AddrPortFrom(at, socket.Port())
 	if err := d.SetClaims(context.Background(), []crdt.Claim{{
 		Instance: id, Owner: owner, Phase: crdt.ClaimRunning, Ready: true, Generation: 1,
@@ -71,9 +65,7 @@ func (h *home) hostOnMesh(id string) *meshGuest {
 	}
 	c, err := carrier.New(carrier.Config{Socket: socket, Streams: noStreams{}, Now: agent.Boottime,
 		Addresses: func() []netip.AddrPort { return []netip.AddrPort{endpoint} }})
-	if err != nil {
-		t.Fatal(err)
-	}
+	must(t, err)
 	g.Guest = wgtest.NewGuest(t, key, []netip.Addr{g.address, g.address4}, func(b []byte, to netip.AddrPort) { c.Send("guest", b, to) })
 	c.Stations([32]byte{}, map[string]carrier.Station{"guest": {Public: public, Deliver: g.Deliver}})
 	g.cut = func() { c.Stations([32]byte{}, nil) }
@@ -127,9 +119,7 @@ func (noStreams) OpenStream(context.Context, peer.ID) (io.ReadWriteCloser, error
 func (g *meshGuest) serve(t *testing.T, port uint16, word string) {
 	t.Helper()
 	l, err := g.Net.ListenTCPAddrPort(netip.AddrPortFrom(g.address, port))
-	if err != nil {
-		t.Fatal(err)
-	}
+	must(t, err)
 	ended := make(chan struct{})
 	go func() {
 		defer close(ended)
@@ -199,9 +189,7 @@ func (h *home) useKit() {
 	h.t.Helper()
 	dir := kit.DefaultDir("", os.Getenv)
 	key := os.Getenv("FORM_KEY_FILE")
-	if err := kit.Save(dir, kit.Config{Owner: stmt.KeyOf(h.owner).String(), KeyFile: key}); err != nil {
-		h.t.Fatal(err)
-	}
+	must(h.t, kit.Save(dir, kit.Config{Owner: stmt.KeyOf(h.owner).String(), KeyFile: key}))
 	h.t.Setenv("FORM_KEY_FILE", "")
 }
 
@@ -233,16 +221,12 @@ func TestAutoFallsBackFromMeshToStream(t *testing.T) {
 			t.Setenv("FORM_KEY_FILE", filepath.Join(h.dir, "owner.key"))
 		}, stream, 0, false},
 		{"the guest has no key", nil, func(t *testing.T, h *home, _ *meshGuest, id string) {
-			if err := h.daemon.SetClaims(context.Background(), []crdt.Claim{{Instance: id, Phase: crdt.ClaimRunning, Ready: true, Generation: 2}}); err != nil {
-				t.Fatal(err)
-			}
+			must(t, h.daemon.SetClaims(context.Background(), []crdt.Claim{{Instance: id, Phase: crdt.ClaimRunning, Ready: true, Generation: 2}}))
 		}, stream, 0, false},
 		{"the guest does not answer", nil, func(_ *testing.T, _ *home, g *meshGuest, _ string) { g.cut() }, stream, 0, true},
 		{"no agent can start", nil, func(t *testing.T, h *home, _ *meshGuest, _ string) {
 			file := filepath.Join(h.dir, "run") // a file in place of the folder
-			if err := os.WriteFile(file, nil, 0o600); err != nil {
-				t.Fatal(err)
-			}
+			must(t, os.WriteFile(file, nil, 0o600))
 			t.Cleanup(func() { os.Remove(file) })
 		}, stream, 0, true},
 		{"a way that is none", []string{"--via", "magic"}, nil, "", api.ExitUsage, false},
@@ -316,13 +300,9 @@ func TestDeviceKeyCannotRegisterItself(t *testing.T) {
 	g.serve(t, 8080, "by the mesh\n")
 	lent := testKey(7)
 	file := filepath.Join(h.dir, "lent.key")
-	if err := keystore.Save(file, lent, nil); err != nil {
-		t.Fatal(err)
-	}
+	must(t, keystore.Save(file, lent, nil))
 	key, err := kit.MeshKey(lent)
-	if err != nil {
-		t.Fatal(err)
-	}
+	must(t, err)
 	public := key.PublicKey()
 	add := []string{"key", "device", "add", stmt.KeyOf(lent).String()}
 	if code, _, talk := h.form(add...); code != 0 {
@@ -387,9 +367,7 @@ func TestDeviceName(t *testing.T) {
 // residentMemory returns a process's memory use, as the kernel reports it.
 func residentMemory(t *testing.T, pid int) string {
 	b, err := os.ReadFile(filepath.Join("/proc", strconv.Itoa(pid), "status"))
-	if err != nil {
-		t.Fatal(err)
-	}
+	must(t, err)
 	for line := range strings.Lines(string(b)) {
 		if rest, ok := strings.CutPrefix(line, "VmRSS:"); ok {
 			return strings.TrimSpace(rest)

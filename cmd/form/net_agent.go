@@ -123,9 +123,9 @@ func newNetAgentRunCommand(a *app) *cobra.Command {
 	return &cobra.Command{
 		Use: "run", Short: "run the mesh agent", Hidden: true, Args: noArgs(),
 		RunE: func(cmd *cobra.Command, _ []string) error {
-			said := false
-			err := a.runAgent(cmd.Context(), func() error { said = true; return agent.Ready(a.stdout, nil) })
-			if !said {
+			reported := false
+			err := a.runAgent(cmd.Context(), func() error { reported = true; return agent.Ready(a.stdout, nil) })
+			if !reported {
 				err = errors.Join(err, agent.Ready(a.stdout, err))
 			}
 			return err

@@ -72,7 +72,7 @@ func (a *app) runInviteRm(ctx context.Context, c *swarm.Conn, name string, membe
 	if members && len(inv.Members) > 0 {
 		var keys []string
 		for _, k := range inv.Members {
-			keys = append(keys, short(k))
+			keys = append(keys, k.Short())
 		}
 		a.p.Note("%s joined with this ticket: %s", countText(len(keys), "member"), strings.Join(keys, ", "))
 		if ok, err := a.confirm(ctx, fmt.Sprintf("Revoke the ticket, and remove %s?", countText(len(keys), "member")), "Revoke", "Keep", yes); err != nil || !ok {

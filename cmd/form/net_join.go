@@ -150,15 +150,11 @@ func (a *app) loadInterfaceDevice(ctx context.Context, c *swarm.Conn) (d ownDevi
 
 // needsRootError returns an error whose hint is the sudo command to run.
 func (a *app) needsRootError(verb string, more ...string) error {
-	self, err := os.Executable()
-	if err != nil {
-		return fmt.Errorf("find this program: %w", err)
-	}
-	config, err := filepath.Abs(a.kitDir().Config)
+	argv, err := a.selfCommand()
 	if err != nil {
 		return err
 	}
-	line := "sudo " + quoteProxyCommand([]string{self, "--config", config})
+	line := "sudo " + quoteProxyCommand(argv)
 	for _, way := range [][2]string{{"--api", a.flags.api}, {"--api", a.getenv("FORM_API")}} {
 		if way[1] != "" {
 			line += " " + way[0] + " " + quoteProxyCommand(way[1:])
@@ -190,15 +186,10 @@ func (a *app) runNetJoin(ctx context.Context, o joinOptions) error {
 	if !o.detach {
 		return a.runInterface(ctx, l, o, func(j joinAnswer) error { return a.answerJoined(j) })
 	}
-	self, err := os.Executable()
-	if err != nil {
-		return fmt.Errorf("find this program: %w", err)
-	}
-	config, err := filepath.Abs(a.kitDir().Config)
+	argv, err := a.selfCommand(append([]string{"net", "joined", "--interface", o.name}, o.boolFlags()...)...)
 	if err != nil {
 		return err
 	}
-	argv := append([]string{self, "--config", config, "net", "joined", "--interface", o.name}, o.boolFlags()...)
 	if err := os.MkdirAll(joinDir, 0o700); err != nil {
 		return err
 	}
@@ -229,9 +220,9 @@ func newNetJoinedCommand(a *app) *cobra.Command {
 			if err := agent.Launched(a.stdin, &l); err != nil {
 				return err
 			}
-			said := false
-			err := a.runInterface(cmd.Context(), l, o, func(joinAnswer) error { said = true; return agent.Ready(a.stdout, nil) })
-			if !said {
+			reported := false
+			err := a.runInterface(cmd.Context(), l, o, func(joinAnswer) error { reported = true; return agent.Ready(a.stdout, nil) })
+			if !reported {
 				err = errors.Join(err, agent.Ready(a.stdout, err))
 			}
 			return err
@@ -265,10 +256,7 @@ func (a *app) joinLaunch(ctx context.Context) (l agentLaunch, err error) {
 		if err != nil {
 			return err
 		}
-		l = agentLaunch{Socket: w.socket, Peers: w.peers, Network: d.network.String(), Settings: d.Settings, Owner: d.owner, Seed: d.key.Seed()}
-		if w.ticket != nil {
-			l.Ticket = w.ticket.String()
-		}
+		l = newAgentLaunch(w, d)
 		return nil
 	}
 	key, err := kit.LoadDevice(a.kitDir().Interface())

@@ -52,15 +52,11 @@ func TestHelperNode(t *testing.T) {
 	var serving sync.WaitGroup
 	for _, a := range []netip.Addr{g.address, g.address4} {
 		l, err := g.Net.ListenTCPAddrPort(netip.AddrPortFrom(a, 80))
-		if err != nil {
-			t.Fatal(err)
-		}
+		must(t, err)
 		serving.Go(func() { _ = srv.Serve(l) }) // ends with Close
 	}
 	b, err := json.Marshal(testNode{Peer: h.daemon.addrs[0], Guest: g.address, Guest4: g.address4, Owner: stmt.KeyOf(h.owner), KeyFile: os.Getenv("FORM_KEY_FILE")})
-	if err != nil {
-		t.Fatal(err)
-	}
+	must(t, err)
 	fmt.Printf("node %s\n", b)
 	if _, err := io.Copy(io.Discard, os.Stdin); err != nil {
 		t.Error(err)
@@ -82,23 +78,15 @@ func newLaptop(t *testing.T) *laptop {
 	wgtest.Link(far, "eth0", "10.9.0.1/24", near, "eth0", "10.9.0.2/24")
 	l := &laptop{t: t, ns: near}
 	self, err := os.Executable()
-	if err != nil {
-		t.Fatal(err)
-	}
+	must(t, err)
 	cmd := far.Command(context.Background(), self, "-test.run", "^TestHelperNode$")
 	cmd.Env = append(os.Environ(), "FORM_TEST_NODE=10.9.0.1")
 	in, err := cmd.StdinPipe()
-	if err != nil {
-		t.Fatal(err)
-	}
+	must(t, err)
 	out, err := cmd.StdoutPipe()
-	if err != nil {
-		t.Fatal(err)
-	}
+	must(t, err)
 	cmd.Stderr = os.Stderr
-	if err := cmd.Start(); err != nil {
-		t.Fatal(err)
-	}
+	must(t, cmd.Start())
 	t.Cleanup(func() {
 		in.Close()
 		if err := cmd.Wait(); err != nil {
@@ -116,9 +104,7 @@ func newLaptop(t *testing.T) *laptop {
 	}
 	go func() { _, _ = io.Copy(io.Discard, r) }() // the output of go test
 	home := t.TempDir()
-	if err := kit.Save(kit.Dir{Config: filepath.Join(home, ".config", "form")}, kit.Config{Owner: l.node.Owner.String(), KeyFile: l.node.KeyFile}); err != nil {
-		t.Fatal(err)
-	}
+	must(t, kit.Save(kit.Dir{Config: filepath.Join(home, ".config", "form")}, kit.Config{Owner: l.node.Owner.String(), KeyFile: l.node.KeyFile}))
 	l.env = append(slices.DeleteFunc(os.Environ(), func(kv string) bool {
 		return strings.HasPrefix(kv, "FORM_") || strings.HasPrefix(kv, "XDG_") || strings.HasPrefix(kv, "HOME=")
 	}), "FORM_TEST_MAIN=1", "HOME="+home, "FORM_PEER="+l.node.Peer)
@@ -129,9 +115,7 @@ func newLaptop(t *testing.T) *laptop {
 func (l *laptop) form(ctx context.Context, args ...string) *exec.Cmd {
 	l.t.Helper()
 	self, err := os.Executable()
-	if err != nil {
-		l.t.Fatal(err)
-	}
+	must(l.t, err)
 	cmd := l.ns.Command(ctx, append([]string{self}, args...)...)
 	cmd.Env = l.env
 	return cmd
@@ -167,21 +151,13 @@ func TestMeshWithoutRights(t *testing.T) {
 	dir := shortDir(t)
 	program, home := filepath.Join(dir, "form"), filepath.Join(dir, "home")
 	self, err := os.Executable()
-	if err != nil {
-		t.Fatal(err)
-	}
+	must(t, err)
 	l.ns.Run("cp", self, program)
 	key, err := keystore.Load(l.node.KeyFile, nil)
-	if err != nil {
-		t.Fatal(err)
-	}
+	must(t, err)
 	config := kit.Dir{Config: filepath.Join(home, ".config", "form")}
-	if err := kit.Save(config, kit.Config{Owner: l.node.Owner.String(), KeyFile: "key.pem"}); err != nil {
-		t.Fatal(err)
-	}
-	if err := keystore.Save(filepath.Join(config.Config, "key.pem"), key, nil); err != nil {
-		t.Fatal(err)
-	}
+	must(t, kit.Save(config, kit.Config{Owner: l.node.Owner.String(), KeyFile: "key.pem"}))
+	must(t, keystore.Save(filepath.Join(config.Config, "key.pem"), key, nil))
 	l.ns.Run("chown", "-R", "65534:65534", home)
 	form := func(args ...string) string {
 		cmd := l.ns.Command(t.Context(), append([]string{"setpriv", "--reuid=65534", "--regid=65534", "--clear-groups", "--no-new-privs", "--bounding-set=-all", program}, args...)...)
@@ -216,9 +192,7 @@ func shortDir(t *testing.T) string {
 	if err == nil {
 		err = os.Chmod(dir, 0o755)
 	}
-	if err != nil {
-		t.Fatal(err)
-	}
+	must(t, err)
 	t.Cleanup(func() { os.RemoveAll(dir) })
 	return dir
 }
@@ -269,9 +243,7 @@ func newQuick(t *testing.T, ns *wgtest.Namespace, name, text string) (quick func
 		t.Fatalf("%v: %s", err, out)
 	}
 	conf := filepath.Join(dir, name+".conf")
-	if err := os.WriteFile(conf, []byte(text), 0o600); err != nil {
-		t.Fatal(err)
-	}
+	must(t, os.WriteFile(conf, []byte(text), 0o600))
 	return func(verb string) {
 		t.Helper()
 		cmd := ns.Command(t.Context(), "wg-quick", verb, conf)
@@ -354,12 +326,8 @@ func (l *laptop) startJoin(args []string, ended chan<- error) {
 	var talk strings.Builder
 	cmd.Stderr = &talk
 	out, err := cmd.StdoutPipe()
-	if err != nil {
-		l.t.Fatal(err)
-	}
-	if err := cmd.Start(); err != nil {
-		l.t.Fatal(err)
-	}
+	must(l.t, err)
+	must(l.t, cmd.Start())
 	r := bufio.NewReader(out)
 	line, err := r.ReadString('\n')
 	if err != nil || !strings.HasPrefix(line, "joined: ") {

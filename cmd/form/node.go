@@ -46,10 +46,7 @@ apart. MEMORY and DISK show how much of a node's offer is free.`,
 				if err != nil {
 					return err
 				}
-				if nodes == nil {
-					nodes = []api.Node{}
-				}
-				return a.p.Answer(nodes, func(w io.Writer) { a.writeNodes(w, nodes, wide) })
+				return a.p.Answer(orEmpty(nodes), func(w io.Writer) { a.writeNodes(w, nodes, wide) })
 			})
 		},
 	}
@@ -312,10 +309,7 @@ func newPeersCommand(a *app) *cobra.Command {
 				if err != nil {
 					return err
 				}
-				if peers == nil {
-					peers = []api.Peer{}
-				}
-				return a.p.Answer(peers, func(w io.Writer) {
+				return a.p.Answer(orEmpty(peers), func(w io.Writer) {
 					var rows [][]string
 					for _, p := range peers {
 						path := "relayed"

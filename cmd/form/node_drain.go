@@ -141,7 +141,7 @@ func (a *app) waitDrained(ctx context.Context, c *swarm.Conn, node stmt.Key) err
 	task := a.p.Start("draining")
 	defer task.Done()
 	var left []remainingReplica
-	said := ""
+	printed := ""
 	err := poll(ctx, func() (bool, error) {
 		var err error
 		if left, err = replicasOn(ctx, c, node, false); err != nil {
@@ -153,8 +153,8 @@ func (a *app) waitDrained(ctx context.Context, c *swarm.Conn, node stmt.Key) err
 			return false, err
 		}
 		line += whyNotMoved(left, nodes, node)
-		if line != said && len(left) > 0 {
-			said = line
+		if line != printed && len(left) > 0 {
+			printed = line
 			task.Title(line)
 			if !a.p.Terminal() {
 				a.p.Note("%s", line)
@@ -168,7 +168,7 @@ func (a *app) waitDrained(ctx context.Context, c *swarm.Conn, node stmt.Key) err
 			Hint("they shut down with this machine, and start again with it")
 	}
 	if err != nil && errors.Is(ctx.Err(), context.DeadlineExceeded) {
-		text := "timed out: " + said
+		text := "timed out: " + printed
 		for _, l := range left {
 			text += fmt.Sprintf("\n  %s/%d is %s: %s", l.instance, l.replica.Slot, l.replica.Phase, l.replica.Reason)
 		}

@@ -21,9 +21,7 @@ func TestDrain(t *testing.T) {
 	}
 	set := func(claims ...crdt.Claim) {
 		t.Helper()
-		if err := h.daemon.SetClaims(context.Background(), claims); err != nil {
-			t.Fatal(err)
-		}
+		must(t, h.daemon.SetClaims(context.Background(), claims))
 	}
 	run := func(wantCode int, wantOut, wantErr string, args ...string) {
 		t.Helper()
@@ -55,9 +53,7 @@ func TestDrain(t *testing.T) {
 func TestDrainLeavesVolumes(t *testing.T) {
 	h := newHome(t)
 	id := h.addInstance(crdt.Spec{Name: "db", Replicas: 1, Labels: map[string]string{plan.VolumesLabel: plan.VolumesKept}})
-	if err := h.daemon.SetClaims(context.Background(), []crdt.Claim{{Instance: id, Owner: stmt.KeyOf(h.owner), Phase: crdt.ClaimRunning, Generation: 1}}); err != nil {
-		t.Fatal(err)
-	}
+	must(t, h.daemon.SetClaims(context.Background(), []crdt.Claim{{Instance: id, Owner: stmt.KeyOf(h.owner), Phase: crdt.ClaimRunning, Generation: 1}}))
 	if code, _, talk := h.form("node", "drain", "--wait"); code != api.ExitFailed || !strings.Contains(talk, "volumes stay here: db/0") {
 		t.Errorf("%d %s", code, talk)
 	}

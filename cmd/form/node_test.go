@@ -14,9 +14,7 @@ import (
 // A node is named by its peer ID or the end of it. Forgetting a live node needs --force.
 func TestNodeForget(t *testing.T) {
 	h := newHome(t)
-	if err := h.daemon.SetNode(context.Background(), crdt.Node{}); err != nil {
-		t.Fatal(err)
-	}
+	must(t, h.daemon.SetNode(context.Background(), crdt.Node{}))
 	here, other := stmt.KeyOf(testKey(9)), stmt.KeyOf(testKey(8))
 	for _, tt := range []struct {
 		args   string
@@ -43,9 +41,7 @@ func TestNodeForget(t *testing.T) {
 // through the node that has the root key. form warns if the node does not name the operator.
 func TestNodeOperator(t *testing.T) {
 	h := newHome(t)
-	if err := h.daemon.SetNode(context.Background(), crdt.Node{}); err != nil {
-		t.Fatal(err)
-	}
+	must(t, h.daemon.SetNode(context.Background(), crdt.Node{}))
 	here, other, me := stmt.KeyOf(testKey(9)), stmt.KeyOf(testKey(7)), stmt.KeyOf(h.owner)
 	listed := func() bool {
 		return slices.Contains(h.daemon.View().Devices(me), crdt.Device{Key: here, Node: true})
@@ -87,14 +83,10 @@ func TestNodeForgetByItsOperator(t *testing.T) {
 	register := func(operators ...stmt.Key) {
 		t.Helper()
 		raw, err := stmt.SignOperators(node, testNet, operators)
-		if err != nil {
-			t.Fatal(err)
-		}
+		must(t, err)
 		s := crdt.NewState(testNet, stmt.Key{}, crdt.NewModel())
 		out, err := crdt.NewRegisters(node, testNet, uint64(len(operators))).Node(s, crdt.Node{Operators: raw})
-		if err != nil {
-			t.Fatal(err)
-		}
+		must(t, err)
 		if _, err := h.daemon.Submit(context.Background(), out[0].Statement().Raw); err != nil {
 			t.Fatal(err)
 		}
@@ -135,9 +127,7 @@ func TestNodesHaveNames(t *testing.T) {
 		t.Helper()
 		s := crdt.NewState(testNet, stmt.Key{}, crdt.NewModel())
 		out, err := crdt.NewRegisters(testKey(n), testNet, 1).Node(s, crdt.Node{Name: name, Addrs: []string{"/ip4/192.0.2.1/tcp/1/p2p/" + stmt.KeyOf(testKey(n)).String()}})
-		if err != nil {
-			t.Fatal(err)
-		}
+		must(t, err)
 		if _, err := h.daemon.Submit(context.Background(), out[0].Statement().Raw); err != nil {
 			t.Fatal(err)
 		}

@@ -16,9 +16,7 @@ func TestInspectShowsOmittedChanges(t *testing.T) {
 	id := h.addInstance(crdt.Spec{Name: "web", Replicas: 1})
 	pen := func() *crdt.Author {
 		a, err := crdt.NewAuthor(h.owner, testNet, h.daemon.OwnerStatements(stmt.KeyOf(h.owner)))
-		if err != nil {
-			t.Fatal(err)
-		}
+		must(t, err)
 		return a
 	}
 	laptop, desk := pen(), pen()
@@ -30,9 +28,7 @@ func TestInspectShowsOmittedChanges(t *testing.T) {
 		{desk, func(s *crdt.Spec) { s.Delegates = []stmt.Key{stmt.KeyOf(testKey(7))} }}, // starts an epoch
 	} {
 		raws, err := w.by.Set(id, w.change)
-		if err != nil {
-			t.Fatal(err)
-		}
+		must(t, err)
 		if _, err := h.daemon.Submit(context.Background(), raws...); err != nil {
 			t.Fatal(err)
 		}

@@ -110,8 +110,8 @@ func (a *app) defaultOperator(o *operatorOptions) error {
 		return err
 	}
 	owner, err := a.ownerKey()
-	var said *cli.Error
-	if errors.As(err, &said) && said.Code == api.ExitNotFound && a.getenv("FORM_KEY_FILE") == "" {
+	var userErr *cli.Error
+	if errors.As(err, &userErr) && userErr.Code == api.ExitNotFound && a.getenv("FORM_KEY_FILE") == "" {
 		words, key, kerr := generateKey(24)
 		if kerr != nil {
 			return kerr

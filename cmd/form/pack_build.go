@@ -32,10 +32,7 @@ docker save wrote, an OCI layout, or standard input (-).`,
   form pack build postgres:16 --memory 1G`,
 		Args: argsBetween(0, 1, "at most one DIR or IMAGE"),
 		RunE: func(cmd *cobra.Command, args []string) error {
-			arg := "."
-			if len(args) == 1 {
-				arg = args[0]
-			}
+			arg := argOr(args, 0, ".")
 			o.buildSecrets = append(o.buildSecrets, secrets...)
 			return a.runPackBuild(cmd.Context(), arg, name, o)
 		},

@@ -38,10 +38,10 @@ func pushAlpine(t *testing.T, u *shipper) {
 func TestFromIsABaseOnlyByATrustedPublisher(t *testing.T) {
 	u := newShipper(t, imagetest.NewRegistry())
 	trusted, member := testKey(9), testKey(5)
-	u.check(kit.Save(kit.DefaultDir("", os.Getenv), kit.Config{BasePublishers: []string{stmt.KeyOf(trusted).String()}}))
+	must(u.t, kit.Save(kit.DefaultDir("", os.Getenv), kit.Config{BasePublishers: []string{stmt.KeyOf(trusted).String()}}))
 	for name, key := range map[string][]byte{"ours:1": trusted, "node:22": trusted, "traefik:3": member} {
 		_, err := u.daemon.Submit(t.Context(), imagetest.Must(stmt.SignBase(key, testNet, stmt.BaseBody{Name: name, CID: somePack}, 1, 1)))
-		u.check(err)
+		must(u.t, err)
 	}
 	u.write("Formfile", "NAME a\nFROM ours:2")
 	u.expect(api.ExitNotFound, "did you mean ours:1?", "pack build")
@@ -49,7 +49,7 @@ func TestFromIsABaseOnlyByATrustedPublisher(t *testing.T) {
 	a, _, talk := u.app()
 	w := u.shelf()
 	defer w.close()
-	u.check(w.s.SetName("mongo:7", w.base, nil))
+	must(u.t, w.s.SetName("mongo:7", w.base, nil))
 	for from, isImage := range map[string]bool{"debian:12": false, "mongo:7": false, "ours:1": false, "node:22": true, "traefik:3": true, "rare:1": true} {
 		u.push("library/"+from, "1")
 		u.write("Formfile", "NAME a\nFROM "+from)
@@ -70,7 +70,7 @@ func TestFromIsABaseOnlyByATrustedPublisher(t *testing.T) {
 func TestShipFromAnImage(t *testing.T) {
 	u := newBuildingShipper(t)
 	u.push("acme/web:1", "1")
-	u.check(imagetest.Save("web.tar", "web:1", serverImage("1")))
+	must(u.t, imagetest.Save("web.tar", "web:1", serverImage("1")))
 	u.write("Dockerfile", "FROM acme/web:1")
 	for _, from := range []string{"acme/web:1", "./web.tar", "./Dockerfile"} {
 		u.write("Formfile", "NAME shop\nFROM "+from+"\nMEM 1G\nEXPOSE $PORT public\nENV PATH=/app:$PATH")

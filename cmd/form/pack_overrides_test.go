@@ -20,9 +20,7 @@ func TestCommandFlagGetsAShellOnlyIfItNeedsOne(t *testing.T) {
 		}
 		var o overrides
 		var cfg store.RunConfig
-		if err := o.add("command", text); err != nil {
-			t.Fatal(err)
-		}
+		must(t, o.add("command", text))
 		if _, err := o.apply(&cfg); err != nil || !slices.Equal(cfg.Entrypoint, want) {
 			t.Errorf("%s: %q, %v", text, cfg.Entrypoint, err)
 		}
@@ -43,9 +41,7 @@ func TestCommandFlagIsNotLostInAShellEntrypoint(t *testing.T) {
 func TestBuildSecretsAreReadAsDockerReadsThem(t *testing.T) {
 	t.Chdir(t.TempDir())
 	t.Setenv("token", "variable")
-	if err := os.WriteFile("token", []byte("file\n"), 0o600); err != nil {
-		t.Fatal(err)
-	}
+	must(t, os.WriteFile("token", []byte("file\n"), 0o600))
 	for arg, want := range map[string]string{
 		"id=token": "variable", "env=token,id=token": "variable", "type=env,id=token,src=token": "variable",
 		"id=token,src=token": "file\n", "type=file,id=token": "file\n",

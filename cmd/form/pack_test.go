@@ -38,9 +38,7 @@ func (l *wordListener) Write(p []byte) (int, error) {
 func TestFormWaitsForALockedStore(t *testing.T) {
 	h := newHome(t)
 	s, err := store.Open(store.Config{Dir: kit.DefaultDir("", os.Getenv).Store()})
-	if err != nil {
-		t.Fatal(err)
-	}
+	must(t, err)
 	if code, _, talk := h.form("pack", "ls", "--timeout", "100ms"); code != api.ExitTimeout || !strings.Contains(talk, "another form") {
 		t.Errorf("no time to wait: exit %d, %q", code, talk)
 	}
@@ -53,9 +51,7 @@ func TestFormWaitsForALockedStore(t *testing.T) {
 	case code := <-done:
 		t.Fatalf("exit %d before the store was free: %q", code, talk.b.String())
 	}
-	if err := s.Close(); err != nil {
-		t.Fatal(err)
-	}
+	must(t, s.Close())
 	if code := <-done; code != api.ExitOK || out.String() != "[]\n" {
 		t.Errorf("after the other: exit %d, %q, %q", code, out.String(), talk.b.String())
 	}
@@ -99,9 +95,7 @@ func TestInspectJSON(t *testing.T) {
 		}
 	}
 	b, err := json.Marshal(newPackJSON(id, full))
-	if err != nil {
-		t.Fatal(err)
-	}
+	must(t, err)
 	for _, want := range []string{
 		`"author":"` + author.String() + `"`, `"interval_seconds":1.5`, `"timeout_seconds":2`, `"layers":[]`, `"env":[]`,
 		`"ssh_authorized_keys":[]`, `"password_hash":"[redacted]"`, `"cid":"` + somePack + `"`,

@@ -25,10 +25,7 @@ It also warns about files that a Formfile copies but that do not exist yet. It l
 next to the Formfile, or in DIR if you use -f.`,
 		Args: argsBetween(0, 1, "at most one FILE"),
 		RunE: func(_ *cobra.Command, args []string) error {
-			name := "."
-			if len(args) == 1 {
-				name = args[0]
-			}
+			name := argOr(args, 0, ".")
 			info, err := os.Stat(name)
 			isDir := err == nil && info.IsDir()
 			switch {

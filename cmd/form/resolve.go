@@ -317,8 +317,6 @@ func (a *app) tryReplicas(i api.Instance, h instanceRef, f func(api.Replica) err
 	return first
 }
 
-func short(k stmt.Key) string { return k.Short() }
-
 // statusText is the exact output of `form manage get status`. Scripts depend on it.
 func statusText(i api.Instance) string {
 	if i.Status == api.StatusFailure {

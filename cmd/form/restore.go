@@ -160,7 +160,7 @@ func (a *app) importBackupPack(ctx context.Context, b *backup.File) error {
 
 // prepareRestoreTarget ships an instance to receive the volumes. If one exists, it asks for
 // confirmation instead.
-func (a *app) prepareRestoreTarget(ctx context.Context, m backup.Manifest, h instanceRef, wish restoreOptions) (err error) {
+func (a *app) prepareRestoreTarget(ctx context.Context, m backup.Manifest, h instanceRef, opts restoreOptions) (err error) {
 	c, err := a.connect(ctx, nil)
 	if err != nil {
 		return err
@@ -170,12 +170,12 @@ func (a *app) prepareRestoreTarget(ctx context.Context, m backup.Manifest, h ins
 	_, waits := pendingRestoreOf(i)
 	switch {
 	case err == nil && waits: // the command was interrupted
-		return a.shipWithoutVolumes(ctx, i.Pack, shipOptions{name: i.Name}, pendingRestore{command: wish.command})
+		return a.shipWithoutVolumes(ctx, i.Pack, shipOptions{name: i.Name}, pendingRestore{command: opts.command})
 	case err == nil:
 		if err := a.checkVolumesMatch(ctx, i, m.Pack); err != nil {
 			return err
 		}
-		ok, err := a.confirm(ctx, fmt.Sprintf("Replace the volumes of %s with the backup from %s?", i.Name, m.Made.Local().Format(time.DateTime)), "Replace", "Keep", wish.yes)
+		ok, err := a.confirm(ctx, fmt.Sprintf("Replace the volumes of %s with the backup from %s?", i.Name, m.Made.Local().Format(time.DateTime)), "Replace", "Keep", opts.yes)
 		if err == nil && !ok {
 			err = cli.ExitStatus(api.ExitOK)
 		}
@@ -185,17 +185,17 @@ func (a *app) prepareRestoreTarget(ctx context.Context, m backup.Manifest, h ins
 	}
 	o := shipOptions{name: h.name, replicas: m.Replicas}
 	for k, v := range m.Env {
-		if !slices.ContainsFunc(wish.env, func(w string) bool { return w == k+"-" || strings.HasPrefix(w, k+"=") }) {
+		if !slices.ContainsFunc(opts.env, func(w string) bool { return w == k+"-" || strings.HasPrefix(w, k+"=") }) {
 			o.env = append(o.env, k+"="+v)
 		}
 	}
-	for _, w := range wish.env {
+	for _, w := range opts.env {
 		if strings.Contains(w, "=") {
 			o.env = append(o.env, w)
 		}
 	}
 	slices.Sort(o.env)
-	return a.shipWithoutVolumes(ctx, m.Pack, o, pendingRestore{command: wish.command})
+	return a.shipWithoutVolumes(ctx, m.Pack, o, pendingRestore{command: opts.command})
 }
 
 // shipWithoutVolumes ships a pack whose app starts only after markVolumesFilled, and waits until
@@ -259,11 +259,11 @@ func (a *app) restoreVolumes(ctx context.Context, c *swarm.Conn, i api.Instance,
 	if ctx.Err() != nil {
 		return fmt.Errorf("the volumes of %s are unchanged: %w", i.Name, ctx.Err())
 	}
-	short, cancel := uninterruptible(ctx)
+	signCtx, cancel := uninterruptible(ctx)
 	defer cancel()
 	if err == nil && made != "" {
-		if err = a.requestCheckpoint(short, c, i, r, api.CheckpointRequest{Verb: api.CheckpointReturn, Name: made}); err != nil {
-			err = errors.Join(err, a.requestCheckpoint(short, c, i, r, api.CheckpointRequest{Verb: api.CheckpointDrop, Name: made}))
+		if err = a.requestCheckpoint(signCtx, c, i, r, api.CheckpointRequest{Verb: api.CheckpointReturn, Name: made}); err != nil {
+			err = errors.Join(err, a.requestCheckpoint(signCtx, c, i, r, api.CheckpointRequest{Verb: api.CheckpointDrop, Name: made}))
 		}
 	}
 	if err != nil {
@@ -271,7 +271,7 @@ func (a *app) restoreVolumes(ctx context.Context, c *swarm.Conn, i api.Instance,
 			Hint("to check their sizes: form manage disk ls %s", i.Name)
 	}
 	task.Done()
-	if err := a.signChange(short, c, i, markVolumesFilled); err != nil {
+	if err := a.signChange(signCtx, c, i, markVolumesFilled); err != nil {
 		return cli.Errorf(a.exitCode(err), "restart %s with its new volumes: %w", i.Name, err).Hint("run the same command again")
 	}
 	if err := a.waitUntilReady(ctx, c, i.ID, i.Pack, true); err != nil {

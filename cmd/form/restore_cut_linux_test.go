@@ -47,7 +47,7 @@ func atEachCut(t *testing.T, command string, prepare, check func(*dataHome)) {
 // rerun repeats a command, after the node has forgotten a restore that no restart followed.
 func (h *dataHome) rerun(command string) {
 	for _, vm := range h.vms.List() {
-		h.must(h.vms.ReturnTo(vm.ID, ""))
+		must(h.t, h.vms.ReturnTo(vm.ID, ""))
 	}
 	h.succeeds(strings.Fields(command)...)
 }
@@ -82,7 +82,7 @@ func TestCommandsSurviveACutAtEachStep(t *testing.T) {
 			h.rerun(command)
 			h.hasRows("web", 5)
 			list, err := h.vms.Checkpoints(plan.VMID(h.named("web").ID, 0))
-			h.must(err)
+			must(h.t, err)
 			for _, c := range list {
 				if strings.HasPrefix(c.Name, "before-") {
 					h.succeeds("checkpoint", "restore", "web", c.Name, "-y")

@@ -98,16 +98,16 @@ func (a *app) runRestoreDeleted(ctx context.Context, arg, name string) error {
 		if err := requirePending(i); err != nil {
 			return err
 		}
-		short, cancel := uninterruptible(ctx)
+		signCtx, cancel := uninterruptible(ctx)
 		defer cancel()
 		where := ""
 		for _, r := range i.Replicas {
-			if err := a.requestCheckpoint(short, c, i, r, api.CheckpointRequest{Verb: api.CheckpointInherit, Name: by.source}); err != nil {
+			if err := a.requestCheckpoint(signCtx, c, i, r, api.CheckpointRequest{Verb: api.CheckpointInherit, Name: by.source}); err != nil {
 				return err
 			}
 			where = a.nodeName(r.Node)
 		}
-		err := a.signChange(short, c, i, func(s *crdt.Spec) {
+		err := a.signChange(signCtx, c, i, func(s *crdt.Spec) {
 			markVolumesFilled(s)
 			s.Operators = nil // the volumes keep the replica on that node
 		})

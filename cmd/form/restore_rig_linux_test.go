@@ -42,13 +42,6 @@ type dataHome struct {
 	whenRead func() // called once, while a guest's changes are read
 }
 
-func (h *dataHome) must(err error) {
-	h.t.Helper()
-	if err != nil {
-		h.t.Fatal(err)
-	}
-}
-
 func (h *dataHome) succeeds(args ...string) string {
 	h.t.Helper()
 	code, out, talk := h.form(args...)
@@ -62,10 +55,10 @@ func newDataHome(t *testing.T, shipFlags ...string) *dataHome {
 	h := &dataHome{home: newHome(t)}
 	var err error
 	h.vms, err = fogvm.New(fogvm.Config{Dir: filepath.Join(h.dir, "vms"), Driver: fogvm.DriverFake, Logger: slog.New(slog.DiscardHandler)})
-	h.must(err)
+	must(h.t, err)
 	ended := make(chan error, 1)
 	go func() { ended <- h.vms.Run(t.Context()) }()
-	t.Cleanup(func() { h.must(<-ended) })
+	t.Cleanup(func() { must(h.t, <-ended) })
 	d := h.daemon
 	d.word = api.StatusSuccess
 	d.onSubmit = func(raws ...[]byte) (ids []stmt.ID, err error) {
@@ -82,7 +75,7 @@ func newDataHome(t *testing.T, shipFlags ...string) *dataHome {
 		n.Handle(api.ProtoVolumes, h.serveVolumes)
 		n.Handle(api.ProtoExec, h.serveChanges)
 	})
-	h.must(d.SetNode(t.Context(), crdt.Node{Addrs: d.addrs}))
+	must(h.t, d.SetNode(t.Context(), crdt.Node{Addrs: d.addrs}))
 	w := h.shelf()
 	h.pack = w.pack("one", "a", func(r *store.Root) { r.Run.Volumes = []settings.Volume{{Path: "/data", Bytes: 1 << 30}} })
 	w.close()
@@ -242,7 +235,7 @@ func (h *dataHome) serveChanges(_ context.Context, _ peer.ID, c net.Conn) {
 // table opens the volumes of an instance. Each row is a byte, four to a block.
 func (h *dataHome) table(name string) *os.File {
 	f, err := os.OpenFile(filepath.Join(h.dir, "vms", ".volumes", plan.VMID(h.named(name).ID, 0), "disk.raw"), os.O_RDWR, 0)
-	h.must(err)
+	must(h.t, err)
 	return f
 }
 
@@ -250,16 +243,16 @@ func (h *dataHome) insert(upTo int64) {
 	f := h.table("web")
 	for i := range upTo {
 		_, err := f.WriteAt([]byte{'r'}, i<<14)
-		h.must(err)
+		must(h.t, err)
 	}
-	h.must(f.Close())
+	must(h.t, f.Close())
 }
 
 func (h *dataHome) hasRows(name string, want ...int) {
 	h.t.Helper()
 	f := h.table(name)
 	data, err := io.ReadAll(io.LimitReader(f, 1<<20))
-	h.must(errors.Join(err, f.Close()))
+	must(h.t, errors.Join(err, f.Close()))
 	if n := bytes.Count(data, []byte{'r'}); !slices.Contains(want, n) {
 		h.t.Errorf("%s has %d rows, want %v", name, n, want)
 	}

@@ -24,9 +24,7 @@ func TestInterruptedRestoreResumes(t *testing.T) {
 	pack := w.pack("one", "a", func(r *store.Root) { r.Run.Volumes = []storerun.Volume{{Path: "/data", Bytes: 1 << 30}} })
 	w.close()
 	ctx := context.Background()
-	if err := h.daemon.SetNode(ctx, crdt.Node{Holds: []string{pack}, Addrs: h.daemon.addrs}); err != nil {
-		t.Fatal(err)
-	}
+	must(t, h.daemon.SetNode(ctx, crdt.Node{Holds: []string{pack}, Addrs: h.daemon.addrs}))
 	h.daemon.left = []api.LeftVolumes{{ID: "gone-0", Name: "db", Pack: pack}}
 	// The node runs the instance, and the user's machine loses power before the last step.
 	h.daemon.status = func(v *crdt.View, s crdt.Spec) (string, string) {

@@ -47,8 +47,7 @@ of that release, if the node still has it. Their current content becomes a check
 			return a.runRollback(cmd.Context(), args[0], back, wait, volumes)
 		},
 	}
-	c.Flags().StringVar(&wait, "wait", "", "stay until it is ready; --wait=all: until every replica is")
-	c.Flags().Lookup("wait").NoOptDefVal = waitReady
+	(*waitFlag)(&wait).addFlag(c.Flags())
 	c.Flags().BoolVar(&volumes, "volumes", false, "roll back the volumes too")
 	return c
 }
@@ -84,7 +83,7 @@ func (a *app) runRollback(ctx context.Context, arg string, back int, wait string
 	case back <= len(parents):
 		pack = parents[back-1]
 	default:
-		return cli.Errorf(api.ExitNotFound, "%s has no disk from %d releases ago", i.Name, back).
+		return cli.Errorf(api.ExitNotFound, "%s has no disk from %s ago", i.Name, countText(back, "release")).
 			Hint("to list the disks: form manage disk ls %s", i.Name).
 			Hint("to run an earlier pack with empty disks, add its CID to: form manage update %s --new-disk", i.Name)
 	}

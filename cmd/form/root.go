@@ -116,13 +116,17 @@ func argsBetween(low, high int, what string) cobra.PositionalArgs {
 		if len(args) >= low && (high < 0 || len(args) <= high) {
 			return nil
 		}
-		want := what
-		if want == "" {
-			want = "no arguments"
-		}
-		return cli.Errorf(api.ExitUsage, "%s takes %s; %d given", cmd.CommandPath(), want, len(args)).
+		return cli.Errorf(api.ExitUsage, "%s takes %s; %d given", cmd.CommandPath(), what, len(args)).
 			Hint("usage: %s", cmd.UseLine())
 	}
 }
 
-func noArgs() cobra.PositionalArgs { return argsBetween(0, 0, "") }
+func noArgs() cobra.PositionalArgs { return argsBetween(0, 0, "no arguments") }
+
+// argOr returns args[n], or fallback if that optional argument is missing.
+func argOr(args []string, n int, fallback string) string {
+	if n < len(args) {
+		return args[n]
+	}
+	return fallback
+}

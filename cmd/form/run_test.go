@@ -60,9 +60,7 @@ func newTaskHome(t *testing.T) *taskHome {
 		return ids, errors.Join(err, d.SetClaims(t.Context(), claims))
 	}
 	d.listen(t, func(n *p2p.Node) { n.Handle(api.ProtoExec, h.serveExec) })
-	if err := d.SetNode(t.Context(), crdt.Node{Addrs: d.addrs}); err != nil {
-		t.Fatal(err)
-	}
+	must(t, d.SetNode(t.Context(), crdt.Node{Addrs: d.addrs}))
 	h.web = h.addInstance(crdt.Spec{Name: "web", Replicas: 2, Phase: crdt.PhaseStopped, DiskBytes: 500 << 30, Expose: []string{"80/tcp"},
 		Env: map[string]string{"MODE": "live"}, Labels: map[string]string{plan.VolumesLabel: plan.VolumesKept, "disk": "ssd"}})
 	if code, _, talk := h.formWithStdin(hunter, "secret", "set", "web", "DB", "--env"); code != 0 {
@@ -181,13 +179,9 @@ func TestManyTasksReuseAnInstance(t *testing.T) {
 
 	// Another form changes the idle instance at the same moment.
 	au, err := crdt.NewAuthor(h.owner, testNet, h.daemon.OwnerStatements(stmt.KeyOf(h.owner)))
-	if err != nil {
-		t.Fatal(err)
-	}
+	must(t, err)
 	raws, err := au.Set(id, func(s *crdt.Spec) { s.Env["RIVAL"] = "1" })
-	if err != nil {
-		t.Fatal(err)
-	}
+	must(t, err)
 	h.mu.Lock()
 	h.rival = func() {
 		if _, err := h.daemon.Replica.Submit(t.Context(), raws...); err != nil && !errors.Is(err, crdt.ErrStale) {

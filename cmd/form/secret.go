@@ -8,7 +8,6 @@ import (
 	"errors"
 	"fmt"
 	"io"
-	"os"
 	"slices"
 	"strings"
 	"time"
@@ -39,16 +38,16 @@ type secretOptions struct {
 	env      bool
 	envGiven bool
 	file     string
-	ship     bool // the secret comes from a flag of form ship
+	instance string // for hints; "" if the secret comes from a flag of form ship
 }
 
 // inputHints returns the command that reads key's value from standard input, and the flag that
 // reads it from a file.
 func (o secretOptions) inputHints(key string) (command, flag string) {
-	if o.ship {
+	if o.instance == "" {
 		return "form ship --secret " + key, "--secret " + key + "=FILE"
 	}
-	return "form secret set INSTANCE " + key, "--from-file FILE"
+	return "form secret set " + o.instance + " " + key, "--from-file FILE"
 }
 
 func newSecretSetCommand(a *app) *cobra.Command {
@@ -65,7 +64,7 @@ next starts, for example after form manage restart.`,
   form secret set web tls.key --from-file tls.key`,
 		Args: argsBetween(2, 2, "an INSTANCE and a KEY; the value comes on standard input"),
 		RunE: func(cmd *cobra.Command, args []string) error {
-			o.envGiven = cmd.Flags().Changed("env")
+			o.instance, o.envGiven = args[0], cmd.Flags().Changed("env")
 			for i, arg := range args {
 				// The text after = may be the secret, so do not print it.
 				if key, _, both := strings.Cut(arg, "="); both {
@@ -124,17 +123,10 @@ replicas now.`,
 					return err
 				}
 				p.warnNoRecipients()
-				return a.answerChange(p.inst, fmt.Sprintf("%d of %d secrets encrypted anew, to %s", n, len(p.author.Secrets(p.inst.ID)), nodes(len(p.nodes))))
+				return a.answerChange(p.inst, fmt.Sprintf("%d of %d secrets encrypted anew, to %s", n, len(p.author.Secrets(p.inst.ID)), countText(len(p.nodes), "node")))
 			})
 		},
 	}
-}
-
-func nodes(n int) string {
-	if n == 1 {
-		return "1 node"
-	}
-	return fmt.Sprintf("%d nodes", n)
 }
 
 func checkSecret(key string, value []byte, env bool) error {
@@ -155,12 +147,7 @@ func checkSecret(key string, value []byte, env bool) error {
 // readSecretValue never takes the value from an argument, which other users could see.
 func (a *app) readSecretValue(key string, o secretOptions) ([]byte, error) {
 	if o.file != "" {
-		f, err := os.Open(o.file)
-		if err != nil {
-			return nil, err
-		}
-		defer f.Close()
-		return io.ReadAll(io.LimitReader(f, crdt.MaxSecretValue+1))
+		return readFileStart(o.file, crdt.MaxSecretValue+1)
 	}
 	command, flag := o.inputHints(key)
 	if cli.IsTerminal(a.stdin) {
@@ -218,7 +205,7 @@ func (a *app) runSecretSet(ctx context.Context, instance, key string, o secretOp
 			return fmt.Errorf("%s is set, but the other secrets could not be re-encrypted: %w", key, err)
 		}
 		p.warnNoRecipients()
-		return a.answerChange(p.inst, fmt.Sprintf("secret %s is set, for %s", key, nodes(len(p.nodes))))
+		return a.answerChange(p.inst, fmt.Sprintf("secret %s is set, for %s", key, countText(len(p.nodes), "node")))
 	})
 }
 
@@ -243,7 +230,7 @@ func (a *app) runSecretLs(ctx context.Context, c *swarm.Conn, i api.Instance) er
 			if s.Env {
 				env = "yes"
 			}
-			rows = append(rows, []string{s.Name, s.SetAt.Format(time.RFC3339), nodes(len(s.Nodes)), env})
+			rows = append(rows, []string{s.Name, s.SetAt.Format(time.RFC3339), countText(len(s.Nodes), "node"), env})
 		}
 		cli.Table(w, []string{"NAME", "SET", "FOR", "ENV"}, rows)
 	})
@@ -359,11 +346,11 @@ func (p *secretWriter) sealSecret(name string, env bool, frame seal.Frame) ([][]
 
 // reencrypt encrypts again each secret whose recipients are out of date, except the one named skip.
 // It returns their number.
-func (p *secretWriter) reencrypt(ctx context.Context, but string) (n int, err error) {
+func (p *secretWriter) reencrypt(ctx context.Context, skip string) (n int, err error) {
 	want := slices.SortedFunc(slices.Values(p.nodes), stmt.Key.Compare)
 	var raws [][]byte
 	for _, c := range p.author.Secrets(p.inst.ID) {
-		if c.Name == but || slices.Equal(c.To, want) {
+		if c.Name == skip || slices.Equal(c.To, want) {
 			continue
 		}
 		frame, err := seal.Open(p.key, c.Box, c.Sum)
@@ -409,8 +396,8 @@ func (p *secretWriter) warnNoRecipients() {
 
 // resyncSecrets re-encrypts an instance's secrets if reason, from its status, shows that it waits
 // for them. It reports whether it encrypted any.
-func (a *app) resyncSecrets(ctx context.Context, c *swarm.Conn, i api.Instance, said string) (bool, error) {
-	if !strings.Contains(said, crdt.AwaitsSecrets) {
+func (a *app) resyncSecrets(ctx context.Context, c *swarm.Conn, i api.Instance, reason string) (bool, error) {
+	if !strings.Contains(reason, crdt.AwaitsSecrets) {
 		return false, nil
 	}
 	p, err := a.newSecretWriter(ctx, c, i)
@@ -422,7 +409,7 @@ func (a *app) resyncSecrets(ctx context.Context, c *swarm.Conn, i api.Instance, 
 		return false, errors.Join(errors.New("encrypt its secrets for the nodes that run it now"), err)
 	}
 	if n > 0 {
-		a.p.Note("encrypted %d secrets of %s for its current %s", n, i.Name, nodes(len(p.nodes)))
+		a.p.Note("encrypted %d secrets of %s for its current %s", n, i.Name, countText(len(p.nodes), "node"))
 	}
 	return n > 0, nil
 }

@@ -22,14 +22,10 @@ import (
 func (h *home) addClaim(node ed25519.PrivateKey, id string, slot int, phase crdt.ClaimPhase) {
 	h.t.Helper()
 	r, err := crdt.Open(crdt.ReplicaConfig{Dir: h.t.TempDir(), Key: node, Network: testNet, Engine: crdt.NewModel()})
-	if err != nil {
-		h.t.Fatal(err)
-	}
+	must(h.t, err)
 	defer r.Close()
 	claims := []crdt.Claim{{Instance: id, Owner: stmt.KeyOf(h.owner), Slot: slot, Phase: phase, Ready: phase == crdt.ClaimRunning}}
-	if err := r.SetClaims(context.Background(), claims); err != nil {
-		h.t.Fatal(err)
-	}
+	must(h.t, r.SetClaims(context.Background(), claims))
 	for _, raw := range r.ClaimStatements(id) {
 		if _, err := h.daemon.Submit(context.Background(), raw); err != nil {
 			h.t.Fatal(err)
@@ -95,9 +91,7 @@ func TestSecrets(t *testing.T) {
 	ok("web: 0 of 1 secrets encrypted anew", "", "secret", "sync", "web")
 	h.addClaim(testKey(3), id, 1, crdt.ClaimLaunching)
 	file := filepath.Join(h.dir, "key.pem")
-	if err := os.WriteFile(file, []byte("line\n"+hunter+"\n"), 0o600); err != nil {
-		t.Fatal(err)
-	}
+	must(t, os.WriteFile(file, []byte("line\n"+hunter+"\n"), 0o600))
 	ok("web: secret tls.key is set, for 2 nodes", "", "secret", "set", "web", "tls.key", "--from-file", file)
 	if got := secretReaders(t, h.secret(id, "tls.key"), "line\n"+hunter+"\n", 1, 2, 3, 4); string(got) != "\x01\x02\x03" {
 		t.Errorf("readers of a file %v", got)
@@ -137,9 +131,7 @@ func TestSecretsRefused(t *testing.T) {
 	h := newHome(t)
 	h.addInstance(crdt.Spec{Name: "web", Replicas: 1})
 	big := filepath.Join(h.dir, "big")
-	if err := os.WriteFile(big, make([]byte, crdt.MaxSecretValue+1), 0o600); err != nil {
-		t.Fatal(err)
-	}
+	must(t, os.WriteFile(big, make([]byte, crdt.MaxSecretValue+1), 0o600))
 	for _, tc := range []struct {
 		stdin, args string
 		code        int

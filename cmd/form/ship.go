@@ -67,8 +67,7 @@ func (o *shipOptions) addFlags(f *pflag.FlagSet) {
 	f.BoolVar(&o.keepDisk, "keep-disk", false, "keep the replicas' disks even if the pack's files changed; unsafe if the pack contains a database's initial data")
 	f.BoolVar(&o.newDisk, "new-disk", false, "start with empty disks; the current ones can be restored for a week, with their pack")
 	f.BoolVar(&o.reset, "reset", false, "drop --memory, --volume, --command and similar flags of earlier ships, which an update otherwise keeps")
-	f.StringVar(&o.wait, "wait", "", "wait until the instance is ready; --wait=all waits for every replica")
-	f.Lookup("wait").NoOptDefVal = waitReady
+	(*waitFlag)(&o.wait).addFlag(f)
 	f.DurationVar(&o.hold, "hold", defaultHold, "how long to wait for enough peers to store the pack")
 	f.StringArrayVar(&o.sshKeys, "ssh-key", nil, "SSH public key, or file of keys, that may log in besides the kit's; replaces those of earlier ships (repeatable)")
 	f.StringArrayVarP(&o.env, "env", "e", nil, "variable for the entrypoint: K=V to set it, K- to remove it; members can read it, so no secrets (repeatable)")
@@ -121,10 +120,7 @@ from the command line.`,
   form pack ship bafyrei... --name canary --env MODE=canary`,
 		Args: argsBetween(0, 1, "at most one CID, DIR or IMAGE"),
 		RunE: func(cmd *cobra.Command, args []string) error {
-			arg := "."
-			if len(args) == 1 {
-				arg = args[0]
-			}
+			arg := argOr(args, 0, ".")
 			o.given = cmd.Flags().Changed
 			a.flags.peers = append(a.flags.peers, o.to...)
 			return a.runShip(cmd.Context(), arg, o)
@@ -320,10 +316,7 @@ func (a *app) signShip(ctx context.Context, c *swarm.Conn, id cid.Cid, root *sto
 }
 
 func (o *shipOptions) instanceNameFor(root *store.Root) string {
-	if o.name != "" {
-		return o.name
-	}
-	return root.Name
+	return cmp.Or(o.name, root.Name)
 }
 
 // findUpdateTarget returns the ID of the instance that a ship updates, or "" if there is none.

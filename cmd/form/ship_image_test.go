@@ -37,24 +37,17 @@ func newShipper(t *testing.T, registry *imagetest.Registry) *shipper {
 	u.daemon.word = api.StatusSuccess
 	w := u.shelf()
 	defer w.close()
-	u.check(w.s.SetName(formfile.DefaultFrom, w.base, nil))
+	must(u.t, w.s.SetName(formfile.DefaultFrom, w.base, nil))
 	t.Setenv(mirrorsVariable, "*="+registry.Host)
 	t.Setenv("DOCKER_CONFIG", u.dir)
 	t.Chdir(t.TempDir())
 	return u
 }
 
-func (u *shipper) check(err error) {
-	u.t.Helper()
-	if err != nil {
-		u.t.Fatal(err)
-	}
-}
-
 func (u *shipper) write(name, text string) {
 	u.t.Helper()
-	u.check(os.MkdirAll(filepath.Dir(name), 0o755))
-	u.check(os.WriteFile(name, []byte(text), 0o644))
+	must(u.t, os.MkdirAll(filepath.Dir(name), 0o755))
+	must(u.t, os.WriteFile(name, []byte(text), 0o644))
 }
 
 func serverImage(release string) v1.Image {
@@ -70,7 +63,7 @@ func (u *shipper) push(tag, release string) string {
 	u.t.Helper()
 	img := serverImage(release)
 	_, err := u.registry.Push(tag, img)
-	u.check(err)
+	must(u.t, err)
 	return imagetest.Must(img.Digest()).String()
 }
 
@@ -89,7 +82,7 @@ func (u *shipper) packOf(instance string) *store.Root {
 	w := u.shelf()
 	defer w.close()
 	root, err := w.s.Pack(u.t.Context(), cid.MustParse(u.spec(instance).Pack))
-	u.check(err)
+	must(u.t, err)
 	return root
 }
 
@@ -127,7 +120,7 @@ func TestShipImageWithALogin(t *testing.T) {
 	u.push("acme/my_shop:1", "1")
 	line := "ship " + u.registry.Host + "/acme/my_shop:1"
 	u.expect(api.ExitNotAllowed, "docker login "+u.registry.Host, line)
-	u.check(u.registry.WriteLogin(u.dir))
+	must(u.t, u.registry.WriteLogin(u.dir))
 	if name := u.spec(u.expect(0, "", line)).Name; name != "my-shop" {
 		t.Errorf("named %s", name)
 	}
@@ -135,8 +128,8 @@ func TestShipImageWithALogin(t *testing.T) {
 
 func TestShipImageFiles(t *testing.T) {
 	u := newShipper(t, imagetest.NewRegistry())
-	u.check(imagetest.Save("saved", "acme/shop:1", serverImage("1")))
-	u.check(imagetest.Must(layout.Write("My Layout", empty.Index)).AppendImage(serverImage("1")))
+	must(u.t, imagetest.Save("saved", "acme/shop:1", serverImage("1")))
+	must(u.t, imagetest.Must(layout.Write("My Layout", empty.Index)).AppendImage(serverImage("1")))
 	for arg, want := range map[string]string{"saved": "shop", "My Layout": "my-layout"} {
 		if name := u.spec(u.expect(0, "sha256:", "ship", arg)).Name; name != want {
 			t.Errorf("%s is named %s", arg, name)

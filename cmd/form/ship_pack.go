@@ -125,7 +125,7 @@ func (a *app) findRoot(ctx context.Context, c *swarm.Conn, s *store.Store, pack 
 // it.
 func (a *app) warnLostSettings(name string, present, next *store.Root, o shipOptions) {
 	if left := missingFrom(pathsOf(present.Run.Volumes), pathsOf(next.Run.Volumes)); len(left) > 0 {
-		a.p.Warn("%s no longer has VOLUME %s; the data stays on its node, but the app cannot see it\nhint: to get it back, name the folder again in the Formfile or with --volume", name, strings.Join(left, " nor "))
+		a.p.Warn("%s no longer has VOLUME %s; the data stays on its node, but the app cannot see it\nhint: to get it back, name the folder again in the Formfile or with --volume", name, strings.Join(left, ", "))
 	}
 	if o.reset {
 		return

@@ -71,7 +71,7 @@ func (a *app) readSecrets(o secretFlags) ([]shipSecret, error) {
 	}
 	for i := range out {
 		c := &out[i]
-		value, err := a.readSecretValue(c.name, secretOptions{file: files[i], ship: true})
+		value, err := a.readSecretValue(c.name, secretOptions{file: files[i]})
 		if err == nil {
 			err = checkSecret(c.name, value, c.env)
 		}

@@ -21,9 +21,7 @@ func TestShipWithSecrets(t *testing.T) {
 	h.daemon.listen(t)
 	pack := putPack(t, kit.DefaultDir("", os.Getenv).Store(), h.owner).String()
 	file := filepath.Join(h.dir, "tls.key")
-	if err := os.WriteFile(file, []byte("line\n"+hunter+"\n"), 0o600); err != nil {
-		t.Fatal(err)
-	}
+	must(t, os.WriteFile(file, []byte("line\n"+hunter+"\n"), 0o600))
 	// A node claims the replica as soon as the instance exists. The secrets must exist by then.
 	var taken atomic.Bool
 	var first []crdt.Secret
@@ -62,9 +60,7 @@ func TestShipWithSecrets(t *testing.T) {
 	if again != id || !strings.Contains(said, "runs exactly this already") || h.secret(id, "tls.key").Sum != sum {
 		t.Errorf("the same once more: %s, %q", again, said)
 	}
-	if err := os.WriteFile(file, []byte("other"), 0o600); err != nil {
-		t.Fatal(err)
-	}
+	must(t, os.WriteFile(file, []byte("other"), 0o600))
 	ship("--secret", "tls.key="+file)
 	if got := secretReaders(t, h.secret(id, "tls.key"), "other", 1, 2, 3); string(got) != "\x01\x02" {
 		t.Errorf("readers of the new value %v", got)
@@ -83,9 +79,7 @@ func TestShipWithSecrets(t *testing.T) {
 	}
 	before := restarts()
 	env := filepath.Join(h.dir, ".env")
-	if err := os.WriteFile(env, []byte("MODE=new\n"), 0o600); err != nil {
-		t.Fatal(err)
-	}
+	must(t, os.WriteFile(env, []byte("MODE=new\n"), 0o600))
 	_, said = ship("--env-file", env)
 	if restarts() != before+1 || !strings.Contains(said, "keeps variables that this ship does not name: DB\nhint: to remove one: form secret rm web DB") {
 		t.Errorf("%d restarts for a new variable, %q", restarts()-before, said)
@@ -101,9 +95,7 @@ func TestShipWarnsOfUndeliveredSecrets(t *testing.T) {
 	h.daemon.listen(t)
 	pack := putPack(t, kit.DefaultDir("", os.Getenv).Store(), h.owner).String()
 	h.daemon.wanted = 1
-	if err := h.daemon.SetNode(t.Context(), crdt.Node{Addrs: h.daemon.addrs, Holds: []string{pack}}); err != nil {
-		t.Fatal(err)
-	}
+	must(t, h.daemon.SetNode(t.Context(), crdt.Node{Addrs: h.daemon.addrs, Holds: []string{pack}}))
 	code, out, talk := h.formWithStdin(hunter, "ship", pack, "--secret", "DB", "--hold", "50ms")
 	if code != api.ExitOK || !strings.Contains(talk, "no node has been given its secrets") {
 		t.Fatalf("exit %d, %q, %q", code, out, talk)
@@ -124,9 +116,7 @@ func TestShipWarnsOfUndeliveredSecrets(t *testing.T) {
 func TestShipRefusesSecrets(t *testing.T) {
 	h := newHome(t)
 	big := filepath.Join(h.dir, "big")
-	if err := os.WriteFile(big, make([]byte, crdt.MaxSecretValue+1), 0o600); err != nil {
-		t.Fatal(err)
-	}
+	must(t, os.WriteFile(big, make([]byte, crdt.MaxSecretValue+1), 0o600))
 	var many []string
 	for i := range crdt.MaxSecrets + 1 {
 		many = append(many, fmt.Sprintf("--secret K%d=%s", i, big))

@@ -53,15 +53,11 @@ func TestServeUntilStored(t *testing.T) {
 			inst := h.addInstance(crdt.Spec{Name: "web", Replicas: 1})
 			if tc.pack != somePack {
 				a, c, _ := h.app()
-				if err := a.signChange(context.Background(), c, api.Instance{ID: inst, Owner: stmt.KeyOf(h.owner)}, func(s *crdt.Spec) { s.Pack = tc.pack }); err != nil {
-					t.Fatal(err)
-				}
+				must(t, a.signChange(context.Background(), c, api.Instance{ID: inst, Owner: stmt.KeyOf(h.owner)}, func(s *crdt.Spec) { s.Pack = tc.pack }))
 			}
 			if tc.holds {
 				n := crdt.Node{Holds: []string{somePack}}
-				if err := h.daemon.SetNode(context.Background(), n); err != nil {
-					t.Fatal(err)
-				}
+				must(t, h.daemon.SetNode(context.Background(), n))
 			}
 			a, c, talk := h.app()
 			limit := time.Minute
@@ -94,9 +90,7 @@ func TestServeUntilStoredKeepsTheLastReply(t *testing.T) {
 		}
 	}
 	a, c, talk := h.app()
-	if err := a.serveUntilStored(context.Background(), c, cid.MustParse(somePack), inst, nil, 3*pollInterval/2); err != nil {
-		t.Fatal(err)
-	}
+	must(t, a.serveUntilStored(context.Background(), c, cid.MustParse(somePack), inst, nil, 3*pollInterval/2))
 	if want := fmt.Sprintf("%s the pack, and 3 should", peersHoldText(0)); !strings.Contains(talk.String(), want) {
 		t.Errorf("says %q, want %q", talk, want)
 	}
@@ -123,12 +117,8 @@ func TestShipClosesTheStoreBeforeWaiting(t *testing.T) {
 		t.Fatalf("%v: %s", err, talk.b.String())
 	}
 	s, err := store.Open(store.Config{Dir: dir})
-	if err != nil {
-		t.Fatal(err)
-	}
-	if err := s.Close(); err != nil {
-		t.Fatal(err)
-	}
+	must(t, err)
+	must(t, s.Close())
 	cancel()
 	if err := <-done; !errors.Is(err, context.Canceled) {
 		t.Errorf("it had not waited any more: %v", err)
@@ -142,34 +132,24 @@ func TestShipClosesTheStoreBeforeWaiting(t *testing.T) {
 func putPack(t *testing.T, dir string, key ed25519.PrivateKey) cid.Cid {
 	t.Helper()
 	s, err := store.Open(store.Config{Dir: dir})
-	if err != nil {
-		t.Fatal(err)
-	}
+	must(t, err)
 	defer s.Close()
 	image := func(kind, format string) store.Entry {
 		path := filepath.Join(t.TempDir(), kind)
-		if err := os.WriteFile(path, bytes.Repeat([]byte(kind), 1000), 0o600); err != nil {
-			t.Fatal(err)
-		}
+		must(t, os.WriteFile(path, bytes.Repeat([]byte(kind), 1000), 0o600))
 		e, err := s.AddImage(context.Background(), path, kind, format)
-		if err != nil {
-			t.Fatal(err)
-		}
+		must(t, err)
 		return e
 	}
 	base, err := s.PutBase(context.Background(), store.Base{
 		Name: "test:1", Kernel: image("kernel", "vmlinuz"), Initrd: image("initrd", "cpio"),
 		Modules: image("modules", "squashfs"), Rootfs: image("rootfs", "squashfs"),
 	}, key)
-	if err != nil {
-		t.Fatal(err)
-	}
+	must(t, err)
 	id, err := s.PutPack(context.Background(), store.Root{
 		Name: "web", Base: base, Layers: []store.Entry{image("layer", "squashfs")},
 		Run: store.RunConfig{VCPU: 1, MemoryBytes: 256 << 20, DiskBytes: 1 << 30, Entrypoint: []string{"/bin/true"}},
 	}, key)
-	if err != nil {
-		t.Fatal(err)
-	}
+	must(t, err)
 	return id
 }

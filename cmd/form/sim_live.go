@@ -126,8 +126,8 @@ func playLive(ctx context.Context, p *scenario.Plan, span time.Duration) (*live.
 	c.Args[0] = os.Args[0]
 	c.Env = append(os.Environ(), "GOGC=400") // most allocations are short-lived
 	c.ExtraFiles = []*os.File{theirs}
-	var said bytes.Buffer
-	c.Stdout, c.Stderr = &said, &said
+	var output bytes.Buffer
+	c.Stdout, c.Stderr = &output, &output
 	in, err := c.StdinPipe()
 	if err == nil {
 		err = c.Start()
@@ -138,7 +138,7 @@ func playLive(ctx context.Context, p *scenario.Plan, span time.Duration) (*live.
 	defer context.AfterFunc(ctx, func() { _ = in.Close() })() // Wait closes it too
 	r, rerr := readLive(result)
 	if err = c.Wait(); err != nil {
-		return nil, fmt.Errorf("child process of tier live: %w: %s", err, said.Bytes()[max(0, said.Len()-4096):])
+		return nil, fmt.Errorf("child process of tier live: %w: %s", err, output.Bytes()[max(0, output.Len()-4096):])
 	}
 	if rerr != nil {
 		return nil, fmt.Errorf("child process of tier live: %w", rerr)

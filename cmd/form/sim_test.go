@@ -16,6 +16,7 @@ import (
 	"time"
 
 	"github.com/formthefog/formation/cmd/form/internal/cli"
+	"github.com/formthefog/formation/internal/golden"
 	"github.com/formthefog/formation/sim"
 	"github.com/formthefog/formation/sim/live"
 	"github.com/formthefog/formation/sim/proc"
@@ -64,27 +65,19 @@ func TestSimIsInterrupted(t *testing.T) {
 				t.Errorf("was told %d times to end", -ctx.left)
 			}
 			var r sim.Result
-			if err := json.Unmarshal(out.Bytes(), &r); err != nil {
-				t.Fatal(err)
-			}
+			must(t, json.Unmarshal(out.Bytes(), &r))
 			if r.Cut != c.cut || len(r.Bad) > 0 {
 				t.Errorf("cut %v, bad %v", r.Cut, r.Bad)
 			}
 			raw, err := os.ReadFile(lines)
-			if err != nil {
-				t.Fatal(err)
-			}
+			must(t, err)
 			rec, err := record.Read(bytes.NewReader(raw))
-			if err != nil {
-				t.Fatal(err)
-			}
+			must(t, err)
 			if end := rec.Lines[len(rec.Lines)-1].End; end.Cut != c.cut || end.Hash != r.Hash {
 				t.Errorf("its recording ends with %+v", end)
 			}
 			page, err := os.ReadFile(html)
-			if err != nil {
-				t.Fatal(err)
-			}
+			must(t, err)
 			if strings.Contains(string(page), "The run was cut short") != c.cut || !strings.HasSuffix(strings.TrimSpace(string(page)), "</script>") {
 				t.Error("its page does not say so, or has no end")
 			}
@@ -107,9 +100,7 @@ schedule: [{at: 1s, do: bounce, node: up, for: 5s}]
 until: 2000h
 expect: {settle: 1m}
 `
-	if err := os.WriteFile(file, []byte(days), 0o600); err != nil {
-		t.Fatal(err)
-	}
+	must(t, os.WriteFile(file, []byte(days), 0o600))
 	ctx, cancel := context.WithTimeout(t.Context(), 2*time.Minute)
 	defer cancel()
 	form := exec.CommandContext(ctx, "form", "sim", "replay", file, "--seed", "1", "--tier", "live", "--json", "--jsonl", lines)
@@ -119,20 +110,14 @@ expect: {settle: 1m}
 	if err == nil {
 		err = form.Start()
 	}
-	if err != nil {
-		t.Fatal(err)
-	}
+	must(t, err)
 	said := bufio.NewReader(talk)
 	if line, err := said.ReadString('\n'); err != nil || !strings.Contains(line, "step 0 at 1s: bounce") {
 		t.Fatalf("says %q, %v", line, err)
 	}
-	if err := form.Process.Signal(os.Interrupt); err != nil {
-		t.Fatal(err)
-	}
+	must(t, form.Process.Signal(os.Interrupt))
 	rest, err := io.ReadAll(said)
-	if err != nil {
-		t.Fatal(err)
-	}
+	must(t, err)
 	if err := form.Wait(); form.ProcessState.ExitCode() != 1 || !bytes.HasSuffix(rest, []byte("error: interrupted\n")) {
 		t.Fatalf("%v: %s", err, rest)
 	}
@@ -141,9 +126,7 @@ expect: {settle: 1m}
 		t.Errorf("%v: cut %v, bad %v", err, r.Cut, r.Bad)
 	}
 	raw, err := os.ReadFile(lines)
-	if err != nil {
-		t.Fatal(err)
-	}
+	must(t, err)
 	rec, err := record.Read(bytes.NewReader(raw))
 	if err != nil || !rec.Lines[len(rec.Lines)-1].End.Cut {
 		t.Errorf("%v: its recording does not say that it was cut short", err)
@@ -201,23 +184,12 @@ func TestTiersAreDocumented(t *testing.T) {
 	}
 	const file = "../../docs/scenarios.md"
 	raw, err := os.ReadFile(file)
-	if err != nil {
-		t.Fatal(err)
-	}
+	must(t, err)
 	const begin, end = "TestTiersAreDocumented -->\n", "<!-- end of tiers -->"
 	before, rest, ok := strings.Cut(string(raw), begin)
 	_, after, closed := strings.Cut(rest, end)
 	if !ok || !closed {
-		t.Fatal("no place for the tiers in it")
+		t.Fatal("the page lacks the markers around the table of tiers")
 	}
-	want := before + begin + b.String() + end + after
-	if string(raw) == want {
-		return
-	}
-	if os.Getenv("REWRITE") == "" {
-		t.Fatal("what tiers do has changed: REWRITE=1 go test ./cmd/form -run TestTiersAreDocumented")
-	}
-	if err := os.WriteFile(file, []byte(want), 0o644); err != nil {
-		t.Fatal(err)
-	}
+	golden.Check(t, file, before+begin+b.String()+end+after)
 }

@@ -39,9 +39,7 @@ configuration needs OpenSSH 8.5 or later.`,
 	}
 	// The KnownHostsCommand in the printed configuration uses this flag.
 	c.Flags().StringVar(&keysAs, "host-keys-as", "", "print an instance's host keys as known_hosts lines for this name")
-	if err := c.Flags().MarkHidden("host-keys-as"); err != nil {
-		panic(err) // the flag is defined above
-	}
+	c.Flags().Lookup("host-keys-as").Hidden = true
 	return c
 }
 

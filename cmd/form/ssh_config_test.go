@@ -29,25 +29,19 @@ func TestSSHConfigWithOpenSSH(t *testing.T) {
 	dir := t.TempDir()
 	login := testKey(7)
 	block, err := ssh.MarshalPrivateKey(login, "")
-	if err != nil {
-		t.Fatal(err)
-	}
+	must(t, err)
 	var list []api.Replica
 	for slot := range 2 {
 		key := testKey(byte(20 + slot))
 		signer, err := ssh.NewSignerFromKey(key)
-		if err != nil {
-			t.Fatal(err)
-		}
+		must(t, err)
 		public := string(ssh.MarshalAuthorizedKey(signer.PublicKey()))
 		list = append(list, api.Replica{Slot: slot, SSHHostKey: &public})
 		serveSSH(t, filepath.Join(dir, string(rune('0'+slot))), key, login)
 	}
 	serveSSH(t, filepath.Join(dir, "2"), testKey(22), login) // a stranger
 	keys, err := hostKeyLines("hello", "hello", list)
-	if err != nil {
-		t.Fatal(err)
-	}
+	must(t, err)
 	// The test binary stands in for form: it connects to the socket that "to" names.
 	form := filepath.Join(dir, "it's form")
 	script := "#!/bin/sh\nFORMATION_TEST_FORM=\"$*\" FORMATION_TEST_DIR='" + dir + "' exec '" + os.Args[0] + "' -test.run='^TestSSHConfigWithOpenSSH$'\n"
@@ -59,14 +53,10 @@ func TestSSHConfigWithOpenSSH(t *testing.T) {
 		if name == "it's form" {
 			mode = 0o700
 		}
-		if err := os.WriteFile(filepath.Join(dir, name), []byte(text), mode); err != nil {
-			t.Fatal(err)
-		}
+		must(t, os.WriteFile(filepath.Join(dir, name), []byte(text), mode))
 	}
 	for to, want := range map[string]string{"0": "bigdog\n", "1": "bigdog\n", "2": ""} {
-		if err := os.WriteFile(filepath.Join(dir, "to"), []byte(to), 0o600); err != nil {
-			t.Fatal(err)
-		}
+		must(t, os.WriteFile(filepath.Join(dir, "to"), []byte(to), 0o600))
 		cmd := exec.CommandContext(t.Context(), program, "-F", filepath.Join(dir, "config"), "-o", "BatchMode=yes", "hello", "id -un")
 		var talk strings.Builder
 		cmd.Stderr = &talk
@@ -115,13 +105,9 @@ func standForForm(words string) {
 func serveSSH(t *testing.T, socket string, host, login ed25519.PrivateKey) {
 	t.Helper()
 	signer, err := ssh.NewSignerFromKey(host)
-	if err != nil {
-		t.Fatal(err)
-	}
+	must(t, err)
 	in, err := ssh.NewPublicKey(login.Public())
-	if err != nil {
-		t.Fatal(err)
-	}
+	must(t, err)
 	c := &ssh.ServerConfig{PublicKeyCallback: func(_ ssh.ConnMetadata, k ssh.PublicKey) (*ssh.Permissions, error) {
 		if string(k.Marshal()) != string(in.Marshal()) {
 			return nil, os.ErrPermission
@@ -130,9 +116,7 @@ func serveSSH(t *testing.T, socket string, host, login ed25519.PrivateKey) {
 	}}
 	c.AddHostKey(signer)
 	l, err := net.Listen("unix", socket)
-	if err != nil {
-		t.Fatal(err)
-	}
+	must(t, err)
 	t.Cleanup(func() { l.Close() })
 	go func() {
 		for {

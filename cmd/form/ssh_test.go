@@ -21,9 +21,7 @@ func TestRefusedLogin(t *testing.T) {
 	bin := t.TempDir()
 	t.Setenv("PATH", bin+":"+os.Getenv("PATH"))
 	public, err := ssh.NewPublicKey(testKey(3).Public())
-	if err != nil {
-		t.Fatal(err)
-	}
+	must(t, err)
 	hostKey := string(ssh.MarshalAuthorizedKey(public))
 	web := api.Instance{
 		ID: "abc", Name: "web", Pack: somePack, Owner: stmt.KeyOf(h.owner),
@@ -42,9 +40,7 @@ func TestRefusedLogin(t *testing.T) {
 		{"root", "255", []api.Pack{{CID: somePack}}, nil},
 		{"nobody-there", "1", []api.Pack{{CID: somePack}}, nil},
 	} {
-		if err := os.WriteFile(filepath.Join(bin, "ssh"), []byte("#!/bin/sh\nexit "+c.exit+"\n"), 0o755); err != nil {
-			t.Fatal(err)
-		}
+		must(t, os.WriteFile(filepath.Join(bin, "ssh"), []byte("#!/bin/sh\nexit "+c.exit+"\n"), 0o755))
 		h.daemon.packs = c.packs
 		a, conn, talk := h.app()
 		err := a.runSSH(t.Context(), conn, web, instanceRef{user: c.user, slot: -1}, nil, sshOptions{})

@@ -64,9 +64,7 @@ func newComposeHome(t *testing.T) *composeHome {
 
 func writeProjectFile(t *testing.T, name, text string) {
 	t.Helper()
-	if err := cmp.Or(os.MkdirAll(filepath.Dir(name), 0o755), os.WriteFile(name, []byte(text), 0o644)); err != nil {
-		t.Fatal(err)
-	}
+	must(t, cmp.Or(os.MkdirAll(filepath.Dir(name), 0o755), os.WriteFile(name, []byte(text), 0o644)))
 }
 
 func (h *composeHome) setServices(lines ...string) {

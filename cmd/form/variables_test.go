@@ -24,9 +24,7 @@ func TestLargeEnvFileIsShippedAsABundle(t *testing.T) {
 		for n := range step.variables {
 			text = fmt.Appendf(text, "V%03d=%030d\n", n, n)
 		}
-		if err := os.WriteFile(file, text, 0o600); err != nil {
-			t.Fatal(err)
-		}
+		must(t, os.WriteFile(file, text, 0o600))
 		code, out, talk := h.form("ship", pack, "--env-file", file, "--hold", "50ms")
 		if code != 0 || strings.Contains(talk, "keeps variables") {
 			t.Fatalf("%+v: exit %d: %s", step, code, talk)

@@ -74,7 +74,7 @@ func (a *app) chooseVoters(ctx context.Context, c *swarm.Conn, w voterChoice, co
 	if err != nil {
 		return nil, err
 	}
-	a.warnVoters(nodes, picked, old, contract)
+	a.warnVoters(nodes, picked, old, contract, name)
 	return picked, nil
 }
 
@@ -122,14 +122,14 @@ func pickVoters(nodes []api.Node, w voterChoice, name string) ([]stmt.Key, error
 }
 
 // warnVoters prints the voters, and warns about the risks of that choice.
-func (a *app) warnVoters(nodes []api.Node, picked, old []stmt.Key, contract string) {
+func (a *app) warnVoters(nodes []api.Node, picked, old []stmt.Key, contract, name string) {
 	names := make([]string, 0, len(picked))
 	for _, k := range picked {
 		names = append(names, a.nodeName(k))
 	}
 	a.p.Note("voters: %s", strings.Join(names, " "))
 	if len(picked) < defaultVoters {
-		a.p.Warn("only %d of %d nodes votes; while it is down, the instance does not run\nhint: once there are three or more nodes: form manage update %s --voters auto", len(picked), len(nodes))
+		a.p.Warn("only %d of %d nodes votes; while it is down, the instance does not run\nhint: once there are three or more nodes: form manage update %s --voters auto", len(picked), len(nodes), name)
 	}
 	for _, n := range nodes {
 		if slices.Contains(picked, n.Key) && plan.Unwritable(n.Labels) {

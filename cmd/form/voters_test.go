@@ -49,9 +49,7 @@ func TestPickVoters(t *testing.T) {
 	used := map[stmt.Key]bool{}
 	for i := range 20 {
 		got, err := pickVoters(nodes, voterChoice{n: 1}, fmt.Sprint("app", i))
-		if err != nil {
-			t.Fatal(err)
-		}
+		must(t, err)
 		used[got[0]] = true
 	}
 	if len(used) < 3 {
@@ -81,9 +79,7 @@ func TestPickVoters(t *testing.T) {
 func TestUpdateVoters(t *testing.T) {
 	h := newHome(t)
 	self := stmt.KeyOf(testKey(9))
-	if err := h.daemon.SetNode(t.Context(), crdt.Node{Total: crdt.Resources{CPUs: 4, Memory: 8 << 30, Disk: 100 << 30}}); err != nil {
-		t.Fatal(err)
-	}
+	must(t, h.daemon.SetNode(t.Context(), crdt.Node{Total: crdt.Resources{CPUs: 4, Memory: 8 << 30, Disk: 100 << 30}}))
 	plain := h.addInstance(crdt.Spec{Name: "plain", Replicas: 1})
 	id := h.addInstance(crdt.Spec{Name: "web", Replicas: 1, Partition: crdt.PartitionFence, Voters: []stmt.Key{{1}, {2}, {3}}})
 	code, out, talk := h.form("manage", "update", "web", "--voters", "auto")

@@ -44,9 +44,7 @@ func TestShipOverridesCanBeRemoved(t *testing.T) {
 	read := func(flag string, list ...string) mapEdits {
 		t.Helper()
 		e, err := parseEdits(flag, list, func(string, string) error { return nil })
-		if err != nil {
-			t.Fatal(err)
-		}
+		must(t, err)
 		return e
 	}
 	id, root := cid.MustParse(somePack), &store.Root{Run: store.RunConfig{VCPU: 1, Replicas: 3}}
