@@ -5,12 +5,15 @@ import (
 	"context"
 	"crypto/ed25519"
 	"errors"
+	"fmt"
 	"io"
 	"log/slog"
 	"os"
 	"strings"
 	"sync"
 	"time"
+
+	"github.com/charmbracelet/huh"
 
 	"github.com/formthefog/formation/cmd/form/internal/cli"
 	"github.com/formthefog/formation/cmd/form/internal/kit"
@@ -228,4 +231,120 @@ func expandTickets(peers []string, t *stmt.Ticket) ([]string, *stmt.Ticket, erro
 		}
 	}
 	return out, t, nil
+}
+
+// withSwarm connects, calls f and closes the connection.
+func (a *app) withSwarm(ctx context.Context, f func(*swarm.Conn) error) (err error) {
+	c, err := a.connect(ctx, nil)
+	if err != nil {
+		return err
+	}
+	defer closeKeepingError(c, &err)
+	return f(c)
+}
+
+// withInstance connects, resolves arg to an instance and calls f.
+func (a *app) withInstance(ctx context.Context, arg string, f func(*swarm.Conn, api.Instance, instanceRef) error) (err error) {
+	h, err := parseRef(arg)
+	if err != nil {
+		return err
+	}
+	c, err := a.connect(ctx, nil)
+	if err != nil {
+		return err
+	}
+	defer closeKeepingError(c, &err)
+	i, h, err := a.findInstance(ctx, c, h)
+	if err != nil {
+		return err
+	}
+	return f(c, i, h)
+}
+
+// withWholeInstance is withInstance for commands that act on all replicas. It refuses a replica or
+// a user in arg, which the command would ignore.
+func (a *app) withWholeInstance(ctx context.Context, arg string, f func(*swarm.Conn, api.Instance) error) error {
+	if _, err := parseWholeRef(arg); err != nil {
+		return err
+	}
+	return a.withInstance(ctx, arg, func(c *swarm.Conn, i api.Instance, h instanceRef) error {
+		if err := h.requireWhole(); err != nil {
+			return err
+		}
+		return f(c, i)
+	})
+}
+
+// closeKeepingError closes c, and stores the error in *err unless that is set already.
+func closeKeepingError(c io.Closer, err *error) {
+	if e := c.Close(); e != nil && *err == nil {
+		*err = e
+	}
+}
+
+// withAuthor connects and calls f with the Author that signs for the owner.
+func (a *app) withAuthor(ctx context.Context, f func(*swarm.Conn, *crdt.Author) error) error {
+	return a.withSwarm(ctx, func(c *swarm.Conn) error {
+		au, err := a.loadAuthor(ctx, c)
+		if err != nil {
+			return err
+		}
+		return f(c, au)
+	})
+}
+
+// Time limits for getting the store's lock: per attempt, and in total.
+const (
+	lockTry  = 500 * time.Millisecond
+	lockWait = 5 * time.Minute
+)
+
+// openStore opens the user's pack store. Several form processes can share it, so a build blocks
+// nobody. Older versions lock the store exclusively; openStore waits up to lockWait for them.
+func (a *app) openStore(ctx context.Context) (*store.Store, error) {
+	d := a.kitDir()
+	if err := os.MkdirAll(d.Data, 0o700); err != nil {
+		return nil, fmt.Errorf("packs: %w", err)
+	}
+	for waited := time.Duration(0); ; waited += lockTry {
+		// GC runs only when no other process has the store open, so recent images need no grace
+		// period.
+		s, err := store.Open(store.Config{Dir: d.Store(), Shared: true, Grace: time.Nanosecond, LockWait: lockTry, Logger: a.logger()})
+		switch {
+		case err == nil:
+			return s, nil
+		case !errors.Is(err, store.ErrLocked) || waited >= lockWait:
+			return nil, fmt.Errorf("open %s: %w", d.Store(), err)
+		case waited == 0:
+			a.p.Note("another form process is using the pack store; waiting at most %s", lockWait)
+		}
+		if ctx.Err() != nil {
+			return nil, ctx.Err()
+		}
+	}
+}
+
+func (a *app) withStore(ctx context.Context, f func(*store.Store) error) (err error) {
+	s, err := a.openStore(ctx)
+	if err != nil {
+		return err
+	}
+	defer closeKeepingError(s, &err)
+	return f(s)
+}
+
+// confirm asks the question in title. It returns true without asking if yes is set or there is no
+// terminal.
+func (a *app) confirm(ctx context.Context, title, do, leave string, yes bool) (bool, error) {
+	if yes || !a.isInteractive() {
+		return true, nil
+	}
+	q := huh.NewForm(huh.NewGroup(huh.NewConfirm().Title(title).Affirmative(do).Negative(leave).Value(&yes)))
+	if err := a.runWizard(ctx, q); err != nil {
+		return false, err
+	}
+	if !yes {
+		a.p.Note("nothing was done")
+	}
+	return yes, nil
 }

@@ -3,6 +3,7 @@
 package main
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -19,8 +20,11 @@ import (
 	"github.com/formthefog/formation/cmd/internal/api"
 	"github.com/formthefog/formation/fogvm/base"
 	"github.com/formthefog/formation/fogvm/build"
+	"github.com/formthefog/formation/internal/dockerfile"
+	"github.com/formthefog/formation/internal/image"
 	"github.com/formthefog/formation/store"
 	"github.com/formthefog/formation/store/formfile"
+	runcfg "github.com/formthefog/formation/store/run"
 )
 
 // sandboxMain runs a build step and never returns, if this process was started as a build sandbox.
@@ -144,4 +148,41 @@ func (a *app) buildBase(ctx context.Context, s *store.Store, o baseOptions) (id 
 		return cid.Undef, ctx.Err()
 	}
 	return id, err
+}
+
+// buildDockerfile builds an image. Its error has an exit code and hints.
+func (a *app) buildDockerfile(ctx context.Context, s *store.Store, b dockerBuild) (_ *image.Image, err error) {
+	name, text := cmp.Or(b.file, "Dockerfile"), b.inline
+	if len(text) == 0 {
+		if text, err = readDockerfile(name); err != nil {
+			return nil, err
+		}
+	}
+	compiled, err := dockerfile.Compile(ctx, name, text, dockerfile.Options{
+		Target: b.target, Args: b.args, Arch: runtime.GOARCH,
+		Pull: func(ctx context.Context, ref string) (*image.Image, error) {
+			return a.pullImage(ctx, s, ref, cmp.Or(b.pull, image.PullMissing))
+		},
+	})
+	if err != nil {
+		return nil, cmp.Or(ctx.Err(), explainDockerfile(err))
+	}
+	for _, w := range compiled.Warnings {
+		a.p.Raw(w)
+	}
+	task := a.p.Start("building " + name)
+	res, err := build.BuildImage(ctx, build.ImageOptions{
+		Plan: compiled.Plan, Dockerfile: name, Context: b.dir, Store: s, CacheDir: filepath.Join(a.kitDir().Cache, "build"),
+		NoCache: b.noCache, Secrets: b.secrets, Reporter: a.buildReporter(b.verbose),
+	})
+	task.Done()
+	if err != nil {
+		return nil, explainBuildError(ctx, err)
+	}
+	for _, w := range res.Warnings {
+		a.p.Warn("%s", w)
+	}
+	a.p.Note("built %s: %s (%d cached), %s", name, countText(res.Steps, "step"), res.CachedSteps, res.Duration.Round(1e7))
+	origin := "Dockerfile on " + cmp.Or(compiled.Base, "scratch")
+	return &image.Image{Name: origin[:min(len(origin), runcfg.MaxImageName)], Config: compiled.Config, Layers: res.Layers}, nil
 }

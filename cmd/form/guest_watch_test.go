@@ -118,3 +118,16 @@ func TestForwardEndsWithTheGuest(t *testing.T) {
 		t.Errorf("the user is told %v", err)
 	}
 }
+
+func TestParseForward(t *testing.T) {
+	for in, want := range map[string][2]int{"8080": {-1, 8080}, "9000:80": {9000, 80}, "0:22": {0, 22}} {
+		if l, p, err := parseForward(in); err != nil || l != want[0] || p != want[1] {
+			t.Errorf("parseForward(%q) = %d, %d, %v; want %v", in, l, p, err, want)
+		}
+	}
+	for _, in := range []string{"", "x", "0", "65536", "-1:80", "80:0", "1:2:3", "65536:80"} {
+		if l, p, err := parseForward(in); exitOf(err) != api.ExitUsage {
+			t.Errorf("parseForward(%q) = %d, %d, %v; want a usage error", in, l, p, err)
+		}
+	}
+}

@@ -4,6 +4,8 @@ import (
 	"bytes"
 	"context"
 	"errors"
+	"fmt"
+	"io"
 	"io/fs"
 	"os"
 	"path/filepath"
@@ -263,4 +265,42 @@ func repositoryName(ref string) string {
 		return ""
 	}
 	return formfile.NearestName(filepath.Base(reference.Path(named)))
+}
+
+// findMisnamed finds a file that an editor saved under a variant of the name, such as Formfile.txt
+// or formfile.
+func findMisnamed(file string) string {
+	entries, err := os.ReadDir(filepath.Dir(file))
+	if err != nil {
+		return ""
+	}
+	for _, e := range entries {
+		name := strings.ToLower(e.Name())
+		if want := strings.ToLower(filepath.Base(file)); !e.IsDir() && (name == want || name == want+".txt") {
+			return filepath.Join(filepath.Dir(file), e.Name())
+		}
+	}
+	return ""
+}
+
+// readFormfileText reads at most one byte more than a Formfile may have.
+func readFormfileText(file string) ([]byte, error) {
+	f, err := os.Open(file)
+	if errors.Is(err, fs.ErrNotExist) {
+		if other := findMisnamed(file); other != "" {
+			return nil, cli.Errorf(api.ExitNotFound, "%s does not exist, but %s does", file, other).
+				Hint("some editors add an extension or change the case: mv %s %s", other, file)
+		}
+		return nil, cli.Errorf(api.ExitNotFound, "%s does not exist", file).
+			Hint("use -f to name another Formfile or a Dockerfile, or write one: see docs/tutorial.md")
+	}
+	if err != nil {
+		return nil, err
+	}
+	defer f.Close()
+	b, err := io.ReadAll(io.LimitReader(f, formfile.MaxFileBytes+1))
+	if err != nil {
+		return nil, fmt.Errorf("read %s: %w", file, err)
+	}
+	return b, nil
 }

@@ -316,11 +316,3 @@ func (a *app) tryReplicas(i api.Instance, h instanceRef, f func(api.Replica) err
 	}
 	return first
 }
-
-// statusText is the exact output of `form manage get status`. Scripts depend on it.
-func statusText(i api.Instance) string {
-	if i.Status == api.StatusFailure {
-		return fmt.Sprintf("FAILURE { reason: %s }", i.Reason)
-	}
-	return i.Status
-}

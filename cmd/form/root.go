@@ -130,3 +130,16 @@ func argOr(args []string, n int, fallback string) string {
 	}
 	return fallback
 }
+
+// newUnavailableCommand returns a command that this version does not implement. It fails with what
+// the command needs, and with instead as a hint.
+func newUnavailableCommand(use, short, needs, instead string) *cobra.Command {
+	return &cobra.Command{
+		Use: use, Short: short + " (not in this version)", Args: cobra.ArbitraryArgs,
+		FParseErrWhitelist: cobra.FParseErrWhitelist{UnknownFlags: true}, // accept any flag
+		RunE: func(cmd *cobra.Command, _ []string) error {
+			return cli.Errorf(api.ExitFailed, "%s needs %s, which this version of Formation does not have", cmd.CommandPath(), needs).
+				Hint("%s", instead)
+		},
+	}
+}

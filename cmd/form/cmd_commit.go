@@ -1,0 +1,127 @@
+package main
+
+import (
+	"cmp"
+	"fmt"
+	"time"
+
+	"github.com/spf13/cobra"
+
+	"github.com/formthefog/formation/cmd/internal/api"
+	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/fogvm/reconcile/plan"
+)
+
+type commitOptions struct {
+	message     string
+	dryRun      bool
+	noPause     bool          // the app keeps running while the changes are read
+	readyWithin time.Duration // see newReadyDeadline
+}
+
+func newCommitCommand(a *app) *cobra.Command {
+	var o commitOptions
+	c := &cobra.Command{
+		Use: "commit INSTANCE[/N]", Short: "make a pack from the changes in a running instance",
+		Long: `Makes a new pack from an instance's current pack and the changes in one replica: packages,
+files and accounts. If there are several replicas, name one, as in web/0. The command
+prints the new pack's CID and updates the replicas one at a time, each after the previous
+one is ready. If the first one fails, the instance returns to its old pack and the edited
+replica to its old disk, so that you can fix the problem and commit again.
+
+Every member of the network can read a pack. A commit omits volumes, passwords, logs,
+caches, /tmp, /var/tmp, /run, access control lists (setfacl), and files that the guest
+writes at each start, such as /etc/hosts and /etc/hostname. --dry-run lists the files that
+a commit would include.
+
+The app is paused, for at most a minute, while the changes are copied on the replica's
+disk. If the disk is more than half full, the pause also covers the transfer. --no-pause
+keeps the app running; in that case, stop any database by hand first.
+
+The replicas start with new disks. Anything that they wrote after the commit stays on the
+old disks, which are kept for a week; form manage disk ls lists them.
+
+If two commits run at once, one wins. The other fails but keeps its pack: form manage
+history lists both, and form manage update switches between them.`,
+		Example: `  form ssh web/0                    # apt-get install …, edit files
+  form commit web/0 --dry-run
+  form commit web/0 -m "nginx with brotli"`,
+		Args: argsBetween(1, 1, "one INSTANCE"),
+		RunE: func(cmd *cobra.Command, args []string) error { return a.runCommit(cmd.Context(), args[0], o) },
+	}
+	c.Flags().StringVarP(&o.message, "message", "m", "", "description of the change, shown by form manage history")
+	c.Flags().BoolVar(&o.dryRun, "dry-run", false, "only list the files that the pack would include")
+	c.Flags().BoolVar(&o.noPause, "no-pause", false, "keep the app running while the changes are read")
+	c.Flags().DurationVar(&o.readyWithin, "ready-within", 0, "undo the commit if a replica is not ready this long after it starts (default: three times its last start-up time, at least 2m)")
+	return c
+}
+
+// packSwap replaces an instance's pack and disk, provided that the instance still has the expected
+// pack. The rest of the spec does not change.
+type packSwap struct {
+	from       string // the pack that the instance must still have
+	disk       string // the disk to run with; "" means a new one
+	formerDisk string // set by sign
+}
+
+// sign signs the change. It returns errOvertaken if the instance no longer has the pack p.from.
+func (p *packSwap) sign(au *crdt.Author, instance string, to diskChoice) ([][]byte, error) {
+	overtaken := false
+	raws, err := au.Set(instance, func(s *crdt.Spec) {
+		if s.Pack != p.from {
+			overtaken = true
+			return
+		}
+		p.formerDisk = plan.Incarnation(s, s.Pack)
+		s.Pack = to.pack.String()
+		s.NameDisk(cmp.Or(p.disk, to.name))
+	})
+	if overtaken {
+		return nil, errOvertaken
+	}
+	return raws, err
+}
+
+// readyDeadline fails a commit whose replica does not become ready. The node would report such a
+// replica as launching for ever, because a health check that has never passed is not a failure.
+type readyDeadline struct {
+	limit time.Duration
+	seen  map[int]time.Time // by slot: when the VM was first seen running but not ready
+}
+
+// newReadyDeadline gives each replica limit to become ready. A limit of 0 means three times the
+// longest last start-up time of i's replicas, and at least two minutes.
+func newReadyDeadline(i api.Instance, limit time.Duration) *readyDeadline {
+	if limit == 0 {
+		limit = 2 * time.Minute
+		for _, r := range i.Replicas {
+			if r.StartedAt != nil && r.ReadyAt != nil {
+				limit = max(limit, 3*r.ReadyAt.Sub(*r.StartedAt))
+			}
+		}
+	}
+	return &readyDeadline{limit: limit}
+}
+
+// check returns a releaseFailure once a replica of the instance's pack is late, by the local clock.
+// A nil deadline never fails.
+func (d *readyDeadline) check(i api.Instance, now time.Time) error {
+	if d == nil {
+		return nil
+	}
+	starting := map[int]time.Time{}
+	for _, r := range i.Replicas {
+		if r.Pack != i.Pack || r.Ready || r.StartedAt == nil || r.Live == "dead" {
+			continue
+		}
+		since, known := d.seen[r.Slot]
+		if !known {
+			since = now
+		}
+		if starting[r.Slot] = since; now.Sub(since) > d.limit {
+			return releaseFailure(fmt.Sprintf("replica %d is not ready after %s (--ready-within sets this limit): %s", r.Slot, d.limit, i.Reason))
+		}
+	}
+	d.seen = starting
+	return nil
+}

@@ -1,0 +1,95 @@
+package main
+
+import (
+	"context"
+	"io"
+	"slices"
+	"strings"
+
+	"github.com/spf13/cobra"
+
+	"github.com/formthefog/formation/cmd/form/internal/cli"
+	"github.com/formthefog/formation/cmd/form/internal/swarm"
+	"github.com/formthefog/formation/cmd/internal/api"
+	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/stmt"
+)
+
+func newLsCommand(a *app) *cobra.Command {
+	c := newManageLsCommand(a)
+	c.Short = "list instances (manage ls)"
+	return c
+}
+
+type lsOptions struct{ all bool }
+
+func newManageLsCommand(a *app) *cobra.Command {
+	var o lsOptions
+	c := &cobra.Command{
+		Use: "ls", Aliases: []string{"list"}, Short: "list instances", Args: noArgs(),
+		RunE: func(cmd *cobra.Command, _ []string) error {
+			return a.withSwarm(cmd.Context(), func(c *swarm.Conn) error { return a.runLs(cmd.Context(), c, o) })
+		},
+	}
+	c.Flags().BoolVarP(&o.all, "all", "a", false, "include other owners' instances")
+	return c
+}
+
+func (a *app) runLs(ctx context.Context, c *swarm.Conn, o lsOptions) (err error) {
+	var owner *stmt.Key // nil means all owners
+	if !o.all {
+		if owner, err = a.ownerFilter(c); err != nil {
+			return err
+		}
+		o.all = owner == nil
+	}
+	list, err := c.API().Instances(ctx, owner)
+	if err != nil {
+		return err
+	}
+	list = orEmpty(list)
+	slices.SortStableFunc(list, func(x, y api.Instance) int { return strings.Compare(x.Name, y.Name) })
+	if len(list) == 0 && owner != nil {
+		if why := a.removalNotice(ctx, c, *owner); why != "" {
+			a.p.Note("%s", why)
+		}
+	}
+	if !a.p.JSON {
+		defer a.noteShortages(list)
+	}
+	return a.p.Answer(list, func(w io.Writer) {
+		header := []string{"NAME", "ID", "STATUS", "READY", "PACK", "NODES"}
+		if o.all {
+			header = append(header, "OWNER")
+		}
+		var rows [][]string
+		for _, i := range list {
+			row := []string{i.Name, i.ID, i.Status, readinessText(i), shortCID(i.Pack), a.nodesOf(i)}
+			if o.all {
+				row = append(row, i.Owner.Short())
+			}
+			rows = append(rows, row)
+		}
+		cli.Table(w, header, rows)
+	})
+}
+
+func (a *app) nodesOf(i api.Instance) string {
+	var out []string
+	for _, r := range i.Replicas {
+		if n := a.nodeName(r.Node); !slices.Contains(out, n) {
+			out = append(out, n)
+		}
+	}
+	return strings.Join(out, " ")
+}
+
+// noteShortages prints the reason for each SUCCESS that has fewer ready replicas than desired.
+func (a *app) noteShortages(list []api.Instance) {
+	for _, i := range list {
+		if i.Status == api.StatusSuccess && i.Reason != "" && i.Desired.Phase != string(crdt.PhaseStopped) &&
+			i.Spec.Partition != crdt.PartitionFence && countReadySlots(i, i.Pack) < i.Desired.Replicas {
+			a.p.Note("%s: %s", i.Name, i.Reason)
+		}
+	}
+}

@@ -1,0 +1,177 @@
+package main
+
+import (
+	"context"
+	"fmt"
+	"io"
+	"slices"
+	"strconv"
+	"strings"
+
+	"github.com/spf13/cobra"
+
+	"github.com/formthefog/formation/cmd/form/internal/cli"
+	"github.com/formthefog/formation/cmd/form/internal/swarm"
+	"github.com/formthefog/formation/cmd/internal/api"
+	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/policy"
+	"github.com/formthefog/formation/crdt/stmt"
+)
+
+func newManageCommand(a *app) *cobra.Command {
+	return newGroupCommand("manage", "inspect and change instances",
+		newGroupCommand("get", "print one fact about an instance", newManageGetStatusCommand(a), newManageGetURLsCommand(a)),
+		newManageLsCommand(a), newManageInspectCommand(a), newManageStopCommand(a), newManageStartCommand(a), newManageRestartCommand(a), newManageUpdateCommand(a),
+		newManageDeleteCommand(a), newManageScaleCommand(a), newManageLogsCommand(a), newManageExecCommand(a), newManageExplainCommand(a),
+		newManageEventsCommand(a), newManageHistoryCommand(a), newManageDelegateCommand(a), newManageDiskCommand(a), newManageRollbackCommand(a))
+}
+
+func newScaleCommand(a *app) *cobra.Command {
+	c := newManageScaleCommand(a)
+	c.Short = "change the number of replicas (manage scale)"
+	return c
+}
+
+func newManageStopCommand(a *app) *cobra.Command {
+	return &cobra.Command{
+		Use: "stop INSTANCE", Short: "stop an instance's VMs and keep their disks", Args: argsBetween(1, 1, "one INSTANCE"),
+		RunE: func(cmd *cobra.Command, args []string) error {
+			return a.changeInstance(cmd.Context(), args[0], "stopping", func(s *crdt.Spec) { s.Phase = crdt.PhaseStopped })
+		},
+	}
+}
+
+func newManageStartCommand(a *app) *cobra.Command {
+	var wait waitFlag
+	c := &cobra.Command{
+		Use: "start INSTANCE", Short: "start a stopped instance", Args: argsBetween(1, 1, "one INSTANCE"),
+		RunE: func(cmd *cobra.Command, args []string) error {
+			return a.changeAndWait(cmd.Context(), args[0], "starting", wait, func(s *crdt.Spec) { s.Phase = crdt.PhaseRunning })
+		},
+	}
+	wait.addFlag(c.Flags())
+	return c
+}
+
+func newManageRestartCommand(a *app) *cobra.Command {
+	var wait waitFlag
+	c := &cobra.Command{
+		Use: "restart INSTANCE", Short: "reboot an instance's VMs and keep their disks", Args: argsBetween(1, 1, "one INSTANCE"),
+		RunE: func(cmd *cobra.Command, args []string) error {
+			return a.changeAndWait(cmd.Context(), args[0], "restarting", wait, func(s *crdt.Spec) {
+				s.Phase = crdt.PhaseRunning
+				s.Restart++
+			})
+		},
+	}
+	wait.addFlag(c.Flags())
+	return c
+}
+
+func newManageScaleCommand(a *app) *cobra.Command {
+	var wait waitFlag
+	c := &cobra.Command{
+		Use: "scale INSTANCE N", Short: "change the number of replicas", Args: argsBetween(2, 2, "an INSTANCE and a number"),
+		RunE: func(cmd *cobra.Command, args []string) error {
+			n, err := strconv.Atoi(args[1])
+			if err != nil || n < 1 || n > crdt.MaxReplicas {
+				e := cli.Errorf(api.ExitUsage, "%q is not a number of replicas between 1 and %d", args[1], crdt.MaxReplicas)
+				if _, swapped := strconv.Atoi(args[0]); swapped == nil && err != nil {
+					return e.Hint("the name comes first: %s %s %s", cmd.CommandPath(), args[1], args[0])
+				}
+				if err == nil && n == 0 {
+					return e.Hint("to run no replicas: form manage stop %s", args[0])
+				}
+				return e.Hint("for example: %s %s 3", cmd.CommandPath(), args[0])
+			}
+			return a.changeAndWait(cmd.Context(), args[0], fmt.Sprintf("scaling to %d", n), wait, func(s *crdt.Spec) { s.Replicas = n })
+		},
+	}
+	wait.addFlag(c.Flags())
+	return c
+}
+
+func newManageDelegateCommand(a *app) *cobra.Command {
+	remove := false
+	c := &cobra.Command{
+		Use: "delegate INSTANCE KEY", Short: "let another key change an instance",
+		Long: `Makes KEY a delegate of INSTANCE. A delegate may scale, stop, start, restart and update the
+instance. It cannot delete the instance, read or set its secrets, name other delegates, or
+change its partition contract or voters. The delegation lasts until you use --remove or
+revoke the key with form key device rm.
+
+A delegate that is also one of your devices (form key device add) connects by setting
+FORM_KEY_FILE and FORM_OWNER.`,
+		Args: argsBetween(2, 2, "an INSTANCE and a KEY"),
+		RunE: func(cmd *cobra.Command, args []string) error {
+			key, err := parseDeviceKey(args[1])
+			if err != nil {
+				return err
+			}
+			done := "delegated"
+			if remove {
+				done = "delegate removed"
+			}
+			return a.changeInstance(cmd.Context(), args[0], done, func(s *crdt.Spec) {
+				s.Delegates = slices.DeleteFunc(s.Delegates, func(k stmt.Key) bool { return k == key })
+				if !remove {
+					s.Delegates = append(s.Delegates, key)
+				}
+			})
+		},
+	}
+	c.Flags().BoolVar(&remove, "remove", false, "remove the delegate")
+	return c
+}
+
+func newManageGetURLsCommand(a *app) *cobra.Command {
+	return &cobra.Command{
+		Use: "urls INSTANCE", Short: "print the public URLs of an instance",
+		Long: `Prints the URLs of the ports that an instance EXPOSEs as public, one per line: https, http,
+tcp or udp. The URLs come from the swarm's ingress nodes. --json also lists those nodes, and
+the addresses that the DNS names must point to.`,
+		Args: argsBetween(1, 1, "one INSTANCE"),
+		RunE: func(cmd *cobra.Command, args []string) error {
+			return a.withWholeInstance(cmd.Context(), args[0], func(_ *swarm.Conn, i api.Instance) error {
+				if len(i.Public) == 0 {
+					a.p.Note("%s", explainNoURLs(i))
+				}
+				return a.p.Answer(i.Public, func(w io.Writer) {
+					for _, u := range i.Public {
+						fmt.Fprintln(w, u.URL)
+					}
+				})
+			})
+		},
+	}
+}
+
+func explainNoURLs(i api.Instance) string {
+	if len(policy.PublicPorts(&crdt.Spec{Expose: i.Spec.Expose})) == 0 {
+		return i.Name + " has no public port; EXPOSE a port as public in its Formfile"
+	}
+	return i.Name + " has no URL: no known ingress node serves it, or another instance competes for the same name or port"
+}
+
+// publicPairs lists an instance's URLs with the nodes that serve them.
+func (a *app) publicPairs(i api.Instance) (out [][2]string) {
+	for _, u := range i.Public {
+		var nodes []string
+		for _, n := range u.Nodes {
+			nodes = append(nodes, a.nodeName(n))
+		}
+		out = append(out, [2]string{"public", u.URL + " by " + strings.Join(nodes, " ")})
+	}
+	return out
+}
+
+func (a *app) notePublicURLs(ctx context.Context, c *swarm.Conn, inst string) {
+	i, err := c.API().Instance(ctx, inst)
+	if err != nil {
+		a.p.Warn("could not read the public URLs: %v", err)
+		return
+	}
+	for _, u := range i.Public {
+		a.p.Note("public: %s", u.URL)
+	}
+}

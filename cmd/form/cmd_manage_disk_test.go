@@ -1,0 +1,389 @@
+package main
+
+import (
+	"bytes"
+	"context"
+	"encoding/json"
+	"errors"
+	"os"
+	"path/filepath"
+	"slices"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/ipfs/go-cid"
+
+	"github.com/formthefog/formation/cmd/form/internal/cli"
+	"github.com/formthefog/formation/cmd/form/internal/kit"
+	"github.com/formthefog/formation/cmd/internal/api"
+	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/stmt"
+	"github.com/formthefog/formation/fogvm/reconcile/plan"
+	"github.com/formthefog/formation/store"
+)
+
+// packShelf is the user's store, with packs on one base.
+type packShelf struct {
+	t    *testing.T
+	s    *store.Store
+	base cid.Cid
+	h    *home
+}
+
+func (h *home) shelf() *packShelf {
+	h.t.Helper()
+	s, err := store.Open(store.Config{Dir: kit.DefaultDir("", os.Getenv).Store()})
+	must(h.t, err)
+	w := &packShelf{t: h.t, s: s, h: h}
+	w.base, err = s.PutBase(context.Background(), store.Base{Name: "test:1", Kernel: w.image("kernel", "k"), Rootfs: w.image("rootfs", "r")}, h.owner)
+	must(h.t, err)
+	return w
+}
+
+func (w *packShelf) image(kind, text string) store.Entry {
+	w.t.Helper()
+	path := filepath.Join(w.t.TempDir(), kind)
+	must(w.t, os.WriteFile(path, []byte(text), 0o600))
+	e, err := w.s.AddImage(context.Background(), path, kind, "squashfs")
+	must(w.t, err)
+	return e
+}
+
+// pack stores a pack with one layer: data is its bytes, and files identifies its content.
+func (w *packShelf) pack(data, files string, change func(*store.Root)) string {
+	w.t.Helper()
+	e := w.image("layer", data)
+	e.Files = store.Digest(bytes.Repeat([]byte(files[:1]), 32))
+	r := store.Root{Name: "web", Base: w.base, Layers: []store.Entry{e}, Run: store.RunConfig{
+		VCPU: 1, MemoryBytes: 256 << 20, DiskBytes: 5 << 30, Replicas: 1, Entrypoint: []string{"/bin/true"},
+	}}
+	if change != nil {
+		change(&r)
+	}
+	id, err := w.s.PutPack(context.Background(), r, w.h.owner)
+	must(w.t, err)
+	return id.String()
+}
+
+func (w *packShelf) close() {
+	must(w.t, w.s.Close())
+}
+
+func TestShipChoosesTheDiskByThePacksFiles(t *testing.T) {
+	for _, tc := range []struct {
+		name  string
+		next  func(w *packShelf) string
+		flags string
+		empty bool // the disk has never had data
+		keeps bool
+		code  int
+		says  string
+		same  bool // nothing is signed
+	}{
+		{name: "the same pack", next: func(w *packShelf) string { return w.pack("one", "a", nil) }, keeps: true, same: true, says: "runs exactly this already"},
+		{name: "compressed otherwise", next: func(w *packShelf) string { return w.pack("two", "a", nil) }, keeps: true, same: true, says: "runs exactly this already"},
+		{name: "another description", next: func(w *packShelf) string {
+			return w.pack("one", "a", func(r *store.Root) { r.Description = "hello" })
+		}, keeps: true},
+		{name: "more memory, compressed otherwise", next: func(w *packShelf) string {
+			return w.pack("two", "a", func(r *store.Root) { r.Run.MemoryBytes *= 2 })
+		}, keeps: true},
+		{name: "a larger disk", next: func(w *packShelf) string {
+			return w.pack("one", "a", func(r *store.Root) { r.Run.DiskBytes = 6 << 30 })
+		}, keeps: true},
+		{name: "a smaller disk", next: func(w *packShelf) string {
+			return w.pack("one", "a", func(r *store.Root) { r.Run.DiskBytes = 1 << 30 })
+		}, keeps: true, same: true, code: api.ExitUsage, says: "the disk of web has 5 GiB, 2 GiB of it in use, and cannot shrink to 1 GiB\nhint: keep its size in the Formfile: DISK 5G\n"},
+		{name: "a smaller disk that is empty", next: func(w *packShelf) string {
+			return w.pack("one", "a", func(r *store.Root) { r.Run.DiskBytes = 1 << 30 })
+		}, empty: true},
+		{name: "a smaller disk, and a new one", next: func(w *packShelf) string {
+			return w.pack("one", "a", func(r *store.Root) { r.Run.DiskBytes = 1 << 30 })
+		}, flags: "--new-disk", says: "the disk of web is replaced by an empty one; to get it back together with the present pack: form manage disk restore web\n"},
+		{name: "other files", next: func(w *packShelf) string { return w.pack("two", "b", nil) },
+			says: "web has other files, so its disk is replaced by an empty one; to get it back together with the present pack: form manage disk restore web; to keep it next time: --keep-disk\n"},
+		{name: "other files on an empty disk", next: func(w *packShelf) string { return w.pack("two", "b", nil) }, empty: true},
+		{name: "other files, disk kept", next: func(w *packShelf) string { return w.pack("two", "b", nil) }, flags: "--keep-disk", keeps: true,
+			says: "warning: files that web has changed stay as they are on its disk, and all others are the new pack's: a database whose first data are in the pack may end up mixed\nhint: to be safe, export its data first, ship with --new-disk, and import them there\n"},
+		{name: "the same files, disk kept", next: func(w *packShelf) string { return w.pack("two", "a", func(r *store.Root) { r.Description = "hello" }) }, flags: "--keep-disk", keeps: true},
+		{name: "both flags", next: func(w *packShelf) string { return w.pack("two", "b", nil) }, flags: "--keep-disk --new-disk", keeps: true, same: true,
+			code: api.ExitUsage, says: "only one of them"},
+	} {
+		// An instance from the released version of form has no disk name.
+		for _, older := range []bool{false, true} {
+			t.Run(tc.name+map[bool]string{true: ", shipped by an older form"}[older], func(t *testing.T) {
+				h := newHome(t)
+				h.daemon.listen(t)
+				h.daemon.word = api.StatusSuccess
+				w := h.shelf()
+				first := w.pack("one", "a", nil)
+				next := tc.next(w)
+				w.close()
+				if code, _, talk := h.form("ship", first); code != api.ExitOK || strings.Contains(talk, "disk") {
+					t.Fatalf("the first ship: exit %d, %s", code, talk)
+				}
+				ctx := context.Background()
+				spec := h.daemon.View().InstancesOf(stmt.KeyOf(h.owner))[0]
+				if older {
+					h.change(spec.ID, func(s *crdt.Spec) { s.Disk = "" })
+				}
+				must(t, h.daemon.SetNode(ctx, crdt.Node{Holds: []string{first}, Addrs: h.daemon.addrs}))
+				must(t, h.daemon.SetClaims(ctx, []crdt.Claim{{Instance: spec.ID, Owner: spec.Owner, Phase: crdt.ClaimRunning, Pack: first}}))
+				h.daemon.disks = []api.Disk{{Name: "x", State: api.DiskInUse, Bytes: 5 << 30, Used: 2 << 30, HasData: !tc.empty}}
+				before := h.spec(spec.ID)
+				code, _, talk := h.form(append([]string{"ship", next}, strings.Fields(tc.flags)...)...)
+				after := h.spec(spec.ID)
+				if code != tc.code || !strings.Contains(talk, tc.says) || tc.says == "" && strings.Contains(talk, "disk") {
+					t.Errorf("exit %d, says\n%s", code, talk)
+				}
+				if kept := plan.Incarnation(&before, before.Pack) == plan.Incarnation(&after, after.Pack); kept != tc.keeps {
+					t.Errorf("the disk is kept: %v; %+v", kept, after)
+				}
+				if same := after.Generation == before.Generation; same != tc.same {
+					t.Errorf("nothing is signed: %v; before %+v, after %+v", same, before, after)
+				}
+				if !tc.same && after.Pack != next {
+					t.Errorf("it runs %s, not %s", after.Pack, next)
+				}
+			})
+		}
+	}
+}
+
+// change signs a change to an instance, as the owner's other device would.
+func (h *home) change(id string, f func(*crdt.Spec)) {
+	h.t.Helper()
+	a, err := crdt.NewAuthor(h.owner, testNet, h.daemon.OwnerStatements(stmt.KeyOf(h.owner)))
+	must(h.t, err)
+	raws, err := a.Set(id, f)
+	must(h.t, err)
+	if _, err := h.daemon.Submit(context.Background(), raws...); err != nil {
+		h.t.Fatal(err)
+	}
+}
+
+func TestShipNotesThatReplicasShareNoData(t *testing.T) {
+	const line = "2 replicas, each with a disk of its own; an app that keeps data wants REPLICAS 1\n"
+	h := newHome(t)
+	h.daemon.listen(t)
+	h.daemon.word = api.StatusSuccess
+	w := h.shelf()
+	none := w.pack("one", "a", func(r *store.Root) { r.Run.Replicas = 0 })
+	two := w.pack("one", "a", func(r *store.Root) { r.Run.Replicas = 2 })
+	w.close()
+	for _, tc := range []struct {
+		args string
+		told int
+	}{
+		{none + " --name none", 1}, {two + " --name file", 0}, {none + " --name flag --replicas 2", 0}, {none + " --name one --replicas 1", 0},
+		{none + " --name one", 0}, // already runs with one replica
+	} {
+		if code, _, talk := h.form(append([]string{"ship"}, strings.Fields(tc.args)...)...); code != api.ExitOK || strings.Count(talk, line) != tc.told {
+			t.Errorf("%s: exit %d, told\n%s", tc.args, code, talk)
+		}
+	}
+}
+
+// A disk that was set aside is restored by name, or as the latest. Its pack is restored too,
+// because its files on top of another pack's would mix databases.
+func TestDiskRestore(t *testing.T) {
+	h := newHome(t)
+	h.daemon.listen(t)
+	h.daemon.word = api.StatusSuccess
+	ctx := context.Background()
+	w := h.shelf()
+	one := w.pack("one", "a", func(r *store.Root) { r.Run.Expose = []store.Port{{Port: 5432, Proto: "tcp"}} })
+	local := w.pack("one", "a", func(r *store.Root) { r.Description = "no node has it" })
+	twin := w.pack("twin", "b", func(r *store.Root) { r.Description = "the files of two" })
+	two := w.pack("two", "b", func(r *store.Root) { r.Run.MemoryBytes, r.Run.Replicas = 512<<20, 2 })
+	w.close()
+	id := h.addInstance(crdt.Spec{Name: "web", Replicas: 1})
+	must(t, h.daemon.SetNode(ctx, crdt.Node{Addrs: h.daemon.addrs, Holds: []string{one, two, twin}}))
+	must(t, h.daemon.SetClaims(ctx, []crdt.Claim{{Instance: id, Owner: stmt.KeyOf(h.owner), Phase: crdt.ClaimRunning}}))
+	if code, _, talk := h.form("manage", "disk", "restore", "web"); code != api.ExitNotFound || !strings.Contains(talk, "no disk of web is set aside") {
+		t.Errorf("nothing there: exit %d, %s", code, talk)
+	}
+	at := func(sec int64) *time.Time { v := time.Unix(sec, 0).UTC(); return &v }
+	aside := func(name, pack string, since int64) api.Disk {
+		return api.Disk{Name: name, State: api.DiskAside, Bytes: 5 << 30, HasData: true, Pack: pack, Since: at(since), Until: at(since + 7*86400), Reason: "its owner wants another disk"}
+	}
+	h.daemon.disks = []api.Disk{
+		{Name: "now", State: api.DiskInUse, Bytes: 1 << 30, HasData: true, Pack: two},
+		aside("latest", one, 1e9+1), aside("older", two, 1e9), aside("twin", twin, 1e9-1),
+		aside("local", local, 1e9-2), aside("lost", somePack, 1e9-3), aside("unknown", "", 1e9-4),
+	}
+	const mixed = "warning: files that web has changed stay as they are on its disk"
+	for _, tc := range []struct {
+		args string
+		code int
+		disk string // "" if nothing is signed
+		pack string
+		says []string
+		warn bool
+	}{
+		{"", api.ExitOK, "latest", one, []string{
+			"web goes back to the pack that disk latest ran with; to go on to the present pack later, with this disk: form manage update web " + two + " --keep-disk\n",
+			"to go back to it: form manage disk restore web now\n",
+		}, false},
+		{"latest --keep-pack", api.ExitOK, "latest", two, []string{"leave --keep-pack out"}, true},
+		{"older", api.ExitOK, "older", two, nil, false},
+		{"twin --keep-pack", api.ExitOK, "twin", two, nil, false},
+		{"local", api.ExitOK, "local", local, []string{"goes back to the pack"}, false},
+		{"lost", api.ExitNotFound, "", "", []string{"disk lost ran with pack " + somePack + ", and no node that can be reached has it", "form manage disk restore web lost --keep-pack"}, false},
+		{"unknown", api.ExitFailed, "", "", []string{"is not known", "form ship DIR", "form manage disk restore web unknown --keep-pack"}, false},
+		{"unknown --keep-pack", api.ExitOK, "unknown", two, []string{"have web run it first: form ship DIR"}, true},
+		{"now", api.ExitUsage, "", "", []string{"web has disk now already"}, false},
+		{"none", api.ExitNotFound, "", "", []string{`no disk "none" of web is set aside; there are: latest, older`}, false},
+	} {
+		t.Run(tc.args, func(t *testing.T) {
+			h.change(id, func(s *crdt.Spec) {
+				s.Pack, s.MemoryBytes, s.DiskBytes, s.Replicas, s.Expose = two, 512<<20, 1<<30, 2, nil
+				s.Env = map[string]string{"MODE": "canary"}
+				s.NameDisk("now")
+			})
+			before := h.spec(id)
+			code, _, talk := h.form(append([]string{"manage", "disk", "restore", "web"}, strings.Fields(tc.args)...)...)
+			s := h.spec(id)
+			if code != tc.code || strings.Contains(talk, mixed) != tc.warn {
+				t.Errorf("exit %d, %s", code, talk)
+			}
+			for _, line := range tc.says {
+				if !strings.Contains(talk, line) {
+					t.Errorf("it does not say %q:\n%s", line, talk)
+				}
+			}
+			if tc.disk == "" {
+				if s.Generation != before.Generation {
+					t.Errorf("signed: %+v", s)
+				}
+				return
+			}
+			if plan.Incarnation(&s, s.Pack) != tc.disk || s.Pack != tc.pack || s.Env["MODE"] != "canary" {
+				t.Errorf("it runs %+v", s)
+			}
+			if s.DiskBytes != 5<<30 {
+				t.Errorf("%d bytes of disk; the disk that came back has 5 GiB and cannot shrink", s.DiskBytes)
+			}
+			memory, replicas, ports := uint64(256<<20), 1, 0
+			if tc.pack == two {
+				memory, replicas = 512<<20, 2
+			}
+			if tc.pack == one {
+				ports = 1
+			}
+			if s.MemoryBytes != memory || s.Replicas != replicas || len(s.Expose) != ports {
+				t.Errorf("its settings are not those of its pack: %+v", s)
+			}
+		})
+	}
+	// The pack must not change a number of replicas that the owner chose.
+	h.change(id, func(s *crdt.Spec) { s.Pack, s.Replicas = two, 3 })
+	if code, _, talk := h.form("manage", "disk", "restore", "web"); code != api.ExitOK || h.spec(id).Replicas != 3 {
+		t.Errorf("exit %d, %d replicas, %s", code, h.spec(id).Replicas, talk)
+	}
+	code, out, talk := h.form("manage", "inspect", "web")
+	if code != api.ExitOK || !strings.Contains(out, "form manage disk restore web DISK") || !strings.Contains(out, "latest") || !strings.Contains(out, "2001-09-16T01:46:41Z") {
+		t.Errorf("inspect: exit %d, %s%s", code, out, talk)
+	}
+	var got struct {
+		ID    string     `json:"id"`
+		Disks []nodeDisk `json:"disks"`
+	}
+	if code, out, talk = h.form("manage", "inspect", "web", "--json"); code != api.ExitOK || json.Unmarshal([]byte(out), &got) != nil || got.ID != id || len(got.Disks) != 7 || got.Disks[1].Pack != one {
+		t.Errorf("inspect --json: exit %d, %s%s", code, out, talk)
+	}
+}
+
+// Disks do not move, so a disk is usable only where its replica runs, or if it runs nowhere.
+func TestDisksAreUsableWhereTheReplicaRuns(t *testing.T) {
+	here, there := stmt.Key{1}, stmt.Key{2}
+	i := api.Instance{Replicas: []api.Replica{{Slot: 0, Node: here}}}
+	for d, want := range map[nodeDisk]bool{
+		{Disk: api.Disk{Slot: 0}, Node: here}:  true,
+		{Disk: api.Disk{Slot: 0}, Node: there}: false,
+		{Disk: api.Disk{Slot: 1}, Node: there}: true,
+	} {
+		if d.isUsable(i) != want {
+			t.Errorf("disk of replica %d on %s: %v", d.Slot, d.Node.Short(), !want)
+		}
+	}
+}
+
+// If a release's latest disk is on another node, a rollback must not silently use an older one.
+func TestRollbackToADiskThatIsElsewhere(t *testing.T) {
+	h := newHome(t)
+	a, _, _ := h.app()
+	here, there := stmt.Key{1}, stmt.Key{2}
+	disk := func(node stmt.Key, slot int, since int64) nodeDisk {
+		at := time.Unix(since, 0)
+		return nodeDisk{Node: node, Disk: api.Disk{Name: "x", State: api.DiskAside, Slot: slot, Since: &at, Pack: somePack}}
+	}
+	one := api.Instance{Name: "web", Replicas: []api.Replica{{Node: here}}}
+	one.Desired.Replicas = 1
+	two := api.Instance{Name: "web", Replicas: []api.Replica{{Node: here}, {Node: there, Slot: 1}}}
+	two.Desired.Replicas = 2
+	for _, tt := range []struct {
+		name   string
+		i      api.Instance
+		latest nodeDisk
+		older  []nodeDisk
+		hint   string // "" if the rollback succeeds
+	}{
+		{"it is here", one, disk(here, 0, 9), nil, ""},
+		{"it is elsewhere", one, disk(there, 0, 9), nil, "form manage update web " + somePack + " --new-disk"},
+		{"an older one is here", one, disk(there, 0, 9), []nodeDisk{disk(here, 0, 5)}, "form manage disk restore web x"},
+		{"another replica's is there", two, disk(there, 0, 9), []nodeDisk{disk(there, 1, 8)}, ""},
+	} {
+		err := a.checkDiskUsable(tt.i, tt.latest, append(tt.older, tt.latest))
+		if tt.hint == "" {
+			if err != nil {
+				t.Errorf("%s: %v", tt.name, err)
+			}
+			continue
+		}
+		var told *cli.Error
+		if !errors.As(err, &told) || !strings.Contains(strings.Join(told.Hints, "\n"), tt.hint) {
+			t.Errorf("%s: %v, %+v", tt.name, err, told)
+		}
+	}
+}
+
+func TestLatestCheckpointsOfARelease(t *testing.T) {
+	at := func(hour int) *time.Time {
+		at := time.Date(2026, 1, 1, hour, 0, 0, 0, time.UTC)
+		return &at
+	}
+	checkpoint := func(slot int, name, pack string, hour int) nodeDisk {
+		return nodeDisk{Disk: api.Disk{Slot: slot, Name: name, Pack: pack, State: api.DiskCheckpoint, Since: at(hour)}}
+	}
+	all := []nodeDisk{
+		checkpoint(0, "early", "v1", 1), checkpoint(0, "last", "v1", 3), checkpoint(0, "hour", "v1", 2), checkpoint(0, "later", "v2", 4),
+		checkpoint(1, "other", "v1", 2), checkpoint(2, "unknown", "", 2), {Disk: api.Disk{Slot: 3, Pack: "v1", State: api.DiskAside, Since: at(9)}},
+	}
+	got := latestCheckpoints(all, "v1")
+	if len(got) != 2 || got[0].Name != "last" || got[1].Name != "other" || len(latestCheckpoints(all, "")) != 0 {
+		t.Errorf("%+v", got)
+	}
+}
+
+// Going back N releases counts distinct packs, newest first, whichever replica had the disk.
+func TestFormerDisks(t *testing.T) {
+	disk := func(name, pack, state string, hour int) nodeDisk {
+		at := time.Date(2026, 1, 1, hour, 0, 0, 0, time.UTC)
+		return nodeDisk{Disk: api.Disk{Name: name, Pack: pack, State: state, Since: &at}}
+	}
+	all := []nodeDisk{
+		disk("now", "v3", api.DiskInUse, 9),
+		disk("one", "v1", api.DiskAside, 3), disk("two", "v2", api.DiskAside, 8), disk("two", "v2", api.DiskAside, 7),
+		disk("hourly", "v2", api.DiskCheckpoint, 9), disk("small", "smaller", api.DiskCheckpoint, 9),
+		disk("again", "v3", api.DiskAside, 8), disk("unknown", "", api.DiskAside, 8),
+	}
+	var got []string
+	for _, d := range formerDisks(all, "v3") {
+		got = append(got, d.Name)
+	}
+	if !slices.Equal(got, []string{"two", "one"}) {
+		t.Errorf("the former disks are %v", got)
+	}
+}

@@ -1,0 +1,121 @@
+package main
+
+import (
+	"context"
+	"fmt"
+	"io"
+	"slices"
+	"strconv"
+	"strings"
+	"time"
+
+	"github.com/spf13/cobra"
+
+	"github.com/formthefog/formation/cmd/form/internal/cli"
+	"github.com/formthefog/formation/cmd/form/internal/swarm"
+	"github.com/formthefog/formation/cmd/internal/api"
+)
+
+func newManageInspectCommand(a *app) *cobra.Command {
+	return &cobra.Command{
+		Use: "inspect INSTANCE", Short: "show the details of an instance", Args: argsBetween(1, 1, "one INSTANCE"),
+		RunE: func(cmd *cobra.Command, args []string) error {
+			return a.withWholeInstance(cmd.Context(), args[0], func(c *swarm.Conn, i api.Instance) error {
+				i, err := c.API().Instance(cmd.Context(), i.ID) // has more details than the list
+				if err != nil {
+					return err
+				}
+				all, err := a.inspectInstance(cmd.Context(), c, i)
+				if err != nil {
+					return err
+				}
+				return a.p.Answer(all, func(w io.Writer) {
+					a.writeInstance(w, i)
+					a.writeSetAsideDisks(w, all)
+				})
+			})
+		},
+	}
+}
+
+func (a *app) writeInstance(w io.Writer, i api.Instance) {
+	size := func(n uint64) string {
+		if n == 0 {
+			return ""
+		}
+		return cli.Bytes(n)
+	}
+	vcpu := ""
+	if i.Spec.VCPU > 0 {
+		vcpu = strconv.Itoa(i.Spec.VCPU)
+	}
+	var labels []string
+	for k, v := range i.Spec.Labels {
+		labels = append(labels, k+"="+v)
+	}
+	slices.Sort(labels)
+	var voters []string
+	for _, k := range i.Spec.Voters {
+		voters = append(voters, a.nodeName(k))
+	}
+	cli.Pairs(w, append([][2]string{
+		{"name", i.Name}, {"id", i.ID}, {"owner", i.Owner.String()},
+		{"status", statusText(i)}, {"reason", reasonUnlessFailure(i)}, {"pack", i.Pack},
+		{"generation", strconv.FormatUint(i.Generation, 10)},
+		{"wanted", fmt.Sprintf("%d replicas, %s", i.Desired.Replicas, i.Desired.Phase)},
+		{"vcpu", vcpu}, {"memory", size(i.Spec.MemoryBytes)}, {"disk", size(i.Spec.DiskBytes)},
+		{"expose", strings.Join(i.Spec.Expose, ", ")}, {"region", i.Spec.Region},
+		{"labels", strings.Join(labels, " ")}, {"partition", i.Spec.Partition},
+		{"voters", strings.Join(voters, " ")}, {"delegates", keysText(i.Spec.Delegates)},
+	}, a.publicPairs(i)...)...)
+	for _, o := range i.Omitted {
+		fmt.Fprintf(w, "left out: a change to %s by %s, signed %s, was not applied; you can make it again\n",
+			strings.Join(o.Keys, ", "), o.Author.Short(), o.SignedAt.Format(time.RFC3339))
+	}
+	if len(i.Replicas) == 0 {
+		return
+	}
+	fmt.Fprintln(w)
+	var rows [][]string
+	for _, r := range i.Replicas {
+		ready := "no"
+		if r.Ready {
+			ready = "yes"
+		}
+		rows = append(rows, []string{strconv.Itoa(r.Slot), r.Phase, ready, a.nodeName(r.Node), stringOrEmpty(r.Accel), formatTime(r.StartedAt), stringOrEmpty(r.Address), r.Reason})
+	}
+	cli.Table(w, []string{"REPLICA", "PHASE", "READY", "NODE", "ACCEL", "STARTED", "ADDRESS", "REASON"}, rows)
+}
+
+func reasonUnlessFailure(i api.Instance) string {
+	if i.Status == api.StatusFailure {
+		return ""
+	}
+	return i.Reason
+}
+
+// inspectedInstance adds the details that only the owner may see.
+type inspectedInstance struct {
+	api.Instance
+	Disks []nodeDisk `json:"disks,omitempty"`
+}
+
+// inspectInstance adds the disks if the user owns the instance. It skips nodes that do not answer.
+func (a *app) inspectInstance(ctx context.Context, c *swarm.Conn, i api.Instance) (inspectedInstance, error) {
+	out := inspectedInstance{Instance: i}
+	if a.requireOwner(i) != nil {
+		return out, nil
+	}
+	disks, err := a.surveyDisks(ctx, c, i, true, briefSurveyTimeout)
+	out.Disks = disks.disks
+	return out, err
+}
+
+func (a *app) writeSetAsideDisks(w io.Writer, i inspectedInstance) {
+	aside := slices.DeleteFunc(slices.Clone(i.Disks), func(d nodeDisk) bool { return d.State != api.DiskAside })
+	if len(aside) == 0 {
+		return
+	}
+	fmt.Fprintf(w, "\ndisks that are set aside; to restore the latest with its pack: form manage disk restore %s\n", i.Name)
+	a.writeDisks(w, aside)
+}

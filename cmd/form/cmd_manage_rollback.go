@@ -1,0 +1,216 @@
+package main
+
+import (
+	"context"
+	"errors"
+	"slices"
+	"strconv"
+	"time"
+
+	"github.com/ipfs/go-cid"
+	"github.com/spf13/cobra"
+
+	"github.com/formthefog/formation/cmd/form/internal/cli"
+	"github.com/formthefog/formation/cmd/form/internal/swarm"
+	"github.com/formthefog/formation/cmd/internal/api"
+	"github.com/formthefog/formation/store"
+)
+
+func newManageRollbackCommand(a *app) *cobra.Command {
+	var wait string
+	var volumes bool
+	c := &cobra.Command{
+		Use: "rollback INSTANCE [N]", Short: "return to the previous pack and its disk",
+		Long: `Returns an instance to its previous pack, or to the pack from N releases ago, with the disks
+that the replicas had then. The current disks are set aside for a week, so a second rollback
+undoes the first. Rolling back a commit uses empty disks, because the old disks contain the
+committed changes.
+
+Volumes do not change, unless you add --volumes. They then return to their content at the end
+of that release, if the node still has it. Their current content becomes a checkpoint.`,
+		Example: `  form manage rollback web --wait
+  form manage rollback web 2
+  form manage rollback db --volumes`,
+		Args: argsBetween(1, 2, "an INSTANCE and at most one N"),
+		RunE: func(cmd *cobra.Command, args []string) error {
+			back := 1
+			if len(args) == 2 {
+				n, err := strconv.Atoi(args[1])
+				if err != nil || n < 1 {
+					return cli.Errorf(api.ExitUsage, "%q is not a valid number of releases", args[1]).Hint("to go back one release: form manage rollback %s", args[0])
+				}
+				back = n
+			}
+			if err := waitFlag(wait).check(); err != nil {
+				return err
+			}
+			return a.runRollback(cmd.Context(), args[0], back, wait, volumes)
+		},
+	}
+	(*waitFlag)(&wait).addFlag(c.Flags())
+	c.Flags().BoolVar(&volumes, "volumes", false, "roll back the volumes too")
+	return c
+}
+
+func (a *app) runRollback(ctx context.Context, arg string, back int, wait string, volumes bool) (err error) {
+	var i api.Instance
+	var disks diskSurvey
+	err = a.withWholeInstance(ctx, arg, func(c *swarm.Conn, found api.Instance) (err error) {
+		if err := a.requireOwner(found); err != nil {
+			return err
+		}
+		i = found
+		disks, err = a.surveyDisks(ctx, c, i, true, surveyTimeout)
+		return err
+	})
+	if err != nil {
+		return err
+	}
+	var former []nodeDisk
+	var parents []string
+	err = a.withStore(ctx, func(s *store.Store) error {
+		parents = commitAncestors(ctx, s, i.Pack)
+		former = formerReleases(ctx, s, disks.disks, i.Pack)
+		return ctx.Err()
+	})
+	if err != nil {
+		return err
+	}
+	pack, disk := "", ""
+	switch {
+	case back <= len(former):
+		pack, disk = former[back-1].Pack, former[back-1].Name
+	case back <= len(parents):
+		pack = parents[back-1]
+	default:
+		return cli.Errorf(api.ExitNotFound, "%s has no disk from %s ago", i.Name, countText(back, "release")).
+			Hint("to list the disks: form manage disk ls %s", i.Name).
+			Hint("to run an earlier pack with empty disks, add its CID to: form manage update %s --new-disk", i.Name)
+	}
+	if volumes {
+		if err := a.scheduleVolumeRollback(ctx, i, latestCheckpoints(disks.disks, pack)); err != nil {
+			return err
+		}
+		defer func() {
+			if err != nil {
+				err = errors.Join(err, a.undoVolumeRollback(context.WithoutCancel(ctx), i, pack))
+			}
+		}()
+	}
+	if disk != "" && !slices.Contains(parents, pack) {
+		if err := a.checkDiskUsable(i, former[back-1], disks.disks); err != nil {
+			return err
+		}
+		return a.runDiskRestore(ctx, i.Name, diskRestoreOptions{disk: disk, wait: wait})
+	}
+	if disk != "" { // this disk contains the changes to undo
+		a.p.Note("the replicas get empty disks, without the manual changes; the disks with those changes are kept for a week: form manage disk restore %s %s", i.Name, disk)
+	}
+	return a.runUpdate(ctx, i.Name, pack, shipOptions{update: true, newDisk: true, hold: defaultHold, wait: wait, given: func(string) bool { return false }})
+}
+
+// checkDiskUsable refuses a rollback if the release's latest disk is not on the node that runs the
+// instance. Otherwise an older disk of that release could be restored unnoticed. With several
+// replicas, one usable disk is enough.
+func (a *app) checkDiskUsable(i api.Instance, latest nodeDisk, all []nodeDisk) error {
+	var older *nodeDisk
+	for _, d := range all {
+		if d.Name == latest.Name && d.State == api.DiskAside && d.isUsable(i) && (older == nil || compareTimes(d.Since, older.Since) > 0) {
+			older = &d
+		}
+	}
+	if latest.isUsable(i) || older != nil && i.Desired.Replicas > 1 {
+		return nil
+	}
+	err := cli.Errorf(api.ExitFailed, "the disk of that release is on %s, but %s runs on another node now", a.nodeName(latest.Node), i.Name)
+	if older != nil {
+		err.Hint("the current node has an older disk, set aside at %s: form manage disk restore %s %s", older.Since.Local().Format(time.DateTime), i.Name, latest.Name)
+	}
+	return err.Hint("or return to the pack with an empty disk; the current disk is kept for a week: form manage update %s %s --new-disk", i.Name, latest.Pack)
+}
+
+// commitAncestors returns a pack's chain of parents, newest first, as far as s has them.
+func commitAncestors(ctx context.Context, s *store.Store, pack string) (out []string) {
+	id, err := cid.Decode(pack)
+	for err == nil && len(out) < 1000 {
+		var root *store.Root
+		if root, err = s.Pack(ctx, id); err != nil || root.Parent == nil {
+			break
+		}
+		id = *root.Parent
+		out = append(out, id.String())
+	}
+	return out
+}
+
+// formerReleases returns the formerDisks that form manage rollback counts. It omits the disks of
+// commits that descend from the current pack.
+func formerReleases(ctx context.Context, s *store.Store, all []nodeDisk, present string) []nodeDisk {
+	return slices.DeleteFunc(formerDisks(all, present), func(d nodeDisk) bool {
+		return slices.Contains(commitAncestors(ctx, s, d.Pack), present)
+	})
+}
+
+// formerDisks returns one set-aside disk for each earlier pack, newest first. It omits disks of the
+// current pack.
+func formerDisks(all []nodeDisk, present string) []nodeDisk {
+	aside := slices.DeleteFunc(slices.Clone(all), func(d nodeDisk) bool { return d.State != api.DiskAside || d.Pack == "" || d.Pack == present })
+	slices.SortStableFunc(aside, func(x, y nodeDisk) int { return -compareTimes(x.Since, y.Since) })
+	var out []nodeDisk
+	for _, d := range aside {
+		if !slices.ContainsFunc(out, func(o nodeDisk) bool { return o.Pack == d.Pack }) {
+			out = append(out, d)
+		}
+	}
+	return out
+}
+
+// latestCheckpoints returns, by slot, the latest checkpoint that was made while pack ran.
+func latestCheckpoints(all []nodeDisk, pack string) map[int]nodeDisk {
+	out := map[int]nodeDisk{}
+	for _, d := range all {
+		last, found := out[d.Slot]
+		if d.State == api.DiskCheckpoint && d.Pack == pack && pack != "" && (!found || compareTimes(d.Since, last.Since) > 0) {
+			out[d.Slot] = d
+		}
+	}
+	return out
+}
+
+// scheduleVolumeRollback makes each replica use its checkpoint at its next start. It succeeds for
+// all replicas or for none.
+func (a *app) scheduleVolumeRollback(ctx context.Context, i api.Instance, to map[int]nodeDisk) error {
+	return a.withWholeInstance(ctx, i.Name, func(c *swarm.Conn, i api.Instance) error {
+		for _, r := range i.Replicas {
+			if to[r.Slot].Name == "" || to[r.Slot].Node != r.Node {
+				return cli.Errorf(api.ExitNotFound, "no checkpoint of %s/%d remains from that release", i.Name, r.Slot).
+					Hint("to list the checkpoints: form checkpoint ls %s", i.Name).
+					Hint("to roll back without changing the volumes, omit --volumes")
+			}
+		}
+		for n, r := range i.Replicas {
+			if err := a.requestCheckpoint(ctx, c, i, r, api.CheckpointRequest{Verb: api.CheckpointReturn, Name: to[r.Slot].Name}); err != nil {
+				i.Replicas = i.Replicas[:n] // another restore may be under way in the others
+				return errors.Join(err, a.cancelVolumeRollback(context.WithoutCancel(ctx), c, i))
+			}
+		}
+		return nil
+	})
+}
+
+// undoVolumeRollback cancels scheduleVolumeRollback, unless the instance has switched to pack.
+func (a *app) undoVolumeRollback(ctx context.Context, i api.Instance, pack string) error {
+	return a.withWholeInstance(ctx, i.Name, func(c *swarm.Conn, i api.Instance) error {
+		if i.Pack == pack {
+			return nil
+		}
+		return a.cancelVolumeRollback(ctx, c, i)
+	})
+}
+
+func (a *app) cancelVolumeRollback(ctx context.Context, c *swarm.Conn, i api.Instance) (err error) {
+	for _, r := range i.Replicas {
+		err = errors.Join(err, a.requestCheckpoint(ctx, c, i, r, api.CheckpointRequest{Verb: api.CheckpointReturn}))
+	}
+	return err
+}

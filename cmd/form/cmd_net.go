@@ -1,0 +1,111 @@
+package main
+
+import (
+	"fmt"
+	"io"
+	"strings"
+	"time"
+
+	"github.com/spf13/cobra"
+
+	"github.com/formthefog/formation/cmd/form/internal/cli"
+	"github.com/formthefog/formation/cmd/internal/api"
+	"github.com/formthefog/formation/crdt/stmt"
+)
+
+func newNetCommand(a *app) *cobra.Command {
+	return newGroupCommand("net", "manage the network and the mesh",
+		newNetInviteCommand(a), newNetStatusCommand(a), newNetAgentCommand(a), newNetConfigCommand(a), newNetJoinCommand(a), newNetLeaveCommand(a), newNetJoinedCommand(a))
+}
+
+func newNetStatusCommand(a *app) *cobra.Command {
+	return &cobra.Command{
+		Use: "status", Short: "show the network and the node's connections", Args: noArgs(),
+		RunE: func(cmd *cobra.Command, _ []string) (err error) {
+			c, err := a.connect(cmd.Context(), nil)
+			if err != nil {
+				return err
+			}
+			defer closeKeepingError(c, &err)
+			self, err := c.API().Node(cmd.Context())
+			if err != nil {
+				return err
+			}
+			peers, err := c.API().Peers(cmd.Context())
+			if err != nil {
+				return err
+			}
+			mesh, err := c.API().Mesh(cmd.Context())
+			if err != nil {
+				return err
+			}
+			v := struct {
+				Network api.Network `json:"network"`
+				Self    stmt.Key    `json:"self"`
+				HasRoot bool        `json:"has_root"`
+				Addrs   []string    `json:"addrs"`
+				Peers   int         `json:"peers"`
+				Formnet api.Mesh    `json:"formnet"`
+			}{self.Network, self.Node.Key, self.HasRoot, self.Node.Addrs, len(peers), mesh}
+			return a.p.Answer(v, func(w io.Writer) {
+				root := self.Network.Root.String()
+				if self.Network.Open {
+					root = "none: anyone may join"
+				}
+				cli.Pairs(w, [2]string{"network", self.Network.Name}, [2]string{"id", self.Network.ID}, [2]string{"root", root},
+					[2]string{"mesh", self.Network.Prefix4 + ", " + self.Network.Zone},
+					[2]string{"node", self.Node.Key.String()}, [2]string{"peers", fmt.Sprint(len(peers))},
+					[2]string{"addresses", strings.Join(self.Node.Addrs, "\n            ")}, [2]string{"formnet", meshText(mesh)})
+				writeMesh(w, mesh)
+			})
+		},
+	}
+}
+
+// meshText summarizes a node's part in the mesh in one line.
+func meshText(m api.Mesh) string {
+	guests := fmt.Sprintf("%d guests on the mesh through UDP port %d", m.Guests, m.Port)
+	if m.Interface == "" {
+		return strings.TrimSuffix(guests+"; "+m.Reason, "; ")
+	}
+	text := m.Interface + " " + m.Address6
+	if m.Address != "" {
+		text += " " + m.Address
+	}
+	if m.Reason != "" {
+		text += " (" + m.Reason + ")"
+	}
+	return text + "; " + guests
+}
+
+// writeMesh lists the peers of the node's own interface, and the hosts that its guests talk to.
+func writeMesh(w io.Writer, m api.Mesh) {
+	var rows [][]string
+	for _, p := range m.Peers {
+		name := p.Name
+		if p.Kind == "node" {
+			name = p.Node.String()
+		}
+		rows = append(rows, []string{name, p.Address6, p.Address, p.Path, p.Endpoint, latencyText(p.Latency), formatTime(p.Handshake),
+			cli.Bytes(uint64(p.Received)), cli.Bytes(uint64(p.Sent))})
+	}
+	if len(rows) > 0 {
+		fmt.Fprintln(w)
+		cli.Table(w, []string{"PEER", "ADDRESS", "IPV4", "PATH", "ENDPOINT", "LATENCY", "HANDSHAKE", "RECEIVED", "SENT"}, rows)
+	}
+	rows = nil
+	for _, h := range m.Hosts {
+		rows = append(rows, []string{h.Host.String(), h.Path, h.Endpoint, latencyText(h.Latency), time.Duration(h.Idle * float64(time.Second)).Round(time.Second).String()})
+	}
+	if len(rows) > 0 {
+		fmt.Fprintln(w)
+		cli.Table(w, []string{"HOST", "PATH", "ENDPOINT", "LATENCY", "IDLE"}, rows)
+	}
+}
+
+func latencyText(seconds float64) string {
+	if seconds <= 0 {
+		return ""
+	}
+	return time.Duration(seconds * float64(time.Second)).Round(10 * time.Microsecond).String()
+}

@@ -1,0 +1,248 @@
+package main
+
+import (
+	"context"
+	"crypto/ed25519"
+	"fmt"
+	"io"
+	"slices"
+	"strconv"
+	"strings"
+	"time"
+
+	"github.com/spf13/cobra"
+
+	"github.com/formthefog/formation/cmd/form/internal/cli"
+	"github.com/formthefog/formation/cmd/form/internal/swarm"
+	"github.com/formthefog/formation/cmd/internal/api"
+	"github.com/formthefog/formation/crdt/stmt"
+)
+
+func newNetInviteLsCommand(a *app) *cobra.Command {
+	return &cobra.Command{
+		Use: "ls", Aliases: []string{"list"}, Short: "list tickets, and how many members joined with each",
+		Long: `Lists the tickets that this node created, those that members joined with, and those that
+were revoked. Each ticket is identified by the key of its invite.`,
+		Args: noArgs(),
+		RunE: func(cmd *cobra.Command, _ []string) error {
+			return a.withSwarm(cmd.Context(), func(c *swarm.Conn) error {
+				list, err := c.API().Invites(cmd.Context())
+				if err != nil {
+					return err
+				}
+				return a.p.Answer(list, func(w io.Writer) {
+					var rows [][]string
+					for _, i := range list {
+						state := ""
+						if i.Revoked {
+							state = "revoked"
+						}
+						rows = append(rows, []string{i.Invite.String(), strings.Join(i.Roles, ", "), formatTime(i.Expires), fmt.Sprint(len(i.Members)), state})
+					}
+					cli.Table(w, []string{"TICKET", "ROLES", "ENDS", "JOINED", ""}, rows)
+				})
+			})
+		},
+	}
+}
+
+func newNetInviteRmCommand(a *app) *cobra.Command {
+	members, yes := false, false
+	c := &cobra.Command{
+		Use: "rm TICKET", Aliases: []string{"remove", "revoke"}, Short: "revoke a ticket, so that nobody else can join with it",
+		Long: `Revokes a ticket. Members that joined with it stay, unless you add --members: then their nodes
+leave the network and their instances stop, as with form member rm. TICKET is the ticket
+itself, its key, or the end of the key. Run this command on a node that has the root key,
+through its local socket.
+
+Nodes of the first version ignore a plain revocation, and admit newcomers until the ticket
+expires. They do obey a revocation with --members.`,
+		Args: argsBetween(1, 1, "one TICKET"),
+		RunE: func(cmd *cobra.Command, args []string) error {
+			return a.withSwarm(cmd.Context(), func(c *swarm.Conn) error { return a.runInviteRm(cmd.Context(), c, args[0], members, yes) })
+		},
+	}
+	c.Flags().BoolVar(&members, "members", false, "also remove the members that joined with the ticket")
+	c.Flags().BoolVarP(&yes, "yes", "y", false, "do not ask for confirmation")
+	return c
+}
+
+func (a *app) runInviteRm(ctx context.Context, c *swarm.Conn, name string, members, yes bool) error {
+	inv, err := a.findInvite(ctx, c, name)
+	if err != nil {
+		return err
+	}
+	if members && len(inv.Members) > 0 {
+		var keys []string
+		for _, k := range inv.Members {
+			keys = append(keys, k.Short())
+		}
+		a.p.Note("%s joined with this ticket: %s", countText(len(keys), "member"), strings.Join(keys, ", "))
+		if ok, err := a.confirm(ctx, fmt.Sprintf("Revoke the ticket, and remove %s?", countText(len(keys), "member")), "Revoke", "Keep", yes); err != nil || !ok {
+			return err
+		}
+	}
+	done, err := c.API().RevokeInvite(ctx, inv.Invite, members)
+	if err != nil {
+		return err
+	}
+	if !members && len(inv.Members) > 0 {
+		a.p.Note("%s joined with it and will stay; to remove them too: form net invite rm --members %s", countText(len(inv.Members), "member"), inv.Invite)
+	}
+	return a.p.Answer(done, func(w io.Writer) { fmt.Fprintln(w, done.Invite) })
+}
+
+// findInvite resolves name, which is a ticket, an invite's key or the end of that key. The node
+// need not know a ticket or a whole key.
+func (a *app) findInvite(ctx context.Context, c *swarm.Conn, name string) (api.InviteInfo, error) {
+	list, err := c.API().Invites(ctx)
+	if err != nil {
+		return api.InviteInfo{}, err
+	}
+	if strings.HasPrefix(name, "form1") {
+		t, err := stmt.ParseTicket(name)
+		if err != nil {
+			return api.InviteInfo{}, cli.Errorf(api.ExitUsage, "%w", err)
+		}
+		if len(t.InviteSeed) == 0 {
+			return api.InviteInfo{}, cli.Errorf(api.ExitUsage, "the ticket has no invite, because its network is open")
+		}
+		if network, err := c.Network(ctx); err != nil || network != t.Network() {
+			return api.InviteInfo{}, cli.Errorf(api.ExitUsage, "the ticket is for another network, %q", t.Name)
+		}
+		name = stmt.KeyOf(ed25519.NewKeyFromSeed(t.InviteSeed)).String()
+	}
+	var found []api.InviteInfo
+	for _, i := range list {
+		if id := i.Invite.String(); id == name || len(name) >= 4 && strings.HasSuffix(id, strings.TrimPrefix(name, "…")) {
+			found = append(found, i)
+		}
+	}
+	if len(found) == 1 {
+		return found[0], nil
+	}
+	if len(found) > 1 {
+		return api.InviteInfo{}, cli.Errorf(api.ExitUsage, "%q matches %d tickets", name, len(found)).Hint("use the whole key: form net invite ls")
+	}
+	key, err := stmt.ParseKey(name)
+	if err != nil {
+		return api.InviteInfo{}, cli.Errorf(api.ExitNotFound, "this node knows no ticket %q", name).Hint("to list the tickets: form net invite ls").Hint("or pass the whole ticket")
+	}
+	return api.InviteInfo{Invite: key}, nil
+}
+
+type inviteOptions struct {
+	roles []string
+	ttl   time.Duration // 0 if not given
+	quota api.Quota
+
+	operators []string
+}
+
+func newNetInviteCommand(a *app) *cobra.Command {
+	var o inviteOptions
+	c := &cobra.Command{
+		Use: "invite", Short: "print a ticket that lets others join",
+		Long: `Asks the local formd for a ticket: the network's ID, addresses of nodes, and an invite that
+expires after --ttl. Until then anyone who has the ticket can join, so treat it like a
+password.
+
+A node that has the root key creates a new invite. A node that joined with an invite can pass
+that invite on until it expires, but refuses a request for a more restricted one. The ticket
+of an open network has no invite.
+
+--operator names the operators of the nodes that join with the ticket. An operator may remove
+such a node (form node forget), and formd --accept operator runs the operator's instances.
+
+The --max flags limit each owner that the ticket admits. Replicas over a limit do not run.
+By default there are no limits.`,
+		Args: noArgs(),
+		RunE: func(cmd *cobra.Command, _ []string) error {
+			if !cmd.Flags().Changed("ttl") {
+				o.ttl = 0
+			} else if o.ttl < time.Minute {
+				return cli.Errorf(api.ExitUsage, "--ttl: %s is less than a minute", o.ttl)
+			}
+			return a.runInvite(cmd.Context(), o)
+		},
+	}
+	f := c.Flags()
+	f.StringSliceVar(&o.roles, "role", nil, "roles that the ticket admits: node, operator, owner (default: node and owner)")
+	f.StringSliceVar(&o.operators, "operator", nil, "key of the operator of the nodes that join with the ticket")
+	f.DurationVar(&o.ttl, "ttl", 24*time.Hour, "how long the ticket is valid")
+	f.IntVar(&o.quota.Instances, "max-instances", 0, "maximum number of instances per owner (0: no limit)")
+	f.IntVar(&o.quota.Replicas, "max-replicas", 0, "maximum number of replicas per owner (0: no limit)")
+	f.IntVar(&o.quota.CPUs, "max-cpus", 0, "maximum number of virtual CPUs per owner (0: no limit)")
+	f.Var((*byteSize)(&o.quota.Memory), "max-memory", "maximum memory per owner, such as 8G")
+	f.Var((*byteSize)(&o.quota.Disk), "max-disk", "maximum disk space per owner, such as 100G")
+	c.AddCommand(newNetInviteLsCommand(a), newNetInviteRmCommand(a))
+	return c
+}
+
+func (a *app) runInvite(ctx context.Context, o inviteOptions) (err error) {
+	for _, r := range o.roles {
+		if !slices.Contains([]stmt.Role{stmt.RoleNode, stmt.RoleOperator, stmt.RoleOwner}, stmt.Role(r)) {
+			return cli.Errorf(api.ExitUsage, "--role: %q is not node, operator or owner", r)
+		}
+	}
+	var operators []stmt.Key
+	for _, word := range o.operators {
+		k, err := stmt.ParseKey(word)
+		if err != nil {
+			return cli.Errorf(api.ExitUsage, "--operator: %w", err).Hint("use a peer ID, as form key show prints it")
+		}
+		operators = append(operators, k)
+	}
+	if q := o.quota; q.Instances < 0 || q.Replicas < 0 || q.CPUs < 0 {
+		return cli.Errorf(api.ExitUsage, "a --max flag must not be negative")
+	}
+	c, err := a.connect(ctx, nil)
+	if err != nil {
+		return err
+	}
+	defer closeKeepingError(c, &err)
+	inv, err := c.API().Invite(ctx, api.InviteRequest{Roles: o.roles, Seconds: int64(o.ttl / time.Second), Quota: o.quota, Operators: operators})
+	if err != nil {
+		return err
+	}
+	until := "at any time, because the network is open"
+	if !inv.Expires.IsZero() {
+		until = "until " + formatTime(&inv.Expires)
+	}
+	a.p.Note("anyone who has this ticket can join %s", until)
+	if slices.Contains(o.roles, string(stmt.RoleOwner)) && !slices.Contains(o.roles, string(stmt.RoleNode)) {
+		a.warnNoHost(ctx, c)
+	}
+	return a.p.Answer(inv, func(w io.Writer) { fmt.Fprintln(w, inv.Ticket) })
+}
+
+// byteSize is a flag for a size, written as a whole number and a unit.
+type byteSize uint64
+
+func (b *byteSize) String() string {
+	if *b == 0 {
+		return ""
+	}
+	return cli.Bytes(uint64(*b))
+}
+
+func (b *byteSize) Type() string { return "SIZE" }
+
+func (b *byteSize) Set(s string) error {
+	wrong := fmt.Errorf("%q is not a size; write a whole number and K, M, G or T, as in 8G", s)
+	if s == "" {
+		return wrong
+	}
+	shift, ok := byteUnits[s[len(s)-1]]
+	if !ok {
+		return wrong
+	}
+	n, err := strconv.ParseUint(s[:len(s)-1], 10, 64)
+	if err != nil || n == 0 || n > 1<<62>>shift {
+		return wrong
+	}
+	*b = byteSize(n << shift)
+	return nil
+}
+
+var byteUnits = map[byte]int{'K': 10, 'M': 20, 'G': 30, 'T': 40}

@@ -1,0 +1,268 @@
+package main
+
+import (
+	"context"
+	"fmt"
+	"io"
+	"maps"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/spf13/cobra"
+
+	"github.com/formthefog/formation/cmd/form/internal/cli"
+	"github.com/formthefog/formation/cmd/form/internal/swarm"
+	"github.com/formthefog/formation/cmd/internal/api"
+	"github.com/formthefog/formation/cmd/internal/history"
+	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/stmt"
+	"github.com/formthefog/formation/fogvm/reconcile/plan"
+)
+
+func newNodeCommand(a *app) *cobra.Command {
+	return newGroupCommand("node", "manage the nodes of the swarm", newNodeLsCommand(a), newNodeStatusCommand(a), newNodeDrainCommand(a, true), newNodeDrainCommand(a, false),
+		newNodeForgetCommand(a), newNodeOperatorCommand(a))
+}
+
+func newNodeLsCommand(a *app) *cobra.Command {
+	wide := false
+	c := &cobra.Command{
+		Use: "ls", Aliases: []string{"list"}, Short: "list the nodes of the swarm", Args: noArgs(),
+		Long: `Lists the nodes by name. If several have the same name, the end of the peer ID tells them
+apart. MEMORY and DISK show how much of a node's offer is free.`,
+		RunE: func(cmd *cobra.Command, _ []string) error {
+			return a.withSwarm(cmd.Context(), func(c *swarm.Conn) error {
+				nodes, err := c.API().Nodes(cmd.Context())
+				if err != nil {
+					return err
+				}
+				return a.p.Answer(orEmpty(nodes), func(w io.Writer) { a.writeNodes(w, nodes, wide) })
+			})
+		},
+	}
+	c.Flags().BoolVarP(&wide, "wide", "w", false, "also show peer IDs and addresses")
+	return c
+}
+
+func (a *app) writeNodes(w io.Writer, nodes []api.Node, wide bool) {
+	header := []string{"NODE", "STATE", "CPUS", "MEMORY", "DISK", "ACCEL", "REPLICAS", "REGION", "LABELS", "VERSION"}
+	if wide {
+		header = append(header, "PEER ID", "ADDRESSES")
+	}
+	var rows [][]string
+	for _, n := range nodes {
+		row := []string{a.nodeName(n.Key), nodeStateText(n), fmt.Sprint(n.CPUs), freeOf(n.FreeMemory, n.Memory), freeOf(n.FreeDisk, n.Disk),
+			n.Accel, fmt.Sprint(n.Instances), n.Region, nodeLabels(n.Labels), n.Version}
+		if wide {
+			row = append(row, n.Key.String(), strings.Join(hostAddrs(n.Addrs), " "))
+		}
+		rows = append(rows, row)
+	}
+	slices.SortStableFunc(rows, func(x, y []string) int { return strings.Compare(x[0], y[0]) })
+	cli.Table(w, header, rows)
+}
+
+// freeOf returns "free of total". Older nodes report only the total.
+func freeOf(free *uint64, total uint64) string {
+	if free == nil {
+		return cli.Bytes(total)
+	}
+	return cli.Bytes(*free) + " of " + cli.Bytes(total)
+}
+
+// hostAddrs returns the addresses without their peer ID suffix.
+func hostAddrs(addrs []string) []string {
+	var out []string
+	for _, addr := range addrs {
+		host, _, _ := strings.Cut(addr, "/p2p/")
+		if !slices.Contains(out, host) {
+			out = append(out, host)
+		}
+	}
+	return out
+}
+
+func nodeStateText(n api.Node) string {
+	s := n.Live
+	if n.Self {
+		s = "here"
+	}
+	if n.Draining {
+		s += ", draining"
+	}
+	if plan.Unwritable(n.Labels) {
+		s += ", cannot write its disk"
+	}
+	if n.Twin != "" {
+		s += ", two hosts run with its key"
+	}
+	return s
+}
+
+func labelText(m map[string]string) string {
+	var out []string
+	for _, k := range slices.Sorted(maps.Keys(m)) {
+		out = append(out, k+"="+m[k])
+	}
+	return strings.Join(out, " ")
+}
+
+// nodeLabels formats the labels that the operator set, and whose instances the node accepts.
+// formd's own labels appear in other columns, or are internal.
+func nodeLabels(m map[string]string) string {
+	own := maps.Clone(m)
+	maps.DeleteFunc(own, func(k, _ string) bool { return strings.HasPrefix(k, "formd.") })
+	text := labelText(own)
+	if label, says := m[plan.AcceptLabel]; says {
+		text = strings.TrimSpace("accept=" + api.AcceptText(label) + " " + text)
+	}
+	return text
+}
+
+func newNodeStatusCommand(a *app) *cobra.Command {
+	return &cobra.Command{
+		Use: "status [NODE]", Short: "show one node: its addresses, capacity and acceleration",
+		Long: "Shows the connected node, or NODE: a name, a peer ID or the end of a peer ID.",
+		Args: argsBetween(0, 1, "at most one NODE"),
+		RunE: func(cmd *cobra.Command, args []string) error {
+			return a.withSwarm(cmd.Context(), func(c *swarm.Conn) error {
+				self, err := c.API().Node(cmd.Context())
+				if err != nil {
+					return err
+				}
+				if len(args) == 1 {
+					n, err := a.lookUpNode(cmd.Context(), c, args[0])
+					if err != nil {
+						return err
+					}
+					if n.Key != self.Node.Key {
+						// Other nodes have fewer details, under the same JSON keys.
+						v := struct {
+							Node   api.Node            `json:"node"`
+							Lately []history.PastEvent `json:"lately"`
+						}{n, a.recentEvents(cmd.Context(), c, api.HistoryOptions{Node: n.Key})}
+						return a.p.Answer(v, func(w io.Writer) {
+							writeNode(w, n)
+							writeRecentEvents(w, v.Lately)
+						})
+					}
+				}
+				v := struct {
+					api.Self
+					Lately []history.PastEvent `json:"lately"`
+				}{self, a.recentEvents(cmd.Context(), c, api.HistoryOptions{Node: self.Node.Key})}
+				return a.p.Answer(v, func(w io.Writer) {
+					defer func() { writeRecentEvents(w, v.Lately) }()
+					writeNode(w, self.Node,
+						[2]string{"network", self.Network.Name + " (" + self.Network.Short + ")"},
+						[2]string{"accepts", self.Accept}, [2]string{"api", self.API}, [2]string{"web", self.Web},
+						[2]string{"metrics", self.Metrics}, [2]string{"data", self.DataDir},
+						[2]string{"up", (time.Duration(self.Uptime) * time.Second).String()},
+						[2]string{"warnings", strings.Join(self.Warnings, "; ")})
+				})
+			})
+		},
+	}
+}
+
+// equivocationsText lists the versions for which a node has signed two different statements.
+func equivocationsText(list []api.Equivocation) string {
+	var out []string
+	for _, e := range list {
+		out = append(out, fmt.Sprintf("two %s statements under epoch %d, seq %d", e.Kind, e.Epoch, e.Seq))
+	}
+	return strings.Join(out, "; ")
+}
+
+func writeNode(w io.Writer, n api.Node, more ...[2]string) {
+	cli.Pairs(w, append([][2]string{
+		{"name", n.Name}, {"node", n.Key.String()}, {"state", nodeStateText(n)}, {"cpus", fmt.Sprint(n.CPUs)}, {"memory", freeOf(n.FreeMemory, n.Memory)},
+		{"disk", freeOf(n.FreeDisk, n.Disk)}, {"acceleration", n.Accel}, {"replicas", fmt.Sprint(n.Instances)},
+		{"holds", countText(len(n.Holds), "pack")}, {"region", n.Region}, {"labels", nodeLabels(n.Labels)},
+		{"version", n.Version}, {"operators", keysText(n.Operators)}, {"assigned operator", operatorText(n.Operator)},
+		{"equivocated", equivocationsText(n.Equivocations)}, {"twin at", n.Twin},
+	}, more...)...)
+	for _, a := range n.Addrs {
+		fmt.Fprintln(w, "  "+a)
+	}
+}
+
+// nodeName returns a node's display name; see [crdt.NodeNames.Show].
+func (a *app) nodeName(k stmt.Key) string {
+	if a.nodeNames == nil {
+		return k.Short()
+	}
+	return a.nodeNames().Show(k)
+}
+
+// fetchNodeNames ignores errors: nodes are then shown by their keys, and the command's own request
+// reports the error.
+func fetchNodeNames(ctx context.Context, c *swarm.Conn) crdt.NodeNames {
+	list, err := c.API().NodeNames(ctx)
+	if err != nil {
+		return crdt.NodeNames{}
+	}
+	return indexNodeNames(list)
+}
+
+func indexNodeNames(list []api.NodeName) crdt.NodeNames {
+	return crdt.NameNodes(func(yield func(stmt.Key, string) bool) {
+		for _, n := range list {
+			if !yield(n.Key, n.Name) {
+				return
+			}
+		}
+	})
+}
+
+func (a *app) lookUpNode(ctx context.Context, c *swarm.Conn, word string) (api.Node, error) {
+	nodes, err := c.API().Nodes(ctx)
+	if err != nil {
+		return api.Node{}, err
+	}
+	return findNode(nodes, word)
+}
+
+// findNode returns the node that word names: by name, by peer ID, by the end of a peer ID, or as
+// NAME…END, the form in which duplicate names are shown.
+func findNode(nodes []api.Node, word string) (api.Node, error) {
+	var found []api.Node
+	for _, n := range nodes {
+		if n.Key.String() == word {
+			return n, nil
+		}
+		if nodeMatches(n, word) {
+			found = append(found, n)
+		}
+	}
+	switch len(found) {
+	case 0:
+		return api.Node{}, cli.Errorf(api.ExitNotFound, "no node %q in the swarm", word).Hint("to list the nodes: form node ls")
+	case 1:
+		return found[0], nil
+	}
+	var b strings.Builder
+	for _, n := range found {
+		b.WriteString("\n  " + n.Key.String())
+		if stmt.IsLabel(n.Name) {
+			b.WriteString("  " + n.Name)
+		}
+		b.WriteString("  " + nodeStateText(n))
+	}
+	return api.Node{}, cli.Errorf(api.ExitUsage, "%q matches %d nodes:%s", word, len(found), b.String()).Hint("use the whole peer ID")
+}
+
+// minIDSuffix is the shortest end of a peer ID that can name a node.
+const minIDSuffix = 4
+
+func nodeMatches(n api.Node, word string) bool {
+	name, end, both := strings.Cut(word, "…")
+	if !both {
+		name, end = "", word
+	}
+	if word != "" && word == n.Name {
+		return true
+	}
+	return len(end) >= minIDSuffix && strings.HasSuffix(n.Key.String(), end) && (name == "" || name == n.Name)
+}

@@ -1,0 +1,289 @@
+package main
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"os"
+	"slices"
+	"strings"
+
+	"github.com/ipfs/go-cid"
+	"github.com/spf13/cobra"
+
+	"github.com/formthefog/formation/cmd/form/internal/cli"
+	"github.com/formthefog/formation/cmd/internal/api"
+	"github.com/formthefog/formation/cmd/internal/spell"
+	"github.com/formthefog/formation/store"
+)
+
+func newPackCommand(a *app) *cobra.Command {
+	ship := newShipCommand(a)
+	return newGroupCommand("pack", "build, inspect and share packs",
+		newPackValidateCommand(a), newPackBuildCommand(a), ship, newPackLsCommand(a), newPackInspectCommand(a), newPackRmCommand(a), newPackPruneCommand(a),
+		newPackDiffCommand(a), newPackPullCommand(a), newPackExportCommand(a), newPackImportCommand(a))
+}
+
+// resolvePack returns the pack that arg names: by its CID, a prefix of its CID, or a unique name.
+func resolvePack(ctx context.Context, s *store.Store, arg string) (cid.Cid, error) {
+	if id, err := cid.Decode(arg); err == nil {
+		return id, nil
+	}
+	list, err := s.List(ctx)
+	if err != nil {
+		return cid.Undef, err
+	}
+	var found []store.Info
+	var all []string
+	for _, i := range list {
+		all = append(all, i.Name)
+		if i.Name == arg || len(arg) >= 8 && strings.HasPrefix(i.CID.String(), arg) {
+			found = append(found, i)
+		}
+	}
+	switch len(found) {
+	case 1:
+		return found[0].CID, nil
+	case 0:
+		e := cli.Errorf(api.ExitNotFound, "no pack %q on this machine", arg)
+		if near := spell.Nearest(arg, all); near != "" {
+			e.Hint("did you mean %s?", near)
+		}
+		return cid.Undef, e.Hint("to list the packs and bases: form pack ls, form base ls")
+	}
+	var b strings.Builder
+	sortNewestFirst(found)
+	fmt.Fprintf(&b, "%q matches %d packs, newest first:", arg, len(found))
+	for _, i := range found {
+		fmt.Fprintf(&b, "\n  %s  %s  %s ago", i.CID, i.Kind, ageText(i.Added))
+	}
+	e := cli.Errorf(api.ExitUsage, "%s", b.String()).Hint("use the CID")
+	if len(found) > defaultKeepPacks {
+		e.Hint("to keep the newest %d of each name and remove the rest: form pack prune", defaultKeepPacks)
+	}
+	return cid.Undef, e
+}
+
+func newPackLsCommand(a *app) *cobra.Command {
+	return &cobra.Command{
+		Use: "ls", Aliases: []string{"list"}, Short: "list the packs on this machine", Args: noArgs(),
+		RunE: func(cmd *cobra.Command, _ []string) error {
+			return a.withStore(cmd.Context(), func(s *store.Store) error { return a.listStore(cmd.Context(), s, "pack") })
+		},
+	}
+}
+
+// storeRow is one row of form pack ls and form base ls.
+type storeRow struct {
+	CID      string   `json:"cid"`
+	Kind     string   `json:"kind"`
+	Name     string   `json:"name"`
+	Base     string   `json:"base,omitempty"`
+	Image    string   `json:"image,omitempty"`
+	Size     int64    `json:"size_bytes"`
+	Complete bool     `json:"complete"`
+	Added    string   `json:"added_at"`
+	Names    []string `json:"names,omitempty"`
+
+	age string // time since Added, for the table
+}
+
+func (a *app) listStore(ctx context.Context, s *store.Store, kind string) error {
+	list, err := s.List(ctx)
+	if err != nil {
+		return err
+	}
+	sortNewestFirst(list)
+	slices.SortStableFunc(list, func(x, y store.Info) int { return strings.Compare(x.Name, y.Name) })
+	names, err := s.Names()
+	if err != nil {
+		return err
+	}
+	out := []storeRow{}
+	for _, i := range list {
+		if i.Kind != kind {
+			continue
+		}
+		st := storeRow{CID: i.CID.String(), Kind: i.Kind, Name: i.Name, Size: i.Size, Complete: i.Complete, Added: formatTime(&i.Added), age: ageText(i.Added)}
+		if i.Base.Defined() {
+			st.Base = i.Base.String()
+		}
+		if kind == "pack" && i.Complete {
+			root, err := s.Pack(ctx, i.CID)
+			if err != nil {
+				a.p.Warn("pack %s cannot be read: %v", i.CID, err)
+			} else {
+				st.Image = root.Run.Image
+			}
+		}
+		for _, n := range names {
+			if n.CID == i.CID {
+				st.Names = append(st.Names, n.Name)
+			}
+		}
+		out = append(out, st)
+	}
+	return a.p.Answer(out, func(w io.Writer) {
+		header := []string{"NAME", "CID", "SIZE", "STATE", "AGE"}
+		if slices.ContainsFunc(out, func(st storeRow) bool { return st.Image != "" }) {
+			header = append(header, "IMAGE")
+		}
+		var rows [][]string
+		for _, st := range out {
+			state := "complete"
+			if !st.Complete {
+				state = "incomplete"
+			}
+			name := st.Name
+			if kind == "base" && len(st.Names) > 0 {
+				name = strings.Join(st.Names, " ")
+			}
+			image, _, _ := strings.Cut(st.Image, "@")
+			rows = append(rows, []string{name, st.CID, cli.Bytes(uint64(st.Size)), state, st.age, image}[:len(header)])
+		}
+		cli.Table(w, header, rows)
+	})
+}
+
+func newPackRmCommand(a *app) *cobra.Command {
+	force := false
+	c := &cobra.Command{
+		Use: "rm CID|NAME...", Aliases: []string{"remove"}, Short: "remove packs from this machine",
+		Long: `Removes packs or bases from your local store and frees their space. The swarm keeps its
+copies. A base that a local pack needs is removed only together with that pack, or with
+--force.`,
+		Args: argsBetween(1, -1, "one or more CIDs or NAMEs"),
+		RunE: func(cmd *cobra.Command, args []string) error {
+			return a.withStore(cmd.Context(), func(s *store.Store) error { return a.runPackRm(cmd.Context(), s, args, force) })
+		},
+	}
+	c.Flags().BoolVar(&force, "force", false, "remove a base even if local packs need it; those packs become incomplete")
+	return c
+}
+
+func (a *app) runPackRm(ctx context.Context, s *store.Store, args []string, force bool) error {
+	var gone []cid.Cid
+	for _, arg := range args {
+		id, err := resolvePack(ctx, s, arg)
+		if err != nil {
+			return err
+		}
+		if !slices.Contains(gone, id) {
+			gone = append(gone, id)
+		}
+	}
+	if !force {
+		list, err := s.List(ctx)
+		if err != nil {
+			return err
+		}
+		if err := refuseNeededBases(list, gone); err != nil {
+			return err
+		}
+	}
+	ids := []string{}
+	for _, id := range gone {
+		if err := s.Remove(ctx, id); err != nil {
+			return fmt.Errorf("%s: %w", id, err)
+		}
+		ids = append(ids, id.String())
+	}
+	if err := a.freeSpace(ctx, s); err != nil {
+		return err
+	}
+	return a.p.Answer(ids, func(w io.Writer) { fmt.Fprintln(w, strings.Join(ids, "\n")) })
+}
+
+// freeSpace deletes the images that no local pack needs.
+func (a *app) freeSpace(ctx context.Context, s *store.Store) error {
+	freed, err := s.GC(ctx, nil)
+	if errors.Is(err, store.ErrInUse) {
+		a.p.Note("another form process is using the pack store; when it has finished, form pack prune frees the space")
+		return nil
+	}
+	if err != nil {
+		return err
+	}
+	a.p.Note("freed %s", cli.Bytes(uint64(freed)))
+	return nil
+}
+
+// refuseNeededBases fails if gone includes the base of a pack that stays.
+func refuseNeededBases(list []store.Info, gone []cid.Cid) error {
+	for _, i := range list {
+		if i.Base.Defined() && slices.Contains(gone, i.Base) && !slices.Contains(gone, i.CID) {
+			return cli.Errorf(api.ExitFailed, "%s is the base of the local pack %s (%s)", i.Base, i.Name, i.CID).
+				Hint("to remove the pack too: form pack rm %s %s", i.Base, i.CID).Hint("to remove only the base, add --force")
+		}
+	}
+	return nil
+}
+
+func newPackPullCommand(a *app) *cobra.Command {
+	return &cobra.Command{
+		Use: "pull CID", Short: "fetch a pack from the swarm", Args: argsBetween(1, 1, "one CID"),
+		RunE: func(cmd *cobra.Command, args []string) error {
+			id, err := cid.Decode(args[0])
+			if err != nil {
+				return cli.Errorf(api.ExitUsage, "%q is not a CID", args[0]).Hint("form ls shows the packs of instances")
+			}
+			return a.withStore(cmd.Context(), func(s *store.Store) error {
+				if err := a.pullPack(cmd.Context(), s, id); err != nil {
+					return err
+				}
+				return a.answerCID(id)
+			})
+		},
+	}
+}
+
+func newPackImportCommand(a *app) *cobra.Command {
+	return &cobra.Command{
+		Use: "import FILE.car", Short: "import a pack from a CAR file", Args: argsBetween(1, 1, "one FILE.car, or -"),
+		RunE: func(cmd *cobra.Command, args []string) error {
+			return a.withStore(cmd.Context(), func(s *store.Store) error {
+				id, err := a.importCAR(cmd.Context(), s, args[0])
+				if err != nil {
+					return err
+				}
+				return a.answerCID(id)
+			})
+		},
+	}
+}
+
+func (a *app) importCAR(ctx context.Context, s *store.Store, file string) (cid.Cid, error) {
+	in := a.stdin
+	if file != "-" {
+		f, err := os.Open(file)
+		if err != nil {
+			return cid.Undef, err
+		}
+		defer f.Close()
+		in = f
+	}
+	task := a.p.Start("importing")
+	defer task.Done()
+	id, err := s.Import(ctx, in)
+	if err == nil {
+		return id, nil
+	}
+	err = fmt.Errorf("import %s: %w", file, err)
+	switch {
+	case errors.Is(err, store.ErrCorrupt), errors.Is(err, store.ErrTooLarge):
+		return cid.Undef, cli.Errorf(api.ExitUsage, "%w", err).Hint("the file is not a complete CAR file of a pack; export or download it again")
+	case errors.Is(err, store.ErrIncomplete):
+		return cid.Undef, cli.Errorf(api.ExitUsage, "%w", err).
+			Hint("the file contains a pack without its base; import the base first, or export the pack without --no-base")
+	}
+	return cid.Undef, err
+}
+
+// answerCID prints a CID as the last line.
+func (a *app) answerCID(id cid.Cid) error {
+	v := struct {
+		CID string `json:"cid"`
+	}{id.String()}
+	return a.p.Answer(v, func(w io.Writer) { fmt.Fprintln(w, id) })
+}

@@ -1,0 +1,209 @@
+package main
+
+import (
+	"context"
+	"fmt"
+	"io"
+	"slices"
+	"strings"
+
+	"github.com/ipfs/go-cid"
+	"github.com/spf13/cobra"
+
+	"github.com/formthefog/formation/cmd/form/internal/cli"
+	"github.com/formthefog/formation/crdt/stmt"
+	"github.com/formthefog/formation/store"
+)
+
+func newPackInspectCommand(a *app) *cobra.Command {
+	return &cobra.Command{
+		Use: "inspect CID|NAME", Short: "show the settings and layers of a pack or base", Args: argsBetween(1, 1, "one CID or NAME"),
+		RunE: func(cmd *cobra.Command, args []string) error {
+			return a.withStore(cmd.Context(), func(s *store.Store) error { return a.runPackInspect(cmd.Context(), s, args[0]) })
+		},
+	}
+}
+
+func (a *app) runPackInspect(ctx context.Context, s *store.Store, arg string) error {
+	id, err := resolvePack(ctx, s, arg)
+	if err != nil {
+		return err
+	}
+	root, err := s.Pack(ctx, id)
+	if err != nil {
+		base, berr := s.Base(ctx, id)
+		if berr != nil {
+			return fmt.Errorf("%s: %w", id, err)
+		}
+		return a.answerRoot(id, base, nil)
+	}
+	return a.answerRoot(id, nil, root)
+}
+
+// answerRoot prints a base or a pack, whichever is not nil.
+func (a *app) answerRoot(id cid.Cid, base *store.Base, pack *store.Root) error {
+	if base != nil {
+		v := baseJSON{CID: id.String(), Base: base, Packages: orEmpty(base.Packages), Author: authorOf(base.Author)}
+		return a.p.Answer(v, func(w io.Writer) { writeBase(w, id, base) })
+	}
+	return a.p.Answer(newPackJSON(id, pack), func(w io.Writer) { writePack(w, id, pack) })
+}
+
+// redactPack returns a pack without its password hashes and salt. Anyone who can read the pack can
+// get them, but they should not appear on screens or in logs.
+func redactPack(p *store.Root) *store.Root {
+	q := *p
+	q.Salt = nil
+	q.Run.Users = slices.Clone(p.Run.Users)
+	for i := range q.Run.Users {
+		if q.Run.Users[i].PasswordHash != "" {
+			q.Run.Users[i].PasswordHash = "[redacted]"
+		}
+	}
+	return &q
+}
+
+func writeBase(w io.Writer, id cid.Cid, b *store.Base) {
+	cli.Pairs(w,
+		[2]string{"cid", id.String()}, [2]string{"kind", "base"}, [2]string{"name", b.Name},
+		[2]string{"author", authorOf(b.Author)}, [2]string{"arch", b.Arch}, [2]string{"kernel", b.KernelVersion},
+		[2]string{"packages", fmt.Sprint(len(b.Packages))}, [2]string{"made", b.Provenance})
+	fmt.Fprintln(w)
+	writeEntries(w, b.Kernel, b.Initrd, b.Modules, b.Rootfs)
+}
+
+func writePack(w io.Writer, id cid.Cid, p *store.Root) {
+	r := p.Run
+	var users, expose, env []string
+	for _, u := range r.Users {
+		users = append(users, u.Name)
+	}
+	for _, x := range r.Expose {
+		expose = append(expose, fmt.Sprintf("%d/%s", x.Port, x.Proto))
+	}
+	for _, e := range r.Env {
+		env = append(env, e.Key)
+	}
+	parent := ""
+	if p.Parent != nil {
+		parent = p.Parent.String()
+	}
+	replicas := ""
+	if r.Replicas > 0 {
+		replicas = fmt.Sprint(r.Replicas)
+	}
+	cli.Pairs(w, append([][2]string{
+		{"cid", id.String()}, {"kind", "pack"}, {"name", p.Name},
+		{"description", p.Description}, {"author", authorOf(p.Author)},
+		{"base", p.Base.String()}, {"parent", parent}, {"message", p.Message},
+		{"vcpu", fmt.Sprint(r.VCPU)}, {"memory", cli.Bytes(r.MemoryBytes)},
+		{"disk", cli.Bytes(r.DiskBytes)}, {"replicas", replicas},
+		{"users", strings.Join(users, " ")}, {"env", strings.Join(env, " ")},
+		{"workdir", r.Workdir}, {"entrypoint", quoteArgs(r.Entrypoint)},
+		{"expose", strings.Join(expose, " ")}, {"restart", r.Restart},
+		{"init", r.Init}, {"partition", r.Partition}, {"labels", labelsOf(r)},
+	}, r.Settings.Pairs()...)...)
+	if len(p.Layers) > 0 {
+		fmt.Fprintln(w)
+		writeEntries(w, p.Layers...)
+	}
+}
+
+func writeEntries(w io.Writer, entries ...store.Entry) {
+	var rows [][]string
+	for _, e := range entries {
+		rows = append(rows, []string{e.Kind, e.Root.String(), cli.Bytes(uint64(e.Size)), e.Format})
+	}
+	cli.Table(w, []string{"ENTRY", "ROOT", "SIZE", "FORMAT"}, rows)
+}
+
+func labelsOf(r store.RunConfig) string {
+	out := make([]string, len(r.Labels))
+	for i, l := range r.Labels {
+		out[i] = l.Key + "=" + l.Value
+	}
+	return quoteArgs(out)
+}
+
+func authorOf(pub []byte) string {
+	if len(pub) != len(stmt.Key{}) {
+		return ""
+	}
+	return stmt.Key(pub).String()
+}
+
+func quoteArgs(argv []string) string {
+	out := make([]string, len(argv))
+	for i, s := range argv {
+		out[i] = fmt.Sprintf("%q", s)
+	}
+	return strings.Join(out, " ")
+}
+
+// packJSON is a pack as --json shows it: the stored form, with the author as a peer ID, durations
+// in seconds, and lists that are never null. Its fields hide embedded fields with the same key.
+type packJSON struct {
+	CID string `json:"cid"`
+	*store.Root
+	Layers []store.Entry `json:"layers"`
+	Run    runJSON       `json:"run"`
+	Author string        `json:"author"`
+}
+
+type runJSON struct {
+	store.RunConfig
+	Users      []userJSON     `json:"users"`
+	Env        []store.EnvVar `json:"env"`
+	Entrypoint []string       `json:"entrypoint"`
+	Expose     []store.Port   `json:"expose"`
+	Health     *healthJSON    `json:"health,omitempty"`
+	GPU        []store.GPU    `json:"gpu"`
+	Labels     []store.EnvVar `json:"labels"`
+}
+
+type userJSON struct {
+	store.User
+	SSHAuthorizedKeys []string `json:"ssh_authorized_keys"`
+	Groups            []string `json:"groups"`
+}
+
+type healthJSON struct {
+	Kind     string   `json:"kind"`
+	Command  []string `json:"command"`
+	Port     int      `json:"port,omitempty"`
+	Path     string   `json:"path,omitempty"`
+	Host     string   `json:"host,omitempty"`
+	Interval float64  `json:"interval_seconds"`
+	Timeout  float64  `json:"timeout_seconds"`
+	Retries  int      `json:"retries"`
+}
+
+type baseJSON struct {
+	CID string `json:"cid"`
+	*store.Base
+	Packages []string `json:"packages"`
+	Author   string   `json:"author"`
+}
+
+// newPackJSON converts a pack, and redacts its password hashes.
+func newPackJSON(id cid.Cid, pack *store.Root) packJSON {
+	p := redactPack(pack)
+	r := p.Run
+	w := packJSON{
+		CID: id.String(), Root: p, Layers: orEmpty(p.Layers), Author: authorOf(p.Author),
+		Run: runJSON{
+			RunConfig: r, Users: []userJSON{}, Env: orEmpty(r.Env), Entrypoint: orEmpty(r.Entrypoint), Expose: orEmpty(r.Expose),
+			GPU: orEmpty(r.GPU), Labels: orEmpty(r.Labels),
+		},
+	}
+	for _, u := range r.Users {
+		w.Run.Users = append(w.Run.Users, userJSON{u, orEmpty(u.SSHAuthorizedKeys), orEmpty(u.Groups)})
+	}
+	if h := r.Health; h != nil {
+		w.Run.Health = &healthJSON{
+			Kind: h.Kind, Command: orEmpty(h.Command), Port: h.Port, Path: h.Path, Host: h.Host,
+			Interval: float64(h.Interval) / 1000, Timeout: float64(h.Timeout) / 1000, Retries: h.Retries,
+		}
+	}
+	return w
+}

@@ -1,0 +1,76 @@
+package main
+
+import (
+	"context"
+	"errors"
+	"slices"
+	"strings"
+	"testing"
+
+	"github.com/formthefog/formation/cmd/internal/api"
+	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/stmt"
+	"github.com/formthefog/formation/fogvm/guest"
+	"github.com/formthefog/formation/store"
+	storerun "github.com/formthefog/formation/store/run"
+)
+
+// An interrupted restore of a deleted instance is finished by the same command, and by no other.
+func TestInterruptedRestoreResumes(t *testing.T) {
+	h := newHome(t)
+	h.daemon.listen(t)
+	h.daemon.word = api.StatusSuccess
+	w := h.shelf()
+	pack := w.pack("one", "a", func(r *store.Root) { r.Run.Volumes = []storerun.Volume{{Path: "/data", Bytes: 1 << 30}} })
+	w.close()
+	ctx := context.Background()
+	must(t, h.daemon.SetNode(ctx, crdt.Node{Holds: []string{pack}, Addrs: h.daemon.addrs}))
+	h.daemon.left = []api.LeftVolumes{{ID: "gone-0", Name: "db", Pack: pack}}
+	// The node runs the instance, and the user's machine loses power before the last step.
+	h.daemon.status = func(v *crdt.View, s crdt.Spec) (string, string) {
+		claim := crdt.Claim{Instance: s.ID, Owner: s.Owner, Phase: crdt.ClaimRunning, Ready: true, Generation: s.Generation, SpecGeneration: s.Generation, Pack: s.Pack}
+		if s.Env[guest.VolumesVariable] != "" {
+			claim.Ready, claim.Reason = false, guest.VolumesRestored
+		}
+		if err := h.daemon.SetClaims(ctx, []crdt.Claim{claim}); err != nil {
+			t.Error(err)
+		}
+		return api.StatusSuccess, ""
+	}
+	cut := errors.New("the power is cut")
+	h.daemon.refusal = func(api.CheckpointRequest) error { return cut }
+	if code, _, talk := h.form("restore", "--deleted", "db", "--timeout", "30s"); code == api.ExitOK || !strings.Contains(talk, cut.Error()) {
+		t.Fatalf("interrupted: %d %s", code, talk)
+	}
+	spec := h.daemon.View().InstancesOf(stmt.KeyOf(h.owner))[0]
+	if got := spec.Env[guest.VolumesCommand]; got != "form restore --deleted db" {
+		t.Errorf("its status will name %q", got)
+	}
+
+	h.daemon.refusal, h.daemon.left, h.daemon.checkpoints = nil, nil, nil // the volumes are reserved for the new VM
+	if code, _, talk := h.form("clone", "db", "db"); code == api.ExitOK || !strings.Contains(talk, "there is an instance db already") {
+		t.Errorf("another command: %d %s", code, talk)
+	}
+	if code, _, talk := h.form("restore", "--deleted", "db", "--timeout", "30s"); code != api.ExitOK {
+		t.Fatalf("again: %d %s", code, talk)
+	}
+	if want := []api.CheckpointRequest{{Verb: api.CheckpointInherit, Name: "gone-0"}}; !slices.Equal(h.daemon.checkpoints, want) {
+		t.Errorf("the node was asked for %+v", h.daemon.checkpoints)
+	}
+	if after := h.spec(spec.ID); len(after.Env) > 0 || after.Restart != spec.Restart+1 {
+		t.Errorf("it starts with %v, restart %d", after.Env, after.Restart)
+	}
+}
+
+func TestVolumesThatAnotherPackLacks(t *testing.T) {
+	for _, c := range []struct{ some, others, want []string }{
+		{[]string{"/data", "/srv"}, []string{"/srv"}, []string{"/data"}},
+		{[]string{"/data"}, []string{"/data", "/srv"}, nil},
+		{[]string{"/data"}, nil, []string{"/data"}},
+		{nil, []string{"/data"}, nil},
+	} {
+		if got := missingFrom(c.some, c.others); !slices.Equal(got, c.want) {
+			t.Errorf("%v without %v: %v", c.some, c.others, got)
+		}
+	}
+}

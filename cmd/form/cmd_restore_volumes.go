@@ -1,0 +1,134 @@
+package main
+
+import (
+	"cmp"
+	"context"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/ipfs/go-cid"
+
+	"github.com/formthefog/formation/cmd/form/internal/cli"
+	"github.com/formthefog/formation/cmd/form/internal/swarm"
+	"github.com/formthefog/formation/cmd/internal/api"
+	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/fogvm/guest"
+	"github.com/formthefog/formation/store"
+	storerun "github.com/formthefog/formation/store/run"
+)
+
+// A new instance that a restore fills waits for its volumes. Its environment records the command
+// that fills them, so that the same command can resume after an interruption.
+
+// volumesVariables are set only while an instance waits for its volumes.
+var volumesVariables = []string{guest.VolumesVariable, guest.VolumesCommand, guest.VolumesSource}
+
+// pendingRestore identifies the restore that a new instance waits for.
+type pendingRestore struct {
+	command string
+	source  string // the VM whose volumes it inherits; "" for a backup
+}
+
+// pendingRestoreOf reports whether an instance waits for its volumes, and for which restore.
+func pendingRestoreOf(i api.Instance) (f pendingRestore, waits bool) {
+	return pendingRestore{i.Spec.Env[guest.VolumesCommand], i.Spec.Env[guest.VolumesSource]}, i.Spec.Env[guest.VolumesVariable] == guest.VolumesAwaited
+}
+
+func (f pendingRestore) env() []string {
+	env := []string{guest.VolumesVariable + "=" + guest.VolumesAwaited, guest.VolumesCommand + "=" + f.command}
+	if f.source != "" {
+		env = append(env, guest.VolumesSource+"="+f.source)
+	}
+	return env
+}
+
+// markVolumesFilled restarts an instance and lets its app start.
+func markVolumesFilled(s *crdt.Spec) {
+	s.Restart++
+	for _, k := range volumesVariables {
+		delete(s.Env, k)
+	}
+}
+
+// checkStillPending fails if another command has filled the volumes since i was read.
+func (a *app) checkStillPending(ctx context.Context, c *swarm.Conn, i api.Instance) error {
+	if _, waited := pendingRestoreOf(i); !waited {
+		return nil
+	}
+	now, err := c.API().Instance(ctx, i.ID)
+	if err != nil {
+		return err
+	}
+	return requirePending(now)
+}
+
+func requirePending(i api.Instance) error {
+	if _, waits := pendingRestoreOf(i); waits {
+		return nil
+	}
+	return cli.Errorf(api.ExitFailed, "another command has restored %s in the meantime", i.Name).Hint("to check it: form status %s", i.Name)
+}
+
+// signTimeout limits the time between asking a node to switch volumes and signing the restart. An
+// interrupt does not cancel these two steps.
+const signTimeout = time.Minute
+
+func uninterruptible(ctx context.Context) (context.Context, context.CancelFunc) {
+	return context.WithTimeout(context.WithoutCancel(ctx), signTimeout)
+}
+
+// noteRestoreContinues reports whether err only stopped form from waiting. If so, it tells the user
+// that the nodes will finish the restore.
+func (a *app) noteRestoreContinues(ctx context.Context, i api.Instance, err error) bool {
+	if err == nil || ctx.Err() == nil && a.exitCode(err) != api.ExitUnreachable {
+		return false
+	}
+	a.p.Note("the restore continues without form: form status %s", i.Name)
+	return true
+}
+
+// volumePaths returns the folders of a pack's volumes. ok is false if s does not have the pack.
+func volumePaths(ctx context.Context, s *store.Store, pack string) (paths []string, ok bool) {
+	id, err := cid.Decode(pack)
+	if err != nil {
+		return nil, false
+	}
+	root, err := s.Pack(ctx, id)
+	if err != nil {
+		return nil, false
+	}
+	return pathsOf(root.Run.Volumes), true
+}
+
+func pathsOf(volumes []storerun.Volume) (paths []string) {
+	for _, v := range volumes {
+		paths = append(paths, v.Path)
+	}
+	return paths
+}
+
+// missingFrom returns the paths in some that are not in others.
+func missingFrom(some, others []string) []string {
+	return slices.DeleteFunc(slices.Clone(some), func(p string) bool { return slices.Contains(others, p) })
+}
+
+// checkVolumesMatch refuses a backup that shares no volume with the instance, and warns about those
+// of its volumes that the instance lacks.
+func (a *app) checkVolumesMatch(ctx context.Context, i api.Instance, backup string) error {
+	return a.withStore(ctx, func(s *store.Store) error {
+		have, known := volumePaths(ctx, s, i.Pack)
+		from, ok := volumePaths(ctx, s, backup)
+		if !known || !ok {
+			return nil // the guest checks it later
+		}
+		switch left := missingFrom(from, have); {
+		case len(left) == len(from):
+			return cli.Errorf(api.ExitUsage, "the backup has volumes for %s, but %s has volumes for %s; there is nothing to restore", strings.Join(from, ", "), i.Name, cmp.Or(strings.Join(have, ", "), "nothing")).
+				Hint("to restore the backup as a separate instance, add --name with a new name")
+		case len(left) > 0:
+			a.p.Warn("%s has no volume for %s, which is in the backup", i.Name, strings.Join(left, ", "))
+		}
+		return nil
+	})
+}

@@ -1,0 +1,108 @@
+package main
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+
+	"github.com/spf13/cobra"
+
+	"github.com/formthefog/formation/cmd/form/internal/swarm"
+	"github.com/formthefog/formation/cmd/internal/api"
+	"github.com/formthefog/formation/fogvm/reconcile/plan"
+)
+
+func newRmCommand(a *app) *cobra.Command {
+	c := newManageDeleteCommand(a)
+	c.Use, c.Aliases, c.Short = "rm INSTANCE...", nil, "delete instances (manage delete)"
+	return c
+}
+
+type deleteOptions struct{ yes bool }
+
+func newManageDeleteCommand(a *app) *cobra.Command {
+	var o deleteOptions
+	c := &cobra.Command{
+		Use: "delete INSTANCE...", Aliases: []string{"rm"}, Short: "delete instances and their disks",
+		Args: argsBetween(1, -1, "one INSTANCE or more"),
+		RunE: func(cmd *cobra.Command, args []string) error { return a.runDelete(cmd.Context(), args, o) },
+	}
+	c.Flags().BoolVarP(&o.yes, "yes", "y", false, "do not ask for confirmation")
+	return c
+}
+
+func (a *app) runDelete(ctx context.Context, args []string, o deleteOptions) (err error) {
+	var hosts []instanceRef
+	for _, arg := range args {
+		h, err := parseWholeRef(arg)
+		if err != nil {
+			return err
+		}
+		hosts = append(hosts, h)
+	}
+	c, err := a.connect(ctx, nil)
+	if err != nil {
+		return err
+	}
+	defer closeKeepingError(c, &err)
+	list, err := a.findOwnInstances(ctx, c, hosts)
+	if err != nil {
+		if len(hosts) > 1 {
+			a.p.Note("nothing was deleted")
+		}
+		return err
+	}
+	if ok, err := a.confirmDelete(ctx, list, o); err != nil || !ok {
+		return err
+	}
+	au, err := a.loadAuthor(ctx, c)
+	if err != nil {
+		return err
+	}
+	done := []change{}
+	for _, i := range list {
+		raws, err := au.Delete(i.ID)
+		if err == nil {
+			_, err = c.API().Submit(ctx, raws)
+		}
+		if err != nil {
+			err = explainSignError("delete "+i.Name, i.Name, err)
+			if len(done) > 0 { // report the deletions that succeeded
+				err = errors.Join(a.answerChanges(done), err)
+			}
+			return err
+		}
+		done = append(done, change{i.ID, i.Name, "deleted"})
+		if i.Spec.Labels[plan.VolumesLabel] == plan.VolumesKept {
+			a.p.Note("nodes keep the volumes of %s for seven days: form restore --deleted %s", i.Name, i.Name)
+		}
+	}
+	return a.answerChanges(done)
+}
+
+// findOwnInstances resolves hosts to instances of the caller, without duplicates.
+func (a *app) findOwnInstances(ctx context.Context, c *swarm.Conn, hosts []instanceRef) ([]api.Instance, error) {
+	var list []api.Instance
+	for _, h := range hosts {
+		i, err := a.findWholeInstance(ctx, c, h)
+		if err == nil {
+			err = a.requireOwner(i)
+		}
+		if err != nil {
+			return nil, err
+		}
+		if !slices.ContainsFunc(list, func(o api.Instance) bool { return o.ID == i.ID }) {
+			list = append(list, i)
+		}
+	}
+	return list, nil
+}
+
+func (a *app) confirmDelete(ctx context.Context, list []api.Instance, o deleteOptions) (bool, error) {
+	title := fmt.Sprintf("Delete %s and its disks?", list[0].Name)
+	if len(list) > 1 {
+		title = fmt.Sprintf("Delete %d instances and their disks?", len(list))
+	}
+	return a.confirm(ctx, title, "Delete", "Keep", o.yes)
+}

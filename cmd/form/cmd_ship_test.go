@@ -1,0 +1,246 @@
+package main
+
+import (
+	"bytes"
+	"context"
+	"crypto/ed25519"
+	"errors"
+	"fmt"
+	"io"
+	"maps"
+	"os"
+	"path/filepath"
+	"slices"
+	"strings"
+	"sync/atomic"
+	"testing"
+	"time"
+
+	"github.com/ipfs/go-cid"
+
+	"github.com/formthefog/formation/cmd/form/internal/cli"
+	"github.com/formthefog/formation/cmd/form/internal/kit"
+	"github.com/formthefog/formation/cmd/internal/api"
+	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/stmt"
+	"github.com/formthefog/formation/store"
+	settings "github.com/formthefog/formation/store/run"
+)
+
+// form waits while a node that should have the pack lacks it, and then reports the last reply.
+func TestServeUntilStored(t *testing.T) {
+	other := "bafyreigh2akiscaildcqabsyg3dfr6chu3fgpregiymsck7e7aqa4s52zy"
+	for _, tc := range []struct {
+		name    string
+		word    string
+		wanted  int
+		holds   bool // the only node has the pack
+		pack    string
+		stays   bool // form waits until the limit
+		says    string
+		warning bool
+	}{
+		{"held", api.StatusSuccess, 1, true, somePack, false, "1 peer holds the pack: nothing here is needed", false},
+		{"held by all who have claimed so far", api.StatusPending, 1, true, somePack, true, "1 peer holds the pack", false},
+		{"held by more", api.StatusFailure, 1, true, somePack, false, "1 peer holds the pack: nothing here is needed", false},
+		{"nobody wants it", api.StatusSuccess, 0, false, somePack, false, "nothing to stay for", false},
+		{"a failure with nobody left", api.StatusFailure, 0, false, somePack, false, "nothing to stay for", false},
+		{"another ship came between", api.StatusPending, 0, false, other, false, "nothing to stay for", false},
+		{"nobody has claimed it yet", api.StatusPending, 0, false, somePack, true, "no peer has taken a replica yet", true},
+		{"too few", api.StatusPending, 3, true, somePack, true, "1 peer holds the pack, and 3 should", true},
+		{"it fails", api.StatusFailure, 2, true, somePack, false, "1 peer holds the pack, and 2 should", true},
+	} {
+		t.Run(tc.name, func(t *testing.T) {
+			h := newHome(t)
+			h.daemon.word, h.daemon.wanted = tc.word, tc.wanted
+			inst := h.addInstance(crdt.Spec{Name: "web", Replicas: 1})
+			if tc.pack != somePack {
+				a, c, _ := h.app()
+				must(t, a.signChange(context.Background(), c, api.Instance{ID: inst, Owner: stmt.KeyOf(h.owner)}, func(s *crdt.Spec) { s.Pack = tc.pack }))
+			}
+			if tc.holds {
+				n := crdt.Node{Holds: []string{somePack}}
+				must(t, h.daemon.SetNode(context.Background(), n))
+			}
+			a, c, talk := h.app()
+			limit := time.Minute
+			if tc.stays {
+				limit = 50 * time.Millisecond
+			}
+			begun := time.Now()
+			err := a.serveUntilStored(context.Background(), c, cid.MustParse(somePack), inst, nil, limit)
+			if took := time.Since(begun); err != nil || took > 20*time.Second || tc.stays && took < limit {
+				t.Errorf("after %s: %v", took, err)
+			}
+			if got := talk.String(); !strings.Contains(got, tc.says) || strings.Contains(got, "warning") != tc.warning {
+				t.Errorf("says %q", got)
+			}
+		})
+	}
+}
+
+// A request that times out must not count as a reply with no holders.
+func TestServeUntilStoredKeepsTheLastReply(t *testing.T) {
+	h := newHome(t)
+	h.daemon.wanted = 3
+	inst := h.addInstance(crdt.Spec{Name: "web", Replicas: 1})
+	end := make(chan struct{})
+	defer close(end)
+	var asked atomic.Int32
+	h.daemon.onWanted = func() {
+		if asked.Add(1) > 1 {
+			<-end // the second reply never comes
+		}
+	}
+	a, c, talk := h.app()
+	must(t, a.serveUntilStored(context.Background(), c, cid.MustParse(somePack), inst, nil, 3*pollInterval/2))
+	if want := fmt.Sprintf("%s the pack, and 3 should", peersHoldText(0)); !strings.Contains(talk.String(), want) {
+		t.Errorf("says %q, want %q", talk, want)
+	}
+}
+
+// While ship --wait waits for the replicas, other form processes can use the store.
+func TestShipClosesTheStoreBeforeWaiting(t *testing.T) {
+	h := newHome(t)
+	h.daemon.listen(t)
+	h.daemon.word = api.StatusSuccess // with no claims, so nothing to serve and not ready
+	dir := kit.DefaultDir("", os.Getenv).Store()
+	id := putPack(t, dir, h.owner)
+	talk := &wordListener{word: "there is nothing to stay for", heard: make(chan struct{})}
+	a := &app{p: cli.NewPrinter(io.Discard, talk), stdin: strings.NewReader(""), stdout: io.Discard, stderr: talk, getenv: os.Getenv, parsed: true}
+	ctx, cancel := context.WithTimeout(context.Background(), time.Minute)
+	defer cancel()
+	done := make(chan error, 1)
+	go func() {
+		done <- a.runShip(ctx, id.String(), shipOptions{wait: waitReady, hold: time.Minute, given: func(string) bool { return false }})
+	}()
+	select {
+	case <-talk.heard:
+	case err := <-done:
+		t.Fatalf("%v: %s", err, talk.b.String())
+	}
+	s, err := store.Open(store.Config{Dir: dir})
+	must(t, err)
+	must(t, s.Close())
+	cancel()
+	if err := <-done; !errors.Is(err, context.Canceled) {
+		t.Errorf("it had not waited any more: %v", err)
+	}
+	if n := len(h.daemon.View().InstancesOf(stmt.KeyOf(h.owner))); n != 1 {
+		t.Errorf("%d instances", n)
+	}
+}
+
+// putPack puts a small pack into a store.
+func putPack(t *testing.T, dir string, key ed25519.PrivateKey) cid.Cid {
+	t.Helper()
+	s, err := store.Open(store.Config{Dir: dir})
+	must(t, err)
+	defer s.Close()
+	image := func(kind, format string) store.Entry {
+		path := filepath.Join(t.TempDir(), kind)
+		must(t, os.WriteFile(path, bytes.Repeat([]byte(kind), 1000), 0o600))
+		e, err := s.AddImage(context.Background(), path, kind, format)
+		must(t, err)
+		return e
+	}
+	base, err := s.PutBase(context.Background(), store.Base{
+		Name: "test:1", Kernel: image("kernel", "vmlinuz"), Initrd: image("initrd", "cpio"),
+		Modules: image("modules", "squashfs"), Rootfs: image("rootfs", "squashfs"),
+	}, key)
+	must(t, err)
+	id, err := s.PutPack(context.Background(), store.Root{
+		Name: "web", Base: base, Layers: []store.Entry{image("layer", "squashfs")},
+		Run: store.RunConfig{VCPU: 1, MemoryBytes: 256 << 20, DiskBytes: 1 << 30, Entrypoint: []string{"/bin/true"}},
+	}, key)
+	must(t, err)
+	return id
+}
+
+func TestCredentialNames(t *testing.T) {
+	for name, want := range map[string]bool{
+		"id_rsa": true, ".env": true, ".env.production": true, "server.PEM": true, "tls.key": true, "hello.py": false,
+		"id_rsa.pub": false, "environment": false, "keyboard.go": false, "kubeconfig": true,
+	} {
+		if got := isCredentialFile(name); got != want {
+			t.Errorf("secretFile(%q) = %v", name, got)
+		}
+	}
+	for name, want := range map[string]bool{"DB_PASSWORD": true, "github_token": true, "PATH": false, "MODE": false} {
+		if got := isCredentialName(name); got != want {
+			t.Errorf("secretName(%q) = %v", name, got)
+		}
+	}
+}
+
+func TestVolumeDefaultsToOneReplica(t *testing.T) {
+	for _, c := range []struct{ volumes, formfile, flag, running, want int }{
+		{want: 2},
+		{volumes: 1, want: 1},
+		{volumes: 1, formfile: 3, want: 3},
+		{volumes: 1, flag: 2, want: 2},
+		{volumes: 1, running: 2, want: 2}, // an update removes no replica
+	} {
+		var root store.Root
+		root.Run.Replicas, root.Run.Volumes = c.formfile, make([]settings.Volume, c.volumes)
+		spec := crdt.Spec{Replicas: c.running}
+		shipOverrides{replicas: c.flag}.apply(&spec, cid.MustParse(somePack), &root, c.running > 0)
+		if spec.Replicas != c.want {
+			t.Errorf("%+v: %d replicas", c, spec.Replicas)
+		}
+	}
+}
+
+// Every flag of ship is validated before a folder is read or built.
+func TestShipFlagsAreValidatedFirst(t *testing.T) {
+	h := newHome(t)
+	var many []string
+	for i := range 70 {
+		many = append(many, "--env", fmt.Sprintf("K%d=1", i))
+	}
+	for _, flags := range [][]string{
+		{"--name", "Not A Label"}, {"--name", strings.Repeat("x", 64)}, {"--name", "-x"},
+		{"--env", "1X=1"}, {"--env", "A B=1"}, {"--env", "novalue"}, {"--env", "-"}, {"--env", "=1"}, {"--env", "A=a\x00b"},
+		{"--env", "A=" + strings.Repeat("x", 5000)}, many,
+		{"--env", "A=" + strings.Repeat("x", 3000), "--env", "B=" + strings.Repeat("x", 3000), "--env", "C=" + strings.Repeat("x", 3000)},
+		{"--label", "Zone=a"}, {"--label", "zone"}, {"--label", "zone=" + strings.Repeat("x", 64)}, {"--label", "formd.x=1"},
+		{"--region", strings.Repeat("x", 64)}, {"--replicas", "0"}, {"--replicas", "65"}, {"--hold", "-1s"}, {"--wait=soon"},
+		{"--ssh-key", "nonsense"},
+	} {
+		args := append([]string{"ship", "/nonexistent/folder"}, flags...)
+		if code, out, talk := h.form(args...); code != api.ExitUsage || out != "" || !strings.Contains(talk, "\nhint: ") {
+			t.Errorf("%.60q: exit %d, %q, %.300q", flags, code, out, talk)
+		}
+	}
+	if code, _, talk := h.form("ship", "/nonexistent/folder", "--env", "A=1", "--env", "B-", "--label", "zone-", "--name", "web"); code != api.ExitNotFound {
+		t.Errorf("good flags: exit %d, %q", code, talk)
+	}
+}
+
+func TestShipOverridesCanBeRemoved(t *testing.T) {
+	read := func(flag string, list ...string) mapEdits {
+		t.Helper()
+		e, err := parseEdits(flag, list, func(string, string) error { return nil })
+		must(t, err)
+		return e
+	}
+	id, root := cid.MustParse(somePack), &store.Root{Run: store.RunConfig{VCPU: 1, Replicas: 3}}
+	var s crdt.Spec
+	first := shipOverrides{env: read("--env", "A=1", "B=2"), labels: read("--label", "zone=a"), sshKeys: []string{"own", "mate"}, replicas: 5}
+	first.apply(&s, id, root, false)
+	if s.Replicas != 5 || len(s.Env) != 2 || s.Labels["zone"] != "a" || !slices.Equal(s.SSHKeys, []string{"own", "mate"}) {
+		t.Fatalf("created %+v", s)
+	}
+	env := s.Env
+	second := shipOverrides{env: read("--env", "A-", "C=-", "D=a=b-"), labels: read("--label", "zone-", "none-"), sshKeys: []string{"own"}}
+	second.apply(&s, id, root, true)
+	if want := map[string]string{"B": "2", "C": "-", "D": "a=b-"}; !maps.Equal(s.Env, want) || len(s.Labels) != 0 {
+		t.Errorf("env %v, want %v; labels %v", s.Env, want, s.Labels)
+	}
+	if !slices.Equal(s.SSHKeys, []string{"own"}) {
+		t.Errorf("still lets in %q", s.SSHKeys)
+	}
+	if env["A"] != "1" {
+		t.Error("the map of the old spec was changed")
+	}
+}

@@ -1,0 +1,210 @@
+package main
+
+import (
+	"context"
+	"fmt"
+	"io"
+	"maps"
+	"slices"
+	"strings"
+
+	"github.com/ipfs/go-cid"
+	"github.com/spf13/cobra"
+
+	"github.com/formthefog/formation/cmd/form/internal/cli"
+	"github.com/formthefog/formation/cmd/form/internal/swarm"
+	"github.com/formthefog/formation/cmd/internal/api"
+)
+
+type statusOptions struct{ watch bool }
+
+func newManageGetStatusCommand(a *app) *cobra.Command {
+	var o statusOptions
+	c := &cobra.Command{
+		Use: "status INSTANCE|CID", Short: "print PENDING, SUCCESS or FAILURE { reason: … }",
+		Long: `Prints the status of an instance, named by its ID, its name or the CID of its pack. If
+several of your instances run that pack, it prints one "ID STATUS" line for each. The reason
+for PENDING, and any remark on a SUCCESS, goes to stderr.
+
+The exit code is 0 for every status, even FAILURE. With --watch, the command waits for
+SUCCESS or FAILURE, and exits 1 on FAILURE.`,
+		Args: argsBetween(1, 1, "one INSTANCE or CID"),
+		RunE: func(cmd *cobra.Command, args []string) error { return a.runGetStatus(cmd.Context(), args[0], o) },
+	}
+	c.Flags().BoolVarP(&o.watch, "watch", "w", false, "wait for SUCCESS or FAILURE; exit 1 on FAILURE")
+	return c
+}
+
+func newStatusCommand(a *app) *cobra.Command {
+	var o statusOptions
+	c := &cobra.Command{
+		Use: "status [INSTANCE|CID]", Short: "print the status of an instance, or of the swarm",
+		Args: argsBetween(0, 1, "at most one INSTANCE or CID"),
+		RunE: func(cmd *cobra.Command, args []string) error {
+			if len(args) == 0 {
+				return a.runSwarmStatus(cmd.Context())
+			}
+			return a.runGetStatus(cmd.Context(), args[0], o)
+		},
+	}
+	c.Flags().BoolVarP(&o.watch, "watch", "w", false, "wait for SUCCESS or FAILURE; exit 1 on FAILURE")
+	return c
+}
+
+func (a *app) runGetStatus(ctx context.Context, arg string, o statusOptions) (err error) {
+	c, err := a.connect(ctx, nil)
+	if err != nil {
+		return err
+	}
+	defer closeKeepingError(c, &err)
+	list, err := a.findForStatus(ctx, c, arg)
+	if err != nil {
+		return err
+	}
+	if o.watch {
+		if list, err = a.watchStatus(ctx, c, arg, list); err != nil {
+			return err
+		}
+	}
+	_, err = cid.Decode(arg)
+	if err := a.printStatus(list, err == nil); err != nil || !o.watch {
+		return err
+	}
+	for _, i := range list {
+		if i.Status == api.StatusFailure {
+			return cli.ExitStatus(api.ExitFailed)
+		}
+	}
+	return nil
+}
+
+// findForStatus returns the instance that arg names, or for a CID all of the caller's instances
+// that run the pack.
+func (a *app) findForStatus(ctx context.Context, c *swarm.Conn, arg string) ([]api.Instance, error) {
+	if _, err := cid.Decode(arg); err != nil {
+		h, err := parseWholeRef(arg)
+		if err != nil {
+			return nil, err
+		}
+		i, err := a.findWholeInstance(ctx, c, h)
+		return []api.Instance{i}, err
+	}
+	owner, err := a.ownerFilter(c)
+	if err != nil {
+		return nil, err
+	}
+	all, err := c.API().Instances(ctx, owner)
+	if err != nil {
+		return nil, err
+	}
+	var list []api.Instance
+	for _, i := range all {
+		if i.Pack == arg {
+			list = append(list, i)
+		}
+	}
+	if len(list) == 0 {
+		return nil, cli.Errorf(api.ExitNotFound, "none of your instances runs pack %s", arg).
+			Hint("to ship it: form ship %s", arg).Hint("to list your instances: form ls")
+	}
+	return list, nil
+}
+
+// printStatus prints the status of instances. With --json, the result is always a list for a pack,
+// and an object for a named instance.
+func (a *app) printStatus(list []api.Instance, ofPack bool) error {
+	type status struct {
+		ID     string `json:"id"`
+		Name   string `json:"name"`
+		Pack   string `json:"pack"`
+		Status string `json:"status"`
+		Reason string `json:"reason"`
+	}
+	out := make([]status, 0, len(list))
+	for _, i := range list {
+		out = append(out, status{i.ID, i.Name, i.Pack, i.Status, i.Reason})
+	}
+	var v any = out
+	if !ofPack {
+		v = out[0]
+	}
+	defer a.noteReasons(list)
+	return a.p.Answer(v, func(w io.Writer) {
+		for _, i := range list {
+			if len(list) > 1 {
+				fmt.Fprintf(w, "%s ", i.ID)
+			}
+			fmt.Fprintln(w, statusText(i))
+		}
+	})
+}
+
+// noteReasons prints the reasons on stderr. A FAILURE on stdout includes its reason, so that one is
+// repeated only if stdout is not a terminal.
+func (a *app) noteReasons(list []api.Instance) {
+	if a.p.JSON {
+		return
+	}
+	for _, i := range list {
+		if i.Reason != "" && (i.Status != api.StatusFailure || !cli.IsTerminal(a.stdout)) {
+			a.p.Note("%s: %s", i.Name, i.Reason)
+		}
+		if i.Status == api.StatusFailure && len(i.Replicas) > 0 {
+			a.p.Note("hint: to see its output: form logs %s", i.Name)
+		}
+	}
+}
+
+// watchStatus polls until no instance is PENDING.
+func (a *app) watchStatus(ctx context.Context, c *swarm.Conn, arg string, list []api.Instance) ([]api.Instance, error) {
+	task := a.p.Start("waiting")
+	defer task.Done()
+	progress := map[string]*progressReporter{} // by instance
+	err := poll(ctx, func() (bool, error) {
+		var err error
+		if list, err = a.findForStatus(ctx, c, arg); err != nil {
+			return false, err
+		}
+		decided := true
+		for _, i := range list {
+			decided = decided && i.Status != api.StatusPending
+			if progress[i.ID] == nil {
+				progress[i.ID] = &progressReporter{a: a, task: task}
+			}
+			progress[i.ID].report(i)
+		}
+		return decided, nil
+	})
+	return list, err
+}
+
+func (a *app) runSwarmStatus(ctx context.Context) error {
+	return a.withSwarm(ctx, func(c *swarm.Conn) error {
+		s, err := c.API().Status(ctx)
+		if err != nil {
+			return err
+		}
+		return a.p.Answer(s, func(w io.Writer) {
+			cli.Pairs(w, [2]string{"network", s.Network.Name + " (" + s.Network.Short + ")"}, [2]string{"node", a.nodeName(s.Self)},
+				[2]string{"version", s.Version}, [2]string{"nodes", fmt.Sprintf("%d, %d alive", s.Nodes, s.NodesAlive)},
+				[2]string{"peers", fmt.Sprint(s.Peers)}, [2]string{"instances", tallyText(s.Instances)},
+				[2]string{"replicas", tallyText(s.Replicas)}, [2]string{"VMs here", fmt.Sprint(s.Local)},
+				[2]string{"cpus", fmt.Sprintf("%d free of %d", s.Capacity.FreeCPUs, s.Capacity.CPUs)},
+				[2]string{"memory", fmt.Sprintf("%s free of %s", cli.Bytes(s.Capacity.FreeMemory), cli.Bytes(s.Capacity.Memory))},
+				[2]string{"disk", fmt.Sprintf("%s free of %s", cli.Bytes(s.Capacity.FreeDisk), cli.Bytes(s.Capacity.Disk))})
+		})
+	})
+}
+
+func tallyText(m map[string]int) string {
+	var out []string
+	for _, k := range slices.Sorted(maps.Keys(m)) {
+		if m[k] > 0 {
+			out = append(out, fmt.Sprintf("%d %s", m[k], k))
+		}
+	}
+	if len(out) == 0 {
+		return "none"
+	}
+	return strings.Join(out, ", ")
+}

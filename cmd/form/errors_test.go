@@ -1,0 +1,65 @@
+package main
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"os"
+	"strings"
+	"testing"
+
+	"github.com/formthefog/formation/cmd/form/internal/cli"
+	"github.com/formthefog/formation/cmd/form/internal/swarm"
+	"github.com/formthefog/formation/cmd/internal/api"
+	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/stmt"
+	"github.com/formthefog/formation/store"
+	"github.com/formthefog/formation/store/formfile"
+)
+
+func exitOf(err error) int {
+	_, _, code := (&app{parsed: true}).explainError(err)
+	return code
+}
+
+func TestExplainError(t *testing.T) {
+	a := &app{parsed: true}
+	path := func(err error) error { return &os.PathError{Op: "open", Path: "f", Err: err} }
+	for _, c := range []struct {
+		err  error
+		want int
+		text string
+	}{
+		{cli.Errorf(5, "no"), 5, "no"},
+		{fmt.Errorf("x: %w", api.Problemf(api.ExitNotFound, "gone")), 3, "gone"},
+		{fmt.Errorf("x: %w", context.DeadlineExceeded), 6, "timed out"},
+		{fmt.Errorf("x: %w", context.Canceled), 1, "interrupted"},
+		{formfile.ErrorList{{File: "F", Line: 1, Col: 2, Msg: "bad"}}, 2, "F:1:2: bad"},
+		{&swarm.UnreachableError{Peers: []string{"/ip4/x"}, Err: errors.New("dial")}, 4, "peer /ip4/x does not answer: dial"},
+		{&swarm.UnreachableError{Socket: "/nonexistent/s", Err: errors.New("dial")}, 4, "no formd answers on /nonexistent/s: there is no such socket"},
+		{&swarm.KeyError{Err: cli.Errorf(3, "there is no key yet")}, 3, "there is no key yet"},
+		{fmt.Errorf("pack: %w", store.ErrNotFound), 3, "pack: not found"},
+		{fmt.Errorf("import: %w", store.ErrCorrupt), 1, "import: corrupt"},
+		{path(os.ErrNotExist), 3, "open f: file does not exist"},
+		{path(os.ErrPermission), 5, "open f: permission denied"},
+		{fmt.Errorf("sign: %w", crdt.ErrInvalid), 2, "sign: crdt: invalid statement"},
+		{fmt.Errorf("sign: %w", crdt.ErrQuota), 2, "sign: crdt: author is over its quota"},
+		{fmt.Errorf("sign: %w", crdt.ErrNotFound), 3, "sign: " + crdt.ErrNotFound.Error()},
+		{fmt.Errorf("sign: %w", stmt.ErrTooLarge), 2, "sign: stmt: statement too large"},
+		{errors.New("boom"), 1, "boom"},
+	} {
+		text, hints, code := a.explainError(c.err)
+		if text != c.text || code != c.want {
+			t.Errorf("%v: %q, exit %d; want %q, exit %d", c.err, text, code, c.text, c.want)
+		}
+		for _, h := range hints {
+			if strings.TrimSpace(h) == "" {
+				t.Errorf("%v: an empty hint", c.err)
+			}
+		}
+	}
+	before := &app{}
+	if _, _, code := before.explainError(errors.New("unknown flag: --x")); code != api.ExitUsage {
+		t.Errorf("before a verb has begun: exit %d, want %d", code, api.ExitUsage)
+	}
+}
