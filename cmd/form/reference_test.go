@@ -1,0 +1,106 @@
+package main
+
+import (
+	"cmp"
+	"fmt"
+	"slices"
+	"strings"
+	"testing"
+
+	"github.com/spf13/cobra"
+	"github.com/spf13/pflag"
+
+	"github.com/formthefog/formation/cmd/internal/config"
+	"github.com/formthefog/formation/internal/golden"
+)
+
+// commandReference renders the command tree as Markdown.
+type commandReference struct {
+	strings.Builder
+	firstUse map[string]string // by a flag's line: the first command that has the flag
+}
+
+// markdownText puts each paragraph of a help text on one line, and escapes markup.
+func markdownText(help string) string {
+	paragraphs := strings.Split(strings.NewReplacer("<", `\<`, "*", `\*`, "$", `\$`).Replace(help), "\n\n")
+	for i, p := range paragraphs {
+		paragraphs[i] = strings.Join(strings.Fields(p), " ")
+	}
+	return strings.Join(paragraphs, "\n\n")
+}
+
+func flagLine(f *pflag.Flag) string {
+	value, usage := pflag.UnquoteUsage(f)
+	name := "--" + f.Name
+	if f.Shorthand != "" {
+		name = "-" + f.Shorthand + ", " + name
+	}
+	if f.NoOptDefVal == "" {
+		name += " " + strings.ToUpper(strings.TrimSuffix(value, "Array"))
+	}
+	if !slices.Contains([]string{"", "0", "0s", "false", "[]"}, f.DefValue) {
+		usage += " (default " + f.DefValue + ")"
+	}
+	return fmt.Sprintf("- `%s`: %s\n", name, markdownText(usage))
+}
+
+// writeFlags lists a command's own flags. If it shares more than two with one earlier command, it
+// refers to that command for them.
+func (r *commandReference) writeFlags(c *cobra.Command) {
+	formd := pflag.NewFlagSet("", pflag.ContinueOnError)
+	if c.CommandPath() == "form kit operator config" {
+		config.Bind(formd, &config.Config{})
+		r.WriteString("- every configuration flag of `formd run`; see [formd.toml](formd.toml)\n")
+	}
+	var flags []*pflag.Flag
+	shared := map[string][]string{}
+	c.LocalFlags().VisitAll(func(f *pflag.Flag) {
+		if !f.Hidden && f.Name != "help" && formd.Lookup(f.Name) == nil {
+			first := cmp.Or(r.firstUse[flagLine(f)], c.CommandPath())
+			r.firstUse[flagLine(f)] = first
+			flags, shared[first] = append(flags, f), append(shared[first], "`--"+f.Name+"`")
+		}
+	})
+	for _, f := range flags {
+		switch first := r.firstUse[flagLine(f)]; {
+		case first == c.CommandPath() || len(shared[first]) <= 2:
+			r.WriteString(flagLine(f))
+		case shared[first][0] == "`--"+f.Name+"`":
+			fmt.Fprintf(r, "- %s: as for `%s`\n", strings.Join(shared[first], ", "), first)
+		}
+	}
+}
+
+func (r *commandReference) writeCommand(c *cobra.Command) {
+	if c.Hidden {
+		return
+	}
+	if !c.HasSubCommands() || c.Long != "" { // a group without a description adds nothing
+		summary := strings.ToUpper(c.Short[:1]) + c.Short[1:] + "."
+		fmt.Fprintf(r, "\n### `%s %s`\n%s\n", c.Parent().CommandPath(), c.Use, markdownText(cmp.Or(c.Long, summary)))
+		if c.Example != "" {
+			fmt.Fprintf(r, "```sh%s\n```\n", strings.ReplaceAll("\n"+c.Example, "\n  ", "\n"))
+		}
+		r.writeFlags(c)
+	}
+	for _, sub := range c.Commands() {
+		r.writeCommand(sub)
+	}
+}
+
+func TestCommandReferenceIsCurrent(t *testing.T) {
+	root := newRootCommand(&app{})
+	r := &commandReference{firstUse: map[string]string{}}
+	fmt.Fprintf(r, "# Command reference\n\n<!-- written by REWRITE=1 go test ./cmd/form -run %s -->\n\n", t.Name())
+	fmt.Fprintf(r, "%s\n\nThese flags apply to every command:\n\n", markdownText(root.Long))
+	root.PersistentFlags().VisitAll(func(f *pflag.Flag) { r.WriteString(flagLine(f)) })
+	for _, group := range root.Groups() {
+		fmt.Fprintf(r, "\n## %s\n", strings.TrimSuffix(group.Title, ":"))
+		for _, c := range root.Commands() {
+			if c.GroupID == group.ID {
+				r.writeCommand(c)
+			}
+		}
+	}
+	golden.Check(t, "../../docs/commands.md", r.String())
+}
