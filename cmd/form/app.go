@@ -93,7 +93,7 @@ func (a *app) findTicket(c kit.Config) (*stmt.Ticket, error) {
 	}
 	t, err := stmt.ParseTicket(text)
 	if err != nil {
-		return nil, cli.Errorf(api.ExitUsage, "ticket in %s: %w", from, err).
+		return nil, cli.Errorf(api.ExitUsage, "ticket from %s: %w", from, err).
 			Hint("to get a ticket, run this on a node that has the root key: form net invite")
 	}
 	return &t, nil
@@ -233,7 +233,6 @@ func expandTickets(peers []string, t *stmt.Ticket) ([]string, *stmt.Ticket, erro
 	return out, t, nil
 }
 
-// withSwarm connects, calls f and closes the connection.
 func (a *app) withSwarm(ctx context.Context, f func(*swarm.Conn) error) (err error) {
 	c, err := a.connect(ctx, nil)
 	if err != nil {
@@ -244,21 +243,18 @@ func (a *app) withSwarm(ctx context.Context, f func(*swarm.Conn) error) (err err
 }
 
 // withInstance connects, resolves arg to an instance and calls f.
-func (a *app) withInstance(ctx context.Context, arg string, f func(*swarm.Conn, api.Instance, instanceRef) error) (err error) {
+func (a *app) withInstance(ctx context.Context, arg string, f func(*swarm.Conn, api.Instance, instanceRef) error) error {
 	h, err := parseRef(arg)
 	if err != nil {
 		return err
 	}
-	c, err := a.connect(ctx, nil)
-	if err != nil {
-		return err
-	}
-	defer closeKeepingError(c, &err)
-	i, h, err := a.findInstance(ctx, c, h)
-	if err != nil {
-		return err
-	}
-	return f(c, i, h)
+	return a.withSwarm(ctx, func(c *swarm.Conn) error {
+		i, h, err := a.findInstance(ctx, c, h)
+		if err != nil {
+			return err
+		}
+		return f(c, i, h)
+	})
 }
 
 // withWholeInstance is withInstance for commands that act on all replicas. It refuses a replica or
@@ -347,4 +343,16 @@ func (a *app) confirm(ctx context.Context, title, do, leave string, yes bool) (b
 		a.p.Note("nothing was done")
 	}
 	return yes, nil
+}
+
+// withStoreAndSwarm calls f with the store and a connection that serves it.
+func (a *app) withStoreAndSwarm(ctx context.Context, f func(*store.Store, *swarm.Conn) error) error {
+	return a.withStore(ctx, func(s *store.Store) (err error) {
+		c, err := a.connect(ctx, s)
+		if err != nil {
+			return err
+		}
+		defer closeKeepingError(c, &err)
+		return f(s, c)
+	})
 }

@@ -69,7 +69,6 @@ func readBuildArgs(list []string) (map[string]string, error) {
 	return args, nil
 }
 
-// readBuildSecrets reads the values of a build's secrets, by ID.
 func readBuildSecrets(list []string) (map[string][]byte, error) {
 	secrets := map[string][]byte{}
 	for _, arg := range list {
@@ -129,7 +128,6 @@ func readBuildSecret(id, file, variable string) ([]byte, error) {
 	return value, nil
 }
 
-// readFileStart reads at most n bytes of a file.
 func readFileStart(name string, n int64) ([]byte, error) {
 	f, err := os.Open(name)
 	if err != nil {

@@ -171,3 +171,12 @@ func (a *app) answerChanges(list []change) error {
 		}
 	})
 }
+
+func findSpec(au *crdt.Author, id string) (crdt.Spec, bool) {
+	for _, s := range au.Instances() {
+		if s.ID == id {
+			return s, true
+		}
+	}
+	return crdt.Spec{}, false
+}

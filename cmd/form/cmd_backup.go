@@ -71,12 +71,7 @@ func (a *app) runBackup(ctx context.Context, arg string, o backupOptions) error 
 	if err != nil {
 		return err
 	}
-	return a.withStore(ctx, func(s *store.Store) (err error) {
-		c, err := a.connect(ctx, s)
-		if err != nil {
-			return err
-		}
-		defer closeKeepingError(c, &err)
+	return a.withStoreAndSwarm(ctx, func(s *store.Store, c *swarm.Conn) (err error) {
 		i, h, err := a.findInstance(ctx, c, h)
 		if err != nil {
 			return err

@@ -36,10 +36,10 @@ func TestImpossibleBackupsAreRefused(t *testing.T) {
 		{"backup db", api.ExitUsage, "form backup db -o db.backup"},
 		{"backup db -o " + filepath.Join(dir, "out"), api.ExitUsage, "form backup db/0"},
 		{"backup nosuch -o " + filepath.Join(dir, "out"), api.ExitNotFound, "nosuch"},
-		{"restore " + garbage, api.ExitUsage, "no whole backup"},
+		{"restore " + garbage, api.ExitUsage, "not a complete backup"},
 		{"restore " + filepath.Join(dir, "none"), api.ExitNotFound, "no such file"},
-		{"clone db/0 db", api.ExitUsage, "there is an instance db already"},
-		{"clone db/0 DB_2", api.ExitUsage, `"DB_2" cannot name an instance`},
+		{"clone db/0 db", api.ExitUsage, "instance db already exists"},
+		{"clone db/0 DB_2", api.ExitUsage, `"DB_2" is not a valid instance name`},
 	} {
 		if code, _, talk := h.form(strings.Fields(c.args)...); code != c.code || !strings.Contains(talk, c.says) {
 			t.Errorf("form %s: %d %s", c.args, code, talk)

@@ -1,6 +1,7 @@
 package main
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -190,10 +191,7 @@ func (a *app) importBase(ctx context.Context, s *store.Store, arg string, o base
 		if err != nil {
 			return id, "", cli.Errorf(api.ExitUsage, "%s contains no base: %w", arg, err).Hint("if it contains a pack: form pack import %s", arg)
 		}
-		name = b.Name
-		if o.name != "" {
-			name = o.name
-		}
+		name = cmp.Or(o.name, b.Name)
 		return id, name, s.SetName(name, id, nil)
 	}
 	if o.name != "" {

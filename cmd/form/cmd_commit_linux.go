@@ -45,12 +45,7 @@ func (a *app) runCommit(ctx context.Context, arg string, o commitOptions) error 
 	var i api.Instance
 	var id cid.Cid
 	var parent string
-	err = a.withStore(ctx, func(s *store.Store) (err error) {
-		c, err := a.connect(ctx, s)
-		if err != nil {
-			return err
-		}
-		defer closeKeepingError(c, &err)
+	err = a.withStoreAndSwarm(ctx, func(s *store.Store, c *swarm.Conn) (err error) {
 		if i, h, err = a.findInstance(ctx, c, h); err != nil {
 			return err
 		}

@@ -101,7 +101,7 @@ func TestFailedCommitReturnsToWhatItReplaced(t *testing.T) {
 	}
 	before := h.named("web")
 	code, _, talk := h.form("commit", "web/0")
-	if s := h.named("web"); code != api.ExitFailed || !strings.Contains(talk, "does not run there") || s.Pack != h.pack || s.Disk != before.Disk || s.Replicas != 2 {
+	if s := h.named("web"); code != api.ExitFailed || !strings.Contains(talk, "the committed pack does not run") || s.Pack != h.pack || s.Disk != before.Disk || s.Replicas != 2 {
 		t.Errorf("exit %d: %s\n%+v", code, talk, s)
 	}
 }

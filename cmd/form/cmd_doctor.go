@@ -187,7 +187,7 @@ func checkBuild() api.Check {
 	}
 	if missing := tools.Missing(needed); len(missing) > 0 {
 		detail, fix := tools.Describe(missing)
-		return api.Check{Name: "build", State: checkWarn, Detail: detail + "; building packs or bases here needs it", Fix: fix}
+		return api.Check{Name: "build", State: checkWarn, Detail: detail + "; needed to build packs or bases on this machine", Fix: fix}
 	}
 	return api.Check{Name: "build", State: checkOK, Detail: "the tools for form pack build and form base build are installed"}
 }

@@ -14,7 +14,7 @@ func TestDoctorWithoutKit(t *testing.T) {
 	h := newHome(t)
 	t.Setenv("FORM_KEY_FILE", "")
 	code, out, talk := h.form("doctor")
-	if code != api.ExitOK || !strings.Contains(out, "ok    kit            none here") || strings.Contains(out, "fail") || strings.Contains(out, " ssh ") {
+	if code != api.ExitOK || !strings.Contains(out, "ok    kit            no kit") || strings.Contains(out, "fail") || strings.Contains(out, " ssh ") {
 		t.Errorf("exit %d\n%s%s", code, out, talk)
 	}
 	if code, out, talk := h.form("doctor", "--quiet"); code != api.ExitOK || out+talk != "" {

@@ -63,12 +63,7 @@ func (a *app) runDown(ctx context.Context, o downOptions) error {
 	if err != nil {
 		return err
 	}
-	return a.withStore(ctx, func(s *store.Store) (err error) {
-		c, err := a.connect(ctx, s)
-		if err != nil {
-			return err
-		}
-		defer closeKeepingError(c, &err)
+	return a.withStoreAndSwarm(ctx, func(s *store.Store, c *swarm.Conn) (err error) {
 		au, err := a.loadAuthor(ctx, c)
 		if err != nil {
 			return err

@@ -147,7 +147,6 @@ func generateKey(n int) (words string, key ed25519.PrivateKey, err error) {
 // legacyImport derives the kit's key as early versions of form did.
 const legacyImport = "form key import --passphrase-bytes --force"
 
-// legacyImportCommand returns the command that repeats this import with --passphrase-bytes.
 func (o keyOptions) legacyImportCommand(file string) string {
 	command := legacyImport
 	if o.out != "" {

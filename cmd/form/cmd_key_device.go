@@ -17,7 +17,6 @@ import (
 	"github.com/formthefog/formation/crdt/stmt"
 )
 
-// deviceRow is one row of form key device ls.
 type deviceRow struct {
 	Key     stmt.Key `json:"key"`
 	Name    string   `json:"name"`

@@ -30,7 +30,7 @@ func TestDevices(t *testing.T) {
 	}
 	run("key device ls --json", api.ExitOK, "[]")
 	run("key device add "+ci.String()+" --name ci", api.ExitOK, ci.String()+": listed")
-	run("key device add "+ci.String()+" --name My_CI", api.ExitUsage, "no DNS label")
+	run("key device add "+ci.String()+" --name My_CI", api.ExitUsage, "not a DNS label")
 	run("key device add nonsense", api.ExitUsage, "hint: ")
 	run("key device ls", api.ExitOK, ci.String(), "ci")
 	run("manage delegate web "+ci.String(), api.ExitOK, "web: delegated")
@@ -48,7 +48,7 @@ func TestDevices(t *testing.T) {
 	if n := h.spec(web).Replicas; n != 3 {
 		t.Fatalf("%d replicas", n)
 	}
-	run("manage scale other 3", api.ExitNotAllowed, "no delegate", "hint: the owner makes it one: form manage delegate other KEY")
+	run("manage scale other 3", api.ExitNotAllowed, "no delegate", "hint: the owner can make this key a delegate, by adding it to: form manage delegate other")
 	run("manage delete --yes web", api.ExitNotAllowed, "needs the owner's key")
 	run("manage delegate web "+ci.String(), api.ExitOK) // already a delegate
 	run("manage delegate --remove web "+ci.String(), api.ExitNotAllowed, "needs the owner's key")
@@ -66,7 +66,7 @@ func TestDevices(t *testing.T) {
 	run("manage delegate --remove web "+ci.String(), api.ExitOK, "web: delegate removed")
 	run("manage delegate web "+ci.String(), api.ExitOK, "web: delegated")
 	run("manage delegate other "+ci.String(), api.ExitOK, "other: delegated")
-	run("key device rm "+ci.String(), api.ExitOK, ci.String()+": removed", "it was a delegate of ", "web", "other")
+	run("key device rm "+ci.String(), api.ExitOK, ci.String()+": removed", "the key is no longer a delegate of ", "web", "other")
 	run("manage delegate web "+ci.String(), api.ExitUsage, "for ever")
 	run("key device rm "+ci.String(), api.ExitNotFound, "form key device ls")
 	run("key device add "+ci.String(), api.ExitUsage, "for ever")

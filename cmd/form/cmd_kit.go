@@ -22,7 +22,6 @@ import (
 	"github.com/formthefog/formation/crdt/stmt"
 )
 
-// Values of --key.
 const (
 	keyNew    = "new"
 	keyImport = "import"

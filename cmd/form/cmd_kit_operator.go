@@ -1,6 +1,7 @@
 package main
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -50,10 +51,7 @@ func (a *app) formdConfigPath() string {
 	if os.Geteuid() == 0 {
 		return "/etc/formd/formd.toml"
 	}
-	d := a.getenv("XDG_CONFIG_HOME")
-	if d == "" {
-		d = filepath.Join(a.getenv("HOME"), ".config")
-	}
+	d := cmp.Or(a.getenv("XDG_CONFIG_HOME"), filepath.Join(a.getenv("HOME"), ".config"))
 	return filepath.Join(d, "formd", "formd.toml")
 }
 

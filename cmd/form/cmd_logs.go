@@ -14,12 +14,6 @@ import (
 	"github.com/formthefog/formation/cmd/internal/api"
 )
 
-func newLogsCommand(a *app) *cobra.Command {
-	c := newManageLogsCommand(a)
-	c.Short = "print an instance's output (manage logs)"
-	return c
-}
-
 type logsOptions struct {
 	follow bool
 	tail   int

@@ -15,12 +15,6 @@ import (
 	"github.com/formthefog/formation/crdt/stmt"
 )
 
-func newLsCommand(a *app) *cobra.Command {
-	c := newManageLsCommand(a)
-	c.Short = "list instances (manage ls)"
-	return c
-}
-
 type lsOptions struct{ all bool }
 
 func newManageLsCommand(a *app) *cobra.Command {

@@ -26,12 +26,6 @@ func newManageCommand(a *app) *cobra.Command {
 		newManageEventsCommand(a), newManageHistoryCommand(a), newManageDelegateCommand(a), newManageDiskCommand(a), newManageRollbackCommand(a))
 }
 
-func newScaleCommand(a *app) *cobra.Command {
-	c := newManageScaleCommand(a)
-	c.Short = "change the number of replicas (manage scale)"
-	return c
-}
-
 func newManageStopCommand(a *app) *cobra.Command {
 	return &cobra.Command{
 		Use: "stop INSTANCE", Short: "stop an instance's VMs and keep their disks", Args: argsBetween(1, 1, "one INSTANCE"),

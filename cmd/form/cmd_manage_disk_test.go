@@ -81,8 +81,8 @@ func TestShipChoosesTheDiskByThePacksFiles(t *testing.T) {
 		says  string
 		same  bool // nothing is signed
 	}{
-		{name: "the same pack", next: func(w *packShelf) string { return w.pack("one", "a", nil) }, keeps: true, same: true, says: "runs exactly this already"},
-		{name: "compressed otherwise", next: func(w *packShelf) string { return w.pack("two", "a", nil) }, keeps: true, same: true, says: "runs exactly this already"},
+		{name: "the same pack", next: func(w *packShelf) string { return w.pack("one", "a", nil) }, keeps: true, same: true, says: "is already up to date"},
+		{name: "compressed otherwise", next: func(w *packShelf) string { return w.pack("two", "a", nil) }, keeps: true, same: true, says: "is already up to date"},
 		{name: "another description", next: func(w *packShelf) string {
 			return w.pack("one", "a", func(r *store.Root) { r.Description = "hello" })
 		}, keeps: true},
@@ -100,15 +100,15 @@ func TestShipChoosesTheDiskByThePacksFiles(t *testing.T) {
 		}, empty: true},
 		{name: "a smaller disk, and a new one", next: func(w *packShelf) string {
 			return w.pack("one", "a", func(r *store.Root) { r.Run.DiskBytes = 1 << 30 })
-		}, flags: "--new-disk", says: "the disk of web is replaced by an empty one; to get it back together with the present pack: form manage disk restore web\n"},
+		}, flags: "--new-disk", says: "the disk of web is replaced by an empty one; to get it back together with the current pack: form manage disk restore web\n"},
 		{name: "other files", next: func(w *packShelf) string { return w.pack("two", "b", nil) },
-			says: "web has other files, so its disk is replaced by an empty one; to get it back together with the present pack: form manage disk restore web; to keep it next time: --keep-disk\n"},
+			says: "web has different files, so its disk is replaced by an empty one; to get it back together with the current pack: form manage disk restore web; to keep it next time: --keep-disk\n"},
 		{name: "other files on an empty disk", next: func(w *packShelf) string { return w.pack("two", "b", nil) }, empty: true},
 		{name: "other files, disk kept", next: func(w *packShelf) string { return w.pack("two", "b", nil) }, flags: "--keep-disk", keeps: true,
-			says: "warning: files that web has changed stay as they are on its disk, and all others are the new pack's: a database whose first data are in the pack may end up mixed\nhint: to be safe, export its data first, ship with --new-disk, and import them there\n"},
+			says: "warning: files that web has changed stay on its disk, and all others come from the new pack; if the pack contains a database's initial data, the database may end up mixed\nhint: to be safe, export the data, ship with --new-disk, and import the data again\n"},
 		{name: "the same files, disk kept", next: func(w *packShelf) string { return w.pack("two", "a", func(r *store.Root) { r.Description = "hello" }) }, flags: "--keep-disk", keeps: true},
 		{name: "both flags", next: func(w *packShelf) string { return w.pack("two", "b", nil) }, flags: "--keep-disk --new-disk", keeps: true, same: true,
-			code: api.ExitUsage, says: "only one of them"},
+			code: api.ExitUsage, says: "cannot be combined"},
 	} {
 		// An instance from the released version of form has no disk name.
 		for _, older := range []bool{false, true} {
@@ -158,13 +158,11 @@ func (h *home) change(id string, f func(*crdt.Spec)) {
 	must(h.t, err)
 	raws, err := a.Set(id, f)
 	must(h.t, err)
-	if _, err := h.daemon.Submit(context.Background(), raws...); err != nil {
-		h.t.Fatal(err)
-	}
+	h.submit(raws...)
 }
 
 func TestShipNotesThatReplicasShareNoData(t *testing.T) {
-	const line = "2 replicas, each with a disk of its own; an app that keeps data wants REPLICAS 1\n"
+	const line = "2 replicas, each with its own disk; for an app that stores data, set REPLICAS 1\n"
 	h := newHome(t)
 	h.daemon.listen(t)
 	h.daemon.word = api.StatusSuccess
@@ -213,7 +211,7 @@ func TestDiskRestore(t *testing.T) {
 		aside("latest", one, 1e9+1), aside("older", two, 1e9), aside("twin", twin, 1e9-1),
 		aside("local", local, 1e9-2), aside("lost", somePack, 1e9-3), aside("unknown", "", 1e9-4),
 	}
-	const mixed = "warning: files that web has changed stay as they are on its disk"
+	const mixed = "warning: files that web has changed stay on its disk"
 	for _, tc := range []struct {
 		args string
 		code int
@@ -223,18 +221,18 @@ func TestDiskRestore(t *testing.T) {
 		warn bool
 	}{
 		{"", api.ExitOK, "latest", one, []string{
-			"web goes back to the pack that disk latest ran with; to go on to the present pack later, with this disk: form manage update web " + two + " --keep-disk\n",
+			"web returns to the pack that disk latest ran with; to run the current pack on this disk later: form manage update web " + two + " --keep-disk\n",
 			"to go back to it: form manage disk restore web now\n",
 		}, false},
-		{"latest --keep-pack", api.ExitOK, "latest", two, []string{"leave --keep-pack out"}, true},
+		{"latest --keep-pack", api.ExitOK, "latest", two, []string{"omit --keep-pack"}, true},
 		{"older", api.ExitOK, "older", two, nil, false},
 		{"twin --keep-pack", api.ExitOK, "twin", two, nil, false},
-		{"local", api.ExitOK, "local", local, []string{"goes back to the pack"}, false},
-		{"lost", api.ExitNotFound, "", "", []string{"disk lost ran with pack " + somePack + ", and no node that can be reached has it", "form manage disk restore web lost --keep-pack"}, false},
-		{"unknown", api.ExitFailed, "", "", []string{"is not known", "form ship DIR", "form manage disk restore web unknown --keep-pack"}, false},
-		{"unknown --keep-pack", api.ExitOK, "unknown", two, []string{"have web run it first: form ship DIR"}, true},
-		{"now", api.ExitUsage, "", "", []string{"web has disk now already"}, false},
-		{"none", api.ExitNotFound, "", "", []string{`no disk "none" of web is set aside; there are: latest, older`}, false},
+		{"local", api.ExitOK, "local", local, []string{"returns to the pack"}, false},
+		{"lost", api.ExitNotFound, "", "", []string{"disk lost ran with pack " + somePack + ", which no reachable node has", "form manage disk restore web lost --keep-pack"}, false},
+		{"unknown", api.ExitFailed, "", "", []string{"is unknown", "run form ship in the pack's folder", "form manage disk restore web unknown --keep-pack"}, false},
+		{"unknown --keep-pack", api.ExitOK, "unknown", two, []string{"first ship that pack to web"}, true},
+		{"now", api.ExitUsage, "", "", []string{"web already uses disk now"}, false},
+		{"none", api.ExitNotFound, "", "", []string{`no disk "none" of web is set aside; these are: latest, older`}, false},
 	} {
 		t.Run(tc.args, func(t *testing.T) {
 			h.change(id, func(s *crdt.Spec) {
@@ -283,7 +281,7 @@ func TestDiskRestore(t *testing.T) {
 		t.Errorf("exit %d, %d replicas, %s", code, h.spec(id).Replicas, talk)
 	}
 	code, out, talk := h.form("manage", "inspect", "web")
-	if code != api.ExitOK || !strings.Contains(out, "form manage disk restore web DISK") || !strings.Contains(out, "latest") || !strings.Contains(out, "2001-09-16T01:46:41Z") {
+	if code != api.ExitOK || !strings.Contains(out, "form manage disk restore web\n") || !strings.Contains(out, "latest") || !strings.Contains(out, "2001-09-16T01:46:41Z") {
 		t.Errorf("inspect: exit %d, %s%s", code, out, talk)
 	}
 	var got struct {

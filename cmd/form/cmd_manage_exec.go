@@ -1,6 +1,7 @@
 package main
 
 import (
+	"cmp"
 	"context"
 	"encoding/json"
 	"fmt"
@@ -66,10 +67,7 @@ func (a *app) runExec(ctx context.Context, c *swarm.Conn, i api.Instance, h inst
 	if argv[0] == "--" && len(argv) > 1 {
 		argv = argv[1:]
 	}
-	r := guest.ExecRequest{Argv: argv, Env: o.env, User: o.user, Workdir: o.workdir, Task: o.task}
-	if r.User == "" {
-		r.User = h.user
-	}
+	r := guest.ExecRequest{Argv: argv, Env: o.env, User: cmp.Or(o.user, h.user), Workdir: o.workdir, Task: o.task}
 	for _, kv := range o.env {
 		if k, _, ok := strings.Cut(kv, "="); !ok || k == "" {
 			return cli.Errorf(api.ExitUsage, "--env %q is not K=V", kv)

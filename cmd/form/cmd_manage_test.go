@@ -31,7 +31,7 @@ func TestManageExplain(t *testing.T) {
 	want := `web (ID): PENDING 0 of 1 replicas ready
 
 replica 0
-  claimed by nobody
+  not claimed by any node
   A has claimed it, generation 2
   the ranking prefers B: it moves there in 4m0s
   rank 0  B  weight 128, domain attic
@@ -44,8 +44,8 @@ nodes that may run it
 nodes that may not
   C  dead  weight 64  does not answer
 
-the node that answers, in the last minute: 3 of 12 takeovers, 512 MiB of 2 GiB begun to fetch for them
-in the last 5m0s: 1 of 4 replicas moved here
+this node, last minute: 3 of 12 takeovers, 512 MiB of 2 GiB takeover downloads
+this node, last 5m0s: 1 of 4 moves
 `
 	got := strings.NewReplacer(id, "ID", a.Short(), "A", b.Short(), "B", c.Short(), "C").Replace(out)
 	if code != api.ExitOK || got != want {
@@ -76,9 +76,9 @@ func TestPublicURLs(t *testing.T) {
 	h.daemon.public = map[string][]api.PublicURL{public: urls}
 	for _, tt := range []struct{ args, out, talk string }{
 		{"manage get urls web", "https://web.me.example.org\nudp://web.me.example.org:53\n", ""},
-		{"manage get urls lone", "", "lone is served by no ingress node"},
-		{"manage get urls shut", "", "shut offers nothing to everybody: EXPOSE a port as public"},
-		{"manage get urls shut --json", "[]\n", "shut offers nothing"},
+		{"manage get urls lone", "", "lone has no URL: no known ingress node serves it"},
+		{"manage get urls shut", "", "shut has no public port; EXPOSE a port as public"},
+		{"manage get urls shut --json", "[]\n", "shut has no public port"},
 	} {
 		if code, out, talk := h.form(strings.Fields(tt.args)...); code != api.ExitOK || out != tt.out || !strings.Contains(talk, tt.talk) {
 			t.Errorf("form %s: exit %d, %q, %q", tt.args, code, out, talk)
@@ -121,11 +121,9 @@ func TestInspectShowsOmittedChanges(t *testing.T) {
 	} {
 		raws, err := w.by.Set(id, w.change)
 		must(t, err)
-		if _, err := h.daemon.Submit(context.Background(), raws...); err != nil {
-			t.Fatal(err)
-		}
+		h.submit(raws...)
 	}
-	for _, tt := range []struct{ flag, says string }{{"", "left out: a change of region by "}, {"--json", `"omitted": [`}} {
+	for _, tt := range []struct{ flag, says string }{{"", "left out: a change to region by "}, {"--json", `"omitted": [`}} {
 		if code, out, talk := h.form(append([]string{"manage", "inspect", "web"}, strings.Fields(tt.flag)...)...); code != api.ExitOK || !strings.Contains(out, tt.says) {
 			t.Errorf("%q: exit %d, %q, %q", tt.flag, code, out, talk)
 		}

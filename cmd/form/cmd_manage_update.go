@@ -47,7 +47,6 @@ The instance always keeps its ID.`,
 	return c
 }
 
-// runUpdate ships a pack in place of an instance's current one.
 func (a *app) runUpdate(ctx context.Context, instance, pack string, o shipOptions) error {
 	return a.withWholeInstance(ctx, instance, func(_ *swarm.Conn, i api.Instance) error {
 		if err := a.requireOwner(i); err != nil {

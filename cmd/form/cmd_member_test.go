@@ -47,11 +47,11 @@ func TestMembers(t *testing.T) {
 		{args: "add nonsense", exit: api.ExitUsage, says: []string{"form key show"}},
 		{args: "quota " + me.String()[40:] + " --max-replicas 20 --max-memory 32G", says: []string{me.String()}, admitted: &admitted{me, api.AdmitRequest{Quota: few}}},
 		{args: "quota " + me.String() + " --max-disk 0", says: []string{me.String()}, admitted: &admitted{me, api.AdmitRequest{}}},
-		{args: "quota " + me.String(), exit: api.ExitUsage, says: []string{"no bound is given"}},
-		{args: "quota " + node.String() + " --max-cpus 3", exit: api.ExitUsage, says: []string{"is no owner"}},
-		{args: "quota " + me.String() + " --max-memory 3X", exit: api.ExitUsage, says: []string{"no size"}},
+		{args: "quota " + me.String(), exit: api.ExitUsage, says: []string{"no limit was given"}},
+		{args: "quota " + node.String() + " --max-cpus 3", exit: api.ExitUsage, says: []string{"is not an owner"}},
+		{args: "quota " + me.String() + " --max-memory 3X", exit: api.ExitUsage, says: []string{"not a size"}},
 		{args: "rm " + other.String(), exit: api.ExitNotFound, says: []string{"form member ls"}},
-		{args: "rm --yes " + me.String(), says: []string{"2 instances of this owner will end: ", "web", "db", "form member add " + me.String()}, removed: []stmt.Key{me}},
+		{args: "rm --yes " + me.String(), says: []string{"2 instances of this owner will stop: ", "web", "db", "form member add " + me.String()}, removed: []stmt.Key{me}},
 		{args: "rm --yes " + node.String(), exit: api.ExitFailed, says: []string{"is alive"}},
 		{args: "rm --yes --force web1", says: []string{node.String()}, forgot: []stmt.Key{node}},
 		{args: "rm --yes --force " + node.String(), says: []string{node.String()}, forgot: []stmt.Key{node}},
@@ -75,7 +75,7 @@ func TestMembers(t *testing.T) {
 func TestRemovedOwnerIsToldWhy(t *testing.T) {
 	h := newHome(t)
 	me := stmt.KeyOf(h.owner)
-	want := "your key was taken out of this network"
+	want := "your key was removed from this network"
 	for _, removed := range []bool{false, true} {
 		if removed {
 			h.daemon.members = []crdt.Membership{{Key: me, Returns: true}}
@@ -106,9 +106,9 @@ func TestMemberAddKeepsLimits(t *testing.T) {
 		want api.Quota
 		says string
 	}{
-		{[]string{byTicket.String()}, api.Quota(bounds), "the bounds of its ticket hold again"},
+		{[]string{byTicket.String()}, api.Quota(bounds), "the limits of its ticket apply again"},
 		{[]string{byTicket.String(), "--max-replicas", "3"}, api.Quota{Replicas: 3}, ""},
-		{[]string{byRoot.String()}, api.Quota{}, "nothing bounds this owner; to set bounds: form member quota " + byRoot.String()},
+		{[]string{byRoot.String()}, api.Quota{}, "this owner has no limits; to set one: form member quota " + byRoot.String()},
 	} {
 		h.daemon.admitted = nil
 		code, _, talk := h.form(append([]string{"member", "add"}, tt.args...)...)

@@ -62,7 +62,6 @@ func newNetStatusCommand(a *app) *cobra.Command {
 	}
 }
 
-// meshText summarizes a node's part in the mesh in one line.
 func meshText(m api.Mesh) string {
 	guests := fmt.Sprintf("%d guests on the mesh through UDP port %d", m.Guests, m.Port)
 	if m.Interface == "" {

@@ -171,7 +171,6 @@ func (a *app) agentIdleTimeout() time.Duration {
 	return agent.IdleAfter
 }
 
-// agentConfig returns the agent's configuration and its connection to the swarm.
 func (l agentLaunch) agentConfig(log *slog.Logger) (cfg agent.Config, way *swarm.Device, err error) {
 	if len(l.Seed) != ed25519.SeedSize {
 		return cfg, nil, cli.Errorf(api.ExitUsage, "only form itself can start an agent")

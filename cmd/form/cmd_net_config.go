@@ -77,13 +77,11 @@ old one after 15 seconds at the latest.`,
 	return c
 }
 
-// Values of --dns.
 const (
 	dnsAll  = "all"
 	dnsMesh = "mesh"
 )
 
-// wgConfig is a device's WireGuard configuration.
 type wgConfig struct {
 	Device     stmt.Key `json:"device"`
 	Name       string   `json:"name,omitempty"`

@@ -232,7 +232,6 @@ func newNetJoinedCommand(a *app) *cobra.Command {
 	return c
 }
 
-// joinAnswer is the output of form net join.
 type joinAnswer struct {
 	Interface string   `json:"interface"`
 	Address   string   `json:"address"`

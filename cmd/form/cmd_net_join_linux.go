@@ -93,7 +93,6 @@ func (o joinOptions) openTUN(own []netip.Addr) (tun.Device, error) {
 	return embedded.NewAnswers(only, agent.Boottime), nil
 }
 
-// bringUp sets the interface's addresses and routes, and starts its DNS server.
 func (n *meshInterface) bringUp(ctx context.Context, l agentLaunch, resolver bool, g *errgroup.Group) (err error) {
 	if err := n.applyRoutes(); err != nil {
 		return err
@@ -153,7 +152,6 @@ func restoreResolver(ctx context.Context, state string) error {
 	return r.Undo(ctx)
 }
 
-// followPeers updates the routes and names whenever the peers change.
 func (n *meshInterface) followPeers(ctx context.Context) error {
 	for {
 		select {

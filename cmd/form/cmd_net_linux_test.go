@@ -134,7 +134,6 @@ func (l *laptop) must(args ...string) string {
 	return string(out)
 }
 
-// fetchPage requests the guest's page from host.
 func (l *laptop) fetchPage(host string) {
 	l.t.Helper()
 	if got := l.ns.Run("curl", "-gsS", "--max-time", "20", "http://"+host+"/"); got != "hello over the mesh" {

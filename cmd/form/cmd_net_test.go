@@ -25,7 +25,7 @@ func TestInviteRequestsOnlyGivenFlags(t *testing.T) {
 		{"", api.InviteRequest{}, api.Invite{Ticket: "form1x", Expires: end}, "can join until 2030-01-02T03:04:05Z"},
 		{"--role owner --ttl 1h", api.InviteRequest{Roles: []string{"owner"}, Seconds: 3600}, api.Invite{Ticket: "form1x", Expires: end}, "until"},
 		{"--role owner --max-instances 3 --max-memory 8G", api.InviteRequest{Roles: []string{"owner"}, Quota: api.Quota{Instances: 3, Memory: 8 << 30}}, api.Invite{Ticket: "form1x", Expires: end}, "until"},
-		{"--ttl 24h", api.InviteRequest{Seconds: 86400}, api.Invite{Ticket: "form1x"}, "whenever they like: the network is open"},
+		{"--ttl 24h", api.InviteRequest{Seconds: 86400}, api.Invite{Ticket: "form1x"}, "at any time, because the network is open"},
 	} {
 		var got api.InviteRequest
 		h.daemon.invite = func(r api.InviteRequest) (api.Invite, error) {

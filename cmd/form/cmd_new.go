@@ -41,10 +41,10 @@ changes elsewhere into a pack.`,
 		},
 	}
 	f := c.Flags()
-	f.StringVar(&o.memory, "memory", "1G", "memory")
+	f.StringVar(&o.memory, "memory", "1G", "size of the memory")
 	f.StringVar(&o.disk, "disk", "5G", "size of the disk, for software")
 	f.StringVar(&o.home, "home", "5G", "size of /home")
-	f.IntVar(&o.cpus, "cpus", 1, "processors")
+	f.IntVar(&o.cpus, "cpus", 1, "number of virtual CPUs")
 	f.StringSliceVar(&o.install, "install", nil, "Debian packages to install, separated by commas (repeatable)")
 	return c
 }

@@ -17,7 +17,7 @@ func TestNewServersHaveNames(t *testing.T) {
 			t.Errorf("%q becomes %q, %v", name, got, err)
 		}
 	}
-	for name, want := range map[string]string{"server": "there is an instance server already", "My_Server": "cannot name an instance"} {
+	for name, want := range map[string]string{"server": "instance server already exists", "My_Server": "is not a valid instance name"} {
 		if code, _, talk := h.form("new", name); code != api.ExitUsage || !strings.Contains(talk, want) {
 			t.Errorf("%s: %d %s", name, code, talk)
 		}

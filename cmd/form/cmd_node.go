@@ -71,7 +71,6 @@ func freeOf(free *uint64, total uint64) string {
 	return cli.Bytes(*free) + " of " + cli.Bytes(total)
 }
 
-// hostAddrs returns the addresses without their peer ID suffix.
 func hostAddrs(addrs []string) []string {
 	var out []string
 	for _, addr := range addrs {

@@ -74,7 +74,6 @@ func (a *app) runDrain(ctx context.Context, c *swarm.Conn, on, wait bool) error 
 	})
 }
 
-// remainingReplica is a replica that is still on a node.
 type remainingReplica struct {
 	instance string // name
 	volumes  bool   // it has volumes, so it cannot move
@@ -136,7 +135,6 @@ func whyNotMoved(left []remainingReplica, nodes []api.Node, from stmt.Key) strin
 	return why
 }
 
-// waitDrained waits until no replica runs on a node.
 func (a *app) waitDrained(ctx context.Context, c *swarm.Conn, node stmt.Key) error {
 	task := a.p.Start("draining")
 	defer task.Done()

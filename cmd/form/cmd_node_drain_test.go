@@ -33,7 +33,7 @@ func TestDrain(t *testing.T) {
 	set(claim(0, crdt.ClaimRunning, "no room elsewhere"), claim(1, crdt.ClaimStopped, ""), claim(2, crdt.ClaimFailed, ""))
 	run(api.ExitOK, "draining", "", "drain")
 	run(api.ExitTimeout, "", "web/0 is running: no room elsewhere", "drain", "--wait", "--timeout", "300ms")
-	run(api.ExitTimeout, "", "1 replica left, and no other node takes any: each drains or is away", "drain", "--wait", "--timeout", "300ms")
+	run(api.ExitTimeout, "", "1 replica left, and no other node accepts replicas: all are draining or down", "drain", "--wait", "--timeout", "300ms")
 	code, out, _ := h.form("node", "drain", "--json")
 	if want := `"left": 1`; code != 0 || !strings.Contains(out, want) || !strings.Contains(out, `"draining": true`) {
 		t.Errorf("--json: %d %s", code, out)
@@ -54,13 +54,13 @@ func TestDrainLeavesVolumes(t *testing.T) {
 	h := newHome(t)
 	id := h.addInstance(crdt.Spec{Name: "db", Replicas: 1, Labels: map[string]string{plan.VolumesLabel: plan.VolumesKept}})
 	must(t, h.daemon.SetClaims(context.Background(), []crdt.Claim{{Instance: id, Owner: stmt.KeyOf(h.owner), Phase: crdt.ClaimRunning, Generation: 1}}))
-	if code, _, talk := h.form("node", "drain", "--wait"); code != api.ExitFailed || !strings.Contains(talk, "volumes stay here: db/0") {
+	if code, _, talk := h.form("node", "drain", "--wait"); code != api.ExitFailed || !strings.Contains(talk, "with volumes cannot move: db/0") {
 		t.Errorf("%d %s", code, talk)
 	}
 	if err := h.daemon.SetClaims(context.Background(), []crdt.Claim{{Instance: id, Owner: stmt.KeyOf(h.owner), Phase: crdt.ClaimStopped, Generation: 1}}); err != nil {
 		t.Fatal(err) // a stopped database loses its volumes too
 	}
-	if _, _, talk := h.form("node", "forget", "--force", stmt.KeyOf(testKey(9)).String()); !strings.Contains(talk, "the volumes of db/0 are on ") {
+	if _, _, talk := h.form("node", "forget", "--force", stmt.KeyOf(testKey(9)).String()); !strings.Contains(talk, "the volumes of db/0 exist only on ") {
 		t.Errorf("forget: %s", talk)
 	}
 }
@@ -75,7 +75,7 @@ func TestDrainSaysWhyAReplicaStays(t *testing.T) {
 	if got := whyNotMoved(left(here, second), nodes, here); got != "" {
 		t.Errorf("with a free node: %q", got)
 	}
-	if got := whyNotMoved(left(here, second, third), nodes, here); !strings.Contains(got, "each other node has a replica already of what wide/2 belongs to") {
+	if got := whyNotMoved(left(here, second, third), nodes, here); !strings.Contains(got, "wide/2 cannot move, because every other node already runs that instance") {
 		t.Errorf("with no free node: %q", got)
 	}
 }

@@ -49,7 +49,6 @@ to remove the assignment.`,
 	return c
 }
 
-// nodeOperator is the output of form node operator.
 type nodeOperator struct {
 	Node     stmt.Key `json:"node"`
 	Operator stmt.Key `json:"operator"` // zero after a removal

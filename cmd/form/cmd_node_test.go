@@ -52,15 +52,15 @@ func TestNodeOperator(t *testing.T) {
 		says   string
 		listed bool
 	}{
-		{here.String(), api.ExitOK, here.String() + ": operator " + me.String() + ", by the owner's word\n", true},
-		{here.String(), api.ExitOK, "hint: there: formd run --operator " + me.String(), true},
-		{"--remove " + other.String(), api.ExitNotFound, "you do not say that you run", true},
-		{here.String() + " " + other.String(), api.ExitOK, "operator " + other.String() + ", by the root's word", true},
-		{here.String() + " none", api.ExitOK, "operator none, by the root's word", true},
+		{here.String(), api.ExitOK, here.String() + ": operator " + me.String() + ", signed by the owner\n", true},
+		{here.String(), api.ExitOK, "hint: on the node: formd run --operator " + me.String(), true},
+		{"--remove " + other.String(), api.ExitNotFound, "you have not confirmed that you operate", true},
+		{here.String() + " " + other.String(), api.ExitOK, "operator " + other.String() + ", signed by the root", true},
+		{here.String() + " none", api.ExitOK, "operator none, signed by the root", true},
 		{here.String() + " olga", api.ExitUsage, "an owner's peer ID", true},
-		{"--remove " + here.String() + " none", api.ExitUsage, "takes back your own word", true},
+		{"--remove " + here.String() + " none", api.ExitUsage, "withdraws your own confirmation", true},
 		{"nonsense", api.ExitNotFound, `no node "nonsense"`, true},
-		{"--remove " + here.String(), api.ExitOK, "operator none, by the owner's word", false},
+		{"--remove " + here.String(), api.ExitOK, "operator none, signed by the owner", false},
 		{here.String(), api.ExitUsage, "was removed, which is for ever", false},
 	} {
 		code, out, talk := h.form(append([]string{"node", "operator"}, strings.Fields(tt.args)...)...)
@@ -87,9 +87,7 @@ func TestNodeForgetByItsOperator(t *testing.T) {
 		s := crdt.NewState(testNet, stmt.Key{}, crdt.NewModel())
 		out, err := crdt.NewRegisters(node, testNet, uint64(len(operators))).Node(s, crdt.Node{Operators: raw})
 		must(t, err)
-		if _, err := h.daemon.Submit(context.Background(), out[0].Statement().Raw); err != nil {
-			t.Fatal(err)
-		}
+		h.submit(out[0].Statement().Raw)
 	}
 	h.daemon.onForget = func(stmt.Key) error {
 		return api.Problemf(api.ExitNotAllowed, "this node does not hold the network's root key")
@@ -102,7 +100,7 @@ func TestNodeForgetByItsOperator(t *testing.T) {
 		}
 	}
 	register(stmt.KeyOf(testKey(7)))
-	forget(api.ExitNotAllowed, "your key is none of the operators")
+	forget(api.ExitNotAllowed, "your key is not an operator")
 	register(stmt.KeyOf(testKey(7)), me)
 	if _, out, _ := h.form("node", "status", key.String()); !strings.Contains(out, me.String()) {
 		t.Errorf("node status does not name the operator:\n%s", out)
@@ -128,9 +126,7 @@ func TestNodesHaveNames(t *testing.T) {
 		s := crdt.NewState(testNet, stmt.Key{}, crdt.NewModel())
 		out, err := crdt.NewRegisters(testKey(n), testNet, 1).Node(s, crdt.Node{Name: name, Addrs: []string{"/ip4/192.0.2.1/tcp/1/p2p/" + stmt.KeyOf(testKey(n)).String()}})
 		must(t, err)
-		if _, err := h.daemon.Submit(context.Background(), out[0].Statement().Raw); err != nil {
-			t.Fatal(err)
-		}
+		h.submit(out[0].Statement().Raw)
 		return stmt.KeyOf(testKey(n))
 	}
 	web, db1, db2, bare := register(5, "web1"), register(6, "db"), register(7, "db"), register(8, "")

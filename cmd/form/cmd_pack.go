@@ -19,9 +19,8 @@ import (
 )
 
 func newPackCommand(a *app) *cobra.Command {
-	ship := newShipCommand(a)
 	return newGroupCommand("pack", "build, inspect and share packs",
-		newPackValidateCommand(a), newPackBuildCommand(a), ship, newPackLsCommand(a), newPackInspectCommand(a), newPackRmCommand(a), newPackPruneCommand(a),
+		newPackValidateCommand(a), newPackBuildCommand(a), newShipCommand(a), newPackLsCommand(a), newPackInspectCommand(a), newPackRmCommand(a), newPackPruneCommand(a),
 		newPackDiffCommand(a), newPackPullCommand(a), newPackExportCommand(a), newPackImportCommand(a))
 }
 
@@ -74,7 +73,6 @@ func newPackLsCommand(a *app) *cobra.Command {
 	}
 }
 
-// storeRow is one row of form pack ls and form base ls.
 type storeRow struct {
 	CID      string   `json:"cid"`
 	Kind     string   `json:"kind"`
@@ -195,7 +193,6 @@ func (a *app) runPackRm(ctx context.Context, s *store.Store, args []string, forc
 	return a.p.Answer(ids, func(w io.Writer) { fmt.Fprintln(w, strings.Join(ids, "\n")) })
 }
 
-// freeSpace deletes the images that no local pack needs.
 func (a *app) freeSpace(ctx context.Context, s *store.Store) error {
 	freed, err := s.GC(ctx, nil)
 	if errors.Is(err, store.ErrInUse) {
@@ -280,7 +277,6 @@ func (a *app) importCAR(ctx context.Context, s *store.Store, file string) (cid.C
 	return cid.Undef, err
 }
 
-// answerCID prints a CID as the last line.
 func (a *app) answerCID(id cid.Cid) error {
 	v := struct {
 		CID string `json:"cid"`

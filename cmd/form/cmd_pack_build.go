@@ -135,7 +135,6 @@ func readContext(arg string, o buildOptions) (in buildInput, err error) {
 	return in, checkDockerfile(cmp.Or(in.from.name, in.source.name))
 }
 
-// refuseUnused refuses flags that would have no effect on a source.
 func (o buildOptions) refuseUnused(source string, dockerfile, hasSteps bool) error {
 	switch {
 	case !dockerfile && (o.target != "" || len(o.buildArgs) > 0):
@@ -172,7 +171,6 @@ type packDraft struct {
 	image *image.Image // set for a new pack without a Formfile
 }
 
-// draftPack builds or imports a source.
 func (a *app) draftPack(ctx context.Context, s *store.Store, in buildInput) (d packDraft, err error) {
 	if in.source.kind != sourceFormfile {
 		return a.draftImagePack(ctx, s, in)

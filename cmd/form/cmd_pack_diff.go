@@ -14,7 +14,6 @@ import (
 	"github.com/formthefog/formation/store"
 )
 
-// packDiff is the output of form pack diff.
 type packDiff struct {
 	From    string        `json:"from"`
 	To      string        `json:"to"`

@@ -48,7 +48,6 @@ stay, and the nodes of the swarm keep their packs.`, defaultKeepPacks),
 	return c
 }
 
-// prunedPack is one row of the output of form pack prune.
 type prunedPack struct {
 	CID   string `json:"cid"`
 	Name  string `json:"name"`
@@ -122,7 +121,6 @@ func oldestPack(list, gone []store.Info) time.Time {
 	return oldest
 }
 
-// runningPacks returns the packs of the owner's instances.
 func (a *app) runningPacks(ctx context.Context) (running map[string]bool, err error) {
 	ctx, cancel := context.WithTimeout(ctx, inUseTimeout)
 	defer cancel()

@@ -45,7 +45,7 @@ func TestFormWaitsForALockedStore(t *testing.T) {
 	if code, _, talk := h.form("pack", "ls", "--timeout", "100ms"); code != api.ExitTimeout || !strings.Contains(talk, "another form") {
 		t.Errorf("no time to wait: exit %d, %q", code, talk)
 	}
-	talk := &wordListener{word: "another form is working on the packs", heard: make(chan struct{})}
+	talk := &wordListener{word: "another form process is using the pack store", heard: make(chan struct{})}
 	var out bytes.Buffer
 	done := make(chan int, 1)
 	go func() { done <- run([]string{"pack", "ls", "--json"}, strings.NewReader(""), &out, talk) }()

@@ -30,7 +30,7 @@ next to the Formfile, or in DIR if you use -f.`,
 			isDir := err == nil && info.IsDir()
 			switch {
 			case file != "" && !isDir:
-				return cli.Errorf(api.ExitUsage, "%s is not a folder", name).Hint("form pack validate DIR -f %s, or form pack validate %s", file, file)
+				return cli.Errorf(api.ExitUsage, "%s is not a folder", name).Hint("form pack validate . -f %s, or form pack validate %s", file, file)
 			case !isDir:
 				name, file = filepath.Dir(name), name
 			}
@@ -45,7 +45,6 @@ next to the Formfile, or in DIR if you use -f.`,
 	return c
 }
 
-// validation is the output of form pack validate.
 type validation struct {
 	File     string              `json:"file"`
 	OK       bool                `json:"ok"`

@@ -2,6 +2,7 @@ package main
 
 import (
 	"bufio"
+	"cmp"
 	"context"
 	"crypto/rand"
 	"errors"
@@ -106,9 +107,7 @@ func (a *app) restoreFrom(ctx context.Context, in io.Reader, file string, o rest
 	if err != nil {
 		return explainBackupError(file, err)
 	}
-	if o.name == "" {
-		o.name = b.Manifest.Name
-	}
+	o.name = cmp.Or(o.name, b.Manifest.Name)
 	h, err := parseRef(o.name)
 	if err != nil {
 		return err

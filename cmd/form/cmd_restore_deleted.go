@@ -1,6 +1,7 @@
 package main
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -71,9 +72,7 @@ func (a *app) runRestoreDeleted(ctx context.Context, arg, name string) error {
 	if err != nil {
 		return err
 	}
-	if name == "" {
-		name = h.name
-	}
+	name = cmp.Or(name, h.name)
 	by := pendingRestore{command: commandLine("form", "restore", "--deleted", arg)}
 	if name != h.name {
 		by.command = commandLine("form", "restore", "--deleted", arg, "--name", name)

@@ -48,7 +48,7 @@ func TestInterruptedRestoreResumes(t *testing.T) {
 	}
 
 	h.daemon.refusal, h.daemon.left, h.daemon.checkpoints = nil, nil, nil // the volumes are reserved for the new VM
-	if code, _, talk := h.form("clone", "db", "db"); code == api.ExitOK || !strings.Contains(talk, "there is an instance db already") {
+	if code, _, talk := h.form("clone", "db", "db"); code == api.ExitOK || !strings.Contains(talk, "instance db already exists") {
 		t.Errorf("another command: %d %s", code, talk)
 	}
 	if code, _, talk := h.form("restore", "--deleted", "db", "--timeout", "30s"); code != api.ExitOK {

@@ -176,11 +176,7 @@ func (a *app) inheritProject(ctx context.Context, c *swarm.Conn, s *store.Store,
 	if r.root.Run.Image == "" || r.root.Run.Project != "" {
 		return nil
 	}
-	id, err := cid.Decode(r.source.Pack)
-	if err != nil {
-		return err
-	}
-	present, _, err := a.readRoot(ctx, c, s, id, id)
+	present, err := a.readPackRoot(ctx, c, s, r.source.Pack)
 	if err != nil {
 		return fmt.Errorf("read the pack of %s: %w", r.source.Name, err)
 	}

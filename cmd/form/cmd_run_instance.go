@@ -35,7 +35,6 @@ const (
 	taskDisk = 5 << 30
 )
 
-// signedTask is the instance of a task, before its statements are submitted.
 type signedTask struct {
 	guest.Task
 	spec       crdt.Spec
@@ -48,15 +47,6 @@ type signedTask struct {
 func taskOf(env, labels map[string]string) (guest.Task, bool) {
 	t, ok := guest.ParseTask(env)
 	return t, ok && labels[plan.TasksLabel] == plan.TasksRun
-}
-
-func findSpec(au *crdt.Author, id string) (crdt.Spec, bool) {
-	for _, s := range au.Instances() {
-		if s.ID == id {
-			return s, true
-		}
-	}
-	return crdt.Spec{}, false
 }
 
 // listIdleTasks lists the instances that wait for another task of source.
@@ -128,7 +118,6 @@ func (a *app) signTask(ctx context.Context, c *swarm.Conn, r taskRequest, reuse 
 	return t, err
 }
 
-// openSecrets decrypts secrets with the owner's key.
 func (a *app) openSecrets(secrets []crdt.Secret) ([]shipSecret, error) {
 	key, err := a.openKey()
 	if err != nil {

@@ -147,7 +147,7 @@ func TestTaskThatFailsLeavesNothing(t *testing.T) {
 		code, most int
 		talk       string
 	}{
-		{"web -- die", api.ExitFailed, 1, "form does not repeat it"},
+		{"web -- die", api.ExitFailed, 1, "form does not retry it"},
 		{"web --timeout 2s -- hang", api.ExitTimeout, 1, ""},
 		{"web ls", api.ExitUsage, 0, "form run web -- ls"},
 		{"web -e A -- ls", api.ExitUsage, 0, "not K=V"},

@@ -123,7 +123,7 @@ replicas now.`,
 					return err
 				}
 				p.warnNoRecipients()
-				return a.answerChange(p.inst, fmt.Sprintf("%d of %d secrets encrypted anew, to %s", n, len(p.author.Secrets(p.inst.ID)), countText(len(p.nodes), "node")))
+				return a.answerChange(p.inst, fmt.Sprintf("%d of %d secrets encrypted again, for %s", n, len(p.author.Secrets(p.inst.ID)), countText(len(p.nodes), "node")))
 			})
 		},
 	}
@@ -409,7 +409,7 @@ func (a *app) resyncSecrets(ctx context.Context, c *swarm.Conn, i api.Instance, 
 		return false, errors.Join(errors.New("encrypt its secrets for the nodes that run it now"), err)
 	}
 	if n > 0 {
-		a.p.Note("encrypted %d secrets of %s for its current %s", n, i.Name, countText(len(p.nodes), "node"))
+		a.p.Note("re-encrypted %s of %s for %s", countText(n, "secret"), i.Name, countText(len(p.nodes), "node"))
 	}
 	return n > 0, nil
 }

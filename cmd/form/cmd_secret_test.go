@@ -27,9 +27,7 @@ func (h *home) addClaim(node ed25519.PrivateKey, id string, slot int, phase crdt
 	claims := []crdt.Claim{{Instance: id, Owner: stmt.KeyOf(h.owner), Slot: slot, Phase: phase, Ready: phase == crdt.ClaimRunning}}
 	must(h.t, r.SetClaims(context.Background(), claims))
 	for _, raw := range r.ClaimStatements(id) {
-		if _, err := h.daemon.Submit(context.Background(), raw); err != nil {
-			h.t.Fatal(err)
-		}
+		h.submit(raw)
 	}
 }
 
@@ -84,11 +82,11 @@ func TestSecrets(t *testing.T) {
 	h.addClaim(testKey(2), id, 0, crdt.ClaimRunning)
 	h.addClaim(testKey(4), id, 1, crdt.ClaimFailed)
 	sum := h.secret(id, "DB").Sum
-	ok("web: 1 of 1 secrets encrypted anew, to 1 node", "", "secret", "sync", "web")
+	ok("web: 1 of 1 secrets encrypted again, for 1 node", "", "secret", "sync", "web")
 	if got := secretReaders(t, h.secret(id, "DB"), hunter, 1, 2, 3, 4); string(got) != "\x01\x02" || h.secret(id, "DB").Sum != sum {
 		t.Errorf("readers %v, want the owner and the node that runs it", got)
 	}
-	ok("web: 0 of 1 secrets encrypted anew", "", "secret", "sync", "web")
+	ok("web: 0 of 1 secrets encrypted again", "", "secret", "sync", "web")
 	h.addClaim(testKey(3), id, 1, crdt.ClaimLaunching)
 	file := filepath.Join(h.dir, "key.pem")
 	must(t, os.WriteFile(file, []byte("line\n"+hunter+"\n"), 0o600))
@@ -137,14 +135,14 @@ func TestSecretsRefused(t *testing.T) {
 		code        int
 		talk        string
 	}{
-		{"", "set web KEY", api.ExitUsage, "no value came on standard input"},
-		{"\n", "set web KEY", api.ExitUsage, "no value came on standard input"},
+		{"", "set web KEY", api.ExitUsage, "standard input contains no value"},
+		{"\n", "set web KEY", api.ExitUsage, "standard input contains no value"},
 		{"x", "set web KEY VALUE", api.ExitUsage, "the value comes on standard input"},
-		{"x", "set web .KEY", api.ExitUsage, "cannot name a secret"},
-		{"x", "set web tls.key --env", api.ExitUsage, "cannot be a variable"},
+		{"x", "set web .KEY", api.ExitUsage, "is not a valid secret name"},
+		{"x", "set web tls.key --env", api.ExitUsage, "is not a valid variable"},
 		{"a\x00b", "set web KEY --env", api.ExitUsage, "zero byte"},
-		{strings.Repeat("x", crdt.MaxSecretValue+1), "set web KEY", api.ExitUsage, "more than 4096 bytes"},
-		{"", "set web KEY --from-file " + big, api.ExitUsage, "more than 4096 bytes"},
+		{strings.Repeat("x", crdt.MaxSecretValue+1), "set web KEY", api.ExitUsage, "longer than 4096 bytes"},
+		{"", "set web KEY --from-file " + big, api.ExitUsage, "longer than 4096 bytes"},
 		{"", "set web KEY --from-file " + big + ".none", api.ExitNotFound, "no such file"},
 		{"x", "set web/0 KEY", api.ExitUsage, "names one replica"},
 		{"x", "set nobody KEY", api.ExitNotFound, "no instance"},
@@ -177,7 +175,7 @@ func TestWaitResyncsSecrets(t *testing.T) {
 		return api.StatusPending, "0 of 1 replicas ready: replica 0 is launching on X: " + crdt.AwaitsSecrets + ": run form secret sync web"
 	}
 	code, _, talk := h.form("manage", "update", "web", "--env", "A=1", "--wait")
-	if code != api.ExitFailed || strings.Count(talk, "encrypted 1 secrets of web to 1 node") != 1 {
+	if code != api.ExitFailed || strings.Count(talk, "re-encrypted 1 secret of web for 1 node") != 1 {
 		t.Errorf("exit %d, %q", code, talk)
 	}
 	if got := secretReaders(t, h.secret(id, "DB"), hunter, 1, 2); string(got) != "\x01\x02" {
@@ -199,7 +197,7 @@ func TestSecretsGoOnlyToMembers(t *testing.T) {
 		t.Errorf("readers %v", got)
 	}
 	h.daemon.root = stmt.KeyOf(testKey(7))
-	if code, out, talk := h.formWithStdin(hunter, "secret", "set", "web", "DB"); code != api.ExitNotAllowed || out != "" || !strings.Contains(talk, "names another root") {
+	if code, out, talk := h.formWithStdin(hunter, "secret", "set", "web", "DB"); code != api.ExitNotAllowed || out != "" || !strings.Contains(talk, "reports a root key that does not belong to network") {
 		t.Errorf("exit %d, %q, %q", code, out, talk)
 	}
 }

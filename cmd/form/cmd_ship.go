@@ -72,7 +72,7 @@ func (o *shipOptions) addFlags(f *pflag.FlagSet) {
 	f.StringArrayVar(&o.sshKeys, "ssh-key", nil, "SSH public key, or file of keys, that may log in besides the kit's; replaces those of earlier ships (repeatable)")
 	f.StringArrayVarP(&o.env, "env", "e", nil, "variable for the entrypoint: K=V to set it, K- to remove it; members can read it, so no secrets (repeatable)")
 	f.StringVar(&o.region, "region", "", "run only on nodes in this region (empty: any region)")
-	f.StringVar(&o.voters, "voters", "auto", "voters for PARTITION stop-minority or fence: an odd number of nodes separated by commas, a count, or auto (3)")
+	f.StringVar(&o.voters, "voters", "auto", "voters for PARTITION stop-minority or fence: an odd number of nodes separated by commas, a count, or auto, which picks 3")
 	f.StringArrayVar(&o.labels, "label", nil, "label that a node must have: K=V to require it, K- to remove the requirement (repeatable)")
 }
 
@@ -238,7 +238,8 @@ func (a *app) signShip(ctx context.Context, c *swarm.Conn, id cid.Cid, root *sto
 	if err != nil {
 		return "", err
 	}
-	voters, err := a.chooseVoters(ctx, c, want.voters, root.Run.Partition, name, votersOf(au.Instances(), old))
+	current, _ := findSpec(au, old)
+	voters, err := a.chooseVoters(ctx, c, want.voters, root.Run.Partition, name, current.Voters)
 	if err != nil {
 		return "", err
 	}

@@ -24,7 +24,6 @@ import (
 // maxScan limits the number of files that are searched for credentials.
 const maxScan = 20000
 
-// warnFormfileCredentials checks the names of the files that a Formfile copies.
 func (a *app) warnFormfileCredentials(in buildInput) error {
 	ignored, err := loadExcluder(in.dir)
 	if err != nil {

@@ -5,7 +5,6 @@ import (
 	"crypto/rand"
 	"fmt"
 	"reflect"
-	"slices"
 	"strings"
 
 	"github.com/ipfs/go-cid"
@@ -48,8 +47,7 @@ func (a *app) chooseDisk(ctx context.Context, c *swarm.Conn, s *store.Store, id 
 	if err != nil || inst == "" {
 		return choice, err
 	}
-	all := au.Instances()
-	old := all[slices.IndexFunc(all, func(s crdt.Spec) bool { return s.ID == inst })]
+	old, _ := findSpec(au, inst)
 	present := plan.Incarnation(&old, old.Pack)
 	files := sameFiles
 	if old.Pack != id.String() {
@@ -97,7 +95,6 @@ func (a *app) chooseDisk(ctx context.Context, c *swarm.Conn, s *store.Store, id 
 	return choice, refuseSmallerDisk(old, root.Run.DiskBytes, disks)
 }
 
-// warnOldNodes warns about nodes that are too old to set disks aside.
 func (a *app) warnOldNodes(s diskSurvey) {
 	for _, n := range s.outdated {
 		a.p.Warn("node %s runs an older version of formd, which deletes a replica's data with each new pack or disk\nhint: upgrade formd on that node first", a.nodeName(n))
@@ -147,7 +144,6 @@ func refuseSmallerDisk(old crdt.Spec, want uint64, disks diskSurvey) error {
 		Hint("or start with an empty disk, and keep the current one for a week: --new-disk")
 }
 
-// formfileSize formats a size for the DISK instruction.
 func formfileSize(n uint64) string {
 	if n%(1<<30) == 0 {
 		return fmt.Sprintf("%dG", n>>30)

@@ -104,14 +104,14 @@ func TestShipImageFollowsItsTag(t *testing.T) {
 	id := u.expect(0, first, "ship nginx")
 	u.expectSettings(id, "1 512M 5G [] [80/tcp] [/start serve] health=true")
 	second := u.push("library/nginx:latest", "2")
-	u.expect(0, "runs exactly this already", "ship nginx --pull missing")
+	u.expect(0, "is already up to date", "ship nginx --pull missing")
 	u.expect(0, "updating nginx", "ship nginx")
 	if got := u.packOf(id).Run.Image; !strings.HasSuffix(got, second) {
 		t.Errorf("runs %s, want %s", got, second)
 	}
 	u.expect(0, first, "manage update nginx nginx@"+first)
 	u.registry.Close()
-	u.expect(0, "going on with the copy", "ship nginx:latest")
+	u.expect(0, "using the copy", "ship nginx:latest")
 	u.expect(api.ExitUnreachable, "hint: check the network", "ship redis:7")
 }
 
@@ -136,7 +136,7 @@ func TestShipImageFiles(t *testing.T) {
 		}
 	}
 	saved := string(imagetest.Must(os.ReadFile("saved")))
-	if code, _, talk := u.formWithStdin(saved, "ship", "-"); code != 0 || !strings.Contains(talk, "shop runs exactly this already") {
+	if code, _, talk := u.formWithStdin(saved, "ship", "-"); code != 0 || !strings.Contains(talk, "shop is already up to date") {
 		t.Errorf("from standard input: exit %d, %s", code, talk)
 	}
 	u.write("cut.tar", saved[:700])
@@ -172,7 +172,7 @@ func TestUpdatesKeepEarlierFlags(t *testing.T) {
 	u.push("acme/db:1", "1")
 	u.push("acme/db:2", "2")
 	id := u.expect(0, "", "ship acme/db:1 --memory 1g --cpus 2 --disk 9 --volume /data:20G --public 80 --expose 53/udp")
-	u.expect(0, "runs exactly this already", "ship acme/db:1")
+	u.expect(0, "is already up to date", "ship acme/db:1")
 	u.expect(0, "keeps the flags of earlier ships: --cpus 2", "ship acme/db:2 --memory 2G --volume /data/ --volume /logs")
 	u.expectSettings(id, "2 2G 9G [/data 20G /logs 5G] [53/udp 80/tcp public] [/start serve] health=true")
 
@@ -184,7 +184,7 @@ func TestUpdatesKeepEarlierFlags(t *testing.T) {
 		t.Errorf("%d replicas, %s", flagged.Replicas, flagged.Phase)
 	}
 
-	u.expect(0, "has no VOLUME /data nor /logs", "ship acme/db:2 --reset")
+	u.expect(0, "no longer has VOLUME /data, /logs", "ship acme/db:2 --reset")
 	u.expectSettings(id, "1 512M 5G [] [80/tcp] [/start serve] health=true")
 	plain := u.spec(id).Pack
 	u.expect(0, "", "ship "+flagged.Pack)
@@ -197,8 +197,8 @@ func TestUpdatesKeepEarlierFlags(t *testing.T) {
 func TestWorkerDoesNotWaitForTheServersPorts(t *testing.T) {
 	u := newShipper(t, imagetest.NewRegistry())
 	u.push("acme/web:1", "1")
-	id := u.expect(0, "listens there too: --expose 80/tcp", "ship acme/web:1 --name worker --command", `work "it's"`)
-	u.expect(0, "runs exactly this already", "ship acme/web:1 --name worker")
+	id := u.expect(0, "listens there too, add: --expose 80/tcp", "ship acme/web:1 --name worker --command", `work "it's"`)
+	u.expect(0, "is already up to date", "ship acme/web:1 --name worker")
 	u.expectSettings(id, "1 512M 5G [] [] [/start work it's] health=false")
 	u.expect(0, "", "ship acme/web:1 --name worker --entrypoint= --expose 9000")
 	u.expectSettings(id, "1 512M 5G [] [9000/tcp] [work it's] health=false")

@@ -99,7 +99,6 @@ func (a *app) readShipOverrides(o shipOptions) (w shipOverrides, err error) {
 	return w, err
 }
 
-// instanceName matches a DNS label.
 var instanceName = regexp.MustCompile(`^[a-z0-9]([a-z0-9-]{0,61}[a-z0-9])?$`)
 
 func invalidNameError(name string) error {
@@ -193,7 +192,6 @@ func (a *app) extraSSHKeys(more []string) (out []string, err error) {
 	return out, nil
 }
 
-// ownSSHKey returns the kit's SSH key in authorized_keys format.
 func (a *app) ownSSHKey() (string, error) {
 	key, err := a.openKey()
 	if err != nil {

@@ -4,7 +4,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"slices"
 	"strings"
 
 	"github.com/ipfs/go-cid"
@@ -12,7 +11,6 @@ import (
 	"github.com/formthefog/formation/cmd/form/internal/cli"
 	"github.com/formthefog/formation/cmd/form/internal/swarm"
 	"github.com/formthefog/formation/cmd/internal/api"
-	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/fogvm/reconcile/plan"
 	"github.com/formthefog/formation/internal/image"
 	"github.com/formthefog/formation/store"
@@ -87,12 +85,11 @@ func (a *app) earlierOverrides(ctx context.Context, c *swarm.Conn, s *store.Stor
 	if err != nil {
 		return nil, err
 	}
-	all := au.Instances()
-	inst, err := findUpdateTarget(all, o.id, o.instanceNameFor(next))
+	inst, err := findUpdateTarget(au.Instances(), o.id, o.instanceNameFor(next))
 	if err != nil || inst == "" {
 		return nil, err
 	}
-	spec := all[slices.IndexFunc(all, func(s crdt.Spec) bool { return s.ID == inst })]
+	spec, _ := findSpec(au, inst)
 	if present := a.findRoot(ctx, c, s, spec.Pack); present != nil {
 		return recordedOverrides(present.Run)
 	}

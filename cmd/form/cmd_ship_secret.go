@@ -253,5 +253,4 @@ func (k *secretDelivery) update(ctx context.Context, i api.Instance) (bool, erro
 	return k.done, nil
 }
 
-// isPending reports whether no node has received the secrets yet.
 func (k *secretDelivery) isPending() bool { return k != nil && !k.done }

@@ -39,7 +39,7 @@ func TestShipWithSecrets(t *testing.T) {
 	ship := func(args ...string) (id, said string) {
 		t.Helper()
 		code, out, talk := h.formWithStdin(hunter+"\n", append([]string{"ship", pack, "--replicas", "1", "--hold", "1m"}, args...)...)
-		if code != api.ExitOK || strings.Contains(out+talk, hunter) || strings.Contains(talk, "warning: no node has been given") {
+		if code != api.ExitOK || strings.Contains(out+talk, hunter) || strings.Contains(talk, "warning: no node has received") {
 			t.Fatalf("exit %d, %q, %q", code, out, talk)
 		}
 		lines := strings.Fields(out)
@@ -57,7 +57,7 @@ func TestShipWithSecrets(t *testing.T) {
 
 	sum := h.secret(id, "tls.key").Sum
 	again, said := ship("--secret", "tls.key="+file, "--secret-env", "DB")
-	if again != id || !strings.Contains(said, "runs exactly this already") || h.secret(id, "tls.key").Sum != sum {
+	if again != id || !strings.Contains(said, "is already up to date") || h.secret(id, "tls.key").Sum != sum {
 		t.Errorf("the same once more: %s, %q", again, said)
 	}
 	must(t, os.WriteFile(file, []byte("other"), 0o600))
@@ -97,10 +97,10 @@ func TestShipWarnsOfUndeliveredSecrets(t *testing.T) {
 	h.daemon.wanted = 1
 	must(t, h.daemon.SetNode(t.Context(), crdt.Node{Addrs: h.daemon.addrs, Holds: []string{pack}}))
 	code, out, talk := h.formWithStdin(hunter, "ship", pack, "--secret", "DB", "--hold", "50ms")
-	if code != api.ExitOK || !strings.Contains(talk, "no node has been given its secrets") {
+	if code != api.ExitOK || !strings.Contains(talk, "no node has received the secrets") {
 		t.Fatalf("exit %d, %q, %q", code, out, talk)
 	}
-	if strings.Contains(talk, "nothing here is needed any more") {
+	if strings.Contains(talk, "this machine is no longer needed") {
 		t.Errorf("and says %q", talk)
 	}
 	mine := h.daemon.View().InstancesOf(stmt.KeyOf(h.owner))
@@ -126,15 +126,15 @@ func TestShipRefusesSecrets(t *testing.T) {
 		code        int
 		talk        string
 	}{
-		{"", "--secret KEY", api.ExitUsage, "| form ship --secret KEY, or --secret KEY=FILE"},
-		{"x", "--secret a/b", api.ExitUsage, "cannot name a secret"},
-		{"x", "--secret =" + big, api.ExitUsage, "cannot name a secret"},
-		{"x", "--secret-env tls.key", api.ExitUsage, "cannot be a variable's name"},
+		{"", "--secret KEY", api.ExitUsage, "into form ship --secret KEY, or use --secret KEY=FILE"},
+		{"x", "--secret a/b", api.ExitUsage, "is not a valid secret name"},
+		{"x", "--secret =" + big, api.ExitUsage, "is not a valid secret name"},
+		{"x", "--secret-env tls.key", api.ExitUsage, "is not a valid variable name"},
 		{"x\x00y", "--secret-env KEY", api.ExitUsage, "zero byte"},
 		{"x", "--secret A --secret B", api.ExitUsage, "--secret B=FILE"},
 		{"x", "--secret A --secret-env A=" + big, api.ExitUsage, "given twice"},
 		{"x", "--secret A=", api.ExitUsage, "names no file"},
-		{"x", "--secret A=" + big, api.ExitUsage, "more than"},
+		{"x", "--secret A=" + big, api.ExitUsage, "longer than"},
 		{"x", "--secret A=" + big + ".not", api.ExitNotFound, "big.not"},
 		{"", strings.Join(many, " "), api.ExitUsage, "at most"},
 	} {

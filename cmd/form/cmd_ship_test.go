@@ -40,13 +40,13 @@ func TestServeUntilStored(t *testing.T) {
 		says    string
 		warning bool
 	}{
-		{"held", api.StatusSuccess, 1, true, somePack, false, "1 peer holds the pack: nothing here is needed", false},
+		{"held", api.StatusSuccess, 1, true, somePack, false, "1 peer holds the pack; this machine is no longer needed", false},
 		{"held by all who have claimed so far", api.StatusPending, 1, true, somePack, true, "1 peer holds the pack", false},
-		{"held by more", api.StatusFailure, 1, true, somePack, false, "1 peer holds the pack: nothing here is needed", false},
-		{"nobody wants it", api.StatusSuccess, 0, false, somePack, false, "nothing to stay for", false},
-		{"a failure with nobody left", api.StatusFailure, 0, false, somePack, false, "nothing to stay for", false},
-		{"another ship came between", api.StatusPending, 0, false, other, false, "nothing to stay for", false},
-		{"nobody has claimed it yet", api.StatusPending, 0, false, somePack, true, "no peer has taken a replica yet", true},
+		{"held by more", api.StatusFailure, 1, true, somePack, false, "1 peer holds the pack; this machine is no longer needed", false},
+		{"nobody wants it", api.StatusSuccess, 0, false, somePack, false, "nothing to wait for", false},
+		{"a failure with nobody left", api.StatusFailure, 0, false, somePack, false, "nothing to wait for", false},
+		{"another ship came between", api.StatusPending, 0, false, other, false, "nothing to wait for", false},
+		{"nobody has claimed it yet", api.StatusPending, 0, false, somePack, true, "no node has claimed a replica yet", true},
 		{"too few", api.StatusPending, 3, true, somePack, true, "1 peer holds the pack, and 3 should", true},
 		{"it fails", api.StatusFailure, 2, true, somePack, false, "1 peer holds the pack, and 2 should", true},
 	} {
@@ -106,7 +106,7 @@ func TestShipClosesTheStoreBeforeWaiting(t *testing.T) {
 	h.daemon.word = api.StatusSuccess // with no claims, so nothing to serve and not ready
 	dir := kit.DefaultDir("", os.Getenv).Store()
 	id := putPack(t, dir, h.owner)
-	talk := &wordListener{word: "there is nothing to stay for", heard: make(chan struct{})}
+	talk := &wordListener{word: "there is nothing to wait for", heard: make(chan struct{})}
 	a := &app{p: cli.NewPrinter(io.Discard, talk), stdin: strings.NewReader(""), stdout: io.Discard, stderr: talk, getenv: os.Getenv, parsed: true}
 	ctx, cancel := context.WithTimeout(context.Background(), time.Minute)
 	defer cancel()
@@ -131,7 +131,6 @@ func TestShipClosesTheStoreBeforeWaiting(t *testing.T) {
 	}
 }
 
-// putPack puts a small pack into a store.
 func putPack(t *testing.T, dir string, key ed25519.PrivateKey) cid.Cid {
 	t.Helper()
 	s, err := store.Open(store.Config{Dir: dir})

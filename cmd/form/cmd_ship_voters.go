@@ -78,15 +78,6 @@ func (a *app) chooseVoters(ctx context.Context, c *swarm.Conn, w voterChoice, co
 	return picked, nil
 }
 
-func votersOf(mine []crdt.Spec, id string) []stmt.Key {
-	for i := range mine {
-		if mine[i].ID == id {
-			return mine[i].Voters
-		}
-	}
-	return nil
-}
-
 // pickVoters returns the nodes that w names. If w names none, it picks live nodes that can write
 // their votes to disk. The order depends on name, so that no node votes on every instance.
 func pickVoters(nodes []api.Node, w voterChoice, name string) ([]stmt.Key, error) {

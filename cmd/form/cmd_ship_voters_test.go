@@ -87,7 +87,7 @@ func TestUpdateVoters(t *testing.T) {
 	if code != api.ExitOK || out != "web: updating\n" || s.Term != 1 || !slices.Contains(s.Voters, self) || s.Recreate != 0 {
 		t.Errorf("exit %d, %q, %q: %+v", code, out, talk, s)
 	}
-	if !strings.Contains(talk, "most of the former voters do not answer") {
+	if !strings.Contains(talk, "most of the previous voters are unreachable") {
 		t.Errorf("no warning that the former voters may live on: %q", talk)
 	}
 	if code, _, talk := h.form("manage", "update", "plain", "--voters", "auto"); code != api.ExitUsage || h.spec(plain).Voters != nil {

@@ -233,7 +233,6 @@ func parseStepList(only string, steps int) ([]int, error) {
 	return slices.Compact(keep), nil
 }
 
-// writeRecording writes the files of --jsonl and --html.
 func (f *simFlags) writeRecording(r *record.Recording) error {
 	if f.jsonl != "" {
 		if err := writeSimFile(f.jsonl, r.Write); err != nil {

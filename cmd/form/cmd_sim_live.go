@@ -87,7 +87,6 @@ func untilEOF(ctx context.Context, in io.Reader) context.Context {
 	return ctx
 }
 
-// runLive runs a plan over real hosts.
 func (a *app) runLive(ctx context.Context, p *scenario.Plan, f *simFlags) error {
 	if err := live.Refuses(p); err != nil {
 		return unsupportedTierError(p, err)

@@ -18,7 +18,6 @@ import (
 	"github.com/formthefog/formation/sim/scenario"
 )
 
-// The tiers that form sim runs.
 const (
 	tierDES  = "des"
 	tierLive = live.Tier
@@ -26,7 +25,6 @@ const (
 	tierVM   = proc.TierVM
 )
 
-// simulate runs a plan in the selected tier.
 func (a *app) simulate(ctx context.Context, p *scenario.Plan, f *simFlags, shrink bool) error {
 	switch f.tier {
 	case tierDES:
@@ -110,7 +108,6 @@ func (a *app) runProc(ctx context.Context, p *scenario.Plan, f *simFlags, base s
 		Hint("to run the same schedule again, which may give another result: %s", r.Replay())
 }
 
-// findFormd looks for formd next to this program, and then on PATH.
 func findFormd() (string, error) {
 	self, err := os.Executable()
 	if err != nil {

@@ -175,7 +175,6 @@ func (a *app) firstUser(ctx context.Context, c *swarm.Conn, i api.Instance, r ap
 	return pack.Users[0], nil
 }
 
-// describeReplicaPack asks the node of a replica about the instance's pack.
 func describeReplicaPack(ctx context.Context, c *swarm.Conn, i api.Instance, r api.Replica) (api.Pack, error) {
 	node, err := c.APIOf(ctx, r.Node)
 	if err != nil {
@@ -203,7 +202,6 @@ func findSSHPort(ctx context.Context, c *swarm.Conn, i api.Instance, r api.Repli
 	return strconv.Itoa(guest.SpareSSHPort), nil
 }
 
-// sshCall is everything that goes into ssh's command line.
 type sshCall struct {
 	self     string
 	global   []string // flags for form proxy

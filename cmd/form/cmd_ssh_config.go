@@ -159,7 +159,6 @@ func (a *app) standaloneFlags() ([]string, error) {
 	return append(out, "--quiet"), nil
 }
 
-// sshTarget is the input of sshBlock.
 type sshTarget struct {
 	self           string   // the path of form
 	global         []string // form's flags

@@ -155,7 +155,6 @@ func (a *app) noteReasons(list []api.Instance) {
 	}
 }
 
-// watchStatus polls until no instance is PENDING.
 func (a *app) watchStatus(ctx context.Context, c *swarm.Conn, arg string, list []api.Instance) ([]api.Instance, error) {
 	task := a.p.Start("waiting")
 	defer task.Done()

@@ -137,7 +137,7 @@ func TestOvertakenReleaseEnds(t *testing.T) {
 		return api.StatusPending, ""
 	}
 	code, _, talk := h.form("manage", "update", "web", "--replicas", "2", "--wait", "--timeout", "1m")
-	if code != api.ExitFailed || !strings.Contains(talk, "another release has taken the place of this one: web runs "+overtaking) {
+	if code != api.ExitFailed || !strings.Contains(talk, "another release has replaced this one: web runs "+overtaking) {
 		t.Errorf("exit %d, %q", code, talk)
 	}
 }

@@ -14,6 +14,7 @@ import (
 
 	"github.com/formthefog/formation/cmd/form/internal/cli"
 	"github.com/formthefog/formation/cmd/form/internal/compose"
+	"github.com/formthefog/formation/cmd/form/internal/swarm"
 	"github.com/formthefog/formation/cmd/internal/api"
 	"github.com/formthefog/formation/internal/image"
 	"github.com/formthefog/formation/store"
@@ -62,12 +63,10 @@ members of the swarm can read. --dry-run lists every difference from Docker.`,
 	return c
 }
 
-// recreates reports whether --force-recreate applies to a service.
 func (o upOptions) recreates(service string) bool {
 	return o.recreate && (len(o.project.Services) == 0 || slices.Contains(o.project.Services, service))
 }
 
-// pullPolicy returns the policy of --pull, or else the file's.
 func (o upOptions) pullPolicy(file image.PullPolicy) image.PullPolicy {
 	if o.pull == "policy" {
 		return file
@@ -92,12 +91,8 @@ func (a *app) runUp(ctx context.Context, o upOptions) error {
 	}
 	d := &deployment{app: a, options: o, project: p}
 	// The store is closed before the logs are followed, which may take days.
-	err = a.withStore(ctx, func(s *store.Store) (err error) {
-		d.store = s
-		if d.conn, err = a.connect(ctx, s); err != nil {
-			return err
-		}
-		defer closeKeepingError(d.conn, &err)
+	err = a.withStoreAndSwarm(ctx, func(s *store.Store, c *swarm.Conn) (err error) {
+		d.store, d.conn = s, c
 		if err := d.prepareServices(ctx); err != nil {
 			return err
 		}
@@ -121,7 +116,6 @@ func (a *app) runUp(ctx context.Context, o upOptions) error {
 	return nil
 }
 
-// serviceChange is one row of the output of form up and form down.
 type serviceChange struct {
 	Service string `json:"service"`
 	change

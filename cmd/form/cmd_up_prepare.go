@@ -20,7 +20,6 @@ import (
 	storerun "github.com/formthefog/formation/store/run"
 )
 
-// deployment is one run of form up.
 type deployment struct {
 	app     *app
 	options upOptions

@@ -10,7 +10,6 @@ import (
 	"slices"
 	"strings"
 
-	"github.com/ipfs/go-cid"
 	"github.com/spf13/pflag"
 
 	"github.com/formthefog/formation/cmd/form/internal/cli"
@@ -80,7 +79,6 @@ func (a *app) reportFindings(list []compose.Finding) (err error) {
 	return err
 }
 
-// projectInstance is an instance that runs a service.
 type projectInstance struct {
 	crdt.Spec
 	service string
@@ -113,11 +111,7 @@ func (a *app) findProject(ctx context.Context, c *swarm.Conn, s *store.Store, mi
 }
 
 func (a *app) readPackOf(ctx context.Context, c *swarm.Conn, s *store.Store, spec crdt.Spec) (*store.Root, error) {
-	id, err := cid.Decode(spec.Pack)
-	if err != nil {
-		return nil, err
-	}
-	root, _, err := a.readRoot(ctx, c, s, id, id)
+	root, err := a.readPackRoot(ctx, c, s, spec.Pack)
 	if err == nil && root == nil {
 		err = errors.New("it is a base")
 	}

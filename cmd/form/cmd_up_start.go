@@ -136,7 +136,6 @@ func (d *deployment) awaitDependencies(s *upService) (restart bool, err error) {
 	return restart, nil
 }
 
-// awaitCondition reports whether the service has met the condition.
 func (s *upService) awaitCondition(condition string) bool {
 	var early chan struct{}
 	if condition == compose.Started {

@@ -138,7 +138,7 @@ func TestDownKeepsData(t *testing.T) {
 	h.setServices("db: {image: app:1, volumes: [vv:/moved]}")
 	h.expect("up -d", api.ExitUsage, "", "compose.yaml:5: error", "at /data in shop-db")
 	h.setServices("db: {image: app:1}")
-	h.expect("up -d --remove-orphans", 0, "db started", "/data is no volume any more")
+	h.expect("up -d --remove-orphans", 0, "db started", "/data is no longer a volume")
 	h.expect("down", 0, "db stopped", "shop-dev remains")
 
 	// Another laptop has neither the file nor the packs.
@@ -216,7 +216,7 @@ func TestFailedMigrationRunsAgainOnlyWithTheNextUp(t *testing.T) {
 	h := newComposeHome(t)
 	h.states.Store("shop-job", crdt.Claim{Phase: crdt.ClaimFailed, Reason: "entrypoint exited with code 3", StartedAt: 1})
 	h.setServices("job: {image: app:1}", "web: {image: app:1, depends_on: {job: {condition: service_completed_successfully}}}")
-	h.expect("up -d", api.ExitFailed, "job created, web skipped", "form up runs it again")
+	h.expect("up -d", api.ExitFailed, "job created, web skipped", "run form up to try again")
 	h.expect("up -d", api.ExitFailed, "job restarted, web skipped")
 	h.expect("logs shop-job", 0, "last words")
 }

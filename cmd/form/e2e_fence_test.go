@@ -129,7 +129,6 @@ func (m *member) consoleSize() (size int64) {
 	return size
 }
 
-// checkPaused fails unless the shim reports the node's VM as paused.
 func (m *member) checkPaused() error {
 	states, err := filepath.Glob(filepath.Join(m.dir, "data", "vms", "*", "state.json"))
 	if err != nil || len(states) != 1 {
@@ -149,7 +148,6 @@ func (m *member) checkPaused() error {
 	return nil
 }
 
-// signal sends a signal to all processes of a node.
 func (m *member) signal(s syscall.Signal) {
 	m.f.t.Helper()
 	for _, pid := range m.findProcesses("") {
@@ -220,7 +218,6 @@ func TestE2EFence(t *testing.T) {
 // pauseLimit is how long a VM may run after its host woke past the lease.
 const pauseLimit = 2 * time.Second
 
-// checkIdle fails if the node still runs a VM.
 func (m *member) checkIdle() error {
 	if left := m.findProcesses("qemu-system"); len(left) > 0 {
 		return fmt.Errorf("it runs %v", left)

@@ -100,7 +100,6 @@ func TestE2EImages(t *testing.T) {
 	expect("saved", "manage", "exec", "copy", "--", "cat", "/data/row")
 }
 
-// baseRootFile returns the squashfs file with the base's root.
 func baseRootFile(t *testing.T) string {
 	s := imagetest.Must(store.Open(store.Config{Dir: t.TempDir()}))
 	defer s.Close()

@@ -64,19 +64,10 @@ func (f *fleet) checkMeshClients(t *testing.T, u user) {
 			t.Errorf("replica %d is not reached by the agent: %+v", p.Slot, p)
 		}
 	}
-	b, err := os.ReadFile(fmt.Sprintf("/proc/%d/status", s.PID))
-	if err != nil {
-		t.Error(err)
-	}
-	for line := range strings.Lines(string(b)) {
-		if rest, ok := strings.CutPrefix(line, "VmRSS:"); ok {
-			t.Logf("the agent has %s resident", strings.TrimSpace(rest))
-		}
-	}
+	t.Logf("the agent has %s resident", residentMemory(t, s.PID))
 	u.must("net", "agent", "stop")
 }
 
-// checkCopies copies a file to a guest and back with scp and rsync.
 func (f *fleet) checkCopies(t *testing.T, u user) {
 	file := filepath.Join(u.home, "a-file")
 	text := strings.Repeat("over the mesh\n", 10_000)
@@ -108,7 +99,6 @@ func (f *fleet) checkCopies(t *testing.T, u user) {
 	}
 }
 
-// checkCurl fetches the page with curl through form forward.
 func (f *fleet) checkCurl(t *testing.T, u user) {
 	ctx, cancel := context.WithTimeout(context.Background(), 2*time.Minute)
 	defer cancel()

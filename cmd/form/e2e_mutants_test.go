@@ -59,8 +59,8 @@ func TestE2EMutantsAreFound(t *testing.T) {
 	res, err := proc.Run(t.Context(), proc.Config{Plan: p, Formd: []string{script, formd}, Note: t.Logf})
 	must(t, err)
 	want := map[des.Invariant]string{
-		proc.DaemonsStay:   "the daemon of n1 has ended by itself",
-		proc.MachinesStay:  "n3: machine ",
+		proc.DaemonsStay:   "the daemon of n1 ended unexpectedly",
+		proc.MachinesStay:  "n3: the VM with process ",
 		proc.LeavesNothing: "sleep 600",
 	}
 	for _, b := range res.Bad {

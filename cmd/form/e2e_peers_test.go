@@ -125,7 +125,6 @@ func newPlainClient(t *testing.T, config string) *plainClient {
 	return &plainClient{http.Client{Timeout: 30 * time.Second, Transport: &http.Transport{DialContext: stack.DialContext, DisableKeepAlives: true}}}
 }
 
-// addrsOf returns the addresses in a list of prefixes.
 func addrsOf(list string) (out []netip.Addr) {
 	for _, p := range strings.Split(list, ",") {
 		out = append(out, netip.MustParsePrefix(strings.TrimSpace(p)).Addr())
@@ -133,7 +132,6 @@ func addrsOf(list string) (out []netip.Addr) {
 	return out
 }
 
-// onTheWire counts the UDP traffic at the nodes' ports.
 type onTheWire struct {
 	handshakes, data, quic, other int
 	marker                        bool

@@ -23,7 +23,6 @@ type site struct {
 	trust  string // the certificate of its authority
 }
 
-// addIngress adds an ingress node.
 func (f *fleet) addIngress(t *testing.T) (*member, *site) {
 	s := &site{f: f, name: "hello-server.example.org"}
 	l, err := net.Listen("tcp", "127.0.0.1:0") // find a free port

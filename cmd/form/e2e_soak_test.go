@@ -78,7 +78,6 @@ func (r *procRun) listen(talk io.Reader) {
 	}
 }
 
-// awaitLine waits for a line that contains word.
 func (r *procRun) awaitLine(t *testing.T, word string) {
 	t.Helper()
 	for line := range r.lines {
@@ -115,7 +114,7 @@ func TestE2ESoak(t *testing.T) {
 	dir := t.TempDir()
 	cut := filepath.Join(dir, "cut.jsonl")
 	interrupted := startProc(t, "soak", "--jsonl", cut)
-	interrupted.awaitLine(t, "which was killed")
+	interrupted.awaitLine(t, "cleaned up after the killed run")
 	interrupted.awaitLine(t, "daemons run and know each other")
 	must(t, interrupted.Process.Signal(os.Interrupt))
 	if err := interrupted.end(); interrupted.ProcessState.ExitCode() != 1 {
@@ -146,7 +145,7 @@ func TestE2ESoak(t *testing.T) {
 		m.Repair.Count == 0 || len(m.Traffic) != 1 || !slices.Equal(rec.Unknown, res.Unknown) {
 		t.Errorf("recorded too little: %v; %+v", n, m)
 	}
-	if drawn, err := os.ReadFile(page); err != nil || !bytes.Contains(drawn, []byte("Tier proc does not see events one by one, ")) {
+	if drawn, err := os.ReadFile(page); err != nil || !bytes.Contains(drawn, []byte("Tier proc does not see single events, ")) {
 		t.Errorf("its page: %v", err)
 	}
 	if after := hostState(t); after != before {

@@ -68,7 +68,6 @@ func newFleet(t *testing.T, n int, flags ...string) *fleet {
 	return f
 }
 
-// emptyFleet has no nodes yet.
 func emptyFleet(t *testing.T) *fleet {
 	dir, err := os.MkdirTemp("", "form-e2e-") // a socket's path must be short
 	if err == nil {
@@ -92,7 +91,6 @@ func (f *fleet) start(args ...string) *member {
 	return f.startIn(nil, args...)
 }
 
-// startIn is start in a network namespace.
 func (f *fleet) startIn(ns *wgtest.Namespace, args ...string) *member {
 	f.t.Helper()
 	m := &member{f: f, dir: filepath.Join(f.dir, "n"+strconv.Itoa(len(f.nodes)+1)), args: args, ns: ns}
@@ -177,12 +175,9 @@ func (m *member) tail() string {
 	return string(b[max(0, len(b)-4000):])
 }
 
-// kill kills only formd.
 func (m *member) kill() {
 	m.f.t.Helper()
-	if err := m.cmd.Process.Kill(); err != nil {
-		m.f.t.Fatal(err)
-	}
+	must(m.f.t, m.cmd.Process.Kill())
 	<-m.gone
 }
 
@@ -207,9 +202,7 @@ func (m *member) crash() {
 // in this node's folder. QEMU gets all its files as descriptors. Zombies have no command line.
 func (m *member) findProcesses(word string) (pids []int) {
 	entries, err := os.ReadDir("/proc")
-	if err != nil {
-		m.f.t.Fatal(err)
-	}
+	must(m.f.t, err)
 	for _, e := range entries {
 		pid, err := strconv.Atoi(e.Name())
 		if err != nil || pid == os.Getpid() {
@@ -272,7 +265,6 @@ func (f *fleet) stop() {
 	}
 }
 
-// endAgents stops the mesh agents that form has started.
 func (f *fleet) endAgents() {
 	agents := func() []int {
 		var all []int
@@ -361,9 +353,7 @@ func lastLine(s string) string {
 
 func (u user) instance(name string) (i api.Instance) {
 	u.f.t.Helper()
-	if err := json.Unmarshal([]byte(u.must("manage", "inspect", "--json", name)), &i); err != nil {
-		u.f.t.Fatal(err)
-	}
+	must(u.f.t, json.Unmarshal([]byte(u.must("manage", "inspect", "--json", name)), &i))
 	return i
 }
 
@@ -375,7 +365,6 @@ func (f *fleet) eventually(limit time.Duration, what string, check func() error)
 	f.t.Logf("%s: after %.1f s", what, time.Since(begun).Seconds())
 }
 
-// memberOf returns the node with a peer ID.
 func (f *fleet) memberOf(peer string) *member {
 	f.t.Helper()
 	for _, m := range f.nodes {

@@ -133,7 +133,6 @@ func TestE2ELine(t *testing.T) {
 	})
 }
 
-// hasRealVMs reports whether the test runs real VMs.
 func hasRealVMs(t *testing.T) bool {
 	if os.Getenv("FORMATION_DRIVER") != "fake" {
 		return true
@@ -352,7 +351,6 @@ func (f *fleet) checkPackSurvives(t *testing.T, builder *member) {
 // secretValue must not appear in any node's files or output.
 const secretValue = "hunter2-9f1c-4e77"
 
-// haveSecret waits until both replicas have the secret.
 func (f *fleet) haveSecret(t *testing.T, u user) {
 	t.Helper()
 	if !hasRealVMs(t) {

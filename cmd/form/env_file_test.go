@@ -46,12 +46,12 @@ func TestEnvFiles(t *testing.T) {
 
 func TestBadEnvFilesAreRefusedWithoutTheirText(t *testing.T) {
 	for line, want := range map[string]string{
-		"A=\"hunter2\nB=\"hunter2\"":           "1: the value of A goes on behind the quotes",
-		"A=x\nhunter2":                         "2: there is no = in this line",
-		"hunter2 x=1":                          "1: what stands before = is no variable's name",
-		`A="hunter2`:                           `1: the value of A begins with " and does not end with it`,
-		`A="hunter2" y`:                        "1: the value of A goes on behind the quotes",
-		"A=" + strings.Repeat("hunter2", 1000): "1: the value of A has more than 4096 bytes",
+		"A=\"hunter2\nB=\"hunter2\"":           "1: the value of A has text after the closing quote",
+		"A=x\nhunter2":                         "2: the line has no =",
+		"hunter2 x=1":                          "1: invalid variable name before =",
+		`A="hunter2`:                           `1: the value of A has no closing "`,
+		`A="hunter2" y`:                        "1: the value of A has text after the closing quote",
+		"A=" + strings.Repeat("hunter2", 1000): "1: the value of A is longer than 4096 bytes",
 	} {
 		_, err := parseEnvFile(line)
 		if err == nil || !strings.HasPrefix(err.Error(), want) {

@@ -15,7 +15,6 @@ import (
 	"github.com/formthefog/formation/p2p"
 )
 
-// openGate admits every peer.
 type openGate struct{}
 
 func (openGate) Hello(peer.ID) ([]byte, error)                        { return stmt.EncodeHello(stmt.Hello{}) }

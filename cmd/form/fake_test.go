@@ -82,7 +82,6 @@ type (
 
 func (d *daemon) Public(_ *crdt.View, id string) []api.PublicURL { return d.public[id] }
 
-// listenIP returns the daemon's IPv4 address.
 func (d *daemon) listenIP() string {
 	if d.ip == "" {
 		return "127.0.0.1"
@@ -279,19 +278,16 @@ func (h *home) handlerOf(d *daemon) http.Handler {
 
 func (h *home) socket() string { return filepath.Join(h.dir, "s") }
 
-// form runs one command line.
 func (h *home) form(args ...string) (code int, stdout, stderr string) {
 	return h.formWithStdin("", args...)
 }
 
-// formWithStdin runs one command line with this standard input.
 func (h *home) formWithStdin(stdin string, args ...string) (code int, stdout, stderr string) {
 	var out, talk bytes.Buffer
 	code = run(args, strings.NewReader(stdin), &out, &talk)
 	return code, out.String(), talk.String()
 }
 
-// addInstance puts an instance of the owner into the state.
 func (h *home) addInstance(spec crdt.Spec) string {
 	h.t.Helper()
 	a, err := crdt.NewAuthor(h.owner, testNet, h.daemon.OwnerStatements(stmt.KeyOf(h.owner)))
@@ -299,10 +295,15 @@ func (h *home) addInstance(spec crdt.Spec) string {
 	spec.Pack = somePack
 	id, raws, err := a.Create(spec)
 	must(h.t, err)
-	if _, err := h.daemon.Submit(context.Background(), raws...); err != nil {
-		h.t.Fatal(err)
-	}
+	h.submit(raws...)
 	return id
+}
+
+// submit adds statements to the daemon's state.
+func (h *home) submit(raws ...[]byte) {
+	h.t.Helper()
+	_, err := h.daemon.Submit(context.Background(), raws...)
+	must(h.t, err)
 }
 
 func (h *home) spec(id string) crdt.Spec {

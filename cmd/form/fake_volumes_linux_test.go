@@ -165,7 +165,6 @@ func (h *dataHome) checkpoint(vm string, r api.CheckpointRequest) error {
 	return h.vms.DropCheckpoint(vm, r.Name)
 }
 
-// stepWriter counts each write as a step.
 type stepWriter struct {
 	h  *dataHome
 	to io.Writer

@@ -14,7 +14,6 @@ import (
 	"github.com/formthefog/formation/cmd/internal/api"
 )
 
-// guestConn is a connection to a port of a replica.
 type guestConn struct {
 	net.Conn
 	name    string      // the replica, as shown in messages
@@ -44,7 +43,6 @@ type guestWatch struct {
 // guestPollInterval is how often a command with open connections checks the replicas.
 var guestPollInterval = 3 * time.Second
 
-// watchGuests watches the replicas of an instance until ctx ends.
 func (a *app) watchGuests(ctx context.Context, c *swarm.Conn, id string) *guestWatch {
 	w := &guestWatch{
 		getInstance: func(ctx context.Context) (api.Instance, error) { return c.API().Instance(ctx, id) },

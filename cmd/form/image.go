@@ -87,7 +87,6 @@ func (a *app) pullImage(ctx context.Context, s *store.Store, ref string, policy 
 	return img, explainPull(err, ref, policy)
 }
 
-// explainPull adds an exit code and hints to the error of a pull.
 func explainPull(err error, ref string, policy image.PullPolicy) error {
 	login := "docker login"
 	if named, err := reference.ParseNormalizedNamed(ref); err == nil {

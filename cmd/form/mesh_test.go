@@ -364,7 +364,6 @@ func TestDeviceName(t *testing.T) {
 	}
 }
 
-// residentMemory returns a process's memory use, as the kernel reports it.
 func residentMemory(t *testing.T, pid int) string {
 	b, err := os.ReadFile(filepath.Join("/proc", strconv.Itoa(pid), "status"))
 	must(t, err)

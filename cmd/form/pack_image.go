@@ -19,7 +19,6 @@ import (
 	"github.com/formthefog/formation/store/formfile"
 )
 
-// obtainImage pulls, loads or builds the image of a source.
 func (a *app) obtainImage(ctx context.Context, s *store.Store, src packSource, in buildInput) (*image.Image, error) {
 	switch src.kind {
 	case sourceRegistry:
@@ -207,7 +206,6 @@ func inheritedFrom(cfg store.RunConfig) *formfile.Inherited {
 	return out
 }
 
-// dockerBuild is one build of a Dockerfile.
 type dockerBuild struct {
 	dir     string            // the build context
 	file    string            // path of the Dockerfile, as messages show it

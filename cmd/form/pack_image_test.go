@@ -62,7 +62,7 @@ func TestFromIsABaseOnlyByATrustedPublisher(t *testing.T) {
 			t.Errorf("FROM %s: base %q, %+v, %v", from, base, in.file, err)
 		}
 	}
-	if !strings.Contains(talk.String(), "FROM traefik:3 is taken as an image") {
+	if !strings.Contains(talk.String(), "FROM traefik:3 is treated as an image") {
 		t.Errorf("no warning of the untrusted base:\n%s", talk)
 	}
 }
@@ -90,7 +90,7 @@ func TestShipDockerfile(t *testing.T) {
 	for _, name := range []string{".env", "left-out.key", "sub/tls.key"} {
 		u.write("My_App/"+name, "x")
 	}
-	id := u.expect(0, "read a pack: .env, sub/tls.key\nhint: name them in .dockerignore", "ship My_App")
+	id := u.expect(0, "read a pack: .env, sub/tls.key\nhint: to leave them out, list them in .dockerignore", "ship My_App")
 	u.expectSettings(id, "1 512M 5G [] [80/tcp] [/last] health=false")
 	u.expect(0, "updating my-app", "ship My_App/Dockerfile --target first --build-arg PORT=81")
 	u.expectSettings(id, "1 512M 5G [] [81/tcp] [/first] health=false")

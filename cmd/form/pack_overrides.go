@@ -202,7 +202,6 @@ func (o overrides) String() string {
 	return strings.Join(words, " ")
 }
 
-// recordedOverrides returns the overrides that a pack was made with.
 func recordedOverrides(cfg store.RunConfig) (o overrides, err error) {
 	words, err := shlex.Split(packLabel(cfg, flagsLabel))
 	for ; err == nil && len(words) >= 2; words = words[2:] {

@@ -21,7 +21,6 @@ import (
 	"github.com/formthefog/formation/store/formfile"
 )
 
-// packSource is the input from which a pack is made.
 type packSource struct {
 	kind sourceKind
 	name string // the path of the file, "-", or the image's reference

@@ -14,6 +14,9 @@ import (
 	"github.com/formthefog/formation/internal/golden"
 )
 
+// longForms are the commands that the reference describes under their top-level names.
+var longForms = []string{"form pack ship", "form manage ls", "form manage logs", "form manage scale", "form manage delete"}
+
 // commandReference renders the command tree as Markdown.
 type commandReference struct {
 	strings.Builder
@@ -72,16 +75,19 @@ func (r *commandReference) writeFlags(c *cobra.Command) {
 }
 
 func (r *commandReference) writeCommand(c *cobra.Command) {
-	if c.Hidden {
+	if c.Hidden || slices.Contains(longForms, c.CommandPath()) {
 		return
 	}
 	if !c.HasSubCommands() || c.Long != "" { // a group without a description adds nothing
-		summary := strings.ToUpper(c.Short[:1]) + c.Short[1:] + "."
-		fmt.Fprintf(r, "\n### `%s %s`\n%s\n", c.Parent().CommandPath(), c.Use, markdownText(cmp.Or(c.Long, summary)))
-		if c.Example != "" {
-			fmt.Fprintf(r, "```sh%s\n```\n", strings.ReplaceAll("\n"+c.Example, "\n  ", "\n"))
+		fmt.Fprintf(r, "\n### `%s %s`: %s\n", c.Parent().CommandPath(), c.Use, markdownText(c.Short))
+		if c.Long != "" {
+			fmt.Fprintln(r, markdownText(c.Long))
 		}
 		r.writeFlags(c)
+		if c.Example != "" {
+			examples := strings.Fields(strings.ReplaceAll(c.Example, "\n  ", "`, `"))
+			fmt.Fprintf(r, "- Examples: `%s`\n", strings.Join(examples, " "))
+		}
 	}
 	for _, sub := range c.Commands() {
 		r.writeCommand(sub)

@@ -137,8 +137,8 @@ func TestReadingWithoutKit(t *testing.T) {
 		{"manage inspect web", api.ExitOK, id},
 		{"status nothing", api.ExitNotFound, "no instance"},
 		{"logs web", api.ExitNotFound, "web belongs to " + owner.String()},
-		{"manage stop web", api.ExitNotFound, "FORM_KEY_FILE=FILE"},
-		{"rm --yes web", api.ExitNotFound, "FORM_KEY_FILE=FILE"},
+		{"manage stop web", api.ExitNotFound, "or set FORM_KEY_FILE"},
+		{"rm --yes web", api.ExitNotFound, "or set FORM_KEY_FILE"},
 	} {
 		code, out, talk := h.form(strings.Fields(tc.args)...)
 		if code != tc.exit || !strings.Contains(out+talk, tc.says) {
@@ -167,7 +167,7 @@ func TestExplainNamesAnyOwnersInstance(t *testing.T) {
 	}{
 		{"manage explain shop", api.ExitOK, "shop (" + theirs + ")"},
 		{"manage explain web", api.ExitOK, "web (" + mine + ")"},
-		{"manage explain blog", api.ExitUsage, "any of 2 instances"},
+		{"manage explain blog", api.ExitUsage, "matches 2 instances"},
 		{"manage explain nothing", api.ExitNotFound, "no instance"},
 		{"manage stop shop", api.ExitNotFound, "no instance"},
 	} {

@@ -20,7 +20,6 @@ socket. No command needs a local daemon: form can also connect directly to the p
 Exit codes: 0 done, 1 failed, 2 usage or invalid input, 3 not found, 4 daemon or peer
 unreachable, 5 not allowed, 6 timed out.`
 
-// newRootCommand builds the whole command tree.
 func newRootCommand(a *app) *cobra.Command {
 	showVersion := false
 	root := &cobra.Command{
@@ -83,8 +82,14 @@ func newRootCommand(a *app) *cobra.Command {
 			root.AddCommand(c)
 		}
 	}
-	add("make", newPackCommand(a), newBaseCommand(a), newShipCommand(a), newUpCommand(a), newDownCommand(a), newNewCommand(a), newCommitCommand(a))
-	add("run", newManageCommand(a), newLsCommand(a), newStatusCommand(a), newLogsCommand(a), newEventsCommand(a), newScaleCommand(a), newRmCommand(a), newSecretCommand(a), newCheckpointCommand(a), newBackupCommand(a), newRestoreCommand(a), newCloneCommand(a))
+	shortForm := func(group string, c *cobra.Command) *cobra.Command {
+		c.Short += " (" + group + " " + c.Name() + ")"
+		return c
+	}
+	add("make", newPackCommand(a), newBaseCommand(a), shortForm("pack", newShipCommand(a)), newUpCommand(a), newDownCommand(a), newNewCommand(a), newCommitCommand(a))
+	add("run", newManageCommand(a), shortForm("manage", newManageLsCommand(a)), newStatusCommand(a), shortForm("manage", newManageLogsCommand(a)),
+		newEventsCommand(a), shortForm("manage", newManageScaleCommand(a)), newRmCommand(a), newSecretCommand(a),
+		newCheckpointCommand(a), newBackupCommand(a), newRestoreCommand(a), newCloneCommand(a))
 	add("reach", newSSHCommand(a), newRunCommand(a), newSSHConfigCommand(a), newProxyCommand(a), newForwardCommand(a))
 	add("swarm", newNodeCommand(a), newMemberCommand(a), newPeersCommand(a), newNetCommand(a), newDoctorCommand(a), newSimCommand(a))
 	add("setup", newKitCommand(a), newKeyCommand(a), newConfigCommand(a), newVersionCommand(a))

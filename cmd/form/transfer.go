@@ -127,13 +127,19 @@ func (a *app) readRoot(ctx context.Context, c *swarm.Conn, s *store.Store, id, o
 	return store.ReadRoot(id, block.RawData())
 }
 
-// findRoot returns a pack's root from s or the swarm, or nil if it is unavailable.
-func (a *app) findRoot(ctx context.Context, c *swarm.Conn, s *store.Store, pack string) *store.Root {
+// readPackRoot is readRoot for a pack's CID in text form. It returns nil for a base.
+func (a *app) readPackRoot(ctx context.Context, c *swarm.Conn, s *store.Store, pack string) (*store.Root, error) {
 	id, err := cid.Decode(pack)
 	if err != nil {
-		return nil // not a valid pack
+		return nil, err
 	}
 	root, _, err := a.readRoot(ctx, c, s, id, id)
+	return root, err
+}
+
+// findRoot returns a pack's root from s or the swarm, or nil if it is unavailable.
+func (a *app) findRoot(ctx context.Context, c *swarm.Conn, s *store.Store, pack string) *store.Root {
+	root, err := a.readPackRoot(ctx, c, s, pack)
 	if err != nil {
 		a.logger().Debug("cannot read a pack's root", "pack", pack, "err", err)
 		return nil

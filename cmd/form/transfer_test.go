@@ -25,9 +25,7 @@ func (h *home) addNode(node ed25519.PrivateKey, name string, addrs []string) {
 	must(h.t, err)
 	raw, err := stmt.Sign(node, stmt.Statement{Kind: stmt.KindNode, Network: testNet, Epoch: 1, Seq: 1, Body: body})
 	must(h.t, err)
-	if _, err := h.daemon.Submit(h.t.Context(), raw); err != nil {
-		h.t.Fatal(err)
-	}
+	h.submit(raw)
 }
 
 // A ticket may lead to a node that accepts only its operator's instances. The pack then goes to
@@ -47,14 +45,14 @@ func TestPackGoesToANodeThatAcceptsTheOwner(t *testing.T) {
 
 	_, err := hand()
 	text, hints, code := (&app{parsed: true}).explainError(err)
-	if code != api.ExitNotAllowed || !strings.Contains(text, "no node of this network accepts") || !strings.Contains(strings.Join(hints, " "), `accept = ["members"]`) {
+	if code != api.ExitNotAllowed || !strings.Contains(text, "no node in this network accepts") || !strings.Contains(strings.Join(hints, " "), `accept = ["members"]`) {
 		t.Errorf("no node accepts the owner: exit %d, %q, %q", code, text, hints)
 	}
 
 	other := *h.daemon
 	other.refuses = nil
 	h.addNode(testKey(8), "annex", serveAPI(t, testKey(8), h.daemon.listenIP(), h.handlerOf(&other)))
-	if talk, err := hand(); err != nil || !strings.Contains(talk, "peer annex had the pack") {
+	if talk, err := hand(); err != nil || !strings.Contains(talk, "peer annex already has the pack") {
 		t.Errorf("another node accepts the owner: %v, %s", err, talk)
 	}
 }

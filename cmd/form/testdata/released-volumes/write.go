@@ -1,5 +1,5 @@
 // Command fixture writes volumes and a backup; make.sh compiles it within an older commit.
-// The machine is fake. Its rows are bytes on its disks, 16 KiB apart.
+// The VM is fake. Its rows are bytes on its disks, 16 KiB apart.
 package main
 
 import (
