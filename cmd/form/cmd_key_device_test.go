@@ -48,7 +48,7 @@ func TestDevices(t *testing.T) {
 	if n := h.spec(web).Replicas; n != 3 {
 		t.Fatalf("%d replicas", n)
 	}
-	run("manage scale other 3", api.ExitNotAllowed, "no delegate", "hint: the owner can make this key a delegate, by adding it to: form manage delegate other")
+	run("manage scale other 3", api.ExitNotAllowed, "not a delegate", "hint: the owner can make this key a delegate, by adding it to: form manage delegate other")
 	run("manage delete --yes web", api.ExitNotAllowed, "needs the owner's key")
 	run("manage delegate web "+ci.String(), api.ExitOK) // already a delegate
 	run("manage delegate --remove web "+ci.String(), api.ExitNotAllowed, "needs the owner's key")
@@ -75,8 +75,8 @@ func TestDevices(t *testing.T) {
 	}
 	t.Setenv("FORM_KEY_FILE", file)
 	t.Setenv("FORM_OWNER", owner.String())
-	run("manage scale web 5", api.ExitNotAllowed, "no delegate")
-	run("manage scale other 5", api.ExitNotAllowed, "no delegate")
+	run("manage scale web 5", api.ExitNotAllowed, "not a delegate")
+	run("manage scale other 5", api.ExitNotAllowed, "not a delegate")
 	if web, other := h.spec(web), h.spec(other); web.Replicas != 3 || other.Replicas != 1 || len(other.Delegates) != 0 {
 		t.Fatalf("a removed device has changed an instance: %+v, %+v", web, other)
 	}
