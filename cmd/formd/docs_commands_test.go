@@ -1,0 +1,14 @@
+package main
+
+import (
+	"io"
+	"testing"
+
+	"github.com/spf13/cobra"
+
+	"github.com/formthefog/formation/internal/doctest"
+)
+
+func TestDocumentedCommandsExist(t *testing.T) {
+	doctest.ResolveAll(t, "../..", func() *cobra.Command { return newRoot(io.Discard, io.Discard) })
+}
