@@ -122,7 +122,7 @@ func qemuArgv(spec shimSpec, fd descriptors) []string {
 		add("-device", "virtio-net-pci", "netdev=bridge", "mac="+fd.bridgeMAC, "romfile=", "addr=0xf") // the disks keep their slots
 	}
 	for i, f := range fd.lowers {
-		serial := guest.SerialOf
+		serial := guest.LayerSerialOf
 		if i >= len(vm.Lowers)-vm.Toolbox {
 			serial = guest.ToolboxSerialOf
 		}

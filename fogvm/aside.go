@@ -35,8 +35,8 @@ const (
 const leftNode = "its replica left this node"
 
 const (
-	// AsideTime is how long a disk that was set aside is kept.
-	AsideTime = 7 * 24 * time.Hour
+	// AsideRetention is how long a disk that was set aside is kept.
+	AsideRetention = 7 * 24 * time.Hour
 	// asideReserve: disks that were set aside are deleted early when less than 1/asideReserve is
 	// free of the space that would be free without them. See sortForEviction for the order.
 	asideReserve  = 10
@@ -100,7 +100,7 @@ func (m *Manager) setAside(dir string, vm VM, why string) error {
 	if err := errors.Join(syncFolder(filepath.Dir(to)), syncFolder(m.cfg.Dir)); err != nil {
 		return fmt.Errorf("set disk aside: %w", err)
 	}
-	m.log.Info("disk set aside", "instance", vm.ID, "incarnation", vm.Incarnation, "why", why, "days", int(AsideTime.Hours()/24))
+	m.log.Info("disk set aside", "instance", vm.ID, "incarnation", vm.Incarnation, "why", why, "days", int(AsideRetention.Hours()/24))
 	return nil
 }
 
@@ -165,8 +165,8 @@ func (m *Manager) moveToTrash(dir string) (gone string, err error) {
 	return gone, nil
 }
 
-// Aside lists the set-aside disks of this host, by VM and age. It reads the file system.
-func (m *Manager) Aside() []AsideDisk {
+// AsideDisks lists the set-aside disks of this host, by VM and age. It reads the file system.
+func (m *Manager) AsideDisks() []AsideDisk {
 	m.asideMu.Lock()
 	defer m.asideMu.Unlock()
 	return m.listAside()
@@ -195,7 +195,7 @@ func (m *Manager) listAside() []AsideDisk {
 				note.Since = info.ModTime()
 			}
 		}
-		d.Owner, d.Why, d.Since, d.Until = note.Owner, note.Why, note.Since, note.Since.Add(AsideTime)
+		d.Owner, d.Why, d.Since, d.Until = note.Owner, note.Why, note.Since, note.Since.Add(AsideRetention)
 		d.Bytes, d.Used = diskSizes(filepath.Join(d.dir, diskFile))
 		out = append(out, d)
 	}
@@ -205,11 +205,11 @@ func (m *Manager) listAside() []AsideDisk {
 	return out
 }
 
-// Discard sets the function that reports, for a VM's ID and VM.OwnerKey, whether the owner has
+// SetDeletedFunc sets the function that reports, for a VM's ID and VM.OwnerKey, whether the owner has
 // deleted the instance. The disks of such VMs are deleted, including those already set aside. The
 // disk of any other VM that Sync does not list is set aside. Each call replaces the previous
 // function; before the first call no instance counts as deleted.
-func (m *Manager) Discard(gone func(id, owner string) bool) {
+func (m *Manager) SetDeletedFunc(gone func(id, owner string) bool) {
 	m.mu.Lock()
 	m.isDeleted = gone
 	m.mu.Unlock()

@@ -46,7 +46,7 @@ func (r rig) read(t testing.TB, id string) string {
 
 func asideNames(m *Manager) []string {
 	var out []string
-	for _, d := range m.Aside() {
+	for _, d := range m.AsideDisks() {
 		out = append(out, d.VM+" "+d.Incarnation)
 	}
 	return out
@@ -79,10 +79,10 @@ func TestDiskIsSetAsideAndComesBack(t *testing.T) {
 		t.Fatalf("the second disk has %q", got)
 	}
 	r.write(t, "web-0", "newer")
-	aside := m.Aside()
+	aside := m.AsideDisks()
 	if len(aside) != 1 || aside[0].VM != "web-0" || aside[0].Incarnation != "first" || aside[0].Owner != "olga" || aside[0].Pack != "pack of first" ||
 		aside[0].Bytes != MinDisk || aside[0].Used == 0 || aside[0].Used > 1<<20 || aside[0].Why == "" ||
-		aside[0].Until.Sub(aside[0].Since) != AsideTime || time.Since(aside[0].Since) > time.Minute {
+		aside[0].Until.Sub(aside[0].Since) != AsideRetention || time.Since(aside[0].Since) > time.Minute {
 		t.Fatalf("set aside: %+v", aside)
 	}
 	up("first")
@@ -125,7 +125,7 @@ func TestDiskRemembersItsPack(t *testing.T) {
 	m.end(t)
 	m = r.manage(t)
 	as("second", "three", 2)
-	if aside := m.Aside(); len(aside) != 1 || aside[0].Incarnation != "first" || aside[0].Pack != "two" {
+	if aside := m.AsideDisks(); len(aside) != 1 || aside[0].Incarnation != "first" || aside[0].Pack != "two" {
 		t.Errorf("set aside: %+v", aside)
 	}
 }
@@ -143,7 +143,7 @@ func TestDeletedInstanceLeavesNoDisk(t *testing.T) {
 			m.await(t, r, id, "ready", func(s Status) bool { return ready(s) && s.Incarnation == incarnation && s.HasData })
 		}
 	}
-	m.Discard(func(id, owner string) bool { return id == "web-0" && owner == "olga" })
+	m.SetDeletedFunc(func(id, owner string) bool { return id == "web-0" && owner == "olga" })
 	m.sync(t)
 	want := []string{"app-0 1", "app-0 2"}
 	testwait.Until(t, r.patience, "the disks of web gone, those of app kept", func() bool {
@@ -162,7 +162,7 @@ func TestEmptyDiskIsNotSetAside(t *testing.T) {
 	m.await(t, r, "web-0", "launching", func(s Status) bool { return s.PID != 0 })
 	m.sync(t)
 	testwait.Until(t, r.patience, "VM gone", func() bool { return len(m.List()) == 0 })
-	if got := m.Aside(); len(got) != 0 {
+	if got := m.AsideDisks(); len(got) != 0 {
 		t.Errorf("set aside: %+v", got)
 	}
 }
@@ -194,8 +194,8 @@ func TestSetAsideDisksExpireAfterAWeek(t *testing.T) {
 		return asideNames(m.Manager)
 	}
 	plenty := func(uint64) uint64 { return 1 << 40 }
-	all := m.Aside()
-	if got := left(plenty, AsideTime-time.Hour); len(got) != 3 {
+	all := m.AsideDisks()
+	if got := left(plenty, AsideRetention-time.Hour); len(got) != 3 {
 		t.Errorf("before the week is over: %v", got)
 	}
 	// Without set-aside disks there would be space for 20, so space for 2 must stay free.
@@ -203,7 +203,7 @@ func TestSetAsideDisksExpireAfterAWeek(t *testing.T) {
 	if got := left(func(aside uint64) uint64 { return room - 18*all[0].Used - aside + all[0].Used }, 0); !slices.Equal(got, []string{"web-0 2", "web-0 3"}) {
 		t.Errorf("on a disk that is nearly full: %v", got)
 	}
-	if got := left(plenty, AsideTime+time.Minute); len(got) != 0 {
+	if got := left(plenty, AsideRetention+time.Minute); len(got) != 0 {
 		t.Errorf("after a week: %v", got)
 	}
 }

@@ -30,7 +30,7 @@ type Bridge struct {
 }
 
 // BridgeError explains why guests cannot use a bridge, and what to do about it.
-type BridgeError struct{ Problem, Next string }
+type BridgeError struct{ Problem, Hint string }
 
 func (e *BridgeError) Error() string { return e.Problem }
 

@@ -45,7 +45,7 @@ type Checkpoint struct {
 	Name string    `json:"name"`
 	Made time.Time `json:"made"`
 	Why  string    `json:"why,omitempty"`
-	// Auto is AutoHour or AutoRelease for an automatic checkpoint, and empty for a requested one.
+	// Auto is AutoPeriodic or AutoRelease for an automatic checkpoint, and empty for a requested one.
 	Auto string `json:"auto,omitempty"`
 	// Pack is the VM.Pack that ran at the time; empty: unknown.
 	Pack string `json:"pack,omitempty"`
@@ -151,7 +151,7 @@ func (m *Manager) takeCheckpoint(ctx context.Context, c Checkpoint, op string) (
 	}
 	crashPoint("volumes copied")
 	if c.Auto != "" && next.Seq > 1 {
-		_, changed, err := blocks.Look(filepath.Join(part, changesFile))
+		_, changed, err := blocks.Stat(filepath.Join(part, changesFile))
 		if err != nil {
 			return false, err
 		}
@@ -188,9 +188,9 @@ func changesFromCopy(ctx context.Context, path, image string, size int64, copied
 	switch {
 	case err != nil:
 	case copied.Raw:
-		err = blocks.TakeDisk(ctx, path, from, below)
+		err = blocks.CreateFromDisk(ctx, path, from, below)
 	default:
-		err = blocks.TakeImage(ctx, path, from, size, copied.Whole, below)
+		err = blocks.CreateFromImage(ctx, path, from, size, copied.Whole, below)
 	}
 	return errors.Join(err, below.Close(), from.Close(), os.Remove(image))
 }
@@ -208,7 +208,7 @@ func changesFromDisk(ctx context.Context, path, disk string, have []savedCheckpo
 	}
 	below, err := blocks.OpenStack(filesBelow(have, nil))
 	if err == nil {
-		err = blocks.TakeDisk(ctx, path, from, below)
+		err = blocks.CreateFromDisk(ctx, path, from, below)
 	}
 	return errors.Join(err, below.Close(), from.Close())
 }

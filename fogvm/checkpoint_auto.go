@@ -14,8 +14,8 @@ import (
 
 // Values of Checkpoint.Auto.
 const (
-	AutoHour    = "hour"
-	AutoRelease = "release"
+	AutoPeriodic = "hour"
+	AutoRelease  = "release"
 )
 
 const (
@@ -67,7 +67,7 @@ func (m *Manager) takePeriodicCheckpoint(ctx context.Context, id string) error {
 		return err
 	}
 	defer m.copying.Unlock()
-	_, err := m.autoCheckpoint(ctx, id, AutoHour, "made every "+m.cfg.CheckpointEvery.String(), opCopy)
+	_, err := m.autoCheckpoint(ctx, id, AutoPeriodic, "made every "+m.cfg.CheckpointEvery.String(), opCopy)
 	return err
 }
 
@@ -76,7 +76,7 @@ func (m *Manager) takePeriodicCheckpoint(ctx context.Context, id string) error {
 func (m *Manager) isCheckpointDue(list []Checkpoint, s Status) bool {
 	since := s.StartedAt
 	for _, c := range list {
-		if c.Auto == AutoHour && c.Made.After(since) {
+		if c.Auto == AutoPeriodic && c.Made.After(since) {
 			since = c.Made
 		}
 	}

@@ -174,10 +174,10 @@ func TestVolumesTransferToANewVMOfTheSameOwner(t *testing.T) {
 		list := c.m.List()
 		return len(list) == 1 && list[0].ID == "new-0" && ready(list[0])
 	})
-	if err := c.m.Bequeath("web-0", "new-0", "otto"); !errors.Is(err, ErrNoVolumes) {
+	if err := c.m.TransferVolumes("web-0", "new-0", "otto"); !errors.Is(err, ErrNoVolumes) {
 		t.Errorf("another owner's: %v", err)
 	}
-	if err := c.m.Bequeath("web-0", "new-0", "olga"); err != nil {
+	if err := c.m.TransferVolumes("web-0", "new-0", "olga"); err != nil {
 		t.Fatal(err)
 	}
 	var shots []string
@@ -265,7 +265,7 @@ func TestVolumeTransferKeepsNewerCheckpoints(t *testing.T) {
 func TestCheckpointOfAPendingRestoreIsNotDeleted(t *testing.T) {
 	c := newChain(t)
 	c.take(t, "one")
-	if err := c.m.ReturnTo("web-0", "one"); err != nil {
+	if err := c.m.RequestRestore("web-0", "one"); err != nil {
 		t.Fatal(err)
 	}
 	if err := c.m.DropCheckpoint("web-0", "one"); err == nil || !strings.Contains(err.Error(), "next start") {
@@ -347,7 +347,7 @@ func TestExpiredCheckpoints(t *testing.T) {
 	now := time.Date(2026, 12, 24, 12, 0, 0, 0, time.UTC)
 	var list []Checkpoint
 	for at := now.Add(-10 * 24 * time.Hour); !at.After(now); at = at.Add(time.Hour) {
-		list = append(list, Checkpoint{VM: "web-0", Auto: AutoHour, Made: at})
+		list = append(list, Checkpoint{VM: "web-0", Auto: AutoPeriodic, Made: at})
 	}
 	for i := range 7 {
 		list = append(list, Checkpoint{VM: "web-0", Auto: AutoRelease, Made: now.Add(time.Duration(i) * time.Minute)})

@@ -62,7 +62,7 @@ func openCheckpoints(volumes string) ([]savedCheckpoint, error) {
 		c.Name = e.Name()
 		of := c.files
 		if c.isChained() {
-			size, _, err := blocks.Look(c.files[0])
+			size, _, err := blocks.Stat(c.files[0])
 			if err != nil {
 				return nil, fmt.Errorf("checkpoint %s: %w", c.Name, err)
 			}

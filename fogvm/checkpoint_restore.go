@@ -20,16 +20,16 @@ const (
 	restoreExpiry      = 5 * time.Minute
 )
 
-// ErrReturning means that another restore of the same volumes is under way.
-var ErrReturning = errors.New("another restore of these volumes is under way")
+// ErrRestoreInProgress means that another restore of the same volumes is under way.
+var ErrRestoreInProgress = errors.New("another restore of these volumes is under way")
 
 // startID identifies the start of a VM that its owner has requested.
 func startID(vm VM) string { return vm.Incarnation + "/" + strconv.FormatUint(vm.Restart, 10) }
 
-// ReturnTo restores a VM's volumes from a checkpoint at the next start that its owner requests. The
+// RequestRestore restores a VM's volumes from a checkpoint at the next start that its owner requests. The
 // replaced content becomes a checkpoint. The request expires unless such a start is requested
 // within five minutes. An empty name cancels the request.
-func (m *Manager) ReturnTo(id, name string) error {
+func (m *Manager) RequestRestore(id, name string) error {
 	dir := m.volumesOf(id)
 	if name != "" {
 		if err := m.checkRoomToRestore(dir, name); err != nil {
@@ -45,10 +45,10 @@ func (m *Manager) ReturnTo(id, name string) error {
 	if name != "" && note.ReturnTo != "" && note.ReturnTo != name {
 		ago := m.now().Sub(note.Asked)
 		if start := m.desiredStartID(id); ago < restoreExpiry && note.Unlike != "" && start != "" && start != note.Unlike {
-			return fmt.Errorf("%w: the restart that has begun restores checkpoint %s", ErrReturning, note.ReturnTo)
+			return fmt.Errorf("%w: the restart that has begun restores checkpoint %s", ErrRestoreInProgress, note.ReturnTo)
 		}
 		if ago < restoreSignTimeout {
-			return fmt.Errorf("%w, to checkpoint %s; if that command was interrupted, try again in %s", ErrReturning, note.ReturnTo, (restoreSignTimeout - ago).Round(time.Second))
+			return fmt.Errorf("%w, to checkpoint %s; if that command was interrupted, try again in %s", ErrRestoreInProgress, note.ReturnTo, (restoreSignTimeout - ago).Round(time.Second))
 		}
 	}
 	note.ReturnTo, note.Asked, note.Unlike = name, time.Time{}, ""
@@ -72,7 +72,7 @@ func (m *Manager) checkRoomToRestore(volumes, name string) error {
 		if err != nil {
 			return err
 		}
-		need, err = stack.Room()
+		need, err = stack.MaxAllocation()
 		if err := errors.Join(err, stack.Close()); err != nil {
 			return err
 		}

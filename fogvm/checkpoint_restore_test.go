@@ -36,19 +36,19 @@ func (c *chain) expect(t *testing.T, word string) {
 // The refusal lasts until the first restore has finished or expired.
 func TestSecondConcurrentRestoreIsRefused(t *testing.T) {
 	c := returnRig(t)
-	if err := errors.Join(c.m.ReturnTo("web-0", "one"), c.m.ReturnTo("web-0", "one")); err != nil {
+	if err := errors.Join(c.m.RequestRestore("web-0", "one"), c.m.RequestRestore("web-0", "one")); err != nil {
 		t.Fatalf("the same command again: %v", err)
 	}
-	if err := c.m.ReturnTo("web-0", "two"); !errors.Is(err, ErrReturning) || !strings.Contains(err.Error(), "checkpoint one") {
+	if err := c.m.RequestRestore("web-0", "two"); !errors.Is(err, ErrRestoreInProgress) || !strings.Contains(err.Error(), "checkpoint one") {
 		t.Errorf("another: %v", err)
 	}
 	c.restart(t)
 	c.expect(t, "one")
-	if err := c.m.ReturnTo("web-0", "two"); err != nil {
+	if err := c.m.RequestRestore("web-0", "two"); err != nil {
 		t.Errorf("after the first: %v", err)
 	}
 	c.m.Manager.now = func() time.Time { return time.Now().Add(restoreSignTimeout) }
-	if err := c.m.ReturnTo("web-0", "one"); err != nil {
+	if err := c.m.RequestRestore("web-0", "one"); err != nil {
 		t.Errorf("after one that was interrupted: %v", err)
 	}
 }
@@ -56,7 +56,7 @@ func TestSecondConcurrentRestoreIsRefused(t *testing.T) {
 // Neither a restart after a crash nor a much later restart carries out the restore.
 func TestRestoreWithoutRestartChangesNothing(t *testing.T) {
 	c := returnRig(t)
-	if err := c.m.ReturnTo("web-0", "one"); err != nil {
+	if err := c.m.RequestRestore("web-0", "one"); err != nil {
 		t.Fatal(err)
 	}
 	if !c.cfg.Fake.Kill("web-0", "crash") {
@@ -84,7 +84,7 @@ func TestVolumeTransferIsIdempotent(t *testing.T) {
 	})
 	ask := func() {
 		t.Helper()
-		if err := c.m.Bequeath("web-0", "new-0", "olga"); err != nil {
+		if err := c.m.TransferVolumes("web-0", "new-0", "olga"); err != nil {
 			t.Fatal(err)
 		}
 	}

@@ -67,11 +67,11 @@ func TestCheckpoints(t *testing.T) {
 	}
 	restart()
 	has("later") // no restore was requested
-	if err := m.ReturnTo("web-0", "one"); err != nil {
+	if err := m.RequestRestore("web-0", "one"); err != nil {
 		t.Fatal(err)
 	}
 	has("later") // the VM is still running
-	must(t, errors.Join(m.ReturnTo("web-0", ""), m.ReturnTo("web-0", "one")))
+	must(t, errors.Join(m.RequestRestore("web-0", ""), m.RequestRestore("web-0", "one")))
 	restart()
 	has("first")
 	all := names(t, m.Manager, "web-0")
@@ -81,7 +81,7 @@ func TestCheckpoints(t *testing.T) {
 	write("other")
 	restart()
 	has("other") // the restore happens only once
-	if err := m.ReturnTo("web-0", all[1]); err != nil {
+	if err := m.RequestRestore("web-0", all[1]); err != nil {
 		t.Fatal(err)
 	}
 	restart()
@@ -104,7 +104,7 @@ func TestInvalidCheckpointRequestsAreRefused(t *testing.T) {
 		if err := m.DropCheckpoint("web-0", name); !errors.Is(err, ErrNoCheckpoint) {
 			t.Errorf("%q is dropped: %v", name, err)
 		}
-		if err := m.ReturnTo("web-0", name); name != "" && !errors.Is(err, ErrNoCheckpoint) {
+		if err := m.RequestRestore("web-0", name); name != "" && !errors.Is(err, ErrNoCheckpoint) {
 			t.Errorf("%q comes back: %v", name, err)
 		}
 	}
@@ -142,7 +142,7 @@ func TestRestoreSurvivesACrashAtEachStep(t *testing.T) {
 			file(kept, "")
 			must(t, os.Rename(filepath.Join(dir, diskFile), kept))
 		}
-		if err := m.ReturnTo("web-0", "one"); err != nil {
+		if err := m.RequestRestore("web-0", "one"); err != nil {
 			t.Fatal(err)
 		}
 		if _, err := m.prepareVolumes(r.vm, "olga"); err != nil {
@@ -232,7 +232,7 @@ func TestQEMUCopiesADisk(t *testing.T) {
 		}
 		below, err := blocks.OpenStack(files)
 		if err == nil {
-			err = blocks.TakeImage(ctx, to.Name()+".changes", to, 64<<20, whole, below)
+			err = blocks.CreateFromImage(ctx, to.Name()+".changes", to, 64<<20, whole, below)
 		}
 		must(t, errors.Join(err, below.Close()))
 		files = append([]string{to.Name() + ".changes"}, files...)

@@ -223,7 +223,7 @@ func checkCopyFits(disk string, room uint64) error {
 func (s *shim) syncVolumes(ctx context.Context) error {
 	ctx, cancel := context.WithTimeout(ctx, qmpTimeout)
 	defer cancel()
-	return s.runInGuest(ctx, guest.SyncVolumes())
+	return s.runInGuest(ctx, guest.SyncVolumesCommand())
 }
 
 // runInGuest runs a command without output, and returns an error unless it exits with 0.

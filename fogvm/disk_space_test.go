@@ -18,7 +18,7 @@ func TestWorkThatDoesNotFitIsRefusedEarly(t *testing.T) {
 			t.Errorf("%s: %v", what, err)
 		}
 	}
-	refused("checkpoint restore", h.ReturnTo("web-0", "rows-4"))
+	refused("checkpoint restore", h.RequestRestore("web-0", "rows-4"))
 	refused("restore", restoreBackup(h))
 	h.vm.Run = false
 	must(h.t, h.converge())

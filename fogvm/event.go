@@ -13,9 +13,9 @@ import (
 // Event describes something that happened to a VM on this host.
 type Event struct {
 	ID   string // of the VM
-	What EventKind
+	Kind EventKind
 	// Reason is a text for users. It is empty for Began, Rebooted and a requested stop. For
-	// OnBridge it is the address, such as 192.168.1.20/24. For DiskBack it is the RFC 3339 time at
+	// OnBridge it is the address, such as 192.168.1.20/24. For DiskRestored it is the RFC 3339 time at
 	// which the disk was set aside.
 	Reason string
 	// Cause is set for Ended.
@@ -29,14 +29,14 @@ type EventKind string
 
 // Kinds of events.
 const (
-	Began      EventKind = "began"       // it was started
+	Started    EventKind = "began"       // it was started
 	Ended      EventKind = "ended"       // it ran, and ended
 	NotStarted EventKind = "not-started" // it could not be started
 
 	Rebooted   EventKind = "rebooted"    // the guest rebooted itself
 	NewSecrets EventKind = "new-secrets" // the running guest received changed secrets
 
-	DiskBack EventKind = "disk-back" // it uses a disk that was set aside here
+	DiskRestored EventKind = "disk-back" // it uses a disk that was set aside here
 
 	OnBridge    EventKind = "on-bridge"     // the operator's network gave its guest an address
 	NotOnBridge EventKind = "not-on-bridge" // the network gave no address, or withdrew it
@@ -97,7 +97,7 @@ func describeExit(exit error) string {
 }
 
 func (m *Manager) emitEvent(e Event) {
-	if m.cfg.Told != nil {
-		m.cfg.Told(e)
+	if m.cfg.OnEvent != nil {
+		m.cfg.OnEvent(e)
 	}
 }

@@ -39,7 +39,7 @@ func TestShimReasonsMapToCauses(t *testing.T) {
 func TestStartsAndFailuresEmitEvents(t *testing.T) {
 	events, fake := make(chan Event, 16), &Fake{}
 	m, err := New(Config{Dir: t.TempDir(), Driver: DriverFake, Fake: fake, Backoff: time.Millisecond, Logger: slog.New(slog.DiscardHandler),
-		Told: func(e Event) { events <- e }})
+		OnEvent: func(e Event) { events <- e }})
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -56,7 +56,7 @@ func TestStartsAndFailuresEmitEvents(t *testing.T) {
 		t.Helper()
 		select {
 		case e = <-events:
-			if e.ID != "web-0" || e.What != want || e.Cause != cause || (e.Retry > 0) != (cause == CauseSignal) {
+			if e.ID != "web-0" || e.Kind != want || e.Cause != cause || (e.Retry > 0) != (cause == CauseSignal) {
 				t.Errorf("got %+v, want %s, %s", e, want, cause)
 			}
 		case <-time.After(time.Minute):
@@ -70,10 +70,10 @@ func TestStartsAndFailuresEmitEvents(t *testing.T) {
 	if err := m.Sync(ctx, []VM{vm}); err != nil {
 		t.Fatal(err)
 	}
-	next(Began, "")
+	next(Started, "")
 	fake.Kill("web-0", "QEMU ended by SIGKILL")
 	next(Ended, CauseSignal)
-	next(Began, "")
+	next(Started, "")
 	vm.Secrets = []guest.Secret{{Name: "key", Value: []byte("2")}, {Name: "new", Value: []byte("1")}, {Name: "same", Value: []byte("1")}}
 	if err := m.Sync(ctx, []VM{vm}); err != nil {
 		t.Fatal(err)
@@ -89,22 +89,22 @@ func TestStartsAndFailuresEmitEvents(t *testing.T) {
 
 	// The replica leaves this node, and returns to the disk that it left.
 	must(t, errors.Join(markData(filepath.Join(m.cfg.Dir, "web-0")), m.Sync(ctx, nil)))
-	testwait.Until(t, time.Minute, "disk set aside", func() bool { return len(m.Aside()) == 1 })
+	testwait.Until(t, time.Minute, "disk set aside", func() bool { return len(m.AsideDisks()) == 1 })
 	vm.Run = true
 	if err := m.Sync(ctx, []VM{vm}); err != nil {
 		t.Fatal(err)
 	}
-	if since, err := time.Parse(time.RFC3339, next(DiskBack, "").Reason); err != nil || time.Since(since) > time.Hour {
+	if since, err := time.Parse(time.RFC3339, next(DiskRestored, "").Reason); err != nil || time.Since(since) > time.Hour {
 		t.Errorf("the disk is back from %v, %v", since, err)
 	}
-	next(Began, "")
+	next(Started, "")
 }
 
 // A guest that reboots itself stays under the same shim.
 func TestRebootsEmitEvents(t *testing.T) {
 	var told []EventKind
 	m, err := New(Config{Dir: t.TempDir(), Driver: DriverFake, Fake: &Fake{}, Logger: slog.New(slog.DiscardHandler),
-		Told: func(e Event) { told = append(told, e.What) }})
+		OnEvent: func(e Event) { told = append(told, e.Kind) }})
 	if err != nil {
 		t.Fatal(err)
 	}

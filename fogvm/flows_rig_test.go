@@ -48,7 +48,7 @@ func (h *tableHost) boot(dir string) {
 	m, err := New(Config{Dir: dir, Driver: DriverFake, Fake: &Fake{}, CheckpointEvery: time.Hour, Logger: testLogger(h.t)})
 	must(h.t, err)
 	m.now = func() time.Time { return h.clock }
-	m.Discard(func(id, _ string) bool { return h.deleted[id] })
+	m.SetDeletedFunc(func(id, _ string) bool { return h.deleted[id] })
 	h.Manager = m
 }
 

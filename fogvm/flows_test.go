@@ -39,7 +39,7 @@ func removal(name string, kept ...int) flow {
 }
 
 func (h *tableHost) restore(name string) error {
-	if err := h.ReturnTo(h.vm.ID, name); err != nil {
+	if err := h.RequestRestore(h.vm.ID, name); err != nil {
 		return err
 	}
 	h.vm.Restart++
@@ -82,13 +82,13 @@ func makeGarbage(h *tableHost) {
 	h.insert(11)
 	must(h.t, h.TakeCheckpoint(h.t.Context(), h.vm.ID, "rows-11", ""))
 	must(h.t, saveVolumesNote(h.volumesOf("old-0"), volumesNote{VM: "old-0", Left: h.clock, Deleted: h.clock}))
-	h.deleted["old-0"], h.clock = true, h.clock.Add(AsideTime+time.Hour)
+	h.deleted["old-0"], h.clock = true, h.clock.Add(AsideRetention+time.Hour)
 }
 
 func noGarbage(h *tableHost) {
 	left, err := filepath.Glob(filepath.Join(h.cfg.Dir, trashPrefix+"*"))
-	if err != nil || len(left) > 0 || len(h.Aside()) > 0 || len(h.UnusedVolumes()) > 0 {
-		h.t.Errorf("left: %v, %+v, %+v, %v", left, h.Aside(), h.UnusedVolumes(), err)
+	if err != nil || len(left) > 0 || len(h.AsideDisks()) > 0 || len(h.UnusedVolumes()) > 0 {
+		h.t.Errorf("left: %v, %+v, %+v, %v", left, h.AsideDisks(), h.UnusedVolumes(), err)
 	}
 }
 
@@ -115,7 +115,7 @@ var flows = []flow{
 	{name: "restore --deleted", rows: 9, kept: []int{0, 3, 4, 8},
 		prepare: func(h *tableHost) { h.replace("new-0") },
 		run: func(h *tableHost) error {
-			if err := h.Bequeath("web-0", "new-0", "olga"); err != nil {
+			if err := h.TransferVolumes("web-0", "new-0", "olga"); err != nil {
 				return err
 			}
 			h.vm.Restart++
@@ -227,7 +227,7 @@ func TestRestoreSurvivesACutAtEachBlock(t *testing.T) {
 	h := newTableHost(t, t.TempDir())
 	h.backUp("rows-4")
 	for block := range int64(5) {
-		for _, at := range []int64{blocks.Travelling(block) - 1, blocks.Travelling(block), blocks.Travelling(block+1) - 1} {
+		for _, at := range []int64{blocks.TransferSize(block) - 1, blocks.TransferSize(block), blocks.TransferSize(block+1) - 1} {
 			if err := h.ReceiveCheckpoint(t.Context(), "web-0", "restored", "", io.LimitReader(bytes.NewReader(h.backup.Bytes()), at)); err == nil {
 				t.Fatalf("%d of %d bytes count as a disk", at, h.backup.Len())
 			}
@@ -251,7 +251,7 @@ func TestVolumesSurviveDeletionOfTheTransferTarget(t *testing.T) {
 	h := newTableHost(t, t.TempDir())
 	for _, heir := range []string{"new-0", "newer-0"} {
 		h.replace(heir)
-		must(h.t, h.Bequeath("web-0", heir, "olga"))
+		must(h.t, h.TransferVolumes("web-0", heir, "olga"))
 	}
 	h.vm.Restart++
 	must(h.t, h.converge())

@@ -202,8 +202,8 @@ type Config struct {
 	// including those before a release.
 	CheckpointEvery time.Duration
 	// Told, if not nil, is called for each Event. It must not block.
-	Told   func(Event)
-	Logger *slog.Logger
+	OnEvent func(Event)
+	Logger  *slog.Logger
 }
 
 // Errors of Dial, Exec and Logs.

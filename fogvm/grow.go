@@ -121,7 +121,7 @@ func (s *shim) growDisk(ctx context.Context, dir, serial string, size uint64) er
 	if err := m.qmp.executeWith(ctx, "block_resize", map[string]any{"node-name": serial, "size": size}, nil); err != nil {
 		return err
 	}
-	if err := s.runInGuest(ctx, guest.FillDisk(serial, size)); err != nil {
+	if err := s.runInGuest(ctx, guest.GrowDiskCommand(serial, size)); err != nil {
 		return fmt.Errorf("enlarge the file system of %s: %w", serial, err)
 	}
 	return nil

@@ -72,7 +72,7 @@ func TestDisksGrowWhileTheGuestRuns(t *testing.T) {
 	}
 	checkpoint("large", "fallocate -l 1500M /root/much; yes | head -c 30M >/data/more; seq 1001 2000 >>/data/rows")
 	for _, name := range []string{"small", "large"} {
-		if err := m.ReturnTo(vm.ID, name); err != nil {
+		if err := m.RequestRestore(vm.ID, name); err != nil {
 			t.Fatal(err)
 		}
 		apply()

@@ -16,9 +16,9 @@ import (
 
 const templateInterval = 5 * time.Second
 
-// Expect sets the list of VMs that do not run here but may have to start at short notice. The
+// SetStandbyVMs sets the list of VMs that do not run here but may have to start at short notice. The
 // Manager makes templates for them in the background, as it does for the VMs of Sync.
-func (m *Manager) Expect(vms []VM) {
+func (m *Manager) SetStandbyVMs(vms []VM) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	m.expected = slices.Clone(vms)

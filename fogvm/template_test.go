@@ -45,7 +45,7 @@ func TestVMsStartFromATemplate(t *testing.T) {
 	m := r.manage(t)
 	m.makeTemplateNow(t, r.vm, BaseTemplate)
 	m.makeTemplateNow(t, r.vm, PackTemplate)
-	m.Expect([]VM{r.vm})
+	m.SetStandbyVMs([]VM{r.vm})
 	named := func(id string) VM {
 		vm := r.vm
 		vm.ID = id

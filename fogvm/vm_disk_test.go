@@ -88,7 +88,7 @@ func TestProgramsRunWhileChangesAreTransferred(t *testing.T) {
 		{"more than half full", "fallocate -l 600M /tmp/fill", "1"},
 	} {
 		m.shell(t, c.prepare)
-		conn, err := m.OpenExec(t.Context(), "web-0", guest.ExecRequest{Argv: guest.ReadChanges(true), Env: []string{guest.Withdraw}})
+		conn, err := m.OpenExec(t.Context(), "web-0", guest.ExecRequest{Argv: guest.ReadChangesCommand(true), Env: []string{guest.WithdrawEnv}})
 		if err != nil {
 			t.Fatal(err)
 		}

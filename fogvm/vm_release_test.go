@@ -96,7 +96,7 @@ func TestReleaseCheckpointHasTheLastConfirmedWrite(t *testing.T) {
 			if err != nil || len(list) != 1 || i < 0 {
 				t.Fatalf("checkpoints: %+v, %v", list, err)
 			}
-			if err := m.ReturnTo("web-0", list[i].Name); err != nil {
+			if err := m.RequestRestore("web-0", list[i].Name); err != nil {
 				t.Fatal(err)
 			}
 			second.Restart++

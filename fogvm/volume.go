@@ -13,7 +13,7 @@ import (
 
 // The disk with a VM's volumes is outside its run directory, in a folder named after the VM. It
 // stays there when the VM gets another disk or leaves this host, because it may be the only copy.
-// It is deleted AsideTime after the owner deletes the instance.
+// It is deleted AsideRetention after the owner deletes the instance.
 
 const (
 	volumesDir  = ".volumes"
@@ -191,7 +191,7 @@ func (m *Manager) unusedVolumes() ([]UnusedVolumes, error) {
 			continue // another VM is about to take them over
 		}
 		if !note.Deleted.IsZero() {
-			v.Until = note.Deleted.Add(AsideTime)
+			v.Until = note.Deleted.Add(AsideRetention)
 		}
 		v.Gone = !note.Deleted.IsZero() || m.isDiscarded(v.VM, v.Owner)
 		v.Bytes, v.Used = diskSizes(filepath.Join(v.dir, diskFile))
@@ -221,8 +221,8 @@ func (m *Manager) tidyVolumes() error {
 				errs = append(errs, err)
 				continue
 			}
-			m.log.Info("volumes of a deleted instance are kept for a while", "instance", v.VM, "days", int(AsideTime.Hours()/24))
-			v.Until = note.Deleted.Add(AsideTime)
+			m.log.Info("volumes of a deleted instance are kept for a while", "instance", v.VM, "days", int(AsideRetention.Hours()/24))
+			v.Until = note.Deleted.Add(AsideRetention)
 		}
 		sum += v.Used
 		gone = append(gone, v)

@@ -56,7 +56,7 @@ func TestVolumesOutliveDisks(t *testing.T) {
 		v := m.UnusedVolumes()
 		return len(m.List()) == 0 && len(v) == 1 && v[0].VM == "web-0" && v[0].Owner == "olga" && v[0].Bytes == 2*MinDisk && !v[0].Since.IsZero() && v[0].Until.IsZero()
 	})
-	m.Manager.now = func() time.Time { return time.Now().Add(100 * AsideTime) }
+	m.Manager.now = func() time.Time { return time.Now().Add(100 * AsideRetention) }
 	m.Manager.free = func() (uint64, error) { return 0, nil }
 	if err := m.tidyOnce(); err != nil || len(m.UnusedVolumes()) != 1 {
 		t.Errorf("volumes of an instance that is there are deleted: %v", err)
@@ -76,8 +76,8 @@ func TestVolumesOfADeletedInstanceExpireAfterAWeek(t *testing.T) {
 		free  uint64
 		left  int
 	}{
-		{"before the week is over", AsideTime - time.Hour, 1 << 40, 1},
-		{"after a week", AsideTime + time.Hour, 1 << 40, 0},
+		{"before the week is over", AsideRetention - time.Hour, 1 << 40, 1},
+		{"after a week", AsideRetention + time.Hour, 1 << 40, 0},
 		{"on a full disk", time.Hour, 0, 0},
 	} {
 		t.Run(c.what, func(t *testing.T) {
@@ -86,7 +86,7 @@ func TestVolumesOfADeletedInstanceExpireAfterAWeek(t *testing.T) {
 			m.sync(t, r.vm)
 			m.await(t, r, "web-0", "ready", func(s Status) bool { return ready(s) && s.HasVolumes })
 			must(t, os.WriteFile(file, make([]byte, 8192), 0o600))
-			m.Discard(func(id, owner string) bool { return id == "web-0" && owner == "olga" })
+			m.SetDeletedFunc(func(id, owner string) bool { return id == "web-0" && owner == "olga" })
 			m.sync(t)
 			testwait.Until(t, r.patience, "the VM gone", func() bool { return len(m.List()) == 0 })
 			if err := m.tidyOnce(); err != nil {

@@ -12,9 +12,9 @@ import (
 // ErrNoVolumes means that the requested volumes are not available for another VM.
 var ErrNoVolumes = errors.New("no volumes of that VM are left on this node")
 
-// Bequeath moves another VM's volumes to a VM at its next start. Both must have the same owner, and
+// TransferVolumes moves another VM's volumes to a VM at its next start. Both must have the same owner, and
 // the source VM must have left this host. The replaced volumes become a checkpoint.
-func (m *Manager) Bequeath(from, to, owner string) error {
+func (m *Manager) TransferVolumes(from, to, owner string) error {
 	m.asideMu.Lock()
 	defer m.asideMu.Unlock()
 	if note, err := readVolumesNote(m.volumesOf(to)); err == nil && note.From == from && note.Owner == owner {

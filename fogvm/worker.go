@@ -291,7 +291,7 @@ func (w *worker) reconcileStep(ctx context.Context) (gone bool, retry time.Durat
 	}
 	if err := w.startVM(ctx, want); err != nil {
 		delay := w.recordFailure(err.Error())
-		w.m.emitEvent(Event{ID: w.id, What: NotStarted, Reason: err.Error(), Retry: delay})
+		w.m.emitEvent(Event{ID: w.id, Kind: NotStarted, Reason: err.Error(), Retry: delay})
 		return false, delay, err
 	}
 	if err := w.syncSecrets(ctx, want.Secrets); err != nil {
@@ -340,7 +340,7 @@ func (w *worker) startVM(ctx context.Context, want VM) error {
 	w.setDefinition(&shimSpec{VM: want})
 	w.setCurrentVM(inst)
 	w.keys = &want.Guest.SSHKeys
-	w.m.emitEvent(Event{ID: w.id, What: Began})
+	w.m.emitEvent(Event{ID: w.id, Kind: Started})
 	w.m.log.Info("VM started", "instance", w.id, "vcpu", want.VCPU, "memory", want.MemoryBytes, "disk", want.DiskBytes)
 	return nil
 }
@@ -355,7 +355,7 @@ func (w *worker) findDisk(ctx context.Context, want VM) error {
 		w.setDefinition(back)
 		var note asideNote
 		if err := readJSONFile(filepath.Join(w.dir, asideFile), &note); err == nil { // the event needs the note's time
-			w.m.emitEvent(Event{ID: w.id, What: DiskBack, Reason: note.Since.UTC().Format(time.RFC3339)})
+			w.m.emitEvent(Event{ID: w.id, Kind: DiskRestored, Reason: note.Since.UTC().Format(time.RFC3339)})
 		}
 	}
 	return err
@@ -371,7 +371,7 @@ func (w *worker) stopVM(ctx context.Context) error {
 		return fmt.Errorf("stop VM: %w", err)
 	}
 	w.setCurrentVM(nil)
-	w.m.emitEvent(Event{ID: w.id, What: Ended, Cause: CauseAsked})
+	w.m.emitEvent(Event{ID: w.id, Kind: Ended, Cause: CauseAsked})
 	w.m.log.Info("VM stopped", "instance", w.id)
 	return nil
 }

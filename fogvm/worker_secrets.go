@@ -46,7 +46,7 @@ func (w *worker) syncSecrets(ctx context.Context, secrets []guest.Secret) error 
 		return fmt.Errorf("send secrets: %w", err)
 	}
 	if w.secrets != nil {
-		w.m.emitEvent(Event{ID: w.id, What: NewSecrets, Reason: changedSecrets(*w.secrets, secrets)})
+		w.m.emitEvent(Event{ID: w.id, Kind: NewSecrets, Reason: changedSecrets(*w.secrets, secrets)})
 	}
 	w.secrets = &secrets
 	return nil

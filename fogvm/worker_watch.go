@@ -40,7 +40,7 @@ func (w *worker) applyStatus(s Status) {
 	w.emitBridgeEvents(s)
 	before := w.currentStatus()
 	if s.ShimPID != 0 && s.ShimPID == before.ShimPID && !before.AgentAt.IsZero() && s.StartedAt.After(before.StartedAt) {
-		w.m.emitEvent(Event{ID: w.id, What: Rebooted})
+		w.m.emitEvent(Event{ID: w.id, Kind: Rebooted})
 	}
 	w.updateStatus(func(st *Status) {
 		s.ID, s.Launches = w.id, st.Launches
@@ -59,10 +59,10 @@ func (w *worker) emitBridgeEvents(s Status) {
 	before := w.status
 	w.mu.Unlock()
 	if s.BridgeAddress != "" && s.BridgeAddress != before.BridgeAddress {
-		w.m.emitEvent(Event{ID: w.id, What: OnBridge, Reason: s.BridgeAddress})
+		w.m.emitEvent(Event{ID: w.id, Kind: OnBridge, Reason: s.BridgeAddress})
 	}
 	if s.BridgeProblem != "" && s.BridgeProblem != before.BridgeProblem {
-		w.m.emitEvent(Event{ID: w.id, What: NotOnBridge, Reason: s.BridgeProblem})
+		w.m.emitEvent(Event{ID: w.id, Kind: NotOnBridge, Reason: s.BridgeProblem})
 	}
 }
 
@@ -105,7 +105,7 @@ func (w *worker) onWatchEnded(ctx context.Context) {
 	if !s.StartedAt.IsZero() && time.Since(s.StartedAt) > steadyRun {
 		w.failures = 0
 	}
-	w.m.emitEvent(Event{ID: w.id, What: Ended, Reason: s.Reason, Cause: causeOf(s.Reason), Retry: w.recordFailure(s.Reason)})
+	w.m.emitEvent(Event{ID: w.id, Kind: Ended, Reason: s.Reason, Cause: causeOf(s.Reason), Retry: w.recordFailure(s.Reason)})
 }
 
 // backOff counts a failure and returns how long to wait after it.

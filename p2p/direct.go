@@ -15,11 +15,11 @@ import (
 
 const (
 	straightTimeout = 10 * time.Second // for the dial in Straighten
-	apartTimeout    = 5 * time.Second  // for the first attempt in OpenApart
+	apartTimeout    = 5 * time.Second  // for the first attempt in OpenWithoutUDP
 )
 
-// Relayed returns the members that are connected only through a relay, sorted.
-func (n *Node) Relayed() []peer.ID {
+// RelayedPeers returns the members that are connected only through a relay, sorted.
+func (n *Node) RelayedPeers() []peer.ID {
 	var out []peer.ID
 	for _, a := range n.gate.admittedPeers() {
 		if !a.client && !slices.ContainsFunc(a.conns, func(c network.Conn) bool { return !isRelayed(c) }) {
@@ -30,11 +30,11 @@ func (n *Node) Relayed() []peer.ID {
 	return out
 }
 
-// Straighten dials a relayed member directly at a UDP address where its QUIC answers, such as a NAT
+// ConnectDirect dials a relayed member directly at a UDP address where its QUIC answers, such as a NAT
 // hole that the mesh has opened on the same socket. libp2p's own hole punching cannot do this. It
 // waits until peers have observed this node on a listening port, but TCP is dialled first and uses
 // other ports.
-func (n *Node) Straighten(ctx context.Context, p peer.ID, at netip.AddrPort) error {
+func (n *Node) ConnectDirect(ctx context.Context, p peer.ID, at netip.AddrPort) error {
 	family := "ip6"
 	if at.Addr().Is4() {
 		family = "ip4"
@@ -52,9 +52,9 @@ func (n *Node) Straighten(ctx context.Context, p peer.ID, at netip.AddrPort) err
 	return nil
 }
 
-// OpenApart is like Open, but prefers a TCP or relayed connection, which survives when UDP is
+// OpenWithoutUDP is like Open, but prefers a TCP or relayed connection, which survives when UDP is
 // blocked. Use it for streams that replace datagrams.
-func (n *Node) OpenApart(ctx context.Context, p peer.ID, proto string) (net.Conn, error) {
+func (n *Node) OpenWithoutUDP(ctx context.Context, p peer.ID, proto string) (net.Conn, error) {
 	for _, a := range n.gate.admittedPeers() {
 		if a.id != p {
 			continue

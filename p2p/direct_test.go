@@ -26,7 +26,7 @@ func TestStraighten(t *testing.T) {
 		_, _ = io.Copy(c, c) // nothing is sent
 	})
 	openRelayed(t, a, b.ID(), "echo")
-	if got := a.Relayed(); !slices.Equal(got, []peer.ID{b.ID()}) {
+	if got := a.RelayedPeers(); !slices.Equal(got, []peer.ID{b.ID()}) {
 		t.Fatalf("relayed are %v, want %s", got, b.ID())
 	}
 	port, err := ma.StringCast(quicAddr(t, b)).ValueForProtocol(ma.P_UDP)
@@ -34,18 +34,18 @@ func TestStraighten(t *testing.T) {
 	n, err := strconv.ParseUint(port, 10, 16)
 	check(t, err)
 	at := netip.AddrPortFrom(netip.MustParseAddr("127.0.0.1"), uint16(n))
-	if err := a.Straighten(ctxT(t), b.ID(), at); err == nil {
+	if err := a.ConnectDirect(ctxT(t), b.ID(), at); err == nil {
 		t.Error("straightened while no path is there")
 	}
 	met.Store(true)
-	check(t, a.Straighten(ctxT(t), b.ID(), at))
-	eventually(t, "nobody is relayed", func() bool { return len(a.Relayed()) == 0 && len(b.Relayed()) == 0 })
+	check(t, a.ConnectDirect(ctxT(t), b.ID(), at))
+	eventually(t, "nobody is relayed", func() bool { return len(a.RelayedPeers()) == 0 && len(b.RelayedPeers()) == 0 })
 	s, err := a.Open(ctxT(t), b.ID(), "echo")
 	check(t, err)
-	if s.(streamConn).Relayed() {
+	if s.(streamConn).RelayedPeers() {
 		t.Error("a stream goes through the relay, and there is a path")
 	}
-	apart, err := a.OpenApart(ctxT(t), b.ID(), "echo")
+	apart, err := a.OpenWithoutUDP(ctxT(t), b.ID(), "echo")
 	check(t, err)
 	// By now they may have met by TCP too.
 	if by := apart.(streamConn).Conn(); !isRelayed(by) && !hasProtocol(by.RemoteMultiaddr(), ma.P_TCP) {

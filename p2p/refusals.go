@@ -31,9 +31,9 @@ func (r *refusals) remove(p peer.ID) {
 	delete(r.by, p)
 }
 
-// RefusedBy returns the reasons of the peers that refused this node at the last attempt. Each is
+// RefusalReasons returns the reasons of the peers that refused this node at the last attempt. Each is
 // the peer's own text, on one line of at most MaxReason bytes.
-func (n *Node) RefusedBy() []string {
+func (n *Node) RefusalReasons() []string {
 	n.refusals.mu.Lock()
 	defer n.refusals.mu.Unlock()
 	return slices.Sorted(maps.Values(n.refusals.by))

@@ -15,10 +15,10 @@ import (
 
 func main() {
 	guest.RunHelper()
-	if os.Args[0] == guest.Beside {
-		guest.RunBeside(newMesh)
+	if os.Args[0] == guest.BesideProcessName {
+		guest.RunBesideSystemd(newMesh)
 	}
-	if len(os.Args) == 2 && os.Args[1] == guest.Successor {
+	if len(os.Args) == 2 && os.Args[1] == guest.SuccessorArg {
 		fmt.Fprintln(os.Stderr, "form-guest:", guest.BecomeSuccessor())
 		os.Exit(1)
 	}
@@ -27,7 +27,7 @@ func main() {
 		os.Exit(2)
 	}
 	if os.Args[0] == "/shutdown" && len(os.Args) > 1 { // systemd's last step
-		guest.Finish(os.Args[1])
+		guest.FinishShutdown(os.Args[1])
 	}
 	guest.Init(newMesh)
 }

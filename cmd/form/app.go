@@ -57,7 +57,7 @@ type globalFlags struct {
 	timeout time.Duration
 }
 
-func (a *app) isInteractive() bool { return cli.IsTerminal(a.stdin) && a.p.Terminal() }
+func (a *app) isInteractive() bool { return cli.IsTerminal(a.stdin) && a.p.HasTerminal() }
 
 func (a *app) kitDir() kit.Dir {
 	return kit.DefaultDir(cmp.Or(a.flags.config, a.getenv("FORM_CONFIG")), a.getenv)
@@ -66,7 +66,7 @@ func (a *app) kitDir() kit.Dir {
 // loadKit returns the kit's configuration, or the zero value if there is no kit.
 func (a *app) loadKit() (kit.Config, error) {
 	c, err := kit.Load(a.kitDir())
-	if errors.Is(err, kit.ErrNone) {
+	if errors.Is(err, kit.ErrNoKit) {
 		return kit.Config{}, nil
 	}
 	return c, err
@@ -76,7 +76,7 @@ func (a *app) logger() *slog.Logger {
 	if !a.flags.debug {
 		return slog.New(slog.DiscardHandler)
 	}
-	return slog.New(slog.NewTextHandler(a.p.Talk(), &slog.HandlerOptions{Level: slog.LevelDebug}))
+	return slog.New(slog.NewTextHandler(a.p.MessageWriter(), &slog.HandlerOptions{Level: slog.LevelDebug}))
 }
 
 // findTicket returns the ticket from --ticket, FORM_TICKET or the kit, or nil if there is none.

@@ -59,7 +59,7 @@ func (a *app) buildFormfile(ctx context.Context, s *store.Store, in buildInput, 
 // buildReporter prints the steps, and with verbose also their output. Without verbose, the output
 // appears only in the error of a failed step.
 func (a *app) buildReporter(verbose bool) build.Reporter {
-	r := build.TextReporter(a.p.Talk())
+	r := build.TextReporter(a.p.MessageWriter())
 	if verbose {
 		return r
 	}
@@ -77,7 +77,7 @@ func (a *app) pruneSteps(ctx context.Context, since time.Time) error {
 		return err
 	}
 	if freed > 0 {
-		a.p.Note("freed %s of cached build steps", cli.Bytes(uint64(freed)))
+		a.p.Note("freed %s of cached build steps", cli.FormatBytes(uint64(freed)))
 	}
 	return nil
 }
@@ -137,7 +137,7 @@ func (a *app) buildBase(ctx context.Context, s *store.Store, o baseOptions) (id 
 	task := a.p.Start("building base " + o.name)
 	defer task.Done()
 	options := base.Options{
-		Name: o.name, Suite: o.suite, Arch: runtime.GOARCH, Mirror: o.mirror, SecurityMirror: o.security, WorkDir: cache, Store: s, Key: key, Out: a.p.Talk(),
+		Name: o.name, Suite: o.suite, Arch: runtime.GOARCH, Mirror: o.mirror, SecurityMirror: o.security, WorkDir: cache, Store: s, Key: key, Out: a.p.MessageWriter(),
 	}
 	if o.from != "" {
 		id, _, err = base.BuildFrom(ctx, options, o.from)

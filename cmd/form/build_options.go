@@ -86,7 +86,7 @@ func readBuildSecrets(list []string) (map[string][]byte, error) {
 			return nil, err
 		}
 		if len(value) > maxBuildSecret {
-			return nil, cli.Errorf(api.ExitUsage, "build secret %s is larger than %s", id, cli.Bytes(maxBuildSecret))
+			return nil, cli.Errorf(api.ExitUsage, "build secret %s is larger than %s", id, cli.FormatBytes(maxBuildSecret))
 		}
 		secrets[id] = value
 	}

@@ -161,11 +161,11 @@ func (c change) String() string { return c.Name + ": " + c.Done }
 
 func (a *app) answerChange(i api.Instance, done string) error {
 	v := change{i.ID, i.Name, done}
-	return a.p.Answer(v, func(w io.Writer) { fmt.Fprintln(w, v) })
+	return a.p.PrintResult(v, func(w io.Writer) { fmt.Fprintln(w, v) })
 }
 
 func (a *app) answerChanges(list []change) error {
-	return a.p.Answer(list, func(w io.Writer) {
+	return a.p.PrintResult(list, func(w io.Writer) {
 		for _, v := range list {
 			fmt.Fprintln(w, v)
 		}

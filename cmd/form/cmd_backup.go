@@ -160,7 +160,7 @@ func (a *app) writeBackup(ctx context.Context, c *swarm.Conn, s *store.Store, i 
 	if err != nil {
 		return errors.Join(err, ctx.Err())
 	}
-	a.p.Note("%s: %s of %s, from %s", o.out, cli.Bytes(uint64(size)), i.Name, m.Made.Local().Format(time.DateTime))
+	a.p.Note("%s: %s of %s, from %s", o.out, cli.FormatBytes(uint64(size)), i.Name, m.Made.Local().Format(time.DateTime))
 	return a.dropBackups(ctx, c, i, r, name)
 }
 

@@ -38,7 +38,7 @@ func TestReleasedVersionsVolumes(t *testing.T) {
 				Lowers: []string{"l"}, VCPU: 1, MemoryBytes: 256 << 20, DiskBytes: fogvm.MinDisk, VolumeBytes: fogvm.MinDisk}
 			vm.Guest.Volumes = []settings.Volume{{Path: "/data", Bytes: fogvm.MinDisk}}
 			// Check before Run, which deletes the volume once the fixture is a week old.
-			if aside := m.Aside(); len(aside) != 1 || aside[0].Incarnation != "first" || aside[0].Owner != vm.OwnerKey || aside[0].Used == 0 {
+			if aside := m.AsideDisks(); len(aside) != 1 || aside[0].Incarnation != "first" || aside[0].Owner != vm.OwnerKey || aside[0].Used == 0 {
 				t.Errorf("set aside: %+v", aside)
 			}
 			ended := make(chan error, 1)
@@ -47,7 +47,7 @@ func TestReleasedVersionsVolumes(t *testing.T) {
 			startsWith := func(checkpoint string, rows int) {
 				t.Helper()
 				if checkpoint != "" {
-					must(t, m.ReturnTo(vm.ID, checkpoint))
+					must(t, m.RequestRestore(vm.ID, checkpoint))
 				}
 				vm.Restart++
 				must(t, m.Sync(t.Context(), []fogvm.VM{vm}))

@@ -98,7 +98,7 @@ func (a *app) localTicket(ctx context.Context, c kit.Config) string {
 	if _, err := os.Stat(socket); err != nil {
 		return ""
 	}
-	client := api.NewClient(api.Unix(socket))
+	client := api.NewClient(api.UnixDialer(socket))
 	defer client.Close()
 	inv, err := client.Invite(ctx, api.InviteRequest{})
 	if err != nil {
@@ -286,7 +286,7 @@ func (a *app) resolveBase(ctx context.Context, c *swarm.Conn, name string, trust
 		if b.Name != name {
 			continue
 		}
-		if c.Local() && b.Trusted || slices.Contains(trusted, b.Publisher) {
+		if c.IsLocal() && b.Trusted || slices.Contains(trusted, b.Publisher) {
 			return b, nil
 		}
 		others = append(others, b)
@@ -339,11 +339,11 @@ func (a *app) checkCanPublish(ctx context.Context, s *store.Store) (err error) {
 
 // checkLocalPublisher fails unless c leads to a local formd that accepts this user's packs.
 func (a *app) checkLocalPublisher(ctx context.Context, c *swarm.Conn) error {
-	if !c.Local() {
+	if !c.IsLocal() {
 		return cli.Errorf(api.ExitNotAllowed, "--publish needs a formd on this machine").
 			Hint("name its socket with --api, for example: --api unix:///run/formd/api.sock")
 	}
-	_, err := c.Owner(ctx)
+	_, err := c.OwnerAPI(ctx)
 	return err
 }
 

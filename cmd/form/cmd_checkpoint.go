@@ -40,7 +40,7 @@ A checkpoint is lost if its node's disk is lost. To get a file, use form backup.
 						return err
 					}
 				}
-				return a.p.Answer(map[string]string{"checkpoint": name}, func(w io.Writer) { fmt.Fprintln(w, name) })
+				return a.p.PrintResult(map[string]string{"checkpoint": name}, func(w io.Writer) { fmt.Fprintln(w, name) })
 			})
 		},
 	}
@@ -60,10 +60,10 @@ func newCheckpointLsCommand(a *app) *cobra.Command {
 				}
 				a.noteSilentNodes(all)
 				list := slices.DeleteFunc(all.disks, func(d nodeDisk) bool { return d.State != api.DiskCheckpoint })
-				return a.p.Answer(append([]nodeDisk{}, list...), func(w io.Writer) {
+				return a.p.PrintResult(append([]nodeDisk{}, list...), func(w io.Writer) {
 					rows := [][]string{}
 					for _, d := range list {
-						rows = append(rows, []string{d.Name, strconv.Itoa(d.Slot), formatTime(d.Since), cli.Bytes(d.Used), a.nodeName(d.Node), d.Reason})
+						rows = append(rows, []string{d.Name, strconv.Itoa(d.Slot), formatTime(d.Since), cli.FormatBytes(d.Used), a.nodeName(d.Node), d.Reason})
 					}
 					cli.Table(w, []string{"CHECKPOINT", "REPLICA", "MADE", "TAKES", "NODE", "WHY"}, rows)
 				})

@@ -149,7 +149,7 @@ func (a *app) commitChanges(ctx context.Context, c *swarm.Conn, s *store.Store, 
 			Hint("add the changes to its Formfile and ship that instead")
 	}
 	o := build.CommitOptions{Parent: parent, Root: *root, Message: opts.message, Store: s, Key: key,
-		CacheDir: filepath.Join(a.kitDir().Cache, "build"), Changes: build.Changes{Own: guest.WritesItself}}
+		CacheDir: filepath.Join(a.kitDir().Cache, "build"), Changes: build.Changes{IsGuestFile: guest.IsWrittenByAgent}}
 	for _, u := range root.Run.Users {
 		o.Changes.Logins = append(o.Changes.Logins, u.Name)
 	}
@@ -182,19 +182,19 @@ func (a *app) listChanges(ctx context.Context, c *swarm.Conn, i api.Instance, h 
 		Deleted bool   `json:"deleted"`
 	}
 	list := []changed{}
-	look := build.Changes{Own: guest.WritesItself, Tell: func(name string, size int64, deleted bool) {
+	look := build.Changes{IsGuestFile: guest.IsWrittenByAgent, OnFile: func(name string, size int64, deleted bool) {
 		list = append(list, changed{name, size, deleted})
 	}}
 	err = a.readChanges(ctx, c, i, h, false, func(r io.Reader) (err error) {
-		files, err = look.Look(r)
+		files, err = look.Summarize(r)
 		return err
 	})
 	if err != nil {
 		return files, err
 	}
-	return files, a.p.Answer(list, func(w io.Writer) {
+	return files, a.p.PrintResult(list, func(w io.Writer) {
 		for _, f := range list {
-			mark := cli.Bytes(uint64(f.Bytes))
+			mark := cli.FormatBytes(uint64(f.Bytes))
 			if f.Deleted {
 				mark = "deleted"
 			}
@@ -211,15 +211,15 @@ func (a *app) noteChanges(f build.ChangedFiles) {
 	for _, w := range f.Warnings {
 		a.p.Warn("%s", w)
 	}
-	a.p.Note("changed: %s, %s; deleted: %d", countText(f.Files, "file"), cli.Bytes(uint64(f.Bytes)), f.Deleted)
+	a.p.Note("changed: %s, %s; deleted: %d", countText(f.Files, "file"), cli.FormatBytes(uint64(f.Bytes)), f.Deleted)
 }
 
 // readChanges calls use with a tar stream of a replica's changes. If pause is true, the app is
 // paused.
 func (a *app) readChanges(ctx context.Context, c *swarm.Conn, i api.Instance, h instanceRef, pause bool, use func(io.Reader) error) error {
-	req := guest.ExecRequest{Argv: guest.ReadChanges(pause)}
+	req := guest.ExecRequest{Argv: guest.ReadChangesCommand(pause)}
 	if pause && countReadySlots(i, i.Pack) > 1 { // with one replica, clients are better off waiting
-		req.Env = []string{guest.Withdraw}
+		req.Env = []string{guest.WithdrawEnv}
 	}
 	err := a.readGuest(ctx, c, i, h, req, use)
 	if errors.Is(err, errPauseExpired) {

@@ -42,7 +42,7 @@ func (a *app) runConfigCheck(file string) error {
 		File string `json:"file"`
 		OK   bool   `json:"ok"`
 	}{file, true}
-	return a.p.Answer(v, func(w io.Writer) { fmt.Fprintf(w, "%s: ok\n", file) })
+	return a.p.PrintResult(v, func(w io.Writer) { fmt.Fprintf(w, "%s: ok\n", file) })
 }
 
 // checkConfig validates a kit's configuration and the files that it names. It does not open the

@@ -61,7 +61,7 @@ func (a *app) runDoctor(ctx context.Context) error {
 		}
 		checks = append(checks, c)
 	}
-	err = a.p.Answer(checks, func(w io.Writer) {
+	err = a.p.PrintResult(checks, func(w io.Writer) {
 		for _, c := range checks {
 			if c.State == checkOK && a.p.Quiet {
 				continue
@@ -91,7 +91,7 @@ func (a *app) checkKit() api.Check {
 	c := api.Check{Name: "kit", State: checkOK, Detail: a.kitDir().File()}
 	k, err := kit.Load(a.kitDir())
 	switch {
-	case errors.Is(err, kit.ErrNone):
+	case errors.Is(err, kit.ErrNoKit):
 		c.State, c.Detail, c.Fix = checkWarn, "no kit yet", "form kit init"
 	case err != nil:
 		c.State, c.Detail, c.Fix = checkFail, err.Error(), "correct the file, or replace it: form kit init --force"
@@ -105,7 +105,7 @@ func (a *app) checkKit() api.Check {
 
 func (a *app) hasNoKitOrKey() bool {
 	_, err := kit.Load(a.kitDir())
-	return errors.Is(err, kit.ErrNone) && a.hasNoKey()
+	return errors.Is(err, kit.ErrNoKit) && a.hasNoKey()
 }
 
 // hasNoKey reports whether FORM_KEY_FILE is unset and the kit has no key file.
@@ -186,7 +186,7 @@ func checkBuild() api.Check {
 		needed = slices.Concat(buildTools, idTools)
 	}
 	if missing := tools.Missing(needed); len(missing) > 0 {
-		detail, fix := tools.Describe(missing)
+		detail, fix := tools.DescribeMissing(missing)
 		return api.Check{Name: "build", State: checkWarn, Detail: detail + "; needed to build packs or bases on this machine", Fix: fix}
 	}
 	return api.Check{Name: "build", State: checkOK, Detail: "the tools for form pack build and form base build are installed"}
@@ -201,16 +201,16 @@ func (a *app) checkNode(ctx context.Context) (checks []api.Check, local bool, er
 	defer closeKeepingError(c, &err)
 	self, err := c.API().Node(ctx)
 	if err != nil {
-		return nil, c.Local(), err
+		return nil, c.IsLocal(), err
 	}
 	way := "by libp2p"
-	if c.Local() {
+	if c.IsLocal() {
 		way = "by " + self.API
 	}
 	checks = append(checks, api.Check{Name: "swarm", State: checkOK, Detail: fmt.Sprintf("node %s of network %s answers %s", a.nodeName(self.Node.Key), self.Network.Name, way)})
 	checks = append(checks, a.checkMembership(ctx, c)...)
 	node, err := c.API().Doctor(ctx)
-	return append(checks, node...), c.Local(), err
+	return append(checks, node...), c.IsLocal(), err
 }
 
 // checkMembership fails if the network has removed the owner. A node's socket still answers such an

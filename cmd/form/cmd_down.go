@@ -47,9 +47,9 @@ func (a *app) readProjectNames(ctx context.Context, o compose.Options) (p *compo
 		if err != nil {
 			return nil, false, cli.Errorf(api.ExitUsage, "%w", err)
 		}
-		return &compose.Project{Name: name, Written: o.Name}, true, nil
+		return &compose.Project{Name: name, DockerName: o.Name}, true, nil
 	}
-	if p, err = a.loadProject(ctx, o, compose.LoadNames); err == nil && p.Refused() {
+	if p, err = a.loadProject(ctx, o, compose.LoadNames); err == nil && p.IsRefused() {
 		err = a.reportFindings(p.Findings)
 	}
 	if e, ok := errors.AsType[*cli.Error](err); ok {
@@ -70,7 +70,7 @@ func (a *app) runDown(ctx context.Context, o downOptions) error {
 		}
 		var list []projectInstance
 		for _, i := range a.findProject(ctx, c, s, au.Instances(), p) {
-			if whole || o.removeOrphans || slices.Contains(p.Declared, i.Name) {
+			if whole || o.removeOrphans || slices.Contains(p.DeclaredInstances, i.Name) {
 				list = append(list, i)
 			} else {
 				a.warnOrphan(i)

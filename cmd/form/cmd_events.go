@@ -308,7 +308,7 @@ past events and their reasons, use form events.`,
 }
 
 func (a *app) runManageEvents(ctx context.Context, c *swarm.Conn, instance string) error {
-	owner, err := c.Owner(ctx)
+	owner, err := c.OwnerAPI(ctx)
 	if err != nil {
 		return err
 	}

@@ -171,10 +171,10 @@ func (a *app) keyFromWordsOrWarn(words, command string) (ed25519.PrivateKey, err
 	if err != nil {
 		return nil, explainBadWords(err)
 	}
-	if keystore.Normal(passphrase) {
+	if keystore.IsNormalized(passphrase) {
 		return key, nil
 	}
-	first, err := keystore.ImportBytes(words, passphrase)
+	first, err := keystore.ImportUnnormalized(words, passphrase)
 	if err != nil {
 		return nil, explainBadWords(err)
 	}
@@ -186,7 +186,7 @@ func (a *app) keyFromWordsOrWarn(words, command string) (ed25519.PrivateKey, err
 
 // keyFromBytes is keyFromWords without normalizing the passphrase.
 func (a *app) keyFromBytes(words string) (ed25519.PrivateKey, error) {
-	key, err := keystore.ImportBytes(words, a.getenv("FORM_PASSPHRASE"))
+	key, err := keystore.ImportUnnormalized(words, a.getenv("FORM_PASSPHRASE"))
 	if err != nil {
 		return nil, explainBadWords(err)
 	}
@@ -276,7 +276,7 @@ func (a *app) answerKey(k stmt.Key, path string) error {
 		PublicKey string `json:"public_key"` // hex
 		File      string `json:"file,omitempty"`
 	}{k.String(), fmt.Sprintf("%x", k[:]), path}
-	return a.p.Answer(v, func(w io.Writer) {
+	return a.p.PrintResult(v, func(w io.Writer) {
 		cli.Pairs(w, [2]string{"peer ID", v.PeerID}, [2]string{"public key", v.PublicKey}, [2]string{"file", v.File})
 	})
 }

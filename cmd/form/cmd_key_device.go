@@ -91,7 +91,7 @@ func newKeyDeviceLsCommand(a *app) *cobra.Command {
 					}
 					list = append(list, v)
 				}
-				return a.p.Answer(list, func(w io.Writer) {
+				return a.p.PrintResult(list, func(w io.Writer) {
 					var rows [][]string
 					for _, d := range list {
 						this := ""
@@ -134,7 +134,7 @@ func (a *app) changeDevice(ctx context.Context, key stmt.Key, done string, sign 
 			Key  stmt.Key `json:"key"`
 			Done string   `json:"done"`
 		}{key, done}
-		return a.p.Answer(v, func(w io.Writer) { fmt.Fprintf(w, "%s: %s\n", key, done) })
+		return a.p.PrintResult(v, func(w io.Writer) { fmt.Fprintf(w, "%s: %s\n", key, done) })
 	})
 }
 
@@ -175,6 +175,6 @@ func (a *app) removeDevice(ctx context.Context, key stmt.Key) error {
 			}
 			a.p.Note("the key is no longer a delegate of %s", strings.Join(names, ", "))
 		}
-		return a.p.Answer(v, func(w io.Writer) { fmt.Fprintf(w, "%s: removed\n", key) })
+		return a.p.PrintResult(v, func(w io.Writer) { fmt.Fprintf(w, "%s: removed\n", key) })
 	})
 }

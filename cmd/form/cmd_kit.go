@@ -88,7 +88,7 @@ func (a *app) runKitInit(ctx context.Context, o kitOptions, given func(string) b
 	}
 	dir := a.kitDir()
 	c, err := kit.Load(dir)
-	if err != nil && !errors.Is(err, kit.ErrNone) && !o.force {
+	if err != nil && !errors.Is(err, kit.ErrNoKit) && !o.force {
 		return err
 	}
 	if o.force {
@@ -324,7 +324,7 @@ func (a *app) answerKit(o kitOptions, path string) error {
 	if v.Network == "" {
 		a.p.Note("to ship from a machine that is not a node, you also need a ticket: run form net invite --role owner on the node that has the root key, and pass the result to form kit init --ticket")
 	}
-	return a.p.Answer(v, func(w io.Writer) {
+	return a.p.PrintResult(v, func(w io.Writer) {
 		cli.Pairs(w, [2]string{"kit", v.Config}, [2]string{"key file", v.KeyFile}, [2]string{"peer ID", v.PeerID},
 			[2]string{"public key", v.PublicKey}, [2]string{"SSH key", v.SSHKey}, [2]string{"network", v.Network})
 	})

@@ -38,7 +38,7 @@ operator key. If there is no kit, the command creates one.`,
 		Args: noArgs(),
 		RunE: func(cmd *cobra.Command, _ []string) error { return a.runOperatorConfig(cmd.Context(), o) },
 	}
-	config.Bind(c.Flags(), &o.conf)
+	config.BindFlags(c.Flags(), &o.conf)
 	f := c.Flags()
 	f.StringVar(&o.out, "out", "", "the file to write (default: where formd looks for it)")
 	f.BoolVarP(&o.yes, "yes", "y", false, "ask no questions")
@@ -93,7 +93,7 @@ func (a *app) runOperatorConfig(ctx context.Context, o operatorOptions) error {
 		Config   string   `json:"config"`
 		Operator []string `json:"operator"`
 	}{o.out, o.conf.Operator}
-	return a.p.Answer(v, func(w io.Writer) {
+	return a.p.PrintResult(v, func(w io.Writer) {
 		cli.Pairs(w, [2]string{"config", o.out}, [2]string{"operator", strings.Join(v.Operator, " ")})
 	})
 }

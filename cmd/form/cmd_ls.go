@@ -51,7 +51,7 @@ func (a *app) runLs(ctx context.Context, c *swarm.Conn, o lsOptions) (err error)
 	if !a.p.JSON {
 		defer a.noteShortages(list)
 	}
-	return a.p.Answer(list, func(w io.Writer) {
+	return a.p.PrintResult(list, func(w io.Writer) {
 		header := []string{"NAME", "ID", "STATUS", "READY", "PACK", "NODES"}
 		if o.all {
 			header = append(header, "OWNER")

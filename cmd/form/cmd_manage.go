@@ -130,7 +130,7 @@ the addresses that the DNS names must point to.`,
 				if len(i.Public) == 0 {
 					a.p.Note("%s", explainNoURLs(i))
 				}
-				return a.p.Answer(i.Public, func(w io.Writer) {
+				return a.p.PrintResult(i.Public, func(w io.Writer) {
 					for _, u := range i.Public {
 						fmt.Fprintln(w, u.URL)
 					}

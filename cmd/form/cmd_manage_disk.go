@@ -41,7 +41,7 @@ restores that pack too.`,
 					return err
 				}
 				a.noteSilentNodes(disks)
-				return a.p.Answer(append([]nodeDisk{}, disks.disks...), func(w io.Writer) { a.writeDisks(w, disks.disks) })
+				return a.p.PrintResult(append([]nodeDisk{}, disks.disks...), func(w io.Writer) { a.writeDisks(w, disks.disks) })
 			})
 		},
 	}
@@ -62,9 +62,9 @@ func (a *app) writeDisks(w io.Writer, disks []nodeDisk) {
 	for _, d := range disks {
 		used := ""
 		if d.Used > 0 {
-			used = cli.Bytes(d.Used)
+			used = cli.FormatBytes(d.Used)
 		}
-		rows = append(rows, []string{d.Name, strconv.Itoa(d.Slot), d.State, cli.Bytes(d.Bytes), used, shortCID(d.Pack), a.nodeName(d.Node), formatTime(d.Since), formatTime(d.Until), d.Reason})
+		rows = append(rows, []string{d.Name, strconv.Itoa(d.Slot), d.State, cli.FormatBytes(d.Bytes), used, shortCID(d.Pack), a.nodeName(d.Node), formatTime(d.Since), formatTime(d.Until), d.Reason})
 	}
 	cli.Table(w, []string{"DISK", "REPLICA", "STATE", "SIZE", "USED", "PACK", "NODE", "SINCE", "UNTIL", "REASON"}, rows)
 }

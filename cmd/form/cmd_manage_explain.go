@@ -32,7 +32,7 @@ machine, INSTANCE may also name another owner's instance, unless one of yours ha
 					api.Explain
 					Lately []history.PastEvent `json:"lately"`
 				}{x, a.recentEvents(cmd.Context(), c, api.HistoryOptions{Instance: i.ID})}
-				return a.p.Answer(answer, func(w io.Writer) {
+				return a.p.PrintResult(answer, func(w io.Writer) {
 					a.writeExplain(w, x)
 					writeRecentEvents(w, answer.Lately)
 				})
@@ -64,9 +64,9 @@ func (a *app) writeExplain(w io.Writer, x api.Explain) {
 	nodes("nodes that may not", x.Excluded)
 	b := x.Budget
 	fmt.Fprintf(w, "\nthis node, last minute: %d of %d takeovers, %s of %s takeover downloads\n",
-		b.Takeovers, b.Slots, cli.Bytes(uint64(b.RepairBytes)), cli.Bytes(uint64(b.Bytes)))
+		b.Takeovers, b.MaxTakeovers, cli.FormatBytes(uint64(b.RepairBytes)), cli.FormatBytes(uint64(b.MaxRepairBytes)))
 	if b.Window >= 0 {
-		fmt.Fprintf(w, "this node, last %v: %d of %d moves\n", time.Duration(b.Window)*time.Second, b.Moves, b.MovesMost)
+		fmt.Fprintf(w, "this node, last %v: %d of %d moves\n", time.Duration(b.Window)*time.Second, b.Moves, b.MaxMoves)
 	}
 }
 

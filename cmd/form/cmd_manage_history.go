@@ -75,7 +75,7 @@ func (a *app) runHistory(ctx context.Context, c *swarm.Conn, s *store.Store, i a
 		}
 		rows = append(rows, []string{st.Pack, state, st.Name, st.Message})
 	}
-	err = a.p.Answer(steps, func(w io.Writer) { cli.Table(w, []string{"PACK", "STATE", "NAME", "MESSAGE"}, rows) })
+	err = a.p.PrintResult(steps, func(w io.Writer) { cli.Table(w, []string{"PACK", "STATE", "NAME", "MESSAGE"}, rows) })
 	for n, d := range formerReleases(ctx, s, disks.disks, i.Pack) {
 		a.p.Note("to go back to %s, which ran until %s: form manage rollback %s %d", shortCID(d.Pack), formatTime(d.Since), i.Name, n+1)
 	}

@@ -29,7 +29,7 @@ func newManageInspectCommand(a *app) *cobra.Command {
 				if err != nil {
 					return err
 				}
-				return a.p.Answer(all, func(w io.Writer) {
+				return a.p.PrintResult(all, func(w io.Writer) {
 					a.writeInstance(w, i)
 					a.writeSetAsideDisks(w, all)
 				})
@@ -43,7 +43,7 @@ func (a *app) writeInstance(w io.Writer, i api.Instance) {
 		if n == 0 {
 			return ""
 		}
-		return cli.Bytes(n)
+		return cli.FormatBytes(n)
 	}
 	vcpu := ""
 	if i.Spec.VCPU > 0 {

@@ -21,10 +21,10 @@ func TestManageExplain(t *testing.T) {
 		Eligible: []api.ExplainNode{{Node: a, Live: "alive", Weight: 64}, {Node: b, Live: "alive", Domain: "attic", Weight: 128}},
 		Excluded: []api.ExplainNode{{Node: c, Live: "dead", Weight: 64, Reason: "does not answer"}},
 		Slots: []api.ExplainSlot{{
-			Slot: 0, Keeper: &a, Rank: []stmt.Key{b, a}, Due: &due, Claims: []api.Replica{},
+			Slot: 0, Holder: &a, Rank: []stmt.Key{b, a}, Due: &due, Claims: []api.Replica{},
 			Why: []string{"A has claimed it, generation 2", "the ranking prefers B: it moves there in 4m0s"},
 		}},
-		Budget: api.ExplainBudget{Takeovers: 3, Slots: 12, RepairBytes: 512 << 20, Bytes: 2 << 30, Moves: 1, MovesMost: 4, Window: 300},
+		Budget: api.ExplainBudget{Takeovers: 3, MaxTakeovers: 12, RepairBytes: 512 << 20, MaxRepairBytes: 2 << 30, Moves: 1, MaxMoves: 4, Window: 300},
 	}
 	h.daemon.explained, h.daemon.word, h.daemon.reason = x, api.StatusPending, "0 of 1 replicas ready"
 	code, out, talk := h.form("manage", "explain", "web")

@@ -34,7 +34,7 @@ ticket expires. Removed keys are listed too.`,
 				if err != nil {
 					return err
 				}
-				return a.p.Answer(list, func(w io.Writer) { a.writeMembers(w, list) })
+				return a.p.PrintResult(list, func(w io.Writer) { a.writeMembers(w, list) })
 			})
 		},
 	}
@@ -49,7 +49,7 @@ func (a *app) removalNotice(ctx context.Context, c *swarm.Conn, owner stmt.Key) 
 		return ""
 	}
 	if !slices.ContainsFunc(list, func(m api.Member) bool {
-		return m.Key == owner && (m.Removed || m.Returns) && !slices.Contains(m.Roles, string(stmt.RoleOwner))
+		return m.Key == owner && (m.Removed || m.CanReturn) && !slices.Contains(m.Roles, string(stmt.RoleOwner))
 	}) {
 		return ""
 	}
@@ -60,8 +60,8 @@ func (a *app) writeMembers(w io.Writer, list []api.Member) {
 	var rows [][]string
 	for _, m := range list {
 		rows = append(rows, []string{
-			m.Key.String(), a.memberNodeName(m), rolesText(m), admittedText(m.Admissions), usageText(m.Uses.Instances, m.Quota.Instances), usageText(m.Uses.Replicas, m.Quota.Replicas),
-			usageText(m.Uses.CPUs, m.Quota.CPUs), byteUsageText(m.Uses.Memory, m.Quota.Memory), byteUsageText(m.Uses.Disk, m.Quota.Disk),
+			m.Key.String(), a.memberNodeName(m), rolesText(m), admittedText(m.Admissions), usageText(m.Usage.Instances, m.Quota.Instances), usageText(m.Usage.Replicas, m.Quota.Replicas),
+			usageText(m.Usage.CPUs, m.Quota.CPUs), byteUsageText(m.Usage.Memory, m.Quota.Memory), byteUsageText(m.Usage.Disk, m.Quota.Disk),
 		})
 	}
 	cli.Table(w, []string{"MEMBER", "MACHINE", "ROLES", "ADMITTED BY", "INSTANCES", "REPLICAS", "CPUS", "MEMORY", "DISK"}, rows)
@@ -114,9 +114,9 @@ func usageText(n, bound int) string {
 
 func byteUsageText(n, bound uint64) string {
 	if bound == 0 {
-		return cli.Bytes(n)
+		return cli.FormatBytes(n)
 	}
-	return cli.Bytes(n) + "/" + cli.Bytes(bound)
+	return cli.FormatBytes(n) + "/" + cli.FormatBytes(bound)
 }
 
 // findMember returns the member with this peer ID, end of a peer ID, or node name.
@@ -289,7 +289,7 @@ its local socket.`,
 				case !slices.Contains(m.Roles, string(stmt.RoleOwner)):
 					return cli.Errorf(api.ExitUsage, "%s is not an owner", m.Key).Hint("to admit it: form member add %s", m.Key)
 				}
-				if over := exceededLimits(m.Uses, r.Quota); len(over) > 0 {
+				if over := exceededLimits(m.Usage, r.Quota); len(over) > 0 {
 					a.p.Warn("this owner has %s; replicas over the limit will stop", strings.Join(over, ", "))
 					if ok, err := a.confirm(cmd.Context(), "Lower the limits, and stop the replicas over them?", "Lower", "Keep", yes); err != nil || !ok {
 						return err
@@ -313,7 +313,7 @@ func exceededLimits(uses, most api.Quota) (over []string) {
 	}{
 		{"instances", uint64(uses.Instances), uint64(most.Instances), nil}, {"replicas", uint64(uses.Replicas), uint64(most.Replicas), nil},
 		{"virtual CPUs", uint64(uses.CPUs), uint64(most.CPUs), nil},
-		{"of memory", uses.Memory, most.Memory, cli.Bytes}, {"of disk", uses.Disk, most.Disk, cli.Bytes},
+		{"of memory", uses.Memory, most.Memory, cli.FormatBytes}, {"of disk", uses.Disk, most.Disk, cli.FormatBytes},
 	} {
 		if x.may == 0 || x.uses <= x.may {
 			continue
@@ -331,7 +331,7 @@ func (a *app) admitMember(ctx context.Context, c *swarm.Conn, key stmt.Key, r ap
 	if err != nil {
 		return err
 	}
-	return a.p.Answer(m, func(w io.Writer) { a.writeMembers(w, []api.Member{m}) })
+	return a.p.PrintResult(m, func(w io.Writer) { a.writeMembers(w, []api.Member{m}) })
 }
 
 func newMemberRmCommand(a *app) *cobra.Command {
@@ -368,7 +368,7 @@ func (a *app) runMemberRm(ctx context.Context, c *swarm.Conn, name string, o for
 	}
 	if len(m.Roles) == 0 {
 		a.p.Note("%s is already removed", m.Key)
-		return a.p.Answer(m, func(w io.Writer) { fmt.Fprintln(w, m.Key) })
+		return a.p.PrintResult(m, func(w io.Writer) { fmt.Fprintln(w, m.Key) })
 	}
 	list, err := c.API().Instances(ctx, &m.Key)
 	if err != nil {
@@ -396,7 +396,7 @@ func (a *app) runMemberRm(ctx context.Context, c *swarm.Conn, name string, o for
 	if err := a.noteTickets(ctx, c, m); err != nil {
 		return err
 	}
-	return a.p.Answer(done, func(w io.Writer) { fmt.Fprintln(w, done.Key) })
+	return a.p.PrintResult(done, func(w io.Writer) { fmt.Fprintln(w, done.Key) })
 }
 
 // quotaArgs returns the flags that set these limits, each after a space.

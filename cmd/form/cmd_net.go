@@ -47,7 +47,7 @@ func newNetStatusCommand(a *app) *cobra.Command {
 				Peers   int         `json:"peers"`
 				Formnet api.Mesh    `json:"formnet"`
 			}{self.Network, self.Node.Key, self.HasRoot, self.Node.Addrs, len(peers), mesh}
-			return a.p.Answer(v, func(w io.Writer) {
+			return a.p.PrintResult(v, func(w io.Writer) {
 				root := self.Network.Root.String()
 				if self.Network.Open {
 					root = "none: anyone may join"
@@ -86,7 +86,7 @@ func writeMesh(w io.Writer, m api.Mesh) {
 			name = p.Node.String()
 		}
 		rows = append(rows, []string{name, p.Address6, p.Address, p.Path, p.Endpoint, latencyText(p.Latency), formatTime(p.Handshake),
-			cli.Bytes(uint64(p.Received)), cli.Bytes(uint64(p.Sent))})
+			cli.FormatBytes(uint64(p.Received)), cli.FormatBytes(uint64(p.Sent))})
 	}
 	if len(rows) > 0 {
 		fmt.Fprintln(w)

@@ -34,12 +34,12 @@ func newNetAgentStatusCommand(a *app) *cobra.Command {
 	return &cobra.Command{
 		Use: "status", Short: "show the agent and its peers", Args: noArgs(),
 		RunE: func(cmd *cobra.Command, _ []string) error {
-			return a.withAgent(cmd.Context(), func(p agent.Place) error {
+			return a.withAgent(cmd.Context(), func(p agent.Location) error {
 				s, err := agent.StatusOf(cmd.Context(), p.Socket())
 				if err != nil {
 					return err
 				}
-				return a.p.Answer(s, func(w io.Writer) { writeAgentStatus(w, s) })
+				return a.p.PrintResult(s, func(w io.Writer) { writeAgentStatus(w, s) })
 			})
 		},
 	}
@@ -57,7 +57,7 @@ func writeAgentStatus(w io.Writer, s agent.Status) {
 		if p.Instance == "" {
 			name = "node " + p.Node.String()
 		}
-		rows = append(rows, []string{name, p.Address6, p.Address, formatTime(p.Handshake), cli.Bytes(uint64(p.Received)), cli.Bytes(uint64(p.Sent))})
+		rows = append(rows, []string{name, p.Address6, p.Address, formatTime(p.Handshake), cli.FormatBytes(uint64(p.Received)), cli.FormatBytes(uint64(p.Sent))})
 	}
 	cli.Table(w, []string{"PEER", "ADDRESS", "IPV4", "HANDSHAKE", "RECEIVED", "SENT"}, rows)
 }
@@ -66,28 +66,28 @@ func newNetAgentStopCommand(a *app) *cobra.Command {
 	return &cobra.Command{
 		Use: "stop", Short: "stop the agent and close its connections", Args: noArgs(),
 		RunE: func(cmd *cobra.Command, _ []string) error {
-			return a.withAgent(cmd.Context(), func(p agent.Place) error {
+			return a.withAgent(cmd.Context(), func(p agent.Location) error {
 				if err := agent.Stop(cmd.Context(), p.Socket()); err != nil {
 					return err
 				}
 				v := struct {
 					Stopped bool `json:"stopped"`
 				}{true}
-				return a.p.Answer(v, func(w io.Writer) { fmt.Fprintln(w, "the agent has stopped") })
+				return a.p.PrintResult(v, func(w io.Writer) { fmt.Fprintln(w, "the agent has stopped") })
 			})
 		},
 	}
 }
 
 // withAgent calls f with the running mesh agent of this machine's device. It never starts one.
-func (a *app) withAgent(ctx context.Context, f func(agent.Place) error) error {
+func (a *app) withAgent(ctx context.Context, f func(agent.Location) error) error {
 	none := cli.Errorf(api.ExitNotFound, "no agent is running on this machine").Hint("form ssh, form proxy and form forward start one when they need it")
 	return a.withSwarm(ctx, func(c *swarm.Conn) error {
 		id, err := a.deviceIdentity(ctx, c)
 		if err != nil {
 			return err
 		}
-		p, err := agent.PlaceOf(id, a.getenv)
+		p, err := agent.DefaultLocation(id, a.getenv)
 		if err != nil {
 			return err
 		}
@@ -124,9 +124,9 @@ func newNetAgentRunCommand(a *app) *cobra.Command {
 		Use: "run", Short: "run the mesh agent", Hidden: true, Args: noArgs(),
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			reported := false
-			err := a.runAgent(cmd.Context(), func() error { reported = true; return agent.Ready(a.stdout, nil) })
+			err := a.runAgent(cmd.Context(), func() error { reported = true; return agent.ReportReady(a.stdout, nil) })
 			if !reported {
-				err = errors.Join(err, agent.Ready(a.stdout, err))
+				err = errors.Join(err, agent.ReportReady(a.stdout, err))
 			}
 			return err
 		},
@@ -136,7 +136,7 @@ func newNetAgentRunCommand(a *app) *cobra.Command {
 // runAgent reads an agentLaunch from standard input, and runs the agent until it is idle.
 func (a *app) runAgent(ctx context.Context, ready func() error) error {
 	var l agentLaunch
-	if err := agent.Launched(a.stdin, &l); err != nil {
+	if err := agent.ReadLaunch(a.stdin, &l); err != nil {
 		return err
 	}
 	log := slog.New(slog.NewTextHandler(a.stderr, nil))
@@ -144,7 +144,7 @@ func (a *app) runAgent(ctx context.Context, ready func() error) error {
 	if err != nil {
 		return err
 	}
-	place, err := agent.PlaceOf(cfg.Identity, a.getenv)
+	place, err := agent.DefaultLocation(cfg.Identity, a.getenv)
 	if err != nil {
 		return err
 	}
@@ -168,7 +168,7 @@ func (a *app) agentIdleTimeout() time.Duration {
 	if d, err := time.ParseDuration(a.getenv("FORM_AGENT_IDLE")); err == nil && d > 0 {
 		return d
 	}
-	return agent.IdleAfter
+	return agent.IdleTimeout
 }
 
 func (l agentLaunch) agentConfig(log *slog.Logger) (cfg agent.Config, way *swarm.Device, err error) {

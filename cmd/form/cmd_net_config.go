@@ -160,7 +160,7 @@ func (a *app) issueMeshKey(ctx context.Context, c *swarm.Conn, au *crdt.Author, 
 		a.p.Warn("--dns %s has no effect: you operate no node with an interface on the mesh, so there is no DNS server", dns)
 	}
 	a.p.Note("this configuration contains the only copy of the private key; to revoke it: form key device rm %s", d.Key)
-	return a.p.Answer(v, func(w io.Writer) { fmt.Fprint(w, v) })
+	return a.p.PrintResult(v, func(w io.Writer) { fmt.Fprint(w, v) })
 }
 
 func (a *app) runNetPeers(ctx context.Context, c *swarm.Conn, au *crdt.Author, device string) error {
@@ -172,7 +172,7 @@ func (a *app) runNetPeers(ctx context.Context, c *swarm.Conn, au *crdt.Author, d
 	if err != nil {
 		return err
 	}
-	return a.p.Answer(v, func(w io.Writer) { fmt.Fprint(w, v.peerSections()) })
+	return a.p.PrintResult(v, func(w io.Writer) { fmt.Fprint(w, v.peerSections()) })
 }
 
 // findDevice returns the owner's device with this name or key.
@@ -188,7 +188,7 @@ func findDevice(au *crdt.Author, device string) (crdt.Device, error) {
 // buildWGConfig returns a registered device's configuration, without the private key. It verifies
 // the peers' identities locally, but takes their endpoints from the nodes unverified.
 func (a *app) buildWGConfig(ctx context.Context, c *swarm.Conn, owner stmt.Key, d crdt.Device) (wgConfig, error) {
-	network, settings, err := c.Settled(ctx)
+	network, settings, err := c.NetworkSettings(ctx)
 	if err != nil {
 		return wgConfig{}, err
 	}
@@ -196,12 +196,12 @@ func (a *app) buildWGConfig(ctx context.Context, c *swarm.Conn, owner stmt.Key, 
 	if err != nil {
 		return wgConfig{}, err
 	}
-	t, err := swarm.Testimony(ctx, c.API(), owner)
+	t, err := swarm.FetchReport(ctx, c.API(), owner)
 	if err != nil {
 		return wgConfig{}, err
 	}
 	id := agent.Identity{Network: network, Settings: settings, Owner: owner, Device: d.Key}
-	known, err := agent.Judge(id, wg.Key(d.MeshKey), space, t)
+	known, err := agent.Verify(id, wg.Key(d.MeshKey), space, t)
 	if err != nil {
 		return wgConfig{}, err
 	}

@@ -30,7 +30,7 @@ were revoked. Each ticket is identified by the key of its invite.`,
 				if err != nil {
 					return err
 				}
-				return a.p.Answer(list, func(w io.Writer) {
+				return a.p.PrintResult(list, func(w io.Writer) {
 					var rows [][]string
 					for _, i := range list {
 						state := ""
@@ -89,7 +89,7 @@ func (a *app) runInviteRm(ctx context.Context, c *swarm.Conn, name string, membe
 	if !members && len(inv.Members) > 0 {
 		a.p.Note("%s joined with it and will stay; to remove them too: form net invite rm --members %s", countText(len(inv.Members), "member"), inv.Invite)
 	}
-	return a.p.Answer(done, func(w io.Writer) { fmt.Fprintln(w, done.Invite) })
+	return a.p.PrintResult(done, func(w io.Writer) { fmt.Fprintln(w, done.Invite) })
 }
 
 // findInvite resolves name, which is a ticket, an invite's key or the end of that key. The node
@@ -213,7 +213,7 @@ func (a *app) runInvite(ctx context.Context, o inviteOptions) (err error) {
 	if slices.Contains(o.roles, string(stmt.RoleOwner)) && !slices.Contains(o.roles, string(stmt.RoleNode)) {
 		a.warnNoHost(ctx, c)
 	}
-	return a.p.Answer(inv, func(w io.Writer) { fmt.Fprintln(w, inv.Ticket) })
+	return a.p.PrintResult(inv, func(w io.Writer) { fmt.Fprintln(w, inv.Ticket) })
 }
 
 // byteSize is a flag for a size, written as a whole number and a unit.
@@ -223,7 +223,7 @@ func (b *byteSize) String() string {
 	if *b == 0 {
 		return ""
 	}
-	return cli.Bytes(uint64(*b))
+	return cli.FormatBytes(uint64(*b))
 }
 
 func (b *byteSize) Type() string { return "SIZE" }

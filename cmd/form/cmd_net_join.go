@@ -111,7 +111,7 @@ func (a *app) runNetLeave(ctx context.Context, c *swarm.Conn) error {
 	if os.Geteuid() != 0 {
 		return a.needsRootError("leave")
 	}
-	place, err := agent.PlaceIn(joinDir, d.identity())
+	place, err := agent.LocationIn(joinDir, d.identity())
 	if err != nil {
 		return err
 	}
@@ -120,7 +120,7 @@ func (a *app) runNetLeave(ctx context.Context, c *swarm.Conn) error {
 	if err != nil && !dead {
 		return err
 	}
-	if err := errors.Join(place.Gone(ctx), restoreResolver(ctx, place.File("dns"))); err != nil {
+	if err := errors.Join(place.WaitForExit(ctx), restoreResolver(ctx, place.File("dns"))); err != nil {
 		return err
 	}
 	if dead {
@@ -129,7 +129,7 @@ func (a *app) runNetLeave(ctx context.Context, c *swarm.Conn) error {
 	v := struct {
 		Left bool `json:"left"`
 	}{true}
-	return a.p.Answer(v, func(w io.Writer) { fmt.Fprintln(w, "left") })
+	return a.p.PrintResult(v, func(w io.Writer) { fmt.Fprintln(w, "left") })
 }
 
 // loadInterfaceDevice returns the device of this machine's interface. If there is none, the error
@@ -138,7 +138,7 @@ func (a *app) loadInterfaceDevice(ctx context.Context, c *swarm.Conn) (d ownDevi
 	if d.owner, err = a.ownerKey(); err != nil {
 		return d, err
 	}
-	if d.network, d.Settings, err = c.Settled(ctx); err != nil {
+	if d.network, d.Settings, err = c.NetworkSettings(ctx); err != nil {
 		return d, err
 	}
 	if d.key, err = kit.LoadDevice(a.kitDir().Interface()); err != nil {
@@ -200,7 +200,7 @@ func (a *app) runNetJoin(ctx context.Context, o joinOptions) error {
 	if err != nil {
 		return err
 	}
-	place, err := agent.PlaceIn(joinDir, cfg.Identity)
+	place, err := agent.LocationIn(joinDir, cfg.Identity)
 	if err != nil {
 		return errors.Join(err, device.Close())
 	}
@@ -217,13 +217,13 @@ func newNetJoinedCommand(a *app) *cobra.Command {
 		Use: "joined", Short: "run the background process of form net join --detach", Hidden: true, Args: noArgs(),
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			var l agentLaunch
-			if err := agent.Launched(a.stdin, &l); err != nil {
+			if err := agent.ReadLaunch(a.stdin, &l); err != nil {
 				return err
 			}
 			reported := false
-			err := a.runInterface(cmd.Context(), l, o, func(joinAnswer) error { reported = true; return agent.Ready(a.stdout, nil) })
+			err := a.runInterface(cmd.Context(), l, o, func(joinAnswer) error { reported = true; return agent.ReportReady(a.stdout, nil) })
 			if !reported {
-				err = errors.Join(err, agent.Ready(a.stdout, err))
+				err = errors.Join(err, agent.ReportReady(a.stdout, err))
 			}
 			return err
 		},
@@ -239,7 +239,7 @@ type joinAnswer struct {
 }
 
 func (a *app) answerJoined(j joinAnswer) error {
-	return a.p.Answer(j, func(w io.Writer) { fmt.Fprintf(w, "joined: interface %s, address %s\n", j.Interface, j.Address) })
+	return a.p.PrintResult(j, func(w io.Writer) { fmt.Fprintf(w, "joined: interface %s, address %s\n", j.Interface, j.Address) })
 }
 
 // joinLaunch returns the configuration for the interface. The interface has its own device, because
@@ -278,7 +278,7 @@ func (a *app) joinLaunch(ctx context.Context) (l agentLaunch, err error) {
 func (a *app) ensureInterfaceDevice(ctx context.Context, c *swarm.Conn) (ownDevice, error) {
 	d, err := a.loadInterfaceDevice(ctx, c)
 	if errors.Is(err, fs.ErrNotExist) {
-		d.key, _, err = kit.MakeDevice(a.kitDir().Interface())
+		d.key, _, err = kit.LoadOrCreateDevice(a.kitDir().Interface())
 		if err == nil {
 			d.mesh, err = kit.MeshKey(d.key)
 		}

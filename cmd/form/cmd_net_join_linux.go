@@ -40,7 +40,7 @@ func (a *app) runInterface(ctx context.Context, l agentLaunch, o joinOptions, re
 	if err != nil {
 		return err
 	}
-	place, err := agent.PlaceIn(joinDir, cfg.Identity)
+	place, err := agent.LocationIn(joinDir, cfg.Identity)
 	if err != nil {
 		return err
 	}
@@ -85,12 +85,12 @@ func (o joinOptions) openTUN(own []netip.Addr) (tun.Device, error) {
 	if err != nil {
 		return nil, err
 	}
-	only := &embedded.Only{Device: d}
+	only := &embedded.DestinationFilter{Device: d}
 	only.Set(own)
 	if o.incoming {
 		return only, nil
 	}
-	return embedded.NewAnswers(only, agent.Boottime), nil
+	return embedded.NewReplyFilter(only, agent.Boottime), nil
 }
 
 func (n *meshInterface) bringUp(ctx context.Context, l agentLaunch, resolver bool, g *errgroup.Group) (err error) {
@@ -157,7 +157,7 @@ func (n *meshInterface) followPeers(ctx context.Context) error {
 		select {
 		case <-ctx.Done():
 			return nil
-		case <-n.mesh.News():
+		case <-n.mesh.PeersChanged():
 		}
 		if err := n.applyRoutes(); err != nil {
 			n.log.Warn("cannot update the mesh routes", "err", err)

@@ -90,7 +90,7 @@ func TestMeshIsShown(t *testing.T) {
 
 func TestNetStatus(t *testing.T) {
 	h := newHome(t)
-	h.daemon.mesh = api.Mesh{Interface: "form7", Address6: "fd00::9", Peers: []api.MeshPeer{}, Hosts: []api.MeshHost{}, InTheWay: []string{}}
+	h.daemon.mesh = api.Mesh{Interface: "form7", Address6: "fd00::9", Peers: []api.MeshPeer{}, Hosts: []api.MeshHost{}, Overlaps: []string{}}
 	for _, tt := range []struct {
 		args []string
 		want string

@@ -37,7 +37,7 @@ apart. MEMORY and DISK show how much of a node's offer is free.`,
 				if err != nil {
 					return err
 				}
-				return a.p.Answer(orEmpty(nodes), func(w io.Writer) { a.writeNodes(w, nodes, wide) })
+				return a.p.PrintResult(orEmpty(nodes), func(w io.Writer) { a.writeNodes(w, nodes, wide) })
 			})
 		},
 	}
@@ -66,9 +66,9 @@ func (a *app) writeNodes(w io.Writer, nodes []api.Node, wide bool) {
 // freeOf returns "free of total". Older nodes report only the total.
 func freeOf(free *uint64, total uint64) string {
 	if free == nil {
-		return cli.Bytes(total)
+		return cli.FormatBytes(total)
 	}
-	return cli.Bytes(*free) + " of " + cli.Bytes(total)
+	return cli.FormatBytes(*free) + " of " + cli.FormatBytes(total)
 }
 
 func hostAddrs(addrs []string) []string {
@@ -114,7 +114,7 @@ func nodeLabels(m map[string]string) string {
 	maps.DeleteFunc(own, func(k, _ string) bool { return strings.HasPrefix(k, "formd.") })
 	text := labelText(own)
 	if label, says := m[plan.AcceptLabel]; says {
-		text = strings.TrimSpace("accept=" + api.AcceptText(label) + " " + text)
+		text = strings.TrimSpace("accept=" + api.DescribeAcceptLabel(label) + " " + text)
 	}
 	return text
 }
@@ -141,7 +141,7 @@ func newNodeStatusCommand(a *app) *cobra.Command {
 							Node   api.Node            `json:"node"`
 							Lately []history.PastEvent `json:"lately"`
 						}{n, a.recentEvents(cmd.Context(), c, api.HistoryOptions{Node: n.Key})}
-						return a.p.Answer(v, func(w io.Writer) {
+						return a.p.PrintResult(v, func(w io.Writer) {
 							writeNode(w, n)
 							writeRecentEvents(w, v.Lately)
 						})
@@ -151,7 +151,7 @@ func newNodeStatusCommand(a *app) *cobra.Command {
 					api.Self
 					Lately []history.PastEvent `json:"lately"`
 				}{self, a.recentEvents(cmd.Context(), c, api.HistoryOptions{Node: self.Node.Key})}
-				return a.p.Answer(v, func(w io.Writer) {
+				return a.p.PrintResult(v, func(w io.Writer) {
 					defer func() { writeRecentEvents(w, v.Lately) }()
 					writeNode(w, self.Node,
 						[2]string{"network", self.Network.Name + " (" + self.Network.Short + ")"},

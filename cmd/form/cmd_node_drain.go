@@ -62,7 +62,7 @@ func (a *app) runDrain(ctx context.Context, c *swarm.Conn, on, wait bool) error 
 		return err
 	}
 	v.Left = len(left)
-	return a.p.Answer(v, func(w io.Writer) {
+	return a.p.PrintResult(v, func(w io.Writer) {
 		switch {
 		case !on:
 			fmt.Fprintln(w, "not draining")
@@ -154,7 +154,7 @@ func (a *app) waitDrained(ctx context.Context, c *swarm.Conn, node stmt.Key) err
 		if line != printed && len(left) > 0 {
 			printed = line
 			task.Title(line)
-			if !a.p.Terminal() {
+			if !a.p.HasTerminal() {
 				a.p.Note("%s", line)
 			}
 		}

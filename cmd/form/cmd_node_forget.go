@@ -75,13 +75,13 @@ func (a *app) runForget(ctx context.Context, c *swarm.Conn, name string, o forge
 		return err
 	}
 	done, err := c.API().Forget(ctx, n.Key, api.ForgetRequest{DropBases: o.dropBases})
-	if api.ExitOf(err) == api.ExitNotAllowed && len(n.Operators) > 0 {
+	if api.ExitCode(err) == api.ExitNotAllowed && len(n.Operators) > 0 {
 		done, err = a.forgetAsOperator(ctx, c, n, bases)
 	}
 	if err != nil {
 		return err
 	}
-	return a.p.Answer(done, func(w io.Writer) { fmt.Fprintln(w, done.Node) })
+	return a.p.PrintResult(done, func(w io.Writer) { fmt.Fprintln(w, done.Node) })
 }
 
 // forgetAsOperator revokes a node with its operator's key. The names in bases stay published.
@@ -94,7 +94,7 @@ func (a *app) forgetAsOperator(ctx context.Context, c *swarm.Conn, n api.Node, b
 	if err != nil {
 		return api.Forgotten{}, err
 	}
-	keys, err := stmt.OperatorsOf(n.Operated, network, n.Key)
+	keys, err := stmt.OperatorsOf(n.OperatorsStatement, network, n.Key)
 	if err != nil {
 		return api.Forgotten{}, fmt.Errorf("operators of %s: %w", n.Key, err)
 	}
@@ -102,7 +102,7 @@ func (a *app) forgetAsOperator(ctx context.Context, c *swarm.Conn, n api.Node, b
 		return api.Forgotten{}, cli.Errorf(api.ExitNotAllowed, "your key is not an operator of %s", a.nodeName(n.Key)).
 			Hint("to see its operators: form node status %s", n.Key).Hint("or run this command on the node that founded the network; if that node is lost, restore its root.key: docs/operators/maintenance.md")
 	}
-	raw, err := stmt.SignMember(key, network, stmt.MemberBody{Key: n.Key, Role: stmt.RoleNode, Revoked: true, Bases: bases}, n.Operated, 0, 0)
+	raw, err := stmt.SignMember(key, network, stmt.MemberBody{Key: n.Key, Role: stmt.RoleNode, Revoked: true, Bases: bases}, n.OperatorsStatement, 0, 0)
 	if err != nil {
 		return api.Forgotten{}, err
 	}

@@ -56,7 +56,7 @@ type nodeOperator struct {
 }
 
 func (a *app) answerOperator(v nodeOperator) error {
-	return a.p.Answer(v, func(w io.Writer) {
+	return a.p.PrintResult(v, func(w io.Writer) {
 		fmt.Fprintf(w, "%s: operator %s, signed by the %s\n", v.Node, operatorText(v.Operator), v.By)
 	})
 }

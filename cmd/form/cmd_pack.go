@@ -122,7 +122,7 @@ func (a *app) listStore(ctx context.Context, s *store.Store, kind string) error 
 		}
 		out = append(out, st)
 	}
-	return a.p.Answer(out, func(w io.Writer) {
+	return a.p.PrintResult(out, func(w io.Writer) {
 		header := []string{"NAME", "CID", "SIZE", "STATE", "AGE"}
 		if slices.ContainsFunc(out, func(st storeRow) bool { return st.Image != "" }) {
 			header = append(header, "IMAGE")
@@ -138,7 +138,7 @@ func (a *app) listStore(ctx context.Context, s *store.Store, kind string) error 
 				name = strings.Join(st.Names, " ")
 			}
 			image, _, _ := strings.Cut(st.Image, "@")
-			rows = append(rows, []string{name, st.CID, cli.Bytes(uint64(st.Size)), state, st.age, image}[:len(header)])
+			rows = append(rows, []string{name, st.CID, cli.FormatBytes(uint64(st.Size)), state, st.age, image}[:len(header)])
 		}
 		cli.Table(w, header, rows)
 	})
@@ -190,7 +190,7 @@ func (a *app) runPackRm(ctx context.Context, s *store.Store, args []string, forc
 	if err := a.freeSpace(ctx, s); err != nil {
 		return err
 	}
-	return a.p.Answer(ids, func(w io.Writer) { fmt.Fprintln(w, strings.Join(ids, "\n")) })
+	return a.p.PrintResult(ids, func(w io.Writer) { fmt.Fprintln(w, strings.Join(ids, "\n")) })
 }
 
 func (a *app) freeSpace(ctx context.Context, s *store.Store) error {
@@ -202,7 +202,7 @@ func (a *app) freeSpace(ctx context.Context, s *store.Store) error {
 	if err != nil {
 		return err
 	}
-	a.p.Note("freed %s", cli.Bytes(uint64(freed)))
+	a.p.Note("freed %s", cli.FormatBytes(uint64(freed)))
 	return nil
 }
 
@@ -281,5 +281,5 @@ func (a *app) answerCID(id cid.Cid) error {
 	v := struct {
 		CID string `json:"cid"`
 	}{id.String()}
-	return a.p.Answer(v, func(w io.Writer) { fmt.Fprintln(w, id) })
+	return a.p.PrintResult(v, func(w io.Writer) { fmt.Fprintln(w, id) })
 }

@@ -64,7 +64,7 @@ func (a *app) runPackDiff(ctx context.Context, s *store.Store, from, to string) 
 	d := diffPacks(roots[0], roots[1])
 	d.From, d.To = ids[0].String(), ids[1].String()
 	d.Same = ids[0] == ids[1]
-	return a.p.Answer(d, func(w io.Writer) {
+	return a.p.PrintResult(d, func(w io.Writer) {
 		if d.Same {
 			fmt.Fprintln(w, "the same pack")
 		}
@@ -72,10 +72,10 @@ func (a *app) runPackDiff(ctx context.Context, s *store.Store, from, to string) 
 			fmt.Fprintf(w, "~ %s: %s -> %s\n", f.Field, f.From, f.To)
 		}
 		for _, l := range d.Removed {
-			fmt.Fprintf(w, "- layer %s (%s)\n", l.Root, cli.Bytes(uint64(l.Size)))
+			fmt.Fprintf(w, "- layer %s (%s)\n", l.Root, cli.FormatBytes(uint64(l.Size)))
 		}
 		for _, l := range d.Added {
-			fmt.Fprintf(w, "+ layer %s (%s)\n", l.Root, cli.Bytes(uint64(l.Size)))
+			fmt.Fprintf(w, "+ layer %s (%s)\n", l.Root, cli.FormatBytes(uint64(l.Size)))
 		}
 		fmt.Fprintf(w, "  %s shared\n", countText(d.Shared, "layer"))
 	})
@@ -120,7 +120,7 @@ func packFields(p *store.Root) [][2]string {
 	}
 	return append([][2]string{
 		{"name", p.Name}, {"description", p.Description}, {"base", p.Base.String()}, {"author", authorOf(p.Author)},
-		{"vcpu", fmt.Sprint(r.VCPU)}, {"memory", cli.Bytes(r.MemoryBytes)}, {"disk", cli.Bytes(r.DiskBytes)},
+		{"vcpu", fmt.Sprint(r.VCPU)}, {"memory", cli.FormatBytes(r.MemoryBytes)}, {"disk", cli.FormatBytes(r.DiskBytes)},
 		{"users", strings.Join(users, " ")}, {"env", fmt.Sprintf("%v", r.Env)}, {"workdir", r.Workdir},
 		{"entrypoint", quoteArgs(r.Entrypoint)}, {"expose", fmt.Sprintf("%v", r.Expose)}, {"health", health},
 		{"restart", r.Restart}, {"init", r.Init}, {"partition", r.Partition}, {"replicas", fmt.Sprint(r.Replicas)},

@@ -62,7 +62,7 @@ func (a *app) runExport(ctx context.Context, s *store.Store, arg string, o expor
 		return err
 	}
 	task.Done()
-	a.p.Note("%s: %s", o.out, cli.Bytes(uint64(size)))
+	a.p.Note("%s: %s", o.out, cli.FormatBytes(uint64(size)))
 	return a.answerCID(id)
 }
 

@@ -44,9 +44,9 @@ func (a *app) runPackInspect(ctx context.Context, s *store.Store, arg string) er
 func (a *app) answerRoot(id cid.Cid, base *store.Base, pack *store.Root) error {
 	if base != nil {
 		v := baseJSON{CID: id.String(), Base: base, Packages: orEmpty(base.Packages), Author: authorOf(base.Author)}
-		return a.p.Answer(v, func(w io.Writer) { writeBase(w, id, base) })
+		return a.p.PrintResult(v, func(w io.Writer) { writeBase(w, id, base) })
 	}
-	return a.p.Answer(newPackJSON(id, pack), func(w io.Writer) { writePack(w, id, pack) })
+	return a.p.PrintResult(newPackJSON(id, pack), func(w io.Writer) { writePack(w, id, pack) })
 }
 
 // redactPack returns a pack without its password hashes and salt. Anyone who can read the pack can
@@ -96,8 +96,8 @@ func writePack(w io.Writer, id cid.Cid, p *store.Root) {
 		{"cid", id.String()}, {"kind", "pack"}, {"name", p.Name},
 		{"description", p.Description}, {"author", authorOf(p.Author)},
 		{"base", p.Base.String()}, {"parent", parent}, {"message", p.Message},
-		{"vcpu", fmt.Sprint(r.VCPU)}, {"memory", cli.Bytes(r.MemoryBytes)},
-		{"disk", cli.Bytes(r.DiskBytes)}, {"replicas", replicas},
+		{"vcpu", fmt.Sprint(r.VCPU)}, {"memory", cli.FormatBytes(r.MemoryBytes)},
+		{"disk", cli.FormatBytes(r.DiskBytes)}, {"replicas", replicas},
 		{"users", strings.Join(users, " ")}, {"env", strings.Join(env, " ")},
 		{"workdir", r.Workdir}, {"entrypoint", quoteArgs(r.Entrypoint)},
 		{"expose", strings.Join(expose, " ")}, {"restart", r.Restart},
@@ -112,7 +112,7 @@ func writePack(w io.Writer, id cid.Cid, p *store.Root) {
 func writeEntries(w io.Writer, entries ...store.Entry) {
 	var rows [][]string
 	for _, e := range entries {
-		rows = append(rows, []string{e.Kind, e.Root.String(), cli.Bytes(uint64(e.Size)), e.Format})
+		rows = append(rows, []string{e.Kind, e.Root.String(), cli.FormatBytes(uint64(e.Size)), e.Format})
 	}
 	cli.Table(w, []string{"ENTRY", "ROOT", "SIZE", "FORMAT"}, rows)
 }

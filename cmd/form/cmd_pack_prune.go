@@ -90,7 +90,7 @@ func (a *app) runPrune(ctx context.Context, s *store.Store, o pruneOptions) erro
 			return err
 		}
 	}
-	return a.p.Answer(out, func(w io.Writer) {
+	return a.p.PrintResult(out, func(w io.Writer) {
 		for _, p := range out {
 			fmt.Fprintf(w, "%s  %s\n", p.CID, p.Name)
 		}

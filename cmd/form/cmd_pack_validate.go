@@ -94,7 +94,7 @@ func (a *app) runValidate(src packSource) error {
 	for _, w := range v.Warnings {
 		a.p.Raw(w.String())
 	}
-	err = a.p.Answer(v, func(w io.Writer) {
+	err = a.p.PrintResult(v, func(w io.Writer) {
 		if v.OK {
 			fmt.Fprintf(w, "%s: ok\n", file)
 		}

@@ -22,7 +22,7 @@ func newPeersCommand(a *app) *cobra.Command {
 				if err != nil {
 					return err
 				}
-				return a.p.Answer(orEmpty(peers), func(w io.Writer) {
+				return a.p.PrintResult(orEmpty(peers), func(w io.Writer) {
 					var rows [][]string
 					for _, p := range peers {
 						path := "relayed"

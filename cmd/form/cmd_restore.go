@@ -95,7 +95,7 @@ func (a *app) restoreFrom(ctx context.Context, in io.Reader, file string, o rest
 			return explainBackupError(file, err)
 		}
 		if o.check {
-			return a.p.Answer(m, func(w io.Writer) {
+			return a.p.PrintResult(m, func(w io.Writer) {
 				fmt.Fprintf(w, "%s is intact: %s, from %s\n", file, m.Name, m.Made.Local().Format(time.DateTime))
 			})
 		}
@@ -137,7 +137,7 @@ func addEnvFlag(c *cobra.Command, env *[]string) {
 }
 
 func explainBackupError(file string, err error) error {
-	if errors.Is(err, backup.ErrForeign) {
+	if errors.Is(err, backup.ErrWrongOwner) {
 		return cli.Errorf(api.ExitNotAllowed, "%s: %w", file, err).Hint("use the key that made the backup: restore it with form key import, or set FORM_CONFIG to its kit")
 	}
 	return cli.Errorf(api.ExitUsage, "%s: %w; nothing was changed", file, err).Hint("the file may be truncated; check its size, or use another backup")
@@ -228,7 +228,7 @@ func (a *app) shipWithoutVolumes(ctx context.Context, pack string, o shipOptions
 func allVMsUp(i api.Instance) bool {
 	up := map[int]bool{}
 	for _, r := range i.Replicas {
-		if r.Live != "dead" && (r.Ready || strings.Contains(r.Reason, guest.VolumesRestored)) { // older nodes start the app at once
+		if r.Live != "dead" && (r.Ready || strings.Contains(r.Reason, guest.ReasonRestoringVolumes)) { // older nodes start the app at once
 			up[r.Slot] = true
 		}
 	}
@@ -362,7 +362,7 @@ func (a *app) sendFiles(ctx context.Context, c *swarm.Conn, i api.Instance, h in
 		out.CloseWithError(err)
 		sent <- err
 	}()
-	err := a.runInGuest(ctx, c, i, h, guest.ExecRequest{Argv: guest.WriteVolumes()}, in, io.Discard)
+	err := a.runInGuest(ctx, c, i, h, guest.ExecRequest{Argv: guest.WriteVolumesCommand()}, in, io.Discard)
 	in.CloseWithError(errors.New("the guest has stopped reading"))
 	if e := <-sent; err == nil {
 		err = e // the backup is damaged
@@ -374,5 +374,5 @@ func (a *app) sendFiles(ctx context.Context, c *swarm.Conn, i api.Instance, h in
 	if err := a.requestCheckpoint(ctx, c, i, r, api.CheckpointRequest{Verb: api.CheckpointTake, Name: kept, Why: "what there was before a backup was restored"}); err != nil {
 		return err
 	}
-	return a.runInGuest(ctx, c, i, h, guest.ExecRequest{Argv: guest.AcceptVolumes()}, nil, io.Discard)
+	return a.runInGuest(ctx, c, i, h, guest.ExecRequest{Argv: guest.AcceptVolumesCommand()}, nil, io.Discard)
 }

@@ -47,7 +47,7 @@ func atEachCut(t *testing.T, command string, prepare, check func(*dataHome)) {
 // rerun repeats a command, after the node has forgotten a restore that no restart followed.
 func (h *dataHome) rerun(command string) {
 	for _, vm := range h.vms.List() {
-		must(h.t, h.vms.ReturnTo(vm.ID, ""))
+		must(h.t, h.vms.RequestRestore(vm.ID, ""))
 	}
 	h.succeeds(strings.Fields(command)...)
 }

@@ -30,7 +30,7 @@ func TestInterruptedRestoreResumes(t *testing.T) {
 	h.daemon.status = func(v *crdt.View, s crdt.Spec) (string, string) {
 		claim := crdt.Claim{Instance: s.ID, Owner: s.Owner, Phase: crdt.ClaimRunning, Ready: true, Generation: s.Generation, SpecGeneration: s.Generation, Pack: s.Pack}
 		if s.Env[guest.VolumesVariable] != "" {
-			claim.Ready, claim.Reason = false, guest.VolumesRestored
+			claim.Ready, claim.Reason = false, guest.ReasonRestoringVolumes
 		}
 		if err := h.daemon.SetClaims(ctx, []crdt.Claim{claim}); err != nil {
 			t.Error(err)

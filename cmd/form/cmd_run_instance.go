@@ -145,7 +145,7 @@ func (a *app) releaseTask(ctx context.Context, c *swarm.Conn, instance, task str
 		return nil
 	}
 	var raws [][]byte
-	if _, lives := findSpec(au, t.Source); lives && au.Deletions() >= taskDeletions && len(listIdleTasks(au, t.Source)) < maxIdleTasks {
+	if _, lives := findSpec(au, t.Source); lives && au.NumDeletions() >= taskDeletions && len(listIdleTasks(au, t.Source)) < maxIdleTasks {
 		raws, err = signIdleTask(au, instance)
 	} else {
 		raws, err = au.Delete(instance)
@@ -197,7 +197,7 @@ func isAbandoned(i api.Instance, age time.Duration) bool {
 	for _, r := range i.Replicas {
 		switch {
 		case r.Live == "dead" || r.Generation < i.Generation:
-		case strings.Contains(r.Reason, guest.TaskAbandoned):
+		case strings.Contains(r.Reason, guest.ReasonTaskAbandoned):
 			reported = true
 		case r.Ready || r.ReadyAt != nil && replicaRank(r) < notRunning:
 			return false

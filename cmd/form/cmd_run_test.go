@@ -201,7 +201,7 @@ func TestOnlyAbandonedTasksAreSwept(t *testing.T) {
 		h.addInstance(crdt.Spec{Name: name, Replicas: replicas, Phase: phase, Labels: map[string]string{plan.TasksLabel: plan.TasksRun},
 			Env: map[string]string{guest.TaskVariable: task.String(), "REASON": reason}})
 	}
-	leave("killed", h.web, guest.TaskAbandoned, 0, crdt.PhaseRunning, 1)
+	leave("killed", h.web, guest.ReasonTaskAbandoned, 0, crdt.PhaseRunning, 1)
 	leave("never-started", h.web, "", 2*time.Hour, crdt.PhaseStopped, 1)
 	leave("orphan", "deleted", "", 0, crdt.PhaseRunning, 0)
 	leave("long", h.web, "", 48*time.Hour, crdt.PhaseRunning, 1)

@@ -223,7 +223,7 @@ func (a *app) runSecretLs(ctx context.Context, c *swarm.Conn, i api.Instance) er
 	}
 	// These are the owner's own statements, so the view needs no root key to check membership.
 	list := api.SecretsOf(viewOf(network, stmt.Key{}, raws), i.ID)
-	return a.p.Answer(list, func(w io.Writer) {
+	return a.p.PrintResult(list, func(w io.Writer) {
 		var rows [][]string
 		for _, s := range list {
 			env := "no"

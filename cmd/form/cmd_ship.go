@@ -352,11 +352,11 @@ func (a *app) answerInstance(ctx context.Context, c *swarm.Conn, inst string) er
 	defer cancel()
 	if !a.p.JSON {
 		a.notePublicURLs(ctx, c, inst)
-		return a.p.Answer(nil, func(w io.Writer) { fmt.Fprintln(w, inst) })
+		return a.p.PrintResult(nil, func(w io.Writer) { fmt.Fprintln(w, inst) })
 	}
 	i, err := c.API().Instance(ctx, inst)
 	if err != nil {
 		return err
 	}
-	return a.p.Answer(i, func(io.Writer) {})
+	return a.p.PrintResult(i, func(io.Writer) {})
 }

@@ -136,9 +136,9 @@ func refuseSmallerDisk(old crdt.Spec, want uint64, disks diskSurvey) error {
 	}
 	inUse := ""
 	if used > 0 {
-		inUse = fmt.Sprintf(", %s of it in use", cli.Bytes(used))
+		inUse = fmt.Sprintf(", %s of it in use", cli.FormatBytes(used))
 	}
-	return cli.Errorf(api.ExitUsage, "the disk of %s has %s%s, and cannot shrink to %s", old.Name, cli.Bytes(size), inUse, cli.Bytes(want)).
+	return cli.Errorf(api.ExitUsage, "the disk of %s has %s%s, and cannot shrink to %s", old.Name, cli.FormatBytes(size), inUse, cli.FormatBytes(want)).
 		Hint("keep its size in the Formfile: DISK %s", formfileSize(size)).
 		Hint("or with a flag: --disk %s", formfileSize(size)).
 		Hint("or start with an empty disk, and keep the current one for a week: --new-disk")

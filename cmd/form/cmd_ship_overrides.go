@@ -275,7 +275,7 @@ func setSpecPack(s *crdt.Spec, id cid.Cid, root *store.Root) {
 		port := policy.Port{Number: p.Port, Proto: p.Proto, Public: p.Public}
 		s.Expose = append(s.Expose, port.String())
 		if p.Sticky {
-			sticky = append(sticky, policy.StickyWord(port))
+			sticky = append(sticky, policy.StickyEntry(port))
 		}
 	}
 	s.Expose = append(s.Expose, sticky...)

@@ -118,7 +118,7 @@ func (a *app) warnLostSettings(name string, present, next *store.Root, o shipOpt
 		return
 	}
 	if next.Run.MemoryBytes < present.Run.MemoryBytes && next.Run.Image != "" && o.overrides.index("memory") < 0 {
-		a.p.Warn("the memory of %s shrinks to %s\nhint: to keep it: form manage update %s --memory %s", name, cli.Bytes(next.Run.MemoryBytes), name, formfileSize(present.Run.MemoryBytes))
+		a.p.Warn("the memory of %s shrinks to %s\nhint: to keep it: form manage update %s --memory %s", name, cli.FormatBytes(next.Run.MemoryBytes), name, formfileSize(present.Run.MemoryBytes))
 	}
 	if next.Run.VCPU < present.Run.VCPU && next.Run.Image != "" && o.overrides.index("cpus") < 0 {
 		a.p.Warn("%s goes down to %s\nhint: to keep them all: form manage update %s --cpus %d", name, countText(next.Run.VCPU, "processor"), name, present.Run.VCPU)

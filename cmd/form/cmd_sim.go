@@ -43,7 +43,7 @@ func newSimListCommand(a *app) *cobra.Command {
 			for _, s := range sim.Library() {
 				all = append(all, line{s.Name, s.Nodes, s.About})
 			}
-			return a.p.Answer(all, func(w io.Writer) {
+			return a.p.PrintResult(all, func(w io.Writer) {
 				for _, l := range all {
 					fmt.Fprintf(w, "%-20s %5d nodes  %s\n", l.Name, l.Nodes, l.About)
 				}
@@ -303,7 +303,7 @@ func (a *app) reportSimulation(r any, cut bool, line string, notes []string, bad
 	if len(bad) > 0 {
 		word = "failed"
 	}
-	err := a.p.Answer(r, func(w io.Writer) { fmt.Fprintln(w, word, line) })
+	err := a.p.PrintResult(r, func(w io.Writer) { fmt.Fprintln(w, word, line) })
 	for _, n := range notes {
 		a.p.Note("%s", n)
 	}

@@ -166,7 +166,7 @@ func firstWithHostKey(i api.Instance, list []api.Replica) (api.Replica, string, 
 func (a *app) firstUser(ctx context.Context, c *swarm.Conn, i api.Instance, r api.Replica) (string, error) {
 	pack, err := describeReplicaPack(ctx, c, i, r)
 	if err != nil {
-		return "", cli.Errorf(api.ExitOf(err), "cannot find the first user of pack %s: %w", i.Pack, err).
+		return "", cli.Errorf(api.ExitCode(err), "cannot find the first user of pack %s: %w", i.Pack, err).
 			Hint("name a user, for example: form ssh root@%s", i.Name)
 	}
 	if len(pack.Users) == 0 {

@@ -78,7 +78,7 @@ func (a *app) runSSHConfig(ctx context.Context, names []string) (err error) {
 		user, port := a.findLogin(ctx, c, i)
 		b.WriteString(sshBlock(sshTarget{self: self, global: global, name: i.Name, id: i.ID, user: user, port: port, replicas: i.Desired.Replicas, key: a.kitDir().SSHKey()}))
 	}
-	return a.p.Answer(struct {
+	return a.p.PrintResult(struct {
 		Config string `json:"config"`
 	}{b.String()}, func(w io.Writer) { fmt.Fprint(w, b.String()) })
 }

@@ -129,7 +129,7 @@ func (a *app) printStatus(list []api.Instance, ofPack bool) error {
 		v = out[0]
 	}
 	defer a.noteReasons(list)
-	return a.p.Answer(v, func(w io.Writer) {
+	return a.p.PrintResult(v, func(w io.Writer) {
 		for _, i := range list {
 			if len(list) > 1 {
 				fmt.Fprintf(w, "%s ", i.ID)
@@ -183,14 +183,14 @@ func (a *app) runSwarmStatus(ctx context.Context) error {
 		if err != nil {
 			return err
 		}
-		return a.p.Answer(s, func(w io.Writer) {
+		return a.p.PrintResult(s, func(w io.Writer) {
 			cli.Pairs(w, [2]string{"network", s.Network.Name + " (" + s.Network.Short + ")"}, [2]string{"node", a.nodeName(s.Self)},
 				[2]string{"version", s.Version}, [2]string{"nodes", fmt.Sprintf("%d, %d alive", s.Nodes, s.NodesAlive)},
 				[2]string{"peers", fmt.Sprint(s.Peers)}, [2]string{"instances", tallyText(s.Instances)},
 				[2]string{"replicas", tallyText(s.Replicas)}, [2]string{"VMs here", fmt.Sprint(s.Local)},
 				[2]string{"cpus", fmt.Sprintf("%d free of %d", s.Capacity.FreeCPUs, s.Capacity.CPUs)},
-				[2]string{"memory", fmt.Sprintf("%s free of %s", cli.Bytes(s.Capacity.FreeMemory), cli.Bytes(s.Capacity.Memory))},
-				[2]string{"disk", fmt.Sprintf("%s free of %s", cli.Bytes(s.Capacity.FreeDisk), cli.Bytes(s.Capacity.Disk))})
+				[2]string{"memory", fmt.Sprintf("%s free of %s", cli.FormatBytes(s.Capacity.FreeMemory), cli.FormatBytes(s.Capacity.Memory))},
+				[2]string{"disk", fmt.Sprintf("%s free of %s", cli.FormatBytes(s.Capacity.FreeDisk), cli.FormatBytes(s.Capacity.Disk))})
 		})
 	})
 }

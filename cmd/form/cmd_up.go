@@ -84,7 +84,7 @@ func (a *app) runUp(ctx context.Context, o upOptions) error {
 	}
 	err = a.reportFindings(p.Findings)
 	if o.dryRun {
-		return errors.Join(err, a.p.Answer(p, func(w io.Writer) { writeProject(w, p) }))
+		return errors.Join(err, a.p.PrintResult(p, func(w io.Writer) { writeProject(w, p) }))
 	}
 	if err != nil {
 		return err
@@ -123,7 +123,7 @@ type serviceChange struct {
 }
 
 func (a *app) printServiceChanges(list []serviceChange) error {
-	return a.p.Answer(list, func(w io.Writer) {
+	return a.p.PrintResult(list, func(w io.Writer) {
 		for _, c := range list {
 			fmt.Fprintln(w, c.change)
 		}
@@ -172,7 +172,7 @@ func writeProject(w io.Writer, p *compose.Project) {
 			after = append(after, dep.Service)
 		}
 		cell := func(list ...string) string { return cmp.Or(strings.Join(list, ","), "-") }
-		rows = append(rows, []string{s.Instance, cell(from), strconv.Itoa(s.Replicas), strconv.Itoa(s.VCPU), cli.Bytes(s.MemoryBytes), cell(ports...), cell(volumes...), cell(after...)})
+		rows = append(rows, []string{s.Instance, cell(from), strconv.Itoa(s.Replicas), strconv.Itoa(s.VCPU), cli.FormatBytes(s.MemoryBytes), cell(ports...), cell(volumes...), cell(after...)})
 	}
 	if len(rows) > 0 {
 		cli.Table(w, []string{"INSTANCE", "FROM", "REPLICAS", "VCPU", "MEMORY", "PORTS", "VOLUMES", "AFTER"}, rows)

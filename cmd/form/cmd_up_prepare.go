@@ -106,7 +106,7 @@ func (d *deployment) matchInstances(ctx context.Context) error {
 			switch {
 			case spec.Name != s.Instance:
 			case at < 0:
-				return cli.Errorf(api.ExitUsage, "your instance %s does not belong to the project %s; nothing was changed", spec.Name, d.project.Written).
+				return cli.Errorf(api.ExitUsage, "your instance %s does not belong to the project %s; nothing was changed", spec.Name, d.project.DockerName).
 					Hint("choose another project name: form up -p %s2", d.project.Name)
 			case s.id != "":
 				return cli.Errorf(api.ExitUsage, "your instances %s and %s are both called %s; nothing was changed", s.id, spec.ID, spec.Name).
@@ -214,7 +214,7 @@ func (d *deployment) compareRelease(s *upService, r *compose.Release, img *image
 // makeOverrides collects the settings of an instance that are not in its pack.
 func (d *deployment) makeOverrides(s *upService, r *compose.Release) (w shipOverrides, err error) {
 	o := s.shipOptions()
-	o.env = []string{projectVariable + "=" + d.project.Written, serviceVariable + "=" + s.Name, keepDiskVariable + "-"}
+	o.env = []string{projectVariable + "=" + d.project.DockerName, serviceVariable + "=" + s.Name, keepDiskVariable + "-"}
 	if r.WritesCopies {
 		o.env = append(o.env, keepDiskVariable+"=1")
 	}

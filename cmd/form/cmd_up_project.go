@@ -95,7 +95,7 @@ func (a *app) findProject(ctx context.Context, c *swarm.Conn, s *store.Store, mi
 		rest, ok := strings.CutPrefix(spec.Name, project+"-")
 		switch marked, service := spec.Env[projectVariable], spec.Env[serviceVariable]; {
 		case !ok:
-		case marked == p.Written && storerun.ServiceInstance(project, service) == spec.Name:
+		case marked == p.DockerName && storerun.ServiceInstance(project, service) == spec.Name:
 			out = append(out, projectInstance{spec, service})
 		case marked == "" && spec.Labels[plan.VolumesLabel] == plan.VolumesKept:
 			// An instance from form restore has the pack, but not the variables.

@@ -56,7 +56,7 @@ func (d *deployment) startServices(ctx context.Context) error {
 			d.app.p.Warn("%s, which is not required: %v", s.Name, s.err)
 		default:
 			failure.Text = strings.TrimSpace(fmt.Sprintf("%s\n%s: %v", failure.Text, s.Name, s.err))
-			failure.Code = max(failure.Code, api.ExitOf(s.err))
+			failure.Code = max(failure.Code, api.ExitCode(s.err))
 			if e, ok := errors.AsType[*cli.Error](s.err); ok {
 				failure.Code, failure.Hints = max(failure.Code, e.Code), append(failure.Hints, e.Hints...)
 			}
@@ -308,7 +308,7 @@ func (d *deployment) describeFailure(ctx context.Context, i api.Instance, reason
 // file.
 func (d *deployment) handleOrphans(ctx context.Context) (err error) {
 	orphans := slices.DeleteFunc(slices.Clone(d.present), func(i projectInstance) bool {
-		return slices.Contains(d.project.Declared, i.Name) || i.Phase == crdt.PhaseStopped && i.hasData()
+		return slices.Contains(d.project.DeclaredInstances, i.Name) || i.Phase == crdt.PhaseStopped && i.hasData()
 	})
 	if d.options.removeOrphans {
 		d.removed, err = d.app.takeDown(ctx, d.conn, orphans, false)

@@ -36,7 +36,7 @@ func newVersionCommand(a *app) *cobra.Command {
 			if v.Version == "" || v.Version == "(devel)" {
 				v.Version = "devel"
 			}
-			return a.p.Answer(v, func(w io.Writer) {
+			return a.p.PrintResult(v, func(w io.Writer) {
 				fmt.Fprintf(w, "form %s %s %s/%s %s\n", v.Version, v.Go, v.OS, v.Arch, v.Commit)
 			})
 		},

@@ -76,7 +76,7 @@ func (a *app) explainError(err error) (text string, hints []string, code int) {
 	case errors.As(err, &unreachable):
 		return a.explainUnreachable(unreachable)
 	case errors.As(err, &problem):
-		return problem.Error(), problemHints(problem), api.ExitOf(problem)
+		return problem.Error(), problemHints(problem), api.ExitCode(problem)
 	case errors.As(err, &refused):
 		return text, a.refusedHints(refused), api.ExitNotAllowed
 	case errors.Is(err, swarm.ErrNetwork):

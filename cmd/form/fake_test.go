@@ -152,7 +152,7 @@ func (d *daemon) Memberships() []crdt.Membership {
 	return append(d.Replica.Memberships(), d.members...)
 }
 
-func (d *daemon) MadeInvites() ([]stmt.InviteBody, error) { return d.made, nil }
+func (d *daemon) CreatedInvites() ([]stmt.InviteBody, error) { return d.made, nil }
 
 func (d *daemon) NameOperator(_ context.Context, node, operator stmt.Key) error {
 	d.named = append(d.named, [2]stmt.Key{node, operator})
@@ -180,7 +180,7 @@ func (d *daemon) Claims(v *crdt.View, id string) []crdt.Claim {
 	return v.Claims(id)
 }
 
-func (d *daemon) Wanted(*crdt.View, string) int {
+func (d *daemon) WantedHolders(*crdt.View, string) int {
 	if d.onWanted != nil {
 		d.onWanted()
 	}
@@ -239,7 +239,7 @@ func newHome(t *testing.T) *home {
 	h.daemon.Replica, err = crdt.Open(crdt.ReplicaConfig{Dir: filepath.Join(dir, "state"), Key: testKey(9), Network: testNet, Engine: crdt.NewModel()})
 	must(t, err)
 	d := h.daemon
-	h.past = history.Open(filepath.Join(dir, "history"), history.DefaultBounds, slog.New(slog.DiscardHandler))
+	h.past = history.Open(filepath.Join(dir, "history"), history.DefaultLimits, slog.New(slog.DiscardHandler))
 	t.Cleanup(h.past.Close)
 	d.handler = h.handlerOf(d)
 	l, err := net.Listen("unix", h.socket())
@@ -270,7 +270,7 @@ func newHome(t *testing.T) *home {
 
 // handlerOf returns a daemon's API, which treats every caller as the local owner.
 func (h *home) handlerOf(d *daemon) http.Handler {
-	handler := api.NewHandler(api.Config{History: h.past, State: d, Signed: d, Placement: d, Packs: d, Host: d, Guests: d, Operator: d, Root: d, Memberships: d, Admissions: d, Mesh: d.Mesh, Public: d.Public, Now: time.Now})
+	handler := api.NewHandler(api.Config{History: h.past, State: d, Statements: d, Placement: d, Packs: d, Host: d, Guests: d, Operator: d, Root: d, Memberships: d, Admissions: d, Mesh: d.Mesh, PublicURLs: d.Public, Now: time.Now})
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		handler.ServeHTTP(w, r.WithContext(api.WithCaller(r.Context(), api.Caller{Local: true, Owner: stmt.KeyOf(h.owner)})))
 	})

@@ -158,9 +158,9 @@ func (h *dataHome) checkpoint(vm string, r api.CheckpointRequest) error {
 	case api.CheckpointTake:
 		return h.vms.TakeCheckpoint(h.t.Context(), vm, r.Name, r.Why)
 	case api.CheckpointReturn:
-		return h.vms.ReturnTo(vm, r.Name)
+		return h.vms.RequestRestore(vm, r.Name)
 	case api.CheckpointInherit:
-		return h.vms.Bequeath(r.Name, vm, stmt.KeyOf(h.owner).String())
+		return h.vms.TransferVolumes(r.Name, vm, stmt.KeyOf(h.owner).String())
 	}
 	return h.vms.DropCheckpoint(vm, r.Name)
 }

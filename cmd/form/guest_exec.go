@@ -48,7 +48,7 @@ var errPauseExpired = errors.New("reading takes longer than the one minute for w
 
 // runInGuest runs a maintenance command from package guest in a replica.
 func (a *app) runInGuest(ctx context.Context, c *swarm.Conn, i api.Instance, h instanceRef, req guest.ExecRequest, stdin io.Reader, stdout io.Writer) error {
-	req.Env = append([]string{guest.Maintenance}, req.Env...)
+	req.Env = append([]string{guest.MaintenanceEnv}, req.Env...)
 	body, err := json.Marshal(req)
 	if err != nil {
 		return err
@@ -63,7 +63,7 @@ func (a *app) runInGuest(ctx context.Context, c *swarm.Conn, i api.Instance, h i
 		switch {
 		case err != nil:
 			return err
-		case code == guest.ChangesBusy:
+		case code == guest.ExitChangesBusy:
 			return errPauseExpired
 		case code != 0:
 			return fmt.Errorf("in %s/%d: exit code %d: %s", i.Name, rep.Slot, code, strings.TrimSpace(stderr.String()))

@@ -100,7 +100,7 @@ func (w *guestWatch) pollInstance(ctx context.Context) (api.Instance, error) {
 	return w.getInstance(ctx)
 }
 
-func isNotFound(err error) bool { return api.ExitOf(err) == api.ExitNotFound }
+func isNotFound(err error) bool { return api.ExitCode(err) == api.ExitNotFound }
 
 func (w *guestWatch) cancelDeadConns(i api.Instance) {
 	w.mu.Lock()

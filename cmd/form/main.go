@@ -22,7 +22,7 @@ import (
 
 func main() {
 	sandboxMain()
-	if err := tools.FindAdmin(); err != nil {
+	if err := tools.AddSbinToPath(); err != nil {
 		fmt.Fprintln(os.Stderr, "form: PATH:", err)
 	}
 	os.Exit(run(os.Args[1:], os.Stdin, os.Stdout, os.Stderr))

@@ -110,7 +110,7 @@ func (a *app) ensureDevice(ctx context.Context, c *swarm.Conn) (d ownDevice, err
 	if d.owner, err = a.ownerKey(); err != nil {
 		return d, err
 	}
-	if d.network, d.Settings, err = c.Settled(ctx); err != nil {
+	if d.network, d.Settings, err = c.NetworkSettings(ctx); err != nil {
 		return d, err
 	}
 	key, err := a.openKey()
@@ -127,7 +127,7 @@ func (a *app) ensureDevice(ctx context.Context, c *swarm.Conn) (d ownDevice, err
 		return d, errNoDevice
 	}
 	var made bool
-	if d.key, made, err = kit.MakeDevice(path); err != nil {
+	if d.key, made, err = kit.LoadOrCreateDevice(path); err != nil {
 		return d, err
 	}
 	if d.mesh, err = kit.MeshKey(d.key); err != nil || !made {
@@ -223,12 +223,12 @@ func (a *app) selfCommand(args ...string) ([]string, error) {
 }
 
 // ensureAgent starts the device's mesh agent if necessary, and returns its location.
-func (a *app) ensureAgent(ctx context.Context, d ownDevice) (agent.Place, error) {
-	place, err := agent.PlaceOf(d.identity(), a.getenv)
+func (a *app) ensureAgent(ctx context.Context, d ownDevice) (agent.Location, error) {
+	place, err := agent.DefaultLocation(d.identity(), a.getenv)
 	if err != nil {
 		return place, err
 	}
-	return place, place.Ensure(ctx, func(ctx context.Context) error {
+	return place, place.EnsureRunning(ctx, func(ctx context.Context) error {
 		w, err := a.findRoute()
 		if err != nil {
 			return err

@@ -67,8 +67,8 @@ func (h *home) hostOnMesh(id string) *meshGuest {
 		Addresses: func() []netip.AddrPort { return []netip.AddrPort{endpoint} }})
 	must(t, err)
 	g.Guest = wgtest.NewGuest(t, key, []netip.Addr{g.address, g.address4}, func(b []byte, to netip.AddrPort) { c.Send("guest", b, to) })
-	c.Stations([32]byte{}, map[string]carrier.Station{"guest": {Public: public, Deliver: g.Deliver}})
-	g.cut = func() { c.Stations([32]byte{}, nil) }
+	c.SetStations([32]byte{}, map[string]carrier.Station{"guest": {Public: public, Deliver: g.Deliver}})
+	g.cut = func() { c.SetStations([32]byte{}, nil) }
 	ctx, cancel := context.WithCancel(context.Background())
 	ended := make(chan error, 2)
 	go func() { ended <- c.Run(ctx) }()

@@ -51,7 +51,7 @@ func (p *progressReporter) report(i api.Instance) {
 	}
 	p.line = line
 	p.task.Title(line)
-	if news := measurement.ReplaceAllString(line, ""); news != p.printed && !p.a.p.Terminal() {
+	if news := measurement.ReplaceAllString(line, ""); news != p.printed && !p.a.p.HasTerminal() {
 		p.printed = news
 		p.a.p.Note("%s", line)
 	}

@@ -52,7 +52,7 @@ func flagLine(f *pflag.Flag) string {
 func (r *commandReference) writeFlags(c *cobra.Command) {
 	formd := pflag.NewFlagSet("", pflag.ContinueOnError)
 	if c.CommandPath() == "form kit operator config" {
-		config.Bind(formd, &config.Config{})
+		config.BindFlags(formd, &config.Config{})
 		r.WriteString("- every configuration flag of `formd run`; see [formd.toml](formd.toml)\n")
 	}
 	var flags []*pflag.Flag

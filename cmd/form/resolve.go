@@ -97,7 +97,7 @@ func (h instanceRef) requireWhole() error {
 // returns h, resolved in the network's zone.
 func (a *app) findInstance(ctx context.Context, c *swarm.Conn, h instanceRef) (api.Instance, instanceRef, error) {
 	if h.isDomain() {
-		_, settings, err := c.Settled(ctx)
+		_, settings, err := c.NetworkSettings(ctx)
 		if err == nil {
 			h, err = h.inZone(settings.Full().Zone)
 		}
@@ -123,7 +123,7 @@ func (a *app) findWholeInstance(ctx context.Context, c *swarm.Conn, h instanceRe
 func (a *app) ownerFilter(c *swarm.Conn) (*stmt.Key, error) {
 	owner, err := a.ownerKey()
 	if err != nil {
-		if c.Local() && a.hasNoKitOrKey() {
+		if c.IsLocal() && a.hasNoKitOrKey() {
 			return nil, nil
 		}
 		return nil, err
@@ -157,11 +157,11 @@ func (a *app) findByRef(ctx context.Context, c *swarm.Conn, h instanceRef) (api.
 func (a *app) findForeign(ctx context.Context, c *swarm.Conn, h instanceRef, mine []api.Instance) (api.Instance, error) {
 	if looksLikeID(h.name) {
 		inst, err := c.API().Instance(ctx, h.name)
-		if err == nil || api.ExitOf(err) != api.ExitNotFound {
+		if err == nil || api.ExitCode(err) != api.ExitNotFound {
 			return inst, err
 		}
 	}
-	if a.anyOwner && c.Local() && h.owner.IsZero() {
+	if a.anyOwner && c.IsLocal() && h.owner.IsZero() {
 		all, err := c.API().Instances(ctx, nil)
 		if err != nil {
 			return api.Instance{}, err
@@ -304,7 +304,7 @@ func (a *app) tryReplicas(i api.Instance, h instanceRef, f func(api.Replica) err
 	for n, r := range list {
 		err := f(r)
 		var u *swarm.UnreachableError
-		if err == nil || !errors.As(err, &u) && api.ExitOf(err) != api.ExitUnreachable {
+		if err == nil || !errors.As(err, &u) && api.ExitCode(err) != api.ExitUnreachable {
 			return err
 		}
 		if first == nil {

@@ -31,7 +31,7 @@ func newRootCommand(a *app) *cobra.Command {
   form ssh bigdog@hello-server`,
 		Args: func(cmd *cobra.Command, args []string) error {
 			if len(args) > 0 {
-				return tree.Unknown(cmd, args[0])
+				return tree.UnknownCommandError(cmd, args[0])
 			}
 			return nil
 		},
@@ -103,7 +103,7 @@ func newRootCommand(a *app) *cobra.Command {
 	}
 	root.SetHelpCommandGroupID("setup")
 	root.SetCompletionCommandGroupID("setup")
-	tree.Finish(root)
+	tree.AddBuiltinCommands(root)
 	return root
 }
 

@@ -28,7 +28,7 @@ var _ store.Fetcher = (*p2p.Node)(nil)
 func (a *app) fetchPack(ctx context.Context, c *swarm.Conn, s *store.Store, id cid.Cid) error {
 	task := a.p.Start("fetching " + shortCID(id.String()))
 	defer task.Done()
-	node, entry, err := c.Peer(ctx)
+	node, entry, err := c.EntryPeer(ctx)
 	if err != nil {
 		return err
 	}
@@ -93,7 +93,7 @@ func (a *app) readRoot(ctx context.Context, c *swarm.Conn, s *store.Store, id, o
 	}
 	ctx, cancel := context.WithTimeout(ctx, rootTimeout)
 	defer cancel()
-	node, entry, err := c.Peer(ctx)
+	node, entry, err := c.EntryPeer(ctx)
 	if err != nil {
 		return nil, nil, err
 	}
@@ -155,10 +155,10 @@ const maxPushTries = 8
 // refuses the owner's packs, pushPack tries nodes that accept them.
 func (a *app) pushPack(ctx context.Context, c *swarm.Conn, id cid.Cid) error {
 	refused := a.pushToEntry(ctx, c, id)
-	if api.ExitOf(refused) != api.ExitNotAllowed {
+	if api.ExitCode(refused) != api.ExitNotAllowed {
 		return refused
 	}
-	_, entry, err := c.Peer(ctx)
+	_, entry, err := c.EntryPeer(ctx)
 	if err != nil {
 		return err
 	}
@@ -192,11 +192,11 @@ func (a *app) pushPack(ctx context.Context, c *swarm.Conn, id cid.Cid) error {
 }
 
 func (a *app) pushToEntry(ctx context.Context, c *swarm.Conn, id cid.Cid) error {
-	_, entry, err := c.Peer(ctx)
+	_, entry, err := c.EntryPeer(ctx)
 	if err != nil {
 		return err
 	}
-	peer, err := c.Owner(ctx)
+	peer, err := c.OwnerAPI(ctx)
 	if err != nil {
 		return err
 	}
@@ -207,7 +207,7 @@ func (a *app) pushToEntry(ctx context.Context, c *swarm.Conn, id cid.Cid) error 
 func (a *app) pushToNode(ctx context.Context, c *swarm.Conn, peer *api.Client, node stmt.Key, id cid.Cid) error {
 	task := a.p.Start("sending " + shortCID(id.String()))
 	defer task.Done()
-	self, _, err := c.Peer(ctx)
+	self, _, err := c.EntryPeer(ctx)
 	if err != nil {
 		return err
 	}
@@ -224,7 +224,7 @@ func (a *app) pushToNode(ctx context.Context, c *swarm.Conn, peer *api.Client, n
 		a.p.Note("peer %s already has the pack", a.nodeName(node))
 		return nil
 	}
-	a.p.Note("peer %s has the pack: %s, of which %s was transferred", a.nodeName(node), cli.Bytes(uint64(last.Total)), cli.Bytes(uint64(max(last.Moved, 0))))
+	a.p.Note("peer %s has the pack: %s, of which %s was transferred", a.nodeName(node), cli.FormatBytes(uint64(last.Total)), cli.FormatBytes(uint64(max(last.Moved, 0))))
 	return nil
 }
 

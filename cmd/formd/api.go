@@ -19,7 +19,7 @@ func (d *formd) openAPI() error {
 	host := &hostInfo{
 		cfg: d.cfg, id: d.id, accept: d.accept, node: d.node, rec: d.rec, mesh: d.mesh, prober: d.prober, state: d.state, membership: d.membership,
 		owner: d.admission.sessionOwner, record: d.record, started: d.started, web: config.Off, metrics: config.Off,
-		sites: func() *publicSites { return d.sites }, now: d.now, voteWriteError: d.leases.Unkept,
+		sites: func() *publicSites { return d.sites }, now: d.now, voteWriteError: d.leases.VoteWriteError,
 	}
 	d.clocks = &clockWatch{peers: d.node.PeerInfo, now: d.now, log: d.log, onChange: d.recorder.recordClockSkew, ask: func(ctx context.Context, p peer.ID) (time.Duration, error) {
 		w, err := host.askPeer(ctx, p, false)
@@ -36,14 +36,14 @@ func (d *formd) openAPI() error {
 	metrics := promhttp.HandlerFor(d.metrics, promhttp.HandlerOpts{})
 	op := &operator{d.recorder, d.id, d.ticketAddrs, d.state, d.store, d.rec, d.now}
 	h := api.NewHandler(api.Config{
-		State:     &submitter{Replica: d.state, id: d.id, accept: d.accept, now: d.now, log: d.log},
-		Signed:    d.state,
-		Placement: place, Packs: &packService{d.store, d.rec, d.accept}, Host: host, Guests: vms,
+		State:      &submitter{Replica: d.state, id: d.id, accept: d.accept, now: d.now, log: d.log},
+		Statements: d.state,
+		Placement:  place, Packs: &packService{d.store, d.rec, d.accept}, Host: host, Guests: vms,
 		Operator: op, Root: op, Memberships: d.state, Admissions: op, History: d.history,
-		Mesh: d.mesh.currentStatus, Public: publicURLs(d.id.Full().Zone), Free: place.Free,
+		Mesh: d.mesh.currentStatus, PublicURLs: publicURLs(d.id.Full().Zone), FreeCapacity: place.Free,
 		Version: versionText(), OpenAPI: docs.OpenAPI, Metrics: metrics, Pprof: pprofHandler(), Now: d.now,
 		Publishers: d.id.trustedPublishers(), Logger: d.log.With("part", "api"),
-		Refused: func(ctx context.Context, err error) {
+		OnRefusal: func(ctx context.Context, err error) {
 			if p, reason := callingPeer(ctx), refusalReason(err); p != "" && reason != "" {
 				refused.recordRefusal(p, reason, err)
 			}

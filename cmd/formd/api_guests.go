@@ -49,7 +49,7 @@ func (g guestService) Disks(instance string) []api.Disk {
 		}
 	}
 	keeper, ok := g.vms.(interface {
-		Aside() []fogvm.AsideDisk
+		AsideDisks() []fogvm.AsideDisk
 		UnusedVolumes() []fogvm.UnusedVolumes
 		Checkpoints(id string) ([]fogvm.Checkpoint, error)
 	})
@@ -84,7 +84,7 @@ func (g guestService) Disks(instance string) []api.Disk {
 			out = append(out, d)
 		}
 	}
-	for _, d := range keeper.Aside() {
+	for _, d := range keeper.AsideDisks() {
 		if slot, ok := slotOf(d.VM, instance); ok {
 			since, until := d.Since.UTC(), d.Until.UTC()
 			out = append(out, api.Disk{
@@ -107,9 +107,9 @@ func slotOf(vm, instance string) (slot int, ok bool) {
 func (g guestService) Checkpoint(ctx context.Context, owner stmt.Key, instance string, r api.CheckpointRequest) error {
 	keeper, ok := g.vms.(interface {
 		TakeCheckpoint(ctx context.Context, id, name, why string) error
-		ReturnTo(id, name string) error
+		RequestRestore(id, name string) error
 		DropCheckpoint(id, name string) error
-		Bequeath(from, to, owner string) error
+		TransferVolumes(from, to, owner string) error
 	})
 	if !ok {
 		return api.Problemf(api.ExitFailed, "this node does not support checkpoints")
@@ -119,11 +119,11 @@ func (g guestService) Checkpoint(ctx context.Context, owner stmt.Key, instance s
 	case api.CheckpointTake:
 		err = keeper.TakeCheckpoint(ctx, vm, r.Name, r.Why)
 	case api.CheckpointReturn:
-		err = keeper.ReturnTo(vm, r.Name)
+		err = keeper.RequestRestore(vm, r.Name)
 	case api.CheckpointDrop:
 		err = keeper.DropCheckpoint(vm, r.Name)
 	case api.CheckpointInherit:
-		err = keeper.Bequeath(r.Name, vm, owner.String())
+		err = keeper.TransferVolumes(r.Name, vm, owner.String())
 	default:
 		return api.Problemf(api.ExitUsage, "%q is not one of %s, %s, %s and %s", r.Verb, api.CheckpointTake, api.CheckpointReturn, api.CheckpointDrop, api.CheckpointInherit)
 	}
@@ -157,7 +157,7 @@ func (g guestService) LeftVolumes(owner stmt.Key) []api.LeftVolumes {
 			continue
 		}
 		since := v.Since.UTC()
-		until := since.Add(fogvm.AsideTime)
+		until := since.Add(fogvm.AsideRetention)
 		if !v.Until.IsZero() {
 			until = v.Until.UTC()
 		}

@@ -154,7 +154,9 @@ func sameRoles(a, b []stmt.Role) bool {
 }
 
 // MadeInvites lists the invites that this node created.
-func (o *operator) MadeInvites() ([]stmt.InviteBody, error) { return o.id.createdInvites.listInvites() }
+func (o *operator) CreatedInvites() ([]stmt.InviteBody, error) {
+	return o.id.createdInvites.listInvites()
+}
 
 // checkOwnInvite returns a Problem if the invite that this node joined with was revoked.
 func (o *operator) checkOwnInvite() error {

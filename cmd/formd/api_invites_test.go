@@ -56,7 +56,7 @@ func TestInviteGivesNoMoreThanAskedFor(t *testing.T) {
 	} {
 		o := &operator{id: tc.id, addrs: func() []string { return nil }, now: func() time.Time { return now }}
 		inv, err := o.Invite(context.Background(), tc.ask)
-		if api.ExitOf(err) != tc.exit {
+		if api.ExitCode(err) != tc.exit {
 			t.Errorf("%s: %+v, %v; want exit %d", name, inv, err, tc.exit)
 		}
 		if err != nil {

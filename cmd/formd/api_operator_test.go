@@ -73,14 +73,14 @@ func TestOwnerLeavesAndComesBack(t *testing.T) {
 		return list[i], nil
 	}
 	m, err := member(home)
-	if err != nil || !slices.Equal(m.Roles, []string{"owner"}) || m.Quota.Replicas != 3 || m.Uses.Replicas != 1 || m.Uses.Memory != 256<<20 {
+	if err != nil || !slices.Equal(m.Roles, []string{"owner"}) || m.Quota.Replicas != 3 || m.Usage.Replicas != 1 || m.Usage.Memory != 256<<20 {
 		t.Errorf("%+v, %v", m, err)
 	}
 
-	if _, err := other.local.RemoveMember(ctx, key); api.ExitOf(err) != api.ExitNotAllowed {
+	if _, err := other.local.RemoveMember(ctx, key); api.ExitCode(err) != api.ExitNotAllowed {
 		t.Errorf("a node without the root key takes it out: %v", err)
 	}
-	if m, err := home.local.RemoveMember(ctx, key); err != nil || !m.Removed || !m.Returns || len(m.Roles) != 0 {
+	if m, err := home.local.RemoveMember(ctx, key); err != nil || !m.Removed || !m.CanReturn || len(m.Roles) != 0 {
 		t.Fatalf("%+v, %v", m, err)
 	}
 	for _, p := range procs {
@@ -99,7 +99,7 @@ func TestOwnerLeavesAndComesBack(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	if _, err := home.local.Submit(ctx, more); api.ExitOf(err) != api.ExitNotAllowed {
+	if _, err := home.local.Submit(ctx, more); api.ExitCode(err) != api.ExitNotAllowed {
 		t.Errorf("it changes its instance: %v", err)
 	}
 	late := newClient(t, c.net)
@@ -152,14 +152,14 @@ func TestRevokedTicket(t *testing.T) {
 	if done, err := home.local.RevokeInvite(ctx, list[i].Invite, false); err != nil || !done.Revoked || len(done.Members) != 1 {
 		t.Fatalf("%+v, %v", done, err)
 	}
-	if _, err := join(); api.ExitOf(err) != api.ExitNotAllowed {
+	if _, err := join(); api.ExitCode(err) != api.ExitNotAllowed {
 		t.Errorf("another joins: %v", err)
 	}
 	if done, err := home.local.RevokeInvite(ctx, list[i].Invite, true); err != nil || len(done.Members) != 0 {
 		t.Errorf("%+v, %v", done, err)
 	}
 	members, err := home.local.Members(ctx)
-	if err != nil || !slices.ContainsFunc(members, func(m api.Member) bool { return m.Key == first && m.Removed && m.Returns }) {
+	if err != nil || !slices.ContainsFunc(members, func(m api.Member) bool { return m.Key == first && m.Removed && m.CanReturn }) {
 		t.Errorf("%+v, %v", members, err)
 	}
 }

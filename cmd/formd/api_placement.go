@@ -42,7 +42,7 @@ func (p *placement) Status(v *crdt.View, s crdt.Spec) (word, reason string) {
 }
 
 func (p *placement) Claims(v *crdt.View, instance string) []crdt.Claim {
-	return p.worldOf(v).Present(v.Claims(instance))
+	return p.worldOf(v).WithoutStale(v.Claims(instance))
 }
 
 func (p *placement) Live(k stmt.Key) string {
@@ -52,7 +52,7 @@ func (p *placement) Live(k stmt.Key) string {
 	return p.prober.Live(k)
 }
 
-func (p *placement) Wanted(v *crdt.View, c string) int { return p.worldOf(v).WantedHolders(c) }
+func (p *placement) WantedHolders(v *crdt.View, c string) int { return p.worldOf(v).WantedHolders(c) }
 
 // Free returns the capacity that a node's replicas leave.
 func (p *placement) Free(v *crdt.View, n crdt.Node) crdt.Resources { return p.worldOf(v).Free(n) }
@@ -72,7 +72,7 @@ func (p *placement) Explain(v *crdt.View, s crdt.Spec) api.Explain {
 	for _, w := range e.Slots {
 		slot := api.ExplainSlot{Slot: w.Slot, Rank: append([]stmt.Key{}, w.Rank...), Why: append([]string{}, w.Why...)}
 		if !w.Keeper.IsZero() {
-			slot.Keeper = &w.Keeper
+			slot.Holder = &w.Keeper
 		}
 		if w.Due != 0 {
 			due := int64(max(0, w.Due-e.Now).Seconds())
@@ -81,8 +81,8 @@ func (p *placement) Explain(v *crdt.View, s crdt.Spec) api.Explain {
 		out.Slots = append(out.Slots, slot)
 	}
 	out.Budget = api.ExplainBudget{
-		Takeovers: e.Budget.Takeovers, Slots: plan.TakeoverBudget, RepairBytes: e.Budget.RepairBytes, Bytes: plan.RepairBytes,
-		Moves: e.Budget.Moves, MovesMost: plan.MoveBudget, Window: int64(e.Budget.Window.Seconds()),
+		Takeovers: e.Budget.Takeovers, MaxTakeovers: plan.TakeoverBudget, RepairBytes: e.Budget.RepairBytes, MaxRepairBytes: plan.RepairBytes,
+		Moves: e.Budget.Moves, MaxMoves: plan.MoveBudget, Window: int64(e.Budget.Window.Seconds()),
 	}
 	return out
 }
@@ -97,7 +97,7 @@ func publicURLs(zone string) func(*crdt.View, string) []api.PublicURL {
 		mu.Lock()
 		defer mu.Unlock()
 		if v != of {
-			of, known = v, routes.Public(v, v.Nodes(), zone)
+			of, known = v, routes.PublicURLs(v, v.Nodes(), zone)
 		}
 		var out []api.PublicURL
 		for _, u := range known[id] {

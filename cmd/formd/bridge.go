@@ -46,7 +46,7 @@ func (d *formd) checkBridge() error {
 func bridgeProblem(err error) error {
 	var e *fogvm.BridgeError
 	if errors.As(err, &e) {
-		return api.Problemf(api.ExitUsage, "vm-net: %s", e.Problem).WithHint(e.Next)
+		return api.Problemf(api.ExitUsage, "vm-net: %s", e.Problem).WithHint(e.Hint)
 	}
 	return err
 }

@@ -31,7 +31,7 @@ type pathSearch struct {
 func (d *formd) upgradeRelayedConns(ctx context.Context) {
 	searches := map[peer.ID]*pathSearch{}
 	for now := range everyTick(ctx, relayCheckInterval) {
-		relayed := d.node.Relayed()
+		relayed := d.node.RelayedPeers()
 		maps.DeleteFunc(searches, func(p peer.ID, _ *pathSearch) bool { return !slices.Contains(relayed, p) })
 		for _, p := range relayed {
 			s := searches[p]
@@ -48,11 +48,11 @@ func (d *formd) upgradeRelayedConns(ctx context.Context) {
 			if now.After(s.until) {
 				continue
 			}
-			at, proved := d.mesh.carrier.Seek(p)
+			at, proved := d.mesh.carrier.FindDirectPath(p)
 			if !proved {
 				continue
 			}
-			if err := d.node.Straighten(ctx, p, at); err != nil && ctx.Err() == nil {
+			if err := d.node.ConnectDirect(ctx, p, at); err != nil && ctx.Err() == nil {
 				d.log.Debug("cannot replace a relayed connection with a direct one", "peer", p, "at", at, "err", err)
 			}
 		}

@@ -49,7 +49,7 @@ func (h *hostInfo) Doctor(ctx context.Context) []api.Check {
 	}
 	show, at := h.state.View().ShowNode, h.currentConnectivity()
 	if at.problem == "" { // otherwise that problem already explains why the node makes no decisions
-		out = append(out, stateCheck(h.state.Recovered(), h.state.Lost(), h.rec.Undecided(), at.peers))
+		out = append(out, stateCheck(h.state.Recovered(), h.state.HasLostState(), h.rec.Undecided(), at.peers))
 	}
 	out = append(out, peersCheck(at))
 	dead := h.prober.Dead()
@@ -111,7 +111,7 @@ func equivocationCheck(list []crdt.Equivocation, self stmt.Key, now time.Time, s
 		return cmp.Or(cmp.Compare(rank(a), rank(b)), b.FoundAt.Compare(a.FoundAt))
 	})
 	c := api.Check{Name: "equivocation", State: "warn"}
-	c.Detail = fmt.Sprintf("%s signed two different %s statements for one version (epoch %d, seq %d), found %s ago", show(e.Author), e.Kind, e.Epoch, e.Seq, plan.Lasting(now.Sub(e.FoundAt)))
+	c.Detail = fmt.Sprintf("%s signed two different %s statements for one version (epoch %d, seq %d), found %s ago", show(e.Author), e.Kind, e.Epoch, e.Seq, plan.FormatDuration(now.Sub(e.FoundAt)))
 	if len(list) > 1 {
 		c.Detail += fmt.Sprintf("; %d more are known", len(list)-1)
 	}

@@ -29,7 +29,7 @@ type connectivity struct {
 
 // isRefusedAsNonMember reports whether any peer refuses this node as not a member.
 func (h *hostInfo) isRefusedAsNonMember() bool {
-	return h.id.Admission != nil && slices.ContainsFunc(h.node.RefusedBy(), func(reason string) bool { return strings.Contains(reason, notMemberPhrase) })
+	return h.id.Admission != nil && slices.ContainsFunc(h.node.RefusalReasons(), func(reason string) bool { return strings.Contains(reason, notMemberPhrase) })
 }
 
 func (h *hostInfo) currentConnectivity() connectivity {

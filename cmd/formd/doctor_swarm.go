@@ -29,8 +29,8 @@ func swarmChecks(w plan.World, closed []stmt.Key, show func(stmt.Key) string) (o
 
 // votersCheck reports the instance that lacks voters most: first one that has lost its majority,
 // then the one with the most voters missing.
-func votersCheck(list []plan.Electorate, show func(stmt.Key) string) api.Check {
-	var lacking []plan.Electorate
+func votersCheck(list []plan.VoterHealth, show func(stmt.Key) string) api.Check {
+	var lacking []plan.VoterHealth
 	for _, e := range list {
 		if e.Lost() || e.Away() > 0 {
 			lacking = append(lacking, e)
@@ -39,13 +39,13 @@ func votersCheck(list []plan.Electorate, show func(stmt.Key) string) api.Check {
 	if len(lacking) == 0 {
 		return api.Check{Name: "voters", State: "ok", Detail: "the voters of " + countNoun(len(list), "instance") + " are available"}
 	}
-	rank := func(e plan.Electorate) int {
+	rank := func(e plan.VoterHealth) int {
 		if e.Lost() {
 			return -1
 		}
 		return 0
 	}
-	e := slices.MinFunc(lacking, func(a, b plan.Electorate) int {
+	e := slices.MinFunc(lacking, func(a, b plan.VoterHealth) int {
 		return cmp.Or(cmp.Compare(rank(a), rank(b)), cmp.Compare(b.Away(), a.Away()))
 	})
 	c := api.Check{Name: "voters", State: "warn"}

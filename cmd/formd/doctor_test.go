@@ -36,8 +36,8 @@ func TestDoctorFindingsAndFixes(t *testing.T) {
 		}
 		return []peerReport{{peer: key(2)}, w}
 	}
-	vote := func(name string, voters, dead, gone byte) plan.Electorate {
-		e := plan.Electorate{Spec: &crdt.Spec{ID: strings.Repeat(name, 40), Name: name, Partition: crdt.PartitionFence}}
+	vote := func(name string, voters, dead, gone byte) plan.VoterHealth {
+		e := plan.VoterHealth{Spec: &crdt.Spec{ID: strings.Repeat(name, 40), Name: name, Partition: crdt.PartitionFence}}
 		for n := range voters {
 			switch k := key(n + 1); {
 			case n < dead:
@@ -49,7 +49,7 @@ func TestDoctorFindingsAndFixes(t *testing.T) {
 		}
 		return e
 	}
-	votes := func(list ...plan.Electorate) []plan.Electorate { return list }
+	votes := func(list ...plan.VoterHealth) []plan.VoterHealth { return list }
 	lines := func(list ...reconcile.Link) map[stmt.Key]reconcile.Link {
 		out := map[stmt.Key]reconcile.Link{}
 		for i, l := range list {
@@ -114,7 +114,7 @@ func TestDoctorFindingsAndFixes(t *testing.T) {
 		{"a voter is gone", votersCheck(votes(vote("b", 5, 0, 1)), show)},
 		{"no majority is left", votersCheck(votes(vote("a", 7, 3, 0), vote("b", 3, 1, 1), vote("c", 5, 0, 1)), show)},
 		{"many voters are dead", votersCheck(votes(vote("a", 7, 5, 0), vote("b", 3, 2, 0)), show)},
-		{"a voter cannot write", votersCheck(votes(plan.Electorate{
+		{"a voter cannot write", votersCheck(votes(plan.VoterHealth{
 			Spec: &crdt.Spec{ID: "a", Name: "a", Partition: crdt.PartitionFence, Voters: []stmt.Key{key(1), key(2), key(3)}}, Full: []stmt.Key{key(2)},
 		}), show)},
 		{"no voters", votersCheck(votes(vote("a", 0, 0, 0)), show)},
@@ -237,7 +237,7 @@ func TestStateCheck(t *testing.T) {
 		if err != nil {
 			t.Fatalf("%s: %v", name, err)
 		}
-		if c := stateCheck(r.Recovered(), r.Lost(), time.Hour, 1); c.State != tc.state || !strings.Contains(c.Detail, tc.word) || c.Fix == "" {
+		if c := stateCheck(r.Recovered(), r.HasLostState(), time.Hour, 1); c.State != tc.state || !strings.Contains(c.Detail, tc.word) || c.Fix == "" {
 			t.Errorf("%s: %+v", name, c)
 		}
 		if err := r.Close(); err != nil {

@@ -157,7 +157,7 @@ func (c *eventRecorder) recordDecision(d plan.Decision, r reconcile.Replica) {
 // recordVMEvent records an event of a VM. A requested stop is only counted, because the decision
 // behind it is already recorded.
 func (c *eventRecorder) recordVMEvent(v fogvm.Event) {
-	if v.What == fogvm.Ended {
+	if v.Kind == fogvm.Ended {
 		c.mu.Lock()
 		c.vmEnds[v.Cause]++
 		c.mu.Unlock()
@@ -170,8 +170,8 @@ func (c *eventRecorder) recordVMEvent(v fogvm.Event) {
 	if v.Retry > 0 {
 		retry = fmt.Sprintf("; it starts again in %s", v.Retry.Round(time.Second))
 	}
-	switch v.What {
-	case fogvm.Began:
+	switch v.Kind {
+	case fogvm.Started:
 		e.Kind, e.Text = kindVMStarted, "started the VM of "+replicaName(r)
 	case fogvm.NotStarted:
 		e.Kind, e.Text = kindVMFailed, fmt.Sprintf("could not start %s: %s%s", replicaName(r), v.Reason, retry)
@@ -179,7 +179,7 @@ func (c *eventRecorder) recordVMEvent(v fogvm.Event) {
 		e.Kind, e.Text = kindRebooted, fmt.Sprintf("saw %s reboot itself", replicaName(r))
 	case fogvm.NewSecrets:
 		e.Kind, e.Text = kindSecrets, fmt.Sprintf("gave %s its changed secrets: %s", replicaName(r), v.Reason)
-	case fogvm.DiskBack:
+	case fogvm.DiskRestored:
 		e.Kind, e.Text = kindDiskBack, fmt.Sprintf("runs %s with the disk that it had here until %s", replicaName(r), v.Reason)
 	case fogvm.OnBridge:
 		e.Kind, e.Text = kindBridged, fmt.Sprintf("connected %s to its bridge, at %s", replicaName(r), v.Reason)
@@ -192,14 +192,14 @@ func (c *eventRecorder) recordVMEvent(v fogvm.Event) {
 	c.mu.Lock()
 	suppressed := c.suppressedVMs[v.ID]
 	c.mu.Unlock()
-	if v.What == fogvm.Began {
+	if v.Kind == fogvm.Started {
 		report = !suppressed
 	} else {
 		missed, report = c.repeats.shouldReportBurst(e.Kind + v.ID + v.Reason)
 	}
 	c.mu.Lock()
 	delete(c.suppressedVMs, v.ID)
-	if !report && v.What != fogvm.Began {
+	if !report && v.Kind != fogvm.Started {
 		c.suppressedVMs[v.ID] = true
 	}
 	c.mu.Unlock()
@@ -209,9 +209,9 @@ func (c *eventRecorder) recordVMEvent(v fogvm.Event) {
 	if missed > 1 {
 		e.Text += fmt.Sprintf(" (%d times since the last report)", missed)
 	}
-	switch v.What {
-	case fogvm.Began:
-	case fogvm.OnBridge, fogvm.Rebooted, fogvm.NewSecrets, fogvm.DiskBack:
+	switch v.Kind {
+	case fogvm.Started:
+	case fogvm.OnBridge, fogvm.Rebooted, fogvm.NewSecrets, fogvm.DiskRestored:
 		c.log.Info("this node "+e.Text, "instance", r.Instance, "instance_name", r.Name, "slot", r.Slot)
 	default:
 		c.log.Warn("this node "+e.Text, "instance", r.Instance, "instance_name", r.Name, "slot", r.Slot, "cause", v.Cause)
@@ -258,7 +258,7 @@ func (c *eventRecorder) recordStart(version string, cfg config.Config, settings 
 	if len(changed) > 0 {
 		text := "changed its configuration since the last start: " + strings.Join(changed, ", ")
 		c.log.Info("this node " + text)
-		c.record(history.PastEvent{Kind: kindConfig, Text: text, Operator: true})
+		c.record(history.PastEvent{Kind: kindConfig, Text: text, OperatorOnly: true})
 	}
 }
 
@@ -275,7 +275,7 @@ func (c *eventRecorder) recordDrain(draining bool) {
 // recordFailedStart records why formd could not start. The error may quote the configuration, so
 // only the operator sees the event.
 func (c *eventRecorder) recordFailedStart(err error) {
-	c.record(history.PastEvent{Kind: kindStop, Text: "could not start formd: " + strings.ReplaceAll(err.Error(), "\n", "; "), Operator: true})
+	c.record(history.PastEvent{Kind: kindStop, Text: "could not start formd: " + strings.ReplaceAll(err.Error(), "\n", "; "), OperatorOnly: true})
 }
 
 // recordStop records the signal or the error that ends formd.

@@ -59,7 +59,7 @@ func (c *eventRecorder) recordOutageStart(k stmt.Key) {
 	}
 	text := "does not answer"
 	if f.unreported > 0 {
-		text += fmt.Sprintf(": it is flapping, with %d outages in %s", f.unreported+1, plan.Lasting(now.Sub(f.reportedAt)))
+		text += fmt.Sprintf(": it is flapping, with %d outages in %s", f.unreported+1, plan.FormatDuration(now.Sub(f.reportedAt)))
 	}
 	*f = flap{reportedAt: now, lastAt: now}
 	c.record(history.PastEvent{Kind: kindNodeDead, Node: k, Text: text})
@@ -76,7 +76,7 @@ func (c *eventRecorder) recordLongOutage(k stmt.Key, silent time.Duration) {
 func (c *eventRecorder) revealOutage(k stmt.Key, silent time.Duration) {
 	if f := c.flaps[k]; f != nil && f.suppressed {
 		f.suppressed, f.reportedAt, f.unreported = false, c.now(), 0
-		c.record(history.PastEvent{Kind: kindNodeDead, Node: k, Text: "has not answered for " + plan.Lasting(silent)})
+		c.record(history.PastEvent{Kind: kindNodeDead, Node: k, Text: "has not answered for " + plan.FormatDuration(silent)})
 	}
 }
 
@@ -88,7 +88,7 @@ func (c *eventRecorder) summariseFlaps() {
 			continue
 		}
 		if f.unreported > 0 {
-			text := fmt.Sprintf("answers steadily again, after %s; the last began %s ago", countNoun(f.unreported, "more short outage"), plan.Lasting(quiet))
+			text := fmt.Sprintf("answers steadily again, after %s; the last began %s ago", countNoun(f.unreported, "more short outage"), plan.FormatDuration(quiet))
 			c.record(history.PastEvent{Kind: kindNodeAlive, Node: k, Text: text})
 		}
 		delete(c.flaps, k)
@@ -115,5 +115,5 @@ func (c *eventRecorder) recordOutageEnd(k stmt.Key, silent time.Duration) {
 		f.suppressed = false
 		return
 	}
-	c.record(history.PastEvent{Kind: kindNodeAlive, Node: k, Text: "answers again, after " + plan.Lasting(silent)})
+	c.record(history.PastEvent{Kind: kindNodeAlive, Node: k, Text: "answers again, after " + plan.FormatDuration(silent)})
 }

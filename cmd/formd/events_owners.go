@@ -170,7 +170,7 @@ func deviceChanges(owner stmt.Key, was, is []crdt.Device) (out []history.PastEve
 				if d.Name != "" {
 					name = d.Name + " (" + name + ")"
 				}
-				out = append(out, history.PastEvent{Kind: kind, Operator: true, Text: fmt.Sprintf("learned that owner %s "+text, owner.Short(), name)})
+				out = append(out, history.PastEvent{Kind: kind, OperatorOnly: true, Text: fmt.Sprintf("learned that owner %s "+text, owner.Short(), name)})
 			}
 		}
 	}
@@ -194,7 +194,7 @@ func revokedInvites(s *crdt.Replica) map[stmt.Key]bool {
 func (c *eventRecorder) recordRevokedTickets(last, now map[stmt.Key]bool) {
 	for _, k := range slices.SortedFunc(maps.Keys(now), stmt.Key.Compare) {
 		if !last[k] {
-			c.record(history.PastEvent{Kind: kindTicketRevoked, Operator: true, Text: fmt.Sprintf("learned that the ticket %s was revoked: nobody can join with it any more", k.Short())})
+			c.record(history.PastEvent{Kind: kindTicketRevoked, OperatorOnly: true, Text: fmt.Sprintf("learned that the ticket %s was revoked: nobody can join with it any more", k.Short())})
 		}
 	}
 }
@@ -203,12 +203,12 @@ func (c *eventRecorder) recordRevokedTickets(last, now map[stmt.Key]bool) {
 func (c *eventRecorder) recordQuotaOverruns(last, now map[stmt.Key]plan.Overrun) {
 	for _, k := range slices.SortedFunc(maps.Keys(now), stmt.Key.Compare) {
 		if o := now[k]; o.Over > last[k].Over {
-			c.record(history.PastEvent{Kind: kindOverQuota, Operator: true, Text: fmt.Sprintf("learned that %d of %s of owner %s may not run: %s", o.Over, countNoun(o.All, "replica"), k.Short(), o.Why)})
+			c.record(history.PastEvent{Kind: kindOverQuota, OperatorOnly: true, Text: fmt.Sprintf("learned that %d of %s of owner %s may not run: %s", o.Over, countNoun(o.All, "replica"), k.Short(), o.Why)})
 		}
 	}
 	for _, k := range slices.SortedFunc(maps.Keys(last), stmt.Key.Compare) {
 		if now[k].Over == 0 {
-			c.record(history.PastEvent{Kind: kindWithinQuota, Operator: true, Text: fmt.Sprintf("learned that owner %s is within its quota again", k.Short())})
+			c.record(history.PastEvent{Kind: kindWithinQuota, OperatorOnly: true, Text: fmt.Sprintf("learned that owner %s is within its quota again", k.Short())})
 		}
 	}
 }
@@ -257,7 +257,7 @@ func (c *eventRecorder) recordOwnerChanges(last, now map[stmt.Key]string) {
 	for _, k := range slices.SortedFunc(maps.Keys(all), stmt.Key.Compare) {
 		was, before := last[k]
 		is, after := now[k]
-		e := history.PastEvent{Operator: true}
+		e := history.PastEvent{OperatorOnly: true}
 		switch {
 		case before && !after:
 			e.Kind, e.Text = kindOwnerLeft, fmt.Sprintf("learned that owner %s was removed from the network: its instances stop", k.Short())

@@ -66,7 +66,7 @@ func (c *eventRecorder) recordTakeovers(now observation, at time.Duration) {
 			e.Kind, e.Node = string(plan.TookOver), cl.Node
 			e.Text = fmt.Sprintf("took over %s: %s does not answer", replicaName(r), c.nodeName(o.node))
 			if silent := at - since; silent >= time.Second { // otherwise the new holder noticed the death first
-				e.Text = fmt.Sprintf("took over %s: %s had not answered for %s", replicaName(r), c.nodeName(o.node), plan.Lasting(silent))
+				e.Text = fmt.Sprintf("took over %s: %s had not answered for %s", replicaName(r), c.nodeName(o.node), plan.FormatDuration(silent))
 			}
 			c.record(e)
 			break

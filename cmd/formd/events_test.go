@@ -21,7 +21,7 @@ import (
 // newTestRecorder starts a run in a data directory. recorded returns the recorded events.
 func newTestRecorder(t *testing.T, dir string) (c *eventRecorder, recorded func() string) {
 	t.Helper()
-	past := history.Open(filepath.Join(dir, "history"), history.DefaultBounds, slog.New(slog.DiscardHandler))
+	past := history.Open(filepath.Join(dir, "history"), history.DefaultLimits, slog.New(slog.DiscardHandler))
 	t.Cleanup(past.Close)
 	now := func() time.Time { return time.Unix(1e9, 0) }
 	c = &eventRecorder{
@@ -80,14 +80,14 @@ func TestStartEventHasTheNodeName(t *testing.T) {
 func TestVMEndsAreRecordedWithCauses(t *testing.T) {
 	c, recorded := newTestRecorder(t, t.TempDir())
 	for range 8 {
-		c.recordVMEvent(fogvm.Event{ID: "web-1", What: fogvm.Ended, Reason: "QEMU ended by SIGKILL", Cause: fogvm.CauseSignal, Retry: time.Second})
-		c.recordVMEvent(fogvm.Event{ID: "web-1", What: fogvm.Began})
+		c.recordVMEvent(fogvm.Event{ID: "web-1", Kind: fogvm.Ended, Reason: "QEMU ended by SIGKILL", Cause: fogvm.CauseSignal, Retry: time.Second})
+		c.recordVMEvent(fogvm.Event{ID: "web-1", Kind: fogvm.Started})
 	}
-	c.recordVMEvent(fogvm.Event{ID: "web-1", What: fogvm.Ended, Cause: fogvm.CauseAsked})
-	c.recordVMEvent(fogvm.Event{ID: "web-1", What: fogvm.NotStarted, Reason: "no kernel"})
-	c.recordVMEvent(fogvm.Event{ID: "web-1", What: fogvm.Rebooted})
-	c.recordVMEvent(fogvm.Event{ID: "web-1", What: fogvm.NewSecrets, Reason: "DB_PASSWORD"})
-	c.recordVMEvent(fogvm.Event{ID: "web-1", What: fogvm.DiskBack, Reason: "2026-12-24T17:32:00Z"})
+	c.recordVMEvent(fogvm.Event{ID: "web-1", Kind: fogvm.Ended, Cause: fogvm.CauseAsked})
+	c.recordVMEvent(fogvm.Event{ID: "web-1", Kind: fogvm.NotStarted, Reason: "no kernel"})
+	c.recordVMEvent(fogvm.Event{ID: "web-1", Kind: fogvm.Rebooted})
+	c.recordVMEvent(fogvm.Event{ID: "web-1", Kind: fogvm.NewSecrets, Reason: "DB_PASSWORD"})
+	c.recordVMEvent(fogvm.Event{ID: "web-1", Kind: fogvm.DiskRestored, Reason: "2026-12-24T17:32:00Z"})
 	want := strings.Repeat("SELF lost the VM of web/1: QEMU ended by SIGKILL; it starts again in 1s\nSELF started the VM of web/1\n", 5) +
 		`SELF could not start web/1: no kernel
 SELF saw web/1 reboot itself
@@ -101,8 +101,8 @@ SELF runs web/1 with the disk that it had here until 2026-12-24T17:32:00Z`
 
 func TestBridgeAddressesAreRecorded(t *testing.T) {
 	c, recorded := newTestRecorder(t, t.TempDir())
-	c.recordVMEvent(fogvm.Event{ID: "web-1", What: fogvm.OnBridge, Reason: "192.168.1.20/24"})
-	c.recordVMEvent(fogvm.Event{ID: "web-1", What: fogvm.NotOnBridge, Reason: "no DHCP server answers on br0"})
+	c.recordVMEvent(fogvm.Event{ID: "web-1", Kind: fogvm.OnBridge, Reason: "192.168.1.20/24"})
+	c.recordVMEvent(fogvm.Event{ID: "web-1", Kind: fogvm.NotOnBridge, Reason: "no DHCP server answers on br0"})
 	want := `SELF connected web/1 to its bridge, at 192.168.1.20/24
 SELF has no address on its bridge for web/1: no DHCP server answers on br0`
 	checkEvents(t, recorded(), want)

@@ -43,7 +43,7 @@ func (d *formd) observeNode() observation {
 	v := d.state.View()
 	s := observation{
 		view: v, specs: v, owners: d.owners.get(v), nodeName: v.ShowNode,
-		deciding: d.rec.Deciding(), stateUnwritable: d.state.Lag().Behind, peers: len(d.node.Peers()), dead: d.prober.Dead(), hasAnswered: d.prober.Sees, voteWriteError: d.leases.Unkept(), leasesHeld: map[string]bool{}, leaseRefusals: map[string]string{}, twins: map[stmt.Key]string{},
+		deciding: d.rec.Deciding(), stateUnwritable: d.state.Lag().Behind, peers: len(d.node.Peers()), dead: d.prober.Dead(), hasAnswered: d.prober.Sees, voteWriteError: d.leases.VoteWriteError(), leasesHeld: map[string]bool{}, leaseRefusals: map[string]string{}, twins: map[stmt.Key]string{},
 	}
 	s.overQuota, s.revokedInvites = d.limits.get(v, d.id.nodeKey(), d.state)
 	if at := d.state.Twin(); at != "" {
@@ -91,7 +91,7 @@ func (c *eventRecorder) recordChanges(last, now observation, at time.Duration, r
 		c.record(history.PastEvent{Kind: kindGaveWay, Text: "stopped making decisions: another host runs with this node's key"})
 	case now.gaveWay, now.removed:
 	case now.slept > 0:
-		c.record(history.PastEvent{Kind: kindUnsynced, Text: fmt.Sprintf("was suspended for %s, as when a host sleeps: it makes no decisions until it has synchronised", plan.Lasting(now.slept))})
+		c.record(history.PastEvent{Kind: kindUnsynced, Text: fmt.Sprintf("was suspended for %s, as when a host sleeps: it makes no decisions until it has synchronised", plan.FormatDuration(now.slept))})
 	case now.deciding && !last.deciding && now.peers == 0:
 		c.record(history.PastEvent{Kind: kindSynced, Text: "is not connected to any other node, and makes decisions alone"})
 	case now.deciding && !last.deciding:
@@ -198,7 +198,7 @@ func (c *eventRecorder) recordLeaseChanges(last map[string]bool, now observation
 		switch {
 		case held && lost:
 			delete(c.leaseLostAt, id)
-			report(id, kindLeaseBack, "regained the lease of %s after %s: its VM resumes", plan.Lasting(at-since))
+			report(id, kindLeaseBack, "regained the lease of %s after %s: its VM resumes", plan.FormatDuration(at-since))
 		case !held && last[id]:
 			if c.leaseLostAt == nil {
 				c.leaseLostAt = map[string]time.Duration{}
@@ -264,7 +264,7 @@ func nodeChanges(was, is crdt.Node) string {
 	changed("region", was.Region, is.Region)
 	changed("accel", was.Accel, is.Accel)
 	changed("label", labelText(was.Labels), labelText(is.Labels))
-	changed("accept", api.AcceptText(was.Labels[plan.AcceptLabel]), api.AcceptText(is.Labels[plan.AcceptLabel]))
+	changed("accept", api.DescribeAcceptLabel(was.Labels[plan.AcceptLabel]), api.DescribeAcceptLabel(is.Labels[plan.AcceptLabel]))
 	return strings.Join(out, ", ")
 }
 

@@ -34,7 +34,7 @@ func TestSocketAcceptsPacksOfItsOwner(t *testing.T) {
 		"of a device for its owner":  {Client: stmt.KeyOf(device), Server: p.key, Owner: owner},
 		"for nobody and for no node": {},
 	} {
-		if err := present(s); api.ExitOf(err) != api.ExitNotAllowed {
+		if err := present(s); api.ExitCode(err) != api.ExitNotAllowed {
 			t.Errorf("a session %s: %v", name, err)
 		}
 	}

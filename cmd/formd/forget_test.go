@@ -53,7 +53,7 @@ func TestForgetNode(t *testing.T) {
 		{"a member", o, key, api.ExitOK},
 		{"once more", o, key, api.ExitOK},
 	} {
-		if err := tt.o.Forget(ctx, tt.node, false); api.ExitOf(err) != tt.exit {
+		if err := tt.o.Forget(ctx, tt.node, false); api.ExitCode(err) != tt.exit {
 			t.Errorf("%s: %v, want exit %d", tt.name, err, tt.exit)
 		}
 	}
@@ -75,7 +75,7 @@ func TestOperatorForgetsItsNode(t *testing.T) {
 		"no nodes": {Roles: []string{"owner"}, Operators: []stmt.Key{stmt.KeyOf(mine)}},
 		"too many": {Operators: make([]stmt.Key, stmt.MaxOperators+1)},
 	} {
-		if _, err := at.Invite(ctx, ask); api.ExitOf(err) != api.ExitUsage {
+		if _, err := at.Invite(ctx, ask); api.ExitCode(err) != api.ExitUsage {
 			t.Errorf("%s: %v", name, err)
 		}
 	}

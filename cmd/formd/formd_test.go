@@ -144,7 +144,7 @@ func TestShipKillReturn(t *testing.T) {
 	stranger := newClient(t, c.net)
 	host := byKey[running(witness).Replicas[1].Node]
 	stranger.to(host)
-	if _, err := stranger.get(host, id, 1, 80); api.ExitOf(err) != api.ExitNotAllowed {
+	if _, err := stranger.get(host, id, 1, 80); api.ExitCode(err) != api.ExitNotAllowed {
 		t.Errorf("a stranger's proxy: %v, want exit %d", err, api.ExitNotAllowed)
 	}
 

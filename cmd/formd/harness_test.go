@@ -150,7 +150,7 @@ func (p *proc) launch() {
 		}
 		_ = p.cmd.Wait() // the exit state is in ProcessState
 	}()
-	p.local = api.NewClient(api.Unix(p.socket()))
+	p.local = api.NewClient(api.UnixDialer(p.socket()))
 	p.t.Cleanup(p.local.Close)
 }
 

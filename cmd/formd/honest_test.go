@@ -134,7 +134,7 @@ func (h *honest) delete(id string) {
 }
 
 func isGone(c *api.Client, id string) error {
-	if _, err := c.Instance(context.Background(), id); api.ExitOf(err) != api.ExitNotFound {
+	if _, err := c.Instance(context.Background(), id); api.ExitCode(err) != api.ExitNotFound {
 		return fmt.Errorf("it is still there: %v", err)
 	}
 	return nil

@@ -43,7 +43,7 @@ func TestListenSocketReplacesOnlySockets(t *testing.T) {
 			t.Errorf("%s: %v", name, err)
 			continue
 		}
-		if _, err := listenSocket(at(name)); api.ExitOf(err) != api.ExitFailed {
+		if _, err := listenSocket(at(name)); api.ExitCode(err) != api.ExitFailed {
 			t.Errorf("%s is taken from a formd that answers: %v", name, err)
 		}
 		l.Close()

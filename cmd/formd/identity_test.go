@@ -62,7 +62,7 @@ func TestSettingsAreFixed(t *testing.T) {
 		switch {
 		case c.says == "" && (err != nil || id.networkID() != first.networkID()):
 			t.Errorf("%s: %v", c.name, err)
-		case c.says != "" && (api.ExitOf(err) != api.ExitUsage || !strings.Contains(err.Error(), c.says)):
+		case c.says != "" && (api.ExitCode(err) != api.ExitUsage || !strings.Contains(err.Error(), c.says)):
 			t.Errorf("%s: %v, want %q", c.name, err, c.says)
 		}
 	}

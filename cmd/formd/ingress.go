@@ -56,7 +56,7 @@ func (d *formd) openIngress() (err error) {
 	}
 	if c.HTTPS != nil {
 		directory := d.cfg.IngressACME
-		if directory == config.Internal {
+		if directory == config.InternalACME {
 			directory = ingress.Internal
 		}
 		cc := ingress.CertConfig{
@@ -88,8 +88,8 @@ func (s *publicSites) setUpChallenges(d *formd, cc *ingress.CertConfig) {
 		domains: d.cfg.IngressDomain,
 	}
 	s.challenges = &challengeExchange{self: d.id.nodeKey(), node: d.node, nodes: func() []crdt.Node { return memberNodes(d.state.View()) }, names: names, semaphore: make(chan struct{}, maxProofs),
-		begun: func(ctx context.Context, name string) []byte { return s.certificates.Begun(ctx, name) }}
-	cc.Leads, cc.Ask = names.checkResolvesHere, s.challenges.fetchProofs
+		begun: func(ctx context.Context, name string) []byte { return s.certificates.PendingChallenge(ctx, name) }}
+	cc.CheckDNS, cc.FetchChallenges = names.checkResolvesHere, s.challenges.fetchProofs
 	d.node.Handle(protoProof, s.challenges.handleStream)
 }
 
@@ -191,10 +191,10 @@ func (s *publicSites) syncRoutes(ctx context.Context, views <-chan *crdt.View) {
 		if now := s.deadNodes(view); changed || !maps.Equal(now, gone) {
 			gone = now
 			c := s.routes
-			c.First, c.Gone = s.operators(), func(k stmt.Key) bool { return gone[k] }
-			desired, problems := routes.Of(view, c)
+			c.PriorityOwners, c.IsDead = s.operators(), func(k stmt.Key) bool { return gone[k] }
+			desired, problems := routes.Build(view, c)
 			s.Set(desired)
-			s.requestCertificates(desired, c.First)
+			s.requestCertificates(desired, c.PriorityOwners)
 			if !slices.Equal(problems, logged) && len(problems) > 0 {
 				s.log.Warn("cannot serve some public sites or ports", "problems", strings.Join(problems, "; "))
 			}
@@ -219,7 +219,7 @@ func (s *publicSites) requestCertificates(d ingress.Desired, operators []stmt.Ke
 			ownerByName[name] = ""
 		}
 	}
-	s.certificates.Want(ownerByName)
+	s.certificates.SetSites(ownerByName)
 }
 
 // certificatesCheck reports which sites have no certificate, and why.
@@ -231,7 +231,7 @@ func (s *publicSites) certificatesCheck() api.Check {
 		c.Detail += fmt.Sprintf("; names that do not resolve to this node: %d", counts.Elsewhere)
 	}
 	for _, m := range s.certificates.Missing() {
-		if errors.Is(m.Err, ingress.ErrElsewhere) {
+		if errors.Is(m.Err, ingress.ErrResolvesElsewhere) {
 			// The operator's domains should resolve; the network's zone need not.
 			if c.State == "ok" && counts.Held == 0 && s.challenges.names.isInOperatorDomain(m.Name) {
 				c.State = "warn"
@@ -243,7 +243,7 @@ func (s *publicSites) certificatesCheck() api.Check {
 		c.State = "warn"
 		c.Detail += fmt.Sprintf("; %s: %v, next attempt at %s", m.Name, m.Err, m.Next.Format(time.TimeOnly))
 		c.Fix = "make sure that the ports of --ingress-http and --ingress-https are reachable from outside; the log lists each failure"
-		if errors.Is(m.Err, ingress.ErrManyNames) {
+		if errors.Is(m.Err, ingress.ErrTooManyNames) {
 			c.Fix = "wait; or, if you are the site's owner, add your key with --operator"
 		}
 		break // the other sites are only counted

@@ -75,14 +75,14 @@ func (n *siteResolver) checkResolvesHere(ctx context.Context, name string) error
 	own := n.own()
 	switch {
 	case err != nil:
-		return fmt.Errorf("%w: %w", ingress.ErrElsewhere, err)
+		return fmt.Errorf("%w: %w", ingress.ErrResolvesElsewhere, err)
 	case n.includesOwnAddress(at):
 		return nil
 	case !slices.ContainsFunc(own, isPublic) && slices.ContainsFunc(at, isPublic) && n.isInOperatorDomain(name):
 		// A node behind a NAT may not know its public address.
 		return nil
 	}
-	return fmt.Errorf("%w: it resolves to %s, and this node is at %s", ingress.ErrElsewhere, formatAddrs(at), cmp.Or(formatAddrs(own), "no address"))
+	return fmt.Errorf("%w: it resolves to %s, and this node is at %s", ingress.ErrResolvesElsewhere, formatAddrs(at), cmp.Or(formatAddrs(own), "no address"))
 }
 
 func (n *siteResolver) isInOperatorDomain(name string) bool {

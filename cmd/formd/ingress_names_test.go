@@ -61,7 +61,7 @@ func TestSiteNames(t *testing.T) {
 			return at, err
 		}}
 		for range 3 {
-			if err := n.checkResolvesHere(t.Context(), tt.name); (err == nil) != tt.want || err != nil && !errors.Is(err, ingress.ErrElsewhere) {
+			if err := n.checkResolvesHere(t.Context(), tt.name); (err == nil) != tt.want || err != nil && !errors.Is(err, ingress.ErrResolvesElsewhere) {
 				t.Errorf("%s: %v", tt.why, err)
 			}
 		}
@@ -145,7 +145,7 @@ func (c connAt) RemoteMultiaddr() ma.Multiaddr { return c.at }
 // An ingress accepts proofs only from nodes that the name resolves to or that share its operator.
 func TestProofsComeOnlyFromTrustedIngresses(t *testing.T) {
 	me, other := stmt.KeyOf(newKey(t)), stmt.KeyOf(newKey(t))
-	label := routes.Labels(config.Config{Ingress: true})
+	label := routes.IngressLabels(config.Config{Ingress: true})
 	node := func(key stmt.Key, operator byte, labels map[string]string) crdt.Node {
 		n := crdt.Node{Key: key, Labels: labels, Addrs: []string{"/ip4/203.0.113.8/tcp/1"}}
 		if operator != 0 {
@@ -205,7 +205,7 @@ func TestCertificatesCheck(t *testing.T) {
 		fix    string
 	}{
 		{"the authority is away", nil, "0 of 1 sites have a certificate; web.apps.example: ", "--ingress-http"},
-		{"the name leads elsewhere", ingress.ErrElsewhere, "0 of 1 sites have a certificate; names that do not resolve to this node: 1; web.apps.example: ", "--ingress-address"},
+		{"the name leads elsewhere", ingress.ErrResolvesElsewhere, "0 of 1 sites have a certificate; names that do not resolve to this node: 1; web.apps.example: ", "--ingress-address"},
 	} {
 		log := slog.New(slog.DiscardHandler)
 		s := &publicSites{challenges: &challengeExchange{names: &siteResolver{domains: []string{"apps.example"}}}}
@@ -214,7 +214,7 @@ func TestCertificatesCheck(t *testing.T) {
 		}
 		s.certificates, err = ingress.NewCertificates(ingress.CertConfig{
 			Dir: t.TempDir(), Directory: "https://" + closed.Addr().String(), Logger: log, Allowed: s.Serves,
-			Leads: func(context.Context, string) error { return tt.leads },
+			CheckDNS: func(context.Context, string) error { return tt.leads },
 		})
 		if err != nil {
 			t.Fatal(err)

@@ -180,7 +180,7 @@ func TestIngress(t *testing.T) {
 		host := procOf(first, second, replicas[0].Node)
 		c.to(host)
 		err := c.openPublic(host, api.PublicRequest{Instance: id, Slot: replicas[0].Slot, Port: 8080, Proto: "tcp"})
-		if api.ExitOf(err) != api.ExitNotAllowed {
+		if api.ExitCode(err) != api.ExitNotAllowed {
 			t.Errorf("a client is given: %v", err)
 		}
 	})
@@ -305,7 +305,7 @@ func TestNodesReachOnlyPublicPorts(t *testing.T) {
 		{api.PublicRequest{Instance: id, Slot: 1, Port: 8080, Proto: "tcp"}, api.ExitNotFound},
 		{api.PublicRequest{Instance: "no" + id[2:], Port: 8080, Proto: "tcp"}, api.ExitNotFound},
 	} {
-		if err := c.openPublic(p, tt.req); api.ExitOf(err) != tt.exit {
+		if err := c.openPublic(p, tt.req); api.ExitCode(err) != tt.exit {
 			t.Errorf("%+v: %v, want exit %d", tt.req, err, tt.exit)
 		}
 	}

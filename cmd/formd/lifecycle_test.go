@@ -217,10 +217,10 @@ func TestTheSocketAdmitsItsOwner(t *testing.T) {
 		t.Errorf("accept label %q, %v", nodes[0].Labels, err)
 	}
 	// The socket refuses the owner's routes, and the owner's session refuses the socket's.
-	if err := p.local.Logs(ctx, id, api.LogOptions{}, nil); api.ExitOf(err) != api.ExitNotAllowed {
+	if err := p.local.Logs(ctx, id, api.LogOptions{}, nil); api.ExitCode(err) != api.ExitNotAllowed {
 		t.Errorf("logs over the socket: %v", err)
 	}
-	if _, err := owner.Invite(ctx, api.InviteRequest{}); api.ExitOf(err) != api.ExitNotAllowed {
+	if _, err := owner.Invite(ctx, api.InviteRequest{}); api.ExitCode(err) != api.ExitNotAllowed {
 		t.Errorf("invite over libp2p: %v", err)
 	}
 	if err := owner.Logs(ctx, id, api.LogOptions{}, func(api.LogLine) error { return nil }); err != nil {
@@ -266,7 +266,7 @@ func TestInviteAndDrain(t *testing.T) {
 		t.Errorf("%+v, %v", inv, err)
 	}
 	for _, bad := range []api.InviteRequest{{Seconds: -1}, {Roles: []string{"king"}}} {
-		if _, err := first.local.Invite(ctx, bad); api.ExitOf(err) != api.ExitUsage {
+		if _, err := first.local.Invite(ctx, bad); api.ExitCode(err) != api.ExitUsage {
 			t.Errorf("%+v: %v", bad, err)
 		}
 	}

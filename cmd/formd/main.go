@@ -30,7 +30,7 @@ import (
 var version = ""
 
 func main() {
-	if err := tools.FindAdmin(); err != nil {
+	if err := tools.AddSbinToPath(); err != nil {
 		fmt.Fprintln(os.Stderr, "formd: PATH:", err)
 	}
 	os.Exit(Main(os.Args[1:], os.Stdout, os.Stderr))
@@ -45,7 +45,7 @@ func Main(args []string, stdout, stderr io.Writer) int {
 		return api.ExitOK
 	}
 	fmt.Fprintf(stderr, "formd: %v\nhint: %s\n", err, hintFor(err))
-	return api.ExitOf(err)
+	return api.ExitCode(err)
 }
 
 // hintFor returns the error's own hint, or a general one for its kind.
@@ -66,7 +66,7 @@ func hintFor(err error) string {
 	case errors.Is(err, syscall.ENOSPC):
 		return "free some space, or move --data to another disk"
 	}
-	switch api.ExitOf(err) {
+	switch api.ExitCode(err) {
 	case api.ExitUsage:
 		return "formd --help lists the commands, and formd run --help the flags; docs/formd.toml explains every key"
 	case api.ExitNotFound:
@@ -102,7 +102,7 @@ Exit codes: 0 done, 1 failed, 2 usage or invalid configuration, 3 not found,
 		SilenceErrors: true,
 		Args: func(cmd *cobra.Command, args []string) error {
 			if len(args) > 0 {
-				return tree.Unknown(cmd, args[0])
+				return tree.UnknownCommandError(cmd, args[0])
 			}
 			return nil
 		},
@@ -112,7 +112,7 @@ Exit codes: 0 done, 1 failed, 2 usage or invalid configuration, 3 not found,
 	root.SetErr(stderr)
 	root.SetFlagErrorFunc(func(_ *cobra.Command, err error) error { return usageProblem(err) })
 	root.AddCommand(newRunCommand(stdout, stderr), newVMCommand(), newGuestsCommand(stdout, stderr), newConfigCommand(stdout), newStateCommand(stdout), newVersionCommand(stdout))
-	tree.Finish(root)
+	tree.AddBuiltinCommands(root)
 	return root
 }
 
@@ -145,7 +145,7 @@ $SECRET_PATH, /etc/formd/formd.toml and $XDG_CONFIG_HOME/formd/formd.toml.`,
 		},
 	}
 	c := config.Default(config.HostEnv())
-	config.Bind(cmd.Flags(), &c)
+	config.BindFlags(cmd.Flags(), &c)
 	cmd.Flags().StringVar(&file, "config", "", "configuration file")
 	return cmd
 }
@@ -174,7 +174,7 @@ func newConfigCommand(stdout io.Writer) *cobra.Command {
 			if len(args) == 1 {
 				explicit = args[0]
 			}
-			path := config.Find(explicit, env)
+			path := config.FindFile(explicit, env)
 			if path == "" {
 				return api.Problemf(api.ExitNotFound, "there is no configuration file").
 					WithHint("give its path, or create one: form kit operator config")
@@ -184,7 +184,7 @@ func newConfigCommand(stdout io.Writer) *cobra.Command {
 				return usageProblem(err)
 			}
 			if err := c.Validate(); err != nil {
-				return usageProblem(config.Locate(path, err))
+				return usageProblem(config.AddFilePositions(path, err))
 			}
 			fmt.Fprintf(stdout, "%s: ok\n", path)
 			return nil

@@ -28,7 +28,7 @@ type revocations interface {
 // refusers is the part of *p2p.Node that lists peers and their refusals.
 type refusers interface {
 	Peers() []peer.ID
-	RefusedBy() []string
+	RefusalReasons() []string
 }
 
 // ownMembership tracks whether this node is a member of its network. A node counts as removed only
@@ -77,7 +77,7 @@ func (s *ownMembership) handleRefusalProof(by peer.ID, proof []byte) {
 
 // isBarred reports whether no peer has ever admitted this node, and some peer refuses it.
 func (s *ownMembership) isBarred() bool {
-	return s.awaitsAdmission.Load() && (isClosed(s.removed) || len(s.peers.Peers()) == 0 && len(s.peers.RefusedBy()) > 0)
+	return s.awaitsAdmission.Load() && (isClosed(s.removed) || len(s.peers.Peers()) == 0 && len(s.peers.RefusalReasons()) > 0)
 }
 
 // describeProblem returns why the node is not a member and the remedy, or two empty strings.
@@ -86,7 +86,7 @@ func (s *ownMembership) describeProblem() (detail, fix string) {
 		stopped = "the node makes no decisions, and its VMs are shut down; their disks stay under --data"
 		renew   = "get a new ticket with form net invite on a node of the network, then restart: formd run --join TICKET"
 	)
-	out, refused := isClosed(s.removed), s.peers.RefusedBy()
+	out, refused := isClosed(s.removed), s.peers.RefusalReasons()
 	switch {
 	case out && s.state.View().Revoked(s.id.nodeKey()):
 		return "this node was removed from its network, and its key cannot rejoin: " + stopped,

@@ -62,7 +62,7 @@ func TestForgottenHostReturns(t *testing.T) {
 		if said := host.stderr.String(); !strings.Contains(said, "removed from its network") {
 			t.Errorf("the log does not say so:\n%s", said)
 		}
-		if _, err := host.local.Invite(t.Context(), api.InviteRequest{}); api.ExitOf(err) != api.ExitNotAllowed {
+		if _, err := host.local.Invite(t.Context(), api.InviteRequest{}); api.ExitCode(err) != api.ExitNotAllowed {
 			t.Errorf("it makes a ticket: %v", err)
 		}
 		var past strings.Builder

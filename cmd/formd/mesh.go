@@ -42,7 +42,7 @@ type mesh struct {
 	key            wg.Key // private
 	socket         *carrier.Socket
 	carrier        *carrier.Carrier
-	streamSlots    *fair.Places
+	streamSlots    *fair.Semaphore
 	log            *slog.Logger
 	space          wg.Space
 	host           *hostDevice // nil if the host has no mesh interface
@@ -100,7 +100,7 @@ func (m *mesh) updateCarrier() {
 	for _, ids := range m.hosts {
 		all = append(all, ids...)
 	}
-	m.carrier.Hosts(all)
+	m.carrier.SetHosts(all)
 	device, stations := m.device, m.stations
 	if m.host != nil && m.host.deliver != nil && device != (wg.Key{}) {
 		stations = make(map[string]carrier.Station, len(m.stations)+1)
@@ -108,7 +108,7 @@ func (m *mesh) updateCarrier() {
 		stations[kernelStation] = carrier.Station{Public: device, Deliver: m.host.deliver}
 		device = wg.Key{}
 	}
-	m.carrier.Stations(device, stations)
+	m.carrier.SetStations(device, stations)
 }
 
 // streamHandler serves protoMesh to the peers for which mayStay returns true.
@@ -118,12 +118,12 @@ func (m *mesh) streamHandler(mayStay func(peer.ID) bool, refused func(from peer.
 		if !mayStay(from) {
 			return // its connection is about to be dropped
 		}
-		slot := m.streamSlots.Enter(from, func() { c.Close() })
+		slot := m.streamSlots.Acquire(from, func() { c.Close() })
 		if slot == nil {
 			refused(from, refusedRate, errTooManyMeshStreams)
 			return
 		}
-		defer m.streamSlots.Leave(slot)
+		defer m.streamSlots.Release(slot)
 		m.carrier.Accept(from, c)
 	}
 }
@@ -132,7 +132,7 @@ func (m *mesh) streamHandler(mayStay func(peer.ID) bool, refused func(from peer.
 type meshStreams struct{ node *p2p.Node }
 
 func (s meshStreams) OpenStream(ctx context.Context, host peer.ID) (io.ReadWriteCloser, error) {
-	return s.node.OpenApart(ctx, host, protoMesh)
+	return s.node.OpenWithoutUDP(ctx, host, protoMesh)
 }
 
 // udpAddrs returns the UDP addresses among multiaddrs, in order.

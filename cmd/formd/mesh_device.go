@@ -132,7 +132,7 @@ func (d *formd) openUserspaceDevice() (*hostDevice, error) {
 	if err != nil {
 		return nil, fmt.Errorf("create interface %s: %w", name, err)
 	}
-	only := &embedded.Only{Device: raw}
+	only := &embedded.DestinationFilter{Device: raw}
 	dev, err := embedded.Open(embedded.Config{TUN: only, Bind: d.mesh.carrier.Bind(), Key: d.mesh.key, Log: d.mesh.log})
 	if err != nil {
 		return nil, err
@@ -229,15 +229,15 @@ func (m *mesh) applyView(v *crdt.View, self stmt.Key, changed func()) {
 	if published && !had.IsValid() {
 		had = n.Address4 // from an earlier run
 	}
-	book := meshview.NewBook(v, m.space)
-	address4 := book.Claim4(self, had)
+	book := meshview.NewAddressBook(v, m.space)
+	address4 := book.ChooseAddress4(self, had)
 	peers := book.Peers(policy.OfNode(v, self))
 	m.mu.Lock()
 	moved := !m.sawFirstView || address4 != m.address4
 	m.sawFirstView, m.address4, m.peers = true, address4, peers
 	m.mu.Unlock()
 	m.setDevice(m.key.PublicKey(), meshview.Hosts(peers))
-	if err := m.host.mesh.Set(meshview.Wanted(peers)); err != nil {
+	if err := m.host.mesh.Set(meshview.WireGuardPeers(peers)); err != nil {
 		m.log.Warn("some mesh peers are left out", "err", err)
 	}
 	m.names.setBook(book, scopeOwner(n), peers)

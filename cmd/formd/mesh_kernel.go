@@ -20,7 +20,7 @@ func (d *formd) openKernelDevice() (*hostDevice, error) {
 	}
 	m := d.mesh
 	// The device has the public port in its own network namespace, so wg shows that port.
-	dev, err := kernel.OpenApart(kernel.Config{Name: name, Key: m.key, Port: int(m.socket.Port()), Mark: d.meshMark()})
+	dev, err := kernel.OpenNamespaced(kernel.Config{Name: name, Key: m.key, Port: int(m.socket.Port()), Mark: d.meshMark()})
 	if err != nil {
 		return nil, err
 	}

@@ -72,9 +72,9 @@ func TestNodesOnTheMeshOfTheKernel(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	var dev *kernel.Apart
+	var dev *kernel.NamespacedDevice
 	err = ns.Do(func() (err error) {
-		dev, err = kernel.OpenApart(kernel.Config{Name: "form0", Key: private, Port: 4001})
+		dev, err = kernel.OpenNamespaced(kernel.Config{Name: "form0", Key: private, Port: 4001})
 		return err
 	})
 	if err == nil {
@@ -137,7 +137,7 @@ func nodesOnTheMesh(t *testing.T, kind, link string) {
 		}
 		return err
 	})
-	if m, err := one.local.Mesh(t.Context()); err != nil || !slices.Equal(m.InTheWay, []string{lan}) || !strings.HasPrefix(m.Address, "172.") {
+	if m, err := one.local.Mesh(t.Context()); err != nil || !slices.Equal(m.Overlaps, []string{lan}) || !strings.HasPrefix(m.Address, "172.") {
 		t.Errorf("with %s reached otherwise: %+v, %v", lan, m, err)
 	}
 	if got := a.Run("ip", "route", "get", "172.21.0.1"); !strings.Contains(got, "via 192.168.7.2") {

@@ -52,7 +52,7 @@ type meshNames struct {
 
 	mu    sync.Mutex
 	local netip.Addr // the address that the host queries
-	book  *meshview.Book
+	book  *meshview.AddressBook
 	check api.Check // for doctor
 }
 
@@ -104,7 +104,7 @@ func (n *meshNames) scopeOfClient(asker netip.Addr) string {
 
 // setBook sets the names to serve, and the owner that a short name refers to for the host and for
 // each peer.
-func (n *meshNames) setBook(book *meshview.Book, own stmt.Key, peers []meshview.Peer) {
+func (n *meshNames) setBook(book *meshview.AddressBook, own stmt.Key, peers []meshview.Peer) {
 	label := scopeOf(own)
 	scopes := make(map[netip.Addr]string, 2*len(peers))
 	for _, p := range peers {
@@ -176,7 +176,7 @@ func (n *meshNames) reportAndWait(ctx context.Context, err error) error {
 
 // syncNames keeps the served names in line with the book and with the dead nodes.
 func (n *meshNames) syncNames(ctx context.Context, dead func() map[stmt.Key]time.Duration) {
-	var last *meshview.Book
+	var last *meshview.AddressBook
 	var lastDead map[stmt.Key]time.Duration
 	logged := ""
 	for wait := time.Duration(0); sleepOrDone(ctx, wait); {

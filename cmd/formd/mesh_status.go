@@ -16,7 +16,7 @@ func (m *mesh) currentStatus() api.Mesh {
 	peers, overlaps := m.peers, m.overlaps
 	out := api.Mesh{
 		Key: m.key.PublicKey().String(), Address6: m.address6.String(), Port: int(m.socket.Port()), Guests: len(m.stations),
-		InTheWay: []string{}, Peers: []api.MeshPeer{}, Hosts: []api.MeshHost{}, Reason: m.interfaceProblem(),
+		Overlaps: []string{}, Peers: []api.MeshPeer{}, Hosts: []api.MeshHost{}, Reason: m.interfaceProblem(),
 	}
 	if m.host != nil && !m.interfaceRemoved {
 		out.Interface = m.host.name
@@ -26,7 +26,7 @@ func (m *mesh) currentStatus() api.Mesh {
 	}
 	m.mu.Unlock()
 	for _, p := range overlaps {
-		out.InTheWay = append(out.InTheWay, p.String())
+		out.Overlaps = append(out.Overlaps, p.String())
 	}
 	paths := map[netip.AddrPort]carrier.Path{}
 	for _, p := range m.carrier.Paths() {

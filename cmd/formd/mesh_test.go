@@ -30,12 +30,12 @@ func TestMeshKey(t *testing.T) {
 	if err := os.Chmod(path, 0o640); err != nil {
 		t.Fatal(err)
 	}
-	if _, err := loadMeshKey(path); api.ExitOf(err) != api.ExitNotAllowed {
+	if _, err := loadMeshKey(path); api.ExitCode(err) != api.ExitNotAllowed {
 		t.Errorf("a key that the group may read: %v", err)
 	}
 	path = filepath.Join(t.TempDir(), "mesh.key")
 	writeFile(t, path, []byte("AAAA"), 0o600)
-	if _, err := loadMeshKey(path); api.ExitOf(err) != api.ExitFailed {
+	if _, err := loadMeshKey(path); api.ExitCode(err) != api.ExitFailed {
 		t.Errorf("what is no key: %v", err)
 	}
 }
@@ -81,7 +81,7 @@ func TestUDPAddresses(t *testing.T) {
 // Only admitted peers get mesh streams, and only a limited number.
 func TestMeshStreamsAreBounded(t *testing.T) {
 	m := &mesh{streamSlots: fair.New(1, 1)}
-	if m.streamSlots.Enter("a", func() {}) == nil {
+	if m.streamSlots.Acquire("a", func() {}) == nil {
 		t.Fatal("no place at all")
 	}
 	for _, stays := range []bool{true, false} {
@@ -135,8 +135,8 @@ func TestClientReachesTheMeshPort(t *testing.T) {
 	c.to(p)
 	m := newMeshed(t, c)
 	host := peer.ID(p.key.PeerID())
-	m.carrier.Hosts([]peer.ID{host})
-	m.carrier.Stations([32]byte{}, map[string]carrier.Station{"it": {Public: [32]byte{1}, Deliver: func([]byte, netip.AddrPort) {}}})
+	m.carrier.SetHosts([]peer.ID{host})
+	m.carrier.SetStations([32]byte{}, map[string]carrier.Station{"it": {Public: [32]byte{1}, Deliver: func([]byte, netip.AddrPort) {}}})
 	quic := udpAddrs(p.addrs)
 	testwait.UntilNil(t, 20*time.Second, "a straight path", func() error {
 		initiation := make([]byte, 148)

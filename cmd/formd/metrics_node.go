@@ -81,7 +81,7 @@ func (n *nodeCollector) Collect(ch chan<- prometheus.Metric) {
 	gauge("disk_offered_bytes", float64(c.Disk))
 	gauge("disk_free_bytes", float64(c.FreeDisk))
 
-	s := n.world(v).Service()
+	s := n.world(v).CountReplicas()
 	gauge("replicas_wanted", float64(s.Wanted))
 	gauge("replicas_ready", float64(s.Ready))
 	gauge("replicas_over_quota", float64(s.OverQuota))

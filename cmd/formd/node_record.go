@@ -21,7 +21,7 @@ func (d *formd) buildNodeRecord() (crdt.Node, error) {
 	if n.Labels, err = config.ParseLabels(d.cfg.Label); err != nil {
 		return n, usageProblem(err)
 	}
-	maps.Copy(n.Labels, routes.Labels(d.cfg)) // no conflict: these have the reserved prefix
+	maps.Copy(n.Labels, routes.IngressLabels(d.cfg)) // no conflict: these have the reserved prefix
 	if n.Total, err = resourceOffer(d.cfg); err != nil {
 		return n, err
 	}

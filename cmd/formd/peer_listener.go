@@ -34,7 +34,7 @@ type peerListener struct {
 	done    chan struct{}
 	once    sync.Once
 	refused func(from peer.ID, reason string, err error)
-	slots   *fair.Places
+	slots   *fair.Semaphore
 }
 
 func newPeerListener(refused func(from peer.ID, reason string, err error)) *peerListener {
@@ -76,7 +76,7 @@ func (c *servedConn) Write(b []byte) (int, error) {
 func (l *peerListener) handleStream(ctx context.Context, from peer.ID, c net.Conn) {
 	s := &servedConn{Conn: c, from: from, began: time.Now(), closed: make(chan struct{})}
 	defer s.Close()
-	slot := l.slots.Enter(from, func() {
+	slot := l.slots.Acquire(from, func() {
 		s.evicted.Store(true)
 		s.Close()
 	})
@@ -84,7 +84,7 @@ func (l *peerListener) handleStream(ctx context.Context, from peer.ID, c net.Con
 		l.refused(from, refusedRate, errTooManyAPIStreams)
 		return
 	}
-	defer l.slots.Leave(slot)
+	defer l.slots.Release(slot)
 	select {
 	case l.conns <- s:
 	case <-l.done:

@@ -41,7 +41,7 @@ type publicPorts struct {
 	vms     publicVMs
 	view    func() *crdt.View
 	streams *guestStreams
-	slots   *fair.Places
+	slots   *fair.Semaphore
 }
 
 // dialPort connects to a guest's port only if its instance makes it public. Errors are Problems.
@@ -73,12 +73,12 @@ func (p *publicPorts) dialPort(ctx context.Context, r api.PublicRequest) (net.Co
 // handleStream serves api.ProtoPublic to nodes of the network.
 func (p *publicPorts) handleStream(ctx context.Context, from peer.ID, c net.Conn) {
 	defer c.Close()
-	slot := p.slots.Enter(from, func() { c.Close() })
+	slot := p.slots.Acquire(from, func() { c.Close() })
 	if slot == nil {
 		p.streams.refused(from, refusedRate, errTooManyPublicStreams)
 		return
 	}
-	defer p.slots.Leave(slot)
+	defer p.slots.Release(slot)
 	var req api.PublicRequest
 	var inner net.Conn
 	ok := p.streams.acceptStream(from, c, &req, func() (err error) {
@@ -110,7 +110,7 @@ type streamOpener interface {
 
 // Dial implements ingress.Dialer. replica comes from routes.ReplicaID.
 func (d *publicDialer) Dial(ctx context.Context, replica, network string, port int) (net.Conn, error) {
-	instance, at, err := routes.ParseReplica(replica)
+	instance, at, err := routes.ParseReplicaID(replica)
 	if err != nil {
 		return nil, err
 	}

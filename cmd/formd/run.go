@@ -104,7 +104,7 @@ type formd struct {
 	mesh       *mesh
 	vms        *fogvm.Manager
 	prober     *reconcile.Prober
-	secrets    *reconcile.Vault
+	secrets    *reconcile.SecretStore
 	leases     *reconcile.Leases
 	rec        *reconcile.Reconciler
 	clocks     *clockWatch
@@ -156,7 +156,7 @@ func (d *formd) openData() (err error) {
 	if d.lock, err = lockData(d.cfg.Data); err != nil {
 		return err
 	}
-	if d.run, err = reconcile.MachineRun(d.cfg.Data); err != nil {
+	if d.run, err = reconcile.HostRunID(d.cfg.Data); err != nil {
 		return err
 	}
 	if d.id, err = loadIdentity(d.cfg, d.now()); err != nil {
@@ -180,7 +180,7 @@ func (d *formd) openData() (err error) {
 func (d *formd) openHistory() {
 	version, file := versionText(), cmp.Or(d.file, "none")
 	d.log.Info("formd starts", "version", version, "network", d.id.Name, "config", file, "data", d.cfg.Data)
-	d.history = history.Open(d.dataPath("history"), history.DefaultBounds, d.log.With("part", "history"))
+	d.history = history.Open(d.dataPath("history"), history.DefaultLimits, d.log.With("part", "history"))
 	d.recorder = &eventRecorder{
 		self: d.id.nodeKey(), name: resolveNodeName(d.cfg.Name), log: d.log, history: d.history, now: d.now, repeats: newRepeatLimiter(d.now), names: d.names, vmEnds: map[fogvm.Cause]uint64{}, suppressedVMs: map[string]bool{},
 		replica: func(vm string) reconcile.Replica { return d.rec.ReplicaOf(vm) },
@@ -272,14 +272,14 @@ func (d *formd) openVMs() error {
 	c := fogvm.Config{
 		Dir: d.dataPath(vmFolder), Accel: d.cfg.Accel, Driver: d.cfg.VMDriver, ShimCommand: []string{self, "vm"},
 		Templates: d.cfg.VMTemplates, CheckpointEvery: time.Duration(d.cfg.CheckpointEvery),
-		Told: d.recorder.recordVMEvent, Logger: d.log.With("part", "fogvm"),
+		OnEvent: d.recorder.recordVMEvent, Logger: d.log.With("part", "fogvm"),
 	}
 	if c.Egress, err = config.ParseNetworks(d.cfg.AllowEgress); err != nil {
 		return usageProblem(err)
 	}
 	if c.Driver == fogvm.DriverQEMU {
 		if missing := tools.Missing(vmTools); len(missing) > 0 {
-			detail, fix := tools.Describe(missing)
+			detail, fix := tools.DescribeMissing(missing)
 			d.warnAtStart("this node offers no capacity: " + detail + "; " + fix + ", and restart formd")
 		}
 		if c.GuestBinary, err = findGuestBinary(); err != nil {
@@ -320,7 +320,7 @@ func (d *formd) openReconciler() (err error) {
 	}
 	d.disk = &diskOffer{cfg: d.cfg, isDiskWritable: d.isDiskWritable, log: d.log}
 	d.disk.bytes.Store(d.record.Total.Disk)
-	d.secrets = reconcile.NewVault(reconcile.VaultConfig{
+	d.secrets = reconcile.NewSecretStore(reconcile.SecretStoreConfig{
 		Key: d.id.Key, Streams: d.node, View: d.state.View, Dir: d.dataPath("secrets"),
 		World: func() plan.World {
 			if !d.rec.Deciding() {
@@ -345,7 +345,9 @@ func (d *formd) openReconciler() (err error) {
 }
 
 // isDiskWritable reports whether the state and the lease votes can be written.
-func (d *formd) isDiskWritable() bool { return !d.state.Lag().Behind && d.leases.Unkept() == "" }
+func (d *formd) isDiskWritable() bool {
+	return !d.state.Lag().Behind && d.leases.VoteWriteError() == ""
+}
 
 // planHysteresis converts rebalance-after for package plan, where a negative value means never.
 func planHysteresis(c config.Config) time.Duration {

@@ -239,12 +239,12 @@ type guestLink struct {
 
 // statementBundle is the ordered statements for the guests of one owner, and their hash.
 type statementBundle struct {
-	statements []guest.Told
+	statements []guest.HashedStatement
 	sum        [sha256.Size]byte
 }
 
 func newStatementBundle(raws [][]byte) statementBundle {
-	t := statementBundle{statements: guest.Named(raws)}
+	t := statementBundle{statements: guest.HashStatements(raws)}
 	h := sha256.New()
 	for _, s := range t.statements {
 		h.Write(s.Name[:])
@@ -302,7 +302,7 @@ func (l *guestLink) currentLocations() []fogvm.MeshLocation {
 	return out
 }
 
-func (l *guestLink) currentStatements() []guest.Told {
+func (l *guestLink) currentStatements() []guest.HashedStatement {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	return l.bundle.statements

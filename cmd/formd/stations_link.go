@@ -89,7 +89,7 @@ func (l *guestLink) sendStatements(ctx context.Context, stream net.Conn) error {
 	stop := context.AfterFunc(ctx, func() { stream.Close() })
 	defer stop()
 	defer stream.Close()
-	var teller guest.Teller
+	var teller guest.StatementSender
 	for problem := ""; ; {
 		report, err := teller.Round(stream, l.currentStatements())
 		if err != nil {

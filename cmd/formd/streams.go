@@ -73,7 +73,7 @@ func (g *guestStreams) acceptStream(from peer.ID, c net.Conn, header any, prepar
 	}
 	reply := api.StreamReply{OK: err == nil}
 	if err != nil {
-		reply.Error, reply.Exit = err.Error(), api.ExitOf(err)
+		reply.Error, reply.Exit = err.Error(), api.ExitCode(err)
 		g.log.Debug("guest stream refused", "peer", from, "err", err)
 		if reason := refusalReason(err); reason != "" {
 			g.refused(from, reason, err)

@@ -54,6 +54,6 @@ func (g *guestStreams) handleVolumes(ctx context.Context, from peer.ID, c net.Co
 	if !replied {
 		problem := checkpointProblem(err)
 		// The write fails if the other side is gone.
-		_ = sendReply(api.VolumesReply{Error: problem.Error(), Exit: api.ExitOf(problem)})
+		_ = sendReply(api.VolumesReply{Error: problem.Error(), Exit: api.ExitCode(problem)})
 	}
 }

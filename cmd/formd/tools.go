@@ -22,7 +22,7 @@ func toolChecks() (out []api.Check) {
 		path, err := exec.LookPath(tool.Name)
 		c := api.Check{Name: name, State: "ok", Detail: path}
 		if err != nil {
-			detail, fix := tools.Describe([]tools.Tool{tool})
+			detail, fix := tools.DescribeMissing([]tools.Tool{tool})
 			c.State, c.Detail, c.Fix = "fail", detail+": this node runs no VM", fix+", and restart formd"
 		}
 		out = append(out, c)

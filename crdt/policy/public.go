@@ -39,12 +39,12 @@ func (p Port) String() string {
 	return text
 }
 
-// StickyWord returns the entry of Spec.Expose that keeps each client of the site on p on one
+// StickyEntry returns the entry of Spec.Expose that keeps each client of the site on p on one
 // replica. It is separate from the port's own entry, so older nodes can ignore it.
-func StickyWord(p Port) string { return strconv.Itoa(p.Number) + "/" + p.Proto + " sticky" }
+func StickyEntry(p Port) string { return strconv.Itoa(p.Number) + "/" + p.Proto + " sticky" }
 
-// IsSticky reports whether spec has the StickyWord of p.
-func IsSticky(spec *crdt.Spec, p Port) bool { return slices.Contains(spec.Expose, StickyWord(p)) }
+// IsSticky reports whether spec has the StickyEntry of p.
+func IsSticky(spec *crdt.Spec, p Port) bool { return slices.Contains(spec.Expose, StickyEntry(p)) }
 
 // PublicPorts returns an instance's public ports in the spec's order, without duplicates.
 func PublicPorts(spec *crdt.Spec) (out []Port) {
@@ -78,9 +78,9 @@ type Place struct {
 // first.
 func Serving(s Claims, spec crdt.Spec) []Place { return placesOf(s, spec, true) }
 
-// Resting is like Serving for replicas that are not ready: they are starting, or too busy to pass a
+// NotServing is like Serving for replicas that are not ready: they are starting, or too busy to pass a
 // health check.
-func Resting(s Claims, spec crdt.Spec) []Place { return placesOf(s, spec, false) }
+func NotServing(s Claims, spec crdt.Spec) []Place { return placesOf(s, spec, false) }
 
 func placesOf(s Claims, spec crdt.Spec, ready bool) (out []Place) {
 	for _, c := range countingClaims(s, spec) {

@@ -19,7 +19,7 @@ func TestNow(t *testing.T) {
 
 func TestVigil(t *testing.T) {
 	now := time.Hour
-	v := NewVigil(func() time.Duration { return now })
+	v := NewSleepDetector(func() time.Duration { return now })
 	for _, tc := range []struct {
 		pass time.Duration
 		woke time.Duration // after the hour

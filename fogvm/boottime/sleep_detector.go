@@ -14,10 +14,10 @@ const Gap = 5 * time.Second
 
 const pollInterval = time.Second
 
-// Vigil detects that the process did not run for more than Gap, because the host was suspended or
-// the process was stopped or starved. Call [Vigil.Woke] before acting on possibly stale state: the
+// SleepDetector detects that the process did not run for more than Gap, because the host was suspended or
+// the process was stopped or starved. Call [SleepDetector.Woke] before acting on possibly stale state: the
 // first goroutine to run after a sleep already gets the new answer. It is safe for concurrent use.
-type Vigil struct {
+type SleepDetector struct {
 	now     func() time.Duration
 	changed chan struct{}
 
@@ -25,16 +25,16 @@ type Vigil struct {
 	last, woke time.Duration
 }
 
-// NewVigil returns a detector that reads the clock now; nil means Now.
-func NewVigil(now func() time.Duration) *Vigil {
+// NewSleepDetector returns a detector that reads the clock now; nil means Now.
+func NewSleepDetector(now func() time.Duration) *SleepDetector {
 	if now == nil {
 		now = Now
 	}
-	return &Vigil{now: now, changed: make(chan struct{}, 1), last: now()}
+	return &SleepDetector{now: now, changed: make(chan struct{}, 1), last: now()}
 }
 
 // Woke returns the time at which the process last resumed, or 0 if it has never slept.
-func (v *Vigil) Woke() time.Duration {
+func (v *SleepDetector) Woke() time.Duration {
 	v.mu.Lock()
 	defer v.mu.Unlock()
 	now := v.now()
@@ -47,10 +47,10 @@ func (v *Vigil) Woke() time.Duration {
 }
 
 // Changed receives a value after the result of Woke has changed.
-func (v *Vigil) Changed() <-chan struct{} { return v.changed }
+func (v *SleepDetector) Changed() <-chan struct{} { return v.changed }
 
 // Run polls until ctx ends. Without it, a long pause between calls of Woke counts as sleep.
-func (v *Vigil) Run(ctx context.Context) {
+func (v *SleepDetector) Run(ctx context.Context) {
 	tick := time.NewTicker(pollInterval)
 	defer tick.Stop()
 	for {

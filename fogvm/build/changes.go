@@ -20,10 +20,10 @@ const maxAccountFile = 4 << 20
 type Changes struct {
 	// Logins are accounts that the guest creates at each start. They are left out of the layer.
 	Logins []string
-	// Own reports whether the guest itself writes a file at each start. Such files are left out.
-	Own func(name string) bool
+	// IsGuestFile reports whether the guest itself writes a file at each start. Such files are left out.
+	IsGuestFile func(name string) bool
 	// Tell, if not nil, is called for each file that becomes part of the layer.
-	Tell func(name string, size int64, deleted bool)
+	OnFile func(name string, size int64, deleted bool)
 }
 
 // ChangedFiles summarises the changes that went into a layer.
@@ -36,8 +36,8 @@ type ChangedFiles struct {
 // accountFiles are the files whose lines begin with an account name.
 var accountFiles = []string{"etc/passwd", "etc/shadow", "etc/group", "etc/gshadow", "etc/passwd-", "etc/shadow-", "etc/group-", "etc/gshadow-", "etc/subuid", "etc/subgid"}
 
-// Look summarises the changes without writing a layer.
-func (c Changes) Look(changes io.Reader) (ChangedFiles, error) {
+// Summarize summarises the changes without writing a layer.
+func (c Changes) Summarize(changes io.Reader) (ChangedFiles, error) {
 	return c.writeLayerTar(io.Discard, changes)
 }
 
@@ -62,7 +62,7 @@ func (c Changes) writeLayerTar(w io.Writer, r io.Reader) (out ChangedFiles, err 
 		if path.IsAbs(name) || name == ".." || strings.HasPrefix(name, "../") {
 			return out, fmt.Errorf("the changes name %q, which is outside the VM", h.Name)
 		}
-		if h.Typeflag != tar.TypeDir && (c.Own != nil && c.Own("/"+name)) {
+		if h.Typeflag != tar.TypeDir && (c.IsGuestFile != nil && c.IsGuestFile("/"+name)) {
 			left[name] = true
 			continue
 		}
@@ -113,8 +113,8 @@ func (c Changes) writeLayerTar(w io.Writer, r io.Reader) (out ChangedFiles, err 
 			out.addWarning("/%s is neither a file nor a folder and is left out", name)
 			continue
 		}
-		if c.Tell != nil && h.Typeflag != tar.TypeDir {
-			c.Tell("/"+name, n.Size, h.Typeflag == tar.TypeChar)
+		if c.OnFile != nil && h.Typeflag != tar.TypeDir {
+			c.OnFile("/"+name, n.Size, h.Typeflag == tar.TypeChar)
 		}
 		if err := to.WriteHeader(n); err != nil {
 			return out, fmt.Errorf("/%s: %w", name, err)

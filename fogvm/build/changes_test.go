@@ -49,7 +49,7 @@ func TestChangesBecomeALayer(t *testing.T) {
 		changed{tar.Header{Name: "./dev/sda", Typeflag: tar.TypeChar, Devmajor: 8}, ""},
 	)
 	var out bytes.Buffer
-	c := Changes{Logins: []string{"bigdog"}, Own: func(name string) bool { return name == "/etc/hostname" }}
+	c := Changes{Logins: []string{"bigdog"}, IsGuestFile: func(name string) bool { return name == "/etc/hostname" }}
 	files, err := c.writeLayerTar(&out, in)
 	if err != nil {
 		t.Fatal(err)
@@ -102,11 +102,11 @@ func TestChangesBecomeALayer(t *testing.T) {
 
 func TestChangesStayInside(t *testing.T) {
 	for _, name := range []string{"../etc/passwd", "/etc/passwd", "./a/../../b"} {
-		if _, err := (Changes{}).Look(changesOf(t, changed{tar.Header{Name: name}, "x"})); err == nil {
+		if _, err := (Changes{}).Summarize(changesOf(t, changed{tar.Header{Name: name}, "x"})); err == nil {
 			t.Errorf("%s is taken", name)
 		}
 	}
-	if _, err := (Changes{}).Look(strings.NewReader(strings.Repeat("no tar ", 200))); err == nil {
+	if _, err := (Changes{}).Summarize(strings.NewReader(strings.Repeat("no tar ", 200))); err == nil {
 		t.Error("nonsense is taken")
 	}
 }

@@ -63,7 +63,7 @@ func TestFormfileArrivesInThePack(t *testing.T) {
 		files, packs = append(files, *f), append(packs, convert(*f))
 	}
 	const composeOnly = "only a compose file sets it"
-	runtest.Carried(t, runtest.Exceptions{
+	runtest.CheckCarried(t, runtest.Exceptions{
 		"Source":         "it is for messages",
 		"Name":           "the pack's root has it, beside its run configuration",
 		"Description":    "the pack's root has it, beside its run configuration",
@@ -81,5 +81,5 @@ func TestFormfileArrivesInThePack(t *testing.T) {
 		"Env.Pos":        "it is for messages",
 		"UserPos":        "it is for messages",
 	}, func(f formfile.File) any { return convert(f) }, files...)
-	runtest.Complete(t, runtest.Exceptions{"Labels.Scope": "a label has none", "Project": composeOnly, "Aliases": composeOnly, "Mounts": composeOnly}, packs...)
+	runtest.CheckComplete(t, runtest.Exceptions{"Labels.Scope": "a label has none", "Project": composeOnly, "Aliases": composeOnly, "Mounts": composeOnly}, packs...)
 }

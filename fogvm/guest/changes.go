@@ -20,13 +20,13 @@ var restoreScript string
 //go:embed accept.sh
 var acceptScript string
 
-// ChangesBusy is the exit code of ReadChanges if the copy outlasts the freeze of the programs.
-const ChangesBusy = 75
+// ExitChangesBusy is the exit code of ReadChangesCommand if the copy outlasts the freeze of the programs.
+const ExitChangesBusy = 75
 
-// ReadChanges returns the command that prints the VM's changes to its root file system, as a tar
+// ReadChangesCommand returns the command that prints the VM's changes to its root file system, as a tar
 // stream with overlayfs whiteouts. If still is set, the VM's programs are frozen during the copy,
 // for at most a minute. A database is then copied as a power cut would leave it.
-func ReadChanges(still bool) []string {
+func ReadChangesCommand(still bool) []string {
 	argv := []string{"/bin/sh", "-c", freezeScript + changesScript, "reading"}
 	if still {
 		argv = append(argv, "60")
@@ -34,34 +34,34 @@ func ReadChanges(still bool) []string {
 	return argv
 }
 
-// Withdraw in ExecRequest.Env makes the guest report that it is not ready while the command runs,
+// WithdrawEnv in ExecRequest.Env makes the guest report that it is not ready while the command runs,
 // so that clients use other replicas. Older agents ignore it.
-const Withdraw = "FORMATION_WITHDRAW=1"
+const WithdrawEnv = "FORMATION_WITHDRAW=1"
 
-// SyncVolumes returns the command that flushes the volume disk. The agent recognizes this command
+// SyncVolumesCommand returns the command that flushes the volume disk. The agent recognizes this command
 // and runs it without starting a program.
-func SyncVolumes() []string { return []string{"/bin/sync", "-f", "/run/formation/volumes"} }
+func SyncVolumesCommand() []string { return []string{"/bin/sync", "-f", "/run/formation/volumes"} }
 
-// fillCommand is the name of FillDisk's command, which is built into the agent.
+// fillCommand is the name of GrowDiskCommand's command, which is built into the agent.
 const fillCommand = "@fill-disk"
 
-// FillDisk returns the command that enlarges the file system on the disk with the given serial. The
+// GrowDiskCommand returns the command that enlarges the file system on the disk with the given serial. The
 // command waits until the guest sees that the disk has size bytes.
-func FillDisk(serial string, size uint64) []string {
+func GrowDiskCommand(serial string, size uint64) []string {
 	return []string{fillCommand, serial, strconv.FormatUint(size, 10)}
 }
 
-// WriteVolumes returns the command that unpacks a tar stream with one folder per volume, named by
-// run.Volume.Folder. The data is not used until AcceptVolumes has run.
-func WriteVolumes() []string { return []string{"/bin/sh", "-c", restoreScript} }
+// WriteVolumesCommand returns the command that unpacks a tar stream with one folder per volume, named by
+// run.Volume.Folder. The data is not used until AcceptVolumesCommand has run.
+func WriteVolumesCommand() []string { return []string{"/bin/sh", "-c", restoreScript} }
 
-// AcceptVolumes returns the command that makes the data from WriteVolumes replace the volumes at
+// AcceptVolumesCommand returns the command that makes the data from WriteVolumesCommand replace the volumes at
 // the VM's next start. Their old content is kept beside them until the next restore.
-func AcceptVolumes() []string { return []string{"/bin/sh", "-c", acceptScript} }
+func AcceptVolumesCommand() []string { return []string{"/bin/sh", "-c", acceptScript} }
 
-// WritesItself reports whether the agent writes the named file at each boot. Such a file describes
+// IsWrittenByAgent reports whether the agent writes the named file at each boot. Such a file describes
 // this VM, and is not a change by the user.
-func WritesItself(name string) bool {
+func IsWrittenByAgent(name string) bool {
 	if slices.Contains([]string{
 		"/etc/hostname", "/etc/hosts", "/etc/machine-id", "/etc/resolv.conf", "/etc/environment",
 		"/etc/profile.d/00-formation.sh", "/etc/ssh/sshd_config.d/00-formation.conf",

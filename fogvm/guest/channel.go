@@ -92,14 +92,14 @@ func (c *Channel) Connect(ctx context.Context) (*Conn, error) {
 	return conn, nil
 }
 
-// ErrOneAgent is returned by AwaitAgent if the guest does not restart its agent.
-var ErrOneAgent = errors.New("the guest does not restart its agent")
+// ErrAgentNotRestarted is returned by AwaitAgent if the guest does not restart its agent.
+var ErrAgentNotRestarted = errors.New("the guest does not restart its agent")
 
 // AwaitAgent ends the session, and waits at most limit for the guest's next agent.
 func (c *Channel) AwaitAgent(limit time.Duration) error {
 	finder := c.finder.Load()
 	if finder == nil {
-		return ErrOneAgent
+		return ErrAgentNotRestarted
 	}
 	if err := c.session.Close(); err != nil {
 		return err

@@ -97,7 +97,7 @@ func TestAgentWithoutAMarkHasNoSuccessor(t *testing.T) {
 	host := NewChannel(hostEnd)
 	_, kill := connectAgent(t, host, port, Info{Mark: "too short"})
 	kill()
-	if err := host.AwaitAgent(time.Minute); !errors.Is(err, ErrOneAgent) {
+	if err := host.AwaitAgent(time.Minute); !errors.Is(err, ErrAgentNotRestarted) {
 		t.Errorf("got %v", err)
 	}
 }

@@ -104,8 +104,8 @@ const (
 const (
 	VolumesVariable = "FORMATION_VOLUMES"
 	VolumesAwaited  = "awaited"
-	// VolumesRestored begins the VM's reason meanwhile. Other versions of form match on it.
-	VolumesRestored = "its volumes are being restored"
+	// ReasonRestoringVolumes begins the VM's reason meanwhile. Other versions of form match on it.
+	ReasonRestoringVolumes = "its volumes are being restored"
 	// VolumesCommand names the variable with the command that fills the volumes. After an
 	// interruption, running that command again resumes the work.
 	VolumesCommand = "FORMATION_VOLUMES_COMMAND"

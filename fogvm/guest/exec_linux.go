@@ -24,7 +24,7 @@ const withdrawTime = 2 * time.Second
 
 func (a *agent) serveExec(ctx context.Context, req ExecRequest, stream net.Conn) {
 	out := &frameWriter{w: stream}
-	if slices.Equal(req.Argv, SyncVolumes()) { // faster than starting a program
+	if slices.Equal(req.Argv, SyncVolumesCommand()) { // faster than starting a program
 		code := 0
 		if err := syncFolder(a.volumes.home); err != nil {
 			code = 1
@@ -42,7 +42,7 @@ func (a *agent) serveExec(ctx context.Context, req ExecRequest, stream net.Conn)
 		_ = out.write(kind, answer) // the host may have stopped waiting
 		return
 	}
-	if slices.Contains(req.Env, Withdraw) {
+	if slices.Contains(req.Env, WithdrawEnv) {
 		a.updateCondition(func(c *condition) { c.withdrawn++ })
 		defer a.updateCondition(func(c *condition) { c.withdrawn-- })
 		if !sleep(ctx, withdrawTime) {

@@ -197,7 +197,7 @@ func TestSyncVolumesStartsNoProgram(t *testing.T) {
 		client, stream := net.Pipe()
 		go func() {
 			defer stream.Close()
-			a.serveExec(t.Context(), ExecRequest{Argv: SyncVolumes()}, stream)
+			a.serveExec(t.Context(), ExecRequest{Argv: SyncVolumesCommand()}, stream)
 		}()
 		if code, err := RunExec(t.Context(), client, ExecIO{Stdout: io.Discard, Stderr: io.Discard}); err != nil || code != want {
 			t.Errorf("%s: code %d, %v, want %d", home, code, err, want)

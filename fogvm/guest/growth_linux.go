@@ -44,7 +44,7 @@ func growFileSystem(sys, device, dir string) error {
 	return nil
 }
 
-// fillGrownDisk implements FillDisk. The kernel learns the new size a moment after QEMU sets it.
+// fillGrownDisk implements GrowDiskCommand. The kernel learns the new size a moment after QEMU sets it.
 func fillGrownDisk(ctx context.Context, serial, size string) error {
 	want, err := strconv.ParseUint(size, 10, 64)
 	if err != nil {

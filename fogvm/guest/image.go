@@ -9,13 +9,13 @@ import (
 // too, unless the image exposes that port itself.
 const SpareSSHPort = 65022
 
-// Maintenance in ExecRequest.Env marks a command of this package, such as ReadChanges. It runs as
+// MaintenanceEnv in ExecRequest.Env marks a command of this package, such as ReadChangesCommand. It runs as
 // root and without the program's variables. In a container image it uses the base's tools.
-const Maintenance = "FORMATION_MAINTENANCE=1"
+const MaintenanceEnv = "FORMATION_MAINTENANCE=1"
 
-// ToolboxSerialOf is SerialOf for a layer of the base that is mounted beside a container image.
+// ToolboxSerialOf is LayerSerialOf for a layer of the base that is mounted beside a container image.
 func ToolboxSerialOf(i int, name string) string {
-	return strings.Replace(SerialOf(i, name), ".", toolboxMark, 1)
+	return strings.Replace(LayerSerialOf(i, name), ".", toolboxMark, 1)
 }
 
 const toolboxMark = "_"

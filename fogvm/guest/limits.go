@@ -58,12 +58,12 @@ const VolumesSerial = "volumes"
 
 const layerSerial = "layer"
 
-// LayerSerial returns the virtio-blk serial of layer i, where 0 is the topmost. See SerialOf.
+// LayerSerial returns the virtio-blk serial of layer i, where 0 is the topmost. See LayerSerialOf.
 func LayerSerial(i int) string { return fmt.Sprintf(layerSerial+"%02d", i) }
 
-// SerialOf returns LayerSerial(i) followed by a hash of the layer's file name, so that a guest
+// LayerSerialOf returns LayerSerial(i) followed by a hash of the layer's file name, so that a guest
 // notices when it boots from new layers. The result has 20 characters, the limit of virtio-blk.
-func SerialOf(i int, name string) string {
+func LayerSerialOf(i int, name string) string {
 	sum := sha256.Sum256([]byte(name))
 	return LayerSerial(i) + "." + hex.EncodeToString(sum[:6])
 }

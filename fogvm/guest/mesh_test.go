@@ -20,7 +20,7 @@ func TestUpdateRounds(t *testing.T) {
 			statements[i] = []byte{byte(i)}
 		}
 		before := []int{0, 0, 1, 1 + MaxNews}[i]
-		if m, err := new(Teller).Round(host, Named(statements)); err != nil || m.Held != before+n {
+		if m, err := new(StatementSender).Round(host, HashStatements(statements)); err != nil || m.Held != before+n {
 			t.Errorf("of %d statements: %+v, %v", n, m, err)
 		}
 	}

@@ -16,7 +16,7 @@ func (a *agent) sessionCommand(req ExecRequest) (command, error) {
 	cfg, env := a.config, a.environment
 	a.mu.Unlock()
 	cmd := command{argv: req.Argv, dir: "/", image: cfg.Image != ""}
-	maintenance := slices.Contains(req.Env, Maintenance)
+	maintenance := slices.Contains(req.Env, MaintenanceEnv)
 	if maintenance && cmd.image {
 		cmd.argv, cmd.env = append([]string{filepath.Base(req.Argv[0])}, req.Argv[1:]...), []string{"PATH=" + toolsDir}
 		return cmd, nil

@@ -42,33 +42,33 @@ func (n *Name) UnmarshalText(text []byte) error {
 	return nil
 }
 
-// Told is a statement with its hash.
-type Told struct {
+// HashedStatement is a statement with its hash.
+type HashedStatement struct {
 	Name Name
 	Raw  []byte
 }
 
-// Named pairs each statement with its hash.
-func Named(raws [][]byte) []Told {
-	out := make([]Told, len(raws))
+// HashStatements pairs each statement with its hash.
+func HashStatements(raws [][]byte) []HashedStatement {
+	out := make([]HashedStatement, len(raws))
 	for i, raw := range raws {
-		out[i] = Told{NameOf(raw), raw}
+		out[i] = HashedStatement{NameOf(raw), raw}
 	}
 	return out
 }
 
-// Teller sends rounds of statements to a guest over one stream. The first round has the full set.
+// StatementSender sends rounds of statements to a guest over one stream. The first round has the full set.
 // Later rounds have only the changes, as long as the guest acknowledges the set that was sent.
 // Every round repeats the statements that the guest did not store. The zero value is ready; use one
 // per stream.
-type Teller struct {
+type StatementSender struct {
 	acknowledged map[Name]bool // the set that the guest has acknowledged; nil: send everything
 	resend       map[Name]bool // the statements to send again
 }
 
 // Round sends one round and reads the guest's report. all is the current set, in an order in which
 // the guest can apply it. That order is required in every round, not only in the first.
-func (t *Teller) Round(rw io.ReadWriter, all []Told) (MeshReport, error) {
+func (t *StatementSender) Round(rw io.ReadWriter, all []HashedStatement) (MeshReport, error) {
 	before, again := t.acknowledged, t.resend
 	t.acknowledged, t.resend = nil, nil
 	now := make(map[Name]bool, len(all))

@@ -84,13 +84,13 @@ func TestSenderSendsOnlyChanges(t *testing.T) {
 		s := &scriptedGuest{answer: tt.answer}
 		ended := make(chan struct{})
 		go func() { defer close(ended); s.run(agent) }()
-		var teller Teller
+		var teller StatementSender
 		for _, all := range rounds {
 			var raws [][]byte
 			for w := range strings.FieldsSeq(all) {
 				raws = append(raws, []byte(w))
 			}
-			if _, err := teller.Round(host, Named(raws)); err != nil {
+			if _, err := teller.Round(host, HashStatements(raws)); err != nil {
 				t.Fatal(err)
 			}
 		}
@@ -119,8 +119,8 @@ func TestSenderSendsOnlyChanges(t *testing.T) {
 
 // After a failed round, the next round is a full one.
 func TestSenderAfterAnError(t *testing.T) {
-	var teller Teller
-	all := Named([][]byte{[]byte("a")})
+	var teller StatementSender
+	all := HashStatements([][]byte{[]byte("a")})
 	if _, err := teller.Round(struct {
 		io.Reader
 		io.Writer

@@ -29,7 +29,7 @@ func BecomeSuccessor() error {
 	if err := unix.CloseRange(3, math.MaxUint32, unix.CLOSE_RANGE_CLOEXEC); err != nil {
 		return fmt.Errorf("close inherited files: %w", err)
 	}
-	return syscall.Exec(shutdownProgram, []string{Beside, Successor}, []string{"PATH=" + defaultPath})
+	return syscall.Exec(shutdownProgram, []string{BesideProcessName, SuccessorArg}, []string{"PATH=" + defaultPath})
 }
 
 // lockAgentFile writes the channel's mark to agentFile, and locks the file until the result

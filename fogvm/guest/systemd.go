@@ -11,12 +11,12 @@ import (
 // InitSystemd makes systemd process 1.
 const InitVariable = "FORMATION_INIT"
 
-// Beside is the agent's process name when it runs beside systemd. The @ keeps systemd from killing
+// BesideProcessName is the agent's process name when it runs beside systemd. The @ keeps systemd from killing
 // it at shutdown, so the host gets status reports to the end.
-const Beside = "@form-guest"
+const BesideProcessName = "@form-guest"
 
-// Successor is the argument with which systemd starts an agent to replace one that died.
-const Successor = "successor"
+// SuccessorArg is the argument with which systemd starts an agent to replace one that died.
+const SuccessorArg = "successor"
 
 // keptGenerators are the systemd generators that packages and /etc/fstab need. The others look for
 // hardware that no guest has, and their units may wait for udev.
@@ -63,7 +63,7 @@ func systemdFiles(cfg Config, env environment, generators []string) map[string]s
 		"system/" + watchUnit: "[Unit]\nDescription=Starts the agent again when it has died\n" +
 			"DefaultDependencies=no\nIgnoreOnIsolate=yes\nRefuseManualStop=yes\n" +
 			"StartLimitIntervalSec=10min\nStartLimitBurst=5\nStartLimitAction=reboot\n" +
-			"[Service]\nExecStart=flock --no-fork " + agentFile + " " + shutdownProgram + " " + Successor + "\n" +
+			"[Service]\nExecStart=flock --no-fork " + agentFile + " " + shutdownProgram + " " + SuccessorArg + "\n" +
 			"Restart=always\nSlice=-.slice\nKillMode=process\nOOMPolicy=continue\nIgnoreSIGPIPE=no\n" +
 			"TasksMax=infinity\nStandardOutput=file:/dev/console\n",
 		"system/basic.target.d/10-formation.conf": "[Unit]\nWants=" + watchUnit + "\n",

@@ -51,7 +51,7 @@ func becomeSystemd(log *slog.Logger) (Power, error) {
 	if err != nil {
 		return Power{}, err
 	}
-	if _, err := syscall.ForkExec(shutdownProgram, []string{Beside}, &syscall.ProcAttr{
+	if _, err := syscall.ForkExec(shutdownProgram, []string{BesideProcessName}, &syscall.ProcAttr{
 		Dir: "/", Env: []string{"PATH=" + defaultPath}, Files: []uintptr{null.Fd(), 1, 2, w.Fd()},
 		Sys: &syscall.SysProcAttr{Setsid: true},
 	}); err != nil {
@@ -91,12 +91,12 @@ func copyProgram(to string) error {
 	return errors.Join(err, out.Close())
 }
 
-// RunBeside is the main function of the agent when systemd is process 1. It does not return.
-func RunBeside(mesh func(dir string, log *slog.Logger) Mesh) {
+// RunBesideSystemd is the main function of the agent when systemd is process 1. It does not return.
+func RunBesideSystemd(mesh func(dir string, log *slog.Logger) Mesh) {
 	log := consoleLogger()
 	a := newAgent(log, mesh(meshHome, log))
 	a.systemd = &systemd{procs: a.procs, log: log}
-	if a.isSuccessor = slices.Contains(os.Args, Successor); a.isSuccessor {
+	if a.isSuccessor = slices.Contains(os.Args, SuccessorArg); a.isSuccessor {
 		a.systemd.commandSent.Store(true)
 		fmt.Fprintln(a.output, "[the VM's agent died and was restarted; programs kept running]")
 	} else {
@@ -361,9 +361,9 @@ func (j *journal) Write(p []byte) (int, error) {
 	return len(p), nil
 }
 
-// Finish is the main function of form-guest when systemd has stopped everything except the agent,
+// FinishShutdown is the main function of form-guest when systemd has stopped everything except the agent,
 // and hands process 1 back. It kills the agent, unmounts the disks, and powers off or reboots.
-func Finish(verb string) {
+func FinishShutdown(verb string) {
 	log := consoleLogger()
 	killRemaining(2 * time.Second)
 	unix.Sync()

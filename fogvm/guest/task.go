@@ -9,9 +9,9 @@ import (
 // Its value is a Task as text.
 const TaskVariable = "FORMATION_TASK"
 
-// TaskAbandoned is the reason of a task's guest that form no longer uses. Other versions of form
+// ReasonTaskAbandoned is the reason of a task's guest that form no longer uses. Other versions of form
 // match on it.
-const TaskAbandoned = "the task is over; the next form run removes it"
+const ReasonTaskAbandoned = "the task is over; the next form run removes it"
 
 // Task describes a guest that starts no program at boot. It runs one command instead of its
 // entrypoint, when an ExecRequest names its ID. The command is in no spec, so a replacement guest

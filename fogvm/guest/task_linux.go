@@ -39,7 +39,7 @@ func (a *agent) prepareTask(cfg Config, cmd command, variables func() []string) 
 		cmd.env = variables()
 		abandon := time.AfterFunc(taskWaitTime, func() {
 			a.task.Store(nil)
-			a.onAppEvent(appEvent{done: true, reason: TaskAbandoned})
+			a.onAppEvent(appEvent{done: true, reason: ReasonTaskAbandoned})
 		})
 		a.task.Store(&awaitedTask{id: cfg.Task.ID, cmd: cmd, abandon: abandon})
 		a.onAppEvent(appEvent{done: true, reason: "a task of form run"})

@@ -30,7 +30,7 @@ func TestTaskWaitsForItsSecretsAndRunsOnce(t *testing.T) {
 		t.Errorf("a second time: %v", err)
 	}
 	task.abandon.Reset(0)
-	if s := <-a.statuses; s.Reason != TaskAbandoned {
+	if s := <-a.statuses; s.Reason != ReasonTaskAbandoned {
 		t.Errorf("in the end: %+v", s)
 	}
 }

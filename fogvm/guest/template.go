@@ -8,8 +8,8 @@ import "encoding/json"
 // TemplateVariable on the kernel command line makes the agent wait at that point.
 const TemplateVariable = "FORMATION_TEMPLATE"
 
-// TemplateWord is the line that the agent sends when it starts to wait.
-const TemplateWord = "formation-template"
+// TemplateReadyLine is the line that the agent sends when it starts to wait.
+const TemplateReadyLine = "formation-template"
 
 // Wake is the message that resumes a VM from a template.
 type Wake struct {

@@ -19,11 +19,11 @@ func AwaitTemplate(port io.ReadWriter) (Template, error) {
 }
 
 func (t Template) awaitWaiting() error {
-	line := make([]byte, len(TemplateWord)+1)
+	line := make([]byte, len(TemplateReadyLine)+1)
 	if _, err := io.ReadFull(t.port, line); err != nil {
 		return fmt.Errorf("wait for the agent: %w", err)
 	}
-	if string(line) != TemplateWord+"\n" {
+	if string(line) != TemplateReadyLine+"\n" {
 		return fmt.Errorf("unexpected answer from the agent: %q", line)
 	}
 	return nil

@@ -22,7 +22,7 @@ func TestATemplateWithAWrongClockIsRefused(t *testing.T) {
 				for boot, lines := time.Now(), bufio.NewScanner(port); lines.Scan(); {
 					time.Sleep(c.answers)
 					uptime := binary.BigEndian.AppendUint64(nil, uint64(float64(time.Since(boot))*c.rate))
-					if _, err := port.Write(append(uptime, TemplateWord+"\n"...)); err != nil {
+					if _, err := port.Write(append(uptime, TemplateReadyLine+"\n"...)); err != nil {
 						t.Error(err)
 					}
 				}

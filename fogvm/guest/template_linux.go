@@ -52,7 +52,7 @@ func waitInTemplate() (w Wake, lowers layerMounts, err error) {
 
 func waitForHost(port io.ReadWriter) (req templateRequest, err error) {
 	runtime.GC() // once here, instead of in every resumed VM
-	if _, err := io.WriteString(port, TemplateWord+"\n"); err != nil {
+	if _, err := io.WriteString(port, TemplateReadyLine+"\n"); err != nil {
 		return req, err
 	}
 	line, err := bufio.NewReader(io.LimitReader(port, maxWake)).ReadBytes('\n') // the VM is saved here

@@ -80,8 +80,8 @@ func (v volumes) mountAll(list []run.Volume) error {
 }
 
 const (
-	incomingFolder = ".restore"  // where WriteVolumes writes
-	restoredFolder = ".restored" // the folders that will replace the volumes; see AcceptVolumes
+	incomingFolder = ".restore"  // where WriteVolumesCommand writes
+	restoredFolder = ".restored" // the folders that will replace the volumes; see AcceptVolumesCommand
 	replacedFolder = ".before"   // the folders that were replaced
 )
 

@@ -124,7 +124,7 @@ type Config struct {
 	GuestMesh *GuestMesh
 
 	// Vault provides the secrets of instances. Without it, instances with secrets wait.
-	Vault *Vault
+	Vault *SecretStore
 
 	// Accepts reports whether an owner's instances may run here. nil accepts all owners. Call Kick
 	// when its answer changes.

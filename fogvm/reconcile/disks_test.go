@@ -29,7 +29,7 @@ func TestPackOfADiskIsKept(t *testing.T) {
 		s.NameDisk("fresh")
 	})
 	within(t, 20*time.Second, "the first disk is set aside, with its pack", func() error {
-		if aside := m.vms.Aside(); len(aside) != 1 || aside[0].Pack != one {
+		if aside := m.vms.AsideDisks(); len(aside) != 1 || aside[0].Pack != one {
 			return fmt.Errorf("%+v", aside)
 		}
 		return nil
@@ -48,7 +48,7 @@ func TestPackOfADiskIsKept(t *testing.T) {
 	must(t, err)
 	o.submit(m, raws)
 	within(t, 20*time.Second, "the disks are deleted", func() error {
-		if aside, vms := m.vms.Aside(), m.vms.List(); len(aside)+len(vms) > 0 {
+		if aside, vms := m.vms.AsideDisks(), m.vms.List(); len(aside)+len(vms) > 0 {
 			return fmt.Errorf("%+v, %+v", aside, vms)
 		}
 		return nil
@@ -99,7 +99,7 @@ func TestRebootedHostTakesItsReplicaBack(t *testing.T) {
 		t.Errorf("the disk has %q, %v", got, err)
 	}
 	within(t, 20*time.Second, "the other disk is set aside", func() error {
-		if aside := other.vms.Aside(); len(aside) != 1 || len(other.vms.List()) != 0 {
+		if aside := other.vms.AsideDisks(); len(aside) != 1 || len(other.vms.List()) != 0 {
 			return fmt.Errorf("%+v, %+v", aside, other.vms.List())
 		}
 		return nil

@@ -248,11 +248,11 @@ type (
 	countedLiveness struct{ *counters }
 )
 
-func (c countedVMs) Discard(gone func(id, owner string) bool) {
-	c.VMs.(*fogvm.Manager).Discard(gone)
+func (c countedVMs) SetDeletedFunc(gone func(id, owner string) bool) {
+	c.VMs.(*fogvm.Manager).SetDeletedFunc(gone)
 }
 
-func (c countedVMs) Aside() []fogvm.AsideDisk      { return c.VMs.(*fogvm.Manager).Aside() }
+func (c countedVMs) AsideDisks() []fogvm.AsideDisk { return c.VMs.(*fogvm.Manager).AsideDisks() }
 func (c countedVMs) Changed() <-chan struct{}      { return c.VMs.Changed() }
 func (c countedLiveness) Changed() <-chan struct{} { return c.Liveness.Changed() }
 

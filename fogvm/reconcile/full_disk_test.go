@@ -60,8 +60,8 @@ func TestVotersThatCannotWriteAreNamed(t *testing.T) {
 	f.serves("it runs again", nil)
 	within(t, 30*time.Second, "they take it back", func() error {
 		for _, m := range f.ms {
-			if n, _ := holder.state.View().Node(m.key); plan.Unwritable(n.Labels) || m.leases.Unkept() != "" {
-				return fmt.Errorf("%d: %v, %v", m.n, n.Labels, m.leases.Unkept())
+			if n, _ := holder.state.View().Node(m.key); plan.Unwritable(n.Labels) || m.leases.VoteWriteError() != "" {
+				return fmt.Errorf("%d: %v, %v", m.n, n.Labels, m.leases.VoteWriteError())
 			}
 		}
 		return nil

@@ -21,7 +21,7 @@ func TestNothingRunsWhileVolumesAreAwaited(t *testing.T) {
 		t.Errorf("entrypoint %v, process 1 %s, health %+v", g.Entrypoint, g.Init, g.Health)
 	}
 	said, err := exec.Command(g.Health.Command[0], g.Health.Command[1:]...).Output()
-	if want := guest.VolumesRestored + "; if that was interrupted, run it again: form restore 'my db'\n"; err == nil || string(said) != want {
+	if want := guest.ReasonRestoringVolumes + "; if that was interrupted, run it again: form restore 'my db'\n"; err == nil || string(said) != want {
 		t.Errorf("its status will say %q, %v", said, err)
 	}
 	delete(spec.Env, guest.VolumesVariable)
@@ -52,7 +52,7 @@ func TestPackArrivesInTheGuest(t *testing.T) {
 		Image: "web:1", StartPeriod: 5, Project: "shop", Aliases: []run.Alias{{Name: "pg", Instance: "shop-db"}},
 		Mounts: []run.Mount{{Kind: run.MountCopy, Path: "/a", Source: "/b", ReadOnly: true, UID: 1, GID: 2, Mode: 0o400, Bytes: 3}},
 	}
-	runtest.Carried(t, runtest.Exceptions{
+	runtest.CheckCarried(t, runtest.Exceptions{
 		"VCPU":          "the owner's spec has the size",
 		"MemoryBytes":   "the owner's spec has the size",
 		"DiskBytes":     "the owner's spec has the size",
@@ -62,7 +62,7 @@ func TestPackArrivesInTheGuest(t *testing.T) {
 		"Labels":        "they are for people, who read them in the pack",
 		"Expose.Sticky": "it is for ingress nodes, which have it from the owner's spec",
 	}, func(c store.RunConfig) any { return convert(c) }, all, command)
-	runtest.Complete(t, runtest.Exceptions{
+	runtest.CheckComplete(t, runtest.Exceptions{
 		"Task": "define adds it from the owner's spec",
 		"Mesh": "sync adds it: it is the node's and the owner's, and in no pack",
 	}, convert(all), convert(command))

@@ -45,7 +45,7 @@ type LeasesConfig struct {
 	// it may not know the current voters.
 	Ready func() bool
 
-	// Run is the result of MachineRun, by which voters tell this host from a twin. It is 0 if
+	// Run is the result of HostRunID, by which voters tell this host from a twin. It is 0 if
 	// unknown.
 	Run uint64
 	// GaveWay is closed when this node yields to a twin, another host with its key. No lease is
@@ -71,7 +71,7 @@ type Leases struct {
 	mu       sync.Mutex
 	voter    *lease.Voter
 	seen     *crdt.View // the view that the voter has processed
-	manager  *plan.Tenant
+	manager  *plan.LeaseManager
 	logged   map[string]plan.LeaseStatus
 	granted  uint64 // requests granted, including this node's own
 	denied   uint64
@@ -116,7 +116,7 @@ func NewLeases(cfg LeasesConfig) (*Leases, error) {
 	l := &Leases{
 		cfg: cfg, log: cfg.Logger, changed: make(chan struct{}, 1), kick: make(chan struct{}, 1),
 		requestSlots: make(chan struct{}, maxLeaseRequests), serveSlots: make(chan struct{}, maxServedVotes),
-		manager: plan.NewTenant(cfg.Times, cfg.Self), logged: map[string]plan.LeaseStatus{},
+		manager: plan.NewLeaseManager(cfg.Times, cfg.Self), logged: map[string]plan.LeaseStatus{},
 	}
 	l.manager.Run = cfg.Run
 	l.manager.Show = func(k stmt.Key) string { return cfg.View().ShowNode(k) }
@@ -153,9 +153,9 @@ func (l *Leases) rewriteVotesIfDue() {
 	}
 }
 
-// Unkept explains why this node cannot write its votes, and so grants no lease. It is empty if
+// VoteWriteError explains why this node cannot write its votes, and so grants no lease. It is empty if
 // writing works.
-func (l *Leases) Unkept() string {
+func (l *Leases) VoteWriteError() string {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	if l.writeErr == nil {
@@ -263,7 +263,7 @@ func (l *Leases) updateVoter() {
 	if v == l.seen {
 		return
 	}
-	if plan.Register(v, l.cfg.Self, l.cfg.Now(), l.voter) {
+	if plan.UpdateVoter(v, l.cfg.Self, l.cfg.Now(), l.voter) {
 		l.persistVotes()
 	}
 	l.seen = v

@@ -344,7 +344,7 @@ func TestLeaseIsOfOneMachine(t *testing.T) {
 		must(t, errors.Join(writeRecord(c, r), readLeaseFrame(c, &a), c.Close()))
 		return a
 	}
-	same, err := MachineRun(holder.dir)
+	same, err := HostRunID(holder.dir)
 	must(t, err)
 	within(t, 10*time.Second, "the voter's vote", func() error { // two others may have been enough
 		if a := ask(same); !a.Granted {

@@ -122,8 +122,8 @@ func (l *Leases) castVote(from stmt.Key, r leaseRequest) lease.Answer {
 	if !l.cfg.Ready() {
 		return no("its state is not synchronised")
 	}
-	q := plan.Question{Instance: r.Instance.String(), Set: r.Set, Nonce: r.Nonce, Held: r.Held, Release: r.Release, Run: r.Run}
-	request, known, refusal := plan.Ballot(l.cfg.View(), l.cfg.Self, from, q)
+	q := plan.LeaseRequest{Instance: r.Instance.String(), Set: r.Set, Nonce: r.Nonce, Held: r.Held, Release: r.Release, Run: r.Run}
+	request, known, refusal := plan.CheckLeaseRequest(l.cfg.View(), l.cfg.Self, from, q)
 	if refusal != "" {
 		return no(refusal)
 	}

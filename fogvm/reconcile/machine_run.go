@@ -12,16 +12,16 @@ import (
 	"github.com/formthefog/formation/fogvm/boottime"
 )
 
-// runFile is the file in the data folder that stores the result of MachineRun.
+// runFile is the file in the data folder that stores the result of HostRunID.
 const runFile = "run"
 
-// MachineRun returns a random number that identifies this host and data folder until the next boot.
+// HostRunID returns a random number that identifies this host and data folder until the next boot.
 // It stays the same when formd restarts. A copy of dir gets another number, on this host or
 // another, because the file records the boot ID and its own inode. Only one process at a time may
 // use dir.
 //
 // It cannot tell apart hosts that were resumed from one snapshot that includes memory.
-func MachineRun(dir string) (uint64, error) {
+func HostRunID(dir string) (uint64, error) {
 	boot, err := boottime.ID()
 	if err != nil {
 		return 0, fmt.Errorf("identify this host: %w", err)

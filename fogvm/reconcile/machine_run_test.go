@@ -14,7 +14,7 @@ import (
 func TestMachineRun(t *testing.T) {
 	runOf := func(dir string) uint64 {
 		t.Helper()
-		run, err := MachineRun(dir)
+		run, err := HostRunID(dir)
 		if err != nil || run == 0 {
 			t.Fatalf("run %d, %v", run, err)
 		}

@@ -23,9 +23,9 @@ import (
 )
 
 const (
-	// Lease is how long a pack that was fetched on request is kept without an instance that uses
+	// PackRetention is how long a pack that was fetched on request is kept without an instance that uses
 	// it. That is long enough to sign a spec.
-	Lease = 30 * time.Minute
+	PackRetention = 30 * time.Minute
 	// collectEvery is the interval of garbage collection in the store. The first run waits as long,
 	// so that a restarted node has planned before it collects.
 	collectEvery = 10 * time.Minute
@@ -308,13 +308,13 @@ func (p *packCache) fetchNow(ctx context.Context, c cid.Cid, from []peer.ID, pro
 		return err
 	}
 	p.mu.Lock()
-	p.leases[c.String()] = p.now() + Lease
+	p.leases[c.String()] = p.now() + PackRetention
 	p.mu.Unlock()
 	if err := p.fetchUnpinned(ctx, c, from, progress); err != nil {
 		return err
 	}
 	p.mu.Lock()
-	p.leases[c.String()] = p.now() + Lease
+	p.leases[c.String()] = p.now() + PackRetention
 	p.mu.Unlock()
 	p.scanStore(ctx)
 	return nil
@@ -341,7 +341,7 @@ func (p *packCache) collectGarbage(ctx context.Context) {
 }
 
 // asideLister is implemented by VMs that set disks aside.
-type asideLister interface{ Aside() []fogvm.AsideDisk }
+type asideLister interface{ AsideDisks() []fogvm.AsideDisk }
 
 // packsOfDisks returns the packs that the disks on this node last ran with. A disk fits only that
 // pack's files, so its owner may want both back.
@@ -355,7 +355,7 @@ func (p *packCache) packsOfDisks() []string {
 	}
 	// List these second: a disk that is replaced meanwhile moves from the first list to this one.
 	if m, ok := p.vms.(asideLister); ok {
-		for _, d := range m.Aside() {
+		for _, d := range m.AsideDisks() {
 			out = append(out, d.Pack)
 		}
 	}

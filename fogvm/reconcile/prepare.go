@@ -10,7 +10,7 @@ import (
 )
 
 // vmPreparer is implemented by VMs that can prepare the start of a VM.
-type vmPreparer interface{ Expect(vms []fogvm.VM) }
+type vmPreparer interface{ SetStandbyVMs(vms []fogvm.VM) }
 
 // releaseKey identifies the inputs of a VM's definition.
 type releaseKey struct {
@@ -48,5 +48,5 @@ func (r *Reconciler) prepareSpares(ctx context.Context, w plan.World, spare []st
 		}
 	}
 	r.expected = expected
-	hypervisor.Expect(vms)
+	hypervisor.SetStandbyVMs(vms)
 }

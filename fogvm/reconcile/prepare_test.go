@@ -11,7 +11,7 @@ import (
 	"github.com/formthefog/formation/store"
 )
 
-func (c countedVMs) Expect(vms []fogvm.VM) { c.expected.Store(&vms) }
+func (c countedVMs) SetStandbyVMs(vms []fogvm.VM) { c.expected.Store(&vms) }
 
 func TestSpareNodePreparesItsVM(t *testing.T) {
 	h, l := newHub(), newLibrary()

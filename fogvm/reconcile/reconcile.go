@@ -49,7 +49,7 @@ type Reconciler struct {
 	log  *slog.Logger
 	kick chan struct{}
 
-	sleeps *boottime.Vigil
+	sleeps *boottime.SleepDetector
 
 	packs *packCache
 
@@ -87,7 +87,7 @@ func New(cfg Config) (*Reconciler, error) {
 		return nil, fmt.Errorf("reconcile: %w", err)
 	}
 	r := &Reconciler{
-		cfg: cfg, log: cfg.Logger, kick: make(chan struct{}, 1), sleeps: boottime.NewVigil(cfg.Now),
+		cfg: cfg, log: cfg.Logger, kick: make(chan struct{}, 1), sleeps: boottime.NewSleepDetector(cfg.Now),
 		broken: map[string]definitionError{}, since: cfg.Now(),
 	}
 	var err error
@@ -163,7 +163,7 @@ func (r *Reconciler) staleCheck(v *crdt.View) func(crdt.Claim) string {
 	detector, _ := r.cfg.Liveness.(returnDetector)
 	return func(c crdt.Claim) string {
 		switch {
-		case c.Node == r.cfg.Self && r.isLeftoverClaim(c, vms), c.Node != r.cfg.Self && v.Ended(c):
+		case c.Node == r.cfg.Self && r.isLeftoverClaim(c, vms), c.Node != r.cfg.Self && v.IsFromEarlierBoot(c):
 			return plan.StaleRestarted
 		case c.Node != r.cfg.Self && detector != nil && detector.Returned(c.Node):
 			return plan.StaleReturned
@@ -370,7 +370,7 @@ func (r *Reconciler) reconcileOnce(ctx context.Context, view *crdt.View) (time.D
 	r.mu.Unlock()
 	ranked := w
 	ranked.Ranks = &r.ranks // only this loop uses the cache
-	ranked = ranked.Briefed(r.indexed)
+	ranked = ranked.WithIndex(r.indexed)
 	r.indexed = ranked
 	// A failure to publish must not keep the node from managing its VMs.
 	nodeErr := r.publishNode(ctx, ranked.Used(r.cfg.Self))

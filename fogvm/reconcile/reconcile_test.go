@@ -49,7 +49,7 @@ type machine struct {
 	counted *counters
 	rec     *Reconciler
 	prober  *Prober
-	vault   *Vault
+	vault   *SecretStore
 	fake    *fogvm.Fake
 	forged  atomic.Pointer[plan.World] // the World that the vault gets instead of the real one
 	leases  *Leases
@@ -78,7 +78,7 @@ func (m *machine) start() {
 	must := func(err error) {
 		must(m.t, err)
 	}
-	run, err := MachineRun(m.dir)
+	run, err := HostRunID(m.dir)
 	must(err)
 	m.state, err = crdt.Open(crdt.ReplicaConfig{
 		Run: run,
@@ -101,7 +101,7 @@ func (m *machine) start() {
 		Self: m.key, Key: keyOf(m.n), Gossip: m.end, Streams: m.end, View: m.state.View, Now: m.clock.now,
 		Times: live.Config{Interval: 100 * time.Millisecond, Indirect: 250 * time.Millisecond, Timeout: 500 * time.Millisecond},
 	})
-	m.vault = NewVault(VaultConfig{
+	m.vault = NewSecretStore(SecretStoreConfig{
 		Key: keyOf(m.n), Now: m.clock.now, Dir: filepath.Join(m.dir, "secrets"), Streams: m.end, View: m.state.View, World: func() plan.World {
 			if w := m.forged.Load(); w != nil {
 				return *w
@@ -118,7 +118,7 @@ func (m *machine) start() {
 	})
 	must(err)
 	m.rec, err = New(Config{
-		Disk: m.disk.Load, Writes: func() bool { return m.leases.Unkept() == "" },
+		Disk: m.disk.Load, Writes: func() bool { return m.leases.VoteWriteError() == "" },
 		GaveWay: m.state.GaveWay(), TakenOut: m.out, Unserve: m.unserve, Barred: m.barred.Load,
 		Now: m.clock.now, Woke: func() { m.wakes.Add(1) },
 		Self: m.key, State: m.gate, View: m.state.View, Loaded: m.state.View(), Content: m.shelf, Keeper: m.shelf,
@@ -308,7 +308,7 @@ func TestLifeOfAnInstance(t *testing.T) {
 	// Every node that had a replica still has its disk, whether it was superseded, replaced or
 	// drained.
 	for _, m := range []*machine{victim, drained} {
-		if len(m.vms.Aside()) == 0 {
+		if len(m.vms.AsideDisks()) == 0 {
 			t.Errorf("machine %d has set no disk aside", m.n)
 		}
 	}
@@ -317,7 +317,7 @@ func TestLifeOfAnInstance(t *testing.T) {
 	o.submit(witness, raws)
 	for _, m := range ms {
 		within(t, 20*time.Second, "nothing is left", func() error {
-			if n, c, d := len(m.vms.List()), len(m.state.View().ClaimsBy(m.key)), len(m.vms.Aside()); n+c+d != 0 {
+			if n, c, d := len(m.vms.List()), len(m.state.View().ClaimsBy(m.key)), len(m.vms.AsideDisks()); n+c+d != 0 {
 				return fmt.Errorf("machine %d: %d VMs, %d claims, %d disks aside", m.n, n, c, d)
 			}
 			return nil
@@ -447,7 +447,7 @@ func TestCollectKeepsLeases(t *testing.T) {
 	if got, want := m.rec.packs.completePacks(), []string{used, leased}; len(got) != 2 || !slices.Contains(got, want[0]) || !slices.Contains(got, want[1]) {
 		t.Errorf("kept %v, want %v", got, want)
 	}
-	m.rec.packs.now = func() time.Duration { return boottime.Now() + 2*Lease }
+	m.rec.packs.now = func() time.Duration { return boottime.Now() + 2*PackRetention }
 	m.rec.packs.collectGarbage(context.Background())
 	if got := m.rec.packs.completePacks(); !slices.Equal(got, []string{used}) {
 		t.Errorf("kept %v after the lease, want %v", got, used)

@@ -14,8 +14,8 @@ import (
 
 // shutDown checks that the only VM on m is shut down, with its disk in place.
 func (m *machine) shutDown() error {
-	if list := m.vms.List(); len(list) != 1 || list[0].Phase != fogvm.Stopped || len(m.vms.Aside()) != 0 {
-		return fmt.Errorf("VMs %+v, disks aside %+v", list, m.vms.Aside())
+	if list := m.vms.List(); len(list) != 1 || list[0].Phase != fogvm.Stopped || len(m.vms.AsideDisks()) != 0 {
+		return fmt.Errorf("VMs %+v, disks aside %+v", list, m.vms.AsideDisks())
 	}
 	return nil
 }

@@ -35,8 +35,8 @@ const (
 	roundsBeforeHelp = 2
 )
 
-// VaultConfig configures a Vault. All fields but the last three are required.
-type VaultConfig struct {
+// SecretStoreConfig configures a Vault. All fields but the last three are required.
+type SecretStoreConfig struct {
 	Key     ed25519.PrivateKey // this node's
 	Streams Streams
 	View    func() *crdt.View
@@ -46,11 +46,11 @@ type VaultConfig struct {
 	Logger  *slog.Logger
 }
 
-// Vault keeps the secrets of the instances that this node claims or stands by for. It decrypts
+// SecretStore keeps the secrets of the instances that this node claims or stands by for. It decrypts
 // those that are encrypted to this node, and requests the rest from other nodes. It also answers
 // requests from holders and standbys. Its methods are safe for concurrent use.
-type Vault struct {
-	cfg        VaultConfig
+type SecretStore struct {
+	cfg        SecretStoreConfig
 	self       stmt.Key
 	changed    chan struct{}
 	wake       chan struct{}
@@ -77,13 +77,13 @@ type secretFetch struct {
 	running bool
 }
 
-// NewVault returns a Vault. Call Run to start it.
-func NewVault(cfg VaultConfig) *Vault {
+// NewSecretStore returns a Vault. Call Run to start it.
+func NewSecretStore(cfg SecretStoreConfig) *SecretStore {
 	cfg.Logger = cmp.Or(cfg.Logger, slog.New(slog.DiscardHandler))
 	if cfg.Now == nil {
 		cfg.Now = boottime.Now
 	}
-	return &Vault{
+	return &SecretStore{
 		cfg: cfg, self: stmt.KeyOf(cfg.Key), changed: make(chan struct{}, 1), wake: make(chan struct{}, 1),
 		serveSlots: make(chan struct{}, maxServedRequests), rates: newRequestLimiter(),
 		values: map[string]map[string]seal.Frame{}, known: map[string][]crdt.Secret{},
@@ -93,11 +93,11 @@ func NewVault(cfg VaultConfig) *Vault {
 }
 
 // Changed receives a value when the results of Want or Secrets may have changed.
-func (v *Vault) Changed() <-chan struct{} { return v.changed }
+func (v *SecretStore) Changed() <-chan struct{} { return v.changed }
 
 // Want sets the instances whose secrets this node needs, and forgets all others. It returns a
 // reason for each instance that still lacks secrets.
-func (v *Vault) Want(view *crdt.View, w plan.World, instances []string) map[string]string {
+func (v *SecretStore) Want(view *crdt.View, w plan.World, instances []string) map[string]string {
 	v.mu.Lock()
 	defer v.mu.Unlock()
 	missing := map[string]string{}
@@ -131,7 +131,7 @@ func (v *Vault) Want(view *crdt.View, w plan.World, instances []string) map[stri
 
 // decryptSecrets decrypts the new secrets of an instance and forgets the removed ones. It returns
 // the names whose current value is missing. The caller holds mu.
-func (v *Vault) decryptSecrets(id string) (missing []string) {
+func (v *SecretStore) decryptSecrets(id string) (missing []string) {
 	held := v.values[id]
 	if held == nil {
 		held = map[string]seal.Frame{}
@@ -176,7 +176,7 @@ func (v *Vault) decryptSecrets(id string) (missing []string) {
 
 // hasAllValues reports whether every secret has a value here, perhaps an older one. The caller
 // holds mu.
-func (v *Vault) hasAllValues(id string) bool {
+func (v *SecretStore) hasAllValues(id string) bool {
 	for _, c := range v.known[id] {
 		if v.values[id][c.Name] == nil {
 			return false
@@ -188,7 +188,7 @@ func (v *Vault) hasAllValues(id string) bool {
 // Secrets returns the secrets for the VMs of an instance, sorted by name. It uses older values
 // until new ones arrive, and returns nil if any has no value. await is true if the instance has
 // secrets.
-func (v *Vault) Secrets(id string) (out []guest.Secret, await bool) {
+func (v *SecretStore) Secrets(id string) (out []guest.Secret, await bool) {
 	v.mu.Lock()
 	defer v.mu.Unlock()
 	return v.wholeSecrets(id), len(v.known[id]) > 0
@@ -196,7 +196,7 @@ func (v *Vault) Secrets(id string) (out []guest.Secret, await bool) {
 
 // wholeSecrets returns nil while a secret has no value here, or while the bundled variables are
 // partly old and partly new. The caller holds mu.
-func (v *Vault) wholeSecrets(id string) []guest.Secret {
+func (v *SecretStore) wholeSecrets(id string) []guest.Secret {
 	known, wanted := v.known[id]
 	if !wanted || !v.hasAllValues(id) {
 		return nil
@@ -249,7 +249,7 @@ func secretSources(view *crdt.View, w plan.World, id string, self stmt.Key) []st
 
 // updateFetch starts or continues the search for secrets. It retries at once if the missing names
 // or their sources changed. The caller holds mu.
-func (v *Vault) updateFetch(id string, names []string, from []stmt.Key) *secretFetch {
+func (v *SecretStore) updateFetch(id string, names []string, from []stmt.Key) *secretFetch {
 	q := v.fetches[id]
 	if q == nil {
 		q = &secretFetch{}
@@ -284,7 +284,7 @@ func (q *secretFetch) claimReason(instance string, old bool) string {
 }
 
 // Run requests and serves secrets until ctx ends, and then returns nil.
-func (v *Vault) Run(ctx context.Context) error {
+func (v *SecretStore) Run(ctx context.Context) error {
 	v.cfg.Streams.Handle(ProtoSecret, v.handleStream)
 	var asks sync.WaitGroup
 	defer asks.Wait()
@@ -307,7 +307,7 @@ func (v *Vault) Run(ctx context.Context) error {
 
 // startDueFetches starts the fetches that are due. It returns the time until the next one, or 0 if
 // none is scheduled.
-func (v *Vault) startDueFetches(ctx context.Context, asks *sync.WaitGroup) (wait time.Duration) {
+func (v *SecretStore) startDueFetches(ctx context.Context, asks *sync.WaitGroup) (wait time.Duration) {
 	v.mu.Lock()
 	defer v.mu.Unlock()
 	now, busy := v.cfg.Now(), 0
@@ -338,7 +338,7 @@ func (v *Vault) startDueFetches(ctx context.Context, asks *sync.WaitGroup) (wait
 }
 
 // fetchSecrets asks the nodes in from, one by one, for the secrets in left.
-func (v *Vault) fetchSecrets(ctx context.Context, id string, q *secretFetch, left []string, from []stmt.Key) {
+func (v *SecretStore) fetchSecrets(ctx context.Context, id string, q *secretFetch, left []string, from []stmt.Key) {
 	var errs []error
 	for _, k := range from {
 		if len(left) == 0 || ctx.Err() != nil {
@@ -364,7 +364,7 @@ func (v *Vault) fetchSecrets(ctx context.Context, id string, q *secretFetch, lef
 
 // storeFrames keeps the frames that match what the owner signed, and returns the names that are
 // still missing.
-func (v *Vault) storeFrames(id string, frames map[string][]byte, names []string) (left []string) {
+func (v *SecretStore) storeFrames(id string, frames map[string][]byte, names []string) (left []string) {
 	v.mu.Lock()
 	defer v.mu.Unlock()
 	for _, c := range v.known[id] {

@@ -29,7 +29,7 @@ const unusedFileGrace = time.Hour
 type boxes map[string][]byte
 
 // savedBoxes returns the saved secrets of an instance. The caller holds mu.
-func (v *Vault) savedBoxes(id string) boxes {
+func (v *SecretStore) savedBoxes(id string) boxes {
 	if have, read := v.boxes[id]; read || v.cfg.Dir == "" {
 		return have
 	}
@@ -46,14 +46,14 @@ func (v *Vault) savedBoxes(id string) boxes {
 }
 
 // markDirty schedules a rewrite of an instance's file. The caller holds mu.
-func (v *Vault) markDirty(id string) {
+func (v *SecretStore) markDirty(id string) {
 	if v.cfg.Dir != "" {
 		v.dirty[id] = true
 		wakeup.Send(v.wake)
 	}
 }
 
-func (v *Vault) flushFiles() {
+func (v *SecretStore) flushFiles() {
 	v.mu.Lock()
 	frames := map[string]map[string]seal.Frame{}
 	for id := range v.dirty {
@@ -73,12 +73,12 @@ func (v *Vault) flushFiles() {
 	}
 }
 
-func (v *Vault) isRecipient(c crdt.Secret) bool {
+func (v *SecretStore) isRecipient(c crdt.Secret) bool {
 	_, mine := slices.BinarySearchFunc(c.To, v.self, stmt.Key.Compare)
 	return mine
 }
 
-func (v *Vault) writeFile(id string, frames map[string]seal.Frame) error {
+func (v *SecretStore) writeFile(id string, frames map[string]seal.Frame) error {
 	path := filepath.Join(v.cfg.Dir, id)
 	if len(frames) == 0 {
 		if err := os.Remove(path); err != nil && !errors.Is(err, fs.ErrNotExist) {
@@ -106,7 +106,7 @@ func (v *Vault) writeFile(id string, frames map[string]seal.Frame) error {
 
 // removeUnusedFiles schedules the removal of earlier runs' files that this run has not needed. The
 // caller holds mu.
-func (v *Vault) removeUnusedFiles() {
+func (v *SecretStore) removeUnusedFiles() {
 	if v.cfg.Dir == "" || v.cleaned || v.cfg.Now()-v.startedAt < unusedFileGrace {
 		return
 	}

@@ -57,7 +57,7 @@ var (
 )
 
 // askNode asks one node for secrets. It returns the frames that arrived, even with an error.
-func (v *Vault) askNode(ctx context.Context, node stmt.Key, instance string, names []string) (map[string][]byte, error) {
+func (v *SecretStore) askNode(ctx context.Context, node stmt.Key, instance string, names []string) (map[string][]byte, error) {
 	doc, err := crdt.ParseDocID(instance)
 	if err != nil {
 		return nil, err
@@ -92,7 +92,7 @@ func (v *Vault) askNode(ctx context.Context, node stmt.Key, instance string, nam
 	}
 }
 
-func (v *Vault) handleStream(ctx context.Context, from peer.ID, c net.Conn) {
+func (v *SecretStore) handleStream(ctx context.Context, from peer.ID, c net.Conn) {
 	defer c.Close()
 	ctx, cancel := context.WithTimeout(ctx, answerTime)
 	defer cancel()
@@ -102,7 +102,7 @@ func (v *Vault) handleStream(ctx context.Context, from peer.ID, c net.Conn) {
 	}
 }
 
-func (v *Vault) answerRequest(from peer.ID, c net.Conn) error {
+func (v *SecretStore) answerRequest(from peer.ID, c net.Conn) error {
 	asker, err := stmt.KeyOfPeerID(string(from))
 	if err != nil {
 		return err
@@ -143,7 +143,7 @@ func (v *Vault) answerRequest(from peer.ID, c net.Conn) error {
 
 // checkEntitled returns an error unless node may have the instance's secrets. It must be a member,
 // and a slot's holder or a standby, in the current view.
-func (v *Vault) checkEntitled(node stmt.Key, instance string) error {
+func (v *SecretStore) checkEntitled(node stmt.Key, instance string) error {
 	view, w := v.cfg.View(), v.cfg.World()
 	if !view.IsMember(node, stmt.RoleNode) {
 		return fmt.Errorf("%s is not a member node", node)
@@ -161,7 +161,7 @@ func (v *Vault) checkEntitled(node stmt.Key, instance string) error {
 
 // currentValue returns the value of a secret if it matches the current view. A node to which the
 // owner encrypted the secret has it even if it runs no replica.
-func (v *Vault) currentValue(id, name string) (seal.Frame, bool) {
+func (v *SecretStore) currentValue(id, name string) (seal.Frame, bool) {
 	v.mu.Lock()
 	f := v.values[id][name]
 	v.mu.Unlock()

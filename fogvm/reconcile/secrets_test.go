@@ -328,7 +328,7 @@ func TestHostileAnswers(t *testing.T) {
 		"a refusal":       {func(c net.Conn) error { return writeRecord(c, secretAnswer{Refused: strings.Repeat("x", 4096)}) }, false},
 		"nothing":         {func(net.Conn) error { return nil }, false},
 	} {
-		v := NewVault(VaultConfig{Key: keyOf(1), Streams: pipes{func(c net.Conn) {
+		v := NewSecretStore(SecretStoreConfig{Key: keyOf(1), Streams: pipes{func(c net.Conn) {
 			var req secretRequest
 			if err := readRecord(c, maxSecretRequest, &req); err == nil {
 				_ = tc.say(c) // the vault may have hung up
@@ -361,7 +361,7 @@ func FuzzSecretQuestion(f *testing.F) {
 	f.Add([]byte{0, 0, 0, 1, 0xa0})
 	view := crdt.NewState(network, stmt.Key{}, crdt.NewModel()).View()
 	f.Fuzz(func(t *testing.T, asked []byte) {
-		v := NewVault(VaultConfig{
+		v := NewSecretStore(SecretStoreConfig{
 			Key: keyOf(1), View: func() *crdt.View { return view }, World: func() plan.World { return plan.World{} }, Now: func() time.Duration { return 0 },
 		})
 		v.known[crdt.DocID{7}.String()] = []crdt.Secret{{Name: "DB"}}

@@ -121,7 +121,7 @@ func (r *Reconciler) syncVMs(ctx context.Context, w plan.World, want []plan.VM) 
 		r.Kick()
 	}
 	if d, ok := r.cfg.VMs.(diskDiscarder); ok {
-		d.Discard(func(id, owner string) bool {
+		d.SetDeletedFunc(func(id, owner string) bool {
 			k, err := stmt.ParseKey(owner)
 			if err != nil {
 				k = before[id].Owner // an older version defined it, without OwnerKey
@@ -138,7 +138,7 @@ func (r *Reconciler) syncVMs(ctx context.Context, w plan.World, want []plan.VM) 
 // diskDiscarder is implemented by VMs that set disks aside. It deletes the disks of deleted
 // instances for good.
 type diskDiscarder interface {
-	Discard(gone func(id, owner string) bool)
+	SetDeletedFunc(gone func(id, owner string) bool)
 }
 
 // vmDefinition is a VM as it was last defined, with its instance's owner. The state no longer has
@@ -239,7 +239,7 @@ func guestConfig(s *crdt.Spec, root *store.Root, slot int) guest.Config {
 	}
 	if s.Env[guest.VolumesVariable] == guest.VolumesAwaited {
 		g.Entrypoint, g.Mounts, g.Init = nil, nil, guest.InitAgent
-		reason := guest.VolumesRestored
+		reason := guest.ReasonRestoringVolumes
 		if again := s.Env[guest.VolumesCommand]; again != "" {
 			reason += "; if that was interrupted, run it again"
 			// The guest cuts a longer text at its start, which form restore waits for.

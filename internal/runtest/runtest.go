@@ -12,9 +12,9 @@ import (
 // exception also covers nested fields.
 type Exceptions map[string]string
 
-// Carried fails for each field of T, including nested ones, that does not affect the result of
+// CheckCarried fails for each field of T, including nested ones, that does not affect the result of
 // convert. The samples together must set every field.
-func Carried[T any](t *testing.T, exceptions Exceptions, convert func(T) any, samples ...T) {
+func CheckCarried[T any](t *testing.T, exceptions Exceptions, convert func(T) any, samples ...T) {
 	t.Helper()
 	arrives := func(name string) (set, carried bool) {
 		for _, s := range samples {
@@ -40,8 +40,8 @@ func Carried[T any](t *testing.T, exceptions Exceptions, convert func(T) any, sa
 	})
 }
 
-// Complete fails for each field of T, including nested ones, that no value sets.
-func Complete[T any](t *testing.T, exceptions Exceptions, values ...T) {
+// CheckComplete fails for each field of T, including nested ones, that no value sets.
+func CheckComplete[T any](t *testing.T, exceptions Exceptions, values ...T) {
 	t.Helper()
 	checkFields[T](t, exceptions, func(name string) string {
 		for _, v := range values {

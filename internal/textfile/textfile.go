@@ -62,7 +62,7 @@ func utf16Text(b []byte, order binary.ByteOrder) (string, error) {
 	var s strings.Builder
 	s.Grow(len(b) / 2)
 	broken := func(what string) error {
-		line, col := Place(unixLines(s.String()), -1)
+		line, col := Position(unixLines(s.String()), -1)
 		return &Error{line, col, "UTF-16 text with " + what + ": " + saveHint}
 	}
 	for i := 0; i < len(b); i += 2 {
@@ -104,15 +104,15 @@ func Check(text string) error {
 			msg = fmt.Sprintf("control character U+%04X", r)
 		}
 		if msg != "" {
-			line, col := Place(text, i)
+			line, col := Position(text, i)
 			return &Error{line, col, msg}
 		}
 	}
 	return nil
 }
 
-// Place returns the line and column of the byte at off, or of the end if off is negative.
-func Place(text string, off int) (line, col int) {
+// Position returns the line and column of the byte at off, or of the end if off is negative.
+func Position(text string, off int) (line, col int) {
 	if off < 0 || off > len(text) {
 		off = len(text)
 	}

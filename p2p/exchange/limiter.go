@@ -19,7 +19,7 @@ var errFull = errors.New("exchange: too many bulk streams")
 
 // limiter shares the stream limit fairly between peers, and lets close wait for running streams.
 type limiter struct {
-	places *fair.Places
+	places *fair.Semaphore
 
 	mu      sync.Mutex
 	closed  bool
@@ -38,7 +38,7 @@ func (l *limiter) acquirePlace(p peer.ID, drop func()) *fair.Place {
 	if l.closed {
 		return nil
 	}
-	place := l.places.Enter(p, drop)
+	place := l.places.Acquire(p, drop)
 	if place != nil {
 		l.running.Add(1)
 	}
@@ -46,7 +46,7 @@ func (l *limiter) acquirePlace(p peer.ID, drop func()) *fair.Place {
 }
 
 func (l *limiter) releasePlace(p *fair.Place) {
-	l.places.Leave(p)
+	l.places.Release(p)
 	l.running.Done()
 }
 

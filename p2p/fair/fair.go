@@ -12,8 +12,8 @@ import (
 	"github.com/libp2p/go-libp2p/core/peer"
 )
 
-// Places hands out places to peers. Its methods are safe for concurrent use.
-type Places struct {
+// Semaphore hands out places to peers. Its methods are safe for concurrent use.
+type Semaphore struct {
 	total, each int
 
 	mu    sync.Mutex
@@ -28,13 +28,13 @@ type Place struct {
 }
 
 // New returns a semaphore with total places, of which one peer may have at most each.
-func New(total, each int) *Places {
-	return &Places{total: total, each: each, peers: map[peer.ID][]*Place{}}
+func New(total, each int) *Semaphore {
+	return &Semaphore{total: total, each: each, peers: map[peer.ID][]*Place{}}
 }
 
-// Enter acquires a place for p, or returns nil if none is available. Release it with Leave. If
+// Acquire acquires a place for p, or returns nil if none is available. Release it with Leave. If
 // another peer gets the place, drop is called once, in its own goroutine, to stop the work.
-func (s *Places) Enter(p peer.ID, drop func()) *Place {
+func (s *Semaphore) Acquire(p peer.ID, drop func()) *Place {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if len(s.peers[p]) >= s.each {
@@ -55,21 +55,21 @@ func (s *Places) Enter(p peer.ID, drop func()) *Place {
 	return out
 }
 
-// Leave releases a place. It does nothing if another peer has got the place.
-func (s *Places) Leave(p *Place) {
+// Release releases a place. It does nothing if another peer has got the place.
+func (s *Semaphore) Release(p *Place) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	s.removePlace(p)
 }
 
 // Taken returns the number of places in use.
-func (s *Places) Taken() int {
+func (s *Semaphore) Taken() int {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	return s.taken
 }
 
-func (s *Places) peerWithMost() (out peer.ID) {
+func (s *Semaphore) peerWithMost() (out peer.ID) {
 	for p, list := range s.peers {
 		if n := len(s.peers[out]); len(list) > n || len(list) == n && p < out {
 			out = p
@@ -78,7 +78,7 @@ func (s *Places) peerWithMost() (out peer.ID) {
 	return out
 }
 
-func (s *Places) removePlace(p *Place) {
+func (s *Semaphore) removePlace(p *Place) {
 	list := s.peers[p.peer]
 	i := slices.Index(list, p)
 	if i < 0 {

@@ -10,7 +10,7 @@ func TestPlacesAreShared(t *testing.T) {
 	const maxStreams, maxPeerStreams = 64, 8
 	l := New(maxStreams, maxPeerStreams)
 	dropped := make(chan peer.ID, maxStreams)
-	enter := func(p peer.ID) *Place { return l.Enter(p, func() { dropped <- p }) }
+	enter := func(p peer.ID) *Place { return l.Acquire(p, func() { dropped <- p }) }
 	var places []*Place
 	for i := range maxPeerStreams {
 		if places = append(places, enter("a")); places[i] == nil {
@@ -37,11 +37,11 @@ func TestPlacesAreShared(t *testing.T) {
 	if enter("c") != nil || len(l.peers["a"]) != 1 || l.Taken() != maxStreams {
 		t.Errorf("one stream too many: %d of a, %d in all", len(l.peers["a"]), l.Taken())
 	}
-	l.Leave(places[0]) // already lost to another peer
+	l.Release(places[0]) // already lost to another peer
 	if l.Taken() != maxStreams || enter("c") != nil {
 		t.Error("a place is given back twice")
 	}
-	l.Leave(places[maxPeerStreams-1])
+	l.Release(places[maxPeerStreams-1])
 	if enter("c") == nil {
 		t.Error("a free place is refused")
 	}

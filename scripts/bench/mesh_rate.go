@@ -187,8 +187,8 @@ func (v *meshEnd) openCarrier(ctx context.Context, variant string, other *meshEn
 	if err != nil {
 		return err
 	}
-	v.carrier.Stations(v.key.PublicKey(), nil)
-	v.carrier.Hosts([]peer.ID{other.peerID()})
+	v.carrier.SetStations(v.key.PublicKey(), nil)
+	v.carrier.SetHosts([]peer.ID{other.peerID()})
 	go func() { _ = v.carrier.Run(ctx) }() // always returns nil
 	if v.relayed != nil {
 		v.relayed.handleStreams(func(c io.ReadWriteCloser) { v.carrier.Accept(other.peerID(), c) })

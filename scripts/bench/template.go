@@ -114,7 +114,7 @@ func startedFrom(s fogvm.Status, want fogvm.Template) error {
 
 // awaitTemplates has a manager without VMs create the templates for vm.
 func awaitTemplates(ctx context.Context, m *fogvm.Manager, vm fogvm.VM) error {
-	m.Expect([]fogvm.VM{vm})
+	m.SetStandbyVMs([]fogvm.VM{vm})
 	if err := m.Sync(ctx, nil); err != nil {
 		return err
 	}

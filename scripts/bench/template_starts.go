@@ -32,7 +32,7 @@ func benchStarts(ctx context.Context, e *env) (map[string]float64, error) {
 	w := &startMode{name: "starts", cfg: fogvm.Config{Templates: "on"}, known: vm, from: fogvm.PackTemplate}
 	tally := startTally{seen: map[string]bool{}}
 	err = withModes(ctx, e, []*startMode{w}, func() error {
-		w.manager.Discard(func(string, string) bool { return true })
+		w.manager.SetDeletedFunc(func(string, string) bool { return true })
 		const starts = 1000
 		var batch []fogvm.VM
 		for i := 1; i <= starts; i++ {

@@ -153,7 +153,7 @@ func restoreCost(ctx context.Context, e *env, m *fogvm.Manager, vm fogvm.VM, che
 		vm.Restart++
 		_, plain, err := timeFirstAnswer(ctx, m, vm)
 		if err == nil {
-			err = m.ReturnTo(vm.ID, checkpoint)
+			err = m.RequestRestore(vm.ID, checkpoint)
 		}
 		if err != nil {
 			return 0, err

@@ -149,7 +149,7 @@ func (s *Sim) placeWorkload() {
 			break
 		}
 		n.regs = crdt.NewRegisters(n.priv, s.network, 0)
-		n.regs.Name(n.runID())
+		n.regs.SetRunID(n.runID())
 		node, err := n.regs.Node(h.state, n.nodeRecord())
 		if err == nil {
 			var vs []stmt.Verified

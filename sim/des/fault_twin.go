@@ -75,5 +75,5 @@ func (s *Sim) retireTwin(n *node) {
 // isTwinCheckDone reports whether n may act on the state that it synchronised at began, because no
 // twin has answered. alone is true if n has no peer to ask.
 func (n *node) isTwinCheckDone(began time.Duration, alone bool) bool {
-	return n.regs.Settled(began, n.bootTime(), alone)
+	return n.regs.MayDecide(began, n.bootTime(), alone)
 }

@@ -122,7 +122,7 @@ func (n *node) startDaemon(ready bool) {
 	if n.regs == nil {
 		n.regs = n.newRegisters(n.disk.epoch)
 	}
-	n.regs.Name(n.runID())
+	n.regs.SetRunID(n.runID())
 	n.detector = live.New(n.key, s.liveConfig(), chance.Draw(s.cfg.Seed, useDetector, uint64(n.i), uint64(n.life)))
 	n.dead, n.deadVer, n.interest = map[stmt.Key]time.Duration{}, n.deadVer+1, nil
 	n.ticks, n.vias, n.isDetectorStale, n.lastInputs, n.lastPlan = 0, map[int64]indirectProbe{}, true, planInputs{}, nil

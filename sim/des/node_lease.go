@@ -12,7 +12,7 @@ import (
 // leases is a daemon's state as a voter and as a lease holder.
 type leases struct {
 	voter  *lease.Voter
-	tenant *plan.Tenant
+	tenant *plan.LeaseManager
 	polled uint64 // the state that the voter last processed
 	ver    uint64 // raised when a lease's status changes
 }
@@ -40,7 +40,7 @@ func (n *node) startLeases() {
 	if n.sim.cfg.Mutant == VotesForgotten {
 		memory = &lease.Memory{Boot: n.bootID()}
 	}
-	n.leases = leases{voter: lease.NewVoter(t, n.bootID(), n.bootTime(), memory), tenant: plan.NewTenant(t, n.key)}
+	n.leases = leases{voter: lease.NewVoter(t, n.bootID(), n.bootTime(), memory), tenant: plan.NewLeaseManager(t, n.key)}
 	if n.sim.cfg.Mutant != KeyAlone {
 		n.tenant.Run = n.runID()
 	}
@@ -66,7 +66,7 @@ func (n *node) stepLeases() {
 	now := n.bootTime()
 	if n.isSynced && n.polled != n.shared.id {
 		n.polled = n.shared.id
-		if plan.Register(n.currentView().view, n.key, now, n.voter) {
+		if plan.UpdateVoter(n.currentView().view, n.key, now, n.voter) {
 			n.saveVotes(nil)
 		}
 	}
@@ -142,7 +142,7 @@ func (n *node) answerLeaseRequest(e *event) {
 		answer(lease.Answer{Reason: "its state is not synchronised"})
 		return
 	}
-	r, known, refusal := plan.Ballot(v, n.key, from, plan.Question{
+	r, known, refusal := plan.CheckLeaseRequest(v, n.key, from, plan.LeaseRequest{
 		Instance: q.Instance, Set: q.Set, Nonce: q.Nonce, Held: q.Held, Release: q.Release, Run: q.Run,
 	})
 	if refusal != "" {

@@ -17,12 +17,12 @@ import (
 type planInputs struct {
 	state, dead, host, seen, leases uint64
 	ready                           bool
-	digest                          plan.Stamp // digest of the state that concerns the node; zero if unknown
+	digest                          plan.InputDigest // digest of the state that concerns the node; zero if unknown
 }
 
 // isEquivalent reports whether k and o differ in nothing that concerns the node.
 func (k planInputs) isEquivalent(o planInputs) bool {
-	if k.digest != (plan.Stamp{}) {
+	if k.digest != (plan.InputDigest{}) {
 		o.state = k.state
 	}
 	return k == o
@@ -108,7 +108,7 @@ func (n *node) planInput() plan.Input {
 }
 
 func (n *node) currentInputs(in *plan.Input) planInputs {
-	concern, _ := in.Stamp()
+	concern, _ := in.Digest()
 	var seen uint64
 	for k, is := range in.World.Seen { // any order: the sum commutes
 		if is {

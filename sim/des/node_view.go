@@ -82,7 +82,7 @@ func (w *worldView) indexedWorld(ranks *plan.Ranks, dead map[stmt.Key]time.Durat
 		if w.before != nil {
 			before = w.before.indexed[print]
 		}
-		b = b.Briefed(before)
+		b = b.WithIndex(before)
 		w.indexed[print] = b
 	}
 	return b

@@ -117,8 +117,8 @@ func New(cfg Config) (*Carrier, error) {
 	return c, nil
 }
 
-// Hosts replaces the set of hosts that stations may send to. Other hosts may still connect.
-func (c *Carrier) Hosts(ids []peer.ID) {
+// SetHosts replaces the set of hosts that stations may send to. Other hosts may still connect.
+func (c *Carrier) SetHosts(ids []peer.ID) {
 	names := make(map[netip.AddrPort]peer.ID, len(ids))
 	for _, id := range ids {
 		names[Address(id)] = id
@@ -128,9 +128,9 @@ func (c *Carrier) Hosts(ids []peer.ID) {
 	c.names = names
 }
 
-// Stations replaces the stations behind the port, keyed by name. device is the public key of the
+// SetStations replaces the stations behind the port, keyed by name. device is the public key of the
 // device that uses [Carrier.Bind], or zero if there is no such device.
-func (c *Carrier) Stations(device [32]byte, stations map[string]Station) {
+func (c *Carrier) SetStations(device [32]byte, stations map[string]Station) {
 	keys := make(map[string][32]byte, len(stations)+1)
 	kept := make(map[string]Station, len(stations))
 	for name, s := range stations {

@@ -88,7 +88,7 @@ func (w *world) join(n byte, socket *Socket, home netip.Addr) *node {
 		t.Fatal(err)
 	}
 	v.public = private.PublicKey()
-	v.carrier.Stations(v.public, nil)
+	v.carrier.SetStations(v.public, nil)
 	dev, stack, err := netstack.CreateNetTUN([]netip.Addr{v.address}, nil, 1280)
 	if err != nil {
 		t.Fatal(err)
@@ -146,7 +146,7 @@ func (w *world) knowEachOther() {
 		ids = append(ids, id)
 	}
 	for _, v := range w.nodes {
-		v.carrier.Hosts(ids)
+		v.carrier.SetHosts(ids)
 		for _, o := range w.nodes {
 			if o == v {
 				continue
@@ -220,7 +220,7 @@ func TestPlainClientAndGuest(t *testing.T) {
 		return false
 	})
 	guest = wgtest.NewStation(t, wire, 77, "guest")
-	a.carrier.Stations(a.public, map[string]Station{"guest": {Public: guest.Public,
+	a.carrier.SetStations(a.public, map[string]Station{"guest": {Public: guest.Public,
 		Deliver: func(b []byte, from netip.AddrPort) { wire.Deliver(b, from, guest.At) }}})
 
 	outside, err := net.ListenUDP("udp4", &net.UDPAddr{IP: net.IPv4(127, 0, 0, 1)})
@@ -271,7 +271,7 @@ func TestStationsOfOneHost(t *testing.T) {
 		stations[name] = Station{Public: g.Public, Deliver: func(b []byte, from netip.AddrPort) { wire.Deliver(b, from, g.At) }}
 		guests = append(guests, g)
 	}
-	a.carrier.Stations(a.public, stations)
+	a.carrier.SetStations(a.public, stations)
 	one, two := guests[0], guests[1]
 	node := &wgtest.Station{Device: a.device, Net: a.net, Public: a.public, Address: a.address}
 	one.Knows(t, two, Address(a.id))
@@ -326,7 +326,7 @@ func TestSocketOutlivesDevice(t *testing.T) {
 	if a.device, err = embedded.Open(embedded.Config{TUN: dev, Bind: a.carrier.Bind(), Key: private}); err != nil {
 		t.Fatal(err)
 	}
-	a.carrier.Stations(a.public, nil)
+	a.carrier.SetStations(a.public, nil)
 	hear()
 	w.knowEachOther()
 	b.echo(a, 1<<16)
@@ -437,7 +437,7 @@ func mustTUN(t *testing.T) tun.Device {
 func TestUnlistedHostsLeaveRoomForListedOnes(t *testing.T) {
 	w := newWorld(t)
 	a := w.add(0, true)
-	a.carrier.Hosts([]peer.ID{"wanted"})
+	a.carrier.SetHosts([]peer.ID{"wanted"})
 	for i := range maxUnlistedHosts + 1 {
 		if h := a.carrier.ensureSession(peer.ID(fmt.Sprint("stranger", i))); (h != nil) != (i < maxUnlistedHosts) {
 			t.Fatalf("stranger %d has a session: %v", i, h != nil)

@@ -8,9 +8,9 @@ import (
 	"github.com/formthefog/formation/internal/wakeup"
 )
 
-// Seek starts looking for a direct path to a host, as sending a datagram would. It does not block:
-// call it repeatedly until proved is true. The host need not be listed in [Carrier.Hosts].
-func (c *Carrier) Seek(id peer.ID) (at netip.AddrPort, proved bool) {
+// FindDirectPath starts looking for a direct path to a host, as sending a datagram would. It does not block:
+// call it repeatedly until proved is true. The host need not be listed in [Carrier.SetHosts].
+func (c *Carrier) FindDirectPath(id peer.ID) (at netip.AddrPort, proved bool) {
 	h := c.ensureSession(id)
 	if h == nil {
 		return netip.AddrPort{}, false

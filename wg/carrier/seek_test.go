@@ -11,13 +11,13 @@ func TestSeek(t *testing.T) {
 	a, b := w.add(0, true), w.add(1, true)
 	var at netip.AddrPort
 	w.until("a path is proved", func() (proved bool) {
-		at, proved = a.carrier.Seek(b.id)
+		at, proved = a.carrier.FindDirectPath(b.id)
 		return proved
 	})
 	if at != b.announced[0] {
 		t.Errorf("the path leads to %s, want %s", at, b.announced[0])
 	}
-	if at, proved := a.carrier.Seek("nobody"); proved {
+	if at, proved := a.carrier.FindDirectPath("nobody"); proved {
 		t.Errorf("a path to nobody leads to %s", at)
 	}
 }

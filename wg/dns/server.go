@@ -4,7 +4,7 @@
 //   - The order of the records in an answer changes with every query.
 //   - The denial of a name includes the SOA of its zone, so clients cache the denial as long as an
 //     answer and no longer.
-//   - Queries outside the zone and its reverse zones are refused, unless [Server.PassOn] is used.
+//   - Queries outside the zone and its reverse zones are refused, unless [Server.ForwardTo] is used.
 //   - The cost of an update is proportional to what changed.
 //
 // A client may omit its scope. With the scope "owner", "hello" means "hello.owner", unless a global
@@ -41,7 +41,7 @@ type Config struct {
 	// Scope returns the suffix, relative to the zone, that the client at this address may omit, or
 	// "". If Scope is nil, no client has a scope. It is called concurrently.
 	Scope func(asker netip.Addr) string
-	// Aliases replaces the short names of [Server.PassOn]. It maps a lower-case host name
+	// Aliases replaces the short names of [Server.ForwardTo]. It maps a lower-case host name
 	// outside the zone to names in the asker's scope. If none of these exists, the question is
 	// passed on, unless the alias is certain. An alias has IPv6 addresses only if it has no IPv4
 	// address, because many programs listen on 0.0.0.0 alone. Several goroutines call it.

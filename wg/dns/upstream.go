@@ -21,11 +21,11 @@ const (
 	forwardTimeout = 10 * time.Second
 )
 
-// PassOn forwards queries for names outside the mesh to another server. Before forwarding, the
+// ForwardTo forwards queries for names outside the mesh to another server. Before forwarding, the
 // server tries a single label such as "db." as a mesh name. A machine then needs no second name
 // server, which matters because some C libraries query all servers at once and accept the first
-// denial. Other peers on the mesh are still refused. Call PassOn before Run.
-func (s *Server) PassOn(to netip.AddrPort) {
+// denial. Other peers on the mesh are still refused. Call ForwardTo before Run.
+func (s *Server) ForwardTo(to netip.AddrPort) {
 	s.upstream = &upstream{to.String(), make(chan struct{}, maxForwarded)}
 }
 
@@ -36,9 +36,9 @@ const (
 	namePollInterval = 50 * time.Millisecond
 )
 
-// Learn starts a warm-up of 15 seconds, in which queries for unknown names wait briefly. A program
+// StartWarmUp starts a warm-up of 15 seconds, in which queries for unknown names wait briefly. A program
 // that looks up another replica right after boot then gets no false denial. Call Learn before Run.
-func (s *Server) Learn() { s.warmUpEnd = time.Now().Add(warmUpPeriod) }
+func (s *Server) StartWarmUp() { s.warmUpEnd = time.Now().Add(warmUpPeriod) }
 
 // awaitName waits during the warm-up until the queried name has an address.
 func (s *Server) awaitName(q *dns.Msg, scope string) {

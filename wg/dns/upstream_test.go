@@ -45,7 +45,7 @@ func TestForwardingToUpstream(t *testing.T) {
 	s := mustNew(t, Config{Zone: "dev.formation.cloud", Reverse: reverse, Servers: []netip.Addr{own}, Scope: func(netip.Addr) string { return "owner" }})
 	db := Target{Host: "0.db.owner", Addr4: netip.MustParseAddr("10.128.1.1")}
 	mustSet(t, s, []Name{{Name: "db.owner", Targets: []Target{db}}, {Name: "idle.owner"}, {Name: "db.other", Targets: []Target{there}}})
-	s.PassOn(serveOn(t, elsewhere.Run))
+	s.ForwardTo(serveOn(t, elsewhere.Run))
 	at := serveOn(t, s.Run)
 	for _, network := range []string{"udp", "tcp"} {
 		for _, tt := range []struct{ name, want string }{
@@ -83,7 +83,7 @@ func TestForwardingToUpstream(t *testing.T) {
 func TestQueriesWaitDuringWarmUp(t *testing.T) {
 	s := mustNew(t, Config{Zone: "dev.formation.cloud", Scope: func(netip.Addr) string { return "owner" }})
 	mustSet(t, s, []Name{{Name: "me.owner", Targets: []Target{{Addr4: netip.MustParseAddr("10.128.1.1")}}}, {Name: "db.owner"}})
-	s.Learn()
+	s.StartWarmUp()
 	at := serveOn(t, s.Run)
 	ask := func(name string) (string, time.Duration) {
 		t.Helper()

@@ -7,16 +7,16 @@ import (
 	"golang.zx2c4.com/wireguard/tun"
 )
 
-// Only is a TUN device that drops packets from peers unless they are for an address given to
-// [Only.Set]. Peers therefore cannot reach the networks behind a machine that forwards packets.
+// DestinationFilter is a TUN device that drops packets from peers unless they are for an address given to
+// [DestinationFilter.Set]. Peers therefore cannot reach the networks behind a machine that forwards packets.
 // Before the first Set it drops everything.
-type Only struct {
+type DestinationFilter struct {
 	tun.Device
 	own atomic.Pointer[map[netip.Addr]bool]
 }
 
 // Set replaces the addresses to which peers may send.
-func (o *Only) Set(addrs []netip.Addr) {
+func (o *DestinationFilter) Set(addrs []netip.Addr) {
 	own := make(map[netip.Addr]bool, len(addrs))
 	for _, a := range addrs {
 		own[a] = true
@@ -25,7 +25,7 @@ func (o *Only) Set(addrs []netip.Addr) {
 }
 
 // Write implements tun.Device.
-func (o *Only) Write(bufs [][]byte, offset int) (int, error) {
+func (o *DestinationFilter) Write(bufs [][]byte, offset int) (int, error) {
 	var own map[netip.Addr]bool
 	if p := o.own.Load(); p != nil {
 		own = *p

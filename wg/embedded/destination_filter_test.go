@@ -52,7 +52,7 @@ func TestOnlyOwnAddresses(t *testing.T) {
 		{[][]byte{broken, {0, 0, 0}}, ""},
 	} {
 		s := &sink{}
-		o := &embedded.Only{Device: s}
+		o := &embedded.DestinationFilter{Device: s}
 		if n, err := o.Write(tt.bufs, 3); n != len(tt.bufs) || err != nil || s.got != "" {
 			t.Errorf("before Set: %q written, %d, %v", s.got, n, err)
 		}

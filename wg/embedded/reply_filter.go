@@ -9,11 +9,11 @@ import (
 	"golang.zx2c4.com/wireguard/tun"
 )
 
-// Answers is a TUN device that lets peers reply but not start a conversation. Peers cannot open TCP
+// ReplyFilter is a TUN device that lets peers reply but not start a conversation. Peers cannot open TCP
 // connections to this machine. They can send UDP only to a port that has sent to them within
-// [AnswerWithin]. ICMP passes. Other protocols, fragments and packets with extension headers are
+// [ReplyTimeout]. ICMP passes. Other protocols, fragments and packets with extension headers are
 // dropped.
-type Answers struct {
+type ReplyFilter struct {
 	tun.Device
 	now func() time.Duration
 
@@ -21,8 +21,8 @@ type Answers struct {
 	flows map[udpFlow]time.Duration // time of the last outgoing datagram
 }
 
-// AnswerWithin is how long a peer may reply to a UDP datagram.
-const AnswerWithin = 3 * time.Minute
+// ReplyTimeout is how long a peer may reply to a UDP datagram.
+const ReplyTimeout = 3 * time.Minute
 
 // maxFlows limits the UDP flows that are remembered.
 const maxFlows = 4096
@@ -32,13 +32,13 @@ type udpFlow struct {
 	port uint16 // local port
 }
 
-// NewAnswers wraps d and takes ownership of it. now must be monotonic.
-func NewAnswers(d tun.Device, now func() time.Duration) *Answers {
-	return &Answers{Device: d, now: now, flows: map[udpFlow]time.Duration{}}
+// NewReplyFilter wraps d and takes ownership of it. now must be monotonic.
+func NewReplyFilter(d tun.Device, now func() time.Duration) *ReplyFilter {
+	return &ReplyFilter{Device: d, now: now, flows: map[udpFlow]time.Duration{}}
 }
 
 // Read implements tun.Device.
-func (a *Answers) Read(bufs [][]byte, sizes []int, offset int) (int, error) {
+func (a *ReplyFilter) Read(bufs [][]byte, sizes []int, offset int) (int, error) {
 	n, err := a.Device.Read(bufs, sizes, offset)
 	for i := range n {
 		if s, ok := parseSegment(bufs[i][offset : offset+sizes[i]]); ok && s.protocol == protocolUDP {
@@ -48,7 +48,7 @@ func (a *Answers) Read(bufs [][]byte, sizes []int, offset int) (int, error) {
 	return n, err
 }
 
-func (a *Answers) recordFlow(f udpFlow) {
+func (a *ReplyFilter) recordFlow(f udpFlow) {
 	a.mu.Lock()
 	defer a.mu.Unlock()
 	now := a.now()
@@ -59,10 +59,10 @@ func (a *Answers) recordFlow(f udpFlow) {
 }
 
 // makeRoom removes expired flows, or the oldest if none has expired. The caller holds a.mu.
-func (a *Answers) makeRoom(now time.Duration) {
+func (a *ReplyFilter) makeRoom(now time.Duration) {
 	oldest, at := udpFlow{}, now
 	for f, t := range a.flows {
-		if now-t > AnswerWithin {
+		if now-t > ReplyTimeout {
 			delete(a.flows, f)
 		} else if t <= at {
 			oldest, at = f, t
@@ -74,11 +74,11 @@ func (a *Answers) makeRoom(now time.Duration) {
 }
 
 // Write implements tun.Device.
-func (a *Answers) Write(bufs [][]byte, offset int) (int, error) {
+func (a *ReplyFilter) Write(bufs [][]byte, offset int) (int, error) {
 	return writeFiltered(a.Device, bufs, offset, a.isReply)
 }
 
-func (a *Answers) isReply(b []byte) bool {
+func (a *ReplyFilter) isReply(b []byte) bool {
 	s, ok := parseSegment(b)
 	if !ok {
 		return false
@@ -90,7 +90,7 @@ func (a *Answers) isReply(b []byte) bool {
 		a.mu.Lock()
 		defer a.mu.Unlock()
 		t, asked := a.flows[udpFlow{netip.AddrPortFrom(s.from, s.fromPort), s.toPort}]
-		return asked && a.now()-t <= AnswerWithin
+		return asked && a.now()-t <= ReplyTimeout
 	}
 	return true
 }

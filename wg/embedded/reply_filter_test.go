@@ -80,7 +80,7 @@ func TestPeersCanOnlyReply(t *testing.T) {
 		{"a datagram", nil, 0, ip(udp, them, us, 53, 4000, 0), false},
 		{"an answer", dns, time.Minute, ip(udp, them, us, 53, 4000, 0), true},
 		{"an answer over IPv4", dns4, time.Minute, ip(udp, peer, us4, 53, 4000, 0), true},
-		{"a late answer", dns, embedded.AnswerWithin + 1, ip(udp, them, us, 53, 4000, 0), false},
+		{"a late answer", dns, embedded.ReplyTimeout + 1, ip(udp, them, us, 53, 4000, 0), false},
 		{"from another port", dns, 0, ip(udp, them, us, 54, 4000, 0), false},
 		{"to another port", dns, 0, ip(udp, them, us, 53, 4001, 0), false},
 		{"from somebody else", dns, 0, ip(udp, "fd00::3", us, 53, 4000, 0), false},
@@ -96,7 +96,7 @@ func TestPeersCanOnlyReply(t *testing.T) {
 	} {
 		now := time.Hour
 		p := &pipe{}
-		a := embedded.NewAnswers(p, func() time.Duration { return now })
+		a := embedded.NewReplyFilter(p, func() time.Duration { return now })
 		send(t, a, p, c.sent)
 		now += c.passed
 		if n, err := a.Write([][]byte{append(make([]byte, 3), c.packet...)}, 3); n != 1 || err != nil || p.got == 1 != c.passes {
@@ -105,7 +105,7 @@ func TestPeersCanOnlyReply(t *testing.T) {
 	}
 }
 
-func send(t *testing.T, a *embedded.Answers, p *pipe, packet []byte) {
+func send(t *testing.T, a *embedded.ReplyFilter, p *pipe, packet []byte) {
 	t.Helper()
 	if packet == nil {
 		return
@@ -121,7 +121,7 @@ func send(t *testing.T, a *embedded.Answers, p *pipe, packet []byte) {
 func TestFlowsAreLimited(t *testing.T) {
 	now := time.Hour
 	p := &pipe{}
-	a := embedded.NewAnswers(p, func() time.Duration { return now })
+	a := embedded.NewReplyFilter(p, func() time.Duration { return now })
 	const many = 5000
 	for i := range many {
 		now += time.Millisecond
@@ -146,7 +146,7 @@ func FuzzAnswers(f *testing.F) {
 	}
 	f.Fuzz(func(t *testing.T, b []byte) {
 		p := &pipe{}
-		a := embedded.NewAnswers(p, func() time.Duration { return 0 })
+		a := embedded.NewReplyFilter(p, func() time.Duration { return 0 })
 		if n, err := a.Write([][]byte{b}, 0); n != 1 || err != nil {
 			t.Fatal(n, err)
 		}

@@ -13,13 +13,13 @@ import (
 )
 
 // A certificate authority limits the new names per domain and week, across all accounts; Let's
-// Encrypt allows 50. NamesOfOne is the weekly limit for one owner. After maxEagerNames new names, a
+// Encrypt allows 50. MaxNamesPerOwner is the weekly limit for one owner. After maxEagerNames new names, a
 // certificate is ordered only when a client needs it: each app has several names, and people
 // usually use one.
 const (
-	NamesOfOne    = 20
-	maxEagerNames = 25
-	budgetPeriod  = 7 * 24 * time.Hour
+	MaxNamesPerOwner = 20
+	maxEagerNames    = 25
+	budgetPeriod     = 7 * 24 * time.Hour
 )
 
 const budgetFile = "orders.json"
@@ -47,7 +47,7 @@ func openBudget(dir string) (nameBudget, error) {
 func (b nameBudget) trySpend(owner, name string, now time.Time) bool {
 	b.pruneAndCount(now)
 	names := b[owner]
-	if _, again := names[name]; !again && owner != "" && len(names) >= NamesOfOne {
+	if _, again := names[name]; !again && owner != "" && len(names) >= MaxNamesPerOwner {
 		return false
 	}
 	if names == nil {
@@ -79,7 +79,7 @@ func (c *Certificates) spendBudget(name string, asked bool) error {
 		return errOrderDeferred
 	}
 	if !c.budget.trySpend(c.wanted[name], name, time.Now()) {
-		return fmt.Errorf("%w: %d are allowed", ErrManyNames, NamesOfOne)
+		return fmt.Errorf("%w: %d are allowed", ErrTooManyNames, MaxNamesPerOwner)
 	}
 	text, err := json.Marshal(c.budget)
 	if err == nil {

@@ -33,12 +33,12 @@ type CertConfig struct {
 	Roots *x509.CertPool
 	// Allowed reports whether a client's handshake may trigger an order for the name.
 	Allowed func(name string) bool
-	// Leads checks that a name resolves to this node, before its first certificate is ordered. It
-	// returns [ErrElsewhere] if not. A nil Leads accepts every name.
-	Leads func(ctx context.Context, name string) error
-	// Ask collects the results of [Certificates.Begun] from the other nodes that the name resolves
+	// CheckDNS checks that a name resolves to this node, before its first certificate is ordered. It
+	// returns [ErrResolvesElsewhere] if not. A nil Leads accepts every name.
+	CheckDNS func(ctx context.Context, name string) error
+	// FetchChallenges collects the results of [Certificates.PendingChallenge] from the other nodes that the name resolves
 	// to. It is nil if there are no other nodes.
-	Ask func(ctx context.Context, name string) [][]byte
+	FetchChallenges func(ctx context.Context, name string) [][]byte
 	// HTTP and HTTPS receive the authority's challenges. Nil disables that challenge type.
 	HTTP, HTTPS net.Listener
 	Logger      *slog.Logger
@@ -88,7 +88,7 @@ type CertStats struct {
 func (c *Certificates) Stats(sites []string) CertStats {
 	out := CertStats{Obtained: c.obtained.Load(), Failed: c.failed.Load(), Refused: c.refused.Load()}
 	for _, m := range c.Missing() {
-		if errors.Is(m.Err, ErrElsewhere) {
+		if errors.Is(m.Err, ErrResolvesElsewhere) {
 			out.Elsewhere++
 		} else {
 			out.Missing++
@@ -139,7 +139,7 @@ func NewCertificates(c CertConfig) (*Certificates, error) {
 		Logger:           zap.NewNop(),
 	})
 	out.files = &challengeStorage{FileStorage: &certmagic.FileStorage{Path: filepath.Join(c.Dir, "certificates")},
-		peers: &peerChallenges{allowed: c.Allowed, ask: c.Ask, slots: make(chan struct{}, 4*maxConcurrentOrders)}}
+		peers: &peerChallenges{allowed: c.Allowed, ask: c.FetchChallenges, slots: make(chan struct{}, 4*maxConcurrentOrders)}}
 	out.config = certmagic.New(out.cache, certmagic.Config{
 		Storage: out.files,
 		// Disable certmagic's on-demand orders: they would block a client for minutes, and order

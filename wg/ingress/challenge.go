@@ -166,8 +166,8 @@ func (c *Certificates) awaitOtherNodes(ctx context.Context, name string) {
 	}
 }
 
-// Begun returns this node's pending challenge for name, or nil, for another's [CertConfig.Ask].
-func (c *Certificates) Begun(ctx context.Context, name string) []byte {
+// PendingChallenge returns this node's pending challenge for name, or nil, for another's [CertConfig.FetchChallenges].
+func (c *Certificates) PendingChallenge(ctx context.Context, name string) []byte {
 	known, ok := c.ownChallenge(ctx, name)
 	if !ok {
 		return nil

@@ -33,8 +33,8 @@ type Replica struct {
 	ID string
 	// Gone means that the replica's host is dead. The ingress closes all connections to it.
 	Gone bool
-	// Resting means that the replica is not ready. It keeps its connections and gets no new ones.
-	Resting bool
+	// NotReady means that the replica is not ready. It keeps its connections and gets no new ones.
+	NotReady bool
 	// Tag identifies the replica in the cookie of a [Service.Sticky] site, so clients see it. It is
 	// a short word of letters and digits. If replicas share a tag, the first one gets it.
 	Tag string
@@ -46,7 +46,7 @@ type Service struct {
 	Replicas []Replica
 	// Sticky uses a cookie to keep each client of a site on one replica while that is available.
 	Sticky bool
-	// Owner identifies the service's owner for [Certificates.Want].
+	// Owner identifies the service's owner for [Certificates.SetSites].
 	Owner string
 }
 
@@ -181,7 +181,7 @@ func (g *Ingress) buildService(s Service, network string, kept map[backendKey]bo
 			}
 			continue
 		}
-		if r.Resting {
+		if r.NotReady {
 			kept[k] = b != nil
 			continue
 		}

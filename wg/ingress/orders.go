@@ -35,10 +35,10 @@ const (
 
 // Reasons why a site has no certificate, besides the authority's errors.
 var (
-	// ErrElsewhere means that the name resolves to other machines, or not at all.
-	ErrElsewhere = errors.New("the name does not lead to this node")
-	// ErrManyNames means that the site's owner has reached [NamesOfOne].
-	ErrManyNames = errors.New("its owner has got certificates for too many new names this week")
+	// ErrResolvesElsewhere means that the name resolves to other machines, or not at all.
+	ErrResolvesElsewhere = errors.New("the name does not lead to this node")
+	// ErrTooManyNames means that the site's owner has reached [MaxNamesPerOwner].
+	ErrTooManyNames = errors.New("its owner has got certificates for too many new names this week")
 	// errOrderDeferred means that few new names are left this week, and no client needs this one.
 	errOrderDeferred = errors.New("the certificate is ordered when a client first needs it")
 )
@@ -51,9 +51,9 @@ type order struct {
 	next     time.Time     // earliest time of the next attempt
 }
 
-// Want replaces the sites, given as a map from name to owner. Their certificates are obtained and
+// SetSites replaces the sites, given as a map from name to owner. Their certificates are obtained and
 // renewed in the background, before clients need them. The owner "" has no limit on names.
-func (c *Certificates) Want(sites map[string]string) {
+func (c *Certificates) SetSites(sites map[string]string) {
 	c.mu.Lock()
 	same := maps.Equal(c.wanted, sites)
 	c.wanted = maps.Clone(sites)
@@ -191,7 +191,7 @@ func (c *Certificates) startOrder(name string, asked bool) (<-chan struct{}, err
 			o.failures, o.next = 0, time.Now().Add(c.minBackoff)
 		case errors.Is(err, errOrderDeferred):
 			o.next = time.Time{} // a client may start an order at any time
-		case errors.Is(err, ErrElsewhere):
+		case errors.Is(err, ErrResolvesElsewhere):
 			o.next = time.Now().Add(min(dnsRetryInterval, c.minBackoff))
 		default:
 			// The jitter keeps nodes that share a name from colliding again.
@@ -253,8 +253,8 @@ func (c *Certificates) ensureCertificate(name string, asked bool) error {
 
 // checkFirstOrder returns an error if the name's first certificate may not be ordered.
 func (c *Certificates) checkFirstOrder(ctx context.Context, name string, asked bool) error {
-	if c.cfg.Leads != nil {
-		if err := c.cfg.Leads(ctx, name); err != nil {
+	if c.cfg.CheckDNS != nil {
+		if err := c.cfg.CheckDNS(ctx, name); err != nil {
 			return err
 		}
 	}

@@ -51,7 +51,7 @@ func TestRefusedOrder(t *testing.T) {
 			t.Errorf("ordered %v", ca.orders)
 		}
 	})
-	s.certificates.Want(map[string]string{"x.example": ""})
+	s.certificates.SetSites(map[string]string{"x.example": ""})
 	missing := s.certificates.Missing()
 	if len(missing) != 1 || !strings.Contains(fmt.Sprint(missing[0].Err), "too many of them") || time.Until(missing[0].Next) < minOrderBackoff/2 {
 		t.Errorf("missing %+v", missing)
@@ -69,9 +69,9 @@ func TestRefusedOrder(t *testing.T) {
 // ordered before any client asks.
 func TestNoOrderForNameThatResolvesElsewhere(t *testing.T) {
 	s := startACME(t, false, func(_ *Config, cc *CertConfig) {
-		cc.Leads = func(_ context.Context, name string) error {
+		cc.CheckDNS = func(_ context.Context, name string) error {
 			if name == "w.example" {
-				return fmt.Errorf("%w: it is at 192.0.2.1", ErrElsewhere)
+				return fmt.Errorf("%w: it is at 192.0.2.1", ErrResolvesElsewhere)
 			}
 			return nil
 		}
@@ -79,7 +79,7 @@ func TestNoOrderForNameThatResolvesElsewhere(t *testing.T) {
 	if _, err := dialTLS(s.https, "w.example", s.roots); err == nil {
 		t.Error("there is a certificate for a name that leads elsewhere")
 	}
-	s.certificates.Want(map[string]string{"x.example": "olga", "w.example": "olga"})
+	s.certificates.SetSites(map[string]string{"x.example": "olga", "w.example": "olga"})
 	testwait.Until(t, 20*time.Second, "the certificate that is wanted", func() bool { return s.certificates.Stats(s.Sites()).Held == 1 })
 	s.with(func(ca *acmeServer) {
 		if got := fmt.Sprint(ca.orders); got != "map[x.example:1]" {
@@ -99,7 +99,7 @@ func TestBudget(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	for i := range NamesOfOne {
+	for i := range MaxNamesPerOwner {
 		if !b.trySpend("olga", fmt.Sprint(i), now) {
 			t.Fatalf("name %d is refused", i)
 		}
@@ -123,16 +123,16 @@ func TestBudget(t *testing.T) {
 	}
 	c.mu.Lock()
 	c.wanted = map[string]string{"free": ""}
-	for i := range NamesOfOne + 1 {
+	for i := range MaxNamesPerOwner + 1 {
 		c.wanted[fmt.Sprint(i)] = "olga"
 	}
 	c.mu.Unlock()
-	for i := range NamesOfOne + 1 {
-		if err := c.spendBudget(fmt.Sprint(i), true); (err != nil) != (i == NamesOfOne) || err != nil && !errors.Is(err, ErrManyNames) {
+	for i := range MaxNamesPerOwner + 1 {
+		if err := c.spendBudget(fmt.Sprint(i), true); (err != nil) != (i == MaxNamesPerOwner) || err != nil && !errors.Is(err, ErrTooManyNames) {
 			t.Errorf("name %d: %v", i, err)
 		}
 	}
-	for i := range maxEagerNames - NamesOfOne {
+	for i := range maxEagerNames - MaxNamesPerOwner {
 		if err := c.spendBudget(fmt.Sprint("free", i), false); err != nil {
 			t.Error(err)
 		}
@@ -144,7 +144,7 @@ func TestBudget(t *testing.T) {
 		t.Error(err)
 	}
 	c.Close()
-	if b, err = openBudget(dir); err != nil || len(b["olga"]) != NamesOfOne {
+	if b, err = openBudget(dir); err != nil || len(b["olga"]) != MaxNamesPerOwner {
 		t.Errorf("after a restart %d names, %v", len(b["olga"]), err)
 	}
 	if err := os.WriteFile(filepath.Join(dir, budgetFile), []byte("{"), 0o600); err != nil {
@@ -172,7 +172,7 @@ func TestNodeAnswersAnotherNodesChallenge(t *testing.T) {
 		other := strings.ReplaceAll(of("http-01", name), token, "YW5vdGhlci10b2tlbi1vZi1hbm90aGVy")
 		return [][]byte{nil, []byte("nonsense"), []byte(other), []byte(answers[name])}
 	}
-	s := startACME(t, false, func(_ *Config, cc *CertConfig) { cc.Ask = ask })
+	s := startACME(t, false, func(_ *Config, cc *CertConfig) { cc.FetchChallenges = ask })
 	path := "/.well-known/acme-challenge/" + token
 	if status, body := s.get("x.example", path); status != 200 || body != token+"."+thumb {
 		t.Errorf("%d %q", status, body)
@@ -186,7 +186,7 @@ func TestNodeAnswersAnotherNodesChallenge(t *testing.T) {
 		t.Errorf("others are asked about a name that is not served: %q", body)
 	}
 
-	s = startACME(t, true, func(_ *Config, cc *CertConfig) { cc.Ask = ask })
+	s = startACME(t, true, func(_ *Config, cc *CertConfig) { cc.FetchChallenges = ask })
 	answers["x.example"] = of("tls-alpn-01", "x.example")
 	c, err := tls.Dial("tcp", s.https, &tls.Config{ServerName: "x.example", NextProtos: []string{alpnChallenge}, InsecureSkipVerify: true}) // the proof is in an extension
 	if err != nil {
@@ -203,13 +203,13 @@ func TestPendingChallengeIsShared(t *testing.T) {
 	s := startACME(t, false)
 	var heard []byte
 	s.with(func(ca *acmeServer) {
-		ca.before = func() { heard = s.certificates.Begun(t.Context(), "x.example") }
+		ca.before = func() { heard = s.certificates.PendingChallenge(t.Context(), "x.example") }
 	})
 	s.shown("x.example")
 	if !strings.Contains(string(heard), acmeToken+"."+s.ca.thumb) || strings.Contains(string(heard), "url") {
 		t.Errorf("heard %q", heard)
 	}
-	if left := s.certificates.Begun(t.Context(), "x.example"); left != nil {
+	if left := s.certificates.PendingChallenge(t.Context(), "x.example"); left != nil {
 		t.Errorf("after it %q", left)
 	}
 }
@@ -222,7 +222,7 @@ func TestFewNamesLeft(t *testing.T) {
 		s.certificates.budget.trySpend("", fmt.Sprint(i), time.Now())
 	}
 	s.certificates.mu.Unlock()
-	s.certificates.Want(map[string]string{"x.example": ""})
+	s.certificates.SetSites(map[string]string{"x.example": ""})
 	testwait.Until(t, 20*time.Second, "the name to be looked at", func() bool {
 		return errors.Is(s.certificates.missingError("x.example"), errOrderDeferred)
 	})

@@ -98,7 +98,7 @@ func TestBusyReplica(t *testing.T) {
 	}()
 	<-came
 	service := serviceOf(80, "other", "busy")
-	service.Replicas[1].Resting = true
+	service.Replicas[1].NotReady = true
 	f.Set(Desired{Sites: map[string]Service{"x.example": service}})
 	for range 20 { // it is never chosen, and outlives the drain timeout
 		if _, body := f.get("x.example", "/"); !strings.HasPrefix(body, "other: ") {

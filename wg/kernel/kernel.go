@@ -5,7 +5,7 @@
 // Guarantees: [Open] creates an interface, or adopts one that it created earlier, with the sessions
 // of its peers. It never touches another program's interface. A [Device] is configured by
 // differences. [Device.Close] removes the interface. Only this process transports the datagrams of
-// an [Apart].
+// an [NamespacedDevice].
 //
 // Not guaranteed: that the interface keeps existing. Any privileged process can remove it, and
 // every call then fails. A device needs its own UDP port, and cannot share a socket with QUIC.

@@ -22,14 +22,14 @@ import (
 	"github.com/formthefog/formation/wg"
 )
 
-// Apart is a kernel device whose datagrams this process transports. The interface is in the
+// NamespacedDevice is a kernel device whose datagrams this process transports. The interface is in the
 // caller's network namespace. Its UDP port is in a private namespace, so no network reaches the
 // port and it conflicts with no other. The private namespace ends with the process, even after a
 // crash. The disconnected interface then remains until [Sweep] removes it.
 //
-// Peers may send only to the device's own addresses ([Apart.Own]), so they cannot reach the
+// Peers may send only to the device's own addresses ([NamespacedDevice.Own]), so they cannot reach the
 // networks behind a machine that forwards packets.
-type Apart struct {
+type NamespacedDevice struct {
 	*Device
 	filter       *filter
 	conn         *net.UDPConn
@@ -42,15 +42,15 @@ type Apart struct {
 	remotes remoteMap
 }
 
-// OpenApart creates a device and checks that it can send. It needs the privileges to create
+// OpenNamespaced creates a device and checks that it can send. It needs the privileges to create
 // interfaces and network namespaces. The error is [ErrUnsupported] or [ErrNoFilter] if the kernel
 // lacks a feature. cfg.Port is the port that the device reports; it is not bound in the caller's
 // namespace.
-func OpenApart(cfg Config) (*Apart, error) {
+func OpenNamespaced(cfg Config) (*NamespacedDevice, error) {
 	if cfg.Port == remotePort {
 		cfg.Port++
 	}
-	a := &Apart{Device: &Device{name: cfg.Name, alias: aliasFor(cfg.Mark)}, gone: make(chan struct{}), stopWatching: make(chan struct{}),
+	a := &NamespacedDevice{Device: &Device{name: cfg.Name, alias: aliasFor(cfg.Mark)}, gone: make(chan struct{}), stopWatching: make(chan struct{}),
 		device: netip.AddrPortFrom(netip.IPv6Loopback(), uint16(cfg.Port))}
 	if cfg.Port <= 0 || cfg.Port > 65535 || len(cfg.Mark) > maxMark {
 		return nil, fmt.Errorf("wg: kernel device %s: invalid port (%d) or mark length (%d bytes)", cfg.Name, cfg.Port, len(cfg.Mark))
@@ -70,7 +70,7 @@ func OpenApart(cfg Config) (*Apart, error) {
 	return a, nil
 }
 
-func (a *Apart) createInterface(cfg Config) (err error) {
+func (a *NamespacedDevice) createInterface(cfg Config) (err error) {
 	err = inNewNamespace(func(home int) error {
 		if a.conn, err = openCatchAllSocket(); err != nil {
 			return err
@@ -118,7 +118,7 @@ const (
 )
 
 // runSelfTest checks that the device sends a handshake initiation to a temporary peer.
-func (a *Apart) runSelfTest() error {
+func (a *NamespacedDevice) runSelfTest() error {
 	peerKey, err := wgtypes.GeneratePrivateKey()
 	if err != nil {
 		return err
@@ -210,7 +210,7 @@ func openCatchAllSocket() (*net.UDPConn, error) {
 const socketBuffer = 7 << 20
 
 // watchRemoval closes a.gone when the interface is removed.
-func (a *Apart) watchRemoval(index int) error {
+func (a *NamespacedDevice) watchRemoval(index int) error {
 	changes := make(chan netlink.LinkUpdate, 16)
 	if err := netlink.LinkSubscribe(changes, a.stopWatching); err != nil {
 		return fmt.Errorf("watch interfaces: %w", err)
@@ -229,11 +229,11 @@ func (a *Apart) watchRemoval(index int) error {
 }
 
 // Done returns a channel that is closed when the interface is removed or the device is closed.
-func (a *Apart) Done() <-chan struct{} { return a.gone }
+func (a *NamespacedDevice) Done() <-chan struct{} { return a.gone }
 
 // Deliver passes the device a datagram with the source from. It drops the datagram if the buffer is
 // full, and does not retain b.
-func (a *Apart) Deliver(b []byte, from netip.AddrPort) {
+func (a *NamespacedDevice) Deliver(b []byte, from netip.AddrPort) {
 	a.mu.Lock()
 	at, ok := a.remotes.toVirtual(from)
 	a.mu.Unlock()
@@ -245,7 +245,7 @@ func (a *Apart) Deliver(b []byte, from netip.AddrPort) {
 }
 
 // Run passes the device's outgoing datagrams to send until ctx ends. send must not retain b.
-func (a *Apart) Run(ctx context.Context, send func(b []byte, to netip.AddrPort)) error {
+func (a *NamespacedDevice) Run(ctx context.Context, send func(b []byte, to netip.AddrPort)) error {
 	stop := context.AfterFunc(ctx, func() { _ = a.conn.SetReadDeadline(time.Unix(1, 0)) }) // fails only if closed
 	defer stop()
 	b, oob := make([]byte, 1<<16), make([]byte, 128)
@@ -284,7 +284,7 @@ func parseDestination(oob []byte) (netip.AddrPort, bool) {
 func isSessionMessage(b []byte) bool { return len(b) > 0 && b[0] != 3 }
 
 // Configure implements [wg.Device].
-func (a *Apart) Configure(changes []wgtypes.PeerConfig) error {
+func (a *NamespacedDevice) Configure(changes []wgtypes.PeerConfig) error {
 	out := make([]wgtypes.PeerConfig, len(changes))
 	a.mu.Lock()
 	for i, c := range changes {
@@ -302,7 +302,7 @@ func (a *Apart) Configure(changes []wgtypes.PeerConfig) error {
 }
 
 // Peers implements [wg.Device].
-func (a *Apart) Peers() ([]wg.Status, error) {
+func (a *NamespacedDevice) Peers() ([]wg.Status, error) {
 	peers, err := a.Device.Peers()
 	a.mu.Lock()
 	defer a.mu.Unlock()
@@ -313,9 +313,9 @@ func (a *Apart) Peers() ([]wg.Status, error) {
 }
 
 // Close removes the interface and stops Run. The device must not be used afterwards.
-func (a *Apart) Close() error { return errors.Join(a.Device.Close(), a.stopForwarding()) }
+func (a *NamespacedDevice) Close() error { return errors.Join(a.Device.Close(), a.stopForwarding()) }
 
-func (a *Apart) stopForwarding() (err error) {
+func (a *NamespacedDevice) stopForwarding() (err error) {
 	if a.conn != nil {
 		err = a.conn.Close()
 	}
@@ -325,7 +325,7 @@ func (a *Apart) stopForwarding() (err error) {
 }
 
 // Own replaces the addresses to which peers may send, at most 16. Initially there are none.
-func (a *Apart) Own(addrs []netip.Addr) error { return a.filter.setAllowed(addrs) }
+func (a *NamespacedDevice) Own(addrs []netip.Addr) error { return a.filter.setAllowed(addrs) }
 
 // Sweep removes the interfaces with the given mark that a killed process has left behind, and
 // returns their names. That process must no longer be running.

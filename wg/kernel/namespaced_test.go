@@ -100,7 +100,7 @@ type station struct {
 	inner   netip.Addr     // on the mesh
 	other   *station
 	carrier *carrier.Carrier
-	dev     *Apart
+	dev     *NamespacedDevice
 }
 
 func (s *station) OpenStream(_ context.Context, host peer.ID) (io.ReadWriteCloser, error) {
@@ -116,7 +116,7 @@ func newStation(t *testing.T, n byte) *station {
 	t.Helper()
 	s := &station{netns: newNetns(t), t: t, id: peer.ID(fmt.Sprint("node ", n)), key: key(t), inner: netip.AddrFrom16([16]byte{0: 0xfd, 15: n})}
 	s.must(t, func() (err error) {
-		s.dev, err = OpenApart(Config{Name: "form0", Key: s.key, Port: 51820, Mark: string(s.id)})
+		s.dev, err = OpenNamespaced(Config{Name: "form0", Key: s.key, Port: 51820, Mark: string(s.id)})
 		return err
 	})
 	return s
@@ -135,8 +135,8 @@ func (s *station) begin(other *station) {
 		s.t.Fatal(err)
 	}
 	s.carrier = c
-	c.Hosts([]peer.ID{other.id})
-	c.Stations([32]byte{}, map[string]carrier.Station{"device": {Public: s.key.PublicKey(), Deliver: s.dev.Deliver}})
+	c.SetHosts([]peer.ID{other.id})
+	c.SetStations([32]byte{}, map[string]carrier.Station{"device": {Public: s.key.PublicKey(), Deliver: s.dev.Deliver}})
 	s.t.Cleanup(func() {
 		if err := socket.Close(); err != nil {
 			s.t.Error(err)
@@ -256,9 +256,9 @@ func (r netns) echo(t *testing.T, to netip.Addr, text string) {
 func supported(t *testing.T) {
 	t.Helper()
 	r := newNetns(t)
-	var d *Apart
+	var d *NamespacedDevice
 	err := r.Do(func() (err error) {
-		d, err = OpenApart(Config{Name: "form0", Key: key(t), Port: 51820})
+		d, err = OpenNamespaced(Config{Name: "form0", Key: key(t), Port: 51820})
 		return err
 	})
 	if errors.Is(err, ErrUnsupported) || errors.Is(err, ErrNoFilter) {
@@ -414,7 +414,7 @@ const victim = "KERNEL_TEST_VICTIM"
 func beVictim() {
 	private, err := wgtypes.GeneratePrivateKey()
 	if err == nil {
-		_, err = OpenApart(Config{Name: "form1", Key: private, Port: 51820, Mark: os.Getenv(victim)})
+		_, err = OpenNamespaced(Config{Name: "form1", Key: private, Port: 51820, Mark: os.Getenv(victim)})
 	}
 	fmt.Println("open:", err)
 	if _, err := io.Copy(io.Discard, os.Stdin); err != nil {
@@ -461,9 +461,9 @@ func TestApartIsSwept(t *testing.T) {
 		t.Errorf("%s is there", kind)
 	}
 
-	var d *Apart
+	var d *NamespacedDevice
 	r.must(t, func() (err error) {
-		d, err = OpenApart(Config{Name: "form1", Key: key(t), Port: 51820, Mark: "me"})
+		d, err = OpenNamespaced(Config{Name: "form1", Key: key(t), Port: 51820, Mark: "me"})
 		return err
 	})
 	select {

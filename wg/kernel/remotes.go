@@ -17,7 +17,7 @@ const maxRemotes = 4096
 var virtualPrefix = netip.MustParsePrefix("100::/64")
 
 // remoteMap gives each remote an address with port remotePort in the private namespace of an
-// [Apart]. A remote that already has an IPv6 address and that port, such as a carrier's host, keeps
+// [NamespacedDevice]. A remote that already has an IPv6 address and that port, such as a carrier's host, keeps
 // its address. Other remotes get numbered addresses. Unknown remotes and peers are in separate
 // least-recently-used lists, so an unknown remote never evicts a peer. The zero value is ready to
 // use.

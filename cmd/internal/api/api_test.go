@@ -54,7 +54,7 @@ func (f *fake) Explain(*crdt.View, crdt.Spec) Explain {
 	return Explain{Slots: []ExplainSlot{{Slot: 0}}}
 }
 func (f *fake) Claims(v *crdt.View, id string) []crdt.Claim                           { return v.Claims(id) }
-func (f *fake) Wanted(*crdt.View, string) int                                         { return 2 }
+func (f *fake) WantedHolders(*crdt.View, string) int                                  { return 2 }
 func (f *fake) Self(Caller) Self                                                      { return Self{API: "unix:///x", DataDir: "/x", Warnings: []string{}} }
 func (f *fake) Peers() []Peer                                                         { return []Peer{} }
 func (f *fake) Doctor(context.Context) []Check                                        { return []Check{} }
@@ -75,7 +75,7 @@ func (f *fake) RemoveMember(ctx context.Context, k stmt.Key) error { return f.En
 func (f *fake) RevokeInvite(ctx context.Context, k stmt.Key, _ bool) error {
 	return f.StopInvite(ctx, k)
 }
-func (f *fake) MadeInvites() ([]stmt.InviteBody, error) { return nil, nil }
+func (f *fake) CreatedInvites() ([]stmt.InviteBody, error) { return nil, nil }
 func (f *fake) NameOperator(_ context.Context, node, operator stmt.Key) error {
 	f.named = [2]stmt.Key{node, operator}
 	return nil
@@ -141,7 +141,7 @@ func serve(t *testing.T, c Caller) (*fake, *Client, string) {
 		t.Fatal(err)
 	}
 	h := NewHandler(Config{
-		State: f, Signed: f, Placement: f, Packs: f, Host: f, Guests: f, Operator: f, Root: f, Memberships: f, Admissions: f, History: f, Version: "v", OpenAPI: doc, Now: time.Now,
+		State: f, Statements: f, Placement: f, Packs: f, Host: f, Guests: f, Operator: f, Root: f, Memberships: f, Admissions: f, History: f, Version: "v", OpenAPI: doc, Now: time.Now,
 		Mesh: func() Mesh { return Mesh{} },
 	})
 	srv := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
@@ -388,8 +388,8 @@ func TestProblems(t *testing.T) {
 }
 
 func TestClientSaysWhenNobodyAnswers(t *testing.T) {
-	c := NewClient(Unix("unix://" + t.TempDir() + "/none.sock"))
-	if _, err := c.Health(context.Background()); ExitOf(err) != ExitUnreachable {
+	c := NewClient(UnixDialer("unix://" + t.TempDir() + "/none.sock"))
+	if _, err := c.Health(context.Background()); ExitCode(err) != ExitUnreachable {
 		t.Errorf("no socket: %v", err)
 	}
 	hang := NewClient(func(ctx context.Context) (net.Conn, error) {
@@ -398,7 +398,7 @@ func TestClientSaysWhenNobodyAnswers(t *testing.T) {
 	})
 	ctx, cancel := context.WithTimeout(context.Background(), 20*time.Millisecond)
 	defer cancel()
-	if _, err := hang.Health(ctx); ExitOf(err) != ExitTimeout {
+	if _, err := hang.Health(ctx); ExitCode(err) != ExitTimeout {
 		t.Errorf("hangs: %v", err)
 	}
 }
@@ -578,7 +578,7 @@ func FuzzBody(f *testing.F) {
 		_, ierr := decodeBody[InviteRequest](read())
 		_, ferr := decodeBody[FetchRequest](read())
 		for _, err := range []error{err, ierr, ferr} {
-			if err != nil && ExitOf(err) != ExitUsage {
+			if err != nil && ExitCode(err) != ExitUsage {
 				t.Fatalf("not the sender's mistake: %v", err)
 			}
 		}

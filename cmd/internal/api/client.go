@@ -21,8 +21,8 @@ import (
 // Dialer opens one connection to a formd: a unix socket or a libp2p stream.
 type Dialer func(ctx context.Context) (net.Conn, error)
 
-// Unix returns a Dialer for a unix socket, given as a path or as unix:///path.
-func Unix(address string) Dialer {
+// UnixDialer returns a Dialer for a unix socket, given as a path or as unix:///path.
+func UnixDialer(address string) Dialer {
 	path := strings.TrimPrefix(address, "unix://")
 	return func(ctx context.Context) (net.Conn, error) {
 		var d net.Dialer
@@ -67,7 +67,7 @@ func (c *Client) Nodes(ctx context.Context) ([]Node, error) {
 // NodeNames lists the names of nodes. It returns nil from a formd that is too old to know names.
 func (c *Client) NodeNames(ctx context.Context) ([]NodeName, error) {
 	names, err := get[[]NodeName](ctx, c, "/v1/nodes/names")
-	if ExitOf(err) == ExitNotFound {
+	if ExitCode(err) == ExitNotFound {
 		return nil, nil
 	}
 	return names, err

@@ -47,7 +47,7 @@ func parseHistoryOptions(r *http.Request) (o HistoryOptions, err error) {
 // selects reports whether the caller may see an event and the options select it.
 func (o HistoryOptions) selects(e *history.PastEvent, c Caller) bool {
 	switch {
-	case !c.Local && (e.Operator || e.Instance != "" && e.Owner != c.Owner):
+	case !c.Local && (e.OperatorOnly || e.Instance != "" && e.Owner != c.Owner):
 		return false
 	case o.Instance != "" && e.Instance != o.Instance:
 		return false

@@ -15,12 +15,12 @@ import (
 // An owner sees events about its instances and about nodes. The unix socket sees all.
 func TestHistoryIsFilteredByCaller(t *testing.T) {
 	mine, other, node := stmt.KeyOf(key(1)), stmt.KeyOf(key(2)), stmt.KeyOf(key(3))
-	past := history.Open(t.TempDir(), history.DefaultBounds, slog.New(slog.DiscardHandler))
+	past := history.Open(t.TempDir(), history.DefaultLimits, slog.New(slog.DiscardHandler))
 	t.Cleanup(past.Close)
 	old := time.Now().Add(-time.Hour)
 	for _, e := range []history.PastEvent{
 		{Time: old, Node: node, Text: "node"},
-		{Time: old, Node: node, Text: "settings", Operator: true},
+		{Time: old, Node: node, Text: "settings", OperatorOnly: true},
 		{Time: time.Now(), Node: node, Instance: "a", Owner: mine, Text: "mine"},
 		{Time: time.Now(), Node: node, Instance: "b", Owner: other, Text: "other"},
 	} {
@@ -52,7 +52,7 @@ func TestHistoryIsFilteredByCaller(t *testing.T) {
 }
 
 func TestHistoryIsFollowed(t *testing.T) {
-	past := history.Open(t.TempDir(), history.DefaultBounds, slog.New(slog.DiscardHandler))
+	past := history.Open(t.TempDir(), history.DefaultLimits, slog.New(slog.DiscardHandler))
 	t.Cleanup(past.Close)
 	past.Add(history.PastEvent{Time: time.Now(), Text: "before"})
 	f, c, _ := serve(t, Caller{Local: true})

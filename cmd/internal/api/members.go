@@ -25,8 +25,8 @@ type Admissions interface {
 	RemoveMember(ctx context.Context, key stmt.Key) error
 	// RevokeInvite stops further joins. With members, it also removes all who used the invite.
 	RevokeInvite(ctx context.Context, invite stmt.Key, members bool) error
-	// MadeInvites lists the invites that this node created, including unused ones.
-	MadeInvites() ([]stmt.InviteBody, error)
+	// CreatedInvites lists the invites that this node created, including unused ones.
+	CreatedInvites() ([]stmt.InviteBody, error)
 }
 
 // RoleRoot is the role of the root key. Package stmt defines the other roles.
@@ -38,9 +38,9 @@ type Member struct {
 	Roles      []string          `json:"roles"`      // node, operator, owner, root; empty if removed
 	Admissions []MemberAdmission `json:"admissions"` // empty if it needs none, as in an open network
 	Removed    bool              `json:"removed"`    // in some or all roles
-	Returns    bool              `json:"returns"`    // the root key can readmit this removed owner, with its instances
+	CanReturn  bool              `json:"returns"`    // the root key can readmit this removed owner, with its instances
 	Quota      Quota             `json:"quota"`
-	Uses       Quota             `json:"uses"` // total of its replicas that nodes have claimed
+	Usage      Quota             `json:"uses"` // total of its replicas that nodes have claimed
 }
 
 // MemberAdmission describes how a key became a member.
@@ -96,7 +96,7 @@ func (s *server) listMembers(v *crdt.View) []Member {
 	}
 	for _, m := range s.Memberships.Memberships() {
 		out := member(m.Key)
-		out.Returns = m.Returns
+		out.CanReturn = m.Returns
 		for _, r := range m.Roles {
 			addRole(out, string(r))
 		}
@@ -116,7 +116,7 @@ func (s *server) listMembers(v *crdt.View) []Member {
 		if spec.Owner != v.Root() && !slices.Contains(m.Roles, string(stmt.RoleOperator)) {
 			addRole(m, string(stmt.RoleOwner))
 		}
-		m.Uses.addUsage(spec, v.Claims(spec.ID))
+		m.Usage.addUsage(spec, v.Claims(spec.ID))
 	}
 	out := make([]Member, 0, len(all))
 	for _, m := range all { // any order: sorted below
@@ -183,7 +183,7 @@ func (s *server) handleInvites(w http.ResponseWriter, _ *http.Request) error {
 }
 
 func (s *server) listInvites() ([]InviteInfo, error) {
-	made, err := s.Admissions.MadeInvites()
+	made, err := s.Admissions.CreatedInvites()
 	if err != nil {
 		return nil, err
 	}

@@ -25,7 +25,7 @@ type Mesh struct {
 	Address   string     `json:"address"`          // the IPv4 address that the node claims, or empty
 	Address6  string     `json:"address6"`
 	Port      int        `json:"port"`     // UDP, shared with QUIC
-	InTheWay  []string   `json:"overlaps"` // mesh prefixes that the host routes elsewhere
+	Overlaps  []string   `json:"overlaps"` // mesh prefixes that the host routes elsewhere
 	Guests    int        `json:"guests"`   // this node's guests that are on the mesh
 	Peers     []MeshPeer `json:"peers"`    // of the host's interface
 	Hosts     []MeshHost `json:"hosts"`    // hosts that the node or its guests recently exchanged datagrams with

@@ -333,13 +333,13 @@ type Explain struct {
 
 // ExplainBudget shows the answering node's recent takeovers and moves, and their limits.
 type ExplainBudget struct {
-	Takeovers   int   `json:"takeovers"` // in the last minute
-	Slots       int   `json:"takeovers_most"`
-	RepairBytes int64 `json:"repair_bytes"` // in the last minute
-	Bytes       int64 `json:"repair_bytes_most"`
-	Moves       int   `json:"moves"` // in the last window
-	MovesMost   int   `json:"moves_most"`
-	Window      int64 `json:"window_seconds"` // how long another node must be preferred before a move; negative disables moves
+	Takeovers      int   `json:"takeovers"` // in the last minute
+	MaxTakeovers   int   `json:"takeovers_most"`
+	RepairBytes    int64 `json:"repair_bytes"` // in the last minute
+	MaxRepairBytes int64 `json:"repair_bytes_most"`
+	Moves          int   `json:"moves"` // in the last window
+	MaxMoves       int   `json:"moves_most"`
+	Window         int64 `json:"window_seconds"` // how long another node must be preferred before a move; negative disables moves
 }
 
 // ExplainNode is one node's part in a placement.
@@ -354,7 +354,7 @@ type ExplainNode struct {
 // ExplainSlot holds the ranking of one slot, best node first, and the claims on the slot.
 type ExplainSlot struct {
 	Slot   int        `json:"slot"`
-	Keeper *stmt.Key  `json:"keeper"` // the node that holds the slot
+	Holder *stmt.Key  `json:"keeper"` // the node that holds the slot
 	Rank   []stmt.Key `json:"rank"`
 	// Due is the number of seconds until the answering node acts on the slot if nothing changes. It
 	// is null if no action is pending.

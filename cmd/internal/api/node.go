@@ -35,8 +35,8 @@ type Node struct {
 	Operator stmt.Key `json:"operator,omitzero"`
 	// Operators are the keys that may remove the node from the network. Operated is the raw
 	// statement in which the node names them.
-	Operators []stmt.Key `json:"operators"`
-	Operated  []byte     `json:"operated,omitempty"`
+	Operators          []stmt.Key `json:"operators"`
+	OperatorsStatement []byte     `json:"operated,omitempty"`
 	// Equivocations are the proven cases in which the node signed two different statements for one
 	// version. Either two hosts use its key, or the node is dishonest.
 	Equivocations []Equivocation `json:"equivocations"`
@@ -56,7 +56,7 @@ func NodeFromRecord(n crdt.Node, network stmt.NetworkID) Node {
 	}
 	maps.Copy(out.Labels, n.Labels)
 	if keys, err := stmt.OperatorsOf(n.Operators, network, n.Key); err == nil {
-		out.Operators, out.Operated = keys, n.Operators
+		out.Operators, out.OperatorsStatement = keys, n.Operators
 	}
 	return out
 }
@@ -69,13 +69,13 @@ func (s *server) describeNode(v *crdt.View, n crdt.Node, self stmt.Key) Node {
 		out.Live = "alive"
 	}
 	out.Equivocations = []Equivocation{}
-	for _, e := range s.Signed.Equivocations() {
+	for _, e := range s.Statements.Equivocations() {
 		if e.Author == n.Key && e.Kind != stmt.KindSpec {
 			out.Equivocations = append(out.Equivocations, Equivocation{Kind: string(e.Kind), Epoch: e.Epoch, Seq: e.Seq, FoundAt: e.FoundAt.UTC()})
 		}
 	}
-	if s.Free != nil {
-		free := s.Free(v, n)
+	if s.FreeCapacity != nil {
+		free := s.FreeCapacity(v, n)
 		out.FreeMemory, out.FreeDisk = &free.Memory, &free.Disk
 	}
 	return out
@@ -126,9 +126,9 @@ func (s *server) handleNodeNames(w http.ResponseWriter, _ *http.Request) error {
 	return replyJSON(w, out)
 }
 
-// AcceptText describes, from a node's accept label, whose instances the node runs. The label value
+// DescribeAcceptLabel describes, from a node's accept label, whose instances the node runs. The label value
 // "any" means every owner that the network admits.
-func AcceptText(label string) string {
+func DescribeAcceptLabel(label string) string {
 	switch keys, listed := strings.CutPrefix(label, "keys:"); {
 	case !listed:
 		return "members"

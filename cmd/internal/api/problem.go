@@ -79,8 +79,8 @@ func (p *Problem) WithHint(hint string) *Problem {
 	return &q
 }
 
-// ExitOf returns a Problem's exit code, ExitOK for nil, and ExitFailed for any other error.
-func ExitOf(err error) int {
+// ExitCode returns a Problem's exit code, ExitOK for nil, and ExitFailed for any other error.
+func ExitCode(err error) int {
 	if err == nil {
 		return ExitOK
 	}

@@ -84,7 +84,7 @@ func (s *server) handleInstance(w http.ResponseWriter, r *http.Request) error {
 		return err
 	}
 	out := s.convertInstance(v, spec)
-	for _, o := range s.Signed.Omitted(spec.ID) {
+	for _, o := range s.Statements.Omitted(spec.ID) {
 		w := Omitted{ID: o.ID.String(), Author: o.Author, Epoch: o.Epoch, SignedAt: time.Unix(o.SignedAt, 0).UTC(), FoundAt: o.FoundAt.UTC(), Keys: []string{}}
 		for _, op := range o.Ops {
 			w.Keys = append(w.Keys, op.Key)
@@ -122,7 +122,7 @@ func (s *server) convertInstance(v *crdt.View, spec crdt.Spec) Instance {
 		Status: word, Reason: reason,
 		Desired:  Desired{Replicas: spec.Replicas, Phase: string(spec.Phase)},
 		Replicas: s.visibleReplicas(v, spec),
-		Public:   append([]PublicURL{}, s.Public(v, spec.ID)...),
+		Public:   append([]PublicURL{}, s.PublicURLs(v, spec.ID)...),
 		Spec: Spec{
 			Restart: spec.Restart, VCPU: spec.VCPU, MemoryBytes: spec.MemoryBytes, DiskBytes: spec.DiskBytes,
 			Env: spec.Env, SSHKeys: spec.SSHKeys, Expose: spec.Expose, Labels: spec.Labels, Region: spec.Region,
@@ -184,7 +184,7 @@ func (s *server) handleClaimStatements(w http.ResponseWriter, r *http.Request) e
 	if err != nil {
 		return err
 	}
-	return replyJSON(w, Statements{Owner: spec.Owner, Statements: append([][]byte{}, s.Signed.ClaimStatements(spec.ID)...)})
+	return replyJSON(w, Statements{Owner: spec.Owner, Statements: append([][]byte{}, s.Statements.ClaimStatements(spec.ID)...)})
 }
 
 func (s *server) handleSecrets(w http.ResponseWriter, r *http.Request) error {
@@ -206,9 +206,9 @@ func SecretsOf(v *crdt.View, instance string) []Secret {
 }
 
 func (s *server) handleOwnerStatements(w http.ResponseWriter, _ *http.Request, owner stmt.Key) error {
-	return replyJSON(w, Statements{Owner: owner, Statements: append([][]byte{}, s.Signed.OwnerStatements(owner)...)})
+	return replyJSON(w, Statements{Owner: owner, Statements: append([][]byte{}, s.Statements.OwnerStatements(owner)...)})
 }
 
 func (s *server) handleMeshStatements(w http.ResponseWriter, _ *http.Request, owner stmt.Key) error {
-	return replyJSON(w, Statements{Owner: owner, Statements: append([][]byte{}, s.Signed.DeviceStatements(owner)...)})
+	return replyJSON(w, Statements{Owner: owner, Statements: append([][]byte{}, s.Statements.DeviceStatements(owner)...)})
 }

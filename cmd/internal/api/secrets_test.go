@@ -70,7 +70,7 @@ func TestSecretsRoute(t *testing.T) {
 	if list, err := c.Secrets(context.Background(), id); err != nil || list == nil || len(list) != 0 {
 		t.Errorf("none: %v, %v", list, err)
 	}
-	if _, err := c.Secrets(context.Background(), crdt.DocID{9}.String()); ExitOf(err) != ExitNotFound {
+	if _, err := c.Secrets(context.Background(), crdt.DocID{9}.String()); ExitCode(err) != ExitNotFound {
 		t.Errorf("of no instance: %v", err)
 	}
 }

@@ -21,8 +21,8 @@ type State interface {
 	Submit(ctx context.Context, raws ...[]byte) ([]stmt.ID, error)
 }
 
-// Signed returns raw statements for clients that verify them. *crdt.Replica implements it.
-type Signed interface {
+// StatementSource returns raw statements for clients that verify them. *crdt.Replica implements it.
+type StatementSource interface {
 	OwnerStatements(owner stmt.Key) [][]byte
 	ClaimStatements(instance string) [][]byte
 	DeviceStatements(owner stmt.Key) [][]byte
@@ -42,8 +42,8 @@ type Placement interface {
 	Claims(v *crdt.View, instance string) []crdt.Claim
 	// Live returns alive, suspect, dead or unknown.
 	Live(node stmt.Key) string
-	// Wanted returns how many nodes should store a pack for the live specs.
-	Wanted(v *crdt.View, cid string) int
+	// WantedHolders returns how many nodes should store a pack for the live specs.
+	WantedHolders(v *crdt.View, cid string) int
 }
 
 // Packs is the node's content store.
@@ -95,7 +95,7 @@ type Root interface {
 // and Free are optional.
 type Config struct {
 	State       State
-	Signed      Signed
+	Statements  StatementSource
 	Placement   Placement
 	Packs       Packs
 	Host        Host
@@ -107,20 +107,20 @@ type Config struct {
 	Admissions  Admissions
 
 	Mesh func() Mesh // returns the node's mesh status
-	// Public returns the public URLs of an instance. If it is nil, instances have none.
-	Public func(v *crdt.View, id string) []PublicURL
-	// Free returns the capacity that a node's replicas leave. If it is nil, responses omit that.
-	Free    func(v *crdt.View, n crdt.Node) crdt.Resources
-	Version string
+	// PublicURLs returns the public URLs of an instance. If it is nil, instances have none.
+	PublicURLs func(v *crdt.View, id string) []PublicURL
+	// FreeCapacity returns the capacity that a node's replicas leave. If it is nil, responses omit that.
+	FreeCapacity func(v *crdt.View, n crdt.Node) crdt.Resources
+	Version      string
 	// Publishers are the keys whose base names this node trusts.
 	Publishers []stmt.Key
 	OpenAPI    []byte       // the document of /v1/openapi.yaml
 	Metrics    http.Handler // GET /metrics
 	Pprof      http.Handler // /debug/pprof/, unix socket only
 	Now        func() time.Time
-	// Refused is called with the request's context whenever the response is a Problem.
-	Refused func(ctx context.Context, err error)
-	Logger  *slog.Logger
+	// OnRefusal is called with the request's context whenever the response is a Problem.
+	OnRefusal func(ctx context.Context, err error)
+	Logger    *slog.Logger
 }
 
 type server struct{ Config }
@@ -133,14 +133,14 @@ func NewHandler(c Config) http.Handler {
 	if c.Now == nil {
 		c.Now = time.Now
 	}
-	if c.Public == nil {
-		c.Public = func(*crdt.View, string) []PublicURL { return nil }
+	if c.PublicURLs == nil {
+		c.PublicURLs = func(*crdt.View, string) []PublicURL { return nil }
 	}
 	if c.History == nil {
 		c.History = noHistory{}
 	}
-	if c.Refused == nil {
-		c.Refused = func(context.Context, error) {}
+	if c.OnRefusal == nil {
+		c.OnRefusal = func(context.Context, error) {}
 	}
 	s := &server{c}
 	mux := http.NewServeMux()
@@ -159,7 +159,7 @@ func NewHandler(c Config) http.Handler {
 	if c.Pprof != nil {
 		mux.HandleFunc("/debug/pprof/", func(w http.ResponseWriter, r *http.Request) {
 			if err := local.checkCaller(CallerOf(r.Context())); err != nil {
-				c.Refused(r.Context(), err)
+				c.OnRefusal(r.Context(), err)
 				WriteProblem(w, err)
 				return
 			}
@@ -249,14 +249,14 @@ func (s *server) routeHandler(r route) http.HandlerFunc {
 	return func(w http.ResponseWriter, req *http.Request) {
 		w.Header().Set("Date", s.Now().UTC().Format(http.TimeFormat)) // nodes compare their clocks with this header
 		if err := r.access.checkCaller(CallerOf(req.Context())); err != nil {
-			s.Refused(req.Context(), err)
+			s.OnRefusal(req.Context(), err)
 			WriteProblem(w, err)
 			return
 		}
 		req.Body = http.MaxBytesReader(w, req.Body, MaxBody)
 		if err := r.serve(w, req); err != nil {
 			s.Logger.Debug("api request failed", "method", r.method, "path", req.URL.Path, "err", err)
-			s.Refused(req.Context(), err)
+			s.OnRefusal(req.Context(), err)
 			WriteProblem(w, err)
 		}
 	}

@@ -66,7 +66,7 @@ func (s *server) handleHolders(w http.ResponseWriter, r *http.Request) error {
 	if _, err := cid.Decode(c); err != nil {
 		return Problemf(ExitUsage, "%q is not a CID: %v", c, err)
 	}
-	out := Holders{CID: c, Nodes: []stmt.Key{}, Wanted: s.Placement.Wanted(v, c)}
+	out := Holders{CID: c, Nodes: []stmt.Key{}, Wanted: s.Placement.WantedHolders(v, c)}
 	for _, n := range v.Nodes() {
 		if slices.Contains(n.Holds, c) {
 			out.Nodes = append(out.Nodes, n.Key)
@@ -196,7 +196,7 @@ func (s *server) handleLogs(w http.ResponseWriter, r *http.Request) error {
 		}
 	}
 	src, err := s.Guests.Logs(r.Context(), spec.ID, o)
-	if ExitOf(err) == ExitNotFound {
+	if ExitCode(err) == ExitNotFound {
 		p := Problemf(ExitNotFound, "replica %d of %s does not run on this node", o.Slot, spec.Name).withStatus(http.StatusMisdirectedRequest)
 		for _, c := range v.Claims(spec.ID) {
 			if c.Slot == o.Slot {

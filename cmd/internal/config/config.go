@@ -100,8 +100,8 @@ const DefaultPort = 51820
 
 // Values of IngressACME. LetsEncrypt is the default. Internal selects the node's own authority.
 const (
-	LetsEncrypt = "https://acme-v02.api.letsencrypt.org/directory"
-	Internal    = "internal"
+	LetsEncrypt  = "https://acme-v02.api.letsencrypt.org/directory"
+	InternalACME = "internal"
 )
 
 // DefaultWeb is the default address of the read-only HTTP API.
@@ -160,10 +160,10 @@ func DefaultSocket(env Env) string {
 	return filepath.Join(defaultData(env), "api.sock")
 }
 
-// Find returns the path of the configuration file: the first of explicit, $SECRET_PATH,
+// FindFile returns the path of the configuration file: the first of explicit, $SECRET_PATH,
 // /etc/formd/formd.toml and the user's file, or "". The first two are returned even if they do not
 // exist.
-func Find(explicit string, env Env) string {
+func FindFile(explicit string, env Env) string {
 	if explicit != "" {
 		return explicit
 	}
@@ -255,9 +255,9 @@ type valueError struct {
 func (e *valueError) Error() string { return e.key + ": " + e.err.Error() }
 func (e *valueError) Unwrap() error { return e.err }
 
-// Locate prefixes each error of Validate with the position of its value in the file. It skips the
+// AddFilePositions prefixes each error of Validate with the position of its value in the file. It skips the
 // keys in given, because flags override those values.
-func Locate(path string, err error, given ...string) error {
+func AddFilePositions(path string, err error, given ...string) error {
 	all, ok := err.(interface{ Unwrap() []error })
 	if !ok || path == "" {
 		return err
@@ -266,7 +266,7 @@ func Locate(path string, err error, given ...string) error {
 	if rerr != nil {
 		return err // the invalid values matter more than this unlikely error
 	}
-	lines := settings.Lines(text)
+	lines := settings.KeyLines(text)
 	var out []error
 	for _, e := range all.Unwrap() {
 		var bad *valueError

@@ -49,7 +49,7 @@ func TestExampleFile(t *testing.T) {
 func TestEveryFlagIsAKeyAndTheReverse(t *testing.T) {
 	fs := pflag.NewFlagSet("", pflag.ContinueOnError)
 	c := Default(env(true))
-	Bind(fs, &c)
+	BindFlags(fs, &c)
 	var flags []string
 	fs.VisitAll(func(f *pflag.Flag) { flags = append(flags, f.Name) })
 	keys := fileKeys()
@@ -129,7 +129,7 @@ func TestBadValuesSayWhere(t *testing.T) {
 	writeFile(t, path, []byte("# mine\naccel = \"xen\"\nlog-level = \"loud\"\n"), 0o600)
 	fs := pflag.NewFlagSet("", pflag.ContinueOnError)
 	var ignored Config
-	Bind(fs, &ignored)
+	BindFlags(fs, &ignored)
 	if err := fs.Parse([]string{"--log-level", "shout"}); err != nil {
 		t.Fatal(err)
 	}
@@ -207,7 +207,7 @@ func TestFlagsWinOverTheFileOverDefaults(t *testing.T) {
 	writeFile(t, path, []byte(text), 0o600)
 	fs := pflag.NewFlagSet("", pflag.ContinueOnError)
 	var ignored Config
-	Bind(fs, &ignored)
+	BindFlags(fs, &ignored)
 	args := []string{"--region", "flag", "--label", "c=3", "--label", "d=4", "--takeover-delay", "3s", "--stop-vms=false"}
 	if err := fs.Parse(args); err != nil {
 		t.Fatal(err)
@@ -241,7 +241,7 @@ func TestFind(t *testing.T) {
 		{"", env(false, "XDG_CONFIG_HOME", home), file},
 		{"", env(false, "XDG_CONFIG_HOME", "/nowhere"), ""},
 	} {
-		if got := Find(tc.explicit, tc.env); got != tc.want && got != "/etc/formd/formd.toml" {
+		if got := FindFile(tc.explicit, tc.env); got != tc.want && got != "/etc/formd/formd.toml" {
 			t.Errorf("Find(%q) = %q, want %q", tc.explicit, got, tc.want)
 		}
 	}

@@ -8,8 +8,8 @@ import (
 	"github.com/formthefog/formation/crdt/stmt"
 )
 
-// Bind declares one flag for each key, with c's current values as defaults. Parsing writes into c.
-func Bind(fs *pflag.FlagSet, c *Config) {
+// BindFlags declares one flag for each key, with c's current values as defaults. Parsing writes into c.
+func BindFlags(fs *pflag.FlagSet, c *Config) {
 	fs.StringVar(&c.Name, "name", c.Name, "name of this node in the swarm (default: the first label of the hostname)")
 	fs.StringVar(&c.Data, "data", c.Data, "directory for all of this node's data")
 	fs.StringArrayVar(&c.Listen, "listen", c.Listen, "multiaddr to listen on (repeatable; default: tcp and quic-v1 on 51820 or the next free port)")
@@ -61,7 +61,7 @@ func Bind(fs *pflag.FlagSet, c *Config) {
 // override the file (see Find), and the file overrides the defaults.
 func Resolve(given *pflag.FlagSet, explicit string, env Env) (Config, string, error) {
 	c := Default(env)
-	path := Find(explicit, env)
+	path := FindFile(explicit, env)
 	if path != "" {
 		var err error
 		if c, err = Load(path, c); err != nil {
@@ -69,7 +69,7 @@ func Resolve(given *pflag.FlagSet, explicit string, env Env) (Config, string, er
 		}
 	}
 	over := pflag.NewFlagSet("", pflag.ContinueOnError)
-	Bind(over, &c)
+	BindFlags(over, &c)
 	var first error
 	var names []string
 	given.Visit(func(f *pflag.Flag) {
@@ -92,5 +92,5 @@ func Resolve(given *pflag.FlagSet, explicit string, env Env) (Config, string, er
 	if err := c.readTicket(); err != nil {
 		return c, path, err
 	}
-	return c, path, Locate(path, c.Validate(), names...)
+	return c, path, AddFilePositions(path, c.Validate(), names...)
 }

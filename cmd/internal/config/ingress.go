@@ -39,9 +39,9 @@ func ParsePorts(text string) (low, high int, err error) {
 	return low, high, nil
 }
 
-// ValidDomain reports whether name can be an ingress domain. It must leave room for APP and OWNER
+// IsValidDomain reports whether name can be an ingress domain. It must leave room for APP and OWNER
 // within the 253 bytes of a DNS name.
-func ValidDomain(name string) bool { return len(name) <= 120 && domainPattern.MatchString(name) }
+func IsValidDomain(name string) bool { return len(name) <= 120 && domainPattern.MatchString(name) }
 
 func (c Config) validateIngress(bad func(key, format string, args ...any)) {
 	for key, v := range map[string]string{"ingress-http": c.IngressHTTP, "ingress-https": c.IngressHTTPS} {
@@ -53,11 +53,11 @@ func (c Config) validateIngress(bad func(key, format string, args ...any)) {
 		bad("ingress-domain", "has %d names; at most %d are allowed", len(c.IngressDomain), maxDomains)
 	}
 	for _, d := range c.IngressDomain {
-		if !ValidDomain(d) {
+		if !IsValidDomain(d) {
 			bad("ingress-domain", "%q is not a lower-case DNS name", d)
 		}
 	}
-	if u, err := url.Parse(c.IngressACME); c.IngressACME != Internal && (err != nil || u.Scheme != "https" || u.Host == "") {
+	if u, err := url.Parse(c.IngressACME); c.IngressACME != InternalACME && (err != nil || u.Scheme != "https" || u.Host == "") {
 		bad("ingress-acme", "%q is neither an https URL nor internal", c.IngressACME)
 	}
 	if c.IngressEmail != "" {

@@ -66,7 +66,7 @@ func resolveWith(t *testing.T, args ...string) (Config, error) {
 	e := Env{Root: true, Getenv: func(string) string { return "" }}
 	fs := pflag.NewFlagSet("", pflag.ContinueOnError)
 	c := Default(e)
-	Bind(fs, &c)
+	BindFlags(fs, &c)
 	if err := fs.Parse(args); err != nil {
 		t.Fatal(err)
 	}

@@ -41,18 +41,18 @@ type PastEvent struct {
 	Slot     int      `json:"slot"`
 	// Text describes the event for people, in one line.
 	Text string `json:"text"`
-	// Operator reports that only the node's operator may see the event.
-	Operator bool `json:"operator,omitempty"`
+	// OperatorOnly reports that only the node's operator may see the event.
+	OperatorOnly bool `json:"operator,omitempty"`
 }
 
-// Bounds limits the stored events. The limit that is reached first applies.
-type Bounds struct {
+// Limits limits the stored events. The limit that is reached first applies.
+type Limits struct {
 	Events int
 	Bytes  int
 }
 
-// DefaultBounds is enough for weeks of a busy node.
-var DefaultBounds = Bounds{Events: 10_000, Bytes: 8 << 20}
+// DefaultLimits is enough for weeks of a busy node.
+var DefaultLimits = Limits{Events: 10_000, Bytes: 8 << 20}
 
 // maxText limits PastEvent.Text, in bytes.
 const maxText = 1000
@@ -69,7 +69,7 @@ const retryAfter = 5 * time.Second
 // Log is a node's history. Its methods are safe for concurrent use.
 type Log struct {
 	dir    string
-	bounds Bounds
+	bounds Limits
 	log    *slog.Logger
 	wake   chan struct{} // signals unwritten events; buffered
 	done   chan struct{} // closed when the writer has ended
@@ -98,7 +98,7 @@ type entry struct {
 
 // Open loads the events that earlier runs stored in dir, which need not exist. It skips what it
 // cannot read. The caller must Close the Log.
-func Open(dir string, b Bounds, log *slog.Logger) *Log {
+func Open(dir string, b Limits, log *slog.Logger) *Log {
 	l := &Log{
 		dir: dir, bounds: b, log: log, wake: make(chan struct{}, 1), done: make(chan struct{}),
 		closed: make(chan struct{}), changed: make(chan struct{}), first: 1, written: 1,

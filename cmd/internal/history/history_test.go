@@ -28,7 +28,7 @@ func texts(l *Log) string {
 	return strings.Join(out, " ")
 }
 
-func open(t *testing.T, dir string, b Bounds) *Log {
+func open(t *testing.T, dir string, b Limits) *Log {
 	t.Helper()
 	l := Open(dir, b, slog.New(slog.DiscardHandler))
 	t.Cleanup(l.Close)
@@ -38,7 +38,7 @@ func open(t *testing.T, dir string, b Bounds) *Log {
 func TestARestartLosesNothing(t *testing.T) {
 	dir := filepath.Join(t.TempDir(), "history")
 	for i, want := range []string{"a0 b0", "a0 b0 a1 b1", "a0 b0 a1 b1 a2 b2"} {
-		l := open(t, dir, DefaultBounds)
+		l := open(t, dir, DefaultLimits)
 		add(l, fmt.Sprint("a", i), fmt.Sprint("b", i))
 		if got := texts(l); got != want {
 			t.Errorf("start %d: got %q, want %q", i, got, want)
@@ -49,7 +49,7 @@ func TestARestartLosesNothing(t *testing.T) {
 
 func TestATornLastLineIsLeftOut(t *testing.T) {
 	dir := t.TempDir()
-	l := open(t, dir, DefaultBounds)
+	l := open(t, dir, DefaultLimits)
 	add(l, "whole", "torn")
 	l.Close()
 	path := filepath.Join(dir, newFile)
@@ -60,10 +60,10 @@ func TestATornLastLineIsLeftOut(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	l = open(t, dir, DefaultBounds)
+	l = open(t, dir, DefaultLimits)
 	add(l, "next")
 	l.Close()
-	if got := texts(open(t, dir, DefaultBounds)); got != "whole next" {
+	if got := texts(open(t, dir, DefaultLimits)); got != "whole next" {
 		t.Errorf("got %q", got)
 	}
 }
@@ -75,7 +75,7 @@ func TestEventsSurviveAFullDisk(t *testing.T) {
 	if err := os.Symlink("/dev/full", path); err != nil {
 		t.Skip("there is no /dev/full: ", err)
 	}
-	l := open(t, dir, DefaultBounds)
+	l := open(t, dir, DefaultLimits)
 	add(l, "a", "b")
 	if got := texts(l); got != "a b" {
 		t.Errorf("while the disk is full: got %q", got)
@@ -85,14 +85,14 @@ func TestEventsSurviveAFullDisk(t *testing.T) {
 	}
 	add(l, "c")
 	l.Close()
-	if got := texts(open(t, dir, DefaultBounds)); got != "a b c" {
+	if got := texts(open(t, dir, DefaultLimits)); got != "a b c" {
 		t.Errorf("after it: got %q", got)
 	}
 }
 
 func TestTheOldestAreDropped(t *testing.T) {
 	const many = 1000
-	for name, b := range map[string]Bounds{"events": {Events: 40, Bytes: 1 << 20}, "bytes": {Events: many, Bytes: 8 << 10}} {
+	for name, b := range map[string]Limits{"events": {Events: 40, Bytes: 1 << 20}, "bytes": {Events: many, Bytes: 8 << 10}} {
 		dir := t.TempDir()
 		l := open(t, dir, b)
 		for i := range many {
@@ -122,7 +122,7 @@ func TestDroppedEventsAreCounted(t *testing.T) {
 	if err := os.Symlink("/dev/full", filepath.Join(dir, newFile)); err != nil {
 		t.Skip("there is no /dev/full: ", err)
 	}
-	l := open(t, dir, Bounds{Events: 2, Bytes: 1 << 20})
+	l := open(t, dir, Limits{Events: 2, Bytes: 1 << 20})
 	add(l, "a", "b", "c", "d", "e")
 	l.Close()
 	if got := l.Dropped(); got != 3 {
@@ -131,7 +131,7 @@ func TestDroppedEventsAreCounted(t *testing.T) {
 }
 
 func TestSelectContinuesFromItsCursor(t *testing.T) {
-	l := open(t, t.TempDir(), DefaultBounds)
+	l := open(t, t.TempDir(), DefaultLimits)
 	add(l, "a", "b")
 	all := func(*PastEvent) bool { return true }
 	_, next, more := l.Select(0, all)
@@ -149,7 +149,7 @@ func TestSelectContinuesFromItsCursor(t *testing.T) {
 
 // Parts of the text come from guests and other nodes, and a terminal shows it.
 func TestTextIsOnePrintableLine(t *testing.T) {
-	l := open(t, t.TempDir(), DefaultBounds)
+	l := open(t, t.TempDir(), DefaultLimits)
 	add(l, "a\x1b[2J\nb\xff"+strings.Repeat("x", 5000))
 	got := texts(l)
 	if strings.ContainsAny(got, "\x1b\n") || len(got) > maxText || !strings.HasSuffix(got, "…") {

@@ -1,7 +1,7 @@
 // Package keystore creates, restores and stores owner keys.
 //
 // A key is derived from BIP-39 words (English, 12 or 24, with an optional passphrase) by SLIP-0010
-// for Ed25519 at [Path]. It is stored as a PKCS #8 PEM block, encrypted with age under a password
+// for Ed25519 at [DerivationPath]. It is stored as a PKCS #8 PEM block, encrypted with age under a password
 // unless the caller asks for an unencrypted file.
 //
 // Guarantees: the same words and passphrase always give the same key. A file is written completely,

@@ -79,10 +79,10 @@ func TestPassphraseIsNormalised(t *testing.T) {
 			t.Errorf("%+q: Import gives another key (%v)", c.passphrase, err)
 		}
 	}
-	if Normal(composed) || !Normal(split) || !Normal("") || !Normal("TREZOR") {
+	if IsNormalized(composed) || !IsNormalized(split) || !IsNormalized("") || !IsNormalized("TREZOR") {
 		t.Error("Normal is wrong about a passphrase")
 	}
-	old, err := ImportBytes(words, composed)
+	old, err := ImportUnnormalized(words, composed)
 	if err != nil || hex.EncodeToString(old.Seed()[:4]) != "7d88ee8c" {
 		t.Errorf("the key of the bytes as they are is not to be had (%v)", err)
 	}

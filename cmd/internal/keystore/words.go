@@ -14,9 +14,9 @@ import (
 	"golang.org/x/text/unicode/norm"
 )
 
-// Path is the derivation path of the owner's key: BIP-44's purpose, a coin type that spells "FORM"
+// DerivationPath is the derivation path of the owner's key: BIP-44's purpose, a coin type that spells "FORM"
 // in ASCII, and account 0, all hardened. Changing it would lose every key kept as words.
-const Path = "m/44'/1179603533'/0'"
+const DerivationPath = "m/44'/1179603533'/0'"
 
 var derivationPath = []uint32{44, 1179603533, 0}
 
@@ -70,14 +70,14 @@ func Import(text, passphrase string) (ed25519.PrivateKey, error) {
 	return importKey(text, passphrase, normalizedSeed)
 }
 
-// ImportBytes is Import without normalizing the passphrase, which violates BIP-39. It restores keys
-// that were derived that way. Its key differs from Import's only if [Normal] returns false.
-func ImportBytes(text, passphrase string) (ed25519.PrivateKey, error) {
+// ImportUnnormalized is Import without normalizing the passphrase, which violates BIP-39. It restores keys
+// that were derived that way. Its key differs from Import's only if [IsNormalized] returns false.
+func ImportUnnormalized(text, passphrase string) (ed25519.PrivateKey, error) {
 	return importKey(text, passphrase, bip39.NewSeed)
 }
 
-// Normal reports whether a passphrase is already in the normal form that BIP-39 requires.
-func Normal(passphrase string) bool { return norm.NFKD.IsNormalString(passphrase) }
+// IsNormalized reports whether a passphrase is already in the normal form that BIP-39 requires.
+func IsNormalized(passphrase string) bool { return norm.NFKD.IsNormalString(passphrase) }
 
 func importKey(text, passphrase string, seedOf func(words, passphrase string) []byte) (ed25519.PrivateKey, error) {
 	text = strings.TrimSpace(text)

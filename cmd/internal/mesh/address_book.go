@@ -18,8 +18,8 @@ type Swarm interface {
 	Instances() []crdt.Spec
 }
 
-// Book lists the nodes and replicas on the mesh and their addresses. It is immutable.
-type Book struct {
+// AddressBook lists the nodes and replicas on the mesh and their addresses. It is immutable.
+type AddressBook struct {
 	space    wg.Space
 	specs    []crdt.Spec
 	replicas map[string][]policy.Party // by instance
@@ -27,10 +27,10 @@ type Book struct {
 	owner    map[netip.Addr]string // identity that holds each IPv4 address
 }
 
-// NewBook assigns the IPv4 addresses. Among the valid claims on one address, the claim whose node
+// NewAddressBook assigns the IPv4 addresses. Among the valid claims on one address, the claim whose node
 // comes first in the admission order wins.
-func NewBook(v Swarm, space wg.Space) *Book {
-	b := &Book{space: space, specs: v.Instances(), nodes: policy.Nodes(v)}
+func NewAddressBook(v Swarm, space wg.Space) *AddressBook {
+	b := &AddressBook{space: space, specs: v.Instances(), nodes: policy.Nodes(v)}
 	b.replicas = make(map[string][]policy.Party, len(b.specs))
 	var claims []wg.Claim
 	claim := func(parties []policy.Party) {
@@ -54,16 +54,16 @@ func NewBook(v Swarm, space wg.Space) *Book {
 }
 
 // Instances returns all instances, sorted by ID.
-func (b *Book) Instances() []crdt.Spec { return b.specs }
+func (b *AddressBook) Instances() []crdt.Spec { return b.specs }
 
 // Replicas returns the replicas of an instance whose claims count.
-func (b *Book) Replicas(spec *crdt.Spec) []policy.Party { return b.replicas[spec.ID] }
+func (b *AddressBook) Replicas(spec *crdt.Spec) []policy.Party { return b.replicas[spec.ID] }
 
 // Nodes returns the nodes that are on the mesh, sorted by key.
-func (b *Book) Nodes() []policy.Party { return b.nodes }
+func (b *AddressBook) Nodes() []policy.Party { return b.nodes }
 
 // Addresses returns a party's addresses. a4 is the zero Addr if the party holds no IPv4 address.
-func (b *Book) Addresses(p policy.Party) (a4, a6 netip.Addr) {
+func (b *AddressBook) Addresses(p policy.Party) (a4, a6 netip.Addr) {
 	id := p.Identity()
 	if has, ok := b.owner[p.Address4]; ok && has == string(id) {
 		a4 = p.Address4
@@ -71,15 +71,15 @@ func (b *Book) Addresses(p policy.Party) (a4, a6 netip.Addr) {
 	return a4, b.space.Address6(id)
 }
 
-// Taken reports whether a different identity holds the address.
-func (b *Book) Taken(at netip.Addr, identity []byte) bool {
+// IsTaken reports whether a different identity holds the address.
+func (b *AddressBook) IsTaken(at netip.Addr, identity []byte) bool {
 	has, ok := b.owner[at]
 	return ok && has != string(identity)
 }
 
 // Names returns the DNS names of all parties in the book, and the problems with invalid names.
 // alive reports whether a node is believed to be alive; if it is nil, all nodes are.
-func (b *Book) Names(alive func(node stmt.Key) bool) ([]dns.Name, []error) {
+func (b *AddressBook) Names(alive func(node stmt.Key) bool) ([]dns.Name, []error) {
 	cfg := names.Config{Alive: alive}
 	all, problems := names.Of(b, cfg)
 	all = append(all, names.OfNodes(b, cfg, b.nodes)...)

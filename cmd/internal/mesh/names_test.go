@@ -68,7 +68,7 @@ func TestAddressesInNames(t *testing.T) {
 	two.Address = one.Address // not one of its candidates
 	w.nodes = []crdt.Node{{Key: node(1), MeshKey: stmt.Key{'m', 1}}}
 	w.nodes[0].Address4 = s.Candidate4(policy.Party{Node: node(1)}.Identity(), 0)
-	got, problems := NewBook(w, s).Names(nil)
+	got, problems := NewAddressBook(w, s).Names(nil)
 	text := ""
 	for _, n := range got {
 		text += n.Name + ":"
@@ -83,7 +83,7 @@ func TestAddressesInNames(t *testing.T) {
 	if text != want || len(problems) != 0 {
 		t.Errorf("got\n%swant\n%s%v", text, want, problems)
 	}
-	if at := netip.MustParseAddr(w.claims["a"][0].Address); !NewBook(w, s).Taken(at, party(&w.claims["a"][1]).Identity()) || NewBook(w, s).Taken(at, party(&w.claims["a"][0]).Identity()) {
+	if at := netip.MustParseAddr(w.claims["a"][0].Address); !NewAddressBook(w, s).IsTaken(at, party(&w.claims["a"][1]).Identity()) || NewAddressBook(w, s).IsTaken(at, party(&w.claims["a"][0]).Identity()) {
 		t.Error("taken is said of the wrong one")
 	}
 }
@@ -104,7 +104,7 @@ func TestReplicaDies(t *testing.T) {
 	}
 	is := func(when string, want ...string) {
 		t.Helper()
-		all, problems := NewBook(w, s).Names(func(n stmt.Key) bool { return !dead[n] })
+		all, problems := NewAddressBook(w, s).Names(func(n stmt.Key) bool { return !dead[n] })
 		if err := server.Set(all); err != nil || len(problems) > 0 {
 			t.Fatal(err, problems)
 		}
@@ -143,7 +143,7 @@ func BenchmarkNamesOfTenThousand(b *testing.B) {
 	}
 	for i := 0; b.Loop(); i++ {
 		w.claims["instance77"][0].Ready = i%2 == 0
-		all, _ := NewBook(w, s).Names(nil)
+		all, _ := NewAddressBook(w, s).Names(nil)
 		if err := server.Set(all); err != nil {
 			b.Fatal(err)
 		}

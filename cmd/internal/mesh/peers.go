@@ -20,7 +20,7 @@ type Peer struct {
 }
 
 // Peers adds the assigned addresses and the host to each party.
-func (b *Book) Peers(parties []policy.Party) []Peer {
+func (b *AddressBook) Peers(parties []policy.Party) []Peer {
 	out := make([]Peer, len(parties))
 	for i, p := range parties {
 		out[i].Party = p
@@ -32,8 +32,8 @@ func (b *Book) Peers(parties []policy.Party) []Peer {
 	return out
 }
 
-// Wanted converts peers to the configuration of a WireGuard device.
-func Wanted(peers []Peer) []wg.Peer {
+// WireGuardPeers converts peers to the configuration of a WireGuard device.
+func WireGuardPeers(peers []Peer) []wg.Peer {
 	out := make([]wg.Peer, len(peers))
 	for i, p := range peers {
 		out[i] = wg.Peer{Key: wg.Key(p.Key), Addresses: []netip.Addr{p.Address6}}
@@ -61,11 +61,11 @@ func Hosts(peers []Peer) []peer.ID {
 	return out
 }
 
-// Claim4 returns the IPv4 address that a node should claim, given its current address has. That is
+// ChooseAddress4 returns the IPv4 address that a node should claim, given its current address has. That is
 // the first candidate that no other party holds, or the zero Addr if there is none.
-func (b *Book) Claim4(node stmt.Key, has netip.Addr) netip.Addr {
+func (b *AddressBook) ChooseAddress4(node stmt.Key, has netip.Addr) netip.Addr {
 	self := policy.Party{Node: node}.Identity()
-	a, ok := b.space.Choose(self, has, func(a netip.Addr) bool { return b.Taken(a, self) })
+	a, ok := b.space.Choose(self, has, func(a netip.Addr) bool { return b.IsTaken(a, self) })
 	if !ok {
 		return netip.Addr{}
 	}

@@ -56,14 +56,14 @@ func TestPeersOfANode(t *testing.T) {
 	if w.nodes[2].Address4 == first(2) {
 		t.Fatal("choose another address")
 	}
-	got := NewBook(w, space).Peers(policy.OfNode(w, key(0)))
+	got := NewAddressBook(w, space).Peers(policy.OfNode(w, key(0)))
 	if len(got) != 3 || got[0].Name != "laptop" || got[0].Host != "" || got[1].Address4 != first(1) || got[2].Address4.IsValid() {
 		t.Fatalf("peers %+v", got)
 	}
 	if hosts := Hosts(append(got, got...)); !slices.Equal(hosts, []peer.ID{peer.ID(key(1).PeerID()), peer.ID(key(2).PeerID())}) {
 		t.Errorf("hosts %v", hosts)
 	}
-	want := Wanted(got)
+	want := WireGuardPeers(got)
 	if want[0].Endpoint.IsValid() || want[1].Endpoint != carrier.Address(got[1].Host) || want[1].Keepalive != 0 ||
 		!slices.Equal(want[1].Addresses, []netip.Addr{space.Address6(got[1].Identity()), first(1)}) || len(want[2].Addresses) != 1 {
 		t.Errorf("as the device takes them: %+v", want)
@@ -81,14 +81,14 @@ func TestPeersOfANode(t *testing.T) {
 	replica.Address = first(1).String()
 	w.claims = []crdt.Claim{replica}
 	w.rank[key(1)] = 1
-	if got := NewBook(w, space).Peers(policy.OfNode(w, key(0)))[1].Address4; got.IsValid() {
+	if got := NewAddressBook(w, space).Peers(policy.OfNode(w, key(0)))[1].Address4; got.IsValid() {
 		t.Errorf("node 1 keeps %s", got)
 	}
-	if got := NewBook(w, space).Claim4(key(1), first(1)); got == first(1) || !got.IsValid() {
+	if got := NewAddressBook(w, space).ChooseAddress4(key(1), first(1)); got == first(1) || !got.IsValid() {
 		t.Errorf("node 1 claims %s", got)
 	}
 	w.claims[0].Owner = stmt.Key{1} // the wrong owner
-	if got := NewBook(w, space).Claim4(key(1), first(1)); got != first(1) {
+	if got := NewAddressBook(w, space).ChooseAddress4(key(1), first(1)); got != first(1) {
 		t.Errorf("node 1 moves to %s", got)
 	}
 }
@@ -111,7 +111,7 @@ func TestClaimsSettle(t *testing.T) {
 					}
 				}
 			})).Draw(t, "order") {
-				w.nodes[i].Address4 = NewBook(w, space).Claim4(key(i), w.nodes[i].Address4)
+				w.nodes[i].Address4 = NewAddressBook(w, space).ChooseAddress4(key(i), w.nodes[i].Address4)
 			}
 		}
 		seen := map[netip.Addr]string{}
@@ -120,7 +120,7 @@ func TestClaimsSettle(t *testing.T) {
 				t.Fatalf("node %d has %s, as node %s", i, v.Address4, seen[v.Address4])
 			}
 			seen[v.Address4] = fmt.Sprint(i)
-			if again := NewBook(w, space).Claim4(v.Key, v.Address4); again != v.Address4 {
+			if again := NewAddressBook(w, space).ChooseAddress4(v.Key, v.Address4); again != v.Address4 {
 				t.Fatalf("node %d moves from %s to %s", i, v.Address4, again)
 			}
 		}

@@ -30,8 +30,8 @@ const (
 // noDomain is published by an ingress that has no domain, or one too long for a label value.
 const noDomain = "on"
 
-// Labels returns the labels that an ingress adds to its node record, or nil for other nodes.
-func Labels(c config.Config) map[string]string {
+// IngressLabels returns the labels that an ingress adds to its node record, or nil for other nodes.
+func IngressLabels(c config.Config) map[string]string {
 	if !c.Ingress {
 		return nil
 	}
@@ -68,7 +68,7 @@ func parseIngressRecord(n *crdt.Node) (ingressRecord, bool) {
 		return ingressRecord{}, false
 	}
 	f := ingressRecord{node: n.Key, address: externalAddress(n.Addrs), http: parsePort(n.Labels[labelHTTP]), https: parsePort(n.Labels[labelHTTPS])}
-	if domain != noDomain && config.ValidDomain(domain) {
+	if domain != noDomain && config.IsValidDomain(domain) {
 		f.domain = domain
 	}
 	if low, high, err := config.ParsePorts(n.Labels[labelPorts]); err == nil {
@@ -127,11 +127,11 @@ type URL struct {
 // maxURLs limits the URLs of an instance, because any node can declare itself an ingress.
 const maxURLs = 64
 
-// Public returns the public URLs by instance ID, derived from the records of ingress nodes. An
+// PublicURLs returns the public URLs by instance ID, derived from the records of ingress nodes. An
 // ingress without a domain uses the network's zone. The same view gives the same result on every
 // node. A site's URL uses the name that contains its owner. Names and ports that several instances
 // compete for are omitted, because each ingress decides which instance gets them.
-func Public(s Swarm, nodes []crdt.Node, zone string) map[string][]URL {
+func PublicURLs(s Swarm, nodes []crdt.Node, zone string) map[string][]URL {
 	var fronts []ingressRecord
 	for i := range nodes {
 		if f, ok := parseIngressRecord(&nodes[i]); ok {

@@ -34,7 +34,7 @@ func urls(by map[string][]URL) string {
 // ingressNode is a node with the labels of a configuration.
 func ingressNode(n int, c config.Config, addrs ...string) crdt.Node {
 	c.Ingress = true
-	return crdt.Node{Key: key('n', n), Labels: Labels(c), Addrs: addrs}
+	return crdt.Node{Key: key('n', n), Labels: IngressLabels(c), Addrs: addrs}
 }
 
 func TestPublic(t *testing.T) {
@@ -83,12 +83,12 @@ func TestPublic(t *testing.T) {
 		if tt.more != nil {
 			tt.more(w)
 		}
-		if got := urls(Public(w, tt.nodes, names.Zone)); got != tt.want {
+		if got := urls(PublicURLs(w, tt.nodes, names.Zone)); got != tt.want {
 			t.Errorf("%s: got\n%s\nwant\n%s", tt.name, got, tt.want)
 		}
 		slices.Reverse(w.specs)
 		slices.Reverse(tt.nodes)
-		if got := urls(Public(w, tt.nodes, names.Zone)); got != tt.want {
+		if got := urls(PublicURLs(w, tt.nodes, names.Zone)); got != tt.want {
 			t.Errorf("%s, in another order:\n%s", tt.name, got)
 		}
 	}
@@ -104,7 +104,7 @@ func TestPublicIsBounded(t *testing.T) {
 		n.Key = stmt.Key{byte(i), byte(i >> 8)}
 		nodes = append(nodes, n)
 	}
-	if got := Public(w, nodes, names.Zone)["a"]; len(got) != maxURLs {
+	if got := PublicURLs(w, nodes, names.Zone)["a"]; len(got) != maxURLs {
 		t.Errorf("%d URLs, want %d", len(got), maxURLs)
 	}
 }

@@ -30,13 +30,13 @@ import (
 
 // Config holds the ingress settings of a node. Names are in lower case.
 type Config struct {
-	Zones   []string   // suffixes of names that contain the owner
-	Domains []string   // suffixes of names that do not
-	First   []stmt.Key // owners that win conflicts, in this order
+	Zones          []string   // suffixes of names that contain the owner
+	Domains        []string   // suffixes of names that do not
+	PriorityOwners []stmt.Key // owners that win conflicts, in this order
 	// Low and High are the range of plain ports; 0 means that none is served.
 	Low, High int
-	// Gone reports whether a node is known to be dead. If it is nil, no node is.
-	Gone func(stmt.Key) bool
+	// IsDead reports whether a node is known to be dead. If it is nil, no node is.
+	IsDead func(stmt.Key) bool
 }
 
 // Swarm is the part of the shared state that routes depend on. *crdt.View implements it.
@@ -50,8 +50,8 @@ func ReplicaID(instance string, p policy.Place) string {
 	return instance + "/" + strconv.Itoa(p.Slot) + "/" + p.Node.String()
 }
 
-// ParseReplica parses the result of ReplicaID.
-func ParseReplica(id string) (instance string, p policy.Place, err error) {
+// ParseReplicaID parses the result of ReplicaID.
+func ParseReplicaID(id string) (instance string, p policy.Place, err error) {
 	parts := strings.Split(id, "/")
 	if len(parts) != 3 {
 		return "", p, fmt.Errorf("%q is not a replica ID", id)
@@ -65,8 +65,8 @@ func ParseReplica(id string) (instance string, p policy.Place, err error) {
 	return parts[0], p, nil
 }
 
-// Of returns the routes to serve, and describes the conflicts that prevent other routes.
-func Of(s Swarm, c Config) (ingress.Desired, []string) {
+// Build returns the routes to serve, and describes the conflicts that prevent other routes.
+func Build(s Swarm, c Config) (ingress.Desired, []string) {
 	b := builder{c: c, s: s, out: ingress.Desired{Sites: map[string]ingress.Service{}, Ports: map[ingress.Port]ingress.Service{}}}
 	specs := slices.Clone(s.Instances())
 	slices.SortFunc(specs, func(x, y crdt.Spec) int {
@@ -93,10 +93,10 @@ type builder struct {
 }
 
 func (b *builder) ownerPriority(owner stmt.Key) int {
-	if i := slices.Index(b.c.First, owner); i >= 0 {
+	if i := slices.Index(b.c.PriorityOwners, owner); i >= 0 {
 		return i
 	}
-	return len(b.c.First)
+	return len(b.c.PriorityOwners)
 }
 
 // addInstance adds an instance's routes. named reports whether its name is unique for its owner.
@@ -144,12 +144,12 @@ func (b *builder) addInstance(spec *crdt.Spec, named bool) {
 func (b *builder) backendReplicas(spec *crdt.Spec) (out []ingress.Replica) {
 	add := func(places []policy.Place, resting bool) {
 		for _, p := range places {
-			out = append(out, ingress.Replica{ID: ReplicaID(spec.ID, p), Gone: b.c.Gone != nil && b.c.Gone(p.Node),
-				Resting: resting, Tag: strconv.Itoa(p.Slot)})
+			out = append(out, ingress.Replica{ID: ReplicaID(spec.ID, p), Gone: b.c.IsDead != nil && b.c.IsDead(p.Node),
+				NotReady: resting, Tag: strconv.Itoa(p.Slot)})
 		}
 	}
 	add(policy.Serving(b.s, *spec), false)
-	add(policy.Resting(b.s, *spec), true)
+	add(policy.NotServing(b.s, *spec), true)
 	return out
 }
 

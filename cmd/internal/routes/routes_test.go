@@ -41,7 +41,7 @@ func text(d ingress.Desired) string {
 	service := func(s ingress.Service) string {
 		out := fmt.Sprintf(":%d", s.Port)
 		for _, r := range s.Replicas {
-			instance, p, err := ParseReplica(r.ID)
+			instance, p, err := ParseReplicaID(r.ID)
 			if err != nil {
 				return err.Error()
 			}
@@ -49,7 +49,7 @@ func text(d ingress.Desired) string {
 			if r.Gone {
 				out += "!"
 			}
-			if r.Resting {
+			if r.NotReady {
 				out += "~"
 			}
 		}
@@ -83,7 +83,7 @@ func TestRoutes(t *testing.T) {
 		}, "web.o1.zone:8080 a/0@1 a/1@2", ""},
 		{"a domain", func(_ *world, c *Config) { c.Domains = []string{"example.org"} },
 			"web.example.org:80 a/0@1 a/1@2\nweb.o1.zone:80 a/0@1 a/1@2", ""},
-		{"a node that is dead", func(_ *world, c *Config) { c.Gone = func(k stmt.Key) bool { return k == key('n', 2) } }, "web.o1.zone:80 a/0@1 a/1@2!", ""},
+		{"a node that is dead", func(_ *world, c *Config) { c.IsDead = func(k stmt.Key) bool { return k == key('n', 2) } }, "web.o1.zone:80 a/0@1 a/1@2!", ""},
 		{"a replica that is not ready", func(w *world, _ *Config) { w.claims[0].Ready = false }, "web.o1.zone:80 a/1@2 a/0@1~", ""},
 		{"a node that may not run it", func(w *world, _ *Config) { w.claims[0].Node = key('n', 9) }, "web.o1.zone:80 a/1@2", ""},
 		{"none is ready", func(w *world, _ *Config) { w.claims = nil }, "web.o1.zone:80", ""},
@@ -97,7 +97,7 @@ func TestRoutes(t *testing.T) {
 		}, "web.example.org:80 a/0@1 a/1@2\nweb.o1.zone:80 a/0@1 a/1@2\nweb.o2.zone:80 b/0@3", "web.example.org: another owner has that name"},
 		{"two owners, one of the node's", func(w *world, c *Config) {
 			w.add("b", "web", 2, "80/tcp public", 3)
-			c.Domains, c.First = []string{"example.org"}, []stmt.Key{key('o', 3), key('o', 2)}
+			c.Domains, c.PriorityOwners = []string{"example.org"}, []stmt.Key{key('o', 3), key('o', 2)}
 		}, "web.example.org:80 b/0@3\nweb.o1.zone:80 a/0@1 a/1@2\nweb.o2.zone:80 b/0@3", "web.example.org: another owner has that name"},
 		{"two of one name", func(w *world, c *Config) {
 			w.add("b", "web", 1, "80/tcp public", 3)
@@ -113,9 +113,9 @@ func TestRoutes(t *testing.T) {
 		w, c := &world{}, Config{Zones: []string{"zone"}}
 		w.add("a", "web", 1, "22/tcp, 80/tcp public", 1, 2)
 		tt.change(w, &c)
-		got, problems := Of(w, c)
+		got, problems := Build(w, c)
 		slices.Reverse(w.specs) // the order must not matter
-		again, _ := Of(w, c)
+		again, _ := Build(w, c)
 		if text(got) != tt.want || strings.Join(problems, "; ") != tt.problems {
 			t.Errorf("%s: got\n%s\n%v\nwant\n%s", tt.name, text(got), problems, tt.want)
 		}
@@ -128,11 +128,11 @@ func TestRoutes(t *testing.T) {
 func TestReplicaID(t *testing.T) {
 	want := policy.Place{Slot: 3, Node: key('n', 1)}
 	id := ReplicaID("inst", want)
-	if instance, got, err := ParseReplica(id); err != nil || instance != "inst" || got != want {
+	if instance, got, err := ParseReplicaID(id); err != nil || instance != "inst" || got != want {
 		t.Errorf("%s: %s %v %v", id, instance, got, err)
 	}
 	for _, bad := range []string{"", "a/b", "a/x/" + want.Node.String(), "a/1/key", id + "/1"} {
-		if _, _, err := ParseReplica(bad); err == nil {
+		if _, _, err := ParseReplicaID(bad); err == nil {
 			t.Errorf("%q is read", bad)
 		}
 	}
@@ -143,9 +143,9 @@ func TestReplicaID(t *testing.T) {
 func TestStickySite(t *testing.T) {
 	w := &world{}
 	port := policy.Port{Number: 80, Proto: "tcp", Public: true}
-	w.add("a", "web", 1, port.String()+", "+policy.StickyWord(port), 1, 2)
+	w.add("a", "web", 1, port.String()+", "+policy.StickyEntry(port), 1, 2)
 	w.add("b", "plain", 1, port.String(), 1)
-	got, _ := Of(w, Config{Zones: []string{"zone"}})
+	got, _ := Build(w, Config{Zones: []string{"zone"}})
 	of := func(name string) ingress.Service { return got.Sites[name+"."+names.Label(key('o', 1))+".zone"] }
 	web := of("web")
 	if !web.Sticky || of("plain").Sticky {
@@ -154,7 +154,7 @@ func TestStickySite(t *testing.T) {
 	if len(web.Replicas) != 2 || web.Replicas[0].Tag != "0" || web.Replicas[1].Tag != "1" {
 		t.Errorf("replicas %+v", web.Replicas)
 	}
-	if _, ok := policy.ParsePort(policy.StickyWord(port)); ok {
+	if _, ok := policy.ParsePort(policy.StickyEntry(port)); ok {
 		t.Error("the word is read as a port")
 	}
 	if ports := policy.PublicPorts(&w.specs[0]); len(ports) != 1 {

@@ -83,7 +83,7 @@ func fieldsOf(t reflect.Type) map[string]field {
 
 // errorAt returns an error with the position of the byte offset off in doc.
 func (f *reader) errorAt(doc []byte, off int, format string, args ...any) error {
-	line, col := textfile.Place(string(doc), off)
+	line, col := textfile.Position(string(doc), off)
 	return fmt.Errorf("%s:%d:%d: %s", f.file, line, col, fmt.Sprintf(format, args...))
 }
 
@@ -236,8 +236,8 @@ func (f *reader) describeError(doc []byte, err error) error {
 	return fmt.Errorf("%s: %w", f.file, err)
 }
 
-// Lines returns the line number of each top-level key in a file that Decode has accepted.
-func Lines(b []byte) map[string]int {
+// KeyLines returns the line number of each top-level key in a file that Decode has accepted.
+func KeyLines(b []byte) map[string]int {
 	out := map[string]int{}
 	text, err := textfile.Read(b)
 	if err != nil {
@@ -249,7 +249,7 @@ func Lines(b []byte) map[string]int {
 		e := p.Expression()
 		it := e.Key()
 		it.Next()
-		line, _ := textfile.Place(text, int(e.Raw.Offset))
+		line, _ := textfile.Position(text, int(e.Raw.Offset))
 		out[strings.ToLower(string(it.Node().Data))] = line
 	}
 	return out

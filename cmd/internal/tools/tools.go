@@ -14,8 +14,8 @@ import (
 // PATH, although every user may run the programs.
 var adminDirs = []string{"/usr/local/sbin", "/usr/sbin", "/sbin"}
 
-// FindAdmin appends the sbin folders to the PATH of this process and its children.
-func FindAdmin() error { return os.Setenv("PATH", withAdmin(os.Getenv("PATH"))) }
+// AddSbinToPath appends the sbin folders to the PATH of this process and its children.
+func AddSbinToPath() error { return os.Setenv("PATH", withAdmin(os.Getenv("PATH"))) }
 
 func withAdmin(path string) string {
 	dirs := filepath.SplitList(path)
@@ -40,8 +40,8 @@ func Missing(list []Tool) (out []Tool) {
 	return out
 }
 
-// Describe returns a sentence about the missing tools, and the command that installs them.
-func Describe(missing []Tool) (detail, fix string) {
+// DescribeMissing returns a sentence about the missing tools, and the command that installs them.
+func DescribeMissing(missing []Tool) (detail, fix string) {
 	var names, packages []string
 	for _, t := range missing {
 		names = append(names, t.Name+" ("+t.Use+")")

@@ -24,7 +24,7 @@ func TestMissing(t *testing.T) {
 		t.Fatal(err)
 	}
 	t.Setenv("PATH", dir)
-	detail, fix := Describe(Missing([]Tool{
+	detail, fix := DescribeMissing(Missing([]Tool{
 		{"here", "a", "works"}, {"gone", "b", "formats disks"}, {"lost", "b", "mounts"}, {"away", "c", "runs"},
 	}))
 	if detail != "gone (formats disks), lost (mounts), away (runs) are missing" || fix != "sudo apt-get install b c" {

@@ -22,14 +22,14 @@ func Group(c *cobra.Command) *cobra.Command {
 			return api.Problemf(api.ExitUsage, "%s needs a subcommand: %s", cmd.CommandPath(), strings.Join(visibleSubcommands(cmd), ", ")).
 				WithHint(cmd.CommandPath() + " --help")
 		}
-		return Unknown(cmd, args[0])
+		return UnknownCommandError(cmd, args[0])
 	}
 	c.RunE = func(*cobra.Command, []string) error { return nil }
 	return c
 }
 
-// Finish adds the help, completion and man commands to a whole tree.
-func Finish(root *cobra.Command) {
+// AddBuiltinCommands adds the help, completion and man commands to a whole tree.
+func AddBuiltinCommands(root *cobra.Command) {
 	root.AddCommand(newMan(root))
 	root.InitDefaultHelpCmd()
 	root.InitDefaultCompletionCmd()
@@ -48,7 +48,7 @@ func checkCommandPath(at *cobra.Command, args []string) error {
 	for _, word := range args {
 		next := findChild(at, word)
 		if next == nil {
-			return Unknown(at, word)
+			return UnknownCommandError(at, word)
 		}
 		at = next
 	}
@@ -64,8 +64,8 @@ func findChild(cmd *cobra.Command, word string) *cobra.Command {
 	return nil
 }
 
-// Unknown returns the error for a word that is not a subcommand of cmd.
-func Unknown(cmd *cobra.Command, word string) error {
+// UnknownCommandError returns the error for a word that is not a subcommand of cmd.
+func UnknownCommandError(cmd *cobra.Command, word string) error {
 	hint := cmd.CommandPath() + " --help"
 	if deeper := findDescendant(cmd, word); deeper != nil {
 		hint = "did you mean: " + deeper.CommandPath()

@@ -245,9 +245,9 @@ func (r *Replica) markRecovered() {
 // restores lost statements; [Replica.Synced] waits for it.
 func (r *Replica) Recovered() Recovery { return r.recovery }
 
-// Lost reports whether state was lost, at this start or earlier, and no session has restored it
+// HasLostState reports whether state was lost, at this start or earlier, and no session has restored it
 // yet.
-func (r *Replica) Lost() bool { return r.mustSync.Load() }
+func (r *Replica) HasLostState() bool { return r.mustSync.Load() }
 
 // SetTransport sets the Gossip and Streams of the configuration. Call it before Run.
 func (r *Replica) SetTransport(g Gossip, s Streams) { r.cfg.Gossip, r.cfg.Streams = g, s }

@@ -301,8 +301,8 @@ func (a *Author) Delete(id string) (raws [][]byte, err error) {
 	return [][]byte{page}, nil
 }
 
-// Deletions returns how many instances the owner has deleted. The limit is about 20,000.
-func (a *Author) Deletions() int {
+// NumDeletions returns how many instances the owner has deleted. The limit is about 20,000.
+func (a *Author) NumDeletions() int {
 	if o := a.state.owners[a.owner]; o != nil {
 		return len(o.dead)
 	}

@@ -271,13 +271,13 @@ func NewRegisters(key ed25519.PrivateKey, network stmt.NetworkID, stored uint64)
 // first statement.
 func (r *Registers) Epoch() uint64 { return r.own.epoch }
 
-// Name sets the run ID that the node record carries: see ReplicaConfig.Run.
-func (r *Registers) Name(run uint64) { r.own.Status.Run = run }
+// SetRunID sets the run ID that the node record carries: see ReplicaConfig.Run.
+func (r *Registers) SetRunID(run uint64) { r.own.Status.Run = run }
 
-// Settled reports whether the node may act on the state that peers had at began, because no twin
+// MayDecide reports whether the node may act on the state that peers had at began, because no twin
 // has answered. Set alone if there is no peer to ask. On true, the caller publishes the node
 // record; on false, it asks again later.
-func (r *Registers) Settled(began, now time.Duration, alone bool) bool {
+func (r *Registers) MayDecide(began, now time.Duration, alone bool) bool {
 	ok, _ := r.own.MayDecide(began, now, alone)
 	return ok
 }

@@ -41,7 +41,7 @@ func TestClaimsOfAnEarlierBootHaveEnded(t *testing.T) {
 		t.Helper()
 		for i, s := range states {
 			v := s.View()
-			if got := v.ClaimsBy(pub("n1")); len(got) != 1 || v.Ended(got[0]) != want {
+			if got := v.ClaimsBy(pub("n1")); len(got) != 1 || v.IsFromEarlierBoot(got[0]) != want {
 				t.Errorf("%s: state %d has %+v, ended: %v", when, i, got, !want)
 			}
 		}
@@ -94,7 +94,7 @@ type keyRun struct {
 // begin starts a run of node n1 on a disk. Run 0 publishes no run ID, like older versions.
 func begin(t *testing.T, w *world, run, stored uint64, disk [][]byte, peer *State) *keyRun {
 	r := &keyRun{t: t, w: w, regs: NewRegisters(keyOf("n1"), w.net, stored), state: NewState(w.net, w.root, NewModel()), peer: peer, version: "v"}
-	r.regs.Name(run)
+	r.regs.SetRunID(run)
 	for _, raw := range disk {
 		r.apply(r.state, raw)
 	}
@@ -139,7 +139,7 @@ func (r *keyRun) sync(now time.Duration) {
 		r.decides = false
 		return
 	}
-	r.decides = r.regs.Settled(now, now, false)
+	r.decides = r.regs.MayDecide(now, now, false)
 	r.say(r.regs.Node(r.state, Node{Version: r.version, Addrs: []string{"here"}}))
 }
 

@@ -177,9 +177,9 @@ func (v *View) ClaimsBy(node stmt.Key) []Claim {
 	return out
 }
 
-// Ended reports whether a claim is older than the last boot of its node's host, so that its VM no
+// IsFromEarlierBoot reports whether a claim is older than the last boot of its node's host, so that its VM no
 // longer runs. It reports false for nodes of older versions, which do not publish their boots.
-func (v *View) Ended(c Claim) bool {
+func (v *View) IsFromEarlierBoot(c Claim) bool {
 	nv, ok := v.nodes.get(c.Node)
 	return ok && nv.node != nil && nv.node.run.isEarlierBoot(c.Epoch)
 }

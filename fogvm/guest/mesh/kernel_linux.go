@@ -69,8 +69,8 @@ func ServeNames(ctx context.Context, s *dns.Server, at netip.Addr) error {
 		defer tcp.Close()
 		servers = append(servers, func() error { return s.Run(ctx, udp, tcp) })
 	}
-	s.Learn()
-	s.PassOn(netip.AddrPortFrom(netip.MustParseAddr(guest.Gateway), 53))
+	s.StartWarmUp()
+	s.ForwardTo(netip.AddrPortFrom(netip.MustParseAddr(guest.Gateway), 53))
 	without := "nameserver " + guest.Gateway + "\n"
 	if err := replaceIfUnchanged(resolvConf, without, with); err != nil {
 		return err

@@ -99,7 +99,7 @@ func boot(t *testing.T, dir string, cfg guest.Config) *guestBoot {
 
 func (b *guestBoot) sendRound(statements [][]byte) guest.MeshReport {
 	b.t.Helper()
-	m, err := new(guest.Teller).Round(b.host, guest.Named(statements))
+	m, err := new(guest.StatementSender).Round(b.host, guest.HashStatements(statements))
 	check(b.t, err)
 	return m
 }

@@ -94,7 +94,7 @@ func (b *guestBoot) serveNames() (ask func(name string, kind uint16) []string) {
 	names, err := newNameServer(b.pin, b.space, b.project)
 	check(t, err)
 	b.names = names
-	names.server.PassOn(netip.MustParseAddrPort(host.LocalAddr().String()))
+	names.server.ForwardTo(netip.MustParseAddrPort(host.LocalAddr().String()))
 	// Both end with their sockets; an earlier failure shows as a missing answer.
 	go func() { _ = names.server.Run(t.Context(), own, nil) }()
 	go func() {

@@ -44,7 +44,7 @@ func history(w *world) (states [][][]byte) {
 // session is a guest that receives incremental rounds, and the stream to it.
 type session struct {
 	v      *Verifier
-	teller guest.Teller
+	teller guest.StatementSender
 }
 
 // round runs one round over a lossless stream. The guest's side mirrors [Mesh].
@@ -75,7 +75,7 @@ func (s *session) round(t *rapid.T, all [][]byte) {
 			}
 		}()
 	}()
-	_, err := s.teller.Round(host, guest.Named(all))
+	_, err := s.teller.Round(host, guest.HashStatements(all))
 	if err := errors.Join(err, <-done, host.Close()); err != nil {
 		t.Fatal(err)
 	}
@@ -107,7 +107,7 @@ func TestIncrementalRoundsEqualFullRounds(t *testing.T) {
 					_ = s.v.Tell(raw)
 					_ = dumb.Tell(raw)
 				}
-				s.teller = guest.Teller{}
+				s.teller = guest.StatementSender{}
 				s.v.Begin()
 				dumb.Begin()
 			case 1:
@@ -173,11 +173,11 @@ func TestCostOfRounds(t *testing.T) {
 		}
 		b := boot(t, t.TempDir(), w.config())
 		c := &countingConn{Conn: b.host}
-		var teller guest.Teller
+		var teller guest.StatementSender
 		peers := 0
 		round := func() int64 {
 			before := c.n.Load()
-			m, err := teller.Round(c, guest.Named(w.host.MeshStatements(pub("olga"))))
+			m, err := teller.Round(c, guest.HashStatements(w.host.MeshStatements(pub("olga"))))
 			if err != nil || m.Refused != 0 || m.All || len(m.Again) > 0 {
 				t.Fatalf("%+v, %v", m, err)
 			}

@@ -69,10 +69,10 @@ func (h *history) keep(how string) {
 	switch how {
 	case "the whole disk":
 		f := h.write("disk", h.disk)
-		err = errors.Join(TakeDisk(h.t.Context(), path, f, below), f.Close())
+		err = errors.Join(CreateFromDisk(h.t.Context(), path, f, below), f.Close())
 	case "an image of all":
 		f := h.write("image", imageOf(h.disk, func(int64) bool { return true }))
-		err = errors.Join(TakeImage(h.t.Context(), path, f, int64(len(h.disk)), true, below), f.Close())
+		err = errors.Join(CreateFromImage(h.t.Context(), path, f, int64(len(h.disk)), true, below), f.Close())
 	case "an image of the changes":
 		before := make([]byte, len(h.disk))
 		if step > 0 {
@@ -82,7 +82,7 @@ func (h *history) keep(how string) {
 			from, to := i*Size, min((i+1)*Size, int64(len(h.disk)))
 			return !bytes.Equal(h.disk[from:to], before[from:to])
 		}))
-		err = errors.Join(TakeImage(h.t.Context(), path, f, int64(len(h.disk)), false, nil), f.Close())
+		err = errors.Join(CreateFromImage(h.t.Context(), path, f, int64(len(h.disk)), false, nil), f.Close())
 	}
 	if err = errors.Join(err, below.Close()); err != nil {
 		h.t.Fatalf("step %d, %s: %v", step, how, err)

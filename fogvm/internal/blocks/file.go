@@ -105,8 +105,8 @@ func (b *File) Blocks() (n int64) {
 	return n
 }
 
-// Look returns the disk size recorded in a file, and whether the file contains any blocks.
-func Look(path string) (size int64, any bool, err error) {
+// Stat returns the disk size recorded in a file, and whether the file contains any blocks.
+func Stat(path string) (size int64, any bool, err error) {
 	b, err := Open(path)
 	if err != nil {
 		return 0, false, err

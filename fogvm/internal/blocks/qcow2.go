@@ -84,10 +84,10 @@ func (m *qcow2Image) findBlock(i int64) (at int64, there bool, err error) {
 	return int64(entry & offsetMask), true, nil
 }
 
-// TakeImage creates a File from QEMU's copy of a disk, and frees the image's space as it goes. If
+// CreateFromImage creates a File from QEMU's copy of a disk, and frees the image's space as it goes. If
 // whole is true, the image contains the entire disk, and the File gets the blocks that differ from
 // below. Otherwise the image contains only changes, and the File gets all of them.
-func TakeImage(ctx context.Context, path string, from *os.File, size int64, whole bool, below Stack) error {
+func CreateFromImage(ctx context.Context, path string, from *os.File, size int64, whole bool, below Stack) error {
 	m, err := openImage(from, size)
 	if err != nil {
 		return fmt.Errorf("QEMU's copy of a disk: %w", err)
@@ -97,8 +97,8 @@ func TakeImage(ctx context.Context, path string, from *os.File, size int64, whol
 	})
 }
 
-// TakeDisk creates a File of the blocks in which an idle disk differs from below.
-func TakeDisk(ctx context.Context, path string, from *os.File, below Stack) error {
+// CreateFromDisk creates a File of the blocks in which an idle disk differs from below.
+func CreateFromDisk(ctx context.Context, path string, from *os.File, below Stack) error {
 	info, err := from.Stat()
 	if err != nil {
 		return err

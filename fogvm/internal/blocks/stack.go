@@ -76,8 +76,8 @@ func (s Stack) readBlock(i int64, p []byte) error {
 	return readBlock(b.f, i*Size, p)
 }
 
-// Room returns the most bytes that Write allocates on the host's disk.
-func (s Stack) Room() (sum uint64, err error) {
+// MaxAllocation returns the most bytes that Write allocates on the host's disk.
+func (s Stack) MaxAllocation() (sum uint64, err error) {
 	visible := map[*File]int64{}
 	for i := range blockCount(s.diskSize()) {
 		if b := s.fileWith(i); b != nil {

@@ -20,8 +20,8 @@ const (
 	numberSize    = 8
 )
 
-// Travelling returns the length of a transfer with the given number of blocks, in bytes.
-func Travelling(blocks int64) int64 { return int64(headSize) + blocks*(numberSize+Size) }
+// TransferSize returns the length of a transfer with the given number of blocks, in bytes.
+func TransferSize(blocks int64) int64 { return int64(headSize) + blocks*(numberSize+Size) }
 
 // Disk is a Source that reads a raw disk file.
 type Disk struct {
@@ -74,7 +74,7 @@ func Send(ctx context.Context, w io.Writer, from Source, size func(int64) error)
 			total++
 		}
 	}
-	if err := size(Travelling(total)); err != nil {
+	if err := size(TransferSize(total)); err != nil {
 		return err
 	}
 	head := binary.BigEndian.AppendUint64([]byte(transferMagic), uint64(from.diskSize()))

@@ -49,7 +49,7 @@ type Decision struct {
 func (d Decision) Text(replica string, now time.Duration, name func(stmt.Key) string) string {
 	reason := d.Reason
 	if d.Silent != 0 {
-		reason = fmt.Sprintf("%s had not answered for %s", name(d.Other), Lasting(now-d.Silent))
+		reason = fmt.Sprintf("%s had not answered for %s", name(d.Other), FormatDuration(now-d.Silent))
 	}
 	withReason := func(text string) string {
 		if reason == "" {
@@ -88,8 +88,8 @@ func (d Decision) Text(replica string, now time.Duration, name func(stmt.Key) st
 	return withReason("restarted " + replica)
 }
 
-// Lasting formats a duration in whole seconds, minutes or hours.
-func Lasting(d time.Duration) string {
+// FormatDuration formats a duration in whole seconds, minutes or hours.
+func FormatDuration(d time.Duration) string {
 	switch {
 	case d < 2*time.Minute:
 		return fmt.Sprintf("%d s", max(0, int(d/time.Second)))

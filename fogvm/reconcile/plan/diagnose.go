@@ -7,8 +7,8 @@ import (
 	"github.com/formthefog/formation/crdt/stmt"
 )
 
-// Electorate is what this node knows about the voters of an instance.
-type Electorate struct {
+// VoterHealth is what this node knows about the voters of an instance.
+type VoterHealth struct {
 	Spec *crdt.Spec
 	Dead []stmt.Key // confirmed by this node, in the spec's order
 	Gone []stmt.Key // no longer member nodes, or away for so long that they do not count
@@ -16,22 +16,22 @@ type Electorate struct {
 }
 
 // Away returns the number of voters that cannot vote.
-func (e Electorate) Away() int { return len(e.Dead) + len(e.Gone) + len(e.Full) }
+func (e VoterHealth) Away() int { return len(e.Dead) + len(e.Gone) + len(e.Full) }
 
 // Lost reports whether no majority is left. As far as this node can see, no replica runs then.
-func (e Electorate) Lost() bool {
+func (e VoterHealth) Lost() bool {
 	return tooFewVotersReason(len(e.Spec.Voters)-e.Away(), e.Spec) != ""
 }
 
 // Electorates lists, by ID, the instances that are not stopped and whose contract counts voters.
-func (w World) Electorates() []Electorate {
-	var out []Electorate
+func (w World) Electorates() []VoterHealth {
+	var out []VoterHealth
 	for i := range w.Instances {
 		s := &w.Instances[i]
 		if !countsVoters(s) || s.Phase == crdt.PhaseStopped {
 			continue
 		}
-		e := Electorate{Spec: s}
+		e := VoterHealth{Spec: s}
 		for _, k := range s.Voters {
 			switch n := w.nodeRecord(k); {
 			case n == nil:
@@ -79,15 +79,15 @@ func (w World) Overruns() []Overrun {
 	return out
 }
 
-// Service counts the replicas that owners want.
-type Service struct {
+// ReplicaCounts counts the replicas that owners want.
+type ReplicaCounts struct {
 	Wanted    int
 	Ready     int // wanted replicas that serve
 	OverQuota int // wanted replicas that do not serve and are over quota
 }
 
-// Service counts the replicas of all instances that are not stopped.
-func (w World) Service() (out Service) {
+// CountReplicas counts the replicas of all instances that are not stopped.
+func (w World) CountReplicas() (out ReplicaCounts) {
 	p := planner{Input: Input{World: w}} // for its quotas
 	for i := range w.Instances {
 		s := activeSpec(&w.Instances[i])
@@ -95,7 +95,7 @@ func (w World) Service() (out Service) {
 			continue
 		}
 		out.Wanted += s.Replicas
-		claims := w.Present(w.Claims[s.ID])
+		claims := w.WithoutStale(w.Claims[s.ID])
 		for slot := range s.Replicas {
 			if c, ok := w.displayedClaim(s, claims, slot); ok && c.Ready {
 				out.Ready++

@@ -12,22 +12,22 @@ import (
 	"github.com/formthefog/formation/crdt/stmt"
 )
 
-// Stamp is a digest of everything in a World that one node's plan depends on, except the times in
+// InputDigest is a digest of everything in a World that one node's plan depends on, except the times in
 // Dead and the voters in Seen. If the digest and the rest of the Input are unchanged, Plan and
 // Interest return the same, so the caller may skip them. A different digest proves nothing. It is
 // the first half of a SHA-256, so no author of a statement can cause a collision.
-type Stamp [16]byte
+type InputDigest [16]byte
 
 // sharedDigests are the digests of an index that are equal for all nodes.
 type sharedDigests struct {
-	nodes Stamp              // the nodes, as far as they affect ranking
-	world Stamp              // nodes, members, dead and full nodes, and the instances that concern all
-	owner map[stmt.Key]Stamp // all instances of each owner that has a quota
+	nodes InputDigest              // the nodes, as far as they affect ranking
+	world InputDigest              // nodes, members, dead and full nodes, and the instances that concern all
+	owner map[stmt.Key]InputDigest // all instances of each owner that has a quota
 }
 
-// Stamp returns the digest of in. known is false without a Brief or World.Stamped. It is also false
+// Digest returns the digest of in. known is false without a Brief or World.Stamped. It is also false
 // while a node is draining, because that node's replicas wait for each other across instances.
-func (in *Input) Stamp() (s Stamp, known bool) {
+func (in *Input) Digest() (s InputDigest, known bool) {
 	b := in.World.index
 	if b == nil || !in.World.Stamped || b.anyDraining {
 		return s, false
@@ -65,7 +65,7 @@ func (in *Input) Stamp() (s Stamp, known bool) {
 	return t.sum(), true
 }
 
-func (b *Brief) addInstanceDigest(t *digestBuffer, w *World, i int) {
+func (b *Index) addInstanceDigest(t *digestBuffer, w *World, i int) {
 	t.addBytes(b.entries[i].digest[:])
 	if all, bounded := b.digests.owner[w.Instances[i].Owner]; bounded {
 		t.addBytes(all[:])
@@ -74,7 +74,7 @@ func (b *Brief) addInstanceDigest(t *digestBuffer, w *World, i int) {
 
 // computeDigests fills in b.digests, once the rest of b is complete. If sameNodes is true, it
 // reuses the digest of the nodes from before.
-func (b *Brief) computeDigests(w, before World, sameNodes bool) {
+func (b *Index) computeDigests(w, before World, sameNodes bool) {
 	if sameNodes {
 		b.digests.nodes = before.index.digests.nodes
 	} else {
@@ -105,7 +105,7 @@ func (b *Brief) computeDigests(w, before World, sameNodes bool) {
 
 // ownerDigests returns a digest of all instances of each owner that has a quota, since any of them
 // may use up the quota.
-func (b *Brief) ownerDigests(w World) map[stmt.Key]Stamp {
+func (b *Index) ownerDigests(w World) map[stmt.Key]InputDigest {
 	if w.Quota == nil {
 		return nil
 	}
@@ -128,7 +128,7 @@ func (b *Brief) ownerDigests(w World) map[stmt.Key]Stamp {
 		}
 		t.addBytes(b.entries[i].digest[:])
 	}
-	out := make(map[stmt.Key]Stamp, len(tags))
+	out := make(map[stmt.Key]InputDigest, len(tags))
 	for k, t := range tags { // any order: entries are independent
 		out[k] = t.sum()
 	}
@@ -136,7 +136,7 @@ func (b *Brief) ownerDigests(w World) map[stmt.Key]Stamp {
 }
 
 // nodesDigest covers the fields that nodesRankAlike compares.
-func nodesDigest(nodes []crdt.Node) Stamp {
+func nodesDigest(nodes []crdt.Node) InputDigest {
 	h := sha256.New()
 	t := make(digestBuffer, 0, 256)
 	for i := range nodes {
@@ -155,17 +155,17 @@ func nodesDigest(nodes []crdt.Node) Stamp {
 		t.endList()
 		h.Write(t)
 	}
-	return Stamp(h.Sum(nil))
+	return InputDigest(h.Sum(nil))
 }
 
-func instanceDigest(s *crdt.Spec, claims []crdt.Claim) Stamp {
+func instanceDigest(s *crdt.Spec, claims []crdt.Claim) InputDigest {
 	var t digestBuffer
 	t.addCBOR(*s)
 	t.addCBOR(claims)
 	return t.sum()
 }
 
-func claimDigest(c crdt.Claim) Stamp {
+func claimDigest(c crdt.Claim) InputDigest {
 	var t digestBuffer
 	t.addCBOR(c)
 	return t.sum()
@@ -208,7 +208,7 @@ func (t *digestBuffer) addCBOR(v any) {
 	t.addString(string(b))
 }
 
-func (t *digestBuffer) sum() Stamp {
+func (t *digestBuffer) sum() InputDigest {
 	sum := sha256.Sum256(*t)
-	return Stamp(sum[:len(Stamp{})])
+	return InputDigest(sum[:len(InputDigest{})])
 }

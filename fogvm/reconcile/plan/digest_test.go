@@ -99,7 +99,7 @@ func TestEqualDigestsGiveEqualPlans(t *testing.T) {
 		}
 		type asked struct {
 			node  stmt.Key
-			stamp Stamp
+			stamp InputDigest
 		}
 		w := settledFleet(24, 10)
 		w.Stamped = true
@@ -114,12 +114,12 @@ func TestEqualDigestsGiveEqualPlans(t *testing.T) {
 		var before World
 		for range rapid.IntRange(1, 12).Draw(t, "changes") {
 			changeWorld(t, &w)
-			next, fresh := w.Briefed(before), w.Briefed(World{})
+			next, fresh := w.WithIndex(before), w.WithIndex(World{})
 			for n := range w.Nodes {
 				in := Input{Now: time.Hour, Self: w.Nodes[n].Key, World: next, VMs: vms, Timers: Timers{Tries: map[string]int{"i00004": 2}}}
-				stamp, known := in.Stamp()
+				stamp, known := in.Digest()
 				in.World = fresh
-				if of, _ := in.Stamp(); of != stamp {
+				if of, _ := in.Digest(); of != stamp {
 					t.Fatalf("node %d: the stamp is %x, of nothing %x", n, stamp, of)
 				}
 				if !known {
@@ -148,12 +148,12 @@ func TestEqualDigestsGiveEqualPlans(t *testing.T) {
 func TestDigestIgnoresUnrelatedChanges(t *testing.T) {
 	w := settledFleet(200, 50)
 	w.Stamped = true
-	before := w.Briefed(World{})
-	stamps := func(w World) map[stmt.Key]Stamp {
-		out := map[stmt.Key]Stamp{}
+	before := w.WithIndex(World{})
+	stamps := func(w World) map[stmt.Key]InputDigest {
+		out := map[stmt.Key]InputDigest{}
 		for i := range w.Nodes {
 			in := Input{Self: w.Nodes[i].Key, World: w}
-			out[in.Self], _ = in.Stamp()
+			out[in.Self], _ = in.Digest()
 		}
 		return out
 	}
@@ -164,7 +164,7 @@ func TestDigestIgnoresUnrelatedChanges(t *testing.T) {
 	w.Claims[s.ID][0].Ready = false
 	w.Nodes = slices.Clone(w.Nodes)
 	w.Nodes[9].Holds = []string{"p3"}
-	next := w.Briefed(before)
+	next := w.WithIndex(before)
 	changed := 0
 	for k, stamp := range stamps(next) {
 		if stamp != was[k] {

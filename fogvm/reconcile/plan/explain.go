@@ -58,7 +58,7 @@ func Explain(in Input, s *crdt.Spec) Explanation {
 		}
 		out.Budget.RepairBytes += r.Bytes
 	}
-	claims := p.World.Present(p.World.Claims[s.ID])
+	claims := p.World.WithoutStale(p.World.Claims[s.ID])
 	candidates := p.World.candidateNodes(s)
 	held := map[stmt.Key]int{}
 	for slot := range s.Replicas {

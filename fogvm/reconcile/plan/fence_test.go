@@ -20,7 +20,7 @@ var leaseTimes = lease.Times{Lease: 12 * time.Second, Margin: 2 * time.Second}
 // reach the nodes that the node reaches.
 type leaseDriver struct {
 	voter  *lease.Voter
-	tenant *Tenant
+	tenant *LeaseManager
 	until  map[string]time.Duration // by VM ID: the deadline that each shim received
 }
 
@@ -32,7 +32,7 @@ func (c *cluster) leaseDriverOf(n *simNode) *leaseDriver {
 	if b == nil {
 		// The voter has been running for a long time.
 		v := lease.NewVoter(leaseTimes, "boot", epoch, &lease.Memory{Boot: "boot"})
-		b = &leaseDriver{voter: v, tenant: NewTenant(leaseTimes, n.key), until: map[string]time.Duration{}}
+		b = &leaseDriver{voter: v, tenant: NewLeaseManager(leaseTimes, n.key), until: map[string]time.Duration{}}
 		c.leaseDrivers[n.id] = b
 	}
 	return b
@@ -117,7 +117,7 @@ func (c *cluster) fencedRun(d time.Duration) {
 	for end := c.now + d; c.now < end; {
 		for _, n := range c.nodes {
 			if !n.up {
-				c.leaseDriverOf(n).tenant = NewTenant(leaseTimes, n.key) // the VMs keep their deadlines
+				c.leaseDriverOf(n).tenant = NewLeaseManager(leaseTimes, n.key) // the VMs keep their deadlines
 			}
 		}
 		c.run(c.tick)

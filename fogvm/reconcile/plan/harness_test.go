@@ -346,7 +346,7 @@ func (c *cluster) step(n *simNode) {
 // had confirmed others dead.
 func (c *cluster) checkIndex(n *simNode, in Input, out Output) {
 	again := in
-	again.World = again.World.Briefed(World{})
+	again.World = again.World.WithIndex(World{})
 	if got := Plan(again); fmt.Sprint(got) != fmt.Sprint(out) {
 		c.violate("n%d: with an index it decides %v, and not %v", n.id, got, out)
 	}

@@ -12,14 +12,14 @@ import (
 	"github.com/formthefog/formation/crdt/stmt"
 )
 
-// Brief lists, for one World, the instances that each node must examine. A node has nothing to
+// Index lists, for one World, the instances that each node must examine. A node has nothing to
 // decide about the others. Building it visits all instances once; after that, the cost of a plan
 // depends on the node's own instances and not on instances × nodes. It is only a cache: all results
 // are the same without it.
 //
 // It depends on the World, including World.Dead, and on no other state of a node. It is safe for
 // concurrent use.
-type Brief struct {
+type Index struct {
 	position    map[string]int        // position in World.Instances, by ID
 	global      []int                 // instances that concern every node: a slot is vacant, or voters count
 	relevant    map[stmt.Key][]int    // instances that a node claims, ranks for or is a spare of; ascending
@@ -40,15 +40,15 @@ type indexEntry struct {
 	claims               []crdt.Claim // the claims that the entry was computed from
 	relevantTo, watchers []stmt.Key
 	isGlobal             bool
-	digest               Stamp // of the instance and its claims; zero unless World.Stamped
+	digest               InputDigest // of the instance and its claims; zero unless World.Stamped
 }
 
-// Briefed returns w with a Brief, which makes repeated planning cheap. Afterwards only Seen may
+// WithIndex returns w with a Brief, which makes repeated planning cheap. Afterwards only Seen may
 // change; if Dead changes, call it again. before is an earlier World of the same crdt.State, or the
 // zero World. Its entries are reused where their inputs are unchanged.
-func (w World) Briefed(before World) World {
+func (w World) WithIndex(before World) World {
 	w.index = nil
-	b := &Brief{
+	b := &Index{
 		position: make(map[string]int, len(w.Instances)), relevant: map[stmt.Key][]int{}, watched: map[stmt.Key][]int{},
 		strays: map[stmt.Key][]string{}, used: w.usageByNode(),
 	}
@@ -144,7 +144,7 @@ func (p *planner) computeEntry(i int) indexEntry {
 
 // hasSameRankings reports whether the nodes rank as in before for every instance, and have room for
 // the same sizes. The caller has checked nodesRankAlike.
-func (w World) hasSameRankings(before World, b *Brief) bool {
+func (w World) hasSameRankings(before World, b *Index) bool {
 	return before.Members == w.Members &&
 		maps.EqualFunc(before.Dead, w.Dead, func(a, b time.Duration) bool { return true }) &&
 		slices.Equal(before.index.needs, b.needs) && maps.Equal(before.index.full, b.full)
@@ -152,7 +152,7 @@ func (w World) hasSameRankings(before World, b *Brief) bool {
 
 // findFullNodes records which nodes lack room for which replica sizes. sameNodes is the result of
 // nodesRankAlike for w and before.
-func (b *Brief) findFullNodes(w, before World, sameNodes bool) {
+func (b *Index) findFullNodes(w, before World, sameNodes bool) {
 	seen := map[crdt.Resources]bool{}
 	for i := range w.Instances {
 		if need := place.Need(w.Instances[i]); !seen[need] {

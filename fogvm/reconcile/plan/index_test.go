@@ -14,10 +14,10 @@ import (
 func TestUpdatedIndexEqualsNewIndex(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		w := settledFleet(30, 12)
-		before := w.Briefed(World{})
+		before := w.WithIndex(World{})
 		for range rapid.IntRange(1, 12).Draw(t, "changes") {
 			changeWorld(t, &w)
-			next, fresh := w.Briefed(before), w.Briefed(World{})
+			next, fresh := w.WithIndex(before), w.WithIndex(World{})
 			for _, c := range []struct {
 				what      string
 				got, want any
@@ -38,12 +38,12 @@ func TestUpdatedIndexEqualsNewIndex(t *testing.T) {
 // Entries whose inputs are unchanged are not computed again.
 func TestIndexReusesUnchangedEntries(t *testing.T) {
 	w := settledFleet(200, 50)
-	before := w.Briefed(World{})
+	before := w.WithIndex(World{})
 	before.index.entries[7].relevantTo = nil // a value that no computation gives
 	w.Claims = maps.Clone(w.Claims)
 	id := w.Instances[3].ID
 	w.Claims[id] = slices.Clone(w.Claims[id])
-	next := w.Briefed(before)
+	next := w.WithIndex(before)
 	if next.index.entries[7].relevantTo != nil {
 		t.Error("an instance that did not change was looked at")
 	}

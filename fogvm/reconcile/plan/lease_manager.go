@@ -7,10 +7,10 @@ import (
 	"github.com/formthefog/formation/crdt/stmt"
 )
 
-// Tenant acquires and renews the leases of one node. It requests the leases in Output, tells each
+// LeaseManager acquires and renews the leases of one node. It requests the leases in Output, tells each
 // VM's shim until when the VM may run, and releases a lease once its VM is certain not to run. It
 // has state but no clock or I/O, and is not safe for concurrent use.
-type Tenant struct {
+type LeaseManager struct {
 	// Run identifies this host to voters; see lease.Request. Set it before the first Step.
 	Run uint64
 	// Show returns a voter's name for people. If it is nil, statuses name no voters.
@@ -47,21 +47,21 @@ type Extension struct {
 	Until        time.Duration
 }
 
-// TenantStep is what to do now. Lists have a fixed order.
-type TenantStep struct {
+// LeaseStep is what to do now. Lists have a fixed order.
+type LeaseStep struct {
 	Asks    []lease.Ask
 	Tell    []Extension // call Told for each
 	Changed bool        // the result of Status changed
 }
 
-// NewTenant returns a Tenant without leases.
-func NewTenant(t lease.Times, self stmt.Key) *Tenant {
-	return &Tenant{times: t, self: self, want: map[string]Lease{}, held: map[string]*heldLease{}}
+// NewLeaseManager returns a Tenant without leases.
+func NewLeaseManager(t lease.Times, self stmt.Key) *LeaseManager {
+	return &LeaseManager{times: t, self: self, want: map[string]Lease{}, held: map[string]*heldLease{}}
 }
 
 // Want replaces the set of leases to request and renew. A lease that is no longer wanted is renewed
 // until its VM has stopped, and then released.
-func (t *Tenant) Want(leases []Lease) {
+func (t *LeaseManager) Want(leases []Lease) {
 	clear(t.want)
 	for _, w := range leases {
 		t.want[w.Instance] = w
@@ -69,10 +69,10 @@ func (t *Tenant) Want(leases []Lease) {
 }
 
 // Idle reports whether Step has nothing to do.
-func (t *Tenant) Idle() bool { return len(t.want) == 0 && len(t.held) == 0 }
+func (t *LeaseManager) Idle() bool { return len(t.want) == 0 && len(t.held) == 0 }
 
 // Status returns the state of the requested leases, by instance.
-func (t *Tenant) Status(now time.Duration) map[string]LeaseStatus {
+func (t *LeaseManager) Status(now time.Duration) map[string]LeaseStatus {
 	out := make(map[string]LeaseStatus, len(t.held))
 	for id, h := range t.held {
 		out[id] = t.leaseStatus(h, now)
@@ -81,7 +81,7 @@ func (t *Tenant) Status(now time.Duration) map[string]LeaseStatus {
 }
 
 // Failed counts the renewals that did not find a majority.
-func (t *Tenant) Failed() uint64 {
+func (t *LeaseManager) Failed() uint64 {
 	n := t.pastFailures
 	for _, h := range t.held { // any order: a sum
 		n += h.holder.Failed()
@@ -89,7 +89,7 @@ func (t *Tenant) Failed() uint64 {
 	return n
 }
 
-func (t *Tenant) leaseStatus(h *heldLease, now time.Duration) LeaseStatus {
+func (t *LeaseManager) leaseStatus(h *heldLease, now time.Duration) LeaseStatus {
 	why := h.holder.Explain(now, t.Show)
 	return LeaseStatus{Held: why == "", Outdated: why != "" && h.holder.Outdated(), Reason: why}
 }
@@ -97,8 +97,8 @@ func (t *Tenant) leaseStatus(h *heldLease, now time.Duration) LeaseStatus {
 // Step starts and ends leases as wanted, and returns the requests and extensions that are due. vms
 // are the VMs of this host by ID, and nonce returns a random number. Call Step four times a second,
 // and after each Want.
-func (t *Tenant) Step(now time.Duration, vms map[string]FencedVM, nonce func() uint64) TenantStep {
-	var out TenantStep
+func (t *LeaseManager) Step(now time.Duration, vms map[string]FencedVM, nonce func() uint64) LeaseStep {
+	var out LeaseStep
 	for _, id := range sortedKeys(t.want) {
 		out.Changed = t.startLease(t.want[id], vms, nonce) || out.Changed
 	}
@@ -128,7 +128,7 @@ func (t *Tenant) Step(now time.Duration, vms map[string]FencedVM, nonce func() u
 
 // startLease starts to request a lease, or starts again if its voters or term changed. It reports
 // whether it did.
-func (t *Tenant) startLease(w Lease, vms map[string]FencedVM, nonce func() uint64) bool {
+func (t *LeaseManager) startLease(w Lease, vms map[string]FencedVM, nonce func() uint64) bool {
 	id, set := VMID(w.Instance, w.Slot), lease.SetOf(w.Term, w.Voters)
 	until, extending := vms[id].HeldUntil, 0
 	if h := t.held[w.Instance]; h != nil {
@@ -151,7 +151,7 @@ func (h *heldLease) canEnd(vm FencedVM, exists bool) bool {
 
 // Answer processes a voter's answer to a request. news is true if the lease was extended; call Step
 // then.
-func (t *Tenant) Answer(now time.Duration, to lease.Ask, a lease.Answer) (asks []lease.Ask, news bool) {
+func (t *LeaseManager) Answer(now time.Duration, to lease.Ask, a lease.Answer) (asks []lease.Ask, news bool) {
 	h := t.held[to.Instance]
 	if h == nil || to.Release || h.holder.Set() != to.Set {
 		return nil, false
@@ -162,7 +162,7 @@ func (t *Tenant) Answer(now time.Duration, to lease.Ask, a lease.Answer) (asks [
 }
 
 // Told records that an Extension has reached the VM's shim, or has failed to.
-func (t *Tenant) Told(e Extension) {
+func (t *LeaseManager) Told(e Extension) {
 	if h := t.held[e.Instance]; h != nil {
 		h.extending = max(h.extending-1, 0)
 	}

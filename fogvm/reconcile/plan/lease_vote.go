@@ -9,9 +9,9 @@ import (
 	"github.com/formthefog/formation/crdt/stmt"
 )
 
-// Question is the message in which a node asks a voter for a lease. The voter learns the sender
+// LeaseRequest is the message in which a node asks a voter for a lease. The voter learns the sender
 // from the connection, and the sender's claim from its own view.
-type Question struct {
+type LeaseRequest struct {
 	Instance      string
 	Set           lease.SetID
 	Nonce         uint64
@@ -23,10 +23,10 @@ func isLeaseVoter(s *crdt.Spec, node stmt.Key) bool {
 	return s.Partition == crdt.PartitionFence && slices.Contains(s.Voters, node)
 }
 
-// Ballot checks a request against the view of the voter self. It returns the request to pass to
+// CheckLeaseRequest checks a request against the view of the voter self. It returns the request to pass to
 // that node's lease.Voter, and the highest generation of the claims that count. If refusal is not
 // empty, the request must not be passed on.
-func Ballot(v *crdt.View, self, from stmt.Key, q Question) (r lease.Request, known uint64, refusal string) {
+func CheckLeaseRequest(v *crdt.View, self, from stmt.Key, q LeaseRequest) (r lease.Request, known uint64, refusal string) {
 	s, ok := v.Instance(q.Instance)
 	if !ok || !v.OwnerAllowed(s.Owner) || !isLeaseVoter(&s, self) || q.Set != lease.SetOf(s.Term, s.Voters) {
 		return r, 0, "it does not vote on this"
@@ -50,10 +50,10 @@ func Ballot(v *crdt.View, self, from stmt.Key, q Question) (r lease.Request, kno
 	}, known, ""
 }
 
-// Register brings a voter up to date with the fenced instances in v, so that a new voter's waiting
+// UpdateVoter brings a voter up to date with the fenced instances in v, so that a new voter's waiting
 // period starts when its node first sees the instance. It reports whether the voter's state changed
 // and must be saved.
-func Register(v *crdt.View, self stmt.Key, now time.Duration, voter *lease.Voter) (changed bool) {
+func UpdateVoter(v *crdt.View, self stmt.Key, now time.Duration, voter *lease.Voter) (changed bool) {
 	for _, s := range v.Instances() {
 		if isLeaseVoter(&s, self) {
 			changed = voter.See(now, s.ID, lease.SetOf(s.Term, s.Voters), s.Term) || changed

@@ -123,15 +123,15 @@ func TestStatusNamesTheQuota(t *testing.T) {
 		name   string
 		quota  stmt.Quota
 		claims []crdt.Claim
-		counts Service // wanted, ready, over quota
+		counts ReplicaCounts // wanted, ready, over quota
 		word   string
 		reason string
 	}{
-		{"all over", stmt.Quota{Memory: 1 << 20}, nil, Service{2, 0, 2}, Failure, "replica 0 is over its owner's quota: 1 MiB of memory allowed"},
-		{"one over", stmt.Quota{Replicas: 1}, []crdt.Claim{claimOf(1, 0, running, true)}, Service{2, 1, 1}, Success, "1 of 2 replicas ready: replica 1 is over its owner's quota: 1 replica allowed"},
-		{"one on its way", stmt.Quota{CPUs: 1}, []crdt.Claim{claimOf(1, 0, crdt.ClaimFetching, false)}, Service{2, 0, 1}, Pending, "replica 0 is fetching"},
-		{"a change", stmt.Quota{Disk: 1 << 20}, []crdt.Claim{older}, Service{2, 1, 1}, Failure, "the change cannot be rolled out: replica 0 is over its owner's quota: 1 MiB of disk allowed"},
-		{"no bound", stmt.Quota{}, []crdt.Claim{claimOf(1, 0, running, true), claimOf(2, 1, running, true)}, Service{2, 2, 0}, Success, ""},
+		{"all over", stmt.Quota{Memory: 1 << 20}, nil, ReplicaCounts{2, 0, 2}, Failure, "replica 0 is over its owner's quota: 1 MiB of memory allowed"},
+		{"one over", stmt.Quota{Replicas: 1}, []crdt.Claim{claimOf(1, 0, running, true)}, ReplicaCounts{2, 1, 1}, Success, "1 of 2 replicas ready: replica 1 is over its owner's quota: 1 replica allowed"},
+		{"one on its way", stmt.Quota{CPUs: 1}, []crdt.Claim{claimOf(1, 0, crdt.ClaimFetching, false)}, ReplicaCounts{2, 0, 1}, Pending, "replica 0 is fetching"},
+		{"a change", stmt.Quota{Disk: 1 << 20}, []crdt.Claim{older}, ReplicaCounts{2, 1, 1}, Failure, "the change cannot be rolled out: replica 0 is over its owner's quota: 1 MiB of disk allowed"},
+		{"no bound", stmt.Quota{}, []crdt.Claim{claimOf(1, 0, running, true), claimOf(2, 1, running, true)}, ReplicaCounts{2, 2, 0}, Success, ""},
 	} {
 		w, s := world3()
 		w.Claims["web"] = tc.claims
@@ -140,7 +140,7 @@ func TestStatusNamesTheQuota(t *testing.T) {
 		if word != tc.word || !strings.Contains(reason, tc.reason) {
 			t.Errorf("%s: %s { %s }, want %s { %s }", tc.name, word, reason, tc.word, tc.reason)
 		}
-		if got := w.Service(); got != tc.counts {
+		if got := w.CountReplicas(); got != tc.counts {
 			t.Errorf("%s: counts %+v, want %+v", tc.name, got, tc.counts)
 		}
 		if got := w.WantedHolders("p1"); (got == 0) != (tc.name == "all over" || tc.name == "a change" && got == 0) {

@@ -113,9 +113,9 @@ const (
 	StaleReturned  = "its node answers again, but has not reported yet whether this replica runs"
 )
 
-// Present returns claims with the stale ones reset to phase "claimed". A node that lost power still
+// WithoutStale returns claims with the stale ones reset to phase "claimed". A node that lost power still
 // claims its replicas as running until it plans again. The argument is not modified.
-func (w World) Present(claims []crdt.Claim) []crdt.Claim {
+func (w World) WithoutStale(claims []crdt.Claim) []crdt.Claim {
 	if w.Stale == nil {
 		return claims
 	}
@@ -133,7 +133,7 @@ func (w World) Present(claims []crdt.Claim) []crdt.Claim {
 }
 
 func (w World) summarizeSlots(s *crdt.Spec) slotSummary {
-	claims := w.Present(w.Claims[s.ID])
+	claims := w.WithoutStale(w.Claims[s.ID])
 	var t slotSummary
 	first := func(to *string, format string, args ...any) {
 		if *to == "" {

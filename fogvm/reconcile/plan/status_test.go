@@ -324,13 +324,13 @@ func TestStatusOfStaleClaims(t *testing.T) {
 		if got := word + " " + reason; !strings.HasPrefix(got, want) || node > 0 && !strings.HasSuffix(got, ": "+StaleRestarted) {
 			t.Errorf("node %d is in doubt: %s", node, got)
 		}
-		if sum, want := w.Service(), 2-min(node, 1); sum.Ready != want {
+		if sum, want := w.CountReplicas(), 2-min(node, 1); sum.Ready != want {
 			t.Errorf("node %d is in doubt: %d replicas count as ready, want %d", node, sum.Ready, want)
 		}
 	}
 	doubted = 1
 	w.Claims["web"][0] = claimOf(1, 0, crdt.ClaimFailed, false)
-	if got := w.Present(w.Claims["web"]); got[0].Phase != crdt.ClaimFailed {
+	if got := w.WithoutStale(w.Claims["web"]); got[0].Phase != crdt.ClaimFailed {
 		t.Errorf("a failure is told as %+v", got[0])
 	}
 }

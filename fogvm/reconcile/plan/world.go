@@ -50,7 +50,7 @@ type World struct {
 	Stamped bool
 
 	used  map[stmt.Key]crdt.Resources // cache of usageByNode
-	index *Brief
+	index *Index
 }
 
 // Counted returns w with its resource usage cached, for repeated queries. Instances and Claims must

@@ -56,56 +56,56 @@ func broken(raw []byte) []byte {
 func TestJudge(t *testing.T) {
 	for _, c := range []struct {
 		name   string
-		change func(t *testing.T, w *world, s *Testimony)
+		change func(t *testing.T, w *world, s *NodeReport)
 		want   string
 		err    error
 	}{
-		{"as it is", func(*testing.T, *world, *Testimony) {}, "app/0@one app/1@two", nil},
-		{"silence", func(_ *testing.T, _ *world, s *Testimony) { s.Statements = nil }, "", ErrUnlisted},
-		{"another root", func(_ *testing.T, _ *world, s *Testimony) { s.Root = pub("mallory") }, "", ErrRoot},
-		{"an open network", func(_ *testing.T, _ *world, s *Testimony) { s.Root = stmt.Key{} }, "", ErrRoot},
-		{"a network of the same root", func(_ *testing.T, _ *world, s *Testimony) { s.Name = "another" }, "", ErrRoot},
-		{"a stranger's claim", func(_ *testing.T, w *world, s *Testimony) {
+		{"as it is", func(*testing.T, *world, *NodeReport) {}, "app/0@one app/1@two", nil},
+		{"silence", func(_ *testing.T, _ *world, s *NodeReport) { s.Statements = nil }, "", ErrUnlisted},
+		{"another root", func(_ *testing.T, _ *world, s *NodeReport) { s.Root = pub("mallory") }, "", ErrWrongRoot},
+		{"an open network", func(_ *testing.T, _ *world, s *NodeReport) { s.Root = stmt.Key{} }, "", ErrWrongRoot},
+		{"a network of the same root", func(_ *testing.T, _ *world, s *NodeReport) { s.Name = "another" }, "", ErrWrongRoot},
+		{"a stranger's claim", func(_ *testing.T, w *world, s *NodeReport) {
 			s.Statements = append(s.Statements, w.signClaim("three", 0, func(c *crdt.Claim) { c.Generation = 9 }))
 		}, "app/0@one app/1@two", nil},
-		{"a stranger admitted by itself", func(t *testing.T, w *world, s *Testimony) {
+		{"a stranger admitted by itself", func(t *testing.T, w *world, s *NodeReport) {
 			raw, err := stmt.SignMember(keyOf("three"), netID, stmt.MemberBody{Key: pub("three"), Role: stmt.RoleNode}, nil, 1, 99)
 			if err != nil {
 				t.Fatal(err)
 			}
 			s.Statements = append(s.Statements, raw, w.signClaim("three", 0, func(c *crdt.Claim) { c.Generation = 9 }))
 		}, "app/0@one app/1@two", nil},
-		{"a claim in another node's name", func(t *testing.T, w *world, s *Testimony) {
+		{"a claim in another node's name", func(t *testing.T, w *world, s *NodeReport) {
 			s.Statements = append(s.Statements, broken(w.signClaim("two", 0, func(c *crdt.Claim) { c.Generation = 9 })))
 		}, "app/0@one app/1@two", nil},
-		{"a claim signed by another", func(t *testing.T, w *world, s *Testimony) {
+		{"a claim signed by another", func(t *testing.T, w *world, s *NodeReport) {
 			s.Statements = append(s.Statements, forged(t, w.signClaim("two", 0, func(c *crdt.Claim) { c.Generation = 9 }), "mallory"))
 		}, "app/0@one app/1@two", nil},
-		{"no statement at all", func(_ *testing.T, _ *world, s *Testimony) {
+		{"no statement at all", func(_ *testing.T, _ *world, s *NodeReport) {
 			s.Statements = append(s.Statements, nil, []byte("{}"), make([]byte, stmt.MaxStatement+1))
 		}, "app/0@one app/1@two", nil},
-		{"more than anybody needs", func(_ *testing.T, _ *world, s *Testimony) {
+		{"more than anybody needs", func(_ *testing.T, _ *world, s *NodeReport) {
 			s.Statements = append(s.Statements, make([][]byte, maxStatements)...)
 		}, "", errAny},
-		{"a replica withheld", func(_ *testing.T, w *world, s *Testimony) {
+		{"a replica withheld", func(_ *testing.T, w *world, s *NodeReport) {
 			s.Statements = slices.DeleteFunc(s.Statements, func(raw []byte) bool {
 				st, err := stmt.Verify(raw, netID)
 				return err == nil && st.Kind == stmt.KindClaim && st.Author == pub("two")
 			})
 		}, "app/0@one", nil},
-		{"the laptop is removed", func(_ *testing.T, w *world, s *Testimony) {
+		{"the laptop is removed", func(_ *testing.T, w *world, s *NodeReport) {
 			w.submit(w.author().RemoveDevice(pub("laptop")))
 			*s = w.testimony()
 		}, "", ErrUnlisted},
-		{"the laptop has another key", func(_ *testing.T, w *world, s *Testimony) {
+		{"the laptop has another key", func(_ *testing.T, w *world, s *NodeReport) {
 			w.submit(w.author().SetDevice(crdt.Device{Key: pub("laptop"), MeshKey: stmt.Key{5}}))
 			*s = w.testimony()
 		}, "", ErrUnlisted},
-		{"a node is taken out", func(_ *testing.T, w *world, s *Testimony) {
+		{"a node is taken out", func(_ *testing.T, w *world, s *NodeReport) {
 			w.member(stmt.MemberBody{Key: pub("two"), Role: stmt.RoleNode, Revoked: true})
 			*s = w.testimony()
 		}, "app/0@one", nil},
-		{"the instance is deleted", func(_ *testing.T, w *world, s *Testimony) {
+		{"the instance is deleted", func(_ *testing.T, w *world, s *NodeReport) {
 			w.submit(w.author().Delete(w.id))
 			*s = w.testimony()
 		}, "", nil},
@@ -114,7 +114,7 @@ func TestJudge(t *testing.T) {
 			w := newWorld(t)
 			s := w.testimony()
 			c.change(t, w, &s)
-			known, err := Judge(w.identity(), w.laptop.PublicKey(), w.space, s)
+			known, err := Verify(w.identity(), w.laptop.PublicKey(), w.space, s)
 			var got []string
 			for _, p := range known.Peers {
 				name := map[stmt.Key]string{pub("one"): "one", pub("two"): "two", pub("three"): "three"}[p.Node]
@@ -160,7 +160,7 @@ func TestNodesOfTheOwner(t *testing.T) {
 		for _, raw := range registers { // a hostile host sends more than it should
 			s.Statements = append(s.Statements, raw)
 		}
-		known, err := Judge(w.identity(), w.laptop.PublicKey(), w.space, s)
+		known, err := Verify(w.identity(), w.laptop.PublicKey(), w.space, s)
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -200,7 +200,7 @@ func TestJudgeSettings(t *testing.T) {
 	id := w.identity()
 	for _, s := range []stmt.Settings{{Zone: "mallory.example.org"}, {Prefix4: netip.MustParsePrefix("100.64.0.0/10")}} {
 		id.Settings = s
-		if known, err := Judge(id, w.laptop.PublicKey(), w.space, w.testimony()); !errors.Is(err, ErrRoot) || len(known.Peers) > 0 {
+		if known, err := Verify(id, w.laptop.PublicKey(), w.space, w.testimony()); !errors.Is(err, ErrWrongRoot) || len(known.Peers) > 0 {
 			t.Errorf("%+v: %v, %v", s, known.Peers, err)
 		}
 	}
@@ -208,21 +208,23 @@ func TestJudgeSettings(t *testing.T) {
 
 func TestOldStatementsCannotUndoRemoval(t *testing.T) {
 	w := newWorld(t)
-	judge := func(s Testimony) (Roster, error) { return Judge(w.identity(), w.laptop.PublicKey(), w.space, s) }
+	judge := func(s NodeReport) (VerifiedPeers, error) {
+		return Verify(w.identity(), w.laptop.PublicKey(), w.space, s)
+	}
 	old := w.testimony()
 	known, err := judge(old)
 	if err != nil || len(known.Peers) != 2 {
 		t.Fatal(known.Peers, err)
 	}
 	w.member(stmt.MemberBody{Key: pub("two"), Role: stmt.RoleNode, Revoked: true})
-	for _, s := range []Testimony{w.testimony(), old, old} {
-		if known, err = judge(s.After(known)); err != nil || len(known.Peers) != 1 || known.Peers[0].Node != pub("one") {
+	for _, s := range []NodeReport{w.testimony(), old, old} {
+		if known, err = judge(s.WithPermanent(known)); err != nil || len(known.Peers) != 1 || known.Peers[0].Node != pub("one") {
 			t.Fatalf("with a node taken out: %v, %v", known.Peers, err)
 		}
 	}
 	w.submit(w.author().RemoveDevice(pub("laptop")))
-	for _, s := range []Testimony{w.testimony(), old} {
-		if known, err = judge(s.After(known)); !errors.Is(err, ErrUnlisted) || len(known.Peers) > 0 {
+	for _, s := range []NodeReport{w.testimony(), old} {
+		if known, err = judge(s.WithPermanent(known)); !errors.Is(err, ErrUnlisted) || len(known.Peers) > 0 {
 			t.Fatalf("with the laptop removed: %v, %v", known.Peers, err)
 		}
 	}
@@ -237,7 +239,7 @@ func TestAddresses(t *testing.T) {
 		c.Generation, c.Address6 = 2, w.address("one", 0).String()
 		c.Address = w.space.Candidate4(identity("one", w.id, 0), 0).String()
 	})}, nil)
-	known, err := Judge(w.identity(), w.laptop.PublicKey(), w.space, w.testimony())
+	known, err := Verify(w.identity(), w.laptop.PublicKey(), w.space, w.testimony())
 	peers := known.Peers
 	if err != nil || len(peers) != 2 {
 		t.Fatal(peers, err)
@@ -315,11 +317,11 @@ func TestReachAndDial(t *testing.T) {
 		t.Errorf("a dead host is reached: %v, %v", p, err)
 	}
 	// An invalid report changes nothing.
-	s.set(nil, Testimony{Name: "mallory's", Root: pub("mallory")})
+	s.set(nil, NodeReport{Name: "mallory's", Root: pub("mallory")})
 	if err := echo(ctx, socket, Target{Instance: w.id}, 8080, "still", " from one"); err != nil {
 		t.Error(err)
 	}
-	s.set(errors.New("no node answers"), Testimony{})
+	s.set(errors.New("no node answers"), NodeReport{})
 	if err := echo(ctx, socket, Target{Instance: w.id}, 8080, "still", " from one"); err != nil {
 		t.Error(err)
 	}
@@ -412,7 +414,7 @@ func TestPlace(t *testing.T) {
 	w := newWorld(t)
 	dir := shortDir(t)
 	env := func(string) string { return dir }
-	p, err := PlaceOf(w.identity(), env)
+	p, err := DefaultLocation(w.identity(), env)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -420,12 +422,12 @@ func TestPlace(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	if again, err := p.Listen(); !errors.Is(err, ErrTaken) {
+	if again, err := p.Listen(); !errors.Is(err, ErrAlreadyRunning) {
 		t.Errorf("a second agent: %v, %v", again, err)
 	}
 	other := w.identity()
 	other.Device = pub("phone")
-	if o, err := PlaceOf(other, env); err != nil || o.Socket() == p.Socket() {
+	if o, err := DefaultLocation(other, env); err != nil || o.Socket() == p.Socket() {
 		t.Errorf("another device has the place %s, %v", o.Socket(), err)
 	}
 	if err := l.Close(); err != nil {
@@ -443,11 +445,11 @@ func TestPlace(t *testing.T) {
 	if err := os.Chmod(filepath.Join(dir, "form"), 0o770); err != nil {
 		t.Fatal(err)
 	}
-	if p, err := PlaceOf(w.identity(), env); err == nil {
+	if p, err := DefaultLocation(w.identity(), env); err == nil {
 		t.Errorf("a folder that others may write: %s", p.Socket())
 	}
 	deep := filepath.Join(dir, strings.Repeat("x", maxSocketPath))
-	if p, err := PlaceOf(w.identity(), func(string) string { return deep }); err != nil || len(p.Socket()) > maxSocketPath || strings.HasPrefix(p.Socket(), deep) {
+	if p, err := DefaultLocation(w.identity(), func(string) string { return deep }); err != nil || len(p.Socket()) > maxSocketPath || strings.HasPrefix(p.Socket(), deep) {
 		t.Errorf("a long path: %s, %v", p.Socket(), err)
 	}
 }
@@ -471,7 +473,7 @@ func TestEnsureStartsOnlyOneAgent(t *testing.T) {
 	}
 	errs := make(chan error)
 	for range 8 {
-		go func() { errs <- p.Ensure(ctx, start) }()
+		go func() { errs <- p.EnsureRunning(ctx, start) }()
 	}
 	for range 8 {
 		if err := <-errs; err != nil {
@@ -512,14 +514,14 @@ func TestStart(t *testing.T) {
 		t.Error("a program that is not there has started")
 	}
 	var b strings.Builder
-	if err := Ready(&b, errors.New("a\nb")); err != nil || b.String() != "a; b\n" {
+	if err := ReportReady(&b, errors.New("a\nb")); err != nil || b.String() != "a; b\n" {
 		t.Errorf("%q, %v", b.String(), err)
 	}
 	var launch struct{ A string }
-	if err := Launched(strings.NewReader(`{"a":"b"}`), &launch); err != nil || launch.A != "b" {
+	if err := ReadLaunch(strings.NewReader(`{"a":"b"}`), &launch); err != nil || launch.A != "b" {
 		t.Errorf("%+v, %v", launch, err)
 	}
-	if err := Launched(strings.NewReader(strings.Repeat(" ", maxLaunch+1)), &launch); err == nil {
+	if err := ReadLaunch(strings.NewReader(strings.Repeat(" ", maxLaunch+1)), &launch); err == nil {
 		t.Error("it is told without bound")
 	}
 }

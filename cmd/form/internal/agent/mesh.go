@@ -26,14 +26,14 @@ import (
 
 // Swarm connects the device to the nodes.
 type Swarm interface {
-	// Testimony asks a node for the statements about the owner's mesh.
-	Testimony(ctx context.Context) (Testimony, error)
+	// FetchReport asks a node for the statements about the owner's mesh.
+	FetchReport(ctx context.Context) (NodeReport, error)
 	// OpenStream opens a stream to a host, for WireGuard datagrams.
 	OpenStream(ctx context.Context, host peer.ID) (io.ReadWriteCloser, error)
-	// Seen returns the UDP addresses of the connections with a host.
-	Seen(host peer.ID) []netip.AddrPort
-	// Outside returns nodes that see the device from outside its NAT, best first.
-	Outside() []peer.ID
+	// ConnectedAddrs returns the UDP addresses of the connections with a host.
+	ConnectedAddrs(host peer.ID) []netip.AddrPort
+	// Witnesses returns nodes that see the device from outside its NAT, best first.
+	Witnesses() []peer.ID
 }
 
 // Config configures a [Mesh]. Only TUN and Log are optional.
@@ -84,7 +84,7 @@ type Mesh struct {
 	retry           chan Peer     // silent peers to ping again
 
 	mu      sync.Mutex
-	known   Roster
+	known   VerifiedPeers
 	uses    map[wg.Key]int // open connections and attempts, per peer
 	err     error          // of the last fetch
 	silence silenceTracker
@@ -125,7 +125,7 @@ func (i Identity) Address4(space wg.Space) netip.Addr { return space.Candidate4(
 
 func (m *Mesh) openDevice() (err error) {
 	m.carrier, err = carrier.New(carrier.Config{
-		Socket: m.socket, Streams: m.cfg.Swarm, Addresses: m.localAddresses, Seen: m.cfg.Swarm.Seen, Witnesses: m.cfg.Swarm.Outside, Now: m.cfg.Now, Log: m.cfg.Log,
+		Socket: m.socket, Streams: m.cfg.Swarm, Addresses: m.localAddresses, Seen: m.cfg.Swarm.ConnectedAddrs, Witnesses: m.cfg.Swarm.Witnesses, Now: m.cfg.Now, Log: m.cfg.Log,
 	})
 	if err != nil {
 		return err
@@ -143,7 +143,7 @@ func (m *Mesh) openDevice() (err error) {
 	if m.device, err = embedded.Open(embedded.Config{TUN: dev, Bind: m.carrier.Bind(), Key: m.cfg.Key, Log: m.cfg.Log}); err != nil {
 		return err
 	}
-	m.carrier.Stations(m.cfg.Key.PublicKey(), nil)
+	m.carrier.SetStations(m.cfg.Key.PublicKey(), nil)
 	if m.mesh, err = wg.New(wg.Config{Device: m.device, Space: m.space, Log: m.cfg.Log}); err != nil {
 		m.device.Close()
 	}
@@ -230,12 +230,12 @@ func (m *Mesh) refreshLoop(ctx context.Context) {
 func (m *Mesh) updatePeers(ctx context.Context) error {
 	actx, cancel := context.WithTimeout(ctx, fetchTimeout)
 	defer cancel()
-	t, err := m.cfg.Swarm.Testimony(actx)
+	t, err := m.cfg.Swarm.FetchReport(actx)
 	m.mu.Lock()
 	known := m.known
 	m.mu.Unlock()
 	if err == nil {
-		known, err = Judge(m.cfg.Identity, m.cfg.Key.PublicKey(), m.space, t.After(known))
+		known, err = Verify(m.cfg.Identity, m.cfg.Key.PublicKey(), m.space, t.WithPermanent(known))
 	}
 	m.mu.Lock()
 	defer m.mu.Unlock()
@@ -254,20 +254,20 @@ func (m *Mesh) programPeers() {
 	for i, p := range m.known.Peers {
 		peers[i] = p.Peer
 	}
-	want := mesh.Wanted(peers)
+	want := mesh.WireGuardPeers(peers)
 	for i, w := range want {
 		if m.uses[w.Key] > 0 {
 			want[i].Keepalive = keepaliveInterval
 		}
 	}
-	m.carrier.Hosts(mesh.Hosts(peers))
+	m.carrier.SetHosts(mesh.Hosts(peers))
 	if err := m.mesh.Set(want); err != nil {
 		m.cfg.Log.Warn("mesh: skipped invalid peers", "err", err)
 	}
 }
 
-// News returns a channel that receives a value when the peers may have changed.
-func (m *Mesh) News() <-chan struct{} { return m.peersChanged }
+// PeersChanged returns a channel that receives a value when the peers may have changed.
+func (m *Mesh) PeersChanged() <-chan struct{} { return m.peersChanged }
 
 // Peers returns the device's peers, and the error of the last attempt to update them.
 func (m *Mesh) Peers() ([]Peer, error) {
@@ -334,8 +334,8 @@ func (m *Mesh) Refresh(ctx context.Context) error {
 	return nil
 }
 
-// Reached is a peer that has answered over the mesh. It must be closed.
-type Reached struct {
+// ReachedPeer is a peer that has answered over the mesh. It must be closed.
+type ReachedPeer struct {
 	m    *Mesh
 	peer Peer
 	done func()
@@ -343,7 +343,7 @@ type Reached struct {
 
 // Reach finds the target and waits until it answers a ping. If hasty is true and the peer recently
 // did not answer, Reach returns ErrSilent at once.
-func (m *Mesh) Reach(ctx context.Context, t Target, hasty bool) (*Reached, error) {
+func (m *Mesh) Reach(ctx context.Context, t Target, hasty bool) (*ReachedPeer, error) {
 	if m.stack == nil {
 		return nil, errors.New("mesh: the device uses a system interface, so it cannot dial")
 	}
@@ -354,7 +354,7 @@ func (m *Mesh) Reach(ctx context.Context, t Target, hasty bool) (*Reached, error
 	if hasty && m.isSilent(p) {
 		return nil, ErrSilent
 	}
-	r := &Reached{m: m, peer: p, done: m.holdPath(wg.Key(p.Key))}
+	r := &ReachedPeer{m: m, peer: p, done: m.holdPath(wg.Key(p.Key))}
 	echoes, err := m.pingUntilAnswered(ctx, p.Address6)
 	m.recordPingResult(wg.Key(p.Key), echoes, err)
 	if err != nil {
@@ -366,14 +366,14 @@ func (m *Mesh) Reach(ctx context.Context, t Target, hasty bool) (*Reached, error
 }
 
 // Close releases the path. Connections from Dial keep it alive on their own.
-func (r *Reached) Close() { r.done() }
+func (r *ReachedPeer) Close() { r.done() }
 
 // Peer returns the peer that was reached.
-func (r *Reached) Peer() Peer { return r.peer }
+func (r *ReachedPeer) Peer() Peer { return r.peer }
 
 // Dial connects to a TCP port of the peer over IPv6, or over IPv4 if that is refused. The
 // connection supports CloseWrite. The error is ErrRefused if nothing listens.
-func (r *Reached) Dial(ctx context.Context, port uint16) (net.Conn, error) {
+func (r *ReachedPeer) Dial(ctx context.Context, port uint16) (net.Conn, error) {
 	c, err := r.m.stack.dial(ctx, netip.AddrPortFrom(r.peer.Address6, port))
 	if isRefused(err) {
 		err = fmt.Errorf("%w: %w", ErrRefused, err)
@@ -389,7 +389,7 @@ func (r *Reached) Dial(ctx context.Context, port uint16) (net.Conn, error) {
 
 // dial4 connects over IPv4. The timeout is short, because a peer that has assigned the address to
 // another key does not answer.
-func (r *Reached) dial4(ctx context.Context, port uint16) (*gonet.TCPConn, error) {
+func (r *ReachedPeer) dial4(ctx context.Context, port uint16) (*gonet.TCPConn, error) {
 	if !r.peer.Address4.IsValid() {
 		return nil, ErrRefused
 	}

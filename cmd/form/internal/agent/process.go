@@ -21,16 +21,16 @@ import (
 // maxSocketPath limits a socket's path, in bytes. Some systems allow 104 with the final zero.
 const maxSocketPath = 103
 
-// Place is the location of a device's agent: its files in a folder that only the user can access.
-type Place struct {
+// Location is the location of a device's agent: its files in a folder that only the user can access.
+type Location struct {
 	dir  string
 	name string
 }
 
-// PlaceOf returns the location of a device's agent, under $XDG_RUNTIME_DIR or else the temporary
+// DefaultLocation returns the location of a device's agent, under $XDG_RUNTIME_DIR or else the temporary
 // folder. It creates the folder, and rejects one that other users can access.
-func PlaceOf(id Identity, getenv func(string) string) (Place, error) {
-	p := Place{name: id.fileStem()}
+func DefaultLocation(id Identity, getenv func(string) string) (Location, error) {
+	p := Location{name: id.fileStem()}
 	private := fmt.Sprintf("form-%d", os.Getuid())
 	for _, dir := range []string{filepath.Join(getenv("XDG_RUNTIME_DIR"), "form"), filepath.Join(os.TempDir(), private), filepath.Join("/tmp", private)} {
 		p.dir = dir
@@ -41,9 +41,9 @@ func PlaceOf(id Identity, getenv func(string) string) (Place, error) {
 	return p, fmt.Errorf("agent: the path of its socket would be too long: %s", p.Socket())
 }
 
-// PlaceIn returns the location of a device's agent in dir.
-func PlaceIn(dir string, id Identity) (Place, error) {
-	p := Place{dir: dir, name: id.fileStem()}
+// LocationIn returns the location of a device's agent in dir.
+func LocationIn(dir string, id Identity) (Location, error) {
+	p := Location{dir: dir, name: id.fileStem()}
 	return p, p.ensurePrivateDir()
 }
 
@@ -54,7 +54,7 @@ func (i Identity) fileStem() string {
 }
 
 // ensurePrivateDir creates the folder, and checks that only this user can access it.
-func (p Place) ensurePrivateDir() error {
+func (p Location) ensurePrivateDir() error {
 	if err := os.MkdirAll(p.dir, 0o700); err != nil {
 		return fmt.Errorf("agent: %w", err)
 	}
@@ -70,20 +70,20 @@ func (p Place) ensurePrivateDir() error {
 }
 
 // Socket returns the path of the agent's socket.
-func (p Place) Socket() string { return p.File("sock") }
+func (p Location) Socket() string { return p.File("sock") }
 
 // File returns the path of the agent's file with the extension end.
-func (p Place) File(end string) string { return filepath.Join(p.dir, p.name+"."+end) }
+func (p Location) File(end string) string { return filepath.Join(p.dir, p.name+"."+end) }
 
-// Listen locks the location for this process and opens the socket. The error wraps ErrTaken if
+// Listen locks the location for this process and opens the socket. The error wraps ErrAlreadyRunning if
 // another process is the device's agent.
-func (p Place) Listen() (net.Listener, error) {
+func (p Location) Listen() (net.Listener, error) {
 	lock, err := os.OpenFile(p.File("lock"), os.O_CREATE|os.O_RDWR, 0o600)
 	if err != nil {
 		return nil, fmt.Errorf("agent: %w", err)
 	}
 	if err := syscall.Flock(int(lock.Fd()), syscall.LOCK_EX|syscall.LOCK_NB); err != nil {
-		return nil, errors.Join(fmt.Errorf("%w: %w", ErrTaken, err), lock.Close())
+		return nil, errors.Join(fmt.Errorf("%w: %w", ErrAlreadyRunning, err), lock.Close())
 	}
 	// With the lock held, an existing socket belongs to a dead agent.
 	if err := os.Remove(p.Socket()); err != nil && !errors.Is(err, fs.ErrNotExist) {
@@ -99,8 +99,8 @@ func (p Place) Listen() (net.Listener, error) {
 	return lockedListener{l, lock}, nil
 }
 
-// Gone waits until no process is the device's agent.
-func (p Place) Gone(ctx context.Context) error {
+// WaitForExit waits until no process is the device's agent.
+func (p Location) WaitForExit(ctx context.Context) error {
 	unlock, err := lockFile(ctx, p.File("lock"))
 	if err != nil {
 		return err
@@ -109,8 +109,8 @@ func (p Place) Gone(ctx context.Context) error {
 	return nil
 }
 
-// ErrTaken means that another process is the device's agent.
-var ErrTaken = errors.New("agent: another agent is already running")
+// ErrAlreadyRunning means that another process is the device's agent.
+var ErrAlreadyRunning = errors.New("agent: another agent is already running")
 
 // lockedListener releases the agent's lock when it is closed.
 type lockedListener struct {
@@ -120,9 +120,9 @@ type lockedListener struct {
 
 func (l lockedListener) Close() error { return errors.Join(l.Listener.Close(), l.lock.Close()) }
 
-// Ensure returns nil once an agent of this version answers. It stops an agent of another version,
+// EnsureRunning returns nil once an agent of this version answers. It stops an agent of another version,
 // and calls start if needed. Of several concurrent callers, only one calls start.
-func (p Place) Ensure(ctx context.Context, start func(context.Context) error) error {
+func (p Location) EnsureRunning(ctx context.Context, start func(context.Context) error) error {
 	if _, err := StatusOf(ctx, p.Socket()); err == nil {
 		return nil
 	}
@@ -169,7 +169,7 @@ func lockFile(ctx context.Context, path string) (unlock func(), err error) {
 const maxLaunch = 256 << 10
 
 // Start runs argv as an agent, detached from this process and its terminal. The agent reads launch
-// as JSON on stdin, and logs to logFile. Start returns when the agent has called [Ready].
+// as JSON on stdin, and logs to logFile. Start returns when the agent has called [ReportReady].
 func Start(ctx context.Context, argv []string, launch any, logFile string) error {
 	b, err := json.Marshal(launch)
 	if err != nil {
@@ -234,8 +234,8 @@ func awaitReady(r io.Reader, logFile string) error {
 	}
 }
 
-// Launched decodes the launch parameters that [Start] has sent to this program.
-func Launched(in io.Reader, launch any) error {
+// ReadLaunch decodes the launch parameters that [Start] has sent to this program.
+func ReadLaunch(in io.Reader, launch any) error {
 	b, err := io.ReadAll(io.LimitReader(in, maxLaunch+1))
 	if err != nil {
 		return fmt.Errorf("agent: %w", err)
@@ -249,8 +249,8 @@ func Launched(in io.Reader, launch any) error {
 	return nil
 }
 
-// Ready reports to [Start] that this program is serving, or the error that prevents it.
-func Ready(out io.Writer, err error) error {
+// ReportReady reports to [Start] that this program is serving, or the error that prevents it.
+func ReportReady(out io.Writer, err error) error {
 	word := "ready"
 	if err != nil {
 		word = strings.ReplaceAll(err.Error(), "\n", "; ")

@@ -20,8 +20,8 @@ import (
 )
 
 const (
-	// IdleAfter is how long an agent runs without a connection.
-	IdleAfter = 10 * time.Minute
+	// IdleTimeout is how long an agent runs without a connection.
+	IdleTimeout = 10 * time.Minute
 	// requestTimeout limits the wait for a client's request, and dialTimeout the wait for a guest.
 	requestTimeout = 10 * time.Second
 	dialTimeout    = 30 * time.Second

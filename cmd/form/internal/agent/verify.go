@@ -22,9 +22,9 @@ type Identity struct {
 	Device stmt.Key
 }
 
-// Testimony is a node's report about an owner's mesh. It needs no trust: the statements are signed,
+// NodeReport is a node's report about an owner's mesh. It needs no trust: the statements are signed,
 // and Name and Root must hash, with the network's settings, to the network ID.
-type Testimony struct {
+type NodeReport struct {
 	Name       string
 	Root       stmt.Key
 	Statements [][]byte
@@ -32,8 +32,8 @@ type Testimony struct {
 
 // Errors that keep a device off the mesh.
 var (
-	// ErrRoot means that the node reported a root that does not match the network ID.
-	ErrRoot = errors.New("the peer reports a root key that does not match the network ID")
+	// ErrWrongRoot means that the node reported a root that does not match the network ID.
+	ErrWrongRoot = errors.New("the peer reports a root key that does not match the network ID")
 	// ErrUnlisted means that the owner does not list the device with its mesh key.
 	ErrUnlisted = errors.New("the owner does not list this device")
 )
@@ -55,41 +55,41 @@ func (p Peer) String() string {
 	return fmt.Sprintf("%s/%d", p.Name, p.Slot)
 }
 
-// Roster contains the peers and names of an owner's mesh that signed statements prove.
-type Roster struct {
+// VerifiedPeers contains the peers and names of an owner's mesh that signed statements prove.
+type VerifiedPeers struct {
 	Peers []Peer
-	Book  *mesh.Book
+	Book  *mesh.AddressBook
 
 	permanent [][]byte
 }
 
-// After adds the permanent statements of an earlier result to t. A node therefore cannot bring back
+// WithPermanent adds the permanent statements of an earlier result to t. A node therefore cannot bring back
 // a removed device or member by sending old statements.
-func (t Testimony) After(r Roster) Testimony {
+func (t NodeReport) WithPermanent(r VerifiedPeers) NodeReport {
 	t.Statements = slices.Concat(r.permanent, t.Statements)
 	return t
 }
 
-// Judge returns the nodes and replicas that the statements prove to be the device's peers. It
+// Verify returns the nodes and replicas that the statements prove to be the device's peers. It
 // ignores invalid statements. If a node and a replica have the same key, the node wins, because the
 // owner operates it. Judge is pure.
-func Judge(id Identity, key wg.Key, space wg.Space, t Testimony) (Roster, error) {
+func Verify(id Identity, key wg.Key, space wg.Space, t NodeReport) (VerifiedPeers, error) {
 	if id.NetworkID(t.Name, t.Root) != id.Network {
-		return Roster{}, ErrRoot
+		return VerifiedPeers{}, ErrWrongRoot
 	}
 	if len(t.Statements) > maxStatements {
-		return Roster{}, fmt.Errorf("%d statements, the limit is %d", len(t.Statements), maxStatements)
+		return VerifiedPeers{}, fmt.Errorf("%d statements, the limit is %d", len(t.Statements), maxStatements)
 	}
 	s := crdt.NewState(id.Network, t.Root, crdt.NewModel())
 	for _, raw := range t.Statements {
 		_, _ = s.Apply(raw, time.Time{}) // ignore forged, stale and irrelevant statements
 	}
-	r, v := Roster{permanent: s.Lasting()}, s.View()
+	r, v := VerifiedPeers{permanent: s.Lasting()}, s.View()
 	listed := func(d crdt.Device) bool { return d.Key == id.Device && wg.Key(d.MeshKey) == key }
 	if !slices.ContainsFunc(v.Devices(id.Owner), listed) {
 		return r, ErrUnlisted
 	}
-	r.Book = mesh.NewBook(v, space)
+	r.Book = mesh.NewAddressBook(v, space)
 	parties, taken := policy.NodesOf(v, id.Owner, id.Device), map[policy.Key]bool{}
 	for _, p := range parties {
 		taken[p.Key] = true

@@ -162,8 +162,8 @@ func (w *world) identity() Identity {
 	return Identity{Network: netID, Owner: pub("olga"), Device: pub("laptop")}
 }
 
-func (w *world) testimony() Testimony {
-	return Testimony{Name: netName, Root: pub("root"), Statements: w.host.DeviceStatements(pub("olga"))}
+func (w *world) testimony() NodeReport {
+	return NodeReport{Name: netName, Root: pub("root"), Statements: w.host.DeviceStatements(pub("olga"))}
 }
 
 // machine is a host with a guest, on loopback.
@@ -194,7 +194,7 @@ func (w *world) machine(node string, slot int) *machine {
 		t.Fatal(err)
 	}
 	m.guest = guest.Net
-	m.carrier.Stations([32]byte{}, map[string]carrier.Station{"guest": {Public: guest.Public, Deliver: guest.Deliver}})
+	m.carrier.SetStations([32]byte{}, map[string]carrier.Station{"guest": {Public: guest.Public, Deliver: guest.Deliver}})
 	ctx, cancel := context.WithCancel(context.Background())
 	ended := make(chan error, 1)
 	go func() { ended <- m.carrier.Run(ctx) }()
@@ -244,17 +244,17 @@ type swarm struct {
 
 	mu       sync.Mutex
 	machines map[peer.ID]*machine
-	report   Testimony // replaces the world's report if it has a name
+	report   NodeReport // replaces the world's report if it has a name
 	fail     error
 }
 
-func (s *swarm) set(fail error, says Testimony) {
+func (s *swarm) set(fail error, says NodeReport) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	s.fail, s.report = fail, says
 }
 
-func (s *swarm) Testimony(context.Context) (Testimony, error) {
+func (s *swarm) FetchReport(context.Context) (NodeReport, error) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if s.fail != nil || s.report.Name != "" {
@@ -275,8 +275,8 @@ func (s *swarm) OpenStream(_ context.Context, host peer.ID) (io.ReadWriteCloser,
 	return ours, nil
 }
 
-func (s *swarm) Seen(peer.ID) []netip.AddrPort { return nil }
-func (s *swarm) Outside() []peer.ID            { return nil }
+func (s *swarm) ConnectedAddrs(peer.ID) []netip.AddrPort { return nil }
+func (s *swarm) Witnesses() []peer.ID                    { return nil }
 
 // mesh starts the laptop's device.
 func (w *world) mesh(s Swarm) *Mesh {
@@ -312,9 +312,9 @@ func (w *world) agent(s Swarm, idle time.Duration) (socket string, ended <-chan 
 	return p.Socket(), done
 }
 
-func (w *world) place() Place {
+func (w *world) place() Location {
 	w.t.Helper()
-	p, err := PlaceOf(w.identity(), func(string) string { return filepath.Join(shortDir(w.t), "run") })
+	p, err := DefaultLocation(w.identity(), func(string) string { return filepath.Join(shortDir(w.t), "run") })
 	if err != nil {
 		w.t.Fatal(err)
 	}

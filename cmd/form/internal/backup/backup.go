@@ -56,8 +56,8 @@ const (
 
 // Errors of [Open] and of the methods of [File].
 var (
-	ErrForeign = errors.New("it was made for another owner's key")
-	ErrDamaged = errors.New("it is not a complete backup")
+	ErrWrongOwner = errors.New("it was made for another owner's key")
+	ErrDamaged    = errors.New("it is not a complete backup")
 )
 
 // Write writes a backup to w. pack is called twice, and must write the same bytes each time. disk
@@ -135,7 +135,7 @@ func Open(r io.Reader, key ed25519.PrivateKey) (*File, error) {
 	opened, err := seal.Reader(r, key)
 	switch {
 	case errors.Is(err, seal.ErrNotForUs):
-		return nil, ErrForeign
+		return nil, ErrWrongOwner
 	case err != nil:
 		return nil, fmt.Errorf("%w: %w", ErrDamaged, err)
 	}

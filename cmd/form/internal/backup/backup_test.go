@@ -175,7 +175,7 @@ func TestDamageIsDetected(t *testing.T) {
 		}
 	}
 	stranger := ed25519.NewKeyFromSeed(make([]byte, ed25519.SeedSize))
-	if _, err := Open(bytes.NewReader(file), stranger); !errors.Is(err, ErrForeign) {
+	if _, err := Open(bytes.NewReader(file), stranger); !errors.Is(err, ErrWrongOwner) {
 		t.Errorf("another owner: %v", err)
 	}
 }

@@ -35,7 +35,7 @@ func TestAnswer(t *testing.T) {
 		var out, talk bytes.Buffer
 		p := NewPrinter(&out, &talk)
 		p.JSON = c.json
-		if err := p.Answer(v{"<&>"}, func(w io.Writer) { fmt.Fprintln(w, "text") }); err != nil {
+		if err := p.PrintResult(v{"<&>"}, func(w io.Writer) { fmt.Fprintln(w, "text") }); err != nil {
 			t.Fatal(err)
 		}
 		if out.String() != c.want || talk.Len() != 0 {
@@ -63,7 +63,7 @@ func TestMessagesGoToStderr(t *testing.T) {
 	p.Note("two")
 	p.Warn("three")
 	p.Fail("four", []string{"five", "six"})
-	fmt.Fprint(p.Talk(), "seven")
+	fmt.Fprint(p.MessageWriter(), "seven")
 	if want := "one\nwarning: three\nerror: four\nhint: five\nhint: six\n"; talk.String() != want {
 		t.Errorf("stderr %q, want %q", talk.String(), want)
 	}
@@ -126,7 +126,7 @@ func TestBytes(t *testing.T) {
 	for n, want := range map[uint64]string{
 		0: "0 B", 1023: "1023 B", 1024: "1 KiB", 1536: "1.5 KiB", 512 << 20: "512 MiB", 5 << 30: "5 GiB", 1<<64 - 1: "16 EiB",
 	} {
-		if got := Bytes(n); got != want {
+		if got := FormatBytes(n); got != want {
 			t.Errorf("Bytes(%d) = %q, want %q", n, got, want)
 		}
 	}

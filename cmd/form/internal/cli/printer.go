@@ -35,8 +35,8 @@ func IsTerminal(v any) bool {
 	return ok && term.IsTerminal(int(f.Fd()))
 }
 
-// Answer prints a result: v with --json, otherwise the output of text. Lists in v must not be nil.
-func (p *Printer) Answer(v any, text func(w io.Writer)) error {
+// PrintResult prints a result: v with --json, otherwise the output of text. Lists in v must not be nil.
+func (p *Printer) PrintResult(v any, text func(w io.Writer)) error {
 	var b strings.Builder
 	if p.JSON {
 		enc := json.NewEncoder(&b)
@@ -106,8 +106,8 @@ func (p *Printer) printMessage(s string) {
 	_, _ = fmt.Fprintln(p.err, s)
 }
 
-// Talk returns a writer for streamed messages, such as build output.
-func (p *Printer) Talk() io.Writer { return messageWriter{p} }
+// MessageWriter returns a writer for streamed messages, such as build output.
+func (p *Printer) MessageWriter() io.Writer { return messageWriter{p} }
 
 type messageWriter struct{ p *Printer }
 
@@ -121,8 +121,8 @@ func (t messageWriter) Write(b []byte) (int, error) {
 	return t.p.err.Write(b)
 }
 
-// Terminal reports whether messages go to a terminal.
-func (p *Printer) Terminal() bool { return p.tty }
+// HasTerminal reports whether messages go to a terminal.
+func (p *Printer) HasTerminal() bool { return p.tty }
 
 // Table writes rows under a header in aligned columns.
 func Table(w io.Writer, header []string, rows [][]string) {
@@ -155,8 +155,8 @@ func Pairs(w io.Writer, pairs ...[2]string) {
 	}
 }
 
-// Bytes formats a size in binary units, such as "1.5 MiB".
-func Bytes(n uint64) string {
+// FormatBytes formats a size in binary units, such as "1.5 MiB".
+func FormatBytes(n uint64) string {
 	const units = "KMGTPE"
 	if n < 1024 {
 		return fmt.Sprintf("%d B", n)

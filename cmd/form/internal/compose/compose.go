@@ -23,14 +23,14 @@ type Project struct {
 	Name     string     `json:"project"`  // a DNS label
 	Services []*Service `json:"services"` // the selected ones, by name
 	Findings []Finding  `json:"findings"` // by file and line
-	// Written is the project's name in Docker. "a_b" and "a-b" are two projects with the same Name.
-	Written string `json:"-"`
-	// Declared has the instance names of all services, including those that are not selected.
-	Declared []string `json:"-"`
+	// DockerName is the project's name in Docker. "a_b" and "a-b" are two projects with the same Name.
+	DockerName string `json:"-"`
+	// DeclaredInstances has the instance names of all services, including those that are not selected.
+	DeclaredInstances []string `json:"-"`
 }
 
-// Refused reports whether a finding keeps the project from running.
-func (p *Project) Refused() bool {
+// IsRefused reports whether a finding keeps the project from running.
+func (p *Project) IsRefused() bool {
 	return slices.ContainsFunc(p.Findings, func(f Finding) bool { return f.Level == Refusal })
 }
 

@@ -144,7 +144,7 @@ func TestFindingsNameTheirLine(t *testing.T) {
 		t.Run(text, func(t *testing.T) {
 			p := loadProject(t, web+text, files{"pg/PG_VERSION": "15", "big.pem": strings.Repeat("PRIVATE KEY", 500)})
 			expectFindings(t, p.Findings, "compose.yaml:"+want)
-			expectEqual(t, "refused", p.Refused(), strings.Contains(want, "error:"))
+			expectEqual(t, "refused", p.IsRefused(), strings.Contains(want, "error:"))
 		})
 	}
 }
@@ -174,7 +174,7 @@ func TestMalformedFilesAreRefused(t *testing.T) {
 		"services: &a {<<: *a}", web + "extends: web", web + "depends_on: [[1]]", "include: [o.yaml]\nservices: 1",
 	} {
 		t.Run(text, func(t *testing.T) {
-			expectEqual(t, "refused", loadProject(t, text, files{"o.yaml": web}).Refused(), true)
+			expectEqual(t, "refused", loadProject(t, text, files{"o.yaml": web}).IsRefused(), true)
 		})
 	}
 }
@@ -214,7 +214,7 @@ func TestSelectionTakesDependenciesAndProfiles(t *testing.T) {
 		}
 		expectFindings(t, p.Findings)
 		expectEqual(t, "instances", strings.Join(got, " "), want)
-		expectEqual(t, "declared services", len(p.Declared), 4)
+		expectEqual(t, "declared services", len(p.DeclaredInstances), 4)
 	}
 }
 

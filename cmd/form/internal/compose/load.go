@@ -77,7 +77,7 @@ func loadAndTranslate(ctx context.Context, o Options, translate func(*translator
 		if err != nil {
 			return err
 		}
-		if t.out.Findings = append(t.out.Findings, t.sources.checkAnchors()...); t.out.Refused() {
+		if t.out.Findings = append(t.out.Findings, t.sources.checkAnchors()...); t.out.IsRefused() {
 			return nil
 		}
 		if t.project, err = t.parseProject(ctx, details); err != nil {
@@ -87,9 +87,9 @@ func loadAndTranslate(ctx context.Context, o Options, translate func(*translator
 		if t.out.Name, err = ProjectLabel(t.project.Name); err != nil {
 			return err
 		}
-		t.all, t.out.Written = t.project.AllServices(), t.project.Name
+		t.all, t.out.DockerName = t.project.AllServices(), t.project.Name
 		for _, name := range sortedKeys(t.all) {
-			t.out.Declared = append(t.out.Declared, run.ServiceInstance(t.out.Name, name))
+			t.out.DeclaredInstances = append(t.out.DeclaredInstances, run.ServiceInstance(t.out.Name, name))
 		}
 		return translate(t)
 	})

@@ -17,7 +17,7 @@ import (
 func releaseOf(t *testing.T, keys string, more files) *Release {
 	t.Helper()
 	p := loadProject(t, web+keys, more)
-	if p.Refused() {
+	if p.IsRefused() {
 		t.Fatal(p.Findings)
 	}
 	img := &image.Image{Name: "web"}

@@ -37,8 +37,8 @@ func LoadDevice(path string) (ed25519.PrivateKey, error) {
 	return key, nil
 }
 
-// MakeDevice is like LoadDevice, but creates a missing key. made reports whether it did.
-func MakeDevice(path string) (key ed25519.PrivateKey, made bool, err error) {
+// LoadOrCreateDevice is like LoadDevice, but creates a missing key. made reports whether it did.
+func LoadOrCreateDevice(path string) (key ed25519.PrivateKey, made bool, err error) {
 	key, err = LoadDevice(path)
 	if !errors.Is(err, fs.ErrNotExist) {
 		return key, false, err

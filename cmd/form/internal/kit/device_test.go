@@ -35,11 +35,11 @@ func TestDeviceIsMadeOnce(t *testing.T) {
 	if _, err := LoadDevice(path); !errors.Is(err, fs.ErrNotExist) {
 		t.Errorf("before: %v", err)
 	}
-	key, made, err := MakeDevice(path)
+	key, made, err := LoadOrCreateDevice(path)
 	if err != nil || !made {
 		t.Fatal(made, err)
 	}
-	again, made, err := MakeDevice(path)
+	again, made, err := LoadOrCreateDevice(path)
 	if err != nil || made || !again.Equal(key) {
 		t.Errorf("the second time: another key, made %v, %v", made, err)
 	}
@@ -50,7 +50,7 @@ func TestDeviceIsMadeOnce(t *testing.T) {
 	if err := os.Chmod(path, 0o644); err != nil {
 		t.Fatal(err)
 	}
-	if _, _, err := MakeDevice(path); !errors.Is(err, keystore.ErrExposed) {
+	if _, _, err := LoadOrCreateDevice(path); !errors.Is(err, keystore.ErrExposed) {
 		t.Errorf("a key that others can read: %v", err)
 	}
 }

@@ -22,8 +22,8 @@ import (
 	"github.com/formthefog/formation/store/whole"
 )
 
-// ErrNone means that the kit does not exist yet.
-var ErrNone = errors.New("there is no kit here yet")
+// ErrNoKit means that the kit does not exist yet.
+var ErrNoKit = errors.New("there is no kit here yet")
 
 // maxConfigSize limits the configuration file, in bytes.
 const maxConfigSize = 1 << 20
@@ -93,12 +93,12 @@ const configHeader = `# form's configuration, written by "form kit init". Every 
 
 `
 
-// Load reads config.toml. The error wraps ErrNone if the file is missing.
+// Load reads config.toml. The error wraps ErrNoKit if the file is missing.
 func Load(d Dir) (Config, error) {
 	var c Config
 	f, err := os.Open(d.File())
 	if errors.Is(err, fs.ErrNotExist) {
-		return c, fmt.Errorf("%s: %w", d.File(), ErrNone)
+		return c, fmt.Errorf("%s: %w", d.File(), ErrNoKit)
 	}
 	if err != nil {
 		return c, fmt.Errorf("read the kit: %w", err)

@@ -37,7 +37,7 @@ func TestDefaultDir(t *testing.T) {
 
 func TestSaveLoad(t *testing.T) {
 	d := testDir(t)
-	if _, err := Load(d); !errors.Is(err, ErrNone) {
+	if _, err := Load(d); !errors.Is(err, ErrNoKit) {
 		t.Fatalf("Load without a kit: %v, want ErrNone", err)
 	}
 	want := Config{

@@ -83,7 +83,7 @@ func Dial(ctx context.Context, cfg Config) (*Conn, error) {
 		}
 		return c, nil
 	}
-	c.local = api.NewClient(api.Unix(cfg.API))
+	c.local = api.NewClient(api.UnixDialer(cfg.API))
 	hctx, cancel := context.WithTimeout(ctx, localTimeout)
 	defer cancel()
 	if _, err := c.local.Health(hctx); err != nil {
@@ -95,8 +95,8 @@ func Dial(ctx context.Context, cfg Config) (*Conn, error) {
 	return c, nil
 }
 
-// Local reports whether the Conn uses a daemon on this machine.
-func (c *Conn) Local() bool { return c.local != nil }
+// IsLocal reports whether the Conn uses a daemon on this machine.
+func (c *Conn) IsLocal() bool { return c.local != nil }
 
 // API returns a client for the local daemon, or else for the entry peer.
 func (c *Conn) API() *api.Client {
@@ -108,8 +108,8 @@ func (c *Conn) API() *api.Client {
 	return c.apiClient(c.entry)
 }
 
-// Owner returns a client that is authenticated as the owner, over libp2p to the entry peer.
-func (c *Conn) Owner(ctx context.Context) (*api.Client, error) {
+// OwnerAPI returns a client that is authenticated as the owner, over libp2p to the entry peer.
+func (c *Conn) OwnerAPI(ctx context.Context) (*api.Client, error) {
 	if err := c.connectEntry(ctx); err != nil {
 		return nil, err
 	}
@@ -118,9 +118,9 @@ func (c *Conn) Owner(ctx context.Context) (*api.Client, error) {
 	return c.apiClient(c.entry), nil
 }
 
-// Settled returns the network's ID and settings. The error wraps [ErrNetwork] if the settings that
+// NetworkSettings returns the network's ID and settings. The error wraps [ErrNetwork] if the settings that
 // the node reports do not match the ID.
-func (c *Conn) Settled(ctx context.Context) (stmt.NetworkID, stmt.Settings, error) {
+func (c *Conn) NetworkSettings(ctx context.Context) (stmt.NetworkID, stmt.Settings, error) {
 	id, err := c.Network(ctx)
 	if err != nil {
 		return id, stmt.Settings{}, err
@@ -157,8 +157,8 @@ func (c *Conn) Network(ctx context.Context) (stmt.NetworkID, error) {
 	return id, nil
 }
 
-// Peer connects to the entry peer, and returns the libp2p node and that peer's ID.
-func (c *Conn) Peer(ctx context.Context) (*p2p.Node, peer.ID, error) {
+// EntryPeer connects to the entry peer, and returns the libp2p node and that peer's ID.
+func (c *Conn) EntryPeer(ctx context.Context) (*p2p.Node, peer.ID, error) {
 	if err := c.connectEntry(ctx); err != nil {
 		return nil, "", err
 	}

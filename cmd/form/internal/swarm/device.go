@@ -90,17 +90,17 @@ func (d *Device) recordResult(c *Conn, err error) error {
 }
 
 // Testimony implements [agent.Swarm].
-func (d *Device) Testimony(ctx context.Context) (agent.Testimony, error) {
+func (d *Device) FetchReport(ctx context.Context) (agent.NodeReport, error) {
 	c, err := d.ensureConn(ctx)
 	if err != nil {
-		return agent.Testimony{}, err
+		return agent.NodeReport{}, err
 	}
-	t, err := Testimony(ctx, c.API(), d.owner)
+	t, err := FetchReport(ctx, c.API(), d.owner)
 	return t, d.recordResult(c, err)
 }
 
-// Testimony fetches a node's report about an owner's mesh.
-func Testimony(ctx context.Context, node *api.Client, owner stmt.Key) (t agent.Testimony, err error) {
+// FetchReport fetches a node's report about an owner's mesh.
+func FetchReport(ctx context.Context, node *api.Client, owner stmt.Key) (t agent.NodeReport, err error) {
 	self, err := node.Node(ctx)
 	if err != nil {
 		return t, err
@@ -133,7 +133,7 @@ func (d *Device) OpenStream(ctx context.Context, host peer.ID) (io.ReadWriteClos
 }
 
 // Seen implements [agent.Swarm].
-func (d *Device) Seen(host peer.ID) []netip.AddrPort {
+func (d *Device) ConnectedAddrs(host peer.ID) []netip.AddrPort {
 	n := d.currentNode()
 	if n == nil {
 		return nil
@@ -147,7 +147,7 @@ func (d *Device) Seen(host peer.ID) []netip.AddrPort {
 }
 
 // Outside implements [agent.Swarm].
-func (d *Device) Outside() []peer.ID {
+func (d *Device) Witnesses() []peer.ID {
 	if n := d.currentNode(); n != nil {
 		return n.Outside()
 	}

@@ -27,7 +27,7 @@ func (c *Conn) introduceOwner(ctx context.Context, id stmt.NetworkID, node stmt.
 		return fmt.Errorf("sign session: %w", err)
 	}
 	if _, err := c.local.Submit(ctx, [][]byte{raw}); err != nil {
-		if ctx.Err() != nil || api.ExitOf(err) == api.ExitUnreachable {
+		if ctx.Err() != nil || api.ExitCode(err) == api.ExitUnreachable {
 			return err
 		}
 		c.cfg.Logger.Debug("the local formd does not know this owner", "owner", owner, "err", err)

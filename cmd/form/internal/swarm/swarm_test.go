@@ -217,8 +217,8 @@ func TestDialPeer(t *testing.T) {
 			t.Error(err)
 		}
 	}()
-	if h, err := c.API().Health(ctx); err != nil || h.Version != "test" || c.Local() {
-		t.Errorf("health %+v, %v, local %v", h, err, c.Local())
+	if h, err := c.API().Health(ctx); err != nil || h.Version != "test" || c.IsLocal() {
+		t.Errorf("health %+v, %v, local %v", h, err, c.IsLocal())
 	}
 	if got, err := c.Network(ctx); err != nil || got != id {
 		t.Errorf("network %s, %v", got, err)
@@ -247,10 +247,10 @@ func TestDialPeer(t *testing.T) {
 	if err := conn.Close(); err != nil {
 		t.Error(err)
 	}
-	if _, err := c.Proxy(ctx, gate.self, api.ProxyRequest{Instance: "x", Port: 81}); api.ExitOf(err) != api.ExitFailed || !strings.Contains(fmt.Sprint(err), "refused") {
+	if _, err := c.Proxy(ctx, gate.self, api.ProxyRequest{Instance: "x", Port: 81}); api.ExitCode(err) != api.ExitFailed || !strings.Contains(fmt.Sprint(err), "refused") {
 		t.Errorf("a port that refuses: %v", err)
 	}
-	if err := c.Reach(ctx, stmt.KeyOf(newKey(t, 77))); api.ExitOf(err) != api.ExitUnreachable {
+	if err := c.Reach(ctx, stmt.KeyOf(newKey(t, 77))); api.ExitCode(err) != api.ExitUnreachable {
 		t.Errorf("a node nobody knows: %v", err)
 	}
 }
