@@ -56,7 +56,17 @@ type MemberBody struct {
 	// stops admitting to that role, but its members stay.
 	OfInvite bool `cbor:"invite,omitempty"`
 	// Bases, in the revocation of a node, lists up to MaxBases of its base names that still count.
-	Bases []BaseBody `cbor:"bases,omitempty"`
+	// It is nil if there are none. The pointer keeps MemberBody a comparable type.
+	Bases *[]BaseBody `cbor:"bases,omitempty"`
+}
+
+// WithBases returns m with this list of base names, which may be empty.
+func (m MemberBody) WithBases(bases []BaseBody) MemberBody {
+	m.Bases = nil
+	if len(bases) > 0 {
+		m.Bases = &bases
+	}
+	return m
 }
 
 // MaxBases is the most base names in a revocation.
@@ -217,8 +227,8 @@ func (m *Member) checkShape() error {
 		return fmt.Errorf("%w: role %q", ErrShape, m.Role)
 	case m.Ended && (m.Revoked || m.Role == RoleNode):
 		return fmt.Errorf("%w: only the admission of an owner or operator can be ended", ErrShape)
-	case len(m.Bases) > MaxBases:
-		return fmt.Errorf("%w: %d base names", ErrShape, len(m.Bases))
+	case m.Bases != nil && len(*m.Bases) > MaxBases:
+		return fmt.Errorf("%w: %d base names", ErrShape, len(*m.Bases))
 	}
 	return m.Quota.checkShape()
 }

@@ -70,7 +70,7 @@ func (r *Replica) SetAnyOwner(ctx context.Context, on bool) error {
 
 // ForgetNode is like RevokeNode, but the node's base names in bases still count afterwards.
 func (r *Replica) ForgetNode(ctx context.Context, key stmt.Key, bases []stmt.BaseBody) error {
-	return r.signMember(ctx, stmt.MemberBody{Key: key, Role: stmt.RoleNode, Revoked: true, Bases: bases}, 0, 0)
+	return r.signMember(ctx, stmt.MemberBody{Key: key, Role: stmt.RoleNode, Revoked: true}.WithBases(bases), 0, 0)
 }
 
 // AdmitOwner admits key as an owner with quota q, and also as an operator if role is RoleOperator.

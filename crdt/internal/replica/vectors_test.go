@@ -156,7 +156,7 @@ func makeVectors(t *testing.T) vectorFile {
 	add("end of an owner", "root", w.member(stmt.MemberBody{Key: pub("olga"), Role: stmt.RoleOwner, Quota: stmt.Nothing, Ended: true}))
 	add("revocation of an invite for joining", "root", w.member(stmt.MemberBody{Key: pub("invite"), Role: stmt.RoleOwner, Revoked: true, OfInvite: true}))
 	add("revocation that keeps a base's name", "root", w.member(stmt.MemberBody{
-		Key: pub("n1"), Role: stmt.RoleNode, Revoked: true, Bases: []stmt.BaseBody{{Name: "debian:12", CID: testPack}},
+		Key: pub("n1"), Role: stmt.RoleNode, Revoked: true, Bases: &[]stmt.BaseBody{{Name: "debian:12", CID: testPack}},
 	}))
 	return f
 }

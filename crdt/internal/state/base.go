@@ -76,7 +76,7 @@ func (s *State) vouchedBases() []Base {
 	listed := map[stmt.Key][][]stmt.BaseBody{} // by node, one list per revocation
 	note := func(key stmt.Key, r rec) {
 		m, _ := memberBodyOf(r) // it was decoded on arrival
-		listed[key] = append(listed[key], m.Bases)
+		listed[key] = append(listed[key], *cmp.Or(m.Bases, new([]stmt.BaseBody)))
 	}
 	for k, r := range ms.revokes { // any order: an intersection
 		if k.role == "" || k.role == stmt.RoleNode {

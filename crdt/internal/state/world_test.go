@@ -306,7 +306,7 @@ func history(t *rapid.T, withdraw bool) *world {
 				w.member(stmt.MemberBody{Key: pub("invite"), Role: stmt.RoleOwner, Revoked: true, OfInvite: true})
 			case 1:
 				bases := []stmt.BaseBody{{Name: "a", CID: "a"}, {Name: "b", CID: "b"}}[rapid.IntRange(0, 2).Draw(t, "bases"):]
-				w.member(stmt.MemberBody{Key: pub(node), Revoked: true, Bases: bases})
+				w.member(stmt.MemberBody{Key: pub(node), Revoked: true}.WithBases(bases))
 			case 2:
 				if withdraw {
 					w.member(stmt.MemberBody{Key: pub("invite"), Revoked: true})
