@@ -14,7 +14,7 @@ import (
 )
 
 const (
-	straightTimeout = 10 * time.Second // for the dial in Straighten
+	straightTimeout = 10 * time.Second // for the dial in ConnectDirect
 	apartTimeout    = 5 * time.Second  // for the first attempt in OpenWithoutUDP
 )
 

@@ -8,7 +8,7 @@ import (
 	"github.com/formthefog/formation/internal/wakeup"
 )
 
-// Gap is the shortest interruption that a Vigil reports as sleep. It is longer than the scheduling
+// Gap is the shortest interruption that a SleepDetector reports as sleep. It is longer than the scheduling
 // delays of a busy host, and about as long as other nodes take to consider a silent node dead.
 const Gap = 5 * time.Second
 

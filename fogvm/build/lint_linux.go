@@ -97,9 +97,9 @@ func (b *builder) lintEntrypoint() {
 	script := bytes.HasPrefix(head, []byte("#!"))
 	switch {
 	case byShell && bytes.HasSuffix(first, []byte("\r")):
-		b.ctxDir.addWarning("ENTRYPOINT starts %s, which has Windows line ends, so the shell reads a CR as part of each command: save it with LF ends", name)
+		b.ctxDir.addWarning("ENTRYPOINT starts %s, which has Windows line endings, so the shell reads a CR as part of each command: save it with LF ends", name)
 	case script && bytes.HasSuffix(first, []byte("\r")):
-		b.ctxDir.addWarning("ENTRYPOINT starts %s, which has Windows line ends, so its interpreter is not found: save it with LF ends", name)
+		b.ctxDir.addWarning("ENTRYPOINT starts %s, which has Windows line endings, so its interpreter is not found: save it with LF ends", name)
 	case byShell:
 	case st.Mode()&0o111 == 0:
 		b.ctxDir.addWarning("ENTRYPOINT starts %s, which is not executable: write COPY --chmod=755, or chmod +x it before the build", name)

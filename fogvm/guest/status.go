@@ -25,7 +25,7 @@ type condition struct {
 	configErr   error // the configuration could not be applied
 	configured  bool
 	applying    bool // the configuration has arrived, but is not applied yet
-	withdrawn   int  // number of running commands with Withdraw
+	withdrawn   int  // number of running commands with WithdrawEnv
 	stopping    bool
 	hasApp      bool
 	app         appEvent

@@ -302,7 +302,7 @@ func (p *packCache) fetchUnpinned(ctx context.Context, c cid.Cid, from []peer.ID
 	return p.keeper.Fetch(ctx, c, store.FetchOptions{From: from, Progress: progress, NoPin: true})
 }
 
-// fetchNow fetches a pack on request and keeps it for Lease.
+// fetchNow fetches a pack on request and keeps it for PackRetention.
 func (p *packCache) fetchNow(ctx context.Context, c cid.Cid, from []peer.ID, progress func(store.Progress)) error {
 	if err := store.CheckCID(c); err != nil {
 		return err

@@ -197,7 +197,7 @@ func (r *Reconciler) Explain(v *crdt.View, s *crdt.Spec) plan.Explanation {
 	}, s)
 }
 
-// Fetch fetches a pack on request, independently of the loop, and keeps it for Lease. The peers in
+// Fetch fetches a pack on request, independently of the loop, and keeps it for PackRetention. The peers in
 // from are asked first.
 func (r *Reconciler) Fetch(ctx context.Context, c cid.Cid, from []peer.ID, progress func(store.Progress)) error {
 	return r.packs.fetchNow(ctx, c, from, progress)

@@ -35,7 +35,7 @@ const (
 	roundsBeforeHelp = 2
 )
 
-// SecretStoreConfig configures a Vault. All fields but the last three are required.
+// SecretStoreConfig configures a SecretStore. All fields but the last three are required.
 type SecretStoreConfig struct {
 	Key     ed25519.PrivateKey // this node's
 	Streams Streams
@@ -77,7 +77,7 @@ type secretFetch struct {
 	running bool
 }
 
-// NewSecretStore returns a Vault. Call Run to start it.
+// NewSecretStore returns a SecretStore. Call Run to start it.
 func NewSecretStore(cfg SecretStoreConfig) *SecretStore {
 	cfg.Logger = cmp.Or(cfg.Logger, slog.New(slog.DiscardHandler))
 	if cfg.Now == nil {

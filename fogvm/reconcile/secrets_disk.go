@@ -16,7 +16,7 @@ import (
 	"github.com/formthefog/formation/store/whole"
 )
 
-// The Vault saves the secrets that it received from other nodes, in one file per instance,
+// The SecretStore saves the secrets that it received from other nodes, in one file per instance,
 // encrypted to this node's key. Otherwise a power cut on all nodes would lose the secrets if the
 // nodes that the owner encrypted them to are gone for good. The file is removed when this node no
 // longer needs the secrets.

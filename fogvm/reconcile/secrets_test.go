@@ -293,7 +293,7 @@ func TestRequestLimiter(t *testing.T) {
 	}
 }
 
-// pipes gives a Vault streams to a peer of the test's making.
+// pipes gives a SecretStore streams to a peer of the test's making.
 type pipes struct{ peer func(net.Conn) }
 
 func (p pipes) Open(context.Context, peer.ID, string) (net.Conn, error) {

@@ -32,7 +32,7 @@ func New(total, each int) *Semaphore {
 	return &Semaphore{total: total, each: each, peers: map[peer.ID][]*Place{}}
 }
 
-// Acquire acquires a place for p, or returns nil if none is available. Release it with Leave. If
+// Acquire acquires a place for p, or returns nil if none is available. Release it with Release. If
 // another peer gets the place, drop is called once, in its own goroutine, to stop the work.
 func (s *Semaphore) Acquire(p peer.ID, drop func()) *Place {
 	s.mu.Lock()

@@ -95,7 +95,7 @@ func (s *Sim) TakeoverPeak() int {
 	return peak
 }
 
-// One plan in planSample is computed again without a Brief, to check that the result is the same. A
+// One plan in planSample is computed again without an Index, to check that the result is the same. A
 // large swarm checks one in planSample², and that interval grows with every further fullPlanNodes
 // nodes, because such a plan costs instances × nodes.
 const (

@@ -34,7 +34,7 @@ type CertConfig struct {
 	// Allowed reports whether a client's handshake may trigger an order for the name.
 	Allowed func(name string) bool
 	// CheckDNS checks that a name resolves to this node, before its first certificate is ordered. It
-	// returns [ErrResolvesElsewhere] if not. A nil Leads accepts every name.
+	// returns [ErrResolvesElsewhere] if not. A nil CheckDNS accepts every name.
 	CheckDNS func(ctx context.Context, name string) error
 	// FetchChallenges collects the results of [Certificates.PendingChallenge] from the other nodes that the name resolves
 	// to. It is nil if there are no other nodes.

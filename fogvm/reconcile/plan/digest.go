@@ -25,7 +25,7 @@ type sharedDigests struct {
 	owner map[stmt.Key]InputDigest // all instances of each owner that has a quota
 }
 
-// Digest returns the digest of in. known is false without a Brief or World.Stamped. It is also false
+// Digest returns the digest of in. known is false without an Index or World.Stamped. It is also false
 // while a node is draining, because that node's replicas wait for each other across instances.
 func (in *Input) Digest() (s InputDigest, known bool) {
 	b := in.World.index

@@ -342,7 +342,7 @@ func (c *cluster) step(n *simNode) {
 	c.logClaimChanges(n)
 }
 
-// checkIndex checks that planning with a Brief gives the same result as without, also if the node
+// checkIndex checks that planning with an Index gives the same result as without, also if the node
 // had confirmed others dead.
 func (c *cluster) checkIndex(n *simNode, in Input, out Output) {
 	again := in

@@ -43,7 +43,7 @@ type indexEntry struct {
 	digest               InputDigest // of the instance and its claims; zero unless World.Stamped
 }
 
-// WithIndex returns w with a Brief, which makes repeated planning cheap. Afterwards only Seen may
+// WithIndex returns w with an Index, which makes repeated planning cheap. Afterwards only Seen may
 // change; if Dead changes, call it again. before is an earlier World of the same crdt.State, or the
 // zero World. Its entries are reused where their inputs are unchanged.
 func (w World) WithIndex(before World) World {

@@ -30,7 +30,7 @@ type heldLease struct {
 	lastStatus LeaseStatus
 }
 
-// FencedVM is what a Tenant needs to know about a VM on its host.
+// FencedVM is what a LeaseManager needs to know about a VM on its host.
 type FencedVM struct {
 	// Fenced is true if the VM runs only until HeldUntil, the last deadline that its shim received.
 	Fenced    bool
@@ -54,7 +54,7 @@ type LeaseStep struct {
 	Changed bool        // the result of Status changed
 }
 
-// NewLeaseManager returns a Tenant without leases.
+// NewLeaseManager returns a LeaseManager without leases.
 func NewLeaseManager(t lease.Times, self stmt.Key) *LeaseManager {
 	return &LeaseManager{times: t, self: self, want: map[string]Lease{}, held: map[string]*heldLease{}}
 }

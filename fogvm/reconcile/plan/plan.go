@@ -166,7 +166,7 @@ type PackStatus struct {
 const fetchAttempts = 3
 
 // Plan decides what the node should do. It takes O(instances × nodes) at worst, and ranks only
-// vacant slots. With a Brief it examines only the instances that concern this node.
+// vacant slots. With an Index it examines only the instances that concern this node.
 func Plan(in Input) Output {
 	p := newPlanner(in)
 	for i := range p.World.relevantInstances(p.Self) {

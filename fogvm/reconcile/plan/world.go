@@ -46,7 +46,7 @@ type World struct {
 	// itself.
 	Seen map[stmt.Key]bool
 
-	// Stamped makes Briefed also compute the digests that Input.Stamp needs, at some cost.
+	// Stamped makes WithIndex also compute the digests that Input.Digest needs, at some cost.
 	Stamped bool
 
 	used  map[stmt.Key]crdt.Resources // cache of usageByNode
