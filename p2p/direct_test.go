@@ -42,7 +42,7 @@ func TestStraighten(t *testing.T) {
 	eventually(t, "nobody is relayed", func() bool { return len(a.RelayedPeers()) == 0 && len(b.RelayedPeers()) == 0 })
 	s, err := a.Open(ctxT(t), b.ID(), "echo")
 	check(t, err)
-	if s.(streamConn).RelayedPeers() {
+	if s.(streamConn).Relayed() {
 		t.Error("a stream goes through the relay, and there is a path")
 	}
 	apart, err := a.OpenWithoutUDP(ctxT(t), b.ID(), "echo")

@@ -66,7 +66,7 @@ func openRelayed(t *testing.T, from *Node, to peer.ID, protocol string) net.Conn
 		return err == nil
 	})
 	t.Cleanup(func() { _ = c.Close() })
-	if r, ok := c.(interface{ RelayedPeers() bool }); !ok || !r.RelayedPeers() {
+	if r, ok := c.(interface{ Relayed() bool }); !ok || !r.Relayed() {
 		t.Error("the stream goes straight")
 	}
 	return c

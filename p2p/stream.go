@@ -63,8 +63,8 @@ func (c streamConn) CloseWrite() error {
 func (c streamConn) LocalAddr() net.Addr  { return peerAddr{c.Conn().LocalPeer()} }
 func (c streamConn) RemoteAddr() net.Addr { return peerAddr{c.Conn().RemotePeer()} }
 
-// RelayedPeers reports whether the stream goes through a relay.
-func (c streamConn) RelayedPeers() bool { return isRelayed(c.Conn()) }
+// Relayed reports whether the stream goes through a relay.
+func (c streamConn) Relayed() bool { return isRelayed(c.Conn()) }
 
 // peerAddr is a peer ID as a net.Addr.
 type peerAddr struct{ id peer.ID }

@@ -42,10 +42,10 @@ func (h *host) currentPath(now time.Duration) Path {
 	}
 	if n := len(h.tunnels); n > 0 {
 		r, ok := h.tunnels[n-1].stream.(relayReporter)
-		p.Stream, p.Relayed = true, ok && r.RelayedPeers()
+		p.Stream, p.Relayed = true, ok && r.Relayed()
 	}
 	return p
 }
 
 // relayReporter is an optional interface of streams.
-type relayReporter interface{ RelayedPeers() bool }
+type relayReporter interface{ Relayed() bool }
