@@ -4,6 +4,7 @@ import (
 	"errors"
 	"fmt"
 	"runtime"
+	"sync"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -33,9 +34,9 @@ func TestUntilReturnsSoonAfterTheConditionIsTrue(t *testing.T) {
 func TestTimeoutFailsWithTheLastError(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		r := &recorder{TB: t}
-		go UntilNil(r, time.Second, "boot", func() error { return errors.New("no kernel") })
-		<-time.After(2 * time.Second) // virtual time
-		synctest.Wait()
+		var waiter sync.WaitGroup
+		waiter.Go(func() { UntilNil(r, time.Second, "boot", func() error { return errors.New("no kernel") }) })
+		waiter.Wait()
 		if want := "boot: not within 1s: no kernel"; r.failure != want {
 			t.Errorf("failure is %q, want %q", r.failure, want)
 		}

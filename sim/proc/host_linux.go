@@ -221,7 +221,7 @@ func (h *host) connectByWire(ctx context.Context, nodes int, l *linkConfig) erro
 	return nil
 }
 
-// Sizes of a node's file system, in bytes. What is used of it takes the host's memory.
+// Sizes of a node's file system, in bytes. The used part takes the host's memory.
 const (
 	diskSize   = 32 << 20
 	diskSizeVM = 2 << 30 // for the base, twice during its fetch, and the VMs' disks

@@ -61,7 +61,7 @@ func Hosts(peers []Peer) []peer.ID {
 	return out
 }
 
-// ChooseAddress4 returns the IPv4 address that a node should claim, given its current address has. That is
+// ChooseAddress4 returns the IPv4 address that a node should claim, given its current one. That is
 // the first candidate that no other party holds, or the zero Addr if there is none.
 func (b *AddressBook) ChooseAddress4(node stmt.Key, has netip.Addr) netip.Addr {
 	self := policy.Party{Node: node}.Identity()

@@ -43,7 +43,8 @@ type ReplicaConfig struct {
 	Gossip  Gossip
 	Streams Streams
 	// Now is the wall clock (default time.Now). It decides when invites expire, and drives rate
-	// limits and displayed times. Merging does not depend on it.
+	// limits and displayed times. Merging does not depend on it. If it goes back, rate limits stay
+	// exhausted until it has caught up.
 	Now func() time.Time
 	// Boot returns the time since boot, including suspension; [Replica.Synced] uses it. The default
 	// is the time since Open, without suspension.

@@ -119,7 +119,7 @@ func makeVectors(t *testing.T) vectorFile {
 	}
 	add("secret removed", "olga", gone[0])
 	add("node", "n1", w.node("n1", 1, 1, state.Node{
-		Addrs: []string{"/ip4/192.0.2.1/tcp/51820"}, Total: state.Resources{4, 8 << 30, 100 << 30}, Labels: map[string]string{"disk": "ssd"}, Accel: "kvm",
+		Addrs: []string{"/ip4/192.0.2.1/tcp/51820"}, Total: state.Resources{CPUs: 4, Memory: 8 << 30, Disk: 100 << 30}, Labels: map[string]string{"disk": "ssd"}, Accel: "kvm",
 	}))
 	add("node on the mesh", "n1", newWorld(t).node("n1", 1, 1, state.Node{
 		Operators: operators, MeshKey: pub("mesh"), Address4: netip.MustParseAddr("10.129.2.3"),

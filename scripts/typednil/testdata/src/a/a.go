@@ -21,7 +21,7 @@ func maybe(b bool) *conn {
 }
 func always() *conn { return &conn{} }
 
-// What formd died of.
+// This pattern crashed formd.
 func forwarded() (io.Closer, error) {
 	return dial() // want `\*conn becomes a io.Closer that is not nil: the call's error is not checked`
 }
@@ -86,7 +86,7 @@ func noProblems(b bool) error {
 	return p // want `problems becomes a error that is not nil`
 }
 
-// What is right, and must stay quiet.
+// Correct code, which must cause no report.
 
 func checked() (io.Closer, error) {
 	c, err := dial()
