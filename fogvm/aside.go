@@ -126,9 +126,9 @@ func (m *Manager) bringBack(dir string, vm VM) (*shimSpec, error) {
 		err = errors.Join(syncFolder(m.cfg.Dir), syncFolder(filepath.Dir(from)))
 	}
 	if err != nil {
-		return nil, fmt.Errorf("bring back the disk that was set aside: %w", err)
+		return nil, fmt.Errorf("restore the disk that was set aside: %w", err)
 	}
-	m.log.Info("disk brought back", "instance", vm.ID, "incarnation", vm.Incarnation)
+	m.log.Info("restored a disk that was set aside", "instance", vm.ID, "incarnation", vm.Incarnation)
 	return spec, nil
 }
 

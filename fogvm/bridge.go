@@ -66,7 +66,7 @@ func (b *Bridge) Check() error {
 	switch {
 	case errors.Is(err, fs.ErrPermission), errors.Is(err, fs.ErrNotExist):
 		return &BridgeError{fmt.Sprintf("formd may not create network cards on %s: %v", b.Name, err),
-			"run formd as root, in a container with --network host --device /dev/net/tun --cap-add NET_ADMIN --cap-add NET_RAW; or leave out --vm-net bridge"}
+			"run formd as root, in a container with --network host --device /dev/net/tun --cap-add NET_ADMIN --cap-add NET_RAW; or omit --vm-net bridge"}
 	case err != nil:
 		return &BridgeError{fmt.Sprintf("cannot create a network card on %s: %v", b.Name, err), "sudo " + bridgeScript() + " " + b.Name + " shows what the bridge lacks"}
 	}

@@ -126,7 +126,7 @@ func (m *Manager) restoreVolumes(dir string, note volumesNote) error {
 	if err := m.moveDiskToCheckpoint(dir, dir, Checkpoint{VM: note.VM, Why: "what there was before the return to " + note.ReturnTo}); err != nil {
 		return errors.Join(err, os.Remove(next))
 	}
-	crashPoint("present volumes kept")
+	crashPoint("saved the current volumes as a checkpoint")
 	if err := os.Rename(next, present); err != nil {
 		return err
 	}

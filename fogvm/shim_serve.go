@@ -156,7 +156,7 @@ func (s *shim) connectedAgent() (*guest.Conn, error) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if s.agent == nil {
-		return nil, errors.New("the guest's agent is not up (yet)")
+		return nil, errors.New("the guest's agent is not running yet")
 	}
 	return s.agent, nil
 }

@@ -221,7 +221,7 @@ func (m *Manager) tidyVolumes() error {
 				errs = append(errs, err)
 				continue
 			}
-			m.log.Info("volumes of a deleted instance are kept for a while", "instance", v.VM, "days", int(AsideRetention.Hours()/24))
+			m.log.Info("keeping the volumes of a deleted instance until they expire", "instance", v.VM, "days", int(AsideRetention.Hours()/24))
 			v.Until = note.Deleted.Add(AsideRetention)
 		}
 		sum += v.Used

@@ -60,7 +60,7 @@ func (m *Manager) takeOverVolumes(id string) error {
 	if err := m.moveDiskToCheckpoint(dir, from, Checkpoint{VM: id, Why: "what there was before the volumes of " + note.Name}); err != nil {
 		return err
 	}
-	crashPoint("present volumes kept")
+	crashPoint("saved the current volumes as a checkpoint")
 	if err := m.removeDir(dir); err != nil {
 		return err
 	}

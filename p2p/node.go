@@ -165,7 +165,7 @@ func (n *Node) startServices(p parsedAddrs) (err error) {
 			err = n.redial.book.importPeers(peers)
 		}
 		if err != nil { // the node works without them
-			n.log.Warn("remembered peers are not usable", "err", err)
+			n.log.Warn("cannot load the saved peers", "err", err)
 		}
 	}
 	if n.cfg.ClientOnly {

@@ -131,7 +131,7 @@ const Blocks = "blocks"
 // Broke calls Offence, and logs err at most once a minute for each peer.
 func (n *Node) Broke(p peer.ID, what string, err error) {
 	if n.shouldLogPeer(p) {
-		n.log.Warn("a peer broke the rules", "peer", p, "reason", what, "err", err)
+		n.log.Warn("a peer violated the protocol", "peer", p, "reason", what, "err", err)
 	}
 	n.Offence(p, what)
 }

@@ -153,7 +153,7 @@ func (r *redialer) saveBook() {
 	r.book.dirty = false
 	r.mu.Unlock()
 	if err := savePeers(r.n.cfg.Dir, r.n.cfg.Network, peers); err != nil {
-		r.n.log.Warn("remembered peers are not saved", "err", err)
+		r.n.log.Warn("cannot save the known peers", "err", err)
 	}
 }
 

@@ -59,7 +59,7 @@ const outOfDate = "certificate has expired or is not yet valid"
 func (n *Node) warnIfClockSkew(p peer.ID, err error) {
 	if _, dates, found := strings.Cut(err.Error(), outOfDate+": "); found && n.shouldLogPeer(p) {
 		dates, _, _ = strings.Cut(dates, "\n")
-		n.log.Warn("no connection, because the clocks of two machines differ by an hour or more: set them, and restart the one that was ahead",
+		n.log.Warn("no connection, because the clocks of two hosts differ by an hour or more: correct them, and restart the host that was ahead",
 			"peer", p, "here", time.Now().UTC().Format(time.RFC3339), "certificate", dates)
 	}
 }

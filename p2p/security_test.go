@@ -96,7 +96,7 @@ func TestPeerWithWrongClock(t *testing.T) {
 		clearDialBackoff(n.inner, other.ID())
 		n.redial.dialPeer(at("/quic-v1"))
 	}
-	if said := log.String(); strings.Count(said, "the clocks of two machines differ") != 1 || !strings.Contains(said, "is before") {
+	if said := log.String(); strings.Count(said, "the clocks of two hosts differ") != 1 || !strings.Contains(said, "is before") {
 		t.Errorf("the log does not name the clocks once:\n%s", said)
 	}
 	n.inner.Peerstore().ClearAddrs(other.ID())

@@ -304,7 +304,7 @@ func (s *Store) announceInBackground(root cid.Cid) {
 		defer s.work.Done()
 		if err := s.Announce(s.ctx, root); err != nil && s.ctx.Err() == nil {
 			// This is normal for a node without peers, which announces again later.
-			s.log.Info("a pack is not announced yet", "pack", root, "err", err)
+			s.log.Info("cannot announce a pack yet", "pack", root, "err", err)
 		}
 	}()
 }

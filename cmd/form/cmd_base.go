@@ -195,7 +195,7 @@ func (a *app) importBase(ctx context.Context, s *store.Store, arg string, o base
 		return id, name, s.SetName(name, id, nil)
 	}
 	if o.name != "" {
-		return id, "", cli.Errorf(api.ExitUsage, "--name applies only to a base from a file, and %s is a name already", arg)
+		return id, "", cli.Errorf(api.ExitUsage, "--name applies only to a base from a file, and %s is not a file", arg)
 	}
 	id, err = a.fetchBase(ctx, s, arg, o.trust)
 	return id, arg, err

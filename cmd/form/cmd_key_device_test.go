@@ -67,9 +67,9 @@ func TestDevices(t *testing.T) {
 	run("manage delegate web "+ci.String(), api.ExitOK, "web: delegated")
 	run("manage delegate other "+ci.String(), api.ExitOK, "other: delegated")
 	run("key device rm "+ci.String(), api.ExitOK, ci.String()+": removed", "the key is no longer a delegate of ", "web", "other")
-	run("manage delegate web "+ci.String(), api.ExitUsage, "for ever")
+	run("manage delegate web "+ci.String(), api.ExitUsage, "removed permanently")
 	run("key device rm "+ci.String(), api.ExitNotFound, "form key device ls")
-	run("key device add "+ci.String(), api.ExitUsage, "for ever")
+	run("key device add "+ci.String(), api.ExitUsage, "removed permanently")
 	if h.daemon.View().SpeaksFor(ci, owner) || len(h.spec(web).Delegates) != 0 {
 		t.Fatal("the device still speaks for its owner")
 	}

@@ -322,7 +322,7 @@ func (a *app) answerKit(o kitOptions, path string) error {
 	}
 	a.p.Note("next: form pack validate, form ship")
 	if v.Network == "" {
-		a.p.Note("to ship from a machine that is not a node, you also need a ticket: run form net invite --role owner on the node that has the root key, and pass the result to form kit init --ticket")
+		a.p.Note("to ship from a machine that is not a node, you also need a ticket: run form net invite --role owner on a node that has the root key, and pass the result to form kit init --ticket")
 	}
 	return a.p.PrintResult(v, func(w io.Writer) {
 		cli.Pairs(w, [2]string{"kit", v.Config}, [2]string{"key file", v.KeyFile}, [2]string{"peer ID", v.PeerID},

@@ -100,7 +100,7 @@ func (a *app) forgetAsOperator(ctx context.Context, c *swarm.Conn, n api.Node, b
 	}
 	if !slices.Contains(keys, stmt.KeyOf(key)) {
 		return api.Forgotten{}, cli.Errorf(api.ExitNotAllowed, "your key is not an operator of %s", a.nodeName(n.Key)).
-			Hint("to see its operators: form node status %s", n.Key).Hint("or run this command on the node that founded the network; if that node is lost, restore its root.key: docs/operators/maintenance.md")
+			Hint("to see its operators: form node status %s", n.Key).Hint("or run this command on a node that has the root key; if that node is lost, restore its root.key: docs/operators/maintenance.md")
 	}
 	raw, err := stmt.SignMember(key, network, stmt.MemberBody{Key: n.Key, Role: stmt.RoleNode, Revoked: true}.WithBases(bases), n.OperatorsStatement, 0, 0)
 	if err != nil {

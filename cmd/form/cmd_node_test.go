@@ -61,7 +61,7 @@ func TestNodeOperator(t *testing.T) {
 		{"--remove " + here.String() + " none", api.ExitUsage, "withdraws your own confirmation", true},
 		{"nonsense", api.ExitNotFound, `no node "nonsense"`, true},
 		{"--remove " + here.String(), api.ExitOK, "operator none, signed by the owner", false},
-		{here.String(), api.ExitUsage, "was removed, which is for ever", false},
+		{here.String(), api.ExitUsage, "was removed permanently", false},
 	} {
 		code, out, talk := h.form(append([]string{"node", "operator"}, strings.Fields(tt.args)...)...)
 		if code != tt.exit || !strings.Contains(out+talk, tt.says) || listed() != tt.listed {
@@ -90,7 +90,7 @@ func TestNodeForgetByItsOperator(t *testing.T) {
 		h.submit(out[0].Statement().Raw)
 	}
 	h.daemon.onForget = func(stmt.Key) error {
-		return api.Problemf(api.ExitNotAllowed, "this node does not hold the network's root key")
+		return api.Problemf(api.ExitNotAllowed, "this node does not have the network's root key")
 	}
 	key, me := stmt.KeyOf(node), stmt.KeyOf(h.owner)
 	forget := func(want int, says string) {

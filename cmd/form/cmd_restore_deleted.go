@@ -117,12 +117,12 @@ func (a *app) runRestoreDeleted(ctx context.Context, arg, name string) error {
 			if isService {
 				a.p.Note("its variables and secrets were deleted with it; form up sets them again")
 			}
-			return errors.Join(a.answerChange(i, "back, with its volumes on "+where), err)
+			return errors.Join(a.answerChange(i, "restored, with its volumes on "+where), err)
 		}
 		if err = a.waitUntilReady(ctx, c, i.ID, i.Pack, true); a.noteRestoreContinues(ctx, i, err) {
 			return err
 		}
-		return errors.Join(a.answerChange(i, "back, with its volumes on "+where), err)
+		return errors.Join(a.answerChange(i, "restored, with its volumes on "+where), err)
 	})
 }
 
@@ -208,7 +208,7 @@ func (a *app) findDeleted(ctx context.Context, h instanceRef, name string) (foun
 	}
 	e := cli.Errorf(api.ExitNotFound, "no reachable node has volumes of a deleted instance %s", h.name)
 	if len(others) > 0 {
-		e = e.Hint("volumes exist for %s", strings.Join(others[:min(len(others), 10)], ", "))
+		e = e.Hint("the nodes have volumes of these deleted instances: %s", strings.Join(others[:min(len(others), 10)], ", "))
 	}
 	return found, e.Hint("if you have a backup, pass its file to form restore instead")
 }

@@ -109,7 +109,7 @@ func (a *app) runTask(ctx context.Context, name string, argv []string, o taskOpt
 			return err
 		}
 		if task, ok := guest.ParseTask(i.Spec.Env); ok {
-			return cli.Errorf(api.ExitUsage, "%s is a task itself", i.Name).Hint("name the instance that it belongs to: %s", task.Source)
+			return cli.Errorf(api.ExitUsage, "%s is a task, not an app's instance", i.Name).Hint("name the instance that it belongs to: %s", task.Source)
 		}
 		if r.source = i; o.pack != "" {
 			if err := a.withStore(ctx, func(s *store.Store) error { return a.pushTaskPack(ctx, s, o.pack, &r) }); err != nil {

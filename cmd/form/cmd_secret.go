@@ -113,7 +113,7 @@ func newSecretSyncCommand(a *app) *cobra.Command {
 	return &cobra.Command{
 		Use: "sync INSTANCE", Short: "re-encrypt an instance's secrets for the nodes that run it now",
 		Long: `If every node that could read an instance's secrets is gone, its new replicas wait. This
-command decrypts the secrets with your key, and encrypts them for the nodes that hold the
+command decrypts the secrets with your key, and encrypts them for the nodes that run the
 replicas now.`,
 		Args: argsBetween(1, 1, "one INSTANCE"),
 		RunE: func(cmd *cobra.Command, args []string) error {

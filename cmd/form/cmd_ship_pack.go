@@ -121,6 +121,6 @@ func (a *app) warnLostSettings(name string, present, next *store.Root, o shipOpt
 		a.p.Warn("the memory of %s shrinks to %s\nhint: to keep it: form manage update %s --memory %s", name, cli.FormatBytes(next.Run.MemoryBytes), name, formfileSize(present.Run.MemoryBytes))
 	}
 	if next.Run.VCPU < present.Run.VCPU && next.Run.Image != "" && o.overrides.index("cpus") < 0 {
-		a.p.Warn("%s goes down to %s\nhint: to keep them all: form manage update %s --cpus %d", name, countText(next.Run.VCPU, "processor"), name, present.Run.VCPU)
+		a.p.Warn("%s shrinks to %s\nhint: to keep the current number: form manage update %s --cpus %d", name, countText(next.Run.VCPU, "virtual CPU"), name, present.Run.VCPU)
 	}
 }

@@ -40,15 +40,15 @@ func TestServeUntilStored(t *testing.T) {
 		says    string
 		warning bool
 	}{
-		{"held", api.StatusSuccess, 1, true, somePack, false, "1 peer holds the pack; this machine is no longer needed", false},
-		{"held by all who have claimed so far", api.StatusPending, 1, true, somePack, true, "1 peer holds the pack", false},
-		{"held by more", api.StatusFailure, 1, true, somePack, false, "1 peer holds the pack; this machine is no longer needed", false},
+		{"held", api.StatusSuccess, 1, true, somePack, false, "1 peer has the pack; this machine is no longer needed", false},
+		{"held by all who have claimed so far", api.StatusPending, 1, true, somePack, true, "1 peer has the pack", false},
+		{"held by more", api.StatusFailure, 1, true, somePack, false, "1 peer has the pack; this machine is no longer needed", false},
 		{"nobody wants it", api.StatusSuccess, 0, false, somePack, false, "nothing to wait for", false},
 		{"a failure with nobody left", api.StatusFailure, 0, false, somePack, false, "nothing to wait for", false},
 		{"another ship came between", api.StatusPending, 0, false, other, false, "nothing to wait for", false},
 		{"nobody has claimed it yet", api.StatusPending, 0, false, somePack, true, "no node has claimed a replica yet", true},
-		{"too few", api.StatusPending, 3, true, somePack, true, "1 peer holds the pack, and 3 should", true},
-		{"it fails", api.StatusFailure, 2, true, somePack, false, "1 peer holds the pack, and 2 should", true},
+		{"too few", api.StatusPending, 3, true, somePack, true, "1 peer has the pack, but the target is 3", true},
+		{"it fails", api.StatusFailure, 2, true, somePack, false, "1 peer has the pack, but the target is 2", true},
 	} {
 		t.Run(tc.name, func(t *testing.T) {
 			h := newHome(t)
@@ -94,7 +94,7 @@ func TestServeUntilStoredKeepsTheLastReply(t *testing.T) {
 	}
 	a, c, talk := h.app()
 	must(t, a.serveUntilStored(context.Background(), c, cid.MustParse(somePack), inst, nil, 3*pollInterval/2))
-	if want := fmt.Sprintf("%s the pack, and 3 should", peersHoldText(0)); !strings.Contains(talk.String(), want) {
+	if want := fmt.Sprintf("%s the pack, but the target is 3", peersHoldText(0)); !strings.Contains(talk.String(), want) {
 		t.Errorf("says %q, want %q", talk, want)
 	}
 }

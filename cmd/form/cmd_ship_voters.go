@@ -120,7 +120,7 @@ func (a *app) warnVoters(nodes []api.Node, picked, old []stmt.Key, contract, nam
 	}
 	a.p.Note("voters: %s", strings.Join(names, " "))
 	if len(picked) < defaultVoters {
-		a.p.Warn("only %d of %d nodes votes; while it is down, the instance does not run\nhint: once there are three or more nodes: form manage update %s --voters auto", len(picked), len(nodes), name)
+		a.p.Warn("only %d of %d nodes is a voter; while it is down, the instance does not run\nhint: once there are three or more nodes: form manage update %s --voters auto", len(picked), len(nodes), name)
 	}
 	for _, n := range nodes {
 		if slices.Contains(picked, n.Key) && plan.Unwritable(n.Labels) {

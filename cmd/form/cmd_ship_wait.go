@@ -49,7 +49,7 @@ func (a *app) warnShortage(ctx context.Context, c *swarm.Conn, inst string) erro
 // until the release fails or is replaced. After limit it only warns, because the instance is
 // shipped.
 func (a *app) serveUntilStored(ctx context.Context, c *swarm.Conn, id cid.Cid, inst string, k *secretDelivery, limit time.Duration) error {
-	task := a.p.Start("waiting for peers to hold the pack")
+	task := a.p.Start("waiting for peers to store the pack")
 	defer task.Done()
 	hctx, cancel := context.WithTimeout(ctx, limit)
 	defer cancel()
@@ -60,7 +60,7 @@ func (a *app) serveUntilStored(ctx context.Context, c *swarm.Conn, id cid.Cid, i
 			return false, err
 		}
 		h = now
-		task.Title(fmt.Sprintf("%d of %d peers hold the pack", len(h.Nodes), h.Wanted))
+		task.Title(fmt.Sprintf("%d of %d peers have the pack", len(h.Nodes), h.Wanted))
 		i, err := c.API().Instance(hctx, inst)
 		if err != nil {
 			return false, err
@@ -87,7 +87,7 @@ func (a *app) serveUntilStored(ctx context.Context, c *swarm.Conn, id cid.Cid, i
 	case h.Wanted == 0:
 		a.p.Warn("no node has claimed a replica yet\nhint: to see why: form manage explain %s", inst)
 	default:
-		a.p.Warn("%s the pack, and %d should; if they fail, no new replica can start\nhint: ship again when more nodes are up, or wait longer with --hold 30m", peersHoldText(len(h.Nodes)), h.Wanted)
+		a.p.Warn("%s the pack, but the target is %d; if all copies are lost, no new replica can start\nhint: ship again when more nodes are up, or wait longer with --hold 30m", peersHoldText(len(h.Nodes)), h.Wanted)
 	}
 	if k.isPending() {
 		a.p.Warn("no node has received the secrets yet, and the instance cannot start without them\nhint: once nodes have claimed its replicas: form secret sync %s", inst)
@@ -97,9 +97,9 @@ func (a *app) serveUntilStored(ctx context.Context, c *swarm.Conn, id cid.Cid, i
 
 func peersHoldText(n int) string {
 	if n == 1 {
-		return "1 peer holds"
+		return "1 peer has"
 	}
-	return fmt.Sprintf("%d peers hold", n)
+	return fmt.Sprintf("%d peers have", n)
 }
 
 func countClaimedSlots(i api.Instance) int {

@@ -20,7 +20,7 @@ const (
 	attachRetry = time.Second
 )
 
-var errProjectEnded = errors.New("no service runs any more")
+var errProjectEnded = errors.New("all services have ended")
 
 // attachServices shows logs and forwards ports until ctx ends or no service runs.
 func (a *app) attachServices(ctx context.Context, project string, services []*upService) (err error) {

@@ -91,7 +91,7 @@ func (w rawWriter) Write(b []byte) (int, error) {
 
 // awaitHolders serves the new packs until enough nodes have them.
 func (d *deployment) awaitHolders(ctx context.Context) error {
-	task := d.app.p.Start("waiting for peers to hold the packs")
+	task := d.app.p.Start("waiting for peers to store the packs")
 	defer task.Done()
 	errs := make([]error, len(d.services))
 	var all sync.WaitGroup

@@ -63,7 +63,7 @@ func findSource(arg, file string) (packSource, error) {
 			Hint("for a Formfile with another name: form pack build -f %s", arg)
 	}
 	if file != "" {
-		return src, cli.Errorf(api.ExitUsage, "-f applies only to a folder, and %s is not a folder", arg).Hint("leave -f out")
+		return src, cli.Errorf(api.ExitUsage, "-f applies only to a folder, and %s is not a folder", arg).Hint("omit -f")
 	}
 	return src, nil
 }

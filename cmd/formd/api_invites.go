@@ -121,10 +121,10 @@ func (i *identity) signInvite(addrs []string, body stmt.InviteBody) (api.Invite,
 func (i *identity) passOnInvite(addrs []string, roles []stmt.Role, ttl time.Duration, quota stmt.Quota, now time.Time) (api.Invite, error) {
 	refuse := func(format string, args ...any) (api.Invite, error) {
 		return api.Invite{}, api.Problemf(api.ExitNotAllowed, format, args...).
-			WithHint("run form net invite on a node that holds the network's root key")
+			WithHint("run form net invite on a node that has the root key")
 	}
 	if len(i.Invite) == 0 {
-		return refuse("this node holds neither the network's root key nor an invite")
+		return refuse("this node has neither the network's root key nor an invite")
 	}
 	v, err := stmt.Verify(i.Invite, i.networkID())
 	if err != nil {
@@ -165,7 +165,7 @@ func (o *operator) checkOwnInvite() error {
 	}
 	if revokedInvites(o.state)[stmt.KeyOf(ed25519.NewKeyFromSeed(o.id.InviteSeed))] {
 		return api.Problemf(api.ExitNotAllowed, "the invite that this node joined with was revoked").
-			WithHint("run form net invite on a node that holds the network's root key")
+			WithHint("run form net invite on a node that has the root key")
 	}
 	return nil
 }

@@ -39,16 +39,16 @@ func (o *operator) NameOperator(ctx context.Context, node, owner stmt.Key) error
 	case o.id.isOpenNetwork():
 		return api.Problemf(api.ExitUsage, "the network %q is open: it has no root key that could assign an operator", o.id.Name)
 	case !v.IsMember(node, stmt.RoleNode):
-		return api.Problemf(api.ExitNotFound, "no node %s is a member of this network", node).WithHint("list the nodes: form node ls")
+		return api.Problemf(api.ExitNotFound, "no node %s is a member of this network", node).WithHint("to list the nodes: form node ls")
 	case o.id.RootKey == nil:
-		return api.Problemf(api.ExitNotAllowed, "this node does not hold the network's root key, so it cannot assign an operator").
-			WithHint("run the command on the node that created the network, or let the owner confirm the node: form node operator NODE; " + restoreRootHint)
+		return api.Problemf(api.ExitNotAllowed, "this node does not have the network's root key, so it cannot assign an operator").
+			WithHint("run the command on a node that has the root key, or let the owner confirm the node: form node operator NODE; " + restoreRootHint)
 	}
 	return o.state.NameOperator(ctx, node, owner)
 }
 
 // restoreRootHint is the advice for an operator who has lost the node with the root key.
-const restoreRootHint = "if that node is gone for good, copy your backup of its root.key into this node's --data and restart formd"
+const restoreRootHint = "if that node is lost, copy your backup of its root.key into this node's --data and restart formd"
 
 // requireRootKey returns a Problem unless this node has the root key. what names the action.
 func (o *operator) requireRootKey(what string) error {
@@ -56,8 +56,8 @@ func (o *operator) requireRootKey(what string) error {
 	case o.id.isOpenNetwork():
 		return api.Problemf(api.ExitUsage, "the network %q is open: it cannot exclude anybody", o.id.Name)
 	case o.id.RootKey == nil:
-		return api.Problemf(api.ExitNotAllowed, "this node does not hold the network's root key, so it cannot %s", what).
-			WithHint("run the command on the node that created the network; " + restoreRootHint)
+		return api.Problemf(api.ExitNotAllowed, "this node does not have the network's root key, so it cannot %s", what).
+			WithHint("run the command on a node that has the root key; " + restoreRootHint)
 	}
 	return nil
 }
@@ -71,14 +71,14 @@ func (o *operator) Forget(ctx context.Context, node stmt.Key, dropBases bool) er
 		return api.Problemf(api.ExitUsage, "the network %q is open: it cannot exclude anybody", o.id.Name).
 			WithHint("a node that has been dead for a week is ignored automatically")
 	case node == o.id.nodeKey():
-		return api.Problemf(api.ExitUsage, "%s is the node that answers, and a node cannot forget itself", node).WithHint("run form node drain, stop the node, then forget it from another node")
+		return api.Problemf(api.ExitUsage, "%s is the node that form is connected to, and a node cannot forget itself", node).WithHint("run form node drain, stop the node, then forget it from another node")
 	case v.Revoked(node) && (!dropBases || len(bases) == 0):
 		return nil
 	case !v.Revoked(node) && !v.IsMember(node, stmt.RoleNode):
-		return api.Problemf(api.ExitNotFound, "no node %s is a member of this network", node).WithHint("list the nodes: form node ls")
+		return api.Problemf(api.ExitNotFound, "no node %s is a member of this network", node).WithHint("to list the nodes: form node ls")
 	case o.id.RootKey == nil:
-		return api.Problemf(api.ExitNotAllowed, "this node does not hold the network's root key, and only the root key or the node's operator can remove a node").
-			WithHint("run the command on the node that created the network, or with a key from the removed node's --operator; " + restoreRootHint)
+		return api.Problemf(api.ExitNotAllowed, "this node does not have the network's root key, and only the root key or the node's operator can remove a node").
+			WithHint("run the command on a node that has the root key, or with a key from the removed node's --operator; " + restoreRootHint)
 	}
 	if dropBases {
 		return o.state.RevokeMember(ctx, node)
@@ -105,7 +105,7 @@ func (o *operator) AdmitOwner(ctx context.Context, owner stmt.Key, r api.AdmitRe
 	}
 	err := o.state.AdmitOwner(ctx, owner, role, q)
 	if errors.Is(err, crdt.ErrStale) {
-		return api.Problemf(api.ExitNotAllowed, "%s was permanently revoked", owner).WithHint("its holder needs a new key: form key new")
+		return api.Problemf(api.ExitNotAllowed, "%s was permanently revoked", owner).WithHint("that owner needs a new key: form key new")
 	}
 	return err
 }
@@ -121,7 +121,7 @@ func (o *operator) RemoveMember(ctx context.Context, key stmt.Key) error {
 	case key == o.id.Root:
 		return api.Problemf(api.ExitUsage, "%s is the network's root key, which cannot be removed", key)
 	case !node && !owner && !v.Revoked(key):
-		return api.Problemf(api.ExitNotFound, "%s is not a member of this network", key).WithHint("list the members: form member ls")
+		return api.Problemf(api.ExitNotFound, "%s is not a member of this network", key).WithHint("to list the members: form member ls")
 	}
 	if node {
 		if err := o.Forget(ctx, key, false); err != nil {

@@ -64,7 +64,7 @@ func (s *submitter) checkAuthor(owner, author stmt.Key) error {
 	switch v := s.View(); {
 	case v.Revoked(owner) && !v.OwnerAllowed(owner):
 		return api.Problemf(api.ExitNotAllowed, "owner %s was removed from this network", owner).
-			WithHint("to readmit it, run on the node with the network's root key: form member add " + owner.String())
+			WithHint("to readmit it, run this on a node that has the root key: form member add " + owner.String())
 	case owner != author && s.RemovedDevice(owner, author):
 		return api.Problemf(api.ExitNotAllowed, "%s was a device of owner %s, who has removed it", author, owner).
 			WithHint("the owner can add a new key: form key device add, form manage delegate")
@@ -124,7 +124,7 @@ func submitProblem(err error) error {
 	case errors.Is(err, stmt.ErrNetwork):
 		return api.Problemf(api.ExitUsage, "%v", err).WithHint("the statement is for another network")
 	case errors.Is(err, crdt.ErrStale):
-		return api.Problemf(api.ExitFailed, "%v", err).WithHint("it was changed meanwhile; try again")
+		return api.Problemf(api.ExitFailed, "%v", err).WithHint("another change came first; run the command again")
 	case errors.Is(err, crdt.ErrPending):
 		return api.Problemf(api.ExitFailed, "the statement is pending, because this node lacks statements that it depends on: %v", err).
 			WithHint("nothing is saved yet, but the change may take effect when those arrive; check form ls in a minute, then try again here or on another node (--peer)")
@@ -132,7 +132,7 @@ func submitProblem(err error) error {
 		return api.Problemf(api.ExitFailed, "%v", err).
 			WithHint("two different changes were signed for one version: stop any other program that signs with this key, and try again")
 	case errors.Is(err, crdt.ErrQuota):
-		return api.Problemf(api.ExitUsage, "%v", err).WithHint("delete what you no longer need: form ls, form rm")
+		return api.Problemf(api.ExitUsage, "%v", err).WithHint("delete instances that you no longer need: form ls, form rm")
 	case errors.Is(err, crdt.ErrInvalid), errors.Is(err, stmt.ErrShape), errors.Is(err, stmt.ErrEncoding), errors.Is(err, stmt.ErrTooLarge):
 		return api.Problemf(api.ExitUsage, "%v", err)
 	}

@@ -89,7 +89,7 @@ func (c *clockWatch) pollPeers(ctx context.Context, now time.Time) {
 			}
 			c.differ[p.ID] = true
 			turn.dueAt = now.Add(wrongClockRecheckInterval)
-			c.log.Warn("the clocks of two hosts differ: this host's says "+here+", the peer's "+there, "peer", p.ID)
+			c.log.Warn("the clocks of two hosts differ: this host's clock shows "+here+", and the peer's shows "+there, "peer", p.ID)
 		}
 		next[p.ID] = turn
 	}

@@ -49,7 +49,7 @@ func TestClockWatch(t *testing.T) {
 	if asked[wrong] != 5 || asked[right] != 1 || asked[client] != 0 {
 		t.Errorf("asked in five minutes: %v", asked)
 	}
-	want := "this host's says 2026-03-01T12:00:00Z, the peer's 2026-02-28T12:00:00Z"
+	want := "this host's clock shows 2026-03-01T12:00:00Z, and the peer's shows 2026-02-28T12:00:00Z"
 	if said := log.String(); strings.Count(said, want) != 1 || strings.Count(said, "\n") != 5 {
 		t.Errorf("want %q in\n%s", want, said)
 	}
@@ -71,7 +71,7 @@ func TestNodeWithWrongClock(t *testing.T) {
 	wrong.start()
 	for _, p := range []*proc{first, wrong} {
 		testwait.UntilNil(t, 60*time.Second, "the log names the clocks", func() error {
-			if said := p.stderr.String(); !strings.Contains(said, "the clocks of two hosts differ: this host's says 2") {
+			if said := p.stderr.String(); !strings.Contains(said, "the clocks of two hosts differ: this host's clock shows 2") {
 				return errors.New(said)
 			}
 			return nil

@@ -73,7 +73,7 @@ func (h *hostInfo) Doctor(ctx context.Context) []api.Check {
 	}
 	if gone := h.state.Forgotten(); len(gone) > 0 {
 		add("forgotten", "warn", fmt.Sprintf("dead for a week and no longer counted: %s", summariseKeys(gone, stmt.Key.String)),
-			"if the node is gone for good, run form node forget PEER-ID on a node with the root key, or with its operator's key")
+			"if the node will not return, run form node forget NODE on a node that has the root key, or with its operator's key")
 	}
 	if h.rec.Deciding() {
 		out = append(out, swarmChecks(h.rec.WorldOf(h.state.View()), h.state.ClosedOwners(), show)...)
@@ -87,7 +87,7 @@ func (h *hostInfo) Doctor(ctx context.Context) []api.Check {
 		out = append(out, s.certificatesCheck())
 	}
 	if h.id.RootKey != nil {
-		add("root key", "ok", "this node holds the network's root key in "+h.cfg.Data+"/root.key", "keep a copy of it in a safe place")
+		add("root key", "ok", "this node has the network's root key in "+h.cfg.Data+"/root.key", "keep a copy of it in a safe place")
 	}
 	return out
 }
@@ -121,7 +121,7 @@ func equivocationCheck(list []crdt.Equivocation, self stmt.Key, now time.Time, s
 	case rank(e) == 0:
 		c.State, c.Fix = "fail", "another host runs with this node's key or with a copy of --data: stop one of them and give it an empty --data"
 	case rank(e) == 1:
-		c.Fix = "two hosts used its key, or it is dishonest: ask its operator, or run form node forget NODE on a node with the root key"
+		c.Fix = "two hosts used its key, or it is dishonest: ask its operator, or run form node forget NODE on a node that has the root key"
 	default:
 		c.Fix = "the owner's next form manage update resolves this; a device that was restored from a backup needs nothing else"
 	}
@@ -139,7 +139,7 @@ func syncCheck(l crdt.Lag, peers int, up time.Duration) api.Check {
 		c.State, c.Detail = "fail", "cannot write the state log, so this node acknowledges no changes"
 		c.Fix = "free some space or repair the disk under --data; formd recovers without a restart"
 	case peers == 0:
-		c.Detail = "no peer to compare with"
+		c.Detail = "no peer to compare the state with"
 	case l.Last < 0 && up < startupGrace:
 		c.Detail = "the first comparison with a peer is under way"
 	case l.Last < 0 || l.Last > syncWarnAfter:
@@ -257,7 +257,7 @@ func reachabilityCheck(dead map[stmt.Key]time.Duration, members int, seen []peer
 		}
 	}
 	if len(dead) == 0 {
-		return api.Check{Name: "nodes", State: "ok", Detail: "every watched node answers"}
+		return api.Check{Name: "nodes", State: "ok", Detail: "every node that this node probes answers"}
 	}
 	var cut []string
 	for _, k := range slices.SortedFunc(maps.Keys(dead), stmt.Key.Compare) {
@@ -271,7 +271,7 @@ func reachabilityCheck(dead map[stmt.Key]time.Duration, members int, seen []peer
 	}
 	if len(cut) == 0 {
 		return api.Check{Name: "nodes", State: "warn", Detail: "no answer from " + summariseKeys(slices.SortedFunc(maps.Keys(dead), stmt.Key.Compare), show),
-			Fix: "start formd there again; if the host is gone for good: form node forget NODE"}
+			Fix: "start formd there again; if the host will not return: form node forget NODE"}
 	}
 	return api.Check{
 		Name: "nodes", State: "warn", Detail: fmt.Sprintf("this node cannot reach %s that others can: %s", countNoun(len(cut), "node"), strings.Join(cut[:min(len(cut), 3)], ", ")),
@@ -285,7 +285,7 @@ func diskChecks(data string) (out []api.Check) {
 	for _, d := range []struct{ name, path, fix string }{
 		{"disk", data, "free some space, or move --data"},
 		{"disk state", filepath.Join(data, "state"), "free some space; the node acknowledges no changes while this disk is full"},
-		{"disk packs", filepath.Join(data, "store"), "remove unneeded packs with form pack rm, or give the store more space"},
+		{"disk packs", filepath.Join(data, "store"), "delete instances that are no longer needed, or give the store more space"},
 		{"disk vms", filepath.Join(data, "vms"), "remove instances, or give the VMs' disks more space"},
 	} {
 		var fs unix.Statfs_t

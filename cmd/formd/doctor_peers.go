@@ -52,7 +52,7 @@ func peersCheck(r connectivity) api.Check {
 	case r.peers > 0:
 		c.Detail = "connected to " + countNoun(r.peers, "node")
 	case r.others <= 0 && len(r.bootstrap) == 0:
-		c.Detail, c.Fix = "this node is alone in its network", "invite another node: form net invite"
+		c.Detail, c.Fix = "this node is alone in its network", "to invite another node: form net invite"
 	case r.uptime < startupGrace:
 		c.State, c.Detail = "warn", fmt.Sprintf("no other node has answered yet, after %s", r.uptime.Round(time.Second))
 		c.Fix = "wait a few seconds and run form doctor again"
@@ -116,7 +116,7 @@ func clockCheck(seen []peerReport, now time.Time, show func(stmt.Key) string) ap
 	worst := slices.MaxFunc(off, func(a, b peerReport) int { return cmp.Compare(a.skew.Abs(), b.skew.Abs()) })
 	here, there := clockTexts(now, worst.skew)
 	c.State = "warn"
-	c.Detail = fmt.Sprintf("this host's clock says %s, and the clock of %s says %s", here, show(worst.peer), there)
+	c.Detail = fmt.Sprintf("this host's clock shows %s, and the clock of %s shows %s", here, show(worst.peer), there)
 	c.Fix = "set the clock of that host: timedatectl set-ntp true"
 	if 2*len(off) <= len(seen) {
 		return c

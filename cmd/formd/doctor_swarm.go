@@ -63,7 +63,7 @@ func votersCheck(list []plan.VoterHealth, show func(stmt.Key) string) api.Check 
 			}
 		}
 		c.Detail = fmt.Sprintf("%s (%s) lacks %d of %d voters (%s)", e.Spec.Name, e.Spec.ID, e.Away(), len(e.Spec.Voters), strings.Join(parts, "; "))
-		c.Fix = "bring them back; if they are gone for good, " + replace
+		c.Fix = "bring them back; if they will not return, " + replace
 		switch {
 		case len(e.Full) > 0:
 			c.Fix = "free some space on the disk of " + summariseKeys(e.Full, show) + ", or " + replace
@@ -87,7 +87,7 @@ func quotaCheck(list []plan.Overrun) api.Check {
 	if n := len(list) - 1; n > 0 {
 		c.Detail += fmt.Sprintf("; also over quota: %s", countNoun(n, "other owner"))
 	}
-	c.Fix = "the owner can delete or shrink instances (form manage delete, scale, update); or raise the quota on a node with the root key: form member quota " + o.Owner.String() + " --max-replicas N (or another --max-… flag)"
+	c.Fix = "the owner can delete or shrink instances (form manage delete, scale, update); or raise the quota on a node that has the root key: form member quota " + o.Owner.String() + " --max-replicas N (or another --max-… flag)"
 	return c
 }
 

@@ -236,7 +236,7 @@ func (c *eventRecorder) recordClockSkew(p peer.ID, here, there string, differ bo
 	if err != nil {
 		return // no node has such a key
 	}
-	e := history.PastEvent{Kind: kindClocksDiffer, Node: k, Text: fmt.Sprintf("disagrees with %s about the time: its clock says %s, and the clock of %s says %s", c.nodeName(c.self), there, c.nodeName(c.self), here)}
+	e := history.PastEvent{Kind: kindClocksDiffer, Node: k, Text: fmt.Sprintf("disagrees with %s about the time: its clock shows %s, and the clock of %s shows %s", c.nodeName(c.self), there, c.nodeName(c.self), here)}
 	if !differ {
 		e.Kind, e.Text = kindClocksAgree, fmt.Sprintf("agrees with %s about the time again", c.nodeName(c.self))
 	}

@@ -138,7 +138,7 @@ func (i *identity) chooseNetwork(c config.Config, now time.Time) (err error) {
 	case c.Join != "":
 		t, err := stmt.ParseTicket(c.Join)
 		if err != nil {
-			return api.Problemf(api.ExitUsage, "--join: %v", err).WithHint("print a new ticket: form net invite")
+			return api.Problemf(api.ExitUsage, "--join: %v", err).WithHint("to get a new ticket: form net invite")
 		}
 		if err := (networkFile{Settings: t.Settings}).checkSettings(c, "the ticket"); err != nil {
 			return err
@@ -169,7 +169,7 @@ func (i *identity) joinWithTicket(t stmt.Ticket, now time.Time) error {
 	}
 	var err error
 	if i.Admission, err = t.Join(i.nodeKey(), stmt.RoleNode, now); err != nil {
-		return api.Problemf(api.ExitNotAllowed, "--join: %v", err).WithHint("print a new ticket: form net invite")
+		return api.Problemf(api.ExitNotAllowed, "--join: %v", err).WithHint("to get a new ticket: form net invite")
 	}
 	i.Awaits = true
 	return nil
@@ -296,7 +296,7 @@ func (i *identity) signMember(key stmt.Key, role stmt.Role, now time.Time) ([]by
 	raw, err := i.buildTicket(nil).Join(key, role, now)
 	if err != nil {
 		return nil, api.Problemf(api.ExitNotAllowed, "this node cannot admit %s: %v", key, err).
-			WithHint("ask a node that holds the network's root key")
+			WithHint("ask a node that has the root key")
 	}
 	return raw, nil
 }

@@ -62,7 +62,7 @@ func hintFor(err error) string {
 	case errors.Is(err, fs.ErrPermission):
 		return "check the owner and mode of that path, or run formd as another user"
 	case errors.Is(err, stmt.ErrTicket):
-		return "copy the whole ticket, or print a new one on a node that holds the network's root key: form net invite --role node"
+		return "copy the whole ticket, or print a new one on a node that has the root key: form net invite --role node"
 	case errors.Is(err, syscall.ENOSPC):
 		return "free some space, or move --data to another disk"
 	}
@@ -72,7 +72,7 @@ func hintFor(err error) string {
 	case api.ExitNotFound:
 		return "check the path"
 	case api.ExitNotAllowed:
-		return "get a ticket: run form net invite on a node that holds the network's root key"
+		return "to get a ticket, run this on a node that has the root key: form net invite"
 	}
 	return "--log-level debug shows more details"
 }

@@ -70,7 +70,7 @@ func TestPanicInAHandlerBecomesAProblem(t *testing.T) {
 		func(context.Context) api.Caller { return api.Caller{} }, slog.New(slog.DiscardHandler))
 	w := httptest.NewRecorder()
 	s.Handler.ServeHTTP(w, httptest.NewRequest("GET", "/v1/status", nil))
-	if w.Code != http.StatusInternalServerError || !strings.Contains(w.Body.String(), "fault in the program") || strings.Contains(w.Body.String(), "broken") {
+	if w.Code != http.StatusInternalServerError || !strings.Contains(w.Body.String(), "internal error in the server") || strings.Contains(w.Body.String(), "broken") {
 		t.Errorf("%d %s", w.Code, w.Body)
 	}
 }

@@ -125,7 +125,7 @@ func (g *guestStreams) dialProblem(req api.ProxyRequest, vm string, err error) e
 	closed := errors.Is(err, fogvm.ErrPortClosed)
 	switch {
 	case starting && (closed || errors.Is(err, fogvm.ErrNotRunning) || errors.Is(err, context.DeadlineExceeded)):
-		return api.Problemf(api.ExitUnreachable, "%s is not open yet: the guest is starting; try again when \"form status %s\" says SUCCESS", port, name)
+		return api.Problemf(api.ExitUnreachable, "%s is not open yet: the guest is starting; try again when \"form status %s\" prints SUCCESS", port, name)
 	case closed:
 		return api.Problemf(api.ExitUnreachable, "%s refused the connection: no program in the guest listens on 0.0.0.0:%d; start one that does, or choose another port", port, req.Port)
 	}

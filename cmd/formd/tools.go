@@ -23,7 +23,7 @@ func toolChecks() (out []api.Check) {
 		c := api.Check{Name: name, State: "ok", Detail: path}
 		if err != nil {
 			detail, fix := tools.DescribeMissing([]tools.Tool{tool})
-			c.State, c.Detail, c.Fix = "fail", detail+": this node runs no VM", fix+", and restart formd"
+			c.State, c.Detail, c.Fix = "fail", detail+": this node cannot run VMs", fix+", and restart formd"
 		}
 		out = append(out, c)
 	}
@@ -41,8 +41,8 @@ func findGuestBinary() (string, error) {
 	}
 	path, err := exec.LookPath(name)
 	if err != nil {
-		return "", api.Problemf(api.ExitFailed, "%s is neither beside formd nor in the PATH", name).
-			WithHint("install it beside formd (make build puts both in bin/)")
+		return "", api.Problemf(api.ExitFailed, "%s is neither next to formd nor on PATH", name).
+			WithHint("install it next to formd (make build puts both in bin/)")
 	}
 	return path, nil
 }

@@ -105,7 +105,7 @@ var ErrUnsupported = errors.New("this machine cannot build packs")
 var ErrDownload = errors.New("ADD cannot download")
 
 // ErrNoChanges means that a VM has changed none of its pack's files.
-var ErrNoChanges = errors.New("the VM has changed nothing")
+var ErrNoChanges = errors.New("nothing has changed in the VM")
 
 // CommitOptions configure Commit. All except Message are required.
 type CommitOptions struct {

@@ -77,7 +77,7 @@ func (c Changes) writeLayerTar(w io.Writer, r io.Reader) (out ChangedFiles, err 
 		if acl := h.PAXRecords["SCHILY.acl.access"] + h.PAXRecords["SCHILY.acl.default"]; acl != "" {
 			// A layer cannot store an ACL, and the mode's group bits contain the ACL's mask.
 			n.Mode = withoutACL(n.Mode, acl)
-			out.addWarning("/%s loses its access control list (setfacl), which a pack cannot hold", name)
+			out.addWarning("/%s loses its access control list (setfacl), which a pack cannot store", name)
 		}
 		switch h.Typeflag {
 		case tar.TypeReg:
@@ -168,7 +168,7 @@ func (c Changes) filterAccountFile(name string, size int64, r io.Reader, out *Ch
 		if strings.HasPrefix(name, "etc/shadow") && len(fields) > 1 && strings.HasPrefix(fields[1], "$") {
 			fields[1] = "!"
 			if name == "etc/shadow" {
-				out.addWarning("the password of %s is left out: everybody in the swarm can read a pack", fields[0])
+				out.addWarning("the password of %s is left out, because every member of the swarm can read a pack", fields[0])
 			}
 		}
 		kept.WriteString(strings.Join(fields, ":") + "\n")
@@ -181,7 +181,7 @@ func (o *ChangedFiles) addWarning(format string, args ...any) {
 	case len(o.Warnings) < maxWarnings:
 		o.Warnings = append(o.Warnings, fmt.Sprintf(format, args...))
 	case len(o.Warnings) == maxWarnings:
-		o.Warnings = append(o.Warnings, "more is left out")
+		o.Warnings = append(o.Warnings, "further warnings are not shown")
 	}
 }
 

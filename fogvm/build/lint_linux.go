@@ -97,14 +97,14 @@ func (b *builder) lintEntrypoint() {
 	script := bytes.HasPrefix(head, []byte("#!"))
 	switch {
 	case byShell && bytes.HasSuffix(first, []byte("\r")):
-		b.ctxDir.addWarning("ENTRYPOINT starts %s, which has Windows line endings, so the shell reads a CR as part of each command: save it with LF ends", name)
+		b.ctxDir.addWarning("ENTRYPOINT starts %s, which has Windows line endings, so the shell reads a CR as part of each command: save it with LF line endings", name)
 	case script && bytes.HasSuffix(first, []byte("\r")):
-		b.ctxDir.addWarning("ENTRYPOINT starts %s, which has Windows line endings, so its interpreter is not found: save it with LF ends", name)
+		b.ctxDir.addWarning("ENTRYPOINT starts %s, which has Windows line endings, so its interpreter is not found: save it with LF line endings", name)
 	case byShell:
 	case st.Mode()&0o111 == 0:
 		b.ctxDir.addWarning("ENTRYPOINT starts %s, which is not executable: write COPY --chmod=755, or chmod +x it before the build", name)
 	case bytes.HasPrefix(head, []byte("\ufeff#!")):
-		b.ctxDir.addWarning("ENTRYPOINT starts %s, which begins with a byte-order mark, so its interpreter is not found: save it without", name)
+		b.ctxDir.addWarning("ENTRYPOINT starts %s, which begins with a byte-order mark, so its interpreter is not found: save it as UTF-8 without one", name)
 	case exec && !script && !bytes.HasPrefix(head, []byte("\x7fELF")):
 		b.ctxDir.addWarning("ENTRYPOINT starts %s, which is not a program and names no interpreter: begin it with a line such as #!/bin/sh", name)
 	}

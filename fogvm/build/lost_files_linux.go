@@ -36,14 +36,14 @@ func lostFiles(r *runRequest) (warnings []string) {
 			if err != nil || st.IsDir() && isCreatedAtStart(p, packages()) {
 				continue
 			}
-			text := "RUN makes " + p + ", which is lost: " + volatileRoot(p) + " is empty whenever the instance starts; "
+			text := "RUN creates " + p + ", which is lost: " + volatileRoot(p) + " is empty whenever the instance starts; "
 			switch {
 			case st.IsDir() && owner != "" && volatileRoot(p) == "/run":
-				text += fmt.Sprintf("the line \"d %s 0755 %s -\" in a file /etc/tmpfiles.d/%s.conf makes it there", p, owner, path.Base(p))
+				text += fmt.Sprintf("the line \"d %s 0755 %s -\" in a file /etc/tmpfiles.d/%s.conf creates it at each start", p, owner, path.Base(p))
 			case st.IsDir():
-				text += "make it there: ENTRYPOINT mkdir -p " + p + " && exec " + start
+				text += "create it at each start: ENTRYPOINT mkdir -p " + p + " && exec " + start
 			default:
-				text += "make it there, in ENTRYPOINT"
+				text += "create it at each start, in ENTRYPOINT"
 			}
 			warnings = append(warnings, text)
 		}

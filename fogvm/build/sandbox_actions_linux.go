@@ -161,12 +161,12 @@ func findOwner(spec string) (*archive.ChownOpts, error) {
 	if id, err := strconv.Atoi(name); err == nil {
 		user = account{id, id}
 	} else if !ok {
-		return nil, fmt.Errorf("the image has no user %s; make the user before this line, or write a number", name)
+		return nil, fmt.Errorf("the image has no user %s; create the user before this line, or use a numeric ID", name)
 	}
 	if grouped {
 		if user.GID, err = strconv.Atoi(group); err != nil {
 			if user.GID, ok = known.Groups[group]; !ok {
-				return nil, fmt.Errorf("the image has no group %s; make the group before this line, or write a number", group)
+				return nil, fmt.Errorf("the image has no group %s; create the group before this line, or use a numeric ID", group)
 			}
 		}
 	}

@@ -151,7 +151,7 @@ func (c *buildContext) hashEntry(name string, shipped bool) (copyEntry, error) {
 			c.warnCredential(name)
 		}
 		if first, _, _ := strings.Cut(head.buf.String(), "\n"); shipped && strings.HasPrefix(first, "#!") && strings.HasSuffix(first, "sh\r") {
-			c.addWarning("%s has Windows line endings, so its interpreter is not found: save it with LF ends", name)
+			c.addWarning("%s has Windows line endings, so its interpreter is not found: save it with LF line endings", name)
 		}
 	}
 	return e, err

@@ -125,7 +125,7 @@ func unlinkExisting(to string) error {
 	case err != nil:
 		return err
 	case st.IsDir():
-		return inputErrorf("COPY cannot replace the directory %s by a file", to)
+		return inputErrorf("COPY cannot replace the directory %s with a file", to)
 	}
 	return os.Remove(to)
 }

@@ -22,7 +22,7 @@ func enterAccount(r *runRequest, homes homes) (*syscall.Credential, error) {
 	}
 	a, err := run.FindAccount(r.User, string(passwd), string(group))
 	if err != nil {
-		return nil, inputErrorf("USER %s: the image has no such user or group; make it in an earlier step, or write a number", r.User)
+		return nil, inputErrorf("USER %s: the image has no such user or group; create it in an earlier step, or use a numeric ID", r.User)
 	}
 	r.Env = mergeEnv(r.Env, a.Environ(), r.OwnEnv)
 	if _, ours := homes[a.Home]; ours { // the step cannot wait for the guest to create it

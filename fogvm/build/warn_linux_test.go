@@ -38,9 +38,9 @@ func TestWarnsOfMistakesThatFailAtRunTime(t *testing.T) {
 		{"a good script", map[string]string{"start.sh": start}, "COPY --chmod=755 start.sh /app/\nENTRYPOINT [\"/app/start.sh\"]", nil, ""},
 		{"a script that is executable here", map[string]string{"start.sh": start}, "WORKDIR /app\nCOPY start.sh .\nENTRYPOINT exec ./start.sh --fast", executable, ""},
 		{"Windows line endings", map[string]string{"start.sh": strings.ReplaceAll(start, "\n", "\r\n")}, "COPY --chmod=755 start.sh /app/\nENTRYPOINT [\"/app/start.sh\"]", nil,
-			"ENTRYPOINT starts /app/start.sh, which has Windows line endings, so its interpreter is not found: save it with LF ends"},
+			"ENTRYPOINT starts /app/start.sh, which has Windows line endings, so its interpreter is not found: save it with LF line endings"},
 		{"Windows line endings for a shell", map[string]string{"start.sh": "echo\r\n"}, "WORKDIR /app\nCOPY start.sh .\nENTRYPOINT [\"sh\", \"start.sh\"]", nil,
-			"ENTRYPOINT starts /app/start.sh, which has Windows line endings, so the shell reads a CR as part of each command: save it with LF ends"},
+			"ENTRYPOINT starts /app/start.sh, which has Windows line endings, so the shell reads a CR as part of each command: save it with LF line endings"},
 		{"Windows line endings that a step mends", map[string]string{"start.sh": strings.ReplaceAll(start, "\n", "\r\n"), "good.sh": start},
 			"COPY --chmod=755 start.sh good.sh /app/\nRUN cp /app/good.sh /app/start.sh\nENTRYPOINT [\"/app/start.sh\"]", nil, ""},
 		{"not executable", map[string]string{"start.sh": start}, "COPY start.sh /app/\nENTRYPOINT [\"/app/start.sh\"]", nil,
@@ -49,7 +49,7 @@ func TestWarnsOfMistakesThatFailAtRunTime(t *testing.T) {
 		{"no interpreter", map[string]string{"start.sh": "echo\n"}, "COPY --chmod=755 start.sh /app/\nENTRYPOINT [\"/app/start.sh\"]", nil,
 			"ENTRYPOINT starts /app/start.sh, which is not a program and names no interpreter: begin it with a line such as #!/bin/sh"},
 		{"a mark before the interpreter", map[string]string{"start.sh": "\ufeff" + start}, "COPY --chmod=755 start.sh /app/\nENTRYPOINT /app/start.sh", nil,
-			"ENTRYPOINT starts /app/start.sh, which begins with a byte-order mark, so its interpreter is not found: save it without"},
+			"ENTRYPOINT starts /app/start.sh, which begins with a byte-order mark, so its interpreter is not found: save it as UTF-8 without one"},
 		{"a program of the image", nil, "NOCOPY\nENTRYPOINT [\"/bin/sleep\", \"1\"]", nil, ""},
 
 		{"a link out of what is copied", map[string]string{"api/main": "x", "api/shared@": "../shared", "shared/words": "x"}, "COPY api /app/", nil,
@@ -63,15 +63,15 @@ func TestWarnsOfMistakesThatFailAtRunTime(t *testing.T) {
 		{"a link to what a step makes", map[string]string{"api/later@": "made"}, "COPY api /app/\nRUN touch /app/made", nil, ""},
 
 		{"a folder that is empty at each start", nil, "NOCOPY\nRUN mkdir -p /run/php && touch /tmp/x && rm /tmp/x\nENTRYPOINT [\"php-fpm8.2\", \"-F\"]", nil,
-			"RUN makes /run/php, which is lost: /run is empty whenever the instance starts; make it there: ENTRYPOINT mkdir -p /run/php && exec php-fpm8.2 -F"},
+			"RUN creates /run/php, which is lost: /run is empty whenever the instance starts; create it at each start: ENTRYPOINT mkdir -p /run/php && exec php-fpm8.2 -F"},
 		{"a folder there for a program that is not root's", nil, "NOCOPY\nRUN mkdir -p /run/php\nUSER www-data\nENTRYPOINT php-fpm8.2 -F", nil,
-			`RUN makes /run/php, which is lost: /run is empty whenever the instance starts; the line "d /run/php 0755 www-data -" in a file /etc/tmpfiles.d/php.conf makes it there`},
+			`RUN creates /run/php, which is lost: /run is empty whenever the instance starts; the line "d /run/php 0755 www-data -" in a file /etc/tmpfiles.d/php.conf creates it at each start`},
 		{"a folder there that a package wants", map[string]string{"php.conf": "d /run/php 0755 www-data www-data - -\n"},
 			"COPY php.conf /usr/lib/tmpfiles.d/\nRUN mkdir -p /run/php", nil, ""},
 		{"a folder there that a service wants", map[string]string{"redis.service": "[Service]\nRuntimeDirectory=redis\n"},
 			"COPY redis.service /etc/systemd/system/\nRUN mkdir -p /run/redis", nil, ""},
 		{"a file in one", nil, "NOCOPY\nRUN echo x > /dev/shm/a/b || echo x >/dev/shm/c", nil,
-			"RUN makes /dev/shm/c, which is lost: /dev/shm is empty whenever the instance starts; make it there, in ENTRYPOINT"},
+			"RUN creates /dev/shm/c, which is lost: /dev/shm is empty whenever the instance starts; create it at each start, in ENTRYPOINT"},
 	} {
 		t.Run(c.name, func(t *testing.T) {
 			if got := warned(t, cache, c.tree, c.lines, c.prepare); got != c.want {

@@ -57,7 +57,7 @@ var (
 	ErrUnreachable = errors.New("the registry cannot be reached")
 	ErrInvalid     = errors.New("the image cannot be used")
 	// ErrRateLimit is always wrapped together with ErrUnreachable.
-	ErrRateLimit = errors.New("its rate limit is used up")
+	ErrRateLimit = errors.New("its rate limit is exceeded")
 )
 
 // Importer imports images into a store.

@@ -122,7 +122,7 @@ func (im *Importer) loadArchive(ctx context.Context, a archive) (*Image, error) 
 	case errors.Is(err, errPlatform):
 		return nil, err
 	case errors.Is(layoutErr, ErrNotFound):
-		return nil, invalidf("it has no manifest.json or index.json: it is incomplete, or holds plain files as docker export writes them; use docker save")
+		return nil, invalidf("it has no manifest.json or index.json: it is incomplete, or contains plain files as docker export writes them; use docker save")
 	}
 	return nil, layoutErr
 }
@@ -222,7 +222,7 @@ func (im *Importer) loadLayout(ctx context.Context, a archive) (*Image, error) {
 }
 
 func refuseSeveral(n int, tags []string) error {
-	return invalidf("it holds %d images (%.300q); save only one of them", n, cmp.Or(strings.Join(tags, ", "), "untagged"))
+	return invalidf("it contains %d images (%.300q); save only one of them", n, cmp.Or(strings.Join(tags, ", "), "untagged"))
 }
 
 func (im *Importer) importSaved(ctx context.Context, tag string, src sourceImage) (*Image, error) {

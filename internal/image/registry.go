@@ -99,7 +99,7 @@ func (r *registry) explainError(err error) error {
 	if strings.Contains(err.Error(), "does not match requested digest") { // the library has no type for it
 		return invalidf("%s sent a manifest that does not match its digest", host)
 	}
-	return fmt.Errorf("%w: %s does not answer as a registry does: %.300q", ErrUnreachable, host, err)
+	return fmt.Errorf("%w: %s did not answer like a container registry: %.300q", ErrUnreachable, host, err)
 }
 
 func (r *registry) explainRefusal(host string) error {

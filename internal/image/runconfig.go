@@ -148,7 +148,7 @@ func (t *translation) setEnv(env []string) {
 		}
 	}
 	t.noteOmitted("ENV", malformed, "not a valid name with a value")
-	t.noteOmitted("ENV", excess, fmt.Sprintf("a pack holds %d KiB of variables; pass the others with --env-file", maxEnvBytes>>10))
+	t.noteOmitted("ENV", excess, fmt.Sprintf("a pack can have at most %d KiB of variables; pass the others with --env-file", maxEnvBytes>>10))
 }
 
 func (t *translation) setStopSignal(signal string) {
@@ -173,7 +173,7 @@ func (t *translation) setVolumes(volumes map[string]struct{}) {
 		}
 	}
 	t.noteOmitted("VOLUME", unusable, "a volume cannot have this path, so files there do not outlive a release")
-	t.noteOmitted("VOLUME", excess, fmt.Sprintf("at most %d volumes are possible, so files there do not outlive a release", run.MaxVolumes))
+	t.noteOmitted("VOLUME", excess, fmt.Sprintf("at most %d volumes are allowed, so files there do not outlive a release", run.MaxVolumes))
 }
 
 func (t *translation) setLabels(labels map[string]string) {
@@ -191,7 +191,7 @@ func (t *translation) setLabels(labels map[string]string) {
 		}
 	}
 	t.noteOmitted("LABEL", reserved, "the name is reserved")
-	t.noteOmitted("LABEL", excess, fmt.Sprintf("a pack holds %d labels of %d KiB in all", formfile.MaxLabels, maxLabelBytes>>10))
+	t.noteOmitted("LABEL", excess, fmt.Sprintf("a pack can have at most %d labels, of %d KiB in total", formfile.MaxLabels, maxLabelBytes>>10))
 }
 
 func (t *translation) setPorts(exposed map[string]struct{}) {
@@ -216,7 +216,7 @@ func (t *translation) setPorts(exposed map[string]struct{}) {
 	})
 	if len(t.Expose) > formfile.MaxExpose {
 		next := t.Expose[formfile.MaxExpose]
-		t.addNote("left out EXPOSE from %d/%s on: at most %d ports are possible", next.Port, next.Proto, formfile.MaxExpose)
+		t.addNote("left out EXPOSE from %d/%s on: at most %d ports are allowed", next.Port, next.Proto, formfile.MaxExpose)
 		t.Expose = t.Expose[:formfile.MaxExpose]
 	}
 }

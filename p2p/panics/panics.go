@@ -75,8 +75,8 @@ func Report(kind Kind, recovered any) error {
 	if l == nil {
 		l = slog.Default()
 	}
-	l.Error("a panic has ended one request", "in", string(kind), "panic", fmt.Sprint(recovered), "stack", string(debug.Stack()))
-	return errors.New("a fault in the program that answers, which its log shows")
+	l.Error("recovered from a panic in a request", "in", string(kind), "panic", fmt.Sprint(recovered), "stack", string(debug.Stack()))
+	return errors.New("internal error in the server; its log has the details")
 }
 
 // Contained wraps f so that it returns a panic as an error. Use it for the goroutines of an

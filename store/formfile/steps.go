@@ -203,7 +203,7 @@ func (p *parser) copySource(in *instr, w word) (string, bool) {
 	case w.text == "":
 		p.errorf(pos, "a source of COPY is empty")
 	case strings.Contains(w.text, "://"):
-		p.errorf(pos, "COPY takes files of the context, not %s", quoteShort(w.text)).hint("download with RUN")
+		p.errorf(pos, "COPY can copy only files of the build context, not %s", quoteShort(w.text)).hint("download with RUN")
 	case path.IsAbs(w.text):
 		p.errorf(pos, "COPY %s: the source is outside the context", quoteShort(w.text)).hint("sources are relative to the directory that is built")
 	case clean == ".." || strings.HasPrefix(clean, "../"):

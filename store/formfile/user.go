@@ -117,7 +117,7 @@ func (p *parser) addUser(in *instr, u User, seen map[string]word) {
 		return
 	}
 	if u.Username == "root" && u.Sudo {
-		p.errorf(in.posAt(seen["sudo"].off), "USER root needs no sudo").hint("leave sudo out")
+		p.errorf(in.posAt(seen["sudo"].off), "USER root needs no sudo").hint("omit sudo")
 		return
 	}
 	if len(p.file.Users) == MaxUsers {
@@ -144,7 +144,7 @@ func (p *parser) setUserKey(in *instr, u *User, key string, w word) {
 	case "passwd":
 		switch {
 		case w.text == "":
-			p.errorf(pos, "passwd is empty").hint("leave passwd out for an account without one")
+			p.errorf(pos, "passwd is empty").hint("omit passwd for an account without a password")
 		case len(w.text) > 256:
 			p.errorf(pos, "passwd is longer than 256 bytes")
 		case cryptHash.MatchString(w.text):

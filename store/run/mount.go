@@ -40,7 +40,7 @@ func isBelowRoot(p string) bool {
 
 func checkMounts(mounts []Mount) error {
 	if len(mounts) > MaxMounts {
-		return fmt.Errorf("%d mounts: at most %d are possible", len(mounts), MaxMounts)
+		return fmt.Errorf("%d mounts: at most %d are allowed", len(mounts), MaxMounts)
 	}
 	for _, m := range mounts {
 		switch {

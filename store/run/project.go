@@ -33,7 +33,7 @@ func checkProject(project string, aliases []Alias) error {
 		return fmt.Errorf("project name %.80q is not a DNS label", project)
 	}
 	if len(aliases) > MaxAliases {
-		return fmt.Errorf("%d aliases: at most %d are possible", len(aliases), MaxAliases)
+		return fmt.Errorf("%d aliases: at most %d are allowed", len(aliases), MaxAliases)
 	}
 	for _, a := range aliases {
 		if len(a.Name) > 200 || !aliasName.MatchString(a.Name) || !dnsLabel.MatchString(a.Instance) {

@@ -71,7 +71,7 @@ func (v Volume) validate() error {
 
 func checkVolumes(volumes []Volume) error {
 	if len(volumes) > MaxVolumes {
-		return fmt.Errorf("%d volumes: at most %d are possible", len(volumes), MaxVolumes)
+		return fmt.Errorf("%d volumes: at most %d are allowed", len(volumes), MaxVolumes)
 	}
 	seen := map[string]bool{}
 	var sum uint64

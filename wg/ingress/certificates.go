@@ -198,7 +198,7 @@ func (c *Certificates) TLS() *tls.Config {
 }
 
 // errNoCertificate stands in for a failure without an error.
-var errNoCertificate = errors.New("the authority gave no certificate")
+var errNoCertificate = errors.New("the certificate authority issued no certificate")
 
 // Close cancels all orders and waits for them.
 func (c *Certificates) Close() {

@@ -36,9 +36,9 @@ const (
 // Reasons why a site has no certificate, besides the authority's errors.
 var (
 	// ErrResolvesElsewhere means that the name resolves to other machines, or not at all.
-	ErrResolvesElsewhere = errors.New("the name does not lead to this node")
+	ErrResolvesElsewhere = errors.New("the name does not resolve to this node")
 	// ErrTooManyNames means that the site's owner has reached [MaxNamesPerOwner].
-	ErrTooManyNames = errors.New("its owner has got certificates for too many new names this week")
+	ErrTooManyNames = errors.New("its owner has obtained certificates for too many new names this week")
 	// errOrderDeferred means that few new names are left this week, and no client needs this one.
 	errOrderDeferred = errors.New("the certificate is ordered when a client first needs it")
 )

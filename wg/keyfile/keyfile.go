@@ -18,7 +18,7 @@ import (
 
 var (
 	// ErrOpen means that users other than the owner may read or write the key file.
-	ErrOpen = errors.New("others may read the key's file")
+	ErrOpen = errors.New("other users can access the key file")
 	// ErrNoKey means that the file does not contain a key.
 	ErrNoKey = errors.New("no WireGuard key")
 )

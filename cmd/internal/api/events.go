@@ -88,7 +88,7 @@ func (s *server) handleEvents(w http.ResponseWriter, r *http.Request) error {
 	v := s.State.View()
 	if only != "" {
 		if spec, ok := v.Instance(only); ok && spec.Owner != owner {
-			return Problemf(ExitNotAllowed, "instance %s is another owner's", only)
+			return Problemf(ExitNotAllowed, "instance %s belongs to another owner", only)
 		}
 	}
 	watch := s.State.Watch(ctx)

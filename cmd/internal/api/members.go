@@ -153,7 +153,7 @@ func (s *server) replyWithMember(w http.ResponseWriter, key stmt.Key) error {
 			return replyJSON(w, m)
 		}
 	}
-	return Problemf(ExitNotFound, "%s is not a member of this network", key).WithHint("list the members: form member ls")
+	return Problemf(ExitNotFound, "%s is not a member of this network", key).WithHint("to list the members: form member ls")
 }
 
 func (s *server) handleAdmitMember(w http.ResponseWriter, r *http.Request, key stmt.Key) error {

@@ -72,7 +72,7 @@ func (s *server) findInstance(v *crdt.View, r *http.Request) (crdt.Spec, error) 
 func (s *server) findOwnInstance(v *crdt.View, r *http.Request) (crdt.Spec, error) {
 	spec, err := s.findInstance(v, r)
 	if err == nil && CallerOf(r.Context()).Owner != spec.Owner {
-		err = Problemf(ExitNotAllowed, "instance %s is another owner's", spec.ID)
+		err = Problemf(ExitNotAllowed, "instance %s belongs to another owner", spec.ID)
 	}
 	return spec, err
 }

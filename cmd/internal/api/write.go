@@ -203,7 +203,7 @@ func (s *server) handleLogs(w http.ResponseWriter, r *http.Request) error {
 				p.Nodes = append(p.Nodes, c.Node.String())
 			}
 		}
-		return p.WithHint("ask the node that runs it")
+		return p.WithHint("send the request to the node that runs the replica")
 	}
 	if err != nil {
 		return err

@@ -35,7 +35,7 @@ var (
 	// ErrFormat means that the file is not a key file.
 	ErrFormat = errors.New("not a key file")
 	// ErrExposed means that users other than the file's owner may read or write it.
-	ErrExposed = errors.New("the key file is open to other users")
+	ErrExposed = errors.New("other users can access the key file")
 )
 
 const (
@@ -166,7 +166,7 @@ func decodeKey(b []byte) (ed25519.PrivateKey, error) {
 	}
 	key, ok := parsed.(ed25519.PrivateKey)
 	if !ok {
-		return nil, fmt.Errorf("%w: it holds a %T, not an Ed25519 key", ErrFormat, parsed)
+		return nil, fmt.Errorf("%w: it contains a %T, not an Ed25519 key", ErrFormat, parsed)
 	}
 	return key, nil
 }

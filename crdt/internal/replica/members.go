@@ -11,7 +11,7 @@ import (
 	"github.com/formthefog/formation/crdt/stmt"
 )
 
-var errNoRoot = errors.New("crdt: this node does not hold the network's root key")
+var errNoRoot = errors.New("crdt: this node does not have the network's root key")
 
 // signMember signs a member statement with the root key and commits it.
 func (r *Replica) signMember(ctx context.Context, m stmt.MemberBody, epoch, seq uint64) error {

@@ -47,9 +47,9 @@ func (r *Replica) observeOwn(st *stmt.Statement, err error) {
 	}
 	if r.own.Status.TwinSigns != signs {
 		r.twinSeen = r.cfg.Boot()
-		what := "another machine runs with this node's key; this one continues"
+		what := "another host runs with this node's key; this host keeps running"
 		if r.own.Status.GaveWay {
-			what = "another machine runs with this node's key and continues; this one makes no more decisions"
+			what = "another host keeps running with this node's key; this host makes no more decisions"
 		}
 		r.cfg.Logger.Error(what, "address", r.own.Status.Twin)
 	}

@@ -160,7 +160,7 @@ func (a *Author) Set(id string, mutate func(*Spec)) (raws [][]byte, err error) {
 	}
 	for _, k := range spec.Delegates {
 		if !slices.Contains(old.Delegates, k) && a.state.isDeviceRemoved(a.owner, k) {
-			return nil, fmt.Errorf("set %s: %w: device %s was removed, which is for ever: it needs a new key", id, ErrInvalid, k)
+			return nil, fmt.Errorf("set %s: %w: device %s was removed permanently and needs a new key", id, ErrInvalid, k)
 		}
 	}
 	ops, err := spec.opsFrom(old)

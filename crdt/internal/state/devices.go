@@ -185,7 +185,7 @@ func (a *Author) SetDevice(d Device) (raws [][]byte, err error) {
 		old, known := listed[d.Key]
 		switch {
 		case gone[d.Key]:
-			return fmt.Errorf("%w: device %s was removed, which is for ever: it needs a new key", ErrInvalid, d.Key)
+			return fmt.Errorf("%w: device %s was removed permanently and needs a new key", ErrInvalid, d.Key)
 		case known && old.Node != d.Node:
 			return fmt.Errorf("%w: %s is listed as a device or as a node, and cannot be both", ErrInvalid, d.Key)
 		case !known && countDevices(listed, d.Node) >= deviceLimit(d.Node):

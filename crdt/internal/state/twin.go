@@ -30,7 +30,7 @@ const answerTime = 5 * time.Second
 const maxAnonymousRecords = 16
 
 // ErrGaveWay is returned when a node tries to publish after it gave way to a twin.
-var ErrGaveWay = errors.New("crdt: another machine runs with this node's key, and this one has given way")
+var ErrGaveWay = errors.New("crdt: another host runs with this node's key, so this host makes no more decisions")
 
 // runInfo is the part of a node record that describes the run that wrote it.
 type runInfo struct {

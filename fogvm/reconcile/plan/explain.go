@@ -100,7 +100,7 @@ func (p *planner) explainHeld(e *SlotWhy, s *crdt.Spec, claims, holders []crdt.C
 		case c.Phase == crdt.ClaimFailed:
 			e.addLine("it failed on %s", p.World.nodeName(c.Node))
 		default:
-			e.addLine("%s is giving it up", p.World.nodeName(c.Node))
+			e.addLine("%s is releasing its claim", p.World.nodeName(c.Node))
 		}
 	}
 	if over := p.excessOf(s, e.Slot); over.why != "" {
@@ -112,7 +112,7 @@ func (p *planner) explainHeld(e *SlotWhy, s *crdt.Spec, claims, holders []crdt.C
 	switch {
 	case !ok || from.Slot != e.Slot || p.Hysteresis < 0:
 	case to != p.Self:
-		e.addLine("the ranking prefers %s: the replica moves there if that lasts for %v", p.World.nodeName(to), p.Hysteresis)
+		e.addLine("the ranking prefers %s: the replica moves there if the ranking stays the same for %v", p.World.nodeName(to), p.Hysteresis)
 	default:
 		e.Due = p.moveDue(s, from.Slot)
 		e.addLine("the ranking prefers %s: the replica moves there in %v", p.World.nodeName(to), p.timeUntil(e.Due))
@@ -151,7 +151,7 @@ func (p *planner) explainVacant(e *SlotWhy, s *crdt.Spec, claims []crdt.Claim, t
 	case stranded:
 		e.addLine("it waits for %s, which has its volumes; to start with empty volumes on another node, remove that node from the network: form node forget %s", p.World.nodeName(node), p.World.nodeName(node))
 	case len(turns) == 0:
-		e.addLine("no node can take it: every eligible node already has a replica, has failed to run one, or has no room")
+		e.addLine("no node can run it: every eligible node already has a replica, has failed to run one, or has no room")
 	default:
 		p.explainTurns(e, s, claims, turns)
 	}
@@ -170,11 +170,11 @@ func (p *planner) explainTurns(e *SlotWhy, s *crdt.Spec, claims []crdt.Claim, tu
 			e.Due = max(due, p.Now)
 		}
 		if i < maxExplainedTurns {
-			e.addLine("%s takes it in %v", p.World.nodeName(k), p.timeUntil(due))
+			e.addLine("%s claims it in %v", p.World.nodeName(k), p.timeUntil(due))
 		}
 	}
 	if more := len(turns) - maxExplainedTurns; more > 0 {
-		e.addLine("then %d more in turn, each %v later", more, perRank)
+		e.addLine("if they do not, %d more nodes follow at intervals of %v", more, perRank)
 	}
 }
 

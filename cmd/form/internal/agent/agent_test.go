@@ -505,7 +505,7 @@ func TestStart(t *testing.T) {
 	if b, err := os.ReadFile(filepath.Join(dir, "told")); err != nil || strings.TrimSpace(string(b)) != `{"a":"b"}` {
 		t.Errorf("it was told %q, %v", b, err)
 	}
-	for script, want := range map[string]string{"echo no device": "no device", "exit 3": "ended at once"} {
+	for script, want := range map[string]string{"echo no device": "no device", "exit 3": "exited right after it started"} {
 		if err := sh(script); err == nil || !strings.Contains(err.Error(), want) {
 			t.Errorf("%s: %v, want %q", script, err, want)
 		}

@@ -228,7 +228,7 @@ func awaitReady(r io.Reader, logFile string) error {
 	case word != "":
 		return fmt.Errorf("agent: %s", word)
 	case errors.Is(err, io.EOF):
-		return fmt.Errorf("agent: it ended at once; see %s", logFile)
+		return fmt.Errorf("agent: the process exited right after it started; see %s", logFile)
 	default:
 		return fmt.Errorf("agent: start: %w", err)
 	}

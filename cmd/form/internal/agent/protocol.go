@@ -53,7 +53,7 @@ var errorKinds = []struct {
 }{{"version", ErrVersion}, {"unlisted", ErrUnlisted}, {"no-peer", ErrNoPeer}, {"refused", ErrRefused}, {"silent", ErrSilent}}
 
 // ErrVersion means that the agent uses another protocol version.
-var ErrVersion = errors.New("the agent is of another version")
+var ErrVersion = errors.New("the mesh agent runs another version of form")
 
 // ErrRefused means that the guest was reached and nothing listens on the port.
 var ErrRefused = errors.New("connection refused")

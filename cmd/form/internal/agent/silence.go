@@ -10,7 +10,7 @@ import (
 )
 
 // ErrSilent means that the replica recently did not answer on the mesh. The agent keeps trying it.
-var ErrSilent = errors.New("it did not answer on the mesh lately")
+var ErrSilent = errors.New("it has not answered on the mesh recently")
 
 const (
 	// silenceMemory is how long a peer counts as silent.

@@ -128,7 +128,7 @@ func (t *translator) bindEmptyFolder(s *Service, at key, v types.ServiceVolumeCo
 		t.addFinding(Warning, at, "%s is missing or empty, so %s is an empty folder", v.Source, v.Target)
 		t.addTmpfs(s, at, run.Mount{Path: v.Target, Mode: 0o755, ReadOnly: true})
 	} else if t.addVolume(s, at, v, formfile.DefaultVolumeBytes) {
-		t.addFinding(Note, at, "%s is missing or empty, so %s becomes a volume; its data stay in the swarm", v.Source, v.Target)
+		t.addFinding(Note, at, "%s is missing or empty, so %s becomes a volume; its data stays in the swarm", v.Source, v.Target)
 	}
 }
 
@@ -154,11 +154,11 @@ func (t *translator) copyPath(s *Service, at key, f image.File, readOnly bool) {
 	case t.isCredential(f.Source, info) || isWithin(f.Target, secretsDir):
 		value, err := readFile(f.Source, crdt.MaxSecretValue)
 		if err != nil {
-			t.addFinding(Refusal, at, "%v, so this credential cannot travel as a secret; pass its content by environment or env_file", err)
+			t.addFinding(Refusal, at, "%v, so this credential cannot be sent as a secret; pass its content by environment or env_file", err)
 			return
 		}
 		t.addSecret(s, at, run.Mount{Path: f.Target, UID: f.UID, GID: f.GID, Mode: f.Mode}, value)
-		t.addFinding(Note, at, "%s looks like a credential and travels as a secret", shown)
+		t.addFinding(Note, at, "%s looks like a credential and is sent as a secret", shown)
 		return
 	}
 	c := fileCopy{File: f, at: at, folder: info.IsDir()}
@@ -228,11 +228,11 @@ func (t *translator) addCredentials(s *Service) {
 			}
 			value, err := readFile(name, crdt.MaxSecretValue)
 			if err != nil {
-				t.addFinding(Warning, c.at, "a credential is left out, because it cannot travel as a secret: %v", err)
+				t.addFinding(Warning, c.at, "a credential is left out, because it cannot be sent as a secret: %v", err)
 				continue
 			}
 			t.addSecret(s, c.at, m, value)
-			t.addFinding(Note, c.at, "%s looks like a credential and travels as a secret", showPath(name))
+			t.addFinding(Note, c.at, "%s looks like a credential and is sent as a secret", showPath(name))
 		}
 	}
 }

@@ -25,7 +25,7 @@ func (t *translator) translateImage(s *Service) {
 		s.Pull = image.PullAlways
 	default:
 		s.Pull = image.PullAlways
-		t.addFinding(Note, s.key("pull_policy"), "every form up asks the registry")
+		t.addFinding(Note, s.key("pull_policy"), "form up checks the registry on every run")
 	}
 	platform := strings.NewReplacer("x86_64", "amd64", "aarch64", "arm64").Replace(c.Platform)
 	if arch, _, _ := strings.Cut(strings.TrimPrefix(platform, "linux/"), "/"); arch != "" && arch != "linux" && arch != t.options.Arch {

@@ -116,7 +116,7 @@ func TestFindingsNameTheirLine(t *testing.T) {
 		"volumes: [/etc]":                                                      "4: error: …would hide",
 		"volumes: [./app.conf:/app.conf]":                                      "4: error: …app.conf does not exist",
 		"volumes: [./pg:/data]":                                                "4: error: …part of a database",
-		"volumes: [./big.pem:/key]":                                            "4: error: …cannot travel as a secret",
+		"volumes: [./big.pem:/key]":                                            "4: error: …cannot be sent as a secret",
 		"volumes: [./none:/init:ro]":                                           "4: warning: …an empty folder",
 		"volumes: [/etc/localtime:/etc/localtime:ro]":                          "4: note: …set TZ",
 		"volumes: [/d]\n    scale: 2":                                          "4: warning: …volumes of its own",

@@ -102,7 +102,7 @@ func (t *translator) translatePorts(s *Service) {
 			t.addFinding(Refusal, at, "%s already uses the local port %d; choose another", other, port.Local)
 		default:
 			if p.HostIP != "" && p.HostIP != "127.0.0.1" || p.Mode == "host" {
-				t.addFinding(Note, at, "port %d is forwarded from 127.0.0.1 only; use --public %s to serve others", p.Target, s.Name)
+				t.addFinding(Note, at, "port %d is forwarded from 127.0.0.1 only; to reach it from other machines, use --public %s", p.Target, s.Name)
 			}
 			s.Ports, t.ports[port.Local] = append(s.Ports, port), s.Name
 		}

@@ -55,14 +55,14 @@ func (r *Release) CompareVolumes(present map[string]*store.Root) {
 		for _, instance := range sortedKeys(present) {
 			for target, name := range volumeNames(present[instance].Run) {
 				if name == v.Name {
-					report(Refusal, v.Path, "the data of %s are at %s in %s, and cannot move here; mount it there again, or rename the volume to begin with an empty one", name, target, instance)
+					report(Refusal, v.Path, "the data of %s is at %s in %s, and cannot move here; mount it there again, or rename the volume to begin with an empty one", name, target, instance)
 				}
 			}
 		}
 	}
 	for _, target := range sortedKeys(before) {
 		if _, stays := after[target]; !stays && target != anchorVolume {
-			report(Warning, target, "%s is no longer a volume; its data stay on the node, and return when a volume is mounted there again", target)
+			report(Warning, target, "%s is no longer a volume; its data stays on the node, and returns when a volume is mounted there again", target)
 		}
 	}
 }

@@ -23,7 +23,7 @@ import (
 )
 
 // ErrNoKit means that the kit does not exist yet.
-var ErrNoKit = errors.New("there is no kit here yet")
+var ErrNoKit = errors.New("this machine has no kit yet")
 
 // maxConfigSize limits the configuration file, in bytes.
 const maxConfigSize = 1 << 20

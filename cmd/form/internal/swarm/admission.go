@@ -88,7 +88,7 @@ func (e *UnreachableError) Error() string {
 	case e.Err != nil:
 		return "not reachable: " + firstLine(e.Err)
 	}
-	return "there is no formd here and no peer to ask"
+	return "no formd runs on this machine, and no peer is configured"
 }
 
 // Unwrap returns the errors of the attempts.
