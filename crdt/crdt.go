@@ -7,8 +7,8 @@ import (
 	"iter"
 	"time"
 
-	"github.com/formthefog/formation/crdt/internal/replica"
 	"github.com/formthefog/formation/crdt/internal/state"
+	"github.com/formthefog/formation/crdt/internal/statesync"
 	"github.com/formthefog/formation/crdt/stmt"
 )
 
@@ -40,20 +40,20 @@ type (
 	View         = state.View
 )
 
-// Types of package replica, which documents them.
+// Types of package statesync, which documents them.
 type (
-	Fate          = replica.Fate
-	Found         = replica.Found
-	Audit         = replica.Audit
-	Disk          = replica.Disk
-	Gossip        = replica.Gossip
-	Streams       = replica.Streams
-	Lag           = replica.Lag
-	Recovery      = replica.Recovery
-	Reason        = replica.Reason
-	ReplicaConfig = replica.ReplicaConfig
-	Replica       = replica.Replica
-	Stats         = replica.Stats
+	Fate          = statesync.Fate
+	Found         = statesync.Found
+	Audit         = statesync.Audit
+	Disk          = statesync.Disk
+	Gossip        = statesync.Gossip
+	Streams       = statesync.Streams
+	Lag           = statesync.Lag
+	Recovery      = statesync.Recovery
+	Reason        = statesync.Reason
+	ReplicaConfig = statesync.ReplicaConfig
+	Replica       = statesync.Replica
+	Stats         = statesync.Stats
 )
 
 // Constants of package state, which documents them.
@@ -100,40 +100,40 @@ const (
 	MaxRecipients         = state.MaxRecipients
 )
 
-// Constants of package replica, which documents them.
+// Constants of package statesync, which documents them.
 const (
-	AgeAfter         = replica.AgeAfter
-	FateHeld         = replica.FateHeld
-	FateWaits        = replica.FateWaits
-	FateSuperseded   = replica.FateSuperseded
-	FateRefused      = replica.FateRefused
-	FateBad          = replica.FateBad
-	MaxGossip        = replica.MaxGossip
-	DiffersAfter     = replica.DiffersAfter
-	LogWhole         = replica.LogWhole
-	LogCut           = replica.LogCut
-	LogAbsent        = replica.LogAbsent
-	RefusedSize      = replica.RefusedSize
-	RefusedShape     = replica.RefusedShape
-	RefusedNetwork   = replica.RefusedNetwork
-	RefusedSignature = replica.RefusedSignature
-	RefusedProtocol  = replica.RefusedProtocol
-	RefusedSender    = replica.RefusedSender
-	RefusedRate      = replica.RefusedRate
-	RefusedAuthority = replica.RefusedAuthority
-	RefusedInvalid   = replica.RefusedInvalid
-	RefusedQuota     = replica.RefusedQuota
-	RefusedFrozen    = replica.RefusedFrozen
-	RefusedExpired   = replica.RefusedExpired
-	RefusedStranger  = replica.RefusedStranger
-	RefusedEarly     = replica.RefusedEarly
-	RefusedStale     = replica.RefusedStale
-	RefusedOther     = replica.RefusedOther
+	AgeAfter         = statesync.AgeAfter
+	FateHeld         = statesync.FateHeld
+	FateWaits        = statesync.FateWaits
+	FateSuperseded   = statesync.FateSuperseded
+	FateRefused      = statesync.FateRefused
+	FateBad          = statesync.FateBad
+	MaxGossip        = statesync.MaxGossip
+	DiffersAfter     = statesync.DiffersAfter
+	LogWhole         = statesync.LogWhole
+	LogCut           = statesync.LogCut
+	LogAbsent        = statesync.LogAbsent
+	RefusedSize      = statesync.RefusedSize
+	RefusedShape     = statesync.RefusedShape
+	RefusedNetwork   = statesync.RefusedNetwork
+	RefusedSignature = statesync.RefusedSignature
+	RefusedProtocol  = statesync.RefusedProtocol
+	RefusedSender    = statesync.RefusedSender
+	RefusedRate      = statesync.RefusedRate
+	RefusedAuthority = statesync.RefusedAuthority
+	RefusedInvalid   = statesync.RefusedInvalid
+	RefusedQuota     = statesync.RefusedQuota
+	RefusedFrozen    = statesync.RefusedFrozen
+	RefusedExpired   = statesync.RefusedExpired
+	RefusedStranger  = statesync.RefusedStranger
+	RefusedEarly     = statesync.RefusedEarly
+	RefusedStale     = statesync.RefusedStale
+	RefusedOther     = statesync.RefusedOther
 )
 
 // Errors; test for them with errors.Is.
 var (
-	ErrInUse     = replica.ErrInUse
+	ErrInUse     = statesync.ErrInUse
 	ErrNotOwner  = state.ErrNotOwner
 	ErrNotMember = state.ErrNotMember
 	ErrPending   = state.ErrPending
@@ -146,16 +146,16 @@ var (
 	ErrGaveWay   = state.ErrGaveWay
 )
 
-// Open loads a node's Replica from cfg.Dir: see [replica.Open].
-func Open(cfg ReplicaConfig) (*Replica, error) { return replica.Open(cfg) }
+// Open loads a node's Replica from cfg.Dir: see [statesync.Open].
+func Open(cfg ReplicaConfig) (*Replica, error) { return statesync.Open(cfg) }
 
-// AuditLog verifies and replays the log in dir without changing it: see [replica.AuditLog].
+// AuditLog verifies and replays the log in dir without changing it: see [statesync.AuditLog].
 func AuditLog(dir string, network stmt.NetworkID, root stmt.Key, engine SpecEngine, each func(Found) error) (Audit, error) {
-	return replica.AuditLog(dir, network, root, engine, each)
+	return statesync.AuditLog(dir, network, root, engine, each)
 }
 
 // NewDisk returns an empty in-memory disk for a simulated Replica.
-func NewDisk() *Disk { return replica.NewDisk() }
+func NewDisk() *Disk { return statesync.NewDisk() }
 
 // NewState returns the empty state of a network: see [state.NewState].
 func NewState(network stmt.NetworkID, root stmt.Key, engine SpecEngine) *State {

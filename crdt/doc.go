@@ -24,7 +24,7 @@
 //
 //   - crdt/internal/state is pure: the records and their codecs, [State], [View], [Author] and the
 //     anti-entropy protocol. [Node] is in node_record.go, [Claim] in claim.go, [Spec] in spec.go.
-//   - crdt/internal/replica is [Replica], which adds the log on disk, gossip and sessions.
+//   - crdt/internal/statesync is [Replica], which adds the log on disk, gossip and sessions.
 //
 // The other packages below crdt are stmt (signed statements), place (ranking of nodes), live (failure
 // detection), lease (fenced instances), policy and names (the mesh), seal (encryption) and automerge

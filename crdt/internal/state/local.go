@@ -7,7 +7,7 @@ import (
 	"github.com/formthefog/formation/crdt/stmt"
 )
 
-// Local is a State with the extra methods that package replica needs. They are not on State,
+// Local is a State with the extra methods that package statesync needs. They are not on State,
 // because State is public as crdt.State.
 type Local struct{ *State }
 

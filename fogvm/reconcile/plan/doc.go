@@ -31,6 +31,6 @@
 //	volumes.go          why a replica with volumes stays where it is
 //	vm.go               the owner changed or stopped the instance
 //
-// The texts for people are in status.go, explain.go, decision.go and claim_reasons.go. The caches
+// The texts for people are in status.go, explain.go, decision.go and wire_texts.go. The caches
 // in index.go, digest.go and ranks.go only make planning faster.
 package plan

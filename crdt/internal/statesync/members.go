@@ -1,0 +1,197 @@
+package statesync
+
+import (
+	"context"
+	"crypto/ed25519"
+	"errors"
+	"fmt"
+	"slices"
+
+	"github.com/formthefog/formation/crdt/internal/state"
+	"github.com/formthefog/formation/crdt/stmt"
+)
+
+var errNoRoot = errors.New("crdt: this node does not have the network's root key")
+
+// signMember signs a member statement with the root key and commits it.
+func (r *Replica) signMember(ctx context.Context, m stmt.MemberBody, epoch, seq uint64) error {
+	if len(r.cfg.RootKey) != ed25519.PrivateKeySize {
+		return fmt.Errorf("%s: %w", m.Key, errNoRoot)
+	}
+	raw, err := stmt.SignMember(r.cfg.RootKey, r.cfg.Network, m, nil, epoch, seq)
+	if err != nil {
+		return err
+	}
+	_, err = r.Submit(ctx, raw)
+	return err
+}
+
+// AdmitMember admits key to role, unless it has the role. This node must have the root key.
+func (r *Replica) AdmitMember(ctx context.Context, key stmt.Key, role stmt.Role) error {
+	v := r.View()
+	if v.Open() || slices.Contains(v.Roles(key), role) {
+		return nil
+	}
+	return r.signMember(ctx, stmt.MemberBody{Key: key, Role: role}, 0, 0)
+}
+
+// RevokeMember revokes key permanently. This node must have the root key.
+func (r *Replica) RevokeMember(ctx context.Context, key stmt.Key) error {
+	return r.signMember(ctx, stmt.MemberBody{Key: key, Revoked: true}, 0, 0)
+}
+
+// RevokeNode permanently revokes only the node role of key. This node must have the root key.
+func (r *Replica) RevokeNode(ctx context.Context, key stmt.Key) error {
+	return r.signMember(ctx, stmt.MemberBody{Key: key, Role: stmt.RoleNode, Revoked: true}, 0, 0)
+}
+
+// NameOperator sets a node's operator; zero means none. The latest statement wins. This node must
+// have the root key.
+func (r *Replica) NameOperator(ctx context.Context, node, operator stmt.Key) error {
+	if r.View().OperatorOf(node) == operator {
+		return nil
+	}
+	last := r.rootAdmissions(node)[stmt.RoleNode]
+	return r.signMember(ctx, stmt.MemberBody{Key: node, Role: stmt.RoleNode, Operator: operator}, last.Epoch, last.Seq+1)
+}
+
+// SetAnyOwner sets whether every key is an owner. It does nothing if the setting is unchanged. This
+// node must have the root key.
+func (r *Replica) SetAnyOwner(ctx context.Context, on bool) error {
+	v := r.View()
+	if v.Open() || v.AnyOwner() == on {
+		return nil
+	}
+	r.mu.Lock()
+	seq := r.state.AnyOwnerSeq() + 1
+	r.mu.Unlock()
+	return r.signMember(ctx, stmt.MemberBody{Role: stmt.RoleOwner, AnyOwner: true, Revoked: !on}, 1, seq)
+}
+
+// ForgetNode is like RevokeNode, but the node's base names in bases still count afterwards.
+func (r *Replica) ForgetNode(ctx context.Context, key stmt.Key, bases []stmt.BaseBody) error {
+	return r.signMember(ctx, stmt.MemberBody{Key: key, Role: stmt.RoleNode, Revoked: true}.WithBases(bases), 0, 0)
+}
+
+// AdmitOwner admits key as an owner with quota q, and also as an operator if role is RoleOperator.
+// It overrides the root's earlier statements about key, including EndOwner, and every invite. It
+// returns ErrStale for a permanently revoked key. This node must have the root key.
+func (r *Replica) AdmitOwner(ctx context.Context, key stmt.Key, role stmt.Role, q stmt.Quota) error {
+	held := r.rootAdmissions(key)
+	bodies := []stmt.MemberBody{{Key: key, Role: stmt.RoleOwner, Quota: q}}
+	if a, ok := held[stmt.RoleOperator]; role == stmt.RoleOperator || ok && !a.Ended {
+		bodies = append(bodies, stmt.MemberBody{Key: key, Role: stmt.RoleOperator, Quota: q})
+	}
+	return r.submitAsRoot(ctx, held, bodies...)
+}
+
+// EndOwner withdraws key's owner and operator roles, however it got them. Its instances stop, but
+// its statements stay stored for a later AdmitOwner. This node must have the root key.
+func (r *Replica) EndOwner(ctx context.Context, key stmt.Key) error {
+	held := r.rootAdmissions(key)
+	return r.submitAsRoot(ctx, held, endOwnerBodies(key, held)...)
+}
+
+func endOwnerBodies(key stmt.Key, held map[stmt.Role]state.RootAdmission) []stmt.MemberBody {
+	bodies := []stmt.MemberBody{{Key: key, Role: stmt.RoleOwner, Ended: true, Quota: stmt.Nothing}}
+	if _, ok := held[stmt.RoleOperator]; ok { // otherwise older versions would apply the operator's quota
+		bodies = append(bodies, stmt.MemberBody{Key: key, Role: stmt.RoleOperator, Ended: true, Quota: stmt.Nothing})
+	}
+	return bodies
+}
+
+func (r *Replica) rootAdmissions(key stmt.Key) map[stmt.Role]state.RootAdmission {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	return r.state.RootAdmissions(key)
+}
+
+// submitAsRoot signs and submits admissions of one key that supersede the stored ones.
+func (r *Replica) submitAsRoot(ctx context.Context, held map[stmt.Role]state.RootAdmission, bodies ...stmt.MemberBody) error {
+	raws, err := r.signAll(held, bodies)
+	if err != nil {
+		return err
+	}
+	_, err = r.Submit(ctx, raws...)
+	return err
+}
+
+func (r *Replica) signAll(held map[stmt.Role]state.RootAdmission, bodies []stmt.MemberBody) (raws [][]byte, err error) {
+	if r.cfg.RootKey == nil {
+		return nil, errNoRoot
+	}
+	for _, m := range bodies {
+		last := held[m.Role]
+		raw, err := stmt.SignMember(r.cfg.RootKey, r.cfg.Network, m, nil, last.Epoch, last.Seq+1)
+		if err != nil {
+			return nil, fmt.Errorf("%s: %w", m.Key, err)
+		}
+		raws = append(raws, raw)
+	}
+	return raws, nil
+}
+
+// StopInvite stops an invite from admitting more keys; its members stay. Older versions keep
+// accepting the invite until it expires. This node must have the root key.
+func (r *Replica) StopInvite(ctx context.Context, invite stmt.Key) error {
+	for _, role := range []stmt.Role{stmt.RoleNode, stmt.RoleOperator, stmt.RoleOwner} {
+		if err := r.signMember(ctx, stmt.MemberBody{Key: invite, Role: role, Revoked: true, OfInvite: true}, 0, 0); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// RevokeInvite revokes an invite and removes the members that it admitted. A node stays if the root
+// or another invite also admitted it. Owners are removed as by EndOwner. This node must have the
+// root key.
+func (r *Replica) RevokeInvite(ctx context.Context, invite stmt.Key) error {
+	var raws [][]byte
+	for _, inv := range r.Invites() {
+		if inv.Invite != invite {
+			continue
+		}
+		for _, key := range inv.Members {
+			if !r.View().OwnerAllowed(key) {
+				continue
+			}
+			held := r.rootAdmissions(key)
+			more, err := r.signAll(held, endOwnerBodies(key, held))
+			if err != nil {
+				return err
+			}
+			raws = append(raws, more...)
+		}
+	}
+	if _, err := r.Submit(ctx, raws...); err != nil {
+		return err
+	}
+	return r.signMember(ctx, stmt.MemberBody{Key: invite, Revoked: true, OfInvite: true}, 0, 0)
+}
+
+// Memberships is [state.Local.Memberships].
+func (r *Replica) Memberships() []state.Membership {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	return r.state.Memberships()
+}
+
+// Invites is [state.Local.Invites].
+func (r *Replica) Invites() []state.InviteState {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	return r.state.Invites()
+}
+
+// Revocation returns the raw statement that bars key from being a node, or nil. It is a revocation
+// of key by the root or the node's operator, or a revocation of the invite in member, the admission
+// that key presents. Anybody who knows the root key can verify it.
+func (r *Replica) Revocation(key stmt.Key, member []byte) []byte {
+	var invite stmt.Key
+	if m, err := stmt.CheckMember(member, r.cfg.Network, r.cfg.Root); err == nil && m.Key == key {
+		invite = m.Invite
+	}
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	return r.state.Revocation(key, invite)
+}

@@ -1,0 +1,135 @@
+package statesync
+
+import (
+	"context"
+	"maps"
+	"sync/atomic"
+
+	"github.com/formthefog/formation/crdt/internal/state"
+	"github.com/formthefog/formation/crdt/stmt"
+)
+
+// View returns the current state.
+func (r *Replica) View() *state.View {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	return r.state.View()
+}
+
+// Watch sends the current View, and the latest View after each change. A slow reader skips Views,
+// but never gets an older one. The channel is closed when ctx ends.
+func (r *Replica) Watch(ctx context.Context) <-chan *state.View {
+	out := make(chan *state.View, 1)
+	go func() {
+		defer close(out)
+		for {
+			r.mu.Lock()
+			v, changed := r.state.View(), r.changed
+			r.mu.Unlock()
+			select { // drop an unread View
+			case <-out:
+			default:
+			}
+			out <- v // cannot block: this goroutine is the only sender
+			select {
+			case <-changed:
+			case <-ctx.Done():
+				return
+			}
+		}
+	}()
+	return out
+}
+
+// OwnerStatements is [state.State.OwnerStatements].
+func (r *Replica) OwnerStatements(owner stmt.Key) [][]byte {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	return r.state.OwnerStatements(owner)
+}
+
+// ClaimStatements is [state.State.ClaimStatements]. It returns nil for a malformed ID.
+func (r *Replica) ClaimStatements(id string) [][]byte {
+	doc, err := state.ParseDocID(id)
+	if err != nil {
+		return nil
+	}
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	return r.state.ClaimStatements(doc)
+}
+
+// DeviceStatements is [state.State.DeviceStatements].
+func (r *Replica) DeviceStatements(owner stmt.Key) [][]byte {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	return r.state.DeviceStatements(owner)
+}
+
+// MeshStatements is [state.State.MeshStatements].
+func (r *Replica) MeshStatements(owner stmt.Key) [][]byte {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	return r.state.MeshStatements(owner)
+}
+
+// Fingerprint is [state.State.Fingerprint].
+func (r *Replica) Fingerprint() stmt.ID {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	return r.state.Fingerprint()
+}
+
+// Held is [state.State.Held].
+func (r *Replica) Held() [][]byte {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	return r.state.Held()
+}
+
+// RemovedDevice reports whether owner has removed the device key.
+func (r *Replica) RemovedDevice(owner, key stmt.Key) bool {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	return r.state.IsDeviceRemoved(owner, key)
+}
+
+// ClosedOwners is [state.Local.ClosedOwners].
+func (r *Replica) ClosedOwners() []stmt.Key {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	return r.state.ClosedOwners()
+}
+
+type counters struct {
+	applied, sessions, failedSessions, sent, received atomic.Uint64
+	refusals                                          refusalCounts
+}
+
+// Stats has counts since Open, and current sizes.
+type Stats struct {
+	Applied        uint64 // statements merged
+	Refused        uint64 // statements, messages and sessions of peers
+	RefusedBy      map[Reason]uint64
+	Sessions       uint64 // successful anti-entropy sessions, in both directions
+	FailedSessions uint64
+	Sent, Received uint64               // statements moved by anti-entropy
+	Equivocations  map[stmt.Kind]uint64 // by kind of statement
+	Held, Pending  int
+	LogBytes       int64
+}
+
+// Stats returns counts for metrics.
+func (r *Replica) Stats() Stats {
+	r.mu.Lock()
+	held, pending := r.state.NumStored(), r.state.Pending()
+	equivocations := maps.Clone(r.equivocations.counts)
+	r.mu.Unlock()
+	by, refused := r.stats.refusals.loadCounts()
+	return Stats{
+		Applied: r.stats.applied.Load(), Refused: refused, RefusedBy: by,
+		Sessions: r.stats.sessions.Load(), FailedSessions: r.stats.failedSessions.Load(),
+		Sent: r.stats.sent.Load(), Received: r.stats.received.Load(),
+		Equivocations: equivocations, Held: held, Pending: pending, LogBytes: r.log.sizeBytes(),
+	}
+}

@@ -1,0 +1,271 @@
+package statesync
+
+import (
+	"crypto/ed25519"
+	"errors"
+	"fmt"
+	"io"
+	"log/slog"
+	"os"
+	"path/filepath"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"github.com/libp2p/go-libp2p/core/peer"
+
+	"github.com/formthefog/formation/crdt/internal/state"
+	"github.com/formthefog/formation/crdt/stmt"
+)
+
+// ReplicaConfig configures [Open]. Dir or Disk, Key, Network and Engine are required.
+type ReplicaConfig struct {
+	// Dir is the log's directory, created if missing. Only one process at a time can use it.
+	Dir string
+	// Disk, if not nil, replaces Dir.
+	Disk *Disk
+	// Key is this node's key, the author of its registers.
+	Key     ed25519.PrivateKey
+	Network stmt.NetworkID
+	// Run identifies one boot of this host, and must differ between hosts that may have Key. It
+	// lets two hosts with one key detect each other, so that one gives way. Zero disables the
+	// detection.
+	Run uint64
+	// Root is the network's root key, zero for an open network.
+	Root stmt.Key
+	// RootKey is the private root key, or nil. Only the methods that admit and remove members use
+	// it.
+	RootKey ed25519.PrivateKey
+	// Engine merges specs: NewModel or automerge.New. The Replica owns it.
+	Engine state.SpecEngine
+	// Gossip and Streams connect the replica to its peers. They are nil for a standalone replica,
+	// or if SetTransport sets them before Run.
+	Gossip  Gossip
+	Streams Streams
+	// Now is the wall clock (default time.Now). It decides when invites expire, and drives rate
+	// limits and displayed times. Merging does not depend on it. If it goes back, rate limits stay
+	// exhausted until it has caught up.
+	Now func() time.Time
+	// Boot returns the time since boot, including suspension; [Replica.Synced] uses it. The default
+	// is the time since Open, without suspension.
+	Boot func() time.Duration
+	// SyncInterval is the mean time between anti-entropy sessions (default 20 s,
+	// jittered by half to either side).
+	SyncInterval time.Duration
+	// Returning means that the node has run in this network before, so a missing log is a lost log.
+	// Leave it false at the first start; the node then does not wait for a peer.
+	Returning bool
+	// Offence, if not nil, is called for each input that no honest peer sends. It must not call the
+	// Replica.
+	Offence func(p peer.ID, reason Reason)
+	// Logger defaults to discarding.
+	Logger *slog.Logger
+}
+
+// Replica is one node's copy of the shared state. It stores a [state.State] on disk, spreads it by
+// gossip, repairs it by anti-entropy, and writes this node's registers. It is safe for concurrent
+// use.
+//
+// A Replica serves reads and accepts statements from Open until Close. Run connects it to its
+// peers, and closes it on return.
+type Replica struct {
+	cfg  ReplicaConfig
+	self peer.ID
+	key  stmt.Key
+	fsys fileSystem
+	lock io.Closer
+
+	ownMu         sync.Mutex // serialises writes of this node's registers; taken before mu
+	mu            sync.Mutex // guards state, own and the order of log appends
+	state         state.Local
+	own           state.Publisher
+	unpublishable string // the last logged error about claims that cannot be published
+	ageing        ageing
+	omissions     omissions
+	equivocations equivocations
+	log           *stateLog
+	backlog       backlog
+	changed       chan struct{} // closed and replaced at every change
+	liveSize      int64         // log bytes without superseded statements, at the last count; 0: not counted yet
+	compacted     time.Time     // zero if not compacted since Open
+	closed        bool
+
+	recovery Recovery    // how Open found the log
+	mustSync atomic.Bool // state was lost, and no session has restored it yet
+
+	fresh     freshness
+	republish chan struct{} // wakes the loop that publishes this node's registers again
+	gaveWay   chan struct{} // see GaveWay
+	twinSeen  time.Duration // when a twin last gave a sign, by cfg.Boot
+	limits    peerLimits
+	history   syncHistory
+	outgoing  sessionSlots // sessions that this node started
+	incoming  sessionSlots // sessions that peers started
+	stats     counters
+}
+
+// Open loads the state in cfg.Dir. It cuts a damaged log at the first bad frame, with a warning;
+// peers then restore the rest. It fails on file system errors, on a directory in use, and on a log
+// of another version, which it leaves untouched.
+func Open(cfg ReplicaConfig) (*Replica, error) {
+	if cfg.Disk != nil {
+		return openOn(cfg, cfg.Disk, cfg.Disk.lockDisk)
+	}
+	if err := os.MkdirAll(cfg.Dir, 0o700); err != nil {
+		return nil, fmt.Errorf("open replica: %w", err)
+	}
+	return openOn(cfg, osDir(cfg.Dir), func() (io.Closer, error) { return lockDir(cfg.Dir) })
+}
+
+func openOn(cfg ReplicaConfig, fsys fileSystem, take func() (io.Closer, error)) (*Replica, error) {
+	lock, err := take()
+	if err != nil {
+		return nil, fmt.Errorf("open replica: %w", err)
+	}
+	r, err := openReplica(cfg, fsys)
+	if err != nil {
+		return nil, errors.Join(err, lock.Close())
+	}
+	r.lock = lock
+	return r, nil
+}
+
+func openReplica(cfg ReplicaConfig, fsys fileSystem) (*Replica, error) {
+	if len(cfg.Key) != ed25519.PrivateKeySize || cfg.Engine == nil {
+		return nil, errors.New("open replica: Key and Engine are required")
+	}
+	if cfg.Now == nil {
+		cfg.Now = time.Now
+	}
+	if cfg.Logger == nil {
+		cfg.Logger = slog.New(slog.DiscardHandler)
+	}
+	if cfg.Boot == nil {
+		opened := time.Now()
+		cfg.Boot = func() time.Duration { return time.Since(opened) }
+	}
+	if cfg.SyncInterval <= 0 {
+		cfg.SyncInterval = 20 * time.Second
+	}
+	key := stmt.KeyOf(cfg.Key)
+	r := &Replica{
+		cfg: cfg, key: key, self: peer.ID(key.PeerID()), fsys: fsys,
+		state:   state.NewLocal(cfg.Network, cfg.Root, cfg.Engine),
+		changed: make(chan struct{}), republish: make(chan struct{}, 1), gaveWay: make(chan struct{}),
+		fresh:  freshness{resync: make(chan struct{}, 1)},
+		limits: newPeerLimits(),
+	}
+	r.twinSeen = cfg.Boot() // a twin that the log records counts as seen now
+	if err := r.loadFromDisk(); err != nil {
+		return nil, fmt.Errorf("open replica: %w", err)
+	}
+	return r, nil
+}
+
+func (r *Replica) loadFromDisk() (err error) {
+	epoch, err := loadEpoch(r.fsys)
+	if err != nil {
+		return err
+	}
+	r.own = state.NewPublisher(r.cfg.Run, epoch)
+	if err := r.loadOmissions(); err != nil {
+		return err
+	}
+	if err := r.loadEquivocations(); err != nil {
+		return err
+	}
+	marker, err := readSmall(r.fsys, resyncName, 64)
+	if err != nil {
+		return fmt.Errorf("read %s: %w", resyncName, err)
+	}
+	r.mustSync.Store(len(marker) > 0)
+	bad := 0
+	read := newVerifier(r.cfg.Network, func(st *stmt.Statement, read *state.Decoded, err error) {
+		if err == nil {
+			err = r.state.ApplyTrusted(st, read, time.Time{})
+		}
+		if err != nil && !state.IsBenign(err) {
+			bad++
+		}
+	})
+	r.log, err = openLog(r.fsys, read.add, func(how Recovery, cause error) error {
+		read.deliverAll()
+		return r.handleLostState(how, cause)
+	})
+	read.deliverAll()
+	if err != nil {
+		return err
+	}
+	if err := r.loadAgeing(); err != nil {
+		return err
+	}
+	r.state.CollectAccepted()
+	r.collectOmissions()
+	r.collectEquivocations()
+	clear(r.equivocations.counts) // they were counted in earlier runs
+	if bad > 0 {
+		r.cfg.Logger.Warn("the state log contains statements that are not valid in this network", "count", bad)
+	}
+	if r.mustSync.Load() {
+		r.cfg.Logger.Warn("state was lost: this node makes no decisions until it has synchronised with a peer; "+
+			"if it is the last node of its network, remove the file and restart", "file", filepath.Join(r.cfg.Dir, resyncName))
+	}
+	return nil
+}
+
+// resyncName is a marker file. It is non-empty from a loss of state until a session has succeeded.
+const resyncName = "resync"
+
+// handleLostState is called for a damaged or missing log, before the log is changed.
+func (r *Replica) handleLostState(how Recovery, cause error) error {
+	r.recovery = how
+	if how == LogCut {
+		r.cfg.Logger.Warn("the state log was damaged and has been cut; peers will restore the missing statements", "kept", cutName, "err", cause)
+	}
+	// A first start has lost nothing. And if the intact part of the log, which has the members
+	// first, shows no other node, there is no peer to wait for. Any power loss can tear the tail,
+	// and that must not stop a network of one node.
+	if how == LogAbsent && !r.cfg.Returning && r.own.StoredEpoch == 0 || how == LogCut && !r.state.KnowsOtherNodes(r.key) {
+		return nil
+	}
+	r.mustSync.Store(true)
+	return replaceFile(r.fsys, resyncName, []byte("state was lost\n"))
+}
+
+// markRecovered records that a session has restored the lost state.
+func (r *Replica) markRecovered() {
+	if !r.mustSync.CompareAndSwap(true, false) {
+		return
+	}
+	if err := writeAtomic(r.fsys, resyncName, func(io.Writer) error { return nil }); err != nil {
+		r.cfg.Logger.Warn("cannot record that the state is restored; the next start will wait for a peer again", "err", err)
+	}
+}
+
+// Recovered returns the condition in which Open found the log. The first session with a peer
+// restores lost statements; [Replica.Synced] waits for it.
+func (r *Replica) Recovered() Recovery { return r.recovery }
+
+// HasLostState reports whether state was lost, at this start or earlier, and no session has restored it
+// yet.
+func (r *Replica) HasLostState() bool { return r.mustSync.Load() }
+
+// SetTransport sets the Gossip and Streams of the configuration. Call it before Run.
+func (r *Replica) SetTransport(g Gossip, s Streams) { r.cfg.Gossip, r.cfg.Streams = g, s }
+
+// Close flushes and closes a Replica that is not running. Further calls do nothing.
+func (r *Replica) Close() error {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	if r.closed {
+		return nil
+	}
+	r.closed = true
+	r.saveOmissions()
+	r.saveEquivocations()
+	err := r.log.close()
+	if r.lock != nil {
+		err = errors.Join(err, r.lock.Close())
+	}
+	return err
+}
