@@ -52,6 +52,7 @@ func TestPackArrivesInTheGuest(t *testing.T) {
 		Image: "web:1", StartPeriod: 5, Project: "shop", Aliases: []run.Alias{{Name: "pg", Instance: "shop-db"}},
 		Mounts: []run.Mount{{Kind: run.MountCopy, Path: "/a", Source: "/b", ReadOnly: true, UID: 1, GID: 2, Mode: 0o400, Bytes: 3}},
 	}
+	runtest.FillScalars(&command.Settings)
 	runtest.CheckCarried(t, runtest.Exceptions{
 		"VCPU":          "the owner's spec has the size",
 		"MemoryBytes":   "the owner's spec has the size",

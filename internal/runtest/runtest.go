@@ -32,7 +32,7 @@ func CheckCarried[T any](t *testing.T, exceptions Exceptions, convert func(T) an
 	checkFields[T](t, exceptions, func(name string) string {
 		switch set, carried := arrives(name); {
 		case !set:
-			return "is not set in any sample: add it to one"
+			return "is not set in any sample: use it in one of the samples of this test"
 		case !carried:
 			return "gets lost here: pass it on, or add an exception with the reason"
 		}
@@ -49,8 +49,24 @@ func CheckComplete[T any](t *testing.T, exceptions Exceptions, values ...T) {
 				return ""
 			}
 		}
-		return "is never set: set it, or add an exception with the reason"
+		return "is set by no sample of this test: extend a sample, pass the field on, or add an exception"
 	})
+}
+
+// FillScalars sets each empty string, number and flag of a struct, so that a sample covers new
+// fields by itself.
+func FillScalars(structPointer any) {
+	for _, f := range reflect.ValueOf(structPointer).Elem().Fields() {
+		switch {
+		case !f.IsZero():
+		case f.Kind() == reflect.String:
+			f.SetString("x")
+		case f.Kind() == reflect.Bool:
+			f.SetBool(true)
+		case f.CanInt(), f.CanUint():
+			f.Set(reflect.ValueOf(1).Convert(f.Type()))
+		}
+	}
 }
 
 // checkFields reports each field for which fault returns a text, and each unneeded exception.

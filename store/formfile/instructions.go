@@ -7,15 +7,7 @@ import (
 	"github.com/formthefog/formation/store/run"
 )
 
-// To add an instruction that the guest carries out:
-//
-//  1. Add a field to Settings in store/run/run.go, and its limits to Settings.Check.
-//  2. Add a row to the table below, and a parser that sets the field in p.file. parseStopSignal is
-//     an example. The parser need not repeat the limits: Check runs after every instruction.
-//  3. Use the field of guest.Config in fogvm/guest.
-//
-// The builder, the pack's encoding, `form pack inspect` and the guest's configuration handle
-// Settings as a whole, and need no change.
+// CONTRIBUTING.md has the three steps to add an instruction.
 
 // instruction is a row of the instructions table.
 type instruction struct {
