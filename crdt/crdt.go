@@ -7,6 +7,7 @@ import (
 	"iter"
 	"time"
 
+	"github.com/formthefog/formation/crdt/internal/noderecord"
 	"github.com/formthefog/formation/crdt/internal/state"
 	"github.com/formthefog/formation/crdt/internal/statesync"
 	"github.com/formthefog/formation/crdt/stmt"
@@ -74,8 +75,8 @@ const (
 	MaxDelegates          = state.MaxDelegates
 	MaxBasesPerPublisher  = state.MaxBasesPerPublisher
 	MaxReplicas           = state.MaxReplicas
-	MaxHolds              = state.MaxHolds
-	MaxAddrs              = state.MaxAddrs
+	MaxHolds              = noderecord.MaxHolds
+	MaxAddrs              = noderecord.MaxAddrs
 	MaxVoters             = state.MaxVoters
 	RerootChanges         = state.RerootChanges
 	RerootBytes           = state.RerootBytes

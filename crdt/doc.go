@@ -20,10 +20,11 @@
 //
 // # Where the code is
 //
-// This package only names the public parts of two internal packages, which document them:
+// This package only names the public parts of three internal packages, which document them:
 //
 //   - crdt/internal/state is pure: the records and their codecs, [State], [View], [Author] and the
-//     anti-entropy protocol. [Node] is in node_record.go, [Claim] in claim.go, [Spec] in spec.go.
+//     anti-entropy protocol. [Claim] is in claim.go, and [Spec] in spec.go.
+//   - crdt/internal/noderecord defines [Node], the record that a node publishes about itself.
 //   - crdt/internal/statesync is [Replica], which adds the log on disk, gossip and sessions.
 //
 // The other packages below crdt are stmt (signed statements), place (ranking of nodes), live (failure

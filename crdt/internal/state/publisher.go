@@ -8,6 +8,7 @@ import (
 	"slices"
 	"time"
 
+	"github.com/formthefog/formation/crdt/internal/noderecord"
 	"github.com/formthefog/formation/crdt/stmt"
 )
 
@@ -36,7 +37,7 @@ func NewPublisher(run, stored uint64) Publisher {
 
 // SetNode sets the wanted node record to a copy of n.
 func (o *Publisher) SetNode(n Node) {
-	n = n.clone()
+	n = noderecord.Clone(n)
 	o.node = &n
 }
 
@@ -130,7 +131,7 @@ func (o *Publisher) SignNodeChange(s *State, self stmt.Key, sign Signer) ([]*stm
 }
 
 func (o *Publisher) nodeBody() ([]byte, error) {
-	body, err := encodeNode(*o.node, o.floor, o.Status.runInfo)
+	body, err := noderecord.Encode(*o.node, o.floor, noderecord.RunInfo(o.Status.runInfo))
 	if err == nil && o.extendBody != nil {
 		body = o.extendBody(stmt.KindNode, body)
 	}

@@ -27,13 +27,6 @@ func (r rec) supersedes(old rec) bool {
 	return r.id.Compare(old.id) > 0
 }
 
-// Version is the (epoch, seq) of one of a node's registers. The zero value precedes all of them.
-type Version struct {
-	_     struct{} `cbor:",toarray"`
-	Epoch uint64
-	Seq   uint64
-}
-
 func (r rec) isBefore(m Version) bool {
 	return r.epoch < m.Epoch || (r.epoch == m.Epoch && r.seq < m.Seq)
 }

@@ -6,6 +6,7 @@ import (
 	"math"
 	"time"
 
+	"github.com/formthefog/formation/crdt/internal/noderecord"
 	"github.com/formthefog/formation/crdt/stmt"
 )
 
@@ -32,14 +33,9 @@ const maxAnonymousRecords = 16
 // ErrGaveWay is returned when a node tries to publish after it gave way to a twin.
 var ErrGaveWay = errors.New("crdt: another host runs with this node's key, so this host makes no more decisions")
 
-// runInfo is the part of a node record that describes the run that wrote it.
-type runInfo struct {
-	Run   uint64 `cbor:"run,omitempty"`   // the run's ID; 0 in older versions
-	Over  uint64 `cbor:"over,omitempty"`  // the run whose record this one replaced; 0: none
-	OverE uint64 `cbor:"overe,omitempty"` // the boot epoch of that record
-	Since uint64 `cbor:"since,omitempty"` // the boot epoch in which the run began to decide; 0: not yet
-	Twin  string `cbor:"twin,omitempty"`  // the twin's address; "?" if unknown
-}
+type runInfo noderecord.RunInfo
+
+func runOf(n *Node) runInfo { return runInfo(noderecord.RunOf(n)) }
 
 // isEarlierBoot reports whether a boot epoch belongs to an earlier boot of the node's host. A run
 // that met a twin has the twin's epoch in OverE, but began before it.
@@ -96,15 +92,15 @@ func (o *RunStatus) resumeFrom(held *nodeReg) {
 
 // takeOverFrom records that this run replaces the record n.
 func (o *RunStatus) takeOverFrom(n *Node) {
-	if n.run.Run == o.Run && o.firstEpoch == 0 {
-		o.Twin = n.run.Twin // formd restarted, and the twin may still be alive
+	if runOf(n).Run == o.Run && o.firstEpoch == 0 {
+		o.Twin = runOf(n).Twin // formd restarted, and the twin may still be alive
 	}
 	switch {
-	case n.run.Run == o.Run && o.Since == 0:
-		o.Over, o.OverE, o.Since, o.recalled = n.run.Over, n.run.OverE, n.run.Since, true
-	case n.run.Run != o.Run && n.run.Run != 0:
-		o.Over, o.OverE = n.run.Run, n.Epoch
-		if o.recalled && n.run.Since != 0 {
+	case runOf(n).Run == o.Run && o.Since == 0:
+		o.Over, o.OverE, o.Since, o.recalled = runOf(n).Over, runOf(n).OverE, runOf(n).Since, true
+	case runOf(n).Run != o.Run && runOf(n).Run != 0:
+		o.Over, o.OverE = runOf(n).Run, n.Epoch
+		if o.recalled && runOf(n).Since != 0 {
 			o.Since = 0 // another run has decided since then
 		}
 	}
@@ -116,18 +112,18 @@ func (o *RunStatus) observeForeign(n *Node) {
 		return
 	}
 	o.resumed = true
-	if n.run.Run == 0 && o.firstEpoch != 0 {
+	if runOf(n).Run == 0 && o.firstEpoch != 0 {
 		if o.anonymousRecords++; o.anonymousRecords > maxAnonymousRecords {
 			o.recordTwin(n)
 			o.GaveWay = true
 		}
 		return
 	}
-	answers := n.run.Run != o.Run && n.run.Over == o.Run && o.firstEpoch != 0 && n.run.OverE >= o.firstEpoch
+	answers := runOf(n).Run != o.Run && runOf(n).Over == o.Run && o.firstEpoch != 0 && runOf(n).OverE >= o.firstEpoch
 	if o.takeOverFrom(n); answers {
 		o.recordTwin(n)
-		o.GaveWay = n.run.winsOver(o.runInfo)
-		o.OwesAnswer = o.GaveWay && n.run.Twin == ""
+		o.GaveWay = runOf(n).winsOver(o.runInfo)
+		o.OwesAnswer = o.GaveWay && runOf(n).Twin == ""
 	}
 }
 
@@ -195,7 +191,7 @@ func (o *Publisher) sameEpochRecord(st *stmt.Statement) (*Node, bool) {
 		return nil, false
 	}
 	n, _, err := decodeNode(st)
-	if err != nil || n.run.Run == 0 || n.run.Run == o.Status.Run {
+	if err != nil || runOf(n).Run == 0 || runOf(n).Run == o.Status.Run {
 		return nil, false
 	}
 	return n, st.CheckSignature() == nil
@@ -209,7 +205,7 @@ func IsUrgent(st *stmt.Statement) bool {
 		return false
 	}
 	n, _, err := decodeNode(st)
-	return err == nil && n.run.isUrgent()
+	return err == nil && runOf(n).isUrgent()
 }
 
 // IsAsking reports whether the run has replaced another run's record and has not begun to decide.

@@ -181,7 +181,7 @@ func (v *View) ClaimsBy(node stmt.Key) []Claim {
 // longer runs. It reports false for nodes of older versions, which do not publish their boots.
 func (v *View) IsFromEarlierBoot(c Claim) bool {
 	nv, ok := v.nodes.get(c.Node)
-	return ok && nv.node != nil && nv.node.run.isEarlierBoot(c.Epoch)
+	return ok && nv.node != nil && runOf(nv.node).isEarlierBoot(c.Epoch)
 }
 
 // Nodes returns the records of all member nodes, sorted by key. It returns the same slice until a

@@ -9,6 +9,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/formthefog/formation/crdt/internal/noderecord"
 	"github.com/formthefog/formation/crdt/internal/state"
 	"github.com/formthefog/formation/crdt/stmt"
 )
@@ -100,14 +101,14 @@ func TestLargeNodeRegister(t *testing.T) {
 		t.Fatal(err)
 	}
 	got, _ := r.View().Node(pub("n1"))
-	if !slices.Equal(got.Addrs, n.Addrs[:len(got.Addrs)]) || len(got.Addrs) == 0 || len(got.Addrs) > state.MaxAddrs || len(got.Labels) != 33 {
+	if !slices.Equal(got.Addrs, n.Addrs[:len(got.Addrs)]) || len(got.Addrs) == 0 || len(got.Addrs) > noderecord.MaxAddrs || len(got.Labels) != 33 {
 		t.Errorf("%d addresses, %d labels", len(got.Addrs), len(got.Labels))
 	}
 	n.Addrs, n.Labels = n.Addrs[:3], nil
 	if err := r.SetNode(ctx, n); err != nil {
 		t.Fatal(err)
 	}
-	if got, _ = r.View().Node(pub("n1")); len(got.Holds) != state.MaxHolds || len(got.Addrs) != 3 {
+	if got, _ = r.View().Node(pub("n1")); len(got.Holds) != noderecord.MaxHolds || len(got.Addrs) != 3 {
 		t.Errorf("%d holds, %d addresses published", len(got.Holds), len(got.Addrs))
 	}
 	n.Labels = map[string]string{"a": strings.Repeat("x", 9000), "b": "kept"}

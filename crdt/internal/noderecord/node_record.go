@@ -1,4 +1,6 @@
-package state
+// Package noderecord defines what a node publishes about itself, and how that is encoded. Package
+// state merges the records; CONTRIBUTING.md has the three steps to add a field.
+package noderecord
 
 import (
 	"cmp"
@@ -11,10 +13,7 @@ import (
 )
 
 // Node is a node record: the register in which a node describes itself. Only Key may write it.
-//
-// To publish a new field, add it to Node, nodeBody, encodeNode and decodeNode, and to Node.clone if
-// it is a map or a slice. All are in this file. Records are compared by their encoded bodies, so a
-// change of the field is published without further code. docs/wire.md lists the keys.
+// Records are compared by their encoded bodies, so a change of any field is published.
 type Node struct {
 	Key      stmt.Key
 	Name     string   // DNS label that the node chose, not unique; "" = none
@@ -46,7 +45,7 @@ type Node struct {
 	// Epoch (the boot epoch) and Seq are the version of the register. The Replica fills them.
 	Epoch, Seq uint64
 
-	run runInfo
+	run RunInfo
 }
 
 // Resources are total or free capacity.
@@ -54,6 +53,26 @@ type Resources struct {
 	CPUs   int    // virtual CPUs
 	Memory uint64 // bytes
 	Disk   uint64 // bytes
+}
+
+// RunInfo is the part of a node record that describes the run that wrote it. A run is one boot
+// of a host.
+type RunInfo struct {
+	Run   uint64 `cbor:"run,omitempty"`   // the run's ID; 0 in older versions
+	Over  uint64 `cbor:"over,omitempty"`  // the run whose record this one replaced; 0: none
+	OverE uint64 `cbor:"overe,omitempty"` // the boot epoch of that record
+	Since uint64 `cbor:"since,omitempty"` // the boot epoch in which the run began to decide; 0: not yet
+	Twin  string `cbor:"twin,omitempty"`  // the twin's address; "?" if unknown
+}
+
+// RunOf returns the run that wrote a decoded record.
+func RunOf(n *Node) RunInfo { return n.run }
+
+// Version is the (epoch, seq) of one of a node's registers. The zero value precedes all of them.
+type Version struct {
+	_     struct{} `cbor:",toarray"`
+	Epoch uint64
+	Seq   uint64
 }
 
 // Limits of a node record.
@@ -86,20 +105,20 @@ type nodeBody struct {
 	By       []byte            `cbor:"by,omitempty"`
 	Mesh     stmt.Key          `cbor:"mesh,omitzero"`
 	Mesh4    []byte            `cbor:"mesh4,omitempty"`
-	runInfo
+	RunInfo
 }
 
-// encodeNode encodes a node record that voids the node's claims before floor. A node without a
-// record is invisible to others, so encodeNode shrinks a record that is too large. It drops the
+// Encode encodes a node record that voids the node's claims before floor. A node without a
+// record is invisible to others, so Encode shrinks a record that is too large. It drops the
 // last holds first, because they only speed up fetches, then the last addresses, then the longest
 // labels.
-func encodeNode(n Node, floor Version, run runInfo) ([]byte, error) {
+func Encode(n Node, floor Version, run RunInfo) ([]byte, error) {
 	b := nodeBody{
 		Name: n.Name, Addrs: n.Addrs[:min(len(n.Addrs), MaxAddrs)], CPUs: n.Total.CPUs, Memory: n.Total.Memory, Disk: n.Total.Disk,
 		Labels: maps.Clone(n.Labels), Region: n.Region, Version: n.Version, Accel: n.Accel, GPU: n.GPU,
 		Draining: n.Draining, Restarts: n.Restarts, Holds: n.Holds[:min(len(n.Holds), MaxHolds)],
 		Floor: floor, By: n.Operators, Mesh: n.MeshKey,
-		runInfo: run,
+		RunInfo: run,
 	}
 	if n.Address4.Is4() {
 		b.Mesh4 = n.Address4.AsSlice()
@@ -122,11 +141,8 @@ func encodeNode(n Node, floor Version, run runInfo) ([]byte, error) {
 	}
 }
 
-// EncodeNode is encodeNode for a record that names no run.
-func EncodeNode(n Node, floor Version) ([]byte, error) { return encodeNode(n, floor, runInfo{}) }
-
-// clone returns a copy that shares nothing that a caller may modify.
-func (n Node) clone() Node {
+// Clone returns a copy that shares nothing that a caller may modify.
+func Clone(n Node) Node {
 	n.Addrs, n.Holds, n.Labels = slices.Clone(n.Addrs), slices.Clone(n.Holds), maps.Clone(n.Labels)
 	return n
 }
@@ -137,19 +153,20 @@ func longestLabel(labels map[string]string) string {
 	})
 }
 
-func decodeNode(st *stmt.Statement) (n *Node, floor Version, err error) {
+// Decode returns the record in a node statement, and the version before which its claims are void.
+func Decode(st *stmt.Statement) (n *Node, floor Version, err error) {
 	var b nodeBody
 	if err := stmt.Unmarshal(st.Body, &b); err != nil {
-		return nil, Version{}, fmt.Errorf("%w: %w", ErrInvalid, err)
+		return nil, Version{}, err
 	}
 	if b.CPUs < 0 || len(b.Holds) > MaxHolds || len(b.Mesh4) != 0 && len(b.Mesh4) != ipv4Len {
-		return nil, Version{}, fmt.Errorf("%w: %d CPUs, %d holds, an IPv4 address of %d bytes", ErrInvalid, b.CPUs, len(b.Holds), len(b.Mesh4))
+		return nil, Version{}, fmt.Errorf("%d CPUs, %d holds, an IPv4 address of %d bytes", b.CPUs, len(b.Holds), len(b.Mesh4))
 	}
 	n = &Node{
 		Key: st.Author, Addrs: b.Addrs, Total: Resources{b.CPUs, b.Memory, b.Disk}, Labels: b.Labels,
 		Region: b.Region, Version: b.Version, Accel: b.Accel, GPU: b.GPU, Draining: b.Draining,
 		Restarts: b.Restarts, Holds: b.Holds, Operators: b.By, MeshKey: b.Mesh, Epoch: st.Epoch, Seq: st.Seq,
-		Twin: cutText(b.Twin, maxClaimText), run: b.runInfo,
+		Twin: b.Twin, run: b.RunInfo,
 	}
 	if stmt.IsLabel(b.Name) {
 		n.Name = b.Name
@@ -160,46 +177,4 @@ func decodeNode(st *stmt.Statement) (n *Node, floor Version, err error) {
 		n.Named, _ = stmt.PeekOperators(b.By, st.Network, st.Author)
 	}
 	return n, b.Floor, nil
-}
-
-type nodeReg struct {
-	rec
-	node  *Node
-	floor Version // the node's earlier claims are void
-}
-
-// hasBody compares the stored record with an encoded one. Comparing the bytes covers every field.
-func (n *nodeReg) hasBody(body []byte) bool {
-	st, err := stmt.Reread(n.raw)
-	return err == nil && string(st.Body) == string(body)
-}
-
-func (s *State) applyNode(st *stmt.Statement) (bool, error) {
-	if err := s.checkRole(st.Author, st.Kind); err != nil {
-		return false, err
-	}
-	n, floor, err := decodeNode(st)
-	if err != nil {
-		return false, err
-	}
-	r := recOf(st)
-	if err := s.checkNotForgotten(r); err != nil {
-		return false, err
-	}
-	s.Remember(st.Author)
-	old := s.nodes.get(st.Author)
-	if old != nil {
-		if err := s.checkNewer(st.Kind, r, old.rec, true); err != nil {
-			return false, err
-		}
-		s.ids.drop(old.id)
-	}
-	s.nodes.set(st.Author, &nodeReg{rec: r, node: n, floor: floor})
-	for _, c := range slices.Clone(s.byNode.get(st.Author)) {
-		if c.isBefore(floor) {
-			s.dropClaim(c.key)
-		}
-	}
-	s.dirtyNode[st.Author] = struct{}{}
-	return true, nil
 }
