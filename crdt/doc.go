@@ -27,7 +27,7 @@
 //   - crdt/internal/noderecord defines [Node], the record that a node publishes about itself.
 //   - crdt/internal/statesync is [Replica], which adds the log on disk, gossip and sessions.
 //
-// The other packages below crdt are stmt (signed statements), place (ranking of nodes), live (failure
-// detection), lease (fenced instances), policy and names (the mesh), seal (encryption) and automerge
-// (formd's [SpecEngine]). docs/wire.md specifies the formats.
+// The other packages below crdt are stmt (signed statements), place (ranking and placement), live
+// (failure detection), lease (fenced instances), policy and names (the mesh), seal (encryption) and
+// automerge (formd's [SpecEngine]). docs/wire.md specifies the formats.
 package crdt

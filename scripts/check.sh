@@ -45,7 +45,7 @@ step typednil go vet -tags e2e -vettool="$typednil" ./...
 step staticcheck "$staticcheck" -tags e2e ./...
 # Virtual hours, a thousand nodes and decisions run in one goroutine, where -race finds
 # nothing, and slowly under it. Real hosts in virtual time take ten times as long.
-single='/(sim|sim/(chance|des|gossip|live|regions|scenario)|fogvm/reconcile/plan)$'
+single='/(sim|sim/(chance|des|gossip|live|regions|scenario)|crdt/place/plan)$'
 mapfile -t packages < <(go list ./... | grep -Ev "$single")
 mapfile -t pure < <(go list ./... | grep -E "$single")
 "$count" go "$events/unit.json" -race -timeout 20m "${packages[@]}" || failed=1

@@ -9,7 +9,7 @@ import (
 
 	"github.com/formthefog/formation/cmd/internal/api"
 	"github.com/formthefog/formation/crdt"
-	"github.com/formthefog/formation/fogvm/reconcile/plan"
+	"github.com/formthefog/formation/crdt/place/plan"
 )
 
 type commitOptions struct {

@@ -10,7 +10,7 @@ import (
 
 	"github.com/formthefog/formation/cmd/form/internal/swarm"
 	"github.com/formthefog/formation/cmd/internal/api"
-	"github.com/formthefog/formation/fogvm/reconcile/plan"
+	"github.com/formthefog/formation/crdt/place/plan"
 )
 
 func newRmCommand(a *app) *cobra.Command {

@@ -10,8 +10,8 @@ import (
 	"sync"
 
 	"github.com/formthefog/formation/cmd/internal/config"
+	"github.com/formthefog/formation/crdt/place/plan"
 	"github.com/formthefog/formation/crdt/stmt"
-	"github.com/formthefog/formation/fogvm/reconcile/plan"
 	"github.com/formthefog/formation/store/whole"
 )
 

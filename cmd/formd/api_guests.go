@@ -10,9 +10,9 @@ import (
 	"strings"
 
 	"github.com/formthefog/formation/cmd/internal/api"
+	"github.com/formthefog/formation/crdt/place/plan"
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/fogvm"
-	"github.com/formthefog/formation/fogvm/reconcile/plan"
 )
 
 // guestService implements api.Guests with the VM manager.

@@ -7,9 +7,9 @@ import (
 	"github.com/formthefog/formation/cmd/internal/api"
 	"github.com/formthefog/formation/cmd/internal/routes"
 	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/place/plan"
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/fogvm/reconcile"
-	"github.com/formthefog/formation/fogvm/reconcile/plan"
 )
 
 // placement implements api.Placement with package plan and this node's probes.

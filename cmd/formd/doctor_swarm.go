@@ -7,8 +7,8 @@ import (
 	"strings"
 
 	"github.com/formthefog/formation/cmd/internal/api"
+	"github.com/formthefog/formation/crdt/place/plan"
 	"github.com/formthefog/formation/crdt/stmt"
-	"github.com/formthefog/formation/fogvm/reconcile/plan"
 )
 
 // These checks only warn. Otherwise any owner could make doctor fail on every node.

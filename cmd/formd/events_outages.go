@@ -5,8 +5,8 @@ import (
 	"time"
 
 	"github.com/formthefog/formation/cmd/internal/history"
+	"github.com/formthefog/formation/crdt/place/plan"
 	"github.com/formthefog/formation/crdt/stmt"
-	"github.com/formthefog/formation/fogvm/reconcile/plan"
 )
 
 // outages holds the start times of outages that were under way when formd stopped or the host

@@ -5,9 +5,9 @@ import (
 	"time"
 
 	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/place/plan"
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/fogvm/reconcile"
-	"github.com/formthefog/formation/fogvm/reconcile/plan"
 )
 
 // claims are those of one instance, "web".

@@ -13,9 +13,9 @@ import (
 	"github.com/formthefog/formation/cmd/internal/config"
 	"github.com/formthefog/formation/cmd/internal/history"
 	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/place/plan"
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/fogvm/boottime"
-	"github.com/formthefog/formation/fogvm/reconcile/plan"
 )
 
 // observation is the state of the node at one moment. Events are differences between two of them.

@@ -15,12 +15,12 @@ import (
 	"golang.zx2c4.com/wireguard/wgctrl/wgtypes"
 
 	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/place/plan"
 	"github.com/formthefog/formation/crdt/policy"
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/fogvm"
 	"github.com/formthefog/formation/fogvm/guest"
 	"github.com/formthefog/formation/fogvm/reconcile"
-	"github.com/formthefog/formation/fogvm/reconcile/plan"
 	"github.com/formthefog/formation/internal/wakeup"
 	"github.com/formthefog/formation/wg/carrier"
 )

@@ -1,5 +1,5 @@
 // Package place ranks the nodes for an instance, by weighted rendezvous hashing. It only ranks. The
-// decisions to claim, take over or move a replica are in fogvm/reconcile/plan.
+// decisions to claim, take over or move a replica are in crdt/place/plan.
 //
 // The package is pure and uses no floating point, so every node computes the same ranking from the
 // same input, in any order.

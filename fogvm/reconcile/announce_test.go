@@ -14,7 +14,7 @@ import (
 	"github.com/ipfs/go-cid"
 
 	"github.com/formthefog/formation/crdt"
-	"github.com/formthefog/formation/fogvm/reconcile/plan"
+	"github.com/formthefog/formation/crdt/place/plan"
 )
 
 type announceRecorder struct {

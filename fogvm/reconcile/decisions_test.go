@@ -3,10 +3,10 @@ package reconcile
 import (
 	"testing"
 
+	"github.com/formthefog/formation/crdt/place/plan"
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/fogvm"
 	"github.com/formthefog/formation/fogvm/guest"
-	"github.com/formthefog/formation/fogvm/reconcile/plan"
 )
 
 // Plan repeats a decision until the view has its claims. It is reported once, with the name of its

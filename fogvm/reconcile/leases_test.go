@@ -14,10 +14,10 @@ import (
 
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/lease"
+	"github.com/formthefog/formation/crdt/place/plan"
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/fogvm"
 	"github.com/formthefog/formation/fogvm/boottime"
-	"github.com/formthefog/formation/fogvm/reconcile/plan"
 	"github.com/formthefog/formation/internal/golden"
 	"github.com/formthefog/formation/store"
 )

@@ -4,10 +4,10 @@ import (
 	"net/netip"
 
 	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/place/plan"
 	"github.com/formthefog/formation/crdt/policy"
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/fogvm/guest"
-	"github.com/formthefog/formation/fogvm/reconcile/plan"
 	"github.com/formthefog/formation/wg"
 )
 

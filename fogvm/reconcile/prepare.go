@@ -5,8 +5,8 @@ import (
 	"slices"
 
 	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/place/plan"
 	"github.com/formthefog/formation/fogvm"
-	"github.com/formthefog/formation/fogvm/reconcile/plan"
 )
 
 // vmPreparer is implemented by VMs that can prepare the start of a VM.

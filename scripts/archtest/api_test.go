@@ -49,13 +49,14 @@ func TestBreakingChangesAreFound(t *testing.T) {
 		"changed constant": {"", strings.Replace(released, "1", "2", 1), "Max: value changed"},
 		"renamed with alias": {"", "type State struct{ N int }; type View = State; func (State) Rank() int;" +
 			"func Open(State); const Max = 1", ""},
-		"moved with alias":       {released, "type View = inner.View; func Open(View); const Max = 1", ""},
-		"moved, and method lost": {"type View struct{ N int }", "type View = inner.View; func Open(View); const Max = 1", "View.Rank: removed"},
-		"moved, and other type":  {released, "type View = inner.View; func Open(*View); const Max = 1", "Open: changed"},
+		"moved with alias":                {released, "type View = inner.View; func Open(View); const Max = 1", ""},
+		"moved, and method lost":          {"type View struct{ N int }", "type View = inner.View; func Open(View); const Max = 1", "View.Rank: removed"},
+		"moved, renamed, and method lost": {"type State struct{ N int }", "type View = inner.State; func Open(View); const Max = 1", "Rank: removed"},
+		"moved, and other type":           {released, "type View = inner.View; func Open(*View); const Max = 1", "Open: changed"},
 	} {
-		inner := compileSource(t, "p/inner", "package inner;"+c.inner, nil)
+		inner := compileSource(t, module+"inner", "package inner;"+c.inner, nil)
 		if c.inner != "" {
-			c.outer = `import "p/inner";` + c.outer
+			c.outer = `import "` + module + `inner";` + c.outer
 		}
 		before, after := compileSource(t, "p", "package p;"+released, nil), compileSource(t, "p", "package p;"+c.outer, inner)
 		got := strings.Join(breakingChanges([]*types.Package{before}, []*types.Package{after}), "\n")
@@ -77,7 +78,7 @@ var (
 // and it accepts a changed type if only aliases lie between the two spellings.
 func breakingChanges(released, current []*types.Package) (found []string) {
 	renamed := map[string]string{}
-	homes := map[string][]*types.Package{} // for each package: itself, and those that its aliases lead to
+	homes := map[string][]*types.Package{} // for each package: itself, and the new ones that its aliases lead to
 	for _, p := range current {
 		homes[p.Path()] = []*types.Package{p}
 		for _, name := range p.Scope().Names() {
@@ -87,7 +88,12 @@ func breakingChanges(released, current []*types.Package) (found []string) {
 			}
 			if target, ok := types.Unalias(alias.Type()).(*types.Named); ok {
 				renamed[name] = target.Obj().Name()
-				if home := target.Obj().Pkg(); strings.HasPrefix(home.Path(), p.Path()+"/") && !slices.Contains(homes[p.Path()], home) {
+				home := target.Obj().Pkg()
+				if !strings.HasPrefix(home.Path(), module) || slices.ContainsFunc(released, func(r *types.Package) bool { return r.Path() == home.Path() }) {
+					continue
+				}
+				home.Scope().Insert(types.NewTypeName(token.NoPos, home, name, target)) // apidiff looks for the old name there
+				if !slices.Contains(homes[p.Path()], home) {
 					homes[p.Path()] = append(homes[p.Path()], home)
 				}
 			}

@@ -63,7 +63,7 @@ var heavy = []struct{ pkg, module, reason string }{
 	{"cmd/form-guest", "filippo.io/age", "the guest's binary must stay small: secrets are opened on the host"},
 	{"crdt/stmt", "github.com/libp2p/", "statements are verified where libp2p is not"},
 	{"crdt/place", "github.com/automerge/", "the core is pure"},
-	{"fogvm/reconcile/plan", "github.com/automerge/", "the core is pure"},
+	{"crdt/place/plan", "github.com/automerge/", "the core is pure"},
 }
 
 // listed is a package as `go list -json` describes it.

@@ -2,7 +2,7 @@ package des
 
 import (
 	"github.com/formthefog/formation/crdt"
-	"github.com/formthefog/formation/fogvm/reconcile/plan"
+	"github.com/formthefog/formation/crdt/place/plan"
 )
 
 // Executing returns the nodes on which a replica's VM executes at this moment, including

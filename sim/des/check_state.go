@@ -9,7 +9,7 @@ import (
 	"time"
 
 	"github.com/formthefog/formation/crdt"
-	"github.com/formthefog/formation/fogvm/reconcile/plan"
+	"github.com/formthefog/formation/crdt/place/plan"
 )
 
 // Placement returns the nodes on which each replica's VM runs, whether or not their daemons are up.

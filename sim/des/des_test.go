@@ -11,7 +11,7 @@ import (
 	"pgregory.net/rapid"
 
 	"github.com/formthefog/formation/crdt"
-	"github.com/formthefog/formation/fogvm/reconcile/plan"
+	"github.com/formthefog/formation/crdt/place/plan"
 	"github.com/formthefog/formation/sim/regions"
 )
 

@@ -6,7 +6,7 @@ import (
 	"slices"
 	"time"
 
-	"github.com/formthefog/formation/fogvm/reconcile/plan"
+	"github.com/formthefog/formation/crdt/place/plan"
 	"github.com/formthefog/formation/sim/chance"
 )
 

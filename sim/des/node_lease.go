@@ -5,8 +5,8 @@ import (
 	"time"
 
 	"github.com/formthefog/formation/crdt/lease"
+	"github.com/formthefog/formation/crdt/place/plan"
 	"github.com/formthefog/formation/crdt/stmt"
-	"github.com/formthefog/formation/fogvm/reconcile/plan"
 )
 
 // leases is a daemon's state as a voter and as a lease holder.

@@ -9,8 +9,8 @@ import (
 	"time"
 
 	"github.com/formthefog/formation/crdt"
+	"github.com/formthefog/formation/crdt/place/plan"
 	"github.com/formthefog/formation/crdt/stmt"
-	"github.com/formthefog/formation/fogvm/reconcile/plan"
 )
 
 // planInputs identifies everything that a plan depends on, except the time.

@@ -5,8 +5,8 @@ import (
 	"slices"
 	"time"
 
+	"github.com/formthefog/formation/crdt/place/plan"
 	"github.com/formthefog/formation/crdt/stmt"
-	"github.com/formthefog/formation/fogvm/reconcile/plan"
 	"github.com/formthefog/formation/sim/chance"
 )
 

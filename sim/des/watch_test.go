@@ -5,7 +5,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/formthefog/formation/fogvm/reconcile/plan"
+	"github.com/formthefog/formation/crdt/place/plan"
 	"github.com/formthefog/formation/sim/chance"
 )
 

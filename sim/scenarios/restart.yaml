@@ -1,4 +1,4 @@
-# The takeover delay is 10 s (fogvm/reconcile/plan).
+# The takeover delay is 10 s (crdt/place/plan).
 about: a daemon and a host each restart within the takeover delay; nothing moves
 nodes: 10
 tiers: [des, live]
