@@ -54,9 +54,9 @@ func TestBreakingChangesAreFound(t *testing.T) {
 		"moved, renamed, and method lost": {"type State struct{ N int }", "type View = inner.State; func Open(View); const Max = 1", "Rank: removed"},
 		"moved, and other type":           {released, "type View = inner.View; func Open(*View); const Max = 1", "Open: changed"},
 	} {
-		inner := compileSource(t, module+"inner", "package inner;"+c.inner, nil)
+		inner := compileSource(t, "p/inner", "package inner;"+c.inner, nil)
 		if c.inner != "" {
-			c.outer = `import "` + module + `inner";` + c.outer
+			c.outer = `import "p/inner";` + c.outer
 		}
 		before, after := compileSource(t, "p", "package p;"+released, nil), compileSource(t, "p", "package p;"+c.outer, inner)
 		got := strings.Join(breakingChanges([]*types.Package{before}, []*types.Package{after}), "\n")
@@ -78,26 +78,30 @@ var (
 // and it accepts a changed type if only aliases lie between the two spellings.
 func breakingChanges(released, current []*types.Package) (found []string) {
 	renamed := map[string]string{}
-	homes := map[string][]*types.Package{} // for each package: itself, and the new ones that its aliases lead to
-	for _, p := range current {
-		homes[p.Path()] = []*types.Package{p}
-		for _, name := range p.Scope().Names() {
-			alias, ok := p.Scope().Lookup(name).(*types.TypeName)
-			if !ok || !alias.IsAlias() || !alias.Exported() {
+	homes := map[string][]*types.Package{} // for each package: itself, and those that its types moved to
+	for _, old := range released {
+		i := slices.IndexFunc(current, func(p *types.Package) bool { return p.Path() == old.Path() })
+		if i < 0 {
+			found = append(found, old.Path()+": removed")
+			continue
+		}
+		list := []*types.Package{current[i]}
+		for _, name := range old.Scope().Names() {
+			was, _ := old.Scope().Lookup(name).(*types.TypeName)
+			is, _ := current[i].Scope().Lookup(name).(*types.TypeName)
+			if was == nil || is == nil || was.IsAlias() || !is.IsAlias() || !is.Exported() {
 				continue
 			}
-			if target, ok := types.Unalias(alias.Type()).(*types.Named); ok {
+			if target, ok := types.Unalias(is.Type()).(*types.Named); ok {
 				renamed[name] = target.Obj().Name()
 				home := target.Obj().Pkg()
-				if !strings.HasPrefix(home.Path(), module) || slices.ContainsFunc(released, func(r *types.Package) bool { return r.Path() == home.Path() }) {
-					continue
-				}
 				home.Scope().Insert(types.NewTypeName(token.NoPos, home, name, target)) // apidiff looks for the old name there
-				if !slices.Contains(homes[p.Path()], home) {
-					homes[p.Path()] = append(homes[p.Path()], home)
+				if !slices.Contains(list, home) {
+					list = append(list, home)
 				}
 			}
 		}
+		homes[old.Path()] = list
 	}
 	resolve := func(typ string) string {
 		return identifier.ReplaceAllStringFunc(qualifier.ReplaceAllString(typ, ""), func(name string) string {
@@ -108,9 +112,6 @@ func breakingChanges(released, current []*types.Package) (found []string) {
 		})
 	}
 	for _, old := range released {
-		if homes[old.Path()] == nil {
-			found = append(found, old.Path()+": removed")
-		}
 		for i, home := range homes[old.Path()] {
 			for _, c := range apidiff.Changes(old, home).Changes {
 				m := typeChange.FindStringSubmatch(c.Message)
