@@ -38,7 +38,7 @@ func (h *hostInfo) Doctor(ctx context.Context) []api.Check {
 		out = append(out, api.Check{Name: name, State: state, Detail: detail, Fix: fix})
 	}
 	for _, w := range h.warnings {
-		detail, fix, _ := strings.Cut(w, "; ")
+		detail, fix := splitWarning(w)
 		add("start", "warn", detail, fix)
 	}
 	if len(out) == 0 {
@@ -90,6 +90,15 @@ func (h *hostInfo) Doctor(ctx context.Context) []api.Check {
 		add("root key", "ok", "this node has the network's root key in "+h.cfg.Data+"/root.key", "keep a copy of it in a safe place")
 	}
 	return out
+}
+
+// splitWarning splits a start warning of the form "detail; fix" or "detail (cause; fix)".
+func splitWarning(w string) (detail, fix string) {
+	detail, fix, _ = strings.Cut(w, "; ")
+	if strings.Count(detail, "(") > strings.Count(detail, ")") && strings.HasSuffix(fix, ")") {
+		return detail + ")", strings.TrimSuffix(fix, ")")
+	}
+	return detail, fix
 }
 
 // equivocationFailPeriod is how long the check fails after this node's own equivocation was found.

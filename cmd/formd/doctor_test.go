@@ -245,3 +245,15 @@ func TestStateCheck(t *testing.T) {
 		}
 	}
 }
+
+func TestSplitWarningKeepsParenthesesWhole(t *testing.T) {
+	for _, c := range []struct{ warning, detail, fix string }{
+		{"slow: TCG (/dev/kvm is closed; chmod 660 /dev/kvm)", "slow: TCG (/dev/kvm is closed)", "chmod 660 /dev/kvm"},
+		{"slow: TCG (no /dev/kvm)", "slow: TCG (no /dev/kvm)", ""},
+		{"qemu (runs VMs) is missing; install it (as root)", "qemu (runs VMs) is missing", "install it (as root)"},
+	} {
+		if detail, fix := splitWarning(c.warning); detail != c.detail || fix != c.fix {
+			t.Errorf("%q: detail %q, fix %q", c.warning, detail, fix)
+		}
+	}
+}
