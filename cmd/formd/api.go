@@ -1,6 +1,7 @@
 package main
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"net/http"
@@ -62,7 +63,7 @@ func (d *formd) openAPI() error {
 	public := func(context.Context) api.Caller { return api.Caller{} }
 	web, moved, err := listenWeb(d.cfg.Web, config.DefaultWeb)
 	if err != nil {
-		return fmt.Errorf("--web: %w", err)
+		return listenProblem("--web", cmp.Or(d.cfg.Web, config.DefaultWeb), err)
 	}
 	if web != nil {
 		host.web = web.Addr().String()
@@ -74,7 +75,7 @@ func (d *formd) openAPI() error {
 	if d.cfg.Metrics != config.Off {
 		l, _, err := listenWeb(d.cfg.Metrics, "")
 		if err != nil {
-			return fmt.Errorf("--metrics: %w", err)
+			return listenProblem("--metrics", d.cfg.Metrics, err)
 		}
 		host.metrics = l.Addr().String()
 		mux := http.NewServeMux()

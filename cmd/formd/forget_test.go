@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"github.com/formthefog/formation/cmd/internal/api"
+	"github.com/formthefog/formation/cmd/internal/config"
 	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/stmt"
 )
@@ -85,7 +86,7 @@ func TestOperatorForgetsItsNode(t *testing.T) {
 	}
 	ticket := parseTicket(t, inv.Ticket)
 	node := &identity{Key: newKey(t)}
-	if err := node.joinWithTicket(ticket, time.Now()); err != nil {
+	if err := node.joinWithTicket(config.Config{}, ticket, time.Now()); err != nil {
 		t.Fatal(err)
 	}
 	named, err := node.signOperators([]string{node.Operators[0].String()})

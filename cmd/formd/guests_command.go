@@ -59,6 +59,9 @@ func stopGuests(ctx context.Context, data string, stdout io.Writer, log *slog.Lo
 			return api.Problemf(api.ExitFailed, "formd is running with %s and would start the VMs again", data).
 				WithHint("stop formd first (systemctl stop formd), or stop one instance: form manage stop NAME")
 		}
+		if p := permissionProblem("--data", data, err); p != nil {
+			return p
+		}
 		return err
 	}
 	defer lock.Close()

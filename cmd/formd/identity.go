@@ -68,11 +68,11 @@ const privateName = "private"
 // lockData creates the data directory and locks it for this process.
 func lockData(dir string) (*os.File, error) {
 	if err := os.MkdirAll(dir, 0o700); err != nil {
-		return nil, fmt.Errorf("data directory: %w", err)
+		return nil, err
 	}
 	f, err := os.OpenFile(filepath.Join(dir, "lock"), os.O_RDWR|os.O_CREATE, 0o600)
 	if err != nil {
-		return nil, fmt.Errorf("data directory: %w", err)
+		return nil, err
 	}
 	if err := unix.Flock(int(f.Fd()), unix.LOCK_EX|unix.LOCK_NB); err != nil {
 		f.Close()
@@ -138,12 +138,12 @@ func (i *identity) chooseNetwork(c config.Config, now time.Time) (err error) {
 	case c.Join != "":
 		t, err := stmt.ParseTicket(c.Join)
 		if err != nil {
-			return api.Problemf(api.ExitUsage, "--join: %v", err).WithHint("to get a new ticket: form net invite")
+			return invalidTicketProblem(c, err)
 		}
 		if err := (networkFile{Settings: t.Settings}).checkSettings(c, "the ticket"); err != nil {
 			return err
 		}
-		return i.joinWithTicket(t, now)
+		return i.joinWithTicket(c, t, now)
 	case c.JoinFile != "":
 		return api.Problemf(api.ExitUsage, "join-file: %s does not exist", c.JoinFile).
 			WithHint("write a ticket to that file; to get one, run form net invite on a node of the network")
@@ -161,7 +161,7 @@ func (i *identity) chooseNetwork(c config.Config, now time.Time) (err error) {
 	return err
 }
 
-func (i *identity) joinWithTicket(t stmt.Ticket, now time.Time) error {
+func (i *identity) joinWithTicket(c config.Config, t stmt.Ticket, now time.Time) error {
 	i.Name, i.Root, i.Bootstrap, i.Publishers = t.Name, t.Root, t.Bootstrap, t.BasePublishers
 	i.InviteSeed, i.Invite, i.Operators, i.Settings = t.InviteSeed, t.Invite, t.Operators, t.Settings
 	if i.isOpenNetwork() {
@@ -169,7 +169,7 @@ func (i *identity) joinWithTicket(t stmt.Ticket, now time.Time) error {
 	}
 	var err error
 	if i.Admission, err = t.Join(i.nodeKey(), stmt.RoleNode, now); err != nil {
-		return api.Problemf(api.ExitNotAllowed, "--join: %v", err).WithHint("to get a new ticket: form net invite")
+		return joinProblem(c, err)
 	}
 	i.Awaits = true
 	return nil
@@ -192,18 +192,22 @@ func (m networkFile) checkSettings(c config.Config, who string) error {
 // resumeNetwork checks that the stored network is the requested one, and applies a new ticket.
 func (i *identity) resumeNetwork(c config.Config, now time.Time) error {
 	other := func(asked string) error {
-		return api.Problemf(api.ExitUsage, "%s belongs to network %q (%s), not to %s", c.Data, i.Name, i.networkID().Short(), asked).
-			WithHint("a node belongs to one network: use another --data for another network")
+		hint := "a node belongs to one network: use another --data for another network"
+		if !i.isOpenNetwork() && i.inviteKey().IsZero() {
+			hint = "this node created its own network, because it first started without a ticket; if nothing runs in that network yet, remove " +
+				c.Data + " (with its root key and any VM disks) and start again; otherwise use another --data"
+		}
+		return api.Problemf(api.ExitUsage, "%s belongs to network %q (%s), not to %s", c.Data, i.Name, i.networkID().Short(), asked).WithHint(hint)
 	}
 	if c.Join != "" {
 		t, err := stmt.ParseTicket(c.Join)
 		if err != nil {
-			return api.Problemf(api.ExitUsage, "--join: %v", err)
+			return invalidTicketProblem(c, err)
 		}
 		if t.Network() != i.networkID() {
 			return other(fmt.Sprintf("the ticket's %q (%s)", t.Name, t.Network().Short()))
 		}
-		if err := i.applyNewTicket(t, now); err != nil {
+		if err := i.applyNewTicket(c, t, now); err != nil {
 			return err
 		}
 	}
@@ -226,9 +230,9 @@ func (i *identity) resumeNetwork(c config.Config, now time.Time) error {
 // applyNewTicket applies a ticket to the node's own network. A valid invite replaces the node's
 // admission, so that peers that have not met the node admit it with the new one. The node keeps its
 // old admission if the invite has expired, or if the root key admitted it directly.
-func (i *identity) applyNewTicket(t stmt.Ticket, now time.Time) error {
+func (i *identity) applyNewTicket(c config.Config, t stmt.Ticket, now time.Time) error {
 	if i.Admission == nil {
-		return i.joinWithTicket(t, now)
+		return i.joinWithTicket(c, t, now)
 	}
 	old := i.Admission
 	m, err := stmt.CheckMember(old, i.networkID(), i.Root)
@@ -295,7 +299,7 @@ func (i *identity) signMember(key stmt.Key, role stmt.Role, now time.Time) ([]by
 	}
 	raw, err := i.buildTicket(nil).Join(key, role, now)
 	if err != nil {
-		return nil, api.Problemf(api.ExitNotAllowed, "this node cannot admit %s: %v", key, err).
+		return nil, api.Problemf(api.ExitNotAllowed, "this node cannot admit %s: %s", key, trimErrorChain(err.Error())).
 			WithHint("ask a node that has the root key")
 	}
 	return raw, nil

@@ -49,10 +49,10 @@ func (d *formd) openIngress() (err error) {
 	c := ingress.Config{Dialer: &publicDialer{self: d.id.nodeKey(), node: d.node, local: d.public}, Logger: s.log}
 	c.Limits.Answer = time.Duration(d.cfg.IngressTimeout)
 	if c.HTTP, err = s.listen(d.cfg.IngressHTTP); err != nil {
-		return fmt.Errorf("--ingress-http: %w", err)
+		return listenProblem("--ingress-http", d.cfg.IngressHTTP, err)
 	}
 	if c.HTTPS, err = s.listen(d.cfg.IngressHTTPS); err != nil {
-		return fmt.Errorf("--ingress-https: %w", err)
+		return listenProblem("--ingress-https", d.cfg.IngressHTTPS, err)
 	}
 	if c.HTTPS != nil {
 		directory := d.cfg.IngressACME

@@ -96,7 +96,7 @@ func TestHint(t *testing.T) {
 		want string
 	}{
 		{api.Problemf(api.ExitFailed, "x").WithHint("its own"), "its own"},
-		{fmt.Errorf("network: %w", &p2p.ListenError{Addr: "/ip4/x", Err: syscall.EADDRINUSE}), "--listen"},
+		{explainOpenError(config.Config{}, "network", &p2p.ListenError{Addr: "/ip4/x", Err: syscall.EADDRINUSE}), "--listen"},
 		{fmt.Errorf("--web: %w", &net.OpError{Op: "listen", Err: os.NewSyscallError("bind", syscall.EADDRINUSE)}), "a free port"},
 		{&os.PathError{Op: "open", Path: "f", Err: os.ErrPermission}, "owner and mode"},
 		{fmt.Errorf("join: %w", stmt.ErrTicket), "form net invite"},
@@ -127,9 +127,9 @@ func TestPathsAndPortsInUseAreRefused(t *testing.T) {
 	}{
 		"data":    {with("--data", filepath.Join(p.dir, "data")), api.ExitFailed, "another formd uses"},
 		"socket":  {with("--api", "unix://"+p.socket()), api.ExitFailed, "another formd answers"},
-		"port":    {with("--listen", "/ip4/127.0.0.1/tcp/"+tcp), api.ExitFailed, "listen on /ip4/127.0.0.1/tcp/" + tcp},
-		"web":     {with("--web", web.Addr().String()), api.ExitFailed, "--web"},
-		"metrics": {with("--metrics", web.Addr().String()), api.ExitFailed, "--metrics"},
+		"port":    {with("--listen", "/ip4/127.0.0.1/tcp/"+tcp), api.ExitFailed, "formd: cannot listen on /ip4/127.0.0.1/tcp/" + tcp + ": the port is in use\n"},
+		"web":     {with("--web", web.Addr().String()), api.ExitFailed, "a free port with --web"},
+		"metrics": {with("--metrics", web.Addr().String()), api.ExitFailed, "a free port with --metrics"},
 	} {
 		if code, _, stderr := command(tc.args...); code != tc.code || !strings.Contains(stderr, tc.want) {
 			t.Errorf("%s: exit %d, %q", name, code, stderr)

@@ -23,7 +23,6 @@ import (
 	"github.com/formthefog/formation/cmd/internal/tree"
 	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/fogvm"
-	"github.com/formthefog/formation/p2p"
 )
 
 // version is set by the linker; see versionText.
@@ -51,12 +50,9 @@ func Main(args []string, stdout, stderr io.Writer) int {
 // hintFor returns the error's own hint, or a general one for its kind.
 func hintFor(err error) string {
 	var p *api.Problem
-	var listen *p2p.ListenError
 	switch {
 	case errors.As(err, &p) && p.Hint != "":
 		return p.Hint
-	case errors.As(err, &listen):
-		return "use an address of this host with a free port: --listen /ip4/0.0.0.0/tcp/PORT (0 picks any)"
 	case errors.Is(err, syscall.EADDRINUSE):
 		return "another program listens there (ss -ltnp shows which); choose a free port, or 0 for any"
 	case errors.Is(err, fs.ErrPermission):
@@ -85,7 +81,7 @@ func usageProblem(err error) error {
 	case errors.Is(err, fs.ErrNotExist):
 		return api.Problemf(api.ExitNotFound, "%v", err).WithHint("check the path, or create a configuration file: form kit operator config")
 	case errors.Is(err, stmt.ErrTicket):
-		return api.Problemf(api.ExitUsage, "%v", err).WithHint(hintFor(err))
+		return invalidTicketProblem(config.Config{}, err)
 	}
 	return api.Problemf(api.ExitUsage, "%v", err)
 }
@@ -138,6 +134,9 @@ $SECRET_PATH, /etc/formd/formd.toml and $XDG_CONFIG_HOME/formd/formd.toml.`,
 		Args: noArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			c, file, err := config.Resolve(cmd.Flags(), file, config.HostEnv())
+			if errors.Is(err, stmt.ErrTicket) {
+				return invalidTicketProblem(c, err)
+			}
 			if err != nil {
 				return usageProblem(err)
 			}

@@ -84,7 +84,7 @@ func (s *ownMembership) isBarred() bool {
 func (s *ownMembership) describeProblem() (detail, fix string) {
 	const (
 		stopped = "the node makes no decisions, and its VMs are shut down; their disks stay under --data"
-		renew   = "get a new ticket with form net invite on a node of the network, then restart: formd run --join TICKET"
+		renew   = "get a new ticket with form net invite on a node of the network, then restart formd with it: --join-file FILE or --join TICKET"
 	)
 	out, refused := isClosed(s.removed), s.peers.RefusalReasons()
 	switch {
@@ -94,7 +94,7 @@ func (s *ownMembership) describeProblem() (detail, fix string) {
 	case out:
 		return "the ticket that this node joined with was revoked together with its members: " + stopped, renew
 	case s.isBarred() && len(refused) > 0:
-		return "this node was never admitted to its network and makes no decisions; a peer says: " + refused[0], renew
+		return "this node was never admitted to its network and makes no decisions; a peer says: " + explainRefusal(refused[0]), renew
 	}
 	return "", ""
 }

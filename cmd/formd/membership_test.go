@@ -133,6 +133,9 @@ func TestRevokedTicketAdmitsNobody(t *testing.T) {
 				}
 				return nil
 			})
+			if said := late.stderr.String(); strings.Contains(said, "stmt: ") || strings.Contains(said, "expired") {
+				t.Errorf("the log shows the peer's error chain:\n%s", said)
+			}
 			select {
 			case line := <-late.lines:
 				t.Errorf("it says %q", line)
@@ -158,5 +161,5 @@ func TestExpiredTicketAdmitsNobody(t *testing.T) {
 	first.env = []string{"FORMD_TEST_AHEAD=96h"}
 	first.start()
 	second.launch()
-	second.waitDoctorFails("never admitted", "the invite", "expired at", "form net invite")
+	second.waitDoctorFails("never admitted", "a peer says: the invite in the ticket expired at", "the peer's clock", "form net invite")
 }

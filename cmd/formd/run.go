@@ -19,7 +19,6 @@ import (
 	"github.com/prometheus/client_golang/prometheus"
 	"golang.org/x/sync/errgroup"
 
-	"github.com/formthefog/formation/cmd/internal/api"
 	"github.com/formthefog/formation/cmd/internal/config"
 	"github.com/formthefog/formation/cmd/internal/history"
 	"github.com/formthefog/formation/cmd/internal/tools"
@@ -70,9 +69,15 @@ func newLogger(c config.Config, w io.Writer) *slog.Logger {
 	level := map[string]slog.Level{
 		"debug": slog.LevelDebug, "info": slog.LevelInfo, "warn": slog.LevelWarn, "error": slog.LevelError,
 	}[c.LogLevel]
-	var h slog.Handler = slog.NewTextHandler(w, &slog.HandlerOptions{Level: level})
+	options := &slog.HandlerOptions{Level: level, ReplaceAttr: func(_ []string, a slog.Attr) slog.Attr {
+		if a.Key == "reason" && a.Value.Kind() == slog.KindString { // p2p logs a peer's refusal verbatim
+			a.Value = slog.StringValue(explainRefusal(a.Value.String()))
+		}
+		return a
+	}}
+	var h slog.Handler = slog.NewTextHandler(w, options)
 	if c.LogFormat == "json" {
-		h = slog.NewJSONHandler(w, &slog.HandlerOptions{Level: level})
+		h = slog.NewJSONHandler(w, options)
 	}
 	return slog.New(dedupHandler{Handler: h, repeats: newRepeatLimiter(time.Now)})
 }
@@ -139,11 +144,7 @@ func (d *formd) open() error {
 	}
 	for _, s := range steps {
 		if err := s.do(); err != nil {
-			var p *api.Problem
-			if errors.As(err, &p) {
-				return err
-			}
-			return fmt.Errorf("%s: %w", s.name, err)
+			return explainOpenError(d.cfg, s.name, err)
 		}
 	}
 	return nil
@@ -255,7 +256,7 @@ func (d *formd) openNetwork() (err error) {
 	return d.openDevice()
 }
 
-// warnAtStart prints a warning and saves it for doctor, which shows the part after "; " as the fix.
+// warnAtStart prints a warning and saves it for doctor; see splitWarning for its form.
 func (d *formd) warnAtStart(text string) {
 	d.warnings = append(d.warnings, text)
 	fmt.Fprintln(d.stderr, "formd: "+text)

@@ -1,0 +1,166 @@
+package main
+
+import (
+	"errors"
+	"fmt"
+	"io/fs"
+	"net"
+	"os"
+	osuser "os/user"
+	"path/filepath"
+	"regexp"
+	"strconv"
+	"strings"
+	"syscall"
+
+	"github.com/formthefog/formation/cmd/internal/api"
+	"github.com/formthefog/formation/cmd/internal/config"
+	"github.com/formthefog/formation/crdt/stmt"
+	"github.com/formthefog/formation/p2p"
+)
+
+// explainOpenError returns the error to show when the named step of open has failed.
+func explainOpenError(c config.Config, step string, err error) error {
+	var p *api.Problem
+	var listen *p2p.ListenError
+	switch {
+	case errors.As(err, &p):
+		return err
+	case errors.As(err, &listen):
+		flag := "--listen"
+		if c.MeshPort != 0 && strings.HasSuffix(listen.Addr, fmt.Sprintf("/udp/%d", c.MeshPort)) {
+			flag = "--mesh-port"
+		}
+		return listenProblem(flag, listen.Addr, listen.Err)
+	}
+	if p := permissionProblem("--data", c.Data, err); p != nil {
+		return p
+	}
+	if p := permissionProblem("--api", c.Socket(), err); p != nil {
+		return p
+	}
+	return fmt.Errorf("%s: %w", step, err)
+}
+
+// listenProblem explains why formd cannot listen on addr, which flag sets.
+func listenProblem(flag, addr string, err error) error {
+	// libp2p keeps only the text of the system's error.
+	is := func(e syscall.Errno) bool { return strings.Contains(err.Error(), e.Error()) }
+	why, hint := err.Error(), "choose another address with "+flag
+	switch {
+	case is(syscall.EADDRINUSE):
+		why, hint = "the port is in use", "stop the program that uses it (ss -ltunp shows which), or choose a free port with "+flag
+	case is(syscall.EADDRNOTAVAIL):
+		why, hint = "this host does not have that address", "choose one of its addresses (ip address lists them) with "+flag
+	case is(syscall.EACCES):
+		why, hint = "this user may not open that port", "choose a port above 1023 with "+flag+", or give formd the capability CAP_NET_BIND_SERVICE"
+	}
+	return api.Problemf(api.ExitFailed, "cannot listen on %s: %s", addr, why).WithHint(hint)
+}
+
+// permissionProblem explains a denied access to root, which flag sets, or to a path above or below
+// root. It returns nil for any other error.
+func permissionProblem(flag, root string, err error) *api.Problem {
+	var file *fs.PathError
+	var socket *net.OpError
+	var path string
+	switch {
+	case !errors.Is(err, fs.ErrPermission):
+		return nil
+	case errors.As(err, &file):
+		path = file.Path
+	case errors.As(err, &socket) && socket.Addr != nil:
+		path = socket.Addr.String()
+	}
+	if path == "" || !isWithin(path, root) && !isWithin(root, path) {
+		return nil
+	}
+	// The obstacle is the deepest part of the path that this user can see.
+	info, err := os.Stat(path)
+	for err != nil && path != filepath.Dir(path) {
+		path = filepath.Dir(path)
+		info, err = os.Stat(path)
+	}
+	if err != nil {
+		return nil
+	}
+	self, owner := userName(os.Geteuid()), userName(int(info.Sys().(*syscall.Stat_t).Uid))
+	hint := fmt.Sprintf("run formd as %s, or use %s to choose a path that %s may write to", owner, flag, self)
+	if owner == self {
+		hint = "give its owner access: chmod u+rwX " + path
+	}
+	return api.Problemf(api.ExitFailed, "user %s may not use %s, which belongs to %s and has mode %04o", self, path, owner, info.Mode().Perm()).WithHint(hint)
+}
+
+// isWithin reports whether path is dir or lies below it.
+func isWithin(path, dir string) bool {
+	rel, err := filepath.Rel(dir, path)
+	return err == nil && filepath.IsLocal(rel)
+}
+
+// userName returns the name of a user, or the number if it has none.
+func userName(uid int) string {
+	id := strconv.Itoa(uid)
+	if u, err := osuser.LookupId(id); err == nil {
+		return u.Username
+	}
+	return id
+}
+
+// nodeTicketHint is the next step after a ticket has failed to admit this node.
+const nodeTicketHint = "to get a ticket for a node, run this on a node that has the root key: form net invite --role node"
+
+// ticketName names the ticket in a message, with its file if it came from one.
+func ticketName(c config.Config) string {
+	if c.JoinFile != "" {
+		return "the ticket in " + c.JoinFile
+	}
+	return "the ticket"
+}
+
+// invalidTicketProblem explains an error that wraps one of stmt.ParseTicket. It keeps the other
+// errors of a configuration, which err may list too.
+func invalidTicketProblem(c config.Config, err error) error {
+	text := err.Error()
+	if c.JoinFile != "" {
+		text = strings.Replace(text, "join: "+stmt.ErrTicket.Error(), stmt.ErrTicket.Error(), 1)
+	}
+	text = strings.Replace(text, stmt.ErrTicket.Error(), ticketName(c)+" is invalid", 1)
+	return api.Problemf(api.ExitUsage, "%s", trimErrorChain(text)).WithHint(hintFor(stmt.ErrTicket))
+}
+
+// joinProblem explains why a well-formed ticket does not admit this node. err is from Ticket.Join.
+func joinProblem(c config.Config, err error) error {
+	why := trimErrorChain(err.Error())
+	if errors.Is(err, stmt.ErrAuthority) { // ParseTicket has checked everything but the role
+		why = "it is only for owners or operators"
+	}
+	return api.Problemf(api.ExitNotAllowed, "%s does not admit a node: %s", ticketName(c), why).WithHint(nodeTicketHint)
+}
+
+// errorChain matches the layers of an error about a statement, and the kinds that its cause repeats.
+var errorChain = regexp.MustCompile(`\b(membership|admit|member statement \w+|stmt(: expired|: invalid ticket)?|crdt(: author is over its quota)?): `)
+
+// trimErrorChain reduces the text of an error about a statement to its cause.
+func trimErrorChain(text string) string { return errorChain.ReplaceAllString(text, "") }
+
+// refusedInvite matches the start of a peer's reason for not accepting this node's invite.
+var refusedInvite = regexp.MustCompile(`^the invite of \w+`)
+
+// explainRefusal rewords a peer's reason for refusing this node's membership statement. Peers send
+// the text of a Go error, in which a revoked invite also counts as expired. Other reasons are
+// returned unchanged.
+func explainRefusal(reason string) string {
+	if !strings.HasPrefix(reason, "membership: ") {
+		return reason
+	}
+	text := refusedInvite.ReplaceAllString(trimErrorChain(reason), "the invite in the ticket")
+	if text == "the invite in the ticket" { // older versions give no details
+		return "the ticket has expired"
+	}
+	return strings.NewReplacer(
+		"the invite in the ticket was revoked", "the ticket was revoked",
+		"this node's clock", "the peer's clock",
+		" members by one invite", " members have joined with the ticket, which is the limit",
+	).Replace(text)
+}
