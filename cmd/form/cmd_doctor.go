@@ -134,7 +134,7 @@ func (a *app) checkKey() api.Check {
 		if err == nil && p == "" {
 			err = errNoPassword
 		}
-		return []byte(p), err
+		return []byte(p), a.explainMissingPassword(path, err)
 	})
 	switch {
 	case err == nil:

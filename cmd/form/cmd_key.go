@@ -9,6 +9,7 @@ import (
 	"os"
 	"path/filepath"
 	"strings"
+	"unicode"
 
 	"github.com/spf13/cobra"
 	"github.com/spf13/pflag"
@@ -60,8 +61,8 @@ func newKeyImportCommand(a *app) *cobra.Command {
 	c := &cobra.Command{
 		Use: "import [FILE]", Short: "restore an owner's key from its recovery words",
 		Long: `Reads 12 or 24 recovery words, or a seed of 64 hexadecimal digits, from FILE or standard
-input, and writes the key. If the words had a passphrase, set FORM_PASSPHRASE. Afterwards
-form ls shows the key's instances again.
+input, and writes the key. The words may be numbered, as form prints them. If they had a
+passphrase, set FORM_PASSPHRASE. Afterwards form ls shows the key's instances again.
 
 Unicode can encode a letter such as ü in two ways. Both give the same key, as BIP-39
 requires. Early versions of form did not normalize the passphrase, and derived a different
@@ -203,10 +204,31 @@ func (a *app) readWords(file string) (string, error) {
 		return strings.Join(strings.Fields(string(b)), " "), err
 	}
 	if a.isInteractive() {
-		return a.readPassword("the 12 or 24 recovery words (not shown): ")
+		return promptForWords(a.readPassword)
 	}
 	b, err := readLimited(a.stdin, "standard input")
 	return strings.Join(strings.Fields(string(b)), " "), err
+}
+
+// promptForWords reads recovery words or a seed with readLine. If the first line is not the whole
+// input, it reads on until the 24th word or an empty line. It must not stop at the 12th: the rest
+// of a pasted block would reach the shell.
+func promptForWords(readLine func(prompt string) (string, error)) (string, error) {
+	text, prompt := "", "the 12 or 24 recovery words (not shown): "
+	for n := 0; ; n++ {
+		line, err := readLine(prompt)
+		if err != nil {
+			return "", err
+		}
+		first, empty := text == "", strings.TrimSpace(line) == ""
+		text = strings.TrimSpace(text + " " + line)
+		words := len(strings.FieldsFunc(text, func(r rune) bool { return !unicode.IsLetter(r) }))
+		isSeed := len(text) == 2*ed25519.SeedSize && len(strings.Fields(text)) == 1
+		if empty && n > 0 || words >= 24 || first && (words >= 12 || isSeed) {
+			return text, nil
+		}
+		prompt = "more words, or an empty line to finish: "
+	}
 }
 
 // newKeyPath returns the file for a new key. own is the kit's configuration if the key will be the

@@ -125,16 +125,31 @@ func (a *app) passwordFile(path string, c kit.Config) string {
 	return c.PasswordPath(a.kitDir())
 }
 
+const lostPasswordHint = "if the password is lost, restore the key from its recovery words: form key import --force"
+
+// explainMissingPassword adds the ways back to the key at path, if err means that its password file
+// does not exist. Other errors are returned as is.
+func (a *app) explainMissingPassword(path string, err error) error {
+	if !errors.Is(err, fs.ErrNotExist) {
+		return err
+	}
+	next := "put the file back, or set FORM_PASSWORD"
+	if a.getenv("FORM_PASSWORD_FILE") != "" {
+		next = "correct or unset FORM_PASSWORD_FILE"
+	}
+	return cli.Errorf(api.ExitNotFound, "cannot decrypt %s: %w", path, err).Hint("%s; %s", next, lostPasswordHint)
+}
+
 // findPassword returns the password of an existing key. It tries FORM_PASSWORD, FORM_PASSWORD_FILE,
 // PASSWORD and the key's password file, and then asks on the terminal.
 func (a *app) findPassword(path string, c kit.Config) ([]byte, error) {
 	given, err := a.givenPassword(a.passwordFile(path, c))
 	if err != nil || given != "" {
-		return []byte(given), err
+		return []byte(given), a.explainMissingPassword(path, err)
 	}
 	if !a.isInteractive() {
 		return nil, cli.Errorf(api.ExitNotAllowed, "%s is encrypted, and there is no terminal to ask for its password", path).
-			Hint("set FORM_PASSWORD, or set FORM_PASSWORD_FILE to a file that contains the password")
+			Hint("set FORM_PASSWORD, or set FORM_PASSWORD_FILE to a file that contains the password").Hint(lostPasswordHint)
 	}
 	if a.typedPassword, err = a.readPassword("password of " + path + ": "); err != nil {
 		return nil, err

@@ -293,3 +293,29 @@ func newKey(t *testing.T) ed25519.PrivateKey {
 	}
 	return key
 }
+
+func TestNumberedAndMisspeltWords(t *testing.T) {
+	want, err := FromMnemonic(words, "")
+	if err != nil {
+		t.Fatal(err)
+	}
+	const columns = `1. abandon  5. abandon   9. abandon
+		2. abandon  6. abandon  10. abandon
+		3. abandon  7. abandon  11. abandon
+		12. about   4. abandon   8. abandon`
+	if k, err := Import(columns, ""); err != nil || !k.Equal(want) {
+		t.Errorf("the numbers do not give the order: %v", err)
+	}
+	for text, says := range map[string]string{
+		strings.Replace(words, "about", "abuot", 1):             "spelling of word 12",
+		strings.Replace(columns, "5. abandon", "5. abandno", 1): "spelling of word 5",
+		strings.Replace(columns, "8. abandon", "8.", 1):         "no word 8",
+		strings.Replace(columns, "7.", "6.", 1):                 "no word 7",
+		strings.Replace(words, "about", "abandon", 1):           "in the wrong place",
+	} {
+		_, err := Import(text, "")
+		if !errors.Is(err, ErrWords) || !strings.Contains(err.Error(), says) || strings.Contains(err.Error(), "ab") {
+			t.Errorf("%v; want %q, and none of the words", err, says)
+		}
+	}
+}

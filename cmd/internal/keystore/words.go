@@ -8,6 +8,7 @@ import (
 	"encoding/hex"
 	"errors"
 	"fmt"
+	"strconv"
 	"strings"
 
 	"github.com/tyler-smith/go-bip39"
@@ -39,9 +40,9 @@ func NewMnemonic(n int) (string, error) {
 	return words, nil
 }
 
-// FromMnemonic derives the key from words, in any case and spacing, and a passphrase, which is
-// usually empty. Every passphrase is valid and gives a different key. The passphrase is normalized:
-// ü as one code point and as u with a combining mark give the same key.
+// FromMnemonic derives the key from words, in any case and spacing and optionally numbered, and a
+// passphrase, which is usually empty. Every passphrase is valid and gives a different key. The
+// passphrase is normalized: ü as one code point and as u with a combining mark give the same key.
 func FromMnemonic(words, passphrase string) (ed25519.PrivateKey, error) {
 	return fromMnemonic(words, passphrase, normalizedSeed)
 }
@@ -52,16 +53,55 @@ func normalizedSeed(words, passphrase string) []byte {
 }
 
 func fromMnemonic(words, passphrase string, seedOf func(words, passphrase string) []byte) (ed25519.PrivateKey, error) {
-	list := strings.Fields(strings.ToLower(words))
+	list, err := splitWords(words)
+	if err != nil {
+		return nil, err
+	}
 	if len(list) != 12 && len(list) != 24 {
 		return nil, fmt.Errorf("%w: %d given", ErrWords, len(list))
 	}
+	var misspelt []string // positions, because even a misspelt word reveals the right one
+	for i, w := range list {
+		if _, ok := bip39.GetWordIndex(w); !ok {
+			misspelt = append(misspelt, "word "+strconv.Itoa(i+1))
+		}
+	}
+	if len(misspelt) > 0 {
+		return nil, fmt.Errorf("%w: check the spelling of %s", ErrWords, strings.Join(misspelt, ", "))
+	}
 	words = strings.Join(list, " ")
 	if _, err := bip39.MnemonicToByteArray(words); err != nil {
-		// The library's error quotes the wrong word, which is a secret.
-		return nil, fmt.Errorf("%w: a word is misspelt, missing or in the wrong place", ErrWords)
+		// The library's error may quote a word, which is a secret.
+		return nil, fmt.Errorf("%w: each is a valid word, but one is wrong or in the wrong place", ErrWords)
 	}
 	return deriveKey(seedOf(words, passphrase), derivationPath), nil
+}
+
+// splitWords returns the words of text in lower case. If text starts with a number, each word must
+// follow its number ("7", "7." or "7)"), and the numbers give the order.
+func splitWords(text string) ([]string, error) {
+	fields := strings.Fields(strings.ToLower(text))
+	number := func(field string) (int, error) { return strconv.Atoi(strings.TrimRight(field, ".):")) }
+	if len(fields) < 2 {
+		return fields, nil
+	}
+	if _, err := number(fields[0]); err != nil {
+		return fields, nil
+	}
+	byNumber := map[int]string{}
+	for i := 0; i+1 < len(fields); i += 2 {
+		if n, err := number(fields[i]); err == nil {
+			byNumber[n] = fields[i+1]
+		}
+	}
+	list := make([]string, (len(fields)+1)/2)
+	for i := range list {
+		list[i] = byNumber[i+1]
+		if _, err := number(list[i]); err == nil || list[i] == "" {
+			return nil, fmt.Errorf("%w: the numbered list has no word %d", ErrWords, i+1)
+		}
+	}
+	return list, nil
 }
 
 // Import derives the key from words, as FromMnemonic does, or from the 64 hexadecimal digits of a
