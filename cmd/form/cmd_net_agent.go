@@ -82,7 +82,7 @@ func newNetAgentStopCommand(a *app) *cobra.Command {
 // withAgent calls f with the running mesh agent of this machine's device. It never starts one.
 func (a *app) withAgent(ctx context.Context, f func(agent.Location) error) error {
 	none := cli.Errorf(api.ExitNotFound, "no agent is running on this machine").Hint("form ssh, form proxy and form forward start one when they need it")
-	return a.withSwarm(ctx, func(c *swarm.Conn) error {
+	err := a.withSwarm(ctx, func(c *swarm.Conn) error {
 		id, err := a.deviceIdentity(ctx, c)
 		if err != nil {
 			return err
@@ -96,6 +96,27 @@ func (a *app) withAgent(ctx context.Context, f func(agent.Location) error) error
 		}
 		return f(p)
 	})
+	// The agent's location depends on the network ID, which only a node can report.
+	if u := (*swarm.UnreachableError)(nil); errors.As(err, &u) {
+		if p, found := a.findOnlyAgent(ctx); found {
+			return f(p)
+		}
+	}
+	return err
+}
+
+// findOnlyAgent finds the agent of this machine's device without asking a node. It finds none if the
+// device has agents for several networks.
+func (a *app) findOnlyAgent(ctx context.Context) (p agent.Location, found bool) {
+	device, err := a.deviceKey()
+	if err != nil {
+		return p, false
+	}
+	running, err := agent.FindRunning(ctx, device, a.getenv)
+	if err != nil || len(running) != 1 {
+		return p, false
+	}
+	return running[0], true
 }
 
 // deviceIdentity returns the identity of this machine's device. It never creates one.
@@ -106,17 +127,21 @@ func (a *app) deviceIdentity(ctx context.Context, c *swarm.Conn) (id agent.Ident
 	if id.Network, err = c.Network(ctx); err != nil {
 		return id, err
 	}
+	id.Device, err = a.deviceKey()
+	return id, err
+}
+
+// deviceKey returns the public key of this machine's device.
+func (a *app) deviceKey() (stmt.Key, error) {
 	if a.getenv("FORM_OWNER") != "" {
-		id.Device, err = a.ownKey()
-		return id, err
+		return a.ownKey()
 	}
 	key, err := kit.LoadDevice(a.kitDir().Device())
 	if err != nil {
-		return id, cli.Errorf(api.ExitNotFound, "%w: %s does not exist", errNoDevice, a.kitDir().Device()).
+		return stmt.Key{}, cli.Errorf(api.ExitNotFound, "%w: %s does not exist", errNoDevice, a.kitDir().Device()).
 			Hint("form ssh, form proxy and form forward create the device at their first connection over the mesh")
 	}
-	id.Device = stmt.KeyOf(key)
-	return id, nil
+	return stmt.KeyOf(key), nil
 }
 
 func newNetAgentRunCommand(a *app) *cobra.Command {

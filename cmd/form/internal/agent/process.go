@@ -16,6 +16,8 @@ import (
 	"path/filepath"
 	"strings"
 	"syscall"
+
+	"github.com/formthefog/formation/crdt/stmt"
 )
 
 // maxSocketPath limits a socket's path, in bytes. Some systems allow 104 with the final zero.
@@ -39,6 +41,30 @@ func DefaultLocation(id Identity, getenv func(string) string) (Location, error) 
 		}
 	}
 	return p, fmt.Errorf("agent: the path of its socket would be too long: %s", p.Socket())
+}
+
+// FindRunning returns the locations of a device's running agents, one for each network, in the folder
+// of [DefaultLocation]. It omits agents of other protocol versions.
+func FindRunning(ctx context.Context, device stmt.Key, getenv func(string) string) ([]Location, error) {
+	p, err := DefaultLocation(Identity{Device: device}, getenv)
+	if err != nil {
+		return nil, err
+	}
+	files, err := os.ReadDir(p.dir)
+	if err != nil {
+		return nil, fmt.Errorf("agent: %w", err)
+	}
+	var found []Location
+	for _, f := range files {
+		var isSocket bool
+		if p.name, isSocket = strings.CutSuffix(f.Name(), ".sock"); !isSocket {
+			continue
+		}
+		if s, err := StatusOf(ctx, p.Socket()); err == nil && s.Device == device {
+			found = append(found, p)
+		}
+	}
+	return found, nil
 }
 
 // LocationIn returns the location of a device's agent in dir.
