@@ -160,8 +160,25 @@ func (a *app) writeBackup(ctx context.Context, c *swarm.Conn, s *store.Store, i 
 	if err != nil {
 		return errors.Join(err, ctx.Err())
 	}
-	a.p.Note("%s: %s of %s, from %s", o.out, cli.FormatBytes(uint64(size)), i.Name, m.Made.Local().Format(time.DateTime))
+	a.p.Note("%s: the pack and the volumes (%s) of %s, from %s", o.out, cli.FormatBytes(uint64(size)), i.Name, m.Made.Local().Format(time.DateTime))
+	a.noteOmittedSecrets(ctx, c, i, o.out)
 	return a.dropBackups(ctx, c, i, r, name)
+}
+
+// noteOmittedSecrets names the secrets of an instance, which its backup does not contain.
+func (a *app) noteOmittedSecrets(ctx context.Context, c *swarm.Conn, i api.Instance, file string) {
+	list, err := listSecrets(ctx, c, i)
+	if err != nil { // the backup is complete, so this is no reason to fail
+		a.p.Note("%s omits any secrets of %s; to list them: form secret ls %[2]s", file, i.Name)
+		return
+	}
+	var names []string
+	for _, s := range list {
+		names = append(names, s.Name)
+	}
+	if len(names) > 0 {
+		a.p.Note("%s omits the secrets of %s: %s; keep their values elsewhere, because a new instance needs them set again", file, i.Name, strings.Join(names, ", "))
+	}
 }
 
 // backupPrefix starts the name of each checkpoint that form backup creates.

@@ -38,6 +38,7 @@ func newRestoreCommand(a *app) *cobra.Command {
 		Use: "restore FILE | --deleted INSTANCE", Short: "restore a backup or a deleted instance",
 		Long: `Restores a file that form backup wrote. If you have no instance of that name, the command first
 ships the pack from the backup. An existing instance keeps its pack and gets only the volumes.
+A backup contains no secrets: an existing instance keeps its own, and a new one has none.
 
 The replica restarts with the restored volumes, and their previous content becomes a
 checkpoint. The node needs space for both, and briefly for a second copy of the backup. If the
@@ -127,6 +128,9 @@ func (a *app) restoreFrom(ctx context.Context, in io.Reader, file string, o rest
 	return a.withInstance(ctx, o.name, func(c *swarm.Conn, i api.Instance, h instanceRef) error {
 		if h.slot < 0 {
 			h.slot = min(b.Manifest.Slot, i.Desired.Replicas-1)
+		}
+		if i, err = a.unblockReplica(ctx, c, i, h.slot); err != nil {
+			return err
 		}
 		return a.restoreVolumes(ctx, c, i, h, b)
 	})
@@ -243,6 +247,9 @@ func (a *app) restoreVolumes(ctx context.Context, c *swarm.Conn, i api.Instance,
 	task := a.p.Start(fmt.Sprintf("writing the volumes of %s/%d", i.Name, h.slot))
 	defer task.Done()
 	r, err := a.volumeReplica(i, h.slot)
+	if e := (*cli.Error)(nil); errors.As(err, &e) && r.Live == "dead" {
+		return e.Hint("if the node is lost for good, give up its volumes and then restore again: form node forget %s", r.Node)
+	}
 	if err != nil {
 		return err
 	}
@@ -266,10 +273,16 @@ func (a *app) restoreVolumes(ctx context.Context, c *swarm.Conn, i api.Instance,
 		}
 	}
 	if err != nil {
-		return cli.Errorf(a.exitCode(err), "the volumes of %s are unchanged: %w", i.Name, err).
-			Hint("to check their sizes: form manage disk ls %s", i.Name)
+		e := cli.Errorf(a.exitCode(err), "the volumes of %s are unchanged: %w", i.Name, err)
+		if e.Code == api.ExitNotFound { // the node has no VM for the replica yet
+			return e.Hint("run the command again once the replica has started; to see what it waits for: form manage explain %s", i.Name)
+		}
+		return e.Hint("to check their sizes: form manage disk ls %s", i.Name)
 	}
 	task.Done()
+	if _, isNew := pendingRestoreOf(i); isNew {
+		a.noteNoSecrets(ctx, c, i)
+	}
 	if err := a.signChange(signCtx, c, i, markVolumesFilled); err != nil {
 		return cli.Errorf(a.exitCode(err), "restart %s with its new volumes: %w", i.Name, err).Hint("run the same command again")
 	}

@@ -119,6 +119,7 @@ func (a *app) runRestoreDeleted(ctx context.Context, arg, name string) error {
 			}
 			return errors.Join(a.answerChange(i, "restored, with its volumes on "+where), err)
 		}
+		a.noteNoSecrets(ctx, c, i)
 		if err = a.waitUntilReady(ctx, c, i.ID, i.Pack, true); a.noteRestoreContinues(ctx, i, err) {
 			return err
 		}

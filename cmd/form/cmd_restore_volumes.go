@@ -70,6 +70,51 @@ func requirePending(i api.Instance) error {
 	return cli.Errorf(api.ExitFailed, "another command has restored %s in the meantime", i.Name).Hint("to check it: form status %s", i.Name)
 }
 
+// unblockReplica re-encrypts the secrets that a slot's replica waits for, as it does after its
+// previous node is lost. It then waits for the replica's VM, because a node accepts volumes only for
+// a VM. It returns the instance's latest state.
+func (a *app) unblockReplica(ctx context.Context, c *swarm.Conn, i api.Instance, slot int) (api.Instance, error) {
+	unstarted := func() (api.Replica, bool) {
+		r, err := a.volumeReplica(i, slot)
+		return r, err == nil && !r.Ready && r.StartedAt == nil && i.Desired.Phase != string(crdt.PhaseStopped)
+	}
+	if r, ok := unstarted(); !ok || !strings.Contains(r.Reason, crdt.AwaitsSecrets) {
+		return i, nil
+	}
+	task := a.p.Start("waiting")
+	defer task.Done()
+	progress := progressReporter{a: a, task: task}
+	err := poll(ctx, func() (bool, error) {
+		now, err := c.API().Instance(ctx, i.ID)
+		if err != nil {
+			return false, err
+		}
+		i = now
+		progress.report(i)
+		r, ok := unstarted()
+		if ok && strings.Contains(r.Reason, crdt.AwaitsSecrets) {
+			_, err := a.resyncSecrets(ctx, c, i, r.Reason)
+			return false, err
+		}
+		return !ok || r.Phase != string(crdt.ClaimFetching) && r.Phase != string(crdt.ClaimLaunching), nil
+	})
+	if err != nil {
+		why, _, code := a.explainError(err)
+		return i, cli.Errorf(code, "%s/%d has not started, so its volumes are unchanged: %s", i.Name, slot, why).
+			Hint("give it its secrets, and then run this command again: form secret sync %s", i.Name)
+	}
+	return i, nil
+}
+
+// noteNoSecrets tells the user that an instance that a restore has created has no secrets, unless
+// the user has set some in the meantime.
+func (a *app) noteNoSecrets(ctx context.Context, c *swarm.Conn, i api.Instance) {
+	if list, err := listSecrets(ctx, c, i); err != nil || len(list) == 0 {
+		a.p.Note("%s is a new instance, so its app starts without secrets, such as passwords\n"+
+			"hint: to set one: form secret set %[1]s KEY (add --env for a variable), then form manage restart %[1]s", i.Name)
+	}
+}
+
 // signTimeout limits the time between asking a node to switch volumes and signing the restart. An
 // interrupt does not cancel these two steps.
 const signTimeout = time.Minute

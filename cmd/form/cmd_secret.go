@@ -213,16 +213,10 @@ func (a *app) runSecretLs(ctx context.Context, c *swarm.Conn, i api.Instance) er
 	if err := a.requireOwner(i); err != nil {
 		return err
 	}
-	network, err := c.Network(ctx)
+	list, err := listSecrets(ctx, c, i)
 	if err != nil {
 		return err
 	}
-	raws, err := c.API().OwnerStatements(ctx, i.Owner)
-	if err != nil {
-		return err
-	}
-	// These are the owner's own statements, so the view needs no root key to check membership.
-	list := api.SecretsOf(viewOf(network, stmt.Key{}, raws), i.ID)
 	return a.p.PrintResult(list, func(w io.Writer) {
 		var rows [][]string
 		for _, s := range list {
@@ -234,6 +228,20 @@ func (a *app) runSecretLs(ctx context.Context, c *swarm.Conn, i api.Instance) er
 		}
 		cli.Table(w, []string{"NAME", "SET", "FOR", "ENV"}, rows)
 	})
+}
+
+// listSecrets returns an instance's secrets, without their values.
+func listSecrets(ctx context.Context, c *swarm.Conn, i api.Instance) ([]api.Secret, error) {
+	network, err := c.Network(ctx)
+	if err != nil {
+		return nil, err
+	}
+	raws, err := c.API().OwnerStatements(ctx, i.Owner)
+	if err != nil {
+		return nil, err
+	}
+	// These are the owner's own statements, so the view needs no root key to check membership.
+	return api.SecretsOf(viewOf(network, stmt.Key{}, raws), i.ID), nil
 }
 
 // viewOf merges statements into a view, and skips those that do not verify.
@@ -390,7 +398,8 @@ func (p *secretWriter) submit(ctx context.Context, raws [][]byte) error {
 
 func (p *secretWriter) warnNoRecipients() {
 	if len(p.nodes) == 0 {
-		p.a.p.Warn("no node runs %s now, so only you can read its secrets\nhint: once a node runs it: form secret sync %s", p.inst.Name, p.inst.Name)
+		p.a.p.Warn("no node runs %s now, so only you can read its secrets; a replica will wait for them and not start until you sync them\n"+
+			"hint: once a node has claimed a replica: form secret sync %[1]s", p.inst.Name)
 	}
 }
 

@@ -73,7 +73,7 @@ func TestSecrets(t *testing.T) {
 		}
 		return talk
 	}
-	if talk := ok("web: secret DB is set, for 0 nodes", hunter+"\n", "secret", "set", "web", "DB"); !strings.Contains(talk, "form secret sync web") {
+	if talk := ok("web: secret DB is set, for 0 nodes", hunter+"\n", "secret", "set", "web", "DB"); !strings.Contains(talk, "form secret sync web") || !strings.Contains(talk, "a replica will wait") {
 		t.Errorf("nobody runs it, and form says %q", talk)
 	}
 	if got := secretReaders(t, h.secret(id, "DB"), hunter, 1, 2, 3); string(got) != "\x01" {
