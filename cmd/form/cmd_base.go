@@ -233,11 +233,12 @@ func (a *app) explainMissingBase(from string, ferr error) error {
 	why, hints, _ := a.explainError(ferr)
 	e := cli.Errorf(api.ExitNotFound, "base %q is not on this machine, and could not be fetched: %s", from, why).
 		Hint("to build it: form base build --name %s", from).
+		Hint(importBaseHint).
 		Hint("or fetch it from a peer that has it: add --peer to form base import %s", from)
 	var u *swarm.UnreachableError
 	if !errors.As(ferr, &u) {
 		for _, h := range hints {
-			if !strings.Contains(h, "form base build") { // the first hint covers this
+			if !strings.Contains(h, "form base build") && h != importBaseHint { // both are given above
 				e.Hints = append(e.Hints, h)
 			}
 		}
@@ -300,8 +301,10 @@ func (a *app) resolveBase(ctx context.Context, c *swarm.Conn, name string, trust
 	if near := spell.Nearest(name, published); near != "" {
 		e.Hint("did you mean %s?", near)
 	}
-	return api.Base{}, e.Hint("to build it: form base build --name %s", name)
+	return api.Base{}, e.Hint("to build it: form base build --name %s", name).Hint(importBaseHint)
 }
+
+const importBaseHint = "or, if you have it as a .car file: form base import FILE"
 
 // trustedPublishers returns the keys whose base names count: those of the current connection's
 // ticket, those of the kit, and more.

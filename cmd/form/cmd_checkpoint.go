@@ -135,6 +135,8 @@ func (a *app) requestCheckpoint(ctx context.Context, c *swarm.Conn, i api.Instan
 	switch {
 	case err == nil:
 		return nil
+	case r.Live == "dead" && (a.exitCode(err) == api.ExitTimeout || a.exitCode(err) == api.ExitUnreachable):
+		return a.explainSilentNode(i, r, err)
 	case strings.Contains(err.Error(), "QEMU is gone"), strings.Contains(err.Error(), "it ended meanwhile"):
 		return cli.Errorf(api.ExitFailed, "the VM of %s/%d stopped while its volumes were being copied", i.Name, r.Slot).
 			Hint("run the command again; to see why the VM stopped: form events %s", i.Name)

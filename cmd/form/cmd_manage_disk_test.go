@@ -385,3 +385,27 @@ func TestFormerDisks(t *testing.T) {
 		t.Errorf("the former disks are %v", got)
 	}
 }
+
+// A rollback cannot undo a change of settings. The command that its error names can, and keeps the
+// disk.
+func TestRollbackAfterAChangeOfSettings(t *testing.T) {
+	h := newHome(t)
+	h.daemon.listen(t)
+	h.daemon.word = api.StatusSuccess
+	w := h.shelf()
+	zeroth, first, second := w.pack("zero", "b", nil), w.pack("one", "a", nil), w.pack("one", "a", func(r *store.Root) { r.Run.MemoryBytes *= 2 })
+	w.close()
+	h.wantMessage("ship "+first, api.ExitOK, "")
+	spec := h.daemon.View().InstancesOf(stmt.KeyOf(h.owner))[0]
+	must(t, h.daemon.SetNode(t.Context(), crdt.Node{Holds: []string{zeroth, first, second}, Addrs: h.daemon.addrs}))
+	must(t, h.daemon.SetClaims(t.Context(), []crdt.Claim{{Instance: spec.ID, Owner: spec.Owner, Phase: crdt.ClaimRunning, Pack: first}}))
+	h.daemon.disks = []api.Disk{{Name: "x", State: api.DiskInUse, Bytes: 5 << 30, HasData: true}}
+	h.wantMessage("ship "+second, api.ExitOK, "")
+	h.wantMessage("manage rollback web", api.ExitNotFound, "counts only releases that replaced the disk", "form pack ls", "form manage update web CID")
+	h.wantMessage("manage update web "+first, api.ExitOK, "")
+	if now := h.spec(spec.ID); now.Pack != first || now.MemoryBytes != spec.MemoryBytes || plan.Incarnation(&now, first) != plan.Incarnation(&spec, first) {
+		t.Errorf("after the update: %+v; at first: %+v", now, spec)
+	}
+	h.daemon.disks = append(h.daemon.disks, api.Disk{Name: "old", State: api.DiskAside, Pack: zeroth, Bytes: 5 << 30, HasData: true})
+	h.wantMessage("manage rollback web", api.ExitOK, "going back to pack "+shortCID(zeroth), "skips releases that changed only settings")
+}

@@ -20,11 +20,18 @@ func newManageRollbackCommand(a *app) *cobra.Command {
 	var wait string
 	var volumes bool
 	c := &cobra.Command{
-		Use: "rollback INSTANCE [N]", Short: "return to the previous pack and its disk",
-		Long: `Returns an instance to its previous pack, or to the pack from N releases ago, with the disks
-that the replicas had then. The current disks are set aside for a week, so a second rollback
-undoes the first. Rolling back a commit uses empty disks, because the old disks contain the
-committed changes.
+		Use: "rollback INSTANCE [N]", Short: "return to the previous disk and the pack that ran on it",
+		Long: `Undoes the last release that replaced the disks, or the last N such releases. The replicas get
+their earlier disks back, with the last pack that ran on them. The current disks are set aside
+for a week, so a second rollback undoes the first. Rolling back a commit uses empty disks,
+because the old disks contain the committed changes.
+
+A release replaces the disks if its files differ. One that changes only settings, such as ENV
+or MEMORY, keeps them, and rollback skips it. To undo such a release, ship the earlier Formfile
+again, or find the earlier pack with form pack ls and run form manage update INSTANCE CID. Both
+keep the disks if the files are the same.
+
+form manage history shows where each N leads.
 
 Volumes do not change, unless you add --volumes. They then return to their content at the end
 of that release, if the node still has it. Their current content becomes a checkpoint.`,
@@ -83,9 +90,12 @@ func (a *app) runRollback(ctx context.Context, arg string, back int, wait string
 	case back <= len(parents):
 		pack = parents[back-1]
 	default:
-		return cli.Errorf(api.ExitNotFound, "%s has no disk from %s ago", i.Name, countText(back, "release")).
-			Hint("to list the disks: form manage disk ls %s", i.Name).
-			Hint("to run an earlier pack with empty disks, add its CID to: form manage update %s --new-disk", i.Name)
+		a.noteSilentNodes(disks)
+		return cli.Errorf(api.ExitNotFound, "%s cannot go back %s: rollback counts only releases that replaced the disk within the last week, and found %d",
+			i.Name, countText(back, "release"), max(len(former), len(parents))).
+			Hint("to undo a change of settings, ship the earlier Formfile again").
+			Hint("or find the earlier pack with form pack ls, and run: form manage update %s CID", i.Name).
+			Hint("both keep the disk if the files are the same; to list the disks: form manage disk ls %s", i.Name)
 	}
 	if volumes {
 		if err := a.scheduleVolumeRollback(ctx, i, latestCheckpoints(disks.disks, pack)); err != nil {
@@ -101,6 +111,7 @@ func (a *app) runRollback(ctx context.Context, arg string, back int, wait string
 		if err := a.checkDiskUsable(i, former[back-1], disks.disks); err != nil {
 			return err
 		}
+		a.p.Note("going back to pack %s, which ran until %s; rollback skips releases that changed only settings", shortCID(pack), formatTime(former[back-1].Since))
 		return a.runDiskRestore(ctx, i.Name, diskRestoreOptions{disk: disk, wait: wait})
 	}
 	if disk != "" { // this disk contains the changes to undo

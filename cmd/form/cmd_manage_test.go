@@ -141,3 +141,44 @@ func TestLogsOfADeadHost(t *testing.T) {
 		t.Errorf("%d %s", code, talk)
 	}
 }
+
+// wantMessage runs form, and checks its exit code and that stderr contains each text. It returns
+// stderr.
+func (h *home) wantMessage(command string, code int, texts ...string) string {
+	h.t.Helper()
+	got, _, talk := h.form(strings.Fields(command)...)
+	for _, text := range texts {
+		if got != code || !strings.Contains(talk, text) {
+			h.t.Errorf("form %s: exit %d; want %d and %q in:\n%s", command, got, code, text, talk)
+		}
+	}
+	return talk
+}
+
+func TestCommandsNameADeadHost(t *testing.T) {
+	h := newHome(t)
+	id := h.addInstance(crdt.Spec{Name: "web", Replicas: 1})
+	h.addClaim(testKey(2), id, 0, crdt.ClaimRunning)
+	h.daemon.dead = stmt.KeyOf(testKey(2))
+	for _, command := range []string{"manage exec --timeout 5s web/0 -- true", "checkpoint create --timeout 5s web"} {
+		if code, _, talk := h.form(strings.Fields(command)...); code == api.ExitOK || !strings.Contains(talk, "which does not answer\nhint: start that node again") {
+			t.Errorf("%s: exit %d: %s", command, code, talk)
+		}
+	}
+	a, _, _ := h.app()
+	for live, want := range map[string]string{"dead": "does not answer", "suspect": "does not answer", "alive": "timed out"} {
+		i := api.Instance{Name: "web", Replicas: []api.Replica{{Phase: "running", Live: live}}}
+		text, _, code := a.explainError(a.tryReplicas(i, instanceRef{}, func(api.Replica) error { return context.DeadlineExceeded }))
+		if code != api.ExitTimeout || !strings.Contains(text, want) {
+			t.Errorf("%s: exit %d: %s", live, code, text)
+		}
+	}
+}
+
+func TestForgetConfirmsInWords(t *testing.T) {
+	h := newHome(t)
+	node := stmt.KeyOf(testKey(2)).String()
+	if code, out, talk := h.form("node", "forget", node); code != api.ExitOK || out != node+"\n" || !strings.Contains(talk, "is permanently removed from the network") {
+		t.Errorf("exit %d, %q, %q", code, out, talk)
+	}
+}

@@ -390,6 +390,7 @@ func (a *app) runMemberRm(ctx context.Context, c *swarm.Conn, name string, o for
 	if err != nil {
 		return err
 	}
+	a.p.Note("member %s is removed from the network", m.Key.Short())
 	if len(list) > 0 {
 		a.p.Note("nodes keep the disks for 7 days; to bring everything back: form member add %s%s", m.Key, quotaArgs(m.Quota))
 	}

@@ -86,6 +86,10 @@ func (a *app) runInviteRm(ctx context.Context, c *swarm.Conn, name string, membe
 	if err != nil {
 		return err
 	}
+	a.p.Note("the ticket is revoked; nobody else can join with it")
+	if members && len(inv.Members) > 0 {
+		a.p.Note("removed %s that joined with it", countText(len(inv.Members), "member"))
+	}
 	if !members && len(inv.Members) > 0 {
 		a.p.Note("%s joined with it and will stay; to remove them too: form net invite rm --members %s", countText(len(inv.Members), "member"), inv.Invite)
 	}

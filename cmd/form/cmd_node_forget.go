@@ -74,6 +74,7 @@ func (a *app) runForget(ctx context.Context, c *swarm.Conn, name string, o forge
 	if ok, err := a.confirm(ctx, fmt.Sprintf("Remove %s (%s) from the network permanently?", a.nodeName(n.Key), n.Key), "Forget", "Keep", o.yes); err != nil || !ok {
 		return err
 	}
+	label := a.nodeName(n.Key) // the swarm drops the name with the node
 	done, err := c.API().Forget(ctx, n.Key, api.ForgetRequest{DropBases: o.dropBases})
 	if api.ExitCode(err) == api.ExitNotAllowed && len(n.Operators) > 0 {
 		done, err = a.forgetAsOperator(ctx, c, n, bases)
@@ -81,6 +82,7 @@ func (a *app) runForget(ctx context.Context, c *swarm.Conn, name string, o forge
 	if err != nil {
 		return err
 	}
+	a.p.Note("node %s is permanently removed from the network", label)
 	return a.p.PrintResult(done, func(w io.Writer) { fmt.Fprintln(w, done.Node) })
 }
 

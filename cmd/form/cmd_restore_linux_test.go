@@ -9,7 +9,9 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/formthefog/formation/cmd/internal/api"
+	"github.com/formthefog/formation/crdt"
 	"github.com/formthefog/formation/crdt/place/plan"
+	"github.com/formthefog/formation/crdt/stmt"
 	"github.com/formthefog/formation/fogvm/guest"
 )
 
@@ -97,4 +99,37 @@ func TestCommandsSurviveACutAtEachStep(t *testing.T) {
 		h.daemon.left = []api.LeftVolumes{{ID: plan.VMID(h.named("web").ID, 0), Name: "web", Pack: h.pack}}
 		h.succeeds("rm", "web", "-y")
 	}, checkCreates("restore --deleted web", "web"))
+}
+
+func TestBackupAndRestoreMentionSecrets(t *testing.T) {
+	h := newDataHome(t)
+	t.Chdir(h.dir)
+	if talk := h.wantMessage("backup web -o file", api.ExitOK, "file: the pack and the volumes ("); strings.Contains(talk, "secret") {
+		t.Errorf("without secrets: %s", talk)
+	}
+	h.formWithStdin(hunter, "secret", "set", "web", "DB")
+	h.wantMessage("backup web -o file", api.ExitOK, "file omits the secrets of web: DB;")
+	h.wantMessage("restore file --name copy", api.ExitOK, "starts without secrets", "form secret set copy KEY")
+	if talk := h.wantMessage("restore file", api.ExitOK, ""); strings.Contains(talk, "without secrets") {
+		t.Errorf("an existing instance: %s", talk)
+	}
+}
+
+// The node that has the volumes dies and is forgotten. The next node cannot read the secrets.
+func TestRestoreAfterANodeIsLost(t *testing.T) {
+	h := newDataHome(t)
+	t.Chdir(h.dir)
+	h.insert(5)
+	h.succeeds("backup", "web", "-o", "file")
+	h.insert(7)
+	web, node := h.named("web"), stmt.KeyOf(testKey(9))
+	h.daemon.dead = node
+	h.wantMessage("restore file", api.ExitUnreachable, "form node forget "+node.String())
+	h.formWithStdin(hunter, "secret", "set", "web", "DB") // for no node
+
+	h.daemon.dead = stmt.Key{}
+	waiting := []crdt.Claim{{Instance: web.ID, Owner: web.Owner, Phase: crdt.ClaimClaimed, Reason: crdt.AwaitsSecrets, Pack: web.Pack}}
+	must(t, h.daemon.SetClaims(t.Context(), waiting)) // until the next statement arrives
+	h.wantMessage("restore file --timeout 1m", api.ExitOK, "re-encrypted 1 secret of web for 1 node")
+	h.hasRows("web", 5)
 }

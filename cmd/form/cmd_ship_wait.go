@@ -158,16 +158,23 @@ func (a *app) waitWithin(ctx context.Context, c *swarm.Conn, inst, pack string, 
 	})
 	task.Done()
 	if err != nil && errors.Is(ctx.Err(), context.DeadlineExceeded) {
+		follow := "to follow it: form status --watch"
+		if all { // --watch would not wait for every replica
+			follow = "to check each replica: form manage inspect"
+		}
 		return cli.Errorf(api.ExitTimeout, "timed out: %s", progress.line).
-			Hint("the rollout continues without form; to follow it: form status --watch %s", inst).
+			Hint("the rollout continues without form; %s %s", follow, inst).
 			Hint("to see why: form manage explain %s", inst)
 	}
 	if err != nil {
 		return err
 	}
 	if i.Status == api.StatusFailure {
-		return cli.Errorf(api.ExitFailed, "%w", releaseFailure(statusText(i))).
-			Hint("to see its output: form logs %s", i.Name).Hint("to see why: form manage explain %s", i.Name)
+		e := cli.Errorf(api.ExitFailed, "%w", releaseFailure(statusText(i)))
+		if hasLog(i) {
+			e.Hint("to see its output: form logs %s", i.Name)
+		}
+		return e.Hint("to see why: form manage explain %s", i.Name)
 	}
 	if i.Reason != "" {
 		a.p.Warn("%s: %s", i.Name, i.Reason)

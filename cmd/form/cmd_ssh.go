@@ -77,12 +77,12 @@ func (a *app) runSSH(ctx context.Context, c *swarm.Conn, i api.Instance, h insta
 	}
 	if h.user == "" {
 		if h.user, err = a.firstUser(ctx, c, i, r); err != nil {
-			return err
+			return a.explainSilentNode(i, r, err)
 		}
 	}
 	port, err := findSSHPort(ctx, c, i, r)
 	if err != nil {
-		return err
+		return a.explainSilentNode(i, r, err)
 	}
 	key, err := a.openKey()
 	if err != nil {

@@ -149,8 +149,12 @@ func (a *app) noteReasons(list []api.Instance) {
 		if i.Reason != "" && (i.Status != api.StatusFailure || !cli.IsTerminal(a.stdout)) {
 			a.p.Note("%s: %s", i.Name, i.Reason)
 		}
-		if i.Status == api.StatusFailure && len(i.Replicas) > 0 {
+		switch {
+		case i.Status != api.StatusFailure:
+		case hasLog(i):
 			a.p.Note("hint: to see its output: form logs %s", i.Name)
+		default:
+			a.p.Note("hint: to see why: form manage explain %s", i.Name)
 		}
 	}
 }

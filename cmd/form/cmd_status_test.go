@@ -29,6 +29,9 @@ func TestStatusSaysTheReason(t *testing.T) {
 		if tc.reason != "" {
 			talk = "web: " + tc.reason + "\n"
 		}
+		if tc.word == api.StatusFailure {
+			talk += "hint: to see why: form manage explain web\n"
+		}
 		if code, out, got := h.form("status", "web"); code != api.ExitOK || out != tc.out || got != talk {
 			t.Errorf("%s: exit %d, stdout %q, stderr %q", tc.word, code, out, got)
 		}
@@ -165,5 +168,40 @@ func TestStatusText(t *testing.T) {
 		if got := statusText(api.Instance{Status: c.status, Reason: c.reason}); got != c.want {
 			t.Errorf("%+v: %q", c, got)
 		}
+	}
+}
+
+// form logs is suggested only if it has something to show.
+func TestFailureHints(t *testing.T) {
+	for _, tc := range []struct {
+		name      string
+		started   int64
+		dead, log bool
+	}{{name: "never ran"}, {name: "ran", started: 1, log: true}, {name: "its node is dead", started: 1, dead: true}} {
+		t.Run(tc.name, func(t *testing.T) {
+			h := newHome(t)
+			id := h.addInstance(crdt.Spec{Name: "web", Replicas: 1})
+			h.daemon.word = api.StatusFailure
+			must(t, h.daemon.SetClaims(t.Context(), []crdt.Claim{{Instance: id, Owner: stmt.KeyOf(h.owner), Phase: crdt.ClaimFailed, StartedAt: tc.started}}))
+			if tc.dead {
+				h.daemon.dead = stmt.KeyOf(testKey(9))
+			}
+			for _, command := range []string{"status web", "manage restart web --wait"} {
+				_, _, talk := h.form(strings.Fields(command)...)
+				if strings.Contains(talk, "form logs web") != tc.log || !tc.log && !strings.Contains(talk, "form manage explain web") {
+					t.Errorf("%s: %s", command, talk)
+				}
+			}
+		})
+	}
+}
+
+// form status --watch returns at the first ready replica, so it cannot continue --wait=all.
+func TestTimeoutOfWaitAll(t *testing.T) {
+	h := newHome(t)
+	id := h.addInstance(crdt.Spec{Name: "web", Replicas: 3})
+	h.daemon.word = api.StatusSuccess
+	if talk := h.wantMessage("manage restart web --wait=all --timeout 2s", api.ExitTimeout, "form manage inspect "+id); strings.Contains(talk, "--watch") {
+		t.Error(talk)
 	}
 }

@@ -7,7 +7,6 @@ import (
 	"fmt"
 	"io/fs"
 	"os"
-	"path/filepath"
 	"strings"
 	"syscall"
 
@@ -86,7 +85,7 @@ func (a *app) explainError(err error) (text string, hints []string, code int) {
 	case errors.As(err, &listen):
 		return text, nil, api.ExitFailed
 	case errors.Is(err, keystore.ErrPassword):
-		return text, []string{"form reads the password from FORM_PASSWORD, FORM_PASSWORD_FILE, PASSWORD or the kit's password file, in this order"}, api.ExitNotAllowed
+		return text, []string{"form reads the password from FORM_PASSWORD, FORM_PASSWORD_FILE, PASSWORD or the kit's password file, in this order", lostPasswordHint}, api.ExitNotAllowed
 	case errors.Is(err, keystore.ErrExposed):
 		return text, []string{"if anyone may have read this key, replace it: form key new --force"}, api.ExitNotAllowed
 	case errors.Is(err, keystore.ErrFormat):
@@ -185,7 +184,10 @@ func (a *app) explainUnreachable(u *swarm.UnreachableError) (text string, hints 
 		hints = append(hints, "start a daemon with formd run, which prints its socket in the \"ready\" line; if formd is running, its socket was deleted, so restart it")
 	case errors.Is(err, fs.ErrPermission), strings.Contains(u.Err.Error(), "permission denied"):
 		text += ": this user may not open it"
-		return text, []string{"run form as the same user as formd, or join the group of " + filepath.Dir(u.Socket)}, api.ExitNotAllowed
+		return text, []string{ // formd gives its socket mode 0600, so no group has access
+			"only root and the user that runs formd may; run this command with sudo",
+			"or connect with your own key and a ticket: pass --peer TICKET; sudo form net invite --role owner prints one",
+		}, api.ExitNotAllowed
 	case err != nil:
 		text += ": " + err.Error()
 	case info.Mode()&fs.ModeSocket == 0:

@@ -63,3 +63,21 @@ func TestExplainError(t *testing.T) {
 		t.Errorf("before a verb has begun: exit %d, want %d", code, api.ExitUsage)
 	}
 }
+
+func TestSocketPermissionHints(t *testing.T) {
+	_, hints, code := (&app{}).explainError(&swarm.UnreachableError{Socket: t.TempDir(), Err: os.ErrPermission})
+	if all := strings.Join(hints, "\n"); code != api.ExitNotAllowed || !strings.Contains(all, "sudo") || !strings.Contains(all, "--peer TICKET") || strings.Contains(all, "group") {
+		t.Errorf("exit %d: %s", code, all)
+	}
+}
+
+func TestMissingBaseNamesImport(t *testing.T) {
+	h := newHome(t)
+	a, c, _ := h.app()
+	_, unpublished := a.resolveBase(t.Context(), c, "none:1", nil)
+	for _, err := range []error{unpublished, a.explainMissingBase("none:1", unpublished), a.explainMissingBase("none:1", &swarm.UnreachableError{})} {
+		if _, hints, _ := a.explainError(err); strings.Count(strings.Join(hints, "\n"), "form base import FILE") != 1 {
+			t.Errorf("%v: %q", err, hints)
+		}
+	}
+}

@@ -375,3 +375,15 @@ func residentMemory(t *testing.T, pid int) string {
 	t.Fatal("no VmRSS")
 	return ""
 }
+
+func TestAgentStopsWithoutFormd(t *testing.T) {
+	h := newHome(t)
+	g := h.hostOnMesh(h.addInstance(crdt.Spec{Name: "hello", Replicas: 1}))
+	h.runtimeDir()
+	g.serve(t, 8080, "hello\n")
+	h.wantMessage("proxy --via mesh hello 8080", api.ExitOK, "")
+	stop := "net agent stop --api unix://" + filepath.Join(h.dir, "gone")
+	h.wantMessage(stop, api.ExitOK, "")
+	h.wantMessage("net agent status", api.ExitNotFound, "no agent is running")
+	h.wantMessage(stop, api.ExitUnreachable, "no formd answers")
+}

@@ -305,14 +305,37 @@ func (a *app) tryReplicas(i api.Instance, h instanceRef, f func(api.Replica) err
 		err := f(r)
 		var u *swarm.UnreachableError
 		if err == nil || !errors.As(err, &u) && api.ExitCode(err) != api.ExitUnreachable {
-			return err
+			return a.explainSilentNode(i, r, err)
 		}
 		if first == nil {
-			first = err
+			first = a.explainSilentNode(i, r, err)
 		}
 		if n+1 < len(list) {
 			a.p.Note("replica %s/%d on node %s: %v; trying the next", i.Name, r.Slot, a.nodeName(r.Node), err)
 		}
 	}
 	return first
+}
+
+// explainSilentNode names the cause if a request for a replica timed out or got no answer, and the
+// swarm also doubts that its node is alive. The exit code stays. Other errors are returned as is.
+func (a *app) explainSilentNode(i api.Instance, r api.Replica, err error) error {
+	if err == nil || r.Live != "dead" && r.Live != "suspect" {
+		return err
+	}
+	code := a.exitCode(err)
+	if code != api.ExitTimeout && code != api.ExitUnreachable {
+		return err
+	}
+	e := cli.Errorf(code, "%s/%d is on node %s, which does not answer", i.Name, r.Slot, a.nodeName(r.Node))
+	e.Err = err
+	return e.Hint("start that node again; to check the instance: form status %s", i.Name)
+}
+
+// hasLog reports whether form logs has anything to show: a replica has run, and its node is not
+// dead.
+func hasLog(i api.Instance) bool {
+	return slices.ContainsFunc(i.Replicas, func(r api.Replica) bool {
+		return r.Live != "dead" && (r.StartedAt != nil || r.Phase == "running" || r.Phase == "unhealthy")
+	})
 }
