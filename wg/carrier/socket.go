@@ -54,11 +54,11 @@ func Listen(port uint16, at netip.Addr) (*Socket, error) {
 	} else {
 		s.udp = conn.NewStdNetBind()
 	}
-	receivers, port, err := s.udp.Open(port)
+	receivers, bound, err := s.udp.Open(port)
 	if err != nil {
 		return nil, fmt.Errorf("carrier: listen on UDP port %d: %w", port, err)
 	}
-	s.port = port
+	s.port = bound
 	for _, r := range receivers {
 		l := &ipSocket{receive: r, reader: make(chan struct{}, 1)}
 		s.ipSockets = append(s.ipSockets, l)
