@@ -126,7 +126,9 @@ func (m *member) run() {
 	}
 	m.cmd.SysProcAttr = &syscall.SysProcAttr{Setsid: true}
 	log, err := os.OpenFile(filepath.Join(m.dir, "log"), os.O_CREATE|os.O_APPEND|os.O_WRONLY, 0o600)
-	must(t, err)
+	if err != nil {
+		t.Fatal(err)
+	}
 	defer log.Close()
 	m.cmd.Stderr = log
 	out, err := m.cmd.StdoutPipe()

@@ -185,7 +185,7 @@ func (a *app) explainUnreachable(u *swarm.UnreachableError) (text string, hints 
 	case errors.Is(err, fs.ErrPermission), strings.Contains(u.Err.Error(), "permission denied"):
 		text += ": this user may not open it"
 		return text, []string{ // formd gives its socket mode 0600, so no group has access
-			"only root and the user that runs formd may; run this command with sudo",
+			"only root and the user that runs formd may open the socket; run this command with sudo",
 			"or connect with your own key and a ticket: pass --peer TICKET; sudo form net invite --role owner prints one",
 		}, api.ExitNotAllowed
 	case err != nil:
