@@ -342,7 +342,8 @@ func TestFailureReasonsOfRealGuests(t *testing.T) {
 		{broken("never-0", runs(guest.RestartNever, 0, "sh", "-c", "echo no such table >&2; exit 2")), Failed, "^entrypoint exited with code 2: no such table$"},
 		{broken("loop-0", runs("", 0, "/no/such/program")), Unhealthy, "^entrypoint could not start: /no/such/program does not exist; "},
 		{broken("kernel-0", func(v *VM) { v.Lowers = []string{r.vm.Kernel} }), Failed, `\(squashfs\) on /layers/00: invalid argument`},
-		{broken("memory-0", runs(guest.RestartNever, 0, "sh", "-c", "tail /dev/zero; exit 1")), Failed, "^out of memory: tail used [0-9]+ MiB of 256 MiB; raise MEM$"},
+		// With a port, the VM cannot become ready while a slow guest is still running out of memory.
+		{broken("memory-0", runs(guest.RestartNever, 8080, "sh", "-c", "tail /dev/zero; exit 1")), Failed, "^out of memory: tail used [0-9]+ MiB of 256 MiB; raise MEM$"},
 		{broken("loopback-0", runs("", 8080, "python3", "-m", "http.server", "--bind", "127.0.0.1", "8080")), Unhealthy, "^port 8080 is open on 127.0.0.1 only, .* 0.0.0.0$"},
 		{broken("ssh-0", runs(guest.RestartNever, 22, "python3", "-c", "import socket, time; time.sleep(5); socket.create_server(('', 22))")), Failed, "^port 22 is used by the VM's SSH server; "},
 	}
