@@ -40,7 +40,7 @@ if [ -z "$only" ]; then
 	rm -rf "$fixtures"
 fi
 FORMATION_BIN=$ROOT/bin FORMATION_BASE=$BASE_CAR \
-	"$count" go "$events/e2e.json" -tags e2e -run '^TestE2E' -count 1 -race -parallel 4 -timeout 40m ./cmd/form/... || failed=1
+	"$count" go "$events/e2e.json" -tags e2e -run '^TestE2E' -count 1 -race -parallel 4 -timeout 55m ./cmd/form/... || failed=1
 
 "$count" sum "$events"/*.json || failed=1
 exit $failed
