@@ -8,6 +8,8 @@ import (
 	"unicode"
 )
 
+var cidText = regexp.MustCompile(`^b[a-z2-7]{58,100}$`)
+
 // FromKind is the kind of source that the argument of a FROM names.
 type FromKind int
 

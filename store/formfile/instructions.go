@@ -7,7 +7,8 @@ import (
 	"github.com/formthefog/formation/store/run"
 )
 
-// CONTRIBUTING.md has the three steps to add an instruction.
+// A new instruction starts with a row in the table below. If the guest needs its value, the parser
+// stores it in a new field of run.Settings (store/run). CONTRIBUTING.md has the whole recipe.
 
 // instruction is a row of the instructions table.
 type instruction struct {
