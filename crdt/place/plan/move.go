@@ -8,6 +8,9 @@ import (
 	"github.com/formthefog/formation/crdt/stmt"
 )
 
+// This file moves a replica because the ranking prefers another node. A replica also changes its
+// node in takeover.go and drain.go; doc.go lists every cause.
+
 // DefaultHysteresis is how long the ranking must prefer another node before a
 // running replica moves there.
 const DefaultHysteresis = 5 * time.Minute
